@@ -10,6 +10,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
@@ -20,6 +21,19 @@ import (
 )
 
 const root = "../.."
+
+// setups are the chapters that each lead from one common set-up to Holdfast.
+const setups = "docs/setups/*.md"
+
+// matching returns the files that match a pattern, as paths from the root.
+func matching(t *testing.T, pattern string) []string {
+	t.Helper()
+	names, err := fs.Glob(os.DirFS(root), pattern)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return names
+}
 
 // step is a command of the documentation, or a directive.
 type step struct {
@@ -159,9 +173,27 @@ func (b *book) close() {
 //	form a b w      all machines are new, and those are a cluster with the volume main; w is
 //	                a witness
 //	files a FOLDER  there are files of people in a folder of a machine
+//	on a COMMAND    what the reader has already, or what goes wrong, is brought about by a command
+//	needs PROGRAM   the rest of the chapter is skipped where that program is missing
+//	long            the rest of the chapter is typed only with LAB_LONG=1
+//	lab TEST        the rest of the chapter needs kernels of its own: that test of test/lab does it
 func (b *book) direct(d string) error {
 	words := strings.Fields(d)
 	switch words[0] {
+	case "on":
+		return b.run(&step{machine: words[1], command: strings.SplitN(d, " ", 3)[2]})
+	case "needs":
+		if _, err := exec.LookPath(words[1]); err != nil {
+			b.t.Skipf("the rest is not typed: %v", err)
+		}
+		return nil
+	case "long":
+		if os.Getenv("LAB_LONG") == "" {
+			b.t.Skip("the rest takes long: set LAB_LONG=1")
+		}
+		return nil
+	case "lab":
+		b.t.Skipf("the rest needs kernels of its own: see %s in test/lab", words[1])
 	case "fresh":
 		b.fresh()
 		return nil
@@ -318,7 +350,7 @@ func TestCommands(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	for _, file := range []string{"README.md", "docs/operations.md", "docs/groups.md"} {
+	for _, file := range append([]string{"README.md", "docs/operations.md", "docs/groups.md"}, matching(t, setups)...) {
 		t.Run(filepath.Base(file), func(t *testing.T) {
 			text, err := os.ReadFile(filepath.Join(root, file))
 			if err != nil {
@@ -364,11 +396,8 @@ func TestCommands(t *testing.T) {
 func documents(t *testing.T) map[string]string {
 	t.Helper()
 	all := map[string]string{}
-	names, err := filepath.Glob(filepath.Join(root, "docs", "*.md"))
-	if err != nil {
-		t.Fatal(err)
-	}
-	for _, name := range append(names, filepath.Join(root, "README.md"), filepath.Join(root, "CONTRIBUTING.md"), filepath.Join(root, "SECURITY.md"), filepath.Join(root, "CHANGELOG.md")) {
+	for _, file := range slices.Concat(matching(t, "*.md"), matching(t, "docs/*.md"), matching(t, setups)) {
+		name := filepath.Join(root, file)
 		text, err := os.ReadFile(name)
 		if err != nil {
 			t.Fatal(err)
@@ -470,7 +499,7 @@ func TestNamedTests(t *testing.T) {
 		t.Fatal(err)
 	}
 	for name, text := range documents(t) {
-		for _, m := range regexp.MustCompile("`(Test[A-Z]\\w*)`").FindAllStringSubmatch(text, -1) {
+		for _, m := range regexp.MustCompile("(?:`|book: lab )(Test[A-Z]\\w*)[` ]").FindAllStringSubmatch(text, -1) {
 			if !exist[m[1]] {
 				t.Errorf("%s: there is no %s", name, m[1])
 			}
