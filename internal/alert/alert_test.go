@@ -319,6 +319,13 @@ var examples = []struct {
 		func(s *api.Status) {
 			s.Groups = []api.GroupStatus{{Name: "web", State: api.GroupRuns, Node: "a", Guard: api.GuardFencing}}
 		}, "no route to host"},
+	{"failover-failed",
+		func(s *api.Status) {
+			s.Groups = []api.GroupStatus{{Name: "web", State: api.GroupRuns, Node: "a", Failures: []api.GroupFailure{{Node: "a", Why: "ill"}}}}
+		},
+		func(s *api.Status) {
+			s.Groups = []api.GroupStatus{{Name: "web", State: api.GroupOff, Failures: []api.GroupFailure{{Node: "a", Why: "ill"}}}}
+		}, "holdfast group retry web"},
 	{"failover-alone",
 		func(s *api.Status) {
 			s.Groups = []api.GroupStatus{{Name: "web", State: api.GroupRuns, Node: "a", Nodes: []string{"a", "b"}, Able: []string{"a"}}}

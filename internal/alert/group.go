@@ -64,3 +64,23 @@ func groupAlone(s *view, found func(api.Alert)) {
 		}
 	}
 }
+
+// groupFailed is about failures that a failover group has got over, as long as they count.
+func groupFailed(s *view, found func(api.Alert)) {
+	for i := range s.Groups {
+		g := &s.Groups[i]
+		if g.Stuck || g.State == api.GroupOff {
+			continue
+		}
+		for _, f := range g.Failures {
+			then := ""
+			if f.Node == g.Node {
+				then = ", and was restarted"
+			}
+			found(api.Alert{
+				Node: f.Node, Text: "failover group " + g.Name + " has failed on node " + f.Node + then + ": " + f.Why,
+				Cure: "This is forgotten after ten minutes, or at once with `holdfast group retry " + g.Name + "`",
+			})
+		}
+	}
+}

@@ -334,6 +334,12 @@ var rules = []Rule{
 		Do:    "look at what it names; `holdfast node fence a AGENT NAME=VALUE...` sets the device anew. It is tried again every minute",
 	},
 	{
+		Code: "failover-failed", Severity: api.SeverityAttention, find: groupFailed,
+		Says:  "failover group X has failed on node Y",
+		Means: "a resource or a monitor has failed there in the last ten minutes. After two restarts the group moves, and keeps away from that node for ten minutes",
+		Do:    "mend what it names; then `holdfast group retry web`, or wait",
+	},
+	{
 		Code: "failover-alone", Severity: api.SeverityAttention, After: groupMoves, find: groupAlone,
 		Says:  "failover group X can run only on node Y",
 		Means: "the others do not answer, their holdfast-groups.service does not run, or the group has failed there",

@@ -44,12 +44,23 @@ type GroupStatus struct {
 	// Fencing is why no other node can use the fencing device of Node.
 	Fencing   string   `json:"fencing,omitempty"`
 	Resources []string `json:"resources"`
+	Monitors  []string `json:"monitors,omitempty"`
+	// Failures are those that still count: on Node it was restarted, other nodes gave it up.
+	Failures []GroupFailure `json:"failures,omitempty"`
 	// Nodes are those that may run it.
 	Nodes []string `json:"nodes,omitempty"`
 	// Able are the nodes that could run it now, best first.
 	Able []string `json:"able,omitempty"`
+	// Obstacles say why the others could not.
+	Obstacles []string `json:"obstacles,omitempty"`
 	// Stuck: it stays as it is until somebody does something, or a long time has passed.
 	Stuck bool `json:"stuck,omitempty"`
+}
+
+// GroupFailure is why a failover group has failed on a node.
+type GroupFailure struct {
+	Node string `json:"node"`
+	Why  string `json:"why"`
 }
 
 // Guard is what keeps two nodes from running a failover group at a time when one is silent.

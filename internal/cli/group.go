@@ -56,7 +56,7 @@ A file for ` + "`holdfast apply`" + ` has more settings than there are flags. ` 
 
 Exit code: 0 if the group runs, 2 if the command line is wrong, 1 otherwise.`,
 		Example: `  holdfast group create web --mount '/dev/sdb1 /srv/web ext4' --systemd nginx.service --address 10.0.0.60/24
-  holdfast group create app --storage shared --exec /usr/local/bin/app-control --nodes a,b --prefer a
+  holdfast group create app --storage shared --exec /usr/local/bin/app-control --nodes a,b --prefer a --monitor 'port 9000'
   holdfast group create db --lvm data --mount '/dev/data/db /var/lib/db xfs' --ocf 'heartbeat:mysql binary=/usr/sbin/mariadbd'`,
 		Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -104,6 +104,11 @@ func (o *options) awaitGroup(cmd *cobra.Command, name, on, done string) error {
 		g = s.Groups[i]
 		if g.State == api.GroupRuns && (on == "" || g.Node == on) {
 			return "", true, nil
+		}
+		for _, f := range g.Failures { // a move forgets those from before
+			if f.Node == on && g.Node != on {
+				return "", false, fmt.Errorf("group %s has failed on node %s: %s; `holdfast group show %s` says where it is now", name, on, f.Why, name)
+			}
 		}
 		if g.Stuck && time.Since(began) > stuckAfter {
 			return "", false, fmt.Errorf("group %s does not run: %s", name, cmp.Or(g.Problem, g.Plan))
@@ -220,9 +225,15 @@ func (o *options) explainGroup(cmd *cobra.Command, name string, without []string
 		t.row(cell{"problem", header}, cell{g.Problem, bad})
 		t.row(cell{"next", header}, g.Plan)
 		t.row(cell{"guard", header}, groupCells(*g)[3])
-		for i, r := range g.Resources {
-			t.row(cell{map[bool]string{true: "resources"}[i == 0], header}, r)
+		rows := func(title string, lines []string) {
+			for _, line := range lines {
+				t.row(cell{title, header}, line)
+				title = ""
+			}
 		}
+		rows("resources", g.Resources)
+		rows("monitors", g.Monitors)
+		rows("obstacles", g.Obstacles)
 		if err := t.print(o.out, o.painter()); err != nil {
 			return err
 		}

@@ -16,6 +16,7 @@ import (
 type groupFlags struct {
 	resources     []config.GroupResource
 	nodes, prefer []string
+	monitors      []string
 	storage       string
 	mayRunTwice   bool
 	failback      string
@@ -79,6 +80,7 @@ func (f *groupFlags) register(o *options, cmd *cobra.Command) {
 	resource("exec", "`program` that takes start, stop or status as its argument; status must exit with 0 while it runs", func(text string) (config.GroupResource, error) {
 		return config.GroupResource{Exec: config.ExecResource{Start: text + " start", Stop: text + " stop", Check: text + " status"}}, nil
 	})
+	flags.StringArrayVar(&f.monitors, "monitor", nil, "what else must work, as `'[always] [every=TIME] [timeout=TIME] KIND WHAT'`: write FILE, process NAME or PIDFILE, port [HOST:]PORT, nfs HOST[:PORT][:/EXPORT], or command COMMAND. With always, it runs on all nodes, and the group starts only where it succeeds. Can be repeated; replaces all monitors; '' for none")
 	flags.StringSliceVar(&f.nodes, "nodes", nil, "`nodes` that may run the group (default: all data nodes)")
 	flags.StringSliceVar(&f.prefer, "prefer", nil, "`nodes` that should run the group, best first")
 	flags.StringVar(&f.failback, "failback", config.FailbackManual, "failback `policy`: with auto, the group returns to a preferred node automatically; with manual, it does not")
@@ -116,6 +118,19 @@ func (f *groupFlags) apply(cmd *cobra.Command, spec *config.GroupSpec) error {
 			spec.MayRunTwice = f.mayRunTwice
 		}
 	})
+	if cmd.Flags().Changed("monitor") {
+		spec.Monitors = nil
+	}
+	for _, text := range f.monitors {
+		if text == "" {
+			continue
+		}
+		m, err := config.ParseMonitor(text)
+		if err != nil {
+			return usagef("--monitor %q: %v", text, err)
+		}
+		spec.Monitors = append(spec.Monitors, m)
+	}
 	if len(f.resources) > 0 {
 		spec.Resources = slices.Clone(f.resources)
 	}

@@ -34,6 +34,9 @@ type FailoverGroup struct {
 	Next   uint64 `json:"next,omitempty"`
 	// Failures are the last ones, of each node its newest.
 	Failures []GroupFailure `json:"failures,omitempty"`
+	// Retries counts how often a person had its failures forgotten. By that the holder knows when
+	// to forget its restarts.
+	Retries uint64 `json:"retries,omitempty"`
 	// Behind are the copies of its data that lack something, oldest mark first. They are marked
 	// before the holder writes what they do not get, and nobody may continue with them.
 	Behind []CopyBehind `json:"behind,omitempty"`
@@ -66,6 +69,9 @@ type GroupFailure struct {
 	Time time.Time `json:"time"`
 	Why  string    `json:"why"`
 }
+
+// Counts reports whether the failure still keeps the group from its node.
+func (f *GroupFailure) Counts(now time.Time) bool { return now.Sub(f.Time).Abs() < failureLife }
 
 // SetGroup makes a failover group, or replaces what is configured of one. What runs is stopped and
 // started again if its resources change.
@@ -174,10 +180,11 @@ func (c *change) failover() error {
 		return c.setCopies(cmd.SetCopies)
 	}
 	g, err := c.group(c.cmd.ForgiveGroup.Name)
-	if err != nil || len(g.Failures) == 0 {
+	if err != nil {
 		return err
 	}
 	g.Failures = nil
+	g.Retries++
 	c.groupEvent(EventConfig, "", g, "its failures are forgotten: all its nodes may run it again")
 	return nil
 }
@@ -228,7 +235,8 @@ func (c *change) putGroup(spec *config.GroupSpec) error {
 		return refuse(CodeConflict, "the failover group %s is just being deleted: try again when it has stopped", spec.Name)
 	}
 	same := g.Spec.Same(spec)
-	if same && slices.Equal(g.Spec.Nodes, spec.Nodes) && slices.Equal(g.Spec.Prefer, spec.Prefer) && g.Spec.Failback == spec.Failback &&
+	sameMonitors := slices.Equal(g.Spec.Monitors, spec.Monitors)
+	if same && sameMonitors && slices.Equal(g.Spec.Nodes, spec.Nodes) && slices.Equal(g.Spec.Prefer, spec.Prefer) && g.Spec.Failback == spec.Failback &&
 		g.Spec.Stopped == spec.Stopped && g.Spec.MayRunTwice == spec.MayRunTwice {
 		return nil
 	}
@@ -239,6 +247,9 @@ func (c *change) putGroup(spec *config.GroupSpec) error {
 		text = "is configured anew"
 	}
 	c.groupEvent(EventConfig, "", g, "%s", text)
+	if !sameMonitors {
+		g.Failures = nil // a monitor may have been wrong
+	}
 	if same {
 		return nil
 	}

@@ -242,6 +242,12 @@ func (s *State) AbleFor(g *FailoverGroup, r *Runners) []uint64 {
 	return s.Ranked(s.groupResource(g), able)
 }
 
+// Obstacles says why the other nodes of a failover group could not.
+func (s *State) Obstacles(g *FailoverGroup, r *Runners) []string {
+	_, problems := s.ableRunners(g, r)
+	return problems
+}
+
 // groupsOn counts the failover groups of a node.
 func (s *State) groupsOn(number uint64) int {
 	count := 0
@@ -259,7 +265,7 @@ func (s *State) ableRunners(g *FailoverGroup, r *Runners) (able []uint64, proble
 	for _, number := range s.groupResource(g).Members {
 		n, name := r.node(number), s.NodeName(number)
 		_, heard := r.Nodes[number]
-		failure := slices.IndexFunc(g.Failures, func(f GroupFailure) bool { return f.Node == number && r.Now.Sub(f.Time).Abs() < failureLife })
+		failure := slices.IndexFunc(g.Failures, func(f GroupFailure) bool { return f.Node == number && f.Counts(r.Now) })
 		switch {
 		case !heard:
 			unheard = append(unheard, name)

@@ -28,6 +28,8 @@ type GroupSpec struct {
 	// Stopped: nobody is to run it for now.
 	Stopped   bool            `yaml:"stopped" json:"stopped,omitempty"`
 	Resources []GroupResource `yaml:"resources" json:"resources"`
+	// Monitors may change while it runs.
+	Monitors []Monitor `yaml:"monitors" json:"monitors,omitempty"`
 }
 
 // Kinds of storage.
@@ -210,6 +212,7 @@ func (r *GroupResource) Text() string {
 func (g *GroupSpec) Clone() GroupSpec {
 	c := *g
 	c.Nodes, c.Prefer, c.Resources = slices.Clone(g.Nodes), slices.Clone(g.Prefer), slices.Clone(g.Resources)
+	c.Monitors = slices.Clone(g.Monitors)
 	for i := range c.Resources {
 		c.Resources[i].With = slices.Clone(g.Resources[i].With)
 	}
@@ -261,6 +264,7 @@ func (d *decoder) groupSpec(g *GroupSpec, key string, names map[string]string, a
 	d.nodeNames(key+".nodes", g.Nodes)
 	d.placement(key, g.Nodes, g.Prefer, g.Failback, "the group")
 	d.oneOf(key+".storage", g.Storage, StorageExclusive, StorageShared)
+	d.monitors(g, key+".monitors")
 	if !d.required(key+".resources") || d.bad[key+".resources"] {
 		return
 	}
@@ -328,10 +332,15 @@ func (d *decoder) resource(r *GroupResource, key string, addresses map[netip.Add
 		d.movable(key+".address", netip.Prefix(r.Address))
 		unique(d, addresses, key+".address", netip.Prefix(r.Address).Addr(), "the address")
 	}
+	d.checkTimes(key, r.Every, r.Timeout)
+}
+
+// checkTimes checks those of a resource or a monitor.
+func (d *decoder) checkTimes(key string, every, timeout Duration) {
 	for _, t := range []struct {
 		key   string
 		value Duration
-	}{{"every", r.Every}, {"timeout", r.Timeout}} {
+	}{{"every", every}, {"timeout", timeout}} {
 		if d.usable(key+"."+t.key) && (time.Duration(t.value) > maxResourceTime || time.Duration(t.value) < time.Second) {
 			d.failAt(key+"."+t.key, "use at least %v, and at most %v", Duration(time.Second), Duration(maxResourceTime))
 		}
@@ -353,6 +362,12 @@ func (w *yamlWriter) group(g *GroupSpec) {
 	unless(w, false, g.Stopped, 2, "stopped", "%v")
 	w.line(2, "resources:")
 	for _, text := range g.texts() {
+		w.line(3, "- %s", text)
+	}
+	if len(g.Monitors) > 0 {
+		w.line(2, "monitors:")
+	}
+	for _, text := range g.monitorTexts() {
 		w.line(3, "- %s", text)
 	}
 }
@@ -403,4 +418,5 @@ func (d *differ) group(key string, old, next *GroupSpec) {
 	}
 	d.value(key+".stopped", fmt.Sprint(old.Stopped), fmt.Sprint(next.Stopped), stops)
 	d.value(key+".resources", join(old.texts()), join(next.texts()), "the group is stopped and started anew")
+	d.value(key+".monitors", join(old.monitorTexts()), join(next.monitorTexts()), "")
 }

@@ -109,7 +109,7 @@ func (a *Arbiter) Ask(s *cluster.State, node uint64, now time.Duration, r Report
 		if said, ok := a.Report(node, g.Spec.Name, g.Epoch); ok && said.State == Ended {
 			a.over[g.Spec.Name] = g.Epoch
 		}
-		answer.Groups = append(answer.Groups, Order{Spec: g.Spec, Epoch: g.Epoch, Reset: g.Reset, Behind: g.LastMark(), Stop: g.Ending, Over: a.over[g.Spec.Name] == g.Epoch})
+		answer.Groups = append(answer.Groups, Order{Spec: g.Spec, Epoch: g.Epoch, Reset: g.Reset, Behind: g.LastMark(), Retries: g.Retries, Stop: g.Ending, Over: a.over[g.Spec.Name] == g.Epoch})
 	}
 	return answer
 }

@@ -46,6 +46,8 @@ type GroupReport struct {
 	State State  `json:"state"`
 	// Problem is why it does not run, or does not stop.
 	Problem string `json:"problem,omitempty"`
+	// Restarted is why it was started anew there, for as long as that counts against it.
+	Restarted string `json:"restarted,omitempty"`
 	// Whole is the last Order.Behind after which all copies of the group's data were found
 	// complete.
 	Whole uint64 `json:"whole,omitempty"`
@@ -93,6 +95,8 @@ type Order struct {
 	// Behind is the last mark of copies of its data that are behind (cluster.FailoverGroup); 0:
 	// none is.
 	Behind uint64 `json:"behind,omitempty"`
+	// Retries is as in cluster.FailoverGroup.
+	Retries uint64 `json:"retries,omitempty"`
 	// Stop: it is to be stopped. The machine has time for that as long as it asks.
 	Stop bool `json:"stop,omitempty"`
 	// Over: it has ended there, as the cluster has found, and no time is given for anything.

@@ -72,7 +72,7 @@ func (t *Tenant) Heard(asked time.Duration, a Answer) {
 		case o.Epoch > r.Order.Epoch:
 			*r = run{Order: o, state: Starting}
 		}
-		r.Order.Behind = o.Behind
+		r.Order.Behind, r.Order.Spec.Monitors = o.Behind, o.Spec.Monitors
 		r.Order.Stop, r.Order.Over = r.Order.Stop || o.Stop, r.Order.Over || o.Over
 		if !r.Order.Over {
 			r.Until, r.Relent = max(r.Until, asked+a.For), max(r.Relent, asked+a.For*2/3)

@@ -188,6 +188,7 @@ func (c *Controller) Status(state *cluster.State) []api.GroupStatus {
 			}
 			said, known := a.Report(g.Holder, g.Spec.Name, g.Epoch)
 			st.State, st.Problem = groupState(g, seen.SilentFor(g.Holder) > s.HoldTime()/2, said, known), said.Problem
+			st.Failures, st.Obstacles = failures(s, g, said, seen.Now), s.Obstacles(g, seen)
 			st.Down = c.lasting(g.Spec.Name).Note(st.State != api.GroupRuns && st.State != api.GroupOff)
 			all = append(all, st)
 		}
@@ -196,6 +197,20 @@ func (c *Controller) Status(state *cluster.State) []api.GroupStatus {
 		for i := range all {
 			all[i].State = api.GroupsUnknown
 		}
+	}
+	return all
+}
+
+// failures lists those of a group that still count; said is what its holder reports.
+func failures(s *cluster.State, g *cluster.FailoverGroup, said failover.GroupReport, now time.Time) []api.GroupFailure {
+	var all []api.GroupFailure
+	for _, f := range g.Failures {
+		if f.Counts(now) {
+			all = append(all, api.GroupFailure{Node: s.NodeName(f.Node), Why: f.Why})
+		}
+	}
+	if said.Restarted != "" {
+		all = append(all, api.GroupFailure{Node: s.NodeName(g.Holder), Why: said.Restarted})
 	}
 	return all
 }
@@ -225,6 +240,9 @@ func groupStatus(s *cluster.State, g *cluster.FailoverGroup) api.GroupStatus {
 	}
 	for i := range g.Spec.Resources {
 		st.Resources = append(st.Resources, g.Spec.Resources[i].String())
+	}
+	for i := range g.Spec.Monitors {
+		st.Monitors = append(st.Monitors, g.Spec.Monitors[i].String())
 	}
 	return st
 }

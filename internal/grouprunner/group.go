@@ -5,21 +5,14 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"time"
 
 	"holdfast/internal/config"
 	"holdfast/internal/failover"
 	"holdfast/internal/wait"
-)
-
-const (
-	// restarts is how often within restartsIn a resource is started again where it is; after that
-	// the group goes elsewhere.
-	restarts   = 2
-	restartsIn = 10 * time.Minute
 )
 
 // group are the resources of a group as it runs here. Only one goroutine at a time uses it.
@@ -30,7 +23,9 @@ type group struct {
 	resources []resource
 	// begun says of each resource whether something of it may have been started.
 	begun     []bool
-	restarted []time.Time
+	restarted restartCount
+	monitors  monitoring
+	mending   atomic.Bool   // it has failed, and does not run well again yet
 	until     atomic.Int64  // when its time here runs out; Run's goroutine sets it
 	behind    atomic.Uint64 // as in failover.Order; likewise
 }
@@ -45,7 +40,22 @@ func (r *Runner) newGroup(o failover.Order, inherited bool) *group {
 		g.resources = append(g.resources, r.open(&o.Spec.Resources[i], g.starts, fmt.Sprintf("%s-%d", o.Spec.Name, i+1), g.may))
 		g.begun = append(g.begun, inherited)
 	}
+	g.follow(&o)
 	return g
+}
+
+// follow takes from an order what may change while the group runs. Any goroutine may call it.
+func (g *group) follow(o *failover.Order) {
+	g.monitors.set(g.r.monitors(&o.Spec))
+	g.restarted.retried(o.Retries)
+}
+
+// describe adds to a report what the tenant does not know. Any goroutine may call it.
+func (g *group) describe(report *failover.GroupReport) {
+	report.Restarted = g.restarted.last(time.Now())
+	if report.State == failover.Running && g.mending.Load() {
+		report.State, report.Problem = failover.Starting, report.Restarted
+	}
 }
 
 // close gives up what the resources need in this process.
@@ -89,6 +99,9 @@ func (g *group) check(ctx context.Context, i int) (is condition, err error) {
 // start starts what does not run yet, from a resource on.
 func (g *group) start(ctx context.Context, from int) error {
 	if err := g.starts.end(ctx); err != nil {
+		return err
+	}
+	if err := g.monitors.ready(ctx); err != nil {
 		return err
 	}
 	for i := from; i < len(g.resources); i++ {
@@ -135,12 +148,34 @@ func (g *group) stop(ctx context.Context, downTo int) error {
 }
 
 // run starts the group and looks after it until ctx ends, or it cannot run here. started is called
-// when all runs.
+// when all runs, and the monitors agree.
 func (g *group) run(ctx context.Context, started func()) error {
 	if err := g.start(ctx, 0); err != nil {
 		return err
 	}
-	started()
+	for {
+		at, why := g.watch(ctx, func() {
+			g.mending.Store(false)
+			started()
+		})
+		if ctx.Err() != nil {
+			return context.Cause(ctx)
+		}
+		g.mending.Store(true)
+		if err := g.restart(ctx, at, why); err != nil {
+			return err
+		}
+	}
+}
+
+// watch waits for a failure, and returns the first resource that may be to blame: for a monitor,
+// that is any. It calls well when all monitors have succeeded.
+func (g *group) watch(ctx context.Context, well func()) (int, error) {
+	ctx, fail := context.WithCancelCause(ctx)
+	var monitors sync.WaitGroup
+	monitors.Go(func() { fail(g.monitors.watch(ctx, well)) })
+	defer monitors.Wait()
+	defer fail(nil)
 	next := make([]time.Time, len(g.resources))
 	for i := range next {
 		next[i] = time.Now().Add(every(g.spec(i)))
@@ -154,7 +189,7 @@ func (g *group) run(ctx context.Context, started func()) error {
 		}
 		wait.Pause(ctx, time.Until(next[at]))
 		if ctx.Err() != nil {
-			return context.Cause(ctx)
+			return 0, context.Cause(ctx)
 		}
 		is, err := g.check(ctx, at)
 		g.compare(ctx, at)
@@ -162,9 +197,7 @@ func (g *group) run(ctx context.Context, started func()) error {
 		if ctx.Err() != nil || is == up && err == nil {
 			continue
 		}
-		if err := g.restart(ctx, at, err); err != nil {
-			return err
-		}
+		return at, cmp.Or(err, fmt.Errorf("%s does not run", g.spec(at)))
 	}
 }
 
@@ -212,12 +245,10 @@ func every(c *config.GroupResource) time.Duration {
 
 // restart starts a resource that has failed again, and those behind it, which build upon it.
 func (g *group) restart(ctx context.Context, at int, why error) error {
-	g.restarted = slices.DeleteFunc(g.restarted, func(t time.Time) bool { return time.Since(t) > restartsIn })
-	if len(g.restarted) >= restarts {
+	if !g.restarted.add(time.Now(), why) {
 		return fmt.Errorf("%w (it was started anew here %d times before)", why, restarts)
 	}
-	g.restarted = append(g.restarted, time.Now())
-	g.r.cfg.Log.Warn("a resource has failed and is started anew", "group", g.order.Spec.Name, "err", why)
+	g.r.cfg.Log.Warn("a group has failed and is started anew", "group", g.order.Spec.Name, "err", why)
 	if err := g.stop(ctx, at); err != nil {
 		return err
 	}

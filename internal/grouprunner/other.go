@@ -1,7 +1,10 @@
 package grouprunner
 
 import (
+	"cmp"
 	"context"
+	"slices"
+	"sync"
 	"time"
 
 	"holdfast/internal/failover"
@@ -17,6 +20,8 @@ type other struct {
 	// found is what is known to run of it; nil if nothing is known yet.
 	found *failover.Looked
 	unfit string // why it could not run here
+	// failing has the last result of each monitor.
+	failing []error
 	// problem is why it could not be stopped last time; only the goroutine uses it that looks.
 	problem string
 }
@@ -40,7 +45,7 @@ func (r *Runner) look(now []failover.Other) {
 			continue // the answer is older, or it is just being stopped
 		}
 		former := r.others[name]
-		if former != nil && former.Held == o.Held && former.List == o.List {
+		if former != nil && former.Held == o.Held && former.List == o.List && slices.Equal(former.Spec.Monitors, o.Spec.Monitors) {
 			continue
 		}
 		r.others[name] = r.beginLook(former, o)
@@ -55,11 +60,14 @@ func (r *Runner) look(now []failover.Other) {
 
 func (r *Runner) beginLook(former *other, is failover.Other) *other {
 	ctx, stop := context.WithCancel(context.Background())
-	o := &other{Other: is, stop: stop, done: make(chan struct{})}
+	o := &other{Other: is, stop: stop, done: make(chan struct{}), failing: make([]error, len(is.Spec.Monitors))}
 	if former != nil {
 		former.stop()
 		if former.List == is.List {
 			o.found, o.unfit = former.found, former.unfit
+		}
+		if slices.Equal(former.Spec.Monitors, is.Spec.Monitors) {
+			copy(o.failing, former.failing)
 		}
 	}
 	go func() {
@@ -67,6 +75,9 @@ func (r *Runner) beginLook(former *other, is failover.Other) *other {
 		if former != nil {
 			<-former.done
 		}
+		var monitors sync.WaitGroup
+		monitors.Go(func() { r.watchOther(ctx, o) })
+		defer monitors.Wait()
 		g := r.newGroup(failover.Order{Spec: is.Spec}, false)
 		defer g.close()
 		for ctx.Err() == nil {
@@ -125,6 +136,9 @@ func (r *Runner) looked() []failover.Looked {
 		if o.found != nil {
 			found := *o.found
 			found.Unfit = o.unfit
+			if err := cmp.Or(o.failing...); err != nil {
+				found.Unfit = err.Error()
+			}
 			all = append(all, found)
 		}
 	}

@@ -312,6 +312,11 @@ func (r *Runner) feed(at time.Duration) {
 func (r *Runner) ask(at time.Duration) {
 	r.asked, r.asking = at, true
 	report := failover.Report{Boot: r.memory.Boot, Reset: r.tenant.Reset, Unguarded: r.dogless, Groups: r.tenant.Report(), Looked: r.looked(), Up: at, Fences: r.guarded()}
+	for i, g := range report.Groups {
+		if w := r.work[g.Name]; w != nil && w.group.order.Epoch == g.Epoch {
+			w.group.describe(&report.Groups[i])
+		}
+	}
 	last := r.stopping && r.tenant.Idle()
 	if r.stopping {
 		report.Problem = "its holdfast-groups.service is being stopped"
@@ -344,6 +349,11 @@ func (r *Runner) ask(at time.Duration) {
 
 func (r *Runner) heard(asked time.Duration, a failover.Answer) {
 	r.tenant.Heard(asked, a)
+	for _, o := range a.Groups {
+		if w := r.work[o.Spec.Name]; w != nil && w.group.order.Epoch == o.Epoch {
+			w.group.follow(&o)
+		}
+	}
 	if r.stopping {
 		r.tenant.StopAll()
 	}

@@ -1,13 +1,11 @@
 package grouprunner
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
-	"strconv"
 	"syscall"
 	"time"
 
@@ -97,24 +95,11 @@ func (s starts) end(ctx context.Context) error {
 
 // member returns a process of a process group in a session, 0 if there is none.
 func member(group, session int) (int, error) {
-	list, err := os.ReadDir("/proc")
-	if err != nil {
-		return 0, err
-	}
-	for _, f := range list {
-		pid, err := strconv.Atoi(f.Name())
-		if err != nil {
-			continue
-		}
-		stat, err := os.ReadFile(filepath.Join("/proc", f.Name(), "stat"))
-		if err != nil {
-			continue // it has just ended
-		}
-		// The name, in brackets, can have anything in it (proc(5)).
-		fields := bytes.Fields(stat[bytes.LastIndexByte(stat, ')')+1:])
-		if len(fields) > 3 && string(fields[0]) != "Z" && string(fields[2]) == strconv.Itoa(group) && string(fields[3]) == strconv.Itoa(session) {
-			return pid, nil
+	all, err := processes()
+	for _, p := range all {
+		if p.group == group && p.session == session {
+			return p.pid, nil
 		}
 	}
-	return 0, nil
+	return 0, err
 }
