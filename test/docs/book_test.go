@@ -42,7 +42,8 @@ type step struct {
 
 	machine string // where the command is typed
 	command string
-	code    int // that it shall end with
+	code    int  // that it shall end with
+	awaited bool // it is typed until it does
 
 	directive string
 }
@@ -174,14 +175,18 @@ func (b *book) close() {
 //	                a witness
 //	files a FOLDER  there are files of people in a folder of a machine
 //	on a COMMAND    what the reader has already, or what goes wrong, is brought about by a command
+//	until a COMMAND the reader waits for something: until the command succeeds
+//	nas FOLDER a b  those machines have mounted the same storage at a folder
 //	needs PROGRAM   the rest of the chapter is skipped where that program is missing
 //	long            the rest of the chapter is typed only with LAB_LONG=1
 //	lab TEST        the rest of the chapter needs kernels of its own: that test of test/lab does it
 func (b *book) direct(d string) error {
 	words := strings.Fields(d)
 	switch words[0] {
-	case "on":
-		return b.run(&step{machine: words[1], command: strings.SplitN(d, " ", 3)[2]})
+	case "nas":
+		return b.nas(words[1], words[2:])
+	case "on", "until":
+		return b.run(&step{machine: words[1], command: strings.SplitN(d, " ", 3)[2], awaited: words[0] == "until"})
 	case "needs":
 		if _, err := exec.LookPath(words[1]); err != nil {
 			b.t.Skipf("the rest is not typed: %v", err)
@@ -209,6 +214,17 @@ func (b *book) direct(d string) error {
 		return err
 	}
 	return b.site.change(b.site.machine(words[1]), words[0])
+}
+
+// nas mounts one folder on several machines.
+func (b *book) nas(at string, machines []string) error {
+	line := fmt.Sprintf("mkdir -p %[1]s %[2]s && /bin/mount --bind %[1]s %[2]s", filepath.Join(b.site.dir, "nas"), at)
+	for _, m := range machines {
+		if err := b.run(&step{machine: m, command: line}); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // form makes a cluster.
@@ -256,7 +272,7 @@ func (b *book) run(s *step) error {
 	}
 	m := b.site.machine(s.machine)
 	words := strings.Fields(line)
-	again := len(words) > 1 && words[0] == "holdfast" && (words[1] == "status" || words[1] == "check" || strings.HasPrefix(words[1], "--node")) || words[0] == "curl"
+	again := s.awaited || len(words) > 1 && words[0] == "holdfast" && (words[1] == "status" || words[1] == "check" || strings.HasPrefix(words[1], "--node")) || words[0] == "curl"
 	for deadline := time.Now().Add(patience); ; {
 		code, out, err := b.typed(m, line)
 		if err == nil && (code == s.code || code == 3 && words[1] == "doctor") {
