@@ -112,7 +112,7 @@ func (tx *Tx) Write(c *Cred, n *Inode, off uint64, data []byte) (*Inode, Errno) 
 		return nil, ErrFBig
 	}
 	end := off + uint64(len(data))
-	if tx.full && (end > n.Size || n.Sparse) || !tx.room(more(n, usedAfterWrite(n, off, end))) {
+	if tx.full && (end > n.Size || !n.holds(off, end)) || !tx.room(more(n, usedAfterWrite(n, off, end))) {
 		return nil, ErrNoSpace
 	}
 	if errno := tx.Disturb(n); errno != OK {
@@ -132,6 +132,11 @@ func (tx *Tx) Write(c *Cred, n *Inode, off uint64, data []byte) (*Inode, Errno) 
 	}
 	tx.written(&m)
 	return &m, OK
+}
+
+// holds reports whether a file has data in all of [off, end), so that writing there takes no space.
+func (n *Inode) holds(off, end uint64) bool {
+	return !n.Sparse || n.mapped && n.extents().hold(off/blockBytes, blocksTo(end))
 }
 
 // writableFile returns the current state of n if it may be written in this Tx and is a regular

@@ -6,11 +6,23 @@ import (
 )
 
 // extent is a run of blocks of a file, used of which hold data, at most: all, unless it was joined
-// from several for want of room.
-type extent struct{ first, end, used uint64 }
+// from several for want of room. vague tells that all of a joined one count, though some may have
+// no data.
+type extent struct {
+	first, end, used uint64
+	vague            bool
+}
 
 func (e extent) blocks() uint64 { return e.end - e.first }
-func (e extent) full() bool     { return e.used == e.blocks() }
+
+// full reports whether all blocks have data for certain.
+func (e extent) full() bool { return e.used == e.blocks() && !e.vague }
+
+// count sets how many blocks have data, at most, of an extent that is not full.
+func (e *extent) count(used uint64) {
+	e.used = min(used, e.blocks())
+	e.vague = e.used == e.blocks()
+}
 
 // extents are where a file with holes may have data, in order. They are never changed in place.
 // What they count is never less than what there is, and exact while there are few.
@@ -27,7 +39,7 @@ func solid(size uint64) extents {
 	if size == 0 {
 		return nil
 	}
-	return extents{{0, blocksTo(size), blocksTo(size)}}
+	return extents{{end: blocksTo(size), used: blocksTo(size)}}
 }
 
 // used is how many blocks there are at most.
@@ -47,22 +59,31 @@ func (x extents) push(e extent) extents {
 	return append(x, e)
 }
 
+// hold reports whether all of [first, end) has data for certain.
+func (x extents) hold(first, end uint64) bool {
+	return slices.ContainsFunc(x, func(e extent) bool { return e.full() && e.first <= first && end <= e.end })
+}
+
 // with returns the extents after [first, end) was written.
 func (x extents) with(first, end uint64) extents {
-	if first >= end || slices.ContainsFunc(x, func(e extent) bool { return e.full() && e.first <= first && end <= e.end }) {
+	if first >= end || x.hold(first, end) {
 		return x
 	}
 	next := make(extents, 0, len(x)+2)
 	hole := func(until uint64) {
 		if until = min(until, end); first < until {
-			next = next.push(extent{first, until, until - first})
+			next = next.push(extent{first: first, end: until, used: until - first})
 			first = until
 		}
 	}
 	for _, e := range x {
 		hole(e.first)
 		if both := overlap(e, first, end); both > 0 {
-			e.used = min(e.used+both, e.blocks()) // which of them had data nobody knows, if not all had
+			if both == e.blocks() {
+				e.used, e.vague = both, false
+			} else if !e.full() {
+				e.count(e.used + both) // which of them had data nobody knows
+			}
 			first = min(e.end, end)
 		}
 		next = next.push(e)
@@ -85,19 +106,21 @@ func (x extents) without(first, end uint64) extents {
 		case both == e.blocks():
 		case e.full():
 			if e.first < first {
-				next = next.push(extent{e.first, first, first - e.first})
+				next = next.push(extent{first: e.first, end: first, used: first - e.first})
 			}
 			if end < e.end {
-				next = next.push(extent{end, e.end, e.end - end})
+				next = next.push(extent{first: end, end: e.end, used: e.end - end})
 			}
 		case first <= e.first:
-			e.first, e.used = end, min(e.used, e.end-end)
+			e.first = end
+			e.count(e.used)
 			next = next.push(e)
 		case e.end <= end:
-			e.end, e.used = first, min(e.used, first-e.first)
+			e.end = first
+			e.count(e.used)
 			next = next.push(e)
 		default: // within one that was joined
-			e.used = min(e.used, e.blocks()-both)
+			e.count(min(e.used, e.blocks()-both))
 			next = next.push(e)
 		}
 	}
@@ -120,21 +143,25 @@ func (x extents) join() extents {
 			}
 		}
 		x[closest-1].end = x[closest].end
-		x[closest-1].used += x[closest].used
+		x[closest-1].count(x[closest-1].used + x[closest].used)
 		x = slices.Delete(x, closest, closest+1)
 	}
 	return x
 }
 
 // encode returns what an inode stores: for each extent the hole before it, its blocks, and how many
-// of them have no data.
+// of them have no data; all stands for a vague one, as none is empty.
 func (x extents) encode() string {
 	b := make([]byte, 0, 8*len(x))
 	at := uint64(0)
 	for _, e := range x {
 		b = binary.AppendUvarint(b, e.first-at)
 		b = binary.AppendUvarint(b, e.blocks())
-		b = binary.AppendUvarint(b, e.blocks()-e.used)
+		free := e.blocks() - e.used
+		if e.vague {
+			free = e.blocks()
+		}
+		b = binary.AppendUvarint(b, free)
 		at = e.end
 	}
 	return string(b)
@@ -168,7 +195,11 @@ func decodeExtents(data string) (x extents, ok bool) {
 		if at = first + blocks; blocks == 0 || free > blocks || len(x) == maxExtents {
 			return nil, false
 		}
-		x = append(x, extent{first, at, blocks - free})
+		if free == blocks {
+			x = append(x, extent{first, at, blocks, true})
+			continue
+		}
+		x = append(x, extent{first, at, blocks - free, false})
 	}
 	return x, ok
 }

@@ -50,6 +50,11 @@ func TestExtents(t *testing.T) {
 			case len(x) > maxExtents:
 				t.Fatalf("%d extents", len(x))
 			}
+			for _, e := range x {
+				if e.full() && slices.Contains(has[e.first:e.end], false) {
+					t.Fatalf("step %d: %+v is said to be full", step, e)
+				}
+			}
 			if back, ok := decodeExtents(x.encode()); !ok || !slices.Equal(back, x) {
 				t.Fatalf("%v becomes %v, %v", x, back, ok)
 			}

@@ -311,3 +311,26 @@ func TestFullRefusesToSpill(t *testing.T) {
 		h.expect("a small file that becomes a large one", want, resize(small, 1<<20))
 	}
 }
+
+// TestFullOverwrites writes on a full disk where a file has data: that takes no space, also if the
+// file had a hole there once, as those that are written out of order.
+func TestFullOverwrites(t *testing.T) {
+	for version, want := range map[uint32]Errno{clusterversion.KnownHoles - 1: ErrNoSpace, clusterversion.KnownHoles: OK} {
+		h := newHarness(t, store.NewMem())
+		h.mustApply(Entry{Kind: EntryVersion, Payload: VersionPayload(version, Secret{1})})
+		root := h.root()
+		const part = 64 << 10
+		var f *Inode
+		write := func(at uint64) func(tx *Tx) Errno {
+			return func(tx *Tx) Errno { return second(tx.Write(nil, f, at*part, make([]byte, part))) }
+		}
+		h.do(func(tx *Tx) { f = must(t)(tx.Create(nil, root, "f", TypeFile, CreateAttr{})) })
+		for _, at := range []uint64{1, 0, 3} {
+			h.expect("a write with room", OK, write(at))
+		}
+		h.full = true
+		h.expect("a write where there is data", want, write(0))
+		h.expect("a write into a hole", ErrNoSpace, write(2))
+		h.expect("a write behind the end", ErrNoSpace, write(4))
+	}
+}
