@@ -88,7 +88,7 @@ func (tx *Tx) setAccessed(b []byte) error {
 			continue // it is gone, or the next leader was told as well; a disk that failed is in tx.err
 		}
 		m := *n
-		m.Atime = at
+		m.Atime, m.accessed = at, tx.index
 		tx.inodes[ino] = &m
 	}
 	return nil

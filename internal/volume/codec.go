@@ -120,7 +120,7 @@ func direntKey(dir Ino, cookie uint64) []byte {
 
 // Inode records: version u8, flags u8, type u8, zero u8, then the fixed fields in the order of
 // encodeInode, the verifier if flagged, what the extended attributes take (2 u32) if flagged, the
-// target; of a file, where its data is, if flagged.
+// index of the last access (u64) if flagged, the target; of a file, where its data is, if flagged.
 const (
 	inodeVersion    = 1
 	inodeFixedBytes = 4 + 5*4 + 10*8
@@ -130,6 +130,7 @@ const (
 	inodeVerifier = 4
 	inodeMapped   = 8
 	inodeXattrs   = 16
+	inodeAccessed = 32
 )
 
 func encodeInode(n *Inode) []byte {
@@ -149,7 +150,10 @@ func encodeInode(n *Inode) []byte {
 	if n.xattrs.had {
 		flags |= inodeXattrs
 	}
-	b := make([]byte, 0, inodeFixedBytes+16+len(n.Target))
+	if n.accessed != 0 {
+		flags |= inodeAccessed
+	}
+	b := make([]byte, 0, inodeFixedBytes+24+len(n.Target))
 	b = append(b, inodeVersion, flags, byte(n.Type), 0)
 	for _, v := range [...]uint32{n.Gen, n.Mode, n.Nlink, n.UID, n.GID} {
 		b = binary.BigEndian.AppendUint32(b, v)
@@ -164,6 +168,9 @@ func encodeInode(n *Inode) []byte {
 	if n.xattrs.had {
 		b = binary.BigEndian.AppendUint32(b, n.xattrs.bytes)
 		b = binary.BigEndian.AppendUint32(b, n.xattrs.list)
+	}
+	if n.accessed != 0 {
+		b = binary.BigEndian.AppendUint64(b, n.accessed)
 	}
 	if n.mapped {
 		return append(b, n.data...)
@@ -198,6 +205,12 @@ func decodeInode(ino Ino, b []byte) (*Inode, error) {
 		}
 		n.xattrs = xattrs{had: true, bytes: binary.BigEndian.Uint32(rest), list: binary.BigEndian.Uint32(rest[4:])}
 		rest = rest[8:]
+	}
+	if b[1]&inodeAccessed != 0 {
+		if len(rest) < 8 {
+			return nil, fmt.Errorf("%w: inode %d: the index of the last access is cut off", errCorrupt, ino)
+		}
+		n.accessed, rest = binary.BigEndian.Uint64(rest), rest[8:]
 	}
 	if n.mapped = b[1]&inodeMapped != 0; n.mapped {
 		if n.data = string(rest); !validExtents(n.data) {

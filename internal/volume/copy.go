@@ -318,7 +318,7 @@ func (c *Copy) changedMetadata(ctx context.Context, yield func(p *Piece) error) 
 			}
 		}
 		next = n.Ino + 1
-		if n.Change > c.since {
+		if n.Change > c.since || n.accessed > c.since {
 			changed = append(changed, n)
 		}
 		if len(changed) < copyPage {
@@ -338,6 +338,9 @@ func (c *Copy) changedMetadata(ctx context.Context, yield func(p *Piece) error) 
 func (c *Copy) inode(ctx context.Context, n *Inode, yield func(p *Piece) error) error {
 	if err := yield(&Piece{Kind: PieceSet, Key: inodeKey(n.Ino), Data: encodeInode(n)}); err != nil {
 		return err
+	}
+	if n.Change <= c.since { // it was only read
+		return nil
 	}
 	if n.xattrs.had {
 		if err := c.replace(ctx, xattrKey(n.Ino, ""), xattrKey(n.Ino+1, ""), yield); err != nil {

@@ -3,6 +3,7 @@ package volume
 import (
 	"bytes"
 	"context"
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"math/rand/v2"
@@ -29,8 +30,14 @@ func copyLog(t *testing.T, seed uint64, length int) (log [][]byte) {
 		if i%40 == 7 {
 			entry = nil
 		}
+		call := entry != nil
+		if i%40 == 23 { // a file or folder is only read
+			payload := binary.BigEndian.AppendUint64(nil, uint64(1+g.rnd.IntN(20)))
+			read := Entry{Kind: EntryAccess, Time: int64(i), Payload: binary.BigEndian.AppendUint64(payload, uint64(int64(i)*accessDay))}
+			entry, call = read.Encode(), false
+		}
 		log = append(log, entry)
-		if reply := r.apply(entry); entry != nil {
+		if reply := r.apply(entry); call {
 			g.seen(decodeResult(t, c.kind, reply))
 		}
 	}

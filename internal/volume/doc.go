@@ -30,6 +30,6 @@
 //
 // # Time stamps
 //
-// Reading does not update the access time, as that would make every read a write of the log; atime
-// changes by SETATTR only.
+// Reads are not in the log. So the leader collects their access times, and proposes many at once
+// (Volume.Accessed).
 package volume

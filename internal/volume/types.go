@@ -79,6 +79,8 @@ type Inode struct {
 	mapped  bool
 	xattrs  xattrs
 	counted uint64 // what it counts for in state.used; not stored, as it is what the stored inode costs
+	// accessed is the index of the last entry that set Atime alone, for incremental backups.
+	accessed uint64
 }
 
 // Cred is whom an operation runs as, after squashing.
