@@ -296,6 +296,7 @@ func printVolume(o *options, v *view) error {
 	line("copies", copies)
 	line("failback", failbackText(spec))
 	line("client state", fmt.Sprintf("at most %v of memory", spec.ClientMemory()))
+	line("delegations", spec.Delegated())
 	line("size", fmt.Sprintf("%s, every node keeps %v free", sizeText(spec.Size), spec.Reserve))
 	if s := v.Status; s != nil {
 		line("used", bytesText(s.UsedBytes))

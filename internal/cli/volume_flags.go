@@ -27,6 +27,7 @@ type volumeFlags struct {
 	mustAnswer         []string
 	size, reserve      string
 	clientState        string
+	delegations        string
 	failback           string
 	failbackAfter      time.Duration
 
@@ -46,6 +47,7 @@ func (f *volumeFlags) register(o *options, cmd *cobra.Command) {
 	flags.StringSliceVar(&f.nodes, "nodes", nil, "`nodes` that keep a copy; replaces --copies (default: the cluster chooses)")
 	flags.StringVar(&f.size, "size", "", "limit of the volume's `size`, such as 500GiB, or none")
 	flags.StringVar(&f.clientState, "client-state", "512MiB", "memory on each node, as a `size`, for sessions, open files and locks of NFSv4 clients; a single address can use a quarter of it")
+	flags.StringVar(&f.delegations, "delegations", config.DelegationsAll, "`which` delegations NFSv4 clients get for files that they open again and again: all, read or none")
 	flags.StringVar(&f.reserve, "reserve", "1GiB", "disk space to keep free on each node, as a `size`: below it, writes are refused")
 	flags.StringSliceVar(&f.mustAnswer, "must-answer", nil, "`addresses` that the serving node must reach, such as the gateway of the clients' network. If only another node reaches them, the volume moves there")
 	flags.StringSliceVar(&f.prefer, "prefer", nil, "`nodes` that should serve the volume, best first")
@@ -92,6 +94,9 @@ func (f *volumeFlags) apply(cmd *cobra.Command, spec *config.VolumeSpec) error {
 	}
 	if given("must-answer") {
 		spec.MustAnswer = words(f.mustAnswer)
+	}
+	if given("delegations") {
+		spec.Delegations = f.delegations
 	}
 	if given("prefer") {
 		spec.Prefer = words(f.prefer)

@@ -62,6 +62,8 @@ func (cmd *Command) CheckVersion(version uint32) error {
 		switch {
 		case len(v.MustAnswer) > 0 && version < clusterversion.MustAnswer:
 			what = "must_answer"
+		case v.Delegations != "" && version < clusterversion.Delegations:
+			what = "delegations"
 		case len(v.Address.Also) > 0 && version < clusterversion.MoreAddresses:
 			what = "more than one address"
 		case v.Nested() && version < clusterversion.NestedExports:

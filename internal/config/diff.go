@@ -222,6 +222,7 @@ func (d *differ) volume(old, next *VolumeSpec) {
 		danger = "clients are refused opens and locks if they hold more than that"
 	}
 	d.value(key+".client_state", old.ClientMemory().String(), next.ClientMemory().String(), danger)
+	d.value(key+".delegations", old.Delegated(), next.Delegated(), "")
 	d.value(key+".must_answer", join(old.MustAnswer), join(next.MustAnswer), "")
 	d.value(key+".prefer", join(old.Prefer), join(next.Prefer), "")
 	d.value(key+".failback.policy", old.Failback.Policy, next.Failback.Policy, "")

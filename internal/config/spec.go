@@ -59,6 +59,8 @@ type VolumeSpec struct {
 	// ClientState is how many bytes of memory the state of NFSv4 clients may take on every node:
 	// sessions, opens, locks and recorded replies. 0 is DefaultClientState.
 	ClientState Size `yaml:"client_state" json:"client_state,omitempty"`
+	// Delegations says which ones clients of NFSv4 get: all, read or none. Empty is all.
+	Delegations string `yaml:"delegations" json:"delegations,omitempty"`
 	// MustAnswer are addresses in the clients' network, such as that of a gateway, that the node
 	// which leads must reach: if it does not and another does, that one takes over.
 	MustAnswer []string `yaml:"must_answer" json:"must_answer,omitempty"`
@@ -67,6 +69,13 @@ type VolumeSpec struct {
 	Failback Failback `yaml:"failback" json:"failback"`
 	Exports  []Export `yaml:"exports" json:"exports"`
 }
+
+// Values of VolumeSpec.Delegations.
+const (
+	DelegationsAll  = "all"
+	DelegationsRead = "read"
+	DelegationsNone = "none"
+)
 
 // Policies of failing back.
 const (
@@ -363,6 +372,14 @@ func exportTable(exports []Export) ([]export.Export, error) {
 		out = append(out, parsed)
 	}
 	return out, export.Check(out)
+}
+
+// Delegated is Delegations, or what that is by default.
+func (v *VolumeSpec) Delegated() string { return cmp.Or(v.Delegations, DelegationsAll) }
+
+// Delegates reports whether clients get write delegations, or else read delegations.
+func (v *VolumeSpec) Delegates(writes bool) bool {
+	return v.Delegated() == DelegationsAll || v.Delegated() == DelegationsRead && !writes
 }
 
 // ClientMemory is ClientState, or what that is by default.

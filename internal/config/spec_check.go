@@ -72,6 +72,7 @@ func (d *decoder) volumeSpec(v *VolumeSpec, key string, seen *taken) {
 	if d.usable(key+".size") && v.Size != 0 && v.Size < minVolumeBytes {
 		d.failAt(key+".size", "%v is too small for a volume: the least is %v. Write a size with a unit, such as 500GiB, or 0 for no limit", v.Size, Size(minVolumeBytes))
 	}
+	d.oneOf(key+".delegations", v.Delegated(), DelegationsAll, DelegationsRead, DelegationsNone)
 	if d.usable(key+".client_state") && v.ClientState != 0 && v.ClientState < minClientState {
 		d.failAt(key+".client_state", "%v is too little: the least is %v, and %v does for thousands of clients", v.ClientState, minClientState, DefaultClientState)
 	}

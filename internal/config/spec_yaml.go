@@ -89,6 +89,7 @@ func (w *yamlWriter) volume(v *VolumeSpec) {
 	unless(w, 0, v.Size, 2, "size", "%v")
 	unless(w, defaultReserve, v.Reserve, 2, "reserve", "%v")
 	unless(w, 0, v.ClientState, 2, "client_state", "%v")
+	unless(w, "", v.Delegations, 2, "delegations", "%s")
 	w.list(2, "must_answer", v.MustAnswer)
 	w.list(2, "prefer", v.Prefer)
 	w.failback(v.Failback)

@@ -117,7 +117,7 @@ func newHarness(t testing.TB) *harness {
 func newHarnessAt(t testing.TB, version uint32) *harness {
 	t.Helper()
 	h := &harness{t: t, auth: rpc.Auth{Flavor: rpc.AuthSys, Machine: "test"}, clock: &fakeClock{}, raft: &fakeRaft{serving: func() bool { return true }, term: 1}, conn: &fakeConn{addr: netip.MustParseAddrPort("192.0.2.1:700")}}
-	p4 := nfs4.New(nfs4.Config{Volume: testVolume, Name: "test", DelegateWrites: true})
+	p4 := nfs4.New(nfs4.Config{Volume: testVolume, Name: "test"})
 	programs := []volume.Program{p4, nfs3.New(testVolume)}
 	var err error
 	h.store = &rottenStore{Store: store.NewMem()}

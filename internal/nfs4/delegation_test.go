@@ -404,6 +404,10 @@ func TestWorthwhile(t *testing.T) {
 	if c.ok(writes...); !worth(writes...) {
 		t.Error("the third open for writing is not worth a delegation")
 	}
+	s.p.cfg.Delegates = func(writes bool) bool { return !writes }
+	if worth(writes...) || !worth(name...) {
+		t.Error("a volume that gives only read delegations does not keep to that")
+	}
 	if worth(putfh(dir), open("o", "new", 3, 0, noCreate())) || worth(putfh(dir), remove("f")) {
 		t.Error("the first open for writing, or what opens nothing, is worth a delegation")
 	}

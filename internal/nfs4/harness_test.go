@@ -65,7 +65,7 @@ func newServerAt(t testing.TB, version uint32) *server {
 
 func (s *server) open() {
 	s.t.Helper()
-	s.p = New(Config{Volume: testVolume, Name: "test", DelegateWrites: true})
+	s.p = New(Config{Volume: testVolume, Name: "test"})
 	v, err := volume.Open(volume.Config{ID: testVolume, Name: "test", Store: s.store, Programs: []volume.Program{s.p}})
 	if err != nil {
 		s.t.Fatal(err)

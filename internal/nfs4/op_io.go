@@ -17,8 +17,7 @@ const (
 	fileSync = 2 // FILE_SYNC4
 )
 
-// opRead is READ (RFC 8881 section 18.22). The data is read straight into the reply. Access times
-// are not updated, as with noatime.
+// opRead is READ (RFC 8881 section 18.22). The data is read straight into the reply.
 func opRead(c *compound) status {
 	n, sid, st := c.regularAndStateid()
 	if st != statusOK {
@@ -80,6 +79,17 @@ func (c *compound) readInApply() status {
 // opWrite is WRITE (RFC 8881 section 18.32). Whatever stability the client asks for, it gets
 // FILE_SYNC4: the reply leaves after the log entry is on a majority of disks.
 func opWrite(c *compound) status {
+	st := c.write()
+	switch st {
+	case volume.ErrNoSpace, volume.ErrFBig, volume.ErrROFS, volume.ErrAccess:
+		if c.p.tables.RefuseWrite(&c.kv, c.client, c.cur.h.Ino, c.tx.Now()) {
+			return errDelay
+		}
+	}
+	return st
+}
+
+func (c *compound) write() status {
 	n, st := c.writableFile()
 	if st != statusOK {
 		return st

@@ -87,7 +87,7 @@ func (f *Front) Worthwhile(req *volume.Request, nowNS int64) (again bool) {
 			}
 			what.writes = a.open.access&state.AccessWrite != 0
 			what.twice = what.writes
-			again = (!what.writes || f.p.cfg.DelegateWrites) && f.opened.before(&what, nowNS)
+			again = (f.p.cfg.Delegates == nil || f.p.cfg.Delegates(what.writes)) && f.opened.before(&what, nowNS)
 			return false
 		}
 		return true

@@ -42,9 +42,9 @@ type Config struct {
 	Courtesy time.Duration
 	// Limits bound the protocol state; the zero value means state.DefaultLimits.
 	Limits state.Limits
-	// DelegateWrites has the leader give out write delegations. Servers do not yet: these have not
-	// been proved in long runs of real clients beside nodes that fail and disks that are full.
-	DelegateWrites bool
+	// Delegates, if set, reports whether write delegations are given, or else read delegations.
+	// Only the leader asks it, so replicas may differ.
+	Delegates func(writes bool) bool
 }
 
 // Program is NFS version 4, a volume.Program.

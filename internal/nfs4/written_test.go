@@ -223,3 +223,31 @@ func TestSilentWriter(t *testing.T) {
 		t.Errorf("recalls: %v", r)
 	}
 }
+
+// A client learns that a write was refused only when its delegation is back, so that it asks how
+// large the file is. One that waits for the answer first gets it some seconds later.
+func TestRefusedWriteOfAWriter(t *testing.T) {
+	for name, returns := range map[string]bool{"returned": true, "kept": false} {
+		t.Run(name, func(t *testing.T) {
+			s := newServer(t)
+			a := s.newClient("a")
+			fh := a.create("f", "content")
+			sid := a.writer(t, "f")
+			s.full = true
+			a.ok(putfh(fh), write(sid, 0, "changed"))
+			a.want(errDelay, putfh(fh), write(sid, 7, "more"))
+			s.open()
+			if recalls := s.p.tables.Recalls(); len(recalls) != 1 {
+				t.Fatalf("recalled: %+v", recalls)
+			}
+			a.want(errDelay, putfh(fh), write(sid, 7, "more"))
+			if returns {
+				a.ok(putfh(fh), delegReturn(sid))
+				sid = nfsv4.Stateid4{}
+			} else {
+				s.now += 8e9 // and a second for each request
+			}
+			a.want(volume.ErrNoSpace, putfh(fh), write(sid, 7, "more"))
+		})
+	}
+}

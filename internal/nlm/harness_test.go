@@ -43,7 +43,7 @@ type server struct {
 }
 
 func newServer(t *testing.T, version uint32) *server {
-	v4, v3 := nfs4.New(nfs4.Config{Volume: testVolume, Name: "test", DelegateWrites: true}), nfs3.New(testVolume)
+	v4, v3 := nfs4.New(nfs4.Config{Volume: testVolume, Name: "test"}), nfs3.New(testVolume)
 	s := &server{t: t, p: New(v3, v4), m: NewMonitor(v4), client: netip.MustParseAddrPort("127.0.0.1:700")}
 	var err error
 	s.v, err = volume.Open(volume.Config{ID: testVolume, Name: "test", Store: store.NewMem(), Programs: []volume.Program{v4, v3, s.p, s.m}})

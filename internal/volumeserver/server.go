@@ -189,7 +189,8 @@ func Open(ctx context.Context, v *cluster.Volume, c *Config) (_ *Server, err err
 		return nil, fmt.Errorf("open its log: %w", err)
 	}
 	s.opened = s.wal.HardState().Term
-	nfs, programs := newPrograms(v.Handle, s.name, s.exports.ClientList)
+	delegates := func(writes bool) bool { return s.spec.Load().Delegates(writes) }
+	nfs, programs := newPrograms(nfs4.Config{Volume: v.Handle, Name: s.name, Delegates: delegates}, s.exports.ClientList)
 	s.nfs4, s.lockers = nfs, lockersAmong(programs)
 	s.volume, err = volume.Open(volume.Config{ID: v.Handle, Name: s.name, Store: s.store, Programs: programs, Inodes: c.Caches.inodes, Damaged: s.metDamage})
 	if err != nil {
@@ -218,10 +219,9 @@ func Open(ctx context.Context, v *cluster.Volume, c *Config) (_ *Server, err err
 	return s, nil
 }
 
-// newPrograms makes the protocols that a volume speaks; handle is the number in its file handles,
-// and clients says whom an export is for.
-func newPrograms(handle uint32, name string, clients func(export string) []string) (*nfs4.Program, []volume.Program) {
-	v3, v4 := nfs3.New(handle), nfs4.New(nfs4.Config{Volume: handle, Name: name})
+// newPrograms makes the protocols that a volume speaks; clients says whom an export is for.
+func newPrograms(cfg nfs4.Config, clients func(export string) []string) (*nfs4.Program, []volume.Program) {
+	v3, v4 := nfs3.New(cfg.Volume), nfs4.New(cfg)
 	return v4, []volume.Program{v4, v3, mount.New(clients), nlm.New(v3, v4), nlm.NewMonitor(v4)}
 }
 

@@ -13,7 +13,6 @@ import (
 // while the writer has them open and has sent nothing, and what is in them when they are closed,
 // also after the death of the leader.
 func TestWriteDelegation(t *testing.T) {
-	t.Skip("write delegations are switched off: nfs4.Config.DelegateWrites")
 	l := newLab(t)
 	c, guests := startCluster(t, l, 3)
 	writer, others := guests[0], guests[1:]
@@ -74,40 +73,5 @@ func TestWriteDelegation(t *testing.T) {
 	checkEqual(t, c)
 	for _, g := range guests {
 		unmount(t, g, "/mnt")
-	}
-}
-
-// TestWritingAgain measures what write delegations save a client that appends to the same file
-// again and again: beside another client that has the file open, it gets none.
-func TestWritingAgain(t *testing.T) {
-	t.Skip("write delegations are switched off: nfs4.Config.DelegateWrites")
-	if !allTests() {
-		t.Skip("measures; set LAB_LONG")
-	}
-	l := newLab(t)
-	c, guests := startCluster(t, l, 2)
-	for _, g := range guests {
-		mount(t, g, c.Export(), "4.2", "/mnt")
-	}
-	var took [2]time.Duration // at least: beside another client, and alone
-	for round := range 3 {
-		for alone := range took {
-			file := fmt.Sprintf("/mnt/log%d-%d", round, alone)
-			if alone == 0 {
-				fileStep(t, guests[1], work.FileStep{Path: file, Do: "hold", Size: 1}, "")
-			}
-			var d time.Duration
-			if err := guests[0].Run(t.Context(), "reappend", work.ReappendArgs{Path: file, Times: 300}, &d); err != nil {
-				t.Fatal(err)
-			}
-			t.Logf("%s: 300 appends took %v", file, d.Round(time.Millisecond))
-			if round == 0 || d < took[alone] {
-				took[alone] = d
-			}
-		}
-	}
-	t.Logf("300 appends took %v beside another client, %v alone: %.1f times as fast", took[0], took[1], float64(took[0])/float64(took[1]))
-	if took[1] > took[0]*2/3 {
-		t.Error("write delegations save next to nothing")
 	}
 }

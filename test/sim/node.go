@@ -290,7 +290,7 @@ func (l *life) begin() (err error) {
 func (w *World) nfs4Server() *nfs4.Program {
 	limits := state.DefaultLimits
 	limits.Calm = 50 * msec // a run lasts for seconds
-	return nfs4.New(nfs4.Config{Volume: volumeID, Name: "sim", Lease: w.cfg.Lease, Courtesy: w.courtesy(), Limits: limits, DelegateWrites: true})
+	return nfs4.New(nfs4.Config{Volume: volumeID, Name: "sim", Lease: w.cfg.Lease, Courtesy: w.courtesy(), Limits: limits})
 }
 
 func (w *World) programs(p4 *nfs4.Program) []volume.Program {

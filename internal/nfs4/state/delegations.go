@@ -59,6 +59,8 @@ type delegation struct {
 	// knows it.
 	write  bool
 	change uint64
+	// refused is when a write of the client was first refused; 0 if none was.
+	refused int64
 }
 
 func (d *delegation) stateID() StateID { return stateID(d.client, d.id, 1) }
@@ -459,6 +461,7 @@ func (t *Tables) putDelegation(kv KV, d *delegation) {
 	e.String(d.handle)
 	if d.write {
 		e.Uint64(d.change)
+		e.Int64(d.refused)
 	}
 	kv.Put(t.numberKey(keyDelegation, d.id), e.Bytes())
 }
@@ -470,7 +473,7 @@ func (l *loader) delegation(key []byte, d *xdr.Decoder) error {
 	ino := volume.Ino(d.Uint64())
 	del.handle = d.String(maxOpaque)
 	if d.Err() == nil && d.Remaining() > 0 {
-		del.write, del.change = true, d.Uint64()
+		del.write, del.change, del.refused = true, d.Uint64(), d.Int64()
 	}
 	if c == nil || d.Err() != nil || del.phase > revoked {
 		return corrupt(key, "no client, or bad value")

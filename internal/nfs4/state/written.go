@@ -3,6 +3,7 @@ package state
 import (
 	"cmp"
 	"slices"
+	"time"
 
 	"holdfast/internal/volume"
 )
@@ -43,6 +44,29 @@ func (t *Tables) setWriter(f *file, d *delegation) {
 		f.writer = d
 		t.writers++
 	}
+}
+
+// refusalDelay is how long a refusal waits for a delegation at most. It must not wait for good: a
+// client may want the answers to its writes before it returns one (RFC 8881 section 10.4.4).
+const refusalDelay = int64(10 * time.Second)
+
+// RefuseWrite is for a write that is about to be refused. It recalls the client's own write
+// delegation of the file, and reports whether the refusal should wait for that. Linux trusts its own
+// idea of a file's size while it has one, even after close and open. It would count the refused
+// bytes, and the next append would leave a hole.
+func (t *Tables) RefuseWrite(kv KV, id ClientID, ino volume.Ino, now int64) (wait bool) {
+	f := t.files[ino]
+	if f == nil || f.writer == nil || f.writer.client.id != id {
+		return false
+	}
+	d := f.writer
+	if d.refused == 0 {
+		d.refused = now
+		t.setPhase(d, recalled)
+		t.putDelegation(kv, d)
+		t.noteDisturbed(kv, ino, now)
+	}
+	return now >= d.refused && now-d.refused < refusalDelay
 }
 
 // WriterBeside returns the write delegation of a file that another client has than the one who

@@ -115,6 +115,7 @@ func (x *fsx) step() error {
 		}
 	}
 	if errors.Is(err, unix.ENOSPC) {
+		x.history[len(x.history)-1] += " refused"
 		if adoptErr := x.adopt(); adoptErr != nil {
 			return x.finding(fmt.Errorf("after %s: %w", err, adoptErr))
 		}

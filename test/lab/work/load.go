@@ -20,7 +20,7 @@ type LoadArgs struct {
 	Name string
 	// Holds makes this guest hold a lock all the time, which the others try to get.
 	Holds bool
-	// ProbeOnly leaves out all but the probe for gaps.
+	// ProbeOnly leaves out all but the probe for gaps, and Fsx.
 	ProbeOnly bool
 	// NoLocks leaves out the locks, for mounts whose locks are not the server's.
 	NoLocks bool

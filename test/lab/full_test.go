@@ -1,0 +1,66 @@
+package lab
+
+import (
+	"context"
+	"testing"
+	"time"
+
+	"holdfast/internal/api"
+	"holdfast/test/lab/work"
+)
+
+// TestRefusedWrites has a client change many files at random while the disk is full again and
+// again, so that some of the writes to a file are refused and others are not. Nothing that was
+// synced may be lost, and a file that is opened again has the size that the server knows, also if
+// the client had a write delegation of it.
+func TestRefusedWrites(t *testing.T) {
+	c, guests := startClusterOf(t, newLab(t), ClusterOptions{Roles: DataNodes(1), DiskBytes: chaosDisk}, 1)
+	g, disk := guests[0], c.Nodes[0].Disk
+	fill := func() error { return disk.Fill(chaosReserve / 2) }
+	var loads []*Load
+	seed := chaosSeed(t)
+	for _, version := range []string{"4.2", "3"} {
+		dir := "/v" + version
+		mount(t, g, c.Export(), version, dir)
+		l, err := g.StartLoad(t.Context(), work.LoadArgs{
+			Dir: dir, Name: version, ProbeOnly: true, Fills: true, Fsx: 12, Seed: seed, Sparse: version == "4.2",
+		})
+		if err != nil {
+			t.Fatal(err)
+		}
+		loads = append(loads, l)
+	}
+	goOn := func() {
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		if err := loads[0].AwaitBeats(ctx, time.Now(), 25); err != nil { // the node looks at its disk meanwhile
+			t.Fatal(err)
+		}
+	}
+	if _, err := c.AwaitStatus(t.Context(), "delegations", func(s *api.VolumeStatus) bool {
+		return len(s.Clients) > 0 && s.Clients[0].Delegations >= 8
+	}); err != nil {
+		t.Fatal(err)
+	}
+	for range rounds(t, 1) {
+		for _, change := range []func() error{fill, disk.Free} {
+			if err := change(); err != nil {
+				t.Fatal(err)
+			}
+			goOn()
+		}
+	}
+	for _, l := range loads {
+		r, err := l.Stop()
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Logf("version %s, LAB_SEED=%d: %d operations, %d refusals", r.Name, seed, r.FsxOps(), r.Full)
+		if r.Full == 0 {
+			t.Error("nothing was refused")
+		}
+		for _, text := range r.Errors {
+			t.Error(text)
+		}
+	}
+}
