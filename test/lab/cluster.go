@@ -52,6 +52,8 @@ type ClusterOptions struct {
 	// RPCServices runs rpcbind and rpc.statd beside the first node, as on a machine that has
 	// mounted by NFSv3.
 	RPCServices bool
+	// Prepare is a script that runs before each start of a node, in a mount namespace of its own.
+	Prepare string
 }
 
 // DataNodes are the roles of so many data nodes.

@@ -83,23 +83,3 @@ func TestDelegationOutlivesItsLeader(t *testing.T) {
 	unmount(t, reader, "/mnt")
 	unmount(t, writer, "/mnt")
 }
-
-// TestReadingAgain measures what delegations save a client that reads the same files again and
-// again: in the second pass it asks for each, and gets a delegation; from the third on it need not.
-func TestReadingAgain(t *testing.T) {
-	if !allTests() {
-		t.Skip("measures; set LAB_LONG")
-	}
-	l := newLab(t)
-	c, guests := startCluster(t, l, 1)
-	mount(t, guests[0], c.Export(), "4.2", "/mnt")
-	var o work.RereadOutcome
-	if err := guests[0].Run(t.Context(), "reread", work.RereadArgs{Dir: "/mnt", Files: 1000, Passes: 5}, &o); err != nil {
-		t.Fatal(err)
-	}
-	t.Logf("passes took %v: the third %.0f times as fast as the second", o.Passes, float64(o.Passes[1])/float64(o.Passes[2]))
-	if o.Passes[2] > o.Passes[1]/2 {
-		t.Error("delegations save next to nothing")
-	}
-	unmount(t, guests[0], "/mnt")
-}

@@ -11,7 +11,7 @@
 //
 //	Lab ── Network (namespaces, links, partitions)
 //	    ├─ Guest (a kernel; does the work of test/lab/work; test/lab/control tells it)
-//	    └─ Server: Ganesha (the yardstick) or Cluster (Holdfast nodes)
+//	    └─ Server: Ganesha or Knfsd (the yardsticks), or Cluster (Holdfast nodes)
 package lab
 
 import (

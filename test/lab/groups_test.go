@@ -10,45 +10,132 @@ import (
 	"holdfast/test/lab/work"
 )
 
-// TestManyGroups has a user of a Linux client write where only the last of his 200 groups may. The
-// nodes know him by files that `ip netns exec` puts in the place of those in /etc.
+// The user "busy" is in so many groups, whose numbers follow each other.
+const busyUser, busyFirst, busyGroups = 4711, 50000, 200
+
+// TestManyGroups has a user of a Linux client write where only the last of his 200 groups may,
+// before and after a failover.
 func TestManyGroups(t *testing.T) {
-	const user, first, count = 4711, 50000, 200
-	l := newLab(t)
-	c, guests := startCluster(t, l, 1)
-	lines, groups := "root:x:0:\n", []int{}
-	for i := range count {
-		lines += fmt.Sprintf("g%d:x:%d:busy\n", i, first+i)
-		groups = append(groups, first+i)
-	}
-	for _, n := range c.Nodes {
-		etc := filepath.Join("/etc/netns", n.netns)
-		if err := os.MkdirAll(etc, 0o755); err != nil {
-			t.Fatal(err)
+	t.Run("files", func(t *testing.T) {
+		l := newLab(t)
+		writeInGroups(t, l, groupsInFiles(t, l))
+	})
+	t.Run("LDAP by SSSD", func(t *testing.T) {
+		if !allTests() {
+			t.Skip("needs the packages slapd, sssd-ldap and libnss-sss; set LAB_LONG")
 		}
-		t.Cleanup(func() {
-			if err := os.RemoveAll(etc); err != nil {
-				t.Error(err)
-			}
-		})
-		if err := errors.Join(
-			os.WriteFile(filepath.Join(etc, "passwd"), fmt.Appendf(nil, "root:x:0:0::/:/bin/sh\nbusy:x:%d:%d::/:/bin/sh\n", user, first), 0o644),
-			os.WriteFile(filepath.Join(etc, "group"), []byte(lines), 0o644),
-			n.Process.Kill(), n.Start(),
-		); err != nil {
-			t.Fatal(err)
-		}
-		awaitHealthy(t, c)
+		needPrograms(t, "slapd", "sssd")
+		l := newLab(t)
+		writeInGroups(t, l, groupsInLDAP(t, l))
+	})
+}
+
+// writeInGroups is the test, with nodes whose name service a script sets up.
+func writeInGroups(t *testing.T, l *Lab, nameService string) {
+	c, guests := startClusterOf(t, l, ClusterOptions{Roles: DataNodes(3), Prepare: nameService}, 1)
+	var groups []int
+	for i := range busyGroups {
+		groups = append(groups, busyFirst+i)
 	}
-	e := c.Export()
-	for i, option := range []string{"manage_gids", "no_manage_gids"} {
+	outcomes := map[string]string{} // by mount
+	for option, outcome := range map[string]string{"manage_gids": "", "no_manage_gids": "EACCES"} {
+		e := c.Export()
 		e.Path = "/" + option
 		command(t, c.Nodes[0], "export", "add", clusterVolume, e.Path, "--client", "10.94.0.0/24:rw,no_root_squash,"+option,
-			"--group", fmt.Sprint(first+count-1), "--mode", "0070")
+			"--group", fmt.Sprint(groups[busyGroups-1]), "--mode", "0070")
 		for _, version := range []string{"4.2", "3"} {
-			mount(t, guests[0], e, version, "/mnt")
-			fileStep(t, guests[0], work.FileStep{Path: "/mnt/f" + version, Do: "write", Size: 10, User: user, Groups: groups}, []string{"", "EACCES"}[i])
-			unmount(t, guests[0], "/mnt")
+			mount(t, guests[0], e, version, e.Path+version)
+			outcomes[e.Path+version] = outcome
 		}
 	}
+	write := func(name string) {
+		for dir, outcome := range outcomes {
+			fileStep(t, guests[0], work.FileStep{Path: dir + dir + name, Do: "write", Size: 10, User: busyUser, Groups: groups}, outcome)
+		}
+	}
+	write("before")
+	if _, err := c.Lose(t.Context(), awaitHealthy(t, c), LossKill); err != nil {
+		t.Fatal(err)
+	}
+	write("after")
+}
+
+// writeLabFiles writes files into the lab's folder, by name.
+func writeLabFiles(t *testing.T, l *Lab, files map[string]string) {
+	t.Helper()
+	var err error
+	for name, text := range files {
+		err = errors.Join(err, os.WriteFile(filepath.Join(l.Dir, name), []byte(text), 0o600))
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+func groupsInFiles(t *testing.T, l *Lab) (script string) {
+	group := "root:x:0:\n"
+	for i := range busyGroups {
+		group += fmt.Sprintf("g%d:x:%d:busy\n", i, busyFirst+i)
+	}
+	passwd := fmt.Sprintf("root:x:0:0::/:/bin/sh\nbusy:x:%d:%d::/:/bin/sh\n", busyUser, busyFirst)
+	writeLabFiles(t, l, map[string]string{"group": group, "passwd": passwd})
+	return "for f in group passwd; do mount --bind " + l.Dir + "/$f /etc/$f; done"
+}
+
+const (
+	ldapAddr = "10.94.0.41"
+
+	slapdConfig = `include /etc/ldap/schema/core.schema
+include /etc/ldap/schema/cosine.schema
+include /etc/ldap/schema/nis.schema
+modulepath /usr/lib/ldap
+moduleload back_mdb
+database mdb
+suffix o=lab
+directory .
+`
+	sssdConfig = `[sssd]
+services = nss
+domains = lab
+[domain/lab]
+id_provider = ldap
+auth_provider = none
+ldap_uri = ldap://` + ldapAddr + `
+ldap_search_base = o=lab
+ldap_id_use_start_tls = false
+`
+	// sssdScript gives each node an SSSD of its own, with an empty cache. In a namespace of
+	// processes, all of them end with the node.
+	sssdScript = `for d in /run /var/lib/sss /var/log/sssd; do mount -t tmpfs none $d; done
+for d in db mc pubconf pipes/private; do mkdir -p /var/lib/sss/$d; done
+mount --bind %[1]s/nsswitch.conf /etc/nsswitch.conf
+unshare --pid --kill-child sssd -i -c %[1]s/sssd.conf &
+for i in $(seq 300); do getent group g0 && break; sleep .1; done`
+)
+
+func groupsInLDAP(t *testing.T, l *Lab) (script string) {
+	entries := fmt.Sprintf("dn: o=lab\nobjectClass: organization\no: lab\n\n"+
+		"dn: uid=busy,o=lab\nobjectClass: account\nobjectClass: posixAccount\nuid: busy\ncn: busy\n"+
+		"uidNumber: %d\ngidNumber: %d\nhomeDirectory: /\n\n", busyUser, busyFirst)
+	for i := range busyGroups {
+		entries += fmt.Sprintf("dn: cn=g%[1]d,o=lab\nobjectClass: posixGroup\ncn: g%[1]d\ngidNumber: %d\nmemberUid: busy\n\n", i, busyFirst+i)
+	}
+	writeLabFiles(t, l, map[string]string{
+		"slapd.conf": slapdConfig, "entries": entries, "sssd.conf": sssdConfig,
+		"nsswitch.conf": "passwd: files sss\ngroup: files sss\nhosts: files\n",
+	})
+	netns, err := l.Net.AddNode("ldap", ldapAddr)
+	if err != nil {
+		t.Fatal(err)
+	}
+	slapd, err := startProcess(l.spawn, netns, "slapd", filepath.Join(l.Dir, "slapd.log"),
+		"sh", "-ec", "cd "+l.Dir+"; slapadd -q -f slapd.conf -l entries; exec slapd -d 0 -f slapd.conf -h ldap://"+ldapAddr)
+	if err != nil {
+		t.Fatal(err)
+	}
+	l.onClose(slapd.Kill)
+	if err := l.awaitPort(t.Context(), slapd, ldapAddr+":389"); err != nil {
+		t.Fatal(err)
+	}
+	return fmt.Sprintf(sssdScript, l.Dir)
 }

@@ -47,13 +47,9 @@ func (l *Lab) Boot(ctx context.Context, count int) ([]*Guest, error) {
 // StartGuests starts guests and does not wait: they boot while other things are prepared.
 // AwaitGuests follows.
 func (l *Lab) StartGuests(ctx context.Context, count int) ([]*Guest, error) {
-	l.image.once.Do(func() { l.image.path, l.image.err = writeImage(ctx, l.Dir) })
-	if l.image.err != nil {
-		return nil, l.image.err
-	}
 	var guests []*Guest
 	for range count {
-		g, err := l.startGuest()
+		g, err := l.startGuest(ctx)
 		if err != nil {
 			return nil, err
 		}
@@ -78,7 +74,12 @@ func AwaitGuests(ctx context.Context, guests []*Guest) error {
 	return nil
 }
 
-func (l *Lab) startGuest() (*Guest, error) {
+// startGuest starts one, with more words on its kernel's command line.
+func (l *Lab) startGuest(ctx context.Context, more ...string) (*Guest, error) {
+	l.image.once.Do(func() { l.image.path, l.image.err = writeImage(ctx, l.Dir) })
+	if l.image.err != nil {
+		return nil, l.image.err
+	}
 	l.mu.Lock()
 	l.guests++
 	index := l.guests
@@ -105,6 +106,7 @@ func (l *Lab) startGuest() (*Guest, error) {
 		"con=null", "con0=null,fd:1", "loglevel=6", "panic=-1",
 		"uml_dir="+l.Dir, "umid="+g.Name,
 		"lab.host="+g.Name, "lab.addr="+g.Addr+"/24", "lab.addr6="+addr6(g.Addr)+"/64")
+	g.cmd.Args = append(g.cmd.Args, more...)
 	g.cmd.Stdout, g.cmd.Stderr = in, in
 	if err := l.spawn.start(g.cmd); err != nil {
 		out.Close()
@@ -209,7 +211,6 @@ func (g *Guest) PowerOff() error {
 }
 
 // Kill ends the guest as a power cut would.
-func (g *Guest) Kill() error {
-	p := &Process{Name: g.Name, cmd: g.cmd, done: g.done}
-	return p.Kill()
-}
+func (g *Guest) Kill() error { return g.process().Kill() }
+
+func (g *Guest) process() *Process { return &Process{Name: g.Name, cmd: g.cmd, done: g.done} }

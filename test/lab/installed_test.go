@@ -58,6 +58,7 @@ func TestInstalled(t *testing.T) {
 		t.Fatal(err)
 	}
 	t.Run("extended attributes", func(t *testing.T) { copyXattrs(t, c, guests[1]) })
+	t.Run("access times", func(t *testing.T) { keepAccessTimes(t, c, guests) })
 	for _, g := range guests {
 		sh(t, g, "umount /mnt")
 	}
@@ -100,5 +101,19 @@ func copyXattrs(t *testing.T, c *Cluster, g *Guest) {
 	}
 	if err := c.Check(t.Context(), awaitHealthy(t, c)); err != nil {
 		t.Error(err)
+	}
+}
+
+// keepAccessTimes has one guest read a file, and the other see that, also after a failover.
+func keepAccessTimes(t *testing.T, c *Cluster, guests []*Guest) {
+	const accessed = "stat --cached=never -c %X /mnt/read /mnt/unread | xargs"
+	sh(t, guests[1], "cd /mnt; date | tee read >unread; touch -d @1000 read unread")
+	sh(t, guests[0], "cat /mnt/read")
+	before := sh(t, guests[1], "while "+accessed+" | grep -qx '1000 1000'; do sleep .1; done; "+accessed+" | grep ' 1000$'")
+	if _, err := c.Lose(t.Context(), awaitHealthy(t, c), LossKill); err != nil {
+		t.Fatal(err)
+	}
+	if after := sh(t, guests[1], accessed); after != before {
+		t.Errorf("the access times were %q, and are %q", before, after)
 	}
 }

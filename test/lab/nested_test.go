@@ -16,6 +16,11 @@ func TestExportWithinAnother(t *testing.T) {
 	command(t, c.Nodes[0], "export", "add", clusterVolume, e.Path+"/closed", "--client", "10.94.0.250:rw")
 	for _, version := range []string{"4.2", "3"} {
 		mount(t, g, e, version, "/mnt")
+		if version == "4.2" { // the next leader knows them, too
+			if _, err := c.Lose(t.Context(), awaitHealthy(t, c), LossKill); err != nil {
+				t.Fatal(err)
+			}
+		}
 		for path, errno := range map[string]string{"/mnt/f": "", "/mnt/ro/f": "EROFS", "/mnt/closed/f": "EACCES"} {
 			fileStep(t, g, work.FileStep{Path: path, Do: "write", Size: 10}, errno)
 		}

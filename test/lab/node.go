@@ -162,6 +162,9 @@ func (n *Node) Start() (err error) {
 	if n.cluster.options.RPCServices && n.Name == "a" {
 		argv = append([]string{"sh", "-c", rpcServicesScript}, argv...)
 	}
+	if script := n.cluster.options.Prepare; script != "" {
+		argv = append([]string{"sh", "-ec", script + "\n" + `exec "$0" "$@"`}, argv...)
+	}
 	n.Process, err = startProcess(n.cluster.lab.spawn, n.netns, "node "+n.Name, filepath.Join(n.cluster.lab.Dir, "node-"+n.Name+".log"), argv...)
 	if err != nil || n.ahead == 0 {
 		return err
