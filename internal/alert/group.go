@@ -2,7 +2,6 @@ package alert
 
 import (
 	"cmp"
-	"slices"
 
 	"holdfast/internal/api"
 )
@@ -56,7 +55,7 @@ func groupFence(s *view, found func(api.Alert)) {
 func groupAlone(s *view, found func(api.Alert)) {
 	for i := range s.Groups {
 		g := &s.Groups[i]
-		if g.State == api.GroupRuns && len(g.Nodes) > 1 && !slices.ContainsFunc(g.Able, func(n string) bool { return n != g.Node }) {
+		if g.Alone() {
 			found(api.Alert{
 				Node: g.Node, Text: "failover group " + g.Name + " can run only on node " + g.Node,
 				Cure: "`holdfast group plan " + g.Name + " --without " + g.Node + "` says why",
@@ -83,4 +82,19 @@ func groupFailed(s *view, found func(api.Alert)) {
 			})
 		}
 	}
+}
+
+// groupVolumeDown says why nobody serves a volume on the storage of a group, and what to do.
+func groupVolumeDown(g *api.GroupStatus) (why, cure string) {
+	on := "It is on the storage of group " + g.Name
+	show := "`holdfast group show " + g.Name + "` has more"
+	switch g.State {
+	case api.GroupOff:
+		return on + ", which was stopped", "`holdfast group start " + g.Name + "`"
+	case api.GroupRuns, api.GroupStarts, api.GroupStops:
+		return on + ", which " + string(g.State) + " on node " + g.Node, show
+	case api.GroupsUnknown:
+		return on + ", which runs only while the cluster has a leader", "Most nodes must be up and reach each other"
+	}
+	return on + ": " + cmp.Or(g.Problem, g.Plan), show
 }

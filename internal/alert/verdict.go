@@ -133,7 +133,7 @@ func (s *view) volumes(severity api.Severity) string {
 func (s *view) single() []string {
 	var names []string
 	for i := range s.Volumes {
-		if s.Volumes[i].Copies == 1 {
+		if s.Volumes[i].Copies == 1 && s.Volumes[i].Group == "" {
 			names = append(names, s.Volumes[i].Name)
 		}
 	}

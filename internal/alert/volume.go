@@ -173,7 +173,10 @@ var volumeDown = eachVolume(func(s *view, v *api.VolumeStatus, found func(api.Al
 		Text: "no node serves it, and its clients wait",
 		Cure: "Most of " + list(v.Members) + " must be up and reach each other. If they are lost for good, " + recovery(s, v),
 	}
-	if away := s.copiesAway(v); len(away) == 1 {
+	if g := s.GroupOf(v); g != nil {
+		why, cure := groupVolumeDown(g)
+		a.Text, a.Cure = a.Text+". "+why, cure
+	} else if away := s.copiesAway(v); len(away) == 1 {
 		a.Text += ". Its only copy is on node " + away[0] + ", which does not answer"
 		a.Cure = "Start node " + away[0] + ". If its disk is lost for good, " + recovery(s, v)
 	}
@@ -198,10 +201,14 @@ var leaderUnseen = eachVolume(func(s *view, v *api.VolumeStatus, found func(api.
 
 var requestsWait = eachVolume(func(_ *view, v *api.VolumeStatus, found func(api.Alert)) {
 	if v.Waiting > 0 {
+		cure := "Look at the disk of node " + v.Leader + ", and at the other copies: none can take over"
+		if v.Group != "" {
+			cure = "Look at the storage of group " + v.Group + ". If it hangs on node " + v.Leader + " only, turn that machine off: then another one takes over"
+		}
 		found(api.Alert{
 			Node: v.Leader, For: v.Waiting,
 			Text: fmt.Sprintf("its leader, node %s, has answered no request for %s", v.Leader, span(v.Waiting)),
-			Cure: "Look at the disk of node " + v.Leader + ", and at the other copies: none can take over",
+			Cure: cure,
 		})
 	}
 })
@@ -345,6 +352,13 @@ var fewCopies = eachVolume(func(_ *view, v *api.VolumeStatus, found func(api.Ale
 })
 
 var replicaDamaged = eachFault(api.FaultDamaged, func(v *api.VolumeStatus, f *api.Fault) api.Alert {
+	if v.Group != "" {
+		return api.Alert{
+			Severity: api.SeverityRisk,
+			Text:     "its only copy is damaged or cannot be opened: " + f.Detail,
+			Cure:     "Look at the storage of group " + v.Group + ", on node " + f.Node,
+		}
+	}
 	return api.Alert{
 		Severity: severity(v),
 		Text:     "the copy on node " + f.Node + " is damaged or cannot be opened: " + f.Detail,
@@ -438,7 +452,7 @@ var volumeFull = eachVolume(func(_ *view, v *api.VolumeStatus, found func(api.Al
 	full := "clients cannot write, because " + where + number(low, " is", " are") + " full: "
 	a := api.Alert{
 		Text: full + "less is free than the volume's reserve",
-		Cure: "Free space there, or enlarge the file system of the data folder. The volume takes " + room(v.UsedBytes) + "; `du -x` shows what else does",
+		Cure: "Free space there, or enlarge the file system of " + folderOf(v) + ". The volume takes " + room(v.UsedBytes) + "; `du -x` shows what else does",
 	}
 	if few := v.Space.FewInodes; len(few) > 0 {
 		a.Text = full + "node " + few[0] + " has few free inodes, and each file above 4 KiB takes one"
@@ -449,6 +463,14 @@ var volumeFull = eachVolume(func(_ *view, v *api.VolumeStatus, found func(api.Al
 	}
 	found(a)
 })
+
+// folderOf names where a volume's files are.
+func folderOf(v *api.VolumeStatus) string {
+	if v.Group != "" {
+		return "group " + v.Group
+	}
+	return "the data folder"
+}
 
 // goesOnWithout reports whether a volume is served when some of its nodes stop: most are left, and
 // two copies, so that its newest data is not on one disk.
@@ -479,7 +501,7 @@ var nearlyFull = eachVolume(func(_ *view, v *api.VolumeStatus, found func(api.Al
 		left := s.FreeBytes - min(s.FreeBytes, s.ReserveBytes)
 		found(api.Alert{
 			Text: fmt.Sprintf("the disk of node %s is nearly full: when another %s are written, growth is refused", s.Node, room(left)),
-			Cure: "Remove files, or enlarge the file system of the data folder there",
+			Cure: "Remove files, or enlarge the file system of " + folderOf(v) + " there",
 		})
 	}
 })
@@ -548,6 +570,8 @@ var replicaBehind = eachVolume(func(_ *view, v *api.VolumeStatus, found func(api
 // volumeWeak is what is said where the figures of a volume are worse than its alerts.
 var volumeWeak = eachVolume(func(s *view, v *api.VolumeStatus, found func(api.Alert)) {
 	switch {
+	case v.Safety == api.SafetyNone && v.Group != "":
+		found(api.Alert{Severity: api.SeverityRisk, Text: "no other node could take over its storage", Cure: "`holdfast group plan " + v.Group + " --without " + v.Leader + "` says why"})
 	case v.Safety == api.SafetyNone && !s.told(v.Name, api.SeverityRisk):
 		found(api.Alert{Severity: api.SeverityRisk, Text: "it lacks a copy or a vote: the next failure stops it, or loses the newest data", Cure: "`holdfast volume show " + v.Name + "` has more"})
 	case v.Safety == api.SafetyReduced && !s.told(v.Name, api.SeverityReduced):

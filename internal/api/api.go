@@ -176,6 +176,8 @@ type VolumeStatus struct {
 	// Serving tells that the leader answers clients now: it holds the lease and has applied an
 	// entry of its own term.
 	Serving bool `json:"serving"`
+	// Group is the failover group on whose storage it is. Members may run that, then.
+	Group string `json:"group,omitempty"`
 	// Down: its clients get no answer, as an alert says.
 	Down bool `json:"down,omitempty"`
 	// OneCopy: of two data nodes one is lost, and the newest data is on the other only.
@@ -493,6 +495,8 @@ type Backend interface {
 	// RunGroups says what a machine may run of failover groups, and takes what it tells of them.
 	// node is its number, 0 for the one that is asked.
 	RunGroups(ctx context.Context, node uint64, r failover.Report) (failover.Answer, error)
+	// GroupStorage has this node open or close the volumes on the storage of a failover group.
+	GroupStorage(ctx context.Context, group string, o StorageOrder) StorageStatus
 	// ExplainGroup says why a failover group is where it is, and what would happen if nodes were
 	// lost.
 	ExplainGroup(ctx context.Context, name string, without []string) (GroupExplanation, error)

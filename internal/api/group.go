@@ -4,6 +4,7 @@ import (
 	"context"
 	"net/http"
 	"net/url"
+	"slices"
 	"time"
 
 	"holdfast/internal/cluster"
@@ -63,6 +64,11 @@ type GroupFailure struct {
 	Why  string `json:"why"`
 }
 
+// Alone reports whether the group runs, and none of the other nodes that are meant to could.
+func (g *GroupStatus) Alone() bool {
+	return g.State == GroupRuns && len(g.Nodes) > 1 && !slices.ContainsFunc(g.Able, func(n string) bool { return n != g.Node })
+}
+
 // Guard is what keeps two nodes from running a failover group at a time when one is silent.
 type Guard string
 
@@ -100,6 +106,7 @@ func groupRoutes(b Backend) []route {
 		order("/v1/groups", cluster.RightRun, "For `holdfast run-groups`: says what runs on the machine of failover groups, and asks what may.", func(r *http.Request, report failover.Report) (failover.Answer, error) {
 			return b.RunGroups(r.Context(), caller(r).Node, report)
 		}),
+		storageRoute(b),
 		read("/v1/groups/{group}/explain", cluster.RightRead, "Why a failover group is where it is, and what would become of it without the nodes `without`.", func(r *http.Request) (GroupExplanation, error) {
 			return b.ExplainGroup(r.Context(), r.PathValue("group"), r.URL.Query()["without"])
 		}),

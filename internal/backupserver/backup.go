@@ -49,6 +49,9 @@ type Config struct {
 	Status func(ctx context.Context) api.Status
 	// Copy returns this node's copy of a volume, or nil.
 	Copy func(volume uint32) *volumeserver.Server
+	// OnGroup calls f with the folder of a failover group's volumes, if that is on this node. f's
+	// context ends when the group leaves.
+	OnGroup func(ctx context.Context, group string, f func(context.Context, *datafolder.Folder) error) error
 	// CheckListeners checks where a new volume would listen.
 	CheckListeners func(cmd *cluster.Command) error
 	// NewLife is how a volume goes on whose state may lack what clients know of.
@@ -92,10 +95,9 @@ func (b *Server) Backup(ctx context.Context, by, name string, o api.BackupOption
 		return err
 	}
 	if s := b.cfg.Copy(v.ID); s != nil && (s.Name() == leader.Name) && (o.Here || b.bestForBackup(leader) == b.cfg.Identity.Node) {
-		_, err := backup.Write(ctx, s.Volume(), w, backup.Options{
+		return s.Backup(ctx, w, backup.Options{
 			Cluster: b.cfg.Identity.ClusterName, ClusterID: b.cfg.Identity.ClusterID, Exports: exportPaths(&v.Spec), Since: o.Since, After: leader.Commit, SpoolDir: b.cfg.Folder.Join(datafolder.Spool),
 		})
-		return err
 	}
 	if o.Here {
 		return api.Errorf(http.StatusConflict, "node %s keeps no copy of volume %s any more: try again", b.cfg.Identity.Name, name)
@@ -140,10 +142,9 @@ func (b *Server) backupAsIs(ctx context.Context, v *cluster.Volume, w io.Writer)
 	if c := s.LastCopy(); c.Problem != "" {
 		return api.Errorf(http.StatusConflict, "the copy of volume %s on node %s cannot be read: %s", v.Spec.Name, b.cfg.Identity.Name, c.Problem)
 	}
-	_, err := backup.Write(ctx, s.Volume(), w, backup.Options{
+	return s.Backup(ctx, w, backup.Options{
 		Cluster: b.cfg.Identity.ClusterName, ClusterID: b.cfg.Identity.ClusterID, Exports: exportPaths(&v.Spec), AsIs: asIs(s.CompleteUntil()), After: s.Volume().Applied(), SpoolDir: b.cfg.Folder.Join(datafolder.Spool),
 	})
-	return err
 }
 
 func exportPaths(spec *config.VolumeSpec) (paths []string) {
@@ -164,7 +165,7 @@ func asIs(until time.Time) time.Time {
 // volumeNodes names the nodes that keep a volume's data.
 func (b *Server) volumeNodes(v *cluster.Volume) string {
 	var names []string
-	for _, m := range v.DataMembers() {
+	for _, m := range b.cfg.Cluster.State().Servers(v) {
 		names = append(names, b.cfg.Cluster.State().NodeName(m))
 	}
 	return strings.Join(names, ", ")
@@ -216,17 +217,38 @@ func (b *Server) Restore(ctx context.Context, by string, spec config.VolumeSpec,
 		}
 	}
 	handle := state.FreeHandle(header.VolumeID)
-	id := b.cfg.Folder.Clock.ID()
-	dir := b.cfg.Folder.Join(datafolder.Restored, id)
+	add := cluster.AddVolume{Spec: spec, Restored: b.cfg.Folder.Clock.ID(), On: b.cfg.Identity.Node, Handle: handle}
+	life, all := b.cfg.NewLife(o.TakeOver), io.MultiReader(&read, r)
+	if spec.Group == "" {
+		return b.restoreIn(ctx, by, b.cfg.Folder, &add, life, all)
+	}
+	// Through a pipe, so that a slow sender does not keep the group from leaving.
+	from, to := io.Pipe()
+	var receiving sync.WaitGroup
+	defer receiving.Wait()
+	defer from.Close()
+	return b.cfg.OnGroup(ctx, spec.Group, func(ctx context.Context, folder *datafolder.Folder) error {
+		receiving.Go(func() {
+			_, err := io.Copy(to, all)
+			to.CloseWithError(err)
+		})
+		defer context.AfterFunc(ctx, func() { from.Close() })()
+		return b.restoreIn(ctx, by, folder, &add, life, from)
+	})
+}
+
+// restoreIn reads backups into a folder, and has the cluster make a volume of them.
+func (b *Server) restoreIn(ctx context.Context, by string, folder *datafolder.Folder, add *cluster.AddVolume, life volume.Life, r io.Reader) error {
+	dir := folder.Join(datafolder.Restored, add.Restored)
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return fmt.Errorf("make a folder for what is restored: %w", err)
 	}
-	summary, err := volumeserver.Restore(ctx, dir, handle, spec.Name, b.cfg.NewLife(o.TakeOver), io.MultiReader(&read, r))
+	summary, err := volumeserver.Restore(ctx, dir, add.Handle, add.Spec.Name, life, r)
 	if err != nil {
-		return errors.Join(err, os.RemoveAll(dir))
+		return errors.Join(err, discard(ctx, folder, dir))
 	}
-	b.cfg.Log.Info("a backup is restored", "volume", spec.Name, "backup", summary.String())
-	result, err := b.cfg.Cluster.Do(ctx, by, cluster.Command{AddVolume: &cluster.AddVolume{Spec: spec, Restored: id, On: b.cfg.Identity.Node, Handle: handle}})
+	b.cfg.Log.Info("a backup is restored", "volume", add.Spec.Name, "backup", summary.String())
+	result, err := b.cfg.Cluster.Do(ctx, by, cluster.Command{AddVolume: add})
 	if err == nil {
 		err = result.Err()
 	}
@@ -234,6 +256,14 @@ func (b *Server) Restore(ctx context.Context, by string, spec config.VolumeSpec,
 		return errors.Join(err, os.RemoveAll(dir))
 	}
 	return err
+}
+
+// discard removes what was restored in part: later, if somebody may be waiting for the disk.
+func discard(ctx context.Context, folder *datafolder.Folder, dir string) error {
+	if ctx.Err() != nil {
+		return folder.ToTrash(dir, filepath.Base(dir))
+	}
+	return os.RemoveAll(dir)
 }
 
 // canTakeOver reports why what is restored cannot take the place of the volume that was backed up.

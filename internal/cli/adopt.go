@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"net/http"
@@ -44,6 +45,9 @@ Before you start, stop the NFS server that exports the folder, and all programs 
 folder and the node's data folder must be on the same mounted file system. Files that also have
 names outside the folder are refused.
 
+If the folder is on the storage of a failover group, such as DRBD, add --group, and run this where
+the group runs. The volume stays on that storage, and moves with the group.
+
 Volumes keep owners, modes, times, links, devices, holes and extended attributes of users ("user.").
 They do not keep ACLs, capabilities of programs and other attributes. Files that have these are
 refused, unless you add --lossy. --dry-run shows what would be refused.
@@ -51,12 +55,13 @@ refused, unless you add --lossy. --dry-run shows what would be refused.
 If the command is interrupted, no file is lost. Run it again to finish, or use --undo to put
 everything back. --undo works until the volume exists.
 
-At first the volume has one copy. To get more, run ` + "`holdfast volume set NAME --copies 3`" + `.
+Other volumes have one copy at first. To get more, run ` + "`holdfast volume set NAME --copies 3`" + `.
 
 Exit code: 0 if the volume is served, 2 if the command line is wrong, 3 if --dry-run found something
 that would be refused, 1 otherwise.`,
 		Example: `  holdfast adopt /srv/projects --dry-run
   holdfast adopt /srv/projects --address 10.0.0.50/24 --client '10.0.0.0/24:rw'
+  holdfast adopt /srv/data/files --group disk --address 10.0.0.50/24 --client '10.0.0.0/24:rw'
   holdfast adopt /srv/projects --name main --export /data --address 10.0.0.50/24 --client '10.0.0.0/24:rw'`,
 		Args: cobra.ExactArgs(1),
 		ValidArgsFunction: func(*cobra.Command, []string, string) ([]string, cobra.ShellCompDirective) {
@@ -66,7 +71,7 @@ that would be refused, 1 otherwise.`,
 			if o.node != "" {
 				return usagef("the files are on this machine: run this on the node that has them, without --node")
 			}
-			a, err := o.newAdoption(cmd, args[0])
+			a, err := o.newAdoption(cmd, args[0], flags.group)
 			if err != nil {
 				return err
 			}
@@ -97,6 +102,7 @@ that would be refused, 1 otherwise.`,
 		},
 	}
 	flags.register(o, cmd)
+	flags.groupFlag(o, cmd)
 	cmd.Flags().Lookup("copies").DefValue = "1"
 	cmd.Flags().StringVar(&name, "name", "", "`name` of the volume (default: the name of the folder)")
 	cmd.Flags().StringVar(&flags.export, "export", "", "`path` that clients mount (default: the path of the folder)")
@@ -114,16 +120,17 @@ type adoption struct {
 	cmd   *cobra.Command
 	c     *api.Client
 	files adopt.Options
+	group string // on whose storage the files are, if any
 }
 
-func (o *options) newAdoption(cmd *cobra.Command, folder string) (*adoption, error) {
-	a := &adoption{options: o, cmd: cmd, c: api.NewClient(o.dataDir())}
+func (o *options) newAdoption(cmd *cobra.Command, folder, group string) (*adoption, error) {
+	a := &adoption{options: o, cmd: cmd, c: api.NewClient(o.dataDir()), group: group}
 	var err error
+	if a.files.Data, err = o.volumesFolder(cmd, group); err != nil {
+		return nil, err
+	}
 	if a.files.Folder, err = realPath(folder); err != nil {
 		return nil, usagef("look for the folder: %w", err)
-	}
-	if a.files.Data, err = realPath(o.dataDir()); err != nil {
-		return nil, fmt.Errorf("look for the node's data folder: %w", err)
 	}
 	info, err := os.Stat(a.files.Data)
 	if err != nil {
@@ -139,6 +146,38 @@ func (o *options) newAdoption(cmd *cobra.Command, folder string) (*adoption, err
 	return a, nil
 }
 
+// volumesFolder is where this machine has the volumes of a failover group, or without one the
+// node's data folder.
+func (o *options) volumesFolder(cmd *cobra.Command, group string) (string, error) {
+	if group == "" {
+		data, err := realPath(o.dataDir())
+		if err != nil {
+			return "", fmt.Errorf("look for the node's data folder: %w", err)
+		}
+		return data, nil
+	}
+	return ask(cmd, o, func(ctx context.Context, c *api.Client) (string, error) {
+		state, err := o.state(ctx, c)
+		if err != nil {
+			return "", err
+		}
+		g, err := groupOf(state, group)
+		if err != nil {
+			return "", err
+		}
+		storage, err := c.GroupStorage(ctx, group, api.StorageOrder{})
+		switch {
+		case err != nil:
+			return "", err
+		case g.Spec.VolumesFolder() == "":
+			return "", fmt.Errorf("group %s has no folder for volumes: name its resources again, with --volumes FOLDER after the file system (`holdfast group set --help`)", group)
+		case storage.State != api.StorageOpen:
+			return "", fmt.Errorf("group %s does not run on this node: run this where it does (`holdfast group list`)", group)
+		}
+		return realPath(g.Spec.VolumesFolder())
+	})
+}
+
 // realPath is a path from the root, without symbolic links.
 func realPath(path string) (string, error) {
 	path, err := filepath.Abs(path)
@@ -151,8 +190,11 @@ func realPath(path string) (string, error) {
 // look surveys the folder, and says what stands in the way.
 func (a *adoption) look(lossy bool) (*adopt.Survey, error) {
 	err := a.files.Check()
+	if errors.Is(err, adopt.ErrOtherMount) && a.group != "" {
+		return nil, fmt.Errorf("%s is not on the file system where group %s keeps its volumes (%s)", a.files.Folder, a.group, a.files.Data)
+	}
 	if errors.Is(err, adopt.ErrOtherMount) {
-		return nil, fmt.Errorf("%w, so the files cannot get names in both: mount the file system of %s as the node's data folder, or have the data folder there (`data:` in %s, now %s)",
+		return nil, fmt.Errorf("%w, so the files cannot get names in both: mount the file system of %s as the node's data folder, or have the data folder there (`data:` in %s, now %s). If a failover group mounts it, add --group NAME",
 			err, a.files.Folder, config.DefaultLocalPath, a.files.Data)
 	}
 	if err != nil {

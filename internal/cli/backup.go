@@ -328,6 +328,7 @@ Exit code: 0 if the volume is served, 2 if the command line is wrong, 1 otherwis
 		},
 	}
 	flags.register(o, cmd)
+	flags.groupFlag(o, cmd)
 	cmd.Flags().StringVar(&flags.export, "export", "", "`path` of a folder to export")
 	flags.clientFlag(cmd, "client", "who may use the export, as `WHO:OPTIONS`: see `holdfast export add`; can be repeated")
 	cmd.Flags().StringVar(&from, "from", "", "`name` of the volume in the FOLDER of backups (default: the same name)")

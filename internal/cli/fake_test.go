@@ -461,6 +461,10 @@ func runContext(ctx context.Context, in io.Reader, args ...string) (code int, ou
 	return code, o.String(), e.String()
 }
 
+func (f *fakeNode) GroupStorage(context.Context, string, api.StorageOrder) api.StorageStatus {
+	return api.StorageStatus{State: api.StorageClosed}
+}
+
 func (f *fakeNode) RunGroups(context.Context, uint64, failover.Report) (failover.Answer, error) {
 	return failover.Answer{}, f.err
 }

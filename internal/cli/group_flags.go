@@ -54,6 +54,9 @@ func (f *groupFlags) register(o *options, cmd *cobra.Command) {
 		return config.GroupResource{LVM: text}, nil
 	})
 	resource("mount", "file system to mount, as `'DEVICE FOLDER [TYPE [OPTIONS]]'`, like in /etc/fstab", parseMount)
+	resource("volumes", "new `folder` on the group's file system, for the volumes that are created with --group", func(text string) (config.GroupResource, error) {
+		return config.GroupResource{Volumes: text}, nil
+	})
 	resource("systemd", "systemd `unit`, such as nginx.service", func(text string) (config.GroupResource, error) {
 		return config.GroupResource{Systemd: text}, nil
 	})

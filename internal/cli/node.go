@@ -191,7 +191,7 @@ func (o *options) mayReplace(cmd *cobra.Command, node string) error {
 		}
 		var need []string
 		for _, v := range s.Volumes {
-			if slices.Contains(v.Members, node) && (v.Leader == "" || v.OneCopy && v.Leader == node) {
+			if v.Group == "" && slices.Contains(v.Members, node) && (v.Leader == "" || v.OneCopy && v.Leader == node) {
 				need = append(need, v.Name)
 			}
 		}

@@ -40,6 +40,8 @@ func newMove(o *options) *cobra.Command {
 		Long: `Move a volume, with its address, to another node. Requests that are being processed are completed
 first. Clients notice a pause of milliseconds. You can leave out VOLUME if there is only one.
 
+A volume on the storage of a failover group moves with all of that group, which takes seconds.
+
 You can also name a failover group. That is the same as ` + "`holdfast group move`" + `.
 
 Exit code: 0 if the other node serves the volume, 1 otherwise.`,

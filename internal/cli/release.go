@@ -35,6 +35,9 @@ Clients lose the volume at once. They can mount the folder from the new server.
 This node must have the only copy. If it does not, run ` + "`holdfast volume set NAME --nodes NODE`" + `
 first. FOLDER must be on the same mounted file system as the node's data folder.
 
+For a volume on the storage of a failover group, run this where the group runs, with a FOLDER on that
+storage.
+
 If the command is interrupted, no file is lost. Run it again to finish.
 
 On a terminal you are asked to type the name again. Elsewhere, add --yes=NAME.
@@ -62,9 +65,9 @@ type released struct {
 }
 
 func (o *options) releaseVolume(cmd *cobra.Command, name, folder, yes string) error {
-	data, err := realPath(o.dataDir())
+	data, err := o.releaseFrom(cmd, name)
 	if err != nil {
-		return fmt.Errorf("look for the node's data folder: %w", err)
+		return err
 	}
 	info, err := os.Stat(data)
 	if err != nil {
@@ -102,6 +105,25 @@ func (o *options) releaseVolume(cmd *cobra.Command, name, folder, yes string) er
 		}
 		return nil
 	})
+}
+
+// releaseFrom finds the folder that has a volume, or what an interrupted release has left of it.
+func (o *options) releaseFrom(cmd *cobra.Command, name string) (string, error) {
+	state, err := ask(cmd, o, o.state)
+	if err != nil {
+		return o.volumesFolder(cmd, "") // a release that was begun there needs no node
+	}
+	if v := state.Volume(name); v != nil {
+		return o.volumesFolder(cmd, v.Spec.Group)
+	}
+	for i := range state.Failover {
+		if g := &state.Failover[i].Spec; g.VolumesFolder() != "" {
+			if r, _ := adopt.FindRelease(g.VolumesFolder(), name); r != nil {
+				return o.volumesFolder(cmd, g.Name)
+			}
+		}
+	}
+	return o.volumesFolder(cmd, "")
 }
 
 // endVolume deletes a volume of which this node has the only copy, and returns what is to become of
@@ -167,7 +189,7 @@ func (o *options) onlyCopy(ctx context.Context, c *api.Client, name string) (v *
 		if v = state.Volume(name); v == nil {
 			return "", false, noVolume(state, name)
 		}
-		if !slices.Equal(v.Members, []uint64{status.ID}) {
+		if !slices.Equal(state.Servers(v), []uint64{status.ID}) {
 			return "", false, fmt.Errorf("this node has not got the only copy of volume %s: `holdfast volume set %s --nodes %s` sees to that", name, name, status.Node)
 		}
 		return "waiting until the other copies are gone", len(v.Former) == 0, nil

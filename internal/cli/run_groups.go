@@ -11,6 +11,9 @@ import (
 	"holdfast/internal/grouprunner"
 )
 
+// volumeMounts is made by the package, and holdfast.service may write in what is mounted there.
+const volumeMounts = "/run/holdfast-volumes"
+
 func newRunGroups(o *options) *cobra.Command {
 	var folder, watchdog string
 	cmd := &cobra.Command{
@@ -47,6 +50,7 @@ Exit code: 0 after a signal, 1 if it failed (the log says why).`,
 			defer c.Close()
 			r, err := grouprunner.New(grouprunner.Config{
 				Folder: folder, Ask: c.RunGroups, Log: newLogger(local.Log),
+				Storage: c.GroupStorage, VolumeMounts: volumeMounts,
 				FenceAgents: "/usr/sbin",
 				Watchdog:    func() (grouprunner.Watchdog, error) { return grouprunner.OpenWatchdog(watchdog) },
 			})

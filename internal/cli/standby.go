@@ -212,7 +212,7 @@ func withoutStandby(s api.Status) *api.Status {
 func canLeave(s *api.Status, node string) []string {
 	var hurt []string
 	for i := range s.Volumes {
-		if v := &s.Volumes[i]; v.Leader == node && !otherAble(s, v, node) {
+		if v := &s.Volumes[i]; v.Group == "" && v.Leader == node && !otherAble(s, v, node) {
 			hurt = append(hurt, v.Name)
 		}
 	}
@@ -277,7 +277,7 @@ func canMiss(s *api.Status, node string, away func(node string) bool) []string {
 				present++
 			}
 		}
-		if member && present <= voters/2 && !slices.Contains(hurt, v.Name) {
+		if member && v.Group == "" && present <= voters/2 && !slices.Contains(hurt, v.Name) {
 			hurt = append(hurt, v.Name)
 		}
 	}
@@ -301,7 +301,7 @@ func (o *options) awaitIdle(ctx context.Context, node string) error {
 			switch {
 			case v.Leader == node:
 				waits = append(waits, "volume "+v.Name+" to move to another node")
-			case !v.Serving:
+			case !v.Serving && v.Group == "": // groups follow
 				waits = append(waits, "volume "+v.Name+" to be served by "+leaderText(v))
 			}
 		}

@@ -234,6 +234,9 @@ func leaderText(v api.VolumeStatus) string {
 
 // copiesText says how many copies are in sync, and what the others do.
 func copiesText(v api.VolumeStatus) string {
+	if v.Group != "" {
+		return "on group " + v.Group
+	}
 	if len(v.Replicas) == 0 {
 		return strings.Join(v.Members, " ")
 	}

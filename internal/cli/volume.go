@@ -49,7 +49,8 @@ func newVolumeCreate(o *options) *cobra.Command {
 node, wait until that one serves it.
 
 The cluster chooses the nodes that keep the volume, unless you name them with --nodes. It takes
-nodes with few volumes, in as many zones as possible.
+nodes with few volumes, in as many zones as possible. With --group, the volume is on the storage of
+a failover group instead, and moves with that.
 
 The command is refused if no node could serve the volume: another program uses the port, no node is
 in the network of the address, or another machine has the address.
@@ -58,6 +59,7 @@ Exit code: 0 if the volume is served, 2 if the command line is wrong, 1 otherwis
 		Example: `  holdfast volume create main --address 10.0.0.50/24 --export /data --mode 1777 --client '10.0.0.0/24:rw'
   holdfast volume create shared --address 10.0.0.53/24 --address 10.1.0.53/24 --address fd00::53/64
   holdfast volume create scratch --address 10.0.0.51/24 --device eth1 --copies 1 --size 2TiB
+  holdfast volume create files --address 10.0.0.54/24 --group disk
   holdfast volume create db --address 10.0.0.52/24 --nodes a,b --prefer a --failback auto`,
 		Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -87,6 +89,7 @@ Exit code: 0 if the volume is served, 2 if the command line is wrong, 1 otherwis
 		},
 	}
 	flags.register(o, cmd)
+	flags.groupFlag(o, cmd)
 	cmd.Flags().StringVar(&flags.export, "export", "", "`path` of a folder to export")
 	flags.clientFlag(cmd, "client", "who may use the export, as `WHO:OPTIONS`: see `holdfast export add`; can be repeated")
 	cmd.Flags().StringVar(&folder.mode, "mode", "0755", "`permissions` of the exported folder, in octal: with 1777 all users can create files in it, with 0755 only root can")
@@ -196,6 +199,9 @@ Exit code: 0 if the node answered, 1 otherwise.`,
 				if v.Status != nil {
 					state, leader, members = safetyCell(*v.Status), leaderText(*v.Status), strings.Join(v.Status.Members, " ")
 				}
+				if v.Spec.Group != "" {
+					members = "group " + v.Spec.Group
+				}
 				return []any{v.Spec.Name, strings.Join(mounts(&v.Spec), " "), state, leader, v.Spec.Copies, members, sizeText(v.Spec.Size), strings.Join(paths(&v.Spec), " ")}
 			})
 		},
@@ -293,8 +299,12 @@ func printVolume(o *options, v *view) error {
 	if len(spec.Nodes) > 0 {
 		copies += ", on " + strings.Join(spec.Nodes, ", ")
 	}
-	line("copies", copies)
-	line("failback", failbackText(spec))
+	if spec.Group != "" {
+		line("copies", "1, on the storage of group "+spec.Group)
+	} else {
+		line("copies", copies)
+		line("failback", failbackText(spec))
+	}
 	line("client state", fmt.Sprintf("at most %v of memory", spec.ClientMemory()))
 	line("delegations", spec.Delegated())
 	line("size", fmt.Sprintf("%s, every node keeps %v free", sizeText(spec.Size), spec.Reserve))

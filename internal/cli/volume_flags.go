@@ -33,6 +33,7 @@ type volumeFlags struct {
 
 	// Of a new volume only.
 	export  string
+	group   string
 	clients []string
 }
 
@@ -55,6 +56,12 @@ func (f *volumeFlags) register(o *options, cmd *cobra.Command) {
 	spanVar(flags, &f.failbackAfter, "failback-after", 5*time.Minute, time.Second, 30*24*time.Hour, "how long the preferred node must be ready before the volume returns")
 	o.completeFlag(cmd, "nodes", dataNodeNames)
 	o.completeFlag(cmd, "prefer", dataNodeNames)
+}
+
+// groupFlag adds the flag that puts a new volume on the storage of a failover group.
+func (f *volumeFlags) groupFlag(o *options, cmd *cobra.Command) {
+	cmd.Flags().StringVar(&f.group, "group", "", "keep the volume on the storage of this failover `group`, such as DRBD or a shared disk, and serve it where that runs")
+	o.completeFlag(cmd, "group", groupNames)
 }
 
 // clientFlag adds a flag for entries of an export's client list. Its plural is understood too.
@@ -80,9 +87,12 @@ func (f *volumeFlags) apply(cmd *cobra.Command, spec *config.VolumeSpec) error {
 	if err := f.applyAddress(cmd, spec); err != nil {
 		return err
 	}
+	if f.group != "" {
+		spec.Group, spec.Copies = f.group, 1
+	}
 	if given("nodes") {
 		spec.Nodes = words(f.nodes)
-		if len(spec.Nodes) > 0 && !given("copies") {
+		if len(spec.Nodes) > 0 && !given("copies") && spec.Group == "" {
 			spec.Copies = len(spec.Nodes)
 		}
 	}

@@ -27,6 +27,9 @@ type change struct {
 func (s *State) apply(cmd *Command) (*State, Result, error) {
 	c := &change{State: s.clone(), cmd: cmd}
 	err := c.run()
+	if err == nil {
+		err = c.checkGroupVolumes(s)
+	}
 	var refused *Error
 	switch {
 	case errors.As(err, &refused):
@@ -78,6 +81,8 @@ func (c *change) run() error {
 		return c.setMembers(cmd.SetMembers)
 	case cmd.MembersDone != nil:
 		return c.membersDone(cmd.MembersDone)
+	case cmd.VolumeBegun != nil:
+		return c.volumeBegun(cmd.VolumeBegun)
 	case cmd.RebuildCopy != nil:
 		return c.rebuildCopy(cmd.RebuildCopy)
 	case cmd.CopyDropped != nil:

@@ -40,6 +40,7 @@ type Command struct {
 	ApplySpec      *ApplySpec      `json:"apply_spec,omitempty"`
 	SetMembers     *SetMembers     `json:"set_members,omitempty"`
 	MembersDone    *MembersDone    `json:"members_done,omitempty"`
+	VolumeBegun    *VolumeBegun    `json:"volume_begun,omitempty"`
 	RebuildCopy    *RebuildCopy    `json:"rebuild_copy,omitempty"`
 	CopyDropped    *CopyDropped    `json:"copy_dropped,omitempty"`
 	Recover        *Recover        `json:"recover,omitempty"`

@@ -19,7 +19,7 @@ func (s *State) Plan(inGroup []uint64) []Command {
 	}
 	for i := range s.Volumes {
 		r := s.Volumes[i].Resource()
-		if len(r.Former) > 0 && s.Version < clusterversion.MemberParts {
+		if s.Volumes[i].OnGroup() || len(r.Former) > 0 && s.Version < clusterversion.MemberParts {
 			continue
 		}
 		// A change that is under way may never end, if somebody that was to come is lost: then

@@ -91,7 +91,7 @@ func (c *change) giveUpOthers(on uint64) {
 		}
 	}
 	for _, v := range slices.Clone(c.Volumes) {
-		if slices.Equal(v.Keepers(), []uint64{on}) {
+		if v.OnGroup() || slices.Equal(v.Keepers(), []uint64{on}) {
 			continue
 		}
 		c.Volumes = slices.DeleteFunc(c.Volumes, func(o Volume) bool { return o.ID == v.ID })

@@ -60,6 +60,8 @@ func (cmd *Command) CheckVersion(version uint32) error {
 	for i := range volumes {
 		v, what := &volumes[i], ""
 		switch {
+		case v.Group != "" && version < clusterversion.GroupVolumes:
+			what = "the storage of a failover group"
 		case len(v.MustAnswer) > 0 && version < clusterversion.MustAnswer:
 			what = "must_answer"
 		case v.Delegations != "" && version < clusterversion.Delegations:

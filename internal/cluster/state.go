@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"fmt"
 	"maps"
 	"net/netip"
 	"slices"
@@ -168,6 +169,8 @@ type Volume struct {
 	Created time.Time `json:"created"`
 	// Restored is the backup that the volume begins with, empty for one that begins empty.
 	Restored string `json:"restored,omitempty"`
+	// Begun: it has files on the storage of its failover group (VolumeBegun).
+	Begun bool `json:"begun,omitempty"`
 	// Continues are the groups that the volume had before it was recovered, oldest first (Recover).
 	// It begins with what its first member has of the last one.
 	Continues []uint32 `json:"continues,omitempty"`
@@ -313,6 +316,9 @@ func (s *State) VolumeByID(id uint32) *Volume {
 	}
 	return nil
 }
+
+// RaftName is the name of a volume's raft group among those of all clusters.
+func (s *State) RaftName(v *Volume) string { return fmt.Sprintf("%s/%d", s.ID, v.ID) }
 
 // Token returns the token with an id, or nil.
 func (s *State) Token(id string) *Token {

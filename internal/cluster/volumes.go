@@ -42,7 +42,10 @@ func (c *change) makeVolume(a *AddVolume) error {
 		}
 		v.Handle, v.Members = a.Handle, []uint64{a.On}
 	}
-	if len(v.Members) == 0 {
+	where := c.names(v.Members)
+	if v.OnGroup() {
+		v.Members, where = []uint64{}, "the storage of group "+v.Spec.Group
+	} else if len(v.Members) == 0 {
 		return refuse(CodeConflict, "there is no data node that could keep volume %s", a.Spec.Name)
 	}
 	v.First = v.MemberIDs()
@@ -50,7 +53,7 @@ func (c *change) makeVolume(a *AddVolume) error {
 	c.Revision++
 	c.Volumes = append(c.Volumes, v)
 	c.result.Number = uint64(v.ID)
-	c.event(EventConfig, "", v.Spec.Name, "is made, on %s", c.names(v.Members))
+	c.event(EventConfig, "", v.Spec.Name, "is made, on %s", where)
 	return nil
 }
 
@@ -270,6 +273,9 @@ func (c *change) setMembers(set *SetMembers) error {
 	if len(v.Former) > 0 && c.Version < clusterversion.MemberParts {
 		return refuse(CodeConflict, "volume %s is still moving from the last change", v.Spec.Name)
 	}
+	if v.OnGroup() {
+		return refuse(CodeInvalid, "volume %s is on the storage of group %s, and no node keeps a copy", v.Spec.Name, v.Spec.Group)
+	}
 	if len(set.Members) == 0 {
 		return refuse(CodeInvalid, "a volume has at least one member")
 	}
@@ -314,6 +320,8 @@ func (c *change) rebuildCopy(r *RebuildCopy) error {
 	switch {
 	case n == nil:
 		return refuse(CodeNotFound, "there is no node %q; the nodes are %s", r.Node, c.nodeList())
+	case v.OnGroup():
+		return refuse(CodeConflict, "the copy on the storage of group %s is the only one of volume %s", v.Spec.Group, v.Spec.Name)
 	case !slices.Contains(v.DataMembers(), n.Number):
 		return refuse(CodeConflict, "node %s keeps no copy of volume %s, which is on %s", n.Name, v.Spec.Name, c.names(v.DataMembers()))
 	case len(v.DataMembers()) == 1:

@@ -118,6 +118,8 @@ const (
 	// FailoverGroups: the cluster says which node runs what moves from one to another without being
 	// a volume.
 	FailoverGroups = V4
+	// GroupVolumes: a volume can be on the storage of a failover group.
+	GroupVolumes = V4
 	// Delegations: clients of NFSv4 can be promised that files stay as they are.
 	Delegations = V4
 	// WriteDelegations: clients of NFSv4 can be let change files without telling each time.

@@ -176,6 +176,9 @@ func (v *VolumeSpec) summary() string {
 	if v.Copies == 1 {
 		copies = "copy"
 	}
+	if v.Group != "" {
+		copies += " on group " + v.Group
+	}
 	if len(v.Exports) == 1 {
 		exports = "export"
 	}
@@ -184,6 +187,7 @@ func (v *VolumeSpec) summary() string {
 
 func (d *differ) volume(old, next *VolumeSpec) {
 	key := volumeKey(old.Name)
+	d.value(key+".group", old.Group, next.Group, "")
 	d.value(key+".copies", fmt.Sprint(old.Copies), fmt.Sprint(next.Copies), copiesDanger(old.Copies, next.Copies))
 	d.value(key+".nodes", join(old.Nodes), join(next.Nodes), "")
 	moved := ""

@@ -60,6 +60,8 @@ type GroupResource struct {
 	Mount MountResource `yaml:"mount" json:"mount,omitzero"`
 	// LVM is a volume group whose system ID says which node may use it.
 	LVM string `yaml:"lvm" json:"lvm,omitempty"`
+	// Volumes is a folder on the group's storage. The volumes that name the group are kept in it.
+	Volumes string `yaml:"volumes" json:"volumes,omitempty"`
 	// Address is an IP address that moves with the group.
 	Address Prefix `yaml:"address" json:"address,omitzero"`
 	// Every is how often it is checked.
@@ -95,7 +97,7 @@ const (
 	maxResources      = 64
 	maxResourceBytes  = 8 << 10
 	maxResourceTime   = 24 * time.Hour
-	resourceKindsText = "drbd, lvm, mount, systemd, address, ocf or exec"
+	resourceKindsText = "drbd, lvm, mount, volumes, systemd, address, ocf or exec"
 )
 
 // NewGroup returns a failover group with every default, and no resources yet.
@@ -136,6 +138,7 @@ func (r *GroupResource) Kinds() []string {
 	}{
 		{"ocf", r.OCF != ""}, {"drbd", r.DRBD != ""}, {"systemd", r.Systemd != ""}, {"exec", r.Exec != ExecResource{}}, {"mount", r.Mount != MountResource{}},
 		{"lvm", r.LVM != ""}, {"address", r.Address != Prefix{}},
+		{"volumes", r.Volumes != ""},
 	} {
 		if k.given {
 			kinds = append(kinds, k.name)
@@ -151,6 +154,8 @@ func (r *GroupResource) String() string {
 		return r.OCF
 	case r.DRBD != "":
 		return "drbd " + r.DRBD
+	case r.Volumes != "":
+		return "volumes " + r.Volumes
 	case r.Systemd != "":
 		return r.Systemd
 	case r.Exec != ExecResource{}:
@@ -202,6 +207,7 @@ func (r *GroupResource) Text() string {
 		add("mount", inner("device", m.Device, "at", m.At, "type", m.Type, "options", m.Options))
 	}
 	add("lvm", quoted(r.LVM))
+	add("volumes", quoted(r.Volumes))
 	add("address", quoted(r.Address.String()))
 	add("every", durationText(r.Every))
 	add("timeout", durationText(r.Timeout))
@@ -274,6 +280,7 @@ func (d *decoder) groupSpec(g *GroupSpec, key string, names map[string]string, a
 	for i := range g.Resources {
 		d.resource(&g.Resources[i], fmt.Sprintf("%s.resources[%d]", key, i), addresses)
 	}
+	d.volumesFolder(g, key)
 }
 
 func (d *decoder) resource(r *GroupResource, key string, addresses map[netip.Addr]string) {

@@ -40,6 +40,9 @@ type NodeSpec struct {
 // its defaults; JSON that leaves a key out gives the default too.
 type VolumeSpec struct {
 	Name string `yaml:"name" json:"name"`
+	// Group, unless empty, is the failover group on whose storage the volume is. It has one copy
+	// then, and is served where that group runs.
+	Group string `yaml:"group" json:"group,omitempty"`
 	// Copies is how many data nodes hold the volume, as far as there are so many: 1, 2, 3 or 5.
 	Copies int `yaml:"copies" json:"copies"`
 	// Nodes, unless empty, pins which data nodes hold the volume; there are as many as Copies then.
@@ -172,10 +175,7 @@ func NewExport(path string) Export {
 // equal volumes are equal values.
 func (v *VolumeSpec) Complete() {
 	if v.Copies == 0 {
-		v.Copies = defaultCopies
-		if len(v.Nodes) > 0 {
-			v.Copies = len(v.Nodes)
-		}
+		v.Copies = v.impliedCopies()
 	}
 	if v.Listen == "" {
 		v.Listen = v.defaultListen()
@@ -192,6 +192,14 @@ func (v *VolumeSpec) Complete() {
 	if v.Failback.After == 0 {
 		v.Failback.After = Duration(defaultFailbackAfter)
 	}
+}
+
+// impliedCopies is how many copies there are where nobody says.
+func (v *VolumeSpec) impliedCopies() int {
+	if v.Group != "" {
+		return 1
+	}
+	return cmp.Or(len(v.Nodes), defaultCopies)
 }
 
 // defaultListen returns the volume's own address with the port of NFS, or every address if it has

@@ -50,6 +50,7 @@ func (d *decoder) volumeSpec(v *VolumeSpec, key string, seen *taken) {
 		unique(d, seen.names, key+".name", v.Name, "the name")
 	}
 	d.nodeNames(key+".nodes", v.Nodes)
+	d.volumeOnGroup(v, key)
 	d.copies(v, key)
 	if !d.has(key + ".listen") {
 		v.Listen = v.defaultListen()

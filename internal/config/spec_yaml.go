@@ -74,12 +74,11 @@ func unless[T comparable](w *yamlWriter, def, value T, level int, key, format st
 }
 
 func (w *yamlWriter) volume(v *VolumeSpec) {
-	implied := defaultCopies
-	if len(v.Nodes) > 0 {
-		implied = len(v.Nodes)
-	}
 	w.line(1, "- name: %s", Quote(v.Name))
-	unless(w, implied, v.Copies, 2, "copies", "%d")
+	if v.Group != "" {
+		w.line(2, "group: %s", Quote(v.Group))
+	}
+	unless(w, v.impliedCopies(), v.Copies, 2, "copies", "%d")
 	w.list(2, "nodes", v.Nodes)
 	w.address(&v.Address)
 	if v.Listen != v.defaultListen() {

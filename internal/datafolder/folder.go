@@ -2,8 +2,10 @@
 package datafolder
 
 import (
+	"context"
 	"errors"
 	"fmt"
+	"io/fs"
 	"log/slog"
 	"os"
 	"path/filepath"
@@ -31,7 +33,11 @@ const (
 	Kept = "kept"
 )
 
-// Folder is the data folder of one node.
+// GroupMark is an empty file in the folder of a failover group's volumes, which says that it is
+// one.
+const GroupMark = "holdfast-volumes"
+
+// Folder is the data folder of one node, or the folder of a failover group's volumes.
 type Folder struct {
 	Path  string
 	Clock clock.System
@@ -81,6 +87,22 @@ func (d *Folder) FindVolume(id uint32) (dir, name string, err error) {
 	return "", "", nil
 }
 
+// VolumeIDs returns the numbers of the volumes that have a folder.
+func (d *Folder) VolumeIDs() ([]uint32, error) {
+	entries, err := os.ReadDir(d.Join(Volumes))
+	if errors.Is(err, os.ErrNotExist) {
+		return nil, nil
+	}
+	var ids []uint32
+	for _, e := range entries {
+		number := e.Name()[strings.LastIndexByte(e.Name(), '-')+1:]
+		if id, err := strconv.ParseUint(number, 10, 32); err == nil {
+			ids = append(ids, uint32(id))
+		}
+	}
+	return ids, err
+}
+
 // ToTrash puts a folder aside, to be deleted.
 func (d *Folder) ToTrash(dir, name string) error {
 	if err := os.MkdirAll(d.Join(Trash), 0o700); err != nil {
@@ -90,8 +112,8 @@ func (d *Folder) ToTrash(dir, name string) error {
 }
 
 // EmptyTrash deletes what ToTrash has put aside, in the background: a volume may hold many files.
-// run runs a function there.
-func (d *Folder) EmptyTrash(run func(f func())) error {
+// run runs a function there. What is left when ctx ends waits for the next time.
+func (d *Folder) EmptyTrash(ctx context.Context, run func(f func())) error {
 	entries, err := os.ReadDir(d.Join(Trash))
 	if errors.Is(err, os.ErrNotExist) || len(entries) == 0 {
 		return nil
@@ -105,12 +127,26 @@ func (d *Folder) EmptyTrash(run func(f func())) error {
 	run(func() {
 		defer d.emptying.Store(false)
 		for _, e := range entries {
-			if err := os.RemoveAll(d.Join(Trash, e.Name())); err != nil {
+			if err := removeAll(ctx, d.Join(Trash, e.Name())); err != nil && ctx.Err() == nil {
 				d.Log.Warn("cannot delete what is left of a volume", "folder", e.Name(), "err", err)
 			}
 		}
 	})
 	return nil
+}
+
+// removeAll is os.RemoveAll that can be interrupted.
+func removeAll(ctx context.Context, dir string) error {
+	err := filepath.WalkDir(dir, func(path string, e fs.DirEntry, err error) error {
+		if err == nil && !e.IsDir() {
+			_ = os.Remove(path) // it is tried again below, and reported
+		}
+		return ctx.Err()
+	})
+	if err != nil {
+		return err
+	}
+	return os.RemoveAll(dir)
 }
 
 // ReleaseFile is in the folder of a volume's copy that is to become a plain folder (package adopt).

@@ -51,7 +51,7 @@ func TestFolder(t *testing.T) {
 	if err := d.ToTrash(d.Volume("a", 1), "a"); err != nil {
 		t.Fatal(err)
 	}
-	if err := d.EmptyTrash(func(f func()) { f() }); err != nil {
+	if err := d.EmptyTrash(t.Context(), func(f func()) { f() }); err != nil {
 		t.Fatal(err)
 	}
 	for folder, want := range map[string]int{Trash: 0, Volumes: 0, Kept: 2, Released: 1} {

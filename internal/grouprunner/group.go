@@ -37,7 +37,7 @@ func (g *group) may() bool { return now() < time.Duration(g.until.Load()) }
 func (r *Runner) newGroup(o failover.Order, inherited bool) *group {
 	g := &group{r: r, order: o, starts: starts{r.cfg.Folder, o.Spec.Name}}
 	for i := range o.Spec.Resources {
-		g.resources = append(g.resources, r.open(&o.Spec.Resources[i], g.starts, fmt.Sprintf("%s-%d", o.Spec.Name, i+1), g.may))
+		g.resources = append(g.resources, r.open(&o.Spec.Resources[i], g, fmt.Sprintf("%s-%d", o.Spec.Name, i+1)))
 		g.begun = append(g.begun, inherited)
 	}
 	g.follow(&o)
@@ -239,6 +239,9 @@ func (g *group) attend(ctx context.Context) (unfit string, any bool) {
 func every(c *config.GroupResource) time.Duration {
 	if c.Every != 0 {
 		return time.Duration(c.Every)
+	}
+	if c.Volumes != "" {
+		return volumesEvery
 	}
 	return config.DefaultResourceEvery
 }

@@ -44,9 +44,9 @@ type unableError struct{ why string }
 
 func (e *unableError) Error() string { return e.why }
 
-// open returns the resource that is configured. instance names it among all, and may
-// says whether its group may run here now.
-func (r *Runner) open(c *config.GroupResource, s starts, instance string, may func() bool) resource {
+// open returns a resource of a group. instance names it among all.
+func (r *Runner) open(c *config.GroupResource, g *group, instance string) resource {
+	s := g.starts
 	switch {
 	case c.OCF != "":
 		provider, kind, _ := strings.Cut(c.OCF, ":")
@@ -56,6 +56,8 @@ func (r *Runner) open(c *config.GroupResource, s starts, instance string, may fu
 		return newAgent(s, provider, kind, instance, c.With)
 	case c.DRBD != "":
 		return newDRBD(s, c.DRBD, instance)
+	case c.Volumes != "":
+		return r.volumes(g, c.Volumes)
 	case c.Systemd != "":
 		return unit(c.Systemd)
 	case c.Exec != config.ExecResource{}:
@@ -72,7 +74,7 @@ func (r *Runner) open(c *config.GroupResource, s starts, instance string, may fu
 	case c.LVM != "":
 		return newAgent(s, "heartbeat", "LVM-activate", instance, []string{"vgname=" + c.LVM, "vg_access_mode=system_id", "activation_mode=exclusive"})
 	case c.Address != config.Prefix{}:
-		return r.address(netip.Prefix(c.Address), may)
+		return r.address(netip.Prefix(c.Address), g.may)
 	}
 	return unknown{}
 }

@@ -18,6 +18,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"holdfast/internal/address"
+	"holdfast/internal/api"
 	"holdfast/internal/clock"
 	"holdfast/internal/failover"
 	"holdfast/internal/vfs"
@@ -29,6 +30,11 @@ type Config struct {
 	Folder string
 	// Ask asks the cluster what may run here.
 	Ask func(ctx context.Context, r failover.Report) (failover.Answer, error)
+	// Storage has the node open or close the volumes on a group's storage.
+	Storage func(ctx context.Context, group string, o api.StorageOrder) (api.StorageStatus, error)
+	// VolumeMounts is a folder below which the node's service may write. If it does not exist, the
+	// node gets the folders of volumes where they are.
+	VolumeMounts string
 	// Watchdog arms the machine's watchdog.
 	Watchdog func() (Watchdog, error)
 	// FenceAgents is the folder of the programs that turn other machines off.

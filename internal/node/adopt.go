@@ -124,7 +124,7 @@ func (n *Node) beginFormer(v *cluster.Volume, f *volumeserver.CopyFiles) error {
 
 // groupFiles is how the files of this node's part in a volume's group are marked.
 func (n *Node) groupFiles(v *cluster.Volume) replica.Files {
-	return replica.Files{Group: n.groupName(v), Member: v.MemberID(n.id.Node)}
+	return replica.Files{Group: n.state().RaftName(v), Member: v.MemberID(n.id.Node)}
 }
 
 // newLife is how a volume goes on whose state may lack what clients know of.

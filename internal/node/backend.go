@@ -120,7 +120,7 @@ func (n *Node) Restore(ctx context.Context, by string, spec config.VolumeSpec, o
 // Copies implements api.Backend.
 func (n *Node) Copies() []api.LastCopy {
 	copies := []api.LastCopy{}
-	for _, s := range n.servers() {
+	for _, s := range n.ownServers() {
 		copies = append(copies, s.LastCopy())
 	}
 	return copies

@@ -77,7 +77,7 @@ func (n *Node) reopenOutgrown(v *cluster.Volume) {
 
 // tidyLogs drops what the logs of this node's volumes can spare.
 func (n *Node) tidyLogs() {
-	for _, s := range n.servers() {
+	for _, s := range n.ownServers() {
 		s.TidyLog()
 	}
 }

@@ -27,6 +27,9 @@ func (n *Node) healths() []health.Volume {
 	for i := range s.Volumes {
 		v := &s.Volumes[i]
 		h := health.Volume{ID: uint64(v.ID), Name: v.Spec.Name, Why: "this node keeps no copy"}
+		if v.OnGroup() {
+			h.Why = "group " + v.Spec.Group + " does not run on this node"
+		}
 		if svc := n.server(v.ID); svc != nil {
 			h.Serving = svc.IsServing()
 			leader := svc.Leader()

@@ -23,6 +23,7 @@ import (
 	"holdfast/internal/config"
 	"holdfast/internal/datafolder"
 	"holdfast/internal/groupcontrol"
+	"holdfast/internal/groupvolumes"
 	"holdfast/internal/identity"
 	"holdfast/internal/join"
 	"holdfast/internal/ledger"
@@ -71,6 +72,8 @@ type Node struct {
 	recoverer *recovery.Recoverer
 	clock     clock.System
 	ticks     replica.Ticks // of all groups
+	// groupVolumes are those on the storage of failover groups. They are not among groups.
+	groupVolumes *groupvolumes.Keeper
 	// now reads the wall clock, by which certificates end and which the status tells.
 	now func() time.Time
 
@@ -294,13 +297,16 @@ func (n *Node) assemble() {
 	})
 	n.portmap = portmap.New(portmap.Config{Log: n.log})
 	n.runs = groupcontrol.New(groupcontrol.Config{Self: n.id.Node, Name: n.id.Name, Cluster: n.cluster, Peers: n.peers, Clock: n.clock, Log: n.log})
+	n.groupVolumes = groupvolumes.New(n.ctx, groupvolumes.Config{
+		Self: n.id.Node, Host: volumeHost{n}, Changes: n.cluster.Changes, Server: n.volumeConfig, CacheBytes: int64(n.local.Cache), Log: n.log,
+	})
 	status := func(ctx context.Context) api.Status { return n.Status(ctx, false) }
 	n.recoverer = recovery.New(recovery.Config{
 		Self: n.id.Node, Name: n.id.Name, Cluster: n.cluster, Peers: n.peers, Status: status, Copies: n.Copies, GoAlone: n.goAlone,
 	})
 	n.backups = backupserver.New(backupserver.Config{
 		Identity: n.id, Folder: n.folder, SegmentBytes: int64(n.local.LogSegment), Cluster: n.cluster, Peers: n.peers, Log: n.log,
-		Status: status, Copy: n.server, CheckListeners: n.checkListeners, NewLife: n.newLife,
+		Status: status, Copy: n.server, OnGroup: n.groupVolumes.Use, CheckListeners: n.checkListeners, NewLife: n.newLife,
 	})
 }
 
@@ -440,8 +446,13 @@ func (n *Node) allGroups() []group {
 	return all
 }
 
-// servers returns the copies of volumes on this node.
+// servers returns the copies of volumes on this node, wherever their files are.
 func (n *Node) servers() []*volumeserver.Server {
+	return append(n.ownServers(), n.groupVolumes.Servers()...)
+}
+
+// ownServers returns the copies of volumes in this node's data folder.
+func (n *Node) ownServers() []*volumeserver.Server {
 	var all []*volumeserver.Server
 	for _, g := range n.allGroups() {
 		if s, ok := g.(*volumeserver.Server); ok {
@@ -517,6 +528,7 @@ func (n *Node) closeGroups(groups map[uint32]group) error {
 	n.caches.Close()
 	if n.cluster != nil {
 		errs = append(errs, n.cluster.Close())
+		n.groupVolumes.Wait()
 	}
 	return errors.Join(errs...)
 }
@@ -533,6 +545,9 @@ func (n *Node) wait() {
 
 // server returns this node's copy of a volume, or nil.
 func (n *Node) server(id uint32) *volumeserver.Server {
+	if s, _ := n.groupVolumes.Server(id); s != nil {
+		return s
+	}
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	s, _ := n.groups[id].(*volumeserver.Server)

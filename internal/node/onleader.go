@@ -24,7 +24,7 @@ func (n *Node) whoLeads(ctx context.Context, v *cluster.Volume) (uint64, error) 
 		}
 	} else {
 		state := n.state()
-		for _, m := range v.DataMembers() {
+		for _, m := range state.Servers(v) {
 			c, err := n.peers.Client(m, "")
 			if err != nil {
 				continue
@@ -43,6 +43,9 @@ func (n *Node) whoLeads(ctx context.Context, v *cluster.Volume) (uint64, error) 
 				}
 			}
 		}
+	}
+	if v.OnGroup() {
+		return 0, api.Errorf(statusNotLeader, "nobody serves volume %s at the moment: `holdfast group show %s` says why", v.Spec.Name, v.Spec.Group)
 	}
 	return 0, api.Errorf(statusNotLeader, "volume %s has no leader at the moment: most of the nodes that keep it must be up", v.Spec.Name)
 }
@@ -112,6 +115,9 @@ func hasStatus(err error, status int) bool {
 
 // Transfer implements api.Backend.
 func (n *Node) Transfer(ctx context.Context, by, name, to string) (api.TransferResult, error) {
+	if v := n.state().Volume(name); v != nil && v.OnGroup() {
+		return n.moveWithGroup(ctx, by, v, to)
+	}
 	return onLeader(ctx, n, by, name,
 		func(s *volumeserver.Server) (api.TransferResult, error) { return s.Transfer(ctx, to) },
 		func(c *api.Client) (api.TransferResult, error) { return c.Transfer(ctx, name, to) })

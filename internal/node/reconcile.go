@@ -70,7 +70,7 @@ func (n *Node) reconcile() error {
 	if saved > 0 {
 		err = n.letGo(s)
 	} else {
-		err = n.folder.EmptyTrash(n.work.Go) // the disk is full
+		err = n.folder.EmptyTrash(n.ctx, n.work.Go) // the disk is full
 	}
 	if err != nil {
 		return err
@@ -224,7 +224,7 @@ func (n *Node) letGo(s *cluster.State) error {
 			return fmt.Errorf("drop this node's part of volume %d: %w", id, err)
 		}
 	}
-	return n.folder.EmptyTrash(n.work.Go)
+	return n.folder.EmptyTrash(n.ctx, n.work.Go)
 }
 
 // drop ends this node's part in a volume and deletes it, unless there is a reason to keep the

@@ -93,7 +93,7 @@ func (n *Node) localStatus(ctx context.Context, state *cluster.State) api.Status
 func (n *Node) volumeStatus(state *cluster.State, v *cluster.Volume, q report.Inquiry, disk uint64) api.VolumeStatus {
 	vs := api.VolumeStatus{
 		Name: v.Spec.Name, ID: v.ID, Address: v.Spec.MountAddr().String(), Copies: v.Spec.Copies, Prefer: v.Spec.Prefer,
-		SizeBytes: uint64(v.Spec.Size), Exports: []string{}, Safety: api.SafetyDown,
+		SizeBytes: uint64(v.Spec.Size), Exports: []string{}, Safety: api.SafetyDown, Group: v.Spec.Group,
 	}
 	for _, at := range v.Spec.MountAddrs() {
 		vs.Addresses = append(vs.Addresses, api.AddressStatus{Address: at.String()})
@@ -101,12 +101,18 @@ func (n *Node) volumeStatus(state *cluster.State, v *cluster.Volume, q report.In
 	for i := range v.Spec.Exports {
 		vs.Exports = append(vs.Exports, v.Spec.Exports[i].Path)
 	}
-	for _, m := range v.Members {
+	for _, m := range slices.Concat(v.Members, state.GroupNodes(v.Spec.Group)) {
 		vs.Members = append(vs.Members, state.NodeName(m))
 	}
 	n.mu.Lock()
 	g, broken, cramped := n.groups[v.ID], n.broken[v.ID], n.noSpace[v.ID]
 	n.mu.Unlock()
+	switch s, err := n.groupVolumes.Server(v.ID); {
+	case s != nil:
+		g = s
+	case err != nil:
+		broken = err
+	}
 	if why := cmp.Or(cramped, n.disk.Shortages.Waits(v.ID, disk)); why != "" {
 		vs.Faults = append(vs.Faults, n.fault(api.FaultNoRoom, why))
 	}

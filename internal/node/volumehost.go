@@ -47,7 +47,7 @@ func (h volumeHost) ServeNodePort(ctx context.Context, port uint16, p forward.Pr
 
 func (h volumeHost) Logs() []wal.Stats {
 	var all []wal.Stats
-	for _, s := range h.n.servers() {
+	for _, s := range h.n.ownServers() {
 		all = append(all, s.LogStats())
 	}
 	return all
@@ -58,7 +58,7 @@ func (h volumeHost) NewReplica(v *cluster.Volume, cfg replica.Config) (*replica.
 	_, known := n.ledger.Get(uint64(v.ID))
 	cfg.ID, cfg.Peers, cfg.Fresh = v.MemberID(n.id.Node), v.First, !known
 	cfg.Timing = clustergroup.Timing(n.state().Timing)
-	cfg.Group, cfg.Incarnations = n.groupName(v), n.ledger.Incarnations(uint64(v.ID))
+	cfg.Group, cfg.Incarnations = n.state().RaftName(v), n.ledger.Incarnations(uint64(v.ID))
 	cfg.Clock, cfg.Ticks = n.clock, &n.ticks
 	cfg.Name = func(member replica.MemberID) string { return n.nodeName(member.Node()) }
 	r, err := replica.New(cfg)
@@ -92,9 +92,4 @@ func (n *Node) volumeConfig(v *cluster.Volume) *volumeserver.Config {
 		c.Wrap = func(st store.Store) store.Store { return wrap(n.local.Data, st) }
 	}
 	return c
-}
-
-// groupName is the name of a volume's group among those of all clusters.
-func (n *Node) groupName(v *cluster.Volume) string {
-	return fmt.Sprintf("%s/%d", n.state().ID, v.ID)
 }

@@ -30,7 +30,7 @@ func (p *Ports) wanted(s *cluster.State) map[uint32]*cluster.Volume {
 	self := s.Node(p.cfg.Self)
 	for i := range s.Volumes {
 		v := &s.Volumes[i]
-		if v.Spec.NodePort != 0 && self != nil && self.Role == cluster.RoleData && !slices.Contains(v.Keepers(), self.Number) {
+		if v.Spec.NodePort != 0 && self != nil && self.Role == cluster.RoleData && !slices.Contains(v.Keepers(), self.Number) && !slices.Contains(s.Servers(v), self.Number) {
 			all[v.ID] = v
 		}
 	}
@@ -42,7 +42,7 @@ func (p *Ports) wanted(s *cluster.State) map[uint32]*cluster.Volume {
 func (p *Ports) End(s *cluster.State) {
 	wanted := p.wanted(s)
 	for id, r := range p.remote {
-		if v := wanted[id]; v == nil || v.Spec.NodePort != r.port || !slices.Equal(v.DataMembers(), r.members) {
+		if v := wanted[id]; v == nil || v.Spec.NodePort != r.port || !slices.Equal(s.Servers(v), r.members) {
 			r.stop()
 			r.work.Wait()
 			delete(p.remote, id)
@@ -55,15 +55,15 @@ func (p *Ports) End(s *cluster.State) {
 func (p *Ports) Begin(ctx context.Context, s *cluster.State) {
 	for id, v := range p.wanted(s) {
 		if p.remote[id] == nil {
-			p.remote[id] = p.open(ctx, v)
+			p.remote[id] = p.open(ctx, v, s.Servers(v))
 		}
 	}
 }
 
 // open opens the node port of a volume that other nodes keep.
-func (p *Ports) open(ctx context.Context, v *cluster.Volume) *remoteVolume {
+func (p *Ports) open(ctx context.Context, v *cluster.Volume, members []uint64) *remoteVolume {
 	ctx, stop := context.WithCancel(ctx)
-	r := &remoteVolume{port: v.Spec.NodePort, members: v.DataMembers(), stop: stop}
+	r := &remoteVolume{port: v.Spec.NodePort, members: members, stop: stop}
 	leader := new(reportedLeader)
 	name, id := v.Spec.Name, v.ID
 	for _, m := range r.members {

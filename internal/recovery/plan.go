@@ -45,7 +45,7 @@ func (p *plan) goOn(only string) {
 	for i := range p.state.Volumes {
 		v := &p.state.Volumes[i]
 		name := v.Spec.Name
-		if s := report.VolumeOf(p.status, name); only != "" && name != only || s == nil || report.IsServed(s) {
+		if s := report.VolumeOf(p.status, name); only != "" && name != only || v.OnGroup() || s == nil || report.IsServed(s) {
 			continue
 		}
 		best, _ := p.best(v)
@@ -91,7 +91,7 @@ func (p *plan) goAlone() {
 	for i := range p.state.Volumes {
 		v := &p.state.Volumes[i]
 		name := v.Spec.Name
-		if slices.Equal(v.Keepers(), []uint64{self}) {
+		if v.OnGroup() || slices.Equal(v.Keepers(), []uint64{self}) {
 			continue // it needs nobody else
 		}
 		best, own := p.best(v)

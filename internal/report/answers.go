@@ -83,6 +83,9 @@ func (a *Answers) Merge(s *api.Status) {
 			v.Unserved = unserved
 		}
 		v.Faults, v.Answers = faults, answers
+		if g := s.GroupOf(v); g != nil {
+			followGroup(v, g)
+		}
 		FillOldLists(v)
 	}
 }

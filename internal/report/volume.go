@@ -51,3 +51,14 @@ func VolumeOf(s *api.Status, name string) *api.VolumeStatus {
 func IsServed(v *api.VolumeStatus) bool {
 	return v.Leader != "" && (v.Role != replica.RoleLeader.String() || v.Serving)
 }
+
+// followGroup adds to a volume on the storage of a failover group what only that group's status
+// tells.
+func followGroup(v *api.VolumeStatus, g *api.GroupStatus) {
+	switch {
+	case !v.Serving:
+		v.Unserved = max(v.Unserved, g.Down)
+	case g.Alone():
+		v.Safety = api.SafetyNone
+	}
+}

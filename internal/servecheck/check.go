@@ -52,6 +52,9 @@ func New(c Config) *Checker { return &Checker{cfg: c} }
 // concerned lists the nodes that keep a volume, or may be given a new one.
 func (c *Checker) concerned(spec *config.VolumeSpec) []uint64 {
 	state := c.cfg.State()
+	if nodes := state.GroupNodes(spec.Group); len(nodes) > 0 {
+		return nodes
+	}
 	if v := state.Volume(spec.Name); v != nil {
 		return v.DataMembers()
 	}

@@ -108,7 +108,11 @@ func (s *Server) Locks(ctx context.Context) ([]api.LockStatus, error) {
 	}
 	limited, cancel := context.WithTimeout(ctx, pathSearch)
 	defer cancel()
-	paths, err := s.volume.Paths(limited, slices.Compact(inos)) // they are in order
+	var paths map[volume.Ino]string
+	err := s.users.Do(limited, func(ctx context.Context) (err error) {
+		paths, err = s.volume.Paths(ctx, slices.Compact(inos)) // they are in order
+		return err
+	})
 	if err != nil {
 		return nil, err
 	}

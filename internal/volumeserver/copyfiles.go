@@ -40,6 +40,15 @@ func (f *CopyFiles) BeginLog(voters []replica.MemberID, files replica.Files) err
 	return f.meta().Save(&replica.Meta{Conf: replica.ConfState{Voters: replica.RaftIDs(voters)}, ConfIndex: index, Files: files})
 }
 
+// BeginEmpty is for a copy of a new volume that is to be the only one. Another node may have begun
+// it, and served nobody.
+func (f *CopyFiles) BeginEmpty(files replica.Files) error {
+	if meta, err := f.meta().Load(); meta == nil {
+		return err
+	}
+	return f.GoOnWhole(files)
+}
+
 // GoOnWhole is for a copy that has all that was acknowledged: clients notice the pause, and nothing
 // else.
 func (f *CopyFiles) GoOnWhole(files replica.Files) error {

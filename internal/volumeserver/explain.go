@@ -22,7 +22,7 @@ func (s *Server) Explain() (api.Explanation, error) {
 		e.Plan = "its copies are moving"
 	}
 	for _, ev := range state.Events {
-		if ev.Volume == s.name {
+		if ev.Volume == s.name || v.OnGroup() && ev.Group == v.Spec.Group {
 			e.Events = append(e.Events, ev)
 			if ev.Kind == cluster.EventMove {
 				e.Since = ev.Time

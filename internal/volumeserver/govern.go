@@ -44,6 +44,10 @@ func (s *Server) governOnce(ctx context.Context, term uint64, stable map[uint64]
 		return nil // it is being deleted
 	}
 	err := errors.Join(s.publishExports(term), s.publishLimit(), s.publishVersion(), s.publishBudget())
+	if v.OnGroup() {
+		s.placement.Store(&cluster.Placement{Why: fmt.Sprintf("it is on the storage of group %s: `holdfast group show %[1]s`", v.Spec.Group)})
+		return err
+	}
 	if wait, aside := s.stepAside(v); wait {
 		return errors.Join(err, aside)
 	}

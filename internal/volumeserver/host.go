@@ -66,7 +66,7 @@ type Config struct {
 	Dir       string // the volume's own
 	Log       *slog.Logger
 	Disk      *capacity.Disk
-	Transport *transport.Transport
+	Transport *transport.Transport // nil for a volume that never has another member
 	// Fail is told of what the node must not survive.
 	Fail func(error)
 

@@ -14,8 +14,12 @@ import (
 // openReplica makes the volume's raft group.
 func (s *Server) openReplica(v *cluster.Volume, c *Config) error {
 	link := volumeLink{s: s}
+	var others replica.Transport = &link
+	if s.transport == nil {
+		others = noTransport{}
+	}
 	r, err := newMember(v, c, s.waiter, replica.Config{
-		Log: learnerLog{s.waiter.Log(s.wal), s}, StateMachine: machine{stateMachine{s.volume}, s}, Transport: &link, Applied: s.applied, Sender: volume.Sender, Event: s.event, Logger: s.log,
+		Log: learnerLog{s.waiter.Log(s.wal), s}, StateMachine: machine{stateMachine{s.volume}, s}, Transport: others, Applied: s.applied, Sender: volume.Sender, Event: s.event, Logger: s.log,
 		// Requests under way are bounded where they are read, with a share for each address.
 		QueueBytes:      2 * int64(c.InflightBytes),
 		CheckpointBytes: c.CheckpointBytes, RetainBytes: c.RetainBytes, RetainMaxBytes: c.RetainMaxBytes,
@@ -24,8 +28,10 @@ func (s *Server) openReplica(v *cluster.Volume, c *Config) error {
 		return err
 	}
 	s.replica = r
-	link.Group = s.transport.Join(uint64(v.ID), v.MemberID(s.node.Number), receiver{r.Replica, s})
-	s.group = link.Group
+	if s.transport != nil {
+		link.Group = s.transport.Join(uint64(v.ID), v.MemberID(s.node.Number), receiver{r.Replica, s})
+		s.group = link.Group
+	}
 	return nil
 }
 

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
+	"net/http"
 	"net/netip"
 	"os"
 	"path/filepath"
@@ -120,6 +121,7 @@ type Server struct {
 	work     sync.WaitGroup // the server's goroutines
 	requests sync.WaitGroup // those of requests that only read
 	reads    *readPlaces
+	users    *wait.Users // administrators who read the volume
 
 	// turn keeps what raft says and what is configured from being followed at the same time. It
 	// guards what follows.
@@ -141,7 +143,7 @@ func Open(ctx context.Context, v *cluster.Volume, c *Config) (_ *Server, err err
 	s := &Server{
 		host: c.Host, node: c.Node, disk: c.Disk, transport: c.Transport, network: c.Network, dir: c.Dir, metrics: c.Metrics,
 		number: v.ID, name: v.Spec.Name, log: c.Log.With("volume", v.Spec.Name), phases: wait.NewChanges(), changed: make(chan struct{}, 1), stalled: make(chan struct{}, 1),
-		reads: newReadPlaces(),
+		reads: newReadPlaces(), users: wait.NewUsers(),
 	}
 	s.spec.Store(&v.Spec)
 	s.ctx, s.stop = context.WithCancel(ctx)
@@ -325,22 +327,23 @@ func (s *Server) Leave() {
 // Close ends the server. It is called for one that was opened in part, too.
 func (s *Server) Close() error {
 	s.Leave()
-	errs := []error{s.left}
+	s.users.End(api.Errorf(http.StatusServiceUnavailable, "node %s gives volume %s up: try again", s.node.Name, s.name))
+	var failed error
 	if s.replica.Replica != nil {
-		errs = append(errs, s.replica.Close())
+		failed = s.replica.Close()
 	}
+	errs := []error{s.left, failed}
 	s.listeners.work.Wait()
 	s.work.Wait()
 	s.requests.Wait()
 	if s.group != nil {
 		s.group.Leave()
 	}
-	if s.volume != nil {
-		if s.volume.Valid() {
-			// So that the next start has little to repeat.
-			_, err := s.volume.Checkpoint(context.Background())
-			errs = append(errs, err)
-		}
+	// So that the next start has little to repeat. Not after a failure: a sync that is repeated may
+	// succeed although the data is lost.
+	if s.volume != nil && failed == nil && s.volume.Valid() {
+		_, err := s.volume.Checkpoint(context.Background())
+		errs = append(errs, err)
 	}
 	if s.wal != nil {
 		errs = append(errs, s.wal.Close())

@@ -64,7 +64,7 @@ func (s *Server) members(v *cluster.Volume) []string {
 		return nil
 	}
 	var names []string
-	for _, m := range v.DataMembers() {
+	for _, m := range s.host.State().Servers(v) {
 		names = append(names, s.nodeName(m))
 	}
 	return names

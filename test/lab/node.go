@@ -32,6 +32,7 @@ type Node struct {
 	Process *Process
 
 	cluster *Cluster
+	wrapper []string // the command that the node is started by, if any
 	netns   string
 	config  string // file
 	ahead   time.Duration
@@ -158,7 +159,7 @@ for i in $(seq 500); do rpcinfo -p | grep -q status && break; sleep 0.01; done; 
 
 // Start runs the node's process, for the first time or again. Its log is appended to.
 func (n *Node) Start() (err error) {
-	argv := []string{n.cluster.options.Binary, "serve", "--config", n.config}
+	argv := append(slices.Clone(n.wrapper), n.cluster.options.Binary, "serve", "--config", n.config)
 	if n.cluster.options.RPCServices && n.Name == "a" {
 		argv = append([]string{"sh", "-c", rpcServicesScript}, argv...)
 	}

@@ -30,6 +30,7 @@ func main() {
 	defer stop()
 	r, err := grouprunner.New(grouprunner.Config{
 		Folder: *state, Ask: api.NewClient(*data).RunGroups, Log: slog.New(slog.NewTextHandler(os.Stderr, nil)),
+		Storage:     api.NewClient(*data).GroupStorage,
 		FenceAgents: *fences,
 		Watchdog: func() (grouprunner.Watchdog, error) {
 			if *dog == "" {

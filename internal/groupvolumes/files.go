@@ -1,0 +1,203 @@
+package groupvolumes
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"time"
+
+	"holdfast/internal/clock"
+	"holdfast/internal/cluster"
+	"holdfast/internal/clustergroup"
+	"holdfast/internal/datafolder"
+	"holdfast/internal/replica"
+	"holdfast/internal/vfs"
+	"holdfast/internal/volumeserver"
+	"holdfast/internal/wal"
+)
+
+// clusterFile names the cluster whose volumes are in the folder. Another cluster would take their
+// numbers for those of its own volumes, or of some that it has deleted.
+const clusterFile = "cluster.id"
+
+// errFilesGone is why a volume is not opened that would begin empty a second time.
+var errFilesGone = errors.New("its files are not on the group's storage: is that the right disk, and the right folder?")
+
+// claim makes sure that the folder is this cluster's, and that no other process uses it.
+func (s *storage) claim() (unlock func(), err error) {
+	if _, err := os.Stat(s.folder.Join(datafolder.GroupMark)); err != nil {
+		return nil, fmt.Errorf("the service holdfast does not see the folder for volumes: may its user enter the folders above, and does it see what holdfast-groups mounts? (%w)", err)
+	}
+	if unlock, err = s.folder.Lock(); err != nil {
+		return nil, err
+	}
+	if err = s.checkCluster(); err == nil {
+		_, err = s.disk.PrepareStart()
+	}
+	if err != nil {
+		unlock()
+		return nil, err
+	}
+	return unlock, nil
+}
+
+func (s *storage) checkCluster() error {
+	own, file := s.cfg.Host.State().ID, s.folder.Join(clusterFile)
+	text, err := os.ReadFile(file)
+	if err != nil && !errors.Is(err, os.ErrNotExist) {
+		return err
+	}
+	if strings.TrimSpace(string(text)) == own {
+		return nil
+	}
+	volumes, err := s.folder.VolumeIDs()
+	if err != nil {
+		return err
+	}
+	if len(volumes) > 0 {
+		return errors.New("the folder has the volumes of another cluster, and is left as it is: name another one")
+	}
+	return vfs.WriteFile(vfs.OS(), file, []byte(own+"\n"))
+}
+
+// open has a volume served. failed is why that could not be done the last time.
+func (s *storage) open(v *cluster.Volume, failed error) error {
+	if _, err := s.disk.SpaceToOpen(); err != nil {
+		return err
+	}
+	c := s.cfg.Server(v)
+	c.Host, c.Disk, c.Caches, c.Transport = host{s.cfg.Host, s}, &s.disk, s.caches, nil
+	c.Dir, c.Failed, c.Fail = s.folder.Volume(v.Spec.Name, v.ID), failed, s.fail
+	if err := s.find(v, c.Dir); err != nil {
+		return err
+	}
+	c.Begin = func(f *volumeserver.CopyFiles) error { return s.takeOver(v, f) }
+	server, err := volumeserver.Open(s.ctx, v, c)
+	if err != nil {
+		return err
+	}
+	if !v.Begun {
+		if err := s.noteBegun(v); err != nil {
+			return errors.Join(err, server.Close())
+		}
+	}
+	server.Start()
+	s.mu.Lock()
+	s.servers[v.ID] = server
+	s.mu.Unlock()
+	s.cfg.Changes.Signal()
+	return nil
+}
+
+// find makes sure that dir has what the volume goes on with, unless that begins empty.
+func (s *storage) find(v *cluster.Volume, dir string) error {
+	_, err := os.Stat(dir)
+	switch {
+	case !errors.Is(err, os.ErrNotExist):
+		return err
+	case v.Begun:
+		return errFilesGone
+	case v.Restored != "":
+		if err := s.folder.Fetch(s.folder.Join(datafolder.Restored, v.Restored), dir); err != nil {
+			return fmt.Errorf("fetch the files that it begins with: %w", err)
+		}
+	}
+	return nil
+}
+
+// takeOver makes this node the only member of a volume's raft group.
+func (s *storage) takeOver(v *cluster.Volume, f *volumeserver.CopyFiles) error {
+	files := s.files(v)
+	switch {
+	case v.Begun:
+		return f.GoOnWhole(files)
+	case v.Restored == "":
+		return f.BeginEmpty(files)
+	case f.Volume.Applied() == 0:
+		return errors.New("the files that it begins with are not whole: delete the volume, and restore it again")
+	}
+	return f.BeginLog([]replica.MemberID{files.Member}, files)
+}
+
+// files is how those of a volume are marked while this node has them.
+func (s *storage) files(v *cluster.Volume) replica.Files {
+	return replica.Files{Group: s.cfg.Host.State().RaftName(v), Member: replica.MemberID(s.cfg.Self)}
+}
+
+// commandTimeout bounds one attempt to tell the cluster something.
+const commandTimeout = 5 * time.Second
+
+// noteBegun tells the cluster that a volume has its files, when a power cut cannot take them.
+func (s *storage) noteBegun(v *cluster.Volume) error {
+	for _, dir := range []string{s.folder.Volume(v.Spec.Name, v.ID), s.folder.Join(datafolder.Volumes), s.folder.Path} {
+		if err := vfs.OS().SyncDir(dir); err != nil {
+			return err
+		}
+	}
+	ctx, cancel := context.WithTimeout(s.ctx, commandTimeout)
+	defer cancel()
+	r, err := s.cfg.Host.Do(ctx, "volume "+v.Spec.Name, cluster.Command{VolumeBegun: &cluster.VolumeBegun{Volume: v.ID, Epoch: s.epoch}})
+	if err = errors.Join(err, r.Err()); err != nil {
+		return fmt.Errorf("tell the cluster that it has begun: %w", err)
+	}
+	return nil
+}
+
+// dropDeleted ends the volumes that the cluster has deleted, also while the group ran nowhere.
+func (s *storage) dropDeleted(state *cluster.State) error {
+	ids, err := s.folder.VolumeIDs()
+	for _, id := range ids {
+		if id < state.NextVolume && state.VolumeByID(id) == nil {
+			err = errors.Join(err, s.drop(id))
+		}
+	}
+	return errors.Join(err, s.folder.EmptyTrash(s.ctx, s.work.Go))
+}
+
+func (s *storage) drop(id uint32) error {
+	s.mu.Lock()
+	server := s.servers[id]
+	delete(s.servers, id)
+	s.mu.Unlock()
+	if server != nil {
+		if err := server.Close(); err != nil {
+			s.log.Warn("a volume that is being deleted did not close in order", "volume", server.Name(), "err", err)
+		}
+		s.cfg.Changes.Signal()
+	}
+	dir, _, err := s.folder.FindVolume(id)
+	if err != nil || dir == "" {
+		return err
+	}
+	if released, err := s.folder.Release(dir); released || err != nil {
+		return err
+	}
+	return s.folder.ToTrash(dir, filepath.Base(dir))
+}
+
+// host is the node as the servers of these volumes see it: with the storage for its disk.
+type host struct {
+	volumeserver.Host
+	s *storage
+}
+
+func (h host) Trash(dir, name string) error { return h.s.folder.ToTrash(dir, name) }
+
+func (h host) Logs() []wal.Stats {
+	var all []wal.Stats
+	for _, server := range h.s.allServers() {
+		all = append(all, server.LogStats())
+	}
+	return all
+}
+
+func (h host) NewReplica(v *cluster.Volume, cfg replica.Config) (*replica.Replica, error) {
+	files := h.s.files(v)
+	cfg.ID, cfg.Peers, cfg.Group, cfg.Fresh = files.Member, []replica.MemberID{files.Member}, files.Group, !v.Begun
+	cfg.Timing, cfg.Clock, cfg.Ticks = clustergroup.Timing(h.State().Timing), clock.System{}, &h.s.ticks
+	cfg.Name = func(m replica.MemberID) string { return h.State().NodeName(m.Node()) }
+	return replica.New(cfg)
+}

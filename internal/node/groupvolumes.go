@@ -1,0 +1,73 @@
+package node
+
+import (
+	"cmp"
+	"context"
+	"net/http"
+	"slices"
+	"time"
+
+	"holdfast/internal/api"
+	"holdfast/internal/cluster"
+	"holdfast/internal/report"
+	"holdfast/internal/wait"
+)
+
+// GroupStorage implements api.Backend.
+func (n *Node) GroupStorage(ctx context.Context, group string, o api.StorageOrder) api.StorageStatus {
+	return n.groupVolumes.Order(ctx, group, o)
+}
+
+// movePoll is how often it is looked whether a group has moved.
+const movePoll = 200 * time.Millisecond
+
+// moveWithGroup moves the group on whose storage a volume is, and waits until the volume is served.
+func (n *Node) moveWithGroup(ctx context.Context, by string, v *cluster.Volume, to string) (api.TransferResult, error) {
+	res := api.TransferResult{Volume: v.Spec.Name, To: to}
+	x, err := n.runs.ExplainGroup(ctx, v.Spec.Group, nil)
+	if err != nil {
+		return res, err
+	}
+	g, state := &x.Status, n.state()
+	if res.From = g.Node; res.From == "" {
+		return res, api.Errorf(http.StatusConflict, "volume %s moves with group %s, which does not run: %s", res.Volume, g.Name, g.Plan)
+	}
+	if to == g.Node {
+		return res, nil
+	}
+	at := slices.IndexFunc(g.Able, func(name string) bool {
+		m := state.NodeNamed(name)
+		return m != nil && !m.Standby && !m.Leaving && name != g.Node && (to == "" || to == name)
+	})
+	if at < 0 {
+		return res, api.Errorf(http.StatusConflict, "volume %s moves with group %s, which cannot go to %s now: see `holdfast status` and `holdfast group plan %s --without %s`",
+			res.Volume, g.Name, cmp.Or(to, "another node"), g.Name, g.Node)
+	}
+	res.To = g.Able[at]
+	began := time.Now()
+	r, err := n.cluster.Do(ctx, by, cluster.Command{EndGroup: &cluster.EndGroup{Name: g.Name, Next: state.NodeNamed(res.To).Number, Why: "it moves to node " + res.To}})
+	if err = cmp.Or(err, r.Err()); err == nil {
+		err = n.awaitMoved(ctx, res.Volume, res.To)
+	}
+	res.Seconds = time.Since(began).Seconds()
+	return res, err
+}
+
+// awaitMoved waits until a volume's group runs on a node, or is known not to get there.
+func (n *Node) awaitMoved(ctx context.Context, volume, to string) error {
+	for ; ctx.Err() == nil; wait.Pause(ctx, movePoll) {
+		status := n.Status(ctx, false)
+		v := report.VolumeOf(&status, volume)
+		if v == nil {
+			return api.Errorf(http.StatusNotFound, "volume %s was deleted meanwhile", volume)
+		}
+		switch g := status.GroupOf(v); {
+		case g == nil:
+		case g.State == api.GroupRuns && g.Node == to:
+			return nil
+		case g.State == api.GroupRuns, g.State == api.GroupOff, g.Stuck, g.Problem != "":
+			return api.Errorf(http.StatusConflict, "group %s has not moved to node %s: %s", g.Name, to, cmp.Or(g.Problem, "`holdfast group show "+g.Name+"` says why"))
+		}
+	}
+	return context.Cause(ctx)
+}
