@@ -177,12 +177,15 @@ func (b *book) close() {
 //	on a COMMAND    what the reader has already, or what goes wrong, is brought about by a command
 //	until a COMMAND the reader waits for something: until the command succeeds
 //	nas FOLDER a b  those machines have mounted the same storage at a folder
+//	disk DEVICE a b those machines reach the same disk, which has an empty file system
 //	needs PROGRAM   the rest of the chapter is skipped where that program is missing
 //	long            the rest of the chapter is typed only with LAB_LONG=1
 //	lab TEST        the rest of the chapter needs kernels of its own: that test of test/lab does it
 func (b *book) direct(d string) error {
 	words := strings.Fields(d)
 	switch words[0] {
+	case "disk":
+		return b.disk(words[1], words[2:])
 	case "nas":
 		return b.nas(words[1], words[2:])
 	case "on", "until":

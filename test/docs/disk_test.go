@@ -1,0 +1,47 @@
+package docs
+
+import (
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+)
+
+// plugDisk gives a machine a /dev of its own, in which the loop device %[1]s is %[2]s, and what
+// agents need of /etc.
+const plugDisk = `set -e
+mkdir /run/dev; /bin/mount -t tmpfs none /run/dev; cp -ax /dev/. /run/dev
+rm -f /run%[2]s; cp -a %[1]s /run%[2]s; /bin/mount --bind /run/dev /dev
+mkdir -p /etc/alternatives; ln -sf /usr/bin/gawk /etc/alternatives/awk; ln -sf /usr/bin/which.debianutils /etc/alternatives/which`
+
+// disk gives machines one empty disk with ext4, under a name in /dev.
+func (b *book) disk(device string, machines []string) error {
+	if _, err := os.Stat("/usr/lib/ocf/resource.d/heartbeat/Filesystem"); err != nil {
+		b.t.Skip("the rest is not typed: the package resource-agents is not installed")
+	}
+	image := filepath.Join(b.site.dir, "disk.img")
+	if out, err := exec.Command("mkfs.ext4", "-q", "-L", "files", image, "4G").CombinedOutput(); err != nil {
+		return fmt.Errorf("make a file system: %w: %s", err, out)
+	}
+	out, err := exec.Command("losetup", "--find", "--show", image).CombinedOutput()
+	if err != nil {
+		b.t.Skipf("the rest is not typed, as there is no loop device: %s", out)
+	}
+	loop := strings.TrimSpace(string(out))
+	// A loop device that is detached while it is open goes with its last user, however that ends.
+	held, err := os.Open(loop)
+	if err != nil {
+		return err
+	}
+	b.t.Cleanup(func() { held.Close() })
+	if out, err := exec.Command("losetup", "--detach", loop).CombinedOutput(); err != nil {
+		return fmt.Errorf("detach %s: %w: %s", loop, err, out)
+	}
+	for _, m := range machines {
+		if err := b.run(&step{machine: m, command: fmt.Sprintf(plugDisk, loop, device)}); err != nil {
+			return err
+		}
+	}
+	return nil
+}
