@@ -122,6 +122,8 @@ const (
 	GroupVolumes = V4
 	// Delegations: clients of NFSv4 can be promised that files stay as they are.
 	Delegations = V4
+	// CallbackNumbers: a session knows roughly how many callbacks it has had.
+	CallbackNumbers = V4
 	// WriteDelegations: clients of NFSv4 can be let change files without telling each time.
 	WriteDelegations = V4
 	// OpenArguments: clients of NFSv4.2 can ask what an OPEN may ask for.

@@ -3,7 +3,6 @@ package nfs4
 import (
 	"context"
 	"errors"
-	"fmt"
 	"slices"
 	"sync"
 	"time"
@@ -28,10 +27,6 @@ const (
 	notifyQueue = 1024
 	// callbackTimeout is how long a client may take to answer.
 	callbackTimeout = 3 * time.Second
-	// cbSequenceBytes is the length of CB_SEQUENCE4resok: a session and four numbers.
-	cbSequenceBytes = 16 + 4*4
-	// maxSeqProbes bounds the search for a callback slot's number after a change of leaders.
-	maxSeqProbes = 64
 )
 
 var (
@@ -39,14 +34,6 @@ var (
 	errCallbackRefused = errors.New("nfs4: the client answered a callback with an error")
 	errNoBackChannel   = errors.New("nfs4: no connection carries the client's back channel")
 )
-
-// backSlot is the one slot of a session's back channel that this leader uses. Callbacks of a
-// session are sent one at a time.
-type backSlot struct {
-	busy chan struct{} // has an element while a callback is under way
-	slot uint32
-	seq  uint32 // of the next callback; 0: none was sent
-}
 
 // Run recalls delegations, sends notifications about locks that came free, and asks clients whether
 // they are there, until ctx ends. The
@@ -177,84 +164,4 @@ func (f *Front) null(ctx context.Context, client state.ClientID) error {
 	defer cancel()
 	_, err := conn.Call(ctx, program, callbackVersion, cbProcNull, &auth, nil)
 	return err
-}
-
-// call sends a CB_COMPOUND of CB_SEQUENCE and op. An earlier leader may have used the slots, and
-// what number it left them at only the client knows: so the first call goes through the slots for
-// one that was never used, and failing that through the numbers of the last slot.
-func (b *backSlot) call(ctx context.Context, conn BackChannel, id state.SessionID, info *state.SessionInfo, op []byte) ([]byte, error) {
-	select {
-	case b.busy <- struct{}{}:
-		defer func() { <-b.busy }()
-	case <-ctx.Done():
-		return nil, errCallbackBusy
-	}
-	if b.seq == 0 {
-		b.seq = 1
-	}
-	for range maxSeqProbes {
-		st, overall, result, err := b.try(ctx, conn, id, info, op)
-		if err != nil {
-			return nil, err
-		}
-		switch st {
-		case statusOK:
-			b.seq++
-			if overall != statusOK {
-				return nil, fmt.Errorf("%w: %w", errCallbackRefused, overall)
-			}
-			return result, nil
-		case errSeqFalseRetry, errRetryUncachedRep: // the last number used, by an earlier leader or by a call whose reply was lost
-			b.seq++
-		case errSeqMisordered:
-			if b.slot+1 < info.Back.MaxRequests {
-				b.slot, b.seq = b.slot+1, 1
-			} else {
-				b.seq++
-			}
-		default:
-			return nil, fmt.Errorf("%w: CB_SEQUENCE: %w", errCallbackRefused, st)
-		}
-	}
-	return nil, fmt.Errorf("%w: no callback slot takes a number yet", errCallbackRefused) // the next call goes on from here
-}
-
-// try sends the compound once and returns the status of its CB_SEQUENCE, that of the whole, and the
-// result of op (RFC 8881 sections 20.2 and 20.9).
-func (b *backSlot) try(ctx context.Context, conn BackChannel, id state.SessionID, info *state.SessionInfo, op []byte) (seq, overall status, result []byte, err error) {
-	minor, auth := decodeCallbackSec(info.CBSec)
-	e := xdr.NewEncoder(make([]byte, 0, 128+len(op)))
-	e.String("") // tag
-	e.Uint32(minor)
-	e.Uint32(0) // callback_ident
-	e.Uint32(2)
-	e.Uint32(opnumCBSequence)
-	e.Fixed(id[:])
-	e.Uint32(b.seq)
-	e.Uint32(b.slot)
-	e.Uint32(b.slot) // csa_highest_slotid
-	e.Bool(false)    // csa_cachethis
-	e.Uint32(0)      // csa_referring_call_lists
-	e.Raw(op)
-	reply, err := conn.Call(ctx, info.CBProgram, callbackVersion, cbProcCompound, &auth, e.Bytes())
-	if err != nil {
-		return 0, 0, nil, fmt.Errorf("nfs4: callback: %w", err)
-	}
-	d := xdr.NewDecoder(reply)
-	overall = status(d.Uint32())
-	d.Opaque(maxTagBytes)
-	if n := d.Uint32(); d.Err() == nil && n == 0 {
-		return 0, 0, nil, fmt.Errorf("%w: CB_COMPOUND: %w", errCallbackRefused, overall)
-	}
-	opnum, seq := d.Uint32(), status(d.Uint32())
-	if d.Err() != nil || opnum != opnumCBSequence {
-		return 0, 0, nil, fmt.Errorf("%w: malformed reply", errCallbackRefused)
-	}
-	if seq == statusOK && overall == errRetryUncachedRep { // Linux says so on the operation after CB_SEQUENCE
-		seq = overall
-	}
-	if seq == statusOK {
-		d.Fixed(cbSequenceBytes)
-	}
-	return seq, overall, d.Rest(), nil
 }

@@ -29,16 +29,16 @@ func (p *Program) Disturb(tx *volume.Tx, ino volume.Ino) volume.Errno {
 }
 
 // delegate gives the client a delegation of the file that it has just opened, where that saves it
-// something: the leader says whether the client opens the file time and again. A new file is none
-// of these even if there was one of its name lately, as programs write a new one and put it in the
-// place of the old. It appends an open_delegation4 (RFC 8881 section 18.16.2).
+// something: the leader says whether the client opens the file time and again, or asks for one.
+// A new file is not opened again even if there was one of its name lately, as programs write a new
+// one and put it in the place of the old. It appends an open_delegation4 (RFC 8881 section 18.16.2).
 func (c *compound) delegate(g *opening) {
 	o := &c.a.open
 	writes := o.access&state.AccessWrite != 0
 	if f := c.p.front.Load(); f != nil {
 		f.opened.note(c.client, g, writes)
 	}
-	if !c.mayDelegate(o, writes) || writes && g.created {
+	if !c.mayDelegate(o, writes) || writes && g.created && !o.wantsDelegation() {
 		c.encodeNoDelegation(o.access)
 		return
 	}
@@ -75,6 +75,12 @@ func (c *compound) delegate(g *opening) {
 	c.e.String("")
 }
 
+// wantsDelegation reports whether the client asks for one (RFC 8881 section 18.16.3).
+func (o *openArgs) wantsDelegation() bool {
+	want := o.access & wantMask
+	return want == wantRead || want == wantWrite || want == wantAny
+}
+
 // limitSize is NFS_LIMIT_SIZE of nfs_space_limit4.
 const limitSize = 1
 
@@ -91,14 +97,25 @@ func (c *compound) mayDelegate(o *openArgs, writes bool) bool {
 	return o.deny == 0 && (want == 0 || want == kind || want == wantAny) && (o.claim == claimNull || o.claim == claimFH)
 }
 
-// toldLease is the lease that clients are told of. It is shorter than the one that they get: after
-// a failover an idle client can be called back only once it has renewed its lease, and somebody
-// may wait for what it has to return.
+// toldLease is the attribute lease_time.
 func (c *compound) toldLease() time.Duration {
 	if c.tx.Version() < clusterversion.Delegations {
 		return c.p.cfg.Lease
 	}
-	return max(c.p.cfg.Lease/3, time.Second)
+	return c.p.leaseOf(c.client)
+}
+
+// leaseOf is the lease that a client is told of. Its locks give way to others after one and a half
+// times Config.Lease, and RFC 8881 section 8.4.3 wants that to be the end of the lease; a little is
+// left for clocks that differ.
+//
+// Linux is told much less. It does not connect again after a failover while it is idle, until it
+// renews its lease, and somebody may wait for a delegation that it has.
+func (p *Program) leaseOf(id state.ClientID) time.Duration {
+	if p.tables.IsLinux(id) {
+		return max(p.cfg.Lease/3, time.Second)
+	}
+	return max(p.cfg.Lease*3/2-p.cfg.Lease/12, time.Second)
 }
 
 // opDelegReturn is DELEGRETURN (RFC 8881 section 18.6).

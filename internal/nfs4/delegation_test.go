@@ -294,11 +294,11 @@ func TestUnreturnedDelegationIsRevoked(t *testing.T) {
 	s.mono = 1
 	renew(0)
 	b.want(errDelay, putfh(b.data()), remove("f"))
-	if pass(55) != 0 {
+	if pass(85) != 0 {
 		t.Error("something ends within a lease")
 	}
 	renew(0)
-	if pass(15) != 1 {
+	if pass(10) != 1 {
 		t.Error("the delegation is not revoked after a lease")
 	}
 	renew(state.StatusRevoked)
@@ -393,6 +393,9 @@ func TestWorthwhile(t *testing.T) {
 	if worth(name...) || worth(handle...) {
 		t.Error("the first open is worth a delegation")
 	}
+	if !worth(putfh(dir), open("o", "f", 1|wantRead, 0, noCreate())) {
+		t.Error("a client that asks for a delegation gets none")
+	}
 	c.ok(name...)
 	if !worth(name...) || !worth(handle...) {
 		t.Error("the second open is not worth a delegation")
@@ -420,3 +423,24 @@ func TestWorthwhile(t *testing.T) {
 }
 
 var _ volume.Guard = (*Program)(nil)
+
+// A new file is delegated only to a client that asks for it.
+func TestDelegationOfANewFile(t *testing.T) {
+	for want, gets := range map[uint32]bool{0: false, wantWrite: true, wantAny: true} {
+		c := newServer(t).newClient("a")
+		c.delegate = true
+		res := c.ok(putfh(c.data()), open("o", "f", 3|want, 0, guarded(modeAttr(0o600))))
+		if _, given := delegationOf(t, res[1]); given != gets {
+			t.Errorf("wanted %#x, given: %v", want, given)
+		}
+	}
+}
+
+func TestLeaseTime(t *testing.T) {
+	for owner, want := range map[string]uint64{"Linux NFSv4.2 web1": 20, "another": 85} {
+		res := newServer(t).newClient(owner).ok(putrootfh(), getattr(attrLeaseTime))
+		if got := uintAttr(t, attrsOf(res[1])); got != want {
+			t.Errorf("%s is told of %d s, want %d", owner, got, want)
+		}
+	}
+}

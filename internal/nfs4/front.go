@@ -273,9 +273,11 @@ func (f *Front) session(id state.SessionID, nowNS int64) *frontSession {
 		return s
 	}
 	s = &frontSession{wantsBack: info.Flags&state.SessionBackChan != 0, fore: info.Fore, back: backSlot{busy: make(chan struct{}, 1)}}
+	s.back.last.Store(info.CBSeq)
 	f.sessions[id] = s
 	if c, ok := f.creating[info.Client]; ok && binary.BigEndian.Uint64(id[8:]) >= c.next {
 		delete(f.creating, info.Client)
+		s.back.exact = true // nobody else has called it
 		if s.wantsBack {
 			f.leases.Bind(id, c.conn, nowNS)
 		}
@@ -337,6 +339,9 @@ func (f *Front) Expired(nowNS int64) [][]byte {
 		defer f.mu.Unlock()
 		out = append(out, f.lookAtTurns(nowNS)...)
 		out = append(out, f.overdue(nowNS)...)
+		if command := f.called(); command != nil && tx.Version() >= clusterversion.CallbackNumbers {
+			out = append(out, command)
+		}
 		for id := range f.sessions {
 			if _, st := f.p.tables.Session(id); st != statusOK {
 				delete(f.sessions, id)

@@ -25,6 +25,9 @@ type fakeConn struct {
 	minor uint32
 	calls chan *nfsv4.CbCompound4args
 	fail  error
+	// caches says that it answers a retry as it did the first time; compounds counts all it got.
+	caches    bool
+	compounds int
 	// attrs are what it answers to CB_GETATTR, and asked is how often.
 	attrs [2]uint64 // change, size
 	asked int
@@ -51,22 +54,27 @@ func (f *fakeConn) Call(_ context.Context, prog, vers, proc uint32, auth *rpc.Au
 	if prog != 0x40000000 || vers != 1 || proc != 1 || auth.Flavor != rpc.AuthSys || a.Minorversion != f.minor {
 		f.t.Errorf("callback to program %d version %d procedure %d with flavour %d, minor version %d", prog, vers, proc, auth.Flavor, a.Minorversion)
 	}
+	f.compounds++
 	seq := a.Argarray[0].(*nfsv4.NfsCbArgop4_OP_CB_SEQUENCE).Opcbsequence
 	st := nfsv4.Nfsstat4(errSeqMisordered)
 	switch slot := &f.slots[seq.CsaSlotid]; seq.CsaSequenceid {
 	case *slot + 1:
 		*slot++
 		st = nfsv4.NFS4_OK
-		f.calls <- &a
+		if len(a.Argarray) > 1 {
+			f.calls <- &a
+		}
 	case *slot:
-		st = nfsv4.Nfsstat4(errRetryUncachedRep)
+		if st = nfsv4.Nfsstat4(errRetryUncachedRep); f.caches {
+			st = nfsv4.NFS4_OK
+		}
 	}
 	var seqRes nfsv4.CbSequence4res = &nfsv4.CbSequence4res_default{CsrStatus: st}
 	if st == nfsv4.NFS4_OK {
 		seqRes = &nfsv4.CbSequence4res_NFS4_OK{}
 	}
 	results := []nfsv4.NfsCbResop4{&nfsv4.NfsCbResop4_OP_CB_SEQUENCE{Opcbsequence: seqRes}}
-	if _, ok := a.Argarray[1].(*nfsv4.NfsCbArgop4_OP_CB_GETATTR); ok && st == nfsv4.NFS4_OK {
+	if _, ok := a.Argarray[len(a.Argarray)-1].(*nfsv4.NfsCbArgop4_OP_CB_GETATTR); ok && st == nfsv4.NFS4_OK {
 		f.asked++
 		vals := binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(nil, f.attrs[0]), f.attrs[1])
 		results = append(results, &nfsv4.NfsCbResop4_OP_CB_GETATTR{Opcbgetattr: &nfsv4.CbGetattr4res_NFS4_OK{Resok4: nfsv4.CbGetattr4resok{

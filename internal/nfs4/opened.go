@@ -67,7 +67,8 @@ func (o *opened) before(w *wanted, nowNS int64) bool {
 }
 
 // Worthwhile reports whether a request opens a file that its client has opened lately for the same
-// purpose, and often enough, so that a delegation saves it work. It belongs into Request.Delegate.
+// purpose, and often enough, so that a delegation saves it work; or whether the client asks for
+// one. It belongs into Request.Delegate.
 func (f *Front) Worthwhile(req *volume.Request, nowNS int64) (again bool) {
 	if req.Operation != opnumOpen {
 		return false
@@ -87,7 +88,8 @@ func (f *Front) Worthwhile(req *volume.Request, nowNS int64) (again bool) {
 			}
 			what.writes = a.open.access&state.AccessWrite != 0
 			what.twice = what.writes
-			again = (f.p.cfg.Delegates == nil || f.p.cfg.Delegates(what.writes)) && f.opened.before(&what, nowNS)
+			allowed := f.p.cfg.Delegates == nil || f.p.cfg.Delegates(what.writes)
+			again = allowed && (a.open.wantsDelegation() || f.opened.before(&what, nowNS))
 			return false
 		}
 		return true

@@ -24,8 +24,8 @@ const (
 // stateKey is this program's number for Tx.Put and Tx.Del.
 const stateKey byte = 4
 
-// DefaultLease is the lease time that clients are told: short enough that the locks of a client
-// that died come free soon, long enough that a client survives any failover with time to spare.
+// DefaultLease is short enough that the locks of a client that died come free soon, and long enough
+// that a client survives any failover with time to spare. Program.leaseOf says what they are told.
 const DefaultLease = 60 * time.Second
 
 // Config is what a Program needs to know of its volume. All of it must be the same on every replica
@@ -152,6 +152,7 @@ const (
 	commandForget   = 8  // u64 delegation: its client has had the time to hear that it was revoked
 	commandRecall   = 9  // u64 client id, u64 inodes: the client is about to change them; see Conflict
 	commandHeard    = 10 // u64 client id, u64 n, n u64 delegations, u64 inodes; see Inquiry
+	commandCalled   = 11 // pairs of a session and a u32: its callbacks have come to that number
 )
 
 func clientCommand(kind byte, id state.ClientID) []byte {
@@ -225,6 +226,12 @@ func (p *Program) Command(tx *volume.Tx, payload []byte) error {
 		}
 	case commandHeard:
 		p.heard(tx, d)
+	case commandCalled:
+		for d.Err() == nil && d.Remaining() > 0 {
+			if id, seq := d.Fixed(len(state.SessionID{})), d.Uint32(); d.Err() == nil {
+				p.tables.Called(kv, state.SessionID(id), seq)
+			}
+		}
 	case commandEndGrace:
 		p.tables.EndGrace(kv)
 	default:

@@ -147,7 +147,7 @@ func (f *Front) overdue(nowNS int64) (commands [][]byte) {
 		}
 		now[r.ID] = d
 		switch {
-		case !r.Revoked && nowNS-d.since > lease:
+		case !r.Revoked && nowNS-d.since > max(lease, int64(f.p.leaseOf(r.Client))):
 			commands = append(commands, numberCommand(commandRevoke, r.ID))
 		case r.Revoked && nowNS-d.since > forgetLeases*lease:
 			commands = append(commands, numberCommand(commandForget, r.ID))

@@ -3,6 +3,7 @@ package state
 import (
 	"cmp"
 	"slices"
+	"strings"
 )
 
 // Display strings are cut at these lengths.
@@ -282,4 +283,10 @@ func (t *Tables) sortedClients() []*client {
 	}
 	slices.SortFunc(out, func(a, b *client) int { return cmp.Compare(a.id, b.id) })
 	return out
+}
+
+// IsLinux reports whether a client names itself as that of the Linux kernel does.
+func (t *Tables) IsLinux(id ClientID) bool {
+	c := t.clients[id]
+	return c != nil && strings.HasPrefix(c.owner, "Linux NFSv4.")
 }

@@ -161,6 +161,9 @@ func (l *loader) session(key []byte, d *xdr.Decoder) error {
 	s.back = channel(d)
 	s.cbProgram = d.Uint32()
 	s.cbSec = slices.Clone(d.Opaque(maxOpaque))
+	if d.Err() == nil && d.Remaining() > 0 {
+		s.cbSeq = uint32(d.Uint64())
+	}
 	if s.client == nil || s.fore.MaxRequests > l.t.limits.Slots {
 		return corrupt(key, "no client, or too many slots")
 	}

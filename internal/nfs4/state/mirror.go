@@ -139,6 +139,9 @@ func (t *Tables) putSession(kv KV, s *session) {
 	t.putChannel(&s.back)
 	e.Uint32(s.cbProgram)
 	e.Opaque(s.cbSec)
+	if s.cbSeq != 0 { // since clusterversion.CallbackNumbers
+		e.Uint64(uint64(s.cbSeq))
+	}
 	kv.Put(t.sessionKey(s.id), e.Bytes())
 }
 

@@ -26,6 +26,7 @@ type session struct {
 	fore, back ChannelAttrs
 	cbProgram  uint32
 	cbSec      []byte
+	cbSeq      uint32
 	slots      []slot
 }
 
@@ -182,6 +183,7 @@ type SessionInfo struct {
 	Fore, Back ChannelAttrs
 	CBProgram  uint32
 	CBSec      []byte
+	CBSeq      uint32    // see Tables.Called
 	Principal  Principal // of the client
 }
 
@@ -191,7 +193,7 @@ func (t *Tables) Session(id SessionID) (SessionInfo, Status) {
 	if s == nil {
 		return SessionInfo{}, ErrBadSession
 	}
-	return SessionInfo{s.client.id, s.flags, s.fore, s.back, s.cbProgram, s.cbSec, s.client.principal}, OK
+	return SessionInfo{s.client.id, s.flags, s.fore, s.back, s.cbProgram, s.cbSec, s.cbSeq, s.client.principal}, OK
 }
 
 // BackChannel replaces the callback program and security of a session (BACKCHANNEL_CTL, RFC 8881
@@ -207,4 +209,13 @@ func (t *Tables) BackChannel(kv KV, id SessionID, program uint32, sec []byte) St
 	s.cbProgram, s.cbSec = program, slices.Clone(sec)
 	t.putSession(kv, s)
 	return OK
+}
+
+// Called notes a sequence number that the first slot of a session's back channel has reached. A new
+// leader searches for the present one from there.
+func (t *Tables) Called(kv KV, id SessionID, seq uint32) {
+	if s := t.sessions[id]; s != nil {
+		s.cbSeq = seq
+		t.putSession(kv, s)
+	}
 }
