@@ -121,6 +121,7 @@ type Core struct {
 	install  install
 	disk     ownDisk
 	memory   memory
+	pair     pairing
 
 	// last is the index of the last entry, stable or not. Raft's Ready is taken at the end of every
 	// call, so that it is always known.
@@ -239,6 +240,7 @@ func (c *Core) enter(m Meta, hs raftpb.HardState) error {
 		c.install.needed = true
 	}
 	c.last = c.cfg.Log.LastIndex()
+	c.pair.change = c.last
 	term, err := c.log.Term(c.last)
 	if err != nil {
 		return fmt.Errorf("read the last term of the log: %w", err)
@@ -294,6 +296,7 @@ func (c *Core) setMembers() {
 		}
 	}
 	c.noteOut()
+	c.pair.whole, c.pair.without = c.pair.whole && c.inEveryMajority(), 0
 	// A lease counts the promises of the new voters only (DESIGN.md, "Membership").
 	c.lease.end = 0
 	c.renewLease()
@@ -349,6 +352,7 @@ func (c *Core) Tick(now int64) {
 		c.tickStandIn()
 		c.tickRemoved()
 		c.tickSync()
+		c.tickPair()
 	} else {
 		c.tickElection()
 		c.tickInstall()
@@ -364,6 +368,9 @@ func (c *Core) Step(now int64, m Message) {
 	}
 	p := c.peer(m.From)
 	p.seen, p.gone = now, false
+	if c.shuns(&m) {
+		return
+	}
 	switch m.Type {
 	case MsgProbe:
 		p.blank = true
@@ -493,6 +500,7 @@ func (c *Core) startTerm() {
 	c.lease.end = 0
 	c.transfer = transfer{err: c.transfer.err}
 	c.election.deferred, c.election.tries = nil, 0
+	c.pair.resumed = true
 	c.startSync()
 	c.rn.Tick() // heartbeats at once: the lease begins with them
 	c.renewLease()
@@ -514,7 +522,7 @@ func (c *Core) endTerm() {
 // as the last to try: it may be the only one that has the newest entries. It never serves, and
 // hands over as soon as somebody else has them (tickStandIn).
 func (c *Core) mayLead() bool {
-	return c.rn != nil && c.recover == 0 && !c.install.active && !c.isWitness(c.cfg.ID)
+	return c.rn != nil && c.recover == 0 && !c.install.active && !c.isWitness(c.cfg.ID) && !c.waits()
 }
 
 // Propose appends data to the log as one entry each, and returns how many of them it took: fewer
@@ -561,7 +569,7 @@ func (c *Core) admits(others uint64, size int) bool {
 // ProposeConfChange proposes a change of the membership.
 func (c *Core) ProposeConfChange(now int64, cc raftpb.ConfChangeV2) error {
 	c.now = now
-	if c.rn == nil || c.state.role != raft.StateLeader || !c.lease.ready {
+	if !c.leads() || c.pair.without != 0 {
 		return ErrNotLeader
 	}
 	if c.transfer.active {

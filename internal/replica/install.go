@@ -104,7 +104,7 @@ func (c *Core) SnapshotDone(now int64, to uint64, ok bool) {
 func (c *Core) BeginInstall(now int64, from, term, index uint64) error {
 	c.now = now
 	switch {
-	case c.rn == nil || !c.known(from):
+	case c.rn == nil || !c.known(from) || c.pair.without != 0 || c.waits():
 		return fmt.Errorf("%w: not taking part yet", ErrSnapshotRefused)
 	case IsWitness(from):
 		return fmt.Errorf("%w: a witness has nothing to say about what a group holds", ErrSnapshotRefused)
@@ -128,6 +128,7 @@ func (c *Core) BeginInstall(now int64, from, term, index uint64) error {
 		return fmt.Errorf("%w: the log begins at %d only", ErrSnapshotRefused, first)
 	}
 	c.install.active, c.install.from, c.install.moved, c.install.stopped = true, from, now, false
+	c.Doubt() // the snapshot may skip a time in which the group had other voters
 	return nil
 }
 

@@ -46,6 +46,8 @@ type ConfState struct {
 	// Out are the voters that may lack something which is committed, in a group with a witness
 	// (DESIGN.md, "The witness").
 	Out []uint64 `json:"out,omitempty"`
+	// Alone: the only voter has gone on without the other one of two, which is a learner since.
+	Alone bool `json:"alone,omitempty"`
 }
 
 // has reports whether id is a voter, in one half at least, or a learner.
@@ -71,8 +73,9 @@ func (c ConfState) Joint() bool { return len(c.VotersOutgoing) > 0 }
 
 // become returns cs, which came of c by a change, with what c says beyond raft. Where there is a
 // witness, a new voter is out of sync until the log says otherwise.
-func (c ConfState) become(cs raftpb.ConfState, fullMembers bool) ConfState {
+func (c ConfState) become(cc raftpb.ConfChangeV2, cs raftpb.ConfState, fullMembers bool) ConfState {
 	next := confFromRaft(cs)
+	next.Alone = (c.Alone || string(cc.Context) == contextAlone) && len(next.Voters) == 1 && len(next.Learners) > 0
 	members := slices.Concat(next.Voters, next.VotersOutgoing, next.Learners)
 	if fullMembers || !slices.ContainsFunc(members, IsWitness) {
 		return next

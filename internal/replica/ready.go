@@ -109,11 +109,12 @@ func (c *Core) appendWork(m Message, votes []Message) AppendWork {
 	if m.Snapshot != nil {
 		meta := m.Snapshot.Metadata
 		w.Snapshot = &SnapshotMeta{Index: meta.Index, Term: meta.Term, Conf: c.conf, ConfIndex: c.confIndex}
-		c.last = meta.Index
+		c.last, c.pair.change = meta.Index, 0
 		c.install.resetting = true
 	}
 	if n := len(m.Entries); n > 0 {
 		c.last = m.Entries[n-1].Index
+		c.pair.noteChanges(m.Entries)
 	}
 	// Responses alone need no sync: what they vouch for is in this work or in one before it.
 	w.Sync = c.hardStateMatters(w.HardState) || len(m.Entries) > 0 || m.Snapshot != nil
@@ -198,7 +199,7 @@ func (c *Core) applyConf(e *raftpb.Entry) {
 	if id, out, ok := syncStep(cc); ok {
 		c.conf, c.confIndex = c.conf.step(id, out), e.Index
 	} else {
-		c.conf, c.confIndex = c.conf.become(*c.rn.ApplyConfChange(cc), c.cfg.FullMembers), e.Index
+		c.conf, c.confIndex = c.conf.become(cc, *c.rn.ApplyConfChange(cc), c.cfg.FullMembers), e.Index
 	}
 	c.setMembers()
 	c.forgetPeers()

@@ -158,7 +158,7 @@ func catchUpConf(log LogReader, meta *Meta, applied uint64, fullMembers bool) er
 		if err != nil {
 			return fmt.Errorf("entry %d: %w", e.Index, err)
 		}
-		meta.Conf, meta.ConfIndex = meta.Conf.become(cs, fullMembers), e.Index
+		meta.Conf, meta.ConfIndex = meta.Conf.become(cc, cs, fullMembers), e.Index
 		return nil
 	})
 }

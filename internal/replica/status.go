@@ -125,6 +125,7 @@ func (c *Core) Status(now int64) Status {
 		return s
 	}
 	s.Commit = c.rn.BasicStatus().Commit
+	s.OneCopy = c.conf.Alone
 	if len(c.witnesses) > 0 {
 		s.Out = MemberIDs(c.outNow())
 		s.InSync = len(s.Out) == 0
