@@ -72,6 +72,12 @@ func state(s *api.Status, states ...api.NodeState) {
 	s.ClusterLeader = ""
 }
 
+func pairFault(kind api.FaultKind) func(s *api.Status) {
+	return func(s *api.Status) {
+		s.Nodes[0].Faults = []api.Fault{{Kind: kind, Node: "a", Peer: "b", Detail: "why"}}
+	}
+}
+
 // examples say of each rule what makes an alert of it, and what is almost so and makes none.
 var examples = []struct {
 	code    string
@@ -96,6 +102,12 @@ var examples = []struct {
 	{"node-alone",
 		func(s *api.Status) { silence(s, "b", "c", "w"); s.ClusterLeader, s.Group.Leaderless = "", time.Hour },
 		func(s *api.Status) { silence(s, "b", "c", "w") }, "since 2026-07-01 11:00:00"},
+	{"pair-split", pairFault(api.FaultPairSplit), nil, "--as-is"},
+	{"pair-waits", pairFault(api.FaultPairWaits), nil, "confirm-off b"},
+	{"pair-behind", pairFault(api.FaultPairBehind), nil, "holdfast recover"},
+	{"pair-stuck", pairFault(api.FaultPairStuck), nil, "confirm-off b"},
+	{"pair-alone", pairFault(api.FaultPairAlone), nil, "Bring node b back"},
+	{"pair-unready", pairFault(api.FaultPairUnready), nil, "why"},
 	{"files-gone",
 		func(s *api.Status) {
 			leaderlessFor(s, time.Minute)

@@ -68,7 +68,7 @@ func nodeAlone(s *view, found func(api.Alert)) {
 		}
 	}
 	a.Cure = "The others may serve: ask one of them"
-	if len(down) > 0 {
+	if len(down) > 0 && !s.Group.Pair { // a pair has alerts of its own
 		a.Cure += ". If none answers, no node serves " + list(down) + ": start them. If they are lost for good, `holdfast recover` continues without them"
 	}
 	found(a)
@@ -268,7 +268,7 @@ func groupDown(s *view, found func(api.Alert)) {
 
 // twoVoters is not about larger even numbers, which survive no fewer losses than one node less.
 func twoVoters(s *view, found func(api.Alert)) {
-	if all, _ := s.voters(); len(all) == 2 && !s.Group.Changing {
+	if all, _ := s.voters(); len(all) == 2 && !s.Group.Changing && !s.Group.Pair {
 		found(api.Alert{
 			Text: "only two nodes can vote, " + list(all) + ": if either is lost, the configuration cannot be changed, and no volume moves",
 			Cure: "Add a third data node (`holdfast node add`) or, beside two data nodes, a witness (`holdfast node add --role witness`)",

@@ -80,6 +80,30 @@ var rules = []Rule{
 		Do:    "ask another node. If none answers, start them: a volume needs a majority of its nodes. If they are gone for good: [recover](#two-of-three)",
 	},
 	{
+		Code: "pair-split", Severity: api.SeverityDown, find: pairSplit,
+		Says:  "nodes X and Y HAVE BOTH GONE ON ALONE",
+		Means: "a fencing device or a person said that a machine was off, and it was not. The two keep their data apart",
+		Do:    "choose one, and save the other's volumes: [two machines](pair.md#if-both-have-gone-on)",
+	},
+	{
+		Code: "pair-waits", Severity: api.SeverityDown, find: pairWaits,
+		Says:  "node X was alone before it started, and waits for node Y",
+		Means: "of [two nodes](pair.md), one that has just started does not know what happened meanwhile",
+		Do:    "start Y; or, if it is certainly off: `holdfast node confirm-off b`",
+	},
+	{
+		Code: "pair-behind", Severity: api.SeverityDown, find: pairBehind,
+		Says:  "node X does not go on alone: node Y may have newer data",
+		Means: "X has not caught up with Y since it started, or since it was fenced. Y may be serving",
+		Do:    "ask Y, or start it. If it is lost for good: `holdfast recover`",
+	},
+	{
+		Code: "pair-stuck", Severity: api.SeverityDown, find: pairStuck,
+		Says:  "node X cannot fence node Y, which is silent",
+		Means: "the fencing device does not answer, for example because it has lost its power with the machine",
+		Do:    "go and look. If Y is certainly off: `holdfast node confirm-off b`",
+	},
+	{
 		Code: "files-gone", Severity: api.SeverityDown, After: takeover, find: filesGone,
 		Says:  "volume V: THE FILES OF MOST COPIES ARE MISSING",
 		Means: "when the nodes that it names started, the volume's files were not there. What was acknowledged may be gone with them, so no node starts with an empty volume",
@@ -140,6 +164,18 @@ var rules = []Rule{
 		Do:    "do not touch the node that it names; bring the other back, or replace it",
 	},
 	{
+		Code: "pair-alone", Severity: api.SeverityRisk, find: pairAlone,
+		Says:  "node X goes on without node Y",
+		Means: "the other one of two nodes was fenced or stopped",
+		Do:    "bring Y back; it catches up by itself",
+	},
+	{
+		Code: "pair-unready", Severity: api.SeverityRisk, find: pairUnready,
+		Says:  "node X could not go on if node Y were lost",
+		Means: "it cannot use the fencing device, or has not caught up yet",
+		Do:    "mend what it names. A device is tried again every minute",
+	},
+	{
 		Code: "single-copy", Severity: api.SeverityRisk, find: singleCopy,
 		Says:  "volume V: it has one copy instead of N",
 		Means: "losing one disk loses the volume",
@@ -149,7 +185,7 @@ var rules = []Rule{
 		Code: "no-witness", Severity: api.SeverityRisk, find: noWitness,
 		Says:  "volume V: it has two copies and no witness",
 		Means: "losing either copy stops it",
-		Do:    "add a witness, or a third node",
+		Do:    "add a witness or a third node, or [fencing devices](pair.md)",
 	},
 	{
 		Code: "node-returned", Severity: api.SeverityRisk, find: returned,

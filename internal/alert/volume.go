@@ -335,8 +335,8 @@ var singleCopy = eachVolume(func(s *view, v *api.VolumeStatus, found func(api.Al
 	found(api.Alert{Node: v.Leader, Text: fmt.Sprintf("it has one copy instead of %d: if that disk is lost, the data is lost", v.Copies), Cure: cure})
 })
 
-var noWitness = eachVolume(func(_ *view, v *api.VolumeStatus, found func(api.Alert)) {
-	if len(v.Replicas) == 2 && dataReplicas(v) == 2 {
+var noWitness = eachVolume(func(s *view, v *api.VolumeStatus, found func(api.Alert)) {
+	if len(v.Replicas) == 2 && dataReplicas(v) == 2 && !s.Group.Pair {
 		found(api.Alert{
 			Text: "it has two copies and no witness: if either node is lost, it stops",
 			Cure: "Add a witness or a third node: `holdfast node add --role witness`",

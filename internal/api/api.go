@@ -85,6 +85,8 @@ func (s *Status) CutOff() bool {
 // ClusterGroup is the cluster's own group, which decides what is configured: as its leader sees it
 // where the leader could be asked, otherwise as the answering node does.
 type ClusterGroup struct {
+	// Pair: there are two nodes, of which one goes on alone when it has fenced the other.
+	Pair    bool   `json:"pair,omitempty"`
 	Role    string `json:"role"` // in the group, of the node that said this
 	Term    uint64 `json:"term"`
 	Serving bool   `json:"serving"` // it leads, and a majority is there
@@ -492,6 +494,8 @@ type Backend interface {
 	// CanServe asks the nodes that keep a volume, or may be given it, whether they could serve it
 	// if it were configured so; here: only the one that is asked.
 	CanServe(ctx context.Context, spec config.VolumeSpec, here bool) ([]ServeCheck, error)
+	// Pair returns the node's part in a cluster of two.
+	Pair() Pair
 	// RunGroups says what a machine may run of failover groups, and takes what it tells of them.
 	// node is its number, 0 for the one that is asked.
 	RunGroups(ctx context.Context, node uint64, r failover.Report) (failover.Answer, error)

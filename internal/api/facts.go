@@ -79,6 +79,21 @@ const (
 	FaultOneWay FaultKind = "one-way"
 	// FaultNoLink: Node hears nothing of Peer, which may be off.
 	FaultNoLink FaultKind = "no-link"
+
+	// Those that follow are of a pair.
+
+	// FaultPairUnready: Node could not go on if Peer were lost; Detail is why.
+	FaultPairUnready FaultKind = "pair-unready"
+	// FaultPairStuck: Peer is silent, and Node cannot fence it; Detail is why.
+	FaultPairStuck FaultKind = "pair-stuck"
+	// FaultPairBehind: Peer is silent, and Node may lack the newest of what Detail names.
+	FaultPairBehind FaultKind = "pair-behind"
+	// FaultPairAlone: Node goes on without Peer.
+	FaultPairAlone FaultKind = "pair-alone"
+	// FaultPairWaits: so it did before it started, and it has not heard of Peer since.
+	FaultPairWaits FaultKind = "pair-waits"
+	// FaultPairSplit: both have gone on alone.
+	FaultPairSplit FaultKind = "pair-split"
 )
 
 // Setting is one that limits what clients may have.

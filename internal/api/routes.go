@@ -3,6 +3,7 @@ package api
 import (
 	"encoding/json"
 	"net/http"
+	"slices"
 	"strconv"
 
 	"holdfast/internal/cluster"
@@ -71,7 +72,7 @@ func order[B, T any](path string, right cluster.Right, does string, f func(r *ht
 
 // routes lists all that can be asked.
 func routes(b Backend) []route {
-	return append(append(clusterRoutes(b), certificateRoutes(b)...), append(append(volumeRoutes(b), groupRoutes(b)...), dataRoutes(b)...)...)
+	return slices.Concat(clusterRoutes(b), certificateRoutes(b), volumeRoutes(b), groupRoutes(b), pairRoutes(b), dataRoutes(b))
 }
 
 func clusterRoutes(b Backend) []route {

@@ -480,3 +480,5 @@ func (f *fakeNode) Copies() []api.LastCopy { return nil }
 func (f *fakeNode) Recover(context.Context, string, api.RecoverRequest) (api.Recovery, error) {
 	return f.recovery, f.err
 }
+
+func (f *fakeNode) Pair() api.Pair { return nil }

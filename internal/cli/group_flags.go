@@ -50,6 +50,9 @@ func (f *groupFlags) register(o *options, cmd *cobra.Command) {
 	resource("drbd", "DRBD `resource`; it is primary on the node that has the group", func(text string) (config.GroupResource, error) {
 		return config.GroupResource{DRBD: text}, nil
 	})
+	resource("reservation", "SCSI `disk` that is to refuse the writes of other machines; put it first", func(text string) (config.GroupResource, error) {
+		return config.GroupResource{Reservation: text}, nil
+	})
 	resource("lvm", "LVM `volume group`, used by one machine at a time (LVM system ID)", func(text string) (config.GroupResource, error) {
 		return config.GroupResource{LVM: text}, nil
 	})

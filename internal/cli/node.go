@@ -29,7 +29,7 @@ Exit code: 2 without a subcommand.`,
   holdfast node replace c            # its disk is lost
   holdfast node remove c`,
 	}
-	cmd.AddCommand(newNodeList(o), newNodeAdd(o), newNodeRemove(o), newNodeReplace(o), newNodeFence(o))
+	cmd.AddCommand(newNodeList(o), newNodeAdd(o), newNodeRemove(o), newNodeReplace(o), newNodeFence(o), newNodeConfirmOff(o))
 	return cmd
 }
 

@@ -18,6 +18,10 @@ The device is used if the node stops answering while it has a failover group who
 machine may use. When the machine is off, the group starts on another node. Then the machine is
 turned on again.
 
+In a cluster of two nodes, give both a device. Then the one that is left goes on alone, with volumes
+and failover groups. A SCSI disk that both reach will do, too: write "reservation" for AGENT, with
+device=DISK as that node calls it.
+
 The other nodes that run holdfast-groups.service control the device. They test it every ten minutes.
 If it does not answer, ` + "`holdfast status`" + ` says so.
 
@@ -27,12 +31,13 @@ program that prints the password on the machines, and name it with password_scri
 Exit code: 0 if the device was set, 2 if the command line is wrong, 1 otherwise.`,
 		Example: `  holdfast node fence a fence_ipmilan ip=10.0.9.1 username=holdfast password_script=/etc/holdfast/ipmi-password lanplus=1
   holdfast node fence b fence_virsh ip=10.0.9.5 username=root identity_file=/root/.ssh/id_ed25519 plug=b
+  holdfast node fence a reservation device=/dev/disk/by-id/wwn-0x60014051f2a3
   holdfast node fence a none`,
 		Args:              cobra.MinimumNArgs(2),
 		ValidArgsFunction: o.complete(nodeNames),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			name, device := args[0], config.Fence{Agent: args[1], With: args[2:]}
-			done := "can be turned off by " + device.String()
+			done := "can be fenced by " + device.String()
 			if args[1] == "none" {
 				device, done = config.Fence{}, "has no fencing device any more"
 			}

@@ -277,6 +277,9 @@ func canMiss(s *api.Status, node string, away func(node string) bool) []string {
 				present++
 			}
 		}
+		if s.Group.Pair {
+			voters = 1 // a node that is stopped gives its vote up
+		}
 		if member && v.Group == "" && present <= voters/2 && !slices.Contains(hurt, v.Name) {
 			hurt = append(hurt, v.Name)
 		}

@@ -194,6 +194,8 @@ func votesText(p painter, g *api.ClusterGroup) string {
 	switch {
 	case len(names) == 1:
 		text = fmt.Sprintf("; %s alone votes", names[0])
+	case g.Pair:
+		text += ", and one goes on alone when it has fenced the other"
 	case len(silent) == 0:
 		text += fmt.Sprintf(", %d must be there and all are", g.Majority)
 	case here < g.Majority:

@@ -159,7 +159,7 @@ func (c *change) setNode(set *SetNode) error {
 		if n.Fence.IsZero() {
 			c.event(EventConfig, n.Name, "", "has no fencing device any more")
 		} else {
-			c.event(EventConfig, n.Name, "", "can be turned off by %s", n.Fence)
+			c.event(EventConfig, n.Name, "", "can be fenced by %s", n.Fence)
 		}
 	}
 	return nil

@@ -77,9 +77,9 @@ func (s *State) HoldTime() time.Duration {
 	return max(least, elections*time.Duration(s.Timing.Tick)*time.Duration(s.Timing.Election))
 }
 
-// expiry is how long a holder must have got no permission until its group certainly runs no more;
+// Expiry is how long a holder must have got no permission until its group certainly runs no more;
 // false if no time does.
-func (s *State) expiry(g *FailoverGroup) (time.Duration, bool) {
+func (s *State) Expiry(g *FailoverGroup) (time.Duration, bool) {
 	wait := s.HoldTime()
 	if !g.Shared {
 		if g.Reset == 0 && !g.Spec.MayRunTwice {
@@ -123,7 +123,7 @@ func (s *State) planGroup(g *FailoverGroup, r *Runners) GroupPlan {
 		return GroupPlan{Command: &Command{GroupEnded: &GroupEnded{Name: name, Epoch: g.Epoch, How: EndingFenced}}, Why: fmt.Sprintf("node %s was turned off", on)}
 	}
 	if holder.Silent > s.HoldTime() {
-		wait, sure := s.expiry(g)
+		wait, sure := s.Expiry(g)
 		fencing := r.Fencing[g.Holder]
 		if fencing != "" {
 			fencing = "; " + fencing
@@ -336,13 +336,13 @@ func (s *State) Foresee(name string, r *Runners, without []string) []string {
 		}
 		n := seen.Nodes[lost.Number]
 		n.Silent, n.Problem = next.HoldTime()+holdMargin, ""
-		wait, sure := next.expiry(g)
-		if why := r.Unfenced[lost.Number]; why != "" && !lost.Fence.IsZero() && g.Holder == lost.Number && !g.Shared {
+		wait, sure := next.Expiry(g)
+		if why := r.Unfenced[lost.Number]; why != "" && lost.Fence.TurnsOff() && g.Holder == lost.Number && !g.Shared {
 			steps = append(steps, fmt.Sprintf("no other node can use the fencing device of node %s: %s", w, why))
 		}
 		switch {
 		case g.Holder != lost.Number:
-		case !lost.Fence.IsZero() && !g.Shared && r.Unfenced[lost.Number] == "" && next.runs(&seen, lost.Number):
+		case lost.Fence.TurnsOff() && !g.Shared && r.Unfenced[lost.Number] == "" && next.runs(&seen, lost.Number):
 			steps = append(steps, fmt.Sprintf("after %v without an answer another node has the machine of node %s turned off", next.HoldTime(), w))
 			seen.Off = map[uint64]bool{lost.Number: true}
 		case sure:

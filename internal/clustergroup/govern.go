@@ -95,8 +95,11 @@ func (g *Group) fitMembers(ctx context.Context, s *cluster.State) error {
 	}
 	limited, cancel := context.WithTimeout(ctx, memberTimeout)
 	defer cancel()
-	want = slices.DeleteFunc(want, func(m uint64) bool {
+	there := slices.DeleteFunc(slices.Clone(want), func(m uint64) bool {
 		return !slices.Contains(have, m) && !g.cfg.Peers.Answers(limited, m)
 	})
-	return g.replica.SetMembers(limited, replica.MemberIDs(want))
+	if len(there) == 1 && len(want) > 1 && g.replica.PairStatus().State == replica.PairAlone {
+		return nil // the other one of two stays a learner until it is back
+	}
+	return g.replica.SetMembers(limited, replica.MemberIDs(there))
 }

@@ -180,6 +180,9 @@ func (g *Group) Checkpoint(ctx context.Context) (uint64, error) {
 // Status returns what raft knows.
 func (g *Group) Status() replica.Status { return g.replica.Status() }
 
+// Member returns this node's member of the group.
+func (g *Group) Member() *replica.Replica { return g.replica }
+
 // Leads reports whether this node leads the cluster, and decides.
 func (g *Group) Leads() bool { return g.leading.Load() }
 

@@ -120,6 +120,8 @@ const (
 	FailoverGroups = V4
 	// GroupVolumes: a volume can be on the storage of a failover group.
 	GroupVolumes = V4
+	// Pairs: one of two nodes goes on alone when it has fenced the other.
+	Pairs = V4
 	// Delegations: clients of NFSv4 can be promised that files stay as they are.
 	Delegations = V4
 	// CallbackNumbers: a session knows roughly how many callbacks it has had.

@@ -58,6 +58,8 @@ type GroupResource struct {
 	Exec ExecResource `yaml:"exec" json:"exec,omitzero"`
 	// Mount is a file system.
 	Mount MountResource `yaml:"mount" json:"mount,omitzero"`
+	// Reservation is a SCSI disk that is to refuse the writes of all other machines.
+	Reservation string `yaml:"reservation" json:"reservation,omitempty"`
 	// LVM is a volume group whose system ID says which node may use it.
 	LVM string `yaml:"lvm" json:"lvm,omitempty"`
 	// Volumes is a folder on the group's storage. The volumes that name the group are kept in it.
@@ -97,7 +99,7 @@ const (
 	maxResources      = 64
 	maxResourceBytes  = 8 << 10
 	maxResourceTime   = 24 * time.Hour
-	resourceKindsText = "drbd, lvm, mount, volumes, systemd, address, ocf or exec"
+	resourceKindsText = "drbd, reservation, lvm, mount, volumes, systemd, address, ocf or exec"
 )
 
 // NewGroup returns a failover group with every default, and no resources yet.
@@ -137,7 +139,7 @@ func (r *GroupResource) Kinds() []string {
 		given bool
 	}{
 		{"ocf", r.OCF != ""}, {"drbd", r.DRBD != ""}, {"systemd", r.Systemd != ""}, {"exec", r.Exec != ExecResource{}}, {"mount", r.Mount != MountResource{}},
-		{"lvm", r.LVM != ""}, {"address", r.Address != Prefix{}},
+		{"reservation", r.Reservation != ""}, {"lvm", r.LVM != ""}, {"address", r.Address != Prefix{}},
 		{"volumes", r.Volumes != ""},
 	} {
 		if k.given {
@@ -162,6 +164,8 @@ func (r *GroupResource) String() string {
 		return "exec " + r.Exec.Start
 	case r.Mount != MountResource{}:
 		return "mount " + r.Mount.At
+	case r.Reservation != "":
+		return "reservation " + r.Reservation
 	case r.LVM != "":
 		return "lvm " + r.LVM
 	}
@@ -206,6 +210,7 @@ func (r *GroupResource) Text() string {
 	if m := r.Mount; m != (MountResource{}) {
 		add("mount", inner("device", m.Device, "at", m.At, "type", m.Type, "options", m.Options))
 	}
+	add("reservation", quoted(r.Reservation))
 	add("lvm", quoted(r.LVM))
 	add("volumes", quoted(r.Volumes))
 	add("address", quoted(r.Address.String()))
@@ -331,6 +336,9 @@ func (d *decoder) resource(r *GroupResource, key string, addresses map[netip.Add
 		if d.required(key+".mount.at") && (!path.IsAbs(m.At) || path.Clean(m.At) != m.At || m.At == "/") {
 			d.failAt(key+".mount.at", "%q is not the path of a folder to mount at", m.At)
 		}
+	}
+	if r.Reservation != "" && !strings.HasPrefix(r.Reservation, "/") {
+		d.failAt(key+".reservation", "%q is no disk; write a path that is the same on all machines, such as /dev/disk/by-id/NAME", r.Reservation)
 	}
 	if r.LVM != "" && !plainFile(r.LVM) {
 		d.failAt(key+".lvm", "%q is no name of a volume group", r.LVM)

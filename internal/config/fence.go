@@ -7,10 +7,31 @@ import (
 )
 
 // Fence is a fencing device, which turns a machine off from outside: a program of the package
-// fence-agents, and its parameters, each as name=value.
+// fence-agents, and its parameters, each as name=value. For a cluster of two nodes it can be a
+// shared disk instead (FenceByDisk).
 type Fence struct {
 	Agent string   `yaml:"agent" json:"agent"`
 	With  []string `yaml:"with" json:"with,omitempty"`
+}
+
+// FenceByDisk stands in the place of an agent for a SCSI disk, which its parameter "device" names.
+const FenceByDisk = "reservation"
+
+// leaveRunning are agents for which "off" means that a machine is cut off from its storage or its
+// network. It runs on, and would write again when it is turned "on".
+var leaveRunning = []string{"fence_scsi", "fence_mpath", "fence_brocade", "fence_cisco_mds", "fence_sanbox2", "fence_ifmib", "fence_aws_vpc_net"}
+
+// TurnsOff reports whether there is a device that turns the machine off.
+func (f Fence) TurnsOff() bool {
+	return !f.IsZero() && f.Agent != FenceByDisk && !slices.Contains(leaveRunning, f.Agent)
+}
+
+// Disk returns the shared disk, if that is the device.
+func (f Fence) Disk() string {
+	if f.Agent != FenceByDisk || len(f.With) != 1 || !strings.HasPrefix(f.With[0], "device=/") {
+		return ""
+	}
+	return strings.TrimPrefix(f.With[0], "device=")
 }
 
 // IsZero reports whether there is none.
@@ -31,7 +52,14 @@ func (d *decoder) fence(f Fence, key string) {
 	if f.IsZero() && !d.has(key) || d.bad[key] || !d.required(key+".agent") {
 		return
 	}
-	if !strings.HasPrefix(f.Agent, "fence_") || !plainFile(f.Agent) {
+	switch {
+	case f.Agent == FenceByDisk:
+		if f.Disk() == "" {
+			d.failAt(key+".agent", "a reservation has one parameter, the disk: device=/dev/disk/by-id/NAME")
+		}
+	case slices.Contains(leaveRunning, f.Agent):
+		d.failAt(key+".agent", "%s leaves the machine running. Name a device that turns it off; or, for two nodes with a shared disk, `reservation device=DISK`", f.Agent)
+	case !strings.HasPrefix(f.Agent, "fence_") || !plainFile(f.Agent):
 		d.failAt(key+".agent", "%q is no fence agent; write the name of the program, such as fence_ipmilan", f.Agent)
 	}
 	if len(f.String()) > maxResourceBytes {

@@ -14,6 +14,7 @@ import (
 type Arbiter struct {
 	began time.Duration
 	last  time.Duration // when it was asked something last
+	woke  time.Duration // when it was deaf last
 	nodes map[uint64]*asker
 	// over are the epochs that have ended, by the groups' names, as far as this leader has decided
 	// so itself: nobody may run them, although the state may not say so yet.
@@ -51,11 +52,16 @@ func (a *Arbiter) Begin(term uint64, now time.Duration) {
 // itself: its own question, what to propose, comes more often.
 const deaf = time.Second
 
+// Leaderless is how long one of two nodes must not have heard the other before it may let its
+// groups run on without a leader (Tenant.Keep). By then an arbiter at either node has been deaf, as
+// it had no lease, and counts anew when it has one again.
+func Leaderless(lease time.Duration) time.Duration { return (deaf + lease) * 11 / 10 }
+
 // listen takes note that this node is awake. While it was not it could hear nobody, and nobody was
 // silent: if all machines stood still together, the others have to stop what they have first.
 func (a *Arbiter) listen(now time.Duration) {
 	if gap := now - a.last; gap > deaf && a.last > 0 {
-		a.began += gap
+		a.began, a.woke = a.began+gap, now
 		for _, n := range a.nodes {
 			n.heard += gap
 		}
@@ -138,7 +144,7 @@ func (a *Arbiter) Plan(s *cluster.State, now time.Duration, wall time.Time) []cl
 		g := &s.Failover[i]
 		holder := s.Node(g.Holder)
 		_, off := a.off[g.Holder]
-		if holder != nil && !holder.Fence.IsZero() && !g.Shared && !off && seen.SilentFor(g.Holder) > s.HoldTime() {
+		if holder != nil && holder.Fence.TurnsOff() && !g.Shared && !off && seen.SilentFor(g.Holder) > s.HoldTime() {
 			a.fence(g.Holder, now, s.HoldTime())
 		}
 	}
@@ -153,6 +159,9 @@ func (a *Arbiter) Plan(s *cluster.State, now time.Duration, wall time.Time) []cl
 			continue
 		}
 		if e := p.Command.GroupEnded; e != nil {
+			if wait, _ := s.Expiry(s.FailoverGroup(e.Name)); e.How == cluster.EndingExpired && len(s.Nodes) == 2 && now-a.woke <= wait {
+				continue // see Leaderless
+			}
 			a.over[e.Name] = e.Epoch
 		}
 		commands = append(commands, *p.Command)

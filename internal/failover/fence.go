@@ -91,12 +91,20 @@ func (a *Arbiter) fenced(reports []FenceReport, now time.Duration) {
 		if f.order, f.problem = "", r.Problem; !r.Done {
 			continue
 		}
-		delete(a.fencing, r.Node)
-		a.off[r.Node] = now
-		if n := a.nodes[r.Node]; n != nil { // what it has asked before may still be under way
-			n.former = append(n.former, n.report.Boot)
-			n.report = Report{Problem: "it was turned off"}
-		}
+		a.TurnedOff(r.Node, now)
+	}
+}
+
+// TurnedOff takes note that a machine was off since any leader has answered it last.
+func (a *Arbiter) TurnedOff(node uint64, now time.Duration) {
+	delete(a.fencing, node)
+	if _, known := a.off[node]; known {
+		return
+	}
+	a.off[node] = now
+	if n := a.nodes[node]; n != nil { // what it has asked before may still be under way
+		n.former = append(n.former, n.report.Boot)
+		n.report = Report{Problem: "it was turned off"}
 	}
 }
 
@@ -105,7 +113,7 @@ func (a *Arbiter) devices(s *cluster.State, node uint64) []Fence {
 	var all []Fence
 	for i := range s.Nodes {
 		n := &s.Nodes[i]
-		if n.Number == node || n.Fence.IsZero() {
+		if n.Number == node || !n.Fence.TurnsOff() {
 			continue
 		}
 		d := Fence{Node: n.Number, Device: n.Fence}

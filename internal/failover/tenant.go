@@ -75,13 +75,27 @@ func (t *Tenant) Heard(asked time.Duration, a Answer) {
 		r.Order.Behind, r.Order.Spec.Monitors = o.Behind, o.Spec.Monitors
 		r.Order.Stop, r.Order.Over = r.Order.Stop || o.Stop, r.Order.Over || o.Over
 		if !r.Order.Over {
-			r.Until, r.Relent = max(r.Until, asked+a.For), max(r.Relent, asked+a.For*2/3)
+			r.extend(asked, a.For)
 		}
 	}
 	t.runs = slices.DeleteFunc(t.runs, func(r *run) bool { return r.Ended && !has(&a, r.Order.Spec.Name) })
 	for _, r := range t.runs {
 		r.Order.Over = r.Order.Over || !has(&a, r.Order.Spec.Name)
 	}
+}
+
+// Keep gives more time to the groups that still had theirs when the node was asked. It is for one
+// of two nodes that has lost the other: that one starts nothing before it has fenced this one.
+func (t *Tenant) Keep(asked, more time.Duration) {
+	for _, r := range t.runs {
+		if asked < r.Relent && !r.Order.Over {
+			r.extend(asked, more)
+		}
+	}
+}
+
+func (r *run) extend(asked, more time.Duration) {
+	r.Until, r.Relent = max(r.Until, asked+more), max(r.Relent, asked+more*2/3)
 }
 
 func has(a *Answer, name string) bool {

@@ -28,6 +28,7 @@ type Controller struct {
 	mu      sync.Mutex
 	term    uint64 // that the arbiter is of
 	arbiter failover.Arbiter
+	off     uint64                    // see TurnedOff
 	down    map[string]*clock.Lasting // the groups that do not run although they should
 }
 
@@ -81,11 +82,22 @@ func (c *Controller) judge(f func(a *failover.Arbiter, s *cluster.State, now tim
 		c.term = term
 		c.arbiter.Begin(term, now)
 	}
+	if c.off != 0 {
+		c.arbiter.TurnedOff(c.off, now)
+	}
 	f(&c.arbiter, c.cfg.Cluster.State(), now)
 	if c.cfg.Cluster.ServingTerm() != term {
 		return errElsewhere
 	}
 	return nil
+}
+
+// TurnedOff takes note that the other one of two nodes was off since it was heard of last, which
+// was found out while there was no leader. 0 says that it is back.
+func (c *Controller) TurnedOff(node uint64) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.off = node
 }
 
 // RunGroups implements api.Backend.
@@ -95,7 +107,12 @@ func (c *Controller) RunGroups(ctx context.Context, node uint64, report failover
 	if from == 0 {
 		from = c.cfg.Self
 	}
-	err := c.judge(func(a *failover.Arbiter, s *cluster.State, now time.Duration) { answer = a.Ask(s, from, now, report) })
+	err := c.judge(func(a *failover.Arbiter, s *cluster.State, now time.Duration) {
+		if from == c.off {
+			c.off = 0
+		}
+		answer = a.Ask(s, from, now, report)
+	})
 	if err == nil || node != 0 {
 		answer.Peers = nil
 		if node == 0 {
@@ -230,7 +247,7 @@ func groupStatus(s *cluster.State, g *cluster.FailoverGroup) api.GroupStatus {
 	if g.Holder != 0 {
 		st.Node = s.NodeName(g.Holder)
 	}
-	if n := s.Node(g.Holder); n != nil && !n.Fence.IsZero() && st.Guard != api.GuardShared {
+	if n := s.Node(g.Holder); n != nil && n.Fence.TurnsOff() && st.Guard != api.GuardShared {
 		st.Guard = api.GuardFencing
 	}
 	for i := range s.Nodes {

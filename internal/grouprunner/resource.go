@@ -71,6 +71,8 @@ func (r *Runner) open(c *config.GroupResource, g *group, instance string) resour
 			with = append(with, "options="+c.Mount.Options)
 		}
 		return newAgent(s, "heartbeat", "Filesystem", instance, with)
+	case c.Reservation != "":
+		return &reservation{disks: r.disks, device: c.Reservation, may: g.may}
 	case c.LVM != "":
 		return newAgent(s, "heartbeat", "LVM-activate", instance, []string{"vgname=" + c.LVM, "vg_access_mode=system_id", "activation_mode=exclusive"})
 	case c.Address != config.Prefix{}:

@@ -11,6 +11,7 @@ import (
 	"net/netip"
 	"os"
 	"path/filepath"
+	"sync"
 	"sync/atomic"
 	"syscall"
 	"time"
@@ -21,6 +22,7 @@ import (
 	"holdfast/internal/api"
 	"holdfast/internal/clock"
 	"holdfast/internal/failover"
+	"holdfast/internal/pair"
 	"holdfast/internal/vfs"
 )
 
@@ -35,6 +37,8 @@ type Config struct {
 	// VolumeMounts is a folder below which the node's service may write. If it does not exist, the
 	// node gets the folders of volumes where they are.
 	VolumeMounts string
+	// Pair asks the node whether to fence the other one of two. Nil: it is never done.
+	Pair func(ctx context.Context, r pair.Report) (pair.Order, error)
 	// Watchdog arms the machine's watchdog.
 	Watchdog func() (Watchdog, error)
 	// FenceAgents is the folder of the programs that turn other machines off.
@@ -62,6 +66,7 @@ const (
 type Runner struct {
 	cfg    Config
 	host   *address.Host
+	disks  *disks
 	tenant failover.Tenant
 	memory memory
 	saved  []byte
@@ -111,7 +116,7 @@ func New(cfg Config) (*Runner, error) {
 	if err := r.load(); err != nil {
 		return nil, err
 	}
-	r.host = address.NewHost(cfg.Log)
+	r.host, r.disks = address.NewHost(cfg.Log), newDisks(r.memory.Boot)
 	return r, nil
 }
 
@@ -208,8 +213,13 @@ func (r *Runner) Run(ctx context.Context) error {
 		return fmt.Errorf("make stand-ins for what agents call: %w", err)
 	}
 	life, end := context.WithCancel(context.Background())
+	var attending sync.WaitGroup
+	defer attending.Wait()
 	defer end()
 	r.life = life
+	if r.cfg.Pair != nil {
+		attending.Go(func() { r.attendPartner(life) })
+	}
 	t := time.NewTicker(turnEvery)
 	defer t.Stop()
 	stop := ctx.Done()

@@ -17,7 +17,7 @@ import (
 
 // faults are all that is wrong at this node, apart from its volumes.
 func (n *Node) faults(state *cluster.State) []api.Fault {
-	return slices.Concat(n.linkFaults(state), n.diskFaults(), n.crowdFaults(state), n.keptFaults(), n.returnedFaults(), n.addressFaults(), n.lockerFaults())
+	return slices.Concat(n.linkFaults(state), n.diskFaults(), n.crowdFaults(state), n.keptFaults(), n.returnedFaults(), n.addressFaults(), n.lockerFaults(), n.pair.Faults(state))
 }
 
 // fault is something wrong here.

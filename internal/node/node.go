@@ -30,6 +30,7 @@ import (
 	"holdfast/internal/link"
 	"holdfast/internal/metrics"
 	"holdfast/internal/nodeport"
+	"holdfast/internal/paircontrol"
 	"holdfast/internal/peers"
 	"holdfast/internal/portmap"
 	"holdfast/internal/reach/monitor"
@@ -62,6 +63,7 @@ type Node struct {
 	ledger    *ledger.Ledger
 	cluster   *clustergroup.Group
 	runs      *groupcontrol.Controller
+	pair      *paircontrol.Controller
 	office    *admission.Office
 	peers     *peers.Peers
 	portmap   *portmap.Server
@@ -211,6 +213,7 @@ func runOnce(ctx context.Context, local *config.Local, release string, log *slog
 		log.Info("node stops")
 		n.notify(systemd.Stopping)
 		n.handOver()
+		n.pair.Leave(n.mute)
 		stop()
 		return n.close()
 	case err := <-n.fatal:
@@ -300,6 +303,9 @@ func (n *Node) assemble() {
 	n.groupVolumes = groupvolumes.New(n.ctx, groupvolumes.Config{
 		Self: n.id.Node, Host: volumeHost{n}, Changes: n.cluster.Changes, Server: n.volumeConfig, CacheBytes: int64(n.local.Cache), Log: n.log,
 	})
+	n.pair = paircontrol.New(paircontrol.Config{
+		Self: n.id.Node, Name: n.id.Name, Cluster: n.cluster, Peers: n.peers, Members: n.members, Off: n.runs.TurnedOff, Note: n.note, Clock: n.clock, Log: n.log,
+	})
 	status := func(ctx context.Context) api.Status { return n.Status(ctx, false) }
 	n.recoverer = recovery.New(recovery.Config{
 		Self: n.id.Node, Name: n.id.Name, Cluster: n.cluster, Peers: n.peers, Status: status, Copies: n.Copies, GoAlone: n.goAlone,
@@ -341,6 +347,7 @@ func (n *Node) serve() error {
 	n.work.Go(func() { n.fail(n.portmap.Run(n.ctx)) })
 	n.work.Go(func() { n.cluster.Govern(n.ctx) })
 	n.work.Go(func() { n.runs.Run(n.ctx) })
+	n.work.Go(func() { n.pair.Run(n.ctx) })
 	n.work.Go(func() { systemd.Run(n.ctx, n.log, n.alive) })
 	return nil
 }

@@ -52,7 +52,7 @@ func (n *Node) localStatus(ctx context.Context, state *cluster.State) api.Status
 		ClusterVersion: state.Version, Revision: state.Revision, ClusterLeader: state.NodeName(group.Leader.Node()), Group: n.votes(state, &group), RSSBytes: residentBytes(),
 		Revoked: state.ID != "" && state.IsRevoked(n.id.Node, n.creds.Self().Serial), Data: n.local.Data,
 	}
-	s.Group.Leaderless = n.cluster.Leaderless()
+	s.Group.Leaderless, s.Group.Pair = n.cluster.Leaderless(), state.IsPair()
 	if len(state.Events) > 0 {
 		s.NewestEvent = state.Events[len(state.Events)-1].Time
 	}

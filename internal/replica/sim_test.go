@@ -27,7 +27,7 @@ import (
 //   - whoever may serve has applied everything that was ever acknowledged,
 //   - all nodes apply the same entries, and nothing acknowledged is ever missing.
 type sim struct {
-	t     *testing.T
+	t     testing.TB
 	rng   *rand.Rand
 	now   int64 // real time
 	queue eventQueue
@@ -112,7 +112,7 @@ func (q *eventQueue) Pop() any {
 
 const simMS = int64(time.Millisecond)
 
-func newSim(t *testing.T, seed uint64, n int) *sim {
+func newSim(t testing.TB, seed uint64, n int) *sim {
 	s := &sim{t: t, rng: rand.New(rand.NewPCG(seed, 7)), timing: DefaultTiming(), truth: map[uint64]uint64{0: 0}, cut: map[[2]uint64]bool{}, ready: map[uint64]uint64{}, byID: map[uint64]*simNode{}}
 	for i := 1; i <= n; i++ {
 		s.add(uint64(i)).fresh = true

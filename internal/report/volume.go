@@ -10,7 +10,7 @@ import (
 )
 
 // Safety is how many more losses the volume survives.
-func Safety(vs *api.VolumeStatus, v *cluster.Volume) api.Safety {
+func Safety(vs *api.VolumeStatus, v *cluster.Volume, pair bool) api.Safety {
 	voters, up, copies := 0, 0, 0
 	for _, r := range vs.Replicas {
 		if r.Learner {
@@ -31,6 +31,8 @@ func Safety(vs *api.VolumeStatus, v *cluster.Volume) api.Safety {
 		return api.SafetyDown
 	case vs.Copies == 1 && voters == 1 && !vs.Changing:
 		return api.SafetyFull // as it is meant to be
+	case pair && copies == 2 && !vs.Changing:
+		return api.SafetyFull // either goes on alone; a node that could not has an alert
 	case vs.OneCopy, up-1 < majority, copies < 2:
 		return api.SafetyNone
 	case vs.Changing, up < voters, len(v.DataMembers()) < vs.Copies && len(v.Members) < vs.Copies:

@@ -76,7 +76,7 @@ func (s *Server) Describe(vs *api.VolumeStatus, state *cluster.State, v *cluster
 		vs.Replicas = append(vs.Replicas, s.replicaStatus(state, &p, vs))
 	}
 	vs.Clients, vs.Refused, vs.Namesakes = s.clients(), s.refused(), s.namesakes()
-	vs.Safety = report.Safety(vs, v)
+	vs.Safety = report.Safety(vs, v, state.IsPair())
 }
 
 // replicaStatus is one other copy, as the leader sees it.

@@ -117,6 +117,11 @@ func blankOrComma(c rune) bool { return c == ' ' || c == ',' }
 
 func (t *translation) fence(p *primitive, name, plug string) migrate.Node {
 	n := migrate.Node{Place: p.at, Spec: config.NodeSpec{Name: name, Fence: config.Fence{Agent: p.kind}}}
+	if !n.Spec.Fence.TurnsOff() {
+		n.Spec.Fence = config.Fence{}
+		n.Remarks = append(n.Remarks, migrate.Remark{Place: p.at, Asks: true, Text: p.kind + " leaves the machine running, and is left out. For a SCSI disk, put `reservation: DISK` first in the group; with two nodes also: `holdfast node fence " + name + " reservation device=DISK`"})
+		return n
+	}
 	for _, x := range p.params {
 		if strings.HasPrefix(x.Name, "pcmk_") || (x.Name == "plug" || x.Name == "port") && plug != "" {
 			continue

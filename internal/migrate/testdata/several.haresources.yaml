@@ -15,7 +15,7 @@ groups:
   #   failback: {policy: auto}
   #   resources:
       # # testdata/several.haresources:1: DRBD has to ask the cluster before it goes on alone: `holdfast group fence-peer --help` says what its configuration needs
-      # # ! testdata/several.haresources:1: say what it is: drbd, lvm, mount, systemd, address, ocf or exec
+      # # ! testdata/several.haresources:1: say what it is: drbd, reservation, lvm, mount, volumes, systemd, address, ocf or exec
       # - {} # testdata/several.haresources:1
       # - {systemd: apache2.service} # testdata/several.haresources:1
   # - name: postfix # testdata/several.haresources:2
@@ -24,7 +24,7 @@ groups:
   #   failback: {policy: auto}
   #   resources:
       # # testdata/several.haresources:2: DRBD has to ask the cluster before it goes on alone: `holdfast group fence-peer --help` says what its configuration needs
-      # # ! testdata/several.haresources:2: say what it is: drbd, lvm, mount, systemd, address, ocf or exec
+      # # ! testdata/several.haresources:2: say what it is: drbd, reservation, lvm, mount, volumes, systemd, address, ocf or exec
       # - {} # testdata/several.haresources:2
       # - {systemd: postfix.service} # testdata/several.haresources:2
   - name: nginx # testdata/several.haresources:3

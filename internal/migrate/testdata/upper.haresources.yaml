@@ -26,7 +26,7 @@ groups:
   #   failback: {policy: auto}
   #   resources:
       # # testdata/upper.haresources:3: DRBD has to ask the cluster before it goes on alone: `holdfast group fence-peer --help` says what its configuration needs
-      # # ! testdata/upper.haresources:3: say what it is: drbd, lvm, mount, systemd, address, ocf or exec
+      # # ! testdata/upper.haresources:3: say what it is: drbd, reservation, lvm, mount, volumes, systemd, address, ocf or exec
       # - {} # testdata/upper.haresources:3
       # - {mount: {device: /dev/drbd1, at: /srv/mail, type: ext4}} # testdata/upper.haresources:3
       # - {systemd: postfix.service} # testdata/upper.haresources:3

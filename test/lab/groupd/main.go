@@ -28,9 +28,10 @@ func main() {
 	flag.Parse()
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM)
 	defer stop()
+	c := api.NewClient(*data)
 	r, err := grouprunner.New(grouprunner.Config{
-		Folder: *state, Ask: api.NewClient(*data).RunGroups, Log: slog.New(slog.NewTextHandler(os.Stderr, nil)),
-		Storage:     api.NewClient(*data).GroupStorage,
+		Folder: *state, Ask: c.RunGroups, Pair: c.PairTurn, Log: slog.New(slog.NewTextHandler(os.Stderr, nil)),
+		Storage:     c.GroupStorage,
 		FenceAgents: *fences,
 		Watchdog: func() (grouprunner.Watchdog, error) {
 			if *dog == "" {

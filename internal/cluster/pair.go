@@ -1,0 +1,49 @@
+package cluster
+
+import (
+	"cmp"
+
+	"holdfast/internal/clusterversion"
+)
+
+// Partner returns the other node, if the cluster has two data nodes and no third one.
+func (s *State) Partner(self uint64) *Node {
+	if len(s.Nodes) != 2 || s.Version < clusterversion.Pairs || s.Nodes[0].Role != RoleData || s.Nodes[1].Role != RoleData {
+		return nil
+	}
+	for i := range s.Nodes {
+		if s.Nodes[i].Number == self {
+			return &s.Nodes[1-i]
+		}
+	}
+	return nil
+}
+
+// IsPair reports whether the cluster has two nodes that can fence each other, in the same way.
+func (s *State) IsPair() bool {
+	if len(s.Nodes) != 2 || s.Partner(s.Nodes[0].Number) == nil {
+		return false
+	}
+	a, b := s.Nodes[0].Fence, s.Nodes[1].Fence
+	return a.TurnsOff() && b.TurnsOff() || a.Disk() != "" && b.Disk() != ""
+}
+
+// FencesFirst returns the node of a pair that is to win when the two lose each other: the one with
+// more failover groups, as those are slow to move; otherwise the one that leads more volumes.
+func (s *State) FencesFirst() uint64 {
+	a, b := &s.Nodes[0], &s.Nodes[1]
+	if a.Standby != b.Standby {
+		if a.Standby {
+			return b.Number
+		}
+		return a.Number
+	}
+	leads := map[uint64]int{}
+	for i := range s.Volumes {
+		leads[s.Volumes[i].Led]++
+	}
+	if cmp.Or(cmp.Compare(s.groupsOn(a.Number), s.groupsOn(b.Number)), cmp.Compare(leads[a.Number], leads[b.Number])) < 0 {
+		return b.Number
+	}
+	return a.Number
+}

@@ -1,0 +1,28 @@
+package node
+
+import (
+	"holdfast/internal/api"
+	"holdfast/internal/cluster"
+	"holdfast/internal/pair"
+)
+
+// Pair implements api.Backend.
+func (n *Node) Pair() api.Pair { return n.pair }
+
+// members returns this node's members of all raft groups.
+func (n *Node) members() map[uint32]pair.Member {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	all := map[uint32]pair.Member{cluster.OwnGroup: n.cluster.Member()}
+	for id, g := range n.groups {
+		all[id] = g.Raft()
+	}
+	return all
+}
+
+// mute ends all talk of this node's raft groups, for good.
+func (n *Node) mute() {
+	if err := n.transport.Close(); err != nil {
+		n.log.Warn("the connections to other nodes were not closed in order", "err", err)
+	}
+}

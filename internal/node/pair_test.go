@@ -1,0 +1,111 @@
+package node
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"holdfast/internal/api"
+	"holdfast/internal/cluster"
+	"holdfast/internal/config"
+	"holdfast/internal/pair"
+	"holdfast/internal/wait"
+)
+
+// obey stands for the fencing device of a node, in a test that turns machines off itself. It
+// returns the orders.
+func obey(t *testing.T, n *testNode) <-chan string {
+	orders := make(chan string, 16)
+	var wg sync.WaitGroup
+	t.Cleanup(wg.Wait)
+	wg.Go(func() {
+		c := n.api()
+		defer c.Close()
+		var r pair.Report
+		for ctx := t.Context(); ctx.Err() == nil; wait.Pause(ctx, 100*time.Millisecond) {
+			if o, err := c.PairTurn(ctx, r); err == nil && o.Fence != "" {
+				r = pair.Report{Order: o.Fence, Done: true}
+				orders <- o.Fence
+			}
+		}
+	})
+	return orders
+}
+
+// TestPair takes two nodes through a loss, a restart of the one that is left, and an orderly stop.
+func TestPair(t *testing.T) {
+	long(t)
+	t.Parallel()
+	c := newCluster(t, clusterOptions{processes: true, roles: []cluster.Role{cluster.RoleData, cluster.RoleData}}).startAll()
+	orders := map[*testNode]<-chan string{}
+	for _, n := range c.nodes {
+		c.mustDo(cluster.Command{SetNode: &cluster.SetNode{Name: n.name, Fence: &config.Fence{Agent: "fence_test"}}})
+		orders[n] = obey(t, n)
+	}
+	says := func(n *testNode, is func(s *api.Status) bool) {
+		t.Helper()
+		var s api.Status
+		await(t, testTimeout, func() bool {
+			var err error
+			s, err = n.api().Status(context.Background(), false)
+			return err == nil && is(&s)
+		}, func() string { return fmt.Sprintf("node %s says %v: %q", n.name, s.Verdict, s.Warnings) })
+	}
+	whole := func(s *api.Status) bool {
+		return s.Verdict.Severity == api.SeverityOK || s.Verdict.Severity == api.SeverityAttention
+	}
+	alerts := func(text string) func(s *api.Status) bool {
+		return func(s *api.Status) bool { return strings.Contains(strings.Join(s.Warnings, "\n"), text) }
+	}
+	w := c.workload()
+	c.busy(w, 50)
+	lost := c.leader()
+	left := c.other(lost)
+	says(left, whole)
+	if _, err := left.api().ConfirmOff(c.context(), lost.name); err == nil {
+		t.Fatal("a node that answers is taken for off")
+	}
+
+	c.kill(lost)
+	says(left, alerts("goes on without"))
+	says(left, alerts("ONE DISK ONLY"))
+	c.busy(w, 50)
+
+	t.Log("the node that is behind starts alone")
+	c.kill(left)
+	c.start(lost)
+	says(lost, alerts("may have newer data"))
+	if _, err := lost.api().ConfirmOff(c.context(), left.name); err == nil {
+		t.Fatal("it goes on, without what the other has acknowledged")
+	}
+	c.kill(lost)
+
+	t.Log("the node that was alone starts alone")
+	c.start(left)
+	says(left, alerts("confirm-off "+lost.name))
+	says(left, func(s *api.Status) bool {
+		if s.Volumes[0].Serving {
+			t.Fatal("it serves")
+		}
+		_, err := left.api().ConfirmOff(c.context(), lost.name)
+		return err == nil
+	})
+	c.busy(w, 50)
+	c.start(lost)
+	says(left, whole)
+
+	t.Log("a node is stopped")
+	c.mustStop(left)
+	says(lost, alerts("goes on without"))
+	c.busy(w, 50)
+	c.start(left)
+	says(left, whole)
+	c.verify(w)
+	c.equal()
+	if len(orders[left]) != 1 || len(orders[lost]) != 0 {
+		t.Errorf("the nodes have fenced %d and %d times, want once and never", len(orders[left]), len(orders[lost]))
+	}
+}
