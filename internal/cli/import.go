@@ -69,6 +69,7 @@ func kernelExports(etc string) ([]string, error) {
 func newImport(o *options) *cobra.Command {
 	var from, volume string
 	var addresses []string
+	var ownServer bool
 	cmd := &cobra.Command{
 		Use:   "import [FILE...]",
 		Short: "Convert the configuration of another NFS server or cluster manager",
@@ -86,12 +87,17 @@ failover group. Comments in the file say where each line is from, and which sett
 because Holdfast does not need them. A line with "!" marks what could not be converted, and says
 what to do instead.
 
+Where a group runs the kernel's NFS server, a comment offers Holdfast's own in its place, and
+--own-server takes that offer. Name /etc/exports, too: what it exports of the group's file system
+goes into the offer.
+
 Exit code: 0 if everything was converted, 3 if there are lines with "!", 2 if a file cannot be read
 or the command line is wrong.`,
 		Example: `  holdfast import --address 10.0.0.50/24 > cluster.yaml
   holdfast import /etc/ganesha/ganesha.conf --volume home
   ssh oldserver cat /etc/exports | holdfast import -
   holdfast import /etc/ha.d/haresources
+  holdfast import /etc/ha.d/haresources /etc/exports --own-server
   crm configure show | holdfast import -`,
 		ValidArgsFunction: func(*cobra.Command, []string, string) ([]string, cobra.ShellCompDirective) {
 			return nil, cobra.ShellCompDirectiveDefault
@@ -113,6 +119,7 @@ or the command line is wrong.`,
 			if err != nil {
 				return err
 			}
+			setup.OwnServer = ownServer
 			if err := setup.Check(v); err != nil {
 				return wrongVolume(volume, err)
 			}
@@ -133,6 +140,7 @@ or the command line is wrong.`,
 	}
 	cmd.Flags().StringVar(&volume, "volume", "main", "`name` of the volume")
 	cmd.Flags().StringSliceVar(&addresses, "address", nil, "address that clients will mount, as `IP/LENGTH`, such as 10.0.0.50/24; can be repeated. Without it, the file says where to add the address")
+	cmd.Flags().BoolVar(&ownServer, "own-server", false, "in groups, put Holdfast's own server in the place of the kernel's, on the same storage")
 	cmd.Flags().StringVar(&from, "from", "", "`kind` of the files, if it cannot be recognized: exports, ganesha, heartbeat or pacemaker")
 	return cmd
 }

@@ -43,9 +43,6 @@ func (r *Resource) Agent(provider, kind string, params []Param) {
 			r.Is.With = append(r.Is.With, p.Name+"="+p.Value)
 		}
 	}
-	if kind == "nfsserver" || kind == "exportfs" {
-		r.Tell("a volume of Holdfast needs no NFS server of the kernel, and keeps the clients' locks when it moves: `holdfast import /etc/exports`")
-	}
 }
 
 // Service makes the resource a service of systemd.

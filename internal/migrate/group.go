@@ -22,6 +22,8 @@ type Group struct {
 	LeftOut   []Word
 	// Held says that all of it is written as a comment, for a person to decide.
 	Held bool
+
+	offer *offer
 }
 
 // Resource is an entry of a group.
@@ -111,6 +113,9 @@ func (r *Resource) Address(ip, bits string) {
 // Last puts the addresses behind all else, so that nobody meets a service that is not there yet.
 func (g *Group) Last() {
 	isAddress := func(r Resource) int {
+		if r.isAgent("nfsnotify") { // it sends from the address
+			return 2
+		}
 		if r.Is.Address != (config.Prefix{}) {
 			return 1
 		}
@@ -283,6 +288,7 @@ func (w *writer) group(g *Group) {
 		}
 		w.entry(at, "- "+cmp.Or(r.Was, r.Is.Text()), r.Place, r.LeftOut)
 	}
+	w.offer(g.offer)
 }
 
 // nodes writes what is known of the machines.

@@ -44,6 +44,8 @@ type Setup struct {
 	LeftOut []Word
 	// Outage says that the other cluster manager takes what it runs with it when it is stopped.
 	Outage bool
+	// OwnServer has Check put Holdfast's server in the place of the kernel's, in groups.
+	OwnServer bool
 }
 
 // Export is a folder that clients mount.

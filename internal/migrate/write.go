@@ -52,6 +52,7 @@ var anyAddress = config.Prefix(netip.MustParsePrefix("192.0.2.1/24"))
 // an error if v is refused for itself. It also asks about clients that exports within others would
 // shut out.
 func (s *Setup) Check(v config.VolumeSpec) error {
+	s.makeOffers(&v)
 	if err := s.checkGroups(); err != nil {
 		return err
 	}

@@ -22,7 +22,7 @@ func readOptions(e *migrate.Export, c *migrate.Client, words []string) {
 		case idle:
 			c.Leave(w, cmp.Or(why, "it is always so"))
 		case w == "fsid=0" || w == "fsid=root":
-			e.Ask("with fsid=0, NFSv4 clients mounted %s as /. For these mounts to go on, export / instead, and the others by their paths below it", e.Path)
+			e.Ask(migrate.RootExport, e.Path)
 		case errors.Is(err, export.ErrUnknownOption):
 			c.Hold("%s was not understood", w)
 		case err != nil:

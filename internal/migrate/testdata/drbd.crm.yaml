@@ -17,8 +17,16 @@ groups:
       # testdata/drbd.crm:5: DRBD has to ask the cluster before it goes on alone: `holdfast group fence-peer --help` says what its configuration needs
       - {drbd: r0, every: 15s} # testdata/drbd.crm:5
       - {mount: {device: /dev/drbd0, at: /srv/drbd, type: ext4, options: "noatime,nodiratime"}, timeout: 2m} # testdata/drbd.crm:8
-      # testdata/drbd.crm:12: a volume of Holdfast needs no NFS server of the kernel, and keeps the clients' locks when it moves: `holdfast import /etc/exports`
-      - {ocf: "heartbeat:nfsserver", with: [nfs_init_script=/etc/init.d/nfs-kernel-server, nfs_shared_infodir=/srv/drbd/nfs_shared, nfs_ip=nfs.mydomain.com], every: 5s} # testdata/drbd.crm:12
+      # testdata/drbd.crm:12: nfs_server_scope is new: without it, clients of NFSv4 lose their locks at each move
+      - {ocf: "heartbeat:nfsserver", with: [nfs_init_script=/etc/init.d/nfs-kernel-server, nfs_shared_infodir=/srv/drbd/nfs_shared, nfs_ip=nfs.mydomain.com, nfs_server_scope=HA], every: 5s} # testdata/drbd.crm:12
+    # Holdfast's own server can take the place of the kernel's, on the same storage. Then a move has no grace period, and no lock is lost.
+    # `holdfast import --own-server` prints the group so, with this list:
+    #     {drbd: r0, every: 15s}
+    #     {mount: {device: /dev/drbd0, at: /srv/drbd, type: ext4, options: "noatime,nodiratime"}, timeout: 2m}
+    #     {volumes: /srv/drbd/holdfast}
+    # Let the clients unmount, and stop the kernel's server and its address for good. Then, where the group runs, make a volume of the files:
+    #     holdfast adopt /srv/drbd --group HA --name main --address 10.0.0.50/24 --client NETWORK:rw
+    # Who may mount what is not known: name /etc/exports, too, when you run `holdfast import`.
 
 # Left out, as it changes nothing here:
 #   cluster-infrastructure  a setting of Pacemaker itself

@@ -23,6 +23,13 @@ groups:
       - {mount: {device: /dev/sharevg/sharelv, at: /nfsshare, type: xfs}, every: 20s} # testdata/shared.cib:15
       - {systemd: nfs-server.service} # testdata/shared.cib:31
       - {address: 10.20.0.62/24} # testdata/shared.cib:25
+    # Holdfast's own server can take the place of the kernel's, on the same storage. Then a move has no grace period, and no lock is lost.
+    # `holdfast import --own-server` prints the group so, with this list:
+    #     {mount: {device: /dev/sharevg/sharelv, at: /nfsshare, type: xfs}, every: 20s}
+    #     {volumes: /nfsshare/holdfast}
+    # Let the clients unmount, and stop the kernel's server and its address for good. Then, where the group runs, make a volume of the files:
+    #     holdfast adopt /nfsshare --group nfsgrp --name main --address 10.20.0.62/24 --client NETWORK:rw
+    # Who may mount what is not known: name /etc/exports, too, when you run `holdfast import`.
   # - name: ping # testdata/shared.cib:42
   #   nodes: [a, b]
   #   resources:

@@ -21,6 +21,14 @@ groups:
       - {systemd: nfs-kernel-server.service} # testdata/zones.haresources:2
       # ! testdata/zones.haresources:2: the length of the network's prefix is not given: it was found out by itself; /24 is a guess
       - {address: 10.20.0.60/24} # testdata/zones.haresources:2, without eth0
+    # Holdfast's own server can take the place of the kernel's, on the same storage. Then a move has no grace period, and no lock is lost.
+    # `holdfast import --own-server` prints the group so, with this list:
+    #     {drbd: r0}
+    #     {mount: {device: /dev/drbd0, at: /data-nfs, type: ext4}}
+    #     {volumes: /data-nfs/holdfast}
+    # Let the clients unmount, and stop the kernel's server and its address for good. Then, where the group runs, make a volume of the files:
+    #     holdfast adopt /data-nfs --group nfs-kernel-server --name main --address 10.20.0.60/24 --client NETWORK:rw
+    # Who may mount what is not known: name /etc/exports, too, when you run `holdfast import`.
   # testdata/zones.haresources:3: the address comes last now, so that nobody meets a service that is not there yet
   # - name: backup # testdata/zones.haresources:3, without MailTo
   #   nodes: [a, b]
