@@ -403,8 +403,8 @@ func (s *Server) connClosed(c *rpc.Conn, _ error) {
 	s.serving.Closed(connOf(c))
 	s.heard.end(c.RemoteAddr().Addr(), connOf(c).heardAt())
 	// From the same port a client may have connected again, or be connected to another of the
-	// volume's addresses.
-	if connOf(c).noted && !s.server.Connected(c.RemoteAddr()) {
+	// volume's addresses. Those whom this server leaves are for the next one to wake.
+	if connOf(c).noted && s.ctx.Err() == nil && !s.server.Connected(c.RemoteAddr()) {
 		// If this fails the next leader tickles a client in vain.
 		_ = s.noteClient(c, volume.ClientClosed)
 	}
