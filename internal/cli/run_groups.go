@@ -50,7 +50,7 @@ Exit code: 0 after a signal, 1 if it failed (the log says why).`,
 			defer c.Close()
 			r, err := grouprunner.New(grouprunner.Config{
 				Folder: folder, Ask: c.RunGroups, Pair: c.PairTurn, Log: newLogger(local.Log),
-				Storage: c.GroupStorage, VolumeMounts: volumeMounts,
+				Events: c.Events, Storage: c.GroupStorage, VolumeMounts: volumeMounts,
 				FenceAgents: "/usr/sbin",
 				Watchdog:    func() (grouprunner.Watchdog, error) { return grouprunner.OpenWatchdog(watchdog) },
 			})

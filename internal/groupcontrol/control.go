@@ -17,13 +17,14 @@ import (
 	"holdfast/internal/cluster"
 	"holdfast/internal/config"
 	"holdfast/internal/failover"
-	"holdfast/internal/wait"
 )
 
 // Controller is what the cluster's leader does for failover groups: it says who may run what, and
 // finds out who should. It does nothing where the leader is elsewhere.
 type Controller struct {
 	cfg Config
+	// due has Run look at once, while a group is between two nodes and its clients wait.
+	due chan struct{}
 
 	mu      sync.Mutex
 	term    uint64 // that the arbiter is of
@@ -63,7 +64,14 @@ type Peers interface {
 }
 
 // New returns the controller of a node.
-func New(c Config) *Controller { return &Controller{cfg: c} }
+func New(c Config) *Controller { return &Controller{cfg: c, due: make(chan struct{}, 1)} }
+
+func (c *Controller) hurry() {
+	select {
+	case c.due <- struct{}{}:
+	default:
+	}
+}
 
 // errElsewhere: the cluster's leader is another node.
 var errElsewhere = api.Errorf(http.StatusServiceUnavailable, "the cluster has no leader at the moment, who could say what may run")
@@ -113,6 +121,9 @@ func (c *Controller) RunGroups(ctx context.Context, node uint64, report failover
 		}
 		answer = a.Ask(s, from, now, report)
 	})
+	if err == nil && slices.ContainsFunc(report.Groups, func(g failover.GroupReport) bool { return g.State == failover.Ended }) {
+		c.hurry()
+	}
 	if err == nil || node != 0 {
 		answer.Peers = nil
 		if node == 0 {
@@ -143,7 +154,12 @@ const (
 // Run has failover groups run where they should, until ctx ends.
 func (c *Controller) Run(ctx context.Context) {
 	for ctx.Err() == nil {
-		wait.Pause(ctx, interval)
+		select {
+		case <-time.After(interval):
+		case <-c.due:
+		case <-ctx.Done():
+			return
+		}
 		if s := c.cfg.Cluster.State(); len(s.Failover) == 0 {
 			continue
 		}
@@ -158,6 +174,9 @@ func (c *Controller) Run(ctx context.Context) {
 			cancel()
 			if err = errors.Join(err, r.Err()); err != nil && ctx.Err() == nil {
 				c.cfg.Log.Info("a failover group could not be given on; trying on", "err", err)
+			}
+			if err == nil && cmd.GroupEnded != nil {
+				c.hurry()
 			}
 		}
 	}

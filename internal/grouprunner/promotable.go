@@ -165,15 +165,20 @@ func (s starts) makeStandIns() error {
 			return err
 		}
 	}
+	// The agent nfsnotify looks for this one beside Pacemaker's programs.
+	programs := map[string]string{"sm-notify": "/sbin/sm-notify"}
 	for _, name := range standIns {
+		programs[name] = self
+	}
+	for name, program := range programs {
 		link := filepath.Join(s.standIns(), name)
-		if to, err := os.Readlink(link); err == nil && to == self {
+		if to, err := os.Readlink(link); err == nil && to == program {
 			continue
 		}
 		if err := os.Remove(link); err != nil && !errors.Is(err, os.ErrNotExist) {
 			return err
 		}
-		if err := os.Symlink(self, link); err != nil {
+		if err := os.Symlink(program, link); err != nil {
 			return err
 		}
 	}

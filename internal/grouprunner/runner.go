@@ -21,6 +21,7 @@ import (
 	"holdfast/internal/address"
 	"holdfast/internal/api"
 	"holdfast/internal/clock"
+	"holdfast/internal/cluster"
 	"holdfast/internal/failover"
 	"holdfast/internal/pair"
 	"holdfast/internal/vfs"
@@ -32,6 +33,8 @@ type Config struct {
 	Folder string
 	// Ask asks the cluster what may run here.
 	Ask func(ctx context.Context, r failover.Report) (failover.Answer, error)
+	// Events waits for those of the cluster after one; see api.Client. It may be nil.
+	Events func(ctx context.Context, after uint64, wait bool) ([]cluster.Event, error)
 	// Storage has the node open or close the volumes on a group's storage.
 	Storage func(ctx context.Context, group string, o api.StorageOrder) (api.StorageStatus, error)
 	// VolumeMounts is a folder below which the node's service may write. If it does not exist, the
@@ -220,6 +223,7 @@ func (r *Runner) Run(ctx context.Context) error {
 	if r.cfg.Pair != nil {
 		attending.Go(func() { r.attendPartner(life) })
 	}
+	attending.Go(func() { r.followEvents(life) })
 	t := time.NewTicker(turnEvery)
 	defer t.Stop()
 	stop := ctx.Done()

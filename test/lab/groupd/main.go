@@ -31,7 +31,7 @@ func main() {
 	c := api.NewClient(*data)
 	r, err := grouprunner.New(grouprunner.Config{
 		Folder: *state, Ask: c.RunGroups, Pair: c.PairTurn, Log: slog.New(slog.NewTextHandler(os.Stderr, nil)),
-		Storage:     c.GroupStorage,
+		Events: c.Events, Storage: c.GroupStorage,
 		FenceAgents: *fences,
 		Watchdog: func() (grouprunner.Watchdog, error) {
 			if *dog == "" {
