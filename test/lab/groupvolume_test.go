@@ -44,11 +44,11 @@ func newDiskPair(t *testing.T, l *Lab) *diskPair {
 	t.Helper()
 	p := &diskPair{t: t, at: filepath.Join(l.Dir, "private", "disk"), runners: map[*Node]*Process{}}
 	binary, image, script := filepath.Join(l.Dir, "holdfast"), filepath.Join(l.Dir, "disk.img"), filepath.Join(l.Dir, "disk.sh")
-	p.must(os.Chmod(l.Dir, 0o755), run("install", holdfastBinary(t), binary), os.MkdirAll(p.at, 0o700),
+	mustAll(t, os.Chmod(l.Dir, 0o755), run("install", holdfastBinary(t), binary), os.MkdirAll(p.at, 0o700),
 		run("mkfs.ext4", "-q", image, "4G"), os.WriteFile(script, fmt.Appendf(nil, diskScript, image, p.at), 0o755))
 	var err error
 	p.c, err = l.FormNodes(t.Context(), ClusterOptions{Binary: binary, Roles: TwoPlusWitness()})
-	p.must(err)
+	mustAll(t, err)
 	showLogs(t, p.c)
 	p.a, p.b = p.c.Nodes[0], p.c.Nodes[1]
 	p.confine(p.a, "901")
@@ -67,11 +67,12 @@ func newDiskPair(t *testing.T, l *Lab) *diskPair {
 	return p
 }
 
-func (p *diskPair) must(errs ...error) {
-	p.t.Helper()
+// mustAll ends the test at the first of these steps that has failed.
+func mustAll(t *testing.T, errs ...error) {
+	t.Helper()
 	for _, err := range errs {
 		if err != nil {
-			p.t.Fatal(err)
+			t.Fatal(err)
 		}
 	}
 }
@@ -82,7 +83,7 @@ func (p *diskPair) confine(n *Node, user string) {
 	l := p.c.lab
 	const script = `mount -t tmpfs -o mode=755 none /run && mkdir /run/holdfast-volumes && exec "$0" run-groups --data "$1" --watchdog /run/none`
 	r, err := startProcess(l.spawn, n.netns, "groups of "+n.Name, filepath.Join(l.Dir, "groups-"+n.Name+".log"), "sh", "-c", script, p.c.options.Binary, n.Data)
-	p.must(err)
+	mustAll(p.t, err)
 	l.onClose(r.Kill)
 	p.runners[n] = r
 	p.await(r, func() bool {
@@ -91,7 +92,7 @@ func (p *diskPair) confine(n *Node, user string) {
 	})
 	const caps = "+net_admin,+net_raw,+net_bind_service"
 	n.wrapper = p.on(n, "setpriv", "--reuid", user, "--regid", user, "--clear-groups", "--inh-caps", caps, "--ambient-caps", caps, "--pdeathsig", "keep").Args
-	p.must(n.Process.Stop(p.t.Context()), run("chown", "-R", user, n.Data, n.config), n.Start())
+	mustAll(p.t, n.Process.Stop(p.t.Context()), run("chown", "-R", user, n.Data, n.config), n.Start())
 	p.awaitStatus(n, func(s *api.Status) bool { return s.Group.Serving })
 }
 
@@ -115,7 +116,7 @@ func (p *diskPair) await(alive *Process, met func() bool) {
 	ctx, cancel := context.WithTimeout(p.t.Context(), time.Minute)
 	defer cancel()
 	for !met() {
-		p.must(alive.pause(ctx, 5*pollEvery))
+		mustAll(p.t, alive.pause(ctx, 5*pollEvery))
 	}
 }
 
@@ -138,11 +139,11 @@ func (p *diskPair) freeze(n *Node) (thaw func()) {
 	cmd := p.on(n, "setsid", "sh", "-c", `fsfreeze -f "$0" && echo && { read end; fsfreeze -u "$0"; }`, p.at)
 	in, inErr := cmd.StdinPipe()
 	out, outErr := cmd.StdoutPipe()
-	p.must(inErr, outErr, cmd.Start())
+	mustAll(p.t, inErr, outErr, cmd.Start())
 	thaw = func() { _, _ = in.Close(), cmd.Wait() } // they fail the second time
 	p.t.Cleanup(thaw)
 	_, err := bufio.NewReader(out).ReadByte()
-	p.must(err)
+	mustAll(p.t, err)
 	return thaw
 }
 
@@ -151,8 +152,8 @@ func (p *diskPair) breakDisk(n *Node) {
 	p.t.Helper()
 	const ext4Shutdown, noLogFlush = 0x8004587d, 2
 	f, err := os.Open(fmt.Sprintf("/proc/%d/root%s", p.runners[n].Pid(), p.at))
-	p.must(err)
-	p.must(unix.IoctlSetPointerInt(int(f.Fd()), ext4Shutdown, noLogFlush), f.Close())
+	mustAll(p.t, err)
+	mustAll(p.t, unix.IoctlSetPointerInt(int(f.Fd()), ext4Shutdown, noLogFlush), f.Close())
 }
 
 // adoptFlags make the lab's usual volume of a folder.
@@ -172,13 +173,18 @@ func TestGroupVolume(t *testing.T) {
 	mount(t, g, p.c.Export(), "4.2", "/mnt")
 	lockStep(t, g, "/mnt/old", "fcntl")
 	load, err := g.StartLoad(t.Context(), work.LoadArgs{Dir: "/mnt", ProbeOnly: true})
-	p.must(err)
+	mustAll(t, err)
 	unread, err := p.a.api.Backup(t.Context(), clusterVolume, api.BackupOptions{})
-	p.must(err)
+	mustAll(t, err)
 	defer unread.Close()
 	began := time.Now()
 	command(t, p.a, "move", clusterVolume)
-	t.Logf("a planned move kept the client waiting for %v", goOn(t, []*Load{load}, began, "a move"))
+	took := time.Since(began)
+	gap := goOn(t, []*Load{load}, began, "a move")
+	t.Logf("a planned move kept the client waiting for %v", gap)
+	if gap > took+4*time.Second {
+		t.Errorf("the client was not woken: the move took %v", took)
+	}
 	if locks := command(t, p.a, "locks"); !strings.Contains(locks, "/data/old") {
 		t.Errorf("the lock is gone:\n%s", locks)
 	}
@@ -214,7 +220,7 @@ func TestGroupVolumeFaults(t *testing.T) {
 	command(t, p.a, "volume", "create", clusterVolume, "--group", "disk", "--address", clusterAddr+"/24", "--reserve", "64MiB", "--export", "/data", "--client", client)
 	command(t, p.a, "volume", "create", "own", "--nodes", "a", "--address", groupAddr+"/24", "--export", "/data", "--mode", "777", "--client", client+",insecure")
 	beside, err := l.StartWriter(t.Context(), Export{Addr: groupAddr, Path: "/data", Port: clusterNFSPort})
-	p.must(err)
+	mustAll(t, err)
 	guests := booted()
 	loads := startLoads(t, p.c, guests, "4.2")
 	step := func(what string, do func()) {
@@ -227,7 +233,7 @@ func TestGroupVolumeFaults(t *testing.T) {
 		t.Helper()
 		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
 		defer cancel()
-		p.must(beside.Await(ctx, time.Now()))
+		mustAll(t, beside.Await(ctx, time.Now()))
 	}
 	step("nothing happens", unharmed)
 	step("the disk hangs, and the node is put into standby", func() {
@@ -243,7 +249,7 @@ func TestGroupVolumeFaults(t *testing.T) {
 		p.awaitGroup(api.GroupRuns, p.b)
 		command(t, p.a, "unstandby", "a")
 	})
-	step("the node is killed and starts again", func() { p.must(p.b.Process.Kill(), p.b.Start()) })
+	step("the node is killed and starts again", func() { mustAll(t, p.b.Process.Kill(), p.b.Start()) })
 	for range rounds(t, 2) {
 		command(t, p.a, "group", "retry", "disk")
 		step("a move", func() { command(t, p.a, "move", clusterVolume, "--to", "a") })

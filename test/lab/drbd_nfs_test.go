@@ -1,0 +1,138 @@
+package lab
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"holdfast/test/lab/work"
+)
+
+// phaseLine is what run-groups logs of a start or a stop.
+var phaseLine = regexp.MustCompile(`time=(\S+) level=INFO msg=(start|stop) group=disk resource="?([\w:]+).* took=(\S+)`)
+
+// measure does something that moves the group to a machine, and logs how long clients waited, and
+// for what.
+func (p *drbdPair) measure(what, to string, loads []*Load, do func()) {
+	p.t.Helper()
+	goOn(p.t, loads, time.Now(), "what was before")
+	began := time.Now()
+	do()
+	p.awaitRuns(to)
+	gap := goOn(p.t, loads, began, what)
+	var phases []string
+	for name := range p.machines {
+		text, err := os.ReadFile(filepath.Join(p.shared, name+".log"))
+		mustAll(p.t, err)
+		for _, m := range phaseLine.FindAllStringSubmatch(string(text), -1) {
+			ended, timeErr := time.Parse(time.RFC3339, m[1])
+			took, err := time.ParseDuration(m[4])
+			if mustAll(p.t, timeErr, err); ended.After(began) {
+				phases = append(phases, fmt.Sprintf("%5.1f s: %s: %s %s, %.1f s", (ended.Sub(began)-took).Seconds(), name, m[2], m[3], took.Seconds()))
+			}
+		}
+	}
+	slices.Sort(phases)
+	p.t.Logf("%s: clients waited %v\n%s", what, gap, strings.Join(phases, "\n"))
+}
+
+// holdLock has the first guest lock a file, and write to another all the while. The function that
+// it returns checks that the second guest does not get the lock, and that no write has failed.
+func holdLock(t *testing.T, e Export, guests []*Guest) (loads []*Load, check func()) {
+	t.Helper()
+	for _, g := range guests {
+		mount(t, g, e, "4.2", "/v4")
+	}
+	lockStep(t, guests[0], "/v4/locked", "fcntl")
+	load, err := guests[0].StartLoad(t.Context(), work.LoadArgs{Dir: "/v4", ProbeOnly: true})
+	mustAll(t, err)
+	return []*Load{load}, func() {
+		t.Helper()
+		var got work.LockOutcome
+		mustAll(t, guests[1].Run(t.Context(), "lock", work.LockStep{File: "/v4/locked", Do: "fcntl", Kind: "w"}, &got))
+		if got.Errno != "EAGAIN" || len(load.Errors()) > 0 {
+			t.Fatalf("another client asked for the lock and got %+v; its holder saw %q", got, load.Errors())
+		}
+	}
+}
+
+// TestDRBDVolume makes a volume of files on DRBD. It moves as planned, and its machine is killed
+// twice: under a client that holds a lock, and under two that check all they were promised.
+func TestDRBDVolume(t *testing.T) {
+	p := newDRBDPair(t, softWatchdog, "")
+	p.createGroup("--volumes", "/srv/data/holdfast")
+	p.shell("d1", "chmod 777 /srv/data; cp /bin/sh /srv/data/old; /mnt/holdfast adopt /srv/data"+adoptFlags)
+	guests := bootGuests(t, p.l, 2)
+	loads, check := holdLock(t, p.c.Export(), guests)
+	p.measure("a planned move", "d2", loads, func() { command(t, p.third, "move", clusterVolume, "--to", "d2") })
+	check()
+	p.awaitAble("d1")
+	p.measure("the primary is killed", "d1", loads, func() { mustAll(t, p.machines["d2"].Kill()) })
+	check()
+	if status := refused(t, p.third, "status"); !strings.Contains(status, "AT RISK") {
+		t.Errorf("status does not say that the volume is at risk: %s", status)
+	}
+	p.boot("d2")
+	p.awaitAble("d2")
+	full := startLoads(t, p.c, guests, "4.2")
+	p.measure("the primary is killed under load", "d2", full, func() { mustAll(t, p.machines["d1"].Kill()) })
+	check()
+	_, err := loads[0].Stop()
+	mustAll(t, err)
+	stopLoads(t, p.c, guests, full, "4.2")
+	p.shell("d2", "/mnt/holdfast volume release main /srv/data/plain --yes=main; cmp /bin/sh /srv/data/plain/data/old")
+}
+
+// kernelServer is what a distribution does at boot for the kernel's NFS server. The lease and the
+// grace period are as short as people set them.
+const kernelServer = `
+modprobe -d /run/kernel nfsd
+mkdir -p /var/lib/nfs/sm /var/lib/nfs/sm.bak /run/rpcbind /srv/empty; touch /var/lib/nfs/etab
+echo '/srv/empty 127.0.0.1(ro,fsid=9,no_subtree_check)' >/etc/exports
+printf '[nfsd]\nlease-time=20\ngrace-time=20\n' >/etc/nfs.conf
+printf '10.94.0.51 guest1\n10.94.0.52 guest2\n' >>/etc/hosts
+echo 'hosts: files' >/etc/nsswitch.conf
+rpcbind
+if [ $name = d1 ]; then
+	drbdadm primary r0; mount /dev/drbd0 /srv/data
+	mkdir -m 777 /srv/data/files; mkdir /srv/data/nfsinfo; ln -s . /srv/data/nfsinfo/statd
+	umount /srv/data; drbdadm secondary r0
+fi
+`
+
+// TestDRBDKernelServer runs the kernel's NFS server by its agents, as docs/groups.md has it.
+// Clients of NFSv4 reclaim their locks, and those of NFSv3 are told to.
+func TestDRBDKernelServer(t *testing.T) {
+	if _, err := os.Stat("/etc/init.d/nfs-kernel-server"); err != nil {
+		t.Skip("the package nfs-kernel-server is not installed")
+	}
+	p := newDRBDPair(t, softWatchdog, kernelServer)
+	p.createGroup("--ocf", "heartbeat:nfsserver nfs_shared_infodir=/srv/data/nfsinfo nfs_server_scope=files nfs_no_notify=true",
+		"--ocf", "heartbeat:exportfs directory=/srv/data/files clientspec=10.94.0.0/24 options=rw,no_root_squash fsid=0",
+		"--address", clusterAddr+"/24", "--ocf", "heartbeat:nfsnotify source_host="+clusterAddr)
+	guests := bootGuests(t, p.l, 2)
+	loads, check := holdLock(t, Export{Addr: clusterAddr, Path: "/", Port: clusterNFSPort}, guests)
+	p.measure("a planned move", "d2", loads, func() { command(t, p.third, "group", "move", "disk", "--to", "d2") })
+	check()
+
+	mountLockingAt(t, guests[1], "3", "/srv/data/files")
+	lockStep(t, guests[1], "/mnt/three", "fcntl")
+	p.shell("d2", "sync") // rpc.statd does not wait until the name of its note is on the disk
+	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
+	defer cancel()
+	notified, err := guests[1].Start(ctx, "notified", struct{}{}, nil)
+	mustAll(t, err)
+	p.awaitAble("d1")
+	p.measure("the primary is killed", "d1", loads, func() { mustAll(t, p.machines["d2"].Kill()) })
+	check()
+	var server string
+	if err := notified.Wait(&server); err != nil || server != clusterAddr {
+		t.Errorf("the client of NFSv3 has heard of the restart of %q: %v", server, err)
+	}
+}
