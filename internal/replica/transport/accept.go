@@ -175,7 +175,7 @@ func (t *Transport) checkRoute(m *raftpb.Message, from uint64) error {
 
 // serveSnapshot hands a stream to the group that it is for.
 func (t *Transport) serveSnapshot(conn *link.Conn, r *bufio.Reader, from uint64) error {
-	s := newStream(conn, r)
+	s := newStream(&outgoing{Conn: conn, summed: true}, r) // it sends a few bytes only
 	b, err := s.Receive()
 	if err != nil {
 		return err

@@ -6,7 +6,7 @@
 //
 // Connections are made and accepted by package link, with TLS, which proves who is at the other
 // end. Each begins with a hello in which both sides say what they take each other for. What follows
-// is frames: length, checksum, message. Entries are encrypted from where they lie and read into one
+// is frames: a length and a message. Entries are encrypted from where they lie and read into one
 // buffer that they then alias. There is no protocol buffer on the wire.
 //
 // Nothing waits for a peer: queues are bounded, what does not fit or cannot be sent is dropped and

@@ -7,8 +7,6 @@ import (
 	"hash/crc32"
 	"io"
 	"sync"
-
-	"holdfast/internal/link"
 )
 
 // readFrame reads one frame and returns its content in a buffer of its own.
@@ -24,9 +22,6 @@ func readFrame(r *bufio.Reader, limit int) ([]byte, error) {
 	b := make([]byte, size)
 	if _, err := io.ReadFull(r, b); err != nil {
 		return nil, fmt.Errorf("read a frame: %w", err)
-	}
-	if crc32.Checksum(b, castagnoli) != binary.BigEndian.Uint32(head[4:]) {
-		return nil, fmt.Errorf("%w: checksum does not match", ErrBadFrame)
 	}
 	return b, nil
 }
@@ -45,12 +40,12 @@ type Stream interface {
 const MaxStreamFrameBytes = 1 << 20
 
 type stream struct {
-	w     *link.Conn
+	w     *outgoing
 	r     *bufio.Reader
 	close func() error
 }
 
-func newStream(conn *link.Conn, r *bufio.Reader) *stream {
+func newStream(conn *outgoing, r *bufio.Reader) *stream {
 	return &stream{w: conn, r: r, close: sync.OnceValue(conn.Close)}
 }
 
@@ -60,7 +55,9 @@ func (s *stream) Send(b []byte) error {
 	}
 	var head [frameHeaderBytes]byte
 	binary.BigEndian.PutUint32(head[:], uint32(len(b)))
-	binary.BigEndian.PutUint32(head[4:], crc32.Checksum(b, castagnoli))
+	if s.w.summed {
+		binary.BigEndian.PutUint32(head[4:], crc32.Checksum(b, castagnoli))
+	}
 	return s.w.WriteBuffers([][]byte{head[:], b})
 }
 

@@ -12,7 +12,7 @@ import (
 // The hello of a connection:
 //
 //	dialer:   magic "HFT", version u8, kind u8, zero u8 x3, from u64, to u64
-//	acceptor: magic "HFT", version u8, refusal u8, zero u8 x3
+//	acceptor: magic "HFT", version u8, refusal u8, flags u8, zero u8 x2
 //
 // An acceptor that refuses closes then.
 const (
@@ -20,6 +20,9 @@ const (
 
 	helloBytes  = 8 + 16
 	answerBytes = 8
+
+	// flagNoChecksums: the acceptor does not look at the checksums of frames.
+	flagNoChecksums = 1
 )
 
 var magic = [3]byte{'H', 'F', 'T'}
@@ -99,24 +102,31 @@ func decodeHello(b []byte) (hello, error) {
 	return h, nil
 }
 
-// greet does the dialer's part of a hello on conn.
-func greet(conn net.Conn, h hello) error {
+// outgoing is a connection that frames are written to.
+type outgoing struct {
+	*link.Conn
+	summed bool // the other side needs checksums
+}
+
+// greet does the dialer's part of a hello on conn, and reports whether the other side needs
+// checksums.
+func greet(conn net.Conn, h hello) (summed bool, err error) {
 	if _, err := conn.Write(h.encode()); err != nil {
-		return err
+		return false, err
 	}
 	var answer [answerBytes]byte
 	if _, err := io.ReadFull(conn, answer[:]); err != nil {
-		return err
+		return false, err
 	}
 	switch {
 	case [3]byte(answer[:3]) != magic:
-		return errBadHello
+		return false, errBadHello
 	case answer[4] != byte(accepted):
-		return refusal(answer[4])
+		return false, refusal(answer[4])
 	case answer[3] != protocolVersion:
-		return refusedVersion
+		return false, refusedVersion
 	}
-	return nil
+	return answer[5]&flagNoChecksums == 0, nil
 }
 
 // welcome does the acceptor's part of a hello on conn. check says whether the dialer is who we
@@ -136,7 +146,7 @@ func welcome(conn *link.Conn, check func(h hello) refusal) (hello, error) {
 	case !errors.Is(err, refusedVersion):
 		return h, err
 	}
-	answer := [answerBytes]byte{magic[0], magic[1], magic[2], protocolVersion, byte(verdict)}
+	answer := [answerBytes]byte{magic[0], magic[1], magic[2], protocolVersion, byte(verdict), flagNoChecksums}
 	if _, err := conn.Write(answer[:]); err != nil {
 		return h, err
 	}

@@ -21,6 +21,9 @@ import (
 //	descriptor: term u64, data length u32, type u8, zero u8 x3
 //
 // Integers are big-endian. Entry i has index+1+i.
+//
+// TLS lets no damaged byte through, so nobody looks at the checksum but earlier releases. It is 0
+// for who says in his hello that he needs none.
 const (
 	frameHeaderBytes = 8
 	messageBytes     = 8 + 8 + 7*8
@@ -44,15 +47,15 @@ var ErrBadFrame = errors.New("transport: malformed frame")
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
 // AppendFrame appends a message as a frame to bufs: one buffer with all but the data, and the data
-// of the entries where they lie. It returns the number of bytes as well.
-func AppendFrame(bufs [][]byte, group uint64, m *raftpb.Message) ([][]byte, int, error) {
+// of the entries where they lie. It returns the number of bytes as well. summed: the frame gets a
+// checksum.
+func AppendFrame(bufs [][]byte, group uint64, m *raftpb.Message, summed bool) ([][]byte, int, error) {
 	if len(m.Context) > maxContextBytes || len(m.Entries) > maxEntries {
 		return bufs, 0, fmt.Errorf("transport: message with %d bytes of context and %d entries", len(m.Context), len(m.Entries))
 	}
 	head := make([]byte, frameHeaderBytes, frameHeaderBytes+messageBytes+len(m.Context)+len(m.Entries)*descriptorBytes)
 	head = appendMessage(head, group, m)
 	size := len(head) - frameHeaderBytes
-	sum := uint32(0)
 	for i := range m.Entries {
 		e := &m.Entries[i]
 		if e.Index != m.Index+1+uint64(i) {
@@ -66,16 +69,21 @@ func AppendFrame(bufs [][]byte, group uint64, m *raftpb.Message) ([][]byte, int,
 	if size > MaxFrameBytes {
 		return bufs, 0, fmt.Errorf("transport: message of %d bytes", size)
 	}
-	sum = crc32.Update(sum, castagnoli, head[frameHeaderBytes:])
+	first := len(bufs)
 	bufs = append(bufs, head)
 	for i := range m.Entries {
 		if d := m.Entries[i].Data; len(d) > 0 {
-			sum = crc32.Update(sum, castagnoli, d)
 			bufs = append(bufs, d)
 		}
 	}
 	binary.BigEndian.PutUint32(head, uint32(size))
-	binary.BigEndian.PutUint32(head[4:], sum)
+	if summed {
+		sum := crc32.Checksum(head[frameHeaderBytes:], castagnoli)
+		for _, d := range bufs[first+1:] {
+			sum = crc32.Update(sum, castagnoli, d)
+		}
+		binary.BigEndian.PutUint32(head[4:], sum)
+	}
 	return bufs, frameHeaderBytes + size, nil
 }
 

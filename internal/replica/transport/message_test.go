@@ -3,7 +3,11 @@ package transport
 import (
 	"bufio"
 	"bytes"
+	"encoding/binary"
 	"errors"
+	"hash/crc32"
+	"io"
+	"net"
 	"slices"
 	"testing"
 
@@ -26,7 +30,7 @@ func sampleMessages() []raftpb.Message {
 
 func frame(t testing.TB, group uint64, m *raftpb.Message) []byte {
 	t.Helper()
-	bufs, n, err := AppendFrame(nil, group, m)
+	bufs, n, err := AppendFrame(nil, group, m, false)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -55,7 +59,7 @@ func TestMessagesSurviveTheWire(t *testing.T) {
 
 func TestPayloadIsNotCopied(t *testing.T) {
 	m := sampleMessages()[2]
-	bufs, _, err := AppendFrame(nil, 1, &m)
+	bufs, _, err := AppendFrame(nil, 1, &m, false)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -79,24 +83,41 @@ func TestMessagesThatCannotBeSent(t *testing.T) {
 		"context": {Type: raftpb.MsgHeartbeat, Context: make([]byte, maxContextBytes+1)},
 		"size":    {Type: raftpb.MsgApp, Entries: []raftpb.Entry{{Index: 1, Data: make([]byte, MaxFrameBytes)}}},
 	} {
-		if bufs, n, err := AppendFrame(nil, 1, &m); err == nil || n != 0 || len(bufs) != 0 {
+		if bufs, n, err := AppendFrame(nil, 1, &m, false); err == nil || n != 0 || len(bufs) != 0 {
 			t.Errorf("%s: %d bytes, %v", name, n, err)
 		}
 	}
 }
 
-func TestDamagedFrames(t *testing.T) {
-	m := sampleMessages()[2]
-	good := frame(t, 1, &m)
-	for i := range good {
-		b := bytes.Clone(good)
-		b[i] ^= 0x40
-		got, err := readFrame(bufio.NewReader(bytes.NewReader(b)), MaxFrameBytes)
-		if err == nil {
-			t.Fatalf("a flipped bit in byte %d was not noticed: %d bytes", i, len(got))
+// TestChecksumsForWhoNeedsThem: earlier releases refuse frames without one, and set no flag.
+func TestChecksumsForWhoNeedsThem(t *testing.T) {
+	for flags, needs := range map[byte]bool{0: true, flagNoChecksums: false} {
+		here, there := net.Pipe()
+		go func() {
+			defer there.Close()
+			_, _ = io.CopyN(io.Discard, there, helloBytes)
+			_, _ = there.Write([]byte{'H', 'F', 'T', protocolVersion, byte(accepted), flags, 0, 0})
+		}()
+		summed, err := greet(here, hello{kind: kindBulk, from: 1, to: 2})
+		if err != nil {
+			t.Fatal(err)
+		}
+		bufs, _, err := AppendFrame([][]byte{[]byte("the frame before")}, 1, &sampleMessages()[2], summed)
+		if err != nil {
+			t.Fatal(err)
+		}
+		b, want := slices.Concat(bufs[1:]...), uint32(0)
+		if needs {
+			want = crc32.Checksum(b[frameHeaderBytes:], castagnoli)
+		}
+		if got := binary.BigEndian.Uint32(b[4:]); got != want {
+			t.Errorf("flags %d: checksum %#x, want %#x", flags, got, want)
 		}
 	}
-	huge := bytes.Clone(good)
+}
+
+func TestHugeFrame(t *testing.T) {
+	huge := frame(t, 1, &sampleMessages()[2])
 	huge[0] = 0xff
 	if _, err := readFrame(bufio.NewReader(bytes.NewReader(huge)), MaxFrameBytes); !errors.Is(err, ErrBadFrame) {
 		t.Errorf("a huge frame: %v", err)
@@ -131,6 +152,6 @@ func BenchmarkFrame(b *testing.B) {
 	b.ReportAllocs()
 	var bufs [][]byte
 	for b.Loop() {
-		bufs, _, _ = AppendFrame(bufs[:0], 1, &m)
+		bufs, _, _ = AppendFrame(bufs[:0], 1, &m, false)
 	}
 }

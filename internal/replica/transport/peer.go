@@ -11,8 +11,6 @@ import (
 
 	"go.etcd.io/raft/v3/raftpb"
 	"golang.org/x/sys/unix"
-
-	"holdfast/internal/link"
 )
 
 // peer is another node.
@@ -137,7 +135,7 @@ type lane struct {
 	wake  chan struct{} // holds at most one token
 
 	mu    sync.Mutex
-	conn  *link.Conn // nil: not connected
+	conn  *outgoing // nil: not connected
 	queue []queued
 	bytes int
 	// busy: somebody is writing, and looks at the queue again afterwards. held: conn has something
@@ -211,7 +209,7 @@ func (l *lane) flush() {
 	conn, msgs := l.conn, l.queue
 	l.queue, l.bytes, l.busy = nil, 0, true
 	l.mu.Unlock()
-	done, err := conn.TryWrite(l.encode(msgs))
+	done, err := conn.TryWrite(l.encode(conn, msgs))
 	if err != nil {
 		_ = conn.Close() // use finds out
 	}
@@ -252,7 +250,7 @@ func (l *lane) end() {
 	l.busy = false
 }
 
-func (l *lane) setConn(conn *link.Conn) {
+func (l *lane) setConn(conn *outgoing) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.conn, l.held = conn, false
@@ -333,7 +331,7 @@ var errMoved = errors.New("transport: the peer has another address now")
 
 // use sends what is queued until the connection, which leads to addr, breaks. The other side sends
 // nothing, so reading tells when it closes.
-func (l *lane) use(conn *link.Conn, addr string) error {
+func (l *lane) use(conn *outgoing, addr string) error {
 	broken := make(chan error, 1)
 	var reader sync.WaitGroup
 	reader.Go(func() {
@@ -378,17 +376,17 @@ func (l *lane) use(conn *link.Conn, addr string) error {
 }
 
 // encode returns the frames of short messages.
-func (l *lane) encode(msgs []queued) (bufs [][]byte) {
+func (l *lane) encode(conn *outgoing, msgs []queued) (bufs [][]byte) {
 	for i := range msgs {
-		bufs, _ = l.appendFrame(bufs, &msgs[i])
+		bufs, _ = l.appendFrame(bufs, &msgs[i], conn.summed)
 	}
 	return bufs
 }
 
 // appendFrame appends a message's frame to bufs and returns its length, 0 for a message that cannot
 // be sent.
-func (l *lane) appendFrame(bufs [][]byte, q *queued) ([][]byte, int) {
-	next, n, err := AppendFrame(bufs, q.g.id, &q.m)
+func (l *lane) appendFrame(bufs [][]byte, q *queued, summed bool) ([][]byte, int) {
+	next, n, err := AppendFrame(bufs, q.g.id, &q.m, summed)
 	if err != nil {
 		l.p.t.cfg.Logger.Error("a message cannot be sent", "peer", l.p.id, "type", q.m.Type.String(), "err", err)
 		return bufs, 0
@@ -397,13 +395,13 @@ func (l *lane) appendFrame(bufs [][]byte, q *queued) ([][]byte, int) {
 }
 
 // write sends messages with as few system calls as their size allows.
-func (l *lane) write(conn *link.Conn, msgs []queued) error {
+func (l *lane) write(conn *outgoing, msgs []queued) error {
 	const batchBytes = 1 << 20
 	var bufs [][]byte
 	bytes := 0
 	for i := range msgs {
 		var n int
-		bufs, n = l.appendFrame(bufs, &msgs[i])
+		bufs, n = l.appendFrame(bufs, &msgs[i], conn.summed)
 		bytes += n
 		msgs[i] = queued{}
 		if bytes < batchBytes && i < len(msgs)-1 {

@@ -281,7 +281,7 @@ func (g *Group) OpenSnapshot(ctx context.Context, to MemberID) (Stream, error) {
 type dialFunc = func(ctx context.Context, id uint64, addr string) (*link.Conn, error)
 
 // find connects to a peer at addr, or else where it comes from itself.
-func (t *Transport) find(ctx context.Context, p *peer, connect dialFunc, addr string, k kind) (*link.Conn, error) {
+func (t *Transport) find(ctx context.Context, p *peer, connect dialFunc, addr string, k kind) (*outgoing, error) {
 	conn, err := t.dial(ctx, p, connect, addr, k)
 	if err == nil {
 		return conn, nil
@@ -296,7 +296,7 @@ func (t *Transport) find(ctx context.Context, p *peer, connect dialFunc, addr st
 }
 
 // dial connects to a peer and says hello.
-func (t *Transport) dial(ctx context.Context, p *peer, connect dialFunc, addr string, k kind) (*link.Conn, error) {
+func (t *Transport) dial(ctx context.Context, p *peer, connect dialFunc, addr string, k kind) (*outgoing, error) {
 	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
 	defer cancel()
 	defer context.AfterFunc(p.ctx, cancel)()
@@ -309,11 +309,12 @@ func (t *Transport) dial(ctx context.Context, p *peer, connect dialFunc, addr st
 	if err := conn.SetDeadline(time.Now().Add(helloTimeout)); err != nil {
 		return nil, errors.Join(err, conn.Close())
 	}
-	if err := greet(conn, hello{kind: k, from: t.cfg.ID, to: p.id}); err != nil {
+	summed, err := greet(conn, hello{kind: k, from: t.cfg.ID, to: p.id})
+	if err != nil {
 		return nil, errors.Join(fmt.Errorf("greet node %d at %s: %w", p.id, addr, err), conn.Close())
 	}
 	if err := conn.SetDeadline(time.Time{}); err != nil {
 		return nil, errors.Join(err, conn.Close())
 	}
-	return conn, nil
+	return &outgoing{conn, summed}, nil
 }
