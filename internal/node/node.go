@@ -282,6 +282,7 @@ func (n *Node) open() error {
 	if err != nil {
 		return fmt.Errorf("open the node's port: %w", err)
 	}
+	n.ticks.Together = n.transport.Together
 	if err := n.cluster.Join(n.transport, hints); err != nil {
 		return fmt.Errorf("the cluster's own group: %w", err)
 	}

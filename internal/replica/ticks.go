@@ -11,6 +11,10 @@ import (
 // small machine busy with switching threads. And as they all tick together, their heartbeats can
 // leave together. The zero value is ready for use.
 type Ticks struct {
+	// Together, if not nil, calls a function and sends in one packet the heartbeats that were made
+	// meanwhile (transport.Transport.Together). It is set before the first replica starts.
+	Together func(func())
+
 	mu       sync.Mutex
 	replicas map[time.Duration][]*Replica // by the length of their ticks; each has its goroutine
 }
@@ -62,6 +66,15 @@ func (t *Ticks) tick(interval time.Duration, late uint64) bool {
 		delete(t.replicas, interval)
 	}
 	t.mu.Unlock()
+	if t.Together == nil {
+		tell(all, late)
+	} else {
+		t.Together(func() { tell(all, late) })
+	}
+	return len(all) > 0
+}
+
+func tell(all []*Replica, late uint64) {
 	for _, r := range all {
 		unseen, alone := r.inbox.tickDue()
 		missed := late
@@ -77,5 +90,4 @@ func (t *Ticks) tick(interval time.Duration, late uint64) bool {
 			r.inbox.signal() // a long turn would keep the other replicas waiting
 		}
 	}
-	return len(all) > 0
 }

@@ -100,7 +100,7 @@ func (t *Transport) serve(conn *link.Conn) {
 	if h.kind == kindSnapshot {
 		err = t.serveSnapshot(conn, r, h.from)
 	} else {
-		err = t.serveMessages(r, h.from)
+		err = t.serveMessages(r, h)
 	}
 	if err != nil && !errors.Is(err, io.EOF) && p.ctx.Err() == nil {
 		t.cfg.Logger.Info("a connection from a peer ends", "peer", h.from, "kind", h.kind.String(), "err", err)
@@ -128,41 +128,63 @@ func (t *Transport) welcome(conn *link.Conn) (h hello, p *peer, err error) {
 }
 
 // maxBatch bounds how many messages are delivered at once.
-const maxBatch = 64
+const maxBatch = 256
+
+// batch is messages that have come together.
+type batch struct {
+	msgs   []raftpb.Message
+	groups []uint64 // whom each is for
+}
 
 // serveMessages delivers what a peer sends, until it stops.
-func (t *Transport) serveMessages(r *bufio.Reader, from uint64) error {
-	var g *Group
-	var batch []raftpb.Message
-	deliver := func() {
-		if g != nil && len(batch) > 0 {
-			g.handler.Receive(batch)
-		}
-		batch = nil
-	}
-	defer deliver()
+func (t *Transport) serveMessages(r *bufio.Reader, h hello) error {
+	var b batch
 	for {
-		b, err := readFrame(r, MaxFrameBytes)
+		err := t.readBatch(r, h.from, &b)
+		if h.kind == kindControl {
+			t.Together(func() { t.deliver(&b) })
+		} else {
+			t.deliver(&b)
+		}
 		if err != nil {
 			return err
 		}
-		id, m, err := DecodeMessage(b)
+	}
+}
+
+// readBatch waits for a message, and takes those with it for which it need not wait.
+func (t *Transport) readBatch(r *bufio.Reader, from uint64, b *batch) error {
+	for {
+		frame, err := readFrame(r, MaxFrameBytes)
+		if err != nil {
+			return err
+		}
+		id, m, err := DecodeMessage(frame)
 		if err != nil {
 			return err
 		}
 		if err := t.checkRoute(&m, from); err != nil {
 			return err
 		}
-		if g == nil || g.id != id || len(batch) == maxBatch {
-			deliver()
-			g = t.group(id)
-		}
-		batch = append(batch, m)
-		if r.Buffered() < frameHeaderBytes+messageBytes {
-			deliver()
-			g = nil // it may leave
+		b.msgs, b.groups = append(b.msgs, m), append(b.groups, id)
+		if len(b.msgs) == maxBatch || !holdsFrame(r) {
+			return nil
 		}
 	}
+}
+
+// deliver hands messages to their groups, and empties b.
+func (t *Transport) deliver(b *batch) {
+	for first, end := 0, 0; first < len(b.msgs); first = end {
+		for end < len(b.msgs) && b.groups[end] == b.groups[first] {
+			end++
+		}
+		if g := t.group(b.groups[first]); g != nil {
+			g.handler.Receive(b.msgs[first:end])
+		}
+	}
+	clear(b.msgs)
+	b.msgs, b.groups = b.msgs[:0], b.groups[:0]
 }
 
 // checkRoute checks that a message from a node is from a member that is there, to one that is here.

@@ -18,36 +18,38 @@ func TestBeatsLeaveTogether(t *testing.T) {
 		groups[i] = a.Join(uint64(10+i), 1, a)
 		b.Join(uint64(10+i), 2, b)
 	}
-	for _, g := range groups {
-		g.Send([]raftpb.Message{beat})
-	}
-	for range groups {
-		<-b.received
-	}
-
-	// Now nothing leaves by itself.
-	l := a.peer(2).control
-	l.mu.Lock()
-	l.due = true
-	l.mu.Unlock()
-	for _, g := range groups {
-		g.Send([]raftpb.Message{beat})
-	}
-	l.mu.Lock()
-	waiting := len(l.queue)
-	l.mu.Unlock()
-	if waiting != many {
-		t.Errorf("%d heartbeats of %d wait for the others", waiting, many)
-	}
-	vote := beat
-	vote.Type = raftpb.MsgVote
-	a.group.Send([]raftpb.Message{vote})
-	for range groups {
-		if m := <-b.received; m.Type != raftpb.MsgHeartbeat {
-			t.Fatalf("%v came before a heartbeat", m.Type)
+	send := func() {
+		for _, g := range groups {
+			g.Send([]raftpb.Message{beat})
+		}
+		l := a.peer(2).control
+		l.mu.Lock()
+		defer l.mu.Unlock()
+		if len(l.queue) != many {
+			t.Errorf("%d heartbeats of %d wait for the others", len(l.queue), many)
 		}
 	}
-	if m := <-b.received; m.Type != raftpb.MsgVote {
-		t.Errorf("%v came in place of what could not wait", m.Type)
+	receive := func() {
+		for range groups {
+			if m := <-b.received; m.Type != raftpb.MsgHeartbeat {
+				t.Fatalf("%v came before a heartbeat", m.Type)
+			}
+		}
 	}
+	a.Together(send)
+	receive()
+
+	a.Together(func() { // one that does not end
+		a.Together(send)
+		receive()
+
+		send()
+		vote := beat
+		vote.Type = raftpb.MsgVote
+		a.group.Send([]raftpb.Message{vote})
+		receive()
+		if m := <-b.received; m.Type != raftpb.MsgVote {
+			t.Errorf("%v came in place of what could not wait", m.Type)
+		}
+	})
 }

@@ -26,6 +26,15 @@ func readFrame(r *bufio.Reader, limit int) ([]byte, error) {
 	return b, nil
 }
 
+// holdsFrame reports whether all of the next frame is in r's buffer.
+func holdsFrame(r *bufio.Reader) bool {
+	if r.Buffered() < frameHeaderBytes {
+		return false
+	}
+	head, _ := r.Peek(frameHeaderBytes) // it is there
+	return int64(r.Buffered()-frameHeaderBytes) >= int64(binary.BigEndian.Uint32(head))
+}
+
 // Stream carries the frames of a snapshot, in both directions. Send and Receive may be called at
 // the same time by two goroutines; Close by any.
 type Stream interface {

@@ -141,9 +141,6 @@ type lane struct {
 	// busy: somebody is writing, and looks at the queue again afterwards. held: conn has something
 	// that the socket had no room for; it goes before the queue.
 	busy, held bool
-	// beats flushes what gather has left; due: it is about to.
-	beats *time.Timer
-	due   bool
 	// told is when Unreachable was last called, to call it once per tick and not once per message.
 	told time.Time
 }
@@ -154,10 +151,7 @@ type queued struct {
 }
 
 func newLane(p *peer, k kind, limit int) *lane {
-	l := &lane{p: p, kind: k, limit: limit, wake: make(chan struct{}, 1)}
-	l.beats = time.AfterFunc(time.Hour, l.flushBeats)
-	l.beats.Stop()
-	return l
+	return &lane{p: p, kind: k, limit: limit, wake: make(chan struct{}, 1)}
 }
 
 // unreachableInterval is how often a group hears that a peer is not reachable.
@@ -210,11 +204,15 @@ func (l *lane) flush() {
 	l.queue, l.bytes, l.busy = nil, 0, true
 	l.mu.Unlock()
 	done, err := conn.TryWrite(l.encode(conn, msgs))
+	clear(msgs)
 	if err != nil {
 		_ = conn.Close() // use finds out
 	}
 	l.mu.Lock()
 	l.busy = false
+	if l.queue == nil {
+		l.queue = msgs[:0]
+	}
 	if l.conn == conn {
 		l.held = !done
 	}
@@ -376,7 +374,8 @@ func (l *lane) use(conn *outgoing, addr string) error {
 }
 
 // encode returns the frames of short messages.
-func (l *lane) encode(conn *outgoing, msgs []queued) (bufs [][]byte) {
+func (l *lane) encode(conn *outgoing, msgs []queued) [][]byte {
+	bufs := make([][]byte, 0, len(msgs)+1)
 	for i := range msgs {
 		bufs, _ = l.appendFrame(bufs, &msgs[i], conn.summed)
 	}

@@ -21,7 +21,7 @@ var ErrUnknownPeer = errors.New("transport: unknown peer")
 
 // Handler takes what arrives for a group. Methods but ReceiveSnapshot must not block.
 type Handler interface {
-	// Receive takes messages. Those of one connection come in order.
+	// Receive takes messages. Those of one connection come in order. It must not keep the slice.
 	Receive(msgs []raftpb.Message)
 	// Unreachable says that messages to a node were lost.
 	Unreachable(node uint64)
@@ -82,7 +82,7 @@ type Transport struct {
 	// peers is replaced as a whole, with mu held.
 	peers atomic.Pointer[map[uint64]*peer]
 
-	joined atomic.Int32 // how many groups there are
+	gathering atomic.Int32 // calls of Together that are under way
 
 	mu     sync.Mutex
 	groups map[uint64]*Group
@@ -202,7 +202,6 @@ func (t *Transport) Join(group uint64, member MemberID, h Handler) *Group {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.groups[group] = g
-	t.joined.Store(int32(len(t.groups)))
 	return g
 }
 
@@ -212,7 +211,6 @@ func (g *Group) Leave() {
 	defer g.t.mu.Unlock()
 	if g.t.groups[g.id] == g {
 		delete(g.t.groups, g.id)
-		g.t.joined.Store(int32(len(g.t.groups)))
 	}
 }
 
@@ -235,19 +233,14 @@ func (t *Transport) allGroups() []*Group {
 // Send queues messages to the nodes of the members they are for. It never blocks.
 func (g *Group) Send(msgs []raftpb.Message) {
 	peers := *g.t.peers.Load()
-	patient := g.t.joined.Load() >= gatherFrom
+	patient := true
 	for i := range msgs {
 		if p := peers[MemberID(msgs[i].To).Node()]; p != nil {
 			p.send(g, &msgs[i])
 		}
 		patient = patient && isBeat(&msgs[i])
 	}
-	if patient {
-		for i := range msgs {
-			if p := peers[MemberID(msgs[i].To).Node()]; p != nil {
-				p.control.gather()
-			}
-		}
+	if patient && g.t.gathering.Load() > 0 {
 		return
 	}
 	for _, p := range peers {
