@@ -5,6 +5,8 @@ import (
 	"net"
 	"net/netip"
 	"time"
+
+	"holdfast/internal/wait"
 )
 
 const (
@@ -109,7 +111,7 @@ func (d *defence) claimed(mac macAddr) {
 
 // look is called when the timer has fired.
 func (d *defence) look() {
-	d.timer.Reset(watchEvery)
+	d.timer.Reset(wait.UntilBeat(watchEvery))
 	if d.suspect != nil {
 		d.judge(*d.suspect)
 		d.suspect = nil

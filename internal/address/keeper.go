@@ -8,6 +8,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"holdfast/internal/wait"
 )
 
 const (
@@ -174,7 +176,7 @@ func (k *keeper) renew(ctx context.Context) {
 		k.retake(ctx)
 		return
 	}
-	k.next.Reset(k.m.cfg.Lifetime / renewals)
+	k.next.Reset(wait.UntilBeat(k.m.cfg.Lifetime / renewals))
 	if !k.m.cfg.MayHold() {
 		k.m.cfg.Logger.Warn("giving the address up while another node may hold it", "address", k.m.cfg.Prefix)
 		k.drop(errMayNot)
@@ -188,9 +190,9 @@ func (k *keeper) renew(ctx context.Context) {
 
 // removed takes an address again that was taken off, or has to be elsewhere.
 func (k *keeper) removed(ctx context.Context) {
-	if wait := retakeEvery - time.Since(k.taken); wait > 0 {
+	if left := retakeEvery - time.Since(k.taken); left > 0 {
 		k.owed = true
-		k.next.Reset(wait)
+		k.next.Reset(left)
 		return
 	}
 	k.retake(ctx)

@@ -9,6 +9,7 @@ import (
 	"holdfast/internal/cluster"
 	"holdfast/internal/join"
 	"holdfast/internal/replica"
+	"holdfast/internal/wait"
 )
 
 // governInterval is how soon the cluster's leader tries again what did not work.
@@ -18,8 +19,6 @@ const governInterval = time.Second
 // none, brings the group's members to what the state says, and proposes what cluster.Plan finds. It
 // runs on every node, and does nothing where the leader is elsewhere.
 func (g *Group) Govern(ctx context.Context) {
-	t := time.NewTicker(governInterval)
-	defer t.Stop()
 	for ctx.Err() == nil {
 		changed := g.Changes.Next()
 		g.yield(ctx)
@@ -30,7 +29,7 @@ func (g *Group) Govern(ctx context.Context) {
 		}
 		select {
 		case <-changed:
-		case <-t.C:
+		case <-wait.Beat(governInterval):
 		case <-ctx.Done():
 		}
 	}

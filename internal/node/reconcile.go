@@ -17,6 +17,7 @@ import (
 	"holdfast/internal/replica"
 	"holdfast/internal/rpc"
 	"holdfast/internal/volumeserver"
+	"holdfast/internal/wait"
 )
 
 // reconcileRetry is how soon it is tried again to start a volume that could not be started.
@@ -24,8 +25,6 @@ const reconcileRetry = 2 * time.Second
 
 // follow keeps the node as the cluster's state says, until the node stops.
 func (n *Node) follow() {
-	t := time.NewTicker(reconcileRetry)
-	defer t.Stop()
 	for n.ctx.Err() == nil {
 		changed := n.cluster.Changes.Next()
 		if err := n.reconcile(); err != nil {
@@ -34,7 +33,7 @@ func (n *Node) follow() {
 		}
 		select {
 		case <-changed:
-		case <-t.C:
+		case <-wait.Beat(reconcileRetry):
 		case <-n.ctx.Done():
 		}
 	}

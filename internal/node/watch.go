@@ -14,7 +14,7 @@ func (n *Node) watch() {
 		for _, s := range n.servers() {
 			s.Observe()
 		}
-		wait.Pause(n.ctx, watchEvery)
+		wait.Pause(n.ctx, wait.UntilBeat(watchEvery))
 	}
 }
 
@@ -24,13 +24,11 @@ const watchEvery = 500 * time.Millisecond
 // watchRequests looks at how long clients of this node's volumes have waited. It must not wait for
 // a disk itself.
 func (n *Node) watchRequests() {
-	t := time.NewTicker(serving.WatchInterval)
-	defer t.Stop()
 	for {
 		select {
 		case <-n.ctx.Done():
 			return
-		case <-t.C:
+		case <-wait.Beat(serving.WatchInterval):
 			for _, s := range n.servers() {
 				s.WatchRequests()
 			}

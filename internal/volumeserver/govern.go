@@ -10,6 +10,7 @@ import (
 	"holdfast/internal/cluster"
 	"holdfast/internal/peerreport"
 	"holdfast/internal/replica"
+	"holdfast/internal/wait"
 )
 
 // governEvery is how often the leader of a volume looks whether everything is as it should be.
@@ -19,8 +20,6 @@ const governEvery = 500 * time.Millisecond
 // configured, brings the group to the members that it should have, and gives the lead to a node
 // that should have it.
 func (s *Server) govern(ctx context.Context, term uint64) {
-	t := time.NewTicker(governEvery)
-	defer t.Stop()
 	s.center.Begin()
 	stable := map[uint64]time.Time{}
 	for ctx.Err() == nil {
@@ -31,7 +30,7 @@ func (s *Server) govern(ctx context.Context, term uint64) {
 		}
 		select {
 		case <-s.changed:
-		case <-t.C:
+		case <-wait.Beat(governEvery):
 		case <-ctx.Done():
 		}
 	}

@@ -423,7 +423,7 @@ func (s *Server) noteClient(c *rpc.Conn, payload []byte) error {
 
 // tick does the periodic work.
 func (s *Server) tick() {
-	t := time.NewTicker(tickInterval)
+	t := time.NewTimer(wait.UntilBeat(tickInterval))
 	defer t.Stop()
 	var namesakes []string
 	for {
@@ -433,6 +433,7 @@ func (s *Server) tick() {
 		case <-s.margin.Crossed:
 			s.watchSpace()
 		case <-t.C:
+			t.Reset(wait.UntilBeat(tickInterval))
 			s.gate.Tick()
 			s.watchSpace()
 			namesakes = s.tellNamesakes(namesakes)

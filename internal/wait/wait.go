@@ -40,3 +40,21 @@ func Pause(ctx context.Context, d time.Duration) {
 	case <-t.C:
 	}
 }
+
+// origin is where the beats of this process are counted from.
+var origin = time.Now()
+
+// UntilBeat returns how long it is until the next beat of a period: more than nothing, and at most
+// the period. All in a process who have the same period, or multiples of one, have their beats at
+// the same moments. To wake an idle process costs more than most periodic work does, and so it is
+// woken once for all of them.
+func UntilBeat(period time.Duration) time.Duration {
+	past := time.Since(origin) % period
+	if past < 0 { // by the clock of a test
+		return -past
+	}
+	return period - past
+}
+
+// Beat returns a channel that receives at the next beat of a period; see UntilBeat.
+func Beat(period time.Duration) <-chan time.Time { return time.After(UntilBeat(period)) }

@@ -42,17 +42,10 @@ func TestManyVolumes(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		text, addrs := manyVolumes(count)
-		file := filepath.Join(t.TempDir(), "volumes.yaml")
-		if err := os.WriteFile(file, []byte(text), 0o644); err != nil {
-			t.Fatal(err)
-		}
 		start := time.Now()
-		if _, err := c.Nodes[0].Holdfast(t.Context(), "apply", "--yes", "-f", file); err != nil {
-			t.Fatal(err)
-		}
-		awaitAll(t, l, addrs)
+		addrs := serveVolumes(t, c, count)
 		t.Logf("%d volumes are served after %v", count, time.Since(start).Round(time.Millisecond))
+		t.Logf("%d volumes: a second of an idle node costs %v", count, idleCost(c))
 		busiest := busiestNode(t, c)
 		start = time.Now()
 		if err := busiest.Process.Kill(); err != nil {
@@ -64,6 +57,21 @@ func TestManyVolumes(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+}
+
+// serveVolumes has a cluster serve so many volumes, and returns their addresses.
+func serveVolumes(t *testing.T, c *Cluster, count int) []string {
+	t.Helper()
+	text, addrs := manyVolumes(count)
+	file := filepath.Join(t.TempDir(), "volumes.yaml")
+	if err := os.WriteFile(file, []byte(text), 0o644); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := c.Nodes[0].Holdfast(t.Context(), "apply", "--yes", "-f", file); err != nil {
+		t.Fatal(err)
+	}
+	awaitAll(t, c.lab, addrs)
+	return addrs
 }
 
 // awaitAll waits until clients get answers from all addresses in one round.

@@ -179,19 +179,20 @@ func (n *clientNetwork) askLeader(ctx context.Context) {
 	asker := reach.Asker{Address: n.at.Addr}
 	defer asker.Close()
 	for ctx.Err() == nil {
-		asked := time.Now()
-		if n.inside.Load() {
-			n.question(ctx, &asker)
-		} else {
+		asked, pause := time.Now(), wait.UntilBeat(reach.AskEvery)
+		if !n.inside.Load() {
 			n.check.begin()
+		} else if !n.question(ctx, &asker) {
+			pause = reach.AskEvery // questions in vain are counted, and stand for a time
 		}
-		wait.Pause(ctx, time.Until(asked.Add(reach.AskEvery)))
+		wait.Pause(ctx, time.Until(asked.Add(pause)))
 	}
 }
 
-// question asks once. That there is no answer counts only where this node reaches others in the
-// network: without them its own cable may be out, or have been plugged in a moment ago.
-func (n *clientNetwork) question(ctx context.Context, asker *reach.Asker) {
+// question asks once, and reports whether there was an answer. That there is none counts only where
+// this node reaches others in the network: without them its own cable may be out, or have been
+// plugged in a moment ago.
+func (n *clientNetwork) question(ctx context.Context, asker *reach.Asker) bool {
 	reached := n.reaches.Load()
 	asker.Device = *n.link.Load()
 	err := asker.Ask(ctx)
@@ -208,4 +209,5 @@ func (n *clientNetwork) question(ctx context.Context, asker *reach.Asker) {
 	case n.check.note(err):
 		n.m.Wake()
 	}
+	return err == nil
 }

@@ -21,6 +21,7 @@ import (
 	"holdfast/internal/reach"
 	"holdfast/internal/replica"
 	"holdfast/internal/rpc"
+	"holdfast/internal/wait"
 )
 
 const (
@@ -146,8 +147,6 @@ func (m *Monitor) Bound(err error) {
 
 // Run looks now and then, and when an interface changes, until ctx ends.
 func (m *Monitor) Run(ctx context.Context) {
-	t := time.NewTicker(reach.Interval)
-	defer t.Stop()
 	for {
 		changed := m.look(ctx)
 		select {
@@ -159,7 +158,7 @@ func (m *Monitor) Run(ctx context.Context) {
 			return
 		case <-changed:
 		case <-m.woken:
-		case <-t.C:
+		case <-wait.Beat(reach.Interval):
 		}
 	}
 }
