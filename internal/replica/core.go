@@ -122,6 +122,7 @@ type Core struct {
 	disk     ownDisk
 	memory   memory
 	pair     pairing
+	quiet    lull
 
 	// last is the index of the last entry, stable or not. Raft's Ready is taken at the end of every
 	// call, so that it is always known.
@@ -169,6 +170,7 @@ type state struct {
 // peer is what a member tells with its messages.
 type peer struct {
 	seen   int64 // when it was last heard of
+	asked  int64 // our clock when we sent it the last heartbeat
 	echo   int64 // our clock when we sent the newest heartbeat of this term that it answered with a promise
 	gone   bool  // its process is known to be dead, and it was not heard of since
 	blank  bool  // it probes, so it has no state
@@ -343,6 +345,7 @@ func (c *Core) Tick(now int64) {
 		return
 	}
 	if c.state.role == raft.StateLeader {
+		c.quiet.spared = c.whomToSpare(now - late)
 		c.tickAcks()
 		c.rn.Tick()
 		c.sendCommits()
@@ -358,6 +361,8 @@ func (c *Core) Tick(now int64) {
 		c.tickInstall()
 	}
 	c.after()
+	c.quiet.spared = 0
+	c.quiet.round++
 }
 
 // Step takes a message from another replica. Messages that make no sense are dropped.

@@ -16,6 +16,8 @@ type election struct {
 	// gone: the leader's process is known to be dead, so campaignAt is not waited for, only the
 	// promise.
 	gone bool
+	// spared: heartbeats come at every other tick only, see lull.
+	spared bool
 	// lost is the last leader but this replica that is not followed any more.
 	lost uint64
 	// deferred are requests for a vote that came while a promise to another forbade to hear them;
@@ -92,6 +94,9 @@ func (c *Core) stagger() int64 {
 		if id < c.cfg.ID && id != c.state.lead {
 			rank++
 		}
+	}
+	if rank > 0 && c.election.spared {
+		return (rank*2 + 1) * c.tick // who goes first may have promised a tick later
 	}
 	return rank * 2 * c.tick
 }

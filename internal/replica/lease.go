@@ -83,7 +83,9 @@ func (c *Core) promise(m *Message) {
 	if _, ok := c.promised(m.Context); !ok {
 		return
 	}
-	c.lease.promisedUntil = max(c.lease.promisedUntil, c.now+int64(c.cfg.Timing.Lease))
+	until := c.now + int64(c.cfg.Timing.Lease)
+	c.election.spared = until-c.lease.promisedUntil > c.tick*3/2
+	c.lease.promisedUntil = max(c.lease.promisedUntil, until)
 	c.lease.promisedTo = m.From
 	c.learnAcks(m.Context)
 	c.election.deferred = nil
@@ -230,6 +232,7 @@ func (c *Core) dress(m *Message) {
 	switch m.Type {
 	case raftpb.MsgHeartbeat:
 		m.Context = c.heartbeatContext()
+		c.peer(m.To).asked = c.now
 	case raftpb.MsgHeartbeatResp:
 		m.Context = c.echoContext(m.Context)
 	case raftpb.MsgTimeoutNow:

@@ -3,6 +3,7 @@ package replica
 import (
 	"fmt"
 	"runtime/debug"
+	"slices"
 	"sync"
 	"sync/atomic"
 
@@ -24,6 +25,7 @@ type inbox struct {
 	applied  []ApplyWork
 	calls    []func(now int64)
 	tick     bool
+	round    uint64 // the number of that tick
 }
 
 // maxInboxBytes bounds messages that wait for the loop. Those beyond are dropped, as a network
@@ -79,10 +81,10 @@ func (b *inbox) applyDone(w ApplyWork) {
 
 // tickDue notes that a tick is due. It reports whether the last one was not looked at yet, and
 // whether there is nothing else to look at.
-func (b *inbox) tickDue() (missed, alone bool) {
+func (b *inbox) tickDue(round uint64) (missed, alone bool) {
 	b.mu.Lock()
 	missed = b.tick
-	b.tick = true
+	b.tick, b.round = true, round
 	alone = len(b.messages)+len(b.appended)+len(b.applied)+len(b.calls) == 0
 	b.mu.Unlock()
 	b.puts.Add(1)
@@ -96,13 +98,15 @@ type turn struct {
 	applied  []ApplyWork
 	calls    []func(now int64)
 	tick     bool
+	round    uint64
 }
 
-func (b *inbox) take() turn {
+// take empties the inbox, which puts the next messages into spare.
+func (b *inbox) take(spare []Message) turn {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	t := turn{b.messages, b.appended, b.applied, b.calls, b.tick}
-	b.messages, b.appended, b.applied, b.calls, b.tick, b.bytes = nil, nil, nil, nil, false, 0
+	t := turn{b.messages, b.appended, b.applied, b.calls, b.tick, b.round}
+	b.messages, b.appended, b.applied, b.calls, b.tick, b.bytes = spare, nil, nil, nil, false, 0
 	return t
 }
 
@@ -119,9 +123,18 @@ func (q *queue[T]) put(items []T) {
 	if len(items) == 0 {
 		return
 	}
+	q.add(items)
+	q.signal()
+}
+
+// add is put, but does not wake the worker.
+func (q *queue[T]) add(items []T) {
 	q.mu.Lock()
 	q.items = append(q.items, items...)
 	q.mu.Unlock()
+}
+
+func (q *queue[T]) signal() {
 	select {
 	case q.wake <- struct{}{}:
 	default:
@@ -197,7 +210,7 @@ func (r *Replica) turn() {
 }
 
 func (r *Replica) takeTurn() {
-	t := r.inbox.take()
+	t := r.inbox.take(r.spare)
 	// The time is read after the messages were taken, so that no promise begins before its
 	// heartbeat came.
 	now := r.cfg.Clock.MonotonicNS()
@@ -211,7 +224,10 @@ func (r *Replica) takeTurn() {
 	for i := range t.messages {
 		r.core.Step(now, t.messages[i])
 	}
+	r.spare = emptied(t.messages)
 	if t.tick {
+		r.wakeApplies()
+		r.core.quiet.round = t.round
 		r.noteProgress(now)
 		r.core.Tick(now)
 	}
@@ -261,13 +277,14 @@ func (r *Replica) dispatch(now int64) {
 	}
 	r.events.put(out.Events)
 	done := r.putAppends(out.Appends)
-	r.applies.put(out.Applies)
+	r.putApplies(out.Applies)
 	if out.StopInstall && r.stopInstall != nil {
 		r.stopInstall()
 	}
 	if len(out.Messages) > 0 {
 		r.cfg.Transport.Send(out.Messages)
 	}
+	r.core.recycle(out.Messages)
 	for _, w := range out.Snapshots {
 		sent := new(atomic.Int64)
 		r.sentBytes[w.To] = sent
@@ -311,6 +328,36 @@ func (r *Replica) putAppends(works []AppendWork) (done []AppendWork) {
 	r.appending.Add(int64(len(works)))
 	r.appends.put(works)
 	return done
+}
+
+// applyBulk is how many small entries a follower gathers before it applies them.
+const applyBulk = 16
+
+// putApplies hands works to the apply worker. Nobody waits for a follower that applies, so while
+// more entries are coming its worker is woken for several at once, and at the next tick at the
+// latest.
+func (r *Replica) putApplies(works []ApplyWork) {
+	if len(works) == 0 {
+		return
+	}
+	r.applies.add(works)
+	patient := r.core.state.role == raft.StateFollower && r.appending.Load() > 0
+	for _, w := range works {
+		r.unapplied += len(w.Entries)
+		patient = patient && !slices.ContainsFunc(w.Entries, func(e raftpb.Entry) bool {
+			return e.Type != raftpb.EntryNormal || len(e.Data) > smallBytes
+		})
+	}
+	if !patient || r.unapplied >= applyBulk {
+		r.wakeApplies()
+	}
+}
+
+func (r *Replica) wakeApplies() {
+	if r.unapplied > 0 {
+		r.unapplied = 0
+		r.applies.signal()
+	}
 }
 
 // eventWorker calls Config.Event.

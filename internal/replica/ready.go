@@ -18,6 +18,22 @@ func (c *Core) Take() Output {
 	return out
 }
 
+// recycle takes back the Messages of an Output, for a later one.
+func (c *Core) recycle(msgs []Message) {
+	if c.out.Messages == nil {
+		c.out.Messages = emptied(msgs)
+	}
+}
+
+// emptied returns the memory of msgs for other messages, unless it is more than is usually needed.
+func emptied(msgs []Message) []Message {
+	if cap(msgs) > 16 {
+		return nil
+	}
+	clear(msgs)
+	return msgs[:0]
+}
+
 // collect turns what raft wants into output.
 func (c *Core) collect() {
 	for c.rn.HasReady() {

@@ -66,7 +66,7 @@ type Clock interface{ MonotonicNS() int64 }
 // Transport carries a group's messages: *transport.Group.
 type Transport interface {
 	// Send queues messages and never blocks. What cannot be delivered is lost, and the handler's
-	// Unreachable is called.
+	// Unreachable is called. It must not keep the slice.
 	Send(msgs []Message)
 	// OpenSnapshot connects to a member for sending a snapshot.
 	OpenSnapshot(ctx context.Context, to MemberID) (transport.Stream, error)
@@ -252,6 +252,8 @@ type Replica struct {
 	core      *Core
 	commit    raftpb.HardState // of works that changed nothing else; for the next write
 	turns     Turns            // proposals that raft has no room for yet
+	spare     []Message        // memory for the inbox
+	unapplied int              // entries that the apply worker was not woken for
 	waiters   []func() bool
 	sentBytes map[uint64]*atomic.Int64 // of snapshots being sent
 	moved     progress

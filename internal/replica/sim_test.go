@@ -46,7 +46,7 @@ type sim struct {
 	cut       map[[2]uint64]bool // from, to
 	ready     map[uint64]uint64  // term of LeaderReady -> node
 	doubts    int                // NobodyHasMore
-	stats     struct{ readies, transfers, snapshots, wipes, crashes, applied int }
+	stats     struct{ readies, transfers, snapshots, wipes, crashes, applied, beats int }
 	chaos     bool
 	wiped     uint64 // node that lost its disk and has not recovered
 	lastReady int64
@@ -458,6 +458,9 @@ func (n *simNode) apply(entries []raftpb.Entry) {
 }
 
 func (s *sim) send(m Message) {
+	if m.Type == raftpb.MsgHeartbeat {
+		s.stats.beats++
+	}
 	s.note(4, m.From, m.To, uint64(m.Type), m.Index)
 	if s.cut[[2]uint64{m.From, m.To}] || s.rng.Float64() < s.drop {
 		return

@@ -47,19 +47,20 @@ func (t *Ticks) run(interval time.Duration) {
 	timer := time.NewTicker(interval)
 	defer timer.Stop()
 	last := time.Now()
-	for range timer.C {
+	for round := uint64(0); ; round++ {
+		<-timer.C
 		now := time.Now()
 		late := max(now.Sub(last)/interval-1, 0)
 		last = now
-		if !t.tick(interval, uint64(late)) {
+		if !t.tick(interval, round, uint64(late)) {
 			return
 		}
 	}
 }
 
-// tick tells the replicas, and reports false when there are none. late is how many ticks were
-// missed.
-func (t *Ticks) tick(interval time.Duration, late uint64) bool {
+// tick tells the replicas, and reports false when there are none. round is the number of the
+// tick, and late how many were missed.
+func (t *Ticks) tick(interval time.Duration, round, late uint64) bool {
 	t.mu.Lock()
 	all := slices.Clone(t.replicas[interval])
 	if len(all) == 0 {
@@ -67,16 +68,16 @@ func (t *Ticks) tick(interval time.Duration, late uint64) bool {
 	}
 	t.mu.Unlock()
 	if t.Together == nil {
-		tell(all, late)
+		tell(all, round, late)
 	} else {
-		t.Together(func() { tell(all, late) })
+		t.Together(func() { tell(all, round, late) })
 	}
 	return len(all) > 0
 }
 
-func tell(all []*Replica, late uint64) {
+func tell(all []*Replica, round, late uint64) {
 	for _, r := range all {
-		unseen, alone := r.inbox.tickDue()
+		unseen, alone := r.inbox.tickDue(round)
 		missed := late
 		if unseen {
 			missed++

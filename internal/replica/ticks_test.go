@@ -18,19 +18,19 @@ func TestTicks(t *testing.T) {
 	ticks.replicas = map[time.Duration][]*Replica{interval: {}} // no goroutine: the test ticks
 	ticks.join(a)
 	ticks.join(b)
-	if !ticks.tick(interval, 0) || !a.inbox.take().tick || !b.inbox.take().tick {
+	if !ticks.tick(interval, 0, 0) || !a.inbox.take(nil).tick || !b.inbox.take(nil).tick {
 		t.Fatal("a replica does not hear of a tick")
 	}
 	ticks.leave(a)
-	if !ticks.tick(interval, 2) || a.inbox.take().tick || a.missedTicks.Load() != 0 {
+	if !ticks.tick(interval, 0, 2) || a.inbox.take(nil).tick || a.missedTicks.Load() != 0 {
 		t.Error("a replica that has left still ticks")
 	}
-	ticks.tick(interval, 0) // b has not looked at the last one
+	ticks.tick(interval, 0, 0) // b has not looked at the last one
 	if missed := b.missedTicks.Load(); missed != 3 {
 		t.Errorf("%d ticks were missed, want 3", missed)
 	}
 	ticks.leave(b)
-	if ticks.tick(interval, 0) || len(ticks.replicas) != 0 {
+	if ticks.tick(interval, 0, 0) || len(ticks.replicas) != 0 {
 		t.Error("there are ticks although nobody needs them")
 	}
 }
