@@ -77,7 +77,7 @@ func Open(dir string, opt Options) (*Disk, error) {
 		return nil, fmt.Errorf("store: %w", err)
 	}
 	if opt.Refused != nil {
-		// Pebble would end the process where it has no room to say which files it has.
+		// Pebble needs room to say which files it has.
 		if err := opt.insist(func() error { return tryRoom(dir) }); err != nil {
 			return nil, fmt.Errorf("store: %w", err)
 		}

@@ -204,7 +204,7 @@ func (m *metadata) openDatabase(name string) (*database, error) {
 		defer cache.Close()
 	}
 	o := &pebble.Options{
-		FS:                    m.fs,
+		FS:                    &manifestFS{FS: m.fs, d: d},
 		Cache:                 cache.blocks,
 		DisableWAL:            true, // the raft log is the WAL
 		FormatMajorVersion:    formatVersion,
@@ -223,6 +223,9 @@ func (m *metadata) openDatabase(name string) (*database, error) {
 		o.Levels[i].FilterPolicy = bloom.FilterPolicy(10)
 	}
 	db, err := pebble.Open(m.fs.PathJoin(m.dir, name), o)
+	if err == nil && d.check() != nil {
+		err = errors.Join(d.check(), db.Close())
+	}
 	if err != nil {
 		return nil, fmt.Errorf("store: open metadata %s: %w", name, err)
 	}
@@ -381,6 +384,7 @@ func (d *database) flush(ctx context.Context) error {
 	if err == nil {
 		select {
 		case <-flushed:
+			err = d.check() // see manifestFS
 		case <-d.failed:
 			err = d.failure
 		case <-ctx.Done():

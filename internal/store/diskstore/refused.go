@@ -25,8 +25,7 @@ func (o *Options) insist(fn func() error) error {
 	}
 }
 
-// metadataFS is the file system under the metadata. Pebble ends the process if it cannot write
-// which files it has, so it waits for room as well.
+// metadataFS is the file system under the metadata. It waits for room as well.
 func (o *Options) metadataFS(dir string) vfs.FS {
 	if o.Refused == nil {
 		return vfs.Default

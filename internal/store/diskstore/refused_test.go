@@ -1,6 +1,7 @@
 package diskstore
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -26,7 +27,8 @@ func smallDisk(t *testing.T, options string) string {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() {
-		if err := unix.Unmount(dir, 0); err != nil {
+		// Where Pebble fails to open, it leaves a file to the garbage collector.
+		if err := unix.Unmount(dir, unix.MNT_DETACH); err != nil {
 			t.Error(err)
 		}
 	})
@@ -72,5 +74,45 @@ func TestRefused(t *testing.T) {
 			}
 			check(t, d.RemoveObject(1))
 		})
+	}
+}
+
+// TestLastByte has another program take all of a disk but a few inodes or pages, while a store that
+// may not wait installs metadata and closes. Whatever is refused, the process lives, and the store
+// has what was flushed.
+func TestLastByte(t *testing.T) {
+	set := func(key string) *store.Batch { // long, as Pebble's manifest is to need more pages
+		return &store.Batch{Ops: []store.Op{{Kind: store.OpSet, Key: bytes.Repeat([]byte(key), 3000)}}}
+	}
+	var empty bytes.Buffer
+	_, err := store.NewStreamWriter(&empty).Close()
+	check(t, err)
+	for _, options := range []string{"size=64m,nr_inodes=340", "size=2m"} {
+		for left := range 14 {
+			t.Run(fmt.Sprint(options, ",left=", left), func(t *testing.T) {
+				disk := smallDisk(t, options)
+				dir, others := filepath.Join(disk, "store"), filepath.Join(disk, "others")
+				d, err := Open(dir, Options{Refused: func(err error) error { return err }})
+				check(t, err)
+				check(t, os.Mkdir(others, 0o700))
+				for i := 0; err == nil; i++ {
+					err = os.WriteFile(filepath.Join(others, fmt.Sprint(i)), []byte{1}, 0o600)
+				}
+				for i := range left {
+					check(t, os.Remove(filepath.Join(others, fmt.Sprint(i))))
+				}
+				installed := d.InstallMeta(bytes.NewReader(empty.Bytes()), set("a"))
+				closed := errors.Join(d.Commit(set("b")), d.Close())
+				check(t, os.RemoveAll(others))
+				d, err = Open(dir, Options{})
+				check(t, err)
+				defer d.Close()
+				for key, outcome := range map[string]error{"a": installed, "b": closed} {
+					if _, err := d.Get(set(key).Ops[0].Key); outcome == nil && err != nil || outcome != nil && !IsFull(outcome) {
+						t.Errorf("%s was stored with %v, and is read with %v", key, outcome, err)
+					}
+				}
+			})
+		}
 	}
 }
