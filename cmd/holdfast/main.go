@@ -21,7 +21,7 @@ func main() {
 		version = buildVersion()
 	}
 	if slices.Contains(os.Args[1:], "serve") {
-		relaxTimers()
+		prepareThreads()
 	}
 	os.Exit(cli.Main(version, os.Args[1:], os.Stdout, os.Stderr))
 }

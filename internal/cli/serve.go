@@ -4,6 +4,8 @@ import (
 	"io"
 	"log/slog"
 	"os"
+	"strconv"
+	"strings"
 
 	"github.com/spf13/cobra"
 
@@ -54,6 +56,9 @@ Exit code: 0 after a signal, 2 if the file is invalid, 1 if the node failed (the
 			}
 			log := newLogger(local.Log)
 			warnOwner(log, local.Data)
+			if !isFlusher() {
+				log.Info("programs on this machine should not write much to its volumes, or it may hang when memory is short: preventing that takes Linux 5.6 and CAP_SYS_RESOURCE")
+			}
 			return node.Run(cmd.Context(), local, o.release, log)
 		},
 	}
@@ -61,6 +66,19 @@ Exit code: 0 after a signal, 2 if the file is invalid, 1 if the node failed (the
 	cmd.Flags().StringVar(&listen, "listen", "", "listen at this `host:port`; overrides the file")
 	cmd.Flags().BoolVar(&check, "check", false, "check the file and exit; with -o json, also print the settings")
 	return cmd
+}
+
+// isFlusher reports whether this process is marked with PR_SET_IO_FLUSHER. Asking by prctl would
+// take the capability that it has given up.
+func isFlusher() bool {
+	const flagsField, noIO = 6, 0x80000 // behind the name in proc_pid_stat(5); PF_MEMALLOC_NOIO
+	stat, err := os.ReadFile("/proc/thread-self/stat")
+	fields := strings.Fields(string(stat[strings.LastIndexByte(string(stat), ')')+1:]))
+	if err != nil || len(fields) <= flagsField {
+		return false
+	}
+	flags, err := strconv.ParseUint(fields[flagsField], 10, 64)
+	return err == nil && flags&noIO != 0
 }
 
 // warnOwner warns of what keeps the service from running again: root makes files in a folder that

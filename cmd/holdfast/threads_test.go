@@ -11,17 +11,17 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// TestMain is also the program that TestRelaxTimers runs.
+// TestMain is also the program that TestPrepareThreads runs.
 func TestMain(m *testing.M) {
 	if os.Getenv("TIMERS_TEST") == "" {
 		os.Exit(m.Run())
 	}
-	relaxTimers()
+	prepareThreads()
 	slack, _, _ := unix.RawSyscall(unix.SYS_PRCTL, unix.PR_GET_TIMERSLACK, 0, 0)
 	fmt.Println(os.Getpid(), time.Duration(slack), os.Getenv("GODEBUG"), os.Args[1:])
 }
 
-func TestRelaxTimers(t *testing.T) {
+func TestPrepareThreads(t *testing.T) {
 	cmd := exec.Command(os.Args[0], "serve", "--node", "b")
 	cmd.Env = append(os.Environ(), "TIMERS_TEST=1", "GODEBUG=x509negativeserial=1")
 	out, err := cmd.Output()
