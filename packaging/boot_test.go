@@ -11,9 +11,9 @@ import (
 	"time"
 )
 
-// guestScript runs in a Debian with systemd as process 1. Each line that begins with "check" is a
-// finding.
-const guestScript = `#!/bin/bash
+// guestPrelude begins a script that runs in a Debian with systemd as process 1. Each line that
+// begins with "check" is a finding.
+const guestPrelude = `#!/bin/bash
 exec >/dev/console 2>&1
 echo
 check() { name=$1; shift; echo "check $name: $("$@" | tr '\n' ' ')"; }
@@ -27,7 +27,9 @@ ip link add v0 type veth peer name v1
 ip link set v0 up
 ip link set v1 up
 ip addr add 10.94.0.1/24 dev v0
+`
 
+const guestScript = guestPrelude + `
 check "no node yet" property ConditionResult
 check "no node yet, state" property ActiveState
 check "system" systemctl is-system-running
@@ -87,6 +89,28 @@ WatchdogSec=3s
 // TestUnit boots a Debian with the package under user-mode Linux and has a program in the daemon's
 // place try what the daemon needs.
 func TestUnit(t *testing.T) {
+	debian := newGuest(t)
+	build := exec.Command("go", "build", "-o", filepath.Join(debian.root, "usr/local/bin/probe"), "./probe")
+	build.Env = append(os.Environ(), "CGO_ENABLED=0")
+	if out, err := build.CombinedOutput(); err != nil {
+		t.Fatalf("build the probe: %v\n%s", err, out)
+	}
+	debian.write("/etc/systemd/system/holdfast.service.d/probe.conf", []byte(probeDropIn))
+	want := map[string]string{
+		"no node yet": "no", "no node yet, state": "inactive", "system": "running",
+		"started": "active", "status": "holds the address",
+		"address": "ok", "privileged port": "ok", "data folder": "ok", "runtime folder": "ok", "timer slack": "ok", "listen backlog": "ok", "files": "ok", "confinement": "ok",
+		"restarts after a hang": "1", "stacks in the journal": "1", "restarts after a kill": "2",
+		"after an upgrade": "active", "upgrade restarts": "yes",
+		"stopped": "inactive", "stopped, result": "success", "stopped in order": "2",
+		"after a purge": "0", "data after a purge": "identity",
+	}
+	findings(t, debian, guestScript, want)
+}
+
+// newGuest returns a Debian that can boot, with the package and more modules of the kernel.
+func newGuest(t *testing.T, modules ...string) *chroot {
+	t.Helper()
 	if os.Getenv("LAB_LONG") == "" {
 		t.Skip("takes minutes; `./dev test-long` runs it, or LAB_LONG=1")
 	}
@@ -96,16 +120,16 @@ func TestUnit(t *testing.T) {
 			t.Skipf("no %s here: apt-get install user-mode-linux e2fsprogs", tool)
 		}
 	}
-	copyModules(t, debian, "tun", "veth")
-	debian.write("/root/holdfast.deb", buildPackage(t, "1.0.0"))
+	copyModules(t, debian, append(modules, "tun", "veth")...)
+	debian.write("/root/holdfast.deb", buildPackage(t, "1.0.0").deb)
 	debian.run("dpkg", "--install", "/root/holdfast.deb")
-	build := exec.Command("go", "build", "-o", filepath.Join(debian.root, "usr/local/bin/probe"), "./probe")
-	build.Env = append(os.Environ(), "CGO_ENABLED=0")
-	if out, err := build.CombinedOutput(); err != nil {
-		t.Fatalf("build the probe: %v\n%s", err, out)
-	}
-	debian.write("/etc/systemd/system/holdfast.service.d/probe.conf", []byte(probeDropIn))
-	debian.program("/root/check", guestScript)
+	return debian
+}
+
+// findings boots a guest that runs a script, and compares what that finds.
+func findings(t *testing.T, debian *chroot, script string, want map[string]string) {
+	t.Helper()
+	debian.program("/root/check", script)
 	debian.write("/etc/systemd/system/check.service", []byte(guestService))
 	debian.run("systemctl", "enable", "check")
 
@@ -116,15 +140,6 @@ func TestUnit(t *testing.T) {
 			name, value, _ := strings.Cut(finding, ":")
 			got[name] = strings.TrimSpace(value)
 		}
-	}
-	want := map[string]string{
-		"no node yet": "no", "no node yet, state": "inactive", "system": "running",
-		"started": "active", "status": "holds the address",
-		"address": "ok", "privileged port": "ok", "data folder": "ok", "runtime folder": "ok", "timer slack": "ok", "listen backlog": "ok", "files": "ok", "confinement": "ok",
-		"restarts after a hang": "1", "stacks in the journal": "1", "restarts after a kill": "2",
-		"after an upgrade": "active", "upgrade restarts": "yes",
-		"stopped": "inactive", "stopped, result": "success", "stopped in order": "2",
-		"after a purge": "0", "data after a purge": "identity",
 	}
 	for name, value := range want {
 		if got[name] != value {

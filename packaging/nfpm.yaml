@@ -1,4 +1,4 @@
-# The Debian package. `./dev package` lays out what is built in a folder of its own, has nfpm run there and sets the variables.
+# The Debian package and the RPM. `./dev package` lays out what is built in a folder of its own, has nfpm run there and sets the variables.
 name: holdfast
 arch: ${ARCH}
 version: ${VERSION}
@@ -15,18 +15,27 @@ description: |-
   the same address, with the clients' sessions, opens and locks as they were.
   .
   This package has the daemon, its command line and its systemd unit.
-depends:
-  - systemd | systemd-standalone-sysusers
-  - systemd | systemd-standalone-tmpfiles
-recommends:
-  - systemd
-suggests:
-  - nfs-common
-  - resource-agents
-scripts:
-  postinstall: packaging/scripts/postinst
-  preremove: packaging/scripts/prerm
-  postremove: packaging/scripts/postrm
+license: Apache-2.0
+overrides:
+  deb:
+    depends:
+      - systemd | systemd-standalone-sysusers
+      - systemd | systemd-standalone-tmpfiles
+    recommends: [systemd]
+    suggests: [nfs-common, resource-agents]
+    scripts:
+      postinstall: packaging/scripts/postinst
+      preremove: packaging/scripts/prerm
+      postremove: packaging/scripts/postrm
+  rpm:
+    depends: [systemd, coreutils, grep]
+    suggests: [nfs-utils, resource-agents]
+    scripts:
+      postinstall: packaging/scriptlets/post
+      preremove: packaging/scriptlets/preun
+      postremove: packaging/scriptlets/postun
+rpm:
+  buildhost: holdfast.invalid # the same bytes, wherever it is built
 deb:
   compression: xz
 contents:
@@ -37,14 +46,21 @@ contents:
   - {src: packaging/holdfast-drill@.timer, dst: /usr/lib/systemd/system/holdfast-drill@.timer, file_info: {mode: 0644}}
   - {src: packaging/sysusers.d/holdfast.conf, dst: /usr/lib/sysusers.d/holdfast.conf, file_info: {mode: 0644}}
   - {src: packaging/tmpfiles.d/holdfast.conf, dst: /usr/lib/tmpfiles.d/holdfast.conf, file_info: {mode: 0644}}
-  - {src: holdfast.yaml, dst: /etc/holdfast/holdfast.yaml, type: config, file_info: {mode: 0644}}
-  - {src: packaging/holdfast.env, dst: /etc/holdfast/holdfast.env, type: config, file_info: {mode: 0644}}
-  - {src: packaging/copyright, dst: /usr/share/doc/holdfast/copyright, file_info: {mode: 0644}}
-  - {src: changelog.gz, dst: /usr/share/doc/holdfast/changelog.gz, file_info: {mode: 0644}}
+  - {src: holdfast.yaml, dst: /etc/holdfast/holdfast.yaml, type: config|noreplace, file_info: {mode: 0644}}
+  - {src: packaging/holdfast.env, dst: /etc/holdfast/holdfast.env, type: config|noreplace, file_info: {mode: 0644}}
+  - {src: packaging/copyright, dst: /usr/share/doc/holdfast/copyright, packager: deb, file_info: {mode: 0644}}
+  - {src: changelog.gz, dst: /usr/share/doc/holdfast/changelog.gz, packager: deb, file_info: {mode: 0644}}
   - {src: CHANGELOG.md, dst: /usr/share/doc/holdfast/NEWS.md, file_info: {mode: 0644}}
   - {src: examples/*, dst: /usr/share/doc/holdfast/examples/, file_info: {mode: 0644}}
-  - {src: packaging/lintian-overrides, dst: /usr/share/lintian/overrides/holdfast, file_info: {mode: 0644}}
+  - {src: packaging/lintian-overrides, dst: /usr/share/lintian/overrides/holdfast, packager: deb, file_info: {mode: 0644}}
   - {src: man/*, dst: /usr/share/man/man8/, file_info: {mode: 0644}}
   - {src: completions/holdfast, dst: /usr/share/bash-completion/completions/holdfast, file_info: {mode: 0644}}
-  - {src: completions/_holdfast, dst: /usr/share/zsh/vendor-completions/_holdfast, file_info: {mode: 0644}}
+  - {src: completions/_holdfast, dst: /usr/share/zsh/vendor-completions/_holdfast, packager: deb, file_info: {mode: 0644}}
   - {src: completions/holdfast.fish, dst: /usr/share/fish/vendor_completions.d/holdfast.fish, file_info: {mode: 0644}}
+  - {src: completions/_holdfast, dst: /usr/share/zsh/site-functions/_holdfast, packager: rpm, file_info: {mode: 0644}}
+  - {src: LICENSE, dst: /usr/share/licenses/holdfast/LICENSE, type: license, packager: rpm, file_info: {mode: 0644}}
+  # rpm removes only the folders that a package names.
+  - {dst: /etc/holdfast, type: dir, packager: rpm, file_info: {mode: 0755}}
+  - {dst: /usr/share/doc/holdfast, type: dir, packager: rpm, file_info: {mode: 0755}}
+  - {dst: /usr/share/doc/holdfast/examples, type: dir, packager: rpm, file_info: {mode: 0755}}
+  - {dst: /usr/share/licenses/holdfast, type: dir, packager: rpm, file_info: {mode: 0755}}

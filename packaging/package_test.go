@@ -1,5 +1,5 @@
-// Package packaging holds what the Debian package is made of. Its test installs, upgrades and
-// purges the package in a minimal Debian.
+// Package packaging holds what the Debian package and the RPM are made of. Its test installs,
+// upgrades and removes both in a minimal Debian.
 package packaging
 
 import (
@@ -23,12 +23,14 @@ func TestPackage(t *testing.T) {
 	debian := newChroot(t)
 	// Release candidates come before the release: 1.0.0~rc1 < 1.0.0.
 	before, after := buildPackage(t, "1.0.0~rc1"), buildPackage(t, "1.0.0")
-	if again := buildPackage(t, "1.0.0"); !bytes.Equal(again, after) {
+	if again := buildPackage(t, "1.0.0"); !bytes.Equal(again.deb, after.deb) || !bytes.Equal(again.rpm, after.rpm) {
 		t.Error("the same version was built twice and differs")
 	}
-	debian.write("/root/before.deb", before)
-	debian.write("/root/after.deb", after)
+	debian.write("/root/before.deb", before.deb)
+	debian.write("/root/after.deb", after.deb)
 	clean := debian.paths()
+
+	t.Run("rpm", func(t *testing.T) { testRPM(t, before.rpm, after.rpm) })
 
 	t.Run("install", func(t *testing.T) {
 		debian := debian.in(t)
@@ -182,18 +184,25 @@ func TestVersionIsChecked(t *testing.T) {
 	}
 }
 
-// buildPackage returns a package for this machine's architecture.
-func buildPackage(t *testing.T, version string) []byte {
+// packages are those of one version.
+type packages struct{ deb, rpm []byte }
+
+// buildPackage returns those for this machine's architecture.
+func buildPackage(t *testing.T, version string) packages {
 	t.Helper()
 	dist := t.TempDir()
 	if out, err := devPackage(version, dist); err != nil {
 		t.Fatalf("./dev package %s: %v\n%s", version, err, out)
 	}
-	b, err := os.ReadFile(filepath.Join(dist, "holdfast_"+version+"_"+runtime.GOARCH+".deb"))
-	if err != nil {
-		t.Fatal(err)
+	read := func(name string) []byte {
+		b, err := os.ReadFile(filepath.Join(dist, name))
+		if err != nil {
+			t.Fatal(err)
+		}
+		return b
 	}
-	return b
+	machine := map[string]string{"amd64": "x86_64", "arm64": "aarch64"}[runtime.GOARCH]
+	return packages{read("holdfast_" + version + "_" + runtime.GOARCH + ".deb"), read("holdfast-" + version + "-1." + machine + ".rpm")}
 }
 
 // paths returns all files and folders but for those that any use of dpkg leaves.
