@@ -8,7 +8,7 @@ groups:
         annotations:
           summary: Clients get no answer. Run `holdfast status` on any node.
       - alert: HoldfastNeedsYou
-        expr: max by (code, severity, volume, node) (holdfast_alerts) > 0
+        expr: max by (code, severity, volume, group, node) (holdfast_alerts) > 0
         for: 1m
         annotations:
           summary: "{{ $labels.severity }}: {{ $labels.code }} {{ $labels.volume }} {{ $labels.node }}. `holdfast status` says what to do."

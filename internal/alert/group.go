@@ -10,10 +10,13 @@ import (
 func groupStopped(s *view, found func(api.Alert)) {
 	for i := range s.Groups {
 		g := &s.Groups[i]
+		if g.State == api.GroupsUnknown && g.Node != "" && s.Group.Leaderless > 0 && !s.apart {
+			found(api.Alert{Group: g.Name, Node: g.Node, For: s.Group.Leaderless, Text: "failover group " + g.Name + " does not run: the cluster has no leader that could permit it"})
+		}
 		if g.Down == 0 {
 			continue
 		}
-		a := api.Alert{Node: g.Node, For: g.Down, Text: "failover group " + g.Name + " does not run"}
+		a := api.Alert{Group: g.Name, Node: g.Node, For: g.Down, Text: "failover group " + g.Name + " does not run"}
 		if g.Stuck {
 			a.For = 0 // it will not be better by itself
 		}
@@ -32,7 +35,7 @@ func groupUnguarded(s *view, found func(api.Alert)) {
 			continue
 		}
 		a := api.Alert{
-			Node: g.Node, Text: "failover group " + g.Name + " has no watchdog on node " + g.Node,
+			Group: g.Name, Node: g.Node, Text: "failover group " + g.Name + " has no watchdog on node " + g.Node,
 			Cure: "If that machine is lost, the group starts elsewhere only when a person has confirmed that it is off. Load a watchdog there (`modprobe softdog`), and let the group begin anew with `holdfast group move " + g.Name + "`",
 		}
 		if g.Unguarded != "" {
@@ -46,7 +49,7 @@ func groupUnguarded(s *view, found func(api.Alert)) {
 func groupFence(s *view, found func(api.Alert)) {
 	for i := range s.Groups {
 		if g := &s.Groups[i]; g.Fencing != "" {
-			found(api.Alert{Node: g.Node, Text: "no other node can use the fencing device of node " + g.Node + ", which has failover group " + g.Name + ": " + g.Fencing})
+			found(api.Alert{Group: g.Name, Node: g.Node, Text: "no other node can use the fencing device of node " + g.Node + ", which has failover group " + g.Name + ": " + g.Fencing})
 		}
 	}
 }
@@ -57,7 +60,7 @@ func groupAlone(s *view, found func(api.Alert)) {
 		g := &s.Groups[i]
 		if g.Alone() {
 			found(api.Alert{
-				Node: g.Node, Text: "failover group " + g.Name + " can run only on node " + g.Node,
+				Group: g.Name, Node: g.Node, Text: "failover group " + g.Name + " can run only on node " + g.Node,
 				Cure: "`holdfast group plan " + g.Name + " --without " + g.Node + "` says why",
 			})
 		}
@@ -77,7 +80,7 @@ func groupFailed(s *view, found func(api.Alert)) {
 				then = ", and was restarted"
 			}
 			found(api.Alert{
-				Node: f.Node, Text: "failover group " + g.Name + " has failed on node " + f.Node + then + ": " + f.Why,
+				Group: g.Name, Node: f.Node, Text: "failover group " + g.Name + " has failed on node " + f.Node + then + ": " + f.Why,
 				Cure: "This is forgotten after ten minutes, or at once with `holdfast group retry " + g.Name + "`",
 			})
 		}

@@ -82,6 +82,8 @@ func (s *view) attention() string {
 		return "all volumes are served, but another machine has the address of one, too, so that clients may wait." + s.silence()
 	case slices.ContainsFunc(s.alerts, func(a api.Alert) bool { return a.Code == codeFull }):
 		return "all volumes are safe, but clients cannot write to " + s.unwritable() + ": a disk is full." + s.silence()
+	case len(s.Volumes) == 0 && len(s.Groups) > 0:
+		return "no failover group is down, but something needs your attention." + s.silence()
 	case len(s.in(api.NodeSilent)) > 0:
 		return "all volumes are safe and served." + s.silence()
 	}

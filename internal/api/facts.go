@@ -177,9 +177,10 @@ type Alert struct {
 	// Code names the kind of alert for programs. It does not change between releases.
 	Code     string   `json:"code"`
 	Severity Severity `json:"severity"`
-	// Node and Volume are what it is about, where it is about one.
+	// Node, Volume and Group are what it is about, where it is about one.
 	Node   string `json:"node,omitempty"`
 	Volume string `json:"volume,omitempty"`
+	Group  string `json:"group,omitempty"`
 	// Text says what is wrong, Cure what to do, in sentences.
 	Text string `json:"text"`
 	Cure string `json:"cure,omitempty"`

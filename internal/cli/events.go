@@ -16,10 +16,10 @@ import (
 )
 
 // eventFilter says which events to show.
-type eventFilter struct{ volume, node string }
+type eventFilter struct{ volume, group, node string }
 
 func (f *eventFilter) wants(e cluster.Event) bool {
-	return (f.volume == "" || e.Volume == f.volume) && (f.node == "" || e.Node == f.node)
+	return (f.volume == "" || e.Volume == f.volume) && (f.group == "" || e.Group == f.group) && (f.node == "" || e.Node == f.node)
 }
 
 func newEvents(o *options) *cobra.Command {
@@ -33,7 +33,7 @@ func newEvents(o *options) *cobra.Command {
 which nodes were lost or returned. The cluster keeps the last 1000 events. With -o json, each line
 is one JSON object.
 
-You can also name a volume or node that no longer exists, as long as there are events about it.
+You can also name a volume, group or node that no longer exists, as long as there are events about it.
 
 Exit code: 0 if the node answered, 1 if it did not, or if nothing of that name is known.`,
 		Example: `  holdfast events
@@ -76,9 +76,11 @@ Exit code: 0 if the node answered, 1 if it did not, or if nothing of that name i
 	cmd.Flags().BoolVarP(&follow, "follow", "f", false, "also show new events, until you press Ctrl-C; --watch is the same")
 	synonym(cmd, "watch", "follow")
 	cmd.Flags().StringVar(&filter.volume, "volume", "", "show only events of this `volume`")
+	cmd.Flags().StringVar(&filter.group, "group", "", "show only events of this failover `group`")
 	cmd.Flags().StringVar(&filter.node, "about-node", "", "show only events about this `node`")
 	countVar(cmd.Flags(), &most, "lines", "n", 50, 0, math.MaxInt, "how many events to show; 0 for all")
 	o.completeFlag(cmd, "volume", volumeNames)
+	o.completeFlag(cmd, "group", groupNames)
 	o.completeFlag(cmd, "about-node", nodeNames)
 	return cmd
 }
@@ -90,14 +92,14 @@ func (o *options) checkFilter(cmd *cobra.Command, f *eventFilter, all []cluster.
 	if err != nil {
 		return err
 	}
-	volumes, nodes := volumeNames(state), nodeNames(state)
+	volumes, groups, nodes := volumeNames(state), groupNames(state), nodeNames(state)
 	for _, e := range all {
-		volumes, nodes = append(volumes, e.Volume), append(nodes, e.Node)
+		volumes, groups, nodes = append(volumes, e.Volume), append(groups, e.Group), append(nodes, e.Node)
 	}
 	for _, named := range []struct {
 		what, name string
 		known      []string
-	}{{"volume", f.volume, volumes}, {"node", f.node, nodes}} {
+	}{{"volume", f.volume, volumes}, {"failover group", f.group, groups}, {"node", f.node, nodes}} {
 		if named.name != "" && !slices.Contains(named.known, named.name) {
 			known := words(slices.Compact(slices.Sorted(slices.Values(named.known))))
 			return fmt.Errorf("there is no %s %q, and no event tells of one: %s", named.what, named.name, thereAre(known))

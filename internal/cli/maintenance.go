@@ -13,7 +13,7 @@ func newMaintenance(o *options) *cobra.Command {
 		Use:   "maintenance",
 		Short: "Stop volumes from moving back while you work",
 		Long: `During maintenance, volumes do not return to their preferred nodes automatically. They still move if
-the node that serves them fails, or if you move them.
+the node that serves them fails, or if you move them. The same goes for failover groups.
 
 Exit code: 2 without a subcommand.`,
 		Example: "  holdfast maintenance on --for 2h --why 'new switches'\n  holdfast maintenance off",

@@ -30,7 +30,8 @@ func newRoll(o *options) *cobra.Command {
 		Long: `Run COMMAND for one node after the other, while clients continue to work. For each node, roll waits
 until the volumes can continue without it, and puts it into standby. It runs COMMAND with sh on this
 machine, waits until the node answers and its copies are in sync, and ends the standby. Nodes that
-lead no volume come first.
+lead no volume come first. Failover groups are treated likewise: roll waits until they run
+elsewhere, and afterwards until the node could run them again.
 
 In COMMAND, {node} is the name of the node, {host} its host, and {peer} its host:port. Other words
 in braces are refused.
@@ -177,6 +178,9 @@ func rollOrder(s *api.Status, only []string) []string {
 	for _, v := range s.Volumes {
 		leads[v.Leader]++
 	}
+	for _, g := range s.Groups {
+		leads[g.Node]++
+	}
 	if s.ClusterLeader != "" {
 		leads[s.ClusterLeader]++
 	}
@@ -205,10 +209,11 @@ func (r *roller) one(name string) error {
 	}
 	r.at = rollStandby
 	wasStandby := before.Standby
-	if _, err := r.o.setStandby(r.cmd, name, false, canStop); err != nil {
+	was, err := r.o.setStandby(r.cmd, name, false, canStop)
+	if err != nil {
 		return err
 	}
-	if err := r.o.awaitIdle(ctx, name); err != nil {
+	if err := r.o.awaitIdle(ctx, &was, name); err != nil {
 		return err
 	}
 	r.at = rollCommand
@@ -216,7 +221,9 @@ func (r *roller) one(name string) error {
 		return fmt.Errorf("%w; the node is in standby, the others were not touched", err)
 	}
 	r.at = rollBack
-	after, err := r.await(ctx, name, func(s *api.Status, n *api.NodeStatus) string { return comesBack(s, n) })
+	after, err := r.await(ctx, name, func(s *api.Status, n *api.NodeStatus) string {
+		return cmp.Or(comesBack(s, n), groupsBack(&was, s, name))
+	})
 	if err != nil {
 		return err
 	}

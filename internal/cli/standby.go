@@ -39,10 +39,14 @@ Exit code: 0 if the node is in standby and leads nothing, 1 otherwise.`,
 			}
 			stuck := len(canLeave(&s, args[0])) > 0
 			if !noWait && !stuck {
-				why := fmt.Errorf("node %s is in standby, but still leads a volume after %v: see `holdfast status`", args[0], standbyTimeout)
-				ctx, cancel := context.WithTimeoutCause(cmd.Context(), standbyTimeout, why)
+				limit, what := standbyTimeout, "still leads a volume"
+				if slices.ContainsFunc(s.Groups, func(g api.GroupStatus) bool { return g.Node == args[0] }) {
+					limit, what = groupTimeout, "not all that it had runs elsewhere"
+				}
+				why := fmt.Errorf("node %s is in standby, but %s after %v: see `holdfast status`", args[0], what, limit)
+				ctx, cancel := context.WithTimeoutCause(cmd.Context(), limit, why)
 				defer cancel()
-				if err := o.awaitIdle(ctx, args[0]); err != nil {
+				if err := o.awaitIdle(ctx, &s, args[0]); err != nil {
 					return err
 				}
 			}
@@ -74,8 +78,8 @@ func newDrain(o *options) *cobra.Command {
 you can stop, upgrade or restart its machine. The command says what it waits for. Afterwards, run
 ` + "`holdfast unstandby`" + `.
 
-If a volume could not continue without the node, the command is refused. With --force, it waits only
-until the node leads nothing that another one can lead.
+If a volume or a failover group could not continue without the node, the command is refused. With
+--force, it waits only until the node leads nothing that another one can lead.
 
 Exit code: 0 if you can stop the node, 1 otherwise.`,
 		Example:           "  holdfast drain b && ssh b reboot\n  holdfast drain b --timeout 10m",
@@ -94,7 +98,7 @@ Exit code: 0 if you can stop the node, 1 otherwise.`,
 			}
 			stuck, hurt := canLeave(&s, args[0]), canDrain(&s, args[0])
 			if len(stuck) == 0 {
-				if err := o.awaitIdle(ctx, args[0]); err != nil {
+				if err := o.awaitIdle(ctx, &s, args[0]); err != nil {
 					return err
 				}
 			}
@@ -147,6 +151,9 @@ func (o *options) setStandby(cmd *cobra.Command, node string, force bool, may fu
 		if away := inStandbyToo(&s, node); len(away) > 0 && len(may(withoutStandby(s), node)) == 0 {
 			return s, fmt.Errorf("without node %s nobody could serve %s if %s, in standby, were stopped as well: take that back first (`holdfast unstandby %s`), or tell this command --force",
 				node, list(hurt), list(away), away[0])
+		}
+		if err := groupRefusal(&s, hurt[0], node); err != nil {
+			return s, err
 		}
 		if complete(&s, hurt) {
 			return s, fmt.Errorf("without node %s nobody could serve %s, although all is in sync: add a data node or, beside two, a witness first (`holdfast node add --help`), or tell this command --force", node, list(hurt))
@@ -219,18 +226,6 @@ func canLeave(s *api.Status, node string) []string {
 	return append(hurt, groupsStay(s, node)...)
 }
 
-// groupsStay names the failover groups that the node has and that no other node is able to run.
-func groupsStay(s *api.Status, node string) []string {
-	var stay []string
-	for i := range s.Groups {
-		g := &s.Groups[i]
-		if g.Node == node && !slices.ContainsFunc(g.Able, func(n string) bool { return n != node && !inStandby(s, n) }) {
-			stay = append(stay, g.Name)
-		}
-	}
-	return stay
-}
-
 // otherAble reports whether a node other than this one could lead the volume now.
 func otherAble(s *api.Status, v *api.VolumeStatus, node string) bool {
 	return slices.ContainsFunc(v.Replicas, func(r api.ReplicaStatus) bool {
@@ -258,7 +253,7 @@ func canDrain(s *api.Status, node string) []string {
 	return canMiss(s, node, func(other string) bool { return inStandby(s, other) })
 }
 
-// canMiss names the volumes that could not continue without a node and those that are away.
+// canMiss names the volumes and groups that need a node, if those that are away are missing too.
 func canMiss(s *api.Status, node string, away func(node string) bool) []string {
 	hurt := canLeave(s, node)
 	for i := range s.Volumes {
@@ -284,11 +279,16 @@ func canMiss(s *api.Status, node string, away func(node string) bool) []string {
 			hurt = append(hurt, v.Name)
 		}
 	}
+	for _, name := range groupsOutvoted(s, node, away) {
+		if !slices.Contains(hurt, name) {
+			hurt = append(hurt, name)
+		}
+	}
 	return hurt
 }
 
 // awaitIdle waits until a node leads nothing and what it led is served elsewhere.
-func (o *options) awaitIdle(ctx context.Context, node string) error {
+func (o *options) awaitIdle(ctx context.Context, before *api.Status, node string) error {
 	c, err := o.client()
 	if err != nil {
 		return err
@@ -308,14 +308,7 @@ func (o *options) awaitIdle(ctx context.Context, node string) error {
 				waits = append(waits, "volume "+v.Name+" to be served by "+leaderText(v))
 			}
 		}
-		for _, g := range s.Groups {
-			switch {
-			case g.Node == node:
-				waits = append(waits, "group "+g.Name+" to move to another node")
-			case g.State == api.GroupStarts, g.State == api.GroupWaits && !g.Stuck:
-				waits = append(waits, "group "+g.Name+" to run elsewhere")
-			}
-		}
+		waits = append(waits, groupsLeave(before, &s, node)...)
 		return "waiting for " + strings.Join(waits, ", "), len(waits) == 0, nil
 	})
 }

@@ -113,8 +113,8 @@ func (c *change) note(e *Event) {
 		v.Led = n.Number
 	case e.Kind == EventAlert:
 		last := &c.Events[len(c.Events)-1]
-		last.Alert, last.Over = e.Alert, e.Over
-		about := OpenAlert{Code: e.Alert, Node: e.Node, Volume: e.Volume, Since: c.cmd.Time}
+		last.Alert, last.Over, last.Group = e.Alert, e.Over, e.Group
+		about := OpenAlert{Code: e.Alert, Node: e.Node, Volume: e.Volume, Group: e.Group, Since: c.cmd.Time}
 		open := slices.DeleteFunc(slices.Clone(c.Alerts), about.Same)
 		if !e.Over {
 			open = append(open, about)

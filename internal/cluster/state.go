@@ -217,12 +217,13 @@ type OpenAlert struct {
 	Code   string    `json:"code"`
 	Node   string    `json:"node,omitempty"`
 	Volume string    `json:"volume,omitempty"`
+	Group  string    `json:"group,omitempty"`
 	Since  time.Time `json:"since"`
 }
 
 // Same reports whether two are about the same.
 func (a OpenAlert) Same(b OpenAlert) bool {
-	return a.Code == b.Code && a.Node == b.Node && a.Volume == b.Volume
+	return a.Code == b.Code && a.Node == b.Node && a.Volume == b.Volume && a.Group == b.Group
 }
 
 // maxEvents is how many events are kept.

@@ -27,6 +27,7 @@ func sample(_ context.Context, local bool) api.Status {
 	}
 	if !local {
 		s.Volumes[1].Down = true
+		s.Groups = []api.GroupStatus{{Name: "web", Node: "a", State: api.GroupRuns}, {Name: "mail", Node: "b", State: api.GroupRuns}}
 		s.Alerts = []api.Alert{{Code: "volume-down", Severity: "down", Volume: "other"}, {Code: "disk-slow", Node: "b"}, {Code: "disk-slow", Node: "b"}}
 	}
 	return s
@@ -62,8 +63,10 @@ func TestMetrics(t *testing.T) {
 		`holdfast_volume_serving{volume="other"} 0`,
 		`holdfast_volume_used_bytes{volume="main"} 7`,
 		`holdfast_replica_lag_entries{replica="b",volume="main"} 3`,
-		`holdfast_alerts{code="disk-slow",node="b",severity="",volume=""} 2`,
+		`holdfast_alerts{code="disk-slow",group="",node="b",severity="",volume=""} 2`,
 		`holdfast_clients_served 0`,
+		`holdfast_group_running{group="web"} 1`,
+		`holdfast_group_running{group="mail"} 0`,
 		`process_resident_memory_bytes`,
 	} {
 		if !strings.Contains(text, want) {

@@ -38,8 +38,9 @@ func newCounter(name, help string, labels ...string) gauge {
 var (
 	info = newGauge("node_info", "One, with what this node is.", "cluster", "node", "role", "release")
 	// Verdict and alerts are of the whole cluster, as this node sees it.
-	alerts = newGauge("alerts", "One for each thing that wants a person, by its code (see the book's list).", "code", "severity", "volume", "node")
-	served = newGauge("clients_served", "Whether clients of all volumes get answers: 1 or 0. A node that reaches no other cannot tell, and has no figure.")
+	alerts    = newGauge("alerts", "One for each thing that wants a person, by its code (see the book's list).", "code", "severity", "volume", "group", "node")
+	served    = newGauge("clients_served", "Whether clients of all volumes get answers: 1 or 0. A node that reaches no other cannot tell, and has no figure.")
+	groupRuns = newGauge("group_running", "Whether this node runs the failover group, and its monitors succeed: 1 or 0.", "group")
 
 	diskFree  = newGauge("disk_free_bytes", "Free space of the file system with the node's data.")
 	diskTotal = newGauge("disk_size_bytes", "Size of that file system.")
@@ -89,17 +90,21 @@ func (s *Status) Collect(to chan<- prometheus.Metric) {
 	for i := range own.Volumes {
 		tellVolume(tell, &own.Volumes[i])
 	}
-	tellAlerts(tell, s.Of(ctx, false))
+	all := s.Of(ctx, false)
+	for _, g := range all.Groups {
+		tell(groupRuns, one(g.State == api.GroupRuns && g.Node == own.Node), g.Name)
+	}
+	tellAlerts(tell, all)
 }
 
 func tellAlerts(tell func(g gauge, value float64, labels ...string), all api.Status) {
-	type key struct{ code, severity, volume, node string }
+	type key struct{ code, severity, volume, group, node string }
 	count := make(map[key]int)
 	for _, a := range all.Alerts {
-		count[key{a.Code, string(a.Severity), a.Volume, a.Node}]++
+		count[key{a.Code, string(a.Severity), a.Volume, a.Group, a.Node}]++
 	}
 	for k, n := range count {
-		tell(alerts, float64(n), k.code, k.severity, k.volume, k.node)
+		tell(alerts, float64(n), k.code, k.severity, k.volume, k.group, k.node)
 	}
 	if all.Verdict.Severity == api.SeverityCutOff || all.Verdict.Severity == api.SeverityRemoved {
 		return

@@ -13,7 +13,7 @@ func Eventful(s *api.Status) []cluster.OpenAlert {
 	open := []cluster.OpenAlert{} // not nil: this was a look
 	for i := range s.Alerts {
 		a := &s.Alerts[i]
-		if o := (cluster.OpenAlert{Code: a.Code, Node: a.Node, Volume: a.Volume}); alert.Eventful(a.Code) && !slices.ContainsFunc(open, o.Same) {
+		if o := (cluster.OpenAlert{Code: a.Code, Node: a.Node, Volume: a.Volume, Group: a.Group}); alert.Eventful(a.Code) && !slices.ContainsFunc(open, o.Same) {
 			open = append(open, o)
 		}
 	}
@@ -29,12 +29,12 @@ func Events(state *cluster.State, last, now []cluster.OpenAlert, alerts []api.Al
 		if slices.ContainsFunc(written, o.Same) || !slices.ContainsFunc(last, o.Same) {
 			continue
 		}
-		at := slices.IndexFunc(alerts, func(a api.Alert) bool { return o.Same(cluster.OpenAlert{Code: a.Code, Node: a.Node, Volume: a.Volume}) })
-		events = append(events, cluster.Event{Kind: cluster.EventAlert, Node: o.Node, Volume: o.Volume, Alert: o.Code, Text: alerts[at].Text})
+		at := slices.IndexFunc(alerts, func(a api.Alert) bool { return o.Same(cluster.OpenAlert{Code: a.Code, Node: a.Node, Volume: a.Volume, Group: a.Group}) })
+		events = append(events, cluster.Event{Kind: cluster.EventAlert, Node: o.Node, Volume: o.Volume, Group: o.Group, Alert: o.Code, Text: alerts[at].Text})
 	}
 	for _, o := range written {
 		if last != nil && !slices.ContainsFunc(now, o.Same) && !slices.ContainsFunc(last, o.Same) {
-			events = append(events, cluster.Event{Kind: cluster.EventAlert, Node: o.Node, Volume: o.Volume, Alert: o.Code, Over: true, Text: "over: " + whatBegan(state, o)})
+			events = append(events, cluster.Event{Kind: cluster.EventAlert, Node: o.Node, Volume: o.Volume, Group: o.Group, Alert: o.Code, Over: true, Text: "over: " + whatBegan(state, o)})
 		}
 	}
 	return events
@@ -43,7 +43,7 @@ func Events(state *cluster.State, last, now []cluster.OpenAlert, alerts []api.Al
 // whatBegan is what the event said when an alert began; its code, if that is forgotten.
 func whatBegan(state *cluster.State, o cluster.OpenAlert) string {
 	for _, e := range slices.Backward(state.Events) {
-		if !e.Over && o.Same(cluster.OpenAlert{Code: e.Alert, Node: e.Node, Volume: e.Volume}) {
+		if !e.Over && o.Same(cluster.OpenAlert{Code: e.Alert, Node: e.Node, Volume: e.Volume, Group: e.Group}) {
 			return e.Text
 		}
 	}

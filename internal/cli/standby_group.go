@@ -1,0 +1,94 @@
+package cli
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+
+	"holdfast/internal/api"
+)
+
+// groupsStay names the failover groups that the node has and that no other node is able to run.
+func groupsStay(s *api.Status, node string) []string {
+	var stay []string
+	for i := range s.Groups {
+		g := &s.Groups[i]
+		if g.Node == node && !slices.ContainsFunc(g.Able, func(n string) bool { return n != node && !inStandby(s, n) }) {
+			stay = append(stay, g.Name)
+		}
+	}
+	return stay
+}
+
+// groupsOutvoted names the failover groups that would stop, wherever they run, as the cluster had
+// no majority without a node and those that are away.
+func groupsOutvoted(s *api.Status, node string, away func(node string) bool) []string {
+	votes, present := false, 0
+	for _, v := range s.Group.Voters {
+		switch {
+		case v.Node == node:
+			votes = true
+		case (v.State == api.NodeAnswers || v.State == api.NodeSelf) && !away(v.Node):
+			present++
+		}
+	}
+	var names []string
+	for i := range s.Groups {
+		if g := &s.Groups[i]; votes && present < s.Group.Majority && g.State != api.GroupOff {
+			names = append(names, g.Name)
+		}
+	}
+	return names
+}
+
+// groupRefusal says why a failover group cannot do without a node; nil if none has that name.
+func groupRefusal(s *api.Status, name, node string) error {
+	at := slices.IndexFunc(s.Groups, func(g api.GroupStatus) bool { return g.Name == name })
+	if at < 0 {
+		return nil
+	}
+	why := "too few nodes would be left to vote"
+	if slices.Contains(groupsStay(s, node), name) {
+		why = cmp.Or(strings.Join(s.Groups[at].Obstacles, "; "), "no other node may run it")
+	}
+	return fmt.Errorf("without node %s group %s could not run: %s. Mend that first, or tell this command --force", node, name, why)
+}
+
+// groupsLeave says what is missing until a node has no failover group, and those that it had before
+// run elsewhere. One that fails there may come back.
+func groupsLeave(before, s *api.Status, node string) []string {
+	var waits []string
+	for i := range s.Groups {
+		g := &s.Groups[i]
+		had := slices.ContainsFunc(before.Groups, func(b api.GroupStatus) bool { return b.Name == g.Name && b.Node == node })
+		why := ""
+		if len(g.Obstacles) > 0 {
+			why = " (" + strings.Join(g.Obstacles, "; ") + ")"
+		}
+		switch {
+		case g.Node == node:
+			waits = append(waits, "group "+g.Name+" to move to another node"+why)
+		case g.State != api.GroupRuns && g.State != api.GroupOff && (had || !g.Stuck):
+			waits = append(waits, "group "+g.Name+" to run elsewhere"+why)
+		}
+	}
+	return waits
+}
+
+// groupsBack says what is missing until a node could run the failover groups again that it could
+// before, and all run that did; empty if nothing is.
+func groupsBack(before, s *api.Status, node string) string {
+	for _, was := range before.Groups {
+		for _, g := range s.Groups {
+			switch {
+			case g.Name != was.Name || g.State == api.GroupOff:
+			case was.State == api.GroupRuns && g.State != api.GroupRuns:
+				return "waiting until group " + g.Name + " runs"
+			case slices.Contains(was.Able, node) && slices.Contains(g.Nodes, node) && !slices.Contains(g.Able, node):
+				return fmt.Sprintf("waiting until node %s could run group %s again: %s", node, g.Name, strings.Join(g.Obstacles, "; "))
+			}
+		}
+	}
+	return ""
+}

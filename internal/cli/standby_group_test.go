@@ -1,0 +1,62 @@
+package cli
+
+import (
+	"slices"
+	"testing"
+
+	"holdfast/internal/api"
+)
+
+// withGroup is a cluster of a, b and w without volumes, in which a runs the group web.
+func withGroup() (*api.Status, *api.GroupStatus) {
+	s := &api.Status{Group: api.ClusterGroup{Majority: 2}}
+	for _, name := range []string{"a", "b", "w"} {
+		s.Nodes = append(s.Nodes, api.NodeStatus{Name: name})
+		s.Group.Voters = append(s.Group.Voters, api.VoterStatus{Node: name, State: api.NodeAnswers})
+	}
+	s.Groups = []api.GroupStatus{{Name: "web", State: api.GroupRuns, Node: "a", Nodes: []string{"a", "b"}, Able: []string{"a", "b"}}}
+	return s, &s.Groups[0]
+}
+
+// TestDrainKeepsMajority: a group needs the votes even of nodes that never run it.
+func TestDrainKeepsMajority(t *testing.T) {
+	s, _ := withGroup()
+	if hurt := canDrain(s, "w"); len(hurt) > 0 {
+		t.Errorf("all are there, but %v cannot do without w", hurt)
+	}
+	s.Nodes[1].Standby = true
+	if len(canDrain(s, "w")) != 1 || len(canStop(s, "w")) != 0 {
+		t.Error("b is in standby, which should count for a drain only")
+	}
+	s.Group.Voters[1].State = api.NodeSilent
+	for _, node := range []string{"a", "w"} {
+		if hurt := canStop(s, node); !slices.Equal(hurt, []string{"web"}) {
+			t.Errorf("without b and %s: %v", node, hurt)
+		}
+	}
+}
+
+func TestRollAwaitsGroups(t *testing.T) {
+	before, _ := withGroup()
+	if order := rollOrder(before, nil); order[2] != "a" {
+		t.Errorf("the order is %v: the group would move twice", order)
+	}
+	for _, c := range []struct {
+		name       string
+		change     func(g *api.GroupStatus)
+		left, back bool
+	}{
+		{"still there", func(*api.GroupStatus) {}, false, true},
+		{"moved", func(g *api.GroupStatus) { g.Node = "b" }, true, true},
+		{"failing elsewhere", func(g *api.GroupStatus) { g.Node, g.State = "b", api.GroupStops }, false, false},
+		{"failed everywhere", func(g *api.GroupStatus) { g.Node, g.State, g.Stuck = "", api.GroupWaits, true }, false, false},
+		{"cannot return", func(g *api.GroupStatus) { g.Node, g.Able = "b", []string{"b"} }, true, false},
+		{"stopped by a person", func(g *api.GroupStatus) { g.Node, g.State = "", api.GroupOff }, true, true},
+	} {
+		s, g := withGroup()
+		c.change(g)
+		if leave, back := groupsLeave(before, s, "a"), groupsBack(before, s, "a"); (len(leave) == 0) != c.left || (back == "") != c.back {
+			t.Errorf("%s: waits for %q before the command, and for %q after it", c.name, leave, back)
+		}
+	}
+}
