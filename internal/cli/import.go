@@ -17,6 +17,7 @@ import (
 	"holdfast/internal/migrate/ganesha"
 	"holdfast/internal/migrate/heartbeat"
 	"holdfast/internal/migrate/pacemaker"
+	"holdfast/internal/migrate/reactor"
 )
 
 // importSources are the kinds of files that import reads, as --from names them. The first one is
@@ -29,6 +30,7 @@ var importSources = []struct {
 	{"ganesha", ganesha.Source{}},
 	{"heartbeat", heartbeat.Source{}},
 	{"pacemaker", pacemaker.Source{}},
+	{"drbd-reactor", reactor.Source{}},
 }
 
 // sourceOf returns the source for a file with a text; from is what the flag says.
@@ -42,6 +44,9 @@ func sourceOf(file string, text []byte, from string) (migrate.Source, error) {
 	}
 	if from != "" {
 		return nil, usagef("--from: %q is not known; known are %s", from, strings.Join(names, ", "))
+	}
+	if reactor.Wrote(text) {
+		return reactor.Source{}, nil
 	}
 	if pacemaker.Wrote(text) {
 		return pacemaker.Source{}, nil
@@ -80,7 +85,8 @@ It can read:
   - the kernel's NFS server: /etc/exports and /etc/exports.d, or the files that you name
   - NFS-Ganesha: its ganesha.conf
   - Heartbeat: its haresources, with the ha.cf beside it
-  - Pacemaker: the output of cibadmin --query, pcs cluster cib or crm configure show
+  - Pacemaker: the output of cibadmin --query, pcs cluster cib, pcs config or crm configure show
+  - drbd-reactor: the files in /etc/drbd-reactor.d
 
 All exports go into one volume. Resources of a cluster manager that always run together become a
 failover group. Comments in the file say where each line is from, and which settings were left out
@@ -141,7 +147,7 @@ or the command line is wrong.`,
 	cmd.Flags().StringVar(&volume, "volume", "main", "`name` of the volume")
 	cmd.Flags().StringSliceVar(&addresses, "address", nil, "address that clients will mount, as `IP/LENGTH`, such as 10.0.0.50/24; can be repeated. Without it, the file says where to add the address")
 	cmd.Flags().BoolVar(&ownServer, "own-server", false, "in groups, put Holdfast's own server in the place of the kernel's, on the same storage")
-	cmd.Flags().StringVar(&from, "from", "", "`kind` of the files, if it cannot be recognized: exports, ganesha, heartbeat or pacemaker")
+	cmd.Flags().StringVar(&from, "from", "", "`kind` of the files, if it cannot be recognized: exports, ganesha, heartbeat, pacemaker or drbd-reactor")
 	return cmd
 }
 

@@ -324,7 +324,7 @@ func (w *writer) nodes(s *Setup) {
 }
 
 // groupHead says what the file is, and what to do with it, where it has groups and no exports.
-func (w *writer) groupHead(asks int, outage bool) {
+func (w *writer) groupHead(asks int, outage string) {
 	w.comment("", "For `holdfast apply`: what another cluster manager runs, by `holdfast import`. What to do now:")
 	steps := []string{
 		"Make a cluster of these machines and a third one, which can be a small witness (`holdfast init`, `holdfast join`). Its nodes need the names that are here.",
@@ -332,12 +332,12 @@ func (w *writer) groupHead(asks int, outage bool) {
 		"Start the second service on all machines: `systemctl enable --now holdfast-groups`.",
 		"`holdfast diff -f FILE`, then `holdfast apply -f FILE`. In a cluster that has volumes, add the groups to the file that `holdfast export-config` prints.",
 	}
-	if outage {
+	if outage != "" {
 		steps = []string{
 			steps[0],
 			steps[2],
 			"`holdfast diff -f FILE` shows whether the file is right. In a cluster that has volumes, add the groups to the file that `holdfast export-config` prints.",
-			"AN OUTAGE BEGINS: Heartbeat stops all that it runs when it is stopped. On all machines, those that run nothing first: `systemctl disable --now heartbeat`.",
+			"AN OUTAGE BEGINS: " + outage,
 			"At once: `holdfast apply -f FILE`. The outage ends when `holdfast group list` says that the groups run.",
 		}
 	}

@@ -8,6 +8,7 @@
 package migrate
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 
@@ -42,10 +43,10 @@ type Setup struct {
 	// Remarks are about the server as a whole, or about lines that belong to no export.
 	Remarks []Remark
 	LeftOut []Word
-	// Outage says that the other cluster manager takes what it runs with it when it is stopped.
-	Outage bool
 	// OwnServer has Check put Holdfast's server in the place of the kernel's, in groups.
 	OwnServer bool
+	// Outage says how to stop the other cluster manager, if what it runs cannot go on without it.
+	Outage string
 }
 
 // Export is a folder that clients mount.
@@ -134,7 +135,7 @@ const NoKerberos = "there is no Kerberos here: clients that mount with sec=krb5 
 func (s *Setup) Add(other *Setup) {
 	s.Remarks = append(s.Remarks, other.Remarks...)
 	s.LeftOut = append(s.LeftOut, other.LeftOut...)
-	s.Outage = s.Outage || other.Outage
+	s.Outage = cmp.Or(s.Outage, other.Outage)
 	s.Groups, s.Nodes = append(s.Groups, other.Groups...), append(s.Nodes, other.Nodes...)
 	for _, e := range other.Exports {
 		at := slices.IndexFunc(s.Exports, func(o Export) bool { return o.Path == e.Path })

@@ -6,6 +6,7 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 
@@ -17,6 +18,7 @@ import (
 	"holdfast/internal/migrate/ganesha"
 	"holdfast/internal/migrate/heartbeat"
 	"holdfast/internal/migrate/pacemaker"
+	"holdfast/internal/migrate/reactor"
 )
 
 var update = flag.Bool("update", false, "write the golden files anew")
@@ -24,6 +26,7 @@ var update = flag.Bool("update", false, "write the golden files anew")
 // sources are those of the files in testdata, by how their names end.
 var sources = map[string]migrate.Source{
 	".exports": exports.Source{}, ".conf": ganesha.Source{}, ".haresources": heartbeat.Source{}, ".crm": pacemaker.Source{}, ".cib": pacemaker.Source{},
+	".pcs": pacemaker.Source{}, ".toml": reactor.Source{},
 }
 
 // address is what the volume of the tests has.
@@ -114,6 +117,29 @@ func TestFiles(t *testing.T) {
 	}
 }
 
+// TestNotations wants the same groups of one configuration, however it is written. office.pcs is
+// what pcs 0.11.5 prints of office.cib; the other two are written as earlier and later releases do.
+func TestNotations(t *testing.T) {
+	read := func(name string) *config.Spec {
+		text, err := os.ReadFile("testdata/" + name)
+		if err != nil || !pacemaker.Wrote(text) {
+			t.Fatalf("%s is not recognized: %v", name, err)
+		}
+		spec := pacemaker.Source{}.Read(name, text, nil).Spec(config.NewVolume("main"))
+		for _, g := range spec.Groups {
+			for _, r := range g.Resources {
+				slices.Sort(r.With) // as pcs does
+			}
+		}
+		return spec
+	}
+	for a, b := range map[string]string{"office.cib": "office.pcs", "old.pcs": "new.pcs"} {
+		if changes := config.Diff(read(a), read(b)); len(changes) > 0 {
+			t.Errorf("%s and %s differ: %v", a, b, changes)
+		}
+	}
+}
+
 // TestDecided takes the # away from what waits for a decision.
 func TestDecided(t *testing.T) {
 	const text = "/srv/a *(rw,sec=krb5p)\n/srv/b alpha(ro,sec=krb5) beta(rw)\n"
@@ -143,6 +169,10 @@ func FuzzHeartbeat(f *testing.F) { fuzz(f, ".haresources") }
 func FuzzCRM(f *testing.F) { fuzz(f, ".crm") }
 
 func FuzzCIB(f *testing.F) { fuzz(f, ".cib") }
+
+func FuzzPCS(f *testing.F) { fuzz(f, ".pcs") }
+
+func FuzzReactor(f *testing.F) { fuzz(f, ".toml") }
 
 // fuzz wants a file that a cluster takes, whatever there is to read.
 func fuzz(f *testing.F, kind string) {

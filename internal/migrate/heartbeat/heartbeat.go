@@ -22,7 +22,7 @@ func (Source) Knows(name string) bool {
 
 // Read implements migrate.Source.
 func (Source) Read(name string, text []byte, open migrate.Open) *migrate.Setup {
-	s := &migrate.Setup{Outage: true}
+	s := &migrate.Setup{Outage: "Heartbeat stops all that it runs when it is stopped. On all machines, those that run nothing first: `systemctl disable --now heartbeat`."}
 	at := migrate.Place{File: name, Line: 1}
 	if filepath.Base(name) == "ha.cf" {
 		s.Ask(at, "this is read with the haresources beside it: import that")

@@ -177,7 +177,9 @@ func (c *cib) statement(s *migrate.Setup, at migrate.Place, kind string, words [
 		c.properties = append(c.properties, parts[0].pairs...)
 	case "rsc_defaults":
 		c.defaults = append(c.defaults, parts[0].pairs...)
-	case "op_defaults", "show", "commit", "quit", "exit", "verify", "end":
+	case "op_defaults":
+		c.opDefaults = append(c.opDefaults, parts[0].pairs...)
+	case "show", "commit", "quit", "exit", "verify", "end":
 	default:
 		s.Ask(at, "%s %s: it is not known what would do this here", kind, id)
 	}

@@ -19,7 +19,7 @@ func (p pairs) get(name string) string {
 	return ""
 }
 
-// cib is a cluster's configuration, as far as it matters here. Both notations are read into it.
+// cib is a cluster's configuration, as far as it matters here. All notations are read into it.
 type cib struct {
 	nodes       []node
 	primitives  []primitive
@@ -29,6 +29,7 @@ type cib struct {
 	orders      []constraint
 	properties  pairs
 	defaults    pairs // of resources
+	opDefaults  pairs
 	at          migrate.Place
 }
 

@@ -1,5 +1,5 @@
 // Package pacemaker reads the configuration of a Pacemaker cluster: a CIB, as `cibadmin --query`
-// and `pcs cluster cib` print it, or what `crm configure show` does.
+// and `pcs cluster cib` print it, or what `crm configure show` and `pcs config` do.
 package pacemaker
 
 import (
@@ -14,18 +14,18 @@ import (
 	"holdfast/internal/migrate"
 )
 
-// Source reads both notations.
+// Source reads all three notations.
 type Source struct{}
 
 // Knows implements migrate.Source.
 func (Source) Knows(name string) bool {
-	return slices.Contains([]string{".crm", ".cib", ".xml"}, filepath.Ext(name))
+	return slices.Contains([]string{".crm", ".cib", ".xml", ".pcs"}, filepath.Ext(name))
 }
 
-// Wrote reports whether a text is of this kind, whatever its file is called: XML, or one whose
-// first statement is one of crm's.
+// Wrote reports whether a text is of this kind, whatever its file is called: XML, a listing of
+// pcs, or one whose first statement is one of crm's.
 func Wrote(text []byte) bool {
-	if strings.HasPrefix(strings.TrimSpace(string(text)), "<") {
+	if strings.HasPrefix(strings.TrimSpace(string(text)), "<") || byPCS.Match(text) {
 		return true
 	}
 	all := statements("", string(text))
@@ -36,14 +36,18 @@ func Wrote(text []byte) bool {
 func (Source) Read(name string, text []byte, _ migrate.Open) *migrate.Setup {
 	s := new(migrate.Setup)
 	var c *cib
-	if strings.HasPrefix(strings.TrimSpace(string(text)), "<") {
-		var err error
-		if c, err = readXML(s, name, string(text)); err != nil {
-			s.Ask(migrate.Place{File: name, Line: 1}, "%v", err)
-			return s
-		}
-	} else {
+	var err error
+	switch {
+	case strings.HasPrefix(strings.TrimSpace(string(text)), "<"):
+		c, err = readXML(s, name, string(text))
+	case byPCS.Match(text):
+		c, err = readPCS(s, name, string(text))
+	default:
 		c = readCRM(s, name, string(text))
+	}
+	if err != nil {
+		s.Ask(migrate.Place{File: name, Line: 1}, "%v", err)
+		return s
 	}
 	t := &translation{cib: c, s: s}
 	t.properties()
@@ -73,9 +77,11 @@ func (t *translation) properties() {
 			if p.Value == "ignore" {
 				t.s.Remarks = append(t.s.Remarks, migrate.Remark{Place: t.at, Text: "no-quorum-policy=ignore: two machines alone cannot know which of them is cut off. Here a third one has a vote, a witness on any small machine"})
 			}
+		case "symmetric-cluster":
+			// see place
 		case "maintenance-mode":
 			if isTrue(p.Value) {
-				t.s.Ask(t.at, "maintenance-mode=true: `holdfast maintenance on` is the like of it")
+				t.s.Ask(t.at, "maintenance-mode=true: Pacemaker leaves everything alone. Here all groups are started, unless they say `stopped: true`")
 			}
 		default:
 			t.s.LeftOut = append(t.s.LeftOut, migrate.Word{Name: p.Name, Why: "a setting of Pacemaker itself"})
@@ -142,8 +148,9 @@ func (t *translation) fence(p *primitive, name, plug string) migrate.Node {
 type unit struct {
 	*primitive
 	promotable bool
-	everywhere bool // it runs on all machines at a time
-	group      int  // those with the same number run together
+	everywhere bool   // it runs on all machines at a time
+	group      int    // those with the same number run together
+	stickiness string // of the innermost set around it that has one
 }
 
 // groups puts together what always runs together, in its order.
@@ -176,6 +183,7 @@ func (t *translation) groups() {
 				}
 				units[u].promotable = units[u].promotable || k.promotable
 				units[u].everywhere = units[u].everywhere || k.clone && !k.promotable
+				units[u].stickiness = cmp.Or(units[u].stickiness, k.meta.get("resource-stickiness"))
 				at[k.id] = append(at[k.id], u)
 			}
 		}
@@ -219,8 +227,11 @@ func (t *translation) setsOf(sets bool) []set {
 
 func (t *translation) colocate(at map[string][]int, join func(a, b int)) {
 	for _, c := range t.colocations {
+		if c.odd { // only the resources, without the brackets of sets
+			c.names = slices.DeleteFunc(c.names, func(name string) bool { return len(at[name]) == 0 })
+		}
 		switch {
-		case c.odd && infinite(c.score) > 0 && len(c.names) > 0 && len(at[c.names[0]]) > 0:
+		case c.odd && infinite(c.score) > 0 && len(c.names) > 0:
 			// Apart, a file system could be mounted where its disk is not.
 			for _, name := range c.names[1:] {
 				for _, b := range at[name] {
@@ -276,17 +287,20 @@ func (t *translation) group(units []unit, members []int, at map[string][]int) {
 	first := units[members[0]]
 	g := migrate.Group{Place: first.at, Spec: config.NewGroup("")}
 	name, size := first.id, 1
-	stickiness := t.defaults.get("resource-stickiness")
+	stickiness := 0
 	for _, k := range t.sets {
 		if !k.clone && len(at[k.id]) > size && slices.Contains(members, at[k.id][0]) {
 			name, size = k.id, len(at[k.id])
 		}
 		if len(at[k.id]) > 0 && slices.Contains(members, at[k.id][0]) {
-			stickiness = cmp.Or(k.meta.get("resource-stickiness"), stickiness)
 			t.meta(&g, k.at, k.id, k.meta)
 		}
 	}
 	for _, m := range members {
+		stickiness = addScores(stickiness, t.stickiness(&units[m]))
+		if len(members) > 1 && units[m].meta.get("target-role") == "Stopped" {
+			g.Ask(units[m].at, "%s is stopped, and so is all of the group here: take it out if the rest should run", units[m].id)
+		}
 		t.meta(&g, units[m].at, units[m].id, units[m].meta)
 		g.Resources = append(g.Resources, t.resource(&units[m]))
 	}
@@ -304,7 +318,7 @@ func (t *translation) meta(g *migrate.Group, at migrate.Place, id string, meta p
 			g.Spec.Stopped = g.Spec.Stopped || p.Value == "Stopped"
 		case "is-managed":
 			if !isTrue(p.Value) {
-				g.Ask(at, "%s is not managed: take it out, or `holdfast maintenance on`", id)
+				g.Ask(at, "%s is not managed: take it out, or it is started and stopped with the group", id)
 			}
 		case "promotable", "notify", "interleave", "clone-max", "clone-node-max", "master-max", "master-node-max", "promoted-max", "promoted-node-max", "globally-unique":
 			// that is said by the kind of the resource
@@ -313,57 +327,6 @@ func (t *translation) meta(g *migrate.Group, at migrate.Place, id string, meta p
 		default:
 			g.LeftOut = append(g.LeftOut, migrate.Word{Name: p.Name, Why: "a resource that fails is started anew twice in ten minutes, then the group moves"})
 		}
-	}
-}
-
-// place reads where a group should run.
-func (t *translation) place(g *migrate.Group, members []int, at map[string][]int, stickiness string) {
-	type wish struct {
-		node  string
-		score int
-	}
-	var wishes []wish
-	var never []string
-	for _, l := range t.locations {
-		if !slices.ContainsFunc(at[l.resource], func(u int) bool { return slices.Contains(members, u) }) {
-			continue
-		}
-		score, err := strconv.Atoi(l.score)
-		switch {
-		case strings.HasPrefix(l.id, "cli-"):
-			g.LeftOut = append(g.LeftOut, migrate.Word{Name: l.id, Why: "what is left of a move by hand"})
-		case l.rule:
-			g.Ask(l.at, "location %s: rules are not read; name the nodes that are preferred (prefer), or that may run it (nodes)", l.id)
-		case infinite(l.score) < 0:
-			never = append(never, l.node)
-		case infinite(l.score) > 0:
-			wishes = append(wishes, wish{l.node, 1000000})
-		case err != nil:
-			g.Ask(l.at, "location %s: %q is no score", l.id, l.score)
-		case score > 0:
-			wishes = append(wishes, wish{l.node, score})
-		default:
-			g.Ask(l.at, "location %s: a node cannot be disliked; prefer the others", l.id)
-		}
-	}
-	slices.SortStableFunc(wishes, func(a, b wish) int { return b.score - a.score })
-	for _, w := range wishes {
-		if !slices.Contains(g.Spec.Prefer, w.node) {
-			g.Spec.Prefer = append(g.Spec.Prefer, w.node)
-		}
-	}
-	for _, n := range t.nodes {
-		if !slices.Contains(never, n.name) {
-			g.Spec.Nodes = append(g.Spec.Nodes, n.name)
-		}
-	}
-	g.Spec.Prefer = slices.DeleteFunc(g.Spec.Prefer, func(n string) bool { return slices.Contains(never, n) })
-	stick, err := strconv.Atoi(cmp.Or(stickiness, "0"))
-	if err != nil {
-		stick = 1000000 * infinite(stickiness)
-	}
-	if len(wishes) > 0 && wishes[0].score > stick*len(members) {
-		g.Spec.Failback.Policy = config.FailbackAuto
 	}
 }
 
@@ -392,6 +355,7 @@ func (t *translation) resource(u *unit) migrate.Resource {
 			limit = max(limit, span(op.attrs.get("timeout")))
 		}
 	}
+	limit = cmp.Or(limit, span(t.opDefaults.get("timeout")))
 	r.Held, r.Apart = r.Held || u.everywhere, u.everywhere
 	if limit >= time.Second {
 		r.Is.Timeout = config.Duration(limit.Truncate(time.Second))

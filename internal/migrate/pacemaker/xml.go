@@ -106,6 +106,9 @@ func readXML(s *migrate.Setup, name, text string) (*cib, error) {
 	for _, e := range root.find("rsc_defaults") {
 		c.defaults = append(c.defaults, e.values("meta_attributes")...)
 	}
+	for _, e := range root.find("op_defaults") {
+		c.opDefaults = append(c.opDefaults, e.values("meta_attributes")...)
+	}
 	for _, e := range root.find("nodes", "node") {
 		c.nodes = append(c.nodes, node{at: e.at, name: e.attrs["uname"], standby: isTrue(e.values("instance_attributes").get("standby"))})
 	}
@@ -167,7 +170,11 @@ func (c *cib) constraint(s *migrate.Setup, e *element) {
 	case "rsc_location":
 		c.locations = append(c.locations, location{at: e.at, id: id, resource: e.attrs["rsc"], node: e.attrs["node"], score: score, rule: e.attrs["node"] == "" || e.attrs["rsc"] == ""})
 	case "rsc_colocation":
-		c.colocations = append(c.colocations, constraint{at: e.at, id: id, score: score, names: []string{e.attrs["rsc"], e.attrs["with-rsc"]}, odd: len(e.children) > 0})
+		names := []string{e.attrs["rsc"], e.attrs["with-rsc"]}
+		for _, ref := range e.find("resource_set", "resource_ref") {
+			names = append(names, ref.attrs["id"])
+		}
+		c.colocations = append(c.colocations, constraint{at: e.at, id: id, score: score, names: names, odd: len(e.children) > 0})
 	case "rsc_order":
 		if kind := e.attrs["kind"]; kind != "" {
 			score = kind

@@ -1,0 +1,37 @@
+package migrate
+
+import (
+	"regexp"
+	"strings"
+)
+
+var (
+	quoted   = regexp.MustCompile(`"(?:\\.|[^"\\])*"|'[^']*'`)
+	word     = regexp.MustCompile(`(?:` + quoted.String() + `|\S)+`)
+	unescape = strings.NewReplacer(`\"`, `"`, `\\`, `\`)
+)
+
+// Words splits a text at blanks that are not in quotes, and takes the quotes away.
+func Words(text string) []string {
+	words := word.FindAllString(text, -1)
+	for i, w := range words {
+		words[i] = quoted.ReplaceAllStringFunc(w, func(q string) string {
+			if q[0] == '\'' {
+				return q[1 : len(q)-1]
+			}
+			return unescape.Replace(q[1 : len(q)-1])
+		})
+	}
+	return words
+}
+
+// Params returns those of the words that are NAME=VALUE.
+func Params(words []string) []Param {
+	var all []Param
+	for _, w := range words {
+		if name, value, ok := strings.Cut(w, "="); ok {
+			all = append(all, Param{name, value})
+		}
+	}
+	return all
+}
