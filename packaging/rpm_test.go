@@ -71,7 +71,7 @@ func testRPM(t *testing.T, before, after []byte) {
 		}
 	}
 
-	// From here on the scriptlets believe that systemd runs. All calls fail, which must stop nothing.
+	// From here on the scriptlets believe that systemd runs. All calls fail, and stop nothing.
 	c.run("mkdir", "-p", "/run/systemd/system")
 	c.program("/usr/bin/systemctl", "#!/bin/sh\n[ $1 = --quiet ] || echo \"$*\" >>/root/calls\nexit 1\n")
 	for _, step := range []struct{ command, want string }{

@@ -15,7 +15,7 @@ import (
 	"holdfast/internal/failover"
 )
 
-// TestProbes has each kind of monitor succeed and fail. The book's test has NFS servers that answer.
+// TestProbes has each kind of monitor succeed and fail. The book's test has NFS that answers.
 func TestProbes(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()

@@ -7,8 +7,8 @@ import (
 )
 
 const (
-	// restarts is how often within restartsIn a group that fails is started again where it is; after
-	// that it goes elsewhere.
+	// restarts is how often within restartsIn a group that fails is started again where it is;
+	// after that it goes elsewhere.
 	restarts   = 2
 	restartsIn = 10 * time.Minute
 )

@@ -180,7 +180,7 @@ func (b *book) close() {
 //	disk DEVICE a b those machines reach the same disk, which has an empty file system
 //	needs PROGRAM   the rest of the chapter is skipped where that program is missing
 //	long            the rest of the chapter is typed only with LAB_LONG=1
-//	lab TEST        the rest of the chapter needs kernels of its own: that test of test/lab does it
+//	lab TEST        the rest of the chapter needs kernels of its own: see that test of test/lab
 func (b *book) direct(d string) error {
 	words := strings.Fields(d)
 	switch words[0] {
