@@ -19,7 +19,7 @@ import (
 	"holdfast/internal/migrate/pacemaker"
 )
 
-var oracleSeeds = flag.Uint64("oracle", 2, "how many configurations to compare with Pacemaker's scheduler")
+var oracleSeeds = flag.Uint64("oracle", 8, "how many configurations to compare with Pacemaker's scheduler")
 
 var machines = []string{"a", "b", "c"}
 

@@ -34,6 +34,9 @@ func addScores(a, b int) int {
 
 // stickiness is the score that a unit gives to the node where it runs.
 func (t *translation) stickiness(u *unit) int {
+	if u.promotable || u.everywhere {
+		return 0 // it gives the same to all
+	}
 	score, _ := parseScore(cmp.Or(u.meta.get("resource-stickiness"), u.stickiness, t.defaults.get("resource-stickiness")))
 	return score
 }
