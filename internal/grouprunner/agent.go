@@ -130,12 +130,22 @@ func ofCode(code int, why string) (condition, error) {
 // metaPatience is for how long an agent may take to describe itself.
 const metaPatience = 10 * time.Second
 
+// agentLimits are the times that agents have named, by their paths: none is asked again while
+// clients wait for its start.
+var agentLimits sync.Map
+
 // limit implements resource: the agent says it itself.
 func (a *agent) limit(action string) time.Duration {
 	a.once.Do(func() {
+		if known, ok := agentLimits.Load(a.path); ok {
+			a.limits = known.(map[string]time.Duration)
+			return
+		}
 		ctx, cancel := context.WithTimeout(context.Background(), metaPatience)
 		defer cancel()
-		a.limits = a.described(ctx)
+		if a.limits = a.described(ctx); a.limits != nil {
+			agentLimits.Store(a.path, a.limits)
+		}
 	})
 	if l := a.limits[action]; l > 0 {
 		return l

@@ -28,6 +28,8 @@ var promotableEnv = []string{
 	"OCF_RESKEY_CRM_meta_promoted_max=1", "OCF_RESKEY_CRM_meta_promoted_node_max=1", "OCF_RESKEY_CRM_meta_master_max=1", "OCF_RESKEY_CRM_meta_master_node_max=1",
 }
 
+var errNotPromoted = errors.New("it is not promoted here")
+
 func newPromotable(s starts, provider, kind, instance string, with []string) promotable {
 	a := newAgent(s, provider, kind, instance, with)
 	a.env = append(a.env, promotableEnv...)
@@ -42,7 +44,7 @@ func (p promotable) check(ctx context.Context) (condition, error) {
 	case code == ocfRunningPromoted:
 		return up, nil
 	case code == ocfOK:
-		return down, errors.New("it is not promoted here")
+		return down, errNotPromoted
 	}
 	return ofCode(code, why)
 }

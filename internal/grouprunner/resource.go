@@ -63,14 +63,7 @@ func (r *Runner) open(c *config.GroupResource, g *group, instance string) resour
 	case c.Exec != config.ExecResource{}:
 		return program{c.Exec, s}
 	case c.Mount != config.MountResource{}:
-		with := []string{"device=" + c.Mount.Device, "directory=" + c.Mount.At}
-		if c.Mount.Type != "" {
-			with = append(with, "fstype="+c.Mount.Type)
-		}
-		if c.Mount.Options != "" {
-			with = append(with, "options="+c.Mount.Options)
-		}
-		return newAgent(s, "heartbeat", "Filesystem", instance, with)
+		return newMount(s, c.Mount, instance)
 	case c.Reservation != "":
 		return &reservation{disks: r.disks, device: c.Reservation, may: g.may}
 	case c.LVM != "":
