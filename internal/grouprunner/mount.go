@@ -3,6 +3,11 @@ package grouprunner
 import (
 	"context"
 	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"golang.org/x/sys/unix"
 
 	"holdfast/internal/config"
 )
@@ -10,7 +15,8 @@ import (
 // mount is a file system, which its agent mounts and unmounts.
 type mount struct {
 	*agent
-	at string
+	at   string
+	bind bool
 }
 
 func newMount(s starts, c config.MountResource, instance string) mount {
@@ -21,17 +27,42 @@ func newMount(s starts, c config.MountResource, instance string) mount {
 	if c.Options != "" {
 		with = append(with, "options="+c.Options)
 	}
-	return mount{newAgent(s, "heartbeat", "Filesystem", instance, with), c.At}
+	return mount{newAgent(s, "heartbeat", "Filesystem", instance, with), c.At, slices.Contains(strings.Split(c.Options, ","), "bind")}
 }
 
 // notMounted is the exit code of mountpoint(1) that says so. Older ones end with 1, as for errors.
 const notMounted = 32
 
-// check spares clients that wait for a move the agent, which starts dozens of programs, where one
-// can say that nothing is mounted.
-func (m mount) check(ctx context.Context) (condition, error) {
-	if code, _, err := run(ctx, agentPath, "mountpoint", "-q", m.at); err == nil && code == notMounted {
+// glance says how it is where that takes no agent, which starts dozens of programs while clients
+// wait for a move. Without an error, the agent has to be asked.
+func (m mount) glance(ctx context.Context) (condition, error) {
+	code, device, err := run(ctx, agentPath, "mountpoint", "--fs-devno", m.at)
+	var root unix.Stat_t
+	switch {
+	case err != nil:
+	case code == notMounted:
 		return down, errors.New("it is not mounted")
+	case !m.bind && unix.Stat("/", &root) == nil && device == fmt.Sprintf("%d:%d", unix.Major(root.Dev), unix.Minor(root.Dev)):
+		// The agent would take it for the group's, and to unmount it kill every process.
+		return unclear, &unableError{"a part of the machine's root file system is mounted at " + m.at + ": unmount that, or name another folder"}
+	}
+	return ailing, nil
+}
+
+func (m mount) check(ctx context.Context) (condition, error) {
+	if is, err := m.glance(ctx); err != nil {
+		return is, err
 	}
 	return m.agent.check(ctx)
+}
+
+func (m mount) start(ctx context.Context) error { return m.unlessForeign(ctx, "start") }
+
+func (m mount) stop(ctx context.Context) error { return m.unlessForeign(ctx, "stop") }
+
+func (m mount) unlessForeign(ctx context.Context, action string) error {
+	if is, err := m.glance(ctx); is == unclear {
+		return err
+	}
+	return m.do(ctx, action)
 }
