@@ -236,7 +236,7 @@ func (a *Attempt) begin(ctx context.Context) error {
 	if err := a.takeAway(); err != nil {
 		return err
 	}
-	if users := Users(a.dir(oldDir)); len(users) > 0 {
+	if users := Users(a.dir(oldDir), o.Data); len(users) > 0 {
 		return fmt.Errorf("there are programs at work in %s: %s. Stop them, and try again", o.Folder, strings.Join(users, ", "))
 	}
 	now := fingerprint{seed: sum.seed}

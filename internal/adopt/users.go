@@ -11,8 +11,8 @@ import (
 const usersNamed = 5
 
 // Users names programs of this machine that have something in a folder open, or work there, as far
-// as we may know.
-func Users(folder string) (users []string) {
+// as we may know. A data folder within it does not count.
+func Users(folder, data string) (users []string) {
 	processes, err := filepath.Glob("/proc/[0-9]*")
 	if err != nil {
 		return nil
@@ -25,7 +25,7 @@ func Users(folder string) (users []string) {
 		open, _ := filepath.Glob(p + "/fd/*")
 		for _, link := range append(open, p+"/cwd", p+"/root") {
 			at, err := os.Readlink(link)
-			if err == nil && within(at, folder) {
+			if err == nil && within(at, folder) && !(within(data, folder) && within(at, data)) {
 				name, _ := os.ReadFile(p + "/comm")
 				users = append(users, fmt.Sprintf("%s (process %s)", strings.TrimSpace(string(name)), filepath.Base(p)))
 				break

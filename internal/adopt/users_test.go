@@ -15,7 +15,7 @@ func TestUsers(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if users := Users(dir); len(users) > 0 {
+	if users := Users(dir, "/"); len(users) > 0 {
 		t.Errorf("nobody is there, and found were %q", users)
 	}
 	cmd := exec.Command("cat")
@@ -27,8 +27,11 @@ func TestUsers(t *testing.T) {
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
-	if users := Users(dir); len(users) != 1 || !strings.Contains(users[0], "process") {
+	if users := Users(dir, "/"); len(users) != 1 || !strings.Contains(users[0], "process") {
 		t.Errorf("found were %q", users)
+	}
+	if users := Users(filepath.Dir(dir), dir); len(users) > 0 {
+		t.Errorf("in the data folder, found were %q", users)
 	}
 	if err := in.Close(); err != nil {
 		t.Error(err)

@@ -210,7 +210,7 @@ func (a *adoption) look(lossy bool) (*adopt.Survey, error) {
 	if paths := adopt.Exported(a.files.Folder); len(paths) > 0 {
 		s.Obstacles = append(s.Obstacles, fmt.Sprintf("the kernel's NFS server lets clients use %s: `systemctl disable --now nfs-server` ends that", list(paths)))
 	}
-	if users := adopt.Users(a.files.Folder); len(users) > 0 {
+	if users := adopt.Users(a.files.Folder, a.files.Data); len(users) > 0 {
 		s.Obstacles = append(s.Obstacles, fmt.Sprintf("programs are at work there: %s. Stop them", list(users)))
 	}
 	if free, need, err := a.room(s); err != nil {

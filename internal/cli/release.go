@@ -21,7 +21,7 @@ import (
 )
 
 func newVolumeRelease(o *options) *cobra.Command {
-	var yes string
+	var yes, from string
 	cmd := &cobra.Command{
 		Use:   "release NAME FOLDER",
 		Short: "Turn a volume into a plain folder, without copying its files",
@@ -36,7 +36,7 @@ This node must have the only copy. If it does not, run ` + "`holdfast volume set
 first. FOLDER must be on the same mounted file system as the node's data folder.
 
 For a volume on the storage of a failover group, run this where the group runs, with a FOLDER on that
-storage.
+storage. If the cluster is gone, mount the storage on any machine, and add --from.
 
 If the command is interrupted, no file is lost. Run it again to finish.
 
@@ -50,10 +50,11 @@ Exit code: 0 if the folder is complete, 2 if the command was not confirmed, 1 ot
 			if o.node != "" {
 				return usagef("the folder is made on this machine: run this on the node that has the volume, without --node")
 			}
-			return o.releaseVolume(cmd, args[0], args[1], yes)
+			return o.releaseVolume(cmd, args[0], args[1], yes, from)
 		},
 	}
 	cmd.Flags().StringVar(&yes, "yes", "", "confirm, with the `name` of the volume again")
+	cmd.Flags().StringVar(&from, "from", "", "without a cluster: the `folder` for volumes on what was the storage of a failover group")
 	return cmd
 }
 
@@ -64,8 +65,8 @@ type released struct {
 	Exports []string `json:"exports,omitempty"` // lines for exports(5)
 }
 
-func (o *options) releaseVolume(cmd *cobra.Command, name, folder, yes string) error {
-	data, err := o.releaseFrom(cmd, name)
+func (o *options) releaseVolume(cmd *cobra.Command, name, folder, yes, from string) error {
+	data, err := o.releaseFrom(cmd, name, from)
 	if err != nil {
 		return err
 	}
@@ -86,7 +87,11 @@ func (o *options) releaseVolume(cmd *cobra.Command, name, folder, yes string) er
 		return err
 	}
 	if r == nil {
-		if r, err = o.endVolume(cmd, data, name, folder, yes); err != nil {
+		begin := o.endVolume
+		if from != "" {
+			begin = o.endOrphan
+		}
+		if r, err = begin(cmd, data, name, folder, yes); err != nil {
 			return err
 		}
 	}
@@ -108,7 +113,13 @@ func (o *options) releaseVolume(cmd *cobra.Command, name, folder, yes string) er
 }
 
 // releaseFrom finds the folder that has a volume, or what an interrupted release has left of it.
-func (o *options) releaseFrom(cmd *cobra.Command, name string) (string, error) {
+func (o *options) releaseFrom(cmd *cobra.Command, name, from string) (string, error) {
+	if from != "" {
+		if _, err := os.Stat(filepath.Join(from, datafolder.GroupMark)); err != nil {
+			return "", usagef("--from: %s is no folder for volumes of a failover group: %w", from, err)
+		}
+		return realPath(from)
+	}
 	state, err := ask(cmd, o, o.state)
 	if err != nil {
 		return o.volumesFolder(cmd, "") // a release that was begun there needs no node
@@ -126,6 +137,29 @@ func (o *options) releaseFrom(cmd *cobra.Command, name string) (string, error) {
 	return o.volumesFolder(cmd, "")
 }
 
+// endOrphan is endVolume where there is no cluster any more.
+func (o *options) endOrphan(cmd *cobra.Command, data, name, folder, yes string) (*adopt.Release, error) {
+	to, err := newFolderPath(folder)
+	if err != nil {
+		return nil, err
+	}
+	return adopt.ReleaseOrphan(data, name, to, func() error { return o.confirmRelease(cmd, name, to, yes) })
+}
+
+// newFolderPath is realPath for a folder that need not exist.
+func newFolderPath(folder string) (string, error) {
+	above, err := realPath(filepath.Dir(filepath.Clean(folder)))
+	if err != nil {
+		return "", usagef("look for the folder in which %s is to be: %w", folder, err)
+	}
+	return filepath.Join(above, filepath.Base(folder)), nil
+}
+
+func (o *options) confirmRelease(cmd *cobra.Command, name, to, yes string) error {
+	return o.confirmed(cmd, name, yes, fmt.Sprintf("Clients will lose volume %s, and its files will be in %s. Type its name to go on: ", name, to),
+		fmt.Sprintf("clients would lose volume %s", name))
+}
+
 // endVolume deletes a volume of which this node has the only copy, and returns what is to become of
 // that.
 func (o *options) endVolume(cmd *cobra.Command, data, name, folder, yes string) (*adopt.Release, error) {
@@ -138,18 +172,17 @@ func (o *options) endVolume(cmd *cobra.Command, data, name, folder, yes string) 
 	}
 	files := datafolder.Folder{Path: data}
 	dir := files.Volume(name, v.ID)
-	above, err := realPath(filepath.Dir(filepath.Clean(folder)))
+	to, err := newFolderPath(folder)
 	if err != nil {
-		return nil, usagef("look for the folder in which %s is to be: %w", folder, err)
+		return nil, err
 	}
-	r := &adopt.Release{Volume: name, Handle: v.Handle, To: filepath.Join(above, filepath.Base(folder)), Exports: exportLines(&v.Spec, filepath.Join(above, filepath.Base(folder)))}
+	r := &adopt.Release{Volume: name, Handle: v.Handle, To: to, Exports: exportLines(&v.Spec, to)}
 	if err := adopt.CheckRelease(data, dir, r.To); errors.Is(err, adopt.ErrOtherMount) {
 		return nil, fmt.Errorf("%w, so the files cannot get names there: name a folder in %s or beside it", err, data)
 	} else if err != nil {
 		return nil, err
 	}
-	if err := o.confirmed(cmd, name, yes, fmt.Sprintf("Clients will lose volume %s, and its files will be in %s. Type its name to go on: ", name, r.To),
-		fmt.Sprintf("clients would lose volume %s", name)); err != nil {
+	if err := o.confirmRelease(cmd, name, to, yes); err != nil {
 		return nil, err
 	}
 	if err := r.Note(dir); err != nil {

@@ -37,6 +37,10 @@ const (
 // one.
 const GroupMark = "holdfast-volumes"
 
+// HandleFile is in the folder of a failover group's volume, and has the number in its file handles.
+// With that it can be read without its cluster.
+const HandleFile = "handle"
+
 // Folder is the data folder of one node, or the folder of a failover group's volumes.
 type Folder struct {
 	Path  string

@@ -58,7 +58,7 @@ func (s *storage) checkCluster() error {
 		return err
 	}
 	if len(volumes) > 0 {
-		return errors.New("the folder has the volumes of another cluster, and is left as it is: name another one")
+		return errors.New("the folder has the volumes of another cluster, and is left as it is: name another one. `holdfast volume release --from` gets their files out")
 	}
 	return vfs.WriteFile(vfs.OS(), file, []byte(own+"\n"))
 }
@@ -132,7 +132,10 @@ const commandTimeout = 5 * time.Second
 
 // noteBegun tells the cluster that a volume has its files, when a power cut cannot take them.
 func (s *storage) noteBegun(v *cluster.Volume) error {
-	for _, dir := range []string{s.folder.Volume(v.Spec.Name, v.ID), s.folder.Join(datafolder.Volumes), s.folder.Path} {
+	if err := vfs.WriteFile(vfs.OS(), filepath.Join(s.folder.Volume(v.Spec.Name, v.ID), datafolder.HandleFile), fmt.Appendln(nil, v.Handle)); err != nil {
+		return err
+	}
+	for _, dir := range []string{s.folder.Join(datafolder.Volumes), s.folder.Path} {
 		if err := vfs.OS().SyncDir(dir); err != nil {
 			return err
 		}
