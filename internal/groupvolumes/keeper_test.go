@@ -1,0 +1,206 @@
+package groupvolumes
+
+import (
+	"context"
+	"log/slog"
+	"net"
+	"net/netip"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"holdfast/internal/address"
+	"holdfast/internal/api"
+	"holdfast/internal/cluster"
+	"holdfast/internal/clusterversion"
+	"holdfast/internal/config"
+	"holdfast/internal/datafolder"
+	"holdfast/internal/metrics"
+	"holdfast/internal/reach/monitor"
+	"holdfast/internal/volumeserver"
+	"holdfast/internal/wait"
+)
+
+// site is a cluster whose state the test writes, with the group "disk" and volume 1 on it.
+type site struct {
+	volumeserver.Host // what is not below is not called
+
+	t       *testing.T
+	changes *wait.Changes
+	nodes   map[uint64]*Keeper
+	work    sync.WaitGroup
+	at      time.Duration
+
+	mu    sync.Mutex
+	state *cluster.State
+}
+
+func (s *site) Note(cluster.Event)          {}
+func (s *site) Changed()                    { s.changes.Signal() }
+func (s *site) PeerAddresses() []netip.Addr { return nil }
+func (s *site) Run(f func(context.Context)) { s.work.Go(func() { f(s.t.Context()) }) }
+
+func (s *site) State() *cluster.State {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.state
+}
+
+func (s *site) Do(_ context.Context, _ string, cmd cluster.Command) (cluster.Result, error) {
+	if cmd.VolumeBegun != nil {
+		s.change(func(st *cluster.State) { st.Volumes[0].Begun = true })
+	}
+	return cluster.Result{}, nil
+}
+
+func (s *site) change(f func(st *cluster.State)) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.state = s.state.Public()
+	f(s.state)
+	s.changes.Signal()
+}
+
+func newSite(t *testing.T, version uint32) *site {
+	ln, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer ln.Close()
+	spec := config.NewVolume("v")
+	spec.Group, spec.Address.Kind, spec.Listen, spec.Exports = "disk", config.AddressListen, ln.Addr().String(), []config.Export{config.NewExport("/data")}
+	s := &site{t: t, changes: wait.NewChanges(), nodes: map[uint64]*Keeper{}, state: &cluster.State{
+		ID: "ours", Version: version, NextVolume: 2, Volumes: []cluster.Volume{{ID: 1, Handle: 1, Spec: spec}}, Failover: []cluster.FailoverGroup{{Spec: config.NewGroup("disk")}},
+	}}
+	log := slog.New(slog.DiscardHandler)
+	network := address.NewHost(log)
+	t.Cleanup(func() { s.work.Wait(); network.Close() })
+	for _, node := range []uint64{1, 2} {
+		s.nodes[node] = New(t.Context(), Config{Self: node, Host: s, Changes: s.changes, CacheBytes: 16 << 20, Log: log, Server: func(*cluster.Volume) *volumeserver.Config {
+			return &volumeserver.Config{
+				Node: volumeserver.Node{Number: node}, Log: log, Network: network, Neighbours: monitor.NewNeighbours(s.Run, log),
+				Metrics: metrics.NewClients(volumeserver.OperationName), SegmentBytes: 4 << 20,
+			}
+		}})
+		t.Cleanup(s.nodes[node].Wait)
+	}
+	return s
+}
+
+func newFolder(t *testing.T) string {
+	dir := t.TempDir()
+	if err := os.WriteFile(filepath.Join(dir, datafolder.GroupMark), nil, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	return dir
+}
+
+func (s *site) await(what string, is func() bool) {
+	s.t.Helper()
+	for end := time.Now().Add(time.Minute); !is(); wait.Pause(s.t.Context(), 10*time.Millisecond) {
+		if time.Now().After(end) {
+			s.t.Fatal("waited until " + what)
+		}
+	}
+}
+
+// order repeats an order until it is carried out, and returns the problem.
+func (s *site) order(node uint64, want api.StorageState, folder string) (problem string) {
+	s.t.Helper()
+	s.await("it is "+string(want), func() bool {
+		s.at++
+		is := s.nodes[node].Order(s.t.Context(), "disk", api.StorageOrder{Want: want, At: s.at, Folder: folder, Epoch: s.State().Failover[0].Epoch})
+		problem = is.Problem
+		return is.State == want || is.State == api.StorageClosed && problem != ""
+	})
+	return problem
+}
+
+// move gives the group to a node, where opening the folder must have that problem, or none.
+func (s *site) move(to uint64, folder, problem string) *volumeserver.Server {
+	s.t.Helper()
+	for node := range s.nodes {
+		s.order(node, api.StorageClosed, "")
+	}
+	s.change(func(st *cluster.State) { st.Failover[0].Holder, st.Failover[0].Epoch = to, st.Failover[0].Epoch+1 })
+	if got := s.order(to, api.StorageOpen, folder); !strings.Contains(got, problem) || problem == "" && got != "" {
+		s.t.Fatalf("node %d: the problem is %q, want %q", to, got, problem)
+	}
+	server, _ := s.nodes[to].Server(1)
+	return server
+}
+
+// TestVersion: a node that knows a newer format does not use it before the cluster does, although
+// it is the volume's only member.
+func TestVersion(t *testing.T) {
+	const old = clusterversion.Newest - 1
+	folder := newFolder(t)
+	s := newSite(t, old)
+	var server *volumeserver.Server
+	for _, node := range []uint64{1, 2, 1} {
+		if server = s.move(node, folder, ""); server.Volume().Version() != old {
+			t.Fatalf("node %d: version %d", node, server.Volume().Version())
+		}
+	}
+	s.change(func(st *cluster.State) { st.Version++ })
+	s.await("the volume follows", func() bool { return server.Volume().Version() == clusterversion.Newest })
+}
+
+func TestWrongStorage(t *testing.T) {
+	right, empty, unmounted := newFolder(t), newFolder(t), t.TempDir()
+	s := newSite(t, clusterversion.Newest)
+	s.move(1, right, "")
+	s.move(2, empty, "is that the right disk")
+	if s.order(2, api.StorageOpen, right) == "" {
+		t.Error("storage that has failed was opened again in the same epoch")
+	}
+	s.move(2, unmounted, "does not see the folder")
+
+	stranger := newSite(t, clusterversion.Newest)
+	stranger.change(func(st *cluster.State) { st.ID, st.Volumes = "theirs", nil })
+	stranger.move(1, right, "another cluster")
+	s.move(2, right, "")
+}
+
+// TestBegunTwice: the node that made the files was lost before the cluster knew of them.
+func TestBegunTwice(t *testing.T) {
+	folder := newFolder(t)
+	s := newSite(t, clusterversion.Newest)
+	s.move(1, folder, "")
+	s.change(func(st *cluster.State) { st.Volumes[0].Begun = false })
+	if s.move(2, folder, "") == nil || !s.State().Volumes[0].Begun {
+		t.Error("the volume has not begun")
+	}
+}
+
+func TestOnlyTheHolder(t *testing.T) {
+	folder := newFolder(t)
+	s := newSite(t, clusterversion.Newest)
+	s.move(1, folder, "")
+	late := api.StorageOrder{Want: api.StorageOpen, At: s.at, Folder: folder, Epoch: 1}
+	s.order(1, api.StorageClosed, "")
+	if is := s.nodes[1].Order(t.Context(), "disk", late); is.State != api.StorageClosed {
+		t.Errorf("after an order that was overtaken it is %s", is.State)
+	}
+	s.move(1, folder, "")
+	s.change(func(st *cluster.State) { st.Failover[0].Holder = 0 })
+	s.await("the node closes what is not its own", func() bool {
+		return s.nodes[1].Order(t.Context(), "disk", api.StorageOrder{}).State == api.StorageClosed
+	})
+}
+
+func TestDeletedWhileStopped(t *testing.T) {
+	folder := newFolder(t)
+	s := newSite(t, clusterversion.Newest)
+	s.move(1, folder, "")
+	s.order(1, api.StorageClosed, "")
+	s.change(func(st *cluster.State) { st.Volumes = nil })
+	s.move(2, folder, "")
+	s.await("its files are gone", func() bool {
+		left, _ := filepath.Glob(filepath.Join(folder, "*", "v-1*"))
+		return len(left) == 0
+	})
+}
