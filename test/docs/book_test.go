@@ -131,6 +131,8 @@ type book struct {
 	site *site
 	ln   net.Listener
 	made int
+	// slowMoves: volumes move with a failover group, whose agents take their time.
+	slowMoves bool
 	// seen are things that commands have printed and that later ones are to be given.
 	seen map[string]string
 }
@@ -178,12 +180,16 @@ func (b *book) close() {
 //	until a COMMAND the reader waits for something: until the command succeeds
 //	nas FOLDER a b  those machines have mounted the same storage at a folder
 //	disk DEVICE a b those machines reach the same disk, which has an empty file system
+//	drbd a b        the same, as /dev/drbd0, with a stand-in for DRBD
 //	needs PROGRAM   the rest of the chapter is skipped where that program is missing
 //	long            the rest of the chapter is typed only with LAB_LONG=1
 //	lab TEST        the rest of the chapter needs kernels of its own: see that test of test/lab
 func (b *book) direct(d string) error {
 	words := strings.Fields(d)
 	switch words[0] {
+	case "drbd":
+		b.slowMoves = true
+		return b.drbd(words[1:])
 	case "disk":
 		return b.disk(words[1], words[2:])
 	case "nas":
@@ -286,6 +292,9 @@ func (b *book) run(s *step) error {
 			}
 			if testing.Verbose() {
 				b.t.Logf("%v\n%s", s, out)
+			}
+			if b.slowMoves {
+				return nil
 			}
 			return quick(out)
 		}

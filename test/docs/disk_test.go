@@ -20,6 +20,9 @@ func (b *book) disk(device string, machines []string) error {
 	if _, err := os.Stat("/usr/lib/ocf/resource.d/heartbeat/Filesystem"); err != nil {
 		b.t.Skip("the rest is not typed: the package resource-agents is not installed")
 	}
+	if os.Getppid() != 1 {
+		b.t.Skip("the rest is typed only by root, whose machines see no process of the host")
+	}
 	image := filepath.Join(b.site.dir, "disk.img")
 	if out, err := exec.Command("mkfs.ext4", "-q", "-L", "files", image, "4G").CombinedOutput(); err != nil {
 		return fmt.Errorf("make a file system: %w: %s", err, out)
@@ -44,4 +47,24 @@ func (b *book) disk(device string, machines []string) error {
 		}
 	}
 	return nil
+}
+
+// fakeDRBD puts an agent that is promoted and does nothing else in the place of DRBD's, and a
+// drbdadm that only shows the configuration that the book asks for.
+const fakeDRBD = `set -e
+printf '#!/bin/sh\n[ $1 = dump ] && echo resource-and-stonith holdfast group fence-peer\n' >/run/drbdadm; chmod +x /run/drbdadm
+mkdir -p /run/resource-agents; cd /usr/lib/ocf/resource.d
+/bin/mount --bind /run/drbdadm /usr/sbin/drbdadm; /bin/mount --bind heartbeat/Stateful linbit/drbd`
+
+// drbd gives machines what stands in for DRBD, which takes a kernel each: test/lab has the real
+// one.
+func (b *book) drbd(machines []string) error {
+	if _, err := os.Stat("/usr/lib/ocf/resource.d/linbit/drbd"); err != nil {
+		b.t.Skip("the rest is not typed: the package drbd-utils is not installed")
+	}
+	err := b.disk("/dev/drbd0", machines)
+	for i := 0; err == nil && i < len(machines); i++ {
+		err = b.run(&step{machine: machines[i], command: fakeDRBD})
+	}
+	return err
 }

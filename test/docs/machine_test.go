@@ -282,7 +282,7 @@ func (m *machine) ready() error {
 		return nil
 	}
 	for deadline := time.Now().Add(patience); ; {
-		c, err := net.Dial("unix", filepath.Join(m.dir, "lib", "holdfast", "holdfast.sock"))
+		c, err := net.Dial("unix", fmt.Sprintf("/proc/%d/root/var/lib/holdfast/holdfast.sock", m.host.Process.Pid))
 		if err == nil {
 			return c.Close()
 		}

@@ -57,12 +57,21 @@ func exitWith(err error) {
 // runInNamespaces runs this program again, as root of namespaces of its own. It returns an error if
 // it cannot.
 func runInNamespaces() (int, error) {
-	for _, tool := range []string{"nsenter", "sh"} {
+	for _, tool := range []string{"nsenter", "unshare", "sh"} {
 		if _, err := exec.LookPath(tool); err != nil {
 			return 0, err
 		}
 	}
-	cmd := exec.Command("/proc/self/exe", os.Args[1:]...)
+	self, err := os.Executable()
+	if err != nil {
+		return 0, err
+	}
+	cmd := exec.Command(self, os.Args[1:]...)
+	if os.Geteuid() == 0 {
+		// Agents kill what uses a file system, so they must see no process of the host. The shell
+		// is process 1, and collects those whose parents have ended.
+		cmd = exec.Command("unshare", append([]string{"--pid", "--kill-child", "--mount-proc", "sh", "-c", `"$@"; exit $?`, "sh"}, cmd.Args...)...)
+	}
 	cmd.Env = append(os.Environ(), hubEnv+"=1")
 	cmd.Stdin, cmd.Stdout, cmd.Stderr = os.Stdin, os.Stdout, os.Stderr
 	cmd.SysProcAttr = &syscall.SysProcAttr{Cloneflags: syscall.CLONE_NEWNET | syscall.CLONE_NEWNS | syscall.CLONE_NEWUTS, Pdeathsig: syscall.SIGKILL}
@@ -74,7 +83,7 @@ func runInNamespaces() (int, error) {
 	if err := cmd.Start(); err != nil {
 		return 0, fmt.Errorf("this machine gives us no namespaces of our own (%w): run the tests as root", err)
 	}
-	err := cmd.Wait()
+	err = cmd.Wait()
 	var exit *exec.ExitError
 	if err != nil && !errors.As(err, &exit) {
 		return 0, err

@@ -10,6 +10,7 @@ import (
 	"os"
 	"slices"
 	"strings"
+	"syscall"
 	"time"
 
 	"holdfast/internal/nfsclient"
@@ -80,12 +81,14 @@ func apt(args []string) error {
 }
 
 // mount mounts an export, named or from fstab(5), with a client in user space, and writes and reads
-// a file.
+// a file. Disks and folders are really mounted.
 func mount(args []string) error {
 	var source, options string
 	switch {
 	case len(args) == 6 && args[0] == "-t" && args[1] == "nfs" && args[2] == "-o":
 		options, source = args[3], args[4]
+	case len(args) > 1 && (args[0] == "--bind" || strings.HasPrefix(args[0], "/dev/")):
+		return syscall.Exec("/bin/mount", append([]string{"mount"}, args...), nil)
 	case len(args) == 1:
 		table, err := os.ReadFile("/etc/fstab")
 		if err != nil {
