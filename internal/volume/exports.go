@@ -120,7 +120,7 @@ func (tx *Tx) setExports(payload []byte) error {
 	limit := tx.state.limit
 	tx.state.limit = 0
 	defer func() { tx.state.limit = limit }()
-	table := make([]Export, 0, len(specs))
+	table, firstNew := make([]Export, 0, len(specs)), tx.state.nextIno
 	for i := range specs {
 		root, errno := tx.exportFolder(&specs[i])
 		if tx.err != nil {
@@ -131,7 +131,7 @@ func (tx *Tx) setExports(payload []byte) error {
 		}
 	}
 	if tx.state.version >= clusterversion.KeyedHandles {
-		tx.stampExports(table)
+		tx.stampExports(table, firstNew)
 	}
 	tx.exports, tx.handles = table, tx.handles.with(table)
 	tx.batch.Set(keyExports, encodeExportTable(table, tx.state.version))
@@ -140,8 +140,9 @@ func (tx *Tx) setExports(payload []byte) error {
 
 // stampExports fills in since when each export of a new table has had its extent. It may keep
 // handles from before only if it was there already, and every export within it, too: a handle of
-// what now belongs to the inner one would open it by the outer one's rules.
-func (tx *Tx) stampExports(table []Export) {
+// what now belongs to the inner one would open it by the outer one's rules. There is no such handle
+// if the inner one's folder was made for it: those have inodes from firstNew on.
+func (tx *Tx) stampExports(table []Export, firstNew Ino) {
 	before := make(map[string]Export, len(tx.exports))
 	for _, x := range tx.exports {
 		before[x.Path] = x
@@ -150,7 +151,7 @@ func (tx *Tx) stampExports(table []Export) {
 	for i := range table {
 		x := &table[i]
 		x.Since = before[x.Path].Since
-		if !known(*x) || slices.ContainsFunc(table, func(in Export) bool { return !known(in) && IsBelow(in.Path, x.Path) }) {
+		if !known(*x) || slices.ContainsFunc(table, func(in Export) bool { return in.Root < firstNew && !known(in) && IsBelow(in.Path, x.Path) }) {
 			x.Since = tx.index
 		}
 	}

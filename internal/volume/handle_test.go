@@ -98,7 +98,8 @@ func TestHandlesWhenExportsChange(t *testing.T) {
 	}{
 		{"the same again", [][]string{{"/data"}}, [][]string{{"/data"}}, OK, OK},
 		{"another beside it", [][]string{{"/data"}}, [][]string{{"/data", "/other"}}, OK, OK},
-		{"one within it", [][]string{{"/data"}}, [][]string{{"/data", inner}}, ErrStale, OK},
+		{"one within it, of a folder that is there", [][]string{{inner}, {"/data"}}, [][]string{{"/data", inner}}, ErrStale, OK},
+		{"one within it, of a new folder", [][]string{{"/data"}}, [][]string{{"/data", inner}}, OK, OK},
 		{"one within it no longer", [][]string{{"/data", inner}}, [][]string{{"/data"}}, OK, OK},
 		{"one around it", [][]string{{"/data"}}, [][]string{{"/data", "/"}}, OK, OK},
 		{"gone", [][]string{{"/data"}}, [][]string{{inner}}, ErrStale, ErrStale},
