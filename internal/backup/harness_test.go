@@ -68,7 +68,7 @@ func (p *script) operate(tx *volume.Tx, rnd *rand.Rand) {
 	case kind == 7:
 		tx.RemoveXattr(nil, n, fmt.Sprint(rnd.IntN(3)))
 	case kind == 5:
-		tx.Deallocate(n, off, 10_000)
+		tx.Deallocate(nil, n, off, 10_000)
 	default:
 		tx.Write(nil, n, off+uint64(rnd.IntN(9000)), bytes.Repeat([]byte{byte(rnd.Uint32())}, 1+rnd.IntN(12_000)))
 	}

@@ -126,6 +126,10 @@ const (
 	Delegations = V4
 	// CallbackNumbers: a session knows roughly how many callbacks it has had.
 	CallbackNumbers = V4
+	// AllocateClearsSetID: ALLOCATE and DEALLOCATE clear setuid and setgid, as WRITE does.
+	AllocateClearsSetID = V4
+	// UnchangedOwners: an owner or a group of -1 leaves it as it is, as with chown(2).
+	UnchangedOwners = V4
 	// WriteDelegations: clients of NFSv4 can be let change files without telling each time.
 	WriteDelegations = V4
 	// OpenArguments: clients of NFSv4.2 can ask what an OPEN may ask for.

@@ -160,7 +160,7 @@ func opAllocate(c *compound) status {
 	if st != statusOK {
 		return st
 	}
-	_, st = c.tx.Allocate(n, c.a.offset, c.a.length)
+	_, st = c.tx.Allocate(c.cred(c.cur.rule), n, c.a.offset, c.a.length)
 	return st
 }
 
@@ -170,7 +170,7 @@ func opDeallocate(c *compound) status {
 	if st != statusOK {
 		return st
 	}
-	_, st = c.tx.Deallocate(n, c.a.offset, c.a.length)
+	_, st = c.tx.Deallocate(c.cred(c.cur.rule), n, c.a.offset, c.a.length)
 	return st
 }
 

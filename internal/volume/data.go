@@ -234,7 +234,7 @@ func (tx *Tx) extend(n *Inode, size uint64) {
 
 // Allocate is ALLOCATE of RFC 7862 section 15.1: it reserves storage and extends the file to the
 // end of the region.
-func (tx *Tx) Allocate(n *Inode, off, length uint64) (*Inode, Errno) {
+func (tx *Tx) Allocate(c *Cred, n *Inode, off, length uint64) (*Inode, Errno) {
 	n, errno := tx.writableFile(n)
 	switch {
 	case errno != OK:
@@ -271,8 +271,16 @@ func (tx *Tx) Allocate(n *Inode, off, length uint64) (*Inode, Errno) {
 		m.Size = max(m.Size, end)
 		account(&m, off, end)
 	}
-	tx.written(&m)
+	tx.allocated(c, &m)
 	return &m, OK
+}
+
+// allocated stamps a change by ALLOCATE or DEALLOCATE.
+func (tx *Tx) allocated(c *Cred, n *Inode) {
+	if c != nil && c.UID != 0 && tx.Version() >= clusterversion.AllocateClearsSetID {
+		n.Mode = withoutPrivileges(n.Mode)
+	}
+	tx.written(n)
 }
 
 // allocatable is how much ALLOCATE may ask for: the space that the replicated figures show, so that
@@ -287,7 +295,7 @@ func (tx *Tx) allocatable() uint64 {
 }
 
 // Deallocate is DEALLOCATE of RFC 7862 section 15.4: it makes a hole; the size stays.
-func (tx *Tx) Deallocate(n *Inode, off, length uint64) (*Inode, Errno) {
+func (tx *Tx) Deallocate(c *Cred, n *Inode, off, length uint64) (*Inode, Errno) {
 	n, errno := tx.writableFile(n)
 	switch {
 	case errno != OK:
@@ -316,7 +324,7 @@ func (tx *Tx) Deallocate(n *Inode, off, length uint64) (*Inode, Errno) {
 		tx.object(objectOp{kind: opPunch, ino: m.Ino, off: off, length: end - off})
 		tx.punched(&m, off, end)
 	}
-	tx.written(&m)
+	tx.allocated(c, &m)
 	return &m, OK
 }
 

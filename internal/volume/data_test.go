@@ -6,6 +6,7 @@ import (
 	"sync/atomic"
 	"testing"
 
+	"holdfast/internal/clusterversion"
 	"holdfast/internal/store"
 )
 
@@ -46,7 +47,7 @@ func TestSparseFiles(t *testing.T) {
 				t.Errorf("read %d, %v, %v: %q", n, eof, errno, buf)
 			}
 		})
-		h.do(func(tx *Tx) { f = must(t)(tx.Deallocate(f, 0, 5000)) })
+		h.do(func(tx *Tx) { f = must(t)(tx.Deallocate(nil, f, 0, 5000)) })
 		if f.Size != far+3 || f.Used != 4*blockBytes {
 			t.Errorf("after a deallocation size %d, used %d", f.Size, f.Used)
 		}
@@ -90,17 +91,17 @@ func TestUsed(t *testing.T) {
 		step("inline", n, errno, 512)
 		n, errno = tx.Write(nil, f, 100, make([]byte, 9000))
 		step("object", n, errno, 12288)
-		n, errno = tx.Deallocate(f, 0, 8192)
+		n, errno = tx.Deallocate(nil, f, 0, 8192)
 		step("hole of two blocks", n, errno, 4096)
 		n, errno = tx.Write(nil, f, 0, make([]byte, 10))
 		step("written again", n, errno, 8192)
-		n, errno = tx.Allocate(f, 0, 8192)
+		n, errno = tx.Allocate(nil, f, 0, 8192)
 		step("allocated", n, errno, 12288)
 		n, errno = tx.SetAttr(nil, f, SetAttr{Size: ptr(uint64(1 << 40))}, false)
 		step("grown", n, errno, 12288)
 		n, errno = tx.SetAttr(nil, f, SetAttr{Size: ptr(uint64(5000))}, false)
 		step("cut", n, errno, 8192)
-		n, errno = tx.Deallocate(f, 0, 1<<30)
+		n, errno = tx.Deallocate(nil, f, 0, 1<<30)
 		step("all a hole", n, errno, 0)
 	})
 }
@@ -225,4 +226,33 @@ func (s *slowStore) ReadObject(id uint64, off int64, buf []byte) error {
 		s.during()
 	}
 	return s.Store.ReadObject(id, off, buf)
+}
+
+// Who may write to a program must not change it and leave it setuid, by whatever operation. A
+// chown to -1 changes nothing.
+func TestPrivilegesOfChangedFiles(t *testing.T) {
+	user, nobody := &Cred{UID: 7}, ^uint32(0)
+	for name, c := range map[string]struct {
+		change      func(tx *Tx, f *Inode) (*Inode, Errno)
+		before, now uint32 // the mode, by cluster version
+	}{
+		"punch":         {func(tx *Tx, f *Inode) (*Inode, Errno) { return tx.Deallocate(user, f, 1, 2) }, 0o6775, 0o775},
+		"allocate":      {func(tx *Tx, f *Inode) (*Inode, Errno) { return tx.Allocate(user, f, 1, 2) }, 0o6775, 0o775},
+		"punch as root": {func(tx *Tx, f *Inode) (*Inode, Errno) { return tx.Deallocate(&Cred{}, f, 1, 2) }, 0o6775, 0o6775},
+		"chown to -1": {func(tx *Tx, f *Inode) (*Inode, Errno) {
+			return tx.SetAttr(nil, f, SetAttr{UID: &nobody, GID: &nobody}, false)
+		}, 0o775, 0o6775},
+	} {
+		for version, want := range map[uint32]uint32{clusterversion.V3: c.before, clusterversion.V4: c.now} {
+			h := newHarness(t, store.NewMem())
+			h.mustApply(Entry{Kind: EntryVersion, Payload: VersionPayload(version, Secret{1})})
+			root, mode := h.root(), uint32(0o6775)
+			h.do(func(tx *Tx) {
+				f := must(t)(tx.Create(nil, root, "f", TypeFile, CreateAttr{SetAttr: SetAttr{Mode: &mode}}))
+				if got := must(t)(c.change(tx, f)).Mode; got != want {
+					t.Errorf("%s at version %d: mode %o, want %o", name, version, got, want)
+				}
+			})
+		}
+	}
 }

@@ -89,7 +89,7 @@ func TestPunchedSpace(t *testing.T) {
 			return func(tx *Tx) { must(t)(tx.SetAttr(nil, f, SetAttr{Size: ptr(parts * part)}, true)) }
 		}
 		punch := func(at uint64) func(tx *Tx) {
-			return func(tx *Tx) { must(t)(tx.Deallocate(f, at*part, part)) }
+			return func(tx *Tx) { must(t)(tx.Deallocate(nil, f, at*part, part)) }
 		}
 		for i, step := range []func(tx *Tx){
 			func(tx *Tx) {

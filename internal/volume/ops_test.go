@@ -158,9 +158,9 @@ func (p *opsProgram) run(tx *Tx, c *opsCall) (n *Inode, data []byte, errno Errno
 	case opsResize:
 		n, errno = tx.SetAttr(nil, n, SetAttr{Size: &c.length}, false)
 	case opsDealloc:
-		n, errno = tx.Deallocate(n, c.off, c.length)
+		n, errno = tx.Deallocate(nil, n, c.off, c.length)
 	case opsAlloc:
-		n, errno = tx.Allocate(n, c.off, c.length)
+		n, errno = tx.Allocate(nil, n, c.off, c.length)
 	case opsChmod:
 		n, errno = tx.SetAttr(nil, n, SetAttr{Mode: ptr(uint32(c.length))}, false)
 	case opsOpen:

@@ -442,7 +442,7 @@ func TestFullRefusesGrowth(t *testing.T) {
 			"write":    second(tx.Write(nil, f, 8000, make([]byte, 1001))),
 			"create":   second(tx.Create(nil, dir, "new", TypeFile, CreateAttr{})),
 			"mkdir":    second(tx.Mkdir(nil, dir, "new", SetAttr{})),
-			"allocate": second(tx.Allocate(f, 0, 10000)),
+			"allocate": second(tx.Allocate(nil, f, 0, 10000)),
 		} {
 			if errno != ErrNoSpace {
 				t.Errorf("%s: %v", name, errno)
@@ -474,8 +474,8 @@ func TestReadTxChangesNothing(t *testing.T) {
 			"create":     second(tx.Create(nil, dir, "new", TypeFile, CreateAttr{})),
 			"mkdir":      second(tx.Mkdir(nil, dir, "new", SetAttr{})),
 			"setattr":    second(tx.SetAttr(nil, f, SetAttr{AtimeNow: true}, true)),
-			"allocate":   second(tx.Allocate(f, 0, 1)),
-			"deallocate": second(tx.Deallocate(f, 0, 1)),
+			"allocate":   second(tx.Allocate(nil, f, 0, 1)),
+			"deallocate": second(tx.Deallocate(nil, f, 0, 1)),
 			"link":       tx.Link(nil, f, dir, "new"),
 			"remove":     tx.Remove(nil, dir, "file", RemoveAny),
 			"rename":     tx.Rename(nil, dir, "file", dir, "new"),

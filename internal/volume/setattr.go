@@ -1,6 +1,10 @@
 package volume
 
-import "holdfast/internal/clusterversion"
+import (
+	"math"
+
+	"holdfast/internal/clusterversion"
+)
 
 // SetAttr says what to change; a nil pointer or false leaves an attribute as it is.
 type SetAttr struct {
@@ -24,6 +28,7 @@ func (tx *Tx) SetAttr(c *Cred, n *Inode, attr SetAttr, canWrite bool) (*Inode, E
 	if errno != OK {
 		return nil, errno
 	}
+	tx.dropNoOwner(&attr)
 	if attr.empty() {
 		return n, OK
 	}
@@ -63,6 +68,19 @@ func (tx *Tx) SetAttr(c *Cred, n *Inode, attr SetAttr, canWrite bool) (*Inode, E
 	}
 	tx.touch(&m)
 	return &m, OK
+}
+
+// dropNoOwner takes an owner or a group of -1 for none.
+func (tx *Tx) dropNoOwner(attr *SetAttr) {
+	if tx.Version() < clusterversion.UnchangedOwners {
+		return
+	}
+	if attr.UID != nil && *attr.UID == math.MaxUint32 {
+		attr.UID = nil
+	}
+	if attr.GID != nil && *attr.GID == math.MaxUint32 {
+		attr.GID = nil
+	}
 }
 
 // spills reports whether a new size moves content to an object, which takes space and an inode of

@@ -59,7 +59,7 @@ func TestLimit(t *testing.T) {
 		return func(tx *Tx) Errno { _, errno := tx.SetAttr(nil, n, SetAttr{Size: &size}, true); return errno }
 	}
 	allocate := func(n *Inode, off, length uint64) func(tx *Tx) Errno {
-		return func(tx *Tx) Errno { _, errno := tx.Allocate(n, off, length); return errno }
+		return func(tx *Tx) Errno { _, errno := tx.Allocate(nil, n, off, length); return errno }
 	}
 	create := func(name string, typ FileType, attr CreateAttr) func(tx *Tx) Errno {
 		return func(tx *Tx) Errno { _, errno := tx.Create(nil, root, name, typ, attr); return errno }
@@ -101,7 +101,7 @@ func TestLimit(t *testing.T) {
 	h.expect("write over beyond the limit", OK, write(large, 0, 100))
 	h.expect("append beyond the limit", ErrNoSpace, write(large, 64<<10, 1))
 	h.expect("truncate beyond the limit", OK, resize(large, 4096))
-	h.expect("punch beyond the limit", OK, func(tx *Tx) Errno { _, errno := tx.Deallocate(sparse, 0, 1<<31); return errno })
+	h.expect("punch beyond the limit", OK, func(tx *Tx) Errno { _, errno := tx.Deallocate(nil, sparse, 0, 1<<31); return errno })
 	h.expect("remove beyond the limit", OK, remove("big"))
 	for _, name := range []string{"small", "sparse", "s", "export"} {
 		want := OK
