@@ -32,6 +32,9 @@ var ProcedureNames = [...]string{"NULL", "MNT", "DUMP", "UMNT", "UMNTALL", "EXPO
 // maxPathBytes is MNTPATHLEN (RFC 1813 section 5.1.4).
 const maxPathBytes = 1024
 
+// maxLinks bounds the symbolic links in a path.
+const maxLinks = 8
+
 // maxGroupBytes is MNTNAMLEN.
 const maxGroupBytes = 255
 
@@ -134,18 +137,24 @@ func (p *Program) resolve(tx *volume.Tx, req *volume.Request, dir string) (volum
 	if !path.IsAbs(dir) || strings.IndexByte(dir, 0) >= 0 {
 		return volume.Handle{}, stInval
 	}
-	export, below, ok := find(tx.Exports(), path.Clean(dir))
-	if !ok {
-		return volume.Handle{}, stNoEnt
+	for range maxLinks {
+		export, below, ok := find(tx.Exports(), path.Clean(dir))
+		if !ok {
+			return volume.Handle{}, stNoEnt
+		}
+		if _, ok := req.Rule(export.ID); !ok {
+			return volume.Handle{}, stAccess
+		}
+		n, instead, st := walk(tx, export, below)
+		if st != stOK {
+			return volume.Handle{}, st
+		}
+		if n != nil {
+			return volume.Handle{Export: export.ID, Ino: n.Ino, Gen: n.Gen}, stOK
+		}
+		dir = instead
 	}
-	if _, ok := req.Rule(export.ID); !ok {
-		return volume.Handle{}, stAccess
-	}
-	n, st := walk(tx, export.Root, below)
-	if st != stOK {
-		return volume.Handle{}, st
-	}
-	return volume.Handle{Export: export.ID, Ino: n.Ino, Gen: n.Gen}, stOK
+	return volume.Handle{}, stInval
 }
 
 // find returns the export that dir lies in and the path from its root to dir. Of exports within
@@ -163,25 +172,27 @@ func find(exports []volume.Export, dir string) (best volume.Export, below string
 	return best, below, ok
 }
 
-// walk follows a relative path of folders; symbolic links are not followed. It runs as root whoever
-// mounts, as the mount daemons of kernel servers do: what is inside the folder is protected by its
-// own permissions.
-func walk(tx *volume.Tx, root volume.Ino, below string) (*volume.Inode, status) {
-	n, errno := tx.Inode(root, 0)
-	if errno != volume.OK {
-		return nil, statusOf(errno)
-	}
-	for below != "" {
+// walk follows a path of folders from the root of an export. At a symbolic link it returns no folder,
+// but the path to try instead, which may be in another export. It runs as root whoever mounts, as
+// the mount daemons of kernel servers do: what is inside the folder is protected by its own
+// permissions.
+func walk(tx *volume.Tx, export volume.Export, below string) (n *volume.Inode, instead string, st status) {
+	n, errno := tx.Inode(export.Root, 0)
+	for rest := below; errno == volume.OK && rest != ""; {
+		passed := below[:len(below)-len(rest)]
 		var name string
-		name, below, _ = strings.Cut(below, "/")
-		if n, errno = tx.Lookup(&volume.Cred{}, n, name); errno != volume.OK {
-			return nil, statusOf(errno)
-		}
-		if n.Type != volume.TypeDir {
-			return nil, stNotDir
+		name, rest, _ = strings.Cut(rest, "/")
+		switch n, errno = tx.Lookup(&volume.Cred{}, n, name); {
+		case errno != volume.OK, n.Type == volume.TypeDir:
+		case n.Type != volume.TypeSymlink:
+			errno = volume.ErrNotDir
+		case path.IsAbs(n.Target):
+			return nil, path.Join(n.Target, rest), stOK
+		default:
+			return nil, path.Join(export.Path, passed, n.Target, rest), stOK
 		}
 	}
-	return n, stOK
+	return n, "", statusOf(errno)
 }
 
 // statusOf returns the mountstat3 for an outcome of the volume.

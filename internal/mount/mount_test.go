@@ -40,6 +40,8 @@ func (seeder) Command(tx *volume.Tx, _ []byte) error {
 	tx.Mkdir(nil, sub, "below", volume.SetAttr{})
 	tx.Mkdir(nil, data, "private", volume.SetAttr{Mode: &mode})
 	tx.Create(nil, data, "file", volume.TypeFile, volume.CreateAttr{})
+	tx.Create(nil, data, "loop", volume.TypeSymlink, volume.CreateAttr{Target: "/data/loop"})
+	tx.Create(nil, data, "escape", volume.TypeSymlink, volume.CreateAttr{Target: "../hidden"})
 	_, errno := tx.Create(nil, data, "link", volume.TypeSymlink, volume.CreateAttr{Target: "sub"})
 	if errno != volume.OK {
 		return errno
@@ -127,6 +129,7 @@ func TestMnt(t *testing.T) {
 		"//data/./sub/..":     s.handle(),
 		"/data/sub":           s.handle("sub"),
 		"/data/sub/below":     s.handle("sub", "below"),
+		"/data/link/below":    s.handle("sub", "below"),
 		"/data/private":       s.handle("private"),
 		"/hidden/../data/sub": s.handle("sub"),
 	} {
@@ -151,8 +154,8 @@ func TestMnt(t *testing.T) {
 		"/data/../nope":                     stNoEnt,
 		"/data/file":                        stNotDir,
 		"/data/file/x":                      stNotDir,
-		"/data/link":                        stNotDir,
-		"/data/link/x":                      stNotDir,
+		"/data/loop":                        stInval,
+		"/data/escape":                      stAccess,
 		"/hidden":                           stAccess,
 		"/hidden/nothing":                   stAccess,
 		"/data/" + strings.Repeat("n", 256): stNameTooLong,
