@@ -12,6 +12,7 @@ import (
 	"holdfast/internal/clusterversion"
 	"holdfast/internal/rpc"
 	"holdfast/internal/volume"
+	"holdfast/internal/xdr"
 )
 
 func wantStat(t *testing.T, what string, got, want nlm.Nlm4Stats) {
@@ -211,5 +212,28 @@ func TestRemovedFile(t *testing.T) {
 	c.forgetRemoved(time.Unix(0, int64(2*removedTime)))
 	if kept() != 0 || len(s.p.nfs4.Clients(s.v)) > 0 {
 		t.Errorf("a day later %d files are kept, for %+v", kept(), s.p.nfs4.Clients(s.v))
+	}
+}
+
+// A machine's status monitor may know it by another name than its lock manager does.
+func TestNamesInNotices(t *testing.T) {
+	for _, c := range []struct {
+		locked, notified string
+		same             bool
+	}{
+		{"mac.local", "mac.example.org", true},
+		{"esx", "127.0.0.1", true},
+		{"esx", "192.168.0.7", false},
+		{"web.a.example.org", "web.b.example.org", false},
+	} {
+		s := newest(t)
+		s.locks(c.locked, 1, false)
+		e := xdr.NewEncoder(nil)
+		e.String(c.notified)
+		e.Uint32(5)
+		s.log(rpc.ProgNSM, MonitorVersion, procNotify, e.Bytes())
+		if free := s.locks("other", 1, false) == nlm.NLM4_GRANTED; free != c.same {
+			t.Errorf("%+v: the lock is free: %v", c, free)
+		}
 	}
 }

@@ -326,12 +326,12 @@ func (t *Tables) StatesV3(addr, name string) []int32 {
 	return slices.Compact(all)
 }
 
-// namedV3 returns the clients that a notice is about. A machine calls itself by its full name or
-// the short one.
+// namedV3 returns the clients that a notice is about. A machine calls itself by its full name, the
+// short one, or its address. Where it comes from is not enough: behind a NAT there are several.
 func (t *Tables) namedV3(addr, name string) []*client {
 	var out []*client
 	for k, c := range t.v3 {
-		if k.addr == addr && SameMachine(k.name, name) {
+		if k.addr == addr && (name == addr || SameMachine(k.name, name)) {
 			out = append(out, c)
 		}
 	}
@@ -339,8 +339,10 @@ func (t *Tables) namedV3(addr, name string) []*client {
 	return out
 }
 
-// SameMachine reports whether two names can be of one machine: one may lack the domain.
+// SameMachine reports whether two names can be of one machine: one may lack the domain, or have
+// that of multicast DNS, as with macOS.
 func SameMachine(a, b string) bool {
+	a, b = strings.TrimSuffix(a, ".local"), strings.TrimSuffix(b, ".local")
 	if strings.EqualFold(a, b) {
 		return true
 	}
