@@ -3,6 +3,7 @@ package nfs4
 import (
 	"context"
 	"encoding/binary"
+	"net/netip"
 	"sync"
 
 	"holdfast/internal/clusterversion"
@@ -60,6 +61,7 @@ type frontSession struct {
 	wantsBack bool
 	fore      state.ChannelAttrs
 	back      backSlot
+	users     sessionUsers
 }
 
 // sequenceResultBytes is how long a COMPOUND4res is that ends with the result of SEQUENCE, without
@@ -85,11 +87,13 @@ func (s *frontSession) fits(op *firstOp, argBytes int) status {
 }
 
 // creation is a CREATE_SESSION that was let through. The session's number is not known before it is
-// applied; the connection is bound when the session is first used (RFC 8881 section 18.36.3: the
+// applied; the connection is bound when the session is first used, or by Expired (RFC 8881 section 18.36.3: the
 // connection of the CREATE_SESSION is bound to the session).
 type creation struct {
 	conn BackChannel
-	next uint64 // the session's counter is at least this
+	from netip.AddrPort
+	next uint64           // the session's counter is at least this
+	made *state.SessionID // once it is applied
 }
 
 // maxCreating bounds the connections remembered for sessions not used yet; a client beyond it binds
@@ -152,7 +156,7 @@ func firstOpOf(req *volume.Request) *firstOp {
 	}
 	f.tag, f.ops, f.op = h.tag, h.ops, d.Uint32()
 	switch f.op {
-	case opnumSequence, opnumBindConn, opnumExchangeID, opnumCreateSession:
+	case opnumSequence, opnumBindConn, opnumExchangeID, opnumCreateSession, opnumDestroySession:
 		opTable[f.op].decode(&f.a, d)
 	default:
 		return f
@@ -189,18 +193,30 @@ func (f *Front) Admit(conn BackChannel, req *volume.Request, mutates, logged boo
 	case opnumSequence:
 		s := &op.a.seq
 		if known := f.session(s.session, nowNS); known != nil {
+			known.users.add(req.Client)
 			if st := known.fits(op, len(req.Call.Args)); st != statusOK {
 				return firstOpError(req, op, st), true
 			}
 		}
 		args := state.SequenceArgs{Session: s.session, Slot: s.slot, Highest: s.highest, Seq: s.seqid}
 		if st := f.leases.Admit(slotRecorder{f}, args, nowNS, mutates, logged); st != statusOK {
+			if _, gone := (slotRecorder{f}).Slot(s.session, s.slot); gone == state.ErrBadSession {
+				st = gone // whatever its slots were like: only this has the client make a new one
+			}
 			return firstOpError(req, op, st), true
 		}
 	case opnumBindConn:
-		if op.a.count != bindFore && f.session(op.a.session, nowNS) != nil {
+		known := f.session(op.a.session, nowNS)
+		if known == nil {
+			break
+		}
+		if known.users.add(req.Client); op.a.count != bindFore {
 			f.leases.Bind(op.a.session, conn, nowNS)
 			f.reached(op.a.session.Client())
+		}
+	case opnumDestroySession:
+		if known := f.session(op.a.session, nowNS); known != nil && op.ops == 1 && !known.users.has(req.Client) {
+			return firstOpError(req, op, errConnNotBound), true
 		}
 	case opnumExchangeID:
 		if x := &op.a.exchange; x.flags&exchangeUpdateConfirmed == 0 && f.taken(string(x.owner), state.Machine{Verifier: x.verifier, Addr: req.Client.String()}, req.Time, nowNS) {
@@ -210,7 +226,7 @@ func (f *Front) Admit(conn BackChannel, req *volume.Request, mutates, logged boo
 		if f.takes(state.ClientID(op.a.clientID), req.Time, nowNS) {
 			return firstOpError(req, op, errDelay), true
 		}
-		if st := f.creatingSession(conn, state.ClientID(op.a.clientID), nowNS); st != statusOK {
+		if st := f.creatingSession(conn, req.Client, state.ClientID(op.a.clientID), nowNS); st != statusOK {
 			return firstOpError(req, op, st), true
 		}
 	}
@@ -230,7 +246,7 @@ func (f *Front) Silent(req *volume.Request) bool {
 
 // creatingSession remembers the connection of a CREATE_SESSION and renews the client's lease. If
 // the result is not OK the request must not be proposed.
-func (f *Front) creatingSession(conn BackChannel, id state.ClientID, nowNS int64) status {
+func (f *Front) creatingSession(conn BackChannel, from netip.AddrPort, id state.ClientID, nowNS int64) status {
 	known := false
 	var next uint64
 	f.v.View(func(*volume.Tx) {
@@ -247,7 +263,7 @@ func (f *Front) creatingSession(conn BackChannel, id state.ClientID, nowNS int64
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if _, ok := f.creating[id]; ok || len(f.creating) < maxCreating {
-		f.creating[id] = creation{conn, next}
+		f.creating[id] = creation{conn: conn, from: from, next: next}
 	}
 	return statusOK
 }
@@ -277,6 +293,7 @@ func (f *Front) session(id state.SessionID, nowNS int64) *frontSession {
 	f.sessions[id] = s
 	if c, ok := f.creating[info.Client]; ok && binary.BigEndian.Uint64(id[8:]) >= c.next {
 		delete(f.creating, info.Client)
+		s.users.add(c.from)
 		s.back.exact = true // nobody else has called it
 		if s.wantsBack {
 			f.leases.Bind(id, c.conn, nowNS)
@@ -323,6 +340,7 @@ func (f *Front) SeqFlags(req *volume.Request) uint32 {
 // later call. From the first call on that returns the end of a client its requests are answered
 // with NFS4ERR_DELAY.
 func (f *Front) Expired(nowNS int64) [][]byte {
+	f.bindCreated(nowNS)
 	var out [][]byte
 	f.v.View(func(tx *volume.Tx) {
 		for _, end := range f.leases.Expired(f.p.tables, nowNS, tx.Version() >= clusterversion.Courtesy) {

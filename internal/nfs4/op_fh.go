@@ -15,6 +15,9 @@ func (c *compound) setCurrent(fh filehandle) {
 
 // opPutFH is PUTFH (RFC 8881 section 18.19).
 func opPutFH(c *compound) status {
+	if len(c.a.fh) < 4 { // malformed, and not just another server's
+		return volume.ErrBadHandle
+	}
 	fh, st := c.resolve(c.a.fh)
 	if st != statusOK {
 		fh, st = c.held(c.a.fh, st)

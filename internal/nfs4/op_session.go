@@ -158,8 +158,11 @@ func (c *compound) createSession(id state.ClientID) status {
 		return st
 	}
 	c.dropped(&res.Dropped)
-	if f := c.p.front.Load(); f != nil && res.Replaced.Owner != "" {
-		f.replaced(&res.Replaced, c.tx.Now())
+	if f := c.p.front.Load(); f != nil {
+		f.created(res.Session)
+		if res.Replaced.Owner != "" {
+			f.replaced(&res.Replaced, c.tx.Now())
+		}
 	}
 	c.e.Fixed(res.Session[:])
 	c.e.Uint32(a.sequence)

@@ -3,6 +3,7 @@ package nfs4
 import (
 	"encoding/binary"
 	"fmt"
+	"net/netip"
 	"sync/atomic"
 	"time"
 
@@ -45,6 +46,8 @@ type Config struct {
 	// Delegates, if set, reports whether write delegations are given, or else read delegations.
 	// Only the leader asks it, so replicas may differ.
 	Delegates func(writes bool) bool
+	// Rules, if set, returns what a client may do now. Only the leader asks it, too.
+	Rules func(client netip.AddrPort) []volume.Rule
 }
 
 // Program is NFS version 4, a volume.Program.

@@ -144,7 +144,7 @@ func TestHandleChecks(t *testing.T) {
 		return s.v.Handles().Append(nil, v)
 	}
 	c.want(errStale, putfh([]byte("nonsense")))
-	c.want(errStale, putfh(nil))
+	c.want(volume.ErrBadHandle, putfh(nil))
 	c.want(errStale, putfh(variant(func(h *volume.Handle) { h.Ino += 1000 })))
 	c.want(errStale, putfh(variant(func(h *volume.Handle) { h.Gen++ })))
 	c.want(errStale, putfh(variant(func(h *volume.Handle) { h.Export++ })))

@@ -14,6 +14,7 @@ const (
 	errDelay             = nfs.ErrDelay
 	errTooSmall          = nfs.ErrTooSmall
 	errSame              = nfs.ErrSame
+	errConnNotBound      = nfs.ErrConnNotBound
 	errDenied            = nfs.ErrDenied
 	errShareDenied       = nfs.ErrShareDenied
 	errNoFileHandle      = nfs.ErrNoFileHandle

@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"net/netip"
 	"slices"
 	"sync"
 
@@ -62,7 +63,7 @@ func (p *Program) Look(tx *volume.Tx, n *volume.Inode) (*volume.Inode, volume.Er
 	switch {
 	case heard && size != nil:
 		m := *n
-		m.Size = *size
+		m.Size = min(*size, max(tx.MaxFile(), n.Size))
 		return &m, volume.OK
 	case heard:
 		return n, volume.OK
@@ -97,7 +98,7 @@ func (f *Front) Inquire(req *volume.Request) *Inquiry {
 		for _, ino := range slices.Compact(h.Ask) {
 			w, ok := f.p.tables.WriterBeside(q.client, ino)
 			switch {
-			case ok && w.Silent:
+			case ok && (w.Silent || !f.p.mayWrite(&w)):
 				q.recall = append(q.recall, ino)
 			case ok:
 				q.Ask = append(q.Ask, w)
@@ -258,8 +259,8 @@ const maxIdle = 256
 
 // idle returns the command that recalls write delegations of files that were not written for half a
 // lease, nil if there are none: after a failover others may have to wait until an idle client is
-// back. The tables' lock is held, and f.mu is not: each request needs that, and this may wait for
-// the disk.
+// back. It also recalls those of clients that may write no more. The tables' lock is held, and f.mu
+// is not: each request needs that, and this may wait for the disk.
 func (f *Front) idle(tx *volume.Tx, nowNS int64) []byte {
 	f.mu.Lock()
 	known := f.written
@@ -282,7 +283,7 @@ func (f *Front) idle(tx *volume.Tx, nowNS int64) []byte {
 			last = lastWrite{n.Change, nowNS}
 		}
 		written[w.ID] = last
-		if nowNS-last.since > int64(f.p.cfg.Lease)/2 && found < maxIdle {
+		if (nowNS-last.since > int64(f.p.cfg.Lease)/2 || !f.p.mayWrite(&w)) && found < maxIdle {
 			if found++; command == nil {
 				command = clientCommand(commandRecall, 0)
 			}
@@ -290,6 +291,18 @@ func (f *Front) idle(tx *volume.Tx, nowNS int64) []byte {
 		}
 	}
 	return command
+}
+
+// mayWrite reports whether the export still lets the holder of a write delegation write. If not,
+// what that client says of the file counts for nothing.
+func (p *Program) mayWrite(w *state.Writer) bool {
+	addr, err := netip.ParseAddrPort(w.Addr)
+	if p.cfg.Rules == nil || err != nil {
+		return true
+	}
+	export, _ := volume.HandleExport([]byte(w.Handle))
+	rule, ok := (&volume.Request{Rules: p.cfg.Rules(addr)}).Rule(export)
+	return ok && !rule.ReadOnly
 }
 
 // decodeSize reads the result of a CB_GETATTR.

@@ -3,6 +3,7 @@ package nfs4
 import (
 	"encoding/hex"
 	"errors"
+	"net/netip"
 	"slices"
 	"testing"
 
@@ -249,5 +250,23 @@ func TestRefusedWriteOfAWriter(t *testing.T) {
 			}
 			a.want(volume.ErrNoSpace, putfh(fh), write(sid, 7, "more"))
 		})
+	}
+}
+
+// A client that is taken off an export's list is not asked about its files, and returns them.
+func TestWriterWithoutRights(t *testing.T) {
+	s := newFrontServer(t)
+	a := s.session(newFakeConn(t), "a")
+	ino, _ := volume.HandleInode(a.create("f", "content"))
+	a.writer(t, "f")
+	for recalls, rules := range [][]volume.Rule{s.rules, nil} {
+		s.p.cfg.Rules = func(netip.AddrPort) []volume.Rule { return rules }
+		asked := s.f.Inquire(&volume.Request{Hearing: volume.Hearing{Ask: []volume.Ino{ino}}}).Ask
+		for _, command := range s.f.Expired(1) {
+			s.apply(commandEntry(command))
+		}
+		if r := s.f.Recalls(); len(r) != recalls || len(asked) != 1-recalls {
+			t.Errorf("with the rules %v: recalled are %v, asked %v", rules, r, asked)
+		}
 	}
 }

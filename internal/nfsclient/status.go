@@ -41,6 +41,7 @@ const (
 	ErrBadSlot       Status = 10053
 	ErrSeqMisordered Status = 10063
 	ErrRetryUncached Status = 10068
+	ErrConnNotBound  Status = 10055
 	ErrClientIDBusy  Status = 10074
 	ErrSeqFalseRetry Status = 10076
 	ErrDeadSession   Status = 10078

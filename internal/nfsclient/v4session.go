@@ -350,10 +350,18 @@ func (s *session) renew(ctx context.Context, lease time.Duration) {
 // destroy ends the session and the client id. A client id that is busy stays until its lease
 // expires.
 func (s *session) destroy(ctx context.Context) error {
-	err := s.plain(ctx, func(c *compound) {
-		c.op(opDestroySession)
-		c.Fixed(s.id[:])
-	}, func(r *results) error { return r.op(opDestroySession) })
+	end := func() error {
+		return s.plain(ctx, func(c *compound) {
+			c.op(opDestroySession)
+			c.Fixed(s.id[:])
+		}, func(r *results) error { return r.op(opDestroySession) })
+	}
+	err := end()
+	if errors.Is(err, ErrConnNotBound) { // a new connection, which any request binds
+		if err = s.do(ctx, request{build: func(*compound) {}, parse: func(*results) error { return nil }}); err == nil {
+			err = end()
+		}
+	}
 	if err != nil {
 		return err
 	}

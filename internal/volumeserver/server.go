@@ -193,7 +193,7 @@ func Open(ctx context.Context, v *cluster.Volume, c *Config) (_ *Server, err err
 	}
 	s.opened = s.wal.HardState().Term
 	delegates := func(writes bool) bool { return s.spec.Load().Delegates(writes) }
-	nfs, programs := newPrograms(nfs4.Config{Volume: v.Handle, Name: s.name, Delegates: delegates}, s.exports.ClientList)
+	nfs, programs := newPrograms(nfs4.Config{Volume: v.Handle, Name: s.name, Delegates: delegates, Rules: s.exports.RulesFrom}, s.exports.ClientList)
 	s.nfs4, s.lockers = nfs, lockersAmong(programs)
 	s.volume, err = volume.Open(volume.Config{ID: v.Handle, Name: s.name, Store: s.store, Programs: programs, Inodes: c.Caches.inodes, Damaged: s.metDamage})
 	if err != nil {

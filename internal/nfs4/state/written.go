@@ -18,7 +18,9 @@ type Writer struct {
 	// ID is of this delegation alone.
 	ID     uint64
 	Client ClientID
-	Ino    volume.Ino
+	// Addr is the address and port with which the client made itself known.
+	Addr string
+	Ino  volume.Ino
 	// Handle is the file handle that the client opened the file with.
 	Handle string
 	// Change is the file's change attribute as the client learned it with the delegation: what it
@@ -83,7 +85,7 @@ func (t *Tables) WriterBeside(by ClientID, ino volume.Ino) (Writer, bool) {
 }
 
 func (d *delegation) view() Writer {
-	return Writer{ID: d.id, Client: d.client.id, Ino: d.file.ino, Handle: d.handle, Change: d.change, Silent: d.client.lapsed != 0}
+	return Writer{ID: d.id, Client: d.client.id, Addr: d.client.addr, Ino: d.file.ino, Handle: d.handle, Change: d.change, Silent: d.client.lapsed != 0}
 }
 
 // Writers returns the write delegations that nobody has recalled, by id.

@@ -54,7 +54,7 @@ func TestWriterBeside(t *testing.T) {
 		t.Error("the holder is in its own way")
 	}
 	got, ok := w.WriterBeside(other, 5)
-	if want := (Writer{ID: stateCounter(sid), Client: id, Ino: 5, Handle: "fh", Change: 7}); !ok || got != want {
+	if want := (Writer{ID: stateCounter(sid), Client: id, Addr: "10.0.0.1:700", Ino: 5, Handle: "fh", Change: 7}); !ok || got != want {
 		t.Errorf("others find %+v, want %+v", got, want)
 	}
 	w.want("write", w.CheckIO(id, 5, sid, AccessWrite), OK)
