@@ -4,7 +4,7 @@ import "go.etcd.io/raft/v3"
 
 // How many entries may be lacking. So many of the largest that clients send are in memory anyway.
 const (
-	unreadUnapplied = 32 // by this replica's state machine
+	unreadUnapplied = 16 // by this replica's state machine
 	unreadLag       = 16 // by one member, of those that another has
 )
 

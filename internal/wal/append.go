@@ -22,7 +22,7 @@ type Batch struct {
 	// if it changes more.
 	NoSync bool
 	// Unread says that nobody is expected to read the entries from the disk, so that the page cache
-	// need not keep them.
+	// need not keep them. Then the Log does, until they were asked for once.
 	Unread bool
 }
 
@@ -39,9 +39,10 @@ type frame struct {
 
 // placed is where the entries of a frame went.
 type placed struct {
-	seg   *segment
-	first uint64
-	count int
+	seg      *segment
+	first    uint64
+	count    int
+	uncached bool // past the page cache
 }
 
 // zeros fills the rest of a frame and of its last page.
@@ -146,6 +147,9 @@ func (l *Log) publish(f frame, where []placed) {
 	}
 	locs := l.locs
 	for _, p := range where {
+		if p.uncached {
+			l.cache.uncached = p.first + uint64(p.count) - 1
+		}
 		if p.count > 0 {
 			l.indexLocked(p.seg, p.first, locs[:p.count])
 			locs = locs[p.count:]
@@ -270,7 +274,8 @@ func (l *Log) write(f frame, durable bool) (placed, error) {
 	write := l.active.file.WriteVAt
 	start := l.opts.Now()
 	atOnce := durable && l.synced == l.end // nothing else waits to become durable
-	if atOnce && f.unread && length >= vfs.UncachedBytes {
+	p.uncached = atOnce && f.unread && length >= vfs.UncachedBytes
+	if p.uncached {
 		write = l.writeUncached
 	} else if atOnce {
 		write = l.active.file.WriteVSync

@@ -134,6 +134,23 @@ func TestUnreadFrames(t *testing.T) {
 	}
 }
 
+// TestUnreadEntriesWaitInMemory: who applies them must not wait for the disk.
+func TestUnreadEntriesWaitInMemory(t *testing.T) {
+	const size = vfs.UncachedBytes
+	l := mustOpen(t, simdisk.New(1), Options{SegmentBytes: 4 << 20, SyncPrepare: true, CacheBytes: size, Memory: NewMemory(size)})
+	must(t, l.Append(Batch{Entries: span(1, 4, 1, size), Unread: true}))
+	must(t, l.Append(Batch{Entries: span(5, 5, 1, size)}))
+	if held := l.Stats().CacheBytes; held < 5*size {
+		t.Errorf("%d bytes are held before the entries were asked for", held)
+	}
+	_, err := l.Entries(1, 5, 1<<30)
+	must(t, err)
+	must(t, l.Append(Batch{Entries: span(6, 6, 1, 10)}))
+	if held := l.Stats().CacheBytes; held > size {
+		t.Errorf("%d bytes are held afterwards", held)
+	}
+}
+
 // TestOneWriteAndOneSync holds what each request pays for, system calls and flushes, where it is.
 func TestOneWriteAndOneSync(t *testing.T) {
 	fsys := simdisk.New(1)
