@@ -23,6 +23,8 @@ type BenchConfig struct {
 	Files int
 	// Entries is how many entries the listed directory has. Default 100000.
 	Entries int
+	// InFlight is how many requests the cases have under way that have several. Default 16.
+	InFlight int
 	// Settle is how long to wait between writing a large file and reading it, so that what the
 	// server still does about the writes is not taken for reading. Default 0.
 	Settle time.Duration
@@ -38,7 +40,6 @@ const (
 	chunksInFlight  = 8       // as a kernel's read-ahead and write-back
 	smallBytes      = 4 << 10
 	smallFolders    = 16 // small files are spread over folders
-	manyInFlight    = 16
 	prepareInFlight = 32
 )
 
@@ -87,6 +88,7 @@ type bench struct {
 func Bench(ctx context.Context, cfg BenchConfig) ([]Result, error) {
 	setDefault(&cfg.Bytes, 256<<20)
 	setDefault(&cfg.Duration, 5*time.Second)
+	setDefault(&cfg.InFlight, 16)
 	setDefault(&cfg.Files, 2000)
 	setDefault(&cfg.Entries, 100_000)
 	cases, err := selectCases(cfg.Cases)

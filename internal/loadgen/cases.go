@@ -72,7 +72,7 @@ func (b *bench) syncWrite(ctx context.Context) error {
 		return err
 	}
 	block := make([]byte, smallBytes)
-	for _, inFlight := range []int{1, manyInFlight} {
+	for _, inFlight := range []int{1, b.cfg.InFlight} {
 		name := fmt.Sprintf("4 KiB O_SYNC write, %d in flight", inFlight)
 		err := b.run(ctx, name, plan{inFlight: inFlight, duration: b.cfg.Duration}, smallBytes, func(ctx context.Context, _, i int) error {
 			return f.Write(ctx, block, uint64(i%blocks)*smallBytes, nfsclient.FileSync)
@@ -97,7 +97,7 @@ func (b *bench) smallFiles(ctx context.Context) error {
 	b.files = make([]nfsclient.Handle, b.cfg.Files)
 	data := make([]byte, smallBytes)
 	first := 0
-	for _, inFlight := range []int{1, manyInFlight} {
+	for _, inFlight := range []int{1, b.cfg.InFlight} {
 		count := b.cfg.Files / 2
 		if first > 0 {
 			count = b.cfg.Files - first
@@ -131,7 +131,7 @@ func (b *bench) smallFile(ctx context.Context, i int, data []byte) error {
 // stat asks for the attributes of the small files, by handle and by name.
 func (b *bench) stat(ctx context.Context) error {
 	n := b.cfg.Files
-	for _, inFlight := range []int{1, manyInFlight} {
+	for _, inFlight := range []int{1, b.cfg.InFlight} {
 		p := plan{inFlight: inFlight, duration: b.cfg.Duration / 2}
 		err := b.run(ctx, fmt.Sprintf("GETATTR, %d in flight", inFlight), p, 0, func(ctx context.Context, _, i int) error {
 			_, err := b.client.GetAttr(ctx, b.files[i%n])
@@ -153,7 +153,7 @@ func (b *bench) stat(ctx context.Context) error {
 
 // remove removes the small files.
 func (b *bench) remove(ctx context.Context) error {
-	err := b.run(ctx, fmt.Sprintf("remove, %d in flight", manyInFlight), plan{inFlight: manyInFlight, count: b.cfg.Files}, 0, func(ctx context.Context, _, i int) error {
+	err := b.run(ctx, fmt.Sprintf("remove, %d in flight", b.cfg.InFlight), plan{inFlight: b.cfg.InFlight, count: b.cfg.Files}, 0, func(ctx context.Context, _, i int) error {
 		return b.client.Remove(ctx, b.folders[i%smallFolders], smallName(i))
 	})
 	b.files = nil

@@ -60,6 +60,19 @@ func (p Processes) Usage() Usage {
 	return sum
 }
 
+// Memory returns how many bytes the largest of them holds, and the most that one ever held.
+func (p Processes) Memory() (now, peak int64, err error) {
+	for _, pid := range p {
+		status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))
+		if err != nil {
+			return 0, 0, err
+		}
+		status = bytes.ReplaceAll(status, []byte("kB"), nil)
+		now, peak = max(now, number(status, "VmRSS:")<<10), max(peak, number(status, "VmHWM:")<<10)
+	}
+	return now, peak, nil
+}
+
 func usageOf(pid int) (u Usage, err error) {
 	dir := fmt.Sprintf("/proc/%d/", pid)
 	stat, err := os.ReadFile(dir + "stat")

@@ -73,11 +73,19 @@ func TestUnknownNames(t *testing.T) {
 	}
 }
 
-func TestResidentBytes(t *testing.T) {
-	if _, err := residentBytes(-1); err == nil {
-		t.Error("a process that is not there has memory")
+func TestSummary(t *testing.T) {
+	r := &Report{PeakRSS: map[string]int64{ServerThreeBefore: 400 << 20, ServerThree: 200 << 20}}
+	for server, ops := range map[string]int{ServerThreeBefore: 100, ServerThree: 200, ServerOne: 600, ServerYardstick: 800} {
+		r.add(ClientLoadgen, "4.1", "write", server, Figure{Ops: ops, Seconds: 1, Usage: loadgen.Usage{CPUSeconds: 1, Switches: 1000}})
 	}
-	if n, err := residentBytes(1); err != nil || n <= 0 {
-		t.Errorf("process 1: %d bytes, %v", n, err)
+	r.add(ClientLoadgen, "4.1", "alone", ServerThree, Figure{Ops: 1, Seconds: 1})
+	var out bytes.Buffer
+	if err := r.PrintSummary(&out); err != nil {
+		t.Fatal(err)
+	}
+	for _, want := range []string{"| write (4.1) | 200/s | 2.00 | 0.50 | 10.0, 5.0 | 0.25 | 0.75 |", "| alone (4.1) | 1/s | - | - |", "| 400 MiB |"} {
+		if !strings.Contains(out.String(), want) {
+			t.Errorf("the summary lacks %q:\n%s", want, out.String())
+		}
 	}
 }

@@ -41,10 +41,11 @@ type Options struct {
 	// Clients, Servers and Versions are what to combine. LinuxVersions are those that the Linux
 	// client mounts with.
 	Clients, Servers, Versions, LinuxVersions []string
-	// Cases are names out of loadgen.Cases; nil: all.
-	Cases []string
-	Size  Size
-	// Rounds is how often all is done; figures are the medians. 0: once.
+	// Cases are names out of loadgen.Cases, Phases out of work.BenchPhases; nil: all.
+	Cases, Phases []string
+	Size          Size
+	// Rounds is how often the load generator does all but the large directory; figures are the
+	// medians. 0: once.
 	Rounds int
 	// Log receives what is going on, for people. nil: nothing.
 	Log io.Writer
@@ -57,9 +58,10 @@ type Size struct {
 	Duration time.Duration // of the cases without a natural end
 	Files    int           // small ones
 	Entries  int           // of the large directory
-	// What the Linux client does instead of Duration, and how many entries it lists: its file
-	// system calls are slower.
-	LinuxSyncWrites, LinuxEntries int
+	InFlight int           // requests at once, where a case has several; 0: 16
+	// What the Linux client does instead of Duration, Files and Entries: its file system calls are
+	// slower.
+	LinuxSyncWrites, LinuxFiles, LinuxEntries int
 }
 
 // Defaults are the options of a full run, which takes some five minutes.
@@ -67,7 +69,7 @@ func Defaults() Options {
 	return Options{
 		Clients: []string{ClientLoadgen, ClientLinux}, Servers: []string{ServerYardstick, ServerOne, ServerThree},
 		Versions: []string{"4.1", "3"}, LinuxVersions: []string{"4.2"},
-		Size: Size{Bytes: 256 << 20, Warm: 384 << 20, Duration: 1500 * time.Millisecond, Files: 1500, Entries: 100_000, LinuxSyncWrites: 500, LinuxEntries: 5000},
+		Size: Size{Bytes: 256 << 20, Warm: 384 << 20, Duration: 1500 * time.Millisecond, Files: 1500, Entries: 100_000, LinuxSyncWrites: 500, LinuxFiles: 750, LinuxEntries: 5000},
 	}
 }
 
@@ -75,7 +77,7 @@ func Defaults() Options {
 func Quick() Options {
 	o := Defaults()
 	o.Clients, o.Versions = []string{ClientLoadgen}, []string{"4.1"}
-	o.Size = Size{Bytes: 64 << 20, Warm: 64 << 20, Duration: time.Second, Files: 600, Entries: 3000}
+	o.Size = Size{Bytes: 64 << 20, Warm: 64 << 20, Duration: time.Second, Files: 600, Entries: 3000, LinuxFiles: 300}
 	return o
 }
 
@@ -88,6 +90,8 @@ type Report struct {
 	CPUs          int     `json:"cpus"`
 	// IdleRSS is the memory in bytes of the largest process of each server before any load.
 	IdleRSS map[string]int64 `json:"idle_rss_bytes"`
+	// PeakRSS is the most that one of them held under the load generator.
+	PeakRSS map[string]int64 `json:"peak_rss_bytes"`
 	// Idle is what each server's processes use without any load; an operation is a second there.
 	Idle map[string]Figure `json:"idle"`
 	Rows []Row             `json:"rows"`
@@ -139,7 +143,7 @@ func Run(ctx context.Context, o Options) (*Report, error) {
 	if o.Log == nil {
 		o.Log = io.Discard
 	}
-	r := &Report{IdleRSS: make(map[string]int64), Idle: make(map[string]Figure)}
+	r := &Report{IdleRSS: make(map[string]int64), PeakRSS: make(map[string]int64), Idle: make(map[string]Figure)}
 	if err := r.machine(); err != nil {
 		return r, err
 	}

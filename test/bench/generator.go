@@ -40,7 +40,7 @@ func Generate(ctx context.Context, in io.Reader, out io.Writer) error {
 	}
 	results, err := loadgen.Bench(ctx, loadgen.BenchConfig{
 		Mount: nfsclient.Config{Address: j.Address, MountAddress: j.MountAddress, Export: j.Export, Version: j.Version},
-		Cases: j.Cases, Bytes: j.Size.Bytes, Duration: j.Size.Duration, Files: j.Size.Files, Entries: j.Size.Entries, Settle: settle, Pids: j.Pids,
+		Cases: j.Cases, Bytes: j.Size.Bytes, Duration: j.Size.Duration, Files: j.Size.Files, Entries: j.Size.Entries, InFlight: j.Size.InFlight, Settle: settle, Pids: j.Pids,
 	})
 	if err != nil {
 		return err
@@ -62,7 +62,7 @@ func runLoadgen(ctx context.Context, o Options, r *Report) (err error) {
 	}
 	defer func() { err = errors.Join(err, closeServers(servers)) }()
 	for _, s := range servers {
-		if r.IdleRSS[s.name], err = s.idleRSS(); err != nil {
+		if r.IdleRSS[s.name], _, err = s.pids.Memory(); err != nil {
 			return err
 		}
 	}
@@ -78,13 +78,21 @@ func runLoadgen(ctx context.Context, o Options, r *Report) (err error) {
 			return fmt.Errorf("warm up %s: %w", s.name, err)
 		}
 	}
-	for range max(o.Rounds, 1) {
+	for round := range max(o.Rounds, 1) {
 		for _, version := range o.Versions {
 			for _, group := range groups {
+				if round > 0 && group[0] == "readdir" {
+					continue // to make its files takes longer than all else
+				}
 				if err := r.turns(ctx, o, servers, version, chosen(group, o.Cases)); err != nil {
 					return err
 				}
 			}
+		}
+	}
+	for _, s := range servers {
+		if _, r.PeakRSS[s.name], err = s.pids.Memory(); err != nil {
+			return err
 		}
 	}
 	return nil

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 
 	"holdfast/internal/loadgen"
 	"holdfast/test/lab"
@@ -49,8 +50,11 @@ func (r *Report) linux(ctx context.Context, o Options, name, version string) (er
 	if err := guests[0].Mount(ctx, s.Export(), version, "/mnt"); err != nil {
 		return err
 	}
-	size := work.BenchSize{FileBytes: o.Size.Bytes, SyncWrites: o.Size.LinuxSyncWrites, SmallFiles: o.Size.Files / 2, Entries: o.Size.LinuxEntries}
+	size := work.BenchSize{FileBytes: o.Size.Bytes, SyncWrites: o.Size.LinuxSyncWrites, SmallFiles: o.Size.LinuxFiles, Entries: o.Size.LinuxEntries}
 	for _, p := range work.BenchPhases {
+		if o.Phases != nil && !slices.Contains(o.Phases, p.Name) {
+			continue
+		}
 		before := usage(s)
 		var m work.Measure
 		if err := guests[0].Run(ctx, "bench", work.BenchArgs{Dir: "/mnt", Phase: p.Name, Size: size}, &m); err != nil {

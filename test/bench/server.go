@@ -97,6 +97,13 @@ func startHoldfast(ctx context.Context, o Options, name, binary string, nodes in
 		return nil, errors.Join(err, os.RemoveAll(dir))
 	}
 	stop := func() error { return errors.Join(c.Close(), os.RemoveAll(dir)) }
+	if name == ServerOneBefore || name == ServerThreeBefore {
+		for _, n := range c.Nodes { // with no key that an earlier build may not know
+			if err := os.WriteFile(n.Config, fmt.Appendf(nil, "data: %s\nlisten: %s\n", n.Dir, n.Peer), 0o600); err != nil {
+				return nil, errors.Join(err, stop())
+			}
+		}
+	}
 	note := func(format string, args ...any) {
 		fmt.Fprintf(o.Log, "bench: %s: "+format+"\n", append([]any{name}, args...)...)
 	}
@@ -121,17 +128,4 @@ func startYardstick(ctx context.Context) (*server, error) {
 		name: ServerYardstick, pids: loadgen.Processes{pid}, addr: fmt.Sprintf("127.0.0.1:%d", e.Port), mount: fmt.Sprintf("127.0.0.1:%d", e.MountPort),
 		export: e.Path, namespaceOf: pid, close: l.Close,
 	}, nil
-}
-
-// idleRSS is the memory of the server's largest process.
-func (s *server) idleRSS() (int64, error) {
-	var most int64
-	for _, pid := range s.pids {
-		rss, err := residentBytes(pid)
-		if err != nil {
-			return 0, err
-		}
-		most = max(most, rss)
-	}
-	return most, nil
 }

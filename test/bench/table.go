@@ -1,6 +1,7 @@
 package bench
 
 import (
+	"bufio"
 	"fmt"
 	"io"
 	"text/tabwriter"
@@ -29,7 +30,7 @@ func (r *Report) Print(out io.Writer) error {
 		}
 		i = n
 	}
-	_, err := fmt.Fprint(out, "\nLatency is p50/p99 of one operation. CPU is that of all the server's processes: a operation, or a GB where the case is about bytes.\n"+
+	_, err := fmt.Fprint(out, "\nLatency is p50/p99 of one operation. CPU is that of all the server's processes: an operation, or a GB where the case is about bytes.\n"+
 		"The ratio is the rate of holdfast-3 to that of ganesha, which keeps one copy; more is better.\n")
 	return err
 }
@@ -107,6 +108,37 @@ func (f *Figure) cpu() string {
 	}
 	return fmt.Sprintf("%.0f us", f.CPUPerOp)
 }
+
+// PrintSummary writes tables for docs/performance.md: this build against the other one, and against
+// the yardstick.
+func (r *Report) PrintSummary(out io.Writer) error {
+	w := bufio.NewWriter(out)
+	times := func(a, b float64) string {
+		if a == 0 || b == 0 {
+			return "-"
+		}
+		return fmt.Sprintf("%.2f", a/b)
+	}
+	fmt.Fprintln(w, "| case (NFS version) | three nodes | rate to before | CPU to before | switches before, now | rate to Ganesha | one node to Ganesha |")
+	fmt.Fprintln(w, "| --- | --- | --- | --- | --- | --- | --- |")
+	for _, row := range r.Rows {
+		now, before, yardstick := row.Servers[ServerThree], row.Servers[ServerThreeBefore], row.Servers[ServerYardstick]
+		fmt.Fprintf(w, "| %s (%s) | %s | %s | %s | %.1f, %.1f | %s | %s |\n", row.Case, row.Version, now.rate(),
+			times(now.PerSec, before.PerSec), times(now.CPUPerOp, before.CPUPerOp), before.switches(), now.switches(),
+			times(now.PerSec, yardstick.PerSec), times(row.Servers[ServerOne].PerSec, yardstick.PerSec))
+	}
+	fmt.Fprintln(w, "\n| server | idle, all processes: CPU | switches a second | largest process: idle | at most |")
+	fmt.Fprintln(w, "| --- | --- | --- | --- | --- |")
+	for _, s := range columns {
+		if peak, ok := r.PeakRSS[s]; ok {
+			idle := r.Idle[s]
+			fmt.Fprintf(w, "| %s | %.1f %% | %.0f | %d MiB | %d MiB |\n", s, idle.CPUPerOp/1e4, idle.switches(), r.IdleRSS[s]>>20, peak>>20)
+		}
+	}
+	return w.Flush()
+}
+
+func (f *Figure) switches() float64 { return float64(f.Switches) / float64(max(f.Ops, 1)) }
 
 // PrintCounts writes what an operation costs all processes of a server, in figures that depend less
 // on what else the machine does.

@@ -2,6 +2,7 @@ package work
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"os"
@@ -53,6 +54,7 @@ var BenchPhases = []struct{ Name, What string }{
 	{"fill", "empty files in one folder, 16 in flight"},
 	{"readdir", "of that folder, not in the client's cache, without attributes of the entries"},
 	{"remove", "of small files, one at a time"},
+	{"untar", "small files, by the system calls of tar"},
 }
 
 var benchPhases = map[string]func(context.Context, string, BenchSize) (Measure, error){
@@ -69,7 +71,7 @@ var benchPhases = map[string]func(context.Context, string, BenchSize) (Measure, 
 	"create-16": func(ctx context.Context, dir string, s BenchSize) (Measure, error) {
 		return benchCreate(ctx, dir, s.SmallFiles, 16)
 	},
-	"stat": benchStat, "fill": benchFill, "readdir": benchReaddir, "remove": benchRemove,
+	"stat": benchStat, "fill": benchFill, "readdir": benchReaddir, "remove": benchRemove, "untar": benchUntar,
 }
 
 func bench(ctx context.Context, args BenchArgs, _ func(any)) (Measure, error) {
@@ -196,6 +198,23 @@ func benchCreate(ctx context.Context, dir string, n, workers int) (Measure, erro
 	}
 	data := pattern(3, size)
 	return inFlight(ctx, n, workers, size, func(_, i int) error { return os.WriteFile(smallFile(dir, workers, i), data, 0o644) })
+}
+
+// benchUntar does for each file what GNU tar does for root.
+func benchUntar(ctx context.Context, dir string, s BenchSize) (Measure, error) {
+	dir, err := os.MkdirTemp(dir, "untar")
+	if err != nil {
+		return Measure{}, err
+	}
+	data := pattern(4, 4<<10)
+	return inFlight(ctx, s.SmallFiles, 1, int64(len(data)), func(_, i int) error {
+		f, err := os.OpenFile(filepath.Join(dir, fmt.Sprint(i)), os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
+		if err != nil {
+			return err
+		}
+		_, err = f.Write(data)
+		return errors.Join(err, os.Chtimes(f.Name(), time.Time{}, time.Unix(1e9, 0)), f.Chown(0, 0), f.Chmod(0o644), f.Close())
+	})
 }
 
 func benchStat(ctx context.Context, dir string, s BenchSize) (Measure, error) {
