@@ -1,11 +1,21 @@
 package lab
 
 import (
+	"context"
 	"fmt"
+	"io"
+	"net"
+	"net/http"
 	"slices"
+	"strings"
+	"testing"
 	"time"
 
+	"github.com/prometheus/client_golang/prometheus/testutil/promlint"
+
+	"holdfast/internal/config"
 	"holdfast/internal/loadgen"
+	"holdfast/test/lab/work"
 )
 
 // cost is what nodes have used for one operation, or in one second.
@@ -41,4 +51,111 @@ func idleCost(c *Cluster) cost {
 		spans = append(spans, costOf(pidsOf(c).Usage().Since(before), time.Since(start).Seconds()*float64(len(c.Nodes))))
 	}
 	return slices.MinFunc(spans, func(a, b cost) int { return int(a.switches - b.switches) })
+}
+
+// scrape returns a node's metrics.
+func scrape(t *testing.T, n *Node) string {
+	t.Helper()
+	client := http.Client{Transport: &http.Transport{
+		DisableKeepAlives: true,
+		DialContext: func(_ context.Context, network, addr string) (c net.Conn, err error) {
+			err = inNamespace(n.netns, func() error { c, err = net.Dial(network, addr); return err })
+			return c, err
+		},
+	}}
+	answer, err := client.Get("http://" + config.DefaultMetrics + "/metrics")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer answer.Body.Close()
+	text, err := io.ReadAll(answer.Body)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return string(text)
+}
+
+// allocated returns how many bytes of memory the nodes have asked for so far.
+func allocated(t *testing.T, c *Cluster) (sum float64) {
+	t.Helper()
+	for _, n := range c.Nodes {
+		_, rest, _ := strings.Cut(scrape(t, n), "\ngo_memstats_alloc_bytes_total ")
+		var bytes float64
+		if _, err := fmt.Sscan(rest, &bytes); err != nil {
+			t.Fatal(err)
+		}
+		sum += bytes
+	}
+	return sum
+}
+
+func atMost(t *testing.T, what string, got, most float64) {
+	t.Helper()
+	if got > most {
+		t.Errorf("%s: %.1f, and should be %.1f at most", what, got, most)
+	}
+}
+
+// TestCostOfIdling holds what an idle node of three with several volumes does in a second.
+func TestCostOfIdling(t *testing.T) {
+	c, err := newLab(t).FormNodes(t.Context(), ClusterOptions{Binary: holdfastBinary(t), Roles: DataNodes(3)})
+	if err != nil {
+		t.Fatal(err)
+	}
+	showLogs(t, c)
+	serveVolumes(t, c, 4)
+	got := idleCost(c)
+	t.Log(got)
+	atMost(t, "switches of threads", got.switches, 650)
+	atMost(t, "reads and writes", got.calls, 900)
+}
+
+// TestCostOfWork holds what operations of the Linux client cost three nodes together, so that speed
+// is not lost by accident. Unlike times, these counts change little on a busy machine.
+func TestCostOfWork(t *testing.T) {
+	c, guests := startCluster(t, newLab(t), 1)
+	mount(t, guests[0], c.Export(), "4.2", "/mnt")
+	size := work.BenchSize{SyncWrites: 400, SmallFiles: 100, FileBytes: 16 << 20}
+	for _, most := range []struct {
+		phase                                 string
+		entries, switches, calls, allocatedKB float64
+	}{
+		{"sync-1", 1.1, 35, 30, 60},
+		{"untar", 6.3, 210, 170, 280},
+		{"write", 1.5, 600, 300, 7000},
+	} {
+		t.Run(most.phase, func(t *testing.T) {
+			bytes, entries := allocated(t, c), committed(t, c)
+			before := pidsOf(c).Usage()
+			var m work.Measure
+			if err := guests[0].Run(t.Context(), "bench", work.BenchArgs{Dir: "/mnt", Phase: most.phase, Size: size}, &m); err != nil {
+				t.Fatal(err)
+			}
+			ops := float64(m.Ops)
+			got := costOf(pidsOf(c).Usage().Since(before), ops)
+			logged, kb := float64(committed(t, c)-entries)/ops, (allocated(t, c)-bytes)/ops/1e3
+			seconds := m.Seconds / ops // heartbeats go on, however long it takes
+			t.Logf("%.1f ms, %.2f entries, %v, %.0f KB allocated", seconds*1e3, logged, got, kb)
+			atMost(t, "entries", logged, most.entries+2*seconds)
+			atMost(t, "switches of threads", got.switches, most.switches+2000*seconds)
+			atMost(t, "reads and writes", got.calls, most.calls+1500*seconds)
+			atMost(t, "KB allocated", kb, most.allocatedKB+1500*seconds)
+		})
+	}
+	t.Run("scrape", func(t *testing.T) {
+		const scrapes = 20
+		leader, text := awaitHealthy(t, c), ""
+		before := pidsOf(c).Usage()
+		for range scrapes {
+			text = scrape(t, leader)
+		}
+		got := costOf(pidsOf(c).Usage().Since(before), scrapes)
+		t.Log(got)
+		atMost(t, "percent of a CPU, with a scrape every 15 s", got.cpu.Seconds()/15*100, 1)
+		// These are the rules of `promtool check metrics`.
+		if problems, err := promlint.New(strings.NewReader(text)).Lint(); err != nil || len(problems) > 0 {
+			t.Errorf("%v, %v", problems, err)
+		}
+	})
+	unmount(t, guests[0], "/mnt")
 }

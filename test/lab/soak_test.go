@@ -1,0 +1,88 @@
+package lab
+
+import (
+	"flag"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"syscall"
+	"testing"
+	"time"
+
+	"holdfast/internal/demo"
+	"holdfast/internal/loadgen"
+	"holdfast/internal/nfsclient"
+)
+
+var soakFor = flag.Duration("soak", 0, "how long TestSoak runs: 30m or more, as caches and logs grow to their sizes at first")
+
+// holdings are what a node has of the machine.
+type holdings struct{ memoryMB, descriptors, diskMB int64 }
+
+// note raises h to what a node has now.
+func (h *holdings) note(t *testing.T, pid int, dir string) {
+	t.Helper()
+	memory, _, err := loadgen.Processes{pid}.Memory()
+	if err != nil {
+		t.Fatal(err)
+	}
+	open, err := os.ReadDir(fmt.Sprintf("/proc/%d/fd", pid))
+	if err != nil {
+		t.Fatal(err)
+	}
+	var disk int64
+	_ = filepath.Walk(dir, func(_ string, info fs.FileInfo, err error) error {
+		if err == nil { // else it is gone meanwhile
+			disk += info.Sys().(*syscall.Stat_t).Blocks * 512
+		}
+		return nil
+	})
+	*h = holdings{max(h.memoryMB, memory/1e6), max(h.descriptors, int64(len(open))), max(h.diskMB, disk/1e6)}
+}
+
+// TestSoak has client after client mount from two nodes and a witness, write, read, list, and
+// remove all again. In the last third of the time nodes must hold no more than in the one before.
+func TestSoak(t *testing.T) {
+	if *soakFor == 0 {
+		t.Skip("takes as long as it is told: go test -v -timeout 0 -run TestSoak ./test/lab -soak 1h")
+	}
+	c, err := demo.NewCluster(holdfastBinary(t), t.TempDir(), 2, true)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer c.Close()
+	if _, err := c.Form(t.Context(), t.Logf); err != nil {
+		t.Fatal(err)
+	}
+	pace := time.NewTicker(5 * time.Second) // the size of the log follows how fast it is written
+	defer pace.Stop()
+	most, clients := make([][3]holdings, len(c.Nodes)), 0
+	for third := range 3 {
+		for end := time.Now().Add(*soakFor / 3); time.Now().Before(end); <-pace.C {
+			clients++
+			if _, err := loadgen.Bench(t.Context(), loadgen.BenchConfig{
+				Mount: nfsclient.Config{Address: c.Addr, Export: demo.Export, Version: []string{"3", "4.1"}[clients%2]},
+				Bytes: 4 << 20, Duration: 10 * time.Millisecond, Files: 32, Entries: 100,
+			}); err != nil {
+				t.Fatalf("client %d: %v", clients, err)
+			}
+			for i, pid := range c.PIDs() {
+				most[i][third].note(t, pid, c.Nodes[i].Dir)
+			}
+		}
+		for i, n := range c.Nodes {
+			t.Logf("after %d clients, node %s: %+v", clients, n.Name, most[i][third])
+		}
+	}
+	const segmentMB, witnessMB = 68, 40
+	for i, n := range c.Nodes {
+		before, last := most[i][1], most[i][2]
+		if last.memoryMB > before.memoryMB*115/100 || last.descriptors > before.descriptors+10 || last.diskMB > before.diskMB+segmentMB {
+			t.Errorf("node %s grows: from %+v to %+v", n.Name, before, last)
+		}
+		if n.Witness && last.memoryMB > witnessMB {
+			t.Errorf("the witness holds %d MB", last.memoryMB)
+		}
+	}
+}
