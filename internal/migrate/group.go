@@ -160,7 +160,7 @@ func (s *Setup) checkGroups() error {
 			return err
 		}
 		// One at a time, as the others count what is held back then.
-		if !slices.ContainsFunc(wrong, s.holdGroup) {
+		if !slices.ContainsFunc(wrong, s.holdGroup) && !slices.ContainsFunc(wrong, s.holdNamed) {
 			return err
 		}
 	}
@@ -226,6 +226,26 @@ func (s *Setup) holdGroup(w *config.Error) bool {
 				}
 				index--
 			}
+		}
+	}
+	return false
+}
+
+// holdNamed is holdGroup for errors that name a node or a group instead of counting, as those do
+// about bytes that YAML cannot keep.
+func (s *Setup) holdNamed(w *config.Error) bool {
+	for i := range s.Nodes {
+		if n := &s.Nodes[i]; !n.Held && strings.HasPrefix(w.Key, "nodes["+n.Spec.Name+"]") {
+			n.Held = true
+			n.Remarks = append(n.Remarks, Remark{n.Place, w.Message, true})
+			return true
+		}
+	}
+	for i := range s.Groups {
+		if g := &s.Groups[i]; !g.Held && strings.HasPrefix(w.Key, "groups["+g.Spec.Name+"]") {
+			g.Held = true
+			g.Ask(g.Place, "%s", w.Message)
+			return true
 		}
 	}
 	return false
