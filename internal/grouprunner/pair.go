@@ -3,6 +3,7 @@ package grouprunner
 import (
 	"context"
 	"errors"
+	"sync"
 	"time"
 
 	"holdfast/internal/config"
@@ -28,6 +29,9 @@ type partner struct {
 	next time.Duration
 	// off: the other machine was turned off, and is to be turned on when the node knows that.
 	off bool
+
+	keeping sync.Mutex // held while keep is at work
+	work    sync.WaitGroup
 }
 
 // attendPartner does that until ctx ends.
@@ -45,9 +49,7 @@ func (r *Runner) attendPartner(ctx context.Context) {
 		case <-ctx.Done():
 		}
 	}
-	if p.job != nil {
-		<-p.job
-	}
+	p.work.Wait()
 }
 
 // took takes note that a job has ended.
@@ -71,13 +73,8 @@ func (p *partner) took(report pair.Report) {
 func (p *partner) turn(ctx context.Context) {
 	asked := now()
 	o, err := within(ctx, askPatience, func(ctx context.Context) (pair.Order, error) { return p.r.cfg.Pair(ctx, p.report) })
-	keep := func() {
-		if o.Keep > 0 {
-			p.r.call(ctx, func() { p.r.tenant.Keep(asked, o.Keep) })
-		}
-	}
-	if o.Device.TurnsOff() {
-		keep()
+	if o.Keep > 0 && o.Device.Equal(p.device) {
+		p.keep(ctx, asked, o.Keep)
 	}
 	switch {
 	case p.job != nil:
@@ -94,29 +91,46 @@ func (p *partner) turn(ctx context.Context) {
 		})
 	case p.device.TurnsOff() && asked >= p.next:
 		p.begin(func(*pair.Report) error { return p.tell(ctx, "status") })
-	case p.device.Disk() != "" && (asked >= p.next || o.Keep > 0 && asked >= p.next-keyEvery+pairEvery):
+	case p.device.Disk() != "" && asked >= p.next:
 		p.begin(func(r *pair.Report) (err error) {
-			was := r.Disk.Registration
 			r.Disk, err = within(ctx, fenceLimit, func(ctx context.Context) (pair.Disk, error) { return p.r.disks.register(ctx, p.device.Disk()) })
-			if err == nil && r.Disk.Registration == was {
-				keep() // the other machine had not won when the node was asked
-			}
 			return err
 		})
 	}
+}
+
+// keep lets this machine's groups run on. With a disk that takes proof that the other machine had
+// not won when the node was asked. It does not wait for a job: fencing may take longer than groups
+// have.
+func (p *partner) keep(ctx context.Context, asked, more time.Duration) {
+	disk, registration := p.device.Disk(), p.report.Disk.Registration
+	if !p.keeping.TryLock() {
+		return
+	}
+	p.work.Go(func() {
+		defer p.keeping.Unlock()
+		ctx, cancel := context.WithTimeout(ctx, more)
+		defer cancel()
+		if disk != "" {
+			if _, err := p.r.disks.lasts(ctx, disk, registration); err != nil {
+				return
+			}
+		}
+		p.r.call(ctx, func() { p.r.tenant.Keep(asked, more) })
+	})
 }
 
 // begin does something with the device, while the node is asked on.
 func (p *partner) begin(f func(*pair.Report) error) {
 	job, report := make(chan pair.Report, 1), p.report
 	p.job = job
-	go func() {
+	p.work.Go(func() {
 		report.Problem = ""
 		if err := f(&report); err != nil {
 			report.Problem = err.Error()
 		}
 		job <- report
-	}()
+	})
 }
 
 func (p *partner) tell(ctx context.Context, action string) error {

@@ -26,9 +26,10 @@ type disks struct {
 	// persist runs sg_persist.
 	persist func(ctx context.Context, device string, args ...string) (string, error)
 
+	// mu is held while a key is registered or others are locked out.
 	mu sync.Mutex
 	// registrations are pair.Disk.Registration, by the names that devices were given.
-	registrations map[string]string
+	registrations sync.Map
 }
 
 // writeExclusive lets all machines read, so that LVM sees the disk, and only the holder write.
@@ -37,7 +38,7 @@ const writeExclusive = "--prout-type=1"
 // newDisks derives the key from the machine's boot, as machines that were cloned share all else.
 func newDisks(boot string) *disks {
 	sum := sha256.Sum256([]byte(boot))
-	return &disks{key: fmt.Sprintf("%#x", binary.BigEndian.Uint64(sum[:])|1), persist: sgPersist, registrations: map[string]string{}}
+	return &disks{key: fmt.Sprintf("%#x", binary.BigEndian.Uint64(sum[:])|1), persist: sgPersist}
 }
 
 // Exit codes of sg3_utils.
@@ -110,28 +111,37 @@ func (d *disks) register(ctx context.Context, device string) (pair.Disk, error) 
 	defer d.mu.Unlock()
 	own, others, err := d.keys(ctx, device)
 	if err == nil && !own {
-		clear(d.registrations) // of all names, as the disk may have several
+		d.registrations.Clear() // of all names, as the disk may have several
 		_, err = d.persist(ctx, device, "--out", "--register-ignore", "--param-sark="+d.key)
 	}
-	if err == nil && d.registrations[device] == "" {
-		d.registrations[device] = rand.Text()
+	if err == nil {
+		d.registrations.LoadOrStore(device, rand.Text())
 	}
-	return pair.Disk{Registration: d.registrations[device], Key: d.key, Others: others}, err
+	stored, _ := d.registrations.Load(device)
+	registration, _ := stored.(string)
+	return pair.Disk{Registration: registration, Key: d.key, Others: others}, err
 }
 
 var errKeyLost = errors.New("this machine has lost its key on the disk: the other one may have gone on alone")
+
+// lasts returns the other keys, or an error unless a registration of this machine still lasts.
+func (d *disks) lasts(ctx context.Context, device, registration string) (others []string, err error) {
+	own, others, err := d.keys(ctx, device)
+	// In this order, as a registration is forgotten before the key is registered again.
+	if now, _ := d.registrations.Load(device); err == nil && (!own || now != registration) {
+		return nil, errKeyLost
+	}
+	return others, err
+}
 
 // lockOut removes all other keys, if a registration of this machine lasts. Of two machines that do
 // so at once, the disk lets only one.
 func (d *disks) lockOut(ctx context.Context, device, registration string) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	own, others, err := d.keys(ctx, device)
+	others, err := d.lasts(ctx, device, registration)
 	if err != nil {
 		return err
-	}
-	if !own || registration == "" || d.registrations[device] != registration {
-		return errKeyLost
 	}
 	for _, key := range others {
 		if err := d.preempt(ctx, device, key); err != nil {

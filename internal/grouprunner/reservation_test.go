@@ -3,9 +3,14 @@ package grouprunner
 import (
 	"context"
 	"errors"
+	"log/slog"
 	"maps"
 	"strings"
 	"testing"
+	"time"
+
+	"holdfast/internal/config"
+	"holdfast/internal/pair"
 )
 
 // scsiDisk answers as sg_persist does. The lab has a real one.
@@ -94,5 +99,30 @@ func TestReservation(t *testing.T) {
 		if is, _ := a.check(ctx); (is == up) != (step.holder == "a") {
 			t.Fatalf("%s: a finds %v", step.what, is)
 		}
+	}
+}
+
+// TestKeepWhileFencing gives groups more time while the disk is busy with fencing, and none once
+// this machine has lost its key.
+func TestKeepWhileFencing(t *testing.T) {
+	ctx, disk := t.Context(), &scsiDisk{keys: map[string]string{}}
+	order := pair.Order{Device: config.Fence{Agent: config.FenceByDisk, With: []string{"device=/dev/sda"}}, Keep: time.Minute}
+	r := &Runner{disks: disk.attach("a"), calls: make(chan func(), 2), cfg: Config{
+		Log:  slog.New(slog.DiscardHandler),
+		Pair: func(context.Context, pair.Report) (pair.Order, error) { return order, nil },
+	}}
+	p := &partner{r: r, device: order.Device, job: make(chan pair.Report)}
+	var err error
+	if p.report.Disk, err = r.disks.register(ctx, "/dev/sda"); err != nil {
+		t.Fatal(err)
+	}
+	r.disks.mu.Lock()
+	defer r.disks.mu.Unlock()
+	for _, when := range []string{"with its key", "without"} {
+		p.turn(ctx)
+		if p.work.Wait(); len(r.calls) != 1 {
+			t.Fatalf("%s: groups have got more time %d times in all", when, len(r.calls))
+		}
+		clear(disk.keys)
 	}
 }

@@ -35,8 +35,8 @@ func obey(t *testing.T, n *testNode) <-chan string {
 	return orders
 }
 
-// TestPair takes two nodes through a loss, a restart of the one that is left, and an orderly stop.
-func TestPair(t *testing.T) {
+// newPair returns two nodes with a volume, and the orders that each gives to its fencing device.
+func newPair(t *testing.T) (*testCluster, map[*testNode]<-chan string) {
 	long(t)
 	t.Parallel()
 	c := newCluster(t, clusterOptions{processes: true, roles: []cluster.Role{cluster.RoleData, cluster.RoleData}}).startAll()
@@ -45,39 +45,69 @@ func TestPair(t *testing.T) {
 		c.mustDo(cluster.Command{SetNode: &cluster.SetNode{Name: n.name, Fence: &config.Fence{Agent: "fence_test"}}})
 		orders[n] = obey(t, n)
 	}
-	says := func(n *testNode, is func(s *api.Status) bool) {
-		t.Helper()
-		var s api.Status
-		await(t, testTimeout, func() bool {
-			var err error
-			s, err = n.api().Status(context.Background(), false)
-			return err == nil && is(&s)
-		}, func() string { return fmt.Sprintf("node %s says %v: %q", n.name, s.Verdict, s.Warnings) })
-	}
-	whole := func(s *api.Status) bool {
-		return s.Verdict.Severity == api.SeverityOK || s.Verdict.Severity == api.SeverityAttention
-	}
-	alerts := func(text string) func(s *api.Status) bool {
-		return func(s *api.Status) bool { return strings.Contains(strings.Join(s.Warnings, "\n"), text) }
-	}
+	return c, orders
+}
+
+// says waits for a status at a node.
+func (c *testCluster) says(n *testNode, is func(s *api.Status) bool) {
+	c.t.Helper()
+	var s api.Status
+	await(c.t, testTimeout, func() bool {
+		var err error
+		s, err = n.api().Status(context.Background(), false)
+		return err == nil && is(&s)
+	}, func() string { return fmt.Sprintf("node %s says %v: %q", n.name, s.Verdict, s.Warnings) })
+}
+
+func noRisk(s *api.Status) bool {
+	return s.Verdict.Severity == api.SeverityOK || s.Verdict.Severity == api.SeverityAttention
+}
+
+func warning(text string) func(s *api.Status) bool {
+	return func(s *api.Status) bool { return strings.Contains(strings.Join(s.Warnings, "\n"), text) }
+}
+
+// TestPairReplaces gives a node that is alone a new partner.
+func TestPairReplaces(t *testing.T) {
+	c, _ := newPair(t)
+	a, b := c.nodes[0], c.nodes[1]
+	c.says(a, noRisk)
+	c.mustStop(b)
+	c.says(a, warning("goes on without"))
+	c.mustWrite(c.mount("4.1", "/data"), "alone", []byte("kept"))
+	c.forget(b)
+	next := c.newNode("c")
+	c.join(next, cluster.RoleData, b.name)
+	c.mustDo(cluster.Command{SetNode: &cluster.SetNode{Name: next.name, Fence: &config.Fence{Agent: "fence_test"}}})
+	obey(t, next)
+	c.says(next, func(s *api.Status) bool { return s.Group.Pair && noRisk(s) })
+	c.mustStop(a)
+	c.says(next, warning("goes on without"))
+	c.leader()
+	c.mustRead(c.mount("4.1", "/data"), "alone", []byte("kept"))
+}
+
+// TestPair takes two nodes through a loss, a restart of the one that is left, and an orderly stop.
+func TestPair(t *testing.T) {
+	c, orders := newPair(t)
 	w := c.workload()
 	c.busy(w, 50)
 	lost := c.leader()
 	left := c.other(lost)
-	says(left, whole)
+	c.says(left, noRisk)
 	if _, err := left.api().ConfirmOff(c.context(), lost.name); err == nil {
 		t.Fatal("a node that answers is taken for off")
 	}
 
 	c.kill(lost)
-	says(left, alerts("goes on without"))
-	says(left, alerts("ONE DISK ONLY"))
+	c.says(left, warning("goes on without"))
+	c.says(left, warning("ONE DISK ONLY"))
 	c.busy(w, 50)
 
 	t.Log("the node that is behind starts alone")
 	c.kill(left)
 	c.start(lost)
-	says(lost, alerts("may have newer data"))
+	c.says(lost, warning("may have newer data"))
 	if _, err := lost.api().ConfirmOff(c.context(), left.name); err == nil {
 		t.Fatal("it goes on, without what the other has acknowledged")
 	}
@@ -85,8 +115,8 @@ func TestPair(t *testing.T) {
 
 	t.Log("the node that was alone starts alone")
 	c.start(left)
-	says(left, alerts("confirm-off "+lost.name))
-	says(left, func(s *api.Status) bool {
+	c.says(left, warning("confirm-off "+lost.name))
+	c.says(left, func(s *api.Status) bool {
 		if s.Volumes[0].Serving {
 			t.Fatal("it serves")
 		}
@@ -95,14 +125,14 @@ func TestPair(t *testing.T) {
 	})
 	c.busy(w, 50)
 	c.start(lost)
-	says(left, whole)
+	c.says(left, noRisk)
 
 	t.Log("a node is stopped")
 	c.mustStop(left)
-	says(lost, alerts("goes on without"))
+	c.says(lost, warning("goes on without"))
 	c.busy(w, 50)
 	c.start(left)
-	says(left, whole)
+	c.says(left, noRisk)
 	c.verify(w)
 	c.equal()
 	if len(orders[left]) != 1 || len(orders[lost]) != 0 {

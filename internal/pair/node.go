@@ -41,7 +41,7 @@ type View struct {
 const (
 	// powerTurn and diskTurn are how long one node lets the other try first.
 	powerTurn = 5 * time.Second
-	diskTurn  = time.Second
+	diskTurn  = 3 * time.Second
 	// tryAgain is how soon an order is repeated that has failed.
 	tryAgain = 2 * time.Second
 	// stoodStill is a time without reports after which this machine blames itself for the silence.

@@ -58,7 +58,7 @@ func (m SimMember) GoOnAlone() bool {
 }
 
 func (m SimMember) ServingTerm() uint64 {
-	if m.n.s.leader() != m.n {
+	if m.n.core == nil || !m.n.core.Serving(m.n.clock()) {
 		return 0
 	}
 	return m.n.core.Term()
