@@ -29,7 +29,9 @@ func Events(state *cluster.State, last, now []cluster.OpenAlert, alerts []api.Al
 		if slices.ContainsFunc(written, o.Same) || !slices.ContainsFunc(last, o.Same) {
 			continue
 		}
-		at := slices.IndexFunc(alerts, func(a api.Alert) bool { return o.Same(cluster.OpenAlert{Code: a.Code, Node: a.Node, Volume: a.Volume, Group: a.Group}) })
+		at := slices.IndexFunc(alerts, func(a api.Alert) bool {
+			return o.Same(cluster.OpenAlert{Code: a.Code, Node: a.Node, Volume: a.Volume, Group: a.Group})
+		})
 		events = append(events, cluster.Event{Kind: cluster.EventAlert, Node: o.Node, Volume: o.Volume, Group: o.Group, Alert: o.Code, Text: alerts[at].Text})
 	}
 	for _, o := range written {
