@@ -89,33 +89,59 @@ func TestDRBDVolume(t *testing.T) {
 	p.shell("d2", "/mnt/holdfast volume release main /srv/data/plain --yes=main; cmp /bin/sh /srv/data/plain/data/old")
 }
 
-// kernelServer is what a distribution does at boot for the kernel's NFS server. The lease and the
-// grace period are as short as people set them.
+// kernelServer is what a distribution does at boot for the kernel's NFS server. The grace period
+// has to outlast the start of the agents that follow.
 const kernelServer = `
 modprobe -d /run/kernel nfsd
-mkdir -p /var/lib/nfs/sm /var/lib/nfs/sm.bak /run/rpcbind /srv/empty; touch /var/lib/nfs/etab
-echo '/srv/empty 127.0.0.1(ro,fsid=9,no_subtree_check)' >/etc/exports
-printf '[nfsd]\nlease-time=20\ngrace-time=20\n' >/etc/nfs.conf
+mkdir -p /var/lib/nfs/sm /var/lib/nfs/sm.bak /run/rpcbind; touch /var/lib/nfs/etab /etc/exports
+mount -t nfsd nfsd /proc/fs/nfsd
+printf '[nfsd]\nlease-time=20\ngrace-time=60\n[statd]\nno-notify=1\n' >/etc/nfs.conf
 printf '10.94.0.51 guest1\n10.94.0.52 guest2\n' >>/etc/hosts
 echo 'hosts: files' >/etc/nsswitch.conf
 rpcbind
 if [ $name = d1 ]; then
 	drbdadm primary r0; mount /dev/drbd0 /srv/data
-	mkdir -m 777 /srv/data/files; mkdir /srv/data/nfsinfo; ln -s . /srv/data/nfsinfo/statd
-	umount /srv/data; drbdadm secondary r0
+	mkdir -m 777 /srv/data/files; mkdir -p /srv/data/nfsinfo/statd; ln -s ../sm ../sm.bak /srv/data/nfsinfo/statd
 fi
+`
+
+// kernelService stands in for systemd, which these machines lack. Debian's own init script does not
+// stop the server.
+const kernelService = `#!/bin/sh
+case $1 in
+start) rpc.mountd && rpc.nfsd 8 ;;
+stop) rpc.nfsd 0; pkill -x rpc.mountd; exportfs -f ;;
+status) read threads </proc/fs/nfsd/threads; [ $threads != 0 ] || exit 3 ;;
+esac
+`
+
+// kernelGroup has the times that agents need where it is slow to start a program.
+const kernelGroup = `
+volumes: []
+groups:
+  - name: disk
+    nodes: [d1, d2]
+    resources:
+      - {drbd: r0, timeout: 5m, every: 10m}
+      - {mount: {device: /dev/drbd0, at: /srv/data, type: ext4}, timeout: 5m, every: 10m}
+      - {ocf: "heartbeat:nfsserver", with: [nfs_shared_infodir=/srv/data/nfsinfo, nfs_server_scope=files, nfs_no_notify=true, nfs_init_script=/mnt/nfsd], timeout: 5m, every: 10m}
+      - {ocf: "heartbeat:exportfs", with: [directory=/srv/data/files, clientspec=10.94.0.0/24, "options=rw,no_root_squash", fsid=0], timeout: 5m, every: 10m}
+      - address: 10.94.0.100/24
+      - {ocf: "heartbeat:nfsnotify", with: [source_host=10.94.0.100], timeout: 5m, every: 10m}
 `
 
 // TestDRBDKernelServer runs the kernel's NFS server by its agents, as docs/groups.md has it.
 // Clients of NFSv4 reclaim their locks, and those of NFSv3 are told to.
 func TestDRBDKernelServer(t *testing.T) {
-	if _, err := os.Stat("/etc/init.d/nfs-kernel-server"); err != nil {
+	if _, err := os.Stat("/usr/sbin/rpc.nfsd"); err != nil {
 		t.Skip("the package nfs-kernel-server is not installed")
 	}
 	p := newDRBDPair(t, softWatchdog, kernelServer)
-	p.createGroup("--ocf", "heartbeat:nfsserver nfs_shared_infodir=/srv/data/nfsinfo nfs_server_scope=files nfs_no_notify=true",
-		"--ocf", "heartbeat:exportfs directory=/srv/data/files clientspec=10.94.0.0/24 options=rw,no_root_squash fsid=0",
-		"--address", clusterAddr+"/24", "--ocf", "heartbeat:nfsnotify source_host="+clusterAddr)
+	p.share("nfsd", kernelService)
+	p.share("cluster.yaml", kernelGroup)
+	command(t, p.third, "apply", "-f", filepath.Join(p.shared, "cluster.yaml"))
+	p.awaitRuns("d1") // where the file system was mounted
+	p.awaitAble("d2")
 	guests := bootGuests(t, p.l, 2)
 	loads, check := holdLock(t, Export{Addr: clusterAddr, Path: "/", Port: clusterNFSPort}, guests)
 	p.measure("a planned move", "d2", loads, func() { command(t, p.third, "group", "move", "disk", "--to", "d2") })

@@ -25,7 +25,7 @@ name=%[2]s addr=%[3]s lab=%[1]s
 mount -t proc proc /proc; mount -t sysfs sysfs /sys; mount -t devtmpfs dev /dev
 for dir in /run /mnt /srv /var/lib /tmp; do mount -t tmpfs tmpfs $dir; done
 mkdir -p /run/lock /run/resource-agents /run/etc /var/lib/drbd /srv/data /run/holdfast-volumes
-for file in passwd group hosts nsswitch.conf ld.so.cache ld.so.conf alternatives lvm netconfig services protocols rpc init.d; do cp -a /etc/$file /run/etc; done
+for file in passwd group hosts nsswitch.conf ld.so.cache ld.so.conf alternatives lvm netconfig services protocols rpc; do cp -a /etc/$file /run/etc; done
 mount --bind /run/etc /etc
 mount -t hostfs none /mnt -o $lab/shared
 exec >>/mnt/$name.log 2>&1 </dev/null
