@@ -111,11 +111,14 @@ func (s *storage) find(v *cluster.Volume, dir string) error {
 // takeOver makes this node the only member of a volume's raft group.
 func (s *storage) takeOver(v *cluster.Volume, f *volumeserver.CopyFiles) error {
 	files := s.files(v)
-	switch {
-	case v.Begun:
+	switch had, err := f.HasMember(); {
+	case err != nil:
+		return err
+	case had, v.Begun:
+		// The files decide: a node that has just started may not know yet that it has begun them.
 		return f.GoOnWhole(files)
 	case v.Restored == "":
-		return f.BeginEmpty(files)
+		return nil
 	case f.Volume.Applied() == 0:
 		return errors.New("the files that it begins with are not whole: delete the volume, and restore it again")
 	}

@@ -176,6 +176,17 @@ func TestBegunTwice(t *testing.T) {
 	}
 }
 
+// TestLogIsKept: a restored volume has been served, and the node's state is from before that.
+func TestLogIsKept(t *testing.T) {
+	folder := newFolder(t)
+	s := newSite(t, clusterversion.Newest)
+	first := s.move(1, folder, "").LogStats().FirstIndex
+	s.change(func(st *cluster.State) { st.Volumes[0].Begun, st.Volumes[0].Restored = false, "backup" })
+	if now := s.move(1, folder, "").LogStats().FirstIndex; now != first {
+		t.Errorf("the log began at %d, and begins at %d", first, now)
+	}
+}
+
 func TestOnlyTheHolder(t *testing.T) {
 	folder := newFolder(t)
 	s := newSite(t, clusterversion.Newest)

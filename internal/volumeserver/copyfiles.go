@@ -40,13 +40,10 @@ func (f *CopyFiles) BeginLog(voters []replica.MemberID, files replica.Files) err
 	return f.meta().Save(&replica.Meta{Conf: replica.ConfState{Voters: replica.RaftIDs(voters)}, ConfIndex: index, Files: files})
 }
 
-// BeginEmpty is for a copy of a new volume that is to be the only one. Another node may have begun
-// it, and served nobody.
-func (f *CopyFiles) BeginEmpty(files replica.Files) error {
-	if meta, err := f.meta().Load(); meta == nil {
-		return err
-	}
-	return f.GoOnWhole(files)
+// HasMember reports whether the copy has ever been that of a member of a group.
+func (f *CopyFiles) HasMember() (bool, error) {
+	meta, err := f.meta().Load()
+	return meta != nil, err
 }
 
 // GoOnWhole is for a copy that has all that was acknowledged: clients notice the pause, and nothing
