@@ -293,7 +293,7 @@ func (n *Node) open() error {
 func (n *Node) assemble() {
 	n.office = admission.New(clusterView{volumeHost{n}}, n.id, n.now)
 	n.nodePorts = nodeport.New(nodeport.Config{
-		Self: n.id.Node, Address: n.id.PeerAddress, Dial: n.dialNFS, Balancers: n.balancers(), MaxConns: n.maxConns(), Peers: n.peers, Log: n.log,
+		Self: n.id.Node, Address: n.id.PeerAddress, State: n.state, Dial: n.dialNFS, Balancers: n.balancers(), MaxConns: n.maxConns(), Peers: n.peers, Log: n.log,
 	})
 	n.asker = &report.Asker{Self: n.id.Node, Client: n.peers.Client, Now: n.now}
 	n.checker = servecheck.New(servecheck.Config{

@@ -147,7 +147,8 @@ backend nodes
 // address, as that of the volume would leave with the connection's own end.
 func TestProgramsOnNodes(t *testing.T) {
 	l := newLab(t)
-	c := formCluster(t, l, ClusterOptions{Roles: DataNodes(3), Volume: []string{"--node-port", fmt.Sprint(forwardPort)}})
+	// With two networks, as the port is to be open towards clients, too.
+	c := formCluster(t, l, ClusterOptions{Roles: DataNodes(3), TwoNetworks: true, Volume: []string{"--node-port", fmt.Sprint(forwardPort)}})
 	on := awaitHealthy(t, c)
 	w, err := on.StartWriter(t.Context(), Export{Addr: on.Addr, Path: "/data", Port: forwardPort})
 	if err != nil {
