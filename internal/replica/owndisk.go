@@ -51,8 +51,10 @@ func (d *ownDisk) stands(now int64) int64 { return max(d.appends.stands(now), d.
 // wrote notes that a write is done. Several may be told at the same moment that were one.
 func (d *ownDisk) wrote(now int64) {
 	if took := d.appends.stands(now); took > 0 {
+		// One write that hung does not make a slow disk: an idle one would be taken for it for
+		// long.
+		d.usual += (min(took, max(d.took, int64(time.Second))) - d.usual) / 8
 		d.took = took
-		d.usual += (took - d.usual) / 8
 	}
 	d.appends.end(now)
 }

@@ -200,3 +200,15 @@ func TestElectionWithCrawlingDisk(t *testing.T) {
 		t.Errorf("an election took %v", worst)
 	}
 }
+
+func TestUsualTimeOfWrites(t *testing.T) {
+	var d ownDisk
+	write := func() time.Duration {
+		d.appends.begin(0, 1)
+		d.wrote(int64(8 * time.Second))
+		return time.Duration(d.usual)
+	}
+	if first, second := write(), write(); first > 150*time.Millisecond || second < time.Second {
+		t.Errorf("after one write that hung, writes usually take %v; after two, %v", first, second)
+	}
+}
