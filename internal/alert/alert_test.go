@@ -246,6 +246,9 @@ var examples = []struct {
 	{"names-unknown", func(s *api.Status) {
 		s.Volumes[0].Faults = []api.Fault{{Kind: api.FaultUnknown, Node: "a", Detail: "nosuchhost"}}
 	}, nil, "allow nosuchhost"},
+	{"client-path", func(s *api.Status) {
+		s.Volumes[0].Faults = []api.Fault{{Kind: api.FaultClientPath, Node: "a", Detail: "node a has no route to some clients"}}
+	}, nil, "clients may wait: node a has no route"},
 	{"must-answer", func(s *api.Status) {
 		s.Volumes[0].Faults = []api.Fault{{Kind: api.FaultMustAnswer, Node: "a", Detail: "10.0.0.1"}}
 	}, nil, "cannot reach 10.0.0.1"},
@@ -496,5 +499,15 @@ func TestTable(t *testing.T) {
 		}
 	default:
 		t.Errorf("the table in %s is not that of the rules: run this with -update", path)
+	}
+}
+
+func TestDiskOfWitnessHangs(t *testing.T) {
+	s := healthy()
+	s.Nodes[3].Faults = []api.Fault{{Kind: api.FaultDiskHangs, Node: "w", For: time.Minute}}
+	var got []api.Severity
+	diskHangs(&view{Status: s}, func(a api.Alert) { got = append(got, a.Severity) })
+	if !slices.Equal(got, []api.Severity{api.SeverityRisk}) {
+		t.Errorf("severities %q", got)
 	}
 }

@@ -102,7 +102,17 @@ var foreignAddress = eachNodeFault(api.FaultForeign, func(f *api.Fault) api.Aler
 	}
 })
 
-var diskHangs = eachNodeFault(api.FaultDiskHangs, func(f *api.Fault) api.Alert {
+// diskHangs is worse on a witness: it cannot vote, and no copy that falls behind tells of that.
+func diskHangs(s *view, found func(api.Alert)) {
+	hangingDisks(s, func(a api.Alert) {
+		if slices.ContainsFunc(s.Nodes, func(n api.NodeStatus) bool { return n.Name == a.Node && isWitness(&n) }) {
+			a.Severity, a.Text = api.SeverityRisk, a.Text+". The witness cannot vote if a data node is lost"
+		}
+		found(a)
+	})
+}
+
+var hangingDisks = eachNodeFault(api.FaultDiskHangs, func(f *api.Fault) api.Alert {
 	return api.Alert{
 		Text: "the disk of node " + f.Node + " hangs: what was given to it " + span(f.For) + " ago is not written",
 		Cure: "Look at the disk, and at the kernel's log there (`dmesg`)",

@@ -292,6 +292,12 @@ var rules = []Rule{
 		Do:    "look for a mistake in the client lists (`holdfast export list`), and at the name server; or let clients in by address",
 	},
 	{
+		Code: "client-path", Severity: api.SeverityAttention, find: clientPath,
+		Says:  "volume V: clients may wait",
+		Means: "a firewall, a missing route, a wrong MTU or lost packets hinder clients, though other nodes may get answers. Another node takes over if it is better placed",
+		Do:    "look at the firewall, the routes, the MTU and the switch port of the leader; `holdfast move main` tries another node",
+	},
+	{
 		Code: "must-answer", Severity: api.SeverityAttention, After: unnamed, find: mustAnswer,
 		Says:  "volume V: its leader, node X, cannot reach Y",
 		Means: "nobody answers at an address that `--must-answer` names, so it does not help to find the node that clients reach",

@@ -527,6 +527,13 @@ var mustAnswer = leaderFault(api.FaultMustAnswer, func(v *api.VolumeStatus, f *a
 	}
 })
 
+var clientPath = leaderFault(api.FaultClientPath, func(v *api.VolumeStatus, f *api.Fault) api.Alert {
+	return api.Alert{
+		Text: "clients may wait: " + f.Detail,
+		Cure: "Look at the firewall, the routes, the MTU and the switch port of node " + f.Node + "; `holdfast move " + v.Name + "` tries another node",
+	}
+})
+
 var replicaComing = eachVolume(func(_ *view, v *api.VolumeStatus, found func(api.Alert)) {
 	for i := range v.Replicas {
 		r := &v.Replicas[i]

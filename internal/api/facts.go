@@ -61,6 +61,8 @@ const (
 	FaultUnknown FaultKind = "names-unknown"
 	// FaultMustAnswer: Detail are addresses that the leader must reach, and does not.
 	FaultMustAnswer FaultKind = "must-answer"
+	// FaultClientPath: Detail says what is lost between the leader and its clients.
+	FaultClientPath FaultKind = "client-path"
 	// FaultForeign: the node's machine does not have the address where others look for it, Detail.
 	FaultForeign FaultKind = "foreign-address"
 	// FaultLockers: rpcbind sends the locks of NFSv3, or the notices of restarted clients, to the

@@ -5,7 +5,8 @@
 // leader with a dead cable towards its clients goes on leading. Each member therefore looks at the
 // clients' network (Network): it asks the other members, the gateway and some clients there by ARP
 // or neighbour discovery. Those that do not lead also ask the volume's address as a client does
-// (Asker). They tell the leader what they found (View), and the leader compares it with what it
+// (Asker). All ping some clients with packets of full size (Paths).
+// They tell the leader what they found (View), and the leader compares it with what it
 // sees itself (Judge).
 //
 // Only what a member does reach speaks for it. One whose own cable is dead reaches nobody, so that

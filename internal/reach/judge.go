@@ -19,6 +19,8 @@ const (
 	ClientsHeard
 	// ClientsSilent: nothing comes from any of those that are connected.
 	ClientsSilent
+	// ClientsBlocked: the same, though their machines answer. That is what a firewall does.
+	ClientsBlocked
 )
 
 // Leader is what the leader knows of itself.
@@ -30,6 +32,7 @@ type Leader struct {
 	// Partial: it reaches clients, but not in all of the networks that the volume has addresses in.
 	Partial bool
 	Clients Clients
+	Paths   Paths
 	Own     []ID
 	// Reached answered a moment ago, Lost have not answered for a while. Those in between are in
 	// neither.
@@ -69,6 +72,8 @@ const (
 	CutOff              // it does not reach those on the clients' network that another member reaches
 	Unanswerable        // its address answers none of the others, and no client is heard of
 	Incomplete          // it does not reach all networks of the clients, and another member does
+	BrokenPath          // packets of full size do not get between it and clients, and do for another member
+	Blocked             // nothing comes by the connections of clients whose machines answer
 )
 
 // Pauses between moves: who leads again and gives up the lead again, at once, leads for longer each
@@ -96,6 +101,10 @@ type Judge struct {
 	last  time.Duration // of the last move
 	shuns int
 	until time.Duration // keeps away from the lead
+	// Moves for BrokenPath and Blocked rest on how clients behave, so a client could bring them
+	// about. They become rarer each time, and hold up no others.
+	suspicions int
+	suspected  time.Duration
 }
 
 // Leads notes that this member leads now.
@@ -123,7 +132,7 @@ func (j *Judge) Decide(now time.Duration, l *Leader, others []Member) (to uint64
 	case l.Partial && len(complete(able)) > 0:
 		return widest(complete(able)), Incomplete
 	case l.Clients == ClientsHeard || l.Clients == ClientsAsked:
-		return 0, Stay
+		return j.suspect(now, l, able)
 	}
 	better := slices.DeleteFunc(slices.Clone(able), func(m Member) bool { return !l.surpassedBy(&m.View) })
 	if len(better) > 0 {
@@ -132,6 +141,21 @@ func (j *Judge) Decide(now time.Duration, l *Leader, others []Member) (to uint64
 	if l.Settled && !l.Contested && l.unanswerable(others) {
 		seeing := slices.DeleteFunc(able, func(m Member) bool { return !l.sharedWith(&m.View) })
 		return widest(seeing), Unanswerable
+	}
+	return j.suspect(now, l, able)
+}
+
+// suspect decides by what only the clients show: to the other members, the leader looks well.
+func (j *Judge) suspect(now time.Duration, l *Leader, able []Member) (to uint64, why Reason) {
+	if j.suspicions > 0 && now-j.suspected < min(firstPause<<min(j.suspicions-1, 10), maxPause) {
+		return 0, Stay
+	}
+	if better := slices.DeleteFunc(slices.Clone(able), func(m Member) bool { return !l.Paths.surpassedBy(m.View.Paths) }); len(better) > 0 {
+		return widest(better), BrokenPath
+	}
+	seeing := slices.DeleteFunc(able, func(m Member) bool { return !l.sharedWith(&m.View) })
+	if l.Clients == ClientsBlocked && !l.Contested && len(seeing) > 0 {
+		return widest(seeing), Blocked
 	}
 	return 0, Stay
 }
@@ -143,7 +167,15 @@ func (j *Judge) Moved(now time.Duration, why Reason) {
 	}
 	j.moves++
 	j.last = now
-	if why == CutOff || why == Unanswerable {
+	suspected := why == BrokenPath || why == Blocked
+	if suspected {
+		if now-j.suspected > forgetAfter {
+			j.suspicions = 0
+		}
+		j.suspicions++
+		j.suspected = now
+	}
+	if suspected || why == CutOff || why == Unanswerable {
 		if now-j.until > maxShun {
 			j.shuns = 0
 		}
@@ -232,5 +264,5 @@ func (l *Leader) unanswerable(others []Member) bool {
 			return false
 		}
 	}
-	return silent > 1 || silent == 1 && l.Clients == ClientsSilent
+	return silent > 1 || silent == 1 && l.Clients >= ClientsSilent
 }

@@ -24,6 +24,8 @@ func (m Member) shunned() Member { m.Shunned = true; return m }
 func (m Member) partial() Member { m.Partial = true; return m }
 func (m Member) down() Member    { m.View.Up, m.View.Reached = false, nil; return m }
 
+func (m Member) with(p Paths) Member { m.View.Paths = p; return m }
+
 // TestDecide is the table of who leads: node 1 does, and asks for its judgement.
 func TestDecide(t *testing.T) {
 	sound := Leader{Up: true, Settled: true, Clients: ClientsHeard, Own: []ID{nodeA}, Reached: []ID{nodeB, nodeC, gateway, client1}}
@@ -92,6 +94,13 @@ func TestDecide(t *testing.T) {
 			[]Member{seen(2, nodeB, Silent, nodeA, nodeC, gateway), c}, 0, Stay},
 		{"the leader has just begun", with(func(l *Leader) { l.Clients = ClientsSilent; l.Settled = false }),
 			[]Member{seen(2, nodeB, Silent, nodeA, gateway)}, 0, Stay},
+		{"a firewall that lets only nodes in", with(func(l *Leader) { l.Clients = ClientsBlocked }), []Member{bCut, c}, 3, Blocked},
+		{"large packets are lost", with(func(l *Leader) { l.Paths.Near = PathLargeLost }), []Member{b, c.with(Paths{Near: PathClear})}, 3, BrokenPath},
+		{"large packets are lost for all", with(func(l *Leader) { l.Paths.Near = PathLargeLost }), []Member{b, c}, 0, Stay},
+		{"only the leader has jumbo frames", with(func(l *Leader) { l.Paths = Paths{Near: PathNarrow, Jumbo: true} }), []Member{b.with(Paths{Near: PathClear})}, 0, Stay},
+		{"clients ignore the leader's pings", sound, []Member{b.with(Paths{Near: PathClear})}, 0, Stay},
+		{"a route is lost", with(func(l *Leader) { l.Paths = Paths{Near: PathClear, Far: PathNoRoute} }),
+			[]Member{b.with(Paths{Far: PathClear}), c.with(Paths{Near: PathClear, Far: PathClear})}, 3, BrokenPath},
 		{"a member of an earlier release", cut, []Member{{Node: 2, Able: true}}, 0, Stay},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
@@ -147,5 +156,26 @@ func TestShunned(t *testing.T) {
 	}
 	if j.Moved(time.Hour+firstShun, CutOff); !j.Shunned(time.Hour + 2*firstShun) {
 		t.Error("it does not keep away for longer the second time")
+	}
+}
+
+// A client that answers only those that do not lead moves the lead seldom, and a cable that is
+// pulled meanwhile still does at once.
+func TestClientChasesTheLead(t *testing.T) {
+	var j Judge
+	l, others := Leader{Up: true, Paths: Paths{Far: PathSilent}}, []Member{seen(2, nodeB, Answered, gateway).with(Paths{Far: PathClear})}
+	moves := 0
+	for now := time.Hour; now < 2*time.Hour; now += 2 * calm {
+		if _, why := j.Decide(now, &Leader{}, others); why != NoCarrier {
+			t.Fatalf("after %v a lost carrier moves nothing", now-time.Hour)
+		}
+		if _, why := j.Decide(now, &l, others); why != Stay {
+			j.Moved(now, why)
+			j.Leads(now)
+			moves++
+		}
+	}
+	if moves == 0 || moves > 15 {
+		t.Errorf("%d moves in an hour", moves)
 	}
 }

@@ -38,6 +38,8 @@ type View struct {
 	Own []ID
 	// Reached are the addresses that answered it a moment ago.
 	Reached []ID
+	// Paths are those to clients. The leader is told only which are clear.
+	Paths Paths
 }
 
 const (
@@ -48,6 +50,9 @@ const (
 	viewUp       = 1
 	viewAnswered = 2
 	viewSilent   = 4
+	viewNear     = 8
+	viewFar      = 16
+	viewJumbo    = 32
 )
 
 // Encode writes a view for a report: a byte of flags, the number of own addresses, and the IDs.
@@ -56,6 +61,15 @@ func (v *View) Encode() []byte {
 	b := make([]byte, 2, 2+4*(len(own)+len(reached)))
 	if v.Up {
 		b[0] |= viewUp
+	}
+	if v.Paths.Near == PathClear {
+		b[0] |= viewNear
+	}
+	if v.Paths.Far == PathClear {
+		b[0] |= viewFar
+	}
+	if v.Paths.Jumbo {
+		b[0] |= viewJumbo
 	}
 	switch v.Answer {
 	case Answered:
@@ -86,6 +100,13 @@ func DecodeView(b []byte) (v View, ok bool) {
 		return View{}, false
 	}
 	v = View{Up: flags&viewUp != 0, Own: ids[:own:own], Reached: ids[own:]}
+	v.Paths.Jumbo = flags&viewJumbo != 0
+	if flags&viewNear != 0 {
+		v.Paths.Near = PathClear
+	}
+	if flags&viewFar != 0 {
+		v.Paths.Far = PathClear
+	}
 	switch {
 	case flags&viewAnswered != 0:
 		v.Answer = Answered

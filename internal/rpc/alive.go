@@ -6,24 +6,34 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Silence returns for how long nothing has come from the other side, acknowledgements included;
-// false if the kernel does not tell.
-func (c *Conn) Silence() (time.Duration, bool) {
-	info := c.info()
-	if info == nil {
-		return 0, false
-	}
-	return time.Duration(min(info.Last_data_recv, info.Last_ack_recv)) * time.Millisecond, true
+// Progress is what the kernel knows of the other side of a connection.
+type Progress struct {
+	// Silence is for how long nothing has come from it, acknowledgements included.
+	Silence time.Duration
+	// Acknowledged is how many bytes it has acknowledged; AllAcknowledged, that no more were sent.
+	Acknowledged    uint64
+	AllAcknowledged bool
+	// Unanswered tells that it was asked, or sent something again, and has not answered yet.
+	Unanswered bool
 }
 
-// Acknowledged returns how many bytes of what was sent the other side has acknowledged, and whether
-// that is all; 0 and false if the kernel does not tell.
-func (c *Conn) Acknowledged() (bytes uint64, all bool) {
+// Progress returns it, or false if the kernel does not tell.
+func (c *Conn) Progress() (Progress, bool) {
 	info := c.info()
 	if info == nil {
-		return 0, false
+		return Progress{}, false
 	}
-	return info.Bytes_acked, info.Unacked == 0
+	return Progress{
+		Silence:      time.Duration(min(info.Last_data_recv, info.Last_ack_recv)) * time.Millisecond,
+		Acknowledged: info.Bytes_acked, AllAcknowledged: info.Unacked == 0,
+		Unanswered: info.Probes > 0 || info.Retransmits > 0,
+	}, true
+}
+
+// Silence returns that part of Progress.
+func (c *Conn) Silence() (time.Duration, bool) {
+	p, ok := c.Progress()
+	return p.Silence, ok
 }
 
 // info is what the kernel knows of the connection, nil if it does not tell.

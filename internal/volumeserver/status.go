@@ -55,6 +55,7 @@ func (s *Server) Describe(vs *api.VolumeStatus, state *cluster.State, v *cluster
 		vs.Faults = append(vs.Faults, s.fault(api.FaultUnknown, strings.Join(unknown, ", ")))
 	}
 	vs.Faults = append(vs.Faults, s.monitor.RequiredFaults()...)
+	vs.Faults = append(vs.Faults, s.monitor.PathFaults()...)
 	if moving := s.listeners.addresses(); len(moving) > 0 {
 		vs.Addresses, vs.AddressProblem, vs.AddressGone = moving, moving[0].Problem, moving[0].Gone
 	}

@@ -37,7 +37,11 @@ var threeNodesTroubles = []trouble{
 	{fault: "cut off from clients and nodes, silently", place: "leader", begin: cut(allPorts(leader))},
 	{fault: "nothing gets to clients", place: "leader", begin: drop(func(s *scene) []Drop { return []Drop{{From: s.leader.Name}} })},
 	{fault: "nothing arrives from clients", place: "leader", begin: drop(func(s *scene) []Drop { return []Drop{{To: s.leader.Name}} })},
-	{fault: "20 % loss towards clients", place: "leader", begin: drop(func(s *scene) []Drop { return both(s.leader.Name, "", Drop{Percent: 20}) })},
+	{fault: "20 % loss towards clients", place: "leader", lasts: 2 * troubleLasts, begin: drop(func(s *scene) []Drop { return both(s.leader.Name, "", Drop{Percent: 20}) })},
+	{fault: "large packets are lost towards clients", place: "leader", begin: afterPings(drop(func(s *scene) []Drop { return both(s.leader.Name, "", Drop{Above: 1400}) }))},
+	{fault: "a wrong route to the client", place: "leader", begin: misroute},
+	{fault: "a firewall lets nodes in, but not clients", place: "leader", begin: firewallFor("ip saddr "+writerAddr, leader)},
+	{fault: "a firewall closes port 2049, and a follower is dead", place: "leader", begin: withoutNext(firewall(leader))},
 
 	{fault: "the cables towards clients are plugged in again", place: "followers", short: true, begin: replug(clientPorts(next, asked))},
 	{fault: "a firewall closes port 2049", place: "leader", begin: firewall(leader)},
@@ -64,6 +68,8 @@ var threeNodesTroubles = []trouble{
 // twoNodesTroubles happen to two nodes with a copy each and a witness: nobody else can say what
 // clients get.
 var twoNodesTroubles = []trouble{
+	{fault: "large packets are lost towards clients", place: "follower of two", begin: drop(func(s *scene) []Drop { return both(s.next.Name, "", Drop{Above: 1400}) })},
+	{fault: "large packets are lost towards clients", place: "leader of two", begin: afterPings(drop(func(s *scene) []Drop { return both(s.leader.Name, "", Drop{Above: 1400}) }))},
 	{fault: "the cable towards clients is plugged in again", place: "follower", begin: replug(clientPorts(next))},
 	{fault: "a firewall closes port 2049", place: "both nodes", short: true, lasts: 8 * time.Second, limit: connectPause, begin: firewall(leader, next), hopeless: true},
 }
@@ -195,14 +201,42 @@ func replug(which ports) begin {
 
 // firewall drops what comes for the volume's port, as a firewall does that was set up again without
 // it.
-func firewall(who ...role) begin {
+func firewall(who ...role) begin { return firewallFor("", who...) }
+
+// firewallFor is one for the packets that match, in the words of nft.
+func firewallFor(match string, who ...role) begin {
 	return func(_ context.Context, s *scene) (func() error, error) {
 		return onAll(who, func(r role) (func() error, error) {
 			nft := func(command string) error { return run("ip", "netns", "exec", r(s).netns, "nft", command) }
 			return func() error { return nft("delete table inet firewall") }, nft("add table inet firewall; " +
 				"add chain inet firewall input { type filter hook input priority 0; }; " +
-				fmt.Sprintf("add rule inet firewall input tcp dport %d drop", clusterNFSPort))
+				fmt.Sprintf("add rule inet firewall input %s tcp dport %d drop", match, clusterNFSPort))
 		})
+	}
+}
+
+// afterPings lets the nodes find out first that all of them reach the client. Nothing tells when
+// they have.
+func afterPings(then begin) begin {
+	return func(ctx context.Context, s *scene) (func() error, error) {
+		time.Sleep(3 * time.Second)
+		return then(ctx, s)
+	}
+}
+
+// misroute has the leader send what is for the client to a router that is not there.
+func misroute(_ context.Context, s *scene) (func() error, error) {
+	route := func(verb string) error {
+		return ipAll([]inNetns{{s.leader.netns, "route " + verb + " " + writerAddr + " via 10.94.0.254"}})
+	}
+	return func() error { return route("del") }, route("add")
+}
+
+// withoutNext kills a follower before something happens.
+func withoutNext(then begin) begin {
+	return func(ctx context.Context, s *scene) (func() error, error) {
+		kill := func(ctx context.Context, s *scene) (func() error, error) { return s.Lose(ctx, s.next, LossKill) }
+		return onAll([]begin{kill, then}, func(b begin) (func() error, error) { return b(ctx, s) })
 	}
 }
 

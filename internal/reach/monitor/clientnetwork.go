@@ -35,6 +35,8 @@ type clientNetwork struct {
 	// What follows belongs to Monitor.Run.
 	network   *reach.Network
 	targets   []netip.Addr
+	near, far []pingTarget
+	jumbo     bool
 	own       []reach.ID
 	refreshed time.Time
 	of        string    // the interface that the targets were found for
@@ -153,8 +155,9 @@ func (n *clientNetwork) refresh(device string) {
 		m.Log.Debug("the gateway is not known", "err", err)
 	}
 	all := slices.Concat(n.mustAnswer(), m.PeerAddresses(), gateways)
-	clients := 0
-	for _, c := range m.server.Clients() {
+	known, clients := m.server.Clients(), 0
+	n.choosePinged(device, known, own)
+	for _, c := range known {
 		if ip := c.Addr().Unmap(); clients < targetClients && prefix.Contains(ip) && !slices.Contains(all, ip) {
 			all = append(all, ip)
 			clients++

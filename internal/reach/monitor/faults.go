@@ -58,6 +58,19 @@ func (m *Monitor) Faults() []api.Fault {
 	return []api.Fault{f}
 }
 
+func (m *Monitor) notePath(fault string) {
+	m.path.Store(&fault)
+	m.pathLasts.Note(fault != "")
+}
+
+// PathFaults tells what is wrong between this node, which leads, and its clients.
+func (m *Monitor) PathFaults() []api.Fault {
+	if fault := m.path.Load(); fault != nil && *fault != "" {
+		return []api.Fault{{Kind: api.FaultClientPath, Node: m.Name, Detail: *fault, For: m.pathLasts.Note(true)}}
+	}
+	return nil
+}
+
 // PortTaken says who has a port on this node.
 func PortTaken(node string, at netip.AddrPort) string {
 	owner := doctor.PortOwner(at)

@@ -3,6 +3,7 @@
 package monitor
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"log/slog"
@@ -93,10 +94,13 @@ type Monitor struct {
 	unbound atomic.Int64
 	now     atomic.Uint64 // obstacles
 	since   atomic.Int64  // of there being any, in ns of the clock
-	// This node leads, there is doubt whether clients reach it, and one was heard a moment ago; and
-	// it got answers.
+	// This node leads, and a client was heard a moment ago; and it got answers, though there is
+	// doubt whether clients reach the node.
 	clientsHeard, clientsServed atomic.Bool
 	view                        atomic.Pointer[reach.View]
+	// path is what is wrong between this node, which leads, and its clients.
+	path      atomic.Pointer[string]
+	pathLasts clock.Lasting
 	// networks are the networks of the addresses that move, the first one's first. Only run changes
 	// the list, as a whole.
 	networks atomic.Pointer[[]*clientNetwork]
@@ -173,7 +177,9 @@ func (m *Monitor) look(ctx context.Context) <-chan struct{} {
 	for i, n := range m.follow(ctx, spec) {
 		seen, lacks, next := n.look()
 		if i == 0 {
-			l, o, changed = seen, lacks, next
+			if l, o, changed = seen, lacks, next; l.Up {
+				l.Paths = n.paths()
+			}
 			continue
 		}
 		// Others hear of it before this node acts on it, so that none is chosen that has lost the
@@ -197,7 +203,7 @@ func (m *Monitor) look(ctx context.Context) <-chan struct{} {
 	if free, _, err := m.Disk.Space(); err == nil {
 		o |= m.diskHealth.look(time.Duration(m.server.Status().DiskTakesNS), free, uint64(spec.Reserve))
 	}
-	view := reach.View{Up: l.Up, Own: l.Own, Reached: l.Reached}
+	view := reach.View{Up: l.Up, Own: l.Own, Reached: l.Reached, Paths: l.Paths}
 	if networks := *m.networks.Load(); len(networks) > 0 {
 		view.Answer = networks[0].check.get()
 	}
@@ -297,7 +303,8 @@ func (m *Monitor) tell(o peerreport.Obstacles, v *reach.View) {
 func (m *Monitor) lead(ctx context.Context, now time.Duration, l *reach.Leader, o peerreport.Obstacles) {
 	if !m.server.IsServing() {
 		m.serving = time.Time{}
-		m.keepalive.end()
+		m.keepalive.keep(0)
+		m.notePath("")
 		m.clientsHeard.Store(false)
 		m.clientsServed.Store(false)
 		return
@@ -310,17 +317,24 @@ func (m *Monitor) lead(ctx context.Context, now time.Duration, l *reach.Leader, 
 	l.Contested = m.server.Contested()
 	others, strangers := m.members()
 	doubt := len(l.Lost)+len(l.Doubtful) > 0 || m.doubts() || slices.ContainsFunc(others, func(other reach.Member) bool { return other.View.Answer == reach.Silent })
-	l.Clients = m.keepalive.look(m.server.Conns, doubt && l.Up, func(c *rpc.Conn) bool {
-		networks := *m.networks.Load()
-		return len(networks) > 0 && m.networkOf(c) == networks[0] && strangers(c.RemoteAddr().Addr().Unmap())
-	})
+	if networks := *m.networks.Load(); len(networks) > 0 && l.Up {
+		first := networks[0]
+		l.Clients = m.keepalive.look(func() []*rpc.Conn {
+			return slices.DeleteFunc(m.server.Conns(), func(c *rpc.Conn) bool { return m.networkOf(c) != first || !strangers(machineOf(c)) })
+		}, doubt, first.alive)
+	}
 	m.clientsHeard.Store(l.Clients == reach.ClientsHeard)
-	m.clientsServed.Store(m.keepalive.served)
+	m.clientsServed.Store(doubt && l.Clients == reach.ClientsHeard && m.keepalive.served)
+	if l.Clients != reach.NoClients && m.keepalive.blocked > missedOne {
+		m.notePath(m.because(reach.Blocked, l, o))
+	} else {
+		m.notePath(describePaths(m.Name, l.Paths))
+	}
 	to, why := m.judge.Decide(now, l, others)
 	if why == reach.Stay {
 		return
 	}
-	text := m.because(why, o)
+	text := m.because(why, l, o)
 	m.Log.Warn("another node takes over, as clients do not reach this one", "to", m.server.State().NodeName(to), "why", text)
 	if err := m.server.HandOver(ctx, to, text); err != nil {
 		m.Log.Warn("the lead stays where clients do not reach it; trying on", "err", err)
@@ -354,17 +368,22 @@ func (m *Monitor) members() (all []reach.Member, strangers func(netip.Addr) bool
 		if member.View, member.Known = reach.DecodeView([]byte(told.View)); member.Known {
 			own = append(own, member.View.Own...)
 		}
+		member.Known = member.Known && p.Active // what it saw before it was lost says nothing of now
 		all = append(all, member)
 	}
 	return all, func(ip netip.Addr) bool { return !slices.Contains(own, reach.IDOf(ip)) }
 }
 
 // because says why this node gives up the lead.
-func (m *Monitor) because(why reach.Reason, o peerreport.Obstacles) string {
+func (m *Monitor) because(why reach.Reason, l *reach.Leader, o peerreport.Obstacles) string {
 	name := m.Name
 	switch why {
 	case reach.CutOff:
 		return fmt.Sprintf("node %s is cut off from the clients' network", name)
+	case reach.BrokenPath:
+		return cmp.Or(describePaths(name, l.Paths), "packets of full size do not get between node "+name+" and clients")
+	case reach.Blocked:
+		return "nothing arrives at node " + name + " on the connections of clients, though their machines answer"
 	case reach.Unanswerable:
 		return fmt.Sprintf("clients got no answer from %s at node %s", m.server.Configured().MountAddr(), name)
 	}

@@ -22,12 +22,14 @@ type Neighbours struct {
 	log *slog.Logger
 	mu  sync.Mutex
 	all map[string]*reach.Network
+
+	pings pings
 }
 
 // NewNeighbours returns those of a node, which has run call functions in goroutines of their own,
 // with a context that ends with the node.
 func NewNeighbours(run func(func(ctx context.Context)), log *slog.Logger) *Neighbours {
-	return &Neighbours{run: run, log: log, all: make(map[string]*reach.Network)}
+	return &Neighbours{run: run, log: log, all: make(map[string]*reach.Network), pings: pings{log: log, all: make(map[pingTarget]*pinged)}}
 }
 
 // network returns the network behind an interface.
@@ -40,6 +42,7 @@ func (c *Neighbours) network(device string) *reach.Network {
 	n := reach.NewNetwork()
 	c.all[device] = n
 	c.run(func(ctx context.Context) {
+		defer c.pings.forget(0)
 		for ctx.Err() == nil {
 			c.askNeighbours(ctx, device, n)
 			wait.Pause(ctx, neighboursRetry)
@@ -74,6 +77,7 @@ func (c *Neighbours) askNeighbours(ctx context.Context, device string, network *
 		case <-t.C:
 		}
 		if time.Since(looked) > neighboursRetry {
+			c.pings.forget(neighboursRetry)
 			if looked = time.Now(); neighbours.Gone() {
 				return
 			}

@@ -1,0 +1,86 @@
+package address
+
+import (
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"net/netip"
+
+	"golang.org/x/sys/unix"
+)
+
+// echoHeaderBytes is the header of an echo request or reply (RFC 792, RFC 4443 section 4).
+const echoHeaderBytes = 8
+
+// Pinger sends ICMP echo requests to one machine, by this machine's routes. It never waits, and
+// wakes nobody: replies stay in the kernel until Replies is called. It needs CAP_NET_RAW.
+type Pinger struct {
+	fd      int
+	to      unix.Sockaddr
+	request []byte // of full size
+}
+
+// NewPinger returns one whose large requests are IP packets of so many bytes.
+func NewPinger(to netip.Addr, packetBytes int) (*Pinger, error) {
+	p := &Pinger{to: &unix.SockaddrInet6{Addr: to.As16()}}
+	family, protocol, header, request, reply := unix.AF_INET6, unix.IPPROTO_ICMPV6, 40, byte(128), uint32(129)
+	at := uint32(0) // where the ICMP message begins in what the socket gets
+	if to.Is4() {
+		p.to = &unix.SockaddrInet4{Addr: to.As4()}
+		family, protocol, header, request, reply, at = unix.AF_INET, unix.IPPROTO_ICMP, 20, 8, 0, 20
+	}
+	// The identifier and the sequence number together tell these replies from all others. The rest
+	// is zeros, so the checksum is the same at any length. With IPv6 the kernel replaces it.
+	id := rand.Uint32()
+	p.request = make([]byte, max(packetBytes-header, echoHeaderBytes))
+	p.request[0] = request
+	binary.BigEndian.PutUint32(p.request[4:], id)
+	sum := uint32(request)<<8 + id>>16 + id&0xffff
+	sum = sum>>16 + sum&0xffff
+	binary.BigEndian.PutUint16(p.request[2:], ^uint16(sum+sum>>16))
+	filter := []unix.SockFilter{
+		{Code: unix.BPF_LD | unix.BPF_B | unix.BPF_ABS, K: at},
+		{Code: unix.BPF_JMP | unix.BPF_JEQ | unix.BPF_K, K: reply, Jf: 3},
+		{Code: unix.BPF_LD | unix.BPF_W | unix.BPF_ABS, K: at + 4},
+		{Code: unix.BPF_JMP | unix.BPF_JEQ | unix.BPF_K, K: id, Jf: 1},
+		{Code: unix.BPF_RET | unix.BPF_K, K: 1 << 16},
+		{Code: unix.BPF_RET | unix.BPF_K},
+	}
+	var err error
+	if p.fd, err = unix.Socket(family, unix.SOCK_RAW|unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC, protocol); err != nil {
+		return nil, fmt.Errorf("open a socket to ping %s: %w", to, err)
+	}
+	err = unix.SetsockoptSockFprog(p.fd, unix.SOL_SOCKET, unix.SO_ATTACH_FILTER, &unix.SockFprog{Len: uint16(len(filter)), Filter: &filter[0]})
+	if err != nil {
+		return nil, errors.Join(fmt.Errorf("filter the replies of %s: %w", to, err), p.Close())
+	}
+	return p, nil
+}
+
+// Ping sends a large or a small request, and reports whether this machine has a route for it.
+// Other errors show as replies that do not come.
+func (p *Pinger) Ping(large bool) (routed bool) {
+	request := p.request
+	if !large {
+		request = request[:echoHeaderBytes]
+	}
+	err := unix.Sendto(p.fd, request, 0, p.to)
+	return err != unix.ENETUNREACH && err != unix.EHOSTUNREACH && err != unix.EINVAL // the last is a blackhole route
+}
+
+// Replies reports which kinds have come since the last call.
+func (p *Pinger) Replies() (large, small bool) {
+	var b [64]byte // more than a small one takes
+	for range 16 {
+		n, err := unix.Read(p.fd, b[:])
+		if err != nil {
+			break
+		}
+		large, small = large || n == len(b), small || n < len(b)
+	}
+	return large, small
+}
+
+// Close gives the socket up.
+func (p *Pinger) Close() error { return unix.Close(p.fd) }

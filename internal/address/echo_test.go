@@ -1,0 +1,39 @@
+package address
+
+import (
+	"net/netip"
+	"testing"
+
+	"golang.org/x/sys/unix"
+)
+
+// TestPinger has two ping this machine: each gets its own replies only.
+func TestPinger(t *testing.T) {
+	for _, ip := range []string{"127.0.0.1", "::1"} {
+		t.Run(ip, func(t *testing.T) {
+			pingers := map[bool]*Pinger{}
+			for _, large := range []bool{true, false} {
+				p, err := NewPinger(netip.MustParseAddr(ip), 1500)
+				if err != nil {
+					t.Skipf("needs root: %v", err)
+				}
+				defer p.Close()
+				if err := unix.Connect(p.fd, p.to); err != nil {
+					t.Skipf("this machine has no %s: %v", ip, err)
+				}
+				pingers[large] = p
+			}
+			for large, p := range pingers {
+				p.Ping(large)
+			}
+			for want, p := range pingers {
+				for err := error(unix.EINTR); err == unix.EINTR; {
+					_, err = unix.Poll([]unix.PollFd{{Fd: int32(p.fd), Events: unix.POLLIN}}, 5000)
+				}
+				if large, small := p.Replies(); large != want || small == want {
+					t.Errorf("sent a large one: %v; got a large one: %v, a small one: %v", want, large, small)
+				}
+			}
+		})
+	}
+}
