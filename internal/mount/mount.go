@@ -172,10 +172,10 @@ func find(exports []volume.Export, dir string) (best volume.Export, below string
 	return best, below, ok
 }
 
-// walk follows a path of folders from the root of an export. At a symbolic link it returns no folder,
-// but the path to try instead, which may be in another export. It runs as root whoever mounts, as
-// the mount daemons of kernel servers do: what is inside the folder is protected by its own
-// permissions.
+// walk follows a path of folders from the root of an export. At a symbolic link it returns no
+// folder, but the path to try instead, which may be in another export. It runs as root whoever
+// mounts, as the mount daemons of kernel servers do: what is inside the folder is protected by its
+// own permissions.
 func walk(tx *volume.Tx, export volume.Export, below string) (n *volume.Inode, instead string, st status) {
 	n, errno := tx.Inode(export.Root, 0)
 	for rest := below; errno == volume.OK && rest != ""; {

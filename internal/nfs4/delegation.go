@@ -31,7 +31,8 @@ func (p *Program) Disturb(tx *volume.Tx, ino volume.Ino) volume.Errno {
 // delegate gives the client a delegation of the file that it has just opened, where that saves it
 // something: the leader says whether the client opens the file time and again, or asks for one.
 // A new file is not opened again even if there was one of its name lately, as programs write a new
-// one and put it in the place of the old. It appends an open_delegation4 (RFC 8881 section 18.16.2).
+// one and put it in the place of the old. It appends an open_delegation4 (RFC 8881 section
+// 18.16.2).
 func (c *compound) delegate(g *opening) {
 	o := &c.a.open
 	writes := o.access&state.AccessWrite != 0

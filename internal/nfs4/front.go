@@ -87,8 +87,8 @@ func (s *frontSession) fits(op *firstOp, argBytes int) status {
 }
 
 // creation is a CREATE_SESSION that was let through. The session's number is not known before it is
-// applied; the connection is bound when the session is first used, or by Expired (RFC 8881 section 18.36.3: the
-// connection of the CREATE_SESSION is bound to the session).
+// applied; the connection is bound when the session is first used, or by Expired (RFC 8881 section
+// 18.36.3: the connection of the CREATE_SESSION is bound to the session).
 type creation struct {
 	conn BackChannel
 	from netip.AddrPort

@@ -53,8 +53,8 @@ func (t *Tables) setWriter(f *file, d *delegation) {
 const refusalDelay = int64(10 * time.Second)
 
 // RefuseWrite is for a write that is about to be refused. It recalls the client's own write
-// delegation of the file, and reports whether the refusal should wait for that. Linux trusts its own
-// idea of a file's size while it has one, even after close and open. It would count the refused
+// delegation of the file, and reports whether the refusal should wait for that. Linux trusts its
+// own idea of a file's size while it has one, even after close and open. It would count the refused
 // bytes, and the next append would leave a hole.
 func (t *Tables) RefuseWrite(kv KV, id ClientID, ino volume.Ino, now int64) (wait bool) {
 	f := t.files[ino]

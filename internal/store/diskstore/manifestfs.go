@@ -11,7 +11,8 @@ import (
 // of its files, and the store may not wait for any.
 //
 // The database fails instead, so that nothing more counts as flushed. Pebble is not told. From then
-// on its manifest goes nowhere, and no file is removed: the disk stays as a crash would have left it.
+// on its manifest goes nowhere, and no file is removed: the disk stays as a crash would have left
+// it.
 type manifestFS struct {
 	vfs.FS
 	d      *database
