@@ -27,9 +27,8 @@ const (
 type keepalive struct {
 	began time.Time // when the last of them was first asked
 	conns []connected
-	// served: one that was heard has what was sent to it, or some of it that it did not have
-	// before.
-	served bool
+	// served is when one that was heard last had what was sent to it, or more of it than before.
+	served time.Time
 	// blocked is for how long none was heard, though the machine of one has answered all the while.
 	blocked time.Duration
 }
@@ -95,7 +94,7 @@ func machineOf(c *rpc.Conn) netip.Addr { return c.RemoteAddr().Addr().Unmap() }
 // hear returns the index of one that was heard a moment ago, -1 if none was, and finds out served
 // and blocked.
 func (e *keepalive) hear(alive func(netip.Addr) bool) (heard int) {
-	heard, e.served, e.blocked = -1, false, 0
+	heard, e.blocked = -1, 0
 	for i := range e.conns {
 		c := &e.conns[i]
 		p, ok := c.Progress()
@@ -103,7 +102,9 @@ func (e *keepalive) hear(alive func(netip.Addr) bool) (heard int) {
 		case !ok:
 		case p.Silence < heardWithin:
 			heard, c.away = i, false
-			e.served = e.served || p.AllAcknowledged || p.Acknowledged > c.acked
+			if p.AllAcknowledged || p.Acknowledged > c.acked {
+				e.served = time.Now()
+			}
 		case c.away || !alive(machineOf(c.Conn)):
 			c.away = true
 		case p.Unanswered:

@@ -316,7 +316,8 @@ func (m *Monitor) lead(ctx context.Context, now time.Duration, l *reach.Leader, 
 	l.Settled = time.Since(m.serving) > settleTime
 	l.Contested = m.server.Contested()
 	others, strangers := m.members()
-	doubt := len(l.Lost)+len(l.Doubtful) > 0 || m.doubts() || slices.ContainsFunc(others, func(other reach.Member) bool { return other.View.Answer == reach.Silent })
+	lossy := l.Paths.Near == reach.PathUnsure || l.Paths.Near == reach.PathLossy
+	doubt := lossy || len(l.Lost)+len(l.Doubtful) > 0 || m.doubts() || slices.ContainsFunc(others, func(other reach.Member) bool { return other.View.Answer == reach.Silent })
 	if networks := *m.networks.Load(); len(networks) > 0 && l.Up {
 		first := networks[0]
 		l.Clients = m.keepalive.look(func() []*rpc.Conn {
@@ -324,7 +325,7 @@ func (m *Monitor) lead(ctx context.Context, now time.Duration, l *reach.Leader, 
 		}, doubt, first.alive)
 	}
 	m.clientsHeard.Store(l.Clients == reach.ClientsHeard)
-	m.clientsServed.Store(doubt && l.Clients == reach.ClientsHeard && m.keepalive.served)
+	m.clientsServed.Store(doubt && l.Clients == reach.ClientsHeard && time.Since(m.keepalive.served) < heardWithin)
 	if l.Clients != reach.NoClients && m.keepalive.blocked > missedOne {
 		m.notePath(m.because(reach.Blocked, l, o))
 	} else {
