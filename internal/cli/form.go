@@ -66,7 +66,7 @@ wrong; 1 otherwise.`,
 			o.sayf("cluster %s is made; this machine is its first node, %s, which others reach at %s", id.ClusterName, id.Name, id.PeerAddress)
 			next := []string{
 				"add other machines:  holdfast node add" + o.dataFlag() + "   (prints what to run there; three nodes, or two and a witness, survive the loss of any)",
-				"make a volume:       holdfast volume create main --address IP/LENGTH --export /data --mode 1777 --client 'NETWORK:rw'" + o.dataFlag(),
+				"make a volume:       holdfast volume create main --address IP/LENGTH --export /data --mode 0777 --client 'NETWORK:rw'" + o.dataFlag(),
 			}
 			return o.begin(cmd, id, &flags, next)
 		},

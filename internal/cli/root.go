@@ -163,7 +163,7 @@ Commands talk to the node on this machine. To use another node of the cluster, a
 		Example: `  holdfast demo                             # a test cluster on this machine
   holdfast init --cluster office            # create a cluster
   holdfast node add                         # print the command for the next machine
-  holdfast volume create main --address 10.0.0.50/24 --export /data --mode 1777 --client '10.0.0.0/24:rw'
+  holdfast volume create main --address 10.0.0.50/24 --export /data --mode 0777 --client '10.0.0.0/24:rw'
   holdfast status                           # is everything all right?`,
 		Version:       o.release,
 		SilenceUsage:  true,

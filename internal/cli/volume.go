@@ -23,7 +23,7 @@ func newVolume(o *options) *cobra.Command {
 of it. One of them serves it, and has the address.
 
 Exit code: 2 without a subcommand.`,
-		Example: `  holdfast volume create main --address 10.0.0.50/24 --export /data --mode 1777 --client '10.0.0.0/24:rw'
+		Example: `  holdfast volume create main --address 10.0.0.50/24 --export /data --mode 0777 --client '10.0.0.0/24:rw'
   holdfast volume list
   holdfast volume show main`,
 	}
@@ -56,7 +56,7 @@ The command is refused if no node could serve the volume: another program uses t
 in the network of the address, or another machine has the address.
 
 Exit code: 0 if the volume is served, 2 if the command line is wrong, 1 otherwise.`,
-		Example: `  holdfast volume create main --address 10.0.0.50/24 --export /data --mode 1777 --client '10.0.0.0/24:rw'
+		Example: `  holdfast volume create main --address 10.0.0.50/24 --export /data --mode 0777 --client '10.0.0.0/24:rw'
   holdfast volume create shared --address 10.0.0.53/24 --address 10.1.0.53/24 --address fd00::53/64
   holdfast volume create scratch --address 10.0.0.51/24 --device eth1 --copies 1 --size 2TiB
   holdfast volume create files --address 10.0.0.54/24 --group disk
@@ -92,7 +92,7 @@ Exit code: 0 if the volume is served, 2 if the command line is wrong, 1 otherwis
 	flags.groupFlag(o, cmd)
 	cmd.Flags().StringVar(&flags.export, "export", "", "`path` of a folder to export")
 	flags.clientFlag(cmd, "client", "who may use the export, as `WHO:OPTIONS`: see `holdfast export add`; can be repeated")
-	cmd.Flags().StringVar(&folder.mode, "mode", "0755", "`permissions` of the exported folder, in octal: with 1777 all users can create files in it, with 0755 only root can")
+	cmd.Flags().StringVar(&folder.mode, "mode", "0755", "`permissions` of the exported folder, in octal: with 0777 all users can create files in it, with 0755 only root can")
 	cmd.Flags().BoolVar(&noWait, "no-wait", false, "return without waiting until the volume is served")
 	forceFlag(cmd, &force)
 	return cmd

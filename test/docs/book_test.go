@@ -247,7 +247,7 @@ func (b *book) form(machines []string) error {
 		lines = append(lines, step{machine: "a", command: "holdfast node add" + role}, step{machine: m, command: "holdfast join 10.0.0.11:7420 --token hf1-..."})
 	}
 	lines = append(lines,
-		step{machine: "a", command: "holdfast volume create main --address 10.0.0.50/24 --export /data --mode 1777 --client '10.0.0.0/24:rw'"},
+		step{machine: "a", command: "holdfast volume create main --address 10.0.0.50/24 --export /data --mode 0777 --client '10.0.0.0/24:rw'"},
 		step{machine: "a", command: "holdfast status"})
 	for i := range lines {
 		if err := b.run(&lines[i]); err != nil {
