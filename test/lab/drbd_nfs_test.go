@@ -96,7 +96,7 @@ modprobe -d /run/kernel nfsd
 mkdir -p /var/lib/nfs/sm /var/lib/nfs/sm.bak /run/rpcbind; touch /var/lib/nfs/etab /etc/exports
 mount -t nfsd nfsd /proc/fs/nfsd
 printf '[nfsd]\nlease-time=20\ngrace-time=60\n[statd]\nno-notify=1\n' >/etc/nfs.conf
-printf '10.94.0.51 guest1\n10.94.0.52 guest2\n' >>/etc/hosts
+printf '10.94.0.51 guest1\n10.94.0.52 guest2\n10.94.0.100 files\n' >>/etc/hosts
 echo 'hosts: files' >/etc/nsswitch.conf
 rpcbind
 if [ $name = d1 ]; then
@@ -158,7 +158,7 @@ func TestDRBDKernelServer(t *testing.T) {
 	p.measure("the primary is killed", "d1", loads, func() { mustAll(t, p.machines["d2"].Kill()) })
 	check()
 	var server string
-	if err := notified.Wait(&server); err != nil || server != clusterAddr {
+	if err := notified.Wait(&server); err != nil || server != "files" {
 		t.Errorf("the client of NFSv3 has heard of the restart of %q: %v", server, err)
 	}
 }
