@@ -81,6 +81,7 @@ func TestDRBDVolume(t *testing.T) {
 	p.boot("d2")
 	p.awaitAble("d2")
 	full := startLoads(t, p.c, guests, "4.2")
+	mustAll(t, full[0].AwaitBeats(t.Context(), time.Now(), 50))
 	p.measure("the primary is killed under load", "d2", full, func() { mustAll(t, p.machines["d1"].Kill()) })
 	check()
 	_, err := loads[0].Stop()

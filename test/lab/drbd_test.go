@@ -46,7 +46,8 @@ if [ $name = d1 ] && [ ! -e /mnt/made ]; then
 	drbdadm primary r0 && mkfs.ext4 -q /dev/drbd0 && drbdadm secondary r0 && touch /mnt/made
 fi
 mkdir -p /var/lib/holdfast
-cp -r /mnt/identity-$name/. /var/lib/holdfast/
+[ -e /mnt/$name.data ] || mkfs.ext4 -q -d /mnt/identity-$name /mnt/$name.data 512M
+modprobe -d /run/kernel loop; mount -o loop /mnt/$name.data /var/lib/holdfast
 %[5]s
 set +x
 /mnt/holdfast serve &
