@@ -157,5 +157,6 @@ func TestCostOfWork(t *testing.T) {
 			t.Errorf("%v, %v", problems, err)
 		}
 	})
+	checkEqual(t, c)
 	unmount(t, guests[0], "/mnt")
 }

@@ -1,0 +1,42 @@
+package lab
+
+import (
+	"sync"
+	"testing"
+
+	"holdfast/internal/api"
+)
+
+// TestLargeWritesSurvive kills leaders in the middle of large writes, which followers store past
+// the page cache, and reads them from those. The same file is written over each time, so that pages
+// which were left in a cache would show.
+func TestLargeWritesSurvive(t *testing.T) {
+	long(t)
+	needPrograms(t, "mount.nfs", "dd", "cmp")
+	c, guests := startCluster(t, newLab(t), 1)
+	g := guests[0]
+	sh(t, g, "mount -t nfs -o vers=4.2 "+clusterAddr+":/data /mnt")
+	for range 3 {
+		sh(t, g, "head -c 48000000 /dev/urandom >/tmp/data")
+		begun := committed(t, c)
+		var writer sync.WaitGroup
+		defer writer.Wait()
+		writer.Go(func() { sh(t, g, "dd if=/tmp/data of=/mnt/data bs=3000001 oflag=direct conv=notrunc") })
+		leader, err := c.AwaitStatus(t.Context(), "a part to be written", func(s *api.VolumeStatus) bool { return s.Commit > begun+20 })
+		if err != nil {
+			t.Fatal(err)
+		}
+		heal, err := c.Lose(t.Context(), leader, LossKill)
+		if err != nil {
+			t.Fatal(err)
+		}
+		writer.Wait()
+		sh(t, g, "dd if=/mnt/data bs=1M iflag=direct | cmp - /tmp/data")
+		if err := heal(); err != nil {
+			t.Fatal(err)
+		}
+		awaitHealthy(t, c)
+		checkEqual(t, c)
+	}
+	sh(t, g, "umount /mnt")
+}
