@@ -56,6 +56,13 @@ func TestManyVolumes(t *testing.T) {
 		if err := busiest.Start(); err != nil {
 			t.Fatal(err)
 		}
+		for start = time.Now(); ; time.Sleep(pollEvery) {
+			if _, err := busiest.api.Status(t.Context(), true); err == nil {
+				break
+			} else if time.Since(start) > formTimeout {
+				t.Fatalf("node %s is not back: %v", busiest.Name, err)
+			}
+		}
 	}
 }
 
