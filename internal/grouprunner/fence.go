@@ -76,7 +76,7 @@ func (r *Runner) beginGuard(former *fence, is failover.Fence) *fence {
 			// It is not interrupted: a machine that was turned off is to be turned on again.
 			found := r.turnOff(r.life, &is.Device)
 			if say(found); found.Done {
-				if _, err := r.device(r.life, &is.Device, "on"); err != nil {
+				if err := r.turnOn(r.life, &is.Device); err != nil {
 					r.cfg.Log.Error("the machine cannot be turned on again", "device", is.Device.String(), "err", err)
 				}
 			}
@@ -115,6 +115,17 @@ func (r *Runner) turnOff(ctx context.Context, d *config.Fence) failover.FenceRep
 		return failover.FenceReport{Problem: strings.ReplaceAll(err.Error(), "\n", "; ")}
 	}
 	return failover.FenceReport{Done: true}
+}
+
+// turnOn turns a machine on again. It tries a few times, as nobody else will.
+func (r *Runner) turnOn(ctx context.Context, d *config.Fence) (err error) {
+	for range 3 {
+		if _, err = r.device(ctx, d, "on"); err == nil {
+			break
+		}
+		wait.Pause(ctx, time.Second)
+	}
+	return err
 }
 
 // device has a fencing device do something, and reports for the action "status" whether the machine

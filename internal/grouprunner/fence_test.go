@@ -70,3 +70,15 @@ func TestFenceFails(t *testing.T) {
 		}
 	}
 }
+
+// TestTurnOnAgain has a device fail the first time.
+func TestTurnOnAgain(t *testing.T) {
+	dir := t.TempDir()
+	if err := os.WriteFile(filepath.Join(dir, "fence_busy"), []byte("#!/bin/sh\n! mkdir $0.tried\n"), 0o755); err != nil {
+		t.Fatal(err)
+	}
+	r := &Runner{cfg: Config{FenceAgents: dir}}
+	if err := r.turnOn(t.Context(), &config.Fence{Agent: "fence_busy"}); err != nil {
+		t.Error(err)
+	}
+}

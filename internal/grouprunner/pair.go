@@ -79,7 +79,7 @@ func (p *partner) turn(ctx context.Context) {
 	switch {
 	case p.job != nil:
 	case p.off:
-		p.begin(func(*pair.Report) error { return p.tell(ctx, "on") })
+		p.begin(func(*pair.Report) error { return p.r.turnOn(ctx, &p.device) })
 	case err != nil:
 	case !o.Device.Equal(p.device):
 		p.device, p.report, p.next = o.Device, pair.Report{}, 0
@@ -90,7 +90,10 @@ func (p *partner) turn(ctx context.Context) {
 			return err
 		})
 	case p.device.TurnsOff() && asked >= p.next:
-		p.begin(func(*pair.Report) error { return p.tell(ctx, "status") })
+		p.begin(func(*pair.Report) error {
+			_, err := p.r.device(ctx, &p.device, "status")
+			return err
+		})
 	case p.device.Disk() != "" && asked >= p.next:
 		p.begin(func(r *pair.Report) (err error) {
 			r.Disk, err = within(ctx, fenceLimit, func(ctx context.Context) (pair.Disk, error) { return p.r.disks.register(ctx, p.device.Disk()) })
@@ -131,11 +134,6 @@ func (p *partner) begin(f func(*pair.Report) error) {
 		}
 		job <- report
 	})
-}
-
-func (p *partner) tell(ctx context.Context, action string) error {
-	_, err := p.r.device(ctx, &p.device, action)
-	return err
 }
 
 func (p *partner) fence(ctx context.Context, registration string) error {
