@@ -2,11 +2,8 @@ package lab
 
 import (
 	"context"
-	"fmt"
 	"os"
 	"path/filepath"
-	"regexp"
-	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -14,32 +11,13 @@ import (
 	"holdfast/test/lab/work"
 )
 
-// phaseLine is what run-groups logs of a start or a stop.
-var phaseLine = regexp.MustCompile(`time=(\S+) level=INFO msg=(start|stop) group=disk resource="?([\w:]+).* took=(\S+)`)
-
-// measure does something that moves the group to a machine, and logs how long clients waited, and
-// for what.
+// measure is timed for what moves the group to a machine.
 func (p *drbdPair) measure(what, to string, loads []*Load, do func()) {
 	p.t.Helper()
-	goOn(p.t, loads, time.Now(), "what was before")
-	began := time.Now()
-	do()
-	p.awaitRuns(to)
-	gap := goOn(p.t, loads, began, what)
-	var phases []string
-	for name := range p.machines {
-		text, err := os.ReadFile(filepath.Join(p.shared, name+".log"))
-		mustAll(p.t, err)
-		for _, m := range phaseLine.FindAllStringSubmatch(string(text), -1) {
-			ended, timeErr := time.Parse(time.RFC3339, m[1])
-			took, err := time.ParseDuration(m[4])
-			if mustAll(p.t, timeErr, err); ended.After(began) {
-				phases = append(phases, fmt.Sprintf("%5.1f s: %s: %s %s, %.1f s", (ended.Sub(began)-took).Seconds(), name, m[2], m[3], took.Seconds()))
-			}
-		}
-	}
-	slices.Sort(phases)
-	p.t.Logf("%s: clients waited %v\n%s", what, gap, strings.Join(phases, "\n"))
+	p.timed(what, loads, func() {
+		do()
+		p.awaitRuns(to)
+	})
 }
 
 // holdLock has the first guest lock a file, and write to another all the while. The function that

@@ -1,42 +1,21 @@
 package lab
 
 import (
-	"context"
 	"encoding/json"
 	"fmt"
 	"os"
 	"path/filepath"
-	"runtime"
 	"slices"
-	"strconv"
 	"strings"
 	"testing"
-	"time"
 
 	"holdfast/internal/api"
-	"holdfast/internal/wait"
 )
 
-// drbdMachine is /init of a machine with a disk that DRBD copies to another one. Its root is that
-// of the host, which it cannot write to; %[1]s is the lab's folder there, which it can.
-const drbdMachine = `#!/bin/sh
-export PATH=/usr/sbin:/usr/bin:/sbin:/bin HOME=/
-name=%[2]s addr=%[3]s lab=%[1]s
-mount -t proc proc /proc; mount -t sysfs sysfs /sys; mount -t devtmpfs dev /dev
-for dir in /run /mnt /srv /var/lib /tmp; do mount -t tmpfs tmpfs $dir; done
-mkdir -p /run/lock /run/resource-agents /run/etc /var/lib/drbd /srv/data /run/holdfast-volumes
-for file in passwd group hosts nsswitch.conf ld.so.cache ld.so.conf alternatives lvm netconfig services protocols rpc; do cp -a /etc/$file /run/etc; done
-mount --bind /run/etc /etc
-mount -t hostfs none /mnt -o $lab/shared
-exec >>/mnt/$name.log 2>&1 </dev/null
-set -x
-cp -r /mnt/drbd.conf /etc/
-hostname $name
-mkdir -p /run/kernel/lib; ln -s /usr/lib/uml/modules /run/kernel/lib/modules
-modprobe -d /run/kernel -a drbd tun softdog
-ip link set lo up
-ip addr add $addr/24 dev vec0
-ip link set vec0 up
+// drbdMachine is what a machine does at each boot whose disk DRBD copies to the other one.
+const drbdMachine = `
+cp /mnt/drbd.conf /etc/
+modprobe -d /run/kernel drbd
 if [ ! -e /mnt/made-$name ]; then
 	drbdadm create-md --force r0 && drbdadm up r0 && touch /mnt/made-$name
 fi
@@ -45,16 +24,16 @@ if [ $name = d1 ] && [ ! -e /mnt/made ]; then
 	drbdadm new-current-uuid --clear-bitmap r0/0
 	drbdadm primary r0 && mkfs.ext4 -q /dev/drbd0 && drbdadm secondary r0 && touch /mnt/made
 fi
+`
+
+// joinedMachine starts a node that has joined before its machine was there.
+const joinedMachine = `
 mkdir -p /var/lib/holdfast
 [ -e /mnt/$name.data ] || mkfs.ext4 -q -d /mnt/identity-$name /mnt/$name.data 512M
 modprobe -d /run/kernel loop; mount -o loop /mnt/$name.data /var/lib/holdfast
-%[5]s
-set +x
+%s
 /mnt/holdfast serve &
-/mnt/holdfast run-groups --watchdog %[4]s &
-while sleep 1; do
-	[ ! -e /mnt/job-$name ] || { mv /mnt/job-$name /run/job; sh -e /run/job; echo $? >/mnt/done-$name; }
-done
+/mnt/holdfast run-groups --watchdog %s &
 `
 
 const drbdConfig = `
@@ -82,47 +61,29 @@ esac
 
 // drbdPair are the machines d1 and d2, each with a kernel of its own, and a third node.
 type drbdPair struct {
-	t        *testing.T
-	l        *Lab
-	c        *Cluster
-	third    *Node
-	shared   string // what the machines have at /mnt
-	machines map[string]*Process
+	*kernels
+	c     *Cluster
+	third *Node
 }
 
 // newDRBDPair boots them. watchdog is their device, and prepare what else they do at each boot.
 func newDRBDPair(t *testing.T, watchdog, prepare string) *drbdPair {
 	t.Helper()
-	if !allTests() {
-		t.Skip("boots two machines with a distribution: LAB_LONG=1")
-	}
+	k := newKernels(t)
 	for _, file := range []string{"/usr/sbin/drbdadm", "/usr/lib/ocf/resource.d/linbit/drbd"} {
 		if _, err := os.Stat(file); err != nil {
 			t.Skip("the packages drbd-utils and resource-agents are not installed")
 		}
 	}
-	l := newLab(t)
+	l := k.l
 	c, err := l.FormNodes(t.Context(), ClusterOptions{Binary: holdfastBinary(t), Roles: DataNodes(1)})
 	mustAll(t, err)
-	p := &drbdPair{t: t, l: l, c: c, third: c.Nodes[0], shared: filepath.Join(l.Dir, "shared"), machines: map[string]*Process{}}
-	mustAll(t, run("install", "-D", c.options.Binary, filepath.Join(p.shared, "holdfast")))
-	addr := map[string]string{"d1": "10.94.0.71", "d2": "10.94.0.72"}
-	p.share("drbd.conf", fmt.Sprintf(drbdConfig, addr["d1"], addr["d2"]))
-	t.Cleanup(func() {
-		for name, m := range p.machines {
-			if err := m.Kill(); err != nil {
-				t.Error(err)
-			}
-			if t.Failed() {
-				t.Logf("%s:\n%s\n%s", name, m.tail(15), tailFile(filepath.Join(p.shared, name+".log"), 60))
-			}
-		}
-	})
+	p := &drbdPair{kernels: k, c: c, third: c.Nodes[0]}
+	p.share("drbd.conf", fmt.Sprintf(drbdConfig, kernelAddrs["d1"], kernelAddrs["d2"]))
 	for _, name := range []string{"d1", "d2"} {
-		p.join(name, addr[name])
-		script := fmt.Appendf(nil, drbdMachine, l.Dir, name, addr[name], watchdog, prepare)
-		mustAll(t, os.WriteFile(filepath.Join(l.Dir, "init-"+name), script, 0o755), run("truncate", "-s", "512M", filepath.Join(l.Dir, name+".disk")), l.Net.addTap(name))
-		p.boot(name)
+		p.join(name, kernelAddrs[name])
+		mustAll(t, run("truncate", "-s", "512M", filepath.Join(l.Dir, name+".disk")))
+		p.add(name, drbdMachine+fmt.Sprintf(joinedMachine, prepare, watchdog))
 	}
 	p.shell("d1", "true")
 	p.shell("d2", "true")
@@ -140,53 +101,6 @@ func (p *drbdPair) join(name, addr string) {
 	_, err = holdfast(p.t.Context(), p.c.options.Binary, netns, "join", token.Address, "--token", token.Token, "--name", name, "--peer", addr+":7420",
 		"--no-start", "--data", filepath.Join(p.shared, "identity-"+name))
 	mustAll(p.t, err, p.l.Net.LinkDown(early))
-}
-
-func (p *drbdPair) boot(name string) {
-	p.t.Helper()
-	l, core := p.l, strconv.Itoa(int(name[1]-'0')%runtime.NumCPU())
-	m, err := startProcess(l.spawn, l.Net.hub, name, filepath.Join(l.Dir, name+".console"), "taskset", "-c", core, "linux.uml",
-		"rootfstype=hostfs", "rootflags=/", "ro", "init="+filepath.Join(l.Dir, "init-"+name), "mem=512M",
-		"ubd0="+filepath.Join(l.Dir, name+".disk"), "vec0:transport=tap,ifname="+name+",depth=128,gro=1",
-		"con=null", "con0=null,fd:1", "panic=-1", "uml_dir="+l.Dir, "umid="+name)
-	mustAll(p.t, err)
-	p.machines[name] = m
-}
-
-// share gives both machines a file.
-func (p *drbdPair) share(name, text string) {
-	p.t.Helper()
-	file := filepath.Join(p.shared, name)
-	mustAll(p.t, os.WriteFile(file+".new", []byte(text), 0o755), os.Rename(file+".new", file))
-}
-
-// until waits until something is so. is also says how it is.
-func (p *drbdPair) until(what string, is func() (bool, string)) {
-	p.t.Helper()
-	ctx, cancel := context.WithTimeout(p.t.Context(), 4*time.Minute)
-	defer cancel()
-	for ; ; wait.Pause(ctx, 500*time.Millisecond) {
-		if met, how := is(); met {
-			return
-		} else if ctx.Err() != nil {
-			p.t.Fatalf("waited until %s:\n%s", what, how)
-		}
-	}
-}
-
-// shell runs commands on a machine. What they print is in its log.
-func (p *drbdPair) shell(name, commands string) {
-	p.t.Helper()
-	p.share("job-"+name, commands)
-	file := filepath.Join(p.shared, "done-"+name)
-	var code []byte
-	p.until(name+" has run "+commands, func() (bool, string) {
-		code, _ = os.ReadFile(file)
-		return len(code) > 0, ""
-	})
-	if mustAll(p.t, os.Remove(file)); string(code) != "0\n" {
-		p.t.Fatalf("on %s: %s: exit code %s", name, commands, code)
-	}
 }
 
 func (p *drbdPair) await(what string, is func(g *api.GroupStatus) bool) {
@@ -228,10 +142,6 @@ func (p *drbdPair) killAndConfirm(name string) {
 		return err == nil, fmt.Sprint(err)
 	})
 }
-
-// The devices for newDRBDPair. The first watchdog of user-mode Linux is its own, which takes a
-// minute.
-const noWatchdog, softWatchdog = "/dev/none", "/dev/watchdog1"
 
 // TestDRBDGroup loses the machine that has a group on DRBD. The other one continues with all that
 // was written, and the lost one's copy counts for nothing until it has caught up.

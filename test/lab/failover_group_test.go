@@ -152,7 +152,7 @@ func TestFailoverGroup(t *testing.T) {
 	if _, err := os.Stat("/usr/lib/ocf/resource.d/heartbeat/Filesystem"); err != nil {
 		t.Skip("the package resource-agents is not installed")
 	}
-	m := newGroupMachines(t, "")
+	m := newGroupMachines(t, 3, "")
 	l, c := m.c.lab, m.c
 	ctx, stop := context.WithCancel(t.Context())
 	var watching sync.WaitGroup
@@ -222,12 +222,12 @@ func TestFailoverGroup(t *testing.T) {
 	m.once(6)
 }
 
-// newGroupMachines starts three machines with what runs failover groups. agent is a script that
+// newGroupMachines starts machines with what runs failover groups. agent is a script that
 // turns machines off, if there is one.
-func newGroupMachines(t *testing.T, agent string) *groupMachines {
+func newGroupMachines(t *testing.T, count int, agent string) *groupMachines {
 	t.Helper()
 	l := newLab(t)
-	c, err := l.FormNodes(t.Context(), ClusterOptions{Roles: DataNodes(3)})
+	c, err := l.FormNodes(t.Context(), ClusterOptions{Binary: holdfastBinary(t), Roles: DataNodes(count)})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -278,6 +278,7 @@ case $action in
 status) [ ! -e $off ] || exit 2 ;;
 on) rm -f $off ;;
 off)
+	[ ! -e %[1]s/jammed-$plug ] || exit 1
 	for signal in STOP KILL; do
 		for pid in $(ip netns pids $netns); do kill -$signal $pid; done
 	done
@@ -294,7 +295,7 @@ func TestFencedGroup(t *testing.T) {
 	if !allTests() {
 		t.Skip("takes a minute: LAB_LONG=1")
 	}
-	m := newGroupMachines(t, powerSwitch)
+	m := newGroupMachines(t, 3, powerSwitch)
 	c := m.c
 	defer func() {
 		for _, n := range c.Nodes {

@@ -139,6 +139,19 @@ func (n *Network) Mend(port string) error {
 	return ip(n.hub, "link", "set", "dev", port, "master", to)
 }
 
+// Separate lets ports reach all others but not each other, or ends that.
+func (n *Network) Separate(apart bool, ports ...string) error {
+	state := "off"
+	if apart {
+		state = "on"
+	}
+	var errs []error
+	for _, port := range ports {
+		errs = append(errs, ip(n.hub, "link", "set", "dev", port, "type", "bridge_slave", "isolated", state))
+	}
+	return errors.Join(errs...)
+}
+
 // DropFrom loses everything that a node or guest sends, while what is sent to it still arrives.
 func (n *Network) DropFrom(port string) error { return n.drop(port, "ingress") }
 

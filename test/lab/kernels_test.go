@@ -1,0 +1,160 @@
+package lab
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"path/filepath"
+	"regexp"
+	"runtime"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+
+	"holdfast/internal/wait"
+)
+
+// kernelInit is /init of a machine with a kernel of its own and a distribution. Its root is that
+// of the host, which it cannot write to; %[1]s is the lab's folder there, which it can.
+const kernelInit = `#!/bin/sh
+export PATH=/usr/sbin:/usr/bin:/sbin:/bin HOME=/
+name=%[2]s addr=%[3]s lab=%[1]s
+mount -t proc proc /proc; mount -t sysfs sysfs /sys; mount -t devtmpfs dev /dev
+for dir in /run /mnt /srv /var/lib /tmp; do mount -t tmpfs tmpfs $dir; done
+mkdir -p /run/lock /run/resource-agents /run/etc /var/lib/drbd /srv/data /run/holdfast-volumes
+for file in passwd group hosts nsswitch.conf ld.so.cache ld.so.conf alternatives lvm netconfig services protocols rpc; do cp -a /etc/$file /run/etc; done
+mount --bind /run/etc /etc
+mount -t hostfs none /mnt -o $lab/shared
+exec >>/mnt/$name.log 2>&1 </dev/null
+set -x
+hostname $name
+mkdir -p /run/kernel/lib; ln -s /usr/lib/uml/modules /run/kernel/lib/modules
+modprobe -d /run/kernel -a tun softdog
+ip link set lo up
+ip addr add $addr/24 dev vec0
+ip link set vec0 up
+%[4]s
+set +x
+while sleep 1; do
+	[ ! -e /mnt/job-$name ] || { mv /mnt/job-$name /run/job; sh -e /run/job; echo $? >/mnt/done-$name; }
+done
+`
+
+// Devices for --watchdog. The first watchdog of user-mode Linux is its own, which takes a
+// minute.
+const noWatchdog, softWatchdog = "/dev/none", "/dev/watchdog1"
+
+var kernelAddrs = map[string]string{"d1": "10.94.0.71", "d2": "10.94.0.72"}
+
+// kernels are two such machines, d1 and d2. The disk of each is NAME.disk in the lab's folder.
+type kernels struct {
+	t        *testing.T
+	l        *Lab
+	shared   string // what the machines have at /mnt
+	machines map[string]*Process
+	options  map[string]string // one more for a machine's kernel
+}
+
+func newKernels(t *testing.T) *kernels {
+	t.Helper()
+	if !allTests() {
+		t.Skip("boots two machines with a distribution: LAB_LONG=1")
+	}
+	l := newLab(t)
+	p := &kernels{t: t, l: l, shared: filepath.Join(l.Dir, "shared"), machines: map[string]*Process{}}
+	mustAll(t, run("install", "-D", holdfastBinary(t), filepath.Join(p.shared, "holdfast")))
+	t.Cleanup(func() {
+		for name, m := range p.machines {
+			if err := m.Kill(); err != nil {
+				t.Error(err)
+			}
+			if t.Failed() {
+				t.Logf("%s:\n%s\n%s", name, m.tail(15), tailFile(filepath.Join(p.shared, name+".log"), 60))
+			}
+		}
+	})
+	return p
+}
+
+// add boots a machine for the first time. It runs script at each boot.
+func (p *kernels) add(name, script string) {
+	p.t.Helper()
+	text := fmt.Appendf(nil, kernelInit, p.l.Dir, name, kernelAddrs[name], script)
+	mustAll(p.t, os.WriteFile(filepath.Join(p.l.Dir, "init-"+name), text, 0o755), p.l.Net.addTap(name))
+	p.boot(name)
+}
+
+func (p *kernels) boot(name string) {
+	p.t.Helper()
+	l, core := p.l, strconv.Itoa(int(name[1]-'0')%runtime.NumCPU())
+	m, err := startProcess(l.spawn, l.Net.hub, name, filepath.Join(l.Dir, name+".console"), "taskset", "-c", core, "linux.uml",
+		"rootfstype=hostfs", "rootflags=/", "ro", "init="+filepath.Join(l.Dir, "init-"+name), "mem=512M",
+		"ubd0="+filepath.Join(l.Dir, name+".disk"), "vec0:transport=tap,ifname="+name+",depth=128,gro=1",
+		"con=null", "con0=null,fd:1", "panic=-1", "uml_dir="+l.Dir, "umid="+name, p.options[name])
+	mustAll(p.t, err)
+	p.machines[name] = m
+}
+
+// share gives both machines a file.
+func (p *kernels) share(name, text string) {
+	p.t.Helper()
+	file := filepath.Join(p.shared, name)
+	mustAll(p.t, os.WriteFile(file+".new", []byte(text), 0o755), os.Rename(file+".new", file))
+}
+
+// until waits until something is so. is also says how it is.
+func (p *kernels) until(what string, is func() (bool, string)) {
+	p.t.Helper()
+	ctx, cancel := context.WithTimeout(p.t.Context(), 4*time.Minute)
+	defer cancel()
+	for ; ; wait.Pause(ctx, 500*time.Millisecond) {
+		if met, how := is(); met {
+			return
+		} else if ctx.Err() != nil {
+			p.t.Fatalf("waited until %s:\n%s", what, how)
+		}
+	}
+}
+
+// shell runs commands on a machine. What they print is in its log.
+func (p *kernels) shell(name, commands string) {
+	p.t.Helper()
+	p.share("job-"+name, commands)
+	file := filepath.Join(p.shared, "done-"+name)
+	var code []byte
+	p.until(name+" has run "+commands, func() (bool, string) {
+		code, _ = os.ReadFile(file)
+		return len(code) > 0, ""
+	})
+	if mustAll(p.t, os.Remove(file)); string(code) != "0\n" {
+		p.t.Fatalf("on %s: %s: exit code %s", name, commands, code)
+	}
+}
+
+// phaseLine is what run-groups logs of a start or a stop.
+var phaseLine = regexp.MustCompile(`time=(\S+) level=INFO msg=(start|stop) group=disk resource="?([\w:]+).* took=(\S+)`)
+
+// timed does something, and logs how long clients waited, and for what.
+func (p *kernels) timed(what string, loads []*Load, do func()) {
+	p.t.Helper()
+	goOn(p.t, loads, time.Now(), "what was before")
+	began := time.Now()
+	do()
+	gap := goOn(p.t, loads, began, what)
+	var phases []string
+	for name := range p.machines {
+		text, err := os.ReadFile(filepath.Join(p.shared, name+".log"))
+		mustAll(p.t, err)
+		for _, m := range phaseLine.FindAllStringSubmatch(string(text), -1) {
+			ended, timeErr := time.Parse(time.RFC3339, m[1])
+			took, err := time.ParseDuration(m[4])
+			if mustAll(p.t, timeErr, err); ended.After(began) {
+				phases = append(phases, fmt.Sprintf("%5.1f s: %s: %s %s, %.1f s", (ended.Sub(began)-took).Seconds(), name, m[2], m[3], took.Seconds()))
+			}
+		}
+	}
+	slices.Sort(phases)
+	p.t.Logf("%s: clients waited %v\n%s", what, gap, strings.Join(phases, "\n"))
+}

@@ -1,0 +1,146 @@
+package lab
+
+import (
+	"context"
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"holdfast/internal/api"
+	"holdfast/internal/wait"
+)
+
+// bindScript gives the application its files, and needs no agent.
+const bindScript = `#!/bin/sh
+case $1 in
+start) mount --bind %s/files /srv ;;
+stop) ! $0 status || umount /srv ;;
+status) [ -e /srv/shared ] ;;
+esac
+`
+
+// createApplication makes the group, and has the machines turned off when the test ends.
+func (m *groupMachines) createApplication() {
+	m.t.Helper()
+	showLogs(m.t, m.c)
+	m.t.Cleanup(func() {
+		for _, n := range m.c.Nodes {
+			m.powerOff(n)
+		}
+	})
+	bind := filepath.Join(m.shared, "bind")
+	mustAll(m.t, os.WriteFile(bind, fmt.Appendf(nil, bindScript, m.shared), 0o755))
+	command(m.t, m.c.Nodes[0], "group", "create", "app", "--exec", bind, "--exec", "/opt/app", "--address", groupAddr+"/24")
+}
+
+// isWhole reports whether all is served, and would be after the loss of any node.
+func isWhole(s *api.Status) bool {
+	return (s.Verdict.Severity == api.SeverityOK || s.Verdict.Severity == api.SeverityAttention) && len(s.Group.Voters) == len(s.Nodes) &&
+		!slices.ContainsFunc(s.Nodes, func(n api.NodeStatus) bool { return n.State == api.NodeSilent }) &&
+		!slices.ContainsFunc(s.Groups, func(g api.GroupStatus) bool { return g.State != api.GroupRuns || len(g.Able) < len(s.Nodes) })
+}
+
+// isAlone reports whether one node decides, and runs all groups.
+func isAlone(s *api.Status) bool {
+	return s.Group.Serving && len(s.Group.Voters) == 1 &&
+		!slices.ContainsFunc(s.Groups, func(g api.GroupStatus) bool { return g.State != api.GroupRuns || g.Node != s.Node })
+}
+
+// until waits until any node says something, and boots machines meanwhile that are off.
+func (m *groupMachines) until(is func(s *api.Status) bool) (s api.Status) {
+	m.t.Helper()
+	ctx, cancel := context.WithTimeout(m.t.Context(), 2*time.Minute)
+	defer cancel()
+	for ; ctx.Err() == nil; wait.Pause(ctx, 200*time.Millisecond) {
+		for _, n := range m.c.Nodes {
+			if _, err := os.Stat(m.own(n)); err != nil {
+				<-n.Process.Done()
+				m.back(n)
+			}
+			if now, err := n.api.Status(ctx, false); err == nil {
+				if s = now; is(&s) {
+					return s
+				}
+			}
+		}
+	}
+	m.t.Fatalf("node %s still says %q, %+v", s.Node, s.Warnings, s.Groups)
+	return s
+}
+
+// neverTwice reads what the application has written down at each start.
+func (m *groupMachines) neverTwice() {
+	m.t.Helper()
+	log, err := os.ReadFile(filepath.Join(m.shared, "log"))
+	if err != nil || strings.Contains(string(log), "TWICE") {
+		m.t.Errorf("the application has run twice: %v\n%s", err, log)
+	}
+	m.t.Logf("the application was started %d times", strings.Count(string(log), "start"))
+}
+
+// TestSplitPair cuts the network between two machines, while clients and the power switch reach
+// both. LAB_ROUNDS says how often. The machine that loses boots while the network is still cut.
+func TestSplitPair(t *testing.T) {
+	m := newGroupMachines(t, 2, powerSwitch)
+	c, l := m.c, m.c.lab
+	booted := startGuests(t, l, 2)
+	for _, n := range c.Nodes {
+		command(t, c.Nodes[0], "node", "fence", n.Name, "fence_lab", "netns="+n.netns, "plug="+n.Name)
+	}
+	command(t, c.Nodes[0], "volume", "create", clusterVolume, "--address", clusterAddr+"/24", "--export", "/data", "--client", "10.94.0.0/24:rw,no_root_squash")
+	m.createApplication()
+	defer m.neverTwice()
+	loads, check := holdLock(t, c.Export(), booted())
+	for round := range rounds(t, 3) {
+		before := m.until(isWhole).Groups[0]
+		began, jam := time.Now(), filepath.Join(l.Dir, "jammed-"+other(t, c, c.Node(before.Node)).Name)
+		mustAll(t, l.Net.Separate(true, c.Nodes[0].Name, c.Nodes[1].Name))
+		what := [...]string{"the holder wins", "the holder cannot fence, and loses", "the cut ends while one fences"}[round%3]
+		switch round % 3 {
+		case 0:
+			if g := m.until(isAlone).Groups[0]; g.Node == before.Node && !g.Since.Equal(before.Since) {
+				t.Error("the winner has stopped its group")
+			}
+		case 1:
+			mustAll(t, os.WriteFile(jam, nil, 0o600))
+			if s := m.until(isAlone); s.Node == before.Node {
+				t.Error("a node has gone on without the confirmation")
+			}
+			mustAll(t, os.Remove(jam))
+		case 2:
+			wait.Pause(t.Context(), 2500*time.Millisecond+rand.N(time.Second))
+		}
+		mustAll(t, l.Net.Separate(false, c.Nodes[0].Name, c.Nodes[1].Name))
+		m.until(isWhole)
+		t.Logf("%s: the client waited %v", what, goOn(t, loads, began, what))
+		check()
+	}
+}
+
+// TestSplitOfThree cuts the holder off from two others, LAB_ROUNDS times. There are watchdogs, and
+// every second time the application cannot be stopped.
+func TestSplitOfThree(t *testing.T) {
+	if !allTests() {
+		t.Skip("waits for watchdogs: LAB_LONG=1")
+	}
+	m := newGroupMachines(t, 3, "")
+	m.createApplication()
+	defer m.neverTwice()
+	var watching sync.WaitGroup
+	watching.Go(func() { m.watch(t.Context()) })
+	t.Cleanup(watching.Wait)
+	for round := range rounds(t, 4) {
+		holder := m.c.Node(m.until(isWhole).Groups[0].Node)
+		if round%2 == 1 {
+			mustAll(t, os.WriteFile(filepath.Join(m.own(holder), "stuck"), nil, 0o600))
+		}
+		m.lose(holder, func(n *Node) { mustAll(t, m.c.lab.Net.Cut(n.Name)) })
+		mustAll(t, m.c.lab.Net.Mend(holder.Name))
+	}
+}
