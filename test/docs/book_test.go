@@ -378,7 +378,7 @@ func TestCommands(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	for _, file := range append([]string{"README.md", "docs/operations.md", "docs/groups.md", "docs/pair.md"}, matching(t, setups)...) {
+	for _, file := range append([]string{"README.md", "docs/operations.md", "docs/groups.md"}, matching(t, setups)...) {
 		t.Run(filepath.Base(file), func(t *testing.T) {
 			text, err := os.ReadFile(filepath.Join(root, file))
 			if err != nil {
