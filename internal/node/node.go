@@ -67,6 +67,8 @@ type Node struct {
 	office    *admission.Office
 	peers     *peers.Peers
 	portmap   *portmap.Server
+	// hearsay are nodes that the cluster's state may not have yet, see setPeers.
+	hearsay   map[uint64]string
 	nodePorts *nodeport.Ports
 	asker     *report.Asker
 	checker   *servecheck.Checker
@@ -283,6 +285,7 @@ func (n *Node) open() error {
 		return fmt.Errorf("open the node's port: %w", err)
 	}
 	n.ticks.Together = n.transport.Together
+	n.hearsay = hints.Peers
 	if err := n.cluster.Join(n.transport, hints); err != nil {
 		return fmt.Errorf("the cluster's own group: %w", err)
 	}

@@ -43,6 +43,7 @@ func (n *Node) follow() {
 // volumes it keeps. An error is the end of the node.
 func (n *Node) reconcile() error {
 	s := n.state()
+	n.setPeers(s)
 	if s.ID == "" {
 		return nil
 	}
@@ -128,14 +129,9 @@ func (n *Node) lockerFaults() []api.Fault {
 	return []api.Fault{n.fault(api.FaultLockers, strings.Join(names, " and "))}
 }
 
-// meet tells the transport who the others are, and ends the connections of those who are not let in
-// any more.
+// meet ends the connections of those who are not let in any more, and tells the groups whether this
+// node wants to lead.
 func (n *Node) meet(s *cluster.State) {
-	peers := make(map[uint64]string)
-	for i := range s.Nodes {
-		peers[s.Nodes[i].Number] = s.Nodes[i].Peer
-	}
-	n.transport.SetPeers(n.without(peers))
 	n.mux.Disconnect(func(p identity.Peer) bool { return s.IsRevoked(p.Node, p.Serial) })
 	self := s.Node(n.id.Node)
 	if self == nil {

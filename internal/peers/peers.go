@@ -111,6 +111,25 @@ func (p *Peers) Answers(ctx context.Context, number uint64) bool {
 	return err == nil
 }
 
+// AskForNodes asks some nodes which nodes the cluster has. Both are addresses by numbers. What a
+// node says lets nobody in who has no certificate.
+func (p *Peers) AskForNodes(ctx context.Context, whom map[uint64]string) map[uint64]string {
+	told := make(map[uint64]string)
+	for number, address := range whom {
+		c := api.NewRemoteClient(address, "", func(ctx context.Context) (net.Conn, error) {
+			return p.cfg.Dialer.Dial(ctx, address, number, link.ProtoAPI)
+		})
+		limited, cancel := context.WithTimeout(ctx, AnswerTimeout)
+		s, _ := c.Status(limited, true) // another one may answer
+		cancel()
+		c.Close()
+		for _, n := range s.Nodes[:min(len(s.Nodes), 2*cluster.MaxNodes)] {
+			told[n.ID] = n.Peer
+		}
+	}
+	return told
+}
+
 // Close ends the connections to them.
 func (p *Peers) Close() {
 	p.mu.Lock()

@@ -107,6 +107,9 @@ func (t *Transport) serve(conn *link.Conn) {
 	}
 }
 
+// Knocked reports whether a node that is no peer has been turned away since the last call.
+func (t *Transport) Knocked() bool { return t.knocked.Swap(false) }
+
 // welcome finds out who is on the other side.
 func (t *Transport) welcome(conn *link.Conn) (h hello, p *peer, err error) {
 	if err := conn.SetDeadline(time.Now().Add(helloTimeout)); err != nil {
@@ -117,6 +120,7 @@ func (t *Transport) welcome(conn *link.Conn) (h hello, p *peer, err error) {
 			return refusedIdentity
 		}
 		if p = t.peer(h.from); p == nil {
+			t.knocked.Store(true)
 			return refusedUnknown
 		}
 		return accepted

@@ -82,6 +82,7 @@ type Transport struct {
 	// peers is replaced as a whole, with mu held.
 	peers atomic.Pointer[map[uint64]*peer]
 
+	knocked   atomic.Bool  // see Knocked
 	gathering atomic.Int32 // calls of Together that are under way
 
 	mu     sync.Mutex
