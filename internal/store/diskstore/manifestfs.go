@@ -7,8 +7,9 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
-// manifestFS keeps Pebble from ending the process when there is no room for its manifest, the list
-// of its files, and the store may not wait for any.
+// manifestFS keeps Pebble from ending the process when it cannot write its manifest, the list of
+// its files: the disk fails, or has no room and the store may not wait. The node may have other
+// disks.
 //
 // The database fails instead, so that nothing more counts as flushed. Pebble is not told. From then
 // on its manifest goes nowhere, and no file is removed: the disk stays as a crash would have left
@@ -25,36 +26,40 @@ func (m *manifestFS) isManifest(name string) bool {
 	return strings.HasPrefix(base, "MANIFEST-") || strings.HasPrefix(base, "marker.")
 }
 
-// change does fn, again as long as the store may wait for room, or not at all once it has given up.
-func (m *manifestFS) change(fn func() error) error {
+// change does fn, again as long as the store may wait for room, and reports whether it is done.
+func (m *manifestFS) change(fn func() error) bool {
 	for !m.frozen.Load() {
 		err := fn()
-		if !IsFull(err) {
-			return err
+		if err == nil {
+			return true
 		}
-		if !m.d.patient() {
-			m.d.fail(err)
-			m.frozen.Store(true)
+		if !IsFull(err) || !m.d.patient() {
+			m.freeze(err)
 		}
 	}
-	return nil
+	return false
 }
 
-func (m *manifestFS) Create(name string, category vfs.DiskWriteCategory) (f vfs.File, err error) {
+func (m *manifestFS) freeze(err error) {
+	m.d.fail(err)
+	m.frozen.Store(true)
+}
+
+func (m *manifestFS) Create(name string, category vfs.DiskWriteCategory) (vfs.File, error) {
 	if !m.isManifest(name) {
 		return m.FS.Create(name, category)
 	}
-	made := false
-	err = m.change(func() (err error) {
-		f, err = m.FS.Create(name, category)
-		made = err == nil
-		return err
-	})
-	switch {
-	case err != nil:
-		return nil, err
-	case !made:
+	var f vfs.File
+	if !m.change(func() (err error) { f, err = m.FS.Create(name, category); return err }) {
 		return vfs.NewMem().Create("nowhere", category)
+	}
+	return manifestFile{f, m}, nil
+}
+
+func (m *manifestFS) OpenDir(name string) (vfs.File, error) {
+	f, err := m.FS.OpenDir(name)
+	if err != nil {
+		return nil, err
 	}
 	return manifestFile{f, m}, nil
 }
@@ -68,7 +73,7 @@ func (m *manifestFS) Remove(name string) error {
 
 func (m *manifestFS) Unwrap() vfs.FS { return m.FS }
 
-// manifestFile is a manifest of a manifestFS.
+// manifestFile is a manifest of a manifestFS, or its folder.
 type manifestFile struct {
 	vfs.File
 	fs *manifestFS
@@ -76,13 +81,18 @@ type manifestFile struct {
 
 func (f manifestFile) Write(b []byte) (int, error) {
 	done := 0
-	err := f.fs.change(func() error {
+	f.fs.change(func() error {
 		n, err := f.File.Write(b[done:])
 		done += n
 		return err
 	})
-	if err != nil {
-		return done, err
-	}
 	return len(b), nil
+}
+
+// Sync is never repeated: nobody knows what the page cache holds after one has failed.
+func (f manifestFile) Sync() error {
+	if err := f.File.Sync(); err != nil {
+		f.fs.freeze(err)
+	}
+	return nil
 }
