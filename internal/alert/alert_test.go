@@ -105,6 +105,7 @@ var examples = []struct {
 	{"pair-split", pairFault(api.FaultPairSplit), nil, "--as-is"},
 	{"pair-waits", pairFault(api.FaultPairWaits), nil, "confirm-off b"},
 	{"pair-behind", pairFault(api.FaultPairBehind), nil, "holdfast recover"},
+	{"pair-fencing", pairFault(api.FaultPairFencing), nil, "the way to why"},
 	{"pair-stuck", pairFault(api.FaultPairStuck), nil, "confirm-off b"},
 	{"pair-alone", pairFault(api.FaultPairAlone), nil, "Bring node b back"},
 	{"pair-unready", pairFault(api.FaultPairUnready), nil, "why"},

@@ -67,7 +67,9 @@ func nodeAlone(s *view, found func(api.Alert)) {
 			down = append(down, s.Volumes[i].Name)
 		}
 	}
-	a.Cure = "The others may serve: ask one of them"
+	if !slices.ContainsFunc(s.self().Faults, func(f api.Fault) bool { return f.Kind == api.FaultPairFencing }) {
+		a.Cure = "The others may serve: ask one of them"
+	}
 	if len(down) > 0 && !s.Group.Pair { // a pair has alerts of its own
 		a.Cure += ". If none answers, no node serves " + list(down) + ": start them. If they are lost for good, `holdfast recover` continues without them"
 	}

@@ -30,6 +30,21 @@ var pairStuck = eachNodeFault(api.FaultPairStuck, func(f *api.Fault) api.Alert {
 	}
 })
 
+const codeFencing = "pair-fencing"
+
+func pairFencing(s *view, found func(api.Alert)) {
+	eachNodeFault(api.FaultPairFencing, func(f *api.Fault) api.Alert {
+		cure := "that machine is certainly off: `holdfast node confirm-off " + f.Peer + "`"
+		if f.Detail != "" {
+			cure = "nothing changes, look at the way to " + f.Detail // no person's word stands for a disk
+		}
+		return api.Alert{
+			Text: "node " + f.Node + " is fencing node " + f.Peer + ", which has been silent since " + date(s.Time.Add(-f.For)),
+			Cure: "It waits for its turn, then for the device. If that takes long and " + cure,
+		}
+	})(s, found)
+}
+
 var pairAlone = eachNodeFault(api.FaultPairAlone, func(f *api.Fault) api.Alert {
 	return api.Alert{
 		Text: "node " + f.Node + " goes on without node " + f.Peer,

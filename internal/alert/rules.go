@@ -98,6 +98,12 @@ var rules = []Rule{
 		Do:    "ask Y, or start it. If it is lost for good: `holdfast recover`",
 	},
 	{
+		Code: codeFencing, Severity: api.SeverityDown, find: pairFencing, Here: true,
+		Says:  "node X is fencing node Y, which has been silent since DATE",
+		Means: "X waits for its turn, or for the fencing device to confirm. Then it goes on alone",
+		Do:    "wait. If the device hangs and Y is certainly off: `holdfast node confirm-off b`",
+	},
+	{
 		Code: "pair-stuck", Severity: api.SeverityDown, find: pairStuck,
 		Says:  "node X cannot fence node Y, which is silent",
 		Means: "the fencing device does not answer, for example because it has lost its power with the machine",

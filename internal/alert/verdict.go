@@ -30,6 +30,9 @@ func (s *view) sum(worst api.Severity) string {
 		if s.CutOff() {
 			return "node " + s.Node + " and the others do not accept each other's certificates. Below is what this node knows by itself. For the present state, ask another node."
 		}
+		if i := slices.IndexFunc(s.alerts, func(a api.Alert) bool { return a.Code == codeFencing }); i >= 0 {
+			return s.alerts[i].Text + ". It goes on alone when that is done."
+		}
 		return "node " + s.Node + " cannot reach any other node. The others may still serve: ask one of them. Below is what this node knows by itself."
 	case api.SeverityDown:
 		return "clients of " + volumes + " get no answer." + s.silence()

@@ -81,11 +81,16 @@ const (
 	FaultOneWay FaultKind = "one-way"
 	// FaultNoLink: Node hears nothing of Peer, which may be off.
 	FaultNoLink FaultKind = "no-link"
+	// FaultNoSuccessor: Node leads a volume of whose other members too few reach each other.
+	FaultNoSuccessor FaultKind = "no-successor"
 
 	// Those that follow are of a pair.
 
 	// FaultPairUnready: Node could not go on if Peer were lost; Detail is why.
 	FaultPairUnready FaultKind = "pair-unready"
+	// FaultPairFencing: Peer is silent, and Node fences it or waits for its turn to. Detail is the
+	// shared disk, if that is the device.
+	FaultPairFencing FaultKind = "pair-fencing"
 	// FaultPairStuck: Peer is silent, and Node cannot fence it; Detail is why.
 	FaultPairStuck FaultKind = "pair-stuck"
 	// FaultPairBehind: Peer is silent, and Node may lack the newest of what Detail names.

@@ -16,8 +16,8 @@ import (
 )
 
 // obey stands for the fencing device of a node, in a test that turns machines off itself. It
-// returns the orders.
-func obey(t *testing.T, n *testNode) <-chan string {
+// returns the orders. One that hangs never confirms.
+func obey(t *testing.T, n *testNode, hangs bool) <-chan string {
 	orders := make(chan string, 16)
 	var wg sync.WaitGroup
 	t.Cleanup(wg.Wait)
@@ -26,7 +26,7 @@ func obey(t *testing.T, n *testNode) <-chan string {
 		defer c.Close()
 		var r pair.Report
 		for ctx := t.Context(); ctx.Err() == nil; wait.Pause(ctx, 100*time.Millisecond) {
-			if o, err := c.PairTurn(ctx, r); err == nil && o.Fence != "" {
+			if o, err := c.PairTurn(ctx, r); err == nil && o.Fence != "" && !hangs {
 				r = pair.Report{Order: o.Fence, Done: true}
 				orders <- o.Fence
 			}
@@ -36,14 +36,14 @@ func obey(t *testing.T, n *testNode) <-chan string {
 }
 
 // newPair returns two nodes with a volume, and the orders that each gives to its fencing device.
-func newPair(t *testing.T) (*testCluster, map[*testNode]<-chan string) {
+func newPair(t *testing.T, devicesHang bool) (*testCluster, map[*testNode]<-chan string) {
 	long(t)
 	t.Parallel()
 	c := newCluster(t, clusterOptions{processes: true, roles: []cluster.Role{cluster.RoleData, cluster.RoleData}}).startAll()
 	orders := map[*testNode]<-chan string{}
 	for _, n := range c.nodes {
 		c.mustDo(cluster.Command{SetNode: &cluster.SetNode{Name: n.name, Fence: &config.Fence{Agent: "fence_test"}}})
-		orders[n] = obey(t, n)
+		orders[n] = obey(t, n, devicesHang)
 	}
 	return c, orders
 }
@@ -69,7 +69,7 @@ func warning(text string) func(s *api.Status) bool {
 
 // TestPairReplaces gives a node that is alone a new partner.
 func TestPairReplaces(t *testing.T) {
-	c, _ := newPair(t)
+	c, _ := newPair(t, false)
 	a, b := c.nodes[0], c.nodes[1]
 	c.says(a, noRisk)
 	c.mustStop(b)
@@ -79,7 +79,7 @@ func TestPairReplaces(t *testing.T) {
 	next := c.newNode("c")
 	c.join(next, cluster.RoleData, b.name)
 	c.mustDo(cluster.Command{SetNode: &cluster.SetNode{Name: next.name, Fence: &config.Fence{Agent: "fence_test"}}})
-	obey(t, next)
+	obey(t, next, false)
 	c.says(next, func(s *api.Status) bool { return s.Group.Pair && noRisk(s) })
 	c.mustStop(a)
 	c.says(next, warning("goes on without"))
@@ -89,7 +89,7 @@ func TestPairReplaces(t *testing.T) {
 
 // TestPair takes two nodes through a loss, a restart of the one that is left, and an orderly stop.
 func TestPair(t *testing.T) {
-	c, orders := newPair(t)
+	c, orders := newPair(t, false)
 	w := c.workload()
 	c.busy(w, 50)
 	lost := c.leader()
@@ -138,4 +138,19 @@ func TestPair(t *testing.T) {
 	if len(orders[left]) != 1 || len(orders[lost]) != 0 {
 		t.Errorf("the nodes have fenced %d and %d times, want once and never", len(orders[left]), len(orders[lost]))
 	}
+}
+
+// TestPairDeviceHangs has status say what the node waits for, and what a person can do.
+func TestPairDeviceHangs(t *testing.T) {
+	c, _ := newPair(t, true)
+	a, b := c.nodes[0], c.nodes[1]
+	c.says(a, noRisk)
+	c.kill(b)
+	c.says(a, func(s *api.Status) bool {
+		return strings.Contains(s.Verdict.Text, "is fencing node "+b.name) && warning("confirm-off "+b.name)(s) && !warning("may serve")(s)
+	})
+	if _, err := a.api().ConfirmOff(c.context(), b.name); err != nil {
+		t.Fatal(err)
+	}
+	c.says(a, warning("goes on without"))
 }

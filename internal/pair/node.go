@@ -191,7 +191,7 @@ func (n *Node) Turn(v *View, r Report) (o Order, went Reason) {
 	n.reported, n.disk, n.problem = v.Now, r.Disk, r.Problem
 	s := n.look(v)
 	o.Device = v.Device
-	if v.Device.IsZero() || n.leaving || s.own() == replica.PairBehind || s.own() == replica.PairWaits || len(s.groups[replica.PairReady]) == 0 {
+	if !n.mayFence(v, s) {
 		n.order = ""
 		return o, 0
 	}
@@ -211,6 +211,11 @@ func (n *Node) Turn(v *View, r Report) (o Order, went Reason) {
 	}
 	o.Fence = n.order
 	return o, went
+}
+
+// mayFence reports whether this node would fence the other if that were lost.
+func (n *Node) mayFence(v *View, s *survey) bool {
+	return !v.Device.IsZero() && !n.leaving && s.own() != replica.PairBehind && s.own() != replica.PairWaits && len(s.groups[replica.PairReady]) > 0
 }
 
 // patience is how long this node waits before it fences. If both are alive, the better one should
@@ -281,6 +286,9 @@ type Status struct {
 	Behind, Alone, Waits, Split []uint32
 	// Lost: the other node is silent. Off: its machine was off since it was heard of last.
 	Lost, Off bool
+	// Fencing is for how long the other node has been silent, if this one fences it or waits for
+	// its turn to; otherwise 0.
+	Fencing time.Duration
 	// Vouches: the other node would get a voucher for each group in which this one is ready.
 	Vouches bool
 	// Problem is why this node cannot fence.
@@ -294,6 +302,9 @@ func (n *Node) Status(v *View) Status {
 		Behind: s.groups[replica.PairBehind], Alone: s.groups[replica.PairAlone], Waits: s.groups[replica.PairWaits],
 		Lost: s.silent > v.silence(), Off: n.off != 0, Problem: n.problem,
 		Vouches: !slices.ContainsFunc(s.groups[replica.PairReady], func(id uint32) bool { return s.status[id].Voucher.Index == 0 }),
+	}
+	if st.Lost && n.mayFence(v, s) {
+		st.Fencing = s.silent
 	}
 	if !st.Lost {
 		st.Split = slices.DeleteFunc(slices.Concat(st.Alone, st.Waits), func(id uint32) bool { return !slices.Contains(n.word.Alone, id) })
