@@ -42,6 +42,8 @@ type clientNetwork struct {
 	of        string    // the interface that the targets were found for
 	met       bool      // somebody has answered since the interface came up
 	cut       time.Time // since when nobody answers; zero if somebody does
+	// onlyPartner is what asksOnlyPartner says of the targets.
+	onlyPartner bool
 }
 
 // newClientNetwork makes one that asks the address until ctx ends or end is called.
@@ -78,7 +80,7 @@ func (n *clientNetwork) look() (l reach.Leader, o peerreport.Obstacles, changed 
 	n.reaches.Store(len(l.Reached) > 0)
 	n.met = l.Up && (n.met || len(l.Reached) > 0)
 	n.wakeClients(len(l.Reached) > 0)
-	if n.met && len(l.Reached)+len(l.Doubtful) == 0 {
+	if n.met && len(l.Reached)+len(l.Doubtful) == 0 && !n.onlyPartner {
 		o |= peerreport.ObstacleAlone
 	}
 	n.lacks.Store(uint64(o))
@@ -167,7 +169,14 @@ func (n *clientNetwork) refresh(device string) {
 	all = all[:min(len(all), reach.MaxTargets)]
 	slices.SortFunc(all, netip.Addr.Compare)
 	n.targets = slices.Compact(all)
+	n.onlyPartner = asksOnlyPartner(m.server.State().IsPair(), n.targets, m.PeerAddresses())
 	n.network.Want(n, n.targets)
+}
+
+// asksOnlyPartner reports whether a node of a pair has nobody to ask but the other one. Silence
+// then says nothing against this node, and must not make it wait longer before it fences.
+func asksOnlyPartner(pair bool, targets, peers []netip.Addr) bool {
+	return pair && !slices.ContainsFunc(targets, func(ip netip.Addr) bool { return !slices.Contains(peers, ip) })
 }
 
 // ownAddresses are those of an interface in the network of a volume's address, without that.
