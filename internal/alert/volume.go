@@ -579,6 +579,8 @@ var volumeWeak = eachVolume(func(s *view, v *api.VolumeStatus, found func(api.Al
 	switch {
 	case v.Safety == api.SafetyNone && v.Group != "":
 		found(api.Alert{Severity: api.SeverityRisk, Text: "no other node could take over its storage", Cure: "`holdfast group plan " + v.Group + " --without " + v.Leader + "` says why"})
+	case slices.ContainsFunc(v.Faults, func(f api.Fault) bool { return f.Kind == api.FaultNoSuccessor }):
+		found(api.Alert{Severity: api.SeverityRisk, Text: "it stops if node " + v.Leader + " is lost, as its other nodes do not reach each other", Cure: "Look at the network between them"})
 	case v.Safety == api.SafetyNone && !s.told(v.Name, api.SeverityRisk):
 		found(api.Alert{Severity: api.SeverityRisk, Text: "it lacks a copy or a vote: the next failure stops it, or loses the newest data", Cure: "`holdfast volume show " + v.Name + "` has more"})
 	case v.Safety == api.SafetyReduced && !s.told(v.Name, api.SeverityReduced):

@@ -88,6 +88,7 @@ func (a *Answers) Merge(s *api.Status) {
 		}
 		FillOldLists(v)
 	}
+	followLinks(s)
 }
 
 // ClockReading is what is known of another node's clock.

@@ -41,6 +41,40 @@ func Safety(vs *api.VolumeStatus, v *cluster.Volume, pair bool) api.Safety {
 	return api.SafetyFull
 }
 
+// followLinks adds what a leader cannot know: copies that all follow it are no use without it if
+// they do not reach each other.
+func followLinks(s *api.Status) {
+	cut := map[[2]string]bool{}
+	for _, l := range s.Links() {
+		if kind := api.FaultKind(l.Kind); kind == api.FaultNoLink || kind == api.FaultOneWay {
+			cut[[2]string{l.From, l.To}], cut[[2]string{l.To, l.From}] = true, true
+		}
+	}
+	for i := range s.Volumes {
+		v := &s.Volumes[i]
+		if (v.Safety == api.SafetyFull || v.Safety == api.SafetyReduced) && hasSuccessor(v, nil) && !hasSuccessor(v, cut) {
+			v.Safety = api.SafetyNone
+			v.Faults = append(v.Faults, api.Fault{Kind: api.FaultNoSuccessor, Node: v.Leader})
+		}
+	}
+}
+
+// hasSuccessor reports whether a copy would reach a majority without the leader.
+func hasSuccessor(v *api.VolumeStatus, cut map[[2]string]bool) bool {
+	voters := slices.DeleteFunc(slices.Clone(v.Replicas), func(r api.ReplicaStatus) bool { return r.Learner })
+	majority := len(voters)/2 + 1
+	left := slices.DeleteFunc(voters, func(r api.ReplicaStatus) bool { return !r.Active || r.Node == v.Leader })
+	return slices.ContainsFunc(left, func(next api.ReplicaStatus) bool {
+		votes := 0
+		for i := range left {
+			if !cut[[2]string{next.Node, left[i].Node}] {
+				votes++
+			}
+		}
+		return !next.Witness && votes >= majority
+	})
+}
+
 // VolumeOf returns what is known of a volume, or nil.
 func VolumeOf(s *api.Status, name string) *api.VolumeStatus {
 	if i := slices.IndexFunc(s.Volumes, func(v api.VolumeStatus) bool { return v.Name == name }); i >= 0 {
