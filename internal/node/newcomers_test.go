@@ -16,18 +16,51 @@ func TestLeaderJoinedMeanwhile(t *testing.T) {
 	d := c.newNode("d")
 	c.join(d, cluster.RoleData, "")
 	c.says(d, func(s *api.Status) bool { return len(s.Group.Voters) == 4 })
-	for leader := ""; leader != d.name; {
+	c.restartUntilLeads(d)
+	c.start(away)
+	c.says(away, func(s *api.Status) bool { return len(s.Nodes) == 4 })
+}
+
+// A third node joins a pair of which one is away. That one comes back while its partner is off.
+func TestPairGrewMeanwhile(t *testing.T) {
+	c, _ := newPair(t, false)
+	a, b := c.nodes[0], c.nodes[1]
+	c.says(a, noRisk)
+	c.kill(b)
+	c.says(a, warning("goes on without"))
+	c.leader()
+	c.mustWrite(c.mount("4.1", "/data"), "alone", []byte("kept"))
+	third := c.newNode("c")
+	c.join(third, cluster.RoleData, "")
+	c.says(third, func(s *api.Status) bool { return len(s.Group.Voters) == 2 })
+	c.kill(a)
+	c.start(b)
+	c.says(b, warning("may have newer data"))
+	c.kill(b) // or it would hear of the third from a, if that won the election
+	c.start(a)
+	c.restartUntilLeads(third)
+	c.start(b)
+	c.says(b, func(s *api.Status) bool {
+		return len(s.Nodes) == 3 && len(s.Group.Voters) == 3 && !s.Group.Changing && noRisk(s)
+	})
+	c.inSync(3)
+	c.kill(a)
+	c.leader()
+	c.mustRead(c.mount("4.1", "/data"), "alone", []byte("kept"))
+}
+
+// restartUntilLeads restarts the cluster's leaders until a node is that.
+func (c *testCluster) restartUntilLeads(want *testNode) {
+	for leader := ""; leader != want.name; {
 		for _, n := range c.nodes {
 			if n.name == leader {
 				c.mustStop(n)
 				c.start(n)
 			}
 		}
-		c.says(d, func(s *api.Status) bool {
+		c.says(want, func(s *api.Status) bool {
 			leader = s.ClusterLeader
-			return leader != ""
+			return leader != "" && s.Group.Serving
 		})
 	}
-	c.start(away)
-	c.says(away, func(s *api.Status) bool { return len(s.Nodes) == 4 })
 }
