@@ -38,7 +38,8 @@ type GroupStatus struct {
 	Plan string `json:"plan,omitempty"`
 	// Down is for how long it has not been running, although it should.
 	Down time.Duration `json:"down_ns,omitempty"`
-	// Guard is what keeps two nodes from running it at a time.
+	// Guard is what keeps two nodes from running it at a time. It is empty while that depends on
+	// which node gets the group.
 	Guard Guard `json:"guard"`
 	// Unguarded is why Node has no watchdog, as it says.
 	Unguarded string `json:"unguarded,omitempty"`

@@ -155,7 +155,7 @@ func groupCells(g api.GroupStatus) []any {
 	case api.GroupWaits, api.GroupSilent:
 		state.style = bad
 	}
-	guard := cell{string(g.Guard), plain}
+	guard := cell{cmp.Or(string(g.Guard), "-"), plain}
 	if g.Guard == api.GuardNone {
 		guard.style = bad
 	}

@@ -139,7 +139,7 @@ func printStatus(o *options, s api.Status) error {
 		fmt.Fprintln(o.out)
 		t := newTable("VOLUME", "STATE", "LED BY", "ADDRESS", "COPIES", "USED", "CLIENTS")
 		for _, v := range s.Volumes {
-			t.row(v.Name, safetyCell(v), leaderText(v), addressesText(&v), copiesText(v), usedText(v), clientsText(v))
+			t.row(v.Name, safetyCell(v), leaderText(v), addressesText(&v), copiesText(v, s.Group.Pair), usedText(v), clientsText(v))
 		}
 		if err := t.print(o.out, p); err != nil {
 			return err
@@ -235,7 +235,7 @@ func leaderText(v api.VolumeStatus) string {
 }
 
 // copiesText says how many copies are in sync, and what the others do.
-func copiesText(v api.VolumeStatus) string {
+func copiesText(v api.VolumeStatus, pair bool) string {
 	if v.Group != "" {
 		return "on group " + v.Group
 	}
@@ -254,6 +254,9 @@ func copiesText(v api.VolumeStatus) string {
 		default:
 			notes = append(notes, r.Node+" "+replicaState(r))
 		}
+	}
+	if pair {
+		v.Copies = min(v.Copies, 2) // a pair is complete: it lacks no third copy
 	}
 	text := fmt.Sprintf("%d of %d%s", insync, v.Copies, votes)
 	if len(notes) > 0 {

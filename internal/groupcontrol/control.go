@@ -290,7 +290,9 @@ func guardWithoutFencing(g *cluster.FailoverGroup) api.Guard {
 		return api.GuardShared
 	case g.Spec.MayRunTwice:
 		return api.GuardNone
-	case g.Holder != 0 && g.Reset == 0:
+	case g.Holder == 0:
+		return "" // it depends on the machine that gets the group
+	case g.Reset == 0:
 		return api.GuardPerson
 	}
 	return api.GuardWatchdog
