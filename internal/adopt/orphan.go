@@ -6,6 +6,9 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
+
+	"golang.org/x/sys/unix"
 
 	"holdfast/internal/datafolder"
 )
@@ -43,23 +46,31 @@ func ReleaseOrphan(data, volume, to string, confirm func() error) (*Release, err
 	if _, err := folder.Release(dir); err != nil {
 		return nil, err
 	}
+	// If root has made that folder just now, the node could not release anything into it.
+	var owner unix.Stat_t
+	if err := unix.Stat(data, &owner); err != nil {
+		return nil, &os.PathError{Op: "look at", Path: data, Err: err}
+	}
+	if err := os.Lchown(folder.Join(datafolder.Released), int(owner.Uid), -1); err != nil {
+		return nil, err
+	}
 	return FindRelease(data, volume)
 }
 
-// findNamed returns the folder of the newest volume of a name.
+// findNamed returns the folder of a volume, by the name of either. It does not guess among several.
 func findNamed(folder *datafolder.Folder, volume string) (string, error) {
-	ids, err := folder.VolumeIDs()
+	names, err := folder.VolumeFolders()
 	if err != nil {
 		return "", err
 	}
-	slices.Sort(ids)
-	var names []string
-	for _, id := range slices.Backward(ids) {
-		dir, name, err := folder.FindVolume(id)
-		if err != nil || name == volume {
-			return dir, err
-		}
-		names = append(names, name)
+	found := slices.DeleteFunc(slices.Clone(names), func(name string) bool {
+		return name != volume && strings.TrimRight(name, "0123456789") != volume+"-"
+	})
+	switch len(found) {
+	case 0:
+		return "", fmt.Errorf("there is no volume %q in %s; there are %q", volume, folder.Path, names)
+	case 1:
+		return folder.Join(datafolder.Volumes, found[0]), nil
 	}
-	return "", fmt.Errorf("there is no volume %q in %s; there are %q", volume, folder.Path, names)
+	return "", fmt.Errorf("several volumes in %s have the name %s: name one of %q", folder.Path, volume, found)
 }

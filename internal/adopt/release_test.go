@@ -97,3 +97,17 @@ func TestThereAndBack(t *testing.T) {
 		})
 	}
 }
+
+func TestFindNamed(t *testing.T) {
+	folder := &datafolder.Folder{Path: t.TempDir()}
+	for _, name := range []string{"a-4", "b-4", "b-5"} {
+		if err := os.MkdirAll(folder.Join(datafolder.Volumes, name), 0o700); err != nil {
+			t.Fatal(err)
+		}
+	}
+	for name, want := range map[string]string{"a": "a-4", "b-4": "b-4", "b": "", "c": ""} {
+		if dir, err := findNamed(folder, name); !strings.HasSuffix(dir, want) || (err != nil) != (want == "") {
+			t.Errorf("%s: %q, %v", name, dir, err)
+		}
+	}
+}

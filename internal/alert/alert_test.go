@@ -182,6 +182,12 @@ var examples = []struct {
 	{"node-returned", func(s *api.Status) {
 		s.Nodes[0].Faults = []api.Fault{{Kind: api.FaultReturned, Node: "a", Peer: "x", Detail: "10.0.0.19:7420"}}
 	}, nil, "Stop holdfast there"},
+	{"stray-volumes", func(s *api.Status) {
+		s.Nodes[1].Faults = []api.Fault{{Kind: api.FaultStray, Node: "b", Detail: "group disk: new-4"}}
+	}, nil, "--from"},
+	{"leftover-files", func(s *api.Status) {
+		s.Nodes[1].Faults = []api.Fault{{Kind: api.FaultLeftover, Node: "b", Detail: "group disk: denied"}}
+	}, nil, "denied"},
 	{"replica-ahead", func(s *api.Status) { s.Volumes[0].Faults = []api.Fault{{Kind: api.FaultAhead, Node: "c"}} }, nil, "--as-is"},
 	{"replica-set-back", func(s *api.Status) { s.Volumes[0].Faults = []api.Fault{{Kind: api.FaultSetBack, Node: "c"}} }, nil, "gets that from the others"},
 	{"replica-set-back", func(s *api.Status) {

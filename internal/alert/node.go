@@ -156,6 +156,20 @@ var copyKept = eachNodeFault(api.FaultKept, func(f *api.Fault) api.Alert {
 	}
 })
 
+var strayVolumes = eachNodeFault(api.FaultStray, func(f *api.Fault) api.Alert {
+	return api.Alert{
+		Text: "volumes that the cluster does not know are on the storage of " + f.Detail,
+		Cure: "To get their files, stop the group, mount its disk, and run `holdfast volume release NAME TO --from FOLDER` with each of these names and the group's folder for volumes",
+	}
+})
+
+var leftoverFiles = eachNodeFault(api.FaultLeftover, func(f *api.Fault) api.Alert {
+	return api.Alert{
+		Text: "node " + f.Node + " cannot put away the files of a deleted or released volume of " + f.Detail,
+		Cure: "Mend that: the node keeps trying. Then repeat `holdfast volume release`, if that was waiting",
+	}
+})
+
 // eachLink makes a rule of a kind of fault between two nodes. What both report of each other is
 // one.
 func eachLink(kind api.FaultKind, both bool, one func(f *api.Fault) api.Alert) func(s *view, found func(api.Alert)) {

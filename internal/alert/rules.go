@@ -430,6 +430,18 @@ var rules = []Rule{
 		Do:    "give each machine a [name of its own](#machines-of-one-name)",
 	},
 	{
+		Code: "stray-volumes", Severity: api.SeverityAttention, find: strayVolumes,
+		Says:  "volumes that the cluster does not know are on the storage of group X",
+		Means: "the cluster was recovered from a state that lacks them. They are neither served nor deleted",
+		Do:    "`holdfast volume release --from` gets their files out. If nobody needs them, delete their folders",
+	},
+	{
+		Code: "leftover-files", Severity: api.SeverityAttention, find: leftoverFiles,
+		Says:  "node X cannot put away the files of a deleted or released volume",
+		Means: "their folder on a group's storage cannot be moved. The node keeps trying",
+		Do:    "mend what it names, and repeat `holdfast volume release` if that was waiting",
+	},
+	{
 		Code: "copies-kept", Severity: api.SeverityAttention, find: copyKept,
 		Says:  "node X keeps old copies that nobody uses",
 		Means: "a copy was made anew, or a volume was recovered without it. Its files are kept, in case that was wrong",

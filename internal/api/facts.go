@@ -42,6 +42,10 @@ const (
 	FaultAhead FaultKind = "has-more"
 	// FaultKept: Detail is the folder of a copy that a node keeps although it is not used any more.
 	FaultKept FaultKind = "copy-kept"
+	// FaultStray: Detail are volumes on a group's storage that the cluster does not know.
+	FaultStray FaultKind = "stray-volumes"
+	// FaultLeftover: Detail is why the files of a deleted volume stay on a group's storage.
+	FaultLeftover FaultKind = "leftover-files"
 	// FaultNoRoom: there is too little room for a replica.
 	FaultNoRoom FaultKind = "no-room"
 	// FaultDiskHangs: what was given to the disk is not on it, for as long as For says.

@@ -172,6 +172,11 @@ func (o *options) endVolume(cmd *cobra.Command, data, name, folder, yes string) 
 	}
 	files := datafolder.Folder{Path: data}
 	dir := files.Volume(name, v.ID)
+	if v.OnGroup() {
+		if err := datafolder.CheckStamp(dir, v.Stamp()); err != nil {
+			return nil, err
+		}
+	}
 	to, err := newFolderPath(folder)
 	if err != nil {
 		return nil, err
@@ -197,12 +202,28 @@ func (o *options) endVolume(cmd *cobra.Command, data, name, folder, yes string) 
 	limited, cancel := context.WithTimeoutCause(ctx, serveTimeout, errors.New("the volume is deleted, but the node has not let go of its files yet: run this command again in a while"))
 	defer cancel()
 	var kept *adopt.Release
-	err = o.await(limited, func(context.Context) (string, bool, error) {
+	err = o.await(limited, func(ctx context.Context) (string, bool, error) {
 		var err error
 		kept, err = adopt.FindRelease(data, name)
-		return "waiting until the node has let go of the files", kept != nil, err
+		return "waiting until the node has let go of the files" + whyLeft(ctx, c), kept != nil, err
 	})
 	return kept, err
+}
+
+// whyLeft is what the node says of files that it cannot put away, to be added to a sentence.
+func whyLeft(ctx context.Context, c *api.Client) string {
+	s, err := c.Status(ctx, true)
+	if err != nil {
+		return ""
+	}
+	for i := range s.Nodes {
+		for _, f := range s.Nodes[i].Faults {
+			if f.Kind == api.FaultLeftover {
+				return ": " + f.Detail
+			}
+		}
+	}
+	return ""
 }
 
 // onlyCopy returns a volume of which this node has the only copy. It waits for others that are

@@ -37,6 +37,7 @@ func (s *State) apply(cmd *Command) (*State, Result, error) {
 	case err != nil:
 		return s, Result{}, err
 	}
+	c.noteDeleted(s)
 	c.result.Revision = c.Revision
 	return c.State, c.result, nil
 }

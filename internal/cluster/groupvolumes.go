@@ -1,5 +1,10 @@
 package cluster
 
+import (
+	"fmt"
+	"slices"
+)
+
 // A volume on the storage of a failover group (config.VolumeSpec.Group) has no members: no node
 // keeps it. Whoever has the group serves it.
 
@@ -50,6 +55,8 @@ func (c *change) checkGroupVolumes(before *State) error {
 		switch {
 		case was != nil && was.Spec.Group != group:
 			return refuse(CodeInvalid, "volume %s stays on the storage where it was made: to have it elsewhere, back it up and restore it there", name)
+		case was != nil && g != nil && g.Spec.VolumesFolder() != before.FailoverGroup(group).Spec.VolumesFolder():
+			return refuse(CodeInvalid, "volume %s is in %s: keep that on the list of group %s (--volumes), or release or delete the volume first", name, before.FailoverGroup(group).Spec.VolumesFolder(), group)
 		case group == "", g != nil && !g.Deleted && g.Spec.VolumesFolder() != "":
 		case was != nil:
 			return refuse(CodeInvalid, "volume %s is in the folder for volumes of group %s: keep that on the group's list (--volumes), or release or delete the volume first", name, group)
@@ -60,4 +67,23 @@ func (c *change) checkGroupVolumes(before *State) error {
 		}
 	}
 	return nil
+}
+
+// Stamp tells a volume from all others. Name and number do not: a cluster that was recovered from
+// an older state gives them out again, while a group's storage still has the first volume.
+func (v *Volume) Stamp() string {
+	return fmt.Sprintf("%s-%d %d", v.Spec.Name, v.ID, v.Created.UnixMilli())
+}
+
+// maxDeleted bounds State.Deleted. The files of a volume that drops out too early are kept.
+const maxDeleted = 256
+
+// noteDeleted remembers which volumes a change has deleted from the storage of groups.
+func (c *change) noteDeleted(before *State) {
+	for i := range before.Volumes {
+		if v := &before.Volumes[i]; v.OnGroup() && c.VolumeByID(v.ID) == nil {
+			c.Deleted = append(slices.Clip(c.Deleted), v.Stamp())
+		}
+	}
+	c.Deleted = c.Deleted[max(0, len(c.Deleted)-maxDeleted):]
 }

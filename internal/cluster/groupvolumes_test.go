@@ -30,8 +30,15 @@ func TestGroupVolumes(t *testing.T) {
 	b.refused(CodeInvalid, Command{RemoveGroup: &RemoveGroup{Name: "x"}})
 	b.refused(CodeInvalid, Command{SetGroup: &SetGroup{Spec: groupSpec("x")}})
 	b.refused(CodeInvalid, Command{SetVolume: &SetVolume{Spec: spec("v", "10.0.0.50/24")}})
+	other := groupSpec("x")
+	other.Resources = append(other.Resources, config.GroupResource{Volumes: "/srv/other"})
+	b.refused(CodeInvalid, Command{SetGroup: &SetGroup{Spec: other}})
 	b.must(Command{Recover: &Recover{On: 1, Alone: true}})
 	if kept := b.m.State().Volume("v"); kept == nil || !kept.Begun {
 		t.Errorf("after the other node was given up, the volume is %+v", kept)
+	}
+	b.must(Command{RemoveVolume: &RemoveVolume{Name: "v"}})
+	if got := b.m.State().Deleted; !slices.Equal(got, []string{made.Stamp()}) {
+		t.Errorf("deleted: %q", got)
 	}
 }

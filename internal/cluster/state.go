@@ -66,6 +66,8 @@ type State struct {
 	NextNode   uint64 `json:"next_node"`
 	NextVolume uint32 `json:"next_volume"`
 	NextEvent  uint64 `json:"next_event"`
+	// Deleted are the stamps of the last volumes that were deleted from the storage of groups.
+	Deleted []string `json:"deleted_volumes,omitempty"`
 }
 
 // Role is what a node keeps.

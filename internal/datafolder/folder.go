@@ -41,6 +41,45 @@ const GroupMark = "holdfast-volumes"
 // With that it can be read without its cluster.
 const HandleFile = "handle"
 
+// stampFile is in the folder of a failover group's volume, and says which volume that is.
+const stampFile = "stamp"
+
+// SetStamp durably notes which volume a folder has (cluster.Volume.Stamp).
+func SetStamp(dir, stamp string) error {
+	return vfs.WriteFile(vfs.OS(), filepath.Join(dir, stampFile), []byte(stamp+"\n"))
+}
+
+// Stamp returns what SetStamp has noted; "" if nothing.
+func Stamp(dir string) (string, error) {
+	text, err := os.ReadFile(filepath.Join(dir, stampFile))
+	if errors.Is(err, os.ErrNotExist) {
+		return "", nil
+	}
+	return strings.TrimSpace(string(text)), err
+}
+
+// CheckStamp makes sure that a folder has that very volume.
+func CheckStamp(dir, want string) error {
+	if got, err := Stamp(dir); err != nil || got == want {
+		return err
+	}
+	return fmt.Errorf("%s has the files of another volume of that name, and is left as it is: if this one is new, delete it and make it again", dir)
+}
+
+// VolumeFolders returns the names of the folders in Volumes.
+func (d *Folder) VolumeFolders() (names []string, err error) {
+	entries, err := os.ReadDir(d.Join(Volumes))
+	if errors.Is(err, os.ErrNotExist) {
+		return nil, nil
+	}
+	for _, e := range entries {
+		if e.IsDir() {
+			names = append(names, e.Name())
+		}
+	}
+	return names, err
+}
+
 // Folder is the data folder of one node, or the folder of a failover group's volumes.
 type Folder struct {
 	Path  string

@@ -6,9 +6,11 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"time"
 
+	"holdfast/internal/api"
 	"holdfast/internal/clock"
 	"holdfast/internal/cluster"
 	"holdfast/internal/clustergroup"
@@ -92,20 +94,29 @@ func (s *storage) open(v *cluster.Volume, failed error) error {
 	return nil
 }
 
-// find makes sure that dir has what the volume goes on with, unless that begins empty.
+// find makes sure that dir has what this very volume goes on with, or begins with.
 func (s *storage) find(v *cluster.Volume, dir string) error {
 	_, err := os.Stat(dir)
 	switch {
+	case err == nil:
+		return datafolder.CheckStamp(dir, v.Stamp())
 	case !errors.Is(err, os.ErrNotExist):
 		return err
 	case v.Begun:
 		return errFilesGone
-	case v.Restored != "":
-		if err := s.folder.Fetch(s.folder.Join(datafolder.Restored, v.Restored), dir); err != nil {
-			return fmt.Errorf("fetch the files that it begins with: %w", err)
+	}
+	// The folder gets its stamp before its name, so that a power cut leaves none without.
+	from := s.folder.Join(datafolder.Restored, v.Restored)
+	if v.Restored == "" {
+		from = s.folder.Join(datafolder.Restored, filepath.Base(dir))
+		if err := os.MkdirAll(from, 0o700); err != nil {
+			return err
 		}
 	}
-	return nil
+	if err := datafolder.SetStamp(from, v.Stamp()); err != nil {
+		return fmt.Errorf("fetch the files that it begins with: %w", err)
+	}
+	return s.folder.Fetch(from, dir)
 }
 
 // takeOver makes this node the only member of a volume's raft group.
@@ -152,32 +163,61 @@ func (s *storage) noteBegun(v *cluster.Volume) error {
 	return nil
 }
 
-// dropDeleted ends the volumes that the cluster has deleted, also while the group ran nowhere.
-func (s *storage) dropDeleted(state *cluster.State) error {
-	ids, err := s.folder.VolumeIDs()
-	for _, id := range ids {
-		if id < state.NextVolume && state.VolumeByID(id) == nil {
-			err = errors.Join(err, s.drop(id))
+// dropDeleted ends the volumes that the cluster has deleted, also while the group ran nowhere. That
+// it does not know a volume is not enough: it may have forgotten it. What stays is a fault.
+func (s *storage) dropDeleted(state *cluster.State) (faults []api.Fault) {
+	s.closeDeleted(state)
+	stuck := func(err error) {
+		if err != nil {
+			faults = append(faults, api.Fault{Kind: api.FaultLeftover, Detail: fmt.Sprintf("group %s: %v", s.group, err)})
 		}
 	}
-	return errors.Join(err, s.folder.EmptyTrash(s.ctx, s.work.Go))
+	known := map[string]bool{}
+	for i := range state.Volumes {
+		known[state.Volumes[i].Stamp()] = true
+	}
+	names, err := s.folder.VolumeFolders()
+	stuck(err)
+	var unknown []string
+	for _, name := range names {
+		dir := s.folder.Join(datafolder.Volumes, name)
+		switch stamp, err := datafolder.Stamp(dir); {
+		case err != nil:
+			stuck(err)
+		case known[stamp]:
+		case slices.Contains(state.Deleted, stamp) && strings.HasPrefix(stamp, name+" "): // not a person's copy
+			stuck(s.drop(dir))
+		default:
+			unknown = append(unknown, name)
+		}
+	}
+	stuck(s.folder.EmptyTrash(s.ctx, s.work.Go))
+	if len(unknown) > 0 {
+		faults = append(faults, api.Fault{Kind: api.FaultStray, Detail: fmt.Sprintf("group %s: %s", s.group, strings.Join(unknown, ", "))})
+	}
+	return faults
 }
 
-func (s *storage) drop(id uint32) error {
+// closeDeleted stops serving the volumes that the cluster does not have.
+func (s *storage) closeDeleted(state *cluster.State) {
+	var gone []*volumeserver.Server
 	s.mu.Lock()
-	server := s.servers[id]
-	delete(s.servers, id)
+	for id, server := range s.servers {
+		if state.VolumeByID(id) == nil {
+			gone = append(gone, server)
+			delete(s.servers, id)
+		}
+	}
 	s.mu.Unlock()
-	if server != nil {
+	for _, server := range gone {
 		if err := server.Close(); err != nil {
 			s.log.Warn("a volume that is being deleted did not close in order", "volume", server.Name(), "err", err)
 		}
 		s.cfg.Changes.Signal()
 	}
-	dir, _, err := s.folder.FindVolume(id)
-	if err != nil || dir == "" {
-		return err
-	}
+}
+
+func (s *storage) drop(dir string) error {
 	if released, err := s.folder.Release(dir); released || err != nil {
 		return err
 	}

@@ -13,6 +13,7 @@
 package groupvolumes
 
 import (
+	"cmp"
 	"context"
 	"log/slog"
 	"maps"
@@ -152,4 +153,18 @@ func (k *Keeper) Use(ctx context.Context, group string, f func(ctx context.Conte
 		}
 	}
 	return api.Errorf(http.StatusConflict, "this node has no folder for volumes of a group %s: run this on the node where that group runs (`holdfast group list`)", group)
+}
+
+// Faults tell of folders that no volume has, on the storage that is open here. node is our name.
+func (k *Keeper) Faults(node string) (all []api.Fault) {
+	for _, s := range k.all() {
+		s.mu.Lock()
+		for _, f := range s.faults {
+			f.Node = node
+			all = append(all, f)
+		}
+		s.mu.Unlock()
+	}
+	slices.SortFunc(all, func(a, b api.Fault) int { return cmp.Compare(a.Detail, b.Detail) })
+	return all
 }

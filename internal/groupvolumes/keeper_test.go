@@ -208,10 +208,56 @@ func TestDeletedWhileStopped(t *testing.T) {
 	s := newSite(t, clusterversion.Newest)
 	s.move(1, folder, "")
 	s.order(1, api.StorageClosed, "")
-	s.change(func(st *cluster.State) { st.Volumes = nil })
+	s.change(deleteVolume)
 	s.move(2, folder, "")
 	s.await("its files are gone", func() bool {
 		left, _ := filepath.Glob(filepath.Join(folder, "*", "v-1*"))
 		return len(left) == 0
+	})
+}
+
+func deleteVolume(st *cluster.State) { st.Volumes, st.Deleted = nil, []string{st.Volumes[0].Stamp()} }
+
+// TestForgotten: a recovered cluster gives a volume's name and number to another, and deletes that.
+func TestForgotten(t *testing.T) {
+	folder := newFolder(t)
+	s := newSite(t, clusterversion.Newest)
+	s.move(1, folder, "")
+	s.order(1, api.StorageClosed, "")
+	first := s.State().Volumes
+	s.change(func(st *cluster.State) { st.Volumes[0].Created, st.Volumes[0].Begun = time.Now(), false })
+	if s.move(2, folder, "") != nil {
+		t.Error("the files of another volume are served")
+	}
+	s.change(deleteVolume)
+	s.move(1, folder, "")
+	if f := s.nodes[1].Faults("a"); len(f) != 1 || f[0].Kind != api.FaultStray {
+		t.Errorf("faults: %+v", f)
+	}
+	s.change(func(st *cluster.State) { st.Volumes = first })
+	s.move(2, folder, "")
+}
+
+func TestReleaseIsRetried(t *testing.T) {
+	folder := newFolder(t)
+	s := newSite(t, clusterversion.Newest)
+	s.move(1, folder, "")
+	obstacle := filepath.Join(folder, datafolder.Released)
+	for _, file := range []string{obstacle, filepath.Join(folder, "volumes/v-1", datafolder.ReleaseFile)} {
+		if err := os.WriteFile(file, nil, 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	s.change(deleteVolume)
+	s.await("the node says why", func() bool {
+		f := s.nodes[1].Faults("a")
+		return len(f) == 1 && f[0].Kind == api.FaultLeftover
+	})
+	if err := os.Remove(obstacle); err != nil {
+		t.Fatal(err)
+	}
+	s.await("it is released", func() bool {
+		_, err := os.Stat(filepath.Join(obstacle, "v-1"))
+		return err == nil && len(s.nodes[1].Faults("a")) == 0
 	})
 }

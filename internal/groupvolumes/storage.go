@@ -46,6 +46,7 @@ type storage struct {
 	mu      sync.Mutex
 	servers map[uint32]*volumeserver.Server
 	broken  map[uint32]error // why volumes could not be opened
+	faults  []api.Fault      // of folders that no volume has
 }
 
 func newStorage(ctx context.Context, cfg *Config, group string, o api.StorageOrder) *storage {
@@ -177,9 +178,7 @@ func (s *storage) follow() {
 }
 
 func (s *storage) reconcile(state *cluster.State) {
-	if err := s.dropDeleted(state); err != nil {
-		s.log.Warn("what is left of a deleted volume cannot be removed; trying on", "err", err)
-	}
+	faults := s.dropDeleted(state)
 	broken := map[uint32]error{}
 	for i := range state.Volumes {
 		v := &state.Volumes[i]
@@ -197,7 +196,7 @@ func (s *storage) reconcile(state *cluster.State) {
 		}
 	}
 	s.mu.Lock()
-	s.broken = broken
+	s.broken, s.faults = broken, faults
 	s.mu.Unlock()
 	if !s.opened.Load() && len(s.allServers()) == 0 {
 		s.fail(hopeless(state, broken))
@@ -231,6 +230,7 @@ func (s *storage) close() {
 	s.mu.Lock()
 	clear(s.servers)
 	clear(s.broken)
+	s.faults = nil
 	s.mu.Unlock()
 	s.cfg.Changes.Signal()
 	var closing sync.WaitGroup

@@ -17,7 +17,8 @@ import (
 
 // faults are all that is wrong at this node, apart from its volumes.
 func (n *Node) faults(state *cluster.State) []api.Fault {
-	return slices.Concat(n.linkFaults(state), n.diskFaults(), n.crowdFaults(state), n.keptFaults(), n.returnedFaults(), n.addressFaults(), n.lockerFaults(), n.pair.Faults(state))
+	return slices.Concat(n.linkFaults(state), n.diskFaults(), n.crowdFaults(state), n.keptFaults(), n.returnedFaults(), n.addressFaults(), n.lockerFaults(), n.pair.Faults(state),
+		n.groupVolumes.Faults(n.id.Name))
 }
 
 // fault is something wrong here.
