@@ -170,7 +170,7 @@ if the file is invalid or the changes were not confirmed, 1 otherwise.`,
 				}
 			}
 			if len(moved) > 0 {
-				o.sayCrowded(cmd)
+				o.warnOfLimits(cmd)
 			}
 			if o.json() {
 				return o.printJSON(plan{Revision: res.Revision, Changes: p.Changes})

@@ -68,8 +68,8 @@ func (o *options) checkServe(ctx context.Context, c *api.Client, spec *config.Vo
 	return nil
 }
 
-// sayCrowded tells who has made volumes of nodes that have too many.
-func (o *options) sayCrowded(cmd *cobra.Command) {
+// warnOfLimits tells who has made volumes of nodes that have too many, and of disks too full.
+func (o *options) warnOfLimits(cmd *cobra.Command) {
 	s, err := ask(cmd, o, o.status)
 	if err != nil {
 		return // what was asked for is done all the same
@@ -79,6 +79,20 @@ func (o *options) sayCrowded(cmd *cobra.Command) {
 			fmt.Fprintf(o.errOut, "warning: %s\n", a.Text)
 		}
 	}
+	for i := range s.Volumes {
+		if text := belowReserve(&s.Volumes[i]); text != "" {
+			fmt.Fprintf(o.errOut, "warning: %s\n", text)
+		}
+	}
+}
+
+// belowReserve says so if a volume's disk has less room than it is to keep free.
+func belowReserve(v *api.VolumeStatus) string {
+	if v.Space.FreeBytes >= v.Space.ReserveBytes {
+		return ""
+	}
+	return fmt.Sprintf("clients cannot write to volume %s: its disk has %s free, and is to keep %s. Make room, or lower that: `holdfast volume set %s --reserve SIZE`",
+		v.Name, bytesText(v.Space.FreeBytes), bytesText(v.Space.ReserveBytes), v.Name)
 }
 
 // awaitServed waits until the volume's clients get an answer: a node serves it as it is configured,

@@ -84,7 +84,7 @@ Exit code: 0 if the volume is served, 2 if the command line is wrong, 1 otherwis
 			if err := o.awaitServed(cmd, spec.Name, "the volume is made"); err != nil {
 				return err
 			}
-			o.sayCrowded(cmd)
+			o.warnOfLimits(cmd)
 			return o.print(spec, func() error { printMade(o, &spec, "/data"); return nil })
 		},
 	}
