@@ -89,13 +89,21 @@ func (a *Attempt) dir(names ...string) string {
 
 func (a *Attempt) restored() string { return filepath.Join(a.o.Data, datafolder.Restored, a.ID) }
 
-// Lock keeps other processes from taking anything over here meanwhile.
+// Lock keeps other processes from taking anything over here meanwhile. It refuses a data folder
+// with links that would lead root out of it.
 func (o *Options) Lock() (unlock func(), err error) {
-	dir := filepath.Join(o.Data, datafolder.Adopted)
-	if err := os.MkdirAll(dir, 0o700); err != nil {
+	if err := o.checkFolders(); err != nil {
 		return nil, err
 	}
-	f, err := os.OpenFile(filepath.Join(dir, "lock"), os.O_CREATE|os.O_RDWR, 0o600)
+	root, err := os.OpenRoot(o.Data)
+	if err != nil {
+		return nil, err
+	}
+	defer root.Close()
+	if err := root.MkdirAll(datafolder.Adopted, 0o700); err != nil {
+		return nil, err
+	}
+	f, err := root.OpenFile(filepath.Join(datafolder.Adopted, "lock"), os.O_CREATE|os.O_RDWR, 0o600)
 	if err != nil {
 		return nil, err
 	}
@@ -308,7 +316,7 @@ func (a *Attempt) takeAway() error {
 func (a *Attempt) Offer() error {
 	parent := filepath.Dir(a.restored())
 	if err := os.Mkdir(parent, 0o700); err == nil {
-		err = os.Chown(parent, a.o.UID, a.o.GID)
+		err = os.Lchown(parent, a.o.UID, a.o.GID)
 		if err != nil {
 			return err
 		}

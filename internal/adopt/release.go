@@ -71,7 +71,7 @@ func CheckRelease(data, dir, to string) error {
 	if parts, err := filepath.Glob(filepath.Join(dir, "store/objects/*/*.d")); err != nil || len(parts) > 0 {
 		return errors.Join(err, errors.New("a file is so large that the volume keeps it in several parts: copy that through a client, and remove it"))
 	}
-	return nil
+	return refuseLinks(dir, allLevels)
 }
 
 // Note writes down, beside a copy, that it is to be released. The node keeps a copy with such a
@@ -122,6 +122,9 @@ func (r *Release) staging() string {
 // Finish makes the folder, and removes the copy, which open opens. It is repeated after an error or
 // a crash.
 func (r *Release) Finish(ctx context.Context, open func(dir string) Copy, say func(string)) error {
+	if err := refuseLinks(r.dir, allLevels); err != nil {
+		return err
+	}
 	if !r.Built {
 		if err := os.RemoveAll(r.staging()); err != nil {
 			return err

@@ -92,7 +92,7 @@ type Folder struct {
 // Lock makes sure that no other process uses the folder. The kernel drops the lock when the process
 // ends, however it ends.
 func (d *Folder) Lock() (unlock func(), err error) {
-	f, err := os.OpenFile(filepath.Join(d.Path, "lock"), os.O_CREATE|os.O_RDWR, 0o600)
+	f, err := os.OpenFile(filepath.Join(d.Path, "lock"), os.O_CREATE|os.O_RDWR|unix.O_NOFOLLOW, 0o600)
 	if err != nil {
 		return nil, fmt.Errorf("open the data folder's lock: %w", err)
 	}

@@ -151,17 +151,63 @@ func (f *volumesFolder) own(ctx context.Context, uid, gid int) error {
 	if err := errors.Join(top.Chmod(inTransit), top.Sync()); err != nil {
 		return err
 	}
-	err = fs.WalkDir(root.FS(), ".", func(name string, _ fs.DirEntry, err error) error {
+	change := ownerChange{root: root, from: was.Uid, uid: uid, gid: gid, names: map[uint64][]string{}}
+	err = fs.WalkDir(root.FS(), ".", func(name string, e fs.DirEntry, err error) error {
 		switch {
 		case err != nil || ctx.Err() != nil:
 			return errors.Join(err, ctx.Err())
-		case name == datafolder.Adopted, filepath.Dir(name) == datafolder.Released:
+		case name == ".":
+			return nil // comes last, as it says whose the files were
+		case e.IsDir() && (name == datafolder.Adopted || filepath.Dir(name) == datafolder.Released):
 			return fs.SkipDir // these files are people's still, or again
 		}
-		return root.Lchown(name, uid, gid)
+		return change.give(name)
 	})
 	if err = errors.Join(err, unix.Syncfs(int(top.Fd()))); err != nil {
 		return err
 	}
+	for _, names := range change.names {
+		f.log.Warn("a file keeps its owner, as it has a name outside the folder for volumes, too", "folder", f.path, "file", names[0])
+	}
+	if err := top.Chown(uid, gid); err != nil {
+		return err
+	}
 	return top.Chmod(0o700)
+}
+
+// ownerChange gives the files in a folder to another user.
+type ownerChange struct {
+	root     *os.Root
+	from     uint32 // the folder's owner so far
+	uid, gid int
+	names    map[uint64][]string // by inode, of files that have more names than were found yet
+}
+
+// give changes a file's owner, unless it is somebody else's and has a name outside the folder.
+func (c *ownerChange) give(name string) error {
+	dir, err := c.root.OpenFile(filepath.Dir(name), unix.O_DIRECTORY, 0)
+	if err != nil {
+		return err
+	}
+	defer dir.Close()
+	// By a descriptor, so that the file that is changed is the one that was looked at.
+	fd, err := unix.Openat(int(dir.Fd()), filepath.Base(name), unix.O_PATH|unix.O_NOFOLLOW|unix.O_CLOEXEC, 0)
+	if err != nil {
+		return &os.PathError{Op: "open", Path: name, Err: err}
+	}
+	defer unix.Close(fd)
+	var st unix.Stat_t
+	if err := unix.Fstat(fd, &st); err != nil {
+		return &os.PathError{Op: "look at", Path: name, Err: err}
+	}
+	if ours := int(st.Uid) == c.uid || st.Uid == c.from && st.Uid != 0; !ours && st.Mode&unix.S_IFMT != unix.S_IFDIR {
+		if c.names[st.Ino] = append(c.names[st.Ino], name); len(c.names[st.Ino]) < int(st.Nlink) {
+			return nil
+		}
+		delete(c.names, st.Ino)
+	}
+	if err := unix.Fchownat(fd, "", c.uid, c.gid, unix.AT_EMPTY_PATH); err != nil {
+		return &os.PathError{Op: "chown", Path: name, Err: err}
+	}
+	return nil
 }

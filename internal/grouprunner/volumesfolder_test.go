@@ -39,6 +39,10 @@ func TestVolumesFolder(t *testing.T) {
 	}
 	owned(errors.Join(os.Chown(at("h/volumes/v-1"), 901, 901), f.give(t.Context(), 902, 902)), map[string]uint32{"h/volumes/v-1": 902})
 
+	// One of root's files has a name outside, the other has both inside.
+	owned(errors.Join(os.WriteFile(at("secret"), nil, 0o600), os.Link(at("secret"), at("h/hard")), os.WriteFile(at("h/one"), nil, 0o600), os.Link(at("h/one"), at("h/two")),
+		f.give(t.Context(), 903, 903)), map[string]uint32{"h": 903, "secret": 0, "h/one": 903})
+
 	if whole := newVolumesFolder(disk, "", "g", log); whole.give(t.Context(), 901, 901) == nil {
 		t.Error("a folder with people's files was given away")
 	}
