@@ -275,7 +275,6 @@ func (r *Replica) dispatch(now int64) {
 		}
 		r.cfg.Logger.Debug("raft", "event", e.Kind.String(), "term", e.Term, "leader", e.Leader)
 	}
-	r.unread.Store(r.core.unread())
 	r.events.put(out.Events)
 	done := r.putAppends(out.Appends)
 	r.putApplies(out.Applies)

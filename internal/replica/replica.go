@@ -241,8 +241,6 @@ type Replica struct {
 
 	// queued: proposals wait for their turn.
 	queued atomic.Bool
-	// unread is Core.unread as of the last turn.
-	unread atomic.Bool
 
 	// appending counts the works that the append worker has and the Core was not told of.
 	appending atomic.Int64

@@ -42,7 +42,7 @@ func (r *Replica) appendAll(works []AppendWork, hs *raftpb.HardState) error {
 		if !sync {
 			return nil
 		}
-		b := wal.Batch{Entries: entries, HardState: *hs, Unread: r.Unread()}
+		b := wal.Batch{Entries: entries, HardState: *hs}
 		if err := r.cfg.Log.Append(b); err != nil {
 			return fmt.Errorf("append: %w", err)
 		}

@@ -68,10 +68,6 @@ type File interface {
 	// call where it can. What other calls wrote is left to Sync. An error means what one of Sync
 	// does.
 	WriteVSync(bufs [][]byte, off int64) (int64, error)
-	// WriteVUncached is WriteVAt for much that nobody is about to read: it goes past the page cache
-	// where the file system can do that. The last page stays there, for a write that goes on in it.
-	// No other write may run at the same time.
-	WriteVUncached(bufs [][]byte, off int64) (int64, error)
 	// Sync makes content and length durable (fdatasync). After an error nothing is known about what
 	// was written since the last success, and a second call that succeeds proves nothing.
 	Sync() error

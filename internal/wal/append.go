@@ -5,8 +5,6 @@ import (
 	"time"
 
 	"go.etcd.io/raft/v3/raftpb"
-
-	"holdfast/internal/vfs"
 )
 
 // Batch is what one Append makes durable: as many raft Readys as had queued up, one after the
@@ -21,9 +19,6 @@ type Batch struct {
 	// NoSync allows the write to be lost in a crash if it changes nothing but Commit. It is ignored
 	// if it changes more.
 	NoSync bool
-	// Unread says that nobody is expected to read the entries from the disk, so that the page cache
-	// need not keep them. Then the Log does, until they were asked for once.
-	Unread bool
 }
 
 // frame is what is to be written as one.
@@ -34,15 +29,13 @@ type frame struct {
 	flags   uint32
 	// freeing: the frame lets segments go.
 	freeing bool
-	unread  bool // see Batch
 }
 
 // placed is where the entries of a frame went.
 type placed struct {
-	seg      *segment
-	first    uint64
-	count    int
-	uncached bool // past the page cache
+	seg   *segment
+	first uint64
+	count int
 }
 
 // zeros fills the rest of a frame and of its last page.
@@ -81,7 +74,7 @@ func (l *Log) Append(b Batch) error {
 	}
 	needSync := !b.NoSync || len(entries) > 0 || hard.Term != old.Term || hard.Vote != old.Vote
 	if len(entries) > 0 || hard != old {
-		return l.appendFrames(frame{entries: entries, hard: hard, trunc: trunc, unread: b.Unread}, old, needSync)
+		return l.appendFrames(frame{entries: entries, hard: hard, trunc: trunc}, old, needSync)
 	}
 	if needSync {
 		return l.sync()
@@ -147,9 +140,6 @@ func (l *Log) publish(f frame, where []placed) {
 	}
 	locs := l.locs
 	for _, p := range where {
-		if p.uncached {
-			l.cache.uncached = p.first + uint64(p.count) - 1
-		}
 		if p.count > 0 {
 			l.indexLocked(p.seg, p.first, locs[:p.count])
 			locs = locs[p.count:]
@@ -274,10 +264,7 @@ func (l *Log) write(f frame, durable bool) (placed, error) {
 	write := l.active.file.WriteVAt
 	start := l.opts.Now()
 	atOnce := durable && l.synced == l.end // nothing else waits to become durable
-	p.uncached = atOnce && f.unread && length >= vfs.UncachedBytes
-	if p.uncached {
-		write = l.writeUncached
-	} else if atOnce {
+	if atOnce {
 		write = l.active.file.WriteVSync
 	}
 	n, err := write(l.gather, l.end)
@@ -306,15 +293,6 @@ func (l *Log) write(f frame, durable bool) (placed, error) {
 		return p, l.sync()
 	}
 	return p, nil
-}
-
-// writeUncached is WriteVSync of the active segment, past the page cache.
-func (l *Log) writeUncached(bufs [][]byte, off int64) (int64, error) {
-	n, err := l.active.file.WriteVUncached(bufs, off)
-	if err != nil {
-		return n, err
-	}
-	return n, l.active.file.Sync()
 }
 
 // encode puts the header and the descriptors of f into l.header, that into l.gather, and where the

@@ -1,10 +1,6 @@
 package wal
 
-import (
-	"sync/atomic"
-
-	"go.etcd.io/raft/v3/raftpb"
-)
+import "go.etcd.io/raft/v3/raftpb"
 
 // cache holds the newest entries of the log, up to a limit of bytes. It shares their data with
 // whoever appended them.
@@ -12,13 +8,7 @@ type cache struct {
 	limit   int64
 	bytes   int64
 	entries []raftpb.Entry // consecutive; the last one is the last of the log
-	// uncached is the last entry that went past the page cache, read the last that was asked for.
-	// Those between are still to be applied, and stay in spite of limits, up to awaitedBytes.
-	uncached uint64
-	read     atomic.Uint64
 }
-
-const awaitedBytes = 48 << 20
 
 // entryOverhead is what an entry costs in memory and on disk besides its data, about.
 const entryOverhead = 48
@@ -35,12 +25,9 @@ func (c *cache) add(e raftpb.Entry) {
 	c.shrink(c.limit)
 }
 
-// shrink drops the oldest entries until at most so many bytes are left, or the oldest is awaited.
+// shrink drops the oldest entries until at most so many bytes are left.
 func (c *cache) shrink(most int64) {
 	for len(c.entries) > 0 && c.bytes > most {
-		if i := c.entries[0].Index; i > c.read.Load() && i <= c.uncached && c.bytes <= awaitedBytes {
-			return
-		}
 		c.dropFirst()
 	}
 }

@@ -7,9 +7,6 @@
 // it overwrites blocks which the file system has already allocated) or to make what it promised
 // come true after a crash (recovery, in recover.go).
 //
-// Large frames that nobody is going to read go past the page cache (Batch.Unread), and are synced
-// by a call of their own.
-//
 // # Format, version 1
 //
 // All integers are little-endian, all checksums CRC-32C. The folder holds:

@@ -99,7 +99,6 @@ func (l *Log) plan(lo, hi, maxBytes uint64) ([]raftpb.Entry, []segmentRead, erro
 		return nil, nil, nil
 	}
 	entries, reads := l.planReadsLocked(lo, hi, maxBytes)
-	l.cache.read.Store(entries[len(entries)-1].Index)
 	for _, e := range l.cache.from(lo) {
 		if e.Index-lo >= uint64(len(entries)) {
 			break

@@ -250,7 +250,7 @@ func (l *Log) fill(f vfs.File, size int64) error {
 	b := make([]byte, min(fillBytes, size))
 	for off := int64(0); off < size && !l.hurry.Load(); off += int64(len(b)) {
 		b = b[:min(int64(len(b)), size-off)]
-		if _, err := f.WriteVUncached([][]byte{b}, off); err != nil {
+		if _, err := f.WriteAt(b, off); err != nil {
 			return fmt.Errorf("fill a new segment: %w", err)
 		}
 		if (off+int64(len(b)))%fillSyncBytes != 0 {

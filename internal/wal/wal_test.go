@@ -106,51 +106,6 @@ func TestAppendAndReopen(t *testing.T) {
 	}
 }
 
-// TestUnreadFrames go past the page cache, between small ones that share pages with them. They are
-// as durable, and can be read all the same.
-func TestUnreadFrames(t *testing.T) {
-	sim := simdisk.New(1)
-	for dir, fsys := range map[string]vfs.FS{testDir: sim, t.TempDir(): vfs.OS()} {
-		open := func() *Log {
-			l, err := Open(fsys, dir, Options{SegmentBytes: 1 << 20, SyncPrepare: true, CacheBytes: -1})
-			must(t, err)
-			return l
-		}
-		l := open()
-		var want []raftpb.Entry
-		for i, size := range slices.Repeat([]int{100, vfs.UncachedBytes, vfs.UncachedBytes + 999}, 3) {
-			want = append(want, entry(uint64(i+1), 1, size))
-			must(t, l.Append(Batch{Entries: want[i:], Unread: true}))
-			wantLog(t, l, 1, want)
-		}
-		if dir == testDir {
-			sim.Crash()
-		} else {
-			must(t, l.Close())
-		}
-		l = open()
-		wantLog(t, l, 1, want)
-		must(t, l.Close())
-	}
-}
-
-// TestUnreadEntriesWaitInMemory: who applies them must not wait for the disk.
-func TestUnreadEntriesWaitInMemory(t *testing.T) {
-	const size = vfs.UncachedBytes
-	l := mustOpen(t, simdisk.New(1), Options{SegmentBytes: 4 << 20, SyncPrepare: true, CacheBytes: size, Memory: NewMemory(size)})
-	must(t, l.Append(Batch{Entries: span(1, 4, 1, size), Unread: true}))
-	must(t, l.Append(Batch{Entries: span(5, 5, 1, size)}))
-	if held := l.Stats().CacheBytes; held < 5*size {
-		t.Errorf("%d bytes are held before the entries were asked for", held)
-	}
-	_, err := l.Entries(1, 5, 1<<30)
-	must(t, err)
-	must(t, l.Append(Batch{Entries: span(6, 6, 1, 10)}))
-	if held := l.Stats().CacheBytes; held > size {
-		t.Errorf("%d bytes are held afterwards", held)
-	}
-}
-
 // TestOneWriteAndOneSync holds what each request pays for, system calls and flushes, where it is.
 func TestOneWriteAndOneSync(t *testing.T) {
 	fsys := simdisk.New(1)

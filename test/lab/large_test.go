@@ -7,9 +7,9 @@ import (
 	"holdfast/internal/api"
 )
 
-// TestLargeWritesSurvive kills leaders in the middle of large writes, which followers store past
-// the page cache, and reads them from those. The same file is written over each time, so that pages
-// which were left in a cache would show.
+// TestLargeWritesSurvive kills leaders in the middle of large writes, and reads them from the next
+// one. The same file is written over each time, so that pages which were left in a cache would
+// show.
 func TestLargeWritesSurvive(t *testing.T) {
 	long(t)
 	needPrograms(t, "mount.nfs", "dd", "cmp")

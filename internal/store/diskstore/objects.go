@@ -13,18 +13,16 @@ import (
 	"golang.org/x/sys/unix"
 
 	"holdfast/internal/store"
-	"holdfast/internal/vfs"
 )
 
 // objects is the part of Disk that is in host files. Object ID is the file objects/XX/ID (16 hex
 // digits; XX are the last two); what lies beyond the first chunk is in further files
 // objects/XX/ID.d/N, as few host file systems have files of 8 EiB.
 type objects struct {
-	bits   uint   // of an offset within a chunk
-	root   string // objects/
-	files  *fileCache
-	trash  *trash
-	unread func() bool // Options.Unread
+	bits  uint   // of an offset within a chunk
+	root  string // objects/
+	files *fileCache
+	trash *trash
 
 	mu        sync.Mutex
 	dirty     map[fileKey]struct{} // written since they were last synced
@@ -162,29 +160,18 @@ func (o *objects) WriteObject(id uint64, off int64, data []byte) error {
 	return o.change(id, off, int64(len(data)), true, func(f *file, at, n int64) error {
 		part := data[:n]
 		data = data[n:]
-		var from, to int64
-		if n >= vfs.UncachedBytes && o.unread != nil && o.unread() {
-			from, to = vfs.WriteDirect(f.fd, [][]byte{part}, at)
+		for len(part) > 0 {
+			k, err := unix.Pwrite(f.fd, part, at)
+			if err == unix.EINTR {
+				continue
+			}
+			if err != nil {
+				return fmt.Errorf("store: write object %x: %w", id, err)
+			}
+			part, at = part[k:], at+int64(k)
 		}
-		if err := f.write(part[:from], at); err != nil {
-			return err
-		}
-		return f.write(part[to:], at+to)
+		return nil
 	})
-}
-
-func (f *file) write(b []byte, at int64) error {
-	for len(b) > 0 {
-		n, err := unix.Pwrite(f.fd, b, at)
-		if err == unix.EINTR {
-			continue
-		}
-		if err != nil {
-			return fmt.Errorf("store: write object %x: %w", f.key.id, err)
-		}
-		b, at = b[n:], at+int64(n)
-	}
-	return nil
 }
 
 // LinkObject makes a host file an object, which must not be there yet, by giving the file another

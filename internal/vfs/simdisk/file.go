@@ -88,11 +88,6 @@ func (f *simFile) WriteVAt(bufs [][]byte, off int64) (int64, error) {
 	return done, nil
 }
 
-// WriteVUncached implements File.
-func (f *simFile) WriteVUncached(bufs [][]byte, off int64) (int64, error) {
-	return f.WriteVAt(bufs, off)
-}
-
 // WriteVSync implements File.
 func (f *simFile) WriteVSync(bufs [][]byte, off int64) (int64, error) {
 	n, err := f.WriteVAt(bufs, off)
