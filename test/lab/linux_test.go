@@ -83,6 +83,7 @@ func runTree(t *testing.T, g *Guest, files int) {
 // TestWorkloads runs the client's exercise, made small, against Ganesha, to tell a defect of the
 // workloads from one of Holdfast.
 func TestWorkloads(t *testing.T) {
+	long(t)
 	l := newLab(t)
 	s := startGanesha(t, l)
 	g := bootGuests(t, l, 1)[0]
