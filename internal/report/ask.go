@@ -3,6 +3,7 @@ package report
 import (
 	"context"
 	"errors"
+	"maps"
 	"slices"
 	"sync"
 	"time"
@@ -30,18 +31,31 @@ type Asker struct {
 	refusers refusers
 }
 
-// Ask asks all of them at once.
+// Ask asks all of them at once. If one has kept it waiting, it asks the others again: one of them
+// may have taken that one's volumes over meanwhile.
 func (a *Asker) Ask(ctx context.Context, state *cluster.State) *Answers {
-	limited, cancel := context.WithTimeout(ctx, statusTimeout)
-	defer cancel()
 	all := &Answers{Nodes: make(map[uint64]api.Status), Clocks: make(map[uint64]ClockReading)}
+	var others []uint64
+	for i := range state.Nodes {
+		if number := state.Nodes[i].Number; number != a.Self {
+			others = append(others, number)
+		}
+	}
+	began := time.Now()
+	if a.ask(ctx, others, statusTimeout, all); time.Since(began) >= statusTimeout {
+		a.ask(ctx, slices.Collect(maps.Keys(all.Nodes)), statusTimeout/4, all)
+	}
+	a.refusers.remember(all)
+	return all
+}
+
+// ask adds what some nodes answer in time.
+func (a *Asker) ask(ctx context.Context, nodes []uint64, timeout time.Duration, all *Answers) {
+	limited, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
 	var mu sync.Mutex
 	var wg sync.WaitGroup
-	for i := range state.Nodes {
-		number := state.Nodes[i].Number
-		if number == a.Self {
-			continue
-		}
+	for _, number := range nodes {
 		c, err := a.Client(number, "")
 		if err != nil {
 			continue // it was removed a moment ago
@@ -66,8 +80,6 @@ func (a *Asker) Ask(ctx context.Context, state *cluster.State) *Answers {
 		})
 	}
 	wg.Wait()
-	a.refusers.remember(all)
-	return all
 }
 
 // Inquiry lets the status say of others only what is known. A leader takes a member for active, and
