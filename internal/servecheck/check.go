@@ -129,7 +129,8 @@ func (c *Checker) canHave(ctx context.Context, m config.Mount) (device string, p
 }
 
 // givenUpWithin is how long a node may still have the address of a volume that was just deleted.
-const givenUpWithin = 500 * time.Millisecond
+// Volumes are closed one after the other. It is less than Timeout.
+const givenUpWithin = 1200 * time.Millisecond
 
 // hasItself reports whether this machine has an address that is none of a volume.
 func (c *Checker) hasItself(ctx context.Context, m config.Mount) bool {
@@ -143,6 +144,7 @@ func (c *Checker) hasItself(ctx context.Context, m config.Mount) bool {
 		}
 		select {
 		case <-changed:
+		case <-time.After(givenUpWithin / 20): // should the change not be told
 		case <-limited.Done():
 			return true
 		}
