@@ -20,6 +20,7 @@ import (
 	"holdfast/internal/cluster"
 	"holdfast/internal/config"
 	"holdfast/internal/reach/monitor"
+	"holdfast/internal/wait"
 )
 
 // Checker finds out at one node what that one could serve, and asks others.
@@ -75,7 +76,7 @@ func (c *Checker) canServe(ctx context.Context, spec *config.VolumeSpec) api.Ser
 		found.Problems = append(found.Problems, api.ServeProblem{Kind: kind, Detail: fmt.Sprintf(format, arg...)})
 	}
 	for _, at := range spec.MountAddrs() {
-		if !c.cfg.ListensAt(at) && errors.Is(address.CheckPort(at), syscall.EADDRINUSE) {
+		if lasts(ctx, func() bool { return !c.cfg.ListensAt(at) && errors.Is(address.CheckPort(at), syscall.EADDRINUSE) }) {
 			add(api.ServePortTaken, "%s", monitor.PortTaken(c.cfg.Name, at))
 			break // most likely at all addresses
 		}
@@ -128,27 +129,29 @@ func (c *Checker) canHave(ctx context.Context, m config.Mount) (device string, p
 	return link.Name, nil
 }
 
-// givenUpWithin is how long a node may still have the address of a volume that was just deleted.
-// Volumes are closed one after the other. It is less than Timeout.
+// givenUpWithin is how long a node may still have the address and the port of a volume that was
+// just deleted.
 const givenUpWithin = 1200 * time.Millisecond
+
+// lasts reports whether something is in the way for longer than such a volume would be.
+func lasts(ctx context.Context, inTheWay func() bool) bool {
+	limited, cancel := context.WithTimeout(ctx, givenUpWithin)
+	defer cancel()
+	for inTheWay() {
+		if limited.Err() != nil {
+			return true
+		}
+		wait.Pause(limited, givenUpWithin/20)
+	}
+	return false
+}
 
 // hasItself reports whether this machine has an address that is none of a volume.
 func (c *Checker) hasItself(ctx context.Context, m config.Mount) bool {
-	limited, cancel := context.WithTimeout(ctx, givenUpWithin)
-	defer cancel()
-	for {
-		_, changed, _ := c.cfg.Network.Interface(m.Prefix, m.Device)
+	return lasts(ctx, func() bool {
 		own, err := address.Own()
-		if err != nil || !address.Has(own, m.Prefix.Addr()) || c.cfg.State().HasMoving(m.Prefix.Addr()) {
-			return false
-		}
-		select {
-		case <-changed:
-		case <-time.After(givenUpWithin / 20): // should the change not be told
-		case <-limited.Done():
-			return true
-		}
-	}
+		return err == nil && address.Has(own, m.Prefix.Addr()) && !c.cfg.State().HasMoving(m.Prefix.Addr())
+	})
 }
 
 // Stranger returns the link address of a machine outside the cluster that has an address, "" if
@@ -199,4 +202,4 @@ func (c *Checker) CanServe(ctx context.Context, spec config.VolumeSpec, here boo
 
 // Timeout is how long other nodes may take to say whether they could serve a volume: they
 // ask their neighbours for the address.
-const Timeout = 1500 * time.Millisecond
+const Timeout = givenUpWithin + 1500*time.Millisecond
