@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"io/fs"
 	"net"
 	"os"
 	"path/filepath"
@@ -237,7 +238,7 @@ func (o *options) serveCommand(peer string) string {
 }
 
 // giveAway gives what root has made in a data folder to the folder's owner, whom the service runs
-// as.
+// as. What else is there may be people's files that are to be adopted, and keeps its owners.
 func giveAway(dir string) error {
 	if os.Geteuid() != 0 {
 		return nil
@@ -250,14 +251,21 @@ func giveAway(dir string) error {
 	if !ok || uid == 0 {
 		return nil
 	}
-	err = filepath.WalkDir(dir, func(path string, _ os.DirEntry, err error) error {
-		if err != nil {
-			return err
+	root, err := os.OpenRoot(dir)
+	if err != nil {
+		return fmt.Errorf("open the data folder: %w", err)
+	}
+	defer root.Close()
+	for _, made := range []string{"identity", "cluster"} {
+		err := fs.WalkDir(root.FS(), made, func(path string, _ fs.DirEntry, err error) error {
+			if err != nil {
+				return err
+			}
+			return root.Lchown(path, uid, gid)
+		})
+		if err != nil && !errors.Is(err, os.ErrNotExist) {
+			return fmt.Errorf("give the data folder to its owner: %w", err)
 		}
-		return os.Lchown(path, uid, gid)
-	})
-	if err != nil && !errors.Is(err, os.ErrNotExist) {
-		return fmt.Errorf("give the data folder to its owner: %w", err)
 	}
 	return nil
 }
