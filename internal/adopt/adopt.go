@@ -5,9 +5,9 @@
 // The steps to a volume, in the folder adopt/ID of the node's data folder:
 //
 //  1. The store is built in it, with links to the files. The folder of people stays as it is.
-//  2. The files are given to the service's user; each remembers whose it was.
-//  3. What was in the folder of people is moved beside the store, so that nobody can change it any
+//  2. What was in the folder of people is moved beside the store, so that nobody can change it any
 //     more, and compared with what was there when it was linked.
+//  3. It is written down whose the files are, and they are given to the service's user.
 //  4. The store goes to where the node looks for what was restored.
 //  5. Who calls has the cluster make a volume of it.
 //  6. The old names are removed.
@@ -18,7 +18,6 @@ package adopt
 import (
 	"context"
 	"crypto/rand"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"os"
@@ -37,15 +36,14 @@ import (
 
 // Options say what is taken over.
 type Options struct {
-	Data     string // the node's data folder
-	Folder   string // that is taken over; both are clean, absolute and without symbolic links
-	At       string // where it is in the volume
-	Volume   string
-	Handle   uint32 // the number in the volume's file handles
-	Life     volume.Life
-	UID, GID int // whom the node's files belong to
-	// Say is told how far it is. Nil: nobody is.
-	Say func(string)
+	Data   string // the node's data folder
+	Folder string // that is taken over; both as Resolve returns them
+	At     string // where it is in the volume
+	Volume string
+	Handle uint32 // the number in the volume's file handles
+	Life   volume.Life
+	// Say is told how far it is, and Warn what could not be put back as it was. Nil: nobody is.
+	Say, Warn func(string)
 
 	step func(name string) error // tests end there
 }
@@ -54,6 +52,16 @@ func (o *Options) say(text string) {
 	if o.Say != nil {
 		o.Say(text)
 	}
+}
+
+func (o *Options) warn(text string) {
+	if o.Warn != nil {
+		o.Warn(text)
+	}
+}
+
+func (o *Options) changed() error {
+	return fmt.Errorf("files in %s were changed meanwhile: stop what writes there, and try again", o.Folder)
 }
 
 func (o *Options) did(step string) error {
@@ -66,60 +74,37 @@ func (o *Options) did(step string) error {
 // Attempt is a folder being taken over. It outlives the process.
 type Attempt struct {
 	// ID is what the volume is restored from, to the cluster.
-	ID string `json:"id"`
+	ID string `json:"-"`
 	// Folder is that of people, Volume what it becomes.
 	Folder string `json:"folder"`
 	Volume string `json:"volume"`
 	// Atime and Mtime are the folder's own times.
 	Atime int64 `json:"atime"`
 	Mtime int64 `json:"mtime"`
+	// Offered is since when the service can reach the files, by the clock of their file system.
+	Offered int64 `json:"offered,omitempty"`
+	// Service is the number of the user who had the copy last. It may differ among machines.
+	Service uint32 `json:"service,omitempty"`
 
-	o Options
+	o    Options
+	site *Site
 }
 
 const (
 	journalFile = "attempt.json"
+	ownersFile  = "owners"
 	copyDir     = "copy" // the volume's copy
 	oldDir      = "old"  // what was in the folder
 )
 
 func (a *Attempt) dir(names ...string) string {
-	return filepath.Join(append([]string{a.o.Data, datafolder.Adopted, a.ID}, names...)...)
-}
-
-func (a *Attempt) restored() string { return filepath.Join(a.o.Data, datafolder.Restored, a.ID) }
-
-// Lock keeps other processes from taking anything over here meanwhile. It refuses a data folder
-// with links that would lead root out of it.
-func (o *Options) Lock() (unlock func(), err error) {
-	if err := o.checkFolders(); err != nil {
-		return nil, err
-	}
-	root, err := os.OpenRoot(o.Data)
-	if err != nil {
-		return nil, err
-	}
-	defer root.Close()
-	if err := root.MkdirAll(datafolder.Adopted, 0o700); err != nil {
-		return nil, err
-	}
-	f, err := root.OpenFile(filepath.Join(datafolder.Adopted, "lock"), os.O_CREATE|os.O_RDWR, 0o600)
-	if err != nil {
-		return nil, err
-	}
-	if err := unix.Flock(int(f.Fd()), unix.LOCK_EX|unix.LOCK_NB); err != nil {
-		f.Close()
-		return nil, fmt.Errorf("another command is taking files over on this node: wait until it has ended (%w)", err)
-	}
-	return func() { f.Close() }, nil
+	return a.site.work.path(a.ID, filepath.Join(names...))
 }
 
 // Find returns the attempt at a folder that has not ended; nil if there is none.
-func (o *Options) Find() (*Attempt, error) {
-	entries, err := os.ReadDir(filepath.Join(o.Data, datafolder.Adopted))
-	if errors.Is(err, os.ErrNotExist) {
-		return nil, nil
-	}
+func (s *Site) Find(o *Options) (_ *Attempt, err error) {
+	defer s.explain(&err)
+	entries, err := os.ReadDir(s.work.path())
 	if err != nil {
 		return nil, err
 	}
@@ -127,20 +112,13 @@ func (o *Options) Find() (*Attempt, error) {
 		if !e.IsDir() {
 			continue
 		}
-		a := &Attempt{o: *o, ID: e.Name()}
-		text, err := os.ReadFile(a.dir(journalFile))
-		if errors.Is(err, os.ErrNotExist) {
-			// Nothing was done yet, or all is over.
+		a := &Attempt{o: *o, site: s, ID: e.Name()}
+		switch found, err := s.read(a.ID, journalFile, a); {
+		case err != nil:
+			return nil, err
+		case !found: // nothing was done yet, all is over, or it is a release
 			_, _ = os.Remove(a.dir(journalFile+".tmp")), os.Remove(a.dir())
-			continue
-		}
-		if err == nil {
-			err = json.Unmarshal(text, a)
-		}
-		if err != nil {
-			return nil, fmt.Errorf("read what was begun: %w", err)
-		}
-		if a.Folder == o.Folder {
+		case a.Folder == o.Folder:
 			return a, nil
 		}
 	}
@@ -191,13 +169,19 @@ func isOwn(below string) bool {
 
 // Begin takes the folder over as far as that is possible without the cluster. If it fails, all is
 // as it was.
-func (o *Options) Begin(ctx context.Context) (*Attempt, error) {
-	a := &Attempt{ID: rand.Text(), Folder: o.Folder, Volume: o.Volume, o: *o}
-	err := a.begin(ctx)
+func (s *Site) Begin(ctx context.Context, o *Options) (_ *Attempt, err error) {
+	defer s.explain(&err)
+	a := &Attempt{ID: rand.Text(), Folder: o.Folder, Volume: o.Volume, o: *o, site: s}
+	top, err := a.openTop()
+	if err != nil {
+		return nil, err
+	}
+	defer top.close(&err)
+	err = a.begin(ctx, top)
 	if err == nil || errors.Is(err, errCrash) {
 		return a, err
 	}
-	if undone := a.Undo(); undone != nil {
+	if undone := a.undo(top); undone != nil {
 		return nil, fmt.Errorf("%w; and it could not be undone yet: %w", err, undone)
 	}
 	return nil, fmt.Errorf("%w. The folder is as it was", err)
@@ -206,16 +190,30 @@ func (o *Options) Begin(ctx context.Context) (*Attempt, error) {
 // errCrash is what tests let a step return that is the last one of a process.
 var errCrash = errors.New("crash")
 
-func (a *Attempt) begin(ctx context.Context) error {
+// openTop opens the folder of people.
+func (a *Attempt) openTop() (*folder, error) {
+	top, err := openFolder(a.Folder)
+	if err != nil {
+		return nil, err
+	}
+	st, err := top.stat()
+	if err == nil && isPrivate(st.uid, uint32(st.mode)) {
+		err = fmt.Errorf("%s has the mode %o, like the folder in which this command works: find out who has renamed that, or `chmod -t` this one", a.Folder, privateMode)
+	}
+	if err != nil {
+		top.close(&err)
+		return nil, err
+	}
+	return top, nil
+}
+
+func (a *Attempt) begin(ctx context.Context, top *folder) error {
 	o := &a.o
-	top, err := look(unix.AT_FDCWD, o.Folder)
+	st, err := top.stat()
 	if err != nil {
 		return &os.PathError{Op: "look at", Path: o.Folder, Err: err}
 	}
-	a.Atime, a.Mtime = top.atime, top.mtime
-	if err := os.MkdirAll(a.dir(), 0o700); err != nil {
-		return err
-	}
+	a.Atime, a.Mtime = st.atime, st.mtime
 	if err := a.write(); err != nil {
 		return err
 	}
@@ -224,7 +222,7 @@ func (a *Attempt) begin(ctx context.Context) error {
 	}
 	var sum fingerprint
 	err = volumeserver.Build(a.dir(copyDir), o.Handle, o.Volume, o.Life, func(st *diskstore.Disk, b *volume.Builder) (err error) {
-		if sum, err = o.build(ctx, st, b); err != nil {
+		if sum, err = o.build(ctx, top, st, b); err != nil {
 			return err
 		}
 		return o.did("links")
@@ -235,64 +233,48 @@ func (a *Attempt) begin(ctx context.Context) error {
 	if err := o.did("store"); err != nil {
 		return err
 	}
-	if err := give(ctx, a.dir(copyDir), o.UID, o.GID, o.say); err != nil {
+	if err := a.takeAway(top); err != nil {
+		return err
+	}
+	if users := Users(filepath.Join(a.site.work.name, a.ID, oldDir), o.Data); len(users) > 0 {
+		return fmt.Errorf("there are programs at work in %s: %s. Stop them, and try again", o.Folder, strings.Join(users, ", "))
+	}
+	if err := a.noteOwners(ctx, sum); err != nil {
+		return err
+	}
+	if err := o.did("compared"); err != nil {
+		return err
+	}
+	if err := a.give(ctx); err != nil {
+		return err
+	}
+	// No log of the volume has the new owners, or what people wrote last.
+	o.say("waiting for the disk")
+	if err := top.syncAll(); err != nil {
 		return err
 	}
 	if err := o.did("owners"); err != nil {
 		return err
 	}
-	if err := a.takeAway(); err != nil {
+	if a.Offered, err = a.nextTick(); err != nil {
 		return err
 	}
-	if users := Users(a.dir(oldDir), o.Data); len(users) > 0 {
-		return fmt.Errorf("there are programs at work in %s: %s. Stop them, and try again", o.Folder, strings.Join(users, ", "))
-	}
-	now := fingerprint{seed: sum.seed}
-	if err := now.look(ctx, a.dir(oldDir), func(string) bool { return false }); err != nil {
-		return err
-	}
-	if now.sum != sum.sum {
-		return fmt.Errorf("files in %s were changed meanwhile: stop what writes there, and try again", o.Folder)
-	}
-	// What people wrote last may be in memory only, and no log of the volume has it.
-	o.say("waiting for the disk")
-	if err := syncAll(a.dir()); err != nil {
-		return err
-	}
-	if err := o.did("compared"); err != nil {
+	a.Service = a.site.uid
+	if err := a.write(); err != nil {
 		return err
 	}
 	return a.Offer()
 }
 
 // write makes the attempt known to whoever comes next.
-func (a *Attempt) write() error {
-	text, err := json.Marshal(a)
-	if err != nil {
-		return err
-	}
-	return vfs.WriteFile(vfs.OS(), a.dir(journalFile), text)
-}
-
-// syncAll makes all durable that is on a folder's file system.
-func syncAll(dir string) error {
-	f, err := os.Open(dir)
-	if err != nil {
-		return err
-	}
-	defer f.Close()
-	if err := unix.Syncfs(int(f.Fd())); err != nil {
-		return fmt.Errorf("sync the file system of %s: %w", dir, err)
-	}
-	return nil
-}
+func (a *Attempt) write() error { return a.site.write(a.ID, journalFile, a) }
 
 // takeAway moves what is in the folder to where only we look.
-func (a *Attempt) takeAway() error {
+func (a *Attempt) takeAway(top *folder) error {
 	if err := os.MkdirAll(a.dir(oldDir), 0o700); err != nil {
 		return err
 	}
-	entries, err := os.ReadDir(a.o.Folder)
+	entries, err := os.ReadDir(top.path())
 	if err != nil {
 		return err
 	}
@@ -300,7 +282,7 @@ func (a *Attempt) takeAway() error {
 		if a.o.stays(e.Name()) {
 			continue
 		}
-		if err := os.Rename(filepath.Join(a.o.Folder, e.Name()), a.dir(oldDir, e.Name())); err != nil {
+		if err := os.Rename(top.path(e.Name()), a.dir(oldDir, e.Name())); err != nil {
 			return err
 		}
 		if i == 0 {
@@ -313,34 +295,67 @@ func (a *Attempt) takeAway() error {
 }
 
 // Offer puts the copy where the node looks for it when the cluster has the volume.
-func (a *Attempt) Offer() error {
-	parent := filepath.Dir(a.restored())
-	if err := os.Mkdir(parent, 0o700); err == nil {
-		err = os.Lchown(parent, a.o.UID, a.o.GID)
-		if err != nil {
+func (a *Attempt) Offer() (err error) {
+	s := a.site
+	defer s.explain(&err)
+	if _, err := os.Lstat(a.dir(copyDir)); errors.Is(err, os.ErrNotExist) {
+		return nil // the node had fetched it before Withdraw
+	}
+	if _, err := os.Lstat(s.data.path(datafolder.Restored)); errors.Is(err, os.ErrNotExist) {
+		// It gets its owner here, where nobody can put another folder in its place.
+		made := a.dir(datafolder.Restored)
+		if err := errors.Join(os.MkdirAll(made, 0o700), os.Lchown(made, int(s.uid), int(s.gid))); err != nil {
 			return err
 		}
-	} else if !errors.Is(err, os.ErrExist) {
-		return err
+		if err := os.Rename(made, s.data.path(datafolder.Restored)); err != nil && !errors.Is(err, os.ErrExist) {
+			return err
+		}
 	}
-	if err := os.Rename(a.dir(copyDir), a.restored()); err != nil {
-		return err
-	}
-	return errors.Join(vfs.OS().SyncDir(parent), vfs.OS().SyncDir(a.dir()))
+	return s.inService(datafolder.Restored, func(d *folder) error {
+		if err := os.Rename(a.dir(copyDir), d.path(a.ID)); err != nil {
+			return err
+		}
+		return errors.Join(d.f.Sync(), s.data.f.Sync(), vfs.OS().SyncDir(a.dir()))
+	})
 }
 
 // Withdraw takes the copy back, if the node has not fetched it.
-func (a *Attempt) Withdraw() error {
-	err := os.Rename(a.restored(), a.dir(copyDir))
-	if errors.Is(err, os.ErrNotExist) {
+func (a *Attempt) Withdraw() (err error) {
+	defer a.site.explain(&err)
+	if _, err := os.Lstat(a.dir(copyDir)); err == nil || a.Offered == 0 {
 		return nil
 	}
-	return err
+	if a.Service != a.site.uid {
+		a.Service = a.site.uid
+		if err := a.write(); err != nil {
+			return err
+		}
+	}
+	if err := a.site.fetch(datafolder.Restored, a.ID, a.dir(copyDir)); !errors.Is(err, os.ErrNotExist) {
+		return err
+	}
+	return nil
 }
 
 // Undo makes all as it was. The cluster must have no volume of it, and get none.
-func (a *Attempt) Undo() error {
+func (a *Attempt) Undo() (err error) {
+	defer a.site.explain(&err)
+	top, err := a.openTop()
+	if err != nil {
+		return err
+	}
+	defer top.close(&err)
+	return a.undo(top)
+}
+
+func (a *Attempt) undo(top *folder) error {
 	if err := a.Withdraw(); err != nil {
+		return err
+	}
+	if err := a.giveBack(); err != nil {
+		return err
+	}
+	if err := a.o.did("given back"); err != nil {
 		return err
 	}
 	entries, err := os.ReadDir(a.dir(oldDir))
@@ -348,7 +363,7 @@ func (a *Attempt) Undo() error {
 		return err
 	}
 	for _, e := range entries {
-		to := filepath.Join(a.o.Folder, e.Name())
+		to := top.path(e.Name())
 		if _, err := os.Lstat(to); err == nil {
 			return fmt.Errorf("there is a new %s, and the one that was there is in %s: move one of them away, and try again", to, a.dir(oldDir))
 		}
@@ -356,19 +371,26 @@ func (a *Attempt) Undo() error {
 			return err
 		}
 	}
-	if err := a.o.GiveBack(); err != nil {
+	if err := os.Chtimes(top.path(), time.Unix(0, a.Atime), time.Unix(0, a.Mtime)); err != nil {
 		return err
 	}
-	if err := os.Chtimes(a.o.Folder, time.Unix(0, a.Atime), time.Unix(0, a.Mtime)); err != nil {
+	if err := top.f.Sync(); err != nil {
 		return err
 	}
 	return a.Forget()
 }
 
 // Forget removes what is left of the attempt, the old names of the files among it.
-func (a *Attempt) Forget() error {
+func (a *Attempt) Forget() (err error) {
+	defer a.site.explain(&err)
+	if a.Offered != 0 { // the service may have moved folders there that it could not empty itself
+		err := seize(a.site.work, filepath.Join(a.ID, copyDir), a.Service, func(string, *file) error { return nil })
+		if err != nil && !errors.Is(err, os.ErrNotExist) {
+			return fmt.Errorf("remove what is left: %w", err)
+		}
+	}
 	// Without the journal nobody would look for the rest.
-	for _, name := range []string{copyDir, oldDir} {
+	for _, name := range []string{ownersFile, copyDir, oldDir} {
 		if err := os.RemoveAll(a.dir(name)); err != nil {
 			return fmt.Errorf("remove what is left: %w", err)
 		}

@@ -16,55 +16,89 @@ import (
 	"golang.org/x/sys/unix"
 
 	"holdfast/internal/clusterversion"
+	"holdfast/internal/datafolder"
 	"holdfast/internal/volume"
 )
 
+// service is the user of the service, if root runs the tests.
+const service = 12345
+
+// scene is a folder of people beside a data folder.
+type scene struct {
+	*Options
+	site *Site
+}
+
+func (o *scene) Begin(ctx context.Context) (*Attempt, error) { return o.site.Begin(ctx, o.Options) }
+func (o *scene) Find() (*Attempt, error)                     { return o.site.Find(o.Options) }
+
+func (a *Attempt) restored() string { return filepath.Join(a.o.Data, datafolder.Restored, a.ID) }
+
+func must(t *testing.T, errs ...error) {
+	t.Helper()
+	if err := errors.Join(errs...); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// same compares a folder with its picture.
+func same(t *testing.T, before []string, folder string) {
+	t.Helper()
+	if after := picture(t, folder); !slices.Equal(before, after) {
+		t.Errorf("before:\n%s\nafter:\n%s", strings.Join(before, "\n"), strings.Join(after, "\n"))
+	}
+}
+
+// crashAt ends the process after a step.
+func crashAt(last string) func(string) error {
+	return func(name string) error {
+		if name == last {
+			return errCrash
+		}
+		return nil
+	}
+}
+
 // people makes a folder with all kinds of files, and returns options to take it over.
-func people(t *testing.T) *Options {
+func people(t *testing.T) *scene {
 	t.Helper()
 	dir := t.TempDir()
 	o := &Options{
 		Data: filepath.Join(dir, "data"), Folder: filepath.Join(dir, "files"), At: "/srv/files", Volume: "files", Handle: 5,
-		Life: volume.Life{Now: time.Now().UnixNano(), Random: 7, Version: clusterversion.Newest}, UID: os.Getuid(), GID: os.Getgid(),
-	}
-	if os.Getuid() == 0 {
-		o.UID, o.GID = 12345, 12345
+		Life: volume.Life{Now: time.Now().UnixNano(), Random: 7, Version: clusterversion.Newest},
 	}
 	at := func(name string) string { return filepath.Join(o.Folder, name) }
-	must := func(errs ...error) {
-		t.Helper()
-		if err := errors.Join(errs...); err != nil {
-			t.Fatal(err)
-		}
-	}
 	write := func(name, text string, mode os.FileMode) {
 		t.Helper()
-		must(os.WriteFile(at(name), []byte(text), 0o600), os.Chmod(at(name), mode))
+		must(t, os.WriteFile(at(name), []byte(text), 0o600), os.Chmod(at(name), mode))
 	}
-	must(os.MkdirAll(at("team/deep"), 0o755), os.MkdirAll(o.Data, 0o700))
+	must(t, os.MkdirAll(at("team/deep"), 0o755), os.MkdirAll(o.Data, 0o700))
 	write("hello", "hello", 0o644)
 	write("empty", "", 0o400)
 	write("team/large", strings.Repeat("0123456789", 100_000), 0o751)
 	write("team/program", "#!/bin/sh", 0o755|os.ModeSetuid)
 	write("team/ünï\xff \n", "a strange name", 0o640)
-	must(os.Link(at("team/large"), at("team/deep/other name")), os.Symlink("../hello", at("team/symlink")))
-	must(unix.Mkfifo(at("fifo"), 0o620))
+	must(t, os.Link(at("team/large"), at("team/deep/other name")), os.Symlink("../hello", at("team/symlink")))
+	must(t, unix.Mkfifo(at("fifo"), 0o620))
 	f, err := os.Create(at("sparse"))
-	must(err)
+	must(t, err)
 	_, err = f.WriteAt([]byte("end"), 1<<26)
-	must(err, f.Close())
+	must(t, err, f.Close())
 	if os.Getuid() == 0 {
-		must(os.Lchown(at("hello"), 1000, 1001), os.Lchown(at("team/program"), 5, 6), os.Chmod(at("team/program"), 0o755|os.ModeSetuid))
-		must(unix.Mknod(at("device"), unix.S_IFBLK|0o600, int(unix.Mkdev(8, 17))))
+		must(t, os.Lchown(at("hello"), 1000, 1001), os.Lchown(at("team/program"), 5, 6), os.Chmod(at("team/program"), 0o755|os.ModeSetuid))
+		must(t, os.Chown(o.Data, service, service), unix.Mknod(at("device"), unix.S_IFBLK|0o600, int(unix.Mkdev(8, 17))))
 	}
 	if err := unix.Setxattr(at("hello"), "user.color", []byte("red"), 0); err != nil && !errors.Is(err, unix.EOPNOTSUPP) {
 		t.Fatal(err)
 	}
 	old := time.Date(2001, 2, 3, 4, 5, 6, 7, time.UTC)
 	for _, name := range []string{"hello", "team/large", "team/deep", "team", ""} {
-		must(os.Chtimes(at(name), old, old))
+		must(t, os.Chtimes(at(name), old, old))
 	}
-	return o
+	site, err := Enter(o.Data)
+	must(t, err)
+	t.Cleanup(site.Close)
+	return &scene{o, site}
 }
 
 // picture is all that people can see of a folder, but for the times of changes of inodes.
@@ -120,13 +154,12 @@ func TestCrashes(t *testing.T) {
 		t.Run(last, func(t *testing.T) {
 			o := people(t)
 			before := picture(t, o.Folder)
-			o.step = func(name string) error {
-				if name == last {
-					return errCrash
-				}
-				return nil
-			}
+			o.step = crashAt(last)
 			if _, err := o.Begin(ctx); last != "offered" && !errors.Is(err, errCrash) {
+				t.Fatalf("it went on: %v", err)
+			}
+			o.step = crashAt("given back")
+			if a, err := o.Find(); err != nil || !errors.Is(a.Undo(), errCrash) {
 				t.Fatalf("it went on: %v", err)
 			}
 			o.step = nil
@@ -137,9 +170,7 @@ func TestCrashes(t *testing.T) {
 			if err := a.Undo(); err != nil {
 				t.Fatal(err)
 			}
-			if after := picture(t, o.Folder); !slices.Equal(before, after) {
-				t.Errorf("before:\n%s\nafter:\n%s", strings.Join(before, "\n"), strings.Join(after, "\n"))
-			}
+			same(t, before, o.Folder)
 			if a, err := o.Find(); a != nil || err != nil {
 				t.Errorf("it is still there: %+v, %v", a, err)
 			}

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"hash/maphash"
 	"os"
-	"path/filepath"
 	"strings"
 
 	"golang.org/x/sys/unix"
@@ -40,13 +39,13 @@ type found struct {
 }
 
 // build fills the store, with the folder at the path o.At of the volume.
-func (o *Options) build(ctx context.Context, st *diskstore.Disk, b *volume.Builder) (fingerprint, error) {
+func (o *Options) build(ctx context.Context, top *folder, st *diskstore.Disk, b *volume.Builder) (fingerprint, error) {
 	w := &builder{o: o, st: st, b: b, several: map[uint64]*severalNames{}, sum: fingerprint{seed: maphash.MakeSeed()}}
 	root, parent, err := w.above()
 	if err != nil {
 		return w.sum, err
 	}
-	err = o.walk(func(dir *file, entries []*file) error {
+	err = walk(top, o.stays, func(dir *file, entries []*file) error {
 		if dir.ino == 0 {
 			dir.ino, dir.parent = root, parent
 		}
@@ -94,22 +93,22 @@ func (w *builder) folder(dir *file, entries []*file) error {
 		if f.isFolder() {
 			folders++
 			f.ino, f.parent = w.b.Next(), dir.ino
-		} else if err := w.file(filepath.Join(dir.path, f.name), f); err != nil {
+		} else if err := w.file(dir.open.path(f.name), f); err != nil {
 			return err
 		}
 		names = append(names, volume.DirEntry{Name: f.name, Ino: f.ino, Type: f.kind()})
 	}
 	if err := w.b.PutNames(dir.ino, names); err != nil {
-		return fmt.Errorf("%s: %w", dir.path, err)
+		return fmt.Errorf("%s: %w", dir.open.name, err)
 	}
-	a, err := readAttributes(dir.path)
+	a, err := readAttributes(dir.open.path("."))
 	if err != nil {
 		return err
 	}
 	n := dir.inode(a.acl)
 	n.Parent, n.Entries, n.Nlink = dir.parent, uint64(len(entries)), 2+folders
 	if err := w.b.Put(n, nil, a.user); err != nil {
-		return fmt.Errorf("%s: %w", dir.path, err)
+		return fmt.Errorf("%s: %w", dir.open.name, err)
 	}
 	return nil
 }
@@ -141,7 +140,7 @@ func (w *builder) file(path string, f *file) error {
 		if more.data, err = f.data(path); err != nil {
 			return err
 		}
-		if err := w.st.LinkObject(uint64(n.Ino), path); err != nil {
+		if err := w.link(path, f); err != nil {
 			return err
 		}
 	}
@@ -153,6 +152,19 @@ func (w *builder) file(path string, f *file) error {
 		return fmt.Errorf("%s: %w", path, err)
 	}
 	return nil
+}
+
+// link makes an object of a file. Its name may be another's by now, which must not be given away.
+func (w *builder) link(path string, f *file) error {
+	object, err := w.st.LinkObject(uint64(f.ino), path)
+	if err != nil {
+		return err
+	}
+	got, err := look(unix.AT_FDCWD, object)
+	if err == nil && (got.host != f.host || !got.isRegular()) {
+		return w.o.changed()
+	}
+	return err
 }
 
 // kind is the type of a file.
@@ -209,15 +221,4 @@ func (p *fingerprint) add(dir, f *file) {
 		b = binary.BigEndian.AppendUint64(b, uint64(f.mtime))
 	}
 	p.sum += maphash.Bytes(p.seed, append(b, f.name...))
-}
-
-// look computes the fingerprint of a folder as it is now.
-func (p *fingerprint) look(ctx context.Context, top string, skip func(name string) bool) error {
-	p.sum = 0
-	return walk(top, skip, func(dir *file, entries []*file) error {
-		for _, f := range entries {
-			p.add(dir, f)
-		}
-		return ctx.Err()
-	})
 }

@@ -1,7 +1,6 @@
 package adopt
 
 import (
-	"encoding/json"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -15,49 +14,40 @@ import (
 
 // ReleaseOrphan begins to release a volume in the folder of a failover group whose cluster is gone.
 // confirm is called before anything is changed.
-func ReleaseOrphan(data, volume, to string, confirm func() error) (*Release, error) {
-	folder := &datafolder.Folder{Path: data}
-	unlock, err := folder.Lock()
+func (s *Site) ReleaseOrphan(volume, to string, confirm func() error) (_ *Release, err error) {
+	defer s.explain(&err)
+	data := &datafolder.Folder{Path: filepath.Clean(s.data.path())}
+	unlock, err := data.Lock()
 	if err != nil {
 		return nil, err
 	}
 	defer unlock()
-	dir, err := findNamed(folder, volume)
-	if err != nil {
+	r := &Release{Volume: volume, To: to, site: s}
+	if r.Copy, err = findNamed(data, volume); err != nil {
 		return nil, err
 	}
-	r := &Release{Volume: volume, To: to}
-	text, err := os.ReadFile(filepath.Join(dir, datafolder.HandleFile))
-	if err == nil {
-		err = json.Unmarshal(text, &r.Handle)
+	if err := s.CheckRelease(r); err != nil {
+		return nil, err
 	}
+	err = s.inService(filepath.Join(datafolder.Volumes, r.Copy), func(d *folder) error {
+		f, err := os.OpenFile(d.path(datafolder.HandleFile), unix.O_NOFOLLOW|unix.O_NONBLOCK, 0)
+		if err != nil {
+			return err
+		}
+		defer f.Close()
+		_, err = fmt.Fscan(f, &r.Handle)
+		return err
+	})
 	if err != nil {
 		return nil, fmt.Errorf("read the number of volume %s: %w", volume, err)
-	}
-	if err := CheckRelease(data, dir, to); err != nil {
-		return nil, err
 	}
 	if err := confirm(); err != nil {
 		return nil, err
 	}
-	if err := r.Note(dir); err != nil {
-		return nil, err
-	}
-	if _, err := folder.Release(dir); err != nil {
-		return nil, err
-	}
-	// If root has made that folder just now, the node could not release anything into it.
-	var owner unix.Stat_t
-	if err := unix.Stat(data, &owner); err != nil {
-		return nil, &os.PathError{Op: "look at", Path: data, Err: err}
-	}
-	if err := os.Lchown(folder.Join(datafolder.Released), int(owner.Uid), -1); err != nil {
-		return nil, err
-	}
-	return FindRelease(data, volume)
+	return r, r.fetch(datafolder.Volumes)
 }
 
-// findNamed returns the folder of a volume, by the name of either. It does not guess among several.
+// findNamed names the folder of a volume, by the name of either. It does not guess among several.
 func findNamed(folder *datafolder.Folder, volume string) (string, error) {
 	names, err := folder.VolumeFolders()
 	if err != nil {
@@ -70,7 +60,7 @@ func findNamed(folder *datafolder.Folder, volume string) (string, error) {
 	case 0:
 		return "", fmt.Errorf("there is no volume %q in %s; there are %q", volume, folder.Path, names)
 	case 1:
-		return folder.Join(datafolder.Volumes, found[0]), nil
+		return found[0], nil
 	}
 	return "", fmt.Errorf("several volumes in %s have the name %s: name one of %q", folder.Path, volume, found)
 }

@@ -2,40 +2,57 @@ package adopt
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
+	"net/url"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 	"time"
 
 	"golang.org/x/sys/unix"
 
 	"holdfast/internal/datafolder"
-	"holdfast/internal/vfs"
 	"holdfast/internal/volume"
 )
 
 // Release is a volume's copy becoming a plain folder: the way back. It outlives the process.
 //
-// A note of it is put beside the only copy that there is. Then who calls has the cluster delete the
-// volume, and the node keeps the copy for the sake of the note. Out of that a folder is made, with
-// links to the content of the files, which gets its name when it is whole. At last the copy is
-// removed.
+// It is written down, and a mark is put beside the only copy that there is. Then who calls has the
+// cluster delete the volume, and the node keeps the copy for the sake of the mark. The copy is
+// taken away from the service. Out of it a folder is made, with links to the content of the files,
+// which gets its name when it is whole. At last the copy is removed.
 type Release struct {
 	Volume string `json:"volume"`
 	Handle uint32 `json:"handle"` // the number in its file handles
 	To     string `json:"to"`     // the folder that is made
 	// Exports are lines for exports(5).
 	Exports []string `json:"exports,omitempty"`
+	// Copy is the name of the copy's folder, and Service the number of the user who had it.
+	Copy    string `json:"copy"`
+	Service uint32 `json:"service"`
+	// Seized: the service cannot change names in the copy any more, and all of them were its own.
+	Seized bool `json:"seized,omitempty"`
 	// Built: the folder is whole, and only its name may be missing.
 	Built bool `json:"built,omitempty"`
 
-	dir  string                  // of the copy
+	site *Site
 	step func(name string) error // tests end there
 }
+
+const (
+	releaseFile = "release.json"
+	plainDir    = "plain" // the folder while it is being made
+)
+
+// releaseDir is the name of the folder in which a volume is released.
+func releaseDir(volume string) string { return "release." + url.PathEscape(volume) }
+
+func (r *Release) dir(names ...string) string {
+	return r.site.work.path(releaseDir(r.Volume), filepath.Join(names...))
+}
+
+func (r *Release) write() error { return r.site.write(releaseDir(r.Volume), releaseFile, r) }
 
 func (r *Release) did(step string) error {
 	if r.step == nil {
@@ -55,7 +72,8 @@ type Copy interface {
 
 // CheckRelease reports why a folder could not be made of a copy. It looks at what later would be
 // too late: the volume is served still.
-func CheckRelease(data, dir, to string) error {
+func (s *Site) CheckRelease(r *Release) error {
+	data, to := s.data.name, r.To
 	above := Options{Data: data, Folder: filepath.Dir(to)}
 	if err := above.sameMount(); err != nil {
 		return err
@@ -68,307 +86,177 @@ func CheckRelease(data, dir, to string) error {
 	} else if err != nil && !errors.Is(err, os.ErrNotExist) {
 		return err
 	}
-	if parts, err := filepath.Glob(filepath.Join(dir, "store/objects/*/*.d")); err != nil || len(parts) > 0 {
-		return errors.Join(err, errors.New("a file is so large that the volume keeps it in several parts: copy that through a client, and remove it"))
+	if !isName(r.Copy) {
+		return fmt.Errorf("%q is no name of a volume's folder", r.Copy)
 	}
-	return refuseLinks(dir, allLevels)
+	return s.inService(filepath.Join(datafolder.Volumes, r.Copy), func(d *folder) error {
+		objects := filepath.Join(d.name, "store", "objects")
+		return walk(d, skipNothing, func(dir *file, entries []*file) error {
+			for _, f := range entries {
+				path := filepath.Join(dir.open.name, f.name)
+				switch isObject := within(path, objects); {
+				case dir.top && f.name == datafolder.ReleaseMark:
+				case f.uid != s.uid || !f.isFolder() && !f.isRegular():
+					return notOfService(path)
+				case isObject && strings.HasSuffix(f.name, ".d"):
+					return errors.New("a file is so large that the volume keeps it in several parts: copy that through a client, and remove it")
+				case isObject && f.isRegular() && f.links > 1:
+					return otherNames(path)
+				}
+			}
+			return nil
+		})
+	})
 }
 
-// Note writes down, beside a copy, that it is to be released. The node keeps a copy with such a
-// note when its volume is deleted.
-func (r *Release) Note(dir string) error {
-	r.dir = dir
-	text, err := json.Marshal(r)
+func otherNames(object string) error {
+	return fmt.Errorf("%q has another name, under which it would get another owner, too. If `holdfast adopt` was interrupted, run that again. Otherwise remove the name (`find -samefile` finds it)", object)
+}
+
+// BeginRelease writes a release down, and marks its copy. The node keeps a copy with that mark when
+// its volume is deleted.
+func (s *Site) BeginRelease(r *Release) (err error) {
+	defer s.explain(&err)
+	r.site = s
+	if err := r.write(); err != nil {
+		return err
+	}
+	return s.inService(filepath.Join(datafolder.Volumes, r.Copy), func(d *folder) error {
+		if err := create(d.path(datafolder.ReleaseMark), nil); err != nil && !errors.Is(err, os.ErrExist) {
+			return err
+		}
+		return d.f.Sync()
+	})
+}
+
+// Withdraw undoes BeginRelease.
+func (r *Release) Withdraw() (err error) {
+	defer r.site.explain(&err)
+	err = r.site.inService(filepath.Join(datafolder.Volumes, r.Copy), func(d *folder) error {
+		return errors.Join(os.Remove(d.path(datafolder.ReleaseMark)), d.f.Sync())
+	})
 	if err != nil {
 		return err
 	}
-	return vfs.WriteFile(vfs.OS(), filepath.Join(dir, datafolder.ReleaseFile), text)
+	return errors.Join(os.Remove(r.dir(releaseFile)), os.Remove(r.dir()))
 }
 
-// Withdraw removes the note.
-func (r *Release) Withdraw() error { return os.Remove(filepath.Join(r.dir, datafolder.ReleaseFile)) }
+// Releasing reports whether it is worth while to look for the release of a volume in a data folder.
+func Releasing(data, volume string) bool {
+	_, err := os.Lstat(filepath.Join(data, datafolder.Adopted, releaseDir(volume), releaseFile))
+	return err == nil
+}
 
-// FindRelease returns the release of a volume whose copy the node has put aside; nil if there is
+// FindRelease returns the release of a volume whose copy the node has let go of; nil if there is
 // none.
-func FindRelease(data, volume string) (*Release, error) {
-	notes, err := filepath.Glob(filepath.Join(data, datafolder.Released, "*", datafolder.ReleaseFile))
-	if err != nil {
+func (s *Site) FindRelease(volume string) (_ *Release, err error) {
+	defer s.explain(&err)
+	r := &Release{site: s}
+	if found, err := s.read(releaseDir(volume), releaseFile, r); !found {
 		return nil, err
 	}
-	for _, note := range notes {
-		text, err := os.ReadFile(note)
-		if errors.Is(err, os.ErrNotExist) {
-			continue
-		}
-		r := &Release{dir: filepath.Dir(note)}
-		if err == nil {
-			err = json.Unmarshal(text, r)
-		}
-		if err != nil {
-			return nil, fmt.Errorf("read what was begun: %w", err)
-		}
-		if r.Volume == volume {
-			return r, nil
-		}
+	if _, err = os.Lstat(r.dir(copyDir)); err == nil || r.Built {
+		return r, nil
 	}
-	return nil, nil
+	if errors.Is(err, os.ErrNotExist) {
+		err = r.fetch(datafolder.Released)
+	}
+	switch {
+	case errors.Is(err, os.ErrNotExist):
+		return nil, nil
+	case err != nil:
+		return nil, err
+	}
+	return r, nil
 }
 
-// staging is the folder while it is being made.
-func (r *Release) staging() string {
-	return filepath.Join(filepath.Dir(r.To), ".holdfast-"+filepath.Base(r.dir))
+// fetch moves the copy out of a folder of the service.
+func (r *Release) fetch(from string) error {
+	r.Service = r.site.uid
+	if err := r.write(); err != nil {
+		return err
+	}
+	return r.site.fetch(from, r.Copy, r.dir(copyDir))
 }
 
 // Finish makes the folder, and removes the copy, which open opens. It is repeated after an error or
 // a crash.
-func (r *Release) Finish(ctx context.Context, open func(dir string) Copy, say func(string)) error {
-	if err := refuseLinks(r.dir, allLevels); err != nil {
-		return err
+func (r *Release) Finish(ctx context.Context, open func(dir string) Copy, privileged Privileged, say func(string)) (err error) {
+	defer r.site.explain(&err)
+	if !r.Seized {
+		say("taking the files away from the service")
+		if err := r.reach(&r.Seized, "seized", r.seize(ctx)); err != nil {
+			return err
+		}
 	}
 	if !r.Built {
-		if err := os.RemoveAll(r.staging()); err != nil {
-			return err
-		}
-		c := open(r.dir)
-		err := c.Read(ctx, func(ctx context.Context, v *volume.Volume, _ time.Time) error {
-			w := &releaser{c: c, v: v, names: map[volume.Ino]string{}, say: say}
-			if err := w.run(ctx, r.staging()); err != nil {
-				return err
-			}
-			return r.did("links")
-		})
-		if err != nil {
-			return err
-		}
-		if err := syncAll(r.dir); err != nil {
-			return err
-		}
-		r.Built = true
-		if err := r.Note(r.dir); err != nil {
-			return err
-		}
-		if err := r.did("built"); err != nil {
+		if err := r.reach(&r.Built, "built", r.build(ctx, open(r.dir(copyDir)), privileged, say)); err != nil {
 			return err
 		}
 	}
-	err := os.Rename(r.staging(), r.To)
-	if err != nil && !errors.Is(err, os.ErrNotExist) {
-		return fmt.Errorf("%w. What is to be there is in %s", err, r.staging())
-	}
-	if err := vfs.OS().SyncDir(filepath.Dir(r.To)); err != nil {
-		return err
+	if err := r.name(); err != nil {
+		return fmt.Errorf("%w. What is to be there is in %s", err, r.dir(plainDir))
 	}
 	if err := r.did("named"); err != nil {
 		return err
 	}
-	// The note goes last, and with it the folder.
-	entries, err := os.ReadDir(r.dir)
-	if err != nil {
+	// Without the record nobody would look for the rest.
+	if err := os.RemoveAll(r.dir(copyDir)); err != nil {
 		return err
 	}
-	for _, e := range entries {
-		if e.Name() != datafolder.ReleaseFile {
-			if err := os.RemoveAll(filepath.Join(r.dir, e.Name())); err != nil {
-				return err
-			}
-		}
+	return os.RemoveAll(r.dir())
+}
+
+// reach notes that a step is done and durable, unless it has failed.
+func (r *Release) reach(done *bool, step string, failed error) error {
+	if failed != nil {
+		return failed
 	}
-	return os.RemoveAll(r.dir)
-}
-
-// releaser makes a plain folder of a volume.
-type releaser struct {
-	c     Copy
-	v     *volume.Volume
-	names map[volume.Ino]string // of files with several names, the first
-	files int
-	say   func(string)
-}
-
-// releasedFolder gets its attributes when it is filled.
-type releasedFolder struct {
-	path string
-	n    *volume.Inode
-}
-
-// entry is a file in a folder, with what the volume keeps of it beside its inode.
-type entry struct {
-	name    string
-	n       *volume.Inode
-	xattrs  map[string][]byte
-	content []byte // of one in the metadata
-}
-
-func (w *releaser) run(ctx context.Context, top string) error {
-	root := entry{n: &volume.Inode{Ino: volume.RootIno}}
-	var errno volume.Errno
-	w.v.View(func(tx *volume.Tx) { errno = root.read(tx) })
-	if errno != volume.OK {
-		return fmt.Errorf("read the volume's root: %w", errno)
-	}
-	all := []releasedFolder{{top, root.n}}
-	if err := errors.Join(os.Mkdir(top, 0o700), setXattrs(top, root.xattrs)); err != nil {
+	if err := r.site.work.syncAll(); err != nil {
 		return err
 	}
-	for i := 0; i < len(all); i++ {
-		entries, err := w.read(all[i].n)
-		if err != nil {
-			return fmt.Errorf("read the folder %s: %w", all[i].path, err)
-		}
-		for _, e := range entries {
-			path := filepath.Join(all[i].path, e.name)
-			if e.n.Type == volume.TypeDir {
-				if err := os.Mkdir(path, 0o700); err != nil {
-					return err
-				}
-				if err := setXattrs(path, e.xattrs); err != nil {
-					return err
-				}
-				all = append(all, releasedFolder{path, e.n})
-			} else if err := w.file(path, &e); err != nil {
-				return fmt.Errorf("%s: %w", path, err)
-			}
-		}
-		w.say(fmt.Sprintf("making the folder: %d files", w.files))
-		if ctx.Err() != nil {
-			return context.Cause(ctx)
-		}
+	*done = true
+	if err := r.write(); err != nil {
+		return err
 	}
-	for _, d := range slices.Backward(all) {
-		if err := setAttributes(d.path, d.n); err != nil {
+	return r.did(step)
+}
+
+func (r *Release) seize(ctx context.Context) error {
+	dir := filepath.Join(releaseDir(r.Volume), copyDir)
+	mark := filepath.Join(r.site.work.name, dir, datafolder.ReleaseMark) // it is ours, and is never opened
+	return seize(r.site.work, dir, r.Service, func(path string, f *file) error {
+		if path != mark && (!f.isRegular() || f.uid != r.Service) {
+			return notOfService(path)
+		}
+		return errors.Join(ctx.Err(), r.did("seizing"))
+	})
+}
+
+func (r *Release) build(ctx context.Context, c Copy, privileged Privileged, say func(string)) error {
+	if err := os.RemoveAll(r.dir(plainDir)); err != nil {
+		return err
+	}
+	return c.Read(ctx, func(ctx context.Context, v *volume.Volume, _ time.Time) error {
+		w := &releaser{c: c, v: v, top: r.dir(plainDir), privileged: privileged, names: map[volume.Ino]string{}, say: say}
+		if err := w.run(ctx); err != nil {
 			return err
 		}
-	}
-	return nil
-}
-
-// read reads a folder of the volume, and all that is in the metadata of its files.
-func (w *releaser) read(dir *volume.Inode) (entries []entry, err error) {
-	w.v.View(func(tx *volume.Tx) {
-		_, errno := tx.ReadDir(dir, 0, func(e volume.DirEntry) bool {
-			entries = append(entries, entry{name: e.Name, n: &volume.Inode{Ino: e.Ino}})
-			return true
-		})
-		for i := range entries {
-			if errno != volume.OK {
-				break
-			}
-			errno = entries[i].read(tx)
-		}
-		if errno != volume.OK {
-			err = errno
-		}
+		return r.did("links")
 	})
-	return entries, err
 }
 
-func (e *entry) read(tx *volume.Tx) (errno volume.Errno) {
-	if e.n, errno = tx.Inode(e.n.Ino, 0); errno != volume.OK {
-		return errno
-	}
-	names, errno := tx.Xattrs(nil, e.n)
-	for _, name := range names {
-		if e.xattrs == nil {
-			e.xattrs = map[string][]byte{}
-		}
-		if e.xattrs[name], errno = tx.Xattr(nil, e.n, name); errno != volume.OK {
-			return errno
-		}
-	}
-	if errno == volume.OK && e.n.Type == volume.TypeFile && e.n.Inline {
-		e.content = make([]byte, e.n.Size)
-		_, _, errno = tx.Read(e.n, 0, e.content)
-	}
-	return errno
-}
-
-// file makes what is no folder.
-func (w *releaser) file(path string, e *entry) error {
-	n := e.n
-	if first := w.names[n.Ino]; first != "" {
-		return os.Link(first, path)
-	}
-	if n.Nlink > 1 {
-		w.names[n.Ino] = path
-	}
-	w.files++
-	var err error
-	switch n.Type {
-	case volume.TypeFile:
-		if err = w.content(path, e); err == nil {
-			err = setXattrs(path, e.xattrs)
-		}
-	case volume.TypeSymlink:
-		err = os.Symlink(n.Target, path)
-	default:
-		kinds := map[volume.FileType]uint32{volume.TypeBlock: unix.S_IFBLK, volume.TypeChar: unix.S_IFCHR, volume.TypeFIFO: unix.S_IFIFO, volume.TypeSocket: unix.S_IFSOCK}
-		err = unix.Mknod(path, kinds[n.Type]|0o600, int(unix.Mkdev(uint32(n.Rdev>>32), uint32(n.Rdev))))
-	}
+// name puts the folder where it is to be, unless it is there. It takes the place of an empty one.
+func (r *Release) name() (err error) {
+	above, err := openFolder(filepath.Dir(r.To))
 	if err != nil {
 		return err
 	}
-	return setAttributes(path, n)
-}
-
-// content makes a regular file: of its object, if it has one.
-func (w *releaser) content(path string, e *entry) error {
-	if e.n.Inline {
-		return os.WriteFile(path, e.content, 0o600)
-	}
-	object, whole := w.c.Object(e.n.Ino)
-	if !whole {
-		return errors.New("the volume keeps this file in several parts")
-	}
-	err := os.Link(object, path)
-	if errors.Is(err, os.ErrNotExist) { // it is one hole
-		err = os.WriteFile(path, nil, 0o600)
-	}
-	if err != nil {
-		return err
-	}
-	info, err := os.Lstat(path)
-	if err == nil && uint64(info.Size()) != e.n.Size { // there is a hole at the end
-		err = os.Truncate(path, int64(e.n.Size))
-	}
-	return err
-}
-
-// setXattrs gives a file the extended attributes of users that it has in the volume, and takes away
-// what its host file has beside them.
-func setXattrs(path string, want map[string][]byte) error {
-	names, err := sized(func(buf []byte) (int, error) { return unix.Llistxattr(path, buf) })
-	if err != nil && !errors.Is(err, unix.EOPNOTSUPP) {
-		return &os.PathError{Op: "list attributes of", Path: path, Err: err}
-	}
-	for _, name := range strings.Split(string(names), "\x00") {
-		_, wanted := want[strings.TrimPrefix(name, userPrefix)]
-		if isUser := strings.HasPrefix(name, userPrefix); isUser && !wanted || name == aclName {
-			if err := unix.Lremovexattr(path, name); err != nil {
-				return &os.PathError{Op: "remove " + name + " of", Path: path, Err: err}
-			}
+	defer above.close(&err)
+	if _, err := os.Lstat(r.dir(plainDir)); !errors.Is(err, os.ErrNotExist) {
+		if err := unix.Rename(r.dir(plainDir), above.path(filepath.Base(r.To))); err != nil {
+			return &os.PathError{Op: "make", Path: r.To, Err: err}
 		}
 	}
-	for name, value := range want {
-		if err := unix.Lsetxattr(path, userPrefix+name, value, 0); err != nil {
-			return &os.PathError{Op: "set " + userPrefix + name + " of", Path: path, Err: err}
-		}
-	}
-	return nil
-}
-
-// setAttributes gives a file the owner, the mode and the times that it has in the volume.
-func setAttributes(path string, n *volume.Inode) error {
-	if err := os.Lchown(path, int(n.UID), int(n.GID)); err != nil {
-		return err
-	}
-	if n.Type != volume.TypeSymlink {
-		if err := unix.Chmod(path, n.Mode); err != nil { // after chown, which takes setuid away
-			return &os.PathError{Op: "chmod", Path: path, Err: err}
-		}
-	}
-	times := []unix.Timespec{unix.NsecToTimespec(n.Atime), unix.NsecToTimespec(n.Mtime)}
-	if err := unix.UtimesNanoAt(unix.AT_FDCWD, path, times, unix.AT_SYMLINK_NOFOLLOW); err != nil {
-		return &os.PathError{Op: "set the times of", Path: path, Err: err}
-	}
-	return nil
+	return above.f.Sync()
 }

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -35,65 +34,55 @@ func (c plainCopy) Object(ino volume.Ino) (path string, whole bool) {
 	return diskstore.ObjectFile(filepath.Join(c.dir, "store"), uint64(ino))
 }
 
+func (o *scene) out() string { return filepath.Join(filepath.Dir(o.Data), "out") }
+
+// letGo takes the folder over, begins to release it, and does the node's part of both. It returns
+// where the copy is then.
+func (o *scene) letGo(t *testing.T) string {
+	t.Helper()
+	a, err := o.Begin(t.Context())
+	must(t, err)
+	data, r := datafolder.Folder{Path: o.Data}, &Release{Volume: "files", Copy: "files-5", To: o.out()}
+	dir := data.Volume("files", 5)
+	must(t, data.Fetch(a.restored(), dir))
+	refused(t, o.site.CheckRelease(r), "has another name")
+	must(t, a.Forget(), o.site.CheckRelease(r), o.site.BeginRelease(r), r.Withdraw(), o.site.BeginRelease(r))
+	if r, err := o.site.FindRelease("files"); r != nil || err != nil {
+		t.Fatalf("while the node has the copy: %+v, %v", r, err)
+	}
+	_, err = data.Release(dir)
+	must(t, err, os.Chown(data.Join(datafolder.Released), int(o.site.uid), -1))
+	return data.Join(datafolder.Released, r.Copy)
+}
+
+func (o *scene) finish(p Privileged, step func(string) error) error {
+	r, err := o.site.FindRelease("files")
+	if err != nil || r == nil {
+		return fmt.Errorf("found %+v, %w", r, err)
+	}
+	r.step = step
+	return r.Finish(context.Background(), func(dir string) Copy { return plainCopy{dir} }, p, func(string) {})
+}
+
 // TestThereAndBack takes a folder over, and makes a folder of the volume, in a process that ends
 // after any of its steps, and another one. All is as it was.
 func TestThereAndBack(t *testing.T) {
-	ctx := context.Background()
-	for _, last := range []string{"", "links", "built", "named"} {
+	for _, last := range []string{"", "seizing", "seized", "links", "built", "named"} {
 		t.Run(last, func(t *testing.T) {
 			o := people(t)
 			before := picture(t, o.Folder)
-			a, err := o.Begin(ctx)
-			if err != nil {
-				t.Fatal(err)
+			o.letGo(t)
+			if last == "" {
+				must(t, os.Mkdir(o.out(), 0o755)) // an empty folder will do
+			} else if err := o.finish(KeepPrivileged, crashAt(last)); !errors.Is(err, errCrash) {
+				t.Fatalf("it went on: %v", err)
 			}
-			if err := a.Forget(); err != nil {
-				t.Fatal(err)
-			}
-			to := filepath.Join(filepath.Dir(o.Data), "out")
-			if err := CheckRelease(o.Data, a.restored(), to); err != nil {
-				t.Fatal(err)
-			}
-			r := &Release{Volume: "files", To: to}
-			if err := r.Note(a.restored()); err != nil {
-				t.Fatal(err)
-			}
-			// The node does this when the volume is deleted.
-			kept := filepath.Join(o.Data, datafolder.Released, "files-5.now")
-			if err := errors.Join(os.Mkdir(filepath.Dir(kept), 0o700), os.Rename(a.restored(), kept)); err != nil {
-				t.Fatal(err)
-			}
-			finish := func(step func(string) error) error {
-				r, err := FindRelease(o.Data, "files")
-				if err != nil || r == nil {
-					return fmt.Errorf("found %+v, %w", r, err)
-				}
-				r.step = step
-				return r.Finish(ctx, func(dir string) Copy { return plainCopy{dir} }, func(string) {})
-			}
-			if last != "" {
-				err := finish(func(name string) error {
-					if name == last {
-						return errCrash
-					}
-					return nil
-				})
-				if !errors.Is(err, errCrash) {
-					t.Fatalf("it went on: %v", err)
-				}
-			}
-			if err := finish(nil); err != nil {
-				t.Fatal(err)
-			}
-			if after := picture(t, filepath.Join(to, o.At)); !slices.Equal(before, after) {
-				t.Errorf("before:\n%s\nafter:\n%s", strings.Join(before, "\n"), strings.Join(after, "\n"))
-			}
-			if r, err := FindRelease(o.Data, "files"); r != nil || err != nil {
+			must(t, o.finish(KeepPrivileged, nil))
+			same(t, before, filepath.Join(o.out(), o.At))
+			if r, err := o.site.FindRelease("files"); r != nil || err != nil {
 				t.Errorf("it is still there: %+v, %v", r, err)
 			}
-			if err := CheckRelease(o.Data, kept, to); err == nil {
-				t.Error("a folder with files would be replaced")
-			}
+			refused(t, o.site.CheckRelease(&Release{To: o.out()}), "not empty")
 		})
 	}
 }

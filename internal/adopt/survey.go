@@ -57,38 +57,40 @@ type linked struct {
 }
 
 // Look surveys a folder, and changes nothing. say is told how far it is.
-func (o *Options) Look(ctx context.Context) (*Survey, error) {
+func (o *Options) Look(ctx context.Context) (_ *Survey, err error) {
+	top, err := openFolder(o.Folder)
+	if err != nil {
+		return nil, err
+	}
+	defer top.close(&err)
 	var s Survey
 	outside := &findings{text: "they have other names outside of the folder, under which whatever clients write would show. Remove those (`find -samefile` finds them), or make a copy of the file"}
 	locked := &findings{text: "they are immutable or can only be appended to: `chattr -i -a` changes that"}
 	secret := &findings{text: "they are encrypted by the file system, and the service has no key: copy them through a client instead"}
 	mounted := &findings{text: "another file system is mounted there: unmount it, and take it over as a volume of its own"}
 	dropped := &findings{text: "they have attributes that a volume does not keep, such as ACLs"}
-	taken := &findings{text: "they belong to the service since an attempt to take them over, of which nothing else is left: --undo gives them back to their owners"}
 	several := map[uint64]*linked{} // by the number of the inode
-	examine := func(path string, f *file) error {
+	examine := func(d *folder, name string, f *file) error {
+		path := filepath.Join(d.name, name)
 		switch {
 		case f.attributes&(unix.STATX_ATTR_IMMUTABLE|unix.STATX_ATTR_APPEND) != 0:
 			locked.add(quoted(path))
 		case f.attributes&unix.STATX_ATTR_ENCRYPTED != 0:
 			secret.add(quoted(path))
 		}
-		a, err := readAttributes(path)
-		if a.was {
-			taken.add(quoted(path))
-		}
+		a, err := readAttributes(d.path(name))
 		if len(a.other) > 0 {
 			dropped.add(quoted(path) + " (" + strings.Join(a.other, ", ") + ")")
 		}
 		return err
 	}
-	err := o.walk(func(dir *file, entries []*file) error {
-		if err := examine(dir.path, dir); err != nil {
+	err = walk(top, o.stays, func(dir *file, entries []*file) error {
+		if err := examine(dir.open, ".", dir); err != nil {
 			return err
 		}
 		s.Folders++
 		for _, f := range entries {
-			path := filepath.Join(dir.path, f.name)
+			path := filepath.Join(dir.open.name, f.name)
 			if f.mounted {
 				mounted.add(quoted(path))
 			}
@@ -105,7 +107,7 @@ func (o *Options) Look(ctx context.Context) (*Survey, error) {
 					continue
 				}
 			}
-			if err := examine(path, f); err != nil {
+			if err := examine(dir.open, f.name, f); err != nil {
 				return err
 			}
 			s.Files++
@@ -125,13 +127,8 @@ func (o *Options) Look(ctx context.Context) (*Survey, error) {
 		}
 	}
 	slices.Sort(outside.names)
-	s.Obstacles, s.Lost = texts(mounted, locked, secret, taken, outside), texts(dropped)
+	s.Obstacles, s.Lost = texts(mounted, locked, secret, outside), texts(dropped)
 	return &s, nil
-}
-
-// walk walks the folder that is taken over.
-func (o *Options) walk(visit func(dir *file, entries []*file) error) error {
-	return walk(o.Folder, o.stays, visit)
 }
 
 // stays reports whether something stays in the folder: the file system's own, and the node's.

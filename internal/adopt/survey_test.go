@@ -7,7 +7,6 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -124,33 +123,5 @@ func TestChangedMeanwhile(t *testing.T) {
 	}
 	if text, err := os.ReadFile(filepath.Join(o.Folder, "new")); err != nil || string(text) != "in the last moment" {
 		t.Errorf("the new file has %q, %v", text, err)
-	}
-}
-
-// TestLostAttempt deletes what an attempt has left, all but the owners of the files.
-func TestLostAttempt(t *testing.T) {
-	ctx := context.Background()
-	o := people(t)
-	before := picture(t, o.Folder)
-	o.step = func(name string) error {
-		if name == "owners" {
-			return errCrash
-		}
-		return nil
-	}
-	if _, err := o.Begin(ctx); !errors.Is(err, errCrash) {
-		t.Fatal(err)
-	}
-	if err := os.RemoveAll(filepath.Join(o.Data, "adopt")); err != nil {
-		t.Fatal(err)
-	}
-	if s, err := o.Look(ctx); err != nil || len(s.Obstacles) != 1 || !strings.Contains(s.Obstacles[0], "--undo") {
-		t.Errorf("%+v, %v", s, err)
-	}
-	if err := o.GiveBack(); err != nil {
-		t.Fatal(err)
-	}
-	if after := picture(t, o.Folder); !slices.Equal(before, after) {
-		t.Errorf("before:\n%s\nafter:\n%s", strings.Join(before, "\n"), strings.Join(after, "\n"))
 	}
 }

@@ -15,7 +15,7 @@ import (
 
 // file is what the host says of a file.
 type file struct {
-	path       string // of a folder; of others their folder's and the name make it
+	open       *folder // of a folder, while it is visited
 	name       string
 	host       uint64 // inode number
 	mode       uint16
@@ -40,10 +40,11 @@ type file struct {
 func (f *file) isFolder() bool  { return f.mode&unix.S_IFMT == unix.S_IFDIR }
 func (f *file) isRegular() bool { return f.mode&unix.S_IFMT == unix.S_IFREG }
 
-// look asks the host for a file; dir is an open folder, or unix.AT_FDCWD.
+// look asks the host for a file; dir is an open folder, or unix.AT_FDCWD. Without a name it is
+// the file itself.
 func look(dir int, name string) (*file, error) {
 	var st unix.Statx_t
-	if err := unix.Statx(dir, name, unix.AT_SYMLINK_NOFOLLOW, unix.STATX_BASIC_STATS|unix.STATX_BTIME, &st); err != nil {
+	if err := unix.Statx(dir, name, unix.AT_SYMLINK_NOFOLLOW|unix.AT_EMPTY_PATH, unix.STATX_BASIC_STATS|unix.STATX_BTIME, &st); err != nil {
 		return nil, err
 	}
 	at := func(t unix.StatxTimestamp) int64 { return t.Sec*1e9 + int64(t.Nsec) }
@@ -55,58 +56,46 @@ func look(dir int, name string) (*file, error) {
 	}, nil
 }
 
-// openQuietly opens a file for reading without setting its access time, if we may.
-func openQuietly(path string, flags int) (*os.File, error) {
-	flags |= unix.O_RDONLY | unix.O_CLOEXEC | unix.O_NOFOLLOW
-	fd, err := unix.Open(path, flags|unix.O_NOATIME, 0)
-	if errors.Is(err, unix.EPERM) {
-		fd, err = unix.Open(path, flags, 0)
-	}
-	if err != nil {
-		return nil, &os.PathError{Op: "open", Path: path, Err: err}
-	}
-	return os.NewFile(uintptr(fd), path), nil
-}
-
 // walk calls visit for a folder and each one below it, with what is in it. skip says what of the
 // topmost one is left out.
-func walk(top string, skip func(name string) bool, visit func(dir *file, entries []*file) error) error {
-	first, err := look(unix.AT_FDCWD, top)
+func walk(top *folder, skip func(name string) bool, visit func(dir *file, entries []*file) error) error {
+	first, err := top.stat()
 	if err != nil {
-		return &os.PathError{Op: "look at", Path: top, Err: err}
+		return &os.PathError{Op: "look at", Path: top.name, Err: err}
 	}
-	first.path, first.top = top, true
-	for todo := []*file{first}; len(todo) > 0; {
-		dir := todo[len(todo)-1]
-		todo = todo[:len(todo)-1]
-		entries, err := readFolder(dir.path, func(name string) bool { return dir == first && skip(name) })
-		if err != nil {
+	first.name, first.top = ".", true
+	return walkBelow(top, first, skip, visit)
+}
+
+func skipNothing(string) bool { return false }
+
+func walkBelow(above *folder, dir *file, skip func(name string) bool, visit func(dir *file, entries []*file) error) (err error) {
+	if dir.open, err = above.open(dir.name); err != nil {
+		return err
+	}
+	defer dir.open.close(&err)
+	entries, err := dir.open.entries(skip)
+	if err != nil {
+		return err
+	}
+	for _, e := range entries {
+		e.mounted = e.device != dir.device || e.attributes&unix.STATX_ATTR_MOUNT_ROOT != 0
+	}
+	if err := visit(dir, entries); err != nil {
+		return err
+	}
+	for _, e := range slices.DeleteFunc(entries, func(e *file) bool { return !e.isFolder() || e.mounted }) {
+		if err := walkBelow(dir.open, e, skipNothing, visit); err != nil {
 			return err
-		}
-		for _, e := range entries {
-			e.mounted = e.device != first.device || e.attributes&unix.STATX_ATTR_MOUNT_ROOT != 0
-		}
-		if err := visit(dir, entries); err != nil {
-			return err
-		}
-		for _, e := range entries {
-			if e.isFolder() && !e.mounted {
-				e.path = filepath.Join(dir.path, e.name)
-				todo = append(todo, e)
-			}
 		}
 	}
 	return nil
 }
 
-func readFolder(path string, skip func(name string) bool) (entries []*file, err error) {
-	d, err := openQuietly(path, unix.O_DIRECTORY)
-	if err != nil {
-		return nil, err
-	}
-	defer d.Close()
+// entries reads a folder that was opened for that. What vanishes meanwhile is left out.
+func (d *folder) entries(skip func(name string) bool) (entries []*file, err error) {
 	for {
-		names, err := d.Readdirnames(4096)
+		names, err := d.f.Readdirnames(4096)
 		if errors.Is(err, io.EOF) {
 			return entries, nil
 		}
@@ -117,9 +106,12 @@ func readFolder(path string, skip func(name string) bool) (entries []*file, err 
 			if skip(name) {
 				continue
 			}
-			f, err := look(int(d.Fd()), name)
+			f, err := look(d.fd(), name)
+			if errors.Is(err, os.ErrNotExist) {
+				continue
+			}
 			if err != nil {
-				return nil, &os.PathError{Op: "look at", Path: filepath.Join(path, name), Err: err}
+				return nil, &os.PathError{Op: "look at", Path: filepath.Join(d.name, name), Err: err}
 			}
 			entries = append(entries, f)
 		}
@@ -131,19 +123,19 @@ func (f *file) data(path string) ([]volume.DataRange, error) {
 	if f.blocks*512 >= f.size {
 		return nil, nil
 	}
-	in, err := openQuietly(path, 0)
+	in, err := openQuietly(unix.AT_FDCWD, path, 0)
 	if err != nil {
-		return nil, err
+		return nil, &os.PathError{Op: "open", Path: path, Err: err}
 	}
-	defer in.Close()
+	defer unix.Close(in)
 	ranges := []volume.DataRange{}
 	for at := int64(0); ; {
-		from, err := unix.Seek(int(in.Fd()), at, unix.SEEK_DATA)
+		from, err := unix.Seek(in, at, unix.SEEK_DATA)
 		if errors.Is(err, unix.ENXIO) {
 			return ranges, nil
 		}
 		if err == nil {
-			at, err = unix.Seek(int(in.Fd()), from, unix.SEEK_HOLE)
+			at, err = unix.Seek(in, from, unix.SEEK_HOLE)
 		}
 		if err != nil {
 			return nil, &os.PathError{Op: "look for holes in", Path: path, Err: err}
@@ -155,10 +147,8 @@ func (f *file) data(path string) ([]volume.DataRange, error) {
 // Names of extended attributes.
 const (
 	userPrefix = "user."
-	// wasName is that in which a file remembers whose it was (owners.go).
-	wasName   = "user.holdfast.was"
-	aclName   = "system.posix_acl_access"
-	labelName = "security.selinux"
+	aclName    = "system.posix_acl_access"
+	labelName  = "security.selinux"
 )
 
 // attributes are the extended attributes of a file.
@@ -166,7 +156,6 @@ type attributes struct {
 	user  map[string][]byte // without their prefix
 	acl   []byte            // POSIX ACL
 	other []string          // what a volume does not keep
-	was   bool              // it remembers whose it was
 }
 
 // readAttributes reads the extended attributes of a file.
@@ -179,10 +168,6 @@ func readAttributes(path string) (a attributes, err error) {
 		return a, &os.PathError{Op: "list attributes of", Path: path, Err: err}
 	}
 	for _, name := range strings.Split(strings.TrimSuffix(string(names), "\x00"), "\x00") {
-		if name == wasName {
-			a.was = true
-			continue
-		}
 		user := strings.HasPrefix(name, userPrefix)
 		switch {
 		case user, name == aclName:

@@ -18,6 +18,7 @@ import (
 	"holdfast/internal/clock"
 	"holdfast/internal/cluster"
 	"holdfast/internal/config"
+	"holdfast/internal/datafolder"
 	"holdfast/internal/volume"
 	"holdfast/internal/volumeserver"
 )
@@ -79,11 +80,10 @@ that would be refused, 1 otherwise.`,
 			if dryRun {
 				return a.dryRun(lossy)
 			}
-			unlock, err := a.files.Lock()
-			if err != nil {
+			if a.site, err = adopt.Enter(a.files.Data); err != nil {
 				return err
 			}
-			defer unlock()
+			defer a.site.Close()
 			if undo {
 				return a.undo()
 			}
@@ -120,6 +120,7 @@ type adoption struct {
 	cmd   *cobra.Command
 	c     *api.Client
 	files adopt.Options
+	site  *adopt.Site
 	group string // on whose storage the files are, if any
 }
 
@@ -129,20 +130,10 @@ func (o *options) newAdoption(cmd *cobra.Command, folder, group string) (*adopti
 	if a.files.Data, err = o.volumesFolder(cmd, group); err != nil {
 		return nil, err
 	}
-	if a.files.Folder, err = realPath(folder); err != nil {
+	if a.files.Folder, err = adopt.Resolve(folder); err != nil {
 		return nil, usagef("look for the folder: %w", err)
 	}
-	info, err := os.Stat(a.files.Data)
-	if err != nil {
-		return nil, err
-	}
-	var known bool
-	if a.files.UID, a.files.GID, known = ownerOf(info); !known {
-		return nil, errors.New("nobody knows to whom the node's data folder belongs")
-	}
-	if me := os.Geteuid(); me != 0 && me != a.files.UID {
-		return nil, errors.New("only root can give people's files to the service: run this as root")
-	}
+	a.files.Warn = func(text string) { fmt.Fprintln(o.errOut, "warning:", text) }
 	return a, nil
 }
 
@@ -150,7 +141,7 @@ func (o *options) newAdoption(cmd *cobra.Command, folder, group string) (*adopti
 // node's data folder.
 func (o *options) volumesFolder(cmd *cobra.Command, group string) (string, error) {
 	if group == "" {
-		data, err := realPath(o.dataDir())
+		data, err := adopt.Resolve(o.dataDir())
 		if err != nil {
 			return "", fmt.Errorf("look for the node's data folder: %w", err)
 		}
@@ -174,17 +165,16 @@ func (o *options) volumesFolder(cmd *cobra.Command, group string) (string, error
 		case storage.State != api.StorageOpen:
 			return "", fmt.Errorf("group %s does not run on this node: run this where it does (`holdfast group list`)", group)
 		}
-		return realPath(g.Spec.VolumesFolder())
+		return groupFolder(g.Spec.VolumesFolder())
 	})
 }
 
-// realPath is a path from the root, without symbolic links.
-func realPath(path string) (string, error) {
-	path, err := filepath.Abs(path)
-	if err != nil {
-		return "", err
+// groupFolder resolves the path of a group's folder for volumes, and makes sure that it is one.
+func groupFolder(path string) (string, error) {
+	if _, err := os.Stat(filepath.Join(path, datafolder.GroupMark)); err != nil {
+		return "", fmt.Errorf("%s is no folder for volumes of a failover group: %w", path, err)
 	}
-	return filepath.EvalSymlinks(path)
+	return adopt.Resolve(path)
 }
 
 // look surveys the folder, and says what stands in the way.
@@ -272,7 +262,7 @@ func (a *adoption) made(t *adopt.Attempt) (bool, error) {
 
 // settle ends an earlier attempt at the folder: with its volume, if there is one, or by undoing it.
 func (a *adoption) settle() (volume string, err error) {
-	t, err := a.files.Find()
+	t, err := a.site.Find(&a.files)
 	if t == nil || err != nil {
 		return "", err
 	}
@@ -316,7 +306,7 @@ func (a *adoption) undo() error {
 	if volume != "" {
 		return fmt.Errorf("the files are in volume %s already", volume)
 	}
-	return a.files.GiveBack() // where an attempt left nothing else
+	return nil
 }
 
 func (a *adoption) run(spec *config.VolumeSpec, lossy, force bool) error {
@@ -353,7 +343,7 @@ func (a *adoption) run(spec *config.VolumeSpec, lossy, force bool) error {
 	a.files.Life = volume.Life{Now: begin.UnixNano(), Random: clock.System{}.Random(), Version: state.Version, Secret: volumeserver.NewSecret()}
 	p := a.progress()
 	a.files.Say = p.say
-	t, err := a.files.Begin(ctx)
+	t, err := a.site.Begin(ctx, &a.files)
 	p.end()
 	if err != nil {
 		return err

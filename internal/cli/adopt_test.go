@@ -127,7 +127,7 @@ func TestAdopt(t *testing.T) {
 	node(ExitOK, "status")
 	node(ExitOK, "backup", "projects", filepath.Join(dir, "backups"), "--mkdir")
 	err = filepath.WalkDir(filepath.Join(data, "adopt"), func(path string, e fs.DirEntry, err error) error {
-		if err == nil && !e.IsDir() && e.Name() != "lock" {
+		if err == nil && !e.IsDir() {
 			t.Errorf("%s is left", path)
 		}
 		return err
@@ -160,4 +160,24 @@ func TestAdopt(t *testing.T) {
 	}
 	node(ExitFailed, "volume", "release", "projects", to)
 	node(ExitOK, "status")
+}
+
+// TestInitKeepsOwners forms a cluster on a disk with files that are to be adopted.
+func TestInitKeepsOwners(t *testing.T) {
+	if os.Geteuid() != 0 {
+		t.Skip("only root can give files away")
+	}
+	data := t.TempDir()
+	file := filepath.Join(data, "diary")
+	if err := errors.Join(os.Chown(data, 901, 901), os.WriteFile(file, nil, 0o600), os.Chown(file, 1000, 1000)); err != nil {
+		t.Fatal(err)
+	}
+	code, out, errOut := run("init", "--data", data, "--name", "a", "--peer", freePort(t))
+	info, err := os.Stat(file)
+	if code != ExitOK || err != nil {
+		t.Fatal(out, errOut, err)
+	}
+	if uid, _, _ := ownerOf(info); uid != 1000 {
+		t.Errorf("the file belongs to %d", uid)
+	}
 }

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"os"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -21,7 +20,7 @@ import (
 )
 
 func newVolumeRelease(o *options) *cobra.Command {
-	var yes, from string
+	var yes, from, privileged string
 	cmd := &cobra.Command{
 		Use:   "release NAME FOLDER",
 		Short: "Turn a volume into a plain folder, without copying its files",
@@ -38,23 +37,31 @@ first. FOLDER must be on the same mounted file system as the node's data folder.
 For a volume on the storage of a failover group, run this where the group runs, with a FOLDER on that
 storage. If the cluster is gone, mount the storage on any machine, and add --from.
 
+Setuid and setgid programs and devices give rights on this machine. If the volume has some, the
+command names them and stops. Run it again with --privileged keep or --privileged drop.
+
 If the command is interrupted, no file is lost. Run it again to finish.
 
 On a terminal you are asked to type the name again. Elsewhere, add --yes=NAME.
 
 Exit code: 0 if the folder is complete, 2 if the command was not confirmed, 1 otherwise.`,
-		Example:           "  holdfast volume set projects --nodes a\n  holdfast volume release projects /var/lib/holdfast/released --yes=projects",
+		Example:           "  holdfast volume set projects --nodes a\n  holdfast volume release projects /srv/plain --yes=projects",
 		Args:              cobra.ExactArgs(2),
 		ValidArgsFunction: o.complete(volumeNames),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if o.node != "" {
 				return usagef("the folder is made on this machine: run this on the node that has the volume, without --node")
 			}
-			return o.releaseVolume(cmd, args[0], args[1], yes, from)
+			p := adopt.Privileged(privileged)
+			if p != "" && p != adopt.KeepPrivileged && p != adopt.DropPrivileged {
+				return usagef("--privileged is keep or drop, not %q", privileged)
+			}
+			return o.releaseVolume(cmd, args[0], args[1], yes, from, p)
 		},
 	}
 	cmd.Flags().StringVar(&yes, "yes", "", "confirm, with the `name` of the volume again")
 	cmd.Flags().StringVar(&from, "from", "", "without a cluster: the `folder` for volumes on what was the storage of a failover group")
+	cmd.Flags().StringVar(&privileged, "privileged", "", "`keep` or drop the rights that setuid and setgid programs and devices give")
 	return cmd
 }
 
@@ -65,40 +72,37 @@ type released struct {
 	Exports []string `json:"exports,omitempty"` // lines for exports(5)
 }
 
-func (o *options) releaseVolume(cmd *cobra.Command, name, folder, yes, from string) error {
+func (o *options) releaseVolume(cmd *cobra.Command, name, folder, yes, from string, privileged adopt.Privileged) error {
 	data, err := o.releaseFrom(cmd, name, from)
 	if err != nil {
 		return err
 	}
-	info, err := os.Stat(data)
+	to, err := newFolderPath(folder)
 	if err != nil {
 		return err
 	}
-	if owner, _, _ := ownerOf(info); os.Geteuid() != 0 && os.Geteuid() != owner {
-		return errors.New("only root can give the files back to their owners: run this as root")
-	}
-	unlock, err := (&adopt.Options{Data: data}).Lock()
+	site, err := adopt.Enter(data)
 	if err != nil {
 		return err
 	}
-	defer unlock()
-	r, err := adopt.FindRelease(data, name)
+	defer site.Close()
+	r, err := site.FindRelease(name)
+	switch {
+	case err != nil:
+	case r == nil && from != "":
+		r, err = site.ReleaseOrphan(name, to, func() error { return o.confirmRelease(cmd, name, to, yes) })
+	case r == nil:
+		r, err = o.endVolume(cmd, site, data, name, to, yes)
+	case r.To != to:
+		err = fmt.Errorf("an earlier command has begun to release a volume %s into %s: name that folder, and it goes on", name, r.To)
+	}
 	if err != nil {
 		return err
-	}
-	if r == nil {
-		begin := o.endVolume
-		if from != "" {
-			begin = o.endOrphan
-		}
-		if r, err = begin(cmd, data, name, folder, yes); err != nil {
-			return err
-		}
 	}
 	p := o.progress()
 	err = r.Finish(cmd.Context(), func(dir string) adopt.Copy {
 		return &volumeserver.StoredCopy{Handle: r.Handle, Volume: r.Volume, Dir: dir, SegmentBytes: int64(o.local().LogSegment), Log: slog.New(slog.DiscardHandler)}
-	}, p.say)
+	}, privileged, p.say)
 	p.end()
 	if err != nil {
 		return fmt.Errorf("%w. No file is lost: run this command again, and it goes on", err)
@@ -115,10 +119,11 @@ func (o *options) releaseVolume(cmd *cobra.Command, name, folder, yes, from stri
 // releaseFrom finds the folder that has a volume, or what an interrupted release has left of it.
 func (o *options) releaseFrom(cmd *cobra.Command, name, from string) (string, error) {
 	if from != "" {
-		if _, err := os.Stat(filepath.Join(from, datafolder.GroupMark)); err != nil {
-			return "", usagef("--from: %s is no folder for volumes of a failover group: %w", from, err)
+		data, err := groupFolder(from)
+		if err != nil {
+			return "", usagef("--from: %w", err)
 		}
-		return realPath(from)
+		return data, nil
 	}
 	state, err := ask(cmd, o, o.state)
 	if err != nil {
@@ -128,27 +133,16 @@ func (o *options) releaseFrom(cmd *cobra.Command, name, from string) (string, er
 		return o.volumesFolder(cmd, v.Spec.Group)
 	}
 	for i := range state.Failover {
-		if g := &state.Failover[i].Spec; g.VolumesFolder() != "" {
-			if r, _ := adopt.FindRelease(g.VolumesFolder(), name); r != nil {
-				return o.volumesFolder(cmd, g.Name)
-			}
+		if g := &state.Failover[i].Spec; g.VolumesFolder() != "" && adopt.Releasing(g.VolumesFolder(), name) {
+			return o.volumesFolder(cmd, g.Name)
 		}
 	}
 	return o.volumesFolder(cmd, "")
 }
 
-// endOrphan is endVolume where there is no cluster any more.
-func (o *options) endOrphan(cmd *cobra.Command, data, name, folder, yes string) (*adopt.Release, error) {
-	to, err := newFolderPath(folder)
-	if err != nil {
-		return nil, err
-	}
-	return adopt.ReleaseOrphan(data, name, to, func() error { return o.confirmRelease(cmd, name, to, yes) })
-}
-
-// newFolderPath is realPath for a folder that need not exist.
+// newFolderPath is adopt.Resolve for a folder that need not exist.
 func newFolderPath(folder string) (string, error) {
-	above, err := realPath(filepath.Dir(filepath.Clean(folder)))
+	above, err := adopt.Resolve(filepath.Dir(filepath.Clean(folder)))
 	if err != nil {
 		return "", usagef("look for the folder in which %s is to be: %w", folder, err)
 	}
@@ -162,7 +156,7 @@ func (o *options) confirmRelease(cmd *cobra.Command, name, to, yes string) error
 
 // endVolume deletes a volume of which this node has the only copy, and returns what is to become of
 // that.
-func (o *options) endVolume(cmd *cobra.Command, data, name, folder, yes string) (*adopt.Release, error) {
+func (o *options) endVolume(cmd *cobra.Command, site *adopt.Site, data, name, to, yes string) (*adopt.Release, error) {
 	c := api.NewClient(o.dataDir())
 	defer c.Close()
 	ctx := cmd.Context()
@@ -177,12 +171,8 @@ func (o *options) endVolume(cmd *cobra.Command, data, name, folder, yes string) 
 			return nil, err
 		}
 	}
-	to, err := newFolderPath(folder)
-	if err != nil {
-		return nil, err
-	}
-	r := &adopt.Release{Volume: name, Handle: v.Handle, To: to, Exports: exportLines(&v.Spec, to)}
-	if err := adopt.CheckRelease(data, dir, r.To); errors.Is(err, adopt.ErrOtherMount) {
+	r := &adopt.Release{Volume: name, Handle: v.Handle, Copy: filepath.Base(dir), To: to, Exports: exportLines(&v.Spec, to)}
+	if err := site.CheckRelease(r); errors.Is(err, adopt.ErrOtherMount) {
 		return nil, fmt.Errorf("%w, so the files cannot get names there: name a folder in %s or beside it", err, data)
 	} else if err != nil {
 		return nil, err
@@ -190,7 +180,7 @@ func (o *options) endVolume(cmd *cobra.Command, data, name, folder, yes string) 
 	if err := o.confirmRelease(cmd, name, to, yes); err != nil {
 		return nil, err
 	}
-	if err := r.Note(dir); err != nil {
+	if err := site.BeginRelease(r); err != nil {
 		return nil, err
 	}
 	if _, err := c.Do(ctx, cluster.Command{RemoveVolume: &cluster.RemoveVolume{Name: name}}); err != nil {
@@ -204,7 +194,7 @@ func (o *options) endVolume(cmd *cobra.Command, data, name, folder, yes string) 
 	var kept *adopt.Release
 	err = o.await(limited, func(ctx context.Context) (string, bool, error) {
 		var err error
-		kept, err = adopt.FindRelease(data, name)
+		kept, err = site.FindRelease(name)
 		return "waiting until the node has let go of the files" + whyLeft(ctx, c), kept != nil, err
 	})
 	return kept, err

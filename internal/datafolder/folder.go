@@ -192,13 +192,13 @@ func removeAll(ctx context.Context, dir string) error {
 	return os.RemoveAll(dir)
 }
 
-// ReleaseFile is in the folder of a volume's copy that is to become a plain folder (package adopt).
-const ReleaseFile = "release.json"
+// ReleaseMark is in the folder of a volume's copy that is to become a plain folder (package adopt).
+const ReleaseMark = "to-release"
 
 // Release puts the folder of a copy where package adopt looks for it, if it is to become a plain
 // folder.
 func (d *Folder) Release(dir string) (released bool, err error) {
-	if _, err := os.Lstat(filepath.Join(dir, ReleaseFile)); err != nil {
+	if _, err := os.Lstat(filepath.Join(dir, ReleaseMark)); err != nil {
 		if errors.Is(err, os.ErrNotExist) {
 			err = nil
 		}

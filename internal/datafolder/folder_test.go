@@ -42,7 +42,7 @@ func TestFolder(t *testing.T) {
 	if released, err := d.Release(other); released || err != nil {
 		t.Errorf("released without being asked to: %v", err)
 	}
-	if err := os.WriteFile(filepath.Join(other, ReleaseFile), nil, 0o600); err != nil {
+	if err := os.WriteFile(filepath.Join(other, ReleaseMark), nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
 	if released, err := d.Release(other); !released || err != nil {

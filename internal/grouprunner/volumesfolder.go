@@ -158,7 +158,7 @@ func (f *volumesFolder) own(ctx context.Context, uid, gid int) error {
 			return errors.Join(err, ctx.Err())
 		case name == ".":
 			return nil // comes last, as it says whose the files were
-		case e.IsDir() && (name == datafolder.Adopted || filepath.Dir(name) == datafolder.Released):
+		case e.IsDir() && name == datafolder.Adopted:
 			return fs.SkipDir // these files are people's still, or again
 		}
 		return change.give(name)

@@ -243,7 +243,7 @@ func TestReleaseIsRetried(t *testing.T) {
 	s := newSite(t, clusterversion.Newest)
 	s.move(1, folder, "")
 	obstacle := filepath.Join(folder, datafolder.Released)
-	for _, file := range []string{obstacle, filepath.Join(folder, "volumes/v-1", datafolder.ReleaseFile)} {
+	for _, file := range []string{obstacle, filepath.Join(folder, "volumes/v-1", datafolder.ReleaseMark)} {
 		if err := os.WriteFile(file, nil, 0o600); err != nil {
 			t.Fatal(err)
 		}

@@ -15,6 +15,7 @@ import (
 	"io"
 	"io/fs"
 	"path"
+	"syscall"
 )
 
 // ErrNoData is returned by SeekData and SeekHole when there is nothing of the kind at or after the
@@ -148,8 +149,10 @@ func MkdirDurable(fsys FS, dir string) error {
 		parents = append(parents, path.Dir(d))
 	}
 	for i := len(parents) - 1; i >= 0; i-- {
-		// A folder that we may not even read has not got its names from us.
-		if err := fsys.SyncDir(parents[i]); err != nil && !errors.Is(err, fs.ErrPermission) {
+		// A folder that we may not even read has not got its names from us. Nor has one further
+		// up that cannot be synced, as on the way through /proc/self/fd.
+		err := fsys.SyncDir(parents[i])
+		if err != nil && !errors.Is(err, fs.ErrPermission) && (i == 0 || !errors.Is(err, syscall.EINVAL)) {
 			return err
 		}
 	}

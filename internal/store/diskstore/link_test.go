@@ -23,8 +23,10 @@ func TestLinkedObject(t *testing.T) {
 	}
 	check(t, f.Close())
 	d := openDisk(t, filepath.Join(dir, "store"))
-	check(t, d.LinkObject(7, name))
-	if err := d.LinkObject(7, name); err == nil {
+	if _, err := d.LinkObject(7, name); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := d.LinkObject(7, name); err == nil {
 		t.Error("an object was replaced")
 	}
 	buf := make([]byte, 5)

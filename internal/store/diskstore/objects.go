@@ -176,21 +176,22 @@ func (o *objects) WriteObject(id uint64, off int64, data []byte) error {
 
 // LinkObject makes a host file an object, which must not be there yet, by giving the file another
 // name: nothing is copied. The file's content must be durable before anybody relies on it.
-func (o *objects) LinkObject(id uint64, path string) error {
+// It returns the new name.
+func (o *objects) LinkObject(id uint64, path string) (string, error) {
 	k := fileKey{id, 0}
 	var st unix.Stat_t
 	if err := unix.Lstat(path, &st); err != nil {
-		return fmt.Errorf("store: %s: %w", path, err)
+		return "", fmt.Errorf("store: %s: %w", path, err)
 	}
 	if st.Size > o.chunk() {
-		return fmt.Errorf("store: %s has %d bytes, and an object can be one file up to %d only", path, st.Size, o.chunk())
+		return "", fmt.Errorf("store: %s has %d bytes, and an object can be one file up to %d only", path, st.Size, o.chunk())
 	}
 	to := o.path(k)
 	if err := os.Link(path, to); err != nil {
-		return fmt.Errorf("store: %w", err)
+		return "", fmt.Errorf("store: %w", err)
 	}
 	o.markDir(filepath.Dir(to))
-	return nil
+	return to, nil
 }
 
 // ReadObject implements Store.
