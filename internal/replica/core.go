@@ -329,12 +329,16 @@ func (c *Core) forgetPeers() {
 	maps.DeleteFunc(c.memory.acked, func(id, _ uint64) bool { return !slices.Contains(c.members, id) })
 }
 
-// Tick tells the time. It should be called every Timing.Tick.
+// Tick tells the time. It should be called every Timing.Tick; a quiet member ignores some calls.
 func (c *Core) Tick(now int64) {
+	passed, needed := c.countTick()
+	if !needed {
+		return
+	}
 	c.now = now
 	late := now - c.lastTick
 	c.lastTick = now
-	if late > 3*c.tick {
+	if late > max(3, passed+1)*c.tick {
 		// This replica itself stood still. What was said meanwhile is still to be read: hear it
 		// before blaming the leader.
 		c.election.campaignAt = max(c.election.campaignAt, now+3*c.tick)
@@ -344,8 +348,10 @@ func (c *Core) Tick(now int64) {
 		c.tickBlank()
 		return
 	}
+	if c.tickQuietly(now - late) {
+		return
+	}
 	if c.state.role == raft.StateLeader {
-		c.quiet.spared = c.whomToSpare(now - late)
 		c.tickAcks()
 		c.rn.Tick()
 		c.sendCommits()
@@ -361,8 +367,7 @@ func (c *Core) Tick(now int64) {
 		c.tickInstall()
 	}
 	c.after()
-	c.quiet.spared = 0
-	c.quiet.round++
+	c.settle()
 }
 
 // Step takes a message from another replica. Messages that make no sense are dropped.
@@ -389,7 +394,7 @@ func (c *Core) Step(now int64, m Message) {
 		return
 	}
 	p.blank = false
-	if c.rn == nil || c.memory.ahead {
+	if c.rn == nil || c.memory.ahead || c.stepQuietly(&m) {
 		return
 	}
 	if c.admit(&m) {
@@ -410,16 +415,21 @@ func (c *Core) step(m Message) {
 	switch m.Type {
 	case raftpb.MsgApp, raftpb.MsgHeartbeat, raftpb.MsgSnap:
 		if st.RaftState == raft.StateFollower && st.Term == m.Term && st.Lead == m.From {
-			c.election.gone, c.election.tries = false, 0
-			c.resetElection(c.now)
-			if m.Type == raftpb.MsgHeartbeat {
-				c.promise(&m)
-			}
+			c.hearLeader(&m)
 		}
 	case raftpb.MsgVote:
 		if st.Vote == m.From && vote != m.From {
 			c.resetElection(c.now) // give the candidate time
 		}
+	}
+}
+
+// hearLeader notes a message of the leader that this replica follows.
+func (c *Core) hearLeader(m *Message) {
+	c.election.gone, c.election.tries = false, 0
+	c.resetElection(c.now)
+	if m.Type == raftpb.MsgHeartbeat {
+		c.promise(m)
 	}
 }
 
@@ -468,6 +478,7 @@ func (c *Core) admit(m *Message) bool {
 
 // after notices what has changed and brings Serving up to date.
 func (c *Core) after() {
+	c.stir()
 	st := c.rn.BasicStatus()
 	now := state{role: st.RaftState, term: st.Term, lead: st.Lead}
 	was := c.state

@@ -16,7 +16,7 @@ type election struct {
 	// gone: the leader's process is known to be dead, so campaignAt is not waited for, only the
 	// promise.
 	gone bool
-	// spared: heartbeats come at every other tick only, see lull.
+	// spared: heartbeats come at some ticks only, see lull.
 	spared bool
 	// lost is the last leader but this replica that is not followed any more.
 	lost uint64
@@ -96,7 +96,7 @@ func (c *Core) stagger() int64 {
 		}
 	}
 	if rank > 0 && c.election.spared {
-		return (rank*2 + 1) * c.tick // who goes first may have promised a tick later
+		return (rank*2 + leaderStride) * c.tick // who goes first may have promised so much later
 	}
 	return rank * 2 * c.tick
 }

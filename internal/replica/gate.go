@@ -20,9 +20,6 @@ func (c *Core) emit(m Message) {
 		c.hold(m)
 		return
 	}
-	if m.Type == raftpb.MsgHeartbeat && m.To == c.quiet.spared {
-		return
-	}
 	c.dress(&m)
 	c.out.Messages = append(c.out.Messages, m)
 }

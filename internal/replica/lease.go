@@ -184,6 +184,9 @@ func (c *Core) renewLease() {
 	if oldest == 0 || oldest == math.MaxInt64 {
 		return
 	}
+	if c.quiet.on && len(c.members) == 1 {
+		oldest += (soleStride - 1) * c.tick // for the ticks left out; there is nobody else to elect
+	}
 	c.lease.end = max(c.lease.end, oldest+int64(c.cfg.Timing.Lease-c.cfg.Timing.Drift))
 }
 

@@ -261,6 +261,8 @@ func (r *Replica) dispatch(now int64) {
 	if r.failed.Load() != nil || r.ctx.Err() != nil {
 		r.servingUntil.Store(0)
 	}
+	r.diskTakes.Store(r.core.disk.usual)
+	r.cfg.Ticks.setStride(r, r.core.stride())
 	if r.core.confIndex != r.votersIndex {
 		r.publishVoters()
 	}

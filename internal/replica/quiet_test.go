@@ -1,6 +1,7 @@
 package replica
 
 import (
+	"slices"
 	"testing"
 	"time"
 )
@@ -12,14 +13,15 @@ func TestQuietGroup(t *testing.T) {
 		name    string
 		members int
 		then    func(*sim)
-		beats   int   // in a tick
+		beats   int   // in two ticks
 		used    int64 // ticks of the lease, besides the time for an answer
 	}{
-		{"idle", 3, func(*sim) {}, 1, 1},
-		{"a change", 3, (*sim).mustPropose, 2, 1},
-		{"a follower falls silent", 3, func(s *sim) { s.cut[[2]uint64{follower(s).id, s.leader().id}] = true }, 2, 2},
-		{"two members", 2, func(*sim) {}, 1, 1},
-		{"five members", 5, func(*sim) {}, 4, 1},
+		{"idle", 3, func(*sim) {}, 1, 2},
+		{"a change", 3, (*sim).mustPropose, 4, 2},
+		{"a follower falls silent", 3, func(s *sim) { s.cut[[2]uint64{follower(s).id, s.leader().id}] = true }, 4, 4},
+		{"one member", 1, func(*sim) {}, 0, 1},
+		{"two members", 2, func(*sim) {}, 1, 2},
+		{"five members", 5, func(*sim) {}, 4, 2},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			for seed := range uint64(10) {
@@ -33,8 +35,8 @@ func TestQuietGroup(t *testing.T) {
 					least = min(least, l.core.ServingUntil()-l.clock())
 					return false
 				})
-				if beats := s.stats.beats - before; (beats+ticks/2)/ticks != tt.beats {
-					t.Errorf("seed %d: %d heartbeats in %d ticks, want %d in each", seed, beats, ticks, tt.beats)
+				if beats := s.stats.beats - before; (2*beats+ticks/2)/ticks != tt.beats {
+					t.Errorf("seed %d: %d heartbeats in %d ticks, want %d in two", seed, beats, ticks, tt.beats)
 				}
 				if want := int64(s.timing.Lease-s.timing.Drift) - tt.used*l.core.tick - l.core.tick/2; least < want {
 					t.Errorf("seed %d: %v were left of the lease, want %v", seed, time.Duration(least), time.Duration(want))
@@ -76,6 +78,26 @@ func TestQuietGroupFailsOver(t *testing.T) {
 		t.Logf("%s: %v, and %v in a quiet group", name, busy, quiet)
 		if quiet > busy+5*time.Millisecond {
 			t.Errorf("%s: a quiet group takes longer", name)
+		}
+	}
+}
+
+// TestQuietChaos has misfortunes strike groups that are quiet, which they seldom are in the other
+// simulations.
+func TestQuietChaos(t *testing.T) {
+	for seed := *firstSeed; seed < *firstSeed+seeds(100); seed++ {
+		s := calm(t, seed, []int{3, 3, 5, 2, 1}[seed%5])
+		for range 5 {
+			loud := func(n *simNode) bool { return !n.core.quiet.on }
+			if !s.until(10*time.Second, func() bool { return !slices.ContainsFunc(s.nodes, loud) }) {
+				t.Fatalf("seed %d: the group does not become quiet", seed)
+			}
+			s.run(time.Duration(s.rng.Int64N(300 * simMS)))
+			s.chaos = true
+			s.after(0, s.misfortune)
+			s.after(s.rng.Int64N(600*simMS), s.load)
+			s.run(time.Second)
+			s.settle()
 		}
 	}
 }

@@ -227,6 +227,8 @@ type Replica struct {
 	// servingTerm is the term of servingUntil, and is stored before that.
 	servingTerm atomic.Uint64
 	missedTicks atomic.Uint64
+	stride      atomic.Uint64 // Core.stride as of the last turn
+	diskTakes   atomic.Int64  // see DiskTakes
 	lastStatus  atomic.Pointer[Status]
 	// voters are those of the configuration as of the last turn, never nil and never changed in
 	// place.
@@ -431,6 +433,9 @@ func (r *Replica) SetReluctant(reluctant bool) {
 
 // Voters returns the voters of the current configuration, sorted. It is cheap.
 func (r *Replica) Voters() []MemberID { return *r.voters.Load() }
+
+// DiskTakes is Status.DiskTakesNS. It is cheap.
+func (r *Replica) DiskTakes() time.Duration { return time.Duration(r.diskTakes.Load()) }
 
 // statusPatience is how long Status waits for the run loop, which a disk can block that does not
 // answer a read.

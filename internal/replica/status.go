@@ -139,19 +139,32 @@ func (c *Core) Status(now int64) Status {
 	default:
 		s.Role = RoleCandidate
 	}
-	var progress map[uint64]tracker.Progress
-	if s.Role == RoleLeader {
-		progress = c.rn.Status().Progress
-	}
+	s.Peers = slices.Grow(s.Peers, max(len(c.members)-1, 0))
 	for _, id := range c.members {
 		if id != c.cfg.ID {
-			s.Peers = append(s.Peers, c.peerStatus(now, id, progress, s.Commit))
+			s.Peers = append(s.Peers, c.peerStatus(now, id))
 		}
+	}
+	if s.Role == RoleLeader {
+		c.rn.WithProgress(func(id uint64, _ raft.ProgressType, pr tracker.Progress) { s.noteProgress(MemberID(id), &pr) })
 	}
 	return s
 }
 
-func (c *Core) peerStatus(now int64, id uint64, progress map[uint64]tracker.Progress, commit uint64) PeerStatus {
+// noteProgress adds what a leader knows of a member's log.
+func (s *Status) noteProgress(id MemberID, pr *tracker.Progress) {
+	for i := range s.Peers {
+		if ps := &s.Peers[i]; ps.ID == id {
+			ps.Match = pr.Match
+			// What is before the log's beginning is no entry that it lacks: the index of a restored
+			// volume begins high up.
+			ps.Lag = s.Last - min(s.Last, max(pr.Match, s.First-1))
+			ps.InSync = ps.Active && pr.State == tracker.StateReplicate && pr.Match >= s.Commit && !ps.NeedsSnapshot
+		}
+	}
+}
+
+func (c *Core) peerStatus(now int64, id uint64) PeerStatus {
 	ps := PeerStatus{ID: MemberID(id), SeenNS: -1, Voter: c.inVoters(id), Learner: slices.Contains(c.conf.Learners, id), Witness: c.isWitness(id)}
 	if p := c.peers[id]; p != nil && p.seen != 0 {
 		ps.SeenNS = now - p.seen
@@ -164,12 +177,5 @@ func (c *Core) peerStatus(now int64, id uint64, progress map[uint64]tracker.Prog
 		ps.DiskHangs = p.report.flags&flagDiskHangs != 0
 	}
 	_, ps.Snapshot = c.sends[id]
-	if pr, ok := progress[id]; ok {
-		ps.Match = pr.Match
-		// What is before the log's beginning is no entry that it lacks: the index of a restored
-		// volume begins high up.
-		ps.Lag = c.last - min(c.last, max(pr.Match, c.cfg.Log.FirstIndex()-1))
-		ps.InSync = ps.Active && pr.State == tracker.StateReplicate && pr.Match >= commit && !ps.NeedsSnapshot
-	}
 	return ps
 }

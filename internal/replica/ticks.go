@@ -3,92 +3,147 @@ package replica
 import (
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
+
+	"holdfast/internal/wait"
 )
 
-// Ticks tells all replicas of a process of every tick, from one goroutine, which takes the turns of
-// those that have nothing else to do: were each of them woken, a hundred idle groups would keep a
-// small machine busy with switching threads. And as they all tick together, their heartbeats can
-// leave together. The zero value is ready for use.
+// Ticks tells all replicas of a process of the ticks that they need, from one goroutine, which
+// takes the turns of those that have nothing else to do: were each of them woken, a hundred idle
+// groups would keep a small machine busy with switching threads. And as they all tick together,
+// their heartbeats can leave together. The zero value is ready for use.
 type Ticks struct {
 	// Together, if not nil, calls a function and sends in one packet the heartbeats that were made
 	// meanwhile (transport.Transport.Together). It is set before the first replica starts.
 	Together func(func())
 
-	mu       sync.Mutex
-	replicas map[time.Duration][]*Replica // by the length of their ticks; each has its goroutine
+	mu      sync.Mutex
+	tickers map[time.Duration]*ticker // by the length of their ticks; each has its goroutine
+}
+
+// ticker is for the replicas whose ticks have one length. Ticks fall on the beats of the process
+// (wait.Beats), and have their numbers.
+type ticker struct {
+	interval time.Duration
+	replicas []*Replica // guarded by Ticks.mu, and never changed in place
+	// dozes: the goroutine may sleep through the next tick, unless it is sent to hurry.
+	dozes atomic.Bool
+	hurry chan struct{} // holds at most one token
 }
 
 func (t *Ticks) join(r *Replica) {
 	interval := r.cfg.Timing.Tick
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	all, running := t.replicas[interval]
-	if t.replicas == nil {
-		t.replicas = make(map[time.Duration][]*Replica)
+	k := t.tickers[interval]
+	if k == nil {
+		k = &ticker{interval: interval, hurry: make(chan struct{}, 1)}
+		if t.tickers == nil {
+			t.tickers = make(map[time.Duration]*ticker)
+		}
+		t.tickers[interval] = k
+		go t.run(k)
 	}
-	t.replicas[interval] = append(all, r)
-	if !running {
-		go t.run(interval)
-	}
+	k.replicas = append(slices.Clip(k.replicas), r)
+	k.rouse()
 }
 
-// leave ends the ticks of a replica. When none is left, the goroutine ends at the next tick.
+// leave ends the ticks of a replica. When none is left, the goroutine ends at its next tick.
 func (t *Ticks) leave(r *Replica) {
-	interval := r.cfg.Timing.Tick
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if all, running := t.replicas[interval]; running {
-		t.replicas[interval] = slices.DeleteFunc(all, func(other *Replica) bool { return other == r })
+	if k := t.tickers[r.cfg.Timing.Tick]; k != nil {
+		k.replicas = slices.DeleteFunc(slices.Clone(k.replicas), func(other *Replica) bool { return other == r })
 	}
 }
 
-func (t *Ticks) run(interval time.Duration) {
-	timer := time.NewTicker(interval)
+// setStride notes of how many ticks a replica needs one.
+func (t *Ticks) setStride(r *Replica, stride uint64) {
+	if r.stride.Load() == stride || r.stride.Swap(stride) < stride {
+		return
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if k := t.tickers[r.cfg.Timing.Tick]; k != nil {
+		k.rouse()
+	}
+}
+
+// rouse makes sure that the next tick is not slept through.
+func (k *ticker) rouse() {
+	if k.dozes.Swap(false) {
+		select {
+		case k.hurry <- struct{}{}:
+		default:
+		}
+	}
+}
+
+func (t *Ticks) run(k *ticker) {
+	done := wait.Beats(k.interval)
+	next := done + 1
+	timer := time.NewTimer(k.interval)
 	defer timer.Stop()
-	last := time.Now()
-	for round := uint64(0); ; round++ {
-		<-timer.C
-		now := time.Now()
-		late := max(now.Sub(last)/interval-1, 0)
-		last = now
-		if !t.tick(interval, round, uint64(late)) {
+	for {
+		timer.Reset(wait.UntilBeatNumber(k.interval, next))
+		select {
+		case <-k.hurry:
+			next = min(next, wait.Beats(k.interval)+1)
+			continue
+		case <-timer.C:
+		}
+		round := max(next, wait.Beats(k.interval))
+		if next = t.tick(k, done, round, round-next); next == 0 {
 			return
 		}
+		done = round
 	}
 }
 
-// tick tells the replicas, and reports false when there are none. round is the number of the
-// tick, and late how many were missed.
-func (t *Ticks) tick(interval time.Duration, round, late uint64) bool {
+// tick tells the replicas of the tick round, which follows done and comes late by so many. It
+// returns the next one that is needed, 0 if there are no replicas.
+func (t *Ticks) tick(k *ticker, done, round, late uint64) (next uint64) {
+	k.dozes.Store(true) // before the strides are read, so that no change of them is missed
 	t.mu.Lock()
-	all := slices.Clone(t.replicas[interval])
+	all := k.replicas
 	if len(all) == 0 {
-		delete(t.replicas, interval)
+		delete(t.tickers, k.interval)
 	}
 	t.mu.Unlock()
-	if t.Together == nil {
-		tell(all, round, late)
-	} else {
-		t.Together(func() { tell(all, round, late) })
+	tell := func() {
+		for _, r := range all {
+			if strideEnds(r.stride.Load(), done, round) {
+				r.tick(round, late)
+			}
+			stride := max(r.stride.Load(), 1)
+			if due := (round/stride + 1) * stride; next == 0 || due < next {
+				next = due
+			}
+		}
 	}
-	return len(all) > 0
+	if t.Together == nil {
+		tell()
+	} else {
+		t.Together(tell)
+	}
+	if next == round+1 {
+		k.dozes.Store(false)
+	}
+	return next
 }
 
-func tell(all []*Replica, round, late uint64) {
-	for _, r := range all {
-		unseen, alone := r.inbox.tickDue(round)
-		missed := late
-		if unseen {
-			missed++
-		}
-		if missed > 0 {
-			r.missedTicks.Add(missed)
-		}
-		if alone {
-			r.work()
-		} else {
-			r.inbox.signal() // a long turn would keep the other replicas waiting
-		}
+func (r *Replica) tick(round, missed uint64) {
+	unseen, alone := r.inbox.tickDue(round)
+	if unseen {
+		missed++
+	}
+	if missed > 0 {
+		r.missedTicks.Add(missed)
+	}
+	if alone {
+		r.work()
+	} else {
+		r.inbox.signal() // a long turn would keep the other replicas waiting
 	}
 }

@@ -15,22 +15,31 @@ func TestTicks(t *testing.T) {
 		return r
 	}
 	a, b := replicaOf(), replicaOf()
-	ticks.replicas = map[time.Duration][]*Replica{interval: {}} // no goroutine: the test ticks
+	k := &ticker{interval: interval, hurry: make(chan struct{}, 1)}
+	ticks.tickers = map[time.Duration]*ticker{interval: k} // no goroutine: the test ticks
 	ticks.join(a)
 	ticks.join(b)
-	if !ticks.tick(interval, 0, 0) || !a.inbox.take(nil).tick || !b.inbox.take(nil).tick {
+	if ticks.tick(k, 0, 1, 0) != 2 || !a.inbox.take(nil).tick || !b.inbox.take(nil).tick {
 		t.Fatal("a replica does not hear of a tick")
 	}
+	ticks.setStride(a, 2)
+	ticks.setStride(b, 4)
+	if ticks.tick(k, 1, 2, 0) != 4 || !a.inbox.take(nil).tick || b.inbox.take(nil).tick || len(k.hurry) != 0 {
+		t.Error("quiet replicas do not get just the ticks that they need")
+	}
+	if ticks.setStride(b, 1); len(k.hurry) != 1 {
+		t.Error("a tick is slept through that is needed now")
+	}
 	ticks.leave(a)
-	if !ticks.tick(interval, 0, 2) || a.inbox.take(nil).tick || a.missedTicks.Load() != 0 {
+	if ticks.tick(k, 2, 5, 2) != 6 || a.inbox.take(nil).tick || a.missedTicks.Load() != 0 {
 		t.Error("a replica that has left still ticks")
 	}
-	ticks.tick(interval, 0, 0) // b has not looked at the last one
+	ticks.tick(k, 5, 6, 0) // b has not looked at the last one
 	if missed := b.missedTicks.Load(); missed != 3 {
 		t.Errorf("%d ticks were missed, want 3", missed)
 	}
 	ticks.leave(b)
-	if ticks.tick(interval, 0, 0) || len(ticks.replicas) != 0 {
+	if ticks.tick(k, 6, 7, 0) != 0 || len(ticks.tickers) != 0 {
 		t.Error("there are ticks although nobody needs them")
 	}
 }

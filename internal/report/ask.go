@@ -91,17 +91,16 @@ type Inquiry struct {
 }
 
 // Inquire waits until those of a node's members of groups that lead have heard, since now, of all
-// that they take for active, or do not take them for active any more. Members answer at every tick,
-// so that it takes two ticks where all are there.
+// that they take for active, or do not take them for active any more. Where all are there that takes
+// two ticks, and up to five in a quiet group.
 func Inquire(ctx context.Context, agreed config.Timing, members []Member) Inquiry {
 	agreed.Complete()
 	q := Inquiry{began: time.Now(), tick: time.Duration(agreed.Tick)}
 	limited, cancel := context.WithTimeout(ctx, time.Duration(agreed.Tick)*time.Duration(agreed.Election))
 	defer cancel()
-	const looks = 4 // a tick
 	for _, m := range members {
 		for st := m.Status(); limited.Err() == nil && !q.answered(&st, time.Since(q.began)); st = m.Status() {
-			wait.Pause(limited, q.tick/looks)
+			wait.Pause(limited, wait.UntilBeat(q.tick)+q.tick/10) // when the next answers have come
 		}
 	}
 	return q
