@@ -17,6 +17,7 @@ import (
 	"holdfast/internal/cluster"
 	"holdfast/internal/config"
 	"holdfast/internal/failover"
+	"holdfast/internal/wait"
 )
 
 // Controller is what the cluster's leader does for failover groups: it says who may run what, and
@@ -146,7 +147,7 @@ func (c *Controller) RunGroups(ctx context.Context, node uint64, report failover
 
 const (
 	// interval is how often the leader looks whether a failover group should be elsewhere.
-	interval = 250 * time.Millisecond
+	interval = 200 * time.Millisecond
 	// commandTimeout bounds how long one change may take.
 	commandTimeout = 5 * time.Second
 )
@@ -155,7 +156,7 @@ const (
 func (c *Controller) Run(ctx context.Context) {
 	for ctx.Err() == nil {
 		select {
-		case <-time.After(interval):
+		case <-wait.Beat(interval):
 		case <-c.due:
 		case <-ctx.Done():
 			return

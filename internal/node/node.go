@@ -42,6 +42,7 @@ import (
 	"holdfast/internal/store"
 	"holdfast/internal/systemd"
 	"holdfast/internal/volumeserver"
+	"holdfast/internal/wal"
 )
 
 // handOverTimeout bounds how long a node that is told to stop tries to hand over what it leads.
@@ -96,6 +97,8 @@ type Node struct {
 	caches *volumeserver.Caches // of all volumes
 
 	returned atomic.Pointer[[]api.Fault]
+	// logs are those of all volumes, each of which asks for them once a second.
+	logs clock.Recent[[]wal.Stats]
 
 	clients *metrics.Clients
 

@@ -46,11 +46,12 @@ func (h volumeHost) ServeNodePort(ctx context.Context, port uint16, p forward.Pr
 }
 
 func (h volumeHost) Logs() []wal.Stats {
-	var all []wal.Stats
-	for _, s := range h.n.ownServers() {
-		all = append(all, s.LogStats())
-	}
-	return all
+	return h.n.logs.Get(func() (all []wal.Stats) {
+		for _, s := range h.n.ownServers() {
+			all = append(all, s.LogStats())
+		}
+		return all
+	})
 }
 
 func (h volumeHost) NewReplica(v *cluster.Volume, cfg replica.Config) (*replica.Replica, error) {

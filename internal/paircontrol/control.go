@@ -135,7 +135,7 @@ func (c *Controller) Run(ctx context.Context) {
 		if other := s.Partner(c.cfg.Self); other != nil && (s.IsPair() || len(c.status.Load().Waits) > 0) {
 			c.ask(ctx, other.Number)
 		} else {
-			wait.Pause(ctx, time.Second)
+			wait.Pause(ctx, wait.UntilBeat(time.Second))
 		}
 	}
 }

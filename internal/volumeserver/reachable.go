@@ -3,6 +3,7 @@ package volumeserver
 import (
 	"context"
 	"net/netip"
+	"time"
 
 	"holdfast/internal/cluster"
 	"holdfast/internal/config"
@@ -19,6 +20,8 @@ func (r reachable) Configured() *config.VolumeSpec { return r.s.spec.Load() }
 func (r reachable) State() *cluster.State { return r.s.host.State() }
 
 func (r reachable) Status() replica.Status { return r.s.replica.Status() }
+
+func (r reachable) DiskTakes() time.Duration { return r.s.replica.DiskTakes() }
 
 func (r reachable) Leader() (uint64, <-chan struct{}) { return r.s.leader.Get() }
 

@@ -10,6 +10,7 @@ import (
 	"net/netip"
 	"os"
 	"path/filepath"
+	"reflect"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -298,7 +299,7 @@ func (s *Server) Configure(v *cluster.Volume) {
 
 // sameSpec reports whether two configurations are the same.
 func sameSpec(a, b *config.VolumeSpec) bool {
-	return len(config.Diff(&config.Spec{Volumes: []config.VolumeSpec{*a}}, &config.Spec{Volumes: []config.VolumeSpec{*b}})) == 0
+	return reflect.DeepEqual(a, b) || len(config.Diff(&config.Spec{Volumes: []config.VolumeSpec{*a}}, &config.Spec{Volumes: []config.VolumeSpec{*b}})) == 0
 }
 
 // kick wakes the leader's loop.

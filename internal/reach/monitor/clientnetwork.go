@@ -13,6 +13,7 @@ import (
 	"holdfast/internal/config"
 	"holdfast/internal/peerreport"
 	"holdfast/internal/reach"
+	"holdfast/internal/wait"
 )
 
 // clientNetwork is the network that clients of one of the volume's addresses come by, as this node
@@ -38,7 +39,7 @@ type clientNetwork struct {
 	near, far []pingTarget
 	jumbo     bool
 	own       []reach.ID
-	refreshed time.Time
+	refreshed uint64    // at which beat of refreshEvery
 	of        string    // the interface that the targets were found for
 	met       bool      // somebody has answered since the interface came up
 	cut       time.Time // since when nobody answers; zero if somebody does
@@ -109,14 +110,14 @@ func (n *clientNetwork) wakeClients(reached bool) {
 
 // survey fills in whom this node reaches by an interface.
 func (n *clientNetwork) survey(device string, l *reach.Leader) {
-	if device != n.of || time.Since(n.refreshed) > refreshEvery {
-		if device != n.of {
+	if beat, changed := wait.Beats(refreshEvery), device != n.of; changed || beat != n.refreshed {
+		if changed {
 			n.leaveNetwork()
 			n.of, n.network = device, n.m.Neighbours.network(device)
 			n.link.Store(&device)
 		}
-		n.refreshed = time.Now()
-		n.refresh(device)
+		n.refreshed = beat
+		n.refresh(n.m.Neighbours.attachment(device, n.at.Prefix, changed))
 	}
 	l.Own = n.own
 	for _, ip := range n.mustAnswer() {
@@ -137,9 +138,9 @@ func (n *clientNetwork) survey(device string, l *reach.Leader) {
 }
 
 // refresh finds out whom to ask: the other nodes, the gateway, and some clients.
-func (n *clientNetwork) refresh(device string) {
+func (n *clientNetwork) refresh(a attachment) {
 	m, prefix := n.m, n.at.Prefix
-	own := ownAddresses(device, prefix)
+	own := slices.DeleteFunc(slices.Clone(a.own), func(ip netip.Addr) bool { return ip == prefix.Addr() })
 	n.inside.Store(len(own) > 0)
 	if self := m.server.State().Node(m.Node); self != nil {
 		if host, _, err := net.SplitHostPort(self.Peer); err == nil {
@@ -152,13 +153,9 @@ func (n *clientNetwork) refresh(device string) {
 	for _, ip := range own {
 		n.own = append(n.own, reach.IDOf(ip))
 	}
-	gateways, err := address.Gateways(device, prefix)
-	if err != nil {
-		m.Log.Debug("the gateway is not known", "err", err)
-	}
-	all := slices.Concat(n.mustAnswer(), m.PeerAddresses(), gateways)
+	all := slices.Concat(n.mustAnswer(), m.PeerAddresses(), a.gateways)
 	known, clients := m.server.Clients(), 0
-	n.choosePinged(device, known, own)
+	n.choosePinged(a.mtu, known, own)
 	for _, c := range known {
 		if ip := c.Addr().Unmap(); clients < targetClients && prefix.Contains(ip) && !slices.Contains(all, ip) {
 			all = append(all, ip)
@@ -177,24 +174,6 @@ func (n *clientNetwork) refresh(device string) {
 // then says nothing against this node, and must not make it wait longer before it fences.
 func asksOnlyPartner(pair bool, targets, peers []netip.Addr) bool {
 	return pair && !slices.ContainsFunc(targets, func(ip netip.Addr) bool { return !slices.Contains(peers, ip) })
-}
-
-// ownAddresses are those of an interface in the network of a volume's address, without that.
-func ownAddresses(device string, prefix netip.Prefix) []netip.Addr {
-	link, err := net.InterfaceByName(device)
-	if err != nil {
-		return nil
-	}
-	var own []netip.Addr
-	addrs, _ := link.Addrs()
-	for _, x := range addrs {
-		if n, ok := x.(*net.IPNet); ok {
-			if ip, ok := netip.AddrFromSlice(n.IP); ok && prefix.Contains(ip.Unmap()) && ip.Unmap() != prefix.Addr() {
-				own = append(own, ip.Unmap())
-			}
-		}
-	}
-	return own
 }
 
 // mustAnswer are the addresses in the network that the leader must reach.

@@ -39,13 +39,15 @@ const (
 
 // Server is the server of the volume, at this node.
 type Server interface {
-	// Configured returns how the volume is configured.
+	// Configured returns how the volume is configured. That is replaced, never changed.
 	Configured() *config.VolumeSpec
 	// State returns the cluster's state as far as this node knows it.
 	State() *cluster.State
 	// Status returns that of this node's member of the volume's group, which speaks of members by
 	// the numbers of their nodes.
 	Status() replica.Status
+	// DiskTakes returns how long a write to the log usually takes.
+	DiskTakes() time.Duration
 	// Leader returns the node that leads, 0 if none is known, and a channel that is closed when
 	// that changes.
 	Leader() (node uint64, changed <-chan struct{})
@@ -106,6 +108,7 @@ type Monitor struct {
 	networks atomic.Pointer[[]*clientNetwork]
 
 	// What follows belongs to run.
+	followed   *config.VolumeSpec // what networks are for
 	judge      reach.Judge
 	keepalive  keepalive
 	diskHealth diskHealth
@@ -151,8 +154,11 @@ func (m *Monitor) Bound(err error) {
 
 // Run looks now and then, and when an interface changes, until ctx ends.
 func (m *Monitor) Run(ctx context.Context) {
+	beat := time.NewTimer(reach.Interval)
+	defer beat.Stop()
 	for {
 		changed := m.look(ctx)
+		beat.Reset(wait.UntilBeat(reach.Interval))
 		select {
 		case <-ctx.Done():
 			for _, n := range *m.networks.Load() {
@@ -162,7 +168,7 @@ func (m *Monitor) Run(ctx context.Context) {
 			return
 		case <-changed:
 		case <-m.woken:
-		case <-wait.Beat(reach.Interval):
+		case <-beat.C:
 		}
 	}
 }
@@ -201,7 +207,7 @@ func (m *Monitor) look(ctx context.Context) <-chan struct{} {
 		o |= peerreport.ObstacleStalled
 	}
 	if free, _, err := m.Disk.Space(); err == nil {
-		o |= m.diskHealth.look(time.Duration(m.server.Status().DiskTakesNS), free, uint64(spec.Reserve))
+		o |= m.diskHealth.look(m.server.DiskTakes(), free, uint64(spec.Reserve))
 	}
 	view := reach.View{Up: l.Up, Own: l.Own, Reached: l.Reached, Paths: l.Paths}
 	if networks := *m.networks.Load(); len(networks) > 0 {
@@ -214,12 +220,13 @@ func (m *Monitor) look(ctx context.Context) <-chan struct{} {
 
 // follow has a network for each address that moves.
 func (m *Monitor) follow(ctx context.Context, spec *config.VolumeSpec) []*clientNetwork {
-	old, moving := *m.networks.Load(), spec.Moving()
-	if slices.EqualFunc(old, moving, func(n *clientNetwork, at config.Mount) bool { return n.at == at }) {
+	old := *m.networks.Load()
+	if spec == m.followed {
 		return old
 	}
+	m.followed = spec
 	var next []*clientNetwork
-	for _, at := range moving {
+	for _, at := range spec.Moving() {
 		if i := slices.IndexFunc(old, func(n *clientNetwork) bool { return n.at == at }); i >= 0 {
 			next = append(next, old[i])
 		} else {

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"holdfast/internal/address"
+	"holdfast/internal/clock"
 	"holdfast/internal/reach"
 	"holdfast/internal/wait"
 )
@@ -18,10 +19,11 @@ const neighboursRetry = 3 * time.Second
 // Neighbours are the networks that clients of this node's volumes come by, by the names of
 // interfaces. Volumes share them, so that each neighbour is asked once.
 type Neighbours struct {
-	run func(func(ctx context.Context))
-	log *slog.Logger
-	mu  sync.Mutex
-	all map[string]*reach.Network
+	run         func(func(ctx context.Context))
+	log         *slog.Logger
+	mu          sync.Mutex
+	all         map[string]*reach.Network
+	attachments map[attachmentKey]*clock.Recent[attachment]
 
 	pings pings
 }
@@ -29,7 +31,10 @@ type Neighbours struct {
 // NewNeighbours returns those of a node, which has run call functions in goroutines of their own,
 // with a context that ends with the node.
 func NewNeighbours(run func(func(ctx context.Context)), log *slog.Logger) *Neighbours {
-	return &Neighbours{run: run, log: log, all: make(map[string]*reach.Network), pings: pings{log: log, all: make(map[pingTarget]*pinged)}}
+	return &Neighbours{
+		run: run, log: log, all: make(map[string]*reach.Network), attachments: make(map[attachmentKey]*clock.Recent[attachment]),
+		pings: pings{log: log, all: make(map[pingTarget]*pinged)},
+	}
 }
 
 // network returns the network behind an interface.
@@ -64,8 +69,6 @@ func (c *Neighbours) askNeighbours(ctx context.Context, device string, network *
 			c.log.Debug("the neighbours are no longer asked", "err", err)
 		}
 	}()
-	t := time.NewTicker(reach.Interval)
-	defer t.Stop()
 	looked := time.Now()
 	for {
 		for _, ip := range network.Ask() {
@@ -74,7 +77,7 @@ func (c *Neighbours) askNeighbours(ctx context.Context, device string, network *
 		select {
 		case <-ctx.Done():
 			return
-		case <-t.C:
+		case <-time.After(untilAsking()):
 		}
 		if time.Since(looked) > neighboursRetry {
 			c.pings.forget(neighboursRetry)
@@ -84,3 +87,7 @@ func (c *Neighbours) askNeighbours(ctx context.Context, device string, network *
 		}
 	}
 }
+
+// untilAsking returns how long it is until the neighbours are asked again: at a moment when the
+// node wakes anyway, and not when monitors look at the answers.
+func untilAsking() time.Duration { return wait.UntilBeat(reach.Interval) + 2*reach.Interval/3 }

@@ -2,7 +2,6 @@ package monitor
 
 import (
 	"log/slog"
-	"net"
 	"net/netip"
 	"slices"
 	"sync"
@@ -97,11 +96,7 @@ func (p *pings) forget(idle time.Duration) {
 }
 
 // choosePinged picks whom to ping. All members pick the same, as they know the same clients.
-func (n *clientNetwork) choosePinged(device string, clients []netip.AddrPort, own []netip.Addr) {
-	mtu := usualMTU
-	if link, err := net.InterfaceByName(device); err == nil {
-		mtu = min(link.MTU, maxMTU)
-	}
+func (n *clientNetwork) choosePinged(mtu int, clients []netip.AddrPort, own []netip.Addr) {
 	n.near, n.far, n.jumbo = nil, nil, mtu > usualMTU
 	for _, c := range clients {
 		ip := c.Addr().Unmap()

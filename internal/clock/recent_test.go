@@ -1,0 +1,23 @@
+package clock
+
+import (
+	"slices"
+	"testing"
+	"testing/synctest"
+	"time"
+)
+
+func TestRecent(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var r Recent[int]
+		var got []int
+		calls, half := 0, func() { time.Sleep(moment / 2) }
+		for _, before := range []func(){half, half, half, r.Forget} {
+			before()
+			got = append(got, r.Get(func() int { calls++; return calls }))
+		}
+		if want := []int{1, 1, 2, 3}; !slices.Equal(got, want) {
+			t.Errorf("got %v, want %v", got, want)
+		}
+	})
+}
