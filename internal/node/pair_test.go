@@ -140,6 +140,43 @@ func TestPair(t *testing.T) {
 	}
 }
 
+// TestPairRecover loses the node that has gone on alone, and goes on with the one that is behind.
+func TestPairRecover(t *testing.T) {
+	c, _ := newPair(t, false)
+	a, b := c.nodes[0], c.nodes[1]
+	c.says(a, noRisk)
+	c.mustWrite(c.mount("4.1", "/data"), "both", []byte("kept"))
+	// One that a disk has locked out runs on, and cannot know what the other has done since.
+	if copies, err := b.api().Copies(c.context()); err != nil || copies[0].Whole {
+		t.Errorf("a node of a pair is sure to have everything: %+v, %v", copies, err)
+	}
+	c.mustStop(b)
+	c.says(a, warning("goes on without"))
+	c.leader()
+	c.mustWrite(c.mount("4.1", "/data"), "alone", []byte("lost"))
+	c.kill(a)
+	c.start(a)
+	c.says(a, warning("confirm-off "+b.name))
+	if _, err := a.api().Recover(c.context(), api.RecoverRequest{Do: true}); err == nil || !strings.Contains(err.Error(), "confirm-off "+b.name) {
+		t.Errorf("where nothing need be given up: %v", err)
+	}
+	c.kill(a)
+
+	c.start(b)
+	c.says(b, warning("holdfast recover"))
+	if plan := c.mustRecover(b, api.RecoverRequest{Do: true}); plan.Alone != b.name || len(plan.Volumes) != 1 || plan.Volumes[0].Whole {
+		t.Errorf("the plan is %+v", plan)
+	}
+	c.forget(a)
+	c.leader()
+	next := c.newNode("c")
+	c.join(next, cluster.RoleData, "")
+	c.mustDo(cluster.Command{SetNode: &cluster.SetNode{Name: next.name, Fence: &config.Fence{Agent: "fence_test"}}})
+	obey(t, next, false)
+	c.says(next, func(s *api.Status) bool { return s.Group.Pair && noRisk(s) })
+	c.mustRead(c.mount("4.1", "/data"), "both", []byte("kept"))
+}
+
 // TestPairDeviceHangs has status say what the node waits for, and what a person can do.
 func TestPairDeviceHangs(t *testing.T) {
 	c, _ := newPair(t, true)

@@ -81,6 +81,7 @@ func (p *plan) goAlone() {
 	for i := range p.status.Nodes {
 		m := &p.status.Nodes[i]
 		if m.ID == self {
+			p.doubtPair(m.Faults)
 			continue
 		}
 		p.GivenUp = append(p.GivenUp, m.Name)
@@ -105,6 +106,19 @@ func (p *plan) goAlone() {
 			p.doubt("volume %s is served by node %s, which would be given up: start so many nodes that the cluster has a leader, instead", name, s.Leader)
 		} else if best != nil && best != own && best.Problem == "" {
 			p.doubt("node %s has a newer copy of volume %s than this one: run this there; or save that copy first, there, with `holdfast backup %s FILE --as-is`", best.Node, name, name)
+		}
+	}
+}
+
+// doubtPair names the better way for a node of a pair that lacks nothing.
+func (p *plan) doubtPair(own []api.Fault) {
+	for _, f := range own {
+		other := p.state.NodeNamed(f.Peer)
+		switch {
+		case f.Kind == api.FaultPairFencing:
+			p.doubt("this node is fencing node %s, and goes on by itself then, with all open files and locks: see `holdfast status`", f.Peer)
+		case f.Kind == api.FaultPairWaits, f.Kind == api.FaultPairStuck && other != nil && other.Fence.TurnsOff():
+			p.doubt("this node lacks nothing: when node %s is certainly off, `holdfast node confirm-off %[1]s` goes on with all open files and locks, and that node can come back", f.Peer)
 		}
 	}
 }

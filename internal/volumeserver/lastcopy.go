@@ -26,7 +26,8 @@ func (s *Server) LastCopy() api.LastCopy {
 	case !s.volume.Valid() || st.NeedsSnapshot || st.Installing:
 		c.Problem = "it was being made anew when the others were lost, and is not whole"
 	}
-	if c.Problem != "" {
+	// In a pair the other node may have gone on alone, and this one would not know.
+	if c.Problem != "" || s.host.State().IsPair() {
 		return c
 	}
 	if c.Whole, err = replica.HasAll(&st, s.wal, s.opened); err != nil {
