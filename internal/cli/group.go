@@ -113,12 +113,27 @@ func (o *options) awaitGroup(cmd *cobra.Command, name, on, done string) error {
 		if g.Stuck && time.Since(began) > stuckAfter {
 			return "", false, fmt.Errorf("group %s does not run: %s", name, cmp.Or(g.Problem, g.Plan))
 		}
-		return fmt.Sprintf("group %s: %s", name, cmp.Or(g.Problem, g.Plan, string(g.State))), false, nil
+		return groupProgress(&g), false, nil
 	})
 	if err != nil {
 		return err
 	}
 	return o.print(g, func() error { o.sayf("group %s %s runs on node %s", name, done, g.Node); return nil })
+}
+
+// groupProgress says what a group does that somebody waits for. Its plan is why it is where it is,
+// which says nothing while all goes well.
+func groupProgress(g *api.GroupStatus) string {
+	switch {
+	case g.Problem != "" || g.Stuck:
+	case g.State == api.GroupStarts:
+		return fmt.Sprintf("group %s starts on node %s", g.Name, g.Node)
+	case g.State == api.GroupStops:
+		return fmt.Sprintf("group %s stops on node %s", g.Name, g.Node)
+	case g.State == api.GroupRuns:
+		return fmt.Sprintf("group %s still runs on node %s", g.Name, g.Node)
+	}
+	return fmt.Sprintf("group %s: %s", g.Name, cmp.Or(g.Problem, g.Plan, string(g.State)))
 }
 
 func newGroupList(o *options) *cobra.Command {

@@ -222,11 +222,29 @@ func (o *options) moveGroup(cmd *cobra.Command, name, to string) error {
 		if g.Holder == n.Number {
 			return cluster.Result{}, nil
 		}
+		status, err := o.status(ctx, c)
+		if err == nil {
+			err = checkTarget(&status, g, n)
+		}
+		if err != nil {
+			return cluster.Result{}, err
+		}
 		return c.Do(ctx, cluster.Command{EndGroup: &cluster.EndGroup{Name: name, Next: n.Number, Why: "it moves to node " + to}})
 	}); err != nil {
 		return err
 	}
 	return o.awaitGroup(cmd, name, to, "has moved and")
+}
+
+// checkTarget refuses a move that would only stop a group, and start it again where it was.
+func checkTarget(s *api.Status, g *cluster.FailoverGroup, to *cluster.Node) error {
+	if slices.ContainsFunc(g.Behind, func(b cluster.CopyBehind) bool { return b.Node == to.Number }) {
+		return fmt.Errorf("the data on node %s lacks what was written last, so group %s stays where it is: see `holdfast group show %[2]s`", to.Name, g.Spec.Name)
+	}
+	if slices.ContainsFunc(s.Nodes, func(n api.NodeStatus) bool { return n.Name == to.Name && n.State == api.NodeSilent }) {
+		return fmt.Errorf("node %s does not answer, so group %s stays where it is: see `holdfast status`", to.Name, g.Spec.Name)
+	}
+	return nil
 }
 
 // isGroup reports whether a name is that of a failover group.

@@ -50,13 +50,23 @@ Exit code: 0 if the other node serves the volume, 1 otherwise.`,
 		Args:              cobra.MaximumNArgs(1),
 		ValidArgsFunction: o.complete(volumeNames),
 		RunE: o.withVolume(func(cmd *cobra.Command, volume string) error {
-			if group, err := o.isGroup(cmd, volume); group || err != nil {
-				if err != nil {
-					return err
-				}
+			state, err := ask(cmd, o, o.state)
+			if err != nil {
+				return err
+			}
+			if state.FailoverGroup(volume) != nil {
 				return o.moveGroup(cmd, volume, to)
 			}
-			res, err := ask(cmd, o, func(ctx context.Context, c *api.Client) (api.TransferResult, error) {
+			c, err := o.client()
+			if err != nil {
+				return err
+			}
+			defer c.Close()
+			doing, group := "moving volume "+volume, ""
+			if v := state.Volume(volume); v != nil && v.OnGroup() {
+				doing, group = doing+" with group "+v.Spec.Group, v.Spec.Group
+			}
+			res, err := asking(cmd.Context(), o, doing, func(ctx context.Context) (api.TransferResult, error) {
 				return c.Transfer(ctx, volume, to)
 			})
 			if err != nil {
@@ -65,6 +75,10 @@ Exit code: 0 if the other node serves the volume, 1 otherwise.`,
 			return o.print(res, func() error {
 				if res.From == res.To {
 					o.sayf("volume %s is led by %s already", res.Volume, res.To)
+					return nil
+				}
+				if group != "" {
+					o.sayf("volume %s has moved with group %s from %s to %s in %.1f s", res.Volume, group, res.From, res.To, res.Seconds)
 					return nil
 				}
 				o.sayf("volume %s: %s handed over to %s in %.0f ms", res.Volume, res.From, res.To, res.Seconds*1000)

@@ -192,7 +192,7 @@ func (s *State) giveGroup(g *FailoverGroup, r *Runners) GroupPlan {
 	if slices.Contains(able, there) {
 		best, why = there, "it runs there already"
 	}
-	return GroupPlan{Command: &Command{AssignGroup: &AssignGroup{Name: g.Spec.Name, Epoch: g.Epoch, List: g.List, Node: best, Reset: r.Nodes[best].Reset, Why: why}}, Why: why}
+	return GroupPlan{Command: &Command{AssignGroup: &AssignGroup{Name: g.Spec.Name, Epoch: g.Epoch, List: g.List, Node: best, Reset: r.Nodes[best].Reset, Why: why}}, Why: "it goes to node " + s.NodeName(best) + ": " + why}
 }
 
 // stray finds out what runs of a group that nobody has: people have started it, or the machine has

@@ -1,0 +1,30 @@
+package cli
+
+import (
+	"testing"
+
+	"holdfast/internal/api"
+	"holdfast/internal/cluster"
+)
+
+func TestGroupProgress(t *testing.T) {
+	for want, g := range map[string]api.GroupStatus{
+		"group web starts on node b": {State: api.GroupStarts, Plan: "node a is preferred"},
+		"group web stops on node b":  {State: api.GroupStops},
+		"group web: it is busy":      {State: api.GroupStops, Problem: "it is busy"},
+	} {
+		if g.Name, g.Node = "web", "b"; groupProgress(&g) != want {
+			t.Errorf("got %q, want %q", groupProgress(&g), want)
+		}
+	}
+}
+
+func TestGroupTarget(t *testing.T) {
+	s := &api.Status{Nodes: []api.NodeStatus{{Name: "silent", State: api.NodeSilent}}}
+	g := &cluster.FailoverGroup{Behind: []cluster.CopyBehind{{Node: 2}}}
+	for _, n := range []cluster.Node{{Number: 1, Name: "fit"}, {Number: 2, Name: "behind"}, {Number: 3, Name: "silent"}} {
+		if err := checkTarget(s, g, &n); (err == nil) != (n.Name == "fit") {
+			t.Errorf("node %s: %v", n.Name, err)
+		}
+	}
+}
