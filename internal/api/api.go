@@ -349,6 +349,18 @@ type CheckResult struct {
 	Differ int              `json:"differ,omitempty"`
 }
 
+// ReplicateRequest asks to take a volume off the storage of its failover group.
+type ReplicateRequest struct {
+	Copies int `json:"copies"`
+}
+
+// Replicated is a volume that has left the storage of its failover group.
+type Replicated struct {
+	Volume string `json:"volume"`
+	Node   string `json:"node"` // that has the first copy
+	Kept   string `json:"kept"` // the folder on the group's storage that gets the old files
+}
+
 // TransferResult is the outcome of a planned move of a volume's leadership.
 type TransferResult struct {
 	Volume  string  `json:"volume"`
@@ -467,6 +479,8 @@ type Backend interface {
 	// Check compares the copies of a volume. Like Transfer and Explain it is passed on to the
 	// volume's leader; by is who asks.
 	Check(ctx context.Context, by, volume string) (CheckResult, error)
+	// Replicate makes a replicated volume of one on the storage of a failover group.
+	Replicate(ctx context.Context, by, volume string, q ReplicateRequest) (Replicated, error)
 	// FileSums are the checksums of files, by their inodes, that this node's copy of a volume had
 	// at the index of a check; nil if they are not known.
 	FileSums(volume string, index uint64) map[uint64]uint32

@@ -118,6 +118,11 @@ func (c *Client) Check(ctx context.Context, volume string) (CheckResult, error) 
 	return post[CheckResult](ctx, c, volumePath(volume, "check"), nil)
 }
 
+// Replicate takes a volume off the storage of its failover group.
+func (c *Client) Replicate(ctx context.Context, volume string, q ReplicateRequest) (Replicated, error) {
+	return post[Replicated](ctx, c, volumePath(volume, "replicate"), q)
+}
+
 // Transfer moves a volume's leadership.
 func (c *Client) Transfer(ctx context.Context, volume, to string) (TransferResult, error) {
 	return post[TransferResult](ctx, c, volumePath(volume, "transfer?to=")+url.QueryEscape(to), nil)

@@ -133,6 +133,9 @@ func volumeRoutes(b Backend) []route {
 		act("/v1/volumes/{volume}/check", cluster.RightChange, "Compares the copies of a volume.", func(r *http.Request) (CheckResult, error) {
 			return b.Check(r.Context(), caller(r).Name, r.PathValue("volume"))
 		}),
+		order("/v1/volumes/{volume}/replicate", cluster.RightChange, "Moves a volume from the storage of its failover group to the nodes' own disks. The answer comes when it has its first copy there.", func(r *http.Request, q ReplicateRequest) (Replicated, error) {
+			return b.Replicate(r.Context(), caller(r).Name, r.PathValue("volume"), q)
+		}),
 		act("/v1/volumes/{volume}/transfer", cluster.RightChange, "Moves a volume to the node `to`, or to the best one without. The answer comes when that serves.", func(r *http.Request) (TransferResult, error) {
 			return b.Transfer(r.Context(), caller(r).Name, r.PathValue("volume"), r.URL.Query().Get("to"))
 		}),

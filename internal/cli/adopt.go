@@ -47,7 +47,8 @@ folder and the node's data folder must be on the same mounted file system. Files
 names outside the folder are refused.
 
 If the folder is on the storage of a failover group, such as DRBD, add --group, and run this where
-the group runs. The volume stays on that storage, and moves with the group.
+the group runs. The volume stays on that storage, and moves with the group, until you run
+` + "`holdfast volume replicate`" + `.
 
 Volumes keep owners, modes, times, links, devices, holes and extended attributes of users ("user.").
 They do not keep ACLs, capabilities of programs and other attributes. Files that have these are

@@ -285,6 +285,10 @@ func (f *fakeNode) AdminCertificate(_ context.Context, _ string, r api.Certifica
 	return api.CertificateResult{Certificate: string(cert), CA: string(f.ca.CertificatePEM()), Serial: "1f2e3d", Expires: began.Add(r.Lifetime)}, nil
 }
 
+func (f *fakeNode) Replicate(_ context.Context, _, volume string, _ api.ReplicateRequest) (api.Replicated, error) {
+	return api.Replicated{Volume: volume}, nil
+}
+
 func (f *fakeNode) Check(context.Context, string, string) (api.CheckResult, error) {
 	return f.check, f.err
 }

@@ -19,19 +19,32 @@ import (
 
 func newGroupAccept(o *options) *cobra.Command {
 	var on string
+	var setBack bool
 	cmd := &cobra.Command{
-		Use:   "accept-loss NAME --on NODE",
+		Use:   "accept-loss NAME (--on NODE | --set-back)",
 		Short: "Start a group with data that is not complete",
 		Long: `Let a failover group start on a node whose copy of the data (DRBD) lacks the latest writes. Do this
 only if the machine with the complete copy is lost for good. Those writes are lost then. If the
 other machine returns, its copy is overwritten.
+
+If you have set the storage of a stopped group back yourself, as to a snapshot, say so with
+--set-back before you start the group.
+
+In both cases clients of volumes on that storage keep their mounts. Files that they have open become
+stale, so that no program goes on as if its writes were there.
 
 Exit code: 0 if the group can start on that node, 1 otherwise.`,
 		Example:           "  holdfast group accept-loss web --on b",
 		Args:              cobra.ExactArgs(1),
 		ValidArgsFunction: o.complete(groupNames),
 		RunE: func(cmd *cobra.Command, args []string) error {
+			if setBack && on != "" {
+				return usagef("give --on or --set-back, not both")
+			}
 			if err := o.decideGroup(cmd, args[0], func(s *cluster.State, g *cluster.FailoverGroup) (cluster.Command, error) {
+				if setBack {
+					return cluster.Command{SetCopies: &cluster.SetCopies{Name: args[0], Epoch: g.Epoch, SetBack: true}}, nil
+				}
 				n := s.NodeNamed(on)
 				if n == nil || !slices.ContainsFunc(g.Behind, func(b cluster.CopyBehind) bool { return b.Node == n.Number }) {
 					return cluster.Command{}, usagef("node %q has no copy that lacks something, as far as is known: name one with --on", on)
@@ -40,10 +53,14 @@ Exit code: 0 if the group can start on that node, 1 otherwise.`,
 			}); err != nil {
 				return err
 			}
+			if setBack {
+				return o.doneGroup(args[0], "may go on with the storage as it is")
+			}
 			return o.doneGroup(args[0], "may go on with the data on node "+on)
 		},
 	}
 	cmd.Flags().StringVar(&on, "on", "", "`node` whose copy is used")
+	cmd.Flags().BoolVar(&setBack, "set-back", false, "the storage was set back to an earlier state")
 	o.completeFlag(cmd, "on", dataNodeNames)
 	return cmd
 }

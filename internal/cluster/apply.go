@@ -82,6 +82,8 @@ func (c *change) run() error {
 		return c.setMembers(cmd.SetMembers)
 	case cmd.MembersDone != nil:
 		return c.membersDone(cmd.MembersDone)
+	case cmd.VolumeLeft != nil:
+		return c.volumeLeft(cmd.VolumeLeft)
 	case cmd.VolumeBegun != nil:
 		return c.volumeBegun(cmd.VolumeBegun)
 	case cmd.RebuildCopy != nil:

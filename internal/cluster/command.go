@@ -41,6 +41,7 @@ type Command struct {
 	SetMembers     *SetMembers     `json:"set_members,omitempty"`
 	MembersDone    *MembersDone    `json:"members_done,omitempty"`
 	VolumeBegun    *VolumeBegun    `json:"volume_begun,omitempty"`
+	VolumeLeft     *VolumeLeft     `json:"volume_left,omitempty"`
 	RebuildCopy    *RebuildCopy    `json:"rebuild_copy,omitempty"`
 	CopyDropped    *CopyDropped    `json:"copy_dropped,omitempty"`
 	Recover        *Recover        `json:"recover,omitempty"`

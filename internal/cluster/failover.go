@@ -124,8 +124,8 @@ const (
 	EndingConfirmed Ending = "confirmed" // a person says so
 )
 
-// SetCopies says which copies of a failover group's data are complete. One of the last three is
-// set.
+// SetCopies says which copies of a failover group's data are complete. One of Behind, Whole, Accept
+// and SetBack is set.
 type SetCopies struct {
 	Name  string `json:"name"`
 	Epoch uint64 `json:"epoch"`
@@ -136,6 +136,8 @@ type SetCopies struct {
 	Whole uint64 `json:"whole,omitempty"`
 	// Accept is a node whose copy is to do, as a person has decided: what it lacks is lost.
 	Accept uint64 `json:"accept,omitempty"`
+	// SetBack: a person has put all copies back to an earlier state, such as a snapshot.
+	SetBack bool `json:"set_back,omitempty"`
 }
 
 // ForgiveGroup forgets the failures of a failover group, so that it is tried again at once.
@@ -405,6 +407,8 @@ func (c *change) setCopies(s *SetCopies) error {
 		return err
 	case g.Epoch != s.Epoch:
 		return refuse(CodeConflict, "the failover group %s was given to another node meanwhile", s.Name)
+	case s.SetBack && g.Holder != 0:
+		return refuse(CodeConflict, "the failover group %s runs: `holdfast group stop %[1]s` first", s.Name)
 	case s.Behind != 0 && (g.Holder != s.By || g.Holder == 0 || s.Behind == s.By):
 		return refuse(CodeDenied, "node %s does not have the failover group %s, and must not write", c.NodeName(s.By), s.Name)
 	case s.Behind != 0 && g.isBehind(s.By):
@@ -418,6 +422,10 @@ func (c *change) setCopies(s *SetCopies) error {
 		c.groupEvent(EventMember, c.NodeName(s.Behind), g, "the data on node %s is behind from now on: it does not get what node %s writes", c.NodeName(s.Behind), c.NodeName(s.By))
 	case s.Accept != 0 && g.isBehind(s.Accept):
 		c.groupEvent(EventMember, c.NodeName(s.Accept), g, "may go on with the data on node %s, although that lacks something", c.NodeName(s.Accept))
+		c.setBack(g)
+	case s.SetBack:
+		c.groupEvent(EventMember, "", g, "its storage was set back")
+		c.setBack(g)
 	case s.Whole != 0 && len(behind) < len(g.Behind):
 		c.groupEvent(EventMember, "", g, "all its data is complete again")
 	}

@@ -15,6 +15,18 @@ type VolumeBegun struct {
 	Epoch  uint64 `json:"epoch"` // in which the node that says so has the group
 }
 
+// VolumeLeft makes a replicated volume of one on the storage of a group. It gets a raft group of
+// its own, which begins with a copy that the group's holder has made in its data folder.
+type VolumeLeft struct {
+	Volume uint32 `json:"volume"`
+	// Epoch and Beginnings are those of when the copy was complete. If either has changed, clients
+	// may have written since.
+	Epoch      uint64 `json:"epoch"`
+	Beginnings uint64 `json:"beginnings"`
+	Restored   string `json:"restored"` // names the copy
+	Copies     int    `json:"copies"`
+}
+
 // OnGroup reports whether the volume is on the storage of a failover group.
 func (v *Volume) OnGroup() bool { return v.Spec.Group != "" }
 
@@ -34,16 +46,60 @@ func (s *State) GroupNodes(name string) []uint64 {
 	return nil
 }
 
-func (c *change) volumeBegun(b *VolumeBegun) error {
-	v := c.VolumeByID(b.Volume)
+// heldVolume returns a volume whose group is held in that epoch.
+func (c *change) heldVolume(id uint32, epoch uint64) (*Volume, error) {
+	v := c.VolumeByID(id)
 	if v == nil {
-		return refuse(CodeNotFound, "there is no volume %d any more", b.Volume)
+		return nil, refuse(CodeNotFound, "there is no volume %d any more", id)
 	}
-	if g := c.FailoverGroup(v.Spec.Group); g == nil || g.Holder == 0 || g.Epoch != b.Epoch {
-		return refuse(CodeConflict, "the group of volume %s has moved meanwhile", v.Spec.Name)
+	if g := c.FailoverGroup(v.Spec.Group); g == nil || g.Holder == 0 || g.Epoch != epoch {
+		return nil, refuse(CodeConflict, "the group of volume %s has moved meanwhile", v.Spec.Name)
+	}
+	return v, nil
+}
+
+func (c *change) volumeBegun(b *VolumeBegun) error {
+	v, err := c.heldVolume(b.Volume, b.Epoch)
+	if err != nil {
+		return err
 	}
 	v.Begun = true
+	v.Beginnings++
 	return nil
+}
+
+func (c *change) volumeLeft(l *VolumeLeft) error {
+	v, err := c.heldVolume(l.Volume, l.Epoch)
+	if err != nil {
+		return err
+	}
+	if v.Beginnings != l.Beginnings {
+		return refuse(CodeConflict, "volume %s was served again meanwhile", v.Spec.Name)
+	}
+	g := c.FailoverGroup(v.Spec.Group)
+	*v = Volume{ID: c.NextVolume, Handle: v.Handle, Spec: v.Spec, Created: v.Created, Restored: l.Restored, Left: v.Stamp()}
+	v.Spec.Group, v.Spec.Copies, v.Members = "", l.Copies, []uint64{g.Holder}
+	v.First = v.MemberIDs()
+	c.NextVolume++
+	c.Revision++
+	c.event(EventConfig, c.NodeName(g.Holder), v.Spec.Name, "has left the storage of group %s, for the own disk of node %s", g.Spec.Name, c.NodeName(g.Holder))
+	return nil
+}
+
+// setBack notes that a group's storage may have gone back in time.
+func (c *change) setBack(g *FailoverGroup) {
+	if g.Spec.VolumesFolder() == "" {
+		return
+	}
+	c.Epochs++
+	for i := range c.Volumes {
+		if v := &c.Volumes[i]; v.Spec.Group == g.Spec.Name && v.Begun {
+			v.SetBack = c.Epochs
+			c.event(EventMember, "", v.Spec.Name, "may lack what was written last, so clients have to open their files anew")
+		}
+	}
+	// A volume that was released may be back, and its plain folder gone: it must not be deleted.
+	c.Deleted = nil
 }
 
 // checkGroupVolumes refuses a change, whichever it is, that leaves a volume without its storage.
@@ -53,6 +109,8 @@ func (c *change) checkGroupVolumes(before *State) error {
 		name, group := v.Spec.Name, v.Spec.Group
 		was, g := before.VolumeByID(v.ID), c.FailoverGroup(group)
 		switch {
+		case was != nil && was.OnGroup() && group == "":
+			return refuse(CodeInvalid, "volume %s is on the storage of group %s: `holdfast volume replicate %[1]s` moves it to the nodes' own disks", name, was.Spec.Group)
 		case was != nil && was.Spec.Group != group:
 			return refuse(CodeInvalid, "volume %s stays on the storage where it was made: to have it elsewhere, back it up and restore it there", name)
 		case was != nil && g != nil && g.Spec.VolumesFolder() != before.FailoverGroup(group).Spec.VolumesFolder():
@@ -81,7 +139,8 @@ const maxDeleted = 256
 // noteDeleted remembers which volumes a change has deleted from the storage of groups.
 func (c *change) noteDeleted(before *State) {
 	for i := range before.Volumes {
-		if v := &before.Volumes[i]; v.OnGroup() && c.VolumeByID(v.ID) == nil {
+		v := &before.Volumes[i]
+		if v.OnGroup() && c.VolumeByID(v.ID) == nil && c.cmd.VolumeLeft == nil {
 			c.Deleted = append(slices.Clip(c.Deleted), v.Stamp())
 		}
 	}

@@ -42,3 +42,50 @@ func TestGroupVolumes(t *testing.T) {
 		t.Errorf("deleted: %q", got)
 	}
 }
+
+// begunOnDRBD has the volume v begun on the group x, which node 1 has.
+func begunOnDRBD(t *testing.T) (b *bench, two uint64, begun VolumeBegun) {
+	b = newBench(t)
+	two = b.join("2", RoleData)
+	v, g := spec("v", "10.0.0.50/24"), groupSpec("x")
+	v.Group, v.Copies = "x", 1
+	g.Resources = append(g.Resources, config.GroupResource{DRBD: "r0"}, config.GroupResource{Volumes: "/srv/holdfast"})
+	b.must(Command{SetGroup: &SetGroup{New: true, Spec: g}})
+	b.must(Command{AddVolume: &AddVolume{Spec: v}})
+	give(b, 1, 0)
+	begun = VolumeBegun{Volume: b.m.State().Volume("v").ID, Epoch: b.m.State().FailoverGroup("x").Epoch}
+	b.must(Command{VolumeBegun: &begun})
+	return b, two, begun
+}
+
+func TestVolumeLeft(t *testing.T) {
+	b, two, begun := begunOnDRBD(t)
+	was := b.m.State().Volume("v")
+	left := VolumeLeft{Volume: was.ID, Epoch: begun.Epoch, Beginnings: was.Beginnings, Restored: "copy", Copies: 2}
+	b.must(Command{VolumeBegun: &begun}) // it overtakes the other command
+	b.refused(CodeConflict, Command{VolumeLeft: &left})
+	left.Beginnings++
+	b.must(Command{VolumeLeft: &left})
+	b.refused(CodeNotFound, Command{VolumeBegun: &begun})
+	b.settle()
+	s := b.m.State()
+	if v := s.Volume("v"); v.Handle != was.Handle || !slices.Equal(v.Members, []uint64{1, two}) || len(s.Deleted) > 0 {
+		t.Errorf("%+v; deleted: %q", v, s.Deleted)
+	}
+}
+
+func TestStorageSetBack(t *testing.T) {
+	b, two, begun := begunOnDRBD(t)
+	released := spec("released", "10.0.0.51/24")
+	released.Group, released.Copies = "x", 1
+	b.must(Command{AddVolume: &AddVolume{Spec: released}})
+	b.must(Command{SetCopies: &SetCopies{Name: "x", Epoch: begun.Epoch, Behind: two, By: 1}})
+	b.must(Command{RemoveVolume: &RemoveVolume{Name: "released"}})
+	for i, cmd := range []Command{{SetCopies: &SetCopies{Name: "x", Epoch: begun.Epoch, Accept: two}}, {Recover: &Recover{On: two, Alone: true}}} {
+		was := b.m.State().Volume("v").SetBack
+		b.must(cmd)
+		if s := b.m.State(); s.Volume("v").SetBack == was || len(s.Deleted) > 0 {
+			t.Errorf("command %d: %+v; to be deleted: %q", i, s.Volume("v"), s.Deleted)
+		}
+	}
+}

@@ -5,6 +5,7 @@ import (
 	"strings"
 
 	"holdfast/internal/clusterversion"
+	"holdfast/internal/config"
 	"holdfast/internal/replica"
 )
 
@@ -86,8 +87,13 @@ func (c *change) giveUpOthers(on uint64) {
 	// If the others are only cut off they have a majority, and let each other run groups: then no
 	// watchdog ends those, and only people can know that they do not run.
 	for i := range c.Failover {
-		if g := &c.Failover[i]; g.Holder != on {
+		g := &c.Failover[i]
+		if g.Holder != on {
 			g.Reset = 0
+		}
+		// They may have marked this node's copy as behind, too, and written on.
+		if slices.ContainsFunc(g.Spec.Resources, func(r config.GroupResource) bool { return r.DRBD != "" || r.Promotable }) {
+			c.setBack(g)
 		}
 	}
 	for _, v := range slices.Clone(c.Volumes) {

@@ -88,7 +88,7 @@ func (c *Command) Needs(node uint64) Right {
 	case c.ReportNode != nil && c.ReportNode.Number == node && node != 0 && *c == alone:
 		return RightReport
 	case c.Init != nil, c.AddNode != nil, c.ReportNode != nil, c.AddCertificate != nil, c.Recover != nil, c.SetSeal != nil, c.AssignGroup != nil,
-		c.VolumeBegun != nil, c.GroupEnded != nil && c.GroupEnded.How != EndingConfirmed:
+		c.VolumeBegun != nil, c.VolumeLeft != nil, c.GroupEnded != nil && c.GroupEnded.How != EndingConfirmed:
 		return RightVouch
 	}
 	return RightChange

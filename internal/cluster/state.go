@@ -173,6 +173,13 @@ type Volume struct {
 	Restored string `json:"restored,omitempty"`
 	// Begun: it has files on the storage of its failover group (VolumeBegun).
 	Begun bool `json:"begun,omitempty"`
+	// Beginnings counts how often that was said.
+	Beginnings uint64 `json:"beginnings,omitempty"`
+	// SetBack changes whenever that storage may have lost what was acknowledged. The volume begins
+	// a new life when it is opened next.
+	SetBack uint64 `json:"set_back,omitempty"`
+	// Left is the stamp that it had on the storage of a failover group (VolumeLeft).
+	Left string `json:"left,omitempty"`
 	// Continues are the groups that the volume had before it was recovered, oldest first (Recover).
 	// It begins with what its first member has of the last one.
 	Continues []uint32 `json:"continues,omitempty"`

@@ -52,7 +52,7 @@ func (d *decoder) volumeOnGroup(v *VolumeSpec, key string) {
 	}
 	d.name(key+".group", v.Group)
 	if d.usable(key+".copies") && v.Copies != 1 {
-		d.failAt(key+".copies", "the volume has one copy, on the storage of group %s: leave this out", v.Group)
+		d.failAt(key+".copies", "the volume has one copy, on the storage of group %s: leave this out. Once it exists, `holdfast volume replicate %s` moves it to the nodes' own disks", v.Group, v.Name)
 	}
 	for _, setting := range []string{"nodes", "prefer", "failback", "must_answer"} {
 		if d.has(key + "." + setting) {

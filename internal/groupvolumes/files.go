@@ -26,7 +26,10 @@ import (
 const clusterFile = "cluster.id"
 
 // errFilesGone is why a volume is not opened that would begin empty a second time.
-var errFilesGone = errors.New("its files are not on the group's storage: is that the right disk, and the right folder?")
+var errFilesGone = errors.New("its files are not on the group's storage: is that the right disk, and the right folder? If they are lost, delete the volume")
+
+// errNotBegun is why a volume is not opened although nothing is wrong with the storage.
+var errNotBegun = errors.New("the cluster has not agreed that it begins")
 
 // claim makes sure that the folder is this cluster's, and that no other process uses it.
 func (s *storage) claim() (unlock func(), err error) {
@@ -81,10 +84,8 @@ func (s *storage) open(v *cluster.Volume, failed error) error {
 	if err != nil {
 		return err
 	}
-	if !v.Begun {
-		if err := s.noteBegun(v); err != nil {
-			return errors.Join(err, server.Close())
-		}
+	if err := s.begin(v, c.Dir); err != nil {
+		return errors.Join(err, server.Close())
 	}
 	server.Start()
 	s.mu.Lock()
@@ -119,8 +120,29 @@ func (s *storage) find(v *cluster.Volume, dir string) error {
 	return s.folder.Fetch(from, dir)
 }
 
-// takeOver makes this node the only member of a volume's raft group.
+// setBackFile is in the folder of a volume, and has the cluster.Volume.SetBack after which its
+// present life began.
+const setBackFile = "set-back"
+
+// takeOver has a volume go on at this node: in a new life, if its storage has gone back in time.
 func (s *storage) takeOver(v *cluster.Volume, f *volumeserver.CopyFiles) error {
+	if err := s.becomeMember(v, f); err != nil || v.SetBack == 0 {
+		return err
+	}
+	file, want := filepath.Join(s.folder.Volume(v.Spec.Name, v.ID), setBackFile), fmt.Sprintln(v.SetBack)
+	if got, err := os.ReadFile(file); string(got) == want || err != nil && !errors.Is(err, os.ErrNotExist) {
+		return err
+	}
+	s.log.Warn("the volume may lack what was acknowledged: clients have to open their files anew", "volume", v.Spec.Name, "complete_until", volumeserver.CompleteUntil(f.Log))
+	files := s.files(v)
+	if err := f.GoOnAnew([]replica.MemberID{files.Member}, files, s.cfg.NewLife(true)); err != nil {
+		return err
+	}
+	return vfs.WriteFile(vfs.OS(), file, []byte(want))
+}
+
+// becomeMember makes this node the only member of a volume's raft group.
+func (s *storage) becomeMember(v *cluster.Volume, f *volumeserver.CopyFiles) error {
 	files := s.files(v)
 	switch had, err := f.HasMember(); {
 	case err != nil:
@@ -158,7 +180,7 @@ func (s *storage) noteBegun(v *cluster.Volume) error {
 	defer cancel()
 	r, err := s.cfg.Host.Do(ctx, "volume "+v.Spec.Name, cluster.Command{VolumeBegun: &cluster.VolumeBegun{Volume: v.ID, Epoch: s.epoch}})
 	if err = errors.Join(err, r.Err()); err != nil {
-		return fmt.Errorf("tell the cluster that it has begun: %w", err)
+		return fmt.Errorf("%w: %w", errNotBegun, err)
 	}
 	return nil
 }
@@ -172,9 +194,9 @@ func (s *storage) dropDeleted(state *cluster.State) (faults []api.Fault) {
 			faults = append(faults, api.Fault{Kind: api.FaultLeftover, Detail: fmt.Sprintf("group %s: %v", s.group, err)})
 		}
 	}
-	known := map[string]bool{}
+	known, left := map[string]bool{}, map[string]bool{}
 	for i := range state.Volumes {
-		known[state.Volumes[i].Stamp()] = true
+		known[state.Volumes[i].Stamp()], left[state.Volumes[i].Left] = true, true
 	}
 	names, err := s.folder.VolumeFolders()
 	stuck(err)
@@ -185,6 +207,9 @@ func (s *storage) dropDeleted(state *cluster.State) (faults []api.Fault) {
 		case err != nil:
 			stuck(err)
 		case known[stamp]:
+		case left[stamp] && stamp != "":
+			_, err := s.folder.Keep(dir, time.Now())
+			stuck(err)
 		case slices.Contains(state.Deleted, stamp) && strings.HasPrefix(stamp, name+" "): // not a person's copy
 			stuck(s.drop(dir))
 		default:

@@ -26,6 +26,7 @@ import (
 	"holdfast/internal/api"
 	"holdfast/internal/cluster"
 	"holdfast/internal/datafolder"
+	"holdfast/internal/volume"
 	"holdfast/internal/volumeserver"
 	"holdfast/internal/wait"
 )
@@ -37,7 +38,10 @@ type Config struct {
 	// Changes are signalled when the cluster's state has changed, or what this node does.
 	Changes *wait.Changes
 	// Server says what the server of a volume works with. What concerns the disk is replaced.
-	Server     func(v *cluster.Volume) *volumeserver.Config
+	Server func(v *cluster.Volume) *volumeserver.Config
+	Data   *datafolder.Folder // the node's own
+	// NewLife is how a volume goes on whose state may lack what clients know of.
+	NewLife    func(takeOver bool) volume.Life
 	CacheBytes int64 // of each storage
 	Log        *slog.Logger
 }

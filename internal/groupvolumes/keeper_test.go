@@ -2,6 +2,7 @@ package groupvolumes
 
 import (
 	"context"
+	"errors"
 	"log/slog"
 	"net"
 	"net/netip"
@@ -9,6 +10,7 @@ import (
 	"path/filepath"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -20,6 +22,7 @@ import (
 	"holdfast/internal/datafolder"
 	"holdfast/internal/metrics"
 	"holdfast/internal/reach/monitor"
+	"holdfast/internal/volume"
 	"holdfast/internal/volumeserver"
 	"holdfast/internal/wait"
 )
@@ -33,6 +36,9 @@ type site struct {
 	nodes   map[uint64]*Keeper
 	work    sync.WaitGroup
 	at      time.Duration
+	data    datafolder.Folder
+	lives   atomic.Uint64 // that were begun
+	cutOff  atomic.Bool   // commands get no answer
 
 	mu    sync.Mutex
 	state *cluster.State
@@ -50,6 +56,9 @@ func (s *site) State() *cluster.State {
 }
 
 func (s *site) Do(_ context.Context, _ string, cmd cluster.Command) (cluster.Result, error) {
+	if s.cutOff.Load() {
+		return cluster.Result{}, errors.New("no answer")
+	}
 	if cmd.VolumeBegun != nil {
 		s.change(func(st *cluster.State) { st.Volumes[0].Begun = true })
 	}
@@ -64,6 +73,10 @@ func (s *site) change(f func(st *cluster.State)) {
 	s.changes.Signal()
 }
 
+func (s *site) newLife(takeOver bool) volume.Life {
+	return volume.Life{Now: time.Now().UnixNano(), Random: s.lives.Add(1), Version: s.State().Version, TakeOver: takeOver}
+}
+
 func newSite(t *testing.T, version uint32) *site {
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -75,11 +88,12 @@ func newSite(t *testing.T, version uint32) *site {
 	s := &site{t: t, changes: wait.NewChanges(), nodes: map[uint64]*Keeper{}, state: &cluster.State{
 		ID: "ours", Version: version, NextVolume: 2, Volumes: []cluster.Volume{{ID: 1, Handle: 1, Spec: spec}}, Failover: []cluster.FailoverGroup{{Spec: config.NewGroup("disk")}},
 	}}
+	s.data.Path = t.TempDir()
 	log := slog.New(slog.DiscardHandler)
 	network := address.NewHost(log)
 	t.Cleanup(func() { s.work.Wait(); network.Close() })
 	for _, node := range []uint64{1, 2} {
-		s.nodes[node] = New(t.Context(), Config{Self: node, Host: s, Changes: s.changes, CacheBytes: 16 << 20, Log: log, Server: func(*cluster.Volume) *volumeserver.Config {
+		s.nodes[node] = New(t.Context(), Config{Self: node, Host: s, Changes: s.changes, Data: &s.data, NewLife: s.newLife, CacheBytes: 16 << 20, Log: log, Server: func(*cluster.Volume) *volumeserver.Config {
 			return &volumeserver.Config{
 				Node: volumeserver.Node{Number: node}, Log: log, Network: network, Neighbours: monitor.NewNeighbours(s.Run, log),
 				Metrics: metrics.NewClients(volumeserver.OperationName), SegmentBytes: 4 << 20,
@@ -185,6 +199,47 @@ func TestLogIsKept(t *testing.T) {
 	if now := s.move(1, folder, "").LogStats().FirstIndex; now != first {
 		t.Errorf("the log began at %d, and begins at %d", first, now)
 	}
+}
+
+// TestSetBack: each loss begins one new life, wherever the volume is opened and how often.
+func TestSetBack(t *testing.T) {
+	folder := newFolder(t)
+	s := newSite(t, clusterversion.Newest)
+	for losses := range uint64(3) {
+		s.change(func(st *cluster.State) { st.Volumes[0].SetBack = losses })
+		s.move(1, folder, "")
+		if s.move(2, folder, ""); s.lives.Load() != losses {
+			t.Errorf("%d new lives after %d losses", s.lives.Load(), losses)
+		}
+	}
+}
+
+func TestLeaveFails(t *testing.T) {
+	folder := newFolder(t)
+	s := newSite(t, clusterversion.Newest)
+	server := s.move(1, folder, "")
+	leave := func(reserve config.Size, why string, copies int) {
+		t.Helper()
+		v := s.State().Volumes[0]
+		v.Spec.Reserve = reserve
+		err := s.nodes[1].Leave(t.Context(), "root", &v, 2)
+		if left, _ := os.ReadDir(s.data.Join(datafolder.Restored)); err == nil || !strings.Contains(err.Error(), why) || len(left) != copies {
+			t.Fatalf("got %v, want %q; left are %v", err, why, left)
+		}
+	}
+	if leave(1<<60, "are to stay free", 0); !server.IsServing() {
+		t.Error("clients have noticed")
+	}
+	s.cutOff.Store(true)
+	leave(0, "no answer", 1)
+	if s.move(1, folder, "") != nil {
+		t.Error("the volume is served, although the cluster may have gone on with its copy")
+	}
+	s.cutOff.Store(false)
+	s.await("it is served again", func() bool {
+		server, _ := s.nodes[1].Server(1)
+		return server != nil && server.IsServing()
+	})
 }
 
 func TestOnlyTheHolder(t *testing.T) {

@@ -37,6 +37,9 @@ type storage struct {
 	users  *wait.Users
 	work   sync.WaitGroup
 
+	jobs    chan func() // for the goroutine that opens and closes volumes
+	leaving sync.Mutex  // held while a volume leaves the storage
+
 	ctx     context.Context // ends when it is to be closed
 	stop    context.CancelFunc
 	opened  atomic.Bool // the volumes that could be opened have begun to serve
@@ -52,7 +55,7 @@ type storage struct {
 func newStorage(ctx context.Context, cfg *Config, group string, o api.StorageOrder) *storage {
 	s := &storage{
 		cfg: cfg, group: group, epoch: o.Epoch, log: cfg.Log.With("group", group), users: wait.NewUsers(), closed: make(chan struct{}),
-		servers: map[uint32]*volumeserver.Server{}, broken: map[uint32]error{},
+		servers: map[uint32]*volumeserver.Server{}, broken: map[uint32]error{}, jobs: make(chan func()),
 	}
 	s.folder.Path, s.folder.Log = o.Folder, s.log
 	s.disk.Data, s.disk.Log, s.disk.TidyLogs = o.Folder, s.log, s.tidyLogs
@@ -168,6 +171,9 @@ func (s *storage) follow() {
 		select {
 		case <-changed:
 		case <-s.ctx.Done():
+		case job := <-s.jobs:
+			job()
+			seen = nil
 		case <-t.C:
 			seen = nil
 			if err := s.disk.KeepBallast(); err != nil {
@@ -207,7 +213,7 @@ func (s *storage) reconcile(state *cluster.State) {
 // that is full is so everywhere, and has to stay mounted for somebody to make room.
 func hopeless(state *cluster.State, broken map[uint32]error) error {
 	for _, id := range slices.Sorted(maps.Keys(broken)) {
-		if v := state.VolumeByID(id); v.Begun && !capacity.IsFull(broken[id]) {
+		if v := state.VolumeByID(id); v.Begun && !capacity.IsFull(broken[id]) && !errors.Is(broken[id], errNotBegun) {
 			return fmt.Errorf("volume %s: %w", v.Spec.Name, broken[id])
 		}
 	}

@@ -4,18 +4,40 @@ import (
 	"cmp"
 	"context"
 	"net/http"
+	"path"
 	"slices"
 	"time"
 
 	"holdfast/internal/api"
 	"holdfast/internal/cluster"
+	"holdfast/internal/datafolder"
 	"holdfast/internal/report"
+	"holdfast/internal/volumeserver"
 	"holdfast/internal/wait"
 )
 
 // GroupStorage implements api.Backend.
 func (n *Node) GroupStorage(ctx context.Context, group string, o api.StorageOrder) api.StorageStatus {
 	return n.groupVolumes.Order(ctx, group, o)
+}
+
+// Replicate implements api.Backend.
+func (n *Node) Replicate(ctx context.Context, by, name string, q api.ReplicateRequest) (api.Replicated, error) {
+	here := func(*volumeserver.Server) (api.Replicated, error) {
+		state := n.state()
+		v := state.Volume(name)
+		if v == nil || !v.OnGroup() {
+			return api.Replicated{}, api.Errorf(http.StatusConflict, "volume %s is not on the storage of a failover group: `holdfast volume set %[1]s --copies N` changes how many copies it has", name)
+		}
+		spec := v.Spec.Clone()
+		spec.Group, spec.Copies = "", q.Copies
+		if err := cluster.CheckVolume(&spec); err != nil {
+			return api.Replicated{}, api.Errorf(http.StatusBadRequest, "%v", err)
+		}
+		kept := path.Join(state.FailoverGroup(v.Spec.Group).Spec.VolumesFolder(), datafolder.Kept)
+		return api.Replicated{Volume: name, Node: n.id.Name, Kept: kept}, n.groupVolumes.Leave(ctx, by, v, q.Copies)
+	}
+	return onLeader(ctx, n, by, name, here, func(c *api.Client) (api.Replicated, error) { return c.Replicate(ctx, name, q) })
 }
 
 // movePoll is how often it is looked whether a group has moved.

@@ -308,7 +308,8 @@ func (n *Node) assemble() {
 	n.portmap = portmap.New(portmap.Config{Log: n.log})
 	n.runs = groupcontrol.New(groupcontrol.Config{Self: n.id.Node, Name: n.id.Name, Cluster: n.cluster, Peers: n.peers, Clock: n.clock, Log: n.log})
 	n.groupVolumes = groupvolumes.New(n.ctx, groupvolumes.Config{
-		Self: n.id.Node, Host: volumeHost{n}, Changes: n.cluster.Changes, Server: n.volumeConfig, CacheBytes: int64(n.local.Cache), Log: n.log,
+		Self: n.id.Node, Host: volumeHost{n}, Changes: n.cluster.Changes, Server: n.volumeConfig, Data: n.folder, NewLife: n.newLife,
+		CacheBytes: int64(n.local.Cache), Log: n.log,
 	})
 	n.pair = paircontrol.New(paircontrol.Config{
 		Self: n.id.Node, Name: n.id.Name, Cluster: n.cluster, Peers: n.peers, Members: n.members, Off: n.runs.TurnedOff, Note: n.note, Clock: n.clock, Log: n.log,
