@@ -299,7 +299,7 @@ func (a *Attempt) Offer() (err error) {
 	s := a.site
 	defer s.explain(&err)
 	if _, err := os.Lstat(a.dir(copyDir)); errors.Is(err, os.ErrNotExist) {
-		return nil // the node had fetched it before Withdraw
+		return nil // it is there, or the node has fetched it
 	}
 	if _, err := os.Lstat(s.data.path(datafolder.Restored)); errors.Is(err, os.ErrNotExist) {
 		// It gets its owner here, where nobody can put another folder in its place.

@@ -284,9 +284,9 @@ func (a *adoption) settle() (volume string, err error) {
 			a.sayf("what was begun before is put back")
 			return "", t.Undo()
 		}
-		if err := t.Offer(); err != nil {
-			return "", err
-		}
+	}
+	if err := t.Offer(); err != nil { // this process or an earlier one may have withdrawn it
+		return "", err
 	}
 	return t.Volume, a.end(t)
 }
