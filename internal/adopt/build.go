@@ -73,6 +73,7 @@ func (w *builder) above() (ino, parent volume.Ino, err error) {
 		}
 		now := w.o.Life.Now
 		n := &volume.Inode{Ino: ino, Parent: parent, Type: volume.TypeDir, Mode: 0o755, Nlink: 3, Entries: 1, Atime: now, Mtime: now, Ctime: now, Btime: now}
+		n.UID, n.GID = uint32(os.Geteuid()), uint32(os.Getegid()) // who adopts can release, too
 		if err := w.b.Put(n, nil, nil); err != nil {
 			return 0, 0, err
 		}
