@@ -30,6 +30,10 @@ const (
 // times.
 var announceAfter = []time.Duration{50 * time.Millisecond, 200 * time.Millisecond, 500 * time.Millisecond, time.Second, 2 * time.Second}
 
+// tickleRest is how long a round of tickles is not repeated, for each client in it. With thousands,
+// one round after the other would take the processors from those who are connecting again.
+const tickleRest = 200 * time.Microsecond
+
 // errMayNot says that another node may have the address.
 var errMayNot = errors.New("this node may not hold it for the moment")
 
@@ -104,6 +108,7 @@ type keeper struct {
 	announced int // how often it was announced again
 	server    netip.AddrPort
 	clients   []netip.AddrPort // to tickle again
+	tickled   time.Time
 	failing   bool
 	owed      bool // the address has to be taken again; it is soon
 }
@@ -239,7 +244,8 @@ func (k *keeper) take(ctx context.Context) error {
 		k.server, k.clients = netip.AddrPortFrom(k.m.cfg.Prefix.Addr(), port), clients
 	}
 	k.taken, k.announced = time.Now(), 0
-	k.tell(p)
+	k.announce(p)
+	k.tickle()
 	k.again.Reset(announceAfter[0])
 	return nil
 }
@@ -326,21 +332,29 @@ func (k *keeper) repeat() {
 	if !k.m.cfg.MayHold() {
 		return // the next renewal gives the address up
 	}
-	k.tell(k.h.where())
+	k.announce(k.h.where())
+	if last := k.announced == len(announceAfter)-1; last || time.Since(k.tickled) >= time.Duration(len(k.clients))*tickleRest {
+		k.tickle()
+	}
 	if k.announced++; k.announced < len(announceAfter) {
 		k.again.Reset(time.Until(k.taken.Add(announceAfter[k.announced])))
 	}
 }
 
-// tell announces the address and tickles its clients.
-func (k *keeper) tell(p place) {
+// announce announces the address.
+func (k *keeper) announce(p place) {
 	if err := k.m.announce(p.announce); err != nil {
 		// Neighbours that do not know the address yet will ask for it, and it is announced again.
 		k.m.cfg.Logger.Warn("cannot announce the address", "address", k.m.cfg.Prefix, "err", err)
 	}
+}
+
+// tickle tickles the address's clients.
+func (k *keeper) tickle() {
 	if len(k.clients) == 0 {
 		return
 	}
+	k.tickled = time.Now()
 	if err := k.m.host.net.tickle(k.server, k.clients); err != nil {
 		k.m.cfg.Logger.Debug("not all clients could be tickled; they reconnect when they retransmit", "err", err)
 	}
