@@ -40,6 +40,7 @@ import (
 	"holdfast/internal/report"
 	"holdfast/internal/servecheck"
 	"holdfast/internal/store"
+	"holdfast/internal/sysmon"
 	"holdfast/internal/systemd"
 	"holdfast/internal/volumeserver"
 	"holdfast/internal/wal"
@@ -77,6 +78,7 @@ type Node struct {
 	recoverer *recovery.Recoverer
 	clock     clock.System
 	ticks     replica.Ticks // of all groups
+	sysmon    *sysmon.Governor
 	// groupVolumes are those on the storage of failover groups. They are not among groups.
 	groupVolumes *groupvolumes.Keeper
 	// now reads the wall clock, by which certificates end and which the status tells.
@@ -287,7 +289,8 @@ func (n *Node) open() error {
 	if err != nil {
 		return fmt.Errorf("open the node's port: %w", err)
 	}
-	n.ticks.Together = n.transport.Together
+	n.sysmon = sysmon.New()
+	n.ticks.Together, n.ticks.Stirred = n.transport.Together, n.sysmon.Stir
 	n.hearsay = hints.Peers
 	if err := n.cluster.Join(n.transport, hints); err != nil {
 		return fmt.Errorf("the cluster's own group: %w", err)
@@ -349,6 +352,7 @@ func (n *Node) serve() error {
 	n.work.Go(n.follow)
 	n.work.Go(n.upkeep)
 	n.work.Go(n.watchRequests)
+	n.work.Go(n.doze)
 	n.work.Go(n.watch)
 	n.work.Go(n.watchAlerts)
 	n.work.Go(n.watchReturned)

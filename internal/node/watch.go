@@ -35,3 +35,10 @@ func (n *Node) watchRequests() {
 		}
 	}
 }
+
+// doze has the node wake less often while it is idle, until it stops.
+func (n *Node) doze() {
+	if err := n.sysmon.Run(n.ctx); err != nil {
+		n.log.Debug("this node wakes more often than it needs to while it is idle", "err", err)
+	}
+}

@@ -17,6 +17,9 @@ type Ticks struct {
 	// Together, if not nil, calls a function and sends in one packet the heartbeats that were made
 	// meanwhile (transport.Transport.Together). It is set before the first replica starts.
 	Together func(func())
+	// Stirred, if not nil, is called again and again while a replica is not quiet or ticks come
+	// late. It is set before the first replica starts.
+	Stirred func()
 
 	mu      sync.Mutex
 	tickers map[time.Duration]*ticker // by the length of their ticks; each has its goroutine
@@ -83,21 +86,39 @@ func (k *ticker) rouse() {
 func (t *Ticks) run(k *ticker) {
 	done := wait.Beats(k.interval)
 	next := done + 1
-	timer := time.NewTimer(k.interval)
+	timer := time.NewTimer(wait.UntilBeatNumber(k.interval, next))
 	defer timer.Stop()
+	wakeAt := func(round uint64) {
+		if round != next {
+			next = round
+			timer.Reset(wait.UntilBeatNumber(k.interval, next))
+		}
+	}
 	for {
-		timer.Reset(wait.UntilBeatNumber(k.interval, next))
 		select {
 		case <-k.hurry:
-			next = min(next, wait.Beats(k.interval)+1)
+			t.stirred()
+			wakeAt(min(next, wait.Beats(k.interval)+1))
 			continue
 		case <-timer.C:
 		}
 		round := max(next, wait.Beats(k.interval))
-		if next = t.tick(k, done, round, round-next); next == 0 {
+		late := round - next
+		// Mostly the next tick is as far as the last. Later another thread has gone to sleep, which
+		// would have to be woken to learn of the timer.
+		wakeAt(2*round - done)
+		needed := t.tick(k, done, round, late)
+		if needed == 0 {
 			return
 		}
+		wakeAt(needed)
 		done = round
+	}
+}
+
+func (t *Ticks) stirred() {
+	if t.Stirred != nil {
+		t.Stirred()
 	}
 }
 
@@ -129,6 +150,9 @@ func (t *Ticks) tick(k *ticker, done, round, late uint64) (next uint64) {
 	}
 	if next == round+1 {
 		k.dozes.Store(false)
+	}
+	if next == round+1 || late > 0 {
+		t.stirred()
 	}
 	return next
 }
