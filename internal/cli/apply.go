@@ -151,10 +151,8 @@ if the file is invalid or the changes were not confirmed, 1 otherwise.`,
 				}
 			}
 			moved := p.moved(state)
-			for _, name := range moved {
-				if err := o.checkServe(cmd.Context(), c, p.spec.Volume(name), force); err != nil {
-					return err
-				}
+			if err := o.checkServeAll(cmd.Context(), c, p.spec, moved, force); err != nil {
+				return err
 			}
 			res, err := asking(cmd.Context(), o, "waiting for the cluster to accept the change", func(ctx context.Context) (cluster.Result, error) {
 				return c.DoAndWait(ctx, cluster.Command{ApplySpec: &cluster.ApplySpec{Base: p.Revision, Spec: *p.spec, Delete: remove}})

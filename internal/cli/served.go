@@ -4,8 +4,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"net/http"
+	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -26,6 +29,35 @@ func (o *options) checkServe(ctx context.Context, c *api.Client, spec *config.Vo
 	if force {
 		return nil
 	}
+	return askServe(ctx, c, spec, o.errOut)
+}
+
+// checksAtOnce is how many volumes are checked at a time. Each takes half a second of waiting.
+const checksAtOnce = 16
+
+// checkServeAll is checkServe for some volumes of a file.
+func (o *options) checkServeAll(ctx context.Context, c *api.Client, spec *config.Spec, names []string, force bool) error {
+	if force {
+		return nil
+	}
+	for some := range slices.Chunk(names, checksAtOnce) {
+		warnings, errs := make([]strings.Builder, len(some)), make([]error, len(some))
+		var all sync.WaitGroup
+		for i, name := range some {
+			all.Go(func() { errs[i] = askServe(ctx, c, spec.Volume(name), &warnings[i]) })
+		}
+		all.Wait()
+		for i, err := range errs {
+			if err != nil {
+				return err
+			}
+			fmt.Fprint(o.errOut, warnings[i].String())
+		}
+	}
+	return nil
+}
+
+func askServe(ctx context.Context, c *api.Client, spec *config.VolumeSpec, warnings io.Writer) error {
 	ctx, cancel := context.WithTimeoutCause(ctx, askTimeout, errNoAnswer)
 	defer cancel()
 	all, err := c.CanServe(ctx, *spec, false)
@@ -63,7 +95,7 @@ func (o *options) checkServe(ctx context.Context, c *api.Client, spec *config.Vo
 		return fmt.Errorf("nothing was changed, for no node could serve volume %s at %s:\n  %s\nIf that is about to change, add --force", spec.Name, list(mounts(spec)), strings.Join(texts, "\n  "))
 	}
 	for _, text := range texts {
-		fmt.Fprintf(o.errOut, "warning: volume %s: it could not be served everywhere: %s\n", spec.Name, text)
+		fmt.Fprintf(warnings, "warning: volume %s: it could not be served everywhere: %s\n", spec.Name, text)
 	}
 	return nil
 }
