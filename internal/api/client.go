@@ -218,6 +218,8 @@ func (c *Client) do(ctx context.Context, method, path string, body io.Reader, v 
 	if err := json.NewDecoder(resp.Body).Decode(v); err != nil {
 		return fmt.Errorf("read the answer of %s: %w", c.where, err)
 	}
+	// The connection is used again only if the end of a long answer was read.
+	_, _ = io.CopyN(io.Discard, resp.Body, int64(len("\n"))+1)
 	return nil
 }
 
