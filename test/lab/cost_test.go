@@ -41,14 +41,25 @@ func pidsOf(c *Cluster) (pids loadgen.Processes) {
 	return pids
 }
 
+// costDuring is what a second costs a process on average.
+func costDuring(pids loadgen.Processes, span time.Duration) cost {
+	start, before := time.Now(), pids.Usage()
+	time.Sleep(span)
+	return costOf(pids.Usage().Since(before), time.Since(start).Seconds()*float64(len(pids)))
+}
+
+// steadyCost is costDuring a time that is long enough to tell the CPU, and to have rare work in it.
+func steadyCost(pids loadgen.Processes) cost {
+	time.Sleep(10 * time.Second) // what follows a start
+	return costDuring(pids, 15*time.Second)
+}
+
 // idleCost is what a second costs a node on average. It is the quietest of some spans of time, as
 // the first have what follows a start in them.
 func idleCost(c *Cluster) cost {
 	var spans []cost
 	for range 4 {
-		start, before := time.Now(), pidsOf(c).Usage()
-		time.Sleep(2 * time.Second)
-		spans = append(spans, costOf(pidsOf(c).Usage().Since(before), time.Since(start).Seconds()*float64(len(c.Nodes))))
+		spans = append(spans, costDuring(pidsOf(c), 2*time.Second))
 	}
 	return slices.MinFunc(spans, func(a, b cost) int { return int(a.switches - b.switches) })
 }
@@ -106,8 +117,23 @@ func TestCostOfIdling(t *testing.T) {
 	serveVolumes(t, c, 4)
 	got := idleCost(c)
 	t.Log(got)
-	atMost(t, "switches of threads", got.switches, 650)
-	atMost(t, "reads and writes", got.calls, 900)
+	atMost(t, "switches of threads", got.switches, 350)
+	atMost(t, "reads and writes", got.calls, 450)
+}
+
+// TestCostOfIdlingAlone holds the same for a node without others.
+func TestCostOfIdlingAlone(t *testing.T) {
+	long(t)
+	c, err := newLab(t).FormNodes(t.Context(), ClusterOptions{Binary: holdfastBinary(t), Roles: DataNodes(1)})
+	if err != nil {
+		t.Fatal(err)
+	}
+	showLogs(t, c)
+	serveVolumes(t, c, 1)
+	got := steadyCost(pidsOf(c))
+	t.Log(got)
+	atMost(t, "switches of threads", got.switches, 120)
+	atMost(t, "percent of a CPU", got.cpu.Seconds()*100, 1)
 }
 
 // TestCostOfWork holds what operations of the Linux client cost three nodes together, so that speed

@@ -2,12 +2,14 @@ package lab
 
 import (
 	"context"
+	"errors"
 	"flag"
 	"fmt"
 	"os"
 	"path/filepath"
 	"strconv"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 )
@@ -21,7 +23,7 @@ func manyVolumes(count int) (file string, addrs []string) {
 	text.WriteString("volumes:\n")
 	for i := range count {
 		addr := fmt.Sprintf("10.94.0.%d", 100+i)
-		fmt.Fprintf(&text, "  - name: v%d\n    address: {kind: ip, ip: %s/24}\n    reserve: 64MiB\n    exports: [{path: /data, clients: [{match: \"*\", options: [rw]}]}]\n", i, addr)
+		fmt.Fprintf(&text, "  - name: v%d\n    address: {kind: ip, ip: %s/24}\n    reserve: 64MiB\n    exports: [{path: /data, clients: [{match: \"*\", options: [rw, no_root_squash]}]}]\n", i, addr)
 		addrs = append(addrs, fmt.Sprintf("%s:%d", addr, clusterNFSPort))
 	}
 	return text.String(), addrs
@@ -44,8 +46,8 @@ func TestManyVolumes(t *testing.T) {
 		}
 		start := time.Now()
 		addrs := serveVolumes(t, c, count)
-		t.Logf("%d volumes are served after %v", count, time.Since(start).Round(time.Millisecond))
-		t.Logf("%d volumes: a second of an idle node costs %v", count, idleCost(c))
+		t.Logf("%d volumes are served after %v; %d leases have run out", count, time.Since(start).Round(time.Millisecond), lapses(t, c))
+		t.Logf("%d volumes: a second of an idle node costs %v", count, steadyCost(pidsOf(c)))
 		busiest := busiestNode(t, c)
 		start = time.Now()
 		if err := busiest.Process.Kill(); err != nil {
@@ -53,6 +55,7 @@ func TestManyVolumes(t *testing.T) {
 		}
 		awaitAll(t, l, addrs)
 		t.Logf("%d volumes: all are served again %v after node %s was killed", count, time.Since(start).Round(time.Millisecond), busiest.Name)
+		awaitAll(t, l, addrs) // and they stay so
 		if err := busiest.Start(); err != nil {
 			t.Fatal(err)
 		}
@@ -81,26 +84,37 @@ func serveVolumes(t *testing.T, c *Cluster, count int) []string {
 	return addrs
 }
 
-// awaitAll waits until clients get answers from all addresses in one round.
+// awaitAll waits until a client of each address has got an answer.
 func awaitAll(t *testing.T, l *Lab, addrs []string) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 3*time.Minute)
 	defer cancel()
-	for {
-		silent := 0
-		var last error
-		for _, a := range addrs {
-			if err := answer(ctx, l, a); err != nil {
-				silent, last = silent+1, err
+	var all sync.WaitGroup
+	errs := make([]error, len(addrs))
+	for i, a := range addrs {
+		all.Go(func() {
+			for errs[i] = answer(ctx, l, a); errs[i] != nil && ctx.Err() == nil; errs[i] = answer(ctx, l, a) {
+				time.Sleep(pollEvery)
 			}
-		}
-		if silent == 0 {
-			return
-		}
-		if ctx.Err() != nil {
-			t.Fatalf("%d of %d volumes do not answer: %v", silent, len(addrs), last)
-		}
+		})
 	}
+	all.Wait()
+	if err := errors.Join(errs...); err != nil {
+		t.Fatalf("volumes do not answer: %v", err)
+	}
+}
+
+// lapses counts how often a lease has run out so far.
+func lapses(t *testing.T, c *Cluster) (count int) {
+	t.Helper()
+	for _, n := range c.Nodes {
+		text, err := os.ReadFile(n.Process.LogPath)
+		if err != nil {
+			t.Fatal(err)
+		}
+		count += strings.Count(string(text), "the lease ran out")
+	}
+	return count
 }
 
 // busiestNode is the one that serves most volumes.

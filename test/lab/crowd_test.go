@@ -1,0 +1,133 @@
+package lab
+
+import (
+	"context"
+	"encoding/json"
+	"flag"
+	"fmt"
+	"net/netip"
+	"os"
+	"os/exec"
+	"runtime"
+	"runtime/debug"
+	"slices"
+	"sync"
+	"syscall"
+	"testing"
+	"time"
+
+	"holdfast/internal/loadgen"
+	"holdfast/internal/nfsclient"
+)
+
+var clientCount = flag.Int("clients", 10000, "how many clients TestManyClients has")
+
+// crowd is many clients of one volume. They are a process of their own in the hub's namespace: to
+// enter that for each connection would cost more than the connection.
+type crowd struct {
+	Address string
+	From    []netip.Addr
+	Clients int
+	Change  bool // they change something; otherwise they read
+	Leader  int  // the process to kill
+	Others  loadgen.Processes
+}
+
+// crowdVariable in the environment has a crowd for TestManyClients to be.
+const crowdVariable = "LAB_CROWD"
+
+// TestManyClients kills the leader of a volume of which 10,000 clients have a file open, at the
+// moment when all of them want something. All get their answer, and keep their files open.
+func TestManyClients(t *testing.T) {
+	if text := os.Getenv(crowdVariable); text != "" {
+		var c crowd
+		if err := json.Unmarshal([]byte(text), &c); err != nil {
+			t.Fatal(err)
+		}
+		c.run(t)
+		return
+	}
+	long(t)
+	t.Run("read", func(t *testing.T) { serveCrowd(t, crowd{Clients: *clientCount}) })
+	t.Run("change", func(t *testing.T) { serveCrowd(t, crowd{Clients: *clientCount, Change: true}) })
+}
+
+func serveCrowd(t *testing.T, all crowd) {
+	l := newLab(t)
+	c, err := l.FormNodes(t.Context(), ClusterOptions{Binary: holdfastBinary(t), Roles: DataNodes(3)})
+	if err != nil {
+		t.Fatal(err)
+	}
+	showLogs(t, c)
+	all.Address, all.Leader = serveVolumes(t, c, 1)[0], busiestNode(t, c).Process.Pid()
+	all.Others = slices.DeleteFunc(pidsOf(c), func(pid int) bool { return pid == all.Leader })
+	for i := range byte(100) {
+		from := netip.AddrFrom4([4]byte{10, 94, 0, 120 + i})
+		if err := ip(l.Net.hub, "addr", "add", from.String()+"/24", "dev", bridge); err != nil {
+			t.Fatal(err)
+		}
+		all.From = append(all.From, from)
+	}
+	text, err := json.Marshal(all)
+	if err != nil {
+		t.Fatal(err)
+	}
+	cmd := exec.CommandContext(t.Context(), "/proc/self/exe", "-test.run=^TestManyClients$", "-test.timeout=3m")
+	cmd.Env = append(os.Environ(), crowdVariable+"="+string(text))
+	cmd.Stdout, cmd.Stderr = t.Output(), t.Output()
+	if err := inNamespace(l.Net.hub, cmd.Run); err != nil {
+		t.Fatal(err)
+	}
+	t.Logf("%d leases have run out", lapses(t, c))
+}
+
+// each calls f for all clients, for so many at a time.
+func (c *crowd) each(t *testing.T, atOnce int, f func(i int) error) {
+	t.Helper()
+	var all sync.WaitGroup
+	errs := make([]error, c.Clients)
+	for first := range atOnce {
+		all.Go(func() {
+			for i := first; i < c.Clients; i += atOnce {
+				errs[i] = f(i)
+			}
+		})
+	}
+	all.Wait()
+	if errs = slices.DeleteFunc(errs, func(err error) bool { return err == nil }); len(errs) > 0 {
+		t.Fatalf("%d clients fail, the first with: %v", len(errs), errs[0])
+	}
+}
+
+func (c *crowd) run(t *testing.T) {
+	ctx := context.Background() // all would contend for one that can end
+	clients, files := make([]nfsclient.Client, c.Clients), make([]nfsclient.File, c.Clients)
+	c.each(t, 64, func(i int) (err error) {
+		// As with Linux, a SYN that is lost is left to TCP.
+		cfg := nfsclient.Config{Address: c.Address, From: c.From[i%len(c.From)], Export: "/data", Slots: 2, DialTimeout: time.Minute}
+		if clients[i], err = nfsclient.Mount(ctx, cfg); err == nil {
+			files[i], err = clients[i].Open(ctx, clients[i].Root(), fmt.Sprint(i), nfsclient.OpenOptions{Create: nfsclient.Guarded})
+		}
+		return err
+	})
+	runtime.GC()
+	debug.SetGCPercent(-1) // the processors are the nodes', too
+	self, waits := loadgen.Processes{os.Getpid()}, make([]time.Duration, c.Clients)
+	start, nodes, own := time.Now(), c.Others.Usage(), self.Usage()
+	if err := syscall.Kill(c.Leader, syscall.SIGKILL); err != nil {
+		t.Fatal(err)
+	}
+	c.each(t, c.Clients, func(i int) (err error) {
+		if c.Change {
+			err = clients[i].SetAttr(ctx, files[i].Handle(), nfsclient.SetAttr{Mode: new(uint32(0o600))})
+		} else {
+			_, err = clients[i].GetAttr(ctx, files[i].Handle())
+		}
+		waits[i] = time.Since(start).Round(time.Millisecond)
+		return err
+	})
+	slices.Sort(waits)
+	fmt.Printf("%d clients wait %v to %v, %v in the median; CPU of the nodes %.2f s, of the clients %.2f s\n",
+		c.Clients, waits[0], waits[c.Clients-1], waits[c.Clients/2], c.Others.Usage().Since(nodes).CPUSeconds, self.Usage().Since(own).CPUSeconds)
+	c.each(t, 64, func(i int) error { return files[i].Close(ctx) })
+}
