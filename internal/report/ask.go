@@ -91,8 +91,8 @@ type Inquiry struct {
 }
 
 // Inquire waits until those of a node's members of groups that lead have heard, since now, of all
-// that they take for active, or do not take them for active any more. Where all are there that takes
-// two ticks, and up to five in a quiet group.
+// that they take for active, or do not take them for active any more. Where all are there that
+// takes two ticks, and up to five in a quiet group.
 func Inquire(ctx context.Context, agreed config.Timing, members []Member) Inquiry {
 	agreed.Complete()
 	q := Inquiry{began: time.Now(), tick: time.Duration(agreed.Tick)}
