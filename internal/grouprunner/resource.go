@@ -67,7 +67,7 @@ func (r *Runner) open(c *config.GroupResource, g *group, instance string) resour
 	case c.Reservation != "":
 		return &reservation{disks: r.disks, device: c.Reservation, may: g.may}
 	case c.LVM != "":
-		return newAgent(s, "heartbeat", "LVM-activate", instance, []string{"vgname=" + c.LVM, "vg_access_mode=system_id", "activation_mode=exclusive"})
+		return newLVM(s, c.LVM, instance)
 	case c.Address != config.Prefix{}:
 		return r.address(netip.Prefix(c.Address), g.may)
 	}

@@ -52,6 +52,12 @@ func (s starts) run(ctx context.Context, env []string, name string, args ...stri
 	return code, output, err
 }
 
+// try runs a program, and reports whether that has succeeded.
+func (s starts) try(ctx context.Context, name string, args ...string) bool {
+	code, _, err := s.run(ctx, agentPath, name, args...)
+	return err == nil && code == 0
+}
+
 // leftPoll is how soon it is looked again whether what was killed is gone.
 const leftPoll = 20 * time.Millisecond
 
