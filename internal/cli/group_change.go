@@ -11,6 +11,7 @@ import (
 
 	"holdfast/internal/api"
 	"holdfast/internal/cluster"
+	"holdfast/internal/report"
 )
 
 // groupOf finds a failover group in a state.
@@ -261,7 +262,7 @@ func (o *options) bestNode(ctx context.Context, c *api.Client, name string) (str
 	}
 	if i := slices.IndexFunc(s.Groups, func(g api.GroupStatus) bool { return g.Name == name }); i >= 0 {
 		for _, n := range s.Groups[i].Able {
-			if n != s.Groups[i].Node && !inStandby(&s, n) {
+			if n != s.Groups[i].Node && !report.InStandby(&s, n) {
 				return n, nil
 			}
 		}

@@ -18,6 +18,7 @@ import (
 
 	"holdfast/internal/api"
 	"holdfast/internal/cluster"
+	"holdfast/internal/report"
 )
 
 func newRoll(o *options) *cobra.Command {
@@ -199,7 +200,7 @@ func (r *roller) one(name string) error {
 	ctx, cancel := context.WithTimeoutCause(r.cmd.Context(), r.timeout, fmt.Errorf("it took longer than %v; it is in standby, `holdfast status` says what is missing", r.timeout))
 	defer cancel()
 	before, err := r.await(ctx, name, func(s *api.Status, _ *api.NodeStatus) string {
-		if hurt := canStop(s, name); len(hurt) > 0 {
+		if hurt := report.HurtByStop(s, name); len(hurt) > 0 {
 			return "waiting until " + list(hurt) + " can go on without node " + name
 		}
 		return ""
@@ -209,7 +210,7 @@ func (r *roller) one(name string) error {
 	}
 	r.at = rollStandby
 	wasStandby := before.Standby
-	was, err := r.o.setStandby(r.cmd, name, false, canStop)
+	was, err := r.o.setStandby(r.cmd, name, false, report.HurtByStop)
 	if err != nil {
 		return err
 	}

@@ -11,6 +11,7 @@ import (
 
 	"holdfast/internal/api"
 	"holdfast/internal/cluster"
+	"holdfast/internal/report"
 )
 
 // standbyTimeout is how long standby waits for volumes to move; drain waits as long as it takes.
@@ -33,11 +34,11 @@ Exit code: 0 if the node is in standby and leads nothing, 1 otherwise.`,
 		Args:              cobra.ExactArgs(1),
 		ValidArgsFunction: o.complete(dataNodeNames),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			s, err := o.setStandby(cmd, args[0], force, canLeave)
+			s, err := o.setStandby(cmd, args[0], force, report.HurtByStandby)
 			if err != nil {
 				return err
 			}
-			stuck := len(canLeave(&s, args[0])) > 0
+			stuck := len(report.HurtByStandby(&s, args[0])) > 0
 			if !noWait && !stuck {
 				limit, what := standbyTimeout, "still leads a volume"
 				if slices.ContainsFunc(s.Groups, func(g api.GroupStatus) bool { return g.Node == args[0] }) {
@@ -86,7 +87,7 @@ Exit code: 0 if you can stop the node, 1 otherwise.`,
 		Args:              cobra.ExactArgs(1),
 		ValidArgsFunction: o.complete(nodeNames),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			s, err := o.setStandby(cmd, args[0], force, canDrain)
+			s, err := o.setStandby(cmd, args[0], force, report.HurtByDrain)
 			if err != nil {
 				return err
 			}
@@ -96,7 +97,7 @@ Exit code: 0 if you can stop the node, 1 otherwise.`,
 				ctx, cancel = context.WithTimeoutCause(ctx, timeout, fmt.Errorf("node %s cannot be stopped yet, after %v", args[0], timeout))
 				defer cancel()
 			}
-			stuck, hurt := canLeave(&s, args[0]), canDrain(&s, args[0])
+			stuck, hurt := report.HurtByStandby(&s, args[0]), report.HurtByDrain(&s, args[0])
 			if len(stuck) == 0 {
 				if err := o.awaitIdle(ctx, &s, args[0]); err != nil {
 					return err
@@ -213,78 +214,6 @@ func withoutStandby(s api.Status) *api.Status {
 		s.Nodes[i].Standby = false
 	}
 	return &s
-}
-
-// canLeave names the volumes that the node leads and that no other node is able to lead.
-func canLeave(s *api.Status, node string) []string {
-	var hurt []string
-	for i := range s.Volumes {
-		if v := &s.Volumes[i]; v.Group == "" && v.Leader == node && !otherAble(s, v, node) {
-			hurt = append(hurt, v.Name)
-		}
-	}
-	return append(hurt, groupsStay(s, node)...)
-}
-
-// otherAble reports whether a node other than this one could lead the volume now.
-func otherAble(s *api.Status, v *api.VolumeStatus, node string) bool {
-	return slices.ContainsFunc(v.Replicas, func(r api.ReplicaStatus) bool {
-		if r.Node == node || !r.Active || !r.InSync || r.Learner || r.Witness {
-			return false
-		}
-		return !inStandby(s, r.Node)
-	})
-}
-
-// inStandby reports whether a node leads nothing because somebody wants that.
-func inStandby(s *api.Status, node string) bool {
-	return slices.ContainsFunc(s.Nodes, func(n api.NodeStatus) bool { return n.Name == node && (n.Standby || n.Leaving) })
-}
-
-// canStop names the volumes that could not continue if the node were stopped: nobody could lead
-// them, or the others are no majority.
-func canStop(s *api.Status, node string) []string {
-	return canMiss(s, node, func(string) bool { return false })
-}
-
-// canDrain is canStop if the nodes in standby were stopped, too: whoever drained them may be about
-// to do so.
-func canDrain(s *api.Status, node string) []string {
-	return canMiss(s, node, func(other string) bool { return inStandby(s, other) })
-}
-
-// canMiss names the volumes and groups that need a node, if those that are away are missing too.
-func canMiss(s *api.Status, node string, away func(node string) bool) []string {
-	hurt := canLeave(s, node)
-	for i := range s.Volumes {
-		v := &s.Volumes[i]
-		voters, present := 0, 0
-		member := false
-		for _, r := range v.Replicas {
-			if r.Learner {
-				continue
-			}
-			voters++
-			switch {
-			case r.Node == node:
-				member = true
-			case r.Active && (r.InSync || r.Witness) && !away(r.Node):
-				present++
-			}
-		}
-		if s.Group.Pair {
-			voters = 1 // a node that is stopped gives its vote up
-		}
-		if member && v.Group == "" && present <= voters/2 && !slices.Contains(hurt, v.Name) {
-			hurt = append(hurt, v.Name)
-		}
-	}
-	for _, name := range groupsOutvoted(s, node, away) {
-		if !slices.Contains(hurt, name) {
-			hurt = append(hurt, name)
-		}
-	}
-	return hurt
 }
 
 // awaitIdle waits until a node leads nothing and what it led is served elsewhere.

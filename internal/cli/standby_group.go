@@ -7,40 +7,8 @@ import (
 	"strings"
 
 	"holdfast/internal/api"
+	"holdfast/internal/report"
 )
-
-// groupsStay names the failover groups that the node has and that no other node is able to run.
-func groupsStay(s *api.Status, node string) []string {
-	var stay []string
-	for i := range s.Groups {
-		g := &s.Groups[i]
-		if g.Node == node && !slices.ContainsFunc(g.Able, func(n string) bool { return n != node && !inStandby(s, n) }) {
-			stay = append(stay, g.Name)
-		}
-	}
-	return stay
-}
-
-// groupsOutvoted names the failover groups that would stop, wherever they run, as the cluster had
-// no majority without a node and those that are away.
-func groupsOutvoted(s *api.Status, node string, away func(node string) bool) []string {
-	votes, present := false, 0
-	for _, v := range s.Group.Voters {
-		switch {
-		case v.Node == node:
-			votes = true
-		case (v.State == api.NodeAnswers || v.State == api.NodeSelf) && !away(v.Node):
-			present++
-		}
-	}
-	var names []string
-	for i := range s.Groups {
-		if g := &s.Groups[i]; votes && present < s.Group.Majority && g.State != api.GroupOff {
-			names = append(names, g.Name)
-		}
-	}
-	return names
-}
 
 // groupRefusal says why a failover group cannot do without a node; nil if none has that name.
 func groupRefusal(s *api.Status, name, node string) error {
@@ -49,7 +17,7 @@ func groupRefusal(s *api.Status, name, node string) error {
 		return nil
 	}
 	why := "too few nodes would be left to vote"
-	if slices.Contains(groupsStay(s, node), name) {
+	if slices.Contains(report.GroupsStay(s, node), name) {
 		why = cmp.Or(strings.Join(s.Groups[at].Obstacles, "; "), "no other node may run it")
 	}
 	return fmt.Errorf("without node %s group %s could not run: %s. Mend that first, or tell this command --force", node, name, why)

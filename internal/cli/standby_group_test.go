@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"holdfast/internal/api"
+	"holdfast/internal/report"
 )
 
 // withGroup is a cluster of a, b and w without volumes, in which a runs the group web.
@@ -21,17 +22,28 @@ func withGroup() (*api.Status, *api.GroupStatus) {
 // TestDrainKeepsMajority: a group needs the votes even of nodes that never run it.
 func TestDrainKeepsMajority(t *testing.T) {
 	s, _ := withGroup()
-	if hurt := canDrain(s, "w"); len(hurt) > 0 {
+	if hurt := report.HurtByDrain(s, "w"); len(hurt) > 0 {
 		t.Errorf("all are there, but %v cannot do without w", hurt)
 	}
 	s.Nodes[1].Standby = true
-	if len(canDrain(s, "w")) != 1 || len(canStop(s, "w")) != 0 {
+	if len(report.HurtByDrain(s, "w")) != 1 || len(report.HurtByStop(s, "w")) != 0 {
 		t.Error("b is in standby, which should count for a drain only")
 	}
 	s.Group.Voters[1].State = api.NodeSilent
 	for _, node := range []string{"a", "w"} {
-		if hurt := canStop(s, node); !slices.Equal(hurt, []string{"web"}) {
+		if hurt := report.HurtByStop(s, node); !slices.Equal(hurt, []string{"web"}) {
 			t.Errorf("without b and %s: %v", node, hurt)
+		}
+	}
+}
+
+// TestDrainInPair: one of a pair that is stopped gives its vote up.
+func TestDrainInPair(t *testing.T) {
+	s, _ := withGroup()
+	s.Group.Voters = s.Group.Voters[:2]
+	for _, s.Group.Pair = range []bool{false, true} {
+		if hurt := report.HurtByDrain(s, "a"); (len(hurt) == 0) != s.Group.Pair {
+			t.Errorf("a pair: %v; %v cannot do without a", s.Group.Pair, hurt)
 		}
 	}
 }
