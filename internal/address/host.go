@@ -17,6 +17,7 @@ type Host struct {
 	log     *slog.Logger
 	monitor *monitor
 	known   nodes
+	sweeper sweeper
 
 	mu       sync.Mutex
 	carrier  *device // made at first use
@@ -30,11 +31,12 @@ type Host struct {
 func NewHost(log *slog.Logger) *Host { return newHost(&kernel{}, log) }
 
 func newHost(n network, log *slog.Logger) *Host {
-	return &Host{net: n, log: log, monitor: newMonitor(n, log), sentries: make(map[int]*sentry)}
+	return &Host{net: n, log: log, monitor: newMonitor(n, log), sweeper: sweeper{net: n, log: log}, sentries: make(map[int]*sentry)}
 }
 
 // Close ends the Host. No Manager may use it any more.
 func (h *Host) Close() error {
+	h.sweeper.work.Wait()
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	errs := []error{h.monitor.close(), h.closeCarrierLocked(), h.net.Close()}

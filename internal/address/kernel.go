@@ -44,6 +44,8 @@ type network interface {
 	// answersForAll tells whether the kernel answers ARP on the interface for the addresses of
 	// other interfaces, too.
 	answersForAll(d device) bool
+	// abortStranded aborts this machine's own connections to addresses that have left it.
+	abortStranded(left []netip.Addr) error
 	// Close closes what is kept open.
 	Close() error
 	// tickle sends IP packets from the server's address to clients, as Tickle does.
@@ -133,11 +135,16 @@ func (k *kernel) add(d device, prefix netip.Prefix, lifetime time.Duration) erro
 func awaitLocal(ip netip.Addr) {
 	const patience, pause = 100 * time.Millisecond, 100 * time.Microsecond
 	for end := time.Now().Add(patience); time.Now().Before(end); time.Sleep(pause) {
-		routes, err := netlink.RouteGet(ip.AsSlice())
-		if err == nil && len(routes) > 0 && routes[0].Type == unix.RTN_LOCAL {
+		if isLocal(ip) {
 			return
 		}
 	}
+}
+
+// isLocal reports whether the kernel takes packets for an address.
+func isLocal(ip netip.Addr) bool {
+	routes, err := netlink.RouteGet(ip.AsSlice())
+	return err == nil && len(routes) > 0 && routes[0].Type == unix.RTN_LOCAL
 }
 
 func (*kernel) remove(d device, prefix netip.Prefix) error {

@@ -68,6 +68,8 @@ func (f *fakeNetwork) route(_ device, to netip.Prefix, _ netip.Addr) error {
 
 func (f *fakeNetwork) unroute(device, netip.Prefix) error { return nil }
 
+func (f *fakeNetwork) abortStranded([]netip.Addr) error { return nil }
+
 func (f *fakeNetwork) subscribe() (events, error) { return make(fakeEvents), nil }
 
 func (f *fakeNetwork) interfaces() ([]iface, error) {

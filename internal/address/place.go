@@ -133,6 +133,7 @@ func (m *Manager) lostCarrier(p place, err error) error {
 
 // takeOff removes the address.
 func (m *Manager) takeOff(p place) error {
+	defer m.host.sweeper.after(p.prefix.Addr())
 	var err error
 	if p.network.IsValid() {
 		err = m.host.net.unroute(p.carrier, p.network)

@@ -211,6 +211,7 @@ var checks = []check{
 	{"mtu", "Packet sizes", checkMTU},
 	{"links", "Between nodes", checkLinks},
 	{"addresses", "Addresses that move", checkAddresses},
+	{"mounts", "Mounts of volumes on this machine", checkMounts},
 }
 
 // Run runs all checks and returns their results, always in the same order. It returns when all are

@@ -1,0 +1,53 @@
+package address
+
+import (
+	"errors"
+	"log/slog"
+	"net"
+	"net/netip"
+	"os"
+	"testing"
+	"time"
+
+	"golang.org/x/sys/unix"
+)
+
+// TestStranded: a program on the machine that an address leaves learns at once that its connection
+// is gone. Other connections stay.
+func TestStranded(t *testing.T) {
+	if !inNamespace(t) {
+		return
+	}
+	if err := CheckAbort(); err != nil {
+		t.Skip(err)
+	}
+	must := func(err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	ln, err := net.Listen("tcp", ":2049")
+	must(err)
+	defer ln.Close()
+	for _, text := range []string{"10.9.0.100/24", "fd00:9::64/64"} {
+		host, prefix := NewHost(slog.Default()), netip.MustParsePrefix(text)
+		m, err := New(Config{Host: host, Prefix: prefix, Device: "lo", MayHold: func() bool { return true }})
+		must(err)
+		must(m.Acquire(t.Context()))
+		wanted := map[net.Conn]error{}
+		for ip, want := range map[string]error{prefix.Addr().String(): unix.ECONNABORTED, "127.0.0.1": os.ErrDeadlineExceeded} {
+			c, err := net.Dial("tcp", net.JoinHostPort(ip, "2049"))
+			must(err)
+			defer c.Close()
+			wanted[c] = want
+		}
+		must(errors.Join(m.Close(), host.Close()))
+		for c, want := range wanted {
+			must(c.SetDeadline(time.Now().Add(time.Second)))
+			if _, err := c.Read(make([]byte, 1)); !errors.Is(err, want) {
+				t.Errorf("%v, want %v", err, want)
+			}
+		}
+	}
+}

@@ -1,0 +1,24 @@
+package doctor
+
+import (
+	"errors"
+	"net/netip"
+	"testing"
+)
+
+func TestJudgeMounts(t *testing.T) {
+	moving := []Address{{Prefix: netip.MustParsePrefix("10.0.0.5/24")}}
+	for _, tt := range []struct {
+		options string
+		abort   error
+		want    Status
+	}{
+		{"rw,addr=10.0.0.5", errors.ErrUnsupported, Warning},
+		{"rw,addr=10.0.0.5", nil, OK},
+		{"rw,clientaddr=10.0.0.5,addr=10.0.0.50", errors.ErrUnsupported, OK},
+	} {
+		if got := judgeMounts("files:/data /mnt nfs4 "+tt.options+" 0 0\n", moving, func() error { return tt.abort }); got[0].status != tt.want {
+			t.Errorf("%s, %v: %+v", tt.options, tt.abort, got)
+		}
+	}
+}
