@@ -269,6 +269,7 @@ func (h host) NewReplica(v *cluster.Volume, cfg replica.Config) (*replica.Replic
 	files := h.s.files(v)
 	cfg.ID, cfg.Peers, cfg.Group, cfg.Fresh = files.Member, []replica.MemberID{files.Member}, files.Group, !v.Begun
 	cfg.Timing, cfg.Clock, cfg.Ticks = clustergroup.Timing(h.State().Timing), clock.System{}, &h.s.ticks
+	cfg.Solitary = true
 	cfg.Name = func(m replica.MemberID) string { return h.State().NodeName(m.Node()) }
 	return replica.New(cfg)
 }

@@ -36,6 +36,8 @@ type CoreConfig struct {
 	// without Meta must be among them.
 	Peers  []uint64
 	Timing Timing
+	// Solitary is as in Config.
+	Solitary bool
 	// Log is the stable log.
 	Log LogReader
 	// HardState is the log's, with Commit raised to Applied.
@@ -214,6 +216,9 @@ func NewCore(now int64, cfg CoreConfig) (*Core, error) {
 	// Whatever this replica promised before it stopped, it promised for no longer than this.
 	c.lease.promisedUntil = now + int64(cfg.Timing.Lease)
 	c.resetElection(now)
+	if cfg.Solitary {
+		c.lease.promisedUntil, c.election.campaignAt = now, now
+	}
 	if cfg.Meta == nil {
 		c.blank.nonce = c.rng.Uint64()
 		c.blank.members = hashMembers(cfg.Peers)

@@ -86,6 +86,9 @@ type Config struct {
 	// does not hold any more once New has returned; a replica that has state already takes no
 	// notice of it.
 	Fresh bool
+	// Solitary tells that the group never has another member. So this one has promised nothing, and
+	// leads as soon as it starts.
+	Solitary bool
 	// FullMembers makes members whose numbers have WitnessBit members like others, with state
 	// machine and payloads. The same on every member.
 	FullMembers bool

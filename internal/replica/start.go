@@ -25,7 +25,7 @@ func load(cfg Config) (CoreConfig, error) {
 	start := CoreConfig{
 		ID: uint64(cfg.ID), Peers: RaftIDs(cfg.Peers), Timing: cfg.Timing, Log: log, HardState: log.HardState(), Applied: sm.Applied(),
 		MessageBytes: cfg.MessageBytes, InflightBytes: cfg.InflightBytes, ApplyBytes: cfg.ApplyBytes, Logger: cfg.Logger,
-		FullMembers: cfg.FullMembers, SyncTimeout: cfg.SyncTimeout, DiskTimeout: cfg.DiskTimeout,
+		FullMembers: cfg.FullMembers, SyncTimeout: cfg.SyncTimeout, DiskTimeout: cfg.DiskTimeout, Solitary: cfg.Solitary,
 	}
 	meta, err := cfg.Meta.Load()
 	if err != nil {
