@@ -115,7 +115,9 @@ var errNotOurs = errors.New("this node does not have the failover group")
 
 // fencePeer marks the other copy of a DRBD resource as behind.
 func (o *options) fencePeer(ctx context.Context, c *api.Client, resource string) (cluster.Result, error) {
-	status, err := o.status(ctx, c)
+	limited, cancel := context.WithTimeout(ctx, askTimeout)
+	defer cancel()
+	status, err := c.Status(limited, true) // that of all nodes would wait for the one that is lost
 	if err != nil {
 		return cluster.Result{}, err
 	}
