@@ -1,7 +1,6 @@
 package lab
 
 import (
-	"context"
 	"os"
 	"path/filepath"
 	"strings"
@@ -74,7 +73,7 @@ const kernelServer = `
 modprobe -d /run/kernel nfsd
 mkdir -p /var/lib/nfs/sm /var/lib/nfs/sm.bak /run/rpcbind; touch /var/lib/nfs/etab /etc/exports
 mount -t nfsd nfsd /proc/fs/nfsd
-printf '[nfsd]\nlease-time=20\ngrace-time=60\n[statd]\nno-notify=1\n' >/etc/nfs.conf
+printf '[nfsd]\nlease-time=20\ngrace-time=30\n[statd]\nno-notify=1\n' >/etc/nfs.conf
 printf '10.94.0.51 guest1\n10.94.0.52 guest2\n10.94.0.100 files\n' >>/etc/hosts
 echo 'hosts: files' >/etc/nsswitch.conf
 rpcbind
@@ -110,7 +109,7 @@ groups:
 `
 
 // TestDRBDKernelServer runs the kernel's NFS server by its agents, as docs/groups.md has it.
-// Clients of NFSv4 reclaim their locks, and those of NFSv3 are told to.
+// Clients reclaim their locks: those of NFSv3 when their rpc.statd is told to.
 func TestDRBDKernelServer(t *testing.T) {
 	if _, err := os.Stat("/usr/sbin/rpc.nfsd"); err != nil {
 		t.Skip("the package nfs-kernel-server is not installed")
@@ -123,21 +122,36 @@ func TestDRBDKernelServer(t *testing.T) {
 	p.awaitAble("d2")
 	guests := bootGuests(t, p.l, 2)
 	loads, check := holdLock(t, Export{Addr: clusterAddr, Path: "/", Port: clusterNFSPort}, guests)
+	sh(t, guests[1], lockByV3)
+	check3 := func() {
+		t.Helper()
+		// By NFSv4, which waits for the end of the grace period.
+		var got work.LockOutcome
+		mustAll(t, guests[0].Run(t.Context(), "lock", work.LockStep{File: "/v4/three", Do: "fcntl", Kind: "w"}, &got))
+		if got.Errno != "EAGAIN" {
+			t.Fatalf("another client asked for the lock of NFSv3 and got %+v\n%s", got, sh(t, guests[1], "cat /tmp/statd"))
+		}
+	}
+	check3()
 	p.measure("a planned move", "d2", loads, func() { command(t, p.third, "group", "move", "disk", "--to", "d2") })
 	check()
-
-	mountLockingAt(t, guests[1], "3", "/srv/data/files")
-	lockStep(t, guests[1], "/mnt/three", "fcntl")
+	check3()
 	p.shell("d2", "sync") // rpc.statd does not wait until the name of its note is on the disk
-	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
-	defer cancel()
-	notified, err := guests[1].Start(ctx, "notified", struct{}{}, nil)
-	mustAll(t, err)
 	p.awaitAble("d1")
 	p.measure("the primary is killed", "d1", loads, func() { mustAll(t, p.machines["d2"].Kill()) })
 	check()
-	var server string
-	if err := notified.Wait(&server); err != nil || server != "files" {
-		t.Errorf("the client of NFSv3 has heard of the restart of %q: %v", server, err)
-	}
+	check3()
+	sh(t, guests[1], "echo >/tmp/unlock; flock -w 30 /mnt/three true")
+	lockStep(t, guests[0], "/v4/three", "fcntl")
 }
+
+// lockByV3 has a client with the real rpc.statd hold a lock until something is written to a pipe.
+const lockByV3 = `
+printf '127.0.0.1 localhost\n` + clusterAddr + ` files\n' >/tmp/hosts; echo 'hosts: files' >/tmp/nsswitch.conf
+for file in hosts nsswitch.conf; do mount --bind /tmp/$file /etc/$file; done
+rpcbind -w; rpc.statd -F -d --no-notify >/tmp/statd 2>&1 &
+until rpcinfo -T udp localhost status; do sleep .2; done
+mount -t nfs -o vers=3 files:/srv/data/files /mnt
+mkfifo /tmp/locked /tmp/unlock
+flock /mnt/three sh -c 'echo >/tmp/locked; read line </tmp/unlock' &
+read line </tmp/locked`

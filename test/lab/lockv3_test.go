@@ -13,13 +13,7 @@ import (
 // mountLocking mounts on a guest by a version, with locks that the server keeps.
 func mountLocking(t *testing.T, g *Guest, version string) {
 	t.Helper()
-	mountLockingAt(t, g, version, "/data")
-}
-
-// mountLockingAt does so with any export.
-func mountLockingAt(t *testing.T, g *Guest, version, path string) {
-	t.Helper()
-	args := work.MountArgs{Server: clusterAddr, Path: path, Dir: "/mnt", Version: version}
+	args := work.MountArgs{Server: clusterAddr, Path: "/data", Dir: "/mnt", Version: version}
 	if version == "3" {
 		ready := make(chan struct{})
 		statd, err := g.Start(t.Context(), "statd", struct{}{}, func(json.RawMessage) { close(ready) })
