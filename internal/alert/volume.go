@@ -203,7 +203,7 @@ var requestsWait = eachVolume(func(_ *view, v *api.VolumeStatus, found func(api.
 	if v.Waiting > 0 {
 		cure := "Look at the disk of node " + v.Leader + ", and at the other copies: none can take over"
 		if v.Group != "" {
-			cure = "Look at the storage of group " + v.Group + ". If it hangs on node " + v.Leader + " only, turn that machine off: then another one takes over"
+			cure = "Look at the storage of group " + v.Group + ". If it hangs for long, that machine is reset where that helps: `holdfast group show " + v.Group + "`"
 		}
 		found(api.Alert{
 			Node: v.Leader, For: v.Waiting,

@@ -36,6 +36,8 @@ type StorageStatus struct {
 	State StorageState `json:"state"`
 	// Problem is why the node has given the storage up, and does not open it again in this epoch.
 	Problem string `json:"problem,omitempty"`
+	// Stands is for how long the node has been waiting for the disk.
+	Stands time.Duration `json:"stands_ns,omitempty"`
 	// UID and GID are the node's, to whom the folder must belong.
 	UID int `json:"uid"`
 	GID int `json:"gid"`

@@ -42,6 +42,10 @@ type Runner struct {
 	// Looked says what runs there of groups that it does not have, by their names, as far as it has
 	// looked.
 	Looked map[string]RunFound
+	// Hanging are the epochs of the groups whose storage hangs there. If there are any, Needed names
+	// the volumes and groups that could not go on without the machine.
+	Hanging []uint64
+	Needed  []string
 }
 
 // RunFound is what runs of a failover group on a node that does not have it.
@@ -95,7 +99,11 @@ func (s *State) Expiry(g *FailoverGroup) (time.Duration, bool) {
 func (s *State) PlanGroups(r *Runners) []GroupPlan {
 	plans := make([]GroupPlan, len(s.Failover))
 	for i := range s.Failover {
-		plans[i] = s.planGroup(&s.Failover[i], r)
+		g := &s.Failover[i]
+		plans[i] = s.planGroup(g, r)
+		if c := plans[i].Command; c != nil && c.GroupEnded != nil && g.hangs(r) {
+			c.GroupEnded.Failure = "its storage hung"
+		}
 	}
 	return plans
 }
@@ -131,10 +139,15 @@ func (s *State) planGroup(g *FailoverGroup, r *Runners) GroupPlan {
 		switch {
 		case !sure:
 			return GroupPlan{Stuck: true, Why: fmt.Sprintf("node %s does not answer, and has no watchdog: nobody can know whether %s still runs there%s. When that machine is certainly off: `holdfast group confirm-stopped %s --off %s`", on, name, fencing, name, on)}
+		case holder.Silent <= wait && g.hangs(r):
+			return s.planHanging(g, r)
 		case holder.Silent <= wait:
 			return GroupPlan{Why: fmt.Sprintf("node %s does not answer: it must have stopped %s in %v%s", on, name, (wait - holder.Silent).Round(time.Second), fencing)}
 		}
 		return GroupPlan{Command: &Command{GroupEnded: &GroupEnded{Name: name, Epoch: g.Epoch, How: EndingExpired}}, Why: fmt.Sprintf("node %s cannot run it any more: its time is up", on)}
+	}
+	if g.hangs(r) {
+		return s.planHanging(g, r)
 	}
 	if g.Ending {
 		return GroupPlan{Why: "it is being stopped on node " + on}

@@ -35,6 +35,9 @@ type asker struct {
 	able   time.Duration // since when it has been able to run groups
 	ghost  bool          // it asks although it was turned off
 	former []string      // boots before the present one
+	// needed is as Arbiter.Needed has said, if weighed.
+	needed  []string
+	weighed bool
 }
 
 // maxFormer is how many boots of a machine are remembered.
@@ -75,7 +78,7 @@ func (a *Arbiter) Ask(s *cluster.State, node uint64, now time.Duration, r Report
 	a.listen(now)
 	n := a.nodes[node]
 	if n == nil {
-		n = &asker{report: Report{Boot: r.Boot, Problem: "new"}}
+		n = &asker{heard: a.began, report: Report{Boot: r.Boot, Problem: "new"}}
 		a.nodes[node] = n
 	}
 	if slices.Contains(n.former, r.Boot) {
@@ -91,7 +94,10 @@ func (a *Arbiter) Ask(s *cluster.State, node uint64, now time.Duration, r Report
 	if r.Problem == "" && (n.report.Problem != "" || now-n.heard > s.HoldTime()/2) {
 		n.able = now
 	}
-	n.report, n.heard = r, now
+	if n.report = r; a.givenUp(s, node, now) {
+		return Answer{}
+	}
+	n.heard = now
 	delete(a.fencing, node) // from here on it may run its groups again: that it will be off says nothing
 	delete(a.off, node)
 	a.fenced(r.Fences, now)
@@ -178,6 +184,9 @@ func (a *Arbiter) Seen(s *cluster.State, now time.Duration, wall time.Time) *clu
 			seen.Looked[l.Name] = cluster.RunFound{List: l.List, Runs: l.Runs, First: l.First, Problem: l.Problem, Unfit: l.Unfit}
 		}
 		for _, g := range n.report.Groups {
+			if g.Hangs && n.weighed {
+				seen.Hanging, seen.Needed = append(seen.Hanging, g.Epoch), n.needed
+			}
 			if g.State == Ended {
 				seen.Ended[g.Name] = cluster.RunEnded{Epoch: g.Epoch, Failure: g.Problem}
 			}

@@ -124,6 +124,9 @@ func TestFence(t *testing.T) {
 	if e := plan(); e != nil {
 		t.Fatalf("it may run there: %+v", e)
 	}
+	if !a.devices(s, 3)[0].StayOff {
+		t.Error("it is turned on, to be turned off again while it boots")
+	}
 	pass()
 	plan()
 	third := asks(2, "1")
@@ -133,5 +136,8 @@ func TestFence(t *testing.T) {
 	}
 	if e := plan(); e == nil || e.How != cluster.EndingFenced {
 		t.Errorf("%+v", e)
+	}
+	if s.Failover[0].Holder = 0; a.devices(s, 3)[0].StayOff {
+		t.Error("it is left off")
 	}
 }

@@ -11,6 +11,9 @@
 //   - The machine's watchdog. The Tenant says when it may be fed: while its time runs, or when
 //     nothing runs that needs it. So a machine that could not stop in time is reset.
 //
+// A machine whose storage hangs cannot stop its group. The Arbiter ceases to answer it, and the
+// rest is as for one that is cut off. So that needs no rule of its own to be safe.
+//
 // A leader that is new has not given any permission, but its predecessor may have until that
 // moment: it counts from its own beginning. That is enough, as it begins only after the lease has
 // run out under which its predecessor answered.

@@ -18,6 +18,9 @@ type Fence struct {
 	// Order, unless empty, asks for that machine to be turned off, and on again when it certainly
 	// was off. It names the order; each is to be obeyed once.
 	Order string `json:"order,omitempty"`
+	// StayOff: a machine that was turned off is not to be turned on yet, as the cluster does not
+	// count it as off. It would be turned off again while it boots.
+	StayOff bool `json:"stay_off,omitempty"`
 }
 
 // FenceReport is what a machine knows of another's fencing device.
@@ -116,7 +119,9 @@ func (a *Arbiter) devices(s *cluster.State, node uint64) []Fence {
 		if n.Number == node || !n.Fence.TurnsOff() {
 			continue
 		}
-		d := Fence{Node: n.Number, Device: n.Fence}
+		_, off := a.off[n.Number]
+		holds := slices.ContainsFunc(s.Failover, func(g cluster.FailoverGroup) bool { return g.Holder == n.Number && !g.Shared })
+		d := Fence{Node: n.Number, Device: n.Fence, StayOff: holds || !off && s.IsPair()}
 		if f := a.fencing[n.Number]; f != nil && f.by == node {
 			d.Order = f.order
 		}

@@ -46,6 +46,9 @@ type GroupReport struct {
 	State State  `json:"state"`
 	// Problem is why it does not run, or does not stop.
 	Problem string `json:"problem,omitempty"`
+	// Hangs: its storage has done nothing for so long that another machine should try. It cannot be
+	// stopped, as nobody can take back the writes that are under way.
+	Hangs bool `json:"hangs,omitempty"`
 	// Restarted is why it was started anew there, for as long as that counts against it.
 	Restarted string `json:"restarted,omitempty"`
 	// Whole is the last Order.Behind after which all copies of the group's data were found

@@ -26,6 +26,8 @@ type Controller struct {
 	cfg Config
 	// due has Run look at once, while a group is between two nodes and its clients wait.
 	due chan struct{}
+	// hanging brings the nodes that say that storage hangs there.
+	hanging chan uint64
 
 	mu      sync.Mutex
 	term    uint64 // that the arbiter is of
@@ -40,6 +42,8 @@ type Config struct {
 	Name    string // and name
 	Cluster Cluster
 	Peers   Peers
+	// Needing names the volumes and groups that could not go on without a node.
+	Needing func(ctx context.Context, node string) []string
 	Clock   clock.System
 	Log     *slog.Logger
 }
@@ -65,7 +69,9 @@ type Peers interface {
 }
 
 // New returns the controller of a node.
-func New(c Config) *Controller { return &Controller{cfg: c, due: make(chan struct{}, 1)} }
+func New(c Config) *Controller {
+	return &Controller{cfg: c, due: make(chan struct{}, 1), hanging: make(chan uint64, 1)}
+}
 
 func (c *Controller) hurry() {
 	select {
@@ -125,6 +131,12 @@ func (c *Controller) RunGroups(ctx context.Context, node uint64, report failover
 	if err == nil && slices.ContainsFunc(report.Groups, func(g failover.GroupReport) bool { return g.State == failover.Ended }) {
 		c.hurry()
 	}
+	if err == nil && report.Hangs() {
+		select {
+		case c.hanging <- from:
+		default: // it says so again
+		}
+	}
 	if err == nil || node != 0 {
 		answer.Peers = nil
 		if node == 0 {
@@ -154,6 +166,9 @@ const (
 
 // Run has failover groups run where they should, until ctx ends.
 func (c *Controller) Run(ctx context.Context) {
+	var weighing sync.WaitGroup
+	weighing.Go(func() { c.weigh(ctx) })
+	defer weighing.Wait()
 	for ctx.Err() == nil {
 		select {
 		case <-wait.Beat(interval):
@@ -179,6 +194,21 @@ func (c *Controller) Run(ctx context.Context) {
 			if err == nil && cmd.GroupEnded != nil {
 				c.hurry()
 			}
+		}
+	}
+}
+
+// weigh tells the arbiter what it would cost to reset machines whose storage hangs, until ctx ends.
+// All nodes are asked for that, and groups must not wait for their answers.
+func (c *Controller) weigh(ctx context.Context) {
+	for {
+		select {
+		case node := <-c.hanging:
+			by := c.cfg.Needing(ctx, c.cfg.Cluster.State().NodeName(node))
+			// The next leader finds out for itself.
+			_ = c.judge(func(a *failover.Arbiter, _ *cluster.State, _ time.Duration) { a.Needed(node, by) })
+		case <-ctx.Done():
+			return
 		}
 	}
 }
@@ -225,8 +255,11 @@ func (c *Controller) Status(state *cluster.State) []api.GroupStatus {
 			}
 			said, known := a.Report(g.Holder, g.Spec.Name, g.Epoch)
 			st.State, st.Problem = groupState(g, seen.SilentFor(g.Holder) > s.HoldTime()/2, said, known), said.Problem
+			if said.Hangs && st.Stuck {
+				st.Problem = st.Plan
+			}
 			st.Failures, st.Obstacles = failures(s, g, said, seen.Now), s.Obstacles(g, seen)
-			st.Down = c.lasting(g.Spec.Name).Note(st.State != api.GroupRuns && st.State != api.GroupOff)
+			st.Down = c.lasting(g.Spec.Name).Note(said.Hangs || st.State != api.GroupRuns && st.State != api.GroupOff)
 			all = append(all, st)
 		}
 	})

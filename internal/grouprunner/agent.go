@@ -65,7 +65,7 @@ func (a *agent) call(ctx context.Context, action string, interval time.Duration)
 		env = append(env, fmt.Sprintf("OCF_RESKEY_CRM_meta_timeout=%d", max(time.Until(deadline), 0).Milliseconds()))
 	}
 	do := run
-	if action == "start" || action == "promote" {
+	if action != "monitor" {
 		do = a.starts.run
 	}
 	code, out, err := do(ctx, env, a.path, action)

@@ -24,6 +24,9 @@ const maxDescription = 1 << 20
 // killPatience is how long a program may take to be gone after it was killed.
 const killPatience = 2 * time.Second
 
+// errHangs is why something does not end that only a reset of the machine would.
+var errHangs = errors.New("it waits for a disk or the network")
+
 // run runs a program to its end, or kills it with all that it has begun when ctx ends. It returns
 // its exit code and the end of what it has printed; an error if it did not end by itself.
 func run(ctx context.Context, env []string, name string, args ...string) (code int, output string, err error) {
@@ -71,7 +74,7 @@ func finish(ctx context.Context, cmd *exec.Cmd, begun func(group int) error) (co
 		select {
 		case err = <-done:
 		case <-time.After(killPatience):
-			return 0, "", fmt.Errorf("%w, and cannot be killed: it waits for a disk or the network", context.Cause(ctx))
+			return 0, "", fmt.Errorf("%w, and cannot be killed: %w", context.Cause(ctx), errHangs)
 		}
 	}
 	output = tail(out)

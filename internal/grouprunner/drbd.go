@@ -54,7 +54,7 @@ func (d drbd) start(ctx context.Context) error {
 }
 
 func (d drbd) stop(ctx context.Context) error {
-	if code, _, err := run(ctx, agentPath, "drbdadm", "secondary", d.name); err == nil && code == 0 {
+	if d.starts.try(ctx, "drbdadm", "secondary", d.name) {
 		return nil
 	}
 	return d.promotable.stop(ctx)

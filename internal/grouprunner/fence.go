@@ -7,6 +7,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"holdfast/internal/config"
@@ -20,6 +21,8 @@ type fence struct {
 	stop  context.CancelFunc
 	done  chan struct{}
 	found *failover.FenceReport // nil if nothing is known yet
+	// stayOff is the newest Fence.StayOff; the next fence of that machine has the same.
+	stayOff *atomic.Bool
 }
 
 const (
@@ -29,6 +32,8 @@ const (
 	fenceAgain = time.Minute
 	// fenceLimit is how long a device may take for one thing.
 	fenceLimit = 40 * time.Second
+	// offLimit is for how long a machine is left off at most: the cluster may need it to decide.
+	offLimit = time.Minute
 )
 
 // Exit codes of fence agents that are asked for the status.
@@ -43,6 +48,9 @@ func (r *Runner) guard(now []failover.Fence) {
 	for _, f := range now {
 		there[f.Node] = true
 		former := r.fences[f.Node]
+		if former != nil {
+			former.stayOff.Store(f.StayOff)
+		}
 		if former != nil && former.Order == f.Order && former.Device.Equal(f.Device) {
 			continue
 		}
@@ -51,6 +59,7 @@ func (r *Runner) guard(now []failover.Fence) {
 	for node, f := range r.fences {
 		if !there[node] {
 			f.stop()
+			f.stayOff.Store(false)
 			delete(r.fences, node)
 		}
 	}
@@ -58,10 +67,11 @@ func (r *Runner) guard(now []failover.Fence) {
 
 func (r *Runner) beginGuard(former *fence, is failover.Fence) *fence {
 	ctx, stop := context.WithCancel(r.life)
-	f := &fence{Fence: is, stop: stop, done: make(chan struct{})}
+	f := &fence{Fence: is, stop: stop, done: make(chan struct{}), stayOff: new(atomic.Bool)}
+	f.stayOff.Store(is.StayOff)
 	if former != nil {
 		former.stop()
-		f.found = former.found
+		f.found, f.stayOff = former.found, former.stayOff
 	}
 	say := func(found failover.FenceReport) {
 		found.Node, found.Order = is.Node, is.Order
@@ -76,9 +86,7 @@ func (r *Runner) beginGuard(former *fence, is failover.Fence) *fence {
 			// It is not interrupted: a machine that was turned off is to be turned on again.
 			found := r.turnOff(r.life, &is.Device)
 			if say(found); found.Done {
-				if err := r.turnOn(r.life, &is.Device); err != nil {
-					r.cfg.Log.Error("the machine cannot be turned on again", "device", is.Device.String(), "err", err)
-				}
+				r.reviving.Go(func() { r.revive(f) })
 			}
 			return
 		}
@@ -99,6 +107,16 @@ func (r *Runner) beginGuard(former *fence, is failover.Fence) *fence {
 		}
 	}()
 	return f
+}
+
+// revive turns a machine on again as soon as nobody would turn it off for its silence.
+func (r *Runner) revive(f *fence) {
+	for end := now() + offLimit; f.stayOff.Load() && now() < end && r.life.Err() == nil; {
+		wait.Pause(r.life, turnEvery)
+	}
+	if err := r.turnOn(r.life, &f.Device); err != nil {
+		r.cfg.Log.Error("the machine cannot be turned on again", "device", f.Device.String(), "err", err)
+	}
 }
 
 // turnOff turns a machine off, and makes sure of that.

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -22,12 +23,14 @@ type group struct {
 	starts    starts
 	resources []resource
 	// begun says of each resource whether something of it may have been started.
-	begun     []bool
-	restarted restartCount
-	monitors  monitoring
-	mending   atomic.Bool   // it has failed, and does not run well again yet
-	until     atomic.Int64  // when its time here runs out; Run's goroutine sets it
-	behind    atomic.Uint64 // as in failover.Order; likewise
+	begun      []bool
+	restarted  restartCount
+	monitors   monitoring
+	mending    atomic.Bool   // it has failed, and does not run well again yet
+	ran        atomic.Bool   // it has run well here
+	unkillable atomic.Bool   // its last stop has met something that hangs
+	until      atomic.Int64  // when its time here runs out; Run's goroutine sets it
+	behind     atomic.Uint64 // as in failover.Order; likewise
 }
 
 // may reports whether the group may run here now.
@@ -40,6 +43,7 @@ func (r *Runner) newGroup(o failover.Order, inherited bool) *group {
 		g.resources = append(g.resources, r.open(&o.Spec.Resources[i], g, fmt.Sprintf("%s-%d", o.Spec.Name, i+1)))
 		g.begun = append(g.begun, inherited)
 	}
+	g.ran.Store(inherited)
 	g.follow(&o)
 	return g
 }
@@ -56,6 +60,16 @@ func (g *group) describe(report *failover.GroupReport) {
 	if report.State == failover.Running && g.mending.Load() {
 		report.State, report.Problem = failover.Starting, report.Restarted
 	}
+	report.Hangs = report.State != failover.Ended && g.hangs()
+}
+
+// hangs is failover.GroupReport.Hangs. Storage that hangs from the start does not count: where it
+// does so for all, they would be reset in turns.
+func (g *group) hangs() bool {
+	return g.ran.Load() && (g.unkillable.Load() || slices.ContainsFunc(g.resources, func(res resource) bool {
+		v, ok := res.(*volumes)
+		return ok && v.hangs.Load()
+	}))
 }
 
 // close gives up what the resources need in this process.
@@ -128,12 +142,19 @@ func (g *group) start(ctx context.Context, from int) error {
 
 // stop stops everything down to a resource, and makes sure of it: a stop that failed, or took too
 // long, may have done its work, but nothing has stopped because nobody can tell.
-func (g *group) stop(ctx context.Context, downTo int) error {
+func (g *group) stop(ctx context.Context, downTo int) (err error) {
+	defer func() { g.unkillable.Store(errors.Is(err, errHangs) || err != nil && g.monitors.hang(ctx)) }()
 	if err := g.starts.end(ctx); err != nil {
 		return err
 	}
 	for i := len(g.resources) - 1; i >= downTo; i-- {
 		failed := g.act(ctx, i, "stop", g.resources[i].stop)
+		if g.order.Spec.Storage != config.StorageShared {
+			// A file system is in no table any more while umount still writes to its disk.
+			if err := g.starts.end(ctx); err != nil {
+				return fmt.Errorf("%s: stop: %w", g.spec(i), err)
+			}
+		}
 		is, why := g.check(ctx, i)
 		switch {
 		case is == down, is == unclear && !g.begun[i], is != up && failed == nil:
@@ -156,6 +177,7 @@ func (g *group) run(ctx context.Context, started func()) error {
 	for {
 		at, why := g.watch(ctx, func() {
 			g.mending.Store(false)
+			g.ran.Store(true)
 			started()
 		})
 		if ctx.Err() != nil {

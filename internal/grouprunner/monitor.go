@@ -3,6 +3,7 @@ package grouprunner
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"path/filepath"
 	"slices"
@@ -94,6 +95,14 @@ func (m *monitoring) with(ctx context.Context, f func(ctx context.Context, list 
 		}
 	}
 	return context.Cause(ctx)
+}
+
+// hang reports whether a monitor that was given up still waits for a disk. None may be running.
+func (m *monitoring) hang(ctx context.Context) bool {
+	m.mu.Lock()
+	list := m.list
+	m.mu.Unlock()
+	return slices.ContainsFunc(list, func(one monitor) bool { return errors.Is(one.children.end(ctx), errHangs) })
 }
 
 // ready says what is missing here of what the group needs before it starts.

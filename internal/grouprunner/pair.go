@@ -27,8 +27,8 @@ type partner struct {
 	job chan pair.Report
 	// next is when the device is tried again.
 	next time.Duration
-	// off: the other machine was turned off, and is to be turned on when the node knows that.
-	off bool
+	// off is when the other machine was turned off, while the report says that it is.
+	off time.Duration
 
 	keeping sync.Mutex // held while keep is at work
 	work    sync.WaitGroup
@@ -49,7 +49,21 @@ func (r *Runner) attendPartner(ctx context.Context) {
 		case <-ctx.Done():
 		}
 	}
+	if p.job != nil {
+		p.took(<-p.job)
+	}
+	if p.report.Off {
+		p.turnOn(ctx)
+	}
 	p.work.Wait()
+}
+
+// turnOn begins to turn the other machine on. That is not given up with ctx: nobody else would.
+func (p *partner) turnOn(ctx context.Context) {
+	p.begin(func(r *pair.Report) error {
+		r.Off = false
+		return p.r.turnOn(context.WithoutCancel(ctx), &p.device)
+	})
 }
 
 // took takes note that a job has ended.
@@ -57,7 +71,9 @@ func (p *partner) took(report pair.Report) {
 	if report.Problem != "" && report.Problem != p.report.Problem {
 		p.r.cfg.Log.Warn("the other machine cannot be fenced", "device", p.device.String(), "err", report.Problem)
 	}
-	p.off = report.Order != p.report.Order && report.Done && p.device.TurnsOff()
+	if report.Off && !p.report.Off {
+		p.off = now()
+	}
 	p.report, p.job = report, nil
 	switch {
 	case !p.device.TurnsOff():
@@ -78,8 +94,8 @@ func (p *partner) turn(ctx context.Context) {
 	}
 	switch {
 	case p.job != nil:
-	case p.off:
-		p.begin(func(*pair.Report) error { return p.r.turnOn(ctx, &p.device) })
+	case p.report.Off && (!o.StayOff || !o.Device.Equal(p.device) || asked-p.off > offLimit):
+		p.turnOn(ctx)
 	case err != nil:
 	case !o.Device.Equal(p.device):
 		p.device, p.report, p.next = o.Device, pair.Report{}, 0
@@ -87,6 +103,7 @@ func (p *partner) turn(ctx context.Context) {
 		p.begin(func(r *pair.Report) error {
 			err := p.fence(ctx, r.Disk.Registration)
 			r.Order, r.Done = o.Fence, err == nil
+			r.Off = r.Off || r.Done && p.device.TurnsOff()
 			return err
 		})
 	case p.device.TurnsOff() && asked >= p.next:

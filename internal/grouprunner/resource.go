@@ -57,7 +57,7 @@ func (r *Runner) open(c *config.GroupResource, g *group, instance string) resour
 	case c.DRBD != "":
 		return newDRBD(s, c.DRBD, instance)
 	case c.Volumes != "":
-		return r.volumes(g, c.Volumes)
+		return r.volumes(g, c)
 	case c.Systemd != "":
 		return unit(c.Systemd)
 	case c.Exec != config.ExecResource{}:
@@ -181,7 +181,7 @@ func (p program) start(ctx context.Context) error {
 }
 
 func (p program) stop(ctx context.Context) error {
-	code, out, err := run(ctx, agentPath, "/bin/sh", "-c", p.Stop)
+	code, out, err := p.starts.run(ctx, agentPath, "/bin/sh", "-c", p.Stop)
 	if err != nil {
 		return err
 	}

@@ -80,6 +80,9 @@ type Runner struct {
 	fences map[uint64]*fence // by the nodes whose machines they turn off
 	peers  atomic.Pointer[[]netip.Addr]
 
+	// reviving waits for the machines that were turned off to be on again.
+	reviving sync.WaitGroup
+
 	// inherited are the groups that a process before this one may have started, by their epochs.
 	inherited map[string]uint64
 
@@ -263,8 +266,10 @@ func (r *Runner) end() error {
 	}
 	for _, f := range r.fences {
 		f.stop()
+		f.stayOff.Store(false)
 		<-f.done
 	}
+	r.reviving.Wait()
 	return errors.Join(err, r.host.Close())
 }
 

@@ -14,10 +14,10 @@ import (
 	"holdfast/internal/wait"
 )
 
-// starts runs the programs that start something of a group, and knows those that may still do so
-// although nobody waits for them: one that was killed can continue in the kernel, such as a mount
-// that waits for its disk, and one whose runner has died goes on anyway. A group has not stopped
-// before they are gone.
+// starts runs the programs that start or stop something of a group, and knows those that may still
+// be at it although nobody waits for them: one that was killed can continue in the kernel, such as
+// a mount that waits for its disk, and one whose runner has died goes on anyway. A group has not
+// stopped before they are gone.
 type starts struct {
 	state string // the folder for what runs on this machine
 	group string
@@ -84,8 +84,11 @@ func (s starts) end(ctx context.Context) error {
 			if pid == 0 {
 				break
 			}
-			if time.Now().After(limit) || ctx.Err() != nil {
-				return fmt.Errorf("a start that was given up still goes on in process %d, which cannot be killed: it waits for a disk or the network", pid)
+			if ctx.Err() != nil {
+				return context.Cause(ctx)
+			}
+			if time.Now().After(limit) {
+				return fmt.Errorf("process %d was given up, and cannot be killed: %w", pid, errHangs)
 			}
 			if err := syscall.Kill(-group, syscall.SIGKILL); err != nil && !errors.Is(err, syscall.ESRCH) {
 				return fmt.Errorf("end a start that was given up: %w", err)

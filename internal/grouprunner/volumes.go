@@ -1,9 +1,11 @@
 package grouprunner
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -31,16 +33,26 @@ type volumes struct {
 	may    func() bool
 	folder volumesFolder
 	given  bool // the node is to have the folder
+	// hangs: their disk has done nothing for longer than patience.
+	hangs    atomic.Bool
+	patience time.Duration
 }
 
-func (r *Runner) volumes(g *group, folder string) *volumes {
+func (r *Runner) volumes(g *group, c *config.GroupResource) *volumes {
 	name := g.order.Spec.Name
-	return &volumes{node: r.cfg.Storage, group: name, epoch: g.order.Epoch, may: g.may, folder: newVolumesFolder(folder, r.cfg.VolumeMounts, name, r.cfg.Log)}
+	return &volumes{
+		node: r.cfg.Storage, group: name, epoch: g.order.Epoch, may: g.may, folder: newVolumesFolder(c.Volumes, r.cfg.VolumeMounts, name, r.cfg.Log),
+		patience: cmp.Or(time.Duration(c.Timeout), config.DefaultResourceTimeout),
+	}
 }
 
 // tell gives the node an order. It is an error if the node does not answer.
 func (v *volumes) tell(ctx context.Context, want api.StorageState) (api.StorageStatus, error) {
-	return v.node(ctx, v.group, api.StorageOrder{Want: want, At: now(), Folder: v.folder.shown, Epoch: v.epoch})
+	s, err := v.node(ctx, v.group, api.StorageOrder{Want: want, At: now(), Folder: v.folder.shown, Epoch: v.epoch})
+	if err == nil || noNode(err) {
+		v.hangs.Store(s.Stands >= v.patience)
+	}
+	return s, err
 }
 
 // insist repeats an order until its outcome is final, or ctx ends.

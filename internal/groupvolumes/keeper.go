@@ -75,7 +75,7 @@ func (k *Keeper) Order(ctx context.Context, group string, o api.StorageOrder) ap
 	defer cancel()
 	for {
 		changed := k.cfg.Changes.Next()
-		status.State = s.state()
+		status.State, status.Stands = s.state(), s.stands()
 		if err := s.failure.Load(); err != nil && s.epoch == o.Epoch {
 			status.Problem = (*err).Error()
 		}

@@ -45,6 +45,8 @@ type storage struct {
 	opened  atomic.Bool // the volumes that could be opened have begun to serve
 	closed  chan struct{}
 	failure atomic.Pointer[error]
+	// pulse and closing are when these began, while they last.
+	pulse, closing atomic.Pointer[time.Time]
 
 	mu      sync.Mutex
 	servers map[uint32]*volumeserver.Server
@@ -124,8 +126,10 @@ func (s *storage) run() {
 	s.caches = volumeserver.NewCaches(s.cfg.CacheBytes)
 	defer s.caches.Close()
 	s.work.Go(s.leaveAtEnd)
+	s.work.Go(s.feelPulse)
 	s.follow()
 	s.close()
+	s.closing.Store(nil)
 }
 
 // lost reports whether the group is not this node's any more.
@@ -151,6 +155,8 @@ func (s *storage) await(is func(g *cluster.FailoverGroup) bool) {
 func (s *storage) leaveAtEnd() {
 	s.await(s.lost)
 	s.stop()
+	began := time.Now()
+	s.closing.Store(&began)
 	for _, server := range s.allServers() {
 		server.Leave()
 	}

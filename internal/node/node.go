@@ -220,7 +220,7 @@ func runOnce(ctx context.Context, local *config.Local, release string, log *slog
 		log.Info("node stops")
 		n.notify(systemd.Stopping)
 		n.handOver()
-		n.pair.Leave(n.mute)
+		n.pair.Leave()
 		stop()
 		return n.close()
 	case err := <-n.fatal:
@@ -231,6 +231,7 @@ func runOnce(ctx context.Context, local *config.Local, release string, log *slog
 		}
 		// Nothing is closed: the state must stay as the failure left it, and the process is about
 		// to end.
+		n.hung = errors.Is(err, paircontrol.ErrDiskHangs)
 		return err
 	}
 }
@@ -309,13 +310,14 @@ func (n *Node) assemble() {
 		Self: n.id.Node, Name: n.id.Name, State: n.state, Network: n.network, Peers: n.peers, ListensAt: n.listensAt, Log: n.log,
 	})
 	n.portmap = portmap.New(portmap.Config{Log: n.log})
-	n.runs = groupcontrol.New(groupcontrol.Config{Self: n.id.Node, Name: n.id.Name, Cluster: n.cluster, Peers: n.peers, Clock: n.clock, Log: n.log})
+	n.runs = groupcontrol.New(groupcontrol.Config{Self: n.id.Node, Name: n.id.Name, Cluster: n.cluster, Peers: n.peers, Needing: n.needing, Clock: n.clock, Log: n.log})
 	n.groupVolumes = groupvolumes.New(n.ctx, groupvolumes.Config{
 		Self: n.id.Node, Host: volumeHost{n}, Changes: n.cluster.Changes, Server: n.volumeConfig, Data: n.folder, NewLife: n.newLife,
 		CacheBytes: int64(n.local.Cache), Log: n.log,
 	})
 	n.pair = paircontrol.New(paircontrol.Config{
-		Self: n.id.Node, Name: n.id.Name, Cluster: n.cluster, Peers: n.peers, Members: n.members, Off: n.runs.TurnedOff, Note: n.note, Clock: n.clock, Log: n.log,
+		Self: n.id.Node, Name: n.id.Name, Cluster: n.cluster, Peers: n.peers, Members: n.members, Off: n.runs.TurnedOff, Note: n.note,
+		Mute: sync.OnceFunc(n.mute), Fail: n.fail, Clock: n.clock, Log: n.log,
 	})
 	status := func(ctx context.Context) api.Status { return n.Status(ctx, false) }
 	n.recoverer = recovery.New(recovery.Config{

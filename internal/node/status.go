@@ -179,3 +179,9 @@ func (n *Node) votes(state *cluster.State, st *replica.Status) api.ClusterGroup 
 	}
 	return g
 }
+
+// needing names the volumes and groups that could not go on without a node.
+func (n *Node) needing(ctx context.Context, node string) []string {
+	s := n.Status(ctx, false)
+	return report.HurtByStop(&s, node)
+}

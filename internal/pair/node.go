@@ -88,6 +88,8 @@ type Node struct {
 	ordered, again time.Duration
 	// off is when the other machine was off, if it has not been heard of since; otherwise 0.
 	off time.Duration
+	// hinders is since when only this node's disk has kept the pair from working; otherwise 0.
+	hinders time.Duration
 }
 
 // New returns a node that has just started. No other life may have the same name.
@@ -120,6 +122,7 @@ func (n *Node) look(v *View) *survey {
 	if v.Now-s.silent >= n.off {
 		n.off = 0
 	}
+	n.noteHindrance(v, s)
 	return s
 }
 
@@ -142,7 +145,7 @@ func (n *Node) Answer(v *View, q Question) Word {
 		n.other, n.met = q.Life, v.Now
 	}
 	w := Word{
-		Life: n.life, Devices: n.devices, Key: n.disk.Key, Leaving: n.leaving,
+		Life: n.life, Devices: n.devices, Key: n.disk.Key, Leaving: n.leaving, Fit: n.fit(v, s),
 		Vouchers: map[uint32]replica.Voucher{}, Alone: slices.Concat(s.groups[replica.PairAlone], s.groups[replica.PairWaits]),
 	}
 	for id, st := range s.status {
@@ -205,11 +208,11 @@ func (n *Node) Turn(v *View, r Report) (o Order, went Reason) {
 		went = n.goOn(v, s, LockedOut)
 	case obeyed:
 		n.order, n.again = "", v.Now+tryAgain
-	case n.order == "" && v.Now >= n.again && min(s.silent, v.Now-n.awake) > patience(v, s):
+	case n.order == "" && v.Now >= n.again && min(s.silent, v.Now-n.awake) > patience(v, s, r.Off):
 		n.orders++
 		n.order, n.ordered = fmt.Sprintf("%s-%d", n.life, n.orders), v.Now
 	}
-	o.Fence = n.order
+	o.Fence, o.StayOff = n.order, r.Off && went == 0
 	return o, went
 }
 
@@ -219,10 +222,13 @@ func (n *Node) mayFence(v *View, s *survey) bool {
 }
 
 // patience is how long this node waits before it fences. If both are alive, the better one should
-// win: one that has all data, then one that can serve clients, then the one that does.
-func patience(v *View, s *survey) time.Duration {
+// win: one that has all data, then one that can serve clients, then the one that does. A
+// machine that is off gets no turn.
+func patience(v *View, s *survey, off bool) time.Duration {
 	var turns time.Duration
 	switch {
+	case off:
+		return v.silence()
 	case len(s.groups[replica.PairBehind]) > 0:
 		turns = 4
 	case slices.ContainsFunc(s.groups[replica.PairReady], func(id uint32) bool { return s.status[id].Reluctant }):
@@ -291,6 +297,8 @@ type Status struct {
 	Fencing time.Duration
 	// Vouches: the other node would get a voucher for each group in which this one is ready.
 	Vouches bool
+	// InTheWay: this node should leave, as its disk hangs and the other could go on.
+	InTheWay bool
 	// Problem is why this node cannot fence.
 	Problem string
 }
@@ -301,7 +309,8 @@ func (n *Node) Status(v *View) Status {
 	st := Status{
 		Behind: s.groups[replica.PairBehind], Alone: s.groups[replica.PairAlone], Waits: s.groups[replica.PairWaits],
 		Lost: s.silent > v.silence(), Off: n.off != 0, Problem: n.problem,
-		Vouches: !slices.ContainsFunc(s.groups[replica.PairReady], func(id uint32) bool { return s.status[id].Voucher.Index == 0 }),
+		InTheWay: n.hinders != 0 && v.Now-n.hinders > v.DiskPatience(),
+		Vouches:  !slices.ContainsFunc(s.groups[replica.PairReady], func(id uint32) bool { return s.status[id].Voucher.Index == 0 }),
 	}
 	if st.Lost && n.mayFence(v, s) {
 		st.Fencing = s.silent

@@ -22,6 +22,8 @@ type Word struct {
 	// Vouchers are by the numbers of raft groups. Alone are those in which it has gone on alone.
 	Vouchers map[uint32]replica.Voucher `json:"vouchers,omitempty"`
 	Alone    []uint32                   `json:"alone,omitempty"`
+	// Fit: it lacks nothing, and its disk works.
+	Fit bool `json:"fit,omitempty"`
 	// Leaving: it stops, and will not go on alone in this life.
 	Leaving bool `json:"leaving,omitempty"`
 }
@@ -32,6 +34,8 @@ type Report struct {
 	// without its key, after it had been given.
 	Order string `json:"order,omitempty"`
 	Done  bool   `json:"done,omitempty"`
+	// Off: the other machine was turned off, and not on again yet.
+	Off bool `json:"off,omitempty"`
 	// Problem is why the device did not do what it was asked for last.
 	Problem string `json:"problem,omitempty"`
 	Disk    Disk   `json:"disk,omitzero"`
@@ -52,6 +56,9 @@ type Order struct {
 	// Fence, unless empty, asks for that. It names the order; each is to be obeyed once, and only
 	// under the registration that was reported.
 	Fence string `json:"fence,omitempty"`
+	// StayOff: the other machine is not to be turned on yet, as this node would fence it again while
+	// it boots. So it is if a slow device has acted after the two had heard each other again.
+	StayOff bool `json:"stay_off,omitempty"`
 	// Keep is for how long failover groups may run on, from the time of the report, although the
 	// cluster has no leader. With a disk it counts only if that registration still lasts.
 	Keep time.Duration `json:"keep_ns,omitempty"`

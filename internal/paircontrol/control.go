@@ -30,6 +30,9 @@ type Config struct {
 	Members func() map[uint32]pair.Member
 	// Off is told of the node whose machine was off since it was heard of last; 0: there is none.
 	Off func(node uint64)
+	// Mute ends all talk of this node's raft groups, and Fail the node.
+	Mute func()
+	Fail func(error)
 	// Note writes an event, in the background, when the cluster can.
 	Note  func(cluster.Event)
 	Clock clock.System
@@ -96,6 +99,11 @@ func (c *Controller) decide(f func(v *pair.View) pair.Reason) {
 			v.Device = s.Node(c.cfg.Self).Fence // each machine has its own name for the disk
 		}
 	}
+	if c.node.Dispensable(v) {
+		// A member that reads its log from a disk that hangs does not answer at all. Then this node
+		// cannot even say that it leaves, and is fenced.
+		defer time.AfterFunc(2*v.DiskPatience(), c.giveUp).Stop()
+	}
 	went := f(v)
 	st := c.node.Status(v)
 	if was := c.status.Swap(&st); was.Off && !st.Off {
@@ -112,10 +120,18 @@ func (c *Controller) decide(f func(v *pair.View) pair.Reason) {
 	c.cfg.Note(cluster.Event{Kind: cluster.EventNode, Node: c.cfg.Name, Text: text})
 }
 
+// ErrDiskHangs is why a node of a pair ends by itself.
+var ErrDiskHangs = errors.New("this node's disk hangs, so it ends, and the other node goes on alone. Look at the disk, and at the kernel's log (`dmesg`)")
+
+func (c *Controller) giveUp() {
+	c.cfg.Fail(ErrDiskHangs)
+	c.cfg.Mute()
+}
+
 var reasons = map[pair.Reason]string{
 	pair.TurnedOff: "was silent, and its fencing device has turned it off",
 	pair.LockedOut: "was silent, and has lost its key on the shared disk",
-	pair.Left:      "was stopped",
+	pair.Left:      "was stopped, or has given up as its disk hangs",
 	pair.Confirmed: "is off, as a person has confirmed",
 }
 
@@ -131,6 +147,11 @@ func (c *Controller) Run(ctx context.Context) {
 			}
 			return 0
 		})
+		if c.status.Load().InTheWay {
+			c.Leave()
+			c.giveUp()
+			return
+		}
 		s := c.cfg.Cluster.State()
 		if other := s.Partner(c.cfg.Self); other != nil && (s.IsPair() || len(c.status.Load().Waits) > 0) {
 			c.ask(ctx, other.Number)
@@ -205,9 +226,8 @@ func (c *Controller) ConfirmOff(name string) (api.WentOn, error) {
 	return api.WentOn{Node: c.cfg.Name, Behind: volumeNames(s, c.status.Load().Behind)}, nil
 }
 
-// Leave has the other node go on alone without fencing this one, which stops. mute ends all talk of
-// this node's raft groups.
-func (c *Controller) Leave(mute func()) {
+// Leave has the other node go on alone without fencing this one, which stops.
+func (c *Controller) Leave() {
 	if !c.cfg.Cluster.State().IsPair() || c.status.Load().Lost {
 		return
 	}
@@ -217,7 +237,7 @@ func (c *Controller) Leave(mute func()) {
 			break
 		}
 	}
-	mute()
+	c.cfg.Mute()
 	c.decide(func(*pair.View) pair.Reason { c.node.Leave(); return 0 })
 	limit := time.After(leavePatience)
 	for range cap(c.farewells) { // who asks again has read the first answer

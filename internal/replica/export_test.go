@@ -46,6 +46,7 @@ func (m SimMember) Pause(d time.Duration)  { m.n.paused = m.n.s.now + int64(d) }
 func (m SimMember) Mute(mute bool)         { m.n.s.cut[[2]uint64{m.n.id, 3 - m.n.id}] = mute }
 func (m SimMember) PairStatus() PairStatus { return m.n.core.PairStatus(m.n.clock()) }
 func (m SimMember) Redeem(v Voucher) bool  { return m.n.core.Redeem(v) }
+func (m SimMember) Hang(hangs bool)        { m.n.hangs = hangs }
 func (m SimMember) Doubt()                 { m.n.core.Doubt() }
 func (m SimMember) Resume()                { m.n.core.Resume() }
 

@@ -60,11 +60,13 @@ type PairStatus struct {
 	// Silent is for how long no other member was heard of.
 	Silent    time.Duration
 	Reluctant bool
+	// DiskHangs: its disk does nothing although there is work.
+	DiskHangs bool
 }
 
 // PairStatus describes the replica at now.
 func (c *Core) PairStatus(now int64) PairStatus {
-	s := PairStatus{Voucher: c.voucher(), Silent: math.MaxInt64, Reluctant: c.reluctant}
+	s := PairStatus{Voucher: c.voucher(), Silent: math.MaxInt64, Reluctant: c.reluctant, DiskHangs: c.diskHangs()}
 	for _, p := range c.peers {
 		if p.seen != 0 {
 			s.Silent = min(s.Silent, time.Duration(now-p.seen))

@@ -60,7 +60,7 @@ type machine struct {
 	other   *machine
 	members []replica.SimMember
 	// All of these last until then. While it is slow only what the volume sends is lost.
-	down, mute, slow, paused time.Duration
+	down, mute, slow, paused, hung time.Duration
 
 	// These end with the node's process; node is nil while there is none.
 	node    *pair.Node
@@ -169,7 +169,7 @@ func (w *world) powerOff(m *machine) {
 
 func (w *world) trouble() {
 	m, d := w.machines[w.rng.IntN(2)], w.upTo(40*time.Second)
-	switch kind := w.rng.IntN(9); {
+	switch kind := w.rng.IntN(10); {
 	case kind == 0:
 		w.powerOff(m)
 	case kind == 1:
@@ -184,6 +184,9 @@ func (w *world) trouble() {
 	case kind == 5:
 		w.note(m, "is slow for", d)
 		m.slow = w.now + d
+	case kind == 9:
+		w.note(m, "has a disk that hangs for", d)
+		m.hung = w.now + d
 	case !w.awake(m):
 	case kind == 6:
 		w.note(m, "stands still for", d/3)
@@ -192,9 +195,7 @@ func (w *world) trouble() {
 			member.Pause(d / 3)
 		}
 	case kind == 7:
-		w.note(m, "leaves")
-		m.leaving = true
-		m.node.Leave()
+		w.leave(m)
 	default:
 		w.powerOff(m.other)
 		m.other.down += 5 * time.Second
@@ -204,6 +205,12 @@ func (w *world) trouble() {
 			}
 		})
 	}
+}
+
+func (w *world) leave(m *machine) {
+	w.note(m, "leaves")
+	m.leaving = true
+	m.node.Leave()
 }
 
 func (w *world) wentOn(m *machine, why pair.Reason) {
@@ -251,6 +258,7 @@ func (w *world) work(m *machine) {
 	}
 	o, went := m.node.Turn(w.view(m), m.report)
 	w.wentOn(m, went)
+	m.report.Off = m.report.Off && (o.StayOff || m.fencing)
 	if o.Keep > 0 && (power || m.key || w.mutation == keepsKeyless) {
 		m.tenant.Keep(w.now, o.Keep)
 	}
@@ -269,6 +277,7 @@ func (w *world) work(m *machine) {
 		w.soon(3, func() {
 			if m.boot == boot {
 				m.fencing, m.report.Order, m.report.Done = false, o.Fence, done || w.mutation == unconfirmed
+				m.report.Off = m.report.Off || done && power
 			}
 		})
 	})
@@ -303,7 +312,7 @@ func (w *world) turn(m *machine) {
 	if m.leaving && w.rng.IntN(50) == 0 {
 		w.kill(m)
 	}
-	if m.node == nil && m.down <= w.now {
+	if m.node == nil && max(m.down, m.hung) <= w.now && !(m.other.report.Off && w.awake(m.other)) {
 		w.note(m, "starts its node")
 		m.node = pair.New(fmt.Sprint(m.id, w.now), w.now)
 		for _, member := range m.members {
@@ -315,6 +324,9 @@ func (w *world) turn(m *machine) {
 		}
 	}
 	mute := m.mute > w.now || m.leaving || m.other.leaving
+	for _, member := range m.members {
+		member.Hang(m.hung > w.now)
+	}
 	m.members[0].Mute(mute)
 	m.members[1].Mute(mute || m.slow > w.now)
 	for _, a := range m.tenant.Next(w.now) {
@@ -329,6 +341,9 @@ func (w *world) turn(m *machine) {
 		w.ask(m)
 		w.work(m)
 		w.arbitrate(m)
+		if !m.leaving && m.node.Status(w.view(m)).InTheWay {
+			w.leave(m)
+		}
 	}
 }
 
@@ -394,6 +409,13 @@ func (w *world) history() (found finding) {
 	w.run(time.Minute)
 	w.await("the pair is whole again", time.Minute, whole)
 
+	m.other.hung = w.now + time.Hour
+	w.await("one serves without the other's disk", 50*time.Second, m.serves)
+	m.other.hung = 0
+	w.await("the disk is back", time.Minute, whole)
+
+	m = w.machines[w.rng.IntN(2)]
+	w.run(5 * time.Second)
 	ran := m.runs
 	w.powerOff(m.other)
 	m.other.down += time.Hour
@@ -477,5 +499,17 @@ func TestPairSplit(t *testing.T) {
 			t.Fatalf("the two do not stay apart: %+v", st)
 		}
 		w.kill(a)
+	}
+}
+
+// TestPairBothDisksHang: neither node leaves, as the other could not go on.
+func TestPairBothDisksHang(t *testing.T) {
+	w := newWorld(t, 0, "")
+	w.calm = true
+	w.run(5 * time.Second)
+	w.machines[0].hung, w.machines[1].hung = w.now+40*time.Second, w.now+42*time.Second
+	w.run(time.Minute)
+	if log := strings.Join(w.log, ""); strings.Contains(log, "leaves") {
+		t.Error(log)
 	}
 }

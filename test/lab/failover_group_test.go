@@ -226,8 +226,14 @@ func TestFailoverGroup(t *testing.T) {
 // turns machines off, if there is one.
 func newGroupMachines(t *testing.T, count int, agent string) *groupMachines {
 	t.Helper()
+	return newGroupMachinesOf(t, ClusterOptions{Roles: DataNodes(count)}, agent)
+}
+
+func newGroupMachinesOf(t *testing.T, o ClusterOptions, agent string) *groupMachines {
+	t.Helper()
 	l := newLab(t)
-	c, err := l.FormNodes(t.Context(), ClusterOptions{Binary: holdfastBinary(t), Roles: DataNodes(count)})
+	o.Binary = holdfastBinary(t)
+	c, err := l.FormNodes(t.Context(), o)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -279,12 +285,15 @@ status) [ ! -e $off ] || exit 2 ;;
 on) rm -f $off ;;
 off)
 	[ ! -e %[1]s/jammed-$plug ] || exit 1
+	[ ! -e $off ] || exit 0
+	echo $plug >>%[1]s/shots
+	while [ -e %[1]s/slow ]; do sleep 0.1; done
 	for signal in STOP KILL; do
 		for pid in $(ip netns pids $netns); do kill -$signal $pid; done
 	done
 	while [ -n "$(ip netns pids $netns)" ]; do sleep 0.1; done
-	rm -rf %[1]s/machine-$plug
-	touch $off ;;
+	touch $off
+	rm -rf %[1]s/machine-$plug ;;
 *) exit 1 ;;
 esac
 `

@@ -105,15 +105,15 @@ func (p kernelPair) image(name, size string) string {
 	return file
 }
 
-// form boots the machines and makes the cluster. A guest stands still for seconds while agents run
-// on a busy host, so the tick is long. That doubles the holding time, and the wait before fencing.
+// form boots the machines and makes the cluster. Guests are slow, so the tick is the longest that
+// leaves the holding time, and the wait before fencing, as they usually are.
 func (p kernelPair) form(prepare, watchdog string) {
 	p.t.Helper()
 	for name := range kernelAddrs {
 		mustAll(p.t, run("mkfs.ext4", "-q", p.image(name+".disk", "4G")))
 		p.add(name, fmt.Sprintf(pairMachine, prepare, watchdog))
 	}
-	p.shell("d1", "holdfast init --no-start --tick 100ms --peer "+kernelAddrs["d1"]+":7420; holdfast serve & until holdfast node add -o json >/mnt/token; do sleep 1; done")
+	p.shell("d1", "holdfast init --no-start --tick 50ms --peer "+kernelAddrs["d1"]+":7420; holdfast serve & until holdfast node add -o json >/mnt/token; do sleep 1; done")
 	var token api.TokenResult
 	mustAll(p.t, p.read("token", &token))
 	p.shell("d2", "holdfast join "+token.Address+" --token "+token.Token+" --no-start --peer "+kernelAddrs["d2"]+":7420; holdfast serve &")
@@ -183,15 +183,30 @@ func (kernelPair) Export() Export {
 // Processes implements Server.
 func (p kernelPair) Processes() []*Process { return []*Process{p.machines["d1"], p.machines["d2"]} }
 
-// TestSharedDisk follows docs/setups/shared-disk.md with two kernels and an iSCSI disk, and then
-// loses each machine, under a client that holds a lock.
-func TestSharedDisk(t *testing.T) {
+// newSharedDisk follows docs/setups/shared-disk.md with two kernels and an iSCSI disk.
+func newSharedDisk(t *testing.T) kernelPair {
 	p := newKernelPair(t, "lvm", "mkfs.xfs", "sg_persist", "tgtd", "iscsistart")
 	p.service(iscsiTarget, p.image("shared.disk", "4G"))
 	p.form(lvmMachine+iscsiMachine, softWatchdog)
 	p.makeFiles(bookDisk)
 	p.follow("Prepare")
 	p.follow("Switch")
+	return p
+}
+
+// awaitReset waits until its watchdog resets a machine.
+func (p *kernels) awaitReset(name string) {
+	p.t.Helper()
+	// User-mode Linux says so, and stands still or boots without its network.
+	p.until("the watchdog resets "+name, func() (bool, string) {
+		return strings.Contains(p.machines[name].tail(1000), "softdog: Initiating system reboot"), ""
+	})
+	mustAll(p.t, p.machines[name].Kill())
+}
+
+// TestSharedDisk moves the volume and loses each machine, under a client that holds a lock.
+func TestSharedDisk(t *testing.T) {
+	p := newSharedDisk(t)
 	guests := bootGuests(t, p.l, 2)
 	loads, check := holdLock(t, p.Export(), guests)
 	p.says("d1", "the pair is whole", isWhole)
@@ -212,11 +227,7 @@ func TestSharedDisk(t *testing.T) {
 
 	p.survives("d1", "d2", "the holder's run-groups stands still", loads, func() {
 		p.shell("d1", "kill -STOP $(cat /run/groups.pid)")
-		// User-mode Linux gets no further than to say so, and stands still.
-		p.until("the watchdog resets d1", func() (bool, string) {
-			return strings.Contains(p.machines["d1"].tail(20), "softdog: Initiating system reboot"), ""
-		})
-		mustAll(t, p.machines["d1"].Kill())
+		p.awaitReset("d1")
 	})
 	check()
 	p.boot("d1")
@@ -257,9 +268,8 @@ func (p kernelPair) awaitFenced(name string) {
 	p.boot(name)
 }
 
-// TestFenceVirsh has the book's set-up on a disk without reservations, and without watchdogs. The
-// real fence_virsh kills a guest that is suspended, and one that is cut off.
-func TestFenceVirsh(t *testing.T) {
+// newVirshDisk has the book's set-up on a disk without reservations, and without watchdogs.
+func newVirshDisk(t *testing.T) kernelPair {
 	p := newKernelPair(t, "lvm", "mkfs.xfs", "fence_virsh", "sshd", "ssh")
 	disk := "ubd1c=" + p.image("shared.disk", "4G")
 	p.options = map[string]string{"d1": disk, "d2": disk}
@@ -267,6 +277,12 @@ func TestFenceVirsh(t *testing.T) {
 	p.makeFiles("/dev/ubdb")
 	p.follow("Switch", "--reservation "+bookDisk, "",
 		" a reservation device="+bookDisk, " d1 "+virshDevice+"d1", " b reservation device="+bookDisk, " d2 "+virshDevice+"d2")
+	return p
+}
+
+// TestFenceVirsh has the real fence_virsh kill a guest that is suspended, and one that is cut off.
+func TestFenceVirsh(t *testing.T) {
+	p := newVirshDisk(t)
 	loads, check := holdLock(t, p.Export(), bootGuests(t, p.l, 2))
 	p.survives("d1", "d2", "the holder is suspended", loads, func() { mustAll(t, run("kill", "-STOP", strconv.Itoa(p.machines["d1"].Pid()))) })
 	check()
@@ -288,6 +304,10 @@ func TestDRBDPair(t *testing.T) {
 		holdfast group create disk --nodes d1,d2 --prefer d1 --drbd r0 --mount '/dev/drbd0 /srv/data ext4' --volumes /srv/data/holdfast
 		holdfast volume create files --group disk --export /srv/data --address `+clusterAddr+`/24 --reserve 64MiB --client 10.94.0.0/24:rw,no_root_squash`)
 	loads, check := holdLock(t, p.Export(), bootGuests(t, p.l, 2))
+	p.says("d1", "the pair is whole", isWhole)
+	p.shell("d1", "holdfast move files --to d1")
+	p.says("d1", "the pair is whole", isWhole)
+	p.timed("a planned move", loads, func() { p.shell("d1", "holdfast move files --to d2") })
 	p.survives("d1", "d1", "the secondary is killed", loads, func() { mustAll(t, p.machines["d2"].Kill()) })
 	check()
 	p.awaitFenced("d2")

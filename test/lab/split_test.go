@@ -39,6 +39,21 @@ func (m *groupMachines) createApplication() {
 	command(m.t, m.c.Nodes[0], "group", "create", "app", "--exec", bind, "--exec", "/opt/app", "--address", groupAddr+"/24")
 }
 
+// makePair lets the two machines fence each other, and gives them a volume.
+func (m *groupMachines) makePair() {
+	t, c := m.t, m.c
+	for _, n := range c.Nodes {
+		command(t, c.Nodes[0], "node", "fence", n.Name, "fence_lab", "netns="+n.netns, "plug="+n.Name)
+	}
+	command(t, c.Nodes[0], "volume", "create", clusterVolume, "--address", clusterAddr+"/24", "--export", "/data", "--client", "10.94.0.0/24:rw,no_root_squash")
+}
+
+// switchedOff reports whether the power switch has a machine off.
+func (m *groupMachines) switchedOff(n *Node) bool {
+	_, err := os.Stat(filepath.Join(m.c.lab.Dir, "off-"+n.Name))
+	return err == nil
+}
+
 // isWhole reports whether all is served, and would be after the loss of any node.
 func isWhole(s *api.Status) bool {
 	return (s.Verdict.Severity == api.SeverityOK || s.Verdict.Severity == api.SeverityAttention) && len(s.Group.Voters) == len(s.Nodes) &&
@@ -52,14 +67,14 @@ func isAlone(s *api.Status) bool {
 		!slices.ContainsFunc(s.Groups, func(g api.GroupStatus) bool { return g.State != api.GroupRuns || g.Node != s.Node })
 }
 
-// until waits until any node says something, and boots machines meanwhile that are off.
+// until waits until any node says something, and boots machines meanwhile that have power again.
 func (m *groupMachines) until(is func(s *api.Status) bool) (s api.Status) {
 	m.t.Helper()
 	ctx, cancel := context.WithTimeout(m.t.Context(), 2*time.Minute)
 	defer cancel()
 	for ; ctx.Err() == nil; wait.Pause(ctx, 200*time.Millisecond) {
 		for _, n := range m.c.Nodes {
-			if _, err := os.Stat(m.own(n)); err != nil {
+			if _, err := os.Stat(m.own(n)); err != nil && !m.switchedOff(n) {
 				<-n.Process.Done()
 				m.back(n)
 			}
@@ -90,10 +105,7 @@ func TestSplitPair(t *testing.T) {
 	m := newGroupMachines(t, 2, powerSwitch)
 	c, l := m.c, m.c.lab
 	booted := startGuests(t, l, 2)
-	for _, n := range c.Nodes {
-		command(t, c.Nodes[0], "node", "fence", n.Name, "fence_lab", "netns="+n.netns, "plug="+n.Name)
-	}
-	command(t, c.Nodes[0], "volume", "create", clusterVolume, "--address", clusterAddr+"/24", "--export", "/data", "--client", "10.94.0.0/24:rw,no_root_squash")
+	m.makePair()
 	m.createApplication()
 	defer m.neverTwice()
 	loads, check := holdLock(t, c.Export(), booted())
@@ -120,6 +132,68 @@ func TestSplitPair(t *testing.T) {
 		m.until(isWhole)
 		t.Logf("%s: the client waited %v", what, goOn(t, loads, began, what))
 		check()
+	}
+}
+
+// TestPairSlowDevice mends the network while a device is at work. The machine that it turns off all
+// the same, and that is slow to boot, must not be turned off a second time.
+func TestPairSlowDevice(t *testing.T) {
+	if !allTests() {
+		t.Skip("waits for silences: LAB_LONG=1")
+	}
+	m := newGroupMachines(t, 2, powerSwitch)
+	l := m.c.lab
+	m.makePair()
+	m.createApplication()
+	defer m.neverTwice()
+	left := m.c.Node(m.until(isWhole).Groups[0].Node)
+	shots := func() []string {
+		text, _ := os.ReadFile(filepath.Join(l.Dir, "shots"))
+		return strings.Fields(string(text))
+	}
+	slow := filepath.Join(l.Dir, "slow")
+	mustAll(t, os.WriteFile(slow, nil, 0o600), os.WriteFile(filepath.Join(l.Dir, "jammed-"+left.Name), nil, 0o600), l.Net.Separate(true, "a", "b"))
+	m.until(func(*api.Status) bool { return len(shots()) > 0 })
+	mustAll(t, l.Net.Separate(false, "a", "b"))
+	m.until(func(s *api.Status) bool {
+		return s.Group.Serving && !slices.ContainsFunc(s.Nodes, func(n api.NodeStatus) bool { return n.State == api.NodeSilent })
+	})
+	mustAll(t, os.Remove(slow))
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	for s := (api.Status{}); !isAlone(&s); s, _ = left.api.Status(ctx, false) {
+		mustAll(t, left.Process.pause(ctx, 200*time.Millisecond))
+	}
+	if m.until(isWhole); len(shots()) != 1 {
+		t.Errorf("the power was cut of %v", shots())
+	}
+}
+
+// TestPairDiskHangs lets the disk of each node of a pair hang, under a client that holds a lock.
+func TestPairDiskHangs(t *testing.T) {
+	if !allTests() {
+		t.Skip("takes a minute: LAB_LONG=1")
+	}
+	m := newGroupMachinesOf(t, ClusterOptions{Roles: DataNodes(2), DiskBytes: 4 << 30}, powerSwitch)
+	showLogs(t, m.c)
+	m.makePair()
+	loads, check := holdLock(t, m.c.Export(), bootGuests(t, m.c.lab, 2))
+	for _, whose := range []string{"leader", "follower"} {
+		n := m.c.Node(m.until(isWhole).Volumes[0].Leader)
+		if whose == "follower" {
+			n = other(t, m.c, n)
+		}
+		began := time.Now()
+		mustAll(t, n.Disk.Freeze())
+		t.Logf("the %s's disk hangs: the client waited %v", whose, goOn(t, loads, began, "a disk hangs"))
+		check()
+		mustAll(t, n.Disk.Thaw())
+		<-n.Process.Done()
+		mustAll(t, n.Start())
+	}
+	m.until(isWhole)
+	for _, n := range m.c.Nodes {
+		m.powerOff(n)
 	}
 }
 

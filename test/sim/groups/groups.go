@@ -89,6 +89,7 @@ type machine struct {
 	runs   map[string]bool
 	jobs   []job
 	bad    map[string]time.Duration // groups that cannot be stopped, until when
+	hung   map[string]bool          // groups that nothing but a reset stops
 	others []failover.Other         // as the cluster said last
 	strays map[string]time.Duration // when what belongs to others is stopped
 	up     time.Duration            // since then
@@ -149,7 +150,7 @@ func New(seed uint64, m Mutation) *World {
 			f.commit(cluster.Command{AddToken: &cluster.Token{ID: node.Name, Hash: []byte("h"), Role: cluster.RoleData, Expires: f.wall().Add(time.Hour)}})
 			f.commit(cluster.Command{AddNode: &cluster.AddNode{Token: node.Name, Hash: []byte("h"), Node: node}})
 		}
-		f.machines = append(f.machines, &machine{number: n, rate: 0.995 + f.rand.Float64()/100, tenant: new(failover.Tenant), runs: map[string]bool{}, bad: map[string]time.Duration{}, strays: map[string]time.Duration{}})
+		f.machines = append(f.machines, &machine{number: n, rate: 0.995 + f.rand.Float64()/100, tenant: new(failover.Tenant), runs: map[string]bool{}, hung: map[string]bool{}, bad: map[string]time.Duration{}, strays: map[string]time.Duration{}})
 	}
 	f.arbiter.Begin(0, 0)
 	// Some have watchdogs, some fencing devices, some both.
@@ -243,7 +244,7 @@ func (f *World) Run() error {
 func (f *World) tail() string { return strings.Join(f.log[max(0, len(f.log)-40):], "\n") }
 
 func (f *World) allRun() bool {
-	return !slices.ContainsFunc(f.state.State().Failover, func(g cluster.FailoverGroup) bool {
+	return !f.hangs() && !slices.ContainsFunc(f.state.State().Failover, func(g cluster.FailoverGroup) bool {
 		return !slices.ContainsFunc(f.machines, func(m *machine) bool { return m.runs[g.Spec.Name] && len(m.jobs) == 0 })
 	})
 }
@@ -269,7 +270,7 @@ func (f *World) trouble() {
 		return
 	}
 	m, g := f.machines[f.rand.IntN(len(f.machines))], names[f.rand.IntN(2)]
-	switch f.rand.IntN(12) {
+	switch f.rand.IntN(13) {
 	case 0:
 		f.powerOff(m, "loses its power")
 	case 1:
@@ -301,11 +302,29 @@ func (f *World) trouble() {
 		f.commit(cluster.Command{SetGroup: &cluster.SetGroup{Spec: f.spec(g)}})
 		f.note("%s is changed", g)
 	case 10:
+		if f.hangs() {
+			return
+		}
 		f.commit(cluster.Command{RemoveGroup: &cluster.RemoveGroup{Name: g}})
 		f.note("%s is deleted", g)
 	case 11:
 		f.suspend()
+	case 12:
+		f.hang(m, g)
 	}
+}
+
+// hang has the storage of a group hang on its holder, for good. A person would be needed if that
+// happened to two at a time, or to one that is deleted.
+func (f *World) hang(m *machine, g string) {
+	if m.runs[g] && m.tenant.Has(g) && !f.hangs() && !f.state.State().FailoverGroup(g).Deleted {
+		f.note("the storage of %s hangs on machine %d", g, m.number)
+		m.hung[g] = true
+	}
+}
+
+func (f *World) hangs() bool {
+	return slices.ContainsFunc(f.machines, func(m *machine) bool { return len(m.hung) > 0 })
 }
 
 // suspend has everything stand still for a while, watchdogs as well, as when the host of all
@@ -327,6 +346,7 @@ func (f *World) powerOff(m *machine, why string) {
 	m.others = nil
 	clear(m.runs)
 	clear(m.bad)
+	clear(m.hung)
 	clear(m.strays)
 	if f.leader >= 0 && f.machines[f.leader] == m {
 		f.depose()
@@ -438,6 +458,7 @@ func (f *World) deliver() {
 			f.calls = append(f.calls, c)
 		case c.leader == f.leader && (f.lost == 0 || f.now < f.lost):
 			a := f.arbiter.Ask(f.state.State(), c.from.number, f.now, c.report)
+			f.arbiter.Needed(c.from.number, nil)
 			c.answer, c.at = &a, f.now+f.delay()
 			f.calls = append(f.calls, c)
 		}
@@ -487,6 +508,9 @@ func (f *World) turn(m *machine) {
 	if m.ask <= f.now {
 		m.ask = f.now + time.Second
 		r := failover.Report{Boot: fmt.Sprint(m.boot), Reset: m.tenant.Reset, Groups: m.tenant.Report(), Looked: f.look(m), Up: 10*time.Minute + f.now - m.up}
+		for i := range r.Groups {
+			r.Groups[i].Hangs = m.hung[r.Groups[i].Name]
+		}
 		for _, o := range m.fences {
 			r.Fences = append(r.Fences, o.report)
 		}
@@ -512,6 +536,11 @@ func (f *World) look(m *machine) []failover.Looked {
 // order has a machine turn others off.
 func (f *World) order(m *machine, fences []failover.Fence) {
 	for _, o := range fences {
+		for _, was := range m.fences {
+			if o.Order == "" && was.Node == o.Node {
+				was.report.Problem = "" // it has looked at the device again
+			}
+		}
 		if o.Order != "" && !slices.ContainsFunc(m.fences, func(was *fence) bool { return was.Order == o.Order }) {
 			f.note("machine %d begins to turn machine %d off", m.number, o.Node)
 			m.fences = append(m.fences, &fence{Fence: o, end: f.now + f.between(0, 5*time.Second), report: failover.FenceReport{Node: o.Node}})
@@ -564,7 +593,7 @@ func (f *World) work(m *machine, now time.Duration) {
 		switch {
 		case j.action.Start:
 			m.tenant.Started(o.Spec.Name, o.Epoch)
-		case m.bad[o.Spec.Name] > f.now && f.mutation != TrustStops:
+		case m.hung[o.Spec.Name], m.bad[o.Spec.Name] > f.now && f.mutation != TrustStops:
 			m.tenant.Stopped(o.Spec.Name, o.Epoch, now, "the device is busy")
 		case m.bad[o.Spec.Name] > f.now:
 			m.tenant.Stopped(o.Spec.Name, o.Epoch, now, "")
