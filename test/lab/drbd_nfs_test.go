@@ -71,7 +71,7 @@ func TestDRBDVolume(t *testing.T) {
 // has to outlast the start of the agents that follow.
 const kernelServer = `
 modprobe -d /run/kernel nfsd
-mkdir -p /var/lib/nfs/sm /var/lib/nfs/sm.bak /run/rpcbind; touch /var/lib/nfs/etab /etc/exports
+mkdir -p /var/lib/nfs/sm /var/lib/nfs/sm.bak /var/lib/nfs/statd /run/rpcbind; touch /var/lib/nfs/etab /etc/exports
 mount -t nfsd nfsd /proc/fs/nfsd
 printf '[nfsd]\nlease-time=20\ngrace-time=30\n[statd]\nno-notify=1\n' >/etc/nfs.conf
 printf '10.94.0.51 guest1\n10.94.0.52 guest2\n10.94.0.100 files\n' >>/etc/hosts
@@ -79,7 +79,8 @@ echo 'hosts: files' >/etc/nsswitch.conf
 rpcbind
 if [ $name = d1 ]; then
 	drbdadm primary r0; mount /dev/drbd0 /srv/data
-	mkdir -m 777 /srv/data/files; mkdir -p /srv/data/nfsinfo/statd; ln -s ../sm ../sm.bak /srv/data/nfsinfo/statd
+	mkdir -m 777 /srv/data/files; mkdir /srv/data/nfsinfo
+	(cd /srv/data/nfsinfo; mkdir -p statd sm sm.bak; mv sm sm.bak statd; ln -s statd/sm statd/sm.bak .)
 fi
 `
 
