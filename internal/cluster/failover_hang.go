@@ -17,7 +17,8 @@ func (s *State) ResetsHolder(g *FailoverGroup, r *Runners) bool {
 	return g.Ending && g.hangs(r) && !s.planHanging(g, r).Stuck
 }
 
-// planHanging gives up a machine for a group that hangs there, if that helps and harms nothing else.
+// planHanging gives up a machine for a group that hangs there, if that helps and harms nothing
+// else.
 func (s *State) planHanging(g *FailoverGroup, r *Runners) GroupPlan {
 	why := "its storage hangs on node " + s.NodeName(g.Holder)
 	stays := func(because string) GroupPlan {

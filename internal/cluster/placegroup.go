@@ -42,8 +42,8 @@ type Runner struct {
 	// Looked says what runs there of groups that it does not have, by their names, as far as it has
 	// looked.
 	Looked map[string]RunFound
-	// Hanging are the epochs of the groups whose storage hangs there. If there are any, Needed names
-	// the volumes and groups that could not go on without the machine.
+	// Hanging are the epochs of the groups whose storage hangs there. If there are any, Needed
+	// names the volumes and groups that could not go on without the machine.
 	Hanging []uint64
 	Needed  []string
 }

@@ -56,8 +56,8 @@ type Order struct {
 	// Fence, unless empty, asks for that. It names the order; each is to be obeyed once, and only
 	// under the registration that was reported.
 	Fence string `json:"fence,omitempty"`
-	// StayOff: the other machine is not to be turned on yet, as this node would fence it again while
-	// it boots. So it is if a slow device has acted after the two had heard each other again.
+	// StayOff: the other machine is not to be turned on yet, as this node would fence it again
+	// while it boots. So it is if a slow device has acted after the two had heard each other again.
 	StayOff bool `json:"stay_off,omitempty"`
 	// Keep is for how long failover groups may run on, from the time of the report, although the
 	// cluster has no leader. With a disk it counts only if that registration still lasts.

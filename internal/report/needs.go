@@ -38,8 +38,8 @@ func HurtByStop(s *api.Status, node string) []string {
 	return hurtByLoss(s, node, func(string) bool { return false })
 }
 
-// HurtByDrain is HurtByStop if the nodes in standby were stopped, too: whoever drained them may be about
-// to do so.
+// HurtByDrain is HurtByStop if the nodes in standby were stopped, too: whoever drained them may be
+// about to do so.
 func HurtByDrain(s *api.Status, node string) []string {
 	return hurtByLoss(s, node, func(other string) bool { return InStandby(s, other) })
 }

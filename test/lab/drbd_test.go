@@ -40,7 +40,7 @@ const drbdConfig = `
 global { usage-count no; }
 resource r0 {
 	protocol C;
-	disk { fencing resource-and-stonith; c-plan-ahead 0; resync-rate 20M; }
+	disk { fencing resource-and-stonith; c-plan-ahead 0; c-min-rate 0; resync-rate 20M; }
 	handlers { fence-peer "/mnt/holdfast group fence-peer"; }
 	device /dev/drbd0;
 	disk /dev/ubda;
