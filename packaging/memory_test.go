@@ -20,6 +20,14 @@ flags() { cut -d' ' -f9 /proc/$pid/task/*/stat | while read -r f; do printf '%x\
 check "flags" flags
 check "warnings" sh -c "journalctl --unit holdfast | grep -c CAP_SYS_RESOURCE"
 check "capabilities" sh -c "grep -h CapPrm /proc/$pid/task/*/status | cut -f2 | sort -u"
+
+# The control: without the capability no thread is marked, and the log says so.
+mkdir -p /run/systemd/system/holdfast.service.d
+printf '[Service]\nAmbientCapabilities=~CAP_SYS_RESOURCE\n' >/run/systemd/system/holdfast.service.d/control.conf
+systemctl daemon-reload; systemctl restart holdfast
+pid=$(property MainPID)
+check "control flags" flags
+check "control warnings" sh -c "journalctl --sync; journalctl --unit holdfast | grep -c CAP_SYS_RESOURCE"
 umount /mnt
 systemctl poweroff --force --force
 `
@@ -30,6 +38,7 @@ func TestOwnMount(t *testing.T) {
 	debian := newGuest(t, "nfsv4")
 	findings(t, debian, ownMountScript, map[string]string{
 		"mounted": "nfs", "written": "0 524288000", "restarts": "0", "flags": "180000", "warnings": "0",
-		"capabilities": "0000000000003400", // those for the network
+		"capabilities":  "0000000000003400", // those for the network
+		"control flags": "0", "control warnings": "1",
 	})
 }

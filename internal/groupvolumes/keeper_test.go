@@ -316,3 +316,14 @@ func TestReleaseIsRetried(t *testing.T) {
 		return err == nil && len(s.nodes[1].Faults("a")) == 0
 	})
 }
+
+// TestNoElection: clients of a volume that moves do not wait for one, however long it would take.
+func TestNoElection(t *testing.T) {
+	folder := newFolder(t)
+	s := newSite(t, clusterversion.Newest)
+	s.change(func(st *cluster.State) {
+		st.Timing = config.Timing{Tick: config.Duration(20 * time.Millisecond), Election: 10000}
+	})
+	s.move(1, folder, "")
+	s.move(2, folder, "")
+}

@@ -222,6 +222,25 @@ func TestFailoverGroup(t *testing.T) {
 	m.once(6)
 }
 
+// TestSharedStorageGroup prints for how long an application over a NAS is away. Nobody waits for a
+// watchdog there.
+func TestSharedStorageGroup(t *testing.T) {
+	if !allTests() {
+		t.Skip("waits for the holding time: LAB_LONG=1")
+	}
+	m := newGroupMachines(t, 3, "")
+	m.createApplication("--storage", "shared")
+	next := other(t, m.c, m.c.Node(m.until(isWhole).Groups[0].Node))
+	began := time.Now()
+	command(t, next, "group", "move", "app", "--to", next.Name)
+	t.Logf("a planned move took %v", round(time.Since(began)))
+	began = time.Now()
+	if m.lose(next, m.powerOff); time.Since(began) > 7*time.Second+groupReset {
+		t.Error("the group has waited for a watchdog")
+	}
+	m.once(3)
+}
+
 // newGroupMachines starts machines with what runs failover groups. agent is a script that
 // turns machines off, if there is one.
 func newGroupMachines(t *testing.T, count int, agent string) *groupMachines {

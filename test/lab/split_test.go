@@ -26,7 +26,7 @@ esac
 `
 
 // createApplication makes the group, and has the machines turned off when the test ends.
-func (m *groupMachines) createApplication() {
+func (m *groupMachines) createApplication(flags ...string) {
 	m.t.Helper()
 	showLogs(m.t, m.c)
 	m.t.Cleanup(func() {
@@ -36,7 +36,7 @@ func (m *groupMachines) createApplication() {
 	})
 	bind := filepath.Join(m.shared, "bind")
 	mustAll(m.t, os.WriteFile(bind, fmt.Appendf(nil, bindScript, m.shared), 0o755))
-	command(m.t, m.c.Nodes[0], "group", "create", "app", "--exec", bind, "--exec", "/opt/app", "--address", groupAddr+"/24")
+	command(m.t, m.c.Nodes[0], append([]string{"group", "create", "app", "--exec", bind, "--exec", "/opt/app", "--address", groupAddr + "/24"}, flags...)...)
 }
 
 // makePair lets the two machines fence each other, and gives them a volume.
