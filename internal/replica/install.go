@@ -104,7 +104,7 @@ func (c *Core) SnapshotDone(now int64, to uint64, ok bool) {
 func (c *Core) BeginInstall(now int64, from, term, index uint64) error {
 	c.now = now
 	switch {
-	case c.rn == nil || !c.known(from) || c.pair.without != 0 || c.waits():
+	case c.rn == nil || !c.known(from) || c.keepsApart():
 		return fmt.Errorf("%w: not taking part yet", ErrSnapshotRefused)
 	case IsWitness(from):
 		return fmt.Errorf("%w: a witness has nothing to say about what a group holds", ErrSnapshotRefused)

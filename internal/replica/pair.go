@@ -73,6 +73,7 @@ func (c *Core) PairStatus(now int64) PairStatus {
 		}
 	}
 	switch {
+	case c.halfInstalled():
 	case c.waits():
 		s.State = PairWaits
 	case c.pair.without != 0, c.onlyVoter() && c.conf.Alone:
@@ -104,6 +105,10 @@ func (c *Core) mayGoOn() bool {
 }
 
 func (c *Core) waits() bool { return c.conf.Alone && !c.pair.resumed && c.onlyVoter() }
+
+// halfInstalled reports whether this member died while it got the other's state. So it is not
+// alone, although it may seem so: it cannot apply the entries that gave the other its vote back.
+func (c *Core) halfInstalled() bool { return c.cfg.Invalid && c.install.needed }
 
 // voucher names an entry of the present term, as all that earlier terms have committed is before
 // it. The membership must be durable, or this member could wake up as the only voter.
@@ -166,11 +171,14 @@ func (c *Core) tickPair() {
 	}
 }
 
+// keepsApart reports whether this member takes nothing from the other for now.
+func (c *Core) keepsApart() bool { return c.pair.without != 0 || c.waits() && !c.halfInstalled() }
+
 // shuns reports whether a message must not be heard because this member is alone. A learner that
 // leads has gone on alone, too, as somebody was wrong about a machine: the logs must not be mixed.
 func (c *Core) shuns(m *Message) bool {
 	leads := m.Type == raftpb.MsgApp || m.Type == raftpb.MsgHeartbeat
-	return c.pair.without != 0 || c.waits() || leads && c.conf.Alone && c.state.role == raft.StateLeader
+	return c.keepsApart() || leads && c.conf.Alone && c.state.role == raft.StateLeader
 }
 
 // noteChanges notes entries that go to the log, where they may replace others.
