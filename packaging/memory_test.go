@@ -38,7 +38,7 @@ func TestOwnMount(t *testing.T) {
 	debian := newGuest(t, "nfsv4")
 	findings(t, debian, ownMountScript, map[string]string{
 		"mounted": "nfs", "written": "0 524288000", "restarts": "0", "flags": "180000", "warnings": "0",
-		"capabilities":  "0000000000003400", // those for the network
+		"capabilities":  "0000000000803400", // those for the network, and CAP_SYS_NICE
 		"control flags": "0", "control warnings": "1",
 	})
 }
