@@ -46,7 +46,7 @@ const maxFormer = 8
 // Begin forgets everything: this node leads from now on, in a term of its own.
 func (a *Arbiter) Begin(term uint64, now time.Duration) {
 	*a = Arbiter{
-		began: now, nodes: make(map[uint64]*asker), over: make(map[string]uint64),
+		began: now, last: now, nodes: make(map[uint64]*asker), over: make(map[string]uint64),
 		term: term, fencing: make(map[uint64]*fencing), off: make(map[uint64]time.Duration),
 	}
 }
@@ -63,7 +63,7 @@ func Leaderless(lease time.Duration) time.Duration { return (deaf + lease) * 11 
 // listen takes note that this node is awake. While it was not it could hear nobody, and nobody was
 // silent: if all machines stood still together, the others have to stop what they have first.
 func (a *Arbiter) listen(now time.Duration) {
-	if gap := now - a.last; gap > deaf && a.last > 0 {
+	if gap := now - a.last; gap > deaf {
 		a.began, a.woke = a.began+gap, now
 		for _, n := range a.nodes {
 			n.heard += gap

@@ -54,11 +54,14 @@ func TestStandstill(t *testing.T) {
 		Nodes:    []cluster.Node{{Number: 1, Name: "a", Role: cluster.RoleData}},
 		Failover: []cluster.FailoverGroup{{Spec: config.NewGroup("x"), Holder: 1, Epoch: 3, Reset: 10 * time.Second}},
 	}
-	var a Arbiter
-	a.Begin(1, time.Hour)
-	a.Ask(s, 1, time.Hour, Report{Boot: "1"})
-	if c := a.Plan(s, 2*time.Hour, time.Time{}); len(c) > 0 {
-		t.Errorf("it may still run: %+v", c[0].GroupEnded)
+	for _, asked := range []bool{false, true} {
+		var a Arbiter
+		if a.Begin(1, time.Hour); asked {
+			a.Ask(s, 1, time.Hour, Report{Boot: "1"})
+		}
+		if c := a.Plan(s, 2*time.Hour, time.Time{}); len(c) > 0 {
+			t.Errorf("asked before: %v; it may still run: %+v", asked, c[0].GroupEnded)
+		}
 	}
 }
 

@@ -399,13 +399,16 @@ func (f *World) lead() {
 				f.pending, f.leader, f.lost = nil, i, 0
 				began := f.now
 				if f.mutation == HastyLeader {
-					began -= time.Hour
+					began -= time.Minute
 				}
 				if f.mutation == AnswerAfterLease {
 					f.former = former{f.arbiter, f.state.State(), f.now + time.Minute}
 				}
 				f.term++
 				f.arbiter.Begin(f.term, began)
+				for ; began < f.now; began += time.Second { // or it would know that it stood still
+					f.arbiter.Plan(&cluster.State{}, began, f.wall())
+				}
 				f.note("machine %d leads", m.number)
 				break
 			}
