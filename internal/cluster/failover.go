@@ -29,6 +29,9 @@ type FailoverGroup struct {
 	Reset time.Duration `json:"reset_ns,omitempty"`
 	// Shared: the holder uses storage that is made for several, whatever was configured since.
 	Shared bool `json:"shared,omitempty"`
+	// Found: it ran on the holder before it was given there, and the holder may not have heard of
+	// that. Then it would neither stop it in time, nor be reset.
+	Found bool `json:"found,omitempty"`
 	// Ending: the holder is to stop it. Next is who should have it then; 0: the best one.
 	Ending bool   `json:"ending,omitempty"`
 	Next   uint64 `json:"next,omitempty"`
@@ -94,6 +97,9 @@ type AssignGroup struct {
 	Node  uint64        `json:"node"`
 	Reset time.Duration `json:"reset_ns,omitempty"`
 	Why   string        `json:"why,omitempty"`
+	// Found is as in FailoverGroup. Heard ends that, for Epoch, and does nothing else.
+	Found bool `json:"found,omitempty"`
+	Heard bool `json:"heard,omitempty"`
 }
 
 // EndGroup tells the holder of a failover group to stop it, so that Next can have it.
@@ -356,6 +362,9 @@ func (c *change) assignGroup(a *AssignGroup) error {
 	switch {
 	case err != nil:
 		return err
+	case a.Heard:
+		g.Found = g.Found && g.Epoch != a.Epoch
+		return nil
 	case g.Holder != 0 || g.Epoch != a.Epoch || g.List != a.List || g.Deleted:
 		return refuse(CodeConflict, "the failover group %s was given to a node or changed meanwhile", a.Name)
 	case c.State.Node(a.Node) == nil:
@@ -363,6 +372,7 @@ func (c *change) assignGroup(a *AssignGroup) error {
 	}
 	c.Epochs++
 	g.Epoch, g.Given, g.Shared = c.Epochs, g.List, g.Spec.Storage == config.StorageShared
+	g.Found = a.Found
 	g.Holder, g.Since, g.Reset, g.Ending, g.Next = a.Node, c.cmd.Time, a.Reset, false, 0
 	c.groupEvent(EventMove, c.NodeName(a.Node), g, "is for node %s now%s", c.NodeName(a.Node), because(a.Why))
 	return nil

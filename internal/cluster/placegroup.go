@@ -86,7 +86,7 @@ func (s *State) HoldTime() time.Duration {
 func (s *State) Expiry(g *FailoverGroup) (time.Duration, bool) {
 	wait := s.HoldTime()
 	if !g.Shared {
-		if g.Reset == 0 && !g.Spec.MayRunTwice {
+		if (g.Reset == 0 || g.Found) && !g.Spec.MayRunTwice {
 			return 0, false
 		}
 		wait += g.Reset
@@ -138,7 +138,11 @@ func (s *State) planGroup(g *FailoverGroup, r *Runners) GroupPlan {
 		}
 		switch {
 		case !sure:
-			return GroupPlan{Stuck: true, Why: fmt.Sprintf("node %s does not answer, and has no watchdog: nobody can know whether %s still runs there%s. When that machine is certainly off: `holdfast group confirm-stopped %s --off %s`", on, name, fencing, name, on)}
+			unguarded := "has no watchdog"
+			if g.Found {
+				unguarded = "may not have heard that it has the group"
+			}
+			return GroupPlan{Stuck: true, Why: fmt.Sprintf("node %s does not answer, and %s: nobody can know whether %s still runs there%s. When that machine is certainly off: `holdfast group confirm-stopped %s --off %s`", on, unguarded, name, fencing, name, on)}
 		case holder.Silent <= wait && g.hangs(r):
 			return s.planHanging(g, r)
 		case holder.Silent <= wait:
@@ -180,6 +184,9 @@ func (s *State) giveGroup(g *FailoverGroup, r *Runners) GroupPlan {
 	if p != nil {
 		return *p
 	}
+	if there != 0 && !slices.Contains(able, there) && g.Spec.Storage != config.StorageShared && !g.Spec.MayRunTwice {
+		return GroupPlan{Stuck: true, Why: fmt.Sprintf("something of it runs on node %s, which cannot have it: stop that by hand, or mend this: %s", s.NodeName(there), strings.Join(problems, "; "))}
+	}
 	resource := s.groupResource(g)
 	cost := func(number uint64) int {
 		n := s.Node(number)
@@ -205,7 +212,7 @@ func (s *State) giveGroup(g *FailoverGroup, r *Runners) GroupPlan {
 	if slices.Contains(able, there) {
 		best, why = there, "it runs there already"
 	}
-	return GroupPlan{Command: &Command{AssignGroup: &AssignGroup{Name: g.Spec.Name, Epoch: g.Epoch, List: g.List, Node: best, Reset: r.Nodes[best].Reset, Why: why}}, Why: "it goes to node " + s.NodeName(best) + ": " + why}
+	return GroupPlan{Command: &Command{AssignGroup: &AssignGroup{Name: g.Spec.Name, Epoch: g.Epoch, List: g.List, Node: best, Reset: r.Nodes[best].Reset, Found: best == there, Why: why}}, Why: "it goes to node " + s.NodeName(best) + ": " + why}
 }
 
 // stray finds out what runs of a group that nobody has: people have started it, or the machine has

@@ -156,7 +156,11 @@ func (a *Arbiter) Plan(s *cluster.State, now time.Duration, wall time.Time) []cl
 	}
 	for i := range s.Failover {
 		g := &s.Failover[i]
-		if said, _ := a.Report(g.Holder, g.Spec.Name, g.Epoch); said.Whole > 0 && len(g.Behind) > 0 && g.Behind[0].Mark <= said.Whole {
+		said, heard := a.Report(g.Holder, g.Spec.Name, g.Epoch)
+		if heard && g.Found {
+			commands = append(commands, cluster.Command{AssignGroup: &cluster.AssignGroup{Name: g.Spec.Name, Epoch: g.Epoch, Heard: true}})
+		}
+		if said.Whole > 0 && len(g.Behind) > 0 && g.Behind[0].Mark <= said.Whole {
 			commands = append(commands, cluster.Command{SetCopies: &cluster.SetCopies{Name: g.Spec.Name, Epoch: g.Epoch, Whole: said.Whole}})
 		}
 	}

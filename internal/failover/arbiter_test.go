@@ -144,3 +144,34 @@ func TestFence(t *testing.T) {
 		t.Error("it is left off")
 	}
 }
+
+// TestFound is about a group that people have started by hand. It starts nowhere else while that
+// machine cannot have it, or may not know that it has it.
+func TestFound(t *testing.T) {
+	s := &cluster.State{
+		Nodes:    []cluster.Node{{Number: 1, Name: "a", Role: cluster.RoleData}, {Number: 2, Name: "b", Role: cluster.RoleData}},
+		Failover: []cluster.FailoverGroup{{Spec: config.NewGroup("x"), List: 1}},
+	}
+	var a Arbiter
+	var now time.Duration
+	a.Begin(1, now)
+	a.Ask(s, 2, now, Report{Looked: []Looked{{Name: "x", List: 1}}})
+	after := func(r Report) []cluster.Command {
+		a.Ask(s, 1, now, r)
+		return a.Plan(s, now, time.Time{})
+	}
+	if c := after(Report{Looked: []Looked{{Name: "x", List: 1, Runs: "mount", Unfit: "a monitor fails"}}}); len(c) > 0 {
+		t.Fatalf("it runs on a: %+v", c[0].AssignGroup)
+	}
+	c := after(Report{Looked: []Looked{{Name: "x", List: 1, Runs: "mount"}}})
+	g := &s.Failover[0]
+	g.Holder, g.Found, g.Epoch, g.Reset = c[0].AssignGroup.Node, c[0].AssignGroup.Found, 1, time.Second
+	for ; now < time.Minute; now += time.Second {
+		if c := a.Plan(s, now, time.Time{}); len(c) > 0 {
+			t.Fatalf("it still runs on a: %+v", c[0].GroupEnded)
+		}
+	}
+	if c := after(Report{Groups: []GroupReport{{Name: "x", Epoch: 1}}}); len(c) != 1 || !c[0].AssignGroup.Heard {
+		t.Errorf("the watchdog does not count yet: %+v", c)
+	}
+}
