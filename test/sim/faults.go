@@ -158,6 +158,10 @@ func (w *World) strike() {
 	if !w.chaos {
 		return
 	}
+	if left := w.lull(lullOfFaults); left > 0 {
+		w.after(left, w.strike)
+		return
+	}
 	w.ordinal++
 	f := &fault{w: w, ordinal: w.ordinal, rng: w.stream("fault", uint64(w.ordinal))}
 	next := int64(f.rng.ExpFloat64() * float64(w.faults.Interval))

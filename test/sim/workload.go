@@ -220,13 +220,20 @@ func (p *process) think() {
 	if p.rng.chance(0.03) {
 		d += p.rng.Int64N(2 * sec)
 	}
-	w.after(d, func() {
-		if !w.working {
-			p.c.busy--
-			return
-		}
+	w.after(d, p.goOn)
+}
+
+// goOn acts, unless the work is over or there is a lull.
+func (p *process) goOn() {
+	w := p.c.w
+	switch left := w.lull(lullOfClients); {
+	case !w.working:
+		p.c.busy--
+	case left > 0:
+		w.after(left, p.goOn)
+	default:
 		p.act()
-	})
+	}
 }
 
 // act does one operation drawn at random, and thinks again after it.

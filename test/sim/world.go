@@ -120,7 +120,8 @@ type World struct {
 	chaos   bool // faults strike
 	working bool // clients begin new calls
 	began   int64
-	ordinal int // of the last fault
+	ordinal int  // of the last fault
+	lulls   bool // see lull
 	strikes []Strike
 	// ruinAfter is when most disks are lost, in ns after clients began; 0: never. ruined are the
 	// nodes that lost them, nil before.
@@ -174,6 +175,7 @@ func (w *World) init() {
 	if w.cfg.Duration == 0 {
 		w.cfg.Duration = 6 * time.Second
 	}
+	w.lulls = cfg.Mutation == 0 && cfg.Faults == nil && w.stream("lulls").chance(lullChance)
 	w.byID, w.vague = map[uint64]*node{}, map[uint32]bool{}
 	kind := w.drawKind() // which depends on whether the number of nodes is given
 	if w.cfg.Nodes == 0 {
