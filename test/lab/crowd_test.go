@@ -129,5 +129,6 @@ func (c *crowd) run(t *testing.T) {
 	slices.Sort(waits)
 	fmt.Printf("%d clients wait %v to %v, %v in the median; CPU of the nodes %.2f s, of the clients %.2f s\n",
 		c.Clients, waits[0], waits[c.Clients-1], waits[c.Clients/2], c.Others.Usage().Since(nodes).CPUSeconds, self.Usage().Since(own).CPUSeconds)
+	atMost(t, "seconds of the longest wait", waits[c.Clients-1].Seconds(), 1+float64(c.Clients)/2500)
 	c.each(t, 64, func(i int) error { return files[i].Close(ctx) })
 }

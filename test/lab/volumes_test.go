@@ -47,7 +47,9 @@ func TestManyVolumes(t *testing.T) {
 		start := time.Now()
 		addrs := serveVolumes(t, c, count)
 		t.Logf("%d volumes are served after %v; %d leases have run out", count, time.Since(start).Round(time.Millisecond), lapses(t, c))
-		t.Logf("%d volumes: a second of an idle node costs %v", count, steadyCost(pidsOf(c)))
+		idle := steadyCost(pidsOf(c))
+		t.Logf("%d volumes: a second of an idle node costs %v", count, idle)
+		atMost(t, "switches of threads", idle.switches, 280+3*float64(count))
 		busiest := busiestNode(t, c)
 		start = time.Now()
 		if err := busiest.Process.Kill(); err != nil {
@@ -55,6 +57,7 @@ func TestManyVolumes(t *testing.T) {
 		}
 		awaitAll(t, l, addrs)
 		t.Logf("%d volumes: all are served again %v after node %s was killed", count, time.Since(start).Round(time.Millisecond), busiest.Name)
+		atMost(t, "seconds until all are served again", time.Since(start).Seconds(), 1.5)
 		awaitAll(t, l, addrs) // and they stay so
 		if err := busiest.Start(); err != nil {
 			t.Fatal(err)
