@@ -7,6 +7,8 @@ import (
 	"os"
 	"path/filepath"
 	"strconv"
+
+	"golang.org/x/sys/unix"
 )
 
 // userHZ is the unit of /proc/PID/stat: USER_HZ, 100 on all Linux platforms that Go runs on
@@ -81,6 +83,12 @@ func usageOf(pid int) (u Usage, err error) {
 	}
 	if err := u.parseStat(stat); err != nil {
 		return u, err
+	}
+	// That counts in hundredths of a second. The process's own clock is exact; this is its number
+	// (clock_getcpuclockid).
+	var exact unix.Timespec
+	if unix.ClockGettime(^int32(pid)<<3|2, &exact) == nil {
+		u.CPUSeconds = float64(exact.Nano()) / 1e9
 	}
 	// Others' processes do not show this one.
 	if io, err := os.ReadFile(dir + "io"); err == nil {
