@@ -184,6 +184,7 @@ type peer struct {
 	// message of this term that was held back, see holdCommit.
 	sent   uint64
 	commit *Message
+	bundle bundle
 }
 
 // ErrFilesGone is why a replica does not start that has lost its files and must not come back
@@ -447,6 +448,7 @@ func (c *Core) admit(m *Message) bool {
 	case raftpb.MsgApp:
 		return (!IsWitness(m.From) || !slices.ContainsFunc(m.Entries, c.newMembers)) && !c.contradicts(m)
 	case raftpb.MsgAppResp:
+		c.noteAck(m)
 		// Raft makes a leader of an earlier term step down by an acknowledgement of nothing. One
 		// that is elected in the very term of it would take the follower's log for empty.
 		return m.Reject || m.Index > 0 || m.Term != c.state.term
@@ -510,7 +512,7 @@ func (c *Core) after() {
 // startTerm begins this replica's leadership.
 func (c *Core) startTerm() {
 	for _, p := range c.peers {
-		p.echo, p.sent, p.commit = 0, 0, nil
+		p.echo, p.sent, p.commit, p.bundle = 0, 0, nil, bundle{}
 	}
 	c.proposedBytes, c.pace = 0, newPace(min(2*c.cfg.MessageBytes, c.cfg.InflightBytes), c.cfg.InflightBytes)
 	if c.resigned.term+1 != c.state.term {
@@ -529,7 +531,7 @@ func (c *Core) startTerm() {
 
 func (c *Core) endTerm() {
 	for _, p := range c.peers {
-		p.commit = nil
+		p.commit, p.bundle = nil, bundle{}
 	}
 	clear(c.gates)
 	c.insync = insync{}

@@ -20,6 +20,10 @@ func (c *Core) emit(m Message) {
 		c.hold(m)
 		return
 	}
+	if m.Type == raftpb.MsgApp {
+		c.sendEntries(&m)
+		return
+	}
 	c.dress(&m)
 	c.out.Messages = append(c.out.Messages, m)
 }
@@ -68,7 +72,7 @@ func (c *Core) releaseUpTo(limit uint64, held gate) gate {
 		} else {
 			passed++
 		}
-		c.out.Messages = append(c.out.Messages, out)
+		c.sendEntries(&out)
 	}
 	return slices.Delete(held, 0, passed)
 }

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"go.etcd.io/raft/v3"
 	"go.etcd.io/raft/v3/raftpb"
@@ -214,6 +215,7 @@ func (r *Replica) takeTurn() {
 	// The time is read after the messages were taken, so that no promise begins before its
 	// heartbeat came.
 	now := r.cfg.Clock.MonotonicNS()
+	r.core.Wake(now)
 	for i := range t.appended {
 		r.appending.Add(-1)
 		r.core.AppendDone(now, &t.appended[i])
@@ -287,6 +289,7 @@ func (r *Replica) dispatch(now int64) {
 		r.cfg.Transport.Send(out.Messages)
 	}
 	r.core.recycle(out.Messages)
+	r.setAlarm(now, out.Wake)
 	for _, w := range out.Snapshots {
 		sent := new(atomic.Int64)
 		r.sentBytes[w.To] = sent
@@ -308,6 +311,23 @@ func (r *Replica) dispatch(now int64) {
 		}
 		r.waiters = waiting
 	}
+}
+
+// alarmDelay lets the next request come before the alarm, which then need not wake anybody.
+const alarmDelay = time.Millisecond
+
+// setAlarm has a turn taken soon after a time, in place of the one that was set before; 0: none.
+func (r *Replica) setAlarm(now, at int64) {
+	switch after := time.Duration(at-now) + alarmDelay; {
+	case at == r.alarmAt:
+	case at == 0:
+		r.alarm.Stop()
+	case r.alarm == nil:
+		r.alarm = time.AfterFunc(after, r.inbox.signal)
+	default:
+		r.alarm.Reset(after)
+	}
+	r.alarmAt = at
 }
 
 // putAppends hands works to the append worker, and returns those that are done already: they only

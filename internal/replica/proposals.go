@@ -9,7 +9,7 @@ import (
 // drops what is in it.
 type proposals struct {
 	limit int64
-	wake  func()
+	wake  func(waiting int64) // with the bytes that raft has not taken yet
 
 	mu     sync.Mutex
 	opened bool
@@ -37,8 +37,9 @@ func (p *proposals) add(ctx context.Context, data []byte) error {
 		if p.bytes == 0 || p.bytes+int64(len(data)) <= p.limit {
 			p.bytes += int64(len(data))
 			p.list = append(p.list, data)
+			waiting := p.bytes
 			p.mu.Unlock()
-			p.wake()
+			p.wake(waiting)
 			return nil
 		}
 		space := p.space

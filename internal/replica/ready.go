@@ -11,6 +11,7 @@ import (
 
 // Take returns what there is to do since the last Take.
 func (c *Core) Take() Output {
+	c.out.Wake = c.sendBundles()
 	out := c.out
 	c.out = Output{}
 	c.disk.appends.begin(c.now, len(out.Appends))
@@ -164,8 +165,7 @@ func (c *Core) AppendDone(now int64, w *AppendWork) {
 	c.confStable = max(c.confStable, w.conf)
 	for _, m := range w.responses {
 		if m.To != c.cfg.ID {
-			c.dress(&m)
-			c.out.Messages = append(c.out.Messages, m)
+			c.respond(m)
 			continue
 		}
 		c.stepOwn(m)

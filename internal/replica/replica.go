@@ -262,6 +262,8 @@ type Replica struct {
 	waiters   []func() bool
 	sentBytes map[uint64]*atomic.Int64 // of snapshots being sent
 	moved     progress
+	alarm     *time.Timer // see setAlarm
+	alarmAt   int64
 	// stopInstall ends the installation that is under way.
 	stopInstall context.CancelFunc
 	// votersIndex is the Core's confIndex as of which voters is.
@@ -408,16 +410,18 @@ func (r *Replica) Propose(ctx context.Context, data []byte) error {
 // once. It is cheap.
 func (r *Replica) Queued() bool { return r.queued.Load() }
 
-// proposed is called when there is a proposal. While nothing is being appended, a turn now is the
-// fastest way; otherwise the proposals that come meanwhile are better taken together, in the run
-// loop's next turn.
-func (r *Replica) proposed() {
-	if r.appending.Load() > 0 {
+// proposed is called when there is a proposal, with the bytes of all that wait. While nothing is
+// being appended, a turn now is the fastest way. Otherwise they have to wait for the disk anyway,
+// and are taken together in the turn that follows the write; unless they are so much that followers
+// had better begin to receive it.
+func (r *Replica) proposed(waiting int64) {
+	switch {
+	case r.appending.Load() == 0:
+		r.inbox.puts.Add(1)
+		r.work()
+	case waiting > smallBytes:
 		r.inbox.signal()
-		return
 	}
-	r.inbox.puts.Add(1)
-	r.work()
 }
 
 // SetReport sets what the leader gets to know of this member (Status.Peers), such as its free

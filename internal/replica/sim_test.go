@@ -86,6 +86,7 @@ type simNode struct {
 	slow     int64 // how long it takes to apply, at least
 	unread   bool  // its state cannot be read, so there are no snapshots of it
 	hangs    bool  // its disk does nothing
+	alarm    int64 // the last Output.Wake
 	crawls   int64 // how long each write takes it, at most
 }
 
@@ -369,6 +370,13 @@ func (n *simNode) flush() {
 	out := n.core.Take()
 	for _, m := range out.Messages {
 		s.send(m)
+	}
+	if out.Wake != 0 && out.Wake != n.alarm {
+		n.alarm = out.Wake
+		n.guarded(out.Wake-n.clock()+simMS, func() {
+			n.core.Wake(n.clock())
+			n.flush()
+		})
 	}
 	n.appends = append(n.appends, out.Appends...)
 	n.applies = append(n.applies, out.Applies...)

@@ -168,4 +168,7 @@ type Output struct {
 	Events    []Event
 	// StopInstall asks for the end of the installation that is under way: nothing comes any more.
 	StopInstall bool
+	// Wake is a time at which Core.Wake should be called, or messages wait for the next tick; 0:
+	// none.
+	Wake int64
 }

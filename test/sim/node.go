@@ -157,6 +157,7 @@ type life struct {
 	pending  [][]byte // proposals of this turn
 	turns    replica.Turns
 	waiters  []func() bool
+	alarm    int64 // the last Output.Wake
 	approach approach
 	stops    []func() // what to break off when the process ends
 	// stopInstall breaks off the installation that is under way.
@@ -441,6 +442,10 @@ func (l *life) dispatch() {
 	l.applies = append(l.applies, out.Applies...)
 	for _, m := range out.Messages {
 		l.w.net.send(m)
+	}
+	if out.Wake != 0 && out.Wake != l.alarm {
+		l.alarm = out.Wake
+		l.after(out.Wake-l.n.clock()+msec, func() { l.turn((*replica.Core).Wake) })
 	}
 	for _, w := range out.Snapshots {
 		l.sendSnapshot(w)
