@@ -28,6 +28,9 @@ type Options struct {
 	// awaits some and returns nil, and the store tries again; any error is the call's. Several
 	// goroutines may call it at once. Nil: the refusal itself is the call's error.
 	Refused func(error) error
+	// Unread reports whether nobody is expected to read soon what is written now, so that the page
+	// cache need not keep it. Nil: somebody is.
+	Unread func() bool
 	// gaveUp is set while Refused returns an error for the metadata.
 	gaveUp *atomic.Bool
 }
@@ -91,6 +94,7 @@ func Open(dir string, opt Options) (*Disk, error) {
 	if err := syncDir(dir); err != nil {
 		return nil, errors.Join(err, m.close(), o.close())
 	}
+	o.unread = opt.Unread
 	return &Disk{metadata: m, objects: o, dir: dir, opt: opt}, nil
 }
 

@@ -19,10 +19,11 @@ import (
 // digits; XX are the last two); what lies beyond the first chunk is in further files
 // objects/XX/ID.d/N, as few host file systems have files of 8 EiB.
 type objects struct {
-	bits  uint   // of an offset within a chunk
-	root  string // objects/
-	files *fileCache
-	trash *trash
+	bits   uint   // of an offset within a chunk
+	root   string // objects/
+	files  *fileCache
+	trash  *trash
+	unread func() bool // Options.Unread
 
 	mu        sync.Mutex
 	dirty     map[fileKey]struct{} // written since they were last synced
@@ -153,25 +154,6 @@ func (o *objects) change(id uint64, off, length int64, create bool, fn func(f *f
 		off, length = off+n, length-n
 	}
 	return nil
-}
-
-// WriteObject implements Store.
-func (o *objects) WriteObject(id uint64, off int64, data []byte) error {
-	return o.change(id, off, int64(len(data)), true, func(f *file, at, n int64) error {
-		part := data[:n]
-		data = data[n:]
-		for len(part) > 0 {
-			k, err := unix.Pwrite(f.fd, part, at)
-			if err == unix.EINTR {
-				continue
-			}
-			if err != nil {
-				return fmt.Errorf("store: write object %x: %w", id, err)
-			}
-			part, at = part[k:], at+int64(k)
-		}
-		return nil
-	})
 }
 
 // LinkObject makes a host file an object, which must not be there yet, by giving the file another
