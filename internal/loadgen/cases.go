@@ -1,10 +1,12 @@
 package loadgen
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"io"
 	"math/rand/v2"
+	"slices"
 	"time"
 
 	"holdfast/internal/nfsclient"
@@ -178,17 +180,25 @@ func (b *bench) readDir(ctx context.Context) error {
 		return err
 	}
 	for _, attrs := range []bool{false, true} {
-		if err := b.list(ctx, dir, attrs); err != nil {
-			return err
+		all := make([]Result, listings)
+		for i := range all {
+			if all[i], err = b.list(ctx, dir, attrs); err != nil {
+				return err
+			}
 		}
+		slices.SortFunc(all, func(a, b Result) int { return cmp.Compare(a.Seconds, b.Seconds) })
+		b.add(all[listings/2])
 	}
 	return b.run(ctx, fmt.Sprintf("remove from a large directory, %d in flight", prepareInFlight), fill, 0, func(ctx context.Context, _, i int) error {
 		return b.client.Remove(ctx, dir, smallName(i))
 	})
 }
 
+// listings is of how many the median counts: one takes a fraction of a second.
+const listings = 5
+
 // list measures a whole listing; its operations are entries, and it has no latencies.
-func (b *bench) list(ctx context.Context, dir nfsclient.Handle, attrs bool) error {
+func (b *bench) list(ctx context.Context, dir nfsclient.Handle, attrs bool) (Result, error) {
 	r := Result{Name: fmt.Sprintf("readdir of %d entries", b.cfg.Entries), Version: b.client.Version(), InFlight: 1}
 	if attrs {
 		r.Name += " with attributes"
@@ -199,12 +209,11 @@ func (b *bench) list(ctx context.Context, dir nfsclient.Handle, attrs bool) erro
 		return nil
 	})
 	if err != nil {
-		return err
+		return r, err
 	}
 	r.Seconds, r.Usage = time.Since(start).Seconds(), b.server.Usage().Since(before)
 	if r.Ops != b.cfg.Entries {
-		return fmt.Errorf("%d of %d entries were listed", r.Ops, b.cfg.Entries)
+		return r, fmt.Errorf("%d of %d entries were listed", r.Ops, b.cfg.Entries)
 	}
-	b.add(r)
-	return nil
+	return r, nil
 }
