@@ -246,7 +246,7 @@ func (g *Group) event(e replica.Event) {
 }
 
 // applied is called for each entry that was applied.
-func (g *Group) applied(index uint64, entry, reply []byte) {
+func (g *Group) applied(index uint64, entry, reply []byte, _ bool) {
 	var cmd struct {
 		ID string `json:"id"`
 	}

@@ -57,6 +57,12 @@ type Conn interface {
 	RemoteAddr() netip.AddrPort
 }
 
+// queuer is a Conn on which replies can leave together, as on an rpc.Conn.
+type queuer interface {
+	Queue(record []byte) error
+	Flush()
+}
+
 // Clock gives the leader's stamps.
 type Clock interface {
 	// WallNS is the time since the epoch in nanoseconds, for file times.
@@ -111,6 +117,8 @@ type Gateway struct {
 	counter atomic.Uint64
 	mu      sync.Mutex
 	waiting map[uint64]waiter // by proposal number
+
+	queued []queuer // have replies that wait; belongs to Applied
 }
 
 // leadership is one that Lead told of.
@@ -463,8 +471,21 @@ func (g *Gateway) take(proposal uint64) (waiter, bool) {
 }
 
 // Applied is called by the apply worker for each applied entry with the reply that the volume
-// computed, and answers whoever waits for it.
-func (g *Gateway) Applied(entry, reply []byte) {
+// computed, and answers whoever waits for it. If more calls follow at once, the reply may leave
+// with that of the last.
+func (g *Gateway) Applied(entry, reply []byte, more bool) {
+	g.answer(entry, reply, more)
+	if more {
+		return
+	}
+	for _, conn := range g.queued {
+		conn.Flush()
+	}
+	clear(g.queued)
+	g.queued = g.queued[:0]
+}
+
+func (g *Gateway) answer(entry, reply []byte, more bool) {
 	if len(entry) < 16 {
 		return
 	}
@@ -479,8 +500,13 @@ func (g *Gateway) Applied(entry, reply []byte) {
 	if w.done != nil {
 		w.done(reply)
 	}
-	if reply != nil {
+	if reply == nil {
+		return
+	}
+	if conn, ok := w.conn.(queuer); !ok || !more {
 		w.conn.Reply(reply)
+	} else if conn.Queue(reply) == nil {
+		g.queued = append(g.queued, conn)
 	}
 }
 

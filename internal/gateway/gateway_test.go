@@ -220,10 +220,25 @@ func TestProposeAnswersOnce(t *testing.T) {
 		t.Errorf("status %d, done %d, %d waiting", st, *done, h.g.Waiting())
 	}
 	// A former leader's entry that gets into the log again, or a replay, answers nobody.
-	h.g.Applied(entry, []byte("reply"))
-	h.g.Applied(entry[:15], []byte("reply"))
+	h.g.Applied(entry, []byte("reply"), false)
+	h.g.Applied(entry[:15], []byte("reply"), false)
 	if len(h.conn.replies) != 0 || *done != 1 {
 		t.Errorf("answered again: %d replies, done %d", len(h.conn.replies), *done)
+	}
+}
+
+// TestRepliesLeaveTogether, also if nobody here waits for the last entry.
+func TestRepliesLeaveTogether(t *testing.T) {
+	h := newHarness(t)
+	for i, name := range []string{"a", "b"} {
+		_, err := h.propose(h.mkdir(name))
+		h.must(err)
+		h.g.Applied(h.raft.entries[i], []byte(name), true)
+	}
+	before := len(h.conn.replies)
+	h.g.Applied(make([]byte, 16), nil, false)
+	if before != 0 || len(h.conn.replies) != 2 {
+		t.Errorf("%d replies before the last entry and %d after it, want 0 and 2", before, len(h.conn.replies))
 	}
 }
 
@@ -234,7 +249,7 @@ func TestAppliedOfOtherNode(t *testing.T) {
 	var e volume.Entry
 	h.must(volume.DecodeEntry(h.raft.entries[0], &e))
 	e.Proposal ^= 1 << counterBits
-	h.g.Applied(e.Encode(), []byte("reply"))
+	h.g.Applied(e.Encode(), []byte("reply"), false)
 	if *done != 0 || len(h.conn.replies) != 0 {
 		t.Error("another node's entry answered this node's waiter")
 	}
@@ -689,7 +704,7 @@ func benchmarkPropose(b *testing.B, exports int) {
 			b.Fatal(err)
 		}
 		h.conn.replies = h.conn.replies[:0]
-		h.g.Applied(entry, reply)
+		h.g.Applied(entry, reply, false)
 	}
 	b.ReportMetric(float64(len(entry)), "entry-bytes")
 	if done != b.N || len(h.conn.replies) != 1 {

@@ -68,7 +68,15 @@ func (c *fakeClock) Random() uint64     { return 1<<63 | 1<<47 | 41 }
 type fakeConn struct {
 	addr    netip.AddrPort
 	replies [][]byte
+	queued  [][]byte
 }
+
+func (c *fakeConn) Queue(record []byte) error {
+	c.queued = append(c.queued, record)
+	return nil
+}
+
+func (c *fakeConn) Flush() { c.replies, c.queued = append(c.replies, c.queued...), nil }
 
 func (c *fakeConn) Call(context.Context, uint32, uint32, uint32, *rpc.Auth, []byte) ([]byte, error) {
 	return nil, errors.New("no back channel")
@@ -171,7 +179,7 @@ func (h *harness) applyEntry(e []byte) {
 	if err != nil {
 		h.t.Fatal(err)
 	}
-	h.g.Applied(e, reply)
+	h.g.Applied(e, reply, false)
 }
 
 // call is a version 3 record; every call has an XID of its own.

@@ -40,6 +40,7 @@ func (c *Core) sendEntries(m *Message) {
 	}
 	switch {
 	case bytes == 0 || bytes > most:
+		c.tellSums(m)
 		c.out.Messages = append(c.out.Messages, *m)
 		return
 	case b.bytes == 0:

@@ -10,6 +10,8 @@ import (
 	"slices"
 	"time"
 
+	"holdfast/internal/wal"
+
 	"go.etcd.io/raft/v3"
 	"go.etcd.io/raft/v3/raftpb"
 )
@@ -158,6 +160,8 @@ type Core struct {
 	sends map[uint64]uint64
 	// report is what the driver lets the leader know.
 	report []byte
+	// sums are those of the entries that came with this call, see summedBytes.
+	sums wal.Sums
 
 	out Output
 }
@@ -446,6 +450,7 @@ func (c *Core) admit(m *Message) bool {
 	}
 	switch m.Type {
 	case raftpb.MsgApp:
+		c.learnSums(m)
 		return (!IsWitness(m.From) || !slices.ContainsFunc(m.Entries, c.newMembers)) && !c.contradicts(m)
 	case raftpb.MsgAppResp:
 		c.noteAck(m)
@@ -580,6 +585,7 @@ func (c *Core) Propose(now int64, data [][]byte) (int, error) {
 		taken += n
 		c.pace.proposed(now, c.proposedBytes)
 	}
+	c.computeSums(data[:taken])
 	c.after()
 	return taken, nil
 }

@@ -172,7 +172,8 @@ func TestFailoverTimes(t *testing.T) {
 
 func TestTransferNeedsNoWait(t *testing.T) {
 	s := calm(t, 3, 3)
-	for range 10 {
+	s.steady = true
+	for range 100 {
 		l := s.leader()
 		began := s.now
 		to, err := l.core.TransferLeader(l.clock(), 0)

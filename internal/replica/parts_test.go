@@ -114,7 +114,7 @@ func (n noticed) Done() <-chan struct{} {
 // time this one leads again, and gone on.
 func TestProposalsKeepToOneLeadership(t *testing.T) {
 	for range 20 { // who waits may also wake up between the two
-		p := proposals{limit: 1, wake: func() {}, space: make(chan struct{})}
+		p := proposals{limit: 1, wake: func(int64) {}, space: make(chan struct{})}
 		p.open()
 		if err := p.add(context.Background(), make([]byte, 1)); err != nil {
 			t.Fatal(err)
@@ -132,7 +132,7 @@ func TestProposalsKeepToOneLeadership(t *testing.T) {
 }
 
 func TestProposalsWaitForRoom(t *testing.T) {
-	p := proposals{limit: 10, wake: func() {}, space: make(chan struct{})}
+	p := proposals{limit: 10, wake: func(int64) {}, space: make(chan struct{})}
 	ctx := context.Background()
 	if err := p.add(ctx, make([]byte, 1)); !errors.Is(err, ErrNotLeader) {
 		t.Fatalf("closed from the start: %v", err)

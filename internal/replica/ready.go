@@ -72,6 +72,7 @@ func (c *Core) collect() {
 		}
 	}
 	c.release()
+	c.sums = nil
 	if c.confWrite {
 		// Commit indexes are not synced otherwise. This one is, so that members that are gone are
 		// not asked for again after a restart.
@@ -119,7 +120,7 @@ func (c *Core) sendCommits() {
 }
 
 func (c *Core) appendWork(m Message, votes []Message) AppendWork {
-	w := AppendWork{Entries: m.Entries, responses: append(votes, m.Responses...)}
+	w := AppendWork{Entries: m.Entries, Sums: c.sums, responses: append(votes, m.Responses...)}
 	if hs := (raftpb.HardState{Term: m.Term, Vote: m.Vote, Commit: m.Commit}); !raft.IsEmptyHardState(hs) {
 		w.HardState = hs
 	}

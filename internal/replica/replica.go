@@ -110,7 +110,8 @@ type Config struct {
 	Clock        Clock
 	// Applied is called in log order, on every member, for each normal entry that was applied, with
 	// its reply. The member that proposed it finds out by the entry who waits. It must not block.
-	Applied func(index uint64, entry, reply []byte)
+	// more: the next call follows at once, so that replies may leave together.
+	Applied func(index uint64, entry, reply []byte, more bool)
 	// Sender says who sent an entry, so that those who send little do not wait for all that others
 	// have under way (Turns). Nil: all are one's.
 	Sender func(entry []byte) netip.Addr
@@ -182,7 +183,7 @@ func (c Config) withDefaults() (Config, error) {
 		return c, errors.New("replica: configuration is incomplete")
 	}
 	if c.Applied == nil {
-		c.Applied = func(uint64, []byte, []byte) {}
+		c.Applied = func(uint64, []byte, []byte, bool) {}
 	}
 	if c.Event == nil {
 		c.Event = func(Event) {}

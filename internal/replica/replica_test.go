@@ -221,7 +221,7 @@ func (c *cluster) leader() *clusterNode {
 	return nil
 }
 
-func (n *clusterNode) applied(_ uint64, entry, _ []byte) {
+func (n *clusterNode) applied(_ uint64, entry, _ []byte, _ bool) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	k := binary.BigEndian.Uint64(entry)

@@ -48,6 +48,7 @@ type sim struct {
 	doubts    int                // NobodyHasMore
 	stats     struct{ readies, transfers, snapshots, wipes, crashes, applied, beats int }
 	chaos     bool
+	steady    bool   // no write takes much longer than the others
 	wiped     uint64 // node that lost its disk and has not recovered
 	lastReady int64
 	byID      map[uint64]*simNode
@@ -401,7 +402,7 @@ func (n *simNode) pump() {
 		if n.crawls > 0 {
 			d += n.crawls/10 + s.rng.Int64N(n.crawls)
 		}
-		if s.rng.IntN(200) == 0 {
+		if s.rng.IntN(200) == 0 && !s.steady {
 			d += s.rng.Int64N(100 * simMS)
 		}
 		n.onDisk(d, func() {

@@ -66,7 +66,7 @@ func newSlowDisk(t *testing.T, latency time.Duration, rate int64) *slowDisk {
 	var err error
 	d.Manual, err = NewManual(d.now, Config{
 		ID: 1, Peers: []MemberID{1}, Fresh: true, Log: new(memLog), Meta: new(memMeta), StateMachine: newToySM(), Transport: noTransport{}, Clock: bootClock{},
-		Applied: func(_ uint64, entry, _ []byte) { d.applied(entry) }, Fatal: func(err error) { t.Error(err) }, Logger: quiet,
+		Applied: func(_ uint64, entry, _ []byte, _ bool) { d.applied(entry) }, Fatal: func(err error) { t.Error(err) }, Logger: quiet,
 	}, 1)
 	if err != nil {
 		t.Fatal(err)

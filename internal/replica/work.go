@@ -67,6 +67,7 @@ type AppendWork struct {
 	Snapshot  *SnapshotMeta
 	HardState raftpb.HardState
 	Entries   []raftpb.Entry
+	Sums      wal.Sums // of some of Entries
 	// Sync reports whether the write must be durable before AppendDone. It is not needed when only
 	// the commit index changed.
 	Sync bool

@@ -36,19 +36,20 @@ const maxWriteBytes = 8 << 20
 // the next write, and a replica that restarts before learns it from the leader.
 func (r *Replica) appendAll(works []AppendWork, hs *raftpb.HardState) error {
 	var entries []raftpb.Entry
+	var sums wal.Sums
 	sync, bytes := false, 0
 	var entered *Meta
 	flush := func() error {
 		if !sync {
 			return nil
 		}
-		b := wal.Batch{Entries: entries, HardState: *hs}
+		b := wal.Batch{Entries: entries, Sums: sums, HardState: *hs}
 		if err := r.cfg.Log.Append(b); err != nil {
 			return fmt.Errorf("append: %w", err)
 		}
 		r.noteAppended(entries)
 		r.written.Add(1)
-		entries, *hs, sync, bytes = nil, raftpb.HardState{}, false, 0
+		entries, sums, *hs, sync, bytes = nil, nil, raftpb.HardState{}, false, 0
 		return nil
 	}
 	for i := range works {
@@ -70,6 +71,7 @@ func (r *Replica) appendAll(works []AppendWork, hs *raftpb.HardState) error {
 		} else {
 			entries = append(entries, w.Entries...)
 		}
+		sums = append(sums, w.Sums...)
 		sync = sync || w.Sync
 		for j := range w.Entries {
 			bytes += len(w.Entries[j].Data)
@@ -160,11 +162,16 @@ func (r *Replica) apply(entries []raftpb.Entry) error {
 			return err
 		}
 		if e.Type == raftpb.EntryNormal && len(e.Data) > 0 {
-			r.cfg.Applied(e.Index, e.Data, reply)
+			r.cfg.Applied(e.Index, e.Data, reply, (i+1)%applyBulk != 0 && i+1 < len(entries) && isSmall(&entries[i+1]))
 		}
 		r.executed.Add(1)
 	}
 	return nil
+}
+
+// isSmall reports whether an entry is one of the state machine's that is mostly applied in no time.
+func isSmall(e *raftpb.Entry) bool {
+	return e.Type == raftpb.EntryNormal && len(e.Data) > 0 && len(e.Data) <= smallBytes
 }
 
 // applyEntry has a state machine apply an entry; those that are raft's own it only counts.

@@ -35,6 +35,7 @@ type outRecord struct {
 	tail    net.Buffers
 	release func([]byte) // called with head once the record is written or dropped; may be nil
 	call    bool         // a call of ours; otherwise a reply
+	waits   bool         // see Queue
 }
 
 // size returns the bytes on the wire, the record mark included.
@@ -56,7 +57,7 @@ func (r *outRecord) drop() {
 // output is the writing side of a Conn.
 //
 // Invariant: while driven is true exactly one goroutine, the driver, owns batch, marks and vecs; it
-// alone writes to the socket. Whoever queues a record and finds driven false becomes the driver.
+// alone writes to the socket. Whoever sends a record and finds driven false becomes the driver.
 type output struct {
 	conn *Conn
 
@@ -94,6 +95,21 @@ func (o *output) init(c *Conn) {
 // that the connection has ended; success does not mean that the record arrived.
 func (c *Conn) Send(record []byte) error { return c.out.send(outRecord{head: record}) }
 
+// Queue is Send, but the record waits for the next Send or Flush, to share its system call.
+func (c *Conn) Queue(record []byte) error { return c.out.send(outRecord{head: record, waits: true}) }
+
+// Flush writes what Queue has left, as Send does.
+func (c *Conn) Flush() {
+	o := &c.out
+	o.mu.Lock()
+	drive := !o.driven
+	o.driven = true
+	o.mu.Unlock()
+	if drive {
+		o.drive()
+	}
+}
+
 // SendRelease is Send, with release called for the record as soon as it is no longer needed,
 // whether it was written or not.
 func (c *Conn) SendRelease(record []byte, release func([]byte)) error {
@@ -123,8 +139,8 @@ func (o *output) send(r outRecord) error {
 	if !r.call {
 		o.replies += n
 	}
-	drive := !o.driven
-	o.driven = true
+	drive := !o.driven && !r.waits
+	o.driven = o.driven || drive
 	o.mu.Unlock()
 	if tooSlow {
 		o.conn.Fail(ErrSlowReader)

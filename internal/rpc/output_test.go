@@ -219,3 +219,23 @@ func benchmarkEcho(b *testing.B, size, depth int) {
 		}
 	}
 }
+
+func TestQueue(t *testing.T) {
+	a, b := pair(t, "tcp")
+	c := NewConn(a, ConnConfig{})
+	defer c.Close()
+	for want, then := range map[string]func(){
+		"\x80\x00\x00\x01q":                  c.Flush,
+		"\x80\x00\x00\x01q\x80\x00\x00\x01s": func() { _ = c.Send([]byte("s")) },
+	} {
+		if err := c.Queue([]byte("q")); err != nil || c.out.unreadReplies() == 0 {
+			t.Fatalf("the record does not wait: %v", err)
+		}
+		then()
+		got := make([]byte, len(want))
+		_ = b.SetReadDeadline(time.Now().Add(10 * time.Second))
+		if _, err := io.ReadFull(b, got); err != nil || string(got) != want {
+			t.Errorf("got %q, %v; want %q", got, err, want)
+		}
+	}
+}

@@ -50,11 +50,11 @@ func newMember(v *cluster.Volume, c *Config, p *capacity.Waiter, cfg replica.Con
 type groupLink struct{ *transport.Group }
 
 // applied is called by the apply worker for each entry that was applied.
-func (s *Server) applied(index uint64, entry, reply []byte) {
+func (s *Server) applied(index uint64, entry, reply []byte, more bool) {
 	if len(entry) > 0 && volume.EntryKind(entry[0]) == volume.EntryMark {
 		s.digest(index)
 	}
-	s.gate.Applied(entry, reply)
+	s.gate.Applied(entry, reply, more)
 }
 
 // raft is the gateway's view of the raft group.

@@ -14,6 +14,8 @@ type Batch struct {
 	// it and what follows are replaced. The Log keeps the Data slices: the caller must not change
 	// them any more.
 	Entries []raftpb.Entry
+	// Sums are stored as they are. An entry with a wrong one counts as damaged when it is read.
+	Sums Sums
 	// HardState is the new hard state; the zero value leaves it as it is. Commit never goes back.
 	HardState raftpb.HardState
 	// NoSync allows the write to be lost in a crash if it changes nothing but Commit. It is ignored
@@ -24,6 +26,7 @@ type Batch struct {
 // frame is what is to be written as one.
 type frame struct {
 	entries []raftpb.Entry
+	sums    Sums
 	hard    raftpb.HardState
 	trunc   point
 	flags   uint32
@@ -74,7 +77,7 @@ func (l *Log) Append(b Batch) error {
 	}
 	needSync := !b.NoSync || len(entries) > 0 || hard.Term != old.Term || hard.Vote != old.Vote
 	if len(entries) > 0 || hard != old {
-		return l.appendFrames(frame{entries: entries, hard: hard, trunc: trunc}, old, needSync)
+		return l.appendFrames(frame{entries: entries, sums: b.Sums, hard: hard, trunc: trunc}, old, needSync)
 	}
 	if needSync {
 		return l.sync()
@@ -320,7 +323,11 @@ func (l *Log) encode(f frame, length int64) {
 	off := l.end + h.dataOffset()
 	for i := range f.entries {
 		e := &f.entries[i]
-		d := descriptor{term: e.Term, length: uint32(len(e.Data)), checksum: checksum(e.Data), kind: e.Type}
+		sum, ok := f.sums.Of(e.Data)
+		if !ok {
+			sum = checksum(e.Data)
+		}
+		d := descriptor{term: e.Term, length: uint32(len(e.Data)), checksum: sum, kind: e.Type}
 		d.encode(l.header[frameHeaderBytes+i*descriptorBytes:])
 		l.locs = append(l.locs, loc{uint32(off), d.length, d.checksum, d.kind})
 		off += int64(d.length)

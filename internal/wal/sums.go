@@ -1,0 +1,23 @@
+package wal
+
+// Sum is the checksum (CRC-32C) of an entry's data.
+type Sum struct {
+	Data []byte // the very slice that the entry has
+	CRC  uint32
+}
+
+// Sums are the checksums of a few large entries, which need not be computed again.
+type Sums []Sum
+
+// Compute adds the checksum of data.
+func (s *Sums) Compute(data []byte) { *s = append(*s, Sum{data, checksum(data)}) }
+
+// Of returns the checksum of data, if it is there.
+func (s Sums) Of(data []byte) (crc uint32, ok bool) {
+	for _, sum := range s {
+		if len(sum.Data) == len(data) && len(data) > 0 && &sum.Data[0] == &data[0] {
+			return sum.CRC, true
+		}
+	}
+	return 0, false
+}
