@@ -42,6 +42,8 @@ type database struct {
 	name string
 	refs atomic.Int64
 
+	recent recent
+
 	failOnce sync.Once
 	failure  error
 	failed   chan struct{} // closed once failure is set
@@ -306,7 +308,14 @@ func (m *metadata) removeOthers(name string) error {
 
 // Get implements Store.
 func (m *metadata) Get(key []byte) ([]byte, error) {
-	v, closer, err := m.db.Load().Get(key)
+	db := m.db.Load()
+	if op, ok := db.recent.get(key); ok {
+		if op.Kind == store.OpDelete {
+			return nil, store.ErrNotFound
+		}
+		return append([]byte(nil), op.Value...), nil
+	}
+	v, closer, err := db.Get(key)
 	if errors.Is(err, pebble.ErrNotFound) {
 		return nil, store.ErrNotFound
 	}
@@ -319,22 +328,31 @@ func (m *metadata) Get(key []byte) ([]byte, error) {
 
 // Scan implements Store.
 func (m *metadata) Scan(lo, hi []byte, fn func(key, value []byte) bool) error {
-	return scan(m.db.Load(), lo, hi, fn)
-}
-
-func scan(r pebble.Reader, lo, hi []byte, fn func(key, value []byte) bool) error {
-	it, err := r.NewIter(&pebble.IterOptions{LowerBound: lo, UpperBound: hi})
+	db := m.db.Load()
+	db.recent.mu.RLock() // so that both are of the same moment
+	newer := db.recent.between(lo, hi)
+	it, err := db.NewIter(&pebble.IterOptions{LowerBound: lo, UpperBound: hi})
+	db.recent.mu.RUnlock()
 	if err != nil {
 		return store.Unreadable("scan", err)
 	}
-	for ok := it.First(); ok; ok = it.Next() {
-		value, err := it.ValueAndErr()
-		if err != nil {
-			break // Close returns it as well
+	return scan(it, newer, fn)
+}
+
+// scan calls fn for what an iterator has, with sorted changes that are newer, and closes it.
+func scan(it *pebble.Iterator, newer []store.Op, fn func(key, value []byte) bool) error {
+	for ok, more := it.First(), true; more && (ok || len(newer) > 0 && it.Error() == nil); {
+		if len(newer) > 0 && (!ok || bytes.Compare(newer[0].Key, it.Key()) <= 0) {
+			op := newer[0]
+			newer, more = newer[1:], op.Kind == store.OpDelete || fn(op.Key, op.Value)
+			if !ok || !bytes.Equal(op.Key, it.Key()) {
+				continue
+			}
+		} else {
+			value, err := it.ValueAndErr()
+			more = err == nil && fn(it.Key(), value) // Close returns the error as well
 		}
-		if !fn(it.Key(), value) {
-			break
-		}
+		ok = more && it.Next()
 	}
 	if err := it.Close(); err != nil {
 		return store.Unreadable("scan", err)
@@ -344,7 +362,7 @@ func scan(r pebble.Reader, lo, hi []byte, fn func(key, value []byte) bool) error
 
 // Commit implements Store.
 func (m *metadata) Commit(b *store.Batch) error {
-	if err := commit(m.db.Load(), b.Ops); err != nil {
+	if err := m.db.Load().write(b.Ops); err != nil {
 		return fmt.Errorf("store: commit: %w", err)
 	}
 	return nil
@@ -380,6 +398,9 @@ func commit(db *database, ops []store.Op) error {
 func (m *metadata) FlushMeta(ctx context.Context) error { return m.db.Load().flush(ctx) }
 
 func (d *database) flush(ctx context.Context) error {
+	if err := d.handOn(); err != nil {
+		return fmt.Errorf("store: flush metadata: %w", err)
+	}
 	flushed, err := d.AsyncFlush()
 	if err == nil {
 		select {
@@ -401,6 +422,9 @@ func (d *database) flush(ctx context.Context) error {
 // SnapshotMeta implements Store.
 func (m *metadata) SnapshotMeta() (store.MetaSnapshot, error) {
 	db := m.db.Load()
+	if err := db.handOn(); err != nil {
+		return nil, fmt.Errorf("store: take a snapshot of metadata: %w", err)
+	}
 	db.refs.Add(1)
 	return &metaSnapshot{db: db, snap: db.NewSnapshot()}, nil
 }
@@ -480,12 +504,16 @@ type metaSnapshot struct {
 }
 
 func (s *metaSnapshot) Scan(lo, hi []byte, fn func(key, value []byte) bool) error {
-	return scan(s.snap, lo, hi, fn)
+	it, err := s.snap.NewIter(&pebble.IterOptions{LowerBound: lo, UpperBound: hi})
+	if err != nil {
+		return store.Unreadable("scan", err)
+	}
+	return scan(it, nil, fn)
 }
 
 func (s *metaSnapshot) WriteTo(w io.Writer) (int64, error) {
 	out := store.NewStreamWriter(w)
-	if err := scan(s.snap, nil, nil, out.Add); err != nil {
+	if err := s.Scan(nil, nil, out.Add); err != nil {
 		return out.Written, err
 	}
 	return out.Close()

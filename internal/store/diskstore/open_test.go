@@ -37,6 +37,7 @@ func TestCompactionsWait(t *testing.T) {
 	m.db.Load().damage.Store(new(error)) // so that there are no compactions
 	for range 6 {
 		check(t, m.Commit(&store.Batch{Ops: []store.Op{{Kind: store.OpSet, Key: []byte("key"), Value: make([]byte, 100)}}}))
+		check(t, m.db.Load().handOn())
 		flushed, err := m.db.Load().AsyncFlush()
 		check(t, err)
 		<-flushed
