@@ -78,13 +78,14 @@ func runLoadgen(ctx context.Context, o Options, r *Report) (err error) {
 			return fmt.Errorf("warm up %s: %w", s.name, err)
 		}
 	}
-	for round := range max(o.Rounds, 1) {
-		for _, version := range o.Versions {
-			for _, group := range groups {
+	for _, version := range o.Versions {
+		for _, group := range groups {
+			for round := range max(o.Rounds, 1) {
 				if round > 0 && group[0] == "readdir" {
-					continue // to make its files takes longer than all else
+					break // to make its files takes longer than all else
 				}
-				if err := r.turns(ctx, o, servers, version, chosen(group, o.Cases)); err != nil {
+				first := round % max(len(servers), 1)
+				if err := r.turns(ctx, o, slices.Concat(servers[first:], servers[:first]), version, chosen(group, o.Cases)); err != nil {
 					return err
 				}
 			}
@@ -105,6 +106,7 @@ func (r *Report) turns(ctx context.Context, o Options, servers []*server, versio
 			return nil
 		}
 		fmt.Fprintf(o.Log, "bench: NFS %s, %s: %v\n", version, s.name, cases)
+		syscall.Sync() // no server pays for what the one before has left unwritten
 		results, err := s.generate(ctx, version, cases, o.Size)
 		if err != nil {
 			return fmt.Errorf("%s, version %s: %w", s.name, version, err)
