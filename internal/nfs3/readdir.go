@@ -123,6 +123,9 @@ func (l *listing) fill(cookie uint64) (eof bool, errno volume.Errno) {
 	if cookie <= cookieDotDot {
 		cookie = 0
 	}
+	if l.plus {
+		return l.c.tx.ReadDirPlus(l.dir.n, cookie, l.add)
+	}
 	return l.c.tx.ReadDir(l.dir.n, cookie, l.add)
 }
 

@@ -79,7 +79,7 @@ func (r *readdir) list() (eof bool, st status) {
 		return false, volume.ErrAccess
 	}
 	if !c.a.bits.without(attrsFromEntry).and(c.supported()).empty() || c.tx.Handles().Nested() {
-		return c.tx.ReadDir(dir, c.a.length, r.addInode)
+		return c.tx.ReadDirPlus(dir, c.a.length, r.addInode)
 	}
 	return c.tx.ReadDir(dir, c.a.length, r.addEntry)
 }

@@ -1,6 +1,7 @@
 package volume
 
 import (
+	"runtime"
 	"sync"
 	"sync/atomic"
 	"unsafe"
@@ -77,6 +78,30 @@ func (c *inodeCache) get(ino Ino) *Inode {
 	}
 	s.ring[i].used = true
 	return s.ring[i].Inode
+}
+
+// prefetch has the processor load the inodes of up to listAhead entries. Those of a large folder
+// lie all over the memory, and get waits for it three times for each. In short loops without locks
+// these waits overlap.
+func (c *inodeCache) prefetch(entries []DirEntry) {
+	for i := range c.shards {
+		c.shards[i].mu.Lock()
+	}
+	places := make([]*cachedInode, 0, listAhead)
+	for _, e := range entries {
+		s := c.shard(e.Ino)
+		if i, ok := s.at[cacheKey{c.view, e.Ino}]; ok {
+			places = append(places, &s.ring[i])
+		}
+	}
+	var sum uint64
+	for _, n := range places {
+		sum += uint64(n.Ino) + n.Change
+	}
+	runtime.KeepAlive(sum)
+	for i := range c.shards {
+		c.shards[i].mu.Unlock()
+	}
 }
 
 func (c *inodeCache) put(n *Inode) {

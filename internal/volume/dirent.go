@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"hash/fnv"
+	"slices"
 	"sort"
 
 	"holdfast/internal/store"
@@ -263,4 +264,23 @@ func (tx *Tx) ReadDir(dir *Inode, cookie uint64, fn func(e DirEntry) bool) (eof 
 		return eof
 	})
 	return eof && errno == OK, errno
+}
+
+// listAhead is how many entries ReadDirPlus takes at a time.
+const listAhead = 16
+
+// ReadDirPlus is ReadDir for a caller who goes on to look at the inode of each entry.
+func (tx *Tx) ReadDirPlus(dir *Inode, cookie uint64, fn func(e DirEntry) bool) (eof bool, errno Errno) {
+	ahead := make([]DirEntry, 0, listAhead)
+	pass := func() bool {
+		entries := ahead
+		ahead = ahead[:0]
+		tx.v.cache.prefetch(entries)
+		return !slices.ContainsFunc(entries, func(e DirEntry) bool { return !fn(e) })
+	}
+	eof, errno = tx.ReadDir(dir, cookie, func(e DirEntry) bool {
+		ahead = append(ahead, e)
+		return len(ahead) < listAhead || pass()
+	})
+	return eof && pass(), errno
 }
