@@ -126,6 +126,7 @@ func TestAllSetBack(t *testing.T) {
 		for _, n := range s.nodes {
 			n.setBack(copies[n])
 		}
+		s.run(time.Second) // a heartbeat that is still on its way would remember more
 		// What nobody has any more cannot be checked.
 		s.acked = 0
 		clear(s.truth)
