@@ -114,7 +114,8 @@ func otherNames(object string) error {
 }
 
 // BeginRelease writes a release down, and marks its copy. The node keeps a copy with that mark when
-// its volume is deleted.
+// its volume is deleted. The mark is never taken back: a command to delete that got no answer may
+// take effect at any later time.
 func (s *Site) BeginRelease(r *Release) (err error) {
 	defer s.explain(&err)
 	r.site = s
@@ -127,18 +128,6 @@ func (s *Site) BeginRelease(r *Release) (err error) {
 		}
 		return d.f.Sync()
 	})
-}
-
-// Withdraw undoes BeginRelease.
-func (r *Release) Withdraw() (err error) {
-	defer r.site.explain(&err)
-	err = r.site.inService(filepath.Join(datafolder.Volumes, r.Copy), func(d *folder) error {
-		return errors.Join(os.Remove(d.path(datafolder.ReleaseMark)), d.f.Sync())
-	})
-	if err != nil {
-		return err
-	}
-	return errors.Join(os.Remove(r.dir(releaseFile)), os.Remove(r.dir()))
 }
 
 // Releasing reports whether it is worth while to look for the release of a volume in a data folder.

@@ -46,7 +46,7 @@ func (o *scene) letGo(t *testing.T) string {
 	dir := data.Volume("files", 5)
 	must(t, data.Fetch(a.restored(), dir))
 	refused(t, o.site.CheckRelease(r), "has another name")
-	must(t, a.Forget(), o.site.CheckRelease(r), o.site.BeginRelease(r), r.Withdraw(), o.site.BeginRelease(r))
+	must(t, a.Forget(), o.site.CheckRelease(r), o.site.BeginRelease(r), o.site.BeginRelease(r))
 	if r, err := o.site.FindRelease("files"); r != nil || err != nil {
 		t.Fatalf("while the node has the copy: %+v, %v", r, err)
 	}

@@ -184,10 +184,7 @@ func (o *options) endVolume(cmd *cobra.Command, site *adopt.Site, data, name, to
 		return nil, err
 	}
 	if _, err := c.Do(ctx, cluster.Command{RemoveVolume: &cluster.RemoveVolume{Name: name}}); err != nil {
-		if state, asked := o.state(ctx, c); asked == nil && state.Volume(name) != nil {
-			err = errors.Join(err, r.Withdraw())
-		}
-		return nil, err
+		return nil, fmt.Errorf("%w. Clients may lose the volume all the same. No file is lost: run this command again, and it goes on", err)
 	}
 	limited, cancel := context.WithTimeoutCause(ctx, serveTimeout, errors.New("the volume is deleted, but the node has not let go of its files yet: run this command again in a while"))
 	defer cancel()

@@ -1,0 +1,32 @@
+package cli
+
+import (
+	"net/http"
+	"os"
+	"path/filepath"
+	"testing"
+
+	"holdfast/internal/api"
+	"holdfast/internal/cluster"
+	"holdfast/internal/config"
+	"holdfast/internal/datafolder"
+)
+
+// TestReleaseWithoutAnswer: the cluster deletes the volume after the command has given up.
+func TestReleaseWithoutAnswer(t *testing.T) {
+	f := newFake(t, "a")
+	spec := config.NewVolume("files")
+	spec.Address.Kind, spec.Listen, spec.Exports = config.AddressListen, "127.0.0.1:2049", []config.Export{config.NewExport("/data")}
+	f.must(cluster.Command{AddVolume: &cluster.AddVolume{Spec: spec}})
+	f.err = api.Errorf(http.StatusServiceUnavailable, "the cluster has no leader")
+	s := newSession(f)
+	data := datafolder.Folder{Path: s.dir}
+	dir := data.Volume("files", 1)
+	if err := os.MkdirAll(dir, 0o700); err != nil {
+		t.Fatal(err)
+	}
+	s.run(ExitFailed, "volume", "release", "files", filepath.Join(s.dir, "plain"), "--yes=files")
+	if kept, err := data.Release(dir); !kept || err != nil {
+		t.Errorf("the node would delete the files: %v", err)
+	}
+}
