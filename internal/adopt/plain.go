@@ -31,6 +31,7 @@ type releaser struct {
 	v          *volume.Volume
 	top        string
 	privileged Privileged
+	lose       func(what error)
 	undecided  findings
 	names      map[volume.Ino]string // of folders, and the first of files with several
 	files      int
@@ -63,7 +64,7 @@ func (w *releaser) run(ctx context.Context) error {
 		return errors.New("the volume is damaged or forged: its root is no folder")
 	}
 	all := []releasedFolder{{top, root.n}}
-	if err := errors.Join(os.Mkdir(top, 0o700), setXattrs(top, root.xattrs)); err != nil {
+	if err := w.folder(top, &root); err != nil {
 		return err
 	}
 	for i := 0; i < len(all); i++ {
@@ -78,14 +79,11 @@ func (w *releaser) run(ctx context.Context) error {
 			path := filepath.Join(all[i].path, e.name)
 			if e.n.Type == volume.TypeDir {
 				w.names[e.n.Ino] = path
-				if err := os.Mkdir(path, 0o700); err != nil {
-					return err
-				}
-				if err := setXattrs(path, e.xattrs); err != nil {
+				if err := w.folder(path, &e); err != nil {
 					return err
 				}
 				all = append(all, releasedFolder{path, e.n})
-			} else if err := w.file(path, &e); err != nil {
+			} else if err := w.at(path, func(short string) error { return w.file(path, short, &e) }); err != nil {
 				return fmt.Errorf("%s: %w", path, err)
 			}
 		}
@@ -95,7 +93,7 @@ func (w *releaser) run(ctx context.Context) error {
 		}
 	}
 	for _, d := range slices.Backward(all) {
-		if err := setAttributes(d.path, w.allowed(d.path, d.n)); err != nil {
+		if err := w.at(d.path, func(short string) error { return setAttributes(short, w.allowed(d.path, d.n)) }); err != nil {
 			return err
 		}
 	}
@@ -103,6 +101,43 @@ func (w *releaser) run(ctx context.Context) error {
 		w.undecided.text = "they would give rights on this machine, as setuid and setgid programs and devices do. If you trust the service and its clients, add --privileged keep, otherwise --privileged drop"
 		return errors.New(texts(&w.undecided)[0])
 	}
+	return nil
+}
+
+// inVolume names a file for people.
+func (w *releaser) inVolume(path string) string {
+	return quoted(filepath.Join("/", strings.TrimPrefix(path, w.top)))
+}
+
+// at calls do with a path to the same file that is short enough for the kernel.
+func (w *releaser) at(path string, do func(short string) error) (err error) {
+	if len(path) < unix.PathMax {
+		return do(path)
+	}
+	above := filepath.Dir(path)
+	names := strings.Split(strings.TrimPrefix(above, w.top), "/")
+	names[0] = w.top
+	d, err := openBelow(unix.AT_FDCWD, names, above)
+	if err != nil {
+		return err
+	}
+	defer d.close(&err)
+	return do(d.path(filepath.Base(path)))
+}
+
+// leaveOut passes over an error that says that the file system cannot hold part of a file, if a
+// person has agreed. The volume is deleted by now, so no client can remove the obstacle.
+func (w *releaser) leaveOut(what, path string, err error) error {
+	var errno unix.Errno
+	limits := []unix.Errno{unix.ENOSPC, unix.E2BIG, unix.ERANGE, unix.EOPNOTSUPP, unix.EFBIG, unix.ENAMETOOLONG}
+	if !errors.As(err, &errno) || !slices.Contains(limits, errno) {
+		return err
+	}
+	err = fmt.Errorf("the file system does not take %s %s: %w", what, w.inVolume(path), errno)
+	if w.lose == nil {
+		return fmt.Errorf("%w. If the disk is full, make room. Otherwise add --lossy, which leaves that out", err)
+	}
+	w.lose(err)
 	return nil
 }
 
@@ -127,7 +162,7 @@ func (w *releaser) allowed(path string, n *volume.Inode) *volume.Inode {
 		return n
 	}
 	if w.privileged != DropPrivileged {
-		w.undecided.add(quoted(filepath.Join("/", strings.TrimPrefix(path, w.top))))
+		w.undecided.add(w.inVolume(path))
 	}
 	return &safe
 }
@@ -185,11 +220,20 @@ func (e *entry) read(tx *volume.Tx) (errno volume.Errno) {
 	return errno
 }
 
+func (w *releaser) folder(path string, e *entry) error {
+	return w.at(path, func(short string) error {
+		if err := os.Mkdir(short, 0o700); err != nil {
+			return err
+		}
+		return w.setXattrs(path, short, e.xattrs)
+	})
+}
+
 // file makes what is no folder.
-func (w *releaser) file(path string, e *entry) error {
+func (w *releaser) file(path, short string, e *entry) error {
 	n := e.n
 	if first := w.names[n.Ino]; first != "" {
-		return os.Link(first, path)
+		return w.at(first, func(first string) error { return os.Link(first, short) })
 	}
 	if n.Nlink > 1 {
 		w.names[n.Ino] = path
@@ -198,68 +242,77 @@ func (w *releaser) file(path string, e *entry) error {
 	var err error
 	switch n.Type {
 	case volume.TypeFile:
-		if err = w.content(path, e); err == nil {
-			err = setXattrs(path, e.xattrs)
+		if err = w.content(path, short, e); err == nil {
+			err = w.setXattrs(path, short, e.xattrs)
 		}
 	case volume.TypeSymlink:
-		err = os.Symlink(n.Target, path)
+		if err = os.Symlink(n.Target, short); errors.Is(err, unix.ENAMETOOLONG) {
+			delete(w.names, n.Ino)
+			return w.leaveOut("the symbolic link", path, err)
+		}
 	default:
 		kinds := map[volume.FileType]uint32{volume.TypeBlock: unix.S_IFBLK, volume.TypeChar: unix.S_IFCHR, volume.TypeFIFO: unix.S_IFIFO, volume.TypeSocket: unix.S_IFSOCK}
 		if kinds[n.Type] == 0 {
 			return fmt.Errorf("the volume is damaged or forged: there are no files of type %d", n.Type)
 		}
-		err = unix.Mknod(path, kinds[n.Type]|0o600, int(unix.Mkdev(uint32(n.Rdev>>32), uint32(n.Rdev))))
+		err = unix.Mknod(short, kinds[n.Type]|0o600, int(unix.Mkdev(uint32(n.Rdev>>32), uint32(n.Rdev))))
 	}
 	if err != nil {
 		return err
 	}
-	return setAttributes(path, w.allowed(path, n))
+	return setAttributes(short, w.allowed(path, n))
 }
 
 // content makes a regular file: of its object, if it has one.
-func (w *releaser) content(path string, e *entry) error {
+func (w *releaser) content(path, short string, e *entry) error {
 	if e.n.Inline {
-		return create(path, e.content)
+		return create(short, e.content)
 	}
 	object, whole := w.c.Object(e.n.Ino)
 	if !whole {
 		return errors.New("the volume keeps this file in several parts")
 	}
-	err := os.Link(object, path)
+	err := os.Link(object, short)
 	if errors.Is(err, os.ErrNotExist) { // it is one hole
-		err = create(path, nil)
+		err = create(short, nil)
 	}
 	if err != nil {
 		return err
 	}
-	f, err := look(unix.AT_FDCWD, path)
+	f, err := look(unix.AT_FDCWD, short)
 	if err == nil && f.links > 2 {
 		return otherNames(object)
 	}
 	if err == nil && f.size != e.n.Size { // there is a hole at the end
-		err = os.Truncate(path, int64(e.n.Size))
+		err = w.leaveOut("the hole at the end of", path, os.Truncate(short, int64(e.n.Size)))
 	}
 	return err
 }
 
 // setXattrs gives a file the extended attributes of users that it has in the volume, and takes away
 // what its host file has beside them.
-func setXattrs(path string, want map[string][]byte) error {
-	names, err := sized(func(buf []byte) (int, error) { return unix.Llistxattr(path, buf) })
+func (w *releaser) setXattrs(path, short string, want map[string][]byte) error {
+	names, err := sized(func(buf []byte) (int, error) { return unix.Llistxattr(short, buf) })
 	if err != nil && !errors.Is(err, unix.EOPNOTSUPP) {
 		return &os.PathError{Op: "list attributes of", Path: path, Err: err}
 	}
 	for _, name := range strings.Split(string(names), "\x00") {
 		_, wanted := want[strings.TrimPrefix(name, userPrefix)]
 		if isUser := strings.HasPrefix(name, userPrefix); isUser && !wanted || name == aclName {
-			if err := unix.Lremovexattr(path, name); err != nil {
+			if err := unix.Lremovexattr(short, name); err != nil {
 				return &os.PathError{Op: "remove " + name + " of", Path: path, Err: err}
 			}
 		}
 	}
 	for name, value := range want {
-		if err := unix.Lsetxattr(path, userPrefix+name, value, 0); err != nil {
-			return &os.PathError{Op: "set " + userPrefix + name + " of", Path: path, Err: err}
+		err := unix.Lsetxattr(short, userPrefix+name, value, 0)
+		if err == nil {
+			continue
+		}
+		_ = unix.Lremovexattr(short, userPrefix+name) // a file that was adopted may have an older value
+		err = &os.PathError{Op: "set " + userPrefix + name + " of", Path: path, Err: err}
+		if err := w.leaveOut("the attribute "+quoted(userPrefix+name)+" of", path, err); err != nil {
+			return err
 		}
 	}
 	return nil

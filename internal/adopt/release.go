@@ -36,6 +36,9 @@ type Release struct {
 	// Built: the folder is whole, and only its name may be missing.
 	Built bool `json:"built,omitempty"`
 
+	// Lose is told what is left out because the file system cannot hold it. Nil: that is an error.
+	Lose func(what error) `json:"-"`
+
 	site *Site
 	step func(name string) error // tests end there
 }
@@ -227,7 +230,7 @@ func (r *Release) build(ctx context.Context, c Copy, privileged Privileged, say 
 		return err
 	}
 	return c.Read(ctx, func(ctx context.Context, v *volume.Volume, _ time.Time) error {
-		w := &releaser{c: c, v: v, top: r.dir(plainDir), privileged: privileged, names: map[volume.Ino]string{}, say: say}
+		w := &releaser{c: c, v: v, top: r.dir(plainDir), privileged: privileged, lose: r.Lose, names: map[volume.Ino]string{}, say: say}
 		if err := w.run(ctx); err != nil {
 			return err
 		}

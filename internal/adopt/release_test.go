@@ -10,6 +10,8 @@ import (
 	"testing"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"holdfast/internal/datafolder"
 	"holdfast/internal/store/diskstore"
 	"holdfast/internal/volume"
@@ -98,5 +100,43 @@ func TestFindNamed(t *testing.T) {
 		if dir, err := findNamed(folder, name); !strings.HasSuffix(dir, want) || (err != nil) != (want == "") {
 			t.Errorf("%s: %q, %v", name, dir, err)
 		}
+	}
+}
+
+// TestLongPaths: clients can make paths that are longer than the kernel takes in one call.
+func TestLongPaths(t *testing.T) {
+	o := people(t)
+	deep := strings.Repeat(strings.Repeat("x", 200)+"/", 22)
+	in, err := os.OpenRoot(o.Folder)
+	must(t, err)
+	must(t, in.MkdirAll(deep, 0o755), in.WriteFile(deep+"a", []byte("deep"), 0o644), in.Link(deep+"a", deep+"b"), in.Close())
+	o.letGo(t)
+	must(t, o.finish(KeepPrivileged, nil))
+	out, err := os.OpenRoot(filepath.Join(o.out(), o.At))
+	must(t, err)
+	defer out.Close()
+	for _, name := range []string{"a", "b"} {
+		if text, err := out.ReadFile(deep + name); string(text) != "deep" {
+			t.Errorf("%s: %q, %v", name, text, err)
+		}
+	}
+}
+
+// TestLossyRelease: one attribute that is too large does not lock all files away.
+func TestLossyRelease(t *testing.T) {
+	o, _ := attacked(t)
+	if err := unix.Setxattr(o.Folder+"/hello", "user.large", []byte("small at first"), 0); err != nil {
+		t.Skip("no extended attributes here:", err)
+	}
+	forgeName(t, o.letGo(t), "small at first", strings.Repeat("x", volume.MaxXattrBytes+1))
+	refused(t, o.finish(KeepPrivileged, nil), "add --lossy")
+	r, err := o.site.FindRelease("files")
+	must(t, err)
+	var lost error
+	r.Lose = func(what error) { lost = errors.Join(lost, what) }
+	must(t, r.Finish(t.Context(), func(dir string) Copy { return plainCopy{dir} }, KeepPrivileged, func(string) {}))
+	refused(t, lost, `"user.large" of "/srv/files/hello"`)
+	if a, err := readAttributes(filepath.Join(o.out(), o.At, "hello")); len(a.user) != 1 || string(a.user["color"]) != "red" {
+		t.Errorf("it has %q, %v", a.user, err)
 	}
 }

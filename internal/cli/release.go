@@ -21,6 +21,7 @@ import (
 
 func newVolumeRelease(o *options) *cobra.Command {
 	var yes, from, privileged string
+	var lossy bool
 	cmd := &cobra.Command{
 		Use:   "release NAME FOLDER",
 		Short: "Turn a volume into a plain folder, without copying its files",
@@ -56,12 +57,13 @@ Exit code: 0 if the folder is complete, 2 if the command was not confirmed, 1 ot
 			if p != "" && p != adopt.KeepPrivileged && p != adopt.DropPrivileged {
 				return usagef("--privileged is keep or drop, not %q", privileged)
 			}
-			return o.releaseVolume(cmd, args[0], args[1], yes, from, p)
+			return o.releaseVolume(cmd, args[0], args[1], yes, from, p, lossy)
 		},
 	}
 	cmd.Flags().StringVar(&yes, "yes", "", "confirm, with the `name` of the volume again")
 	cmd.Flags().StringVar(&from, "from", "", "without a cluster: the `folder` for volumes on what was the storage of a failover group")
 	cmd.Flags().StringVar(&privileged, "privileged", "", "`keep` or drop the rights that setuid and setgid programs and devices give")
+	cmd.Flags().BoolVar(&lossy, "lossy", false, "leave out what the file system cannot hold, such as large extended attributes")
 	return cmd
 }
 
@@ -72,7 +74,7 @@ type released struct {
 	Exports []string `json:"exports,omitempty"` // lines for exports(5)
 }
 
-func (o *options) releaseVolume(cmd *cobra.Command, name, folder, yes, from string, privileged adopt.Privileged) error {
+func (o *options) releaseVolume(cmd *cobra.Command, name, folder, yes, from string, privileged adopt.Privileged, lossy bool) error {
 	data, err := o.releaseFrom(cmd, name, from)
 	if err != nil {
 		return err
@@ -98,6 +100,9 @@ func (o *options) releaseVolume(cmd *cobra.Command, name, folder, yes, from stri
 	}
 	if err != nil {
 		return err
+	}
+	if lossy {
+		r.Lose = func(what error) { fmt.Fprintln(o.errOut, "warning:", what) }
 	}
 	p := o.progress()
 	err = r.Finish(cmd.Context(), func(dir string) adopt.Copy {
