@@ -419,7 +419,7 @@ func (c *testCluster) inSync(count int) {
 		last = v
 		n := 0
 		for _, r := range v.Replicas {
-			if r.InSync && !r.Learner {
+			if r.InSync && r.Match >= v.Commit && !r.Learner {
 				n++
 			}
 		}

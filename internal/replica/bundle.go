@@ -17,6 +17,10 @@ type bundle struct {
 	// acked is the last entry that the follower has acknowledged in this term, and ackedAt when.
 	acked   uint64
 	ackedAt int64
+	// The follower has the whole log as it was at wholeAt (0: never), and will have it as it was at
+	// goalAt when it acknowledges goal.
+	goal            uint64
+	wholeAt, goalAt int64
 }
 
 const (
@@ -25,6 +29,8 @@ const (
 	bundleTime = int64(4 * time.Millisecond)
 	// bundleBytes are worth a message and a flush of their own.
 	bundleBytes = 128 << 10
+	// keepUpTime is how old a follower's log may be while it counts as in sync.
+	keepUpTime = int64(100 * time.Millisecond)
 )
 
 // sendEntries puts a MsgApp into its follower's bundle. If it does not fit, what waited goes first.
@@ -97,9 +103,28 @@ func (b *bundle) aheadOf(other *bundle) bool {
 
 // noteAck takes from a MsgAppResp how far its sender is.
 func (c *Core) noteAck(m *Message) {
-	if b := &c.peer(m.From).bundle; !m.Reject && m.Term == c.state.term && m.Index > b.acked {
-		b.acked, b.ackedAt = m.Index, c.now
+	b := &c.peer(m.From).bundle
+	if m.Reject || m.Term != c.state.term || m.Index <= b.acked {
+		return
 	}
+	b.acked, b.ackedAt = m.Index, c.now
+	if b.acked >= b.goal {
+		b.wholeAt, b.goal, b.goalAt = b.goalAt, c.last, c.now
+	}
+	if b.acked >= c.last {
+		b.wholeAt = c.now
+	}
+}
+
+// keepsUp reports whether a voter lacks only the entries of the last moment, as one that gets
+// bundles nearly always does. That is not enough for a copy beside a witness, as those entries are
+// then on one disk.
+func (c *Core) keepsUp(now int64, member uint64) bool {
+	p := c.peers[member]
+	if p == nil || !c.inVoters(member) || len(c.witnesses) > 0 && !c.isWitness(member) {
+		return false
+	}
+	return p.bundle.wholeAt != 0 && now-p.bundle.wholeAt < keepUpTime
 }
 
 // Wake tells the time between ticks, as Output.Wake asks for.

@@ -142,3 +142,28 @@ func TestOneAcknowledgementForOneWrite(t *testing.T) {
 		t.Errorf("sent %v, want all but the first", got)
 	}
 }
+
+// TestBundlesKeepInSync: a follower is not called behind for what the leader holds back from it.
+func TestBundlesKeepInSync(t *testing.T) {
+	g := newQuickGroup(t, 3)
+	behind := func() (ids []uint64) {
+		for _, p := range g.lead.core.Status(g.lead.clock()).Peers {
+			if !p.InSync {
+				ids = append(ids, uint64(p.ID))
+			}
+		}
+		return ids
+	}
+	for i := range 200 {
+		if g.request(time.Millisecond); len(behind()) > 0 {
+			t.Fatalf("after request %d, %v are not in sync", i, behind())
+		}
+	}
+	g.stalled = uint64(g.lead.core.Status(g.lead.clock()).Peers[0].ID)
+	for range 120 { // it is still active after that
+		g.request(time.Millisecond)
+	}
+	if ids := behind(); len(ids) != 1 || ids[0] != g.stalled {
+		t.Errorf("%v are not in sync, want %d", ids, g.stalled)
+	}
+}

@@ -90,7 +90,8 @@ type PeerStatus struct {
 	// Match is the last index known to be in its log, Lag how many entries it lacks, Applied what
 	// its state machine has.
 	Match, Lag, Applied uint64
-	// InSync: it is sent entries as they come and lacks none that is committed.
+	// InSync: it is sent entries as they come and lacks none that is committed, but for those of
+	// the last moment that no majority needed it for.
 	InSync        bool
 	Snapshot      bool // it is being sent a snapshot
 	SnapshotBytes int64
@@ -146,20 +147,22 @@ func (c *Core) Status(now int64) Status {
 		}
 	}
 	if s.Role == RoleLeader {
-		c.rn.WithProgress(func(id uint64, _ raft.ProgressType, pr tracker.Progress) { s.noteProgress(MemberID(id), &pr) })
+		c.rn.WithProgress(func(id uint64, _ raft.ProgressType, pr tracker.Progress) {
+			s.noteProgress(MemberID(id), &pr, c.keepsUp(now, id))
+		})
 	}
 	return s
 }
 
 // noteProgress adds what a leader knows of a member's log.
-func (s *Status) noteProgress(id MemberID, pr *tracker.Progress) {
+func (s *Status) noteProgress(id MemberID, pr *tracker.Progress, keepsUp bool) {
 	for i := range s.Peers {
 		if ps := &s.Peers[i]; ps.ID == id {
 			ps.Match = pr.Match
 			// What is before the log's beginning is no entry that it lacks: the index of a restored
 			// volume begins high up.
 			ps.Lag = s.Last - min(s.Last, max(pr.Match, s.First-1))
-			ps.InSync = ps.Active && pr.State == tracker.StateReplicate && pr.Match >= s.Commit && !ps.NeedsSnapshot
+			ps.InSync = ps.Active && pr.State == tracker.StateReplicate && (pr.Match >= s.Commit || keepsUp) && !ps.NeedsSnapshot
 		}
 	}
 }
