@@ -32,10 +32,22 @@ func (s *Server) begin(req *gateway.Request) underWay {
 	default:
 		u.protocol = metrics.NFS3
 		if req.Call.Vers != nfs3.Version {
-			u.protocol, u.operation = metrics.NFS4, req.Operation
+			u.protocol, u.operation = metrics.NFS4, operation4(req)
 		}
 	}
 	return u
+}
+
+// null4 stands for the NULL procedure of NFSv4, by which nodes and balancers ask whether there is a
+// server. No operation has that number, and 0 is a compound without a legal one.
+const null4 = 1
+
+// operation4 returns what a request of NFSv4 counts as.
+func operation4(req *gateway.Request) uint32 {
+	if req.Call.Proc == 0 {
+		return null4
+	}
+	return req.Operation
 }
 
 // count adds a request to the figures.
@@ -95,6 +107,9 @@ func OperationName(p metrics.Protocol, number uint32) string {
 	var names []string
 	switch p {
 	case metrics.NFS4:
+		if number == null4 {
+			return "NULL"
+		}
 		return nfs4.OperationName(number)
 	case metrics.NFS3:
 		names = nfs3.ProcedureNames[:]

@@ -3,8 +3,19 @@ package volumeserver
 import (
 	"testing"
 
+	"holdfast/internal/gateway"
 	"holdfast/internal/metrics"
 )
+
+func TestNullIsNotIllegal(t *testing.T) {
+	for proc, want := range []string{"NULL", "ILLEGAL"} {
+		var req gateway.Request
+		req.Call.Proc = uint32(proc)
+		if got := OperationName(metrics.NFS4, operation4(&req)); got != want {
+			t.Errorf("procedure %d without operations counts as %s, want %s", proc, got, want)
+		}
+	}
+}
 
 // TestOperationNames wants a name for everything that clients ask for.
 func TestOperationNames(t *testing.T) {
