@@ -248,14 +248,24 @@ func (b *Server) restoreIn(ctx context.Context, by string, folder *datafolder.Fo
 		return errors.Join(err, discard(ctx, folder, dir))
 	}
 	b.cfg.Log.Info("a backup is restored", "volume", add.Spec.Name, "backup", summary.String())
+	return b.propose(ctx, by, add, dir)
+}
+
+// propose has the cluster make a volume of what is in dir. That is deleted only if the cluster says
+// no: a command without an answer may take effect later.
+func (b *Server) propose(ctx context.Context, by string, add *cluster.AddVolume, dir string) error {
 	result, err := b.cfg.Cluster.Do(ctx, by, cluster.Command{AddVolume: add})
 	if err == nil {
 		err = result.Err()
 	}
-	if err != nil && !errors.Is(err, clustergroup.ErrUnknownOutcome) {
+	var refused *cluster.Error
+	switch {
+	case err == nil:
+		return nil
+	case errors.As(err, &refused):
 		return errors.Join(err, os.RemoveAll(dir))
 	}
-	return err
+	return fmt.Errorf("%w. The volume may still be made. If `holdfast volume list` does not show it when the cluster works again, delete %s and restore again", err, dir)
 }
 
 // discard removes what was restored in part: later, if somebody may be waiting for the disk.
