@@ -37,11 +37,11 @@ func (s *view) sum(worst api.Severity) string {
 	case api.SeverityDown:
 		return "clients of " + volumes + " get no answer." + s.silence()
 	case api.SeverityRisk:
-		next := "stops it or loses the newest data."
+		next := " or loses the newest data."
 		if s.doubled() {
-			next = "stops it until a node is back. Nothing is lost."
+			next = " until a node is back. Nothing is lost."
 		}
-		return volumes + number(s.about(worst), " is", " are") + " served, but the next failure " + next + s.silence()
+		return volumes + number(s.about(worst), " is", " are") + " served, but the next failure stops " + number(s.about(worst), "it", "them") + next + s.silence()
 	case api.SeverityReduced:
 		return "all volumes are served and survive another failure, but " + volumes + number(s.about(worst), " lacks", " lack") + " a copy." + s.silence()
 	case api.SeverityAttention:
