@@ -295,7 +295,7 @@ type Status struct {
 	// Fencing is for how long the other node has been silent, if this one fences it or waits for
 	// its turn to; otherwise 0.
 	Fencing time.Duration
-	// Vouches: the other node would get a voucher for each group in which this one is ready.
+	// Vouches: the other node would get a voucher for each group in which this one is not alone.
 	Vouches bool
 	// InTheWay: this node should leave, as its disk hangs and the other could go on.
 	InTheWay bool
@@ -310,7 +310,7 @@ func (n *Node) Status(v *View) Status {
 		Behind: s.groups[replica.PairBehind], Alone: s.groups[replica.PairAlone], Waits: s.groups[replica.PairWaits],
 		Lost: s.silent > v.silence(), Off: n.off != 0, Problem: n.problem,
 		InTheWay: n.hinders != 0 && v.Now-n.hinders > v.DiskPatience(),
-		Vouches:  !slices.ContainsFunc(s.groups[replica.PairReady], func(id uint32) bool { return s.status[id].Voucher.Index == 0 }),
+		Vouches:  !slices.ContainsFunc(slices.Concat(s.groups[replica.PairReady], s.groups[replica.PairBehind]), func(id uint32) bool { return s.status[id].Voucher.Index == 0 }),
 	}
 	if st.Lost && n.mayFence(v, s) {
 		st.Fencing = s.silent
