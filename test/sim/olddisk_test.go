@@ -27,7 +27,17 @@ func TestOldDisks(t *testing.T) {
 			}
 		})
 	}
-	if found <= refused && !testing.Short() { // a few seeds may have none
+	if testing.Short() {
+		return
+	}
+	// Few come back before their node has gone on without them.
+	for seed := last; found <= refused && seed < 300; seed++ {
+		st := run(t, Config{Seed: seed, Kind: Fixed, Faults: &f}).Stats()
+		found += st.Faults[faultOldDisk]
+		refused += st.Outdated
+	}
+	t.Logf("%d disks were found again, %d refused", found, refused)
+	if found <= refused {
 		t.Errorf("of %d disks that were found again none could be used", found)
 	}
 }
