@@ -1,8 +1,11 @@
 package wal
 
 import (
+	"errors"
 	"fmt"
 	"time"
+
+	"holdfast/internal/vfs"
 
 	"go.etcd.io/raft/v3/raftpb"
 )
@@ -41,8 +44,8 @@ type placed struct {
 	count int
 }
 
-// zeros fills the rest of a frame and of its last page.
-var zeros [pageBytes + frameAlign]byte
+// zeros fills the rest of a frame and of its last page, and new segments.
+var zeros [fillBytes]byte
 
 // Append writes b and makes it durable in one system call. When it returns nil, b is durable (but
 // see Batch.NoSync). A batch that makes no sense is refused and changes nothing. Where the disk has
@@ -264,13 +267,9 @@ func (l *Log) write(f frame, durable bool) (placed, error) {
 		align -= int64(len(f.entries[i].Data))
 	}
 	l.gather = append(l.gather, zeros[:align+padding])
-	write := l.active.file.WriteVAt
 	start := l.opts.Now()
 	atOnce := durable && l.synced == l.end // nothing else waits to become durable
-	if atOnce {
-		write = l.active.file.WriteVSync
-	}
-	n, err := write(l.gather, l.end)
+	n, err := l.put(atOnce)
 	clear(l.gather)
 	l.gather = l.gather[:0]
 	if err != nil {
@@ -286,6 +285,7 @@ func (l *Log) write(f frame, durable bool) (placed, error) {
 	}
 	l.refused = false
 	l.end += length
+	l.wanted.Add(-length)
 	l.closed = false
 	l.mu.Lock()
 	l.stats.AppendedBytes += uint64(n)
@@ -296,6 +296,31 @@ func (l *Log) write(f frame, durable bool) (placed, error) {
 		return p, l.sync()
 	}
 	return p, nil
+}
+
+// put writes l.gather at the end of the log: past the page cache, unless somebody lags so far that
+// he is going to read it. writeMu is held.
+func (l *Log) put(durable bool) (int64, error) {
+	if durable && l.wanted.Load() <= 0 && !l.active.cached {
+		if l.direct == nil {
+			l.direct = vfs.OpenDirect(l.active.file)
+		}
+		n, err := l.direct.WriteVSync(l.gather, l.end)
+		if !errors.Is(err, vfs.ErrNotDirect) {
+			return n, err
+		}
+		l.active.cached = true
+	}
+	l.closeDirect() // it would not know what is written now
+	if durable {
+		return l.active.file.WriteVSync(l.gather, l.end)
+	}
+	return l.active.file.WriteVAt(l.gather, l.end)
+}
+
+func (l *Log) closeDirect() {
+	l.direct.Close()
+	l.direct = nil
 }
 
 // encode puts the header and the descriptors of f into l.header, that into l.gather, and where the

@@ -7,6 +7,9 @@
 // it overwrites blocks which the file system has already allocated) or to make what it promised
 // come true after a crash (recovery, in recover.go).
 //
+// On ext4 and XFS that write goes past the page cache (vfs.Direct), as a log is seldom read. Once
+// entries had to be read for somebody who lags, the next segment's worth goes through it.
+//
 // # Format, version 1
 //
 // All integers are little-endian, all checksums CRC-32C. The folder holds:

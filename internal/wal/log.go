@@ -83,17 +83,18 @@ type Log struct {
 
 	// writeMu is held while a frame is written.
 	writeMu   sync.Mutex
-	active    *segment // the last of segs; frames go here
-	end       int64    // of the frames in active
-	synced    int64    // all of active before this offset is durable
-	prevEnd   int64    // of the frames in the segment before active
-	rotate    bool     // the next frame goes to a new segment
-	refused   bool     // there may be a frame at end that the disk had no room for
-	closed    bool     // the last frame on disk says that the log was closed
-	header    []byte   // scratch: frame header and descriptors
-	gather    [][]byte // scratch: what a write is made of
-	locs      []loc    // scratch: the entries of a frame
-	requested bool     // a prepared segment is on order
+	active    *segment    // the last of segs; frames go here
+	direct    *vfs.Direct // of active, while nothing else has written there; or nil
+	end       int64       // of the frames in active
+	synced    int64       // all of active before this offset is durable
+	prevEnd   int64       // of the frames in the segment before active
+	rotate    bool        // the next frame goes to a new segment
+	refused   bool        // there may be a frame at end that the disk had no room for
+	closed    bool        // the last frame on disk says that the log was closed
+	header    []byte      // scratch: frame header and descriptors
+	gather    [][]byte    // scratch: what a write is made of
+	locs      []loc       // scratch: the entries of a frame
+	requested bool        // a prepared segment is on order
 
 	// dirMu guards names in the folder and spares.
 	dirMu     sync.Mutex
@@ -103,6 +104,10 @@ type Log struct {
 	aside     int    // spares that an append needs now
 
 	spareCount atomic.Int32 // len(spares), for Stats, which must not wait for a disk
+
+	// wanted is how many bytes are still to be written through the page cache, as Complete had to
+	// read.
+	wanted atomic.Int64
 
 	hurry atomic.Bool // an append waits for the segment being prepared
 
@@ -179,6 +184,7 @@ func (l *Log) Close() error {
 	if l.Err() == nil {
 		err = l.writeClosed()
 	}
+	l.closeDirect()
 	if l.requests != nil {
 		close(l.requests)
 		<-l.done

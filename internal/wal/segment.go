@@ -17,6 +17,8 @@ type segment struct {
 	seq  uint64
 	salt uint64
 	size int64
+	// cached: it cannot be written past the page cache. Log.writeMu guards it.
+	cached bool
 
 	// guarded by Log.mu:
 	first    uint64 // index of locs[0]
@@ -108,6 +110,7 @@ func (l *Log) takePrepared() (*segment, error) {
 // nextSegment makes a new segment the active one, when the present one is durable. An error in
 // preparing the new one changes nothing. writeMu is held.
 func (l *Log) nextSegment() error {
+	l.closeDirect()
 	if err := l.dropRefused(); err != nil {
 		return err
 	}
@@ -247,13 +250,18 @@ func (l *Log) fill(f vfs.File, size int64) error {
 	if l.opts.SyncPrepare {
 		return nil // a simulated disk has no such metadata
 	}
-	b := make([]byte, min(fillBytes, size))
-	for off := int64(0); off < size && !l.hurry.Load(); off += int64(len(b)) {
-		b = b[:min(int64(len(b)), size-off)]
-		if _, err := f.WriteAt(b, off); err != nil {
+	direct := vfs.OpenDirect(f)
+	defer direct.Close()
+	for off := int64(0); off < size && !l.hurry.Load(); off += fillBytes {
+		n := min(fillBytes, size-off)
+		err := direct.WriteZeros(off, n)
+		if errors.Is(err, vfs.ErrNotDirect) {
+			_, err = f.WriteAt(zeros[:n], off)
+		}
+		if err != nil {
 			return fmt.Errorf("fill a new segment: %w", err)
 		}
-		if (off+int64(len(b)))%fillSyncBytes != 0 {
+		if (off+n)%fillSyncBytes != 0 {
 			continue
 		}
 		if err := f.Sync(); err != nil {

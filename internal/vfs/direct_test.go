@@ -1,0 +1,67 @@
+package vfs
+
+import (
+	"bytes"
+	"errors"
+	"math/rand/v2"
+	"path/filepath"
+	"testing"
+)
+
+func directFile(t *testing.T) (File, *Direct) {
+	f, err := OS().Create(filepath.Join(t.TempDir(), "f"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = f.Close() })
+	d := OpenDirect(f)
+	if d == nil {
+		t.Skip("the temporary folder is neither on ext4 nor on XFS")
+	}
+	t.Cleanup(d.Close)
+	return f, d
+}
+
+// TestDirect writes as a log does, and reads through the page cache in between.
+func TestDirect(t *testing.T) {
+	f, d := directFile(t)
+	want := make([]byte, 12<<20)
+	got := make([]byte, len(want))
+	if err := d.WriteZeros(0, int64(len(want))); err != nil {
+		t.Fatal(err)
+	}
+	end := copy(want, "written in the usual way")
+	if _, err := f.WriteAt(want[:end], 0); err != nil {
+		t.Fatal(err)
+	}
+	random := rand.NewChaCha8([32]byte{})
+	for _, size := range []int{8, pageBytes - 32, largeStage, 1, smallStage, 100, largeStage, 2*largeStage + 5, pageBytes, 3} {
+		_, _ = random.Read(want[end : end+size])
+		padded := (end + size + pageBytes - 1) / pageBytes * pageBytes
+		n, err := d.WriteVSync([][]byte{want[end : end+size/3], nil, want[end+size/3 : padded]}, int64(end))
+		if err != nil || n != int64(padded-end) {
+			t.Fatalf("%d bytes at %d: %d, %v", size, end, n, err)
+		}
+		if _, err := f.ReadAt(got, 0); err != nil || !bytes.Equal(got, want) {
+			t.Fatalf("after %d bytes at %d the file has something else (%v)", size, end, err)
+		}
+		end += size
+	}
+}
+
+func TestNotDirect(t *testing.T) {
+	_, d := directFile(t)
+	for _, tt := range []struct {
+		name      string
+		d         *Direct
+		off, size int64
+	}{
+		{"not opened", nil, 0, pageBytes},
+		{"ends within a page", d, 0, 100},
+		{"begins in a page that is not there", d, 96, pageBytes - 96},
+	} {
+		if _, err := tt.d.WriteVSync([][]byte{make([]byte, tt.size)}, tt.off); !errors.Is(err, ErrNotDirect) {
+			t.Errorf("%s: %v", tt.name, err)
+		}
+	}
+}

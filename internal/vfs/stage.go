@@ -1,0 +1,41 @@
+package vfs
+
+import (
+	"runtime"
+	"sync"
+	"unsafe"
+
+	"golang.org/x/sys/unix"
+)
+
+// stage is memory that a disk can take data from, as it begins with a page. It is not the garbage
+// collector's, and bytes is valid only as long as the stage is referred to.
+type stage struct{ bytes []byte }
+
+const (
+	smallStage = 64 << 10
+	// largeStage is one huge page, where the kernel has one: the disk gets one piece, not 512.
+	largeStage = 2 << 20
+)
+
+var (
+	smallStages = sync.Pool{New: func() any { return newStage(smallStage) }}
+	largeStages = sync.Pool{New: func() any { return newStage(largeStage) }}
+	// zeroStage is never written to, and so takes no memory.
+	zeroStage = sync.OnceValue(func() *stage { return newStage(largeStage) })
+)
+
+// newStage returns one full of zeros, or nil if there is no memory.
+func newStage(size int) *stage {
+	mapped, err := unix.Mmap(-1, 0, 2*size, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_PRIVATE|unix.MAP_ANON)
+	if err != nil {
+		return nil
+	}
+	skip := -uintptr(unsafe.Pointer(&mapped[0])) % uintptr(size)
+	s := &stage{mapped[skip:][:size:size]}
+	if size == largeStage {
+		_ = unix.Madvise(s.bytes, unix.MADV_HUGEPAGE) // it works without
+	}
+	runtime.AddCleanup(s, func(b []byte) { _ = unix.Munmap(b) }, mapped)
+	return s
+}
