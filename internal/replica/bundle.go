@@ -24,9 +24,12 @@ type bundle struct {
 }
 
 const (
-	// bundleTime is how long after one bundle the next one leaves. So it is also what a request
+	// bundleTime is how long after one bundle the next one leaves, while entries are committed
+	// without it.
+	bundleTime = int64(20 * time.Millisecond)
+	// stallTime is how long a bundle waits while nothing is committed. So it is what a request
 	// waits longer if a follower stalls that was the quickest.
-	bundleTime = int64(4 * time.Millisecond)
+	stallTime = int64(4 * time.Millisecond)
 	// bundleBytes are worth a message and a flush of their own.
 	bundleBytes = 128 << 10
 	// keepUpTime is how old a follower's log may be while it counts as in sync.
@@ -36,10 +39,7 @@ const (
 // sendEntries puts a MsgApp into its follower's bundle. If it does not fit, what waited goes first.
 func (c *Core) sendEntries(m *Message) {
 	b := &c.peer(m.To).bundle
-	bytes := 0
-	for i := range m.Entries {
-		bytes += len(m.Entries[i].Data) + entryOverhead
-	}
+	bytes := dataBytes(m.Entries) + len(m.Entries)*entryOverhead
 	most := int(min(bundleBytes, c.cfg.MessageBytes))
 	if bytes == 0 || b.bytes+bytes > most || m.Index != b.m.Index+uint64(len(b.m.Entries)) {
 		c.sendBundle(b)
@@ -73,7 +73,8 @@ func (c *Core) sendBundles() (due int64) {
 		if p == nil || p.bundle.bytes == 0 {
 			continue
 		}
-		if at := p.bundle.left + bundleTime; at <= c.now || !c.outrun(id) {
+		at := min(p.bundle.left+bundleTime, max(p.bundle.left, c.committedAt)+stallTime)
+		if at <= c.now || !c.outrun(id) {
 			c.sendBundle(&p.bundle)
 		} else if due == 0 || at < due {
 			due = at

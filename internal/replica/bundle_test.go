@@ -60,10 +60,10 @@ func (g *quickGroup) work(n *simNode) {
 }
 
 func (g *quickGroup) alarm() {
-	if g.wake == 0 || g.wake > g.lead.clock()+bundleTime {
+	if g.wake == 0 || g.wake > g.lead.clock()+stallTime {
 		g.t.Fatalf("at %d the leader asks to be woken at %d", g.lead.clock(), g.wake)
 	}
-	g.now += bundleTime + int64(alarmDelay)
+	g.now += stallTime + int64(alarmDelay)
 	g.lead.core.Wake(g.lead.clock())
 	g.work(g.lead)
 }
@@ -78,6 +78,7 @@ func TestBundles(t *testing.T) {
 	}{
 		{"two", 2, 100 * time.Microsecond, 1},
 		{"three", 3, 100 * time.Microsecond, 1},
+		{"three, steadily", 3, 1500 * time.Microsecond, 1},
 		{"five", 5, 100 * time.Microsecond, 2},
 		{"three, now and then", 3, 4500 * time.Microsecond, 2},
 	} {

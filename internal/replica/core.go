@@ -154,7 +154,9 @@ type Core struct {
 	reluctant bool
 	// proposedBytes are those proposed in this term and not applied.
 	proposedBytes uint64
-	pace          pace
+	// committedAt is when raft last had something to apply.
+	committedAt int64
+	pace        pace
 	// sends are the snapshots being sent: the index from which on the log is kept for each
 	// receiver.
 	sends map[uint64]uint64

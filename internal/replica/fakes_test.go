@@ -77,6 +77,12 @@ func (l *memLog) Entries(lo, hi, maxBytes uint64) ([]raftpb.Entry, error) {
 	return out, nil
 }
 
+func (l *memLog) Outline(lo, hi, maxBytes uint64) ([]raftpb.Entry, error) {
+	return l.Entries(lo, hi, maxBytes)
+}
+
+func (l *memLog) Complete(entries []raftpb.Entry) ([]raftpb.Entry, error) { return entries, nil }
+
 func (l *memLog) HardState() raftpb.HardState {
 	l.mu.RLock()
 	defer l.mu.RUnlock()

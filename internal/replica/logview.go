@@ -5,9 +5,6 @@ import (
 )
 
 // logView is raft's view of the stable log. It implements raft.Storage.
-//
-// Raft reads through it synchronously. The log keeps its newest entries in memory, so only a
-// follower that lags far behind costs a read of the disk in the run loop, of one message at a time.
 type logView struct {
 	log      LogReader
 	hs       raftpb.HardState // as last handed out for writing

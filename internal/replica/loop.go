@@ -111,55 +111,6 @@ func (b *inbox) take(spare []Message) turn {
 	return t
 }
 
-// queue hands work to a worker, in order. The worker takes all there is at once.
-type queue[T any] struct {
-	mu    sync.Mutex
-	items []T
-	wake  chan struct{}
-}
-
-func (q *queue[T]) init() { q.wake = make(chan struct{}, 1) }
-
-func (q *queue[T]) put(items []T) {
-	if len(items) == 0 {
-		return
-	}
-	q.add(items)
-	q.signal()
-}
-
-// add is put, but does not wake the worker.
-func (q *queue[T]) add(items []T) {
-	q.mu.Lock()
-	q.items = append(q.items, items...)
-	q.mu.Unlock()
-}
-
-func (q *queue[T]) signal() {
-	select {
-	case q.wake <- struct{}{}:
-	default:
-	}
-}
-
-// take waits for work. It returns nil when done is closed.
-func (q *queue[T]) take(done <-chan struct{}) []T {
-	for {
-		q.mu.Lock()
-		items := q.items
-		q.items = nil
-		q.mu.Unlock()
-		if len(items) > 0 {
-			return items
-		}
-		select {
-		case <-q.wake:
-		case <-done:
-			return nil
-		}
-	}
-}
-
 // catch turns a panic into the end of the replica.
 func (r *Replica) catch() {
 	if p := recover(); p != nil {
@@ -228,6 +179,8 @@ func (r *Replica) takeTurn() {
 	}
 	r.spare = emptied(t.messages)
 	if t.tick {
+		r.appends.withdraw() // who has offered help may be held up
+		r.applies.withdraw()
 		r.wakeApplies()
 		r.core.quiet.round = t.round
 		r.noteProgress(now)
@@ -285,9 +238,7 @@ func (r *Replica) dispatch(now int64) {
 	if out.StopInstall && r.stopInstall != nil {
 		r.stopInstall()
 	}
-	if len(out.Messages) > 0 {
-		r.cfg.Transport.Send(out.Messages)
-	}
+	r.send(now, out.Messages)
 	r.core.recycle(out.Messages)
 	r.setAlarm(now, out.Wake)
 	for _, w := range out.Snapshots {
@@ -384,15 +335,12 @@ func (r *Replica) wakeApplies() {
 
 // eventWorker calls Config.Event.
 func (r *Replica) eventWorker() {
-	for {
-		events := r.events.take(r.ctx.Done())
-		if events == nil {
-			return
-		}
+	r.events.serve(r.ctx.Done(), func(events []Event) bool {
 		for _, e := range events {
 			r.cfg.Event(e)
 		}
-	}
+		return true
+	}, nil)
 }
 
 // Receive takes messages from the transport (transport.Handler).

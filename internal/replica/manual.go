@@ -16,8 +16,7 @@ type Manual struct {
 	// Core is the protocol.
 	Core *Core
 
-	r  *Replica
-	hs raftpb.HardState // taken over from works that needed no write of their own
+	r *Replica
 }
 
 // NewManual does what New does. Of cfg, Transport, Clock and Event are not used; seed stands for
@@ -40,10 +39,13 @@ func NewManual(now int64, cfg Config, seed uint64) (*Manual, error) {
 }
 
 // Append does works, in one write if it can. AppendDone is to be called for each afterwards.
-func (m *Manual) Append(works []AppendWork) error { return m.r.appendAll(works, &m.hs) }
+func (m *Manual) Append(works []AppendWork) error { return m.r.appendAll(works) }
 
 // Apply applies entries. ApplyDone is to be called afterwards.
 func (m *Manual) Apply(entries []raftpb.Entry) error { return m.r.apply(entries) }
+
+// Complete reads the entries of a message, which must not be sent before; false: nor afterwards.
+func (m *Manual) Complete(msg *Message) (bool, error) { return m.r.complete(msg) }
 
 // Checkpoint checkpoints the state machine and drops the log that is not needed any more.
 func (m *Manual) Checkpoint(ctx context.Context, now int64) error {

@@ -13,9 +13,9 @@ const DefaultDiskTimeout = time.Second
 // ownDisk is what a replica knows of its own disk and state machine: what it gave them to do, and
 // when they last got anything done. A disk that hangs says nothing, neither an error nor an end.
 type ownDisk struct {
-	appends, applies busy
-	took             int64 // how long the last write took
-	usual            int64 // the mean of what writes take, in which the last eight count most
+	appends, applies, reads busy
+	took                    int64 // how long the last write took
+	usual                   int64 // the mean of what writes take, in which the last eight count most
 }
 
 // busy is a queue of work that is being done in order.
@@ -46,7 +46,9 @@ func (b *busy) stands(now int64) int64 {
 
 // stands returns for how long the disk or the state machine has finished nothing although there was
 // work.
-func (d *ownDisk) stands(now int64) int64 { return max(d.appends.stands(now), d.applies.stands(now)) }
+func (d *ownDisk) stands(now int64) int64 {
+	return max(d.appends.stands(now), d.applies.stands(now), d.reads.stands(now))
+}
 
 // wrote notes that a write is done. Several may be told at the same moment that were one.
 func (d *ownDisk) wrote(now int64) {
@@ -63,6 +65,7 @@ func (d *ownDisk) wrote(now int64) {
 func (d *ownDisk) forgive(ns int64) {
 	d.appends.moved += ns
 	d.applies.moved += ns
+	d.reads.moved += ns
 }
 
 // AppendMoves and ApplyMoves tell that a part of the work that is being done is finished: one write

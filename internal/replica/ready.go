@@ -46,6 +46,7 @@ func (c *Core) collect() {
 				c.out.Appends = append(c.out.Appends, c.appendWork(m, votes))
 				votes = nil
 			case m.To == raft.LocalApplyThread:
+				c.committedAt = c.now
 				c.install.holding = append(c.install.holding, ApplyWork{Entries: m.Entries, responses: m.Responses})
 			case m.Type == raftpb.MsgSnap:
 				c.sendSnapshot(m.To)

@@ -28,7 +28,7 @@ var (
 )
 
 // StateMachine is what entries are applied to; see package volume. Apply, AdvanceTo and Redo are
-// called from one goroutine; Checkpoint and Snapshot, and a Snapshot's WriteTo, may run at the same
+// called one at a time; Checkpoint and Snapshot, and a Snapshot's WriteTo, may run at the same
 // time. Install is called while nothing else is but Applied.
 type StateMachine interface {
 	// Applied returns the index of the last entry applied; 0 if there was none or the state is
@@ -204,8 +204,9 @@ func (c Config) withDefaults() (Config, error) {
 // Replica is one member of a raft group at work.
 //
 // The core and what goes with it are touched by one goroutine at a time, the one that takes a turn
-// (loop.go). Goroutines: run, tick, appendWorker, applyWorker, checkpointWorker, eventWorker, and
-// one for each snapshot that is sent or received. All end when ctx does; Close waits for them.
+// (loop.go). Goroutines: run, tick, appendWorker, applyWorker, readWorker, checkpointWorker,
+// eventWorker, and one for each snapshot that is sent or received. All end when ctx does; Close
+// waits for them, and for who helps (help.go).
 type Replica struct {
 	cfg    Config
 	ctx    context.Context
@@ -218,7 +219,11 @@ type Replica struct {
 	appends   queue[AppendWork]
 	applies   queue[ApplyWork]
 	events    queue[Event]
+	reads     queue[Message]
 	meta      metaKeeper
+	// unwritten is taken over from works that needed no write of their own. It belongs to who
+	// appends.
+	unwritten raftpb.HardState
 	// exclusive keeps Checkpoint and Install apart. Workers hold it across I/O; the run loop never
 	// takes it.
 	exclusive sync.Mutex
@@ -260,6 +265,7 @@ type Replica struct {
 	turns     Turns            // proposals that raft has no room for yet
 	spare     []Message        // memory for the inbox
 	unapplied int              // entries that the apply worker was not woken for
+	reading   map[uint64]int   // how many messages the read worker has for each member
 	waiters   []func() bool
 	sentBytes map[uint64]*atomic.Int64 // of snapshots being sent
 	moved     progress
@@ -292,11 +298,11 @@ func New(cfg Config) (*Replica, error) {
 
 // newReplica makes a replica around a Core.
 func newReplica(cfg Config, core *Core, start CoreConfig) *Replica {
-	r := &Replica{cfg: cfg, core: core, checkpointNow: make(chan struct{}, 1), sentBytes: make(map[uint64]*atomic.Int64)}
+	r := &Replica{cfg: cfg, core: core, checkpointNow: make(chan struct{}, 1), reading: make(map[uint64]int), sentBytes: make(map[uint64]*atomic.Int64)}
 	r.ctx, r.cancel = context.WithCancel(context.Background())
 	r.inbox.wake = make(chan struct{}, 1)
 	r.proposals = proposals{limit: cfg.QueueBytes, wake: r.proposed, space: make(chan struct{})}
-	for _, q := range []interface{ init() }{&r.appends, &r.applies, &r.events} {
+	for _, q := range []interface{ init() }{&r.appends, &r.applies, &r.events, &r.reads} {
 		q.init()
 	}
 	r.turns.Sender = cfg.Sender
@@ -312,7 +318,7 @@ func newReplica(cfg Config, core *Core, start CoreConfig) *Replica {
 
 // Start sets the replica to work. The transport may deliver from before on.
 func (r *Replica) Start() {
-	for _, f := range []func(){r.run, r.appendWorker, r.applyWorker, r.checkpointWorker, r.eventWorker} {
+	for _, f := range []func(){r.run, r.appendWorker, r.applyWorker, r.readWorker, r.checkpointWorker, r.eventWorker} {
 		r.goRun(f)
 	}
 	r.cfg.Ticks.join(r)

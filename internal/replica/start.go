@@ -23,7 +23,7 @@ var (
 func load(cfg Config) (CoreConfig, error) {
 	sm, log := cfg.StateMachine, cfg.Log
 	start := CoreConfig{
-		ID: uint64(cfg.ID), Peers: RaftIDs(cfg.Peers), Timing: cfg.Timing, Log: log, HardState: log.HardState(), Applied: sm.Applied(),
+		ID: uint64(cfg.ID), Peers: RaftIDs(cfg.Peers), Timing: cfg.Timing, Log: outlines{log}, HardState: log.HardState(), Applied: sm.Applied(),
 		MessageBytes: cfg.MessageBytes, InflightBytes: cfg.InflightBytes, ApplyBytes: cfg.ApplyBytes, Logger: cfg.Logger,
 		FullMembers: cfg.FullMembers, SyncTimeout: cfg.SyncTimeout, DiskTimeout: cfg.DiskTimeout, Solitary: cfg.Solitary,
 	}

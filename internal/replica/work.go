@@ -40,6 +40,9 @@ type LogReader interface {
 // Log is a durable log: *wal.Log.
 type Log interface {
 	LogReader
+	// Outline is Entries without waiting for the disk, and Complete reads what it has left out.
+	Outline(lo, hi, maxBytes uint64) ([]raftpb.Entry, error)
+	Complete(entries []raftpb.Entry) ([]raftpb.Entry, error)
 	// HardState returns the hard state that was last appended.
 	HardState() raftpb.HardState
 	// Append writes a batch and makes it durable unless it says NoSync. An error means that the log

@@ -12,20 +12,15 @@ import (
 
 // appendWorker writes to the log: everything that is queued in one write and one sync (group
 // commit).
-func (r *Replica) appendWorker() {
-	var hs raftpb.HardState // taken over from works that needed no write of their own
-	for {
-		works := r.appends.take(r.ctx.Done())
-		if works == nil {
-			return
-		}
-		if err := r.appendAll(works, &hs); err != nil {
-			r.fail(fmt.Errorf("replica: log: %w", err))
-			return
-		}
-		r.inbox.appendDone(works)
-		r.work()
+func (r *Replica) appendWorker() { r.appends.serve(r.ctx.Done(), r.doAppends, r.work) }
+
+func (r *Replica) doAppends(works []AppendWork) (ok bool) {
+	if err := r.appendAll(works); err != nil {
+		r.fail(fmt.Errorf("replica: log: %w", err))
+		return false
 	}
+	r.inbox.appendDone(works)
+	return true
 }
 
 // maxWriteBytes bounds what goes into one write, but for the last work: a disk that is slow, and
@@ -34,7 +29,7 @@ const maxWriteBytes = 8 << 20
 
 // appendAll does works in order. A change of the commit index alone is not written: it goes with
 // the next write, and a replica that restarts before learns it from the leader.
-func (r *Replica) appendAll(works []AppendWork, hs *raftpb.HardState) error {
+func (r *Replica) appendAll(works []AppendWork) error {
 	var entries []raftpb.Entry
 	var sums wal.Sums
 	sync, bytes := false, 0
@@ -43,13 +38,13 @@ func (r *Replica) appendAll(works []AppendWork, hs *raftpb.HardState) error {
 		if !sync {
 			return nil
 		}
-		b := wal.Batch{Entries: entries, Sums: sums, HardState: *hs}
+		b := wal.Batch{Entries: entries, Sums: sums, HardState: r.unwritten}
 		if err := r.cfg.Log.Append(b); err != nil {
 			return fmt.Errorf("append: %w", err)
 		}
 		r.noteAppended(entries)
 		r.written.Add(1)
-		entries, sums, *hs, sync, bytes = nil, nil, raftpb.HardState{}, false, 0
+		entries, sums, r.unwritten, sync, bytes = nil, nil, raftpb.HardState{}, false, 0
 		return nil
 	}
 	for i := range works {
@@ -64,7 +59,7 @@ func (r *Replica) appendAll(works []AppendWork, hs *raftpb.HardState) error {
 			entered = cmp.Or(w.Meta, entered)
 		}
 		if !raft.IsEmptyHardState(w.HardState) {
-			*hs = w.HardState
+			r.unwritten = w.HardState
 		}
 		if entries == nil {
 			entries = w.Entries[:len(w.Entries):len(w.Entries)]
@@ -73,10 +68,7 @@ func (r *Replica) appendAll(works []AppendWork, hs *raftpb.HardState) error {
 		}
 		sums = append(sums, w.Sums...)
 		sync = sync || w.Sync
-		for j := range w.Entries {
-			bytes += len(w.Entries[j].Data)
-		}
-		if bytes >= maxWriteBytes {
+		if bytes += dataBytes(w.Entries); bytes >= maxWriteBytes {
 			if err := flush(); err != nil {
 				return err
 			}
@@ -121,10 +113,7 @@ func (r *Replica) noteAppended(entries []raftpb.Entry) {
 	if len(entries) == 0 {
 		return
 	}
-	var n int64
-	for i := range entries {
-		n += int64(len(entries[i].Data)) + entryOverhead
-	}
+	n := int64(dataBytes(entries) + len(entries)*entryOverhead)
 	r.sizes.add(entries[len(entries)-1].Index, n)
 	if r.uncheckpointed.Add(n) >= r.within(r.cfg.CheckpointBytes, 4) {
 		r.Tidy()
@@ -132,31 +121,30 @@ func (r *Replica) noteAppended(entries []raftpb.Entry) {
 }
 
 // applyWorker applies committed entries.
-func (r *Replica) applyWorker() {
-	for {
-		works := r.applies.take(r.ctx.Done())
-		for i := range works {
-			if err := r.apply(works[i].Entries); err != nil {
-				r.fail(fmt.Errorf("replica: apply: %w", err))
-				return
-			}
-			r.inbox.applyDone(works[i])
+func (r *Replica) applyWorker() { r.applies.serve(r.ctx.Done(), r.doApplies, r.work) }
+
+func (r *Replica) doApplies(works []ApplyWork) (ok bool) {
+	for i := range works {
+		if err := r.apply(works[i].Entries); err != nil {
+			r.fail(fmt.Errorf("replica: apply: %w", err))
+			return false
 		}
-		if works == nil {
-			return
-		}
-		r.work()
+		r.inbox.applyDone(works[i])
 	}
+	return true
 }
 
 func (r *Replica) apply(entries []raftpb.Entry) error {
 	sm := r.cfg.StateMachine
-	have := sm.Applied()
+	for have := sm.Applied(); len(entries) > 0 && entries[0].Index <= have; {
+		entries = entries[1:] // an installed snapshot contains it
+	}
+	entries, err := r.cfg.Log.Complete(entries)
+	if err != nil {
+		return fmt.Errorf("read the log: %w", err)
+	}
 	for i := range entries {
 		e := &entries[i]
-		if e.Index <= have {
-			continue // an installed snapshot contains it
-		}
 		reply, err := applyEntry(sm, e)
 		if err != nil {
 			return err

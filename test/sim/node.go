@@ -441,7 +441,12 @@ func (l *life) dispatch() {
 	l.appends = append(l.appends, out.Appends...)
 	l.applies = append(l.applies, out.Applies...)
 	for _, m := range out.Messages {
-		l.w.net.send(m)
+		if ok, err := l.manual.Complete(&m); err != nil {
+			l.fatal(err)
+			return
+		} else if ok {
+			l.w.net.send(m)
+		}
 	}
 	if out.Wake != 0 && out.Wake != l.alarm {
 		l.alarm = out.Wake

@@ -12,6 +12,7 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 
 	"holdfast/internal/link"
+	"holdfast/internal/relay"
 )
 
 // acceptLoop takes connections from peers.
@@ -75,6 +76,10 @@ func (t *Transport) admit(conn *link.Conn, p *peer) bool {
 	return true
 }
 
+// recordBytes is the most that one read of TLS returns. With a larger buffer, more of a long frame
+// would be copied through it.
+const recordBytes = 16 << 10
+
 // serve does everything for one accepted connection.
 func (t *Transport) serve(conn *link.Conn) {
 	h, p, err := t.welcome(conn)
@@ -96,7 +101,7 @@ func (t *Transport) serve(conn *link.Conn) {
 	}
 	p.inbound.Add(1)
 	defer p.inbound.Add(-1)
-	r := bufio.NewReaderSize(conn, 64<<10)
+	r := bufio.NewReaderSize(conn, recordBytes)
 	if h.kind == kindSnapshot {
 		err = t.serveSnapshot(conn, r, h.from)
 	} else {
@@ -142,18 +147,35 @@ type batch struct {
 
 // serveMessages delivers what a peer sends, until it stops.
 func (t *Transport) serveMessages(r *bufio.Reader, h hello) error {
-	var b batch
-	for {
-		err := t.readBatch(r, h.from, &b)
-		if h.kind == kindControl {
+	var (
+		b      batch
+		streak relay.Streak
+		last   uint64 // the group that the streak is of
+	)
+	return relay.Run(func() (errand func(), err error) {
+		err = t.readBatch(r, h.from, &b)
+		if h.kind == kindControl || err != nil {
 			t.Together(func() { t.deliver(&b) })
-		} else {
-			t.deliver(&b)
+			return nil, err
 		}
-		if err != nil {
-			return err
+		// While other groups are busy too, they would wait for this one's disk.
+		if streak.Add(len(b.msgs) == 1 && b.groups[0] == last && r.Buffered() == 0) {
+			errand = t.offerHelp(last, &b.msgs[0])
+		}
+		last = b.groups[0]
+		t.deliver(&b)
+		return errand, nil
+	})
+}
+
+// offerHelp returns what a group wants done after it has received a message, or nil.
+func (t *Transport) offerHelp(group uint64, m *raftpb.Message) func() {
+	if g := t.group(group); g != nil {
+		if h, ok := g.handler.(Helped); ok && h.OfferHelpWith(m) {
+			return h.Help
 		}
 	}
+	return nil
 }
 
 // readBatch waits for a message, and takes those with it for which it need not wait.

@@ -184,7 +184,7 @@ func (l *lane) put(g *Group, m *raftpb.Message) {
 
 // inlineBytes is how much flush writes itself: what is longer takes the kernel longer to copy than
 // another goroutine takes to wake up.
-const inlineBytes = 32 << 10
+const inlineBytes = 64 << 10
 
 // flush writes what is queued, as far as it is short and the socket has room, and leaves the rest
 // to the lane's goroutine. It never waits. It saves the sender, who has nothing better to do, the

@@ -32,6 +32,13 @@ type Handler interface {
 	ReceiveSnapshot(ctx context.Context, from MemberID, s Stream) error
 }
 
+// Helped is a Handler that has work for a connection's reader while that has time (package relay).
+type Helped interface {
+	// OfferHelpWith is called before Receive of m alone. If it returns true, Help is called after.
+	OfferHelpWith(m *raftpb.Message) bool
+	Help()
+}
+
 // Config describes a node's transport. ID and Dial must be set.
 type Config struct {
 	// ID is this node's number, Peers the addresses (host:port) of the others by theirs; SetPeers
