@@ -38,6 +38,7 @@ func Accept(ctx context.Context, ln net.Listener, log *slog.Logger, serve func(c
 		switch {
 		case err == nil:
 			backoff = acceptBackoffMin
+			crowd.pass()
 			wg.Go(func() { serve(ctx, nc) })
 		case ctx.Err() != nil:
 			return nil

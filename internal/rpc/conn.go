@@ -13,6 +13,8 @@ import (
 	"sync/atomic"
 	"syscall"
 	"time"
+
+	"holdfast/internal/relay"
 )
 
 // Defaults of ConnConfig.
@@ -145,6 +147,7 @@ type Conn struct {
 	stranger bool
 
 	reader recordReader
+	errand func() // see Afterwards; the reader's
 	out    output
 
 	xid   atomic.Uint32
@@ -180,7 +183,7 @@ func newConn(nc net.Conn, cfg ConnConfig, sh *shared) *Conn {
 		done:   make(chan struct{}),
 	}
 	c.turn.L = &c.mu
-	c.reader = recordReader{br: bufio.NewReaderSize(nc, readBufferBytes), conn: c}
+	c.reader = recordReader{br: bufio.NewReaderSize(nc, firstBufferBytes), conn: c}
 	if sc, ok := nc.(syscall.Conn); ok {
 		if raw, err := sc.SyscallConn(); err == nil {
 			c.raw = raw
@@ -227,6 +230,18 @@ func (c *Conn) Value() any { return c.value.Load() }
 // Buffered returns how many bytes of further input have arrived already. It may be called from
 // Handle only, which runs in the reader.
 func (c *Conn) Buffered() int { return c.reader.br.Buffered() }
+
+// Alone reports whether the peer has no other call under way than the one that is being handled,
+// as far as is known. It may be called from Handle only.
+func (c *Conn) Alone() bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.inflight == 1 && c.Buffered() == 0
+}
+
+// Afterwards has the reader run an errand when Handle has returned, from which only it may be
+// called. Unlike Handle an errand may hang (package relay).
+func (c *Conn) Afterwards(errand func()) { c.errand = errand }
 
 // Close ends the connection; output that waits is dropped.
 func (c *Conn) Close() { c.end(ErrClosed) }
@@ -304,7 +319,8 @@ func (c *Conn) end(err error) bool {
 // callers, and returns why it ended: io.EOF for an orderly end by the peer, ErrClosed after Close.
 // It must be called once.
 func (c *Conn) Run() error {
-	err := c.readLoop()
+	err := relay.Run(c.readNext)
+	c.passTurnstile()
 	if errors.Is(err, ErrBadMark) || errors.Is(err, ErrTooLarge) || errors.Is(err, ErrNotRPC) || errors.Is(err, ErrSlowReader) {
 		c.Fail(err)
 	} else {
@@ -316,25 +332,26 @@ func (c *Conn) Run() error {
 	return err
 }
 
-func (c *Conn) readLoop() error {
-	for {
-		if err := c.waitTurn(); err != nil {
-			return err
-		}
-		buf, err := c.reader.next()
-		if err != nil {
-			if errors.Is(err, net.ErrClosed) {
-				return ErrClosed
-			}
-			return err
-		}
-		if err := c.dispatch(buf); err != nil {
-			return err
-		}
-		if c.isStranger() {
-			c.rest()
-		}
+// readNext reads one record and hands it on (relay.Step).
+func (c *Conn) readNext() (errand func(), err error) {
+	if err := c.waitTurn(); err != nil {
+		return nil, err
 	}
+	buf, err := c.reader.next()
+	if errors.Is(err, net.ErrClosed) {
+		return nil, ErrClosed
+	}
+	if err != nil {
+		return nil, err
+	}
+	if err := c.dispatch(buf); err != nil {
+		return nil, err
+	}
+	if c.isStranger() {
+		c.rest()
+	}
+	errand, c.errand = c.errand, nil
+	return errand, nil
 }
 
 // dispatch hands on one record: headroom, then the message.

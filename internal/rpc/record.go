@@ -2,6 +2,7 @@ package rpc
 
 import (
 	"bufio"
+	"bytes"
 	"encoding/binary"
 	"fmt"
 	"io"
@@ -13,10 +14,15 @@ import (
 // record.
 const readBufferBytes = 16 << 10
 
+// firstBufferBytes is its size until more than that comes at once. Of thousands of clients most
+// send a small call now and then.
+const firstBufferBytes = 512
+
 // recordReader takes records out of a stream (RFC 5531 section 11).
 type recordReader struct {
-	br   *bufio.Reader
-	conn *Conn
+	br    *bufio.Reader
+	conn  *Conn
+	begun bool // something has come
 }
 
 const lastFragment = 1 << 31
@@ -43,8 +49,15 @@ func (r *recordReader) next() ([]byte, error) {
 		if err != nil {
 			return fail(err)
 		}
+		if !r.begun {
+			r.begun = true
+			r.conn.passTurnstile()
+		}
 		if taken+size > r.conn.cfg.MaxRecord {
 			return fail(fmt.Errorf("%w: %d bytes, limit %d", ErrTooLarge, taken+size, r.conn.cfg.MaxRecord))
+		}
+		if 4+max(size, r.br.Buffered()) >= firstBufferBytes {
+			r.widen()
 		}
 		if taken+size > strangerRecord {
 			if r.conn.isStranger() && !r.conn.becomesKnown() {
@@ -68,6 +81,17 @@ func (r *recordReader) next() ([]byte, error) {
 			return buf, nil
 		}
 	}
+}
+
+// widen gives the read buffer its full size.
+func (r *recordReader) widen() {
+	if r.br.Size() == readBufferBytes {
+		return
+	}
+	// Neither Peek waits or fails: the bytes are there.
+	come, _ := r.br.Peek(r.br.Buffered())
+	r.br = bufio.NewReaderSize(io.MultiReader(bytes.NewReader(come), r.conn.nc), readBufferBytes)
+	_, _ = r.br.Peek(len(come))
 }
 
 // await waits until n bytes have come, which must fit the read buffer.

@@ -4,6 +4,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"holdfast/internal/relay"
 	"holdfast/internal/rpc"
 )
 
@@ -15,7 +16,9 @@ type clientConn struct {
 	// whether there is a server: nodes ask that all the time, and anybody may. It belongs to the
 	// reader.
 	noted bool
-	heard atomic.Int64 // when the last request came, in nanoseconds since the epoch; 0: none
+	// changes is the streak of requests that mutate and come one at a time. It is the reader's.
+	changes relay.Streak
+	heard   atomic.Int64 // when the last request came, in nanoseconds since the epoch; 0: none
 }
 
 // heardAt returns when the client was last heard of by this connection.

@@ -240,7 +240,7 @@ func (l *listeners) close() error {
 // hold the port for a moment longer.
 func (l *listeners) listen(ctx context.Context, addr string, bound func()) {
 	s := l.s
-	lc := net.ListenConfig{Control: address.ReuseAddr}
+	lc := net.ListenConfig{Control: address.ReuseAddr, KeepAlive: -1} // rpc.Tune sees to that
 	complained := false
 	for ctx.Err() == nil {
 		ln, err := lc.Listen(ctx, "tcp", addr)

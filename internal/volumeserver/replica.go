@@ -49,7 +49,7 @@ func newMember(v *cluster.Volume, c *Config, p *capacity.Waiter, cfg replica.Con
 // it sends nothing before it is started.
 type groupLink struct{ *transport.Group }
 
-// applied is called by the apply worker for each entry that was applied.
+// applied is called for each entry that was applied.
 func (s *Server) applied(index uint64, entry, reply []byte, more bool) {
 	if len(entry) > 0 && volume.EntryKind(entry[0]) == volume.EntryMark {
 		s.digest(index)

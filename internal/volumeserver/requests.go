@@ -69,6 +69,9 @@ func (s *Server) Handle(c *rpc.Conn, rec rpc.Record) {
 		return
 	}
 	conn.heard.Store(time.Now().UnixNano())
+	if conn.changes.Add(req.Mutates && c.Alone()) && s.replica.OfferHelp() {
+		c.Afterwards(s.replica.Help)
+	}
 	if req.Mutates || c.Buffered() == 0 && s.reads.free(c.RemoteAddr().Addr()) {
 		s.answer(conn, rec, &req)
 		return

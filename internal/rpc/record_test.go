@@ -1,0 +1,29 @@
+package rpc
+
+import (
+	"bytes"
+	"net"
+	"slices"
+	"testing"
+)
+
+// TestReadBufferGrows: a connection takes little memory while its calls are small, and loses no
+// byte when the first large one comes.
+func TestReadBufferGrows(t *testing.T) {
+	ours, theirs := net.Pipe()
+	defer ours.Close()
+	small, large := callRecord(1, nil), callRecord(2, bytes.Repeat([]byte("data"), 5000))
+	go func() {
+		_, _ = theirs.Write(fragments(small, len(small)))
+		_, _ = theirs.Write(slices.Concat(fragments(large, len(large)), fragments(small, len(small))))
+	}()
+	r := &NewConn(ours, ConnConfig{}).reader
+	for i, want := range [][]byte{small, large, small} {
+		if got, err := r.next(); err != nil || !bytes.Equal(got, want) {
+			t.Fatalf("record %d: %d bytes, %v", i, len(got), err)
+		}
+		if size := r.br.Size(); (size == readBufferBytes) != (i > 0) {
+			t.Errorf("a buffer of %d bytes after record %d", size, i)
+		}
+	}
+}
