@@ -14,11 +14,15 @@ const streamBytes = 256 << 10
 // disk has had time for that by then. So a stream uses the same few pages again and again.
 const trailBytes = 16 << 20
 
+// pieceBytes is the most that one call writes. The kernel makes a folio of the page cache as large
+// as the write, and ext4 goes through all its blocks for each small write into it later.
+const pieceBytes = 128 << 10
+
 // WriteObject implements Store.
 func (o *objects) WriteObject(id uint64, off int64, data []byte) error {
-	return o.change(id, off, int64(len(data)), true, func(f *file, at, length int64) error {
-		for end := at + length; at < end; {
-			n, err := o.write(f.fd, data[:end-at], at)
+	return o.change(id, off, int64(len(data)), true, func(f *file, from, length int64) error {
+		for at, end := from, from+length; at < end; {
+			n, err := unix.Pwrite(f.fd, data[:min(end-at, pieceBytes-at%pieceBytes)], at)
 			if err == unix.EINTR {
 				continue
 			}
@@ -27,21 +31,19 @@ func (o *objects) WriteObject(id uint64, off int64, data []byte) error {
 			}
 			data, at = data[n:], at+int64(n)
 		}
+		if length >= streamBytes {
+			o.stream(f.fd, from, length)
+		}
 		return nil
 	})
 }
 
-// write is pwrite. It does not wait for the disk, as O_DIRECT would.
-func (o *objects) write(fd int, b []byte, at int64) (int, error) {
-	n, err := unix.Pwrite(fd, b, at)
-	if n < streamBytes {
-		return n, err
-	}
+// stream sends what was written on its way. It does not wait for the disk, as O_DIRECT would.
+func (o *objects) stream(fd int, at, length int64) {
 	// Both calls are advice. They leave errors of the disk for the checkpoint's fdatasync.
-	_ = unix.SyncFileRange(fd, at, int64(n), unix.SYNC_FILE_RANGE_WRITE)
+	_ = unix.SyncFileRange(fd, at, length, unix.SYNC_FILE_RANGE_WRITE)
 	if end := at - trailBytes; end > 0 && o.unread != nil && o.unread() {
 		from := max(end-trailBytes, 0)
 		_ = unix.Fadvise(fd, from, end-from, unix.FADV_DONTNEED)
 	}
-	return n, nil
 }
