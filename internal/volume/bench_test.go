@@ -98,6 +98,26 @@ func BenchmarkReadDir1000(b *testing.B) {
 	}
 }
 
+// BenchmarkReadDirPlus lists more inodes than a processor's caches hold, as prefetching needs.
+func BenchmarkReadDirPlus(b *testing.B) {
+	h, dir, _ := benchHarness(b)
+	for i := range 50_000 {
+		h.do(func(tx *Tx) { must(b)(tx.Create(nil, dir, fmt.Sprint("empty", i), TypeFile, CreateAttr{})) })
+	}
+	dir = h.current(dir)
+	for b.Loop() {
+		h.v.View(func(tx *Tx) {
+			eof, errno := tx.ReadDirPlus(dir, 0, func(e DirEntry) bool {
+				n, errno := tx.Inode(e.Ino, 0)
+				return errno == OK && n.Ino == e.Ino
+			})
+			if !eof {
+				b.Fatal(errno)
+			}
+		})
+	}
+}
+
 // benchApply applies the entry that make returns b.N times.
 func benchApply(b *testing.B, h *harness, fn func(tx *Tx, i int, payload []byte)) {
 	payload := record(harnessProg, 1, 0, make([]byte, 4096))

@@ -80,6 +80,7 @@ func (tx *Tx) scanDir(dir Ino, lo, hi uint64, fn func(cookie uint64, d *dirent) 
 		return !stopped
 	}
 	var bad error
+	var stored dirent // one for all: fn does not keep it
 	err := tx.store.Scan(direntKey(dir, lo), direntKey(dir, hi), func(key, value []byte) bool {
 		cookie := cookieOfKey(key)
 		for len(changes) > 0 && changes[0] <= cookie {
@@ -92,12 +93,8 @@ func (tx *Tx) scanDir(dir Ino, lo, hi uint64, fn func(cookie uint64, d *dirent) 
 				return true
 			}
 		}
-		d, err := decodeDirent(value)
-		if err != nil {
-			bad = err
-			return false
-		}
-		return emit(cookie, &d)
+		stored, bad = decodeDirent(value)
+		return bad == nil && emit(cookie, &stored)
 	})
 	if err == nil {
 		err = bad
