@@ -32,6 +32,9 @@ type BenchConfig struct {
 	Pids Processes
 	// Progress, if set, is called with each result.
 	Progress func(Result)
+	// Yield, if set, is called around each listing of the large directory, so that other servers
+	// can be measured in the same seconds. To make the directory again would take too long.
+	Yield func() error
 }
 
 // Sizes of the cases.
@@ -91,6 +94,9 @@ func Bench(ctx context.Context, cfg BenchConfig) ([]Result, error) {
 	setDefault(&cfg.InFlight, 16)
 	setDefault(&cfg.Files, 2000)
 	setDefault(&cfg.Entries, 100_000)
+	if cfg.Yield == nil {
+		cfg.Yield = func() error { return nil }
+	}
 	cases, err := selectCases(cfg.Cases)
 	if err != nil {
 		return nil, err

@@ -189,19 +189,25 @@ func (b *bench) readDir(ctx context.Context) error {
 		slices.SortFunc(all, func(a, b Result) int { return cmp.Compare(a.Seconds, b.Seconds) })
 		b.add(all[listings/2])
 	}
+	if err := b.cfg.Yield(); err != nil {
+		return err
+	}
 	return b.run(ctx, fmt.Sprintf("remove from a large directory, %d in flight", prepareInFlight), fill, 0, func(ctx context.Context, _, i int) error {
 		return b.client.Remove(ctx, dir, smallName(i))
 	})
 }
 
 // listings is of how many the median counts: one takes a fraction of a second.
-const listings = 5
+const listings = 9
 
 // list measures a whole listing; its operations are entries, and it has no latencies.
 func (b *bench) list(ctx context.Context, dir nfsclient.Handle, attrs bool) (Result, error) {
 	r := Result{Name: fmt.Sprintf("readdir of %d entries", b.cfg.Entries), Version: b.client.Version(), InFlight: 1}
 	if attrs {
 		r.Name += " with attributes"
+	}
+	if err := b.cfg.Yield(); err != nil {
+		return r, err
 	}
 	before, start := b.server.Usage(), time.Now()
 	err := b.client.ReadDir(ctx, dir, attrs, func(nfsclient.DirEntry) error {

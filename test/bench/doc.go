@@ -44,7 +44,7 @@ type Options struct {
 	// Cases are names out of loadgen.Cases, Phases out of work.BenchPhases; nil: all.
 	Cases, Phases []string
 	Size          Size
-	// Rounds is how often the load generator does all but the large directory; figures are the
+	// Rounds is how often all is done but the load generator's large directory; figures are the
 	// medians. 0: once.
 	Rounds int
 	// Log receives what is going on, for people. nil: nothing.

@@ -2,6 +2,7 @@ package bench
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -24,7 +25,8 @@ import (
 const GeneratorArg = "load-generator"
 
 // job is what a generator process is to do; it comes on its standard input, and the
-// []loadgen.Result leaves on its standard output.
+// []loadgen.Result leaves on its standard output. A null before that says that the process waits
+// for its next turn, which a null on its input begins.
 type job struct {
 	Address, MountAddress, Export, Version string
 	Cases                                  []string
@@ -35,17 +37,19 @@ type job struct {
 // Generate is the load generator's process.
 func Generate(ctx context.Context, in io.Reader, out io.Writer) error {
 	var j job
-	if err := json.NewDecoder(in).Decode(&j); err != nil {
+	from, to := json.NewDecoder(in), json.NewEncoder(out)
+	if err := from.Decode(&j); err != nil {
 		return fmt.Errorf("bench: read what to do: %w", err)
 	}
 	results, err := loadgen.Bench(ctx, loadgen.BenchConfig{
 		Mount: nfsclient.Config{Address: j.Address, MountAddress: j.MountAddress, Export: j.Export, Version: j.Version},
 		Cases: j.Cases, Bytes: j.Size.Bytes, Duration: j.Size.Duration, Files: j.Size.Files, Entries: j.Size.Entries, InFlight: j.Size.InFlight, Settle: settle, Pids: j.Pids,
+		Yield: func() error { return errors.Join(to.Encode(nil), from.Decode(new(any))) },
 	})
 	if err != nil {
 		return err
 	}
-	return json.NewEncoder(out).Encode(results)
+	return to.Encode(results)
 }
 
 // settle is the pause between writing a large file and reading it.
@@ -74,7 +78,8 @@ func runLoadgen(ctx context.Context, o Options, r *Report) (err error) {
 			break
 		}
 		fmt.Fprintf(o.Log, "bench: warming up %s\n", s.name)
-		if _, err := s.generate(ctx, o.Versions[0], []string{"seq-write"}, Size{Bytes: o.Size.Warm}); err != nil {
+		warm := generator{server: s, job: job{Version: o.Versions[0], Cases: []string{"seq-write"}, Size: Size{Bytes: o.Size.Warm}}}
+		if _, err := warm.turn(ctx); err != nil {
 			return fmt.Errorf("warm up %s: %w", s.name, err)
 		}
 	}
@@ -101,15 +106,25 @@ func runLoadgen(ctx context.Context, o Options, r *Report) (err error) {
 
 // turns has one server after the other go through cases.
 func (r *Report) turns(ctx context.Context, o Options, servers []*server, version string, cases []string) error {
+	if len(cases) == 0 {
+		return nil
+	}
+	fmt.Fprintf(o.Log, "bench: NFS %s: %v\n", version, cases)
+	ctx, cancel := context.WithCancel(ctx) // ends those that wait, if one fails
+	defer cancel()
+	var waiting []*generator
 	for _, s := range servers {
-		if len(cases) == 0 {
-			return nil
-		}
-		fmt.Fprintf(o.Log, "bench: NFS %s, %s: %v\n", version, s.name, cases)
+		waiting = append(waiting, &generator{server: s, job: job{Version: version, Cases: cases, Size: o.Size}})
+	}
+	for ; len(waiting) > 0; waiting = waiting[1:] {
+		g, s := waiting[0], waiting[0].server
 		syscall.Sync() // no server pays for what the one before has left unwritten
-		results, err := s.generate(ctx, version, cases, o.Size)
+		results, err := g.turn(ctx)
 		if err != nil {
 			return fmt.Errorf("%s, version %s: %w", s.name, version, err)
+		}
+		if results == nil {
+			waiting = append(waiting, g)
 		}
 		for _, res := range results {
 			r.add(ClientLoadgen, version, res.Name, s.name, Figure{
@@ -159,32 +174,59 @@ func chosen(group, wanted []string) []string {
 	return out
 }
 
-// generate runs cases against the server, from a process in the server's network namespace.
-func (s *server) generate(ctx context.Context, version string, cases []string, size Size) ([]loadgen.Result, error) {
+// generator is a process that runs cases against a server, in the server's network namespace.
+type generator struct {
+	server *server
+	job    job
+
+	cmd      *exec.Cmd // nil before the first turn
+	to       *json.Encoder
+	from     *json.Decoder
+	problems bytes.Buffer
+}
+
+// turn lets it work. Without results it waits for another turn.
+func (g *generator) turn(ctx context.Context) (results []loadgen.Result, err error) {
+	if g.cmd == nil {
+		err = g.start(ctx)
+	} else {
+		err = g.to.Encode(nil)
+	}
+	if err != nil {
+		return nil, fmt.Errorf("load generator: %w", err)
+	}
+	if err = g.from.Decode(&results); err == nil && results == nil {
+		return nil, nil
+	}
+	if err := cmp.Or(g.cmd.Wait(), err); err != nil {
+		return nil, fmt.Errorf("load generator: %w: %s", err, g.problems.Bytes())
+	}
+	return results, nil
+}
+
+func (g *generator) start(ctx context.Context) error {
 	self, err := os.Executable()
 	if err != nil {
-		return nil, err
+		return err
 	}
-	argv := []string{self, GeneratorArg}
+	s, argv := g.server, []string{self, GeneratorArg}
 	if s.namespaceOf != 0 {
 		argv = append([]string{"nsenter", "--net", "--target", strconv.Itoa(s.namespaceOf)}, argv...)
 	}
-	input, err := json.Marshal(job{
-		Address: s.addr, MountAddress: s.mount, Export: s.export, Version: version, Cases: cases, Size: size, Pids: s.pids,
-	})
+	g.cmd = exec.CommandContext(ctx, argv[0], argv[1:]...)
+	g.cmd.Stderr, g.cmd.SysProcAttr = &g.problems, &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+	in, err := g.cmd.StdinPipe()
 	if err != nil {
-		return nil, err
+		return err
 	}
-	var out, problems bytes.Buffer
-	cmd := exec.CommandContext(ctx, argv[0], argv[1:]...)
-	cmd.Stdin, cmd.Stdout, cmd.Stderr = bytes.NewReader(input), &out, &problems
-	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
-	if err := cmd.Run(); err != nil {
-		return nil, fmt.Errorf("load generator: %w: %s", err, problems.Bytes())
+	out, err := g.cmd.StdoutPipe()
+	if err != nil {
+		return err
 	}
-	var results []loadgen.Result
-	if err := json.Unmarshal(out.Bytes(), &results); err != nil {
-		return nil, fmt.Errorf("read the load generator's results: %w", err)
+	if err := g.cmd.Start(); err != nil {
+		return err
 	}
-	return results, nil
+	g.to, g.from = json.NewEncoder(in), json.NewDecoder(out)
+	g.job.Address, g.job.MountAddress, g.job.Export, g.job.Pids = s.addr, s.mount, s.export, s.pids
+	return g.to.Encode(g.job)
 }

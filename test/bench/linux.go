@@ -19,7 +19,7 @@ func runLinux(ctx context.Context, o Options, r *Report) error {
 		return nil
 	}
 	for _, version := range o.LinuxVersions {
-		for _, name := range o.Servers {
+		for _, name := range slices.Repeat(o.Servers, max(o.Rounds, 1)) {
 			if reason := lab.GaneshaMissing(); name == ServerYardstick && reason != "" {
 				fmt.Fprintln(o.Log, "bench: without the yardstick:", reason)
 				continue

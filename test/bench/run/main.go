@@ -81,7 +81,7 @@ func options() (bench.Options, string) {
 	flag.IntVar(&o.Size.LinuxFiles, "linux-files", o.Size.LinuxFiles, "the same for the Linux client")
 	flag.IntVar(&o.Size.Entries, "entries", o.Size.Entries, "entries of the large directory")
 	flag.StringVar(&o.Against, "against", "", "`binary` of another build that takes turns with this one; `./dev bench` takes a commit")
-	flag.IntVar(&o.Rounds, "rounds", 1, "how often the load generator does all but the large directory; figures are medians")
+	flag.IntVar(&o.Rounds, "rounds", 1, "how often all is done but the load generator's large directory; figures are medians")
 	counts := flag.Bool("counts", false, "print what an operation costs in switches of threads, system calls, bytes and page faults, not in time")
 	flag.Parse()
 	if *counts && *output == "text" {
