@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"net"
 	"net/netip"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -411,4 +412,22 @@ func TestManagerPlaces(t *testing.T) {
 			t.Errorf("%s is there after Release", c.prefix)
 		}
 	}
+}
+
+// TestCrowdIsTickledSeldom: each round takes the processors from those who are connecting again.
+func TestCrowdIsTickledSeldom(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		m, f := newTestManager(t, func() bool { return true }, func(c *Config, _ *fakeNetwork) {
+			c.Clients = func() (uint16, []netip.AddrPort) {
+				return 2049, slices.Repeat([]netip.AddrPort{netip.MustParseAddrPort("10.94.0.51:801")}, 20000)
+			}
+		})
+		if err := m.Acquire(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+		time.Sleep(10 * time.Second)
+		if _, tickles := f.counts(); tickles != 2 {
+			t.Errorf("%d rounds of tickles, want the first and the last", tickles)
+		}
+	})
 }

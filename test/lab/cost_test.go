@@ -146,9 +146,9 @@ func TestCostOfWork(t *testing.T) {
 		phase                                 string
 		entries, switches, calls, allocatedKB float64
 	}{
-		{"sync-1", 1.1, 35, 30, 60},
-		{"untar", 6.3, 210, 170, 280},
-		{"write", 1.5, 600, 300, 7000},
+		{"sync-1", 1.1, 16, 21, 50},
+		{"untar", 6.3, 90, 100, 250},
+		{"write", 1.5, 350, 200, 4500},
 	} {
 		t.Run(most.phase, func(t *testing.T) {
 			bytes, entries := allocated(t, c), committed(t, c)
