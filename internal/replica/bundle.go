@@ -30,8 +30,8 @@ const (
 	// stallTime is how long a bundle waits while nothing is committed. So it is what a request
 	// waits longer if a follower stalls that was the quickest.
 	stallTime = int64(4 * time.Millisecond)
-	// bundleBytes are worth a message and a flush of their own.
-	bundleBytes = 128 << 10
+	// bundleBytes bounds a bundle. What is as large as summedBytes leaves by itself.
+	bundleBytes = 512 << 10
 	// keepUpTime is how old a follower's log may be while it counts as in sync.
 	keepUpTime = int64(100 * time.Millisecond)
 )
@@ -41,11 +41,12 @@ func (c *Core) sendEntries(m *Message) {
 	b := &c.peer(m.To).bundle
 	bytes := dataBytes(m.Entries) + len(m.Entries)*entryOverhead
 	most := int(min(bundleBytes, c.cfg.MessageBytes))
-	if bytes == 0 || b.bytes+bytes > most || m.Index != b.m.Index+uint64(len(b.m.Entries)) {
+	alone := bytes == 0 || bytes > min(most, summedBytes)
+	if alone || b.bytes+bytes > most || m.Index != b.m.Index+uint64(len(b.m.Entries)) {
 		c.sendBundle(b)
 	}
 	switch {
-	case bytes == 0 || bytes > most:
+	case alone:
 		c.tellSums(m)
 		c.out.Messages = append(c.out.Messages, *m)
 		return

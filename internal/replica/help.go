@@ -52,11 +52,11 @@ func (r *Replica) Help() {
 }
 
 func littleToAppend(works []AppendWork) bool {
-	return len(works) == 1 && dataBytes(works[0].Entries) <= bundleBytes
+	return len(works) == 1 && dataBytes(works[0].Entries) <= 2*smallBytes
 }
 
 func littleToApply(works []ApplyWork) bool {
-	return len(works) == 1 && len(works[0].Entries) <= applyBulk && dataBytes(works[0].Entries) <= smallBytes
+	return len(works) == 1 && len(works[0].Entries) <= replyBulk && dataBytes(works[0].Entries) <= smallBytes
 }
 
 func dataBytes(entries []raftpb.Entry) (n int) {

@@ -304,7 +304,7 @@ func (r *Replica) putAppends(works []AppendWork) (done []AppendWork) {
 }
 
 // applyBulk is how many small entries a follower gathers before it applies them.
-const applyBulk = 16
+const applyBulk = 64
 
 // putApplies hands works to the apply worker. Nobody waits for a follower that applies, so while
 // more entries are coming its worker is woken for several at once, and at the next tick at the

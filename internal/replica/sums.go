@@ -12,7 +12,7 @@ import (
 // Raft's entries have no place for it. It travels in the Context of a MsgApp, which raft and
 // earlier releases ignore: four bytes for each entry of that size. Without it a log computes its
 // own.
-const summedBytes = bundleBytes
+const summedBytes = 128 << 10
 
 // computeSums notes the checksums of what is being proposed, until the end of the call.
 func (c *Core) computeSums(data [][]byte) {

@@ -134,6 +134,9 @@ func (r *Replica) doApplies(works []ApplyWork) (ok bool) {
 	return true
 }
 
+// replyBulk is how many replies leave together at most.
+const replyBulk = 16
+
 func (r *Replica) apply(entries []raftpb.Entry) error {
 	sm := r.cfg.StateMachine
 	for have := sm.Applied(); len(entries) > 0 && entries[0].Index <= have; {
@@ -150,7 +153,7 @@ func (r *Replica) apply(entries []raftpb.Entry) error {
 			return err
 		}
 		if e.Type == raftpb.EntryNormal && len(e.Data) > 0 {
-			r.cfg.Applied(e.Index, e.Data, reply, (i+1)%applyBulk != 0 && i+1 < len(entries) && isSmall(&entries[i+1]))
+			r.cfg.Applied(e.Index, e.Data, reply, (i+1)%replyBulk != 0 && i+1 < len(entries) && isSmall(&entries[i+1]))
 		}
 		r.executed.Add(1)
 	}
