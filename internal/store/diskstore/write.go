@@ -14,15 +14,20 @@ const streamBytes = 256 << 10
 // disk has had time for that by then. So a stream uses the same few pages again and again.
 const trailBytes = 16 << 20
 
-// pieceBytes is the most that one call writes. The kernel makes a folio of the page cache as large
-// as the write, and ext4 goes through all its blocks for each small write into it later.
+// pieceBytes is the most that one call writes of what stays in the page cache. The kernel makes a
+// folio as large as the write, and ext4 goes through all its blocks for each small write later.
 const pieceBytes = 128 << 10
 
 // WriteObject implements Store.
 func (o *objects) WriteObject(id uint64, off int64, data []byte) error {
 	return o.change(id, off, int64(len(data)), true, func(f *file, from, length int64) error {
+		piece := int64(pieceBytes)
+		trails := length >= streamBytes && from > trailBytes && o.unread != nil && o.unread()
+		if trails {
+			piece = trailBytes
+		}
 		for at, end := from, from+length; at < end; {
-			n, err := unix.Pwrite(f.fd, data[:min(end-at, pieceBytes-at%pieceBytes)], at)
+			n, err := unix.Pwrite(f.fd, data[:min(end-at, piece-at%piece)], at)
 			if err == unix.EINTR {
 				continue
 			}
@@ -31,19 +36,15 @@ func (o *objects) WriteObject(id uint64, off int64, data []byte) error {
 			}
 			data, at = data[n:], at+int64(n)
 		}
+		// Both calls are advice, and do not wait for the disk as O_DIRECT would. They leave its
+		// errors for the checkpoint's fdatasync.
 		if length >= streamBytes {
-			o.stream(f.fd, from, length)
+			_ = unix.SyncFileRange(f.fd, from, length, unix.SYNC_FILE_RANGE_WRITE)
+		}
+		if trails {
+			behind := max(from-2*trailBytes, 0)
+			_ = unix.Fadvise(f.fd, behind, from-trailBytes-behind, unix.FADV_DONTNEED)
 		}
 		return nil
 	})
-}
-
-// stream sends what was written on its way. It does not wait for the disk, as O_DIRECT would.
-func (o *objects) stream(fd int, at, length int64) {
-	// Both calls are advice. They leave errors of the disk for the checkpoint's fdatasync.
-	_ = unix.SyncFileRange(fd, at, length, unix.SYNC_FILE_RANGE_WRITE)
-	if end := at - trailBytes; end > 0 && o.unread != nil && o.unread() {
-		from := max(end-trailBytes, 0)
-		_ = unix.Fadvise(fd, from, end-from, unix.FADV_DONTNEED)
-	}
 }
