@@ -177,13 +177,14 @@ type state struct {
 
 // peer is what a member tells with its messages.
 type peer struct {
-	seen   int64 // when it was last heard of
-	asked  int64 // our clock when we sent it the last heartbeat
-	echo   int64 // our clock when we sent the newest heartbeat of this term that it answered with a promise
-	gone   bool  // its process is known to be dead, and it was not heard of since
-	blank  bool  // it probes, so it has no state
-	report peerReport
-	sync   peerSync
+	request voteRequest // its last
+	seen    int64       // when it was last heard of
+	asked   int64       // our clock when we sent it the last heartbeat
+	echo    int64       // our clock when we sent the newest heartbeat of this term that it answered with a promise
+	gone    bool        // its process is known to be dead, and it was not heard of since
+	blank   bool        // it probes, so it has no state
+	report  peerReport
+	sync    peerSync
 	// retry is when a snapshot may be sent again after one failed.
 	retry int64
 	// sent is the index of the last entry sent to it in this term, 0 if there was none; commit is a
@@ -418,6 +419,9 @@ func (c *Core) Step(now int64, m Message) {
 
 // step hands a message to raft and notes what it tells about the leader.
 func (c *Core) step(m Message) {
+	if c.answering(&m) {
+		return
+	}
 	vote := c.rn.BasicStatus().Vote
 	if err := c.rn.Step(m); err != nil {
 		c.cfg.Logger.Debug("raft ignores a message", "type", m.Type.String(), "from", m.From, "err", err)
@@ -460,6 +464,7 @@ func (c *Core) admit(m *Message) bool {
 		// that is elected in the very term of it would take the follower's log for empty.
 		return m.Reject || m.Index > 0 || m.Term != c.state.term
 	case raftpb.MsgVoteResp, raftpb.MsgPreVoteResp:
+		c.noteAnswer(m)
 		c.learnCommit(m)
 		return c.admitBallot(m)
 	case raftpb.MsgHeartbeat:

@@ -23,6 +23,10 @@ type election struct {
 	// deferred are requests for a vote that came while a promise to another forbade to hear them;
 	// at most one of each member.
 	deferred []Message
+	// unanswered are this candidate's requests for votes that have left and got no answer; they
+	// leave again at askAt.
+	unanswered []Message
+	askAt      int64
 }
 
 // campaignTransfer is the context of a MsgVote whose sender was told by the leader to take over
@@ -60,13 +64,71 @@ func (c *Core) tickElection() {
 	if c.disk.took >= c.tick {
 		due += min(2*c.disk.took, 2*c.electionTimeout()) // whose disk is faster goes first
 	}
-	if c.install.needed || c.reluctant {
+	last := c.install.needed || c.reluctant
+	if last {
 		due += 2 * c.electionTimeout() // whoever can serve, and is meant to, goes first
 	}
-	if c.now < due || !c.mayLead() || !c.inVoters(c.cfg.ID) || c.diskHangs() {
+	switch {
+	case !c.mayLead() || !c.inVoters(c.cfg.ID) || c.diskHangs():
+	case c.now >= due:
+		c.campaign()
+	case !last:
+		c.askAgain()
+	}
+}
+
+// noteRequest keeps m, which leaves now, if it asks for a vote in the present campaign.
+func (c *Core) noteRequest(m *Message) {
+	if !c.campaignsWith(m) {
 		return
 	}
-	c.campaign()
+	e := &c.election
+	e.unanswered = append(slices.DeleteFunc(e.unanswered, func(u Message) bool { return u.To == m.To }), *m)
+	e.askAt = c.now + c.electionTimeout()/2
+}
+
+// noteAnswer forgets the request that m answers.
+func (c *Core) noteAnswer(m *Message) {
+	c.election.unanswered = slices.DeleteFunc(c.election.unanswered, func(u Message) bool {
+		return u.To == m.From && (u.Type == raftpb.MsgVote) == (m.Type == raftpb.MsgVoteResp)
+	})
+}
+
+// askAgain repeats the requests that got no answer. Raft leaves that to the next campaign, which is
+// seconds away once several have failed.
+func (c *Core) askAgain() {
+	e := &c.election
+	if c.now < e.askAt {
+		return
+	}
+	e.unanswered = slices.DeleteFunc(e.unanswered, func(u Message) bool { return !c.campaignsWith(&u) })
+	for _, m := range slices.Clone(e.unanswered) {
+		c.emit(m)
+	}
+}
+
+// voteRequest tells a candidate's requests apart.
+type voteRequest struct {
+	kind raftpb.MessageType
+	term uint64
+}
+
+// answering reports whether m repeats a request for a vote whose answer may wait for the disk.
+// Another answer would only queue behind it.
+func (c *Core) answering(m *Message) bool {
+	if m.Type != raftpb.MsgVote && m.Type != raftpb.MsgPreVote {
+		return false
+	}
+	p, request := c.peer(m.From), voteRequest{m.Type, m.Term}
+	again := p.request == request
+	p.request = request
+	return again && c.disk.appends.works > 0
+}
+
+// campaignsWith reports whether m is a request whose answer this replica waits for.
+func (c *Core) campaignsWith(m *Message) bool {
+	return m.Type == raftpb.MsgPreVote && c.state.role == raft.StatePreCandidate && m.Term == c.state.term+1 ||
+		m.Type == raftpb.MsgVote && c.state.role == raft.StateCandidate && m.Term == c.state.term
 }
 
 func (c *Core) campaign() {

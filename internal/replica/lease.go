@@ -230,7 +230,7 @@ func (c *Core) event(kind EventKind, term uint64) {
 	c.out.Events = append(c.out.Events, Event{Kind: kind, Term: term})
 }
 
-// dress puts our part into raft's heartbeats on their way out.
+// dress puts our part into raft's messages on their way out.
 func (c *Core) dress(m *Message) {
 	switch m.Type {
 	case raftpb.MsgHeartbeat:
@@ -238,6 +238,8 @@ func (c *Core) dress(m *Message) {
 		c.peer(m.To).asked = c.now
 	case raftpb.MsgHeartbeatResp:
 		m.Context = c.echoContext(m.Context)
+	case raftpb.MsgVote, raftpb.MsgPreVote:
+		c.noteRequest(m)
 	case raftpb.MsgTimeoutNow:
 		c.tellResigned(m)
 	case raftpb.MsgVoteResp, raftpb.MsgPreVoteResp:

@@ -1,0 +1,41 @@
+package replica
+
+import (
+	"testing"
+	"time"
+
+	"go.etcd.io/raft/v3"
+)
+
+// TestLostRequestsForVotes: after many failed elections the next is up to two seconds away. A group
+// whose network is back does not wait for it.
+func TestLostRequestsForVotes(t *testing.T) {
+	for name, role := range map[string]raft.StateType{"pre-vote": raft.StatePreCandidate, "vote": raft.StateCandidate} {
+		t.Run(name, func(t *testing.T) {
+			for seed := range uint64(20) {
+				s := calm(t, seed, 3)
+				s.steady = true
+				a, b := s.nodes[0], s.nodes[1]
+				cut := func() { s.cut[[2]uint64{a.id, b.id}], s.cut[[2]uint64{b.id, a.id}] = true, true }
+				s.nodes[2].crash()
+				cut()
+				s.run(10 * time.Second)
+				b.core.election.campaignAt += int64(time.Hour)
+				if role == raft.StateCandidate {
+					clear(s.cut)
+					a.crawls = 20 * simMS
+					if !s.until(5*time.Second, func() bool { return a.core.state.role != raft.StatePreCandidate }) {
+						t.Fatalf("seed %d: nobody campaigns", seed)
+					}
+					cut()
+					s.run(50 * time.Millisecond)
+					a.crawls = 0
+				}
+				clear(s.cut)
+				if !s.until(300*time.Millisecond, func() bool { return s.leader() != nil }) {
+					t.Errorf("seed %d: nobody leads", seed)
+				}
+			}
+		})
+	}
+}
