@@ -1,6 +1,7 @@
 package nfs4
 
 import (
+	"strings"
 	"testing"
 	"time"
 
@@ -58,13 +59,47 @@ func (h *silentHolder) pass(d time.Duration) {
 // isSilent reports whether the leader sends a client's reads through the log.
 func (h *silentHolder) isSilent(c *client) bool {
 	h.t.Helper()
+	return h.f.Silent(h.nextRequest(c))
+}
+
+func (h *silentHolder) nextRequest(c *client) *volume.Request {
+	h.t.Helper()
 	args := encodeCompound(h.t, 2, []nfsv4.NfsArgop4{c.sequence(), putrootfh()})
 	c.seq-- // it is not sent
 	req := volume.Request{Client: testClient, Time: h.now, Rules: h.rules}
 	if err := rpc.ParseCall(h.record(1, args), &req.Call); err != nil {
 		h.t.Fatal(err)
 	}
-	return h.f.Silent(&req)
+	return &req
+}
+
+// TestCourtesyWithRequestUnderWay: the request is ahead in the log, and its answer promises a
+// lease. (Seed 155474957902045.)
+func TestCourtesyWithRequestUnderWay(t *testing.T) {
+	h := newSilentHolder(t)
+	if _, done := h.f.Admit(h.conn, h.nextRequest(h.silent), false, true, h.mono); done {
+		t.Fatal("the request is not admitted")
+	}
+	h.f.leases.Wanted(state.ClientID(h.silent.id))
+	if h.pass(DefaultLease); !h.isSilent(h.silent) {
+		t.Fatal("the client is dropped within the lease")
+	}
+	if h.pass(DefaultLease); h.isSilent(h.silent) {
+		t.Error("a request that was never applied keeps the client for ever")
+	}
+}
+
+// TestCourtesyReadTwice has a read and its retry both go through the log. (Seed 155474957901683.)
+func TestCourtesyReadTwice(t *testing.T) {
+	s := newServer(t)
+	c := s.newClient("a")
+	ops := []nfsv4.NfsArgop4{putfh(c.create("f", strings.Repeat("a", 2*volume.InlineBytes))), read(nfsv4.Stateid4{}, 0, 20)}
+	c.cache, s.logged = false, true
+	c.ok(ops...)
+	c.seq--
+	if st := status(c.do(ops...).Status); st != errDelay {
+		t.Errorf("the retry answers %d, want NFS4ERR_DELAY", st)
+	}
 }
 
 // TestCourtesy has a client come back after an hour in which nobody wanted what it holds.

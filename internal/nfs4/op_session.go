@@ -34,6 +34,9 @@ func opSequence(c *compound) status {
 		c.returned(info.Client)
 		c.print = c.fingerprint()
 		verdict, reply, st := c.p.tables.BeginMutating(s.session, s.slot, s.seqid, c.print)
+		if st == errRetryUncachedRep && !c.p.Mutates(c.req) {
+			return errDelay // a courtesy client's read; its next try goes past the log, and is run
+		}
 		if st != statusOK {
 			return st
 		}

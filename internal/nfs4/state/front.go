@@ -63,6 +63,9 @@ type frontClient struct {
 	phase    leasePhase
 	wanted   bool // another client was refused because of what this courtesy client holds
 	sessions []SessionID
+	// promised is until when a courtesy client may count on a lease, as a request of it is on its
+	// way through the log.
+	promised int64
 }
 
 // leasePhase is where a client's lease stands.
@@ -82,12 +85,14 @@ const (
 
 // renew renews the lease, unless it has run out. logged tells that the request goes through the
 // log.
-func (c *frontClient) renew(now int64, logged bool) Status {
+func (f *Front[C]) renew(c *frontClient, now int64, logged bool) Status {
 	switch {
 	case c.phase == renewable:
 		c.renewed = now
 	case c.phase != courtesy || !logged:
 		return ErrDelay
+	default:
+		c.promised = now + f.lease + f.lease/2
 	}
 	return OK
 }
@@ -166,13 +171,13 @@ func (f *Front[C]) Admit(rec Recorder, a SequenceArgs, now int64, mutating, logg
 		s = f.learn(a, info, now)
 		if sl := &s.slots[a.Slot]; sl.seen == seenNothing {
 			defer f.mu.Unlock()
-			if st := s.client.renew(now, logged); st != OK {
+			if st := f.renew(s.client, now, logged); st != OK {
 				return st
 			}
 			return sl.adopt(a, info, mutating)
 		}
 	}
-	if st := s.client.renew(now, logged); st != OK {
+	if st := f.renew(s.client, now, logged); st != OK {
 		f.mu.Unlock()
 		if _, gone := rec.Slot(a.Session, a.Slot); gone != OK {
 			return gone
@@ -275,5 +280,5 @@ func (s *frontSession[C]) judge(a SequenceArgs, mutating bool) (st Status, doubt
 func (f *Front[C]) Renew(id ClientID, now int64) Status {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	return f.client(id, now).renew(now, true)
+	return f.renew(f.client(id, now), now, true)
 }

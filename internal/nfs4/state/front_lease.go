@@ -54,10 +54,11 @@ func (f *Front[C]) Expired(t *Tables, now int64, mayLapse bool) []End {
 	for id := range t.clients {
 		c := f.client(id, now)
 		if stopped {
-			c.renew(now, false)
+			f.renew(c, now, false)
 		}
 		silent := now - c.renewed
 		switch {
+		case c.phase == courtesy && now < c.promised:
 		case c.phase == renewable && silent > f.lease+f.lease/2 && mayLapse:
 			f.setPhase(c, lapsing)
 		case c.phase == renewable && silent > f.lease+f.lease/2, c.phase == courtesy && (c.wanted || silent > f.kept):
@@ -148,7 +149,7 @@ func (f *Front[C]) Bind(id SessionID, conn C, now int64) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	s := f.session(id, now)
-	s.client.renew(now, false)
+	f.renew(s.client, now, false)
 	if i := slices.Index(s.conns, conn); i >= 0 {
 		s.conns = append(slices.Delete(s.conns, i, i+1), conn)
 		return
