@@ -125,6 +125,7 @@ type Core struct {
 	install  install
 	disk     ownDisk
 	memory   memory
+	lag      lag
 	pair     pairing
 	quiet    lull
 

@@ -84,3 +84,22 @@ func (r *Replica) complete(m *Message) (bool, error) {
 	m.Entries = entries
 	return true, nil
 }
+
+// lag is what somebodyLags found at its last look, and where the log ended then.
+type lag struct {
+	at    int64
+	last  uint64
+	found bool
+}
+
+// somebodyLags reports whether a member with data lacks what was logged half a second ago. Then the
+// log is kept in the page cache: he is going to need it, and until then a restart of this replica,
+// which reads all of it, may make clients wait.
+func (c *Core) somebodyLags() bool {
+	if c.now-c.lag.at >= 5*tellAcks {
+		c.lag = lag{c.now, c.last, slices.ContainsFunc(c.members, func(id uint64) bool {
+			return id != c.cfg.ID && !c.isWitness(id) && c.memory.acked[id] < c.lag.last
+		})}
+	}
+	return c.lag.found
+}

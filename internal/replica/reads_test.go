@@ -58,3 +58,35 @@ func TestReadForLaggardHangs(t *testing.T) {
 	}
 	c.agree() // by way of another leader
 }
+
+// cachedLog notes what the last batch with entries asked for.
+type cachedLog struct {
+	Log
+	cached *atomic.Bool
+}
+
+func (l cachedLog) Append(b wal.Batch) error {
+	if len(b.Entries) > 0 {
+		l.cached.Store(b.Cached)
+	}
+	return l.Log.Append(b)
+}
+
+func TestLogIsCachedWhileOneIsAway(t *testing.T) {
+	var cached [4]atomic.Bool
+	c := newCluster(t, 3, func(cfg *Config) { cfg.Log = cachedLog{cfg.Log, &cached[cfg.ID.Node()]} })
+	writeUntil := func(want bool) {
+		t.Helper()
+		for began := time.Now(); cached[1].Load() != want || cached[2].Load() != want; {
+			if c.mustDo(c.leader(), 100); time.Since(began) > 20*time.Second {
+				t.Fatalf("the logs are cached: %v and %v", cached[1].Load(), cached[2].Load())
+			}
+		}
+	}
+	c.mustDo(c.leader(), 100)
+	c.agree()
+	away := c.stop(3)
+	writeUntil(true)
+	c.start(away.id, nil, away.sm)
+	writeUntil(false)
+}

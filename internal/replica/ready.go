@@ -132,6 +132,7 @@ func (c *Core) appendWork(m Message, votes []Message) AppendWork {
 		c.install.resetting = true
 	}
 	if n := len(m.Entries); n > 0 {
+		w.Cached = c.somebodyLags()
 		c.last = m.Entries[n-1].Index
 		c.pair.noteChanges(m.Entries)
 	}

@@ -74,6 +74,8 @@ type AppendWork struct {
 	// Sync reports whether the write must be durable before AppendDone. It is not needed when only
 	// the commit index changed.
 	Sync bool
+	// Cached is wal.Batch.Cached.
+	Cached bool
 
 	responses []Message
 	conf      uint64 // the index of a change of membership that HardState says is committed

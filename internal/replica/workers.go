@@ -32,13 +32,13 @@ const maxWriteBytes = 8 << 20
 func (r *Replica) appendAll(works []AppendWork) error {
 	var entries []raftpb.Entry
 	var sums wal.Sums
-	sync, bytes := false, 0
+	sync, cached, bytes := false, false, 0
 	var entered *Meta
 	flush := func() error {
 		if !sync {
 			return nil
 		}
-		b := wal.Batch{Entries: entries, Sums: sums, HardState: r.unwritten}
+		b := wal.Batch{Entries: entries, Sums: sums, HardState: r.unwritten, Cached: cached}
 		if err := r.cfg.Log.Append(b); err != nil {
 			return fmt.Errorf("append: %w", err)
 		}
@@ -67,7 +67,7 @@ func (r *Replica) appendAll(works []AppendWork) error {
 			entries = append(entries, w.Entries...)
 		}
 		sums = append(sums, w.Sums...)
-		sync = sync || w.Sync
+		sync, cached = sync || w.Sync, cached || w.Cached
 		if bytes += dataBytes(w.Entries); bytes >= maxWriteBytes {
 			if err := flush(); err != nil {
 				return err

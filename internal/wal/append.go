@@ -24,6 +24,8 @@ type Batch struct {
 	// NoSync allows the write to be lost in a crash if it changes nothing but Commit. It is ignored
 	// if it changes more.
 	NoSync bool
+	// Cached says that the entries are likely to be read, and so belong into the page cache.
+	Cached bool
 }
 
 // frame is what is to be written as one.
@@ -58,6 +60,7 @@ func (l *Log) Append(b Batch) error {
 	if err := l.Err(); err != nil {
 		return err
 	}
+	l.cached = b.Cached
 	entries, err := consecutive(b.Entries)
 	if err != nil {
 		return err
@@ -301,7 +304,7 @@ func (l *Log) write(f frame, durable bool) (placed, error) {
 // put writes l.gather at the end of the log: past the page cache, unless somebody lags so far that
 // he is going to read it. writeMu is held.
 func (l *Log) put(durable bool) (int64, error) {
-	if durable && l.wanted.Load() <= 0 && !l.active.cached {
+	if durable && !l.cached && l.wanted.Load() <= 0 && !l.active.cached {
 		if l.direct == nil {
 			l.direct = vfs.OpenDirect(l.active.file)
 		}

@@ -8,7 +8,8 @@
 // come true after a crash (recovery, in recover.go).
 //
 // On ext4 and XFS that write goes past the page cache (vfs.Direct), as a log is seldom read. Once
-// entries had to be read for somebody who lags, the next segment's worth goes through it.
+// entries had to be read for somebody who lags, the next segment's worth goes through it; and so
+// does a Batch that asks for it.
 //
 // # Format, version 1
 //

@@ -91,6 +91,7 @@ type Log struct {
 	rotate    bool        // the next frame goes to a new segment
 	refused   bool        // there may be a frame at end that the disk had no room for
 	closed    bool        // the last frame on disk says that the log was closed
+	cached    bool        // Batch.Cached of the last append
 	header    []byte      // scratch: frame header and descriptors
 	gather    [][]byte    // scratch: what a write is made of
 	locs      []loc       // scratch: the entries of a frame

@@ -54,8 +54,8 @@ func TestPageCacheIsForReaders(t *testing.T) {
 	}
 	want := span(1, 150, 1, 1000)
 	for i, e := range want {
-		must(t, l.Append(Batch{Entries: want[i : i+1]}))
-		if direct, ok := map[int]bool{9: true, 15: true, 21: false, 70: false, 90: true}[i]; ok && direct != (l.direct != nil) {
+		must(t, l.Append(Batch{Entries: want[i : i+1], Cached: i == 8}))
+		if direct, ok := map[int]bool{8: false, 9: true, 15: true, 21: false, 70: false, 90: true}[i]; ok && direct != (l.direct != nil) {
 			t.Errorf("entry %d is written past the page cache: %v", e.Index, !direct)
 		}
 		switch i {
