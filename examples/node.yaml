@@ -15,5 +15,5 @@ limits:
   connections: 10000               # clients of a volume; by default as many as an eighth of the memory has room for, 24 KiB each
   inflight_bytes: 256MiB           # memory for requests under way
 
-cache: 96MiB                       # memory for what all volumes have on disk; more speeds up folders of very many files
+cache: 96MiB                       # of all volumes, for all but file contents; at least 32MiB. More speeds up folders of very many files
 log_segment: 64MiB                 # of the replicated logs on disk

@@ -1,4 +1,5 @@
-# What to be told of, for a Prometheus that scrapes the nodes: the five figures of the book.
+# What to be told of, for a Prometheus that scrapes the nodes: the five figures of the book,
+# and that they arrive.
 groups:
   - name: holdfast
     rules:
@@ -27,3 +28,8 @@ groups:
         for: 1h
         annotations:
           summary: In a week clients cannot write any more, if it goes on like this.
+      - alert: HoldfastNoMetrics
+        expr: up{job="holdfast"} == 0
+        for: 5m
+        annotations:
+          summary: "{{ $labels.instance }} has no metrics. If the node runs, its log says why."

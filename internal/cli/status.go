@@ -198,6 +198,8 @@ func votesText(p painter, g *api.ClusterGroup) string {
 		text += ", and one goes on alone when it has fenced the other"
 	case len(silent) == 0:
 		text += fmt.Sprintf(", %d must be there and all are", g.Majority)
+	case here == 1:
+		text += ", " + p.paint(bad, fmt.Sprintf("%d must be there and 1 is", g.Majority))
 	case here < g.Majority:
 		text += ", " + p.paint(bad, fmt.Sprintf("%d must be there and %d are", g.Majority, here))
 	default:

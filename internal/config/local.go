@@ -145,7 +145,7 @@ func (d *decoder) local(l *Local) {
 	if l.Metrics == NoMetrics {
 		l.Metrics = ""
 	} else {
-		d.bind("metrics", l.Metrics, DefaultMetrics)
+		d.bind("metrics", l.Metrics, DefaultMetrics+`; "`+NoMetrics+`" turns metrics off`)
 	}
 	d.otherPort("health", l.Health, "listen", l.Listen)
 	d.otherPort("metrics", l.Metrics, "listen", l.Listen)

@@ -87,6 +87,28 @@ func (c *Clients) Dropped() {
 	}
 }
 
+// Expect has the figures of an operation begin at zero. Prometheus sees no increase in the first
+// value of a series.
+func (c *Clients) Expect(p Protocol, number uint32) {
+	if c != nil {
+		c.operation(p, number)
+	}
+}
+
+// ExpectTakeovers is the same for the takeovers of a volume.
+func (c *Clients) ExpectTakeovers(volume string) {
+	if c != nil {
+		c.outages.WithLabelValues(volume)
+	}
+}
+
+// Forget drops the figures of a volume that this node keeps no more.
+func (c *Clients) Forget(volume string) {
+	if c != nil {
+		c.outages.DeleteLabelValues(volume)
+	}
+}
+
 // TookOver counts that this node serves a volume which nobody had served for a while.
 func (c *Clients) TookOver(volume string, unserved time.Duration) {
 	if c != nil {

@@ -1,11 +1,14 @@
 package node
 
 import (
+	"log/slog"
 	"math"
 	"runtime/debug"
 
 	"golang.org/x/sys/unix"
 
+	"holdfast/internal/capacity"
+	"holdfast/internal/config"
 	"holdfast/internal/rpc"
 )
 
@@ -45,4 +48,13 @@ func memory() uint64 {
 		return 0 // it never fails; the least is right then
 	}
 	return min(limit, info.Totalram*uint64(info.Unit))
+}
+
+// tellCache logs the size of the caches, with a warning if they could use up the memory.
+func tellCache(log *slog.Logger, cache config.Size) {
+	if all := memory(); uint64(cache) > all/2 {
+		log.Warn("the cache may take more than half of the memory; lower `cache` in the node's file", "cache", cache.String(), "memory", capacity.Text(all))
+		return
+	}
+	log.Info("all volumes share one cache", "size", cache.String())
 }

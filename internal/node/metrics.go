@@ -17,6 +17,7 @@ func (n *Node) serveMetrics() {
 		n.log.Warn("there are no metrics; correct `metrics` in the node's file, and restart the service", "err", err)
 		return
 	}
+	n.log.Info("metrics are served", "address", ln.Addr().String())
 	h := metrics.Handler(n.log, n.clients, &metrics.Status{Of: n.Status})
 	n.work.Go(func() { n.fail(metrics.Serve(n.ctx, ln, h, n.log)) })
 }

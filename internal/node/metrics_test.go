@@ -15,6 +15,15 @@ func TestMetrics(t *testing.T) {
 	cl := c.mount("4.1", "/data")
 	c.inSync(3)
 	former := c.leader()
+	for _, name := range []string{
+		`holdfast_takeover_duration_seconds_count{volume="v"}`,
+		`holdfast_nfs_operation_duration_seconds_count{operation="READ",protocol="nfs3"}`,
+		`holdfast_nfs_operation_duration_seconds_count{operation="READ",protocol="nfs4"}`,
+	} {
+		if figure(t, former, name) < 0 {
+			t.Errorf("%s does not begin at zero", name)
+		}
+	}
 	c.mustStop(former)
 	c.mustWrite(cl, "f", []byte("x"))
 	leader := c.leader()
@@ -31,6 +40,22 @@ func TestMetrics(t *testing.T) {
 	}
 	if took := figure(t, leader, `holdfast_takeover_duration_seconds_sum{volume="v"}`); took <= 0 || took > testTimeout.Seconds() {
 		t.Errorf("the takeover took %v s", took)
+	}
+}
+
+// TestMetricsAfterRestart: an outage counts also if the next leader has never seen the last.
+func TestMetricsAfterRestart(t *testing.T) {
+	c := newCluster(t, clusterOptions{}).startAll()
+	c.inSync(3)
+	for _, n := range c.nodes {
+		c.mustStop(n)
+	}
+	for _, n := range c.nodes {
+		c.start(n)
+	}
+	c.mustWrite(c.mount("4.1", "/data"), "f", []byte("x"))
+	if got := figure(t, c.leader(), `holdfast_takeover_duration_seconds_count{volume="v"}`); got < 1 {
+		t.Errorf("%v takeovers", got)
 	}
 }
 

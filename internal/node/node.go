@@ -172,6 +172,7 @@ func runOnce(ctx context.Context, local *config.Local, release string, log *slog
 	n.neighbours = monitor.NewNeighbours(volumeHost{n}.Run, log)
 	n.disk.Data, n.disk.Log, n.disk.TidyLogs = local.Data, log, n.tidyLogs
 	n.caches = volumeserver.NewCaches(int64(local.Cache))
+	tellCache(log, local.Cache)
 	n.disk.MeasureSpace, n.disk.MeasureInodes = t.space, t.files
 	defer func() {
 		if err := n.network.Close(); err != nil {

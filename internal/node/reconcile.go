@@ -232,7 +232,11 @@ func (n *Node) drop(id uint32, kept keepReason) error {
 	if !open {
 		return nil
 	}
-	if s, ok := g.(*volumeserver.Server); ok && !kept.last && (s.Volume().Applied() == 0 || s.LastCopy().Problem != "") {
+	s, isCopy := g.(*volumeserver.Server)
+	if isCopy {
+		n.clients.Forget(s.Name())
+	}
+	if isCopy && !kept.last && (s.Volume().Applied() == 0 || s.LastCopy().Problem != "") {
 		kept = keepReason{} // nobody could use it
 	}
 	if g != nil {

@@ -30,5 +30,5 @@ func (s *Server) moveToCenter(state *cluster.State, v *cluster.Volume, o *cluste
 	}
 	// Also if it fails, so that it is not tried all the time.
 	s.center.Moved(o.Now)
-	return s.move(to, fmt.Sprintf("node %s reaches %d of the other nodes, and node %s %d", state.NodeName(to), o.Reaches[to], s.node.Name, o.Reaches[o.Leader]))
+	return s.move(to, fmt.Sprintf("node %s has connections to %d of the other nodes, and node %s to %d", state.NodeName(to), o.Reaches[to], s.node.Name, o.Reaches[o.Leader]))
 }

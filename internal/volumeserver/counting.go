@@ -72,12 +72,28 @@ func failure(u underWay, reply []byte) string {
 	return ""
 }
 
+// beginCounting has the figures that people watch begin at zero. A copy that is opened again cannot
+// tell for how long nobody has served before.
+func (s *Server) beginCounting() {
+	const read3, write3, read4, write4 = 6, 7, 25, 38 // RFC 1813 section 3, RFC 8881 section 16.2.1
+	s.metrics.Expect(metrics.NFS3, read3)
+	s.metrics.Expect(metrics.NFS3, write3)
+	s.metrics.Expect(metrics.NFS4, read4)
+	s.metrics.Expect(metrics.NFS4, write4)
+	s.metrics.ExpectTakeovers(s.name)
+	if s.opened > 0 {
+		s.leaderless = time.Now()
+	}
+}
+
 // leaderChanged notes since when the volume has no leader. It is called under Server.turn, before
 // the next leader is known to others.
 func (s *Server) leaderChanged(to uint64) {
 	switch was, _ := s.leader.Get(); {
 	case to != 0 && to != s.node.Number:
 		s.leaderless = time.Time{}
+	case was == s.node.Number && to == 0 && s.leaderless.IsZero():
+		s.leaderless = time.Now()
 	case was != 0 && was != to && was != s.node.Number:
 		s.leaderless = time.Now().Add(-s.silence(was))
 	}
@@ -94,7 +110,7 @@ func (s *Server) silence(node uint64) time.Duration {
 	return 0
 }
 
-// tookOver adds to the figures that this node serves what another one served before.
+// tookOver adds to the figures that this node serves again what was not served.
 func (s *Server) tookOver() {
 	if !s.leaderless.IsZero() {
 		s.metrics.TookOver(s.name, time.Since(s.leaderless))

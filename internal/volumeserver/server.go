@@ -127,7 +127,7 @@ type Server struct {
 	// turn keeps what raft says and what is configured from being followed at the same time. It
 	// guards what follows.
 	turn       sync.Mutex
-	leaderless time.Time       // since when another node leads no more and none has followed; or zero
+	leaderless time.Time       // since when nobody is known to serve; or zero
 	leading    *leadership     // what this node does while it leads, nil while it does not
 	leadCtx    context.Context // ends with leading; nil until clients are let in
 	// governed is closed when the last govern has ended, which may be long after its leadership
@@ -246,6 +246,7 @@ func (s *Server) Moving() []config.Mount { return s.spec.Load().Moving() }
 
 // Start sets the server to work.
 func (s *Server) Start() {
+	s.beginCounting()
 	s.work.Go(func() { s.exports.Run(s.ctx) })
 	s.work.Go(func() { s.groups.Run(s.ctx) })
 	s.work.Go(s.tick)

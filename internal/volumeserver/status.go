@@ -44,7 +44,7 @@ func (s *Server) Describe(vs *api.VolumeStatus, state *cluster.State, v *cluster
 		}
 	}
 	l := s.wal.Stats()
-	vs.Log = api.LogStatus{Segments: l.Segments, Bytes: uint64(l.SegmentBytes), LastSyncUS: l.LastSync.Microseconds()}
+	vs.Log = api.LogStatus{Segments: l.Segments, Bytes: uint64(l.DiskBytes() + l.NextBytes), LastSyncUS: l.LastSync.Microseconds()}
 	if st.Role != replica.RoleLeader {
 		if st.Leader != 0 {
 			vs.Safety = api.SafetyUnknown

@@ -137,6 +137,7 @@ type Stats struct {
 	SegmentBytes          int64 // disk space of those
 	Spares                int   // former segments kept for reuse
 	SpareBytes            int64 // disk space of each spare, and of new segments when the log has grown
+	NextBytes             int64 // disk space of the segment that is prepared ahead
 	CacheBytes            int64 // data of entries held in memory
 	Appends               uint64
 	AppendedBytes         uint64 // written, frame headers included
@@ -145,7 +146,7 @@ type Stats struct {
 	SlowestSync           time.Duration
 }
 
-// DiskBytes is what the log takes of the disk.
+// DiskBytes is what the log takes of the disk beside NextBytes, which it never gives up.
 func (s *Stats) DiskBytes() int64 { return s.SegmentBytes + int64(s.Spares)*s.SpareBytes }
 
 // Open opens the log in dir, creating it if it is not there, and recovers what a crash left. It
@@ -267,6 +268,9 @@ func (l *Log) Stats() Stats {
 		s.SegmentBytes += seg.size
 	}
 	s.Spares, s.SpareBytes = int(l.spareCount.Load()), l.opts.SegmentBytes
+	if n := len(l.segs); n > 0 && !l.opts.SyncPrepare {
+		s.NextBytes = l.opts.newBytes(l.segs[n-1].seq + 1)
+	}
 	s.CacheBytes = l.cache.bytes
 	return s
 }

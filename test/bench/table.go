@@ -163,5 +163,10 @@ func (r *Report) PrintCounts(out io.Writer) error {
 			}
 		}
 	}
+	fmt.Fprint(w, `
+Counts are for one operation (readdir: one entry), of all processes of a server.
+"reads, writes" and "KB written" are those system calls and their bytes, on files and sockets.
+Linux leaves recv and send out of them, which Ganesha uses: compare builds of Holdfast only.
+`)
 	return w.Flush()
 }
