@@ -1,6 +1,7 @@
 package volume
 
 import (
+	"math/bits"
 	"runtime"
 	"sync"
 	"sync/atomic"
@@ -11,7 +12,7 @@ import (
 // What was not used since the last look goes first.
 type Inodes struct {
 	shards [cacheShards]cacheShard
-	views  atomic.Uint64 // numbers given out
+	views  atomic.Uint32 // numbers given out
 }
 
 const (
@@ -35,31 +36,51 @@ func NewInodes(bytes int64) *Inodes {
 // by apply under the exclusive one, so what it holds is always what is published.
 type inodeCache struct {
 	*Inodes
-	view uint64 // the number under which its inodes are there
+	view uint32 // the number under which its inodes are there
 }
 
-type cacheKey struct {
-	view uint64
-	ino  Ino
-}
-
-// cacheShard is a clock: its hand passes over what was used since it came by last, and takes the
-// rest.
+// cacheShard is a hash table with linear probing, and a clock: its hand passes over what was used
+// since it came by last, and takes the rest. Unlike with a map, where an inode is can be told
+// without waiting for memory, which is most of what a large listing does.
 type cacheShard struct {
 	limit int64
 
 	mu    sync.Mutex
 	bytes int64
-	at    map[cacheKey]uint32 // places in ring
-	ring  []cachedInode
-	free  []uint32 // places of ring that are empty
-	hand  int
+	slots []cacheSlot // a power of two, of which a quarter at least are empty; or none
+	count int
+	hand  uint64
 }
 
-type cachedInode struct {
-	*Inode
-	view uint64
-	used bool
+type cacheSlot struct {
+	inode *Inode // nil: empty
+	ino   Ino
+	view  uint32
+	used  bool
+}
+
+// golden is 2^64 divided by the golden ratio. Its multiples lie evenly however many there are
+// (Knuth, TAOCP 3, section 6.4).
+const golden = 0x9e3779b97f4a7c15
+
+// place scales a fraction of 2^64 to a slot.
+func (s *cacheShard) place(fraction uint64) int {
+	i, _ := bits.Mul64(fraction, uint64(len(s.slots)))
+	return int(i)
+}
+
+// home is where the search for an inode begins.
+func (s *cacheShard) home(view uint32, ino Ino) int {
+	return s.place((uint64(ino/cacheShards) + uint64(view)<<32) * golden)
+}
+
+// find returns where an inode is, or else the empty slot where it belongs. There must be slots.
+func (s *cacheShard) find(view uint32, ino Ino) int {
+	for i := s.home(view, ino); ; i = (i + 1) & (len(s.slots) - 1) {
+		if slot := &s.slots[i]; slot.inode == nil || slot.ino == ino && slot.view == view {
+			return i
+		}
+	}
 }
 
 func cachedBytes(n *Inode) int64 {
@@ -72,92 +93,111 @@ func (c *inodeCache) get(ino Ino) *Inode {
 	s := c.shard(ino)
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	i, ok := s.at[cacheKey{c.view, ino}]
-	if !ok {
+	if s.count == 0 {
 		return nil
 	}
-	s.ring[i].used = true
-	return s.ring[i].Inode
+	slot := &s.slots[s.find(c.view, ino)]
+	slot.used = true
+	return slot.inode
 }
 
 // prefetch has the processor load the inodes of up to listAhead entries. Those of a large folder
-// lie all over the memory, and get waits for it three times for each. In short loops without locks
-// these waits overlap.
+// lie all over the memory, and get waits for it twice for each. In short loops without locks these
+// waits overlap.
 func (c *inodeCache) prefetch(entries []DirEntry) {
 	for i := range c.shards {
 		c.shards[i].mu.Lock()
 	}
-	places := make([]*cachedInode, 0, listAhead)
+	likely := make([]*Inode, 0, listAhead)
 	for _, e := range entries {
-		s := c.shard(e.Ino)
-		if i, ok := s.at[cacheKey{c.view, e.Ino}]; ok {
-			places = append(places, &s.ring[i])
+		if s := c.shard(e.Ino); s.count > 0 {
+			likely = append(likely, s.slots[s.home(c.view, e.Ino)].inode)
 		}
 	}
-	var sum uint64
-	for _, n := range places {
-		sum += uint64(n.Ino) + n.Change
-	}
-	runtime.KeepAlive(sum)
 	for i := range c.shards {
 		c.shards[i].mu.Unlock()
 	}
+	var sum uint64
+	for _, n := range likely {
+		if n != nil {
+			sum += uint64(n.Ino) + uint64(n.Mtime) + n.Change
+		}
+	}
+	runtime.KeepAlive(sum)
 }
 
 func (c *inodeCache) put(n *Inode) {
 	s := c.shard(n.Ino)
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	known := s.remove(cacheKey{c.view, n.Ino})
+	known := s.remove(c.view, n.Ino)
 	s.bytes += cachedBytes(n)
-	for s.bytes > s.limit && len(s.at) > 0 {
+	for s.bytes > s.limit && s.count > 0 {
 		s.evict()
 	}
-	i := uint32(len(s.ring))
-	if last := len(s.free) - 1; last >= 0 {
-		i, s.free = s.free[last], s.free[:last]
-	} else {
-		s.ring = append(s.ring, cachedInode{})
+	if s.count++; s.count > len(s.slots)/4*3 {
+		s.grow()
 	}
-	s.ring[i] = cachedInode{Inode: n, view: c.view, used: known}
-	if s.at == nil {
-		s.at = make(map[cacheKey]uint32)
-	}
-	s.at[cacheKey{c.view, n.Ino}] = i
+	s.slots[s.find(c.view, n.Ino)] = cacheSlot{inode: n, ino: n.Ino, view: c.view, used: known}
 }
 
-// evict moves the hand on to the next inode that was not used, and drops it.
+func (s *cacheShard) grow() {
+	old := s.slots
+	s.slots = make([]cacheSlot, max(2*len(old), 16))
+	for _, slot := range old {
+		if slot.inode != nil {
+			s.slots[s.find(slot.view, slot.ino)] = slot
+		}
+	}
+}
+
+// evict moves the hand on to the next inode that was not used, and drops it. The hand jumps: going
+// from slot to slot it would leave those ahead of it full, and searches there long.
 func (s *cacheShard) evict() {
 	for {
-		s.hand = (s.hand + 1) % len(s.ring)
-		switch n := &s.ring[s.hand]; {
-		case n.Inode == nil:
-		case n.used:
-			n.used = false
+		s.hand += golden
+		i := s.place(s.hand)
+		switch slot := &s.slots[i]; {
+		case slot.inode == nil:
+		case slot.used:
+			slot.used = false
 		default:
-			s.remove(cacheKey{n.view, n.Ino})
+			s.empty(i)
 			return
 		}
 	}
 }
 
 // remove drops an inode, and reports whether it was there.
-func (s *cacheShard) remove(k cacheKey) bool {
-	i, ok := s.at[k]
-	if !ok {
+func (s *cacheShard) remove(view uint32, ino Ino) bool {
+	if s.count == 0 {
 		return false
 	}
-	s.bytes -= cachedBytes(s.ring[i].Inode)
-	s.ring[i] = cachedInode{}
-	s.free = append(s.free, i)
-	delete(s.at, k)
+	i := s.find(view, ino)
+	if s.slots[i].inode == nil {
+		return false
+	}
+	s.empty(i)
 	return true
+}
+
+// empty drops what is in a slot, and moves up those whose search would now end at the gap.
+func (s *cacheShard) empty(gap int) {
+	s.bytes -= cachedBytes(s.slots[gap].inode)
+	s.count--
+	mask := len(s.slots) - 1
+	for i := (gap + 1) & mask; s.slots[i].inode != nil; i = (i + 1) & mask {
+		if slot := s.slots[i]; (i-s.home(slot.view, slot.ino))&mask >= (i-gap)&mask {
+			s.slots[gap], gap = slot, i
+		}
+	}
+	s.slots[gap] = cacheSlot{}
 }
 
 func (c *inodeCache) remove(ino Ino) {
 	s := c.shard(ino)
 	s.mu.Lock()
-	s.remove(cacheKey{c.view, ino})
+	s.remove(c.view, ino)
 	s.mu.Unlock()
 }
 
