@@ -217,6 +217,7 @@ func (r *Replica) dispatch(now int64) {
 		r.servingUntil.Store(0)
 	}
 	r.diskTakes.Store(r.core.disk.usual)
+	r.atEase.Store(r.core.atEase())
 	r.cfg.Ticks.setStride(r, r.core.stride())
 	if r.core.confIndex != r.votersIndex {
 		r.publishVoters()

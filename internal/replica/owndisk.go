@@ -86,6 +86,15 @@ func (c *Core) leadsHung() bool {
 	return c.rn != nil && c.state.role == raft.StateLeader && c.diskHangs()
 }
 
+// easyEntries is how many entries a follower at ease may have left to apply. Those of a leader that
+// is lost are done long before another can be elected.
+const easyEntries = 32
+
+// atEase reports whether nobody waits for this replica to apply: it follows a leader, and keeps up.
+func (c *Core) atEase() bool {
+	return c.state.role == raft.StateFollower && c.state.lead != 0 && !c.install.active && c.last <= c.applied+easyEntries
+}
+
 // progress is what the Core was told of the workers' progress.
 type progress struct {
 	written, executed uint64

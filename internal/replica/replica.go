@@ -238,6 +238,7 @@ type Replica struct {
 	missedTicks atomic.Uint64
 	stride      atomic.Uint64 // Core.stride as of the last turn
 	diskTakes   atomic.Int64  // see DiskTakes
+	atEase      atomic.Bool   // see AtEase
 	lastStatus  atomic.Pointer[Status]
 	// voters are those of the configuration as of the last turn, never nil and never changed in
 	// place.
@@ -450,6 +451,10 @@ func (r *Replica) Voters() []MemberID { return *r.voters.Load() }
 
 // DiskTakes is Status.DiskTakesNS. It is cheap.
 func (r *Replica) DiskTakes() time.Duration { return time.Duration(r.diskTakes.Load()) }
+
+// AtEase reports whether the state machine may take its time with an entry, as neither a client nor
+// a takeover would wait for it. It is cheap.
+func (r *Replica) AtEase() bool { return r.atEase.Load() }
 
 // statusPatience is how long Status waits for the run loop, which a disk can block that does not
 // answer a read.

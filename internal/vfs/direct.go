@@ -46,6 +46,19 @@ func openDirect(fd int) *Direct {
 	return &Direct{fd: direct, lastAt: -1}
 }
 
+// WriteDirect writes whole pages of the file with that descriptor past the page cache, and returns
+// when the disk has taken them. Only a sync of the file makes them durable. For other writes, and
+// where OpenDirect would fail, it returns ErrNotDirect.
+func WriteDirect(fd int, data []byte, off int64) error {
+	if off%pageBytes != 0 || len(data)%pageBytes != 0 {
+		return ErrNotDirect
+	}
+	d := openDirect(fd)
+	defer d.Close()
+	_, err := d.write([][]byte{data}, off, 0)
+	return err
+}
+
 // Close gives the descriptor back. d may be nil.
 func (d *Direct) Close() {
 	if d != nil {

@@ -7,6 +7,7 @@ import (
 	"holdfast/internal/cluster"
 	"holdfast/internal/replica"
 	"holdfast/internal/replica/transport"
+	"holdfast/internal/store/diskstore"
 	"holdfast/internal/vfs"
 	"holdfast/internal/volume"
 )
@@ -55,6 +56,17 @@ func (s *Server) applied(index uint64, entry, reply []byte, more bool) {
 		s.digest(index)
 	}
 	s.gate.Applied(entry, reply, more)
+}
+
+// demand is diskstore.Options.Demand.
+func (s *Server) demand() diskstore.Demand {
+	switch {
+	case s.replica.Replica == nil || s.replica.Serving():
+		return diskstore.Read
+	case s.replica.AtEase():
+		return diskstore.Unhurried
+	}
+	return diskstore.Unread
 }
 
 // raft is the gateway's view of the raft group.

@@ -178,7 +178,7 @@ func Open(ctx context.Context, v *cluster.Volume, c *Config) (_ *Server, err err
 	}
 	files, err := diskstore.Open(filepath.Join(dir, storeDir), diskstore.Options{
 		Cache: c.Caches.blocks, MemTableBytes: c.Caches.recent, Damaged: func(err error) { s.metDamage(err, false) }, Refused: s.hostRefused,
-		Unread: func() bool { return s.replica.Replica != nil && !s.replica.Serving() },
+		Demand: s.demand,
 	})
 	if err != nil {
 		return nil, fmt.Errorf("open its store: %w", err) // and s.store stays nil

@@ -28,9 +28,8 @@ type Options struct {
 	// awaits some and returns nil, and the store tries again; any error is the call's. Several
 	// goroutines may call it at once. Nil: the refusal itself is the call's error.
 	Refused func(error) error
-	// Unread reports whether nobody is expected to read soon what is written now, so that the page
-	// cache need not keep it. Nil: somebody is.
-	Unread func() bool
+	// Demand is asked before each large write. Nil: always Read.
+	Demand func() Demand
 	// gaveUp is set while Refused returns an error for the metadata.
 	gaveUp *atomic.Bool
 }
@@ -44,6 +43,9 @@ func (o Options) withDefaults() Options {
 	}
 	if o.OpenFiles == 0 {
 		o.OpenFiles = 512
+	}
+	if o.Demand == nil {
+		o.Demand = func() Demand { return Read }
 	}
 	o.gaveUp = new(atomic.Bool)
 	return o
@@ -94,7 +96,7 @@ func Open(dir string, opt Options) (*Disk, error) {
 	if err := syncDir(dir); err != nil {
 		return nil, errors.Join(err, m.close(), o.close())
 	}
-	o.unread = opt.Unread
+	o.demand = opt.Demand
 	return &Disk{metadata: m, objects: o, dir: dir, opt: opt}, nil
 }
 

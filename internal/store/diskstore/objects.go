@@ -23,7 +23,7 @@ type objects struct {
 	root   string // objects/
 	files  *fileCache
 	trash  *trash
-	unread func() bool // Options.Unread
+	demand func() Demand // Options.Demand
 
 	mu        sync.Mutex
 	dirty     map[fileKey]struct{} // written since they were last synced

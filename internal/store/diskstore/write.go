@@ -1,9 +1,12 @@
 package diskstore
 
 import (
+	"errors"
 	"fmt"
 
 	"golang.org/x/sys/unix"
+
+	"holdfast/internal/vfs"
 )
 
 // streamBytes is from what size on a write sets out for the disk at once. Left to the next
@@ -18,33 +21,68 @@ const trailBytes = 16 << 20
 // folio as large as the write, and ext4 goes through all its blocks for each small write later.
 const pieceBytes = 128 << 10
 
+// Demand is who waits for what is being written.
+type Demand int
+
+// The demands on a store.
+const (
+	// Read: clients may read it soon, so it belongs into the page cache.
+	Read Demand = iota
+	// Unread: nobody is expected to, but more writes are waiting.
+	Unread
+	// Unhurried: nobody is expected to, and there is time to wait for the disk.
+	Unhurried
+)
+
 // WriteObject implements Store.
 func (o *objects) WriteObject(id uint64, off int64, data []byte) error {
 	return o.change(id, off, int64(len(data)), true, func(f *file, from, length int64) error {
-		piece := int64(pieceBytes)
-		trails := length >= streamBytes && from > trailBytes && o.unread != nil && o.unread()
-		if trails {
-			piece = trailBytes
+		if err := o.write(f.fd, data[:length], from); err != nil {
+			return fmt.Errorf("store: write object %x: %w", id, err)
 		}
-		for at, end := from, from+length; at < end; {
-			n, err := unix.Pwrite(f.fd, data[:min(end-at, piece-at%piece)], at)
-			if err == unix.EINTR {
-				continue
-			}
-			if err != nil {
-				return fmt.Errorf("store: write object %x: %w", id, err)
-			}
-			data, at = data[n:], at+int64(n)
-		}
-		// Both calls are advice, and do not wait for the disk as O_DIRECT would. They leave its
-		// errors for the checkpoint's fdatasync.
-		if length >= streamBytes {
-			_ = unix.SyncFileRange(f.fd, from, length, unix.SYNC_FILE_RANGE_WRITE)
-		}
-		if trails {
-			behind := max(from-2*trailBytes, 0)
-			_ = unix.Fadvise(f.fd, behind, from-trailBytes-behind, unix.FADV_DONTNEED)
-		}
+		data = data[length:]
 		return nil
 	})
+}
+
+func (o *objects) write(fd int, data []byte, off int64) error {
+	if len(data) < streamBytes {
+		return writePieces(fd, data, off, pieceBytes)
+	}
+	demand := o.demand()
+	if demand == Unhurried {
+		if err := vfs.WriteDirect(fd, data, off); !errors.Is(err, vfs.ErrNotDirect) {
+			return err
+		}
+	}
+	piece, trails := int64(pieceBytes), demand != Read && off > trailBytes
+	if trails {
+		piece = trailBytes
+	}
+	if err := writePieces(fd, data, off, piece); err != nil {
+		return err
+	}
+	// Both calls are advice, and do not wait for the disk. They leave its errors for the
+	// checkpoint's fdatasync.
+	_ = unix.SyncFileRange(fd, off, int64(len(data)), unix.SYNC_FILE_RANGE_WRITE)
+	if trails {
+		behind := max(off-2*trailBytes, 0)
+		_ = unix.Fadvise(fd, behind, off-trailBytes-behind, unix.FADV_DONTNEED)
+	}
+	return nil
+}
+
+// writePieces writes through the page cache, with a call for each multiple of piece.
+func writePieces(fd int, data []byte, off, piece int64) error {
+	for len(data) > 0 {
+		n, err := unix.Pwrite(fd, data[:min(int64(len(data)), piece-off%piece)], off)
+		if err == unix.EINTR {
+			continue
+		}
+		if err != nil {
+			return err
+		}
+		data, off = data[n:], off+int64(n)
+	}
+	return nil
 }

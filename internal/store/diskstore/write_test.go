@@ -4,6 +4,8 @@ import (
 	"bytes"
 	"math/rand/v2"
 	"os"
+	"sync"
+	"sync/atomic"
 	"testing"
 
 	"golang.org/x/sys/unix"
@@ -14,29 +16,75 @@ import (
 func TestLargeWritesSetOutAtOnce(t *testing.T) {
 	data := make([]byte, 1<<20)
 	_, _ = rand.NewChaCha8([32]byte{}).Read(data)
-	for name, unread := range map[string]bool{"leader": false, "follower": true} {
-		t.Run(name, func(t *testing.T) {
-			d, err := Open(t.TempDir(), Options{Unread: func() bool { return unread }})
+	for _, tt := range []struct {
+		name   string
+		demand Demand
+		at     []int64 // the pages of the first write are looked for
+		cached bool
+	}{
+		{"leader", Read, []int64{0, trailBytes + 2<<20}, true},
+		{"follower", Unhurried, []int64{0}, false},
+		{"follower that lags, at first", Unread, []int64{0}, true},
+		{"follower that lags", Unread, []int64{0, trailBytes + 2<<20}, false},
+		{"follower, not whole pages", Unhurried, []int64{100, trailBytes + 2<<20 + 100}, false},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			d, err := Open(t.TempDir(), Options{Demand: func() Demand { return tt.demand }})
 			if err != nil {
 				t.Fatal(err)
 			}
 			defer d.Close()
-			const id, off = 1, 100
+			const id = 1
 			var pages uint64
-			for _, at := range []int64{off, trailBytes + 2<<20} {
+			for _, at := range tt.at {
 				if err := d.WriteObject(id, at, data); err != nil {
 					t.Fatal(err)
 				}
 				pages = cleanPages(t, d.base(id), len(data))
 			}
-			if unread != (pages == 0) {
+			if tt.cached != (pages > 0) {
 				t.Errorf("%d pages of the first write are in the page cache", pages)
 			}
 			got := make([]byte, len(data))
-			if err := d.ReadObject(id, off, got); err != nil || !bytes.Equal(got, data) {
+			if err := d.ReadObject(id, tt.at[0], got); err != nil || !bytes.Equal(got, data) {
 				t.Errorf("something else is read: %v", err)
 			}
 		})
+	}
+}
+
+// TestWritesOfAllKinds mixes those that go through the page cache with those that go past it, while
+// somebody keeps reading the file into that cache.
+func TestWritesOfAllKinds(t *testing.T) {
+	source := rand.NewChaCha8([32]byte{})
+	random := rand.New(source)
+	d, err := Open(t.TempDir(), Options{Demand: func() Demand { return Demand(random.IntN(3)) }})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer d.Close()
+	const id, size = 1, 6 << 20
+	var reader sync.WaitGroup
+	var done atomic.Bool
+	defer reader.Wait()
+	defer done.Store(true)
+	reader.Go(func() {
+		for buf := make([]byte, size); !done.Load() && d.ReadObject(id, 0, buf) == nil; {
+		}
+	})
+	want, got := make([]byte, size), make([]byte, size)
+	for range 150 {
+		at, n := random.IntN(size/2), random.IntN(size/2)>>random.IntN(5)
+		if random.IntN(4) > 0 {
+			at, n = at&^4095, n&^4095
+		}
+		_, _ = source.Read(want[at : at+n])
+		if err := d.WriteObject(id, int64(at), want[at:at+n]); err != nil {
+			t.Fatal(err)
+		}
+		if err := d.ReadObject(id, 0, got); err != nil || !bytes.Equal(got, want) {
+			t.Fatalf("after %d bytes at %d something else is read: %v", n, at, err)
+		}
 	}
 }
 

@@ -1,0 +1,45 @@
+package replica
+
+import (
+	"sync"
+	"testing"
+	"time"
+)
+
+// TestAtEase: only a follower that keeps up may take its time.
+func TestAtEase(t *testing.T) {
+	checkGoroutines(t)
+	c := newCluster(t, 3, nil)
+	l := c.mustDo(c.leader(), 100)
+	c.agree()
+	f := c.nodes[l.id%3+1]
+	becomes := func(when string, want bool) {
+		t.Helper()
+		for deadline := time.Now().Add(10 * time.Second); f.replica.AtEase() != want; time.Sleep(time.Millisecond) {
+			if time.Now().After(deadline) {
+				t.Fatal("not so: " + when)
+			}
+		}
+	}
+	becomes("a follower that has applied everything is at ease", true)
+	if l.replica.AtEase() && l.replica.Serving() {
+		t.Error("the leader is at ease")
+	}
+
+	f.sm.mu.Lock() // and so it applies nothing
+	release := sync.OnceFunc(f.sm.mu.Unlock)
+	defer release()
+	for range easyEntries + 1 {
+		l = c.mustDo(l, 100)
+	}
+	becomes("one that lags is not", false)
+	release()
+	becomes("one that has caught up is", true)
+
+	for _, n := range c.all() {
+		if n != f {
+			c.stop(n.id)
+		}
+	}
+	becomes("one without a leader is not", false)
+}
