@@ -124,7 +124,6 @@ func (s *storage) run() {
 	}
 	defer unlock()
 	s.caches = volumeserver.NewCaches(s.cfg.CacheBytes)
-	defer s.caches.Close()
 	s.work.Go(s.leaveAtEnd)
 	s.work.Go(s.feelPulse)
 	s.follow()

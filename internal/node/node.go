@@ -547,7 +547,6 @@ func (n *Node) closeGroups(groups map[uint32]group) error {
 	for _, g := range groups {
 		errs = append(errs, g.Close())
 	}
-	n.caches.Close()
 	if n.cluster != nil {
 		errs = append(errs, n.cluster.Close())
 		n.groupVolumes.Wait()

@@ -25,6 +25,3 @@ func NewCaches(bytes int64) *Caches {
 		log:    wal.NewMemory(bytes / 6),
 	}
 }
-
-// Close gives the caches back when no copy uses them any more.
-func (c *Caches) Close() { c.blocks.Close() }

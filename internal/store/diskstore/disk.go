@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"runtime"
 	"sync/atomic"
 
 	"github.com/cockroachdb/pebble/v2"
@@ -54,12 +55,13 @@ func (o Options) withDefaults() Options {
 // Cache keeps blocks of metadata in memory. Memtables are taken from it, too.
 type Cache struct{ blocks *pebble.Cache }
 
-// NewCache returns a Cache of so many bytes. Close gives it back when the stores that use it are
-// closed.
-func NewCache(bytes int64) *Cache { return &Cache{pebble.NewCache(bytes)} }
-
-// Close ends the use of the cache.
-func (c *Cache) Close() { c.blocks.Unref() }
+// NewCache returns a Cache of so many bytes. It has no Close: Pebble ends the process if a store is
+// opened with a cache that is closed, as one may be while a node stops.
+func NewCache(bytes int64) *Cache {
+	c := &Cache{pebble.NewCache(bytes)}
+	runtime.AddCleanup(c, (*pebble.Cache).Unref, c.blocks)
+	return c
+}
 
 // Disk is the Store in a folder: meta/ is Pebble's, objects/ holds a sparse file per object, trash/
 // what is being deleted.

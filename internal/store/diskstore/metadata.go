@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"runtime"
 	"strconv"
 	"strings"
 	"sync"
@@ -203,8 +204,8 @@ func (m *metadata) openDatabase(name string) (*database, error) {
 		// Pebble takes the memory of its memtables from the cache: were they not added, two of them
 		// would leave no room for blocks at all.
 		cache = NewCache(m.opt.CacheBytes + int64(m.opt.MemTableBytes))
-		defer cache.Close()
 	}
+	defer runtime.KeepAlive(cache) // until Pebble has its own reference
 	o := &pebble.Options{
 		FS:                    &manifestFS{FS: m.fs, d: d},
 		Cache:                 cache.blocks,
