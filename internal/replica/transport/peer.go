@@ -27,8 +27,8 @@ type peer struct {
 	inbound atomic.Int32
 	// heard is where its connections come from.
 	heard atomic.Pointer[netip.Addr]
-	// known: it was connected, and was not reported as gone since.
-	known atomic.Bool
+	// known is the address at which it was connected, unless it was reported as gone since.
+	known atomic.Pointer[string]
 	// absent: the last attempt to connect was refused. at is where it was connected to last.
 	absent atomic.Bool
 	at     atomic.Pointer[netip.Addr]
@@ -54,8 +54,6 @@ func (p *peer) move(addr string) {
 	}
 	p.addr.Store(&addr)
 	p.at.Store(nil)
-	// That a connection is refused where it never was does not mean that it is dead.
-	p.known.Store(false)
 	p.control.drop()
 	p.bulk.drop()
 }
@@ -117,10 +115,10 @@ func (p *peer) ip() netip.Addr {
 	return ip.Unmap()
 }
 
-// refused notes that a connection to the peer was refused. If it had been there, and has no
-// connection to us any more, its process is dead.
-func (p *peer) refused() {
-	if p.inbound.Load() == 0 && p.known.CompareAndSwap(true, false) {
+// refused notes that a connection to an address of the peer was refused. If it had been there, and
+// has no connection to us any more, its process is dead.
+func (p *peer) refused(addr string) {
+	if at := p.known.Load(); at != nil && *at == addr && p.inbound.Load() == 0 && p.known.CompareAndSwap(at, nil) {
 		for _, g := range p.t.allGroups() {
 			g.handler.PeerGone(p.id)
 		}
@@ -291,7 +289,7 @@ func (l *lane) run() {
 			continue // at once: whether it is refused tells whether the process is dead
 		}
 		if errors.Is(err, unix.ECONNREFUSED) {
-			l.p.refused()
+			l.p.refused(addr)
 		} else if why := cause(err); !said[why] && len(said) < maxReasons && ctx.Err() == nil {
 			said[why] = true
 			t.cfg.Logger.Warn("cannot connect to a peer", "peer", l.p.id, "kind", l.kind.String(), "err", err)
@@ -345,11 +343,10 @@ func (l *lane) use(conn *outgoing, addr string) error {
 	defer context.AfterFunc(l.p.ctx, func() { _ = conn.Close() })()
 	l.setConn(conn)
 	defer l.setConn(nil)
-	l.p.known.Store(true)
 	if l.p.address() != addr {
-		l.p.known.Store(false)
 		return errMoved
 	}
+	l.p.known.Store(&addr)
 	for {
 		select {
 		case err := <-broken:

@@ -528,6 +528,7 @@ func TestPeersAreAddedAndRemoved(t *testing.T) {
 func TestPeerMoves(t *testing.T) {
 	a, b, c := pair(t)
 	reach(t, a, b, beat)
+	reach(t, a, b, bulk) // one that is connected later would tell of the death again
 	b.Close()
 	<-a.gone
 	c.listen(2, "127.0.0.1:0")
