@@ -32,8 +32,8 @@ type BenchConfig struct {
 	Pids Processes
 	// Progress, if set, is called with each result.
 	Progress func(Result)
-	// Yield, if set, is called around each listing of the large directory, so that other servers
-	// can be measured in the same seconds. To make the directory again would take too long.
+	// Yield, if set, is called before each part of the work with the large directory, so that other
+	// servers can be measured in the same seconds. To do all of it again would take too long.
 	Yield func() error
 }
 

@@ -168,9 +168,8 @@ func (b *bench) readDir(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	fill := plan{inFlight: prepareInFlight, count: b.cfg.Entries}
-	err = b.run(ctx, fmt.Sprintf("create empty file, %d in flight", prepareInFlight), fill, 0, func(ctx context.Context, _, i int) error {
-		f, err := b.client.Open(ctx, dir, smallName(i), nfsclient.OpenOptions{Create: nfsclient.Guarded, Write: true})
+	err = b.forEntries(ctx, "create empty file", func(ctx context.Context, name string) error {
+		f, err := b.client.Open(ctx, dir, name, nfsclient.OpenOptions{Create: nfsclient.Guarded, Write: true})
 		if err != nil {
 			return err
 		}
@@ -180,34 +179,60 @@ func (b *bench) readDir(ctx context.Context) error {
 		return err
 	}
 	for _, attrs := range []bool{false, true} {
-		all := make([]Result, listings)
-		for i := range all {
-			if all[i], err = b.list(ctx, dir, attrs); err != nil {
-				return err
-			}
+		if err := b.median(func(int) (Result, error) { return b.list(ctx, dir, attrs) }); err != nil {
+			return err
 		}
-		slices.SortFunc(all, func(a, b Result) int { return cmp.Compare(a.Seconds, b.Seconds) })
-		b.add(all[listings/2])
 	}
-	if err := b.cfg.Yield(); err != nil {
-		return err
-	}
-	return b.run(ctx, fmt.Sprintf("remove from a large directory, %d in flight", prepareInFlight), fill, 0, func(ctx context.Context, _, i int) error {
-		return b.client.Remove(ctx, dir, smallName(i))
+	return b.forEntries(ctx, "remove from a large directory", func(ctx context.Context, name string) error {
+		return b.client.Remove(ctx, dir, name)
 	})
 }
 
-// listings is of how many the median counts: one takes a fraction of a second.
-const listings = 9
+// parts is into how many a measurement is divided, of which the median counts.
+const parts = 9
+
+// median measures parts one after the other, and notes the one with the median rate.
+func (b *bench) median(part func(i int) (Result, error)) error {
+	var all []Result
+	for i := range parts {
+		if err := b.cfg.Yield(); err != nil {
+			return err
+		}
+		r, err := part(i)
+		if err != nil {
+			return err
+		}
+		if r.finish(); r.Ops > 0 {
+			all = append(all, r)
+		}
+	}
+	if len(all) > 0 {
+		slices.SortFunc(all, func(a, b Result) int { return cmp.Compare(a.PerSec, b.PerSec) })
+		b.add(all[len(all)/2])
+	}
+	return nil
+}
+
+// forEntries measures op, which is called for each name of the large directory.
+func (b *bench) forEntries(ctx context.Context, what string, op func(ctx context.Context, name string) error) error {
+	return b.median(func(part int) (Result, error) {
+		first, end := b.cfg.Entries*part/parts, b.cfg.Entries*(part+1)/parts
+		if first == end {
+			return Result{}, nil
+		}
+		r, err := measure(ctx, plan{inFlight: prepareInFlight, count: end - first}, b.server, func(ctx context.Context, _, i int) error {
+			return op(ctx, smallName(first+i))
+		})
+		r.Name, r.Version = fmt.Sprintf("%s, %d in flight", what, prepareInFlight), b.client.Version()
+		return r, err
+	})
+}
 
 // list measures a whole listing; its operations are entries, and it has no latencies.
 func (b *bench) list(ctx context.Context, dir nfsclient.Handle, attrs bool) (Result, error) {
 	r := Result{Name: fmt.Sprintf("readdir of %d entries", b.cfg.Entries), Version: b.client.Version(), InFlight: 1}
 	if attrs {
 		r.Name += " with attributes"
-	}
-	if err := b.cfg.Yield(); err != nil {
-		return r, err
 	}
 	before, start := b.server.Usage(), time.Now()
 	err := b.client.ReadDir(ctx, dir, attrs, func(nfsclient.DirEntry) error {

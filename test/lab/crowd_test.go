@@ -82,7 +82,7 @@ func serveCrowd(t *testing.T, all crowd) {
 }
 
 // each calls f for all clients, for so many at a time.
-func (c *crowd) each(t *testing.T, atOnce int, f func(i int) error) {
+func (c *crowd) each(t testing.TB, atOnce int, f func(i int) error) {
 	t.Helper()
 	var all sync.WaitGroup
 	errs := make([]error, c.Clients)
