@@ -84,7 +84,8 @@ func (s *server) apply(e *volume.Entry) []byte {
 	s.now += 1_000_000
 	e.Time = s.now
 	b := e.Encode()
-	s.entries = append(s.entries, b)
+	s.entries = append(s.entries, e.Encode())
+	defer clear(b) // a node uses its memory again
 	reply, err := s.v.Apply(s.index, b)
 	if err != nil {
 		s.t.Fatalf("apply %d: %v", s.index, err)

@@ -86,7 +86,9 @@ func (s *server) apply(e *volume.Entry) []byte {
 	s.t.Helper()
 	s.now += 1e9
 	e.Time = s.now
-	reply, err := s.v.Apply(s.v.Applied()+1, e.Encode())
+	entry := e.Encode()
+	defer clear(entry) // a node uses its memory again
+	reply, err := s.v.Apply(s.v.Applied()+1, entry)
 	if err != nil {
 		s.t.Fatal(err)
 	}

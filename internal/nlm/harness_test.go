@@ -97,7 +97,9 @@ func (s *server) apply(e *volume.Entry) []byte {
 	defer s.mu.Unlock()
 	s.index++
 	e.Time = int64(s.index)*1e9 + int64(s.later)
-	reply, err := s.v.Apply(s.index, e.Encode())
+	entry := e.Encode()
+	defer clear(entry) // a node uses its memory again
+	reply, err := s.v.Apply(s.index, entry)
 	if err != nil {
 		s.t.Error(err)
 	}

@@ -134,6 +134,8 @@ type Core struct {
 	last uint64
 	// applied is the last index that the state machine and the Core agree on.
 	applied uint64
+	// spent is the last index that was told in Output.Spent, or is never going to be.
+	spent uint64
 	// conf contains the membership changes up to confIndex.
 	conf      ConfState
 	confIndex uint64
@@ -305,6 +307,7 @@ func (c *Core) setMembers() {
 	slices.Sort(m)
 	c.members = slices.Compact(m)
 	c.confWrite = c.confIndex > 0
+	c.spare()
 	c.witnesses = slices.DeleteFunc(slices.Clone(c.members), func(id uint64) bool { return !c.isWitness(id) })
 	for id := range c.gates {
 		if !slices.Contains(c.witnesses, id) {
@@ -503,6 +506,9 @@ func (c *Core) after() {
 	now := state{role: st.RaftState, term: st.Term, lead: st.Lead}
 	was := c.state
 	c.state = now
+	if now != was {
+		c.spare()
+	}
 	if was.lead != 0 && was.lead != now.lead && was.lead != c.cfg.ID {
 		c.election.lost = was.lead
 	}

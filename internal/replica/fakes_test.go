@@ -83,6 +83,8 @@ func (l *memLog) Outline(lo, hi, maxBytes uint64) ([]raftpb.Entry, error) {
 
 func (l *memLog) Complete(entries []raftpb.Entry) ([]raftpb.Entry, error) { return entries, nil }
 
+func (l *memLog) Release(uint64, uint64, func([]byte)) {}
+
 func (l *memLog) HardState() raftpb.HardState {
 	l.mu.RLock()
 	defer l.mu.RUnlock()

@@ -241,6 +241,9 @@ func (r *Replica) dispatch(now int64) {
 	}
 	r.send(now, out.Messages)
 	r.core.recycle(out.Messages)
+	if s := out.Spent; s.UpTo > 0 && r.cfg.Reuse != nil {
+		r.cfg.Log.Release(s.After, s.UpTo, r.cfg.Reuse)
+	}
 	r.setAlarm(now, out.Wake)
 	for _, w := range out.Snapshots {
 		sent := new(atomic.Int64)

@@ -12,6 +12,7 @@ import (
 // Take returns what there is to do since the last Take.
 func (c *Core) Take() Output {
 	c.out.Wake = c.sendBundles()
+	c.out.Spent = c.takeSpent()
 	out := c.out
 	c.out = Output{}
 	c.disk.appends.begin(c.now, len(out.Appends))
@@ -97,6 +98,9 @@ func (c *Core) collect() {
 func (c *Core) holdCommit(m *Message) bool {
 	p := c.peer(m.To)
 	if n := len(m.Entries); n > 0 {
+		if m.Index < p.sent {
+			c.spare() // which of two messages an acknowledgement is for, nobody knows
+		}
 		p.sent, p.commit = m.Entries[n-1].Index, nil
 		return false
 	}

@@ -112,6 +112,9 @@ type Config struct {
 	// its reply. The member that proposed it finds out by the entry who waits. It must not block.
 	// more: the next call follows at once, so that replies may leave together.
 	Applied func(index uint64, entry, reply []byte, more bool)
+	// Reuse, if not nil, gets the data of large entries, up to its capacity, when this replica is
+	// done with it. Then neither StateMachine nor Applied may keep any part of an entry.
+	Reuse func(data []byte)
 	// Sender says who sent an entry, so that those who send little do not wait for all that others
 	// have under way (Turns). Nil: all are one's.
 	Sender func(entry []byte) netip.Addr

@@ -25,7 +25,8 @@ import (
 //
 //   - no two nodes may serve at the same moment,
 //   - whoever may serve has applied everything that was ever acknowledged,
-//   - all nodes apply the same entries, and nothing acknowledged is ever missing.
+//   - all nodes apply the same entries, and nothing acknowledged is ever missing,
+//   - no entry is called spent that is still to be written, applied or sent.
 type sim struct {
 	t     testing.TB
 	rng   *rand.Rand
@@ -74,6 +75,7 @@ type simNode struct {
 	offset   int64
 	appends  []AppendWork
 	applies  []ApplyWork
+	sending  []*Message // with entries, which have not arrived yet
 	writing  bool
 	applying bool
 	commit   raftpb.HardState
@@ -225,7 +227,7 @@ func (n *simNode) start() {
 	}
 	n.core.ahead = s.ahead
 	n.appends, n.applies, n.writing, n.applying, n.commit, n.onInstal = nil, nil, false, false, raftpb.HardState{}, nil
-	n.proposed, n.change, n.fresh = map[uint64]bool{}, nil, false
+	n.proposed, n.change, n.fresh, n.sending = map[uint64]bool{}, nil, false, nil
 	s.note(1, n.id)
 	n.flush()
 	n.tick(n.life)
@@ -381,6 +383,7 @@ func (n *simNode) flush() {
 	}
 	n.appends = append(n.appends, out.Appends...)
 	n.applies = append(n.applies, out.Applies...)
+	n.checkSpent(out.Spent)
 	for _, w := range out.Snapshots {
 		n.sendSnapshot(w)
 	}
@@ -389,6 +392,32 @@ func (n *simNode) flush() {
 		f := n.onInstal
 		n.onInstal = nil
 		f()
+	}
+}
+
+// checkSpent looks for those entries wherever a real node would have them.
+func (n *simNode) checkSpent(spent Spent) {
+	if spent.UpTo == 0 {
+		return
+	}
+	look := func(where string, entries []raftpb.Entry) {
+		for _, e := range entries {
+			if e.Index > spent.After && e.Index <= spent.UpTo && len(e.Data) > 0 {
+				n.s.t.Fatalf("node %d calls entry %d spent, which is being %s", n.id, e.Index, where)
+			}
+		}
+	}
+	for _, w := range n.appends {
+		look("written", w.Entries)
+	}
+	for _, w := range slices.Concat(n.applies, n.core.install.holding) {
+		look("applied", w.Entries)
+	}
+	for _, m := range n.sending {
+		look("sent", m.Entries)
+	}
+	for _, p := range n.core.peers {
+		look("bundled", p.bundle.m.Entries)
 	}
 }
 
@@ -478,12 +507,17 @@ func (s *sim) send(m Message) {
 	if s.rng.Float64() < s.dup {
 		copies = 2
 	}
+	from := s.byID[m.From]
+	if len(m.Entries) > 0 {
+		from.sending = append(from.sending, &m)
+	}
 	for range copies {
 		d := 100000 + s.rng.Int64N(2*simMS)
 		if s.rng.Float64() < s.slow {
 			d += s.rng.Int64N(500 * simMS)
 		}
 		s.after(d, func() {
+			from.sending = slices.DeleteFunc(from.sending, func(other *Message) bool { return other == &m })
 			to := s.byID[m.To]
 			if to.core == nil {
 				return

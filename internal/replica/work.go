@@ -43,6 +43,9 @@ type Log interface {
 	// Outline is Entries without waiting for the disk, and Complete reads what it has left out.
 	Outline(lo, hi, maxBytes uint64) ([]raftpb.Entry, error)
 	Complete(entries []raftpb.Entry) ([]raftpb.Entry, error)
+	// Release hands over the memory of large entries in (after, upTo], if it has it. It does not
+	// wait for the disk.
+	Release(after, upTo uint64, reuse func(data []byte))
 	// HardState returns the hard state that was last appended.
 	HardState() raftpb.HardState
 	// Append writes a batch and makes it durable unless it says NoSync. An error means that the log
@@ -172,6 +175,8 @@ type Output struct {
 	Applies   []ApplyWork
 	Snapshots []SnapshotWork
 	Events    []Event
+	// Spent is for Log.Release, which has to come before the next call of the Core, or never.
+	Spent Spent
 	// StopInstall asks for the end of the installation that is under way: nothing comes any more.
 	StopInstall bool
 	// Wake is a time at which Core.Wake should be called, or messages wait for the next tick; 0:

@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"math/rand/v2"
+	"slices"
 	"strings"
 	"testing"
 
@@ -250,6 +251,8 @@ func (r *replica) reopen() {
 
 func (r *replica) apply(entry []byte) []byte {
 	r.t.Helper()
+	entry = slices.Clone(entry)
+	defer clear(entry) // a node uses its memory again
 	reply, err := r.v.Apply(r.v.Applied()+1, entry)
 	if err != nil {
 		r.t.Fatal(err)

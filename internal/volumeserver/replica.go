@@ -3,6 +3,7 @@ package volumeserver
 import (
 	"path/filepath"
 
+	"holdfast/internal/buffers"
 	"holdfast/internal/capacity"
 	"holdfast/internal/cluster"
 	"holdfast/internal/replica"
@@ -21,6 +22,7 @@ func (s *Server) openReplica(v *cluster.Volume, c *Config) error {
 	}
 	r, err := newMember(v, c, s.waiter, replica.Config{
 		Log: learnerLog{s.waiter.Log(s.wal), s}, StateMachine: machine{stateMachine{s.volume}, s}, Transport: others, Applied: s.applied, Sender: volume.Sender, Event: s.event, Logger: s.log,
+		Reuse: buffers.Put,
 		// Requests under way are bounded where they are read, with a share for each address.
 		QueueBytes:      2 * int64(c.InflightBytes),
 		CheckpointBytes: c.CheckpointBytes, RetainBytes: c.RetainBytes, RetainMaxBytes: c.RetainMaxBytes,

@@ -18,6 +18,7 @@ import (
 
 	"holdfast/internal/address"
 	"holdfast/internal/api"
+	"holdfast/internal/buffers"
 	"holdfast/internal/capacity"
 	"holdfast/internal/clock"
 	"holdfast/internal/cluster"
@@ -214,7 +215,7 @@ func Open(ctx context.Context, v *cluster.Volume, c *Config) (_ *Server, err err
 	})
 	s.serving = serving.New(s.gate, servingHost{s})
 	s.server = rpc.NewServer(rpc.ServerConfig{
-		Conn:     rpc.ConnConfig{Headroom: gateway.HeadroomBytes(headroomRules), Handler: s, Log: s.log},
+		Conn:     rpc.ConnConfig{Headroom: gateway.HeadroomBytes(headroomRules), Alloc: buffers.Get, Handler: s, Log: s.log},
 		MaxConns: c.MaxConns, MaxInflightBytes: c.InflightBytes,
 		Entitled: func(a netip.Addr) bool { return len(s.exports.Rules(a)) > 0 || s.monitor.ClientNode(a.Unmap()) },
 		Prepare:  s.prepare,

@@ -1,6 +1,10 @@
 package wal
 
-import "go.etcd.io/raft/v3/raftpb"
+import (
+	"go.etcd.io/raft/v3/raftpb"
+
+	"holdfast/internal/buffers"
+)
 
 // cache holds the newest entries of the log, up to a limit of bytes. It shares their data with
 // whoever appended them.
@@ -64,4 +68,23 @@ func (c *cache) from(index uint64) []raftpb.Entry {
 		return c.entries
 	}
 	return c.entries[min(index-first, uint64(len(c.entries))):]
+}
+
+func isReleasable(e *raftpb.Entry) bool { return len(e.Data) >= buffers.MinBytes }
+
+// Release hands the data of the large entries in (after, upTo] that are in memory to reuse, which
+// must not use the Log. From then on they, and all before them, are read from the disk. It is for
+// who calls Outline to know that nobody has that data any more.
+func (l *Log) Release(after, upTo uint64, reuse func(data []byte)) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for _, e := range l.cache.from(after + 1) {
+		if e.Index > upTo {
+			return
+		}
+		if isReleasable(&e) {
+			l.cache.forget(e.Index)
+			reuse(e.Data)
+		}
+	}
 }

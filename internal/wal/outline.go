@@ -21,9 +21,9 @@ func IsOutline(entries []raftpb.Entry) bool { return slices.ContainsFunc(entries
 
 // Outline is Entries for who must not wait for the disk. Of a normal entry that is not in memory,
 // Data has the right length only, and must not be looked at; see Complete. Changes of membership,
-// which are rare, are read.
+// which are rare, are read. What is in memory is valid until it is released.
 func (l *Log) Outline(lo, hi, maxBytes uint64) ([]raftpb.Entry, error) {
-	entries, reads, err := l.plan(lo, hi, maxBytes)
+	entries, reads, err := l.plan(lo, hi, maxBytes, false)
 	if err != nil {
 		return nil, err
 	}

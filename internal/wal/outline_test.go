@@ -8,6 +8,7 @@ import (
 
 	"go.etcd.io/raft/v3/raftpb"
 
+	"holdfast/internal/buffers"
 	"holdfast/internal/vfs"
 )
 
@@ -70,4 +71,31 @@ func TestPageCacheIsForReaders(t *testing.T) {
 	}
 	must(t, l.Close())
 	wantLog(t, openReal(t, dir), 1, want)
+}
+
+// TestRelease: what was released is read from the disk, and what was read before is not touched.
+func TestRelease(t *testing.T) {
+	l, err := Open(vfs.OS(), t.TempDir(), Options{SegmentBytes: 2 << 20})
+	must(t, err)
+	defer func() { must(t, l.Close()) }()
+	entries := func() []raftpb.Entry {
+		return slices.Concat(span(1, 2, 1, buffers.MinBytes), span(3, 3, 1, 100), span(4, 5, 1, buffers.MinBytes))
+	}
+	must(t, l.Append(Batch{Entries: entries()}))
+	before, err := l.Entries(1, 6, math.MaxUint64)
+	must(t, err)
+	released := 0
+	for range 2 {
+		l.Release(1, 4, func(data []byte) { clear(data); released++ })
+	}
+	if released != 2 {
+		t.Errorf("%d entries were released, want the second and the fourth", released)
+	}
+	outline, err := l.Outline(1, 6, math.MaxUint64)
+	must(t, err)
+	after, err := l.Complete(outline)
+	must(t, err)
+	if !slices.EqualFunc(before, entries(), sameEntry) || !slices.EqualFunc(after, entries(), sameEntry) {
+		t.Error("the entries are not what was appended")
+	}
 }

@@ -62,7 +62,7 @@ func (l *Log) Term(index uint64) (uint64, error) {
 // ErrUnavailable for entries that are not in the log, and a CorruptError if the disk does not
 // return what was written.
 func (l *Log) Entries(lo, hi, maxBytes uint64) ([]raftpb.Entry, error) {
-	entries, reads, err := l.plan(lo, hi, maxBytes)
+	entries, reads, err := l.plan(lo, hi, maxBytes, true)
 	if err != nil {
 		return nil, err
 	}
@@ -82,8 +82,8 @@ type segmentRead struct {
 }
 
 // plan returns the entries that Entries is to return, without the data of those that have to be
-// read.
-func (l *Log) plan(lo, hi, maxBytes uint64) ([]raftpb.Entry, []segmentRead, error) {
+// read. lasting: the data has to outlive a Release.
+func (l *Log) plan(lo, hi, maxBytes uint64, lasting bool) ([]raftpb.Entry, []segmentRead, error) {
 	l.mu.RLock()
 	defer l.mu.RUnlock()
 	switch {
@@ -102,6 +102,9 @@ func (l *Log) plan(lo, hi, maxBytes uint64) ([]raftpb.Entry, []segmentRead, erro
 	for _, e := range l.cache.from(lo) {
 		if e.Index-lo >= uint64(len(entries)) {
 			break
+		}
+		if lasting && isReleasable(&e) {
+			e.Data = slices.Clone(e.Data)
 		}
 		entries[e.Index-lo] = e
 	}

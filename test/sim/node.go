@@ -7,6 +7,7 @@ import (
 	"io"
 	"log/slog"
 	"runtime/debug"
+	"slices"
 	"time"
 
 	"holdfast/internal/capacity"
@@ -306,12 +307,24 @@ func (w *World) programs(p4 *nfs4.Program) []volume.Program {
 	return all
 }
 
+// lender takes each entry away again when it is applied, as a node uses the memory of large ones
+// for others. Those of a simulation are too small for that.
+type lender struct{ replica.StateMachine }
+
+func (l lender) Apply(index uint64, entry []byte) ([]byte, error) {
+	lent := slices.Clone(entry)
+	defer clear(lent)
+	return l.StateMachine.Apply(index, lent)
+}
+
 // join makes the replica.
 func (l *life) join(fsys simFS, sm replica.StateMachine) (err error) {
 	n := l.n
 	retain := n.w.faults.RetainBytes
 	if n.witness() {
 		retain = 4 << 10
+	} else {
+		sm = lender{sm}
 	}
 	log, meta := l.waiting(replica.MetaFile{FS: fsys, Name: n.dir() + "/replica.json"})
 	l.manual, err = replica.NewManual(n.clock(), replica.Config{

@@ -7,6 +7,8 @@ import (
 	"hash/crc32"
 	"io"
 	"sync"
+
+	"holdfast/internal/buffers"
 )
 
 // readFrame reads one frame and returns its content in a buffer of its own.
@@ -19,7 +21,7 @@ func readFrame(r *bufio.Reader, limit int) ([]byte, error) {
 	if int64(size) > int64(limit) {
 		return nil, fmt.Errorf("%w: %d bytes, at most %d", ErrBadFrame, size, limit)
 	}
-	b := make([]byte, size)
+	b := buffers.Get(int(size))
 	if _, err := io.ReadFull(r, b); err != nil {
 		return nil, fmt.Errorf("read a frame: %w", err)
 	}

@@ -102,7 +102,8 @@ func appendMessage(b []byte, group uint64, m *raftpb.Message) []byte {
 	return append(b, m.Context...)
 }
 
-// DecodeMessage decodes what a frame holds. Entries and context alias b.
+// DecodeMessage decodes what a frame holds. Entries and context alias b, and the last entry has
+// what is left of its capacity.
 func DecodeMessage(b []byte) (group uint64, m raftpb.Message, err error) {
 	if len(b) < messageBytes {
 		return 0, m, fmt.Errorf("%w: %d bytes", ErrBadFrame, len(b))
@@ -141,7 +142,11 @@ func decodeEntries(m *raftpb.Message, b []byte, n int) error {
 			return fmt.Errorf("%w: entry %d", ErrBadFrame, i)
 		}
 		m.Entries[i] = raftpb.Entry{Term: binary.BigEndian.Uint64(d), Index: m.Index + 1 + uint64(i), Type: raftpb.EntryType(d[12])}
-		if length > 0 {
+		switch {
+		case length == 0:
+		case i == n-1:
+			m.Entries[i].Data = data[:length]
+		default:
 			m.Entries[i].Data = data[:length:length]
 		}
 		data = data[length:]
