@@ -12,7 +12,7 @@ groups:
         expr: max by (code, severity, volume, group, node) (holdfast_alerts) > 0
         for: 1m
         annotations:
-          summary: "{{ $labels.severity }}: {{ $labels.code }} {{ $labels.volume }} {{ $labels.node }}. `holdfast status` says what to do."
+          summary: "{{ $labels.severity }}: {{ $labels.code }} {{ $labels.volume }} {{ $labels.group }} {{ $labels.node }}. `holdfast status` says what to do."
       - alert: HoldfastSlowWrites
         expr: histogram_quantile(0.99, sum by (le) (rate(holdfast_nfs_operation_duration_seconds_bucket{operation="WRITE"}[5m]))) > 0.5
         for: 10m
@@ -24,10 +24,10 @@ groups:
         annotations:
           summary: "{{ $labels.replica }} lacks data of {{ $labels.volume }}."
       - alert: HoldfastDiskFills
-        expr: predict_linear(holdfast_disk_usable_bytes[1d], 7 * 86400) < 0
+        expr: predict_linear(holdfast_disk_usable_bytes[1d], 7 * 86400) <= 0
         for: 1h
         annotations:
-          summary: In a week clients cannot write any more, if it goes on like this.
+          summary: In a week at most clients cannot write any more, if it goes on like this.
       - alert: HoldfastNoMetrics
         expr: up{job="holdfast"} == 0
         for: 5m

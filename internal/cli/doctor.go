@@ -75,7 +75,7 @@ func (o *options) machine() doctor.Config {
 	}
 	return doctor.Config{
 		User: as, Data: o.dataDir(), Reserve: uint64(config.NewVolume("").Reserve),
-		Listen: o.local().Listen, NFS: []string{fmt.Sprintf(":%d", config.DefaultNFSPort)}, Portmap: true,
+		Listen: o.local().Listen, NFS: []string{fmt.Sprintf(":%d", config.DefaultNFSPort)}, Portmap: true, Cache: uint64(o.local().Cache),
 	}
 }
 

@@ -101,6 +101,10 @@ type Config struct {
 	Reserve uint64
 	// Listen is the address of the node port, host:port with or without the host.
 	Listen string
+	// Cache is how many bytes the node's cache may take.
+	Cache uint64
+	// NoMetrics is why the node, which runs, has no metrics; "" if it has, or wants none.
+	NoMetrics string
 	// Volumes is how many the node keeps.
 	Volumes int
 	// Self is where the other nodes look for this one, host:port; empty where it is none yet.

@@ -71,6 +71,9 @@ func (l listener) clashes(w wanted) bool {
 
 func checkPorts(_ context.Context, h *host, cfg *Config) []finding {
 	want, bad := wantedPorts(cfg)
+	if cfg.NoMetrics != "" {
+		bad = append(bad, finding{Warning, fmt.Sprintf("There are no metrics: %s.", cfg.NoMetrics), "Free that port, or correct `metrics` in the node's file and restart the service."})
+	}
 	if len(want) == 0 {
 		return append(bad, skip("The node's ports are not known."))
 	}

@@ -31,8 +31,13 @@ const (
 	capNetRaw         = 13
 )
 
-func checkMemory(_ context.Context, h *host, _ *Config) []finding {
-	return judgeMemory(parseMeminfo(h.read("/proc/meminfo")))
+func checkMemory(_ context.Context, h *host, cfg *Config) []finding {
+	m := parseMeminfo(h.read("/proc/meminfo"))
+	all := judgeMemory(m)
+	if total := m["MemTotal"]; total > 0 && cfg.Cache > total/2 {
+		all = append(all, finding{Warning, fmt.Sprintf("The cache may take %s of it.", size(cfg.Cache)), "Lower `cache` in the node's file, and restart the service."})
+	}
+	return all
 }
 
 // parseMeminfo reads /proc/meminfo, in bytes.

@@ -1,6 +1,7 @@
 package metrics
 
 import (
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -27,16 +28,17 @@ const operationNumbers = 128
 // latencyBuckets go from what memory answers at once to what a client calls a hang, in seconds.
 var latencyBuckets = []float64{.0001, .00025, .0005, .001, .0025, .005, .01, .025, .05, .1, .25, .5, 1, 2.5, 10}
 
-// Clients counts what clients ask for, and what they feel of failovers: procedures of NFSv3, MOUNT
-// and NLM, and of NFSv4 the operation that a compound is for. Counting takes some atomic additions,
-// and no memory once an operation has been seen. A nil Clients counts nothing.
+// Clients counts what clients ask for: procedures of NFSv3, MOUNT and NLM, and of NFSv4 the
+// operation that a compound is for. It also has what that comes to in each Volume. Counting takes
+// some atomic additions, and no memory once an operation has been seen. A nil Clients counts
+// nothing.
 type Clients struct {
 	name    func(Protocol, uint32) string
 	took    *prometheus.HistogramVec
 	errors  *prometheus.CounterVec
 	seen    [protocols][operationNumbers]atomic.Pointer[operation]
 	dropped prometheus.Counter
-	outages *prometheus.HistogramVec
+	volumes sync.Map // of *Volume, by name
 }
 
 type operation struct {
@@ -61,10 +63,6 @@ func NewClients(name func(p Protocol, number uint32) string) *Clients {
 			Name: "holdfast_nfs_dropped_total",
 			Help: "Requests without an answer, as this node ceased to serve. Clients repeat them.",
 		}),
-		outages: prometheus.NewHistogramVec(prometheus.HistogramOpts{
-			Name: "holdfast_takeover_duration_seconds", Buckets: []float64{.05, .1, .25, .5, 1, 2.5, 5, 10, 30, 60, 300},
-			Help: "How long a volume had no leader that served, before this node did. Moves count, too.",
-		}, []string{"volume"}),
 	}
 }
 
@@ -95,24 +93,19 @@ func (c *Clients) Expect(p Protocol, number uint32) {
 	}
 }
 
-// ExpectTakeovers is the same for the takeovers of a volume.
-func (c *Clients) ExpectTakeovers(volume string) {
-	if c != nil {
-		c.outages.WithLabelValues(volume)
+// Volume returns the figures of a volume. Those of a nil Clients are told to nobody.
+func (c *Clients) Volume(name string) *Volume {
+	if c == nil {
+		return newVolume(name)
 	}
+	v, _ := c.volumes.LoadOrStore(name, newVolume(name))
+	return v.(*Volume)
 }
 
 // Forget drops the figures of a volume that this node keeps no more.
 func (c *Clients) Forget(volume string) {
 	if c != nil {
-		c.outages.DeleteLabelValues(volume)
-	}
-}
-
-// TookOver counts that this node serves a volume which nobody had served for a while.
-func (c *Clients) TookOver(volume string, unserved time.Duration) {
-	if c != nil {
-		c.outages.WithLabelValues(volume).Observe(unserved.Seconds())
+		c.volumes.Delete(volume)
 	}
 }
 
@@ -127,13 +120,16 @@ func (c *Clients) operation(p Protocol, number uint32) *operation {
 	return op
 }
 
-// Describe implements prometheus.Collector.
-func (c *Clients) Describe(to chan<- *prometheus.Desc) { prometheus.DescribeByCollect(c, to) }
+// Describe implements prometheus.Collector. What there is depends on the volumes, so nothing is
+// promised.
+func (c *Clients) Describe(chan<- *prometheus.Desc) {}
 
 // Collect implements prometheus.Collector.
 func (c *Clients) Collect(to chan<- prometheus.Metric) {
 	c.took.Collect(to)
 	c.errors.Collect(to)
 	c.dropped.Collect(to)
-	c.outages.Collect(to)
+	for _, v := range c.volumes.Range {
+		v.(*Volume).collect(to)
+	}
 }

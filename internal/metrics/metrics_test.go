@@ -35,7 +35,8 @@ func sample(_ context.Context, local bool) api.Status {
 
 func sampleHandler() (*Clients, func() string) {
 	clients := NewClients(func(Protocol, uint32) string { return "WRITE" })
-	clients.TookOver("main", 300*time.Millisecond)
+	clients.Volume("main").Takeovers.Observe(300 * time.Millisecond)
+	clients.Volume("other")
 	h := Handler(slog.New(slog.DiscardHandler), clients, &Status{Of: sample})
 	return clients, func() string {
 		w := httptest.NewRecorder()

@@ -46,6 +46,7 @@ var (
 	diskTotal = newGauge("disk_size_bytes", "Size of that file system.")
 	usable    = newGauge("disk_usable_bytes", "Free space until the first of the node's volumes refuses growth.")
 	inodes    = newGauge("disk_free_inodes", "Inodes that it has left; some file systems make them as they go and have no figure.")
+	allInodes = newGauge("disk_size_inodes", "Inodes that it has in all.")
 
 	serving = newGauge("volume_serving", "Whether this node serves the volume's clients: 1 or 0. The sum over all nodes is 1.", "volume")
 	waiting = newGauge("volume_waiting_seconds", "How long the oldest request has waited at a leader that does not answer as it should; 0 if it does.", "volume")
@@ -54,6 +55,8 @@ var (
 	full    = newGauge("volume_full", "Whether growth is refused, as a disk is nearly full: 1 or 0.", "volume")
 	clients = newGauge("volume_clients", "Clients that the leader knows.", "volume")
 	applied = newCounter("volume_applied_entries_total", "Entries of the volume's log that this replica has applied.", "volume")
+	backlog = newGauge("apply_backlog_entries", "Entries that are committed, and that this replica has yet to apply.", "volume")
+	lease   = newGauge("lease_remaining_seconds", "For how long the leader may serve without another answer of its followers.", "volume")
 
 	logBytes = newGauge("log_size_bytes", "What the volume's replicated log takes on this node's disk.", "volume")
 	logSync  = newGauge("log_last_sync_seconds", "How long the disk took the last time to make the log durable.", "volume")
@@ -86,6 +89,7 @@ func (s *Status) Collect(to chan<- prometheus.Metric) {
 	var fs unix.Statfs_t
 	if unix.Statfs(own.Data, &fs) == nil && fs.Files > 0 {
 		tell(inodes, float64(fs.Ffree))
+		tell(allInodes, float64(fs.Files))
 	}
 	for i := range own.Volumes {
 		tellVolume(tell, &own.Volumes[i])
@@ -119,11 +123,13 @@ func tellAlerts(tell func(g gauge, value float64, labels ...string), all api.Sta
 func tellVolume(tell func(g gauge, value float64, labels ...string), v *api.VolumeStatus) {
 	tell(serving, one(v.Serving), v.Name)
 	tell(applied, float64(v.Applied), v.Name)
+	tell(backlog, float64(v.Commit-min(v.Commit, v.Applied)), v.Name)
 	tell(logBytes, float64(v.Log.Bytes), v.Name)
 	tell(logSync, float64(v.Log.LastSyncUS)/1e6, v.Name)
 	if !v.Serving {
 		return
 	}
+	tell(lease, float64(v.LeaseMS)/1e3, v.Name)
 	tell(waiting, v.Waiting.Seconds(), v.Name)
 	tell(used, float64(v.UsedBytes), v.Name)
 	tell(limit, float64(v.SizeBytes), v.Name)

@@ -2,9 +2,14 @@ package node
 
 import (
 	"net"
+	"time"
 
 	"holdfast/internal/metrics"
+	"holdfast/internal/wait"
 )
+
+// metricsRetry is how soon a node tries again to get the port for its metrics.
+const metricsRetry = 2 * time.Second
 
 // serveMetrics answers Prometheus, unless the node's file says otherwise. Volumes are served
 // without it, too: a port that is taken is no reason for a node to stay down.
@@ -14,10 +19,18 @@ func (n *Node) serveMetrics() {
 	}
 	ln, err := net.Listen("tcp", n.local.Metrics)
 	if err != nil {
-		n.log.Warn("there are no metrics; correct `metrics` in the node's file, and restart the service", "err", err)
-		return
+		n.noMetrics.Store(new(err.Error()))
+		n.log.Warn("there are no metrics until this address can be had; if it is wrong, correct `metrics` in the node's file, and restart the service", "err", err)
 	}
-	n.log.Info("metrics are served", "address", ln.Addr().String())
-	h := metrics.Handler(n.log, n.clients, &metrics.Status{Of: n.Status})
-	n.work.Go(func() { n.fail(metrics.Serve(n.ctx, ln, h, n.log)) })
+	n.work.Go(func() {
+		for err != nil {
+			if wait.Pause(n.ctx, wait.UntilBeat(metricsRetry)); n.ctx.Err() != nil {
+				return
+			}
+			ln, err = net.Listen("tcp", n.local.Metrics)
+		}
+		n.noMetrics.Store(nil)
+		n.log.Info("metrics are served", "address", ln.Addr().String())
+		n.fail(metrics.Serve(n.ctx, ln, metrics.Handler(n.log, n.clients, &metrics.Status{Of: n.Status}), n.log))
+	})
 }

@@ -1,11 +1,16 @@
 package node
 
 import (
+	"fmt"
 	"io"
+	"net"
 	"net/http"
 	"regexp"
+	"slices"
 	"strconv"
+	"strings"
 	"testing"
+	"time"
 )
 
 // TestMetrics reads a node's figures after it has taken over and answered a client.
@@ -43,6 +48,41 @@ func TestMetrics(t *testing.T) {
 	}
 }
 
+// TestMetricsOfWork: the bytes of clients count once in the cluster, and the work of each copy.
+func TestMetricsOfWork(t *testing.T) {
+	c := newCluster(t, clusterOptions{}).startAll()
+	c.inSync(3)
+	for _, version := range []string{"3", "4.1"} {
+		cl := c.mount(version, "/data")
+		for name, size := range map[string]int{"small": 1000, "large": 300_000} {
+			c.mustWrite(cl, name+version, make([]byte, size))
+			c.mustRead(cl, name+version, make([]byte, size))
+		}
+	}
+	c.inSync(3)
+	const moved = 2 * 301_000
+	for _, name := range []string{"holdfast_volume_read_bytes_total", "holdfast_volume_written_bytes_total"} {
+		sum := 0.0
+		for _, n := range c.nodes {
+			sum += figure(t, n, name+`{volume="v"}`)
+		}
+		if sum < moved || sum >= 2*moved { // a change of the leader repeats some
+			t.Errorf("%s is %v on all nodes together, want %d", name, sum, moved)
+		}
+	}
+	for name, atLeast := range map[string]float64{
+		"holdfast_log_appended_bytes_total":        moved,
+		"holdfast_log_sync_duration_seconds_count": 4,
+		"holdfast_apply_duration_seconds_count":    4,
+		"holdfast_apply_backlog_entries":           0,
+		"holdfast_lease_remaining_seconds":         0,
+	} {
+		if got := figure(t, c.leader(), name+`{volume="v"}`); got < atLeast {
+			t.Errorf("%s is %v", name, got)
+		}
+	}
+}
+
 // TestMetricsAfterRestart: an outage counts also if the next leader has never seen the last.
 func TestMetricsAfterRestart(t *testing.T) {
 	c := newCluster(t, clusterOptions{}).startAll()
@@ -56,6 +96,50 @@ func TestMetricsAfterRestart(t *testing.T) {
 	c.mustWrite(c.mount("4.1", "/data"), "f", []byte("x"))
 	if got := figure(t, c.leader(), `holdfast_takeover_duration_seconds_count{volume="v"}`); got < 1 {
 		t.Errorf("%v takeovers", got)
+	}
+}
+
+// TestOutageIsTold: without a majority nothing can be written down, so that is done afterwards.
+func TestOutageIsTold(t *testing.T) {
+	c := newCluster(t, clusterOptions{}).startAll()
+	c.inSync(3)
+	leader := c.leader()
+	others := slices.DeleteFunc(slices.Clone(c.nodes), func(n *testNode) bool { return n == leader })
+	c.mustStop(others[0])
+	c.mustWrite(c.mount("4.1", "/data"), "f", []byte("x"))
+	c.mustStop(others[1])
+	c.logged(leader, "this node no longer serves the volume")
+	if got := figure(t, leader, `holdfast_lease_lapses_total{volume="v"}`); got < 1 {
+		t.Errorf("the lease ran out %v times", got)
+	}
+	time.Sleep(6 * time.Second) // the outage
+	c.start(others[0])          // which lacks the file, and cannot be elected
+	c.event("which had no leader for at least")
+}
+
+// TestMetricsPortTaken: the node runs, its doctor tells, and it takes the port when that is free.
+func TestMetricsPortTaken(t *testing.T) {
+	c := newCluster(t, clusterOptions{}).startAll()
+	n := c.nodes[0]
+	c.mustStop(n)
+	other, err := net.Listen("tcp", n.metrics())
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer other.Close()
+	c.start(n)
+	c.inSync(3)
+	if results, err := n.api().Doctor(c.context()); !strings.Contains(fmt.Sprint(results), "There are no metrics") {
+		t.Errorf("the doctor says %v, %v", results, err)
+	}
+	other.Close()
+	for end := time.Now().Add(testTimeout); ; time.Sleep(20 * time.Millisecond) {
+		if conn, err := net.Dial("tcp", n.metrics()); err == nil {
+			conn.Close()
+			return
+		} else if time.Now().After(end) {
+			t.Fatal(err)
+		}
 	}
 }
 

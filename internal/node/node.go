@@ -103,6 +103,8 @@ type Node struct {
 	logs clock.Recent[[]wal.Stats]
 
 	clients *metrics.Clients
+	// noMetrics is why the port for metrics cannot be had; nil if it can.
+	noMetrics atomic.Pointer[string]
 
 	// network is what this machine's interfaces are, and what the addresses of its volumes share.
 	network *address.Host

@@ -131,6 +131,7 @@ func (tx *Tx) Write(c *Cred, n *Inode, off uint64, data []byte) (*Inode, Errno) 
 		m.Mode = withoutPrivileges(m.Mode)
 	}
 	tx.written(&m)
+	tx.v.moved(0, len(data))
 	return &m, OK
 }
 

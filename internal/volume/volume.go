@@ -36,6 +36,9 @@ type Config struct {
 	// go on, and ends. It is called by whoever met the damage, so it must neither wait nor use the
 	// volume. Nil: nobody is told.
 	Damaged func(err error, stops bool)
+	// Moved, if not nil, is told how many bytes each Tx.Read and Tx.Write has moved. It must
+	// neither wait nor use the volume.
+	Moved func(read, written int)
 }
 
 // Volume is one replica's copy of the state machine.
@@ -52,6 +55,7 @@ type Volume struct {
 	guard    Guard                    // among them; nil without
 	hash     func(name string) uint64 // of names; tests replace it to provoke collisions
 	damaged  func(err error, stops bool)
+	moved    func(read, written int)
 	failed   atomic.Bool
 
 	// applying is held while an entry is applied, so that who holds it finds objects and metadata
@@ -115,7 +119,10 @@ func Open(cfg Config) (*Volume, error) { return open(cfg, false) }
 
 // open is Open; restoring says to take the state for valid whatever it says itself.
 func open(cfg Config, restoring bool) (*Volume, error) {
-	v := &Volume{id: cfg.ID, name: cfg.Name, store: cfg.Store, hash: hashName, damaged: cfg.Damaged}
+	v := &Volume{id: cfg.ID, name: cfg.Name, store: cfg.Store, hash: hashName, damaged: cfg.Damaged, moved: cfg.Moved}
+	if v.moved == nil {
+		v.moved = func(int, int) {}
+	}
 	if v.cache.Inodes = cfg.Inodes; v.cache.Inodes == nil {
 		v.cache.Inodes = NewInodes(defaultInodesBytes)
 	}

@@ -2,6 +2,7 @@ package volumeserver
 
 import (
 	"encoding/binary"
+	"fmt"
 	"time"
 
 	"holdfast/internal/gateway"
@@ -19,11 +20,12 @@ type underWay struct {
 	slot      uint32 // serving.Watch's
 	protocol  metrics.Protocol
 	operation uint32
+	probe     bool // it only asks whether there is a server, as other nodes do all the time
 	at        time.Time
 }
 
 func (s *Server) begin(req *gateway.Request) underWay {
-	u := underWay{slot: s.watch.Begin(), operation: req.Call.Proc, at: time.Now()}
+	u := underWay{slot: s.watch.Begin(), operation: req.Call.Proc, probe: req.Call.Proc == 0, at: time.Now()}
 	switch req.Call.Prog {
 	case rpc.ProgMount:
 		u.protocol = metrics.Mount3
@@ -56,7 +58,19 @@ func (s *Server) count(u underWay, reply []byte) {
 		s.metrics.Dropped()
 		return
 	}
-	s.metrics.Answered(u.protocol, u.operation, time.Since(u.at), failure(u, reply))
+	took := time.Since(u.at)
+	s.metrics.Answered(u.protocol, u.operation, took, failure(u, reply))
+	if !u.probe {
+		s.figures.Requests.Observe(took)
+	}
+}
+
+// countData is volume.Config.Moved. All copies apply what is written, and one is to count it.
+func (s *Server) countData(read, written int) {
+	if s.replica.Replica != nil && s.replica.Serving() {
+		s.figures.Read.Add(float64(read))
+		s.figures.Written.Add(float64(written))
+	}
 }
 
 // failure returns the name of the status that a reply begins with, "" for none or OK. The results
@@ -80,7 +94,6 @@ func (s *Server) beginCounting() {
 	s.metrics.Expect(metrics.NFS3, write3)
 	s.metrics.Expect(metrics.NFS4, read4)
 	s.metrics.Expect(metrics.NFS4, write4)
-	s.metrics.ExpectTakeovers(s.name)
 	if s.opened > 0 {
 		s.leaderless = time.Now()
 	}
@@ -110,11 +123,20 @@ func (s *Server) silence(node uint64) time.Duration {
 	return 0
 }
 
+// longOutage is from when on a time without a leader gets an event of its own. No alert can have
+// been written down during it, if the cluster had no majority either.
+const longOutage = 5 * time.Second
+
 // tookOver adds to the figures that this node serves again what was not served.
 func (s *Server) tookOver() {
-	if !s.leaderless.IsZero() {
-		s.metrics.TookOver(s.name, time.Since(s.leaderless))
-		s.leaderless = time.Time{}
+	if s.leaderless.IsZero() {
+		return
+	}
+	unserved := time.Since(s.leaderless)
+	s.leaderless = time.Time{}
+	s.figures.Takeovers.Observe(unserved)
+	if unserved >= longOutage {
+		s.noteEvent(fmt.Sprintf("serves the volume, which had no leader for at least %v", unserved.Truncate(time.Second)))
 	}
 }
 

@@ -22,6 +22,7 @@ func (s *Server) event(e replica.Event) {
 	defer s.turn.Unlock()
 	switch e.Kind {
 	case replica.LeaseLapsed:
+		s.figures.Lapses.Inc()
 		s.log.Warn("the lease ran out: too few nodes answer; clients wait", "term", e.Term)
 	case replica.LeaseRegained:
 		s.log.Info("the lease is back", "term", e.Term)

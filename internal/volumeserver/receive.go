@@ -9,6 +9,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"time"
 	"sync/atomic"
 
 	"holdfast/internal/capacity"
@@ -143,14 +144,21 @@ func (l learnerLog) Append(b wal.Batch) error {
 		n += int64(len(b.Entries[i].Data))
 	}
 	l.s.awaitOwnSpace(n)
-	return l.Log.Append(b)
+	began := time.Now()
+	err := l.Log.Append(b)
+	l.s.figures.Syncs.Observe(time.Since(began))
+	l.s.figures.Logged.Add(float64(n))
+	return err
 }
 
 // Apply implements replica.StateMachine.
 func (m machine) Apply(index uint64, entry []byte) ([]byte, error) {
 	m.s.awaitOwnSpace(int64(len(entry)))
 	m.s.margin.Applied(len(entry))
-	return m.Volume.Apply(index, entry)
+	began := time.Now()
+	reply, err := m.Volume.Apply(index, entry)
+	m.s.figures.Applies.Observe(time.Since(began))
+	return reply, err
 }
 
 // hostRefused is disk.Options.Refused. A copy that does not fit waits for nothing: it is thrown

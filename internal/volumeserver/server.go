@@ -77,6 +77,7 @@ type Server struct {
 	monitor   *monitor.Monitor
 	serving   *serving.Server
 	metrics   *metrics.Clients
+	figures   *metrics.Volume
 	phases    *wait.Changes // signalled when the phase of serving changes
 	watch     serving.Watch
 	stall     atomic.Pointer[serving.Stall] // while clients wait here and are not answered
@@ -145,7 +146,7 @@ func Open(ctx context.Context, v *cluster.Volume, c *Config) (_ *Server, err err
 	s := &Server{
 		host: c.Host, node: c.Node, disk: c.Disk, transport: c.Transport, network: c.Network, dir: c.Dir, metrics: c.Metrics,
 		number: v.ID, name: v.Spec.Name, log: c.Log.With("volume", v.Spec.Name), phases: wait.NewChanges(), changed: make(chan struct{}, 1), stalled: make(chan struct{}, 1),
-		reads: newReadPlaces(), users: wait.NewUsers(),
+		reads: newReadPlaces(), users: wait.NewUsers(), figures: c.Metrics.Volume(v.Spec.Name),
 	}
 	s.spec.Store(&v.Spec)
 	s.ctx, s.stop = context.WithCancel(ctx)
@@ -197,7 +198,7 @@ func Open(ctx context.Context, v *cluster.Volume, c *Config) (_ *Server, err err
 	delegates := func(writes bool) bool { return s.spec.Load().Delegates(writes) }
 	nfs, programs := newPrograms(nfs4.Config{Volume: v.Handle, Name: s.name, Delegates: delegates, Rules: s.exports.RulesFrom}, s.exports.ClientList)
 	s.nfs4, s.lockers = nfs, lockersAmong(programs)
-	s.volume, err = volume.Open(volume.Config{ID: v.Handle, Name: s.name, Store: s.store, Programs: programs, Inodes: c.Caches.inodes, Damaged: s.metDamage})
+	s.volume, err = volume.Open(volume.Config{ID: v.Handle, Name: s.name, Store: s.store, Programs: programs, Inodes: c.Caches.inodes, Damaged: s.metDamage, Moved: s.countData})
 	if err != nil {
 		return nil, err
 	}

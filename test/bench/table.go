@@ -144,7 +144,7 @@ func (f *Figure) switches() float64 { return float64(f.Switches) / float64(max(f
 // on what else the machine does.
 func (r *Report) PrintCounts(out io.Writer) error {
 	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
-	fmt.Fprintln(w, "client\tNFS\tcase\tserver\trate\tCPU us\tswitches\treads, writes\tKB written\tpage faults")
+	fmt.Fprintln(w, "client\tNFS\tcase\tserver\trate\tCPU us\tswitches\tI/O calls\tKB out\tpage faults")
 	line := func(client, version, name, server string, f *Figure) {
 		each := func(n int64) float64 { return float64(n) / float64(max(f.Ops, 1)) }
 		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%.0f\t%.1f\t%.1f\t%.1f\t%.1f\n", client, version, name, server, f.rate(),
@@ -164,9 +164,10 @@ func (r *Report) PrintCounts(out io.Writer) error {
 		}
 	}
 	fmt.Fprint(w, `
-Counts are for one operation (readdir: one entry), of all processes of a server.
-"reads, writes" and "KB written" are those system calls and their bytes, on files and sockets.
-Linux leaves recv and send out of them, which Ganesha uses: compare builds of Holdfast only.
+holdfast-1 is one node and holdfast-3 three; before is the other build.
+Counts are for one operation (readdir: one entry), of all processes of a server together.
+Switches are context switches. I/O calls read or write files and sockets, and "KB out" is what they
+write, replies too. Linux leaves recv and send out of these two, so they say nothing of Ganesha.
 `)
 	return w.Flush()
 }

@@ -1,0 +1,63 @@
+package metrics
+
+import (
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+)
+
+// Volume counts what happens to one copy of a volume. Counting takes no memory.
+type Volume struct {
+	// Read and Written are bytes of file data, while this node serves.
+	Read, Written prometheus.Counter
+	// Logged is bytes of entries.
+	Logged prometheus.Counter
+	// Lapses is how often the lease ran out.
+	Lapses prometheus.Counter
+	// Requests, Syncs, Applies and Takeovers take how long each of them took.
+	Requests, Syncs, Applies, Takeovers Durations
+}
+
+// Durations is a histogram or a summary of times.
+type Durations struct {
+	of interface {
+		prometheus.Collector
+		prometheus.Observer
+	}
+}
+
+// Observe adds one.
+func (d Durations) Observe(took time.Duration) { d.of.Observe(took.Seconds()) }
+
+// newVolume returns figures that begin at zero.
+func newVolume(name string) *Volume {
+	labels := prometheus.Labels{"volume": name}
+	counter := func(name, help string) prometheus.Counter {
+		return prometheus.NewCounter(prometheus.CounterOpts{Name: name, Help: help, ConstLabels: labels})
+	}
+	histogram := func(name, help string, buckets ...float64) Durations {
+		return Durations{prometheus.NewHistogram(prometheus.HistogramOpts{Name: name, Help: help, ConstLabels: labels, Buckets: buckets})}
+	}
+	return &Volume{
+		Read:    counter("holdfast_volume_read_bytes_total", "File data that clients have read from this node."),
+		Written: counter("holdfast_volume_written_bytes_total", "File data that clients have written while this node served."),
+		Logged:  counter("holdfast_log_appended_bytes_total", "Entries that this node has added to the volume's log."),
+		Lapses:  counter("holdfast_lease_lapses_total", "How often this node led and had to stop serving, as too few others answered in time."),
+		Requests: Durations{prometheus.NewSummary(prometheus.SummaryOpts{
+			Name: "holdfast_volume_request_duration_seconds", ConstLabels: labels,
+			Help: "How long the volume's requests of all kinds took from their arrival to their answer.",
+		})},
+		Syncs: histogram("holdfast_log_sync_duration_seconds", "How long it took to write entries to the log and make them durable.",
+			.00025, .001, .0025, .01, .025, .1, .25, 1, 10),
+		Applies: histogram("holdfast_apply_duration_seconds", "How long it took to apply an entry to this node's copy.",
+			.0001, .001, .01, .1, 1, 10),
+		Takeovers: histogram("holdfast_takeover_duration_seconds", "How long a volume had no leader that served, before this node did. Moves count, too.",
+			.05, .1, .25, .5, 1, 2.5, 5, 10, 30, 60, 300),
+	}
+}
+
+func (v *Volume) collect(to chan<- prometheus.Metric) {
+	for _, c := range []prometheus.Collector{v.Read, v.Written, v.Logged, v.Lapses, v.Requests.of, v.Syncs.of, v.Applies.of, v.Takeovers.of} {
+		c.Collect(to)
+	}
+}
