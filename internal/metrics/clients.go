@@ -93,19 +93,19 @@ func (c *Clients) Expect(p Protocol, number uint32) {
 	}
 }
 
-// Volume returns the figures of a volume. Those of a nil Clients are told to nobody.
+// Volume returns new figures of a volume, which are told in place of any others of that name.
 func (c *Clients) Volume(name string) *Volume {
-	if c == nil {
-		return newVolume(name)
+	v := newVolume(name)
+	if c != nil {
+		c.volumes.Store(name, v)
 	}
-	v, _ := c.volumes.LoadOrStore(name, newVolume(name))
-	return v.(*Volume)
+	return v
 }
 
-// Forget drops the figures of a volume that this node keeps no more.
-func (c *Clients) Forget(volume string) {
+// Forget has the figures of a volume told no more.
+func (c *Clients) Forget(v *Volume) {
 	if c != nil {
-		c.volumes.Delete(volume)
+		c.volumes.CompareAndDelete(v.name, v)
 	}
 }
 

@@ -88,6 +88,21 @@ func TestMetrics(t *testing.T) {
 	}
 }
 
+// TestVolumeOfSameName: a node may open a new volume before it closes the one that had its name.
+func TestVolumeOfSameName(t *testing.T) {
+	clients, scrape := sampleHandler()
+	old, next := clients.Volume("v"), clients.Volume("v")
+	old.Read.Add(1)
+	next.Read.Add(2)
+	clients.Forget(old)
+	if !strings.Contains(scrape(), `holdfast_volume_read_bytes_total{volume="v"} 2`) {
+		t.Error("the new one's figures are not told")
+	}
+	if clients.Forget(next); strings.Contains(scrape(), `volume="v"`) {
+		t.Error("figures outlive their volume")
+	}
+}
+
 // TestAnsweredCostsNoMemory holds the counting of requests to what the busiest path can bear.
 func TestAnsweredCostsNoMemory(t *testing.T) {
 	clients, _ := sampleHandler()

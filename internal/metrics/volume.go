@@ -8,6 +8,7 @@ import (
 
 // Volume counts what happens to one copy of a volume. Counting takes no memory.
 type Volume struct {
+	name string
 	// Read and Written are bytes of file data, while this node serves.
 	Read, Written prometheus.Counter
 	// Logged is bytes of entries.
@@ -39,6 +40,7 @@ func newVolume(name string) *Volume {
 		return Durations{prometheus.NewHistogram(prometheus.HistogramOpts{Name: name, Help: help, ConstLabels: labels, Buckets: buckets})}
 	}
 	return &Volume{
+		name:    name,
 		Read:    counter("holdfast_volume_read_bytes_total", "File data that clients have read from this node."),
 		Written: counter("holdfast_volume_written_bytes_total", "File data that clients have written while this node served."),
 		Logged:  counter("holdfast_log_appended_bytes_total", "Entries that this node has added to the volume's log."),

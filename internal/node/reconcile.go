@@ -233,9 +233,6 @@ func (n *Node) drop(id uint32, kept keepReason) error {
 		return nil
 	}
 	s, isCopy := g.(*volumeserver.Server)
-	if isCopy {
-		n.clients.Forget(s.Name())
-	}
 	if isCopy && !kept.last && (s.Volume().Applied() == 0 || s.LastCopy().Problem != "") {
 		kept = keepReason{} // nobody could use it
 	}

@@ -9,8 +9,8 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"time"
 	"sync/atomic"
+	"time"
 
 	"holdfast/internal/capacity"
 	"holdfast/internal/replica"

@@ -331,6 +331,7 @@ func (s *Server) Leave() {
 
 // Close ends the server. It is called for one that was opened in part, too.
 func (s *Server) Close() error {
+	s.metrics.Forget(s.figures)
 	s.Leave()
 	s.users.End(api.Errorf(http.StatusServiceUnavailable, "node %s gives volume %s up: try again", s.node.Name, s.name))
 	var failed error
