@@ -72,7 +72,9 @@ func (n *node) moves() bool {
 }
 
 // fine reports whether nothing keeps a node from taking part at this moment.
-func (n *node) fine() bool { return n.moves() && !n.bad() && !n.marked && n.hasAll() }
+func (n *node) fine() bool {
+	return n.moves() && !n.bad() && !n.marked && n.hasAll() && (n.shared == nil || !n.shared.tooSmall())
+}
 
 // couldServe returns a majority of nodes that have been fine since then, that have reached each
 // other all the while, and one of which has all data; nil if there is none. Where a disk crawls,

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"iter"
+	"slices"
 	"strings"
 	"syscall"
 	"time"
@@ -113,6 +114,23 @@ func (d *sharedDisk) lives() []*life {
 		}
 	}
 	return all
+}
+
+// tooSmall reports whether the volumes have outgrown this disk and not another, as they may while
+// its machine is away: it is full, and would be below the reserve even without any log.
+func (d *sharedDisk) tooSmall() bool {
+	free, _, _ := d.Space("/") // it does not fail
+	room := int64(free) + d.stolen
+	if room >= sharedReserve/4 {
+		return false
+	}
+	for _, l := range d.lives() {
+		st := l.log.Stats()
+		room += st.DiskBytes()
+	}
+	return room < sharedReserve && slices.ContainsFunc(d.rack.worlds[0].first, func(id uint64) bool {
+		return d.rack.disks[id].crowd.bytes < d.crowd.bytes
+	})
 }
 
 // describe says what takes the disk.
