@@ -174,11 +174,11 @@ func (s *slowTaker) Write(p []byte) (int, error) {
 }
 
 func TestSlowTaker(t *testing.T) {
-	dir := t.TempDir()
+	dir := t.TempDir() + "/spool" // which is not there at first
 	m := newMember(t, store.NewMem(), 5)
 	m.advance(600)
 	// More than 256 KiB of files, so that some is taken while objects are read.
-	slow := &slowTaker{m: m, n: 60}
+	slow := &slowTaker{m: m, n: 500} // more than the spool keeps in memory
 	s, err := Write(t.Context(), m.v, slow, Options{SpoolDir: dir})
 	if err != nil {
 		t.Fatal(err)

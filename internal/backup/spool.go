@@ -1,6 +1,7 @@
 package backup
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"os"
@@ -52,6 +53,9 @@ func (s *spool) spillLocked() error {
 		return fmt.Errorf("%w: %d bytes wait", ErrTooSlow, waiting)
 	}
 	if s.file == nil {
+		if err := os.MkdirAll(cmp.Or(s.dir, os.TempDir()), 0o700); err != nil {
+			return fmt.Errorf("backup: make the spool: %w", err)
+		}
 		f, err := os.CreateTemp(s.dir, "backup-spool-")
 		if err != nil {
 			return fmt.Errorf("backup: make the spool: %w", err)

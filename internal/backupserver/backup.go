@@ -79,7 +79,12 @@ func New(c Config) *Server { return &Server{cfg: c} }
 
 // Backup implements api.Backend. It reads a copy that does not lead, if one is in sync, so that
 // clients notice as little as possible.
-func (b *Server) Backup(ctx context.Context, by, name string, o api.BackupOptions, w io.Writer) error {
+func (b *Server) Backup(ctx context.Context, by, name string, o api.BackupOptions, w io.Writer) (err error) {
+	defer func() {
+		if err != nil && ctx.Err() == nil { // a stream that has begun cannot tell why it ends
+			b.cfg.Log.Warn("a backup has failed", "volume", name, "err", err)
+		}
+	}()
 	if o.Kept != "" {
 		return b.backupKept(ctx, name, filepath.Base(o.Kept), w)
 	}
