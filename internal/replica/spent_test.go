@@ -10,8 +10,8 @@ import (
 	"holdfast/internal/buffers"
 )
 
-// TestSpentEntries overwrites what replicas give back, while the lead moves and members come and go.
-// They would not agree if one still had a use for it, and the race detector would tell.
+// TestSpentEntries overwrites what replicas give back, while the lead moves and members come and
+// go. They would not agree if one still had a use for it, and the race detector would tell.
 func TestSpentEntries(t *testing.T) {
 	checkGoroutines(t)
 	var reused [4]atomic.Int64

@@ -117,16 +117,17 @@ func (d *sharedDisk) lives() []*life {
 }
 
 // tooSmall reports whether the volumes have outgrown this disk and not another, as they may while
-// its machine is away: it is full, and would be below the reserve even without any log.
+// its machine is away: it is full, and would be below the reserve with the shortest logs.
 func (d *sharedDisk) tooSmall() bool {
-	free, _, _ := d.Space("/") // it does not fail
+	const leastLog = 4 * 32 << 10 // segments
+	free, _, _ := d.Space("/")    // it does not fail
 	room := int64(free) + d.stolen
 	if room >= sharedReserve/4 {
 		return false
 	}
 	for _, l := range d.lives() {
 		st := l.log.Stats()
-		room += st.DiskBytes()
+		room += max(st.DiskBytes()-leastLog, 0)
 	}
 	return room < sharedReserve && slices.ContainsFunc(d.rack.worlds[0].first, func(id uint64) bool {
 		return d.rack.disks[id].crowd.bytes < d.crowd.bytes
