@@ -307,7 +307,7 @@ func (c *Core) setMembers() {
 	slices.Sort(m)
 	c.members = slices.Compact(m)
 	c.confWrite = c.confIndex > 0
-	c.spare()
+	c.leaveUnspent()
 	c.witnesses = slices.DeleteFunc(slices.Clone(c.members), func(id uint64) bool { return !c.isWitness(id) })
 	for id := range c.gates {
 		if !slices.Contains(c.witnesses, id) {
@@ -507,7 +507,7 @@ func (c *Core) after() {
 	was := c.state
 	c.state = now
 	if now != was {
-		c.spare()
+		c.leaveUnspent()
 	}
 	if was.lead != 0 && was.lead != now.lead && was.lead != c.cfg.ID {
 		c.election.lost = was.lead

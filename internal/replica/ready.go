@@ -99,7 +99,7 @@ func (c *Core) holdCommit(m *Message) bool {
 	p := c.peer(m.To)
 	if n := len(m.Entries); n > 0 {
 		if m.Index < p.sent {
-			c.spare() // which of two messages an acknowledgement is for, nobody knows
+			c.leaveUnspent() // which of two messages an acknowledgement is for, nobody knows
 		}
 		p.sent, p.commit = m.Entries[n-1].Index, nil
 		return false

@@ -10,14 +10,14 @@ type Spent struct{ After, UpTo uint64 }
 // lack them.
 const heirEntries = 8
 
-// spare leaves all entries that there are to the garbage collector. It is called whenever it is not
-// plain who has their data.
-func (c *Core) spare() { c.spent = max(c.spent, c.last) }
+// leaveUnspent leaves all entries that there are to the garbage collector. It is called whenever it
+// is not plain who has their data.
+func (c *Core) leaveUnspent() { c.spent = max(c.spent, c.last) }
 
 // takeSpent returns what has become spent since the last call.
 func (c *Core) takeSpent() Spent {
 	if len(c.sends) > 0 || c.install.active || c.install.needed || c.install.resetting {
-		c.spare()
+		c.leaveUnspent()
 	}
 	upTo := c.applied - min(c.applied, heirEntries)
 	if c.state.role == raft.StateLeader {
