@@ -141,14 +141,14 @@ func TestCostOfIdlingAlone(t *testing.T) {
 func TestCostOfWork(t *testing.T) {
 	c, guests := startCluster(t, newLab(t), 1)
 	mount(t, guests[0], c.Export(), "4.2", "/mnt")
-	size := work.BenchSize{SyncWrites: 400, SmallFiles: 100, FileBytes: 16 << 20}
+	size := work.BenchSize{SyncWrites: 400, SmallFiles: 100, FileBytes: 96 << 20}
 	for _, most := range []struct {
 		phase                                 string
 		entries, switches, calls, allocatedKB float64
 	}{
 		{"sync-1", 1.1, 16, 21, 50},
 		{"untar", 6.3, 90, 100, 250},
-		{"write", 1.5, 350, 200, 4500},
+		{"write", 1.5, 350, 200, 2700}, // 3,300 KB if no buffer is used again
 	} {
 		t.Run(most.phase, func(t *testing.T) {
 			bytes, entries := allocated(t, c), committed(t, c)
