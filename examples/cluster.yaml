@@ -24,7 +24,7 @@ volumes:
     size: 500GiB                   # how much clients may store; 0 is as much as the disks hold
     reserve: 1GiB                  # what every node keeps free; below it, growing writes are refused
     # client_state: 512MiB         # memory on every node for the sessions, opens and locks of NFSv4 clients
-    # delegations: all             # which ones NFSv4 clients get: all, read or none
+    # delegations: none            # which ones NFSv4 clients get: none, read or all
     prefer: [a, b]                 # which nodes should lead the volume, best first
     failback:
       policy: manual               # or auto: return to a preferred node

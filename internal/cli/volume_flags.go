@@ -48,7 +48,7 @@ func (f *volumeFlags) register(o *options, cmd *cobra.Command) {
 	flags.StringSliceVar(&f.nodes, "nodes", nil, "`nodes` that keep a copy; replaces --copies (default: the cluster chooses)")
 	flags.StringVar(&f.size, "size", "", "limit of the volume's `size`, such as 500GiB, or none")
 	flags.StringVar(&f.clientState, "client-state", "512MiB", "memory on each node, as a `size`, for sessions, open files and locks of NFSv4 clients; a single address can use a quarter of it")
-	flags.StringVar(&f.delegations, "delegations", config.DelegationsAll, "`which` delegations NFSv4 clients get for files that they open again and again: all, read or none")
+	flags.StringVar(&f.delegations, "delegations", config.DelegationsNone, "`which` delegations NFSv4 clients get: none, read or all; they save requests, but other clients may wait for an idle or dead holder")
 	flags.StringVar(&f.reserve, "reserve", "1GiB", "disk space to keep free on each node, as a `size`: below it, writes are refused")
 	flags.StringSliceVar(&f.mustAnswer, "must-answer", nil, "`addresses` that the serving node must reach, such as the gateway of the clients' network. If only another node reaches them, the volume moves there")
 	flags.StringSliceVar(&f.prefer, "prefer", nil, "`nodes` that should serve the volume, best first")

@@ -62,7 +62,7 @@ type VolumeSpec struct {
 	// ClientState is how many bytes of memory the state of NFSv4 clients may take on every node:
 	// sessions, opens, locks and recorded replies. 0 is DefaultClientState.
 	ClientState Size `yaml:"client_state" json:"client_state,omitempty"`
-	// Delegations says which ones clients of NFSv4 get: all, read or none. Empty is all.
+	// Delegations says which ones clients of NFSv4 get: all, read or none. Empty is none.
 	Delegations string `yaml:"delegations" json:"delegations,omitempty"`
 	// MustAnswer are addresses in the clients' network, such as that of a gateway, that the node
 	// which leads must reach: if it does not and another does, that one takes over.
@@ -383,7 +383,7 @@ func exportTable(exports []Export) ([]export.Export, error) {
 }
 
 // Delegated is Delegations, or what that is by default.
-func (v *VolumeSpec) Delegated() string { return cmp.Or(v.Delegations, DelegationsAll) }
+func (v *VolumeSpec) Delegated() string { return cmp.Or(v.Delegations, DelegationsNone) }
 
 // Delegates reports whether clients get write delegations, or else read delegations.
 func (v *VolumeSpec) Delegates(writes bool) bool {

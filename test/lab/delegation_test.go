@@ -8,6 +8,12 @@ import (
 	"holdfast/test/lab/work"
 )
 
+// enableDelegations opts the volume in to read and write delegations.
+func enableDelegations(t *testing.T, c *Cluster) {
+	t.Helper()
+	command(t, c.Nodes[0], "volume", "set", clusterVolume, "--delegations", "all")
+}
+
 // awaitDelegations waits until clients have so many delegations.
 func awaitDelegations(t *testing.T, c *Cluster, want int) {
 	t.Helper()
@@ -29,6 +35,7 @@ func awaitDelegations(t *testing.T, c *Cluster, want int) {
 func TestDelegationOutlivesItsLeader(t *testing.T) {
 	l := newLab(t)
 	c, guests := startCluster(t, l, 2)
+	enableDelegations(t, c)
 	reader, writer := guests[0], guests[1]
 	mount(t, reader, c.Export(), "4.2", "/mnt")
 	mount(t, writer, c.Export(), "3", "/mnt")

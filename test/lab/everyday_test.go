@@ -62,7 +62,7 @@ func TestEverydayWork(t *testing.T) {
 	l := newLab(t)
 	c, guests := startCluster(t, l, 1)
 	servers := []everydayServer{
-		{"Holdfast", c, "all"}, {"without delegations", c, "none"},
+		{"Holdfast, `--delegations all`", c, "all"}, {"Holdfast, default", c, "none"},
 		{"Ganesha", startGanesha(t, l), ""}, {"knfsd", startKnfsd(t, l), ""},
 	}
 	sh(t, guests[0], everydayFiles)

@@ -15,6 +15,7 @@ import (
 // the client had a write delegation of it.
 func TestRefusedWrites(t *testing.T) {
 	c, guests := startClusterOf(t, newLab(t), ClusterOptions{Roles: DataNodes(1), DiskBytes: chaosDisk}, 1)
+	enableDelegations(t, c)
 	g, disk := guests[0], c.Nodes[0].Disk
 	fill := func() error { return disk.Fill(chaosReserve / 2) }
 	var loads []*Load

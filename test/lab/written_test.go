@@ -15,6 +15,7 @@ import (
 func TestWriteDelegation(t *testing.T) {
 	l := newLab(t)
 	c, guests := startCluster(t, l, 3)
+	enableDelegations(t, c)
 	writer, others := guests[0], guests[1:]
 	mount(t, writer, c.Export(), "4.2", "/mnt")
 	mount(t, others[0], c.Export(), "4.2", "/mnt")

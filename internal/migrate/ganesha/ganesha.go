@@ -70,7 +70,7 @@ var neutral = map[string]string{
 	"usecookieverifier":            caches,
 	"manage_gids":                  "a user may be in more than 16 groups",
 	"disable_acl":                  "there are no ACLs, only modes",
-	"delegations":                  "delegations are a setting of the volume: all, read or none",
+	"delegations":                  "delegations are a setting of the volume, and off unless it says `delegations: read` or `all`",
 	"disabledircaching":            caches,
 	"disablereaddirplus":           "clients choose how they list folders",
 	"security_label":               "there are no labels of SELinux",
