@@ -201,6 +201,7 @@ var examples = []struct {
 			s.Volumes[0].Faults = []api.Fault{{Kind: api.FaultDamaged, Node: "c-2.x", Detail: "open its store: no such file"}}
 		}, nil, "`holdfast check main --repair --wrong c-2.x`"},
 	{"replica-files-gone", func(s *api.Status) { s.Volumes[0].Faults = []api.Fault{{Kind: api.FaultFilesGone, Node: "c"}} }, nil, "--wrong c"},
+	{"exhausted", func(s *api.Status) { s.Nodes[1].Faults = []api.Fault{{Kind: api.FaultExhausted, Node: "b"}} }, nil, "LimitNOFILE"},
 	{"disk-hangs",
 		func(s *api.Status) {
 			s.Nodes[2].Faults = []api.Fault{{Kind: api.FaultDiskHangs, Node: "c", For: 5 * time.Second}}

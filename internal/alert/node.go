@@ -128,6 +128,13 @@ var diskSlow = eachNodeFault(api.FaultDiskSlow, func(f *api.Fault) api.Alert {
 	}
 })
 
+var exhausted = eachNodeFault(api.FaultExhausted, func(f *api.Fault) api.Alert {
+	return api.Alert{
+		Text: "node " + f.Node + " is out of file descriptors or kernel memory, and its storage waits",
+		Cure: "Raise LimitNOFILE in the systemd unit or the sysctl fs.file-max, or free memory",
+	}
+})
+
 var crowded = eachNodeFault(api.FaultCrowded, func(f *api.Fault) api.Alert {
 	return api.Alert{
 		Text: "node " + f.Node + " has " + f.Detail + ": after a failure clients may wait for long",

@@ -231,6 +231,12 @@ var rules = []Rule{
 		Do:    "give the machine that address, or [tell the node](#nodes-come-and-go) the one that it has",
 	},
 	{
+		Code: "exhausted", Severity: api.SeverityAttention, find: exhausted,
+		Says:  "node X is out of file descriptors or kernel memory",
+		Means: "its copies wait as for a slow disk, and another node leads what this one led. No data is damaged",
+		Do:    "raise LimitNOFILE in the systemd unit or the sysctl fs.file-max, or free memory",
+	},
+	{
 		Code: "disk-hangs", Severity: api.SeverityAttention, After: stalled, find: diskHangs,
 		Says:  "the disk of node X hangs",
 		Means: "writes to it do not finish; another node leads what this one led",

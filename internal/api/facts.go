@@ -55,6 +55,8 @@ const (
 	// FaultCrowded: the node keeps more volumes than its processors have time for; Detail says how
 	// many they are.
 	FaultCrowded FaultKind = "crowded"
+	// FaultExhausted: the node's storage waits for file descriptors or kernel memory.
+	FaultExhausted FaultKind = "exhausted"
 	// FaultCannotServe: the node cannot serve a volume's clients: its port is taken, or its
 	// client-side interface has no carrier.
 	FaultCannotServe FaultKind = "cannot-serve"

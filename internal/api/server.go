@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"holdfast/internal/cluster"
+	"holdfast/internal/inbound"
 )
 
 // maxSocketPath is the longest path that a Unix socket can have (unix(7): sun_path, and a zero
@@ -31,6 +32,13 @@ const maxWitnessBytes = 16 << 10
 const (
 	headerTimeout = 10 * time.Second
 	idleTimeout   = 2 * time.Minute
+	// stallTimeout is long because the other end of a backup may wait for a tape or a busy NAS.
+	stallTimeout = 15 * time.Minute
+	// maxConns bounds the connections of a listener, and maxPerCaller those of one certificate's
+	// name or of the socket. A node holds one open for each volume whose leader it watches.
+	maxConns, maxPerCaller = 8192, 1024
+	// maxHeaderBytes has room for headerVolume.
+	maxHeaderBytes = 256 << 10
 	// headerBy names who asked, when one node passes a request on to another.
 	headerBy = "Holdfast-By"
 	// headerVolume holds the specification of the volume that a restore makes, in JSON.
@@ -75,20 +83,13 @@ func Listen(dataDir string) (net.Listener, error) {
 // Serve answers API requests on ln until ctx ends. who says who is on the other side of an accepted
 // connection.
 func Serve(ctx context.Context, ln net.Listener, b Backend, who func(net.Conn) Caller, log *slog.Logger) error {
-	srv := &http.Server{
-		Handler: Handler(b), ReadHeaderTimeout: headerTimeout, IdleTimeout: idleTimeout,
-		BaseContext: func(net.Listener) context.Context { return ctx },
+	return inbound.HTTP{
+		Limits:  inbound.Limits{Name: "the API", Conns: maxConns, PerSource: maxPerCaller, Essential: true},
+		Handler: Handler(b), HeaderBytes: maxHeaderBytes, ReadTimeout: headerTimeout, Stall: stallTimeout, IdleTimeout: idleTimeout,
 		ConnContext: func(ctx context.Context, c net.Conn) context.Context {
 			return context.WithValue(ctx, callerKey{}, who(c))
 		},
-		ErrorLog: slog.NewLogLogger(log.Handler(), slog.LevelDebug),
-	}
-	stop := context.AfterFunc(ctx, func() { srv.Close() })
-	defer stop()
-	if err := srv.Serve(ln); err != nil && !errors.Is(err, http.ErrServerClosed) && ctx.Err() == nil {
-		return fmt.Errorf("serve the API on %s: %w", ln.Addr(), err)
-	}
-	return nil
+	}.Serve(ctx, ln, log)
 }
 
 type callerKey struct{}

@@ -12,6 +12,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"holdfast/internal/inbound"
 	"holdfast/internal/rpc"
 )
 
@@ -76,8 +77,10 @@ type Proxy struct {
 	cfg     ProxyConfig
 	buffers buffers
 
-	open, waiting, forwarded atomic.Int64
-	full, failed, strange    seldom
+	gate *inbound.Gate
+
+	waiting, forwarded atomic.Int64
+	failed, strange    seldom
 }
 
 // ProxyStats counts what a Proxy does.
@@ -93,7 +96,7 @@ func NewProxy(cfg ProxyConfig) *Proxy {
 	cfg.MaxConns = cmp.Or(cfg.MaxConns, DefaultMaxConns)
 	cfg.MaxBuffered = cmp.Or(cfg.MaxBuffered, DefaultMaxBuffered)
 	cfg.Log = cmp.Or(cfg.Log, slog.Default())
-	p := &Proxy{cfg: cfg}
+	p := &Proxy{cfg: cfg, gate: rpc.NewGate("a node port", cfg.MaxConns, cfg.Log)}
 	p.buffers.limit = int64(cfg.MaxBuffered)
 	return p
 }
@@ -101,23 +104,15 @@ func NewProxy(cfg ProxyConfig) *Proxy {
 // Serve accepts connections from ln until ctx ends, then closes ln, resets the connections that are
 // forwarded, waits for all to end and returns nil. It returns an error if ln failed for good.
 func (p *Proxy) Serve(ctx context.Context, ln net.Listener) error {
-	return rpc.Accept(ctx, ln, p.cfg.Log, p.serveConn)
+	return p.gate.Serve(ctx, ln, p.serveConn)
 }
 
 // Stats returns what goes on now.
 func (p *Proxy) Stats() ProxyStats {
-	return ProxyStats{Conns: p.open.Load(), Waiting: p.waiting.Load(), Forwarded: p.forwarded.Load()}
+	return ProxyStats{Conns: int64(p.gate.Open()), Waiting: p.waiting.Load(), Forwarded: p.forwarded.Load()}
 }
 
 func (p *Proxy) serveConn(ctx context.Context, client net.Conn) {
-	defer p.open.Add(-1)
-	if p.open.Add(1) > int64(p.cfg.MaxConns) {
-		breakOff(client)
-		if p.full.now() {
-			p.cfg.Log.Warn("too many NFS connections: refusing new ones", "limit", p.cfg.MaxConns, "peer", client.RemoteAddr().String())
-		}
-		return
-	}
 	if err := rpc.Tune(client); err != nil {
 		breakOff(client) // the client is gone already
 		return

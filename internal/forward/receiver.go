@@ -16,6 +16,9 @@ import (
 // answer.
 const DefaultHeaderTimeout = 5 * time.Second
 
+// refusedStreams is how many streams may be open only to be refused.
+const refusedStreams = 256
+
 // ReceiverConfig says what a Receiver hands connections to, and its limits. Zero values stand for
 // the defaults.
 type ReceiverConfig struct {
@@ -51,7 +54,8 @@ func NewReceiver(cfg ReceiverConfig) *Receiver {
 // Serve accepts streams from ln until ctx ends, then closes ln, waits for the connections to end
 // and returns nil. It returns an error if ln failed for good.
 func (r *Receiver) Serve(ctx context.Context, ln net.Listener) error {
-	return rpc.Accept(ctx, ln, r.cfg.Log, r.ServeConn)
+	// Streams beyond MaxConns are accepted only to be told that this node is full.
+	return rpc.NewGate("forwarded clients", r.cfg.MaxConns+refusedStreams, r.cfg.Log).Serve(ctx, ln, r.ServeConn)
 }
 
 // ServeConn takes one stream, and returns when it has ended.

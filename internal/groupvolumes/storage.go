@@ -17,6 +17,7 @@ import (
 	"holdfast/internal/cluster"
 	"holdfast/internal/datafolder"
 	"holdfast/internal/replica"
+	"holdfast/internal/vfs"
 	"holdfast/internal/volumeserver"
 	"holdfast/internal/wait"
 )
@@ -218,7 +219,7 @@ func (s *storage) reconcile(state *cluster.State) {
 // that is full is so everywhere, and has to stay mounted for somebody to make room.
 func hopeless(state *cluster.State, broken map[uint32]error) error {
 	for _, id := range slices.Sorted(maps.Keys(broken)) {
-		if v := state.VolumeByID(id); v.Begun && !capacity.IsFull(broken[id]) && !errors.Is(broken[id], errNotBegun) {
+		if v := state.VolumeByID(id); v.Begun && !capacity.IsFull(broken[id]) && !vfs.Exhausted(broken[id]) && !errors.Is(broken[id], errNotBegun) {
 			return fmt.Errorf("volume %s: %w", v.Spec.Name, broken[id])
 		}
 	}

@@ -10,7 +10,6 @@ package health
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"log/slog"
 	"net"
@@ -19,7 +18,7 @@ import (
 	"strings"
 	"time"
 
-	"holdfast/internal/strangers"
+	"holdfast/internal/inbound"
 )
 
 const (
@@ -103,57 +102,14 @@ func verdict(volumes []Volume) (code int, line string) {
 	}
 }
 
-var errCrowd = errors.New("too many connections for health checks: one that had not sent its request made room for another")
-
 // Serve answers on ln until ctx ends, then closes ln and all connections and returns nil. It
 // returns an error if ln failed for good. A nil log is slog.Default.
 func Serve(ctx context.Context, ln net.Listener, volumes func() []Volume, log *slog.Logger) error {
 	if log == nil {
 		log = slog.Default()
 	}
-	srv := &http.Server{
-		Handler:     Handler(volumes),
-		ReadTimeout: requestTimeout, WriteTimeout: 2 * requestTimeout, MaxHeaderBytes: maxHeaderBytes,
-		DisableGeneralOptionsHandler: true, // it answers OPTIONS * with 200, whatever the health
-		ErrorLog:                     slog.NewLogLogger(log.Handler(), slog.LevelDebug),
-	}
-	srv.SetKeepAlivesEnabled(false) // a connection that is kept takes a place from others
-	complaints := strangers.NewComplaints(log, nil)
-	places := strangers.NewPlaces(MaxConns, MaxPerSource, func(from net.Addr) { complaints.Log(from, errCrowd) })
-	closed := make(chan struct{})
-	stop := context.AfterFunc(ctx, func() { defer close(closed); _ = srv.Close() })
-	err := srv.Serve(&limited{ln, places})
-	if !stop() {
-		<-closed
-		return nil
-	}
-	_ = srv.Close()
-	if ctx.Err() != nil { // ln was quicker to notice
-		return nil
-	}
-	return fmt.Errorf("health: serving %v: %w", ln.Addr(), err)
-}
-
-// limited is a listener whose connections have places.
-type limited struct {
-	net.Listener
-	places *strangers.Places
-}
-
-func (l *limited) Accept() (net.Conn, error) {
-	nc, err := l.Listener.Accept()
-	if err != nil {
-		return nil, err
-	}
-	return &placed{Conn: nc, leave: l.places.Take(nc)}, nil
-}
-
-type placed struct {
-	net.Conn
-	leave func()
-}
-
-func (c *placed) Close() error {
-	defer c.leave()
-	return c.Conn.Close()
+	return inbound.HTTP{
+		Limits:  inbound.Limits{Name: "health checks", Conns: MaxConns, PerSource: MaxPerSource, EvictOldest: true, Essential: true},
+		Handler: Handler(volumes), HeaderBytes: maxHeaderBytes, ReadTimeout: requestTimeout, WriteTimeout: 2 * requestTimeout,
+	}.Serve(ctx, ln, log)
 }

@@ -28,6 +28,14 @@ type Conn struct {
 // Peer returns who is at the other end: a stranger, if it was not asked for a certificate.
 func (c *Conn) Peer() identity.Peer { return c.peer }
 
+// PeerName implements inbound.Authenticated.
+func (c *Conn) PeerName() string {
+	if c.peer.Kind == identity.KindStranger {
+		return ""
+	}
+	return c.peer.String()
+}
+
 // Small reports whether the connection was made with small segments, because large ones were lost.
 func (c *Conn) Small() bool { return c.wire.segment != 0 }
 

@@ -326,7 +326,7 @@ func TestFloodOfSilence(t *testing.T) {
 		defer c.Close()
 	}
 	echo(t, connect(t, cluster.Node(2), p.addr(), 1, ProtoRaft), accepted(t, ln))
-	if n := p.handshakes.Taken(); n > 8 {
+	if n := p.handshakes.Open(); n > 8 {
 		t.Errorf("%d handshakes under way", n)
 	}
 }

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"holdfast/internal/identity"
+	"holdfast/internal/inbound"
 	"holdfast/internal/strangers"
 )
 
@@ -70,13 +71,12 @@ type Mux struct {
 	ln         net.Listener
 	opts       Options
 	cfg        *tls.Config
-	handshakes *strangers.Places
+	handshakes *inbound.Gate
 	pace       *strangers.Pace
 	complaints *strangers.Complaints
 
 	ctx    context.Context
 	cancel context.CancelFunc
-	wg     sync.WaitGroup
 
 	mu        sync.Mutex
 	listeners map[string]*listener
@@ -95,9 +95,9 @@ func Listen(ln net.Listener, creds *identity.Credentials, opts Options) *Mux {
 		sources:    newSources(),
 		pace:       strangers.NewPace(opts.MaxPerSecond),
 	}
-	m.handshakes = strangers.NewPlaces(opts.MaxHandshakes, opts.MaxPerSource, func(from net.Addr) {
-		m.complaints.Log(from, errCrowd)
-	})
+	m.handshakes = inbound.NewGate(inbound.Limits{
+		Name: "TLS handshakes", Conns: opts.MaxHandshakes, PerSource: opts.MaxPerSource, EvictOldest: true, Essential: true, Screen: m.paced,
+	}, opts.Logger)
 	m.cfg = creds.Server(m.allowed)
 	m.ctx, m.cancel = context.WithCancel(context.Background())
 	return m
@@ -139,31 +139,16 @@ func (m *Mux) Listener(proto string) net.Listener {
 // listeners, and every connection. It returns an error if the port fails.
 func (m *Mux) Serve(ctx context.Context) error {
 	defer context.AfterFunc(ctx, func() { _ = m.Close() })()
-	defer m.wg.Wait()
-	for {
-		conn, err := m.ln.Accept()
-		switch {
-		case err == nil:
-			m.accept(conn)
-		case m.ctx.Err() != nil:
-			return nil
-		case errors.Is(err, net.ErrClosed):
-			return fmt.Errorf("accept connections: %w", err)
-		default:
-			m.opts.Logger.Warn("cannot accept a connection", "err", err)
-			select {
-			case <-time.After(100 * time.Millisecond): // out of descriptors, most likely
-			case <-m.ctx.Done():
-			}
-		}
-	}
+	return m.handshakes.Serve(m.ctx, m.ln, m.shakeHands)
 }
 
 // Close closes the port, the listeners and the connections.
 func (m *Mux) Close() error {
 	m.cancel()
 	err := m.ln.Close()
-	m.handshakes.CloseAll()
+	if errors.Is(err, net.ErrClosed) { // Serve closes it, too
+		err = nil
+	}
 	m.mu.Lock()
 	var ls []*listener
 	for _, l := range m.listeners {
@@ -193,26 +178,23 @@ func (m *Mux) Disconnect(match func(identity.Peer) bool) {
 	}
 }
 
-// accept does the handshake of a connection, on a goroutine of its own.
-func (m *Mux) accept(conn net.Conn) {
-	if !m.pace.Allows(conn.RemoteAddr()) && !m.hasMember(conn.RemoteAddr()) {
+// paced reports whether the source of a connection may begin another handshake now.
+func (m *Mux) paced(conn net.Conn) bool {
+	if m.pace.Allows(conn.RemoteAddr()) || m.hasMember(conn.RemoteAddr()) {
+		return true
+	}
+	m.complaints.Log(conn.RemoteAddr(), errCrowd)
+	return false
+}
+
+// shakeHands hands a connection to the listener of its protocol, or closes it.
+func (m *Mux) shakeHands(ctx context.Context, conn net.Conn) {
+	if err := m.welcome(ctx, conn); err != nil {
 		_ = conn.Close()
-		m.complaints.Log(conn.RemoteAddr(), errCrowd)
-		return
-	}
-	done := m.handshakes.Take(conn)
-	if m.ctx.Err() != nil {
-		_ = conn.Close() // CloseAll may have come before Take
-	}
-	m.wg.Go(func() {
-		defer done()
-		if err := m.welcome(conn); err != nil {
-			_ = conn.Close()
-			if m.ctx.Err() == nil {
-				m.complaints.Log(conn.RemoteAddr(), err)
-			}
+		if ctx.Err() == nil {
+			m.complaints.Log(conn.RemoteAddr(), err)
 		}
-	})
+	}
 }
 
 // hasMember reports whether somebody with a certificate is connected from there.
@@ -223,8 +205,8 @@ func (m *Mux) hasMember(from net.Addr) bool {
 }
 
 // welcome finds out who is there and what for, and hands the connection over.
-func (m *Mux) welcome(conn net.Conn) error {
-	ctx, cancel := context.WithTimeout(m.ctx, m.opts.HandshakeTimeout)
+func (m *Mux) welcome(ctx context.Context, conn net.Conn) error {
+	ctx, cancel := context.WithTimeout(ctx, m.opts.HandshakeTimeout)
 	defer cancel()
 	tune(conn, m.opts.UserTimeout)
 	w := newWire(conn)

@@ -2,12 +2,12 @@ package metrics
 
 import (
 	"context"
-	"errors"
-	"fmt"
 	"log/slog"
 	"net"
 	"net/http"
 	"time"
+
+	"holdfast/internal/inbound"
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/collectors"
@@ -18,6 +18,10 @@ const (
 	requestTimeout = 5 * time.Second
 	// scrapesAtOnce bounds what those cost a node who ask all the time.
 	scrapesAtOnce = 2
+	// maxConns and maxPerSource bound the connections; beyond them the oldest one is closed.
+	maxConns, maxPerSource = 64, 16
+	// maxHeaderBytes leaves room for the tokens that proxies add.
+	maxHeaderBytes = 16 << 10
 )
 
 // Handler answers GET /metrics with what the collectors have, and with figures of the process.
@@ -34,14 +38,9 @@ func Handler(log *slog.Logger, from ...prometheus.Collector) http.Handler {
 
 // Serve answers on ln until ctx ends, and then closes it. It returns an error if ln fails.
 func Serve(ctx context.Context, ln net.Listener, h http.Handler, log *slog.Logger) error {
-	srv := &http.Server{
-		Handler: h, ReadTimeout: requestTimeout, WriteTimeout: 2 * requestTimeout, IdleTimeout: time.Minute,
-		ErrorLog: slog.NewLogLogger(log.Handler(), slog.LevelDebug),
-	}
-	stop := context.AfterFunc(ctx, func() { srv.Close() })
-	defer stop()
-	if err := srv.Serve(ln); err != nil && !errors.Is(err, http.ErrServerClosed) && ctx.Err() == nil {
-		return fmt.Errorf("serve metrics on %s: %w", ln.Addr(), err)
-	}
-	return nil
+	// Connections are not kept: a kept one would be the oldest, and be evicted during a scrape.
+	return inbound.HTTP{
+		Limits:  inbound.Limits{Name: "metrics", Conns: maxConns, PerSource: maxPerSource, EvictOldest: true, Essential: true},
+		Handler: h, HeaderBytes: maxHeaderBytes, ReadTimeout: requestTimeout, WriteTimeout: 2 * requestTimeout,
+	}.Serve(ctx, ln, log)
 }

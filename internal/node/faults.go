@@ -1,6 +1,7 @@
 package node
 
 import (
+	"maps"
 	"math"
 	"runtime"
 	"slices"
@@ -13,11 +14,12 @@ import (
 	"holdfast/internal/reach/monitor"
 	"holdfast/internal/replica"
 	"holdfast/internal/replica/transport"
+	"holdfast/internal/vfs"
 )
 
 // faults are all that is wrong at this node, apart from its volumes.
 func (n *Node) faults(state *cluster.State) []api.Fault {
-	return slices.Concat(n.linkFaults(state), n.diskFaults(), n.crowdFaults(state), n.keptFaults(), n.returnedFaults(), n.addressFaults(), n.lockerFaults(), n.pair.Faults(state),
+	return slices.Concat(n.linkFaults(state), n.diskFaults(), n.exhaustionFaults(), n.crowdFaults(state), n.keptFaults(), n.returnedFaults(), n.addressFaults(), n.lockerFaults(), n.pair.Faults(state),
 		n.groupVolumes.Faults(n.id.Name))
 }
 
@@ -65,6 +67,8 @@ func (n *Node) diskFaults() []api.Fault {
 	}
 	f := n.fault(api.FaultDiskHangs, "")
 	switch {
+	case vfs.Awaiting(): // the delay is not the disk's
+		return nil
 	case hangs >= int64(replica.DefaultDiskTimeout):
 		f.For = time.Duration(hangs)
 	case takes >= int64(monitor.DiskSlow):
@@ -73,6 +77,17 @@ func (n *Node) diskFaults() []api.Fault {
 		return nil
 	}
 	return []api.Fault{f}
+}
+
+// exhaustionFaults reports that storage waits for descriptors or memory, or that a volume could
+// not be opened without them.
+func (n *Node) exhaustionFaults() []api.Fault {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if vfs.Awaiting() || slices.ContainsFunc(slices.Collect(maps.Values(n.broken)), vfs.Exhausted) {
+		return []api.Fault{n.fault(api.FaultExhausted, "")}
+	}
+	return nil
 }
 
 // crowdFaults says that this node keeps too many volumes, if it does.

@@ -1,13 +1,9 @@
 package node
 
 import (
-	"context"
-	"errors"
-	"fmt"
-	"log/slog"
-	"net/http"
 	"time"
 
+	"holdfast/internal/inbound"
 	"holdfast/internal/join"
 	"holdfast/internal/link"
 )
@@ -18,18 +14,13 @@ func (n *Node) serveJoins() {
 		requestTimeout = 5 * time.Second
 		wholeTimeout   = 30 * time.Second
 		headerBytes    = 4 << 10
+		bodyBytes      = 64 << 10
+		conns          = 64
 	)
 	ln := n.mux.Listener(link.ProtoJoin)
-	srv := &http.Server{
-		Handler: join.Handler(n.office.Admit), ReadTimeout: requestTimeout, WriteTimeout: wholeTimeout, MaxHeaderBytes: headerBytes,
-		ErrorLog: slog.NewLogLogger(n.log.Handler(), slog.LevelDebug),
+	srv := inbound.HTTP{
+		Limits:  inbound.Limits{Name: "machines that join", Conns: conns},
+		Handler: join.Handler(n.office.Admit), HeaderBytes: headerBytes, BodyBytes: bodyBytes, ReadTimeout: requestTimeout, WriteTimeout: wholeTimeout,
 	}
-	srv.SetKeepAlivesEnabled(false)
-	n.work.Go(func() {
-		stop := context.AfterFunc(n.ctx, func() { srv.Close() })
-		defer stop()
-		if err := srv.Serve(ln); err != nil && !errors.Is(err, http.ErrServerClosed) && n.ctx.Err() == nil {
-			n.fail(fmt.Errorf("serve machines that join: %w", err))
-		}
-	})
+	n.work.Go(func() { n.fail(srv.Serve(n.ctx, ln, n.log)) })
 }

@@ -9,7 +9,7 @@ import (
 
 	"holdfast/internal/capacity"
 	"holdfast/internal/config"
-	"holdfast/internal/rpc"
+	"holdfast/internal/inbound"
 )
 
 const (
@@ -27,7 +27,7 @@ func (n *Node) maxConns() int {
 	if c := n.local.Limits.Connections; c != 0 {
 		return c
 	}
-	return connsFor(memory(), rpc.DescriptorsForConns())
+	return connsFor(memory(), inbound.DescriptorsForConns())
 }
 
 // connsFor is how many connections fit a machine with so many bytes of memory, and descriptors for

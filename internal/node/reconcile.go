@@ -16,6 +16,7 @@ import (
 	"holdfast/internal/portmap"
 	"holdfast/internal/replica"
 	"holdfast/internal/rpc"
+	"holdfast/internal/vfs"
 	"holdfast/internal/volumeserver"
 	"holdfast/internal/wait"
 )
@@ -27,7 +28,9 @@ const reconcileRetry = 2 * time.Second
 func (n *Node) follow() {
 	for n.ctx.Err() == nil {
 		changed := n.cluster.Changes.Next()
-		if err := n.reconcile(); err != nil {
+		if err := n.reconcile(); vfs.Exhausted(err) {
+			n.log.Warn("the node is out of file descriptors or memory; retrying", "err", err)
+		} else if err != nil {
 			n.fail(err)
 			return
 		}

@@ -15,6 +15,7 @@ import (
 	"holdfast/internal/cluster"
 	"holdfast/internal/replica"
 	"holdfast/internal/report"
+	"holdfast/internal/vfs"
 	"holdfast/internal/volumeserver"
 )
 
@@ -121,6 +122,7 @@ func (n *Node) volumeStatus(state *cluster.State, v *cluster.Volume, q report.In
 		switch {
 		case errors.Is(broken, replica.ErrFilesGone):
 			vs.Faults = append(vs.Faults, n.fault(api.FaultFilesGone, ""))
+		case vfs.Exhausted(broken): // exhaustionFaults reports it
 		case broken != nil:
 			vs.Faults = append(vs.Faults, n.fault(api.FaultDamaged, broken.Error()))
 		}

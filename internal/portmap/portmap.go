@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"holdfast/internal/address"
+	"holdfast/internal/inbound"
 	"holdfast/internal/rpc"
 )
 
@@ -327,16 +328,17 @@ func (s *Server) open(ctx context.Context, ip netip.Addr) error {
 		return errors.Join(err, ln.Close())
 	}
 	ctx, cancel := context.WithCancel(ctx)
-	ep := &endpoint{stop: func() {
-		cancel()
-		_ = conn.Close() // nothing is lost with it
-	}}
+	ep := &endpoint{stop: cancel}
 	ep.work.Go(func() {
 		if err := s.rpc.Serve(ctx, ln); err != nil {
 			s.log.Error("port mapper questions by TCP are no longer answered", "address", addr, "err", err)
 		}
 	})
-	ep.work.Go(func() { s.serveUDP(ctx, conn, ip) })
+	ep.work.Go(func() {
+		if err := inbound.ServeDatagrams(ctx, conn, maxDatagram, func(d inbound.Datagram) { s.answerUDP(conn, ip, d) }); err != nil {
+			s.log.Error("port mapper questions by UDP are no longer answered", "address", addr, "err", err)
+		}
+	})
 	s.endpoints[ip] = ep
 	return nil
 }

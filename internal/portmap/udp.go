@@ -7,7 +7,8 @@ import (
 	"net"
 	"net/netip"
 	"syscall"
-	"time"
+
+	"holdfast/internal/inbound"
 
 	"golang.org/x/sys/unix"
 )
@@ -16,8 +17,8 @@ import (
 // 5531 allows, and three strings.
 const maxDatagram = 2 << 10
 
-// readPause is how long is waited after a read that failed.
-const readPause = 10 * time.Millisecond
+// maxAmplification is how many times as long as its question an answer by UDP may be.
+const maxAmplification = 2
 
 // ListenUDP opens a socket on an address that need not be here yet. On an unspecified address it
 // learns which one each question was sent to. SO_REUSEADDR is not set: with it the socket would
@@ -55,37 +56,20 @@ func family(network string, ip netip.Addr) string {
 	return network + "4"
 }
 
-// serveUDP answers until the socket is closed.
-func (s *Server) serveUDP(ctx context.Context, conn *net.UDPConn, bound netip.Addr) {
-	limit := newLimiter()
-	buf, oob := make([]byte, maxDatagram), make([]byte, 128)
-	for {
-		n, oobn, flags, from, err := conn.ReadMsgUDPAddrPort(buf, oob)
-		switch {
-		case ctx.Err() != nil || errors.Is(err, net.ErrClosed):
+// answerUDP answers a question that arrived on conn, which is bound to the given address.
+func (s *Server) answerUDP(conn *net.UDPConn, bound netip.Addr, d inbound.Datagram) {
+	local, control := bound, []byte(nil)
+	if bound.IsUnspecified() {
+		if local, control = askedAddress(d.Control); !local.IsValid() {
 			return
-		case err != nil: // such as an ICMP error about an answer
-			select {
-			case <-ctx.Done():
-			case <-time.After(readPause):
-			}
-			continue
-		case flags&unix.MSG_TRUNC != 0 || !limit.allow(from.Addr().Unmap(), time.Now()):
-			continue
 		}
-		local, control := bound, []byte(nil)
-		if bound.IsUnspecified() {
-			if local, control = askedAddress(oob[:oobn]); !local.IsValid() {
-				continue
-			}
-		}
-		reply, err := answer(&question{record: buf[:n], local: local, proto: protoUDP, entries: s.entries(local)})
-		if err != nil || reply == nil {
-			continue
-		}
-		if _, _, err := conn.WriteMsgUDPAddrPort(reply, control, from); err != nil {
-			s.log.Debug("cannot answer a port mapper question", "from", from, "err", err)
-		}
+	}
+	reply, err := answer(&question{record: d.Data, local: local, proto: protoUDP, entries: s.entries(local)})
+	if err != nil || reply == nil {
+		return
+	}
+	if _, _, err := conn.WriteMsgUDPAddrPort(reply, control, d.From); err != nil {
+		s.log.Debug("cannot answer a port mapper question", "from", d.From, "err", err)
 	}
 }
 

@@ -7,6 +7,8 @@ import (
 	"net/netip"
 	"sync"
 	"time"
+
+	"holdfast/internal/inbound"
 )
 
 // Defaults of ServerConfig.
@@ -48,6 +50,7 @@ type ServerConfig struct {
 type Server struct {
 	cfg    ServerConfig
 	shared shared
+	gate   *inbound.Gate
 
 	mu        sync.Mutex // guards the fields below
 	conns     map[*Conn]struct{}
@@ -56,6 +59,15 @@ type Server struct {
 	full      time.Time // when we last complained about too many connections
 	looked    time.Time // when an idle connection was looked for
 	refused   []Refused
+}
+
+// undecidedConns is how many connections beyond MaxConns are accepted, so that enter can choose
+// between refusing one and replacing an idle one.
+const undecidedConns = 1024
+
+// NewGate returns the gate of a port for RPC clients, whose connections pass the turnstile.
+func NewGate(name string, conns int, log *slog.Logger) *inbound.Gate {
+	return inbound.NewGate(inbound.Limits{Name: name, Conns: conns, Screen: func(net.Conn) bool { crowd.pass(); return true }}, log)
 }
 
 // NewServer makes a server. cfg.Conn.Handler must be set.
@@ -71,6 +83,7 @@ func NewServer(cfg ServerConfig) *Server {
 	}
 	cfg.Conn.setDefaults()
 	s := &Server{cfg: cfg, conns: make(map[*Conn]struct{}), hosts: make(map[netip.Addr]*host)}
+	s.gate = NewGate("RPC clients", cfg.MaxConns+undecidedConns, cfg.Log)
 	// A record must fit, or its connection would wait for ever.
 	s.shared.budget = newBudget(max(cfg.MaxInflightBytes, cfg.Conn.MaxRecord), cfg.Conn.MaxRecord)
 	s.shared.entitled, s.shared.prepare = cfg.Entitled, cfg.Prepare
@@ -81,7 +94,7 @@ func NewServer(cfg ServerConfig) *Server {
 // Serve accepts connections from ln until ctx ends, then closes ln and the connections that came
 // from it, waits for their goroutines and returns nil. It returns an error if ln failed for good.
 func (s *Server) Serve(ctx context.Context, ln net.Listener) error {
-	return Accept(ctx, ln, s.cfg.Log, s.ServeConn)
+	return s.gate.Serve(ctx, ln, s.ServeConn)
 }
 
 // admit makes a Conn of an accepted connection, or closes it and returns nil.

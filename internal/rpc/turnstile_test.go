@@ -34,3 +34,28 @@ func TestCrowdLeavesRoom(t *testing.T) {
 		seen = now
 	}
 }
+
+// TestConnectionsPassTheTurnstile checks the three passes of a server's connection: when it is
+// accepted, with its first call, and at its end.
+func TestConnectionsPassTheTurnstile(t *testing.T) {
+	passed := func() int {
+		crowd.mu.Lock()
+		defer crowd.mu.Unlock()
+		return crowd.passed
+	}
+	before := passed()
+	s := startServer(t, ServerConfig{Conn: ConnConfig{Handler: HandlerFunc(echo)}})
+	c := dial(t, s.addr, ConnConfig{})
+	for range 2 {
+		if _, err := c.Call(t.Context(), 1, 1, 1, &Auth{}, nil); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if n := passed() - before; n != 2 {
+		t.Errorf("%d passes after the first calls, want 2", n)
+	}
+	s.stop()
+	if n := passed() - before; n != 3 {
+		t.Errorf("%d passes after the end, want 3", n)
+	}
+}

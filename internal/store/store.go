@@ -13,6 +13,8 @@ import (
 	"errors"
 	"fmt"
 	"io"
+
+	"holdfast/internal/vfs"
 )
 
 // ErrNotFound is returned by Get for a key that is not there.
@@ -26,8 +28,12 @@ var ErrNoData = errors.New("store: no data beyond this offset")
 // may have it whole.
 var ErrUnreadable = errors.New("the disk gave bad data or none")
 
-// Unreadable is the error of a read that failed.
+// Unreadable is the error of a read that failed. It is ErrUnreadable unless the cause is a lack of
+// descriptors or memory, which is no damage.
 func Unreadable(doing string, err error) error {
+	if vfs.Exhausted(err) {
+		return fmt.Errorf("store: %s: %w", doing, err)
+	}
 	return fmt.Errorf("store: %s: %w: %w", doing, ErrUnreadable, err)
 }
 

@@ -104,14 +104,3 @@ func (p *Places) Taken() int {
 	defer p.mu.Unlock()
 	return p.all.Len()
 }
-
-// CloseAll closes the connections that have places.
-func (p *Places) CloseAll() {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	for p.all.Len() > 0 {
-		one := p.all.Front().Value.(*place)
-		_ = one.conn.Close()
-		p.removeLocked(one)
-	}
-}

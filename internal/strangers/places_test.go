@@ -54,9 +54,4 @@ func TestTheOldestIsGivenUp(t *testing.T) {
 	if given != 2 {
 		t.Errorf("%d were told of", given)
 	}
-	begin("192.0.2.1")
-	h.CloseAll()
-	if !conns[len(conns)-1].closed {
-		t.Error("CloseAll leaves a connection open")
-	}
 }

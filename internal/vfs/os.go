@@ -28,7 +28,7 @@ func (osFS) Remove(name string) error             { return os.Remove(name) }
 func (osFS) MkdirAll(dir string) error            { return os.MkdirAll(dir, 0o700) }
 
 func (osFS) List(dir string) ([]string, error) {
-	d, err := os.Open(dir)
+	d, err := openFile(dir, os.O_RDONLY)
 	if err != nil {
 		return nil, err
 	}
@@ -53,7 +53,7 @@ func (osFS) Stat(name string) (Info, error) {
 }
 
 func (osFS) SyncDir(dir string) error {
-	d, err := os.Open(dir)
+	d, err := openFile(dir, os.O_RDONLY)
 	if err != nil {
 		return err
 	}
@@ -75,8 +75,12 @@ type osFile struct {
 	raw syscall.RawConn
 }
 
+func openFile(name string, flag int) (*os.File, error) {
+	return Await(func() (*os.File, error) { return os.OpenFile(name, flag, 0o600) })
+}
+
 func openOS(name string, flag int) (File, error) {
-	f, err := os.OpenFile(name, flag, 0o600)
+	f, err := openFile(name, flag)
 	if err != nil {
 		return nil, err
 	}

@@ -77,6 +77,9 @@ func (d *damage) load() error {
 	if errors.Is(err, os.ErrNotExist) {
 		return nil
 	}
+	if vfs.Exhausted(err) {
+		return fmt.Errorf("look for a mark of damage: %w", err)
+	}
 	var m damageMark
 	if err == nil {
 		err = json.Unmarshal(b, &m)
@@ -136,6 +139,9 @@ func (s *Server) openDamage(dir string, failed error) error {
 	st, err := diskstore.Open(filepath.Join(dir, storeDir), diskstore.Options{})
 	if err == nil {
 		err = errors.Join(st.Scan([]byte{0}, []byte{0xff}, func(_, _ []byte) bool { return s.ctx.Err() == nil }), st.Close())
+	}
+	if vfs.Exhausted(err) {
+		return fmt.Errorf("read the metadata of a stopped copy: %w", err)
 	}
 	if err != nil {
 		s.log.Error("the metadata of this copy are damaged", "err", err)

@@ -11,6 +11,7 @@ import (
 
 	"holdfast/internal/config"
 	"holdfast/internal/gateway"
+	"holdfast/internal/inbound"
 	"holdfast/internal/nlm"
 	"holdfast/internal/portmap"
 	"holdfast/internal/rpc"
@@ -100,10 +101,7 @@ func (s *Server) hearRestartsAt(ctx context.Context, at netip.AddrPort, alibis *
 	for ctx.Err() == nil {
 		conn, err := portmap.ListenUDP(ctx, at)
 		if err == nil {
-			stop := context.AfterFunc(ctx, func() { _ = conn.Close() }) // nothing is lost with it
 			err = s.serveRestarts(ctx, conn, alibis)
-			stop()
-			_ = conn.Close() // the same
 		}
 		if ctx.Err() == nil && !complained {
 			complained = true
@@ -113,23 +111,16 @@ func (s *Server) hearRestartsAt(ctx context.Context, at netip.AddrPort, alibis *
 	}
 }
 
-// serveRestarts serves what comes by UDP until the socket fails or is closed.
+// serveRestarts serves what comes by UDP until ctx ends, and closes conn.
 func (s *Server) serveRestarts(ctx context.Context, conn *net.UDPConn, alibis *nlm.Alibis) error {
 	var questions sync.WaitGroup
 	defer questions.Wait()
-	buf := make([]byte, maxNotice)
-	for {
-		n, from, err := conn.ReadFromUDPAddrPort(buf)
-		if errors.Is(err, net.ErrClosed) {
-			return err
-		}
-		if err != nil { // such as an ICMP error about an answer
-			continue
-		}
-		s.serveRestart(&datagram{conn: conn, from: netip.AddrPortFrom(from.Addr().Unmap(), from.Port())}, append([]byte(nil), buf[:n]...), func(req *gateway.Request, believed func()) {
+	return inbound.ServeDatagrams(ctx, conn, maxNotice, func(d inbound.Datagram) {
+		from := &datagram{conn: conn, from: netip.AddrPortFrom(d.From.Addr().Unmap(), d.From.Port())}
+		s.serveRestart(from, slices.Clone(d.Data), func(req *gateway.Request, believed func()) {
 			questions.Go(func() { alibis.Check(ctx, &req.Request, believed) })
 		})
-	}
+	})
 }
 
 // serveRestart answers one call. Where it cannot be answered now, the client sends it again. check

@@ -2,6 +2,7 @@ package transport
 
 import (
 	"bufio"
+	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -11,41 +12,36 @@ import (
 
 	"go.etcd.io/raft/v3/raftpb"
 
+	"holdfast/internal/inbound"
 	"holdfast/internal/link"
 	"holdfast/internal/relay"
 )
 
+const (
+	// maxConns and maxPeerConns bound the accepted connections, of all peers and of one. A peer
+	// opens one for each snapshot that it sends.
+	maxConns, maxPeerConns = 4096, 1024
+	// maxPeerLanes bounds a peer's connections for messages, each of which may hold a frame of
+	// MaxFrameBytes. It leaves room for connections that the peer has given up.
+	maxPeerLanes = 16
+)
+
 // acceptLoop takes connections from peers.
 func (t *Transport) acceptLoop() {
-	for {
-		accepted, err := t.ln.Accept()
-		if err != nil {
-			if t.ctx.Err() != nil || errors.Is(err, net.ErrClosed) {
-				return
-			}
-			t.cfg.Logger.Warn("cannot accept a connection", "err", err)
-			select {
-			case <-time.After(100 * time.Millisecond): // out of descriptors, most likely
-			case <-t.ctx.Done():
-			}
-			continue
-		}
+	gate := inbound.NewGate(inbound.Limits{Name: "raft", Conns: maxConns, PerSource: maxPeerConns, Essential: true}, t.cfg.Logger)
+	// An error means that the node's port was closed, which its owner reports.
+	_ = gate.Serve(t.ctx, t.ln, func(_ context.Context, accepted net.Conn) {
 		conn, ok := accepted.(*link.Conn)
 		if !ok {
-			// Nobody knows who it is.
 			t.cfg.Logger.Error("the transport's listener is not one of package link", "type", fmt.Sprintf("%T", accepted))
-			_ = accepted.Close()
-			continue
 		}
-		if !t.track(conn) {
-			_ = conn.Close()
+		if !ok || !t.track(conn) {
+			_ = accepted.Close()
 			return
 		}
-		t.goRun(func() {
-			defer t.untrack(conn)
-			t.serve(conn)
-		})
-	}
+		defer t.untrack(conn)
+		t.serve(conn)
+	})
 }
 
 func (t *Transport) track(conn *link.Conn) bool {
@@ -105,6 +101,10 @@ func (t *Transport) serve(conn *link.Conn) {
 	if h.kind == kindSnapshot {
 		err = t.serveSnapshot(conn, r, h.from)
 	} else {
+		defer p.acceptedLanes.Add(-1)
+		if p.acceptedLanes.Add(1) > maxPeerLanes {
+			return
+		}
 		err = t.serveMessages(r, h)
 	}
 	if err != nil && !errors.Is(err, io.EOF) && p.ctx.Err() == nil {

@@ -25,6 +25,8 @@ type peer struct {
 	control, bulk *lane
 	// inbound counts the connections that the peer has to us.
 	inbound atomic.Int32
+	// acceptedLanes counts those of them that carry messages.
+	acceptedLanes atomic.Int32
 	// heard is where its connections come from.
 	heard atomic.Pointer[netip.Addr]
 	// known is the address at which it was connected, unless it was reported as gone since.

@@ -123,7 +123,7 @@ func space(dir string) (free, total uint64, err error) {
 func (d *Disk) Close() error { return errors.Join(d.metadata.close(), d.objects.close()) }
 
 func syncDir(dir string) error {
-	f, err := os.Open(dir)
+	f, err := openDir(dir)
 	if err != nil {
 		return fmt.Errorf("store: %w", err)
 	}

@@ -5,9 +5,10 @@ import (
 	"errors"
 	"fmt"
 	"sync"
-	"time"
 
 	"golang.org/x/sys/unix"
+
+	"holdfast/internal/vfs"
 )
 
 // fileKey is one host file of an object.
@@ -49,7 +50,6 @@ func (c *fileCache) get(k fileKey, create bool) (*file, error) {
 	if create {
 		flags |= unix.O_CREAT
 	}
-	began := time.Now()
 	for {
 		c.mu.Lock()
 		if f := c.files[k]; f != nil {
@@ -60,8 +60,14 @@ func (c *fileCache) get(k fileKey, create bool) (*file, error) {
 		forgotten := c.forgotten
 		c.mu.Unlock()
 
-		fd, err := unix.Open(c.path(k), flags, 0o600)
-		if err == unix.EINTR || (err == unix.EMFILE || err == unix.ENFILE) && c.shed(began) {
+		fd, err := vfs.Await(func() (int, error) {
+			fd, err := unix.Open(c.path(k), flags, 0o600)
+			if vfs.Exhausted(err) {
+				c.shed()
+			}
+			return fd, err
+		})
+		if err == unix.EINTR {
 			continue
 		}
 		if err != nil {
@@ -74,26 +80,13 @@ func (c *fileCache) get(k fileKey, create bool) (*file, error) {
 	}
 }
 
-const (
-	// shedPatience is how long a file is waited for when there are no descriptors: an entry must be
-	// applied, and a file that could not be opened is not a damaged one.
-	shedPatience = 30 * time.Second
-	shedPause    = 10 * time.Millisecond
-)
-
-// shed closes the files that nobody uses, as the process or the host has no descriptors left, and
-// reports whether it is worth another try.
-func (c *fileCache) shed(began time.Time) bool {
+// shed closes the idle files to free their descriptors.
+func (c *fileCache) shed() {
 	c.mu.Lock()
-	idle := c.idle.Len()
+	defer c.mu.Unlock()
 	for c.idle.Len() > 0 {
 		c.dropLocked(c.idle.Front().Value.(*file))
 	}
-	c.mu.Unlock()
-	if idle == 0 {
-		time.Sleep(shedPause)
-	}
-	return time.Since(began) < shedPatience
 }
 
 // add caches an opened file, unless another was faster or the file may have been removed meanwhile.

@@ -13,6 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"holdfast/internal/store"
+	"holdfast/internal/vfs"
 )
 
 // objects is the part of Disk that is in host files. Object ID is the file objects/XX/ID (16 hex
@@ -200,7 +201,7 @@ func (o *objects) readChunk(k fileKey, at int64, buf []byte) error {
 	}
 	defer o.files.put(f)
 	for len(buf) > 0 {
-		n, err := unix.Pread(f.fd, buf, at)
+		n, err := vfs.Await(func() (int, error) { return unix.Pread(f.fd, buf, at) })
 		if err == unix.EINTR {
 			continue
 		}
@@ -413,7 +414,7 @@ func (o *objects) seekChunk(k fileKey, at int64, whence int) (int64, error) {
 
 // furtherChunks returns the chunks of an object that exist besides the first, in order.
 func (o *objects) furtherChunks(id uint64) ([]uint32, error) {
-	entries, err := os.ReadDir(o.base(id) + chunkSuffix)
+	entries, err := readDir(o.base(id) + chunkSuffix)
 	if isNotExist(err) {
 		return nil, nil
 	}
@@ -489,7 +490,7 @@ func (o *objects) discard(k fileKey) error {
 // ListObjects implements Store.
 func (o *objects) ListObjects(fn func(id uint64) bool) error {
 	for i := range shards {
-		entries, err := os.ReadDir(filepath.Join(o.root, fmt.Sprintf("%02x", i)))
+		entries, err := readDir(filepath.Join(o.root, fmt.Sprintf("%02x", i)))
 		if err != nil {
 			return fmt.Errorf("store: list objects: %w", err)
 		}

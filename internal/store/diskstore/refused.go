@@ -6,6 +6,8 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"golang.org/x/sys/unix"
+
+	hostfs "holdfast/internal/vfs"
 )
 
 // IsFull reports whether the host refused something for lack of space, of inodes, or by a quota.
@@ -15,7 +17,7 @@ func IsFull(err error) bool { return errors.Is(err, unix.ENOSPC) || errors.Is(er
 // What an entry changes must be done: nobody can take the entry back any more.
 func (o *Options) insist(fn func() error) error {
 	for {
-		err := fn()
+		_, err := hostfs.Await(func() (struct{}, error) { return struct{}{}, fn() })
 		if o.Refused == nil || !IsFull(err) {
 			return err
 		}
@@ -28,9 +30,9 @@ func (o *Options) insist(fn func() error) error {
 // metadataFS is the file system under the metadata. It waits for room as well.
 func (o *Options) metadataFS(dir string) vfs.FS {
 	if o.Refused == nil {
-		return vfs.Default
+		return awaitFS{vfs.Default}
 	}
-	return vfs.OnDiskFull(quotaFS{vfs.Default}, func() {
+	return vfs.OnDiskFull(quotaFS{awaitFS{vfs.Default}}, func() {
 		err := o.Refused(unix.ENOSPC)
 		for err == nil && IsFull(tryRoom(dir)) { // Pebble tries once more only
 			err = o.Refused(unix.ENOSPC)

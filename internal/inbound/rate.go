@@ -1,4 +1,4 @@
-package portmap
+package inbound
 
 import (
 	"hash/maphash"
@@ -7,8 +7,6 @@ import (
 )
 
 const (
-	// maxAmplification is how many times as long as its question an answer by UDP may be.
-	maxAmplification = 2
 	// networkRate and networkBurst bound the answers by UDP to one network, in answers a second and
 	// at once: enough for all machines of a network that mount after a power cut.
 	networkRate  = 200

@@ -1,4 +1,4 @@
-package rpc
+package inbound
 
 import (
 	"errors"
@@ -8,25 +8,31 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// keptDescriptors is how many of the descriptors that the process may have no connection gets, or
-// half of them if there are few. A volume that cannot open a file cannot continue.
+// keptDescriptors is how many of the process's descriptors are reserved, or half of them if there
+// are few. Essential ports may use half of the reserve; the rest is for storage.
 const keptDescriptors = 4096
 
 // errScarce is why a connection is not served that has one of those.
 var errScarce = errors.New("nearly all descriptors that this process may have are in use: allow more (LimitNOFILE in the systemd unit, or `ulimit -Hn`)")
 
-// DescriptorsForConns returns how many descriptors connections may have, with what is allowed now.
-func DescriptorsForConns() uint64 {
+// DescriptorsForConns returns how many descriptors may be in use before clients are refused.
+func DescriptorsForConns() uint64 { return usableDescriptors(false) }
+
+func usableDescriptors(essential bool) uint64 {
 	var limit unix.Rlimit
 	if err := unix.Getrlimit(unix.RLIMIT_NOFILE, &limit); err != nil {
-		return 0 // it never fails; nobody is served then
+		return 0 // it never fails
 	}
-	return limit.Cur - min(limit.Cur/2, keptDescriptors)
+	kept := min(limit.Cur/2, keptDescriptors)
+	if essential {
+		kept /= 2
+	}
+	return limit.Cur - kept
 }
 
 // isScarce reports whether a connection has one of the last descriptors. The kernel gives out the
 // lowest that is free, so that its number tells how many are in use.
-func isScarce(nc net.Conn) bool {
+func isScarce(nc net.Conn, essential bool) bool {
 	c, ok := nc.(syscall.Conn)
 	if !ok {
 		return false
@@ -39,5 +45,5 @@ func isScarce(nc net.Conn) bool {
 	if err := raw.Control(func(fd uintptr) { number = uint64(fd) }); err != nil {
 		return false // the same
 	}
-	return number >= DescriptorsForConns()
+	return number >= usableDescriptors(essential)
 }

@@ -1,0 +1,138 @@
+package inbound
+
+import (
+	"context"
+	"io"
+	"log/slog"
+	"net"
+	"net/http"
+	"sync"
+	"time"
+)
+
+// HTTP describes a port that speaks HTTP/1.
+type HTTP struct {
+	Limits  Limits
+	Handler http.Handler
+	// HeaderBytes bounds the header of a request; net/http adds 4 KiB. It must be positive.
+	HeaderBytes int
+	// BodyBytes bounds the body of a request, unless Stall is set.
+	BodyBytes int64
+	// ReadTimeout bounds the arrival of a request, and WriteTimeout the time from its header to the
+	// end of the response. ReadTimeout must be positive, and so must WriteTimeout or Stall.
+	ReadTimeout, WriteTimeout time.Duration
+	// Stall is for authenticated peers, which send and receive streams of any length. If it is set,
+	// ReadTimeout covers only the header, and a request fails when the peer has moved no byte of
+	// either body for this long. The handler bounds the size of bodies.
+	Stall time.Duration
+	// IdleTimeout is how long a connection is kept between requests; 0 closes it after one.
+	IdleTimeout time.Duration
+	// ConnContext is http.Server.ConnContext.
+	ConnContext func(context.Context, net.Conn) context.Context
+}
+
+// Serve answers requests on ln until ctx ends, then closes ln and all connections and returns nil.
+// It returns an error only if ln was closed by other code. It panics if a limit is missing.
+func (h HTTP) Serve(ctx context.Context, ln net.Listener, log *slog.Logger) error {
+	if h.HeaderBytes <= 0 || h.ReadTimeout <= 0 || h.WriteTimeout <= 0 && h.Stall <= 0 {
+		panic("inbound: " + h.Limits.Name + " lacks a limit")
+	}
+	gated := &gatedListener{Listener: ln, ctx: ctx, gate: NewGate(h.Limits, log)}
+	srv := &http.Server{
+		MaxHeaderBytes: h.HeaderBytes, ReadHeaderTimeout: h.ReadTimeout, IdleTimeout: h.IdleTimeout,
+		BaseContext: func(net.Listener) context.Context { return ctx }, ConnContext: h.ConnContext, ConnState: gated.changed,
+		DisableGeneralOptionsHandler: true, // it would answer OPTIONS * with 200, without the handler
+		ErrorLog:                     slog.NewLogLogger(log.Handler(), slog.LevelDebug),
+	}
+	if h.Stall > 0 {
+		srv.Handler = stallHandler(h.Handler, h.Stall)
+	} else {
+		srv.Handler, srv.ReadTimeout, srv.WriteTimeout = http.MaxBytesHandler(h.Handler, h.BodyBytes), h.ReadTimeout, h.WriteTimeout
+	}
+	srv.SetKeepAlivesEnabled(h.IdleTimeout > 0)
+	defer context.AfterFunc(ctx, func() { _ = srv.Close() })()
+	defer srv.Close()
+	if err := srv.Serve(gated); ctx.Err() == nil {
+		return err
+	}
+	return nil
+}
+
+// gatedListener puts a Gate in front of an http.Server. It does not wrap the connections, because
+// ConnContext finds the peer's identity by their type.
+type gatedListener struct {
+	net.Listener
+	ctx   context.Context
+	gate  *Gate
+	leave sync.Map // net.Conn to func()
+}
+
+func (l *gatedListener) Accept() (net.Conn, error) {
+	nc, leave, err := l.gate.accept(l.ctx, l.Listener)
+	if err == nil {
+		l.leave.Store(nc, leave)
+	}
+	return nc, err
+}
+
+func (l *gatedListener) changed(nc net.Conn, state http.ConnState) {
+	if state != http.StateClosed && state != http.StateHijacked {
+		return
+	}
+	if leave, ok := l.leave.LoadAndDelete(nc); ok {
+		leave.(func())()
+	}
+}
+
+// stallHandler renews the deadlines of a connection whenever next reads or writes. Errors of
+// setting a deadline are ignored: they mean that the connection is closed, which the I/O reports.
+func stallHandler(next http.Handler, stall time.Duration) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		out := &stallWriter{ResponseWriter: w, control: http.NewResponseController(w), stall: stall}
+		defer out.renew() // for what net/http flushes after the handler
+		if r.Body != http.NoBody {
+			in := &stallReader{ReadCloser: r.Body, control: out.control, stall: stall}
+			in.renew() // for what net/http discards if the handler reads nothing
+			r = r.WithContext(r.Context())
+			r.Body = in
+		}
+		out.renew()
+		next.ServeHTTP(out, r)
+	})
+}
+
+type stallWriter struct {
+	http.ResponseWriter
+	control *http.ResponseController
+	stall   time.Duration
+}
+
+func (w *stallWriter) renew() { _ = w.control.SetWriteDeadline(time.Now().Add(w.stall)) }
+
+func (w *stallWriter) Write(p []byte) (int, error) {
+	w.renew()
+	return w.ResponseWriter.Write(p)
+}
+
+// Unwrap is for http.ResponseController.
+func (w *stallWriter) Unwrap() http.ResponseWriter { return w.ResponseWriter }
+
+type stallReader struct {
+	io.ReadCloser
+	control *http.ResponseController
+	stall   time.Duration
+	ended   bool
+}
+
+func (r *stallReader) renew() { _ = r.control.SetReadDeadline(time.Now().Add(r.stall)) }
+
+func (r *stallReader) Read(p []byte) (int, error) {
+	// After the body net/http watches the connection for its end, and a deadline would cancel a
+	// request that takes long.
+	if !r.ended {
+		r.renew()
+	}
+	n, err := r.ReadCloser.Read(p)
+	r.ended = r.ended || err != nil
+	return n, err
+}

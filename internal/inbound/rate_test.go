@@ -1,0 +1,43 @@
+package inbound
+
+import (
+	"net/netip"
+	"testing"
+	"time"
+)
+
+// TestLimiter: a network gets its burst and then its rate, and others get theirs, up to the total.
+func TestLimiter(t *testing.T) {
+	l := newLimiter()
+	now := time.Unix(1000, 0)
+	burst := func(from string) int {
+		n := 0
+		for range 10 * networkBurst {
+			if l.allow(netip.MustParseAddr(from), now) {
+				n++
+			}
+		}
+		return n
+	}
+	if n := burst("10.94.0.51"); n != networkBurst {
+		t.Errorf("%d answers at once, want %d", n, networkBurst)
+	}
+	if n := burst("10.94.0.77"); n != 0 {
+		t.Errorf("%d answers to the same network", n)
+	}
+	if n := burst("fd00:0:0:100::1"); n != networkBurst {
+		t.Errorf("%d answers to another network", n)
+	}
+	now = now.Add(time.Second / 2)
+	if n := burst("10.94.0.51"); n != networkRate/2 {
+		t.Errorf("%d answers after half a second, want %d", n, networkRate/2)
+	}
+	now = now.Add(time.Hour)
+	total := 0
+	for i := range 200 {
+		total += burst(netip.AddrFrom4([4]byte{10, byte(i), 0, 1}).String())
+	}
+	if total != totalBurst {
+		t.Errorf("%d answers at once to everybody, want %d", total, totalBurst)
+	}
+}

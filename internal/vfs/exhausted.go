@@ -1,0 +1,40 @@
+package vfs
+
+import (
+	"errors"
+	"sync/atomic"
+	"syscall"
+	"time"
+)
+
+// Exhausted reports whether err means that the process or the machine has run out of descriptors
+// or kernel memory. Such an error says nothing about the disk or the data.
+func Exhausted(err error) bool {
+	return errors.Is(err, syscall.EMFILE) || errors.Is(err, syscall.ENFILE) || errors.Is(err, syscall.ENOMEM)
+}
+
+// exhaustedPause is the time between two attempts of Await.
+const exhaustedPause = 10 * time.Millisecond
+
+// awaiting counts the calls of Await that have failed and not yet succeeded.
+var awaiting atomic.Int64
+
+// Await calls fn until its error is not Exhausted. Storage cannot skip an operation, so it waits
+// as it would for a slow disk, and another node takes over meanwhile. fn must be safe to repeat,
+// which a sync is not.
+func Await[T any](fn func() (T, error)) (T, error) {
+	v, err := fn()
+	if err == nil || !Exhausted(err) {
+		return v, err
+	}
+	awaiting.Add(1)
+	defer awaiting.Add(-1)
+	for Exhausted(err) {
+		time.Sleep(exhaustedPause)
+		v, err = fn()
+	}
+	return v, err
+}
+
+// Awaiting reports whether storage is waiting for descriptors or memory.
+func Awaiting() bool { return awaiting.Load() > 0 }

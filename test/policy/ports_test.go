@@ -1,0 +1,97 @@
+package policy
+
+import (
+	"go/ast"
+	"go/parser"
+	"go/token"
+	"io/fs"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+)
+
+// ports lists every file that opens a listening socket, and the file that hands the socket to
+// package inbound. "" marks a socket that is closed at once, to find out whether a port is free.
+// Add a new port to the table in docs/architecture.md, too.
+var ports = map[string]string{
+	"internal/api/server.go":             "internal/api/server.go", // the admin socket
+	"internal/demo/cluster.go":           "",
+	"internal/join/peer.go":              "",
+	"internal/node/health.go":            "internal/health/health.go",
+	"internal/node/metrics.go":           "internal/metrics/serve.go",
+	"internal/node/node.go":              "internal/link/mux.go", // the port for nodes and administrators
+	"internal/nodeport/ports.go":         "internal/forward/proxy.go",
+	"internal/portmap/portmap.go":        "internal/rpc/server.go",
+	"internal/portmap/udp.go":            "internal/portmap/portmap.go",
+	"internal/volumeserver/listeners.go": "internal/rpc/server.go",           // NFS, MOUNT, NLM
+	"internal/volumeserver/lockers.go":   "internal/volumeserver/lockers.go", // NSM by UDP
+}
+
+var (
+	listens = regexp.MustCompile(`^(\w*\.(Listen(TCP|UDP|Unix|Unixgram|Packet|IP|MulticastUDP)?|File(Listener|PacketConn))|tls\.NewListener)$`)
+	accepts = regexp.MustCompile(`^(\w*\.(Accept(TCP|Unix|4)?|Read(From|Msg)(UDP|Unix)(AddrPort)?)|http\.(Server|(ListenAnd)?Serve(TLS)?))$`)
+)
+
+// TestEveryPortIsBounded checks that the list of ports is complete, and that only package inbound,
+// which enforces the limits, takes connections and datagrams from them.
+func TestEveryPortIsBounded(t *testing.T) {
+	uses := map[string][]string{}
+	for _, root := range []string{"../../cmd", "../../internal"} {
+		err := filepath.WalkDir(root, func(path string, d fs.DirEntry, err error) error {
+			if err != nil || filepath.Ext(path) != ".go" || strings.HasSuffix(path, "_test.go") || strings.HasSuffix(filepath.Dir(path), "test") {
+				return err
+			}
+			f, err := parser.ParseFile(token.NewFileSet(), path, nil, parser.SkipObjectResolution)
+			if err == nil {
+				uses[strings.TrimPrefix(path, "../../")] = selectors(f)
+			}
+			return err
+		})
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	for file, names := range uses {
+		if i := slices.IndexFunc(names, accepts.MatchString); i >= 0 && filepath.Dir(file) != "internal/inbound" {
+			t.Errorf("%s uses %s: serve the port with package inbound", file, names[i])
+		}
+		if _, listed := ports[file]; !listed && slices.ContainsFunc(names, listens.MatchString) {
+			t.Errorf("%s opens a port: add it to the list", file)
+		}
+	}
+	for file, server := range ports {
+		if !slices.ContainsFunc(uses[file], listens.MatchString) {
+			t.Errorf("%s opens no port: remove it from the list", file)
+		}
+		if server != "" && !slices.ContainsFunc(uses[server], func(name string) bool { return strings.HasPrefix(name, "inbound.") }) {
+			t.Errorf("%s does not serve the port of %s with package inbound", server, file)
+		}
+	}
+}
+
+// selectors returns "x.Name" for each call of a method or of another package's function, and for
+// each use of packages http and inbound. x is empty if it is not an identifier.
+func selectors(f *ast.File) (names []string) {
+	name := func(s *ast.SelectorExpr) string {
+		if x, ok := s.X.(*ast.Ident); ok {
+			return x.Name + "." + s.Sel.Name
+		}
+		return "." + s.Sel.Name
+	}
+	ast.Inspect(f, func(n ast.Node) bool {
+		switch n := n.(type) {
+		case *ast.CallExpr:
+			if s, ok := n.Fun.(*ast.SelectorExpr); ok {
+				names = append(names, name(s))
+			}
+		case *ast.SelectorExpr:
+			if s := name(n); strings.HasPrefix(s, "http.") || strings.HasPrefix(s, "inbound.") {
+				names = append(names, s)
+			}
+		}
+		return true
+	})
+	return names
+}
