@@ -100,9 +100,9 @@ func explainFull(folder string, err error) error {
 	return fmt.Errorf("the backup does not fit on the disk of %s, and what there was of it is removed: make room there, as by removing older backups (--keep), or name a folder on another disk (%w)", folder, err)
 }
 
-// List returns the backups of a volume, by index. A file that is not whole is an error.
+// List returns the backups of a volume, by index. It leaves out the files that Unusable names.
 func (f Folder) List(volume string) ([]File, error) {
-	files, err := f.all()
+	files, _, err := f.all()
 	if err != nil {
 		return nil, err
 	}
@@ -113,28 +113,35 @@ func (f Folder) List(volume string) ([]File, error) {
 	return files, nil
 }
 
-func (f Folder) all() ([]File, error) {
+// Unusable returns an error for each file that is cut off, damaged at either end, or unreadable.
+// The other methods ignore such files and never remove them, so the caller should warn of them.
+func (f Folder) Unusable() []error {
+	_, unusable, _ := f.all() // the other methods report a directory that cannot be read
+	return unusable
+}
+
+func (f Folder) all() (files []File, unusable []error, err error) {
 	entries, err := os.ReadDir(string(f))
 	if err != nil {
-		return nil, fmt.Errorf("backup: %w", err)
+		return nil, nil, fmt.Errorf("backup: %w", err)
 	}
-	var files []File
 	for _, e := range entries {
 		if strings.HasPrefix(e.Name(), ".") || !strings.HasSuffix(e.Name(), Suffix) {
 			continue
 		}
-		file := File{Path: filepath.Join(string(f), e.Name())}
-		if file.Summary, err = inspectPath(file.Path); err != nil {
-			return nil, fmt.Errorf("%s: %w", file.Path, err)
+		path := filepath.Join(string(f), e.Name())
+		if summary, err := inspectPath(path); err != nil {
+			unusable = append(unusable, fmt.Errorf("%s: %w", path, err))
+		} else {
+			files = append(files, File{Path: path, Summary: summary})
 		}
-		files = append(files, file)
 	}
-	return files, nil
+	return files, unusable, nil
 }
 
 // volumes returns the names of the volumes that there are backups of.
 func (f Folder) volumes() ([]string, error) {
-	files, err := f.all()
+	files, _, err := f.all()
 	if err != nil {
 		return nil, err
 	}

@@ -2,6 +2,7 @@ package backup
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
 
@@ -50,6 +51,9 @@ func Restore(ctx context.Context, to Target, r io.Reader) (*volume.Volume, Summa
 		last = in.Summary()
 	}
 	v, err := out.Finish(to.Config, to.Life)
+	if errors.Is(err, volume.ErrBadStructure) {
+		return nil, Summary{}, fmt.Errorf("backup: %w; restore another backup", err)
+	}
 	if err != nil {
 		return nil, Summary{}, fmt.Errorf("backup: %w", err)
 	}

@@ -279,8 +279,11 @@ func TestChains(t *testing.T) {
 	if err := os.Truncate(d.Path, d.Bytes-1); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := folder.List("home"); !errors.Is(err, ErrTruncated) || !strings.Contains(err.Error(), filepath.Base(d.Path)) {
-		t.Errorf("a file that is cut off: %v", err)
+	if files, err := folder.List("home"); err != nil || len(files) == 0 || slices.ContainsFunc(files, func(f File) bool { return f.Path == d.Path }) {
+		t.Errorf("beside a file that is cut off: %v, %v", files, err)
+	}
+	if bad := folder.Unusable(); len(bad) != 1 || !errors.Is(bad[0], ErrTruncated) || !strings.Contains(bad[0].Error(), filepath.Base(d.Path)) {
+		t.Errorf("unusable files: %v", bad)
 	}
 }
 

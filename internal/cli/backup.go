@@ -89,6 +89,9 @@ func newBackup(o *options) *cobra.Command {
 			if err := prepareTarget(target, folder, mkdir); err != nil {
 				return err
 			}
+			if folder {
+				o.warnOfUnusable(target)
+			}
 			var since uint64
 			if incremental {
 				var err error
@@ -301,7 +304,7 @@ Exit code: 0 if the volume is served, 2 if the command line is wrong, 1 otherwis
 			if from == "" {
 				from = spec.Name
 			}
-			chain, err := chainOf(args[1:], from, index)
+			chain, err := o.chainOf(args[1:], from, index)
 			if err != nil {
 				return withCode(ExitUsage, err)
 			}
@@ -355,9 +358,17 @@ func (o *options) sayExports(spec *config.VolumeSpec, before []string) {
 	}
 }
 
+// warnOfUnusable names the files in a directory of backups that are ignored.
+func (o *options) warnOfUnusable(dir string) {
+	for _, err := range backup.Folder(dir).Unusable() {
+		fmt.Fprintf(o.errOut, "warning: ignoring %v. It may be newer than the other backups: copy it again, or remove it\n", err)
+	}
+}
+
 // chainOf returns the backups to restore from, and checks that they continue each other.
-func chainOf(names []string, volume string, index uint64) ([]backup.File, error) {
+func (o *options) chainOf(names []string, volume string, index uint64) ([]backup.File, error) {
 	if len(names) == 1 && isFolder(names[0]) {
+		o.warnOfUnusable(names[0])
 		return backup.Folder(names[0]).Chain(volume, index)
 	}
 	if index != 0 {

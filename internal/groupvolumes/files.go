@@ -70,12 +70,15 @@ func (s *storage) checkCluster() error {
 
 // open has a volume served. failed is why that could not be done the last time.
 func (s *storage) open(v *cluster.Volume, failed error) error {
+	if volumeserver.Pausing(failed) {
+		return failed
+	}
 	if _, err := s.disk.SpaceToOpen(); err != nil {
 		return err
 	}
 	c := s.cfg.Server(v)
 	c.Host, c.Disk, c.Caches, c.Transport = host{s.cfg.Host, s}, &s.disk, s.caches, nil
-	c.Dir, c.Failed, c.Fail = s.folder.Volume(v.Spec.Name, v.ID), failed, s.fail
+	c.Dir, c.Failed, c.Fail = s.folder.Volume(v.Spec.Name, v.ID), failed, s.replicaFailed
 	if err := s.find(v, c.Dir); err != nil {
 		return err
 	}

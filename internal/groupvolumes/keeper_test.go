@@ -11,6 +11,7 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"testing"
 	"time"
 
@@ -326,4 +327,23 @@ func TestNoElection(t *testing.T) {
 	})
 	s.move(1, folder, "")
 	s.move(2, folder, "")
+}
+
+// TestFailedVolumeLeavesStorageOpen: only a fault of the disk makes a node give up the storage,
+// with the other volumes on it.
+func TestFailedVolumeLeavesStorageOpen(t *testing.T) {
+	folder := newFolder(t)
+	s := newSite(t, clusterversion.Newest)
+	s.move(1, folder, "").Raft().Fail(errors.New("a bad entry"))
+	s.await("the volume has stopped", func() bool {
+		_, err := s.nodes[1].Server(1)
+		return err != nil && strings.Contains(err.Error(), "a bad entry")
+	})
+	if problem := s.order(1, api.StorageOpen, folder); problem != "" {
+		t.Errorf("the storage has the problem %q", problem)
+	}
+	s.move(2, folder, "").Raft().Fail(syscall.EIO)
+	if problem := s.order(2, api.StorageOpen, folder); !strings.Contains(problem, syscall.EIO.Error()) {
+		t.Errorf("after an I/O error the problem is %q", problem)
+	}
 }

@@ -89,6 +89,32 @@ func (s *storage) fail(err error) {
 	}
 }
 
+// ofStorage reports whether a replica's failure is one of the storage, rather than of its volume.
+func ofStorage(err error) bool {
+	return volumeserver.DiskFailed(err) || errors.Is(err, replica.ErrNotDurable) && !vfs.Exhausted(err)
+}
+
+// replicaFailed gives up the storage if it is at fault. Otherwise only that volume stops: it would
+// fail on the next node, too.
+func (s *storage) replicaFailed(err error) {
+	if ofStorage(err) {
+		s.fail(err)
+	}
+	s.cfg.Changes.Signal() // for stopFailed
+}
+
+// stopFailed closes the volumes that have failed; reconcile opens them again later.
+func (s *storage) stopFailed() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for id, server := range s.servers {
+		if err := server.Raft().Failure(); err != nil && !ofStorage(err) {
+			delete(s.servers, id)
+			s.broken[id] = volumeserver.Stop(server, err, s.log.With("volume", server.Name()), s.work.Go)
+		}
+	}
+}
+
 func (s *storage) allServers() []*volumeserver.Server {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -169,6 +195,7 @@ func (s *storage) follow() {
 	var seen *cluster.State
 	for s.ctx.Err() == nil {
 		changed := s.cfg.Changes.Next()
+		s.stopFailed()
 		if state := s.cfg.Host.State(); state != seen {
 			seen = state
 			s.reconcile(state)
@@ -219,7 +246,7 @@ func (s *storage) reconcile(state *cluster.State) {
 // that is full is so everywhere, and has to stay mounted for somebody to make room.
 func hopeless(state *cluster.State, broken map[uint32]error) error {
 	for _, id := range slices.Sorted(maps.Keys(broken)) {
-		if v := state.VolumeByID(id); v.Begun && !capacity.IsFull(broken[id]) && !vfs.Exhausted(broken[id]) && !errors.Is(broken[id], errNotBegun) {
+		if v := state.VolumeByID(id); v.Begun && !capacity.IsFull(broken[id]) && !vfs.Exhausted(broken[id]) && !volumeserver.Pausing(broken[id]) && !errors.Is(broken[id], errNotBegun) {
 			return fmt.Errorf("volume %s: %w", v.Spec.Name, broken[id])
 		}
 	}

@@ -74,7 +74,9 @@ func long(t *testing.T) {
 type clusterOptions struct {
 	// processes makes nodes processes of their own, which can be killed.
 	processes bool
-	exports   string
+	// panics allows the stacks of recovered panics in the logs.
+	panics  bool
+	exports string
 	// roles of the nodes; three data nodes unless given. The first is a data node.
 	roles []cluster.Role
 	extra string // further keys of the volume
@@ -190,6 +192,9 @@ func (c *testCluster) checkLogs() {
 			continue // it was never started
 		}
 		for _, bad := range []string{"DATA RACE", "panic:", "fatal error:", "[running]:"} {
+			if bad == "[running]:" && c.options.panics {
+				continue
+			}
 			if i := strings.Index(string(b), bad); i >= 0 {
 				c.t.Errorf("node %s: %.3000s", n.name, b[i:])
 			}

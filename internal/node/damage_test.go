@@ -373,8 +373,8 @@ func TestDamagedAlone(t *testing.T) {
 	}
 }
 
-// TestDamagedApply writes what needs the damaged part: the node that cannot apply it ends, the
-// others continue, equal, and at its next start it says what it has met, and leaves that copy
+// TestDamagedApply writes what needs the damaged part: the copy that cannot apply it stops, the
+// others continue, equal, and at its next start the node says what it has met, and leaves that copy
 // closed.
 func TestDamagedApply(t *testing.T) {
 	long(t)
@@ -383,9 +383,8 @@ func TestDamagedApply(t *testing.T) {
 		t.Fatalf("a client gets an error: %v", err)
 	}
 	r.names = append(r.names[:20], r.names[21:]...)
-	if err := r.ended(r.bad); err == nil {
-		t.Fatal("the node that could not apply an entry ended in order")
-	}
+	r.warned("it stopped")
+	r.mustEnd(r.bad)
 	for range 2 { // it stays up, however often it is started
 		r.start(r.bad)
 		r.warned("is damaged or cannot be opened")

@@ -547,7 +547,10 @@ const closeTimeout = 30 * time.Second
 func (n *Node) closeGroups(groups map[uint32]group) error {
 	var errs []error
 	for _, g := range groups {
-		errs = append(errs, g.Close())
+		// A replica that failed a moment ago is no failure of the node.
+		if err := g.Close(); g.Raft().Failure() == nil || n.endsNode(err) {
+			errs = append(errs, err)
+		}
 	}
 	if n.cluster != nil {
 		errs = append(errs, n.cluster.Close())

@@ -58,6 +58,7 @@ func (n *Node) reconcile() error {
 			continue // what it has of an earlier time goes first; or the state is older than what it has
 		}
 		n.reopenOutgrown(v)
+		n.stopFailed(v)
 		n.noteBroken(v, n.keep(v))
 	}
 	// Before anything goes: after a crash this node must know that it is not to have it.
@@ -81,6 +82,35 @@ func (n *Node) reconcile() error {
 	n.nodePorts.Begin(n.ctx, s)
 	n.mapPorts()
 	return nil
+}
+
+// endsNode reports whether the failure of a volume's replica ends the process. In a pair any fault
+// of the disk does: the other node can go on alone only when this one is gone.
+func (n *Node) endsNode(err error) bool {
+	return volumeserver.SyncFailed(err) || n.state().IsPair() && volumeserver.DiskFailed(err)
+}
+
+// replicaFailed is told that a volume's replica has failed.
+func (n *Node) replicaFailed(err error) {
+	if n.endsNode(err) {
+		n.fail(err)
+		return
+	}
+	n.cluster.Changes.Signal() // for stopFailed
+}
+
+// stopFailed closes this node's replica of a volume if it has failed; keep opens it again later.
+func (n *Node) stopFailed(v *cluster.Volume) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	g := n.groups[v.ID]
+	if g == nil {
+		return
+	}
+	if err := g.Raft().Failure(); err != nil && !n.endsNode(err) {
+		delete(n.groups, v.ID)
+		n.broken[v.ID] = volumeserver.Stop(g, err, n.log.With("volume", v.Spec.Name), n.work.Go)
+	}
 }
 
 // noteBroken remembers why this node's part of a volume could not be opened; the others must not
@@ -152,11 +182,13 @@ func (n *Node) meet(s *cluster.State) {
 // keep starts this node's part of a volume, or tells it of what has changed.
 func (n *Node) keep(v *cluster.Volume) error {
 	n.mu.Lock()
-	g, open := n.groups[v.ID], n.groups != nil
+	g, open, broken := n.groups[v.ID], n.groups != nil, n.broken[v.ID]
 	n.mu.Unlock()
 	switch {
 	case !open:
 		return nil
+	case volumeserver.Pausing(broken):
+		return broken
 	case g != nil:
 		g.Configure(v)
 		return nil
@@ -229,11 +261,18 @@ func (n *Node) letGo(s *cluster.State) error {
 // files.
 func (n *Node) drop(id uint32, kept keepReason) error {
 	n.mu.Lock()
-	g, open := n.groups[id], n.groups != nil
+	g, open, broken := n.groups[id], n.groups != nil, n.broken[id]
 	delete(n.groups, id)
+	delete(n.broken, id)
 	n.mu.Unlock()
 	if !open {
 		return nil
+	}
+	if stopped, ok := errors.AsType[*volumeserver.Stopped](broken); ok {
+		select {
+		case <-stopped.Closed():
+		case <-time.After(closeTimeout): // it writes nothing any more
+		}
 	}
 	s, isCopy := g.(*volumeserver.Server)
 	if isCopy && !kept.last && (s.Volume().Applied() == 0 || s.LastCopy().Problem != "") {

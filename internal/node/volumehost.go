@@ -81,7 +81,7 @@ func (n *Node) volumeConfig(v *cluster.Volume) *volumeserver.Config {
 	n.mu.Unlock()
 	c := &volumeserver.Config{
 		Host: volumeHost{n}, Node: volumeserver.Node{Number: n.id.Node, Name: n.id.Name}, Dir: n.folder.Volume(v.Spec.Name, v.ID), Log: n.log,
-		Disk: &n.disk, Transport: n.transport, Fail: n.fail, Network: n.network, Neighbours: n.neighbours,
+		Disk: &n.disk, Transport: n.transport, Fail: n.replicaFailed, Network: n.network, Neighbours: n.neighbours,
 		MaxConns: n.maxConns(), InflightBytes: int(n.local.Limits.InflightBytes),
 		Caches:          n.caches,
 		SegmentBytes:    cmp.Or(n.tuning.segmentBytes, int64(n.local.LogSegment)),

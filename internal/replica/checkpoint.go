@@ -174,7 +174,7 @@ func (r *Replica) checkpointWorker() {
 			if r.ctx.Err() != nil && errors.Is(err, context.Canceled) {
 				return
 			}
-			r.fail(fmt.Errorf("replica: checkpoint: %w", err))
+			r.fail(fmt.Errorf("%w: checkpoint: %w", ErrNotDurable, err))
 			return
 		}
 	}

@@ -23,6 +23,8 @@ import (
 var (
 	// ErrStopped is returned after Close, or after the replica failed.
 	ErrStopped = errors.New("replica: stopped")
+	// ErrNotDurable is among the errors of a replica whose log or checkpoint failed.
+	ErrNotDurable = errors.New("replica: cannot make its state durable")
 	// ErrTooLarge is returned for an entry of more than Config.MaxEntryBytes.
 	ErrTooLarge = errors.New("replica: entry is too large")
 )
@@ -123,7 +125,7 @@ type Config struct {
 	// not be applied some time.
 	Event func(Event)
 	// Fatal is called once if the replica cannot continue: storage failed, or an invariant broke.
-	// The process should exit. It must not call Close.
+	// The owner should close the replica, but not from within Fatal.
 	Fatal func(error)
 	// Group is the group's name among all that there ever were: files of another one are refused.
 	Group string
@@ -380,6 +382,12 @@ func (r *Replica) fail(err error) {
 	r.proposals.close(ErrStopped)
 	r.cfg.Fatal(err)
 }
+
+// Fail ends the replica for good, because its owner has met an error.
+func (r *Replica) Fail(err error) { r.fail(err) }
+
+// Err returns why the replica has failed, or nil.
+func (r *Replica) Err() error { return r.err() }
 
 func (r *Replica) err() error {
 	if p := r.failed.Load(); p != nil {

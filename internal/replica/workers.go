@@ -16,7 +16,7 @@ func (r *Replica) appendWorker() { r.appends.serve(r.ctx.Done(), r.doAppends, r.
 
 func (r *Replica) doAppends(works []AppendWork) (ok bool) {
 	if err := r.appendAll(works); err != nil {
-		r.fail(fmt.Errorf("replica: log: %w", err))
+		r.fail(fmt.Errorf("%w: log: %w", ErrNotDurable, err))
 		return false
 	}
 	r.inbox.appendDone(works)

@@ -33,6 +33,13 @@ func (v *Volume) Apply(index uint64, entry []byte) (reply []byte, err error) {
 			return nil, fmt.Errorf("volume %s: apply entry %d: %w", v.name, index, err)
 		}
 	}
+	applied := false
+	defer func() { // also after a panic
+		if !applied {
+			v.failed.Store(true) // before any reader can see what was done of it
+		}
+		v.cuts.publish()
+	}()
 	tx := &v.tx
 	tx.begin(v, index, &e, entry)
 	if len(entry) > 0 {
@@ -46,12 +53,9 @@ func (v *Volume) Apply(index uint64, entry []byte) (reply []byte, err error) {
 		err = tx.publish()
 	}
 	if err != nil {
-		v.failed.Store(true) // before any reader can see what was done of it
-	}
-	v.cuts.publish()
-	if err != nil {
 		return nil, v.met(fmt.Errorf("volume %s: apply entry %d: %w", v.name, index, err), true)
 	}
+	applied = true
 	return reply, nil
 }
 

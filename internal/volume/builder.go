@@ -122,5 +122,6 @@ func (b *Builder) Finish(cfg Config) (*Volume, error) {
 	if err := b.r.EndPart(builtIndex); err != nil {
 		return nil, err
 	}
+	b.r.hash = b.hash
 	return b.r.Finish(cfg, b.life)
 }

@@ -337,6 +337,7 @@ func TestRestoredVolume(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+	out.hash = collidingHash
 	putAll(t, out, pieces, backup)
 	cfg := Config{ID: 7, Name: "test", Store: mem, Programs: []Program{&opsProgram{}}}
 	if v, err := Open(cfg); err != nil || v.Valid() || v.Applied() != 0 {

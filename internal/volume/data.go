@@ -379,9 +379,9 @@ func (tx *Tx) Seek(n *Inode, off uint64, hole bool) (at uint64, eof bool, errno 
 		}
 		return off, false, OK
 	}
-	tx.unlock()
-	found, err := tx.v.store.SeekObject(uint64(n.Ino), int64(off), hole)
-	tx.lock()
+	var found int64
+	var err error
+	tx.unlocked(func() { found, err = tx.v.store.SeekObject(uint64(n.Ino), int64(off), hole) })
 	switch {
 	case errors.Is(err, store.ErrNoData):
 		if hole {

@@ -48,18 +48,18 @@ func (tx *Tx) flushObjects() {
 			tx.v.cuts.begin(ops[i].ino)
 		}
 	}
-	tx.unlock()
 	var err error
-	for i := range ops {
-		if err = ops[i].run(tx.v); err != nil {
-			err = fmt.Errorf("object %d: %w", ops[i].ino, err)
-			break
+	tx.unlocked(func() {
+		for i := range ops {
+			if err = ops[i].run(tx.v); err != nil {
+				err = fmt.Errorf("object %d: %w", ops[i].ino, err)
+				break
+			}
 		}
-	}
-	if tx.v.copy != nil && err == nil {
-		tx.v.copy.observe(ops)
-	}
-	tx.lock()
+		if tx.v.copy != nil && err == nil {
+			tx.v.copy.observe(ops)
+		}
+	})
 	if err != nil {
 		tx.fail("change", err)
 	}

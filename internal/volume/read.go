@@ -91,20 +91,17 @@ func (tx *Tx) readObject(n *Inode, off uint64, buf []byte, try int) (*Inode, boo
 		}
 	} else if _, cutting := c.running[n.Ino]; cutting {
 		done := c.done
-		tx.unlock()
-		<-done
-		tx.lock()
+		tx.unlocked(func() { <-done })
 		n, errno := tx.inode(n.Ino)
 		return n, false, errno
 	}
 	before := c.count
-	keepLock := try > readTries && !tx.writable
-	if !keepLock {
-		tx.unlock()
-	}
-	err := tx.store.ReadObject(uint64(n.Ino), int64(off), buf)
-	if !keepLock {
-		tx.lock()
+	var err error
+	read := func() { err = tx.store.ReadObject(uint64(n.Ino), int64(off), buf) }
+	if try > readTries && !tx.writable {
+		read()
+	} else {
+		tx.unlocked(read)
 	}
 	if err != nil {
 		return nil, false, tx.fail("read object", err)

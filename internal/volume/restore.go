@@ -15,7 +15,8 @@ import (
 // Open says so, and another Restorer begins from nothing.
 type Restorer struct {
 	metaWriter
-	index uint64 // of the last part
+	index uint64                   // of the last part
+	hash  func(name string) uint64 // of names; tests replace it to provoke collisions
 }
 
 // metaWriter writes metadata in batches of a bounded size.
@@ -49,7 +50,7 @@ func NewRestorer(s store.Store) (*Restorer, error) {
 			return nil, fmt.Errorf("%w: restore into an empty folder", ErrOccupied)
 		}
 	}
-	r := &Restorer{metaWriter: metaWriter{store: s}}
+	r := &Restorer{metaWriter: metaWriter{store: s}, hash: hashName}
 	r.batch.DeleteRange([]byte{0}, []byte{0xff})
 	r.batch.Set(keyValid, []byte{0})
 	if err := r.commit(); err != nil {
@@ -212,10 +213,22 @@ func (r *Restorer) Checksum(ctx context.Context) (sum Digest, err error) {
 
 // Finish makes the restored state one that a volume can begin from, and durable: clients have to
 // start over. It returns the volume, whose Applied is the index of which the log of its replicas
-// must begin.
-func (r *Restorer) Finish(cfg Config, life Life) (*Volume, error) {
+// must begin. It fails with ErrBadStructure unless the state is a consistent file system.
+func (r *Restorer) Finish(cfg Config, life Life) (_ *Volume, err error) {
+	defer func() { // the programs load records that the structure check does not know
+		if p := recover(); p != nil {
+			err = badStructure("%v", p)
+		}
+	}()
 	if r.index == 0 {
 		return nil, fmt.Errorf("%w: no part is whole", ErrBadPiece)
+	}
+	checked, err := checkStructure(r.store, r.hash)
+	if err == nil {
+		err = errors.Join(r.set(keyState, checked.encode()), r.commit())
+	}
+	if err != nil {
+		return nil, fmt.Errorf("volume %s: restore: %w", cfg.Name, err)
 	}
 	cfg.Store = r.store
 	v, err := open(cfg, true)

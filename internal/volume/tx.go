@@ -111,21 +111,17 @@ func (tx *Tx) fail(doing string, err error) Errno {
 	return ErrIO
 }
 
-// lock and unlock bracket waits for file data.
-func (tx *Tx) lock() {
-	if tx.writable {
-		tx.v.mu.Lock()
+// unlocked calls wait, which waits for file data, without the volume's lock. The lock is held again
+// even after a panic: the caller's deferred unlock would otherwise end the process.
+func (tx *Tx) unlocked(wait func()) {
+	if mu := &tx.v.mu; tx.writable {
+		mu.Unlock()
+		defer mu.Lock()
 	} else {
-		tx.v.mu.RLock()
+		mu.RUnlock()
+		defer mu.RLock()
 	}
-}
-
-func (tx *Tx) unlock() {
-	if tx.writable {
-		tx.v.mu.Unlock()
-	} else {
-		tx.v.mu.RUnlock()
-	}
+	wait()
 }
 
 // Volume returns the volume that the Tx works on.

@@ -120,8 +120,7 @@ func (e *stoppedError) Error() string {
 }
 
 // openDamage reads the mark of the copy in dir. One that was stopped is not opened again while its
-// metadata cannot be read: it would stop again at the same entry, and the node's other volumes with
-// it.
+// metadata cannot be read: it would stop again at the same entry.
 func (s *Server) openDamage(dir string, failed error) error {
 	s.damage = newDamage(dir)
 	if err := s.damage.load(); err != nil {
@@ -153,8 +152,7 @@ func (s *Server) openDamage(dir string, failed error) error {
 	return s.damage.save(&going)
 }
 
-// metDamage notes that this copy could not be read (volume.Config.Damaged). If it stops by that,
-// this process is about to end.
+// metDamage notes that this copy could not be read (volume.Config.Damaged).
 func (s *Server) metDamage(err error, stops bool) {
 	d := s.damage
 	m := &damageMark{Since: time.Now().UTC(), What: err.Error(), Stopped: stops}

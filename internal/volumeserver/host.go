@@ -67,7 +67,7 @@ type Config struct {
 	Log       *slog.Logger
 	Disk      *capacity.Disk
 	Transport *transport.Transport // nil for a volume that never has another member
-	// Fail is told of what the node must not survive.
+	// Fail is told when the replica has failed. It must not block; the owner calls Stop afterwards.
 	Fail func(error)
 
 	// What follows is not for witnesses.

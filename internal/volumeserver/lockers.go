@@ -48,7 +48,7 @@ func lockersAmong(programs []volume.Program) (l lockers) {
 // callLockers does what a leader has to do for the locks of NFSv3 besides answering, until ctx
 // ends: it calls clients back, and hears by UDP which of them have restarted.
 func (s *Server) callLockers(ctx context.Context) {
-	var work sync.WaitGroup
+	work := tasks{s: s}
 	defer work.Wait()
 	s.heard.begin()
 	cfg := nlm.CallerConfig{
@@ -113,7 +113,7 @@ func (s *Server) hearRestartsAt(ctx context.Context, at netip.AddrPort, alibis *
 
 // serveRestarts serves what comes by UDP until ctx ends, and closes conn.
 func (s *Server) serveRestarts(ctx context.Context, conn *net.UDPConn, alibis *nlm.Alibis) error {
-	var questions sync.WaitGroup
+	questions := tasks{s: s}
 	defer questions.Wait()
 	return inbound.ServeDatagrams(ctx, conn, maxNotice, func(d inbound.Datagram) {
 		from := &datagram{conn: conn, from: netip.AddrPortFrom(d.From.Addr().Unmap(), d.From.Port())}
@@ -126,6 +126,7 @@ func (s *Server) serveRestarts(ctx context.Context, conn *net.UDPConn, alibis *n
 // serveRestart answers one call. Where it cannot be answered now, the client sends it again. check
 // calls what it is given unless the notice is forged.
 func (s *Server) serveRestart(from *datagram, record []byte, check func(req *gateway.Request, believed func())) {
+	defer s.catch()
 	var req gateway.Request
 	reply, err := s.gate.Decode(from, record, &req)
 	switch {

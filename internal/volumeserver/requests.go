@@ -32,6 +32,7 @@ func putReply(b []byte) { replyPool.Put(&b) }
 // waiting on the connection: then they go to a goroutine of their own, so that a client with many
 // requests in flight is not served one at a time. So do those that have to wait for their turn.
 func (s *Server) Handle(c *rpc.Conn, rec rpc.Record) {
+	defer s.catch()
 	conn := connOf(c)
 	var req serving.Request
 	reply, err := s.gate.Decode(conn, rec.Bytes(), &req.Request)

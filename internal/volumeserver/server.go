@@ -121,8 +121,8 @@ type Server struct {
 	leaving sync.Once
 	left    error // of leave
 
-	work     sync.WaitGroup // the server's goroutines
-	requests sync.WaitGroup // those of requests that only read
+	work     tasks // the server's goroutines
+	requests tasks // those of requests that only read
 	reads    *readPlaces
 	users    *wait.Users // administrators who read the volume
 
@@ -150,7 +150,8 @@ func Open(ctx context.Context, v *cluster.Volume, c *Config) (_ *Server, err err
 	}
 	s.spec.Store(&v.Spec)
 	s.ctx, s.stop = context.WithCancel(ctx)
-	s.waiter = capacity.NewWaiter(s.ctx, c.Disk, c.Fail)
+	s.waiter = capacity.NewWaiter(s.ctx, c.Disk, s.failed(c.Fail))
+	s.work.s, s.requests.s = s, s
 	s.margin = capacity.NewMargin()
 	s.listeners = newListeners(s)
 	s.monitor = monitor.New(reachable{s}, monitor.Config{
@@ -161,6 +162,7 @@ func Open(ctx context.Context, v *cluster.Volume, c *Config) (_ *Server, err err
 			err = errors.Join(err, s.Close())
 		}
 	}()
+	defer catchOpening(&err, s.log)
 	dir := c.Dir
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return nil, fmt.Errorf("make its folder: %w", err)
@@ -297,6 +299,9 @@ func (s *Server) Configure(v *cluster.Volume) {
 	s.spec.Store(&spec)
 	s.turn.Lock()
 	defer s.turn.Unlock()
+	if s.ctx.Err() != nil {
+		return // Leave has closed the listeners, or is about to
+	}
 	s.listeners.change(old, &spec, s.leadCtx)
 	s.kick()
 }

@@ -69,6 +69,7 @@ func OpenWitness(ctx context.Context, v *cluster.Volume, c *Config) (_ *Witness,
 			err = errors.Join(err, w.wal.Close())
 		}
 	}()
+	defer catchOpening(&err, w.log)
 	if w.wal, err = wal.Open(vfs.OS(), filepath.Join(dir, "log"), wal.Options{SegmentBytes: witnessSegmentBytes, Spares: 1, CacheBytes: witnessCacheBytes}); err != nil {
 		return nil, fmt.Errorf("open its log: %w", err)
 	}

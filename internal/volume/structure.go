@@ -1,0 +1,310 @@
+package volume
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"holdfast/internal/store"
+)
+
+// ErrBadStructure is returned by a Restorer whose records do not form a file system. Checksums
+// cannot show that: they prove only that the records are the ones that were written.
+var ErrBadStructure = errors.New("volume: the records do not form a file system")
+
+func badStructure(format string, args ...any) error {
+	return fmt.Errorf("%w: %s", ErrBadStructure, fmt.Sprintf(format, args...))
+}
+
+// maxCounter bounds indexes and inode numbers, so that they cannot overflow.
+const maxCounter = 1 << 62
+
+// structure checks the invariants that apply and the read operations rely on. It takes 16 bytes of
+// memory for each inode, and more for directories and inodes with extended attributes.
+type structure struct {
+	store store.Store
+	hash  func(name string) uint64
+	state state
+
+	inodes []inodeSummary // sorted by number
+	dirs   map[Ino]*dirSummary
+	xattrs map[Ino]xattrs // what the inodes claim
+}
+
+type inodeSummary struct {
+	ino Ino
+	// names is how many directory entries are still expected; of an orphan, orphan records.
+	names  uint32
+	inline uint16 // the size of the inline content that is still expected
+	typ    FileType
+	orphan bool
+}
+
+type dirSummary struct {
+	parent Ino
+	// entries and subdirs are how many are still expected.
+	entries, subdirs uint64
+	reached          bool // there is a path from the root
+}
+
+// checkStructure verifies the metadata in s. It returns the state record with its totals
+// recomputed: a wrong total is no reason to refuse the only backup of a volume.
+func checkStructure(s store.Store, hash func(string) uint64) (state, error) {
+	c := &structure{store: s, hash: hash, dirs: map[Ino]*dirSummary{}, xattrs: map[Ino]xattrs{}}
+	for _, check := range []func() error{c.checkState, c.checkInodes, c.checkContents, c.checkXattrs, c.checkEntries, c.checkOrphans, c.checkCounts, c.checkTree, c.checkExports} {
+		if err := check(); err != nil {
+			return state{}, err
+		}
+	}
+	return c.state, nil
+}
+
+// scan calls fn for the records with a prefix, whose keys must have a length within the bounds.
+func (c *structure) scan(prefix byte, shortest, longest int, fn func(key, value []byte) error) error {
+	var failed error
+	err := c.store.Scan([]byte{prefix}, []byte{prefix + 1}, func(key, value []byte) bool {
+		if len(key) < shortest || len(key) > longest {
+			failed = badStructure("the key %.32x has %d bytes", key, len(key))
+		} else {
+			failed = fn(key, value)
+		}
+		return failed == nil
+	})
+	return errors.Join(failed, err)
+}
+
+func (c *structure) inode(ino Ino) *inodeSummary {
+	i, found := slices.BinarySearchFunc(c.inodes, ino, func(n inodeSummary, ino Ino) int { return cmp.Compare(n.ino, ino) })
+	if !found {
+		return nil
+	}
+	return &c.inodes[i]
+}
+
+func (c *structure) checkState() error {
+	b, err := get(c.store, keyState)
+	if err != nil {
+		return err
+	}
+	if c.state, err = decodeState(b); err != nil {
+		return err
+	}
+	if s := &c.state; s.applied > maxCounter || s.nextIno > maxCounter || s.nextClient > maxCounter {
+		return badStructure("a counter of the state record is out of range")
+	}
+	if _, err := loadHistory(c.store); err != nil {
+		return err
+	}
+	return c.scan(prefixClient, 9, 9, func(_, _ []byte) error { return nil })
+}
+
+func (c *structure) checkInodes() error {
+	c.state.inodes, c.state.used = 0, 0
+	return c.scan(prefixInode, 9, 9, func(key, value []byte) error {
+		n, err := decodeInode(inoOfKey(key), value)
+		if err != nil {
+			return err
+		}
+		if n.Ino < RootIno || n.Ino >= c.state.nextIno {
+			return badStructure("inode %d has a number that was not given out", n.Ino)
+		}
+		if flaw := n.flaw(); flaw != "" {
+			return badStructure("inode %d has %s", n.Ino, flaw)
+		}
+		sum := inodeSummary{ino: n.Ino, typ: n.Type, names: max(n.Nlink, 1), orphan: n.Nlink == 0}
+		if n.Inline {
+			sum.inline = uint16(n.Size)
+		}
+		if n.Type == TypeDir {
+			c.dirs[n.Ino] = &dirSummary{parent: n.Parent, entries: n.Entries, subdirs: uint64(n.Nlink) - 2}
+			if sum.names = 1; n.Ino == RootIno {
+				sum.names = 0
+			}
+		}
+		if n.xattrs.had {
+			c.xattrs[n.Ino] = n.xattrs
+		}
+		c.inodes = append(c.inodes, sum)
+		c.state.inodes++
+		c.state.used += n.cost()
+		return nil
+	})
+}
+
+// flaw describes what is impossible about an inode taken by itself, or returns "".
+func (n *Inode) flaw() string {
+	switch {
+	case n.Type < TypeFile || n.Type > TypeFIFO:
+		return "an unknown type"
+	case n.Mode&^modeBits != 0:
+		return "an invalid mode"
+	case n.Size > MaxFileBytes || n.Used > roundUp(MaxFileBytes, blockBytes) || n.Inline && n.Size > InlineBytes:
+		return "an impossible size"
+	case n.Type == TypeDir && n.Nlink < 2:
+		return "too low a link count"
+	case n.Type != TypeFile && (n.Inline || n.mapped), n.Inline && n.mapped, n.Type != TypeDir && n.Entries != 0, n.Type != TypeSymlink && n.Target != "":
+		return "fields of another type"
+	case n.Type == TypeSymlink && (n.Target == "" || len(n.Target) > MaxSymlinkBytes || n.Size != uint64(len(n.Target)) || strings.Contains(n.Target, "\x00")):
+		return "an invalid link target"
+	case n.xattrs.bytes > maxXattrsBytes:
+		return "too many extended attributes"
+	}
+	end := uint64(0)
+	for _, e := range n.extents() {
+		if e.first < end || e.end <= e.first || e.end > blocksTo(MaxFileBytes) {
+			return "invalid extents"
+		}
+		end = e.end
+	}
+	return ""
+}
+
+func (c *structure) checkContents() error {
+	return c.scan(prefixInline, 9, 9, func(key, value []byte) error {
+		n := c.inode(inoOfKey(key))
+		if n == nil || n.inline == 0 || int(n.inline) != len(value) {
+			return badStructure("the content of %d bytes does not fit inode %d", len(value), inoOfKey(key))
+		}
+		n.inline = 0
+		return nil
+	})
+}
+
+func (c *structure) checkXattrs() error {
+	found := map[Ino]xattrs{}
+	err := c.scan(prefixXattr, 9, 9+MaxXattrNameBytes, func(key, value []byte) error {
+		ino := inoOfKey(key)
+		x := found[ino]
+		x.add(string(key[9:]), value)
+		if found[ino] = x; len(value) > MaxXattrBytes || x.bytes > c.xattrs[ino].bytes {
+			return badStructure("inode %d does not account for its extended attribute %q", ino, key[9:])
+		}
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+	for _, n := range c.inodes {
+		if want, got := c.xattrs[n.ino], found[n.ino]; want.bytes != got.bytes || want.list != got.list {
+			return badStructure("extended attributes of inode %d are missing", n.ino)
+		}
+	}
+	return nil
+}
+
+func (c *structure) checkEntries() error {
+	var (
+		head  direntID // the last record of ordinal 0
+		more  bool     // its flag
+		names []string // from there on
+	)
+	return c.scan(prefixDirent, 17, 17, func(key, value []byte) error {
+		d, err := decodeDirent(value)
+		if err != nil {
+			return err
+		}
+		in, cookie := inoOfKey(key), cookieOfKey(key)
+		first := direntID{in, cookie &^ maxOrdinal}
+		if cookie == first.cookie {
+			head, more, names = first, d.more, names[:0]
+		}
+		dir, n := c.dirs[in], c.inode(d.ino)
+		switch {
+		case dir == nil:
+			return badStructure("inode %d has the entry %q, but is no directory", in, d.name)
+		case d.ino == 0 && cookie == first.cookie && d.more: // a tombstone
+			return nil
+		case checkName(d.name) != OK || isDots(d.name):
+			return badStructure("directory %d has the invalid name %.300q", in, d.name)
+		case first.cookie != firstCookie(c.hash(d.name)) || cookie != first.cookie && (head != first || !more):
+			return badStructure("a lookup would not find %q in directory %d", d.name, in)
+		case slices.Contains(names, d.name):
+			return badStructure("directory %d has %q twice", in, d.name)
+		case n == nil || n.typ != d.typ:
+			return badStructure("%q in directory %d names inode %d, which is missing or of another type", d.name, in, d.ino)
+		case n.orphan || n.names == 0:
+			return badStructure("inode %d has more names than its link count, such as %q", d.ino, d.name)
+		case n.typ == TypeDir && c.dirs[d.ino].parent != in:
+			return badStructure("directory %d is in %d, which is not its parent", d.ino, in)
+		}
+		names = append(names, d.name)
+		n.names--
+		dir.entries--
+		if n.typ == TypeDir {
+			dir.subdirs--
+		}
+		return nil
+	})
+}
+
+func (c *structure) checkOrphans() error {
+	return c.scan(prefixOrphan, 9, 9, func(key, _ []byte) error {
+		n := c.inode(inoOfKey(key))
+		if n == nil || !n.orphan {
+			return badStructure("inode %d is listed as removed, but is missing or has a name", inoOfKey(key))
+		}
+		n.names = 0
+		return nil
+	})
+}
+
+// checkCounts verifies that all records were found that the inodes announce.
+func (c *structure) checkCounts() error {
+	for _, n := range c.inodes {
+		switch dir := c.dirs[n.ino]; {
+		case n.inline != 0:
+			return badStructure("the content of inode %d is missing", n.ino)
+		case n.names != 0:
+			return badStructure("inode %d has fewer names than its link count, or none", n.ino)
+		case dir != nil && (dir.entries != 0 || dir.subdirs != 0):
+			return badStructure("directory %d miscounts its entries or links", n.ino)
+		}
+	}
+	return nil
+}
+
+// checkTree verifies that all directories are below the root. Each is known to be in its parent,
+// so one that is not below the root is in or below a cycle.
+func (c *structure) checkTree() error {
+	root := c.dirs[RootIno]
+	if root == nil || root.parent != RootIno {
+		return badStructure("the root directory is missing or has a parent")
+	}
+	root.reached = true
+	for _, n := range c.inodes {
+		steps := 0
+		for d := c.dirs[n.ino]; d != nil && !d.reached; d = c.dirs[d.parent] {
+			if steps++; steps > len(c.dirs) {
+				return badStructure("directory %d cannot be reached from the root", n.ino)
+			}
+		}
+		for d := c.dirs[n.ino]; d != nil && !d.reached; d = c.dirs[d.parent] {
+			d.reached = true
+		}
+	}
+	return nil
+}
+
+func (c *structure) checkExports() error {
+	b, err := get(c.store, keyExports)
+	if err != nil {
+		return err
+	}
+	table, err := decodeExportTable(b, c.state.version)
+	if err != nil {
+		return err
+	}
+	var specs []ExportSpec
+	for _, x := range table {
+		if n := c.inode(x.Root); x.ID != ExportID(x.Path) || n != nil && n.typ != TypeDir {
+			return badStructure("export %.300q has a wrong number, or is no directory", x.Path)
+		}
+		specs = append(specs, ExportSpec{Path: x.Path})
+	}
+	if err := CheckExports(specs); err != nil {
+		return badStructure("%v", err)
+	}
+	return nil
+}
