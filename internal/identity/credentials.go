@@ -210,8 +210,11 @@ func (c *Credentials) Client(node uint64, proto string) *tls.Config {
 	}
 }
 
-// JoinClient returns the configuration for a node that has no certificate yet: it accepts any node
-// of the cluster whose CA has the hash (Token.Pin). now may be nil.
+// witnessBit is set in the number of a witness, as replica.WitnessBit.
+const witnessBit = 1 << 32
+
+// JoinClient returns the configuration for a node that has no certificate yet: it accepts any data
+// node of the cluster whose CA has the hash (Token.Pin). now may be nil.
 func JoinClient(pin [sha256.Size]byte, proto string, now func() time.Time) *tls.Config {
 	c := &Credentials{Now: now}
 	return &tls.Config{
@@ -228,6 +231,9 @@ func JoinClient(pin [sha256.Size]byte, proto string, now func() time.Time) *tls.
 			p, err := verify(cs.PeerCertificates[0], roots, c.now(), x509.ExtKeyUsageServerAuth)
 			if err == nil && p.Kind != KindNode {
 				err = fmt.Errorf("%w but of %v", ErrNotNode, p)
+			}
+			if err == nil && p.Node&witnessBit != 0 { // it could redeem the token itself
+				err = fmt.Errorf("%v is a witness, which must not see a token: name a data node", p)
 			}
 			return err
 		},

@@ -313,6 +313,22 @@ func TestRenewal(t *testing.T) {
 	echo(t, connect(t, d.Creds, p.addr(), 1, ProtoRaft), accepted(t, ln))
 }
 
+// A witness could redeem the token of a data node itself, and so get the cluster key.
+func TestJoinRefusesWitness(t *testing.T) {
+	cluster := identitytest.New(t)
+	for number, refused := range map[uint64]bool{1: false, 1<<32 | 2: true} {
+		p := serve(t, cluster.Node(number), Options{})
+		p.Listener(ProtoJoin)
+		c, err := DialJoin(t.Context(), p.addr(), identity.Pin(cluster.CA.Certificate))
+		if err == nil {
+			c.Close()
+		}
+		if (err != nil) != refused {
+			t.Errorf("node %d: %v", number, err)
+		}
+	}
+}
+
 // Those who connect and say nothing keep nobody out.
 func TestFloodOfSilence(t *testing.T) {
 	cluster := identitytest.New(t)

@@ -308,7 +308,7 @@ func (n *Node) assemble() {
 	n.nodePorts = nodeport.New(nodeport.Config{
 		Self: n.id.Node, Address: n.id.PeerAddress, State: n.state, Dial: n.dialNFS, Balancers: n.balancers(), MaxConns: n.maxConns(), Peers: n.peers, Log: n.log,
 	})
-	n.asker = &report.Asker{Self: n.id.Node, Client: n.peers.Client, Now: n.now}
+	n.asker = &report.Asker{Self: n.id.Node, Client: n.peers.StatusClient, Now: n.now}
 	n.checker = servecheck.New(servecheck.Config{
 		Self: n.id.Node, Name: n.id.Name, State: n.state, Network: n.network, Peers: n.peers, ListensAt: n.listensAt, Log: n.log,
 	})

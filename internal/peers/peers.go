@@ -16,6 +16,7 @@ import (
 	"holdfast/internal/api"
 	"holdfast/internal/cluster"
 	"holdfast/internal/link"
+	"holdfast/internal/replica"
 )
 
 // Peers are the other nodes: API clients of them, one for each node and for each person that
@@ -49,8 +50,17 @@ const maxClients = 64
 // New returns the peers of a node.
 func New(c Config) *Peers { return &Peers{cfg: c, clients: make(map[client]*api.Client)} }
 
-// Client returns a client of the API of another node.
+// Client returns a client of the API of another data node. It refuses a witness, even one that
+// leads the cluster: callers act on the answers, some of them as root.
 func (p *Peers) Client(number uint64, by string) (*api.Client, error) {
+	if replica.IsWitness(number) {
+		return nil, api.Errorf(http.StatusServiceUnavailable, "node %s is a witness, whose answers do not count: try again when a data node leads", p.cfg.State().NodeName(number))
+	}
+	return p.StatusClient(number, by)
+}
+
+// StatusClient is Client for asking any node, including a witness, for its status only.
+func (p *Peers) StatusClient(number uint64, by string) (*api.Client, error) {
 	member := p.cfg.State().Node(number)
 	if member == nil {
 		return nil, api.Errorf(http.StatusNotFound, "there is no node %d", number)
@@ -101,7 +111,7 @@ func (p *Peers) Answers(ctx context.Context, number uint64) bool {
 	if number == p.cfg.Self {
 		return true
 	}
-	c, err := p.Client(number, "")
+	c, err := p.StatusClient(number, "")
 	if err != nil {
 		return false
 	}

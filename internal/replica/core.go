@@ -393,6 +393,9 @@ func (c *Core) Step(now int64, m Message) {
 	if m.To != c.cfg.ID || !c.known(m.From) {
 		return
 	}
+	if IsWitness(m.From) && m.Term > c.state.term+maxWitnessTermStep {
+		return
+	}
 	p := c.peer(m.From)
 	p.seen, p.gone = now, false
 	if c.shuns(&m) {

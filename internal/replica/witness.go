@@ -17,6 +17,10 @@ import (
 // group with two copies of the data go on when one is lost (DESIGN.md, "The witness").
 const WitnessBit = 1 << 32
 
+// maxWitnessTermStep bounds how far one message of a witness can raise the term. A term at the end
+// of the range would be stored, and make raft panic at every later election.
+const maxWitnessTermStep = 1 << 20
+
 // IsWitness reports whether id is the number of a witness. In groups with Config.FullMembers it is
 // a member like others.
 func IsWitness(id uint64) bool { return id&WitnessBit != 0 }

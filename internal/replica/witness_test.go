@@ -492,3 +492,18 @@ func TestTransferToOneThatCameBack(t *testing.T) {
 		}
 	}
 }
+
+// TestWitnessAnswersAreBounded has a witness send the last possible term, and a peer report.
+func TestWitnessAnswersAreBounded(t *testing.T) {
+	for _, n := range calmWitness(t, 7).nodes[:2] {
+		before := n.core.state
+		m := Message{Type: raftpb.MsgHeartbeatResp, From: theWitness, To: n.id, Term: before.term, Context: make([]byte, echoBytes+8)}
+		if n.core.Step(n.clock(), m); len(n.core.peer(theWitness).report.report) != 0 {
+			t.Errorf("node %d keeps the report of a witness", n.id)
+		}
+		m.Term = 1<<64 - 1
+		if n.core.Step(n.clock(), m); n.core.state != before {
+			t.Errorf("a witness changed node %d to %+v", n.id, n.core.state)
+		}
+	}
+}
