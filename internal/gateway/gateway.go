@@ -383,9 +383,8 @@ func (g *Gateway) Conflict(req *Request) *nfs4.Conflict {
 	}
 	c := l.front.Conflict(&req.Request, p)
 	if c != nil && c.Recall != nil {
-		prog, vers := g.cfg.NFS4.Number()
 		// If it is not taken, the request itself begins the recall.
-		_ = g.Command(volume.EntryCommand, netip.AddrPort{}, volume.CommandPayload(prog, vers, c.Recall))
+		_ = g.CommandNFS4(c.Recall)
 	}
 	return c
 }
@@ -458,6 +457,21 @@ func (g *Gateway) Command(kind volume.EntryKind, client netip.AddrPort, payload 
 	}
 	e := volume.Entry{Kind: kind, Time: g.cfg.Clock.WallNS(), Client: client, Random: g.cfg.Clock.Random(), Payload: payload}
 	return g.cfg.Raft.Propose(e.Encode())
+}
+
+// CommandNFS4 proposes a command of nfs4.Program.
+func (g *Gateway) CommandNFS4(command []byte) error {
+	prog, vers := g.cfg.NFS4.Number()
+	return g.Command(volume.EntryCommand, netip.AddrPort{}, volume.CommandPayload(prog, vers, command))
+}
+
+// RecallDelegations is nfs4.Front.RecallAll if this node serves the volume.
+func (g *Gateway) RecallDelegations(ctx context.Context) error {
+	l := g.serving()
+	if l == nil {
+		return nil
+	}
+	return l.front.RecallAll(ctx, g.cfg.Clock.MonotonicNS(), g.CommandNFS4)
 }
 
 func (g *Gateway) take(proposal uint64) (waiter, bool) {
@@ -557,13 +571,12 @@ func (g *Gateway) Tick() {
 		// What is not taken is noted again with the next read.
 		_ = g.Command(volume.EntryAccess, netip.AddrPort{}, payload)
 	}
-	prog, vers := g.cfg.NFS4.Number()
 	for _, command := range l.front.Expired(g.cfg.Clock.MonotonicNS()) {
 		if g.serving() != l { // the next leader counts afresh, also if it is this node
 			return
 		}
 		// What is not taken is returned by the next call.
-		_ = g.Command(volume.EntryCommand, netip.AddrPort{}, volume.CommandPayload(prog, vers, command))
+		_ = g.CommandNFS4(command)
 	}
 }
 

@@ -43,6 +43,10 @@ func (c *compound) look(n *volume.Inode, want bitmap) (*volume.Inode, status) {
 	if want.and(attrsWritten).empty() {
 		return n, statusOK
 	}
+	if _, written := c.p.tables.WriterBeside(c.client, n.Ino); written && !c.tx.ReadOnly() && !c.p.Mutates(c.req) {
+		// The read of a courtesy client must not revoke anything. Its next try goes past the log.
+		return nil, errDelay
+	}
 	return c.tx.Look(n)
 }
 

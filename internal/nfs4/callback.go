@@ -129,7 +129,6 @@ func (f *Front) call(ctx context.Context, client state.ClientID, op []byte) ([]b
 	}
 	f.mu.Lock()
 	s := f.sessions[id]
-	delete(f.absent, client)
 	f.mu.Unlock()
 	var info state.SessionInfo
 	st := state.ErrBadSession
@@ -143,7 +142,11 @@ func (f *Front) call(ctx context.Context, client state.ClientID, op []byte) ([]b
 	}
 	ctx, cancel := context.WithTimeout(ctx, callbackTimeout)
 	defer cancel()
-	return s.back.call(ctx, conn, id, &info, op)
+	result, err := s.back.call(ctx, conn, id, &info, op)
+	if err == nil {
+		f.noteAbsent(client, false)
+	}
+	return result, err
 }
 
 // null calls a client's procedure that does nothing.

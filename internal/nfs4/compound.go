@@ -126,6 +126,7 @@ func (c *compound) run() rpc.AcceptStat {
 	if c.replay {
 		c.e.Truncate(c.start)
 		c.e.Raw(c.recorded)
+		c.refreshFlags()
 		return rpc.Success
 	}
 	c.e.PutUint32(c.start, uint32(st))
@@ -282,8 +283,8 @@ func (c *compound) encodeStateid(sid state.StateID) {
 // section 18.32.3).
 func (c *compound) checkIO(n *volume.Inode, sid state.StateID, access uint32) status {
 	st := c.p.tables.CheckIO(c.client, n.Ino, sid, access)
-	if st == state.ErrLocked && c.giveWay(c.p.tables.Blockers(&state.OpenArgs{Client: c.client, Ino: n.Ino, Access: access})...) {
-		st = c.p.tables.CheckIO(c.client, n.Ino, sid, access)
+	if st == state.ErrLocked && c.revokeOpens(&state.OpenArgs{Client: c.client, Ino: n.Ino, Access: access}) {
+		st = statusOK
 	}
 	if st != statusOK {
 		return st

@@ -85,14 +85,17 @@ func (c *Conflict) remains() (remains bool) {
 	return remains
 }
 
-// tellDelegations has the leader look at what has become of delegations in apply.
+// tellDelegations has the leader look at what has become of delegations in apply, and at what
+// was revoked.
 func (p *Program) tellDelegations() {
 	p.delegated.Store(p.tables.HasDelegations())
 	recalling, returned := p.tables.TakeRecalling(), p.tables.TakeReturned()
+	revocations := p.tables.TakeRevocations()
 	f := p.front.Load()
 	if f == nil {
 		return
 	}
+	p.losses.add(revocations)
 	if recalling {
 		f.recall()
 	}

@@ -5,9 +5,9 @@ import (
 	"holdfast/internal/volume"
 )
 
-// A request that fails because of what a courtesy client holds (state.Tables.Lapse) ends that
-// client, and is tried again at once. One that is only read cannot do that: it tells the leader's
-// front, which proposes the end.
+// A request that fails because of what a courtesy client holds (state.Tables.Lapse) revokes that
+// state, and is tried again at once. A request that only reads revokes nothing, and is answered as
+// if the state were gone.
 
 // returned ends a client's being a courtesy client: it has sent a request that goes through the
 // log.
@@ -19,28 +19,29 @@ func (c *compound) returned(id state.ClientID) {
 	}
 }
 
-// giveWay drops courtesy clients that are in the way, and reports whether there were any.
-func (c *compound) giveWay(ids ...state.ClientID) bool {
-	any := false
-	for _, id := range ids {
-		if c.tx.ReadOnly() {
-			if f := c.p.front.Load(); f != nil {
-				f.leases.Wanted(id)
-			}
-			continue
-		}
-		if d, dropped := c.p.tables.GiveWay(&c.kv, id); dropped {
-			c.dropped(&d)
-			any = true
-		}
+// revokeOpens gets a request past the share reservations of courtesy clients, and reports whether
+// nothing else refuses it.
+func (c *compound) revokeOpens(a *state.OpenArgs) bool {
+	if c.tx.ReadOnly() {
+		return c.p.tables.OnlyCourtesyRefuses(a)
 	}
-	return any
+	d, revoked := c.p.tables.RevokeOpens(&c.kv, a)
+	c.dropped(&d)
+	return revoked
+}
+
+// revokeLock revokes the lock behind a denial if a courtesy client holds it, and reports whether it
+// did.
+func (c *compound) revokeLock(ino volume.Ino, by *state.Denied) bool {
+	d, revoked := c.p.tables.RevokeLock(&c.kv, ino, by)
+	c.dropped(&d)
+	return revoked
 }
 
 // makeRoom drops a courtesy client where a request met a limit of the tables, and reports whether
 // there was one.
 func (c *compound) makeRoom() bool {
-	d, dropped := c.p.tables.MakeRoom(&c.kv)
+	d, dropped := c.p.tables.MakeRoom(&c.kv, c.req.Client.Addr())
 	c.dropped(&d)
 	return dropped
 }
@@ -49,7 +50,7 @@ func (c *compound) makeRoom() bool {
 func (c *compound) checkOpen(a *state.OpenArgs) status {
 	for {
 		st := c.p.tables.CheckOpen(a)
-		again := st == errShareDenied && c.giveWay(c.p.tables.Blockers(a)...) || st == volume.ErrNoSpace && c.makeRoom()
+		again := st == errShareDenied && c.revokeOpens(a) || st == volume.ErrNoSpace && c.makeRoom()
 		if !again {
 			return st
 		}

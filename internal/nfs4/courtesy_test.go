@@ -8,6 +8,7 @@ import (
 	"github.com/buildbarn/go-xdr/pkg/protocols/nfsv4"
 
 	"holdfast/internal/clusterversion"
+	"holdfast/internal/nfs"
 	"holdfast/internal/nfs4/state"
 	"holdfast/internal/rpc"
 	"holdfast/internal/volume"
@@ -77,10 +78,10 @@ func (h *silentHolder) nextRequest(c *client) *volume.Request {
 // lease. (Seed 155474957902045.)
 func TestCourtesyWithRequestUnderWay(t *testing.T) {
 	h := newSilentHolder(t)
+	h.pass(time.Duration(state.DefaultCourtesy) - DefaultLease)
 	if _, done := h.f.Admit(h.conn, h.nextRequest(h.silent), false, true, h.mono); done {
 		t.Fatal("the request is not admitted")
 	}
-	h.f.leases.Wanted(state.ClientID(h.silent.id))
 	if h.pass(DefaultLease); !h.isSilent(h.silent) {
 		t.Fatal("the client is dropped within the lease")
 	}
@@ -135,24 +136,20 @@ func TestCourtesyEnds(t *testing.T) {
 			t.Fatal("the silent client is gone although nobody wanted its lock")
 		}
 		h.other.ok(putfh(h.fh), lock(2, 50, 10, h.open, "l"))
-		if st := status(h.silent.do(putrootfh()).Status); st != errBadSession {
-			t.Errorf("status %d for the client that lost its lock, want NFS4ERR_BADSESSION", st)
-		}
+		h.silent.want(nfs.ErrExpired, putfh(h.fh), write(h.lock, 0, "x"))
 	})
 	t.Run("a share reservation in the way", func(t *testing.T) {
 		h := newSilentHolder(t)
 		h.other.ok(putfh(h.fh), closeOp(h.open))
 		h.other.ok(putfh(h.other.data()), open("o", "f", 1, 2, noCreate())) // denies writers, of which the silent client is one
-		if st := status(h.silent.do(putrootfh()).Status); st != errBadSession {
-			t.Errorf("status %d, want NFS4ERR_BADSESSION", st)
-		}
+		h.silent.want(nfs.ErrExpired, putfh(h.fh), write(h.lock, 0, "x"))
 	})
 	t.Run("asked for without wanting it", func(t *testing.T) {
 		h := newSilentHolder(t)
 		args := nfsv4.Lockt4args{Locktype: 2, Length: 1, Owner: nfsv4.LockOwner4{Clientid: h.other.id, Owner: []byte("x")}}
-		h.want(errDenied, noBackChannel, h.through(h.conn, h.other.sequence(), putfh(h.fh), &nfsv4.NfsArgop4_OP_LOCKT{Oplockt: args}))
-		h.pass(10 * time.Second)
 		h.want(statusOK, noBackChannel, h.through(h.conn, h.other.sequence(), putfh(h.fh), &nfsv4.NfsArgop4_OP_LOCKT{Oplockt: args}))
+		h.pass(10 * time.Second)
+		h.silent.ok(putfh(h.fh), write(h.lock, 0, "x"))
 	})
 	t.Run("after a day", func(t *testing.T) {
 		h := newSilentHolder(t)

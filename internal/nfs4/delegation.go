@@ -56,6 +56,9 @@ func (c *compound) delegate(g *opening) {
 		c.encodeNoDelegation(o.access)
 		return
 	}
+	if f := c.p.front.Load(); f != nil {
+		f.noteAbsent(c.client, false)
+	}
 	if writes {
 		c.e.Uint32(delegateWrite)
 	} else {

@@ -298,11 +298,12 @@ func TestUnreturnedDelegationIsRevoked(t *testing.T) {
 		t.Error("something ends within a lease")
 	}
 	renew(0)
-	if pass(10) != 1 {
-		t.Error("the delegation is not revoked after a lease")
+	if pass(15) != 1 {
+		t.Error("the delegation is not overdue after a lease")
 	}
-	renew(state.StatusRevoked)
+	renew(0)
 	b.ok(putfh(b.data()), remove("f"))
+	renew(state.StatusRevoked)
 	c.want(errStale, putfh(fh))
 	res := c.ok(&nfsv4.NfsArgop4_OP_TEST_STATEID{OptestStateid: nfsv4.TestStateid4args{TsStateids: []nfsv4.Stateid4{sid}}})
 	if got := res[0].(*nfsv4.NfsResop4_OP_TEST_STATEID).OptestStateid.(*nfsv4.TestStateid4res_NFS4_OK).TsrResok4.TsrStatusCodes[0]; status(got) != state.ErrDelegRevoked {

@@ -5,6 +5,8 @@ import (
 	"encoding/binary"
 	"net/netip"
 	"sync"
+	"sync/atomic"
+	"time"
 
 	"holdfast/internal/clusterversion"
 	"holdfast/internal/nfs4/state"
@@ -29,7 +31,7 @@ type BackChannel interface {
 //
 // The node calls Admit for every NFSv4 request before it reads or proposes, SeqFlags after a
 // successful Admit, Expired every few seconds, ConnClosed for each connection that ends, and Run
-// for as long as it leads.
+// and WatchTurns for as long as it leads.
 type Front struct {
 	p      *Program
 	v      *volume.Volume
@@ -42,6 +44,10 @@ type Front struct {
 	// returns tells that delegations have come back, or were revoked.
 	returns *wait.Changes
 	opened  opened
+	// holdUntil is the monotonic time before which no delegation is granted; see RecallAll.
+	holdUntil atomic.Int64
+	// turnBegan has an element when a waiter has got its turn; see WatchTurns.
+	turnBegan chan struct{}
 
 	mu       sync.Mutex // guards what follows
 	sessions map[state.SessionID]*frontSession
@@ -52,8 +58,10 @@ type Front struct {
 	owners   []owner // whose records were replaced, the latest last
 	asked    map[state.ClientID]*asked
 	turns    map[uint64]turn
-	absent   map[state.ClientID]bool // clients that were waited for in vain, see askSize
+	absent   map[state.ClientID]bool // holders that were waited for in vain; see Inquiry.AskAll
 	written  map[uint64]lastWrite    // by delegation
+	// missed is when a holder last failed to answer CB_GETATTR in time.
+	missed time.Time
 }
 
 // frontSession is what the front remembers of a session that it has seen.
@@ -104,19 +112,21 @@ const maxCreating = 1024
 // program. nowNS is monotonic time, as for all methods. Leases start afresh.
 func NewFront(p *Program, v *volume.Volume, nowNS int64) *Front {
 	f := &Front{
-		p:        p,
-		v:        v,
-		notify:   make(chan state.Waiter, notifyQueue),
-		recalls:  make(chan struct{}, 1),
-		asks:     make(chan state.ClientID, maxAsked),
-		asked:    make(map[state.ClientID]*asked),
-		returns:  wait.NewChanges(),
-		lastDue:  nowNS,
-		sessions: make(map[state.SessionID]*frontSession),
-		creating: make(map[state.ClientID]creation),
-		turns:    make(map[uint64]turn),
-		absent:   make(map[state.ClientID]bool),
+		p:         p,
+		v:         v,
+		notify:    make(chan state.Waiter, notifyQueue),
+		recalls:   make(chan struct{}, 1),
+		turnBegan: make(chan struct{}, 1),
+		asks:      make(chan state.ClientID, maxAsked),
+		asked:     make(map[state.ClientID]*asked),
+		returns:   wait.NewChanges(),
+		lastDue:   nowNS,
+		sessions:  make(map[state.SessionID]*frontSession),
+		creating:  make(map[state.ClientID]creation),
+		turns:     make(map[uint64]turn),
+		absent:    make(map[state.ClientID]bool),
 	}
+	f.holdUntil.Store(nowNS)
 	v.View(func(*volume.Tx) {
 		f.leases = state.NewFront[BackChannel](state.FrontConfig{Lease: int64(p.cfg.Lease), Courtesy: int64(p.cfg.Courtesy)}, p.tables.NextCounter(), nowNS)
 		for _, id := range p.tables.Courtesy() {
@@ -212,6 +222,7 @@ func (f *Front) Admit(conn BackChannel, req *volume.Request, mutates, logged boo
 		}
 		if known.users.add(req.Client); op.a.count != bindFore {
 			f.leases.Bind(op.a.session, conn, nowNS)
+			f.noteAbsent(op.a.session.Client(), false)
 			f.reached(op.a.session.Client())
 		}
 	case opnumDestroySession:
@@ -350,9 +361,7 @@ func (f *Front) Expired(nowNS int64) [][]byte {
 			}
 			out = append(out, clientCommand(kind, end.Client))
 		}
-		if command := f.idle(tx, nowNS); command != nil {
-			out = append(out, command)
-		}
+		out = append(out, returnCommands(f.idle(tx, nowNS))...)
 		f.mu.Lock()
 		defer f.mu.Unlock()
 		out = append(out, f.lookAtTurns(nowNS)...)
@@ -363,6 +372,11 @@ func (f *Front) Expired(nowNS int64) [][]byte {
 		for id := range f.sessions {
 			if _, st := f.p.tables.Session(id); st != statusOK {
 				delete(f.sessions, id)
+			}
+		}
+		for id := range f.absent {
+			if !f.p.tables.HoldsDelegations(id) {
+				delete(f.absent, id)
 			}
 		}
 		for id, a := range f.asked {

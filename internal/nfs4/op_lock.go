@@ -35,7 +35,7 @@ func opLock(c *compound) status {
 	}
 	res, st := c.p.tables.Lock(&c.kv, &args)
 	c.notify = append(c.notify, res.Notify...)
-	for st == errDenied && c.giveWay(res.Denied.Client) || st == errDelay && c.makeRoom() {
+	for st == errDenied && c.revokeLock(n.Ino, &res.Denied) || st == errDelay && c.makeRoom() {
 		res, st = c.p.tables.Lock(&c.kv, &args)
 		c.notify = append(c.notify, res.Notify...)
 	}
@@ -75,7 +75,6 @@ func opLockT(c *compound) status {
 	}
 	d, st := c.p.tables.TestLock(c.client, n.Ino, c.a.lock.typ, c.a.offset, c.a.length, c.a.lock.owner)
 	if st == errDenied {
-		c.giveWay(d.Client)
 		return c.denied(&d)
 	}
 	return st

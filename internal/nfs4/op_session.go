@@ -60,6 +60,19 @@ func opSequence(c *compound) status {
 	return statusOK
 }
 
+// refreshFlags adds to a replayed reply what the client has lost since it was recorded (RFC 8881
+// section 2.10.6.1.1): the reply renews the lease, and the client would go on trusting its locks.
+func (c *compound) refreshFlags() {
+	d := xdr.NewDecoder(c.recorded)
+	d.Uint32()
+	d.Opaque(maxTagBytes)
+	d.Fixed(sequenceResultBytes - 3*4) // all but status, length of the tag, and flags
+	at := c.e.Len() - d.Remaining()
+	if flags := d.Uint32(); d.Err() == nil {
+		c.e.PutUint32(at, flags|c.p.tables.StatusFlags(c.seq.session.Client()))
+	}
+}
+
 // replyLimit returns how long COMPOUND4res may be in a session, and whether it is so for the reply
 // cache's sake (RFC 8881 section 2.10.6.4).
 func (s *sequenceArgs) replyLimit(fore *state.ChannelAttrs) (limit int, cache bool) {

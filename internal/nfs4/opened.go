@@ -70,7 +70,7 @@ func (o *opened) before(w *wanted, nowNS int64) bool {
 // purpose, and often enough, so that a delegation saves it work; or whether the client asks for
 // one. It belongs into Request.Delegate.
 func (f *Front) Worthwhile(req *volume.Request, nowNS int64) (again bool) {
-	if req.Operation != opnumOpen {
+	if req.Operation != opnumOpen || nowNS < f.holdUntil.Load() {
 		return false
 	}
 	w := walkerPool.Get().(*walker)

@@ -60,6 +60,8 @@ type Program struct {
 	granted func()
 	// delegated: clients may have delegations.
 	delegated atomic.Bool
+	// losses are the revocations that this node has applied as the leader and not yet reported.
+	losses losses
 }
 
 // New returns the program with empty protocol state; Load fills it.
@@ -151,11 +153,12 @@ const (
 	commandLapse    = 4  // u64 client id: its lease ran out, and it keeps its state for now
 	commandBudget   = 5  // u64: how many bytes clients can make the volume hold
 	commandPassOver = 6  // u64 waiter, bool: he may have the lock, and does not come for it; he was told
-	commandRevoke   = 7  // u64 delegation: it was not returned in time
+	commandOverdue  = 7  // u64 delegation: it was not returned in time
 	commandForget   = 8  // u64 delegation: its client has had the time to hear that it was revoked
 	commandRecall   = 9  // u64 client id, u64 inodes: the client is about to change them; see Conflict
-	commandHeard    = 10 // u64 client id, u64 n, n u64 delegations, u64 inodes; see Inquiry
+	commandHeard    = 10 // u64 client id, u64 n, n u64 delegations, u64 m, m u64 delegations, u64 inodes; see Inquiry
 	commandCalled   = 11 // pairs of a session and a u32: its callbacks have come to that number
+	commandReturn   = 12 // u64 delegations: they are recalled although no request conflicts with them
 )
 
 func clientCommand(kind byte, id state.ClientID) []byte {
@@ -201,7 +204,7 @@ func (p *Program) Command(tx *volume.Tx, payload []byte) error {
 		if d.Err() != nil {
 			break
 		}
-		dropped = p.tables.Lapse(kv, id, tx.Now())
+		p.tables.Lapse(kv, id, tx.Now())
 		if f := p.front.Load(); f != nil {
 			f.leases.Lapsed(id, 0)
 		}
@@ -213,12 +216,12 @@ func (p *Program) Command(tx *volume.Tx, payload []byte) error {
 		if id, told := d.Uint64(), d.Bool(); d.Err() == nil {
 			dropped = p.tables.PassOver(kv, id, told)
 		}
-	case commandRevoke, commandForget:
+	case commandOverdue, commandForget:
 		id := d.Uint64()
 		switch {
 		case d.Err() != nil:
-		case kind == commandRevoke:
-			dropped = p.tables.Revoke(kv, id, tx.Now())
+		case kind == commandOverdue:
+			p.tables.MarkOverdue(kv, id)
 		default:
 			p.tables.ForgetRevoked(kv, id)
 		}
@@ -226,6 +229,10 @@ func (p *Program) Command(tx *volume.Tx, payload []byte) error {
 		tx.SetClient(d.Uint64())
 		for d.Err() == nil && d.Remaining() > 0 {
 			p.Disturb(tx, volume.Ino(d.Uint64()))
+		}
+	case commandReturn:
+		for d.Err() == nil && d.Remaining() > 0 {
+			p.tables.Recall(kv, d.Uint64())
 		}
 	case commandHeard:
 		p.heard(tx, d)

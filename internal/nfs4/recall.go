@@ -2,7 +2,9 @@ package nfs4
 
 import (
 	"context"
+	"encoding/binary"
 	"maps"
+	"slices"
 	"sync"
 	"time"
 
@@ -22,6 +24,11 @@ const (
 	// forgetLeases is for how many leases a delegation that was revoked is remembered: by then its
 	// client has sent a request, whose reply told of it, or has become a courtesy client.
 	forgetLeases = 3
+	// maxReturns bounds the delegations that one command recalls.
+	maxReturns = 4096
+	// moveHold is how long no delegations are granted after RecallAll has begun, in nanoseconds. It
+	// outlasts the move, and ends by itself if the move fails.
+	moveHold = int64(15 * time.Second)
 )
 
 // recall has Run look at what is to be recalled. It is called in apply.
@@ -78,11 +85,11 @@ func (f *Front) recallAll(ctx context.Context) {
 }
 
 // Recalls returns the delegations that clients are to return, in the order in which they were
-// given.
+// given. Courtesy clients are not called until they are back.
 func (f *Front) Recalls() (out []state.Recall) {
 	f.v.View(func(*volume.Tx) {
 		for _, r := range f.p.tables.Recalls() {
-			if !r.Revoked {
+			if !r.Revoked && !r.Silent {
 				out = append(out, r)
 			}
 		}
@@ -132,25 +139,80 @@ type due struct {
 	since   int64
 }
 
-// overdue returns the commands for delegations that were not returned within a lease of their
-// recall, and for those that were revoked long ago. The tables' lock is held. stopped says that
-// this process was stopped for a while: nobody could reach it, so all time begins anew.
+// returnCommands returns the commands that recall delegations without a conflict.
+func returnCommands(ids []uint64) (commands [][]byte) {
+	for some := range slices.Chunk(ids, maxReturns) {
+		command := []byte{commandReturn}
+		for _, id := range some {
+			command = binary.BigEndian.AppendUint64(command, id)
+		}
+		commands = append(commands, command)
+	}
+	return commands
+}
+
+// RecallAll recalls all delegations before a planned move, and waits until clients with a lease
+// have returned theirs or ctx ends. This leader can reach idle holders; the next one could not until
+// they reconnect. No new delegations are granted meanwhile. propose submits a command.
+func (f *Front) RecallAll(ctx context.Context, nowNS int64, propose func(command []byte) error) error {
+	f.holdUntil.Store(nowNS + moveHold)
+	var proposed uint64 // numbers ascend, so any delegation above this one is new
+	for f.p.delegated.Load() {
+		returned := f.returns.Next()
+		var held []uint64
+		f.v.View(func(*volume.Tx) { held = f.p.tables.Held(0) })
+		if len(held) == 0 && len(f.Recalls()) == 0 {
+			break
+		}
+		if at, _ := slices.BinarySearch(held, proposed+1); at < len(held) {
+			proposed = held[len(held)-1]
+			for _, command := range returnCommands(held[at:]) {
+				if err := propose(command); err != nil {
+					return err
+				}
+			}
+		}
+		select {
+		case <-returned:
+			wait.Pause(ctx, firstRecallPause) // each look takes the volume's lock for a full scan
+		case <-time.After(10 * firstRecallPause): // those of courtesy clients never come back
+		case <-ctx.Done():
+		}
+		if err := ctx.Err(); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// overdue returns the commands for delegations that were not returned in time, and for those that
+// were revoked long ago. A holder has as long as any client has to renew its lease, since it may
+// hold locks under the delegation. If this process was stopped for a while, no client could reach
+// it, so all times start again. The tables' lock is held.
 func (f *Front) overdue(nowNS int64) (commands [][]byte) {
 	lease := int64(f.p.cfg.Lease)
 	stopped := nowNS-f.lastDue >= lease/2
 	f.lastDue = nowNS
 	now := make(map[uint64]due)
+	slow := make(map[state.ClientID]bool)
 	for _, r := range f.p.tables.Recalls() {
 		d, known := f.due[r.ID]
-		if !known || stopped || d.revoked != r.Revoked || r.Revoked && r.Silent {
+		if !known || stopped || d.revoked != r.Revoked || r.Silent {
 			d = due{r.Revoked, nowNS}
 		}
 		now[r.ID] = d
+		age := nowNS - d.since
 		switch {
-		case !r.Revoked && nowNS-d.since > max(lease, int64(f.p.leaseOf(r.Client))):
-			commands = append(commands, numberCommand(commandRevoke, r.ID))
-		case r.Revoked && nowNS-d.since > forgetLeases*lease:
+		case r.Revoked && age > forgetLeases*lease:
 			commands = append(commands, numberCommand(commandForget, r.ID))
+		case r.Revoked:
+		case age > lease+lease/2 && !r.Overdue:
+			commands = append(commands, numberCommand(commandOverdue, r.ID))
+		case age > lease/12 && !slow[r.Client]:
+			// Recalling the rest now lets their times run together. Otherwise other clients would wait
+			// for a full lease at each file.
+			slow[r.Client] = true
+			commands = append(commands, returnCommands(f.p.tables.Held(r.Client))...)
 		}
 	}
 	f.due = now

@@ -1,10 +1,12 @@
 package nfs4
 
 import (
+	"context"
 	"time"
 
 	"holdfast/internal/nfs4/state"
 	"holdfast/internal/volume"
+	"holdfast/internal/wait"
 	"holdfast/internal/xdr"
 )
 
@@ -27,6 +29,51 @@ func (f *Front) beginTurns(waiters []state.Waiter) {
 	}
 	f.mu.Unlock()
 	f.enqueue(waiters)
+	select {
+	case f.turnBegan <- struct{}{}:
+	default:
+	}
+}
+
+// turnPoll is how often WatchTurns looks while a turn is open.
+const turnPoll = state.TurnTime / 10
+
+// WatchTurns passes over waiters that do not use their turn within state.TurnTime, until ctx ends.
+// Those behind a dead waiter send nothing that would do so, and Expired is called too rarely. propose
+// submits a command; if that fails, Expired makes up for it.
+func (f *Front) WatchTurns(ctx context.Context, propose func(command []byte) error) {
+	var seen map[uint64]time.Time
+	for ctx.Err() == nil {
+		if len(seen) == 0 {
+			select {
+			case <-f.turnBegan:
+			case <-ctx.Done():
+			}
+		}
+		wait.Pause(ctx, turnPoll)
+		var turns []state.Waiter
+		f.v.View(func(*volume.Tx) { turns = f.p.tables.Turns() })
+		before := seen
+		seen = make(map[uint64]time.Time)
+		for _, w := range turns {
+			switch since, known := before[w.ID]; {
+			case w.Passed:
+			case !known:
+				seen[w.ID] = time.Now()
+			case time.Since(since) < state.TurnTime-turnPoll:
+				seen[w.ID] = since
+			default:
+				_ = propose(passOverCommand(w.ID, false))
+			}
+		}
+	}
+}
+
+func passOverCommand(waiter uint64, told bool) []byte {
+	e := xdr.NewEncoder([]byte{commandPassOver})
+	e.Uint64(waiter)
+	e.Bool(told)
+	return e.Bytes()
 }
 
 // told notes that a client has heard that it may have a lock.
@@ -53,10 +100,7 @@ func (f *Front) lookAtTurns(nowNS int64) (commands [][]byte) {
 			untold = append(untold, w)
 		}
 		if nowNS-at.since > askTime && (at.told || !w.Passed) {
-			e := xdr.NewEncoder([]byte{commandPassOver})
-			e.Uint64(w.ID)
-			e.Bool(at.told)
-			commands = append(commands, e.Bytes())
+			commands = append(commands, passOverCommand(w.ID, at.told))
 		}
 	}
 	f.enqueue(untold)

@@ -27,7 +27,7 @@ func (p *Program) LockV3(tx *volume.Tx, a *state.V3Request) state.Status {
 			if st != errDenied && st != state.ErrNoSpace {
 				return all, st
 			}
-			d, dropped := p.tables.GiveWay(kv, denied.Client)
+			d, dropped := p.tables.RevokeLock(kv, a.Ino, &denied)
 			all.Add(d)
 			if !dropped {
 				return all, st
@@ -56,10 +56,7 @@ func (p *Program) ShareV3(tx *volume.Tx, a *state.V3Share) state.Status {
 		if st != errShareDenied {
 			return all, st
 		}
-		for _, id := range p.tables.Blockers(&state.OpenArgs{Ino: a.Ino, Access: a.Access, Deny: a.Deny}) {
-			d, _ := p.tables.GiveWay(kv, id)
-			all.Add(d)
-		}
+		all, _ = p.tables.RevokeOpens(kv, &state.OpenArgs{Ino: a.Ino, Access: a.Access, Deny: a.Deny})
 		return all, p.tables.ShareV3(kv, a)
 	})
 }
@@ -115,9 +112,10 @@ func (p *Program) serveV3(tx *volume.Tx, client string, fn func(kv state.KV) (st
 	kv := &txKV{tx}
 	p.tables.Count(tx.Version() >= clusterversion.StateBudget)
 	p.tables.Tick(kv, tx.Now(), graceLeases*int64(p.cfg.Lease))
+	addr, _ := netip.ParseAddr(client) // the zero value for a command
 	all, st := fn(kv)
 	for st == errDelay {
-		d, dropped := p.tables.MakeRoom(kv)
+		d, dropped := p.tables.MakeRoom(kv, addr)
 		if !dropped {
 			break
 		}
@@ -129,10 +127,10 @@ func (p *Program) serveV3(tx *volume.Tx, client string, fn func(kv state.KV) (st
 		tx.ReleaseOrphan(ino)
 	}
 	p.graceOver(tx)
-	addr, _ := netip.ParseAddr(client) // the zero value if nobody asked
 	p.refuse(addr, tx.Now())
 	p.notifyWaiters(all.Notify)
 	p.tellGranted()
+	p.tellDelegations()
 	return st
 }
 
@@ -142,11 +140,7 @@ func (p *Program) TestV3(tx *volume.Tx, l *state.V3Lock) (d state.Denied, svid i
 	if p.Observe(tx, l.Ino) != statusOK {
 		return d, 0, state.ErrGrace
 	}
-	d, svid, st = p.tables.TestV3(l)
-	if f := p.front.Load(); st == errDenied && f != nil {
-		f.leases.Wanted(d.Client)
-	}
-	return d, svid, st
+	return p.tables.TestV3(l)
 }
 
 // GrantsV3 returns the locks whose clients may not know yet that they have them.
@@ -159,6 +153,12 @@ func (p *Program) GrantsV3(v *volume.Volume) (out []state.V3Grant) {
 func (p *Program) GrantedV3(v *volume.Volume, id uint64) (found bool) {
 	v.View(func(*volume.Tx) { found = p.tables.Granted(id) })
 	return found
+}
+
+// ContestedV3 reports whether another request wants the lock of a grant.
+func (p *Program) ContestedV3(v *volume.Volume, id uint64) (contested bool) {
+	v.View(func(*volume.Tx) { contested = p.tables.Contested(id) })
+	return contested
 }
 
 // HeldV3 reports whether RestartedV3 would free any locks or waits, and any share reservations.

@@ -3,11 +3,11 @@ package nfs4
 import (
 	"context"
 	"encoding/binary"
-	"errors"
 	"fmt"
 	"net/netip"
 	"slices"
 	"sync"
+	"time"
 
 	"holdfast/internal/nfs4/state"
 	"holdfast/internal/volume"
@@ -20,6 +20,15 @@ import (
 // If they only want to know how large it is, that client is asked (RFC 8881 section 10.4.3).
 
 const opnumCBGetattr = 3
+
+const (
+	// askTimeout is how long a request waits for the answers to CB_GETATTR.
+	askTimeout = 250 * time.Millisecond
+	// hastyTimeout replaces it for hastyTime after a holder has missed it, so that the waits of a
+	// listing do not add up when several holders have failed together.
+	hastyTimeout = 25 * time.Millisecond
+	hastyTime    = 2 * time.Second
+)
 
 // attrsWritten are the attributes that the holder of a write delegation knows better.
 var attrsWritten = bitmapOf(attrChange, attrSize, attrSpaceUsed, attrTimeMetadata, attrTimeModify)
@@ -64,6 +73,7 @@ func (p *Program) Look(tx *volume.Tx, n *volume.Inode) (*volume.Inode, volume.Er
 	case heard && size != nil:
 		m := *n
 		m.Size = min(*size, max(tx.MaxFile(), n.Size))
+		m.Mtime = n.Ctime // only in the reply; see volume.Tx.Modified
 		return &m, volume.OK
 	case heard:
 		return n, volume.OK
@@ -98,8 +108,8 @@ func (f *Front) Inquire(req *volume.Request) *Inquiry {
 		for _, ino := range slices.Compact(h.Ask) {
 			w, ok := f.p.tables.WriterBeside(q.client, ino)
 			switch {
-			case ok && (w.Silent || !f.p.mayWrite(&w)):
-				q.recall = append(q.recall, ino)
+			case ok && !f.p.mayWrite(&w):
+				h.Sizes[w.ID] = nil
 			case ok:
 				q.Ask = append(q.Ask, w)
 			}
@@ -133,31 +143,34 @@ func (q *Inquiry) Heard(w *state.Writer, change, size uint64) {
 	}
 }
 
-// Absent is for a client that cannot be called, as it has no connection: one that is idle when its
-// leader dies comes back with its next request. What the server has is told meanwhile. The client
-// may keep nothing to itself of a file that it has closed (compound.delegate), so this is no older
-// than what others would see if it had no delegation.
+// Absent is for a holder that cannot be asked: the request is answered from the server's own data.
+// The holder may keep nothing back of a file that it has closed (compound.delegate), so that is no
+// older than what other clients would see if it had no delegation.
 func (q *Inquiry) Absent(w *state.Writer) { q.Heard(w, w.Change, 0) }
 
 // Command returns the payload of the command (Program.Command) that is to be applied before the
-// request is executed again; nil if there is none. It is for after all were asked: who has not
-// answered has to return what he has.
+// request is executed again; nil if there is none. It is called after all holders were asked. Those
+// that have not answered count as absent, and their delegations are recalled.
 func (q *Inquiry) Command() []byte {
 	q.mu.Lock()
 	defer q.mu.Unlock()
+	var unanswered []uint64
 	for _, w := range q.Ask {
 		if _, heard := q.req.Hearing.Sizes[w.ID]; !heard {
-			q.recall = append(q.recall, w.Ino)
+			q.req.Hearing.Sizes[w.ID] = nil
+			unanswered = append(unanswered, w.ID)
 		}
 	}
 	q.req.Hearing.Over = true
-	if len(q.modified)+len(q.recall) == 0 {
+	if len(q.modified)+len(unanswered)+len(q.recall) == 0 {
 		return nil
 	}
 	b := clientCommand(commandHeard, q.client)
-	b = binary.BigEndian.AppendUint64(b, uint64(len(q.modified)))
-	for _, id := range q.modified {
-		b = binary.BigEndian.AppendUint64(b, id)
+	for _, ids := range [][]uint64{q.modified, unanswered} {
+		b = binary.BigEndian.AppendUint64(b, uint64(len(ids)))
+		for _, id := range ids {
+			b = binary.BigEndian.AppendUint64(b, id)
+		}
 	}
 	for _, ino := range q.recall {
 		b = binary.BigEndian.AppendUint64(b, uint64(ino))
@@ -181,27 +194,29 @@ func (q *Inquiry) Wait(ctx context.Context, applied <-chan struct{}) {
 	}
 }
 
-// AskAll asks all of them, those of one client one after the other.
+// AskAll asks the holders, each about one file after the other. A holder that gives no answer in
+// time is not waited for again until it shows that it can be called.
 func (q *Inquiry) AskAll(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(ctx, maxConflictWait)
+	ctx, cancel := context.WithTimeout(ctx, q.f.askTimeout())
 	defer cancel()
 	of := make(map[state.ClientID][]state.Writer)
 	for _, w := range q.Ask {
-		of[w.Client] = append(of[w.Client], w)
+		if w.Silent || q.f.isAbsent(w.Client) {
+			q.Absent(&w)
+		} else {
+			of[w.Client] = append(of[w.Client], w)
+		}
 	}
 	var asked sync.WaitGroup
 	for _, all := range of {
 		asked.Go(func() {
 			for i := range all {
 				change, size, err := q.f.askSize(ctx, &all[i])
-				switch {
-				case err == nil:
-					q.Heard(&all[i], change, size)
-				case errors.Is(err, errNoBackChannel):
-					q.Absent(&all[i])
-				default:
-					return // nor would it answer for the others in time
+				if err != nil {
+					q.f.noteAbsent(all[i].Client, true)
+					return
 				}
+				q.Heard(&all[i], change, size)
 			}
 		})
 	}
@@ -209,7 +224,7 @@ func (q *Inquiry) AskAll(ctx context.Context) {
 }
 
 // askSize sends CB_GETATTR (RFC 8881 section 20.1), again and again while the client cannot be
-// reached: after a change of leaders it may be about to connect. That is waited for once.
+// reached: after a change of leaders it may be about to connect.
 func (f *Front) askSize(ctx context.Context, w *state.Writer) (change, size uint64, err error) {
 	op := xdr.NewEncoder(nil)
 	op.Uint32(opnumCBGetattr)
@@ -217,17 +232,22 @@ func (f *Front) askSize(ctx context.Context, w *state.Writer) (change, size uint
 	bitmapOf(attrChange, attrSize).encode(op)
 	for {
 		result, err := f.call(ctx, w.Client, op.Bytes())
-		switch {
-		case err == nil:
+		if err == nil {
 			return decodeSize(result)
-		case errors.Is(err, errNoBackChannel) && f.isAbsent(w.Client):
-			return 0, 0, err
 		}
 		if wait.Pause(ctx, firstRecallPause); ctx.Err() != nil {
-			f.noteAbsent(w.Client, errors.Is(err, errNoBackChannel))
 			return 0, 0, err
 		}
 	}
+}
+
+func (f *Front) askTimeout() time.Duration {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if time.Since(f.missed) < hastyTime {
+		return hastyTimeout
+	}
+	return askTimeout
 }
 
 func (f *Front) isAbsent(id state.ClientID) bool {
@@ -241,7 +261,7 @@ func (f *Front) noteAbsent(id state.ClientID, absent bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if absent {
-		f.absent[id] = true
+		f.absent[id], f.missed = true, time.Now()
 	} else {
 		delete(f.absent, id)
 	}
@@ -254,14 +274,11 @@ type lastWrite struct {
 	since  int64
 }
 
-// maxIdle is how many write delegations are recalled at a time because nobody uses them.
-const maxIdle = 256
-
-// idle returns the command that recalls write delegations of files that were not written for half a
-// lease, nil if there are none: after a failover others may have to wait until an idle client is
-// back. It also recalls those of clients that may write no more. The tables' lock is held, and f.mu
-// is not: each request needs that, and this may wait for the disk.
-func (f *Front) idle(tx *volume.Tx, nowNS int64) []byte {
+// idle returns the write delegations of files that were not written for half a lease: after a
+// failover others may have to wait until an idle client is back. It also returns those of clients
+// that may write no more. The tables' lock is held, and f.mu is not: each request needs that, and
+// this may wait for the disk.
+func (f *Front) idle(tx *volume.Tx, nowNS int64) (ids []uint64) {
 	f.mu.Lock()
 	known := f.written
 	f.mu.Unlock()
@@ -271,8 +288,6 @@ func (f *Front) idle(tx *volume.Tx, nowNS int64) []byte {
 		f.written = written
 		f.mu.Unlock()
 	}()
-	var command []byte
-	found := 0
 	for _, w := range f.p.tables.Writers() {
 		n, errno := tx.Inode(w.Ino, 0)
 		if errno != volume.OK {
@@ -283,14 +298,11 @@ func (f *Front) idle(tx *volume.Tx, nowNS int64) []byte {
 			last = lastWrite{n.Change, nowNS}
 		}
 		written[w.ID] = last
-		if (nowNS-last.since > int64(f.p.cfg.Lease)/2 || !f.p.mayWrite(&w)) && found < maxIdle {
-			if found++; command == nil {
-				command = clientCommand(commandRecall, 0)
-			}
-			command = binary.BigEndian.AppendUint64(command, uint64(w.Ino))
+		if nowNS-last.since > int64(f.p.cfg.Lease)/2 || !f.p.mayWrite(&w) {
+			ids = append(ids, w.ID)
 		}
 	}
-	return command
+	return ids
 }
 
 // mayWrite reports whether the export still lets the holder of a write delegation write. If not,
@@ -329,6 +341,9 @@ func (p *Program) heard(tx *volume.Tx, d *xdr.Decoder) {
 		if ino, ok := p.tables.Written(d.Uint64()); ok && d.Err() == nil {
 			tx.Modified(ino)
 		}
+	}
+	for n := d.Uint64(); n > 0 && d.Err() == nil; n-- {
+		p.tables.Recall(&txKV{tx}, d.Uint64())
 	}
 	for d.Err() == nil && d.Remaining() > 0 {
 		p.Disturb(tx, volume.Ino(d.Uint64()))

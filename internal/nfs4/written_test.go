@@ -4,8 +4,8 @@ import (
 	"encoding/hex"
 	"errors"
 	"net/netip"
-	"slices"
 	"testing"
+	"testing/synctest"
 
 	"github.com/buildbarn/go-xdr/pkg/protocols/nfsv4"
 
@@ -107,7 +107,9 @@ func hearing(s *frontServer) func(*volume.Request) {
 
 // Others are told what the holder says of the file's size, and that it has changed; what he has
 // sent, the server knows itself. Who does not answer has to return the file.
-func TestSizeFromTheWriter(t *testing.T) {
+func TestSizeFromTheWriter(t *testing.T) { synctest.Test(t, testSizeFromTheWriter) }
+
+func testSizeFromTheWriter(t *testing.T) {
 	s := newFrontServer(t)
 	conn := newFakeConn(t)
 	a, b := s.session(conn, "a"), s.session(newFakeConn(t), "b")
@@ -138,7 +140,7 @@ func TestSizeFromTheWriter(t *testing.T) {
 		t.Errorf("b learns of %d bytes, not of 16", n)
 	}
 	conn.fail = errors.New("connection reset")
-	b.want(errDelay, putfh(fh), getattr(attrSize))
+	b.ok(putfh(fh), getattr(attrSize))
 	if r := s.f.Recalls(); len(r) != 1 || r[0].Client != state.ClientID(a.id) {
 		t.Errorf("recalls: %v", r)
 	}
@@ -150,7 +152,9 @@ func TestSizeFromTheWriter(t *testing.T) {
 
 // A client that has no connection, as after a change of leaders, keeps nobody waiting who wants to
 // know a size; and it is waited for once.
-func TestAbsentWriter(t *testing.T) {
+func TestAbsentWriter(t *testing.T) { synctest.Test(t, testAbsentWriter) }
+
+func testAbsentWriter(t *testing.T) {
 	s := newFrontServer(t)
 	a, b := s.session(newFakeConn(t), "a"), s.session(newFakeConn(t), "b")
 	fh := a.create("f", "content")
@@ -162,9 +166,6 @@ func TestAbsentWriter(t *testing.T) {
 		if !s.f.isAbsent(state.ClientID(a.id)) {
 			t.Error("it is not known to be absent")
 		}
-	}
-	if r := s.f.Recalls(); len(r) != 0 {
-		t.Errorf("recalls: %v", r)
 	}
 	conn := newFakeConn(t)
 	conn.attrs[1] = 99
@@ -208,20 +209,6 @@ func TestOpenArguments(t *testing.T) {
 		if got := hex.EncodeToString(f.AttrVals); got != want {
 			t.Errorf("version %d: %s, want %s", version, got, want)
 		}
-	}
-}
-
-// A client that has fallen silent is not asked: it loses the delegation to who wants to know.
-func TestSilentWriter(t *testing.T) {
-	s := newFrontServer(t)
-	a, b := s.session(newFakeConn(t), "a"), s.session(newFakeConn(t), "b")
-	s.hear = hearing(s)
-	fh := a.create("f", "content")
-	a.writer(t, "f")
-	s.apply(commandEntry(clientCommand(commandLapse, state.ClientID(a.id))))
-	b.ok(putfh(fh), getattr(attrSize))
-	if r := s.p.tables.Recalls(); !slices.ContainsFunc(r, func(r state.Recall) bool { return r.Revoked }) {
-		t.Errorf("recalls: %v", r)
 	}
 }
 

@@ -13,6 +13,7 @@ import (
 	"holdfast/internal/portmap"
 	"holdfast/internal/rpc"
 	"holdfast/internal/volume"
+	"holdfast/internal/wait"
 	"holdfast/internal/xdr"
 )
 
@@ -25,6 +26,10 @@ const (
 	// patience is how long a lock is kept for a client that cannot be told of it and does not ask:
 	// three times the pause after which Linux asks again.
 	patience = 90 * time.Second
+	// contestedTimeout replaces it once another request wants the lock; contestedPoll is how often
+	// that is checked.
+	contestedTimeout = 400 * time.Millisecond
+	contestedPoll    = 100 * time.Millisecond
 	// maxCalls and maxAnswers bound the grants and the answers that are on their way to one address
 	// at the same time: a client that takes connections and says nothing keeps only itself waiting.
 	// Grants are few, as the waits for locks are.
@@ -72,7 +77,7 @@ type route struct{ from, to netip.Addr }
 
 // peer is a connection to a client's lock manager.
 type peer struct {
-	mu   sync.Mutex
+	busy chan struct{} // a lock whose wait can be cancelled; guards what follows
 	conn *rpc.Conn
 	used time.Time
 }
@@ -201,29 +206,36 @@ const (
 // client that cannot have heard, and does not ask either, is not there any more: then others get
 // the lock. unsure says that it may have heard before.
 func (c *Caller) deliver(ctx context.Context, g *state.V3Grant, unsure bool) {
-	began := time.Now()
-	for wait := firstPause; ; wait = min(2*wait, maxPause) {
-		switch got := c.tell(ctx, g); {
-		case got == accepted, got == refused && unsure:
-			// Who has heard of it already refuses to hear it again.
-			c.propose(ctx, commandTold, g.ID)
-			return
-		case got == unclear:
-			unsure = true
+	reach, giveUp := context.WithTimeout(ctx, c.patience)
+	var watcher sync.WaitGroup
+	defer watcher.Wait()
+	defer giveUp()
+	watcher.Go(func() {
+		wait.Pause(reach, contestedTimeout)
+		for reach.Err() == nil && !c.p.nfs4.ContestedV3(c.cfg.Volume, g.ID) {
+			wait.Pause(reach, contestedPoll)
 		}
-		select {
-		case <-ctx.Done():
-			return
-		case <-time.After(wait):
+		giveUp()
+	})
+	for pause := firstPause; ctx.Err() == nil && c.p.nfs4.GrantedV3(c.cfg.Volume, g.ID); pause = min(2*pause, maxPause) {
+		until := reach
+		if unsure {
+			until = ctx // the client may be using the lock, so it is never taken back
 		}
-		if !c.p.nfs4.GrantedV3(c.cfg.Volume, g.ID) {
-			return
-		}
-		if !unsure && time.Since(began) > c.patience {
+		if until.Err() != nil {
 			c.cfg.Log.Warn("a client waited for a lock and cannot be told that it is there: others get it", "client", g.Addr, "name", g.Name)
 			c.propose(ctx, commandTakeBack, g.ID)
 			return
 		}
+		switch got := c.tell(ctx, until, g); {
+		case got == accepted, got == refused && unsure:
+			// A client that has heard of it already refuses to hear it again.
+			c.propose(ctx, commandTold, g.ID)
+			return
+		case got == unclear:
+			unsure, until = true, ctx
+		}
+		wait.Pause(until, pause)
 	}
 }
 
@@ -238,8 +250,9 @@ func (c *Caller) propose(ctx context.Context, kind byte, id uint64) {
 	}
 }
 
-// tell calls NLM_GRANTED, from each address that the client may have mounted.
-func (c *Caller) tell(ctx context.Context, g *state.V3Grant) outcome {
+// tell calls NLM_GRANTED, from each address that the client may have mounted. When reach ends
+// it stops trying to reach the client, but still awaits the answer to a call that was sent.
+func (c *Caller) tell(ctx, reach context.Context, g *state.V3Grant) outcome {
 	to, err := netip.ParseAddr(g.Addr)
 	if err != nil {
 		return unheard
@@ -248,7 +261,7 @@ func (c *Caller) tell(ctx context.Context, g *state.V3Grant) outcome {
 	select {
 	case turn <- struct{}{}:
 		defer func() { <-turn }()
-	case <-ctx.Done():
+	case <-reach.Done():
 		return unheard
 	}
 	if !c.p.nfs4.GrantedV3(c.cfg.Volume, g.ID) { // it has asked meanwhile
@@ -266,7 +279,7 @@ func (c *Caller) tell(ctx context.Context, g *state.V3Grant) outcome {
 	e.Uint64(g.Length)
 	best := unheard
 	for _, from := range c.routes(to) {
-		got := c.grant(ctx, from, e.Bytes())
+		got := c.grant(ctx, reach, from, e.Bytes())
 		if got == accepted {
 			return got
 		}
@@ -293,14 +306,31 @@ func routes(ours []netip.Addr, to netip.Addr) []route {
 	return out
 }
 
-func (c *Caller) grant(ctx context.Context, r route, args []byte) outcome {
+// reach returns a connection to a client that has just answered a NULL call. Without that, a grant
+// sent on an old connection to a dead client could never be taken back.
+func (c *Caller) reach(ctx context.Context, r route) (*rpc.Conn, error) {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	conn, err := c.connect(ctx, r)
 	if err != nil {
+		return nil, err
+	}
+	var reply *rpc.ReplyError
+	if _, err := conn.Call(ctx, rpc.ProgNLM, Version, procNull, &rpc.Auth{}, nil); err != nil && !errors.As(err, &reply) {
+		c.drop(r, conn)
+		return nil, err
+	}
+	return conn, nil
+}
+
+func (c *Caller) grant(ctx, reach context.Context, r route, args []byte) outcome {
+	conn, err := c.reach(reach, r)
+	if err != nil {
 		c.cfg.Log.Debug("cannot call a client back about a lock", "client", r.to, "from", r.from, "err", err)
 		return unheard
 	}
+	ctx, cancel := context.WithTimeout(ctx, callTimeout)
+	defer cancel()
 	results, err := conn.Call(ctx, rpc.ProgNLM, Version, procGranted, &rpc.Auth{}, args)
 	var reply *rpc.ReplyError
 	switch {
@@ -349,12 +379,16 @@ func (c *Caller) connect(ctx context.Context, r route) (*rpc.Conn, error) {
 	c.mu.Lock()
 	p := c.peers[r]
 	if p == nil {
-		p = new(peer)
+		p = &peer{busy: make(chan struct{}, 1)}
 		c.peers[r] = p
 	}
 	c.mu.Unlock()
-	p.mu.Lock()
-	defer p.mu.Unlock()
+	select {
+	case p.busy <- struct{}{}:
+		defer func() { <-p.busy }()
+	case <-ctx.Done():
+		return nil, ctx.Err()
+	}
 	p.used = time.Now()
 	if p.conn != nil && p.conn.Err() == nil {
 		return p.conn, nil
@@ -384,8 +418,10 @@ func (c *Caller) closeIdle(since time.Time) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for r, p := range c.peers {
-		if !p.mu.TryLock() {
-			continue // somebody connects
+		select {
+		case p.busy <- struct{}{}:
+		default:
+			continue // a call is connecting
 		}
 		if since.IsZero() || p.used.Before(since) {
 			if p.conn != nil {
@@ -393,6 +429,6 @@ func (c *Caller) closeIdle(since time.Time) {
 			}
 			delete(c.peers, r)
 		}
-		p.mu.Unlock()
+		<-p.busy
 	}
 }

@@ -25,6 +25,7 @@ type lockd struct {
 	calls  chan rpc.Call
 	answer chan nlm.Nlm4Stats // to the calls that need one
 	state  atomic.Int32       // of its status monitor; 0: there is none
+	dead   atomic.Bool        // its connections stay open, and nothing is answered
 }
 
 func newLockd(t *testing.T) *lockd {
@@ -64,7 +65,10 @@ func (l *lockd) Handle(c *rpc.Conn, rec rpc.Record) {
 		e.Uint32(0)
 		e.Uint32(uint32(state))
 	}
-	if call.Prog != rpc.ProgNLM {
+	if l.dead.Load() {
+		return
+	}
+	if call.Prog != rpc.ProgNLM || call.Proc == procNull {
 		_ = c.Send(e.Bytes())
 		return
 	}
@@ -236,5 +240,31 @@ func TestSilentClient(t *testing.T) {
 	s.read(procTestMsg, encode(t, &nlm.Nlm4Testargs{Cookie: []byte("cookie"), Alock: s.lock("c", 1)}))
 	if call := client.next(t); call.Proc != procTestRes {
 		t.Errorf("procedure %d, want NLM_TEST_RES", call.Proc)
+	}
+}
+
+// A grant to a client that has died while it waited goes to the next one that wants it, also if
+// the leader still has a connection to the dead client.
+func TestDeadWaiter(t *testing.T) {
+	for name, waits := range map[string]bool{"another client waits": true, "another client tries": false} {
+		t.Run(name, func(t *testing.T) {
+			s, client, applied := newest(t), newLockd(t), make(chan byte, 4)
+			defer s.lead(client.port, applied)()
+			s.read(procTestMsg, encode(t, &nlm.Nlm4Testargs{Cookie: []byte("cookie"), Alock: s.lock("dead", 1)}))
+			client.next(t) // there is a connection now
+			s.locks("a", 1, false)
+			for svid := range int32(3) {
+				s.locks("dead", svid, true)
+			}
+			client.dead.Store(true)
+			s.unlocks("a", 1)
+			s.locks("b", 1, waits)
+			select {
+			case <-applied:
+			case <-time.After(patience / 3):
+				t.Fatal("the dead client keeps the lock")
+			}
+			wantStat(t, "the next client", s.locks("b", 1, false), nlm.NLM4_GRANTED)
+		})
 	}
 }

@@ -93,14 +93,15 @@ func (h *Hearing) Open() bool { return len(h.Ask)+len(h.Recall) > 0 }
 // Hearing returns that of a request that only reads; nil in Apply.
 func (tx *Tx) Hearing() *Hearing { return tx.hearing }
 
-// Modified notes that a client has changed a file and keeps the change to itself for now.
+// Modified notes that a client has changed a file and keeps the change to itself for now. It leaves
+// the modification time alone: the write sets that when it arrives, and the client may have set
+// another time since it was asked.
 func (tx *Tx) Modified(ino Ino) {
 	n, errno := tx.inode(ino)
 	if errno != OK {
 		return
 	}
 	m := *n
-	m.Mtime = tx.now
 	tx.touch(&m)
 }
 

@@ -106,13 +106,7 @@ func (s *Server) Locks(ctx context.Context) ([]api.LockStatus, error) {
 	for _, l := range locks {
 		inos = append(inos, l.Ino)
 	}
-	limited, cancel := context.WithTimeout(ctx, pathSearch)
-	defer cancel()
-	var paths map[volume.Ino]string
-	err := s.users.Do(limited, func(ctx context.Context) (err error) {
-		paths, err = s.volume.Paths(ctx, slices.Compact(inos)) // they are in order
-		return err
-	})
+	paths, err := s.paths(ctx, inos)
 	if err != nil {
 		return nil, err
 	}
@@ -133,6 +127,18 @@ func (s *Server) Locks(ctx context.Context) ([]api.LockStatus, error) {
 	}
 	slices.SortStableFunc(out, func(a, b api.LockStatus) int { return cmp.Compare(a.Path, b.Path) })
 	return out, nil
+}
+
+// paths finds a name for each of some files, as far as that is possible within pathSearch.
+func (s *Server) paths(ctx context.Context, inos []volume.Ino) (paths map[volume.Ino]string, err error) {
+	limited, cancel := context.WithTimeout(ctx, pathSearch)
+	defer cancel()
+	slices.Sort(inos)
+	err = s.users.Do(limited, func(ctx context.Context) (err error) {
+		paths, err = s.volume.Paths(ctx, slices.Compact(inos))
+		return err
+	})
+	return paths, err
 }
 
 // Release ends a client, with what it holds, for somebody. It may be given by its number, its name

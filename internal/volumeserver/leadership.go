@@ -78,6 +78,7 @@ func (s *Server) prepared(l *leadership, front *nfs4.Front) {
 	defer s.turn.Unlock()
 	if l.ctx.Err() == nil {
 		s.work.Go(func() { front.Run(l.ctx) })
+		s.work.Go(func() { front.WatchTurns(l.ctx, s.gate.CommandNFS4) })
 		s.work.Go(func() { s.callLockers(l.ctx) })
 		s.serving.Prepared(l.term, front)
 		s.host.Changed()

@@ -446,6 +446,7 @@ func (s *Server) tick() {
 		case <-t.C:
 			t.Reset(wait.UntilBeat(tickInterval))
 			s.gate.Tick()
+			s.reportLosses()
 			s.watchSpace()
 			namesakes = s.tellNamesakes(namesakes)
 			if s.replica.Serving() {

@@ -45,6 +45,7 @@ func (s *Server) Transfer(ctx context.Context, to string) (api.TransferResult, e
 			return none, api.Errorf(http.StatusConflict, "node %s could not serve volume %s: %s", to, s.name, s.hindrance(ctx, target, o))
 		}
 	}
+	s.recallDelegations(ctx)
 	began := time.Now()
 	if err := transferLead(ctx, s.replica, s.node.Number, number); err != nil {
 		if errors.Is(err, replica.ErrNoSuccessor) {

@@ -719,6 +719,14 @@ func (p *process) exchange(q *request) {
 			p.c.w.fail("client %d slot %d: the answer to request %d is for request %d of slot %d", p.c.num, p.slot, p.seq, seq, slot)
 			return
 		}
+		if flags&someStateExpired != 0 && ss.id != "" { // this client starts over rather than test its stateids
+			ss.verifier++
+			ss.lost(q.generation, stExpired)
+		}
+		if flags&someStateExpired != 0 {
+			q.done(&results{last: stLost})
+			return
+		}
 		ss.renewed = max(ss.renewed, q.began)
 		p.c.flagged(flags)
 		r.world = p.c.w

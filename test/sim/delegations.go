@@ -16,13 +16,15 @@ import (
 var shared = []file{{name: "shared0", blockBytes: 700, blocks: 1}, {name: "shared1", blockBytes: 6000, blocks: 1}}
 
 const (
-	opDelegReturn  = 8
-	opBindConn     = 41
-	opFreeStateID  = 45
-	cbPathDown     = 1
-	delegsRevoked  = 0x40
-	stBadStateID   = 10025
-	stDelegRevoked = 10087
+	opDelegReturn    = 8
+	opBindConn       = 41
+	opFreeStateID    = 45
+	cbPathDown       = 1
+	delegsRevoked    = 0x40
+	someStateExpired = 0x10
+	stExpired        = 10011
+	stBadStateID     = 10025
+	stDelegRevoked   = 10087
 )
 
 // delegation is what a client has of a file.

@@ -276,6 +276,9 @@ func (l *life) hear(req *serving.Request, again func()) {
 	conclude := func() {
 		if !over {
 			over = true
+			if left > 0 {
+				l.w.vague[req.Call.XID] = true // as for a holder without a connection
+			}
 			l.gate.Conclude(q, func() { l.after(0, again) })
 		}
 	}

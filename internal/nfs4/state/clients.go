@@ -76,7 +76,7 @@ func (c *client) describe(a *ExchangeArgs) {
 // busy reports whether the client has state in the sense of NFS4ERR_CLID_INUSE and
 // NFS4ERR_CLIENTID_BUSY.
 func (c *client) busy() bool {
-	return len(c.sessions) > 0 || len(c.opens) > 0 || len(c.delegations) > c.revoked
+	return len(c.sessions) > 0 || len(c.opens) > 0 || c.delegated() > 0
 }
 
 // Rival returns the client that ends if a machine takes its owner's name (case 5 of RFC 8881
@@ -180,6 +180,9 @@ func (t *Tables) confirm(kv KV, c *client) {
 
 // drop removes a client record with all that hangs on it.
 func (t *Tables) drop(kv KV, c *client) Dropped {
+	if c.lapsed != 0 && c.excludes() {
+		t.noteRevoked(c, 0, RevokedAll)
+	}
 	for _, s := range slices.Clone(c.sessions) {
 		t.dropSession(kv, s)
 	}

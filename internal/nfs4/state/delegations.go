@@ -19,8 +19,10 @@ import (
 //
 // One who has a write delegation may even change the file without telling: see written.go.
 //
-// What needs a clock is the leader's to decide (package nfs4): a delegation that is not returned in
-// time is revoked by a command.
+// The holder may have locked the file locally, so only a conflicting request revokes a delegation,
+// and only when it would also take an ordinary lock: the holder is a courtesy client, or it has left
+// a recall unanswered for as long as a lease lasts. The leader decides both by its clock (package
+// nfs4) and records them with commands.
 
 const (
 	delegationBytes = 640 // and its file handle
@@ -35,9 +37,13 @@ const (
 	maxOverdue  = 1024
 )
 
-// StatusRevoked is SEQ4_STATUS_RECALLABLE_STATE_REVOKED: the client has lost a delegation, and has
-// not said that it knows (FREE_STATEID).
-const StatusRevoked uint32 = 0x00000040
+// Flags of sr_status_flags that are set until the client acknowledges the loss with FREE_STATEID.
+const (
+	// StatusExpired is SEQ4_STATUS_EXPIRED_SOME_STATE_REVOKED: the client has lost opens or locks.
+	StatusExpired uint32 = 0x00000010
+	// StatusRevoked is SEQ4_STATUS_RECALLABLE_STATE_REVOKED: the client has lost a delegation.
+	StatusRevoked uint32 = 0x00000040
+)
 
 // phase is how far a delegation is from its end.
 type phase uint32
@@ -46,7 +52,12 @@ const (
 	held phase = iota
 	recalled
 	revoked
+	// expired marks the record of an open or lock stateid that was revoked (Tables.expire).
+	expired
 )
+
+// lost reports whether only the stateid is left, until the client has learned of the loss.
+func (p phase) lost() bool { return p >= revoked }
 
 // delegation is what a client has of one file. One that was revoked has no file any more.
 type delegation struct {
@@ -55,6 +66,8 @@ type delegation struct {
 	file   *file
 	handle string
 	phase  phase
+	// overdue: the recall was not answered in time, so a conflicting request revokes it.
+	overdue bool
 	// write: the client may change the file. change is the file's change attribute as the client
 	// knows it.
 	write  bool
@@ -78,6 +91,8 @@ type Recall struct {
 	// Revoked says that it was taken away; the client may not know. Silent says that it is a
 	// courtesy client.
 	Revoked, Silent bool
+	// Overdue says that the next conflicting request revokes it.
+	Overdue bool
 }
 
 // Delegate gives a client that has just opened a file for reading a delegation of it, if it is
@@ -103,7 +118,7 @@ func (t *Tables) delegate(kv KV, id ClientID, ino volume.Ino, d *delegation, now
 func (t *Tables) mayDelegate(c *client, f *file, d *delegation) bool {
 	n := delegationBytes + len(d.handle)
 	switch {
-	case t.grace || !t.counts || !c.confirmed || c.late || c.revoked > 0 || len(d.handle) > maxHandleBytes:
+	case t.grace || !t.counts || !c.confirmed || c.late || c.revoked+c.expired > 0 || len(d.handle) > maxHandleBytes:
 		return false
 	case d.write && !t.mayWriteAlone(c, f) || !d.write && f.access[1] > 0:
 		return false
@@ -119,7 +134,7 @@ func (t *Tables) mayDelegate(c *client, f *file, d *delegation) bool {
 
 // Disturb is for a request that changes a file, or wants to be able to: it begins the recall of the
 // delegations that others than the client who asks have of it, and reports whether to wait for
-// them. Those of courtesy clients, which cannot be asked, are revoked.
+// them. Those that are overdue or belong to courtesy clients are revoked.
 func (t *Tables) Disturb(kv KV, by ClientID, ino volume.Ino, now int64) (out bool, d Dropped) {
 	f := t.files[ino]
 	if f == nil || len(f.delegations) == 0 {
@@ -130,13 +145,19 @@ func (t *Tables) Disturb(kv KV, by ClientID, ino volume.Ino, now int64) (out boo
 		case del.client.id == by:
 			continue
 		case del.client.lapsed != 0:
+			if del.phase == recalled {
+				t.noteOverdue(kv, del.client.host, now)
+			}
+			d.Add(t.revoke(kv, del))
+		case del.overdue:
+			// The holder is alive and ignores recalls. It must not delay other clients again.
+			del.client.late = true
+			t.putClient(kv, del.client)
+			t.noteOverdue(kv, del.client.host, now)
 			d.Add(t.revoke(kv, del))
 		default:
 			out = true
-			if del.phase == held {
-				t.setPhase(del, recalled)
-				t.putDelegation(kv, del)
-			}
+			t.Recall(kv, del.id)
 		}
 		t.noteDisturbed(kv, ino, now)
 	}
@@ -161,34 +182,50 @@ func (t *Tables) CheckDelegation(id ClientID, ino volume.Ino, sid StateID) Statu
 	return st
 }
 
-// Revoke takes a delegation away that was not returned in time, and sees to it that its client
-// makes nobody wait again: it gets no more, and is to return all others now, or whoever wants the
-// next file would wait as long. One that is back is no error.
-func (t *Tables) Revoke(kv KV, id uint64, now int64) Dropped {
-	d := t.delegations[id]
-	if d == nil || d.phase != recalled {
-		return Dropped{}
-	}
-	d.client.late = true
-	t.putClient(kv, d.client)
-	t.recallAll(kv, d.client.delegations, d.client.host)
-	t.noteOverdue(kv, d.client.host, now)
-	return t.revoke(kv, d)
-}
-
-// recallAll begins the recall of those delegations among some that clients of one address hold.
-func (t *Tables) recallAll(kv KV, some map[uint64]*delegation, h *host) {
-	var all []*delegation
-	for _, d := range some {
-		if d.phase == held && d.client.host == h && d.client.lapsed == 0 {
-			all = append(all, d)
-		}
-	}
-	slices.SortFunc(all, compareDelegations)
-	for _, d := range all {
+// Recall begins the recall of a delegation. By itself that never leads to a revocation.
+func (t *Tables) Recall(kv KV, id uint64) {
+	if d := t.delegations[id]; d != nil && d.phase == held {
 		t.setPhase(d, recalled)
 		t.putDelegation(kv, d)
 	}
+}
+
+// MarkOverdue lets the next conflicting request revoke a delegation whose recall was not answered
+// in time. One that has been returned meanwhile is ignored.
+func (t *Tables) MarkOverdue(kv KV, id uint64) {
+	if d := t.delegations[id]; d != nil && d.phase == recalled && d.client.lapsed == 0 {
+		d.overdue = true
+		t.putDelegation(kv, d)
+	}
+}
+
+// renewRecalls gives a client that is back after an outage the full time to answer its recalls.
+func (t *Tables) renewRecalls(kv KV, c *client) {
+	for _, d := range slices.SortedFunc(maps.Values(c.delegations), compareDelegations) {
+		t.recalling = t.recalling || d.phase == recalled
+		if d.overdue {
+			d.overdue = false
+			t.putDelegation(kv, d)
+		}
+	}
+}
+
+// Held returns the numbers of a client's delegations that have not been recalled, in order. With
+// client 0 it returns those of all clients.
+func (t *Tables) Held(id ClientID) (all []uint64) {
+	some := t.delegations
+	if c := t.clients[id]; c != nil {
+		some = c.delegations
+	} else if id != 0 {
+		return nil
+	}
+	for _, d := range some {
+		if d.phase == held {
+			all = append(all, d.id)
+		}
+	}
+	slices.Sort(all)
+	return all
 }
 
 // noteOverdue has an address return all delegations at once, and get none for a while: a client
@@ -203,7 +240,11 @@ func (t *Tables) noteOverdue(kv KV, h *host, now int64) {
 	t.overdue[h.addr] = now
 	t.begin().Int64(now)
 	kv.Put(t.overdueKey(h.addr), t.value.Bytes())
-	t.recallAll(kv, t.delegations, h)
+	for _, id := range t.Held(0) {
+		if t.delegations[id].client.host == h {
+			t.Recall(kv, id)
+		}
+	}
 }
 
 // isOverdue reports whether an address has lately not returned a delegation in time.
@@ -224,7 +265,7 @@ func (t *Tables) forgive(kv KV, addr string) {
 // ForgetRevoked ends the memory of a delegation that was revoked, and whose client has had the time
 // to find out.
 func (t *Tables) ForgetRevoked(kv KV, id uint64) {
-	if d := t.delegations[id]; d != nil && d.phase == revoked {
+	if d := t.delegations[id]; d != nil && d.phase.lost() {
 		t.dropDelegation(kv, d)
 	}
 }
@@ -233,24 +274,38 @@ func (t *Tables) ForgetRevoked(kv KV, id uint64) {
 func (t *Tables) Recalls() []Recall {
 	out := make([]Recall, 0, len(t.recalls))
 	for _, d := range slices.SortedFunc(maps.Values(t.recalls), compareDelegations) {
-		out = append(out, Recall{ID: d.id, Client: d.client.id, StateID: d.stateID(), Handle: d.handle, Revoked: d.phase == revoked, Silent: d.client.lapsed != 0})
+		out = append(out, Recall{
+			ID: d.id, Client: d.client.id, StateID: d.stateID(), Handle: d.handle,
+			Revoked: d.phase.lost(), Silent: d.client.lapsed != 0, Overdue: d.overdue,
+		})
 	}
 	return out
 }
 
-// StatusFlags returns what the reply to a client's SEQUENCE has to say of its delegations.
-func (t *Tables) StatusFlags(id ClientID) uint32 {
-	if c := t.clients[id]; c != nil && c.revoked > 0 {
-		return StatusRevoked
+// StatusFlags returns what the reply to a client's SEQUENCE has to say of state that it has lost.
+func (t *Tables) StatusFlags(id ClientID) (flags uint32) {
+	c := t.clients[id]
+	if c != nil && c.revoked > 0 {
+		flags |= StatusRevoked
 	}
-	return 0
+	if c != nil && c.expired > 0 {
+		flags |= StatusExpired
+	}
+	return flags
 }
 
 // HasDelegations reports whether anybody has one.
 func (t *Tables) HasDelegations() bool { return len(t.delegations) > 0 }
 
+// HoldsDelegations reports whether a client has any.
+func (t *Tables) HoldsDelegations(id ClientID) bool {
+	c := t.clients[id]
+	return c != nil && c.delegated() > 0
+}
+
 // DelegatedToOthers reports whether others than a client have delegations of a file, and whether
-// all of them are recalled.
+// all of them are recalled. Those that Disturb would revoke do not count: that is left to the
+// request itself, which may yet fail its permission check.
 func (t *Tables) DelegatedToOthers(by ClientID, ino volume.Ino) (others, all bool) {
 	f := t.files[ino]
 	if f == nil || len(f.delegations) == 0 {
@@ -258,9 +313,9 @@ func (t *Tables) DelegatedToOthers(by ClientID, ino volume.Ino) (others, all boo
 	}
 	all = true
 	for c, d := range f.delegations {
-		if c.id != by {
+		if c.id != by && c.lapsed == 0 && !d.overdue {
 			others = true
-			all = all && d.phase == recalled && c.lapsed == 0
+			all = all && d.phase == recalled
 		}
 	}
 	return others, all
@@ -284,8 +339,11 @@ func (t *Tables) findDelegation(id ClientID, sid StateID) (*delegation, Status) 
 	if d == nil || d.client.id != id || d.stateID().Other != sid.Other {
 		return nil, ErrBadStateID
 	}
-	if d.phase == revoked {
+	switch d.phase {
+	case revoked:
 		return d, ErrDelegRevoked
+	case expired:
+		return d, ErrExpired
 	}
 	return d, compareSeqid(sid.Seqid, 1)
 }
@@ -335,6 +393,9 @@ func (t *Tables) setPhase(d *delegation, to phase) {
 	case revoked:
 		d.client.revoked++
 		t.recalls[d.id] = d
+	case expired:
+		d.client.expired++
+		t.recalls[d.id] = d
 	case held:
 	}
 }
@@ -342,6 +403,7 @@ func (t *Tables) setPhase(d *delegation, to phase) {
 // revoke takes the file from a delegation. The rest stays until the client knows.
 func (t *Tables) revoke(kv KV, d *delegation) Dropped {
 	f := d.file
+	t.noteRevoked(d.client, f.ino, RevokedDelegation)
 	t.setPhase(d, revoked)
 	t.leave(f, d)
 	d.file, t.returned = nil, true
@@ -359,8 +421,11 @@ func (t *Tables) leave(f *file, d *delegation) {
 }
 
 func (t *Tables) dropDelegation(kv KV, d *delegation) (out Dropped) {
-	if d.phase == revoked {
+	switch d.phase {
+	case revoked:
 		d.client.revoked--
+	case expired:
+		d.client.expired--
 	}
 	if f := d.file; f != nil {
 		t.setPhase(d, held)
@@ -384,16 +449,8 @@ func (t *Tables) dropDelegations(kv KV, c *client) (out Dropped) {
 	return out
 }
 
-// revokeRecalled takes away what a client was asked to return.
-func (t *Tables) revokeRecalled(kv KV, c *client, now int64) (out Dropped) {
-	for _, d := range slices.SortedFunc(maps.Values(c.delegations), compareDelegations) {
-		if d.phase == recalled {
-			t.noteOverdue(kv, c.host, now)
-			out.Add(t.revoke(kv, d))
-		}
-	}
-	return out
-}
+// delegated counts the delegations that a client still has.
+func (c *client) delegated() int { return len(c.delegations) - c.revoked - c.expired }
 
 // TakeRecalling reports whether recalls have begun since it was last asked.
 func (t *Tables) TakeRecalling() bool {
@@ -459,6 +516,7 @@ func (t *Tables) putDelegation(kv KV, d *delegation) {
 	}
 	e.Uint64(uint64(ino))
 	e.String(d.handle)
+	e.Bool(d.overdue)
 	if d.write {
 		e.Uint64(d.change)
 		e.Int64(d.refused)
@@ -471,14 +529,14 @@ func (l *loader) delegation(key []byte, d *xdr.Decoder) error {
 	c := l.t.clients[ClientID(d.Uint64())]
 	del := &delegation{id: binary.BigEndian.Uint64(key[1:]), client: c, phase: phase(d.Uint32())}
 	ino := volume.Ino(d.Uint64())
-	del.handle = d.String(maxOpaque)
+	del.handle, del.overdue = d.String(maxOpaque), d.Bool()
 	if d.Err() == nil && d.Remaining() > 0 {
 		del.write, del.change, del.refused = true, d.Uint64(), d.Int64()
 	}
-	if c == nil || d.Err() != nil || del.phase > revoked {
+	if c == nil || d.Err() != nil || del.phase > expired {
 		return corrupt(key, "no client, or bad value")
 	}
-	if del.phase != revoked {
+	if !del.phase.lost() {
 		del.file = l.t.fileFor(ino)
 	}
 	l.t.addDelegation(del)

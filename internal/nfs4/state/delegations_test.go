@@ -57,7 +57,8 @@ func TestWhoGetsADelegation(t *testing.T) {
 		{"after it was late", func(w *world, id, other ClientID) {
 			w.Delegate(w.kv, id, 5, handle, 40*second)
 			w.Disturb(w.kv, other, 5, 40*second)
-			w.Revoke(w.kv, w.delegationOf(id), 40*second)
+			w.MarkOverdue(w.kv, w.delegationOf(id))
+			w.Disturb(w.kv, other, 5, 40*second)
 			w.want("FreeStateID", w.FreeStateID(w.kv, id, w.Recalls()[0].StateID), OK)
 		}, false},
 		{"with too many", func(w *world, _, _ ClientID) { w.limits.DelegationsEach = 0 }, false},
@@ -112,14 +113,15 @@ func TestRecall(t *testing.T) {
 
 func TestRevocation(t *testing.T) {
 	w, ids, sids := delegated(t, "a", "b")
-	w.Revoke(w.kv, w.delegationOf(ids[0]), 100*second) // nobody wants it yet
+	w.MarkOverdue(w.kv, w.delegationOf(ids[0])) // it is not recalled yet
 	w.want("TestStateID", w.TestStateID(ids[0], sids[0]), OK)
 	w.want("FreeStateID", w.FreeStateID(w.kv, ids[0], sids[0]), ErrLocksHeld)
 	w.want("read", w.CheckIO(ids[0], 5, sids[0], AccessRead), OK)
 	w.want("write", w.CheckIO(ids[0], 5, sids[0], AccessWrite), ErrOpenMode)
 	w.Disturb(w.kv, 0, 5, 100*second)
 	for i, r := range w.Recalls() {
-		if d := w.Revoke(w.kv, r.ID, 100*second); len(d.Closed) != i {
+		w.MarkOverdue(w.kv, r.ID)
+		if _, d := w.Disturb(w.kv, 0, 5, 100*second); len(d.Closed) != i {
 			t.Errorf("revoking %d lets go of %v", i, d.Closed)
 		}
 	}
@@ -155,10 +157,27 @@ func TestLateClientReturnsAll(t *testing.T) {
 	}
 	w.Disturb(w.kv, 0, 1, 100*second)
 	w.TakeRecalling()
-	w.Revoke(w.kv, w.Recalls()[0].ID, 160*second)
+	w.MarkOverdue(w.kv, w.Recalls()[0].ID)
+	w.Disturb(w.kv, 0, 1, 160*second)
 	if got := w.Recalls(); len(got) != 3 || !w.TakeRecalling() {
 		t.Errorf("recalls are %+v, want all", got)
 	}
+	w.check()
+}
+
+// A holder that is back after an outage gets the full time again to return what was recalled.
+func TestReturningHolderIsNotOverdue(t *testing.T) {
+	w, ids, sids := delegated(t, "a")
+	w.Recall(w.kv, w.delegationOf(ids[0]))
+	w.MarkOverdue(w.kv, w.delegationOf(ids[0]))
+	w.Lapse(w.kv, ids[0], 100*second)
+	w.TakeRecalling()
+	w.Return(w.kv, ids[0])
+	if !w.TakeRecalling() {
+		t.Error("the recall is not repeated")
+	}
+	w.Disturb(w.kv, 0, 5, 101*second)
+	w.want("TestStateID", w.TestStateID(ids[0], sids[0]), OK)
 	w.check()
 }
 
@@ -183,7 +202,8 @@ func TestSilentClientsKeepNoDelegations(t *testing.T) {
 	if out, _ := w.Disturb(w.kv, 0, 5, 100*second); !out {
 		t.Error("b's is not waited for")
 	}
-	d := w.Lapse(w.kv, ids[1], 100*second)
+	w.Lapse(w.kv, ids[1], 100*second)
+	_, d := w.Disturb(w.kv, 0, 5, 100*second)
 	if w.want("b's", w.TestStateID(ids[1], sids[1]), ErrDelegRevoked); len(d.Closed) != 1 {
 		t.Error("the file is not let go")
 	}
@@ -205,7 +225,8 @@ func TestOverdueAddress(t *testing.T) {
 		t.Fatal("no delegation is given")
 	}
 	w.Disturb(w.kv, 0, 5, 100*second)
-	w.Revoke(w.kv, w.Recalls()[0].ID, 160*second)
+	w.MarkOverdue(w.kv, w.Recalls()[0].ID)
+	w.Disturb(w.kv, 0, 5, 160*second)
 	if n := len(w.Recalls()); n != 2 {
 		t.Errorf("%d delegations are recalled or revoked, want b's, too", n)
 	}

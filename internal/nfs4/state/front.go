@@ -61,7 +61,6 @@ type frontSession[C comparable] struct {
 type frontClient struct {
 	renewed  int64 // of a courtesy client, when it became one
 	phase    leasePhase
-	wanted   bool // another client was refused because of what this courtesy client holds
 	sessions []SessionID
 	// promised is until when a courtesy client may count on a lease, as a request of it is on its
 	// way through the log.

@@ -22,8 +22,8 @@ type End struct {
 // Expired returns the clients, by id, whose lease ran out: no renewal for one and a half lease
 // times, counted from when this front first saw them. The half more is for requests on their way
 // and clocks that differ. They become courtesy clients, where the volume's version knows of them
-// (mayLapse); from these it returns those that hold what another client wants, or have been silent
-// for too long (FrontConfig.Courtesy; another leader counts afresh). The caller holds the volume's
+// (mayLapse); from these it returns those that have been silent for too long (FrontConfig.Courtesy;
+// another leader counts afresh). The caller holds the volume's
 // lock shared and proposes what is returned. Expired also forgets sessions and clients that the
 // tables no longer have.
 //
@@ -61,7 +61,7 @@ func (f *Front[C]) Expired(t *Tables, now int64, mayLapse bool) []End {
 		case c.phase == courtesy && now < c.promised:
 		case c.phase == renewable && silent > f.lease+f.lease/2 && mayLapse:
 			f.setPhase(c, lapsing)
-		case c.phase == renewable && silent > f.lease+f.lease/2, c.phase == courtesy && (c.wanted || silent > f.kept):
+		case c.phase == renewable && silent > f.lease+f.lease/2, c.phase == courtesy && silent > f.kept:
 			f.setPhase(c, ending)
 		}
 		if c.phase == lapsing || c.phase == ending {
@@ -79,7 +79,7 @@ func (f *Front[C]) setPhase(c *frontClient, to leasePhase) {
 	if to == courtesy {
 		f.courtesy.Add(1)
 	}
-	c.phase, c.wanted = to, false
+	c.phase = to
 }
 
 // Lapsed tells that a client has become a courtesy client, or was one when this front began.
@@ -98,16 +98,6 @@ func (f *Front[C]) Returned(id ClientID) {
 	if c := f.clients[id]; c != nil && c.phase == courtesy {
 		f.setPhase(c, renewable)
 		c.renewed = f.lastSweep
-	}
-}
-
-// Wanted tells that a request that only reads was refused because of what a client holds: if it is
-// a courtesy client, Expired returns it.
-func (f *Front[C]) Wanted(id ClientID) {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	if c := f.clients[id]; c != nil && c.phase == courtesy {
-		c.wanted = true
 	}
 }
 

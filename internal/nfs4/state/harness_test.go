@@ -115,7 +115,7 @@ func dumpDelegations(t testing.TB, ts *Tables, b *strings.Builder) {
 	t.Helper()
 	on, of, revokedBy, out := 0, 0, map[*client]int{}, 0
 	for _, d := range slices.SortedFunc(maps.Values(ts.delegations), compareDelegations) {
-		fmt.Fprintf(b, "delegation %d of %x phase %d handle %q write %v %d", d.id, d.client.id, d.phase, d.handle, d.write, d.change)
+		fmt.Fprintf(b, "delegation %d of %x phase %d handle %q write %v %d overdue %v", d.id, d.client.id, d.phase, d.handle, d.write, d.change, d.overdue)
 		if d.file != nil {
 			fmt.Fprintf(b, " file %d", d.file.ino)
 			if d.file.delegations[d.client] != d || ts.files[d.file.ino] != d.file {
@@ -124,10 +124,10 @@ func dumpDelegations(t testing.TB, ts *Tables, b *strings.Builder) {
 			on++
 		}
 		b.WriteByte('\n')
-		if ts.clients[d.client.id] != d.client || d.client.delegations[d.id] != d || (d.file == nil) != (d.phase == revoked) || (ts.recalls[d.id] == d) != (d.phase != held) {
+		if ts.clients[d.client.id] != d.client || d.client.delegations[d.id] != d || (d.file == nil) != d.phase.lost() || (ts.recalls[d.id] == d) != (d.phase != held) {
 			t.Errorf("delegation %d of %x in phase %d is in the wrong indexes", d.id, d.client.id, d.phase)
 		}
-		if d.phase == revoked {
+		if d.phase.lost() {
 			revokedBy[d.client]++
 		}
 		if d.phase != held {
@@ -140,8 +140,8 @@ func dumpDelegations(t testing.TB, ts *Tables, b *strings.Builder) {
 			fmt.Fprintf(b, "client %x was late\n", c.id)
 		}
 		of += len(c.delegations)
-		if c.revoked != revokedBy[c] {
-			t.Errorf("client %x: %d revoked delegations counted, %d held", c.id, c.revoked, revokedBy[c])
+		if c.revoked+c.expired != revokedBy[c] {
+			t.Errorf("client %x: %d revoked delegations counted, %d held", c.id, c.revoked+c.expired, revokedBy[c])
 		}
 	}
 	writers := ts.writers

@@ -44,8 +44,9 @@ func (t *Tables) Lock(kv KV, a *LockArgs) (LockResult, Status) {
 		tell = t.passLate(kv, o.file, o.client.id, name)
 	}
 	var inTheWay Denied
-	held, ok := o.file.locks.Conflict(orNobody(owner), r, a.Type.write())
+	held, ok := o.file.conflict(owner, r, a.Type.write())
 	if ok {
+		o.file.contest(held.Owner)
 		inTheWay = denied(held)
 	} else if waits {
 		inTheWay, ok = t.ahead(o.file, o.client.id, name, r, a.Type.write())
@@ -108,7 +109,8 @@ func denied(l rangelock.Lock[*lockOwner]) Denied {
 	return Denied{Offset: l.Start, Length: l.Length(), Type: typ, Client: l.Owner.client.id, Owner: l.Owner.owner}
 }
 
-// TestLock is LOCKT (RFC 8881 section 18.11): ErrDenied and the conflicting lock, or OK.
+// TestLock is LOCKT (RFC 8881 section 18.11): ErrDenied and the conflicting lock, or OK. The lock of
+// a courtesy client does not count, because LOCK would succeed, but a mere test does not revoke it.
 func (t *Tables) TestLock(client ClientID, ino volume.Ino, typ LockType, offset, length uint64, owner []byte) (Denied, Status) {
 	r, ok := rangelock.FromOffset(offset, length)
 	if !ok || !typ.Valid() || len(owner) > t.limits.OwnerBytes {
@@ -125,7 +127,7 @@ func (t *Tables) TestLock(client ClientID, ino volume.Ino, typ LockType, offset,
 	if f == nil {
 		return Denied{}, OK
 	}
-	if held, ok := f.locks.Conflict(orNobody(c.lockOwners[string(owner)]), r, typ.write()); ok {
+	if held, ok := f.conflict(c.lockOwners[string(owner)], r, typ.write()); ok && held.Owner.client.lapsed == 0 {
 		return denied(held), ErrDenied
 	}
 	return Denied{}, OK

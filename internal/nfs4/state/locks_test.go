@@ -41,7 +41,7 @@ func TestLock(t *testing.T) {
 	} {
 		r, st := w.lockNew(b, 7, ob, "lo", tt.typ, tt.off, tt.length)
 		w.want(tt.name, st, tt.st)
-		if want := (Denied{100, 50, LockWrite, a, "lo"}); st == ErrDenied && r.Denied != want {
+		if want := (Denied{Offset: 100, Length: 50, Type: LockWrite, Client: a, Owner: "lo"}); st == ErrDenied && r.Denied != want {
 			t.Errorf("%s: denied by %+v, want %+v", tt.name, r.Denied, want)
 		}
 	}
@@ -147,7 +147,7 @@ func TestTestLock(t *testing.T) {
 	} {
 		d, st := w.TestLock(tt.client, inoOf(tt.ino), tt.typ, tt.off, tt.length, []byte(tt.owner))
 		w.want(tt.name, st, tt.st)
-		if want := (Denied{10, toEOF, LockRead, a, "lo"}); st == ErrDenied && d != want {
+		if want := (Denied{Offset: 10, Length: toEOF, Type: LockRead, Client: a, Owner: "lo"}); st == ErrDenied && d != want {
 			t.Errorf("%s: %+v, want %+v", tt.name, d, want)
 		}
 	}

@@ -162,6 +162,20 @@ func (r *randomOps) delegation() {
 		if ok {
 			r.keep(sid, OK)
 		}
+	case n < 58:
+		for _, held := range r.Held(id) {
+			r.Recall(r.kv, held)
+		}
+		r.note("recall", r.Recalls())
+	case n < 62:
+		r.Lapse(r.kv, id, r.now)
+		r.note("lapse", r.Courtesy())
+		d, ok := r.RevokeOpens(r.kv, &OpenArgs{Ino: ino, Access: AccessBoth, Deny: uint32(n % 4)})
+		r.note("revoke opens", d, ok)
+		for _, l := range r.Locks() {
+			d, ok := r.RevokeLock(r.kv, l.Ino, &Denied{Client: id, Owner: l.Owner})
+			r.note("revoke lock", d, ok)
+		}
 	case n < 70:
 		out, d := r.Disturb(r.kv, id, ino, r.now)
 		r.note("disturb", out, d)
@@ -173,7 +187,8 @@ func (r *randomOps) delegation() {
 		d, st := r.GiveBack(r.kv, id, ino, sid)
 		r.note("give back", d, st)
 	case n < 90:
-		r.note("lapse", r.Lapse(r.kv, id, r.now))
+		r.Lapse(r.kv, id, r.now)
+		r.note("lapse", r.Courtesy())
 	case n < 93:
 		r.note("return", r.Return(r.kv, id))
 	default:
@@ -185,7 +200,8 @@ func (r *randomOps) delegation() {
 		if one := recalls[r.rng.IntN(len(recalls))]; one.Revoked {
 			r.ForgetRevoked(r.kv, one.ID)
 		} else {
-			r.note("revoke", r.Revoke(r.kv, one.ID, r.now))
+			r.MarkOverdue(r.kv, one.ID)
+			r.note("overdue", r.Recalls())
 		}
 	}
 }

@@ -62,6 +62,9 @@ func (t *Tables) find(id ClientID, sid StateID) (o *open, l *lockState, st Statu
 	} else if l = t.locks[n]; l != nil {
 		o, seqid = l.open, l.seqid
 	}
+	if d := t.delegations[n]; d != nil && d.phase == expired && d.client.id == id {
+		return nil, nil, ErrExpired
+	}
 	if o == nil || o.client.id != id {
 		return nil, nil, ErrBadStateID
 	}
@@ -81,10 +84,10 @@ func (t *Tables) TestStateID(client ClientID, sid StateID) Status {
 }
 
 // FreeStateID is FREE_STATEID (RFC 8881 section 18.38): a lock stateid without locks goes, and a
-// delegation that was revoked; anything else that is valid is NFS4ERR_LOCKS_HELD.
+// stateid that was revoked; anything else that is valid is NFS4ERR_LOCKS_HELD.
 func (t *Tables) FreeStateID(kv KV, client ClientID, sid StateID) Status {
 	if d, st := t.findDelegation(client, sid); d != nil {
-		if st != ErrDelegRevoked {
+		if !d.phase.lost() {
 			return cmp.Or(st, ErrLocksHeld)
 		}
 		t.dropDelegation(kv, d) // it had no file any more

@@ -15,6 +15,7 @@ const (
 	ErrDelay            = nfs.ErrDelay
 	ErrTooSmall         = nfs.ErrTooSmall
 	ErrDenied           = nfs.ErrDenied
+	ErrExpired          = nfs.ErrExpired
 	ErrLocked           = nfs.ErrLocked
 	ErrGrace            = nfs.ErrGrace
 	ErrShareDenied      = nfs.ErrShareDenied

@@ -55,6 +55,9 @@ type Tables struct {
 	returned    bool
 	writers     int // write delegations that have a file
 
+	// revocations have happened since TakeRevocations; they are not replicated.
+	revocations []Revocation
+
 	// Totals over all clients, for the limits.
 	ranges     int
 	replyBytes int
@@ -111,6 +114,7 @@ type client struct {
 
 	delegations map[uint64]*delegation // nil until there are any
 	revoked     int                    // of delegations
+	expired     int                    // of delegations: records of revoked opens and locks
 	late        bool                   // it has not returned one in time, and gets no more
 }
 

@@ -316,6 +316,8 @@ type Denied struct {
 	Type           LockType
 	Client         ClientID
 	Owner          string
+	// turn says that no lock is in the way, but the turn of a waiter.
+	turn bool
 }
 
 // Verdict is what BeginMutating found.

@@ -77,6 +77,9 @@ type v3Waiter struct {
 	granted        bool
 	// held says that the owner has other locks in that range, from before or after it was granted.
 	held bool
+	// contested says that the grant has denied another request. It is a hint for the leader, and
+	// is not replicated.
+	contested bool
 }
 
 type shareKey struct {
@@ -151,8 +154,9 @@ func (t *Tables) lockV3(kv KV, a *V3Request) (Denied, Dropped, Status) {
 	r := a.span()
 	if f := t.files[a.Ino]; f != nil {
 		var inTheWay Denied
-		held, ok := f.locks.Conflict(orNobody(t.findV3(&a.V3Owner)), r, a.Write)
+		held, ok := f.conflict(t.findV3(&a.V3Owner), r, a.Write)
 		if ok {
+			f.contest(held.Owner)
 			inTheWay = denied(held)
 		} else if a.Wait {
 			inTheWay, ok = t.ahead(f, 0, "", r, a.Write)
@@ -202,8 +206,8 @@ func (t *Tables) TestV3(l *V3Lock) (d Denied, svid int32, st Status) {
 	if f == nil {
 		return d, 0, OK
 	}
-	held, ok := f.locks.Conflict(orNobody(t.findV3(&l.V3Owner)), l.span(), l.Write)
-	if !ok {
+	held, ok := f.conflict(t.findV3(&l.V3Owner), l.span(), l.Write)
+	if !ok || held.Owner.client.lapsed != 0 { // as in TestLock
 		return d, 0, OK
 	}
 	if held.Owner.client.v3 != nil {
@@ -283,12 +287,39 @@ func (t *Tables) Told(kv KV, id uint64) {
 	}
 }
 
-// TakeBack takes a lock away again of which its client cannot have heard.
-func (t *Tables) TakeBack(kv KV, id uint64) Dropped {
-	if w := t.grants[id]; w != nil {
-		return t.giveUp(kv, w)
+// contest notes that a lock of an owner has denied a request.
+func (f *file) contest(o *lockOwner) {
+	for _, w := range o.waits {
+		w.contested = w.contested || w.file == f && w.granted
 	}
-	return Dropped{}
+}
+
+// Contested reports whether another request wants the bytes of a grant (see Grants).
+func (t *Tables) Contested(id uint64) bool {
+	w := t.grants[id]
+	if w == nil {
+		return false
+	}
+	r := span(w.offset, w.length)
+	return w.contested || anyInTheWay(w.file.waiters, 0, "", r, w.write) || slices.ContainsFunc(w.file.queue, func(o *v3Waiter) bool {
+		return o.owner.client != w.owner.client && !o.granted && (o.write || w.write) && overlap(span(o.offset, o.length), r)
+	})
+}
+
+// TakeBack takes a lock away again of which its client cannot have heard. The client's other waits
+// for the file end too, or each would delay the queue in turn; a live client repeats them.
+func (t *Tables) TakeBack(kv KV, id uint64) Dropped {
+	w := t.grants[id]
+	if w == nil {
+		return Dropped{}
+	}
+	for _, o := range slices.Clone(w.file.queue) {
+		if o.owner.client == w.owner.client && !o.granted {
+			t.dequeue(kv, o)
+			t.tidyOwner(kv, o.owner)
+		}
+	}
+	return t.giveUp(kv, w)
 }
 
 // RestartedV3 frees what a client held before it restarted with the state number that it tells. It

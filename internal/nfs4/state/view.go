@@ -41,7 +41,7 @@ func (t *Tables) Clients() []ClientView {
 		v := ClientView{
 			ID: c.id, Owner: c.owner, Addr: c.addr, Impl: c.impl, Principal: c.principal,
 			Confirmed: c.confirmed, ReclaimComplete: c.reclaimComplete, Opens: len(c.opens), Locks: c.ranges, Lapsed: c.lapsed,
-			Delegations: len(c.delegations) - c.revoked,
+			Delegations: c.delegated(),
 		}
 		for _, s := range c.sessions {
 			sv := SessionView{ID: s.id, Slots: uint32(len(s.slots)), BackChan: s.flags&SessionBackChan != 0}

@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"maps"
 	"slices"
+	"time"
 
 	"holdfast/internal/rangelock"
 	"holdfast/internal/volume"
@@ -31,6 +32,9 @@ const keyWaiter = 'j'
 // that is told asks within a few milliseconds.
 const turnTime = 500e6
 
+// TurnTime is how long a waiter of NFSv4 may take to use its turn before others go first.
+const TurnTime = time.Duration(turnTime)
+
 // waiterName is how a client of NFSv4 names who waits.
 type waiterName struct {
 	client ClientID
@@ -49,7 +53,7 @@ func (t *Tables) ahead(f *file, client ClientID, owner string, r rangelock.Range
 			if w.Type.write() {
 				typ = LockWrite
 			}
-			return Denied{Offset: w.wants.Start, Length: w.wants.Length(), Type: typ, Client: w.Client, Owner: w.Owner}, true
+			return Denied{Offset: w.wants.Start, Length: w.wants.Length(), Type: typ, Client: w.Client, Owner: w.Owner, turn: true}, true
 		}
 	}
 	return Denied{}, false
