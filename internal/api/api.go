@@ -279,8 +279,17 @@ type ClientStatus struct {
 	V3 bool `json:"v3,omitempty"`
 }
 
-// LockStatus is one byte-range lock, or a client that waits for one.
+// Values of LockStatus.Kind.
+const (
+	KindLock       = "lock"
+	KindShare      = "share"
+	KindDelegation = "delegation"
+)
+
+// LockStatus is something that can keep a client out of a file, or a client that waits for a lock.
 type LockStatus struct {
+	// Kind is lock (of a range of bytes), share (a share reservation) or delegation.
+	Kind string `json:"kind"`
 	// Path is one of the file's names, empty if none was found in time; Inode is what `ls -i`
 	// shows.
 	Path  string `json:"path,omitempty"`
@@ -295,6 +304,12 @@ type LockStatus struct {
 	Offset  uint64    `json:"offset"`
 	// Length is in bytes; absent if the lock reaches to the end of the file.
 	Length uint64 `json:"length,omitempty"`
+	// Access and Deny are what a share reservation uses and what it denies to others: none, read,
+	// write or both.
+	Access string `json:"access,omitempty"`
+	Deny   string `json:"deny,omitempty"`
+	// Recalled: the client has been asked to return the delegation.
+	Recalled bool `json:"recalled,omitempty"`
 	// Waits: the client does not have the lock, but waits for it. WaitsFor and WaitsForAddress are
 	// the client in its way; empty if it is the next to have it.
 	Waits           bool   `json:"waits,omitempty"`
@@ -489,10 +504,10 @@ type Backend interface {
 	Transfer(ctx context.Context, by, volume, to string) (TransferResult, error)
 	// Explain says why a volume is where it is.
 	Explain(ctx context.Context, by, volume string) (Explanation, error)
-	// Locks lists who holds which byte-range locks in a volume.
+	// Locks lists the locks, share reservations and delegations in a volume.
 	Locks(ctx context.Context, by, volume string) ([]LockStatus, error)
-	// Release drops an NFSv4 client with all that it holds: sessions, opens and locks.
-	Release(ctx context.Context, by, volume, client string) (ClientStatus, error)
+	// Release drops a client, or all clients of a machine, with all that they hold.
+	Release(ctx context.Context, by, volume, client string) ([]ClientStatus, error)
 	// Leader says who leads a volume that the asked node keeps a copy of, as soon as that is
 	// somebody else than the node known; otherwise after a few seconds.
 	Leader(ctx context.Context, volume string, known uint64) (LeaderResult, error)

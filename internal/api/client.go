@@ -138,9 +138,9 @@ func (c *Client) Locks(ctx context.Context, volume string) ([]LockStatus, error)
 	return get[[]LockStatus](ctx, c, volumePath(volume, "locks"))
 }
 
-// Release drops a client of a volume, named by its number, its owner or its address.
-func (c *Client) Release(ctx context.Context, volume, client string) (ClientStatus, error) {
-	return post[ClientStatus](ctx, c, volumePath(volume, "clients/")+url.PathEscape(client)+"/release", nil)
+// Release drops one client of a volume by its number, or all of a machine by its name or address.
+func (c *Client) Release(ctx context.Context, volume, client string) ([]ClientStatus, error) {
+	return post[[]ClientStatus](ctx, c, volumePath(volume, "clients/")+url.PathEscape(client)+"/release", nil)
 }
 
 // Leader asks who leads a volume; see Backend.Leader.

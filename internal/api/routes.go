@@ -142,10 +142,10 @@ func volumeRoutes(b Backend) []route {
 		read("/v1/volumes/{volume}/explain", cluster.RightRead, "Why a volume is where it is.", func(r *http.Request) (Explanation, error) {
 			return b.Explain(r.Context(), caller(r).Name, r.PathValue("volume"))
 		}),
-		read("/v1/volumes/{volume}/locks", cluster.RightRead, "Who holds which byte-range locks.", func(r *http.Request) ([]LockStatus, error) {
+		read("/v1/volumes/{volume}/locks", cluster.RightRead, "The locks, share reservations and delegations that clients hold.", func(r *http.Request) ([]LockStatus, error) {
 			return b.Locks(r.Context(), caller(r).Name, r.PathValue("volume"))
 		}),
-		act("/v1/volumes/{volume}/clients/{client}/release", cluster.RightChange, "Drops a client with all that it holds.", func(r *http.Request) (ClientStatus, error) {
+		act("/v1/volumes/{volume}/clients/{client}/release", cluster.RightChange, "Drops a client by its number, or all clients of a machine by its name or address, with all that they hold.", func(r *http.Request) ([]ClientStatus, error) {
 			return b.Release(r.Context(), caller(r).Name, r.PathValue("volume"), r.PathValue("client"))
 		}),
 		read("/v1/volumes/{volume}/leader", cluster.RightRead, "Who leads a volume, as soon as that is another node than number `known`; otherwise after a few seconds.", func(r *http.Request) (res LeaderResult, err error) {

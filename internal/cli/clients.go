@@ -83,22 +83,25 @@ may overwrite what others write.
 You rarely need this for NFSv4: when a client's lease has expired, it loses its locks as soon as
 another client wants them. A client of NFSv3 keeps its locks until it restarts.
 
-CLIENT is an address, or a name or number from ` + "`holdfast clients`" + `. ` + "`holdfast events`" + ` shows who
-released which client.
+CLIENT is the address or the host name of a machine, which is released as a whole, whichever versions
+of NFS it has mounted. If several machines share the address, give a number from
+` + "`holdfast clients`" + ` instead. ` + "`holdfast events`" + ` shows who released which client.
 
 Exit code: 0 if the client was released, 1 otherwise.`,
 		Example:           "  holdfast clients release main 10.0.0.71\n  holdfast clients release main 5d0a41c200000003",
 		Args:              cobra.ExactArgs(2),
 		ValidArgsFunction: o.complete(volumeNames),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			c, err := ask(cmd, o, func(ctx context.Context, c *api.Client) (api.ClientStatus, error) {
+			all, err := ask(cmd, o, func(ctx context.Context, c *api.Client) ([]api.ClientStatus, error) {
 				return c.Release(ctx, args[0], args[1])
 			})
 			if err != nil {
 				return err
 			}
-			return o.print(c, func() error {
-				o.sayf("client %s at %s is released: it had %d opens and %d locks", printable(c.Owner), c.Address, c.Opens, c.Locks)
+			return o.print(all, func() error {
+				for _, c := range all {
+					o.sayf("client %s at %s is released: it had %d opens, %d locks and %d delegations", printable(c.Owner), c.Address, c.Opens, c.Locks, c.Delegations)
+				}
 				return nil
 			})
 		},
@@ -108,10 +111,11 @@ Exit code: 0 if the client was released, 1 otherwise.`,
 func newLocks(o *options) *cobra.Command {
 	return &cobra.Command{
 		Use:   "locks [VOLUME]",
-		Short: "List file locks, and who waits for them",
-		Long: `List the byte-range locks of a volume: the file, the range of bytes, and the client that holds the
-lock. Below each file are the clients that wait for a lock, in order, and the client that blocks
-each of them. You can leave out VOLUME if there is only one.
+		Short: "List locks, share reservations and delegations",
+		Long: `List everything that can keep a client out of a file: byte-range locks, share reservations (opens
+that deny reading or writing to others) and delegations. A client may hold locks under a delegation
+that the server does not know of. Below each file are the clients that wait for a lock, in order, and
+the client that blocks each of them. You can leave out VOLUME if there is only one.
 
 A file with several names is listed under one of them.
 
@@ -125,8 +129,8 @@ Exit code: 0 if the locks were listed, 1 otherwise.`,
 				return err
 			}
 			columns := []string{"FILE", "BYTES", "KIND", "CLIENT", "ADDRESS", "HEARD OF", "WAITS FOR"}
-			return printList(o, all, "nobody holds a lock in volume "+volume, columns, func(l api.LockStatus) []any {
-				return []any{lockedFile(&l), lockedBytes(&l), lockKind(l.Write), printable(l.Owner), l.Address, heardCell(l.V3, l.Silent), waitsFor(&l)}
+			return printList(o, all, "there are no locks, share reservations or delegations in volume "+volume, columns, func(l api.LockStatus) []any {
+				return []any{lockedFile(&l), lockedBytes(&l), lockKind(&l), printable(l.Owner), l.Address, heardCell(l.V3, l.Silent), waitsFor(&l)}
 			})
 		}),
 	}
@@ -160,8 +164,20 @@ func waitsFor(l *api.LockStatus) string {
 	return printable(l.WaitsFor) + " at " + l.WaitsForAddress
 }
 
-func lockKind(write bool) string {
-	if write {
+func lockKind(l *api.LockStatus) string {
+	switch {
+	case l.Kind == api.KindShare:
+		return fmt.Sprintf("share: access %s, deny %s", l.Access, l.Deny)
+	case l.Kind == api.KindDelegation:
+		kind := "read delegation"
+		if l.Write {
+			kind = "write delegation"
+		}
+		if l.Recalled {
+			kind += ", recalled"
+		}
+		return kind
+	case l.Write:
 		return "exclusive"
 	}
 	return "shared"

@@ -321,11 +321,14 @@ func (f *fakeNode) Locks(context.Context, string, string) ([]api.LockStatus, err
 	return f.locks, nil
 }
 
-func (f *fakeNode) Release(_ context.Context, _, _, client string) (api.ClientStatus, error) {
+func (f *fakeNode) Release(_ context.Context, _, _, client string) ([]api.ClientStatus, error) {
 	if client != "10.94.0.50" {
-		return api.ClientStatus{}, api.Errorf(http.StatusNotFound, "there is no client %q: `holdfast clients` lists them", client)
+		return nil, api.Errorf(http.StatusNotFound, "there is no client %q: `holdfast clients` lists them", client)
 	}
-	return api.ClientStatus{ID: "1", Owner: "Linux NFSv4.2 ws1", Address: "10.94.0.50:872", Opens: 3, Locks: 2}, nil
+	return []api.ClientStatus{
+		{ID: "1", Owner: "Linux NFSv4.2 ws1", Address: "10.94.0.50:872", Opens: 3, Locks: 2},
+		{ID: "5", Owner: "ws1", Address: "10.94.0.50", Locks: 1, V3: true},
+	}, nil
 }
 
 func (f *fakeNode) Explain(_ context.Context, _, volume string) (api.Explanation, error) {

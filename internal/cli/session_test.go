@@ -43,6 +43,8 @@ func TestClients(t *testing.T) {
 			Path: "/data/db", Inode: 79, Client: "4", Owner: "ws4", Address: "10.94.0.53", V3: true, Offset: 1 << 30, Write: true,
 			Waits: true, WaitsFor: "Linux NFSv4.2 ws2", WaitsForAddress: "10.94.0.51:700",
 		},
+		{Kind: api.KindShare, Path: "/data/doc", Inode: 80, Client: "4", Owner: "ws4", Address: "10.94.0.53", V3: true, Access: "read", Deny: "write"},
+		{Kind: api.KindDelegation, Path: "/data/log", Inode: 81, Client: "2", Owner: "Linux NFSv4.2 ws2", Address: "10.94.0.51:700", Write: true, Recalled: true},
 	}
 	s.run(ExitOK, "clients")
 	s.run(ExitFailed, "clients", "none")

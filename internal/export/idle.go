@@ -35,7 +35,7 @@ var idle = map[string]string{
 const (
 	insideIsSeen  = "an export that lies within another is always seen from there, with its own client list"
 	volumeIsThere = "a volume is served only where its files are"
-	locksAsFiles  = "who has reached a file may lock it"
+	locksAsFiles  = "locks are always checked against the modes of the file"
 )
 
 // wayOut says of options that would change something, and cannot be had, what to do instead.

@@ -70,6 +70,9 @@ func opLockT(c *compound) status {
 	if st != statusOK {
 		return st
 	}
+	if !c.tx.MayOpenAtAll(c.cred(c.cur.rule), n, c.cur.rule) {
+		return volume.ErrAccess
+	}
 	if st := c.tx.Observe(n); st != statusOK {
 		return st
 	}

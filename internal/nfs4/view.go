@@ -17,8 +17,8 @@ func (p *Program) Budget(v *volume.Volume) (limit uint64) {
 	return limit
 }
 
-// Locks lists all byte-range locks, by inode, then offset.
+// Locks lists all share reservations and delegations, then all byte-range locks with their waiters.
 func (p *Program) Locks(v *volume.Volume) (out []state.LockView) {
-	v.View(func(*volume.Tx) { out = p.tables.Locks() })
+	v.View(func(*volume.Tx) { out = append(p.tables.Reservations(), p.tables.Locks()...) })
 	return out
 }

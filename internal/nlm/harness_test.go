@@ -33,6 +33,7 @@ type server struct {
 	v      *volume.Volume
 	rule   volume.Rule
 	client netip.AddrPort
+	auth   rpc.Auth
 	root   []byte // of the export
 	fh     []byte // of a file
 
@@ -44,7 +45,7 @@ type server struct {
 
 func newServer(t *testing.T, version uint32) *server {
 	v4, v3 := nfs4.New(nfs4.Config{Volume: testVolume, Name: "test"}), nfs3.New(testVolume)
-	s := &server{t: t, p: New(v3, v4), m: NewMonitor(v4), client: netip.MustParseAddrPort("127.0.0.1:700")}
+	s := &server{t: t, p: New(v3, v4), m: NewMonitor(v4), auth: rpc.Auth{Flavor: rpc.AuthSys}, client: netip.MustParseAddrPort("127.0.0.1:700")}
 	var err error
 	s.v, err = volume.Open(volume.Config{ID: testVolume, Name: "test", Store: store.NewMem(), Programs: []volume.Program{v4, v3, s.p, s.m}})
 	if err != nil {
@@ -117,7 +118,7 @@ func (s *server) log(prog, vers, proc uint32, args []byte) []byte {
 func (s *server) again(prog, vers, proc uint32, args []byte) []byte {
 	s.t.Helper()
 	e := xdr.NewEncoder(nil)
-	rpc.AppendCall(e, s.xid, prog, vers, proc, &rpc.Auth{})
+	rpc.AppendCall(e, s.xid, prog, vers, proc, &s.auth)
 	e.Raw(args)
 	_, results, err := rpc.ParseReply(s.apply(&volume.Entry{Kind: volume.EntryCall, Client: s.client, Rules: []volume.Rule{s.rule}, Payload: e.Bytes()}))
 	if err != nil {
@@ -129,7 +130,7 @@ func (s *server) again(prog, vers, proc uint32, args []byte) []byte {
 // read executes a call that does not mutate.
 func (s *server) read(proc uint32, args []byte) []byte {
 	s.t.Helper()
-	req := volume.Request{Client: s.client, Rules: []volume.Rule{s.rule}, Call: rpc.Call{Prog: rpc.ProgNLM, Vers: Version, Proc: proc, Args: args}}
+	req := volume.Request{Client: s.client, Rules: []volume.Rule{s.rule}, Call: rpc.Call{Prog: rpc.ProgNLM, Vers: Version, Proc: proc, Auth: s.auth, Args: args}}
 	if s.p.Mutates(&req) {
 		s.t.Fatalf("procedure %d mutates", proc)
 	}

@@ -159,12 +159,9 @@ func (p *Program) Changes(tx *volume.Tx, req *volume.Request, fn func(*volume.In
 	if proc != procLock && proc != procNMLock && proc != procShare || !a.decode(proc, req.Call.Args) {
 		return
 	}
-	h, errno := tx.Handles().Decode(a.handle)
-	if errno != volume.OK {
-		return
-	}
-	n, errno := tx.Inode(h.Ino, h.Gen)
-	if errno == volume.OK && n.Type == volume.TypeFile && (proc != procShare && a.exclusive || p.nfs4.Written(n.Ino)) {
+	c := call{p: p, tx: tx, req: req, proc: proc, a: a}
+	writes := a.exclusive || a.access&state.AccessWrite != 0 || a.mode&state.DenyRead != 0
+	if n, st := c.file(); st == granted && (writes || p.nfs4.Written(n.Ino)) {
 		fn(n)
 	}
 }
@@ -261,36 +258,46 @@ func (c *call) refuse() {
 	}
 }
 
-// file finds the file that is to be locked. Who may use the export may lock: clients let programs
-// lock what these have opened, and not all say for whom they ask.
-func (c *call) file() (volume.Ino, status) {
+// file finds the file of a lock, a test or a share reservation, and checks the caller's access as
+// NFSv4 does for the open that would stand behind it.
+func (c *call) file() (*volume.Inode, status) {
 	h, errno := c.tx.Handles().Decode(c.a.handle)
 	if errno != volume.OK {
-		return 0, staleHandle
+		return nil, staleHandle
 	}
 	rule, ok := c.req.Rule(h.Export)
 	if !ok {
-		return 0, failed
+		return nil, failed
 	}
+	var read, write bool
+	switch c.proc {
+	case procLock, procNMLock:
+		read, write = !c.a.exclusive, c.a.exclusive
+	case procShare:
+		read, write = c.a.access&state.AccessRead != 0, c.a.access&state.AccessWrite != 0
+	}
+	cred := c.req.Cred(rule)
 	n, errno := c.tx.Inode(h.Ino, h.Gen)
 	switch {
 	case errno == volume.ErrStale:
-		return 0, staleHandle
+		return nil, staleHandle
 	case errno != volume.OK || n.Type != volume.TypeFile:
-		return 0, failed
-	case rule.ReadOnly && c.a.exclusive:
-		return 0, readOnlyFS
+		return nil, failed
+	case rule.ReadOnly && write:
+		return nil, readOnlyFS
+	case c.tx.MayOpen(&cred, n, read, write) != volume.OK, !c.tx.MayOpenAtAll(&cred, n, rule):
+		return nil, failed // NLM has no status for EACCES; knfsd answers the same
 	}
-	return n.Ino, granted
+	return n, granted
 }
 
 func (c *call) lock() status {
-	ino, st := c.file()
+	n, st := c.file()
 	if st != granted || c.tx.ReadOnly() {
 		return max(st, denied)
 	}
 	got := c.p.nfs4.LockV3(c.tx, &state.V3Request{
-		V3Lock: c.a.lock(address(c.req), ino), State: c.a.state, Wait: c.a.block, Handle: c.a.handle, OH: c.a.oh,
+		V3Lock: c.a.lock(address(c.req), n.Ino), State: c.a.state, Wait: c.a.block, Handle: c.a.handle, OH: c.a.oh,
 	})
 	if got == state.ErrDenied && c.a.block {
 		return blocked
@@ -331,12 +338,12 @@ func (c *call) giveUp(how func(*volume.Tx, *state.V3Lock) state.Status) status {
 // test is NLM_TEST, whose results tell who is in the way. The owner of a lock is nobody's business
 // but its client's; the process is what fcntl(2) returns.
 func (c *call) test() {
-	ino, st := c.file()
+	n, st := c.file()
 	if st != granted {
 		c.e.Uint32(uint32(st))
 		return
 	}
-	l := c.a.lock(address(c.req), ino)
+	l := c.a.lock(address(c.req), n.Ino)
 	held, svid, got := c.p.nfs4.TestV3(c.tx, &l)
 	c.e.Uint32(uint32(statusOf(got)))
 	if got != state.ErrDenied {
@@ -361,11 +368,11 @@ func (c *call) share() status {
 		c.p.nfs4.UnshareV3(c.tx, c.a.share(address(c.req), ino))
 		return granted
 	}
-	ino, st := c.file()
+	n, st := c.file()
 	if st != granted || c.tx.ReadOnly() {
 		return max(st, denied)
 	}
-	return statusOf(c.p.nfs4.ShareV3(c.tx, c.a.share(address(c.req), ino)))
+	return statusOf(c.p.nfs4.ShareV3(c.tx, c.a.share(address(c.req), n.Ino)))
 }
 
 // statusOf returns the protocol's word for an outcome.

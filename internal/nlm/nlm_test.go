@@ -56,7 +56,7 @@ func TestChanges(t *testing.T) {
 		for proc, changes := range map[uint32]bool{procLock: exclusive, procLock + messageStep: exclusive, procUnlock: false} {
 			var files []volume.Ino
 			s.v.View(func(tx *volume.Tx) {
-				s.p.Changes(tx, &volume.Request{Call: rpc.Call{Proc: proc, Args: lock}}, func(n *volume.Inode) { files = append(files, n.Ino) })
+				s.p.Changes(tx, &volume.Request{Rules: []volume.Rule{s.rule}, Call: rpc.Call{Proc: proc, Args: lock}}, func(n *volume.Inode) { files = append(files, n.Ino) })
 			})
 			if len(files) > 0 != changes || changes && files[0] != s.ino() {
 				t.Errorf("procedure %d, exclusive %v: changes %v", proc, exclusive, files)

@@ -30,13 +30,13 @@ func TestRelease(t *testing.T) {
 		t.Fatalf("locks %+v, %v", locks, err)
 	}
 	l := locks[0]
-	if l.Path != "/data/counter" || !l.Write || l.Offset != 8 || l.Length != 16 || l.Owner == "" || l.Address == "" || !l.Silent.IsZero() {
+	if l.Kind != "lock" || l.Path != "/data/counter" || !l.Write || l.Offset != 8 || l.Length != 16 || l.Owner == "" || l.Address == "" || !l.Silent.IsZero() {
 		t.Errorf("lock %+v", l)
 	}
 	if _, err := asked.Release(ctx, "v", "nobody"); err == nil {
 		t.Error("a client was released that is not there")
 	}
-	if r, err := asked.Release(ctx, "v", l.Client); err != nil || r.Locks != 1 || r.Owner != l.Owner {
+	if r, err := asked.Release(ctx, "v", l.Client); err != nil || len(r) != 1 || r[0].Locks != 1 || r[0].Owner != l.Owner {
 		t.Fatalf("released %+v, %v", r, err)
 	}
 	if err := lock(other); err != nil {

@@ -168,10 +168,10 @@ func (n *Node) Locks(ctx context.Context, by, name string) ([]api.LockStatus, er
 }
 
 // Release implements api.Backend.
-func (n *Node) Release(ctx context.Context, by, name, client string) (api.ClientStatus, error) {
+func (n *Node) Release(ctx context.Context, by, name, client string) ([]api.ClientStatus, error) {
 	return onLeader(ctx, n, by, name,
-		func(s *volumeserver.Server) (api.ClientStatus, error) { return s.Release(ctx, by, client) },
-		func(c *api.Client) (api.ClientStatus, error) { return c.Release(ctx, name, client) })
+		func(s *volumeserver.Server) ([]api.ClientStatus, error) { return s.Release(ctx, by, client) },
+		func(c *api.Client) ([]api.ClientStatus, error) { return c.Release(ctx, name, client) })
 }
 
 // Leader implements api.Backend.

@@ -108,6 +108,11 @@ func (tx *Tx) MayOpen(c *Cred, n *Inode, read, write bool) Errno {
 	return OK
 }
 
+// MayOpenAtAll reports whether the caller may open n for reading or for writing under a rule.
+func (tx *Tx) MayOpenAtAll(c *Cred, n *Inode, rule Rule) bool {
+	return tx.MayOpen(c, n, true, false) == OK || !rule.ReadOnly && tx.MayOpen(c, n, false, true) == OK
+}
+
 // mayRemove checks the sticky rule: in a sticky directory only the owner of the entry or of the
 // directory may remove or rename it.
 func mayRemove(c *Cred, dir, n *Inode) Errno {

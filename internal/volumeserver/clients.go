@@ -8,6 +8,7 @@ import (
 	"net/netip"
 	"slices"
 	"strconv"
+	"strings"
 	"sync"
 	"time"
 
@@ -95,7 +96,14 @@ func clientStatus(c *state.ClientView, silent time.Time) api.ClientStatus {
 
 func clientID(id state.ClientID) string { return fmt.Sprintf("%016x", uint64(id)) }
 
-// Locks lists the locks that clients hold, and who waits for which.
+// lockKinds and shareBits are the API's words for state.Kind and for the bits of a share reservation.
+var (
+	lockKinds = [...]string{state.KindLock: api.KindLock, state.KindShare: api.KindShare, state.KindDelegation: api.KindDelegation}
+	shareBits = [...]string{"none", "read", "write", "both"}
+)
+
+// Locks lists the locks, share reservations and delegations that clients hold, and the clients that
+// wait for locks.
 func (s *Server) Locks(ctx context.Context) ([]api.LockStatus, error) {
 	holders := map[state.ClientID]state.ClientView{}
 	for _, c := range s.nfs4.Clients(s.volume) {
@@ -116,6 +124,10 @@ func (s *Server) Locks(ctx context.Context) ([]api.LockStatus, error) {
 		lock := api.LockStatus{
 			Path: paths[l.Ino], Inode: uint64(l.Ino), Client: clientID(l.Client), Owner: c.Owner, Address: c.Addr, Silent: silent(&c), V3: c.V3,
 			Write: l.Type == state.LockWrite, Offset: l.Offset, Length: l.Length, Waits: l.Waits,
+			Kind: lockKinds[l.Kind], Recalled: l.Recalled,
+		}
+		if l.Kind == state.KindShare {
+			lock.Access, lock.Deny = shareBits[l.Access], shareBits[l.Deny]
 		}
 		if l.For != 0 {
 			lock.WaitsFor, lock.WaitsForAddress = holders[l.For].Owner, holders[l.For].Addr
@@ -141,32 +153,37 @@ func (s *Server) paths(ctx context.Context, inos []volume.Ino) (paths map[volume
 	return paths, err
 }
 
-// Release ends a client, with what it holds, for somebody. It may be given by its number, its name
-// or its address.
-func (s *Server) Release(ctx context.Context, by, which string) (api.ClientStatus, error) {
-	c, err := findClient(s.nfs4.Clients(s.volume), which)
+// Release ends the clients that which names (see findClients), with all that they hold, on behalf of
+// an administrator.
+func (s *Server) Release(ctx context.Context, by, which string) ([]api.ClientStatus, error) {
+	found, err := findClients(s.nfs4.Clients(s.volume), which)
 	if err != nil {
-		return api.ClientStatus{}, err
+		return nil, err
 	}
-	prog, vers := s.nfs4.Number()
-	if err := s.gate.Command(volume.EntryCommand, netip.AddrPort{}, volume.CommandPayload(prog, vers, nfs4.ExpireCommand(c.ID))); err != nil {
-		return api.ClientStatus{}, api.Errorf(http.StatusServiceUnavailable, "volume %s is changing its leader: try again", s.name)
+	for _, c := range found {
+		if err := s.gate.CommandNFS4(nfs4.ExpireCommand(c.ID)); err != nil {
+			return nil, api.Errorf(http.StatusServiceUnavailable, "volume %s is changing its leader: try again", s.name)
+		}
 	}
 	limited, cancel := context.WithTimeout(ctx, releasePatience)
 	defer cancel()
-	for s.knows(c.ID) {
-		if wait.Pause(limited, releasePoll); limited.Err() != nil {
-			return api.ClientStatus{}, api.Errorf(http.StatusServiceUnavailable, "client %s was not released within %v: look at `holdfast status`, and try again", which, releasePatience)
+	var released []api.ClientStatus
+	for _, c := range found {
+		for s.knows(c.ID) {
+			if wait.Pause(limited, releasePoll); limited.Err() != nil {
+				return nil, api.Errorf(http.StatusServiceUnavailable, "client %s was not released within %v: look at `holdfast status`, and try again", which, releasePatience)
+			}
 		}
+		note := cluster.Event{
+			Kind: cluster.EventClient, Volume: s.name, Node: s.node.Name,
+			Text: fmt.Sprintf("client %s at %s was released, with %d opens, %d locks and %d delegations", c.Owner, c.Addr, c.Opens, c.Locks, c.Delegations),
+		}
+		if _, err := s.host.Do(ctx, by, cluster.Command{Note: &note}); err != nil {
+			s.log.Warn("the release of a client could not be written down", "client", c.Owner, "err", err)
+		}
+		released = append(released, clientStatus(&c, s.silences()(&c)))
 	}
-	note := cluster.Event{
-		Kind: cluster.EventClient, Volume: s.name, Node: s.node.Name,
-		Text: fmt.Sprintf("client %s at %s was released, with %d opens and %d locks", c.Owner, c.Addr, c.Opens, c.Locks),
-	}
-	if _, err := s.host.Do(ctx, by, cluster.Command{Note: &note}); err != nil {
-		s.log.Warn("the release of a client could not be written down", "client", c.Owner, "err", err)
-	}
-	return clientStatus(&c, s.silences()(&c)), nil
+	return released, nil
 }
 
 // knows reports whether the volume has a client.
@@ -174,30 +191,44 @@ func (s *Server) knows(id state.ClientID) bool {
 	return slices.ContainsFunc(s.nfs4.Clients(s.volume), func(c state.ClientView) bool { return c.ID == id })
 }
 
-// findClient returns the client that is meant: by its number, its name, or its address.
-func findClient(all []state.ClientView, which string) (state.ClientView, error) {
+// findClients returns one client by its number, or all clients of a machine by its address or name:
+// a machine is a separate client for each version of NFS that it mounts.
+func findClients(all []state.ClientView, which string) ([]state.ClientView, error) {
 	number, err := strconv.ParseUint(which, 16, 64)
 	isNumber := err == nil
-	ip, err := netip.ParseAddr(which)
-	isAddress := err == nil
+	ip, _ := netip.ParseAddr(which)
 	var found []state.ClientView
 	for _, c := range all {
-		addr := c.Addr // that of a client of NFSv3 has no port
-		if at, err := netip.ParseAddrPort(addr); err == nil {
-			addr = at.Addr().String()
-		}
 		switch {
 		case isNumber && uint64(c.ID) == number:
-			return c, nil
-		case c.Owner == which, isAddress && addr == ip.String():
+			return []state.ClientView{c}, nil
+		case ip.IsValid() && clientAddr(&c) == ip.Unmap(), c.Owner == which, hostName(c.Owner) == which:
 			found = append(found, c)
 		}
 	}
-	switch len(found) {
-	case 0:
-		return state.ClientView{}, api.Errorf(http.StatusNotFound, "there is no client %q: `holdfast clients` lists them", which)
-	case 1:
-		return found[0], nil
+	if len(found) == 0 {
+		return nil, api.Errorf(http.StatusNotFound, "there is no client %q: `holdfast clients` lists them", which)
 	}
-	return state.ClientView{}, api.Errorf(http.StatusConflict, "%d clients are %q: name one by its number, which `holdfast clients` shows", len(found), which)
+	if slices.ContainsFunc(found, func(c state.ClientView) bool { return clientAddr(&c) != clientAddr(&found[0]) }) {
+		return nil, api.Errorf(http.StatusConflict, "clients at several addresses are called %q: give the address, which `holdfast clients` shows", which)
+	}
+	return found, nil
+}
+
+// clientAddr returns a client's address without the port, which only NFSv4 clients have.
+func clientAddr(c *state.ClientView) netip.Addr {
+	addr, _ := netip.ParseAddr(c.Addr)
+	if at, err := netip.ParseAddrPort(c.Addr); err == nil {
+		addr = at.Addr()
+	}
+	return addr.Unmap().WithZone("")
+}
+
+// hostName returns the host name in the owner of a Linux client, such as "Linux NFSv4.2 ws1" or
+// "Linux NFSv4.2 IDENTIFIER/ws1". Other owners are returned as they are.
+func hostName(owner string) string {
+	if !strings.HasPrefix(owner, "Linux NFSv4.") {
+		return owner
+	}
+	return owner[strings.LastIndexAny(owner, " /")+1:]
 }

@@ -30,7 +30,7 @@ volumes:
 #   async             every change is on the disks of most nodes before it is answered
 #   crossmnt          an export that lies within another is always seen from there, with its own client list
 #   fsid              a volume has a number of its own, the same on all nodes
-#   insecure_locks    who has reached a file may lock it
+#   insecure_locks    locks are always checked against the modes of the file
 #   no_subtree_check  it is always so
 #   no_wdelay         writes that come together are stored together, and none waits for others
 #   nohide            an export that lies within another is always seen from there, with its own client list

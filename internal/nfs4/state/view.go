@@ -2,6 +2,7 @@ package state
 
 import (
 	"cmp"
+	"maps"
 	"slices"
 
 	"holdfast/internal/rangelock"
@@ -58,9 +59,26 @@ func (t *Tables) Clients() []ClientView {
 	return out
 }
 
-// LockView is one byte-range lock, or a wait for one. Length is all ones for a lock to the end of
-// file.
+// Kind is what a LockView shows.
+type Kind uint8
+
+// The values of Kind.
+const (
+	KindLock Kind = iota
+	// KindShare is a share reservation of NLM, or an open of NFSv4 that denies something.
+	KindShare
+	// KindDelegation has LockWrite as its Type if it is a write delegation.
+	KindDelegation
+)
+
+// LockView is something that can keep a client out of a file, or a wait for a lock. Length is all
+// ones for a lock to the end of file.
 type LockView struct {
+	Kind Kind
+	// Access and Deny are those of a share reservation.
+	Access, Deny uint32
+	// Recalled says that a delegation is being recalled.
+	Recalled       bool
 	Client         ClientID
 	Owner          string
 	Ino            volume.Ino
@@ -93,6 +111,37 @@ func (t *Tables) Locks() []LockView {
 		slices.SortStableFunc(out[first:], func(a, b LockView) int { return cmp.Compare(a.Offset, b.Offset) })
 		out = append(out, t.waitsFor(f)...)
 	}
+	return out
+}
+
+// Reservations returns the share reservations and delegations, by inode, then age.
+func (t *Tables) Reservations() []LockView {
+	byID := make(map[uint64]LockView)
+	for _, o := range t.opens {
+		if o.deny != 0 {
+			byID[o.id] = LockView{Kind: KindShare, Client: o.client.id, Ino: o.file.ino, Access: o.access, Deny: o.deny}
+		}
+	}
+	for _, c := range t.v3 {
+		for _, s := range c.v3.shares {
+			byID[s.id] = LockView{Kind: KindShare, Client: c.id, Ino: s.file.ino, Access: s.access, Deny: s.deny}
+		}
+	}
+	for _, d := range t.delegations {
+		if d.file == nil {
+			continue
+		}
+		v := LockView{Kind: KindDelegation, Client: d.client.id, Ino: d.file.ino, Type: LockRead, Recalled: d.phase == recalled}
+		if d.write {
+			v.Type = LockWrite
+		}
+		byID[d.id] = v
+	}
+	var out []LockView
+	for _, id := range slices.Sorted(maps.Keys(byID)) {
+		out = append(out, byID[id])
+	}
+	slices.SortStableFunc(out, func(a, b LockView) int { return cmp.Compare(a.Ino, b.Ino) })
 	return out
 }
 

@@ -57,3 +57,19 @@ func (t *Tables) OpenAccess(client ClientID, ino volume.Ino, sid StateID) (acces
 	}
 	return o.access, OK
 }
+
+func TestReservations(t *testing.T) {
+	w, ids, _ := delegated(t, "a")
+	w.Recall(w.kv, w.delegationOf(ids[0]))
+	w.open(ids[0], "plain", 6, AccessRead, 0)
+	w.open(ids[0], "denies", 6, AccessRead, DenyWrite)
+	w.want("ShareV3", w.ShareV3(w.kv, &V3Share{Addr: "10.0.0.9", Name: "ws", Ino: 4, Access: AccessBoth, Deny: DenyBoth}), OK)
+	want := []LockView{
+		{Kind: KindShare, Client: w.Clients()[1].ID, Ino: 4, Access: AccessBoth, Deny: DenyBoth},
+		{Kind: KindDelegation, Client: ids[0], Ino: 5, Type: LockRead, Recalled: true},
+		{Kind: KindShare, Client: ids[0], Ino: 6, Access: AccessRead, Deny: DenyWrite},
+	}
+	if got := w.Reservations(); !slices.Equal(got, want) {
+		t.Errorf("got %+v, want %+v", got, want)
+	}
+}
