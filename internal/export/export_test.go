@@ -323,3 +323,21 @@ func TestDropIdle(t *testing.T) {
 		t.Errorf("notes %q", notes)
 	}
 }
+
+func TestMatchesThatNoClientMeets(t *testing.T) {
+	for s, remedy := range map[string]string{
+		"10.0.1.*": "write 10.0.1.0/24", "10.0.*.*": "write 10.0.0.0/16", "10.*": "write 10.0.0.0/8", "10.0.1.*.": "write 10.0.1.0/24",
+		"10.0.1.1?": "a network", "10.0.1*": "a network", "10.*.1.5": "a network", "fd00::*": "a network", "ws*.10.0.0.1": "a network",
+		"0.0.0.0": "* for anyone", "::": "* for anyone", "0.0.0.0/32": "* for anyone", "255.255.255.255": "a network",
+		"224.0.0.1": "a network", "239.0.0.0/8": "a network", "ff02::/16": "a network",
+	} {
+		if _, err := ParseMatch(s); err == nil || !strings.Contains(err.Error(), remedy) {
+			t.Errorf("%s: %v, want an error that says %q", s, err, remedy)
+		}
+	}
+	for _, s := range []string{"*.*", "ws1*", "*1", "10-0-1-*.example.com", "*.10.example.com", "0.0.0.0/0", "::/0", "224.0.0.0/3"} {
+		if _, err := ParseMatch(s); err != nil {
+			t.Errorf("%s: %v", s, err)
+		}
+	}
+}

@@ -47,11 +47,17 @@ func ParseMatch(s string) (Match, error) {
 		return parseNetwork(s)
 	}
 	if addr, err := netip.ParseAddr(s); err == nil {
+		if a := canonical(addr); a.IsUnspecified() || a.IsMulticast() || a == netip.AddrFrom4([4]byte{255, 255, 255, 255}) {
+			return Match{}, errNoClient(s)
+		}
 		return Match{Kind: MatchHost, Addr: canonical(addr)}, nil
 	}
 	name := strings.ToLower(strings.TrimSuffix(s, "."))
 	if name == "*" {
 		return Match{}, fmt.Errorf("%q: write * for anyone", s)
+	}
+	if err := checkPattern(name); err != nil {
+		return Match{}, err
 	}
 	if err := checkHostName(name); err != nil {
 		return Match{}, err
@@ -81,7 +87,36 @@ func parseNetwork(s string) (Match, error) {
 	if p != p.Masked() {
 		return Match{}, fmt.Errorf("%q has bits set beyond its prefix; did you mean %s, or the host %s?", s, p.Masked(), p.Addr())
 	}
+	if multicast := p.Addr().IsMulticast() && (p.Addr().Is6() || p.Bits() >= 4); multicast || p.IsSingleIP() && p.Addr().IsUnspecified() {
+		return Match{}, errNoClient(s)
+	}
 	return Match{Kind: MatchNetwork, Network: p}, nil
+}
+
+func errNoClient(s string) error {
+	return fmt.Errorf("%q cannot be the address of a client: write a network such as 10.0.0.0/24, or * for anyone", s)
+}
+
+// checkPattern refuses a pattern that is meant for addresses. Patterns are compared with host names
+// only, so it would match no client.
+func checkPattern(name string) error {
+	if !strings.ContainsAny(name, "*?") {
+		return nil
+	}
+	const digits = "0123456789"
+	last := name[strings.LastIndexByte(name, '.')+1:]
+	numeric := strings.Trim(name, digits+".*?") == "" && strings.ContainsAny(name, digits) && strings.Contains(name, ".")
+	if !numeric && !strings.Contains(name, ":") && (last == "" || strings.Trim(last, digits) != "") {
+		return nil
+	}
+	remedy := "a network such as 10.0.0.0/24"
+	fixed := strings.TrimRight(name, ".*")
+	if n := strings.Count(fixed, ".") + 1; n < 4 && strings.HasPrefix(name, fixed+".*") {
+		if p, err := netip.ParsePrefix(fmt.Sprintf("%s%s/%d", fixed, strings.Repeat(".0", 4-n), 8*n)); err == nil {
+			remedy = p.String()
+		}
+	}
+	return fmt.Errorf("%q matches no client, because wildcards apply to host names, not to addresses: write %s", name, remedy)
 }
 
 // checkHostName refuses what no host name or pattern can be, so that a mistyped address is not

@@ -36,6 +36,8 @@ const (
 	// moment is for how long after the first question about a name clients wait for the answer that
 	// are let in without it, but may have other rights with it.
 	moment = 500 * time.Millisecond
+	// giveUpAfter is how long a name stays unanswered before new mounts stop waiting for it.
+	giveUpAfter = 30 * time.Second
 )
 
 // names knows the addresses of the hosts that client lists name, and, when they contain patterns,
@@ -245,6 +247,26 @@ func (t *Table) Prepare(ctx context.Context, addr netip.Addr) error {
 			return ctx.Err()
 		}
 	}
+}
+
+// Unresolvable reports whether each name that the rules of an address still depend on has gone
+// unanswered for giveUpAfter.
+func (t *Table) Unresolvable(addr netip.Addr) bool {
+	addr = canonical(addr)
+	hosts, name, _ := t.needs(addr)
+	s := t.names
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	pending := func(known bool, asked time.Time) bool {
+		return !known && (asked.IsZero() || time.Since(asked) < giveUpAfter)
+	}
+	if l := s.clients[addr]; name && l != nil && pending(l.known, l.asked) {
+		return false
+	}
+	return !slices.ContainsFunc(hosts, func(h string) bool {
+		l := s.hosts[h]
+		return l != nil && pending(l.known, l.asked)
+	})
 }
 
 // Silent reports since when the name server has not answered what client lists need it for.

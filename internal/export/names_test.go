@@ -414,3 +414,21 @@ func TestOthersDoNotWait(t *testing.T) {
 		})
 	}
 }
+
+func TestUnresolvable(t *testing.T) {
+	for _, name := range []string{"ws1.example.com", "*.example.com"} {
+		m, err := ParseMatch(name)
+		if err != nil {
+			t.Fatal(err)
+		}
+		exports := []Export{{Path: "/data", Clients: []Client{{Match: m, Options: DefaultOptions()}}}}
+		running(t, &fakeResolver{mute: true}, exports, func(t *testing.T, table *Table) {
+			for _, want := range []bool{false, false, true} {
+				if got := table.Unresolvable(netip.MustParseAddr("10.0.0.1")); got != want {
+					t.Errorf("%s: unresolvable: %v, want %v", name, got, want)
+				}
+				time.Sleep(giveUpAfter * 2 / 3)
+			}
+		})
+	}
+}

@@ -3,6 +3,8 @@ package gateway
 import (
 	"errors"
 
+	"holdfast/internal/mount"
+	"holdfast/internal/nfs4"
 	"holdfast/internal/rpc"
 	"holdfast/internal/volume"
 	"holdfast/internal/xdr"
@@ -21,6 +23,11 @@ func (g *Gateway) doubtful(req *Request) bool {
 	doubts := g.cfg.Doubts(req.Client)
 	p, ok := req.program.(volume.Postponer)
 	if len(doubts) == 0 || !ok {
+		return false
+	}
+	// A refusal would give errors to the programs of a client that has mounted already. A new mount
+	// has none, and should fail rather than hang for as long as the name server does.
+	if len(req.Rules) == 0 && (mount.Mounts(&req.Call) || nfs4.Mounts(&req.Request)) && g.cfg.Unresolvable != nil && g.cfg.Unresolvable(req.Client.Addr()) {
 		return false
 	}
 	if len(req.Rules) == 0 && !forStrangers(&req.Call) {

@@ -107,3 +107,31 @@ func TestDoubts(t *testing.T) {
 	h.must(h.g.Read(h.conn, h.decode(record, false), &e))
 	h.result(e.Bytes())
 }
+
+// When the name server stays silent, new mounts are refused. Existing ones go on waiting.
+func TestUnresolvableClient(t *testing.T) {
+	h := newHarness(t)
+	h.g.cfg.Programs = append(h.g.cfg.Programs, mount.New(nil))
+	var mnt xdr.Encoder
+	rpc.AppendCall(&mnt, 1, rpc.ProgMount, mount.Version, 1, &h.auth)
+	mnt.String(testExport)
+	exchangeID := h.record(4, 1, 9, func(e *xdr.Encoder) {
+		for _, word := range []uint32{0, 1, 1, 42, 0, 0, 4, 'a', 0, 0, 0} {
+			e.Uint32(word)
+		}
+	})
+	h.rules = nil
+	h.g.cfg.Doubts = func(netip.AddrPort) []volume.Doubt {
+		return []volume.Doubt{{Rule: volume.Rule{Export: volume.ExportID(testExport)}}}
+	}
+	for _, unresolvable := range []bool{false, true} {
+		h.g.cfg.Unresolvable = func(netip.Addr) bool { return unresolvable }
+		for name, record := range map[string][]byte{"MNT": mnt.Bytes(), "EXCHANGE_ID": exchangeID, "GETATTR": h.getattr()} {
+			var req Request
+			_, _ = h.g.Decode(h.conn, record, &req) // ErrLater is one way to wait
+			if want := !unresolvable || name == "GETATTR"; req.Doubtful != want {
+				t.Errorf("%s, unresolvable %v: waits: %v", name, unresolvable, req.Doubtful)
+			}
+		}
+	}
+}

@@ -88,6 +88,9 @@ type Config struct {
 	// Doubts, if set, returns what the client may do instead, as far as that follows from host
 	// names that are not known yet.
 	Doubts func(client netip.AddrPort) []volume.Doubt
+	// Unresolvable, if set, reports whether those names have gone unanswered for so long that a new
+	// mount is better refused than kept waiting.
+	Unresolvable func(client netip.Addr) bool
 	// Groups, if set, returns all groups of a client's user as this node knows them, in order; nil
 	// if it does not know him. Where it has to ask first, settled is closed when there is an
 	// answer.
@@ -107,6 +110,49 @@ type Refusal struct {
 	// Path is what an NFSv3 client asked to mount; "" for a client that no export lets in, whatever
 	// it asks for.
 	Path string
+	// Unsupported is what the client asked for if that is the reason; "" otherwise.
+	Unsupported Unsupported
+}
+
+// Unsupported is a protocol that clients may ask for, and that this server does not speak.
+type Unsupported string
+
+// The values of Unsupported.
+const (
+	UnsupportedVersion  Unsupported = "NFSv2 or another unknown version"
+	UnsupportedMinor0   Unsupported = "NFSv4.0"
+	UnsupportedKerberos Unsupported = "Kerberos"
+	UnsupportedTLS      Unsupported = "TLS"
+	UnsupportedFlavor   Unsupported = "an unknown authentication flavor"
+)
+
+// Authentication flavors that are rejected, as IANA numbers them.
+const (
+	authGSS = 6
+	authTLS = 7
+)
+
+// unsupported returns what a call asks for in vain, or "". Version 0 is how rpcinfo asks which
+// versions there are.
+func unsupported(c *rpc.Call) Unsupported {
+	switch c.Auth.Flavor {
+	case rpc.AuthNone, rpc.AuthSys:
+	case authGSS:
+		return UnsupportedKerberos
+	case authTLS:
+		return UnsupportedTLS
+	default:
+		return UnsupportedFlavor
+	}
+	switch minor, unserved := nfs4.UnservedMinor(c); {
+	case unserved && minor == 0:
+		return UnsupportedMinor0
+	case unserved, c.Prog == rpc.ProgNFS && c.Vers != 0 && c.Vers != nfs3.Version && c.Vers != 4:
+		return UnsupportedVersion
+	case c.Prog == rpc.ProgMount && c.Vers != 0 && c.Vers != mount.Version && mount.Mounts(c):
+		return UnsupportedVersion
+	}
+	return ""
 }
 
 // Gateway serves one volume at one node. Safe for concurrent use.
@@ -169,7 +215,11 @@ type Request struct {
 // credentials), it returns that reply record. ErrHangUp: no answer is possible.
 func (g *Gateway) Decode(conn Conn, record []byte, req *Request) (reply []byte, err error) {
 	*req = Request{}
-	if err := rpc.ParseCall(record, &req.Call); err != nil {
+	err = rpc.ParseCall(record, &req.Call)
+	if what := unsupported(&req.Call); what != "" {
+		g.refused(Refusal{Client: conn.RemoteAddr(), Unsupported: what})
+	}
+	if err != nil {
 		var rej *rpc.RejectError
 		if errors.As(err, &rej) {
 			var e xdr.Encoder
@@ -330,7 +380,7 @@ func (g *Gateway) Read(conn Conn, req *Request, reply *xdr.Encoder) error {
 	}
 	if req.Call.Prog == rpc.ProgMount {
 		if path, refused := mount.Refused(&req.Request, reply.Bytes()[start:]); refused {
-			g.refused(Refusal{req.Client, path})
+			g.refused(Refusal{Client: req.Client, Path: path})
 		}
 	}
 	return nil

@@ -97,6 +97,36 @@ func TestStranger(t *testing.T) {
 	}
 }
 
+func TestUnsupportedIsReported(t *testing.T) {
+	h := newHarness(t)
+	for _, tt := range []struct {
+		prog, vers, proc, flavor, minor uint32
+		want                            Unsupported
+	}{
+		{rpc.ProgNFS, 4, 1, rpc.AuthNone, 0, UnsupportedMinor0},
+		{rpc.ProgNFS, 4, 1, rpc.AuthNone, 1, ""},
+		{rpc.ProgNFS, 4, 1, rpc.AuthNone, 3, UnsupportedVersion},
+		{rpc.ProgNFS, 4, 0, rpc.AuthNone, 0, ""},
+		{rpc.ProgNFS, 2, 0, rpc.AuthNone, 0, UnsupportedVersion},
+		{rpc.ProgNFS, 0, 0, rpc.AuthNone, 0, ""},
+		{rpc.ProgMount, 1, 1, rpc.AuthNone, 0, UnsupportedVersion},
+		{rpc.ProgNFS, 4, 0, 6, 0, UnsupportedKerberos},
+		{rpc.ProgNFS, 4, 0, 7, 0, UnsupportedTLS},
+		{rpc.ProgNFS, 3, 1, 3, 0, UnsupportedFlavor},
+	} {
+		var got Unsupported
+		h.g.cfg.Refused = func(r Refusal) { got = r.Unsupported }
+		var e xdr.Encoder
+		for _, word := range []uint32{1, 0, 2, tt.prog, tt.vers, tt.proc, tt.flavor, 0, 0, 0, 0, tt.minor, 0} {
+			e.Uint32(word)
+		}
+		_, err := h.g.Decode(h.conn, e.Bytes(), new(Request))
+		if h.must(err); got != tt.want {
+			t.Errorf("%+v: reported %q", tt, got)
+		}
+	}
+}
+
 func TestReadUnderLease(t *testing.T) {
 	h := newHarness(t)
 	var e xdr.Encoder

@@ -6,6 +6,7 @@ package mount
 import (
 	"errors"
 	"path"
+	"slices"
 	"strings"
 
 	"holdfast/internal/rpc"
@@ -97,7 +98,7 @@ func (p *Program) Execute(tx *volume.Tx, req *volume.Request, reply *xdr.Encoder
 	case procUmnt:
 		d.Opaque(maxPathBytes)
 	case procExport:
-		p.exports(tx, reply)
+		p.exports(tx, req, reply)
 	default:
 		return rpc.ProcUnavail
 	}
@@ -118,6 +119,9 @@ func (p *Program) mnt(tx *volume.Tx, req *volume.Request, dir string, reply *xdr
 	reply.Uint32(1) // one flavour
 	reply.Uint32(rpc.AuthSys)
 }
+
+// Mounts reports whether a call is MNT, in any version.
+func Mounts(c *rpc.Call) bool { return c.Prog == rpc.ProgMount && c.Proc == procMnt }
 
 // Refused reports whether a reply record refuses a client to mount, and what.
 func Refused(req *volume.Request, reply []byte) (dir string, refused bool) {
@@ -218,8 +222,11 @@ func statusOf(e volume.Errno) status {
 
 // exports is MOUNTPROC3_EXPORT (RFC 1813 section 5.2.5). Who may mount is decided for each request;
 // the groups are for people.
-func (p *Program) exports(tx *volume.Tx, reply *xdr.Encoder) {
+func (p *Program) exports(tx *volume.Tx, req *volume.Request, reply *xdr.Encoder) {
 	for _, e := range tx.Exports() {
+		if closedWithin(tx.Exports(), e, req) {
+			continue
+		}
 		reply.Bool(true)
 		reply.String(e.Path)
 		if p.clients != nil {
@@ -235,4 +242,17 @@ func (p *Program) exports(tx *volume.Tx, reply *xdr.Encoder) {
 		reply.Bool(false)
 	}
 	reply.Bool(false)
+}
+
+// closedWithin reports whether an export is closed to the client, and lies within one that is open
+// to it. Such an export is not listed: autofs would put a trigger on its directory, which the client
+// cannot look up, and would then give up the outer export too.
+func closedWithin(exports []volume.Export, inner volume.Export, req *volume.Request) bool {
+	open := func(e volume.Export) bool {
+		_, ok := req.Rule(e.ID)
+		return ok
+	}
+	return !open(inner) && slices.ContainsFunc(exports, func(outer volume.Export) bool {
+		return open(outer) && strings.HasPrefix(inner.Path, strings.TrimSuffix(outer.Path, "/")+"/")
+	})
 }

@@ -244,3 +244,23 @@ func FuzzCall(f *testing.F) {
 		}
 	})
 }
+
+func TestClosedInnerExportIsNotListed(t *testing.T) {
+	s := newServer(t)
+	specs := []volume.ExportSpec{{Path: "/data"}, {Path: "/data/sub"}, {Path: "/database"}}
+	e := volume.Entry{Kind: volume.EntryExports, Payload: volume.EncodeExports(specs)}
+	if _, err := s.v.Apply(s.v.Applied()+1, e.Encode()); err != nil {
+		t.Fatal(err)
+	}
+	for open, want := range map[string]int{"/data": 2, "/data/sub": 3, "/database": 3} {
+		s.rules = []volume.Rule{{Export: volume.ExportID(open)}}
+		_, results := s.call(procExport, nil)
+		var paths []string
+		for e := decode(t, results, mount.ReadExports); e != nil; e = e.ExNext {
+			paths = append(paths, e.ExDir)
+		}
+		if len(paths) != want {
+			t.Errorf("a client of %s is told of %v", open, paths)
+		}
+	}
+}

@@ -108,6 +108,27 @@ func decodeHeader(d *xdr.Decoder) (header, bool) {
 
 func servedMinor(minor uint32) bool { return minor == 1 || minor == 2 }
 
+// UnservedMinor reports whether a call is a COMPOUND of a minor version that is not served.
+func UnservedMinor(c *rpc.Call) (minor uint32, unserved bool) {
+	if c.Prog != progNFS || c.Vers != versNFS || c.Proc != procCompound {
+		return 0, false
+	}
+	var d xdr.Decoder
+	d.Reset(c.Args)
+	h, ok := decodeHeader(&d)
+	return h.minor, ok && !servedMinor(h.minor)
+}
+
+// Mounts reports whether a request is the EXCHANGE_ID with which a mount begins.
+func Mounts(req *volume.Request) bool {
+	if req.Call.Prog != progNFS || req.Call.Vers != versNFS {
+		return false
+	}
+	op := firstOpOf(req)
+	defer op.free()
+	return op.found && op.op == opnumExchangeID
+}
+
 // run executes the compound and appends COMPOUND4res (RFC 8881 section 16.2.2).
 func (c *compound) run() rpc.AcceptStat {
 	h, ok := decodeHeader(&c.d)

@@ -214,7 +214,8 @@ func Open(ctx context.Context, v *cluster.Volume, c *Config) (_ *Server, err err
 	s.listeners.prepare(&v.Spec)
 	s.gate = gateway.New(gateway.Config{
 		Volume: s.volume, Raft: raft{s}, NFS4: s.nfs4, Programs: programs, Clock: s.clock, Node: c.Node.Number,
-		Rules: s.exports.RulesFrom, Doubts: s.exports.Doubts, Groups: s.groups.Of, Number: s.groups.Number, Full: s.full.Load, Refused: s.mountRefusals.log(s.log, s.exports),
+		Rules: s.exports.RulesFrom, Doubts: s.exports.Doubts, Unresolvable: s.exports.Unresolvable,
+		Groups: s.groups.Of, Number: s.groups.Number, Full: s.full.Load, Refused: s.mountRefusals.log(s.log, s.exports),
 	})
 	s.serving = serving.New(s.gate, servingHost{s})
 	s.server = rpc.NewServer(rpc.ServerConfig{
