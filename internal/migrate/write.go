@@ -168,8 +168,9 @@ func (w *writer) head(v *config.VolumeSpec, asks int) {
 	}
 	next("`holdfast diff -f FILE`, then `holdfast apply -f FILE`. In a cluster that has volumes, add this one to the file")
 	w.comment("", "   that `holdfast export-config` prints.")
-	next("For each export, let the old server in as root, mount it there, and copy the files with `rsync -aHS --numeric-ids`")
+	next("For each export, let the old server in as root, mount it there, and copy the files with `rsync -aHSX --numeric-ids`")
 	w.comment("", "   or `cp -a`: `holdfast export set %s PATH --add-client 'OLDSERVER:rw,no_root_squash'`.", v.Name)
+	w.comment("", "   ACLs are lost, which can widen access: `getfacl -R -s -p PATH` on the old server lists them.")
 	next("Let the clients mount the new address.")
 	w.WriteByte('\n')
 }

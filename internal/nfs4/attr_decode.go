@@ -137,6 +137,9 @@ func decodeID(d *xdr.Decoder) (uint32, status) {
 	if d.Err() != nil {
 		return 0, errBadXDR
 	}
+	if len(b) == 0 {
+		return 0, volume.ErrInval
+	}
 	if i := bytes.IndexByte(b, '@'); i >= 0 {
 		b = b[:i]
 	}

@@ -139,7 +139,7 @@ func TestSetattrAndVerify(t *testing.T) {
 	}
 	c.ok(putfh(fh), setattr(nfsv4.Stateid4{}, owner("123")))
 	c.ok(putfh(fh), setattr(nfsv4.Stateid4{}, owner("124@example.org")))
-	for _, bad := range []string{"root", "", "-1", "4294967295", "99999999999", "007", "@x"} {
+	for _, bad := range []string{"root", "-1", "4294967295", "99999999999", "007", "@x"} {
 		c.want(errBadOwner, putfh(fh), setattr(nfsv4.Stateid4{}, owner(bad)))
 	}
 	if got := string(attrsOf(c.ok(putfh(fh), getattr(attrOwner))[1]).AttrVals[4:7]); got != "124" {

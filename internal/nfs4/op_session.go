@@ -132,11 +132,13 @@ func opCreateSession(c *compound) status {
 	if st != statusOK {
 		return st
 	}
-	if verdict == state.Replay {
-		d := xdr.NewDecoder(recorded)
-		st := status(d.Uint32())
-		c.e.Raw(d.Rest())
-		return st
+	// After NFS4ERR_TOOSMALL the client may use the next number, as the RFC has it, or the same one,
+	// as knfsd expects. A true retry fails in the same way when it is executed again.
+	if d := xdr.NewDecoder(recorded); verdict == state.Replay {
+		if st := status(d.Uint32()); st != errTooSmall {
+			c.e.Raw(d.Rest())
+			return st
+		}
 	}
 	at := c.e.Len()
 	if st = errInval; a.flags&^uint32(knownFlags) == 0 {

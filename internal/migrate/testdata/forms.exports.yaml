@@ -3,7 +3,7 @@
 #    meanwhile broader entries count for these clients, if there are any.
 # 2. `holdfast diff -f FILE`, then `holdfast apply -f FILE`. In a cluster that has volumes, add this one to the file
 #    that `holdfast export-config` prints.
-# 3. For each export, let the old server in as root, mount it there, and copy the files with `rsync -aHS --numeric-ids`
+# 3. For each export, let the old server in as root, mount it there, and copy the files with `rsync -aHSX --numeric-ids`
 #    or `cp -a`: `holdfast export set main PATH --add-client 'OLDSERVER:rw,no_root_squash'`.
 # 4. Let the clients mount the new address.
 
