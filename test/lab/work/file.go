@@ -20,6 +20,7 @@ type FileStep struct {
 	// Do is "write" (so many bytes, over what was there, and fsync), "append" (so many bytes, and
 	// close, without fsync), "hold" (append, and leave the file open), "close" (it), "digest" (of
 	// so many bytes, read past the cache), "read" (as any program does), "size", "modified" (when),
+	// "list" (a directory, as ls -l does; the outcome is the sum of the sizes),
 	// "remove", "folder" (make one, and make it the working folder), "leave" (it, for the root) or
 	// "space" (of the file system).
 	Do string
@@ -82,6 +83,8 @@ func (s *FileStep) run() (o FileOutcome, err error) {
 		if st, err = stat(s.Path); err == nil {
 			o.Modified = st.Mtim.Sec
 		}
+	case "list":
+		o.Size, err = listDir(s.Path)
 	case "remove":
 		err = os.Remove(s.Path)
 	case "folder":
@@ -99,6 +102,21 @@ func (s *FileStep) run() (o FileOutcome, err error) {
 	}
 	o.Errno, err = errnoName(err)
 	return o, err
+}
+
+func listDir(path string) (size int64, err error) {
+	entries, err := os.ReadDir(path)
+	if err != nil {
+		return 0, err
+	}
+	for _, e := range entries {
+		info, err := e.Info()
+		if err != nil {
+			return 0, err
+		}
+		size += info.Size()
+	}
+	return size, nil
 }
 
 // writeFile returns how much was written, and is known to be stored unless there is an error.

@@ -1,0 +1,200 @@
+package lab
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"testing"
+	"time"
+
+	"holdfast/test/lab/work"
+)
+
+// idleLab has two Linux clients. The holder uses files and then idles or is cut off; the other
+// client then works on the same files, and its longest wait is recorded.
+type idleLab struct {
+	t             *testing.T
+	l             *Lab
+	c             *Cluster
+	holder, other *Guest
+	cutAt         time.Time
+}
+
+const (
+	idleFiles = 3
+	// keptLock is locked by the holder, and wanted by no other client while the holder is away.
+	// takenLock is one that the other client does want.
+	keptLock  = "/mnt/kept"
+	takenLock = "/mnt/taken"
+)
+
+func newIdleLab(t *testing.T, delegations bool) *idleLab {
+	l := newLab(t)
+	c, guests := startCluster(t, l, 2)
+	if delegations {
+		enableDelegations(t, c)
+	}
+	for _, g := range guests {
+		mount(t, g, c.Export(), "4.2", "/mnt")
+	}
+	return &idleLab{t: t, l: l, c: c, holder: guests[0], other: guests[1]}
+}
+
+// use has the holder re-read and append to files in a new directory, often enough to get
+// delegations where they are enabled.
+func (x *idleLab) use(dir string) {
+	x.t.Helper()
+	fileStep(x.t, x.holder, work.FileStep{Path: dir, Do: "folder"}, "")
+	for i := range idleFiles {
+		conf, log := fmt.Sprint(dir, "/conf", i), fmt.Sprint(dir, "/log", i)
+		fileStep(x.t, x.holder, work.FileStep{Path: conf, Do: "write", Size: 100}, "")
+		for range 4 {
+			fileStep(x.t, x.holder, work.FileStep{Path: conf, Do: "read"}, "")
+			fileStep(x.t, x.holder, work.FileStep{Path: log, Do: "append", Size: 100}, "")
+		}
+	}
+}
+
+// visit has the other client list a directory and, with edit, change and remove its files.
+func (x *idleLab) visit(dir, when string, edit bool) {
+	x.t.Helper()
+	steps := []work.FileStep{{Path: dir, Do: "list"}}
+	for i := 0; edit && i < idleFiles; i++ {
+		for _, name := range []string{"/conf", "/log"} {
+			path := fmt.Sprint(dir, name, i)
+			steps = append(steps, work.FileStep{Path: path, Do: "append", Size: 1}, work.FileStep{Path: path, Do: "remove"})
+		}
+	}
+	var longest time.Duration
+	for _, step := range steps {
+		began := time.Now()
+		o := fileStep(x.t, x.other, step, "")
+		took := time.Since(began)
+		if longest = max(longest, took); took > lossLimit {
+			x.t.Errorf("%s: %s %s took %v", when, step.Do, step.Path, took)
+		}
+		if want := int64(idleFiles * 500); step.Do == "list" && o.Size != want {
+			x.t.Errorf("%s: the listing shows %d bytes, want %d", when, o.Size, want)
+		}
+	}
+	x.t.Logf("%s: the longest wait is %v", when, longest.Round(time.Millisecond))
+}
+
+func (x *idleLab) move() {
+	x.t.Helper()
+	at := slices.Index(x.c.Nodes, awaitHealthy(x.t, x.c))
+	command(x.t, x.c.Nodes[at], "move", clusterVolume, "--to", x.c.Nodes[(at+1)%len(x.c.Nodes)].Name)
+}
+
+// killAndVisit kills the leader, and visits a directory during the failover.
+func (x *idleLab) killAndVisit(dir, when string) {
+	x.t.Helper()
+	heal, err := x.c.Lose(x.t.Context(), awaitHealthy(x.t, x.c), LossKill)
+	if err != nil {
+		x.t.Fatal(err)
+	}
+	x.visit(dir, when, true)
+	if err := heal(); err != nil {
+		x.t.Fatal(err)
+	}
+}
+
+func (x *idleLab) lock(g *Guest, file, do, errno string) {
+	x.t.Helper()
+	// After a long outage the client's TCP takes its time to retransmit.
+	ctx, cancel := context.WithTimeout(x.t.Context(), 3*time.Minute)
+	defer cancel()
+	var o work.LockOutcome
+	if err := g.Run(ctx, "lock", work.LockStep{File: file, Do: do, Kind: "w"}, &o); err != nil {
+		x.t.Fatal(err)
+	}
+	if o.Errno != errno {
+		x.t.Errorf("%s: %s of %s: got %q, want %q", g.Name, do, file, o.Errno, errno)
+	}
+}
+
+// lockAndCut has the holder lock files that it has opened often, and cuts it off.
+func (x *idleLab) lockAndCut(files ...string) {
+	x.t.Helper()
+	for _, file := range files {
+		for range 4 {
+			fileStep(x.t, x.holder, work.FileStep{Path: file, Do: "append", Size: 1}, "")
+		}
+		x.lock(x.holder, file, "fcntl", "")
+	}
+	if err := x.l.Net.Cut(x.holder.Name); err != nil {
+		x.t.Fatal(err)
+	}
+	x.cutAt = time.Now()
+}
+
+// outlastLease keeps the holder isolated for two more minutes, in runs of all tests. A change of
+// leader restarts the lease, so the time counts from now.
+func (x *idleLab) outlastLease() bool {
+	if allTests() {
+		time.Sleep(2 * time.Minute)
+	}
+	return allTests()
+}
+
+// reconnect ends the isolation, and checks that the holder still has keptLock.
+func (x *idleLab) reconnect() {
+	x.t.Helper()
+	if err := x.l.Net.Mend(x.holder.Name); err != nil {
+		x.t.Fatal(err)
+	}
+	x.t.Logf("the holder was isolated for %v", time.Since(x.cutAt).Round(time.Second))
+	fileStep(x.t, x.holder, work.FileStep{Path: "/mnt", Do: "space"}, "")
+	x.lock(x.holder, keptLock, "write", "")
+	x.lock(x.holder, keptLock, "fsync", "")
+	x.lock(x.other, keptLock, "fcntl", "EAGAIN")
+}
+
+// TestIdleClientDelaysNoOther checks the promise for default settings: an idle or unreachable client
+// makes no other wait for a second, whatever happens to the leader, and loses only the lock that
+// another client asks for.
+func TestIdleClientDelaysNoOther(t *testing.T) {
+	x := newIdleLab(t, false)
+	x.use("/mnt/a")
+	x.move()
+	x.visit("/mnt/a", "idle, leader moved", true)
+	x.use("/mnt/b")
+	x.killAndVisit("/mnt/b", "idle, leader killed")
+
+	for _, dir := range []string{"/mnt/c", "/mnt/d", "/mnt/e"} {
+		x.use(dir)
+	}
+	x.lockAndCut(keptLock, takenLock)
+	x.visit("/mnt/c", "cut off", true)
+	x.move()
+	x.visit("/mnt/d", "cut off, leader moved", true)
+	x.killAndVisit("/mnt/e", "cut off, leader killed")
+	expired := x.outlastLease()
+	if expired {
+		x.lock(x.other, takenLock, "fcntl", "")
+	}
+	x.reconnect()
+	if expired {
+		x.lock(x.holder, takenLock, "write", "")
+		x.lock(x.holder, takenLock, "fsync", "EIO")
+	}
+}
+
+// TestIdleDelegationHolder checks what still holds with delegations: a planned move and a listing
+// make no client wait for the holder, and a lock under a delegation outlasts an outage.
+func TestIdleDelegationHolder(t *testing.T) {
+	x := newIdleLab(t, true)
+	x.use("/mnt/a")
+	awaitDelegations(t, x.c, 2*idleFiles)
+	x.move()
+	x.visit("/mnt/a", "idle, leader moved", true)
+
+	x.use("/mnt/b")
+	x.lockAndCut(keptLock)
+	awaitDelegations(t, x.c, 2*idleFiles+1)
+	x.visit("/mnt/b", "cut off", false)
+	if x.outlastLease() {
+		fileStep(t, x.other, work.FileStep{Path: keptLock, Do: "size"}, "")
+	}
+	x.reconnect()
+}
