@@ -5,6 +5,7 @@
 #    that `holdfast export-config` prints.
 # 3. For each export, let the old server in as root, mount it there, and copy the files with `rsync -aHSX --numeric-ids`
 #    or `cp -a`: `holdfast export set main PATH --add-client 'OLDSERVER:rw,no_root_squash'`.
+#    ACLs are lost, which can widen access: `getfacl -R -s -p PATH` on the old server lists them.
 # 4. Let the clients mount the new address.
 
 volumes:

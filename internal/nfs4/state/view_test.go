@@ -3,6 +3,7 @@ package state
 import (
 	"cmp"
 	"slices"
+	"testing"
 
 	"holdfast/internal/volume"
 )
