@@ -245,8 +245,8 @@ func (p *Program) exports(tx *volume.Tx, req *volume.Request, reply *xdr.Encoder
 }
 
 // closedWithin reports whether an export is closed to the client, and lies within one that is open
-// to it. Such an export is not listed: autofs would put a trigger on its directory, which the client
-// cannot look up, and would then give up the outer export too.
+// to it. Such an export is not listed: autofs would put a trigger on its directory, which the
+// client cannot look up, and would then give up the outer export too.
 func closedWithin(exports []volume.Export, inner volume.Export, req *volume.Request) bool {
 	open := func(e volume.Export) bool {
 		_, ok := req.Rule(e.ID)

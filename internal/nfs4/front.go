@@ -6,7 +6,6 @@ import (
 	"net/netip"
 	"sync"
 	"sync/atomic"
-	"time"
 
 	"holdfast/internal/clusterversion"
 	"holdfast/internal/nfs4/state"
@@ -60,8 +59,8 @@ type Front struct {
 	turns    map[uint64]turn
 	absent   map[state.ClientID]bool // holders that were waited for in vain; see Inquiry.AskAll
 	written  map[uint64]lastWrite    // by delegation
-	// missed is when a holder last failed to answer CB_GETATTR in time.
-	missed time.Time
+	// hasty counts down from when a holder last failed to answer CB_GETATTR in time.
+	hasty int
 }
 
 // frontSession is what the front remembers of a session that it has seen.
@@ -374,6 +373,7 @@ func (f *Front) Expired(nowNS int64) [][]byte {
 				delete(f.sessions, id)
 			}
 		}
+		f.hasty = max(f.hasty-1, 0)
 		for id := range f.absent {
 			if !f.p.tables.HoldsDelegations(id) {
 				delete(f.absent, id)

@@ -152,8 +152,8 @@ func returnCommands(ids []uint64) (commands [][]byte) {
 }
 
 // RecallAll recalls all delegations before a planned move, and waits until clients with a lease
-// have returned theirs or ctx ends. This leader can reach idle holders; the next one could not until
-// they reconnect. No new delegations are granted meanwhile. propose submits a command.
+// have returned theirs or ctx ends. This leader can reach idle holders; the next one could not
+// until they reconnect. No new delegations are granted meanwhile. propose submits a command.
 func (f *Front) RecallAll(ctx context.Context, nowNS int64, propose func(command []byte) error) error {
 	f.holdUntil.Store(nowNS + moveHold)
 	var proposed uint64 // numbers ascend, so any delegation above this one is new
@@ -172,12 +172,14 @@ func (f *Front) RecallAll(ctx context.Context, nowNS int64, propose func(command
 				}
 			}
 		}
+		// The wait is bounded because the delegations of courtesy clients never come back.
+		round, cancel := context.WithTimeout(ctx, 10*firstRecallPause)
 		select {
 		case <-returned:
 			wait.Pause(ctx, firstRecallPause) // each look takes the volume's lock for a full scan
-		case <-time.After(10 * firstRecallPause): // those of courtesy clients never come back
-		case <-ctx.Done():
+		case <-round.Done():
 		}
+		cancel()
 		if err := ctx.Err(); err != nil {
 			return err
 		}
@@ -209,8 +211,8 @@ func (f *Front) overdue(nowNS int64) (commands [][]byte) {
 		case age > lease+lease/2 && !r.Overdue:
 			commands = append(commands, numberCommand(commandOverdue, r.ID))
 		case age > lease/12 && !slow[r.Client]:
-			// Recalling the rest now lets their times run together. Otherwise other clients would wait
-			// for a full lease at each file.
+			// Recalling the rest now lets their times run together. Otherwise other clients would
+			// wait for a full lease at each file.
 			slow[r.Client] = true
 			commands = append(commands, returnCommands(f.p.tables.Held(r.Client))...)
 		}

@@ -39,10 +39,10 @@ func (f *Front) beginTurns(waiters []state.Waiter) {
 const turnPoll = state.TurnTime / 10
 
 // WatchTurns passes over waiters that do not use their turn within state.TurnTime, until ctx ends.
-// Those behind a dead waiter send nothing that would do so, and Expired is called too rarely. propose
-// submits a command; if that fails, Expired makes up for it.
+// Those behind a dead waiter send nothing that would do so, and Expired is called too rarely.
+// propose submits a command; if that fails, Expired makes up for it.
 func (f *Front) WatchTurns(ctx context.Context, propose func(command []byte) error) {
-	var seen map[uint64]time.Time
+	var seen map[uint64]time.Duration
 	for ctx.Err() == nil {
 		if len(seen) == 0 {
 			select {
@@ -54,14 +54,12 @@ func (f *Front) WatchTurns(ctx context.Context, propose func(command []byte) err
 		var turns []state.Waiter
 		f.v.View(func(*volume.Tx) { turns = f.p.tables.Turns() })
 		before := seen
-		seen = make(map[uint64]time.Time)
+		seen = make(map[uint64]time.Duration)
 		for _, w := range turns {
-			switch since, known := before[w.ID]; {
+			switch age := before[w.ID] + turnPoll; {
 			case w.Passed:
-			case !known:
-				seen[w.ID] = time.Now()
-			case time.Since(since) < state.TurnTime-turnPoll:
-				seen[w.ID] = since
+			case age < state.TurnTime:
+				seen[w.ID] = age
 			default:
 				_ = propose(passOverCommand(w.ID, false))
 			}

@@ -24,10 +24,10 @@ const opnumCBGetattr = 3
 const (
 	// askTimeout is how long a request waits for the answers to CB_GETATTR.
 	askTimeout = 250 * time.Millisecond
-	// hastyTimeout replaces it for hastyTime after a holder has missed it, so that the waits of a
-	// listing do not add up when several holders have failed together.
+	// hastyTimeout replaces it for hastyTicks calls of Expired after a holder has missed it, so
+	// that the waits of a listing do not add up when several holders have failed together.
 	hastyTimeout = 25 * time.Millisecond
-	hastyTime    = 2 * time.Second
+	hastyTicks   = 3
 )
 
 // attrsWritten are the attributes that the holder of a write delegation knows better.
@@ -244,7 +244,7 @@ func (f *Front) askSize(ctx context.Context, w *state.Writer) (change, size uint
 func (f *Front) askTimeout() time.Duration {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if time.Since(f.missed) < hastyTime {
+	if f.hasty > 0 {
 		return hastyTimeout
 	}
 	return askTimeout
@@ -261,7 +261,7 @@ func (f *Front) noteAbsent(id state.ClientID, absent bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if absent {
-		f.absent[id], f.missed = true, time.Now()
+		f.absent[id], f.hasty = true, hastyTicks
 	} else {
 		delete(f.absent, id)
 	}

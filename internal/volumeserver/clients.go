@@ -96,7 +96,8 @@ func clientStatus(c *state.ClientView, silent time.Time) api.ClientStatus {
 
 func clientID(id state.ClientID) string { return fmt.Sprintf("%016x", uint64(id)) }
 
-// lockKinds and shareBits are the API's words for state.Kind and for the bits of a share reservation.
+// lockKinds and shareBits are the API's words for state.Kind and for the bits of a share
+// reservation.
 var (
 	lockKinds = [...]string{state.KindLock: api.KindLock, state.KindShare: api.KindShare, state.KindDelegation: api.KindDelegation}
 	shareBits = [...]string{"none", "read", "write", "both"}
@@ -153,8 +154,8 @@ func (s *Server) paths(ctx context.Context, inos []volume.Ino) (paths map[volume
 	return paths, err
 }
 
-// Release ends the clients that which names (see findClients), with all that they hold, on behalf of
-// an administrator.
+// Release ends the clients that which names (see findClients), with all that they hold, on behalf
+// of an administrator.
 func (s *Server) Release(ctx context.Context, by, which string) ([]api.ClientStatus, error) {
 	found, err := findClients(s.nfs4.Clients(s.volume), which)
 	if err != nil {

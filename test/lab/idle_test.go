@@ -150,9 +150,9 @@ func (x *idleLab) reconnect() {
 	x.lock(x.other, keptLock, "fcntl", "EAGAIN")
 }
 
-// TestIdleClientDelaysNoOther checks the promise for default settings: an idle or unreachable client
-// makes no other wait for a second, whatever happens to the leader, and loses only the lock that
-// another client asks for.
+// TestIdleClientDelaysNoOther checks the promise for default settings: an idle or unreachable
+// client makes no other wait for a second, whatever happens to the leader, and loses only the lock
+// that another client asks for.
 func TestIdleClientDelaysNoOther(t *testing.T) {
 	x := newIdleLab(t, false)
 	x.use("/mnt/a")

@@ -10,8 +10,8 @@ import (
 )
 
 // A client whose lease has run out is kept as a courtesy client, so that a switch that reboots or a
-// laptop that sleeps costs no locks. A conflicting request revokes only the stateids that are in its
-// way (RFC 8881 section 8.4.3). The whole client goes when the tables are full, or after a day
+// laptop that sleeps costs no locks. A conflicting request revokes only the stateids that are in
+// its way (RFC 8881 section 8.4.3). The whole client goes when the tables are full, or after a day
 // (Front).
 //
 // That a client is one is part of the replicated state, so that all replicas give way alike. Lapse

@@ -20,9 +20,9 @@ import (
 // One who has a write delegation may even change the file without telling: see written.go.
 //
 // The holder may have locked the file locally, so only a conflicting request revokes a delegation,
-// and only when it would also take an ordinary lock: the holder is a courtesy client, or it has left
-// a recall unanswered for as long as a lease lasts. The leader decides both by its clock (package
-// nfs4) and records them with commands.
+// and only when it would also take an ordinary lock: the holder is a courtesy client, or it has
+// left a recall unanswered for as long as a lease lasts. The leader decides both by its clock
+// (package nfs4) and records them with commands.
 
 const (
 	delegationBytes = 640 // and its file handle
@@ -124,7 +124,7 @@ func (t *Tables) mayDelegate(c *client, f *file, d *delegation) bool {
 		return false
 	case f.deny != [2]int{} || f.held > 0 || f.locks.Len() > 0:
 		return false
-	case f.delegations[c] != nil || f.recalled > 0:
+	case f.delegations[c] != nil || f.recalled > 0 || f.writer != nil:
 		return false
 	case len(c.delegations) >= t.limits.DelegationsEach || len(t.delegations) >= t.limits.Delegations:
 		return false

@@ -109,8 +109,9 @@ func denied(l rangelock.Lock[*lockOwner]) Denied {
 	return Denied{Offset: l.Start, Length: l.Length(), Type: typ, Client: l.Owner.client.id, Owner: l.Owner.owner}
 }
 
-// TestLock is LOCKT (RFC 8881 section 18.11): ErrDenied and the conflicting lock, or OK. The lock of
-// a courtesy client does not count, because LOCK would succeed, but a mere test does not revoke it.
+// TestLock is LOCKT (RFC 8881 section 18.11): ErrDenied and the conflicting lock, or OK. The lock
+// of a courtesy client does not count, because LOCK would succeed, but a mere test does not revoke
+// it.
 func (t *Tables) TestLock(client ClientID, ino volume.Ino, typ LockType, offset, length uint64, owner []byte) (Denied, Status) {
 	r, ok := rangelock.FromOffset(offset, length)
 	if !ok || !typ.Valid() || len(owner) > t.limits.OwnerBytes {
