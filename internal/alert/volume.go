@@ -576,11 +576,15 @@ var replicaBehind = eachVolume(func(_ *view, v *api.VolumeStatus, found func(api
 
 // volumeWeak is what is said where the figures of a volume are worse than its alerts.
 var volumeWeak = eachVolume(func(s *view, v *api.VolumeStatus, found func(api.Alert)) {
+	noSuccessor := slices.IndexFunc(v.Faults, func(f api.Fault) bool { return f.Kind == api.FaultNoSuccessor })
 	switch {
 	case v.Safety == api.SafetyNone && v.Group != "":
 		found(api.Alert{Severity: api.SeverityRisk, Text: "no other node could take over its storage", Cure: "`holdfast group plan " + v.Group + " --without " + v.Leader + "` says why"})
-	case slices.ContainsFunc(v.Faults, func(f api.Fault) bool { return f.Kind == api.FaultNoSuccessor }):
-		found(api.Alert{Severity: api.SeverityRisk, Text: "it stops if node " + v.Leader + " is lost, as its other nodes do not reach each other", Cure: "Look at the network between them"})
+	case noSuccessor >= 0:
+		found(api.Alert{
+			Severity: api.SeverityRisk, Text: "it stops if node " + v.Leader + " is lost, as " + v.Faults[noSuccessor].Detail,
+			Cure: "`holdfast explain " + v.Name + "` and the other alerts have the details",
+		})
 	case v.Safety == api.SafetyNone && !s.told(v.Name, api.SeverityRisk):
 		found(api.Alert{Severity: api.SeverityRisk, Text: "it lacks a copy or a vote: the next failure stops it, or loses the newest data", Cure: "`holdfast volume show " + v.Name + "` has more"})
 	case v.Safety == api.SafetyReduced && !s.told(v.Name, api.SeverityReduced):

@@ -7,6 +7,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"slices"
 	"time"
 
 	"holdfast/internal/cluster"
@@ -259,7 +260,41 @@ type ReplicaStatus struct {
 	Rate      float64 `json:"rate,omitempty"`
 	// Remaining is how long it will take at that rate, in seconds; 0: not known.
 	Remaining float64 `json:"remaining_seconds,omitempty"`
+	// Reasons are what speaks against it as the next leader, the worst first.
+	Reasons []Reason `json:"reasons,omitempty"`
 }
+
+// Eligible reports whether the leader would choose the copy's node in a planned transfer.
+func (r *ReplicaStatus) Eligible() bool {
+	return r.Role != "leader" && !slices.ContainsFunc(r.Reasons, func(x Reason) bool { return x.Effect != EffectAvoided })
+}
+
+// Reason is one reason against a node as the leader of a volume.
+type Reason struct {
+	Code   string `json:"code"` // for programs, such as "damaged"
+	Effect Effect `json:"effect"`
+	Text   string `json:"text"`
+}
+
+// Codes of reasons that the command line treats specially.
+const (
+	ReasonStandby    = "standby"
+	ReasonLagging    = "lagging"
+	ReasonCatchingUp = "catching-up"
+)
+
+// Effect is what follows from a Reason.
+type Effect string
+
+// The values of Effect.
+const (
+	// EffectAvoided: the node takes over if no better one can.
+	EffectAvoided Effect = "avoided"
+	// EffectLastResort: the node takes over only from a leader that is lost or fails its clients.
+	EffectLastResort Effect = "last resort"
+	// EffectUnable: the node could not serve the volume's clients.
+	EffectUnable Effect = "unable"
+)
 
 // ClientStatus is one NFSv4 client, or one of NFSv3 that has locks.
 type ClientStatus struct {
@@ -444,13 +479,21 @@ type CertificateResult struct {
 
 // Explanation says why a volume is where it is.
 type Explanation struct {
-	Volume    string          `json:"volume"`
-	Leader    string          `json:"leader"`
-	Since     time.Time       `json:"since,omitzero"` // when this leader took over
-	Placement string          `json:"placement"`      // why it is led there now
-	Members   []string        `json:"members"`
-	Plan      string          `json:"plan,omitempty"` // what the cluster is about to do with it
-	Events    []cluster.Event `json:"events"`         // of this volume, the newest last
+	Volume    string    `json:"volume"`
+	Leader    string    `json:"leader"`
+	Since     time.Time `json:"since,omitzero"` // when this leader took over
+	Placement string    `json:"placement"`      // why it is led there now
+	Members   []string  `json:"members"`
+	// Successors are the other data nodes, with the reasons against each as the next leader.
+	Successors []Successor     `json:"successors,omitempty"`
+	Plan       string          `json:"plan,omitempty"` // what the cluster is about to do with it
+	Events     []cluster.Event `json:"events"`         // of this volume, the newest last
+}
+
+// Successor is a node that keeps a volume and does not lead it.
+type Successor struct {
+	Node    string   `json:"node"`
+	Reasons []Reason `json:"reasons,omitempty"` // none: it is fit to lead
 }
 
 // BackupOptions say what a backup holds.

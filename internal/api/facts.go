@@ -87,7 +87,7 @@ const (
 	FaultOneWay FaultKind = "one-way"
 	// FaultNoLink: Node hears nothing of Peer, which may be off.
 	FaultNoLink FaultKind = "no-link"
-	// FaultNoSuccessor: Node leads a volume of whose other members too few reach each other.
+	// FaultNoSuccessor: Node leads a volume that no other member could take over; Detail says why.
 	FaultNoSuccessor FaultKind = "no-successor"
 
 	// Those that follow are of a pair.

@@ -210,6 +210,23 @@ Exit code: 0 if the node answered, 1 otherwise.`,
 	}
 }
 
+// successorText says whether a node could take over a volume, given the reasons against it.
+func successorText(node string, reasons []api.Reason) string {
+	if len(reasons) == 0 {
+		return node + " can take over"
+	}
+	verdict, texts := " can take over, but ", make([]string, len(reasons))
+	for i, r := range reasons {
+		texts[i] = r.Text
+		if r.Effect == api.EffectUnable {
+			verdict = " cannot take over: "
+		} else if r.Effect == api.EffectLastResort && i == 0 {
+			verdict = " takes over only from a leader that fails: "
+		}
+	}
+	return node + verdict + strings.Join(texts, ", and ")
+}
+
 func printExplanation(o *options, x api.Explanation) {
 	leader := "nobody serves it"
 	if x.Leader != "" {
@@ -223,6 +240,9 @@ func printExplanation(o *options, x api.Explanation) {
 		fmt.Fprintf(o.out, "why there:  %s\n", x.Placement)
 	}
 	fmt.Fprintf(o.out, "kept by:    %s\n", strings.Join(x.Members, ", "))
+	for _, s := range x.Successors {
+		fmt.Fprintf(o.out, "successor:  %s\n", successorText(s.Node, s.Reasons))
+	}
 	if x.Plan != "" {
 		fmt.Fprintf(o.out, "next:       %s\n", x.Plan)
 	}

@@ -24,6 +24,8 @@ import (
 	"holdfast/internal/doctor"
 	"holdfast/internal/failover"
 	"holdfast/internal/identity"
+	"holdfast/internal/placement"
+	"holdfast/internal/report"
 	"holdfast/internal/vfs"
 )
 
@@ -195,8 +197,36 @@ func (f *fakeNode) Status(_ context.Context, local bool) api.Status {
 		at := slices.IndexFunc(status.Nodes, func(n api.NodeStatus) bool { return n.ID == v.ID })
 		v.State = status.Nodes[at].State
 	}
+	for i := range status.Volumes {
+		addReasons(&status, &status.Volumes[i])
+	}
 	alert.Fill(&status)
 	return status
+}
+
+// addReasons adds the reasons that a leader would give for the other figures of its followers.
+func addReasons(s *api.Status, v *api.VolumeStatus) {
+	for i := range v.Replicas {
+		r := &v.Replicas[i]
+		var reasons placement.Reasons
+		switch {
+		case r.Node == v.Leader:
+			r.Role = "leader"
+			continue
+		case r.Witness:
+			reasons = placement.Witness
+		case !r.Active:
+			reasons = placement.Silent
+		case r.Learner:
+			reasons = placement.CatchingUp
+		case !r.InSync:
+			reasons = placement.Lagging
+		}
+		if report.InStandby(s, r.Node) {
+			reasons |= placement.Standby
+		}
+		r.Reasons = append(r.Reasons, reasons.Explain(r.Node, config.Mount{})...)
+	}
 }
 
 func (f *fakeNode) volume(s *cluster.State, v *cluster.Volume) api.VolumeStatus {

@@ -201,7 +201,11 @@ func (r *roller) one(name string) error {
 	defer cancel()
 	before, err := r.await(ctx, name, func(s *api.Status, _ *api.NodeStatus) string {
 		if hurt := report.HurtByStop(s, name); len(hurt) > 0 {
-			return "waiting until " + list(hurt) + " can go on without node " + name
+			text := "waiting until " + list(hurt) + " can go on without node " + name
+			if v := report.VolumeOf(s, hurt[0]); v != nil && report.Objections(v) != "" {
+				text += ": " + report.Objections(v)
+			}
+			return text
 		}
 		return ""
 	})
@@ -214,7 +218,7 @@ func (r *roller) one(name string) error {
 	if err != nil {
 		return err
 	}
-	if err := r.o.awaitIdle(ctx, &was, name); err != nil {
+	if err := r.o.awaitIdle(ctx, &was, name, report.HurtByStop, r.timeout); err != nil {
 		return err
 	}
 	r.at = rollCommand

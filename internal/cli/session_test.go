@@ -15,6 +15,8 @@ import (
 	"holdfast/internal/cluster"
 	"holdfast/internal/config"
 	"holdfast/internal/doctor"
+	"holdfast/internal/placement"
+	"holdfast/internal/report"
 )
 
 // The tests here type what a person types, against a node with the cluster's real state machine,
@@ -723,6 +725,50 @@ func TestNothingToWaitFor(t *testing.T) {
 		if got := complete(s, []string{"main"}); got != tt.want {
 			t.Errorf("%s: %v", name, got)
 		}
+	}
+}
+
+// TestDamagedSuccessor checks that standby and drain go by the leader's reasons: the other copies
+// are in sync, but the leader would not hand over to them.
+func TestDamagedSuccessor(t *testing.T) {
+	f := newFake(t)
+	s := newSession(f)
+	s.run(ExitOK, "volume", "create", "main", "--address", "10.0.0.50/24")
+	var healthy atomic.Int32 // for how many more looks the other copies are undamaged
+	f.tweakWith(func(s *api.Status) {
+		v, damaged := &s.Volumes[0], healthy.Add(-1) < 0
+		v.Leader = "a"
+		for i := range v.Replicas {
+			if r := &v.Replicas[i]; r.Node != "a" && damaged {
+				r.Reasons, v.Placement = placement.Damaged.Explain(r.Node, config.Mount{}), "the copy on node b is damaged"
+			}
+		}
+	})
+	for _, tt := range []struct {
+		healthy int32
+		args    []string
+		standby bool
+	}{
+		{0, []string{"standby", "a"}, false},
+		{0, []string{"drain", "a"}, false},
+		{1, []string{"drain", "a", "--timeout", "1s"}, true},
+	} {
+		healthy.Store(tt.healthy)
+		var errOut strings.Builder
+		o := &options{in: strings.NewReader(""), out: io.Discard, errOut: &errOut, poll: time.Millisecond, patience: time.Minute}
+		code := execute(t.Context(), o, append(tt.args, "--data", s.dir))
+		if standby := f.machine.State().NodeNamed("a").Standby; code != ExitFailed || standby != tt.standby || !strings.Contains(errOut.String(), "the copy on node b is damaged") {
+			t.Errorf("%v: exit code %d, standby is %v: %s", tt.args, code, standby, errOut.String())
+		}
+	}
+}
+
+// TestDrainIgnoresOtherVolumes checks that drain does not wait for a volume that is down and has
+// nothing to do with the node.
+func TestDrainIgnoresOtherVolumes(t *testing.T) {
+	s := &api.Status{Volumes: []api.VolumeStatus{{Name: "other", Members: []string{"d"}}}}
+	if waits := stillNeeded(s, s, "a", report.HurtByDrain); len(waits) > 0 {
+		t.Errorf("it waits for %q", waits)
 	}
 }
 

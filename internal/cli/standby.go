@@ -14,7 +14,7 @@ import (
 	"holdfast/internal/report"
 )
 
-// standbyTimeout is how long standby waits for volumes to move; drain waits as long as it takes.
+// standbyTimeout is how long standby and drain wait for volumes to move.
 const standbyTimeout = time.Minute
 
 func newStandby(o *options) *cobra.Command {
@@ -39,15 +39,8 @@ Exit code: 0 if the node is in standby and leads nothing, 1 otherwise.`,
 				return err
 			}
 			stuck := len(report.HurtByStandby(&s, args[0])) > 0
-			if !noWait && !stuck {
-				limit, what := standbyTimeout, "still leads a volume"
-				if slices.ContainsFunc(s.Groups, func(g api.GroupStatus) bool { return g.Node == args[0] }) {
-					limit, what = groupTimeout, "not all that it had runs elsewhere"
-				}
-				why := fmt.Errorf("node %s is in standby, but %s after %v: see `holdfast status`", args[0], what, limit)
-				ctx, cancel := context.WithTimeoutCause(cmd.Context(), limit, why)
-				defer cancel()
-				if err := o.awaitIdle(ctx, &s, args[0]); err != nil {
+			if !noWait {
+				if err := o.awaitIdle(cmd.Context(), &s, args[0], report.HurtByStandby, 0); err != nil {
 					return err
 				}
 			}
@@ -91,18 +84,10 @@ Exit code: 0 if you can stop the node, 1 otherwise.`,
 			if err != nil {
 				return err
 			}
-			ctx := cmd.Context()
-			if timeout > 0 {
-				var cancel context.CancelFunc
-				ctx, cancel = context.WithTimeoutCause(ctx, timeout, fmt.Errorf("node %s cannot be stopped yet, after %v", args[0], timeout))
-				defer cancel()
+			if err := o.awaitIdle(cmd.Context(), &s, args[0], report.HurtByDrain, timeout); err != nil {
+				return err
 			}
 			stuck, hurt := report.HurtByStandby(&s, args[0]), report.HurtByDrain(&s, args[0])
-			if len(stuck) == 0 {
-				if err := o.awaitIdle(ctx, &s, args[0]); err != nil {
-					return err
-				}
-			}
 			return o.print(nodeOutcome{Node: args[0], Standby: true}, func() error {
 				switch {
 				case len(stuck) > 0:
@@ -118,7 +103,7 @@ Exit code: 0 if you can stop the node, 1 otherwise.`,
 		},
 	}
 	cmd.Flags().BoolVar(&force, "force", false, "drain the node although a volume cannot continue without it")
-	spanVar(cmd.Flags(), &timeout, "timeout", 0, 0, longest, "how long to wait; 0 for no limit")
+	spanVar(cmd.Flags(), &timeout, "timeout", 0, 0, longest, "how long to wait (default: 1m, or 10m if the node has a failover group)")
 	return cmd
 }
 
@@ -128,9 +113,12 @@ type nodeOutcome struct {
 	Standby bool   `json:"standby"`
 }
 
+// hurtBy names the volumes and groups that cannot do without a node.
+type hurtBy func(s *api.Status, node string) []string
+
 // setStandby puts a node into standby, unless may names volumes that this would hurt. A witness
 // leads nothing anyway and is left as it is.
-func (o *options) setStandby(cmd *cobra.Command, node string, force bool, may func(s *api.Status, node string) []string) (api.Status, error) {
+func (o *options) setStandby(cmd *cobra.Command, node string, force bool, may hurtBy) (api.Status, error) {
 	s, err := ask(cmd, o, o.status)
 	// Under load a copy may be a moment behind; nobody should have to type this again for that.
 	for tries := 15; tries > 0 && err == nil && !force && behind(&s, may(&s, node)); tries-- {
@@ -156,6 +144,9 @@ func (o *options) setStandby(cmd *cobra.Command, node string, force bool, may fu
 		if err := groupRefusal(&s, hurt[0], node); err != nil {
 			return s, err
 		}
+		if v := report.VolumeOf(&s, hurt[0]); v.Leader == node && report.Objections(v) != "" && slices.Contains(report.HurtByStandby(&s, node), v.Name) {
+			return s, fmt.Errorf("no other node can take over volume %s: %s. Fix that first (`holdfast explain %[1]s`), or tell this command --force", v.Name, report.Objections(v))
+		}
 		if complete(&s, hurt) {
 			return s, fmt.Errorf("without node %s nobody could serve %s, although all is in sync: add a data node or, beside two, a witness first (`holdfast node add --help`), or tell this command --force", node, list(hurt))
 		}
@@ -169,8 +160,8 @@ func (o *options) setStandby(cmd *cobra.Command, node string, force bool, may fu
 	return s, err
 }
 
-// behind reports whether there are such volumes, and all that they lack is that copies get the
-// newest entries.
+// behind reports whether there are such volumes, and waiting a moment may help: a copy lacks the
+// newest entries, or a leader has not heard yet that a standby has ended.
 func behind(s *api.Status, volumes []string) bool {
 	found := false
 	for i := range s.Volumes {
@@ -178,7 +169,11 @@ func behind(s *api.Status, volumes []string) bool {
 			if slices.ContainsFunc(v.Replicas, func(r api.ReplicaStatus) bool { return r.Learner || !r.Active }) {
 				return false
 			}
-			found = found || slices.ContainsFunc(v.Replicas, func(r api.ReplicaStatus) bool { return !r.InSync && !r.Witness })
+			found = found || slices.ContainsFunc(v.Replicas, func(r api.ReplicaStatus) bool {
+				return slices.ContainsFunc(r.Reasons, func(x api.Reason) bool {
+					return x.Code == api.ReasonLagging || x.Code == api.ReasonCatchingUp || x.Code == api.ReasonStandby && !report.InStandby(s, r.Node)
+				})
+			})
 		}
 	}
 	return found
@@ -213,33 +208,73 @@ func withoutStandby(s api.Status) *api.Status {
 	for i := range s.Nodes {
 		s.Nodes[i].Standby = false
 	}
+	s.Volumes = slices.Clone(s.Volumes)
+	for i := range s.Volumes {
+		v := &s.Volumes[i]
+		v.Replicas = slices.Clone(v.Replicas)
+		for k := range v.Replicas {
+			r := &v.Replicas[k]
+			r.Reasons = slices.DeleteFunc(slices.Clone(r.Reasons), func(x api.Reason) bool { return x.Code == api.ReasonStandby })
+		}
+	}
 	return &s
 }
 
-// awaitIdle waits until a node leads nothing and what it led is served elsewhere.
-func (o *options) awaitIdle(ctx context.Context, before *api.Status, node string) error {
+// awaitIdle waits until what a node led is served elsewhere, and until may names nothing new. It
+// does not wait for what had no successor before, which only --force accepts. A timeout of 0 is
+// chosen by what has to move.
+func (o *options) awaitIdle(ctx context.Context, before *api.Status, node string, may hurtBy, timeout time.Duration) error {
 	c, err := o.client()
 	if err != nil {
 		return err
 	}
 	defer c.Close()
+	if timeout == 0 {
+		timeout = standbyTimeout
+		if slices.ContainsFunc(before.Groups, func(g api.GroupStatus) bool { return g.Node == node }) {
+			timeout = groupTimeout
+		}
+	}
+	ctx, cancel := context.WithTimeoutCause(ctx, timeout, fmt.Errorf("node %s is in standby, but is still needed after %v", node, timeout))
+	defer cancel()
 	return o.await(ctx, func(ctx context.Context) (string, bool, error) {
 		s, err := o.status(ctx, c)
 		if err != nil {
 			return "", false, err
 		}
-		var waits []string
-		for _, v := range s.Volumes {
-			switch {
-			case v.Leader == node:
-				waits = append(waits, "volume "+v.Name+" to move to another node")
-			case !v.Serving && v.Group == "": // groups follow
-				waits = append(waits, "volume "+v.Name+" to be served by "+leaderText(v))
-			}
-		}
-		waits = append(waits, groupsLeave(before, &s, node)...)
+		waits := stillNeeded(before, &s, node, may)
 		return "waiting for " + strings.Join(waits, ", "), len(waits) == 0, nil
 	})
+}
+
+// stillNeeded says what awaitIdle waits for.
+func stillNeeded(before, s *api.Status, node string, may hurtBy) []string {
+	stuck, accepted := report.HurtByStandby(before, node), may(before, node)
+	var waits []string
+	for i := range s.Volumes {
+		v := &s.Volumes[i]
+		was := report.VolumeOf(before, v.Name)
+		switch {
+		case slices.Contains(stuck, v.Name) || slices.Contains(stuck, v.Group):
+		case v.Leader == node && v.Group == "" && v.Placement != "":
+			waits = append(waits, "volume "+v.Name+" to move to another node ("+v.Placement+")")
+		case v.Leader == node:
+			waits = append(waits, "volume "+v.Name+" to move to another node")
+		case !v.Serving && v.Group == "" && slices.Contains(v.Members, node) && (was == nil || was.Serving || !slices.Contains(accepted, v.Name)):
+			waits = append(waits, "volume "+v.Name+" to be served by "+leaderText(*v))
+		}
+	}
+	moving := *s
+	moving.Groups = slices.DeleteFunc(slices.Clone(s.Groups), func(g api.GroupStatus) bool { return slices.Contains(stuck, g.Name) })
+	if waits = append(waits, groupsLeave(before, &moving, node)...); len(waits) > 0 {
+		return waits
+	}
+	for _, name := range may(s, node) {
+		if !slices.Contains(accepted, name) {
+			waits = append(waits, name+" to be safe without the node")
+		}
+	}
+	return waits
 }
 
 func newUnstandby(o *options) *cobra.Command {

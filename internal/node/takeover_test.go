@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"net/http"
 	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -13,6 +14,7 @@ import (
 	"holdfast/internal/api"
 	"holdfast/internal/cluster"
 	"holdfast/internal/identity"
+	"holdfast/internal/report"
 )
 
 // TestTakeover stops the leader, twice: it is an event that another node leads, and why.
@@ -55,6 +57,38 @@ func TestMoveToStandby(t *testing.T) {
 	c.mustDo(cluster.Command{SetNode: &cluster.SetNode{Name: to, Standby: &off}})
 	if r, err := c.nodes[0].api().Transfer(c.context(), "v", to); err != nil || r.To != to {
 		t.Errorf("a move to a node that may lead: %+v, %v", r, err)
+	}
+}
+
+// TestMoveToDamagedCopy checks that move, the status and explain agree about a copy that is in sync
+// but marked as damaged.
+func TestMoveToDamagedCopy(t *testing.T) {
+	checkGoroutines(t)
+	c := newCluster(t, clusterOptions{roles: []cluster.Role{cluster.RoleData, cluster.RoleData, cluster.RoleWitness}}).startAll()
+	b := c.other(c.leader())
+	c.mustStop(b)
+	mark := filepath.Join(b.dir, "volumes", "v-1", "damage.json")
+	if err := os.WriteFile(mark, []byte(`{"since":"2026-01-01T00:00:00Z","what":"a test"}`), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	c.start(b)
+	a, want := c.other(b), "the copy on node "+b.name+" is damaged"
+	var s api.Status
+	await(t, testTimeout, func() bool {
+		var v api.VolumeStatus
+		s, v, _ = c.look(a)
+		return v.Serving && v.Leader == a.name && report.Objections(&v) == want && v.Safety == api.SafetyNone
+	}, func() string { return fmt.Sprintf("the status is %+v", s) })
+	if hurt := report.HurtByStandby(&s, a.name); len(hurt) != 1 {
+		t.Errorf("a standby would hurt %v", hurt)
+	}
+	for _, to := range []string{b.name, ""} {
+		if r, err := a.api().Transfer(c.context(), "v", to); err == nil {
+			t.Errorf("a move to %q: %+v", to, r)
+		}
+	}
+	if e, err := a.api().Explain(c.context(), "v"); err != nil || len(e.Successors) != 1 || len(e.Successors[0].Reasons) == 0 {
+		t.Errorf("explain: %+v, %v", e, err)
 	}
 }
 

@@ -6,7 +6,6 @@ import (
 	"encoding/binary"
 
 	"holdfast/internal/clusterversion"
-	"holdfast/internal/replica"
 	"holdfast/internal/volume"
 )
 
@@ -168,17 +167,4 @@ func Decode(b []byte) (r Report, ok bool) {
 		r.takeField(b[0], b[2:2+int(b[1])])
 	}
 	return r, true
-}
-
-// ObstaclesOf is what a member told.
-func ObstaclesOf(p *replica.PeerStatus) Obstacles {
-	r, _ := Decode(p.Report)
-	return Obstacles(r.Obstacles)
-}
-
-// CanLead reports whether a member could take over now: it has everything, answers, and knows of no
-// damage to its copy.
-func CanLead(p *replica.PeerStatus) bool {
-	r, _ := Decode(p.Report)
-	return p.Voter && p.Active && p.InSync && !p.NeedsSnapshot && !p.Recovering && !r.Damaged && !replica.IsWitness(p.ID.Node())
 }

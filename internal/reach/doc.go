@@ -7,7 +7,7 @@
 // or neighbour discovery. Those that do not lead also ask the volume's address as a client does
 // (Asker). All ping some clients with packets of full size (Paths).
 // They tell the leader what they found (View), and the leader compares it with what it
-// sees itself (Judge).
+// sees itself (Compare).
 //
 // Only what a member does reach speaks for it. One whose own cable is dead reaches nobody, so that
 // it can say whatever it likes of the leader. Where all see the same, nothing moves.

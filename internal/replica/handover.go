@@ -93,16 +93,21 @@ func (c *Core) successor(want uint64, tolerated byte) (uint64, error) {
 func (c *Core) bestSuccessor(tolerated byte, allowed func(id uint64) bool) uint64 {
 	best, bestMatch := uint64(0), uint64(0)
 	c.rn.WithProgress(func(id uint64, typ raft.ProgressType, pr tracker.Progress) {
-		p := c.peers[id]
-		if id == c.cfg.ID || typ == raft.ProgressTypeLearner || p == nil || c.isWitness(id) || !allowed(id) {
-			return
-		}
-		fresh := c.now-p.seen < c.electionTimeout() && p.report.applied+caughtUp >= c.confIndex
-		if fresh && p.report.flags&^tolerated == 0 && pr.State == tracker.StateReplicate && (best == 0 || pr.Match > bestMatch) {
+		if c.maySucceed(c.now, id, typ, &pr, tolerated) && allowed(id) && (best == 0 || pr.Match > bestMatch) {
 			best, bestMatch = id, pr.Match
 		}
 	})
 	return best
+}
+
+// maySucceed reports whether raft could transfer leadership to a member.
+func (c *Core) maySucceed(now int64, id uint64, typ raft.ProgressType, pr *tracker.Progress, tolerated byte) bool {
+	p := c.peers[id]
+	if id == c.cfg.ID || typ == raft.ProgressTypeLearner || p == nil || c.isWitness(id) {
+		return false
+	}
+	fresh := now-p.seen < c.electionTimeout() && p.report.applied+caughtUp >= c.confIndex
+	return fresh && p.report.flags&^tolerated == 0 && pr.State == tracker.StateReplicate
 }
 
 func (c *Core) electionTimeout() int64 { return int64(c.cfg.Timing.ElectionTicks) * c.tick }

@@ -37,7 +37,7 @@ func TestReplicaWhoseDiskHangs(t *testing.T) {
 	}{
 		{"by itself", nil},
 		{"transfer", func(ctx context.Context, r *Replica) error { return r.Transfer(ctx, 0) }},
-		{"resign", func(ctx context.Context, r *Replica) error { return r.Resign(ctx, "a test") }},
+		{"resign", func(ctx context.Context, r *Replica) error { return r.Resign(ctx, 0, "a test") }},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			c.mustDo(c.leader(), 100)

@@ -77,7 +77,7 @@ func TestLeaderWhoseDiskHangsLeadsOn(t *testing.T) {
 			s.hang(hang...)
 			readies := s.stats.readies
 			s.run(10 * time.Second)
-			if _, err := l.core.Resign(l.clock()); !errors.Is(err, ErrNoSuccessor) {
+			if _, err := l.core.Resign(l.clock(), 0); !errors.Is(err, ErrNoSuccessor) {
 				t.Errorf("Resign returns %v", err)
 			}
 			if s.leader() != l || s.stats.readies != readies {
@@ -135,7 +135,7 @@ func TestResignationsAreLimited(t *testing.T) {
 	readies := s.stats.readies
 	for range 2000 {
 		if l := s.leader(); l != nil {
-			if _, err := l.core.Resign(l.clock()); err != nil && !errors.Is(err, ErrNoSuccessor) && !errors.Is(err, ErrTransferring) {
+			if _, err := l.core.Resign(l.clock(), 0); err != nil && !errors.Is(err, ErrNoSuccessor) && !errors.Is(err, ErrTransferring) {
 				t.Fatal(err)
 			}
 			l.flush()

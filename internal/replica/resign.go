@@ -32,10 +32,11 @@ const (
 	resignContext = "resigned"
 )
 
-// Resign gives up the lead at once, for a leader that cannot serve, in favour of the member that is
-// best placed, and returns its number. Neither what was proposed nor this replica's disk is waited
-// for. If nobody is better placed, it fails with ErrNoSuccessor and leads on.
-func (c *Core) Resign(now int64) (uint64, error) {
+// Resign gives up leadership at once, for a leader that cannot serve, in favour of the member want,
+// or of the most up to date one if that is 0, and returns its number. It waits neither for
+// proposals nor for this replica's disk. Without a successor it fails with ErrNoSuccessor and goes
+// on leading.
+func (c *Core) Resign(now int64, want uint64) (uint64, error) {
 	c.now = now
 	switch {
 	case c.rn == nil || c.state.role != raft.StateLeader:
@@ -46,7 +47,7 @@ func (c *Core) Resign(now int64) (uint64, error) {
 	if left := c.mayResignAt() - now; left > 0 {
 		return 0, fmt.Errorf("%w: %d leaders in a row have given up their lead, so this one keeps it for another %v", ErrNoSuccessor, c.resigned.count, time.Duration(left).Round(time.Millisecond))
 	}
-	to, err := c.heir(0)
+	to, err := c.heir(want)
 	if err != nil {
 		return 0, err
 	}

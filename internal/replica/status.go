@@ -98,6 +98,8 @@ type PeerStatus struct {
 	NeedsSnapshot bool
 	Recovering    bool
 	Blank         bool
+	// Ready: raft could transfer leadership to it. Whether that is wise is the caller's question.
+	Ready bool
 	// Reluctant: it would rather not lead.
 	Reluctant bool
 	// DiskHangs: its disk or its state machine does nothing although there is work, so it can
@@ -147,18 +149,18 @@ func (c *Core) Status(now int64) Status {
 		}
 	}
 	if s.Role == RoleLeader {
-		c.rn.WithProgress(func(id uint64, _ raft.ProgressType, pr tracker.Progress) {
-			s.noteProgress(MemberID(id), &pr, c.keepsUp(now, id))
+		c.rn.WithProgress(func(id uint64, typ raft.ProgressType, pr tracker.Progress) {
+			s.noteProgress(MemberID(id), &pr, c.keepsUp(now, id), c.maySucceed(now, id, typ, &pr, flagReluctant))
 		})
 	}
 	return s
 }
 
 // noteProgress adds what a leader knows of a member's log.
-func (s *Status) noteProgress(id MemberID, pr *tracker.Progress, keepsUp bool) {
+func (s *Status) noteProgress(id MemberID, pr *tracker.Progress, keepsUp, ready bool) {
 	for i := range s.Peers {
 		if ps := &s.Peers[i]; ps.ID == id {
-			ps.Match = pr.Match
+			ps.Match, ps.Ready = pr.Match, ready
 			// What is before the log's beginning is no entry that it lacks: the index of a restored
 			// volume begins high up.
 			ps.Lag = s.Last - min(s.Last, max(pr.Match, s.First-1))

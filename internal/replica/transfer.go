@@ -21,15 +21,15 @@ func (r *Replica) transferCall(ctx context.Context, to uint64) *transferCall {
 	}}
 }
 
-// Resign gives up the lead at once, for a leader that knows that it cannot serve, in favour of the
-// member that is best placed, and returns when that member is known to lead. Neither this member's
-// disk nor what was proposed is waited for: proposals that have no reply by now may or may not take
-// effect, as when a leader dies. If nobody is better placed it returns ErrNoSuccessor and leads on;
-// so it does when several leaders in a row have resigned, so that a fault that all share does not
-// chase the lead around. why is for the log.
-func (r *Replica) Resign(ctx context.Context, why string) error {
+// Resign gives up leadership at once, for a leader that knows that it cannot serve, in favour of a
+// member, or of the most up to date one if to is 0. It returns when that member is known to lead.
+// It waits neither for this member's disk nor for proposals: those without a reply may or may not
+// take effect, as when a leader dies. Without a successor it returns ErrNoSuccessor and goes on
+// leading. It does the same when several leaders in a row have resigned, so that a disk fault that
+// all share does not chase leadership around. why is for the log.
+func (r *Replica) Resign(ctx context.Context, to MemberID, why string) error {
 	return r.handOver(&transferCall{r: r, ctx: ctx, result: make(chan error, 1), resign: true, begin: func(now int64) error {
-		to, err := r.core.Resign(now)
+		to, err := r.core.Resign(now, uint64(to))
 		if err == nil {
 			r.cfg.Logger.Warn("this member gives up the lead", "why", why, "successor", r.cfg.Name(MemberID(to)))
 		}

@@ -2,6 +2,7 @@ package report
 
 import (
 	"slices"
+	"strings"
 
 	"holdfast/internal/api"
 )
@@ -10,21 +11,27 @@ import (
 func HurtByStandby(s *api.Status, node string) []string {
 	var hurt []string
 	for i := range s.Volumes {
-		if v := &s.Volumes[i]; v.Group == "" && v.Leader == node && !otherAble(s, v, node) {
+		if v := &s.Volumes[i]; v.Group == "" && v.Leader == node && !hasEligible(v) {
 			hurt = append(hurt, v.Name)
 		}
 	}
 	return append(hurt, GroupsStay(s, node)...)
 }
 
-// otherAble reports whether a node other than this one could lead the volume now.
-func otherAble(s *api.Status, v *api.VolumeStatus, node string) bool {
-	return slices.ContainsFunc(v.Replicas, func(r api.ReplicaStatus) bool {
-		if r.Node == node || !r.Active || !r.InSync || r.Learner || r.Witness {
-			return false
+// hasEligible reports whether the volume's leader would find a successor in a planned transfer.
+func hasEligible(v *api.VolumeStatus) bool {
+	return slices.ContainsFunc(v.Replicas, func(r api.ReplicaStatus) bool { return r.Eligible() })
+}
+
+// Objections says why no other data node could take over the volume in a planned transfer.
+func Objections(v *api.VolumeStatus) string {
+	var texts []string
+	for _, r := range v.Replicas {
+		if !r.Witness && !r.Eligible() && len(r.Reasons) > 0 {
+			texts = append(texts, r.Reasons[0].Text)
 		}
-		return !InStandby(s, r.Node)
-	})
+	}
+	return strings.Join(texts, "; ")
 }
 
 // InStandby reports whether a node leads nothing because somebody wants that.

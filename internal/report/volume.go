@@ -41,8 +41,8 @@ func Safety(vs *api.VolumeStatus, v *cluster.Volume, pair bool) api.Safety {
 	return api.SafetyFull
 }
 
-// followLinks adds what a leader cannot know: copies that all follow it are no use without it if
-// they do not reach each other.
+// followLinks marks the volumes that would stop without their leader although they have enough
+// copies: none of the others could serve clients, or they do not reach each other.
 func followLinks(s *api.Status) {
 	cut := map[[2]string]bool{}
 	for _, l := range s.Links() {
@@ -52,11 +52,32 @@ func followLinks(s *api.Status) {
 	}
 	for i := range s.Volumes {
 		v := &s.Volumes[i]
-		if (v.Safety == api.SafetyFull || v.Safety == api.SafetyReduced) && hasSuccessor(v, nil) && !hasSuccessor(v, cut) {
-			v.Safety = api.SafetyNone
-			v.Faults = append(v.Faults, api.Fault{Kind: api.FaultNoSuccessor, Node: v.Leader})
+		if v.Safety != api.SafetyFull && v.Safety != api.SafetyReduced {
+			continue
 		}
+		why := ""
+		switch {
+		case allUnable(v):
+			why = Objections(v)
+		case hasSuccessor(v, nil) && !hasSuccessor(v, cut):
+			why = "its other nodes do not reach each other"
+		default:
+			continue
+		}
+		v.Safety = api.SafetyNone
+		v.Faults = append(v.Faults, api.Fault{Kind: api.FaultNoSuccessor, Node: v.Leader, Detail: why})
 	}
+}
+
+// unable reports whether a copy could not serve clients even as the last resort. Safety has its own
+// rule for copies that are catching up, which allows them some seconds.
+func unable(r *api.ReplicaStatus) bool {
+	return r.Witness || slices.ContainsFunc(r.Reasons, func(x api.Reason) bool { return x.Effect == api.EffectUnable && x.Code != api.ReasonCatchingUp })
+}
+
+// allUnable reports whether the volume has other copies, none of which could serve its clients.
+func allUnable(v *api.VolumeStatus) bool {
+	return len(v.Replicas) > 1 && !slices.ContainsFunc(v.Replicas, func(r api.ReplicaStatus) bool { return r.Node != v.Leader && !unable(&r) })
 }
 
 // hasSuccessor reports whether a copy would reach a majority without the leader.
@@ -71,7 +92,7 @@ func hasSuccessor(v *api.VolumeStatus, cut map[[2]string]bool) bool {
 				votes++
 			}
 		}
-		return !next.Witness && votes >= majority
+		return !unable(&next) && votes >= majority
 	})
 }
 

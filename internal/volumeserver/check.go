@@ -123,9 +123,6 @@ func (s *Server) digest(index uint64) {
 
 // sendReport tells the leader of this replica's space and of its newest digest.
 func (s *Server) sendReport() {
-	s.digests.mu.Lock()
-	r := s.digests.last
-	s.digests.mu.Unlock()
 	have, err := s.disk.Usage()
 	if err != nil {
 		s.log.Error("cannot ask for free space", "err", err)
@@ -133,13 +130,13 @@ func (s *Server) sendReport() {
 	}
 	reserve := uint64(s.spec.Load().Reserve)
 	s.margin.Note(have, reserve)
-	r.Free, r.Total, r.Below, r.Damaged = have.Free, have.Total, have.Below(reserve), s.damage.marked()
+	s.digests.mu.Lock()
+	r := s.digests.last
+	s.digests.mu.Unlock()
+	s.reportFitness(&r)
+	r.Free, r.Total, r.Below = have.Free, have.Total, have.Below(reserve)
 	r.Files, r.AllFiles = have.Inodes.Free, have.Inodes.Total
 	r.NoRoom = s.spaceWait.now.Load() || s.disk.Shortages.Waits(s.number, have.Total) != ""
-	r.Obstacles, r.View = uint64(s.monitor.Obstacles()), s.monitor.EncodedView()
-	if v := s.host.State().VolumeByID(s.number); v != nil {
-		r.Reaches = 1 + uint64(s.reaches(v))
-	}
 	s.replica.SetReport(r.Encode(s.host.State().Version))
 }
 

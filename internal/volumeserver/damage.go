@@ -6,17 +6,12 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"slices"
-	"sync"
 	"sync/atomic"
 	"time"
 
 	"holdfast/internal/cluster"
-	"holdfast/internal/peerreport"
-	"holdfast/internal/replica"
 	"holdfast/internal/store/diskstore"
 	"holdfast/internal/vfs"
-	"holdfast/internal/wait"
 )
 
 // A copy whose disk gave back bad data or none is marked. While it is, this node leads the volume
@@ -42,18 +37,8 @@ type damage struct {
 	// found is signalled when somebody met damage.
 	found chan struct{}
 
-	mu sync.Mutex
-	// attempt is the one to hand over that requests wait for; nil if none does.
-	attempt *attempt
-	known   *damageMark // what has been told of the mark
-	alone   bool        // it has been told that nobody can take over
-}
-
-// attempt is one to hand over.
-type attempt struct {
-	done chan struct{} // closed at its end
-	// again: the lead is elsewhere, or will be. It is set before done is closed.
-	again bool
+	// known is what watchDamage has told of the mark.
+	known *damageMark
 }
 
 func newDamage(dir string) *damage {
@@ -171,7 +156,7 @@ func (s *Server) metDamage(err error, stops bool) {
 
 func (s *Server) repairCommand() string { return "`holdfast check " + s.name + " --repair`" }
 
-// watchDamage handles damage until the server ends.
+// watchDamage reports damage until the server ends.
 func (s *Server) watchDamage() {
 	d := s.damage
 	for {
@@ -181,17 +166,7 @@ func (s *Server) watchDamage() {
 		case <-d.found:
 		}
 		s.tellDamage()
-		d.mu.Lock()
-		a := d.attempt
-		d.mu.Unlock()
-		again := !d.marked() || s.handOverDamaged()
-		if a == nil {
-			continue
-		}
-		d.mu.Lock()
-		a.again, d.attempt = again, nil
-		d.mu.Unlock()
-		close(a.done)
+		s.placer.wake()
 	}
 }
 
@@ -224,83 +199,12 @@ func (s *Server) noteEvent(text string) {
 	s.host.Note(cluster.Event{Kind: cluster.EventMember, Volume: s.name, Node: s.node.Name, Text: text})
 }
 
-// escape waits until this node has tried to give the lead to one whose copy is whole, for a request
-// that met damage here, which err is about. It reports whether the request is to be tried again; if
-// not there is no such node, and the client has to hear of it.
+// escape waits until this node has tried to transfer leadership to an undamaged copy, for a request
+// that met the damage err. It reports whether the request is to be tried again; if not, there is no
+// such copy, and the client gets the error.
 func (s *Server) escape(err error) bool {
 	s.metDamage(err, false)
-	d := s.damage
-	d.mu.Lock()
-	if d.attempt == nil {
-		d.attempt = &attempt{done: make(chan struct{})}
-	}
-	a := d.attempt
-	d.mu.Unlock()
-	d.signal()
-	select {
-	case <-a.done:
-		return a.again
-	case <-s.ctx.Done():
-		return true
-	}
-}
-
-// handOverRetry is how long a leader waits that could not hand over, although there is somebody to
-// take over.
-const handOverRetry = 50 * time.Millisecond
-
-// handOverDamaged gives the lead to a node whose copy is whole. It reports false if there is none.
-func (s *Server) handOverDamaged() bool {
-	if !s.isLeader() {
-		return true
-	}
-	to := s.wholeSuccessor(nil)
-	s.damage.mu.Lock()
-	wasAlone := s.damage.alone
-	s.damage.alone = to == 0
-	s.damage.mu.Unlock()
-	if to == 0 {
-		if !wasAlone {
-			s.log.Error("NO OTHER COPY CAN TAKE OVER from this damaged one: clients get I/O errors for what it cannot read. Bring another copy in sync")
-		}
-		return false
-	}
-	if err := s.move(to, fmt.Sprintf("the copy on node %s is damaged", s.node.Name)); err != nil {
-		s.log.Warn("the lead could not be given up although this copy is damaged; trying on", "err", err)
-		wait.Pause(s.ctx, handOverRetry)
-	}
-	return true
-}
-
-// wholeSuccessor returns a node that could lead now and whose copy is whole as far as it knows, the
-// one that would rather lead and whose log goes furthest; 0 if there is none.
-func (s *Server) wholeSuccessor(except []uint64) uint64 {
-	var best replica.PeerStatus
-	for _, p := range s.replica.Status().Peers {
-		if !peerreport.CanLead(&p) || slices.Contains(except, p.ID.Node()) {
-			continue
-		}
-		if best.ID == 0 || best.Reluctant && !p.Reluctant || best.Reluctant == p.Reluctant && p.Match > best.Match {
-			best = p
-		}
-	}
-	return best.ID.Node()
-}
-
-// stepAside gives the lead up where this copy is not one to make others of: it is damaged, or to be
-// thrown away. wait: nothing else is to be done until that has happened.
-func (s *Server) stepAside(v *cluster.Volume) (wait bool, err error) {
-	if s.damage.marked() {
-		s.damage.signal()
-	}
-	if !slices.Contains(v.Rebuild, s.node.Number) {
-		return false, nil
-	}
-	to := s.wholeSuccessor(v.Rebuild)
-	if to == 0 {
-		return true, fmt.Errorf("the copy on this node is to be made anew, but no other one is in sync to take over and to make it of")
-	}
-	return true, s.move(to, fmt.Sprintf("the copy on node %s is made anew", s.node.Name))
+	return !s.placer.stranded(s.ctx)
 }
 
 // couldRead notes that all of this copy was read since began, so that what could not be read

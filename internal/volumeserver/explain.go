@@ -5,6 +5,7 @@ import (
 
 	"holdfast/internal/api"
 	"holdfast/internal/cluster"
+	"holdfast/internal/placement"
 )
 
 // Explain says why the volume is led here, and what has happened to it.
@@ -15,8 +16,13 @@ func (s *Server) Explain() (api.Explanation, error) {
 		return api.Explanation{}, api.Errorf(http.StatusNotFound, "volume %s is being deleted", s.name)
 	}
 	e := api.Explanation{Volume: s.name, Leader: s.node.Name, Members: s.members(v), Events: []cluster.Event{}}
-	if p := s.placement.Load(); p != nil {
-		e.Placement = p.Why
+	st := s.replica.Status()
+	f := s.factsOf(state, v, &st)
+	e.Placement = s.placer.explain(f)
+	for _, m := range f.Others {
+		if name := state.NodeName(m.Node); m.Reasons != placement.Witness {
+			e.Successors = append(e.Successors, api.Successor{Node: name, Reasons: m.Reasons.Explain(name, v.Spec.Mounts()[0])})
+		}
 	}
 	if len(v.Former) > 0 {
 		e.Plan = "its copies are moving"

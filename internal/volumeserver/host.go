@@ -4,8 +4,7 @@
 //
 // Requests come by Handle, which takes each NFS record to the gateway. What raft says comes by
 // event; package serving decides what follows from it. While this node leads, govern keeps the
-// volume as it is configured, and package monitor finds out whether clients reach another node
-// better.
+// volume as it is configured, and the placer transfers leadership when package placement says so.
 package volumeserver
 
 import (

@@ -39,6 +39,7 @@ func (s *Server) event(e replica.Event) {
 		s.noteEvent(text)
 	}
 	s.serving.Event(e)
+	s.placer.wake()
 	s.host.Changed()
 }
 

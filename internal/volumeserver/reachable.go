@@ -1,7 +1,6 @@
 package volumeserver
 
 import (
-	"context"
 	"net/netip"
 	"time"
 
@@ -33,19 +32,9 @@ func (r reachable) Clients() []netip.AddrPort { return r.s.volume.Clients() }
 
 func (r reachable) Contested() bool { return r.s.listeners.contested() }
 
-func (r reachable) Stalled() bool { return r.s.clock.MonotonicNS() < r.s.avoid.Load() }
+func (r reachable) PastObstacles() peerreport.Obstacles { return r.s.placer.obstacles() }
 
-func (r reachable) HandOver(ctx context.Context, to uint64, why string) error {
-	s := r.s
-	err := s.move(to, why)
-	if err != nil && ctx.Err() == nil && s.IsServing() {
-		s.log.Warn("the lead could not be handed over in order", "err", err)
-		limited, cancel := context.WithTimeout(ctx, moveTimeout)
-		defer cancel()
-		err = s.replica.Resign(limited, why)
-	}
-	return err
-}
+func (r reachable) Doubt() { r.s.placer.wake() }
 
 func (r reachable) Placed(obstacles bool) {
 	s := r.s
@@ -65,14 +54,4 @@ func (s *Server) Reluctant() bool {
 func standsBack(h Host, node Node) bool {
 	self := h.State().Node(node.Number)
 	return self != nil && (self.Standby || self.Leaving)
-}
-
-// obstaclesAt is what the member at a node told of itself.
-func (s *Server) obstaclesAt(node uint64) peerreport.Obstacles {
-	for _, p := range s.replica.Status().Peers {
-		if p.ID.Node() == node {
-			return peerreport.ObstaclesOf(&p)
-		}
-	}
-	return 0
 }

@@ -33,7 +33,6 @@ import (
 	"holdfast/internal/nfs4"
 	"holdfast/internal/nlm"
 	"holdfast/internal/reach/monitor"
-	"holdfast/internal/replica"
 	"holdfast/internal/replica/transport"
 	"holdfast/internal/rpc"
 	"holdfast/internal/serving"
@@ -82,19 +81,15 @@ type Server struct {
 	watch     serving.Watch
 	stall     atomic.Pointer[serving.Stall] // while clients wait here and are not answered
 	kept      atomic.Int64                  // serving.Stall.Kept, in ns
-	stalled   chan struct{}                 // signalled while there is a stall
-	avoid     atomic.Int64                  // until when this node should not lead, after a stall; monotonic
 	full      atomic.Bool                   // a replica is below its reserve
 	digests   digests
 	damage    *damage
 	leader    forward.Leader
 	// changing is the change of members that was begun last; only govern uses it.
-	changing  *memberChange
-	barrier   writeBarrier           // requests that mutate, while copies are compared
-	checking  atomic.Pointer[string] // how far a comparison of the copies is
-	placement atomic.Pointer[cluster.Placement]
-	// center belongs to the goroutine that governs.
-	center        cluster.Center
+	changing      *memberChange
+	barrier       writeBarrier           // requests that mutate, while copies are compared
+	checking      atomic.Pointer[string] // how far a comparison of the copies is
+	placer        *placer
 	progress      progress
 	fullNodes     fullNodes   // the members that have no room, on the leader
 	outgrown      atomic.Bool // this copy did not fit: the server is about to be opened anew
@@ -145,7 +140,7 @@ const headroomRules = 2
 func Open(ctx context.Context, v *cluster.Volume, c *Config) (_ *Server, err error) {
 	s := &Server{
 		host: c.Host, node: c.Node, disk: c.Disk, transport: c.Transport, network: c.Network, dir: c.Dir, metrics: c.Metrics,
-		number: v.ID, name: v.Spec.Name, log: c.Log.With("volume", v.Spec.Name), phases: wait.NewChanges(), changed: make(chan struct{}, 1), stalled: make(chan struct{}, 1),
+		number: v.ID, name: v.Spec.Name, log: c.Log.With("volume", v.Spec.Name), phases: wait.NewChanges(), changed: make(chan struct{}, 1),
 		reads: newReadPlaces(), users: wait.NewUsers(), figures: c.Metrics.Volume(v.Spec.Name),
 	}
 	s.spec.Store(&v.Spec)
@@ -154,6 +149,7 @@ func Open(ctx context.Context, v *cluster.Volume, c *Config) (_ *Server, err err
 	s.work.s, s.requests.s = s, s
 	s.margin = capacity.NewMargin()
 	s.listeners = newListeners(s)
+	s.placer = newPlacer(s, s.log, func() { s.monitor.Wake() })
 	s.monitor = monitor.New(reachable{s}, monitor.Config{
 		Volume: v.ID, Node: c.Node.Number, Name: c.Node.Name, Log: s.log, Disk: c.Disk, Host: c.Network, Neighbours: c.Neighbours, PeerAddresses: c.Host.PeerAddresses,
 	})
@@ -256,7 +252,6 @@ func (s *Server) Start() {
 	s.work.Go(func() { s.groups.Run(s.ctx) })
 	s.work.Go(s.tick)
 	s.work.Go(s.watchDamage)
-	s.work.Go(s.watchStalls)
 	if s.damage.marked() {
 		s.damage.signal()
 	}
@@ -265,6 +260,7 @@ func (s *Server) Start() {
 	s.replica.Start()
 	s.sendReport()
 	s.work.Go(func() { s.monitor.Run(s.ctx) })
+	s.work.Go(func() { s.placer.run(s.ctx) })
 }
 
 // setExports makes the exports what is configured. Until all nodes know the option, none is
@@ -312,8 +308,9 @@ func sameSpec(a, b *config.VolumeSpec) bool {
 	return reflect.DeepEqual(a, b) || len(config.Diff(&config.Spec{Volumes: []config.VolumeSpec{*a}}, &config.Spec{Volumes: []config.VolumeSpec{*b}})) == 0
 }
 
-// kick wakes the leader's loop.
+// kick wakes the leader's loops.
 func (s *Server) kick() {
+	s.placer.wake()
 	select {
 	case s.changed <- struct{}{}:
 	default:
@@ -364,28 +361,6 @@ func (s *Server) Close() error {
 		errs = append(errs, s.store.Close())
 	}
 	return errors.Join(errs...)
-}
-
-// HandOver gives the lead up, if it is here and another node can take it.
-func (s *Server) HandOver(ctx context.Context) {
-	if !s.replica.Serving() {
-		return
-	}
-	others := slices.ContainsFunc(s.replica.Voters(), func(id replica.MemberID) bool {
-		node := id.Node()
-		return node != s.node.Number && !replica.IsWitness(node)
-	})
-	if !others {
-		s.log.Info("no other node has a copy of the volume: nobody serves it until this node is back")
-		return
-	}
-	switch err := s.replica.Transfer(ctx, 0); {
-	case err == nil:
-	case errors.Is(err, replica.ErrNoSuccessor):
-		s.log.Warn("nobody could take the volume over before stopping: clients wait until most of its nodes are up and one of them has the newest data", "err", err)
-	default:
-		s.log.Warn("could not hand the volume over before stopping; another node takes it over when the lease has run out", "err", err)
-	}
 }
 
 // connOpened prepares a client's connection before its first request.

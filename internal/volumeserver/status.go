@@ -69,12 +69,13 @@ func (s *Server) Describe(vs *api.VolumeStatus, state *cluster.State, v *cluster
 		vs.Waiting = kept
 	}
 	vs.OneCopy, vs.Changing = st.OneCopy, st.Joint || len(st.Learners) > 0
-	if p := s.placement.Load(); p != nil {
-		vs.Placement = p.Why
-	}
+	facts := s.factsOf(state, v, st)
+	vs.Placement = s.placer.explain(facts)
 	vs.Replicas = append(vs.Replicas, api.ReplicaStatus{Node: s.node.Name, ID: s.node.Number, Role: "leader", Match: st.Last, Active: true, InSync: true})
 	for _, p := range st.Peers {
-		vs.Replicas = append(vs.Replicas, s.replicaStatus(state, &p, vs))
+		r := s.replicaStatus(state, &p, vs)
+		r.Reasons = facts.Other(r.ID).Reasons.Explain(r.Node, v.Spec.Mounts()[0])
+		vs.Replicas = append(vs.Replicas, r)
 	}
 	vs.Clients, vs.Refused, vs.Namesakes = s.clients(), s.refused(), s.namesakes()
 	vs.Safety = report.Safety(vs, v, state.IsPair())

@@ -1,24 +1,22 @@
 package volumeserver
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"net/http"
 	"slices"
-	"strings"
 	"time"
 
 	"holdfast/internal/api"
 	"holdfast/internal/cluster"
-	"holdfast/internal/peerreport"
+	"holdfast/internal/placement"
 	"holdfast/internal/replica"
 	"holdfast/internal/servecheck"
 	"holdfast/internal/wait"
 )
 
-// Transfer gives the lead to the node of that name, or to the best if it is empty.
+// Transfer moves leadership to the node of that name, or to the best one if the name is empty.
 func (s *Server) Transfer(ctx context.Context, to string) (api.TransferResult, error) {
 	state := s.host.State()
 	none := api.TransferResult{}
@@ -35,28 +33,86 @@ func (s *Server) Transfer(ctx context.Context, to string) (api.TransferResult, e
 			return none, api.Errorf(http.StatusConflict, "node %s keeps no copy of volume %s, which is on %v", to, s.name, s.members(v))
 		case target.Number == s.node.Number:
 			return api.TransferResult{Volume: s.name, From: to, To: to}, nil
-		case target.Standby || target.Leaving:
-			return none, api.Errorf(http.StatusConflict, "node %s is in standby or about to be removed, and would hand volume %s over at once: `holdfast unstandby %s` first", to, s.name, to)
 		}
 		number = target.Number
-		// That clients did not reach it a while ago may be mended, and a poor disk may do: whoever
-		// names it knows.
-		if o := s.monitor.Against(s.obstaclesAt(number)) &^ (peerreport.ObstaclesPast | peerreport.ObstaclesDisk); o != 0 {
-			return none, api.Errorf(http.StatusConflict, "node %s could not serve volume %s: %s", to, s.name, s.hindrance(ctx, target, o))
-		}
+	}
+	d, err := s.placer.request(ctx, number)
+	if err != nil {
+		return none, fmt.Errorf("volume %s: %w", s.name, err)
+	}
+	if d.To == 0 {
+		return none, api.Errorf(http.StatusConflict, "volume %s stays on node %s: %s%s", s.name, s.node.Name, d.Why, s.portOwner(ctx, number))
 	}
 	s.recallDelegations(ctx)
 	began := time.Now()
-	if err := transferLead(ctx, s.replica, s.node.Number, number); err != nil {
-		if errors.Is(err, replica.ErrNoSuccessor) {
-			return none, api.Errorf(http.StatusConflict, "volume %s stays on node %s: %s", s.name, s.node.Name, s.whyNone(state, number))
-		}
+	switch err := transferLead(ctx, s.replica, s.node.Number, d.To, number == 0); {
+	case errors.Is(err, replica.ErrNoSuccessor):
+		return none, api.Errorf(http.StatusConflict, "volume %s stays on node %s: node %s fell behind just now; try again", s.name, s.node.Name, s.nodeName(d.To))
+	case err != nil:
 		return none, fmt.Errorf("volume %s: %w", s.name, err)
 	}
 	took := time.Since(began)
 	leader := s.nodeName(s.replica.Status().Leader.Node())
-	s.noteMove(leader, took, "as told")
+	s.noteMove(leader, fmt.Sprintf("moved here from %s in %v: %s", s.node.Name, took.Round(time.Millisecond), d.Why))
 	return api.TransferResult{Volume: s.name, From: s.node.Name, To: leader, Seconds: took.Seconds()}, nil
+}
+
+// HandOver transfers leadership before the node stops, if this node leads and another one can.
+func (s *Server) HandOver(ctx context.Context) {
+	f := s.facts()
+	if f == nil || !s.replica.Serving() {
+		return
+	}
+	d := placement.BeforeShutdown(f)
+	if d.To == 0 {
+		s.log.Warn("clients wait until this node is back or another one can lead", "why", d.Why)
+		return
+	}
+	if err := s.replica.Transfer(ctx, d.To); err != nil {
+		s.log.Warn("could not hand the volume over before stopping; another node takes it over when the lease has run out", "err", err)
+	}
+}
+
+// moveTimeout bounds one attempt to transfer leadership.
+const moveTimeout = 3 * time.Second
+
+// move carries out a decision of the placer, and records it as an event.
+func (s *Server) move(d placement.Decision) error {
+	// Not the leadership's context, which ends on the way.
+	limited, cancel := context.WithTimeout(s.ctx, moveTimeout)
+	defer cancel()
+	to := s.nodeName(d.To)
+	if d.Cause == placement.Frozen || d.Cause == placement.Slow {
+		// An orderly transfer would wait for the requests that are stuck.
+		if err := s.replica.Resign(limited, d.To, d.Why); err != nil {
+			return err
+		}
+		s.noteMove(to, fmt.Sprintf("moved here from %s, where %s", s.node.Name, d.Why))
+		return nil
+	}
+	began := time.Now()
+	err := s.replica.Transfer(limited, d.To)
+	if err != nil && d.Cause == placement.Unreachable && s.IsServing() {
+		s.log.Warn("leadership could not be transferred in order; resigning", "err", err)
+		again, cancel := context.WithTimeout(s.ctx, moveTimeout)
+		defer cancel()
+		err = s.replica.Resign(again, d.To, d.Why)
+	}
+	if err != nil {
+		return err
+	}
+	s.noteMove(to, fmt.Sprintf("moved here from %s in %v: %s", s.node.Name, time.Since(began).Round(time.Millisecond), d.Why))
+	return nil
+}
+
+// noteMove writes an event about a move to the node of that name, in the background.
+func (s *Server) noteMove(to, text string) {
+	note := cluster.Event{Kind: cluster.EventMove, Volume: s.name, Node: to, Text: text}
+	s.host.Run(func(ctx context.Context) {
+		if _, err := s.host.Do(ctx, s.node.Name, cluster.Command{Note: &note}); err != nil {
+			s.log.Info("a move could not be written down", "err", err)
+		}
+	})
 }
 
 // members names the nodes that keep a volume's data.
@@ -71,17 +127,17 @@ func (s *Server) members(v *cluster.Volume) []string {
 	return names
 }
 
-// transferLead transfers the lead from node self to a node, or to the best if it is 0. If the
-// successor is too slow there is an election, which it may win after all, and which self may win as
-// well: then the move is tried again.
-func transferLead(ctx context.Context, r transferring, self, to uint64) error {
+// transferLead transfers leadership from node self to node to. If the successor is too slow there
+// is an election. The successor may win it after all, and if anyNode is set another node will do as
+// well. If self wins, the transfer is tried again.
+func transferLead(ctx context.Context, r transferring, self, to uint64, anyNode bool) error {
 	for try := 1; ; try++ {
 		err := r.Transfer(ctx, to)
 		if !errors.Is(err, replica.ErrNotTakenOver) {
 			return err
 		}
 		switch leader := elected(ctx, r, self); {
-		case leader != self && leader != 0 && (to == 0 || leader == to):
+		case leader != self && leader != 0 && (anyNode || leader == to):
 			return nil
 		case leader != self || try == moveTries:
 			return err
@@ -121,51 +177,26 @@ type transferring interface {
 	Serving() bool
 }
 
-// whyNone says why no other node takes the volume over, or why the one with that number does not.
-func (s *Server) whyNone(state *cluster.State, number uint64) string {
-	var why []string
-	peers := s.replica.Status().Peers
-	for i := range peers {
-		if m := state.Node(peers[i].ID.Node()); m != nil && m.Role == cluster.RoleData && (number == 0 || number == m.Number) {
-			why = append(why, s.whyNot(m, &peers[i]))
-		}
+// portOwner names the program that has the volume's port on another node, as the end of a sentence.
+// It returns "" if the port is free or the node does not answer.
+func (s *Server) portOwner(ctx context.Context, node uint64) string {
+	f := s.facts()
+	if f == nil || f.Other(node) == nil || f.Other(node).Reasons&placement.PortTaken == 0 {
+		return ""
 	}
-	return cmp.Or(strings.Join(why, "; "), "no other node keeps a copy of it")
-}
-
-func (s *Server) whyNot(m *cluster.Node, p *replica.PeerStatus) string {
-	o := s.monitor.Against(peerreport.ObstaclesOf(p))
-	switch {
-	case !p.Active:
-		return "node " + m.Name + " does not answer"
-	case !p.InSync:
-		return "the copy on node " + m.Name + " is not in sync: wait until `holdfast status` shows that it is"
-	case m.Standby || m.Leaving:
-		return "node " + m.Name + " is in standby, or about to be removed"
-	case o == 0:
-		return "node " + m.Name + " is not able to take it over just now: try again in a moment"
+	c, err := s.host.Peer(node)
+	if err != nil {
+		return ""
 	}
-	text := o.Describe(m.Name, s.spec.Load().Mounts()[0])
-	if o&^(peerreport.ObstaclesPast|peerreport.ObstaclesDisk) == 0 {
-		text += " (it takes the volume all the same if it is named: `holdfast move " + s.name + " --to " + m.Name + "`)"
-	}
-	return text
-}
-
-// hindrance says why another node cannot serve the volume: in its own words if it answers, for it
-// knows more.
-func (s *Server) hindrance(ctx context.Context, at *cluster.Node, o peerreport.Obstacles) string {
-	spec := s.spec.Load()
 	limited, cancel := context.WithTimeout(ctx, servecheck.Timeout)
 	defer cancel()
-	var texts []string
-	if c, err := s.host.Peer(at.Number); err == nil {
-		all, _ := c.CanServe(limited, *spec, true)
-		for _, n := range all {
-			for _, p := range n.Problems {
-				texts = append(texts, p.Detail)
+	checks, _ := c.CanServe(limited, *s.spec.Load(), true) // the refusal stands without the detail
+	for _, check := range checks {
+		for _, p := range check.Problems {
+			if p.Kind == api.ServePortTaken {
+				return "; " + p.Detail
 			}
 		}
 	}
-	return cmp.Or(strings.Join(texts, "; "), o.Describe(at.Name, spec.Mounts()[0]))
+	return ""
 }

@@ -3,17 +3,17 @@ package sim
 import (
 	"net/netip"
 	"slices"
-	"time"
 
 	"holdfast/internal/clusterversion"
 	"holdfast/internal/peerreport"
+	"holdfast/internal/placement"
 	"holdfast/internal/reach"
 	"holdfast/internal/replica"
 	"holdfast/internal/serving"
 )
 
 // Clients come by a network of their own. A node can be cut off from it while the nodes reach each
-// other: then another one has to lead. Package reach decides that, from what the members see of
+// other: then another one has to lead. Package placement decides that, from what the members see of
 // that network, as in package node.
 
 // cable is how a node hangs on the clients' network.
@@ -71,12 +71,14 @@ func (n *node) reaches(ip netip.Addr) bool {
 
 // approach is what a process knows of the clients' network, as monitor.Monitor does.
 type approach struct {
-	network   *reach.Network
-	questions reach.Questions
-	judge     reach.Judge
-	since     int64 // when it began to serve; 0 while it does not
-	doubtful  int64 // since when there is doubt whether clients are there; 0 without
-	reluctant bool
+	network     *reach.Network
+	questions   reach.Questions
+	history     placement.History
+	observation *reach.Observation // nil while it does not serve
+	obstacles   peerreport.Obstacles
+	since       int64 // when it began to serve; 0 while it does not
+	doubtful    int64 // since when there is doubt whether clients are there; 0 without
+	reluctant   bool
 }
 
 // Times as in package node.
@@ -117,8 +119,13 @@ func (l *life) lookOutside() {
 		}
 	}
 	l.view = reach.View{Up: self.Up, Answer: l.askAddress(), Own: self.Own, Reached: self.Reached}
-	now := time.Duration(n.clock())
-	reluctant := !self.Up || len(self.Reached)+len(self.Doubtful) == 0 || a.judge.Shunned(now) || int64(now) < l.serve.avoid
+	a.obstacles = a.history.Obstacles(l.monotonic())
+	if !self.Up {
+		a.obstacles |= peerreport.ObstacleCarrier
+	} else if len(self.Reached)+len(self.Doubtful) == 0 {
+		a.obstacles |= peerreport.ObstacleAlone
+	}
+	reluctant := a.obstacles != 0
 	l.sendReport()
 	l.turn(func(core *replica.Core, _ int64) {
 		if reluctant != a.reluctant {
@@ -126,12 +133,13 @@ func (l *life) lookOutside() {
 			core.SetReluctant(reluctant || n.marked)
 		}
 	})
-	l.judge(now, &self)
+	l.observe(&self)
+	l.place()
 }
 
 // sendReport tells the leader what the process sees of the clients' network, and of its disk.
 func (l *life) sendReport() {
-	r := peerreport.Report{View: string(l.view.Encode())}
+	r := l.fitness()
 	if d := l.n.shared; d != nil {
 		if have, err := d.capacity.Usage(); err == nil {
 			r.Free, r.Total, r.Below = have.Free, have.Total, have.Below(sharedReserve*diskScale)
@@ -166,37 +174,24 @@ func (l *life) askAddress() reach.Answer {
 	return a.questions.Answer()
 }
 
-// judge gives the lead to a member that clients reach better, if this one has it.
-func (l *life) judge(now time.Duration, self *reach.Leader) {
+// observe adds what only a leader knows to what the process sees of the clients' network.
+func (l *life) observe(self *reach.Leader) {
 	a := &l.approach
 	if l.phase() != serving.Serving {
-		a.since, a.doubtful = 0, 0
+		a.since, a.doubtful, a.observation = 0, 0, nil
 		return
 	}
 	if a.since == 0 {
 		a.since = l.w.now
 	}
 	self.Settled = l.w.now-a.since > settleTime
-	var others []reach.Member
-	for _, p := range l.manual.Core.Status(l.n.clock()).Peers {
-		m := reach.Member{Node: p.ID.Node(), Able: p.Voter && p.Active && p.InSync && !p.NeedsSnapshot && !p.Recovering && !p.Reluctant && !replica.IsWitness(p.ID.Node())}
+	doubt := len(self.Lost)+len(self.Doubtful) > 0 || slices.ContainsFunc(l.manual.Core.Status(l.n.clock()).Peers, func(p replica.PeerStatus) bool {
 		r, _ := peerreport.Decode(p.Report)
-		m.View, m.Known = reach.DecodeView([]byte(r.View))
-		others = append(others, m)
-	}
-	doubt := len(self.Lost)+len(self.Doubtful) > 0 || slices.ContainsFunc(others, func(m reach.Member) bool { return m.View.Answer == reach.Silent })
-	self.Clients = l.evidence(doubt && self.Up)
-	to, why := a.judge.Decide(now, self, others)
-	if why == reach.Stay {
-		return
-	}
-	l.turn(func(core *replica.Core, at int64) {
-		if _, err := core.TransferLeader(at, to); err == nil {
-			l.w.stats.Moved++
-			l.w.note("reach", l.n.id, to, uint64(why))
-		}
+		view, _ := reach.DecodeView([]byte(r.View))
+		return view.Answer == reach.Silent
 	})
-	a.judge.Moved(now, why)
+	self.Clients = l.evidence(doubt && self.Up)
+	a.observation = &reach.Observation{Leader: *self}
 }
 
 // evidence is whether clients that are connected are there.

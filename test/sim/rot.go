@@ -153,26 +153,12 @@ func (l *life) stepAside() {
 		return
 	}
 	l.mark(true)
-	if to := l.successor(); to != 0 {
-		l.turn(func(core *replica.Core, now int64) {
-			if _, err := core.TransferLeader(now, to); err == nil {
-				l.w.stats.Aside++
-				l.w.note("aside", l.n.id, to)
-			}
-		})
-	}
+	l.place()
 	l.after(asideRetry, l.stepAside)
 }
 
-// successor returns who could lead instead of this process, 0 if nobody could.
-func (l *life) successor() uint64 {
-	for _, p := range l.manual.Core.Status(l.n.clock()).Peers {
-		if p.Voter && p.Active && p.InSync && !p.NeedsSnapshot && !p.Recovering && !p.Reluctant && !replica.IsWitness(p.ID.Node()) {
-			return p.ID.Node()
-		}
-	}
-	return 0
-}
+// successor returns the node that should lead instead of this process, 0 if there is none.
+func (l *life) successor() uint64 { return l.decide().To }
 
 // checks is the state of `holdfast check --repair`.
 type checks struct {

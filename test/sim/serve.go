@@ -24,9 +24,8 @@ type service struct {
 	// recalled are the delegations of which clients were told; in no order.
 	recalled []uint64
 
-	watch     serving.Watch
-	restraint serving.Restraint
-	avoid     int64 // until when it leads only if no other can, after clients waited for it; by its clock
+	watch serving.Watch
+	stall serving.Stall
 	// applying is the index of the entry that is being applied, while replies to it leave.
 	applying uint64
 }
@@ -322,17 +321,10 @@ func (l *life) watchRequests() {
 		return
 	}
 	sv, now := &l.serve, l.n.clock()
-	stall := sv.watch.Look(now, l.phase() == serving.Serving && l.manual.Core.Serving(now), l.turns.Len() > 0)
-	if stall.Waits() == 0 || !sv.restraint.Allows(now, stall) {
-		return
+	sv.stall = sv.watch.Look(now, l.phase() == serving.Serving && l.manual.Core.Serving(now), l.turns.Len() > 0)
+	if sv.stall.Waits() > 0 {
+		l.place()
 	}
-	l.turn(func(core *replica.Core, now int64) {
-		if to, err := core.Resign(now); err == nil {
-			l.w.stats.Stalled++
-			l.w.note("stalled", l.n.id, to, uint64(stall.Waiting), uint64(stall.Oldest))
-			sv.avoid = now + int64(sv.restraint.Note(now))
-		}
-	})
 }
 
 // phase is what clients meet here.

@@ -9,18 +9,7 @@ import (
 	"holdfast/internal/api"
 	"holdfast/internal/doctor"
 	"holdfast/internal/peerreport"
-	"holdfast/internal/replica"
 )
-
-// CanServe reports whether a member could take over now, and serve clients no worse than this node.
-func (m *Monitor) CanServe(p *replica.PeerStatus) bool {
-	return peerreport.CanLead(p) && m.Against(peerreport.ObstaclesOf(p)) == 0
-}
-
-// Against leaves out what this node, which leads, lacks as well.
-func (m *Monitor) Against(o peerreport.Obstacles) peerreport.Obstacles {
-	return o &^ (m.Obstacles() & peerreport.ObstaclePart)
-}
 
 // describe says what obstacles of this node are.
 func (m *Monitor) describe(o peerreport.Obstacles) string {

@@ -1,11 +1,9 @@
-// Package monitor finds out at one node whether a volume's clients reach it, as package reach
-// judges that: it asks those on the clients' networks, and the volume's addresses as a client does.
+// Package monitor finds out at one node whether a volume's clients reach it. It probes the machines
+// on the clients' networks, and calls the volume's addresses as a client does.
 package monitor
 
 import (
-	"cmp"
 	"context"
-	"fmt"
 	"log/slog"
 	"net/netip"
 	"slices"
@@ -59,10 +57,10 @@ type Server interface {
 	Clients() []netip.AddrPort
 	// Contested reports whether another machine has the volume's first address, too.
 	Contested() bool
-	// Stalled reports whether this node did not answer clients a while ago.
-	Stalled() bool
-	// HandOver gives the lead to a node, or up if that fails.
-	HandOver(ctx context.Context, to uint64, why string) error
+	// PastObstacles returns the obstacles that follow from this node's recent failures as a leader.
+	PastObstacles() peerreport.Obstacles
+	// Doubt is called when this node leads and Observation suggests that clients may not reach it.
+	Doubt()
 	// Placed is told that there is something new to tell the leader; obstacles: it is about those.
 	Placed(obstacles bool)
 }
@@ -81,9 +79,8 @@ type Config struct {
 	PeerAddresses func() []netip.Addr
 }
 
-// Monitor watches how a volume's clients come to this node: it finds out whether they could, tells
-// the leader, and hands the lead over where they reach another member only. Package reach has the
-// reasons.
+// Monitor finds out whether a volume's clients could reach this node. It only reports facts:
+// package placement decides what follows from them.
 type Monitor struct {
 	Config
 	server Server
@@ -100,6 +97,7 @@ type Monitor struct {
 	// doubt whether clients reach the node.
 	clientsHeard, clientsServed atomic.Bool
 	view                        atomic.Pointer[reach.View]
+	observation                 atomic.Pointer[reach.Observation]
 	// path is what is wrong between this node, which leads, and its clients.
 	path      atomic.Pointer[string]
 	pathLasts clock.Lasting
@@ -109,7 +107,6 @@ type Monitor struct {
 
 	// What follows belongs to run.
 	followed   *config.VolumeSpec // what networks are for
-	judge      reach.Judge
 	keepalive  keepalive
 	diskHealth diskHealth
 	serving    time.Time // since when this node serves; zero if it does not
@@ -125,6 +122,10 @@ func New(server Server, c Config) *Monitor {
 
 // EncodedView is what this node sees of the clients' network, for the leader.
 func (m *Monitor) EncodedView() string { return string(m.view.Load().Encode()) }
+
+// Observation returns what this node, as the leader, last saw of the clients' network; nil if it
+// does not serve.
+func (m *Monitor) Observation() *reach.Observation { return m.observation.Load() }
 
 // Obstacles are why this node could not serve the volume's clients as others could.
 func (m *Monitor) Obstacles() peerreport.Obstacles { return peerreport.Obstacles(m.now.Load()) }
@@ -173,8 +174,8 @@ func (m *Monitor) Run(ctx context.Context) {
 	}
 }
 
-// look finds out how this node is placed, tells it, and acts on it. The channel is closed when the
-// interfaces may have changed.
+// look finds out how this node is placed, and reports it. The channel is closed when the interfaces
+// may have changed.
 func (m *Monitor) look(ctx context.Context) <-chan struct{} {
 	spec := m.server.Configured()
 	l := reach.Leader{Up: true}
@@ -199,13 +200,7 @@ func (m *Monitor) look(ctx context.Context) <-chan struct{} {
 		o |= peerreport.ObstaclePort
 		l.Hindered = true
 	}
-	now := time.Duration(m.clock.MonotonicNS())
-	if m.judge.Shunned(now) {
-		o |= peerreport.ObstacleShunned
-	}
-	if m.server.Stalled() {
-		o |= peerreport.ObstacleStalled
-	}
+	o |= m.server.PastObstacles()
 	if free, _, err := m.Disk.Space(); err == nil {
 		o |= m.diskHealth.look(m.server.DiskTakes(), free, uint64(spec.Reserve))
 	}
@@ -214,7 +209,7 @@ func (m *Monitor) look(ctx context.Context) <-chan struct{} {
 		view.Answer = networks[0].check.get()
 	}
 	m.tell(o, &view)
-	m.lead(ctx, now, &l, o)
+	m.observe(&l, o)
 	return changed
 }
 
@@ -306,9 +301,10 @@ func (m *Monitor) tell(o peerreport.Obstacles, v *reach.View) {
 	m.server.Placed(o != was)
 }
 
-// lead gives the lead to a member that clients reach better, if this node has it.
-func (m *Monitor) lead(ctx context.Context, now time.Duration, l *reach.Leader, o peerreport.Obstacles) {
+// observe adds what only the leader can know, if this node leads, and publishes the result.
+func (m *Monitor) observe(l *reach.Leader, o peerreport.Obstacles) {
 	if !m.server.IsServing() {
+		m.observation.Store(nil)
 		m.serving = time.Time{}
 		m.keepalive.keep(0)
 		m.notePath("")
@@ -318,13 +314,12 @@ func (m *Monitor) lead(ctx context.Context, now time.Duration, l *reach.Leader, 
 	}
 	if m.serving.IsZero() {
 		m.serving = time.Now()
-		m.judge.Leads(now)
 	}
 	l.Settled = time.Since(m.serving) > settleTime
 	l.Contested = m.server.Contested()
-	others, strangers := m.members()
+	silent, strangers := m.members()
 	lossy := l.Paths.Near == reach.PathUnsure || l.Paths.Near == reach.PathLossy
-	doubt := lossy || len(l.Lost)+len(l.Doubtful) > 0 || m.doubts() || slices.ContainsFunc(others, func(other reach.Member) bool { return other.View.Answer == reach.Silent })
+	doubt := lossy || len(l.Lost)+len(l.Doubtful) > 0 || m.doubts() || silent
 	if networks := *m.networks.Load(); len(networks) > 0 && l.Up {
 		first := networks[0]
 		l.Clients = m.keepalive.look(func() []*rpc.Conn {
@@ -333,69 +328,30 @@ func (m *Monitor) lead(ctx context.Context, now time.Duration, l *reach.Leader, 
 	}
 	m.clientsHeard.Store(l.Clients == reach.ClientsHeard)
 	m.clientsServed.Store(doubt && l.Clients == reach.ClientsHeard && time.Since(m.keepalive.served) < heardWithin)
+	path := describePaths(m.Name, l.Paths)
 	if l.Clients != reach.NoClients && m.keepalive.blocked > missedOne {
-		m.notePath(m.because(reach.Blocked, l, o))
+		m.notePath(reach.DescribeBlocked(m.Name))
 	} else {
-		m.notePath(describePaths(m.Name, l.Paths))
+		m.notePath(path)
 	}
-	to, why := m.judge.Decide(now, l, others)
-	if why == reach.Stay {
-		return
+	m.observation.Store(&reach.Observation{Leader: *l, Obstacles: m.describe(o), Path: path})
+	if doubt || o != 0 || path != "" || l.Clients >= reach.ClientsSilent {
+		m.server.Doubt()
 	}
-	text := m.because(why, l, o)
-	m.Log.Warn("another node takes over, as clients do not reach this one", "to", m.server.State().NodeName(to), "why", text)
-	if err := m.server.HandOver(ctx, to, text); err != nil {
-		m.Log.Warn("the lead stays where clients do not reach it; trying on", "err", err)
-	}
-	m.judge.Moved(now, why)
 }
 
-// members are the others as package reach wants them, the preferred ones first, and a test for
-// addresses that are not theirs.
-func (m *Monitor) members() (all []reach.Member, strangers func(netip.Addr) bool) {
-	state := m.server.State()
-	v := state.VolumeByID(m.Volume)
-	if v == nil {
-		return nil, func(netip.Addr) bool { return true }
-	}
-	peers := make(map[uint64]*replica.PeerStatus)
-	var ids []uint64
-	for _, p := range m.server.Status().Peers {
-		peers[p.ID.Node()] = &p
-		ids = append(ids, p.ID.Node())
-	}
+// members reports whether another member gets no answer from the volume's address, and returns a
+// test for addresses that belong to no member.
+func (m *Monitor) members() (silent bool, strangers func(netip.Addr) bool) {
 	var own []reach.ID
-	for _, id := range state.Ranked(v.Resource(), ids) {
-		p, node := peers[id], state.Node(id)
-		o := peerreport.ObstaclesOf(p)
-		member := reach.Member{
-			Node: id, Able: peerreport.CanLead(p) && o&^peerreport.ObstaclesMild == 0 && node != nil && !node.Standby && !node.Leaving,
-			Shunned: o != 0, Partial: o&peerreport.ObstaclePart != 0,
-		}
+	for _, p := range m.server.Status().Peers {
 		told, _ := peerreport.Decode(p.Report)
-		if member.View, member.Known = reach.DecodeView([]byte(told.View)); member.Known {
-			own = append(own, member.View.Own...)
+		if view, known := reach.DecodeView([]byte(told.View)); known {
+			own = append(own, view.Own...)
+			silent = silent || view.Answer == reach.Silent
 		}
-		member.Known = member.Known && p.Active // what it saw before it was lost says nothing of now
-		all = append(all, member)
 	}
-	return all, func(ip netip.Addr) bool { return !slices.Contains(own, reach.IDOf(ip)) }
-}
-
-// because says why this node gives up the lead.
-func (m *Monitor) because(why reach.Reason, l *reach.Leader, o peerreport.Obstacles) string {
-	name := m.Name
-	switch why {
-	case reach.CutOff:
-		return fmt.Sprintf("node %s is cut off from the clients' network", name)
-	case reach.BrokenPath:
-		return cmp.Or(describePaths(name, l.Paths), "packets of full size do not get between node "+name+" and clients")
-	case reach.Blocked:
-		return "nothing arrives at node " + name + " on the connections of clients, though their machines answer"
-	case reach.Unanswerable:
-		return fmt.Sprintf("clients got no answer from %s at node %s", m.server.Configured().MountAddr(), name)
-	}
-	return m.describe(o)
+	return silent, func(ip netip.Addr) bool { return !slices.Contains(own, reach.IDOf(ip)) }
 }
 
 // ClientNode reports whether an address is that of another member, which asks this node as a client

@@ -2,7 +2,6 @@ package reach
 
 import (
 	"testing"
-	"time"
 )
 
 // The addresses of the tests: three nodes, a gateway and two clients.
@@ -20,14 +19,13 @@ func seen(node uint64, own ID, answer Answer, reached ...ID) Member {
 }
 
 func (m Member) unable() Member  { m.Able = false; return m }
-func (m Member) shunned() Member { m.Shunned = true; return m }
 func (m Member) partial() Member { m.Partial = true; return m }
 func (m Member) down() Member    { m.View.Up, m.View.Reached = false, nil; return m }
 
 func (m Member) with(p Paths) Member { m.View.Paths = p; return m }
 
-// TestDecide is the table of who leads: node 1 does, and asks for its judgement.
-func TestDecide(t *testing.T) {
+// TestCompare has node 1 lead, and compare itself with the others.
+func TestCompare(t *testing.T) {
 	sound := Leader{Up: true, Settled: true, Clients: ClientsHeard, Own: []ID{nodeA}, Reached: []ID{nodeB, nodeC, gateway, client1}}
 	with := func(change func(*Leader)) Leader { l := sound; change(&l); return l }
 	cut := with(func(l *Leader) {
@@ -50,8 +48,6 @@ func TestDecide(t *testing.T) {
 		{"no carrier, and a client was heard a moment ago", with(func(l *Leader) { l.Up = false }), []Member{b}, 2, NoCarrier},
 		{"no carrier anywhere", with(func(l *Leader) { l.Up = false }), []Member{b.down(), c.down()}, 0, Stay},
 		{"no carrier, one of the others is cut off", with(func(l *Leader) { l.Up = false }), []Member{bCut, c}, 3, NoCarrier},
-		{"no carrier, the first of the others was shunned", with(func(l *Leader) { l.Up = false }), []Member{b.shunned(), c}, 3, NoCarrier},
-		{"no carrier, all others were shunned", with(func(l *Leader) { l.Up = false }), []Member{b.shunned(), c.shunned()}, 2, NoCarrier},
 		{"no carrier, the other is not in sync", with(func(l *Leader) { l.Up = false }), []Member{b.unable()}, 0, Stay},
 		{"the port is taken", with(func(l *Leader) { l.Hindered = true }), []Member{b, c}, 2, Hindered},
 		{"the port is taken everywhere", with(func(l *Leader) { l.Hindered = true }), []Member{b.unable(), c.unable()}, 0, Stay},
@@ -104,78 +100,10 @@ func TestDecide(t *testing.T) {
 		{"a member of an earlier release", cut, []Member{{Node: 2, Able: true}}, 0, Stay},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
-			if to, why := new(Judge).Decide(time.Hour, &tt.leader, tt.others); to != tt.to || why != tt.why {
+			better, why := Compare(&tt.leader, tt.others)
+			if to := append(better, 0)[0]; to != tt.to || why != tt.why {
 				t.Errorf("to %d, reason %d; want %d, %d", to, why, tt.to, tt.why)
 			}
 		})
-	}
-}
-
-// TestPauses lets a fault follow the lead around between two members: it moves less and less often.
-func TestPauses(t *testing.T) {
-	var judges [2]Judge
-	l, others := Leader{}, []Member{seen(2, nodeB, NotAsked, gateway)}
-	moves, leads, since := 0, 0, time.Hour
-	judges[0].Leads(since)
-	for now := time.Hour; now < 2*time.Hour; now += time.Second {
-		j := &judges[leads]
-		if _, why := j.Decide(now, &l, others); why == Stay || now-since < 2*time.Second {
-			continue
-		}
-		j.Moved(now, NoCarrier)
-		moves++
-		leads, since = 1-leads, now
-		judges[leads].Leads(now)
-	}
-	if moves < 5 || moves > 25 {
-		t.Errorf("%d moves in an hour", moves)
-	}
-}
-
-// TestFaultsInARow: a new fault is no reason to wait because there were others a while ago.
-func TestFaultsInARow(t *testing.T) {
-	var j Judge
-	l, others := Leader{}, []Member{seen(2, nodeB, NotAsked, gateway)}
-	for now := time.Hour; now < time.Hour+10*time.Minute; now += 30 * time.Second {
-		j.Leads(now)
-		now := now + calm + time.Second
-		if _, why := j.Decide(now, &l, others); why != NoCarrier {
-			t.Fatalf("no move after %v", now-time.Hour)
-		}
-		j.Moved(now, NoCarrier)
-	}
-}
-
-func TestShunned(t *testing.T) {
-	var j Judge
-	if j.Moved(time.Hour, NoCarrier); j.Shunned(time.Hour) {
-		t.Error("a member sees for itself when its carrier is back")
-	}
-	if j.Moved(time.Hour, Unanswerable); !j.Shunned(time.Hour) || j.Shunned(time.Hour+firstShun) {
-		t.Error("a member that nobody reached does not keep away for a while")
-	}
-	if j.Moved(time.Hour+firstShun, CutOff); !j.Shunned(time.Hour + 2*firstShun) {
-		t.Error("it does not keep away for longer the second time")
-	}
-}
-
-// A client that answers only those that do not lead moves the lead seldom, and a cable that is
-// pulled meanwhile still does at once.
-func TestClientChasesTheLead(t *testing.T) {
-	var j Judge
-	l, others := Leader{Up: true, Paths: Paths{Far: PathSilent}}, []Member{seen(2, nodeB, Answered, gateway).with(Paths{Far: PathClear})}
-	moves := 0
-	for now := time.Hour; now < 2*time.Hour; now += 2 * calm {
-		if _, why := j.Decide(now, &Leader{}, others); why != NoCarrier {
-			t.Fatalf("after %v a lost carrier moves nothing", now-time.Hour)
-		}
-		if _, why := j.Decide(now, &l, others); why != Stay {
-			j.Moved(now, why)
-			j.Leads(now)
-			moves++
-		}
-	}
-	if moves == 0 || moves > 15 {
-		t.Errorf("%d moves in an hour", moves)
 	}
 }

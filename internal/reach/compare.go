@@ -1,8 +1,9 @@
 package reach
 
 import (
+	"cmp"
+	"net/netip"
 	"slices"
-	"time"
 )
 
 // Clients is whether clients are heard of at the leader: the surest sign that they reach it.
@@ -51,9 +52,6 @@ type Member struct {
 	Node uint64
 	// Able: it could take over now and serve clients.
 	Able bool
-	// Shunned: it gave up the lead a while ago, as it could not serve, and does not know whether it
-	// could now.
-	Shunned bool
 	// Partial: as of a Leader.
 	Partial bool
 	// View is what it told; Known that it did.
@@ -76,124 +74,73 @@ const (
 	Blocked             // nothing comes by the connections of clients whose machines answer
 )
 
-// Pauses between moves: who leads again and gives up the lead again, at once, leads for longer each
-// time before it may, so that a fault that no member is spared does not chase the lead around.
-const (
-	freeMoves  = 2
-	firstPause = 5 * time.Second
-	maxPause   = 10 * time.Minute
-	// calm is how long a lead lasts at least, beyond the pause, that ends by a new fault and not by
-	// the old one.
-	calm = 5 * time.Second
-	// forgetAfter is after how long without a move the next one is free again.
-	forgetAfter = 20 * time.Minute
-	// firstShun is for how long a member keeps away from the lead that others took from it because
-	// nobody reached it. It cannot see by itself whether that is over.
-	firstShun = 5 * time.Minute
-	maxShun   = time.Hour
-)
-
-// Judge decides for one member when it gives up the lead, and to whom. Times are of any monotonic
-// clock.
-type Judge struct {
-	leads time.Duration // since when it leads
-	moves int           // in a row
-	last  time.Duration // of the last move
-	shuns int
-	until time.Duration // keeps away from the lead
-	// Moves for BrokenPath and Blocked rest on how clients behave, so a client could bring them
-	// about. They become rarer each time, and hold up no others.
-	suspicions int
-	suspected  time.Duration
+// Observation is what the leader has found out about the clients' network.
+type Observation struct {
+	Leader
+	// Obstacles and Path describe what keeps the leader from serving, and what is wrong with the
+	// path to its clients. They are empty if nothing is.
+	Obstacles, Path string
 }
 
-// Leads notes that this member leads now.
-func (j *Judge) Leads(now time.Duration) {
-	j.leads = now
-	j.until = 0 // it was told to, or nobody else could
-}
-
-// Decide says to whom the lead should go, and why; it is to stay where it is if the reason is Stay.
-// others are in the order of preference.
-func (j *Judge) Decide(now time.Duration, l *Leader, others []Member) (to uint64, why Reason) {
-	if now-j.leads < j.pause(now) {
-		return 0, Stay
+// Describe says why leadership should leave the node of that name, which serves an address.
+func (o *Observation) Describe(why Reason, node string, address netip.AddrPort) string {
+	switch why {
+	case CutOff:
+		return "node " + node + " is cut off from the clients' network"
+	case BrokenPath:
+		return cmp.Or(o.Path, "packets of full size do not get between node "+node+" and clients")
+	case Blocked:
+		return DescribeBlocked(node)
+	case Unanswerable:
+		return "clients got no answer from " + address.String() + " at node " + node
 	}
+	return o.Obstacles
+}
+
+// DescribeBlocked describes ClientsBlocked at the node of that name.
+func DescribeBlocked(node string) string {
+	return "nothing arrives at node " + node + " on the connections of clients, though their machines answer"
+}
+
+// Compare returns the members that clients reach better than the leader, and why. Those that reach
+// the most machines come first, otherwise they keep their order. The reason is Stay if there is no
+// such member.
+func Compare(l *Leader, others []Member) (better []uint64, why Reason) {
 	able := slices.DeleteFunc(slices.Clone(others), func(m Member) bool { return !m.Able || !m.Known || !m.View.Up })
 	switch {
 	case len(able) == 0:
-		return 0, Stay
+		return nil, Stay
 	case l.Hindered:
 		return widest(able), Hindered
 	case !l.Up:
 		return widest(able), NoCarrier
-	case l.lostMust(able) != 0:
-		return l.lostMust(able), CutOff
+	case len(l.lostMust(able)) > 0:
+		return widest(l.lostMust(able)), CutOff
 	case l.Partial && len(complete(able)) > 0:
 		return widest(complete(able)), Incomplete
 	case l.Clients == ClientsHeard || l.Clients == ClientsAsked:
-		return j.suspect(now, l, able)
+		return l.suspect(able)
 	}
-	better := slices.DeleteFunc(slices.Clone(able), func(m Member) bool { return !l.surpassedBy(&m.View) })
-	if len(better) > 0 {
-		return widest(better), CutOff
+	if further := slices.DeleteFunc(slices.Clone(able), func(m Member) bool { return !l.surpassedBy(&m.View) }); len(further) > 0 {
+		return widest(further), CutOff
 	}
 	if l.Settled && !l.Contested && l.unanswerable(others) {
 		seeing := slices.DeleteFunc(able, func(m Member) bool { return !l.sharedWith(&m.View) })
 		return widest(seeing), Unanswerable
 	}
-	return j.suspect(now, l, able)
+	return l.suspect(able)
 }
 
-// suspect decides by what only the clients show: to the other members, the leader looks well.
-func (j *Judge) suspect(now time.Duration, l *Leader, able []Member) (to uint64, why Reason) {
-	if j.suspicions > 0 && now-j.suspected < min(firstPause<<min(j.suspicions-1, 10), maxPause) {
-		return 0, Stay
-	}
-	if better := slices.DeleteFunc(slices.Clone(able), func(m Member) bool { return !l.Paths.surpassedBy(m.View.Paths) }); len(better) > 0 {
-		return widest(better), BrokenPath
+// suspect compares by what only the clients show: to the other members, the leader looks well.
+func (l *Leader) suspect(able []Member) (better []uint64, why Reason) {
+	if clearer := slices.DeleteFunc(slices.Clone(able), func(m Member) bool { return !l.Paths.surpassedBy(m.View.Paths) }); len(clearer) > 0 {
+		return widest(clearer), BrokenPath
 	}
 	seeing := slices.DeleteFunc(able, func(m Member) bool { return !l.sharedWith(&m.View) })
 	if l.Clients == ClientsBlocked && !l.Contested && len(seeing) > 0 {
 		return widest(seeing), Blocked
 	}
-	return 0, Stay
-}
-
-// Moved notes that the lead was given up.
-func (j *Judge) Moved(now time.Duration, why Reason) {
-	if now-j.leads > j.pause(now)+calm {
-		j.moves = 0
-	}
-	j.moves++
-	j.last = now
-	suspected := why == BrokenPath || why == Blocked
-	if suspected {
-		if now-j.suspected > forgetAfter {
-			j.suspicions = 0
-		}
-		j.suspicions++
-		j.suspected = now
-	}
-	if suspected || why == CutOff || why == Unanswerable {
-		if now-j.until > maxShun {
-			j.shuns = 0
-		}
-		j.until = now + min(firstShun<<min(j.shuns, 10), maxShun)
-		j.shuns++
-	}
-}
-
-// Shunned reports whether this member should rather not lead, because it was cut off from clients a
-// while ago.
-func (j *Judge) Shunned(now time.Duration) bool { return now < j.until }
-
-// pause is how long this member has to lead before it may give up the lead.
-func (j *Judge) pause(now time.Duration) time.Duration {
-	if j.moves < freeMoves || now-j.last > forgetAfter {
-		return 0
-	}
-	return min(firstPause<<min(j.moves-freeMoves, 10), maxPause)
+	return nil, Stay
 }
 
 // complete returns those that reach all networks of the clients.
@@ -201,17 +148,14 @@ func complete(members []Member) []Member {
 	return slices.DeleteFunc(slices.Clone(members), func(m Member) bool { return m.Partial })
 }
 
-// widest returns who reaches most, the first of those that reach as many. One that could not serve
-// a while ago comes after all others.
-func widest(members []Member) uint64 {
-	best := &members[0]
+// widest sorts members by how many machines they reach, and returns their nodes.
+func widest(members []Member) []uint64 {
+	slices.SortStableFunc(members, func(a, b Member) int { return len(b.View.Reached) - len(a.View.Reached) })
+	nodes := make([]uint64, len(members))
 	for i := range members {
-		m := &members[i]
-		if best.Shunned && !m.Shunned || best.Shunned == m.Shunned && len(m.View.Reached) > len(best.View.Reached) {
-			best = m
-		}
+		nodes[i] = members[i].Node
 	}
-	return best.Node
+	return nodes
 }
 
 // surpassedBy reports whether a member reaches all that the leader reaches, and something that the
@@ -227,19 +171,15 @@ func (l *Leader) surpassedBy(v *View) bool {
 	return slices.ContainsFunc(l.Lost, func(id ID) bool { return counts(id) && slices.Contains(v.Reached, id) })
 }
 
-// lostMust returns a member that reaches what the leader must reach and has lost, and all else that
-// it must reach; 0 if there is none.
-func (l *Leader) lostMust(able []Member) uint64 {
+// lostMust returns the members that reach everything that the leader must reach, if the leader has
+// lost any of it.
+func (l *Leader) lostMust(able []Member) []Member {
 	if !slices.ContainsFunc(l.Must, func(id ID) bool { return slices.Contains(l.Lost, id) }) {
-		return 0
+		return nil
 	}
-	better := slices.DeleteFunc(slices.Clone(able), func(m Member) bool {
+	return slices.DeleteFunc(slices.Clone(able), func(m Member) bool {
 		return slices.ContainsFunc(l.Must, func(id ID) bool { return !slices.Contains(m.View.Reached, id) })
 	})
-	if len(better) == 0 {
-		return 0
-	}
-	return widest(better)
 }
 
 // sharedWith reports whether a member reaches somebody whom the leader reaches too, so that it is

@@ -1,0 +1,62 @@
+package sim
+
+import (
+	"time"
+
+	"holdfast/internal/cluster"
+	"holdfast/internal/peerreport"
+	"holdfast/internal/placement"
+	"holdfast/internal/replica"
+	"holdfast/internal/serving"
+)
+
+// monotonic reads the node's monotonic clock for package placement.
+func (l *life) monotonic() time.Time { return time.Unix(0, l.n.clock()) }
+
+// fitness is the part of the process's report that says whether it could lead.
+func (l *life) fitness() peerreport.Report {
+	return peerreport.Report{View: string(l.view.Encode()), Damaged: l.n.marked, Obstacles: uint64(l.approach.obstacles)}
+}
+
+// decide asks package placement whether leadership should move, as the placer of a volume's server
+// does. The simulated cluster has no standby and no preferences.
+func (l *life) decide() placement.Decision {
+	st := l.manual.Core.Status(l.n.clock())
+	if st.Role != replica.RoleLeader {
+		return placement.Decision{}
+	}
+	state, v := &cluster.State{}, &cluster.Volume{}
+	for _, n := range l.w.nodes {
+		state.Nodes = append(state.Nodes, cluster.Node{Number: n.id})
+		v.Members = append(v.Members, n.id)
+	}
+	own := l.fitness()
+	f := placement.Gather(l.monotonic(), state, v, &own, &st)
+	if l.phase() == serving.Serving {
+		f.Network, f.Stall = l.approach.observation, l.serve.stall
+	}
+	l.approach.history.Observe(f)
+	return placement.Decide(f, &l.approach.history)
+}
+
+// place transfers leadership if package placement says so.
+func (l *life) place() {
+	d := l.decide()
+	if d.To == 0 {
+		return
+	}
+	l.turn(func(core *replica.Core, now int64) {
+		transfer, count := core.TransferLeader, &l.w.stats.Moved
+		switch d.Cause {
+		case placement.Frozen, placement.Slow:
+			transfer, count = core.Resign, &l.w.stats.Stalled
+		case placement.Unsound:
+			count = &l.w.stats.Aside
+		}
+		if _, err := transfer(now, d.To); err == nil {
+			*count++
+			l.w.note("placed", l.n.id, d.To, uint64(d.Cause))
+			l.approach.history.Moved(l.monotonic(), d)
+		}
+	})
+}
