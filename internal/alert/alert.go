@@ -27,6 +27,9 @@ type Rule struct {
 	After time.Duration
 	// Here is set where it is about what the node that was asked sees, so that it is no event.
 	Here bool
+	// Benign is set if volumes can be safe and served in spite of such an alert. Any other alert
+	// keeps the verdict from saying so: a new rule is cautious by default.
+	Benign bool
 	// Says, Means and Do are the row of the administrator's table. Says is a part of the text, in
 	// which X, N and the like stand for names and numbers.
 	Says, Means, Do string
@@ -92,6 +95,17 @@ func Fill(s *api.Status) {
 func Eventful(code string) bool {
 	i := slices.IndexFunc(rules, func(r Rule) bool { return r.Code == code })
 	return i >= 0 && !rules[i].Here
+}
+
+// doubt returns the first alert of the mildest severity that is not benign, or nil.
+func (s *view) doubt() *api.Alert {
+	for i := range s.alerts {
+		a := &s.alerts[i]
+		if a.Severity == api.SeverityAttention && !slices.ContainsFunc(rules, func(r Rule) bool { return r.Code == a.Code && r.Benign }) {
+			return a
+		}
+	}
+	return nil
 }
 
 // rank orders severities, the worst last.

@@ -358,7 +358,47 @@ var examples = []struct {
 		}, "--without a"},
 	{"near-limit", func(s *api.Status) { s.Volumes[0].SizeBytes, s.Volumes[0].UsedBytes = 100, 96 }, func(s *api.Status) { s.Volumes[0].SizeBytes, s.Volumes[0].UsedBytes = 100, 95 }, "resize main"},
 	{"standby", func(s *api.Status) { s.Nodes[1].Standby = true }, nil, "unstandby b"},
+	{"shut-out", settingFault(api.FaultShutOut, time.Minute), settingFault(api.FaultShutOut, time.Second), "node port 10.0.0.1:2049 on node a"},
+	{"not-in-effect", settingFault(api.FaultNotInEffect, time.Minute), settingFault(api.FaultNotInEffect, time.Second), "address already in use"},
+	{"failover-unsettled",
+		func(s *api.Status) { s.Groups = []api.GroupStatus{{Name: "web", Node: "a", State: api.GroupsUnknown}} },
+		func(s *api.Status) { s.Groups = []api.GroupStatus{{Name: "web", State: api.GroupOff}} }, "cannot be asked"},
 	{"maintenance", func(s *api.Status) { s.Maintenance = "new switches" }, nil, "new switches"},
+}
+
+func settingFault(kind api.FaultKind, lasts time.Duration) func(s *api.Status) {
+	return func(s *api.Status) {
+		s.Nodes[0].Faults = []api.Fault{{Kind: kind, Node: "a", Setting: "node port 10.0.0.1:2049", Detail: "address already in use", For: lasts}}
+	}
+}
+
+// TestVerdictClaimsNoMore checks that only benign alerts leave the verdict saying that all volumes
+// are safe and served.
+func TestVerdictClaimsNoMore(t *testing.T) {
+	for _, e := range examples {
+		s := healthy()
+		e.is(s)
+		alerts, verdict := Judge(s)
+		benign := !slices.ContainsFunc(alerts, func(a api.Alert) bool {
+			return !rules[slices.IndexFunc(rules, func(r Rule) bool { return r.Code == a.Code })].Benign
+		})
+		if strings.Contains(verdict.Text, "safe and served") && !benign {
+			t.Errorf("%s: the verdict is %q", e.code, verdict.Text)
+		}
+	}
+}
+
+// TestHolderWithoutMajority asks the node that runs a group a moment after the others fell silent,
+// while it still believes in a leader of the cluster.
+func TestHolderWithoutMajority(t *testing.T) {
+	s := healthy()
+	s.Volumes = []api.VolumeStatus{volume("main", 1, "a")}
+	s.Volumes[0].Group, s.Groups = "web", []api.GroupStatus{{Name: "web", Node: "a", Nodes: []string{"a", "b"}, State: api.GroupsUnknown}}
+	silence(s, "b", "c", "w")
+	Fill(s)
+	if text := s.Verdict.Text + strings.Join(s.Warnings, " "); strings.Contains(text, "served") {
+		t.Error(text)
+	}
 }
 
 func ptr[T any](v T) *T { return &v }

@@ -2,6 +2,7 @@ package alert
 
 import (
 	"cmp"
+	"slices"
 
 	"holdfast/internal/api"
 )
@@ -24,6 +25,22 @@ func groupStopped(s *view, found func(api.Alert)) {
 			a.Text += ": " + why
 		}
 		found(a)
+	}
+}
+
+// groupUnsettled is about failover groups that should run and are not known to, before that has
+// lasted long enough for groupStopped.
+func groupUnsettled(s *view, found func(api.Alert)) {
+	why := map[api.GroupState]string{
+		api.GroupStarts: "it is starting", api.GroupStops: "it is stopping", api.GroupWaits: "it waits for a node",
+		api.GroupSilent: "its node does not answer", api.GroupsUnknown: "the cluster's leader cannot be asked",
+	}
+	for i := range s.Groups {
+		g := &s.Groups[i]
+		stopped := slices.ContainsFunc(s.alerts, func(a api.Alert) bool { return a.Group == g.Name && a.Severity == api.SeverityDown })
+		if why[g.State] != "" && !stopped && !s.apart {
+			found(api.Alert{Group: g.Name, Node: g.Node, Text: "failover group " + g.Name + " is not known to run: " + why[g.State], Cure: "Ask again"})
+		}
 	}
 }
 

@@ -285,10 +285,14 @@ func groupDown(s *view, found func(api.Alert)) {
 	must := fmt.Sprintf("%d of %s must be up and reach each other", s.Group.Majority, list(all))
 	switch {
 	case len(all)-len(silent) < s.Group.Majority:
+		others := "Volumes whose own nodes are up are served"
+		if len(s.Groups) > 0 {
+			others = "Failover groups stop, with the volumes on their storage"
+		}
 		found(api.Alert{
 			For:  s.Group.Leaderless,
 			Text: "the configuration cannot be changed, because that needs a majority of the nodes: " + list(silent) + number(silent, " does", " do") + " not answer",
-			Cure: strings.ToUpper(must[:1]) + must[1:] + ". Volumes whose own nodes are up are served. If so many are lost for good, `holdfast recover` continues without them",
+			Cure: strings.ToUpper(must[:1]) + must[1:] + ". " + others + ". If so many are lost for good, `holdfast recover` continues without them",
 		})
 	case s.ClusterLeader == "":
 		found(api.Alert{

@@ -16,6 +16,8 @@ const (
 	unreached = 2 * time.Second
 	// Late is how far a replica may be behind before it does not count as one that is in sync.
 	Late = 5 * time.Second
+	// retried is how long a node may try in vain to put a setting into effect.
+	retried = 3 * time.Second
 	// unnamed is how long a name server may be silent.
 	unnamed = 10 * time.Second
 	// groupMoves is how long a failover group may be between two nodes.
@@ -152,6 +154,12 @@ var rules = []Rule{
 		Do:    "mend what it names; `holdfast group show web` tells what happened. After mending a failure: `holdfast group retry web`",
 	},
 	{
+		Code: "shut-out", Severity: api.SeverityAttention, After: retried, find: eachSetting(api.FaultShutOut, shutOut),
+		Says:  "new clients cannot connect to X on node Y",
+		Means: "another program has the port, the machine does not have the address, or the node is out of connections or file descriptors. Clients that are connected may still be served",
+		Do:    "fix the cause that it names; the node keeps trying",
+	},
+	{
 		Code: codeShared, Severity: api.SeverityAttention, find: addressShared,
 		Says:  "volume V: another machine also has its address X",
 		Means: "a machine that is not a node was given the volume's address. The leader keeps the address, and says so on the network each time that the other machine claims it. But clients may reach that machine for a moment, and wait",
@@ -225,7 +233,7 @@ var rules = []Rule{
 		Do:    "nothing, if it goes away by itself; otherwise have the copy made anew with the command that it names. Do not put the old files back: they lack what the copy has promised since, and the node refuses them",
 	},
 	{
-		Code: "foreign-address", Severity: api.SeverityAttention, find: foreignAddress,
+		Code: "foreign-address", Severity: api.SeverityAttention, find: foreignAddress, Benign: true,
 		Says:  "other nodes look for node X at Y, but its machine does not have that address",
 		Means: "the machine has a new address, or the node was given a wrong one when it was formed. The others reach it only as long as it reaches them",
 		Do:    "give the machine that address, or [tell the node](#nodes-come-and-go) the one that it has",
@@ -243,13 +251,13 @@ var rules = []Rule{
 		Do:    "look at the disk and the kernel's log there (`dmesg`). The copies on it fall behind meanwhile",
 	},
 	{
-		Code: "disk-slow", Severity: api.SeverityAttention, find: diskSlow,
+		Code: "disk-slow", Severity: api.SeverityAttention, find: diskSlow, Benign: true,
 		Says:  "the disk of node X is slow",
 		Means: "each write takes a fifth of a second or more. Other nodes lead its volumes if they can. Clients notice if too few other copies are faster",
 		Do:    "see what else uses the disk, and whether it or its controller fails (`dmesg`, `smartctl`)",
 	},
 	{
-		Code: CodeCrowded, Severity: api.SeverityAttention, find: crowded,
+		Code: CodeCrowded, Severity: api.SeverityAttention, find: crowded, Benign: true,
 		Says:  "node X has N volumes, but can handle only M",
 		Means: "each volume takes some processor time even when nothing happens, and a failure makes work for all at once: clients may then wait for long",
 		Do:    "spread the volumes over more nodes, or turn some of them into exports of one volume",
@@ -268,25 +276,25 @@ var rules = []Rule{
 		Do:    "mend what it names; run `holdfast doctor` on that node",
 	},
 	{
-		Code: "large-packets-lost", Severity: api.SeverityAttention, find: largeLost,
+		Code: "large-packets-lost", Severity: api.SeverityAttention, find: largeLost, Benign: true,
 		Says:  "large packets are lost between nodes X and Y",
 		Means: "a switch or a tunnel between them takes smaller packets than their interfaces send",
 		Do:    "set the same MTU on the interfaces of both and on the switch; `holdfast doctor` finds out which size passes",
 	},
 	{
-		Code: "packets-lost", Severity: api.SeverityAttention, find: lossy,
+		Code: "packets-lost", Severity: api.SeverityAttention, find: lossy, Benign: true,
 		Says:  "N % of the packets are lost between nodes X and Y",
 		Means: "a bad cable or port, or an overloaded link; writes wait until the packets are sent again",
 		Do:    "look at `ip -s link` on both, and at the counters of the switch",
 	},
 	{
-		Code: "one-way", Severity: api.SeverityAttention, find: oneWay,
+		Code: "one-way", Severity: api.SeverityAttention, find: oneWay, Benign: true,
 		Says:  "packets from node X do not reach node Y",
 		Means: "the network between them works in one direction only: a firewall, a route or half a fibre",
 		Do:    "compare the routes and the firewall rules of both; look at the cable",
 	},
 	{
-		Code: "no-link", Severity: api.SeverityAttention, After: unreached, find: noLink,
+		Code: "no-link", Severity: api.SeverityAttention, After: unreached, find: noLink, Benign: true,
 		Says:  "nodes X and Y cannot reach each other",
 		Means: "both answer, but the network between them is cut",
 		Do:    "look at the network between them; volumes are led by a node that reaches most others",
@@ -310,19 +318,25 @@ var rules = []Rule{
 		Do:    "look at the firewall, the routes, the MTU and the switch port of the leader; `holdfast move main` tries another node",
 	},
 	{
+		Code: "not-in-effect", Severity: api.SeverityAttention, After: retried, find: eachSetting(api.FaultNotInEffect, notInEffect),
+		Says:  "X is not in effect",
+		Means: "the setting was accepted, but something keeps it from working. For example, the path of an export is a symbolic link",
+		Do:    "fix the cause that it names, or take the setting back",
+	},
+	{
 		Code: "must-answer", Severity: api.SeverityAttention, After: unnamed, find: mustAnswer,
 		Says:  "volume V: its leader, node X, cannot reach Y",
 		Means: "nobody answers at an address that `--must-answer` names, so it does not help to find the node that clients reach",
 		Do:    "check whether that machine is up, and whether the address is right: `holdfast volume set main --must-answer 10.0.0.1`",
 	},
 	{
-		Code: "nearly-full", Severity: api.SeverityAttention, find: nearlyFull,
+		Code: "nearly-full", Severity: api.SeverityAttention, find: nearlyFull, Benign: true,
 		Says:  "volume V: the disk of node X is nearly full",
 		Means: "the space left above the volume's reserve is less than the reserve itself. When it is used up, growth is refused",
 		Do:    "remove files, or enlarge the file system of `/var/lib/holdfast` there",
 	},
 	{
-		Code: "no-room", Severity: api.SeverityAttention, find: noRoom,
+		Code: "no-room", Severity: api.SeverityAttention, find: noRoom, Benign: true,
 		Says:  "volume V: node X has too little disk space for a copy",
 		Means: "the disk of that node is too small, or too full, for the copy that it should get",
 		Do:    "free space there, enlarge the disk, or let another node keep the copy",
@@ -370,6 +384,12 @@ var rules = []Rule{
 		Do:    "ask another node; look at the network between the two",
 	},
 	{
+		Code: "failover-unsettled", Severity: api.SeverityAttention, find: groupUnsettled, Here: true,
+		Says:  "failover group X is not known to run",
+		Means: "it is starting or moving, its node is silent, or the cluster's leader cannot be asked",
+		Do:    "ask again; `holdfast group show web` has more",
+	},
+	{
 		Code: "group-down", Severity: api.SeverityAttention, After: leaderless, find: groupDown,
 		Says:  "the configuration cannot be changed",
 		Means: "the cluster's own group has no leader: too few nodes, witness included, are up and reach each other. Volumes that have their own majority are served",
@@ -388,7 +408,7 @@ var rules = []Rule{
 		Do:    "look at what it names; `holdfast node fence a AGENT NAME=VALUE...` sets the device anew. It is tried again every minute",
 	},
 	{
-		Code: "failover-failed", Severity: api.SeverityAttention, find: groupFailed,
+		Code: "failover-failed", Severity: api.SeverityAttention, find: groupFailed, Benign: true,
 		Says:  "failover group X has failed on node Y",
 		Means: "a resource or a monitor has failed there in the last ten minutes. After two restarts the group moves, and keeps away from that node for ten minutes",
 		Do:    "mend what it names; then `holdfast group retry web`, or wait",
@@ -400,25 +420,25 @@ var rules = []Rule{
 		Do:    "`holdfast group plan web --without a` says why",
 	},
 	{
-		Code: "node-silent", Severity: api.SeverityAttention, find: nodeSilent,
+		Code: "node-silent", Severity: api.SeverityAttention, find: nodeSilent, Benign: true,
 		Says:  "node X does not answer",
 		Means: "it is off, cut off, or its service is down",
 		Do:    "`systemctl status holdfast` and `journalctl -u holdfast` there; if its disk is gone, [replace it](#a-disk-or-a-whole-machine)",
 	},
 	{
-		Code: "clocks-differ", Severity: api.SeverityAttention, find: clocksDiffer,
+		Code: "clocks-differ", Severity: api.SeverityAttention, find: clocksDiffer, Benign: true,
 		Says:  "the clock of node X is N ahead",
 		Means: "it does not keep the time of the same time servers. With three clocks or more, the message says whose is wrong",
 		Do:    "look at `chronyc sources` or `timedatectl` there",
 	},
 	{
-		Code: "two-voters", Severity: api.SeverityAttention, find: twoVoters,
+		Code: "two-voters", Severity: api.SeverityAttention, find: twoVoters, Benign: true,
 		Says:  "only two nodes can vote",
 		Means: "if either is lost, nothing can be configured",
 		Do:    "add a third data node, or a witness",
 	},
 	{
-		Code: "certificate-ends", Severity: api.SeverityAttention, find: certificateEnds,
+		Code: "certificate-ends", Severity: api.SeverityAttention, find: certificateEnds, Benign: true,
 		Says:  "the certificate of node X expires on DATE and was not renewed",
 		Means: "nodes renew their certificates by themselves when a third of the time is left; this one has not",
 		Do:    "start the node, where it reaches a data node",
@@ -436,37 +456,37 @@ var rules = []Rule{
 		Do:    "give each machine a [name of its own](#machines-of-one-name)",
 	},
 	{
-		Code: "stray-volumes", Severity: api.SeverityAttention, find: strayVolumes,
+		Code: "stray-volumes", Severity: api.SeverityAttention, find: strayVolumes, Benign: true,
 		Says:  "volumes that the cluster does not know are on the storage of group X",
 		Means: "the cluster was recovered from a state that lacks them. They are neither served nor deleted",
 		Do:    "`holdfast volume release --from` gets their files out. If nobody needs them, delete their folders",
 	},
 	{
-		Code: "leftover-files", Severity: api.SeverityAttention, find: leftoverFiles,
+		Code: "leftover-files", Severity: api.SeverityAttention, find: leftoverFiles, Benign: true,
 		Says:  "node X cannot put away the files of a deleted or released volume",
 		Means: "their folder on a group's storage cannot be moved. The node keeps trying",
 		Do:    "mend what it names, and repeat `holdfast volume release` if that was waiting",
 	},
 	{
-		Code: "copies-kept", Severity: api.SeverityAttention, find: copyKept,
+		Code: "copies-kept", Severity: api.SeverityAttention, find: copyKept, Benign: true,
 		Says:  "node X keeps old copies that nobody uses",
 		Means: "a copy was made anew, or a volume was recovered without it. Its files are kept, in case that was wrong",
 		Do:    "when nobody needs them, delete what is in the folder that it names",
 	},
 	{
-		Code: "near-limit", Severity: api.SeverityAttention, find: nearLimit,
+		Code: "near-limit", Severity: api.SeverityAttention, find: nearLimit, Benign: true,
 		Says:  "volume V: it has nearly reached its size limit",
 		Means: "95 % of the volume's size is used",
 		Do:    "`holdfast volume resize main +100GiB`, or remove files",
 	},
 	{
-		Code: "standby", Severity: api.SeverityAttention, find: standby,
+		Code: "standby", Severity: api.SeverityAttention, find: standby, Benign: true,
 		Says:  "node X is in standby",
 		Means: "somebody put it there",
 		Do:    "when the work is done: `holdfast unstandby X`",
 	},
 	{
-		Code: "maintenance", Severity: api.SeverityAttention, find: maintenance,
+		Code: "maintenance", Severity: api.SeverityAttention, find: maintenance, Benign: true,
 		Says:  "the cluster is in maintenance",
 		Means: "as above",
 		Do:    "when the work is done: `holdfast maintenance off`",

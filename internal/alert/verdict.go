@@ -43,6 +43,9 @@ func (s *view) sum(worst api.Severity) string {
 		}
 		return volumes + number(s.about(worst), " is", " are") + " served, but the next failure stops " + number(s.about(worst), "it", "them") + next + s.silence()
 	case api.SeverityReduced:
+		if s.doubt() != nil {
+			return volumes + number(s.about(worst), " lacks", " lack") + " a copy, and something else needs your attention." + s.silence()
+		}
 		return "all volumes are served and survive another failure, but " + volumes + number(s.about(worst), " lacks", " lack") + " a copy." + s.silence()
 	case api.SeverityAttention:
 		return s.attention()
@@ -85,6 +88,10 @@ func (s *view) attention() string {
 		return "all volumes are served, but another machine has the address of one, too, so that clients may wait." + s.silence()
 	case slices.ContainsFunc(s.alerts, func(a api.Alert) bool { return a.Code == codeFull }):
 		return "all volumes are safe, but clients cannot write to " + s.unwritable() + ": a disk is full." + s.silence()
+	case s.doubt() != nil:
+		a := *s.doubt()
+		a.Cure = ""
+		return a.String() + "." + s.silence()
 	case len(s.Volumes) == 0 && len(s.Groups) > 0:
 		return "no failover group is down, but something needs your attention." + s.silence()
 	case len(s.in(api.NodeSilent)) > 0:
@@ -138,7 +145,7 @@ func (s *view) volumes(severity api.Severity) string {
 func (s *view) single() []string {
 	var names []string
 	for i := range s.Volumes {
-		if s.Volumes[i].Copies == 1 && s.Volumes[i].Group == "" {
+		if v, g := &s.Volumes[i], s.GroupOf(&s.Volumes[i]); v.Copies == 1 && (v.Group == "" || g != nil && len(g.Nodes) == 1) {
 			names = append(names, s.Volumes[i].Name)
 		}
 	}

@@ -37,12 +37,27 @@ const (
 	ServeAddressOwn   ServeProblemKind = "address-own"    // the node's machine has the address for itself
 )
 
+// ExportSetting is the Setting of a fault of the export with that path.
+func ExportSetting(path string) string { return "export " + path }
+
+// ExportProblem says why the volume's leader cannot export a path; "" if it has not said so.
+func (v *VolumeStatus) ExportProblem(path string) string {
+	for _, f := range v.Faults {
+		if f.Kind == FaultNotInEffect && f.Setting == ExportSetting(path) {
+			return f.Detail
+		}
+	}
+	return ""
+}
+
 // Lacking says what clients of a volume still wait for until they get it as spec says; "" if
-// nothing.
+// nothing. An export with an ExportProblem is not waited for.
 func (v *VolumeStatus) Lacking(spec *config.VolumeSpec) string {
 	var paths []string
 	for i := range spec.Exports {
-		paths = append(paths, spec.Exports[i].Path)
+		if path := spec.Exports[i].Path; v.ExportProblem(path) == "" {
+			paths = append(paths, path)
+		}
 	}
 	slices.Sort(paths)
 	switch {

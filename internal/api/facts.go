@@ -18,6 +18,8 @@ type Fault struct {
 	Node string `json:"node"`
 	// Peer is the other end, if the fault is between two nodes.
 	Peer string `json:"peer,omitempty"`
+	// Setting names what is not in effect, or the port that is closed, for the kinds that have one.
+	Setting string `json:"setting,omitempty"`
 	// Detail is for people: an error, or what is missing. No code reads it.
 	Detail string `json:"detail,omitempty"`
 	// Percent is how much, of a fault that has a share.
@@ -60,6 +62,11 @@ const (
 	// FaultCannotServe: the node cannot serve a volume's clients: its port is taken, or its
 	// client-side interface has no carrier.
 	FaultCannotServe FaultKind = "cannot-serve"
+	// FaultNotInEffect: Setting was accepted, but is not in effect; Detail says why. Node is empty
+	// if the cause lies at no particular node.
+	FaultNotInEffect FaultKind = "not-in-effect"
+	// FaultShutOut: new clients cannot connect to Setting; Detail says why.
+	FaultShutOut FaultKind = "shut-out"
 	// FaultNames: the name server does not answer, and an export's client list has host names.
 	FaultNames FaultKind = "names-unanswered"
 

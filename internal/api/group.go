@@ -67,7 +67,8 @@ type GroupFailure struct {
 
 // Alone reports whether the group runs, and none of the other nodes that are meant to could.
 func (g *GroupStatus) Alone() bool {
-	return g.State == GroupRuns && len(g.Nodes) > 1 && !slices.ContainsFunc(g.Able, func(n string) bool { return n != g.Node })
+	return g.State == GroupRuns && slices.ContainsFunc(g.Nodes, func(n string) bool { return n != g.Node }) &&
+		!slices.ContainsFunc(g.Able, func(n string) bool { return n != g.Node })
 }
 
 // Guard is what keeps two nodes from running a failover group at a time when one is silent.

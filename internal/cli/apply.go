@@ -142,17 +142,14 @@ if the file is invalid or the changes were not confirmed, 1 otherwise.`,
 			if gone := p.deleted(state); len(gone) > 0 && !remove {
 				return usagef("the file does not have %s: to delete what it does not have, with all data in it, add --delete; to keep it, see `holdfast export-config`", list(gone))
 			}
-			if len(p.Changes) == 0 || dry {
-				return nil
+			moved := p.moved(state)
+			if err := o.checkServeAll(cmd.Context(), c, p.spec, moved, force); err != nil || len(p.Changes) == 0 || dry {
+				return err
 			}
 			if p.dangerous() && !yes {
 				if err := o.confirmPlan(cmd.Context()); err != nil {
 					return err
 				}
-			}
-			moved := p.moved(state)
-			if err := o.checkServeAll(cmd.Context(), c, p.spec, moved, force); err != nil {
-				return err
 			}
 			res, err := asking(cmd.Context(), o, "waiting for the cluster to accept the change", func(ctx context.Context) (cluster.Result, error) {
 				return c.DoAndWait(ctx, cluster.Command{ApplySpec: &cluster.ApplySpec{Base: p.Revision, Spec: *p.spec, Delete: remove}})
@@ -166,6 +163,9 @@ if the file is invalid or the changes were not confirmed, 1 otherwise.`,
 						return err
 					}
 				}
+			}
+			if err := o.checkEffect(cmd.Context(), c, state, ""); err != nil {
+				return err
 			}
 			if len(moved) > 0 {
 				o.warnOfLimits(cmd)

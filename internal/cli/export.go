@@ -215,6 +215,8 @@ func editClients(e *config.Export, add []config.Client, remove []string) error {
 	for _, c := range add {
 		if i := at(c.Match); i >= 0 {
 			e.Clients[i] = c
+		} else if i := config.HiddenBy(e.Clients, c); i >= 0 {
+			e.Clients = slices.Insert(e.Clients, i, c)
 		} else {
 			e.Clients = append(e.Clients, c)
 		}

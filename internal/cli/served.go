@@ -15,6 +15,7 @@ import (
 
 	"holdfast/internal/alert"
 	"holdfast/internal/api"
+	"holdfast/internal/cluster"
 	"holdfast/internal/config"
 )
 
@@ -127,6 +128,46 @@ func belowReserve(v *api.VolumeStatus) string {
 		v.Name, bytesText(v.Space.FreeBytes), bytesText(v.Space.ReserveBytes), v.Name)
 }
 
+// checkEffect warns of the settings of a volume that are not in effect after a change, or of those
+// of all volumes if the name is empty. It fails if the change has added an export that clients
+// cannot mount. before is the state before the change.
+func (o *options) checkEffect(ctx context.Context, c *api.Client, before *cluster.State, volume string) error {
+	s, err := o.status(ctx, c)
+	if err != nil {
+		return nil // the change is made all the same, and the status tells later
+	}
+	for i := range s.Volumes {
+		v := &s.Volumes[i]
+		if volume != "" && v.Name != volume {
+			continue
+		}
+		var old []string
+		if was := before.Volume(v.Name); was != nil {
+			old = paths(&was.Spec)
+		}
+		if err := unexported(v, old); err != nil {
+			return err
+		}
+		for _, f := range v.Faults {
+			if f.Kind == api.FaultNotInEffect && f.Node == "" {
+				fmt.Fprintf(o.errOut, "warning: volume %s: %s is not in effect: %s\n", v.Name, f.Setting, f.Detail)
+			}
+		}
+	}
+	return nil
+}
+
+// unexported returns an error if clients cannot mount one of a volume's exports, other than those
+// in except.
+func unexported(v *api.VolumeStatus, except []string) error {
+	for _, path := range v.Exports {
+		if why := v.ExportProblem(path); why != "" && !slices.Contains(except, path) {
+			return fmt.Errorf("volume %s: export %s is configured, but clients cannot mount it: %s. `holdfast export remove %[1]s %[2]s` takes it back", v.Name, path, why)
+		}
+	}
+	return nil
+}
+
 // awaitServed waits until the volume's clients get an answer: a node serves it as it is configured,
 // and another one, if there is any, has asked its address as a client does. done says what was done
 // before.
@@ -155,6 +196,9 @@ func (o *options) awaitServed(cmd *cobra.Command, volume, done string) error {
 		}
 		if what := v.Lacking(&want.Spec); what != "" {
 			return "waiting until volume " + volume + " is served: " + what, false, nil
+		}
+		if err := unexported(v, nil); err != nil {
+			return "", false, fmt.Errorf("%s, but %w", done, err)
 		}
 		if served.IsZero() {
 			served = time.Now()

@@ -30,7 +30,7 @@ type changed struct {
 
 // movesClients reports whether clients have to look for a volume elsewhere after a change.
 func movesClients(old, next *config.VolumeSpec) bool {
-	return old.MountAddr() != next.MountAddr() || !old.Address.Equal(&next.Address)
+	return old.MountAddr() != next.MountAddr() || !old.Address.Equal(&next.Address) || old.NodePort != next.NodePort
 }
 
 // changeVolume reads what is configured of a volume, changes that, and sends it back; if somebody
@@ -66,7 +66,7 @@ func (o *options) changeVolume(cmd *cobra.Command, name string, force bool, chan
 			}
 			res, err := c.DoAndWait(ctx, cluster.Command{SetVolume: &cluster.SetVolume{Base: state.Revision, Spec: spec}})
 			if err == nil {
-				return changed{Volume: name, Revision: res.Revision, Changes: diff, spec: spec, moved: moved}, nil
+				return changed{Volume: name, Revision: res.Revision, Changes: diff, spec: spec, moved: moved}, o.checkEffect(ctx, c, state, name)
 			}
 			if !isConflict(err) || try == maxTries {
 				return changed{}, err

@@ -176,6 +176,9 @@ func (f *volumeFlags) applyAddress(cmd *cobra.Command, spec *config.VolumeSpec) 
 		}
 	}
 	if given("address-lifetime") {
+		if spec.Address.Kind != config.AddressIP {
+			return usagef("--address-lifetime is for an address that moves, which --address gives")
+		}
 		spec.Address.Lifetime = config.Duration(f.lifetime)
 	}
 	return nil

@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"cmp"
 	"crypto/subtle"
 	"slices"
 	"strings"
@@ -76,7 +77,7 @@ func (c *change) replaceNode(name string, n *Node) {
 		return // it was removed meanwhile
 	}
 	old.Leaving, old.ReplacedBy = true, n.Number
-	n.Zone = old.Zone
+	n.Zone = cmp.Or(n.Zone, old.Zone)
 	if n.Name == old.Name {
 		old.Name += "-" + formatNumber(old.Number)
 	}
@@ -233,14 +234,18 @@ func (c *change) rename(from, to string) {
 		if left := replaceName(spec.Nodes, from, to); len(left) > 0 {
 			spec.Nodes, spec.Copies = left, len(left)
 		}
-		spec.Prefer = replaceName(spec.Prefer, from, to)
+		if spec.Prefer = replaceName(spec.Prefer, from, to); len(spec.Prefer) == 0 && spec.Failback.Policy == config.FailbackAuto {
+			spec.Failback.Policy = config.FailbackManual // there is no node left to return to
+		}
 	}
 	for i := range c.Failover {
 		spec := &c.Failover[i].Spec
 		if left := replaceName(spec.Nodes, from, to); len(left) > 0 {
 			spec.Nodes = left
 		}
-		spec.Prefer = replaceName(spec.Prefer, from, to)
+		if spec.Prefer = replaceName(spec.Prefer, from, to); len(spec.Prefer) == 0 && spec.Failback.Policy == config.FailbackAuto {
+			spec.Failback.Policy = config.FailbackManual // there is no node left to return to
+		}
 	}
 }
 

@@ -8,6 +8,7 @@ import (
 	"unicode/utf8"
 
 	"holdfast/internal/export"
+	"holdfast/internal/volume"
 )
 
 func (d *decoder) exports(exports []Export, key string) {
@@ -24,8 +25,47 @@ func (d *decoder) exports(exports []Export, key string) {
 		}
 		for j := range e.Clients {
 			d.client(&e.Clients[j], fmt.Sprintf("%s.clients[%d]", at, j))
+			if k := HiddenBy(e.Clients[:j], e.Clients[j]); k >= 0 {
+				d.failAt(fmt.Sprintf("%s.clients[%d].match", at, j), "the entry for %s would never count, because the earlier one for %s matches all of its clients: put it first, or remove it", e.Clients[j].Match, e.Clients[k].Match)
+			}
 		}
 	}
+	if err := fitTogether(exports); err != nil {
+		d.failAt(key, "%s", err)
+	}
+}
+
+// HiddenBy returns the index of the first entry in earlier that would count in place of c for all
+// of its clients, with other options; -1 if there is none. Of entries of one kind, such as
+// networks, the first that matches counts.
+func HiddenBy(earlier []Client, c Client) int {
+	match, err := export.ParseMatch(c.Match)
+	options, optionsErr := export.ParseOptions(c.Options)
+	if err != nil || optionsErr != nil {
+		return -1
+	}
+	for i, e := range earlier {
+		if m, err := export.ParseMatch(e.Match); err == nil && m.Kind == match.Kind && m.Covers(match) {
+			if o, err := export.ParseOptions(e.Options); err == nil && o != options {
+				return i
+			}
+			break
+		}
+	}
+	return -1
+}
+
+// fitTogether checks what a volume demands of its export table as a whole. Paths that are wrong or
+// repeated have errors of their own.
+func fitTogether(exports []Export) error {
+	var specs []volume.ExportSpec
+	seen := make(map[string]bool)
+	for _, e := range exports {
+		if export.CheckPath(e.Path) == nil && !seen[e.Path] {
+			specs, seen[e.Path] = append(specs, volume.ExportSpec{Path: e.Path}), true
+		}
+	}
+	return volume.CheckExports(specs)
 }
 
 func (d *decoder) exportPath(exports []Export, i int, key string) {

@@ -119,6 +119,9 @@ func (d *decoder) mustAnswer(v *VolumeSpec, key string) {
 	if len(v.MustAnswer) > maxMustAnswer {
 		d.failAt(key+".must_answer", "there can be %d at most", maxMustAnswer)
 	}
+	if len(v.MustAnswer) > 0 && v.Address.Kind == AddressListen {
+		d.failAt(key+".must_answer", "it works only with an address that moves, not with one of kind %s", AddressListen)
+	}
 	network := netip.Prefix(v.Address.IP)
 	for i, text := range v.MustAnswer {
 		at := fmt.Sprintf("%s.must_answer[%d]", key, i)

@@ -37,6 +37,8 @@ type Limits struct {
 	// Essential lets the port use part of the descriptor reserve, so that nodes and administrators
 	// can connect while NFS clients hold all other descriptors.
 	Essential bool
+	// Clients marks a port for NFS clients: that it is full is a Shortage.
+	Clients bool
 	// Screen, if set, is called in the accept loop before a connection is counted. It returns
 	// false to refuse the connection.
 	Screen func(net.Conn) bool
@@ -136,6 +138,7 @@ func (g *Gate) accept(ctx context.Context, ln net.Listener) (net.Conn, func(), e
 		case ctx.Err() != nil || errors.Is(err, net.ErrClosed):
 			return nil, nil, fmt.Errorf("accept connections for %s: %w", g.limits.Name, err)
 		default:
+			noteShortage(g.limits.Name, err)
 			g.log.Error("cannot accept a connection", "for", g.limits.Name, "addr", ln.Addr().String(), "err", err, "retry", backoff)
 			wait.Pause(ctx, backoff)
 			backoff = min(2*backoff, backoffMax)
@@ -153,6 +156,9 @@ func (g *Gate) admit(nc net.Conn) (leave func()) {
 	}
 	source := sourceOf(nc)
 	if !g.enter(source) {
+		if g.limits.Clients && g.Open() >= g.limits.Conns {
+			noteShortage(g.limits.Name, g.full)
+		}
 		g.complaints.Log(nc.RemoteAddr(), g.full)
 		return nil
 	}

@@ -143,6 +143,12 @@ func TestAcceptSurvivesExhaustion(t *testing.T) {
 				if !isOpen(ln.dial(t, "192.0.2.1")) {
 					t.Error("the next connection was not served")
 				}
+				if Shortage() == "" {
+					t.Error("the shortage is not reported")
+				}
+				if <-time.After(shortageLasts); Shortage() != "" {
+					t.Error("the shortage is reported for ever")
+				}
 			})
 		})
 	}

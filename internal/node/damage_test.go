@@ -357,7 +357,7 @@ func TestDamagedAlone(t *testing.T) {
 	if !errors.As(err, &status) || status != 5 {
 		t.Fatalf("a lookup that needs what cannot be read: %v", err)
 	}
-	c.logged(n, "NO OTHER COPY CAN TAKE OVER")
+	c.logged(n, "is damaged, but no other node is able to lead")
 	if _, v, err := c.look(n); err != nil || !v.Serving {
 		t.Errorf("serving %t, %v", v.Serving, err)
 	}

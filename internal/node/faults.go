@@ -20,7 +20,7 @@ import (
 // faults are all that is wrong at this node, apart from its volumes.
 func (n *Node) faults(state *cluster.State) []api.Fault {
 	return slices.Concat(n.linkFaults(state), n.diskFaults(), n.exhaustionFaults(), n.crowdFaults(state), n.keptFaults(), n.returnedFaults(), n.addressFaults(), n.lockerFaults(), n.pair.Faults(state),
-		n.groupVolumes.Faults(n.id.Name))
+		n.groupVolumes.Faults(n.id.Name), n.settingFaults(state))
 }
 
 // fault is something wrong here.

@@ -34,6 +34,8 @@ func (n *Node) healths() []health.Volume {
 			h.Serving = svc.IsServing()
 			leader := svc.Leader()
 			switch {
+			case h.Serving && v.Spec.NodePort != 0 && !n.nodePorts.IsOpen(v.ID):
+				h.Serving, h.Why = false, "the node port is not open"
 			case h.Serving:
 				h.Why = ""
 			case leader == 0:

@@ -72,6 +72,7 @@ type Node struct {
 	// hearsay are nodes that the cluster's state may not have yet, see setPeers.
 	hearsay   map[uint64]string
 	nodePorts *nodeport.Ports
+	problems  *report.Problems
 	asker     *report.Asker
 	checker   *servecheck.Checker
 	backups   *backupserver.Server
@@ -305,12 +306,14 @@ func (n *Node) open() error {
 // assemble makes those parts of the node that work with the cluster's state and other nodes.
 func (n *Node) assemble() {
 	n.office = admission.New(clusterView{volumeHost{n}}, n.id, n.now)
+	n.problems = report.NewProblems(n.log)
 	n.nodePorts = nodeport.New(nodeport.Config{
-		Self: n.id.Node, Address: n.id.PeerAddress, State: n.state, Dial: n.dialNFS, Balancers: n.balancers(), MaxConns: n.maxConns(), Peers: n.peers, Log: n.log,
+		Self: n.id.Node, Address: n.id.PeerAddress, State: n.state, Dial: n.dialNFS, Balancers: n.balancers(), MaxConns: n.maxConns(), Peers: n.peers,
+		Problems: n.problems, Log: n.log,
 	})
 	n.asker = &report.Asker{Self: n.id.Node, Client: n.peers.StatusClient, Now: n.now}
 	n.checker = servecheck.New(servecheck.Config{
-		Self: n.id.Node, Name: n.id.Name, State: n.state, Network: n.network, Peers: n.peers, ListensAt: n.listensAt, Log: n.log,
+		Self: n.id.Node, Name: n.id.Name, State: n.state, Network: n.network, Peers: n.peers, ListensAt: n.listensAt, NodePortAddrs: n.nodePorts.Addrs, Log: n.log,
 	})
 	n.portmap = portmap.New(portmap.Config{Log: n.log})
 	n.runs = groupcontrol.New(groupcontrol.Config{Self: n.id.Node, Name: n.id.Name, Cluster: n.cluster, Peers: n.peers, Needing: n.needing, Clock: n.clock, Log: n.log})

@@ -105,6 +105,9 @@ func (n *Node) volumeStatus(state *cluster.State, v *cluster.Volume, q report.In
 	for _, m := range slices.Concat(v.Members, state.GroupNodes(v.Spec.Group)) {
 		vs.Members = append(vs.Members, state.NodeName(m))
 	}
+	for _, u := range state.Unmet(v) {
+		vs.Faults = append(vs.Faults, api.Fault{Kind: api.FaultNotInEffect, Setting: u.Setting, Detail: u.Why})
+	}
 	n.mu.Lock()
 	g, broken, cramped := n.groups[v.ID], n.broken[v.ID], n.noSpace[v.ID]
 	n.mu.Unlock()

@@ -76,7 +76,8 @@ func (a *Answers) Merge(s *api.Status) {
 				v.Leader, v.Safety = o.Leader, api.SafetyUnknown
 			}
 		}
-		if len(a.Nodes) == 0 && len(s.Nodes) > 1 && v.Role != replica.RoleLeader.String() {
+		// Only its leader knows whether a volume is safe and served.
+		if v.Role != replica.RoleLeader.String() && (v.Leader != "" || len(a.Nodes) == 0 && len(s.Nodes) > 1) {
 			v.Safety = api.SafetyUnknown
 		}
 		if !v.Serving && (v.Leader == "" || v.Role == replica.RoleLeader.String()) {

@@ -12,7 +12,9 @@ import (
 func MergeFaults(list, more []api.Fault) []api.Fault {
 	list = slices.Clone(list)
 	for _, f := range more {
-		at := slices.IndexFunc(list, func(o api.Fault) bool { return o.Kind == f.Kind && o.Node == f.Node && o.Peer == f.Peer })
+		at := slices.IndexFunc(list, func(o api.Fault) bool {
+			return o.Kind == f.Kind && o.Node == f.Node && o.Peer == f.Peer && o.Setting == f.Setting
+		})
 		switch {
 		case at < 0:
 			list = append(list, f)
@@ -21,7 +23,7 @@ func MergeFaults(list, more []api.Fault) []api.Fault {
 		}
 	}
 	slices.SortFunc(list, func(a, b api.Fault) int {
-		return cmp.Or(cmp.Compare(a.Kind, b.Kind), cmp.Compare(a.Node, b.Node), cmp.Compare(a.Peer, b.Peer))
+		return cmp.Or(cmp.Compare(a.Kind, b.Kind), cmp.Compare(a.Node, b.Node), cmp.Compare(a.Peer, b.Peer), cmp.Compare(a.Setting, b.Setting))
 	})
 	return list
 }

@@ -67,7 +67,7 @@ const undecidedConns = 1024
 
 // NewGate returns the gate of a port for RPC clients, whose connections pass the turnstile.
 func NewGate(name string, conns int, log *slog.Logger) *inbound.Gate {
-	return inbound.NewGate(inbound.Limits{Name: name, Conns: conns, Screen: func(net.Conn) bool { crowd.pass(); return true }}, log)
+	return inbound.NewGate(inbound.Limits{Name: name, Conns: conns, Clients: true, Screen: func(net.Conn) bool { crowd.pass(); return true }}, log)
 }
 
 // NewServer makes a server. cfg.Conn.Handler must be set.

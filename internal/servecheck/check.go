@@ -36,7 +36,9 @@ type Config struct {
 	// ListensAt reports whether a volume of this node has a port, or is to have it and tells about
 	// that itself.
 	ListensAt func(at netip.AddrPort) bool
-	Log       *slog.Logger
+	// NodePortAddrs returns the addresses at which this node would open a volume's node port.
+	NodePortAddrs func(ctx context.Context, spec *config.VolumeSpec) []netip.Addr
+	Log           *slog.Logger
 }
 
 // Peers are the other nodes.
@@ -81,6 +83,14 @@ func (c *Checker) canServe(ctx context.Context, spec *config.VolumeSpec) api.Ser
 			break // most likely at all addresses
 		}
 	}
+	if spec.Group == "" { // a failover group may bring the address along
+		for _, at := range Foreign(spec) {
+			add(api.ServeNoNetwork, "node %s does not have the address %s: use --address for one that moves, or --node-port", c.cfg.Name, at.Addr())
+		}
+	}
+	if at, taken := c.nodePortTaken(ctx, spec); taken {
+		add(api.ServePortTaken, "%s", monitor.PortTaken(c.cfg.Name, at))
+	}
 	moving := spec.Moving()
 	devices, problems := make([]string, len(moving)), make([]*api.ServeProblem, len(moving))
 	var all sync.WaitGroup
@@ -97,6 +107,33 @@ func (c *Checker) canServe(ctx context.Context, spec *config.VolumeSpec) api.Ser
 		}
 	}
 	return found
+}
+
+// Foreign returns the addresses that clients are to mount and that neither move nor belong to this
+// machine. A volume with a node port has none: its clients mount that.
+func Foreign(spec *config.VolumeSpec) []netip.AddrPort {
+	if spec.Address.Kind != config.AddressListen || spec.NodePort != 0 {
+		return nil
+	}
+	own, err := address.Own()
+	if err != nil {
+		return nil // the machine does not say
+	}
+	return slices.DeleteFunc(spec.MountAddrs(), func(at netip.AddrPort) bool { return address.Has(own, at.Addr()) })
+}
+
+// nodePortTaken reports whether another program has the port that spec adds as a node port.
+func (c *Checker) nodePortTaken(ctx context.Context, spec *config.VolumeSpec) (at netip.AddrPort, taken bool) {
+	if spec.NodePort == 0 || slices.ContainsFunc(c.cfg.State().Volumes, func(v cluster.Volume) bool { return v.Spec.NodePort == spec.NodePort }) {
+		return at, false
+	}
+	for _, ip := range c.cfg.NodePortAddrs(ctx, spec) {
+		at = netip.AddrPortFrom(ip, spec.NodePort)
+		if lasts(ctx, func() bool { return !c.cfg.ListensAt(at) && errors.Is(address.CheckPort(at), syscall.EADDRINUSE) }) {
+			return at, true
+		}
+	}
+	return at, false
 }
 
 // canHave finds out which interface of this node an address would be on, and what is wrong with

@@ -214,6 +214,18 @@ func BenchmarkClientOpened(b *testing.B) {
 	}
 }
 
+// TestRootExport checks that the mode and owner of an export apply to the root of a new volume, and
+// not to one that is in use.
+func TestRootExport(t *testing.T) {
+	h := newHarness(t, store.NewMem())
+	for _, spec := range []ExportSpec{{Path: "/", UID: 5, Mode: 0o1777}, {Path: "/", UID: 6, Mode: 0o700}} {
+		h.mustApply(Entry{Kind: EntryExports, Payload: EncodeExports([]ExportSpec{spec})})
+		if root := h.root(); root.UID != 5 || root.Mode != 0o1777 || len(h.v.Exports()) != 1 {
+			t.Errorf("after %+v the root has owner %d and mode %o", spec, root.UID, root.Mode)
+		}
+	}
+}
+
 func TestExports(t *testing.T) {
 	h := newHarness(t, store.NewMem())
 	root := h.root()

@@ -1,6 +1,7 @@
 package volume
 
 import (
+	"cmp"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -165,9 +166,40 @@ func IsBelow(path, dir string) bool {
 	return len(path) > len(dir) && path[len(dir)] == '/' && strings.HasPrefix(path, dir)
 }
 
+// CheckExportPath returns an error if an export with that path would be left out of the table,
+// because a component of the path exists and is not a directory.
+func (v *Volume) CheckExportPath(p string) (err error) {
+	v.View(func(tx *Tx) {
+		at := ""
+		dir, errno := tx.inode(RootIno)
+		for name := range strings.SplitSeq(strings.Trim(p, "/"), "/") {
+			if errno != OK || name == "" {
+				return
+			}
+			at += "/" + name
+			switch dir, errno = tx.Lookup(nil, dir, name); {
+			case errno != OK || dir.Type == TypeDir:
+			case dir.Type == TypeSymlink:
+				err = fmt.Errorf("%s is a symbolic link; export the directory that it points to", at)
+				return
+			default:
+				err = fmt.Errorf("%s is not a directory", at)
+				return
+			}
+		}
+	})
+	return err
+}
+
 // exportFolder finds or makes the folder of an export. Folders above it belong to root.
 func (tx *Tx) exportFolder(s *ExportSpec) (*Inode, Errno) {
 	dir, errno := tx.inode(RootIno)
+	// The root exists before its export does. In a new volume it still counts as made for it.
+	if errno == OK && s.Path == "/" && len(tx.exports) == 0 && tx.state.nextIno == RootIno+1 {
+		if mode := cmp.Or(s.Mode, dir.Mode); mode != dir.Mode || s.UID != dir.UID || s.GID != dir.GID {
+			dir, errno = tx.SetAttr(nil, dir, SetAttr{Mode: &mode, UID: &s.UID, GID: &s.GID}, true)
+		}
+	}
 	names := strings.Split(strings.Trim(s.Path, "/"), "/")
 	for i, name := range names {
 		if errno != OK || name == "" {

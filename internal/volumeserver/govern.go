@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"holdfast/internal/api"
 	"holdfast/internal/cluster"
 	"holdfast/internal/replica"
 	"holdfast/internal/wait"
@@ -14,9 +15,13 @@ import (
 // governEvery is how often the leader of a volume looks whether everything is as it should be.
 const governEvery = 500 * time.Millisecond
 
+// publishSetting names the settings that take effect through the volume's log.
+const publishSetting = "the newest configuration"
+
 // govern does what the leader of a volume has to do beside serving: it publishes what is
 // configured, and brings the group to the members that it should have.
 func (s *Server) govern(ctx context.Context, term uint64) {
+	defer s.problems.Forget(publishSetting)
 	for ctx.Err() == nil {
 		if s.replica.Serving() {
 			if err := s.governOnce(ctx, term); err != nil && ctx.Err() == nil {
@@ -38,11 +43,12 @@ func (s *Server) governOnce(ctx context.Context, term uint64) error {
 		return nil // it is being deleted
 	}
 	err := errors.Join(s.publishExports(term), s.publishLimit(), s.publishVersion(), s.publishBudget())
+	s.problems.Note(api.FaultNotInEffect, publishSetting, err)
 	// A copy that is to be rebuilt must not be the source of others: the next leader goes on.
 	if v.OnGroup() || slices.Contains(v.Rebuild, s.node.Number) {
-		return err
+		return nil
 	}
-	return errors.Join(err, s.fitMembers(ctx, state, v))
+	return s.fitMembers(ctx, state, v)
 }
 
 // fitMembers brings the raft group to the members that the cluster has decided on.

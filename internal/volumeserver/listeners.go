@@ -14,6 +14,7 @@ import (
 	"holdfast/internal/api"
 	"holdfast/internal/config"
 	"holdfast/internal/forward"
+	"holdfast/internal/servecheck"
 	"holdfast/internal/wait"
 )
 
@@ -263,4 +264,14 @@ func (l *listeners) listen(ctx context.Context, addr string, bound func()) {
 // itself.
 func (s *Server) ListensAt(at netip.AddrPort) bool {
 	return slices.Contains(s.spec.Load().MountAddrs(), at) && !s.monitor.LacksPort()
+}
+
+// foreignListeners reports the addresses at which this node, as the leader, listens in vain because
+// its machine does not have them. The listener itself cannot tell: it may bind to any address.
+func (s *Server) foreignListeners(spec *config.VolumeSpec) []api.Fault {
+	var faults []api.Fault
+	for _, at := range servecheck.Foreign(spec) {
+		faults = append(faults, api.Fault{Kind: api.FaultShutOut, Node: s.node.Name, Setting: at.String(), Detail: "the machine does not have that address"})
+	}
+	return faults
 }

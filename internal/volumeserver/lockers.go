@@ -9,6 +9,7 @@ import (
 	"sync"
 	"time"
 
+	"holdfast/internal/api"
 	"holdfast/internal/config"
 	"holdfast/internal/gateway"
 	"holdfast/internal/inbound"
@@ -97,15 +98,16 @@ func (s *Server) hearRestarts(ctx context.Context, alibis *nlm.Alibis) {
 
 // hearRestartsAt serves SM_NOTIFY at one address. Clients send it by UDP only.
 func (s *Server) hearRestartsAt(ctx context.Context, at netip.AddrPort, alibis *nlm.Alibis) {
-	complained := false
+	setting := "the status monitor of NFSv3 at " + at.String()
+	defer s.problems.Forget(setting)
 	for ctx.Err() == nil {
 		conn, err := portmap.ListenUDP(ctx, at)
 		if err == nil {
+			s.problems.Forget(setting)
 			err = s.serveRestarts(ctx, conn, alibis)
 		}
-		if ctx.Err() == nil && !complained {
-			complained = true
-			s.log.Warn("cannot hear yet which clients of NFSv3 have restarted; trying on", "address", at, "err", err)
+		if ctx.Err() == nil {
+			s.problems.Note(api.FaultNotInEffect, setting, err)
 		}
 		wait.Pause(ctx, time.Second) // the last leader may be a process of this machine
 	}

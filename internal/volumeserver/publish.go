@@ -10,6 +10,7 @@ import (
 	"slices"
 	"time"
 
+	"holdfast/internal/api"
 	"holdfast/internal/clusterversion"
 	"holdfast/internal/gateway"
 	"holdfast/internal/nfs4"
@@ -24,12 +25,25 @@ const (
 	publishPoll    = time.Millisecond
 )
 
-// exportTable is what the replicated export table should be.
+// exportTable is what the replicated export table should be: the configured exports, without those
+// that the volume would leave out. It records those for the status.
 func (s *Server) exportTable() []volume.ExportSpec {
 	var want []volume.ExportSpec
+	var faults []api.Fault
+	have := make(map[string]bool)
+	for _, e := range s.volume.Exports() {
+		have[e.Path] = true
+	}
 	for _, e := range s.exports.Exports() {
+		if !have[e.Path] {
+			if err := s.volume.CheckExportPath(e.Path); err != nil {
+				faults = append(faults, api.Fault{Kind: api.FaultNotInEffect, Setting: api.ExportSetting(e.Path), Detail: err.Error()})
+				continue
+			}
+		}
 		want = append(want, volume.ExportSpec{Path: e.Path, UID: e.UID, GID: e.GID, Mode: e.Mode})
 	}
+	s.unexported.Store(&faults)
 	slices.SortFunc(want, func(a, b volume.ExportSpec) int { return cmp.Compare(a.Path, b.Path) })
 	return want
 }

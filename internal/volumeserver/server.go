@@ -34,6 +34,7 @@ import (
 	"holdfast/internal/nlm"
 	"holdfast/internal/reach/monitor"
 	"holdfast/internal/replica/transport"
+	"holdfast/internal/report"
 	"holdfast/internal/rpc"
 	"holdfast/internal/serving"
 	"holdfast/internal/store"
@@ -100,6 +101,8 @@ type Server struct {
 	clientList    clientList
 	heard         heard
 	mountRefusals mountRefusals
+	problems      *report.Problems
+	unexported    atomic.Pointer[[]api.Fault] // the exports that the leader has left out
 	dir           string
 	// What may last, for the status.
 	unserved clock.Lasting
@@ -143,6 +146,7 @@ func Open(ctx context.Context, v *cluster.Volume, c *Config) (_ *Server, err err
 		number: v.ID, name: v.Spec.Name, log: c.Log.With("volume", v.Spec.Name), phases: wait.NewChanges(), changed: make(chan struct{}, 1),
 		reads: newReadPlaces(), users: wait.NewUsers(), figures: c.Metrics.Volume(v.Spec.Name),
 	}
+	s.problems = report.NewProblems(s.log)
 	s.spec.Store(&v.Spec)
 	s.ctx, s.stop = context.WithCancel(ctx)
 	s.waiter = capacity.NewWaiter(s.ctx, c.Disk, s.failed(c.Fail))
@@ -288,10 +292,8 @@ func (s *Server) Configure(v *cluster.Volume) {
 		return
 	}
 	s.log.Info("the volume is configured anew")
-	if err := s.setExports(&v.Spec); err != nil {
-		// The cluster has checked it; an older release may know less.
-		s.log.Error("the volume's exports cannot be used by this release: they stay as they were", "err", err)
-	}
+	// The cluster has checked them, but an older release may know less. The former ones stay then.
+	s.problems.Note(api.FaultNotInEffect, "the list of exports", s.setExports(&v.Spec))
 	spec := v.Spec
 	s.spec.Store(&spec)
 	s.turn.Lock()

@@ -26,6 +26,7 @@ func (s *Server) Describe(vs *api.VolumeStatus, state *cluster.State, v *cluster
 	}
 	vs.Serving, vs.LeaseMS, vs.Unserved = s.IsServing(), st.LeaseNS/int64(time.Millisecond), s.unserved.Note(s.servesNone(st))
 	vs.Faults, vs.Answers = append(vs.Faults, s.monitor.Faults()...), s.monitor.Answers()
+	vs.Faults = append(vs.Faults, s.problems.Faults(s.node.Name)...)
 	if since, silent := s.exports.Silent(); silent {
 		vs.Faults = append(vs.Faults, api.Fault{Kind: api.FaultNames, Node: s.node.Name, For: time.Since(since)})
 	}
@@ -54,6 +55,10 @@ func (s *Server) Describe(vs *api.VolumeStatus, state *cluster.State, v *cluster
 	if unknown := s.exports.Unknown(); len(unknown) > 0 {
 		vs.Faults = append(vs.Faults, s.fault(api.FaultUnknown, strings.Join(unknown, ", ")))
 	}
+	if faults := s.unexported.Load(); faults != nil {
+		vs.Faults = append(vs.Faults, *faults...)
+	}
+	vs.Faults = append(vs.Faults, s.foreignListeners(&v.Spec)...)
 	vs.Faults = append(vs.Faults, s.monitor.RequiredFaults()...)
 	vs.Faults = append(vs.Faults, s.monitor.PathFaults()...)
 	if moving := s.listeners.addresses(); len(moving) > 0 {

@@ -1,0 +1,46 @@
+package cluster
+
+import (
+	"fmt"
+	"slices"
+)
+
+// Unmet is a setting that the cluster cannot honour as it is.
+type Unmet struct {
+	Setting string // a noun phrase
+	Why     string // the cause and the remedy
+}
+
+// Unmet lists the settings of a volume that would need its copies to move. Plan never moves a copy
+// that may stay where it is, because that can take days.
+func (s *State) Unmet(v *Volume) []Unmet {
+	r := v.Resource()
+	if v.OnGroup() || len(v.Former) > 0 || len(v.Rebuild) > 0 || !slices.Equal(s.wantMembers(r), slices.Sorted(slices.Values(v.Members))) {
+		return nil
+	}
+	var all []Unmet
+	members, remedy := v.DataMembers(), fmt.Sprintf("`holdfast volume set %s --nodes` moves the copies", v.Spec.Name)
+	if len(r.Prefer) > 0 {
+		if n := s.NodeNamed(r.Prefer[0]); n != nil && !slices.Contains(members, n.Number) {
+			all = append(all, Unmet{"the preference for node " + n.Name, "that node keeps no copy; " + remedy})
+		}
+	}
+	if len(r.Nodes) > 0 {
+		return all // the administrator has chosen the nodes
+	}
+	copies, crowded := make(map[string]int), ""
+	for _, m := range members {
+		if n := s.Node(m); n != nil && n.Zone != "" {
+			if copies[n.Zone]++; 2*copies[n.Zone] > len(members) && copies[n.Zone] > 1 {
+				crowded = n.Zone
+			}
+		}
+	}
+	for i := range s.Nodes {
+		if n := &s.Nodes[i]; crowded != "" && n.Zone != "" && copies[n.Zone] == 0 && s.mayKeep(r, n) {
+			why := fmt.Sprintf("%d of its %d copies are in zone %s, and none is in zone %s; %s", copies[crowded], len(members), crowded, n.Zone, remedy)
+			return append(all, Unmet{"the spread over zones", why})
+		}
+	}
+	return all
+}

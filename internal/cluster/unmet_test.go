@@ -1,0 +1,31 @@
+package cluster
+
+import (
+	"testing"
+
+	"holdfast/internal/clusterversion"
+)
+
+func TestUnmet(t *testing.T) {
+	for _, tt := range []struct {
+		name   string
+		zones  string // of the nodes a to d, of which d keeps no copy
+		prefer []string
+		want   string
+	}{
+		{"one zone each", "1234", []string{"b"}, ""},
+		{"no other zone", "1122", nil, ""},
+		{"a zone is unused", "1123", nil, "the spread over zones"},
+		{"the preferred node has no copy", "1234", []string{"d"}, "the preference for node d"},
+	} {
+		s := &State{Version: clusterversion.Newest}
+		for i := range 4 {
+			s.Nodes = append(s.Nodes, Node{Number: uint64(i + 1), Name: "abcd"[i : i+1], Role: RoleData, Zone: tt.zones[i : i+1]})
+		}
+		v := &Volume{Group: Group{Members: []uint64{1, 2, 3}}}
+		v.Spec.Copies, v.Spec.Prefer = 3, tt.prefer
+		if got := append(s.Unmet(v), Unmet{})[0]; got.Setting != tt.want {
+			t.Errorf("%s: %+v, want %q", tt.name, got, tt.want)
+		}
+	}
+}

@@ -1,0 +1,48 @@
+package config
+
+import (
+	"strconv"
+	"strings"
+	"testing"
+)
+
+// TestSettingsThatCannotCount checks that settings which could never take effect are refused.
+func TestSettingsThatCannotCount(t *testing.T) {
+	clients := func(entries ...string) func(*VolumeSpec) {
+		return func(v *VolumeSpec) {
+			v.Exports[0].Clients = nil
+			for _, e := range entries {
+				match, option, _ := strings.Cut(e, " ")
+				v.Exports[0].Clients = append(v.Exports[0].Clients, Client{Match: match, Options: []string{option}})
+			}
+		}
+	}
+	for _, tt := range []struct {
+		name   string
+		change func(*VolumeSpec)
+		want   string
+	}{
+		{"a subnet before its network", clients("10.0.5.0/24 ro", "10.0.0.0/16 rw"), ""},
+		{"a host after its network", clients("10.0.0.0/16 rw", "10.0.5.1 ro"), ""},
+		{"a subnet with the same options", clients("10.0.0.0/16 rw", "10.0.5.0/24 rw"), ""},
+		{"a subnet after its network", clients("10.0.0.0/16 rw", "10.0.5.0/24 ro"), "would never count"},
+		{"the same client twice", clients("* rw", "* ro"), "would never count"},
+		{"must_answer without a moving address", func(v *VolumeSpec) { v.MustAnswer = []string{"10.0.0.1"} }, "only with an address that moves"},
+		{"too many exports", func(v *VolumeSpec) {
+			for i := range 4096 {
+				e := v.Exports[0]
+				e.Path = "/" + strconv.Itoa(i)
+				v.Exports = append(v.Exports, e)
+			}
+		}, "limit 4096"},
+	} {
+		v := VolumeSpec{Name: "main", Address: Address{Kind: AddressListen}, Listen: "10.0.0.11:2049", Exports: []Export{NewExport("/data")}}
+		clients("* rw")(&v)
+		tt.change(&v)
+		v.Complete()
+		err := (&Spec{Volumes: []VolumeSpec{v}}).Validate()
+		if (err == nil) != (tt.want == "") || err != nil && !strings.Contains(err.Error(), tt.want) {
+			t.Errorf("%s: %v, want %q", tt.name, err, tt.want)
+		}
+	}
+}

@@ -1,0 +1,34 @@
+package node
+
+import (
+	"fmt"
+
+	"holdfast/internal/api"
+	"holdfast/internal/cluster"
+	"holdfast/internal/inbound"
+	"holdfast/internal/portmap"
+)
+
+// settingFaults lists the settings that are not in effect at this node, and the ports at which new
+// clients cannot connect.
+func (n *Node) settingFaults(state *cluster.State) []api.Fault {
+	all := n.problems.Faults(n.id.Name)
+	add := func(kind api.FaultKind, setting, format string, args ...any) {
+		all = append(all, api.Fault{Kind: kind, Node: n.id.Name, Setting: setting, Detail: fmt.Sprintf(format, args...)})
+	}
+	if why := inbound.Shortage(); why != "" {
+		add(api.FaultShutOut, "the ports", "%s", why)
+	}
+	for _, st := range n.portmap.Status() {
+		if st.By == portmap.ByNobody && st.Err != nil {
+			add(api.FaultShutOut, "the port mapper of NFSv3 at "+st.Addr.String(), "%v", st.Err)
+		}
+	}
+	if want, have := uint64(n.local.Limits.Connections), inbound.DescriptorsForConns(); want > have {
+		add(api.FaultNotInEffect, string(api.SettingConnections), "the process has file descriptors for %d connections, not %d; raise LimitNOFILE in the systemd unit", have, want)
+	}
+	if self := state.Node(n.id.Node); self != nil && self.Fence.Disk() != "" && !state.IsPair() {
+		add(api.FaultNotInEffect, "fencing by reservation", "it works only between two data nodes that both use it and have no witness")
+	}
+	return all
+}

@@ -1,0 +1,80 @@
+package node
+
+import (
+	"fmt"
+	"net"
+	"strings"
+	"testing"
+
+	"holdfast/internal/api"
+	"holdfast/internal/cluster"
+	"holdfast/internal/config"
+)
+
+// changeVolume changes the configuration of the volume v.
+func (c *testCluster) changeVolume(change func(*config.VolumeSpec)) {
+	c.t.Helper()
+	state, err := c.leader().api().State(c.context())
+	if err != nil {
+		c.t.Fatal(err)
+	}
+	spec := state.Volume("v").Spec.Clone()
+	change(&spec)
+	c.mustDo(cluster.Command{SetVolume: &cluster.SetVolume{Spec: spec}})
+}
+
+// awaitAlert waits for an alert with a code and a text, and checks that the verdict respects it.
+func (c *testCluster) awaitAlert(code, text string) {
+	c.t.Helper()
+	var s api.Status
+	await(c.t, testTimeout, func() bool {
+		s, _, _ = c.look(c.nodes[0])
+		for _, a := range s.Alerts {
+			if a.Code == code && strings.Contains(a.Text, text) {
+				return true
+			}
+		}
+		return false
+	}, func() string { return fmt.Sprintf("no alert %s says %q: %+v", code, text, s.Alerts) })
+	if strings.Contains(s.Verdict.Text, "served") {
+		c.t.Errorf("the verdict is %q", s.Verdict.Text)
+	}
+}
+
+// TestSettingsNotInEffect configures, on one node, what can be accepted but cannot work.
+func TestSettingsNotInEffect(t *testing.T) {
+	checkGoroutines(t)
+	c := newCluster(t, clusterOptions{roles: []cluster.Role{cluster.RoleData}}).startAll()
+	cl, ctx := c.mount("3", "/data"), c.context()
+	c.mustWrite(cl, "file", nil)
+	add := func(path string) {
+		c.changeVolume(func(v *config.VolumeSpec) {
+			e := v.Exports[0]
+			e.Path = path
+			v.Exports = append(v.Exports, e)
+		})
+	}
+	add("/data/file/below")
+	c.awaitAlert("not-in-effect", "/data/file is not a directory")
+	add("/other")
+	c.mount("3", "/other") // the bad export holds up no other change
+	if err := cl.Remove(ctx, cl.Root(), "file"); err != nil {
+		t.Fatal(err)
+	}
+	await(t, testTimeout, func() bool {
+		_, v, _ := c.look(c.nodes[0])
+		return len(v.Faults) == 0 && len(v.Published) == len(v.Exports)
+	}, func() string { return "the export does not come into effect by itself" })
+
+	host, _, _ := net.SplitHostPort(c.nodes[0].peer)
+	taken, err := net.Listen("tcp", net.JoinHostPort(host, "0"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer taken.Close()
+	c.changeVolume(func(v *config.VolumeSpec) { v.NodePort = uint16(taken.Addr().(*net.TCPAddr).Port) })
+	c.awaitAlert("shut-out", "node port "+taken.Addr().String())
+
+	c.changeVolume(func(v *config.VolumeSpec) { v.NodePort, v.Listen = 0, "192.0.2.77:2049" })
+	c.awaitAlert("shut-out", "the machine does not have that address")
+}
