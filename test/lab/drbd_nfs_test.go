@@ -39,9 +39,23 @@ func holdLock(t *testing.T, e Export, guests []*Guest) (loads []*Load, check fun
 	}
 }
 
+// TestDRBDFailover kills the machine that serves a volume from DRBD, under a client that holds a
+// lock and writes.
+func TestDRBDFailover(t *testing.T) {
+	p := newDRBDPair(t, softWatchdog, "")
+	p.createGroup("--volumes", "/srv/data/holdfast")
+	p.shell("d1", "chmod 777 /srv/data; cp /bin/sh /srv/data/old; /mnt/holdfast adopt /srv/data"+adoptFlags)
+	loads, check := holdLock(t, p.c.Export(), bootGuests(t, p.l, 2))
+	p.measure("the primary is killed", "d2", loads, func() { mustAll(t, p.machines["d1"].Kill()) })
+	check()
+	_, err := loads[0].Stop()
+	mustAll(t, err)
+}
+
 // TestDRBDVolume makes a volume of files on DRBD. It moves as planned, and its machine is killed
 // twice: under a client that holds a lock, and under two that check all they were promised.
 func TestDRBDVolume(t *testing.T) {
+	long(t)
 	p := newDRBDPair(t, softWatchdog, "")
 	p.createGroup("--volumes", "/srv/data/holdfast")
 	p.shell("d1", "chmod 777 /srv/data; cp /bin/sh /srv/data/old; /mnt/holdfast adopt /srv/data"+adoptFlags)
@@ -112,6 +126,7 @@ groups:
 // TestDRBDKernelServer runs the kernel's NFS server by its agents, as docs/groups.md has it.
 // Clients reclaim their locks: those of NFSv3 when their rpc.statd is told to.
 func TestDRBDKernelServer(t *testing.T) {
+	long(t)
 	if _, err := os.Stat("/usr/sbin/rpc.nfsd"); err != nil {
 		t.Skip("the package nfs-kernel-server is not installed")
 	}

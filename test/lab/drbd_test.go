@@ -146,6 +146,7 @@ func (p *drbdPair) killAndConfirm(name string) {
 // TestDRBDGroup loses the machine that has a group on DRBD. The other one continues with all that
 // was written, and the lost one's copy counts for nothing until it has caught up.
 func TestDRBDGroup(t *testing.T) {
+	long(t)
 	p := newDRBDPair(t, noWatchdog, "")
 	p.share("diary-app", diary)
 	p.createGroup("--exec", "/mnt/diary-app")

@@ -100,7 +100,8 @@ func (l *Lab) startGuest(ctx context.Context, more ...string) (*Guest, error) {
 	// A user-mode kernel hands over between its own processes all the time, which is far cheaper on
 	// one core.
 	core := runtime.NumCPU() - 1 - (index-1)%runtime.NumCPU()
-	g.cmd = l.Net.Command(context.Background(), "taskset", "-c", strconv.Itoa(core), "linux.uml",
+	g.cmd = l.Net.Command(context.Background(), "taskset", "-c", strconv.Itoa(core))
+	g.cmd.Args = append(append(g.cmd.Args, kernelCommand()...),
 		"initrd="+l.image.path, "rdinit=/init", "mem=256M",
 		"vec0:transport=tap,ifname="+g.Name+",depth=128,gro=1",
 		"con=null", "con0=null,fd:1", "loglevel=6", "panic=-1",

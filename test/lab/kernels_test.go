@@ -59,9 +59,6 @@ type kernels struct {
 
 func newKernels(t *testing.T) *kernels {
 	t.Helper()
-	if !allTests() {
-		t.Skip("boots two machines with a distribution: LAB_LONG=1")
-	}
 	l := newLab(t)
 	p := &kernels{t: t, l: l, shared: filepath.Join(l.Dir, "shared"), machines: map[string]*Process{}}
 	mustAll(t, run("install", "-D", holdfastBinary(t), filepath.Join(p.shared, "holdfast")))

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"sort"
 	"strings"
 )
@@ -12,12 +13,30 @@ import (
 // modulesRoot is where Debian's user-mode-linux package puts the modules of its kernel, by version.
 const modulesRoot = "/usr/lib/uml/modules"
 
+// kernelRoot is a directory with another release's user-mode kernel and C library, which guests
+// then boot; "" for this machine's own. `./dev lab-kernels` sets it.
+func kernelRoot() string { return os.Getenv("LAB_KERNEL") }
+
+// enterKernelRoot runs a command in the directory $1, with what a user-mode kernel needs of the
+// host. A newer kernel does not start by way of its own dynamic loader, so it takes a chroot.
+const enterKernelRoot = `root=$1; shift
+mount --rbind /dev $root/dev && mount -t tmpfs shm $root/dev/shm && mount -t proc proc $root/proc &&
+mount --bind ` + labsDir + ` $root` + labsDir + ` && exec chroot $root "$@"`
+
+// kernelCommand returns the command that starts a guest's kernel, without the kernel's arguments.
+func kernelCommand() []string {
+	if root := kernelRoot(); root != "" {
+		return []string{"unshare", "--mount", "sh", "-c", enterKernelRoot, "sh", root, "/usr/bin/linux.uml"}
+	}
+	return []string{"linux.uml"}
+}
+
 // guestModules are loaded in every guest, with what they depend on.
 var guestModules = []string{"ipv6", "nfsv3", "nfsv4"}
 
 // moduleDir finds the folder of the newest installed version.
 func moduleDir() (string, error) {
-	dirs, err := filepath.Glob(filepath.Join(modulesRoot, "*", "modules.dep"))
+	dirs, err := filepath.Glob(filepath.Join(kernelRoot(), modulesRoot, "*", "modules.dep"))
 	if err != nil {
 		return "", err
 	}
@@ -73,7 +92,9 @@ func readModules() (names []string, data [][]byte, err error) {
 	if err != nil {
 		return nil, nil, err
 	}
-	order, err := loadOrder(dep, guestModules)
+	builtin, _ := os.ReadFile(filepath.Join(dir, "modules.builtin")) // without it, all are modules
+	wanted := slices.DeleteFunc(slices.Clone(guestModules), func(name string) bool { return bytes.Contains(builtin, []byte("/"+name+".ko\n")) })
+	order, err := loadOrder(dep, wanted)
 	if err != nil {
 		return nil, nil, err
 	}

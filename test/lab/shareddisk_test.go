@@ -78,6 +78,7 @@ type kernelPair struct{ *kernels }
 
 func newKernelPair(t *testing.T, programs ...string) kernelPair {
 	t.Helper()
+	long(t)
 	k := newKernels(t)
 	for _, program := range append(programs, "/usr/lib/ocf/resource.d/heartbeat/Filesystem") {
 		if _, err := exec.LookPath(program); err != nil {
