@@ -106,10 +106,13 @@ func randomSpec(r *rand.Rand) *Spec {
 			e := NewExport(fmt.Sprintf("/%s%d", pick(r, "data", "sp ace", `quo"te`, "back\\slash", "#hash", "ünï", "a: b", "日本/x", "'", "{", "-"), j))
 			e.Owner, e.Group, e.Mode = pick[uint32](r, 0, 1<<32-1), pick[uint32](r, 0, 7), pick[Mode](r, e.Mode, 0, 0o7777)
 			for range 1 + r.IntN(2) {
-				e.Clients = append(e.Clients, Client{
+				c := Client{
 					Match:   pick(r, "*", "10.0.0.0/8", "fd00::/8", "10.0.0.1", "*.example.com", "host", "1h"),
 					Options: pick(r, nil, []string{"rw"}, []string{"ro", "anonuid=5", "sec=none"}),
-				})
+				}
+				if HiddenBy(e.Clients, c) < 0 {
+					e.Clients = append(e.Clients, c)
+				}
 			}
 			v.Exports = append(v.Exports, e)
 		}

@@ -12,6 +12,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
@@ -29,11 +30,12 @@ const testTimeout = 30 * time.Second
 
 // testNode is one member, a goroutine of this process or a process of its own.
 type testNode struct {
-	name string
-	dir  string // its data folder
-	peer string // its address
-	file string // its own file
-	log  string // path of its log
+	client atomic.Pointer[api.Client]
+	name   string
+	dir    string // its data folder
+	peer   string // its address
+	file   string // its own file
+	log    string // path of its log
 
 	// While it runs:
 	cancel context.CancelFunc // a goroutine
@@ -43,7 +45,15 @@ type testNode struct {
 
 func (n *testNode) running() bool { return n.done != nil }
 
-func (n *testNode) api() *api.Client { return api.NewClient(n.dir) }
+// api returns a new client. It closes the idle connections of the last one, or a test that polls
+// would reach the API's limit.
+func (n *testNode) api() *api.Client {
+	c := api.NewClient(n.dir)
+	if last := n.client.Swap(c); last != nil {
+		last.Close()
+	}
+	return c
+}
 
 // testCluster is nodes that serve one volume on a loopback address of its own: 127.x.y.100, the
 // nodes 127.x.y.1 and so on. Nobody else is there, so ports are never taken.

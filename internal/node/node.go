@@ -47,7 +47,8 @@ import (
 )
 
 // handOverTimeout bounds how long a node that is told to stop tries to hand over what it leads.
-const handOverTimeout = 3 * time.Second
+// That includes the recall of delegations.
+const handOverTimeout = 5 * time.Second
 
 // Node is one running node.
 type Node struct {

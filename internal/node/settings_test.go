@@ -28,7 +28,7 @@ func (c *testCluster) awaitAlert(code, text string) {
 	c.t.Helper()
 	var s api.Status
 	await(c.t, testTimeout, func() bool {
-		s, _, _ = c.look(c.nodes[0])
+		s, _ = c.nodes[0].api().Status(c.context(), false)
 		for _, a := range s.Alerts {
 			if a.Code == code && strings.Contains(a.Text, text) {
 				return true

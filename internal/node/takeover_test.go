@@ -75,9 +75,9 @@ func TestMoveToDamagedCopy(t *testing.T) {
 	a, want := c.other(b), "the copy on node "+b.name+" is damaged"
 	var s api.Status
 	await(t, testTimeout, func() bool {
-		var v api.VolumeStatus
-		s, v, _ = c.look(a)
-		return v.Serving && v.Leader == a.name && report.Objections(&v) == want && v.Safety == api.SafetyNone
+		s, _ = a.api().Status(c.context(), false)
+		v := report.VolumeOf(&s, "v")
+		return v != nil && v.Serving && v.Leader == a.name && report.Objections(v) == want && v.Safety == api.SafetyNone
 	}, func() string { return fmt.Sprintf("the status is %+v", s) })
 	if hurt := report.HurtByStandby(&s, a.name); len(hurt) != 1 {
 		t.Errorf("a standby would hurt %v", hurt)

@@ -68,6 +68,7 @@ func (s *Server) HandOver(ctx context.Context) {
 		s.log.Warn("clients wait until this node is back or another one can lead", "why", d.Why)
 		return
 	}
+	s.recallDelegations(ctx)
 	if err := s.replica.Transfer(ctx, d.To); err != nil {
 		s.log.Warn("could not hand the volume over before stopping; another node takes it over when the lease has run out", "err", err)
 	}
@@ -78,6 +79,9 @@ const moveTimeout = 3 * time.Second
 
 // move carries out a decision of the placer, and records it as an event.
 func (s *Server) move(d placement.Decision) error {
+	if !d.Urgent() {
+		s.recallDelegations(s.ctx)
+	}
 	// Not the leadership's context, which ends on the way.
 	limited, cancel := context.WithTimeout(s.ctx, moveTimeout)
 	defer cancel()
