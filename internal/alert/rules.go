@@ -32,6 +32,8 @@ const (
 	codeLeaderUnseen = "leader-unseen"
 	codeShared       = "address-shared"
 	codeFull         = "volume-full"
+	codeShutOut      = "shut-out"
+	codeUnanswered   = "address-unanswered"
 )
 
 // CodeCrowded is of nodes with too many volumes. Who makes volumes is told of it at once.
@@ -142,7 +144,7 @@ var rules = []Rule{
 		Do:    "mend what it names; run `holdfast doctor` on that node",
 	},
 	{
-		Code: "address-unanswered", Severity: api.SeverityDown, After: unreached, find: addressUnanswered,
+		Code: codeUnanswered, Severity: api.SeverityDown, After: unreached, find: addressUnanswered,
 		Says:  "volume V: its address X does not answer",
 		Means: "other nodes try the address as clients do, and get no answer: the fault is a cable, a switch port, a VLAN or a firewall between clients and the leader",
 		Do:    "look at the cables, switches and firewalls between clients and the leader; `holdfast move` tries another node",
@@ -154,7 +156,7 @@ var rules = []Rule{
 		Do:    "mend what it names; `holdfast group show web` tells what happened. After mending a failure: `holdfast group retry web`",
 	},
 	{
-		Code: "shut-out", Severity: api.SeverityAttention, After: retried, find: eachSetting(api.FaultShutOut, shutOut),
+		Code: codeShutOut, Severity: api.SeverityAttention, After: retried, find: eachSetting(api.FaultShutOut, shutOut),
 		Says:  "new clients cannot connect to X on node Y",
 		Means: "another program has the port, the machine does not have the address, or the node is out of connections or file descriptors. Clients that are connected may still be served",
 		Do:    "fix the cause that it names; the node keeps trying",

@@ -41,6 +41,9 @@ func (s *view) sum(worst api.Severity) string {
 		if s.doubled() {
 			next = " until a node is back. Nothing is lost."
 		}
+		if slices.ContainsFunc(s.alerts, func(a api.Alert) bool { return a.Code == codeShutOut || a.Code == codeUnanswered }) {
+			return "new clients cannot connect everywhere, and the next failure stops " + volumes + next + s.silence()
+		}
 		return volumes + number(s.about(worst), " is", " are") + " served, but the next failure stops " + number(s.about(worst), "it", "them") + next + s.silence()
 	case api.SeverityReduced:
 		if s.doubt() != nil {

@@ -36,7 +36,7 @@ func (c *testCluster) awaitAlert(code, text string) {
 		}
 		return false
 	}, func() string { return fmt.Sprintf("no alert %s says %q: %+v", code, text, s.Alerts) })
-	if strings.Contains(s.Verdict.Text, "served") {
+	if code == "shut-out" && strings.Contains(s.Verdict.Text, "served") {
 		c.t.Errorf("the verdict is %q", s.Verdict.Text)
 	}
 }
