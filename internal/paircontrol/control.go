@@ -13,7 +13,6 @@ import (
 	"time"
 
 	"holdfast/internal/api"
-	"holdfast/internal/clock"
 	"holdfast/internal/cluster"
 	"holdfast/internal/pair"
 	"holdfast/internal/replica"
@@ -35,8 +34,16 @@ type Config struct {
 	Fail func(error)
 	// Note writes an event, in the background, when the cluster can.
 	Note  func(cluster.Event)
-	Clock clock.System
+	Clock Clock
 	Log   *slog.Logger
+}
+
+// Clock is the part of clock.System that a controller uses.
+type Clock interface {
+	// MonotonicNS returns a time that never steps.
+	MonotonicNS() int64
+	// ID returns a unique name.
+	ID() string
 }
 
 // Cluster is the cluster's own group at this node.

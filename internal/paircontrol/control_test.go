@@ -25,7 +25,7 @@ func TestDecisionHangs(t *testing.T) {
 	for _, fit := range []bool{false, true} {
 		synctest.Test(t, func(t *testing.T) {
 			failed := make(chan error, 1)
-			c := New(Config{Self: 1, Cluster: twoNodes{}, Members: func() map[uint32]pair.Member { return nil }, Mute: func() {}, Fail: func(err error) { failed <- err }})
+			c := New(Config{Self: 1, Clock: newClock(), Cluster: twoNodes{}, Members: func() map[uint32]pair.Member { return nil }, Mute: func() {}, Fail: func(err error) { failed <- err }})
 			c.decide(func(v *pair.View) pair.Reason { return c.node.Heard(v, v.Now, pair.Word{Fit: fit}) })
 			c.decide(func(*pair.View) pair.Reason {
 				time.Sleep(time.Minute)
