@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"slices"
 	"sort"
 	"strings"
 )
@@ -32,7 +31,7 @@ func kernelCommand() []string {
 }
 
 // guestModules are loaded in every guest, with what they depend on.
-var guestModules = []string{"ipv6", "nfsv3", "nfsv4"}
+var guestModules = []string{"nfsv3", "nfsv4"}
 
 // moduleDir finds the folder of the newest installed version.
 func moduleDir() (string, error) {
@@ -92,8 +91,10 @@ func readModules() (names []string, data [][]byte, err error) {
 	if err != nil {
 		return nil, nil, err
 	}
-	builtin, _ := os.ReadFile(filepath.Join(dir, "modules.builtin")) // without it, all are modules
-	wanted := slices.DeleteFunc(slices.Clone(guestModules), func(name string) bool { return bytes.Contains(builtin, []byte("/"+name+".ko\n")) })
+	wanted := guestModules
+	if bytes.Contains(dep, []byte("/ipv6.ko:")) { // newer kernels have it built in
+		wanted = append([]string{"ipv6"}, wanted...)
+	}
 	order, err := loadOrder(dep, wanted)
 	if err != nil {
 		return nil, nil, err
