@@ -266,7 +266,9 @@ type ReplicaStatus struct {
 
 // Eligible reports whether the leader would choose the copy's node in a planned transfer.
 func (r *ReplicaStatus) Eligible() bool {
-	return r.Role != "leader" && !slices.ContainsFunc(r.Reasons, func(x Reason) bool { return x.Effect != EffectAvoided })
+	// A leader of the last release gives no reasons, but the other figures.
+	follows := r.Role != "leader" && r.Active && r.InSync && !r.Learner && !r.Witness
+	return follows && !slices.ContainsFunc(r.Reasons, func(x Reason) bool { return x.Effect != EffectAvoided })
 }
 
 // Reason is one reason against a node as the leader of a volume.

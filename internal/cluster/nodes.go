@@ -1,7 +1,6 @@
 package cluster
 
 import (
-	"cmp"
 	"crypto/subtle"
 	"slices"
 	"strings"
@@ -77,7 +76,9 @@ func (c *change) replaceNode(name string, n *Node) {
 		return // it was removed meanwhile
 	}
 	old.Leaving, old.ReplacedBy = true, n.Number
-	n.Zone = cmp.Or(n.Zone, old.Zone)
+	if n.Zone == "" || c.Version < clusterversion.KeptSettings {
+		n.Zone = old.Zone
+	}
 	if n.Name == old.Name {
 		old.Name += "-" + formatNumber(old.Number)
 	}
@@ -234,7 +235,7 @@ func (c *change) rename(from, to string) {
 		if left := replaceName(spec.Nodes, from, to); len(left) > 0 {
 			spec.Nodes, spec.Copies = left, len(left)
 		}
-		if spec.Prefer = replaceName(spec.Prefer, from, to); len(spec.Prefer) == 0 && spec.Failback.Policy == config.FailbackAuto {
+		if spec.Prefer = replaceName(spec.Prefer, from, to); len(spec.Prefer) == 0 && spec.Failback.Policy == config.FailbackAuto && c.Version >= clusterversion.KeptSettings {
 			spec.Failback.Policy = config.FailbackManual // there is no node left to return to
 		}
 	}
@@ -243,7 +244,7 @@ func (c *change) rename(from, to string) {
 		if left := replaceName(spec.Nodes, from, to); len(left) > 0 {
 			spec.Nodes = left
 		}
-		if spec.Prefer = replaceName(spec.Prefer, from, to); len(spec.Prefer) == 0 && spec.Failback.Policy == config.FailbackAuto {
+		if spec.Prefer = replaceName(spec.Prefer, from, to); len(spec.Prefer) == 0 && spec.Failback.Policy == config.FailbackAuto && c.Version >= clusterversion.KeptSettings {
 			spec.Failback.Policy = config.FailbackManual // there is no node left to return to
 		}
 	}

@@ -3,6 +3,8 @@ package cluster
 import (
 	"fmt"
 	"slices"
+
+	"holdfast/internal/export"
 )
 
 // Unmet is a setting that the cluster cannot honour as it is.
@@ -11,9 +13,22 @@ type Unmet struct {
 	Why     string // the cause and the remedy
 }
 
-// Unmet lists the settings of a volume that would need its copies to move. Plan never moves a copy
-// that may stay where it is, because that can take days.
+// Unmet lists the settings of a volume that are not in effect, as far as the state alone shows.
 func (s *State) Unmet(v *Volume) []Unmet {
+	all := s.unmetPlacement(v)
+	for _, e := range v.Spec.Exports {
+		for _, c := range e.Clients {
+			if _, err := export.ParseMatch(c.Match); err != nil { // an earlier release has accepted it
+				all = append(all, Unmet{"the client entry " + c.Match + " of export " + e.Path, err.Error()})
+			}
+		}
+	}
+	return all
+}
+
+// unmetPlacement lists the settings of a volume that would need its copies to move. Plan never
+// moves a copy that may stay where it is, because that can take days.
+func (s *State) unmetPlacement(v *Volume) []Unmet {
 	r := v.Resource()
 	if v.OnGroup() || len(v.Former) > 0 || len(v.Rebuild) > 0 || !slices.Equal(s.wantMembers(r), slices.Sorted(slices.Values(v.Members))) {
 		return nil

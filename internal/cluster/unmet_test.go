@@ -4,6 +4,7 @@ import (
 	"testing"
 
 	"holdfast/internal/clusterversion"
+	"holdfast/internal/config"
 )
 
 func TestUnmet(t *testing.T) {
@@ -27,5 +28,17 @@ func TestUnmet(t *testing.T) {
 		if got := append(s.Unmet(v), Unmet{})[0]; got.Setting != tt.want {
 			t.Errorf("%s: %+v, want %q", tt.name, got, tt.want)
 		}
+	}
+}
+
+// TestStoredEntryThatMatchesNoClient checks that such an entry, which earlier releases accepted, is
+// reported and does not keep the volume from being served.
+func TestStoredEntryThatMatchesNoClient(t *testing.T) {
+	v := &Volume{Spec: config.VolumeSpec{Exports: []config.Export{{Path: "/data", Clients: []config.Client{{Match: "10.0.1.*"}, {Match: "*"}}}}}}
+	if table, err := v.Spec.Table(); err != nil || len(table[0].Clients) != 1 {
+		t.Errorf("the table is %+v: %v", table, err)
+	}
+	if unmet := new(State).Unmet(v); len(unmet) != 1 {
+		t.Errorf("unmet: %+v", unmet)
 	}
 }

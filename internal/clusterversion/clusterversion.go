@@ -134,6 +134,14 @@ const (
 	WriteDelegations = V4
 	// OpenArguments: clients of NFSv4.2 can ask what an OPEN may ask for.
 	OpenArguments = V4
+	// RootExports: the owner and mode of the export "/" apply to the root of a new volume.
+	RootExports = V4
+	// KeptSettings: a replacement keeps the zone that it was given, and automatic failback ends
+	// with the last preferred node.
+	KeptSettings = V4
+	// Errata: EXCHANGE_ID refuses a flag of minor version 2 in minor version 1, a CREATE_SESSION
+	// that failed with NFS4ERR_TOOSMALL is executed again, and an empty owner is NFS4ERR_INVAL.
+	Errata = V4
 
 	// Newest is the newest version that this program supports.
 	Newest = V4

@@ -3,6 +3,7 @@ package config
 import (
 	"cmp"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"net/netip"
 	"slices"
@@ -368,6 +369,9 @@ func exportTable(exports []Export) ([]export.Export, error) {
 		parsed := export.Export{Path: e.Path, UID: e.Owner, GID: e.Group, Mode: uint32(e.Mode)}
 		for _, c := range e.Clients {
 			match, err := export.ParseMatch(c.Match)
+			if errors.As(err, &export.NoClientError{}) {
+				continue // an earlier release has accepted it; the status reports it
+			}
 			if err != nil {
 				return nil, fmt.Errorf("export %s: %w", strconv.Quote(e.Path), err)
 			}

@@ -93,8 +93,11 @@ func parseNetwork(s string) (Match, error) {
 	return Match{Kind: MatchNetwork, Network: p}, nil
 }
 
+// NoClientError is the error of ParseMatch for an entry that is well formed but matches no client.
+type NoClientError struct{ error }
+
 func errNoClient(s string) error {
-	return fmt.Errorf("%q cannot be the address of a client: write a network such as 10.0.0.0/24, or * for anyone", s)
+	return NoClientError{fmt.Errorf("%q cannot be the address of a client: write a network such as 10.0.0.0/24, or * for anyone", s)}
 }
 
 // checkPattern refuses a pattern that is meant for addresses. Patterns are compared with host names
@@ -116,7 +119,7 @@ func checkPattern(name string) error {
 			remedy = p.String()
 		}
 	}
-	return fmt.Errorf("%q matches no client, because wildcards apply to host names, not to addresses: write %s", name, remedy)
+	return NoClientError{fmt.Errorf("%q matches no client, because wildcards apply to host names, not to addresses: write %s", name, remedy)}
 }
 
 // checkHostName refuses what no host name or pattern can be, so that a mistyped address is not

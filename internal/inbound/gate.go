@@ -37,7 +37,7 @@ type Limits struct {
 	// Essential lets the port use part of the descriptor reserve, so that nodes and administrators
 	// can connect while NFS clients hold all other descriptors.
 	Essential bool
-	// Clients marks a port for NFS clients: that it is full is a Shortage.
+	// Clients marks a port for NFS clients: a connection that it cannot take is a Shortage.
 	Clients bool
 	// Screen, if set, is called in the accept loop before a connection is counted. It returns
 	// false to refuse the connection.
@@ -138,7 +138,9 @@ func (g *Gate) accept(ctx context.Context, ln net.Listener) (net.Conn, func(), e
 		case ctx.Err() != nil || errors.Is(err, net.ErrClosed):
 			return nil, nil, fmt.Errorf("accept connections for %s: %w", g.limits.Name, err)
 		default:
-			noteShortage(g.limits.Name, err)
+			if g.limits.Clients {
+				noteShortage(g.limits.Name, err)
+			}
 			g.log.Error("cannot accept a connection", "for", g.limits.Name, "addr", ln.Addr().String(), "err", err, "retry", backoff)
 			wait.Pause(ctx, backoff)
 			backoff = min(2*backoff, backoffMax)

@@ -136,7 +136,7 @@ func TestAcceptSurvivesExhaustion(t *testing.T) {
 	for kind, serve := range servers {
 		t.Run(kind, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				ln := serve(t, Limits{Conns: 1})
+				ln := serve(t, Limits{Conns: 1, Clients: true})
 				for _, errno := range []error{syscall.EMFILE, syscall.ENFILE, syscall.ENOMEM, syscall.ENOBUFS} {
 					ln.next <- func() (net.Conn, error) { return nil, &net.OpError{Op: "accept", Err: errno} }
 				}

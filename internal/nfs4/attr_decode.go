@@ -14,6 +14,7 @@ import (
 // setAttrs is a decoded fattr4 of SETATTR, CREATE or OPEN. The volume.SetAttr that into fills
 // points into it.
 type setAttrs struct {
+	errata       bool // see clusterversion.Errata
 	mask         bitmap
 	mode         uint32
 	modeMask     uint32 // of mode_set_masked; otherwise all bits
@@ -29,7 +30,7 @@ type setAttrs struct {
 // what this minor version does not have, NFS4ERR_INVAL for what cannot be set (RFC 8881 section
 // 18.30.3).
 func (s *setAttrs) decode(f fattr, minor uint32, allowed bitmap, version uint32) status {
-	*s = setAttrs{mask: f.mask, modeMask: 0o7777, wide: version >= clusterversion.WideTimes}
+	*s = setAttrs{mask: f.mask, modeMask: 0o7777, wide: version >= clusterversion.WideTimes, errata: version >= clusterversion.Errata}
 	if !f.mask.without(supported(minor, version)).empty() {
 		return errAttrNotSupp
 	}
@@ -80,9 +81,9 @@ func (s *setAttrs) decodeOne(d *xdr.Decoder, attr uint) (st status) {
 		}
 		return checkMode(mode)
 	case attrOwner:
-		s.uid, st = decodeID(d)
+		s.uid, st = decodeID(d, s.errata)
 	case attrOwnerGroup:
-		s.gid, st = decodeID(d)
+		s.gid, st = decodeID(d, s.errata)
 	case attrTimeAccessSet:
 		s.atime, s.atimeNow, st = s.decodeTime(d)
 	case attrTimeModifySet:
@@ -132,12 +133,12 @@ const maxOwnerBytes = 1024
 
 // decodeID reads an owner: a decimal number, alone or before an '@' (RFC 8881 section 5.9). We map
 // no names: AUTH_SYS carries numbers, and clients send them as such.
-func decodeID(d *xdr.Decoder) (uint32, status) {
+func decodeID(d *xdr.Decoder, errata bool) (uint32, status) {
 	b := d.Opaque(maxOwnerBytes)
 	if d.Err() != nil {
 		return 0, errBadXDR
 	}
-	if len(b) == 0 {
+	if len(b) == 0 && errata {
 		return 0, volume.ErrInval
 	}
 	if i := bytes.IndexByte(b, '@'); i >= 0 {

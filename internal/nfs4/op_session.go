@@ -135,7 +135,7 @@ func opCreateSession(c *compound) status {
 	// After NFS4ERR_TOOSMALL the client may use the next number, as the RFC has it, or the same
 	// one, as knfsd expects. A true retry fails in the same way when it is executed again.
 	if d := xdr.NewDecoder(recorded); verdict == state.Replay {
-		if st := status(d.Uint32()); st != errTooSmall {
+		if st := status(d.Uint32()); st != errTooSmall || c.tx.Version() < clusterversion.Errata {
 			c.e.Raw(d.Rest())
 			return st
 		}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"maps"
 	"net"
 	"net/netip"
 	"sync"
@@ -70,7 +71,12 @@ type Caller struct {
 	conns sync.WaitGroup // those that are open
 	mu    sync.Mutex
 	peers map[route]*peer
+	// missed is when each request last lost its grant because its client could not be called.
+	missed map[request]time.Time
 }
+
+// request identifies what a lock owner waits for, across the calls in which it asks.
+type request struct{ addr, owner, handle string }
 
 // route is from where to where calls go.
 type route struct{ from, to netip.Addr }
@@ -91,7 +97,7 @@ func NewCaller(p *Program, cfg CallerConfig) *Caller {
 	c := &Caller{
 		cfg: cfg, p: p, granted: make(chan struct{}, 1), messages: make(chan message, maxMessages),
 		free: make(chan struct{}, maxMessages), calls: turns{each: maxCalls}, answers: turns{each: maxAnswers},
-		patience: patience, old: make(map[uint64]bool), peers: make(map[route]*peer),
+		patience: patience, old: make(map[uint64]bool), peers: make(map[route]*peer), missed: make(map[request]time.Time),
 	}
 	for _, g := range p.nfs4.GrantsV3(cfg.Volume) {
 		c.old[g.ID] = true
@@ -156,6 +162,9 @@ func (c *Caller) wait(ctx context.Context, work *sync.WaitGroup, idle <-chan tim
 			c.calls.tidy()
 			c.answers.tidy()
 			c.forgetRemoved(now)
+			c.mu.Lock()
+			maps.DeleteFunc(c.missed, func(_ request, at time.Time) bool { return now.Sub(at) > c.patience })
+			c.mu.Unlock()
 		case m := <-c.messages:
 			c.begin(ctx, work, &m)
 		}
@@ -210,13 +219,22 @@ func (c *Caller) deliver(ctx context.Context, g *state.V3Grant, unsure bool) {
 	var watcher sync.WaitGroup
 	defer watcher.Wait()
 	defer giveUp()
-	watcher.Go(func() {
-		wait.Pause(reach, contestedTimeout)
-		for reach.Err() == nil && !c.p.nfs4.ContestedV3(c.cfg.Volume, g.ID) {
-			wait.Pause(reach, contestedPoll)
-		}
-		giveUp()
-	})
+	// An owner that asks again after it has lost a grant is alive, but cannot be called, as behind
+	// a firewall. Its grant waits until it polls, or two such clients would starve each other.
+	r := request{g.Addr, g.OH, g.Handle}
+	c.mu.Lock()
+	_, polls := c.missed[r]
+	delete(c.missed, r)
+	c.mu.Unlock()
+	if !polls {
+		watcher.Go(func() {
+			wait.Pause(reach, contestedTimeout)
+			for reach.Err() == nil && !c.p.nfs4.ContestedV3(c.cfg.Volume, g.ID) {
+				wait.Pause(reach, contestedPoll)
+			}
+			giveUp()
+		})
+	}
 	for pause := firstPause; ctx.Err() == nil && c.p.nfs4.GrantedV3(c.cfg.Volume, g.ID); pause = min(2*pause, maxPause) {
 		until := reach
 		if unsure {
@@ -224,6 +242,9 @@ func (c *Caller) deliver(ctx context.Context, g *state.V3Grant, unsure bool) {
 		}
 		if until.Err() != nil {
 			c.cfg.Log.Warn("a client waited for a lock and cannot be told that it is there: others get it", "client", g.Addr, "name", g.Name)
+			c.mu.Lock()
+			c.missed[r] = time.Now()
+			c.mu.Unlock()
 			c.propose(ctx, commandTakeBack, g.ID)
 			return
 		}

@@ -268,3 +268,27 @@ func TestDeadWaiter(t *testing.T) {
 		})
 	}
 }
+
+// TestWaiterBehindFirewall checks that a client that cannot be called, but polls, gets the lock in
+// the end although another one wants it.
+func TestWaiterBehindFirewall(t *testing.T) {
+	s, client, applied := newest(t), newLockd(t), make(chan byte, 4)
+	defer s.lead(client.port, applied)()
+	client.dead.Store(true)
+	// contend lets the polling client wait, and another one ask once the lock is granted.
+	contend := func() {
+		wantStat(t, "the holder", s.locks("a", 1, false), nlm.NLM4_GRANTED)
+		s.locks("polls", 1, true)
+		s.unlocks("a", 1)
+		s.locks("b", 1, false)
+	}
+	contend()
+	<-applied
+	contend()
+	select {
+	case <-applied:
+		t.Fatal("the grant was taken back again")
+	case <-time.After(2 * contestedTimeout):
+	}
+	wantStat(t, "the next poll", s.locks("polls", 1, true), nlm.NLM4_GRANTED)
+}

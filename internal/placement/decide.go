@@ -27,8 +27,10 @@ const (
 	Unreachable
 	// Suspect: only the behaviour of clients suggests that they do not reach the leader.
 	Suspect
-	// Unsound: the leader's copy is damaged, or about to be rebuilt.
+	// Unsound: the leader's copy is damaged.
 	Unsound
+	// Rebuild: the leader's copy is about to be discarded and rebuilt.
+	Rebuild
 	// Evacuation: the leader's node is in standby, or leaving.
 	Evacuation
 	// Failback: a preferred node has been fit for long enough.
@@ -55,11 +57,13 @@ var policies = [causes]struct {
 	Unreachable:  {lastResort, afterFault},
 	Suspect:      {overridable, afterSuspicion},
 	Unsound:      {lastResort, never},
+	Rebuild:      {lastResort, never},
 	Evacuation:   {minor, never},
 	Failback:     {0, never},
 	Connectivity: {0, afterSuspicion},
 	Requested:    {minor, never},
-	Shutdown:     {desperate, never},
+	// A successor with a cause of its own would hand leadership back before the process has ended.
+	Shutdown: {overridable | Lagging, never},
 }
 
 // Decision says whether leadership should move.
@@ -169,8 +173,11 @@ func network(f *Facts, _ *History) Decision {
 }
 
 func soundness(f *Facts, _ *History) Decision {
-	if r := f.Leader.Reasons & (Damaged | Rebuilding); r != 0 {
-		return f.leave(Unsound, f.describe(f.Leader.Node, r))
+	switch r := f.Leader.Reasons; {
+	case r&Damaged != 0:
+		return f.leave(Unsound, f.describe(f.Leader.Node, Damaged))
+	case r&Rebuilding != 0:
+		return f.leave(Rebuild, f.describe(f.Leader.Node, Rebuilding))
 	}
 	return Decision{}
 }

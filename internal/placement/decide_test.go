@@ -134,12 +134,12 @@ func TestSuccessor(t *testing.T) {
 		}), Failback, 0},
 		{"fewer links", decide(func(w *world) { w.reports[a].Reaches = 2 }), Connectivity, 0},
 		{"damage", decide(func(w *world) { faults[Damaged](w, a) }), Unsound, disks | past | away},
-		{"rebuild", decide(func(w *world) { faults[Rebuilding](w, a) }), Unsound, disks | past | away},
+		{"rebuild", decide(func(w *world) { faults[Rebuilding](w, a) }), Rebuild, disks | past | away},
 		{"no carrier", decide(unplug), Unreachable, disks | past | away},
 		{"broken path", decide(breakPath), Suspect, disks | past},
 		{"one slow request", decide(func(w *world) { w.stall.Oldest = serving.OldestTimeout }), Slow, disks | past | away},
 		{"no answers", decide(freeze), Frozen, disks | past | away | Lagging | Isolated | Damaged},
-		{"shutdown", func(w *world) Decision { return BeforeShutdown(w.facts()) }, Shutdown, disks | past | away | Lagging | Isolated | Damaged},
+		{"shutdown", func(w *world) Decision { return BeforeShutdown(w.facts()) }, Shutdown, disks | past | Lagging},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			w := newWorld()
@@ -170,7 +170,7 @@ func TestOneAnswer(t *testing.T) {
 		faults[Silent](w, c)
 		faults[Standby](w, a)
 		fault(w, b)
-		status := api.ReplicaStatus{Reasons: w.facts().Other(b).Reasons.Explain("b", config.Mount{})}
+		status := api.ReplicaStatus{Active: true, InSync: true, Reasons: w.facts().Other(b).Reasons.Explain("b", config.Mount{})}
 		if got := w.facts().Other(b).Reasons; got != reason || len(status.Reasons) != 1 {
 			t.Fatalf("reasons %b, want %b; the status has %v", got, reason, status.Reasons)
 		}

@@ -11,7 +11,7 @@ import (
 func HurtByStandby(s *api.Status, node string) []string {
 	var hurt []string
 	for i := range s.Volumes {
-		if v := &s.Volumes[i]; v.Group == "" && v.Leader == node && !hasEligible(v) {
+		if v := &s.Volumes[i]; v.Group == "" && v.Leader == node && !hasEligible(s, v) {
 			hurt = append(hurt, v.Name)
 		}
 	}
@@ -19,8 +19,9 @@ func HurtByStandby(s *api.Status, node string) []string {
 }
 
 // hasEligible reports whether the volume's leader would find a successor in a planned transfer.
-func hasEligible(v *api.VolumeStatus) bool {
-	return slices.ContainsFunc(v.Replicas, func(r api.ReplicaStatus) bool { return r.Eligible() })
+// The leader may not have heard of a standby yet.
+func hasEligible(s *api.Status, v *api.VolumeStatus) bool {
+	return slices.ContainsFunc(v.Replicas, func(r api.ReplicaStatus) bool { return r.Eligible() && !InStandby(s, r.Node) })
 }
 
 // Objections says why no other data node could take over the volume in a planned transfer.

@@ -195,7 +195,7 @@ func (v *Volume) CheckExportPath(p string) (err error) {
 func (tx *Tx) exportFolder(s *ExportSpec) (*Inode, Errno) {
 	dir, errno := tx.inode(RootIno)
 	// The root exists before its export does. In a new volume it still counts as made for it.
-	if errno == OK && s.Path == "/" && len(tx.exports) == 0 && tx.state.nextIno == RootIno+1 {
+	if errno == OK && s.Path == "/" && len(tx.exports) == 0 && tx.state.nextIno == RootIno+1 && tx.state.version >= clusterversion.RootExports {
 		if mode := cmp.Or(s.Mode, dir.Mode); mode != dir.Mode || s.UID != dir.UID || s.GID != dir.GID {
 			dir, errno = tx.SetAttr(nil, dir, SetAttr{Mode: &mode, UID: &s.UID, GID: &s.GID}, true)
 		}

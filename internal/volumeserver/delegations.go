@@ -20,8 +20,17 @@ const recallTimeout = 2 * time.Second
 func (s *Server) recallDelegations(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, recallTimeout)
 	defer cancel()
-	if err := s.gate.RecallDelegations(ctx); err != nil {
-		s.log.Info("not all delegations were returned before the move; clients that need these files may wait for the holders", "err", err)
+	// The recall takes the volume's lock, which apply holds for as long as a disk hangs.
+	done := make(chan struct{})
+	s.host.Run(func(context.Context) {
+		defer close(done)
+		if err := s.gate.RecallDelegations(ctx); err != nil {
+			s.log.Info("not all delegations were returned before the move; clients that need these files may wait for the holders", "err", err)
+		}
+	})
+	select {
+	case <-done:
+	case <-ctx.Done():
 	}
 }
 

@@ -17,9 +17,9 @@ import (
 	"holdfast/internal/vfs"
 )
 
-// A replica that fails, by an error in apply or by a panic in any of its goroutines, stops by
-// itself. Its owner closes it, reports the cause, and opens it again after a pause. The process and
-// the other volumes go on.
+// A replica that fails, by an error in apply or by a panic in apply, in a request or in a task of
+// its server, stops by itself. Its owner closes it, reports the cause, and opens it again after a
+// pause. The process and the other volumes go on.
 
 // reopenAfter is the pause before a stopped replica is opened again. If the cause is in the log it
 // stops again, after it has repeated the entries since its last checkpoint.

@@ -351,8 +351,8 @@ func (s *Server) Close() error {
 		s.group.Leave()
 	}
 	// So that the next start has little to repeat. Not after a failure: a sync that is repeated may
-	// succeed although the data is lost.
-	if s.volume != nil && failed == nil && s.volume.Valid() {
+	// succeed although the data is lost. Nor without a replica: recovery may be half done then.
+	if s.replica.Replica != nil && failed == nil && s.volume.Valid() {
 		_, err := s.volume.Checkpoint(context.Background())
 		errs = append(errs, err)
 	}

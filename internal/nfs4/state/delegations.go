@@ -506,17 +506,23 @@ func (t *Tables) calm(kv KV, ino volume.Ino) {
 	kv.Del(t.numberKey(keyDisturbed, uint64(ino)))
 }
 
+// overdueBit is stored in the word of a delegation's phase.
+const overdueBit = 1 << 31
+
 func (t *Tables) putDelegation(kv KV, d *delegation) {
 	e := t.begin()
 	e.Uint64(uint64(d.client.id))
-	e.Uint32(uint32(d.phase))
+	word := uint32(d.phase)
+	if d.overdue {
+		word |= overdueBit
+	}
+	e.Uint32(word)
 	ino := volume.Ino(0)
 	if d.file != nil {
 		ino = d.file.ino
 	}
 	e.Uint64(uint64(ino))
 	e.String(d.handle)
-	e.Bool(d.overdue)
 	if d.write {
 		e.Uint64(d.change)
 		e.Int64(d.refused)
@@ -527,9 +533,10 @@ func (t *Tables) putDelegation(kv KV, d *delegation) {
 // delegation takes one in from the mirror.
 func (l *loader) delegation(key []byte, d *xdr.Decoder) error {
 	c := l.t.clients[ClientID(d.Uint64())]
-	del := &delegation{id: binary.BigEndian.Uint64(key[1:]), client: c, phase: phase(d.Uint32())}
+	word := d.Uint32()
+	del := &delegation{id: binary.BigEndian.Uint64(key[1:]), client: c, phase: phase(word &^ overdueBit), overdue: word&overdueBit != 0}
 	ino := volume.Ino(d.Uint64())
-	del.handle, del.overdue = d.String(maxOpaque), d.Bool()
+	del.handle = d.String(maxOpaque)
 	if d.Err() == nil && d.Remaining() > 0 {
 		del.write, del.change, del.refused = true, d.Uint64(), d.Int64()
 	}
