@@ -84,7 +84,7 @@ type Config struct {
 type Monitor struct {
 	Config
 	server Server
-	clock  clock.System
+	clock  replica.Clock
 	woken  chan struct{}
 	work   sync.WaitGroup // those who ask the addresses
 
@@ -114,7 +114,7 @@ type Monitor struct {
 
 // New returns that of a server. Nothing is found out before Run.
 func New(server Server, c Config) *Monitor {
-	m := &Monitor{Config: c, server: server, woken: make(chan struct{}, 1)}
+	m := &Monitor{Config: c, server: server, clock: clock.System{}, woken: make(chan struct{}, 1)}
 	m.view.Store(&reach.View{Up: true})
 	m.networks.Store(&[]*clientNetwork{})
 	return m
