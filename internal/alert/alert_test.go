@@ -98,7 +98,7 @@ var examples = []struct {
 	{"certificate-ended",
 		func(s *api.Status) { s.Nodes[1].Expires = s.Time.AddDate(0, 0, -1); state(s, api.NodeExpired) },
 		func(s *api.Status) { s.Nodes[1].Expires = s.Time.AddDate(0, 0, -1) }, "2026-06-30"},
-	{"certificate-refused", func(s *api.Status) { state(s, api.NodeRefuses) }, func(s *api.Status) { silence(s, "b") }, "Compare the clocks of both (`date`)"},
+	{"certificate-refused", func(s *api.Status) { state(s, api.NodeRefuses) }, func(s *api.Status) { silence(s, "b") }, "stop holdfast here"},
 	{"node-alone",
 		func(s *api.Status) { silence(s, "b", "c", "w"); s.ClusterLeader, s.Group.Leaderless = "", time.Hour },
 		func(s *api.Status) { silence(s, "b", "c", "w") }, "since 2026-07-01 11:00:00"},

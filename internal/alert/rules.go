@@ -74,8 +74,8 @@ var rules = []Rule{
 	{
 		Code: "certificate-refused", Severity: api.SeverityAttention, find: certificateRefused, Here: true,
 		Says:  "node X refuses this node's certificate",
-		Means: "a clock is months ahead or behind, or this node was removed",
-		Do:    "compare `date` on both, and set the clock that is wrong. Do not delete a data folder before that",
+		Means: "this node was given up by `holdfast recover` or removed, or a clock is months ahead or behind. The node that you asked cannot tell which. Nodes that were given up together may serve old data at the volumes' addresses",
+		Do:    "run `holdfast status` on X. If it does not list this node, stop holdfast here at once: [two of three](#two-of-three). Otherwise compare `date` on both, and set the clock that is wrong. Do not delete a data folder before that",
 	},
 	{
 		Code: "node-alone", Severity: api.SeverityCutOff, find: nodeAlone, Here: true,

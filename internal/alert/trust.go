@@ -9,7 +9,8 @@ import (
 
 // The alerts here are about nodes that do not accept each other's certificates. Clocks are the
 // first suspects: one that is months ahead takes all certificates for ended, and one that is behind
-// does not see that its own has to be renewed.
+// does not see that its own has to be renewed. But a node that was removed is refused in the same
+// way, and does harm while it runs.
 
 // ended reports whether a node's certificate has ended by the clock of the node that answers.
 func ended(s *view, n *api.NodeStatus) bool { return !n.Expires.IsZero() && s.Time.After(n.Expires) }
@@ -103,14 +104,23 @@ var certificateRefused = eachNode(func(s *view, n *api.NodeStatus, found func(ap
 	if suspectsClock(s) || n.State != api.NodeRefuses || ended(s, s.self()) {
 		return
 	}
-	a := api.Alert{
-		Severity: apartBy(s), Text: "node " + n.Name + " refuses this node's certificate",
-		Cure: compareClocks + ", as one that is months ahead takes certificates for expired. If they agree, the log there says why" + readLog,
-	}
-	if s.CutOff() {
-		a.Text += ", and no other answers"
-		a.Cure = compareClocks + ", as one that is months ahead takes certificates for expired. If they agree, " +
-			"this node was removed from the cluster, or its certificate was revoked: the log there says so" + readLog
-	}
-	found(a)
+	found(api.Alert{
+		Severity: apartBy(s),
+		Text:     "node " + n.Name + " refuses this node's certificate: this node " + perhapsRemoved,
+		Cure:     "If `holdfast status` on node " + n.Name + " does not list this node, stop holdfast here at once; otherwise compare the clocks of both (`date`)",
+	})
 })
+
+const perhapsRemoved = "may have been given up by `holdfast recover`, or removed"
+
+// disowned returns the verdict of a node that another node refuses, or "". A refusal carries no
+// reason. Nodes that were given up together still answer each other, elect leaders and find their
+// volumes in order, so nothing that such a node sees tells how the real cluster is.
+func (s *view) disowned() string {
+	refuse := s.in(api.NodeRefuses)
+	if len(refuse) == 0 || suspectsClock(s) {
+		return ""
+	}
+	return "node " + s.Node + " " + perhapsRemoved + ", and must then be stopped: " + number(refuse, "node ", "nodes ") + list(refuse) +
+		number(refuse, " refuses", " refuse") + " it. What follows may be out of date: ask node " + refuse[0] + "."
+}

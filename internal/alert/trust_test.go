@@ -28,9 +28,9 @@ func TestTrustWarnings(t *testing.T) {
 	}{
 		{"all is well", states{here, here}, cluster.RoleData, day, -day, nil, "", false},
 		{"silence", states{silent, silent}, cluster.RoleData, day, -day, nil, "", false},
-		{"one refuses", states{refuses, here}, cluster.RoleData, day, -day, []string{"node b refuses this node's certificate. Compare the clocks of both (`date`)"}, "removed", false},
-		{"the only one refuses", states{refuses}, cluster.RoleData, day, -day, []string{"node b refuses this node's certificate, and no other answers. Compare the clocks"}, "delete", false},
-		{"one refuses, one is silent", states{refuses, silent}, cluster.RoleData, day, -day, []string{"If they agree, this node was removed"}, "delete", false},
+		{"one refuses", states{refuses, here}, cluster.RoleData, day, -day, []string{"node b refuses this node's certificate: this node may have been given up"}, "delete", false},
+		{"the only one refuses", states{refuses}, cluster.RoleData, day, -day, []string{"otherwise compare the clocks"}, "delete", false},
+		{"one refuses, one is silent", states{refuses, silent}, cluster.RoleData, day, -day, []string{"on node b does not list this node, stop holdfast here"}, "delete", false},
 		{"all refuse", states{refuses, refuses}, cluster.RoleData, day, -day, nil, "", true},
 		{"all refuse what has ended", states{refuses, refuses}, cluster.RoleData, -day, -day,
 			[]string{"the certificate of this node expired on 2026-06-30 12:00:00 by its own clock, which says 2026-07-01 12:00:00, and is refused by b, c. Compare the clocks (`date`). If they agree, the log says"}, "replace", false},
@@ -89,7 +89,34 @@ func TestCertificatesApart(t *testing.T) {
 		t.Errorf("%q, want %q first", got, want)
 	}
 	s.Nodes[2].State = api.NodeSilent
-	if got := texts(s, ""); len(got) == 0 || !strings.HasPrefix(got[0], "node d refuses this node's certificate, and no other answers") {
+	if got := texts(s, ""); len(got) == 0 || !strings.HasPrefix(got[0], "node d refuses this node's certificate") {
 		t.Errorf("%q", got)
+	}
+}
+
+// TestGivenUp asks a node that `holdfast recover` on node c has given up, and that runs again.
+func TestGivenUp(t *testing.T) {
+	atRisk := func(s *api.Status) {
+		v := &s.Volumes[0]
+		v.Safety, v.Replicas[2].Active, v.Replicas[2].InSync = api.SafetyNone, false, false
+	}
+	for name, change := range map[string]func(*api.Status){
+		"the others serve with it":    atRisk,
+		"its volumes lack nothing":    func(s *api.Status) { s.Volumes = s.Volumes[1:] },
+		"it has no volumes":           func(s *api.Status) { s.Volumes = nil },
+		"its volume has no leader":    func(s *api.Status) { leaderlessFor(s, time.Minute) },
+		"it is the only one back":     func(s *api.Status) { silence(s, "b", "w") },
+		"its certificate has expired": func(s *api.Status) { atRisk(s); s.Nodes[0].Expires = s.Time.Add(-time.Hour) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := healthy()
+			s.Nodes[2].State = api.NodeRefuses
+			change(s)
+			_, verdict := Judge(s)
+			const want = "node a may have been given up by `holdfast recover`, or removed, and must then be stopped: node c refuses it. What follows may be out of date: ask node c."
+			if verdict.Text != want || verdict.Severity == api.SeverityOK {
+				t.Errorf("the verdict is %+v", verdict)
+			}
+		})
 	}
 }

@@ -16,6 +16,9 @@ func (s *view) verdict() api.Verdict {
 }
 
 func (s *view) sum(worst api.Severity) string {
+	if text := s.disowned(); text != "" && worst != api.SeverityRemoved {
+		return text
+	}
 	volumes := s.volumes(worst)
 	if volumes == "" && worst != api.SeverityOK && rank(worst) <= rank(api.SeverityDown) && worst != api.SeverityAttention {
 		return s.alerts[0].Text + "." + s.silence()
@@ -39,7 +42,7 @@ func (s *view) sum(worst api.Severity) string {
 	case api.SeverityRisk:
 		next := " or loses the newest data."
 		if s.doubled() {
-			next = " until a node is back. Nothing is lost."
+			next = " until a node is back."
 		}
 		if slices.ContainsFunc(s.alerts, func(a api.Alert) bool { return a.Code == codeShutOut || a.Code == codeUnanswered }) {
 			return "new clients cannot connect everywhere, and the next failure stops " + volumes + next + s.silence()

@@ -9,7 +9,7 @@ import (
 // TestNextLoss: where two disks have all that is acknowledged, people are not told that it might
 // be lost.
 func TestNextLoss(t *testing.T) {
-	const stops, costs = "volume main is served, but the next failure stops it until a node is back. Nothing is lost. Node c does not answer.",
+	const stops, costs = "volume main is served, but the next failure stops it until a node is back. Node c does not answer.",
 		"volume main is served, but the next failure stops it or loses the newest data. Node c does not answer."
 	for _, tt := range []struct {
 		name, want string

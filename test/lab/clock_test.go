@@ -61,7 +61,7 @@ func TestWallClock(t *testing.T) {
 			gap := goOn(t, loads, start, "the step of the clock")
 			// Whether a connection from before is left that can still be asked over decides on how
 			// it shows.
-			awaitWarning(ctx, t, other(t, c, leader), "the clock of node "+leader.Name+" is", "node "+leader.Name+" refuses this node's certificate. Compare the clocks")
+			awaitWarning(ctx, t, other(t, c, leader), "the clock of node "+leader.Name+" is", "node "+leader.Name+" refuses this node's certificate")
 			if !test.apart {
 				// Others find it, and it finds others.
 				for _, n := range []*Node{other(t, c, leader), leader} {
