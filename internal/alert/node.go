@@ -294,6 +294,12 @@ func groupDown(s *view, found func(api.Alert)) {
 			Text: "the configuration cannot be changed, because that needs a majority of the nodes: " + list(silent) + number(silent, " does", " do") + " not answer",
 			Cure: strings.ToUpper(must[:1]) + must[1:] + ". " + others + ". If so many are lost for good, `holdfast recover` continues without them",
 		})
+	case s.ClusterLeader == "" && len(all) == 3 && len(silent) == 1 && slices.ContainsFunc(s.Nodes, func(n api.NodeStatus) bool { return isWitness(&n) && n.Name != silent[0] }):
+		found(api.Alert{
+			For:  s.Group.Leaderless,
+			Text: "the configuration cannot be changed, because node " + silent[0] + " does not answer and may be the only data node with the newest changes",
+			Cure: "Start node " + silent[0] + ", or run `holdfast recover` if it is lost for good",
+		})
 	case s.ClusterLeader == "":
 		found(api.Alert{
 			For:  s.Group.Leaderless,

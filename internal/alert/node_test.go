@@ -43,3 +43,14 @@ func TestVoters(t *testing.T) {
 		})
 	}
 }
+
+// TestGroupWaitsForDataNode: beside a witness a majority is up, and yet no election may succeed.
+func TestGroupWaitsForDataNode(t *testing.T) {
+	s := &api.Status{
+		Nodes: []api.NodeStatus{{Name: "a", ID: 1}, {Name: "b", ID: 2}, {Name: "w", ID: 3, Role: "witness"}},
+		Group: api.ClusterGroup{Majority: 2, Voters: []api.VoterStatus{{Node: "a", ID: 1, State: api.NodeSilent}, {Node: "b", ID: 2}, {Node: "w", ID: 3}}},
+	}
+	if down := texts(s, "group-down"); len(down) != 1 || !strings.Contains(down[0], "node a does not answer and may be the only") {
+		t.Errorf("%q", down)
+	}
+}

@@ -6,11 +6,10 @@ import (
 	"crypto/sha256"
 )
 
-// The witness is a member of the cluster's own group like any other, and leads it where only it has
-// the newest entries. So that whoever has its disk can decide nothing, commands are sealed: data
-// nodes sign them, with a key that follows from the cluster key, which the witness does not have.
-// Everybody can tell, as the other half of it is in the state. Each command has a higher count than
-// the one before, so that none takes effect again.
+// Commands are sealed: data nodes sign them with a key derived from the cluster key, which the
+// witness does not have. Every node can verify a seal, as the public key is in the state. Each
+// command has a higher count than the one before, so that none takes effect again. A witness cannot
+// append to the log in the first place (replica.Core.admitWitness); seals are a second defense.
 
 // sealMark begins an entry that is sealed; the signature and the command follow. Others begin with
 // '{'.

@@ -21,7 +21,6 @@ const governInterval = time.Second
 func (g *Group) Govern(ctx context.Context) {
 	for ctx.Err() == nil {
 		changed := g.Changes.Next()
-		g.yield(ctx)
 		if g.leading.Load() {
 			if err := g.governOnce(ctx); err != nil && ctx.Err() == nil && g.leading.Load() {
 				g.cfg.Log.Warn("the cluster cannot be brought to what is configured yet; trying on", "err", err)

@@ -79,7 +79,7 @@ type Group struct {
 	wal     *wal.Log
 	replica *replica.Replica
 	group   *transport.Group
-	// leading: this node leads and decides. A witness does not decide, it hands over (govern.go).
+	// leading: this node leads and decides.
 	leading atomic.Bool
 	// leaderless is about this node's knowing of no leader.
 	leaderless clock.Lasting
@@ -126,8 +126,8 @@ func (g *Group) Join(t *transport.Transport, hints join.Hints) error {
 	}
 	var link groupLink
 	g.replica, err = replica.New(replica.Config{
-		// The witness is a member like any other here: the state holds no file data.
-		ID: member, Peers: []replica.MemberID{1}, Fresh: !known, FullMembers: true, Timing: Timing(agreed),
+		// The witness needs the state to know the nodes and its volumes. It holds no file data.
+		ID: member, Peers: []replica.MemberID{1}, Fresh: !known, WitnessState: true, Timing: Timing(agreed),
 		Log: g.waiter.Log(g.wal), Meta: meta,
 		Incarnations: g.cfg.Ledger.Incarnations(cluster.OwnGroup),
 		StateMachine: sm, Transport: &link, Clock: g.cfg.Clock, Ticks: g.cfg.Ticks,
@@ -153,8 +153,6 @@ type groupLink struct{ *transport.Group }
 func (g *Group) Start() {
 	g.waiter.Begin()
 	g.replica.Start()
-	// A witness cannot sign certificates: it leads the cluster only if nobody else can.
-	g.replica.SetReluctant(replica.IsWitness(g.cfg.Identity.Node))
 }
 
 // State returns the cluster's state as far as this node knows it.
@@ -233,7 +231,7 @@ func (g *Group) HandOver(ctx context.Context) {
 func (g *Group) event(e replica.Event) {
 	switch e.Kind {
 	case replica.LeaderReady:
-		g.leading.Store(!replica.IsWitness(g.cfg.Identity.Node))
+		g.leading.Store(true)
 		g.cfg.Log.Info("this node leads the cluster now", "term", e.Term)
 	case replica.LeaderLost:
 		g.leading.Store(false)
@@ -349,9 +347,6 @@ func (g *Group) try(ctx context.Context, by string, cmd cluster.Command) (cluste
 	leader := g.Leader()
 	if leader == 0 || leader == g.cfg.Identity.Node {
 		return cluster.Result{}, replica.ErrNotLeader
-	}
-	if replica.IsWitness(leader) && len(g.State().SealedBy) > 0 {
-		return cluster.Result{}, replica.ErrNotLeader // it is about to hand over, and its word counts for nothing
 	}
 	c, err := g.cfg.Peers.Client(leader, by)
 	if err != nil {

@@ -6,7 +6,6 @@ import (
 
 	"holdfast/internal/cluster"
 	"holdfast/internal/clusterversion"
-	"holdfast/internal/replica"
 )
 
 // seal is what this node has sealed as the leader of the cluster's own group.
@@ -46,17 +45,4 @@ func (g *Group) demandSeals(ctx context.Context) error {
 		return err
 	}
 	return r.Err()
-}
-
-// yield hands the lead over if this is a witness: it leads only where the others lack what it has,
-// until one of them has it.
-func (g *Group) yield(ctx context.Context) {
-	if !replica.IsWitness(g.cfg.Identity.Node) || !g.replica.Serving() {
-		return
-	}
-	limited, cancel := context.WithTimeout(ctx, memberTimeout)
-	defer cancel()
-	if err := g.replica.Transfer(limited, 0); err != nil {
-		g.cfg.Log.Info("no data node can lead the cluster yet; trying on", "err", err)
-	}
 }

@@ -11,7 +11,6 @@ import (
 	"holdfast/internal/clusterversion"
 	"holdfast/internal/config"
 	"holdfast/internal/failover"
-	"holdfast/internal/replica"
 )
 
 // Events implements api.Backend.
@@ -37,9 +36,6 @@ func (n *Node) Events(ctx context.Context, after uint64, wait bool) ([]cluster.E
 
 // Do implements api.Backend.
 func (n *Node) Do(ctx context.Context, by string, cmd cluster.Command) (cluster.Result, error) {
-	if replica.IsWitness(n.id.Node) && api.PassedOn(ctx) {
-		return cluster.Result{}, api.Errorf(http.StatusServiceUnavailable, "node %s is a witness, which decides nothing: a data node leads soon", n.id.Name)
-	}
 	if err := cmd.Check(); err != nil {
 		return cluster.Result{}, api.Errorf(http.StatusBadRequest, "%v", err)
 	}

@@ -184,7 +184,8 @@ func TestRecoverVolume(t *testing.T) {
 }
 
 // TestRecoverOlderCopy loses the copy that went on alone with the witness: the other one, which is
-// older, can continue when a person says so.
+// older, can continue when a person says so. It lacks the newest entries of the cluster's group as
+// well, so it gives up the witness too.
 func TestRecoverOlderCopy(t *testing.T) {
 	checkGoroutines(t)
 	c := newCluster(t, clusterOptions{roles: []cluster.Role{cluster.RoleData, cluster.RoleData, cluster.RoleWitness}}).startAll()
@@ -194,16 +195,15 @@ func TestRecoverOlderCopy(t *testing.T) {
 	newest, older := c.nodes[0], c.nodes[1]
 	c.mustStop(older)
 	c.mustWrite(cl, "g", []byte("on one"))
+	c.mustDo(cluster.Command{SetNode: &cluster.SetNode{Name: newest.name, Zone: new("rack")}})
 	c.mustStop(newest)
 	c.start(older)
 	plan := c.mustRecover(older, api.RecoverRequest{Do: true})
-	if plan.Alone != "" || len(plan.Volumes) != 1 || plan.Volumes[0].Node != older.name {
+	if plan.Alone != older.name || len(plan.Volumes) != 1 || plan.Volumes[0].Node != older.name {
 		t.Errorf("the plan is %+v", plan)
 	}
 	c.mustRead(cl, "f", []byte("on both"))
-	c.start(newest)
-	c.equal()
-	c.mustRead(cl, "f", []byte("on both"))
+	c.mustWrite(cl, "h", []byte("afterwards"))
 }
 
 // TestRecoverWithoutNewest loses what was acknowledged last, with the nodes that had it. Clients

@@ -14,9 +14,9 @@ import (
 	"holdfast/internal/link"
 )
 
-// TestWitnessKey uses what is on the disk of a witness from elsewhere. The witness itself continues
-// as one.
-func TestWitnessKey(t *testing.T) {
+// TestWitnessSendsEverything uses the key of a witness on every protocol of a data node's port.
+// Packages api and replica have tests of this name for every route and every raft message.
+func TestWitnessSendsEverything(t *testing.T) {
 	c := newCluster(t, clusterOptions{roles: []cluster.Role{cluster.RoleData, cluster.RoleData, cluster.RoleWitness}})
 	a, w := c.nodes[0], c.nodes[2]
 	c.awaitStatus(w, func(s *api.Status) bool {
@@ -71,25 +71,31 @@ func TestWitnessKey(t *testing.T) {
 			t.Errorf("with the key of a witness there is %s: %v", what, err)
 		}
 	}
-	clients, err := dialer.Dial(c.context(), a.peer, 0, link.ProtoNFS)
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer clients.Close()
-	if err := clients.SetDeadline(time.Now().Add(testTimeout)); err != nil {
-		t.Fatal(err)
-	}
-	if n, err := clients.Read(make([]byte, 1)); n != 0 || err != io.EOF && !strings.Contains(err.Error(), "reset") {
-		t.Errorf("a witness may forward clients: %d bytes, %v", n, err)
+	// Joining takes a token, not a certificate (TestJoinRefused).
+	for proto := range protocolRights {
+		if proto == link.ProtoRaft || proto == link.ProtoAPI {
+			continue
+		}
+		conn, err := dialer.Dial(c.context(), a.peer, 0, proto)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer conn.Close()
+		if err := conn.SetDeadline(time.Now().Add(testTimeout)); err != nil {
+			t.Fatal(err)
+		}
+		if n, err := conn.Read(make([]byte, 1)); n != 0 || err != io.EOF && !strings.Contains(err.Error(), "reset") {
+			t.Errorf("a witness may use %s: %d bytes, %v", proto, n, err)
+		}
 	}
 }
 
-// TestWitnessYields loses the one data node that has the newest of what the cluster decided. The
-// other gets it from the witness, which leads for that and no longer.
-func TestWitnessYields(t *testing.T) {
+// TestWitnessNeverLeads loses the one data node that has the cluster's newest decision. The witness
+// has it too, but must not pass it on: the cluster waits for that data node.
+func TestWitnessNeverLeads(t *testing.T) {
 	checkGoroutines(t)
 	c := newCluster(t, clusterOptions{roles: twoAndWitness})
-	a, b := c.nodes[0], c.nodes[1]
+	a, b, w := c.nodes[0], c.nodes[1], c.nodes[2]
 	await(t, testTimeout, func() bool {
 		s, err := a.api().Status(c.context(), false)
 		return err == nil && len(s.Group.Voters) == 3 && !s.Group.Changing
@@ -98,15 +104,19 @@ func TestWitnessYields(t *testing.T) {
 	c.mustDo(cluster.Command{SetMaintenance: &cluster.SetMaintenance{On: true, Why: "b does not know this"}})
 	c.mustStop(a)
 	c.start(b)
-	await(t, testTimeout, func() bool {
-		s, err := b.api().Status(c.context(), false)
-		return err == nil && s.ClusterLeader == b.name
-	}, func() string { return "the other data node does not lead the cluster" })
-	// Only the witness can have told it, and only as the leader.
-	s, err := b.api().State(c.context())
-	if err != nil || s.Maintenance == nil || len(s.SealedBy) == 0 {
-		t.Fatalf("node b lacks what the witness had, or the seal: %v", err)
+	knows := func(n *testNode) bool {
+		s, err := n.api().State(c.context())
+		return err == nil && s.Maintenance != nil
 	}
+	await(t, testTimeout, func() bool {
+		s, err := b.api().Status(c.context(), true)
+		return knows(b) || err == nil && s.Group.Leaderless > 3*time.Second
+	}, func() string { return "node b does not notice that there is no leader" })
+	if knows(b) {
+		t.Fatal("node b took entries from the witness")
+	}
+	c.start(a)
+	await(t, testTimeout, func() bool { return knows(b) && knows(w) }, func() string { return "the decision is lost" })
 	if _, err := b.api().Do(c.context(), cluster.Command{SetMaintenance: &cluster.SetMaintenance{}}); err != nil {
 		t.Errorf("nothing can be configured: %v", err)
 	}

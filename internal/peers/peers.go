@@ -54,7 +54,7 @@ func New(c Config) *Peers { return &Peers{cfg: c, clients: make(map[client]*api.
 // leads the cluster: callers act on the answers, some of them as root.
 func (p *Peers) Client(number uint64, by string) (*api.Client, error) {
 	if replica.IsWitness(number) {
-		return nil, api.Errorf(http.StatusServiceUnavailable, "node %s is a witness, whose answers do not count: try again when a data node leads", p.cfg.State().NodeName(number))
+		return nil, api.Errorf(http.StatusServiceUnavailable, "node %s is a witness, whose answers do not count: ask a data node", p.cfg.State().NodeName(number))
 	}
 	return p.StatusClient(number, by)
 }

@@ -87,7 +87,7 @@ func (c *Core) sendBundles() (due int64) {
 // outrun reports whether this leader is a majority with followers that are ahead of a member, and
 // nothing else waits for that one.
 func (c *Core) outrun(member uint64) bool {
-	if len(c.witnesses) > 0 && !c.isWitness(member) || len(c.voters[1]) > 0 || c.transfer.active {
+	if len(c.witnesses) > 0 && !IsWitness(member) || len(c.voters[1]) > 0 || c.transfer.active {
 		return false
 	}
 	b, ahead := &c.peers[member].bundle, 0
@@ -123,7 +123,7 @@ func (c *Core) noteAck(m *Message) {
 // then on one disk.
 func (c *Core) keepsUp(now int64, member uint64) bool {
 	p := c.peers[member]
-	if p == nil || !c.inVoters(member) || len(c.witnesses) > 0 && !c.isWitness(member) {
+	if p == nil || !c.inVoters(member) || len(c.witnesses) > 0 && !IsWitness(member) {
 		return false
 	}
 	return p.bundle.wholeAt != 0 && now-p.bundle.wholeAt < keepUpTime

@@ -62,9 +62,9 @@ type CoreConfig struct {
 	MessageBytes, InflightBytes uint64
 	// ApplyBytes bounds the committed entries handed out for applying and not applied.
 	ApplyBytes uint64
-	// FullMembers and SyncTimeout are Config's.
-	FullMembers bool
-	SyncTimeout time.Duration
+	// WitnessState and SyncTimeout are Config's.
+	WitnessState bool
+	SyncTimeout  time.Duration
 	// DiskTimeout is Config's.
 	DiskTimeout time.Duration
 	// Logger gets what raft has to say. Not nil.
@@ -180,6 +180,8 @@ type state struct {
 
 // peer is what a member tells with its messages.
 type peer struct {
+	// passed is the highest index that the gate has let through to a witness in this term.
+	passed  uint64
 	request voteRequest // its last
 	seen    int64       // when it was last heard of
 	asked   int64       // our clock when we sent it the last heartbeat
@@ -308,7 +310,7 @@ func (c *Core) setMembers() {
 	c.members = slices.Compact(m)
 	c.confWrite = c.confIndex > 0
 	c.leaveUnspent()
-	c.witnesses = slices.DeleteFunc(slices.Clone(c.members), func(id uint64) bool { return !c.isWitness(id) })
+	c.witnesses = slices.DeleteFunc(slices.Clone(c.members), func(id uint64) bool { return !IsWitness(id) })
 	for id := range c.gates {
 		if !slices.Contains(c.witnesses, id) {
 			delete(c.gates, id)
@@ -393,7 +395,7 @@ func (c *Core) Step(now int64, m Message) {
 	if m.To != c.cfg.ID || !c.known(m.From) {
 		return
 	}
-	if IsWitness(m.From) && m.Term > c.state.term+maxWitnessTermStep {
+	if IsWitness(m.From) && !c.admitWitness(&m) {
 		return
 	}
 	p := c.peer(m.From)
@@ -458,13 +460,10 @@ func (c *Core) hearLeader(m *Message) {
 
 // admit decides whether raft may see a message.
 func (c *Core) admit(m *Message) bool {
-	if c.isWitness(m.From) && !answers(m.Type) {
-		return false // whoever has its key must not lead
-	}
 	switch m.Type {
 	case raftpb.MsgApp:
 		c.learnSums(m)
-		return (!IsWitness(m.From) || !slices.ContainsFunc(m.Entries, c.newMembers)) && !c.contradicts(m)
+		return !c.contradicts(m)
 	case raftpb.MsgAppResp:
 		c.noteAck(m)
 		// Raft makes a leader of an earlier term step down by an acknowledgement of nothing. One
@@ -534,7 +533,7 @@ func (c *Core) after() {
 // startTerm begins this replica's leadership.
 func (c *Core) startTerm() {
 	for _, p := range c.peers {
-		p.echo, p.sent, p.commit, p.bundle = 0, 0, nil, bundle{}
+		p.echo, p.sent, p.passed, p.commit, p.bundle = 0, 0, 0, nil, bundle{}
 	}
 	c.proposedBytes, c.pace = 0, newPace(min(2*c.cfg.MessageBytes, c.cfg.InflightBytes), c.cfg.InflightBytes)
 	if c.resigned.term+1 != c.state.term {
@@ -567,7 +566,7 @@ func (c *Core) endTerm() {
 // as the last to try: it may be the only one that has the newest entries. It never serves, and
 // hands over as soon as somebody else has them (tickStandIn).
 func (c *Core) mayLead() bool {
-	return c.rn != nil && c.recover == 0 && !c.install.active && !c.isWitness(c.cfg.ID) && !c.waits()
+	return c.rn != nil && c.recover == 0 && !c.install.active && !IsWitness(c.cfg.ID) && !c.waits()
 }
 
 // Propose appends data to the log as one entry each, and returns how many of them it took: fewer

@@ -10,13 +10,13 @@ import (
 )
 
 // gate holds back what a leader sends to a witness until this replica's disk and all data members
-// that are in sync have it (DESIGN.md, "The witness"): MsgApps without payloads, in the order in
-// which raft sent them.
+// that are in sync have it (DESIGN.md, "The witness"): MsgApps, in the order in which
+// raft sent them.
 type gate []Message
 
 // emit puts a message of raft's on its way.
 func (c *Core) emit(m Message) {
-	if m.Type == raftpb.MsgApp && c.isWitness(m.To) {
+	if m.Type == raftpb.MsgApp && IsWitness(m.To) {
 		c.hold(m)
 		return
 	}
@@ -36,7 +36,9 @@ func (c *Core) hold(m Message) {
 	for n > 0 && held[n-1].Index >= m.Index {
 		n--
 	}
-	m.Entries = strip(m.Entries)
+	if c.stateless(m.To) {
+		m.Entries = strip(m.Entries)
+	}
 	c.gates[m.To] = append(held[:n], m)
 }
 
@@ -72,6 +74,8 @@ func (c *Core) releaseUpTo(limit uint64, held gate) gate {
 		} else {
 			passed++
 		}
+		p := c.peer(out.To)
+		p.passed = max(p.passed, out.Index+uint64(len(out.Entries)))
 		c.sendEntries(&out)
 	}
 	return slices.Delete(held, 0, passed)
@@ -94,5 +98,5 @@ func (c *Core) witnessLimit() uint64 {
 // gating reports whether witnesses wait for a member: a data voter that is in sync.
 func (c *Core) gating(id uint64) bool {
 	p := c.peers[id]
-	return p != nil && p.sync.gates && !c.isWitness(id) && c.inVoters(id)
+	return p != nil && p.sync.gates && !IsWitness(id) && c.inVoters(id)
 }

@@ -103,7 +103,7 @@ func (c *Core) bestSuccessor(tolerated byte, allowed func(id uint64) bool) uint6
 // maySucceed reports whether raft could transfer leadership to a member.
 func (c *Core) maySucceed(now int64, id uint64, typ raft.ProgressType, pr *tracker.Progress, tolerated byte) bool {
 	p := c.peers[id]
-	if id == c.cfg.ID || typ == raft.ProgressTypeLearner || p == nil || c.isWitness(id) {
+	if id == c.cfg.ID || typ == raft.ProgressTypeLearner || p == nil || IsWitness(id) {
 		return false
 	}
 	fresh := now-p.seen < c.electionTimeout() && p.report.applied+caughtUp >= c.confIndex

@@ -88,7 +88,7 @@ func (c *Core) startSync() {
 func (c *Core) dataVoters() []uint64 {
 	var ids []uint64
 	for _, id := range c.members {
-		if c.inVoters(id) && !c.isWitness(id) {
+		if c.inVoters(id) && !IsWitness(id) {
 			ids = append(ids, id)
 		}
 	}
@@ -106,7 +106,7 @@ func (c *Core) tickSync() {
 	}
 	lowest := c.last
 	c.rn.WithProgress(func(id uint64, _ raft.ProgressType, pr tracker.Progress) {
-		if id == c.cfg.ID || c.isWitness(id) || !c.inVoters(id) {
+		if id == c.cfg.ID || IsWitness(id) || !c.inVoters(id) {
 			return
 		}
 		c.judge(id, c.peer(id), pr)

@@ -145,9 +145,6 @@ func (c *Core) takeEcho(m *Message) {
 		strays:  int(m.Context[24] >> flagBits),
 		report:  slices.Clone(m.Context[echoBytes:min(len(m.Context), echoBytes+MaxReportBytes)]),
 	}
-	if IsWitness(m.From) {
-		p.report.report = nil // it has no copy and no clients, and could make the leader refuse writes
-	}
 	// A value from the future was not sent by us.
 	if sent := int64(binary.BigEndian.Uint64(m.Context)); sent > p.echo && sent <= c.now {
 		p.echo = sent

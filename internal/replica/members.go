@@ -53,7 +53,7 @@ func (c *Core) NewMemberChange(want []uint64) (*MemberChange, error) {
 	}
 	witnesses := 0
 	for _, id := range want {
-		if c.isWitness(id) {
+		if IsWitness(id) {
 			witnesses++
 		}
 	}
@@ -93,7 +93,7 @@ func (m *MemberChange) Advance(now int64) (ChangeState, error) {
 	}
 	goal := m.want
 	if !slices.Contains(goal, c.cfg.ID) {
-		stays := func(id uint64) bool { return slices.Contains(m.want, id) && !c.isWitness(id) }
+		stays := func(id uint64) bool { return slices.Contains(m.want, id) && !IsWitness(id) }
 		out := c.outNow()
 		switch to := c.bestSuccessor(flagReluctant, func(id uint64) bool { return stays(id) && !slices.Contains(out, id) }); {
 		case to != 0:

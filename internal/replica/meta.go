@@ -73,11 +73,11 @@ func (c ConfState) Joint() bool { return len(c.VotersOutgoing) > 0 }
 
 // become returns cs, which came of c by a change, with what c says beyond raft. Where there is a
 // witness, a new voter is out of sync until the log says otherwise.
-func (c ConfState) become(cc raftpb.ConfChangeV2, cs raftpb.ConfState, fullMembers bool) ConfState {
+func (c ConfState) become(cc raftpb.ConfChangeV2, cs raftpb.ConfState) ConfState {
 	next := confFromRaft(cs)
 	next.Alone = (c.Alone || string(cc.Context) == contextAlone) && len(next.Voters) == 1 && len(next.Learners) > 0
 	members := slices.Concat(next.Voters, next.VotersOutgoing, next.Learners)
-	if fullMembers || !slices.ContainsFunc(members, IsWitness) {
+	if !slices.ContainsFunc(members, IsWitness) {
 		return next
 	}
 	for _, id := range members {

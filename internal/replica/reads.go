@@ -98,7 +98,7 @@ type lag struct {
 func (c *Core) somebodyLags() bool {
 	if c.now-c.lag.at >= 5*tellAcks {
 		c.lag = lag{c.now, c.last, slices.ContainsFunc(c.members, func(id uint64) bool {
-			return id != c.cfg.ID && !c.isWitness(id) && c.memory.acked[id] < c.lag.last
+			return id != c.cfg.ID && !c.stateless(id) && c.memory.acked[id] < c.lag.last
 		})}
 	}
 	return c.lag.found

@@ -222,7 +222,7 @@ func (c *Core) applyConf(e *raftpb.Entry) {
 	if id, out, ok := syncStep(cc); ok {
 		c.conf, c.confIndex = c.conf.step(id, out), e.Index
 	} else {
-		c.conf, c.confIndex = c.conf.become(cc, *c.rn.ApplyConfChange(cc), c.cfg.FullMembers), e.Index
+		c.conf, c.confIndex = c.conf.become(cc, *c.rn.ApplyConfChange(cc)), e.Index
 	}
 	c.setMembers()
 	c.forgetPeers()

@@ -91,9 +91,9 @@ type Config struct {
 	// Solitary tells that the group never has another member. So this one has promised nothing, and
 	// leads as soon as it starts.
 	Solitary bool
-	// FullMembers makes members whose numbers have WitnessBit members like others, with state
-	// machine and payloads. The same on every member.
-	FullMembers bool
+	// WitnessState gives a witness the payloads and the snapshots, so that it runs StateMachine
+	// too. It still only answers: it never campaigns or leads.
+	WitnessState bool
 	// SyncTimeout is for how long, in a group with a witness, an entry waits for a data member that
 	// is slow before it counts as out of sync and the group continues without it; default
 	// DefaultSyncTimeout.
@@ -175,7 +175,7 @@ func (c Config) withDefaults() (Config, error) {
 	if c.Ticks == nil {
 		c.Ticks = new(Ticks)
 	}
-	if c.isWitness() && c.Log != nil {
+	if c.stateless() && c.Log != nil {
 		if c.StateMachine == nil {
 			c.StateMachine = NewWitnessStateMachine(c.Log)
 		}

@@ -173,7 +173,7 @@ func (c *Core) tellSetBack(to uint64) {
 
 // stepSetBack hears that from another.
 func (c *Core) stepSetBack(m *Message) {
-	if c.rn != nil && c.inVoters(m.From) && !c.isWitness(m.From) && m.Index > c.last {
+	if c.rn != nil && c.inVoters(m.From) && m.Index > c.last {
 		c.noteSetBack(m.Term)
 		c.after()
 	}
@@ -200,7 +200,7 @@ func (c *Core) contradicts(m *Message) bool {
 		}
 		found = differs(m.Entries[i].Index, m.Entries[i].Term)
 	}
-	if found && !IsWitness(m.From) { // whose word must not end anybody
+	if found {
 		c.noteAhead(m.From, m.Term)
 	}
 	return found

@@ -195,7 +195,7 @@ func (r *Replica) trySnapshot(ctx context.Context, w SnapshotWork, sent *atomic.
 
 // takeSnapshot captures what the receiver, whose own applied index is since, needs.
 func (r *Replica) takeSnapshot(w SnapshotWork, since uint64) (Snapshot, error) {
-	if IsWitness(w.To) && !r.cfg.FullMembers {
+	if IsWitness(w.To) && !r.cfg.WitnessState {
 		return SnapshotForWitness(w.Index), nil
 	}
 	return r.cfg.StateMachine.Snapshot(since)
@@ -342,5 +342,5 @@ func (r *Replica) endInstall(from MemberID, meta *SnapshotMeta) {
 }
 
 func (r *Replica) endInstallNow(now int64, from uint64, meta *SnapshotMeta) {
-	r.core.EndInstall(now, from, meta, r.cfg.StateMachine.Applied(), r.meta.installing() && !r.cfg.isWitness())
+	r.core.EndInstall(now, from, meta, r.cfg.StateMachine.Applied(), r.meta.installing() && !r.cfg.stateless())
 }

@@ -23,7 +23,7 @@ func (c *Core) takeSpent() Spent {
 	if c.state.role == raft.StateLeader {
 		upTo = c.applied
 		for _, id := range c.members {
-			if id != c.cfg.ID && !c.isWitness(id) {
+			if id != c.cfg.ID && !c.stateless(id) {
 				upTo = min(upTo, c.peer(id).bundle.acked)
 			}
 		}

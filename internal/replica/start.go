@@ -25,7 +25,7 @@ func load(cfg Config) (CoreConfig, error) {
 	start := CoreConfig{
 		ID: uint64(cfg.ID), Peers: RaftIDs(cfg.Peers), Timing: cfg.Timing, Log: outlines{log}, HardState: log.HardState(), Applied: sm.Applied(),
 		MessageBytes: cfg.MessageBytes, InflightBytes: cfg.InflightBytes, ApplyBytes: cfg.ApplyBytes, Logger: cfg.Logger,
-		FullMembers: cfg.FullMembers, SyncTimeout: cfg.SyncTimeout, DiskTimeout: cfg.DiskTimeout, Solitary: cfg.Solitary,
+		WitnessState: cfg.WitnessState, SyncTimeout: cfg.SyncTimeout, DiskTimeout: cfg.DiskTimeout, Solitary: cfg.Solitary,
 	}
 	meta, err := cfg.Meta.Load()
 	if err != nil {
@@ -55,7 +55,7 @@ func load(cfg Config) (CoreConfig, error) {
 	if err := finishInstall(cfg, meta); err != nil {
 		return start, err
 	}
-	start.Invalid = unfinished(sm, meta) && !cfg.isWitness()
+	start.Invalid = unfinished(sm, meta) && !cfg.stateless()
 	if start.Applied > log.LastIndex() {
 		return start, fmt.Errorf("%w: %d < %d", errNoLog, log.LastIndex(), start.Applied)
 	}
@@ -63,7 +63,7 @@ func load(cfg Config) (CoreConfig, error) {
 	start.HardState = log.HardState()
 	start.HardState.Commit = max(start.HardState.Commit, start.Applied)
 	saved := meta.ConfIndex
-	if err := catchUpConf(log, meta, start.Applied, cfg.FullMembers); err != nil {
+	if err := catchUpConf(log, meta, start.Applied); err != nil {
 		return start, err
 	}
 	if meta.ConfIndex > saved {
@@ -137,7 +137,7 @@ func scan(log LogReader, lo, hi uint64, fn func(e *raftpb.Entry) error) error {
 }
 
 // catchUpConf brings meta's membership up to applied, with the changes that are in the log.
-func catchUpConf(log LogReader, meta *Meta, applied uint64, fullMembers bool) error {
+func catchUpConf(log LogReader, meta *Meta, applied uint64) error {
 	if applied <= meta.ConfIndex {
 		return nil
 	}
@@ -158,7 +158,7 @@ func catchUpConf(log LogReader, meta *Meta, applied uint64, fullMembers bool) er
 		if err != nil {
 			return fmt.Errorf("entry %d: %w", e.Index, err)
 		}
-		meta.Conf, meta.ConfIndex = meta.Conf.become(cc, cs, fullMembers), e.Index
+		meta.Conf, meta.ConfIndex = meta.Conf.become(cc, cs), e.Index
 		return nil
 	})
 }

@@ -170,7 +170,7 @@ func (s *Status) noteProgress(id MemberID, pr *tracker.Progress, keepsUp, ready 
 }
 
 func (c *Core) peerStatus(now int64, id uint64) PeerStatus {
-	ps := PeerStatus{ID: MemberID(id), SeenNS: -1, Voter: c.inVoters(id), Learner: slices.Contains(c.conf.Learners, id), Witness: c.isWitness(id)}
+	ps := PeerStatus{ID: MemberID(id), SeenNS: -1, Voter: c.inVoters(id), Learner: slices.Contains(c.conf.Learners, id), Witness: IsWitness(id)}
 	if p := c.peers[id]; p != nil && p.seen != 0 {
 		ps.SeenNS = now - p.seen
 		ps.Active = ps.SeenNS < c.electionTimeout()

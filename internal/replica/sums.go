@@ -40,9 +40,6 @@ func (c *Core) tellSums(m *Message) {
 
 // learnSums notes the checksums that a MsgApp brings, until the end of the call.
 func (c *Core) learnSums(m *Message) {
-	if IsWitness(m.From) {
-		return // whoever has its key could make logs unreadable
-	}
 	context := m.Context
 	for i := 0; i < len(m.Entries) && len(context) >= 4; i++ {
 		if d := m.Entries[i].Data; len(d) >= summedBytes {

@@ -9,6 +9,7 @@ import (
 	"slices"
 	"sync/atomic"
 
+	"go.etcd.io/raft/v3"
 	"go.etcd.io/raft/v3/raftpb"
 )
 
@@ -21,36 +22,40 @@ const WitnessBit = 1 << 32
 // of the range would be stored, and make raft panic at every later election.
 const maxWitnessTermStep = 1 << 20
 
-// IsWitness reports whether id is the number of a witness. In groups with Config.FullMembers it is
-// a member like others.
+// IsWitness reports whether id is the number of a witness.
 func IsWitness(id uint64) bool { return id&WitnessBit != 0 }
 
-// isWitness reports whether id is a witness in this group.
-func (c *Core) isWitness(id uint64) bool { return IsWitness(id) && !c.cfg.FullMembers }
+// stateless reports whether id is a witness that gets neither payloads nor state in this group.
+func (c *Core) stateless(id uint64) bool { return IsWitness(id) && !c.cfg.WitnessState }
 
-// isWitness reports whether this member is a witness in its group.
-func (c Config) isWitness() bool { return IsWitness(c.ID.Node()) && !c.FullMembers }
+// stateless reports whether this member is such a witness.
+func (c Config) stateless() bool { return IsWitness(c.ID.Node()) && !c.WitnessState }
 
-// answers reports whether a message is an answer to a leader or a candidate: a witness sends no
-// others.
-func answers(t raftpb.MessageType) bool {
-	switch t {
-	case raftpb.MsgAppResp, raftpb.MsgHeartbeatResp, raftpb.MsgVoteResp, raftpb.MsgPreVoteResp:
+// admitWitness reports whether a message of a witness may be heard, and removes from it what a
+// witness has no say in. A witness is the least trusted machine of a cluster: it may vote, promise,
+// and acknowledge what it was sent, and nothing else.
+func (c *Core) admitWitness(m *Message) bool {
+	if m.Term > c.state.term+maxWitnessTermStep {
+		return false
+	}
+	switch m.Type {
+	case raftpb.MsgAppResp:
+		// Acknowledging what the gate holds back would commit it on the leader's disk alone.
+		if c.state.role != raft.StateLeader || m.Reject || m.Term > c.state.term {
+			return true
+		}
+		return m.Index <= c.peer(m.From).passed || m.Index <= c.rn.BasicStatus().Commit
+	case raftpb.MsgVoteResp, raftpb.MsgPreVoteResp:
+		m.Commit, m.RejectHint = 0, 0 // see learnCommit
+		return true
+	case raftpb.MsgHeartbeatResp:
+		// It has no copy and no clients, and its peer report could make the leader refuse writes.
+		m.Context = m.Context[:min(len(m.Context), echoBytes)]
+		return true
+	case MsgProbe, MsgProbeReply:
 		return true
 	}
 	return false
-}
-
-// newMembers reports whether an entry changes the membership and is not in this replica's log. In a
-// group with FullMembers a witness may lead, but nobody can tell whether it made such an entry up,
-// and one that makes no sense would end the process. An entry's content is for the state machine to
-// judge.
-func (c *Core) newMembers(e raftpb.Entry) bool {
-	if e.Type == raftpb.EntryNormal || e.Index <= c.applied {
-		return false
-	}
-	term, err := c.log.Term(e.Index)
-	return err != nil || term != e.Term
 }
 
 // Defaults of a witness, whose entries count entryOverhead bytes each.

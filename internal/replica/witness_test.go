@@ -3,6 +3,7 @@ package replica
 import (
 	"errors"
 	"fmt"
+	"math"
 	"slices"
 	"testing"
 	"time"
@@ -186,45 +187,62 @@ func TestWitnessHoldsNothing(t *testing.T) {
 	}
 }
 
-// TestWitnessCannotLead has whoever holds the key of a witness say what only candidates and leaders
-// do.
-func TestWitnessCannotLead(t *testing.T) {
-	s := calmWitness(t, 7)
-	for _, n := range s.nodes[:2] {
-		before := n.core.state
-		for _, kind := range []raftpb.MessageType{
-			raftpb.MsgPreVote, raftpb.MsgVote, raftpb.MsgApp, raftpb.MsgHeartbeat, raftpb.MsgTimeoutNow,
-		} {
-			m := Message{Type: kind, From: s.nodes[2].id, To: n.id, Term: before.term + 1, LogTerm: before.term + 1, Index: 1 << 20}
-			m.Context = []byte(campaignTransfer)
-			n.core.Step(n.clock(), m)
-			if n.core.state != before {
-				t.Errorf("%v of a witness changed node %d to %+v", kind, n.id, n.core.state)
+// TestWitnessSendsEverything has a witness send every type of raft message, to the leader and to a
+// follower, in both kinds of group. None may make it the leader or reach the log, and only an
+// answer may start a new term. Packages api and node have tests of this name for the rest.
+func TestWitnessSendsEverything(t *testing.T) {
+	answers := []raftpb.MessageType{raftpb.MsgAppResp, raftpb.MsgHeartbeatResp, raftpb.MsgVoteResp, raftpb.MsgPreVoteResp}
+	for _, withState := range []bool{false, true} {
+		var s *sim
+		for kind := range raftpb.MessageType(256) {
+			if s == nil || slices.Contains(answers, kind-1) {
+				s = calmWitness(t, 7)
 			}
-		}
-		if err := n.core.BeginInstall(n.clock(), s.nodes[2].id, before.term+1, 1<<20); !errors.Is(err, ErrSnapshotRefused) {
-			t.Errorf("node %d takes a snapshot of a witness: %v", n.id, err)
+			for _, n := range s.nodes[:2] {
+				c := n.core
+				c.cfg.WitnessState = withState
+				for _, term := range []uint64{0, c.state.term, c.state.term + 1, math.MaxUint64} {
+					for _, index := range []uint64{0, c.last, c.last + 1, math.MaxUint64} {
+						before, last, commit := c.state, c.last, c.rn.BasicStatus().Commit
+						c.Step(n.clock(), Message{
+							Type: kind, From: theWitness, To: n.id, Term: term, LogTerm: before.term, Index: index, Commit: index,
+							Context: []byte(campaignTransfer), Entries: []raftpb.Entry{{Term: term, Index: index + 1, Data: []byte("forged")}},
+						})
+						newTerm := slices.Contains(answers, kind) && c.state.term == term && c.state.lead == 0
+						if c.state != before && !newTerm || c.last != last || c.rn.BasicStatus().Commit != commit || c.memory.setBack || c.memory.ahead {
+							t.Fatalf("with state %v: %v in term %d at index %d changed node %d to %+v", withState, kind, term, index, n.id, c.Status(n.clock()))
+						}
+					}
+				}
+				if err := c.BeginInstall(n.clock(), theWitness, c.state.term+1, 1<<20); !errors.Is(err, ErrSnapshotRefused) {
+					t.Fatalf("node %d takes a snapshot of a witness: %v", n.id, err)
+				}
+			}
 		}
 	}
 }
 
-// TestWitnessChangesNoMembers has a witness lead a group of full members. It may bring entries, but
-// not such that say who votes.
-func TestWitnessChangesNoMembers(t *testing.T) {
+// TestWitnessCommitsNothing has a witness vouch for an entry that only the leader's disk holds.
+func TestWitnessCommitsNothing(t *testing.T) {
 	s := calmWitness(t, 7)
-	n := s.nodes[0]
-	n.core.cfg.FullMembers = true
-	last, term := n.core.last, n.core.state.term
-	for _, tt := range []struct {
-		kind  raftpb.EntryType
-		heard bool
-	}{{raftpb.EntryConfChangeV2, false}, {raftpb.EntryConfChange, false}, {raftpb.EntryNormal, true}} {
-		e := raftpb.Entry{Type: tt.kind, Term: term + 1, Index: last + 1, Data: []byte("nonsense")}
-		n.core.Step(n.clock(), Message{
-			Type: raftpb.MsgApp, From: theWitness, To: n.id, Term: term + 1, LogTerm: term, Index: last, Entries: []raftpb.Entry{e},
-		})
-		if heard := n.core.state.lead == theWitness; heard != tt.heard {
-			t.Errorf("%v: heard %v", tt.kind, heard)
+	l := s.leader()
+	s.cut[[2]uint64{l.id, s.other(l).id}] = true
+	s.propose()
+	s.run(40 * time.Millisecond)
+	c := l.core
+	term, last := c.state.term, c.last
+	if c.rn.BasicStatus().Commit == last || l.log.LastIndex() != last {
+		t.Fatal("no entry waits for the other copy")
+	}
+	for _, m := range []Message{
+		{Type: raftpb.MsgAppResp, Term: term, Index: last},
+		{Type: raftpb.MsgAppResp, Index: last}, // raft takes term 0 for the current one
+		{Type: raftpb.MsgHeartbeatResp, Term: term + 1},
+		{Type: raftpb.MsgVoteResp, Term: term + 1, Reject: true, Commit: last, RejectHint: term},
+	} {
+		m.From, m.To = theWitness, l.id
+		if c.Step(l.clock(), m); c.rn.BasicStatus().Commit == last {
+			t.Fatalf("%v of term %d commits the entry", m.Type, m.Term)
 		}
 	}
 }
