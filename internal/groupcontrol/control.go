@@ -152,7 +152,10 @@ func (c *Controller) RunGroups(ctx context.Context, node uint64, report failover
 	if err != nil {
 		return answer, err
 	}
-	answer, err = peer.RunGroups(ctx, report)
+	if answer, err = peer.RunGroups(ctx, report); err != nil {
+		return failover.Answer{}, err
+	}
+	answer, err = ownDefinitions(c.cfg.Cluster.State(), &report, answer)
 	answer.Peers = c.cfg.Peers.Addresses()
 	return answer, err
 }
