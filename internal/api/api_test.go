@@ -12,6 +12,7 @@ import (
 	"net/http/httptest"
 	"os"
 	"path/filepath"
+	"reflect"
 	"strings"
 	"syscall"
 	"testing"
@@ -242,49 +243,57 @@ func as(who Caller, h http.Handler) http.Handler {
 	})
 }
 
-// TestWitnessAsks has a witness ask for everything: it is told how a node is, may say what it runs,
-// and renew its own certificate, and nothing else reaches the node. That is so, too, if it says
-// that it asks for somebody else.
-func TestWitnessAsks(t *testing.T) {
-	const allowed, refused, tooLong = 0, http.StatusForbidden, http.StatusBadRequest
-	witness := as(Caller{Name: "node 3", Node: 3, Party: cluster.PartyWitness}, Handler(fakeNode{}))
-	for _, tt := range []struct {
-		method, path, body string
-		code               int
-	}{
-		{"GET", "/v1/status", "", allowed},
-		{"POST", "/v1/commands", `{"report_node":{"number":3}}`, allowed},
-		{"POST", "/v1/commands", `{"report_node":{"number":1}}`, refused},
-		{"POST", "/v1/commands", `{"report_node":{"number":3,"release":"` + strings.Repeat("x", 20_000) + `"}}`, tooLong},
-		{"POST", "/v1/commands", `{"report_node":{"number":3},"add_token":{"id":"x"}}`, refused},
-		{"POST", "/v1/commands", `{"add_token":{"id":"x"}}`, refused},
-		{"POST", "/v1/commands", `{"remove_volume":{"name":"home"}}`, refused},
-		{"GET", "/v1/state", "", refused},
-		{"GET", "/v1/events", "", refused},
-		{"GET", "/v1/doctor", "", refused},
-		{"POST", "/v1/can-serve", "{}", refused},
-		{"POST", "/v1/tokens", "{}", refused},
-		{"POST", "/v1/certificates/admin", "{}", refused},
-		{"POST", "/v1/volumes/home/check", "", refused},
-		{"POST", "/v1/volumes/home/transfer", "", refused},
-		{"GET", "/v1/volumes/home/explain", "", refused},
-		{"GET", "/v1/volumes/home/locks", "", refused},
-		{"POST", "/v1/volumes/home/clients/1/release", "", refused},
-		{"GET", "/v1/volumes/home/leader?known=0", "", refused},
-		{"GET", "/v1/volumes/home/backup", "", refused},
-		{"POST", "/v1/restore", "", refused},
-		{"GET", "/v1/copies", "", refused},
-		{"POST", "/v1/recover", "{}", refused},
-	} {
-		for _, by := range []string{"", "root"} {
-			r := httptest.NewRequest(tt.method, tt.path, strings.NewReader(tt.body))
-			r.Header.Set(headerBy, by)
-			w := httptest.NewRecorder()
-			witness.ServeHTTP(w, r)
-			if (w.Code == refused) != (tt.code == refused) || tt.code == tooLong && w.Code != tooLong {
-				t.Errorf("%s %s %s for %q: %d %s", tt.method, tt.path, tt.body, by, w.Code, w.Body)
-			}
+// TestWitnessSendsEverything has a witness call every route and send every command. The backend is
+// nil, so a request that reaches it panics. Packages replica and node have tests of this name for
+// raft messages and protocols.
+func TestWitnessSendsEverything(t *testing.T) {
+	who := Caller{Name: "node 3", Node: 3, Party: cluster.PartyWitness}
+	const reached = 0
+	send := func(pattern, body string) (code int) {
+		defer func() { _ = recover() }()
+		method, path, _ := strings.Cut(pattern, " ")
+		r := httptest.NewRequest(method, strings.NewReplacer("{", "", "}", "").Replace(path), strings.NewReader(body))
+		r.Header.Set(headerBy, "root")
+		w := httptest.NewRecorder()
+		as(who, Handler(struct{ Backend }{})).ServeHTTP(w, r)
+		return w.Code
+	}
+	check := func(pattern, body string, want int) {
+		t.Helper()
+		if got := send(pattern, body); got != want {
+			t.Errorf("%s %.80s: status %d, want %d", pattern, body, got, want)
 		}
+	}
+	for _, rt := range routes(fakeNode{}) {
+		want := http.StatusForbidden
+		if rt.pattern == "GET /v1/status" || rt.pattern == "POST /v1/certificates/node" {
+			want = reached
+		}
+		check(rt.pattern, "{}", want)
+	}
+	const commands = "POST /v1/commands"
+	for _, field := range reflect.VisibleFields(reflect.TypeFor[cluster.Command]()) {
+		if field.Type.Kind() != reflect.Pointer {
+			continue
+		}
+		// Alone, and hidden behind the one command that a witness may send.
+		for _, cmd := range []cluster.Command{{}, {ReportNode: &cluster.ReportNode{Number: 3}}} {
+			reflect.ValueOf(&cmd).Elem().FieldByIndex(field.Index).Set(reflect.New(field.Type.Elem()))
+			body, err := json.Marshal(cmd)
+			if err != nil {
+				t.Fatal(err)
+			}
+			check(commands, string(body), http.StatusForbidden)
+		}
+	}
+	check(commands, `{"report_node":{"number":3}}`, reached)
+	check(commands, `{"report_node":{"number":1}}`, http.StatusForbidden)
+	check(commands, `{"report_node":{"number":3,"release":"`+strings.Repeat("x", 20_000)+`"}}`, http.StatusBadRequest)
+
+	r := httptest.NewRequestWithContext(context.WithValue(t.Context(), callerKey{}, who), "GET", "/", nil)
+	r.Header.Set(headerBy, "root")
+	if name := caller(r).Name; name != who.Name {
+		t.Errorf("a witness passes for %q", name)
 	}
 }
 

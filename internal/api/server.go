@@ -94,10 +94,10 @@ func Serve(ctx context.Context, ln net.Listener, b Backend, who func(net.Conn) C
 
 type callerKey struct{}
 
-// caller returns who asks. A node that passes a request on says for whom.
+// caller returns who asks. A data node that passes a request on says for whom.
 func caller(r *http.Request) Caller {
 	c, _ := r.Context().Value(callerKey{}).(Caller)
-	if by := r.Header.Get(headerBy); by != "" && c.Node != 0 {
+	if by := r.Header.Get(headerBy); by != "" && c.Node != 0 && c.Party != cluster.PartyWitness {
 		c.Name = by
 	}
 	return c

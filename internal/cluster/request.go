@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"unicode"
 
 	"holdfast/internal/clusterversion"
 	"holdfast/internal/config"
@@ -20,6 +21,8 @@ func (cmd *Command) Check() error {
 		return CheckVolume(&cmd.AddVolume.Spec)
 	case cmd.SetVolume != nil:
 		return CheckVolume(&cmd.SetVolume.Spec)
+	case cmd.ReportNode != nil:
+		return cmd.ReportNode.check()
 	case cmd.SetGroup != nil:
 		cmd.SetGroup.Spec.Complete()
 		spec := config.Spec{Groups: []config.GroupSpec{cmd.SetGroup.Spec}}
@@ -35,6 +38,19 @@ func (cmd *Command) Check() error {
 			cmd.ApplySpec.Spec.Groups[i].Complete()
 		}
 		return cmd.ApplySpec.Spec.Validate()
+	}
+	return nil
+}
+
+// maxReportedBytes is enough for the longest host name with a port.
+const maxReportedBytes = 260
+
+// check refuses text that is unfit for events and terminals: a witness may send this command.
+func (r *ReportNode) check() error {
+	for _, text := range []string{r.Peer, r.Release, r.Serial} {
+		if len(text) > maxReportedBytes || strings.ContainsFunc(text, func(c rune) bool { return !unicode.IsPrint(c) }) {
+			return refuse(CodeInvalid, "a node's address, release and serial number must each be at most %d bytes of printable text", maxReportedBytes)
+		}
 	}
 	return nil
 }

@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -74,6 +75,20 @@ func TestCommandNeeds(t *testing.T) {
 	} {
 		if got := tt.cmd.Needs(tt.node); got != tt.want {
 			t.Errorf("%s: %q, want %q", tt.name, got, tt.want)
+		}
+	}
+}
+
+// TestReportIsChecked: the text of the one command that a witness may send reaches terminals.
+func TestReportIsChecked(t *testing.T) {
+	for report, valid := range map[ReportNode]bool{
+		{Peer: "[fd00::1]:7420", Release: "0.2.0 (devel)", Serial: "0a1b"}: true,
+		{Peer: "a\nb:7420"}:                 false,
+		{Release: "\x1b[2J"}:                false,
+		{Serial: strings.Repeat("0", 1000)}: false,
+	} {
+		if err := (&Command{ReportNode: &report}).Check(); (err == nil) != valid {
+			t.Errorf("%+v: %v", report, err)
 		}
 	}
 }
