@@ -127,6 +127,9 @@ Exit code: 0 if clients can mount the folder, 2 if the command line is wrong, 1 
 				if err := folder.apply(cmd, &e); err != nil {
 					return err
 				}
+				if given := cmd.Flags().Changed; e.Path == "/" && (given("owner") || given("group") || given("mode")) {
+					return usagef("the root of volume %s exists, so --owner, --group and --mode cannot apply: leave them out, and use chown or chmod on a client", spec.Name)
+				}
 				spec.Exports = append(spec.Exports, e)
 				return nil
 			})

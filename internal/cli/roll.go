@@ -232,7 +232,7 @@ func (r *roller) one(name string) error {
 	if err != nil {
 		return err
 	}
-	if !wasStandby && before.Role != string(cluster.RoleWitness) {
+	if !wasStandby {
 		off := false
 		if _, err := r.o.do(r.cmd, cluster.Command{SetNode: &cluster.SetNode{Name: name, Standby: &off}}); err != nil {
 			return err

@@ -11,6 +11,7 @@ import (
 
 	"holdfast/internal/api"
 	"holdfast/internal/cluster"
+	"holdfast/internal/clusterversion"
 	"holdfast/internal/report"
 )
 
@@ -75,7 +76,7 @@ you can stop, upgrade or restart its machine. The command says what it waits for
 If a volume or a failover group could not continue without the node, the command is refused. With
 --force, it waits only until the node leads nothing that another one can lead.
 
-Exit code: 0 if you can stop the node, 1 otherwise.`,
+Exit code: 0 if you can stop the node, or have accepted the consequences with --force; 1 otherwise.`,
 		Example:           "  holdfast drain b && ssh b reboot\n  holdfast drain b --timeout 10m",
 		Args:              cobra.ExactArgs(1),
 		ValidArgsFunction: o.complete(nodeNames),
@@ -117,7 +118,7 @@ type nodeOutcome struct {
 type hurtBy func(s *api.Status, node string) []string
 
 // setStandby puts a node into standby, unless may names volumes that this would hurt. A witness
-// leads nothing anyway and is left as it is.
+// leads nothing anyway, but the mark tells the next drain that it may be about to stop.
 func (o *options) setStandby(cmd *cobra.Command, node string, force bool, may hurtBy) (api.Status, error) {
 	s, err := ask(cmd, o, o.status)
 	// Under load a copy may be a moment behind; nobody should have to type this again for that.
@@ -147,12 +148,17 @@ func (o *options) setStandby(cmd *cobra.Command, node string, force bool, may hu
 		if v := report.VolumeOf(&s, hurt[0]); v.Leader == node && report.Objections(v) != "" && slices.Contains(report.HurtByStandby(&s, node), v.Name) {
 			return s, fmt.Errorf("no other node can take over volume %s: %s. Fix that first (`holdfast explain %[1]s`), or tell this command --force", v.Name, report.Objections(v))
 		}
+		if v := report.VolumeOf(&s, hurt[0]); v != nil {
+			if i := slices.IndexFunc(v.Replicas, func(r api.ReplicaStatus) bool { return !r.Active && r.Node != node }); i >= 0 {
+				return s, fmt.Errorf("without node %s nobody could serve %s, as node %s does not answer: start that first, or tell this command --force", node, list(hurt), v.Replicas[i].Node)
+			}
+		}
 		if complete(&s, hurt) {
 			return s, fmt.Errorf("without node %s nobody could serve %s, although all is in sync: add a data node or, beside two, a witness first (`holdfast node add --help`), or tell this command --force", node, list(hurt))
 		}
 		return s, fmt.Errorf("without node %s nobody could serve %s now: wait until another copy is in sync (`holdfast status`), or tell this command --force", node, list(hurt))
 	}
-	if s.Nodes[at].Role == string(cluster.RoleWitness) {
+	if s.Nodes[at].Role == string(cluster.RoleWitness) && s.ClusterVersion < clusterversion.WitnessStandby {
 		return s, nil
 	}
 	on := true
@@ -293,7 +299,7 @@ Exit code: 0 if the node may lead, 1 otherwise.`,
 			if _, err := o.do(cmd, cluster.Command{SetNode: &cluster.SetNode{Name: args[0], Standby: &off}}); err != nil {
 				return err
 			}
-			return o.print(nodeOutcome{Node: args[0]}, func() error { o.sayf("node %s may lead volumes again", args[0]); return nil })
+			return o.print(nodeOutcome{Node: args[0]}, func() error { o.sayf("node %s is no longer in standby", args[0]); return nil })
 		},
 	}
 }

@@ -139,7 +139,7 @@ func (c *change) setNode(set *SetNode) error {
 		return refuse(CodeNotFound, "there is no node %q; the nodes are %s", set.Name, c.nodeList())
 	}
 	if set.Standby != nil && *set.Standby != n.Standby {
-		if n.Role == RoleWitness {
+		if n.Role == RoleWitness && c.Version < clusterversion.WitnessStandby {
 			return refuse(CodeInvalid, "node %s is a witness: it leads nothing anyway", n.Name)
 		}
 		n.Standby = *set.Standby

@@ -136,6 +136,8 @@ const (
 	OpenArguments = V4
 	// RootExports: the owner and mode of the export "/" apply to the root of a new volume.
 	RootExports = V4
+	// WitnessStandby: a witness can be in standby, which says that it may be about to stop.
+	WitnessStandby = V4
 	// KeptSettings: a replacement keeps the zone that it was given, and automatic failback ends
 	// with the last preferred node.
 	KeptSettings = V4

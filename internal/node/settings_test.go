@@ -36,7 +36,7 @@ func (c *testCluster) awaitAlert(code, text string) {
 		}
 		return false
 	}, func() string { return fmt.Sprintf("no alert %s says %q: %+v", code, text, s.Alerts) })
-	if code == "shut-out" && strings.Contains(s.Verdict.Text, "served") {
+	if code != "not-in-effect" && strings.Contains(s.Verdict.Text, "served") {
 		c.t.Errorf("the verdict is %q", s.Verdict.Text)
 	}
 }
@@ -76,5 +76,5 @@ func TestSettingsNotInEffect(t *testing.T) {
 	c.awaitAlert("shut-out", "node port "+taken.Addr().String())
 
 	c.changeVolume(func(v *config.VolumeSpec) { v.NodePort, v.Listen = 0, "192.0.2.77:2049" })
-	c.awaitAlert("shut-out", "the machine does not have that address")
+	c.awaitAlert("cannot-serve", "the machine does not have the address 192.0.2.77")
 }

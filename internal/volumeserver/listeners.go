@@ -269,8 +269,12 @@ func (s *Server) ListensAt(at netip.AddrPort) bool {
 // foreignListeners reports the addresses at which this node, as the leader, listens in vain because
 // its machine does not have them. The listener itself cannot tell: it may bind to any address.
 func (s *Server) foreignListeners(spec *config.VolumeSpec) []api.Fault {
+	foreign := servecheck.Foreign(spec)
+	if len(foreign) == len(spec.MountAddrs()) {
+		return []api.Fault{s.fault(api.FaultCannotServe, "the machine does not have the address "+foreign[0].Addr().String())}
+	}
 	var faults []api.Fault
-	for _, at := range servecheck.Foreign(spec) {
+	for _, at := range foreign {
 		faults = append(faults, api.Fault{Kind: api.FaultShutOut, Node: s.node.Name, Setting: at.String(), Detail: "the machine does not have that address"})
 	}
 	return faults
