@@ -218,6 +218,7 @@ func BenchmarkClientOpened(b *testing.B) {
 // not to one that is in use.
 func TestRootExport(t *testing.T) {
 	h := newHarness(t, store.NewMem())
+	h.mustApply(Entry{Kind: EntryVersion, Payload: VersionPayload(clusterversion.RootExports, Secret{1})})
 	for _, spec := range []ExportSpec{{Path: "/", UID: 5, Mode: 0o1777}, {Path: "/", UID: 6, Mode: 0o700}} {
 		h.mustApply(Entry{Kind: EntryExports, Payload: EncodeExports([]ExportSpec{spec})})
 		if root := h.root(); root.UID != 5 || root.Mode != 0o1777 || len(h.v.Exports()) != 1 {
