@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -41,7 +42,9 @@ func (o *office) ask(_ context.Context, r failover.Report) (failover.Answer, err
 	if o.silent {
 		return failover.Answer{}, errors.New("nobody is there")
 	}
-	return o.answer, nil
+	answer := o.answer
+	answer.Groups = slices.Clone(answer.Groups) // tests change the orders in place
+	return answer, nil
 }
 
 func (o *office) set(f func()) {
