@@ -11,7 +11,7 @@
 //  2. Acquire adds the address and announces it by gratuitous ARP or unsolicited neighbour
 //     advertisements, so that neighbours send here; until then packets are dropped, never refused;
 //  3. the clients of the previous holder are tickled, so that they notice that their connections
-//     are gone.
+//     are gone. The previous holder tickles the clients that only it knew (Host.Orphaned).
 //
 // The address is on a device that goes with the process (openCarrier), where another address or a
 // route leads to the network without it. Elsewhere it is on the interface that clients are at, and

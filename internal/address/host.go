@@ -18,6 +18,7 @@ type Host struct {
 	monitor *monitor
 	known   nodes
 	sweeper sweeper
+	orphans orphans
 
 	mu       sync.Mutex
 	carrier  *device // made at first use
@@ -31,11 +32,16 @@ type Host struct {
 func NewHost(log *slog.Logger) *Host { return newHost(&kernel{}, log) }
 
 func newHost(n network, log *slog.Logger) *Host {
-	return &Host{net: n, log: log, monitor: newMonitor(n, log), sweeper: sweeper{net: n, log: log}, sentries: make(map[int]*sentry)}
+	return &Host{
+		net: n, log: log, monitor: newMonitor(n, log), sentries: make(map[int]*sentry),
+		sweeper: sweeper{net: n, log: log},
+		orphans: orphans{net: n, log: log, closing: make(chan struct{})},
+	}
 }
 
 // Close ends the Host. No Manager may use it any more.
 func (h *Host) Close() error {
+	h.orphans.close()
 	h.sweeper.work.Wait()
 	h.mu.Lock()
 	defer h.mu.Unlock()

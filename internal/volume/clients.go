@@ -114,6 +114,12 @@ func (c *clientSet) len() int {
 	return c.order.Len()
 }
 
+func (c *clientSet) has(addr netip.AddrPort) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.at[addr] != nil
+}
+
 func (c *clientSet) list() []netip.AddrPort {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -303,6 +303,11 @@ func (v *Volume) Clients() []netip.AddrPort {
 	return v.clients.list()
 }
 
+// HasClient reports whether Clients lists a connection from addr. It never waits for the disk.
+func (v *Volume) HasClient(addr netip.AddrPort) bool {
+	return v.clients.has(addr)
+}
+
 // Read executes a request that does not mutate against the applied state, appending a whole reply
 // record to reply. Safe for concurrent use.
 //

@@ -391,6 +391,10 @@ const namesFile = "names.json"
 func (s *Server) connClosed(c *rpc.Conn, _ error) {
 	s.serving.Closed(connOf(c))
 	s.heard.end(c.RemoteAddr().Addr(), connOf(c).heardAt())
+	if !s.serving.Admits() && s.atMovingAddress(c) && !s.volume.HasClient(c.RemoteAddr()) {
+		// The client connected while the log took no entries, as during a transfer.
+		s.network.Orphaned(c.LocalAddr(), c.RemoteAddr())
+	}
 	// From the same port a client may have connected again, or be connected to another of the
 	// volume's addresses. Those whom this server leaves are for the next one to wake.
 	if connOf(c).noted && s.ctx.Err() == nil && !s.server.Connected(c.RemoteAddr()) {
@@ -402,12 +406,17 @@ func (s *Server) connClosed(c *rpc.Conn, _ error) {
 // noteClient tells the replicated state of a connection that came or went, so that the next leader
 // can tickle its client.
 func (s *Server) noteClient(c *rpc.Conn, payload []byte) error {
-	// Connections to a node's own address end with that node.
-	at := func(m config.Mount) bool { return m.Addr.Addr() == c.LocalAddr().Addr() }
-	if !slices.ContainsFunc(s.spec.Load().Moving(), at) {
+	if !s.atMovingAddress(c) {
 		return nil
 	}
 	return s.gate.Command(volume.EntryClient, c.RemoteAddr(), payload)
+}
+
+// atMovingAddress reports whether c is to an address that follows the leader. Connections to a
+// node's own address end with that node.
+func (s *Server) atMovingAddress(c *rpc.Conn) bool {
+	at := func(m config.Mount) bool { return m.Addr.Addr() == c.LocalAddr().Addr() }
+	return slices.ContainsFunc(s.spec.Load().Moving(), at)
 }
 
 // tick does the periodic work.

@@ -126,3 +126,48 @@ func TestAddresses(t *testing.T) {
 		})
 	}
 }
+
+// TestConnectDuringMove has clients that connect all the time while leadership moves. A connection
+// that is made during a transfer is not in the log, so the successor cannot tickle it.
+func TestConnectDuringMove(t *testing.T) {
+	l := newLab(t)
+	c, err := l.FormNodes(t.Context(), ClusterOptions{Binary: holdfastBinary(t), Roles: DataNodes(3)})
+	if err != nil {
+		t.Fatal(err)
+	}
+	showLogs(t, c)
+	if err := c.CreateVolume(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	// The reserved ports are soon used up.
+	command(t, c.Nodes[0], "export", "set", clusterVolume, "/data", "--client", writerAddr+":rw,no_root_squash,insecure")
+	netns, err := l.Net.AddNode("client", writerAddr)
+	if err != nil {
+		t.Fatal(err)
+	}
+	var writers []*Writer
+	for i := range 6 {
+		w, err := l.startWriter(t.Context(), netns, c.Export(), fmt.Sprint("written", i), "-remount")
+		if err != nil {
+			t.Fatal(err)
+		}
+		writers = append(writers, w)
+	}
+	const moves = 8
+	for i := range moves + 1 {
+		leader := awaitHealthy(t, c)
+		if i < moves {
+			command(t, leader, "move", clusterVolume)
+		} else if err := leader.Process.Stop(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+		moved := time.Now()
+		ctx, cancel := context.WithTimeout(t.Context(), waitLimit)
+		for _, w := range writers {
+			if err := w.Await(ctx, moved); err != nil {
+				t.Fatalf("after move %d: %v", i+1, err)
+			}
+		}
+		cancel()
+	}
+}

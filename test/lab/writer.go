@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
+	"slices"
 	"sort"
 	"strconv"
 	"sync"
@@ -41,13 +42,14 @@ func (n *Node) StartWriter(ctx context.Context, e Export) (*Writer, error) {
 	return n.cluster.lab.startWriter(ctx, n.netns, e, "written")
 }
 
-func (l *Lab) startWriter(ctx context.Context, netns string, e Export, file string) (*Writer, error) {
+func (l *Lab) startWriter(ctx context.Context, netns string, e Export, file string, flags ...string) (*Writer, error) {
 	binary, err := build(ctx, l.Dir, "holdfast/test/lab/writer", "writer")
 	if err != nil {
 		return nil, err
 	}
 	w := &Writer{done: make(chan struct{})}
-	cmd := exec.Command("ip", "netns", "exec", netns, binary, fmt.Sprintf("%s:%d:%s", e.Addr, e.Port, e.Path), file)
+	target := fmt.Sprintf("%s:%d:%s", e.Addr, e.Port, e.Path)
+	cmd := exec.Command("ip", slices.Concat([]string{"netns", "exec", netns, binary}, flags, []string{target, file})...)
 	cmd.Stderr = &w.stderr
 	out, err := cmd.StdoutPipe()
 	if err != nil {

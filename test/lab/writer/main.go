@@ -1,11 +1,14 @@
 // Command writer writes 4 KiB to a file of an NFS export, waits until they are stable, and
 // continues with the next, as a database does. For each write it prints when it was acknowledged,
-// in nanoseconds since 1970.
+// in nanoseconds since 1970. With -remount it makes a new connection for each write.
 package main
 
 import (
 	"context"
+	"errors"
+	"flag"
 	"fmt"
+	"math"
 	"os"
 	"time"
 
@@ -21,16 +24,26 @@ const (
 )
 
 func main() {
-	if len(os.Args) != 3 {
-		fmt.Fprintln(os.Stderr, "usage: writer HOST:/EXPORT FILE")
+	remount := flag.Bool("remount", false, "mount the export anew for each write")
+	flag.Parse()
+	if flag.NArg() != 2 {
+		fmt.Fprintln(os.Stderr, "usage: writer [-remount] HOST:/EXPORT FILE")
 		os.Exit(2)
 	}
-	fmt.Fprintln(os.Stderr, "writer:", write(context.Background(), os.Args[1], os.Args[2]))
-	os.Exit(1)
+	writes := uint64(math.MaxUint64)
+	if *remount {
+		writes = 1
+	}
+	for {
+		if err := write(context.Background(), flag.Arg(0), flag.Arg(1), writes); err != nil {
+			fmt.Fprintln(os.Stderr, "writer:", err)
+			os.Exit(1)
+		}
+	}
 }
 
-// write writes until it cannot, and returns why.
-func write(ctx context.Context, target, name string) error {
+// write mounts the export, writes to the file a number of times, and unmounts.
+func write(ctx context.Context, target, name string, writes uint64) error {
 	address, export, err := nfsclient.ParseTarget(target)
 	if err != nil {
 		return err
@@ -44,11 +57,12 @@ func write(ctx context.Context, target, name string) error {
 		return err
 	}
 	record := make([]byte, recordBytes)
-	for i := uint64(0); ; i++ {
+	for i := range writes {
 		if err := f.Write(ctx, record, i%places*recordBytes, nfsclient.FileSync); err != nil {
 			return err
 		}
 		fmt.Println(time.Now().UnixNano())
 		time.Sleep(rest)
 	}
+	return errors.Join(f.Close(ctx), c.Close(ctx))
 }

@@ -1,0 +1,75 @@
+package address
+
+import (
+	"log/slog"
+	"net/netip"
+	"sync"
+	"time"
+)
+
+// orphanGrace is how long a Host that is being closed goes on tickling orphans. A node that stops
+// has handed its volumes over by then, and the successor needs a moment to take the address.
+const orphanGrace = 200 * time.Millisecond
+
+// Orphaned reports a connection that this machine closed after it gave up the server's address, and
+// that the next holder does not know and so cannot tickle. The reset is lost, because Linux sends
+// nothing from an address that it does not have. A client whose request was acknowledged but not
+// answered would wait until its keepalive.
+//
+// The Host therefore tickles the client itself, several times over two seconds. The client's answer
+// goes to the next holder, which resets the connection. Orphaned does not block.
+func (h *Host) Orphaned(server, client netip.AddrPort) { h.orphans.add(server, client) }
+
+// orphans tickles orphaned connections, in one batch for all that end together.
+type orphans struct {
+	net     network
+	log     *slog.Logger
+	closing chan struct{}
+	work    sync.WaitGroup
+
+	mu    sync.Mutex
+	batch map[netip.AddrPort][]netip.AddrPort // clients by server; nil if no batch is open
+}
+
+func (o *orphans) add(server, client netip.AddrPort) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if o.batch == nil {
+		o.batch = make(map[netip.AddrPort][]netip.AddrPort)
+		o.work.Go(o.run)
+	}
+	o.batch[server] = append(o.batch[server], client)
+}
+
+// run closes the open batch at the first round, and tickles it on the schedule of announcements.
+func (o *orphans) run() {
+	began := time.Now()
+	var batch map[netip.AddrPort][]netip.AddrPort
+	for _, after := range announceAfter {
+		var closing <-chan struct{}
+		if after > orphanGrace {
+			closing = o.closing
+		}
+		select {
+		case <-time.After(time.Until(began.Add(after))):
+		case <-closing:
+			return
+		}
+		if batch == nil {
+			o.mu.Lock()
+			batch, o.batch = o.batch, nil
+			o.mu.Unlock()
+		}
+		for server, clients := range batch {
+			if err := o.net.tickle(server, clients); err != nil {
+				o.log.Debug("not all orphaned connections could be tickled", "err", err)
+			}
+		}
+	}
+}
+
+// close waits for the rounds that are due within orphanGrace, and cancels the rest.
+func (o *orphans) close() {
+	close(o.closing)
+	o.work.Wait()
+}
