@@ -18,6 +18,9 @@ const (
 	// more when the first one takes it for lost.
 	missReached = 1
 	missLost    = 4
+	// The same holds when a lost address returns: it is doubtful for this many further questions,
+	// so that no member claims to reach it while the leader still takes it for lost.
+	probation = 2
 )
 
 // State is what became of the questions for an address.
@@ -27,7 +30,7 @@ type State uint8
 const (
 	Unknown  State = iota // it has not been asked for long enough
 	Reached               // it answered a moment ago
-	Doubtful              // it left some questions without an answer
+	Doubtful              // it left some questions without an answer, or has just returned
 	Lost                  // it does not answer
 )
 
@@ -43,6 +46,8 @@ type Network struct {
 type target struct {
 	heard  bool
 	missed int // questions since it was heard
+	// probation is how many more questions it is doubtful for, after it was lost.
+	probation int
 }
 
 // NewNetwork returns a Network that asks nobody yet.
@@ -79,6 +84,7 @@ func (n *Network) Ask() []netip.Addr {
 	var all []netip.Addr
 	for ip, t := range n.targets {
 		t.missed++
+		t.probation = max(t.probation-1, 0)
 		all = append(all, ip)
 	}
 	slices.SortFunc(all, netip.Addr.Compare)
@@ -90,6 +96,9 @@ func (n *Network) Heard(ip netip.Addr) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if t := n.targets[ip]; t != nil {
+		if t.missed > missLost {
+			t.probation = probation
+		}
 		t.heard, t.missed = true, 0
 	}
 }
@@ -106,7 +115,7 @@ func (n *Network) State(ip netip.Addr) State {
 		return Lost
 	case !t.heard:
 		return Unknown
-	case t.missed <= missReached:
+	case t.missed <= missReached && t.probation == 0:
 		return Reached
 	}
 	return Doubtful

@@ -35,6 +35,12 @@ func TestNetwork(t *testing.T) {
 			t.Errorf("one that answers: %d", s)
 		}
 	}
+	for i, w := range []State{Doubtful, Doubtful, Reached} {
+		ask(a, b)
+		if s := n.State(a); s != w {
+			t.Errorf("after answer %d of an address that was lost: %d, want %d", i+1, s, w)
+		}
+	}
 	n.Want(1, nil)
 	if all := n.Ask(); !slices.Equal(all, []netip.Addr{b}) || n.State(a) != Unknown {
 		t.Errorf("still asks %v", all)
