@@ -281,7 +281,6 @@ type Reason struct {
 // Codes of reasons that the command line treats specially.
 const (
 	ReasonStandby    = "standby"
-	ReasonLagging    = "lagging"
 	ReasonCatchingUp = "catching-up"
 )
 

@@ -199,7 +199,9 @@ func rollOrder(s *api.Status, only []string) []string {
 func (r *roller) one(name string) error {
 	ctx, cancel := context.WithTimeoutCause(r.cmd.Context(), r.timeout, fmt.Errorf("it took longer than %v; it is in standby, `holdfast status` says what is missing", r.timeout))
 	defer cancel()
+	var was api.Status // the status in which the node could be spared
 	before, err := r.await(ctx, name, func(s *api.Status, _ *api.NodeStatus) string {
+		was = *s
 		if hurt := report.HurtByStop(s, name); len(hurt) > 0 {
 			text := "waiting until " + list(hurt) + " can go on without node " + name
 			if v := report.VolumeOf(s, hurt[0]); v != nil && report.Objections(v) != "" {
@@ -214,8 +216,7 @@ func (r *roller) one(name string) error {
 	}
 	r.at = rollStandby
 	wasStandby := before.Standby
-	was, err := r.o.setStandby(r.cmd, name, false, report.HurtByStop)
-	if err != nil {
+	if err := r.o.markStandby(r.cmd, &was, name); err != nil {
 		return err
 	}
 	if err := r.o.awaitIdle(ctx, &was, name, report.HurtByStop, r.timeout); err != nil {

@@ -117,20 +117,25 @@ type nodeOutcome struct {
 // hurtBy names the volumes and groups that cannot do without a node.
 type hurtBy func(s *api.Status, node string) []string
 
+// settlePolls is how often the status is read again before a standby is refused.
+const settlePolls = 10
+
 // setStandby puts a node into standby, unless may names volumes that this would hurt. A witness
 // leads nothing anyway, but the mark tells the next drain that it may be about to stop.
 func (o *options) setStandby(cmd *cobra.Command, node string, force bool, may hurtBy) (api.Status, error) {
 	s, err := ask(cmd, o, o.status)
-	// Under load a copy may be a moment behind; nobody should have to type this again for that.
-	for tries := 15; tries > 0 && err == nil && !force && behind(&s, may(&s, node)); tries-- {
+	// A copy may be a moment behind, or a new leader may not have heard from it yet.
+	for range settlePolls {
+		if err != nil || force || len(may(&s, node)) == 0 {
+			break
+		}
 		pause(cmd.Context(), o.poll)
 		s, err = ask(cmd, o, o.status)
 	}
 	if err != nil {
 		return s, err
 	}
-	at := slices.IndexFunc(s.Nodes, func(n api.NodeStatus) bool { return n.Name == node })
-	if at < 0 {
+	if !slices.ContainsFunc(s.Nodes, func(n api.NodeStatus) bool { return n.Name == node }) {
 		var names []string
 		for _, n := range s.Nodes {
 			names = append(names, n.Name)
@@ -158,31 +163,18 @@ func (o *options) setStandby(cmd *cobra.Command, node string, force bool, may hu
 		}
 		return s, fmt.Errorf("without node %s nobody could serve %s now: wait until another copy is in sync (`holdfast status`), or tell this command --force", node, list(hurt))
 	}
-	if s.Nodes[at].Role == string(cluster.RoleWitness) && s.ClusterVersion < clusterversion.WitnessStandby {
-		return s, nil
-	}
-	on := true
-	_, err = o.do(cmd, cluster.Command{SetNode: &cluster.SetNode{Name: node, Standby: &on}})
-	return s, err
+	return s, o.markStandby(cmd, &s, node)
 }
 
-// behind reports whether there are such volumes, and waiting a moment may help: a copy lacks the
-// newest entries, or a leader has not heard yet that a standby has ended.
-func behind(s *api.Status, volumes []string) bool {
-	found := false
-	for i := range s.Volumes {
-		if v := &s.Volumes[i]; slices.Contains(volumes, v.Name) {
-			if slices.ContainsFunc(v.Replicas, func(r api.ReplicaStatus) bool { return r.Learner || !r.Active }) {
-				return false
-			}
-			found = found || slices.ContainsFunc(v.Replicas, func(r api.ReplicaStatus) bool {
-				return slices.ContainsFunc(r.Reasons, func(x api.Reason) bool {
-					return x.Code == api.ReasonLagging || x.Code == api.ReasonCatchingUp || x.Code == api.ReasonStandby && !report.InStandby(s, r.Node)
-				})
-			})
-		}
+// markStandby puts a node of the status into standby without asking what that would hurt.
+func (o *options) markStandby(cmd *cobra.Command, s *api.Status, node string) error {
+	witness := func(n api.NodeStatus) bool { return n.Name == node && n.Role == string(cluster.RoleWitness) }
+	if slices.ContainsFunc(s.Nodes, witness) && s.ClusterVersion < clusterversion.WitnessStandby {
+		return nil
 	}
-	return found
+	on := true
+	_, err := o.do(cmd, cluster.Command{SetNode: &cluster.SetNode{Name: node, Standby: &on}})
+	return err
 }
 
 // complete reports whether volumes have all that could be waited for: what they lack are nodes.

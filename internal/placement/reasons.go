@@ -86,7 +86,7 @@ var reasons = []struct {
 	{NoCarrier, "no-carrier", peerreport.ObstacleCarrier, ""},
 	{Damaged, "damaged", 0, "the copy on node %s is damaged"},
 	{Isolated, "isolated", peerreport.ObstacleAlone, ""},
-	{Lagging, api.ReasonLagging, 0, "the copy on node %s is behind"},
+	{Lagging, "lagging", 0, "the copy on node %s is behind"},
 	{Shunned, "shunned", peerreport.ObstacleShunned, ""},
 	{Stalled, "stalled", peerreport.ObstacleStalled, ""},
 	{Partial, "partial", peerreport.ObstaclePart, ""},
