@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"encoding/binary"
+	"errors"
 	"log/slog"
 	"net"
 	"net/netip"
@@ -167,6 +168,15 @@ func TestNotThere(t *testing.T) {
 	}
 	c := s.newCaller(port, applied)
 	c.patience = 0
+	// No client can be called, so b would lose its grant next. Only the first command is logged.
+	var logged atomic.Bool
+	propose := c.cfg.Propose
+	c.cfg.Propose = func(command []byte) error {
+		if logged.Swap(true) {
+			return errors.New("the log is closed")
+		}
+		return propose(command)
+	}
 	stop := s.run(c)
 	defer stop()
 	// Of a lock that is there when the leader begins the client may have heard.

@@ -3,6 +3,7 @@ package rpc
 import (
 	"encoding/binary"
 	"errors"
+	"io"
 	"log/slog"
 	"net"
 	"net/netip"
@@ -10,6 +11,8 @@ import (
 	"sync/atomic"
 	"testing"
 	"time"
+
+	"holdfast/internal/xdr"
 
 	"golang.org/x/sys/unix"
 )
@@ -29,12 +32,28 @@ func dialFrom(t *testing.T, from, to string) net.Conn {
 	return c
 }
 
-// refused reports whether the server ends the connection.
-func refused(c net.Conn) bool {
-	_ = c.SetReadDeadline(time.Now().Add(100 * time.Millisecond))
-	_, err := c.Read(make([]byte, 1))
-	ne, ok := err.(net.Error)
-	return err != nil && !(ok && ne.Timeout())
+// refused sends a call with that many bytes of arguments, and reports whether the server ends the
+// connection instead of answering.
+func refused(t *testing.T, c net.Conn, argBytes int) bool {
+	t.Helper()
+	e := xdr.NewEncoder(make([]byte, 4))
+	AppendCall(e, 1, 1, 1, 1, &Auth{})
+	e.Raw(make([]byte, argBytes))
+	record := e.Bytes()
+	binary.BigEndian.PutUint32(record, lastFragment|uint32(len(record)-4))
+	_ = c.SetDeadline(time.Now().Add(time.Minute))
+	_, err := c.Write(record)
+	var mark [4]byte
+	if err == nil {
+		_, err = io.ReadFull(c, mark[:])
+	}
+	if err == nil {
+		_, err = io.CopyN(io.Discard, c, int64(binary.BigEndian.Uint32(mark[:])&^lastFragment))
+	}
+	if errors.Is(err, os.ErrDeadlineExceeded) {
+		t.Fatal("the server neither answers nor ends the connection")
+	}
+	return err != nil
 }
 
 // TestAnnouncedBytes has an address announce many large records and send nothing of them: the bytes
@@ -70,7 +89,7 @@ func TestHostConns(t *testing.T) {
 	s := startServer(t, ServerConfig{Conn: ConnConfig{Handler: HandlerFunc(echo)}, MaxConns: 40})
 	got := 0
 	for range 60 {
-		if !refused(dialFrom(t, "127.0.0.2", s.addr)) {
+		if !refused(t, dialFrom(t, "127.0.0.2", s.addr), 0) {
 			got++
 		}
 	}
@@ -97,28 +116,21 @@ func TestStrangers(t *testing.T) {
 	})
 	var conns []net.Conn
 	for range 10 {
-		if c := dialFrom(t, "127.0.0.2", s.addr); !refused(c) {
+		if c := dialFrom(t, "127.0.0.2", s.addr); !refused(t, c, 0) {
 			conns = append(conns, c)
 		}
 	}
 	if len(conns) != strangerConns {
 		t.Errorf("a stranger has %d connections, want %d", len(conns), strangerConns)
 	}
-	large := binary.BigEndian.AppendUint32(nil, lastFragment|(strangerRecord+1))
-	if _, err := conns[0].Write(large); err != nil {
-		t.Fatal(err)
-	}
-	if !refused(conns[0]) {
-		t.Error("a stranger's large record is waited for")
+	if !refused(t, conns[0], strangerRecord) {
+		t.Error("a stranger's large record is answered")
 	}
 	if took := timeCalls(t, conns[2], 5); took < 4*strangerRest {
 		t.Errorf("a stranger has 5 answers in %v", took)
 	}
 	letIn.Store(true)
-	if _, err := conns[1].Write(large); err != nil {
-		t.Fatal(err)
-	}
-	if refused(conns[1]) {
+	if refused(t, conns[1], strangerRecord) {
 		t.Error("one who was let in since he connected is still taken for a stranger")
 	}
 }
@@ -132,10 +144,7 @@ func TestStrangerBecomesKnown(t *testing.T) {
 		Prepare:  func(*Conn) { letIn.Store(true) },
 	})
 	c := dialFrom(t, "127.0.0.2", s.addr)
-	if _, err := c.Write(binary.BigEndian.AppendUint32(nil, lastFragment|(strangerRecord+1))); err != nil {
-		t.Fatal(err)
-	}
-	if refused(c) {
+	if refused(t, c, strangerRecord) {
 		t.Error("a client was refused for the size of its first record, although it would have been let in")
 	}
 }
@@ -147,7 +156,6 @@ func timeCalls(t *testing.T, nc net.Conn, count int) time.Duration {
 	ended := make(chan struct{})
 	go func() { defer close(ended); _ = c.Run() }()
 	defer func() { c.Close(); <-ended }()
-	_ = nc.SetReadDeadline(time.Time{})
 	start := time.Now()
 	for range count {
 		if _, err := c.Call(t.Context(), 1, 1, 1, &Auth{}, nil); err != nil {
