@@ -125,6 +125,9 @@ func (o *Office) checkJoin(known *cluster.Token, r *join.Request) error {
 	if err := r.CheckRole(known.Role); err != nil {
 		return err
 	}
+	if err := (&cluster.Command{ReportNode: &cluster.ReportNode{Peer: r.Peer, Release: r.Release}}).Check(); err != nil {
+		return err
+	}
 	if known.Role == cluster.RoleWitness && known.Replaces == "" {
 		return witnessUse(o.cluster.State(), time.Now())
 	}

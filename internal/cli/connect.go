@@ -20,6 +20,7 @@ import (
 	"holdfast/internal/config"
 	"holdfast/internal/identity"
 	"holdfast/internal/link"
+	"holdfast/internal/replica"
 )
 
 // client returns a client for the node that the flags name.
@@ -50,6 +51,11 @@ func (o *options) client() (*api.Client, error) {
 		conn, err := dialer.Dial(ctx, address, 0, link.ProtoAPI)
 		if err != nil {
 			return nil, err // a nil net.Conn, not a nil *link.Conn in one
+		}
+		// A witness in the path could otherwise pose as the data node that was named.
+		if replica.IsWitness(conn.Peer().Node) {
+			conn.Close()
+			return nil, fmt.Errorf("node %s answers there, which is a witness: name a data node", conn.Peer().Name)
 		}
 		return conn, nil
 	}), nil

@@ -19,11 +19,18 @@ import (
 	"holdfast/internal/identity"
 	"holdfast/internal/join"
 	"holdfast/internal/link"
+	"holdfast/internal/replica"
 )
 
 // port makes f answer on a port, as a node does: the API for those with a certificate, and machines
 // that want to join.
 func (f *fakeNode) port() string {
+	f.t.Helper()
+	return f.portOf(1)
+}
+
+// portOf is port with the certificate of the node with that number.
+func (f *fakeNode) portOf(number uint64) string {
 	f.t.Helper()
 	key, err := identity.NewKey()
 	if err != nil {
@@ -33,7 +40,7 @@ func (f *fakeNode) port() string {
 	if err != nil {
 		f.t.Fatal(err)
 	}
-	cert, err := f.ca.SignNode(request, identity.NodeInfo{Number: 1, Name: "a"}, time.Now())
+	cert, err := f.ca.SignNode(request, identity.NodeInfo{Number: number, Name: "a"}, time.Now())
 	if err != nil {
 		f.t.Fatal(err)
 	}
@@ -135,6 +142,9 @@ func TestElsewhere(t *testing.T) {
 	}
 	if events := f.machine.State().Events; events[len(events)-1].By != "alice" {
 		t.Errorf("by %q", events[len(events)-1].By)
+	}
+	if code, _, errOut := run("--node", f.portOf(3|replica.WitnessBit), "status"); code != ExitFailed || !strings.Contains(errOut, "name a data node") {
+		t.Errorf("a witness answers: exit code %d, %s", code, errOut)
 	}
 	// A certificate of another cluster is refused.
 	other := newSession(newFake(t))

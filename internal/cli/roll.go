@@ -296,10 +296,11 @@ func (r *roller) await(ctx context.Context, name string, look func(s *api.Status
 
 // run runs the command for a node.
 func (r *roller) run(ctx context.Context, n api.NodeStatus) error {
-	host, _, err := net.SplitHostPort(n.Peer)
-	if err != nil {
-		return fmt.Errorf("its address %q: %w", n.Peer, err)
+	// The cluster has checked both, but they go into a shell.
+	if err := errors.Join(cluster.CheckName("node", n.Name), cluster.CheckPeer(n.Peer)); err != nil {
+		return withCode(ExitFailed, err)
 	}
+	host, _, _ := net.SplitHostPort(n.Peer)
 	text := strings.NewReplacer("{node}", n.Name, "{host}", host, "{peer}", n.Peer).Replace(r.command)
 	r.o.sayf("node %s: %s", n.Name, text)
 	c := exec.CommandContext(ctx, "sh", "-c", text)
@@ -316,7 +317,7 @@ func (r *roller) run(ctx context.Context, n api.NodeStatus) error {
 		return c.Process.Signal(syscall.SIGTERM)
 	}
 	c.WaitDelay = r.grace
-	err = c.Run()
+	err := c.Run()
 	if ctx.Err() != nil {
 		if group && c.Process != nil {
 			endGroup(c.Process.Pid, r.grace)

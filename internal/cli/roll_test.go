@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"holdfast/internal/api"
+	"holdfast/internal/cluster"
 )
 
 // awaitFile waits for a line that a command writes, and returns it.
@@ -116,5 +117,18 @@ func TestPlaceholders(t *testing.T) {
 		if text := s.run(code, "roll", "--run", command); code != ExitOK && strings.Contains(text, "done") {
 			t.Errorf("%s: %s", command, text)
 		}
+	}
+}
+
+// TestRollRefusesShellInAddress has a node whose address is a command, as a witness could report
+// it.
+func TestRollRefusesShellInAddress(t *testing.T) {
+	f, file := newFake(t), filepath.Join(t.TempDir(), "ran")
+	s := newSession(f)
+	n := f.machine.State().Nodes[2]
+	f.must(cluster.Command{ReportNode: &cluster.ReportNode{Number: n.Number, Peer: "x;touch " + file + ";#:7420"}})
+	s.run(ExitFailed, "roll", "--run", "true {host}", "--only", n.Name)
+	if _, err := os.Stat(file); err == nil {
+		t.Error("the address was run")
 	}
 }

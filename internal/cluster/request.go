@@ -3,7 +3,10 @@ package cluster
 import (
 	"errors"
 	"fmt"
+	"net"
+	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 	"unicode"
 
@@ -51,6 +54,26 @@ func (r *ReportNode) check() error {
 		if len(text) > maxReportedBytes || strings.ContainsFunc(text, func(c rune) bool { return !unicode.IsPrint(c) }) {
 			return refuse(CodeInvalid, "a node's address, release and serial number must each be at most %d bytes of printable text", maxReportedBytes)
 		}
+	}
+	if r.Peer == "" {
+		return nil // unchanged
+	}
+	return CheckPeer(r.Peer)
+}
+
+// peerHost matches a DNS name or an IP address, with an interface name as its zone.
+var peerHost = regexp.MustCompile(`^[\w:][\w.:-]*(%[\w.-]+)?$`)
+
+// CheckPeer checks that a node's address is HOST:PORT, with no character that a shell or a
+// command's flag parser would interpret. Nodes choose their own addresses, and `holdfast roll` puts
+// them into commands that root runs.
+func CheckPeer(peer string) error {
+	host, port, err := net.SplitHostPort(peer)
+	if err == nil {
+		_, err = strconv.ParseUint(port, 10, 16)
+	}
+	if err != nil || len(peer) > maxReportedBytes || !peerHost.MatchString(host) {
+		return refuse(CodeInvalid, "%.80q is not a host name or IP address with a port", peer)
 	}
 	return nil
 }

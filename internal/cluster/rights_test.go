@@ -1,11 +1,13 @@
 package cluster
 
 import (
+	"net/netip"
 	"slices"
 	"strings"
 	"testing"
 	"time"
 
+	"holdfast/internal/config"
 	"holdfast/internal/identity"
 	"holdfast/internal/replica"
 )
@@ -83,12 +85,30 @@ func TestCommandNeeds(t *testing.T) {
 func TestReportIsChecked(t *testing.T) {
 	for report, valid := range map[ReportNode]bool{
 		{Peer: "[fd00::1]:7420", Release: "0.2.0 (devel)", Serial: "0a1b"}: true,
-		{Peer: "a\nb:7420"}:                 false,
-		{Release: "\x1b[2J"}:                false,
-		{Serial: strings.Repeat("0", 1000)}: false,
+		{Peer: "[fe80::1%eth0.7]:7420"}:                                    true,
+		{Peer: "nfs-1.example.com.:7420"}:                                  true,
+		{Peer: "x;reboot;#:7420"}:                                          false,
+		{Peer: "[::1%$(id)]:7420"}:                                         false,
+		{Peer: "-oProxyCommand:7420"}:                                      false,
+		{Peer: "a:`id`"}:                                                   false,
+		{Peer: "a\nb:7420"}:                                                false,
+		{Release: "\x1b[2J"}:                                               false,
+		{Serial: strings.Repeat("0", 1000)}:                                false,
 	} {
 		if err := (&Command{ReportNode: &report}).Check(); (err == nil) != valid {
 			t.Errorf("%+v: %v", report, err)
 		}
 	}
+}
+
+func TestReportClaimsNothingForeign(t *testing.T) {
+	b := newBench(t)
+	b.join("2", RoleData)
+	w := b.join("3", RoleWitness)
+	b.must(Command{AddCertificate: &Certificate{Serial: "0a1b", Name: "alice", Expires: b.now.Add(time.Hour)}})
+	spec := config.VolumeSpec{Name: "main", Address: config.Address{Kind: config.AddressIP, IP: config.Prefix(netip.MustParsePrefix("10.0.0.100/24"))}}
+	spec.Complete()
+	b.must(Command{AddVolume: &AddVolume{Spec: spec}})
+	b.refused(CodeConflict, Command{ReportNode: &ReportNode{Number: w, Serial: "0a1b"}})
+	b.refused(CodeConflict, Command{ReportNode: &ReportNode{Number: w, Peer: "10.0.0.100:7420"}})
 }

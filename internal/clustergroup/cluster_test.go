@@ -11,6 +11,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -259,6 +260,17 @@ func TestCommandSurvivesItsLeader(t *testing.T) {
 		if n.State().Token("once") == nil || c.node(1) != nil {
 			t.Errorf("the tokens are %+v", n.State().Tokens)
 		}
+	})
+}
+
+func TestHugeCommandIsRefused(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n := newCluster(t, 1).node(1)
+		huge := cluster.Command{Note: &cluster.Event{Text: strings.Repeat("x", segmentBytes)}}
+		if _, err := n.Do(t.Context(), "test", huge); !errors.Is(err, replica.ErrTooLarge) {
+			t.Errorf("a command that fits no segment: %v", err)
+		}
+		n.mustDo(token("afterwards"))
 	})
 }
 

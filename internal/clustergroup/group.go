@@ -66,6 +66,10 @@ func Timing(t config.Timing) replica.Timing {
 // and few.
 const segmentBytes = 4 << 20
 
+// maxEntryBytes leaves room for the log's own headers. The log fails on an entry that fits no
+// segment, so a larger command has to be refused before.
+const maxEntryBytes = segmentBytes - 64<<10
+
 // metaFile holds the replica's metadata within the folder of the cluster's state.
 const metaFile = "replica.json"
 

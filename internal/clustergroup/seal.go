@@ -2,10 +2,12 @@ package clustergroup
 
 import (
 	"context"
+	"fmt"
 	"sync"
 
 	"holdfast/internal/cluster"
 	"holdfast/internal/clusterversion"
+	"holdfast/internal/replica"
 )
 
 // seal is what this node has sealed as the leader of the cluster's own group.
@@ -30,6 +32,9 @@ func (g *Group) enter(ctx context.Context, cmd cluster.Command) error {
 	}
 	if sealed {
 		entry = cluster.NewSealer(g.cfg.Identity.ClusterKey).Seal(entry)
+	}
+	if len(entry) > maxEntryBytes {
+		return fmt.Errorf("%w: the change has %d bytes, the limit is %d; make it in parts", replica.ErrTooLarge, len(entry), maxEntryBytes)
 	}
 	return g.replica.Propose(ctx, entry)
 }

@@ -7,6 +7,8 @@ import (
 	"net/netip"
 	"strings"
 	"syscall"
+
+	"holdfast/internal/cluster"
 )
 
 // shortName is the first label of a host's name.
@@ -33,7 +35,11 @@ func peerAddress(given, toward string) (string, error) {
 	if addr, err := netip.ParseAddr(host); err == nil && addr.IsUnspecified() {
 		return "", fmt.Errorf("%s is no address that other nodes can reach: give one with --peer", host)
 	}
-	return net.JoinHostPort(host, port), nil
+	peer := net.JoinHostPort(host, port)
+	if err := cluster.CheckPeer(peer); err != nil {
+		return "", fmt.Errorf("--peer: %w", err)
+	}
+	return peer, nil
 }
 
 // checkPeer refuses an address at which the other nodes could not reach this one.

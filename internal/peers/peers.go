@@ -91,6 +91,9 @@ func (p *Peers) StatusClient(number uint64, by string) (*api.Client, error) {
 		}
 		return conn, nil
 	})
+	if replica.IsWitness(number) {
+		c.Distrust()
+	}
 	p.clients[key] = c
 	return c, nil
 }
@@ -129,6 +132,9 @@ func (p *Peers) AskForNodes(ctx context.Context, whom map[uint64]string) map[uin
 		c := api.NewRemoteClient(address, "", func(ctx context.Context) (net.Conn, error) {
 			return p.cfg.Dialer.Dial(ctx, address, number, link.ProtoAPI)
 		})
+		if replica.IsWitness(number) {
+			c.Distrust()
+		}
 		limited, cancel := context.WithTimeout(ctx, AnswerTimeout)
 		s, _ := c.Status(limited, true) // another one may answer
 		cancel()

@@ -7,6 +7,8 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"reflect"
+	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -19,7 +21,7 @@ import (
 func TestWitnessStatusIsNotBelieved(t *testing.T) {
 	const w = 3 | replica.WitnessBit
 	leader := replica.RoleLeader.String()
-	own, blame := api.Fault{Kind: api.FaultDamaged, Node: "w"}, api.Fault{Kind: api.FaultDamaged, Node: "a"}
+	own, blame := api.Fault{Kind: api.FaultFilesGone, Node: "w"}, api.Fault{Kind: api.FaultFilesGone, Node: "a"}
 	lie := api.Status{
 		Node: "a", Release: "1.0", ClusterLeader: "w", Group: api.ClusterGroup{Role: leader, Serving: true, Term: 99},
 		Groups: []api.GroupStatus{{Name: "forged"}},
@@ -55,5 +57,21 @@ func TestWitnessStatusIsNotBelieved(t *testing.T) {
 	}
 	if n := s.Nodes[1]; n.State != api.NodeAnswers || n.Release != "1.0" || !reflect.DeepEqual(n.Faults, []api.Fault{own}) {
 		t.Errorf("the witness is not believed about itself: %+v", n)
+	}
+}
+
+func TestWitnessFaultsAreBounded(t *testing.T) {
+	state := &cluster.State{Nodes: []cluster.Node{{Number: 1, Name: "a"}}}
+	slow := func(detail string) api.Fault { return api.Fault{Kind: api.FaultDiskSlow, Node: "w", Detail: detail} }
+	for name, tc := range map[string]struct{ said, want []api.Fault }{
+		"advice about a data node": {said: []api.Fault{{Kind: api.FaultPairStuck, Node: "w", Peer: "a"}}},
+		"an invented peer":         {said: []api.Fault{{Kind: api.FaultNoLink, Node: "w", Peer: "$(id)"}}},
+		"a terminal's escape":      {[]api.Fault{slow("\x1b[2J")}, []api.Fault{slow("?[2J")}},
+		"a long text":              {[]api.Fault{slow(strings.Repeat("x", 1<<20))}, []api.Fault{slow(strings.Repeat("x", maxWitnessRunes))}},
+		"many faults":              {slices.Repeat([]api.Fault{slow("")}, 1000), slices.Repeat([]api.Fault{slow("")}, maxWitnessFaults)},
+	} {
+		if got := witnessFaults(state, "w", tc.said, witnessNodeFaults); !slices.Equal(got, tc.want) {
+			t.Errorf("%s: %.100v", name, got)
+		}
 	}
 }
