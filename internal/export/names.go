@@ -11,6 +11,8 @@ import (
 	"strings"
 	"sync"
 	"time"
+
+	"holdfast/internal/wait"
 )
 
 // Resolver looks up host names and addresses. *net.Resolver implements it.
@@ -418,12 +420,12 @@ func (s *names) start(ctx context.Context, lookups *sync.WaitGroup) time.Duratio
 	next := refreshHosts
 	for name, l := range s.hosts {
 		if begin(s, l, now, &next) {
-			lookups.Go(func() { finish(s, l, refreshHosts, func() ([]netip.Addr, error) { return s.addressesOf(ctx, name) }) })
+			wait.Go(ctx, lookups, func() { finish(s, l, refreshHosts, func() ([]netip.Addr, error) { return s.addressesOf(ctx, name) }) })
 		}
 	}
 	for addr, l := range s.clients {
 		if begin(s, l, now, &next) {
-			lookups.Go(func() { finish(s, l, refreshClients, func() ([]string, error) { return s.namesOf(ctx, addr) }) })
+			wait.Go(ctx, lookups, func() { finish(s, l, refreshClients, func() ([]string, error) { return s.namesOf(ctx, addr) }) })
 		}
 	}
 	return next

@@ -9,6 +9,7 @@ import (
 
 	"holdfast/internal/nfs4/state"
 	"holdfast/internal/volume"
+	"holdfast/internal/wait"
 	"holdfast/internal/xdr"
 )
 
@@ -41,9 +42,9 @@ var (
 func (f *Front) Run(ctx context.Context) {
 	defer f.p.front.CompareAndSwap(f, nil)
 	var work sync.WaitGroup
-	work.Go(func() { f.recallAll(ctx) })
-	work.Go(func() { f.notifyAll(ctx) })
-	work.Go(func() { f.askAll(ctx) })
+	wait.Go(ctx, &work, func() { f.recallAll(ctx) })
+	wait.Go(ctx, &work, func() { f.notifyAll(ctx) })
+	wait.Go(ctx, &work, func() { f.askAll(ctx) })
 	work.Wait()
 }
 
@@ -57,7 +58,7 @@ func (f *Front) notifyAll(ctx context.Context) {
 	done := make(chan state.ClientID)
 	tell := func(id state.ClientID, waiters []state.Waiter) {
 		later[id] = nil
-		calls.Go(func() {
+		wait.Go(ctx, &calls, func() {
 			f.notifyLocks(ctx, waiters)
 			select {
 			case done <- id:

@@ -9,6 +9,7 @@ import (
 
 	"holdfast/internal/nfs4/state"
 	"holdfast/internal/volume"
+	"holdfast/internal/wait"
 )
 
 const (
@@ -158,7 +159,7 @@ func (f *Front) askAll(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		case id := <-f.asks:
-			calls.Go(func() {
+			wait.Go(ctx, &calls, func() {
 				err := f.null(ctx, id)
 				f.mu.Lock()
 				defer f.mu.Unlock()

@@ -64,7 +64,7 @@ func (f *Front) recallAll(ctx context.Context) {
 			}
 			busy[r.Client] = true
 			known := maps.Clone(told)
-			calls.Go(func() {
+			wait.Go(ctx, &calls, func() {
 				o := outcome{r.Client, f.recallFrom(ctx, r.Client, known)}
 				select {
 				case done <- o:

@@ -209,7 +209,7 @@ func (q *Inquiry) AskAll(ctx context.Context) {
 	}
 	var asked sync.WaitGroup
 	for _, all := range of {
-		asked.Go(func() {
+		wait.Go(ctx, &asked, func() {
 			for i := range all {
 				change, size, err := q.f.askSize(ctx, &all[i])
 				if err != nil {

@@ -140,7 +140,7 @@ func (c *Caller) Run(ctx context.Context) {
 		for _, g := range c.p.nfs4.GrantsV3(c.cfg.Volume) {
 			known[g.ID] = true
 			if !before[g.ID] {
-				work.Go(func() { c.deliver(ctx, &g, c.old[g.ID]) })
+				wait.Go(ctx, &work, func() { c.deliver(ctx, &g, c.old[g.ID]) })
 			}
 		}
 		if !c.wait(ctx, &work, idle.C) {
@@ -195,7 +195,7 @@ func (c *Caller) begin(ctx context.Context, work *sync.WaitGroup, m *message) {
 		<-turn
 		return
 	}
-	work.Go(func() {
+	wait.Go(ctx, work, func() {
 		defer func() { <-c.free; <-turn }()
 		c.send(ctx, m)
 	})
@@ -227,7 +227,7 @@ func (c *Caller) deliver(ctx context.Context, g *state.V3Grant, unsure bool) {
 	delete(c.missed, r)
 	c.mu.Unlock()
 	if !polls {
-		watcher.Go(func() {
+		wait.Go(ctx, &watcher, func() {
 			wait.Pause(reach, contestedTimeout)
 			for reach.Err() == nil && !c.p.nfs4.ContestedV3(c.cfg.Volume, g.ID) {
 				wait.Pause(reach, contestedPoll)

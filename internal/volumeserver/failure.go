@@ -15,6 +15,7 @@ import (
 	"holdfast/internal/replica"
 	"holdfast/internal/store"
 	"holdfast/internal/vfs"
+	"holdfast/internal/wait"
 )
 
 // A replica that fails, by an error in apply or by a panic in apply, in a request or in a task of
@@ -103,10 +104,13 @@ func (s *Server) failed(owner func(error)) func(error) {
 
 func panicked(p any) error { return fmt.Errorf("panic (a bug in Holdfast): %v\n%s", p, debug.Stack()) }
 
+// panicked turns a recovered panic into the failure of the replica.
+func (s *Server) panicked(p any) { s.replica.Fail(panicked(p)) }
+
 // catch, when deferred, turns a panic into the failure of the replica.
 func (s *Server) catch() {
 	if p := recover(); p != nil {
-		s.replica.Fail(panicked(p))
+		s.panicked(p)
 	}
 }
 
@@ -128,9 +132,4 @@ type tasks struct {
 }
 
 // Go runs f in a new goroutine.
-func (t *tasks) Go(f func()) {
-	t.WaitGroup.Go(func() {
-		defer t.s.catch()
-		f()
-	})
-}
+func (t *tasks) Go(f func()) { wait.Go(t.s.ctx, &t.WaitGroup, f) }

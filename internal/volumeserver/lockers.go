@@ -86,7 +86,7 @@ func (s *Server) hearRestarts(ctx context.Context, alibis *nlm.Alibis) {
 			if at[m.Addr] == nil {
 				var here context.Context
 				here, at[m.Addr] = context.WithCancel(ctx)
-				work.Go(func() { s.hearRestartsAt(here, m.Addr, alibis) })
+				wait.Go(ctx, &work, func() { s.hearRestartsAt(here, m.Addr, alibis) })
 			}
 		}
 		wait.Pause(ctx, addressesCheck)
@@ -115,12 +115,12 @@ func (s *Server) hearRestartsAt(ctx context.Context, at netip.AddrPort, alibis *
 
 // serveRestarts serves what comes by UDP until ctx ends, and closes conn.
 func (s *Server) serveRestarts(ctx context.Context, conn *net.UDPConn, alibis *nlm.Alibis) error {
-	questions := tasks{s: s}
+	var questions sync.WaitGroup
 	defer questions.Wait()
 	return inbound.ServeDatagrams(ctx, conn, maxNotice, func(d inbound.Datagram) {
 		from := &datagram{conn: conn, from: netip.AddrPortFrom(d.From.Addr().Unmap(), d.From.Port())}
 		s.serveRestart(from, slices.Clone(d.Data), func(req *gateway.Request, believed func()) {
-			questions.Go(func() { alibis.Check(ctx, &req.Request, believed) })
+			wait.Go(ctx, &questions, func() { alibis.Check(ctx, &req.Request, believed) })
 		})
 	})
 }

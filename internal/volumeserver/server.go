@@ -148,7 +148,7 @@ func Open(ctx context.Context, v *cluster.Volume, c *Config) (_ *Server, err err
 	}
 	s.problems = report.NewProblems(s.log)
 	s.spec.Store(&v.Spec)
-	s.ctx, s.stop = context.WithCancel(ctx)
+	s.ctx, s.stop = context.WithCancel(wait.WithPanicHandler(ctx, s.panicked))
 	s.waiter = capacity.NewWaiter(s.ctx, c.Disk, s.failed(c.Fail))
 	s.work.s, s.requests.s = s, s
 	s.margin = capacity.NewMargin()

@@ -14,6 +14,7 @@ import (
 	"holdfast/internal/nfs4"
 	"holdfast/internal/store/diskstore"
 	"holdfast/internal/volume"
+	"holdfast/internal/wait"
 )
 
 // Twin is the store of a volume, made once more on another disk of the same node. It has all that
@@ -42,7 +43,7 @@ func NewTwin(dir string, v *cluster.Volume) (*Twin, error) {
 // bytes that were.
 func (t *Twin) Approach(ctx context.Context, s *Server) (bytes int64, err error) {
 	err = s.users.Do(ctx, func(ctx context.Context) (err error) {
-		bytes, err = t.copy(ctx, s.volume)
+		bytes, err = t.copy(wait.WithPanicHandler(ctx, s.panicked), s.volume)
 		return err
 	})
 	return bytes, err
@@ -67,10 +68,10 @@ func (t *Twin) copy(ctx context.Context, from *volume.Volume) (bytes int64, err 
 	r, w := io.Pipe()
 	defer context.AfterFunc(ctx, func() { w.CloseWithError(context.Cause(ctx)) })()
 	var sending sync.WaitGroup
-	sending.Go(func() {
-		var err error
+	wait.Go(ctx, &sending, func() {
+		err := errInterrupted
+		defer func() { w.CloseWithError(err) }()
 		bytes, err = snapshot.WriteTo(whileRoom{w, t})
-		w.CloseWithError(err)
 	})
 	err = t.volume.Install(r)
 	r.Close()

@@ -161,7 +161,7 @@ func (n *clientNetwork) ask(ctx context.Context) {
 func until(ctx context.Context, closed <-chan struct{}) (_ context.Context, stop func()) {
 	ctx, cancel := context.WithCancel(ctx)
 	var work sync.WaitGroup
-	work.Go(func() {
+	wait.Go(ctx, &work, func() {
 		select {
 		case <-closed:
 			cancel()

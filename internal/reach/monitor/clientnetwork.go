@@ -51,7 +51,7 @@ type clientNetwork struct {
 func newClientNetwork(ctx context.Context, m *Monitor, at config.Mount) *clientNetwork {
 	n := &clientNetwork{m: m, at: at}
 	ctx, n.stop = context.WithCancel(ctx)
-	m.work.Go(func() { n.ask(ctx) })
+	wait.Go(ctx, &m.work, func() { n.ask(ctx) })
 	return n
 }
 

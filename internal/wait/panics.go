@@ -1,0 +1,32 @@
+package wait
+
+import (
+	"context"
+	"sync"
+)
+
+type panicHandlerKey struct{}
+
+// WithPanicHandler returns a context under which Go passes a panic to handle instead of ending the
+// process. handle runs on the stack that panicked. It should cancel the context, because other
+// goroutines may wait for the one that is gone.
+func WithPanicHandler(ctx context.Context, handle func(p any)) context.Context {
+	return context.WithValue(ctx, panicHandlerKey{}, handle)
+}
+
+// Go runs f in a new goroutine of group, under the panic handler of ctx if it has one.
+func Go(ctx context.Context, group *sync.WaitGroup, f func()) {
+	handle, ok := ctx.Value(panicHandlerKey{}).(func(any))
+	if !ok {
+		group.Go(f)
+		return
+	}
+	group.Go(func() {
+		defer func() {
+			if p := recover(); p != nil {
+				handle(p)
+			}
+		}()
+		f()
+	})
+}
