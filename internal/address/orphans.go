@@ -27,13 +27,17 @@ type orphans struct {
 	closing chan struct{}
 	work    sync.WaitGroup
 
-	mu    sync.Mutex
-	batch map[netip.AddrPort][]netip.AddrPort // clients by server; nil if no batch is open
+	mu     sync.Mutex
+	closed bool
+	batch  map[netip.AddrPort][]netip.AddrPort // clients by server; nil if no batch is open
 }
 
 func (o *orphans) add(server, client netip.AddrPort) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
+	if o.closed {
+		return
+	}
 	if o.batch == nil {
 		o.batch = make(map[netip.AddrPort][]netip.AddrPort)
 		o.work.Go(o.run)
@@ -70,6 +74,11 @@ func (o *orphans) run() {
 
 // close waits for the rounds that are due within orphanGrace, and cancels the rest.
 func (o *orphans) close() {
-	close(o.closing)
+	o.mu.Lock()
+	if !o.closed {
+		o.closed = true
+		close(o.closing)
+	}
+	o.mu.Unlock()
 	o.work.Wait()
 }

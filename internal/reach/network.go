@@ -96,7 +96,7 @@ func (n *Network) Heard(ip netip.Addr) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if t := n.targets[ip]; t != nil {
-		if t.missed > missLost {
+		if t.missed >= missLost {
 			t.probation = probation
 		}
 		t.heard, t.missed = true, 0
