@@ -65,7 +65,11 @@ func groupUnguarded(s *view, found func(api.Alert)) {
 // groupFence is about fencing devices that could not turn off the machine that they are for.
 func groupFence(s *view, found func(api.Alert)) {
 	for i := range s.Groups {
-		if g := &s.Groups[i]; g.Fencing != "" {
+		g := &s.Groups[i]
+		for _, f := range g.Unfenceable {
+			found(api.Alert{Group: g.Name, Node: f.Node, Text: "no other node can use the fencing device of node " + f.Node + ", which may take over failover group " + g.Name + ": " + f.Why})
+		}
+		if g.Fencing != "" {
 			found(api.Alert{Group: g.Name, Node: g.Node, Text: "no other node can use the fencing device of node " + g.Node + ", which has failover group " + g.Name + ": " + g.Fencing})
 		}
 	}

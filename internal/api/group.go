@@ -44,9 +44,11 @@ type GroupStatus struct {
 	// Unguarded is why Node has no watchdog, as it says.
 	Unguarded string `json:"unguarded,omitempty"`
 	// Fencing is why no other node can use the fencing device of Node.
-	Fencing   string   `json:"fencing,omitempty"`
-	Resources []string `json:"resources"`
-	Monitors  []string `json:"monitors,omitempty"`
+	Fencing string `json:"fencing,omitempty"`
+	// Unfenceable are the other nodes of Able whose fencing device no node can use.
+	Unfenceable []GroupFailure `json:"unfenceable,omitempty"`
+	Resources   []string       `json:"resources"`
+	Monitors    []string       `json:"monitors,omitempty"`
 	// Failures are those that still count: on Node it was restarted, other nodes gave it up.
 	Failures []GroupFailure `json:"failures,omitempty"`
 	// Nodes are those that may run it.

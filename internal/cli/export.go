@@ -111,7 +111,7 @@ Exit code: 0 if clients can mount the folder, 2 if the command line is wrong, 1 
 		ValidArgsFunction: o.complete(volumeNames),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			args[1] = cleanPath(args[1])
-			clients, err := parseClients(cmd, flags.clients)
+			clients, err := parseClients(cmd, "client", flags.clients)
 			if err != nil {
 				return err
 			}
@@ -169,11 +169,11 @@ Exit code: 0 if the export was changed, 2 if the command line is wrong, 1 otherw
 		ValidArgsFunction: o.complete(volumeNames, exportPaths),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			args[1] = cleanPath(args[1])
-			replace, err := parseClients(cmd, flags.clients)
+			replace, err := parseClients(cmd, "client", flags.clients)
 			if err != nil {
 				return err
 			}
-			add, err := parseClients(cmd, more)
+			add, err := parseClients(cmd, "add-client", more)
 			if err != nil {
 				return err
 			}

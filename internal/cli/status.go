@@ -3,6 +3,7 @@ package cli
 import (
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -251,6 +252,8 @@ func copiesText(v api.VolumeStatus, pair bool) string {
 			votes = " and a witness"
 		case r.Witness:
 			notes = append(notes, "witness "+r.Node+" does not answer")
+		case slices.ContainsFunc(v.Faults, func(f api.Fault) bool { return f.Kind == api.FaultDamaged && f.Node == r.Node }):
+			notes = append(notes, r.Node+" is damaged")
 		case r.InSync && r.Active:
 			insync++
 		default:

@@ -134,7 +134,7 @@ func (f *volumeFlags) apply(cmd *cobra.Command, spec *config.VolumeSpec) error {
 	if f.export != "" {
 		e := config.NewExport(cleanPath(f.export))
 		var err error
-		if e.Clients, err = parseClients(cmd, f.clients); err != nil {
+		if e.Clients, err = parseClients(cmd, "client", f.clients); err != nil {
 			return err
 		}
 		if len(e.Clients) == 0 {
@@ -265,12 +265,12 @@ func parseSize(text string, to *config.Size) error {
 
 // parseClients reads entries of a client list as flags have them, and says which of their options
 // change nothing.
-func parseClients(cmd *cobra.Command, texts []string) ([]config.Client, error) {
+func parseClients(cmd *cobra.Command, flag string, texts []string) ([]config.Client, error) {
 	clients := []config.Client{}
 	for _, text := range texts {
 		c, err := parseClient(text)
 		if err != nil {
-			return nil, usagef("--client %s: %v", text, err)
+			return nil, usagef("--%s %s: %v", flag, text, err)
 		}
 		var notes []string
 		c.Options, notes = export.DropIdle(c.Options)

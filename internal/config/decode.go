@@ -393,7 +393,7 @@ func keysOf(t reflect.Type) []string {
 
 func fieldOf(v reflect.Value, key string) reflect.Value {
 	for f := range v.NumField() {
-		if v.Type().Field(f).Tag.Get("yaml") == key {
+		if field := v.Type().Field(f); field.IsExported() && field.Tag.Get("yaml") == key {
 			return v.Field(f)
 		}
 	}

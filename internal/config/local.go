@@ -32,6 +32,8 @@ type Local struct {
 	Cache Size `yaml:"cache" json:"cache"`
 	// LogSegment is the size of a segment of the replicated logs on disk.
 	LogSegment Size `yaml:"log_segment" json:"log_segment"`
+
+	file *localFile // nil unless LoadLocal made it
 }
 
 // Logging is the format and level of the messages that the daemon prints.
@@ -119,7 +121,12 @@ func LoadLocal(path string) (*Local, error) {
 	if err != nil {
 		return nil, fmt.Errorf("read the node's own configuration: %w", err)
 	}
-	return ParseLocal(path, text)
+	l, err := ParseLocal(path, text)
+	if err != nil {
+		return nil, err
+	}
+	l.file = &localFile{path: path, settings: *l}
+	return l, nil
 }
 
 // ParseLocal checks the text of a node's own file and fills in the defaults; file is its name in

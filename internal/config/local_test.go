@@ -6,6 +6,7 @@ import (
 	"net/netip"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
@@ -47,7 +48,7 @@ func TestParseLocal(t *testing.T) {
 			t.Errorf("%q: %v", text, err)
 			continue
 		}
-		if diff := cmp.Diff(want, got, cmp.Comparer(func(a, b Network) bool { return a == b })); diff != "" {
+		if diff := cmp.Diff(want, got, cmp.AllowUnexported(Local{}), cmp.Comparer(func(a, b Network) bool { return a == b })); diff != "" {
 			t.Errorf("%q: %s", text, diff)
 		}
 	}
@@ -90,4 +91,30 @@ func FuzzParseLocal(f *testing.F) {
 			t.Errorf("%+v was taken", l)
 		}
 	})
+}
+
+func TestCheckFile(t *testing.T) {
+	for _, tc := range []struct{ name, text, want string }{
+		{"a comment is added", "# more\ncache: 1GiB\n", ""},
+		{"a setting changes", "cache: 2GiB\n", "restart the node"},
+		{"a mistake is made", "cash: 1GiB\n", "could not start"},
+	} {
+		t.Run(tc.name, func(t *testing.T) {
+			path := filepath.Join(t.TempDir(), "holdfast.yaml")
+			if err := os.WriteFile(path, []byte("cache: 1GiB\n"), 0o600); err != nil {
+				t.Fatal(err)
+			}
+			l, err := LoadLocal(path)
+			if err != nil {
+				t.Fatal(err)
+			}
+			l.Data = "/as/a/flag/sets/it"
+			if err := os.WriteFile(path, []byte(tc.text), 0o600); err != nil {
+				t.Fatal(err)
+			}
+			if err := l.CheckFile(); (err == nil) != (tc.want == "") || err != nil && !strings.Contains(err.Error(), tc.want) {
+				t.Errorf("CheckFile() = %v, want %q", err, tc.want)
+			}
+		})
+	}
 }

@@ -211,6 +211,9 @@ func TestKeysOfYAMLAndJSON(t *testing.T) {
 		}
 		for i := range typ.NumField() {
 			f := typ.Field(i)
+			if !f.IsExported() {
+				continue
+			}
 			name, _, _ := strings.Cut(f.Tag.Get("json"), ",")
 			if name == "" || name != f.Tag.Get("yaml") {
 				t.Errorf("%v.%s is %q in YAML and %q in JSON", typ, f.Name, f.Tag.Get("yaml"), name)

@@ -81,6 +81,7 @@ type Proxy struct {
 
 	waiting, forwarded atomic.Int64
 	failed, strange    seldom
+	headerless         atomic.Pointer[refusal] // the last connection of a balancer without a header
 }
 
 // ProxyStats counts what a Proxy does.
@@ -112,6 +113,25 @@ func (p *Proxy) Stats() ProxyStats {
 	return ProxyStats{Conns: int64(p.gate.Open()), Waiting: p.waiting.Load(), Forwarded: p.forwarded.Load()}
 }
 
+// refusal is a connection that was reset.
+type refusal struct {
+	from netip.Addr
+	at   time.Time
+}
+
+// refusalMemory is how long Misconfigured remembers a refusal. Clients try again sooner.
+const refusalMemory = 2 * time.Minute
+
+// Misconfigured returns an error if a balancer has recently passed a client on without a PROXY
+// header, so that the client was refused.
+func (p *Proxy) Misconfigured() error {
+	r := p.headerless.Load()
+	if r == nil || time.Since(r.at) > refusalMemory {
+		return nil
+	}
+	return fmt.Errorf("%s is listed in balancers but sends no PROXY header; give haproxy's server line send-proxy-v2, or take the address off the list", r.from)
+}
+
 func (p *Proxy) serveConn(ctx context.Context, client net.Conn) {
 	if err := rpc.Tune(client); err != nil {
 		breakOff(client) // the client is gone already
@@ -120,6 +140,9 @@ func (p *Proxy) serveConn(ctx context.Context, client net.Conn) {
 	setLinger(client, 0)
 	client, err := p.identify(ctx, client)
 	if err != nil {
+		if errors.Is(err, errNoProxyHeader) {
+			p.headerless.Store(&refusal{addrPort(client.RemoteAddr()).Addr(), time.Now()})
+		}
 		breakOff(client)
 		if ctx.Err() == nil && p.strange.now() {
 			p.cfg.Log.Warn("an NFS connection was reset: it comes from the address of a balancer, but without a PROXY header that can be read; "+

@@ -89,8 +89,12 @@ func readProxyHeader(r io.Reader) (client, local netip.AddrPort, err error) {
 	case bytes.HasPrefix(start[:], []byte("PROXY ")):
 		return readV1(r, start[:])
 	}
-	return client, local, errProxyHeader
+	return client, local, errNoProxyHeader
 }
+
+// errNoProxyHeader says that a connection began with other data. A balancer's health check, which
+// sends nothing, does not cause it.
+var errNoProxyHeader = fmt.Errorf("%w: the connection begins with other data", errProxyHeader)
 
 func readV2(r io.Reader) (client, local netip.AddrPort, err error) {
 	var fixed [4]byte // version and command, family and protocol, length

@@ -255,6 +255,9 @@ func (c *Controller) Status(state *cluster.State) []api.GroupStatus {
 			}
 			for _, n := range s.AbleFor(g, seen) {
 				st.Able = append(st.Able, s.NodeName(n))
+				if why := a.FenceProblem(n); why != "" && n != g.Holder {
+					st.Unfenceable = append(st.Unfenceable, api.GroupFailure{Node: s.NodeName(n), Why: why})
+				}
 			}
 			said, known := a.Report(g.Holder, g.Spec.Name, g.Epoch)
 			st.State, st.Problem = groupState(g, seen.SilentFor(g.Holder) > s.HoldTime()/2, said, known), said.Problem

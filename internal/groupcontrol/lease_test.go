@@ -1,9 +1,11 @@
 package groupcontrol
 
 import (
+	"slices"
 	"testing"
 	"testing/synctest"
 
+	"holdfast/internal/api"
 	"holdfast/internal/cluster"
 	"holdfast/internal/config"
 	"holdfast/internal/failover"
@@ -61,6 +63,26 @@ func TestNewTermResetsArbiter(t *testing.T) {
 			if got := c.Status(l.State())[0].Problem; got != tt.want {
 				t.Errorf("term %d: the problem is %q, want %q", tt.term, got, tt.want)
 			}
+		}
+	})
+}
+
+// TestDeviceOfStandbyNode: a bad fencing device must show before its node holds the group.
+func TestDeviceOfStandbyNode(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l := &leader{terms: []uint64{5}}
+		c := New(Config{Self: 1, Cluster: l})
+		for node, report := range map[uint64]failover.Report{
+			1: {Boot: "1"},
+			2: {Boot: "2", Fences: []failover.FenceReport{{Node: 1, Problem: "no route to host"}}},
+		} {
+			if _, err := c.RunGroups(t.Context(), node, report); err != nil {
+				t.Fatal(err)
+			}
+		}
+		st := c.Status(l.State())[0]
+		if want := []api.GroupFailure{{Node: "a", Why: "no route to host"}}; !slices.Equal(st.Unfenceable, want) {
+			t.Errorf("the status is %+v", st)
 		}
 	})
 }

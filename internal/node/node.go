@@ -364,6 +364,7 @@ func (n *Node) serve() error {
 	n.work.Go(n.doze)
 	n.work.Go(n.watch)
 	n.work.Go(n.watchAlerts)
+	n.work.Go(n.watchFile)
 	n.work.Go(n.watchReturned)
 	n.work.Go(func() { n.fail(n.portmap.Run(n.ctx)) })
 	n.work.Go(func() { n.cluster.Govern(n.ctx) })

@@ -2,11 +2,13 @@ package node
 
 import (
 	"fmt"
+	"time"
 
 	"holdfast/internal/api"
 	"holdfast/internal/cluster"
 	"holdfast/internal/inbound"
 	"holdfast/internal/portmap"
+	"holdfast/internal/wait"
 )
 
 // settingFaults lists the settings that are not in effect at this node, and the ports at which new
@@ -31,4 +33,15 @@ func (n *Node) settingFaults(state *cluster.State) []api.Fault {
 		add(api.FaultNotInEffect, "fencing by reservation", "it works only between two data nodes that both use it and have no witness")
 	}
 	return all
+}
+
+// fileInterval is how often a node reads its own configuration file again.
+const fileInterval = 10 * time.Second
+
+// watchFile reports edits of the node's configuration file, which take effect only at a restart.
+func (n *Node) watchFile() {
+	for n.ctx.Err() == nil {
+		n.problems.Note(api.FaultNotInEffect, "the file "+n.local.File(), n.local.CheckFile())
+		wait.Pause(n.ctx, wait.UntilBeat(fileInterval))
+	}
 }

@@ -76,5 +76,5 @@ func TestSettingsNotInEffect(t *testing.T) {
 	c.awaitAlert("shut-out", "node port "+taken.Addr().String())
 
 	c.changeVolume(func(v *config.VolumeSpec) { v.NodePort, v.Listen = 0, "192.0.2.77:2049" })
-	c.awaitAlert("cannot-serve", "the machine does not have the address 192.0.2.77")
+	c.awaitAlert("cannot-serve", "does not have the address 192.0.2.77")
 }

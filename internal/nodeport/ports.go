@@ -4,6 +4,7 @@ package nodeport
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
 	"net"
@@ -11,6 +12,7 @@ import (
 	"slices"
 	"strconv"
 	"sync"
+	"syscall"
 	"time"
 
 	"holdfast/internal/address"
@@ -90,7 +92,7 @@ func (p *Ports) Serve(ctx context.Context, port uint16, c forward.ProxyConfig) {
 				work.Go(func() { p.listen(ctx, c.Volume, netip.AddrPortFrom(ip, port), proxy) })
 			}
 		}
-		var err error
+		err := proxy.Misconfigured()
 		if len(listeners) == 0 {
 			err = fmt.Errorf("the node's address %s does not resolve, or the machine has no address", p.cfg.Address)
 		}
@@ -166,6 +168,9 @@ func (p *Ports) listen(ctx context.Context, volume uint64, at netip.AddrPort, pr
 			p.count(volume, 1)
 			err = proxy.Serve(ctx, ln)
 			p.count(volume, -1)
+		}
+		if errors.Is(err, syscall.EADDRINUSE) {
+			err = errors.New("another program has the port; stop it, or choose another --node-port")
 		}
 		if ctx.Err() == nil {
 			p.cfg.Problems.Note(api.FaultShutOut, setting, err)

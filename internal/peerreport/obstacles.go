@@ -15,7 +15,8 @@ type Obstacles uint64
 const (
 	// ObstaclePort: another program has the volume's port.
 	ObstaclePort Obstacles = 1 << iota
-	// ObstacleNetwork: the node has no interface in the network of the volume's address.
+	// ObstacleNetwork: the node has no interface in the network of the volume's address, or lacks
+	// an address that does not move.
 	ObstacleNetwork
 	// ObstacleCarrier: that interface is down, or has no carrier.
 	ObstacleCarrier
@@ -44,8 +45,10 @@ const (
 // Describe says what they are, of the node with that name and one of the volume's addresses.
 func (o Obstacles) Describe(node string, at config.Mount) string {
 	network := "the clients' network"
+	absent := fmt.Sprintf("node %s does not have the address %s", node, at.Addr.Addr())
 	if at.Prefix.IsValid() {
 		network = "the network " + at.Prefix.Masked().String()
+		absent = fmt.Sprintf("node %s has no interface in %s", node, network)
 	}
 	var all []string
 	for _, x := range []struct {
@@ -53,7 +56,7 @@ func (o Obstacles) Describe(node string, at config.Mount) string {
 		text string
 	}{
 		{ObstaclePort, fmt.Sprintf("another program on node %s has port %d", node, at.Addr.Port())},
-		{ObstacleNetwork, fmt.Sprintf("node %s has no interface in %s", node, network)},
+		{ObstacleNetwork, absent},
 		{ObstacleCarrier, fmt.Sprintf("the interface of node %s towards %s is down or has no carrier", node, network)},
 		{ObstacleAlone, fmt.Sprintf("node %s reaches nobody in %s", node, network)},
 		{ObstacleShunned, fmt.Sprintf("clients did not reach node %s a while ago", node)},

@@ -84,7 +84,7 @@ func (c *Checker) canServe(ctx context.Context, spec *config.VolumeSpec) api.Ser
 		}
 	}
 	if spec.Group == "" { // a failover group may bring the address along
-		for _, at := range Foreign(spec) {
+		for _, at := range monitor.Foreign(spec) {
 			add(api.ServeNoNetwork, "node %s does not have the address %s: use --address for one that moves, or --node-port", c.cfg.Name, at.Addr())
 		}
 	}
@@ -107,19 +107,6 @@ func (c *Checker) canServe(ctx context.Context, spec *config.VolumeSpec) api.Ser
 		}
 	}
 	return found
-}
-
-// Foreign returns the addresses that clients are to mount and that neither move nor belong to this
-// machine. A volume with a node port has none: its clients mount that.
-func Foreign(spec *config.VolumeSpec) []netip.AddrPort {
-	if spec.Address.Kind != config.AddressListen || spec.NodePort != 0 {
-		return nil
-	}
-	own, err := address.Own()
-	if err != nil {
-		return nil // the machine does not say
-	}
-	return slices.DeleteFunc(spec.MountAddrs(), func(at netip.AddrPort) bool { return address.Has(own, at.Addr()) })
 }
 
 // nodePortTaken reports whether another program has the port that spec adds as a node port.

@@ -19,6 +19,8 @@ import (
 	"strings"
 	"sync"
 	"time"
+
+	"holdfast/internal/wait"
 )
 
 const (
@@ -47,10 +49,11 @@ type Table struct {
 	log    *slog.Logger
 	lookup func(ctx context.Context, q question) ([]uint32, error)
 
-	mu     sync.Mutex // guards what follows
-	turns  turns
-	users  map[question]*user
-	failed bool // the last lookup had no answer, and the log says so
+	mu       sync.Mutex // guards what follows
+	turns    turns
+	users    map[question]*user
+	failed   error // of the last lookup
+	failedAt time.Time
 }
 
 // question is which groups a user is in, or which number a name has in a database of getent(1).
@@ -77,7 +80,7 @@ func New(log *slog.Logger) *Table {
 func (t *Table) Run(ctx context.Context) {
 	var work sync.WaitGroup
 	for range processes {
-		work.Go(func() {
+		wait.Go(ctx, &work, func() {
 			for {
 				q, ok := t.next(ctx)
 				if !ok {
@@ -199,12 +202,23 @@ func (t *Table) ask(ctx context.Context, q question) {
 // note logs when lookups begin to fail, and when they work again.
 func (t *Table) note(err error) {
 	switch {
-	case err != nil && !t.failed:
+	case err != nil && t.failed == nil:
 		t.log.Warn("users and groups cannot be looked up on this node: who is in more than 16 groups has only those that the client names, and names of owners are refused", "err", err)
-	case err == nil && t.failed:
+	case err == nil && t.failed != nil:
 		t.log.Info("users and groups can be looked up again")
 	}
-	t.failed = err != nil
+	t.failed, t.failedAt = err, time.Now()
+}
+
+// Failure returns why the last lookup failed. It returns nil if that lookup worked, or is so old
+// that no client has needed another one.
+func (t *Table) Failure() error {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if time.Since(t.failedAt) > 2*retry {
+		return nil
+	}
+	return t.failed
 }
 
 // lookup asks the name service. Without an error, nil means that there is no such user.

@@ -11,6 +11,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -160,6 +161,33 @@ func TestServiceHangs(t *testing.T) {
 		}
 		if _, settled := table.Of(netip.Addr{}, 7*maxQueued); settled != nil {
 			t.Error("a call waits although too many do")
+		}
+	})
+}
+
+func TestFailure(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		broken := errors.New("the directory does not answer")
+		table := New(slog.New(slog.DiscardHandler))
+		table.lookup = func(_ context.Context, q question) ([]uint32, error) {
+			if q.uid == 0 {
+				return []uint32{0}, nil
+			}
+			return nil, broken
+		}
+		var running sync.WaitGroup
+		running.Go(func() { table.Run(t.Context()) })
+		t.Cleanup(running.Wait)
+		for _, step := range []struct {
+			uid   uint32
+			after time.Duration
+			want  error
+		}{{1, retry, broken}, {0, 0, nil}, {2, 3 * retry, nil}} {
+			table.Of(netip.Addr{}, step.uid)
+			time.Sleep(step.after)
+			if synctest.Wait(); table.Failure() != step.want {
+				t.Errorf("%v after a lookup of user %d: %v, want %v", step.after, step.uid, table.Failure(), step.want)
+			}
 		}
 	})
 }

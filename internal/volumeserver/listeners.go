@@ -14,7 +14,7 @@ import (
 	"holdfast/internal/api"
 	"holdfast/internal/config"
 	"holdfast/internal/forward"
-	"holdfast/internal/servecheck"
+	"holdfast/internal/reach/monitor"
 	"holdfast/internal/wait"
 )
 
@@ -269,9 +269,12 @@ func (s *Server) ListensAt(at netip.AddrPort) bool {
 // foreignListeners reports the addresses at which this node, as the leader, listens in vain because
 // its machine does not have them. The listener itself cannot tell: it may bind to any address.
 func (s *Server) foreignListeners(spec *config.VolumeSpec) []api.Fault {
-	foreign := servecheck.Foreign(spec)
+	foreign := monitor.Foreign(spec)
 	if len(foreign) == len(spec.MountAddrs()) {
-		return []api.Fault{s.fault(api.FaultCannotServe, "the machine does not have the address "+foreign[0].Addr().String())}
+		if spec.Group == "" {
+			return nil // the monitor reports that
+		}
+		return []api.Fault{s.fault(api.FaultCannotServe, "node "+s.node.Name+" does not have the address "+foreign[0].Addr().String())}
 	}
 	var faults []api.Fault
 	for _, at := range foreign {

@@ -55,6 +55,9 @@ func (s *Server) Describe(vs *api.VolumeStatus, state *cluster.State, v *cluster
 	if unknown := s.exports.Unknown(); len(unknown) > 0 {
 		vs.Faults = append(vs.Faults, s.fault(api.FaultUnknown, strings.Join(unknown, ", ")))
 	}
+	if err := s.groups.Failure(); err != nil {
+		vs.Faults = append(vs.Faults, api.Fault{Kind: api.FaultNotInEffect, Node: s.node.Name, Setting: "the lookup of users and groups", Detail: err.Error()})
+	}
 	if faults := s.unexported.Load(); faults != nil {
 		vs.Faults = append(vs.Faults, *faults...)
 	}

@@ -3,10 +3,13 @@ package monitor
 import (
 	"fmt"
 	"net/netip"
+	"slices"
 	"strings"
 	"time"
 
+	"holdfast/internal/address"
 	"holdfast/internal/api"
+	"holdfast/internal/config"
 	"holdfast/internal/doctor"
 	"holdfast/internal/peerreport"
 )
@@ -67,4 +70,17 @@ func PortTaken(node string, at netip.AddrPort) string {
 		owner = "another program"
 	}
 	return fmt.Sprintf("%s on node %s has port %d: stop it there", owner, node, at.Port())
+}
+
+// Foreign returns the addresses that clients are to mount and that neither move nor belong to this
+// machine. A volume with a node port has none: its clients mount that.
+func Foreign(spec *config.VolumeSpec) []netip.AddrPort {
+	if spec.Address.Kind != config.AddressListen || spec.NodePort != 0 {
+		return nil
+	}
+	own, err := address.Own()
+	if err != nil {
+		return nil // the machine does not say
+	}
+	return slices.DeleteFunc(spec.MountAddrs(), func(at netip.AddrPort) bool { return address.Has(own, at.Addr()) })
 }

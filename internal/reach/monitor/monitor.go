@@ -106,7 +106,12 @@ type Monitor struct {
 	networks atomic.Pointer[[]*clientNetwork]
 
 	// What follows belongs to run.
-	followed   *config.VolumeSpec // what networks are for
+	followed    *config.VolumeSpec // what networks are for
+	listenCheck struct {           // the last answer of lacksListenAddress
+		spec  *config.VolumeSpec
+		beat  uint64
+		lacks bool
+	}
 	keepalive  keepalive
 	diskHealth diskHealth
 	serving    time.Time // since when this node serves; zero if it does not
@@ -196,6 +201,10 @@ func (m *Monitor) look(ctx context.Context) <-chan struct{} {
 		}
 		l.Partial = l.Partial || lacks != 0
 	}
+	if m.lacksListenAddress(spec) {
+		o |= peerreport.ObstacleNetwork
+		l.Up = false
+	}
 	if m.portTaken(spec) {
 		o |= peerreport.ObstaclePort
 		l.Hindered = true
@@ -261,6 +270,16 @@ func (m *Monitor) Lacks(at config.Mount) string {
 		}
 	}
 	return ""
+}
+
+// lacksListenAddress reports whether the machine has none of the addresses of a volume whose
+// address does not move. A failover group may bring the address along.
+func (m *Monitor) lacksListenAddress(spec *config.VolumeSpec) bool {
+	if c, beat := &m.listenCheck, wait.Beats(refreshEvery); c.spec != spec || c.beat != beat {
+		c.spec, c.beat = spec, beat
+		c.lacks = spec.Group == "" && len(Foreign(spec)) == len(spec.MountAddrs())
+	}
+	return m.listenCheck.lacks
 }
 
 // portTaken reports whether another program has the volume's port.

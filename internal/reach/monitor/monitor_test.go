@@ -171,6 +171,16 @@ func TestEachLeadershipSettles(t *testing.T) {
 	})
 }
 
+func TestLacksListenAddress(t *testing.T) {
+	for listen, want := range map[string]peerreport.Obstacles{"127.0.0.1:2049": 0, "192.0.2.77:2049": peerreport.ObstacleNetwork} {
+		synctest.Test(t, func(t *testing.T) {
+			if got := runMonitor(t, listen).Obstacles(); got != want {
+				t.Errorf("a follower that is to listen at %s has obstacles %v, want %v", listen, got, want)
+			}
+		})
+	}
+}
+
 func TestPortTaken(t *testing.T) {
 	other, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
