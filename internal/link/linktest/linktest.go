@@ -1,12 +1,20 @@
-// Package linktest gives tests a network that loses packets.
+// Package linktest gives tests networks of their own, and has them lose packets.
 package linktest
 
 import (
+	"fmt"
+	"math/rand/v2"
 	"os"
 	"os/exec"
 	"syscall"
 	"testing"
 )
+
+// Loopback returns a random loopback address with port 0, to listen at. Tests that run at the same
+// time use other addresses, so a port there stays free after its listener is closed.
+func Loopback() string {
+	return fmt.Sprintf("127.%d.%d.%d:0", 1+rand.IntN(254), rand.IntN(256), 1+rand.IntN(254))
+}
 
 // InNetwork runs the test again in a network namespace of its own, whose loopback device has the
 // MTU of Ethernet, and reports whether this is that run.
