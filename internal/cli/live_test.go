@@ -11,12 +11,13 @@ import (
 	"time"
 
 	"holdfast/internal/api"
+	"holdfast/internal/link/linktest"
 )
 
-// freePort returns a port of the loopback address that nobody has now.
+// freePort returns a loopback address and port that no other test takes.
 func freePort(t *testing.T) string {
 	t.Helper()
-	ln, err := net.Listen("tcp", "127.0.0.1:0")
+	ln, err := net.Listen("tcp", linktest.Loopback())
 	if err != nil {
 		t.Fatal(err)
 	}

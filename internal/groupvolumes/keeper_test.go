@@ -21,6 +21,7 @@ import (
 	"holdfast/internal/clusterversion"
 	"holdfast/internal/config"
 	"holdfast/internal/datafolder"
+	"holdfast/internal/link/linktest"
 	"holdfast/internal/metrics"
 	"holdfast/internal/reach/monitor"
 	"holdfast/internal/volume"
@@ -79,7 +80,7 @@ func (s *site) newLife(takeOver bool) volume.Life {
 }
 
 func newSite(t *testing.T, version uint32) *site {
-	ln, err := net.Listen("tcp", "127.0.0.1:0")
+	ln, err := net.Listen("tcp", linktest.Loopback())
 	if err != nil {
 		t.Fatal(err)
 	}

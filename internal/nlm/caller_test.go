@@ -222,7 +222,8 @@ func TestMessages(t *testing.T) {
 // A machine that takes connections and says nothing keeps no other from hearing of its locks.
 func TestSilentClient(t *testing.T) {
 	s, client := newest(t), newLockd(t)
-	silent, err := net.Listen("tcp4", netip.AddrPortFrom(netip.MustParseAddr("127.0.0.2"), client.port).String())
+	// Other tests connect from 127.0.0.2 and so may have the port there.
+	silent, err := net.Listen("tcp4", netip.AddrPortFrom(netip.MustParseAddr("127.0.6.2"), client.port).String())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -231,7 +232,7 @@ func TestSilentClient(t *testing.T) {
 	defer stop()
 	s.locks("b", 1, false)
 	well := s.client
-	s.client = netip.MustParseAddrPort("127.0.0.2:700")
+	s.client = netip.MustParseAddrPort("127.0.6.2:700")
 	for svid := range int32(state.DefaultLimits.V3WaitsPerHost) {
 		wantStat(t, "a wait", s.reads("silent", svid), nlm.NLM4_BLOCKED)
 	}

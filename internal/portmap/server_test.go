@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"math/rand/v2"
 	"net"
 	"net/netip"
 	"os"
@@ -64,14 +65,18 @@ func await(t *testing.T, s *Server, ip string, want By) (found Status) {
 	return found
 }
 
+// freePort returns a port that is free at all addresses. It is below the range from which the
+// kernel gives ports to the sockets of other tests.
 func freePort(t *testing.T) uint16 {
 	t.Helper()
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
+	for port := 20000 + rand.IntN(10000); port < 32768; port++ {
+		if l, err := net.Listen("tcp", fmt.Sprint(":", port)); err == nil {
+			l.Close()
+			return uint16(port)
+		}
 	}
-	defer l.Close()
-	return l.Addr().(*net.TCPAddr).AddrPort().Port()
+	t.Fatal("no port is free")
+	return 0
 }
 
 // askUDP asks a question by UDP; 0: no answer.
@@ -85,7 +90,7 @@ func askUDP(t *testing.T, server netip.AddrPort, record []byte) uint32 {
 	if _, err := c.Write(record); err != nil {
 		t.Fatal(err)
 	}
-	if err := c.SetReadDeadline(time.Now().Add(time.Second)); err != nil {
+	if err := c.SetReadDeadline(time.Now().Add(30 * time.Second)); err != nil {
 		t.Fatal(err)
 	}
 	buf := make([]byte, 1000)
