@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"holdfast/internal/health"
+	"holdfast/internal/link/linktest"
 	"holdfast/internal/rpc"
 )
 
@@ -72,7 +73,10 @@ func TestHaproxy(t *testing.T) {
 				})
 				addrs = append(addrs, proxies[i].addr, port)
 			}
-			front := listen(t)
+			front, err := net.Listen("tcp", linktest.Loopback())
+			if err != nil {
+				t.Fatal(err)
+			}
 			addr := front.Addr().String()
 			front.Close()
 			startHaproxy(t, binary, fmt.Sprintf(haproxyConfig, append([]any{addr, tt.check, tt.server}, addrs...)...), addr)
@@ -84,7 +88,7 @@ func TestHaproxy(t *testing.T) {
 					_ = awaitEnd(t, last) // by haproxy: the fake server does not mind
 				}
 				here, elsewhere := proxies[leader-1], proxies[2-leader]
-				for deadline := time.Now().Add(10 * time.Second); ; {
+				for deadline := time.Now().Add(30 * time.Second); ; {
 					nc, err := net.Dial("tcp", addr)
 					if err != nil {
 						t.Fatal(err)

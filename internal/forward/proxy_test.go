@@ -213,7 +213,11 @@ func TestNoLeader(t *testing.T) {
 
 	c.leader.set(0)
 	p = c.proxy(t, 1, func(cfg *ProxyConfig) { cfg.Patience = 20 * time.Millisecond })
-	if err := awaitEnd(t, connect(t, p.addr)); !errors.Is(err, syscall.ECONNRESET) {
+	nc, err := net.Dial("tcp", p.addr) // the reset may come before Dial has returned
+	if err == nil {
+		err = awaitEnd(t, converse(t, nc))
+	}
+	if !errors.Is(err, syscall.ECONNRESET) {
 		t.Errorf("the connection ended with %v, want a reset", err)
 	}
 }

@@ -8,6 +8,7 @@ import (
 	"net"
 	"net/netip"
 	"testing"
+	"testing/synctest"
 	"time"
 )
 
@@ -97,22 +98,24 @@ func TestReceiverRefuses(t *testing.T) {
 	}
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
-			r := NewReceiver(ReceiverConfig{
-				MaxConns: tt.max, HeaderTimeout: 50 * time.Millisecond, Log: quiet(),
-				Server: func(volume uint64) func(context.Context, net.Conn) {
-					if volume == testVolume {
-						return func(context.Context, net.Conn) { t.Error("it was taken") }
-					}
-					return nil
-				},
+			synctest.Test(t, func(t *testing.T) {
+				r := NewReceiver(ReceiverConfig{
+					MaxConns: tt.max, HeaderTimeout: 50 * time.Millisecond, Log: quiet(),
+					Server: func(volume uint64) func(context.Context, net.Conn) {
+						if volume == testVolume {
+							return func(context.Context, net.Conn) { t.Error("it was taken") }
+						}
+						return nil
+					},
+				})
+				a, b := net.Pipe()
+				run(t, func(ctx context.Context) error { r.ServeConn(ctx, b); return nil })
+				go func() { _, _ = a.Write(tt.in) }()
+				got, err := io.ReadAll(a)
+				if err != nil || len(got) != 1 || status(got[0]) != tt.want {
+					t.Errorf("answered %v, %v; want status %d", got, err, tt.want)
+				}
 			})
-			a, b := net.Pipe()
-			run(t, func(ctx context.Context) error { r.ServeConn(ctx, b); return nil })
-			go func() { _, _ = a.Write(tt.in) }()
-			got, err := io.ReadAll(a)
-			if err != nil || len(got) != 1 || status(got[0]) != tt.want {
-				t.Errorf("answered %v, %v; want status %d", got, err, tt.want)
-			}
 		})
 	}
 }

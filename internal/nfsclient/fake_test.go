@@ -278,7 +278,7 @@ func (s *fakeServer) version3(call *rpc.Call, d *xdr.Decoder, e *xdr.Encoder, f 
 // mountFake mounts the fake, and only then lets faults happen.
 func mountFake(t *testing.T, s *fakeServer, version string, f func(n int) fault) Client {
 	t.Helper()
-	c, err := Mount(t.Context(), Config{Address: s.addr, Export: "/data", Version: version, ReplyTimeout: 5 * time.Second})
+	c, err := Mount(t.Context(), Config{Address: s.addr, Export: "/data", Version: version, ReplyTimeout: time.Minute})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -123,19 +123,20 @@ func TestDelayIsWaitedOut(t *testing.T) {
 // be usable afterwards, whatever became of them.
 func TestCancelKeepsSlotInStep(t *testing.T) {
 	s := newFakeServer(t)
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
 	c := mountFake(t, s, "4.1", func(n int) fault {
 		switch n {
 		case 0:
+			cancel() // not before the server has the request
 			return hold
 		case 2:
 			return cutAfter
 		}
 		return serve
 	})
-	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Millisecond)
-	defer cancel()
 	f := openFake(c)
-	if err := f.Write(ctx, []byte("given up"), 0, FileSync); !errors.Is(err, context.DeadlineExceeded) {
+	if err := f.Write(ctx, []byte("given up"), 0, FileSync); !errors.Is(err, context.Canceled) {
 		t.Errorf("error %v", err)
 	}
 	close(s.held)

@@ -31,11 +31,13 @@ func TestSilence(t *testing.T) {
 		t.Errorf("after %v without a word: %v, %t", quiet, d, ok)
 	}
 	c.Probe(true)
-	for end := time.Now().Add(10 * time.Second); ; time.Sleep(10 * time.Millisecond) {
-		if d, ok := c.Silence(); ok && d < quiet/2 {
+	for began := time.Now(); ; time.Sleep(10 * time.Millisecond) {
+		// Without an answer the silence would be at least quiet longer than the probing.
+		probing := time.Since(began)
+		if d, ok := c.Silence(); ok && d < probing+quiet/2 {
 			break
 		}
-		if time.Now().After(end) {
+		if probing > 10*time.Second {
 			t.Fatal("the other side was not asked, or its answer does not count")
 		}
 	}
