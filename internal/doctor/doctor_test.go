@@ -4,17 +4,26 @@ import (
 	"context"
 	"encoding/json"
 	"net"
+	"net/netip"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 )
 
-// TestRun runs all checks on this machine: whatever they find, they find something, in time and in
-// order, and leave nothing behind.
+// noNames is a resolver that knows no name, so that no test waits for a name server.
+type noNames struct{}
+
+func (noNames) LookupNetIP(_ context.Context, _, host string) ([]netip.Addr, error) {
+	return nil, &net.DNSError{Err: "no such host", Name: host, IsNotFound: true}
+}
+
+// TestRun runs all checks on this machine: whatever they find, they find something, in order, and
+// leave nothing behind.
 func TestRun(t *testing.T) {
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -27,11 +36,13 @@ func TestRun(t *testing.T) {
 		Peers:     []Peer{{Name: "n2", Address: ln.Addr().String()}, {Name: "n3", Address: "127.0.0.1:1"}},
 		Addresses: []Address{{Device: "no such device"}},
 	}
-	start := time.Now()
-	results := Run(t.Context(), cfg)
-	if took := time.Since(start); took > Limit+time.Second {
-		t.Errorf("it took %v", took)
+	h := realHost()
+	if h.limit != Limit {
+		t.Errorf("a check may take %v", h.limit)
 	}
+	h.limit = time.Minute // a busy machine can exceed Limit; TestHang shows that the limit is kept
+	cfg.Resolver = noNames{}
+	results := run(t.Context(), h, &cfg, checks)
 	byID := make(map[string]Result)
 	for i, r := range results {
 		if r.ID != checks[i].id || r.Name == "" || r.Found == "" || !slices.Contains(severity, r.Status) {
@@ -80,7 +91,10 @@ func TestNothingKnown(t *testing.T) {
 
 // TestHang checks that a check that does not return holds up nothing, and that others hear that
 // their time is over.
-func TestHang(t *testing.T) {
+func TestHang(t *testing.T) { synctest.Test(t, testHang) }
+
+func testHang(t *testing.T) {
+	start := time.Now()
 	hang := make(chan struct{})
 	defer close(hang)
 	h := &host{root: t.TempDir(), limit: 500 * time.Millisecond}
@@ -90,6 +104,9 @@ func TestHang(t *testing.T) {
 	})
 	if got[0].Status != Problem || got[0].Advice == "" || got[1].Status != OK {
 		t.Errorf("results are %+v", got)
+	}
+	if took := time.Since(start); took != h.limit {
+		t.Errorf("it took %v", took)
 	}
 }
 

@@ -105,11 +105,16 @@ func verdict(volumes []Volume) (code int, line string) {
 // Serve answers on ln until ctx ends, then closes ln and all connections and returns nil. It
 // returns an error if ln failed for good. A nil log is slog.Default.
 func Serve(ctx context.Context, ln net.Listener, volumes func() []Volume, log *slog.Logger) error {
+	return serveWithin(ctx, ln, volumes, log, requestTimeout)
+}
+
+// serveWithin is Serve with timeout in place of requestTimeout.
+func serveWithin(ctx context.Context, ln net.Listener, volumes func() []Volume, log *slog.Logger, timeout time.Duration) error {
 	if log == nil {
 		log = slog.Default()
 	}
 	return inbound.HTTP{
 		Limits:  inbound.Limits{Name: "health checks", Conns: MaxConns, PerSource: MaxPerSource, EvictOldest: true, Essential: true},
-		Handler: Handler(volumes), HeaderBytes: maxHeaderBytes, ReadTimeout: requestTimeout, WriteTimeout: 2 * requestTimeout,
+		Handler: Handler(volumes), HeaderBytes: maxHeaderBytes, ReadTimeout: timeout, WriteTimeout: 2 * timeout,
 	}.Serve(ctx, ln, log)
 }

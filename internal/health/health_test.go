@@ -22,7 +22,7 @@ func serve(t *testing.T, volumes func() []Volume) (addr string, stop func()) {
 	}
 	ctx, cancel := context.WithCancel(context.Background())
 	ended := make(chan error, 1)
-	go func() { ended <- Serve(ctx, ln, volumes, slog.New(slog.DiscardHandler)) }()
+	go func() { ended <- serveWithin(ctx, ln, volumes, slog.New(slog.DiscardHandler), time.Hour) }()
 	stopped := false
 	stop = func() {
 		if cancel(); !stopped {
@@ -145,7 +145,7 @@ func TestCrowd(t *testing.T) {
 			t.Cleanup(func() { nc.Close() })
 		}
 	}
-	client := http.Client{Timeout: requestTimeout / 2} // the silent ones have longer
+	client := http.Client{Timeout: time.Minute} // the silent ones have longer
 	for range 3 {
 		crowd()
 		resp, err := client.Get("http://" + addr)

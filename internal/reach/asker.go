@@ -1,6 +1,7 @@
 package reach
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"net"
@@ -33,14 +34,15 @@ type Asker struct {
 	Address netip.AddrPort
 	Device  string
 
-	conn *rpc.Conn
-	used int
-	ends sync.WaitGroup // the connection's reader
+	timeout time.Duration // in place of askTimeout, for tests
+	conn    *rpc.Conn
+	used    int
+	ends    sync.WaitGroup // the connection's reader
 }
 
 // Ask asks once. It fails if the answer takes longer than a moment.
 func (a *Asker) Ask(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, askTimeout)
+	ctx, cancel := context.WithTimeout(ctx, cmp.Or(a.timeout, askTimeout))
 	defer cancel()
 	if a.conn == nil || a.conn.Err() != nil || a.used >= renewAfter {
 		a.Close()

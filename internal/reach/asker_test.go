@@ -6,6 +6,7 @@ import (
 	"net/netip"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"holdfast/internal/rpc"
 	"holdfast/internal/xdr"
@@ -41,7 +42,7 @@ func TestAsk(t *testing.T) {
 	done := make(chan error, 1)
 	go func() { done <- server.Serve(ctx, ln) }()
 
-	a := Asker{Address: ln.Addr().(*net.TCPAddr).AddrPort()}
+	a := Asker{Address: ln.Addr().(*net.TCPAddr).AddrPort(), timeout: time.Minute}
 	defer a.Close()
 	var q Questions
 	ask := func() Answer {
@@ -57,6 +58,7 @@ func TestAsk(t *testing.T) {
 		t.Errorf("%d connections for %d questions", n, renewAfter+1)
 	}
 	silent.Store(true)
+	a.timeout = 0 // the usual one, now that it is to run out
 	if got := ask(); got != NotAsked {
 		t.Errorf("after one question without an answer: %d", got)
 	}
