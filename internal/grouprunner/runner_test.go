@@ -30,7 +30,7 @@ type office struct {
 }
 
 func newOffice(groups ...failover.Order) *office {
-	return &office{answer: failover.Answer{For: 4 * time.Second, Groups: groups}, changed: make(chan struct{})}
+	return &office{answer: failover.Answer{For: time.Minute, Groups: groups}, changed: make(chan struct{})}
 }
 
 func (o *office) ask(_ context.Context, r failover.Report) (failover.Answer, error) {
@@ -80,12 +80,14 @@ func inState(state failover.State) func(r *failover.Report) bool {
 type dog struct {
 	timer  *time.Timer
 	bitten chan struct{}
+	bite   func() // closes bitten
 	stall  func() // before it is fed; may be nil
 }
 
 func newDog() *dog {
 	d := &dog{bitten: make(chan struct{})}
-	d.timer = time.AfterFunc(d.After(), func() { close(d.bitten) })
+	d.bite = sync.OnceFunc(func() { close(d.bitten) })
+	d.timer = time.AfterFunc(d.After(), d.bite)
 	return d
 }
 
@@ -97,7 +99,7 @@ func (d *dog) Feed() error {
 	return nil
 }
 
-func (d *dog) Bite() error          { d.timer.Reset(0); return nil }
+func (d *dog) Bite() error          { d.bite(); return nil }
 func (d *dog) After() time.Duration { return 3 * time.Second }
 func (d *dog) Disarm() error        { d.timer.Stop(); return nil }
 
@@ -201,7 +203,7 @@ func TestSilence(t *testing.T) {
 				res.Exec.Stop = "exit 1"
 			}
 			o, w := newOffice(order(res)), newDog()
-			o.answer.Watchdog = true
+			o.answer.Watchdog, o.answer.For = true, 4*time.Second
 			m := start(t, dir, o, w)
 			o.await(t, "a start", inState(failover.Running))
 			o.set(func() { o.silent = true })
@@ -307,11 +309,23 @@ func TestAgents(t *testing.T) {
 func TestLeftBehind(t *testing.T) {
 	t.Parallel()
 	began := time.Now()
-	p := program{config.ExecResource{Start: "sleep 3 &", Stop: "sleep 30; true"}, starts{state: t.TempDir()}}
-	if err := p.start(t.Context()); err != nil || time.Since(began) > 2*time.Second {
-		t.Errorf("%v after %v", err, time.Since(began))
+	file := filepath.Join(t.TempDir(), "pid")
+	p := program{config.ExecResource{Start: "sleep 60 & echo $! >" + file, Stop: "sleep 30; true"}, starts{state: t.TempDir()}}
+	if err := p.start(t.Context()); err != nil || time.Since(began) > 30*time.Second {
+		t.Fatalf("%v after %v", err, time.Since(began))
 	}
-	_, err := within(t.Context(), 100*time.Millisecond, func(ctx context.Context) (struct{}, error) { return struct{}{}, p.stop(ctx) })
+	text, err := os.ReadFile(file)
+	if err != nil {
+		t.Fatal(err)
+	}
+	daemon, err := strconv.Atoi(strings.TrimSpace(string(text)))
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := unix.Kill(daemon, unix.SIGKILL); err != nil {
+		t.Errorf("the daemon was not left running: %v", err)
+	}
+	_, err = within(t.Context(), 100*time.Millisecond, func(ctx context.Context) (struct{}, error) { return struct{}{}, p.stop(ctx) })
 	if err == nil || !strings.Contains(err.Error(), "did not end within 100ms") {
 		t.Errorf("a program that does not end: %v", err)
 	}
@@ -358,7 +372,7 @@ func TestStartGoesOn(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	res := script(dir, "a")
-	res.Exec.Start = "sleep 2; " + res.Exec.Start
+	res.Exec.Start = "sleep 60; " + res.Exec.Start
 	o := order(res)
 	r := &Runner{cfg: Config{Folder: dir, Log: slog.New(slog.NewTextHandler(t.Output(), nil))}}
 	died := make(chan struct{})
@@ -402,7 +416,7 @@ func TestFedTooLate(t *testing.T) {
 	r.feed(at)
 	select {
 	case <-w.bitten:
-	case <-time.After(time.Second):
+	default:
 		t.Error("the machine goes on")
 	}
 }
