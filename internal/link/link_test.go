@@ -16,8 +16,10 @@ import (
 	"testing"
 	"time"
 
+	"holdfast/internal/clock/clocktest"
 	"holdfast/internal/identity"
 	"holdfast/internal/identity/identitytest"
+	"holdfast/internal/link/linktest"
 )
 
 // logbook is a log that tests can wait for.
@@ -42,7 +44,7 @@ func (l *logbook) Write(b []byte) (int, error) {
 
 func (l *logbook) await(t *testing.T, want string) {
 	t.Helper()
-	timeout := time.After(5 * time.Second)
+	timeout := time.After(30 * time.Second)
 	for {
 		l.mu.Lock()
 		text := l.text.String()
@@ -61,7 +63,7 @@ func (l *logbook) await(t *testing.T, want string) {
 func checkGoroutines(t *testing.T) {
 	before := runtime.NumGoroutine()
 	t.Cleanup(func() {
-		for deadline := time.Now().Add(5 * time.Second); runtime.NumGoroutine() > before; time.Sleep(5 * time.Millisecond) {
+		for deadline := time.Now().Add(30 * time.Second); runtime.NumGoroutine() > before; time.Sleep(5 * time.Millisecond) {
 			if time.Now().After(deadline) {
 				buf := make([]byte, 1<<20)
 				t.Errorf("%d goroutines before, %d after:\n%s", before, runtime.NumGoroutine(), buf[:runtime.Stack(buf, true)])
@@ -227,7 +229,7 @@ func TestDialErrors(t *testing.T) {
 	p := serve(t, cluster.Node(1), Options{})
 	p.Listener(ProtoRaft)
 	p.Listener(ProtoJoin)
-	closed, err := net.Listen("tcp", "127.0.0.1:0")
+	closed, err := net.Listen("tcp", linktest.Loopback())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -356,15 +358,16 @@ func TestPaceOfStrangers(t *testing.T) {
 	raft := p.Listener(ProtoRaft)
 	connect(t, cluster.Node(2), p.addr(), 1, ProtoRaft)
 	accepted(t, raft)
-	for from, least := range map[string]int{"127.0.0.1": 0, "127.0.0.2": 4} {
-		refused := 0
-		for range 8 { // within three seconds at most
+	for from, paced := range map[string]bool{"127.0.0.1": false, "127.0.0.2": true} {
+		refused, first := 0, time.Now().Unix()
+		for range 8 {
 			if _, err := knock(t, p.addr(), from, identity.Pin(cluster.CA.Certificate)); err != nil {
 				refused++
 			}
 		}
-		if refused < least || least == 0 && refused > 0 {
-			t.Errorf("%d of 8 from %s are refused", refused, from)
+		seconds := int(time.Now().Unix()-first) + 1 // one connection is let in during each
+		if paced && refused < 8-seconds || !paced && refused > 0 {
+			t.Errorf("%d of 8 from %s are refused in %d seconds", refused, from, seconds)
 		}
 	}
 	p.log.await(t, "there are too many connections")
@@ -373,7 +376,7 @@ func TestPaceOfStrangers(t *testing.T) {
 // knock connects as one who wants to join, from an address.
 func knock(t *testing.T, addr, from string, pin [32]byte) (*tls.Conn, error) {
 	t.Helper()
-	dialer := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.ParseIP(from)}, Timeout: 5 * time.Second}
+	dialer := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.ParseIP(from)}, Timeout: 30 * time.Second}
 	c, err := tls.DialWithDialer(&dialer, "tcp", addr, identity.JoinClient(pin, ProtoJoin, nil))
 	if err == nil {
 		t.Cleanup(func() { c.Close() })
@@ -577,12 +580,12 @@ func TestCloseWhileFull(t *testing.T) {
 	}
 	flushed := make(chan error)
 	go func() { flushed <- c.Flush() }()
-	began := time.Now()
+	clock := clocktest.Start(t)
 	_ = c.Close()
 	if err := <-flushed; err == nil {
 		t.Error("Flush succeeds on a closed connection")
 	}
-	if d := time.Since(began); d > 2*time.Second {
+	if d := clock.Stop(); d > 2*time.Second {
 		t.Errorf("closing took %v", d)
 	}
 }

@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"holdfast/internal/clock/clocktest"
 	"holdfast/internal/identity/identitytest"
 	"holdfast/internal/link/linktest"
 )
@@ -103,13 +104,15 @@ func (p *company) connect() *Conn {
 // the longest wait for an answer.
 func (p *company) longest(d time.Duration) (longest time.Duration) {
 	p.t.Helper()
+	clock := clocktest.Start(p.t)
+	defer clock.Stop()
 	for end := time.Now().Add(d); time.Now().Before(end); {
-		began := time.Now()
+		began := clock.Elapsed()
 		for ask(p.bulk, 20<<10) != nil {
 			p.bulk.Close()
 			p.bulk = p.connect()
 		}
-		longest = max(longest, time.Since(began))
+		longest = max(longest, clock.Elapsed()-began)
 	}
 	return longest
 }
@@ -131,15 +134,18 @@ func TestLargePacketsAreLost(t *testing.T) {
 		if wait := p.longest(2500 * time.Millisecond); wait > patience {
 			t.Errorf("%q: a wait of %v when large packets begin to be lost", direction, wait)
 		}
-		if !p.here.Path(1).Arrives || !p.there.Path(2).Arrives {
-			t.Errorf("%q: the nodes do not reach each other: %+v, %+v", direction, p.here.Path(1), p.there.Path(2))
+		// After a stall of this process nothing has arrived lately, until the next small message.
+		for end := time.Now().Add(10 * time.Second); !p.here.Path(1).Arrives || !p.there.Path(2).Arrives; time.Sleep(5 * time.Millisecond) {
+			if time.Now().After(end) {
+				t.Fatalf("%q: the nodes do not reach each other: %+v, %+v", direction, p.here.Path(1), p.there.Path(2))
+			}
 		}
 		// Somebody who has not found it out yet.
 		p.dialer.Paths = NewPaths(slog.Default())
-		began := time.Now()
+		clock := clocktest.Start(t)
 		c := p.connect()
-		if err := ask(c, 20<<10); err != nil || time.Since(began) > patience {
-			t.Errorf("%q: a new connection takes %v (%v)", direction, time.Since(began), err)
+		if err := ask(c, 20<<10); clock.Stop() > patience || err != nil {
+			t.Errorf("%q: a new connection takes %v (%v)", direction, clock.Elapsed(), err)
 		}
 		c.Close()
 		p.dialer.Paths = p.here

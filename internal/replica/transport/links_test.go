@@ -8,6 +8,7 @@ import (
 
 	"go.etcd.io/raft/v3/raftpb"
 
+	"holdfast/internal/clock/clocktest"
 	"holdfast/internal/link"
 	"holdfast/internal/link/linktest"
 )
@@ -52,17 +53,18 @@ func TestLargePacketsAreLost(t *testing.T) {
 				t.Helper()
 				tick := time.NewTicker(20 * time.Millisecond)
 				defer tick.Stop()
-				began := time.Now()
-				for time.Since(began) < 20*time.Second {
+				clock := clocktest.Start(t)
+				defer clock.Stop()
+				for clock.Elapsed() < 20*time.Second {
 					a.group.Send(append(slices.Clone(beats), bulk))
 					<-tick.C
 					for len(b.received) > 0 {
 						if met(<-b.received) {
-							return time.Since(began)
+							return clock.Elapsed()
 						}
 					}
 				}
-				t.Fatalf("it takes more than %v: %+v", time.Since(began), a.Links())
+				t.Fatalf("it takes more than %v: %+v", clock.Elapsed(), a.Links())
 				return 0
 			}
 			entries := func(m raftpb.Message) bool { return m.Type == raftpb.MsgApp }

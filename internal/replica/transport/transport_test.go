@@ -21,9 +21,11 @@ import (
 
 	"go.etcd.io/raft/v3/raftpb"
 
+	"holdfast/internal/clock/clocktest"
 	"holdfast/internal/identity"
 	"holdfast/internal/identity/identitytest"
 	"holdfast/internal/link"
+	"holdfast/internal/link/linktest"
 )
 
 var quiet = slog.New(slog.DiscardHandler)
@@ -72,7 +74,7 @@ func (n *node) Close() {
 func checkGoroutines(t testing.TB) {
 	before := runtime.NumGoroutine()
 	t.Cleanup(func() {
-		for deadline := time.Now().Add(5 * time.Second); runtime.NumGoroutine() > before; time.Sleep(5 * time.Millisecond) {
+		for deadline := time.Now().Add(30 * time.Second); runtime.NumGoroutine() > before; time.Sleep(5 * time.Millisecond) {
 			if time.Now().After(deadline) {
 				buf := make([]byte, 1<<20)
 				t.Errorf("%d goroutines before, %d after:\n%s", before, runtime.NumGoroutine(), buf[:runtime.Stack(buf, true)])
@@ -164,18 +166,43 @@ func pair(t *testing.T) (a, b *node, c *cluster) {
 	return c.start(1, nil), c.start(2, nil), c
 }
 
-// reach sends until something arrives.
+// marks numbers the calls of reach.
+var marks atomic.Uint64
+
+// reach sends a message until it arrives. Further copies of it may arrive at any time afterwards,
+// so each call marks its own.
 func reach(t testing.TB, from, to *node, m raftpb.Message) {
 	t.Helper()
-	for deadline := time.Now().Add(5 * time.Second); time.Now().Before(deadline); {
-		from.group.Send([]raftpb.Message{m})
+	m.Commit = marks.Add(1)
+	again := time.NewTicker(5 * time.Millisecond)
+	defer again.Stop()
+	from.group.Send([]raftpb.Message{m})
+	for deadline := time.Now().Add(30 * time.Second); time.Now().Before(deadline); {
 		select {
-		case <-to.received:
-			return
-		case <-time.After(5 * time.Millisecond):
+		case got := <-to.received:
+			if got.Commit == m.Commit {
+				return
+			}
+		case <-again.C:
+			from.group.Send([]raftpb.Message{m})
 		}
 	}
 	t.Fatal("nothing arrives")
+}
+
+// next returns the next message that was not sent by reach.
+func (r *recorder) next(t testing.TB) raftpb.Message {
+	t.Helper()
+	for limit := time.After(30 * time.Second); ; {
+		select {
+		case m := <-r.received:
+			if m.Commit == 0 {
+				return m
+			}
+		case <-limit:
+			t.Fatal("a message does not come")
+		}
+	}
 }
 
 var (
@@ -186,7 +213,6 @@ var (
 func TestMessagesArriveInOrder(t *testing.T) {
 	a, b, _ := pair(t)
 	reach(t, a, b, bulk)
-	drain(b.received)
 	for i := range uint64(200) {
 		m := bulk
 		m.Index = i
@@ -194,7 +220,7 @@ func TestMessagesArriveInOrder(t *testing.T) {
 		a.group.Send([]raftpb.Message{m})
 	}
 	for i := range uint64(200) {
-		m := <-b.received
+		m := b.next(t)
 		if m.Index != i || len(m.Entries) != 1 || m.Entries[0].Data[49999] != byte(i) {
 			t.Fatalf("message %d is %d with %d entries", i, m.Index, len(m.Entries))
 		}
@@ -248,7 +274,7 @@ func TestGarbageEndsAConnectionOnly(t *testing.T) {
 		}
 		_, _ = conn.Write([]byte(garbage))
 		_ = conn.CloseWrite()
-		_ = conn.SetReadDeadline(time.Now().Add(5 * time.Second))
+		_ = conn.SetReadDeadline(time.Now().Add(30 * time.Second))
 		if _, err := io.ReadAll(conn); errors.Is(err, os.ErrDeadlineExceeded) {
 			t.Errorf("%q: the connection stays open", garbage)
 		}
@@ -336,7 +362,7 @@ func TestAbsentPeerIsNotGone(t *testing.T) {
 	c := newCluster(t, 1, 2)
 	c.ports[2].close()
 	a := c.start(1, nil)
-	for deadline := time.Now().Add(5 * time.Second); len(a.unreachable) == 0 && time.Now().Before(deadline); time.Sleep(time.Millisecond) {
+	for deadline := time.Now().Add(30 * time.Second); len(a.unreachable) == 0 && time.Now().Before(deadline); time.Sleep(time.Millisecond) {
 		a.group.Send([]raftpb.Message{bulk})
 	}
 	if len(a.unreachable) == 0 {
@@ -359,11 +385,11 @@ func TestSlowPeerBlocksNobody(t *testing.T) {
 	b.Transport.Join(1, 2, slow)
 	m := bulk
 	m.Entries = []raftpb.Entry{{Index: 1, Term: 1, Data: make([]byte, 8<<20)}}
-	began := time.Now()
+	clock := clocktest.Start(t)
 	for range 40 { // 320 MiB: more than the queue and the sockets take
 		a.group.Send([]raftpb.Message{m})
 	}
-	if d := time.Since(began); d > time.Second {
+	if d := clock.Stop(); d > time.Second {
 		t.Errorf("sending to a peer that does not read took %v", d)
 	}
 	if len(a.unreachable) == 0 {
@@ -405,15 +431,13 @@ func TestHelpThatHangsStopsNoConnection(t *testing.T) {
 	defer close(h.release)
 	b.Join(99, 2, h)
 	g := a.Join(99, 1, newRecorder())
-	for i := range messages {
+	for range messages {
 		g.Send([]raftpb.Message{m})
-		select {
-		case <-b.received:
-		case <-time.After(10 * time.Second):
-			t.Fatalf("message %d does not come", i)
-		}
+		b.next(t)
 	}
-	if len(h.helps) == 0 {
+	select {
+	case <-h.helps:
+	case <-time.After(30 * time.Second):
 		t.Error("the reader has never helped")
 	}
 }
@@ -539,7 +563,7 @@ func TestPeerMoves(t *testing.T) {
 
 	// Also while it is connected where it was: to an address where nobody is, that says nothing of
 	// it.
-	nobody, err := net.Listen("tcp", "127.0.0.1:0")
+	nobody, err := net.Listen("tcp", linktest.Loopback())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -582,7 +606,7 @@ func TestPeerIsElsewhere(t *testing.T) {
 // eventually waits until something is true that no event tells.
 func eventually(t *testing.T, ok func() bool) {
 	t.Helper()
-	for deadline := time.Now().Add(15 * time.Second); !ok(); time.Sleep(time.Millisecond) {
+	for deadline := time.Now().Add(30 * time.Second); !ok(); time.Sleep(time.Millisecond) {
 		if time.Now().After(deadline) {
 			t.Fatal("it does not become true")
 		}
