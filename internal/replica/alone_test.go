@@ -56,7 +56,7 @@ func TestGoOnAlone(t *testing.T) {
 	case <-time.After(10 * time.Second):
 		t.Fatalf("it does not lead: %+v", r.Status())
 	}
-	if st := r.Status(); st.Applied < 5 || !slices.Equal(st.Voters, []MemberID{7}) || len(st.Learners) != 0 {
+	if st := currentStatus(t, r); st.Applied < 5 || !slices.Equal(st.Voters, []MemberID{7}) || len(st.Learners) != 0 {
 		t.Errorf("it leads with %+v", st)
 	}
 	if err := r.Propose(context.Background(), []byte("x")); err != nil {

@@ -85,13 +85,10 @@ func TestStatusWhileTheRunLoopHangs(t *testing.T) {
 	c := newCluster(t, 1, nil)
 	l := c.leader()
 	before := l.replica.Status()
-	release := make(chan struct{})
-	go l.replica.call(func(int64) { <-release })
+	hangs, release := make(chan struct{}), make(chan struct{})
+	go l.replica.call(func(int64) { close(hangs); <-release })
 	defer close(release)
-	for l.replica.turning.TryLock() {
-		l.replica.turning.Unlock()
-		time.Sleep(time.Millisecond)
-	}
+	<-hangs
 	if got := l.replica.Status(); got.Last < before.Last || got.DiskHangsNS == 0 {
 		t.Errorf("Status is %+v while nothing moves", got)
 	}

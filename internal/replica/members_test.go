@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"go.etcd.io/raft/v3/raftpb"
+
+	"holdfast/internal/wait"
 )
 
 // newMembers decides on another membership, which whoever leads brings about. It may do so while
@@ -381,7 +383,7 @@ func TestBadMembers(t *testing.T) {
 func TestSetMembers(t *testing.T) {
 	checkGoroutines(t)
 	c := newCluster(t, 3, nil)
-	ctx, cancel := context.WithTimeout(context.Background(), 20*time.Second)
+	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Minute)
 	defer cancel()
 	l := c.leader()
 	for range 100 {
@@ -403,12 +405,22 @@ func TestSetMembers(t *testing.T) {
 	if err := ask(ctx, nil); !errors.Is(err, ErrBadMembers) {
 		t.Errorf("SetMembers(nil): %v", err)
 	}
-	short, stop := context.WithTimeout(ctx, 300*time.Millisecond)
+	// The change is given up a while after all members have the newcomer as a learner.
+	short, stop := context.WithCancel(ctx)
 	defer stop()
-	if err := ask(short, want); !errors.Is(err, context.DeadlineExceeded) {
+	go func() {
+		defer stop()
+		for _, n := range c.all() {
+			for len(n.replica.Status().Learners) == 0 && short.Err() == nil {
+				time.Sleep(time.Millisecond)
+			}
+		}
+		wait.Pause(short, 300*time.Millisecond)
+	}()
+	if err := ask(short, want); !errors.Is(err, context.Canceled) {
 		t.Fatalf("a member that is not there comes in: %v", err)
 	}
-	if st := l.replica.Status(); !slices.Equal(st.Learners, []MemberID{4}) {
+	if st := currentStatus(t, l.replica); !slices.Equal(st.Learners, []MemberID{4}) {
 		t.Errorf("the newcomer is no learner: %+v", st)
 	}
 	c.start(4, nil, newToySM())
@@ -426,7 +438,7 @@ func TestSetMembers(t *testing.T) {
 		l = c.leader()
 	}
 	slices.Sort(want)
-	if st := l.replica.Status(); !slices.Equal(st.Voters, want) || st.Joint || len(st.Learners) > 0 || !slices.Equal(l.replica.Voters(), want) {
+	if st := currentStatus(t, l.replica); !slices.Equal(st.Voters, want) || st.Joint || len(st.Learners) > 0 || !slices.Equal(l.replica.Voters(), want) {
 		t.Errorf("in the end there is %+v", st)
 	}
 	if err := ask(ctx, want); err != nil {

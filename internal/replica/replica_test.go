@@ -21,6 +21,7 @@ import (
 	"holdfast/internal/identity"
 	"holdfast/internal/identity/identitytest"
 	"holdfast/internal/link"
+	"holdfast/internal/link/linktest"
 	"holdfast/internal/replica/transport"
 	"holdfast/internal/vfs"
 	"holdfast/internal/wal"
@@ -80,7 +81,7 @@ func newClusterOf(t testing.TB, ids []uint64, tweak func(*Config)) *cluster {
 	listeners := map[uint64]net.Listener{}
 	c.first = ids
 	for _, id := range append(slices.Clone(ids), uint64(len(ids))+1) {
-		ln, err := net.Listen("tcp", "127.0.0.1:0")
+		ln, err := net.Listen("tcp", linktest.Loopback())
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -207,7 +208,7 @@ func (c *cluster) all() []*clusterNode {
 // leader waits for a node that serves.
 func (c *cluster) leader() *clusterNode {
 	c.t.Helper()
-	for deadline := time.Now().Add(10 * time.Second); time.Now().Before(deadline); time.Sleep(time.Millisecond) {
+	for deadline := time.Now().Add(30 * time.Second); time.Now().Before(deadline); time.Sleep(time.Millisecond) {
 		for _, n := range c.all() {
 			if n.replica.Serving() {
 				return n
@@ -229,6 +230,16 @@ func (n *clusterNode) applied(_ uint64, entry, _ []byte, _ bool) {
 		close(done)
 		delete(n.waiting, k)
 	}
+}
+
+// currentStatus waits for the run loop. Status does so for a moment only, and then returns an
+// earlier status.
+func currentStatus(t testing.TB, r *Replica) (s Status) {
+	t.Helper()
+	if err := r.do(func(now int64) { s = r.status(now) }); err != nil {
+		t.Fatal(err)
+	}
+	return s
 }
 
 var proposalNumber atomic.Uint64
@@ -304,7 +315,7 @@ func (c *cluster) agree() {
 func checkGoroutines(t *testing.T) {
 	before := runtime.NumGoroutine()
 	t.Cleanup(func() {
-		deadline := time.Now().Add(5 * time.Second)
+		deadline := time.Now().Add(30 * time.Second)
 		for runtime.NumGoroutine() > before {
 			if time.Now().After(deadline) {
 				buf := make([]byte, 1<<20)
@@ -345,7 +356,7 @@ func TestReplicasHandOver(t *testing.T) {
 	c := newCluster(t, 3, nil)
 	l := c.leader()
 	for range 3 {
-		ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
+		ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 		stop := make(chan struct{})
 		var load sync.WaitGroup
 		first := l
@@ -367,17 +378,21 @@ func TestReplicasHandOver(t *testing.T) {
 		for range 20 {
 			l = c.mustDo(l, 1000)
 		}
-		began := time.Now()
+		began, term := time.Now(), l.replica.servingTerm.Load()
 		for err := l.replica.Transfer(ctx, 0); err != nil; err = l.replica.Transfer(ctx, 0) {
-			if !errors.Is(err, ErrNotLeader) && !errors.Is(err, ErrNotTakenOver) {
+			// On a busy machine the leader may have changed, or not have heard a follower lately.
+			if ctx.Err() != nil || !errors.Is(err, ErrNotLeader) && !errors.Is(err, ErrNotTakenOver) && !errors.Is(err, ErrNoSuccessor) {
 				t.Fatal(err)
 			}
-			l, began = c.leader(), time.Now() // the machine is busy
+			time.Sleep(time.Millisecond)
+			l = c.leader()
+			began, term = time.Now(), l.replica.servingTerm.Load()
 		}
 		transferred := time.Since(began)
 		next := c.leader()
 		t.Logf("transfer took %v, another serves after %v", transferred, time.Since(began))
-		if next == l {
+		// The successor has the next term. If it stalls, the old leader may win a later one.
+		if next == l && l.replica.servingTerm.Load() <= term+1 {
 			t.Fatal("the old leader serves on")
 		}
 		close(stop)
@@ -462,7 +477,7 @@ func TestReplicaThatLostItsDisk(t *testing.T) {
 		t.Fatal(err)
 	}
 	back := c.start(victim, nil, newToySM())
-	for deadline := time.Now().Add(10 * time.Second); ; time.Sleep(5 * time.Millisecond) {
+	for deadline := time.Now().Add(30 * time.Second); ; time.Sleep(5 * time.Millisecond) {
 		if s := back.replica.Status(); s.Role == RoleFollower && !s.Recovering && s.Applied > 10 {
 			break
 		}

@@ -407,7 +407,7 @@ func TestReplicasWithWitness(t *testing.T) {
 		l = c.mustDo(l, 1000)
 	}
 	for range 3 {
-		for l = c.leader(); !l.replica.Status().InSync; l = c.leader() {
+		for l = c.leader(); !currentStatus(t, l.replica).InSync; l = c.leader() {
 			time.Sleep(time.Millisecond)
 		}
 		dead := c.stop(l.id)
@@ -416,7 +416,7 @@ func TestReplicasWithWitness(t *testing.T) {
 			t.Fatal("the witness leads")
 		}
 		next = c.mustDo(next, 1000)
-		if st := next.replica.Status(); !st.OneCopy {
+		if st := currentStatus(t, next.replica); !st.OneCopy {
 			t.Errorf("%+v", st)
 		}
 		c.start(dead.id, nil, dead.sm)
