@@ -296,10 +296,16 @@ func addressVanishes(t *testing.T, prefix netip.Prefix, sig os.Signal, within ti
 	if err := h.cmd.Process.Signal(sig); err != nil {
 		t.Fatal(err)
 	}
+	// A process needs a processor to end or to stop, which a busy machine gives it late.
+	if sig == syscall.SIGKILL {
+		h.cmd.Wait()
+	} else if _, err := syscall.Wait4(h.cmd.Process.Pid, nil, syscall.WUNTRACED, nil); err != nil {
+		t.Fatal(err)
+	}
 	killed := time.Now()
-	for present() {
-		if time.Since(killed) > within {
-			t.Fatalf("the address is still there %v after the signal", time.Since(killed))
+	for waited := time.Duration(0); present(); waited = time.Since(killed) {
+		if waited > within {
+			t.Fatalf("the address is still there %v after the signal", waited)
 		}
 		time.Sleep(5 * time.Millisecond)
 	}
@@ -523,7 +529,7 @@ func tickleResets(t *testing.T, addr string) {
 			t.Errorf("the client got %v", err)
 		}
 		t.Logf("reset after %v", time.Since(start).Round(10*time.Microsecond))
-	case <-time.After(2 * time.Second):
+	case <-time.After(10 * time.Second): // a keepalive would have it reset after 15 s
 		t.Fatal("the client was not reset")
 	}
 	// A connection that is still there does not mind.

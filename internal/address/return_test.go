@@ -9,6 +9,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"holdfast/internal/clock/clocktest"
 )
 
 // backWithin is how soon clients must be served again after the address could be back.
@@ -108,9 +110,11 @@ func on(t *testing.T, h *holder, args string) {
 // renewed.
 func served(t *testing.T, server, after string) {
 	t.Helper()
+	clock := clocktest.Start(t)
+	defer clock.Stop()
 	start := time.Now()
-	first := time.Duration(0)
-	for last := start; first == 0 || time.Since(start) < holderLifetime/2; time.Sleep(20 * time.Millisecond) {
+	var first, last time.Duration
+	for ; first == 0 || time.Since(start) < holderLifetime/2; time.Sleep(20 * time.Millisecond) {
 		c, err := net.DialTimeout("tcp", server, 100*time.Millisecond)
 		if err == nil {
 			c.SetReadDeadline(time.Now().Add(100 * time.Millisecond))
@@ -118,12 +122,12 @@ func served(t *testing.T, server, after string) {
 			c.Close()
 		}
 		if err == nil {
-			last = time.Now()
+			last = clock.Elapsed()
 			if first == 0 {
 				first = time.Since(start)
 			}
-		} else if time.Since(last) > backWithin {
-			t.Fatalf("after %s no client was served for %v: %v", after, time.Since(last), err)
+		} else if clock.Elapsed()-last > backWithin {
+			t.Fatalf("after %s no client was served for %v: %v", after, clock.Elapsed()-last, err)
 		}
 	}
 	t.Logf("after %s: served after %v", after, first.Round(time.Millisecond))

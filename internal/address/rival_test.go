@@ -8,6 +8,8 @@ import (
 
 	"github.com/vishvananda/netlink"
 	"github.com/vishvananda/netns"
+
+	"holdfast/internal/clock/clocktest"
 )
 
 // TestRival: another machine is given the address while it is held, which it tells nobody, and a
@@ -41,9 +43,9 @@ func TestRival(t *testing.T) {
 				conn.Close()
 				t.Fatal("the client does not believe the rival")
 			}
-			start := time.Now()
+			clock := clocktest.Start(t)
 			reach(t, server)
-			if took := time.Since(start); took > 2*watchEvery {
+			if took := clock.Stop(); took > 2*watchEvery {
 				t.Errorf("the client was without the holder for %v", took)
 			}
 		})

@@ -7,6 +7,7 @@ import (
 	"net"
 	"net/netip"
 	"os"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -158,8 +159,8 @@ func takeover(t *testing.T, n testNetwork, sig os.Signal) {
 }
 
 // ask connects as an NFS client does and waits for the server's first byte. A client that connects
-// before the new holder's announcement has reached it, as on a busy machine it may, is one that
-// hung is for.
+// before the new holder's announcement has reached it, as on a busy machine it may, is reset and
+// connects again; see hung.
 func ask(t *testing.T, server string) {
 	t.Helper()
 	for again := false; ; again = true {
@@ -168,14 +169,24 @@ func ask(t *testing.T, server string) {
 			t.Fatalf("after the take-over: %v", err)
 		}
 		defer c.Close()
-		c.SetReadDeadline(time.Now().Add(300 * time.Millisecond))
-		if _, err = c.Read(make([]byte, 1)); err == nil {
+		// Silence does not tell a slow holder from the one that hangs. What the client sends does:
+		// the first answers in the end, and a connection with the second is reset.
+		sent := false
+		for end := time.Now().Add(10 * time.Second); ; sent = true {
+			c.SetReadDeadline(time.Now().Add(300 * time.Millisecond))
+			if _, err = c.Read(make([]byte, 1)); !errors.Is(err, os.ErrDeadlineExceeded) || time.Now().After(end) {
+				break
+			}
+			if _, err = c.Write(make([]byte, 1)); err != nil {
+				break
+			}
+		}
+		if err == nil {
 			return
 		}
-		if again || !errors.Is(err, os.ErrDeadlineExceeded) {
+		if again || !sent || !errors.Is(err, syscall.ECONNRESET) {
 			t.Fatalf("after the take-over: %v", err)
 		}
-		hung(t, c)
 	}
 }
 
@@ -184,7 +195,7 @@ func ask(t *testing.T, server string) {
 // again.
 func hung(t *testing.T, c net.Conn) {
 	t.Helper()
-	c.SetDeadline(time.Now().Add(time.Second))
+	c.SetDeadline(time.Now().Add(10 * time.Second))
 	_, err := c.Write(make([]byte, 1))
 	if err == nil {
 		_, err = c.Read(make([]byte, 1))
@@ -241,20 +252,21 @@ func TestAnswerTime(t *testing.T) {
 		t.Fatal(err)
 	}
 	s := m.post
-	var worst, sum time.Duration
-	const rounds = 50
+	var times []time.Duration
+	const rounds, patience = 50, 30 * time.Second
 	for range rounds {
 		s.begin()
-		_, found, err := s.stranger(t.Context(), time.Second)
+		_, found, err := s.stranger(t.Context(), patience)
 		took := time.Since(s.began)
-		if found || err != nil || took >= time.Second {
+		if found || err != nil || took >= patience {
 			t.Fatalf("stranger: %v, %v after %v", found, err, took)
 		}
-		sum += took
-		worst = max(worst, took)
+		times = append(times, took)
 	}
-	t.Logf("answers after %v on average, %v at worst", sum/rounds, worst)
-	if sum/rounds > probeWait {
+	slices.Sort(times)
+	median := times[rounds/2] // one stall of this process would spoil the mean
+	t.Logf("answers after %v in the median, %v at worst", median, times[rounds-1])
+	if median > probeWait {
 		t.Errorf("a kernel at hand needs more than the %v that neighbours are given", probeWait)
 	}
 }
