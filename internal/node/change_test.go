@@ -445,7 +445,7 @@ func TestNodePort(t *testing.T) {
 			c.mustRead(c.mount("4.1", "/data"), "f", content)
 			c.transfer(c.nodes[(i+round)%3])
 		}
-		ctx, cancel := context.WithTimeout(context.Background(), time.Second)
+		ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
 		if err := cl.Close(ctx); err != nil {
 			t.Error(err)
 		}

@@ -69,7 +69,7 @@ func checkGoroutines(t *testing.T) {
 			return
 		}
 		var left []string
-		await(t, 10*time.Second, func() bool {
+		await(t, testTimeout, func() bool {
 			left = ourGoroutines()
 			return len(left) == 0
 		}, func() string {

@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"holdfast/internal/clock/clocktest"
 	"holdfast/internal/reach"
 )
 
@@ -41,9 +42,9 @@ func TestSilentNameServer(t *testing.T) {
 		}
 		a.Close()
 	}
-	start := time.Now()
+	clock := clocktest.Start(t)
 	c.mustWrite(c.mount("4.1", "/data"), "f", []byte("x"))
-	if took := time.Since(start); took > 1500*time.Millisecond {
+	if took := clock.Stop(); took > 1500*time.Millisecond {
 		t.Errorf("a client that is let in by its network waited for %v", took)
 	}
 }

@@ -13,6 +13,7 @@ import (
 	"testing"
 	"time"
 
+	"holdfast/internal/clock/clocktest"
 	"holdfast/internal/nfsclient"
 )
 
@@ -131,9 +132,9 @@ func TestNamesUnknown(t *testing.T) {
 		c.start(n)
 	}
 	c.leader()
-	start := time.Now()
+	clock := clocktest.Start(t)
 	c.mustWrite(c.mount("3", "/named"), "g", []byte("x"))
-	if took := time.Since(start); took > 1500*time.Millisecond {
+	if took := clock.Stop(); took > 1500*time.Millisecond {
 		t.Errorf("after a restart a client waited for %v", took)
 	}
 }
