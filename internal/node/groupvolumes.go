@@ -5,7 +5,7 @@ import (
 	"context"
 	"net/http"
 	"path"
-	"slices"
+	"strings"
 	"time"
 
 	"holdfast/internal/api"
@@ -46,33 +46,54 @@ const movePoll = 200 * time.Millisecond
 // moveWithGroup moves the group on whose storage a volume is, and waits until the volume is served.
 func (n *Node) moveWithGroup(ctx context.Context, by string, v *cluster.Volume, to string) (api.TransferResult, error) {
 	res := api.TransferResult{Volume: v.Spec.Name, To: to}
-	x, err := n.runs.ExplainGroup(ctx, v.Spec.Group, nil)
+	g, next, err := n.awaitSuccessor(ctx, v.Spec.Group, to)
 	if err != nil {
 		return res, err
 	}
-	g, state := &x.Status, n.state()
 	if res.From = g.Node; res.From == "" {
 		return res, api.Errorf(http.StatusConflict, "volume %s moves with group %s, which does not run: %s", res.Volume, g.Name, g.Plan)
 	}
 	if to == g.Node {
 		return res, nil
 	}
-	at := slices.IndexFunc(g.Able, func(name string) bool {
-		m := state.NodeNamed(name)
-		return m != nil && !m.Standby && !m.Leaving && name != g.Node && (to == "" || to == name)
-	})
-	if at < 0 {
-		return res, api.Errorf(http.StatusConflict, "volume %s moves with group %s, which cannot go to %s now: see `holdfast status` and `holdfast group plan %s --without %s`",
-			res.Volume, g.Name, cmp.Or(to, "another node"), g.Name, g.Node)
+	if next == nil {
+		return res, api.Errorf(http.StatusConflict, "volume %s moves with group %s, which cannot go to %s now: %s. See `holdfast group plan %[2]s --without %[5]s`",
+			res.Volume, g.Name, cmp.Or(to, "another node"), cmp.Or(strings.Join(g.Obstacles, "; "), "it is in standby, or not among the group's nodes"), g.Node)
 	}
-	res.To = g.Able[at]
+	res.To = next.Name
 	began := time.Now()
-	r, err := n.cluster.Do(ctx, by, cluster.Command{EndGroup: &cluster.EndGroup{Name: g.Name, Next: state.NodeNamed(res.To).Number, Why: "it moves to node " + res.To}})
+	r, err := n.cluster.Do(ctx, by, cluster.Command{EndGroup: &cluster.EndGroup{Name: g.Name, Next: next.Number, Why: "it moves to node " + res.To}})
 	if err = cmp.Or(err, r.Err()); err == nil {
 		err = n.awaitMoved(ctx, res.Volume, res.To)
 	}
 	res.Seconds = time.Since(began).Seconds()
 	return res, err
+}
+
+// successorTimeout is how long a move waits for an obstacle to end. A node reports every five
+// seconds whether it could run a group, so an obstacle may be over for that long.
+const successorTimeout = 7 * time.Second
+
+// awaitSuccessor returns a group's status and the node that it can move to: the one of that name,
+// or the best one if the name is empty. The node is nil if there is none.
+func (n *Node) awaitSuccessor(ctx context.Context, group, to string) (*api.GroupStatus, *cluster.Node, error) {
+	limited, cancel := context.WithTimeout(ctx, successorTimeout)
+	defer cancel()
+	for ; ; wait.Pause(limited, movePoll) {
+		x, err := n.runs.ExplainGroup(ctx, group, nil)
+		if err != nil {
+			return nil, nil, err
+		}
+		g, state := &x.Status, n.state()
+		for _, name := range g.Able {
+			if m := state.NodeNamed(name); m != nil && !m.Standby && !m.Leaving && name != g.Node && (to == "" || to == name) {
+				return g, m, nil
+			}
+		}
+		if g.Node == "" || g.Node == to || len(g.Obstacles) == 0 || limited.Err() != nil {
+			return g, nil, nil
+		}
+	}
 }
 
 // awaitMoved waits until a volume's group runs on a node, or is known not to get there.
