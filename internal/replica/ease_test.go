@@ -9,7 +9,7 @@ import (
 // TestAtEase: only a follower that keeps up may take its time.
 func TestAtEase(t *testing.T) {
 	checkGoroutines(t)
-	c := newCluster(t, 3, nil)
+	c := newCluster(t, 3, steady)
 	l := c.mustDo(c.leader(), 100)
 	c.agree()
 	f := c.nodes[l.id%3+1]

@@ -30,7 +30,10 @@ func TestReplicaWhoseDiskHangs(t *testing.T) {
 	for id := range uint64(4) {
 		gates[id] = &sync.RWMutex{}
 	}
-	c := newCluster(t, 3, func(cfg *Config) { cfg.Log = hangingLog{cfg.Log, gates[cfg.ID.Node()]} })
+	c := newCluster(t, 3, func(cfg *Config) {
+		steady(cfg)
+		cfg.Log = hangingLog{cfg.Log, gates[cfg.ID.Node()]}
+	})
 	for _, tt := range []struct {
 		name  string
 		leave func(ctx context.Context, r *Replica) error

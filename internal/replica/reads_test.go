@@ -32,7 +32,8 @@ func TestReadForLaggardHangs(t *testing.T) {
 	var laggard atomic.Uint64
 	c := newCluster(t, 3, func(cfg *Config) {
 		id := cfg.ID.Node()
-		cfg.DiskTimeout = 2 * time.Second
+		steady(cfg)
+		cfg.DiskTimeout = 4 * time.Second
 		cfg.Log = unreadLog{cfg.Log, func() {
 			if id != laggard.Load() && armed.Swap(false) {
 				hung <- id

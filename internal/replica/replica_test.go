@@ -73,6 +73,10 @@ func newCluster(t testing.TB, n int, tweak func(*Config)) *cluster {
 	return newClusterOf(t, ids, tweak)
 }
 
+// steady makes the election timeout longer than a busy machine's stalls, for a test that needs its
+// leader to stay.
+func steady(cfg *Config) { cfg.Timing = Timing{ElectionTicks: 100} }
+
 func newClusterOf(t testing.TB, ids []uint64, tweak func(*Config)) *cluster {
 	c := &cluster{
 		t: t, dir: t.TempDir(), ids: identitytest.New(t), creds: map[uint64]*identity.Credentials{}, addrs: map[uint64]string{},
