@@ -128,6 +128,9 @@ func (o *Office) checkJoin(known *cluster.Token, r *join.Request) error {
 	if err := (&cluster.Command{ReportNode: &cluster.ReportNode{Peer: r.Peer, Release: r.Release}}).Check(); err != nil {
 		return err
 	}
+	if err := cluster.CheckName("zone", r.Zone); err != nil && r.Zone != "" {
+		return err
+	}
 	if known.Role == cluster.RoleWitness && known.Replaces == "" {
 		return witnessUse(o.cluster.State(), time.Now())
 	}

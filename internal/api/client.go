@@ -27,8 +27,7 @@ type Client struct {
 	by   string
 	// where names the node in errors; dir is its data folder if it is reached by its socket.
 	where, dir string
-	// maxAnswer bounds the bytes of an answer in JSON; 0: no bound.
-	maxAnswer int64
+	distrusted bool // see Distrust
 }
 
 // NewClient returns a client for the node with this data folder.
@@ -43,10 +42,6 @@ func NewClient(dataDir string) *Client {
 func NewRemoteClient(where, by string, dial func(ctx context.Context) (net.Conn, error)) *Client {
 	return &Client{where: where, by: by, http: newHTTP(dial)}
 }
-
-// Distrust bounds the size of c's answers, for a node that must not be able to exhaust the
-// caller's memory. c must not be in use yet.
-func (c *Client) Distrust() { c.maxAnswer = maxBodyBytes }
 
 func newHTTP(dial func(ctx context.Context) (net.Conn, error)) *http.Client {
 	return &http.Client{Transport: &http.Transport{
@@ -63,6 +58,9 @@ func (c *Client) Status(ctx context.Context, local bool) (Status, error) {
 	path := "/v1/status"
 	if local {
 		path += "?local"
+	}
+	if c.distrusted {
+		return c.witnessStatus(ctx, path)
 	}
 	return get[Status](ctx, c, path)
 }
@@ -221,8 +219,8 @@ func (c *Client) do(ctx context.Context, method, path string, body io.Reader, v 
 		return err
 	}
 	defer resp.Body.Close()
-	if c.maxAnswer > 0 {
-		resp.Body = http.MaxBytesReader(nil, resp.Body, c.maxAnswer)
+	if c.distrusted {
+		resp.Body = http.MaxBytesReader(nil, resp.Body, maxBodyBytes)
 	}
 	if err := json.NewDecoder(resp.Body).Decode(v); err != nil {
 		return fmt.Errorf("read the answer of %s: %w", c.where, err)

@@ -78,7 +78,8 @@ func routes(b Backend) []route {
 func clusterRoutes(b Backend) []route {
 	return []route{
 		read("/v1/status", cluster.RightStatus, "How the cluster is; with `local`, what this node alone knows.", func(r *http.Request) (Status, error) {
-			return b.Status(r.Context(), r.URL.Query().Has("local")), nil
+			// A witness asks each node itself, and must not make one ask all others.
+			return b.Status(r.Context(), r.URL.Query().Has("local") || caller(r).Party == cluster.PartyWitness), nil
 		}),
 		read("/v1/state", cluster.RightRead, "What is configured, without secrets.", func(r *http.Request) (*cluster.State, error) { return b.State(r.Context()) }),
 		read("/v1/events", cluster.RightRead, "The events after the one with the number `after`; with `wait`, the answer comes when there is one.", func(r *http.Request) ([]cluster.Event, error) {

@@ -222,13 +222,16 @@ func (l *lazyWriter) Write(p []byte) (int, error) {
 
 func answer(w http.ResponseWriter, v any, err error) {
 	w.Header().Set("Content-Type", "application/json")
+	var body []byte
+	if err == nil {
+		body, err = json.Marshal(v)
+	}
 	if err != nil {
-		status := statusOf(err)
-		w.WriteHeader(status)
-		v = &Error{Message: err.Error()}
+		w.WriteHeader(statusOf(err))
+		body, _ = json.Marshal(&Error{Message: err.Error()}) // any string can be encoded
 	}
 	// The client is gone if this fails; there is nobody left to tell.
-	_ = json.NewEncoder(w).Encode(v)
+	_, _ = w.Write(append(body, '\n'))
 }
 
 // statusOf is the HTTP status of an error.

@@ -250,7 +250,9 @@ func (c *change) revoke(r Revocation) error {
 		return refuse(CodeConflict, "node %s is a member: remove it with `holdfast node remove`", c.NodeName(r.Node))
 	}
 	for i := range c.Nodes {
-		if r.Serial != "" && c.Nodes[i].Serial == r.Serial {
+		// A witness may have reported the serial number of a certificate that it has stolen.
+		believed := c.Nodes[i].Role != RoleWitness || c.Version < clusterversion.WitnessClaims
+		if r.Serial != "" && c.Nodes[i].Serial == r.Serial && believed {
 			return refuse(CodeConflict, "that is the certificate of node %s: remove the node with `holdfast node remove`", c.Nodes[i].Name)
 		}
 	}

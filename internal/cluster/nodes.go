@@ -115,11 +115,8 @@ func (c *change) reportNode(r *ReportNode) error {
 	if r.MaxVersion != 0 && r.MaxVersion < c.Version {
 		return refuse(CodeConflict, "the cluster runs at version %d, this release supports up to %d: a node cannot go back to it", c.Version, r.MaxVersion)
 	}
-	// A node's claim to what is not its own would block a revocation, or changes of a volume.
-	if r.Serial != "" && c.Certificate(r.Serial) != nil {
-		return refuse(CodeConflict, "certificate %s is an administrator's, not that of node %s", r.Serial, n.Name)
-	}
-	if at, err := netip.ParseAddrPort(r.Peer); err == nil && (c.HasMoving(at.Addr()) || c.groupAt([]netip.AddrPort{at}) != "") {
+	// A claim to a volume's or a group's address would block all changes of that volume or group.
+	if at, err := netip.ParseAddrPort(r.Peer); err == nil && c.Version >= clusterversion.WitnessClaims && (c.HasMoving(at.Addr()) || c.groupAt([]netip.AddrPort{at}) != "") {
 		return refuse(CodeConflict, "%s belongs to a volume or a failover group: node %s needs an address of its own", at.Addr(), n.Name)
 	}
 	if r.Peer != "" && r.Peer != n.Peer {

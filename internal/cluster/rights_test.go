@@ -109,6 +109,7 @@ func TestReportClaimsNothingForeign(t *testing.T) {
 	spec := config.VolumeSpec{Name: "main", Address: config.Address{Kind: config.AddressIP, IP: config.Prefix(netip.MustParsePrefix("10.0.0.100/24"))}}
 	spec.Complete()
 	b.must(Command{AddVolume: &AddVolume{Spec: spec}})
-	b.refused(CodeConflict, Command{ReportNode: &ReportNode{Number: w, Serial: "0a1b"}})
+	b.must(Command{ReportNode: &ReportNode{Number: w, Serial: "0a1b"}})
+	b.must(Command{Revoke: &Revocation{Serial: "0a1b"}})
 	b.refused(CodeConflict, Command{ReportNode: &ReportNode{Number: w, Peer: "10.0.0.100:7420"}})
 }

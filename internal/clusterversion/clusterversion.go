@@ -138,6 +138,9 @@ const (
 	RootExports = V4
 	// WitnessStandby: a witness can be in standby, which says that it may be about to stop.
 	WitnessStandby = V4
+	// WitnessClaims: a node cannot report a moving address as its own, and the serial number that a
+	// witness reports does not keep a certificate from being revoked.
+	WitnessClaims = V4
 	// KeptSettings: a replacement keeps the zone that it was given, and automatic failback ends
 	// with the last preferred node.
 	KeptSettings = V4

@@ -9,6 +9,7 @@ import (
 	"net"
 	"net/http"
 	"net/netip"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -185,10 +186,12 @@ func (p *Peers) names() []string {
 // no time to ask.
 func (p *Peers) Resolve(ctx context.Context) {
 	resolved := map[string][]netip.Addr{}
+	names := p.names()
 	if old := p.hosts.Load(); old != nil {
 		maps.Copy(resolved, *old) // what cannot be resolved now is likely to be where it was
+		maps.DeleteFunc(resolved, func(host string, _ []netip.Addr) bool { return !slices.Contains(names, host) })
 	}
-	for _, host := range p.names() {
+	for _, host := range names {
 		if _, err := netip.ParseAddr(host); err == nil {
 			continue
 		}

@@ -15,7 +15,7 @@ import (
 var (
 	witnessNodeFaults = []api.FaultKind{
 		api.FaultLossy, api.FaultLargeLost, api.FaultOneWay, api.FaultNoLink, api.FaultForeign,
-		api.FaultDiskHangs, api.FaultDiskSlow, api.FaultExhausted, api.FaultCrowded, api.FaultKept,
+		api.FaultDiskHangs, api.FaultDiskSlow, api.FaultExhausted, api.FaultCrowded,
 		api.FaultNotInEffect, api.FaultShutOut, api.FaultSetBack, api.FaultAhead, api.FaultFilesGone,
 	}
 	witnessVolumeFaults = []api.FaultKind{api.FaultFilesGone, api.FaultDamaged, api.FaultSetBack, api.FaultNoRoom}

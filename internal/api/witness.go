@@ -1,0 +1,71 @@
+package api
+
+import (
+	"context"
+	"time"
+
+	"holdfast/internal/cluster"
+)
+
+// witnessStatus is the part of a Status that is read from a witness. Its lists are arrays, whose
+// excess elements the decoder skips: a few bytes of JSON must not become a large struct each.
+type witnessStatus struct {
+	Release       string    `json:"release"`
+	Started       time.Time `json:"started"`
+	Time          time.Time `json:"time"`
+	ClusterLeader string    `json:"cluster_leader"`
+
+	Nodes [2 * cluster.MaxNodes]*struct {
+		ID     uint64                       `json:"id"`
+		Peer   string                       `json:"peer"`
+		Faults [2 * cluster.MaxNodes]*Fault `json:"faults"`
+	} `json:"nodes"`
+	Volumes [maxWitnessVolumes]*struct {
+		ID     uint32    `json:"id"`
+		Term   uint64    `json:"term"`
+		Leader string    `json:"leader"`
+		Faults [4]*Fault `json:"faults"`
+	} `json:"volumes"`
+}
+
+// maxWitnessVolumes is of how many volumes a witness's status is read.
+const maxWitnessVolumes = 1024
+
+// Distrust marks c as the client of a witness, which must not be able to exhaust the caller's
+// memory. Its answers are bounded, and Status returns only what a witness is asked about. c must
+// not be in use yet.
+func (c *Client) Distrust() { c.distrusted = true }
+
+func (c *Client) witnessStatus(ctx context.Context, path string) (Status, error) {
+	said, err := get[witnessStatus](ctx, c, path)
+	if err != nil {
+		return Status{}, err
+	}
+	s := Status{Release: said.Release, Started: encodable(said.Started), Time: encodable(said.Time), ClusterLeader: said.ClusterLeader}
+	for _, n := range present(said.Nodes[:]) {
+		s.Nodes = append(s.Nodes, NodeStatus{ID: n.ID, Peer: n.Peer, Faults: present(n.Faults[:])})
+	}
+	for _, v := range present(said.Volumes[:]) {
+		s.Volumes = append(s.Volumes, VolumeStatus{ID: v.ID, Term: v.Term, Leader: v.Leader, Faults: present(v.Faults[:])})
+	}
+	return s, nil
+}
+
+// present returns the values that are not nil.
+func present[T any](all []*T) (values []T) {
+	for _, p := range all {
+		if p != nil {
+			values = append(values, *p)
+		}
+	}
+	return values
+}
+
+// encodable returns t in UTC, or the zero time if JSON cannot express that. Go parses times that it
+// refuses to format, and one of them would make the whole status fail.
+func encodable(t time.Time) time.Time {
+	if _, err := t.UTC().MarshalJSON(); err != nil {
+		return time.Time{}
+	}
+	return t.UTC()
+}

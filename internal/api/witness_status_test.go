@@ -1,0 +1,49 @@
+package api
+
+import (
+	"context"
+	"encoding/json"
+	"io"
+	"net"
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"testing"
+	"time"
+)
+
+func TestHostileWitnessStatus(t *testing.T) {
+	for _, tc := range []struct {
+		name, body string
+		refused    bool
+	}{
+		{"an offset that Go cannot format", `{"started":"2026-01-01T00:00:00+24:00"}`, false},
+		{"a year that is negative in UTC", `{"started":"0000-01-01T00:00:00+01:00"}`, false},
+		{"many empty volumes", `{"volumes":[` + strings.Repeat("{},", 100_000) + `null]}`, false},
+		{"too many bytes", `{"release":"` + strings.Repeat("x", maxBodyBytes) + `"}`, true},
+	} {
+		t.Run(tc.name, func(t *testing.T) {
+			server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { _, _ = io.WriteString(w, tc.body) }))
+			defer server.Close()
+			c := NewRemoteClient("w", "", func(ctx context.Context) (net.Conn, error) {
+				return new(net.Dialer).DialContext(ctx, "tcp", server.Listener.Addr().String())
+			})
+			defer c.Close()
+			c.Distrust()
+			s, err := c.Status(t.Context(), true)
+			if (err != nil) != tc.refused {
+				t.Fatalf("Status: %v", err)
+			}
+			if _, err := json.Marshal(s); err != nil || len(s.Volumes) > maxWitnessVolumes {
+				t.Errorf("%d volumes; encoding it again: %v", len(s.Volumes), err)
+			}
+		})
+	}
+}
+
+func TestUnencodableAnswerIsAnError(t *testing.T) {
+	w := httptest.NewRecorder()
+	if answer(w, time.Date(-1, 1, 1, 0, 0, 0, 0, time.UTC), nil); w.Code != http.StatusInternalServerError {
+		t.Errorf("status %d, body %q", w.Code, w.Body)
+	}
+}
