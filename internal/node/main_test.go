@@ -38,7 +38,26 @@ func TestMain(m *testing.M) {
 		}
 		return
 	}
+	net.DefaultResolver = &net.Resolver{PreferGo: true, Dial: dialNameServer}
 	os.Exit(m.Run())
+}
+
+type dialFunc = func(ctx context.Context, network, address string) (net.Conn, error)
+
+// fakeNameServer, if set, takes the place of the machine's name server. Tests cannot replace
+// net.DefaultResolver itself, as every dial reads that.
+var fakeNameServer atomic.Pointer[dialFunc]
+
+func useNameServer(t *testing.T, dial dialFunc) {
+	fakeNameServer.Store(&dial)
+	t.Cleanup(func() { fakeNameServer.Store(nil) })
+}
+
+func dialNameServer(ctx context.Context, network, address string) (net.Conn, error) {
+	if dial := fakeNameServer.Load(); dial != nil {
+		return (*dial)(ctx, network, address)
+	}
+	return new(net.Dialer).DialContext(ctx, network, address)
 }
 
 func runAsNode(path string) error {

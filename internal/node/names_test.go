@@ -15,15 +15,15 @@ import (
 // network may wait.
 func TestSilentNameServer(t *testing.T) {
 	checkGoroutines(t)
-	before, over := net.DefaultResolver, make(chan struct{})
-	t.Cleanup(func() { net.DefaultResolver = before; close(over) })
-	net.DefaultResolver = &net.Resolver{PreferGo: true, Dial: func(ctx context.Context, _, _ string) (net.Conn, error) {
+	over := make(chan struct{})
+	t.Cleanup(func() { close(over) })
+	useNameServer(t, func(ctx context.Context, _, _ string) (net.Conn, error) {
 		select {
 		case <-ctx.Done():
 		case <-over: // the resolver goes on after those who asked
 		}
 		return nil, context.DeadlineExceeded
-	}}
+	})
 	c := newCluster(t, clusterOptions{exports: `
       - path: /data
         mode: "0777"

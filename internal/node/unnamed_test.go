@@ -64,9 +64,8 @@ func (s *nameServer) answer(c io.ReadWriter) error {
 // the network. Once they are known, the addresses outlive a restart.
 func TestNamesUnknown(t *testing.T) {
 	checkGoroutines(t)
-	before, names := net.DefaultResolver, &nameServer{}
-	t.Cleanup(func() { net.DefaultResolver = before })
-	net.DefaultResolver = &net.Resolver{PreferGo: true, Dial: names.dial}
+	names := &nameServer{}
+	useNameServer(t, names.dial)
 	names.silent.Store(true)
 	c := newCluster(t, clusterOptions{exports: `
       - path: /named
