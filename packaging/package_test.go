@@ -7,11 +7,13 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
-	"reflect"
 	"runtime"
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/google/go-cmp/cmp"
+	"github.com/google/go-cmp/cmp/cmpopts"
 
 	"holdfast/internal/config"
 )
@@ -59,7 +61,7 @@ func TestPackage(t *testing.T) {
 				t.Errorf("%s has owner, group and mode %q", name, got)
 			}
 		}
-		if local, err := config.LoadLocal(filepath.Join(debian.root, config.DefaultLocalPath)); err != nil || !reflect.DeepEqual(local, defaults(t)) {
+		if local, err := config.LoadLocal(filepath.Join(debian.root, config.DefaultLocalPath)); err != nil || !cmp.Equal(local, defaults(t), cmpopts.IgnoreUnexported(config.Local{})) {
 			t.Errorf("the node's own file as it is installed says %+v, %v; want the defaults, %+v", local, err, defaults(t))
 		}
 		if got := debian.run("systemctl", "is-enabled", "holdfast"); got != "enabled\n" {

@@ -174,6 +174,9 @@ func (s *slowTaker) Write(p []byte) (int, error) {
 }
 
 func TestSlowTaker(t *testing.T) {
+	if testing.Short() {
+		t.Skip("takes a minute and gigabytes with the race detector: not with -short")
+	}
 	dir := t.TempDir() + "/spool" // which is not there at first
 	m := newMember(t, store.NewMem(), 5)
 	m.advance(600)

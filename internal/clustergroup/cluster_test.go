@@ -210,7 +210,7 @@ func (n *testNode) Client(node uint64, by string) (*api.Client, error) {
 	if leader == nil {
 		return nil, io.ErrClosedPipe
 	}
-	return apitest.Client(func(cmd cluster.Command) (cluster.Result, error) {
+	return apitest.Client(n.c.t.Context(), func(cmd cluster.Command) (cluster.Result, error) {
 		r, err := leader.Do(leader.ctx, by, cmd)
 		var forward func() error
 		if n.c.with(func() { forward, n.c.forward = n.c.forward, nil }); forward != nil {

@@ -1,6 +1,7 @@
 package paircontrol
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -39,6 +40,7 @@ var voucher = replica.Voucher{Index: 7, Term: 1}
 // world is the surroundings of node a's controller: its Raft member, the cluster and node b.
 type world struct {
 	*Controller
+	ctx   context.Context // the test's
 	state *cluster.State
 
 	mu     sync.Mutex
@@ -52,6 +54,7 @@ type world struct {
 // start runs the controller of node a. setup, unless nil, changes the world first.
 func start(t *testing.T, devices [2]config.Fence, setup func(*world)) *world {
 	w := &world{
+		ctx:    t.Context(),
 		member: replica.PairStatus{Voucher: voucher, Silent: time.Hour},
 		state: &cluster.State{Version: clusterversion.Newest, Nodes: []cluster.Node{
 			{Number: 1, Name: "a", Role: cluster.RoleData, Fence: devices[0]},
@@ -99,7 +102,7 @@ func (w *world) Leader() uint64        { return w.leader }
 
 // Client returns node b, which asks a question of its own whenever it answers one.
 func (w *world) Client(uint64, string) (*api.Client, error) {
-	return apitest.Client(func(pair.Question) (pair.Word, error) {
+	return apitest.Client(w.ctx, func(pair.Question) (pair.Word, error) {
 		var silent bool
 		var delay time.Duration
 		if w.with(func() { silent, delay = w.silent, w.delay }); silent {

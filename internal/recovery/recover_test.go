@@ -22,6 +22,7 @@ import (
 // world is a cluster of the nodes a, b and c, as node a sees it. Its volume has been without a
 // leader for a minute, as has the cluster, and the other nodes are silent.
 type world struct {
+	ctx     context.Context // the test's
 	self    uint64
 	state   cluster.State
 	status  api.Status
@@ -33,8 +34,8 @@ type world struct {
 
 const volumeID = 5
 
-func newWorld() *world {
-	w := &world{self: 1, copies: map[uint64]api.LastCopy{}, elapsed: func(time.Duration) {}}
+func newWorld(t *testing.T) *world {
+	w := &world{ctx: t.Context(), self: 1, copies: map[uint64]api.LastCopy{}, elapsed: func(time.Duration) {}}
 	w.status = api.Status{Node: "a", ID: 1, Volumes: []api.VolumeStatus{{Name: "main", Unserved: time.Minute}}}
 	w.status.Group.Leaderless = time.Minute
 	for i, name := range []string{"a", "b", "c"} {
@@ -73,7 +74,7 @@ func (w *world) Do(_ context.Context, _ string, cmd cluster.Command) (cluster.Re
 }
 
 func (w *world) Client(node uint64, _ string) (*api.Client, error) {
-	return apitest.Client(func(struct{}) ([]api.LastCopy, error) {
+	return apitest.Client(w.ctx, func(struct{}) ([]api.LastCopy, error) {
 		if c, ok := w.copies[node]; ok {
 			return []api.LastCopy{c}, nil
 		}
@@ -167,7 +168,7 @@ func TestRecover(t *testing.T) {
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				w := newWorld()
+				w := newWorld(t)
 				for _, f := range tt.setup {
 					f(w)
 				}

@@ -19,11 +19,15 @@ import (
 var ErrSilent = errors.New("the node is silent")
 
 // Client returns a client of a node that answers every request by calling answer. An *api.Error is
-// sent as a refusal; any other error but ErrSilent closes the connection.
-func Client[Request, Response any](answer func(Request) (Response, error)) *api.Client {
+// sent as a refusal; any other error but ErrSilent closes the connection. All connections end
+// with ctx: net/http keeps one whose request was cancelled while it was being made.
+func Client[Request, Response any](ctx context.Context, answer func(Request) (Response, error)) *api.Client {
 	return api.NewRemoteClient("the fake node", "", func(context.Context) (net.Conn, error) {
 		client, server := net.Pipe()
-		go serve(server, answer) // ends with the request
+		go func() {
+			defer context.AfterFunc(ctx, func() { server.Close() })()
+			serve(server, answer)
+		}()
 		return client, nil
 	})
 }
