@@ -194,6 +194,20 @@ func TestOnlyTheConflictingLockIsRevoked(t *testing.T) {
 	}
 }
 
+// Linux gives up all its locks when SEQUENCE says that some were revoked.
+func TestLinuxLearnsOfLossAtNextUse(t *testing.T) {
+	s := newFrontServer(t)
+	a, b := s.session(newFakeConn(t), "Linux NFSv4.2 a"), s.session(newFakeConn(t), "b")
+	f := a.create("f", "content")
+	wanted := lockOf(a.ok(putfh(f), lock(2, 0, 10, a.openForWriting("f"), "one"))[1])
+	s.elapse(2*time.Minute, b)
+	b.ok(putfh(f), lock(2, 0, 10, b.openForWriting("f"), "l"))
+	if flags := flagsOf(a.do(putrootfh())); flags != 0 {
+		t.Errorf("flags %#x", flags)
+	}
+	a.want(nfs.ErrExpired, putfh(f), write(wanted, 0, "x"))
+}
+
 // A courtesy client keeps its lock if the other client's request fails in any case.
 func TestFailingRequestRevokesNothing(t *testing.T) {
 	for name, request := range map[string]func(c *client, fh []byte){

@@ -288,7 +288,10 @@ func (t *Tables) StatusFlags(id ClientID) (flags uint32) {
 	if c != nil && c.revoked > 0 {
 		flags |= StatusRevoked
 	}
-	if c != nil && c.expired > 0 {
+	// Linux reacts to this flag by marking all its locks on the server as lost, without testing
+	// them (nfs4_clear_open_state). It learns of a revoked stateid from NFS4ERR_EXPIRED at its next
+	// use instead, and then gives up only that one.
+	if c != nil && c.expired > 0 && !t.IsLinux(id) {
 		flags |= StatusExpired
 	}
 	return flags
