@@ -45,7 +45,7 @@ func TestRollingUpgrade(t *testing.T) {
 
 	start := time.Now()
 	runFreely(t, c, mounts.loads())
-	out := rollAll(t, c, from, old)
+	out := rollAll(t, c, from, c.options.Binary)
 	gap := goOn(t, mounts.loads(), start, "the upgrade")
 	after, _ := releases(t, from)
 	t.Logf("from %v to %v in %v, longest gap %v\n%s", before, after, round(time.Since(start)), gap, out)
@@ -77,8 +77,8 @@ func TestRollingUpgrade(t *testing.T) {
 	checkEqual(t, c)
 }
 
-// rollAll upgrades the cluster from a node, with the program that is there before. The command for
-// each node asks this test to restart it, as ssh would, and waits.
+// rollAll upgrades the cluster by running the given binary's `roll` on one node. The command for
+// each node asks this test to restart that node, as ssh would, and waits.
 func rollAll(t *testing.T, c *Cluster, from *Node, binary string) string {
 	t.Helper()
 	wishes := t.TempDir()
