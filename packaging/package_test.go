@@ -15,7 +15,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 	"github.com/google/go-cmp/cmp/cmpopts"
 
-	"holdfast/internal/config"
+	"holdfast/internal/cluster/config"
 )
 
 // unitPath is the unit's place in the package.

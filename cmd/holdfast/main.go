@@ -7,7 +7,7 @@ import (
 	"slices"
 
 	"holdfast/internal/cli"
-	"holdfast/internal/grouprunner"
+	"holdfast/internal/failover/grouprunner"
 )
 
 // version is set by release builds with -ldflags "-X main.version=...".

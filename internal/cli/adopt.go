@@ -13,14 +13,14 @@ import (
 	"github.com/spf13/cobra"
 	"golang.org/x/sys/unix"
 
-	"holdfast/internal/adopt"
-	"holdfast/internal/api"
-	"holdfast/internal/clock"
+	"holdfast/internal/admin/api"
+	"holdfast/internal/base/clock"
+	"holdfast/internal/cli/adopt"
 	"holdfast/internal/cluster"
-	"holdfast/internal/config"
-	"holdfast/internal/datafolder"
+	"holdfast/internal/cluster/config"
+	"holdfast/internal/node/volumeserver"
+	"holdfast/internal/storage/datadir"
 	"holdfast/internal/volume"
-	"holdfast/internal/volumeserver"
 )
 
 // adopted is what `adopt` prints for programs.
@@ -172,7 +172,7 @@ func (o *options) volumesFolder(cmd *cobra.Command, group string) (string, error
 
 // groupFolder resolves the path of a group's folder for volumes, and makes sure that it is one.
 func groupFolder(path string) (string, error) {
-	if _, err := os.Stat(filepath.Join(path, datafolder.GroupMark)); err != nil {
+	if _, err := os.Stat(filepath.Join(path, datadir.GroupMark)); err != nil {
 		return "", fmt.Errorf("%s is no folder for volumes of a failover group: %w", path, err)
 	}
 	return adopt.Resolve(path)

@@ -12,9 +12,9 @@ import (
 	"github.com/spf13/cobra"
 
 	"holdfast/examples"
-	"holdfast/internal/api"
+	"holdfast/internal/admin/api"
 	"holdfast/internal/cluster"
-	"holdfast/internal/config"
+	"holdfast/internal/cluster/config"
 )
 
 // plan is what a file would change.

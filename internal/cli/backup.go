@@ -12,9 +12,9 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"holdfast/internal/api"
-	"holdfast/internal/backup"
-	"holdfast/internal/config"
+	"holdfast/internal/admin/api"
+	"holdfast/internal/cluster/config"
+	"holdfast/internal/volume/backup"
 )
 
 // saved is what a backup prints for programs.

@@ -12,8 +12,8 @@ import (
 	"testing"
 	"time"
 
-	"holdfast/internal/api"
-	"holdfast/internal/backup"
+	"holdfast/internal/admin/api"
+	"holdfast/internal/volume/backup"
 )
 
 // stream makes a backup of an empty volume, as package backup describes it. It is longer than what

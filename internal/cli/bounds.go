@@ -8,7 +8,7 @@ import (
 
 	"github.com/spf13/pflag"
 
-	"holdfast/internal/config"
+	"holdfast/internal/cluster/config"
 )
 
 // longest is the most that makes sense of what people wait for or plan.

@@ -12,9 +12,9 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"holdfast/internal/api"
+	"holdfast/internal/admin/api"
 	"holdfast/internal/cluster"
-	"holdfast/internal/identity"
+	"holdfast/internal/network/identity"
 )
 
 const defaultCertLifetime = 30 * 24 * time.Hour

@@ -16,7 +16,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"holdfast/examples"
-	"holdfast/internal/config"
+	"holdfast/internal/cluster/config"
 )
 
 var update = flag.Bool("update", false, "write the golden files anew")

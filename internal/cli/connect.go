@@ -14,13 +14,13 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"holdfast/internal/alert"
-	"holdfast/internal/api"
+	"holdfast/internal/admin/alert"
+	"holdfast/internal/admin/api"
 	"holdfast/internal/cluster"
-	"holdfast/internal/config"
-	"holdfast/internal/identity"
-	"holdfast/internal/link"
-	"holdfast/internal/replica"
+	"holdfast/internal/cluster/config"
+	"holdfast/internal/network/identity"
+	"holdfast/internal/network/link"
+	"holdfast/internal/raft/replica"
 )
 
 // client returns a client for the node that the flags name.

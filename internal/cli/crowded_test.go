@@ -6,7 +6,7 @@ import (
 	"strings"
 	"testing"
 
-	"holdfast/internal/api"
+	"holdfast/internal/admin/api"
 )
 
 // TestCrowded makes volumes on nodes that have too many.

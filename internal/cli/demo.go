@@ -10,8 +10,8 @@ import (
 	"github.com/spf13/cobra"
 	"golang.org/x/term"
 
-	"holdfast/internal/demo"
-	"holdfast/internal/loadgen"
+	"holdfast/internal/cli/demo"
+	"holdfast/internal/cli/loadgen"
 )
 
 func newDemo(o *options) *cobra.Command {

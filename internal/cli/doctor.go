@@ -8,8 +8,8 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"holdfast/internal/config"
-	"holdfast/internal/doctor"
+	"holdfast/internal/admin/doctor"
+	"holdfast/internal/cluster/config"
 )
 
 // serviceUser is whom the systemd unit runs a node as.

@@ -8,11 +8,11 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"holdfast/internal/address"
-	"holdfast/internal/api"
+	"holdfast/internal/admin/api"
+	"holdfast/internal/cli/drill"
 	"holdfast/internal/cluster"
-	"holdfast/internal/config"
-	"holdfast/internal/drill"
+	"holdfast/internal/cluster/config"
+	"holdfast/internal/network/address"
 )
 
 // rehearsal is what a drill prints for programs.

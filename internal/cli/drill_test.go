@@ -5,10 +5,10 @@ import (
 	"strings"
 	"testing"
 
-	"holdfast/internal/api"
+	"holdfast/internal/admin/api"
+	"holdfast/internal/cli/drill"
 	"holdfast/internal/cluster"
-	"holdfast/internal/config"
-	"holdfast/internal/drill"
+	"holdfast/internal/cluster/config"
 )
 
 func TestPrintDrill(t *testing.T) {

@@ -7,8 +7,8 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"holdfast/internal/config"
-	"holdfast/internal/export"
+	"holdfast/internal/cluster/config"
+	"holdfast/internal/nfs/export"
 )
 
 func newExport(o *options) *cobra.Command {

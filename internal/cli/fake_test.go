@@ -17,16 +17,16 @@ import (
 	"testing"
 	"time"
 
-	"holdfast/internal/alert"
-	"holdfast/internal/api"
+	"holdfast/internal/admin/alert"
+	"holdfast/internal/admin/api"
+	"holdfast/internal/admin/doctor"
+	"holdfast/internal/admin/report"
 	"holdfast/internal/cluster"
-	"holdfast/internal/config"
-	"holdfast/internal/doctor"
+	"holdfast/internal/cluster/config"
 	"holdfast/internal/failover"
-	"holdfast/internal/identity"
-	"holdfast/internal/placement"
-	"holdfast/internal/report"
-	"holdfast/internal/vfs"
+	"holdfast/internal/network/identity"
+	"holdfast/internal/node/placement"
+	"holdfast/internal/storage/vfs"
 )
 
 // began is when the clusters of the tests were made.

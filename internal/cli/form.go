@@ -15,9 +15,9 @@ import (
 	"github.com/spf13/cobra"
 
 	"holdfast/internal/cluster"
-	"holdfast/internal/config"
-	"holdfast/internal/identity"
-	"holdfast/internal/join"
+	"holdfast/internal/cluster/config"
+	"holdfast/internal/cluster/join"
+	"holdfast/internal/network/identity"
 )
 
 // formFlags say how this machine becomes a node.

@@ -9,9 +9,9 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"holdfast/internal/api"
+	"holdfast/internal/admin/api"
+	"holdfast/internal/admin/report"
 	"holdfast/internal/cluster"
-	"holdfast/internal/report"
 )
 
 // groupOf finds a failover group in a state.

@@ -11,10 +11,10 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"holdfast/internal/api"
+	"holdfast/internal/admin/api"
+	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
-	"holdfast/internal/config"
-	"holdfast/internal/wait"
+	"holdfast/internal/cluster/config"
 )
 
 func newGroupAccept(o *options) *cobra.Command {

@@ -9,7 +9,7 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
-	"holdfast/internal/config"
+	"holdfast/internal/cluster/config"
 )
 
 // groupFlags are what can be said of a failover group.

@@ -3,7 +3,7 @@ package cli
 import (
 	"testing"
 
-	"holdfast/internal/api"
+	"holdfast/internal/admin/api"
 	"holdfast/internal/cluster"
 )
 

@@ -11,13 +11,13 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"holdfast/internal/config"
-	"holdfast/internal/migrate"
-	"holdfast/internal/migrate/exports"
-	"holdfast/internal/migrate/ganesha"
-	"holdfast/internal/migrate/heartbeat"
-	"holdfast/internal/migrate/pacemaker"
-	"holdfast/internal/migrate/reactor"
+	"holdfast/internal/cli/migrate"
+	"holdfast/internal/cli/migrate/exports"
+	"holdfast/internal/cli/migrate/ganesha"
+	"holdfast/internal/cli/migrate/heartbeat"
+	"holdfast/internal/cli/migrate/pacemaker"
+	"holdfast/internal/cli/migrate/reactor"
+	"holdfast/internal/cluster/config"
 )
 
 // importSources are the kinds of files that import reads, as --from names them. The first one is

@@ -10,7 +10,7 @@ import (
 
 func TestImport(t *testing.T) {
 	s := newSession(newFake(t))
-	const folder = "../migrate/testdata/"
+	const folder = "migrate/testdata/"
 	s.run(ExitOK, "import", folder+"office.exports", folder+"office.conf", "--volume", "office", "--address", "10.0.0.50/24,fd00::50/64")
 	s.run(ExitOK, "import", folder+"nothing.exports", "-o", "json")
 	s.run(ExitAttention, "import", folder+"order.conf", "-o", "json")
@@ -36,7 +36,7 @@ func TestImport(t *testing.T) {
 
 // TestImportApply applies what is made of all files that the sources are tried with.
 func TestImportApply(t *testing.T) {
-	files, err := filepath.Glob("../migrate/testdata/*.*")
+	files, err := filepath.Glob("migrate/testdata/*.*")
 	if err != nil {
 		t.Fatal(err)
 	}

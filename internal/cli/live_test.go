@@ -10,8 +10,8 @@ import (
 	"testing"
 	"time"
 
-	"holdfast/internal/api"
-	"holdfast/internal/link/linktest"
+	"holdfast/internal/admin/api"
+	"holdfast/internal/network/link/linktest"
 )
 
 // freePort returns a loopback address and port that no other test takes.

@@ -7,7 +7,7 @@ import (
 	"strings"
 	"time"
 
-	"holdfast/internal/api"
+	"holdfast/internal/admin/api"
 )
 
 // nagiosTimeout is shorter than the ten seconds after which Nagios and its kin give a check up.

@@ -4,7 +4,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"holdfast/internal/cluster"
-	"holdfast/internal/config"
+	"holdfast/internal/cluster/config"
 )
 
 func newNodeFence(o *options) *cobra.Command {

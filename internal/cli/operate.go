@@ -5,7 +5,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"holdfast/internal/api"
+	"holdfast/internal/admin/api"
 )
 
 // withVolume makes a command of run, which gets the volume that is named, or the only one there is.

@@ -7,7 +7,7 @@ import (
 	"net/netip"
 	"strings"
 
-	"holdfast/internal/config"
+	"holdfast/internal/cluster/config"
 )
 
 // peer completes where the other nodes are to reach this one by what the machine's file says.

@@ -11,12 +11,12 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"holdfast/internal/adopt"
-	"holdfast/internal/api"
+	"holdfast/internal/admin/api"
+	"holdfast/internal/cli/adopt"
 	"holdfast/internal/cluster"
-	"holdfast/internal/config"
-	"holdfast/internal/datafolder"
-	"holdfast/internal/volumeserver"
+	"holdfast/internal/cluster/config"
+	"holdfast/internal/node/volumeserver"
+	"holdfast/internal/storage/datadir"
 )
 
 func newVolumeRelease(o *options) *cobra.Command {
@@ -169,10 +169,10 @@ func (o *options) endVolume(cmd *cobra.Command, site *adopt.Site, data, name, to
 	if err != nil {
 		return nil, err
 	}
-	files := datafolder.Folder{Path: data}
+	files := datadir.Folder{Path: data}
 	dir := files.Volume(name, v.ID)
 	if v.OnGroup() {
-		if err := datafolder.CheckStamp(dir, v.Stamp()); err != nil {
+		if err := datadir.CheckStamp(dir, v.Stamp()); err != nil {
 			return nil, err
 		}
 	}

@@ -6,10 +6,10 @@ import (
 	"path/filepath"
 	"testing"
 
-	"holdfast/internal/api"
+	"holdfast/internal/admin/api"
 	"holdfast/internal/cluster"
-	"holdfast/internal/config"
-	"holdfast/internal/datafolder"
+	"holdfast/internal/cluster/config"
+	"holdfast/internal/storage/datadir"
 )
 
 // TestReleaseWithoutAnswer: the cluster deletes the volume after the command has given up.
@@ -20,7 +20,7 @@ func TestReleaseWithoutAnswer(t *testing.T) {
 	f.must(cluster.Command{AddVolume: &cluster.AddVolume{Spec: spec}})
 	f.err = api.Errorf(http.StatusServiceUnavailable, "the cluster has no leader")
 	s := newSession(f)
-	data := datafolder.Folder{Path: s.dir}
+	data := datadir.Folder{Path: s.dir}
 	dir := data.Volume("files", 1)
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		t.Fatal(err)

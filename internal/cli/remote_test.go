@@ -12,14 +12,14 @@ import (
 	"testing"
 	"time"
 
-	"holdfast/internal/api"
+	"holdfast/internal/admin/api"
+	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/cluster"
-	"holdfast/internal/clusterversion"
-	"holdfast/internal/config"
-	"holdfast/internal/identity"
-	"holdfast/internal/join"
-	"holdfast/internal/link"
-	"holdfast/internal/replica"
+	"holdfast/internal/cluster/config"
+	"holdfast/internal/cluster/join"
+	"holdfast/internal/network/identity"
+	"holdfast/internal/network/link"
+	"holdfast/internal/raft/replica"
 )
 
 // port makes f answer on a port, as a node does: the API for those with a certificate, and machines

@@ -17,9 +17,9 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"holdfast/internal/api"
+	"holdfast/internal/admin/api"
 	"holdfast/internal/cluster"
-	"holdfast/internal/config"
+	"holdfast/internal/cluster/config"
 )
 
 // Exit codes, the same for every command.

@@ -6,9 +6,9 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"holdfast/internal/api"
-	"holdfast/internal/config"
-	"holdfast/internal/grouprunner"
+	"holdfast/internal/admin/api"
+	"holdfast/internal/cluster/config"
+	"holdfast/internal/failover/grouprunner"
 )
 
 // volumeMounts is made by the package, and holdfast.service may write in what is mounted there.

@@ -9,9 +9,9 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"holdfast/internal/config"
+	"holdfast/internal/base/systemd"
+	"holdfast/internal/cluster/config"
 	"holdfast/internal/node"
-	"holdfast/internal/systemd"
 )
 
 func newServe(o *options) *cobra.Command {

@@ -13,10 +13,10 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"holdfast/internal/alert"
-	"holdfast/internal/api"
+	"holdfast/internal/admin/alert"
+	"holdfast/internal/admin/api"
 	"holdfast/internal/cluster"
-	"holdfast/internal/config"
+	"holdfast/internal/cluster/config"
 )
 
 // forceFlag is for what a person may know better than the nodes.

@@ -11,12 +11,12 @@ import (
 	"testing"
 	"time"
 
-	"holdfast/internal/api"
+	"holdfast/internal/admin/api"
+	"holdfast/internal/admin/doctor"
+	"holdfast/internal/admin/report"
 	"holdfast/internal/cluster"
-	"holdfast/internal/config"
-	"holdfast/internal/doctor"
-	"holdfast/internal/placement"
-	"holdfast/internal/report"
+	"holdfast/internal/cluster/config"
+	"holdfast/internal/node/placement"
 )
 
 // The tests here type what a person types, against a node with the cluster's real state machine,

@@ -9,10 +9,10 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"holdfast/internal/api"
+	"holdfast/internal/admin/api"
+	"holdfast/internal/admin/report"
+	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/cluster"
-	"holdfast/internal/clusterversion"
-	"holdfast/internal/report"
 )
 
 // standbyTimeout is how long standby and drain wait for volumes to move.

@@ -6,8 +6,8 @@ import (
 	"slices"
 	"strings"
 
-	"holdfast/internal/api"
-	"holdfast/internal/report"
+	"holdfast/internal/admin/api"
+	"holdfast/internal/admin/report"
 )
 
 // groupRefusal says why a failover group cannot do without a node; nil if none has that name.

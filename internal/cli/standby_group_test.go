@@ -4,8 +4,8 @@ import (
 	"slices"
 	"testing"
 
-	"holdfast/internal/api"
-	"holdfast/internal/report"
+	"holdfast/internal/admin/api"
+	"holdfast/internal/admin/report"
 )
 
 // withGroup is a cluster of a, b and w without volumes, in which a runs the group web.

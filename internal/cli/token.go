@@ -8,9 +8,9 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"holdfast/internal/api"
+	"holdfast/internal/admin/api"
 	"holdfast/internal/cluster"
-	"holdfast/internal/replica"
+	"holdfast/internal/raft/replica"
 )
 
 // tokenFlags say what a token is for.

@@ -12,7 +12,7 @@ import (
 	"syscall"
 	"time"
 
-	"holdfast/internal/api"
+	"holdfast/internal/admin/api"
 )
 
 // unit is the service that the packages install.

@@ -12,8 +12,8 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
-	"holdfast/internal/config"
-	"holdfast/internal/export"
+	"holdfast/internal/cluster/config"
+	"holdfast/internal/nfs/export"
 )
 
 // volumeFlags are what can be said of a volume.

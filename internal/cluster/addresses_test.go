@@ -5,7 +5,7 @@ import (
 	"strings"
 	"testing"
 
-	"holdfast/internal/config"
+	"holdfast/internal/cluster/config"
 )
 
 // more returns a volume with several addresses.

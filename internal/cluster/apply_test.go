@@ -10,10 +10,10 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"holdfast/internal/clusterversion"
-	"holdfast/internal/config"
-	"holdfast/internal/replica"
-	"holdfast/internal/vfs/simdisk"
+	"holdfast/internal/base/clusterversion"
+	"holdfast/internal/cluster/config"
+	"holdfast/internal/raft/replica"
+	"holdfast/internal/storage/vfs/simdisk"
 )
 
 func TestTokens(t *testing.T) {

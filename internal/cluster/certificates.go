@@ -6,7 +6,7 @@ import (
 	"strings"
 	"time"
 
-	"holdfast/internal/clusterversion"
+	"holdfast/internal/base/clusterversion"
 )
 
 // maxCertificates bounds the administrators' certificates that can be in use at a time.

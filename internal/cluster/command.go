@@ -7,8 +7,8 @@ import (
 	"strconv"
 	"time"
 
-	"holdfast/internal/config"
-	"holdfast/internal/replica"
+	"holdfast/internal/cluster/config"
+	"holdfast/internal/raft/replica"
 )
 
 // Command is an entry of the cluster's log: exactly one of the pointers is set.

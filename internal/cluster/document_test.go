@@ -5,8 +5,8 @@ import (
 	"os"
 	"testing"
 
-	"holdfast/internal/vfs"
-	"holdfast/internal/vfs/simdisk"
+	"holdfast/internal/storage/vfs"
+	"holdfast/internal/storage/vfs/simdisk"
 )
 
 // TestStoredState reads a state as an earlier build has stored it, and wants it to be written in

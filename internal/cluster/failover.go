@@ -5,8 +5,8 @@ import (
 	"slices"
 	"time"
 
-	"holdfast/internal/clusterversion"
-	"holdfast/internal/config"
+	"holdfast/internal/base/clusterversion"
+	"holdfast/internal/cluster/config"
 )
 
 // FailoverGroup is a group of resources that one node has at a time. Who has it, Holder says, from

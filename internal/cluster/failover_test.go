@@ -6,8 +6,8 @@ import (
 	"testing"
 	"time"
 
-	"holdfast/internal/clusterversion"
-	"holdfast/internal/config"
+	"holdfast/internal/base/clusterversion"
+	"holdfast/internal/cluster/config"
 )
 
 func groupSpec(name string) config.GroupSpec {

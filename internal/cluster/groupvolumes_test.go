@@ -4,7 +4,7 @@ import (
 	"slices"
 	"testing"
 
-	"holdfast/internal/config"
+	"holdfast/internal/cluster/config"
 )
 
 func TestGroupVolumes(t *testing.T) {

@@ -6,9 +6,9 @@ import (
 	"testing"
 	"time"
 
-	"holdfast/internal/clusterversion"
-	"holdfast/internal/config"
-	"holdfast/internal/vfs/simdisk"
+	"holdfast/internal/base/clusterversion"
+	"holdfast/internal/cluster/config"
+	"holdfast/internal/storage/vfs/simdisk"
 )
 
 // bench applies commands to a machine on a simulated disk.

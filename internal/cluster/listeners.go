@@ -1,6 +1,6 @@
 package cluster
 
-import "holdfast/internal/config"
+import "holdfast/internal/cluster/config"
 
 // Peers returns the data nodes' own addresses, host and port, by their names.
 func (s *State) Peers() map[string]string {

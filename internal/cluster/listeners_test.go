@@ -4,7 +4,7 @@ import (
 	"strings"
 	"testing"
 
-	"holdfast/internal/config"
+	"holdfast/internal/cluster/config"
 )
 
 // TestCheckListeners gives volumes ports that nodes or other volumes have.

@@ -13,9 +13,9 @@ import (
 	"sync"
 	"sync/atomic"
 
-	"holdfast/internal/clusterversion"
-	"holdfast/internal/replica"
-	"holdfast/internal/vfs"
+	"holdfast/internal/base/clusterversion"
+	"holdfast/internal/raft/replica"
+	"holdfast/internal/storage/vfs"
 )
 
 // Machine is the state machine of the cluster's raft group, and where its state is kept: a file

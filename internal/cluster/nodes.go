@@ -6,9 +6,9 @@ import (
 	"slices"
 	"strings"
 
-	"holdfast/internal/clusterversion"
-	"holdfast/internal/config"
-	"holdfast/internal/replica"
+	"holdfast/internal/base/clusterversion"
+	"holdfast/internal/cluster/config"
+	"holdfast/internal/raft/replica"
 )
 
 // nodeList names all nodes, for messages.

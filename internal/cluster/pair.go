@@ -3,7 +3,7 @@ package cluster
 import (
 	"cmp"
 
-	"holdfast/internal/clusterversion"
+	"holdfast/internal/base/clusterversion"
 )
 
 // Partner returns the other node, if the cluster has two data nodes and no third one.

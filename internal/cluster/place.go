@@ -5,7 +5,7 @@ import (
 	"slices"
 	"time"
 
-	"holdfast/internal/config"
+	"holdfast/internal/cluster/config"
 )
 
 // Observed is what the leader of a resource sees.

@@ -5,8 +5,8 @@ import (
 	"testing"
 	"time"
 
-	"holdfast/internal/config"
-	"holdfast/internal/replica"
+	"holdfast/internal/cluster/config"
+	"holdfast/internal/raft/replica"
 )
 
 func TestPlace(t *testing.T) {

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"time"
 
-	"holdfast/internal/config"
+	"holdfast/internal/cluster/config"
 )
 
 // Runners is what the cluster's leader sees of those that run failover groups, one on each node.

@@ -4,8 +4,8 @@ import (
 	"fmt"
 	"slices"
 
-	"holdfast/internal/clusterversion"
-	"holdfast/internal/replica"
+	"holdfast/internal/base/clusterversion"
+	"holdfast/internal/raft/replica"
 )
 
 // Plan returns what the cluster should do next by itself: move copies to nodes that joined or from

@@ -4,9 +4,9 @@ import (
 	"slices"
 	"strings"
 
-	"holdfast/internal/clusterversion"
-	"holdfast/internal/config"
-	"holdfast/internal/replica"
+	"holdfast/internal/base/clusterversion"
+	"holdfast/internal/cluster/config"
+	"holdfast/internal/raft/replica"
 )
 
 // Recover lets volumes continue, after a person has decided so, with the copy of one node, where

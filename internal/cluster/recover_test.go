@@ -4,8 +4,8 @@ import (
 	"slices"
 	"testing"
 
-	"holdfast/internal/clusterversion"
-	"holdfast/internal/replica"
+	"holdfast/internal/base/clusterversion"
+	"holdfast/internal/raft/replica"
 )
 
 // TestRecoverVolume has a volume continue with one copy: in another group, and with new copies

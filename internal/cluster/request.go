@@ -10,8 +10,8 @@ import (
 	"strings"
 	"unicode"
 
-	"holdfast/internal/clusterversion"
-	"holdfast/internal/config"
+	"holdfast/internal/base/clusterversion"
+	"holdfast/internal/cluster/config"
 )
 
 // What is checked of a command before it is proposed, and not when it is applied, as releases may

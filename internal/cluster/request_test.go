@@ -3,8 +3,8 @@ package cluster
 import (
 	"testing"
 
-	"holdfast/internal/clusterversion"
-	"holdfast/internal/config"
+	"holdfast/internal/base/clusterversion"
+	"holdfast/internal/cluster/config"
 )
 
 // TestCheckVersion wants nothing proposed that nodes of an earlier release would leave out.

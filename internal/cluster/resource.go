@@ -1,6 +1,6 @@
 package cluster
 
-import "holdfast/internal/config"
+import "holdfast/internal/cluster/config"
 
 // Resource is something that nodes keep together and one of them leads, as Plan and Place see it. A
 // Volume is one.

@@ -4,8 +4,8 @@ import (
 	"cmp"
 	"slices"
 
-	"holdfast/internal/identity"
-	"holdfast/internal/replica"
+	"holdfast/internal/network/identity"
+	"holdfast/internal/raft/replica"
 )
 
 // Party is who asks a node for something, as far as that decides what is done for him.

@@ -7,9 +7,9 @@ import (
 	"testing"
 	"time"
 
-	"holdfast/internal/config"
-	"holdfast/internal/identity"
-	"holdfast/internal/replica"
+	"holdfast/internal/cluster/config"
+	"holdfast/internal/network/identity"
+	"holdfast/internal/raft/replica"
 )
 
 // TestRights says of each party what it may do. Whoever adds a right decides here who has it.

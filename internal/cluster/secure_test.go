@@ -4,8 +4,8 @@ import (
 	"slices"
 	"testing"
 
-	"holdfast/internal/clusterversion"
-	"holdfast/internal/config"
+	"holdfast/internal/base/clusterversion"
+	"holdfast/internal/cluster/config"
 )
 
 // Exports from before go on to let in clients from any port; those that are made later do not say

@@ -7,10 +7,10 @@ import (
 	"slices"
 	"time"
 
-	"holdfast/internal/clusterversion"
-	"holdfast/internal/config"
-	"holdfast/internal/replica"
-	"holdfast/internal/replica/transport"
+	"holdfast/internal/base/clusterversion"
+	"holdfast/internal/cluster/config"
+	"holdfast/internal/raft/replica"
+	"holdfast/internal/raft/transport"
 )
 
 // OwnGroup is the number of the raft group that replicates the State; volumes have groups of their

@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"slices"
 
-	"holdfast/internal/export"
+	"holdfast/internal/nfs/export"
 )
 
 // Unmet is a setting that the cluster cannot honour as it is.

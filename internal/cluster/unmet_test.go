@@ -3,8 +3,8 @@ package cluster
 import (
 	"testing"
 
-	"holdfast/internal/clusterversion"
-	"holdfast/internal/config"
+	"holdfast/internal/base/clusterversion"
+	"holdfast/internal/cluster/config"
 )
 
 func TestUnmet(t *testing.T) {

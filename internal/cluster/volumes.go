@@ -9,8 +9,8 @@ import (
 	"slices"
 	"strings"
 
-	"holdfast/internal/clusterversion"
-	"holdfast/internal/config"
+	"holdfast/internal/base/clusterversion"
+	"holdfast/internal/cluster/config"
 )
 
 // maxVolumes bounds the raft groups of a cluster.

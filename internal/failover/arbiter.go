@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"holdfast/internal/cluster"
-	"holdfast/internal/config"
+	"holdfast/internal/cluster/config"
 )
 
 // Arbiter answers the machines that ask whether they may run their groups. It is for the leader of

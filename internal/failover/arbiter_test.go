@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"holdfast/internal/cluster"
-	"holdfast/internal/config"
+	"holdfast/internal/cluster/config"
 )
 
 // TestConfirm wants a machine that comes back just when a person says that it is off not to run its

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"holdfast/internal/cluster"
-	"holdfast/internal/config"
+	"holdfast/internal/cluster/config"
 )
 
 // Fence is the fencing device of another machine.

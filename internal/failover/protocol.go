@@ -4,7 +4,7 @@ import (
 	"net/netip"
 	"time"
 
-	"holdfast/internal/config"
+	"holdfast/internal/cluster/config"
 )
 
 // Report is what a machine tells when it asks whether it may run its groups.

@@ -8,7 +8,7 @@ import (
 	"slices"
 	"time"
 
-	"holdfast/internal/config"
+	"holdfast/internal/cluster/config"
 )
 
 // Tenant decides what a machine does with the groups that it has. Whoever runs it tells it what the

@@ -10,8 +10,8 @@ import (
 	"time"
 
 	"holdfast/internal/cluster"
-	"holdfast/internal/config"
-	"holdfast/internal/nfsclient"
+	"holdfast/internal/cluster/config"
+	"holdfast/internal/wire/nfsclient"
 )
 
 // TestAddresses mounts a volume at two addresses of IPv4 and one of IPv6, kills its leader, and

@@ -8,11 +8,11 @@ import (
 	"slices"
 
 	"holdfast/internal/cluster"
-	"holdfast/internal/datafolder"
-	"holdfast/internal/ledger"
-	"holdfast/internal/replica"
+	"holdfast/internal/node/volumeserver"
+	"holdfast/internal/raft/replica"
+	"holdfast/internal/storage/datadir"
+	"holdfast/internal/storage/ledger"
 	"holdfast/internal/volume"
-	"holdfast/internal/volumeserver"
 )
 
 // restoredHere reports whether a volume begins at this node with what was restored.
@@ -29,7 +29,7 @@ func (n *Node) fetchRestored(v *cluster.Volume, dir string) error {
 	if _, err := os.Stat(dir); err == nil {
 		return nil // it was fetched before a crash
 	}
-	from := n.folder.Join(datafolder.Restored, v.Restored)
+	from := n.folder.Join(datadir.Restored, v.Restored)
 	if _, err := os.Stat(from); err != nil {
 		return fmt.Errorf("what was restored from the backup is gone: delete the volume and restore it again (%w)", err)
 	}

@@ -4,10 +4,10 @@ import (
 	"context"
 	"time"
 
+	"holdfast/internal/admin/report"
+	"holdfast/internal/base/clusterversion"
+	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
-	"holdfast/internal/clusterversion"
-	"holdfast/internal/report"
-	"holdfast/internal/wait"
 )
 
 const (

@@ -6,10 +6,10 @@ import (
 	"net/http"
 	"slices"
 
-	"holdfast/internal/api"
+	"holdfast/internal/admin/api"
+	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/cluster"
-	"holdfast/internal/clusterversion"
-	"holdfast/internal/config"
+	"holdfast/internal/cluster/config"
 	"holdfast/internal/failover"
 )
 

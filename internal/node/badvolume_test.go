@@ -8,8 +8,8 @@ import (
 	"testing"
 
 	"holdfast/internal/cluster"
-	"holdfast/internal/nfsclient"
-	"holdfast/internal/store"
+	"holdfast/internal/storage/store"
+	"holdfast/internal/wire/nfsclient"
 )
 
 // sickStore calls fault before some of its operations.

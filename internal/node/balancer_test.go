@@ -11,8 +11,8 @@ import (
 	"testing"
 	"time"
 
-	"holdfast/internal/nfsclient"
-	"holdfast/internal/rpc"
+	"holdfast/internal/wire/nfsclient"
+	"holdfast/internal/wire/rpc"
 )
 
 // testBalancer is a TCP balancer in front of one address. It begins each connection with a header,

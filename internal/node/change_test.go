@@ -19,14 +19,14 @@ import (
 	"testing"
 	"time"
 
-	"holdfast/internal/api"
+	"holdfast/internal/admin/api"
 	"holdfast/internal/cluster"
-	"holdfast/internal/config"
-	"holdfast/internal/datafolder"
-	"holdfast/internal/identity"
-	"holdfast/internal/join"
-	"holdfast/internal/link"
-	"holdfast/internal/nfsclient"
+	"holdfast/internal/cluster/config"
+	"holdfast/internal/cluster/join"
+	"holdfast/internal/network/identity"
+	"holdfast/internal/network/link"
+	"holdfast/internal/storage/datadir"
+	"holdfast/internal/wire/nfsclient"
 )
 
 var twoAndWitness = []cluster.Role{cluster.RoleData, cluster.RoleData, cluster.RoleWitness}
@@ -121,7 +121,7 @@ func TestRebuildCopy(t *testing.T) {
 	c.mustWrite(cl, "f", content)
 	rotten := c.other(c.leader())
 	c.mustStop(rotten)
-	if n := rot(t, filepath.Join(rotten.dir, datafolder.Volumes), content[:64]); n != 1 {
+	if n := rot(t, filepath.Join(rotten.dir, datadir.Volumes), content[:64]); n != 1 {
 		t.Fatalf("%d files hold the client's data", n)
 	}
 	c.start(rotten)

@@ -6,8 +6,8 @@ import (
 	"sync"
 	"testing"
 
-	"holdfast/internal/api"
-	"holdfast/internal/nfsclient"
+	"holdfast/internal/admin/api"
+	"holdfast/internal/wire/nfsclient"
 )
 
 // TestCheckDuringRebuild compares while a node is being given a snapshot: check must come to an end

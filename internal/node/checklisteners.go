@@ -8,7 +8,7 @@ import (
 	"strconv"
 
 	"holdfast/internal/cluster"
-	"holdfast/internal/config"
+	"holdfast/internal/cluster/config"
 )
 
 // checkListeners checks where volumes would listen against where the nodes and the other volumes

@@ -5,7 +5,7 @@ import (
 	"testing"
 
 	"holdfast/internal/cluster"
-	"holdfast/internal/nfsclient"
+	"holdfast/internal/wire/nfsclient"
 )
 
 // TestRelease asks who holds a lock, from a node that does not lead, and takes it away from him.

@@ -8,8 +8,8 @@ import (
 	"testing"
 	"time"
 
-	"holdfast/internal/api"
-	"holdfast/internal/doctor"
+	"holdfast/internal/admin/api"
+	"holdfast/internal/admin/doctor"
 )
 
 // skewed is a cluster of three nodes, and a function that sets the clock of one of them ahead of

@@ -17,12 +17,12 @@ import (
 	"testing"
 	"time"
 
-	"holdfast/internal/api"
+	"holdfast/internal/admin/api"
+	"holdfast/internal/cli/loadgen"
 	"holdfast/internal/cluster"
-	"holdfast/internal/config"
-	"holdfast/internal/join"
-	"holdfast/internal/loadgen"
-	"holdfast/internal/nfsclient"
+	"holdfast/internal/cluster/config"
+	"holdfast/internal/cluster/join"
+	"holdfast/internal/wire/nfsclient"
 )
 
 // testTimeout bounds what a test waits for: enough for a machine with much else to do.

@@ -17,10 +17,10 @@ import (
 
 	"github.com/cockroachdb/pebble/v2"
 
-	"holdfast/internal/api"
+	"holdfast/internal/admin/api"
 	"holdfast/internal/cluster"
-	"holdfast/internal/datafolder"
-	"holdfast/internal/nfsclient"
+	"holdfast/internal/storage/datadir"
+	"holdfast/internal/wire/nfsclient"
 )
 
 // text returns random text that no compression shortens by much.
@@ -34,7 +34,7 @@ func text(n int) string {
 // tables are made one without deleted keys, so that nothing is compacted soon after the start.
 func damageMetadata(t *testing.T, n *testNode, text string) {
 	t.Helper()
-	dirs, err := filepath.Glob(filepath.Join(n.dir, datafolder.Volumes, "v-*", storeFolder, "meta", "db-*"))
+	dirs, err := filepath.Glob(filepath.Join(n.dir, datadir.Volumes, "v-*", storeFolder, "meta", "db-*"))
 	if err != nil || len(dirs) != 1 {
 		t.Fatalf("databases: %v, %v", dirs, err)
 	}
@@ -169,7 +169,7 @@ func (r *rotten) handedOver() {
 
 func (r *rotten) markFile() string {
 	r.t.Helper()
-	dirs, err := filepath.Glob(filepath.Join(r.bad.dir, datafolder.Volumes, "v-*"))
+	dirs, err := filepath.Glob(filepath.Join(r.bad.dir, datadir.Volumes, "v-*"))
 	if err != nil || len(dirs) != 1 {
 		r.t.Fatalf("folders of the volume: %v, %v", dirs, err)
 	}
@@ -412,7 +412,7 @@ func TestRebuildOfGood(t *testing.T) {
 	c.mustWrite(cl, "f", content)
 	c.inSync(3)
 	bad := c.leader()
-	objects, err := filepath.Glob(filepath.Join(bad.dir, datafolder.Volumes, "v-*", storeFolder, "objects", "*", "*"))
+	objects, err := filepath.Glob(filepath.Join(bad.dir, datadir.Volumes, "v-*", storeFolder, "objects", "*", "*"))
 	if err != nil || len(objects) != 1 {
 		t.Fatalf("objects: %v, %v", objects, err)
 	}
@@ -435,7 +435,7 @@ func TestRebuildOfGood(t *testing.T) {
 		t.Errorf("a check says of the file that differs: %+v, %v", res, err)
 	}
 	state := c.remake(bad)
-	if kept, err := filepath.Glob(filepath.Join(bad.dir, datafolder.Kept, "v-*", storeFolder, "objects", "*", "*")); err != nil || len(kept) == 0 {
+	if kept, err := filepath.Glob(filepath.Join(bad.dir, datadir.Kept, "v-*", storeFolder, "objects", "*", "*")); err != nil || len(kept) == 0 {
 		t.Errorf("what was replaced is not kept: %v", err)
 	}
 	// It must not even begin: the new member might need a snapshot before the lead has moved.

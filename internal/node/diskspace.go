@@ -7,13 +7,13 @@ import (
 	"os"
 	"slices"
 
-	"holdfast/internal/capacity"
 	"holdfast/internal/cluster"
-	"holdfast/internal/datafolder"
-	"holdfast/internal/replica"
-	"holdfast/internal/vfs"
-	"holdfast/internal/volumeserver"
-	"holdfast/internal/wal"
+	"holdfast/internal/node/capacity"
+	"holdfast/internal/node/volumeserver"
+	"holdfast/internal/raft/replica"
+	"holdfast/internal/storage/datadir"
+	"holdfast/internal/storage/vfs"
+	"holdfast/internal/storage/wal"
 )
 
 // makeSpace frees space if the disk is full, before the node writes anything: the ballast, copies
@@ -22,19 +22,19 @@ func (n *Node) makeSpace() error {
 	if full, err := n.disk.PrepareStart(); err != nil || !full {
 		return err
 	}
-	volumes, err := os.ReadDir(n.folder.Join(datafolder.Volumes))
+	volumes, err := os.ReadDir(n.folder.Join(datadir.Volumes))
 	if err != nil && !errors.Is(err, os.ErrNotExist) {
 		return fmt.Errorf("free space: %w", err)
 	}
 	for _, v := range volumes {
-		if err := wal.RemoveSpares(vfs.OS(), n.folder.Join(datafolder.Volumes, v.Name(), "log")); err != nil {
+		if err := wal.RemoveSpares(vfs.OS(), n.folder.Join(datadir.Volumes, v.Name(), "log")); err != nil {
 			return fmt.Errorf("free space: %w", err)
 		}
-		if err := volumeserver.DiscardPartial(n.folder.Join(datafolder.Volumes, v.Name()), n.folder.ToTrash, n.log); err != nil {
+		if err := volumeserver.DiscardPartial(n.folder.Join(datadir.Volumes, v.Name()), n.folder.ToTrash, n.log); err != nil {
 			n.log.Error("what was received of a copy cannot be thrown away", "folder", v.Name(), "err", err)
 		}
 	}
-	if err := os.RemoveAll(n.folder.Join(datafolder.Trash)); err != nil {
+	if err := os.RemoveAll(n.folder.Join(datadir.Trash)); err != nil {
 		return fmt.Errorf("free space: %w", err)
 	}
 	return nil

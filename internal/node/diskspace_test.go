@@ -15,12 +15,12 @@ import (
 	"syscall"
 	"testing"
 
-	"holdfast/internal/api"
+	"holdfast/internal/admin/api"
 	"holdfast/internal/cluster"
-	"holdfast/internal/config"
-	"holdfast/internal/datafolder"
-	"holdfast/internal/replica"
-	"holdfast/internal/vfs"
+	"holdfast/internal/cluster/config"
+	"holdfast/internal/raft/replica"
+	"holdfast/internal/storage/datadir"
+	"holdfast/internal/storage/vfs"
 )
 
 // smallDisk stands for the disk of one node, whose other files do not count; those of others are
@@ -39,7 +39,7 @@ func (d *smallDisk) space(data string) (free, total uint64, err error) {
 	if filepath.Base(data) != d.node {
 		return large, large, nil
 	}
-	used := usage(filepath.Join(data, datafolder.Volumes)) + usage(filepath.Join(data, datafolder.Trash))
+	used := usage(filepath.Join(data, datadir.Volumes)) + usage(filepath.Join(data, datadir.Trash))
 	if d.after > 0 && used > d.after && d.full.CompareAndSwap(false, true) {
 		d.size.Store(d.shrunk)
 	}
@@ -103,7 +103,7 @@ func TestNoRoom(t *testing.T) {
 	if _, v, err := c.look(c.nodes[0]); err != nil || len(v.Replicas) != 1 || v.Changing {
 		t.Errorf("the group has changed: %+v, %v", v.Replicas, err)
 	}
-	if got := usage(filepath.Join(c.nodes[1].dir, datafolder.Volumes)); got > 20<<20 {
+	if got := usage(filepath.Join(c.nodes[1].dir, datadir.Volumes)); got > 20<<20 {
 		t.Errorf("node b has %d bytes of it", got)
 	}
 	d.size.Store(1 << 30)
@@ -142,7 +142,7 @@ func TestOutgrown(t *testing.T) {
 	c.logged(b, "THE DISK HAS TOO LITTLE ROOM")
 	c.logged(b, "a copy that did not come whole is thrown away")
 	c.noRoom("node b: ")
-	await(t, testTimeout, func() bool { return usage(filepath.Join(b.dir, datafolder.Volumes)) < 15<<20 }, func() string { return "what came is still there" })
+	await(t, testTimeout, func() bool { return usage(filepath.Join(b.dir, datadir.Volumes)) < 15<<20 }, func() string { return "what came is still there" })
 	w := c.workload()
 	c.busy(w, 100)
 	if _, _, err := c.look(b); err != nil {
@@ -152,7 +152,7 @@ func TestOutgrown(t *testing.T) {
 	c.inSync(2)
 	c.verify(w)
 	c.equal()
-	if _, err := os.Stat(filepath.Join(b.dir, datafolder.Volumes, "v-1", receivingFile)); !os.IsNotExist(err) {
+	if _, err := os.Stat(filepath.Join(b.dir, datadir.Volumes, "v-1", receivingFile)); !os.IsNotExist(err) {
 		t.Errorf("the mark of a copy that is received: %v", err)
 	}
 	c.mustStop(b)
@@ -167,7 +167,7 @@ func TestMakeRoom(t *testing.T) {
 	free := uint64(1 << 30)
 	var mu sync.Mutex
 	log := slog.New(slog.DiscardHandler)
-	n := &Node{local: &config.Local{Data: dir}, folder: &datafolder.Folder{Path: dir, Log: log}, log: log}
+	n := &Node{local: &config.Local{Data: dir}, folder: &datadir.Folder{Path: dir, Log: log}, log: log}
 	n.disk.Data, n.disk.Log = dir, n.log
 	n.disk.MeasureSpace = func(string) (uint64, uint64, error) { mu.Lock(); defer mu.Unlock(); return free, 2 << 30, nil }
 	if err := n.disk.KeepBallast(); err != nil {
@@ -181,7 +181,7 @@ func TestMakeRoom(t *testing.T) {
 		"part-1":  {Conf: replica.ConfState{Voters: []uint64{1}}, Installing: &replica.SnapshotMeta{Index: 7, Term: 1}},
 		"whole-2": {Conf: replica.ConfState{Voters: []uint64{1}}},
 	} {
-		v := filepath.Join(dir, datafolder.Volumes, name)
+		v := filepath.Join(dir, datadir.Volumes, name)
 		if err := os.MkdirAll(filepath.Join(v, storeFolder), 0o700); err != nil {
 			t.Fatal(err)
 		}
@@ -315,7 +315,7 @@ func TestNoStore(t *testing.T) {
 	c := newCluster(t, clusterOptions{roles: []cluster.Role{cluster.RoleData}}).startAll()
 	a := c.nodes[0]
 	c.mustStop(a)
-	meta := filepath.Join(a.dir, datafolder.Volumes, "v-1", storeFolder, "meta")
+	meta := filepath.Join(a.dir, datadir.Volumes, "v-1", storeFolder, "meta")
 	if err := errors.Join(os.Rename(meta, meta+".away"), os.WriteFile(meta, nil, 0o600)); err != nil {
 		t.Fatal(err)
 	}

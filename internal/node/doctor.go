@@ -6,8 +6,8 @@ import (
 	"net/netip"
 	"time"
 
-	"holdfast/internal/api"
-	"holdfast/internal/doctor"
+	"holdfast/internal/admin/api"
+	"holdfast/internal/admin/doctor"
 )
 
 // Doctor implements api.Backend.

@@ -4,9 +4,9 @@ import (
 	"context"
 	"time"
 
+	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
-	"holdfast/internal/clustergroup"
-	"holdfast/internal/wait"
+	"holdfast/internal/node/clustergroup"
 )
 
 // note writes an event, in the background, when the cluster can.

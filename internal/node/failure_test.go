@@ -14,11 +14,11 @@ import (
 	"testing"
 	"time"
 
-	"holdfast/internal/api"
+	"holdfast/internal/admin/api"
 	"holdfast/internal/cluster"
-	"holdfast/internal/identity"
-	"holdfast/internal/join"
-	"holdfast/internal/link"
+	"holdfast/internal/cluster/join"
+	"holdfast/internal/network/identity"
+	"holdfast/internal/network/link"
 )
 
 // TestRebuild takes a node's disk away while clients write, and gives it an empty one.

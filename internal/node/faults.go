@@ -7,14 +7,14 @@ import (
 	"slices"
 	"time"
 
-	"holdfast/internal/api"
+	"holdfast/internal/admin/api"
+	"holdfast/internal/admin/doctor"
 	"holdfast/internal/cluster"
-	"holdfast/internal/doctor"
-	"holdfast/internal/join"
-	"holdfast/internal/reach/monitor"
-	"holdfast/internal/replica"
-	"holdfast/internal/replica/transport"
-	"holdfast/internal/vfs"
+	"holdfast/internal/cluster/join"
+	"holdfast/internal/node/monitor"
+	"holdfast/internal/raft/replica"
+	"holdfast/internal/raft/transport"
+	"holdfast/internal/storage/vfs"
 )
 
 // faults are all that is wrong at this node, apart from its volumes.

@@ -6,8 +6,8 @@ import (
 	"net"
 	"net/netip"
 
-	"holdfast/internal/forward"
-	"holdfast/internal/link"
+	"holdfast/internal/network/forward"
+	"holdfast/internal/network/link"
 )
 
 // serveForwarded takes the clients that other nodes forward.

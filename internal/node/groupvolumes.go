@@ -8,12 +8,12 @@ import (
 	"strings"
 	"time"
 
-	"holdfast/internal/api"
+	"holdfast/internal/admin/api"
+	"holdfast/internal/admin/report"
+	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
-	"holdfast/internal/datafolder"
-	"holdfast/internal/report"
-	"holdfast/internal/volumeserver"
-	"holdfast/internal/wait"
+	"holdfast/internal/node/volumeserver"
+	"holdfast/internal/storage/datadir"
 )
 
 // GroupStorage implements api.Backend.
@@ -34,7 +34,7 @@ func (n *Node) Replicate(ctx context.Context, by, name string, q api.ReplicateRe
 		if err := cluster.CheckVolume(&spec); err != nil {
 			return api.Replicated{}, api.Errorf(http.StatusBadRequest, "%v", err)
 		}
-		kept := path.Join(state.FailoverGroup(v.Spec.Group).Spec.VolumesFolder(), datafolder.Kept)
+		kept := path.Join(state.FailoverGroup(v.Spec.Group).Spec.VolumesFolder(), datadir.Kept)
 		return api.Replicated{Volume: name, Node: n.id.Name, Kept: kept}, n.groupVolumes.Leave(ctx, by, v, q.Copies)
 	}
 	return onLeader(ctx, n, by, name, here, func(c *api.Client) (api.Replicated, error) { return c.Replicate(ctx, name, q) })

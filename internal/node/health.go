@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"net"
 
-	"holdfast/internal/health"
+	"holdfast/internal/network/health"
 )
 
 // serveHealth answers load balancers, if the node's file says so.

@@ -3,9 +3,9 @@ package node
 import (
 	"time"
 
-	"holdfast/internal/inbound"
-	"holdfast/internal/join"
-	"holdfast/internal/link"
+	"holdfast/internal/base/inbound"
+	"holdfast/internal/cluster/join"
+	"holdfast/internal/network/link"
 )
 
 // serveJoins answers machines that want to join.

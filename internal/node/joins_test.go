@@ -8,10 +8,10 @@ import (
 	"testing"
 	"time"
 
-	"holdfast/internal/api"
+	"holdfast/internal/admin/api"
 	"holdfast/internal/cluster"
-	"holdfast/internal/identity"
-	"holdfast/internal/join"
+	"holdfast/internal/cluster/join"
+	"holdfast/internal/network/identity"
 )
 
 // TestJoinRefused has machines join as what they cannot be, and wants the cluster as it was.

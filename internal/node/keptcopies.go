@@ -8,12 +8,12 @@ import (
 	"path/filepath"
 	"slices"
 
-	"holdfast/internal/api"
-	"holdfast/internal/capacity"
+	"holdfast/internal/admin/api"
+	"holdfast/internal/admin/peers"
+	"holdfast/internal/admin/report"
 	"holdfast/internal/cluster"
-	"holdfast/internal/datafolder"
-	"holdfast/internal/peers"
-	"holdfast/internal/report"
+	"holdfast/internal/node/capacity"
+	"holdfast/internal/storage/datadir"
 )
 
 // setAside keeps the files of a copy that this node is to have no longer, and says where.
@@ -33,7 +33,7 @@ func (n *Node) setAside(dir, volume, why string) error {
 
 // keptFaults tells of the copies that are kept.
 func (n *Node) keptFaults() []api.Fault {
-	kept := n.folder.Join(datafolder.Kept)
+	kept := n.folder.Join(datadir.Kept)
 	entries, err := os.ReadDir(kept)
 	if err != nil || len(entries) == 0 {
 		return nil // mostly there is none

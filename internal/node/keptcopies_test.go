@@ -5,8 +5,8 @@ import (
 	"sync/atomic"
 	"testing"
 
-	"holdfast/internal/capacity"
 	"holdfast/internal/cluster"
+	"holdfast/internal/node/capacity"
 )
 
 // TestRebuildNeedsRoom does not begin to make a copy again where only one of both would fit.

@@ -7,9 +7,9 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"holdfast/internal/capacity"
-	"holdfast/internal/config"
-	"holdfast/internal/inbound"
+	"holdfast/internal/base/inbound"
+	"holdfast/internal/cluster/config"
+	"holdfast/internal/node/capacity"
 )
 
 const (

@@ -8,13 +8,13 @@ import (
 	"testing"
 
 	"holdfast/internal/cluster"
-	"holdfast/internal/datafolder"
+	"holdfast/internal/storage/datadir"
 )
 
 // volumeFolder is that of the only volume on a node.
 func volumeFolder(t *testing.T, n *testNode) string {
 	t.Helper()
-	dirs, err := filepath.Glob(filepath.Join(n.dir, datafolder.Volumes, "v-*"))
+	dirs, err := filepath.Glob(filepath.Join(n.dir, datadir.Volumes, "v-*"))
 	if err != nil || len(dirs) != 1 {
 		t.Fatalf("folders of the volume: %v, %v", dirs, err)
 	}

@@ -15,7 +15,7 @@ import (
 	"testing"
 	"time"
 
-	"holdfast/internal/config"
+	"holdfast/internal/cluster/config"
 )
 
 // nodeEnv names the file of the node that this binary is to run as, in place of tests: nodes that

@@ -4,10 +4,10 @@ import (
 	"net"
 	"time"
 
-	"holdfast/internal/api"
-	"holdfast/internal/config"
-	"holdfast/internal/metrics"
-	"holdfast/internal/wait"
+	"holdfast/internal/admin/api"
+	"holdfast/internal/admin/metrics"
+	"holdfast/internal/base/wait"
+	"holdfast/internal/cluster/config"
 )
 
 // metricsRetry is how soon a node tries again to get the port for its metrics.

@@ -6,8 +6,8 @@ import (
 	"testing"
 	"time"
 
-	"holdfast/internal/clock/clocktest"
-	"holdfast/internal/reach"
+	"holdfast/internal/base/clock/clocktest"
+	"holdfast/internal/network/reach"
 )
 
 // TestSilentNameServer serves a volume with host names in its client lists while no name server

@@ -2,7 +2,7 @@ package node
 
 import (
 	"holdfast/internal/cluster"
-	"holdfast/internal/replica"
+	"holdfast/internal/raft/replica"
 )
 
 // setPeers tells the transport whom this node talks to: those of the cluster's state, and those

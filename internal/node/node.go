@@ -12,38 +12,38 @@ import (
 	"sync/atomic"
 	"time"
 
-	"holdfast/internal/address"
-	"holdfast/internal/admission"
-	"holdfast/internal/api"
-	"holdfast/internal/backupserver"
-	"holdfast/internal/capacity"
-	"holdfast/internal/clock"
+	"holdfast/internal/admin/api"
+	"holdfast/internal/admin/metrics"
+	"holdfast/internal/admin/peers"
+	"holdfast/internal/admin/report"
+	"holdfast/internal/base/clock"
+	"holdfast/internal/base/sysmon"
+	"holdfast/internal/base/systemd"
 	"holdfast/internal/cluster"
-	"holdfast/internal/clustergroup"
-	"holdfast/internal/config"
-	"holdfast/internal/datafolder"
-	"holdfast/internal/groupcontrol"
-	"holdfast/internal/groupvolumes"
-	"holdfast/internal/identity"
-	"holdfast/internal/join"
-	"holdfast/internal/ledger"
-	"holdfast/internal/link"
-	"holdfast/internal/metrics"
-	"holdfast/internal/nodeport"
-	"holdfast/internal/paircontrol"
-	"holdfast/internal/peers"
-	"holdfast/internal/portmap"
-	"holdfast/internal/reach/monitor"
-	"holdfast/internal/recovery"
-	"holdfast/internal/replica"
-	"holdfast/internal/replica/transport"
-	"holdfast/internal/report"
-	"holdfast/internal/servecheck"
-	"holdfast/internal/store"
-	"holdfast/internal/sysmon"
-	"holdfast/internal/systemd"
-	"holdfast/internal/volumeserver"
-	"holdfast/internal/wal"
+	"holdfast/internal/cluster/config"
+	"holdfast/internal/cluster/join"
+	"holdfast/internal/failover/groupcontrol"
+	"holdfast/internal/failover/paircontrol"
+	"holdfast/internal/network/address"
+	"holdfast/internal/network/identity"
+	"holdfast/internal/network/link"
+	"holdfast/internal/nfs/portmap"
+	"holdfast/internal/node/admission"
+	"holdfast/internal/node/backupserver"
+	"holdfast/internal/node/capacity"
+	"holdfast/internal/node/clustergroup"
+	"holdfast/internal/node/groupvolumes"
+	"holdfast/internal/node/monitor"
+	"holdfast/internal/node/nodeport"
+	"holdfast/internal/node/recovery"
+	"holdfast/internal/node/servecheck"
+	"holdfast/internal/node/volumeserver"
+	"holdfast/internal/raft/replica"
+	"holdfast/internal/raft/transport"
+	"holdfast/internal/storage/datadir"
+	"holdfast/internal/storage/ledger"
+	"holdfast/internal/storage/store"
+	"holdfast/internal/storage/wal"
 )
 
 // handOverTimeout bounds how long a node that is told to stop tries to hand over what it leads.
@@ -96,7 +96,7 @@ type Node struct {
 	broken  map[uint32]error
 	noSpace map[uint32]string
 
-	folder *datafolder.Folder
+	folder *datadir.Folder
 	disk   capacity.Disk
 	caches *volumeserver.Caches // of all volumes
 
@@ -193,7 +193,7 @@ func runOnce(ctx context.Context, local *config.Local, release string, log *slog
 	case err != nil:
 		return err
 	}
-	n.folder = &datafolder.Folder{Path: local.Data, Clock: n.clock, Log: log}
+	n.folder = &datadir.Folder{Path: local.Data, Clock: n.clock, Log: log}
 	unlock, err := n.folder.Lock()
 	if err != nil {
 		return err

@@ -10,9 +10,9 @@ import (
 	"time"
 
 	"holdfast/internal/cluster"
-	"holdfast/internal/config"
-	"holdfast/internal/identity"
-	"holdfast/internal/nfsclient"
+	"holdfast/internal/cluster/config"
+	"holdfast/internal/network/identity"
+	"holdfast/internal/wire/nfsclient"
 )
 
 // TestVisits mounts a volume at the node port of a node that keeps no copy of it: it forwards to

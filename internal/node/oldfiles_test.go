@@ -10,7 +10,7 @@ import (
 	"testing"
 
 	"holdfast/internal/cluster"
-	"holdfast/internal/nfsclient"
+	"holdfast/internal/wire/nfsclient"
 )
 
 // withoutFiles is three nodes, the last of which has gone on without the files of its copy. What it

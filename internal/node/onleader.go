@@ -6,13 +6,13 @@ import (
 	"net/http"
 	"time"
 
-	"holdfast/internal/api"
+	"holdfast/internal/admin/api"
+	"holdfast/internal/admin/peers"
+	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
-	"holdfast/internal/clustergroup"
-	"holdfast/internal/nodeport"
-	"holdfast/internal/peers"
-	"holdfast/internal/volumeserver"
-	"holdfast/internal/wait"
+	"holdfast/internal/node/clustergroup"
+	"holdfast/internal/node/nodeport"
+	"holdfast/internal/node/volumeserver"
 )
 
 // whoLeads returns the node that leads a volume, as far as this node or those that keep the volume

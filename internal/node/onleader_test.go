@@ -5,7 +5,7 @@ import (
 	"strings"
 	"testing"
 
-	"holdfast/internal/api"
+	"holdfast/internal/admin/api"
 )
 
 // TestOnLeader has a leader asked for at once when the old one has just gone: whoever asks need not

@@ -5,8 +5,8 @@ import (
 	"testing"
 	"time"
 
-	"holdfast/internal/loadgen"
-	"holdfast/internal/nfsclient"
+	"holdfast/internal/cli/loadgen"
+	"holdfast/internal/wire/nfsclient"
 )
 
 // What a client may have to wait at most, by the median of its failovers.

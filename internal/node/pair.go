@@ -1,9 +1,9 @@
 package node
 
 import (
-	"holdfast/internal/api"
+	"holdfast/internal/admin/api"
 	"holdfast/internal/cluster"
-	"holdfast/internal/pair"
+	"holdfast/internal/failover/pair"
 )
 
 // Pair implements api.Backend.

@@ -8,11 +8,11 @@ import (
 	"testing"
 	"time"
 
-	"holdfast/internal/api"
+	"holdfast/internal/admin/api"
+	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
-	"holdfast/internal/config"
-	"holdfast/internal/pair"
-	"holdfast/internal/wait"
+	"holdfast/internal/cluster/config"
+	"holdfast/internal/failover/pair"
 )
 
 // obey stands for the fencing device of a node, in a test that turns machines off itself. It

@@ -9,16 +9,16 @@ import (
 	"strings"
 	"time"
 
-	"holdfast/internal/api"
-	"holdfast/internal/capacity"
+	"holdfast/internal/admin/api"
+	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
-	"holdfast/internal/identity"
-	"holdfast/internal/portmap"
-	"holdfast/internal/replica"
-	"holdfast/internal/rpc"
-	"holdfast/internal/vfs"
-	"holdfast/internal/volumeserver"
-	"holdfast/internal/wait"
+	"holdfast/internal/network/identity"
+	"holdfast/internal/nfs/portmap"
+	"holdfast/internal/node/capacity"
+	"holdfast/internal/node/volumeserver"
+	"holdfast/internal/raft/replica"
+	"holdfast/internal/storage/vfs"
+	"holdfast/internal/wire/rpc"
 )
 
 // reconcileRetry is how soon it is tried again to start a volume that could not be started.

@@ -9,11 +9,11 @@ import (
 	"testing"
 	"time"
 
-	"holdfast/internal/api"
-	"holdfast/internal/backup"
+	"holdfast/internal/admin/api"
 	"holdfast/internal/cluster"
-	"holdfast/internal/datafolder"
-	"holdfast/internal/nfsclient"
+	"holdfast/internal/storage/datadir"
+	"holdfast/internal/volume/backup"
+	"holdfast/internal/wire/nfsclient"
 )
 
 // mustRecover has a node recover what there is, and returns what it said.
@@ -88,10 +88,10 @@ func TestRecoverAlone(t *testing.T) {
 	c.mustStop(lost[0])
 
 	// The disk of another lost one can be read elsewhere.
-	if err := os.MkdirAll(filepath.Join(last.dir, datafolder.Kept), 0o700); err != nil {
+	if err := os.MkdirAll(filepath.Join(last.dir, datadir.Kept), 0o700); err != nil {
 		t.Fatal(err)
 	}
-	copyFolder(t, volumeFolder(t, lost[1]), filepath.Join(last.dir, datafolder.Kept, "found-1"))
+	copyFolder(t, volumeFolder(t, lost[1]), filepath.Join(last.dir, datadir.Kept, "found-1"))
 	stream, err = last.api().Backup(c.context(), "found", api.BackupOptions{Kept: "found-1"})
 	if err != nil {
 		t.Fatal(err)
@@ -163,11 +163,11 @@ func TestRecoverVolume(t *testing.T) {
 	}
 	c.start(lost)
 	await(t, testTimeout, func() bool {
-		kept, err := filepath.Glob(filepath.Join(lost.dir, datafolder.Kept, "v-1.*", storeFolder))
+		kept, err := filepath.Glob(filepath.Join(lost.dir, datadir.Kept, "v-1.*", storeFolder))
 		return err == nil && len(kept) == 1
 	}, func() string { return "the copy of the node that comes back is not kept" })
 	c.mustRead(cl, "f", []byte("acknowledged"))
-	folders, err := filepath.Glob(filepath.Join(lost.dir, datafolder.Kept, "v-1.*"))
+	folders, err := filepath.Glob(filepath.Join(lost.dir, datadir.Kept, "v-1.*"))
 	if err != nil || len(folders) != 1 {
 		t.Fatalf("%v, %v", folders, err)
 	}

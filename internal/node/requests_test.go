@@ -4,7 +4,7 @@ import (
 	"testing"
 
 	"holdfast/internal/cluster"
-	"holdfast/internal/nfsclient"
+	"holdfast/internal/wire/nfsclient"
 )
 
 // BenchmarkRequests sends requests to a node that is alone, one at a time. What is allocated is

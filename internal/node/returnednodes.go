@@ -6,12 +6,12 @@ import (
 	"slices"
 	"time"
 
-	"holdfast/internal/api"
+	"holdfast/internal/admin/api"
+	"holdfast/internal/admin/peers"
+	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
-	"holdfast/internal/identity"
-	"holdfast/internal/link"
-	"holdfast/internal/peers"
-	"holdfast/internal/wait"
+	"holdfast/internal/network/identity"
+	"holdfast/internal/network/link"
 )
 
 // returnedInterval is how often a node looks whether others that were given up are up again. They

@@ -8,10 +8,10 @@ import (
 	"testing"
 	"time"
 
-	"holdfast/internal/api"
+	"holdfast/internal/admin/api"
 	"holdfast/internal/cluster"
-	"holdfast/internal/identity"
-	"holdfast/internal/link"
+	"holdfast/internal/network/identity"
+	"holdfast/internal/network/link"
 )
 
 // TestWitnessSendsEverything uses the key of a witness on every protocol of a data node's port.

@@ -9,10 +9,10 @@ import (
 	"testing"
 	"time"
 
-	"holdfast/internal/api"
+	"holdfast/internal/admin/api"
 	"holdfast/internal/cluster"
-	"holdfast/internal/nfsclient"
-	"holdfast/internal/rpc"
+	"holdfast/internal/wire/nfsclient"
+	"holdfast/internal/wire/rpc"
 )
 
 // TestServe writes through one leader and reads through each.

@@ -4,11 +4,11 @@ import (
 	"fmt"
 	"time"
 
-	"holdfast/internal/api"
+	"holdfast/internal/admin/api"
+	"holdfast/internal/base/inbound"
+	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
-	"holdfast/internal/inbound"
-	"holdfast/internal/portmap"
-	"holdfast/internal/wait"
+	"holdfast/internal/nfs/portmap"
 )
 
 // settingFaults lists the settings that are not in effect at this node, and the ports at which new

@@ -6,9 +6,9 @@ import (
 	"strings"
 	"testing"
 
-	"holdfast/internal/api"
+	"holdfast/internal/admin/api"
 	"holdfast/internal/cluster"
-	"holdfast/internal/config"
+	"holdfast/internal/cluster/config"
 )
 
 // changeVolume changes the configuration of the volume v.

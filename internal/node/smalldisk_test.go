@@ -11,9 +11,9 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"holdfast/internal/api"
+	"holdfast/internal/admin/api"
 	"holdfast/internal/cluster"
-	"holdfast/internal/nfsclient"
+	"holdfast/internal/wire/nfsclient"
 )
 
 func (c *testCluster) mountDisk(dir string) {

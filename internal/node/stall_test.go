@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"holdfast/internal/store"
+	"holdfast/internal/storage/store"
 )
 
 // disks are those of a cluster's nodes, which the test lets hang.

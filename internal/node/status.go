@@ -10,13 +10,13 @@ import (
 	"strconv"
 	"time"
 
-	"holdfast/internal/alert"
-	"holdfast/internal/api"
+	"holdfast/internal/admin/alert"
+	"holdfast/internal/admin/api"
+	"holdfast/internal/admin/report"
 	"holdfast/internal/cluster"
-	"holdfast/internal/replica"
-	"holdfast/internal/report"
-	"holdfast/internal/vfs"
-	"holdfast/internal/volumeserver"
+	"holdfast/internal/node/volumeserver"
+	"holdfast/internal/raft/replica"
+	"holdfast/internal/storage/vfs"
 )
 
 // Status implements api.Backend.

@@ -11,10 +11,10 @@ import (
 	"testing"
 	"time"
 
-	"holdfast/internal/api"
+	"holdfast/internal/admin/api"
+	"holdfast/internal/admin/report"
 	"holdfast/internal/cluster"
-	"holdfast/internal/identity"
-	"holdfast/internal/report"
+	"holdfast/internal/network/identity"
 )
 
 // TestTakeover stops the leader, twice: it is an event that another node leads, and why.

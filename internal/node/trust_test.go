@@ -6,8 +6,8 @@ import (
 	"testing"
 	"time"
 
-	"holdfast/internal/api"
-	"holdfast/internal/identity"
+	"holdfast/internal/admin/api"
+	"holdfast/internal/network/identity"
 )
 
 // TestClockMonthsAhead starts one of three nodes with a clock for which all certificates have

@@ -13,8 +13,8 @@ import (
 	"testing"
 	"time"
 
-	"holdfast/internal/clock/clocktest"
-	"holdfast/internal/nfsclient"
+	"holdfast/internal/base/clock/clocktest"
+	"holdfast/internal/wire/nfsclient"
 )
 
 // nameServer says that every host is 127.0.0.1, unless it is silent.

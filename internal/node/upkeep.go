@@ -6,11 +6,11 @@ import (
 	"slices"
 	"time"
 
-	"holdfast/internal/api"
+	"holdfast/internal/admin/api"
+	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/cluster"
-	"holdfast/internal/clusterversion"
-	"holdfast/internal/identity"
-	"holdfast/internal/replica"
+	"holdfast/internal/network/identity"
+	"holdfast/internal/raft/replica"
 )
 
 const (

@@ -7,15 +7,15 @@ import (
 	"fmt"
 	"net/netip"
 
-	"holdfast/internal/api"
+	"holdfast/internal/admin/api"
 	"holdfast/internal/cluster"
-	"holdfast/internal/clustergroup"
-	"holdfast/internal/forward"
-	"holdfast/internal/ledger"
-	"holdfast/internal/replica"
-	"holdfast/internal/store"
-	"holdfast/internal/volumeserver"
-	"holdfast/internal/wal"
+	"holdfast/internal/network/forward"
+	"holdfast/internal/node/clustergroup"
+	"holdfast/internal/node/volumeserver"
+	"holdfast/internal/raft/replica"
+	"holdfast/internal/storage/ledger"
+	"holdfast/internal/storage/store"
+	"holdfast/internal/storage/wal"
 )
 
 // volumeHost is the node as the servers of its volumes see it.

@@ -3,8 +3,8 @@ package node
 import (
 	"time"
 
-	"holdfast/internal/serving"
-	"holdfast/internal/wait"
+	"holdfast/internal/base/wait"
+	"holdfast/internal/nfs/serving"
 )
 
 // watch looks at what may last, until the node stops.

@@ -8,7 +8,7 @@ import (
 	"testing"
 
 	"holdfast/internal/cluster"
-	"holdfast/internal/datafolder"
+	"holdfast/internal/storage/datadir"
 )
 
 // TestWitnessHoldsNoData writes a file whose name and content can be recognised, while all nodes
@@ -48,7 +48,7 @@ func TestWitnessHoldsNoData(t *testing.T) {
 			t.Errorf("%q is in %s of the witness", marker, file)
 		}
 	}
-	found, err := filepath.Glob(filepath.Join(witness.dir, datafolder.Volumes, "*", storeFolder))
+	found, err := filepath.Glob(filepath.Join(witness.dir, datadir.Volumes, "*", storeFolder))
 	if err != nil || len(found) > 0 {
 		t.Errorf("the witness has %v, %v", found, err)
 	}

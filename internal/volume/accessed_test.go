@@ -3,8 +3,8 @@ package volume
 import (
 	"testing"
 
-	"holdfast/internal/clusterversion"
-	"holdfast/internal/store"
+	"holdfast/internal/base/clusterversion"
+	"holdfast/internal/storage/store"
 )
 
 // TestAccessTimes reads a file at several times, and looks which of them become its access time.

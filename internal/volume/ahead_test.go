@@ -5,7 +5,7 @@ import (
 	"context"
 	"testing"
 
-	"holdfast/internal/store"
+	"holdfast/internal/storage/store"
 )
 
 // TestDigestAhead digests a state whose objects may be newer than its metadata: after a crash, and

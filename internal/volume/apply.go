@@ -5,8 +5,8 @@ import (
 	"errors"
 	"fmt"
 
-	"holdfast/internal/clusterversion"
-	"holdfast/internal/xdr"
+	"holdfast/internal/base/clusterversion"
+	"holdfast/internal/wire/xdr"
 )
 
 // ErrUnknownEntry is returned by Apply for an entry that only a newer release understands. The

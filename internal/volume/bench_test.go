@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"testing"
 
-	"holdfast/internal/store/diskstore"
+	"holdfast/internal/storage/store/diskstore"
 )
 
 // benchHarness is a harness on a disk store with a directory of 1000 files of 8 KiB.

@@ -8,8 +8,8 @@ import (
 	"slices"
 	"strings"
 
-	"holdfast/internal/clusterversion"
-	"holdfast/internal/store"
+	"holdfast/internal/base/clusterversion"
+	"holdfast/internal/storage/store"
 )
 
 // Builder makes a volume's state of files that are there already. The content of each regular file

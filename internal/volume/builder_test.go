@@ -6,8 +6,8 @@ import (
 	"fmt"
 	"testing"
 
-	"holdfast/internal/clusterversion"
-	"holdfast/internal/store"
+	"holdfast/internal/base/clusterversion"
+	"holdfast/internal/storage/store"
 )
 
 // TestBuilder makes a volume of files that are there, and uses it as any other.

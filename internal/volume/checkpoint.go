@@ -5,7 +5,7 @@ import (
 	"encoding/binary"
 	"fmt"
 
-	"holdfast/internal/store"
+	"holdfast/internal/storage/store"
 )
 
 // Checkpoint makes everything applied so far durable and returns the index up to which (inclusive)

@@ -7,8 +7,8 @@ import (
 	"net/netip"
 	"sync"
 
-	"holdfast/internal/clusterversion"
-	"holdfast/internal/store"
+	"holdfast/internal/base/clusterversion"
+	"holdfast/internal/storage/store"
 )
 
 // The set of client connections is bounded: beyond that the oldest go. A takeover sends each of

@@ -6,7 +6,7 @@ import (
 	"fmt"
 	"slices"
 
-	"holdfast/internal/store"
+	"holdfast/internal/storage/store"
 )
 
 // PieceKind says what a Piece is.

@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"holdfast/internal/store"
+	"holdfast/internal/storage/store"
 )
 
 // copyLog is as randomLog, with more files that live longer.

@@ -3,7 +3,7 @@ package volume
 import (
 	"errors"
 
-	"holdfast/internal/store"
+	"holdfast/internal/storage/store"
 )
 
 // IsDamage reports whether an error means that the replica's own store gave bad data or none:

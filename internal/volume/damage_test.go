@@ -11,9 +11,9 @@ import (
 	"slices"
 	"testing"
 
-	"holdfast/internal/rpc"
-	"holdfast/internal/store"
-	"holdfast/internal/xdr"
+	"holdfast/internal/storage/store"
+	"holdfast/internal/wire/rpc"
+	"holdfast/internal/wire/xdr"
 )
 
 // rottenStore is a Mem of which the read whose turn it is fails, and all after it.

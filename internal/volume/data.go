@@ -6,8 +6,8 @@ import (
 	"math"
 	"unsafe"
 
-	"holdfast/internal/clusterversion"
-	"holdfast/internal/store"
+	"holdfast/internal/base/clusterversion"
+	"holdfast/internal/storage/store"
 )
 
 // blockBytes is the unit in which Used counts the storage of objects.

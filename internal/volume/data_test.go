@@ -6,8 +6,8 @@ import (
 	"sync/atomic"
 	"testing"
 
-	"holdfast/internal/clusterversion"
-	"holdfast/internal/store"
+	"holdfast/internal/base/clusterversion"
+	"holdfast/internal/storage/store"
 )
 
 func TestSparseFiles(t *testing.T) {

@@ -3,8 +3,8 @@ package volume
 import (
 	"testing"
 
-	"holdfast/internal/clusterversion"
-	"holdfast/internal/store"
+	"holdfast/internal/base/clusterversion"
+	"holdfast/internal/storage/store"
 )
 
 // TestRenameDepth moves folders to where it is deep: each such request would walk all the way up.

@@ -4,8 +4,8 @@ import (
 	"fmt"
 	"testing"
 
-	"holdfast/internal/store"
-	"holdfast/internal/store/diskstore"
+	"holdfast/internal/storage/store"
+	"holdfast/internal/storage/store/diskstore"
 )
 
 func TestHashCollisions(t *testing.T) {

@@ -7,7 +7,7 @@ import (
 	"slices"
 	"sort"
 
-	"holdfast/internal/store"
+	"holdfast/internal/storage/store"
 )
 
 // A directory entry's cookie is hash<<8 | ordinal, where hash is 55 bits of the name's and ordinal

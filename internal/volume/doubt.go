@@ -4,8 +4,8 @@ import (
 	"slices"
 	"strings"
 
-	"holdfast/internal/rpc"
-	"holdfast/internal/xdr"
+	"holdfast/internal/wire/rpc"
+	"holdfast/internal/wire/xdr"
 )
 
 // Doubt is a rule that may count for a client instead of the one that it has for an export, or of

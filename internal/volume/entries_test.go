@@ -9,10 +9,10 @@ import (
 	"slices"
 	"testing"
 
-	"holdfast/internal/clusterversion"
-	"holdfast/internal/rpc"
-	"holdfast/internal/store"
-	"holdfast/internal/xdr"
+	"holdfast/internal/base/clusterversion"
+	"holdfast/internal/storage/store"
+	"holdfast/internal/wire/rpc"
+	"holdfast/internal/wire/xdr"
 )
 
 func (h *harness) applyEntry(e Entry) ([]byte, error) {

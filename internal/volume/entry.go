@@ -6,7 +6,7 @@ import (
 	"fmt"
 	"net/netip"
 
-	"holdfast/internal/rpc"
+	"holdfast/internal/wire/rpc"
 )
 
 // EntryKind says what a log entry asks of the state machine.

@@ -1,39 +1,39 @@
 package volume
 
-import "holdfast/internal/nfs"
+import "holdfast/internal/wire/nfsstatus"
 
 // Errno is the outcome of a filesystem operation.
-type Errno = nfs.Status
+type Errno = nfsstatus.Status
 
 // The errors that the filesystem returns.
 const (
-	OK             = nfs.OK
-	ErrPerm        = nfs.ErrPerm
-	ErrNoEnt       = nfs.ErrNoEnt
-	ErrIO          = nfs.ErrIO
-	ErrNXIO        = nfs.ErrNXIO
-	ErrAccess      = nfs.ErrAccess
-	ErrExist       = nfs.ErrExist
-	ErrXDev        = nfs.ErrXDev
-	ErrNotDir      = nfs.ErrNotDir
-	ErrIsDir       = nfs.ErrIsDir
-	ErrInval       = nfs.ErrInval
-	ErrFBig        = nfs.ErrFBig
-	ErrNoSpace     = nfs.ErrNoSpace
-	ErrROFS        = nfs.ErrROFS
-	ErrMLink       = nfs.ErrMLink
-	ErrNameTooLong = nfs.ErrNameTooLong
-	ErrNotEmpty    = nfs.ErrNotEmpty
-	ErrDQuot       = nfs.ErrDQuot
-	ErrStale       = nfs.ErrStale
-	ErrBadHandle   = nfs.ErrBadHandle
-	ErrBadCookie   = nfs.ErrBadCookie
-	ErrNotSupp     = nfs.ErrNotSupp
-	ErrServerFault = nfs.ErrServerFault
-	ErrBadType     = nfs.ErrBadType
-	ErrDelay       = nfs.ErrDelay
-	ErrSymlink     = nfs.ErrSymlink
-	ErrFileOpen    = nfs.ErrFileOpen
-	ErrNoXattr     = nfs.ErrNoXattr
-	ErrXattrTooBig = nfs.ErrXattrTooBig
+	OK             = nfsstatus.OK
+	ErrPerm        = nfsstatus.ErrPerm
+	ErrNoEnt       = nfsstatus.ErrNoEnt
+	ErrIO          = nfsstatus.ErrIO
+	ErrNXIO        = nfsstatus.ErrNXIO
+	ErrAccess      = nfsstatus.ErrAccess
+	ErrExist       = nfsstatus.ErrExist
+	ErrXDev        = nfsstatus.ErrXDev
+	ErrNotDir      = nfsstatus.ErrNotDir
+	ErrIsDir       = nfsstatus.ErrIsDir
+	ErrInval       = nfsstatus.ErrInval
+	ErrFBig        = nfsstatus.ErrFBig
+	ErrNoSpace     = nfsstatus.ErrNoSpace
+	ErrROFS        = nfsstatus.ErrROFS
+	ErrMLink       = nfsstatus.ErrMLink
+	ErrNameTooLong = nfsstatus.ErrNameTooLong
+	ErrNotEmpty    = nfsstatus.ErrNotEmpty
+	ErrDQuot       = nfsstatus.ErrDQuot
+	ErrStale       = nfsstatus.ErrStale
+	ErrBadHandle   = nfsstatus.ErrBadHandle
+	ErrBadCookie   = nfsstatus.ErrBadCookie
+	ErrNotSupp     = nfsstatus.ErrNotSupp
+	ErrServerFault = nfsstatus.ErrServerFault
+	ErrBadType     = nfsstatus.ErrBadType
+	ErrDelay       = nfsstatus.ErrDelay
+	ErrSymlink     = nfsstatus.ErrSymlink
+	ErrFileOpen    = nfsstatus.ErrFileOpen
+	ErrNoXattr     = nfsstatus.ErrNoXattr
+	ErrXattrTooBig = nfsstatus.ErrXattrTooBig
 )

@@ -11,7 +11,7 @@ import (
 	"sort"
 	"strings"
 
-	"holdfast/internal/clusterversion"
+	"holdfast/internal/base/clusterversion"
 )
 
 // ExportSpec is an export as the configuration states it. Its folder is made with this owner and

@@ -5,8 +5,8 @@ import (
 	"slices"
 	"testing"
 
-	"holdfast/internal/clusterversion"
-	"holdfast/internal/store"
+	"holdfast/internal/base/clusterversion"
+	"holdfast/internal/storage/store"
 )
 
 // TestExtents compares extents with the blocks themselves: what they count is exact while there are

@@ -4,8 +4,8 @@ import (
 	"encoding/binary"
 	"testing"
 
-	"holdfast/internal/clusterversion"
-	"holdfast/internal/store"
+	"holdfast/internal/base/clusterversion"
+	"holdfast/internal/storage/store"
 )
 
 var testExports = []Export{{ID: ExportID("/a"), Path: "/a", Root: 2, Since: 10}, {ID: ExportID("/b"), Path: "/b", Root: 3, Since: 11}}

@@ -4,7 +4,7 @@ import (
 	"testing"
 	"time"
 
-	"holdfast/internal/store"
+	"holdfast/internal/storage/store"
 )
 
 // hangingStore is one whose disk takes no metadata until released.

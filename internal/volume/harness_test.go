@@ -3,9 +3,9 @@ package volume
 import (
 	"testing"
 
-	"holdfast/internal/rpc"
-	"holdfast/internal/store"
-	"holdfast/internal/xdr"
+	"holdfast/internal/storage/store"
+	"holdfast/internal/wire/rpc"
+	"holdfast/internal/wire/xdr"
 )
 
 // harness drives one volume by closures: each run of do is one log entry, whose command is the

@@ -4,7 +4,7 @@ import (
 	"encoding/binary"
 	"fmt"
 
-	"holdfast/internal/store"
+	"holdfast/internal/storage/store"
 )
 
 // restoring is the beginning of a new life: the entries from backup+1 to restored-1 are of a former

@@ -4,8 +4,8 @@ import (
 	"errors"
 	"slices"
 
-	"holdfast/internal/clusterversion"
-	"holdfast/internal/store"
+	"holdfast/internal/base/clusterversion"
+	"holdfast/internal/storage/store"
 )
 
 // Inode returns an inode, or ErrStale if there is none (gen 0 matches any generation).

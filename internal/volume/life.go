@@ -6,7 +6,7 @@ import (
 	"errors"
 	"fmt"
 
-	"holdfast/internal/clusterversion"
+	"holdfast/internal/base/clusterversion"
 )
 
 // A volume begins a new life where its state may lack what clients and backups know of: when it is

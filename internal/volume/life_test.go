@@ -6,8 +6,8 @@ import (
 	"net/netip"
 	"testing"
 
-	"holdfast/internal/clusterversion"
-	"holdfast/internal/store"
+	"holdfast/internal/base/clusterversion"
+	"holdfast/internal/storage/store"
 )
 
 // copyTo puts what changed after since into a Restorer, and checks that the result has the volume's

@@ -6,7 +6,7 @@ import (
 	"slices"
 	"testing"
 
-	"holdfast/internal/store"
+	"holdfast/internal/storage/store"
 )
 
 // model is the file system in the plainest way: what the volume is compared with.

@@ -9,9 +9,9 @@ import (
 	"strings"
 	"testing"
 
-	"holdfast/internal/rpc"
-	"holdfast/internal/store"
-	"holdfast/internal/xdr"
+	"holdfast/internal/storage/store"
+	"holdfast/internal/wire/rpc"
+	"holdfast/internal/wire/xdr"
 )
 
 // opsProgram runs file system operations that are encoded in its calls, so that log entries are

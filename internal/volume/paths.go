@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"strings"
 
-	"holdfast/internal/store"
+	"holdfast/internal/storage/store"
 )
 
 // pathLook is after how many names of a search it is looked whether it is to end.

@@ -5,7 +5,7 @@ import (
 	"maps"
 	"testing"
 
-	"holdfast/internal/store"
+	"holdfast/internal/storage/store"
 )
 
 func TestPaths(t *testing.T) {

@@ -4,7 +4,7 @@ import (
 	"strings"
 	"testing"
 
-	"holdfast/internal/store"
+	"holdfast/internal/storage/store"
 )
 
 var (

@@ -3,8 +3,8 @@ package volume
 import (
 	"errors"
 
-	"holdfast/internal/rpc"
-	"holdfast/internal/xdr"
+	"holdfast/internal/wire/rpc"
+	"holdfast/internal/wire/xdr"
 )
 
 // Program is one RPC program and version whose calls the volume executes. A Program keeps its state

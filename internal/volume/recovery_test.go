@@ -7,8 +7,8 @@ import (
 	"math/rand/v2"
 	"testing"
 
-	"holdfast/internal/store"
-	"holdfast/internal/store/diskstore"
+	"holdfast/internal/storage/store"
+	"holdfast/internal/storage/store/diskstore"
 )
 
 func openDisk(t testing.TB, dir string) store.Store {

@@ -1,6 +1,6 @@
 package volume
 
-import "holdfast/internal/clusterversion"
+import "holdfast/internal/base/clusterversion"
 
 // renaming is what Rename has found out.
 type renaming struct {

@@ -7,7 +7,7 @@ import (
 	"fmt"
 	"slices"
 
-	"holdfast/internal/store"
+	"holdfast/internal/storage/store"
 )
 
 // Restorer makes a volume's state in a store out of the pieces of a full Copy and those that

@@ -3,8 +3,8 @@ package volume
 import (
 	"fmt"
 
-	"holdfast/internal/clusterversion"
-	"holdfast/internal/store"
+	"holdfast/internal/base/clusterversion"
+	"holdfast/internal/storage/store"
 )
 
 // loadSecret returns the volume's secret; nil before clusterversion.KeyedHandles.

@@ -3,7 +3,7 @@ package volume
 import (
 	"math"
 
-	"holdfast/internal/clusterversion"
+	"holdfast/internal/base/clusterversion"
 )
 
 // SetAttr says what to change; a nil pointer or false leaves an attribute as it is.

@@ -9,7 +9,7 @@ import (
 	"hash/crc32"
 	"io"
 
-	"holdfast/internal/store"
+	"holdfast/internal/storage/store"
 )
 
 // The stream of a snapshot: a header (magic, index u64, since u64, CRC-32C u32), the metadata as

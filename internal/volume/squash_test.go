@@ -4,7 +4,7 @@ import (
 	"slices"
 	"testing"
 
-	"holdfast/internal/rpc"
+	"holdfast/internal/wire/rpc"
 )
 
 func TestRootSquashCoversFurtherGroups(t *testing.T) {

@@ -7,7 +7,7 @@ import (
 	"slices"
 	"strings"
 
-	"holdfast/internal/store"
+	"holdfast/internal/storage/store"
 )
 
 // ErrBadStructure is returned by a Restorer whose records do not form a file system. Checksums

@@ -1,6 +1,6 @@
 package volume
 
-import "holdfast/internal/clusterversion"
+import "holdfast/internal/base/clusterversion"
 
 // clockSkew is how far apart, in nanoseconds, the clocks of nodes are at most if somebody looks
 // after them. So much less than the last time is the clock of another leader, and the times of

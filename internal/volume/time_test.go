@@ -3,7 +3,7 @@ package volume
 import (
 	"testing"
 
-	"holdfast/internal/store"
+	"holdfast/internal/storage/store"
 )
 
 // TestTimes applies entries that were stamped by clocks that differ, and by one that was set.

@@ -4,8 +4,8 @@ import (
 	"fmt"
 	"sync"
 
-	"holdfast/internal/clusterversion"
-	"holdfast/internal/store"
+	"holdfast/internal/base/clusterversion"
+	"holdfast/internal/storage/store"
 )
 
 // Tx is one request's access to the volume: read-only in Read and View, read-write in Apply. Not

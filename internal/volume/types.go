@@ -3,7 +3,7 @@ package volume
 import (
 	"net/netip"
 
-	"holdfast/internal/rpc"
+	"holdfast/internal/wire/rpc"
 )
 
 // Ino is an inode number. Numbers are never used twice within a volume.

@@ -4,7 +4,7 @@ import (
 	"encoding/binary"
 	"fmt"
 
-	"holdfast/internal/clusterversion"
+	"holdfast/internal/base/clusterversion"
 )
 
 // A volume may have a limit in bytes. What counts against it is computed in apply from the inodes

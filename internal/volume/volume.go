@@ -8,10 +8,10 @@ import (
 	"sync"
 	"sync/atomic"
 
-	"holdfast/internal/clusterversion"
-	"holdfast/internal/rpc"
-	"holdfast/internal/store"
-	"holdfast/internal/xdr"
+	"holdfast/internal/base/clusterversion"
+	"holdfast/internal/storage/store"
+	"holdfast/internal/wire/rpc"
+	"holdfast/internal/wire/xdr"
 )
 
 // firstVersion is the cluster version of a new volume: that of the first release, which all

@@ -5,7 +5,7 @@ import (
 	"slices"
 	"strings"
 
-	"holdfast/internal/store"
+	"holdfast/internal/storage/store"
 )
 
 // Extended attributes (RFC 8276) are records of their own beside the inode, which knows what they

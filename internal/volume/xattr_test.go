@@ -5,7 +5,7 @@ import (
 	"strings"
 	"testing"
 
-	"holdfast/internal/store"
+	"holdfast/internal/storage/store"
 )
 
 func TestXattrRules(t *testing.T) {

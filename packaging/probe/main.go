@@ -18,8 +18,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"holdfast/internal/address"
-	"holdfast/internal/systemd"
+	"holdfast/internal/base/systemd"
+	"holdfast/internal/network/address"
 )
 
 const data = "/var/lib/holdfast"

@@ -5,7 +5,7 @@ import (
 	"strings"
 	"testing"
 
-	"holdfast/internal/loadgen"
+	"holdfast/internal/cli/loadgen"
 )
 
 func TestReportPutsServersSideBySide(t *testing.T) {

@@ -15,7 +15,7 @@ import (
 	"slices"
 	"time"
 
-	"holdfast/internal/loadgen"
+	"holdfast/internal/cli/loadgen"
 )
 
 // The clients that can drive the servers.

@@ -15,8 +15,8 @@ import (
 	"syscall"
 	"time"
 
-	"holdfast/internal/loadgen"
-	"holdfast/internal/nfsclient"
+	"holdfast/internal/cli/loadgen"
+	"holdfast/internal/wire/nfsclient"
 )
 
 // GeneratorArg is the argument with which the program that uses this package must call Generate and

@@ -6,7 +6,7 @@ import (
 	"fmt"
 	"slices"
 
-	"holdfast/internal/loadgen"
+	"holdfast/internal/cli/loadgen"
 	"holdfast/test/lab"
 	"holdfast/test/lab/work"
 )

@@ -8,8 +8,8 @@ import (
 	"path/filepath"
 	"time"
 
-	"holdfast/internal/demo"
-	"holdfast/internal/loadgen"
+	"holdfast/internal/cli/demo"
+	"holdfast/internal/cli/loadgen"
 	"holdfast/test/lab"
 )
 

@@ -13,7 +13,7 @@ import (
 	"syscall"
 	"time"
 
-	"holdfast/internal/nfsclient"
+	"holdfast/internal/wire/nfsclient"
 )
 
 // Environment of commands on machines.

@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"holdfast/internal/api"
+	"holdfast/internal/admin/api"
 )
 
 // TestAddresses has clients in two networks, and of IPv4 and IPv6. They survive the leader, and the

@@ -7,7 +7,7 @@ import (
 	"syscall"
 	"time"
 
-	"holdfast/internal/identity"
+	"holdfast/internal/network/identity"
 )
 
 // chaosFault impairs one node. Two of different parts can be had at once.

@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"holdfast/internal/identity"
+	"holdfast/internal/network/identity"
 	"holdfast/test/lab/work"
 )
 

@@ -11,7 +11,7 @@ import (
 	"sync"
 	"time"
 
-	"holdfast/internal/api"
+	"holdfast/internal/admin/api"
 	"holdfast/internal/cluster"
 )
 

@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"testing"
 
-	"holdfast/internal/config"
+	"holdfast/internal/cluster/config"
 )
 
 // TestNodeConfig: the file that the lab writes is one that a node accepts, and says what the

@@ -13,8 +13,8 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus/testutil/promlint"
 
-	"holdfast/internal/config"
-	"holdfast/internal/loadgen"
+	"holdfast/internal/cli/loadgen"
+	"holdfast/internal/cluster/config"
 	"holdfast/test/lab/work"
 )
 

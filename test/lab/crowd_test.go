@@ -16,8 +16,8 @@ import (
 	"testing"
 	"time"
 
-	"holdfast/internal/loadgen"
-	"holdfast/internal/nfsclient"
+	"holdfast/internal/cli/loadgen"
+	"holdfast/internal/wire/nfsclient"
 )
 
 var clientCount = flag.Int("clients", 10000, "how many clients TestManyClients has")

@@ -4,7 +4,7 @@ import (
 	"testing"
 	"time"
 
-	"holdfast/internal/api"
+	"holdfast/internal/admin/api"
 	"holdfast/test/lab/work"
 )
 

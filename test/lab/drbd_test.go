@@ -9,7 +9,7 @@ import (
 	"strings"
 	"testing"
 
-	"holdfast/internal/api"
+	"holdfast/internal/admin/api"
 )
 
 // drbdMachine is what a machine does at each boot whose disk DRBD copies to the other one.

@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"holdfast/internal/api"
+	"holdfast/internal/admin/api"
 )
 
 // everydayFiles makes an archive and a repository of 500 small files in the guest's memory. Twenty

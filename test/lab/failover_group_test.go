@@ -14,8 +14,8 @@ import (
 	"testing"
 	"time"
 
-	"holdfast/internal/api"
-	"holdfast/internal/wait"
+	"holdfast/internal/admin/api"
+	"holdfast/internal/base/wait"
 )
 
 // application is one that must run once: it holds a lock on a file that all machines see, and says

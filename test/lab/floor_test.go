@@ -12,7 +12,7 @@ import (
 	"testing"
 	"time"
 
-	"holdfast/internal/loadgen"
+	"holdfast/internal/cli/loadgen"
 )
 
 // floorVariable in the environment has the addresses of the processes of a benchmark, this one's

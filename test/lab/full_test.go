@@ -5,7 +5,7 @@ import (
 	"testing"
 	"time"
 
-	"holdfast/internal/api"
+	"holdfast/internal/admin/api"
 	"holdfast/test/lab/work"
 )
 

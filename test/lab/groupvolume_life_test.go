@@ -9,8 +9,8 @@ import (
 	"testing"
 	"time"
 
-	"holdfast/internal/api"
-	"holdfast/internal/clusterversion"
+	"holdfast/internal/admin/api"
+	"holdfast/internal/base/clusterversion"
 	"holdfast/test/lab/work"
 )
 
@@ -77,7 +77,7 @@ func TestGroupVolumeSetBack(t *testing.T) {
 // refuses files of that version.
 func nextRelease(t *testing.T, dir string) string {
 	t.Helper()
-	source, err := filepath.Abs("../../internal/clusterversion/clusterversion.go")
+	source, err := filepath.Abs("../../internal/base/clusterversion/clusterversion.go")
 	mustAll(t, err)
 	text, err := os.ReadFile(source)
 	changed, overlay, binary := filepath.Join(dir, "next.go"), filepath.Join(dir, "overlay.json"), filepath.Join(dir, "holdfast-next")

@@ -13,7 +13,7 @@ import (
 	"testing"
 	"time"
 
-	"holdfast/internal/wait"
+	"holdfast/internal/base/wait"
 )
 
 // kernelInit is /init of a machine with a kernel of its own and a distribution. Its root is that

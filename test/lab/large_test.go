@@ -4,7 +4,7 @@ import (
 	"sync"
 	"testing"
 
-	"holdfast/internal/api"
+	"holdfast/internal/admin/api"
 )
 
 // TestLargeWritesSurvive kills leaders in the middle of large writes, and reads them from the next

@@ -8,8 +8,8 @@ import (
 	"testing"
 	"time"
 
-	"holdfast/internal/api"
-	"holdfast/internal/doctor"
+	"holdfast/internal/admin/api"
+	"holdfast/internal/admin/doctor"
 )
 
 // linkPatience is how long the doctor may take to know what is wrong between two nodes, or that it

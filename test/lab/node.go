@@ -11,7 +11,7 @@ import (
 	"syscall"
 	"time"
 
-	"holdfast/internal/api"
+	"holdfast/internal/admin/api"
 	"holdfast/internal/cluster"
 )
 

@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"holdfast/internal/api"
+	"holdfast/internal/admin/api"
 )
 
 // TestClientsReachLeader breaks what lies between the leader and its clients, and nothing else:

@@ -10,7 +10,7 @@ import (
 	"strings"
 	"testing"
 
-	"holdfast/internal/api"
+	"holdfast/internal/admin/api"
 )
 
 // pairMachine is what a machine of a pair does at each boot. Its node's files are on its own disk.

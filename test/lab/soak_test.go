@@ -10,9 +10,9 @@ import (
 	"testing"
 	"time"
 
-	"holdfast/internal/demo"
-	"holdfast/internal/loadgen"
-	"holdfast/internal/nfsclient"
+	"holdfast/internal/cli/demo"
+	"holdfast/internal/cli/loadgen"
+	"holdfast/internal/wire/nfsclient"
 )
 
 var soakFor = flag.Duration("soak", 0, "how long TestSoak runs: 30m or more, as caches and logs grow to their sizes at first")

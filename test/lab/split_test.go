@@ -12,8 +12,8 @@ import (
 	"testing"
 	"time"
 
-	"holdfast/internal/api"
-	"holdfast/internal/wait"
+	"holdfast/internal/admin/api"
+	"holdfast/internal/base/wait"
 )
 
 // bindScript gives the application its files, and needs no agent.

@@ -4,7 +4,7 @@ import (
 	"strings"
 	"testing"
 
-	"holdfast/internal/api"
+	"holdfast/internal/admin/api"
 )
 
 // hangDisk has all that a machine gives to the shared disk wait for ever.

@@ -12,7 +12,7 @@ import (
 	"testing"
 	"time"
 
-	"holdfast/internal/clusterversion"
+	"holdfast/internal/base/clusterversion"
 	"holdfast/test/lab/work"
 )
 

@@ -16,17 +16,17 @@ import (
 // package inbound. "" marks a socket that is closed at once, to find out whether a port is free.
 // Add a new port to the table in docs/architecture.md, too.
 var ports = map[string]string{
-	"internal/api/server.go":             "internal/api/server.go", // the admin socket
-	"internal/demo/cluster.go":           "",
-	"internal/join/peer.go":              "",
-	"internal/node/health.go":            "internal/health/health.go",
-	"internal/node/metrics.go":           "internal/metrics/serve.go",
-	"internal/node/node.go":              "internal/link/mux.go", // the port for nodes and administrators
-	"internal/nodeport/ports.go":         "internal/forward/proxy.go",
-	"internal/portmap/portmap.go":        "internal/rpc/server.go",
-	"internal/portmap/udp.go":            "internal/portmap/portmap.go",
-	"internal/volumeserver/listeners.go": "internal/rpc/server.go",           // NFS, MOUNT, NLM
-	"internal/volumeserver/lockers.go":   "internal/volumeserver/lockers.go", // NSM by UDP
+	"internal/admin/api/server.go":            "internal/admin/api/server.go", // the admin socket
+	"internal/cli/demo/cluster.go":            "",
+	"internal/cluster/join/peer.go":           "",
+	"internal/node/health.go":                 "internal/network/health/health.go",
+	"internal/node/metrics.go":                "internal/admin/metrics/serve.go",
+	"internal/node/node.go":                   "internal/network/link/mux.go", // the port for nodes and administrators
+	"internal/node/nodeport/ports.go":         "internal/network/forward/proxy.go",
+	"internal/nfs/portmap/portmap.go":         "internal/wire/rpc/server.go",
+	"internal/nfs/portmap/udp.go":             "internal/nfs/portmap/portmap.go",
+	"internal/node/volumeserver/listeners.go": "internal/wire/rpc/server.go",           // NFS, MOUNT, NLM
+	"internal/node/volumeserver/lockers.go":   "internal/node/volumeserver/lockers.go", // NSM by UDP
 }
 
 var (
@@ -54,7 +54,7 @@ func TestEveryPortIsBounded(t *testing.T) {
 		}
 	}
 	for file, names := range uses {
-		if i := slices.IndexFunc(names, accepts.MatchString); i >= 0 && filepath.Dir(file) != "internal/inbound" {
+		if i := slices.IndexFunc(names, accepts.MatchString); i >= 0 && filepath.Dir(file) != "internal/base/inbound" {
 			t.Errorf("%s uses %s: serve the port with package inbound", file, names[i])
 		}
 		if _, listed := ports[file]; !listed && slices.ContainsFunc(names, listens.MatchString) {

@@ -3,8 +3,8 @@ package sim
 import (
 	"time"
 
-	"holdfast/internal/replica"
-	"holdfast/internal/serving"
+	"holdfast/internal/nfs/serving"
+	"holdfast/internal/raft/replica"
 )
 
 // patience is how long nobody may serve although somebody could.

@@ -6,8 +6,8 @@ import (
 	"net/netip"
 	"slices"
 
-	"holdfast/internal/rpc"
-	"holdfast/internal/xdr"
+	"holdfast/internal/wire/rpc"
+	"holdfast/internal/wire/xdr"
 )
 
 type rpcAuth = rpc.Auth

@@ -5,7 +5,7 @@ import (
 
 	"github.com/anishathalye/porcupine"
 
-	"holdfast/internal/xdr"
+	"holdfast/internal/wire/xdr"
 )
 
 // cuts are files that are written in blocks, cut, grown and punched, and read as a whole: what is

@@ -4,10 +4,10 @@ import (
 	"encoding/binary"
 	"slices"
 
-	"holdfast/internal/nfs4/state"
-	"holdfast/internal/rpc"
-	"holdfast/internal/serving"
+	"holdfast/internal/nfs/nfs4/state"
+	"holdfast/internal/nfs/serving"
 	"holdfast/internal/volume"
+	"holdfast/internal/wire/rpc"
 )
 
 // Clients of version 4 read the shared files under delegations: for as long as they have one, they

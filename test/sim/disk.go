@@ -8,9 +8,9 @@ import (
 	"math/rand/v2"
 	"syscall"
 
-	"holdfast/internal/store"
-	"holdfast/internal/vfs"
-	"holdfast/internal/vfs/simdisk"
+	"holdfast/internal/storage/store"
+	"holdfast/internal/storage/vfs"
+	"holdfast/internal/storage/vfs/simdisk"
 )
 
 // errStoreFault is what a store returns that was told to fail.

@@ -4,7 +4,7 @@ import (
 	"slices"
 	"time"
 
-	"holdfast/internal/clusterversion"
+	"holdfast/internal/base/clusterversion"
 )
 
 // Endurance: when all is well again, a node goes, and the others go on within a bound; then it

@@ -6,7 +6,7 @@ import (
 	"strings"
 	"time"
 
-	"holdfast/internal/replica"
+	"holdfast/internal/raft/replica"
 )
 
 // faultKind is a kind of misfortune.

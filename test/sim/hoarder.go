@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"slices"
 
-	"holdfast/internal/xdr"
+	"holdfast/internal/wire/xdr"
 )
 
 // A hoarder is a client's process that works on a disk shared with other volumes. Greedy ones write

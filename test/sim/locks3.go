@@ -4,8 +4,8 @@ import (
 	"encoding/binary"
 	"fmt"
 
-	"holdfast/internal/rpc"
-	"holdfast/internal/xdr"
+	"holdfast/internal/wire/rpc"
+	"holdfast/internal/wire/xdr"
 )
 
 // Clients of NFSv3 take the same locks as the others, by the lock manager. Those that wait ask

@@ -4,7 +4,7 @@ import (
 	"errors"
 	"slices"
 
-	"holdfast/internal/replica"
+	"holdfast/internal/raft/replica"
 )
 
 // Kind is what sort of cluster a World is.

@@ -8,8 +8,8 @@ import (
 
 	"go.etcd.io/raft/v3/raftpb"
 
-	"holdfast/internal/replica"
-	"holdfast/internal/wal"
+	"holdfast/internal/raft/replica"
+	"holdfast/internal/storage/wal"
 )
 
 // Mutation is one way to break the system on purpose, to show that the checks notice.

@@ -1,7 +1,7 @@
 package sim
 
 import (
-	"holdfast/internal/xdr"
+	"holdfast/internal/wire/xdr"
 )
 
 // nameKind is an operation on a namespace.

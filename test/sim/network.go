@@ -3,7 +3,7 @@ package sim
 import (
 	"slices"
 
-	"holdfast/internal/replica"
+	"holdfast/internal/raft/replica"
 )
 
 // station is an end of a link: a node's id, or a client's number above clientStations.

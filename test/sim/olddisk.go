@@ -4,8 +4,8 @@ import (
 	"errors"
 	"slices"
 
-	"holdfast/internal/replica"
-	"holdfast/internal/vfs/simdisk"
+	"holdfast/internal/raft/replica"
+	"holdfast/internal/storage/vfs/simdisk"
 )
 
 // Old disks: a node that lost its disk and went on without gets it back, as when a file system is

@@ -5,10 +5,10 @@ import (
 	"hash/fnv"
 	"time"
 
-	"holdfast/internal/clusterversion"
-	"holdfast/internal/rpc"
+	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/volume"
-	"holdfast/internal/xdr"
+	"holdfast/internal/wire/rpc"
+	"holdfast/internal/wire/xdr"
 )
 
 // oracle knows what must be true of the cluster, whoever asks.

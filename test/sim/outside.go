@@ -4,12 +4,12 @@ import (
 	"net/netip"
 	"slices"
 
-	"holdfast/internal/clusterversion"
-	"holdfast/internal/peerreport"
-	"holdfast/internal/placement"
-	"holdfast/internal/reach"
-	"holdfast/internal/replica"
-	"holdfast/internal/serving"
+	"holdfast/internal/base/clusterversion"
+	"holdfast/internal/network/reach"
+	"holdfast/internal/nfs/serving"
+	"holdfast/internal/node/peerreport"
+	"holdfast/internal/node/placement"
+	"holdfast/internal/raft/replica"
 )
 
 // Clients come by a network of their own. A node can be cut off from it while the nodes reach each

@@ -4,10 +4,10 @@ import (
 	"time"
 
 	"holdfast/internal/cluster"
-	"holdfast/internal/peerreport"
-	"holdfast/internal/placement"
-	"holdfast/internal/replica"
-	"holdfast/internal/serving"
+	"holdfast/internal/nfs/serving"
+	"holdfast/internal/node/peerreport"
+	"holdfast/internal/node/placement"
+	"holdfast/internal/raft/replica"
 )
 
 // monotonic reads the node's monotonic clock for package placement.

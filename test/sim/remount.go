@@ -1,7 +1,7 @@
 package sim
 
 import (
-	"holdfast/internal/clusterversion"
+	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/volume"
 )
 

@@ -9,8 +9,8 @@ import (
 	"net/netip"
 	"slices"
 
-	"holdfast/internal/replica"
-	"holdfast/internal/store"
+	"holdfast/internal/raft/replica"
+	"holdfast/internal/storage/store"
 	"holdfast/internal/volume"
 )
 

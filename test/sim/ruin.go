@@ -5,7 +5,7 @@ import (
 	"slices"
 	"strings"
 
-	"holdfast/internal/replica"
+	"holdfast/internal/raft/replica"
 )
 
 // Ruin: most members lose their disks at once, or their logs are damaged. Something may have been

@@ -6,12 +6,12 @@ import (
 	"net/netip"
 	"slices"
 
-	"holdfast/internal/gateway"
-	"holdfast/internal/nfs4"
-	"holdfast/internal/replica"
-	"holdfast/internal/serving"
+	"holdfast/internal/nfs/gateway"
+	"holdfast/internal/nfs/nfs4"
+	"holdfast/internal/nfs/serving"
+	"holdfast/internal/raft/replica"
 	"holdfast/internal/volume"
-	"holdfast/internal/xdr"
+	"holdfast/internal/wire/xdr"
 )
 
 // service is clients' connections, the address, and requests that wait, as package node keeps them.

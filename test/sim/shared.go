@@ -12,11 +12,11 @@ import (
 
 	"go.etcd.io/raft/v3/raftpb"
 
-	"holdfast/internal/capacity"
-	"holdfast/internal/replica"
-	"holdfast/internal/vfs"
-	"holdfast/internal/vfs/simdisk"
-	"holdfast/internal/wal"
+	"holdfast/internal/node/capacity"
+	"holdfast/internal/raft/replica"
+	"holdfast/internal/storage/vfs"
+	"holdfast/internal/storage/vfs/simdisk"
+	"holdfast/internal/storage/wal"
 )
 
 // Several volumes on the same machines share and fill their disks. Each volume is a World with

@@ -5,7 +5,7 @@ import (
 	"io"
 	"iter"
 
-	"holdfast/internal/replica"
+	"holdfast/internal/raft/replica"
 )
 
 var errTransferCut = errors.New("sim: the snapshot's connection is gone")

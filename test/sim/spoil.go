@@ -6,7 +6,7 @@ import (
 	"strings"
 	"syscall"
 
-	"holdfast/internal/vfs/simdisk"
+	"holdfast/internal/storage/vfs/simdisk"
 )
 
 // spoil does something to a node's storage.

@@ -5,9 +5,9 @@ import (
 	"net/netip"
 	"slices"
 
-	"holdfast/internal/gateway"
-	"holdfast/internal/rpc"
+	"holdfast/internal/nfs/gateway"
 	"holdfast/internal/volume"
+	"holdfast/internal/wire/rpc"
 )
 
 // strangers are machines that no export lets in. They see what clients send, and send it, too: as

@@ -10,7 +10,7 @@ import (
 	"strings"
 	"time"
 
-	"holdfast/internal/clusterversion"
+	"holdfast/internal/base/clusterversion"
 )
 
 // strikes reports whether a fault is let strike.

@@ -6,10 +6,10 @@ import (
 	"fmt"
 	"net/netip"
 
-	"holdfast/internal/clusterversion"
-	"holdfast/internal/replica"
-	"holdfast/internal/serving"
-	"holdfast/internal/store"
+	"holdfast/internal/base/clusterversion"
+	"holdfast/internal/nfs/serving"
+	"holdfast/internal/raft/replica"
+	"holdfast/internal/storage/store"
 	"holdfast/internal/volume"
 )
 

@@ -6,7 +6,7 @@ import (
 
 	"go.etcd.io/raft/v3/raftpb"
 
-	"holdfast/internal/replica"
+	"holdfast/internal/raft/replica"
 )
 
 // writeNext is replica's append worker: everything that is queued goes in one write, which takes

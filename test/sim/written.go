@@ -4,8 +4,8 @@ import (
 	"encoding/binary"
 	"slices"
 
-	"holdfast/internal/serving"
-	"holdfast/internal/xdr"
+	"holdfast/internal/nfs/serving"
+	"holdfast/internal/wire/xdr"
 )
 
 // The size of one file is a register, too. Clients of version 4 get write delegations of it: then

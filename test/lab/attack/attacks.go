@@ -9,9 +9,9 @@ import (
 	"net/netip"
 	"sync"
 
-	"holdfast/internal/nfsclient"
 	"holdfast/internal/volume"
-	"holdfast/internal/xdr"
+	"holdfast/internal/wire/nfsclient"
+	"holdfast/internal/wire/xdr"
 )
 
 const (

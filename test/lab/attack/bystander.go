@@ -7,7 +7,7 @@ import (
 	"slices"
 	"time"
 
-	"holdfast/internal/nfsclient"
+	"holdfast/internal/wire/nfsclient"
 )
 
 const (

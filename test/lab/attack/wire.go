@@ -7,8 +7,8 @@ import (
 	"net"
 	"net/netip"
 
-	"holdfast/internal/rpc"
-	"holdfast/internal/xdr"
+	"holdfast/internal/wire/rpc"
+	"holdfast/internal/wire/xdr"
 )
 
 // Operations of version 4 (RFC 8881 section 16.2), and procedures of version 3 (RFC 1813) and

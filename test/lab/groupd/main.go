@@ -12,8 +12,8 @@ import (
 	"syscall"
 	"time"
 
-	"holdfast/internal/api"
-	"holdfast/internal/grouprunner"
+	"holdfast/internal/admin/api"
+	"holdfast/internal/failover/grouprunner"
 )
 
 func main() {

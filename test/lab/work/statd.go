@@ -12,8 +12,8 @@ import (
 	"sync/atomic"
 	"time"
 
-	"holdfast/internal/rpc"
-	"holdfast/internal/xdr"
+	"holdfast/internal/wire/rpc"
+	"holdfast/internal/wire/xdr"
 )
 
 func init() {

@@ -12,7 +12,7 @@ import (
 	"os"
 	"time"
 
-	"holdfast/internal/nfsclient"
+	"holdfast/internal/wire/nfsclient"
 )
 
 const (

@@ -8,11 +8,11 @@ import (
 	"strings"
 	"time"
 
+	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/cluster"
-	"holdfast/internal/clusterversion"
-	"holdfast/internal/config"
+	"holdfast/internal/cluster/config"
 	"holdfast/internal/failover"
-	"holdfast/internal/vfs/simdisk"
+	"holdfast/internal/storage/vfs/simdisk"
 )
 
 // Mutation is one way to break failover groups on purpose.

@@ -1,0 +1,561 @@
+package alert
+
+import (
+	"flag"
+	"fmt"
+	"maps"
+	"os"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"holdfast/internal/admin/api"
+	"holdfast/internal/cluster"
+)
+
+var update = flag.Bool("update", false, "write the table in docs/operations.md anew")
+
+// healthy is a cluster of the data nodes a, b and c, of which a answers, and of the witness w. The
+// volume main has three copies, and db two and the witness.
+func healthy() *api.Status {
+	now := time.Date(2026, 7, 1, 12, 0, 0, 0, time.Local)
+	s := &api.Status{
+		Node: "a", ID: 1, Role: "data", Time: now, ClusterLeader: "b", NewestEvent: now.Add(-time.Hour), Data: "/var/lib/holdfast",
+		Group: api.ClusterGroup{Majority: 3},
+	}
+	for i, name := range []string{"a", "b", "c", "w"} {
+		n := api.NodeStatus{Name: name, ID: uint64(i + 1), Role: string(cluster.RoleData), State: api.NodeAnswers, Peer: name + ":7420", Expires: now.AddDate(0, 6, 0)}
+		switch name {
+		case "a":
+			n.State = api.NodeSelf
+		case "w":
+			n.Role = string(cluster.RoleWitness)
+		}
+		s.Nodes = append(s.Nodes, n)
+		s.Group.Voters = append(s.Group.Voters, api.VoterStatus{Node: name, ID: n.ID, State: n.State})
+	}
+	s.Volumes = []api.VolumeStatus{volume("main", 3, "a", "b", "c"), volume("db", 2, "a", "b", "w")}
+	return s
+}
+
+// volume is one that the first of its members leads, and all is well.
+func volume(name string, copies int, members ...string) api.VolumeStatus {
+	v := api.VolumeStatus{Name: name, ID: 1, Role: "leader", Leader: members[0], Serving: true, Safety: api.SafetyFull, Copies: copies, Members: members}
+	for i, m := range members {
+		v.Replicas = append(v.Replicas, api.ReplicaStatus{Node: m, ID: uint64(i + 1), Active: true, InSync: m != "w", Witness: m == "w"})
+	}
+	return v
+}
+
+// silence lets nodes not answer.
+func silence(s *api.Status, names ...string) {
+	for i := range s.Nodes {
+		if slices.Contains(names, s.Nodes[i].Name) {
+			s.Nodes[i].State, s.Group.Voters[i].State = api.NodeSilent, api.NodeSilent
+		}
+	}
+}
+
+// lead lets nobody lead the first volume, for so long.
+func leaderlessFor(s *api.Status, d time.Duration) {
+	v := &s.Volumes[0]
+	v.Role, v.Leader, v.Serving, v.Safety, v.Replicas, v.Unserved = "follower", "", false, api.SafetyDown, nil, d
+}
+
+// state sets that of the nodes b, c and w.
+func state(s *api.Status, states ...api.NodeState) {
+	for i, state := range states {
+		s.Nodes[i+1].State = state
+	}
+	s.ClusterLeader = ""
+}
+
+func pairFault(kind api.FaultKind) func(s *api.Status) {
+	return func(s *api.Status) {
+		s.Nodes[0].Faults = []api.Fault{{Kind: kind, Node: "a", Peer: "b", Detail: "why"}}
+	}
+}
+
+// examples say of each rule what makes an alert of it, and what is almost so and makes none.
+var examples = []struct {
+	code    string
+	is, not func(s *api.Status)
+	text    string // a part of the alert
+}{
+	{"node-removed", func(s *api.Status) { s.Revoked = true }, func(s *api.Status) { state(s, api.NodeRefuses, api.NodeSilent, api.NodeSilent) }, "node a was removed"},
+	{"cluster-unheard", func(s *api.Status) { s.Nodes, s.Volumes, s.ClusterLeader = nil, nil, "" }, func(s *api.Status) { s.Volumes = nil }, "Ask again in a moment"},
+	{"clock-wrong",
+		func(s *api.Status) {
+			state(s, api.NodeRefuses, api.NodeRefuses, api.NodeSilent)
+			s.NewestEvent = s.Time.AddDate(9, 0, 0)
+		},
+		func(s *api.Status) { s.NewestEvent = s.Time.AddDate(9, 0, 0) }, "it says 2026-07-01 12:00:00"},
+	{"own-certificate-ended",
+		func(s *api.Status) { s.Nodes[0].Expires = s.Time.AddDate(0, 0, -1); state(s, api.NodeRefuses) },
+		func(s *api.Status) { state(s, api.NodeRefuses) }, "is refused by b"},
+	{"certificate-ended",
+		func(s *api.Status) { s.Nodes[1].Expires = s.Time.AddDate(0, 0, -1); state(s, api.NodeExpired) },
+		func(s *api.Status) { s.Nodes[1].Expires = s.Time.AddDate(0, 0, -1) }, "2026-06-30"},
+	{"certificate-refused", func(s *api.Status) { state(s, api.NodeRefuses) }, func(s *api.Status) { silence(s, "b") }, "stop holdfast here"},
+	{"node-alone",
+		func(s *api.Status) { silence(s, "b", "c", "w"); s.ClusterLeader, s.Group.Leaderless = "", time.Hour },
+		func(s *api.Status) { silence(s, "b", "c", "w") }, "since 2026-07-01 11:00:00"},
+	{"pair-split", pairFault(api.FaultPairSplit), nil, "--as-is"},
+	{"pair-waits", pairFault(api.FaultPairWaits), nil, "confirm-off b"},
+	{"pair-behind", pairFault(api.FaultPairBehind), nil, "holdfast recover"},
+	{"pair-fencing", pairFault(api.FaultPairFencing), nil, "the way to why"},
+	{"pair-stuck", pairFault(api.FaultPairStuck), nil, "confirm-off b"},
+	{"pair-alone", pairFault(api.FaultPairAlone), nil, "Bring node b back"},
+	{"pair-unready", pairFault(api.FaultPairUnready), nil, "why"},
+	{"files-gone",
+		func(s *api.Status) {
+			leaderlessFor(s, time.Minute)
+			s.Volumes[0].Faults = []api.Fault{{Kind: api.FaultFilesGone, Node: "a"}, {Kind: api.FaultFilesGone, Node: "c"}}
+		},
+		func(s *api.Status) { leaderlessFor(s, time.Minute) }, "volumes/v-1"},
+	{"newest-data-away",
+		func(s *api.Status) {
+			s.Volumes = s.Volumes[1:]
+			leaderlessFor(s, time.Minute)
+			silence(s, "b")
+		},
+		func(s *api.Status) {
+			s.Volumes = s.Volumes[1:]
+			leaderlessFor(s, time.Minute)
+			silence(s, "b", "w")
+		}, "Start node b"},
+	{"volume-down", func(s *api.Status) { leaderlessFor(s, time.Minute) }, func(s *api.Status) { leaderlessFor(s, time.Second) }, "Most of a, b and c"},
+	{"volume-down", func(s *api.Status) {
+		leaderlessFor(s, time.Minute)
+		s.Volumes[0].Members = []string{"c"}
+		silence(s, "c")
+	}, nil, "Its only copy is on node c, which does not answer. Start node c. If its disk is lost for good, only a backup is left"},
+	{"volume-takeover", func(s *api.Status) { leaderlessFor(s, time.Second) }, func(s *api.Status) { leaderlessFor(s, time.Minute) }, ""},
+	{"leader-unseen",
+		func(s *api.Status) {
+			leaderlessFor(s, 0)
+			s.Volumes[0].Leader, s.Volumes[0].Safety = "c", api.SafetyUnknown
+		},
+		func(s *api.Status) { s.Volumes[0].Leader = "c" }, "between nodes a and c"},
+	{"requests-wait", func(s *api.Status) { s.Volumes[0].Waiting = time.Minute }, func(s *api.Status) { s.Volumes[0].Waiting = 900 * time.Millisecond }, "1 min"},
+	{"address-lost",
+		func(s *api.Status) { s.Volumes[0].AddressProblem = "eth1 is down" },
+		func(s *api.Status) {
+			s.Volumes[0].AddressProblem, s.Volumes[0].AddressGone = "it is about to be taken", time.Second
+		}, "eth1 is down"},
+	{"address-unanswered",
+		func(s *api.Status) {
+			s.Volumes[0].Answers = []api.Answer{{By: "b", Address: "10.0.0.50:2049", For: time.Minute, Detail: "no route"}}
+		},
+		func(s *api.Status) {
+			s.Volumes[0].Answers = []api.Answer{{By: "b", For: time.Minute}, {By: "c", OK: true}}
+		}, "no route"},
+	{"address-unanswered", // the new leader does not answer either, and nobody has asked it for long
+		func(s *api.Status) {
+			s.Volumes[0].Answers = []api.Answer{{By: "b", For: time.Second, Never: true}, {By: "c", For: time.Minute}}
+		},
+		func(s *api.Status) {
+			s.Volumes[0].Answers = []api.Answer{{By: "b", For: time.Second}, {By: "c", For: time.Minute}}
+		}, "node c asks"},
+	{"address-unanswered", // nor has the last one
+		func(s *api.Status) { s.Volumes[0].Answers = []api.Answer{{By: "a", For: time.Minute}} },
+		func(s *api.Status) {
+			s.Volumes[0].Answers = []api.Answer{{By: "a", For: time.Minute}, {By: "b", OK: true}}
+		}, "before node a took over"},
+	{"address-unanswered", // clients are served
+		func(s *api.Status) {
+			s.Volumes[0].Answers = []api.Answer{{By: "a", OK: true}, {By: "b", For: time.Minute}}
+		},
+		func(s *api.Status) { s.Volumes[0].Answers = []api.Answer{{By: "a", OK: true}} }, "clients that are connected are served"},
+	{"address-shared",
+		func(s *api.Status) {
+			s.Volumes[0].Addresses = []api.AddressStatus{{Address: "10.0.0.50:2049", Rival: "02:00:00:00:00:66"}}
+		},
+		func(s *api.Status) { s.Volumes[0].Addresses = []api.AddressStatus{{Address: "10.0.0.50:2049"}} }, "02:00:00:00:00:66"},
+	{"one-copy", func(s *api.Status) { s.Volumes[1].OneCopy, s.Volumes[1].Safety = true, api.SafetyNone }, nil, "Do not stop or delete node a"},
+	{"single-copy",
+		func(s *api.Status) { s.Volumes[0] = volume("main", 3, "a"); s.Volumes[0].Safety = api.SafetyNone },
+		func(s *api.Status) { s.Volumes[0] = volume("main", 1, "a") }, "instead of 3"},
+	{"no-witness", func(s *api.Status) { s.Volumes[1] = volume("db", 2, "a", "b") }, nil, "--role witness"},
+	{"node-returned", func(s *api.Status) {
+		s.Nodes[0].Faults = []api.Fault{{Kind: api.FaultReturned, Node: "a", Peer: "x", Detail: "10.0.0.19:7420"}}
+	}, nil, "Stop holdfast there"},
+	{"stray-volumes", func(s *api.Status) {
+		s.Nodes[1].Faults = []api.Fault{{Kind: api.FaultStray, Node: "b", Detail: "group disk: new-4"}}
+	}, nil, "--from"},
+	{"leftover-files", func(s *api.Status) {
+		s.Nodes[1].Faults = []api.Fault{{Kind: api.FaultLeftover, Node: "b", Detail: "group disk: denied"}}
+	}, nil, "denied"},
+	{"replica-ahead", func(s *api.Status) { s.Volumes[0].Faults = []api.Fault{{Kind: api.FaultAhead, Node: "c"}} }, nil, "--as-is"},
+	{"replica-set-back", func(s *api.Status) { s.Volumes[0].Faults = []api.Fault{{Kind: api.FaultSetBack, Node: "c"}} }, nil, "gets that from the others"},
+	{"replica-set-back", func(s *api.Status) {
+		s.Volumes[0].Faults, s.Volumes[0].Leader = []api.Fault{{Kind: api.FaultSetBack, Node: "c"}}, ""
+	}, nil, "`holdfast recover main`"},
+	{"copies-kept", func(s *api.Status) {
+		s.Nodes[1].Faults = []api.Fault{{Kind: api.FaultKept, Node: "b", Detail: "/d/kept"}}
+	}, nil, "/d/kept"},
+	{"replica-damaged",
+		func(s *api.Status) {
+			s.Volumes[0].Faults = []api.Fault{{Kind: api.FaultDamaged, Node: "c-2.x", Detail: "open its store: no such file"}}
+		}, nil, "`holdfast check main --repair --wrong c-2.x`"},
+	{"replica-files-gone", func(s *api.Status) { s.Volumes[0].Faults = []api.Fault{{Kind: api.FaultFilesGone, Node: "c"}} }, nil, "--wrong c"},
+	{"exhausted", func(s *api.Status) { s.Nodes[1].Faults = []api.Fault{{Kind: api.FaultExhausted, Node: "b"}} }, nil, "LimitNOFILE"},
+	{"disk-hangs",
+		func(s *api.Status) {
+			s.Nodes[2].Faults = []api.Fault{{Kind: api.FaultDiskHangs, Node: "c", For: 5 * time.Second}}
+		},
+		func(s *api.Status) {
+			s.Nodes[2].Faults = []api.Fault{{Kind: api.FaultDiskHangs, Node: "c", For: time.Millisecond}}
+		}, "5.0 s ago"},
+	{"disk-slow", func(s *api.Status) {
+		s.Nodes[2].Faults = []api.Fault{{Kind: api.FaultDiskSlow, Node: "c", Detail: "480ms"}}
+	}, nil, "a write takes 480ms"},
+	{"cannot-serve", func(s *api.Status) {
+		s.Volumes[0].Faults = []api.Fault{{Kind: api.FaultCannotServe, Node: "c", Detail: "port 2049 is taken"}}
+	}, nil, "port 2049"},
+	{"cannot-serve", func(s *api.Status) {
+		s.Volumes[0].Faults = []api.Fault{{Kind: api.FaultCannotServe, Node: s.Volumes[0].Leader, Detail: "its interface has no carrier"}}
+	}, nil, "no client gets an answer"},
+	{"foreign-address", func(s *api.Status) {
+		s.Nodes[1].Faults = []api.Fault{{Kind: api.FaultForeign, Node: "b", Detail: "10.0.0.99:7420"}}
+	}, nil, "`peer_address`"},
+	{"large-packets-lost", func(s *api.Status) { s.Nodes[1].Faults = []api.Fault{{Kind: api.FaultLargeLost, Node: "b", Peer: "c"}} }, nil, "MTU"},
+	{"packets-lost", func(s *api.Status) {
+		s.Nodes[1].Faults = []api.Fault{{Kind: api.FaultLossy, Node: "b", Peer: "c", Percent: 20}}
+	}, nil, "20 % of the packets"},
+	{"one-way", func(s *api.Status) { s.Nodes[1].Faults = []api.Fault{{Kind: api.FaultOneWay, Node: "b", Peer: "c"}} }, nil, "packets from node b do not reach node c"},
+	{"no-link", func(s *api.Status) { s.Nodes[1].Faults = []api.Fault{{Kind: api.FaultNoLink, Node: "b", Peer: "c"}} }, func(s *api.Status) {
+		s.Nodes[1].Faults = []api.Fault{{Kind: api.FaultNoLink, Node: "b", Peer: "c"}}
+		silence(s, "c")
+	}, "nodes b and c"},
+	{"names-unanswered",
+		func(s *api.Status) {
+			s.Volumes[0].Faults = []api.Fault{{Kind: api.FaultNames, Node: "c", For: time.Minute}}
+		},
+		func(s *api.Status) {
+			s.Volumes[0].Faults = []api.Fault{{Kind: api.FaultNames, Node: "c", For: time.Second}}
+		}, "of node c"},
+	{"volume-full", func(s *api.Status) {
+		s.Volumes[0].Space, s.Volumes[0].UsedBytes = api.SpaceStatus{Full: true, Low: []string{"b"}}, 5<<20
+	}, nil, "The volume takes 5 MiB; `du -x` shows what else does. Or stop holdfast there"},
+	{"volume-full", func(s *api.Status) { s.Volumes[0].Space = api.SpaceStatus{Full: true, Node: "b"} }, nil, "the disk of node b is full"},
+	{"volume-full", func(s *api.Status) {
+		s.Volumes[0].Space = api.SpaceStatus{Full: true, Low: []string{"b", "c"}, FewInodes: []string{"c"}}
+	}, nil, "the disks of nodes b and c are full: node c has few free inodes"},
+	{"nearly-full",
+		func(s *api.Status) {
+			s.Volumes[0].Space = api.SpaceStatus{Node: "b", FreeBytes: 3 << 29, ReserveBytes: 1 << 30}
+		},
+		func(s *api.Status) {
+			s.Volumes[0].Space = api.SpaceStatus{Node: "b", FreeBytes: 2 << 30, ReserveBytes: 1 << 30}
+		}, "another 512 MiB"},
+	{"names-unknown", func(s *api.Status) {
+		s.Volumes[0].Faults = []api.Fault{{Kind: api.FaultUnknown, Node: "a", Detail: "nosuchhost"}}
+	}, nil, "allow nosuchhost"},
+	{"client-path", func(s *api.Status) {
+		s.Volumes[0].Faults = []api.Fault{{Kind: api.FaultClientPath, Node: "a", Detail: "node a has no route to some clients"}}
+	}, nil, "clients may wait: node a has no route"},
+	{"must-answer", func(s *api.Status) {
+		s.Volumes[0].Faults = []api.Fault{{Kind: api.FaultMustAnswer, Node: "a", Detail: "10.0.0.1"}}
+	}, nil, "cannot reach 10.0.0.1"},
+	{"no-room", func(s *api.Status) {
+		s.Volumes[0].Faults = []api.Fault{{Kind: api.FaultNoRoom, Node: "c", Detail: "1 GiB is free"}}
+	}, nil, "1 GiB is free"},
+	{"replica-silent", func(s *api.Status) { s.Volumes[0].Replicas[1].Active = false }, nil, "node b"},
+	{"replica-behind",
+		func(s *api.Status) {
+			r := &s.Volumes[0].Replicas[1]
+			r.InSync, r.Lag, r.Behind = false, 1000, 12*time.Second
+		},
+		func(s *api.Status) {
+			r := &s.Volumes[0].Replicas[1]
+			r.InSync, r.Lag, r.Behind = false, 1, 20*time.Millisecond
+		}, "12 s and 1000 entries"},
+	{"replica-coming", func(s *api.Status) { r := &s.Volumes[0].Replicas[1]; r.Learner, r.Snapshot = true, true }, nil, "node b"},
+	{"crowded", func(s *api.Status) {
+		s.Nodes[1].Faults = []api.Fault{{Kind: api.FaultCrowded, Node: "b", Detail: "200 volumes, but can handle only 150"}}
+	}, nil, "node b has 200 volumes"},
+	{"v3-locks-elsewhere", func(s *api.Status) {
+		s.Nodes[1].Faults = []api.Fault{{Kind: api.FaultLockers, Node: "b", Detail: "the lock manager"}}
+	}, nil, "node b runs the lock manager"},
+	{"few-copies", func(s *api.Status) { s.Volumes[0].Copies = 5 }, nil, "it has 3 copies instead of 5"},
+	{"volume-weak",
+		func(s *api.Status) { s.Volumes[0].Safety = api.SafetyReduced },
+		func(s *api.Status) { s.Volumes[0].Safety = api.SafetyReduced; s.Volumes[0].Replicas[1].Active = false }, "volume show main"},
+	{"group-down",
+		func(s *api.Status) { s.ClusterLeader, s.Group.Leaderless = "", 10*time.Second },
+		func(s *api.Status) { s.ClusterLeader, s.Group.Leaderless = "", time.Second }, "not elected a leader"},
+	{"node-silent", func(s *api.Status) { silence(s, "c") }, func(s *api.Status) { state(s, api.NodeRefuses) }, "`holdfast node replace c`"},
+	{"clocks-differ",
+		func(s *api.Status) { s.Nodes[1].ClockOffset = ptr(3 * time.Second) },
+		func(s *api.Status) { s.Nodes[1].ClockOffset = ptr(500 * time.Millisecond) }, "node b is 3.0 s ahead"},
+	{"two-voters",
+		func(s *api.Status) { s.Group.Voters = s.Group.Voters[:2]; s.Group.Majority = 2 },
+		func(s *api.Status) {
+			s.Group.Voters = s.Group.Voters[:2]
+			s.Group.Majority = 2
+			s.Group.Changing = true
+		}, "a and b"},
+	{"certificate-ends", func(s *api.Status) { s.Nodes[1].Expires = s.Time.AddDate(0, 0, 7) }, nil, "2026-07-08"},
+	{"clients-refused",
+		func(s *api.Status) {
+			s.Volumes[0].Refused = []api.Refused{{Limit: "opens", Setting: api.SettingClientState, Address: "10.0.0.7", Times: 3, Last: s.Time}}
+		},
+		func(s *api.Status) {
+			s.Volumes[0].Refused = []api.Refused{{Limit: "opens", Address: "10.0.0.7", Times: 3, Last: s.Time.Add(-time.Hour)}}
+		}, "opens"},
+	{"clients-refused",
+		func(s *api.Status) {
+			s.Volumes[0].Refused = []api.Refused{{Limit: "waits for locks", Address: "10.0.0.7", Times: 3, Last: s.Time}}
+		}, nil, "mounts of version 4"},
+	{"clients-refused",
+		func(s *api.Status) {
+			s.Volumes[0].Refused = []api.Refused{{Limit: "connections", Setting: api.SettingConnections, Address: "10.0.0.7", Times: 3, Last: s.Time}}
+		}, nil, "`limits: {connections: N}`"},
+	{"clients-alike",
+		func(s *api.Status) {
+			s.Volumes[0].Namesakes = []api.Namesakes{{Name: "web", Addresses: []string{"10.0.0.7", "10.0.0.8"}, Returns: 3, Last: s.Time}}
+		},
+		func(s *api.Status) {
+			s.Volumes[0].Namesakes = []api.Namesakes{{Name: "web", Addresses: []string{"10.0.0.7", "10.0.0.8"}, Returns: 3, Last: s.Time.Add(-time.Hour)}}
+		}, "clients at 10.0.0.7 and 10.0.0.8 use the same name (\"web\")"},
+	{"failover-stopped",
+		func(s *api.Status) {
+			s.Groups = []api.GroupStatus{{Name: "web", State: api.GroupWaits, Down: time.Second, Stuck: true, Plan: "no node can run it"}}
+		},
+		func(s *api.Status) {
+			s.Groups = []api.GroupStatus{{Name: "web", State: api.GroupStarts, Down: time.Second}}
+		}, "no node can run it"},
+	{"failover-unguarded",
+		func(s *api.Status) {
+			s.Groups = []api.GroupStatus{{Name: "web", State: api.GroupRuns, Node: "a", Guard: api.GuardPerson}}
+		},
+		func(s *api.Status) {
+			s.Groups = []api.GroupStatus{{Name: "web", State: api.GroupRuns, Node: "a", Guard: api.GuardWatchdog}}
+		}, "softdog"},
+	{"failover-fence",
+		func(s *api.Status) {
+			s.Groups = []api.GroupStatus{{Name: "web", State: api.GroupRuns, Node: "a", Guard: api.GuardFencing, Fencing: "no route to host"}}
+		},
+		func(s *api.Status) {
+			s.Groups = []api.GroupStatus{{Name: "web", State: api.GroupRuns, Node: "a", Guard: api.GuardFencing}}
+		}, "no route to host"},
+	{"failover-failed",
+		func(s *api.Status) {
+			s.Groups = []api.GroupStatus{{Name: "web", State: api.GroupRuns, Node: "a", Failures: []api.GroupFailure{{Node: "a", Why: "ill"}}}}
+		},
+		func(s *api.Status) {
+			s.Groups = []api.GroupStatus{{Name: "web", State: api.GroupOff, Failures: []api.GroupFailure{{Node: "a", Why: "ill"}}}}
+		}, "holdfast group retry web"},
+	{"failover-alone",
+		func(s *api.Status) {
+			s.Groups = []api.GroupStatus{{Name: "web", State: api.GroupRuns, Node: "a", Nodes: []string{"a", "b"}, Able: []string{"a"}}}
+		},
+		func(s *api.Status) {
+			s.Groups = []api.GroupStatus{{Name: "web", State: api.GroupRuns, Node: "a", Nodes: []string{"a", "b"}, Able: []string{"a", "b"}}}
+		}, "--without a"},
+	{"near-limit", func(s *api.Status) { s.Volumes[0].SizeBytes, s.Volumes[0].UsedBytes = 100, 96 }, func(s *api.Status) { s.Volumes[0].SizeBytes, s.Volumes[0].UsedBytes = 100, 95 }, "resize main"},
+	{"standby", func(s *api.Status) { s.Nodes[1].Standby = true }, nil, "unstandby b"},
+	{"shut-out", settingFault(api.FaultShutOut, time.Minute), settingFault(api.FaultShutOut, time.Second), "node port 10.0.0.1:2049 on node a"},
+	{"not-in-effect", settingFault(api.FaultNotInEffect, time.Minute), settingFault(api.FaultNotInEffect, time.Second), "address already in use"},
+	{"failover-unsettled",
+		func(s *api.Status) { s.Groups = []api.GroupStatus{{Name: "web", Node: "a", State: api.GroupsUnknown}} },
+		func(s *api.Status) { s.Groups = []api.GroupStatus{{Name: "web", State: api.GroupOff}} }, "cannot be asked"},
+	{"maintenance", func(s *api.Status) { s.Maintenance = "new switches" }, nil, "new switches"},
+}
+
+func settingFault(kind api.FaultKind, lasts time.Duration) func(s *api.Status) {
+	return func(s *api.Status) {
+		s.Nodes[0].Faults = []api.Fault{{Kind: kind, Node: "a", Setting: "node port 10.0.0.1:2049", Detail: "address already in use", For: lasts}}
+	}
+}
+
+// TestVerdictClaimsNoMore checks that only benign alerts leave the verdict saying that all volumes
+// are safe and served.
+func TestVerdictClaimsNoMore(t *testing.T) {
+	for _, e := range examples {
+		s := healthy()
+		e.is(s)
+		alerts, verdict := Judge(s)
+		benign := !slices.ContainsFunc(alerts, func(a api.Alert) bool {
+			return !rules[slices.IndexFunc(rules, func(r Rule) bool { return r.Code == a.Code })].Benign
+		})
+		if strings.Contains(verdict.Text, "safe and served") && !benign {
+			t.Errorf("%s: the verdict is %q", e.code, verdict.Text)
+		}
+	}
+}
+
+// TestHolderWithoutMajority asks the node that runs a group a moment after the others fell silent,
+// while it still believes in a leader of the cluster.
+func TestHolderWithoutMajority(t *testing.T) {
+	s := healthy()
+	s.Volumes = []api.VolumeStatus{volume("main", 1, "a")}
+	s.Volumes[0].Group, s.Groups = "web", []api.GroupStatus{{Name: "web", Node: "a", Nodes: []string{"a", "b"}, State: api.GroupsUnknown}}
+	silence(s, "b", "c", "w")
+	Fill(s)
+	if text := s.Verdict.Text + strings.Join(s.Warnings, " "); strings.Contains(text, "served") {
+		t.Error(text)
+	}
+}
+
+func ptr[T any](v T) *T { return &v }
+
+// TestRules wants an example of every rule, and that the table says what the alert does.
+func TestRules(t *testing.T) {
+	if alerts, verdict := Judge(healthy()); len(alerts) > 0 || verdict.Severity != api.SeverityOK {
+		t.Fatalf("nothing is wrong: %+v, %v", alerts, verdict)
+	}
+	left := map[string]*Rule{} // without an example
+	for i := range rules {
+		if left[rules[i].Code] != nil {
+			t.Errorf("two rules have the code %s", rules[i].Code)
+		}
+		left[rules[i].Code] = &rules[i]
+	}
+	for _, e := range examples {
+		r := left[e.code] // nil: there was an example
+		delete(left, e.code)
+		t.Run(e.code, func(t *testing.T) {
+			find := func(change func(s *api.Status)) *api.Alert {
+				s := healthy()
+				change(s)
+				alerts, verdict := Judge(s)
+				if len(alerts) > 0 && verdict.Severity != alerts[0].Severity {
+					t.Errorf("the verdict is %v, and the worst alert %+v", verdict, alerts[0])
+				}
+				if i := slices.IndexFunc(alerts, func(a api.Alert) bool { return a.Code == e.code }); i >= 0 {
+					return &alerts[i]
+				}
+				return nil
+			}
+			a := find(e.is)
+			if a == nil {
+				t.Fatal("there is no alert")
+			}
+			if text := a.String(); !strings.Contains(text, e.text) || r != nil && !says(r.Says).MatchString(text) {
+				t.Errorf("%q, want %q and what the table says", text, e.text)
+			}
+			if e.not == nil {
+				return
+			}
+			if a := find(e.not); a != nil {
+				t.Errorf("there is an alert: %+v", a)
+			}
+		})
+	}
+	if len(left) > 0 {
+		t.Errorf("there is no example of %v", slices.Sorted(maps.Keys(left)))
+	}
+}
+
+// TestFullDisks proposes to stop the nodes whose disks are full only where two copies and most
+// nodes are left.
+func TestFullDisks(t *testing.T) {
+	for _, tt := range []struct {
+		members, low []string
+		stop         bool
+	}{
+		{[]string{"a", "b", "c"}, []string{"b"}, true},
+		{[]string{"a", "b", "c"}, []string{"a"}, true},
+		{[]string{"a", "b", "c"}, []string{"b", "c"}, false},
+		{[]string{"a", "b", "w"}, []string{"b"}, false},
+		{[]string{"a"}, []string{"a"}, false},
+	} {
+		s := healthy()
+		v := volume("main", len(tt.members), tt.members...)
+		v.Space = api.SpaceStatus{Full: true, Low: tt.low}
+		s.Volumes = []api.VolumeStatus{v}
+		alerts, verdict := Judge(s)
+		if i := slices.IndexFunc(alerts, func(a api.Alert) bool { return a.Code == codeFull }); i < 0 || strings.Contains(alerts[i].Cure, "stop holdfast") != tt.stop {
+			t.Errorf("%v of %v: %+v", tt.low, tt.members, alerts)
+		}
+		if !strings.Contains(verdict.Text, "clients cannot write to volume main") {
+			t.Errorf("the verdict is %q", verdict.Text)
+		}
+	}
+}
+
+// TestSeenByTwo has two nodes see the same: people read it once.
+func TestSeenByTwo(t *testing.T) {
+	s := healthy()
+	for i := range 2 {
+		s.Nodes[i].Faults = []api.Fault{{Kind: api.FaultReturned, Node: s.Nodes[i].Name, Peer: "x", Detail: "10.0.0.19:7420"}}
+	}
+	if alerts, _ := Judge(s); len(alerts) != 1 {
+		t.Errorf("%+v", alerts)
+	}
+}
+
+// TestSeveralAddresses loses one of two addresses, be it at the leader or for those who ask.
+func TestSeveralAddresses(t *testing.T) {
+	one, two := "10.0.0.50:2049", "10.1.0.50:2049"
+	for want, change := range map[string]func(v *api.VolumeStatus){
+		"": func(v *api.VolumeStatus) {
+			v.Answers = []api.Answer{{Address: one, OK: true}, {Address: two, For: time.Minute}, {Address: two, OK: true}}
+		},
+		"at 10.1.0.50:2049 (eth1 is down)": func(v *api.VolumeStatus) {
+			v.Addresses[1].Problem, v.Addresses[1].Gone = "eth1 is down", time.Minute
+		},
+		"its address 10.1.0.50:2049 does not answer": func(v *api.VolumeStatus) {
+			v.Answers = []api.Answer{{Address: one, OK: true}, {Address: two, For: time.Minute}}
+		},
+	} {
+		s := healthy()
+		s.Volumes[0].Addresses = []api.AddressStatus{{Address: one}, {Address: two}}
+		change(&s.Volumes[0])
+		var texts []string
+		alerts, _ := Judge(s)
+		for i := range alerts {
+			texts = append(texts, alerts[i].String())
+		}
+		if all := strings.Join(texts, "\n"); len(texts) > 1 || (want == "") != (all == "") || !strings.Contains(all, want) {
+			t.Errorf("%q, want %q", all, want)
+		}
+	}
+}
+
+// says makes an expression of what the table says, in which X, N and the like stand for anything.
+func says(text string) *regexp.Regexp {
+	return regexp.MustCompile(regexp.MustCompile(`\b(V|X|Y|N|M|DATE)\b`).ReplaceAllString(regexp.QuoteMeta(text), ".+"))
+}
+
+// TestTable holds the administrator's table equal to the rules.
+func TestTable(t *testing.T) {
+	const path, first = "../../../docs/operations.md", "| message | code | what it means | what to do |\n"
+	b, err := os.ReadFile(path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	before, rest, ok := strings.Cut(string(b), first)
+	old, after, end := strings.Cut(rest, "\n\n")
+	if !ok || !end {
+		t.Fatalf("there is no table %q in %s", first, path)
+	}
+	var table strings.Builder
+	table.WriteString("| --- | --- | --- | --- |")
+	for _, r := range rules {
+		fmt.Fprintf(&table, "\n| %s | `%s` | %s | %s |", r.Says, r.Code, r.Means, r.Do)
+	}
+	switch {
+	case old == table.String():
+	case *update:
+		if err := os.WriteFile(path, []byte(before+first+table.String()+"\n\n"+after), 0o644); err != nil {
+			t.Fatal(err)
+		}
+	default:
+		t.Errorf("the table in %s is not that of the rules: run this with -update", path)
+	}
+}
+
+func TestDiskOfWitnessHangs(t *testing.T) {
+	s := healthy()
+	s.Nodes[3].Faults = []api.Fault{{Kind: api.FaultDiskHangs, Node: "w", For: time.Minute}}
+	var got []api.Severity
+	diskHangs(&view{Status: s}, func(a api.Alert) { got = append(got, a.Severity) })
+	if !slices.Equal(got, []api.Severity{api.SeverityRisk}) {
+		t.Errorf("severities %q", got)
+	}
+}

@@ -1,0 +1,56 @@
+package alert
+
+import (
+	"strings"
+	"testing"
+
+	"holdfast/internal/admin/api"
+)
+
+// TestVoters says of which sets of voters, and of whom of them being there, a person is told.
+func TestVoters(t *testing.T) {
+	const here, gone = api.NodeAnswers, api.NodeSilent
+	for _, tt := range []struct {
+		name     string
+		leader   string
+		voters   []api.NodeState
+		changing bool
+		down     string // a part of the alert
+		two      bool
+	}{
+		{"being made", "", nil, false, "", false},
+		{"one", "a", []api.NodeState{here}, false, "", false},
+		{"two", "a", []api.NodeState{here, here}, false, "", true},
+		{"two on their way to three", "a", []api.NodeState{here, here}, true, "", false},
+		{"one of two", "", []api.NodeState{here, gone}, false, "majority of the nodes: b does not answer", true},
+		{"three", "a", []api.NodeState{here, here, here}, false, "", false},
+		{"two of three", "a", []api.NodeState{here, here, gone}, false, "", false},
+		{"three without a leader", "", []api.NodeState{here, here, here}, false, "not elected a leader", false},
+		{"one of three", "", []api.NodeState{here, gone, gone}, false, "majority of the nodes: b and c do not answer", false},
+		{"four", "a", []api.NodeState{here, here, here, here}, false, "", false},
+		{"five", "a", []api.NodeState{here, here, here, gone, gone}, false, "", false},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			s := &api.Status{ClusterLeader: tt.leader, Group: api.ClusterGroup{Majority: len(tt.voters)/2 + 1, Changing: tt.changing}}
+			for i, state := range tt.voters {
+				s.Group.Voters = append(s.Group.Voters, api.VoterStatus{Node: string(rune('a' + i)), ID: uint64(i + 1), State: state})
+				s.Nodes = append(s.Nodes, api.NodeStatus{Name: string(rune('a' + i)), ID: uint64(i + 1)})
+			}
+			down, two := texts(s, "group-down"), texts(s, "two-voters")
+			if len(down) > 1 || (tt.down == "") != (len(down) == 0) || !strings.Contains(strings.Join(down, ""), tt.down) || len(two) > 0 != tt.two {
+				t.Errorf("%q, %q, want %q, %t", down, two, tt.down, tt.two)
+			}
+		})
+	}
+}
+
+// TestGroupWaitsForDataNode: beside a witness a majority is up, and yet no election may succeed.
+func TestGroupWaitsForDataNode(t *testing.T) {
+	s := &api.Status{
+		Nodes: []api.NodeStatus{{Name: "a", ID: 1}, {Name: "b", ID: 2}, {Name: "w", ID: 3, Role: "witness"}},
+		Group: api.ClusterGroup{Majority: 2, Voters: []api.VoterStatus{{Node: "a", ID: 1, State: api.NodeSilent}, {Node: "b", ID: 2}, {Node: "w", ID: 3}}},
+	}
+	if down := texts(s, "group-down"); len(down) != 1 || !strings.Contains(down[0], "node a does not answer and may be the only") {
+		t.Errorf("%q", down)
+	}
+}

@@ -1,0 +1,122 @@
+package alert
+
+import (
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"holdfast/internal/admin/api"
+	"holdfast/internal/cluster"
+)
+
+// TestTrustWarnings is about what a node says when certificates stand between it and others.
+func TestTrustWarnings(t *testing.T) {
+	const day = 24 * time.Hour
+	const here, silent, refuses, expired = api.NodeAnswers, api.NodeSilent, api.NodeRefuses, api.NodeExpired
+	now := time.Date(2026, 7, 1, 12, 0, 0, 0, time.Local)
+	type states []api.NodeState
+	for _, tt := range []struct {
+		name    string
+		others  states
+		role    cluster.Role // of all of them
+		own     time.Duration
+		newest  time.Duration // event, from now
+		want    []string      // a part of each, in their order
+		not     string
+		removed bool
+	}{
+		{"all is well", states{here, here}, cluster.RoleData, day, -day, nil, "", false},
+		{"silence", states{silent, silent}, cluster.RoleData, day, -day, nil, "", false},
+		{"one refuses", states{refuses, here}, cluster.RoleData, day, -day, []string{"node b refuses this node's certificate: this node may have been given up"}, "delete", false},
+		{"the only one refuses", states{refuses}, cluster.RoleData, day, -day, []string{"otherwise compare the clocks"}, "delete", false},
+		{"one refuses, one is silent", states{refuses, silent}, cluster.RoleData, day, -day, []string{"on node b does not list this node, stop holdfast here"}, "delete", false},
+		{"all refuse", states{refuses, refuses}, cluster.RoleData, day, -day, nil, "", true},
+		{"all refuse what has ended", states{refuses, refuses}, cluster.RoleData, -day, -day,
+			[]string{"the certificate of this node expired on 2026-06-30 12:00:00 by its own clock, which says 2026-07-01 12:00:00, and is refused by b, c. Compare the clocks (`date`). If they agree, the log says"}, "replace", false},
+		{"a witness's has ended", states{refuses, refuses}, cluster.RoleWitness, -day, -day, []string{"`holdfast node replace a`"}, "", false},
+		{"all refuse a node with a dead clock", states{refuses, refuses}, cluster.RoleData, 20 * 365 * day, 9 * 365 * day,
+			[]string{"this node's clock is wrong, and no other node accepts it: it says 2026-07-01 12:00:00, and"}, "removed", false},
+		{"a dead clock, and one answers", states{refuses, here}, cluster.RoleData, day, 9 * 365 * day, []string{"node b refuses"}, "is wrong", false},
+		{"leaders' clocks differ a little", states{refuses, refuses}, cluster.RoleData, day, time.Minute, nil, "", true},
+		{"all others' have ended", states{expired, expired}, cluster.RoleData, -day, -day,
+			[]string{"this node's clock is probably wrong: it says 2026-07-01 12:00:00, and by this time the certificates of nodes b and c have expired"}, "replace", false},
+		{"the only other's has ended", states{expired}, cluster.RoleData, day, -day, []string{"the certificate of node b expired on 2026-06-29 12:00:00 by this node's clock, which says 2026-07-01 12:00:00, so that this node does not"}, "replace", false},
+		{"one of two has ended", states{expired, here}, cluster.RoleData, day, -day, []string{"the certificate of node b expired"}, "node c", false},
+		{"that of a witness has ended", states{expired, here}, cluster.RoleWitness, day, -day, []string{"If they agree, node b was away for too long: get it a new one (`holdfast node replace b`)"}, "", false},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			s := &api.Status{Node: "a", ID: 1, Time: now, Nodes: []api.NodeStatus{{Name: "a", ID: 1, Role: string(tt.role), State: api.NodeSelf, Expires: now.Add(tt.own)}}}
+			for i, state := range tt.others {
+				n := api.NodeStatus{Name: string(rune('b' + i)), ID: uint64(i + 2), Role: string(tt.role), State: state, Expires: now.Add(60 * day)}
+				if state == expired {
+					n.Expires = now.Add(-2 * day)
+				}
+				s.Nodes = append(s.Nodes, n)
+			}
+			s.NewestEvent = now.Add(tt.newest)
+			alerts, verdict := Judge(s)
+			if removed := verdict.Severity == api.SeverityRemoved; removed != tt.removed {
+				t.Errorf("the verdict is %v", verdict)
+			}
+			var got []string
+			for i := range alerts {
+				if slices.Contains([]string{"clock-wrong", "own-certificate-ended", "certificate-ended", "certificate-refused"}, alerts[i].Code) {
+					got = append(got, alerts[i].String())
+				}
+			}
+			if len(got) != len(tt.want) {
+				t.Fatalf("%d warnings: %q", len(got), got)
+			}
+			for i, w := range got {
+				if !strings.Contains(w, tt.want[i]) || (tt.not != "" && strings.Contains(w, tt.not)) {
+					t.Errorf("%q, want %q and not %q", w, tt.want[i], tt.not)
+				}
+			}
+		})
+	}
+}
+
+// TestCertificatesApart wants a volume's newest copy not to be taken for lost, and the reason
+// first, when it is certificates that keep nodes apart.
+func TestCertificatesApart(t *testing.T) {
+	s := &api.Status{Node: "e", ID: 2, Time: time.Now(), Volumes: []api.VolumeStatus{{Name: "main", Members: []string{"d", "e", "w"}}}, Nodes: []api.NodeStatus{
+		{Name: "d", ID: 1, Role: string(cluster.RoleData), State: api.NodeRefuses}, {Name: "e", ID: 2, Role: string(cluster.RoleData), State: api.NodeSelf},
+		{Name: "w", ID: 3, Role: string(cluster.RoleWitness), State: api.NodeAnswers},
+	}}
+	got := texts(s, "")
+	if want := "Only node d may have the newest data, and it cannot be reached because of a certificate"; len(got) == 0 || !strings.Contains(got[0], want) || strings.Contains(got[0], "start it") {
+		t.Errorf("%q, want %q first", got, want)
+	}
+	s.Nodes[2].State = api.NodeSilent
+	if got := texts(s, ""); len(got) == 0 || !strings.HasPrefix(got[0], "node d refuses this node's certificate") {
+		t.Errorf("%q", got)
+	}
+}
+
+// TestGivenUp asks a node that `holdfast recover` on node c has given up, and that runs again.
+func TestGivenUp(t *testing.T) {
+	atRisk := func(s *api.Status) {
+		v := &s.Volumes[0]
+		v.Safety, v.Replicas[2].Active, v.Replicas[2].InSync = api.SafetyNone, false, false
+	}
+	for name, change := range map[string]func(*api.Status){
+		"the others serve with it":    atRisk,
+		"its volumes lack nothing":    func(s *api.Status) { s.Volumes = s.Volumes[1:] },
+		"it has no volumes":           func(s *api.Status) { s.Volumes = nil },
+		"its volume has no leader":    func(s *api.Status) { leaderlessFor(s, time.Minute) },
+		"it is the only one back":     func(s *api.Status) { silence(s, "b", "w") },
+		"its certificate has expired": func(s *api.Status) { atRisk(s); s.Nodes[0].Expires = s.Time.Add(-time.Hour) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := healthy()
+			s.Nodes[2].State = api.NodeRefuses
+			change(s)
+			_, verdict := Judge(s)
+			const want = "node a may have been given up by `holdfast recover`, or removed, and must then be stopped: node c refuses it. What follows may be out of date: ask node c."
+			if verdict.Text != want || verdict.Severity == api.SeverityOK {
+				t.Errorf("the verdict is %+v", verdict)
+			}
+		})
+	}
+}

@@ -1,0 +1,36 @@
+package alert
+
+import (
+	"testing"
+
+	"holdfast/internal/admin/api"
+)
+
+// TestNextLoss: where two disks have all that is acknowledged, people are not told that it might
+// be lost.
+func TestNextLoss(t *testing.T) {
+	const stops, costs = "volume main is served, but the next failure stops it until a node is back. Node c does not answer.",
+		"volume main is served, but the next failure stops it or loses the newest data. Node c does not answer."
+	for _, tt := range []struct {
+		name, want string
+		down       []int
+	}{
+		{"one of three nodes is lost", stops, []int{2}},
+		{"and another is behind", costs, []int{1, 2}},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			s := healthy()
+			silence(s, "c")
+			v := &s.Volumes[0]
+			v.Safety = api.SafetyNone
+			for _, i := range tt.down {
+				v.Replicas[i].InSync = false
+			}
+			v.Replicas[2].Active = false
+			alerts, verdict := Judge(s)
+			if verdict.Text != tt.want {
+				t.Errorf("got %q, want %q; alerts: %+v", verdict.Text, tt.want, alerts)
+			}
+		})
+	}
+}

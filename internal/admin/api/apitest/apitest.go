@@ -1,0 +1,60 @@
+// Package apitest stands in for another node's API in tests. It uses no sockets, so it works under
+// testing/synctest.
+package apitest
+
+import (
+	"bufio"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+
+	"holdfast/internal/admin/api"
+)
+
+// ErrSilent makes a Client's node leave a request unanswered until the caller gives up.
+var ErrSilent = errors.New("the node is silent")
+
+// Client returns a client of a node that answers every request by calling answer. An *api.Error is
+// sent as a refusal; any other error but ErrSilent closes the connection. All connections end
+// with ctx: net/http keeps one whose request was cancelled while it was being made.
+func Client[Request, Response any](ctx context.Context, answer func(Request) (Response, error)) *api.Client {
+	return api.NewRemoteClient("the fake node", "", func(context.Context) (net.Conn, error) {
+		client, server := net.Pipe()
+		go func() {
+			defer context.AfterFunc(ctx, func() { server.Close() })()
+			serve(server, answer)
+		}()
+		return client, nil
+	})
+}
+
+func serve[Request, Response any](conn net.Conn, answer func(Request) (Response, error)) {
+	defer conn.Close()
+	r, err := http.ReadRequest(bufio.NewReader(conn))
+	if err != nil {
+		return
+	}
+	var request Request
+	if body, err := io.ReadAll(r.Body); err != nil || len(body) > 0 && json.Unmarshal(body, &request) != nil {
+		return
+	}
+	response, err := answer(request)
+	status, body := http.StatusOK, any(response)
+	var refusal *api.Error
+	switch {
+	case errors.As(err, &refusal):
+		status, body = refusal.Status, refusal
+	case errors.Is(err, ErrSilent):
+		_, _ = io.Copy(io.Discard, conn) // until the caller closes the connection
+		return
+	case err != nil:
+		return
+	}
+	if text, err := json.Marshal(body); err == nil {
+		fmt.Fprintf(conn, "HTTP/1.1 %d %s\r\nConnection: close\r\nContent-Length: %d\r\n\r\n%s", status, http.StatusText(status), len(text), text)
+	}
+}

@@ -1,0 +1,36 @@
+package doctor
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+
+	"holdfast/internal/network/address"
+)
+
+func checkMounts(_ context.Context, h *host, cfg *Config) []finding {
+	return judgeMounts(h.read("/proc/self/mounts"), cfg.Addresses, address.CheckAbort)
+}
+
+// judgeMounts finds those in a table as in fstab(5) that would hang when an address moves away.
+func judgeMounts(table string, moving []Address, checkAbort func() error) (all []finding) {
+	for line := range strings.Lines(table) {
+		f := strings.Fields(line)
+		if len(f) < 4 || !slices.ContainsFunc(moving, func(a Address) bool {
+			return slices.Contains(strings.Split(f[3], ","), "addr="+a.Prefix.Addr().String())
+		}) {
+			continue
+		}
+		if err := checkAbort(); err != nil {
+			all = append(all, finding{
+				Warning, fmt.Sprintf("%s will hang when the address of %s leaves this machine, as its connection cannot be aborted: %v.", f[1], f[0], err),
+				"Give the volume a node port (`holdfast volume set --node-port`), and mount this machine's own address.",
+			})
+		}
+	}
+	if all == nil {
+		return []finding{fine("None would hang when an address moves.")}
+	}
+	return all
+}

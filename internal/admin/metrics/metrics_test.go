@@ -1,0 +1,153 @@
+package metrics
+
+import (
+	"context"
+	"io"
+	"log/slog"
+	"net/http/httptest"
+	"regexp"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/client_golang/prometheus/testutil/promlint"
+
+	"holdfast/examples"
+	"holdfast/internal/admin/api"
+)
+
+func sample(_ context.Context, local bool) api.Status {
+	s := api.Status{
+		Cluster: "office", Node: "a", Role: "data", Release: "0.2.0", DiskFreeBytes: 5, DiskTotalBytes: 9, Data: "/",
+		Volumes: []api.VolumeStatus{
+			{Name: "main", Serving: true, UsedBytes: 7, Replicas: []api.ReplicaStatus{{Node: "b", InSync: true, Lag: 3, Behind: time.Second}, {Node: "w", Witness: true}}},
+			{Name: "other", UsedBytes: 8},
+		},
+	}
+	if !local {
+		s.Volumes[1].Down = true
+		s.Groups = []api.GroupStatus{{Name: "web", Node: "a", State: api.GroupRuns}, {Name: "mail", Node: "b", State: api.GroupRuns}}
+		s.Alerts = []api.Alert{{Code: "volume-down", Severity: "down", Volume: "other"}, {Code: "disk-slow", Node: "b"}, {Code: "disk-slow", Node: "b"}}
+	}
+	return s
+}
+
+func sampleHandler() (*Clients, func() string) {
+	clients := NewClients(func(Protocol, uint32) string { return "WRITE" })
+	clients.Volume("main").Takeovers.Observe(300 * time.Millisecond)
+	clients.Volume("other")
+	h := Handler(slog.New(slog.DiscardHandler), clients, &Status{Of: sample})
+	return clients, func() string {
+		w := httptest.NewRecorder()
+		h.ServeHTTP(w, httptest.NewRequest("GET", "/metrics", nil))
+		text, _ := io.ReadAll(w.Result().Body)
+		return string(text)
+	}
+}
+
+func TestMetrics(t *testing.T) {
+	clients, scrape := sampleHandler()
+	clients.Answered(NFS4, 38, 2*time.Millisecond, "")
+	clients.Answered(NFS4, 38, 2*time.Millisecond, "NFS4ERR_DELAY")
+	clients.Answered(NFS3, 7, 2*time.Second, "")
+	clients.Dropped()
+	text := scrape()
+	for _, want := range []string{
+		`holdfast_nfs_operation_duration_seconds_bucket{operation="WRITE",protocol="nfs4",le="0.0025"} 2`,
+		`holdfast_nfs_operation_duration_seconds_count{operation="WRITE",protocol="nfs3"} 1`,
+		`holdfast_nfs_errors_total{operation="WRITE",protocol="nfs4",status="NFS4ERR_DELAY"} 1`,
+		`holdfast_nfs_dropped_total 1`,
+		`holdfast_takeover_duration_seconds_bucket{volume="main",le="0.5"} 1`,
+		`holdfast_node_info{cluster="office",node="a",release="0.2.0",role="data"} 1`,
+		`holdfast_volume_serving{volume="main"} 1`,
+		`holdfast_volume_serving{volume="other"} 0`,
+		`holdfast_volume_used_bytes{volume="main"} 7`,
+		`holdfast_replica_lag_entries{replica="b",volume="main"} 3`,
+		`holdfast_alerts{code="disk-slow",group="",node="b",severity="",volume=""} 2`,
+		`holdfast_clients_served 0`,
+		`holdfast_group_running{group="web"} 1`,
+		`holdfast_group_running{group="mail"} 0`,
+		`process_resident_memory_bytes`,
+	} {
+		if !strings.Contains(text, want) {
+			t.Errorf("there is no %s", want)
+		}
+	}
+	for _, not := range []string{`holdfast_volume_used_bytes{volume="other"}`, `replica="w"`} {
+		if strings.Contains(text, not) {
+			t.Errorf("there is %s, which only the leader knows", not)
+		}
+	}
+	problems, err := promlint.New(strings.NewReader(text)).Lint()
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, p := range problems {
+		t.Errorf("%s: %s", p.Metric, p.Text)
+	}
+}
+
+// TestVolumeOfSameName: a node may open a new volume before it closes the one that had its name.
+func TestVolumeOfSameName(t *testing.T) {
+	clients, scrape := sampleHandler()
+	old, next := clients.Volume("v"), clients.Volume("v")
+	old.Read.Add(1)
+	next.Read.Add(2)
+	clients.Forget(old)
+	if !strings.Contains(scrape(), `holdfast_volume_read_bytes_total{volume="v"} 2`) {
+		t.Error("the new one's figures are not told")
+	}
+	if clients.Forget(next); strings.Contains(scrape(), `volume="v"`) {
+		t.Error("figures outlive their volume")
+	}
+}
+
+// TestAnsweredCostsNoMemory holds the counting of requests to what the busiest path can bear.
+func TestAnsweredCostsNoMemory(t *testing.T) {
+	clients, _ := sampleHandler()
+	if n := testing.AllocsPerRun(100, func() { clients.Answered(NFS4, 38, time.Millisecond, "") }); n > 0 {
+		t.Errorf("%v allocations", n)
+	}
+}
+
+func BenchmarkAnswered(b *testing.B) {
+	clients, _ := sampleHandler()
+	b.ReportAllocs()
+	for b.Loop() {
+		clients.Answered(NFS4, 38, time.Millisecond, "")
+	}
+}
+
+// TestRules checks that the example rules of Prometheus speak of figures that there are.
+func TestRules(t *testing.T) {
+	clients, scrape := sampleHandler()
+	clients.Answered(NFS4, 38, time.Millisecond, "")
+	text := scrape()
+	names := regexp.MustCompile(`holdfast_\w+`).FindAllString(examples.PrometheusRules, -1)
+	if len(names) < 5 {
+		t.Errorf("the rules name %q", names)
+	}
+	for _, name := range names {
+		if !strings.Contains(text, "\n"+name+"{") && !strings.Contains(text, "\n"+name+" ") {
+			t.Errorf("there is no %s", name)
+		}
+	}
+}
+
+// TestCutOff: a node that reaches no other does not say that clients are served.
+func TestCutOff(t *testing.T) {
+	status := &Status{Of: func(ctx context.Context, local bool) api.Status {
+		s := sample(ctx, true)
+		s.Verdict.Severity = api.SeverityCutOff
+		return s
+	}}
+	figures := make(chan prometheus.Metric, 100)
+	status.Collect(figures)
+	close(figures)
+	for m := range figures {
+		if strings.Contains(m.Desc().String(), "clients_served") {
+			t.Error("it has a figure for that")
+		}
+	}
+}

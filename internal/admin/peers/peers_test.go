@@ -1,0 +1,24 @@
+package peers
+
+import (
+	"testing"
+
+	"holdfast/internal/cluster"
+	"holdfast/internal/raft/replica"
+)
+
+func TestWitnessIsAskedOnlyForItsStatus(t *testing.T) {
+	const data, witness = 2, replica.WitnessBit | 3
+	p := New(Config{Self: 1, State: func() *cluster.State {
+		return &cluster.State{Nodes: []cluster.Node{{Number: data}, {Number: witness}}}
+	}})
+	if _, err := p.StatusClient(witness, ""); err != nil {
+		t.Errorf("for the status of a witness: %v", err)
+	}
+	if _, err := p.Client(witness, ""); err == nil {
+		t.Error("there is a client for orders from a witness")
+	}
+	if _, err := p.Client(data, ""); err != nil {
+		t.Errorf("for a data node: %v", err)
+	}
+}

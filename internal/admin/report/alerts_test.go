@@ -1,0 +1,51 @@
+package report
+
+import (
+	"testing"
+
+	"holdfast/internal/admin/api"
+	"holdfast/internal/cluster"
+)
+
+// TestAlertEvents wants an alert to be written down once, and what flickers not at all.
+func TestAlertEvents(t *testing.T) {
+	type open = []cluster.OpenAlert
+	silent, full := cluster.OpenAlert{Code: "node-silent", Node: "b"}, cluster.OpenAlert{Code: "volume-full", Volume: "main"}
+	alerts := []api.Alert{{Code: "node-silent", Node: "b", Text: "node b does not answer"}, {Code: "volume-full", Volume: "main", Text: "it is full"}}
+	said := []cluster.Event{{Kind: cluster.EventAlert, Node: "b", Alert: "node-silent", Text: "node b does not answer at 10.0.0.12:7420"}}
+	for _, tt := range []struct {
+		name               string
+		written, last, now open
+		begins, over       string // codes
+	}{
+		{"nothing", nil, nil, nil, "", ""},
+		{"seen once", nil, nil, open{silent}, "", ""},
+		{"seen twice", nil, open{silent}, open{full, silent}, "node-silent", ""},
+		{"written", open{silent}, open{silent}, open{silent}, "", ""},
+		{"gone once", open{silent}, open{silent}, nil, "", ""},
+		{"gone twice", open{silent, full}, open{full}, open{full}, "", "node-silent"},
+		{"one for another", open{silent}, open{full}, open{full}, "volume-full", "node-silent"},
+		{"gone at the first look", open{silent}, nil, open{}, "", ""},
+		{"a leader that begins to look", open{silent}, nil, open{silent}, "", ""},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			var begins, over string
+			for _, e := range Events(&cluster.State{Alerts: tt.written, Events: said}, tt.last, tt.now, alerts) {
+				if e.Over {
+					over += e.Alert
+					if e.Text != "over: "+said[0].Text {
+						t.Errorf("%q is over as %q", said[0].Text, e.Text)
+					}
+				} else {
+					begins += e.Alert
+				}
+				if e.Kind != cluster.EventAlert || e.Text == "" {
+					t.Errorf("%+v", e)
+				}
+			}
+			if begins != tt.begins || over != tt.over {
+				t.Errorf("begins %q, over %q, want %q, %q", begins, over, tt.begins, tt.over)
+			}
+		})
+	}
+}

@@ -1,0 +1,56 @@
+package report
+
+import (
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"holdfast/internal/raft/replica"
+)
+
+// TestInquiry is about what counts as heard since a question, and what is left of a status in which
+// something is only remembered.
+func TestInquiry(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		q := Inquiry{began: time.Now(), tick: 20 * time.Millisecond}
+		status := func(seen ...time.Duration) replica.Status {
+			st := replica.Status{Role: replica.RoleLeader}
+			for i, s := range seen {
+				st.Peers = append(st.Peers, replica.PeerStatus{ID: replica.MemberID(i + 2), SeenNS: int64(s), Active: s >= 0 && s < 200*time.Millisecond, InSync: s >= 0})
+			}
+			return st
+		}
+		const ms = time.Millisecond
+		for _, tt := range []struct {
+			name     string
+			since    time.Duration // the question
+			seen     []time.Duration
+			answered bool
+			active   []bool
+		}{
+			{"at once", 0, []time.Duration{ms, 2 * ms}, false, []bool{false, false}},
+			{"within the first tick", 19 * ms, []time.Duration{0, 0}, false, []bool{false, false}},
+			{"one has answered", 40 * ms, []time.Duration{5 * ms, 45 * ms}, false, []bool{true, false}},
+			{"one has answered within the first tick", 40 * ms, []time.Duration{5 * ms, 30 * ms}, false, []bool{true, false}},
+			{"both have", 40 * ms, []time.Duration{5 * ms, 20 * ms}, true, []bool{true, true}},
+			{"one is known to be gone", 40 * ms, []time.Duration{5 * ms, 250 * ms}, true, []bool{true, false}},
+			{"one was never heard of", 40 * ms, []time.Duration{5 * ms, -1}, true, []bool{true, false}},
+		} {
+			st := status(tt.seen...)
+			if got := q.answered(&st, tt.since); got != tt.answered {
+				t.Errorf("%s: answered %t", tt.name, got)
+			}
+			known := q.without(st, tt.since)
+			for i, p := range known.Peers {
+				if p.Active != tt.active[i] || p.InSync != tt.active[i] {
+					t.Errorf("%s: member %d is active %t, in sync %t", tt.name, p.ID, p.Active, p.InSync)
+				}
+			}
+		}
+		follower := status(300 * ms)
+		follower.Role = replica.RoleFollower
+		if !q.answered(&follower, 0) {
+			t.Error("a follower waits for others")
+		}
+	})
+}

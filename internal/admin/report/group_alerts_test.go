@@ -1,0 +1,27 @@
+package report
+
+import (
+	"testing"
+	"time"
+
+	"holdfast/internal/admin/alert"
+	"holdfast/internal/admin/api"
+	"holdfast/internal/cluster"
+)
+
+// TestGroupAlerts: without a leader all groups have stopped, and each has an event of its own.
+func TestGroupAlerts(t *testing.T) {
+	s := &api.Status{Group: api.ClusterGroup{Leaderless: time.Minute}, Groups: []api.GroupStatus{
+		{Name: "web", Node: "a", State: api.GroupsUnknown}, {Name: "mail", Node: "a", State: api.GroupsUnknown}, {Name: "off", State: api.GroupsUnknown},
+	}}
+	alert.Fill(s)
+	open, got := Eventful(s), ""
+	for _, e := range Events(&cluster.State{}, open, open, s.Alerts) {
+		if e.Alert == "failover-stopped" {
+			got += e.Group + " "
+		}
+	}
+	if got != "web mail " {
+		t.Errorf("there are events for %q", got)
+	}
+}

@@ -1,0 +1,62 @@
+package report
+
+import (
+	"log/slog"
+	"sync"
+	"time"
+
+	"holdfast/internal/admin/api"
+)
+
+// Problems records the settings that a node has accepted and cannot put into effect. A loop that
+// keeps trying notes each outcome here, so that the failure reaches the status and not only the
+// log. Its methods are safe for concurrent use.
+type Problems struct {
+	log *slog.Logger
+
+	mu   sync.Mutex
+	open map[string]problem // by setting
+}
+
+type problem struct {
+	kind   api.FaultKind
+	detail string
+	since  time.Time
+}
+
+// NewProblems returns an empty record that logs when a problem begins and ends.
+func NewProblems(log *slog.Logger) *Problems {
+	return &Problems{log: log, open: make(map[string]problem)}
+}
+
+// Note records why a setting is not in effect, or that it is if err is nil. kind is
+// api.FaultNotInEffect or api.FaultShutOut. setting is a noun phrase, such as "export /data".
+func (p *Problems) Note(kind api.FaultKind, setting string, err error) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	was, known := p.open[setting]
+	switch {
+	case err == nil && known:
+		delete(p.open, setting)
+		p.log.Info("a setting is no longer a problem", "setting", setting)
+	case err != nil && known:
+		p.open[setting] = problem{kind, err.Error(), was.since}
+	case err != nil:
+		p.open[setting] = problem{kind, err.Error(), time.Now()}
+		p.log.Warn("a setting is not in effect; trying again", "setting", setting, "err", err)
+	}
+}
+
+// Forget removes a setting that no longer applies.
+func (p *Problems) Forget(setting string) { p.Note("", setting, nil) }
+
+// Faults returns the problems as faults of the node with that name.
+func (p *Problems) Faults(node string) []api.Fault {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	var all []api.Fault
+	for setting, x := range p.open {
+		all = append(all, api.Fault{Kind: x.kind, Node: node, Setting: setting, Detail: x.detail, For: max(time.Since(x.since), 1)})
+	}
+	return MergeFaults(nil, all)
+}

@@ -1,0 +1,41 @@
+package report
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	"holdfast/internal/admin/alert"
+	"holdfast/internal/admin/api"
+)
+
+// TestFollowersApart cuts the link between b and c, which both follow a.
+func TestFollowersApart(t *testing.T) {
+	for _, tt := range []struct {
+		members string
+		lasts   time.Duration
+		want    api.Safety
+	}{
+		{"a b c", time.Minute, api.SafetyNone},
+		{"a b c", time.Second, api.SafetyFull},
+		{"a b d", time.Minute, api.SafetyFull},
+		{"a b c d e", time.Minute, api.SafetyFull},
+		{"a", time.Minute, api.SafetyFull},
+	} {
+		v := api.VolumeStatus{Name: "main", Role: "leader", Leader: "a", Serving: true, Safety: api.SafetyFull}
+		for _, name := range strings.Fields(tt.members) {
+			v.Replicas = append(v.Replicas, api.ReplicaStatus{Node: name, Active: true, InSync: true})
+		}
+		s := api.Status{Node: "a", ID: 1, Volumes: []api.VolumeStatus{v}, Nodes: []api.NodeStatus{
+			{Name: "a", ID: 1, State: api.NodeSelf},
+			{Name: "b", ID: 2},
+			{Name: "c", ID: 3, Faults: []api.Fault{{Kind: api.FaultNoLink, Node: "c", Peer: "b", For: tt.lasts}}},
+		}}
+		(&Answers{Nodes: map[uint64]api.Status{2: {}, 3: {}}}).Merge(&s)
+		alert.Fill(&s)
+		told := strings.Contains(strings.Join(s.Warnings, "\n"), "stops if node a is lost")
+		if got := s.Volumes[0].Safety; got != tt.want || told != (got == api.SafetyNone) {
+			t.Errorf("%+v: %s, %q", tt, got, s.Warnings)
+		}
+	}
+}

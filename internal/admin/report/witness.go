@@ -1,0 +1,80 @@
+package report
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"unicode"
+
+	"holdfast/internal/admin/api"
+	"holdfast/internal/cluster"
+	"holdfast/internal/raft/replica"
+)
+
+// The faults that a witness's machine, and its part of a volume, can have.
+var (
+	witnessNodeFaults = []api.FaultKind{
+		api.FaultLossy, api.FaultLargeLost, api.FaultOneWay, api.FaultNoLink, api.FaultForeign,
+		api.FaultDiskHangs, api.FaultDiskSlow, api.FaultExhausted, api.FaultCrowded,
+		api.FaultNotInEffect, api.FaultShutOut, api.FaultSetBack, api.FaultAhead, api.FaultFilesGone,
+	}
+	witnessVolumeFaults = []api.FaultKind{api.FaultFilesGone, api.FaultDamaged, api.FaultSetBack, api.FaultNoRoom}
+)
+
+// A witness's words end up in alerts, on terminals and in the replicated events, so they are
+// bounded.
+const (
+	maxWitnessFaults = 2 * cluster.MaxNodes
+	maxWitnessRunes  = 300
+)
+
+// witnessFaults returns those faults that are about the witness itself and of one of the kinds.
+func witnessFaults(state *cluster.State, witness string, said []api.Fault, kinds []api.FaultKind) []api.Fault {
+	var kept []api.Fault
+	for _, f := range said {
+		if f.Node == witness && slices.Contains(kinds, f.Kind) && (f.Peer == "" || state.NodeNamed(f.Peer) != nil) && len(kept) < maxWitnessFaults {
+			f.Setting, f.Detail = witnessText(f.Setting), witnessText(f.Detail)
+			kept = append(kept, f)
+		}
+	}
+	return kept
+}
+
+// witnessText shortens text and replaces its control characters.
+func witnessText(text string) string {
+	printable := func(r rune) rune {
+		if unicode.IsPrint(r) {
+			return r
+		}
+		return '?'
+	}
+	return strings.Map(printable, fmt.Sprintf("%.*s", maxWitnessRunes, text))
+}
+
+// distrustWitnesses reduces each witness's answer to what it says about itself, and to which data
+// nodes it follows. Backups, recovery and drains act on the merged status, so a witness must not
+// supply a leader's view. Naming a leader can turn "down" into "unknown", but never into "served".
+func (a *Answers) distrustWitnesses(state *cluster.State) {
+	dataNode := func(name string) string {
+		if n := state.NodeNamed(name); n == nil || replica.IsWitness(n.Number) {
+			return ""
+		}
+		return name
+	}
+	for number, said := range a.Nodes {
+		if !replica.IsWitness(number) {
+			continue
+		}
+		name := state.NodeName(number)
+		kept := api.Status{Node: name, ID: number, Release: witnessText(said.Release), Started: said.Started, ClusterLeader: dataNode(said.ClusterLeader)}
+		if i := slices.IndexFunc(said.Nodes, func(n api.NodeStatus) bool { return n.ID == number }); i >= 0 {
+			kept.Nodes = []api.NodeStatus{{ID: number, Faults: witnessFaults(state, name, said.Nodes[i].Faults, witnessNodeFaults)}}
+		}
+		for i := range said.Volumes {
+			v := &said.Volumes[i]
+			faults := witnessFaults(state, name, v.Faults, witnessVolumeFaults)
+			kept.Volumes = append(kept.Volumes, api.VolumeStatus{ID: v.ID, Term: v.Term, Leader: dataNode(v.Leader), Faults: faults})
+		}
+		a.Nodes[number] = kept
+	}
+}

@@ -1,0 +1,51 @@
+package inbound
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"net/netip"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"holdfast/internal/base/wait"
+)
+
+const (
+	// controlBytes has room for an IP_PKTINFO or IPV6_PKTINFO message.
+	controlBytes = 128
+	// readPause follows a failed read, so that a persistent error does not occupy a processor.
+	readPause = 10 * time.Millisecond
+)
+
+// Datagram is a received UDP datagram. Its slices are valid only until the handler returns.
+type Datagram struct {
+	From    netip.AddrPort
+	Data    []byte
+	Control []byte // the socket's control messages
+}
+
+// ServeDatagrams calls handle for one datagram after the other. It drops those longer than
+// maxBytes, and those beyond the rate of their network or of the socket. When ctx ends it closes
+// conn and returns nil. It returns an error only if conn was closed by other code.
+func ServeDatagrams(ctx context.Context, conn *net.UDPConn, maxBytes int, handle func(Datagram)) error {
+	defer context.AfterFunc(ctx, func() { _ = conn.Close() })()
+	defer conn.Close()
+	limit := newLimiter()
+	buf, oob := make([]byte, maxBytes), make([]byte, controlBytes)
+	for {
+		n, oobn, flags, from, err := conn.ReadMsgUDPAddrPort(buf, oob)
+		switch {
+		case ctx.Err() != nil:
+			return nil
+		case errors.Is(err, net.ErrClosed):
+			return fmt.Errorf("receive datagrams: %w", err)
+		case err != nil: // such as an ICMP error about a reply
+			wait.Pause(ctx, readPause)
+		case flags&unix.MSG_TRUNC == 0 && limit.allow(from.Addr().Unmap(), time.Now()):
+			handle(Datagram{From: from, Data: buf[:n], Control: oob[:oobn]})
+		}
+	}
+}

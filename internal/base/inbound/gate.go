@@ -1,0 +1,205 @@
+// Package inbound is the only code that accepts connections or receives datagrams on a port. It
+// bounds what peers can take of the process: descriptors, memory and time. A test in test/policy
+// lists all ports and checks that none is served in another way.
+package inbound
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net"
+	"sync"
+	"time"
+
+	"holdfast/internal/base/limit"
+	"holdfast/internal/base/wait"
+)
+
+// Back-off after a failed accept.
+const (
+	backoffMin = 5 * time.Millisecond
+	backoffMax = time.Second
+)
+
+// Limits bound the connections of a port.
+type Limits struct {
+	// Name identifies the port in the log.
+	Name string
+	// Conns is the maximum number of open connections. It must be positive.
+	Conns int
+	// PerSource is the maximum for one source; 0 means Conns. A source is an authenticated peer
+	// (see Authenticated), otherwise an IPv4 address or an IPv6 /64.
+	PerSource int
+	// EvictOldest closes the oldest connection at a limit, instead of refusing the new one. It
+	// suits anonymous peers with short exchanges: idle connections cannot lock them out.
+	EvictOldest bool
+	// Essential lets the port use part of the descriptor reserve, so that nodes and administrators
+	// can connect while NFS clients hold all other descriptors.
+	Essential bool
+	// Clients marks a port for NFS clients: a connection that it cannot take is a Shortage.
+	Clients bool
+	// Screen, if set, is called in the accept loop before a connection is counted. It returns
+	// false to refuse the connection.
+	Screen func(net.Conn) bool
+}
+
+// Authenticated is a connection that may have proven the identity of its peer.
+type Authenticated interface {
+	// PeerName returns that identity, or "" if the peer is anonymous.
+	PeerName() string
+}
+
+// Gate enforces one set of Limits on any number of listeners.
+type Gate struct {
+	limits     Limits
+	log        *slog.Logger
+	complaints *limit.Complaints
+	full       error
+	places     *limit.Places // with EvictOldest
+
+	mu      sync.Mutex // guards the counts without EvictOldest
+	open    int
+	sources map[string]int
+}
+
+// NewGate returns a Gate. It panics if the limits are unbounded.
+func NewGate(l Limits, log *slog.Logger) *Gate {
+	if l.Conns <= 0 {
+		panic("inbound: " + l.Name + " has no connection limit")
+	}
+	if l.PerSource == 0 {
+		l.PerSource = l.Conns
+	}
+	g := &Gate{
+		limits: l, log: log, complaints: limit.NewComplaints(log, nil), sources: make(map[string]int),
+		full: fmt.Errorf("there are too many connections for %s: the limit is %d, and %d from one source", l.Name, l.Conns, l.PerSource),
+	}
+	if l.EvictOldest {
+		g.places = limit.NewPlaces(l.Conns, l.PerSource, func(from net.Addr) { g.complaints.Log(from, g.full) })
+	}
+	return g
+}
+
+// Open returns the number of connections that count against the limit.
+func (g *Gate) Open() int {
+	if g.places != nil {
+		return g.places.Taken()
+	}
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	return g.open
+}
+
+// Serve calls serve in a new goroutine for each connection that the limits admit. The connection
+// counts until serve returns. serve owns it, bounds its records and their timeouts, and must return
+// soon after its context ends.
+//
+// When ctx ends, Serve closes ln, waits for the goroutines and returns nil. It returns an error
+// only if ln was closed by other code.
+func (g *Gate) Serve(ctx context.Context, ln net.Listener, serve func(context.Context, net.Conn)) error {
+	ctx, cancel := context.WithCancel(ctx)
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	defer cancel()
+	defer context.AfterFunc(ctx, func() { _ = ln.Close() })()
+	defer ln.Close()
+	for {
+		nc, leave, err := g.accept(ctx, ln)
+		switch {
+		case err == nil:
+			wg.Go(func() {
+				defer leave()
+				serve(ctx, nc)
+			})
+		case ctx.Err() != nil:
+			return nil
+		default:
+			return err
+		}
+	}
+}
+
+// accept returns the next admitted connection, and the function that ends its count. It fails only
+// if ln is closed or ctx has ended: all other errors, such as EMFILE, are retried.
+func (g *Gate) accept(ctx context.Context, ln net.Listener) (net.Conn, func(), error) {
+	for backoff := backoffMin; ; {
+		nc, err := ln.Accept()
+		if err == nil && isScarce(nc, g.limits.Essential) {
+			_ = nc.Close() // the peer retries
+			err = errScarce
+		}
+		switch {
+		case err == nil:
+			if leave := g.admit(nc); leave != nil {
+				return nc, leave, nil
+			}
+			reset(nc)
+		case ctx.Err() != nil || errors.Is(err, net.ErrClosed):
+			return nil, nil, fmt.Errorf("accept connections for %s: %w", g.limits.Name, err)
+		default:
+			if g.limits.Clients {
+				noteShortage(g.limits.Name, err)
+			}
+			g.log.Error("cannot accept a connection", "for", g.limits.Name, "addr", ln.Addr().String(), "err", err, "retry", backoff)
+			wait.Pause(ctx, backoff)
+			backoff = min(2*backoff, backoffMax)
+		}
+	}
+}
+
+// admit counts a connection and returns the function that ends the count, or nil to refuse it.
+func (g *Gate) admit(nc net.Conn) (leave func()) {
+	if g.limits.Screen != nil && !g.limits.Screen(nc) {
+		return nil
+	}
+	if g.places != nil {
+		return g.places.Take(nc)
+	}
+	source := sourceOf(nc)
+	if !g.enter(source) {
+		if g.limits.Clients && g.Open() >= g.limits.Conns {
+			noteShortage(g.limits.Name, g.full)
+		}
+		g.complaints.Log(nc.RemoteAddr(), g.full)
+		return nil
+	}
+	return func() { g.leave(source) }
+}
+
+func (g *Gate) enter(source string) bool {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if g.open >= g.limits.Conns || g.sources[source] >= g.limits.PerSource {
+		return false
+	}
+	g.open++
+	g.sources[source]++
+	return true
+}
+
+func (g *Gate) leave(source string) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.open--
+	if g.sources[source]--; g.sources[source] == 0 {
+		delete(g.sources, source)
+	}
+}
+
+func sourceOf(nc net.Conn) string {
+	if a, ok := nc.(Authenticated); ok {
+		if name := a.PeerName(); name != "" {
+			return name
+		}
+	}
+	return limit.Source(nc.RemoteAddr()).String()
+}
+
+// reset closes a refused connection without leaving its socket in TIME_WAIT.
+func reset(nc net.Conn) {
+	if tcp, ok := nc.(*net.TCPConn); ok {
+		_ = tcp.SetLinger(0) // fails only if the peer is gone
+	}
+	_ = nc.Close()
+}

@@ -1,0 +1,188 @@
+package adopt
+
+import (
+	"context"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"holdfast/internal/base/clusterversion"
+	"holdfast/internal/storage/datadir"
+	"holdfast/internal/volume"
+)
+
+// service is the user of the service, if root runs the tests.
+const service = 12345
+
+// scene is a folder of people beside a data folder.
+type scene struct {
+	*Options
+	site *Site
+}
+
+func (o *scene) Begin(ctx context.Context) (*Attempt, error) { return o.site.Begin(ctx, o.Options) }
+func (o *scene) Find() (*Attempt, error)                     { return o.site.Find(o.Options) }
+
+func (a *Attempt) restored() string { return filepath.Join(a.o.Data, datadir.Restored, a.ID) }
+
+func must(t *testing.T, errs ...error) {
+	t.Helper()
+	if err := errors.Join(errs...); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// same compares a folder with its picture.
+func same(t *testing.T, before []string, folder string) {
+	t.Helper()
+	if after := picture(t, folder); !slices.Equal(before, after) {
+		t.Errorf("before:\n%s\nafter:\n%s", strings.Join(before, "\n"), strings.Join(after, "\n"))
+	}
+}
+
+// crashAt ends the process after a step.
+func crashAt(last string) func(string) error {
+	return func(name string) error {
+		if name == last {
+			return errCrash
+		}
+		return nil
+	}
+}
+
+// people makes a folder with all kinds of files, and returns options to take it over.
+func people(t *testing.T) *scene {
+	t.Helper()
+	dir := t.TempDir()
+	o := &Options{
+		Data: filepath.Join(dir, "data"), Folder: filepath.Join(dir, "files"), At: "/srv/files", Volume: "files", Handle: 5,
+		Life: volume.Life{Now: time.Now().UnixNano(), Random: 7, Version: clusterversion.Newest},
+	}
+	at := func(name string) string { return filepath.Join(o.Folder, name) }
+	write := func(name, text string, mode os.FileMode) {
+		t.Helper()
+		must(t, os.WriteFile(at(name), []byte(text), 0o600), os.Chmod(at(name), mode))
+	}
+	must(t, os.MkdirAll(at("team/deep"), 0o755), os.MkdirAll(o.Data, 0o700))
+	write("hello", "hello", 0o644)
+	write("empty", "", 0o400)
+	write("team/large", strings.Repeat("0123456789", 100_000), 0o751)
+	write("team/program", "#!/bin/sh", 0o755|os.ModeSetuid)
+	write("team/ünï\xff \n", "a strange name", 0o640)
+	must(t, os.Link(at("team/large"), at("team/deep/other name")), os.Symlink("../hello", at("team/symlink")))
+	must(t, unix.Mkfifo(at("fifo"), 0o620))
+	f, err := os.Create(at("sparse"))
+	must(t, err)
+	_, err = f.WriteAt([]byte("end"), 1<<26)
+	must(t, err, f.Close())
+	if os.Getuid() == 0 {
+		must(t, os.Lchown(at("hello"), 1000, 1001), os.Lchown(at("team/program"), 5, 6), os.Chmod(at("team/program"), 0o755|os.ModeSetuid))
+		must(t, os.Chown(o.Data, service, service), unix.Mknod(at("device"), unix.S_IFBLK|0o600, int(unix.Mkdev(8, 17))))
+	}
+	if err := unix.Setxattr(at("hello"), "user.color", []byte("red"), 0); err != nil && !errors.Is(err, unix.EOPNOTSUPP) {
+		t.Fatal(err)
+	}
+	old := time.Date(2001, 2, 3, 4, 5, 6, 7, time.UTC)
+	for _, name := range []string{"hello", "team/large", "team/deep", "team", ""} {
+		must(t, os.Chtimes(at(name), old, old))
+	}
+	site, err := Enter(o.Data)
+	must(t, err)
+	t.Cleanup(site.Close)
+	return &scene{o, site}
+}
+
+// picture is all that people can see of a folder, but for the times of changes of inodes.
+func picture(t *testing.T, folder string) (lines []string) {
+	t.Helper()
+	err := filepath.WalkDir(folder, func(path string, _ fs.DirEntry, err error) error {
+		if err != nil {
+			return err
+		}
+		f, err := look(unix.AT_FDCWD, path)
+		if err != nil {
+			return err
+		}
+		a, err := readAttributes(path)
+		if err != nil {
+			return err
+		}
+		below, _ := filepath.Rel(folder, path)
+		line := fmt.Sprintf("%q: mode %o, %d links, %d:%d, %d bytes, device %x, changed %d, %v", below, f.mode, f.links, f.uid, f.gid, f.size, f.rdev, f.mtime, a.user)
+		if f.isRegular() {
+			text, err := os.ReadFile(path)
+			if err != nil {
+				return err
+			}
+			line += fmt.Sprintf(", %x", sha256.Sum256(text))
+		}
+		if f.isFolder() {
+			line = strings.Replace(line, fmt.Sprintf("%d bytes", f.size), "a folder", 1)
+		}
+		lines = append(lines, line)
+		return nil
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return lines
+}
+
+// TestCrashes ends the process after each step. Then all can be as it was, or another process does
+// it again.
+func TestCrashes(t *testing.T) {
+	ctx := context.Background()
+	var steps []string
+	o := people(t)
+	o.step = func(name string) error { steps = append(steps, name); return nil }
+	if _, err := o.Begin(ctx); err != nil {
+		t.Fatal(err)
+	}
+	if len(steps) < 6 {
+		t.Fatalf("there are only the steps %v", steps)
+	}
+	for _, last := range append(steps, "offered") {
+		t.Run(last, func(t *testing.T) {
+			o := people(t)
+			before := picture(t, o.Folder)
+			o.step = crashAt(last)
+			if _, err := o.Begin(ctx); last != "offered" && !errors.Is(err, errCrash) {
+				t.Fatalf("it went on: %v", err)
+			}
+			o.step = crashAt("given back")
+			if a, err := o.Find(); err != nil || !errors.Is(a.Undo(), errCrash) {
+				t.Fatalf("it went on: %v", err)
+			}
+			o.step = nil
+			a, err := o.Find()
+			if err != nil || a == nil {
+				t.Fatalf("found %+v, %v", a, err)
+			}
+			if err := a.Undo(); err != nil {
+				t.Fatal(err)
+			}
+			same(t, before, o.Folder)
+			if a, err := o.Find(); a != nil || err != nil {
+				t.Errorf("it is still there: %+v, %v", a, err)
+			}
+			if a, err = o.Begin(ctx); err != nil {
+				t.Fatal(err)
+			}
+			if err := a.Forget(); err != nil {
+				t.Fatal(err)
+			}
+			if left, err := os.ReadDir(o.Folder); err != nil || len(left) > 0 {
+				t.Errorf("in the folder there are %v, %v", left, err)
+			}
+		})
+	}
+}

@@ -1,0 +1,225 @@
+package adopt
+
+import (
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"hash/maphash"
+	"os"
+	"strings"
+
+	"golang.org/x/sys/unix"
+
+	"holdfast/internal/storage/store/diskstore"
+	"holdfast/internal/volume"
+)
+
+// builder makes the metadata of a volume out of a walk, and links the files' content into its
+// store.
+type builder struct {
+	o       *Options
+	st      *diskstore.Disk
+	b       *volume.Builder
+	several map[uint64]*severalNames // by the number of the inode
+	sum     fingerprint
+	files   int
+}
+
+// severalNames is a file whose names are being found.
+type severalNames struct {
+	inode *volume.Inode
+	found *found
+}
+
+// found is what belongs to an inode beside it.
+type found struct {
+	data   []volume.DataRange
+	xattrs map[string][]byte
+}
+
+// build fills the store, with the folder at the path o.At of the volume.
+func (o *Options) build(ctx context.Context, top *folder, st *diskstore.Disk, b *volume.Builder) (fingerprint, error) {
+	w := &builder{o: o, st: st, b: b, several: map[uint64]*severalNames{}, sum: fingerprint{seed: maphash.MakeSeed()}}
+	root, parent, err := w.above()
+	if err != nil {
+		return w.sum, err
+	}
+	err = walk(top, o.stays, func(dir *file, entries []*file) error {
+		if dir.ino == 0 {
+			dir.ino, dir.parent = root, parent
+		}
+		o.say(fmt.Sprintf("taking over %s: %d files", o.Folder, w.files))
+		return errors.Join(w.folder(dir, entries), ctx.Err())
+	})
+	if err != nil {
+		return w.sum, err
+	}
+	for _, s := range w.several {
+		if err := b.Put(s.inode, s.found.data, s.found.xattrs); err != nil {
+			return w.sum, err
+		}
+	}
+	return w.sum, nil
+}
+
+// above makes the folders above the one that is taken over, and returns that one's number and its
+// parent's.
+func (w *builder) above() (ino, parent volume.Ino, err error) {
+	ino, parent = volume.RootIno, volume.RootIno
+	for _, name := range strings.Split(strings.Trim(w.o.At, "/"), "/") {
+		if name == "" {
+			break
+		}
+		now := w.o.Life.Now
+		n := &volume.Inode{Ino: ino, Parent: parent, Type: volume.TypeDir, Mode: 0o755, Nlink: 3, Entries: 1, Atime: now, Mtime: now, Ctime: now, Btime: now}
+		n.UID, n.GID = uint32(os.Geteuid()), uint32(os.Getegid()) // who adopts can release, too
+		if err := w.b.Put(n, nil, nil); err != nil {
+			return 0, 0, err
+		}
+		parent, ino = ino, w.b.Next()
+		if err := w.b.PutNames(parent, []volume.DirEntry{{Name: name, Ino: ino, Type: volume.TypeDir}}); err != nil {
+			return 0, 0, err
+		}
+	}
+	return ino, parent, nil
+}
+
+// folder takes a folder over with what is in it. Folders in it get their numbers, and follow.
+func (w *builder) folder(dir *file, entries []*file) error {
+	names := make([]volume.DirEntry, 0, len(entries))
+	folders := uint32(0)
+	for _, f := range entries {
+		w.sum.add(dir, f)
+		if f.isFolder() {
+			folders++
+			f.ino, f.parent = w.b.Next(), dir.ino
+		} else if err := w.file(dir.open.path(f.name), f); err != nil {
+			return err
+		}
+		names = append(names, volume.DirEntry{Name: f.name, Ino: f.ino, Type: f.kind()})
+	}
+	if err := w.b.PutNames(dir.ino, names); err != nil {
+		return fmt.Errorf("%s: %w", dir.open.name, err)
+	}
+	a, err := readAttributes(dir.open.path("."))
+	if err != nil {
+		return err
+	}
+	n := dir.inode(a.acl)
+	n.Parent, n.Entries, n.Nlink = dir.parent, uint64(len(entries)), 2+folders
+	if err := w.b.Put(n, nil, a.user); err != nil {
+		return fmt.Errorf("%s: %w", dir.open.name, err)
+	}
+	return nil
+}
+
+// file takes over what is no folder.
+func (w *builder) file(path string, f *file) error {
+	if s := w.several[f.host]; s != nil {
+		s.inode.Nlink++
+		f.ino = s.inode.Ino
+		return nil
+	}
+	w.files++
+	f.ino = w.b.Next()
+	a, err := readAttributes(path)
+	if err != nil {
+		return err
+	}
+	n, more := f.inode(a.acl), found{xattrs: a.user}
+	n.Nlink = 1
+	switch n.Type {
+	case volume.TypeSymlink:
+		if n.Target, err = os.Readlink(path); err != nil {
+			return err
+		}
+	case volume.TypeFile:
+		if n.Size == 0 {
+			break
+		}
+		if more.data, err = f.data(path); err != nil {
+			return err
+		}
+		if err := w.link(path, f); err != nil {
+			return err
+		}
+	}
+	if f.links > 1 {
+		w.several[f.host] = &severalNames{n, &more}
+		return nil
+	}
+	if err := w.b.Put(n, more.data, more.xattrs); err != nil {
+		return fmt.Errorf("%s: %w", path, err)
+	}
+	return nil
+}
+
+// link makes an object of a file. Its name may be another's by now, which must not be given away.
+func (w *builder) link(path string, f *file) error {
+	object, err := w.st.LinkObject(uint64(f.ino), path)
+	if err != nil {
+		return err
+	}
+	got, err := look(unix.AT_FDCWD, object)
+	if err == nil && (got.host != f.host || !got.isRegular()) {
+		return w.o.changed()
+	}
+	return err
+}
+
+// kind is the type of a file.
+func (f *file) kind() volume.FileType {
+	switch f.mode & unix.S_IFMT {
+	case unix.S_IFDIR:
+		return volume.TypeDir
+	case unix.S_IFBLK:
+		return volume.TypeBlock
+	case unix.S_IFCHR:
+		return volume.TypeChar
+	case unix.S_IFLNK:
+		return volume.TypeSymlink
+	case unix.S_IFSOCK:
+		return volume.TypeSocket
+	case unix.S_IFIFO:
+		return volume.TypeFIFO
+	}
+	return volume.TypeFile
+}
+
+// inode is what the host says of a file, as a volume has it.
+func (f *file) inode(acl []byte) *volume.Inode {
+	n := &volume.Inode{
+		Ino: f.ino, Type: f.kind(), Mode: f.permissions(acl), UID: f.uid, GID: f.gid,
+		Atime: f.atime, Mtime: f.mtime, Ctime: f.ctime, Btime: f.btime,
+	}
+	switch n.Type {
+	case volume.TypeFile:
+		n.Size = f.size
+	case volume.TypeBlock, volume.TypeChar:
+		n.Rdev = f.rdev
+	}
+	return n
+}
+
+// fingerprint shows whether files were changed between two walks, whatever the order is in which
+// they were met.
+type fingerprint struct {
+	seed maphash.Seed
+	sum  uint64
+}
+
+func (p *fingerprint) add(dir, f *file) {
+	above := dir.host
+	if dir.top {
+		above = 0 // its entries are moved
+	}
+	b := binary.BigEndian.AppendUint64(nil, above)
+	b = binary.BigEndian.AppendUint64(b, f.host)
+	b = binary.BigEndian.AppendUint16(b, f.mode&unix.S_IFMT)
+	if f.isRegular() {
+		b = binary.BigEndian.AppendUint64(b, f.size)
+		b = binary.BigEndian.AppendUint64(b, uint64(f.mtime))
+	}
+	p.sum += maphash.Bytes(p.seed, append(b, f.name...))
+}

@@ -1,0 +1,66 @@
+package adopt
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"golang.org/x/sys/unix"
+
+	"holdfast/internal/storage/datadir"
+)
+
+// ReleaseOrphan begins to release a volume in the folder of a failover group whose cluster is gone.
+// confirm is called before anything is changed.
+func (s *Site) ReleaseOrphan(volume, to string, confirm func() error) (_ *Release, err error) {
+	defer s.explain(&err)
+	data := &datadir.Folder{Path: filepath.Clean(s.data.path())}
+	unlock, err := data.Lock()
+	if err != nil {
+		return nil, err
+	}
+	defer unlock()
+	r := &Release{Volume: volume, To: to, site: s}
+	if r.Copy, err = findNamed(data, volume); err != nil {
+		return nil, err
+	}
+	if err := s.CheckRelease(r); err != nil {
+		return nil, err
+	}
+	err = s.inService(filepath.Join(datadir.Volumes, r.Copy), func(d *folder) error {
+		f, err := os.OpenFile(d.path(datadir.HandleFile), unix.O_NOFOLLOW|unix.O_NONBLOCK, 0)
+		if err != nil {
+			return err
+		}
+		defer f.Close()
+		_, err = fmt.Fscan(f, &r.Handle)
+		return err
+	})
+	if err != nil {
+		return nil, fmt.Errorf("read the number of volume %s: %w", volume, err)
+	}
+	if err := confirm(); err != nil {
+		return nil, err
+	}
+	return r, r.fetch(datadir.Volumes)
+}
+
+// findNamed names the folder of a volume, by the name of either. It does not guess among several.
+func findNamed(folder *datadir.Folder, volume string) (string, error) {
+	names, err := folder.VolumeFolders()
+	if err != nil {
+		return "", err
+	}
+	found := slices.DeleteFunc(slices.Clone(names), func(name string) bool {
+		return name != volume && strings.TrimRight(name, "0123456789") != volume+"-"
+	})
+	switch len(found) {
+	case 0:
+		return "", fmt.Errorf("there is no volume %q in %s; there are %q", volume, folder.Path, names)
+	case 1:
+		return found[0], nil
+	}
+	return "", fmt.Errorf("several volumes in %s have the name %s: name one of %q", folder.Path, volume, found)
+}

@@ -1,0 +1,142 @@
+package adopt
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"holdfast/internal/storage/datadir"
+	"holdfast/internal/storage/store/diskstore"
+	"holdfast/internal/volume"
+)
+
+// plainCopy is a copy whose log holds nothing.
+type plainCopy struct{ dir string }
+
+func (c plainCopy) Read(ctx context.Context, use func(ctx context.Context, v *volume.Volume, until time.Time) error) error {
+	st, err := diskstore.Open(filepath.Join(c.dir, "store"), diskstore.Options{})
+	if err != nil {
+		return err
+	}
+	v, err := volume.Open(volume.Config{ID: 5, Name: "files", Store: st})
+	if err == nil {
+		err = use(ctx, v, time.Time{})
+	}
+	return errors.Join(err, st.Close())
+}
+
+func (c plainCopy) Object(ino volume.Ino) (path string, whole bool) {
+	return diskstore.ObjectFile(filepath.Join(c.dir, "store"), uint64(ino))
+}
+
+func (o *scene) out() string { return filepath.Join(filepath.Dir(o.Data), "out") }
+
+// letGo takes the folder over, begins to release it, and does the node's part of both. It returns
+// where the copy is then.
+func (o *scene) letGo(t *testing.T) string {
+	t.Helper()
+	a, err := o.Begin(t.Context())
+	must(t, err)
+	data, r := datadir.Folder{Path: o.Data}, &Release{Volume: "files", Copy: "files-5", To: o.out()}
+	dir := data.Volume("files", 5)
+	must(t, data.Fetch(a.restored(), dir))
+	refused(t, o.site.CheckRelease(r), "has another name")
+	must(t, a.Forget(), o.site.CheckRelease(r), o.site.BeginRelease(r), o.site.BeginRelease(r))
+	if r, err := o.site.FindRelease("files"); r != nil || err != nil {
+		t.Fatalf("while the node has the copy: %+v, %v", r, err)
+	}
+	_, err = data.Release(dir)
+	must(t, err, os.Chown(data.Join(datadir.Released), int(o.site.uid), -1))
+	return data.Join(datadir.Released, r.Copy)
+}
+
+func (o *scene) finish(p Privileged, step func(string) error) error {
+	r, err := o.site.FindRelease("files")
+	if err != nil || r == nil {
+		return fmt.Errorf("found %+v, %w", r, err)
+	}
+	r.step = step
+	return r.Finish(context.Background(), func(dir string) Copy { return plainCopy{dir} }, p, func(string) {})
+}
+
+// TestThereAndBack takes a folder over, and makes a folder of the volume, in a process that ends
+// after any of its steps, and another one. All is as it was.
+func TestThereAndBack(t *testing.T) {
+	for _, last := range []string{"", "seizing", "seized", "links", "built", "named"} {
+		t.Run(last, func(t *testing.T) {
+			o := people(t)
+			before := picture(t, o.Folder)
+			o.letGo(t)
+			if last == "" {
+				must(t, os.Mkdir(o.out(), 0o755)) // an empty folder will do
+			} else if err := o.finish(KeepPrivileged, crashAt(last)); !errors.Is(err, errCrash) {
+				t.Fatalf("it went on: %v", err)
+			}
+			must(t, o.finish(KeepPrivileged, nil))
+			same(t, before, filepath.Join(o.out(), o.At))
+			if r, err := o.site.FindRelease("files"); r != nil || err != nil {
+				t.Errorf("it is still there: %+v, %v", r, err)
+			}
+			refused(t, o.site.CheckRelease(&Release{To: o.out()}), "not empty")
+		})
+	}
+}
+
+func TestFindNamed(t *testing.T) {
+	folder := &datadir.Folder{Path: t.TempDir()}
+	for _, name := range []string{"a-4", "b-4", "b-5"} {
+		if err := os.MkdirAll(folder.Join(datadir.Volumes, name), 0o700); err != nil {
+			t.Fatal(err)
+		}
+	}
+	for name, want := range map[string]string{"a": "a-4", "b-4": "b-4", "b": "", "c": ""} {
+		if dir, err := findNamed(folder, name); !strings.HasSuffix(dir, want) || (err != nil) != (want == "") {
+			t.Errorf("%s: %q, %v", name, dir, err)
+		}
+	}
+}
+
+// TestLongPaths: clients can make paths that are longer than the kernel takes in one call.
+func TestLongPaths(t *testing.T) {
+	o := people(t)
+	deep := strings.Repeat(strings.Repeat("x", 200)+"/", 22)
+	in, err := os.OpenRoot(o.Folder)
+	must(t, err)
+	must(t, in.MkdirAll(deep, 0o755), in.WriteFile(deep+"a", []byte("deep"), 0o644), in.Link(deep+"a", deep+"b"), in.Close())
+	o.letGo(t)
+	must(t, o.finish(KeepPrivileged, nil))
+	out, err := os.OpenRoot(filepath.Join(o.out(), o.At))
+	must(t, err)
+	defer out.Close()
+	for _, name := range []string{"a", "b"} {
+		if text, err := out.ReadFile(deep + name); string(text) != "deep" {
+			t.Errorf("%s: %q, %v", name, text, err)
+		}
+	}
+}
+
+// TestLossyRelease: one attribute that is too large does not lock all files away.
+func TestLossyRelease(t *testing.T) {
+	o, _ := attacked(t)
+	if err := unix.Setxattr(o.Folder+"/hello", "user.large", []byte("small at first"), 0); err != nil {
+		t.Skip("no extended attributes here:", err)
+	}
+	forgeName(t, o.letGo(t), "small at first", strings.Repeat("x", volume.MaxXattrBytes+1))
+	refused(t, o.finish(KeepPrivileged, nil), "add --lossy")
+	r, err := o.site.FindRelease("files")
+	must(t, err)
+	var lost error
+	r.Lose = func(what error) { lost = errors.Join(lost, what) }
+	must(t, r.Finish(t.Context(), func(dir string) Copy { return plainCopy{dir} }, KeepPrivileged, func(string) {}))
+	refused(t, lost, `"user.large" of "/srv/files/hello"`)
+	if a, err := readAttributes(filepath.Join(o.out(), o.At, "hello")); len(a.user) != 1 || string(a.user["color"]) != "red" {
+		t.Errorf("it has %q, %v", a.user, err)
+	}
+}

@@ -1,0 +1,262 @@
+package migrate_test
+
+import (
+	"flag"
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"holdfast/internal/cli/migrate"
+	"holdfast/internal/cli/migrate/pacemaker"
+	"holdfast/internal/cluster"
+	"holdfast/internal/cluster/config"
+)
+
+var oracleSeeds = flag.Uint64("oracle", 8, "how many configurations to compare with Pacemaker's scheduler")
+
+var machines = []string{"a", "b", "c"}
+
+// chains is how many lists of resources each configuration has.
+const chains = 20
+
+// sketch is a CIB that is being made up.
+type sketch struct {
+	*rand.Rand
+	optIn                  bool // resources run only where a location lets them
+	resources, constraints string
+	promotable             []string
+	ids                    int
+}
+
+// tag returns an element with an id of its own.
+func (k *sketch) tag(name, inner, attributes string, args ...any) string {
+	k.ids++
+	return fmt.Sprintf("<%s id='i%d' %s>%s</%[1]s>\n", name, k.ids, fmt.Sprintf(attributes, args...), inner)
+}
+
+func (k *sketch) setting(set, name string, value any) string {
+	return k.tag(set, k.tag("nvpair", "", "name='%s' value='%v'", name, value), "")
+}
+
+// stickiness returns one in three cases. No sum of them equals a difference between locations.
+func (k *sketch) stickiness() string {
+	if k.IntN(3) > 0 {
+		return ""
+	}
+	return k.setting("meta_attributes", "resource-stickiness", []string{"0", "1", "41", "1001", "INFINITY"}[k.IntN(5)])
+}
+
+// primitive has its name as a parameter, by which it is found again after the import.
+func (k *sketch) primitive(name, meta string) string {
+	return fmt.Sprintf("<primitive id='%s' class='ocf' provider='heartbeat' type='Dummy'>%s%s</primitive>\n", name, k.setting("instance_attributes", "name", name), meta)
+}
+
+// chain adds resources that run together, in one of the ways to say so, and where they should.
+func (k *sketch) chain(name string) {
+	var members []string
+	var primitives, refs string
+	for i := range 2 + k.IntN(2) {
+		members = append(members, fmt.Sprintf("%s-%d", name, i))
+		primitives += k.primitive(members[i], k.stickiness())
+		refs += fmt.Sprintf("<resource_ref id='%s'/>", members[i])
+	}
+	switch k.IntN(4) {
+	case 0:
+		k.resources += primitives
+		k.constraints += k.tag("rsc_colocation", k.tag("resource_set", refs, ""), "score='INFINITY'")
+	case 1:
+		k.resources += primitives
+		for i, m := range members[1:] {
+			k.constraints += k.tag("rsc_colocation", "", "rsc='%s' with-rsc='%s' score='INFINITY'", m, members[i])
+			k.constraints += k.tag("rsc_order", "", "then='%s' first='%s'", m, members[i])
+		}
+	case 2: // a group on something like DRBD
+		data := name + "-data"
+		k.promotable = append(k.promotable, data)
+		k.resources += fmt.Sprintf("<clone id='%s-clone'>%s%s</clone>\n", data, k.setting("meta_attributes", "promotable", true), k.primitive(data, ""))
+		k.constraints += k.tag("rsc_colocation", "", "rsc='%s' with-rsc='%s-clone' with-rsc-role='Promoted' score='INFINITY'", name, data)
+		k.constraints += k.tag("rsc_order", "", "then='%s' then-action='start' first='%s-clone' first-action='promote'", name, data)
+		for _, node := range machines {
+			k.locate(data+"-clone", node, 0)
+		}
+		fallthrough
+	default:
+		k.resources += fmt.Sprintf("<group id='%s'>%s%s</group>\n", name, k.stickiness(), primitives)
+		members = []string{name}
+	}
+	// No two nodes are alike, as either would be right then.
+	for rank, i := range k.Perm(len(machines)) {
+		if rank == 0 && k.IntN(3) == 0 {
+			if !k.optIn {
+				k.locate(members[k.IntN(len(members))], machines[i], "-INFINITY")
+			}
+			continue
+		}
+		for range rank {
+			k.locate(members[k.IntN(len(members))], machines[i], 100)
+		}
+		for _, m := range members {
+			k.locate(m, machines[i], 0)
+		}
+	}
+}
+
+func (k *sketch) locate(resource, node string, score any) {
+	if score != 0 || k.optIn {
+		k.constraints += k.tag("rsc_location", "", "rsc='%s' node='%s' score='%v'", resource, node, score)
+	}
+}
+
+func randomCIB(seed uint64) string {
+	k := &sketch{Rand: rand.New(rand.NewPCG(seed, 0)), optIn: seed%2 == 1}
+	for i := range chains {
+		k.chain(fmt.Sprint("r", i))
+	}
+	nodes := ""
+	for _, name := range machines {
+		scores := ""
+		for _, p := range k.promotable {
+			scores += k.tag("nvpair", "", "name='master-%s' value='10000'", p)
+		}
+		nodes += fmt.Sprintf("<node id='%s' uname='%[1]s'>%s</node>", name, k.tag("instance_attributes", scores+k.tag("nvpair", "", "name='standby' value='off'"), ""))
+	}
+	return `<cib crm_feature_set="3.10.0" validate-with="pacemaker-3.7" epoch="1" num_updates="0" admin_epoch="0" have-quorum="1"><configuration><crm_config>` +
+		k.setting("cluster_property_set", "stonith-enabled", false) + k.setting("cluster_property_set", "symmetric-cluster", !k.optIn) +
+		"</crm_config><nodes>" + nodes + "</nodes><resources>" + k.resources + "</resources><constraints>" + k.constraints +
+		"</constraints><rsc_defaults>" + k.stickiness() + "</rsc_defaults></configuration><status/></cib>"
+}
+
+// oracle is Pacemaker with a file in the place of a cluster.
+type oracle struct {
+	t    *testing.T
+	file string
+}
+
+func (o oracle) run(program string, args ...string) string {
+	o.t.Helper()
+	cmd := exec.Command(program, args...)
+	cmd.Env = append(os.Environ(), "CIB_file="+o.file, "TMPDIR="+filepath.Dir(o.file))
+	out, err := cmd.CombinedOutput()
+	if err != nil {
+		o.t.Fatalf("%s %q: %v\n%s", program, args, err, out)
+	}
+	return string(out)
+}
+
+var (
+	acted  = regexp.MustCompile(`<(?:rsc|node)_action `)
+	placed = regexp.MustCompile(`<resource id="([^":]+)[^>]* role="(?:Started|Promoted|Master)"[^>]*>\s*<node name="(\w+)"`)
+)
+
+// settle lets something happen, and returns where each resource is once nothing moves any more.
+func (o oracle) settle(event ...string) map[string]string {
+	o.t.Helper()
+	for range 10 {
+		out := o.run("crm_simulate", append(event, "--xml-file", o.file, "--save-output", o.file, "--simulate", "--output-as=xml")...)
+		if event = nil; acted.MatchString(out) {
+			continue
+		}
+		where := map[string]string{}
+		for _, m := range placed.FindAllStringSubmatch(out, -1) {
+			where[m[1]] = m[2]
+		}
+		return where
+	}
+	o.t.Fatal("Pacemaker does not come to rest")
+	return nil
+}
+
+// settle does what the cluster's leader plans, until that is nothing. lost does not answer.
+func settle(s *cluster.State, lost string) {
+	seen := &cluster.Runners{Now: time.Now(), Unheard: time.Hour, Nodes: map[uint64]cluster.Runner{}}
+	for _, n := range s.Nodes {
+		if n.Name != lost {
+			seen.Nodes[n.Number] = cluster.Runner{}
+		}
+	}
+	for range 10 {
+		for i, p := range s.PlanGroups(seen) {
+			switch g, cmd := &s.Failover[i], p.Command; {
+			case cmd == nil:
+			case cmd.AssignGroup != nil:
+				g.Holder, g.Next, g.Reset = cmd.AssignGroup.Node, 0, time.Second
+			case cmd.EndGroup != nil:
+				g.Holder, g.Next = 0, cmd.EndGroup.Next
+			default:
+				g.Holder = 0
+			}
+		}
+	}
+}
+
+// imported returns a cluster with those groups of a CIB about which the import asks nothing.
+func imported(t *testing.T, cib string) *cluster.State {
+	t.Helper()
+	setup := pacemaker.Source{}.Read("cib", []byte(cib), nil)
+	text, _ := parse(t, setup)
+	spec, err := config.ParseSpec("cluster.yaml", []byte(text))
+	if err != nil || len(spec.Groups) != chains {
+		t.Fatalf("want %d groups: %v\n%s", chains, err, text)
+	}
+	s := new(cluster.State)
+	for i, name := range machines {
+		s.Nodes = append(s.Nodes, cluster.Node{Number: uint64(i + 1), Name: name, Role: cluster.RoleData})
+	}
+	for i, g := range spec.Groups {
+		if !slices.ContainsFunc(setup.Groups[i].Remarks, func(r migrate.Remark) bool { return r.Asks }) {
+			s.Failover = append(s.Failover, cluster.FailoverGroup{Spec: g})
+		}
+	}
+	if t.Logf("%d of %d groups need no decision", len(s.Failover), chains); len(s.Failover) < chains/2 {
+		t.Fatal(text)
+	}
+	return s
+}
+
+// TestOracle imports configurations that are made up, and wants each resource on the node that
+// Pacemaker's own scheduler puts it on: after the loss, the standby and the return of each node.
+func TestOracle(t *testing.T) {
+	if _, err := exec.LookPath("crm_simulate"); err != nil || os.Getenv("LAB_LONG") == "" {
+		t.Skip("takes long: needs LAB_LONG=1, and crm_simulate: apt-get install --no-install-recommends pacemaker-cli-utils")
+	}
+	for seed := range *oracleSeeds {
+		t.Run(fmt.Sprint(seed), func(t *testing.T) {
+			cib := randomCIB(seed)
+			o := oracle{t, filepath.Join(t.TempDir(), "cib.xml")}
+			if err := os.WriteFile(o.file, []byte(cib), 0o600); err != nil {
+				t.Fatal(err)
+			}
+			s := imported(t, cib)
+			compare := func(after, lost string, event ...string) {
+				where := o.settle(event...)
+				settle(s, lost)
+				for _, g := range s.Failover {
+					for _, r := range g.Spec.Resources {
+						if name := strings.TrimPrefix(r.With[0], "name="); where[name] != s.NodeName(g.Holder) {
+							t.Fatalf("after %s, %s is on %s, and with Pacemaker on %q: %+v\n%s", after, name, s.NodeName(g.Holder), where[name], g.Spec, cib)
+						}
+					}
+				}
+			}
+			compare("the start", "", "--node-up=a", "--node-up=b", "--node-up=c")
+			for _, n := range machines {
+				compare("the loss of "+n, n, "--node-down="+n)
+				compare("the return of "+n, "", "--node-up="+n)
+			}
+			for _, n := range machines {
+				for _, on := range []bool{true, false} {
+					s.NodeNamed(n).Standby = on
+					o.run("crm_attribute", "--node", n, "--name=standby", "--lifetime=forever", fmt.Sprint("--update=", on))
+					compare(fmt.Sprintf("standby=%v of %s", on, n), "")
+				}
+			}
+		})
+	}
+}

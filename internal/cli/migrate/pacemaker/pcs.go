@@ -1,0 +1,185 @@
+package pacemaker
+
+import (
+	"cmp"
+	"errors"
+	"regexp"
+	"slices"
+	"strings"
+
+	"holdfast/internal/cli/migrate"
+)
+
+// byPCS matches what `pcs config` prints, and the parts of it that other commands of pcs do.
+var byPCS = regexp.MustCompile(`(?m)^(?:Cluster [Nn]ame:|\s*Resource: \S+ \(class=)`)
+
+// listing reads what `pcs config` prints. That is meant for people, and its words have changed
+// between releases, so a line that is not known always asks for a decision.
+type listing struct {
+	*cib
+	s *migrate.Setup
+}
+
+func readPCS(s *migrate.Setup, name, text string) (*cib, error) {
+	sections := outline(name, text)
+	if !slices.ContainsFunc(sections, func(it *item) bool { return it.label == "Cluster Name" }) {
+		// Without the constraints, a file system could be mounted where its disk is not.
+		return nil, errors.New("this is only a part of the configuration: give it all that `pcs config` prints")
+	}
+	l := listing{&cib{at: migrate.Place{File: name, Line: 1}}, s}
+	for _, section := range sections {
+		for _, it := range section.below {
+			if !strings.HasPrefix(it.text, "No ") { // such as "No tags defined"
+				l.entry(section.label, it)
+			}
+		}
+	}
+	return l.cib, nil
+}
+
+func (l listing) unknown(it *item) {
+	l.s.Ask(it.at, "%s: it is not known what would do this here", it.text)
+}
+
+func (l listing) entry(section string, it *item) {
+	switch section {
+	case "Corosync Nodes", "Pacemaker Nodes":
+		for _, name := range strings.Fields(it.text) {
+			if !slices.ContainsFunc(l.nodes, func(n node) bool { return n.name == name }) {
+				l.nodes = append(l.nodes, node{at: it.at, name: name})
+			}
+		}
+	case "Node Attributes":
+		if i := slices.IndexFunc(l.nodes, func(n node) bool { return n.name == it.label }); i >= 0 {
+			l.nodes[i].standby = isTrue(it.pairs().get("standby"))
+		}
+	case "Resources", "Stonith Devices":
+		l.resource(it)
+	case "Location Constraints":
+		l.location(it)
+	case "Colocation Constraints", "Colocation Set Constraints":
+		l.colocations = append(l.colocations, l.constraints(it, pcsColocation)...)
+	case "Ordering Constraints", "Order Constraints", "Order Set Constraints":
+		l.orders = append(l.orders, l.constraints(it, pcsOrder)...)
+	case "Resources Defaults":
+		l.defaults = append(l.defaults, l.settings(it)...)
+	case "Operations Defaults":
+		l.opDefaults = append(l.opDefaults, l.settings(it)...)
+	case "Cluster Properties":
+		l.properties = append(l.properties, l.settings(it)...)
+	case "Quorum":
+		l.s.LeftOut = append(l.s.LeftOut, migrate.Word{Name: section, Why: "a setting of Corosync"})
+	default:
+		l.s.Ask(it.at, "%s, %s: it is not known what would do this here", section, it.text)
+	}
+}
+
+// settings reads "NAME: VALUE", or pairs.
+func (l listing) settings(it *item) pairs {
+	if !strings.ContainsAny(it.label, "= ") && it.label != "Attributes" {
+		return pairs{{Name: it.label, Value: it.rest}}
+	}
+	if slices.ContainsFunc(it.below, func(b *item) bool { return strings.HasPrefix(b.label, "Rule") }) {
+		l.s.Ask(it.at, "%s: rules are not read, so these settings are left out", it.text)
+		return nil
+	}
+	return it.pairs()
+}
+
+// resource reads a primitive, a group or a clone, and returns its id.
+func (l listing) resource(it *item) string {
+	id, agent, _ := strings.Cut(it.rest, " ")
+	if !slices.Contains([]string{"Resource", "Group", "Clone", "Master"}, it.label) {
+		l.unknown(it)
+		return id
+	}
+	is := pairs(migrate.Params(strings.Fields(strings.Trim(agent, "()"))))
+	p := primitive{at: it.at, id: id, class: is.get("class"), provider: is.get("provider"), kind: is.get("type")}
+	var members []string
+	for _, part := range it.below {
+		switch plain := it.label == "Resource"; {
+		case part.label == "Description":
+		case part.label == "Meta Attrs", part.label == "Meta Attributes":
+			p.meta = append(p.meta, l.settings(part)...)
+		case !plain:
+			members = append(members, l.resource(part))
+		case part.label == "Attributes":
+			p.params = append(p.params, l.settings(part)...)
+		case part.label == "Operations":
+			for _, op := range append([]*item{{text: part.rest}}, part.below...) { // the first may be in the same line
+				name, _, _ := strings.Cut(op.text, " ")
+				p.ops = append(p.ops, operation{strings.TrimSuffix(name, ":"), op.pairs()})
+			}
+		default:
+			l.unknown(part)
+		}
+	}
+	if it.label == "Resource" {
+		l.primitives = append(l.primitives, p)
+	} else {
+		l.sets = append(l.sets, set{at: it.at, id: id, clone: it.label != "Group", promotable: it.label == "Master" || isTrue(p.meta.get("promotable")), members: members, meta: p.meta})
+	}
+	return id
+}
+
+// pcsResource is a resource in a constraint: its name alone, or "[ROLE] resource 'NAME'".
+const pcsResource = `(?:(?:\w+ )?resource ')?([^\s']+)'?`
+
+var (
+	pcsColocation = regexp.MustCompile(`^` + pcsResource + ` with ` + pcsResource)
+	pcsOrder      = regexp.MustCompile(`^(?:start|promote) ` + pcsResource + ` then (?:start|promote) ` + pcsResource)
+	pcsLocation   = regexp.MustCompile(`^(?:\w+ )?resource '([^']+)'(?: (prefers|avoids) node '([^']+)' with score -?(\S+))?`)
+)
+
+func (l listing) location(it *item) {
+	if m := pcsLocation.FindStringSubmatch(it.text); m != nil {
+		score := m[4]
+		if m[2] == "avoids" {
+			score = "-" + score
+		}
+		l.locations = append(l.locations, location{at: it.at, id: it.note("id"), resource: m[1], node: m[3], score: score, rule: m[3] == ""})
+		return
+	}
+	if it.label != "Resource" {
+		l.unknown(it)
+		return
+	}
+	for _, part := range it.below {
+		if part.label != "Enabled on" && part.label != "Disabled on" {
+			l.locations = append(l.locations, location{at: part.at, id: part.rest, resource: it.rest, rule: true})
+			continue
+		}
+		for _, line := range part.all() { // the node is in the same line, or in those below
+			if node, _, _ := strings.Cut(line.rest, " "); node != "" {
+				l.locations = append(l.locations, location{at: line.at, id: line.note("id"), resource: it.rest, node: node, score: line.note("score")})
+			}
+		}
+	}
+}
+
+// constraints reads one between two resources, as two matches it, or those between sets.
+func (l listing) constraints(it *item, two *regexp.Regexp) []constraint {
+	k := constraint{at: it.at, id: cmp.Or(it.note("id"), it.rest), score: it.note("score"), odd: true}
+	switch m := two.FindStringSubmatch(it.text); {
+	case m != nil:
+		k.names, k.odd = m[1:], false
+	case it.label == "Resource Sets":
+		var all []constraint
+		for _, line := range it.below {
+			all = append(all, l.constraints(line, two)...)
+		}
+		return all
+	case strings.HasPrefix(it.text, "set "):
+		k.names = slices.DeleteFunc(strings.Fields(it.text), func(w string) bool { return w == "set" || w == "setoptions" || strings.ContainsAny(w, "=(") })
+	case it.label == "Set Constraint":
+		for _, line := range it.all() {
+			if line.label == "Resources" {
+				k.names = append(k.names, migrate.Words(strings.ReplaceAll(line.rest, ",", ""))...)
+			}
+		}
+	default:
+		l.unknown(it)
+		return nil
+	}
+	return []constraint{k}
+}

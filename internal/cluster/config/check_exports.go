@@ -1,0 +1,112 @@
+package config
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+	"unicode"
+	"unicode/utf8"
+
+	"holdfast/internal/nfs/export"
+	"holdfast/internal/volume"
+)
+
+func (d *decoder) exports(exports []Export, key string) {
+	for i := range exports {
+		e, at := &exports[i], fmt.Sprintf("%s[%d]", key, i)
+		if d.required(at + ".path") {
+			d.exportPath(exports, i, key)
+		}
+		if !d.required(at+".clients") || d.bad[at+".clients"] {
+			continue
+		}
+		if len(e.Clients) == 0 {
+			d.failAt(at+".clients", `nobody could use the export; for everybody, write {match: "*", options: [ro]}`)
+		}
+		for j := range e.Clients {
+			d.client(&e.Clients[j], fmt.Sprintf("%s.clients[%d]", at, j))
+			if k := HiddenBy(e.Clients[:j], e.Clients[j]); k >= 0 {
+				d.failAt(fmt.Sprintf("%s.clients[%d].match", at, j), "the entry for %s would never count, because the earlier one for %s matches all of its clients: put it first, or remove it", e.Clients[j].Match, e.Clients[k].Match)
+			}
+		}
+	}
+	if err := fitTogether(exports); err != nil {
+		d.failAt(key, "%s", err)
+	}
+}
+
+// HiddenBy returns the index of the first entry in earlier that would count in place of c for all
+// of its clients, with other options; -1 if there is none. Of entries of one kind, such as
+// networks, the first that matches counts.
+func HiddenBy(earlier []Client, c Client) int {
+	match, err := export.ParseMatch(c.Match)
+	options, optionsErr := export.ParseOptions(c.Options)
+	if err != nil || optionsErr != nil {
+		return -1
+	}
+	for i, e := range earlier {
+		if m, err := export.ParseMatch(e.Match); err == nil && m.Kind == match.Kind && m.Covers(match) {
+			if o, err := export.ParseOptions(e.Options); err == nil && o != options {
+				return i
+			}
+			break
+		}
+	}
+	return -1
+}
+
+// fitTogether checks what a volume demands of its export table as a whole. Paths that are wrong or
+// repeated have errors of their own.
+func fitTogether(exports []Export) error {
+	var specs []volume.ExportSpec
+	seen := make(map[string]bool)
+	for _, e := range exports {
+		if export.CheckPath(e.Path) == nil && !seen[e.Path] {
+			specs, seen[e.Path] = append(specs, volume.ExportSpec{Path: e.Path}), true
+		}
+	}
+	return volume.CheckExports(specs)
+}
+
+func (d *decoder) exportPath(exports []Export, i int, key string) {
+	at := fmt.Sprintf("%s[%d].path", key, i)
+	if d.bad[at] {
+		return
+	}
+	if err := export.CheckPath(exports[i].Path); err != nil {
+		d.failAt(at, "%s", err)
+		return
+	}
+	if p := exports[i].Path; strings.ContainsRune(p, utf8.RuneError) || strings.ContainsFunc(p, unicode.IsControl) {
+		d.failAt(at, "export path %q must be valid UTF-8 without control characters", p)
+		return
+	}
+	for j := range i {
+		other := fmt.Sprintf("%s[%d].path", key, j)
+		if d.usable(other) && exports[j].Path == exports[i].Path {
+			d.failAt(at, "%s is exported already (%s); an export has one client list", exports[i].Path, d.where(other))
+			return
+		}
+	}
+}
+
+func (d *decoder) client(c *Client, key string) {
+	if d.required(key+".match") && !d.bad[key+".match"] {
+		if _, err := export.ParseMatch(c.Match); err != nil {
+			d.failAt(key+".match", "%s", err)
+		}
+	}
+	for i, opt := range c.Options {
+		at := fmt.Sprintf("%s.options[%d]", key, i)
+		if d.bad[at] {
+			continue
+		}
+		if _, err := export.ParseOptions([]string{opt}); err != nil {
+			if meant := nearest(opt, export.OptionNames); meant != "" && errors.Is(err, export.ErrUnknownOption) {
+				d.failAt(at, "unknown export option %q; did you mean %q?", opt, meant)
+			} else {
+				d.failAt(at, "%s", err)
+			}
+		}
+	}
+}

@@ -1,0 +1,20 @@
+package groupcontrol
+
+import (
+	"testing"
+
+	"holdfast/internal/admin/api"
+	"holdfast/internal/cluster"
+)
+
+func TestGuard(t *testing.T) {
+	for want, g := range map[api.Guard]*cluster.FailoverGroup{
+		"":                {},
+		api.GuardPerson:   {Holder: 1},
+		api.GuardWatchdog: {Holder: 1, Reset: 1},
+	} {
+		if got := groupStatus(&cluster.State{}, g).Guard; got != want {
+			t.Errorf("got %q, want %q", got, want)
+		}
+	}
+}

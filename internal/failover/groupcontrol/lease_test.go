@@ -1,0 +1,88 @@
+package groupcontrol
+
+import (
+	"slices"
+	"testing"
+	"testing/synctest"
+
+	"holdfast/internal/admin/api"
+	"holdfast/internal/cluster"
+	"holdfast/internal/cluster/config"
+	"holdfast/internal/failover"
+)
+
+// leader is a cluster in which node 1 leads and holds group x. ServingTerm returns the terms one
+// after the other, and then the last one for ever.
+type leader struct {
+	Cluster
+	terms []uint64
+}
+
+func (l *leader) ServingTerm() uint64 {
+	term := l.terms[0]
+	if len(l.terms) > 1 {
+		l.terms = l.terms[1:]
+	}
+	return term
+}
+
+func (*leader) State() *cluster.State {
+	return &cluster.State{
+		Nodes:    []cluster.Node{{Number: 1, Name: "a", Role: cluster.RoleData}, {Number: 2, Name: "b", Role: cluster.RoleData}},
+		Failover: []cluster.FailoverGroup{{Spec: config.NewGroup("x"), Holder: 2, Epoch: 3}},
+	}
+}
+
+// TestAnswerNeedsLease: a permission decided while the lease ended could overlap the next leader's.
+func TestAnswerNeedsLease(t *testing.T) {
+	for name, terms := range map[string][]uint64{"held": {5}, "none": {0}, "lost meanwhile": {5, 0}, "new term meanwhile": {5, 7}} {
+		synctest.Test(t, func(t *testing.T) {
+			c := New(Config{Self: 1, Cluster: &leader{terms: terms}})
+			if _, err := c.RunGroups(t.Context(), 2, failover.Report{Boot: "1"}); (err == nil) != (name == "held") {
+				t.Errorf("%s: %v", name, err)
+			}
+		})
+	}
+}
+
+// TestNewTermResetsArbiter: what a node reported in an earlier term says nothing about what
+// another leader has allowed since.
+func TestNewTermResetsArbiter(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l := &leader{terms: []uint64{5}}
+		c := New(Config{Self: 1, Cluster: l})
+		report := failover.Report{Boot: "1", Groups: []failover.GroupReport{{Name: "x", Epoch: 3, State: failover.Running, Problem: "old"}}}
+		if _, err := c.RunGroups(t.Context(), 2, report); err != nil {
+			t.Fatal(err)
+		}
+		for _, tt := range []struct {
+			term uint64
+			want string
+		}{{5, "old"}, {7, ""}} {
+			l.terms = []uint64{tt.term}
+			if got := c.Status(l.State())[0].Problem; got != tt.want {
+				t.Errorf("term %d: the problem is %q, want %q", tt.term, got, tt.want)
+			}
+		}
+	})
+}
+
+// TestDeviceOfStandbyNode: a bad fencing device must show before its node holds the group.
+func TestDeviceOfStandbyNode(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l := &leader{terms: []uint64{5}}
+		c := New(Config{Self: 1, Cluster: l})
+		for node, report := range map[uint64]failover.Report{
+			1: {Boot: "1"},
+			2: {Boot: "2", Fences: []failover.FenceReport{{Node: 1, Problem: "no route to host"}}},
+		} {
+			if _, err := c.RunGroups(t.Context(), node, report); err != nil {
+				t.Fatal(err)
+			}
+		}
+		st := c.Status(l.State())[0]
+		if want := []api.GroupFailure{{Node: "a", Why: "no route to host"}}; !slices.Equal(st.Unfenceable, want) {
+			t.Errorf("the status is %+v", st)
+		}
+	})
+}

@@ -1,0 +1,54 @@
+package groupcontrol
+
+import (
+	"bytes"
+	"encoding/json"
+	"fmt"
+	"slices"
+
+	"holdfast/internal/cluster"
+	"holdfast/internal/cluster/config"
+	"holdfast/internal/failover"
+)
+
+// ownDefinitions returns the leader's answer to a report with every definition of a group or a
+// fencing device taken from s, this node's own state. Root runs those definitions, and only the
+// state is signed: an answer can do no more than name them.
+//
+// A definition that differs means that one of the two states lags. The item is then left out until
+// a later answer, so that nothing is started from an outdated definition. A group that the machine
+// already has is never left out, because the runner would stop it.
+func ownDefinitions(s *cluster.State, report *failover.Report, a failover.Answer) (failover.Answer, error) {
+	own := failover.Answer{For: a.For, Watchdog: a.Watchdog}
+	for _, o := range a.Groups {
+		g := s.FailoverGroup(o.Spec.Name)
+		has := slices.ContainsFunc(report.Groups, func(r failover.GroupReport) bool { return r.Name == o.Spec.Name && r.Epoch == o.Epoch })
+		switch {
+		case g != nil && (has || sameSpec(&g.Spec, &o.Spec)):
+			o.Spec = g.Spec
+			own.Groups = append(own.Groups, o)
+		case has:
+			return failover.Answer{}, fmt.Errorf("this node has not caught up with the definition of group %s yet", o.Spec.Name)
+		}
+	}
+	for _, o := range a.Others {
+		if g := s.FailoverGroup(o.Spec.Name); g != nil && sameSpec(&g.Spec, &o.Spec) {
+			o.Spec = g.Spec
+			own.Others = append(own.Others, o)
+		}
+	}
+	for _, f := range a.Fences {
+		if n := s.Node(f.Node); n != nil && n.Fence.TurnsOff() && n.Fence.Equal(f.Device) {
+			f.Device = n.Fence
+			own.Fences = append(own.Fences, f)
+		}
+	}
+	return own, nil
+}
+
+// sameSpec compares two definitions as they are transmitted.
+func sameSpec(a, b *config.GroupSpec) bool {
+	x, errX := json.Marshal(a)
+	y, errY := json.Marshal(b)
+	return errX == nil && errY == nil && bytes.Equal(x, y)
+}

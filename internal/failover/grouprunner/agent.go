@@ -1,0 +1,187 @@
+package grouprunner
+
+import (
+	"context"
+	"encoding/xml"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync"
+	"time"
+
+	"holdfast/internal/cluster/config"
+)
+
+// ocfRoot is where agents are.
+const ocfRoot = "/usr/lib/ocf"
+
+// agentPath is the environment of all programs that are run.
+var agentPath = []string{"PATH=/usr/sbin:/usr/bin:/sbin:/bin", "LC_ALL=C", "HOME=/root"}
+
+// Exit codes of agents. Those from ocfArguments to ocfNotConfigured say that this machine cannot do
+// it at all.
+const (
+	ocfOK              = 0
+	ocfArguments       = 2
+	ocfNotInstalled    = 5
+	ocfNotConfigured   = 6
+	ocfNotRunning      = 7
+	ocfRunningPromoted = 8
+	ocfFailedPromoted  = 9
+)
+
+// agent is a resource agent (Open Cluster Framework, 1.1).
+type agent struct {
+	path     string
+	instance string
+	env      []string
+	starts   starts
+
+	once   sync.Once
+	limits map[string]time.Duration
+}
+
+func newAgent(s starts, provider, kind, instance string, with []string) *agent {
+	env := []string{
+		"PATH=" + s.standIns() + ":/usr/sbin:/usr/bin:/sbin:/bin", "LC_ALL=C", "HOME=/root", "HA_SBIN_DIR=" + s.standIns(), scoresEnv + "=" + s.scores(),
+		"OCF_ROOT=" + ocfRoot, "OCF_RA_VERSION_MAJOR=1", "OCF_RA_VERSION_MINOR=1", "OCF_RESOURCE_INSTANCE=" + instance,
+		"OCF_RESOURCE_TYPE=" + kind, "OCF_RESOURCE_PROVIDER=" + provider, "OCF_CHECK_LEVEL=0", "OCF_RESKEY_crm_feature_set=3.16.1", "HA_LOGFACILITY=none",
+	}
+	for _, p := range with {
+		env = append(env, "OCF_RESKEY_"+p)
+	}
+	return &agent{path: filepath.Join(ocfRoot, "resource.d", provider, kind), instance: instance, env: env, starts: s}
+}
+
+// call runs an action of the agent. An error is why it has no exit code.
+func (a *agent) call(ctx context.Context, action string, interval time.Duration) (code int, why string, err error) {
+	if _, err := os.Stat(a.path); errors.Is(err, os.ErrNotExist) {
+		return ocfNotInstalled, fmt.Sprintf("there is no agent %s on this machine: install the package that has it, resource-agents for most", a.path), nil
+	}
+	env := append(a.env[:len(a.env):len(a.env)], fmt.Sprintf("OCF_RESKEY_CRM_meta_interval=%d", interval.Milliseconds()))
+	if deadline, ok := ctx.Deadline(); ok {
+		env = append(env, fmt.Sprintf("OCF_RESKEY_CRM_meta_timeout=%d", max(time.Until(deadline), 0).Milliseconds()))
+	}
+	do := run
+	if action != "monitor" {
+		do = a.starts.run
+	}
+	code, out, err := do(ctx, env, a.path, action)
+	return code, reason(out, code), err
+}
+
+// reason is why an agent did not do what it should, as it says for people.
+func reason(output string, code int) string {
+	why := lastLine(output)
+	for line := range strings.Lines(output) {
+		if text, ok := strings.CutPrefix(line, "ocf-exit-reason:"); ok {
+			why = strings.TrimSpace(text)
+		}
+	}
+	if why == "" {
+		return fmt.Sprintf("its agent ended with %d", code)
+	}
+	return why
+}
+
+func (a *agent) do(ctx context.Context, action string) error {
+	code, why, err := a.call(ctx, action, 0)
+	switch {
+	case err != nil:
+		return err
+	case code == ocfOK:
+		return nil
+	case code >= ocfArguments && code <= ocfNotConfigured:
+		return &unableError{why}
+	}
+	return errors.New(why)
+}
+
+func (a *agent) start(ctx context.Context) error { return a.do(ctx, "start") }
+
+func (a *agent) stop(ctx context.Context) error { return a.do(ctx, "stop") }
+
+func (a *agent) check(ctx context.Context) (condition, error) {
+	code, why, err := a.call(ctx, "monitor", 0)
+	switch {
+	case err != nil:
+		return ailing, err
+	case code == ocfOK:
+		return up, nil
+	}
+	return ofCode(code, why)
+}
+
+// ofCode is what the exit code of a monitor says of something that is not as it should be.
+func ofCode(code int, why string) (condition, error) {
+	switch {
+	case code == ocfRunningPromoted, code == ocfFailedPromoted:
+		return up, errors.New(why)
+	case code == ocfNotRunning:
+		return down, errors.New(why)
+	case code >= ocfArguments && code <= ocfNotConfigured:
+		return unclear, errors.New(why)
+	}
+	return ailing, errors.New(why)
+}
+
+// metaPatience is for how long an agent may take to describe itself.
+const metaPatience = 10 * time.Second
+
+// agentLimits are the times that agents have named, by their paths: none is asked again while
+// clients wait for its start.
+var agentLimits sync.Map
+
+// limit implements resource: the agent says it itself.
+func (a *agent) limit(action string) time.Duration {
+	a.once.Do(func() {
+		if known, ok := agentLimits.Load(a.path); ok {
+			a.limits = known.(map[string]time.Duration)
+			return
+		}
+		ctx, cancel := context.WithTimeout(context.Background(), metaPatience)
+		defer cancel()
+		if a.limits = a.described(ctx); a.limits != nil {
+			agentLimits.Store(a.path, a.limits)
+		}
+	})
+	if l := a.limits[action]; l > 0 {
+		return l
+	}
+	return config.DefaultResourceTimeout
+}
+
+// described are the times that an agent wants for its actions.
+func (a *agent) described(ctx context.Context) map[string]time.Duration {
+	text, err := output(ctx, a.env, a.path, "meta-data")
+	var meta struct {
+		Actions []struct {
+			Name    string `xml:"name,attr"`
+			Timeout string `xml:"timeout,attr"`
+		} `xml:"actions>action"`
+	}
+	if err != nil || xml.Unmarshal(text, &meta) != nil {
+		return nil
+	}
+	limits := map[string]time.Duration{}
+	for _, action := range meta.Actions {
+		// Several have monitors of more than one depth: the longest time is for all.
+		limits[action.Name] = max(limits[action.Name], agentTime(action.Timeout))
+	}
+	return limits
+}
+
+// agentTime reads a time as agents write them: 20, 20s, 1min, 500ms; 0 if it is none.
+func agentTime(text string) time.Duration {
+	text = strings.TrimSpace(text)
+	if text != "" && strings.Trim(text, "0123456789") == "" {
+		text += "s"
+	}
+	d, err := time.ParseDuration(strings.Replace(strings.Replace(text, "min", "m", 1), "sec", "s", 1))
+	if err != nil || d < 0 {
+		return 0
+	}
+	return d
+}

@@ -1,0 +1,150 @@
+package grouprunner
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"holdfast/internal/cluster/config"
+	"holdfast/internal/failover"
+)
+
+// TestProbes has each kind of monitor succeed and fail. The book's test has NFS that answers.
+func TestProbes(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	mute, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer mute.Close()
+	files := map[string]string{"data": "precious", "empty": "", "pid": fmt.Sprintln(os.Getpid()), "stale": "99999999\n"}
+	for name, text := range files {
+		err = errors.Join(err, os.WriteFile(filepath.Join(dir, name), []byte(text), 0o600))
+	}
+	if err := errors.Join(err, os.Symlink("empty", dir+"/link")); err != nil {
+		t.Fatal(err)
+	}
+	fill := strings.NewReplacer("DIR", dir, "MUTE", mute.Addr().String(), "SELF", filepath.Base(os.Args[0]))
+	for _, c := range []struct{ monitor, want string }{
+		{"write DIR/new", ""},
+		{"write DIR/new", ""}, // now that it is there
+		{"write DIR/unmounted/new", "No such file"},
+		{"write DIR/data", "left alone"},
+		{"write DIR/link", "left alone"},
+		{"write /dev/null", "left alone"},
+		{"process SELF", ""},
+		{"process nothing-like-it", "no such process"},
+		{"process DIR/pid", ""},
+		{"process DIR/stale", "no such process"},
+		{"process DIR/data", "number of a process"},
+		{"port MUTE", ""},
+		{"port 1", "refused"},
+		{"timeout=1s nfs MUTE", "deadline"},
+		{"timeout=1s nfs MUTE:/data", "deadline"},
+		{"command true", ""},
+		{"command echo ill; exit 3", "ended with 3: ill"},
+		{"timeout=1s command sleep 1000", "deadline"},
+	} {
+		m, err := config.ParseMonitor(fill.Replace(c.monitor))
+		if err != nil {
+			t.Fatal(err)
+		}
+		ctx := t.Context()
+		if m.Timeout != 0 {
+			var cancel context.CancelFunc
+			ctx, cancel = context.WithTimeout(ctx, time.Duration(m.Timeout))
+			defer cancel()
+		}
+		err = probe(ctx, &m, starts{state: dir, group: "x"})
+		if (err != nil) != (c.want != "") || err != nil && !strings.Contains(err.Error(), c.want) {
+			t.Errorf("%s: %v, want %q", c.monitor, err, c.want)
+		}
+	}
+	files["new"] = "\x00"
+	for name, want := range files {
+		if got, err := os.ReadFile(filepath.Join(dir, name)); string(got) != want {
+			t.Errorf("%s has %q, %v", name, got, err)
+		}
+	}
+}
+
+// fileMonitor is a monitor that succeeds while a file is there.
+func fileMonitor(file string) config.Monitor {
+	return config.Monitor{Command: "test -e " + file, Every: config.Duration(time.Second), Timeout: config.Duration(3 * time.Second)}
+}
+
+// TestMonitorRestarts gives a monitor to a group that runs. A restart mends its first failure,
+// which a person has forgotten; two more do not mend the next, and the group is given up.
+func TestMonitorRestarts(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	res := script(dir, "a")
+	res.Exec.Stop += "; touch " + dir + "/mended"
+	given := order(res)
+	o := newOffice(given)
+	o.answer.For = time.Minute
+	m := start(t, dir, o, nil)
+	defer m.end(t)
+	tell := func() { o.set(func() { o.answer.Groups = []failover.Order{given} }) }
+	o.await(t, "a start", inState(failover.Running))
+
+	given.Spec.Monitors = []config.Monitor{fileMonitor(dir + "/mended")}
+	tell()
+	o.await(t, "a restart", func(r *failover.Report) bool {
+		return strings.Contains(r.Groups[0].Restarted, "/mended") && r.Groups[0].State == failover.Running && logged(t, dir) == "+a -a +a"
+	})
+	given.Retries++
+	tell()
+	o.await(t, "it to be forgotten", func(r *failover.Report) bool { return r.Groups[0].Restarted == "" })
+
+	given.Spec.Monitors = []config.Monitor{fileMonitor(dir + "/never")}
+	tell()
+	o.await(t, "it not to be called running", inState(failover.Starting))
+	o.await(t, "the end", inState(failover.Ended))
+	if got := logged(t, dir); got != "+a -a +a -a +a -a +a -a" {
+		t.Error(got)
+	}
+}
+
+// TestMonitorAlways wants nothing started on a machine that lacks what a group needs, and the
+// cluster told for as long as it does.
+func TestMonitorAlways(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	given := order(script(dir, "a"))
+	given.Spec.Monitors = []config.Monitor{fileMonitor(dir + "/never"), fileMonitor(dir + "/nas")}
+	given.Spec.Monitors[1].Always = true
+	o := newOffice(given)
+	m := start(t, dir, o, nil)
+	defer m.end(t)
+	o.await(t, "the end", inState(failover.Ended))
+	if got := logged(t, dir); strings.Contains(got, "+a") {
+		t.Errorf("it was started: %s", got)
+	}
+	o.set(func() { o.answer.Groups, o.answer.Others = nil, []failover.Other{{Spec: given.Spec, Held: true}} })
+	o.await(t, "the reason", func(r *failover.Report) bool {
+		return len(r.Looked) == 1 && strings.Contains(r.Looked[0].Unfit, "/nas")
+	})
+	if err := os.WriteFile(dir+"/nas", nil, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	o.await(t, "the machine to be fit", func(r *failover.Report) bool { return r.Looked[0].Unfit == "" })
+}
+
+func TestRestartsExpire(t *testing.T) {
+	var c restartCount
+	at, why := time.Now(), errors.New("ill")
+	if got := [...]bool{c.add(at, why), c.add(at, why), c.add(at, why)}; got != [...]bool{true, true, false} || c.last(at) != "ill" {
+		t.Errorf("allowed: %v, because of %q", got, c.last(at))
+	}
+	if at = at.Add(restartsIn + time.Second); c.last(at) != "" || !c.add(at, why) {
+		t.Error("old restarts count")
+	}
+}

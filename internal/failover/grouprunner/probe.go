@@ -1,0 +1,108 @@
+package grouprunner
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"path"
+	"slices"
+	"strconv"
+	"sync"
+
+	"holdfast/internal/cluster/config"
+	"holdfast/internal/wire/nfsclient"
+	"holdfast/internal/wire/rpc"
+)
+
+// writeByte writes to the file $1, unless that may be somebody's data. This is root, in a folder
+// where others may put links.
+const writeByte = `if [ -e "$1" ]; then
+	size=$(stat -c %s "$1") || exit
+	[ -f "$1" ] && [ "$size" -le 1 ] || { echo "something else is there, and is left alone: name a file for the monitor only"; exit 1; }
+fi
+exec dd if=/dev/zero of="$1" bs=1 count=1 conv=notrunc,fsync oflag=nofollow status=none`
+
+// probe looks once at what a monitor is about.
+//
+// Only child processes touch files. A thread that hangs on a disk would keep this process from
+// ending, and whoever unmounts a file system kills those that have a file open there.
+func probe(ctx context.Context, m *config.Monitor, children starts) error {
+	shell := func(script, argument string) (string, error) {
+		if children.end(ctx) != nil {
+			return "", errors.New("the last try has not ended: it waits for a disk or the network")
+		}
+		code, out, err := children.run(ctx, agentPath, "/bin/sh", "-c", script, "monitor", argument)
+		if err != nil {
+			return "", err
+		}
+		return out, outcome(code, out)
+	}
+	switch {
+	case m.Write != "":
+		_, err := shell(writeByte, m.Write)
+		return err
+	case m.Command != "":
+		_, err := shell(m.Command, "")
+		return err
+	case path.IsAbs(m.Process):
+		line, err := shell(`exec head -n 1 "$1"`, m.Process)
+		if err != nil {
+			return err
+		}
+		pid, err := strconv.Atoi(line)
+		if err != nil {
+			return errors.New("the file does not begin with the number of a process")
+		}
+		return probeProcess(func(p process) bool { return p.pid == pid })
+	case m.Process != "":
+		return probeProcess(func(p process) bool { return p.name == m.Process[:min(len(m.Process), maxProcessName)] })
+	case m.Port != "":
+		address, _ := m.Server()
+		c, err := new(net.Dialer).DialContext(ctx, "tcp", address)
+		if err != nil {
+			return err
+		}
+		return c.Close()
+	case m.NFS != "":
+		return probeNFS(ctx, m)
+	}
+	return errUnknown
+}
+
+func probeProcess(is func(process) bool) error {
+	all, err := processes()
+	if err == nil && !slices.ContainsFunc(all, func(p process) bool { return is(p) && !p.stopped }) {
+		return errors.New("no such process runs")
+	}
+	return err
+}
+
+// probeNFS asks for the attributes of the monitor's export. If it names none, it makes the call
+// that does nothing, which anybody may.
+func probeNFS(ctx context.Context, m *config.Monitor) error {
+	address, export := m.Server()
+	if export != "" {
+		c, err := nfsclient.Mount(ctx, nfsclient.Config{Address: address, Export: export, Slots: 1})
+		if err != nil {
+			return err
+		}
+		_, err = c.GetAttr(ctx, c.Root())
+		return errors.Join(err, c.Close(ctx))
+	}
+	c, err := rpc.Dial(ctx, address, rpc.ConnConfig{})
+	if err != nil {
+		return err
+	}
+	var reading sync.WaitGroup
+	reading.Go(func() { _ = c.Run() }) // the call says what went wrong
+	defer reading.Wait()
+	defer c.Close()
+	const null = 0
+	for _, version := range []uint32{4, 3} {
+		if _, err = c.Call(ctx, rpc.ProgNFS, version, null, &rpc.Auth{}, nil); err == nil {
+			return nil
+		}
+	}
+	return fmt.Errorf("it takes connections, but does not answer NFS: %w", err)
+}

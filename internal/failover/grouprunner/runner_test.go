@@ -1,0 +1,536 @@
+package grouprunner
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"holdfast/internal/cluster/config"
+	"holdfast/internal/failover"
+)
+
+// office stands for the cluster: it answers what a test wants.
+type office struct {
+	mu      sync.Mutex
+	answer  failover.Answer
+	silent  bool
+	report  failover.Report
+	changed chan struct{}
+}
+
+func newOffice(groups ...failover.Order) *office {
+	return &office{answer: failover.Answer{For: time.Minute, Groups: groups}, changed: make(chan struct{})}
+}
+
+func (o *office) ask(_ context.Context, r failover.Report) (failover.Answer, error) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	o.report = r
+	close(o.changed)
+	o.changed = make(chan struct{})
+	if o.silent {
+		return failover.Answer{}, errors.New("nobody is there")
+	}
+	answer := o.answer
+	answer.Groups = slices.Clone(answer.Groups) // tests change the orders in place
+	return answer, nil
+}
+
+func (o *office) set(f func()) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	f()
+}
+
+// await waits for a report.
+func (o *office) await(t *testing.T, what string, is func(r *failover.Report) bool) {
+	t.Helper()
+	limit := time.After(time.Minute)
+	for {
+		o.mu.Lock()
+		changed, there, last := o.changed, is(&o.report), o.report
+		o.mu.Unlock()
+		if there {
+			return
+		}
+		select {
+		case <-changed:
+		case <-limit:
+			t.Fatalf("waited for %s: %+v", what, last)
+		}
+	}
+}
+
+func inState(state failover.State) func(r *failover.Report) bool {
+	return func(r *failover.Report) bool { return len(r.Groups) == 1 && r.Groups[0].State == state }
+}
+
+// dog is a watchdog that tells when it would have reset the machine.
+type dog struct {
+	timer  *time.Timer
+	bitten chan struct{}
+	bite   func() // closes bitten
+	stall  func() // before it is fed; may be nil
+}
+
+func newDog() *dog {
+	d := &dog{bitten: make(chan struct{})}
+	d.bite = sync.OnceFunc(func() { close(d.bitten) })
+	d.timer = time.AfterFunc(d.After(), d.bite)
+	return d
+}
+
+func (d *dog) Feed() error {
+	if d.stall != nil {
+		d.stall()
+	}
+	d.timer.Reset(d.After())
+	return nil
+}
+
+func (d *dog) Bite() error          { d.bite(); return nil }
+func (d *dog) After() time.Duration { return 3 * time.Second }
+func (d *dog) Disarm() error        { d.timer.Stop(); return nil }
+
+// machine runs a Runner until the test stops it.
+type machine struct {
+	stop context.CancelFunc
+	done chan error
+}
+
+func start(t *testing.T, folder string, o *office, w Watchdog) *machine {
+	t.Helper()
+	log := slog.New(slog.NewTextHandler(t.Output(), nil))
+	r, err := New(Config{Folder: folder, Ask: o.ask, Log: log, FenceAgents: "/usr/sbin", Watchdog: func() (Watchdog, error) {
+		if w == nil {
+			return nil, ErrNoWatchdog
+		}
+		return w, nil
+	}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	ctx, stop := context.WithCancel(context.Background())
+	m := &machine{stop, make(chan error, 1)}
+	go func() { m.done <- r.Run(ctx) }()
+	return m
+}
+
+func (m *machine) end(t *testing.T) {
+	t.Helper()
+	m.stop()
+	if err := <-m.done; err != nil {
+		t.Error(err)
+	}
+}
+
+// script is a resource that writes a line for each start and stop, and runs while its file is
+// there.
+func script(dir, name string) config.GroupResource {
+	file, log := filepath.Join(dir, name), filepath.Join(dir, "log")
+	return config.GroupResource{Every: config.Duration(time.Second), Exec: config.ExecResource{
+		Start: fmt.Sprintf("echo +%s >>%s; touch %s", name, log, file), Stop: fmt.Sprintf("echo -%s >>%s; rm -f %s", name, log, file), Check: "test -e " + file,
+	}}
+}
+
+func order(resources ...config.GroupResource) failover.Order {
+	spec := config.NewGroup("x")
+	spec.Resources = resources
+	return failover.Order{Spec: spec, Epoch: 1}
+}
+
+func logged(t *testing.T, dir string) string {
+	t.Helper()
+	b, err := os.ReadFile(filepath.Join(dir, "log"))
+	if err != nil && !errors.Is(err, os.ErrNotExist) {
+		t.Fatal(err)
+	}
+	return strings.Join(strings.Fields(string(b)), " ")
+}
+
+// TestOrder starts resources in their order, starts one again that has failed, with what is built
+// upon it, gives up after the third time, and stops in the reverse order.
+func TestOrder(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	o := newOffice(order(script(dir, "a"), script(dir, "b"), script(dir, "c")))
+	m := start(t, dir, o, nil)
+	o.await(t, "a start", inState(failover.Running))
+	want := "+a +b +c"
+	for range restarts {
+		if err := os.Remove(filepath.Join(dir, "b")); err != nil {
+			t.Fatal(err)
+		}
+		want += " -c -b +b +c"
+		o.await(t, "a restart", func(*failover.Report) bool { return logged(t, dir) == want })
+	}
+	if err := os.Remove(filepath.Join(dir, "b")); err != nil {
+		t.Fatal(err)
+	}
+	o.await(t, "the end", inState(failover.Ended))
+	if got := logged(t, dir); got != want+" -c -b -a" {
+		t.Errorf("%s, want %s -c -b -a", got, want)
+	}
+	o.set(func() {
+		if p := o.report.Groups[0].Problem; !strings.Contains(p, "started anew here 2 times") {
+			t.Errorf("the failure is %q", p)
+		}
+	})
+	m.end(t)
+}
+
+// TestSilence stops a group in time when the cluster is not heard, and has the machine reset where
+// that does not work.
+func TestSilence(t *testing.T) {
+	t.Parallel()
+	for _, stuck := range []bool{false, true} {
+		t.Run(fmt.Sprint(stuck), func(t *testing.T) {
+			t.Parallel()
+			dir := t.TempDir()
+			res := script(dir, "a")
+			if stuck {
+				res.Exec.Stop = "exit 1"
+			}
+			o, w := newOffice(order(res)), newDog()
+			o.answer.Watchdog, o.answer.For = true, 4*time.Second
+			m := start(t, dir, o, w)
+			o.await(t, "a start", inState(failover.Running))
+			o.set(func() { o.silent = true })
+			if stuck {
+				select {
+				case <-w.bitten:
+				case <-time.After(20 * time.Second):
+					t.Error("the watchdog is fed although the group is not stopped")
+				}
+				o.set(func() { o.silent = false })
+				if err := os.Remove(filepath.Join(dir, "a")); err != nil {
+					t.Fatal(err)
+				}
+			}
+			o.await(t, "the end", inState(failover.Ended))
+			m.end(t)
+		})
+	}
+}
+
+// TestNextProcess wants a process to take over what one before it has started, and to stop what
+// belongs to another machine.
+func TestNextProcess(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	o := newOffice(order(script(dir, "a")))
+	r, err := New(Config{Folder: dir, Ask: o.ask, Log: slog.New(slog.DiscardHandler)})
+	if err != nil {
+		t.Fatal(err)
+	}
+	r.tenant.Heard(now(), o.answer)
+	if err := r.save(); err != nil {
+		t.Fatal(err)
+	}
+	if err := os.WriteFile(filepath.Join(dir, "a"), nil, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	m := start(t, dir, o, nil)
+	o.await(t, "the takeover", inState(failover.Running))
+	if got := logged(t, dir); got != "" {
+		t.Errorf("what runs was touched: %s", got)
+	}
+	m.end(t)
+	if err := os.WriteFile(filepath.Join(dir, "a"), nil, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	spec := o.answer.Groups[0].Spec
+	o.set(func() { o.answer.Groups, o.answer.Others = nil, []failover.Other{{Spec: spec}} })
+	m = start(t, dir, o, nil)
+	o.await(t, "a look", func(r *failover.Report) bool { return len(r.Looked) == 1 && r.Looked[0].Runs != "" })
+	o.set(func() { o.answer.Others = []failover.Other{{Spec: spec, Held: true}} })
+	o.await(t, "the stop", func(r *failover.Report) bool { return len(r.Looked) == 1 && r.Looked[0].Runs == "" })
+	m.end(t)
+}
+
+// TestAgents runs Debian's agents.
+func TestAgents(t *testing.T) {
+	t.Parallel()
+	if os.Geteuid() != 0 {
+		t.Skip("agents mount file systems: this needs root")
+	}
+	if _, err := os.Stat(ocfRoot + "/resource.d/heartbeat/Filesystem"); err != nil {
+		t.Skip("the package resource-agents is not installed")
+	}
+	dir := t.TempDir()
+	from, at := filepath.Join(dir, "from"), filepath.Join(dir, "at")
+	for _, d := range []string{from, at} {
+		if err := os.Mkdir(d, 0o700); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if err := os.WriteFile(filepath.Join(from, "file"), nil, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	o := newOffice(order(
+		config.GroupResource{Mount: config.MountResource{Device: from, At: at, Type: "none", Options: "bind"}},
+		config.GroupResource{OCF: "heartbeat:Dummy", With: []string{"state=" + filepath.Join(at, "dummy"), "fake=a b"}},
+	))
+	m := start(t, dir, o, nil)
+	o.await(t, "a start", inState(failover.Running))
+	for _, f := range []string{"file", "dummy"} {
+		if _, err := os.Stat(filepath.Join(at, f)); err != nil {
+			t.Error(err)
+		}
+	}
+	m.end(t)
+	if _, err := os.Stat(filepath.Join(at, "file")); !errors.Is(err, os.ErrNotExist) {
+		t.Errorf("it is still mounted: %v", err)
+	}
+	a := newAgent(starts{state: t.TempDir()}, "heartbeat", "Filesystem", "x", nil)
+	if l := a.limit("start"); l != time.Minute {
+		t.Errorf("the agent wants %v for its start", l)
+	}
+	if err := a.start(t.Context()); err == nil || strings.Contains(err.Error(), "\n") {
+		t.Errorf("a start without parameters: %v", err)
+	}
+	if is, err := newAgent(starts{state: t.TempDir()}, "heartbeat", "nosuch", "x", nil).check(t.Context()); is != unclear || !strings.Contains(fmt.Sprint(err), "install") {
+		t.Errorf("an agent that is not there: %v, %v", is, err)
+	}
+}
+
+// TestLeftBehind runs a program that leaves a daemon with its output, and one that does not end.
+func TestLeftBehind(t *testing.T) {
+	t.Parallel()
+	began := time.Now()
+	file := filepath.Join(t.TempDir(), "pid")
+	p := program{config.ExecResource{Start: "sleep 60 & echo $! >" + file, Stop: "sleep 30; true"}, starts{state: t.TempDir()}}
+	if err := p.start(t.Context()); err != nil || time.Since(began) > 30*time.Second {
+		t.Fatalf("%v after %v", err, time.Since(began))
+	}
+	text, err := os.ReadFile(file)
+	if err != nil {
+		t.Fatal(err)
+	}
+	daemon, err := strconv.Atoi(strings.TrimSpace(string(text)))
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := unix.Kill(daemon, unix.SIGKILL); err != nil {
+		t.Errorf("the daemon was not left running: %v", err)
+	}
+	_, err = within(t.Context(), 100*time.Millisecond, func(ctx context.Context) (struct{}, error) { return struct{}{}, p.stop(ctx) })
+	if err == nil || !strings.Contains(err.Error(), "did not end within 100ms") {
+		t.Errorf("a program that does not end: %v", err)
+	}
+}
+
+// TestStop wants a group to have stopped only if that is known, and a mistake in its configuration
+// not to be taken for one that cannot be stopped.
+func TestStop(t *testing.T) {
+	t.Parallel()
+	for _, tt := range []struct {
+		name              string
+		start, stop, then string // then: what check does after the stop
+		stops             bool
+	}{
+		{"well", "true", "true", "exit 3", true},
+		{"late, but it does", "true", "exit 1", "exit 3", true},
+		{"not", "true", "exit 1", "exit 0", false},
+		{"not, although it says so", "true", "exit 0", "exit 0", false},
+		{"killed, as there is no memory", "true", "kill -9 $$", "kill -9 $$", false},
+		{"its program is gone", "true", "/nowhere/app stop", "/nowhere/app status", false},
+		{"its program was never there", "/nowhere/app start", "/nowhere/app stop", "/nowhere/app status", true},
+		{"its monitor is broken", "true", "true", "/nowhere/app status", true},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			t.Parallel()
+			dir := t.TempDir()
+			mark := filepath.Join(dir, "stopping")
+			res := config.GroupResource{Exec: config.ExecResource{
+				Start: tt.start, Stop: "touch " + mark + "; " + tt.stop, Check: "if [ -e " + mark + " ]; then " + tt.then + "; else exit 3; fi",
+			}}
+			r := &Runner{cfg: Config{Folder: dir, Log: slog.New(slog.NewTextHandler(t.Output(), nil))}}
+			g := r.newGroup(order(res), false)
+			_ = g.start(t.Context(), 0) // some do not start, and have to be stopped all the same
+			if err := g.stop(t.Context(), 0); (err == nil) != tt.stops {
+				t.Errorf("it has stopped: %v, want %v: %v", err == nil, tt.stops, err)
+			}
+		})
+	}
+}
+
+// TestStartGoesOn wants nothing to have stopped while a program may still start it whose runner has
+// died.
+func TestStartGoesOn(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	res := script(dir, "a")
+	res.Exec.Start = "sleep 60; " + res.Exec.Start
+	o := order(res)
+	r := &Runner{cfg: Config{Folder: dir, Log: slog.New(slog.NewTextHandler(t.Output(), nil))}}
+	died := make(chan struct{})
+	go func() {
+		defer close(died)
+		_ = r.newGroup(o, false).start(context.Background(), 0) // it is killed below
+	}()
+	started := filepath.Join(dir, "starts", "x")
+	for limit := time.Now().Add(time.Minute); ; time.Sleep(time.Millisecond) {
+		if list, err := os.ReadDir(started); err == nil && len(list) == 1 {
+			break
+		}
+		if time.Now().After(limit) {
+			t.Fatal("nothing is started")
+		}
+	}
+	if err := r.newGroup(o, true).stop(t.Context(), 0); err != nil {
+		t.Error(err)
+	}
+	<-died
+	if got := logged(t, dir); got != "-a" {
+		t.Errorf("%q: it was started after it had stopped", got)
+	}
+}
+
+// TestFedTooLate has the machine reset at once if the watchdog was fed by a process that had stood
+// still until the group's time was up.
+func TestFedTooLate(t *testing.T) {
+	t.Parallel()
+	w := newDog()
+	r := &Runner{cfg: Config{Log: slog.New(slog.NewTextHandler(t.Output(), nil))}, dog: w}
+	at := now()
+	r.tenant.Heard(at, failover.Answer{For: time.Second, Groups: []failover.Order{order()}})
+	r.feed(at)
+	select {
+	case <-w.bitten:
+		t.Fatal("it was fed in time")
+	default:
+	}
+	w.stall = func() { time.Sleep(time.Second + feedSlack) } // as if it were stopped
+	r.feed(at)
+	select {
+	case <-w.bitten:
+	default:
+		t.Error("the machine goes on")
+	}
+}
+
+// TestOneRunner wants a second process to leave the groups alone.
+func TestOneRunner(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	o := newOffice()
+	m := start(t, dir, o, nil)
+	o.await(t, "a question", func(r *failover.Report) bool { return r.Boot != "" })
+	if err := <-start(t, dir, o, nil).done; err == nil || !strings.Contains(err.Error(), "another process") {
+		t.Errorf("a second process: %v", err)
+	}
+	m.end(t)
+}
+
+// TestUnits reads what systemctl shows.
+func TestUnits(t *testing.T) {
+	t.Parallel()
+	for shown, want := range map[string]condition{
+		"ActiveState=active\nTasksCurrent=3":                    up,
+		"ActiveState=activating\nTasksCurrent=3":                up,
+		"TasksCurrent=[not set]\nActiveState=inactive":          down,
+		"ActiveState=failed\nTasksCurrent=18446744073709551615": down,
+		"ActiveState=failed\nTasksCurrent=0":                    down,
+		"ActiveState=failed\nTasksCurrent=1":                    up,
+	} {
+		if is, _ := unitCondition(shown); is != want {
+			t.Errorf("%q: %v, want %v", shown, is, want)
+		}
+	}
+}
+
+// TestMain lets agents call this program by the names of Pacemaker's.
+func TestMain(m *testing.M) {
+	if code, is := StandIn(os.Args); is {
+		os.Exit(code)
+	}
+	os.Exit(m.Run())
+}
+
+// TestPromotable runs Debian's agent for things with two roles on two machines: everywhere, and
+// promoted on the one that has the group.
+func TestPromotable(t *testing.T) {
+	t.Parallel()
+	if _, err := os.Stat(ocfRoot + "/resource.d/heartbeat/Stateful"); err != nil {
+		t.Skip("the package resource-agents is not installed")
+	}
+	files := t.TempDir()
+	of := func(name string) failover.Order {
+		return order(config.GroupResource{OCF: "heartbeat:Stateful", With: []string{"state=" + filepath.Join(files, name)}, Promotable: true, Every: config.Duration(time.Second)})
+	}
+	role := func(name, want string) {
+		t.Helper()
+		if b, err := os.ReadFile(filepath.Join(files, name)); !strings.HasPrefix(string(b), want) {
+			t.Errorf("machine %s is %s, want %s: %v", name, b, want, err)
+		}
+	}
+	a, b := newOffice(of("a")), newOffice()
+	b.answer.Others = []failover.Other{{Spec: of("b").Spec, Held: true}}
+	one, two := start(t, t.TempDir(), a, nil), start(t, t.TempDir(), b, nil)
+	a.await(t, "a start", inState(failover.Running))
+	role("a", "master")
+	b.await(t, "the other half", func(r *failover.Report) bool {
+		return len(r.Looked) == 1 && r.Looked[0].Runs == "" && r.Looked[0].Unfit == "" && exists(filepath.Join(files, "b"))
+	})
+	role("b", "slave")
+	a.set(func() { a.answer.Groups[0].Stop = true })
+	a.await(t, "the end", inState(failover.Ended))
+	role("a", "slave")
+	b.set(func() { b.answer.Groups, b.answer.Others = []failover.Order{of("b")}, nil })
+	b.await(t, "a promotion", inState(failover.Running))
+	role("b", "master")
+	one.end(t)
+	two.end(t)
+}
+
+func exists(file string) bool {
+	_, err := os.Stat(file)
+	return err == nil
+}
+
+// TestUnlock wants the lock to be free for the next process although a program that is being
+// started has a copy of its descriptor still.
+func TestUnlock(t *testing.T) {
+	r := &Runner{cfg: Config{Folder: t.TempDir()}}
+	unlock, err := r.lock()
+	if err != nil {
+		t.Fatal(err)
+	}
+	if _, err := r.lock(); err == nil {
+		t.Error("two have the lock")
+	}
+	fds, err := os.ReadDir("/proc/self/fd")
+	if err != nil {
+		t.Fatal(err)
+	}
+	copied := false
+	for _, e := range fds {
+		if name, _ := os.Readlink("/proc/self/fd/" + e.Name()); name == filepath.Join(r.cfg.Folder, "lock") {
+			fd, _ := strconv.Atoi(e.Name())
+			copy, err := unix.FcntlInt(uintptr(fd), unix.F_DUPFD_CLOEXEC, 0)
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer unix.Close(copy)
+			copied = true
+			break
+		}
+	}
+	unlock()
+	if unlock, err = r.lock(); err != nil || !copied {
+		t.Fatalf("descriptor copied: %v; the next one: %v", copied, err)
+	}
+	unlock()
+}

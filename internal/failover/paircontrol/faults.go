@@ -1,0 +1,59 @@
+package paircontrol
+
+import (
+	"slices"
+	"strings"
+
+	"holdfast/internal/admin/api"
+	"holdfast/internal/cluster"
+)
+
+// Faults are what keeps this node from going on alone, now or when it has to.
+func (c *Controller) Faults(s *cluster.State) []api.Fault {
+	other, st := s.Partner(c.cfg.Self), c.status.Load()
+	if other == nil {
+		return nil
+	}
+	fault := func(kind api.FaultKind, detail string) []api.Fault {
+		return []api.Fault{{Kind: kind, Node: c.cfg.Name, Peer: other.Name, Detail: detail}}
+	}
+	switch {
+	case len(st.Split) > 0:
+		return fault(api.FaultPairSplit, "")
+	case len(st.Waits) > 0:
+		return fault(api.FaultPairWaits, "")
+	case !s.IsPair():
+		return nil
+	case st.Lost && len(st.Behind) > 0:
+		return fault(api.FaultPairBehind, subject(s, st.Behind))
+	case slices.Contains(st.Alone, cluster.OwnGroup):
+		return fault(api.FaultPairAlone, "")
+	case st.Lost && st.Problem != "":
+		return fault(api.FaultPairStuck, st.Problem)
+	case st.Fencing > 0:
+		return []api.Fault{{Kind: api.FaultPairFencing, Node: c.cfg.Name, Peer: other.Name, Detail: s.Node(c.cfg.Self).Fence.Disk(), For: st.Fencing}}
+	case st.Problem != "":
+		return fault(api.FaultPairUnready, st.Problem)
+	case len(st.Behind) > 0:
+		return fault(api.FaultPairUnready, "it has not caught up with "+subject(s, st.Behind))
+	}
+	return nil
+}
+
+// subject names raft groups for people.
+func subject(s *cluster.State, groups []uint32) string {
+	if slices.Contains(groups, cluster.OwnGroup) {
+		return "the cluster"
+	}
+	return "volume " + strings.Join(volumeNames(s, groups), ", ")
+}
+
+func volumeNames(s *cluster.State, groups []uint32) []string {
+	var names []string
+	for _, id := range groups {
+		if v := s.VolumeByID(id); v != nil {
+			names = append(names, v.Spec.Name)
+		}
+	}
+	return names
+}

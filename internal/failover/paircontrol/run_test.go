@@ -1,0 +1,343 @@
+package paircontrol
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"holdfast/internal/admin/api"
+	"holdfast/internal/admin/api/apitest"
+	"holdfast/internal/base/clusterversion"
+	"holdfast/internal/cluster"
+	"holdfast/internal/cluster/config"
+	"holdfast/internal/failover/pair"
+	"holdfast/internal/raft/replica"
+)
+
+// bubbleClock follows the time of a synctest bubble. It starts above 0, which means "never".
+type bubbleClock struct{ boot time.Time }
+
+func newClock() bubbleClock              { return bubbleClock{time.Now().Add(-time.Hour)} }
+func (c bubbleClock) MonotonicNS() int64 { return int64(time.Since(c.boot)) }
+func (bubbleClock) ID() string           { return "life-of-a" }
+
+// The fencing devices of nodes a and b.
+var (
+	power    = [2]config.Fence{{Agent: "fence_test", With: []string{"plug=a"}}, {Agent: "fence_test", With: []string{"plug=b"}}}
+	disk     = [2]config.Fence{{Agent: config.FenceByDisk, With: []string{"device=/dev/at-a"}}, {Agent: config.FenceByDisk, With: []string{"device=/dev/at-b"}}}
+	noDevice [2]config.Fence
+)
+
+var voucher = replica.Voucher{Index: 7, Term: 1}
+
+// world is the surroundings of node a's controller: its Raft member, the cluster and node b.
+type world struct {
+	*Controller
+	ctx   context.Context // the test's
+	state *cluster.State
+
+	mu     sync.Mutex
+	member replica.PairStatus
+	leader uint64
+	silent bool          // node b does not answer
+	delay  time.Duration // of node b's answers
+	calls  []string      // what the controller did, in order
+}
+
+// start runs the controller of node a. setup, unless nil, changes the world first.
+func start(t *testing.T, devices [2]config.Fence, setup func(*world)) *world {
+	w := &world{
+		ctx:    t.Context(),
+		member: replica.PairStatus{Voucher: voucher, Silent: time.Hour},
+		state: &cluster.State{Version: clusterversion.Newest, Nodes: []cluster.Node{
+			{Number: 1, Name: "a", Role: cluster.RoleData, Fence: devices[0]},
+			{Number: 2, Name: "b", Role: cluster.RoleData, Fence: devices[1]},
+		}},
+	}
+	if setup != nil {
+		setup(w)
+	}
+	w.Controller = New(Config{
+		Self: 1, Name: "a", Cluster: w, Peers: w, Clock: newClock(), Log: slog.New(slog.DiscardHandler),
+		Members: func() map[uint32]pair.Member { return map[uint32]pair.Member{cluster.OwnGroup: w} },
+		Off:     func(node uint64) { w.record(fmt.Sprint("off ", node)) },
+		Mute:    sync.OnceFunc(func() { w.record("mute") }),
+		Fail:    func(error) { w.record("fail") },
+		Note:    func(cluster.Event) { w.record("event") },
+	})
+	var running sync.WaitGroup
+	running.Go(func() { w.Run(t.Context()) })
+	t.Cleanup(running.Wait)
+	return w
+}
+
+func (w *world) with(f func()) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	f()
+}
+
+func (w *world) record(call string) { w.with(func() { w.calls = append(w.calls, call) }) }
+
+// expect checks what the controller has done since the last check.
+func (w *world) expect(t *testing.T, want ...string) {
+	t.Helper()
+	synctest.Wait()
+	var got []string
+	w.with(func() { got, w.calls = w.calls, nil })
+	if !slices.Equal(got, want) {
+		t.Fatalf("the controller did %q, want %q", got, want)
+	}
+}
+
+func (w *world) State() *cluster.State { return w.state }
+func (w *world) Leader() uint64        { return w.leader }
+
+// Client returns node b, which asks a question of its own whenever it answers one.
+func (w *world) Client(uint64, string) (*api.Client, error) {
+	return apitest.Client(w.ctx, func(pair.Question) (pair.Word, error) {
+		var silent bool
+		var delay time.Duration
+		if w.with(func() { silent, delay = w.silent, w.delay }); silent {
+			return pair.Word{}, apitest.ErrSilent
+		}
+		devices := w.Answer(pair.Question{Life: "life-of-b"}).Devices
+		time.Sleep(delay)
+		return pair.Word{Life: "life-of-b", Devices: devices, Key: "b", Fit: true, Vouchers: map[uint32]replica.Voucher{cluster.OwnGroup: voucher}}, nil
+	}), nil
+}
+
+func (w *world) PairStatus() (st replica.PairStatus) {
+	w.with(func() { st = w.member })
+	return st
+}
+
+func (w *world) move(from, to replica.PairState) (moved bool) {
+	w.with(func() {
+		if moved = w.member.State == from; moved {
+			w.member.State = to
+		}
+	})
+	return moved
+}
+
+func (w *world) Doubt()  { w.move(replica.PairReady, replica.PairBehind) }
+func (w *world) Resume() { w.move(replica.PairWaits, replica.PairAlone) }
+
+func (w *world) Redeem(replica.Voucher) bool {
+	w.move(replica.PairBehind, replica.PairReady)
+	return w.PairStatus().State == replica.PairReady
+}
+
+func (w *world) GoOnAlone() bool {
+	w.record("alone")
+	return w.move(replica.PairReady, replica.PairAlone)
+}
+
+var registered = pair.Disk{Registration: "first", Key: "a", Others: []string{"b"}}
+
+// report plays the process that operates the devices, until it gets an order to fence or a minute
+// has passed.
+func (w *world) report() (o pair.Order) {
+	for end := time.Now().Add(time.Minute); o.Fence == "" && time.Now().Before(end); time.Sleep(askEvery) {
+		o = w.Turn(pair.Report{Disk: registered})
+	}
+	return o
+}
+
+func TestFencesBeforeGoingAlone(t *testing.T) {
+	for _, tt := range []struct {
+		name         string
+		devices      [2]config.Fence
+		use          config.Fence
+		fenced, back []string
+	}{
+		{"power switch", power, power[1], []string{"alone", "off 2", "event"}, []string{"off 0"}},
+		// A machine that has lost its key still runs, so it must not be reported as off.
+		{"shared disk", disk, disk[0], []string{"alone", "event"}, nil},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				w := start(t, tt.devices, nil)
+				if o := w.report(); o.Fence != "" {
+					t.Fatalf("a node that answers is fenced: %+v", o)
+				}
+				w.with(func() { w.silent = true })
+				o := w.report()
+				if o.Fence == "" || !slices.Equal(o.Device.With, tt.use.With) {
+					t.Fatalf("the order is %+v, want one for %v", o, tt.use)
+				}
+				w.Turn(pair.Report{Disk: registered, Order: o.Fence})
+				w.expect(t) // the device has failed
+
+				w.Turn(pair.Report{Disk: registered, Order: w.report().Fence, Done: true})
+				w.expect(t, tt.fenced...)
+
+				w.with(func() { w.silent = false })
+				time.Sleep(2 * askPatience)
+				w.expect(t, tt.back...)
+			})
+		})
+	}
+}
+
+func TestStartedNodeDoesNotFence(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := start(t, power, func(w *world) { w.silent = true })
+		if o := w.report(); o.Fence != "" {
+			t.Errorf("a node that has never heard its partner fences it: %+v", o)
+		}
+		if f := w.Faults(w.state); len(f) != 1 || f[0].Kind != api.FaultPairBehind {
+			t.Errorf("the faults are %+v", f)
+		}
+	})
+}
+
+// TestVoucherInFlight checks that a voucher does not count if the node lost its key on the shared
+// disk after asking for it: the partner may have gone on alone since.
+func TestVoucherInFlight(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := start(t, disk, func(w *world) { w.delay = time.Second })
+		time.Sleep(time.Second / 2)
+		w.Turn(pair.Report{Disk: registered})
+		time.Sleep(time.Second)
+		if st := w.PairStatus().State; st != replica.PairBehind {
+			t.Errorf("after a stale voucher the member is in state %v", st)
+		}
+		time.Sleep(time.Second)
+		if st := w.PairStatus().State; st != replica.PairReady {
+			t.Errorf("after a fresh voucher the member is in state %v", st)
+		}
+		w.with(func() { w.silent = true })
+		time.Sleep(askPatience) // for the answer that is on its way
+	})
+}
+
+// TestResume restarts a node that had gone on alone.
+func TestResume(t *testing.T) {
+	for _, tt := range []struct {
+		name    string
+		devices [2]config.Fence
+		silent  bool
+		leader  uint64
+		want    replica.PairState
+	}{
+		{"the partner answers", power, false, 0, replica.PairAlone},
+		{"the partner is silent", power, true, 1, replica.PairWaits},
+		{"no longer a pair, with a leader", noDevice, true, 1, replica.PairAlone},
+		{"no longer a pair, without a leader", noDevice, true, 0, replica.PairWaits},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				w := start(t, tt.devices, func(w *world) { w.member.State, w.silent, w.leader = replica.PairWaits, tt.silent, tt.leader })
+				time.Sleep(time.Minute)
+				if got := w.PairStatus().State; got != tt.want {
+					t.Errorf("the member is in state %v, want %v", got, tt.want)
+				}
+			})
+		})
+	}
+}
+
+func TestConfirmOff(t *testing.T) {
+	for _, tt := range []struct {
+		name, node     string
+		devices        [2]config.Fence
+		heard, silence time.Duration // for how long node b answers, and is silent afterwards
+		refusal        string
+	}{
+		{"silent partner", "b", power, time.Second, time.Minute, ""},
+		{"unknown node", "x", power, time.Second, time.Minute, "there is no node"},
+		{"this node", "a", power, time.Second, time.Minute, "this is node a"},
+		{"no pair", "b", noDevice, time.Second, time.Minute, "cluster of two nodes"},
+		{"heard a moment ago", "b", power, time.Second, time.Second, "has not been silent"},
+		{"never heard", "b", power, 0, time.Minute, pair.ErrBehind.Error()},
+		{"shared disk", "b", disk, time.Second, time.Minute, pair.ErrDisk.Error()},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				w := start(t, tt.devices, func(w *world) { w.silent = tt.heard == 0 })
+				w.Turn(pair.Report{Disk: registered})
+				time.Sleep(tt.heard)
+				w.with(func() { w.silent = true })
+				time.Sleep(tt.silence)
+				_, err := w.ConfirmOff(tt.node)
+				var refusal *api.Error
+				switch {
+				case tt.refusal == "" && err == nil:
+					w.expect(t, "alone", "off 2", "event")
+				case tt.refusal != "" && errors.As(err, &refusal) && strings.Contains(refusal.Message, tt.refusal):
+					w.expect(t)
+				default:
+					t.Errorf("got %v, want %q", err, tt.refusal)
+				}
+			})
+		})
+	}
+}
+
+// TestLeave checks the order of a planned stop. The partner goes on alone when it reads that this
+// node leaves, so the node must have a voucher to give, and its members must be mute by then.
+func TestLeave(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := start(t, power, func(w *world) { w.member.Voucher = replica.Voucher{} })
+		time.Sleep(time.Second)
+		ask := func() pair.Word { return w.Answer(pair.Question{Life: "life-of-b"}) }
+		w.with(func() { w.silent = true }) // from now on the test asks for node b
+		mute := w.cfg.Mute
+		w.cfg.Mute = func() {
+			if ask().Leaving {
+				t.Error("the node says that it leaves before its members are mute")
+			}
+			mute()
+		}
+		go func() {
+			w.Leave()
+			w.record("left")
+		}()
+		time.Sleep(leavePatience / 2)
+		w.expect(t)
+
+		w.with(func() { w.member.Voucher = voucher })
+		time.Sleep(askEvery)
+		w.expect(t, "mute")
+		if word := ask(); !word.Leaving || word.Vouchers[cluster.OwnGroup] != voucher {
+			t.Errorf("the answer is %+v", word)
+		}
+		w.expect(t) // the first answer may have been lost
+		ask()
+		w.expect(t, "left")
+	})
+}
+
+// TestHangingDisk checks that a node whose disk holds up the pair ends, but only if the partner
+// can go on.
+func TestHangingDisk(t *testing.T) {
+	for _, tt := range []struct {
+		name   string
+		silent bool
+		want   []string
+	}{
+		{"the partner is fit", false, []string{"mute", "fail"}},
+		{"the partner is silent", true, nil},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				w := start(t, power, nil)
+				time.Sleep(time.Second)
+				w.with(func() { w.member.DiskHangs, w.silent = true, tt.silent })
+				time.Sleep(w.state.HoldTime())
+				w.expect(t)
+				time.Sleep(time.Minute)
+				w.expect(t, tt.want...)
+			})
+		})
+	}
+}

@@ -1,0 +1,83 @@
+package address
+
+import (
+	"net"
+	"net/netip"
+	"testing"
+	"time"
+
+	"github.com/vishvananda/netlink"
+	"github.com/vishvananda/netns"
+
+	"holdfast/internal/base/clock/clocktest"
+)
+
+// TestRival: another machine is given the address while it is held, which it tells nobody, and a
+// client believes it. The client is back within moments.
+func TestRival(t *testing.T) {
+	if !inNamespace(t) {
+		return
+	}
+	for _, c := range []struct {
+		name string
+		net  testNetwork
+		// rests are where the rival would listen, which does not matter here.
+		rests string
+	}{
+		{"IPv4", network4, "10.9.0.200/24"},
+		{"IPv6", network6, "fd00:9::c8/64"},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			br := bridge(t, c.net.client)
+			holds := startHolderAs(t, "a", c.net.moves, ownVar+"="+c.net.a, peersVar+"="+bare(c.net.b))
+			plug(t, br, "a")
+			warm(t, c.net.a)
+			holds.acquire(t)
+			server := netip.AddrPortFrom(netip.MustParsePrefix(c.net.moves).Addr(), holderPort).String()
+			reach(t, server)
+			time.Sleep(announceAfter[len(announceAfter)-1]) // what it says of itself after it took the address
+			rival := startHolderAs(t, "b", c.rests, ownVar+"="+c.net.moves)
+			plug(t, br, "b")
+			believe(t, br, c.net.moves, linkAddress(t, rival))
+			if conn, err := net.DialTimeout("tcp", server, 50*time.Millisecond); err == nil {
+				conn.Close()
+				t.Fatal("the client does not believe the rival")
+			}
+			clock := clocktest.Start(t)
+			reach(t, server)
+			if took := clock.Stop(); took > 2*watchEvery {
+				t.Errorf("the client was without the holder for %v", took)
+			}
+		})
+	}
+}
+
+// linkAddress is that of a holder's interface.
+func linkAddress(t *testing.T, h *holder) net.HardwareAddr {
+	t.Helper()
+	ns, err := netns.GetFromPid(h.cmd.Process.Pid)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer ns.Close()
+	inside, err := netlink.NewHandleAt(ns)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer inside.Close()
+	l, err := inside.LinkByName("eth0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	return l.Attrs().HardwareAddr
+}
+
+// believe has the client take an address for that of a machine, as if that one had answered first.
+func believe(t *testing.T, br netlink.Link, address string, mac net.HardwareAddr) {
+	t.Helper()
+	ip := netip.MustParsePrefix(address).Addr()
+	err := netlink.NeighSet(&netlink.Neigh{LinkIndex: br.Attrs().Index, State: netlink.NUD_REACHABLE, IP: ip.AsSlice(), HardwareAddr: mac})
+	if err != nil {
+		t.Fatal(err)
+	}
+}

@@ -1,0 +1,128 @@
+package link
+
+import (
+	"context"
+	"crypto/sha256"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"net"
+	"syscall"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"holdfast/internal/network/identity"
+)
+
+// dialTimeout bounds how long connecting takes, handshake included, if the context does not.
+const dialTimeout = 5 * time.Second
+
+// Dialer connects to nodes.
+type Dialer struct {
+	Creds *identity.Credentials
+	// UserTimeout is how long sent bytes may stay unacknowledged before a connection counts as dead
+	// (TCP_USER_TIMEOUT); default 3 s.
+	UserTimeout time.Duration
+	// Paths, if not nil, looks after the connections, and knows where large packets are lost.
+	Paths *Paths
+}
+
+// Dial connects to a node at an address (host:port), for a protocol. The node must prove that it
+// has the number; 0 stands for any node of the cluster. Whether the node accepts us shows when the
+// connection is first read from. errors.Is finds ECONNREFUSED if nobody listens there.
+func (d *Dialer) Dial(ctx context.Context, addr string, node uint64, proto string) (*Conn, error) {
+	if d.Paths == nil || node == 0 {
+		return d.dial(ctx, addr, node, proto, 0, nil)
+	}
+	c, err := d.Paths.connect(ctx, node, func(ctx context.Context, segment int, connected func()) (*Conn, error) {
+		return d.dial(ctx, addr, node, proto, segment, connected)
+	})
+	if err == nil {
+		d.Paths.add(c)
+	}
+	return c, err
+}
+
+// DialUsual connects as Dial does, with segments of the usual size, whatever is known of the way:
+// to find out whether they get through.
+func (d *Dialer) DialUsual(ctx context.Context, addr string, node uint64, proto string) (*Conn, error) {
+	return d.dial(ctx, addr, node, proto, 0, nil)
+}
+
+func (d *Dialer) dial(ctx context.Context, addr string, node uint64, proto string, segment int, connected func()) (*Conn, error) {
+	c, err := dial(ctx, addr, d.Creds.Client(node, proto), socket{proto: proto, userTimeout: d.UserTimeout, segment: segment, connected: connected})
+	switch {
+	case err == nil:
+		return c, nil
+	case node == 0:
+		return nil, fmt.Errorf("connect to a node at %s: %w", addr, err)
+	}
+	return nil, fmt.Errorf("connect to node %d at %s: %w", node, addr, err)
+}
+
+// DialJoin connects to a node of a cluster that we are not in. All that is known of the cluster is
+// the hash of its CA, from a token (identity.Token.Pin).
+func DialJoin(ctx context.Context, addr string, pin [sha256.Size]byte) (*Conn, error) {
+	c, err := dial(ctx, addr, identity.JoinClient(pin, ProtoJoin, nil), socket{proto: ProtoJoin})
+	if err != nil {
+		return nil, fmt.Errorf("connect to the cluster at %s: %w", addr, err)
+	}
+	return c, nil
+}
+
+// socket says how a connection is made.
+type socket struct {
+	proto       string
+	userTimeout time.Duration
+	segment     int    // the largest TCP segment, in both directions; 0: what the devices allow
+	connected   func() // is called when TCP is connected; may be nil
+}
+
+// control prepares the socket before it connects: the other side is told the size of segments then,
+// and only then.
+func (s *socket) control(_, _ string, raw syscall.RawConn) (err error) {
+	if s.segment == 0 {
+		return nil
+	}
+	ctl := raw.Control(func(fd uintptr) { err = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_MAXSEG, s.segment) })
+	return errors.Join(ctl, err)
+}
+
+func dial(ctx context.Context, addr string, cfg *tls.Config, s socket) (*Conn, error) {
+	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
+	defer cancel()
+	dialer := net.Dialer{Control: s.control}
+	conn, err := dialer.DialContext(ctx, "tcp", addr)
+	if err != nil {
+		return nil, err
+	}
+	if s.connected != nil {
+		s.connected()
+	}
+	tune(conn, s.userTimeout)
+	w := newWire(conn)
+	c := tls.Client(w, cfg)
+	if err := c.HandshakeContext(ctx); err != nil {
+		err = explain(err, s.proto)
+		var header tls.RecordHeaderError
+		if errors.As(err, &header) {
+			err = fmt.Errorf("what answers there is not a Holdfast node, as it does not speak TLS: %w", err)
+		}
+		return nil, errors.Join(err, closeError(conn))
+	}
+	link, err := newConn(c, w, s.proto)
+	if err != nil {
+		return nil, errors.Join(err, closeError(conn))
+	}
+	return link, nil
+}
+
+// closeError closes conn and returns an error that is worth telling; that it is closed already is
+// none.
+func closeError(conn net.Conn) error {
+	if err := conn.Close(); !errors.Is(err, net.ErrClosed) {
+		return err
+	}
+	return nil
+}

@@ -1,0 +1,193 @@
+package idmap
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net/netip"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+)
+
+// TestLookup asks the name service for a user in 200 groups, in a mount namespace whose /etc/passwd
+// and /etc/group have him.
+func TestLookup(t *testing.T) {
+	const inside = "HOLDFAST_TEST_GROUPS"
+	if os.Getenv(inside) == "" {
+		dir := t.TempDir()
+		passwd, group := filepath.Join(dir, "passwd"), filepath.Join(dir, "group")
+		lines := "root:x:0:\nprimary:x:70000:\n"
+		for i := range 200 {
+			lines += fmt.Sprintf("g%d:x:%d:other,busy\n", i, 50000+i)
+		}
+		if err := errors.Join(
+			os.WriteFile(passwd, []byte("root:x:0:0::/:/bin/sh\nbusy:x:4711:70000::/:/bin/sh\nbusy@example.net:x:4714:0::/:/bin/sh\n4712:x:4713:0::/:/bin/sh\n"), 0o644),
+			os.WriteFile(group, []byte(lines), 0o644),
+		); err != nil {
+			t.Fatal(err)
+		}
+		if err := exec.Command("unshare", "--map-root-user", "--mount", "true").Run(); err != nil {
+			t.Skipf("no mount namespace can be made here: %v", err)
+		}
+		cmd := exec.Command("unshare", "--map-root-user", "--mount", "sh", "-ec",
+			`mount --bind "$1" /etc/passwd; mount --bind "$2" /etc/group; shift 2; exec "$@"`, "sh", passwd, group, os.Args[0], "-test.run=^TestLookup$")
+		cmd.Env = append(os.Environ(), inside+"=1")
+		if out, err := cmd.CombinedOutput(); err != nil {
+			t.Fatalf("%v\n%s", err, out)
+		}
+		return
+	}
+	table, stop := start(t, New(slog.New(slog.DiscardHandler)))
+	defer stop()
+	groups := settle(table, 4711)
+	if len(groups) != 201 || groups[0] != 50000 || groups[199] != 50199 || groups[200] != 70000 {
+		t.Errorf("user in 200 groups: %d", groups)
+	}
+	for _, named := range []struct {
+		name  string
+		group bool
+		want  uint32
+	}{{"busy@example.org", false, 4711}, {"busy@example.net", false, 4714}, {"primary@example.org", true, 70000}, {"primary@example.org", false, 0}, {"-s@example.org", false, 0}} {
+		id, known, settled := table.Number(netip.Addr{}, named.name, named.group)
+		if settled != nil {
+			Wait(context.Background(), settled)
+			id, known, _ = table.Number(netip.Addr{}, named.name, named.group)
+		}
+		if id != named.want || known != (named.want != 0) {
+			t.Errorf("%+v: %d, %v", named, id, known)
+		}
+	}
+	if groups := settle(table, 4712); groups != nil {
+		t.Errorf("a user whose name is the number of another has %d", groups)
+	}
+}
+
+// start runs a table until stop is called.
+func start(t *testing.T, table *Table) (_ *Table, stop func()) {
+	ctx, cancel := context.WithCancel(t.Context())
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		table.Run(ctx)
+	}()
+	return table, func() {
+		cancel()
+		<-done
+	}
+}
+
+// settle returns the groups of a user, whom it waits for.
+func settle(table *Table, uid uint32) []uint32 {
+	groups, settled := table.Of(netip.Addr{}, uid)
+	if settled != nil {
+		Wait(context.Background(), settled)
+		groups, _ = table.Of(netip.Addr{}, uid)
+	}
+	return groups
+}
+
+// service is a name service in the test's hand.
+type service struct {
+	groups []uint32
+	err    error
+	asked  atomic.Int64
+	hangs  bool
+}
+
+func (s *service) lookup(ctx context.Context, _ question) ([]uint32, error) {
+	s.asked.Add(1)
+	if s.hangs {
+		<-ctx.Done()
+		return nil, ctx.Err()
+	}
+	return s.groups, s.err
+}
+
+func TestAnswersAreKept(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var log strings.Builder
+		table := New(slog.New(slog.NewTextHandler(&log, nil)))
+		s := &service{groups: []uint32{1, 2}}
+		table.lookup = s.lookup
+		_, stop := start(t, table)
+		defer stop()
+		check := func(what string, want []uint32, asked int64) {
+			t.Helper()
+			got := settle(table, 7)
+			synctest.Wait()
+			if !slices.Equal(got, want) || s.asked.Load() != asked {
+				t.Errorf("%s: %d after %d lookups, want %d after %d", what, got, s.asked.Load(), want, asked)
+			}
+		}
+		check("first", []uint32{1, 2}, 1)
+		s.groups = []uint32{3}
+		check("again", []uint32{1, 2}, 1)
+		time.Sleep(refresh)
+		check("the old answer while a new one is had", []uint32{1, 2}, 2)
+		check("the new one", []uint32{3}, 2)
+		s.groups, s.err = nil, errors.New("no id here")
+		time.Sleep(refresh)
+		check("while the service fails", []uint32{3}, 3)
+		check("and does not answer", []uint32{3}, 3)
+		if got := strings.Count(log.String(), "no id here"); got != 1 {
+			t.Errorf("the log says %d times what fails:\n%s", got, log.String())
+		}
+	})
+}
+
+// A name service that hangs keeps a call for a moment, and those of users that it has no room for
+// not at all.
+func TestServiceHangs(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		table := New(slog.New(slog.DiscardHandler))
+		table.lookup = (&service{hangs: true}).lookup
+		_, stop := start(t, table)
+		defer stop()
+		began := time.Now()
+		if groups := settle(table, 7); groups != nil || time.Since(began) != patience {
+			t.Errorf("%d after %s", groups, time.Since(began))
+		}
+		for uid := range uint32(2 * maxQueued) {
+			table.Of(netip.Addr{}, 1000+uid)
+		}
+		if _, settled := table.Of(netip.Addr{}, 7*maxQueued); settled != nil {
+			t.Error("a call waits although too many do")
+		}
+	})
+}
+
+func TestFailure(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		broken := errors.New("the directory does not answer")
+		table := New(slog.New(slog.DiscardHandler))
+		table.lookup = func(_ context.Context, q question) ([]uint32, error) {
+			if q.uid == 0 {
+				return []uint32{0}, nil
+			}
+			return nil, broken
+		}
+		var running sync.WaitGroup
+		running.Go(func() { table.Run(t.Context()) })
+		t.Cleanup(running.Wait)
+		for _, step := range []struct {
+			uid   uint32
+			after time.Duration
+			want  error
+		}{{1, retry, broken}, {0, 0, nil}, {2, 3 * retry, nil}} {
+			table.Of(netip.Addr{}, step.uid)
+			time.Sleep(step.after)
+			if synctest.Wait(); table.Failure() != step.want {
+				t.Errorf("%v after a lookup of user %d: %v, want %v", step.after, step.uid, table.Failure(), step.want)
+			}
+		}
+	})
+}

@@ -1,0 +1,258 @@
+// Package mount is the MOUNT protocol, version 3 (RFC 1813 appendix I): how an NFSv3 client turns
+// the path of an export into a file handle. The server keeps no table of mounts, as it would be
+// wrong after the first client that crashes; nothing here ever changes anything.
+package mount
+
+import (
+	"errors"
+	"path"
+	"slices"
+	"strings"
+
+	"holdfast/internal/volume"
+	"holdfast/internal/wire/rpc"
+	"holdfast/internal/wire/xdr"
+)
+
+// Version is the version of the MOUNT program that this package speaks.
+const Version = 3
+
+// Procedure numbers (RFC 1813 section 5.2).
+const (
+	procNull    = 0
+	procMnt     = 1
+	procDump    = 2
+	procUmnt    = 3
+	procUmntAll = 4
+	procExport  = 5
+)
+
+// ProcedureNames are those of RFC 1813, by their numbers.
+var ProcedureNames = [...]string{"NULL", "MNT", "DUMP", "UMNT", "UMNTALL", "EXPORT"}
+
+// maxPathBytes is MNTPATHLEN (RFC 1813 section 5.1.4).
+const maxPathBytes = 1024
+
+// maxLinks bounds the symbolic links in a path.
+const maxLinks = 8
+
+// maxGroupBytes is MNTNAMLEN.
+const maxGroupBytes = 255
+
+// status is mountstat3 (RFC 1813 section 5.1.5).
+type status uint32
+
+// The values of mountstat3 that this server returns.
+const (
+	stOK          status = 0
+	stNoEnt       status = 2
+	stIO          status = 5
+	stAccess      status = 13
+	stNotDir      status = 20
+	stInval       status = 22
+	stNameTooLong status = 63
+	stServerFault status = 10006
+)
+
+// Program executes MOUNT calls against one volume. It implements volume.Program.
+type Program struct {
+	clients func(export string) []string
+}
+
+var _ volume.Program = (*Program)(nil)
+
+// New returns the MOUNT program of a volume. What clients returns for the path of an export is whom
+// showmount(8) says that it is for; this goes by this replica's configuration, so nothing that is
+// applied may ask it. nil: nothing is said, which clients show as "everyone".
+func New(clients func(export string) []string) *Program { return &Program{clients: clients} }
+
+// Number implements volume.Program.
+func (p *Program) Number() (prog, vers uint32) { return rpc.ProgMount, Version }
+
+// Mutates implements volume.Program: no procedure changes anything.
+func (p *Program) Mutates(*volume.Request) bool { return false }
+
+// Command implements volume.Program.
+func (p *Program) Command(*volume.Tx, []byte) error {
+	return errors.New("mount: the program has no commands of its own")
+}
+
+// Load implements volume.Program.
+func (p *Program) Load(*volume.Tx) error { return nil }
+
+// InUse implements volume.Program.
+func (p *Program) InUse(volume.Ino) bool { return false }
+
+// Execute implements volume.Program.
+func (p *Program) Execute(tx *volume.Tx, req *volume.Request, reply *xdr.Encoder) rpc.AcceptStat {
+	d := xdr.NewDecoder(req.Call.Args)
+	switch req.Call.Proc {
+	case procNull, procUmntAll:
+	case procMnt:
+		dir := d.String(maxPathBytes)
+		if d.Err() == nil {
+			p.mnt(tx, req, dir, reply)
+		}
+	case procDump:
+		reply.Bool(false) // the list of mounts ends here
+	case procUmnt:
+		d.Opaque(maxPathBytes)
+	case procExport:
+		p.exports(tx, req, reply)
+	default:
+		return rpc.ProcUnavail
+	}
+	if d.Err() != nil {
+		return rpc.GarbageArgs
+	}
+	return rpc.Success
+}
+
+// mnt is MOUNTPROC3_MNT (RFC 1813 section 5.2.1).
+func (p *Program) mnt(tx *volume.Tx, req *volume.Request, dir string, reply *xdr.Encoder) {
+	h, st := p.resolve(tx, req, dir)
+	reply.Uint32(uint32(st))
+	if st != stOK {
+		return
+	}
+	reply.Opaque(tx.Handles().Append(nil, h))
+	reply.Uint32(1) // one flavour
+	reply.Uint32(rpc.AuthSys)
+}
+
+// Mounts reports whether a call is MNT, in any version.
+func Mounts(c *rpc.Call) bool { return c.Prog == rpc.ProgMount && c.Proc == procMnt }
+
+// Refused reports whether a reply record refuses a client to mount, and what.
+func Refused(req *volume.Request, reply []byte) (dir string, refused bool) {
+	if req.Call.Proc != procMnt {
+		return "", false
+	}
+	_, results, err := rpc.ParseReply(reply)
+	if err != nil || status(xdr.NewDecoder(results).Uint32()) != stAccess {
+		return "", false
+	}
+	return xdr.NewDecoder(req.Call.Args).String(maxPathBytes), true
+}
+
+// resolve finds the folder that dir names: the root of an export that the client has a rule for, or
+// a folder below it.
+func (p *Program) resolve(tx *volume.Tx, req *volume.Request, dir string) (volume.Handle, status) {
+	if !path.IsAbs(dir) || strings.IndexByte(dir, 0) >= 0 {
+		return volume.Handle{}, stInval
+	}
+	for range maxLinks {
+		export, below, ok := find(tx.Exports(), path.Clean(dir))
+		if !ok {
+			return volume.Handle{}, stNoEnt
+		}
+		if _, ok := req.Rule(export.ID); !ok {
+			return volume.Handle{}, stAccess
+		}
+		n, instead, st := walk(tx, export, below)
+		if st != stOK {
+			return volume.Handle{}, st
+		}
+		if n != nil {
+			return volume.Handle{Export: export.ID, Ino: n.Ino, Gen: n.Gen}, stOK
+		}
+		dir = instead
+	}
+	return volume.Handle{}, stInval
+}
+
+// find returns the export that dir lies in and the path from its root to dir. Of exports within
+// exports the innermost counts.
+func find(exports []volume.Export, dir string) (best volume.Export, below string, ok bool) {
+	for _, e := range exports {
+		rest, inside := strings.CutPrefix(dir, strings.TrimSuffix(e.Path, "/"))
+		if !inside || rest != "" && rest[0] != '/' {
+			continue
+		}
+		if !ok || len(e.Path) > len(best.Path) {
+			best, below, ok = e, strings.TrimPrefix(rest, "/"), true
+		}
+	}
+	return best, below, ok
+}
+
+// walk follows a path of folders from the root of an export. At a symbolic link it returns no
+// folder, but the path to try instead, which may be in another export. It runs as root whoever
+// mounts, as the mount daemons of kernel servers do: what is inside the folder is protected by its
+// own permissions.
+func walk(tx *volume.Tx, export volume.Export, below string) (n *volume.Inode, instead string, st status) {
+	n, errno := tx.Inode(export.Root, 0)
+	for rest := below; errno == volume.OK && rest != ""; {
+		passed := below[:len(below)-len(rest)]
+		var name string
+		name, rest, _ = strings.Cut(rest, "/")
+		switch n, errno = tx.Lookup(&volume.Cred{}, n, name); {
+		case errno != volume.OK, n.Type == volume.TypeDir:
+		case n.Type != volume.TypeSymlink:
+			errno = volume.ErrNotDir
+		case path.IsAbs(n.Target):
+			return nil, path.Join(n.Target, rest), stOK
+		default:
+			return nil, path.Join(export.Path, passed, n.Target, rest), stOK
+		}
+	}
+	return n, "", statusOf(errno)
+}
+
+// statusOf returns the mountstat3 for an outcome of the volume.
+func statusOf(e volume.Errno) status {
+	switch e {
+	case volume.OK:
+		return stOK
+	case volume.ErrNoEnt, volume.ErrStale:
+		return stNoEnt
+	case volume.ErrIO:
+		return stIO
+	case volume.ErrAccess, volume.ErrPerm:
+		return stAccess
+	case volume.ErrNotDir, volume.ErrSymlink:
+		return stNotDir
+	case volume.ErrInval:
+		return stInval
+	case volume.ErrNameTooLong:
+		return stNameTooLong
+	}
+	return stServerFault
+}
+
+// exports is MOUNTPROC3_EXPORT (RFC 1813 section 5.2.5). Who may mount is decided for each request;
+// the groups are for people.
+func (p *Program) exports(tx *volume.Tx, req *volume.Request, reply *xdr.Encoder) {
+	for _, e := range tx.Exports() {
+		if closedWithin(tx.Exports(), e, req) {
+			continue
+		}
+		reply.Bool(true)
+		reply.String(e.Path)
+		if p.clients != nil {
+			groups := p.clients(e.Path)
+			if len(groups) == 0 {
+				groups = []string{"nobody"} // none is everyone
+			}
+			for _, group := range groups {
+				reply.Bool(true)
+				reply.String(group[:min(len(group), maxGroupBytes)])
+			}
+		}
+		reply.Bool(false)
+	}
+	reply.Bool(false)
+}
+
+// closedWithin reports whether an export is closed to the client, and lies within one that is open
+// to it. Such an export is not listed: autofs would put a trigger on its directory, which the
+// client cannot look up, and would then give up the outer export too.
+func closedWithin(exports []volume.Export, inner volume.Export, req *volume.Request) bool {
+	open := func(e volume.Export) bool {
+		_, ok := req.Rule(e.ID)
+		return ok
+	}
+	return !open(inner) && slices.ContainsFunc(exports, func(outer volume.Export) bool {
+		return open(outer) && strings.HasPrefix(inner.Path, strings.TrimSuffix(outer.Path, "/")+"/")
+	})
+}

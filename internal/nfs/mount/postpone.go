@@ -1,0 +1,26 @@
+package mount
+
+import (
+	"path"
+
+	"holdfast/internal/volume"
+	"holdfast/internal/wire/xdr"
+)
+
+var _ volume.Postponer = (*Program)(nil)
+
+// Enters implements volume.Postponer.
+func (p *Program) Enters(req *volume.Request, exports []volume.Export, target volume.Export) bool {
+	if req.Call.Proc != procMnt {
+		return false
+	}
+	dir := xdr.NewDecoder(req.Call.Args).String(maxPathBytes)
+	x, _, ok := find(exports, path.Clean(dir))
+	return ok && x.ID == target.ID
+}
+
+// Writes implements volume.Postponer.
+func (p *Program) Writes(*volume.Request) bool { return false }
+
+// Postpone implements volume.Postponer: a refusal would be for good, so there is no answer at all.
+func (p *Program) Postpone(*volume.Request, *xdr.Encoder) bool { return false }

@@ -1,0 +1,45 @@
+package nfs4
+
+import (
+	"net/netip"
+	"testing"
+
+	"github.com/buildbarn/go-xdr/pkg/protocols/nfsv4"
+
+	"holdfast/internal/nfs/nfs4/state"
+)
+
+func TestWhoDestroysASession(t *testing.T) {
+	s := newFrontServer(t)
+	conn := newFakeConn(t)
+	a, idle := s.session(conn, "a"), s.session(conn, "idle")
+	want := func(st status, ops ...nfsv4.NfsArgop4) {
+		t.Helper()
+		if got := status(s.through(conn, ops...).Status); got != st {
+			t.Errorf("status %v, want %v", got, st)
+		}
+	}
+	destroy := func(c *client) nfsv4.NfsArgop4 {
+		return &nfsv4.NfsArgop4_OP_DESTROY_SESSION{OpdestroySession: nfsv4.DestroySession4args{DsaSessionid: c.session}}
+	}
+	s.from = netip.MustParseAddrPort("192.0.2.1:701")
+	want(errConnNotBound, destroy(a))
+	want(statusOK, a.sequence())
+	want(statusOK, destroy(a))
+	a.seq += 5
+	want(state.ErrBadSession, a.sequence())
+	s.f = NewFront(s.p, s.v, 0)
+	want(statusOK, destroy(idle))
+}
+
+func TestCallbackOnAnUnusedSession(t *testing.T) {
+	s := newFrontServer(t)
+	first := newFakeConn(t)
+	c := s.session(first, "a")
+	s.f.ConnClosed(first)
+	s.through(newFakeConn(t), createSession(c.id, 2))
+	s.f.Expired(1)
+	if err := s.f.notifyLock(t.Context(), &state.Waiter{Client: state.ClientID(c.id)}); err != nil {
+		t.Error(err)
+	}
+}

@@ -1,0 +1,58 @@
+package nfs4
+
+import (
+	"testing"
+
+	"github.com/buildbarn/go-xdr/pkg/protocols/nfsv4"
+
+	"holdfast/internal/volume"
+	"holdfast/internal/wire/xdr"
+)
+
+func TestFenceFlagNeedsMinorVersion2(t *testing.T) {
+	for minor, want := range map[uint32]status{1: errInval, 2: statusOK} {
+		if got := status(newServer(t).compound(minor, exchangeID("a", [8]byte{1}, exchangeSuppFenceOps)).Status); got != want {
+			t.Errorf("minor version %d: %v, want %v", minor, got, want)
+		}
+	}
+}
+
+func TestCreateSessionAfterTooSmall(t *testing.T) {
+	for _, next := range []uint32{2, 3} {
+		c := newServer(t).newClient("a")
+		small := createSession(c.id, 2).(*nfsv4.NfsArgop4_OP_CREATE_SESSION)
+		small.OpcreateSession.CsaForeChanAttrs.CaMaxrequestsize = 1
+		for range 2 {
+			if got := status(c.compound(2, small).Status); got != errTooSmall {
+				t.Fatalf("a channel that is too small: %v", got)
+			}
+		}
+		if got := status(c.compound(2, createSession(c.id, next)).Status); got != statusOK {
+			t.Errorf("sequence number %d: %v", next, got)
+		}
+	}
+}
+
+func TestFailedSetattrSetsNothing(t *testing.T) {
+	for _, attr := range []uint{attrOwner, attrOwnerGroup} {
+		for owner, want := range map[string]status{"": errInval, "unknown": errBadOwner, "5": volume.ErrPerm} {
+			c := newServer(t).newClient("a")
+			fh := c.create("f", "content")
+			c.auth.UID = 7
+			var e xdr.Encoder
+			e.String(owner)
+			res := c.want(want, putfh(fh), setattr(nfsv4.Stateid4{}, nfsv4.Fattr4{Attrmask: []uint32{0, 1 << (attr - 32)}, AttrVals: e.Bytes()}))
+			if set := res[1].(*nfsv4.NfsResop4_OP_SETATTR).Opsetattr.Attrsset; len(set) != 0 {
+				t.Errorf("owner %q: attrsset %x", owner, set)
+			}
+		}
+	}
+}
+
+func TestLockTestNeedsAccess(t *testing.T) {
+	c := newServer(t).newClient("a")
+	fh := c.create("f", "content")
+	c.ok(putfh(fh), setattr(nfsv4.Stateid4{}, modeAttr(0o600)))
+	c.auth.UID = 7
+	c.want(volume.ErrAccess, putfh(fh), lockt())
+}

@@ -1,0 +1,176 @@
+package nfs4
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/buildbarn/go-xdr/pkg/protocols/nfsv4"
+
+	"holdfast/internal/base/clusterversion"
+	"holdfast/internal/nfs/nfs4/state"
+	"holdfast/internal/volume"
+	"holdfast/internal/wire/nfsstatus"
+	"holdfast/internal/wire/rpc"
+)
+
+// noBackChannel is what SEQUENCE says under a leader that knows of no back channel.
+const noBackChannel = state.StatusCBPathDown | state.StatusCBPathDownSession
+
+// silentHolder is a server with a client that has a lock on file f, and has been silent until it
+// became a courtesy client; another client has the file open.
+type silentHolder struct {
+	*frontServer
+	silent, other *client
+	conn          *fakeConn
+	fh            []byte
+	lock          nfsv4.Stateid4 // the silent client's
+	open          nfsv4.Stateid4 // the other's
+}
+
+func newSilentHolder(t *testing.T) *silentHolder {
+	s := newFrontServer(t)
+	s.apply(&volume.Entry{Kind: volume.EntryVersion, Payload: volume.VersionPayload(clusterversion.Courtesy, volume.Secret{})})
+	h := &silentHolder{frontServer: s, conn: newFakeConn(t)}
+	h.silent, h.other = s.session(h.conn, "silent"), s.session(h.conn, "other")
+	h.fh = h.silent.create("f", "content")
+	open := func(c *client) nfsv4.Stateid4 {
+		return openOf(c.ok(putfh(c.data()), open("o", "f", 3, 0, noCreate()))[1]).Stateid
+	}
+	mine := open(h.silent)
+	h.open = open(h.other)
+	h.lock = lockOf(h.silent.ok(putfh(h.fh), lock(2, 0, 100, mine, "l"))[1])
+	h.f = NewFront(h.p, h.v, h.mono) // which has not seen how far the slots are
+	h.pass(2 * DefaultLease)
+	return h
+}
+
+// pass lets time go by with only the other client alive.
+func (h *silentHolder) pass(d time.Duration) {
+	h.t.Helper()
+	for end := h.mono + int64(d); h.mono < end; {
+		h.mono += int64(10 * time.Second)
+		h.want(statusOK, noBackChannel, h.through(h.conn, h.other.sequence(), putrootfh()))
+		for _, payload := range h.f.Expired(h.mono) {
+			h.apply(commandEntry(payload))
+		}
+	}
+}
+
+// isSilent reports whether the leader sends a client's reads through the log.
+func (h *silentHolder) isSilent(c *client) bool {
+	h.t.Helper()
+	return h.f.Silent(h.nextRequest(c))
+}
+
+func (h *silentHolder) nextRequest(c *client) *volume.Request {
+	h.t.Helper()
+	args := encodeCompound(h.t, 2, []nfsv4.NfsArgop4{c.sequence(), putrootfh()})
+	c.seq-- // it is not sent
+	req := volume.Request{Client: testClient, Time: h.now, Rules: h.rules}
+	if err := rpc.ParseCall(h.record(1, args), &req.Call); err != nil {
+		h.t.Fatal(err)
+	}
+	return &req
+}
+
+// TestCourtesyWithRequestUnderWay: the request is ahead in the log, and its answer promises a
+// lease. (Seed 155474957902045.)
+func TestCourtesyWithRequestUnderWay(t *testing.T) {
+	h := newSilentHolder(t)
+	h.pass(time.Duration(state.DefaultCourtesy) - DefaultLease)
+	if _, done := h.f.Admit(h.conn, h.nextRequest(h.silent), false, true, h.mono); done {
+		t.Fatal("the request is not admitted")
+	}
+	if h.pass(DefaultLease); !h.isSilent(h.silent) {
+		t.Fatal("the client is dropped within the lease")
+	}
+	if h.pass(DefaultLease); h.isSilent(h.silent) {
+		t.Error("a request that was never applied keeps the client for ever")
+	}
+}
+
+// TestCourtesyReadTwice has a read and its retry both go through the log. (Seed 155474957901683.)
+func TestCourtesyReadTwice(t *testing.T) {
+	s := newServer(t)
+	c := s.newClient("a")
+	ops := []nfsv4.NfsArgop4{putfh(c.create("f", strings.Repeat("a", 2*volume.InlineBytes))), read(nfsv4.Stateid4{}, 0, 20)}
+	c.cache, s.logged = false, true
+	c.ok(ops...)
+	c.seq--
+	if st := status(c.do(ops...).Status); st != errDelay {
+		t.Errorf("the retry answers %d, want NFS4ERR_DELAY", st)
+	}
+}
+
+// TestCourtesy has a client come back after an hour in which nobody wanted what it holds.
+func TestCourtesy(t *testing.T) {
+	h := newSilentHolder(t)
+	h.pass(time.Hour)
+	if !h.isSilent(h.silent) || h.isSilent(h.other) {
+		t.Fatal("the silent client's requests need not go through the log, or the other's must")
+	}
+	// Another leader knows it, too; and so does a replica that loads the state.
+	h.f = NewFront(h.p, h.v, h.mono)
+	if !h.isSilent(h.silent) {
+		t.Fatal("another leader takes the silent client for one with a lease")
+	}
+	// Its read goes through the log, and from then on it is a client like others.
+	h.logged = true
+	h.silent.ok(putrootfh())
+	h.logged = false
+	if h.isSilent(h.silent) {
+		t.Error("a client that came back still counts as silent")
+	}
+	h.other.want(errDenied, putfh(h.fh), lock(2, 50, 10, h.open, "l"))
+	h.silent.ok(putfh(h.fh), locku(0, 100, h.lock))
+}
+
+// TestCourtesyEnds has other clients want what a silent one holds.
+func TestCourtesyEnds(t *testing.T) {
+	t.Run("a lock in the way", func(t *testing.T) {
+		h := newSilentHolder(t)
+		h.other.ok(putfh(h.fh), lock(2, 500, 10, h.open, "l")) // beside it
+		h.other.ok(putfh(h.fh), locku(500, 10, lockOf(h.other.ok(putfh(h.fh), lock(2, 500, 10, h.open, "l"))[1])))
+		if !h.isSilent(h.silent) {
+			t.Fatal("the silent client is gone although nobody wanted its lock")
+		}
+		h.other.ok(putfh(h.fh), lock(2, 50, 10, h.open, "l"))
+		h.silent.want(nfsstatus.ErrExpired, putfh(h.fh), write(h.lock, 0, "x"))
+	})
+	t.Run("a share reservation in the way", func(t *testing.T) {
+		h := newSilentHolder(t)
+		h.other.ok(putfh(h.fh), closeOp(h.open))
+		h.other.ok(putfh(h.other.data()), open("o", "f", 1, 2, noCreate())) // denies writers, of which the silent client is one
+		h.silent.want(nfsstatus.ErrExpired, putfh(h.fh), write(h.lock, 0, "x"))
+	})
+	t.Run("asked for without wanting it", func(t *testing.T) {
+		h := newSilentHolder(t)
+		args := nfsv4.Lockt4args{Locktype: 2, Length: 1, Owner: nfsv4.LockOwner4{Clientid: h.other.id, Owner: []byte("x")}}
+		h.want(statusOK, noBackChannel, h.through(h.conn, h.other.sequence(), putfh(h.fh), &nfsv4.NfsArgop4_OP_LOCKT{Oplockt: args}))
+		h.pass(10 * time.Second)
+		h.silent.ok(putfh(h.fh), write(h.lock, 0, "x"))
+	})
+	t.Run("after a day", func(t *testing.T) {
+		h := newSilentHolder(t)
+		h.pass(25 * time.Hour)
+		if st := status(h.silent.do(putrootfh()).Status); st != errBadSession {
+			t.Errorf("status %d, want NFS4ERR_BADSESSION", st)
+		}
+	})
+}
+
+// A client of another user that has the name of a silent one takes its place. What only that one
+// still had open goes with it.
+func TestSilentClientOfAnotherUser(t *testing.T) {
+	s := newServer(t)
+	a := s.newClient("a")
+	fh, dir := a.create("f", "content"), a.data()
+	a.ok(putfh(dir), open("o", "f", 1, 0, noCreate()))
+	a.ok(putfh(dir), remove("f"))
+	s.apply(commandEntry(clientCommand(commandLapse, state.ClientID(a.id))))
+	s.auth.UID = 1000
+	s.newClient("a")
+	s.auth = rootAuth
+	s.newClient("b").want(errStale, putfh(fh))
+}

@@ -1,0 +1,447 @@
+package nfs4
+
+import (
+	"context"
+	"testing"
+
+	"github.com/buildbarn/go-xdr/pkg/protocols/nfsv4"
+
+	"holdfast/internal/base/clusterversion"
+	"holdfast/internal/nfs/nfs4/state"
+	"holdfast/internal/volume"
+)
+
+func delegReturn(sid nfsv4.Stateid4) nfsv4.NfsArgop4 {
+	return &nfsv4.NfsArgop4_OP_DELEGRETURN{Opdelegreturn: nfsv4.Delegreturn4args{DelegStateid: sid}}
+}
+
+func link(name string) nfsv4.NfsArgop4 {
+	return &nfsv4.NfsArgop4_OP_LINK{Oplink: nfsv4.Link4args{Newname: name}}
+}
+
+// delegationOf returns the stateid of a delegation, or false if an OPEN gave none.
+func delegationOf(t *testing.T, r nfsv4.NfsResop4) (nfsv4.Stateid4, bool) {
+	t.Helper()
+	switch d := openOf(r).Delegation.(type) {
+	case *nfsv4.OpenDelegation4_OPEN_DELEGATE_READ:
+		if d.Read.Recall {
+			t.Error("the delegation is given to be returned at once")
+		}
+		return d.Read.Stateid, true
+	case *nfsv4.OpenDelegation4_OPEN_DELEGATE_WRITE:
+		if limit, ok := d.Write.SpaceLimit.(*nfsv4.NfsSpaceLimit4_NFS_LIMIT_SIZE); !ok || limit.Filesize != 0 || d.Write.Recall {
+			t.Errorf("write delegation %+v", d.Write)
+		}
+		return d.Write.Stateid, true
+	case *nfsv4.OpenDelegation4_OPEN_DELEGATE_NONE, *nfsv4.OpenDelegation4_OPEN_DELEGATE_NONE_EXT:
+		return nfsv4.Stateid4{}, false
+	default:
+		t.Fatalf("delegation of type %T", d)
+		return nfsv4.Stateid4{}, false
+	}
+}
+
+// reader opens a file for reading, closes it, and keeps the delegation.
+func (c *client) reader(t *testing.T, name string) nfsv4.Stateid4 {
+	t.Helper()
+	c.delegate = true
+	defer func() { c.delegate = false }()
+	res := c.ok(putfh(c.data()), open("reader", name, 1, 0, noCreate()), getfh())
+	sid, given := delegationOf(t, res[1])
+	if !given {
+		t.Fatal("no delegation is given")
+	}
+	c.ok(putfh(fhOf(res[2])), closeOp(openOf(res[1]).Stateid))
+	return sid
+}
+
+func TestDelegationsAreGivenWhereTheyHelp(t *testing.T) {
+	for _, tc := range []struct {
+		name    string
+		version uint32
+		worth   bool
+		flags   uint32
+		access  uint32
+		want    bool
+	}{
+		{"opened again", clusterversion.Newest, true, 0, 1, true},
+		{"asked for", clusterversion.Newest, true, 0, 1 | wantRead, true},
+		{"opened once", clusterversion.Newest, false, 0, 1, false},
+		{"not wanted", clusterversion.Newest, true, 0, 1 | wantNoDeleg, false},
+		{"for writing", clusterversion.Newest, true, 0, 3, true},
+		{"for writing, asked for", clusterversion.Newest, true, 0, 2 | wantWrite, true},
+		{"for writing, and asked for the other kind", clusterversion.Newest, true, 0, 3 | wantRead, false},
+		{"for writing, by a release that has none", clusterversion.WriteDelegations - 1, true, 0, 3, false},
+		{"no way to call back", clusterversion.Newest, true, state.StatusCBPathDown, 1, false},
+		{"by a release that has none", clusterversion.Delegations - 1, true, 0, 1, false},
+	} {
+		t.Run(tc.name, func(t *testing.T) {
+			s := newServerAt(t, tc.version)
+			c := s.newClient("a")
+			c.create("f", "content")
+			s.delegate, s.flags = tc.worth, tc.flags
+			if _, given := delegationOf(t, c.ok(putfh(c.data()), open("o", "f", tc.access, 0, noCreate()))[1]); given != tc.want {
+				t.Errorf("given: %v, want %v", given, tc.want)
+			}
+		})
+	}
+}
+
+// Whatever changes a file, or lets somebody change it, has to wait for the delegations that others
+// have of it. What the holder does himself does not, nor what only reads.
+func TestWhatRecallsADelegation(t *testing.T) {
+	anyone := nfsv4.Stateid4{}
+	for name, ops := range map[string]func(dir, fh []byte) []nfsv4.NfsArgop4{
+		"open for writing": func(dir, _ []byte) []nfsv4.NfsArgop4 {
+			return []nfsv4.NfsArgop4{putfh(dir), open("o", "f", 2, 0, noCreate())}
+		},
+		"open and truncate": func(dir, _ []byte) []nfsv4.NfsArgop4 {
+			return []nfsv4.NfsArgop4{putfh(dir), open("o", "f", 1, 0, unchecked(sizeAttr(0)))}
+		},
+		"open and deny reading": func(dir, _ []byte) []nfsv4.NfsArgop4 {
+			return []nfsv4.NfsArgop4{putfh(dir), open("o", "f", 1, 1, noCreate())}
+		},
+		"write": func(_, fh []byte) []nfsv4.NfsArgop4 { return []nfsv4.NfsArgop4{putfh(fh), write(anyone, 0, "x")} },
+		"truncate": func(_, fh []byte) []nfsv4.NfsArgop4 {
+			return []nfsv4.NfsArgop4{putfh(fh), setattr(anyone, sizeAttr(1))}
+		},
+		"chmod": func(_, fh []byte) []nfsv4.NfsArgop4 {
+			return []nfsv4.NfsArgop4{putfh(fh), setattr(anyone, modeAttr(0o600))}
+		},
+		"remove": func(dir, _ []byte) []nfsv4.NfsArgop4 { return []nfsv4.NfsArgop4{putfh(dir), remove("f")} },
+		"rename": func(dir, _ []byte) []nfsv4.NfsArgop4 {
+			return []nfsv4.NfsArgop4{putfh(dir), savefh(), rename("f", "g")}
+		},
+		"replace": func(dir, _ []byte) []nfsv4.NfsArgop4 {
+			return []nfsv4.NfsArgop4{putfh(dir), savefh(), rename("other", "f")}
+		},
+		"link": func(dir, fh []byte) []nfsv4.NfsArgop4 {
+			return []nfsv4.NfsArgop4{putfh(fh), savefh(), putfh(dir), link("g")}
+		},
+		"allocate": func(_, fh []byte) []nfsv4.NfsArgop4 {
+			return []nfsv4.NfsArgop4{putfh(fh), &nfsv4.NfsArgop4_OP_ALLOCATE{Opallocate: nfsv4.Allocate4args{AaLength: 100}}}
+		},
+		"punch": func(_, fh []byte) []nfsv4.NfsArgop4 {
+			return []nfsv4.NfsArgop4{putfh(fh), &nfsv4.NfsArgop4_OP_DEALLOCATE{Opdeallocate: nfsv4.Deallocate4args{DaLength: 1}}}
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := newServer(t)
+			a, b := s.newClient("a"), s.newClient("b")
+			fh, dir := a.create("f", "content"), a.data()
+			a.create("other", "")
+			sid := a.reader(t, "f")
+			b.ok(putfh(fh), read(anyone, 0, 10), getattr(attrSize))
+			before := attrsOf(b.ok(putfh(fh), getattr(attrChange))[1])
+			b.want(errDelay, ops(dir, fh)...)
+			if after := attrsOf(b.ok(putfh(fh), getattr(attrChange))[1]); uintAttr(t, after) != uintAttr(t, before) {
+				t.Error("the file has changed all the same")
+			}
+			a.ok(putfh(fh), delegReturn(sid))
+			b.ok(ops(dir, fh)...)
+		})
+		t.Run(name+" by the holder", func(t *testing.T) {
+			s := newServer(t)
+			a := s.newClient("a")
+			fh, dir := a.create("f", "content"), a.data()
+			a.create("other", "")
+			a.reader(t, "f")
+			a.ok(ops(dir, fh)...)
+		})
+	}
+}
+
+// So do extended attributes.
+func TestXattrsRecallADelegation(t *testing.T) {
+	s := newServer(t)
+	a, b := s.newClient("a"), s.newClient("b")
+	fh := a.create("f", "content")
+	for _, call := range []xattrCall{{op: opnumSetXattr, name: "n", value: "v"}, {op: opnumRemoveXattr, name: "n"}} {
+		sid := a.reader(t, "f")
+		if st, _ := call.do(b, fh); st != errDelay {
+			t.Errorf("operation %d: %v", call.op, st)
+		}
+		a.ok(putfh(fh), delegReturn(sid))
+		if st, _ := call.do(b, fh); st != statusOK {
+			t.Errorf("operation %d after the return: %v", call.op, st)
+		}
+		s.now += 2 * state.DefaultLimits.Calm
+	}
+}
+
+// A client whose delegation is recalled tells of what it has opened under it, and then returns it.
+func TestReturnOfADelegation(t *testing.T) {
+	s := newServer(t)
+	a, b := s.newClient("a"), s.newClient("b")
+	fh, dir := a.create("f", "content"), a.data()
+	sid := a.reader(t, "f")
+	a.ok(putfh(fh), read(sid, 0, 10))
+	a.want(errOpenMode, putfh(fh), write(sid, 0, "x"))
+	b.want(errDelay, putfh(dir), open("o", "f", 3, 0, noCreate()))
+	claim := open("o", "", 1, 0, noCreate()).(*nfsv4.NfsArgop4_OP_OPEN)
+	claim.Opopen.Claim = &nfsv4.OpenClaim4_CLAIM_DELEG_CUR_FH{OcDelegateStateid: sid}
+	a.ok(putfh(fh), claim)
+	claim.Opopen.Claim = &nfsv4.OpenClaim4_CLAIM_DELEGATE_CUR{DelegateCurInfo: nfsv4.OpenClaimDelegateCur4{DelegateStateid: sid, File: "f"}}
+	a.ok(putfh(dir), claim)
+	b.want(errBadStateid, putfh(dir), claim)
+	b.want(errBadStateid, putfh(fh), delegReturn(sid))
+	a.ok(putfh(fh), delegReturn(sid))
+	a.want(errBadStateid, putfh(fh), delegReturn(sid))
+	a.want(errBadStateid, putfh(dir), claim)
+	b.ok(putfh(dir), open("o", "f", 3, 0, noCreate()))
+}
+
+// A file that its holder removes is there for as long as he has the delegation: programs may have
+// it open.
+func TestRemovedFileLivesUntilReturn(t *testing.T) {
+	s := newServer(t)
+	a := s.newClient("a")
+	fh, dir := a.create("f", "content"), a.data()
+	sid := a.reader(t, "f")
+	a.ok(putfh(dir), remove("f"))
+	a.ok(putfh(fh), read(sid, 0, 10))
+	a.ok(putfh(fh), delegReturn(sid))
+	a.want(errStale, putfh(fh))
+}
+
+// If that one is silent, it goes when somebody else would change it.
+func TestRemovedFileOfASilentClient(t *testing.T) {
+	s := newServer(t)
+	a, b := s.newClient("a"), s.newClient("b")
+	fh, dir := a.create("f", "content"), a.data()
+	a.reader(t, "f")
+	a.ok(putfh(dir), remove("f"))
+	s.apply(commandEntry(clientCommand(commandLapse, state.ClientID(a.id))))
+	for range 2 {
+		b.want(errStale, putfh(fh), setattr(nfsv4.Stateid4{}, modeAttr(0o600)))
+	}
+	b.want(errStale, putfh(fh))
+}
+
+// run lets the front call clients, until stop.
+func (s *frontServer) run() (stop func()) {
+	ctx, cancel := context.WithCancel(s.t.Context())
+	done := make(chan struct{})
+	go func() { defer close(done); s.f.Run(ctx) }()
+	return func() { cancel(); <-done }
+}
+
+// bind makes a connection one that the client can be called on.
+func (s *frontServer) bind(conn BackChannel, c *client) {
+	s.t.Helper()
+	s.through(conn, &nfsv4.NfsArgop4_OP_BIND_CONN_TO_SESSION{OpbindConnToSession: nfsv4.BindConnToSession4args{BctsaSessid: c.session, BctsaDir: bindForeOrBoth}})
+}
+
+// The client is told; and told again by the next leader, on a connection that it has bound since.
+func TestRecallOutlivesTheLeader(t *testing.T) {
+	s := newFrontServer(t)
+	conn := newFakeConn(t)
+	c := s.session(conn, "a")
+	fh := c.create("f", "content")
+	sid := c.reader(t, "f")
+	recalled := func(conn *fakeConn) {
+		t.Helper()
+		op := (<-conn.calls).Argarray[1].(*nfsv4.NfsCbArgop4_OP_CB_RECALL).Opcbrecall
+		if op.Stateid != sid || string(op.Fh) != string(fh) {
+			t.Errorf("recall of %v %x, want %v %x", op.Stateid, op.Fh, sid, fh)
+		}
+	}
+	stop := s.run()
+	b := s.newClient("b")
+	b.want(errDelay, putfh(b.data()), remove("f"))
+	recalled(conn)
+	stop()
+
+	s.f = NewFront(s.p, s.v, 0)
+	defer s.run()()
+	next := newFakeConn(t)
+	next.slots[0] = conn.slots[0]
+	s.bind(next, c)
+	recalled(next)
+	c.ok(putfh(fh), delegReturn(sid))
+	b.ok(putfh(b.data()), remove("f"))
+}
+
+// Who does not return a delegation within a lease loses it, and hears of it.
+func TestUnreturnedDelegationIsRevoked(t *testing.T) {
+	s := newFrontServer(t)
+	conn := newFakeConn(t)
+	c, b := s.session(conn, "a"), s.session(newFakeConn(t), "b")
+	fh := c.create("f", "content")
+	sid := c.reader(t, "f")
+	s.f = NewFront(s.p, s.v, 0) // which has not seen the last numbers
+	for _, c := range []*client{c, b} {
+		s.bind(conn, c)
+	}
+	renew := func(flags uint32) {
+		t.Helper()
+		for _, c := range []*client{c, b} {
+			s.want(statusOK, flags, s.through(conn, c.sequence(), putrootfh()))
+			flags = 0
+		}
+	}
+	pass := func(seconds int64) (commands int) {
+		t.Helper()
+		for range seconds / 5 {
+			s.mono += 5e9
+			for _, command := range s.f.Expired(s.mono) {
+				s.apply(commandEntry(command))
+				commands++
+			}
+		}
+		return commands
+	}
+	s.mono = 1
+	renew(0)
+	b.want(errDelay, putfh(b.data()), remove("f"))
+	if pass(85) != 0 {
+		t.Error("something ends within a lease")
+	}
+	renew(0)
+	if pass(15) != 1 {
+		t.Error("the delegation is not overdue after a lease")
+	}
+	renew(0)
+	b.ok(putfh(b.data()), remove("f"))
+	renew(state.StatusRevoked)
+	c.want(errStale, putfh(fh))
+	res := c.ok(&nfsv4.NfsArgop4_OP_TEST_STATEID{OptestStateid: nfsv4.TestStateid4args{TsStateids: []nfsv4.Stateid4{sid}}})
+	if got := res[0].(*nfsv4.NfsResop4_OP_TEST_STATEID).OptestStateid.(*nfsv4.TestStateid4res_NFS4_OK).TsrResok4.TsrStatusCodes[0]; status(got) != state.ErrDelegRevoked {
+		t.Errorf("TEST_STATEID: %d", got)
+	}
+	for range 3 { // a client that does not say that it knows
+		pass(50)
+		renew(state.StatusRevoked)
+	}
+	if pass(60) != 1 {
+		t.Error("the revoked delegation is remembered for ever")
+	}
+	renew(0)
+}
+
+// What is in the way of a request is recalled before the request is given to the log, which waits
+// until it is back.
+func TestConflict(t *testing.T) {
+	s := newFrontServer(t)
+	conn := newFakeConn(t)
+	a, b := s.session(conn, "a"), s.session(newFakeConn(t), "b")
+	fh, dir := a.create("f", "content"), a.data()
+	conflict := func(c *client, ops ...nfsv4.NfsArgop4) *Conflict {
+		t.Helper()
+		seq := c.sequence()
+		c.seq--
+		return s.f.Conflict(s.request(append([]nfsv4.NfsArgop4{seq}, ops...)...), s.p)
+	}
+	if conflict(b, putfh(dir), remove("f")) != nil {
+		t.Error("something is in the way without a delegation")
+	}
+	sid := a.reader(t, "f")
+	for name, ops := range map[string][]nfsv4.NfsArgop4{
+		"open for reading": {putfh(dir), open("o", "f", 1, 0, noCreate())},
+		"another file":     {putfh(dir), remove("g")},
+	} {
+		if conflict(b, ops...) != nil {
+			t.Errorf("%s: something is in the way", name)
+		}
+	}
+	if conflict(a, putfh(dir), remove("f")) != nil {
+		t.Error("a client's own delegation is in its way")
+	}
+	for name, ops := range map[string][]nfsv4.NfsArgop4{
+		"open for writing": {putfh(dir), open("o", "f", 2, 0, noCreate())},
+		"setattr":          {putfh(fh), setattr(nfsv4.Stateid4{}, sizeAttr(1))},
+		"rename":           {putfh(dir), savefh(), rename("f", "g")},
+		"replace":          {putfh(dir), savefh(), rename("g", "f")},
+		"link":             {putfh(fh), savefh(), putfh(dir), link("g")},
+		"remove":           {putfh(dir), remove("f")},
+	} {
+		if c := conflict(b, ops...); c == nil || c.Recall == nil {
+			t.Errorf("%s: nothing is in the way", name)
+		}
+	}
+	defer s.run()()
+	c := conflict(b, putfh(dir), remove("f"))
+	s.apply(commandEntry(c.Recall))
+	<-conn.calls
+	if again := conflict(b, putfh(dir), remove("f")); again == nil || again.Recall != nil {
+		t.Error("what is recalled is recalled again")
+	}
+	done := make(chan struct{})
+	go func() { defer close(done); c.Wait(t.Context()) }()
+	a.ok(putfh(fh), delegReturn(sid))
+	<-done
+	b.ok(putfh(dir), remove("f"))
+}
+
+// A file that is opened a second time for the same, by its name or by its handle, is worth a
+// delegation.
+func TestWorthwhile(t *testing.T) {
+	s := newFrontServer(t)
+	conn := newFakeConn(t)
+	c := s.session(conn, "a")
+	fh, dir := c.create("f", "content"), c.data()
+	byHandle := open("o", "", 1, 0, noCreate()).(*nfsv4.NfsArgop4_OP_OPEN)
+	byHandle.Opopen.Claim = &nfsv4.OpenClaim4_CLAIM_FH{}
+	worth := func(ops ...nfsv4.NfsArgop4) bool {
+		t.Helper()
+		seq := c.sequence()
+		c.seq--
+		req := s.request(append([]nfsv4.NfsArgop4{seq}, ops...)...)
+		s.p.Mutates(req)
+		return s.f.Worthwhile(req, s.mono)
+	}
+	name, handle := []nfsv4.NfsArgop4{putfh(dir), open("o", "f", 1, 0, noCreate())}, []nfsv4.NfsArgop4{putfh(fh), byHandle}
+	if worth(name...) || worth(handle...) {
+		t.Error("the first open is worth a delegation")
+	}
+	if !worth(putfh(dir), open("o", "f", 1|wantRead, 0, noCreate())) {
+		t.Error("a client that asks for a delegation gets none")
+	}
+	c.ok(name...)
+	if !worth(name...) || !worth(handle...) {
+		t.Error("the second open is not worth a delegation")
+	}
+	writes := []nfsv4.NfsArgop4{putfh(dir), open("o", "f", 3, 0, noCreate())}
+	if worth(writes...) { // it was created, which is the first time
+		t.Error("the second open for writing is worth a delegation")
+	}
+	if c.ok(writes...); !worth(writes...) {
+		t.Error("the third open for writing is not worth a delegation")
+	}
+	s.p.cfg.Delegates = func(writes bool) bool { return !writes }
+	if worth(writes...) || !worth(name...) {
+		t.Error("a volume that gives only read delegations does not keep to that")
+	}
+	if worth(putfh(dir), open("o", "new", 3, 0, noCreate())) || worth(putfh(dir), remove("f")) {
+		t.Error("the first open for writing, or what opens nothing, is worth a delegation")
+	}
+	for range 2 {
+		s.mono += 2 * openedTime
+		if again := worth(name...); again != (s.mono == 2*openedTime) {
+			t.Errorf("after %d s: %v", s.mono/1e9, again)
+		}
+	}
+}
+
+var _ volume.Guard = (*Program)(nil)
+
+// A new file is delegated only to a client that asks for it.
+func TestDelegationOfANewFile(t *testing.T) {
+	for want, gets := range map[uint32]bool{0: false, wantWrite: true, wantAny: true} {
+		c := newServer(t).newClient("a")
+		c.delegate = true
+		res := c.ok(putfh(c.data()), open("o", "f", 3|want, 0, guarded(modeAttr(0o600))))
+		if _, given := delegationOf(t, res[1]); given != gets {
+			t.Errorf("wanted %#x, given: %v", want, given)
+		}
+	}
+}
+
+func TestLeaseTime(t *testing.T) {
+	for owner, want := range map[string]uint64{"Linux NFSv4.2 web1": 20, "another": 85} {
+		res := newServer(t).newClient(owner).ok(putrootfh(), getattr(attrLeaseTime))
+		if got := uintAttr(t, attrsOf(res[1])); got != want {
+			t.Errorf("%s is told of %d s, want %d", owner, got, want)
+		}
+	}
+}

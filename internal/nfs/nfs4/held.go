@@ -1,0 +1,22 @@
+package nfs4
+
+import (
+	"holdfast/internal/base/clusterversion"
+	"holdfast/internal/volume"
+)
+
+// held is for a PUTFH that resolve has refused with why. Handles end while clients have files
+// open: with their export, with the client's rights to it, or when the volume begins to seal them.
+// A client has to be able to unlock and close such a file all the same, or what it holds would be
+// in the way of others for as long as it lives. So the handle is taken if the client has that file
+// open, and then serves for nothing else (opLetsGo; Linux asks for attributes before it closes).
+func (c *compound) held(b []byte, why status) (filehandle, status) {
+	if c.tx.ReadOnly() || c.tx.Version() < clusterversion.KeyedHandles {
+		return filehandle{}, why
+	}
+	ino, ok := volume.HandleInode(b)
+	if !ok || !c.p.tables.HasOpen(c.client, ino) && !c.p.tables.Delegated(c.client, ino) {
+		return filehandle{}, why
+	}
+	return filehandle{set: true, h: volume.Handle{Ino: ino}, ended: why}, statusOK
+}

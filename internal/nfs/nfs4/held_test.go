@@ -1,0 +1,48 @@
+package nfs4
+
+import (
+	"testing"
+
+	"holdfast/internal/base/clusterversion"
+	"holdfast/internal/volume"
+)
+
+// TestHeldFiles ends the handle of a file on which a client holds a lock. It can do nothing with
+// the file but let go of it, and then the lock is free.
+func TestHeldFiles(t *testing.T) {
+	const other = "/other"
+	both := []volume.ExportSpec{{Path: testDir, Mode: 0o777}, {Path: other}}
+	for _, tc := range []struct {
+		name string
+		from uint32 // cluster version
+		end  func(s *server)
+		want status
+	}{
+		{"handles are sealed", clusterversion.V3, func(s *server) {
+			s.apply(&volume.Entry{Kind: volume.EntryVersion, Payload: volume.VersionPayload(clusterversion.KeyedHandles, volume.Secret{1})})
+		}, errStale},
+		{"the export is taken away", clusterversion.KeyedHandles, func(s *server) { s.setExports(both[1]) }, errStale},
+		{"the client has no right to it any more", clusterversion.KeyedHandles, func(s *server) { s.rules = s.rules[1:] }, volume.ErrAccess},
+	} {
+		t.Run(tc.name, func(t *testing.T) {
+			s := newServerAt(t, tc.from)
+			s.setExports(both...)
+			a, b := s.newClient("a"), s.newClient("b")
+			fh := a.create("f", "content")
+			sid := openOf(a.ok(putfh(a.data()), open("o", "f", 3, 0, noCreate()))[1]).Stateid
+			held := lockOf(a.ok(putfh(fh), lock(2, 0, 100, sid, "l"))[1])
+			tc.end(s)
+			a.want(tc.want, putfh(fh), write(sid, 0, "x"))
+			a.want(tc.want, putfh(fh), read(sid, 0, 1))
+			a.want(tc.want, putfh(fh), getattr(attrSize))
+			b.want(tc.want, putfh(fh), closeOp(sid)) // whoever does not have it open
+			a.ok(putfh(fh), locku(0, 100, held))
+			a.ok(putfh(fh), getattr(attrSize), closeOp(sid))
+			a.want(tc.want, putfh(fh), closeOp(sid))
+
+			s.setExports(both...)
+			sid = openOf(b.ok(putfh(b.data()), open("o", "f", 3, 3, noCreate()))[1]).Stateid
+			b.ok(putfh(fhOf(b.ok(putfh(b.data()), lookup("f"), getfh())[2])), lock(2, 0, 100, sid, "l"))
+		})
+	}
+}

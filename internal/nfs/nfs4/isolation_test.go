@@ -1,0 +1,237 @@
+package nfs4
+
+import (
+	"context"
+	"encoding/binary"
+	"fmt"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/buildbarn/go-xdr/pkg/protocols/nfsv4"
+
+	"holdfast/internal/nfs/nfs4/state"
+	"holdfast/internal/volume"
+	"holdfast/internal/wire/nfsstatus"
+	"holdfast/internal/wire/rpc"
+)
+
+// The tests in this file check that an idle or dead client neither delays other clients nor loses
+// locks that no other client wants.
+
+// deadConn is a back channel that stays open and answers nothing.
+type deadConn struct{ _ byte }
+
+func (*deadConn) Call(ctx context.Context, _, _, _ uint32, _ *rpc.Auth, _ []byte) ([]byte, error) {
+	<-ctx.Done()
+	return nil, ctx.Err()
+}
+
+// elapse runs the leader's timers for a time in which only the given clients renew their leases.
+func (s *frontServer) elapse(d time.Duration, alive ...*client) {
+	for range d / time.Second {
+		s.mono += int64(time.Second)
+		for _, c := range alive {
+			s.f.leases.Renew(state.ClientID(c.id), s.mono)
+		}
+		for _, command := range s.f.Expired(s.mono) {
+			s.apply(commandEntry(command))
+		}
+	}
+}
+
+func (c *client) openForWriting(name string) nfsv4.Stateid4 {
+	c.t.Helper()
+	return openOf(c.ok(putfh(c.data()), open("o", name, 3, 0, noCreate()))[1]).Stateid
+}
+
+func flagsOf(res *nfsv4.Compound4res) uint32 {
+	return res.Resarray[0].(*nfsv4.NfsResop4_OP_SEQUENCE).Opsequence.(*nfsv4.Sequence4res_NFS4_OK).SrResok4.SrStatusFlags
+}
+
+func TestDelegationSurvivesWithoutConflict(t *testing.T) {
+	for name, during := range map[string]func(s *frontServer, holder, other *client, fh []byte){
+		"cut off": func(s *frontServer, _, other *client, _ []byte) { s.elapse(10*time.Minute, other) },
+		"alive, and ignores the recall": func(s *frontServer, holder, other *client, _ []byte) {
+			s.elapse(10*time.Minute, holder, other)
+		},
+		"cut off while another client polls the size": func(s *frontServer, _, other *client, fh []byte) {
+			for range 10 {
+				other.ok(putfh(fh), getattr(attrSize))
+				s.elapse(time.Minute, other)
+			}
+		},
+		"cut off with another client, which then asks for the size": func(s *frontServer, _, other *client, fh []byte) {
+			s.elapse(10 * time.Minute)
+			s.logged = true
+			other.do(putfh(fh), getattr(attrSize))
+			s.logged = false
+			other.ok(putfh(fh), getattr(attrSize))
+		},
+		"cut off for less than a lease while another client wants the file": func(s *frontServer, _, other *client, fh []byte) {
+			for range 17 {
+				other.want(errDelay, putfh(fh), write(nfsv4.Stateid4{}, 0, "x"))
+				s.elapse(5*time.Second, other)
+			}
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				s := newFrontServer(t)
+				s.hear = hearing(s)
+				holder, other := s.session(new(deadConn), "Linux NFSv4.2 a"), s.session(newFakeConn(t), "b")
+				fh := holder.create("f", "content")
+				sid := holder.writer(t, "f")
+				during(s, holder, other, fh)
+				holder.ok(putfh(fh), write(sid, 0, "still mine"))
+			})
+		})
+	}
+}
+
+// A holder that ignores recalls delays other clients for one lease, not for one per file.
+func TestUnresponsiveHolderDelaysOnce(t *testing.T) {
+	s := newFrontServer(t)
+	holder, other := s.session(new(deadConn), "a"), s.session(newFakeConn(t), "b")
+	for _, name := range []string{"f", "g"} {
+		holder.create(name, "content")
+		holder.reader(t, name)
+	}
+	other.want(errDelay, putfh(other.data()), remove("f"))
+	s.elapse(100*time.Second, holder, other)
+	other.ok(putfh(other.data()), remove("f"))
+	other.ok(putfh(other.data()), remove("g"))
+}
+
+func TestListingDoesNotWaitForDeadHolders(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newFrontServer(t)
+		s.hear = hearing(s)
+		var files [][]byte
+		for i := range 8 {
+			holder := s.session(new(deadConn), fmt.Sprint("holder ", i))
+			for j := range 5 {
+				name := fmt.Sprint(i, "-", j)
+				files = append(files, holder.create(name, "content"))
+				holder.writer(t, name)
+			}
+		}
+		lister := s.session(newFakeConn(t), "lister")
+		began := time.Now()
+		for _, fh := range files {
+			if size := uintAttr(t, attrsOf(lister.ok(putfh(fh), getattr(attrSize))[1])); size != 7 {
+				t.Fatalf("size %d, want 7", size)
+			}
+		}
+		lister.ok(putfh(lister.data()), readdirOp(0, 8000, 8000, attrSize))
+		if took := time.Since(began); took > 500*time.Millisecond {
+			t.Errorf("the listing took %v", took)
+		}
+	})
+}
+
+func TestListingKeepsModificationTime(t *testing.T) {
+	for _, when := range []string{"before the question", "after the answer"} {
+		t.Run(when, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				s := newFrontServer(t)
+				conn := newFakeConn(t)
+				holder, lister := s.session(conn, "a"), s.session(newFakeConn(t), "b")
+				fh := holder.create("f", "content")
+				sid := holder.writer(t, "f")
+				const past = 1_000_000_000
+				set := func() {
+					vals := append(binary.BigEndian.AppendUint64([]byte{0, 0, 0, 1}, past), 0, 0, 0, 0)
+					holder.ok(putfh(fh), setattr(sid, nfsv4.Fattr4{Attrmask: []uint32{0, 1 << (attrTimeModifySet - 32)}, AttrVals: vals}))
+				}
+				if when == "before the question" {
+					set()
+				}
+				conn.attrs = [2]uint64{1 << 40, 99} // modified
+				s.hear = func(req *volume.Request) {
+					q := s.f.Inquire(req)
+					q.AskAll(t.Context())
+					if when == "after the answer" {
+						set()
+					}
+					s.apply(commandEntry(q.Command()))
+				}
+				lister.ok(putfh(fh), getattr(attrSize))
+				holder.ok(putfh(fh), delegReturn(sid))
+				if got := binary.BigEndian.Uint64(attrsOf(lister.ok(putfh(fh), getattr(attrTimeModify))[1]).AttrVals); got != past {
+					t.Errorf("modification time %d, want %d", got, past)
+				}
+			})
+		})
+	}
+}
+
+func TestOnlyTheConflictingLockIsRevoked(t *testing.T) {
+	s := newFrontServer(t)
+	a, b := s.session(newFakeConn(t), "a"), s.session(newFakeConn(t), "b")
+	f, g := a.create("f", "content"), a.create("g", "content")
+	openF := a.openForWriting("f")
+	wanted := lockOf(a.ok(putfh(f), lock(2, 0, 10, openF, "one"))[1])
+	beside := lockOf(a.ok(putfh(f), lock(2, 100, 10, openF, "two"))[1])
+	last := []nfsv4.NfsArgop4{putfh(g), lock(2, 0, 10, a.openForWriting("g"), "one")}
+	elsewhere := lockOf(a.ok(last...)[1])
+	s.elapse(2*time.Minute, b)
+	b.ok(putfh(f), lock(2, 0, 10, b.openForWriting("f"), "l"))
+	s.open() // as a restarted replica sees it
+
+	a.seq-- // even a replayed reply tells of the loss
+	if res := a.do(last...); status(res.Status) != statusOK || flagsOf(res) != 0x10 {
+		t.Fatalf("reply %+v, want SEQ4_STATUS_EXPIRED_SOME_STATE_REVOKED", res.Resarray[0])
+	}
+	a.want(nfsstatus.ErrExpired, putfh(f), write(wanted, 0, "x"))
+	a.want(nfsstatus.ErrExpired, putfh(f), locku(0, 10, wanted))
+	a.ok(putfh(f), write(beside, 100, "x"))
+	a.ok(putfh(g), write(elsewhere, 0, "x"))
+	b.want(errDenied, putfh(g), lock(2, 0, 10, b.openForWriting("g"), "l"))
+	a.ok(&nfsv4.NfsArgop4_OP_FREE_STATEID{OpfreeStateid: nfsv4.FreeStateid4args{FsaStateid: wanted}})
+	if flags := flagsOf(a.do(putrootfh())); flags != 0 {
+		t.Errorf("flags %#x after FREE_STATEID", flags)
+	}
+}
+
+// Linux gives up all its locks when SEQUENCE says that some were revoked.
+func TestLinuxLearnsOfLossAtNextUse(t *testing.T) {
+	s := newFrontServer(t)
+	a, b := s.session(newFakeConn(t), "Linux NFSv4.2 a"), s.session(newFakeConn(t), "b")
+	f := a.create("f", "content")
+	wanted := lockOf(a.ok(putfh(f), lock(2, 0, 10, a.openForWriting("f"), "one"))[1])
+	s.elapse(2*time.Minute, b)
+	b.ok(putfh(f), lock(2, 0, 10, b.openForWriting("f"), "l"))
+	if flags := flagsOf(a.do(putrootfh())); flags != 0 {
+		t.Errorf("flags %#x", flags)
+	}
+	a.want(nfsstatus.ErrExpired, putfh(f), write(wanted, 0, "x"))
+}
+
+// A courtesy client keeps its lock if the other client's request fails in any case.
+func TestFailingRequestRevokesNothing(t *testing.T) {
+	for name, request := range map[string]func(c *client, fh []byte){
+		"a lock that a live client denies": func(c *client, fh []byte) {
+			c.want(errDenied, putfh(fh), lock(2, 0, 200, c.openForWriting("f"), "l"))
+		},
+		"an open that a live client denies": func(c *client, _ []byte) {
+			c.want(errShareDenied, putfh(c.data()), open("o", "f", 1, 2, noCreate()))
+		},
+		"more sessions than one client may have": func(c *client, _ []byte) {
+			for seq := uint32(2); status(c.compound(2, createSession(c.id, seq)).Status) == statusOK; {
+				seq++
+			}
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := newFrontServer(t)
+			silent, live, c := s.session(newFakeConn(t), "a"), s.session(newFakeConn(t), "b"), s.session(newFakeConn(t), "c")
+			fh := silent.create("f", "content")
+			sid := lockOf(silent.ok(putfh(fh), lock(2, 0, 10, silent.openForWriting("f"), "l"))[1])
+			live.ok(putfh(fh), lock(2, 100, 10, live.openForWriting("f"), "l"))
+			s.elapse(2*time.Minute, live, c)
+			request(c, fh)
+			silent.ok(putfh(fh), write(sid, 0, "x"))
+		})
+	}
+}

@@ -1,0 +1,45 @@
+package nfs4
+
+import (
+	"slices"
+	"sync"
+
+	"holdfast/internal/nfs/nfs4/state"
+)
+
+// Loss is a run of revocations of one kind from one client. The embedded one is the first.
+type Loss struct {
+	state.Revocation
+	Count int
+}
+
+// losses collects revocations between two calls of TakeLosses, with one entry per client and kind:
+// removing a tree must not flood the cluster's events.
+type losses struct {
+	mu  sync.Mutex
+	all []Loss
+}
+
+func (l *losses) add(revocations []state.Revocation) {
+	if len(revocations) == 0 {
+		return
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for _, r := range revocations {
+		at := slices.IndexFunc(l.all, func(o Loss) bool { return o.Owner == r.Owner && o.What == r.What })
+		if at < 0 {
+			at, l.all = len(l.all), append(l.all, Loss{Revocation: r})
+		}
+		l.all[at].Count++
+	}
+}
+
+// TakeLosses returns what this node has revoked as the leader since the last call.
+func (p *Program) TakeLosses() []Loss {
+	p.losses.mu.Lock()
+	defer p.losses.mu.Unlock()
+	all := p.losses.all
+	p.losses.all = nil
+	return all
+}

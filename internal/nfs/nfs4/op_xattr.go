@@ -1,0 +1,108 @@
+package nfs4
+
+import (
+	"math"
+
+	"holdfast/internal/volume"
+	"holdfast/internal/wire/xdr"
+)
+
+// Extended attributes (RFC 8276). On the wire names have no "user." in front.
+
+func decodeSetXattr(a *args, d *xdr.Decoder) {
+	if a.typ = d.Uint32(); a.typ > uint32(volume.XattrReplace) {
+		d.Fail(errBadEnum)
+	}
+	a.name = d.Opaque(maxNameOnWire)
+	a.data = d.Opaque(math.MaxInt32)
+}
+
+func decodeListXattrs(a *args, d *xdr.Decoder) { a.length, a.count = d.Uint64(), d.Uint32() }
+
+// withXattrs returns the inode whose extended attributes an operation is about.
+func (c *compound) withXattrs(changes bool) (*volume.Inode, status) {
+	switch {
+	case !c.cur.set:
+		return nil, errNoFileHandle
+	case c.cur.pseudo():
+		return nil, volume.ErrNotSupp
+	case changes && c.cur.rule.ReadOnly:
+		return nil, volume.ErrROFS
+	}
+	return c.node(&c.cur)
+}
+
+// opGetXattr is GETXATTR (RFC 8276 section 8.4.1).
+func opGetXattr(c *compound) status {
+	n, st := c.withXattrs(false)
+	if st != statusOK {
+		return st
+	}
+	value, st := c.tx.Xattr(c.cred(c.cur.rule), n, string(c.a.name))
+	if st != statusOK {
+		return st
+	}
+	c.e.Opaque(value)
+	return statusOK
+}
+
+// opSetXattr is SETXATTR (RFC 8276 section 8.4.2).
+func opSetXattr(c *compound) status {
+	n, st := c.withXattrs(true)
+	if st != statusOK {
+		return st
+	}
+	if _, st := c.tx.SetXattr(c.cred(c.cur.rule), n, string(c.a.name), c.a.data, volume.XattrMode(c.a.typ)); st != statusOK {
+		return st
+	}
+	c.changeInfo(n)
+	return statusOK
+}
+
+// opListXattrs is LISTXATTRS (RFC 8276 section 8.4.3). The cookie is how many names came before.
+func opListXattrs(c *compound) status {
+	n, st := c.withXattrs(false)
+	if st != statusOK {
+		return st
+	}
+	names, st := c.tx.Xattrs(c.cred(c.cur.rule), n)
+	if st != statusOK {
+		return st
+	}
+	if c.a.length > uint64(len(names)) {
+		return volume.ErrBadCookie
+	}
+	left := names[c.a.length:]
+	// The count is of the names alone: by the RFC it is of the whole result, but Linux asks for no
+	// more than its program's buffer takes, and would have an error for a single short name.
+	const around = 8 + 4 + 4 // cookie, number of names, eof
+	room := min(int(min(c.a.count, math.MaxInt32)), c.roomLeft()-around)
+	fit := 0
+	for fit < len(left) && room >= 4+(len(left[fit])+3)&^3 {
+		room -= 4 + (len(left[fit])+3)&^3
+		fit++
+	}
+	if room < 0 || fit == 0 && len(left) > 0 {
+		return errTooSmall
+	}
+	c.e.Uint64(c.a.length + uint64(fit))
+	c.e.Uint32(uint32(fit))
+	for _, name := range left[:fit] {
+		c.e.String(name)
+	}
+	c.e.Bool(fit == len(left))
+	return statusOK
+}
+
+// opRemoveXattr is REMOVEXATTR (RFC 8276 section 8.4.4).
+func opRemoveXattr(c *compound) status {
+	n, st := c.withXattrs(true)
+	if st != statusOK {
+		return st
+	}
+	if _, st := c.tx.RemoveXattr(c.cred(c.cur.rule), n, string(c.a.name)); st != statusOK {
+		return st
+	}
+	c.changeInfo(n)
+	return statusOK
+}

@@ -1,0 +1,98 @@
+package nfs4
+
+import (
+	"path"
+	"strings"
+
+	"holdfast/internal/nfs/nfs4/state"
+	"holdfast/internal/volume"
+	"holdfast/internal/wire/xdr"
+)
+
+var _ volume.Postponer = (*Program)(nil)
+
+// Enters implements volume.Postponer: the way may also lead through the pseudo file system, or from
+// one export into another that lies within it.
+func (p *Program) Enters(req *volume.Request, exports []volume.Export, target volume.Export) bool {
+	w := walkerPool.Get().(*walker)
+	defer w.release()
+	enters := false
+	var from, saved uint32 // the export that the compound is in; 0: the pseudo file system
+	w.walk(req, func(op uint32, _ *opInfo, a *args) bool {
+		switch op {
+		case opnumPutFH:
+			from, _ = volume.HandleExport(a.fh)
+			enters = from == target.ID
+		case opnumSaveFH:
+			saved = from
+		case opnumRestoreFH:
+			from = saved
+		case opnumPutRootFH, opnumPutPubFH:
+			from = 0
+			enters = target.Path == "/"
+		case opnumLookupP: // it may lead out of an export into the one around it
+			enters = from != target.ID && from != 0
+		case opnumLookup:
+			enters = (from == 0 || volume.Within(exports, from, target)) && string(a.name) == missing(req, exports, target)
+		}
+		return !enters
+	})
+	return enters
+}
+
+// missing returns the name by which a client finds the way to an export if it may use it, and not
+// if it may not: the first on its path that leads to no other export of the client's.
+func missing(req *volume.Request, exports []volume.Export, target volume.Export) string {
+	if _, ok := req.Rule(target.ID); ok {
+		return path.Base(target.Path)
+	}
+	names, shared := strings.Split(target.Path[1:], "/"), 0
+	for _, x := range exports {
+		if _, ok := req.Rule(x.ID); !ok {
+			continue
+		}
+		n := 0
+		for other := strings.Split(x.Path[1:], "/"); n < min(len(names), len(other)) && names[n] == other[n]; {
+			n++
+		}
+		shared = max(shared, n)
+	}
+	return names[min(shared, len(names)-1)]
+}
+
+// Writes implements volume.Postponer.
+func (p *Program) Writes(req *volume.Request) bool {
+	w := walkerPool.Get().(*walker)
+	defer w.release()
+	writes := false
+	w.walk(req, func(op uint32, _ *opInfo, a *args) bool {
+		switch op {
+		case opnumCreate, opnumLink, opnumRemove, opnumRename, opnumSetattr, opnumWrite, opnumAllocate, opnumDeallocate, opnumSetXattr, opnumRemoveXattr:
+			writes = true
+		case opnumOpen:
+			writes = a.open.access&state.AccessWrite != 0 || a.open.create
+		}
+		return !writes
+	})
+	return writes
+}
+
+// Postpone implements volume.Postponer. The first operation fails with NFS4ERR_DELAY, so that a
+// session's slot stays as it is.
+func (p *Program) Postpone(req *volume.Request, reply *xdr.Encoder) bool {
+	d := xdr.NewDecoder(req.Call.Args)
+	h, ok := decodeHeader(d)
+	if req.Call.Proc != procCompound || !ok || !servedMinor(h.minor) || h.ops == 0 {
+		return false
+	}
+	op := d.Uint32()
+	if info := opOf(op, h.minor); d.Err() != nil || place(info, op, 0, h.ops) != statusOK || info.flags&opRefused != 0 {
+		return false
+	}
+	reply.Uint32(uint32(errDelay))
+	reply.Opaque(h.tag)
+	reply.Uint32(1)
+	reply.Uint32(op)
+	reply.Uint32(uint32(errDelay))
+	return true
+}

@@ -1,0 +1,224 @@
+package nfs4
+
+import (
+	"encoding/binary"
+	"math"
+	"slices"
+	"testing"
+
+	"github.com/buildbarn/go-xdr/pkg/protocols/nfsv4"
+
+	"holdfast/internal/base/clusterversion"
+	"holdfast/internal/volume"
+	"holdfast/internal/wire/rpc"
+)
+
+// Clients take two servers of one owner or scope for one. Two volumes of the same name and number,
+// on clusters of their own, are two.
+func TestServersAreTold(t *testing.T) {
+	owner := func(version uint32, secret byte) string {
+		s := newServerAt(t, clusterversion.KeyedHandles-1)
+		if version >= clusterversion.KeyedHandles {
+			s.apply(&volume.Entry{Kind: volume.EntryVersion, Payload: volume.VersionPayload(version, volume.Secret{secret})})
+		}
+		res := s.compound(2, exchangeID("c", [8]byte{1}, 0))
+		ok := res.Resarray[0].(*nfsv4.NfsResop4_OP_EXCHANGE_ID).OpexchangeId.(*nfsv4.ExchangeId4res_NFS4_OK).EirResok4
+		if string(ok.EirServerOwner.SoMajorId) != string(ok.EirServerScope) || ok.EirServerOwner.SoMinorId != 0 {
+			t.Errorf("owner %q, scope %q", ok.EirServerOwner.SoMajorId, ok.EirServerScope)
+		}
+		return string(ok.EirServerOwner.SoMajorId)
+	}
+	if owner(clusterversion.Newest, 1) == owner(clusterversion.Newest, 2) {
+		t.Error("two clusters are one server")
+	}
+	if a := owner(clusterversion.Newest, 1); a != owner(clusterversion.Newest, 1) {
+		t.Error("the owner differs from replica to replica")
+	}
+	if got := owner(clusterversion.KeyedHandles-1, 0); got != "holdfast/test/7" {
+		t.Errorf("owner %q while the last release is in use", got)
+	}
+}
+
+// The ids of one client say nothing of another's.
+func TestSessionsCannotBeGuessed(t *testing.T) {
+	s := newServer(t)
+	s.random = 0x1122334455667788
+	a := s.newClient("a")
+	s.random = 0x99aabbccddeeff00
+	b := s.newClient("b")
+	if a.id != 0x1122334455667788 || b.id != 0x99aabbccddeeff00 {
+		t.Errorf("clients %x, %x", a.id, b.id)
+	}
+	for i := range 1000 { // ids near one's own
+		id := b.session
+		n := binary.BigEndian.Uint64(id[8:]) - uint64(i) - 1
+		binary.BigEndian.PutUint64(id[8:], n)
+		res := s.compound(2, &nfsv4.NfsArgop4_OP_DESTROY_SESSION{OpdestroySession: nfsv4.DestroySession4args{DsaSessionid: id}})
+		if status(res.Status) != errBadSession {
+			t.Fatalf("destroyed session %x", id)
+		}
+	}
+	a.ok(putrootfh())
+}
+
+// rsync sets the mode of a file after its times: a time that cannot be stored must not keep it from
+// that.
+func TestTimesOutOfRange(t *testing.T) {
+	s := newServer(t)
+	c := s.newClient("a")
+	fh := c.create("f", "")
+	for _, test := range []struct {
+		sec  int64
+		want int64
+	}{
+		{-11644473600, -9223372035}, // 1601, the beginning of Windows' time
+		{1 << 40, 9223372035},
+		{math.MinInt64, -9223372035},
+		{5, 5},
+	} {
+		value := binary.BigEndian.AppendUint64([]byte{0, 0, 0, 1}, uint64(test.sec))
+		value = append(value, 0, 0, 0, 0)
+		mtime := nfsv4.Fattr4{Attrmask: []uint32{0, 1 << (attrTimeModifySet - 32)}, AttrVals: value}
+		res := c.ok(putfh(fh), setattr(nfsv4.Stateid4{}, mtime), getattr(attrTimeModify))
+		if got := int64(binary.BigEndian.Uint64(attrsOf(res[2]).AttrVals)); got != test.want {
+			t.Errorf("set to %d: %d, want %d", test.sec, got, test.want)
+		}
+	}
+}
+
+// Programs of 32 bits read what statfs says of files.
+func TestFilesFitIn32Bits(t *testing.T) {
+	s := newServer(t)
+	c := s.newClient("a")
+	for _, attr := range []uint{attrFilesTotal, attrFilesFree, attrFilesAvail, attrFileID} {
+		for _, ops := range [][]nfsv4.NfsArgop4{{putfh(c.data())}, {putrootfh()}} {
+			if got := c.attr(attr, ops...); got >= 1<<32 {
+				t.Errorf("attribute %d is %d", attr, got)
+			}
+		}
+	}
+}
+
+// A WRITE that is sent again may hold other data, as an application goes on writing to the page;
+// also after an upgrade, and what a replica of the last release makes of it must be the same until
+// then.
+func TestFingerprintOfWrites(t *testing.T) {
+	for _, version := range []uint32{clusterversion.KeyedHandles - 1, clusterversion.Newest} {
+		s := newServerAt(t, version)
+		c := s.newClient("a")
+		fh := c.create("f", "x")
+		seq := c.sequence()
+		first := s.raw(encodeCompound(t, 2, []nfsv4.NfsArgop4{seq, putfh(fh), write(nfsv4.Stateid4{}, 0, "one")}))
+		again := s.raw(encodeCompound(t, 2, []nfsv4.NfsArgop4{seq, putfh(fh), write(nfsv4.Stateid4{}, 0, "two")}))
+		if string(first) != string(again) || status(s.decode(first).Status) != statusOK {
+			t.Errorf("version %d: answers %x and %x", version, first, again)
+		}
+	}
+}
+
+// Every change of a compound shows in the change attribute, also on the next entry, and in what
+// creates and removals say of their directory. Replicas of the last release make one step of them.
+func TestChangesOfOneCompound(t *testing.T) {
+	for _, test := range []struct {
+		version uint32
+		steps   int
+	}{{clusterversion.EveryChange - 1, 2}, {clusterversion.Newest, 6}} {
+		s := newServerAt(t, test.version)
+		c := s.newClient("a")
+		c.cache = false
+		change := getattr(attrChange)
+		steps := func(fh []byte, ops ...nfsv4.NfsArgop4) int {
+			seen := []uint64{c.attr(attrChange, putfh(fh))}
+			for range 2 {
+				for _, r := range c.ok(append([]nfsv4.NfsArgop4{putfh(fh)}, ops...)...) {
+					if a, is := r.(*nfsv4.NfsResop4_OP_GETATTR); is {
+						seen = append(seen, uintAttr(t, attrsOf(a)))
+					}
+				}
+			}
+			if !slices.IsSorted(seen) {
+				t.Errorf("version %d: change attributes %d", test.version, seen)
+			}
+			return len(slices.Compact(seen)) - 1
+		}
+		var sid nfsv4.Stateid4
+		mode := setattr(sid, modeAttr(0o600))
+		if got := steps(c.create("f", ""), write(sid, 0, "a"), change, write(sid, 0, "b"), change, mode, change); got != test.steps {
+			t.Errorf("version %d: six changes of a file are %d", test.version, got)
+		}
+		var infos []nfsv4.ChangeInfo4
+		res := c.ok(putfh(c.data()), mkdir("a", 0o700), putfh(c.data()), mkdir("b", 0o700), putfh(c.data()), remove("a"))
+		for _, r := range res {
+			switch r := r.(type) {
+			case *nfsv4.NfsResop4_OP_CREATE:
+				infos = append(infos, r.Opcreate.(*nfsv4.Create4res_NFS4_OK).Resok4.Cinfo)
+			case *nfsv4.NfsResop4_OP_REMOVE:
+				infos = append(infos, r.Opremove.(*nfsv4.Remove4res_NFS4_OK).Resok4.Cinfo)
+			}
+		}
+		for i, info := range infos {
+			moves := info.After > info.Before
+			if want := i == 0 || test.steps > 2; moves != want || i > 0 && info.Before != infos[i-1].After {
+				t.Errorf("version %d: change %d went from %d to %d", test.version, i, info.Before, info.After)
+			}
+		}
+	}
+}
+
+// What one user has opened is not for the others of the same client.
+func TestStateidsOfOtherUsers(t *testing.T) {
+	for _, version := range []uint32{clusterversion.CheckedUsers - 1, clusterversion.Newest} {
+		s := newServerAt(t, version)
+		c := s.newClient("a")
+		res := c.ok(putfh(c.data()), open("root", "f", 3, 0, unchecked(modeAttr(0o640))), getfh())
+		fh, sid := fhOf(res[2]), openOf(res[1]).Stateid
+		for _, op := range []nfsv4.NfsArgop4{read(sid, 0, 10), write(sid, 0, "x"), setattr(sid, sizeAttr(0)), lock(2, 0, 1, sid, "other")} {
+			s.auth = rpc.Auth{Flavor: rpc.AuthSys, UID: 3912, GID: 3912}
+			want := volume.ErrAccess
+			if version < clusterversion.CheckedUsers {
+				want = statusOK
+			}
+			c.want(want, putfh(fh), op)
+			s.auth = rootAuth
+		}
+		// The mode does not take from its owner what he has open, nor what a group may.
+		chown := nfsv4.Fattr4{Attrmask: []uint32{0, 1<<(attrMode-32) | 1<<(attrOwner-32) | 1<<(attrOwnerGroup-32)},
+			AttrVals: []byte{0, 0, 0, 0o040, 0, 0, 0, 2, '1', '0', 0, 0, 0, 0, 0, 2, '2', '0', 0, 0}}
+		c.ok(putfh(fh), setattr(nfsv4.Stateid4{}, chown))
+		s.auth = rpc.Auth{Flavor: rpc.AuthSys, UID: 10, GID: 10}
+		c.ok(putfh(fh), write(sid, 0, "x"), read(sid, 0, 1))
+		s.auth = rpc.Auth{Flavor: rpc.AuthSys, UID: 11, GID: 20}
+		c.ok(putfh(fh), read(sid, 0, 1))
+	}
+}
+
+// A back channel that cannot carry a callback is refused before anybody binds a connection to it.
+func TestImpossibleBackChannel(t *testing.T) {
+	for version, want := range map[uint32]status{clusterversion.BackChannels - 1: statusOK, clusterversion.Newest: errTooSmall} {
+		s := newServerAt(t, version)
+		ok := s.compound(2, exchangeID("a", [8]byte{1}, 0)).Resarray[0].(*nfsv4.NfsResop4_OP_EXCHANGE_ID).OpexchangeId.(*nfsv4.ExchangeId4res_NFS4_OK).EirResok4
+		create := createSession(ok.EirClientid, ok.EirSequenceid).(*nfsv4.NfsArgop4_OP_CREATE_SESSION)
+		create.OpcreateSession.CsaFlags = 0
+		create.OpcreateSession.CsaBackChanAttrs = nfsv4.ChannelAttrs4{CaMaxrequestsize: 10, CaMaxoperations: 1}
+		if got := status(s.compound(2, create).Status); got != want {
+			t.Errorf("version %d: status %d, want %d", version, got, want)
+		}
+	}
+}
+
+// Attributes that the server does not know are left out, however high their numbers.
+func TestLongBitmaps(t *testing.T) {
+	s := newServer(t)
+	c := s.newClient("a")
+	far := make([]uint32, 32)
+	far[1000/32] = 1 << (1000 % 32)
+	res := c.ok(putfh(c.data()), &nfsv4.NfsArgop4_OP_GETATTR{Opgetattr: nfsv4.Getattr4args{AttrRequest: far}},
+		&nfsv4.NfsArgop4_OP_READDIR{Opreaddir: nfsv4.Readdir4args{Maxcount: 4096, AttrRequest: far}})
+	if got := attrsOf(res[1]); len(got.Attrmask)+len(got.AttrVals) != 0 {
+		t.Errorf("attributes %v", got)
+	}
+	c.want(errAttrNotSupp, putfh(c.data()), &nfsv4.NfsArgop4_OP_VERIFY{Opverify: nfsv4.Verify4args{ObjAttributes: nfsv4.Fattr4{Attrmask: far}}})
+	c.want(errAttrNotSupp, putfh(c.data()), setattr(nfsv4.Stateid4{}, nfsv4.Fattr4{Attrmask: far}))
+	c = newServerAt(t, clusterversion.LongBitmaps-1).newClient("a")
+	c.want(errBadXDR, putfh(c.data()), setattr(nfsv4.Stateid4{}, nfsv4.Fattr4{Attrmask: far}))
+}

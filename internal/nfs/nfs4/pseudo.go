@@ -1,0 +1,172 @@
+package nfs4
+
+import (
+	"hash/fnv"
+	"slices"
+	"strings"
+
+	"holdfast/internal/base/clusterversion"
+	"holdfast/internal/volume"
+)
+
+// The pseudo file system (RFC 8881 section 7.3) is computed, not stored: its nodes are the proper
+// ancestors of the exports that the client has a rule for. A node is its clean absolute path; its
+// number in handles and its fileid are a hash of that path, so handles stay valid when exports come
+// and go.
+
+const pseudoRoot = "/"
+
+// pseudoIno returns the number of the pseudo node at path: 63 bits, as some clients treat fileids
+// as signed.
+func pseudoIno(path string) volume.Ino {
+	h := fnv.New64a()
+	h.Write([]byte(path))
+	return volume.Ino(h.Sum64()>>1 | 1)
+}
+
+// pseudoFileID returns the fileid of the pseudo node at path: 31 bits of its number, as programs of
+// 32 bits cannot read longer ones.
+func (c *compound) pseudoFileID(path string) volume.Ino {
+	if c.tx.Version() < clusterversion.SmallNumbers {
+		return pseudoIno(path)
+	}
+	return pseudoIno(path)>>32 | 1
+}
+
+// childOf returns the name of the component of path right below dir.
+func childOf(path, dir string) string {
+	rest := path[len(dir):]
+	rest = strings.TrimPrefix(rest, "/")
+	name, _, _ := strings.Cut(rest, "/")
+	return name
+}
+
+func joinPseudo(dir, name string) string {
+	if dir == pseudoRoot {
+		return dir + name
+	}
+	return dir + "/" + name
+}
+
+func parentPseudo(path string) string {
+	i := strings.LastIndexByte(path, '/')
+	if i <= 0 {
+		return pseudoRoot
+	}
+	return path[:i]
+}
+
+// usable returns the exports that the client has a rule for, in the table's order (by path).
+func (c *compound) usable() []volume.Export {
+	if c.usableSet {
+		return c.usableExports
+	}
+	c.usableExports = c.usableExports[:0]
+	for _, x := range c.tx.Exports() {
+		if _, ok := c.req.Rule(x.ID); ok {
+			c.usableExports = append(c.usableExports, x)
+		}
+	}
+	c.usableSet = true
+	return c.usableExports
+}
+
+// exportAt returns the usable export whose path is path.
+func (c *compound) exportAt(path string) (volume.Export, bool) {
+	table := c.usable()
+	i, ok := slices.BinarySearchFunc(table, path, func(x volume.Export, path string) int { return strings.Compare(x.Path, path) })
+	if !ok {
+		return volume.Export{}, false
+	}
+	return table[i], true
+}
+
+// isPseudo reports whether path is a node: the root, which always exists, or an ancestor of a
+// usable export.
+func (c *compound) isPseudo(path string) bool {
+	if path == pseudoRoot {
+		return true
+	}
+	for _, x := range c.usable() {
+		if volume.IsBelow(x.Path, path) {
+			return true
+		}
+	}
+	return false
+}
+
+// pseudoPath returns the path of the node with number ino.
+func (c *compound) pseudoPath(ino volume.Ino) (string, bool) {
+	if ino == pseudoIno(pseudoRoot) {
+		return pseudoRoot, true
+	}
+	for _, x := range c.usable() {
+		for p := parentPseudo(x.Path); p != pseudoRoot; p = parentPseudo(p) {
+			if pseudoIno(p) == ino {
+				return p, true
+			}
+		}
+	}
+	return "", false
+}
+
+// enclosing returns the rule of the export that path lies properly below, the innermost of them, if
+// the client may use that: then it walks through it to path.
+func (c *compound) enclosing(path string) (volume.Rule, bool) {
+	var around volume.Export
+	for _, x := range c.tx.Exports() {
+		if volume.IsBelow(path, x.Path) && len(x.Path) > len(around.Path) {
+			around = x
+		}
+	}
+	return c.req.Rule(around.ID)
+}
+
+// pseudoEntry is a child of a pseudo node.
+type pseudoEntry struct {
+	name   string
+	path   string
+	cookie uint64
+}
+
+// pseudoCookieBase keeps cookies off 0, 1 and 2, which RFC 8881 section 18.23.3 reserves.
+const pseudoCookieBase = 512
+
+// pseudoEntries lists the children of the node at path in the order of their names. Export tables
+// are sorted by path, but "a-b" sorts before "a/b", so equal names need not be neighbours.
+func (c *compound) pseudoEntries(path string) []pseudoEntry {
+	var out []pseudoEntry
+	seen := make(map[string]bool)
+	for _, x := range c.usable() {
+		if !volume.IsBelow(x.Path, path) {
+			continue
+		}
+		name := childOf(x.Path, path)
+		if seen[name] {
+			continue
+		}
+		seen[name] = true
+		out = append(out, pseudoEntry{name: name, path: joinPseudo(path, name)})
+	}
+	for i := range out {
+		// The node's own number is the cookie: it survives other exports coming and going, unlike a
+		// position.
+		out[i].cookie = uint64(pseudoIno(out[i].path))>>1 | pseudoCookieBase
+	}
+	sortByCookie(out)
+	return out
+}
+
+// pseudoChange is the change attribute of a node: a digest of what it lists. It does not count
+// upwards, and the change_attr_type of the pseudo file system says so.
+func (c *compound) pseudoChange(path string) uint64 {
+	h := fnv.New64a()
+	for _, e := range c.pseudoEntries(path) {
+		h.Write([]byte(e.name))
+		h.Write([]byte{0})
+		if _, ok := c.exportAt(e.path); ok {
+			h.Write([]byte{1})
+		}
+	}
+	return h.Sum64()
+}

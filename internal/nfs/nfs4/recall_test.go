@@ -1,0 +1,113 @@
+package nfs4
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/buildbarn/go-xdr/pkg/protocols/nfsv4"
+
+	"holdfast/internal/nfs/nfs4/state"
+)
+
+func (s *frontServer) propose(command []byte) error {
+	s.apply(commandEntry(command))
+	return nil
+}
+
+func TestRecallBeforeAMove(t *testing.T) {
+	for name, want := range map[string]error{"returned": nil, "unanswered": context.DeadlineExceeded} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				s := newFrontServer(t)
+				conn := newFakeConn(t)
+				c := s.session(conn, "a")
+				fh, dir := c.create("f", "content"), c.data()
+				sid := c.writer(t, "f")
+				worthwhile := func(now int64) bool {
+					req := s.request(c.sequence(), putfh(dir), open("o", "f", 1|wantRead, 0, noCreate()))
+					c.seq--
+					s.p.Mutates(req)
+					return s.f.Worthwhile(req, now)
+				}
+				defer s.run()()
+				ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+				defer cancel()
+				done := make(chan error, 1)
+				go func() { done <- s.f.RecallAll(ctx, 0, s.propose) }()
+				if op := (<-conn.calls).Argarray[1].(*nfsv4.NfsCbArgop4_OP_CB_RECALL); op.Opcbrecall.Stateid != sid {
+					t.Errorf("recall of %v, want %v", op.Opcbrecall.Stateid, sid)
+				}
+				synctest.Wait()
+				if len(done) > 0 || worthwhile(1) {
+					t.Error("the move does not wait, or delegations are granted meanwhile")
+				}
+				if want == nil {
+					c.ok(putfh(fh), delegReturn(sid))
+				}
+				if err := <-done; !errors.Is(err, want) {
+					t.Errorf("RecallAll: %v, want %v", err, want)
+				}
+				if want != nil {
+					s.elapse(10 * time.Minute)
+					c.ok(putfh(fh), write(sid, 0, "still mine"))
+				}
+				if !worthwhile(moveHold) {
+					t.Error("no delegations are granted after a move that failed")
+				}
+			})
+		})
+	}
+}
+
+func TestRevocationsAreReported(t *testing.T) {
+	s := newFrontServer(t)
+	a, b := s.session(newFakeConn(t), "a"), s.session(newFakeConn(t), "b")
+	for _, name := range []string{"d1", "d2", "kept"} {
+		a.create(name, "content")
+		a.reader(t, name)
+	}
+	locked := a.create("locked", "content")
+	a.ok(putfh(locked), lock(2, 0, 10, a.openForWriting("locked"), "l"))
+	a.create("opened", "content")
+	a.openForWriting("opened")
+	s.elapse(2*time.Minute, b)
+	if got := s.p.TakeLosses(); got != nil {
+		t.Errorf("losses without a conflict: %v", got)
+	}
+	b.ok(putfh(b.data()), remove("d1"), remove("d2"))
+	b.ok(putfh(locked), lock(2, 0, 10, b.openForWriting("locked"), "l"))
+	b.ok(putfh(b.data()), open("o", "opened", 1, 2, noCreate()))
+	s.apply(commandEntry(ExpireCommand(state.ClientID(a.id))))
+	want := []Loss{
+		{state.Revocation{What: state.RevokedDelegation}, 2}, {state.Revocation{What: state.RevokedLock}, 1},
+		{state.Revocation{What: state.RevokedOpen}, 1}, {state.Revocation{What: state.RevokedAll}, 1},
+	}
+	if got := s.p.TakeLosses(); !slices.EqualFunc(got, want, func(g, w Loss) bool { return g.Owner == "a" && g.What == w.What && g.Count == w.Count }) {
+		t.Errorf("losses %v, want %v", got, want)
+	}
+}
+
+func TestDeadWaiterDoesNotDelayTheNext(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newFrontServer(t)
+		conn := newFakeConn(t)
+		holder, live := s.session(newFakeConn(t), "holder"), s.session(conn, "live")
+		fh := holder.create("f", "content")
+		sid := lockOf(holder.ok(putfh(fh), lock(2, 0, 10, holder.openForWriting("f"), "l"))[1])
+		for _, c := range []*client{s.session(new(deadConn), "dead 1"), s.session(new(deadConn), "dead 2"), live} {
+			c.want(errDenied, putfh(fh), lock(4, 0, 10, c.openForWriting("f"), "l"))
+		}
+		defer s.run()()
+		holder.ok(putfh(fh), locku(0, 10, sid))
+		go s.f.WatchTurns(t.Context(), s.propose)
+		select {
+		case <-conn.calls:
+		case <-time.After(600 * time.Millisecond):
+			t.Error("the live waiter is not told that the lock is free")
+		}
+	})
+}

@@ -1,0 +1,247 @@
+package state
+
+import (
+	"holdfast/internal/nfs/rangelock"
+	"holdfast/internal/volume"
+)
+
+// maxHandleBytes is NFS4_FHSIZE.
+const maxHandleBytes = 128
+
+// Lock is LOCK (RFC 8881 section 18.10): NFS4ERR_DENIED with the lock in the way, NFS4ERR_DEADLOCK,
+// NFS4ERR_INVAL for a bad type or range, NFS4ERR_OPENMODE, NFS4ERR_GRACE, NFS4ERR_NO_GRACE,
+// NFS4ERR_DELAY at the limits, and the stateid errors.
+func (t *Tables) Lock(kv KV, a *LockArgs) (LockResult, Status) {
+	r, ok := rangelock.FromOffset(a.Offset, a.Length)
+	if !ok || !a.Type.Valid() || a.NewOwner && len(a.Owner) > t.limits.OwnerBytes {
+		return LockResult{}, ErrInval
+	}
+	o, l, st := t.resolve(a.Client, a.Ino, a.StateID)
+	if st != OK {
+		return LockResult{}, st
+	}
+	if a.NewOwner != (l == nil) {
+		return LockResult{}, ErrBadStateID // an open stateid for a lock stateid, or the other way round
+	}
+	if st := t.mayLock(o.client, a.Reclaim); st != OK {
+		return LockResult{}, st
+	}
+	if need := lockNeeds(a.Type); need&^o.access != 0 {
+		return LockResult{}, ErrOpenMode
+	}
+	var owner *lockOwner
+	name := string(a.Owner)
+	if l != nil {
+		owner, name = l.owner, l.owner.owner
+	} else if owner = o.client.lockOwners[name]; owner != nil {
+		// The owner may be known from this open already: RFC 8881 section 9.5 has the client say
+		// new_lock_owner again, harmlessly.
+		l = t.lockOf[ownerOnOpen{o, owner}]
+	}
+	waits := a.Type.waits() && a.Queue
+	var tell []Waiter
+	if waits {
+		tell = t.passLate(kv, o.file, o.client.id, name)
+	}
+	var inTheWay Denied
+	held, ok := o.file.conflict(owner, r, a.Type.write())
+	if ok {
+		o.file.contest(held.Owner)
+		inTheWay = denied(held)
+	} else if waits {
+		inTheWay, ok = t.ahead(o.file, o.client.id, name, r, a.Type.write())
+	}
+	if ok {
+		st := ErrDenied
+		if waits {
+			var more []Waiter
+			more, st = t.wait(kv, o.file, o.client, name, a)
+			tell = append(tell, more...)
+		}
+		return LockResult{Denied: inTheWay, Notify: tell}, st
+	}
+	c := o.client
+	if l == nil && (c.lockStates >= t.limits.LocksPerClient || len(t.locks) >= t.limits.Locks) {
+		t.refuse(LimitLocks)
+		return LockResult{Notify: tell}, ErrDelay
+	}
+	if !t.roomForRanges(c, 2) || l == nil && !t.room(c.host, lockStateBytes+lockOwnerBytes+len(name)) {
+		return LockResult{Notify: tell}, ErrDelay
+	}
+	if l == nil {
+		l = t.newLockState(kv, o, owner, name)
+	} else {
+		l.seqid = nextSeqid(l.seqid)
+	}
+	t.putLockState(kv, l)
+	t.changes.Reset()
+	o.file.locks.Lock(l.owner, r, a.Type.write(), &t.changes)
+	shrunk := len(t.changes.Removed) > 0
+	t.mirrorRanges(kv, o.file, c)
+	turn := t.forget(kv, o.file, c.id, name)
+	if shrunk || turn { // a downgrade lets others in, and so may what it got in its turn
+		tell = append(tell, t.wake(kv, o.file)...)
+	}
+	return LockResult{StateID: l.stateID(), Notify: tell}, OK
+}
+
+// lockNeeds returns the share access that the open behind a lock must have (RFC 8881 section
+// 18.10.3).
+func lockNeeds(typ LockType) uint32 {
+	if typ.write() {
+		return AccessWrite
+	}
+	return AccessRead
+}
+
+func orNobody(o *lockOwner) *lockOwner {
+	if o == nil {
+		return nobody
+	}
+	return o
+}
+
+func denied(l rangelock.Lock[*lockOwner]) Denied {
+	typ := LockRead
+	if l.Write {
+		typ = LockWrite
+	}
+	return Denied{Offset: l.Start, Length: l.Length(), Type: typ, Client: l.Owner.client.id, Owner: l.Owner.owner}
+}
+
+// TestLock is LOCKT (RFC 8881 section 18.11): ErrDenied and the conflicting lock, or OK. The lock
+// of a courtesy client does not count, because LOCK would succeed, but a mere test does not revoke
+// it.
+func (t *Tables) TestLock(client ClientID, ino volume.Ino, typ LockType, offset, length uint64, owner []byte) (Denied, Status) {
+	r, ok := rangelock.FromOffset(offset, length)
+	if !ok || !typ.Valid() || len(owner) > t.limits.OwnerBytes {
+		return Denied{}, ErrInval
+	}
+	c := t.clients[client]
+	if c == nil {
+		return Denied{}, ErrStaleClientID
+	}
+	if t.grace {
+		return Denied{}, ErrGrace
+	}
+	f := t.files[ino]
+	if f == nil {
+		return Denied{}, OK
+	}
+	if held, ok := f.conflict(c.lockOwners[string(owner)], r, typ.write()); ok && held.Owner.client.lapsed == 0 {
+		return denied(held), ErrDenied
+	}
+	return Denied{}, OK
+}
+
+// Unlock is LOCKU (RFC 8881 section 18.12). Unlocking what is not locked is no error. NFS4ERR_DELAY
+// is for a split beyond the limit.
+func (t *Tables) Unlock(kv KV, client ClientID, ino volume.Ino, sid StateID, offset, length uint64) (StateID, []Waiter, Status) {
+	r, ok := rangelock.FromOffset(offset, length)
+	if !ok {
+		return StateID{}, nil, ErrInval
+	}
+	o, l, st := t.resolve(client, ino, sid)
+	if st != OK {
+		return StateID{}, nil, st
+	}
+	if l == nil {
+		return StateID{}, nil, ErrBadStateID
+	}
+	if !t.roomForRanges(o.client, 1) && o.file.locks.Splits(l.owner, r) {
+		return StateID{}, nil, ErrDelay
+	}
+	l.seqid = nextSeqid(l.seqid)
+	t.putLockState(kv, l)
+	t.changes.Reset()
+	o.file.locks.Unlock(l.owner, r, &t.changes)
+	t.mirrorRanges(kv, o.file, o.client)
+	return l.stateID(), t.wake(kv, o.file), OK
+}
+
+// newLockState makes a lock state, and its owner if that is nil.
+func (t *Tables) newLockState(kv KV, o *open, owner *lockOwner, name string) *lockState {
+	if owner == nil {
+		owner = &lockOwner{id: t.take(), client: o.client, owner: name}
+	}
+	l := &lockState{id: t.take(), open: o, owner: owner, seqid: 1}
+	t.addLockState(l)
+	t.putMeta(kv)
+	return l
+}
+
+// addLockState enters a lock state and its owner into the indexes.
+func (t *Tables) addLockState(l *lockState) {
+	c := l.open.client
+	c.lockOwners[l.owner.owner] = l.owner
+	c.lockStates++
+	if l.owner.states++; l.owner.states == 1 {
+		t.charge(c, lockOwnerBytes+len(l.owner.owner))
+	}
+	t.charge(c, lockStateBytes)
+	l.at = len(l.open.locks)
+	l.open.locks = append(l.open.locks, l)
+	t.locks[l.id] = l
+	t.lockOf[ownerOnOpen{l.open, l.owner}] = l
+	t.holders[ownerOnFile{l.open.file, l.owner}]++
+}
+
+// dropLockState removes a lock state and the owner's locks on the file. Where the owner has another
+// lock state on the same file, through another open, the locks stay for that one: nobody can tell
+// through which they were made, and a lock kept too long excludes, one lost too early corrupts.
+func (t *Tables) dropLockState(kv KV, l *lockState) {
+	o, owner, c := l.open, l.owner, l.open.client
+	last := o.locks[len(o.locks)-1]
+	o.locks[l.at], last.at = last, l.at
+	o.locks[len(o.locks)-1] = nil
+	o.locks = o.locks[:len(o.locks)-1]
+	owner.states--
+	c.lockStates--
+	delete(t.locks, l.id)
+	delete(t.lockOf, ownerOnOpen{o, owner})
+	kv.Del(t.lockKey(l.id))
+	if uncount(t.holders, ownerOnFile{o.file, owner}) {
+		t.changes.Reset()
+		o.file.locks.Drop(owner, &t.changes)
+		t.mirrorRanges(kv, o.file, c)
+	}
+	t.charge(c, -lockStateBytes)
+	if owner.states == 0 {
+		t.charge(c, -lockOwnerBytes-len(owner.owner))
+		delete(c.lockOwners, owner.owner)
+	}
+}
+
+// uncount takes one from a count, and reports whether that was the last.
+func uncount[K comparable](counts map[K]int32, k K) bool {
+	if counts[k] > 1 {
+		counts[k]--
+		return false
+	}
+	delete(counts, k)
+	return true
+}
+
+// mirrorRanges writes t.changes, all of one client, to the KV.
+func (t *Tables) mirrorRanges(kv KV, f *file, c *client) {
+	for _, l := range t.changes.Removed {
+		kv.Del(t.rangeKey(f.ino, l.Owner.id, l.Start))
+	}
+	for _, l := range t.changes.Added {
+		t.putRange(kv, f.ino, l)
+	}
+	t.countRanges(c, len(t.changes.Added)-len(t.changes.Removed))
+}
+
+func (t *Tables) countRanges(c *client, n int) {
+	t.charge(c, n*rangeBytes)
+	c.ranges += n
+	t.ranges += n
+}
+
+func (t *Tables) roomForRanges(c *client, n int) bool {
+	if c.ranges+n > t.limits.LocksPerClient || t.ranges+n > t.limits.Locks {
+		return t.refuse(LimitLocks)
+	}
+	return t.room(c.host, n*rangeBytes)
+}

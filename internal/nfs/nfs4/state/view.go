@@ -1,0 +1,182 @@
+package state
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+
+	"holdfast/internal/nfs/rangelock"
+	"holdfast/internal/volume"
+)
+
+// ClientView is one client for a status display.
+type ClientView struct {
+	ID              ClientID
+	Owner           string
+	Addr, Impl      string
+	Principal       Principal
+	Confirmed       bool
+	ReclaimComplete bool
+	Sessions        []SessionView
+	Opens, Locks    int
+	Delegations     int
+	// Lapsed is when the lease of a courtesy client ran out, in nanoseconds since the epoch; 0 of
+	// others.
+	Lapsed int64
+	// V3 says that it is one of NFSv3, which is known by its locks alone. Owner is its host name.
+	V3 bool
+}
+
+// SessionView is one session.
+type SessionView struct {
+	ID         SessionID
+	Slots      uint32
+	ReplyBytes int // recorded
+	BackChan   bool
+}
+
+// Clients returns all clients, by id, those of NFSv3 last.
+func (t *Tables) Clients() []ClientView {
+	out := make([]ClientView, 0, len(t.clients))
+	for _, c := range t.sortedClients() {
+		v := ClientView{
+			ID: c.id, Owner: c.owner, Addr: c.addr, Impl: c.impl, Principal: c.principal,
+			Confirmed: c.confirmed, ReclaimComplete: c.reclaimComplete, Opens: len(c.opens), Locks: c.ranges, Lapsed: c.lapsed,
+			Delegations: c.delegated(),
+		}
+		for _, s := range c.sessions {
+			sv := SessionView{ID: s.id, Slots: uint32(len(s.slots)), BackChan: s.flags&SessionBackChan != 0}
+			for _, sl := range s.slots {
+				sv.ReplyBytes += len(sl.reply())
+			}
+			v.Sessions = append(v.Sessions, sv)
+		}
+		out = append(out, v)
+	}
+	for _, c := range t.sortedV3() {
+		out = append(out, ClientView{ID: c.id, Owner: c.owner, Addr: c.addr, Confirmed: true, Opens: len(c.v3.shares), Locks: c.ranges, V3: true})
+	}
+	return out
+}
+
+// Kind is what a LockView shows.
+type Kind uint8
+
+// The values of Kind.
+const (
+	KindLock Kind = iota
+	// KindShare is a share reservation of NLM, or an open of NFSv4 that denies something.
+	KindShare
+	// KindDelegation has LockWrite as its Type if it is a write delegation.
+	KindDelegation
+)
+
+// LockView is something that can keep a client out of a file, or a wait for a lock. Length is all
+// ones for a lock to the end of file.
+type LockView struct {
+	Kind Kind
+	// Access and Deny are those of a share reservation.
+	Access, Deny uint32
+	// Recalled says that a delegation is being recalled.
+	Recalled       bool
+	Client         ClientID
+	Owner          string
+	Ino            volume.Ino
+	Type           LockType
+	Offset, Length uint64
+	// Waits says that the client waits for the lock, which For has, or has the first right to.
+	Waits bool
+	For   ClientID
+}
+
+func (t *Tables) sortedFiles() []*file {
+	out := make([]*file, 0, len(t.files))
+	for _, f := range t.files {
+		out = append(out, f)
+	}
+	slices.SortFunc(out, func(a, b *file) int { return cmp.Compare(a.ino, b.ino) })
+	return out
+}
+
+// Locks returns all locks, by inode, then offset. Who waits for locks of a file follows, first come
+// first.
+func (t *Tables) Locks() []LockView {
+	var out []LockView
+	for _, f := range t.sortedFiles() {
+		first := len(out)
+		for l := range f.locks.All() {
+			d := denied(l)
+			out = append(out, LockView{Client: d.Client, Owner: d.Owner, Ino: f.ino, Type: d.Type, Offset: d.Offset, Length: d.Length})
+		}
+		slices.SortStableFunc(out[first:], func(a, b LockView) int { return cmp.Compare(a.Offset, b.Offset) })
+		out = append(out, t.waitsFor(f)...)
+	}
+	return out
+}
+
+// Reservations returns the share reservations and delegations, by inode, then age.
+func (t *Tables) Reservations() []LockView {
+	byID := make(map[uint64]LockView)
+	for _, o := range t.opens {
+		if o.deny != 0 {
+			byID[o.id] = LockView{Kind: KindShare, Client: o.client.id, Ino: o.file.ino, Access: o.access, Deny: o.deny}
+		}
+	}
+	for _, c := range t.v3 {
+		for _, s := range c.v3.shares {
+			byID[s.id] = LockView{Kind: KindShare, Client: c.id, Ino: s.file.ino, Access: s.access, Deny: s.deny}
+		}
+	}
+	for _, d := range t.delegations {
+		if d.file == nil {
+			continue
+		}
+		v := LockView{Kind: KindDelegation, Client: d.client.id, Ino: d.file.ino, Type: LockRead, Recalled: d.phase == recalled}
+		if d.write {
+			v.Type = LockWrite
+		}
+		byID[d.id] = v
+	}
+	var out []LockView
+	for _, id := range slices.Sorted(maps.Keys(byID)) {
+		out = append(out, byID[id])
+	}
+	slices.SortStableFunc(out, func(a, b LockView) int { return cmp.Compare(a.Ino, b.Ino) })
+	return out
+}
+
+// waitsFor returns who waits for locks of a file, and for whom.
+func (t *Tables) waitsFor(f *file) []LockView {
+	type wait struct {
+		id uint64
+		LockView
+	}
+	var all []wait
+	add := func(id uint64, c *client, owner string, l *lockOwner, r rangelock.Range, write bool) {
+		v := LockView{Client: c.id, Owner: owner, Ino: f.ino, Type: LockRead, Offset: r.Start, Length: r.Length(), Waits: true}
+		if write {
+			v.Type = LockWrite
+		}
+		if held, ok := f.locks.Conflict(orNobody(l), r, write); ok {
+			v.For = held.Owner.client.id
+		} else if d, ok := t.ahead(f, c.id, owner, r, write); ok {
+			v.For = d.Client
+		}
+		all = append(all, wait{id, v})
+	}
+	for _, w := range f.queue {
+		if !w.granted {
+			add(w.id, w.owner.client, w.owner.owner, w.owner, span(w.offset, w.length), w.write)
+		}
+	}
+	for _, w := range f.waiters {
+		c := t.clients[w.Client]
+		add(w.ID, c, w.Owner, c.lockOwners[w.Owner], w.wants, w.Type.write())
+	}
+	slices.SortFunc(all, func(a, b wait) int { return cmp.Compare(a.id, b.id) })
+	var out []LockView
+	for _, w := range all {
+		out = append(out, w.LockView)
+	}
+	return out
+}

@@ -1,0 +1,51 @@
+package nfs4
+
+import "holdfast/internal/wire/nfsstatus"
+
+// status is the same type as the filesystem's errors, which need no translation.
+type status = nfsstatus.Status
+
+// The statuses that operations return, beside those of the filesystem.
+const (
+	statusOK             = nfsstatus.OK
+	errInval             = nfsstatus.ErrInval
+	errNotSupp           = nfsstatus.ErrNotSupp
+	errStale             = nfsstatus.ErrStale
+	errDelay             = nfsstatus.ErrDelay
+	errTooSmall          = nfsstatus.ErrTooSmall
+	errSame              = nfsstatus.ErrSame
+	errConnNotBound      = nfsstatus.ErrConnNotBound
+	errDenied            = nfsstatus.ErrDenied
+	errShareDenied       = nfsstatus.ErrShareDenied
+	errNoFileHandle      = nfsstatus.ErrNoFileHandle
+	errMinorVersMismatch = nfsstatus.ErrMinorVersMismatch
+	errOldStateid        = nfsstatus.ErrOldStateID
+	errBadStateid        = nfsstatus.ErrBadStateID
+	errNotSame           = nfsstatus.ErrNotSame
+	errRestoreFH         = nfsstatus.ErrRestoreFH
+	errAttrNotSupp       = nfsstatus.ErrAttrNotSupp
+	errNoGrace           = nfsstatus.ErrNoGrace
+	errBadXDR            = nfsstatus.ErrBadXDR
+	errOpenMode          = nfsstatus.ErrOpenMode
+	errBadOwner          = nfsstatus.ErrBadOwner
+	errBadChar           = nfsstatus.ErrBadChar
+	errBadName           = nfsstatus.ErrBadName
+	errOpIllegal         = nfsstatus.ErrOpIllegal
+	errBadSession        = nfsstatus.ErrBadSession
+	errBadSlot           = nfsstatus.ErrBadSlot
+	errLayoutUnavailable = nfsstatus.ErrLayoutUnavailable
+	errSequencePos       = nfsstatus.ErrSequencePos
+	errReqTooBig         = nfsstatus.ErrReqTooBig
+	errRepTooBig         = nfsstatus.ErrRepTooBig
+	errRepTooBigToCache  = nfsstatus.ErrRepTooBigToCache
+	errRetryUncachedRep  = nfsstatus.ErrRetryUncachedRep
+	errTooManyOps        = nfsstatus.ErrTooManyOps
+	errOpNotInSession    = nfsstatus.ErrOpNotInSession
+	errClientIDBusy      = nfsstatus.ErrClientIDBusy
+	errEncrAlgUnsupp     = nfsstatus.ErrEncrAlgUnsupp
+	errNotOnlyOp         = nfsstatus.ErrNotOnlyOp
+	errWrongType         = nfsstatus.ErrWrongType
+	errUnionNotSupp      = nfsstatus.ErrUnionNotSupp
+	errSeqMisordered     = nfsstatus.ErrSeqMisordered
+	errSeqFalseRetry     = nfsstatus.ErrSeqFalseRetry
+)

@@ -1,0 +1,24 @@
+package nfs4
+
+import (
+	"holdfast/internal/nfs/nfs4/state"
+	"holdfast/internal/volume"
+)
+
+// Clients lists the clients that the volume knows, by id, for status displays.
+func (p *Program) Clients(v *volume.Volume) (out []state.ClientView) {
+	v.View(func(*volume.Tx) { out = p.tables.Clients() })
+	return out
+}
+
+// Budget returns how many bytes clients can make the volume hold.
+func (p *Program) Budget(v *volume.Volume) (limit uint64) {
+	v.View(func(*volume.Tx) { limit, _ = p.tables.Budget() })
+	return limit
+}
+
+// Locks lists all share reservations and delegations, then all byte-range locks with their waiters.
+func (p *Program) Locks(v *volume.Volume) (out []state.LockView) {
+	v.View(func(*volume.Tx) { out = append(p.tables.Reservations(), p.tables.Locks()...) })
+	return out
+}

@@ -1,0 +1,96 @@
+package nlm
+
+import (
+	"fmt"
+	"testing"
+
+	"holdfast/internal/nfs/nfs4/state"
+	"holdfast/internal/volume"
+	"holdfast/internal/wire/rpc"
+	"holdfast/internal/wire/xdr"
+)
+
+func (s *server) chmod(mode uint32) {
+	s.t.Helper()
+	e := xdr.NewEncoder(nil)
+	e.Opaque(s.fh)
+	for _, word := range []uint32{1, mode, 0, 0, 0, 0, 0, 0} { // sattr3 with a mode, and no guard
+		e.Uint32(word)
+	}
+	if st := xdr.NewDecoder(s.log(rpc.ProgNFS, 3, 2, e.Bytes())).Uint32(); st != 0 {
+		s.t.Fatalf("chmod: status %d", st)
+	}
+}
+
+// ask sends a call about the whole file and returns its status. A share reservation denies all.
+func (s *server) ask(proc, access uint32) status {
+	s.t.Helper()
+	plain, message := direct(proc)
+	e := xdr.NewEncoder(nil)
+	e.String("cookie")
+	if plain == procLock || plain == procNMLock {
+		e.Bool(false)
+	}
+	if plain != procShare {
+		e.Bool(access == state.AccessWrite)
+	}
+	e.String("host")
+	e.Opaque(s.fh)
+	e.String("owner")
+	if plain == procShare {
+		e.Uint32(state.DenyBoth)
+		e.Uint32(access)
+	}
+	e.Fixed(make([]byte, 28))
+	caller := s.newCaller(0, nil)
+	s.p.caller.Store(caller)
+	results := s.log(rpc.ProgNLM, Version, proc, e.Bytes())
+	if message {
+		results = (<-caller.messages).args
+	}
+	d := xdr.NewDecoder(results)
+	d.Opaque(maxObjectBytes)
+	return status(d.Uint32())
+}
+
+func TestAccess(t *testing.T) {
+	const uid = 7 // the file belongs to root
+	for _, tc := range []struct {
+		name   string
+		mode   uint32
+		uid    uint32
+		ro     bool
+		squash volume.SquashMode
+		// The answers to a request for reading, for writing, and for neither.
+		read, write, neither status
+	}{
+		{"no permission", 0o600, uid, false, volume.SquashNone, failed, failed, failed},
+		{"no permission, ro", 0o600, uid, true, volume.SquashNone, failed, readOnlyFS, failed},
+		{"may read", 0o604, uid, false, volume.SquashNone, granted, failed, granted},
+		{"may write", 0o602, uid, false, volume.SquashNone, failed, granted, granted},
+		{"may write, ro", 0o602, uid, true, volume.SquashNone, failed, readOnlyFS, failed},
+		{"may do both, ro", 0o606, uid, true, volume.SquashNone, granted, readOnlyFS, granted},
+		{"the owner", 0, 0, false, volume.SquashNone, granted, granted, granted},
+		{"squashed root", 0o600, 0, false, volume.SquashRoot, failed, failed, failed},
+	} {
+		type request struct{ proc, access uint32 }
+		wants := map[request]status{{procShare, 0}: tc.neither}
+		for _, proc := range []uint32{procLock, procLock + messageStep, procNMLock, procShare} {
+			wants[request{proc, state.AccessRead}], wants[request{proc, state.AccessWrite}] = tc.read, tc.write
+		}
+		for _, proc := range []uint32{procTest, procTestMsg} {
+			wants[request{proc, state.AccessRead}], wants[request{proc, state.AccessWrite}] = tc.neither, tc.neither
+		}
+		for r, want := range wants {
+			t.Run(fmt.Sprintf("%s/%s/%d", tc.name, ProcedureNames[r.proc], r.access), func(t *testing.T) {
+				s := newest(t)
+				s.chmod(tc.mode)
+				s.auth.UID, s.auth.GID = tc.uid, tc.uid
+				s.rule.ReadOnly, s.rule.Squash, s.rule.AnonUID, s.rule.AnonGID = tc.ro, tc.squash, 65534, 65534
+				if got := s.ask(r.proc, r.access); got != want {
+					t.Errorf("status %d, want %d", got, want)
+				}
+			})
+		}
+	}
+}

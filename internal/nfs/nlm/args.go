@@ -1,0 +1,81 @@
+package nlm
+
+import (
+	"holdfast/internal/nfs/nfs4/state"
+	"holdfast/internal/volume"
+	"holdfast/internal/wire/xdr"
+)
+
+// Limits of the protocol.
+const (
+	maxStringBytes = 1024 // LM_MAXSTRLEN
+	maxObjectBytes = 1024 // MAXNETOBJ_SZ
+	maxHandleBytes = 64   // NFS3_FHSIZE
+)
+
+// args are the arguments of any procedure that is about a file. Byte slices alias the request.
+type args struct {
+	cookie    []byte
+	block     bool
+	exclusive bool
+	name      string // caller_name
+	handle    []byte
+	oh        []byte
+	svid      int32
+	offset    uint64
+	length    uint64
+	state     int32
+	mode      uint32 // of a share reservation: what it denies
+	access    uint32
+}
+
+// decode reads the arguments of a procedure of those without a reply of their own or with one,
+// which have the same. It reports whether they are well-formed.
+func (a *args) decode(proc uint32, b []byte) bool {
+	d := xdr.NewDecoder(b)
+	a.cookie = d.Opaque(maxObjectBytes)
+	if proc == procLock || proc == procCancel || proc == procNMLock {
+		a.block = d.Bool()
+	}
+	if proc != procUnlock && proc != procShare && proc != procUnshare {
+		a.exclusive = d.Bool()
+	}
+	a.name = d.String(maxStringBytes)
+	a.handle = d.Opaque(maxHandleBytes)
+	a.oh = d.Opaque(maxObjectBytes)
+	if proc == procShare || proc == procUnshare {
+		a.mode, a.access = d.Uint32(), d.Uint32()
+		return d.Err() == nil
+	}
+	a.svid = int32(d.Uint32())
+	a.offset, a.length = d.Uint64(), d.Uint64()
+	if proc == procLock || proc == procNMLock {
+		d.Bool() // reclaim: it makes no difference, as nothing is ever lost
+		a.state = int32(d.Uint32())
+	}
+	return d.Err() == nil
+}
+
+// lock is the lock that the arguments name, of an inode.
+func (a *args) lock(addr string, ino volume.Ino) state.V3Lock {
+	return state.V3Lock{
+		V3Owner: state.V3Owner{Addr: addr, Name: a.name, Svid: a.svid}, Ino: ino, Write: a.exclusive, Offset: a.offset, Length: a.length,
+	}
+}
+
+// share is the share reservation that the arguments name.
+func (a *args) share(addr string, ino volume.Ino) *state.V3Share {
+	return &state.V3Share{Addr: addr, Name: a.name, Ino: ino, OH: a.oh, Access: a.access, Deny: a.mode}
+}
+
+// notice is what a client says of its restart: NLM_FREE_ALL and SM_NOTIFY have the same arguments.
+type notice struct {
+	name  string
+	state int32
+}
+
+func decodeNotice(b []byte) (n notice, ok bool) {
+	d := xdr.NewDecoder(b)
+	n.name, n.state = d.String(maxStringBytes), int32(d.Uint32())
+	return n, d.Err() == nil
+}

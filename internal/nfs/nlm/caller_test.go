@@ -1,0 +1,305 @@
+package nlm
+
+import (
+	"bytes"
+	"context"
+	"encoding/binary"
+	"errors"
+	"log/slog"
+	"net"
+	"net/netip"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/buildbarn/go-xdr/pkg/protocols/nlm"
+
+	"holdfast/internal/nfs/nfs4/state"
+	"holdfast/internal/volume"
+	"holdfast/internal/wire/rpc"
+	"holdfast/internal/wire/xdr"
+)
+
+// lockd is a client's lock manager, and its port mapper at the same port.
+type lockd struct {
+	port   uint16
+	calls  chan rpc.Call
+	answer chan nlm.Nlm4Stats // to the calls that need one
+	state  atomic.Int32       // of its status monitor; 0: there is none
+	dead   atomic.Bool        // its connections stay open, and nothing is answered
+}
+
+func newLockd(t *testing.T) *lockd {
+	t.Helper()
+	ln, err := net.Listen("tcp4", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	l := &lockd{port: ln.Addr().(*net.TCPAddr).AddrPort().Port(), calls: make(chan rpc.Call, 8), answer: make(chan nlm.Nlm4Stats, 8)}
+	s := rpc.NewServer(rpc.ServerConfig{Conn: rpc.ConnConfig{Handler: l}})
+	done := make(chan struct{})
+	ctx, cancel := context.WithCancel(t.Context())
+	go func() {
+		defer close(done)
+		_ = s.Serve(ctx, ln) // the test sees that nobody answers
+	}()
+	t.Cleanup(func() { cancel(); <-done })
+	return l
+}
+
+func (l *lockd) Handle(c *rpc.Conn, rec rpc.Record) {
+	defer rec.Done()
+	var call rpc.Call
+	if err := rpc.ParseCall(bytes.Clone(rec.Bytes()), &call); err != nil {
+		c.Fail(err)
+		return
+	}
+	var e xdr.Encoder
+	rpc.AppendAccepted(&e, call.XID, rpc.Success)
+	state := l.state.Load()
+	switch {
+	case call.Prog == rpc.ProgPortmap && binary.BigEndian.Uint32(call.Args) == rpc.ProgNSM && state == 0:
+		e.Uint32(0)
+	case call.Prog == rpc.ProgPortmap:
+		e.Uint32(uint32(l.port))
+	case call.Prog == rpc.ProgNSM:
+		e.Uint32(0)
+		e.Uint32(uint32(state))
+	}
+	if l.dead.Load() {
+		return
+	}
+	if call.Prog != rpc.ProgNLM || call.Proc == procNull {
+		_ = c.Send(e.Bytes())
+		return
+	}
+	l.calls <- call
+	if call.Proc == procGranted {
+		e.Opaque(nil)
+		e.Uint32(uint32(<-l.answer))
+		_ = c.Send(e.Bytes())
+	}
+}
+
+func (l *lockd) next(t *testing.T) rpc.Call {
+	t.Helper()
+	select {
+	case c := <-l.calls:
+		return c
+	case <-time.After(10 * time.Second):
+		t.Fatal("nobody called the client")
+		return rpc.Call{}
+	}
+}
+
+// lead runs a Caller, as a leader does, and returns what ends it. Each command that it has logged
+// is told to applied.
+func (s *server) lead(port uint16, applied chan<- byte) (stop func()) {
+	return s.run(s.newCaller(port, applied))
+}
+
+func (s *server) newCaller(port uint16, applied chan<- byte) *Caller {
+	return NewCaller(s.p, CallerConfig{
+		Volume: s.v, MapperPort: port, Log: slog.New(slog.DiscardHandler),
+		From: func() []netip.Addr { return []netip.Addr{netip.MustParseAddr("127.0.0.1")} },
+		Propose: func(command []byte) error {
+			s.apply(&volume.Entry{Kind: volume.EntryCommand, Payload: volume.CommandPayload(rpc.ProgNLM, Version, command)})
+			applied <- command[0]
+			return nil
+		},
+	})
+}
+
+func (s *server) run(c *Caller) (stop func()) {
+	s.p.caller.Store(c) // as Run does, some time
+	ctx, cancel := context.WithCancel(s.t.Context())
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		c.Run(ctx)
+	}()
+	return func() { cancel(); <-done }
+}
+
+// A client that waits is called when its lock is there, by the next leader too if the first could
+// not; once it has heard, it is not called again.
+func TestGranted(t *testing.T) {
+	s, client, applied := newest(t), newLockd(t), make(chan byte, 1)
+	s.locks("a", 1, false)
+	s.locks("b", 4, true)
+	s.unlocks("a", 1)
+	stop := s.lead(client.port, applied) // it finds the lock granted already
+	call := client.next(t)
+	var args nlm.Nlm4Testargs
+	if n, err := args.ReadFrom(bytes.NewReader(call.Args)); err != nil || int(n) != len(call.Args) {
+		t.Fatal(err)
+	}
+	if l := args.Alock; call.Proc != procGranted || !args.Exclusive || l.CallerName != "b" || l.Svid != 4 || !bytes.Equal(l.Fh, s.fh) || string(l.Oh) != "b" {
+		t.Errorf("procedure %d with %+v", call.Proc, args)
+	}
+	client.answer <- nlm.NLM4_DENIED // an earlier leader has told it
+	if got := <-applied; got != commandTold {
+		t.Errorf("command %d", got)
+	}
+	s.locks("a", 1, true)
+	s.unlocks("b", 4)
+	if call := client.next(t); call.Proc != procGranted {
+		t.Errorf("procedure %d", call.Proc)
+	}
+	client.answer <- nlm.NLM4_GRANTED
+	<-applied
+	stop()
+	if g := s.p.nfs4.GrantsV3(s.v); len(g) > 0 {
+		t.Errorf("still to be told: %+v", g)
+	}
+	wantStat(t, "the lock that was granted", s.locks("b", 1, false), nlm.NLM4_DENIED)
+}
+
+// A client that went while it waited does not keep others from the lock.
+func TestNotThere(t *testing.T) {
+	s, applied := newest(t), make(chan byte, 1)
+	ln, err := net.Listen("tcp4", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	port := ln.Addr().(*net.TCPAddr).AddrPort().Port()
+	if err := ln.Close(); err != nil {
+		t.Fatal(err)
+	}
+	c := s.newCaller(port, applied)
+	c.patience = 0
+	// No client can be called, so b would lose its grant next. Only the first command is logged.
+	var logged atomic.Bool
+	propose := c.cfg.Propose
+	c.cfg.Propose = func(command []byte) error {
+		if logged.Swap(true) {
+			return errors.New("the log is closed")
+		}
+		return propose(command)
+	}
+	stop := s.run(c)
+	defer stop()
+	// Of a lock that is there when the leader begins the client may have heard.
+	s.locks("a", 1, false)
+	s.locks("gone", 1, true)
+	s.locks("b", 1, true)
+	s.unlocks("a", 1)
+	if got := <-applied; got != commandTakeBack {
+		t.Fatalf("command %d", got)
+	}
+	if g := s.p.nfs4.GrantsV3(s.v); len(g) != 1 || g[0].Name != "b" {
+		t.Errorf("grants %+v, want b's", g)
+	}
+}
+
+// What is asked for by a message is answered by a call.
+func TestMessages(t *testing.T) {
+	s, client := newest(t), newLockd(t)
+	stop := s.lead(client.port, nil)
+	defer stop()
+	lock := encode(t, &nlm.Nlm4Lockargs{Cookie: []byte("cookie"), Exclusive: true, Alock: s.lock("mac", 1)})
+	if results := s.log(rpc.ProgNLM, Version, procLock+messageStep, lock); len(results) > 0 {
+		t.Errorf("a message has results: %x", results)
+	}
+	call := client.next(t)
+	if call.Proc != 12 {
+		t.Errorf("procedure %d, want NLM_LOCK_RES", call.Proc)
+	}
+	wantStat(t, "lock", s.result(call.Args), nlm.NLM4_GRANTED)
+	s.read(procTestMsg, encode(t, &nlm.Nlm4Testargs{Cookie: []byte("cookie"), Alock: s.lock("b", 1)}))
+	var res nlm.Nlm4Testres
+	if call = client.next(t); call.Proc != 11 {
+		t.Errorf("procedure %d, want NLM_TEST_RES", call.Proc)
+	}
+	if _, err := res.ReadFrom(bytes.NewReader(call.Args)); err != nil {
+		t.Fatal(err)
+	}
+	if _, held := res.TestStat.(*nlm.Nlm4Testrply_NLM4_DENIED); !held {
+		t.Errorf("test: %+v", res.TestStat)
+	}
+}
+
+// A machine that takes connections and says nothing keeps no other from hearing of its locks.
+func TestSilentClient(t *testing.T) {
+	s, client := newest(t), newLockd(t)
+	// Other tests connect from 127.0.0.2 and so may have the port there.
+	silent, err := net.Listen("tcp4", netip.AddrPortFrom(netip.MustParseAddr("127.0.6.2"), client.port).String())
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer silent.Close() // nobody accepts, but the kernel does
+	stop := s.lead(client.port, make(chan byte, 1))
+	defer stop()
+	s.locks("b", 1, false)
+	well := s.client
+	s.client = netip.MustParseAddrPort("127.0.6.2:700")
+	for svid := range int32(state.DefaultLimits.V3WaitsPerHost) {
+		wantStat(t, "a wait", s.reads("silent", svid), nlm.NLM4_BLOCKED)
+	}
+	wantStat(t, "one too many", s.reads("silent", -1), nlm.NLM4_DENIED_NOLOCKS)
+	for range maxAnswers { // and as many answers that it does not take
+		s.read(procTestMsg, encode(t, &nlm.Nlm4Testargs{Cookie: []byte("cookie"), Alock: s.lock("silent", 1)}))
+	}
+	s.client = well
+	wantStat(t, "a wait behind it", s.reads("c", 1), nlm.NLM4_BLOCKED)
+	began := time.Now()
+	s.unlocks("b", 1)
+	if call := client.next(t); call.Proc != procGranted || time.Since(began) >= callTimeout {
+		t.Errorf("procedure %d after %v", call.Proc, time.Since(began))
+	}
+	client.answer <- nlm.NLM4_GRANTED
+	s.read(procTestMsg, encode(t, &nlm.Nlm4Testargs{Cookie: []byte("cookie"), Alock: s.lock("c", 1)}))
+	if call := client.next(t); call.Proc != procTestRes {
+		t.Errorf("procedure %d, want NLM_TEST_RES", call.Proc)
+	}
+}
+
+// A grant to a client that has died while it waited goes to the next one that wants it, also if
+// the leader still has a connection to the dead client.
+func TestDeadWaiter(t *testing.T) {
+	for name, waits := range map[string]bool{"another client waits": true, "another client tries": false} {
+		t.Run(name, func(t *testing.T) {
+			s, client, applied := newest(t), newLockd(t), make(chan byte, 4)
+			defer s.lead(client.port, applied)()
+			s.read(procTestMsg, encode(t, &nlm.Nlm4Testargs{Cookie: []byte("cookie"), Alock: s.lock("dead", 1)}))
+			client.next(t) // there is a connection now
+			s.locks("a", 1, false)
+			for svid := range int32(3) {
+				s.locks("dead", svid, true)
+			}
+			client.dead.Store(true)
+			s.unlocks("a", 1)
+			s.locks("b", 1, waits)
+			select {
+			case <-applied:
+			case <-time.After(patience / 3):
+				t.Fatal("the dead client keeps the lock")
+			}
+			wantStat(t, "the next client", s.locks("b", 1, false), nlm.NLM4_GRANTED)
+		})
+	}
+}
+
+// TestWaiterBehindFirewall checks that a client that cannot be called, but polls, gets the lock in
+// the end although another one wants it.
+func TestWaiterBehindFirewall(t *testing.T) {
+	s, client, applied := newest(t), newLockd(t), make(chan byte, 4)
+	defer s.lead(client.port, applied)()
+	client.dead.Store(true)
+	// contend lets the polling client wait, and another one ask once the lock is granted.
+	contend := func() {
+		wantStat(t, "the holder", s.locks("a", 1, false), nlm.NLM4_GRANTED)
+		s.locks("polls", 1, true)
+		s.unlocks("a", 1)
+		s.locks("b", 1, false)
+	}
+	contend()
+	<-applied
+	contend()
+	select {
+	case <-applied:
+		t.Fatal("the grant was taken back again")
+	case <-time.After(2 * contestedTimeout):
+	}
+	wantStat(t, "the next poll", s.locks("polls", 1, true), nlm.NLM4_GRANTED)
+}

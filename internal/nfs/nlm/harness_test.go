@@ -1,0 +1,198 @@
+package nlm
+
+import (
+	"bytes"
+	"io"
+	"net/netip"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/buildbarn/go-xdr/pkg/protocols/nlm"
+
+	"holdfast/internal/base/clusterversion"
+	"holdfast/internal/nfs/nfs3"
+	"holdfast/internal/nfs/nfs4"
+	"holdfast/internal/storage/store"
+	"holdfast/internal/volume"
+	"holdfast/internal/wire/rpc"
+	"holdfast/internal/wire/xdr"
+)
+
+const (
+	testVolume = 7
+	testExport = "/data"
+)
+
+// server is a volume whose log is what a test sends. Calls are made and replies read with go-xdr,
+// which shares nothing with this package.
+type server struct {
+	t      *testing.T
+	p      *Program
+	m      *Monitor
+	v      *volume.Volume
+	rule   volume.Rule
+	client netip.AddrPort
+	auth   rpc.Auth
+	root   []byte // of the export
+	fh     []byte // of a file
+
+	mu    sync.Mutex
+	index uint64
+	later time.Duration // than it would be
+	xid   uint32
+}
+
+func newServer(t *testing.T, version uint32) *server {
+	v4, v3 := nfs4.New(nfs4.Config{Volume: testVolume, Name: "test"}), nfs3.New(testVolume)
+	s := &server{t: t, p: New(v3, v4), m: NewMonitor(v4), auth: rpc.Auth{Flavor: rpc.AuthSys}, client: netip.MustParseAddrPort("127.0.0.1:700")}
+	var err error
+	s.v, err = volume.Open(volume.Config{ID: testVolume, Name: "test", Store: store.NewMem(), Programs: []volume.Program{v4, v3, s.p, s.m}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	s.rule = volume.Rule{Export: volume.ExportID(testExport), Squash: volume.SquashNone}
+	s.apply(&volume.Entry{Kind: volume.EntryVersion, Payload: volume.VersionPayload(version, volume.Secret{1})})
+	s.apply(&volume.Entry{Kind: volume.EntryExports, Payload: volume.EncodeExports([]volume.ExportSpec{{Path: testExport, Mode: 0o777}})})
+	s.v.View(func(tx *volume.Tx) {
+		x := tx.Exports()[0]
+		n, _ := tx.Inode(x.Root, 0)
+		s.root = tx.Handles().Append(nil, volume.Handle{Export: s.rule.Export, Ino: x.Root, Gen: n.Gen})
+	})
+	e := xdr.NewEncoder(nil)
+	e.Opaque(s.root)
+	e.String("file")
+	for range 7 { // UNCHECKED, and a sattr3 that sets nothing
+		e.Uint32(0)
+	}
+	d := xdr.NewDecoder(s.log(rpc.ProgNFS, 3, 8, e.Bytes()))
+	if d.Uint32() != 0 || !d.Bool() {
+		t.Fatal("the file was not created")
+	}
+	s.fh = d.Opaque(64)
+	return s
+}
+
+// remove removes the file.
+func (s *server) remove() {
+	s.t.Helper()
+	e := xdr.NewEncoder(nil)
+	e.Opaque(s.root)
+	e.String("file")
+	if st := xdr.NewDecoder(s.log(rpc.ProgNFS, 3, 12, e.Bytes())).Uint32(); st != 0 {
+		s.t.Fatalf("remove the file: status %d", st)
+	}
+}
+
+// ino is the file's number.
+func (s *server) ino() volume.Ino {
+	ino, ok := volume.HandleInode(s.fh)
+	if !ok {
+		s.t.Fatal("the handle names no inode")
+	}
+	return ino
+}
+
+func (s *server) apply(e *volume.Entry) []byte {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.index++
+	e.Time = int64(s.index)*1e9 + int64(s.later)
+	entry := e.Encode()
+	defer clear(entry) // a node uses its memory again
+	reply, err := s.v.Apply(s.index, entry)
+	if err != nil {
+		s.t.Error(err)
+	}
+	return reply
+}
+
+// log sends a call through the log and returns its results.
+func (s *server) log(prog, vers, proc uint32, args []byte) []byte {
+	s.t.Helper()
+	s.xid++
+	return s.again(prog, vers, proc, args)
+}
+
+// again repeats the last call.
+func (s *server) again(prog, vers, proc uint32, args []byte) []byte {
+	s.t.Helper()
+	e := xdr.NewEncoder(nil)
+	rpc.AppendCall(e, s.xid, prog, vers, proc, &s.auth)
+	e.Raw(args)
+	_, results, err := rpc.ParseReply(s.apply(&volume.Entry{Kind: volume.EntryCall, Client: s.client, Rules: []volume.Rule{s.rule}, Payload: e.Bytes()}))
+	if err != nil {
+		s.t.Fatalf("procedure %d: %v", proc, err)
+	}
+	return results
+}
+
+// read executes a call that does not mutate.
+func (s *server) read(proc uint32, args []byte) []byte {
+	s.t.Helper()
+	req := volume.Request{Client: s.client, Rules: []volume.Rule{s.rule}, Call: rpc.Call{Prog: rpc.ProgNLM, Vers: Version, Proc: proc, Auth: s.auth, Args: args}}
+	if s.p.Mutates(&req) {
+		s.t.Fatalf("procedure %d mutates", proc)
+	}
+	e := xdr.NewEncoder(nil)
+	if err := s.v.Read(&req, e); err != nil {
+		s.t.Fatal(err)
+	}
+	_, results, err := rpc.ParseReply(e.Bytes())
+	if err != nil {
+		s.t.Fatal(err)
+	}
+	return results
+}
+
+func encode(t testing.TB, args io.WriterTo) []byte {
+	t.Helper()
+	var b bytes.Buffer
+	if _, err := args.WriteTo(&b); err != nil {
+		t.Fatal(err)
+	}
+	return b.Bytes()
+}
+
+// lock is all of the file, for a process of a machine.
+func (s *server) lock(host string, svid int32) nlm.Nlm4Lock {
+	return nlm.Nlm4Lock{CallerName: host, Fh: s.fh, Oh: []byte(host), Svid: svid}
+}
+
+func (s *server) result(results []byte) nlm.Nlm4Stats {
+	s.t.Helper()
+	var res nlm.Nlm4Res
+	n, err := res.ReadFrom(bytes.NewReader(results))
+	if err != nil || int(n) != len(results) || string(res.Cookie) != "cookie" {
+		s.t.Fatalf("results %x: %+v, %v", results, res, err)
+	}
+	return res.Stat.Stat
+}
+
+func (s *server) locks(host string, svid int32, block bool) nlm.Nlm4Stats {
+	s.t.Helper()
+	return s.result(s.log(rpc.ProgNLM, Version, procLock, encode(s.t, &nlm.Nlm4Lockargs{Cookie: []byte("cookie"), Block: block, Exclusive: true, Alock: s.lock(host, svid), State: 3})))
+}
+
+// reads asks for a shared lock, and waits for it.
+func (s *server) reads(host string, svid int32) nlm.Nlm4Stats {
+	s.t.Helper()
+	return s.result(s.log(rpc.ProgNLM, Version, procLock, encode(s.t, &nlm.Nlm4Lockargs{Cookie: []byte("cookie"), Block: true, Alock: s.lock(host, svid), State: 3})))
+}
+
+func (s *server) unlocks(host string, svid int32) nlm.Nlm4Stats {
+	s.t.Helper()
+	return s.result(s.log(rpc.ProgNLM, Version, procUnlock, encode(s.t, &nlm.Nlm4Unlockargs{Cookie: []byte("cookie"), Alock: s.lock(host, svid)})))
+}
+
+// newest is a server in a cluster whose version has risen.
+func newest(t *testing.T) *server { return newServer(t, clusterversion.Newest) }
+
+// readStat returns how a call without arguments is accepted.
+func readStat(s *server, proc uint32) rpc.AcceptStat {
+	var stat rpc.AcceptStat
+	s.v.View(func(tx *volume.Tx) {
+		stat = s.p.Execute(tx, &volume.Request{Call: rpc.Call{Proc: proc}}, xdr.NewEncoder(nil))
+	})
+	return stat
+}

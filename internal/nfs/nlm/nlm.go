@@ -1,0 +1,452 @@
+// Package nlm is the Network Lock Manager, version 4, by which clients of NFSv3 lock files, and as
+// much of the Network Status Monitor as its server needs (X/Open XNFS, version 3W, chapters 10, 11
+// and 14). The locks themselves are in the tables of package nfs4, where those of NFSv4 are.
+//
+// Locks are part of the replicated state: a new leader has them, so that there is no grace period
+// and no client is ever asked to reclaim. A client that reclaims all the same asks for what it
+// holds, and gets it.
+//
+// Program runs calls. Caller is the leader's: it calls clients back, to tell who waited that the
+// lock is there, and to answer those who ask by messages (NLM_LOCK_MSG and its like, as macOS
+// does).
+package nlm
+
+import (
+	"errors"
+	"fmt"
+	"net/netip"
+	"sync/atomic"
+	"time"
+
+	"holdfast/internal/base/clusterversion"
+	"holdfast/internal/nfs/nfs3"
+	"holdfast/internal/nfs/nfs4"
+	"holdfast/internal/nfs/nfs4/state"
+	"holdfast/internal/volume"
+	"holdfast/internal/wire/rpc"
+	"holdfast/internal/wire/xdr"
+)
+
+// Version is the version of the NLM program that this package speaks, that of NFSv3.
+const Version = 4
+
+// Procedure numbers. A message has the arguments of the procedure that is 5 before it; its results
+// come as a call of the procedure that is 5 after it.
+const (
+	procNull       = 0
+	procTest       = 1
+	procLock       = 2
+	procCancel     = 3
+	procUnlock     = 4
+	procGranted    = 5
+	procTestMsg    = 6
+	procUnlockMsg  = 9
+	procTestRes    = 11
+	procGrantedRes = 15
+	procShare      = 20
+	procUnshare    = 21
+	procNMLock     = 22
+	procFreeAll    = 23
+
+	messageStep = 5
+)
+
+// ProcedureNames are the usual ones, by their numbers.
+var ProcedureNames = [...]string{
+	"NULL", "TEST", "LOCK", "CANCEL", "UNLOCK", "GRANTED", "TEST_MSG", "LOCK_MSG", "CANCEL_MSG", "UNLOCK_MSG", "GRANTED_MSG", "TEST_RES", "LOCK_RES", "CANCEL_RES",
+	"UNLOCK_RES", "GRANTED_RES", "", "", "", "", "SHARE", "UNSHARE", "NM_LOCK", "FREE_ALL",
+}
+
+// status is nlm4_stats.
+type status uint32
+
+// The values of status that are used.
+const (
+	granted       status = 0
+	denied        status = 1
+	deniedNoLocks status = 2
+	blocked       status = 3
+	deniedGrace   status = 4
+	deadlock      status = 5
+	readOnlyFS    status = 6
+	staleHandle   status = 7
+	failed        status = 9
+)
+
+// Program is version 4 of the lock manager, a volume.Program.
+type Program struct {
+	nfs3   *nfs3.Program // has the recorded replies
+	nfs4   *nfs4.Program // has the locks
+	caller atomic.Pointer[Caller]
+}
+
+var (
+	_ volume.Scoped  = (*Program)(nil)
+	_ volume.Changer = (*Program)(nil)
+)
+
+// New returns the lock manager of a volume, whose other programs it works with.
+func New(v3 *nfs3.Program, v4 *nfs4.Program) *Program {
+	p := &Program{nfs3: v3, nfs4: v4}
+	v4.OnGrant(func() {
+		if c := p.caller.Load(); c != nil {
+			c.signal()
+		}
+	})
+	return p
+}
+
+// Number implements volume.Program.
+func (p *Program) Number() (prog, vers uint32) { return rpc.ProgNLM, Version }
+
+// direct returns the procedure that does what a message asks for, and whether proc is a message.
+func direct(proc uint32) (uint32, bool) {
+	if proc >= procTestMsg && proc <= procUnlockMsg {
+		return proc - messageStep, true
+	}
+	return proc, false
+}
+
+// Mutates implements volume.Program.
+func (p *Program) Mutates(req *volume.Request) bool {
+	proc, _ := direct(req.Call.Proc)
+	switch proc {
+	case procFreeAll:
+		return byRoot(req)
+	case procCancel, procUnlock, procUnshare:
+		if byRoot(req) {
+			return true
+		}
+	case procLock, procNMLock, procShare:
+	default:
+		return false
+	}
+	// Who has no access is refused whatever the state is.
+	var a args
+	if !a.decode(proc, req.Call.Args) {
+		return false
+	}
+	export, ok := volume.HandleExport(a.handle)
+	if ok {
+		_, ok = req.Rule(export)
+	}
+	return ok
+}
+
+// byRoot reports whether a call comes from a port that only root of the client's machine may use.
+func byRoot(req *volume.Request) bool {
+	port := req.Client.Port()
+	return port > 0 && port < 1024
+}
+
+// Scope implements volume.Scoped.
+func (p *Program) Scope(req *volume.Request) (s volume.Scope, ok bool) {
+	var a args
+	proc, _ := direct(req.Call.Proc)
+	if proc != procFreeAll && a.decode(proc, req.Call.Args) {
+		if export, ok := volume.HandleExport(a.handle); ok {
+			s.Add(export)
+		}
+	}
+	return s, true
+}
+
+// Changes implements volume.Changer: who has a delegation of a file has to return it before others
+// get an exclusive lock. Without being waited for, Linux asks again after 5 s.
+func (p *Program) Changes(tx *volume.Tx, req *volume.Request, fn func(*volume.Inode)) {
+	var a args
+	proc, _ := direct(req.Call.Proc)
+	if proc != procLock && proc != procNMLock && proc != procShare || !a.decode(proc, req.Call.Args) {
+		return
+	}
+	c := call{p: p, tx: tx, req: req, proc: proc, a: a}
+	writes := a.exclusive || a.access&state.AccessWrite != 0 || a.mode&state.DenyRead != 0
+	if n, st := c.file(); st == granted && (writes || p.nfs4.Written(n.Ino)) {
+		fn(n)
+	}
+}
+
+// Execute implements volume.Program.
+func (p *Program) Execute(tx *volume.Tx, req *volume.Request, reply *xdr.Encoder) rpc.AcceptStat {
+	proc, message := direct(req.Call.Proc)
+	switch {
+	case proc == procNull, proc >= procTestRes && proc <= procGrantedRes: // nobody waits for an answer of these
+		return rpc.Success
+	case proc == procFreeAll:
+		return p.freeAll(tx, req)
+	case proc > procUnlock && proc < procShare || proc > procNMLock:
+		return rpc.ProcUnavail
+	}
+	c := call{p: p, tx: tx, req: req, proc: proc, e: reply}
+	if !c.a.decode(proc, req.Call.Args) {
+		return rpc.GarbageArgs
+	}
+	if message {
+		c.e = xdr.NewEncoder(nil)
+	}
+	if p.Mutates(req) && !tx.ReadOnly() && tx.Version() >= clusterversion.V3Locks {
+		p.nfs3.Once(tx, req, c.e, c.run)
+	} else {
+		c.run()
+	}
+	if h := tx.Hearing(); message && (h == nil || !h.Open()) { // otherwise it is executed again
+		p.answerMessage(req, proc, c.e.Bytes())
+	}
+	return rpc.Success
+}
+
+// freeAll is NLM_FREE_ALL: a machine that is not monitored has restarted. Only root can say so.
+func (p *Program) freeAll(tx *volume.Tx, req *volume.Request) rpc.AcceptStat {
+	n, ok := decodeNotice(req.Call.Args)
+	if !ok {
+		return rpc.GarbageArgs
+	}
+	if byRoot(req) && !tx.ReadOnly() && tx.Version() >= clusterversion.V3Locks {
+		p.nfs4.RestartedV3(tx, address(req), n.name, 0)
+	}
+	return rpc.Success
+}
+
+// call is one call about a file in execution.
+type call struct {
+	p    *Program
+	tx   *volume.Tx
+	req  *volume.Request
+	proc uint32
+	a    args
+	e    *xdr.Encoder
+}
+
+// address is the client's as the tables know it.
+func address(req *volume.Request) string { return clientAddr(req).String() }
+
+func clientAddr(req *volume.Request) netip.Addr { return req.Client.Addr().Unmap().WithZone("") }
+
+// run executes the call and appends its results: the cookie, the status, and what goes with it.
+func (c *call) run() rpc.AcceptStat {
+	c.e.Opaque(c.a.cookie)
+	if c.tx.Version() < clusterversion.V3Locks {
+		c.refuse()
+		return rpc.Success
+	}
+	switch c.proc {
+	case procTest:
+		c.test()
+	case procLock, procNMLock:
+		c.e.Uint32(uint32(c.lock()))
+	case procCancel:
+		c.e.Uint32(uint32(c.giveUp(c.p.nfs4.CancelV3)))
+	case procUnlock:
+		c.e.Uint32(uint32(c.giveUp(c.p.nfs4.UnlockV3)))
+	case procShare, procUnshare:
+		c.e.Uint32(uint32(c.share()))
+		c.e.Uint32(0) // sequence, which means nothing
+	}
+	return rpc.Success
+}
+
+// refuse is how releases without these locks answer: there are none.
+func (c *call) refuse() {
+	switch c.proc {
+	case procUnlock, procUnshare, procCancel: // nothing is held, as asked for
+		c.e.Uint32(uint32(granted))
+	default:
+		c.e.Uint32(uint32(deniedNoLocks))
+	}
+	if c.proc == procShare || c.proc == procUnshare {
+		c.e.Uint32(0)
+	}
+}
+
+// file finds the file of a lock, a test or a share reservation, and checks the caller's access as
+// NFSv4 does for the open that would stand behind it.
+func (c *call) file() (*volume.Inode, status) {
+	h, errno := c.tx.Handles().Decode(c.a.handle)
+	if errno != volume.OK {
+		return nil, staleHandle
+	}
+	rule, ok := c.req.Rule(h.Export)
+	if !ok {
+		return nil, failed
+	}
+	var read, write bool
+	switch c.proc {
+	case procLock, procNMLock:
+		read, write = !c.a.exclusive, c.a.exclusive
+	case procShare:
+		read, write = c.a.access&state.AccessRead != 0, c.a.access&state.AccessWrite != 0
+	}
+	cred := c.req.Cred(rule)
+	n, errno := c.tx.Inode(h.Ino, h.Gen)
+	switch {
+	case errno == volume.ErrStale:
+		return nil, staleHandle
+	case errno != volume.OK || n.Type != volume.TypeFile:
+		return nil, failed
+	case rule.ReadOnly && write:
+		return nil, readOnlyFS
+	case c.tx.MayOpen(&cred, n, read, write) != volume.OK, !c.tx.MayOpenAtAll(&cred, n, rule):
+		return nil, failed // NLM has no status for EACCES; knfsd answers the same
+	}
+	return n, granted
+}
+
+func (c *call) lock() status {
+	n, st := c.file()
+	if st != granted || c.tx.ReadOnly() {
+		return max(st, denied)
+	}
+	got := c.p.nfs4.LockV3(c.tx, &state.V3Request{
+		V3Lock: c.a.lock(address(c.req), n.Ino), State: c.a.state, Wait: c.a.block, Handle: c.a.handle, OH: c.a.oh,
+	})
+	if got == state.ErrDenied && c.a.block {
+		return blocked
+	}
+	return statusOf(got)
+}
+
+// held finds the file of which something is to be released. A client can always let go of what it
+// holds: it needs no right to the export any more, nor need the handle be valid. But what any user
+// of its machine could have sent must have both.
+func (c *call) held() (volume.Ino, status) {
+	if !byRoot(c.req) {
+		h, errno := c.tx.Handles().Decode(c.a.handle)
+		if errno != volume.OK {
+			return 0, staleHandle
+		}
+		if _, ok := c.req.Rule(h.Export); !ok {
+			return 0, failed
+		}
+	}
+	ino, ok := volume.HandleInode(c.a.handle)
+	if !ok || c.tx.ReadOnly() {
+		return 0, staleHandle
+	}
+	return ino, granted
+}
+
+// giveUp unlocks or cancels.
+func (c *call) giveUp(how func(*volume.Tx, *state.V3Lock) state.Status) status {
+	ino, st := c.held()
+	if st != granted {
+		return st
+	}
+	l := c.a.lock(address(c.req), ino)
+	return statusOf(how(c.tx, &l))
+}
+
+// test is NLM_TEST, whose results tell who is in the way. The owner of a lock is nobody's business
+// but its client's; the process is what fcntl(2) returns.
+func (c *call) test() {
+	n, st := c.file()
+	if st != granted {
+		c.e.Uint32(uint32(st))
+		return
+	}
+	l := c.a.lock(address(c.req), n.Ino)
+	held, svid, got := c.p.nfs4.TestV3(c.tx, &l)
+	c.e.Uint32(uint32(statusOf(got)))
+	if got != state.ErrDenied {
+		return
+	}
+	c.e.Bool(held.Type == state.LockWrite)
+	c.e.Uint32(uint32(svid))
+	c.e.Opaque(nil)
+	c.e.Uint64(held.Offset)
+	if held.Length == ^uint64(0) {
+		held.Length = 0
+	}
+	c.e.Uint64(held.Length)
+}
+
+func (c *call) share() status {
+	if c.proc == procUnshare {
+		ino, st := c.held()
+		if st != granted {
+			return st
+		}
+		c.p.nfs4.UnshareV3(c.tx, c.a.share(address(c.req), ino))
+		return granted
+	}
+	n, st := c.file()
+	if st != granted || c.tx.ReadOnly() {
+		return max(st, denied)
+	}
+	return statusOf(c.p.nfs4.ShareV3(c.tx, c.a.share(address(c.req), n.Ino)))
+}
+
+// statusOf returns the protocol's word for an outcome.
+func statusOf(st state.Status) status {
+	switch st {
+	case state.OK:
+		return granted
+	case state.ErrDenied, state.ErrShareDenied:
+		return denied
+	case state.ErrGrace:
+		return deniedGrace
+	case state.ErrDeadlock:
+		return deadlock
+	case state.ErrDelay, state.ErrNoSpace:
+		return deniedNoLocks
+	}
+	return failed
+}
+
+// Kinds of Command; part of the log's format.
+const (
+	commandTold     = 1 // u64 grant: its client knows of it
+	commandTakeBack = 2 // u64 grant: its client cannot have heard of it
+	commandForget   = 3 // u64 inode: it was removed long ago
+)
+
+// removedTime is how long a removed file is kept unchanged for the sake of locks of NFSv3: nobody
+// says that a client is gone for good.
+const removedTime = 24 * time.Hour
+
+func encodeCommand(kind byte, number uint64) []byte {
+	e := xdr.NewEncoder([]byte{kind})
+	e.Uint64(number)
+	return e.Bytes()
+}
+
+// errNoCommand is returned by Command for what package nlm did not make.
+var errNoCommand = errors.New("nlm: not a command of this program")
+
+// Command implements volume.Program.
+func (p *Program) Command(tx *volume.Tx, payload []byte) error {
+	if len(payload) != 9 || tx.Version() < clusterversion.V3Locks {
+		return errNoCommand
+	}
+	number := xdr.NewDecoder(payload[1:]).Uint64()
+	switch payload[0] {
+	case commandTold:
+		p.nfs4.ToldV3(tx, number)
+	case commandTakeBack:
+		p.nfs4.TakeBackV3(tx, number)
+	case commandForget:
+		p.nfs4.ForgetRemovedV3(tx, volume.Ino(number), tx.Now()-int64(removedTime))
+	default:
+		return fmt.Errorf("nlm: command of unknown kind %d", payload[0])
+	}
+	return nil
+}
+
+// Load implements volume.Program: package nfs4 loads the locks.
+func (p *Program) Load(*volume.Tx) error { return nil }
+
+// InUse implements volume.Program: package nfs4 knows.
+func (p *Program) InUse(volume.Ino) bool { return false }
+
+// answerMessage sends the results of a message, if this node leads.
+func (p *Program) answerMessage(req *volume.Request, proc uint32, results []byte) {
+	if c := p.caller.Load(); c != nil {
+		c.answer(message{to: clientAddr(req), proc: proc + 2*messageStep, args: results})
+	}
+}
+
+// message is a call to a client that is about nothing else.
+type message struct {
+	to   netip.Addr
+	proc uint32
+	args []byte
+}

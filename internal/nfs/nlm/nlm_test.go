@@ -1,0 +1,239 @@
+package nlm
+
+import (
+	"bytes"
+	"io"
+	"net/netip"
+	"testing"
+	"time"
+
+	"github.com/buildbarn/go-xdr/pkg/protocols/nlm"
+
+	"holdfast/internal/base/clusterversion"
+	"holdfast/internal/volume"
+	"holdfast/internal/wire/rpc"
+	"holdfast/internal/wire/xdr"
+)
+
+func wantStat(t *testing.T, what string, got, want nlm.Nlm4Stats) {
+	t.Helper()
+	if got != want {
+		t.Errorf("%s: status %d, want %d", what, got, want)
+	}
+}
+
+func TestLocks(t *testing.T) {
+	s := newest(t)
+	wantStat(t, "lock", s.locks("a", 1, false), nlm.NLM4_GRANTED)
+	wantStat(t, "the same again", s.locks("a", 1, false), nlm.NLM4_GRANTED)
+	wantStat(t, "by another process", s.locks("a", 2, false), nlm.NLM4_DENIED)
+	wantStat(t, "by another that waits", s.locks("b", 1, true), nlm.NLM4_BLOCKED)
+
+	test := encode(t, &nlm.Nlm4Testargs{Cookie: []byte("cookie"), Alock: s.lock("c", 1)})
+	var res nlm.Nlm4Testres
+	if _, err := res.ReadFrom(bytes.NewReader(s.read(procTest, test))); err != nil {
+		t.Fatal(err)
+	}
+	held, ok := res.TestStat.(*nlm.Nlm4Testrply_NLM4_DENIED)
+	if !ok || held.Holder.Svid != 1 || !held.Holder.Exclusive || held.Holder.LLen != 0 {
+		t.Errorf("test: %+v", res.TestStat)
+	}
+
+	wantStat(t, "unlock", s.unlocks("a", 1), nlm.NLM4_GRANTED)
+	if g := s.p.nfs4.GrantsV3(s.v); len(g) != 1 || g[0].Name != "b" || g[0].Handle != string(s.fh) {
+		t.Errorf("grants %+v, want b's", g)
+	}
+	cancel := encode(t, &nlm.Nlm4Cancargs{Cookie: []byte("cookie"), Block: true, Exclusive: true, Alock: s.lock("b", 1)})
+	wantStat(t, "cancel", s.result(s.log(rpc.ProgNLM, Version, procCancel, cancel)), nlm.NLM4_GRANTED)
+	wantStat(t, "after all", s.locks("c", 1, false), nlm.NLM4_GRANTED)
+}
+
+// Exclusive locks are what delegations have to be returned for.
+func TestChanges(t *testing.T) {
+	s := newest(t)
+	for _, exclusive := range []bool{false, true} {
+		lock := encode(t, &nlm.Nlm4Lockargs{Exclusive: exclusive, Alock: s.lock("a", 1)})
+		for proc, changes := range map[uint32]bool{procLock: exclusive, procLock + messageStep: exclusive, procUnlock: false} {
+			var files []volume.Ino
+			s.v.View(func(tx *volume.Tx) {
+				s.p.Changes(tx, &volume.Request{Rules: []volume.Rule{s.rule}, Call: rpc.Call{Proc: proc, Args: lock}}, func(n *volume.Inode) { files = append(files, n.Ino) })
+			})
+			if len(files) > 0 != changes || changes && files[0] != s.ino() {
+				t.Errorf("procedure %d, exclusive %v: changes %v", proc, exclusive, files)
+			}
+		}
+	}
+}
+
+// A request that comes twice, as its reply was lost, is executed once: what was locked in between
+// stays locked.
+func TestOnce(t *testing.T) {
+	s := newest(t)
+	s.locks("a", 1, false)
+	unlock := encode(t, &nlm.Nlm4Unlockargs{Cookie: []byte("cookie"), Alock: s.lock("a", 1)})
+	s.log(rpc.ProgNLM, Version, procUnlock, unlock)
+	xid := s.xid
+	wantStat(t, "lock anew", s.locks("a", 1, false), nlm.NLM4_GRANTED)
+	s.xid = xid
+	wantStat(t, "a late copy", s.result(s.again(rpc.ProgNLM, Version, procUnlock, unlock)), nlm.NLM4_GRANTED)
+	s.xid += 2
+	wantStat(t, "by another", s.locks("b", 1, false), nlm.NLM4_DENIED)
+}
+
+func TestRefused(t *testing.T) {
+	s := newest(t)
+	s.rule.ReadOnly = true
+	wantStat(t, "an exclusive lock in a read-only export", s.locks("a", 1, false), nlm.NLM4_ROFS)
+	s.rule.ReadOnly = false
+	fh := bytes.Clone(s.fh)
+	fh[len(fh)-1]++
+	s.fh, fh = fh, s.fh
+	wantStat(t, "a handle that nobody gave out", s.locks("a", 1, false), nlm.NLM4_STALE_FH)
+	s.fh = fh
+	for proc, want := range map[uint32]rpc.AcceptStat{procNull: rpc.Success, procLock: rpc.GarbageArgs, 5: rpc.ProcUnavail, 16: rpc.ProcUnavail, 24: rpc.ProcUnavail} {
+		if got := readStat(s, proc); got != want {
+			t.Errorf("procedure %d without arguments: accept_stat %d, want %d", proc, got, want)
+		}
+	}
+}
+
+// A client that restarts says so, and loses what it had.
+func TestNotify(t *testing.T) {
+	s := newest(t)
+	s.locks("ws1", 1, false)
+	wantStat(t, "by another", s.locks("ws2", 1, false), nlm.NLM4_DENIED)
+	notice := encode(t, &nlm.Nlm4Notify{Name: "ws1.example.org", State: 5}) // stat_chge is the same
+	s.log(rpc.ProgNSM, MonitorVersion, procNotify, notice)
+	wantStat(t, "by another, after the notice", s.locks("ws2", 1, false), nlm.NLM4_GRANTED)
+	s.log(rpc.ProgNLM, Version, procFreeAll, encode(t, &nlm.Nlm4Notify{Name: "ws2"}))
+	wantStat(t, "after all of it was freed", s.locks("ws1", 1, false), nlm.NLM4_GRANTED)
+}
+
+// Until all nodes know these locks, there are none: entries change nothing.
+func TestBeforeTheClusterHasRisen(t *testing.T) {
+	s := newServer(t, clusterversion.V3Locks-1)
+	for _, c := range []struct {
+		proc uint32
+		args io.WriterTo
+		want nlm.Nlm4Stats
+	}{
+		{procLock, &nlm.Nlm4Lockargs{Cookie: []byte("cookie"), Block: true, Alock: s.lock("a", 1)}, nlm.NLM4_DENIED_NOLOCKS},
+		{procUnlock, &nlm.Nlm4Unlockargs{Cookie: []byte("cookie"), Alock: s.lock("a", 1)}, nlm.NLM4_GRANTED},
+		{procCancel, &nlm.Nlm4Cancargs{Cookie: []byte("cookie"), Alock: s.lock("a", 1)}, nlm.NLM4_GRANTED},
+		{procNMLock, &nlm.Nlm4Lockargs{Cookie: []byte("cookie"), Alock: s.lock("a", 1)}, nlm.NLM4_DENIED_NOLOCKS},
+	} {
+		wantStat(t, "before", s.result(s.log(rpc.ProgNLM, Version, c.proc, encode(t, c.args))), c.want)
+	}
+	wantStat(t, "test", s.result(s.read(procTest, encode(t, &nlm.Nlm4Testargs{Cookie: []byte("cookie"), Alock: s.lock("a", 1)}))), nlm.NLM4_DENIED_NOLOCKS)
+	if c := s.p.nfs4.Clients(s.v); len(c) > 0 {
+		t.Errorf("clients %+v", c)
+	}
+}
+
+// Users of a machine can send from ports above 1023. They release nothing of an export that does
+// not let them in; root does, whatever the export says now.
+func TestWhoMayRelease(t *testing.T) {
+	s := newest(t)
+	root, user, rule := s.client, netip.MustParseAddrPort("127.0.0.1:40000"), s.rule
+	none := volume.Rule{Export: volume.ExportID("/other")}
+	wantStat(t, "root's lock", s.locks("a", 1, false), nlm.NLM4_GRANTED)
+	s.client, s.rule = user, none
+	wantStat(t, "unlock by a user", s.unlocks("a", 1), nlm.NLM4_FAILED)
+	cancel := encode(t, &nlm.Nlm4Cancargs{Cookie: []byte("cookie"), Exclusive: true, Alock: s.lock("a", 1)})
+	wantStat(t, "cancel by a user", s.result(s.read(procCancel, cancel)), nlm.NLM4_FAILED)
+	notice := encode(t, &nlm.Nlm4Notify{Name: "a", State: 5})
+	s.log(rpc.ProgNLM, Version, procFreeAll, notice)
+	s.log(rpc.ProgNSM, MonitorVersion, procNotify, notice)
+	s.client, s.rule = root, rule
+	wantStat(t, "after all this, by another", s.locks("b", 1, false), nlm.NLM4_DENIED)
+	s.client = user
+	wantStat(t, "unlock by a user who is let in", s.unlocks("a", 1), nlm.NLM4_GRANTED)
+	wantStat(t, "lock anew", s.locks("a", 1, false), nlm.NLM4_GRANTED)
+	s.client, s.rule = root, none
+	wantStat(t, "unlock by root", s.unlocks("a", 1), nlm.NLM4_GRANTED)
+	s.rule = rule
+	wantStat(t, "by another", s.locks("b", 1, false), nlm.NLM4_GRANTED)
+}
+
+// Clients send a notice twice. The copy does not take away what was reserved after the restart, as
+// the next restart does.
+func TestNoticeTwice(t *testing.T) {
+	s := newest(t)
+	reserve := func() {
+		t.Helper()
+		share := nlm.Nlm4Share{CallerName: "pc", Fh: s.fh, Oh: []byte("pc"), Mode: 3, Access: 3}
+		s.log(rpc.ProgNLM, Version, procShare, encode(t, &nlm.Nlm4Shareargs{Cookie: []byte("cookie"), Share: share}))
+		if len(s.p.nfs4.Clients(s.v)) != 1 {
+			t.Fatal("nothing is reserved")
+		}
+	}
+	// notify is what a leader does with a notice; it reports whether that went through the log.
+	notify := func(name string, state int32) bool {
+		notice := encode(t, &nlm.Nlm4Notify{Name: name, State: state})
+		concerns := s.m.Concerns(s.v, &volume.Request{Client: s.client, Call: rpc.Call{Proc: procNotify, Args: notice}})
+		if concerns {
+			s.log(rpc.ProgNSM, MonitorVersion, procNotify, notice)
+		}
+		return concerns
+	}
+	if notify("pc", 5) {
+		t.Error("a notice of a machine that holds nothing went through the log")
+	}
+	reserve()
+	if notify("pc.example.org", 5) {
+		t.Error("a copy went through the log")
+	}
+	if !notify("pc", 7) || len(s.p.nfs4.Clients(s.v)) > 0 {
+		t.Error("the next restart freed nothing")
+	}
+	reserve()
+	if notify("pc", 7) {
+		t.Error("a copy of what went through the log did so, too")
+	}
+}
+
+// A removed file is kept while somebody has it locked by NFSv3, but not for ever: he may be gone.
+func TestRemovedFile(t *testing.T) {
+	s := newest(t)
+	wantStat(t, "lock", s.locks("gone", 1, false), nlm.NLM4_GRANTED)
+	wantStat(t, "and one that waits", s.locks("gone, too", 1, true), nlm.NLM4_BLOCKED)
+	s.remove()
+	c := s.newCaller(0, make(chan byte, 8))
+	kept := func() (n int) {
+		s.v.View(func(tx *volume.Tx) { n = len(tx.Orphans()) })
+		return n
+	}
+	c.forgetRemoved(time.Unix(0, int64(removedTime)))
+	s.apply(&volume.Entry{Kind: volume.EntryCommand, Payload: volume.CommandPayload(rpc.ProgNLM, Version, encodeCommand(commandForget, uint64(s.ino())))})
+	if kept() != 1 {
+		t.Fatal("the file is not kept")
+	}
+	s.later = removedTime
+	c.forgetRemoved(time.Unix(0, int64(2*removedTime)))
+	if kept() != 0 || len(s.p.nfs4.Clients(s.v)) > 0 {
+		t.Errorf("a day later %d files are kept, for %+v", kept(), s.p.nfs4.Clients(s.v))
+	}
+}
+
+// A machine's status monitor may know it by another name than its lock manager does.
+func TestNamesInNotices(t *testing.T) {
+	for _, c := range []struct {
+		locked, notified string
+		same             bool
+	}{
+		{"mac.local", "mac.example.org", true},
+		{"esx", "127.0.0.1", true},
+		{"esx", "192.168.0.7", false},
+		{"web.a.example.org", "web.b.example.org", false},
+	} {
+		s := newest(t)
+		s.locks(c.locked, 1, false)
+		e := xdr.NewEncoder(nil)
+		e.String(c.notified)
+		e.Uint32(5)
+		s.log(rpc.ProgNSM, MonitorVersion, procNotify, e.Bytes())
+		if free := s.locks("other", 1, false) == nlm.NLM4_GRANTED; free != c.same {
+			t.Errorf("%+v: the lock is free: %v", c, free)
+		}
+	}
+}

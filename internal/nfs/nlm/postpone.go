@@ -1,0 +1,29 @@
+package nlm
+
+import (
+	"holdfast/internal/volume"
+	"holdfast/internal/wire/xdr"
+)
+
+var _ volume.Postponer = (*Program)(nil)
+
+// Enters implements volume.Postponer: files are named by their handles.
+func (p *Program) Enters(*volume.Request, []volume.Export, volume.Export) bool { return false }
+
+// Writes implements volume.Postponer. Locks are held on files that cannot be written, too.
+func (p *Program) Writes(*volume.Request) bool { return false }
+
+// Postpone implements volume.Postponer. The protocol knows one reason to come again.
+func (p *Program) Postpone(req *volume.Request, reply *xdr.Encoder) bool {
+	var a args
+	proc, message := direct(req.Call.Proc)
+	if message || proc == procFreeAll || proc >= procTestRes && proc <= procGrantedRes || !a.decode(proc, req.Call.Args) {
+		return false
+	}
+	reply.Opaque(a.cookie)
+	reply.Uint32(uint32(deniedGrace))
+	if proc == procShare || proc == procUnshare {
+		reply.Uint32(0) // sequence
+	}
+	return true
+}

@@ -1,0 +1,74 @@
+package portmap
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/netip"
+	"strconv"
+	"strings"
+
+	"holdfast/internal/wire/rpc"
+	"holdfast/internal/wire/xdr"
+)
+
+// ErrNotRegistered is returned by Lookup for a program that the port mapper does not know.
+var ErrNotRegistered = errors.New("portmap: the program is not registered there")
+
+// Lookup asks the port mapper at an address, from an address of this machine, at which TCP port a
+// program is. The zero from leaves the choice to the kernel.
+func Lookup(ctx context.Context, from netip.Addr, at netip.AddrPort, prog, vers uint32) (uint16, error) {
+	c, err := rpc.DialFrom(ctx, from, at.String(), rpc.ConnConfig{MaxRecord: maxRecord})
+	if err != nil {
+		return 0, fmt.Errorf("reach the port mapper: %w", err)
+	}
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		_ = c.Run() // the call gets its error
+	}()
+	defer func() { <-done }()
+	defer c.Close()
+	e := xdr.NewEncoder(nil)
+	by := uint32(versPortmap)
+	if at.Addr().Is6() {
+		by = versRPCBind4
+		appendRPCB(e, prog, vers, netID(protoTCP, at.Addr()), "", "")
+	} else {
+		for _, v := range []uint32{prog, vers, protoTCP, 0} {
+			e.Uint32(v)
+		}
+	}
+	results, err := c.Call(ctx, rpc.ProgPortmap, by, procGet, &rpc.Auth{}, e.Bytes())
+	if err != nil {
+		return 0, fmt.Errorf("ask the port mapper: %w", err)
+	}
+	d := xdr.NewDecoder(results)
+	var port uint16
+	if by == versPortmap {
+		port = uint16(d.Uint32())
+	} else {
+		port = portOf(d.String(maxString))
+	}
+	if d.Err() != nil {
+		return 0, fmt.Errorf("read the port mapper's answer: %w", d.Err())
+	}
+	if port == 0 {
+		return 0, ErrNotRegistered
+	}
+	return port, nil
+}
+
+// portOf returns the port in a universal address, 0 if there is none.
+func portOf(universal string) uint16 {
+	parts := strings.Split(universal, ".")
+	if len(parts) < 3 {
+		return 0
+	}
+	high, err1 := strconv.ParseUint(parts[len(parts)-2], 10, 8)
+	low, err2 := strconv.ParseUint(parts[len(parts)-1], 10, 8)
+	if err1 != nil || err2 != nil {
+		return 0
+	}
+	return uint16(high<<8 | low)
+}

@@ -1,0 +1,123 @@
+package admission
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"time"
+
+	"holdfast/internal/admin/api"
+	"holdfast/internal/base/clusterversion"
+	"holdfast/internal/cluster"
+	"holdfast/internal/network/identity"
+)
+
+// sign makes a node's certificate.
+func (o *Office) sign(request string, number uint64, name string) ([]byte, error) {
+	ca, err := o.authority()
+	if err != nil {
+		return nil, err
+	}
+	return ca.SignNode([]byte(request), identity.NodeInfo{Number: number, Name: name}, o.now())
+}
+
+// authority opens the cluster's certificate authority, which only data nodes can.
+func (o *Office) authority() (*identity.CA, error) {
+	s := o.cluster.State()
+	ca, err := identity.OpenCA([]byte(s.CA), s.SealedKey, o.id.ClusterKey)
+	if err != nil {
+		return nil, fmt.Errorf("open the cluster's certificate authority: %w", err)
+	}
+	return ca, nil
+}
+
+// NodeCertificate renews the certificate of a node that asks for it.
+func (o *Office) NodeCertificate(ctx context.Context, number uint64, request string) (api.CertificateResult, error) {
+	member := o.cluster.State().Node(number)
+	if member == nil || number == 0 {
+		return api.CertificateResult{}, api.Errorf(http.StatusForbidden, "only nodes of the cluster can renew a node's certificate")
+	}
+	if o.id.ClusterKey == nil {
+		return o.askDataNode(ctx, func(c *api.Client) (api.CertificateResult, error) { return c.NodeCertificate(ctx, request) })
+	}
+	cert, err := o.sign(request, number, member.Name)
+	if err != nil {
+		return api.CertificateResult{}, err
+	}
+	return o.certificate(cert)
+}
+
+// maxAdminLifetime bounds an administrator's certificate.
+const maxAdminLifetime = 5 * 365 * 24 * time.Hour
+
+// AdminCertificate signs a certificate for an administrator, or for somebody who may only look.
+func (o *Office) AdminCertificate(ctx context.Context, by string, r api.CertificateRequest) (api.CertificateResult, error) {
+	if r.Lifetime <= 0 || r.Lifetime > maxAdminLifetime {
+		return api.CertificateResult{}, api.Errorf(http.StatusBadRequest, "a certificate is valid for some time, %v at most", maxAdminLifetime)
+	}
+	if o.id.ClusterKey == nil {
+		return api.CertificateResult{}, cluster.PartyWitness.May(cluster.RightCertify)
+	}
+	ca, err := o.authority()
+	if err != nil {
+		return api.CertificateResult{}, err
+	}
+	sign := ca.SignAdmin
+	if r.ReadOnly {
+		sign = ca.SignReader
+	}
+	cert, err := sign([]byte(r.Request), r.Name, r.Lifetime, o.now())
+	if err != nil {
+		return api.CertificateResult{}, api.Errorf(http.StatusBadRequest, "%v", err)
+	}
+	result, err := o.certificate(cert)
+	if err != nil {
+		return result, err
+	}
+	// Nobody gets a certificate that the cluster does not know of.
+	cmd := cluster.Command{AddCertificate: &cluster.Certificate{Serial: result.Serial, Name: r.Name, ReadOnly: r.ReadOnly, Issuer: r.Issuer, On: o.id.Name, Expires: result.Expires}}
+	if o.cluster.State().Version < clusterversion.KnownCertificates {
+		cmd = cluster.Command{Note: &cluster.Event{
+			Kind: cluster.EventConfig, Text: fmt.Sprintf("certificate %s for administrator %s, until %s", result.Serial, r.Name, result.Expires.UTC().Format(time.RFC3339)),
+		}}
+	}
+	done, err := o.cluster.Do(ctx, by, cmd)
+	if err == nil {
+		err = done.Err()
+	}
+	return result, err
+}
+
+// certificate describes a certificate that was just made.
+func (o *Office) certificate(pem []byte) (api.CertificateResult, error) {
+	cert, err := identity.ParseCertificate(pem)
+	if err != nil {
+		return api.CertificateResult{}, fmt.Errorf("read the new certificate: %w", err)
+	}
+	peer, err := identity.PeerOfCertificate(cert)
+	if err != nil {
+		return api.CertificateResult{}, err
+	}
+	return api.CertificateResult{Certificate: string(pem), CA: o.cluster.State().CA, Serial: peer.Serial, Expires: cert.NotAfter}, nil
+}
+
+// askDataNode asks the data nodes, one after the other, for what a witness cannot do.
+func (o *Office) askDataNode(ctx context.Context, ask func(c *api.Client) (api.CertificateResult, error)) (api.CertificateResult, error) {
+	errs := []error{api.Errorf(http.StatusServiceUnavailable, "no data node answers, and a witness cannot sign certificates")}
+	s := o.cluster.State()
+	for i := range s.Nodes {
+		if s.Nodes[i].Role != cluster.RoleData {
+			continue
+		}
+		c, err := o.cluster.Peer(s.Nodes[i].Number)
+		if err == nil {
+			var r api.CertificateResult
+			if r, err = ask(c); err == nil {
+				return r, nil
+			}
+		}
+		errs = append(errs, err)
+	}
+	return api.CertificateResult{}, errors.Join(errs...)
+}

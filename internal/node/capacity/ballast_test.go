@@ -1,0 +1,64 @@
+package capacity
+
+import (
+	"errors"
+	"log/slog"
+	"syscall"
+	"testing"
+
+	"holdfast/internal/storage/vfs/simdisk"
+)
+
+// TestBallastOutlivesPowerLoss checks that what is kept for a full disk is there after the power
+// went, when the node has to start.
+func TestBallastOutlivesPowerLoss(t *testing.T) {
+	for seed := range uint64(20) {
+		disk := simdisk.New(seed)
+		d := Disk{Data: "/node", Log: slog.New(slog.DiscardHandler), FS: disk, MeasureSpace: disk.Space,
+			MeasureInodes: func(string) (free, total uint64) { return 0, 0 }}
+		if err := disk.MkdirAll(d.Data); err != nil {
+			t.Fatal(err)
+		}
+		if err := disk.SyncDir("/"); err != nil {
+			t.Fatal(err)
+		}
+		if err := d.KeepBallast(); err != nil {
+			t.Fatal(err)
+		}
+		disk.Crash()
+		for name, bytes := range map[string]int64{ballastFile: ballastBytes, startFile: startRoom} {
+			if info, err := disk.Stat(d.Data + "/" + name); err != nil || info.Allocated < bytes {
+				t.Errorf("seed %d: %s has %d bytes, %v", seed, name, info.Allocated, err)
+			}
+		}
+		for name, files := range map[string]int{ballastFolder: ballastFiles, startFolder: startFiles} {
+			if all, err := disk.List(d.Data + "/" + name); err != nil || len(all) != files {
+				t.Errorf("seed %d: %s has %d files, %v", seed, name, len(all), err)
+			}
+		}
+	}
+}
+
+// TestStartUnderQuota starts where a quota is used up, of which the disk's figures say nothing:
+// what is kept for the start is given up.
+func TestStartUnderQuota(t *testing.T) {
+	disk := simdisk.New(1)
+	d := Disk{Data: "/node", Log: slog.New(slog.DiscardHandler), FS: disk, MeasureSpace: disk.Space,
+		MeasureInodes: func(string) (free, total uint64) { return 0, 0 }}
+	if err := errors.Join(disk.MkdirAll(d.Data), d.KeepBallast()); err != nil {
+		t.Fatal(err)
+	}
+	for _, used := range []bool{false, true} {
+		if used {
+			disk.AddFault(simdisk.Fault{Ops: simdisk.OpWrite, Err: syscall.EDQUOT})
+		}
+		full, err := d.PrepareStart()
+		if err != nil || full != used {
+			t.Errorf("quota used up %v: full %v, %v", used, full, err)
+		}
+		names, err := disk.List(d.Data)
+		if want := map[bool]int{false: 4, true: 0}[used]; err != nil || len(names) != want {
+			t.Errorf("quota used up %v: %q are left, %v", used, names, err)
+		}
+	}
+}

@@ -1,0 +1,42 @@
+package clustergroup
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"holdfast/internal/cluster/config"
+	"holdfast/internal/raft/replica"
+)
+
+// TestTiming checks that every timing that a cluster can be made with is one that a raft group can
+// work with.
+func TestTiming(t *testing.T) {
+	taken := 0
+	for _, tick := range []time.Duration{time.Millisecond, 20 * time.Millisecond, time.Second} {
+		for election := range 14 {
+			for _, lease := range []int{0, 3, 40, 60, 65, 100, 180, 199, 5000} {
+				for _, drift := range []int{0, 1, 30, 1000} {
+					c := config.Timing{
+						Tick: config.Duration(tick), Election: election,
+						Lease: config.Duration(lease) * config.Duration(time.Millisecond), Drift: config.Duration(drift) * config.Duration(time.Millisecond),
+					}
+					c.Complete()
+					if c.Validate() != nil {
+						continue
+					}
+					taken++
+					// Timing is looked at before the members are.
+					_, err := replica.NewCore(0, replica.CoreConfig{ID: 9, Peers: []uint64{1}, Timing: Timing(c)})
+					if err == nil || !strings.Contains(err.Error(), "not among the first members") {
+						t.Errorf("%s: %v", fmt.Sprintf("%+v", c), err)
+					}
+				}
+			}
+		}
+	}
+	if taken < 10 {
+		t.Errorf("%d timings were taken", taken)
+	}
+}

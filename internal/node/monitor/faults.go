@@ -1,0 +1,86 @@
+package monitor
+
+import (
+	"fmt"
+	"net/netip"
+	"slices"
+	"strings"
+	"time"
+
+	"holdfast/internal/admin/api"
+	"holdfast/internal/admin/doctor"
+	"holdfast/internal/cluster/config"
+	"holdfast/internal/network/address"
+	"holdfast/internal/node/peerreport"
+)
+
+// describe says what obstacles of this node are.
+func (m *Monitor) describe(o peerreport.Obstacles) string {
+	name, mounts := m.Name, m.server.Configured().Mounts()
+	var all []string
+	for _, at := range mounts[1:] {
+		if text := m.Lacks(at); text != "" {
+			all = append(all, text)
+			o &^= peerreport.ObstaclePart
+		}
+	}
+	if o != 0 {
+		all = append(all, o.Describe(name, mounts[0]))
+	}
+	return strings.Join(all, ", and ")
+}
+
+// Faults are those of this replica, for status.
+func (m *Monitor) Faults() []api.Fault {
+	o := m.Obstacles() &^ peerreport.ObstaclesDisk
+	if m.server.IsServing() {
+		o &^= peerreport.ObstaclesMild // the addresses' own status tells of the further networks
+		if m.clientsHeard.Load() || len(m.server.Clients()) == 0 {
+			o &^= peerreport.ObstacleAlone // where no client was, nobody is missing
+		}
+	}
+	if o == 0 {
+		return nil
+	}
+	name := m.Name
+	f := api.Fault{Kind: api.FaultCannotServe, Node: name, Detail: m.describe(o), For: time.Duration(m.clock.MonotonicNS() - m.since.Load())}
+	if o&peerreport.ObstaclePort != 0 {
+		f.Detail = PortTaken(name, m.server.Configured().MountAddr())
+	}
+	return []api.Fault{f}
+}
+
+func (m *Monitor) notePath(fault string) {
+	m.path.Store(&fault)
+	m.pathLasts.Note(fault != "")
+}
+
+// PathFaults tells what is wrong between this node, which leads, and its clients.
+func (m *Monitor) PathFaults() []api.Fault {
+	if fault := m.path.Load(); fault != nil && *fault != "" {
+		return []api.Fault{{Kind: api.FaultClientPath, Node: m.Name, Detail: *fault, For: m.pathLasts.Note(true)}}
+	}
+	return nil
+}
+
+// PortTaken says who has a port on this node.
+func PortTaken(node string, at netip.AddrPort) string {
+	owner := doctor.PortOwner(at)
+	if owner == "" {
+		owner = "another program"
+	}
+	return fmt.Sprintf("%s on node %s has port %d: stop it there", owner, node, at.Port())
+}
+
+// Foreign returns the addresses that clients are to mount and that neither move nor belong to this
+// machine. A volume with a node port has none: its clients mount that.
+func Foreign(spec *config.VolumeSpec) []netip.AddrPort {
+	if spec.Address.Kind != config.AddressListen || spec.NodePort != 0 {
+		return nil
+	}
+	own, err := address.Own()
+	if err != nil {
+		return nil // the machine does not say
+	}
+	return slices.DeleteFunc(spec.MountAddrs(), func(at netip.AddrPort) bool { return address.Has(own, at.Addr()) })
+}

@@ -1,0 +1,197 @@
+// Package nodeport lets clients in at a node's own address, whatever node leads their volume, and
+// whether this one keeps a copy or not.
+package nodeport
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net"
+	"net/netip"
+	"slices"
+	"strconv"
+	"sync"
+	"syscall"
+	"time"
+
+	"holdfast/internal/admin/api"
+	"holdfast/internal/admin/report"
+	"holdfast/internal/base/wait"
+	"holdfast/internal/cluster"
+	"holdfast/internal/cluster/config"
+	"holdfast/internal/network/address"
+	"holdfast/internal/network/forward"
+)
+
+// Ports are a node's ports for volumes. Only one goroutine at a time may call End and Begin.
+type Ports struct {
+	cfg Config
+	// remote are those of volumes that other nodes keep, by the volumes' numbers.
+	remote map[uint32]*remoteVolume
+
+	mu sync.Mutex
+	// listening counts the listeners of each volume.
+	listening map[uint64]int
+}
+
+// Config is what a node's ports work with.
+type Config struct {
+	Self    uint64 // this node's number
+	Address string // where the other nodes find it, with its own port
+	// State returns the cluster's state as far as this node knows it.
+	State func() *cluster.State
+	// Dial opens a stream for a client that another node serves.
+	Dial func(ctx context.Context, node uint64) (net.Conn, error)
+	// Balancers are the networks whose PROXY headers are believed.
+	Balancers []netip.Prefix
+	MaxConns  int // of each volume
+	Peers     Peers
+	// Problems is told of the ports that cannot be opened.
+	Problems *report.Problems
+	Log      *slog.Logger
+}
+
+// Peers are the other nodes.
+type Peers interface {
+	// Client returns a client of a node's API that speaks for somebody.
+	Client(node uint64, by string) (*api.Client, error)
+}
+
+// New returns the ports of a node.
+func New(c Config) *Ports {
+	return &Ports{cfg: c, remote: make(map[uint32]*remoteVolume), listening: make(map[uint64]int)}
+}
+
+// Serve accepts a volume's clients at a port of this node's own addresses until ctx ends, and
+// forwards them where they are not served here.
+func (p *Ports) Serve(ctx context.Context, port uint16, c forward.ProxyConfig) {
+	c.Dial, c.Balancers, c.MaxConns = p.cfg.Dial, p.cfg.Balancers, p.cfg.MaxConns
+	proxy := forward.NewProxy(c)
+	var work sync.WaitGroup
+	defer work.Wait()
+	listeners := make(map[netip.Addr]context.CancelFunc)
+	setting := "node port " + strconv.Itoa(int(port))
+	defer p.cfg.Problems.Forget(setting)
+	for ; ctx.Err() == nil; wait.Pause(ctx, wait.UntilBeat(addressesCheck)) {
+		v := p.cfg.State().VolumeByID(uint32(c.Volume))
+		if v == nil {
+			continue // it is being deleted
+		}
+		addrs := p.Addrs(ctx, &v.Spec)
+		for ip, stop := range listeners {
+			if !slices.Contains(addrs, ip) && !isOwn(ip) {
+				stop()
+				delete(listeners, ip)
+			}
+		}
+		for _, ip := range addrs {
+			if listeners[ip] == nil {
+				ctx, stop := context.WithCancel(ctx)
+				listeners[ip] = stop
+				work.Go(func() { p.listen(ctx, c.Volume, netip.AddrPortFrom(ip, port), proxy) })
+			}
+		}
+		err := proxy.Misconfigured()
+		if len(listeners) == 0 {
+			err = fmt.Errorf("the node's address %s does not resolve, or the machine has no address", p.cfg.Address)
+		}
+		p.cfg.Problems.Note(api.FaultShutOut, setting, err)
+	}
+}
+
+// addressesCheck is how often the node looks whether the machine or the volume has new addresses.
+const addressesCheck = 10 * time.Second
+
+// Addrs returns the addresses at which this node opens the node port of a volume. A listener on all
+// addresses would collide with those of volumes that move.
+func (p *Ports) Addrs(ctx context.Context, spec *config.VolumeSpec) []netip.Addr {
+	own, _ := address.Own() // the caller asks again
+	host, _, _ := net.SplitHostPort(p.cfg.Address)
+	limited, cancel := context.WithTimeout(ctx, lookupTimeout)
+	defer cancel()
+	peer, err := net.DefaultResolver.LookupNetIP(limited, "ip", host)
+	if err != nil {
+		return nil // a name server's silence must not open the port at further addresses
+	}
+	if _, err := netip.ParseAddr(host); err != nil && host != "localhost" {
+		// Debian maps a machine's own name to 127.0.1.1, where no client can connect.
+		peer = slices.DeleteFunc(peer, netip.Addr.IsLoopback)
+	}
+	return choose(own, peer, spec, p.cfg.State().HasMoving)
+}
+
+// lookupTimeout bounds the lookup of the node's own name.
+const lookupTimeout = time.Second
+
+// choose picks addresses among the machine's own: those by which the other nodes know it (peer),
+// and one in each network of the volume. If the machine has none of peer, as behind NAT or a
+// Kubernetes Service, any of its addresses may be the one where clients arrive.
+func choose(own []netip.Prefix, peer []netip.Addr, spec *config.VolumeSpec, moves func(netip.Addr) bool) []netip.Addr {
+	var chosen, fixed []netip.Addr
+	for _, ip := range peer {
+		if address.Has(own, ip) {
+			chosen = append(chosen, ip.Unmap())
+		}
+	}
+	for _, p := range own {
+		if p.Addr().IsGlobalUnicast() && !moves(p.Addr()) {
+			fixed = append(fixed, p.Addr())
+		}
+	}
+	if len(chosen) == 0 {
+		return fixed
+	}
+	for _, m := range spec.Moving() {
+		if i := slices.IndexFunc(fixed, m.Prefix.Contains); i >= 0 && !slices.Contains(chosen, fixed[i]) {
+			chosen = append(chosen, fixed[i])
+		}
+	}
+	return chosen
+}
+
+// isOwn reports whether the machine has an address, or does not say.
+func isOwn(ip netip.Addr) bool {
+	own, err := address.Own()
+	return err != nil || address.Has(own, ip)
+}
+
+// listen serves one address of a volume until ctx ends.
+func (p *Ports) listen(ctx context.Context, volume uint64, at netip.AddrPort, proxy *forward.Proxy) {
+	setting := "node port " + at.String()
+	defer p.cfg.Problems.Forget(setting)
+	for ; ctx.Err() == nil; wait.Pause(ctx, listenRetry) {
+		var lc net.ListenConfig
+		ln, err := lc.Listen(ctx, "tcp", at.String())
+		if err == nil {
+			p.cfg.Problems.Forget(setting)
+			p.count(volume, 1)
+			err = proxy.Serve(ctx, ln)
+			p.count(volume, -1)
+		}
+		if errors.Is(err, syscall.EADDRINUSE) {
+			err = errors.New("another program has the port; stop it, or choose another --node-port")
+		}
+		if ctx.Err() == nil {
+			p.cfg.Problems.Note(api.FaultShutOut, setting, err)
+		}
+	}
+}
+
+// listenRetry is how soon the node tries again to open a node port.
+const listenRetry = time.Second
+
+func (p *Ports) count(volume uint64, delta int) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.listening[volume] += delta; p.listening[volume] == 0 {
+		delete(p.listening, volume)
+	}
+}
+
+// IsOpen reports whether a volume's node port accepts connections at any address.
+func (p *Ports) IsOpen(volume uint32) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.listening[uint64(volume)] > 0
+}

@@ -1,0 +1,264 @@
+package placement
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"holdfast/internal/cluster"
+	"holdfast/internal/network/reach"
+	"holdfast/internal/nfs/serving"
+)
+
+// Cause is why leadership should move.
+type Cause uint8
+
+// The causes. Decide considers those up to Connectivity, in this order.
+const (
+	// None: the leader has no cause to transfer leadership.
+	None Cause = iota
+	// Frozen: the leader answers no request.
+	Frozen
+	// Slow: one request waits at the leader while others are answered.
+	Slow
+	// Unreachable: the leader has lost the clients' network, or its port.
+	Unreachable
+	// Suspect: only the behaviour of clients suggests that they do not reach the leader.
+	Suspect
+	// Unsound: the leader's copy is damaged.
+	Unsound
+	// Rebuild: the leader's copy is about to be discarded and rebuilt.
+	Rebuild
+	// Evacuation: the leader's node is in standby, or leaving.
+	Evacuation
+	// Failback: a preferred node has been fit for long enough.
+	Failback
+	// Connectivity: another member reaches more members than the leader.
+	Connectivity
+	// Requested: an administrator has asked for a transfer.
+	Requested
+	// Shutdown: the leader's process is about to end.
+	Shutdown
+
+	causes
+)
+
+// policies says, for each cause, which reasons against a successor it tolerates and how it backs
+// off. A cause without a back-off cannot repeat by itself: it never moves leadership to a member
+// that has the same cause.
+var policies = [causes]struct {
+	tolerates Reasons
+	backoff   backoffKind
+}{
+	Frozen:       {desperate, afterFault},
+	Slow:         {lastResort, afterSuspicion},
+	Unreachable:  {lastResort, afterFault},
+	Suspect:      {overridable, afterSuspicion},
+	Unsound:      {lastResort, never},
+	Rebuild:      {lastResort, never},
+	Evacuation:   {minor, never},
+	Failback:     {0, never},
+	Connectivity: {0, afterSuspicion},
+	Requested:    {minor, never},
+	// A successor with a cause of its own would hand leadership back before the process has ended.
+	Shutdown: {overridable | Lagging, never},
+}
+
+// Decision says whether leadership should move.
+type Decision struct {
+	// To is the node that should lead; 0 if the leader stays.
+	To uint64
+	// Cause is why leadership moves. If To is 0, it is why leadership would move if it could.
+	Cause Cause
+	// Why is the explanation for people.
+	Why string
+
+	// shun is set if the leader will not be able to tell by itself when the cause is over.
+	shun bool
+}
+
+// Urgent reports whether the leader fails its clients, so that the transfer must not wait for
+// anything that they are asked to do.
+func (d Decision) Urgent() bool { return d.Cause >= Frozen && d.Cause <= Unsound }
+
+// linkDelay is for how long another member must have had more links than the leader before it takes
+// over: a connection that is being re-established is no cause.
+const linkDelay = 3 * time.Second
+
+// Decide says whether the leader should transfer leadership by itself. h must have observed f.
+func Decide(f *Facts, h *History) Decision {
+	var stay Decision
+	for _, consider := range []func(*Facts, *History) Decision{stall, network, soundness, evacuation, failback, connectivity} {
+		d := consider(f, h)
+		if pause := h.pause(f.Now, d.Cause); d.To != 0 && pause > 0 {
+			d.To = 0
+			d.Why += fmt.Sprintf(", but leadership has moved too often for that cause: it stays for another %v", pause.Round(time.Second))
+		}
+		if d.To != 0 {
+			return d
+		}
+		if stay.Cause == None && d.Why != "" {
+			stay = d
+		}
+	}
+	return stay
+}
+
+// Request answers an administrator's request to transfer leadership to a node, or to the best one
+// if that is 0. If the request is refused, waitable reports whether it might succeed in a moment.
+func Request(f *Facts, node uint64) (d Decision, waitable bool) {
+	tolerated, among := policies[Requested].tolerates, f.Others
+	if node != 0 {
+		tolerated = overridable
+		among = []Member{{Node: node, Reasons: CatchingUp}} // unless raft has added it by now
+		if m := f.Other(node); m != nil {
+			among[0] = *m
+		}
+	}
+	only := *f
+	only.Others = among
+	if to := best(only.candidates(tolerated)); to != 0 {
+		return Decision{To: to, Cause: Requested, Why: "as told"}, false
+	}
+	return Decision{Cause: Requested, Why: only.objections(tolerated)}, len(only.candidates(tolerated|Transient)) > 0
+}
+
+// BeforeShutdown chooses the successor of a leader whose process is about to end.
+func BeforeShutdown(f *Facts) Decision {
+	return f.leave(Shutdown, "node "+f.State.NodeName(f.Leader.Node)+" stops")
+}
+
+func stall(f *Facts, _ *History) Decision {
+	switch {
+	case f.Stall.Waits() == 0:
+		return Decision{}
+	case f.Stall.Still >= serving.StillTimeout:
+		return f.leave(Frozen, f.Stall.String())
+	}
+	return f.leave(Slow, f.Stall.String())
+}
+
+func network(f *Facts, _ *History) Decision {
+	if f.Network == nil {
+		return Decision{}
+	}
+	others := make([]reach.Member, len(f.Others))
+	for i, m := range f.Others {
+		others[i] = reach.Member{Node: m.Node, Able: m.Reasons&^policies[Unreachable].tolerates == 0, Partial: m.partial, Known: m.View != nil}
+		if m.View != nil {
+			others[i].View = *m.View
+		}
+	}
+	nodes, why := reach.Compare(&f.Network.Leader, others)
+	if why == reach.Stay {
+		return Decision{}
+	}
+	d := Decision{Cause: Unreachable, Why: f.Network.Describe(why, f.State.NodeName(f.Leader.Node), f.Volume.Spec.MountAddr())}
+	if why == reach.BrokenPath || why == reach.Blocked {
+		d.Cause = Suspect
+	}
+	d.shun = d.Cause == Suspect || why == reach.CutOff || why == reach.Unanswerable
+	var reached []Member // those that reach most come first
+	for _, node := range nodes {
+		if m := f.Other(node); m.Reasons&^policies[d.Cause].tolerates == 0 {
+			reached = append(reached, *m)
+		}
+	}
+	if d.To = best(reached); d.To == 0 {
+		d.Why += ", but no other node is able to lead: " + f.objections(policies[d.Cause].tolerates)
+	}
+	return d
+}
+
+func soundness(f *Facts, _ *History) Decision {
+	switch r := f.Leader.Reasons; {
+	case r&Damaged != 0:
+		return f.leave(Unsound, f.describe(f.Leader.Node, Damaged))
+	case r&Rebuilding != 0:
+		return f.leave(Rebuild, f.describe(f.Leader.Node, Rebuilding))
+	}
+	return Decision{}
+}
+
+func evacuation(f *Facts, _ *History) Decision {
+	if r := f.Leader.Reasons & (Standby | Leaving); r != 0 {
+		return f.leave(Evacuation, f.describe(f.Leader.Node, r))
+	}
+	return Decision{}
+}
+
+// failback applies the rule that volumes share with failover groups.
+func failback(f *Facts, h *History) Decision {
+	o := cluster.Observed{Leader: f.Leader.Node, Stable: h.fitSince, Now: f.Now, Reaches: map[uint64]int{f.Leader.Node: f.Leader.Links}}
+	for _, m := range f.candidates(policies[Failback].tolerates) {
+		o.Able = append(o.Able, m.Node)
+		if m.Links >= 0 {
+			o.Reaches[m.Node] = m.Links
+		}
+	}
+	p := f.State.Place(f.Volume.Resource(), o)
+	if p.Leader == 0 {
+		return Decision{Why: p.Why}
+	}
+	return Decision{To: p.Leader, Cause: Failback, Why: p.Why}
+}
+
+func connectivity(f *Facts, h *History) Decision {
+	better := slices.DeleteFunc(slices.Clone(f.Others), func(m Member) bool { return !f.better(m) })
+	if len(better) == 0 || f.Now.Sub(h.outlinkedSince) < linkDelay {
+		return Decision{}
+	}
+	to := slices.MaxFunc(better, func(a, b Member) int { return cmp.Compare(a.Links, b.Links) })
+	return Decision{To: to.Node, Cause: Connectivity, Why: fmt.Sprintf("node %s has connections to %d of the other nodes, and node %s to %d",
+		f.State.NodeName(to.Node), to.Links, f.State.NodeName(f.Leader.Node), f.Leader.Links)}
+}
+
+// leave chooses the successor of a leader that has cause to give up leadership.
+func (f *Facts) leave(cause Cause, why string) Decision {
+	tolerated := policies[cause].tolerates
+	candidates := f.candidates(tolerated)
+	if cause == Frozen || cause == Slow {
+		// The leader resigns without sending what the successor lacks, and raft elects only a
+		// member whose log is as long as a majority's.
+		slices.SortStableFunc(candidates, func(a, b Member) int { return cmp.Compare(b.Match, a.Match) })
+	}
+	d := Decision{To: best(candidates), Cause: cause, Why: why}
+	if d.To == 0 {
+		d.Why += ", but no other node is able to lead: " + f.objections(tolerated)
+	}
+	return d
+}
+
+// best returns the node of the first member with the mildest reasons, or 0 if there is no member.
+func best(members []Member) uint64 {
+	if len(members) == 0 {
+		return 0
+	}
+	return slices.MinFunc(members, func(a, b Member) int { return cmp.Compare(a.Reasons, b.Reasons) }).Node
+}
+
+// objections says why the other data members are no candidates.
+func (f *Facts) objections(tolerated Reasons) string {
+	var texts []string
+	for _, m := range f.Others {
+		r := m.Reasons &^ tolerated
+		if r == 0 || r == Witness {
+			continue
+		}
+		text, name := f.describe(m.Node, r), f.State.NodeName(m.Node)
+		switch {
+		case r&Standby != 0:
+			text += " (`holdfast unstandby " + name + "` ends that)"
+		case r&^overridable == 0:
+			text += " (`holdfast move " + f.Volume.Spec.Name + " --to " + name + "` overrides that)"
+		}
+		texts = append(texts, text)
+	}
+	return cmp.Or(strings.Join(texts, "; "), "no other node keeps a copy")
+}
+
+func (f *Facts) describe(node uint64, r Reasons) string {
+	return r.describe(f.State.NodeName(node), f.Volume.Spec.Mounts()[0])
+}

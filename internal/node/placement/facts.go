@@ -1,0 +1,122 @@
+package placement
+
+import (
+	"slices"
+	"time"
+
+	"holdfast/internal/cluster"
+	"holdfast/internal/network/reach"
+	"holdfast/internal/nfs/serving"
+	"holdfast/internal/node/peerreport"
+	"holdfast/internal/raft/replica"
+)
+
+// Member is a member of a volume as its leader knows it.
+type Member struct {
+	Node    uint64
+	Reasons Reasons
+	// Match is the last index that is known to be in the member's log.
+	Match uint64
+	// Links is how many other members it reaches in both directions; -1 if that is not known.
+	Links int
+	// View is what the member sees of the clients' network; nil if that is not known.
+	View *reach.View
+
+	// partial is set if the member lacks a further network, whether or not the leader does too.
+	partial bool
+}
+
+// Facts are what the leader of a volume knows at one moment.
+type Facts struct {
+	Now    time.Time
+	Term   uint64
+	State  *cluster.State
+	Volume *cluster.Volume
+	Leader Member
+	// Others are the other members, those that the volume prefers first.
+	Others []Member
+	// Network is what the leader sees of the clients' network; nil until it has looked.
+	Network *reach.Observation
+	// Stall describes the requests that wait at the leader.
+	Stall serving.Stall
+}
+
+// Gather assesses the members of volume v from the cluster's state, from the report that the leader
+// would send about itself, and from the leader's raft status. The caller adds Network and Stall.
+func Gather(now time.Time, state *cluster.State, v *cluster.Volume, own *peerreport.Report, st *replica.Status) *Facts {
+	f, peers := &Facts{Now: now, Term: st.Term, State: state, Volume: v}, st.Peers
+	f.Leader = f.member(st.ID.Node(), own)
+	nodes := make([]uint64, len(peers))
+	for i := range peers {
+		nodes[i] = peers[i].ID.Node()
+	}
+	for _, node := range slices.Compact(state.Ranked(v.Resource(), nodes)) {
+		f.Others = append(f.Others, f.peer(&peers[slices.Index(nodes, node)]))
+	}
+	return f
+}
+
+// member assesses a node by its configuration and by its own report.
+func (f *Facts) member(node uint64, r *peerreport.Report) Member {
+	m := Member{Node: node, Reasons: fromObstacles(peerreport.Obstacles(r.Obstacles)), Links: int(r.Reaches) - 1}
+	n := f.State.Node(node)
+	if n == nil || n.Leaving || !slices.Contains(f.Volume.Members, node) {
+		m.Reasons |= Leaving
+	}
+	if n != nil && n.Standby {
+		m.Reasons |= Standby
+	}
+	if r.Damaged {
+		m.Reasons |= Damaged
+	}
+	if slices.Contains(f.Volume.Rebuild, node) {
+		m.Reasons |= Rebuilding
+	}
+	if view, ok := reach.DecodeView([]byte(r.View)); ok {
+		m.View = &view
+	}
+	return m
+}
+
+// peer assesses a member other than the leader.
+func (f *Facts) peer(p *replica.PeerStatus) Member {
+	node := p.ID.Node()
+	switch {
+	case replica.IsWitness(node):
+		return Member{Node: node, Reasons: Witness, Links: -1}
+	case !p.Active: // its last report says nothing about the present
+		return Member{Node: node, Reasons: Silent, Links: -1}
+	}
+	report, _ := peerreport.Decode(p.Report)
+	m := f.member(node, &report)
+	m.Match, m.partial = p.Match, m.Reasons&Partial != 0
+	m.Reasons &^= f.Leader.Reasons & Partial
+	switch {
+	case p.DiskHangs:
+		m.Reasons |= DiskHangs
+	case !p.Ready:
+		m.Reasons |= CatchingUp
+	case !p.InSync:
+		m.Reasons |= Lagging
+	}
+	return m
+}
+
+// Other returns the member at a node other than the leader's, or nil.
+func (f *Facts) Other(node uint64) *Member {
+	if i := slices.IndexFunc(f.Others, func(m Member) bool { return m.Node == node }); i >= 0 {
+		return &f.Others[i]
+	}
+	return nil
+}
+
+// candidates returns the other members that have no reasons but the tolerated ones.
+func (f *Facts) candidates(tolerated Reasons) []Member {
+	return slices.DeleteFunc(slices.Clone(f.Others), func(m Member) bool { return m.Reasons&^tolerated != 0 })
+}
+
+// better reports whether a fit member reaches more of the other members than the leader does. Only
+// such a member can bring what is written to all of them.
+func (f *Facts) better(m Member) bool {
+	return m.Reasons == 0 && f.Leader.Links >= 0 && m.Links > f.Leader.Links
+}

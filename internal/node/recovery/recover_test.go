@@ -1,0 +1,191 @@
+package recovery
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"net/netip"
+	"slices"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"holdfast/internal/admin/api"
+	"holdfast/internal/admin/api/apitest"
+	"holdfast/internal/cluster"
+	"holdfast/internal/cluster/config"
+	"holdfast/internal/raft/replica"
+)
+
+// world is a cluster of the nodes a, b and c, as node a sees it. Its volume has been without a
+// leader for a minute, as has the cluster, and the other nodes are silent.
+type world struct {
+	ctx     context.Context // the test's
+	self    uint64
+	state   cluster.State
+	status  api.Status
+	copies  map[uint64]api.LastCopy // by node; a node without one is silent
+	elapsed func(time.Duration)     // changes the status as time passes
+	refuse  error                   // the outcome of commands
+	changes []string
+}
+
+const volumeID = 5
+
+func newWorld(t *testing.T) *world {
+	w := &world{ctx: t.Context(), self: 1, copies: map[uint64]api.LastCopy{}, elapsed: func(time.Duration) {}}
+	w.status = api.Status{Node: "a", ID: 1, Volumes: []api.VolumeStatus{{Name: "main", Unserved: time.Minute}}}
+	w.status.Group.Leaderless = time.Minute
+	for i, name := range []string{"a", "b", "c"} {
+		w.state.Nodes = append(w.state.Nodes, cluster.Node{Number: uint64(i + 1), Name: name})
+		w.status.Nodes = append(w.status.Nodes, api.NodeStatus{ID: uint64(i + 1), Name: name, State: api.NodeSilent})
+	}
+	w.state.Volumes = []cluster.Volume{{ID: volumeID, Spec: config.VolumeSpec{Name: "main"}, Group: cluster.Group{Members: []uint64{1, 2, 3}}}}
+	w.has(1, api.LastCopy{Term: 2, Index: 10})
+	return w
+}
+
+// has brings a node up with a copy of the volume.
+func (w *world) has(node uint64, c api.LastCopy) {
+	n := &w.status.Nodes[node-1]
+	if n.State = api.NodeAnswers; node == 1 {
+		n.State = api.NodeSelf
+	}
+	c.Volume, c.Group, c.ID, c.Node = "main", volumeID, node, n.Name
+	w.copies[node] = c
+}
+
+func (w *world) State() *cluster.State { return &w.state }
+
+func (w *world) Volume(name string) (*cluster.Volume, error) {
+	if v := w.state.Volume(name); v != nil {
+		return v, nil
+	}
+	return nil, errors.New("no such volume")
+}
+
+func (w *world) Do(_ context.Context, _ string, cmd cluster.Command) (cluster.Result, error) {
+	if w.refuse == nil {
+		w.changes = append(w.changes, fmt.Sprintf("on %d: %v, whole %v", cmd.Recover.On, cmd.Recover.Volumes, cmd.Recover.Whole))
+	}
+	return cluster.Result{}, w.refuse
+}
+
+func (w *world) Client(node uint64, _ string) (*api.Client, error) {
+	return apitest.Client(w.ctx, func(struct{}) ([]api.LastCopy, error) {
+		if c, ok := w.copies[node]; ok {
+			return []api.LastCopy{c}, nil
+		}
+		return nil, apitest.ErrSilent
+	}), nil
+}
+
+func (w *world) recover(ctx context.Context, q api.RecoverRequest) (api.Recovery, error) {
+	began := time.Now()
+	return New(Config{
+		Self: w.self, Name: "a", Cluster: w, Peers: w,
+		Status: func(context.Context) api.Status {
+			w.elapsed(time.Since(began))
+			return w.status
+		},
+		Copies: func() []api.LastCopy { return []api.LastCopy{w.copies[1]} },
+		GoAlone: func(_ context.Context, _ string, volumes, whole []uint32) error {
+			w.changes = append(w.changes, fmt.Sprintf("alone: %v, whole %v", volumes, whole))
+			return nil
+		},
+	}).Recover(ctx, "root", q)
+}
+
+func TestRecover(t *testing.T) {
+	listener, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer listener.Close()
+
+	const alone = "alone: [5], whole []"
+	do, force := api.RecoverRequest{Do: true}, api.RecoverRequest{Do: true, Force: true}
+	led := func(w *world) { w.status.Group.Leaderless = 0 }
+	served := func(w *world) { w.status.Volumes[0] = api.VolumeStatus{Name: "main", Leader: "b", Role: "follower"} }
+	copyAt := func(node uint64, c api.LastCopy) func(*world) { return func(w *world) { w.has(node, c) } }
+	newer := copyAt(2, api.LastCopy{Term: 3, Index: 8})
+	type setup []func(*world)
+	for _, tt := range []struct {
+		name    string
+		setup   setup
+		request api.RecoverRequest
+		change  string
+		refusal string
+		lost    bool
+	}{
+		{name: "last node", request: do, change: alone},
+		{name: "dry run"},
+		{name: "dry run with force", request: api.RecoverRequest{Force: true}},
+		{name: "complete copy", setup: setup{copyAt(1, api.LastCopy{Whole: true})}, request: do, change: "alone: [5], whole [5]"},
+		{name: "damaged copy", setup: setup{copyAt(1, api.LastCopy{Problem: "damaged"})}, request: do, change: "alone: [], whole []", lost: true},
+		{name: "witness", setup: setup{func(w *world) { w.self |= replica.WitnessBit }}, request: force, refusal: "is a witness"},
+		{name: "unknown volume", request: api.RecoverRequest{Volume: "mian", Do: true}, refusal: "no such volume"},
+		{name: "newer copy elsewhere", setup: setup{newer}, request: do, refusal: "node b has a newer copy"},
+		{name: "newer copy elsewhere, forced", setup: setup{newer}, request: force, change: alone},
+		{name: "equal copy elsewhere", setup: setup{copyAt(2, api.LastCopy{Term: 2, Index: 10})}, request: do, change: alone},
+		{name: "served by a node that would be given up", setup: setup{served}, request: do, refusal: "is served by node b"},
+		{name: "only cut off", request: do, refusal: "only this node is cut off", setup: setup{func(w *world) {
+			spec := &w.state.Volumes[0].Spec
+			spec.Listen = listener.Addr().String()
+			spec.Address = config.Address{Kind: config.AddressIP, IP: config.Prefix(netip.MustParsePrefix("127.0.0.1/8"))}
+		}}},
+		{name: "fencing is under way", request: do, refusal: "is fencing node b", setup: setup{func(w *world) {
+			w.status.Nodes[0].Faults = []api.Fault{{Kind: api.FaultPairFencing, Peer: "b"}}
+		}}},
+		{name: "an election succeeds", request: force, setup: setup{func(w *world) {
+			w.elapsed = func(d time.Duration) {
+				if w.status.Group.Leaderless = time.Millisecond + d; d > lostAfter/2 {
+					led(w)
+					served(w)
+				}
+			}
+		}}},
+		{name: "leaders come and go", setup: setup{func(w *world) { w.status.Group.Leaderless = time.Second }}, request: force, refusal: "leaders come and go"},
+		{name: "the volume is being taken over", setup: setup{led, func(w *world) { w.status.Volumes[0].Unserved = time.Second }}, request: force, refusal: "leaders come and go"},
+		{name: "a dead leader is remembered", request: do, change: "on 1: [5], whole []", setup: setup{led, served, func(w *world) {
+			w.elapsed = func(d time.Duration) {
+				if d > lostAfter/2 {
+					w.status.Volumes[0] = api.VolumeStatus{Name: "main", Unserved: time.Minute}
+				}
+			}
+		}}},
+		{name: "all is well", setup: setup{led, served}, request: force},
+		{name: "the newest copy is chosen", setup: setup{led, newer}, request: do, change: "on 2: [5], whole []"},
+		{name: "a damaged copy is passed over", setup: setup{led, copyAt(2, api.LastCopy{Term: 9, Problem: "damaged"})}, request: do, change: "on 1: [5], whole []"},
+		{name: "no copy is usable", setup: setup{led, copyAt(1, api.LastCopy{Problem: "damaged"})}, request: do, lost: true},
+		{name: "all members are up", setup: setup{led, newer, copyAt(3, api.LastCopy{})}, request: do, refusal: "should go on by itself"},
+		{name: "another volume is named", request: api.RecoverRequest{Volume: "db", Do: true}, setup: setup{led, func(w *world) {
+			w.state.Volumes = append(w.state.Volumes, cluster.Volume{ID: 6, Spec: config.VolumeSpec{Name: "db"}})
+		}}},
+		{name: "the command fails", setup: setup{led, func(w *world) { w.refuse = errors.New("no leader") }}, request: do, refusal: "no leader"},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				w := newWorld(t)
+				for _, f := range tt.setup {
+					f(w)
+				}
+				plan, err := w.recover(t.Context(), tt.request)
+				if (err == nil) != (tt.refusal == "") || err != nil && !strings.Contains(err.Error(), tt.refusal) {
+					t.Errorf("the error is %v, want %q", err, tt.refusal)
+				}
+				if got := strings.Join(w.changes, "; "); got != tt.change {
+					t.Errorf("the change is %q, want %q", got, tt.change)
+				}
+				if slices.Contains(plan.Lost, "main") != tt.lost {
+					t.Errorf("the lost volumes are %q", plan.Lost)
+				}
+				if plan.Alone != "" && !slices.Equal(plan.GivenUp, []string{"b", "c"}) {
+					t.Errorf("the nodes given up are %q", plan.GivenUp)
+				}
+			})
+		})
+	}
+}

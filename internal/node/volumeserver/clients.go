@@ -1,0 +1,235 @@
+package volumeserver
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"net/http"
+	"net/netip"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"time"
+
+	"holdfast/internal/admin/api"
+	"holdfast/internal/base/wait"
+	"holdfast/internal/cluster"
+	"holdfast/internal/nfs/nfs4"
+	"holdfast/internal/nfs/nfs4/state"
+	"holdfast/internal/volume"
+)
+
+const (
+	// pathSearch is how long it may take to find the names of files that are locked.
+	pathSearch = 2 * time.Second
+	// releasePatience is how long the release of a client may take to be applied.
+	releasePatience = 5 * time.Second
+	releasePoll     = 20 * time.Millisecond
+)
+
+// clientsTimeout is how long a status waits for the list of clients. It is read under the volume's
+// lock, which an entry holds for as long as its disk hangs.
+const clientsTimeout = 200 * time.Millisecond
+
+// clientList is the list of clients that hold something as it was read last.
+type clientList struct {
+	mu      sync.Mutex
+	reading chan struct{} // closed when the read that is under way has ended; nil without
+	list    []api.ClientStatus
+}
+
+// clients lists the clients that hold something; those of a moment ago if the volume's disk hangs.
+func (s *Server) clients() []api.ClientStatus {
+	c := &s.clientList
+	c.mu.Lock()
+	reading := c.reading
+	if reading == nil {
+		reading = make(chan struct{})
+		c.reading = reading
+		s.host.Run(func(context.Context) { s.readClients(reading) })
+	}
+	c.mu.Unlock()
+	select {
+	case <-reading:
+	case <-time.After(clientsTimeout):
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.list
+}
+
+func (s *Server) readClients(done chan struct{}) {
+	defer close(done)
+	var list []api.ClientStatus
+	silent := s.silences()
+	for _, c := range s.nfs4.Clients(s.volume) {
+		list = append(list, clientStatus(&c, silent(&c)))
+	}
+	c := &s.clientList
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.reading, c.list = nil, list
+}
+
+// refused lists the clients that met a limit, the latest last.
+func (s *Server) refused() []api.Refused {
+	var out []api.Refused
+	for _, r := range s.nfs4.Refused() {
+		setting := api.SettingClientState
+		if r.Limit == state.LimitWaits {
+			setting = ""
+		}
+		out = append(out, api.Refused{Limit: string(r.Limit), Setting: setting, Address: r.Address.String(), Times: r.Times, Last: r.Last.UTC()})
+	}
+	for _, r := range s.server.Refused() {
+		out = append(out, api.Refused{Limit: string(r.Limit), Setting: api.SettingConnections, Address: r.Address.String(), Times: r.Times, Last: r.Last.UTC()})
+	}
+	return out
+}
+
+func clientStatus(c *state.ClientView, silent time.Time) api.ClientStatus {
+	return api.ClientStatus{
+		ID: clientID(c.ID), Owner: c.Owner, Address: c.Addr, Sessions: len(c.Sessions), Opens: c.Opens, Locks: c.Locks, Delegations: c.Delegations, Silent: silent, V3: c.V3,
+	}
+}
+
+func clientID(id state.ClientID) string { return fmt.Sprintf("%016x", uint64(id)) }
+
+// lockKinds and shareBits are the API's words for state.Kind and for the bits of a share
+// reservation.
+var (
+	lockKinds = [...]string{state.KindLock: api.KindLock, state.KindShare: api.KindShare, state.KindDelegation: api.KindDelegation}
+	shareBits = [...]string{"none", "read", "write", "both"}
+)
+
+// Locks lists the locks, share reservations and delegations that clients hold, and the clients that
+// wait for locks.
+func (s *Server) Locks(ctx context.Context) ([]api.LockStatus, error) {
+	holders := map[state.ClientID]state.ClientView{}
+	for _, c := range s.nfs4.Clients(s.volume) {
+		holders[c.ID] = c
+	}
+	locks, silent := s.nfs4.Locks(s.volume), s.silences()
+	var inos []volume.Ino
+	for _, l := range locks {
+		inos = append(inos, l.Ino)
+	}
+	paths, err := s.paths(ctx, inos)
+	if err != nil {
+		return nil, err
+	}
+	out := []api.LockStatus{}
+	for _, l := range locks {
+		c := holders[l.Client]
+		lock := api.LockStatus{
+			Path: paths[l.Ino], Inode: uint64(l.Ino), Client: clientID(l.Client), Owner: c.Owner, Address: c.Addr, Silent: silent(&c), V3: c.V3,
+			Write: l.Type == state.LockWrite, Offset: l.Offset, Length: l.Length, Waits: l.Waits,
+			Kind: lockKinds[l.Kind], Recalled: l.Recalled,
+		}
+		if l.Kind == state.KindShare {
+			lock.Access, lock.Deny = shareBits[l.Access], shareBits[l.Deny]
+		}
+		if l.For != 0 {
+			lock.WaitsFor, lock.WaitsForAddress = holders[l.For].Owner, holders[l.For].Addr
+		}
+		if l.Length == ^uint64(0) {
+			lock.Length = 0
+		}
+		out = append(out, lock)
+	}
+	slices.SortStableFunc(out, func(a, b api.LockStatus) int { return cmp.Compare(a.Path, b.Path) })
+	return out, nil
+}
+
+// paths finds a name for each of some files, as far as that is possible within pathSearch.
+func (s *Server) paths(ctx context.Context, inos []volume.Ino) (paths map[volume.Ino]string, err error) {
+	limited, cancel := context.WithTimeout(ctx, pathSearch)
+	defer cancel()
+	slices.Sort(inos)
+	err = s.users.Do(limited, func(ctx context.Context) (err error) {
+		paths, err = s.volume.Paths(ctx, slices.Compact(inos))
+		return err
+	})
+	return paths, err
+}
+
+// Release ends the clients that which names (see findClients), with all that they hold, on behalf
+// of an administrator.
+func (s *Server) Release(ctx context.Context, by, which string) ([]api.ClientStatus, error) {
+	found, err := findClients(s.nfs4.Clients(s.volume), which)
+	if err != nil {
+		return nil, err
+	}
+	for _, c := range found {
+		if err := s.gate.CommandNFS4(nfs4.ExpireCommand(c.ID)); err != nil {
+			return nil, api.Errorf(http.StatusServiceUnavailable, "volume %s is changing its leader: try again", s.name)
+		}
+	}
+	limited, cancel := context.WithTimeout(ctx, releasePatience)
+	defer cancel()
+	var released []api.ClientStatus
+	for _, c := range found {
+		for s.knows(c.ID) {
+			if wait.Pause(limited, releasePoll); limited.Err() != nil {
+				return nil, api.Errorf(http.StatusServiceUnavailable, "client %s was not released within %v: look at `holdfast status`, and try again", which, releasePatience)
+			}
+		}
+		note := cluster.Event{
+			Kind: cluster.EventClient, Volume: s.name, Node: s.node.Name,
+			Text: fmt.Sprintf("client %s at %s was released, with %d opens, %d locks and %d delegations", c.Owner, c.Addr, c.Opens, c.Locks, c.Delegations),
+		}
+		if _, err := s.host.Do(ctx, by, cluster.Command{Note: &note}); err != nil {
+			s.log.Warn("the release of a client could not be written down", "client", c.Owner, "err", err)
+		}
+		released = append(released, clientStatus(&c, s.silences()(&c)))
+	}
+	return released, nil
+}
+
+// knows reports whether the volume has a client.
+func (s *Server) knows(id state.ClientID) bool {
+	return slices.ContainsFunc(s.nfs4.Clients(s.volume), func(c state.ClientView) bool { return c.ID == id })
+}
+
+// findClients returns one client by its number, or all clients of a machine by its address or name:
+// a machine is a separate client for each version of NFS that it mounts.
+func findClients(all []state.ClientView, which string) ([]state.ClientView, error) {
+	number, err := strconv.ParseUint(which, 16, 64)
+	isNumber := err == nil
+	ip, _ := netip.ParseAddr(which)
+	var found []state.ClientView
+	for _, c := range all {
+		switch {
+		case isNumber && uint64(c.ID) == number:
+			return []state.ClientView{c}, nil
+		case ip.IsValid() && clientAddr(&c) == ip.Unmap(), c.Owner == which, hostName(c.Owner) == which:
+			found = append(found, c)
+		}
+	}
+	if len(found) == 0 {
+		return nil, api.Errorf(http.StatusNotFound, "there is no client %q: `holdfast clients` lists them", which)
+	}
+	if slices.ContainsFunc(found, func(c state.ClientView) bool { return clientAddr(&c) != clientAddr(&found[0]) }) {
+		return nil, api.Errorf(http.StatusConflict, "clients at several addresses are called %q: give the address, which `holdfast clients` shows", which)
+	}
+	return found, nil
+}
+
+// clientAddr returns a client's address without the port, which only NFSv4 clients have.
+func clientAddr(c *state.ClientView) netip.Addr {
+	addr, _ := netip.ParseAddr(c.Addr)
+	if at, err := netip.ParseAddrPort(c.Addr); err == nil {
+		addr = at.Addr()
+	}
+	return addr.Unmap().WithZone("")
+}
+
+// hostName returns the host name in the owner of a Linux client, such as "Linux NFSv4.2 ws1" or
+// "Linux NFSv4.2 IDENTIFIER/ws1". Other owners are returned as they are.
+func hostName(owner string) string {
+	if !strings.HasPrefix(owner, "Linux NFSv4.") {
+		return owner
+	}
+	return owner[strings.LastIndexAny(owner, " /")+1:]
+}

@@ -1,0 +1,31 @@
+package volumeserver
+
+import (
+	"slices"
+	"testing"
+
+	"holdfast/internal/nfs/nfs4/state"
+)
+
+func TestFindClients(t *testing.T) {
+	all := []state.ClientView{
+		{ID: 1 << 40, Owner: "Linux NFSv4.2 ws1", Addr: "10.0.0.7:800"},
+		{ID: 11, Owner: "Linux NFSv4.1 some-id/ws1", Addr: "10.0.0.7:801"},
+		{ID: 12, Owner: "ws2", Addr: "10.0.0.8", V3: true},
+		{ID: 13, Owner: "ws1", Addr: "10.0.0.7", V3: true},
+		{ID: 14, Owner: "ws2", Addr: "10.0.0.9", V3: true},
+	}
+	for which, want := range map[string][]state.ClientID{
+		"c": {12}, "10000000000": {1 << 40}, "10.0.0.8": {12}, "Linux NFSv4.2 ws1": {1 << 40},
+		"10.0.0.7": {1 << 40, 11, 13}, "ws1": {1 << 40, 11, 13}, "ws2": nil, "ws": nil,
+	} {
+		found, err := findClients(all, which)
+		var got []state.ClientID
+		for _, c := range found {
+			got = append(got, c.ID)
+		}
+		if !slices.Equal(got, want) || (err == nil) != (want != nil) {
+			t.Errorf("%s: clients %d, %v; want %d", which, got, err, want)
+		}
+	}
+}

@@ -1,0 +1,73 @@
+package volumeserver
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"holdfast/internal/cluster"
+	"holdfast/internal/nfs/nfs4"
+	"holdfast/internal/nfs/nfs4/state"
+	"holdfast/internal/volume"
+)
+
+// recallTimeout bounds how long a planned move waits for delegations to be returned.
+const recallTimeout = 2 * time.Second
+
+// recallDelegations asks clients to return their delegations before a planned move, and waits for
+// at most recallTimeout while this node still serves. It returns at once if there are none. What is
+// not returned stays valid under the next leader.
+func (s *Server) recallDelegations(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, recallTimeout)
+	defer cancel()
+	// The recall takes the volume's lock, which apply holds for as long as a disk hangs.
+	done := make(chan struct{})
+	s.host.Run(func(context.Context) {
+		defer close(done)
+		if err := s.gate.RecallDelegations(ctx); err != nil {
+			s.log.Info("not all delegations were returned before the move; clients that need these files may wait for the holders", "err", err)
+		}
+	})
+	select {
+	case <-done:
+	case <-ctx.Done():
+	}
+}
+
+// reportLosses writes an event for the state that this node has revoked since the last call.
+func (s *Server) reportLosses() {
+	losses := s.nfs4.TakeLosses()
+	if len(losses) == 0 {
+		return
+	}
+	s.work.Go(func() {
+		var inos []volume.Ino
+		for _, l := range losses {
+			if l.Ino != 0 {
+				inos = append(inos, l.Ino)
+			}
+		}
+		paths, _ := s.paths(s.ctx, inos) // without a path the event names the inode
+		for _, l := range losses {
+			text := lossText(&l, paths[l.Ino])
+			s.log.Warn(text)
+			s.host.Note(cluster.Event{Kind: cluster.EventClient, Volume: s.name, Node: s.node.Name, Text: text})
+		}
+	})
+}
+
+// lossText describes a loss; path is that of its first file, or empty.
+func lossText(l *nfs4.Loss, path string) string {
+	client := fmt.Sprintf("client %q at %s", l.Owner, l.Addr)
+	if l.What == state.RevokedAll {
+		return client + " was silent, and all its locks and delegations were revoked"
+	}
+	file := fmt.Sprintf("%q", path)
+	if path == "" {
+		file = fmt.Sprintf("inode %d", l.Ino)
+	}
+	if l.Count > 1 {
+		file += fmt.Sprintf(" and %d more", l.Count-1)
+	}
+	return fmt.Sprintf("%s did not respond, and its %s of %s was revoked because another client needed it", client, l.What, file)
+}

@@ -1,0 +1,135 @@
+package volumeserver
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"runtime/debug"
+	"strings"
+	"sync"
+	"syscall"
+	"time"
+
+	"holdfast/internal/base/wait"
+	"holdfast/internal/raft/replica"
+	"holdfast/internal/storage/store"
+	"holdfast/internal/storage/vfs"
+)
+
+// A replica that fails, by an error in apply or by a panic in apply, in a request or in a task of
+// its server, stops by itself. Its owner closes it, reports the cause, and opens it again after a
+// pause. The process and the other volumes go on.
+
+// reopenAfter is the pause before a stopped replica is opened again. If the cause is in the log it
+// stops again, after it has repeated the entries since its last checkpoint.
+const reopenAfter = 30 * time.Second
+
+// Stopped is the error of a replica that has failed and is not open.
+type Stopped struct {
+	cause  error
+	at     time.Time
+	closed chan struct{}
+}
+
+// Stop closes a replica that has failed. It does so in a goroutine that run starts, because a panic
+// may have left a lock held.
+func Stop(r io.Closer, cause error, log *slog.Logger, run func(func())) *Stopped {
+	log.Error("this node's copy of a volume has stopped; other volumes go on", "err", cause, "retry", reopenAfter)
+	s := &Stopped{cause: cause, at: time.Now(), closed: make(chan struct{})}
+	run(func() {
+		defer close(s.closed)
+		_ = r.Close() // it returns the cause
+	})
+	return s
+}
+
+// Error leaves out the stack of a panic, which is in the log.
+func (s *Stopped) Error() string {
+	cause, _, _ := strings.Cut(s.cause.Error(), "\n")
+	return "it stopped: " + cause
+}
+
+// Unwrap returns the cause.
+func (s *Stopped) Unwrap() error { return s.cause }
+
+// Closed returns a channel that is closed when the replica's files are.
+func (s *Stopped) Closed() <-chan struct{} { return s.closed }
+
+// Pausing reports whether err is that of a stopped replica which must not be opened yet.
+func Pausing(err error) bool {
+	s, ok := errors.AsType[*Stopped](err)
+	if !ok {
+		return false
+	}
+	select {
+	case <-s.closed:
+		return time.Since(s.at) < reopenAfter
+	default:
+		return true
+	}
+}
+
+// Failure returns why the member has failed, or nil if it works or was told to stop.
+func (m Member) Failure() error {
+	if err := m.Err(); !errors.Is(err, context.Canceled) {
+		return err
+	}
+	return nil
+}
+
+// DiskFailed reports whether a replica failed because of its host's storage, so that a node with
+// other storage, or another path to it, would not.
+func DiskFailed(err error) bool {
+	_, host := errors.AsType[syscall.Errno](err)
+	return host && !vfs.Exhausted(err) || errors.Is(err, store.ErrUnreadable)
+}
+
+// SyncFailed reports whether the disk has refused a write to the log or a checkpoint. The state of
+// the page cache is unknown then, for all volumes on that disk.
+func SyncFailed(err error) bool {
+	return errors.Is(err, replica.ErrNotDurable) && !errors.Is(err, store.ErrUnreadable) &&
+		(errors.Is(err, syscall.EIO) || errors.Is(err, syscall.EROFS) || errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT))
+}
+
+// failed returns the callback for the failure of the server's replica. Clients are released at
+// once, as the owner may be busy.
+func (s *Server) failed(owner func(error)) func(error) {
+	return func(err error) {
+		owner(err)
+		s.host.Run(func(context.Context) { s.Leave() })
+	}
+}
+
+func panicked(p any) error { return fmt.Errorf("panic (a bug in Holdfast): %v\n%s", p, debug.Stack()) }
+
+// panicked turns a recovered panic into the failure of the replica.
+func (s *Server) panicked(p any) { s.replica.Fail(panicked(p)) }
+
+// catch, when deferred, turns a panic into the failure of the replica.
+func (s *Server) catch() {
+	if p := recover(); p != nil {
+		s.panicked(p)
+	}
+}
+
+// catchOpening, when deferred, turns a panic into an error.
+func catchOpening(err *error, log *slog.Logger) {
+	if p := recover(); p != nil {
+		cause := panicked(p)
+		log.Error("a volume cannot be opened", "err", cause)
+		stopped := &Stopped{cause: cause, at: time.Now(), closed: make(chan struct{})}
+		close(stopped.closed)
+		*err = stopped
+	}
+}
+
+// tasks are goroutines of a server, whose panics stop only its replica.
+type tasks struct {
+	sync.WaitGroup
+	s *Server
+}
+
+// Go runs f in a new goroutine.
+func (t *tasks) Go(f func()) { wait.Go(t.s.ctx, &t.WaitGroup, f) }

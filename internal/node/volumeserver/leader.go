@@ -1,0 +1,42 @@
+package volumeserver
+
+import (
+	"context"
+	"net/http"
+
+	"holdfast/internal/admin/api"
+	"holdfast/internal/network/forward"
+)
+
+// AwaitLeader returns the leader when it is another one than known, or when ctx ends.
+func (s *Server) AwaitLeader(ctx context.Context, known uint64) (api.LeaderResult, error) {
+	for {
+		leader, changed := s.leader.Get()
+		result := api.LeaderResult{ID: s.number, Node: leader, Term: s.replica.Status().Term}
+		if leader != known {
+			return result, nil
+		}
+		select {
+		case <-changed:
+		case <-ctx.Done():
+			return result, nil
+		case <-s.ctx.Done():
+			return api.LeaderResult{}, api.Errorf(http.StatusServiceUnavailable, "node %s gives volume %s up", s.node.Name, s.name)
+		}
+	}
+}
+
+// Leader returns the node that leads the volume as far as this one knows, or 0.
+func (s *Server) Leader() uint64 {
+	leader, _ := s.leader.Get()
+	return leader
+}
+
+// target says where clients of this volume are served.
+func (s *Server) target() forward.Target {
+	node, changed := s.leader.Get()
+	if node == s.node.Number {
+		return forward.Target{Local: s.IsServing(), Changed: changed}
+	}
+	return forward.Target{Node: node, Changed: changed}
+}

@@ -1,0 +1,221 @@
+package volumeserver
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"sync"
+	"time"
+
+	"holdfast/internal/base/wait"
+	"holdfast/internal/cluster"
+	"holdfast/internal/node/peerreport"
+	"holdfast/internal/node/placement"
+	"holdfast/internal/raft/replica"
+)
+
+const (
+	// placeInterval is how often a leader decides again although nothing has woken it.
+	placeInterval = 500 * time.Millisecond
+	// placeRetry is the pause after a transfer that failed, and between two looks at a successor
+	// that is a moment behind.
+	placeRetry = 50 * time.Millisecond
+	// requestTimeout is how long a request to move waits for a successor that is a moment behind.
+	requestTimeout = 2 * time.Second
+)
+
+// leaderOps is what the placer needs of a volume's server.
+type leaderOps interface {
+	// facts returns what this node knows as the leader; nil if it does not lead.
+	facts() *placement.Facts
+	// move carries out a decision to transfer leadership.
+	move(d placement.Decision) error
+}
+
+// placer runs the one loop that transfers a volume's leadership without being asked to. The loop
+// never waits for the disk, so it also runs on a leader whose disk hangs.
+type placer struct {
+	ops   leaderOps
+	log   *slog.Logger
+	woken chan struct{}
+	// obstaclesChanged is called after a move, which may have changed what obstacles returns.
+	obstaclesChanged func()
+
+	mu      sync.Mutex
+	history placement.History
+	next    *round // the round that has not gathered its facts yet
+
+	// Only run uses the rest.
+	leads  bool
+	logged placement.Cause // the cause that was last logged as not leading to a move
+}
+
+// round is one pass of the loop.
+type round struct {
+	done chan struct{}
+	// stranded is set, before done is closed, if the leader should move and has no successor.
+	stranded bool
+}
+
+func newPlacer(ops leaderOps, log *slog.Logger, obstaclesChanged func()) *placer {
+	return &placer{ops: ops, log: log, obstaclesChanged: obstaclesChanged, woken: make(chan struct{}, 1), next: &round{done: make(chan struct{})}}
+}
+
+// wake makes the loop decide again at once.
+func (p *placer) wake() {
+	select {
+	case p.woken <- struct{}{}:
+	default:
+	}
+}
+
+// run decides until ctx ends. On a follower it sleeps until it is woken.
+func (p *placer) run(ctx context.Context) {
+	for {
+		p.mu.Lock()
+		r := p.next
+		p.next = &round{done: make(chan struct{})}
+		p.mu.Unlock()
+		failed := p.place(r)
+		close(r.done)
+		if failed {
+			wait.Pause(ctx, placeRetry)
+		}
+		var beat <-chan time.Time
+		if p.leads {
+			beat = wait.Beat(placeInterval)
+		}
+		select {
+		case <-ctx.Done():
+			return
+		case <-p.woken:
+		case <-beat:
+		}
+	}
+}
+
+// place decides once, and reports whether a transfer failed.
+func (p *placer) place(r *round) (failed bool) {
+	f := p.ops.facts()
+	if f == nil {
+		p.leads, p.logged = false, placement.None
+		return false
+	}
+	p.mu.Lock()
+	p.history.Observe(f)
+	d := placement.Decide(f, &p.history)
+	p.mu.Unlock()
+	p.leads = true
+	if d.To == 0 {
+		r.stranded = d.Urgent()
+		if d.Urgent() && d.Cause != p.logged {
+			p.log.Error("this node fails clients but remains the leader", "why", d.Why)
+		}
+		p.logged = d.Cause
+		return false
+	}
+	err := p.ops.move(d)
+	if errors.Is(err, replica.ErrNotLeader) || errors.Is(err, replica.ErrTransferring) {
+		return true // raft is between two leaderships
+	}
+	if err != nil && d.Cause != p.logged {
+		p.log.Warn("leadership could not be transferred; trying again", "to", f.State.NodeName(d.To), "why", d.Why, "err", err)
+		p.logged = d.Cause
+	}
+	if !errors.Is(err, replica.ErrNoSuccessor) { // otherwise clients have noticed nothing
+		p.mu.Lock()
+		p.history.Moved(time.Now(), d)
+		p.mu.Unlock()
+		p.obstaclesChanged()
+	}
+	return err != nil
+}
+
+// stranded waits for a decision that knows everything the caller knows. It reports whether this
+// node remains the leader although it fails clients.
+func (p *placer) stranded(ctx context.Context) bool {
+	p.mu.Lock()
+	r := p.next
+	p.mu.Unlock()
+	p.wake()
+	select {
+	case <-r.done:
+		return r.stranded
+	case <-ctx.Done():
+		return false
+	}
+}
+
+// request decides on an administrator's request to move to a node, or to the best one if that is 0.
+func (p *placer) request(ctx context.Context, node uint64) (placement.Decision, error) {
+	limited, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+	for {
+		f := p.ops.facts()
+		if f == nil {
+			return placement.Decision{}, replica.ErrNotLeader
+		}
+		d, waitable := placement.Request(f, node)
+		if !waitable || limited.Err() != nil {
+			return d, nil
+		}
+		wait.Pause(limited, placeRetry)
+	}
+}
+
+// explain says why the volume is led here, or why it is about to move.
+func (p *placer) explain(f *placement.Facts) string {
+	if f.Volume.OnGroup() {
+		return fmt.Sprintf("it is on the storage of group %s: `holdfast group show %[1]s`", f.Volume.Spec.Group)
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	history := p.history // a copy: only the loop's own observations count
+	history.Observe(f)
+	return placement.Decide(f, &history).Why
+}
+
+// obstacles returns what this node reports against itself because it recently failed its clients.
+func (p *placer) obstacles() peerreport.Obstacles {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.history.Obstacles(time.Now())
+}
+
+// facts implements leaderOps.
+func (s *Server) facts() *placement.Facts {
+	state, st := s.host.State(), s.replica.Status()
+	v := state.VolumeByID(s.number)
+	if v == nil || st.Role != replica.RoleLeader {
+		return nil
+	}
+	return s.factsOf(state, v, &st)
+}
+
+// factsOf gathers the facts from the leader's status.
+func (s *Server) factsOf(state *cluster.State, v *cluster.Volume, st *replica.Status) *placement.Facts {
+	var own peerreport.Report
+	s.reportFitness(&own)
+	f := placement.Gather(time.Now(), state, v, &own, st)
+	if s.IsServing() {
+		f.Network = s.monitor.Observation()
+		if stall := s.stall.Load(); stall != nil {
+			f.Stall = *stall
+		}
+	}
+	return f
+}
+
+// reportFitness fills in the parts of a report that say whether this node could lead.
+func (s *Server) reportFitness(r *peerreport.Report) {
+	r.Damaged, r.Obstacles, r.View = s.damage.marked(), uint64(s.monitor.Obstacles()), s.monitor.EncodedView()
+	if v := s.host.State().VolumeByID(s.number); v != nil && !v.OnGroup() {
+		r.Reaches = 1
+		for _, m := range v.Members {
+			if m != s.node.Number && s.transport.Reached(m) {
+				r.Reaches++
+			}
+		}
+	}
+}

@@ -1,0 +1,127 @@
+package volumeserver
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"net/netip"
+	"slices"
+	"time"
+
+	"holdfast/internal/admin/api"
+	"holdfast/internal/base/clusterversion"
+	"holdfast/internal/base/wait"
+	"holdfast/internal/nfs/gateway"
+	"holdfast/internal/nfs/nfs4"
+	"holdfast/internal/volume"
+)
+
+const (
+	// publishTimeout is how long a new leader waits for its export table, and publishPoll how often
+	// it looks. Usually the table is as it should be.
+	publishTimeout = 5 * time.Second
+	publishPoll    = time.Millisecond
+)
+
+// exportTable is what the replicated export table should be: the configured exports, without those
+// that the volume would leave out. It records those for the status.
+func (s *Server) exportTable() []volume.ExportSpec {
+	var want []volume.ExportSpec
+	var faults []api.Fault
+	have := make(map[string]bool)
+	for _, e := range s.volume.Exports() {
+		have[e.Path] = true
+	}
+	for _, e := range s.exports.Exports() {
+		if !have[e.Path] {
+			if err := s.volume.CheckExportPath(e.Path); err != nil {
+				faults = append(faults, api.Fault{Kind: api.FaultNotInEffect, Setting: api.ExportSetting(e.Path), Detail: err.Error()})
+				continue
+			}
+		}
+		want = append(want, volume.ExportSpec{Path: e.Path, UID: e.UID, GID: e.GID, Mode: e.Mode})
+	}
+	s.unexported.Store(&faults)
+	slices.SortFunc(want, func(a, b volume.ExportSpec) int { return cmp.Compare(a.Path, b.Path) })
+	return want
+}
+
+// publishExports makes the replicated export table say what the configuration says, and waits until
+// it does or this node leads no more.
+func (s *Server) publishExports(term uint64) error {
+	want := s.exportTable()
+	if s.published(want) {
+		return nil
+	}
+	limited, cancel := context.WithTimeout(s.ctx, publishTimeout)
+	defer cancel()
+	for proposed := false; ; {
+		if !proposed {
+			// The version comes first: what a new volume gives its clients shall be of the form
+			// that stays. It fails while the lease is interrupted.
+			err := s.publishVersion()
+			if err == nil {
+				err = s.gate.Command(volume.EntryExports, netip.AddrPort{}, volume.EncodeExports(want))
+			}
+			if err != nil && !errors.Is(err, gateway.ErrNotServing) {
+				return fmt.Errorf("propose the export table: %w", err)
+			}
+			proposed = err == nil
+		}
+		wait.Pause(limited, publishPoll)
+		switch {
+		case s.published(want):
+			return nil
+		case limited.Err() != nil:
+			return fmt.Errorf("wait for the export table: %w", limited.Err())
+		case !s.leads(term):
+			return fmt.Errorf("publish the export table: %w", gateway.ErrNotServing)
+		}
+	}
+}
+
+// published reports whether the replicated export table has the paths of want, which are sorted.
+func (s *Server) published(want []volume.ExportSpec) bool {
+	var paths []string
+	for _, e := range s.volume.Exports() {
+		paths = append(paths, e.Path)
+	}
+	slices.Sort(paths)
+	return slices.EqualFunc(want, paths, func(w volume.ExportSpec, p string) bool { return w.Path == p })
+}
+
+// publishLimit makes the replicated limit what is configured.
+func (s *Server) publishLimit() error {
+	want := uint64(s.spec.Load().Size)
+	if _, limit := s.volume.Usage(); limit == want {
+		return nil
+	}
+	return s.gate.Command(volume.EntryLimit, netip.AddrPort{}, volume.LimitPayload(want))
+}
+
+// publishBudget makes what clients can make the volume hold what is configured.
+func (s *Server) publishBudget() error {
+	want := uint64(s.spec.Load().ClientMemory())
+	if s.volume.Version() < clusterversion.StateBudget || s.nfs4.Budget(s.volume) == want {
+		return nil
+	}
+	prog, vers := s.nfs4.Number()
+	return s.gate.Command(volume.EntryCommand, netip.AddrPort{}, volume.CommandPayload(prog, vers, nfs4.BudgetCommand(want)))
+}
+
+// publishVersion makes the volume's entries mean what the cluster has agreed on.
+func (s *Server) publishVersion() error {
+	want := min(s.host.State().Version, clusterversion.Newest)
+	if s.volume.Version() >= want {
+		return nil
+	}
+	return s.gate.Command(volume.EntryVersion, netip.AddrPort{}, volume.VersionPayload(want, NewSecret()))
+}
+
+// NewSecret draws what a volume's file handles are sealed with.
+func NewSecret() (s volume.Secret) {
+	rand.Read(s[:]) // never fails
+	return s
+}

@@ -1,0 +1,102 @@
+package volumeserver
+
+import (
+	"path/filepath"
+
+	"holdfast/internal/base/buffers"
+	"holdfast/internal/cluster"
+	"holdfast/internal/node/capacity"
+	"holdfast/internal/raft/replica"
+	"holdfast/internal/raft/transport"
+	"holdfast/internal/storage/store/diskstore"
+	"holdfast/internal/storage/vfs"
+	"holdfast/internal/volume"
+)
+
+// openReplica makes the volume's raft group.
+func (s *Server) openReplica(v *cluster.Volume, c *Config) error {
+	link := volumeLink{s: s}
+	var others replica.Transport = &link
+	if s.transport == nil {
+		others = noTransport{}
+	}
+	r, err := newMember(v, c, s.waiter, replica.Config{
+		Log: learnerLog{s.waiter.Log(s.wal), s}, StateMachine: machine{stateMachine{s.volume}, s}, Transport: others, Applied: s.applied, Sender: volume.Sender, Event: s.event, Logger: s.log,
+		Reuse: buffers.Put,
+		// Requests under way are bounded where they are read, with a share for each address.
+		QueueBytes:      2 * int64(c.InflightBytes),
+		CheckpointBytes: c.CheckpointBytes, RetainBytes: c.RetainBytes, RetainMaxBytes: c.RetainMaxBytes,
+	})
+	if err != nil {
+		return err
+	}
+	s.replica = r
+	if s.transport != nil {
+		link.Group = s.transport.Join(uint64(v.ID), v.MemberID(s.node.Number), receiver{r.Replica, s})
+		s.group = link.Group
+	}
+	return nil
+}
+
+// newMember makes this node's member of a volume's group, whose files are written with p.
+func newMember(v *cluster.Volume, c *Config, p *capacity.Waiter, cfg replica.Config) (Member, error) {
+	cfg.Meta, cfg.Fatal = p.Meta(replica.MetaFile{FS: vfs.OS(), Name: filepath.Join(c.Dir, MetaFile)}), p.Fail
+	r, err := c.Host.NewReplica(v, cfg)
+	if err != nil {
+		return Member{}, err
+	}
+	return Member{r}, nil
+}
+
+// groupLink is a group's connection to the other nodes. The replica must exist before it can join;
+// it sends nothing before it is started.
+type groupLink struct{ *transport.Group }
+
+// applied is called for each entry that was applied.
+func (s *Server) applied(index uint64, entry, reply []byte, more bool) {
+	if len(entry) > 0 && volume.EntryKind(entry[0]) == volume.EntryMark {
+		s.digest(index)
+	}
+	s.gate.Applied(entry, reply, more)
+}
+
+// demand is diskstore.Options.Demand.
+func (s *Server) demand() diskstore.Demand {
+	switch {
+	case s.replica.Replica == nil || s.replica.Serving():
+		return diskstore.Read
+	case s.replica.AtEase():
+		return diskstore.Unhurried
+	}
+	return diskstore.Unread
+}
+
+// raft is the gateway's view of the raft group.
+type raft struct{ s *Server }
+
+func (r raft) ServingTerm() uint64 { return r.s.replica.ServingTerm() }
+
+func (r raft) Propose(entry []byte) error { return r.s.replica.Propose(r.s.ctx, entry) }
+
+// stateMachine is a volume as a raft group takes it.
+type stateMachine struct{ *volume.Volume }
+
+// Snapshot implements replica.StateMachine.
+func (m stateMachine) Snapshot(since uint64) (replica.Snapshot, error) {
+	s, err := m.Volume.Snapshot(since)
+	if err != nil {
+		return nil, err
+	}
+	return snapshot{s}, nil
+}
+
+// machine is the state of a server's copy, for which there must be room.
+type machine struct {
+	stateMachine
+	s *Server
+}
+
+// snapshot is a volume's snapshot as the raft group takes it.
+type snapshot struct{ *volume.Snapshot }
+
+func (s snapshot) Index() uint64 { return s.Snapshot.Index }

@@ -1,0 +1,211 @@
+package volumeserver
+
+import (
+	"context"
+	"errors"
+	"sync"
+	"time"
+
+	"holdfast/internal/base/wait"
+	"holdfast/internal/nfs/gateway"
+	"holdfast/internal/nfs/idmap"
+	"holdfast/internal/nfs/serving"
+	"holdfast/internal/volume"
+	"holdfast/internal/wire/rpc"
+	"holdfast/internal/wire/xdr"
+)
+
+// replyBufferBytes is the size of a pooled reply buffer: most replies are far smaller, and a READ's
+// grows to its size once and then stays in the pool.
+const replyBufferBytes = 4 << 10
+
+// maxSettles is for how many answers of the name service a request waits: for an owner, a group,
+// and the groups of the caller.
+const maxSettles = 3
+
+var replyPool = sync.Pool{New: func() any { b := make([]byte, 0, replyBufferBytes); return &b }}
+
+func putReply(b []byte) { replyPool.Put(&b) }
+
+// Handle takes one NFS record from a connection's reader (rpc.Handler). Requests that mutate leave
+// for the log at once; requests that only read are answered here and now, unless more input is
+// waiting on the connection: then they go to a goroutine of their own, so that a client with many
+// requests in flight is not served one at a time. So do those that have to wait for their turn.
+func (s *Server) Handle(c *rpc.Conn, rec rpc.Record) {
+	defer s.catch()
+	conn := connOf(c)
+	var req serving.Request
+	reply, err := s.gate.Decode(conn, rec.Bytes(), &req.Request)
+	if req.Doubtful {
+		reply, err = s.decodeNamed(conn, rec, &req)
+	}
+	switch {
+	case errors.Is(err, gateway.ErrLater):
+		c.Close()
+		rec.Done()
+		return
+	case err != nil:
+		c.Fail(err)
+		rec.Done()
+		return
+	case reply != nil:
+		conn.Reply(reply)
+		rec.Done()
+		return
+	}
+	if !conn.noted && req.Call.Proc != 0 {
+		// While the lease is lapsed nothing can be noted; the next request tries again.
+		conn.noted = s.noteClient(c, volume.ClientOpened) == nil
+	}
+	if req.Unsettled != nil { // the client's other users do not wait for this one's groups
+		s.requests.Go(func() {
+			for range maxSettles {
+				if req.Unsettled != nil {
+					idmap.Wait(s.ctx, req.Unsettled)
+					s.gate.Settle(&req.Request)
+				}
+			}
+			s.answer(conn, rec, &req)
+		})
+		return
+	}
+	conn.heard.Store(time.Now().UnixNano())
+	if conn.changes.Add(req.Mutates && c.Alone()) && s.replica.OfferHelp() {
+		c.Afterwards(s.replica.Help)
+	}
+	if req.Mutates || c.Buffered() == 0 && s.reads.free(c.RemoteAddr().Addr()) {
+		s.answer(conn, rec, &req)
+		return
+	}
+	s.requests.Go(func() { s.answer(conn, rec, &req) })
+}
+
+// decodeNamed decodes a request again that depends on host names, when they are known or could not
+// be found out.
+func (s *Server) decodeNamed(conn *clientConn, rec rpc.Record, req *serving.Request) (reply []byte, err error) {
+	s.prepare(conn.Conn)
+	ctx, cancel := context.WithTimeout(s.ctx, nameTimeout)
+	defer cancel()
+	for {
+		answered := s.exports.Answered()
+		if reply, err = s.gate.Decode(conn, rec.Bytes(), &req.Request); !errors.Is(err, gateway.ErrLater) {
+			break
+		}
+		select {
+		case <-answered:
+			continue
+		case <-ctx.Done():
+		}
+		break
+	}
+	if req.Doubtful {
+		s.mountRefusals.logUnnamed(s.log, req.Client)
+	}
+	return reply, err
+}
+
+// answer sends a request to the log, or answers it from what there is.
+func (s *Server) answer(conn *clientConn, rec rpc.Record, req *serving.Request) {
+	if req.Mutates {
+		began := s.begin(&req.Request)
+		done := func(reply []byte) { s.done(rec, began, reply) }
+		if conflict := s.gate.Conflict(&req.Request); conflict != nil {
+			s.requests.Go(func() { // what returns the delegations may come on the same connection
+				conflict.Wait(s.ctx)
+				s.propose(conn, rec, req, done)
+			})
+			return
+		}
+		s.propose(conn, rec, req, done)
+		return
+	}
+	// What waits for others of its own address does not count as waiting for this node.
+	if !s.reads.enter(s.ctx, conn.RemoteAddr().Addr()) {
+		rec.Done()
+		return
+	}
+	defer s.reads.leave(conn.RemoteAddr().Addr())
+	s.read(conn, rec, req, s.begin(&req.Request))
+}
+
+// done tells that a request is answered, or dropped if there is no reply.
+func (s *Server) done(rec rpc.Record, began underWay, reply []byte) {
+	s.watch.End(began.slot)
+	s.count(began, reply)
+	rec.Done()
+}
+
+// read answers a request that does not mutate, or drops it.
+func (s *Server) read(conn *clientConn, rec rpc.Record, req *serving.Request, began underWay) {
+	buf := replyPool.Get().(*[]byte)
+	var e xdr.Encoder
+	for {
+		e.Reset((*buf)[:0])
+		next, err := s.serving.Read(conn, req, &e)
+		if next == serving.HandOver {
+			next = serving.Answered
+			if s.escape(err) {
+				next = serving.Pause
+			}
+		}
+		if next == serving.Hear {
+			putReply(e.Bytes())
+			s.requests.Go(func() { // who is asked may answer on this connection
+				s.gate.Hear(s.ctx, &req.Request)
+				s.read(conn, rec, req, began)
+			})
+			return
+		}
+		if next == serving.Answered {
+			s.done(rec, began, e.Bytes())
+			// A failure means that the connection is gone, and the reply with it.
+			_ = conn.SendRelease(e.Bytes(), putReply)
+			return
+		}
+		if !s.await(next) {
+			putReply(e.Bytes())
+			s.done(rec, began, nil)
+			return
+		}
+	}
+}
+
+// propose sends a mutating request to the log, or drops it. The record's buffer belongs to the log
+// from then on.
+func (s *Server) propose(conn *clientConn, rec rpc.Record, req *serving.Request, done func(reply []byte)) {
+	for {
+		s.barrier.enter()
+		next := s.serving.Propose(conn, req, rec.Buf, rec.Off, done)
+		s.barrier.leave()
+		if next == serving.Answered {
+			return
+		}
+		if next == serving.Reset {
+			conn.Reset()
+		}
+		if !s.await(next) {
+			done(nil)
+			return
+		}
+	}
+}
+
+// await waits until a request may be tried again, and reports false if it is to be dropped.
+func (s *Server) await(next serving.Next) bool {
+	switch next {
+	case serving.Pause:
+		wait.Pause(s.ctx, serving.RetryPause)
+	case serving.Wait:
+		changed := s.phases.Next()
+		if s.serving.Phase() != serving.Pausing {
+			return true
+		}
+		select {
+		case <-changed:
+		case <-s.ctx.Done():
+		}
+	default:
+		return false
+	}
+	return s.ctx.Err() == nil
+}

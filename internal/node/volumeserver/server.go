@@ -1,0 +1,457 @@
+package volumeserver
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net"
+	"net/http"
+	"net/netip"
+	"os"
+	"path/filepath"
+	"reflect"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"holdfast/internal/admin/api"
+	"holdfast/internal/admin/metrics"
+	"holdfast/internal/admin/report"
+	"holdfast/internal/base/buffers"
+	"holdfast/internal/base/clock"
+	"holdfast/internal/base/clusterversion"
+	"holdfast/internal/base/wait"
+	"holdfast/internal/cluster"
+	"holdfast/internal/cluster/config"
+	"holdfast/internal/network/address"
+	"holdfast/internal/network/forward"
+	"holdfast/internal/nfs/export"
+	"holdfast/internal/nfs/gateway"
+	"holdfast/internal/nfs/idmap"
+	"holdfast/internal/nfs/mount"
+	"holdfast/internal/nfs/nfs3"
+	"holdfast/internal/nfs/nfs4"
+	"holdfast/internal/nfs/nlm"
+	"holdfast/internal/nfs/serving"
+	"holdfast/internal/node/capacity"
+	"holdfast/internal/node/monitor"
+	"holdfast/internal/raft/transport"
+	"holdfast/internal/storage/store"
+	"holdfast/internal/storage/store/diskstore"
+	"holdfast/internal/storage/vfs"
+	"holdfast/internal/storage/wal"
+	"holdfast/internal/volume"
+	"holdfast/internal/wire/rpc"
+)
+
+// tickInterval is how often a node looks at its free space, and a leader for clients whose lease
+// has run out.
+const tickInterval = time.Second
+
+// Server is one volume's copy at this node.
+type Server struct {
+	host      Host
+	node      Node
+	disk      *capacity.Disk
+	number    uint32
+	name      string
+	log       *slog.Logger
+	clock     clock.System
+	store     store.Store
+	wal       *wal.Log
+	opened    uint64 // the term that the log was in when it was opened
+	volume    *volume.Volume
+	nfs4      *nfs4.Program
+	lockers   lockers
+	transport *transport.Transport
+	network   *address.Host
+	group     *transport.Group
+	replica   Member
+	gate      *gateway.Gateway
+	server    *rpc.Server
+	exports   *export.Table
+	groups    *idmap.Table
+	listeners *listeners
+	monitor   *monitor.Monitor
+	serving   *serving.Server
+	metrics   *metrics.Clients
+	figures   *metrics.Volume
+	phases    *wait.Changes // signalled when the phase of serving changes
+	watch     serving.Watch
+	stall     atomic.Pointer[serving.Stall] // while clients wait here and are not answered
+	kept      atomic.Int64                  // serving.Stall.Kept, in ns
+	full      atomic.Bool                   // a replica is below its reserve
+	digests   digests
+	damage    *damage
+	leader    forward.Leader
+	// changing is the change of members that was begun last; only govern uses it.
+	changing      *memberChange
+	barrier       writeBarrier           // requests that mutate, while copies are compared
+	checking      atomic.Pointer[string] // how far a comparison of the copies is
+	placer        *placer
+	progress      progress
+	fullNodes     fullNodes   // the members that have no room, on the leader
+	outgrown      atomic.Bool // this copy did not fit: the server is about to be opened anew
+	spaceWait     spaceWait
+	waiter        *capacity.Waiter
+	margin        *capacity.Margin
+	installing    atomic.Bool // a copy is being received
+	clientList    clientList
+	heard         heard
+	mountRefusals mountRefusals
+	problems      *report.Problems
+	unexported    atomic.Pointer[[]api.Fault] // the exports that the leader has left out
+	dir           string
+	// What may last, for the status.
+	unserved clock.Lasting
+	recency  recency
+
+	// spec is what is configured; it is replaced as a whole.
+	spec atomic.Pointer[config.VolumeSpec]
+	// changed is signalled when what the leader has to publish may have changed.
+	changed chan struct{}
+
+	ctx  context.Context // ends with the server
+	stop context.CancelFunc
+
+	leaving sync.Once
+	left    error // of leave
+
+	work     tasks // the server's goroutines
+	requests tasks // those of requests that only read
+	reads    *readPlaces
+	users    *wait.Users // administrators who read the volume
+
+	// turn keeps what raft says and what is configured from being followed at the same time. It
+	// guards what follows.
+	turn       sync.Mutex
+	leaderless time.Time       // since when nobody is known to serve; or zero
+	leading    *leadership     // what this node does while it leads, nil while it does not
+	leadCtx    context.Context // ends with leading; nil until clients are let in
+	// governed is closed when the last govern has ended, which may be long after its leadership
+	// where a disk hangs.
+	governed chan struct{}
+}
+
+// headroomRules is for how many exports a request's buffer has room to say what the client may do:
+// most requests name one, some two. With more of them the request is copied once.
+const headroomRules = 2
+
+// Open opens a volume's state on this node. Nothing is served before start.
+func Open(ctx context.Context, v *cluster.Volume, c *Config) (_ *Server, err error) {
+	s := &Server{
+		host: c.Host, node: c.Node, disk: c.Disk, transport: c.Transport, network: c.Network, dir: c.Dir, metrics: c.Metrics,
+		number: v.ID, name: v.Spec.Name, log: c.Log.With("volume", v.Spec.Name), phases: wait.NewChanges(), changed: make(chan struct{}, 1),
+		reads: newReadPlaces(), users: wait.NewUsers(), figures: c.Metrics.Volume(v.Spec.Name),
+	}
+	s.problems = report.NewProblems(s.log)
+	s.spec.Store(&v.Spec)
+	s.ctx, s.stop = context.WithCancel(wait.WithPanicHandler(ctx, s.panicked))
+	s.waiter = capacity.NewWaiter(s.ctx, c.Disk, s.failed(c.Fail))
+	s.work.s, s.requests.s = s, s
+	s.margin = capacity.NewMargin()
+	s.listeners = newListeners(s)
+	s.placer = newPlacer(s, s.log, func() { s.monitor.Wake() })
+	s.monitor = monitor.New(reachable{s}, monitor.Config{
+		Volume: v.ID, Node: c.Node.Number, Name: c.Node.Name, Log: s.log, Disk: c.Disk, Host: c.Network, Neighbours: c.Neighbours, PeerAddresses: c.Host.PeerAddresses,
+	})
+	defer func() {
+		if err != nil {
+			err = errors.Join(err, s.Close())
+		}
+	}()
+	defer catchOpening(&err, s.log)
+	dir := c.Dir
+	if err := os.MkdirAll(dir, 0o700); err != nil {
+		return nil, fmt.Errorf("make its folder: %w", err)
+	}
+	if err := DiscardPartial(dir, c.Host.Trash, c.Log); err != nil {
+		return nil, err
+	}
+	if err := s.openDamage(dir, c.Failed); err != nil {
+		return nil, err
+	}
+	s.exports, s.groups = export.NewTable(net.DefaultResolver), idmap.New(s.log)
+	if err := s.exports.Remember(filepath.Join(dir, namesFile), s.log); err != nil {
+		s.log.Warn("clients that only their names let in wait for the name server", "err", err)
+	}
+	if err := s.setExports(&v.Spec); err != nil {
+		return nil, err
+	}
+	files, err := diskstore.Open(filepath.Join(dir, storeDir), diskstore.Options{
+		Cache: c.Caches.blocks, MemTableBytes: c.Caches.recent, Damaged: func(err error) { s.metDamage(err, false) }, Refused: s.hostRefused,
+		Demand: s.demand,
+	})
+	if err != nil {
+		return nil, fmt.Errorf("open its store: %w", err) // and s.store stays nil
+	}
+	s.store = files
+	if c.Wrap != nil {
+		s.store = c.Wrap(s.store)
+	}
+	if s.wal, err = wal.Open(vfs.OS(), filepath.Join(dir, "log"), wal.Options{
+		SegmentBytes: c.SegmentBytes, FirstBytes: firstSegmentBytes, Memory: c.Caches.log,
+	}); err != nil {
+		return nil, fmt.Errorf("open its log: %w", err)
+	}
+	s.opened = s.wal.HardState().Term
+	delegates := func(writes bool) bool { return s.spec.Load().Delegates(writes) }
+	nfs, programs := newPrograms(nfs4.Config{Volume: v.Handle, Name: s.name, Delegates: delegates, Rules: s.exports.RulesFrom}, s.exports.ClientList)
+	s.nfs4, s.lockers = nfs, lockersAmong(programs)
+	s.volume, err = volume.Open(volume.Config{ID: v.Handle, Name: s.name, Store: s.store, Programs: programs, Inodes: c.Caches.inodes, Damaged: s.metDamage, Moved: s.countData})
+	if err != nil {
+		return nil, err
+	}
+	s.volume.NoteAhead(s.wal.LastIndex())
+	if err := c.Begin(&CopyFiles{dir: dir, Log: s.wal, Volume: s.volume}); err != nil {
+		return nil, err
+	}
+	if err := s.openReplica(v, c); err != nil {
+		return nil, err
+	}
+	s.listeners.prepare(&v.Spec)
+	s.gate = gateway.New(gateway.Config{
+		Volume: s.volume, Raft: raft{s}, NFS4: s.nfs4, Programs: programs, Clock: s.clock, Node: c.Node.Number,
+		Rules: s.exports.RulesFrom, Doubts: s.exports.Doubts, Unresolvable: s.exports.Unresolvable,
+		Groups: s.groups.Of, Number: s.groups.Number, Full: s.full.Load, Refused: s.mountRefusals.log(s.log, s.exports),
+	})
+	s.serving = serving.New(s.gate, servingHost{s})
+	s.server = rpc.NewServer(rpc.ServerConfig{
+		Conn:     rpc.ConnConfig{Headroom: gateway.HeadroomBytes(headroomRules), Alloc: buffers.Get, Handler: s, Log: s.log},
+		MaxConns: c.MaxConns, MaxInflightBytes: c.InflightBytes,
+		Entitled: func(a netip.Addr) bool { return len(s.exports.Rules(a)) > 0 || s.monitor.ClientNode(a.Unmap()) },
+		Prepare:  s.prepare,
+		Opened:   s.connOpened, Closed: s.connClosed, Log: s.log,
+	})
+	return s, nil
+}
+
+// newPrograms makes the protocols that a volume speaks; clients says whom an export is for.
+func newPrograms(cfg nfs4.Config, clients func(export string) []string) (*nfs4.Program, []volume.Program) {
+	v3, v4 := nfs3.New(cfg.Volume), nfs4.New(cfg)
+	return v4, []volume.Program{v4, v3, mount.New(clients), nlm.New(v3, v4), nlm.NewMonitor(v4)}
+}
+
+// Raft returns this node's member of the volume's group.
+func (s *Server) Raft() Member { return s.replica }
+
+// Name returns the volume's name.
+func (s *Server) Name() string { return s.name }
+
+// Volume returns the state of this copy.
+func (s *Server) Volume() *volume.Volume { return s.volume }
+
+// LogStats returns the figures of this copy's log.
+func (s *Server) LogStats() wal.Stats { return s.wal.Stats() }
+
+// Moving returns the volume's addresses that follow the leader.
+func (s *Server) Moving() []config.Mount { return s.spec.Load().Moving() }
+
+// Start sets the server to work.
+func (s *Server) Start() {
+	s.beginCounting()
+	s.work.Go(func() { s.exports.Run(s.ctx) })
+	s.work.Go(func() { s.groups.Run(s.ctx) })
+	s.work.Go(s.tick)
+	s.work.Go(s.watchDamage)
+	if s.damage.marked() {
+		s.damage.signal()
+	}
+	s.listeners.start()
+	s.waiter.Begin()
+	s.replica.Start()
+	s.sendReport()
+	s.work.Go(func() { s.monitor.Run(s.ctx) })
+	s.work.Go(func() { s.placer.run(s.ctx) })
+}
+
+// setExports makes the exports what is configured. Until all nodes know the option, none is
+// "secure": clients have to be let in by each of them alike.
+func (s *Server) setExports(spec *config.VolumeSpec) error {
+	table, err := spec.Table()
+	if err != nil {
+		return err
+	}
+	if s.host.State().Version < clusterversion.SecurePorts {
+		for _, e := range table {
+			for i := range e.Clients {
+				e.Clients[i].Options.Insecure = true
+			}
+		}
+	}
+	return s.exports.Set(table)
+}
+
+// Configure follows a change of what is configured.
+func (s *Server) Configure(v *cluster.Volume) {
+	old := s.spec.Load()
+	if sameSpec(old, &v.Spec) {
+		s.kick() // members may have changed
+		return
+	}
+	s.log.Info("the volume is configured anew")
+	// The cluster has checked them, but an older release may know less. The former ones stay then.
+	s.problems.Note(api.FaultNotInEffect, "the list of exports", s.setExports(&v.Spec))
+	spec := v.Spec
+	s.spec.Store(&spec)
+	s.turn.Lock()
+	defer s.turn.Unlock()
+	if s.ctx.Err() != nil {
+		return // Leave has closed the listeners, or is about to
+	}
+	s.listeners.change(old, &spec, s.leadCtx)
+	s.kick()
+}
+
+// sameSpec reports whether two configurations are the same.
+func sameSpec(a, b *config.VolumeSpec) bool {
+	return reflect.DeepEqual(a, b) || len(config.Diff(&config.Spec{Volumes: []config.VolumeSpec{*a}}, &config.Spec{Volumes: []config.VolumeSpec{*b}})) == 0
+}
+
+// kick wakes the leader's loops.
+func (s *Server) kick() {
+	s.placer.wake()
+	select {
+	case s.changed <- struct{}{}:
+	default:
+	}
+}
+
+// Leave ends serving: when it returns the address is given up, nobody listens and no client is
+// connected. It does not wait for the disk, nor for anything that may: what a node that stops
+// keeps, no other node can have. Close does it, too.
+func (s *Server) Leave() {
+	s.stop()
+	s.leaving.Do(func() {
+		s.turn.Lock()
+		defer s.turn.Unlock()
+		if s.serving != nil {
+			s.serving.Stop()
+		}
+		s.left = s.listeners.close()
+	})
+}
+
+// Close ends the server. It is called for one that was opened in part, too.
+func (s *Server) Close() error {
+	s.metrics.Forget(s.figures)
+	s.Leave()
+	s.users.End(api.Errorf(http.StatusServiceUnavailable, "node %s gives volume %s up: try again", s.node.Name, s.name))
+	var failed error
+	if s.replica.Replica != nil {
+		failed = s.replica.Close()
+	}
+	errs := []error{s.left, failed}
+	s.listeners.work.Wait()
+	s.work.Wait()
+	s.requests.Wait()
+	if s.group != nil {
+		s.group.Leave()
+	}
+	// So that the next start has little to repeat. Not after a failure: a sync that is repeated may
+	// succeed although the data is lost. Nor without a replica: recovery may be half done then.
+	if s.replica.Replica != nil && failed == nil && s.volume.Valid() {
+		_, err := s.volume.Checkpoint(context.Background())
+		errs = append(errs, err)
+	}
+	if s.wal != nil {
+		errs = append(errs, s.wal.Close())
+	}
+	if s.store != nil {
+		errs = append(errs, s.store.Close())
+	}
+	return errors.Join(errs...)
+}
+
+// connOpened prepares a client's connection before its first request.
+func (s *Server) connOpened(c *rpc.Conn) {
+	c.SetValue(&clientConn{Conn: c})
+	if !s.serving.Admits() {
+		c.Reset()
+	}
+}
+
+// prepare waits for the names that say what a client may do, if they are being asked for. It is
+// called in the connection's reader, for a request that depends on them.
+func (s *Server) prepare(c *rpc.Conn) {
+	ctx, cancel := context.WithTimeout(s.ctx, nameTimeout)
+	defer cancel()
+	// Without an answer the client is asked to come again.
+	_ = s.exports.Prepare(ctx, c.RemoteAddr().Addr())
+}
+
+// nameTimeout bounds how long a client waits for its name that no export lets in without.
+const nameTimeout = 2 * time.Second
+
+// namesFile has the last addresses of the names in client lists, within the volume's folder.
+const namesFile = "names.json"
+
+func (s *Server) connClosed(c *rpc.Conn, _ error) {
+	s.serving.Closed(connOf(c))
+	s.heard.end(c.RemoteAddr().Addr(), connOf(c).heardAt())
+	if !s.serving.Admits() && s.atMovingAddress(c) && !s.volume.HasClient(c.RemoteAddr()) {
+		// The client connected while the log took no entries, as during a transfer.
+		s.network.Orphaned(c.LocalAddr(), c.RemoteAddr())
+	}
+	// From the same port a client may have connected again, or be connected to another of the
+	// volume's addresses. Those whom this server leaves are for the next one to wake.
+	if connOf(c).noted && s.ctx.Err() == nil && !s.server.Connected(c.RemoteAddr()) {
+		// If this fails the next leader tickles a client in vain.
+		_ = s.noteClient(c, volume.ClientClosed)
+	}
+}
+
+// noteClient tells the replicated state of a connection that came or went, so that the next leader
+// can tickle its client.
+func (s *Server) noteClient(c *rpc.Conn, payload []byte) error {
+	if !s.atMovingAddress(c) {
+		return nil
+	}
+	return s.gate.Command(volume.EntryClient, c.RemoteAddr(), payload)
+}
+
+// atMovingAddress reports whether c is to an address that follows the leader. Connections to a
+// node's own address end with that node.
+func (s *Server) atMovingAddress(c *rpc.Conn) bool {
+	at := func(m config.Mount) bool { return m.Addr.Addr() == c.LocalAddr().Addr() }
+	return slices.ContainsFunc(s.spec.Load().Moving(), at)
+}
+
+// tick does the periodic work.
+func (s *Server) tick() {
+	t := time.NewTimer(wait.UntilBeat(tickInterval))
+	defer t.Stop()
+	var namesakes []string
+	for {
+		select {
+		case <-s.ctx.Done():
+			return
+		case <-s.margin.Crossed:
+			s.watchSpace()
+		case <-t.C:
+			t.Reset(wait.UntilBeat(tickInterval))
+			s.gate.Tick()
+			s.reportLosses()
+			s.watchSpace()
+			namesakes = s.tellNamesakes(namesakes)
+			if s.replica.Serving() {
+				s.publishSpace()
+			}
+		}
+	}
+}
+
+// nodeName returns a node's name, empty for 0.
+func (s *Server) nodeName(number uint64) string { return s.host.State().NodeName(number) }
+
+// fault is something wrong here.
+func (s *Server) fault(kind api.FaultKind, detail string) api.Fault {
+	return api.Fault{Kind: kind, Node: s.node.Name, Detail: detail}
+}
+
+// IsServing reports whether this node answers clients.
+func (s *Server) IsServing() bool {
+	return s.serving.Phase() == serving.Serving && s.replica.Serving()
+}

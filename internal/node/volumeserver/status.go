@@ -1,0 +1,145 @@
+package volumeserver
+
+import (
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"holdfast/internal/admin/api"
+	"holdfast/internal/admin/report"
+	"holdfast/internal/cluster"
+	"holdfast/internal/nfs/serving"
+	"holdfast/internal/raft/replica"
+)
+
+// Describe adds what the volume's copy at this node knows.
+func (s *Server) Describe(vs *api.VolumeStatus, state *cluster.State, v *cluster.Volume, st *replica.Status) {
+	if s.spaceWait.now.Load() {
+		vs.Faults = append(vs.Faults, s.fault(api.FaultNoRoom, "its disk is nearly full, and the copy waits for more room"))
+	}
+	if s.disk.Refuses() {
+		vs.Faults = append(vs.Faults, s.fault(api.FaultNoRoom, "its disk refuses what has to be stored, and the copy waits for room"))
+	}
+	if m := s.damage.mark.Load(); m != nil {
+		vs.Faults = append(vs.Faults, s.fault(api.FaultDamaged, m.errStopped().Error()))
+	}
+	vs.Serving, vs.LeaseMS, vs.Unserved = s.IsServing(), st.LeaseNS/int64(time.Millisecond), s.unserved.Note(s.servesNone(st))
+	vs.Faults, vs.Answers = append(vs.Faults, s.monitor.Faults()...), s.monitor.Answers()
+	vs.Faults = append(vs.Faults, s.problems.Faults(s.node.Name)...)
+	if since, silent := s.exports.Silent(); silent {
+		vs.Faults = append(vs.Faults, api.Fault{Kind: api.FaultNames, Node: s.node.Name, For: time.Since(since)})
+	}
+	vs.UsedBytes, vs.SizeBytes = s.volume.Usage()
+	for _, e := range s.volume.Exports() {
+		vs.Published = append(vs.Published, e.Path)
+	}
+	slices.Sort(vs.Published)
+	if have, node, err := s.least(st.Peers); err == nil { // only a leader hears of others
+		vs.Space = api.SpaceStatus{Node: node, FreeBytes: have.Free, TotalBytes: have.Total, ReserveBytes: uint64(s.spec.Load().Reserve)}
+		vs.Space.Low, vs.Space.FewInodes = s.belowReserve(st.Peers)
+		// Only a leader refuses growth, and others may remember that they did.
+		vs.Space.Full = len(vs.Space.Low) > 0
+		if st.Role == replica.RoleLeader {
+			vs.Space.Full = s.full.Load()
+		}
+	}
+	l := s.wal.Stats()
+	vs.Log = api.LogStatus{Segments: l.Segments, Bytes: uint64(l.DiskBytes() + l.NextBytes), LastSyncUS: l.LastSync.Microseconds()}
+	if st.Role != replica.RoleLeader {
+		if st.Leader != 0 {
+			vs.Safety = api.SafetyUnknown
+		}
+		return
+	}
+	if unknown := s.exports.Unknown(); len(unknown) > 0 {
+		vs.Faults = append(vs.Faults, s.fault(api.FaultUnknown, strings.Join(unknown, ", ")))
+	}
+	if err := s.groups.Failure(); err != nil {
+		vs.Faults = append(vs.Faults, api.Fault{Kind: api.FaultNotInEffect, Node: s.node.Name, Setting: "the lookup of users and groups", Detail: err.Error()})
+	}
+	if faults := s.unexported.Load(); faults != nil {
+		vs.Faults = append(vs.Faults, *faults...)
+	}
+	vs.Faults = append(vs.Faults, s.foreignListeners(&v.Spec)...)
+	vs.Faults = append(vs.Faults, s.monitor.RequiredFaults()...)
+	vs.Faults = append(vs.Faults, s.monitor.PathFaults()...)
+	if moving := s.listeners.addresses(); len(moving) > 0 {
+		vs.Addresses, vs.AddressProblem, vs.AddressGone = moving, moving[0].Problem, moving[0].Gone
+	}
+	vs.Faults = report.MergeFaults(vs.Faults, s.fullNodes.list(state))
+	if text := s.checking.Load(); text != nil {
+		vs.Check = *text
+	}
+	if stall := s.stall.Load(); stall != nil {
+		vs.Waiting, vs.WaitingRequests = stall.Waits(), stall.Waiting
+	} else if kept := time.Duration(s.kept.Load()); kept >= serving.OldestTimeout && st.Role == replica.RoleLeader {
+		vs.Waiting = kept
+	}
+	vs.OneCopy, vs.Changing = st.OneCopy, st.Joint || len(st.Learners) > 0
+	facts := s.factsOf(state, v, st)
+	vs.Placement = s.placer.explain(facts)
+	vs.Replicas = append(vs.Replicas, api.ReplicaStatus{Node: s.node.Name, ID: s.node.Number, Role: "leader", Match: st.Last, Active: true, InSync: true})
+	for _, p := range st.Peers {
+		r := s.replicaStatus(state, &p, vs)
+		r.Reasons = facts.Other(r.ID).Reasons.Explain(r.Node, v.Spec.Mounts()[0])
+		vs.Replicas = append(vs.Replicas, r)
+	}
+	vs.Clients, vs.Refused, vs.Namesakes = s.clients(), s.refused(), s.namesakes()
+	vs.Safety = report.Safety(vs, v, state.IsPair())
+}
+
+// replicaStatus is one other copy, as the leader sees it.
+func (s *Server) replicaStatus(state *cluster.State, p *replica.PeerStatus, vs *api.VolumeStatus) api.ReplicaStatus {
+	r := api.ReplicaStatus{
+		Node: state.NodeName(p.ID.Node()), ID: p.ID.Node(), Role: "follower", Match: p.Match, Lag: p.Lag, Active: p.Active, InSync: p.InSync,
+		Learner: p.Learner, Witness: replica.IsWitness(p.ID.Node()), Snapshot: p.Snapshot, Behind: s.recency.behind(p, vs.Commit),
+	}
+	switch {
+	case r.Witness:
+		r.Role = "witness"
+	case p.Learner:
+		r.Role = "learner"
+	}
+	if p.Snapshot {
+		r.SentBytes = p.SnapshotBytes
+		r.Rate, r.Remaining = s.progress.note(p.ID.Node(), p.SnapshotBytes, vs.UsedBytes)
+	}
+	return r
+}
+
+// progress measures how fast snapshots go over.
+type progress struct {
+	mu    sync.Mutex
+	peers map[uint64]sample
+}
+
+// note takes how many bytes of a snapshot were sent to a member, and returns the rate since it
+// began, in bytes a second, and the seconds that are left.
+func (p *progress) note(id uint64, sent int64, total uint64) (rate, remaining float64) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	now := time.Now()
+	s, ok := p.peers[id]
+	if !ok || sent < s.last {
+		s = sample{began: now, first: sent}
+	}
+	s.last = sent
+	if p.peers == nil {
+		p.peers = map[uint64]sample{}
+	}
+	p.peers[id] = s
+	if d := now.Sub(s.began).Seconds(); d > 0 {
+		rate = float64(sent-s.first) / d
+	}
+	if left := float64(total) - float64(sent); rate > 0 && left > 0 {
+		remaining = left / rate
+	}
+	return rate, remaining
+}
+
+type sample struct {
+	began time.Time
+	first int64
+	last  int64
+}

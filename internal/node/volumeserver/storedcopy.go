@@ -1,0 +1,130 @@
+package volumeserver
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"path/filepath"
+	"sync"
+	"time"
+
+	"holdfast/internal/base/clock"
+	"holdfast/internal/nfs/nfs4"
+	"holdfast/internal/raft/replica"
+	"holdfast/internal/raft/transport"
+	"holdfast/internal/storage/store"
+	"holdfast/internal/storage/store/diskstore"
+	"holdfast/internal/storage/vfs"
+	"holdfast/internal/storage/wal"
+	"holdfast/internal/volume"
+)
+
+// A copy that was put aside can still be read: it becomes the only member of a group that nobody
+// else knows, which applies what is in its log, and is backed up.
+
+// noTransport is the transport of a group without other members.
+type noTransport struct{}
+
+func (noTransport) Send([]replica.Message) {}
+
+func (noTransport) OpenSnapshot(context.Context, replica.MemberID) (transport.Stream, error) {
+	return nil, errors.New("there is no other member")
+}
+
+// openCopy is a copy that was put aside, while it is read.
+type openCopy struct {
+	store   store.Store
+	wal     *wal.Log
+	volume  *volume.Volume
+	replica *replica.Replica
+	ready   chan struct{} // closed when all of the log is applied
+}
+
+// StoredCopy is a copy of a volume in a folder, which takes part in no group.
+type StoredCopy struct {
+	Handle       uint32 // the number in its file handles
+	Volume       string
+	Dir          string
+	SegmentBytes int64 // of its log
+	Log          *slog.Logger
+}
+
+// Object returns the host file with the content of a file that is not in the metadata. whole says
+// that all of it is there.
+func (c *StoredCopy) Object(ino volume.Ino) (path string, whole bool) {
+	return diskstore.ObjectFile(filepath.Join(c.Dir, storeDir), uint64(ino))
+}
+
+// Read calls use with the state to which all of the copy's log is applied, and with the time until
+// which it is complete. That use's context ends when the rest cannot be read, too.
+func (c *StoredCopy) Read(ctx context.Context, use func(ctx context.Context, v *volume.Volume, until time.Time) error) (err error) {
+	reading, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	k := &openCopy{ready: make(chan struct{})}
+	defer func() { err = errors.Join(err, k.close()) }()
+	if err := k.open(c, cancel); err != nil {
+		return fmt.Errorf("open the copy in %s: %w", c.Dir, err)
+	}
+	select {
+	case <-k.ready:
+	case <-reading.Done():
+		return fmt.Errorf("read the copy in %s: %w", c.Dir, context.Cause(reading))
+	}
+	return use(reading, k.volume, CompleteUntil(k.wal))
+}
+
+// open opens a copy. fail is told if it cannot be read to the end.
+func (k *openCopy) open(c *StoredCopy, fail context.CancelCauseFunc) (err error) {
+	files, err := diskstore.Open(filepath.Join(c.Dir, storeDir), diskstore.Options{})
+	if err != nil {
+		return err // and k.store stays nil
+	}
+	k.store = files
+	if k.wal, err = wal.Open(vfs.OS(), filepath.Join(c.Dir, "log"), wal.Options{SegmentBytes: c.SegmentBytes, FirstBytes: firstSegmentBytes}); err != nil {
+		return err
+	}
+	_, programs := newPrograms(nfs4.Config{Volume: c.Handle, Name: c.Volume}, nil)
+	if k.volume, err = volume.Open(volume.Config{ID: c.Handle, Name: c.Volume, Store: k.store, Programs: programs}); err != nil {
+		return err
+	}
+	k.volume.NoteAhead(k.wal.LastIndex())
+	const member, group = 1, "kept"
+	sm, meta := stateMachine{k.volume}, replica.MetaFile{FS: vfs.OS(), Name: filepath.Join(c.Dir, MetaFile)}
+	if err := replica.GoOnAlone(k.wal, sm, meta, replica.Files{Group: group, Member: member}); err != nil {
+		return err
+	}
+	ready := sync.OnceFunc(func() { close(k.ready) })
+	k.replica, err = replica.New(replica.Config{
+		ID: member, Peers: []replica.MemberID{member}, Group: group, Log: k.wal, Meta: meta, StateMachine: sm, Transport: noTransport{}, Clock: clock.System{}, Fatal: fail,
+		Logger: c.Log,
+		Event: func(e replica.Event) {
+			if e.Kind == replica.LeaderReady {
+				ready()
+			}
+		},
+	})
+	if err == nil {
+		k.replica.Start()
+	}
+	return err
+}
+
+// close ends what was opened, and leaves the copy as it is then.
+func (k *openCopy) close() error {
+	var errs []error
+	if k.replica != nil {
+		errs = append(errs, k.replica.Close())
+	}
+	if k.volume != nil && k.volume.Valid() {
+		_, err := k.volume.Checkpoint(context.Background())
+		errs = append(errs, err)
+	}
+	if k.wal != nil {
+		errs = append(errs, k.wal.Close())
+	}
+	if k.store != nil {
+		errs = append(errs, k.store.Close())
+	}
+	return errors.Join(errs...)
+}

@@ -1,0 +1,97 @@
+package volumeserver
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"path/filepath"
+	"sync"
+	"time"
+
+	"holdfast/internal/base/wait"
+	"holdfast/internal/cluster"
+	"holdfast/internal/nfs/nfs4"
+	"holdfast/internal/node/capacity"
+	"holdfast/internal/storage/store/diskstore"
+	"holdfast/internal/volume"
+)
+
+// Twin is the store of a volume, made once more on another disk of the same node. It has all that
+// the volume has, the state of clients too, and a volume can begin with it as with a restored one.
+type Twin struct {
+	store   *diskstore.Disk
+	volume  *volume.Volume
+	reserve uint64
+}
+
+// NewTwin makes an empty twin in a folder.
+func NewTwin(dir string, v *cluster.Volume) (*Twin, error) {
+	st, err := diskstore.Open(filepath.Join(dir, storeDir), diskstore.Options{})
+	if err != nil {
+		return nil, err
+	}
+	t := &Twin{store: st, reserve: max(uint64(v.Spec.Reserve), capacity.KeptFree)}
+	_, programs := newPrograms(nfs4.Config{Volume: v.Handle, Name: v.Spec.Name}, nil)
+	if t.volume, err = volume.Open(volume.Config{ID: v.Handle, Name: v.Spec.Name, Store: st, Programs: programs}); err != nil {
+		return nil, errors.Join(err, st.Close())
+	}
+	return t, nil
+}
+
+// Approach copies what has changed since the last time, while clients go on. It returns how many
+// bytes that were.
+func (t *Twin) Approach(ctx context.Context, s *Server) (bytes int64, err error) {
+	err = s.users.Do(ctx, func(ctx context.Context) (err error) {
+		bytes, err = t.copy(wait.WithPanicHandler(ctx, s.panicked), s.volume)
+		return err
+	})
+	return bytes, err
+}
+
+// Complete durably copies the rest, from the files of a server that is closed.
+func (t *Twin) Complete(ctx context.Context, c *StoredCopy) error {
+	return c.Read(ctx, func(ctx context.Context, v *volume.Volume, _ time.Time) error {
+		_, err := t.copy(ctx, v)
+		return err
+	})
+}
+
+// Close closes the twin's files.
+func (t *Twin) Close() error { return t.store.Close() }
+
+func (t *Twin) copy(ctx context.Context, from *volume.Volume) (bytes int64, err error) {
+	snapshot, err := from.Snapshot(t.volume.Applied())
+	if err != nil {
+		return 0, err
+	}
+	r, w := io.Pipe()
+	defer context.AfterFunc(ctx, func() { w.CloseWithError(context.Cause(ctx)) })()
+	var sending sync.WaitGroup
+	wait.Go(ctx, &sending, func() {
+		err := errInterrupted
+		defer func() { w.CloseWithError(err) }()
+		bytes, err = snapshot.WriteTo(whileRoom{w, t})
+	})
+	err = t.volume.Install(r)
+	r.Close()
+	sending.Wait()
+	return bytes, errors.Join(err, snapshot.Close())
+}
+
+// whileRoom fails before the twin's disk is full.
+type whileRoom struct {
+	w io.Writer
+	t *Twin
+}
+
+func (w whileRoom) Write(b []byte) (int, error) {
+	free, _, err := w.t.store.Space()
+	if err != nil {
+		return 0, err
+	}
+	if free < w.t.reserve {
+		return 0, fmt.Errorf("%w: only %s are left, and %s are to stay free", capacity.ErrNoSpace, capacity.Text(free), capacity.Text(w.t.reserve))
+	}
+	return w.w.Write(b)
+}

@@ -1,0 +1,98 @@
+package replica
+
+import (
+	"context"
+	"errors"
+	"sync"
+	"testing"
+	"time"
+
+	"holdfast/internal/storage/wal"
+)
+
+// hangingLog is a log whose disk does nothing while the gate is held for writing.
+type hangingLog struct {
+	Log
+	gate *sync.RWMutex
+}
+
+func (l hangingLog) Append(b wal.Batch) error {
+	l.gate.RLock()
+	defer l.gate.RUnlock()
+	return l.Log.Append(b)
+}
+
+// TestReplicaWhoseDiskHangs: a leader hands over by itself, by Transfer and by Resign, and Status
+// answers, while its disk does nothing.
+func TestReplicaWhoseDiskHangs(t *testing.T) {
+	checkGoroutines(t)
+	gates := map[uint64]*sync.RWMutex{}
+	for id := range uint64(4) {
+		gates[id] = &sync.RWMutex{}
+	}
+	c := newCluster(t, 3, func(cfg *Config) {
+		steady(cfg)
+		cfg.Log = hangingLog{cfg.Log, gates[cfg.ID.Node()]}
+	})
+	for _, tt := range []struct {
+		name  string
+		leave func(ctx context.Context, r *Replica) error
+	}{
+		{"by itself", nil},
+		{"transfer", func(ctx context.Context, r *Replica) error { return r.Transfer(ctx, 0) }},
+		{"resign", func(ctx context.Context, r *Replica) error { return r.Resign(ctx, 0, "a test") }},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			c.mustDo(c.leader(), 100)
+			c.agree()
+			l := c.leader()
+			gates[l.id].Lock()
+			ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
+			defer cancel()
+			last := l.replica.Status().Last
+			began := time.Now()
+			lost := make(chan error, 1)
+			go func() { lost <- l.do(ctx, 100) }() // it has no reply before the disk moves
+			for l.replica.Status().Last == last && ctx.Err() == nil {
+				time.Sleep(time.Millisecond)
+			}
+			if tt.leave != nil {
+				if err := tt.leave(ctx, l.replica); err != nil && !errors.Is(err, ErrNotTakenOver) && !errors.Is(err, ErrNotLeader) {
+					t.Errorf("the leader does not go: %v", err)
+				}
+			}
+			next := c.leader()
+			for next == l && ctx.Err() == nil {
+				time.Sleep(time.Millisecond)
+				next = c.leader()
+			}
+			t.Logf("another serves after %v", time.Since(began))
+			asked := time.Now()
+			if l.replica.Status(); time.Since(asked) > 2*time.Second {
+				t.Errorf("Status took %v", time.Since(asked))
+			}
+			if next == l {
+				t.Error("the leader whose disk hangs leads on")
+			}
+			c.mustDo(next, 100)
+			gates[l.id].Unlock()
+			cancel()
+			<-lost
+			c.agree()
+		})
+	}
+}
+
+// Status must not wait for a turn that a read of the log blocks.
+func TestStatusWhileTheRunLoopHangs(t *testing.T) {
+	c := newCluster(t, 1, nil)
+	l := c.leader()
+	before := l.replica.Status()
+	hangs, release := make(chan struct{}), make(chan struct{})
+	go l.replica.call(func(int64) { close(hangs); <-release })
+	defer close(release)
+	<-hangs
+	if got := l.replica.Status(); got.Last < before.Last || got.DiskHangsNS == 0 {
+		t.Errorf("Status is %+v while nothing moves", got)
+	}
+}

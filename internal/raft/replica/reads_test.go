@@ -1,0 +1,93 @@
+package replica
+
+import (
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"go.etcd.io/raft/v3/raftpb"
+
+	"holdfast/internal/storage/wal"
+)
+
+// unreadLog is a log that calls a function before it reads entries from its disk.
+type unreadLog struct {
+	Log
+	reads func()
+}
+
+func (l unreadLog) Complete(entries []raftpb.Entry) ([]raftpb.Entry, error) {
+	if wal.IsOutline(entries) {
+		l.reads()
+	}
+	return l.Log.Complete(entries)
+}
+
+// TestReadForLaggardHangs: the leader serves on meanwhile, and hands over when it takes too long.
+func TestReadForLaggardHangs(t *testing.T) {
+	checkGoroutines(t)
+	var armed atomic.Bool
+	hung, release := make(chan uint64, 1), make(chan struct{})
+	defer close(release)
+	var laggard atomic.Uint64
+	c := newCluster(t, 3, func(cfg *Config) {
+		id := cfg.ID.Node()
+		steady(cfg)
+		cfg.DiskTimeout = 4 * time.Second
+		cfg.Log = unreadLog{cfg.Log, func() {
+			if id != laggard.Load() && armed.Swap(false) {
+				hung <- id
+				<-release
+			}
+		}}
+	})
+	laggard.Store(c.leader().id%3 + 1)
+	away := c.stop(laggard.Load())
+	for range wal.DefaultCacheBytes>>20 + 4 {
+		c.mustDo(c.leader(), 1<<20)
+	}
+	c.agree()
+	armed.Store(true)
+	c.start(away.id, nil, away.sm)
+	select {
+	case id := <-hung:
+		if by := c.mustDo(c.nodes[id], 100); by.id != id {
+			t.Error("the leader does not serve while it reads")
+		}
+	case <-time.After(20 * time.Second):
+		t.Fatal("the read worker reads nothing")
+	}
+	c.agree() // by way of another leader
+}
+
+// cachedLog notes what the last batch with entries asked for.
+type cachedLog struct {
+	Log
+	cached *atomic.Bool
+}
+
+func (l cachedLog) Append(b wal.Batch) error {
+	if len(b.Entries) > 0 {
+		l.cached.Store(b.Cached)
+	}
+	return l.Log.Append(b)
+}
+
+func TestLogIsCachedWhileOneIsAway(t *testing.T) {
+	var cached [4]atomic.Bool
+	c := newCluster(t, 3, func(cfg *Config) { cfg.Log = cachedLog{cfg.Log, &cached[cfg.ID.Node()]} })
+	writeUntil := func(want bool) {
+		t.Helper()
+		for began := time.Now(); cached[1].Load() != want || cached[2].Load() != want; {
+			if c.mustDo(c.leader(), 100); time.Since(began) > 20*time.Second {
+				t.Fatalf("the logs are cached: %v and %v", cached[1].Load(), cached[2].Load())
+			}
+		}
+	}
+	c.mustDo(c.leader(), 100)
+	c.agree()
+	away := c.stop(3)
+	writeUntil(true)
+	c.start(away.id, nil, away.sm)
+	writeUntil(false)
+}

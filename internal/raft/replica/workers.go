@@ -1,0 +1,179 @@
+package replica
+
+import (
+	"cmp"
+	"fmt"
+
+	"go.etcd.io/raft/v3"
+	"go.etcd.io/raft/v3/raftpb"
+
+	"holdfast/internal/storage/wal"
+)
+
+// appendWorker writes to the log: everything that is queued in one write and one sync (group
+// commit).
+func (r *Replica) appendWorker() { r.appends.serve(r.ctx.Done(), r.doAppends, r.work) }
+
+func (r *Replica) doAppends(works []AppendWork) (ok bool) {
+	if err := r.appendAll(works); err != nil {
+		r.fail(fmt.Errorf("%w: log: %w", ErrNotDurable, err))
+		return false
+	}
+	r.inbox.appendDone(works)
+	return true
+}
+
+// maxWriteBytes bounds what goes into one write, but for the last work: a disk that is slow, and
+// not hanging, must be seen to finish something.
+const maxWriteBytes = 8 << 20
+
+// appendAll does works in order. A change of the commit index alone is not written: it goes with
+// the next write, and a replica that restarts before learns it from the leader.
+func (r *Replica) appendAll(works []AppendWork) error {
+	var entries []raftpb.Entry
+	var sums wal.Sums
+	sync, cached, bytes := false, false, 0
+	var entered *Meta
+	flush := func() error {
+		if !sync {
+			return nil
+		}
+		b := wal.Batch{Entries: entries, Sums: sums, HardState: r.unwritten, Cached: cached}
+		if err := r.cfg.Log.Append(b); err != nil {
+			return fmt.Errorf("append: %w", err)
+		}
+		r.noteAppended(entries)
+		r.written.Add(1)
+		entries, sums, r.unwritten, sync, bytes = nil, nil, raftpb.HardState{}, false, 0
+		return nil
+	}
+	for i := range works {
+		w := &works[i]
+		if w.Meta != nil || w.Recover != 0 || w.Snapshot != nil {
+			if err := flush(); err != nil {
+				return err
+			}
+			if err := r.prepareAppend(w); err != nil {
+				return err
+			}
+			entered = cmp.Or(w.Meta, entered)
+		}
+		if !raft.IsEmptyHardState(w.HardState) {
+			r.unwritten = w.HardState
+		}
+		if entries == nil {
+			entries = w.Entries[:len(w.Entries):len(w.Entries)]
+		} else {
+			entries = append(entries, w.Entries...)
+		}
+		sums = append(sums, w.Sums...)
+		sync, cached = sync || w.Sync, cached || w.Cached
+		if bytes += dataBytes(w.Entries); bytes >= maxWriteBytes {
+			if err := flush(); err != nil {
+				return err
+			}
+		}
+	}
+	if err := flush(); err != nil || entered == nil {
+		return err
+	}
+	return noteIncarnation(r.cfg, entered) // before it takes part
+}
+
+// prepareAppend does those parts of a work that come before the append.
+func (r *Replica) prepareAppend(w *AppendWork) error {
+	if w.Meta != nil {
+		if err := r.meta.update(func(m *Meta) { *m = *w.Meta }); err != nil {
+			return err
+		}
+	}
+	if w.Recover != 0 {
+		if err := r.meta.update(func(m *Meta) { m.Recover, m.SetBack = w.Recover, true }); err != nil {
+			return err
+		}
+	}
+	if s := w.Snapshot; s != nil {
+		if err := r.cfg.Log.Reset(s.Index, s.Term); err != nil {
+			return fmt.Errorf("reset to snapshot %d: %w", s.Index, err)
+		}
+		r.sizes.reset(s.Index)
+		return r.meta.update(func(m *Meta) {
+			m.Past = nil
+			if in := m.Installing; in != nil && in.Index == s.Index {
+				m.Past = in.Past
+			}
+			m.Conf, m.ConfIndex, m.Installing = s.Conf, s.ConfIndex, nil
+		})
+	}
+	return nil
+}
+
+// noteAppended counts what was logged, for checkpoints and for what to keep.
+func (r *Replica) noteAppended(entries []raftpb.Entry) {
+	if len(entries) == 0 {
+		return
+	}
+	n := int64(dataBytes(entries) + len(entries)*entryOverhead)
+	r.sizes.add(entries[len(entries)-1].Index, n)
+	if r.uncheckpointed.Add(n) >= r.within(r.cfg.CheckpointBytes, 4) {
+		r.Tidy()
+	}
+}
+
+// applyWorker applies committed entries.
+func (r *Replica) applyWorker() { r.applies.serve(r.ctx.Done(), r.doApplies, r.work) }
+
+func (r *Replica) doApplies(works []ApplyWork) (ok bool) {
+	for i := range works {
+		if err := r.apply(works[i].Entries); err != nil {
+			r.fail(fmt.Errorf("replica: apply: %w", err))
+			return false
+		}
+		r.inbox.applyDone(works[i])
+	}
+	return true
+}
+
+// replyBulk is how many replies leave together at most.
+const replyBulk = 16
+
+func (r *Replica) apply(entries []raftpb.Entry) error {
+	sm := r.cfg.StateMachine
+	for have := sm.Applied(); len(entries) > 0 && entries[0].Index <= have; {
+		entries = entries[1:] // an installed snapshot contains it
+	}
+	entries, err := r.cfg.Log.Complete(entries)
+	if err != nil {
+		return fmt.Errorf("read the log: %w", err)
+	}
+	for i := range entries {
+		e := &entries[i]
+		reply, err := applyEntry(sm, e)
+		if err != nil {
+			return err
+		}
+		if e.Type == raftpb.EntryNormal && len(e.Data) > 0 {
+			r.cfg.Applied(e.Index, e.Data, reply, (i+1)%replyBulk != 0 && i+1 < len(entries) && isSmall(&entries[i+1]))
+		}
+		r.executed.Add(1)
+	}
+	return nil
+}
+
+// isSmall reports whether an entry is one of the state machine's that is mostly applied in no time.
+func isSmall(e *raftpb.Entry) bool {
+	return e.Type == raftpb.EntryNormal && len(e.Data) > 0 && len(e.Data) <= smallBytes
+}
+
+// applyEntry has a state machine apply an entry; those that are raft's own it only counts.
+func applyEntry(sm StateMachine, e *raftpb.Entry) (reply []byte, err error) {
+	if e.Type == raftpb.EntryNormal {
+		reply, err = sm.Apply(e.Index, e.Data)
+	} else {
+		err = sm.AdvanceTo(e.Index)
+	}
+	if err != nil {
+		return nil, fmt.Errorf("entry %d: %w", e.Index, err)
+	}
+	return reply, nil
+}

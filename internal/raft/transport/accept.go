@@ -1,0 +1,243 @@
+package transport
+
+import (
+	"bufio"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"net"
+	"time"
+
+	"go.etcd.io/raft/v3/raftpb"
+
+	"holdfast/internal/base/inbound"
+	"holdfast/internal/base/relay"
+	"holdfast/internal/network/link"
+)
+
+const (
+	// maxConns and maxPeerConns bound the accepted connections, of all peers and of one. A peer
+	// opens one for each snapshot that it sends.
+	maxConns, maxPeerConns = 4096, 1024
+	// maxPeerLanes bounds a peer's connections for messages, each of which may hold a frame of
+	// MaxFrameBytes. It leaves room for connections that the peer has given up.
+	maxPeerLanes = 16
+)
+
+// acceptLoop takes connections from peers.
+func (t *Transport) acceptLoop() {
+	gate := inbound.NewGate(inbound.Limits{Name: "raft", Conns: maxConns, PerSource: maxPeerConns, Essential: true}, t.cfg.Logger)
+	// An error means that the node's port was closed, which its owner reports.
+	_ = gate.Serve(t.ctx, t.ln, func(_ context.Context, accepted net.Conn) {
+		conn, ok := accepted.(*link.Conn)
+		if !ok {
+			t.cfg.Logger.Error("the transport's listener is not one of package link", "type", fmt.Sprintf("%T", accepted))
+		}
+		if !ok || !t.track(conn) {
+			_ = accepted.Close()
+			return
+		}
+		defer t.untrack(conn)
+		t.serve(conn)
+	})
+}
+
+func (t *Transport) track(conn *link.Conn) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.closed {
+		return false
+	}
+	t.conns[conn] = nil
+	return true
+}
+
+func (t *Transport) untrack(conn *link.Conn) {
+	_ = conn.Close()
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	delete(t.conns, conn)
+}
+
+// admit notes whose connection it is; false: the node is no peer any more.
+func (t *Transport) admit(conn *link.Conn, p *peer) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.peer(p.id) != p {
+		return false
+	}
+	t.conns[conn] = p
+	return true
+}
+
+// recordBytes is the most that one read of TLS returns. With a larger buffer, more of a long frame
+// would be copied through it.
+const recordBytes = 16 << 10
+
+// serve does everything for one accepted connection.
+func (t *Transport) serve(conn *link.Conn) {
+	h, p, err := t.welcome(conn)
+	if err != nil {
+		level := slog.LevelWarn
+		if errors.Is(err, refusedUnknown) || errors.Is(err, io.EOF) {
+			level = slog.LevelDebug // it tries again and again until it is known here
+		}
+		if t.ctx.Err() == nil {
+			t.cfg.Logger.Log(t.ctx, level, "a connection for raft was turned away", "from", conn.RemoteAddr().String(), "node", h.from, "err", err)
+		}
+		return
+	}
+	if !t.admit(conn, p) {
+		return
+	}
+	if from := hostOf(conn.RemoteAddr()); from.IsValid() {
+		p.heard.Store(&from)
+	}
+	p.inbound.Add(1)
+	defer p.inbound.Add(-1)
+	r := bufio.NewReaderSize(conn, recordBytes)
+	if h.kind == kindSnapshot {
+		err = t.serveSnapshot(conn, r, h.from)
+	} else {
+		defer p.acceptedLanes.Add(-1)
+		if p.acceptedLanes.Add(1) > maxPeerLanes {
+			return
+		}
+		err = t.serveMessages(r, h)
+	}
+	if err != nil && !errors.Is(err, io.EOF) && p.ctx.Err() == nil {
+		t.cfg.Logger.Info("a connection from a peer ends", "peer", h.from, "kind", h.kind.String(), "err", err)
+	}
+}
+
+// Knocked reports whether a node that is no peer has been turned away since the last call.
+func (t *Transport) Knocked() bool { return t.knocked.Swap(false) }
+
+// welcome finds out who is on the other side.
+func (t *Transport) welcome(conn *link.Conn) (h hello, p *peer, err error) {
+	if err := conn.SetDeadline(time.Now().Add(helloTimeout)); err != nil {
+		return h, nil, err
+	}
+	h, err = welcome(conn, func(h hello) refusal {
+		if h.to != t.cfg.ID || h.from == t.cfg.ID {
+			return refusedIdentity
+		}
+		if p = t.peer(h.from); p == nil {
+			t.knocked.Store(true)
+			return refusedUnknown
+		}
+		return accepted
+	})
+	if err != nil {
+		return h, nil, err
+	}
+	return h, p, conn.SetDeadline(time.Time{})
+}
+
+// maxBatch bounds how many messages are delivered at once.
+const maxBatch = 256
+
+// batch is messages that have come together.
+type batch struct {
+	msgs   []raftpb.Message
+	groups []uint64 // whom each is for
+}
+
+// serveMessages delivers what a peer sends, until it stops.
+func (t *Transport) serveMessages(r *bufio.Reader, h hello) error {
+	var (
+		b      batch
+		streak relay.Streak
+		last   uint64 // the group that the streak is of
+	)
+	return relay.Run(func() (errand func(), err error) {
+		err = t.readBatch(r, h.from, &b)
+		if h.kind == kindControl || err != nil {
+			t.Together(func() { t.deliver(&b) })
+			return nil, err
+		}
+		// While other groups are busy too, they would wait for this one's disk.
+		if streak.Add(len(b.msgs) == 1 && b.groups[0] == last && r.Buffered() == 0) {
+			errand = t.offerHelp(last, &b.msgs[0])
+		}
+		last = b.groups[0]
+		t.deliver(&b)
+		return errand, nil
+	})
+}
+
+// offerHelp returns what a group wants done after it has received a message, or nil.
+func (t *Transport) offerHelp(group uint64, m *raftpb.Message) func() {
+	if g := t.group(group); g != nil {
+		if h, ok := g.handler.(Helped); ok && h.OfferHelpWith(m) {
+			return h.Help
+		}
+	}
+	return nil
+}
+
+// readBatch waits for a message, and takes those with it for which it need not wait.
+func (t *Transport) readBatch(r *bufio.Reader, from uint64, b *batch) error {
+	for {
+		frame, err := readFrame(r, MaxFrameBytes)
+		if err != nil {
+			return err
+		}
+		id, m, err := DecodeMessage(frame)
+		if err != nil {
+			return err
+		}
+		if err := t.checkRoute(&m, from); err != nil {
+			return err
+		}
+		b.msgs, b.groups = append(b.msgs, m), append(b.groups, id)
+		if len(b.msgs) == maxBatch || !holdsFrame(r) {
+			return nil
+		}
+	}
+}
+
+// deliver hands messages to their groups, and empties b.
+func (t *Transport) deliver(b *batch) {
+	for first, end := 0, 0; first < len(b.msgs); first = end {
+		for end < len(b.msgs) && b.groups[end] == b.groups[first] {
+			end++
+		}
+		if g := t.group(b.groups[first]); g != nil {
+			g.handler.Receive(b.msgs[first:end])
+		}
+	}
+	clear(b.msgs)
+	b.msgs, b.groups = b.msgs[:0], b.groups[:0]
+}
+
+// checkRoute checks that a message from a node is from a member that is there, to one that is here.
+func (t *Transport) checkRoute(m *raftpb.Message, from uint64) error {
+	if MemberID(m.From).Node() != from || MemberID(m.To).Node() != t.cfg.ID {
+		return fmt.Errorf("%w: a message from %d to %d came from %d", ErrBadFrame, m.From, m.To, from)
+	}
+	return nil
+}
+
+// serveSnapshot hands a stream to the group that it is for.
+func (t *Transport) serveSnapshot(conn *link.Conn, r *bufio.Reader, from uint64) error {
+	s := newStream(&outgoing{Conn: conn, summed: true}, r) // it sends a few bytes only
+	b, err := s.Receive()
+	if err != nil {
+		return err
+	}
+	id, m, err := DecodeMessage(b)
+	if err != nil {
+		return err
+	}
+	if err := t.checkRoute(&m, from); err != nil {
+		return err
+	}
+	g := t.group(id)
+	if g == nil || g.member != MemberID(m.To) {
+		return fmt.Errorf("transport: a snapshot for member %d of group %d, which is not here", m.To, id)
+	}
+	return g.handler.ReceiveSnapshot(t.ctx, MemberID(m.From), s)
+}

@@ -1,0 +1,48 @@
+package diskstore
+
+import (
+	"io"
+	"os"
+
+	pebblefs "github.com/cockroachdb/pebble/v2/vfs"
+
+	"holdfast/internal/storage/vfs"
+)
+
+// awaitFS makes Pebble wait for a descriptor. Otherwise a flush or compaction that gets none would
+// fail the database for good.
+type awaitFS struct{ pebblefs.FS }
+
+func (a awaitFS) Create(name string, category pebblefs.DiskWriteCategory) (pebblefs.File, error) {
+	return vfs.Await(func() (pebblefs.File, error) { return a.FS.Create(name, category) })
+}
+
+func (a awaitFS) Open(name string, opts ...pebblefs.OpenOption) (pebblefs.File, error) {
+	return vfs.Await(func() (pebblefs.File, error) { return a.FS.Open(name, opts...) })
+}
+
+func (a awaitFS) OpenReadWrite(name string, category pebblefs.DiskWriteCategory, opts ...pebblefs.OpenOption) (pebblefs.File, error) {
+	return vfs.Await(func() (pebblefs.File, error) { return a.FS.OpenReadWrite(name, category, opts...) })
+}
+
+func (a awaitFS) OpenDir(name string) (pebblefs.File, error) {
+	return vfs.Await(func() (pebblefs.File, error) { return a.FS.OpenDir(name) })
+}
+
+func (a awaitFS) List(dir string) ([]string, error) {
+	return vfs.Await(func() ([]string, error) { return a.FS.List(dir) })
+}
+
+func (a awaitFS) Lock(name string) (io.Closer, error) {
+	return vfs.Await(func() (io.Closer, error) { return a.FS.Lock(name) })
+}
+
+func (a awaitFS) Unwrap() pebblefs.FS { return a.FS }
+
+func openDir(dir string) (*os.File, error) {
+	return vfs.Await(func() (*os.File, error) { return os.Open(dir) })
+}
+
+func readDir(dir string) ([]os.DirEntry, error) {
+	return vfs.Await(func() ([]os.DirEntry, error) { return os.ReadDir(dir) })
+}

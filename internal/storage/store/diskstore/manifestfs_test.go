@@ -1,0 +1,40 @@
+package diskstore
+
+import (
+	"sync/atomic"
+	"testing"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
+	"golang.org/x/sys/unix"
+
+	"holdfast/internal/storage/store"
+)
+
+// A disk fails at each step of a flush in turn. The process lives, and a flush that seems to have
+// worked survives a crash.
+func TestDiskFailsInAFlush(t *testing.T) {
+	for steps, flushed := int64(0), false; !flushed; steps++ {
+		var left atomic.Int64
+		left.Store(1 << 30)
+		disk := vfs.NewCrashableMem()
+		m, err := openMetadata(errorfs.Wrap(disk, errorfs.InjectorFunc(func(op errorfs.Op) error {
+			if op.Kind.ReadOrWrite() == errorfs.OpIsWrite && left.Add(-1) < 0 {
+				return unix.EIO
+			}
+			return nil
+		})), "/", Options{}.withDefaults())
+		check(t, err)
+		check(t, m.Commit(&store.Batch{Ops: []store.Op{{Kind: store.OpSet, Key: []byte("key")}}}))
+		left.Store(steps)
+		flushed = m.FlushMeta(t.Context()) == nil
+		crashed := disk.CrashClone(vfs.CrashCloneCfg{})
+		_ = m.close() // it has failed, unless it was flushed
+		m, err = openMetadata(crashed, "/", Options{}.withDefaults())
+		check(t, err)
+		if _, err := m.Get([]byte("key")); flushed && err != nil {
+			t.Errorf("the disk failed after %d steps: %v", steps, err)
+		}
+		check(t, m.close())
+	}
+}

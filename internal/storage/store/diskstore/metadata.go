@@ -1,0 +1,523 @@
+package diskstore
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"runtime"
+	"strconv"
+	"strings"
+	"sync"
+	"sync/atomic"
+
+	"github.com/cockroachdb/pebble/v2"
+	"github.com/cockroachdb/pebble/v2/bloom"
+	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"holdfast/internal/storage/store"
+)
+
+// metadata is the part of Disk that is in Pebble. Its folder holds a database folder db-N and the
+// file CURRENT, which names it: InstallMeta builds another database beside it and switches by
+// renaming CURRENT.
+type metadata struct {
+	fs  vfs.FS
+	dir string
+	opt Options
+	db  atomic.Pointer[database]
+}
+
+// currentFile names the database folder in use.
+const currentFile = "CURRENT"
+
+// formatVersion is the format of Pebble's files. Raising it is one-way: a release that knows the
+// newer format must have been out before.
+const formatVersion = pebble.FormatFlushableIngestExcises
+
+// database is an open Pebble and how many use it: the store itself and its open snapshots. The last
+// one closes it.
+type database struct {
+	*pebble.DB
+	name string
+	refs atomic.Int64
+
+	recent recent
+
+	failOnce sync.Once
+	failure  error
+	failed   chan struct{} // closed once failure is set
+
+	// damage is why there are no more compactions: one of them has met a damaged block, and each
+	// would.
+	damage  atomic.Pointer[error]
+	damaged func(error) // Options.Damaged
+	patient func() bool // Options.patient
+
+	scheduler scheduler
+	opened    atomic.Bool // Pebble's Open has returned
+}
+
+// backgroundError notes an error of a flush or compaction. Pebble would try again for ever, which
+// is right where the host has no room: Options.Refused was asked, and writers wait.
+func (d *database) backgroundError(err error) {
+	if IsFull(err) && d.patient() {
+		return
+	}
+	if !pebble.IsCorruptionError(err) {
+		d.fail(err)
+		return
+	}
+	err = store.Unreadable("compact metadata", err)
+	if d.damage.CompareAndSwap(nil, &err) && d.damaged != nil {
+		d.damaged(err)
+	}
+}
+
+// sublevelsMost is how many sublevels of level 0 may pile up when there are no compactions. At 12
+// Pebble would let writers wait for ever.
+const sublevelsMost = 8
+
+// checkBacklog lets a store fail in which too much has piled up since its compactions ended.
+func (d *database) checkBacklog() {
+	if err := d.damage.Load(); err != nil && d.Metrics().Levels[0].Sublevels >= sublevelsMost {
+		d.fail(*err)
+	}
+}
+
+// scheduler lets one compaction run at a time, as Pebble does by itself, and none once one has met
+// damage. As their number does not depend on how much there is to do, there is nothing that would
+// have to be looked at periodically.
+//
+// None runs before the database is open, either: Pebble begins one in the middle of that, and if
+// the rest fails, as on a full disk, the compaction ends the process.
+type scheduler struct {
+	*pebble.ConcurrencyLimitScheduler
+	d *database
+}
+
+func newScheduler(d *database) scheduler {
+	return scheduler{pebble.NewConcurrencyLimitSchedulerWithNoPeriodicGrantingForTest(), d}
+}
+
+// Register implements pebble.CompactionScheduler.
+func (s scheduler) Register(goroutines int, db pebble.DBForCompaction) {
+	s.ConcurrencyLimitScheduler.Register(goroutines, limited{db, s.d})
+}
+
+// begin lets the compactions begin that wait since the database was opened.
+func (s scheduler) begin() {
+	s.d.opened.Store(true)
+	if waits, _ := s.d.GetWaitingCompaction(); !waits {
+		return
+	}
+	if ok, grant := s.TrySchedule(); ok && !s.d.Schedule(grant) {
+		grant.Done()
+	}
+}
+
+// limited is the database as the scheduler sees it.
+type limited struct {
+	pebble.DBForCompaction
+	d *database
+}
+
+// GetAllowedWithoutPermission implements pebble.DBForCompaction.
+func (l limited) GetAllowedWithoutPermission() int {
+	if !l.d.opened.Load() || l.d.damage.Load() != nil {
+		return 0
+	}
+	return l.DBForCompaction.GetAllowedWithoutPermission()
+}
+
+// fail notes an error after which nothing more is taken: we take a disk that fails for lost.
+func (d *database) fail(err error) {
+	d.failOnce.Do(func() {
+		d.failure = err
+		close(d.failed)
+	})
+}
+
+// check returns the error of a flush or compaction, if there was one.
+func (d *database) check() error {
+	select {
+	case <-d.failed:
+		return d.failure
+	default:
+		return nil
+	}
+}
+
+func (d *database) release() error {
+	if d.refs.Add(-1) > 0 {
+		return nil
+	}
+	return d.DB.Close()
+}
+
+type silentLogger struct{}
+
+func (silentLogger) Infof(string, ...any)  {}
+func (silentLogger) Errorf(string, ...any) {}
+
+// Fatalf is called when Pebble cannot continue, such as when writing its manifest failed; it must
+// not return.
+func (silentLogger) Fatalf(format string, args ...any) {
+	panic("store: pebble: " + fmt.Sprintf(format, args...))
+}
+
+func openMetadata(fs vfs.FS, dir string, opt Options) (*metadata, error) {
+	m := &metadata{fs: fs, dir: dir, opt: opt}
+	if err := fs.MkdirAll(dir, 0o700); err != nil {
+		return nil, fmt.Errorf("store: %w", err)
+	}
+	name, err := m.current()
+	if err != nil {
+		return nil, err
+	}
+	fresh := name == ""
+	if fresh {
+		name = "db-1"
+	}
+	if err := m.removeOthers(name); err != nil {
+		return nil, err
+	}
+	db, err := m.openDatabase(name)
+	if err != nil {
+		return nil, err
+	}
+	if fresh {
+		if err := m.setCurrent(name); err != nil {
+			return nil, errors.Join(err, db.release())
+		}
+	}
+	m.db.Store(db)
+	return m, nil
+}
+
+func (m *metadata) openDatabase(name string) (*database, error) {
+	d := &database{name: name, failed: make(chan struct{}), damaged: m.opt.Damaged, patient: m.opt.patient}
+	d.refs.Store(1)
+	cache := m.opt.Cache
+	if cache == nil {
+		// Pebble takes the memory of its memtables from the cache: were they not added, two of them
+		// would leave no room for blocks at all.
+		cache = NewCache(m.opt.CacheBytes + int64(m.opt.MemTableBytes))
+	}
+	defer runtime.KeepAlive(cache) // until Pebble has its own reference
+	o := &pebble.Options{
+		FS:                    &manifestFS{FS: m.fs, d: d},
+		Cache:                 cache.blocks,
+		DisableWAL:            true, // the raft log is the WAL
+		FormatMajorVersion:    formatVersion,
+		MemTableSize:          m.opt.MemTableBytes,
+		L0CompactionThreshold: 4,
+		MaxOpenFiles:          500,
+		Logger:                silentLogger{},
+		// Whoever met the damage is told by an error. Without a listener Pebble would end the
+		// process, whoever that is.
+		EventListener: &pebble.EventListener{BackgroundError: d.backgroundError, DataCorruption: func(pebble.DataCorruptionInfo) {}},
+	}
+	d.scheduler = newScheduler(d)
+	o.Experimental.CompactionScheduler = d.scheduler
+	for i := range o.Levels {
+		// Most lookups that fail are for names about to be created.
+		o.Levels[i].FilterPolicy = bloom.FilterPolicy(10)
+	}
+	db, err := pebble.Open(m.fs.PathJoin(m.dir, name), o)
+	if err == nil && d.check() != nil {
+		err = errors.Join(d.check(), db.Close())
+	}
+	if err != nil {
+		return nil, fmt.Errorf("store: open metadata %s: %w", name, err)
+	}
+	d.DB = db
+	d.scheduler.begin()
+	return d, nil
+}
+
+// current returns the name in CURRENT, "" if there is none.
+func (m *metadata) current() (string, error) {
+	f, err := m.fs.Open(m.fs.PathJoin(m.dir, currentFile))
+	if err != nil {
+		if isNotExist(err) {
+			return "", nil
+		}
+		return "", fmt.Errorf("store: %w", err)
+	}
+	defer f.Close()
+	b, err := io.ReadAll(f)
+	if err != nil {
+		return "", fmt.Errorf("store: read %s: %w", currentFile, err)
+	}
+	name := strings.TrimSuffix(string(b), "\n")
+	if _, err := databaseNumber(name); err != nil {
+		return "", fmt.Errorf("store: %s holds %q, not the name of a database", currentFile, b)
+	}
+	return name, nil
+}
+
+func databaseNumber(name string) (int, error) {
+	return strconv.Atoi(strings.TrimPrefix(name, "db-"))
+}
+
+// setCurrent points CURRENT to name, atomically and durably.
+func (m *metadata) setCurrent(name string) error {
+	path := m.fs.PathJoin(m.dir, currentFile)
+	err := func() error {
+		f, err := m.fs.Create(path+".new", vfs.WriteCategoryUnspecified)
+		if err != nil {
+			return err
+		}
+		if _, err := f.Write([]byte(name + "\n")); err != nil {
+			return errors.Join(err, f.Close())
+		}
+		if err := errors.Join(f.Sync(), f.Close()); err != nil {
+			return err
+		}
+		if err := m.fs.Rename(path+".new", path); err != nil {
+			return err
+		}
+		dir, err := m.fs.OpenDir(m.dir)
+		if err != nil {
+			return err
+		}
+		return errors.Join(dir.Sync(), dir.Close())
+	}()
+	if err != nil {
+		return fmt.Errorf("store: write %s: %w", currentFile, err)
+	}
+	return nil
+}
+
+// removeOthers deletes database folders that an Install left behind.
+func (m *metadata) removeOthers(name string) error {
+	list, err := m.fs.List(m.dir)
+	if err != nil {
+		return fmt.Errorf("store: %w", err)
+	}
+	for _, other := range list {
+		if strings.HasPrefix(other, "db-") && other != name {
+			if err := m.fs.RemoveAll(m.fs.PathJoin(m.dir, other)); err != nil {
+				return fmt.Errorf("store: %w", err)
+			}
+		}
+	}
+	return nil
+}
+
+// Get implements Store.
+func (m *metadata) Get(key []byte) ([]byte, error) {
+	db := m.db.Load()
+	if op, ok := db.recent.get(key); ok {
+		if op.Kind == store.OpDelete {
+			return nil, store.ErrNotFound
+		}
+		return append([]byte(nil), op.Value...), nil
+	}
+	v, closer, err := db.Get(key)
+	if errors.Is(err, pebble.ErrNotFound) {
+		return nil, store.ErrNotFound
+	}
+	if err != nil {
+		return nil, store.Unreadable("get", err)
+	}
+	out := append([]byte(nil), v...)
+	return out, closer.Close()
+}
+
+// Scan implements Store.
+func (m *metadata) Scan(lo, hi []byte, fn func(key, value []byte) bool) error {
+	db := m.db.Load()
+	db.recent.mu.RLock() // so that both are of the same moment
+	newer := db.recent.between(lo, hi)
+	it, err := db.NewIter(&pebble.IterOptions{LowerBound: lo, UpperBound: hi})
+	db.recent.mu.RUnlock()
+	if err != nil {
+		return store.Unreadable("scan", err)
+	}
+	return scan(it, newer, fn)
+}
+
+// scan calls fn for what an iterator has, with sorted changes that are newer, and closes it.
+func scan(it *pebble.Iterator, newer []store.Op, fn func(key, value []byte) bool) error {
+	for ok, more := it.First(), true; more && (ok || len(newer) > 0 && it.Error() == nil); {
+		if len(newer) > 0 && (!ok || bytes.Compare(newer[0].Key, it.Key()) <= 0) {
+			op := newer[0]
+			newer, more = newer[1:], op.Kind == store.OpDelete || fn(op.Key, op.Value)
+			if !ok || !bytes.Equal(op.Key, it.Key()) {
+				continue
+			}
+		} else {
+			value, err := it.ValueAndErr()
+			more = err == nil && fn(it.Key(), value) // Close returns the error as well
+		}
+		ok = more && it.Next()
+	}
+	if err := it.Close(); err != nil {
+		return store.Unreadable("scan", err)
+	}
+	return nil
+}
+
+// Commit implements Store.
+func (m *metadata) Commit(b *store.Batch) error {
+	if err := m.db.Load().write(b.Ops); err != nil {
+		return fmt.Errorf("store: commit: %w", err)
+	}
+	return nil
+}
+
+func commit(db *database, ops []store.Op) error {
+	if err := db.check(); err != nil {
+		return err
+	}
+	pb := db.NewBatch()
+	defer pb.Close()
+	for i := range ops {
+		op := &ops[i]
+		var err error
+		switch op.Kind {
+		case store.OpSet:
+			err = pb.Set(op.Key, op.Value, nil)
+		case store.OpDelete:
+			err = pb.Delete(op.Key, nil)
+		case store.OpDeleteRange:
+			if bytes.Compare(op.Key, op.Value) < 0 {
+				err = pb.DeleteRange(op.Key, op.Value, nil)
+			}
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return db.Apply(pb, pebble.NoSync)
+}
+
+// FlushMeta implements Store.
+func (m *metadata) FlushMeta(ctx context.Context) error { return m.db.Load().flush(ctx) }
+
+func (d *database) flush(ctx context.Context) error {
+	if err := d.handOn(); err != nil {
+		return fmt.Errorf("store: flush metadata: %w", err)
+	}
+	flushed, err := d.AsyncFlush()
+	if err == nil {
+		select {
+		case <-flushed:
+			err = d.check() // see manifestFS
+		case <-d.failed:
+			err = d.failure
+		case <-ctx.Done():
+			err = ctx.Err()
+		}
+	}
+	if err != nil {
+		return fmt.Errorf("store: flush metadata: %w", err)
+	}
+	d.checkBacklog()
+	return nil
+}
+
+// SnapshotMeta implements Store.
+func (m *metadata) SnapshotMeta() (store.MetaSnapshot, error) {
+	db := m.db.Load()
+	if err := db.handOn(); err != nil {
+		return nil, fmt.Errorf("store: take a snapshot of metadata: %w", err)
+	}
+	db.refs.Add(1)
+	return &metaSnapshot{db: db, snap: db.NewSnapshot()}, nil
+}
+
+// installBatchBytes is how much of a stream is put into one batch.
+const installBatchBytes = 256 << 10
+
+// InstallMeta implements Store.
+func (m *metadata) InstallMeta(r io.Reader, last *store.Batch) error {
+	old := m.db.Load()
+	n, err := databaseNumber(old.name)
+	if err != nil {
+		return fmt.Errorf("store: install metadata: %w", err)
+	}
+	name := "db-" + strconv.Itoa(n+1)
+	if err := m.removeOthers(old.name); err != nil {
+		return err
+	}
+	db, err := m.openDatabase(name)
+	if err != nil {
+		return err
+	}
+	err = fill(db, r, last)
+	if err == nil {
+		err = m.setCurrent(name)
+	}
+	if err != nil {
+		return fmt.Errorf("store: install metadata: %w", errors.Join(err, db.release()))
+	}
+	m.db.Store(db)
+	if err := old.release(); err != nil {
+		return fmt.Errorf("store: close replaced metadata: %w", err)
+	}
+	if old.refs.Load() > 0 {
+		return nil // a snapshot still reads it; the next Open deletes it
+	}
+	return m.removeOthers(name)
+}
+
+// fill writes a stream and then last to a new database and makes them durable.
+func fill(db *database, r io.Reader, last *store.Batch) error {
+	var ops []store.Op
+	size := 0
+	err := store.ReadStream(r, func(key, value []byte) error {
+		kv := append(append(make([]byte, 0, len(key)+len(value)), key...), value...)
+		ops = append(ops, store.Op{Kind: store.OpSet, Key: kv[:len(key)], Value: kv[len(key):]})
+		if size += len(kv); size < installBatchBytes {
+			return nil
+		}
+		err := commit(db, ops)
+		ops, size = ops[:0], 0
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	if err := commit(db, ops); err != nil {
+		return err
+	}
+	if err := commit(db, last.Ops); err != nil {
+		return err
+	}
+	return db.flush(context.Background())
+}
+
+func (m *metadata) close() error {
+	db := m.db.Load()
+	if err := errors.Join(db.flush(context.Background()), db.release()); err != nil {
+		return fmt.Errorf("store: close metadata: %w", err)
+	}
+	return nil
+}
+
+type metaSnapshot struct {
+	db   *database
+	snap *pebble.Snapshot
+}
+
+func (s *metaSnapshot) Scan(lo, hi []byte, fn func(key, value []byte) bool) error {
+	it, err := s.snap.NewIter(&pebble.IterOptions{LowerBound: lo, UpperBound: hi})
+	if err != nil {
+		return store.Unreadable("scan", err)
+	}
+	return scan(it, nil, fn)
+}
+
+func (s *metaSnapshot) WriteTo(w io.Writer) (int64, error) {
+	out := store.NewStreamWriter(w)
+	if err := s.Scan(nil, nil, out.Add); err != nil {
+		return out.Written, err
+	}
+	return out.Close()
+}
+
+func (s *metaSnapshot) Close() error { return errors.Join(s.snap.Close(), s.db.release()) }

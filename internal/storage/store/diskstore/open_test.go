@@ -1,0 +1,65 @@
+package diskstore
+
+import (
+	"context"
+	"errors"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+	"golang.org/x/sys/unix"
+
+	"holdfast/internal/storage/store"
+)
+
+// fullFS has no room for files with a name like that.
+type fullFS struct {
+	vfs.FS
+	name string
+}
+
+func (f fullFS) Create(name string, category vfs.DiskWriteCategory) (vfs.File, error) {
+	if strings.HasSuffix(filepath.Base(name), f.name) {
+		time.Sleep(10 * time.Millisecond) // what Pebble has begun by then continues
+		return nil, unix.ENOSPC
+	}
+	return f.FS.Create(name, category)
+}
+
+// TestCompactionsWait opens metadata that are to be compacted on a disk that is full: that is an
+// error, and no compaction continues. Where it opens they are compacted.
+func TestCompactionsWait(t *testing.T) {
+	dir, opt := t.TempDir(), Options{}.withDefaults()
+	m, err := openMetadata(vfs.Default, dir, opt)
+	check(t, err)
+	m.db.Load().damage.Store(new(error)) // so that there are no compactions
+	for range 6 {
+		check(t, m.Commit(&store.Batch{Ops: []store.Op{{Kind: store.OpSet, Key: []byte("key"), Value: make([]byte, 100)}}}))
+		check(t, m.db.Load().handOn())
+		flushed, err := m.db.Load().AsyncFlush()
+		check(t, err)
+		<-flushed
+	}
+	check(t, m.db.Load().release())
+	for _, name := range []string{".log", ".dbtmp"} {
+		for range 5 {
+			if _, err := openMetadata(fullFS{vfs.Default, name}, dir, opt); !errors.Is(err, unix.ENOSPC) {
+				t.Fatalf("without room for %s: %v", name, err)
+			}
+		}
+	}
+	m, err = openMetadata(vfs.Default, dir, opt)
+	check(t, err)
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	for m.db.Load().Metrics().Levels[0].TablesCount > 0 {
+		select {
+		case <-ctx.Done():
+			t.Fatal("nothing is compacted")
+		case <-time.After(time.Millisecond):
+		}
+	}
+	check(t, m.close())
+}

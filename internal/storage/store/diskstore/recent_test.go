@@ -1,0 +1,81 @@
+package diskstore
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"maps"
+	"math/rand/v2"
+	"slices"
+	"testing"
+
+	"holdfast/internal/storage/store"
+)
+
+// TestRecent compares with a map, while keys are recent, in Pebble, or both.
+func TestRecent(t *testing.T) {
+	dir, rng, model := t.TempDir(), rand.New(rand.NewPCG(1, 2)), map[string][]byte{}
+	d, err := Open(dir, Options{})
+	check(t, err)
+	defer func() { check(t, d.Close()) }()
+	key := func() []byte { return fmt.Appendf(nil, "%03d", rng.IntN(2*recentKeys)) }
+	within := func(k string, lo, hi []byte) bool { return k >= string(lo) && (hi == nil || k < string(hi)) }
+	compare := func(scan func(lo, hi []byte, fn func(k, v []byte) bool) error, lo, hi []byte, most int) {
+		t.Helper()
+		want := slices.DeleteFunc(slices.Sorted(maps.Keys(model)), func(k string) bool { return !within(k, lo, hi) })
+		var got []string
+		check(t, scan(lo, hi, func(k, v []byte) bool {
+			got = append(got, string(k))
+			if !bytes.Equal(v, model[string(k)]) {
+				t.Errorf("%s is %q, want %q", k, v, model[string(k)])
+			}
+			return len(got) < most
+		}))
+		if want = want[:min(most, len(want))]; !slices.Equal(got, want) {
+			t.Fatalf("from %s to %s: %v, want %v", lo, hi, got, want)
+		}
+	}
+	for step := range 3000 {
+		var b store.Batch
+		for range 1 + rng.IntN(4) {
+			switch k, n := key(), rng.IntN(1000); {
+			case n == 0:
+				hi := key()
+				b.DeleteRange(k, hi)
+				maps.DeleteFunc(model, func(at string, _ []byte) bool { return within(at, k, hi) })
+			case n < 400:
+				b.Delete(k)
+				delete(model, string(k))
+			default:
+				model[string(k)] = key()[:n%4]
+				b.Set(k, bytes.Clone(model[string(k)]))
+			}
+		}
+		check(t, d.Commit(&b))
+		for _, op := range b.Ops { // they are the caller's again
+			clear(op.Key)
+			clear(op.Value)
+		}
+		k := key()
+		got, err := d.Get(k)
+		if want, ok := model[string(k)]; ok == errors.Is(err, store.ErrNotFound) || !bytes.Equal(got, want) {
+			t.Fatalf("%s is %q, %v; want %q, %v", k, got, err, want, ok)
+		}
+		clear(got)
+		compare(d.Scan, k, []byte{k[0], k[1] + 2}, 1+rng.IntN(20))
+		switch step % 1000 {
+		case 300:
+			snap, err := d.SnapshotMeta()
+			check(t, err)
+			compare(snap.Scan, nil, nil, 1000)
+			check(t, snap.Close())
+		case 600:
+			check(t, d.Close())
+			d, err = Open(dir, Options{})
+			check(t, err)
+			fallthrough
+		case 900:
+			compare(d.Scan, nil, nil, 1000)
+		}
+	}
+}

@@ -1,0 +1,118 @@
+package diskstore
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"sync/atomic"
+	"testing"
+
+	"golang.org/x/sys/unix"
+
+	"holdfast/internal/storage/store"
+)
+
+// smallDisk mounts a file system in memory, and fills what is left of it but for a file that can be
+// removed. It needs root.
+func smallDisk(t *testing.T, options string) string {
+	t.Helper()
+	if os.Getuid() != 0 {
+		t.Skip("needs root, to mount a small file system")
+	}
+	dir := t.TempDir()
+	if err := unix.Mount("tmpfs", dir, "tmpfs", 0, options); err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() {
+		// Where Pebble fails to open, it leaves a file to the garbage collector.
+		if err := unix.Unmount(dir, unix.MNT_DETACH); err != nil {
+			t.Error(err)
+		}
+	})
+	return dir
+}
+
+// TestRefused has the host run out of inodes and of space under a store, which goes on once there
+// is room.
+func TestRefused(t *testing.T) {
+	for _, options := range []string{"size=256m,nr_inodes=340", "size=4m"} {
+		t.Run(options, func(t *testing.T) {
+			dir := smallDisk(t, options)
+			ballast := filepath.Join(dir, "ballast")
+			check(t, os.Mkdir(ballast, 0o700))
+			for i := range 40 {
+				check(t, os.WriteFile(filepath.Join(ballast, fmt.Sprint(i)), make([]byte, 50<<10), 0o600))
+			}
+			var refused atomic.Int32
+			end := errors.New("closing")
+			d, err := Open(filepath.Join(dir, "store"), Options{Refused: func(err error) error {
+				if refused.Add(1) > 1 {
+					return end
+				}
+				return os.RemoveAll(ballast)
+			}})
+			check(t, err)
+			defer d.Close()
+			id := uint64(0)
+			write := func() error {
+				id++
+				return d.WriteObject(id, 0, make([]byte, 20<<10))
+			}
+			for refused.Load() == 0 {
+				check(t, write())
+			}
+			check(t, d.Commit(&store.Batch{Ops: []store.Op{{Kind: store.OpSet, Key: []byte("key"), Value: make([]byte, 100<<10)}}}))
+			check(t, d.FlushMeta(context.Background()))
+			for err == nil {
+				err = write()
+			}
+			if !errors.Is(err, end) || !IsFull(err) {
+				t.Errorf("a write after there is no more to free: %v", err)
+			}
+			check(t, d.RemoveObject(1))
+		})
+	}
+}
+
+// TestLastByte has another program take all of a disk but a few inodes or pages, while a store that
+// may not wait installs metadata and closes. Whatever is refused, the process lives, and the store
+// has what was flushed.
+func TestLastByte(t *testing.T) {
+	set := func(key string) *store.Batch { // long, as Pebble's manifest is to need more pages
+		return &store.Batch{Ops: []store.Op{{Kind: store.OpSet, Key: bytes.Repeat([]byte(key), 3000)}}}
+	}
+	var empty bytes.Buffer
+	_, err := store.NewStreamWriter(&empty).Close()
+	check(t, err)
+	for _, options := range []string{"size=64m,nr_inodes=340", "size=2m"} {
+		for left := range 14 {
+			t.Run(fmt.Sprint(options, ",left=", left), func(t *testing.T) {
+				disk := smallDisk(t, options)
+				dir, others := filepath.Join(disk, "store"), filepath.Join(disk, "others")
+				d, err := Open(dir, Options{Refused: func(err error) error { return err }})
+				check(t, err)
+				check(t, os.Mkdir(others, 0o700))
+				for i := 0; err == nil; i++ {
+					err = os.WriteFile(filepath.Join(others, fmt.Sprint(i)), []byte{1}, 0o600)
+				}
+				for i := range left {
+					check(t, os.Remove(filepath.Join(others, fmt.Sprint(i))))
+				}
+				installed := d.InstallMeta(bytes.NewReader(empty.Bytes()), set("a"))
+				closed := errors.Join(d.Commit(set("b")), d.Close())
+				check(t, os.RemoveAll(others))
+				d, err = Open(dir, Options{})
+				check(t, err)
+				defer d.Close()
+				for key, outcome := range map[string]error{"a": installed, "b": closed} {
+					if _, err := d.Get(set(key).Ops[0].Key); outcome == nil && err != nil || outcome != nil && !IsFull(outcome) {
+						t.Errorf("%s was stored with %v, and is read with %v", key, outcome, err)
+					}
+				}
+			})
+		}
+	}
+}

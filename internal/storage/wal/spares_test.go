@@ -1,0 +1,145 @@
+package wal
+
+import (
+	"errors"
+	"slices"
+	"testing"
+
+	"go.etcd.io/raft/v3/raftpb"
+
+	"holdfast/internal/storage/vfs/simdisk"
+)
+
+// TestFullDiskIsEnough has a log continue where nothing is free any more: it lets go what nobody
+// needs, even with the last segment full to the brim.
+func TestFullDiskIsEnough(t *testing.T) {
+	fsys := simdisk.New(1)
+	l := mustOpen(t, fsys, testOptions(newRand(1)))
+	index, commit := uint64(0), uint64(0)
+	add := func(size int) error {
+		err := l.Append(Batch{Entries: span(index+1, index+1, 1, size)})
+		if err == nil {
+			index++
+		}
+		return err
+	}
+	for l.Stats().Segments < 3 {
+		must(t, add(1000))
+	}
+	fsys.SetFree(0)
+	for round := range 20 {
+		var err error
+		for _, size := range []int{1000, 100, 8, 0} { // ever smaller, until nothing fits
+			for err = nil; err == nil && index < 1e5; {
+				err = add(size)
+			}
+		}
+		for err = nil; err == nil && commit < index; { // the smallest frames of all
+			commit++
+			err = l.Append(Batch{HardState: raftpb.HardState{Term: 1, Commit: commit}})
+		}
+		if err == nil || errors.Is(err, ErrFailed) {
+			t.Fatalf("round %d: an append on a full disk: %v", round, err)
+		}
+		must(t, l.TruncatePrefix(index))
+		must(t, add(1000))
+	}
+	must(t, l.Close())
+	l = mustOpen(t, fsys, testOptions(newRand(1)))
+	must(t, add(1000))
+	must(t, l.Close())
+}
+
+// TestSegmentsGrow has a log take little of the disk while there is little in it.
+func TestSegmentsGrow(t *testing.T) {
+	opts := testOptions(newRand(1))
+	opts.FirstBytes, opts.SegmentBytes = MinSegmentBytes, 4*MinSegmentBytes
+	fsys := simdisk.New(1)
+	l := mustOpen(t, fsys, opts)
+	var sizes []int64
+	entries := span(1, 200, 1, 1000)
+	for i := range entries {
+		must(t, l.Append(Batch{Entries: entries[i : i+1]}))
+		if s := l.Stats(); s.Segments > len(sizes) {
+			sizes = append(sizes, s.SegmentBytes)
+		}
+	}
+	want := []int64{1, 2, 4, 8, 12} // each with those before it
+	for i := range want {
+		want[i] *= MinSegmentBytes
+	}
+	if !slices.Equal(sizes[:len(want)], want) {
+		t.Errorf("the segments have %d bytes together, want %d", sizes, want)
+	}
+	must(t, l.Close())
+	l = mustOpen(t, fsys, opts)
+	wantLog(t, l, 1, entries)
+	must(t, l.TruncatePrefix(150)) // the small ones are of no use any more
+	if s := l.Stats(); s.DiskBytes() != int64(s.Segments+s.Spares)*opts.SegmentBytes {
+		t.Errorf("%d segments and %d spares take %d bytes", s.Segments, s.Spares, s.DiskBytes())
+	}
+	must(t, l.Close())
+}
+
+// TestLongBatchOnFullDisk appends what takes several segments where the disk has room for one: that
+// is refused as a whole, until there is enough.
+func TestLongBatchOnFullDisk(t *testing.T) {
+	fsys := simdisk.New(1)
+	l := mustOpen(t, fsys, testOptions(newRand(1)))
+	must(t, l.Append(Batch{Entries: span(1, 1, 1, 1000)}))
+	size := l.opts.SegmentBytes
+	long := Batch{Entries: span(2, 40, 1, int(size/10))}
+	for _, free := range []int64{0, size, 3 * size} {
+		fsys.SetFree(free)
+		if err := l.Append(long); err == nil || errors.Is(err, ErrFailed) {
+			t.Fatalf("with room for %d segments: %v", free/size, err)
+		}
+		if got := l.LastIndex(); got != 1 {
+			t.Fatalf("with room for %d segments the log ends at %d", free/size, got)
+		}
+		if have, _, err := fsys.Space("/"); err != nil || int64(have) != free {
+			t.Errorf("of %d bytes %d are free afterwards: %v", free, have, err)
+		}
+	}
+	fsys.SetFree(8 * size)
+	must(t, l.Append(long))
+	must(t, l.Close())
+	l = mustOpen(t, fsys, testOptions(newRand(1)))
+	if got := l.LastIndex(); got != 40 {
+		t.Errorf("the log ends at %d", got)
+	}
+	must(t, l.Close())
+}
+
+// TestLimitBytes checks how many former segments are kept for reuse.
+func TestLimitBytes(t *testing.T) {
+	l := mustOpen(t, simdisk.New(1), testOptions(newRand(1)))
+	index := uint64(0)
+	rewrite := func() {
+		t.Helper()
+		for l.Stats().Segments < 6 {
+			index++
+			must(t, l.Append(Batch{Entries: span(index, index, 1, 1000)}))
+		}
+		must(t, l.TruncatePrefix(index))
+	}
+	want := func(spares int) {
+		t.Helper()
+		if s := l.Stats(); s.Segments != 1 || s.Spares != spares {
+			t.Errorf("%d segments and %d spares, want 1 and %d", s.Segments, s.Spares, spares)
+		}
+	}
+	size := l.opts.SegmentBytes
+	rewrite()
+	want(5)
+	must(t, l.LimitBytes(3*size))
+	want(2)
+	must(t, l.LimitBytes(1))
+	want(1)
+	rewrite()
+	want(1)
+	must(t, l.LimitBytes(100*size))
+	rewrite()
+	want(5)
+	must(t, l.Close())
+}

@@ -1,0 +1,190 @@
+package rpc
+
+import (
+	"encoding/binary"
+	"errors"
+	"io"
+	"log/slog"
+	"net"
+	"net/netip"
+	"os"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"holdfast/internal/wire/xdr"
+
+	"golang.org/x/sys/unix"
+)
+
+// dialFrom connects from an address of the loopback network.
+func dialFrom(t *testing.T, from, to string) net.Conn {
+	t.Helper()
+	d := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.ParseIP(from)}}
+	c, err := d.DialContext(t.Context(), "tcp", to)
+	if errors.Is(err, unix.ECONNRESET) { // as it would be a moment later
+		c, _ = net.Pipe()
+		c.Close()
+	} else if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { c.Close() })
+	return c
+}
+
+// refused sends a call with that many bytes of arguments, and reports whether the server ends the
+// connection instead of answering.
+func refused(t *testing.T, c net.Conn, argBytes int) bool {
+	t.Helper()
+	e := xdr.NewEncoder(make([]byte, 4))
+	AppendCall(e, 1, 1, 1, 1, &Auth{})
+	e.Raw(make([]byte, argBytes))
+	record := e.Bytes()
+	binary.BigEndian.PutUint32(record, lastFragment|uint32(len(record)-4))
+	_ = c.SetDeadline(time.Now().Add(time.Minute))
+	_, err := c.Write(record)
+	var mark [4]byte
+	if err == nil {
+		_, err = io.ReadFull(c, mark[:])
+	}
+	if err == nil {
+		_, err = io.CopyN(io.Discard, c, int64(binary.BigEndian.Uint32(mark[:])&^lastFragment))
+	}
+	if errors.Is(err, os.ErrDeadlineExceeded) {
+		t.Fatal("the server neither answers nor ends the connection")
+	}
+	return err != nil
+}
+
+// TestAnnouncedBytes has an address announce many large records and send nothing of them: the bytes
+// of all others are theirs.
+func TestAnnouncedBytes(t *testing.T) {
+	s := startServer(t, ServerConfig{Conn: ConnConfig{Handler: HandlerFunc(echo)}, MaxInflightBytes: 4 << 20})
+	for range 50 {
+		c := dialFrom(t, "127.0.0.2", s.addr)
+		if _, err := c.Write(binary.BigEndian.AppendUint32(nil, lastFragment|1<<20)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	c := dial(t, s.addr, ConnConfig{})
+	began := time.Now()
+	for range 100 {
+		if _, err := c.Call(t.Context(), 1, 1, 1, &Auth{}, make([]byte, 100<<10)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if took := time.Since(began); took > DefaultReadTimeout/2 {
+		t.Errorf("a hundred calls beside it took %v", took)
+	}
+	const lastCall = 101 << 10 // gives its bytes back when its reply is gone, and so perhaps now
+	s.shared.budget.mu.Lock()
+	defer s.shared.budget.mu.Unlock()
+	if left := s.shared.budget.left; left < 4<<20-lastCall {
+		t.Errorf("%d bytes are taken by what was only announced", 4<<20-left)
+	}
+}
+
+// TestHostConns has one address open connections until it gets no more, and another connect then.
+func TestHostConns(t *testing.T) {
+	s := startServer(t, ServerConfig{Conn: ConnConfig{Handler: HandlerFunc(echo)}, MaxConns: 40})
+	got := 0
+	for range 60 {
+		if !refused(t, dialFrom(t, "127.0.0.2", s.addr), 0) {
+			got++
+		}
+	}
+	if got != 20 {
+		t.Errorf("one address has %d connections of 40", got)
+	}
+	c := dial(t, s.addr, ConnConfig{})
+	if _, err := c.Call(t.Context(), 1, 1, 1, &Auth{}, nil); err != nil {
+		t.Errorf("another address: %v", err)
+	}
+	r := s.Refused()
+	if len(r) != 1 || r[0].Limit != LimitHostConns || r[0].Times != 40 || r[0].Address != netip.MustParseAddr("127.0.0.2") {
+		t.Errorf("refused %+v", r)
+	}
+}
+
+// TestStrangers has an address that has no business here take what it can get.
+func TestStrangers(t *testing.T) {
+	var letIn atomic.Bool
+	stranger := netip.MustParseAddr("127.0.0.2")
+	s := startServer(t, ServerConfig{
+		Conn:     ConnConfig{Handler: HandlerFunc(echo)},
+		Entitled: func(a netip.Addr) bool { return a != stranger || letIn.Load() },
+	})
+	var conns []net.Conn
+	for range 10 {
+		if c := dialFrom(t, "127.0.0.2", s.addr); !refused(t, c, 0) {
+			conns = append(conns, c)
+		}
+	}
+	if len(conns) != strangerConns {
+		t.Errorf("a stranger has %d connections, want %d", len(conns), strangerConns)
+	}
+	if !refused(t, conns[0], strangerRecord) {
+		t.Error("a stranger's large record is answered")
+	}
+	if took := timeCalls(t, conns[2], 5); took < 4*strangerRest {
+		t.Errorf("a stranger has 5 answers in %v", took)
+	}
+	letIn.Store(true)
+	if refused(t, conns[1], strangerRecord) {
+		t.Error("one who was let in since he connected is still taken for a stranger")
+	}
+}
+
+// TestStrangerBecomesKnown sends a large record before it is known who the client is.
+func TestStrangerBecomesKnown(t *testing.T) {
+	var letIn atomic.Bool
+	s := startServer(t, ServerConfig{
+		Conn:     ConnConfig{Handler: HandlerFunc(echo)},
+		Entitled: func(netip.Addr) bool { return letIn.Load() },
+		Prepare:  func(*Conn) { letIn.Store(true) },
+	})
+	c := dialFrom(t, "127.0.0.2", s.addr)
+	if refused(t, c, strangerRecord) {
+		t.Error("a client was refused for the size of its first record, although it would have been let in")
+	}
+}
+
+// timeCalls returns how long so many calls take on a connection, one after the other.
+func timeCalls(t *testing.T, nc net.Conn, count int) time.Duration {
+	t.Helper()
+	c := NewConn(nc, ConnConfig{Log: quiet()})
+	ended := make(chan struct{})
+	go func() { defer close(ended); _ = c.Run() }()
+	defer func() { c.Close(); <-ended }()
+	start := time.Now()
+	for range count {
+		if _, err := c.Call(t.Context(), 1, 1, 1, &Auth{}, nil); err != nil {
+			t.Fatal(err)
+		}
+	}
+	return time.Since(start)
+}
+
+// TestBlames has a client send rubbish over many connections: the log is not filled with it.
+func TestBlames(t *testing.T) {
+	var lines atomic.Int32
+	log := slog.New(slog.NewTextHandler(writerFunc(func(b []byte) (int, error) { lines.Add(1); return len(b), nil }), nil))
+	s := startServer(t, ServerConfig{Conn: ConnConfig{Handler: HandlerFunc(echo), Log: log}})
+	for range 5 * maxBlames {
+		c := dialFrom(t, "127.0.0.2", s.addr)
+		if _, err := c.Write(make([]byte, 4)); err != nil { // an empty fragment
+			t.Fatal(err)
+		}
+		_ = c.SetReadDeadline(time.Now().Add(10 * time.Second))
+		if _, err := c.Read(make([]byte, 1)); err == nil || errors.Is(err, os.ErrDeadlineExceeded) {
+			t.Fatalf("the connection goes on: %v", err)
+		}
+	}
+	if n := lines.Load(); n == 0 || n > 2*maxBlames {
+		t.Errorf("%d lines", n)
+	}
+}
+
+type writerFunc func(b []byte) (int, error)
+
+func (f writerFunc) Write(b []byte) (int, error) { return f(b) }
