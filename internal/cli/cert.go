@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"slices"
 	"strings"
 	"time"
 
@@ -178,9 +177,6 @@ Exit code: 0 if the node answered, 1 otherwise.`,
 					}
 					return []any{c.Serial, c.Name, printable(c.By), c.Issuer, c.On, timeText(c.Made), timeText(c.Expires), may, c.State}
 				})
-			if err == nil && !listsAll(state) {
-				fmt.Fprintln(o.errOut, listBegins(state))
-			}
 			return err
 		},
 	}
@@ -194,19 +190,6 @@ func stateOf(s *cluster.State, c *cluster.Certificate) string {
 		return "expired"
 	}
 	return "valid"
-}
-
-// listsAll reports whether the cluster knows of all certificates that it ever made.
-func listsAll(s *cluster.State) bool {
-	return !s.CertificatesSince.IsZero() && !s.CertificatesSince.After(s.Created)
-}
-
-// listBegins says what the list of certificates lacks.
-func listBegins(s *cluster.State) string {
-	if s.CertificatesSince.IsZero() {
-		return "the cluster does not list certificates yet: it does when all nodes run this release. `holdfast events` has those that were made lately"
-	}
-	return fmt.Sprintf("certificates that were made before %s are not listed, nor what was issued with them then: `holdfast events` may have them", timeText(s.CertificatesSince))
 }
 
 func newCertRevoke(o *options) *cobra.Command {
@@ -263,9 +246,5 @@ func (o *options) revoke(cmd *cobra.Command, serial, why string) error {
 	if err != nil || state.Certificate(serial) != nil {
 		return err
 	}
-	if !slices.ContainsFunc(state.Events, func(e cluster.Event) bool { return strings.Contains(e.Text, serial) }) {
-		return withCode(ExitAttention, fmt.Errorf("nothing tells that there ever was a certificate %s: compare the number with those in `holdfast cert list` and `holdfast events`", serial))
-	}
-	fmt.Fprintln(o.errOut, listBegins(state))
-	return nil
+	return withCode(ExitAttention, fmt.Errorf("the cluster has no record of a certificate %s: compare the serial number with `holdfast cert list`", serial))
 }

@@ -216,7 +216,7 @@ func (r *roller) one(name string) error {
 	}
 	r.at = rollStandby
 	wasStandby := before.Standby
-	if err := r.o.markStandby(r.cmd, &was, name); err != nil {
+	if err := r.o.markStandby(r.cmd, name); err != nil {
 		return err
 	}
 	if err := r.o.awaitIdle(ctx, &was, name, report.HurtByStop, r.timeout); err != nil {

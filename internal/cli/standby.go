@@ -11,7 +11,6 @@ import (
 
 	"holdfast/internal/admin/api"
 	"holdfast/internal/admin/report"
-	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/cluster"
 )
 
@@ -163,15 +162,11 @@ func (o *options) setStandby(cmd *cobra.Command, node string, force bool, may hu
 		}
 		return s, fmt.Errorf("without node %s nobody could serve %s now: wait until another copy is in sync (`holdfast status`), or tell this command --force", node, list(hurt))
 	}
-	return s, o.markStandby(cmd, &s, node)
+	return s, o.markStandby(cmd, node)
 }
 
 // markStandby puts a node of the status into standby without asking what that would hurt.
-func (o *options) markStandby(cmd *cobra.Command, s *api.Status, node string) error {
-	witness := func(n api.NodeStatus) bool { return n.Name == node && n.Role == string(cluster.RoleWitness) }
-	if slices.ContainsFunc(s.Nodes, witness) && s.ClusterVersion < clusterversion.WitnessStandby {
-		return nil
-	}
+func (o *options) markStandby(cmd *cobra.Command, node string) error {
 	on := true
 	_, err := o.do(cmd, cluster.Command{SetNode: &cluster.SetNode{Name: node, Standby: &on}})
 	return err

@@ -108,9 +108,6 @@ func (c *change) run() error {
 // note writes down what nodes found out.
 func (c *change) note(e *Event) {
 	c.event(e.Kind, e.Node, e.Volume, "%s", e.Text)
-	if c.Version < clusterversion.NotedFacts {
-		return
-	}
 	switch v, n := c.Volume(e.Volume), c.NodeNamed(e.Node); {
 	case e.Kind == EventMove && v != nil && n != nil:
 		v.Led = n.Number
@@ -141,15 +138,15 @@ func (c *change) init(in *Init) error {
 	if in.ID == "" || in.Node.Number != 1 {
 		return refuse(CodeInvalid, "a cluster begins with an identity and node 1")
 	}
+	if in.Node.MaxVersion < clusterversion.Oldest {
+		return errTooOld(in.Node.MaxVersion)
+	}
 	c.ID, c.Name, c.CA, c.SealedKey, c.Timing = in.ID, in.Name, in.CA, in.SealedKey, in.Timing
 	c.Version, c.Created = min(in.Node.MaxVersion, clusterversion.Newest), c.cmd.Time
 	n := in.Node
 	n.Role, n.Joined = RoleData, c.cmd.Time
 	c.Nodes = []Node{n}
 	c.NextNode, c.NextVolume, c.Revision = 2, 1, 1
-	if c.Version >= clusterversion.KnownCertificates {
-		c.CertificatesSince = c.cmd.Time
-	}
 	c.event(EventCluster, n.Name, "", "cluster %s is made", in.Name)
 	return nil
 }
@@ -163,7 +160,7 @@ func (c *change) addToken(t *Token) error {
 		return refuse(CodeInvalid, "unknown role %q: a node's role is %s or %s", t.Role, RoleData, RoleWitness)
 	case !t.Expires.After(c.cmd.Time):
 		return refuse(CodeInvalid, "the token would expire before it exists")
-	case c.issuerRevoked(t.Issuer) && c.Version >= clusterversion.KnownCertificates:
+	case c.issuerRevoked(t.Issuer):
 		return refuse(CodeDenied, "the certificate %s, with which this was asked for, is revoked", t.Issuer)
 	case c.Token(t.ID) != nil:
 		return refuse(CodeConflict, "there is a token %s already", t.ID)
@@ -179,11 +176,7 @@ func (c *change) addToken(t *Token) error {
 			return refuse(CodeInvalid, "node %s has the role %s: what replaces it must have the same", n.Name, n.Role)
 		}
 	}
-	made := *t
-	if c.Version < clusterversion.KnownCertificates {
-		made.Issuer = ""
-	}
-	c.Tokens = append(c.Tokens, made)
+	c.Tokens = append(c.Tokens, *t)
 	c.event(EventConfig, "", "", "token %s lets one %s node join until %s", t.ID, t.Role, t.Expires.UTC().Format(time.RFC3339))
 	return nil
 }
@@ -231,12 +224,6 @@ func (c *change) raiseVersion(r *RaiseVersion) error {
 		// Cannot happen while this node's own report is true.
 		return fmt.Errorf("%w: cluster version %d", errUnknownCommand, r.To)
 	}
-	if c.Version < clusterversion.SecurePorts && r.To >= clusterversion.SecurePorts {
-		c.keepInsecure()
-	}
-	if c.Version < clusterversion.KnownCertificates && r.To >= clusterversion.KnownCertificates {
-		c.CertificatesSince = c.cmd.Time
-	}
 	c.Version = r.To
 	c.event(EventCluster, "", "", "the cluster version is %d now: all nodes support it", r.To)
 	return nil
@@ -251,7 +238,7 @@ func (c *change) revoke(r Revocation) error {
 	}
 	for i := range c.Nodes {
 		// A witness may have reported the serial number of a certificate that it has stolen.
-		believed := c.Nodes[i].Role != RoleWitness || c.Version < clusterversion.WitnessClaims
+		believed := c.Nodes[i].Role != RoleWitness
 		if r.Serial != "" && c.Nodes[i].Serial == r.Serial && believed {
 			return refuse(CodeConflict, "that is the certificate of node %s: remove the node with `holdfast node remove`", c.Nodes[i].Name)
 		}

@@ -417,17 +417,15 @@ func TestPreferredKeepers(t *testing.T) {
 		name    string
 		copies  int
 		prefer  []string
-		version uint32
 		members []uint64
 	}{
-		{"one copy", 1, []string{"b"}, clusterversion.Newest, []uint64{2}},
-		{"one copy, before", 1, []string{"b"}, clusterversion.PreferredKeepers - 1, []uint64{1}},
-		{"without preference", 1, nil, clusterversion.Newest, []uint64{1}},
-		{"two of four", 2, []string{"d", "c"}, clusterversion.Newest, []uint64{3, 4}},
-		{"two in a zone", 2, []string{"e", "d", "a"}, clusterversion.Newest, []uint64{1, 5}},
+		{"one copy", 1, []string{"b"}, []uint64{2}},
+		{"without preference", 1, nil, []uint64{1}},
+		{"two of four", 2, []string{"d", "c"}, []uint64{3, 4}},
+		{"two in a zone", 2, []string{"e", "d", "a"}, []uint64{1, 5}},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
-			s := &State{Version: tt.version}
+			s := &State{Version: clusterversion.Newest}
 			for i, name := range []string{"a", "b", "c", "d", "e"} {
 				s.Nodes = append(s.Nodes, Node{Number: uint64(i + 1), Name: name, Role: RoleData})
 			}
@@ -454,8 +452,7 @@ func TestApplyOrder(t *testing.T) {
 	}
 }
 
-// TestNotes wants the state to know what events say: who led a volume, and which alerts are open. A
-// cluster that has nodes of the last release does not write it down, as they would not.
+// TestNotes wants the state to know what events say: who led a volume, and which alerts are open.
 func TestNotes(t *testing.T) {
 	b := newBench(t)
 	b.must(Command{AddVolume: &AddVolume{Spec: spec("v", "10.0.0.100/24")}})
@@ -473,11 +470,5 @@ func TestNotes(t *testing.T) {
 	s = b.m.State()
 	if last := s.Events[len(s.Events)-1]; len(s.Alerts) != 0 || last.Alert != "volume-full" || !last.Over {
 		t.Errorf("alerts %+v, event %+v", s.Alerts, last)
-	}
-	old := s.clone()
-	old.Version = clusterversion.NotedFacts - 1
-	next, _, err := old.apply(&Command{Time: b.now, Note: &full})
-	if err != nil || len(next.Alerts) != 0 || next.Events[len(next.Events)-1].Alert != "" {
-		t.Errorf("under the version before: %+v, %v", next.Alerts, err)
 	}
 }

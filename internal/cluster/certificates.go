@@ -5,8 +5,6 @@ import (
 	"slices"
 	"strings"
 	"time"
-
-	"holdfast/internal/base/clusterversion"
 )
 
 // maxCertificates bounds the administrators' certificates that can be in use at a time.
@@ -92,7 +90,7 @@ func (c *change) dropCertificates() {
 // revokeIssued revokes what was issued with a certificate, and withdraws the tokens that were made
 // with any of them. It returns in words what that was.
 func (c *change) revokeIssued(r Revocation) string {
-	if r.Serial == "" || c.Version < clusterversion.KnownCertificates {
+	if r.Serial == "" {
 		return ""
 	}
 	serials, with := []string{r.Serial}, []string(nil)

@@ -5,8 +5,6 @@ import (
 	"strings"
 	"testing"
 	"time"
-
-	"holdfast/internal/base/clusterversion"
 )
 
 // issue has the cluster note certificates, each with the one after its colon.
@@ -75,30 +73,5 @@ func TestCertificatesAreForgotten(t *testing.T) {
 	}
 	if with := b.m.State().Descendants("1"); len(with) != 1 {
 		t.Errorf("with 1 goes %v", with)
-	}
-}
-
-// TestCertificatesOfOlderClusters begins the list when all nodes can have it.
-func TestCertificatesOfOlderClusters(t *testing.T) {
-	s := &State{}
-	run := func(cmd Command) {
-		t.Helper()
-		cmd.Time = time.Date(2026, 1, 2, 3, 4, int(s.Version), 0, time.UTC)
-		next, r, err := s.apply(&cmd)
-		if err != nil || r.Error != "" {
-			t.Fatal(err, r.Error)
-		}
-		s = next
-	}
-	old := uint32(clusterversion.KnownCertificates - 1)
-	run(Command{Init: &Init{ID: "cid", Node: Node{Number: 1, Name: "a", MaxVersion: old}}})
-	run(Command{AddToken: &Token{ID: "x", Hash: []byte("h"), Role: RoleData, Issuer: "1", Expires: time.Date(2027, 1, 1, 0, 0, 0, 0, time.UTC)}})
-	if s.Tokens[0].Issuer != "" || !s.CertificatesSince.IsZero() {
-		t.Errorf("older nodes do not know of this: %+v, %v", s.Tokens, s.CertificatesSince)
-	}
-	run(Command{ReportNode: &ReportNode{Number: 1, MaxVersion: clusterversion.Newest}})
-	run(Command{RaiseVersion: &RaiseVersion{To: clusterversion.KnownCertificates}})
-	if !s.CertificatesSince.After(s.Created) {
-		t.Errorf("the list begins at %v, the cluster was made at %v", s.CertificatesSince, s.Created)
 	}
 }

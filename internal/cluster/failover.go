@@ -5,7 +5,6 @@ import (
 	"slices"
 	"time"
 
-	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/cluster/config"
 )
 
@@ -170,9 +169,6 @@ func (s *State) FailoverGroup(name string) *FailoverGroup {
 
 // failover executes the commands of failover groups.
 func (c *change) failover() error {
-	if c.Version < clusterversion.FailoverGroups {
-		return refuse(CodeConflict, "there can be failover groups when all nodes run this release: `holdfast status` shows which do not")
-	}
 	switch cmd := c.cmd; {
 	case cmd.SetGroup != nil:
 		return c.setGroup(cmd.SetGroup)

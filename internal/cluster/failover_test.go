@@ -6,7 +6,6 @@ import (
 	"testing"
 	"time"
 
-	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/cluster/config"
 )
 
@@ -204,19 +203,6 @@ func TestApplyGroups(t *testing.T) {
 	b.must(apply(true, groupSpec("y")))
 	if s := b.m.State(); s.FailoverGroup("x") != nil || s.FailoverGroup("y") == nil || len(s.Spec().Groups) != 1 {
 		t.Errorf("%+v", s.Failover)
-	}
-}
-
-// TestGroupsWait wants nothing of failover groups before all nodes know them.
-func TestGroupsWait(t *testing.T) {
-	s := &State{ID: "c", Version: clusterversion.V3, Nodes: []Node{{Number: 1, Name: "a", Role: RoleData, MaxVersion: clusterversion.V3}}}
-	for _, cmd := range []Command{
-		{SetGroup: &SetGroup{New: true, Spec: groupSpec("x")}}, {ApplySpec: &ApplySpec{Spec: config.Spec{Groups: []config.GroupSpec{groupSpec("x")}}}},
-	} {
-		next, _, err := s.apply(&cmd)
-		if err != nil || len(next.Failover) > 0 {
-			t.Errorf("%v, %+v", err, next.Failover)
-		}
 	}
 }
 

@@ -151,6 +151,11 @@ func encodeDocument(s *State, index uint64) ([]byte, error) {
 
 var errDamaged = errors.New("the cluster's state on this node is damaged: look at its disk. Where other nodes are up, replace it (`holdfast node replace` on another). Keep its data folder until then: its copies of volumes may be the only ones")
 
+func errTooOld(version uint32) error {
+	return fmt.Errorf("this data directory has cluster version %d, and this build needs %d or later: back up the volumes with the build that wrote it, then restore them into a new cluster",
+		version, clusterversion.Oldest)
+}
+
 func decodeDocument(b []byte) (*State, uint64, error) {
 	var d document
 	if err := json.Unmarshal(b, &d); err != nil {
@@ -165,6 +170,9 @@ func decodeDocument(b []byte) (*State, uint64, error) {
 	s := new(State)
 	if err := json.Unmarshal(d.State, s); err != nil {
 		return nil, 0, fmt.Errorf("%w (%w)", errDamaged, err)
+	}
+	if s.Version != 0 && s.Version < clusterversion.Oldest {
+		return nil, 0, errTooOld(s.Version)
 	}
 	if s.Version > clusterversion.Newest {
 		return nil, 0, fmt.Errorf("the cluster runs at version %d, this release supports up to %d: install the release that the other nodes run", s.Version, clusterversion.Newest)

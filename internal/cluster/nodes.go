@@ -6,7 +6,6 @@ import (
 	"slices"
 	"strings"
 
-	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/raft/replica"
 )
@@ -77,7 +76,7 @@ func (c *change) replaceNode(name string, n *Node) {
 		return // it was removed meanwhile
 	}
 	old.Leaving, old.ReplacedBy = true, n.Number
-	if n.Zone == "" || c.Version < clusterversion.KeptSettings {
+	if n.Zone == "" {
 		n.Zone = old.Zone
 	}
 	if n.Name == old.Name {
@@ -116,7 +115,7 @@ func (c *change) reportNode(r *ReportNode) error {
 		return refuse(CodeConflict, "the cluster runs at version %d, this release supports up to %d: a node cannot go back to it", c.Version, r.MaxVersion)
 	}
 	// A claim to a volume's or a group's address would block all changes of that volume or group.
-	if at, err := netip.ParseAddrPort(r.Peer); err == nil && c.Version >= clusterversion.WitnessClaims && (c.HasMoving(at.Addr()) || c.groupAt([]netip.AddrPort{at}) != "") {
+	if at, err := netip.ParseAddrPort(r.Peer); err == nil && (c.HasMoving(at.Addr()) || c.groupAt([]netip.AddrPort{at}) != "") {
 		return refuse(CodeConflict, "%s belongs to a volume or a failover group: node %s needs an address of its own", at.Addr(), n.Name)
 	}
 	if r.Peer != "" && r.Peer != n.Peer {
@@ -144,9 +143,6 @@ func (c *change) setNode(set *SetNode) error {
 		return refuse(CodeNotFound, "there is no node %q; the nodes are %s", set.Name, c.nodeList())
 	}
 	if set.Standby != nil && *set.Standby != n.Standby {
-		if n.Role == RoleWitness && c.Version < clusterversion.WitnessStandby {
-			return refuse(CodeInvalid, "node %s is a witness: it leads nothing anyway", n.Name)
-		}
 		n.Standby = *set.Standby
 		c.Revision++
 		if n.Standby {
@@ -160,7 +156,7 @@ func (c *change) setNode(set *SetNode) error {
 		c.Revision++
 		c.event(EventConfig, n.Name, "", "is in zone %q now", n.Zone)
 	}
-	if set.Fence != nil && c.Version >= clusterversion.FailoverGroups && !set.Fence.Equal(n.Fence) {
+	if set.Fence != nil && !set.Fence.Equal(n.Fence) {
 		n.Fence = *set.Fence
 		c.Revision++
 		if n.Fence.IsZero() {
@@ -184,10 +180,8 @@ func (c *change) removeNode(r *RemoveNode) error {
 		return refuse(CodeConflict, "node %s is the only data node: stop it and delete its data folder to end the cluster", n.Name)
 	}
 	n.Leaving = true
-	if c.Version >= clusterversion.Pins {
-		if err := c.stranded(n); err != nil {
-			return err
-		}
+	if err := c.stranded(n); err != nil {
+		return err
 	}
 	if !r.Force {
 		if err := c.fewerCopies(n); err != nil {
@@ -232,15 +226,12 @@ func (c *change) stranded(n *Node) error {
 // "" only takes it out. A list of the nodes that keep a volume does not become empty by that, as it
 // would mean all nodes; there are as many copies as it has names.
 func (c *change) rename(from, to string) {
-	if c.Version < clusterversion.Pins {
-		return
-	}
 	for i := range c.Volumes {
 		spec := &c.Volumes[i].Spec
 		if left := replaceName(spec.Nodes, from, to); len(left) > 0 {
 			spec.Nodes, spec.Copies = left, len(left)
 		}
-		if spec.Prefer = replaceName(spec.Prefer, from, to); len(spec.Prefer) == 0 && spec.Failback.Policy == config.FailbackAuto && c.Version >= clusterversion.KeptSettings {
+		if spec.Prefer = replaceName(spec.Prefer, from, to); len(spec.Prefer) == 0 && spec.Failback.Policy == config.FailbackAuto {
 			spec.Failback.Policy = config.FailbackManual // there is no node left to return to
 		}
 	}
@@ -249,7 +240,7 @@ func (c *change) rename(from, to string) {
 		if left := replaceName(spec.Nodes, from, to); len(left) > 0 {
 			spec.Nodes = left
 		}
-		if spec.Prefer = replaceName(spec.Prefer, from, to); len(spec.Prefer) == 0 && spec.Failback.Policy == config.FailbackAuto && c.Version >= clusterversion.KeptSettings {
+		if spec.Prefer = replaceName(spec.Prefer, from, to); len(spec.Prefer) == 0 && spec.Failback.Policy == config.FailbackAuto {
 			spec.Failback.Policy = config.FailbackManual // there is no node left to return to
 		}
 	}

@@ -2,13 +2,11 @@ package cluster
 
 import (
 	"cmp"
-
-	"holdfast/internal/base/clusterversion"
 )
 
 // Partner returns the other node, if the cluster has two data nodes and no third one.
 func (s *State) Partner(self uint64) *Node {
-	if len(s.Nodes) != 2 || s.Version < clusterversion.Pairs || s.Nodes[0].Role != RoleData || s.Nodes[1].Role != RoleData {
+	if len(s.Nodes) != 2 || s.Nodes[0].Role != RoleData || s.Nodes[1].Role != RoleData {
 		return nil
 	}
 	for i := range s.Nodes {

@@ -19,7 +19,7 @@ func (s *State) Plan(inGroup []uint64) []Command {
 	}
 	for i := range s.Volumes {
 		r := s.Volumes[i].Resource()
-		if s.Volumes[i].OnGroup() || len(r.Former) > 0 && s.Version < clusterversion.MemberParts {
+		if s.Volumes[i].OnGroup() {
 			continue
 		}
 		// A change that is under way may never end, if somebody that was to come is lost: then
@@ -129,10 +129,6 @@ func (s *State) wantMembers(r *Resource) []uint64 {
 
 // mayKeep reports whether a node may keep data of a resource.
 func (s *State) mayKeep(r *Resource, n *Node) bool {
-	// Before everybody knows of parts, one of the first members would come again as what it was.
-	if s.Version < clusterversion.MemberParts && slices.Contains(r.First, replica.MemberID(n.Number)) && !slices.Contains(r.Members, n.Number) {
-		return false
-	}
 	return n.Role == RoleData && !n.Leaving && !slices.Contains(r.Rebuild, n.Number) && !slices.Contains(r.Barred, n.Number) && (len(r.Nodes) == 0 || slices.Contains(r.Nodes, n.Name))
 }
 
@@ -158,7 +154,7 @@ func (s *State) bestKeeper(r *Resource, have []uint64) uint64 {
 		}
 		// Who is to lead needs a copy. The others that are preferred may be all that there are, so
 		// zones count more.
-		if at := slices.Index(r.Prefer, n.Name); at >= 0 && s.Version >= clusterversion.PreferredKeepers {
+		if at := slices.Index(r.Prefer, n.Name); at >= 0 {
 			if cost -= preferGain; at == 0 {
 				cost -= firstGain
 			}

@@ -4,7 +4,6 @@ import (
 	"slices"
 	"strings"
 
-	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/raft/replica"
 )
@@ -28,8 +27,6 @@ func (c *change) recover(r *Recover) error {
 	switch {
 	case n == nil || n.Role != RoleData:
 		return refuse(CodeConflict, "there is no data node %s", formatNumber(r.On))
-	case !r.Alone && c.Version < clusterversion.Recovery:
-		return refuse(CodeConflict, "volumes can be recovered when all nodes run this release: `holdfast status` shows which do not")
 	}
 	for _, id := range r.Volumes {
 		v := c.VolumeByID(id)

@@ -4,7 +4,6 @@ import (
 	"slices"
 	"testing"
 
-	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/raft/replica"
 )
 
@@ -61,16 +60,4 @@ func TestRecoverAlone(t *testing.T) {
 		t.Errorf("the volumes are %+v", s.Volumes)
 	}
 	b.settle()
-}
-
-// TestRecoverVersion does not give nodes of an earlier release what they do not know.
-func TestRecoverVersion(t *testing.T) {
-	b := newBench(t)
-	b.must(Command{AddVolume: &AddVolume{Spec: spec("v", "10.0.0.50/24")}})
-	s := b.m.State().clone()
-	s.Version = clusterversion.Recovery - 1
-	_, r, err := s.apply(&Command{Recover: &Recover{On: 1, Volumes: []uint32{1}}})
-	if err != nil || r.Code != CodeConflict {
-		t.Errorf("%+v, %v", r, err)
-	}
 }

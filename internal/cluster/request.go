@@ -1,16 +1,12 @@
 package cluster
 
 import (
-	"errors"
-	"fmt"
 	"net"
 	"regexp"
-	"slices"
 	"strconv"
 	"strings"
 	"unicode"
 
-	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/cluster/config"
 )
 
@@ -74,47 +70,6 @@ func CheckPeer(peer string) error {
 	}
 	if err != nil || len(peer) > maxReportedBytes || !peerHost.MatchString(host) {
 		return refuse(CodeInvalid, "%.80q is not a host name or IP address with a port", peer)
-	}
-	return nil
-}
-
-// CheckVersion refuses what nodes of an earlier release would leave out of the state of a cluster
-// at a version.
-func (cmd *Command) CheckVersion(version uint32) error {
-	var volumes []config.VolumeSpec
-	switch {
-	case cmd.AddVolume != nil:
-		volumes = append(volumes, cmd.AddVolume.Spec)
-	case cmd.SetVolume != nil:
-		volumes = append(volumes, cmd.SetVolume.Spec)
-	case cmd.SetNode != nil && cmd.SetNode.Fence != nil && version < clusterversion.FailoverGroups:
-		return errors.New("nodes can have fencing devices when all nodes run this release: `holdfast status` shows which do not")
-	case cmd.ApplySpec != nil:
-		volumes = cmd.ApplySpec.Spec.Volumes
-		fenced := slices.ContainsFunc(cmd.ApplySpec.Spec.Nodes, func(n config.NodeSpec) bool { return !n.Fence.IsZero() })
-		if (fenced || len(cmd.ApplySpec.Spec.Groups) > 0) && version < clusterversion.FailoverGroups {
-			return errors.New("there can be failover groups when all nodes run this release: `holdfast status` shows which do not")
-		}
-	}
-	for i := range volumes {
-		v, what := &volumes[i], ""
-		switch {
-		case v.Group != "" && version < clusterversion.GroupVolumes:
-			what = "the storage of a failover group"
-		case len(v.MustAnswer) > 0 && version < clusterversion.MustAnswer:
-			what = "must_answer"
-		case v.Delegations != "" && version < clusterversion.Delegations:
-			what = "delegations"
-		case len(v.Address.Also) > 0 && version < clusterversion.MoreAddresses:
-			what = "more than one address"
-		case v.Nested() && version < clusterversion.NestedExports:
-			what = "an export within another"
-		case v.NewOption(version) != "":
-			what = v.NewOption(version)
-		default:
-			continue
-		}
-		return fmt.Errorf("volume %s: %s can be used when all nodes run this release: `holdfast status` shows which do not", v.Name, what)
 	}
 	return nil
 }

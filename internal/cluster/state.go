@@ -7,7 +7,6 @@ import (
 	"slices"
 	"time"
 
-	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/raft/replica"
 	"holdfast/internal/raft/transport"
@@ -42,10 +41,8 @@ type State struct {
 	Epochs   uint64          `json:"epochs,omitempty"`
 	// Revoked are the node numbers and certificates that are not let in any more.
 	Revoked []Revocation `json:"revoked,omitempty"`
-	// Certificates are those of administrators that were issued since CertificatesSince; there may
-	// be older ones.
-	Certificates      []Certificate `json:"certificates,omitempty"`
-	CertificatesSince time.Time     `json:"certificates_since,omitzero"`
+	// Certificates are the certificates issued to administrators.
+	Certificates []Certificate `json:"certificates,omitempty"`
 	// Maintenance stops everything that moves volumes by itself.
 	Maintenance *Maintenance `json:"maintenance,omitempty"`
 	Events      []Event      `json:"events,omitempty"` // the newest maxEvents
@@ -375,15 +372,13 @@ func (g *Group) MemberIDs() []replica.MemberID {
 // another part from then on: what it promised in an earlier one it has forgotten, and what is still
 // under way to or from that must not count. Only one that has not been let go yet comes back as
 // what it is.
-func (g *Group) setMembers(members []uint64, version uint32) {
+func (g *Group) setMembers(members []uint64) {
 	keepers, parts := g.Keepers(), make(map[uint64]uint32)
 	maps.Copy(parts, g.Parts)
-	if version >= clusterversion.MemberParts {
-		g.Changes++
-		for _, n := range members {
-			if !slices.Contains(keepers, n) {
-				parts[n] = g.Changes
-			}
+	g.Changes++
+	for _, n := range members {
+		if !slices.Contains(keepers, n) {
+			parts[n] = g.Changes
 		}
 	}
 	g.Former = slices.DeleteFunc(keepers, func(n uint64) bool { return slices.Contains(members, n) })

@@ -9,7 +9,6 @@ import (
 	"slices"
 	"strings"
 
-	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/cluster/config"
 )
 
@@ -241,9 +240,6 @@ func (c *change) applySpec(a *ApplySpec) error {
 			return err
 		}
 	}
-	if c.Version < clusterversion.FailoverGroups {
-		return nil
-	}
 	return c.applyGroups(a)
 }
 
@@ -252,9 +248,6 @@ func (c *change) applySpec(a *ApplySpec) error {
 func (c *change) applyVolume(spec *config.VolumeSpec) error {
 	if v := c.Volume(spec.Name); v != nil {
 		return c.changeVolume(v, spec)
-	}
-	if c.Version < clusterversion.ApplyOrder {
-		return c.addVolume(&AddVolume{Spec: *spec})
 	}
 	if err := c.checkNames(spec); err != nil {
 		return err
@@ -270,9 +263,6 @@ func (c *change) setMembers(set *SetMembers) error {
 	if !slices.Equal(v.Members, set.Was) {
 		return refuse(CodeConflict, "the members of volume %s have changed meanwhile", v.Spec.Name)
 	}
-	if len(v.Former) > 0 && c.Version < clusterversion.MemberParts {
-		return refuse(CodeConflict, "volume %s is still moving from the last change", v.Spec.Name)
-	}
 	if v.OnGroup() {
 		return refuse(CodeInvalid, "volume %s is on the storage of group %s, and no node keeps a copy", v.Spec.Name, v.Spec.Group)
 	}
@@ -285,7 +275,7 @@ func (c *change) setMembers(set *SetMembers) error {
 		}
 	}
 	from := c.names(v.Members)
-	v.setMembers(set.Members, c.Version)
+	v.setMembers(set.Members)
 	why := set.Why
 	if why != "" {
 		why = ": " + why
@@ -330,7 +320,7 @@ func (c *change) rebuildCopy(r *RebuildCopy) error {
 		return refuse(CodeConflict, "the copies of volume %s are moving: wait until `holdfast status` shows them in sync", v.Spec.Name)
 	}
 	v.Rebuild = []uint64{n.Number}
-	v.Discard = r.Discard && c.Version >= clusterversion.KeptCopies
+	v.Discard = r.Discard
 	why := r.Why
 	if why == "" {
 		why = "as told"

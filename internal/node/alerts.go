@@ -5,7 +5,6 @@ import (
 	"time"
 
 	"holdfast/internal/admin/report"
-	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
 )
@@ -24,7 +23,7 @@ func (n *Node) watchAlerts() {
 	var last []cluster.OpenAlert // what there was at the last look
 	for n.ctx.Err() == nil {
 		wait.Pause(n.ctx, alertsEvery)
-		if !n.cluster.Leads() || n.state().Version < clusterversion.NotedFacts {
+		if !n.cluster.Leads() {
 			last = nil
 			continue
 		}

@@ -7,7 +7,6 @@ import (
 	"slices"
 
 	"holdfast/internal/admin/api"
-	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/failover"
@@ -39,14 +38,8 @@ func (n *Node) Do(ctx context.Context, by string, cmd cluster.Command) (cluster.
 	if err := cmd.Check(); err != nil {
 		return cluster.Result{}, api.Errorf(http.StatusBadRequest, "%v", err)
 	}
-	if err := cmd.CheckVersion(n.state().Version); err != nil {
-		return cluster.Result{}, api.Errorf(http.StatusConflict, "%v", err)
-	}
 	if err := n.checkListeners(&cmd); err != nil {
 		return cluster.Result{}, api.Errorf(http.StatusConflict, "%v", err)
-	}
-	if cmd.AddToken != nil && n.state().Version < clusterversion.KnownCertificates {
-		cmd.AddToken.Issuer = "" // there may be nodes that do not take it
 	}
 	if cmd.RebuildCopy != nil {
 		if err := n.spaceToKeep(ctx, cmd.RebuildCopy); err != nil {

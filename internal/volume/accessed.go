@@ -6,8 +6,6 @@ import (
 	"slices"
 	"sync"
 	"time"
-
-	"holdfast/internal/base/clusterversion"
 )
 
 // Access times are kept as the Linux mount option "relatime" has them: reading sets the access time
@@ -38,7 +36,7 @@ func lateAccess(n *Inode, now int64) bool {
 
 // read notes that n was read for a client.
 func (tx *Tx) read(n *Inode) {
-	if !tx.serves || !lateAccess(n, tx.now) || tx.Version() < clusterversion.AccessTimes {
+	if !tx.serves || !lateAccess(n, tx.now) {
 		return
 	}
 	a := &tx.v.accessed

@@ -3,7 +3,6 @@ package volume
 import (
 	"testing"
 
-	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/storage/store"
 )
 
@@ -12,7 +11,6 @@ func TestAccessTimes(t *testing.T) {
 	const hour = int64(3600e9)
 	h := newHarness(t, store.NewMem())
 	root := h.root()
-	h.mustApply(Entry{Kind: EntryVersion, Time: h.now, Payload: VersionPayload(clusterversion.AccessTimes, Secret{1})})
 	var f *Inode
 	write := func() {
 		h.do(func(tx *Tx) { f = must(t)(tx.Write(nil, f, 0, []byte("hello"))) })

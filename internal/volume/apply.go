@@ -108,18 +108,10 @@ func (tx *Tx) run(e *Entry) ([]byte, error) {
 }
 
 func (tx *Tx) call(e *Entry) []byte {
-	var req Request
-	reply := xdr.NewEncoder(make([]byte, 0, 512))
-	err := e.Request(tx.index, &req)
+	req := e.Request(tx.index)
 	req.Time = tx.now
-	if err != nil {
-		refuse(e.Payload, err, reply)
-	} else {
-		tx.v.execute(tx, &req, reply)
-	}
-	if reply.Len() == 0 {
-		return nil
-	}
+	reply := xdr.NewEncoder(make([]byte, 0, 512))
+	tx.v.execute(tx, &req, reply)
 	return reply.Bytes()
 }
 
@@ -153,34 +145,17 @@ func (tx *Tx) raiseVersion(payload []byte) error {
 	if vers > clusterversion.Newest {
 		return fmt.Errorf("%w: cluster version %d, known up to %d", ErrUnknownEntry, vers, clusterversion.Newest)
 	}
-	return tx.riseTo(vers, payload[4:])
+	tx.state.version = max(tx.state.version, vers)
+	if tx.handles.Keyed() {
+		return nil
+	}
+	return tx.setSecret(payload[4:])
 }
 
-// riseTo raises the cluster version to vers and brings the state into that version's form. secret
-// is the volume's from clusterversion.KeyedHandles on, and empty below; a volume that has one keeps
-// it.
-func (tx *Tx) riseTo(vers uint32, secret []byte) error {
-	old := tx.state.version
-	tx.state.version = max(old, vers)
-	if old < clusterversion.Usage && vers >= clusterversion.Usage {
-		if err := tx.recount(); err != nil {
-			return err
-		}
-	}
-	if old < clusterversion.KeyedHandles && vers >= clusterversion.KeyedHandles {
-		return tx.setSecret(secret)
-	}
-	return nil
-}
-
-// VersionPayload returns the payload of an EntryVersion. The secret, which must be random, becomes
-// the volume's if it has none.
+// VersionPayload returns the payload of an EntryVersion. The secret must be random. It becomes the
+// volume's secret if the volume has none yet.
 func VersionPayload(version uint32, secret Secret) []byte {
-	b := binary.BigEndian.AppendUint32(nil, version)
-	if version < clusterversion.KeyedHandles {
-		return b // earlier releases take no more
-	}
-	return append(b, secret[:]...)
+	return append(binary.BigEndian.AppendUint32(nil, version), secret[:]...)
 }
 
 func (tx *Tx) setSpace(payload []byte) error {

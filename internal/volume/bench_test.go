@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"holdfast/internal/storage/store/diskstore"
+	"holdfast/internal/wire/rpc/rpctest"
 )
 
 // benchHarness is a harness on a disk store with a directory of 1000 files of 8 KiB.
@@ -121,7 +122,7 @@ func BenchmarkReadDirPlus(b *testing.B) {
 // benchApply applies the entry that make returns b.N times.
 func benchApply(b *testing.B, h *harness, fn func(tx *Tx, i int, payload []byte)) {
 	payload := record(harnessProg, 1, 0, make([]byte, 4096))
-	e := Entry{Kind: EntryCall, Time: h.now, Payload: payload}
+	e := Entry{Kind: EntryCall, Time: h.now, Call: rpctest.MustParse(payload)}
 	entry := e.Encode()
 	data := entry[len(entry)-4096:]
 	i := 0

@@ -30,14 +30,11 @@ const builtIndex = 1
 
 // NewBuilder begins with an empty volume, in a store that holds none.
 func NewBuilder(s store.Store, life Life) (*Builder, error) {
-	if life.Version < clusterversion.NewLife {
-		return nil, fmt.Errorf("volume: the cluster is at version %d, and files can be taken over from %d on: upgrade all nodes", life.Version, clusterversion.NewLife)
-	}
 	r, err := NewRestorer(s)
 	if err != nil {
 		return nil, err
 	}
-	return &Builder{r: r, life: life, state: state{applied: builtIndex, nextIno: RootIno + 1, version: firstVersion}, hash: hashName}, nil
+	return &Builder{r: r, life: life, state: state{applied: builtIndex, nextIno: RootIno + 1, version: clusterversion.Oldest}, hash: hashName}, nil
 }
 
 // Next returns the number of another inode.

@@ -97,12 +97,7 @@ func TestBuilder(t *testing.T) {
 			}
 		}
 	})
-	used, _ := h.v.Usage()
-	h.do(func(tx *Tx) {
-		if err := tx.recount(); err != nil || tx.state.used != used || tx.state.inodes != 5 {
-			t.Errorf("%d bytes are used by %d inodes, counted: %d, %v", used, tx.state.inodes, tx.state.used, err)
-		}
-	})
+	h.v.View(func(tx *Tx) { checkUsage(t, tx) })
 	if _, _, err := h.v.Checksum(context.Background()); err != nil {
 		t.Error(err)
 	}
@@ -113,9 +108,6 @@ func TestBuilder(t *testing.T) {
 
 // TestBuilderRefuses has what a volume cannot hold.
 func TestBuilderRefuses(t *testing.T) {
-	if _, err := NewBuilder(store.NewMem(), Life{Version: 3}); err == nil {
-		t.Error("built for a cluster that is not upgraded")
-	}
 	b, err := NewBuilder(store.NewMem(), Life{Version: clusterversion.Newest})
 	if err != nil {
 		t.Fatal(err)

@@ -7,16 +7,12 @@ import (
 	"net/netip"
 	"sync"
 
-	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/storage/store"
 )
 
 // The set of client connections is bounded: beyond that the oldest go. A takeover sends each of
 // them one packet. One takes some 200 bytes of memory on every replica.
-const (
-	maxClients    = 1 << 16
-	maxClientsOld = 4096 // before clusterversion.FormerClients
-)
+const maxClients = 1 << 16
 
 // clientBytes is the length of a client's record: address 16 bytes, port u16.
 const clientBytes = 18
@@ -47,11 +43,10 @@ const clientsFormer = 2
 
 // FormerClients returns the payload of an EntryClient that forgets the connections noted so far.
 // When another node takes over they are all dead, but nobody is left to tell of their ends. It is
-// proposed when the new leader has woken their clients. Before clusterversion.FormerClients, and
-// where there are none, it is nil.
+// proposed when the new leader has woken their clients. It is nil if there are no connections.
 func (v *Volume) FormerClients() []byte {
 	_, st, _ := v.look()
-	if st.version < clusterversion.FormerClients || v.clients.len() == 0 {
+	if v.clients.len() == 0 {
 		return nil
 	}
 	return binary.BigEndian.AppendUint64([]byte{clientsFormer}, st.nextClient)
@@ -148,19 +143,13 @@ func (tx *Tx) client(e *Entry) error {
 }
 
 func (tx *Tx) clientOpened(addr netip.AddrPort) {
-	c, limit := &tx.v.clients, maxClientsOld
-	if tx.state.version >= clusterversion.FormerClients {
-		limit = maxClients
-	}
+	c := &tx.v.clients
 	if known := c.at[addr]; known != nil {
-		if tx.state.version < clusterversion.FormerClients {
-			return
-		}
 		// Clients connect from the same port again: this is a new connection, to another leader
 		// perhaps.
 		tx.dropClient(known)
 	}
-	if c.order.Len() >= limit {
+	if c.order.Len() >= maxClients {
 		tx.dropClient(c.order.Front())
 	}
 	value := make([]byte, clientBytes)

@@ -27,7 +27,7 @@ var (
 	keyState      = []byte("mstate")      // state record
 	keyExports    = []byte("mexports")    // export table
 	keySpace      = []byte("mspace")      // total u64, free u64
-	keySecret     = []byte("msecret")     // Secret, from clusterversion.KeyedHandles on
+	keySecret     = []byte("msecret")     // Secret
 	keyHistory    = []byte("mhistory")    // restores: for each the backup's index u64, the first index afterwards u64
 	keyCheckpoint = []byte("xcheckpoint") // index u64: object writes up to it are durable
 	keyAhead      = []byte("xahead")      // index u64: objects may be as of it, by the snapshot that they came with
@@ -45,33 +45,30 @@ type state struct {
 	inodes     uint64 // that exist, orphans included
 	nextClient uint64 // sequence of the next client
 	version    uint32 // cluster version
-	used       uint64 // what the inodes cost; means nothing before clusterversion.Usage
+	used       uint64 // what the inodes cost
 	limit      uint64 // of used; 0: none
 }
 
-const (
-	stateBytes = 44
-	// stateUsageBytes follow from clusterversion.Usage on.
-	stateUsageBytes = 16
-)
+const stateBytes = 60
 
 func (s *state) encode() []byte {
-	b := make([]byte, 0, stateBytes+stateUsageBytes)
+	b := make([]byte, 0, stateBytes)
 	b = binary.BigEndian.AppendUint64(b, s.applied)
 	b = binary.BigEndian.AppendUint64(b, uint64(s.lastTime))
 	b = binary.BigEndian.AppendUint64(b, uint64(s.nextIno))
 	b = binary.BigEndian.AppendUint64(b, s.inodes)
 	b = binary.BigEndian.AppendUint64(b, s.nextClient)
 	b = binary.BigEndian.AppendUint32(b, s.version)
-	if s.version < clusterversion.Usage {
-		return b
-	}
 	b = binary.BigEndian.AppendUint64(b, s.used)
 	return binary.BigEndian.AppendUint64(b, s.limit)
 }
 
+func errTooOld(version uint32) error {
+	return fmt.Errorf("volume: the state has cluster version %d, which is no longer supported: open it with the build that wrote it", version)
+}
+
 func decodeState(b []byte) (state, error) {
-	if len(b) < stateBytes {
+	if len(b) != stateBytes {
 		return state{}, fmt.Errorf("%w: state record of %d bytes", errCorrupt, len(b))
 	}
 	s := state{
@@ -81,17 +78,14 @@ func decodeState(b []byte) (state, error) {
 		inodes:     binary.BigEndian.Uint64(b[24:]),
 		nextClient: binary.BigEndian.Uint64(b[32:]),
 		version:    binary.BigEndian.Uint32(b[40:]),
+		used:       binary.BigEndian.Uint64(b[44:]),
+		limit:      binary.BigEndian.Uint64(b[52:]),
 	}
 	if s.version > clusterversion.Newest {
 		return state{}, fmt.Errorf("volume: state of cluster version %d; this program knows only up to %d: install a newer one", s.version, clusterversion.Newest)
 	}
-	b = b[stateBytes:]
-	switch {
-	case s.version < clusterversion.Usage && len(b) == 0:
-	case s.version >= clusterversion.Usage && len(b) == stateUsageBytes:
-		s.used, s.limit = binary.BigEndian.Uint64(b), binary.BigEndian.Uint64(b[8:])
-	default:
-		return state{}, fmt.Errorf("%w: state record of version %d with %d bytes too many", errCorrupt, s.version, len(b))
+	if s.version < clusterversion.OldestBackup {
+		return state{}, errTooOld(s.version)
 	}
 	return s, nil
 }

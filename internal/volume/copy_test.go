@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
-	"slices"
 	"testing"
 	"time"
 
@@ -372,11 +371,16 @@ func TestRestoredVolume(t *testing.T) {
 	other.v.hash = collidingHash
 	// An inode number that the former life gave out after the backup comes again, with another
 	// generation.
-	made := func(r *replica) *Inode {
+	made := func(r *replica, random uint64) *Inode {
 		c := opsCall{kind: opsCreate, dir: RootIno, name: "new in this life"}
-		return decodeResult(t, c.kind, r.apply(c.entry(now))).n
+		var e Entry
+		if err := DecodeEntry(c.entry(now), &e); err != nil {
+			t.Fatal(err)
+		}
+		e.Random = random
+		return decodeResult(t, c.kind, r.apply(e.Encode())).n
 	}
-	a, b, c := made(r), made(next), made(other)
+	a, b, c := made(r, 1), made(next, 2), made(other, 2)
 	if a.Ino != b.Ino || a.Gen == b.Gen || *b != *c || b.Change != restored+1 {
 		t.Errorf("former life %+v, this one %+v and %+v", a, b, c)
 	}
@@ -411,10 +415,6 @@ func TestRestoredIndex(t *testing.T) {
 		if got := restoredIndex(test.applied, test.now); got != test.want || got <= test.applied {
 			t.Errorf("restoredIndex(%d, %d) = %d, want %d", test.applied, test.now, got, test.want)
 		}
-	}
-	seen := []uint32{generation(1), generation(1_800_000_000 << 24), generation(1_800_000_001 << 24)}
-	if seen[0] != 1 || len(slices.Compact(slices.Sorted(slices.Values(seen)))) != 3 {
-		t.Errorf("generations %v", seen)
 	}
 }
 

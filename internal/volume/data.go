@@ -6,7 +6,6 @@ import (
 	"math"
 	"unsafe"
 
-	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/storage/store"
 )
 
@@ -20,7 +19,7 @@ func blocksOf(off, end uint64) uint64 { return roundUp(end, blockBytes) - off/bl
 
 // hollow notes that n gets a hole. Its size must still be what it was.
 func (tx *Tx) hollow(n *Inode) {
-	if !n.Sparse && tx.Version() >= clusterversion.KnownHoles {
+	if !n.Sparse {
 		n.data, n.mapped = solid(n.Size).encode(), true
 	}
 	n.Sparse = true
@@ -95,9 +94,6 @@ func (tx *Tx) spill(n *Inode) Errno {
 
 // MaxFile is the size in bytes up to which files may grow.
 func (tx *Tx) MaxFile() uint64 {
-	if tx.Version() < clusterversion.BoundedWork {
-		return MaxFileBytes
-	}
 	return maxFileGrown
 }
 
@@ -278,7 +274,7 @@ func (tx *Tx) Allocate(c *Cred, n *Inode, off, length uint64) (*Inode, Errno) {
 
 // allocated stamps a change by ALLOCATE or DEALLOCATE.
 func (tx *Tx) allocated(c *Cred, n *Inode) {
-	if c != nil && c.UID != 0 && tx.Version() >= clusterversion.AllocateClearsSetID {
+	if c != nil && c.UID != 0 {
 		n.Mode = withoutPrivileges(n.Mode)
 	}
 	tx.written(n)
@@ -329,8 +325,7 @@ func (tx *Tx) Deallocate(c *Cred, n *Inode, off, length uint64) (*Inode, Errno) 
 	return &m, OK
 }
 
-// punched lowers Used by the blocks that a hole frees. Of a file that had holes before
-// clusterversion.KnownHoles nobody knows which blocks were there.
+// punched lowers Used by the blocks that a hole frees.
 func (tx *Tx) punched(n *Inode, off, end uint64) {
 	first, last := blocksTo(off), end/blockBytes
 	if end == n.Size {
@@ -340,7 +335,7 @@ func (tx *Tx) punched(n *Inode, off, end uint64) {
 		return
 	}
 	all := first == 0 && end == n.Size
-	if all && tx.Version() >= clusterversion.KnownHoles {
+	if all {
 		n.mapped = true // whatever was there
 	}
 	solid := !n.Sparse

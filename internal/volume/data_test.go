@@ -6,7 +6,6 @@ import (
 	"sync/atomic"
 	"testing"
 
-	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/storage/store"
 )
 
@@ -15,7 +14,7 @@ func TestSparseFiles(t *testing.T) {
 		h := newHarness(t, s)
 		root := h.root()
 		var f *Inode
-		const far = 1 << 62
+		const far = 1 << 49
 		h.do(func(tx *Tx) {
 			f = must(t)(tx.Create(nil, root, "f", TypeFile, CreateAttr{}))
 			f = must(t)(tx.Write(nil, f, 0, bytes.Repeat([]byte{1}, 10000)))
@@ -233,26 +232,23 @@ func (s *slowStore) ReadObject(id uint64, off int64, buf []byte) error {
 func TestPrivilegesOfChangedFiles(t *testing.T) {
 	user, nobody := &Cred{UID: 7}, ^uint32(0)
 	for name, c := range map[string]struct {
-		change      func(tx *Tx, f *Inode) (*Inode, Errno)
-		before, now uint32 // the mode, by cluster version
+		change func(tx *Tx, f *Inode) (*Inode, Errno)
+		want   uint32 // the mode afterwards
 	}{
-		"punch":         {func(tx *Tx, f *Inode) (*Inode, Errno) { return tx.Deallocate(user, f, 1, 2) }, 0o6775, 0o775},
-		"allocate":      {func(tx *Tx, f *Inode) (*Inode, Errno) { return tx.Allocate(user, f, 1, 2) }, 0o6775, 0o775},
-		"punch as root": {func(tx *Tx, f *Inode) (*Inode, Errno) { return tx.Deallocate(&Cred{}, f, 1, 2) }, 0o6775, 0o6775},
+		"punch":         {func(tx *Tx, f *Inode) (*Inode, Errno) { return tx.Deallocate(user, f, 1, 2) }, 0o775},
+		"allocate":      {func(tx *Tx, f *Inode) (*Inode, Errno) { return tx.Allocate(user, f, 1, 2) }, 0o775},
+		"punch as root": {func(tx *Tx, f *Inode) (*Inode, Errno) { return tx.Deallocate(&Cred{}, f, 1, 2) }, 0o6775},
 		"chown to -1": {func(tx *Tx, f *Inode) (*Inode, Errno) {
 			return tx.SetAttr(nil, f, SetAttr{UID: &nobody, GID: &nobody}, false)
-		}, 0o775, 0o6775},
+		}, 0o6775},
 	} {
-		for version, want := range map[uint32]uint32{clusterversion.V3: c.before, clusterversion.V4: c.now} {
-			h := newHarness(t, store.NewMem())
-			h.mustApply(Entry{Kind: EntryVersion, Payload: VersionPayload(version, Secret{1})})
-			root, mode := h.root(), uint32(0o6775)
-			h.do(func(tx *Tx) {
-				f := must(t)(tx.Create(nil, root, "f", TypeFile, CreateAttr{SetAttr: SetAttr{Mode: &mode}}))
-				if got := must(t)(c.change(tx, f)).Mode; got != want {
-					t.Errorf("%s at version %d: mode %o, want %o", name, version, got, want)
-				}
-			})
-		}
+		h := newHarness(t, store.NewMem())
+		root, mode := h.root(), uint32(0o6775)
+		h.do(func(tx *Tx) {
+			f := must(t)(tx.Create(nil, root, "f", TypeFile, CreateAttr{SetAttr: SetAttr{Mode: &mode}}))
+			if got := must(t)(c.change(tx, f)).Mode; got != c.want {
+				t.Errorf("%s: mode %o, want %o", name, got, c.want)
+			}
+		})
 	}
 }

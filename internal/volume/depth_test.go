@@ -3,14 +3,12 @@ package volume
 import (
 	"testing"
 
-	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/storage/store"
 )
 
 // TestRenameDepth moves folders to where it is deep: each such request would walk all the way up.
 func TestRenameDepth(t *testing.T) {
 	h := newHarness(t, store.NewMem())
-	h.mustApply(Entry{Kind: EntryVersion, Payload: VersionPayload(clusterversion.BoundedWork, Secret{1})})
 	h.do(func(tx *Tx) {
 		inode := func(ino Ino) *Inode {
 			n, errno := tx.inode(ino)

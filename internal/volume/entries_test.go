@@ -12,6 +12,7 @@ import (
 	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/storage/store"
 	"holdfast/internal/wire/rpc"
+	"holdfast/internal/wire/rpc/rpctest"
 	"holdfast/internal/wire/xdr"
 )
 
@@ -34,12 +35,6 @@ func TestCallsThatCannotRun(t *testing.T) {
 		fn(&e)
 		return e.Bytes()
 	}
-	badVersion := record(harnessProg, 1, 0, nil)
-	badVersion[11] = 3
-	gss := record(harnessProg, 1, 0, nil)
-	gss[27] = rpc.AuthGSS
-	isReply := record(harnessProg, 1, 0, nil)
-	isReply[7] = 1
 	tests := []struct {
 		name   string
 		record []byte
@@ -51,19 +46,11 @@ func TestCallsThatCannotRun(t *testing.T) {
 			e.Uint32(1)
 			e.Uint32(1)
 		})},
-		{"RPC version", badVersion, reply(func(e *xdr.Encoder) { rpc.AppendRejected(e, &rpc.RejectError{XID: 99, Mismatch: true}) })},
-		{"flavour", gss, reply(func(e *xdr.Encoder) {
-			rpc.AppendRejected(e, &rpc.RejectError{XID: 99, AuthStat: rpc.AuthRejected})
-		})},
-		{"cut off", record(harnessProg, 1, 0, nil)[:30], reply(func(e *xdr.Encoder) { rpc.AppendAccepted(e, 99, rpc.GarbageArgs) })},
-		{"a reply", isReply, nil},
-		{"four bytes", []byte{0, 0, 0, 1}, nil},
-		{"nothing", nil, nil},
 	}
 	h := newHarness(t, store.NewMem())
 	h.fn = func(*Tx) { t.Error("executed") }
 	for _, test := range tests {
-		if got := h.mustApply(Entry{Kind: EntryCall, Payload: test.record}); !bytes.Equal(got, test.want) {
+		if got := h.mustApply(Entry{Kind: EntryCall, Call: rpctest.MustParse(test.record)}); !bytes.Equal(got, test.want) {
 			t.Errorf("%s: reply %x, want %x", test.name, got, test.want)
 		}
 	}
@@ -126,7 +113,7 @@ func TestVersionAndSpace(t *testing.T) {
 		if s := tx.FSStat(); s.TotalBytes != 1000 || s.FreeBytes != 400 || s.AvailBytes != 400 || s.TotalFiles-s.FreeFiles != 1 {
 			t.Errorf("space in apply %+v", s)
 		}
-		if tx.Version() != firstVersion {
+		if tx.Version() != clusterversion.Oldest {
 			t.Errorf("version %d", tx.Version())
 		}
 	})
@@ -140,26 +127,26 @@ func TestVersionAndSpace(t *testing.T) {
 func TestClients(t *testing.T) {
 	h := newHarness(t, store.NewMem())
 	addr := func(i int) netip.AddrPort {
-		return netip.AddrPortFrom(netip.AddrFrom4([4]byte{10, 0, byte(i >> 8), byte(i)}), uint16(i))
+		return netip.AddrPortFrom(netip.AddrFrom4([4]byte{10, 0, byte(i >> 16), 1}), uint16(i))
 	}
 	entry := func(i int, payload []byte) { h.mustApply(Entry{Kind: EntryClient, Client: addr(i), Payload: payload}) }
 	for i := range 5 {
 		entry(i, ClientOpened)
 	}
-	entry(1, ClientOpened) // again: stays where it is
+	entry(1, ClientOpened) // again: it is the newest connection now
 	entry(3, ClientClosed)
 	entry(4000, ClientClosed) // unknown
-	want := []netip.AddrPort{addr(0), addr(1), addr(2), addr(4)}
+	want := []netip.AddrPort{addr(0), addr(2), addr(4), addr(1)}
 	for range 2 {
 		if got := h.v.Clients(); fmt.Sprint(got) != fmt.Sprint(want) {
 			t.Fatalf("clients %v, want %v", got, want)
 		}
 		h.open()
 	}
-	for i := range maxClientsOld {
+	for i := range maxClients {
 		entry(100+i, ClientOpened)
 	}
-	if got := h.v.Clients(); len(got) != maxClientsOld || got[0] != addr(100) {
+	if got := h.v.Clients(); len(got) != maxClients || got[0] != addr(100) {
 		t.Errorf("%d clients from %v", len(got), got[0])
 	}
 }
@@ -175,7 +162,7 @@ func TestFormerClients(t *testing.T) {
 		return netip.AddrPortFrom(netip.AddrFrom4([4]byte{10, 0, 0, byte(i >> 16)}), uint16(i))
 	}
 	opened := func(i int) { h.mustApply(Entry{Kind: EntryClient, Client: addr(i), Payload: ClientOpened}) }
-	const many = 2 * maxClientsOld
+	const many = 8192
 	for i := range many {
 		opened(i)
 	}
@@ -206,7 +193,7 @@ func BenchmarkClientOpened(b *testing.B) {
 			b.Fatal(err)
 		}
 	}
-	for range maxClientsOld {
+	for range maxClients {
 		open()
 	}
 	for b.Loop() {
@@ -218,7 +205,6 @@ func BenchmarkClientOpened(b *testing.B) {
 // not to one that is in use.
 func TestRootExport(t *testing.T) {
 	h := newHarness(t, store.NewMem())
-	h.mustApply(Entry{Kind: EntryVersion, Payload: VersionPayload(clusterversion.RootExports, Secret{1})})
 	for _, spec := range []ExportSpec{{Path: "/", UID: 5, Mode: 0o1777}, {Path: "/", UID: 6, Mode: 0o700}} {
 		h.mustApply(Entry{Kind: EntryExports, Payload: EncodeExports([]ExportSpec{spec})})
 		if root := h.root(); root.UID != 5 || root.Mode != 0o1777 || len(h.v.Exports()) != 1 {
@@ -293,7 +279,8 @@ func TestCheckExports(t *testing.T) {
 func TestEntryRoundTrip(t *testing.T) {
 	e := Entry{
 		Kind: EntryCall, Proposal: 7<<48 | 9, Time: 1e18, Client: netip.MustParseAddrPort("10.1.2.3:700"), Full: true, SeqFlags: 3, Random: 1 << 63,
-		Rules: []Rule{{Export: 5, ReadOnly: true, Squash: SquashAll, AnonUID: 1, AnonGID: 2}, {Export: 6, NamedGroups: true}}, Groups: []uint32{7, 8, 9}, Payload: []byte("payload"),
+		Rules: []Rule{{Export: 5, ReadOnly: true, Squash: SquashAll, AnonUID: 1, AnonGID: 2}, {Export: 6, NamedGroups: true}}, Groups: []uint32{7, 8, 9},
+		Call: rpc.Call{XID: 1, Prog: 2, Vers: 3, Proc: 4, Auth: rpc.Auth{Flavor: rpc.AuthSys, UID: 5, GID: 6, Groups: []uint32{7}, Machine: "host1"}, Args: []byte("args")},
 	}
 	var got Entry
 	if err := DecodeEntry(e.Encode(), &got); err != nil {
@@ -302,11 +289,16 @@ func TestEntryRoundTrip(t *testing.T) {
 	if fmt.Sprintf("%+v", got) != fmt.Sprintf("%+v", e) {
 		t.Errorf("%+v, want %+v", got, e)
 	}
+	newer := e.Encode()
+	newer[entryFixedBytes] = 200
+	if err := DecodeEntry(newer, &got); !errors.Is(err, ErrUnknownEntry) {
+		t.Errorf("an entry with an unknown field: %v", err)
+	}
 }
 
 func FuzzDecodeEntry(f *testing.F) {
-	f.Add((&Entry{Kind: EntryCall, Rules: []Rule{{Export: 5}}, Payload: record(1, 2, 3, nil)}).Encode())
-	f.Add((&Entry{Kind: EntryCall, Rules: []Rule{{Export: 5}}, Groups: []uint32{7}, Payload: record(1, 2, 3, nil)}).Encode())
+	f.Add((&Entry{Kind: EntryCall, Rules: []Rule{{Export: 5}}, Call: rpctest.MustParse(record(1, 2, 3, nil))}).Encode())
+	f.Add((&Entry{Kind: EntryCall, Rules: []Rule{{Export: 5}}, Groups: []uint32{7}, Call: rpctest.MustParse(record(1, 2, 3, nil))}).Encode())
 	f.Fuzz(func(t *testing.T, b []byte) {
 		var e, again Entry
 		if DecodeEntry(b, &e) != nil {

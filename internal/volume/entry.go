@@ -14,7 +14,7 @@ type EntryKind uint8
 
 // The kinds of entry.
 const (
-	EntryCall    EntryKind = 1 // an RPC call: header, then the record as it came off the wire
+	EntryCall    EntryKind = 1 // an RPC call: Entry.Call, whose arguments are the payload
 	EntryExports EntryKind = 2 // replaces the export table: payload of EncodeExports
 	EntryCommand EntryKind = 3 // Program.Command: prog u32, vers u32, payload
 	EntryClient  EntryKind = 4 // a client's connection opened (Client, payload 1) or closed (payload 0), for tickle ACKs
@@ -27,147 +27,211 @@ const (
 	EntryAccess   EntryKind = 10 // sets access times: payload of Volume.Accessed
 )
 
-// Entry is one command of the log. The encoded header is padded to a multiple of 8 bytes and has
-// room in front of a record: see HeaderBytes.
+// Entry is one command in the log: a header, followed by the payload.
+//
+// The leader authenticates a call and records the resulting identity in the header. The other
+// replicas never see the call's credentials, so they need no keys or name service to apply it.
 type Entry struct {
 	Kind EntryKind
-	// Proposal identifies the proposer's waiter: node<<48 | counter. Replicas that did not propose
-	// it ignore it.
+	// Proposal identifies the proposer's waiter: node<<48 | counter. Other replicas ignore it.
 	Proposal uint64
 	Time     int64
 	Client   netip.AddrPort
 	Full     bool
-	Delegate bool // Request.Delegate; only from clusterversion.Delegations on
+	Delegate bool // Request.Delegate
 	SeqFlags uint32
 	Random   uint64
 	Rules    []Rule
-	// Groups are Request.Groups; only from clusterversion.ManagedGroups on.
-	Groups  []uint32
-	Payload []byte // aliases the entry when decoded
+	// Call is the call of an EntryCall, with the caller's identity. Its Args take the place of
+	// Payload.
+	Call rpc.Call
+	// Groups are Request.Groups.
+	Groups []uint32
+	// Payload aliases the encoded entry after DecodeEntry.
+	Payload []byte
 }
 
-// entry header: kind u8, flags u8, rules u16, header length u32, proposal u64, time i64, seqflags
-// u32, port u16, groups u16, random u64, address 16 bytes; then 16 bytes a rule; then 4 bytes a
-// group, and 4 more if the groups are an odd number.
+// The header starts with a fixed part, big-endian: kind u8, flags u8, port u16, header length u32,
+// proposal u64, time i64, SEQUENCE flags u32, zero u32, random u64, address 16 bytes.
+//
+// Optional fields follow, each with a tag (u8), the length of its value in bytes (u24), and the
+// value, padded to a multiple of 4 bytes.
 const (
 	entryFixedBytes = 56
-	ruleBytes       = 16
-	groupBytes      = 4
 	flagFull        = 1
 	flagDelegate    = 2
+
+	fieldRules   = 1 // per rule: export u32, read-only u8, squash u8, named groups u8, 0, UID, GID
+	fieldCall    = 2 // XID, program, version, procedure
+	fieldCaller  = 3 // authentication flavor, UID, GID, supplementary GIDs
+	fieldMachine = 4 // the caller's machine name
+	fieldGroups  = 5 // GIDs that the leader looked up
+
+	fieldTagBytes = 4
+	ruleBytes     = 16
 )
 
-// Flags of a rule.
-const (
-	ruleReadOnly    = 1
-	ruleNamedGroups = 1
-)
+// HeadroomBytes returns how much space a buffer needs in front of an RPC record so that the header
+// of an entry with that many rules can replace the RPC header in place. The fields that describe
+// the call are never longer than the RPC header.
+func HeadroomBytes(rules int) int { return entryFixedBytes + rules*ruleBytes }
 
-// HeaderBytes returns the length of the header that AppendHeader writes for so many rules and
-// groups.
-func HeaderBytes(rules, groups int) int {
-	return entryFixedBytes + rules*ruleBytes + (groups+1)&^1*groupBytes
+// HeaderBytes returns the length of the header that AppendHeader writes.
+func (e *Entry) HeaderBytes() int {
+	n := entryFixedBytes + fieldBytes(len(e.Rules)*ruleBytes) + fieldBytes(4*len(e.Groups))
+	if e.Kind == EntryCall {
+		a := &e.Call.Auth
+		n += fieldBytes(4*4) + fieldBytes(4*(3+len(a.Groups))) + fieldBytes(len(a.Machine))
+	}
+	return n
+}
+
+// fieldBytes returns the encoded size of a field with a value of n bytes. Empty fields are omitted.
+func fieldBytes(n int) int {
+	if n == 0 {
+		return 0
+	}
+	return fieldTagBytes + (n+3)&^3
+}
+
+// appendTag starts a field with a value of n bytes.
+func appendTag(b []byte, tag uint32, n int) []byte {
+	if n == 0 {
+		return b
+	}
+	return binary.BigEndian.AppendUint32(b, tag<<24|uint32(n))
+}
+
+func appendWords(b []byte, words ...uint32) []byte {
+	for _, w := range words {
+		b = binary.BigEndian.AppendUint32(b, w)
+	}
+	return b
+}
+
+func bit(set bool) byte {
+	if set {
+		return 1
+	}
+	return 0
 }
 
 // AppendHeader appends the encoding of everything but the payload to b.
 func (e *Entry) AppendHeader(b []byte) []byte {
-	var flags byte
-	if e.Full {
-		flags |= flagFull
-	}
-	if e.Delegate {
-		flags |= flagDelegate
-	}
-	b = append(b, byte(e.Kind), flags)
-	b = binary.BigEndian.AppendUint16(b, uint16(len(e.Rules)))
-	b = binary.BigEndian.AppendUint32(b, uint32(HeaderBytes(len(e.Rules), len(e.Groups))))
+	b = append(b, byte(e.Kind), bit(e.Full)*flagFull|bit(e.Delegate)*flagDelegate)
+	b = binary.BigEndian.AppendUint16(b, e.Client.Port())
+	b = binary.BigEndian.AppendUint32(b, uint32(e.HeaderBytes()))
 	b = binary.BigEndian.AppendUint64(b, e.Proposal)
 	b = binary.BigEndian.AppendUint64(b, uint64(e.Time))
-	b = binary.BigEndian.AppendUint32(b, e.SeqFlags)
-	b = binary.BigEndian.AppendUint16(b, e.Client.Port())
-	b = binary.BigEndian.AppendUint16(b, uint16(len(e.Groups)))
+	b = appendWords(b, e.SeqFlags, 0)
 	b = binary.BigEndian.AppendUint64(b, e.Random)
 	var addr [16]byte
 	if e.Client.Addr().IsValid() {
 		addr = e.Client.Addr().As16()
 	}
 	b = append(b, addr[:]...)
+
+	b = appendTag(b, fieldRules, len(e.Rules)*ruleBytes)
 	for _, r := range e.Rules {
-		b = binary.BigEndian.AppendUint32(b, r.Export)
-		var ro, groups byte
-		if r.ReadOnly {
-			ro = ruleReadOnly
-		}
-		if r.NamedGroups {
-			groups = ruleNamedGroups
-		}
-		b = append(b, ro, byte(r.Squash), groups, 0)
-		b = binary.BigEndian.AppendUint32(b, r.AnonUID)
-		b = binary.BigEndian.AppendUint32(b, r.AnonGID)
+		b = append(appendWords(b, r.Export), bit(r.ReadOnly), byte(r.Squash), bit(r.NamedGroups), 0)
+		b = appendWords(b, r.AnonUID, r.AnonGID)
 	}
-	for _, g := range e.Groups {
-		b = binary.BigEndian.AppendUint32(b, g)
+	if e.Kind == EntryCall {
+		c, a := &e.Call, &e.Call.Auth
+		b = appendWords(appendTag(b, fieldCall, 4*4), c.XID, c.Prog, c.Vers, c.Proc)
+		b = appendWords(appendTag(b, fieldCaller, 4*(3+len(a.Groups))), a.Flavor, a.UID, a.GID)
+		b = appendWords(b, a.Groups...)
+		b = append(appendTag(b, fieldMachine, len(a.Machine)), a.Machine...)
+		b = append(b, "\x00\x00\x00"[:-len(a.Machine)&3]...)
 	}
-	if len(e.Groups)%2 != 0 {
-		b = append(b, 0, 0, 0, 0)
-	}
-	return b
+	return appendWords(appendTag(b, fieldGroups, 4*len(e.Groups)), e.Groups...)
 }
 
 // Encode returns the whole entry in a new slice.
 func (e *Entry) Encode() []byte {
-	b := make([]byte, 0, HeaderBytes(len(e.Rules), len(e.Groups))+len(e.Payload))
-	return append(e.AppendHeader(b), e.Payload...)
+	payload := e.Payload
+	if e.Kind == EntryCall {
+		payload = e.Call.Args
+	}
+	return append(e.AppendHeader(make([]byte, 0, e.HeaderBytes()+len(payload))), payload...)
 }
 
 // ErrBadEntry is returned for a log entry that no release of Holdfast wrote.
 var ErrBadEntry = errors.New("volume: log entry is malformed")
 
-// DecodeEntry decodes b into e. Payload aliases b.
+// DecodeEntry decodes b into e. The payload, or the arguments of a call, alias b. It returns
+// ErrUnknownEntry for a field of a newer release.
 func DecodeEntry(b []byte, e *Entry) error {
 	if len(b) < entryFixedBytes {
 		return fmt.Errorf("%w: %d bytes", ErrBadEntry, len(b))
 	}
-	rules := int(binary.BigEndian.Uint16(b[2:]))
-	header := int(binary.BigEndian.Uint32(b[4:]))
-	groups := int(binary.BigEndian.Uint16(b[30:]))
-	if header != HeaderBytes(rules, groups) || header > len(b) {
-		return fmt.Errorf("%w: header of %d bytes for %d rules and %d groups", ErrBadEntry, header, rules, groups)
+	header := uint64(binary.BigEndian.Uint32(b[4:]))
+	if header < entryFixedBytes || header > uint64(len(b)) || header%4 != 0 {
+		return fmt.Errorf("%w: header of %d bytes in an entry of %d", ErrBadEntry, header, len(b))
 	}
 	*e = Entry{
 		Kind:     EntryKind(b[0]),
 		Full:     b[1]&flagFull != 0,
 		Delegate: b[1]&flagDelegate != 0,
+		Client:   netip.AddrPortFrom(Sender(b).Unmap(), binary.BigEndian.Uint16(b[2:])),
 		Proposal: binary.BigEndian.Uint64(b[8:]),
 		Time:     int64(binary.BigEndian.Uint64(b[16:])),
 		SeqFlags: binary.BigEndian.Uint32(b[24:]),
 		Random:   binary.BigEndian.Uint64(b[32:]),
-		Payload:  b[header:],
 	}
-	addr := netip.AddrFrom16([16]byte(b[40:56])).Unmap()
-	e.Client = netip.AddrPortFrom(addr, binary.BigEndian.Uint16(b[28:]))
-	if rules > 0 {
-		e.Rules = make([]Rule, rules)
+	if e.Kind == EntryCall {
+		e.Call.Args = b[header:]
+	} else {
+		e.Payload = b[header:]
 	}
-	for i := range e.Rules {
-		r := b[entryFixedBytes+i*ruleBytes:]
-		e.Rules[i] = Rule{
-			Export:   binary.BigEndian.Uint32(r),
-			ReadOnly: r[4] != 0,
-			Squash:   SquashMode(r[5]),
-			AnonUID:  binary.BigEndian.Uint32(r[8:]),
-			AnonGID:  binary.BigEndian.Uint32(r[12:]),
-
-			NamedGroups: r[6]&ruleNamedGroups != 0,
+	for fields := b[entryFixedBytes:header]; len(fields) > 0; {
+		tag, n := fields[0], int(binary.BigEndian.Uint32(fields)&(1<<24-1))
+		if n == 0 || fieldBytes(n) > len(fields) {
+			return fmt.Errorf("%w: field %d of %d bytes", ErrBadEntry, tag, n)
 		}
-	}
-	if groups > 0 {
-		e.Groups = make([]uint32, groups)
-	}
-	for i := range e.Groups {
-		e.Groups[i] = binary.BigEndian.Uint32(b[entryFixedBytes+rules*ruleBytes+i*groupBytes:])
+		if err := e.decodeField(tag, fields[fieldTagBytes:][:n]); err != nil {
+			return err
+		}
+		fields = fields[fieldBytes(n):]
 	}
 	return nil
+}
+
+func (e *Entry) decodeField(tag byte, v []byte) error {
+	word := func(i int) uint32 { return binary.BigEndian.Uint32(v[4*i:]) }
+	c, isCall := &e.Call, e.Kind == EntryCall
+	switch {
+	case tag == fieldRules && len(v)%ruleBytes == 0:
+		e.Rules = make([]Rule, len(v)/ruleBytes)
+		for i := range e.Rules {
+			e.Rules[i] = Rule{Export: word(0), ReadOnly: v[4] != 0, Squash: SquashMode(v[5]), NamedGroups: v[6] != 0, AnonUID: word(2), AnonGID: word(3)}
+			v = v[ruleBytes:]
+		}
+	case tag == fieldCall && isCall && len(v) == 4*4:
+		c.XID, c.Prog, c.Vers, c.Proc = word(0), word(1), word(2), word(3)
+	case tag == fieldCaller && isCall && len(v) >= 3*4 && len(v)%4 == 0:
+		c.Auth.Flavor, c.Auth.UID, c.Auth.GID, c.Auth.Groups = word(0), word(1), word(2), decodeWords(v[3*4:])
+	case tag == fieldMachine && isCall:
+		c.Auth.Machine = string(v)
+	case tag == fieldGroups && len(v)%4 == 0:
+		e.Groups = decodeWords(v)
+	case tag > fieldGroups:
+		return fmt.Errorf("%w: header field %d", ErrUnknownEntry, tag)
+	default:
+		return fmt.Errorf("%w: field %d of %d bytes", ErrBadEntry, tag, len(v))
+	}
+	return nil
+}
+
+func decodeWords(b []byte) []uint32 {
+	if len(b) == 0 {
+		return nil
+	}
+	words := make([]uint32, len(b)/4)
+	for i := range words {
+		words[i] = binary.BigEndian.Uint32(b[4*i:])
+	}
+	return words
 }
 
 // Sender returns whose request an encoded entry is; the unspecified address for those of the volume
@@ -179,8 +243,10 @@ func Sender(entry []byte) netip.Addr {
 	return netip.AddrFrom16([16]byte(entry[40:]))
 }
 
-// Request returns the call of an EntryCall as an interpreter takes it.
-func (e *Entry) Request(index uint64, req *Request) error {
-	*req = Request{Client: e.Client, Time: e.Time, Index: index, Rules: e.Rules, Groups: e.Groups, Full: e.Full, Delegate: e.Delegate, SeqFlags: e.SeqFlags, Random: e.Random}
-	return rpc.ParseCall(e.Payload, &req.Call)
+// Request returns the call of the EntryCall at index in the form that programs execute.
+func (e *Entry) Request(index uint64) Request {
+	return Request{
+		Call: e.Call, Client: e.Client, Time: e.Time, Index: index, Rules: e.Rules, Groups: e.Groups,
+		Full: e.Full, Delegate: e.Delegate, SeqFlags: e.SeqFlags, Random: e.Random,
+	}
 }

@@ -10,8 +10,6 @@ import (
 	"slices"
 	"sort"
 	"strings"
-
-	"holdfast/internal/base/clusterversion"
 )
 
 // ExportSpec is an export as the configuration states it. Its folder is made with this owner and
@@ -131,11 +129,9 @@ func (tx *Tx) setExports(payload []byte) error {
 			table = append(table, Export{ID: ExportID(specs[i].Path), Path: specs[i].Path, Root: root.Ino})
 		}
 	}
-	if tx.state.version >= clusterversion.KeyedHandles {
-		tx.stampExports(table, firstNew)
-	}
+	tx.stampExports(table, firstNew)
 	tx.exports, tx.handles = table, tx.handles.with(table)
-	tx.batch.Set(keyExports, encodeExportTable(table, tx.state.version))
+	tx.batch.Set(keyExports, encodeExportTable(table))
 	return nil
 }
 
@@ -195,7 +191,7 @@ func (v *Volume) CheckExportPath(p string) (err error) {
 func (tx *Tx) exportFolder(s *ExportSpec) (*Inode, Errno) {
 	dir, errno := tx.inode(RootIno)
 	// The root exists before its export does. In a new volume it still counts as made for it.
-	if errno == OK && s.Path == "/" && len(tx.exports) == 0 && tx.state.nextIno == RootIno+1 && tx.state.version >= clusterversion.RootExports {
+	if errno == OK && s.Path == "/" && len(tx.exports) == 0 && tx.state.nextIno == RootIno+1 {
 		if mode := cmp.Or(s.Mode, dir.Mode); mode != dir.Mode || s.UID != dir.UID || s.GID != dir.GID {
 			dir, errno = tx.SetAttr(nil, dir, SetAttr{Mode: &mode, UID: &s.UID, GID: &s.GID}, true)
 		}
@@ -225,31 +221,24 @@ func (tx *Tx) exportFolder(s *ExportSpec) (*Inode, Errno) {
 	return dir, errno
 }
 
-// exportBytes is what an export takes in the table beside its path: id u32, root u64, from
-// clusterversion.KeyedHandles on since u64, path length u32.
-func exportBytes(version uint32) int {
-	if version >= clusterversion.KeyedHandles {
-		return 24
-	}
-	return 16
-}
+// exportBytes is the size of an export in the table, without its path: ID (u32), root (u64), since
+// (u64) and path length (u32).
+const exportBytes = 24
 
-func encodeExportTable(table []Export, version uint32) []byte {
+func encodeExportTable(table []Export) []byte {
 	var b []byte
 	for _, e := range table {
 		b = binary.BigEndian.AppendUint32(b, e.ID)
 		b = binary.BigEndian.AppendUint64(b, uint64(e.Root))
-		if version >= clusterversion.KeyedHandles {
-			b = binary.BigEndian.AppendUint64(b, e.Since)
-		}
+		b = binary.BigEndian.AppendUint64(b, e.Since)
 		b = binary.BigEndian.AppendUint32(b, uint32(len(e.Path)))
 		b = append(b, e.Path...)
 	}
 	return b
 }
 
-func decodeExportTable(b []byte, version uint32) ([]Export, error) {
-	fixed := exportBytes(version)
+func decodeExportTable(b []byte) ([]Export, error) {
+	const fixed = exportBytes
 	var table []Export
 	for len(b) > 0 {
 		if len(b) < fixed || uint64(binary.BigEndian.Uint32(b[fixed-4:])) > uint64(len(b)-fixed) {
@@ -257,12 +246,10 @@ func decodeExportTable(b []byte, version uint32) ([]Export, error) {
 		}
 		n := fixed + int(binary.BigEndian.Uint32(b[fixed-4:]))
 		x := Export{
-			ID:   binary.BigEndian.Uint32(b),
-			Root: Ino(binary.BigEndian.Uint64(b[4:])),
-			Path: string(b[fixed:n]),
-		}
-		if version >= clusterversion.KeyedHandles {
-			x.Since = binary.BigEndian.Uint64(b[12:])
+			ID:    binary.BigEndian.Uint32(b),
+			Root:  Ino(binary.BigEndian.Uint64(b[4:])),
+			Path:  string(b[fixed:n]),
+			Since: binary.BigEndian.Uint64(b[12:]),
 		}
 		table = append(table, x)
 		b = b[n:]

@@ -5,7 +5,6 @@ import (
 	"slices"
 	"testing"
 
-	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/storage/store"
 )
 
@@ -66,46 +65,38 @@ func TestExtents(t *testing.T) {
 }
 
 // TestPunchedSpace makes holes in a file that has some already: what is punched does not count any
-// more, and what is written twice counts once, as soon as all nodes know how.
+// more, and what is written twice counts once.
 func TestPunchedSpace(t *testing.T) {
 	const part = 1 << 20
-	for _, tt := range []struct {
-		version uint32
-		want    []uint64 // parts that count after each step
-	}{
-		{clusterversion.KnownHoles - 1, []uint64{4, 2, 3, 4, 4, 4}},
-		{clusterversion.KnownHoles, []uint64{4, 2, 3, 3, 2, 1}},
-	} {
-		h := newHarness(t, store.NewMem())
-		h.mustApply(Entry{Kind: EntryVersion, Payload: VersionPayload(tt.version, Secret{1})})
-		root := h.root()
-		var f *Inode
-		h.do(func(tx *Tx) { f = must(t)(tx.Create(nil, root, "f", TypeFile, CreateAttr{})) })
-		empty, _ := h.v.Usage()
-		write := func(at uint64) func(tx *Tx) {
-			return func(tx *Tx) { must(t)(tx.Write(nil, f, at*part, make([]byte, part))) }
-		}
-		resize := func(parts uint64) func(tx *Tx) {
-			return func(tx *Tx) { must(t)(tx.SetAttr(nil, f, SetAttr{Size: ptr(parts * part)}, true)) }
-		}
-		punch := func(at uint64) func(tx *Tx) {
-			return func(tx *Tx) { must(t)(tx.Deallocate(nil, f, at*part, part)) }
-		}
-		for i, step := range []func(tx *Tx){
-			func(tx *Tx) {
-				for at := range uint64(4) {
-					write(at)(tx)
-				}
-			},
-			func(tx *Tx) { resize(2)(tx); resize(8)(tx) },
-			write(5), write(5), punch(5), punch(0),
-		} {
-			h.do(step)
-			if used, _ := h.v.Usage(); used != empty+tt.want[i]*part {
-				t.Errorf("version %d, step %d: %d bytes count, want %d parts", tt.version, i, used-empty, tt.want[i])
-			}
-		}
-		h.open()
-		h.v.View(func(tx *Tx) { checkUsage(t, tx) })
+	want := []uint64{4, 2, 3, 3, 2, 1} // parts that count after each step
+	h := newHarness(t, store.NewMem())
+	root := h.root()
+	var f *Inode
+	h.do(func(tx *Tx) { f = must(t)(tx.Create(nil, root, "f", TypeFile, CreateAttr{})) })
+	empty, _ := h.v.Usage()
+	write := func(at uint64) func(tx *Tx) {
+		return func(tx *Tx) { must(t)(tx.Write(nil, f, at*part, make([]byte, part))) }
 	}
+	resize := func(parts uint64) func(tx *Tx) {
+		return func(tx *Tx) { must(t)(tx.SetAttr(nil, f, SetAttr{Size: ptr(parts * part)}, true)) }
+	}
+	punch := func(at uint64) func(tx *Tx) {
+		return func(tx *Tx) { must(t)(tx.Deallocate(nil, f, at*part, part)) }
+	}
+	for i, step := range []func(tx *Tx){
+		func(tx *Tx) {
+			for at := range uint64(4) {
+				write(at)(tx)
+			}
+		},
+		func(tx *Tx) { resize(2)(tx); resize(8)(tx) },
+		write(5), write(5), punch(5), punch(0),
+	} {
+		h.do(step)
+		if used, _ := h.v.Usage(); used != empty+want[i]*part {
+			t.Errorf("step %d: %d bytes count, want %d parts", i, used-empty, want[i])
+		}
+	}
+	h.open()
+	h.v.View(func(tx *Tx) { checkUsage(t, tx) })
 }

@@ -36,23 +36,26 @@ type Secret [16]byte
 // created again. Only the root of an export is sealed without that index: what it gives access to
 // is what a mount gives to the same client, and so mounts outlive such changes.
 type Handles struct {
-	volume  uint32
-	keyed   bool // false before clusterversion.KeyedHandles
+	keyed   bool
 	k0, k1  uint64
 	exports []Export // sorted by ID
 	// inner has the exports that lie within others, by the inodes of their folders.
 	inner map[Ino]Export
 }
 
-// newHandles returns the Handles of a volume; secret is nil before clusterversion.KeyedHandles.
-func newHandles(volume uint32, secret *Secret, exports []Export) *Handles {
-	s := &Handles{volume: volume}
+// newHandles returns the Handles of a volume. secret is nil if the volume has none yet.
+func newHandles(secret *Secret, exports []Export) *Handles {
+	s := &Handles{}
 	if secret != nil {
 		s.keyed = true
 		s.k0, s.k1 = binary.LittleEndian.Uint64(secret[:]), binary.LittleEndian.Uint64(secret[8:])
 	}
 	return s.with(exports)
 }
+
+// Keyed reports whether the volume has its secret. A new volume gets it from its first
+// EntryVersion, which the leader must propose before it serves clients.
+func (s *Handles) Keyed() bool { return s.keyed }
 
 // with returns the Handles for another export table.
 func (s *Handles) with(exports []Export) *Handles {
@@ -93,9 +96,6 @@ func (s *Handles) Inner(ino Ino) (Export, bool) {
 
 // Append appends the encoding of h to b.
 func (s *Handles) Append(b []byte, h Handle) []byte {
-	if !s.keyed {
-		return s.appendOld(b, h)
-	}
 	at := len(b)
 	b = append(b, handleVersion, 0, 0, 0)
 	b = binary.BigEndian.AppendUint32(b, h.Export)
@@ -111,12 +111,6 @@ func (s *Handles) Append(b []byte, h Handle) []byte {
 // other, and continues by itself only after that error. Whether the inode exists is the caller's to
 // find out.
 func (s *Handles) Decode(b []byte) (Handle, Errno) {
-	if !s.keyed {
-		return s.decodeOld(b)
-	}
-	if len(b) == oldHandleBytes && b[0] == oldHandleVersion {
-		return s.decodeOldRoot(b)
-	}
 	if len(b) != HandleBytes || b[0] != handleVersion || b[1]|b[2]|b[3]|b[20]|b[21]|b[22]|b[23] != 0 {
 		return Handle{}, ErrStale
 	}
@@ -141,16 +135,13 @@ func HandleExport(b []byte) (export uint32, ok bool) {
 	return binary.BigEndian.Uint32(b[4:]), true
 }
 
-// HandleInode returns the inode that b claims to be of, whatever release gave it out. Nothing is
-// checked: it serves to find what a client holds already.
+// HandleInode returns the inode that b claims to identify, without verifying the seal. It is only
+// for finding state that a client already holds.
 func HandleInode(b []byte) (Ino, bool) {
-	switch {
-	case len(b) == HandleBytes && b[0] == handleVersion:
-		return Ino(binary.BigEndian.Uint64(b[8:])), true
-	case len(b) == oldHandleBytes && b[0] == oldHandleVersion:
-		return Ino(binary.BigEndian.Uint64(b[12:])), true
+	if len(b) != HandleBytes || b[0] != handleVersion {
+		return 0, false
 	}
-	return 0, false
+	return Ino(binary.BigEndian.Uint64(b[8:])), true
 }
 
 // since returns the index that is sealed with h, and false if there is no such export.
@@ -181,13 +172,10 @@ func (s *Handles) seal(fields []byte, since uint64) uint64 {
 	return siphash.Hash(s.k0, s.k1, in[:])
 }
 
-// Identity returns what tells this volume from all others, on any cluster, and false before
-// clusterversion.KeyedHandles. It is no secret.
-func (s *Handles) Identity() (string, bool) {
-	if !s.keyed {
-		return "", false
-	}
+// Identity returns a string that distinguishes this volume from all others in any cluster. It is not
+// secret.
+func (s *Handles) Identity() string {
 	// No handle has this length, so that none has this seal.
 	a, b := siphash.Hash128(s.k0, s.k1, []byte("identity"))
-	return fmt.Sprintf("%016x%016x", a, b), true
+	return fmt.Sprintf("%016x%016x", a, b)
 }

@@ -1,7 +1,6 @@
 package volume
 
 import (
-	"encoding/binary"
 	"testing"
 
 	"holdfast/internal/base/clusterversion"
@@ -10,7 +9,7 @@ import (
 
 var testExports = []Export{{ID: ExportID("/a"), Path: "/a", Root: 2, Since: 10}, {ID: ExportID("/b"), Path: "/b", Root: 3, Since: 11}}
 
-func testHandles(secret Secret) *Handles { return newHandles(7, &secret, testExports) }
+func testHandles(secret Secret) *Handles { return newHandles(&secret, testExports) }
 
 func TestHandleRoundTrip(t *testing.T) {
 	s := testHandles(Secret{1})
@@ -68,13 +67,6 @@ func TestHandlesCannotBeMadeUp(t *testing.T) {
 	stale("of another volume", testHandles(Secret{2}).Append(nil, Handle{Export: ExportID("/a"), Ino: 5, Gen: 4}))
 	stale("without a generation", s.Append(nil, Handle{Export: ExportID("/a"), Ino: 5}))
 	stale("of no export", s.Append(nil, Handle{Export: 12345, Ino: 5, Gen: 4}))
-	old := newHandles(7, nil, nil)
-	stale("from before the upgrade", old.Append(nil, Handle{Export: ExportID("/a"), Ino: 5, Gen: 4}))
-	stale("an old one of another volume", newHandles(8, nil, nil).Append(nil, Handle{Export: ExportID("/a"), Ino: 2, Gen: 1}))
-	stale("an old one of a root without a generation", old.Append(nil, Handle{Export: ExportID("/a"), Ino: 2}))
-	if h, errno := s.Decode(old.Append(nil, Handle{Export: ExportID("/a"), Ino: 2, Gen: 1})); errno != OK || h.Ino != 2 {
-		t.Errorf("an old one of an export's root: %+v, %v", h, errno)
-	}
 }
 
 // setExports makes the export table one of the paths.
@@ -132,33 +124,27 @@ func TestHandlesWhenExportsChange(t *testing.T) {
 	}
 }
 
-// What a volume gives out stays as the last release knows it until all nodes run this one; then its
-// secret counts, which comes once.
-func TestHandlesThroughAnUpgrade(t *testing.T) {
+// TestSecretIsSetOnce checks that only the first EntryVersion sets the secret.
+func TestSecretIsSetOnce(t *testing.T) {
 	h := newHarness(t, store.NewMem())
 	h.setExports("/data")
-	root := h.v.Exports()[0]
-	old := Handle{Export: root.ID, Ino: 9, Gen: 1}
-	before := h.v.Handles().Append(nil, old)
-	if len(before) != 28 || before[0] != 1 || binary.BigEndian.Uint32(before[8:]) != 7 {
-		t.Errorf("a handle of the last release: % x", before)
+	file := Handle{Export: h.v.Exports()[0].ID, Ino: 9, Gen: 1}
+	unsealed := h.v.Handles().Append(nil, file)
+	if h.v.Handles().Keyed() {
+		t.Error("a new volume has a secret")
 	}
-	if _, ok := h.v.Handles().Identity(); ok {
-		t.Error("the volume has an identity that the last release does not know")
-	}
-	h.mustApply(Entry{Kind: EntryVersion, Payload: VersionPayload(clusterversion.KeyedHandles, Secret{1})})
-	after := h.v.Handles().Append(nil, old)
-	identity, _ := h.v.Handles().Identity()
-	h.mustApply(Entry{Kind: EntryVersion, Payload: VersionPayload(clusterversion.KeyedHandles, Secret{2})})
+	h.mustApply(Entry{Kind: EntryVersion, Payload: VersionPayload(clusterversion.Newest, Secret{1})})
+	sealed, identity := h.v.Handles().Append(nil, file), h.v.Handles().Identity()
+	h.mustApply(Entry{Kind: EntryVersion, Payload: VersionPayload(clusterversion.Newest, Secret{2})})
 	h.open()
-	if _, errno := h.v.Handles().Decode(after); errno != OK {
+	if _, errno := h.v.Handles().Decode(sealed); errno != OK || !h.v.Handles().Keyed() {
 		t.Errorf("the secret was replaced: %v", errno)
 	}
-	if again, _ := h.v.Handles().Identity(); again != identity || len(identity) != 32 {
+	if again := h.v.Handles().Identity(); again != identity || len(identity) != 32 {
 		t.Errorf("identity %q, then %q", identity, again)
 	}
-	if _, errno := h.v.Handles().Decode(before); errno != ErrStale {
-		t.Errorf("a handle from before the upgrade: %v", errno)
+	if _, errno := h.v.Handles().Decode(unsealed); errno != ErrStale {
+		t.Errorf("a handle from before the secret: %v", errno)
 	}
 }
 
@@ -188,17 +174,11 @@ func TestGenerationsAreRandom(t *testing.T) {
 func FuzzDecodeHandle(f *testing.F) {
 	s := testHandles(Secret{1})
 	f.Add(s.Append(nil, Handle{Export: ExportID("/a"), Ino: 5, Gen: 4}))
-	f.Add(newHandles(7, nil, nil).Append(nil, Handle{Export: ExportID("/a"), Ino: 2, Gen: 4}))
+	f.Add(newHandles(nil, nil).Append(nil, Handle{Export: ExportID("/a"), Ino: 2, Gen: 4}))
 	f.Fuzz(func(t *testing.T, in []byte) {
-		for _, s := range []*Handles{s, newHandles(7, nil, nil)} {
+		for _, s := range []*Handles{s, newHandles(nil, nil)} {
 			h, errno := s.Decode(in)
 			if errno != OK {
-				continue
-			}
-			if len(in) == oldHandleBytes {
-				if s.keyed && h.Ino != 2 && h.Ino != 3 {
-					t.Errorf("an old handle % x opens %+v", in, h)
-				}
 				continue
 			}
 			if out := s.Append(nil, h); string(out) != string(in) {

@@ -5,6 +5,7 @@ import (
 
 	"holdfast/internal/storage/store"
 	"holdfast/internal/wire/rpc"
+	"holdfast/internal/wire/rpc/rpctest"
 	"holdfast/internal/wire/xdr"
 )
 
@@ -78,7 +79,7 @@ func (h *harness) do(fn func(tx *Tx)) {
 	h.t.Helper()
 	h.now += 1e9
 	h.fn = fn
-	e := Entry{Kind: EntryCall, Time: h.now, Full: h.full, Random: h.random, Payload: record(harnessProg, 1, 0, nil)}
+	e := Entry{Kind: EntryCall, Time: h.now, Full: h.full, Random: h.random, Call: rpctest.MustParse(record(harnessProg, 1, 0, nil))}
 	if _, err := h.v.Apply(h.v.Applied()+1, e.Encode()); err != nil {
 		h.t.Fatal(err)
 	}

@@ -43,11 +43,6 @@ func restoredIndex(applied uint64, now int64) uint64 {
 	return max(uint64(max(now, 0))/1e9, applied>>lifeBits+2) << lifeBits
 }
 
-// generation returns the generation of inodes made by the entry at index, before
-// clusterversion.KeyedHandles: numbers that were given out after the backup are given out again
-// after a restore.
-func generation(index uint64) uint32 { return uint32(index>>lifeBits) + 1 }
-
 // randomGeneration returns the generation of an inode that is made with the entry's random number:
 // it cannot be guessed, is never 0, and differs for each inode of one entry.
 func randomGeneration(random uint64, ino Ino) uint32 {

@@ -4,7 +4,6 @@ import (
 	"errors"
 	"slices"
 
-	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/storage/store"
 )
 
@@ -60,7 +59,7 @@ func (tx *Tx) current(n *Inode) (*Inode, Errno) {
 // touch stamps the change of n, a copy that nobody else has yet, and makes it current.
 func (tx *Tx) touch(n *Inode) {
 	n.Ctime = tx.now
-	if n.Change < tx.index || tx.state.version < clusterversion.EveryChange {
+	if n.Change < tx.index {
 		n.Change = tx.index
 	} else {
 		n.Change++
@@ -72,15 +71,9 @@ func (tx *Tx) touch(n *Inode) {
 // newInode makes an inode without a name.
 func (tx *Tx) newInode(typ FileType) *Inode {
 	n := &Inode{
-		Ino: tx.state.nextIno, Gen: 1, Type: typ, Nlink: 1,
+		Ino: tx.state.nextIno, Gen: randomGeneration(tx.random, tx.state.nextIno), Type: typ, Nlink: 1,
 		Atime: tx.now, Mtime: tx.now, Btime: tx.now,
 		Inline: typ == TypeFile,
-	}
-	switch {
-	case tx.state.version >= clusterversion.KeyedHandles:
-		n.Gen = randomGeneration(tx.random, n.Ino)
-	case tx.state.version >= clusterversion.Restore:
-		n.Gen = generation(tx.index)
 	}
 	tx.state.nextIno++
 	tx.state.inodes++

@@ -5,26 +5,16 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
-
-	"holdfast/internal/base/clusterversion"
 )
 
 // A volume begins a new life where its state may lack what clients and backups know of: when it is
 // restored from a backup, and when it continues with a copy that may not be the newest.
 
-// Restorable is a Program that does something when its volume begins a new life: clients have to
-// start over, and may reclaim what they had.
-type Restorable interface {
-	// Restored is called once, in an entry; random differs from one life to the next.
-	Restored(tx *Tx, random uint64)
-}
-
 // Life is how a volume continues in a new life.
 type Life struct {
 	Now    int64  // in nanoseconds since the epoch
 	Random uint64 // differs from one life to the next
-	// Version is the cluster's, to which the volume rises. Before clusterversion.NewLife the rest
-	// means nothing: the handles of the former life stay valid.
+	// Version is the cluster version, to which the volume is raised.
 	Version uint32
 	// Secret, which must be random, becomes the volume's: to clients it is another server, and
 	// whatever handles they have of its former life are stale.
@@ -34,13 +24,10 @@ type Life struct {
 	TakeOver bool
 }
 
-// restoredPayload returns the payload of an EntryRestored: the index of the backup u64, and from
-// clusterversion.NewLife on whether it takes over u8, then that of an EntryVersion.
+// restoredPayload returns the payload of an EntryRestored: the backup's index (u64), the take-over
+// flag (u8), and the payload of an EntryVersion.
 func restoredPayload(backup uint64, l *Life) []byte {
 	b := binary.BigEndian.AppendUint64(nil, backup)
-	if l.Version < clusterversion.NewLife {
-		return b
-	}
 	takeOver := byte(0)
 	if l.TakeOver {
 		takeOver = 1
@@ -50,7 +37,7 @@ func restoredPayload(backup uint64, l *Life) []byte {
 
 // restored applies an EntryRestored.
 func (tx *Tx) restored(e *Entry) error {
-	if len(e.Payload) < 8 {
+	if len(e.Payload) < 9 {
 		return fmt.Errorf("%w: restored with %d bytes", ErrBadEntry, len(e.Payload))
 	}
 	backup, identity := e.Payload[:8], e.Payload[8:]
@@ -58,13 +45,11 @@ func (tx *Tx) restored(e *Entry) error {
 		return err
 	}
 	// Clients whose mounts go on may still wait for the former leader, and have to be woken.
-	if takesOver := len(identity) > 0 && identity[0] != 0; !takesOver {
+	if takesOver := identity[0] != 0; !takesOver {
 		tx.dropClientsBefore(tx.state.nextClient)
 	}
-	for i := range tx.v.programs {
-		if p, ok := tx.v.programs[i].Program.(Restorable); ok {
-			p.Restored(tx, e.Random)
-		}
+	for _, ino := range tx.Orphans() { // no client has anything open in the new epoch
+		tx.ReleaseOrphan(ino)
 	}
 	old, err := get(tx.store, keyHistory)
 	if err != nil {
@@ -77,23 +62,9 @@ func (tx *Tx) restored(e *Entry) error {
 // identify raises a restored volume to the cluster's version, and makes it another server to
 // clients if it does not take over. b is what follows the index of the backup in an EntryRestored.
 func (tx *Tx) identify(b []byte) error {
-	if len(b) == 0 {
-		return tx.riseTo(clusterversion.Restore, nil)
-	}
 	takeOver, version := b[0] != 0, b[1:]
 	if err := tx.raiseVersion(version); err != nil || takeOver {
 		return err
-	}
-	// Handles of exports' roots from before clusterversion.KeyedHandles have no seal that ends
-	// them.
-	for _, x := range tx.exports {
-		n, errno := tx.inode(x.Root)
-		if errno != OK {
-			return fmt.Errorf("the folder of export %s: %w", x.Path, errno)
-		}
-		root := *n
-		root.Gen = randomGeneration(tx.random, root.Ino)
-		tx.touch(&root)
 	}
 	return tx.setSecret(version[4:])
 }
@@ -105,7 +76,9 @@ func (tx *Tx) identify(b []byte) error {
 func (v *Volume) BeginAnew(last uint64, life Life) error {
 	history, err := loadHistory(v.store)
 	if n := len(history); err == nil && (n == 0 || history[n-1].restored != v.Applied()) {
-		err = v.begin(last, &life)
+		if err = v.dropProtocolState(); err == nil {
+			err = v.begin(last, &life)
+		}
 	}
 	if err == nil {
 		err = v.settle()
@@ -114,6 +87,20 @@ func (v *Volume) BeginAnew(last uint64, life Life) error {
 		return fmt.Errorf("volume %s: begin a new life: %w", v.name, err)
 	}
 	return nil
+}
+
+// dropProtocolState deletes the state of all clients, which have to start over in a new epoch.
+func (v *Volume) dropProtocolState() error {
+	w := metaWriter{store: v.store}
+	w.deleteProtocolState()
+	if err := w.commit(); err != nil {
+		return err
+	}
+	return v.loadPrograms()
+}
+
+func (w *metaWriter) deleteProtocolState() {
+	w.batch.DeleteRange([]byte{prefixProgram}, []byte{prefixProgram + 1})
 }
 
 // begin begins a new life, whose clients and backups know of a former one up to last, or beyond.

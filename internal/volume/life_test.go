@@ -58,8 +58,7 @@ func (h *harness) openHandle(b []byte) (n *Inode, errno Errno) {
 	return n, errno
 }
 
-// TestLives restores a volume beside its clients: they hold handles of the export's root, from
-// before an upgrade, too, of a folder and of a file.
+// TestLives restores a volume beside its clients: they hold handles of the export's root, of a folder and of a file.
 func TestLives(t *testing.T) {
 	former := newHarness(t, store.NewMem())
 	former.setExports("/data")
@@ -68,7 +67,6 @@ func TestLives(t *testing.T) {
 	give := func(name string, n *Inode) {
 		handles[name] = former.v.Handles().Append(nil, Handle{Export: export.ID, Ino: n.Ino, Gen: n.Gen})
 	}
-	give("old root", former.inode(export.Root))
 	former.mustApply(Entry{Kind: EntryVersion, Payload: VersionPayload(clusterversion.Newest, Secret{1})})
 	var folder, file, large *Inode
 	former.do(func(tx *Tx) {
@@ -83,7 +81,7 @@ func TestLives(t *testing.T) {
 	give("large file", large)
 	var backup uint64
 	full := func(r *Restorer) { backup = former.copyTo(r, 0) }
-	identity, _ := former.v.Handles().Identity()
+	identity := former.v.Handles().Identity()
 
 	for _, test := range []struct {
 		name  string
@@ -91,7 +89,7 @@ func TestLives(t *testing.T) {
 		valid map[string]bool
 	}{
 		{"new", Life{}, nil},
-		{"takes over", Life{TakeOver: true}, map[string]bool{"old root": true, "root": true, "folder": true}},
+		{"takes over", Life{TakeOver: true}, map[string]bool{"root": true, "folder": true}},
 	} {
 		life := test.life
 		life.Now, life.Random, life.Version, life.Secret = 1_800_000_000e9, 5, clusterversion.Newest, Secret{2}
@@ -107,7 +105,7 @@ func TestLives(t *testing.T) {
 				t.Errorf("%s: %s was changed by %d at %d", test.name, name, n.Change, n.Ctime)
 			}
 		}
-		if is, _ := next.v.Handles().Identity(); (is == identity) != life.TakeOver {
+		if is := next.v.Handles().Identity(); (is == identity) != life.TakeOver {
 			t.Errorf("%s: the identity was %s and is %s", test.name, identity, is)
 		}
 		// A chain of backups continues.
@@ -162,17 +160,3 @@ func TestBeginAnew(t *testing.T) {
 
 // takeOver is a life in the place of another.
 var takeOver = Life{Now: 1_800_000_000e9, Random: 5, Version: clusterversion.Newest, Secret: Secret{2}, TakeOver: true}
-
-// A backup of a newer cluster cannot be read by this one, whose nodes may be of an older release.
-func TestRestoreNeedsTheVersion(t *testing.T) {
-	h := newHarness(t, store.NewMem())
-	h.mustApply(Entry{Kind: EntryVersion, Payload: VersionPayload(clusterversion.Newest, Secret{1})})
-	r, err := NewRestorer(store.NewMem())
-	if err != nil {
-		t.Fatal(err)
-	}
-	h.copyTo(r, 0)
-	if _, err := r.Finish(Config{ID: 7, Name: "test", Programs: []Program{h}}, Life{Now: 1e18, Version: clusterversion.V3}); err == nil {
-		t.Error("a backup of a newer cluster was restored")
-	}
-}

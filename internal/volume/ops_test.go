@@ -11,6 +11,7 @@ import (
 
 	"holdfast/internal/storage/store"
 	"holdfast/internal/wire/rpc"
+	"holdfast/internal/wire/rpc/rpctest"
 	"holdfast/internal/wire/xdr"
 )
 
@@ -85,7 +86,7 @@ func (c *opsCall) decode(req *Request) error {
 }
 
 func (c *opsCall) entry(now int64) []byte {
-	e := Entry{Kind: EntryCall, Time: now, Payload: record(opsProg, 2, c.kind, c.args())}
+	e := Entry{Kind: EntryCall, Time: now, Call: rpctest.MustParse(record(opsProg, 2, c.kind, c.args()))}
 	return e.Encode()
 }
 
@@ -96,17 +97,6 @@ func (p *opsProgram) InUse(ino Ino) bool       { return p.open[ino] }
 func (p *opsProgram) Command(tx *Tx, payload []byte) error {
 	tx.Put(9, []byte("command"), payload)
 	return nil
-}
-
-// Restored implements Restorable: nobody has anything open.
-func (p *opsProgram) Restored(tx *Tx, _ uint64) {
-	for ino := range p.open {
-		tx.Del(9, key9(0, uint64(ino))[1:])
-	}
-	clear(p.open)
-	for _, ino := range tx.Orphans() {
-		tx.ReleaseOrphan(ino)
-	}
 }
 
 func (p *opsProgram) Load(tx *Tx) error {

@@ -178,11 +178,11 @@ func TestNamespaceRules(t *testing.T) {
 			return errno
 		}, ErrIsDir},
 		{"write beyond the largest file", func(w *world, tx *Tx) Errno {
-			_, errno := tx.Write(rootCred, w.at("open/file"), MaxFileBytes, []byte("x"))
+			_, errno := tx.Write(rootCred, w.at("open/file"), tx.MaxFile(), []byte("x"))
 			return errno
 		}, ErrFBig},
 		{"write up to the largest file", func(w *world, tx *Tx) Errno {
-			_, errno := tx.Write(rootCred, w.at("open/file"), MaxFileBytes-1, []byte("x"))
+			_, errno := tx.Write(rootCred, w.at("open/file"), tx.MaxFile()-1, []byte("x"))
 			return errno
 		}, OK},
 	}
@@ -407,7 +407,7 @@ func TestTimesAndChange(t *testing.T) {
 		t.Errorf("directory after a removal %+v", now)
 	}
 	// The clock of a new leader may be behind.
-	w.now -= 1e12
+	w.now -= 30e9
 	w.run(func(tx *Tx) {
 		if tx.Now() < dir.Mtime {
 			t.Error("time went back")

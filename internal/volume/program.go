@@ -1,8 +1,6 @@
 package volume
 
 import (
-	"errors"
-
 	"holdfast/internal/wire/rpc"
 	"holdfast/internal/wire/xdr"
 )
@@ -111,13 +109,6 @@ type Changer interface {
 	Changes(tx *Tx, req *Request, fn func(n *Inode))
 }
 
-// Warmer is a Program that can tell what a call will touch. Warm looks it up in tx, a read-only Tx,
-// so that Apply finds it in memory; it runs concurrently with everything but Apply and must not
-// change anything.
-type Warmer interface {
-	Warm(tx *Tx, req *Request)
-}
-
 // execute appends the whole reply record of req to reply.
 func (v *Volume) execute(tx *Tx, req *Request, reply *xdr.Encoder) {
 	at := reply.Len()
@@ -147,18 +138,6 @@ func (v *Volume) execute(tx *Tx, req *Request, reply *xdr.Encoder) {
 	rpc.AppendAccepted(reply, req.Call.XID, rpc.ProgMismatch)
 	reply.Uint32(low)
 	reply.Uint32(high)
-}
-
-// refuse appends the reply to a record that could not be parsed as a call, if there is one.
-func refuse(record []byte, err error, reply *xdr.Encoder) {
-	var reject *rpc.RejectError
-	switch {
-	case errors.As(err, &reject):
-		rpc.AppendRejected(reply, reject)
-	case errors.Is(err, rpc.ErrNotCall) || len(record) < 8:
-	default:
-		rpc.AppendAccepted(reply, xdr.NewDecoder(record).Uint32(), rpc.GarbageArgs)
-	}
 }
 
 // numbered is a Program with its numbers at hand.

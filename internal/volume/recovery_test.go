@@ -9,6 +9,7 @@ import (
 
 	"holdfast/internal/storage/store"
 	"holdfast/internal/storage/store/diskstore"
+	"holdfast/internal/wire/rpc/rpctest"
 )
 
 func openDisk(t testing.TB, dir string) store.Store {
@@ -422,7 +423,7 @@ func TestDiskErrorStopsApply(t *testing.T) {
 	before := h.v.Applied()
 	s.err = errors.New("disk on fire")
 	h.fn = func(tx *Tx) { must(t)(tx.Write(nil, f, 0, make([]byte, 10000))) }
-	e := Entry{Kind: EntryCall, Payload: record(harnessProg, 1, 0, nil)}
+	e := Entry{Kind: EntryCall, Call: rpctest.MustParse(record(harnessProg, 1, 0, nil))}
 	if _, err := h.v.Apply(before+1, e.Encode()); !errors.Is(err, s.err) {
 		t.Fatalf("apply on a failing disk: %v", err)
 	}

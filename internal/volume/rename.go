@@ -1,7 +1,5 @@
 package volume
 
-import "holdfast/internal/base/clusterversion"
-
 // renaming is what Rename has found out.
 type renaming struct {
 	from, to   *Inode // the directories
@@ -114,7 +112,7 @@ func (tx *Tx) checkRename(c *Cred, r *renaming) Errno {
 // checkNotBelow fails if dir is ino or lies below it, or is too deep to find that out.
 func (tx *Tx) checkNotBelow(ino Ino, dir *Inode) Errno {
 	for depth := 0; ; depth++ {
-		if depth > maxRenameDepth && tx.Version() >= clusterversion.BoundedWork {
+		if depth > maxRenameDepth {
 			return ErrNameTooLong
 		}
 		if dir.Ino == ino {

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"slices"
 
+	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/storage/store"
 )
 
@@ -225,6 +226,10 @@ func (r *Restorer) Finish(cfg Config, life Life) (_ *Volume, err error) {
 	}
 	checked, err := checkStructure(r.store, r.hash)
 	if err == nil {
+		// The protocol state is dropped without being decoded, so that a backup stays restorable
+		// when the format of that state changes.
+		r.deleteProtocolState()
+		checked.version = max(checked.version, clusterversion.Oldest)
 		err = errors.Join(r.set(keyState, checked.encode()), r.commit())
 	}
 	if err != nil {
@@ -235,7 +240,7 @@ func (r *Restorer) Finish(cfg Config, life Life) (_ *Volume, err error) {
 	if err != nil {
 		return nil, err
 	}
-	if has := v.Version(); has > max(life.Version, firstVersion) {
+	if has := v.Version(); has > max(life.Version, clusterversion.Oldest) {
 		return nil, fmt.Errorf("volume %s: restore: the backup is of a newer release: it needs cluster version %d, and this cluster is at %d: upgrade all its nodes", v.name, has, life.Version)
 	}
 	err = v.begin(r.index, &life)

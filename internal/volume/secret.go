@@ -3,17 +3,13 @@ package volume
 import (
 	"fmt"
 
-	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/storage/store"
 )
 
-// loadSecret returns the volume's secret; nil before clusterversion.KeyedHandles.
-func loadSecret(s store.Store, version uint32) (*Secret, error) {
-	if version < clusterversion.KeyedHandles {
-		return nil, nil
-	}
+// loadSecret returns the volume's secret, or nil if no EntryVersion has set it yet.
+func loadSecret(s store.Store) (*Secret, error) {
 	b, err := get(s, keySecret)
-	if err != nil {
+	if err != nil || b == nil {
 		return nil, err
 	}
 	if len(b) != len(Secret{}) {
@@ -22,14 +18,13 @@ func loadSecret(s store.Store, version uint32) (*Secret, error) {
 	return (*Secret)(b), nil
 }
 
-// setSecret makes b the volume's secret, and with it all handles but those of exports' roots stale.
+// setSecret makes b the volume's secret. All earlier file handles become stale.
 func (tx *Tx) setSecret(b []byte) error {
 	if len(b) != len(Secret{}) {
 		return fmt.Errorf("%w: a secret of %d bytes", ErrBadEntry, len(b))
 	}
 	secret := Secret(b)
 	tx.batch.Set(keySecret, secret[:])
-	tx.handles = newHandles(tx.v.id, &secret, tx.exports)
-	tx.batch.Set(keyExports, encodeExportTable(tx.exports, tx.state.version))
+	tx.handles = newHandles(&secret, tx.exports)
 	return nil
 }

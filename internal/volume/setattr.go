@@ -2,8 +2,6 @@ package volume
 
 import (
 	"math"
-
-	"holdfast/internal/base/clusterversion"
 )
 
 // SetAttr says what to change; a nil pointer or false leaves an attribute as it is.
@@ -72,9 +70,6 @@ func (tx *Tx) SetAttr(c *Cred, n *Inode, attr SetAttr, canWrite bool) (*Inode, E
 
 // dropNoOwner takes an owner or a group of -1 for none.
 func (tx *Tx) dropNoOwner(attr *SetAttr) {
-	if tx.Version() < clusterversion.UnchangedOwners {
-		return
-	}
 	if attr.UID != nil && *attr.UID == math.MaxUint32 {
 		attr.UID = nil
 	}
@@ -86,7 +81,7 @@ func (tx *Tx) dropNoOwner(attr *SetAttr) {
 // spills reports whether a new size moves content to an object, which takes space and an inode of
 // the host.
 func (tx *Tx) spills(n *Inode, size uint64) bool {
-	return n.Inline && n.Size > 0 && size > InlineBytes && tx.Version() >= clusterversion.NoSpill
+	return n.Inline && n.Size > 0 && size > InlineBytes
 }
 
 func (tx *Tx) maySetAttr(c *Cred, n *Inode, a *SetAttr, canWrite bool) Errno {

@@ -292,7 +292,7 @@ func (c *structure) checkExports() error {
 	if err != nil {
 		return err
 	}
-	table, err := decodeExportTable(b, c.state.version)
+	table, err := decodeExportTable(b)
 	if err != nil {
 		return err
 	}

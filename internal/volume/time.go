@@ -1,7 +1,5 @@
 package volume
 
-import "holdfast/internal/base/clusterversion"
-
 // clockSkew is how far apart, in nanoseconds, the clocks of nodes are at most if somebody looks
 // after them. So much less than the last time is the clock of another leader, and the times of
 // files do not go back for it: what was changed later looks newer, and nothing that goes by that
@@ -15,7 +13,7 @@ func (s *state) timeOf(e *Entry) int64 {
 	switch behind := s.lastTime - e.Time; {
 	case behind < 0:
 		return e.Time
-	case s.version < clusterversion.SteppedClock || e.Time == 0:
+	case e.Time == 0:
 		return s.lastTime
 	case behind <= clockSkew:
 		return s.lastTime + 1

@@ -16,24 +16,21 @@ func TestTimes(t *testing.T) {
 	)
 	for _, test := range []struct {
 		name             string
-		version          uint32
 		stamped, becomes []int64
 	}{
-		{"a clock that goes on", 3, []int64{at, at + 5, at + sec}, []int64{at, at + 5, at + sec}},
-		{"one that stands still", 3, []int64{at, at, at}, []int64{at, at + 1, at + 2}},
-		{"another leader's, which is behind", 3, []int64{at, at - min/2, at - min/2 + 1, at - min + 9, at + 9}, []int64{at, at + 1, at + 2, at + 3, at + 9}},
-		{"one that is set back", 3, []int64{at, at - 2*min, at - min}, []int64{at, at - 2*min, at - min}},
-		{"one that was ahead by years", 3, []int64{at, at + 20*year, at + 20*year + 1, at + 2*sec}, []int64{at, at + 20*year, at + 20*year + 1, at + 2*sec}},
-		{"one that begins in 1970", 3, []int64{at, sec, 2 * sec, at + sec}, []int64{at, sec, 2 * sec, at + sec}},
-		{"none", 3, []int64{at, 0, 0}, []int64{at, at, at}},
-		{"before times went back", 2, []int64{at, at - 2*min, at - year, at, at + 1}, []int64{at, at, at, at, at + 1}},
+		{"a clock that goes on", []int64{at, at + 5, at + sec}, []int64{at, at + 5, at + sec}},
+		{"one that stands still", []int64{at, at, at}, []int64{at, at + 1, at + 2}},
+		{"another leader's, which is behind", []int64{at, at - min/2, at - min/2 + 1, at - min + 9, at + 9}, []int64{at, at + 1, at + 2, at + 3, at + 9}},
+		{"one that is set back", []int64{at, at - 2*min, at - min}, []int64{at, at - 2*min, at - min}},
+		{"one that was ahead by years", []int64{at, at + 20*year, at + 20*year + 1, at + 2*sec}, []int64{at, at + 20*year, at + 20*year + 1, at + 2*sec}},
+		{"one that begins in 1970", []int64{at, sec, 2 * sec, at + sec}, []int64{at, sec, 2 * sec, at + sec}},
+		{"none", []int64{at, 0, 0}, []int64{at, at, at}},
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			h := newHarness(t, store.NewMem())
 			root := h.root()
 			h.now = at - 3*sec
 			h.do(func(tx *Tx) { must(t)(tx.Create(nil, root, "f", TypeFile, CreateAttr{})) })
-			h.mustApply(Entry{Kind: EntryVersion, Payload: VersionPayload(test.version, Secret{}), Time: at - 3*sec/2})
 			for i, now := range test.stamped {
 				h.now = now - sec // do adds it
 				h.do(func(tx *Tx) {

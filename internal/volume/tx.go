@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"sync"
 
-	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/storage/store"
 )
 
@@ -173,20 +172,13 @@ type FSStat struct {
 	TotalFiles, FreeFiles             uint64
 }
 
-// maxFiles is the nominal number of inodes; what limits them is space. Programs of 32 bits cannot
-// read a greater one; oldMaxFiles was that of before clusterversion.SmallNumbers.
-const (
-	maxFiles    = 1<<32 - 1
-	oldMaxFiles = 1 << 40
-)
+// maxFiles is the nominal number of inodes; the real limit is space. 32-bit programs cannot read a
+// larger number.
+const maxFiles = 1<<32 - 1
 
 // files returns the nominal number of inodes, and how many of them are free.
 func (s *state) files() (total, free uint64) {
-	total = maxFiles
-	if s.version < clusterversion.SmallNumbers {
-		total = oldMaxFiles
-	}
-	return total, total - min(s.inodes, total)
+	return maxFiles, maxFiles - min(s.inodes, maxFiles)
 }
 
 // ReplicatedSpace returns the figures of the last EntrySpace: total and free bytes.

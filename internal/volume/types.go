@@ -73,8 +73,8 @@ type Inode struct {
 	// follows.
 	HasVerifier bool
 
-	// data is where a sparse file has data (extents, as they are stored), if mapped tells that it
-	// is known: it is not for those that were sparse before clusterversion.KnownHoles.
+	// data holds the encoded extents of a sparse file, and is valid if mapped is set. A backup may
+	// contain sparse files without extents.
 	data    string
 	mapped  bool
 	xattrs  xattrs
@@ -137,7 +137,7 @@ type Export struct {
 	Path string // absolute and clean, as clients mount it and as it lies in the volume
 	Root Ino
 	// Since is the log index from which on the export has had its present extent: that at which it,
-	// or an export within it, was made; 0 for those from before clusterversion.KeyedHandles.
+	// or an export within it, was made.
 	// Handles from earlier are stale.
 	Since uint64
 }
@@ -163,9 +163,6 @@ type Request struct {
 	Random uint64
 	// Hearing is for a request that only reads.
 	Hearing Hearing
-	// Operation is what a call that has several is for, by its number in the protocol. Mutates
-	// fills it in, for statistics; nothing that the call does depends on it.
-	Operation uint32
 }
 
 // Rule returns the rule for an export, and false if the client has no access to it.

@@ -3,8 +3,6 @@ package volume
 import (
 	"encoding/binary"
 	"fmt"
-
-	"holdfast/internal/base/clusterversion"
 )
 
 // A volume may have a limit in bytes. What counts against it is computed in apply from the inodes
@@ -15,8 +13,7 @@ import (
 //
 // The host's holes are the host's, so an inode knows itself where its file has data (extents); with
 // very many holes Used is an estimate from above, though never more than a file of that size needs
-// without holes. So it is for files that had holes before clusterversion.KnownHoles: writing twice
-// to the same place may count twice there.
+// without holes.
 
 const (
 	// inodeCost and nameCost are what an inode and an entry of a directory count for, about what
@@ -71,24 +68,10 @@ func usedAfterResize(n *Inode, size uint64) uint64 {
 	return roundUp(n.Used, blockBytes) // the rest is a hole
 }
 
-// recount adds up the costs of all inodes, for a volume that did not count. No inode may have been
-// changed by the entry yet.
-func (tx *Tx) recount() error {
-	tx.state.used = 0
-	return scanInodes(tx.store, func(n *Inode) error {
-		tx.state.used += n.cost()
-		return nil
-	})
-}
-
 // setLimit applies an EntryLimit.
 func (tx *Tx) setLimit(payload []byte) error {
 	if len(payload) != 8 {
 		return fmt.Errorf("%w: limit of %d bytes", ErrBadEntry, len(payload))
-	}
-	// A program that knows the entry knows the version, and one that does not has stopped by now.
-	if err := tx.riseTo(clusterversion.Usage, nil); err != nil {
-		return err
 	}
 	tx.state.limit = binary.BigEndian.Uint64(payload)
 	return nil
@@ -99,12 +82,9 @@ func (tx *Tx) setLimit(payload []byte) error {
 func LimitPayload(bytes uint64) []byte { return binary.BigEndian.AppendUint64(nil, bytes) }
 
 // Usage returns how many bytes the volume uses, as they count against its limit, and the limit; 0:
-// it has none. A volume of cluster version 1 does not count: used is 0.
+// it has none.
 func (v *Volume) Usage() (used, limit uint64) {
 	_, st, _ := v.look()
-	if st.version < clusterversion.Usage {
-		return 0, 0
-	}
 	return st.used, st.limit
 }
 

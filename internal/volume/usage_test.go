@@ -162,7 +162,7 @@ func TestSpaceOfALimitedVolume(t *testing.T) {
 		{host * 8, host * 8, host*8 - used, host},
 	} {
 		h.setLimit(test.limit)
-		want := FSStat{TotalBytes: test.total, FreeBytes: test.free, AvailBytes: test.avail, TotalFiles: oldMaxFiles, FreeFiles: oldMaxFiles - 1}
+		want := FSStat{TotalBytes: test.total, FreeBytes: test.free, AvailBytes: test.avail, TotalFiles: maxFiles, FreeFiles: maxFiles - 1}
 		h.v.View(func(tx *Tx) {
 			if got := tx.FSStat(); got != want {
 				t.Errorf("limit %d: %+v, want %+v", test.limit, got, want)
@@ -216,7 +216,7 @@ func TestRoomForFiles(t *testing.T) {
 		room        Room
 		total, free uint64
 	}{
-		{Room{}, oldMaxFiles, oldMaxFiles - 1},
+		{Room{}, maxFiles, maxFiles - 1},
 		{Room{Inodes: 300, FewInodes: true}, 301, 300},
 		{Room{FewInodes: true}, 1, 0},
 	} {
@@ -229,55 +229,17 @@ func TestRoomForFiles(t *testing.T) {
 	}
 }
 
-// TestCountingBegins raises a volume that does not count to the version that does.
-func TestCountingBegins(t *testing.T) {
-	for _, e := range []Entry{
-		{Kind: EntryVersion, Payload: VersionPayload(clusterversion.Usage, Secret{})},
-		{Kind: EntryLimit, Payload: LimitPayload(1 << 30)},
-	} {
-		s := store.NewMem()
-		var b store.Batch
-		old := state{nextIno: RootIno + 1, inodes: 1, version: 1}
-		b.Set(inodeKey(RootIno), encodeInode(&Inode{Ino: RootIno, Gen: 1, Type: TypeDir, Mode: 0o755, Nlink: 2, Parent: RootIno}))
-		b.Set(keyState, old.encode())
-		if err := s.Commit(&b); err != nil {
-			t.Fatal(err)
-		}
-		h := newHarness(t, s)
-		root := h.root()
-		h.do(func(tx *Tx) {
-			f := must(t)(tx.Create(nil, root, "f", TypeFile, CreateAttr{}))
-			must(t)(tx.Write(nil, f, 0, make([]byte, 10000)))
-		})
-		if stored, err := s.Get(keyState); err != nil || len(stored) != stateBytes {
-			t.Fatalf("a state record of version 1 with %d bytes, %v", len(stored), err)
-		}
-		h.open()
-		if used, limit := h.v.Usage(); used != 0 || limit != 0 || h.v.Version() != 1 {
-			t.Fatalf("version %d uses %d of %d", h.v.Version(), used, limit)
-		}
-		h.do(func(tx *Tx) { must(t)(tx.Create(nil, root, "g", TypeFile, CreateAttr{})) })
-		h.mustApply(e)
-		if used, _ := h.v.Usage(); used != 3*inodeCost+2*nameCost+12288 || h.v.Version() != clusterversion.Usage {
-			t.Errorf("version %d uses %d", h.v.Version(), used)
-		}
-		h.open()
-		h.v.View(func(tx *Tx) { checkUsage(t, tx) })
-	}
-}
-
 func TestStateRecords(t *testing.T) {
-	good := state{applied: 1, version: 2, used: 3, limit: 4}
+	good := state{applied: 1, version: clusterversion.Oldest, used: 3, limit: 4}
 	for _, test := range []struct {
 		name string
 		b    []byte
 		ok   bool
 	}{
-		{"version 2", good.encode(), true},
-		{"version 1", (&state{version: 1}).encode(), true},
-		{"cut off", good.encode()[:stateBytes], false},
+		{"the oldest version", good.encode(), true},
+		{"too old", (&state{version: clusterversion.OldestBackup - 1}).encode(), false},
+		{"cut off", good.encode()[:stateBytes-1], false},
 		{"too long", append(good.encode(), 0), false},
-		{"version 1 with usage", append((&state{version: 1}).encode(), make([]byte, stateUsageBytes)...), false},
 		{"of the future", (&state{version: clusterversion.Newest + 1}).encode(), false},
 		{"empty", nil, false},
 	} {
@@ -292,45 +254,39 @@ func TestStateRecords(t *testing.T) {
 
 // TestFullRefusesToSpill enlarges small files on a full disk, by their size alone.
 func TestFullRefusesToSpill(t *testing.T) {
-	for version, want := range map[uint32]Errno{clusterversion.NoSpill - 1: OK, clusterversion.NoSpill: ErrNoSpace} {
-		h := newHarness(t, store.NewMem())
-		h.mustApply(Entry{Kind: EntryVersion, Payload: VersionPayload(version, Secret{1})})
-		root := h.root()
-		var small, empty *Inode
-		h.do(func(tx *Tx) {
-			small = must(t)(tx.Create(nil, root, "small", TypeFile, CreateAttr{}))
-			small = must(t)(tx.Write(nil, small, 0, make([]byte, 500)))
-			empty = must(t)(tx.Create(nil, root, "empty", TypeFile, CreateAttr{}))
-		})
-		h.full = true
-		resize := func(n *Inode, size uint64) func(tx *Tx) Errno {
-			return func(tx *Tx) Errno { return second(tx.SetAttr(nil, n, SetAttr{Size: &size}, true)) }
-		}
-		h.expect("a small file that stays small", OK, resize(small, 600))
-		h.expect("an empty file", OK, resize(empty, 1<<20))
-		h.expect("a small file that becomes a large one", want, resize(small, 1<<20))
+	h := newHarness(t, store.NewMem())
+	root := h.root()
+	var small, empty *Inode
+	h.do(func(tx *Tx) {
+		small = must(t)(tx.Create(nil, root, "small", TypeFile, CreateAttr{}))
+		small = must(t)(tx.Write(nil, small, 0, make([]byte, 500)))
+		empty = must(t)(tx.Create(nil, root, "empty", TypeFile, CreateAttr{}))
+	})
+	h.full = true
+	resize := func(n *Inode, size uint64) func(tx *Tx) Errno {
+		return func(tx *Tx) Errno { return second(tx.SetAttr(nil, n, SetAttr{Size: &size}, true)) }
 	}
+	h.expect("a small file that stays small", OK, resize(small, 600))
+	h.expect("an empty file", OK, resize(empty, 1<<20))
+	h.expect("a small file that becomes a large one", ErrNoSpace, resize(small, 1<<20))
 }
 
 // TestFullOverwrites writes on a full disk where a file has data: that takes no space, also if the
 // file had a hole there once, as those that are written out of order.
 func TestFullOverwrites(t *testing.T) {
-	for version, want := range map[uint32]Errno{clusterversion.KnownHoles - 1: ErrNoSpace, clusterversion.KnownHoles: OK} {
-		h := newHarness(t, store.NewMem())
-		h.mustApply(Entry{Kind: EntryVersion, Payload: VersionPayload(version, Secret{1})})
-		root := h.root()
-		const part = 64 << 10
-		var f *Inode
-		write := func(at uint64) func(tx *Tx) Errno {
-			return func(tx *Tx) Errno { return second(tx.Write(nil, f, at*part, make([]byte, part))) }
-		}
-		h.do(func(tx *Tx) { f = must(t)(tx.Create(nil, root, "f", TypeFile, CreateAttr{})) })
-		for _, at := range []uint64{1, 0, 3} {
-			h.expect("a write with room", OK, write(at))
-		}
-		h.full = true
-		h.expect("a write where there is data", want, write(0))
-		h.expect("a write into a hole", ErrNoSpace, write(2))
-		h.expect("a write behind the end", ErrNoSpace, write(4))
+	h := newHarness(t, store.NewMem())
+	root := h.root()
+	const part = 64 << 10
+	var f *Inode
+	write := func(at uint64) func(tx *Tx) Errno {
+		return func(tx *Tx) Errno { return second(tx.Write(nil, f, at*part, make([]byte, part))) }
 	}
+	h.do(func(tx *Tx) { f = must(t)(tx.Create(nil, root, "f", TypeFile, CreateAttr{})) })
+	for _, at := range []uint64{1, 0, 3} {
+		h.expect("a write with room", OK, write(at))
+	}
+	h.full = true
+	h.expect("a write where there is data", OK, write(0))
+	h.expect("a write into a hole", ErrNoSpace, write(2))
+	h.expect("a write behind the end", ErrNoSpace, write(4))
 }

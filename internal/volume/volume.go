@@ -14,10 +14,6 @@ import (
 	"holdfast/internal/wire/xdr"
 )
 
-// firstVersion is the cluster version of a new volume: that of the first release, which all
-// programs know.
-const firstVersion = clusterversion.V2
-
 // ErrInvalid is returned when the replica's state is unusable because an Install did not finish;
 // another Install mends it.
 var ErrInvalid = errors.New("volume: the state of this replica is incomplete; it needs a snapshot")
@@ -154,7 +150,7 @@ func (v *Volume) load(restoring bool) error {
 	defer v.show()
 	v.cache.clear()
 	v.state, v.checkpoint, v.valid = state{}, 0, false
-	v.exports, v.handles, v.space = nil, newHandles(v.id, nil, nil), FSStat{}
+	v.exports, v.handles, v.space = nil, newHandles(nil, nil), FSStat{}
 	v.clients.clear()
 	b, err := get(v.store, keyValid)
 	if err != nil {
@@ -171,6 +167,9 @@ func (v *Volume) load(restoring bool) error {
 	} else {
 		v.state, err = decodeState(b)
 	}
+	if err == nil && v.state.version < clusterversion.Oldest {
+		err = errTooOld(v.state.version)
+	}
 	if err != nil {
 		return err
 	}
@@ -178,6 +177,10 @@ func (v *Volume) load(restoring bool) error {
 		return err
 	}
 	v.valid = true
+	return v.loadPrograms()
+}
+
+func (v *Volume) loadPrograms() error {
 	tx := v.readTx(0)
 	defer v.endRead(tx)
 	for _, p := range v.programs {
@@ -212,15 +215,15 @@ func (v *Volume) loadRecords() error {
 		return err
 	}
 	if b != nil {
-		if v.exports, err = decodeExportTable(b, v.state.version); err != nil {
+		if v.exports, err = decodeExportTable(b); err != nil {
 			return err
 		}
 	}
-	secret, err := loadSecret(v.store, v.state.version)
+	secret, err := loadSecret(v.store)
 	if err != nil {
 		return err
 	}
-	v.handles = newHandles(v.id, secret, v.exports)
+	v.handles = newHandles(secret, v.exports)
 	return v.clients.load(v.store)
 }
 
@@ -228,7 +231,7 @@ func (v *Volume) loadRecords() error {
 // start equal.
 func (v *Volume) format() error {
 	root := &Inode{Ino: RootIno, Gen: 1, Type: TypeDir, Mode: 0o755, Nlink: 2, Parent: RootIno}
-	v.state = state{nextIno: RootIno + 1, inodes: 1, version: firstVersion, used: root.cost()}
+	v.state = state{nextIno: RootIno + 1, inodes: 1, version: clusterversion.Oldest, used: root.cost()}
 	var b store.Batch
 	b.Set(inodeKey(RootIno), encodeInode(root))
 	b.Set(keyState, v.state.encode())
@@ -337,21 +340,4 @@ func (v *Volume) View(fn func(tx *Tx)) {
 	defer v.endRead(tx)
 	fn(tx)
 	_ = v.met(tx.err, false) // fn has had it
-}
-
-// Warm reads what the entry's command will touch, as far as its program can tell, so that Apply
-// does not wait for the disk. Safe for concurrent use.
-func (v *Volume) Warm(entry []byte) {
-	var e Entry
-	var req Request
-	if DecodeEntry(entry, &e) != nil || e.Kind != EntryCall || e.Request(0, &req) != nil {
-		return
-	}
-	for i := range v.programs {
-		p := &v.programs[i]
-		if w, ok := p.Program.(Warmer); ok && p.prog == req.Call.Prog && p.vers == req.Call.Vers {
-			v.View(func(tx *Tx) { w.Warm(tx, &req) })
-			return
-		}
-	}
 }

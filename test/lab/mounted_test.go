@@ -2,7 +2,6 @@ package lab
 
 import (
 	"context"
-	"strings"
 	"testing"
 	"time"
 
@@ -40,18 +39,6 @@ func mountAll(t *testing.T, g *Guest, e Export) (all mountedAll) {
 	return all
 }
 
-// mountBelow mounts a folder of an export at /below.
-func mountBelow(t *testing.T, g *Guest, e Export) Export {
-	t.Helper()
-	mount(t, g, e, "4.2", "/above")
-	fileStep(t, g, work.FileStep{Path: "/above/folder", Do: "folder"}, "")
-	fileStep(t, g, work.FileStep{Do: "leave"}, "")
-	unmount(t, g, "/above")
-	e.Path += "/folder"
-	mount(t, g, e, "4.2", "/below")
-	return e
-}
-
 func (all mountedAll) loads() (loads []*Load) {
 	for _, m := range all {
 		loads = append(loads, m.load)
@@ -62,20 +49,16 @@ func (all mountedAll) loads() (loads []*Load) {
 // file is the path of a file that belongs to this mount.
 func (m *mounted) file(name string) string { return m.dir + "/" + name + m.version }
 
-// check ends what goes on, and finds out whether the mounts work as before. If file handles have
-// changed, a program that had a file open has had one error, and went on when it had opened it
-// again.
-func (m *mounted) check(t *testing.T, changed bool) {
+// check ends what goes on, and finds out whether the mounts work as before.
+func (m *mounted) check(t *testing.T) {
 	t.Helper()
 	r, err := m.load.Stop()
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Logf("version %s: %d writes, longest gap %v, errors %q", m.version, r.Probes, round(r.LongestGap), r.Errors)
-	for _, text := range r.Errors {
-		if !changed || !strings.Contains(text, "stale") || r.ErrorCount > 1 {
-			t.Errorf("version %s: the client saw %d errors, such as %q", m.version, r.ErrorCount, text)
-		}
+	if r.ErrorCount > 0 {
+		t.Errorf("version %s: the client saw %d errors: %q", m.version, r.ErrorCount, r.Errors)
 	}
 	if got := fileStep(t, m.guest, work.FileStep{Path: m.file("kept"), Do: "digest"}, ""); got != m.kept {
 		t.Errorf("version %s: a file was %+v and is %+v", m.version, m.kept, got)

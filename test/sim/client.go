@@ -28,7 +28,6 @@ type client struct {
 	// connecting: an attempt is under way.
 	connecting bool
 	sleeping   bool
-	remounted  bool     // see remount
 	session    *session // version 4
 	answered   *life    // who sent the last answer
 	vague      bool     // it was given without hearing a client that may know better
@@ -445,7 +444,7 @@ func (r *results) getFH() string {
 	if r.next(opGetFH) != stOK {
 		return ""
 	}
-	return r.world.known(string(r.Opaque(128)))
+	return string(r.Opaque(128))
 }
 
 func (r *results) changeInfo() {
@@ -666,7 +665,6 @@ type request struct {
 	args       []byte
 	generation int // of the session
 	began      int64
-	remounted  bool
 	build      func(c *compound)
 	cache      bool
 	done       func(r *results)
@@ -684,7 +682,7 @@ func (p *process) inSession(cache bool, build func(c *compound), done func(r *re
 	c.Bool(cache)
 	build(c)
 	p.c.w.logf("client %d slot %d seq %d cached %v: the next call", p.c.num, p.slot, p.seq+1, cache)
-	p.exchange(&request{args: c.Bytes(), generation: ss.generation, began: p.c.w.now, remounted: p.c.remounted, build: build, cache: cache, done: done})
+	p.exchange(&request{args: c.Bytes(), generation: ss.generation, began: p.c.w.now, build: build, cache: cache, done: done})
 }
 
 // exchange sends a request until it has been executed or its session is lost.
@@ -729,11 +727,6 @@ func (p *process) exchange(q *request) {
 		}
 		ss.renewed = max(ss.renewed, q.began)
 		p.c.flagged(flags)
-		r.world = p.c.w
-		if p.c.mountAnew(r.all, q.remounted) {
-			p.stateful(q.cache, q.build, q.done) // nothing was done: a compound begins with its handles
-			return
-		}
 		q.done(r)
 	})
 }

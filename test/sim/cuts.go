@@ -208,7 +208,7 @@ func (p *process) setSize4(f *file, id string, size uint64, done func(st status)
 
 func (p *process) setSize3(f *file, size uint64, done func(st status)) {
 	p.call3(2, func(e *xdr.Encoder) {
-		e.String(p.c.handle(f.fh))
+		e.String(f.fh)
 		for range 3 { // mode, owner and group stay
 			e.Uint32(0)
 		}

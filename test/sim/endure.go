@@ -3,8 +3,6 @@ package sim
 import (
 	"slices"
 	"time"
-
-	"holdfast/internal/base/clusterversion"
 )
 
 // Endurance: when all is well again, a node goes, and the others go on within a bound; then it
@@ -60,7 +58,7 @@ func (w *World) sure() bool {
 		return false
 	}
 	for _, n := range w.nodes {
-		if n.up == nil || n.up.failed != nil || n.bad() || !n.hasAll() || n.up.volume != nil && n.up.volume.Version() < clusterversion.Newest {
+		if n.up == nil || n.up.failed != nil || n.bad() || !n.hasAll() {
 			return false
 		}
 	}

@@ -38,7 +38,6 @@ const (
 	faultMembers                      // a node comes, goes, or takes another's place
 	faultObjectRot                    // a bit of file data flips
 	faultMetaRot                      // a block of the metadata cannot be read any more
-	faultUpgrade                      // a node is restarted with the newer release
 	faultRuin                         // most members lose their disks, once
 	faultOldDisk                      // a disk comes back that the node has gone on without
 	faultReboot                       // a client's machine starts anew
@@ -53,7 +52,7 @@ const (
 
 func (k faultKind) String() string {
 	return [...]string{"kill", "crash", "crash-all", "pause", "isolation", "one-way", "bridge", "split", "cut-clients", "heal", "noise",
-		"slow-disk", "sync-error", "write-error", "full-disk", "store-error", "log-rot", "replace", "transfer", "wall-clock", "reconnect", "sleep", "members", "object-rot", "meta-rot", "upgrade", "ruin", "old-disk", "reboot", "hung-disk", "crawling-disk", "flutter", "cable", "set-back", "no-inodes"}[k]
+		"slow-disk", "sync-error", "write-error", "full-disk", "store-error", "log-rot", "replace", "transfer", "wall-clock", "reconnect", "sleep", "members", "object-rot", "meta-rot", "ruin", "old-disk", "reboot", "hung-disk", "crawling-disk", "flutter", "cable", "set-back", "no-inodes"}[k]
 }
 
 // FaultNames returns the names of the kinds of fault, in the order of Stats.Faults.
@@ -193,7 +192,7 @@ func (w *World) inflict(f *fault) {
 	}
 	w.strikes = append(w.strikes, Strike{f.ordinal, f.kind.String(), time.Duration(w.now)})
 	w.note("fault "+f.kind.String(), uint64(f.ordinal), n.id)
-	if !slices.Contains([]faultKind{faultReplace, faultRot, faultMembers, faultObjectRot, faultMetaRot, faultUpgrade, faultReboot}, f.kind) {
+	if !slices.Contains([]faultKind{faultReplace, faultRot, faultMembers, faultObjectRot, faultMetaRot, faultReboot}, f.kind) {
 		w.stats.Faults[f.kind]++
 	}
 	switch f.kind {
@@ -213,8 +212,6 @@ func (w *World) inflict(f *fault) {
 		f.transfer()
 	case faultHang, faultCrawl, faultFlutter:
 		f.stand(n)
-	case faultUpgrade:
-		f.upgrade()
 	case faultMembers:
 		f.changeMembers(n)
 	case faultWallClock:
@@ -376,7 +373,6 @@ func (w *World) heal() {
 		n.store.restart()
 		w.after(n.rng.between(0, 100*msec), n.start)
 	}
-	w.finishUpgrade()
 	for _, c := range w.clients {
 		c.sleeping = false
 	}

@@ -154,7 +154,7 @@ func (h *hoarder) grow(done func(status)) {
 	h.made++
 	f := &hoard{name: fmt.Sprintf("hoard%d-%d", p.id, h.made)}
 	p.call3(proc3Create, func(e *xdr.Encoder) {
-		e.String(p.c.handle(w.oracle.tree.root))
+		e.String(w.oracle.tree.root)
 		e.String(f.name)
 		e.Uint32(1) // GUARDED
 		for range 6 {
@@ -204,7 +204,7 @@ func (h *hoarder) write(f *hoard, done func(status)) {
 	}
 	value := h.value()
 	h.needed("WRITE over "+f.name, proc3Write, func(e *xdr.Encoder) {
-		e.String(h.p.c.handle(f.fh))
+		e.String(f.fh)
 		e.Uint64(0)
 		e.Uint32(hoardBytes)
 		e.Uint32(2)
@@ -218,7 +218,7 @@ func (h *hoarder) write(f *hoard, done func(status)) {
 // read finds in a file what was written last.
 func (h *hoarder) read(f *hoard, done func(status)) {
 	h.needed("READ "+f.name, proc3Read, func(e *xdr.Encoder) {
-		e.String(h.p.c.handle(f.fh))
+		e.String(f.fh)
 		e.Uint64(0)
 		e.Uint32(hoardBytes)
 	}, func(d *xdr.Decoder) {
@@ -239,7 +239,7 @@ func (h *hoarder) read(f *hoard, done func(status)) {
 func (h *hoarder) remove(i int, done func(status)) {
 	f := h.files[i]
 	h.needed("REMOVE "+f.name, proc3Remove, func(e *xdr.Encoder) {
-		e.String(h.p.c.handle(h.p.c.w.oracle.tree.root))
+		e.String(h.p.c.w.oracle.tree.root)
 		e.String(f.name)
 	}, func(*xdr.Decoder) {
 		h.files = slices.Delete(h.files, i, i+1)

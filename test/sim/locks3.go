@@ -33,7 +33,7 @@ func (p *process) callLocker(proc uint32, f *file, wait bool, done func(st uint3
 		e.Bool(true) // exclusive
 	}
 	e.String(fmt.Sprintf("client %d", p.c.num))
-	e.String(p.c.handle(f.fh))
+	e.String(f.fh)
 	e.String("owner")
 	e.Uint32(uint32(p.num))
 	e.Uint64(0)
@@ -42,7 +42,6 @@ func (p *process) callLocker(proc uint32, f *file, wait bool, done func(st uint3
 		e.Bool(false)
 		e.Uint32(1)
 	}
-	remounted := p.c.remounted
 	p.c.send(rpc.ProgNLM, 4, proc, e.Bytes(), func(b []byte) {
 		d := xdr.NewDecoder(b)
 		d.String(maxOpaque)
@@ -50,8 +49,6 @@ func (p *process) callLocker(proc uint32, f *file, wait bool, done func(st uint3
 		switch {
 		case d.Err() != nil:
 			p.unexpected("a call about a lock", stMalformed)
-		case st == nlmStale && p.c.mountAnew(stStale, remounted):
-			p.callLocker(proc, f, wait, done)
 		default:
 			done(st)
 		}

@@ -80,10 +80,10 @@ func (p *process) lookup(space, n int, then func()) {
 	op := nameOp{kind: nameLookup, a: n}
 	h := p.c.w.oracle.begin(p, spaceKey(space), op)
 	if p.c.v3 {
-		p.call3(3, func(e *xdr.Encoder) { e.String(p.c.handle(dir)); e.String(name) }, func(st status, d *xdr.Decoder) {
+		p.call3(3, func(e *xdr.Encoder) { e.String(dir); e.String(name) }, func(st status, d *xdr.Decoder) {
 			op.st = st
 			if st == stOK {
-				op.id = p.c.w.known(string(d.Opaque(64)))
+				op.id = string(d.Opaque(64))
 			}
 			p.outcome(h, op, then)
 		})
@@ -105,7 +105,7 @@ func (p *process) createName(space, n int, then func()) {
 		guarded := p.num%2 == 0
 		verifier := p.rng.Uint64()
 		p.call3(8, func(e *xdr.Encoder) {
-			e.String(p.c.handle(dir))
+			e.String(dir)
 			e.String(name)
 			if !guarded {
 				e.Uint32(2) // EXCLUSIVE
@@ -122,7 +122,7 @@ func (p *process) createName(space, n int, then func()) {
 			op.st = st
 			if st == stOK {
 				if d.Bool() {
-					op.id = p.c.w.known(string(d.Opaque(64)))
+					op.id = string(d.Opaque(64))
 				}
 				if d.Err() != nil {
 					op.st = stMalformed
@@ -143,7 +143,7 @@ func (p *process) remove(space, n int, then func()) {
 	op := nameOp{kind: nameRemove, a: n}
 	h := p.c.w.oracle.begin(p, spaceKey(space), op)
 	if p.c.v3 {
-		p.call3(12, func(e *xdr.Encoder) { e.String(p.c.handle(dir)); e.String(name) }, func(st status, d *xdr.Decoder) {
+		p.call3(12, func(e *xdr.Encoder) { e.String(dir); e.String(name) }, func(st status, d *xdr.Decoder) {
 			op.st = st
 			p.outcome(h, op, then)
 		})
@@ -162,9 +162,9 @@ func (p *process) rename(space, a, b int, then func()) {
 	h := p.c.w.oracle.begin(p, spaceKey(space), op)
 	if p.c.v3 {
 		p.call3(14, func(e *xdr.Encoder) {
-			e.String(p.c.handle(fromDir))
+			e.String(fromDir)
 			e.String(from)
-			e.String(p.c.handle(toDir))
+			e.String(toDir)
 			e.String(to)
 		}, func(st status, d *xdr.Decoder) {
 			op.st = st
@@ -229,7 +229,7 @@ func (p *process) entries(r *results) (list [names]string) {
 			p.c.w.fail("client %d: READDIR finds %q, twice or never made", p.c.num, name)
 			return list
 		}
-		list[name[0]-'a'] = p.c.w.known(string(fh))
+		list[name[0]-'a'] = string(fh)
 	}
 	if !r.Bool() && r.Err() == nil {
 		p.c.w.fail("client %d: READDIR of %d names does not come to the end", p.c.num, names)

@@ -21,6 +21,7 @@ import (
 	"holdfast/internal/node/capacity"
 	"holdfast/internal/raft/replica"
 	"holdfast/internal/raft/transport"
+	"holdfast/internal/storage/store"
 	"holdfast/internal/storage/vfs/simdisk"
 	"holdfast/internal/storage/wal"
 	"holdfast/internal/volume"
@@ -75,9 +76,6 @@ type node struct {
 	lost bool
 	// had is how far its log went before it was set back.
 	had uint64
-	// release is the newest cluster version that the program on it knows, reported what it said of
-	// that when it started last.
-	release, reported uint32
 	// fresh: it has never had the group, and knows it. retired: it is no member any more.
 	fresh, retired bool
 	// slowDisk makes each write take longer by up to so much.
@@ -96,7 +94,6 @@ func newNode(w *World, id uint64) *node {
 	n.offset = n.rng.Int64N(1e15)
 	// Two clocks may differ by the drift allowed, 1/16; each stays within half of it.
 	n.rate = 1 + w.faults.Drift*(2*n.rng.Float64()-1)/32
-	n.release = w.newestRelease()
 	n.newDisk()
 	return n
 }
@@ -208,7 +205,6 @@ func (n *node) start() {
 	if !n.bad() && n.armed == 0 {
 		n.faulty = false
 	}
-	n.reported = n.release
 	n.photograph()
 	l.turn(func(*replica.Core, int64) {})
 	l.tick()
@@ -292,7 +288,7 @@ func (l *life) begin() (err error) {
 func (w *World) nfs4Server() *nfs4.Program {
 	limits := state.DefaultLimits
 	limits.Calm = 50 * msec // a run lasts for seconds
-	return nfs4.New(nfs4.Config{Volume: volumeID, Name: "sim", Lease: w.cfg.Lease, Courtesy: w.courtesy(), Limits: limits})
+	return nfs4.New(nfs4.Config{Lease: w.cfg.Lease, Courtesy: w.courtesy(), Limits: limits})
 }
 
 func (w *World) programs(p4 *nfs4.Program) []volume.Program {
@@ -662,4 +658,21 @@ func (r raft) Propose(entry []byte) error {
 	l.pending = append(l.pending, entry)
 	l.after(0, func() { l.turn(func(*replica.Core, int64) {}) })
 	return nil
+}
+
+// format gives an empty store the secret that a leader would propose before it serves a new volume,
+// so that the file handles are known from the start.
+func (w *World) format(st *simStore) error {
+	if valid, err := st.Mem.Get([]byte("xvalid")); err == nil && len(valid) == 1 && valid[0] == 0 {
+		return nil // an installation was interrupted
+	}
+	if _, err := st.Mem.Get([]byte("msecret")); err == nil {
+		return nil
+	}
+	var batch store.Batch
+	batch.Set([]byte("msecret"), make([]byte, len(volume.Secret{})))
+	if err := st.Mem.Commit(&batch); err != nil {
+		return fmt.Errorf("format: %w", err)
+	}
+	return st.Mem.FlushMeta(context.Background())
 }

@@ -5,7 +5,6 @@ import (
 	"hash/fnv"
 	"time"
 
-	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/volume"
 	"holdfast/internal/wire/rpc"
 	"holdfast/internal/wire/xdr"
@@ -83,11 +82,10 @@ func (o *oracle) applied(l *life, index uint64, entry, reply []byte) {
 // neither sent nor recorded.
 func readsFile(entry []byte) bool {
 	var e volume.Entry
-	var call rpc.Call
-	if volume.DecodeEntry(entry, &e) != nil || e.Kind != volume.EntryCall || rpc.ParseCall(e.Payload, &call) != nil || call.Prog != rpc.ProgNFS || call.Vers != 4 {
+	if volume.DecodeEntry(entry, &e) != nil || e.Call.Prog != rpc.ProgNFS || e.Call.Vers != 4 {
 		return false
 	}
-	d := xdr.NewDecoder(call.Args)
+	d := xdr.NewDecoder(e.Call.Args)
 	d.Opaque(100)   // tag
 	d.Uint32()      // minor version
 	d.Uint32()      // operations: SEQUENCE, PUTFH, and what they are for
@@ -140,9 +138,6 @@ func (w *World) converged() bool {
 			return false
 		}
 		st := n.up.manual.Core.Status(n.clock())
-		if n.up.volume != nil && n.up.volume.Version() < clusterversion.Newest {
-			return false
-		}
 		if st.Last != last || n.up.appliedIndex() != last || st.Recovering || st.Installing {
 			return false
 		}

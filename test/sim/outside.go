@@ -4,7 +4,6 @@ import (
 	"net/netip"
 	"slices"
 
-	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/network/reach"
 	"holdfast/internal/nfs/serving"
 	"holdfast/internal/node/peerreport"
@@ -146,7 +145,7 @@ func (l *life) sendReport() {
 			r.Files, r.AllFiles = have.Inodes.Free, have.Inodes.Total
 		}
 	}
-	l.manual.Core.SetReport(r.Encode(clusterversion.Newest))
+	l.manual.Core.SetReport(r.Encode())
 }
 
 // targets are the addresses whose answers tell how well a node is placed.

@@ -6,8 +6,6 @@ import (
 	"math"
 	"slices"
 	"time"
-
-	"holdfast/internal/base/clusterversion"
 )
 
 // rack is machines with several volumes.
@@ -53,7 +51,7 @@ func drawVolumes(cfg *Config) {
 // newRack prepares a run with several volumes and returns the first, which stands for all.
 func newRack(cfg Config) *World {
 	r := &rack{disks: map[uint64]*sharedDisk{}}
-	cfg.Nodes, cfg.Kind, cfg.From = 3, Fixed, clusterversion.Newest
+	cfg.Nodes, cfg.Kind = 3, Fixed
 	if cfg.Duration == 0 {
 		cfg.Duration = 15 * time.Second
 	}

@@ -6,7 +6,6 @@ import (
 	"net/netip"
 	"slices"
 
-	"holdfast/internal/nfs/gateway"
 	"holdfast/internal/nfs/nfs4"
 	"holdfast/internal/nfs/serving"
 	"holdfast/internal/raft/replica"
@@ -147,7 +146,6 @@ func (l *life) serviceTick() {
 	if l.gate != nil {
 		l.gate.Tick()
 		l.recall(true)
-		l.publishVersion()
 	}
 }
 
@@ -243,7 +241,7 @@ func (l *life) handle(c *conn, record []byte) {
 	l.overhear(c, record)
 	var req serving.Request
 	// The record gets room in front for the entry's header, as package node gives it.
-	off := gateway.HeadroomBytes(1)
+	off := volume.HeadroomBytes(1)
 	buf := append(make([]byte, off), record...)
 	reply, err := l.gate.Decode(c, buf[off:], &req.Request)
 	switch {
@@ -290,7 +288,7 @@ func (l *life) read(c *conn, req *serving.Request, done func([]byte)) {
 }
 
 func (l *life) propose(c *conn, req *serving.Request, buf []byte, off int, done func([]byte)) {
-	if next := l.serve.Propose(c, req, buf, off, done); next != serving.Answered {
+	if next := l.serve.Propose(c, req, buf, done); next != serving.Answered {
 		l.await(c, next, func() { l.propose(c, req, buf, off, done) }, done)
 	}
 }

@@ -63,7 +63,7 @@ func parseArgs(t *testing.T, args []string) Config {
 
 // TestArgs checks that the flags of a configuration make it again.
 func TestArgs(t *testing.T) {
-	cfg := Config{Seed: 7, Nodes: 5, Volumes: 1, Kind: Elastic, Duration: 1234567, Mutation: ApplyTwice, From: 1, Ruin: true, Endure: 4, Only: []int{}, Off: []string{"kill", "crash-all"}, Processes: []int{0, 14}, Lease: time.Second, Operations: 3}
+	cfg := Config{Seed: 7, Nodes: 5, Volumes: 1, Kind: Elastic, Duration: 1234567, Mutation: ApplyTwice, Ruin: true, Endure: 4, Only: []int{}, Off: []string{"kill", "crash-all"}, Processes: []int{0, 14}, Lease: time.Second, Operations: 3}
 	got := parseArgs(t, cfg.Args())
 	if !slices.Equal(got.Args(), cfg.Args()) || got.Only == nil || len(got.Args()) != 27 {
 		t.Errorf("%q became %q", cfg.Args(), got.Args())

@@ -9,8 +9,6 @@ import (
 	"strconv"
 	"strings"
 	"time"
-
-	"holdfast/internal/base/clusterversion"
 )
 
 // strikes reports whether a fault is let strike.
@@ -62,14 +60,6 @@ func (c *Config) Flags(fs *flag.FlagSet) {
 		c.Processes, err = parseNumbers(s)
 		return err
 	})
-	fs.Func("from", "the cluster `version` that the volume begins with; 0: by the seed", func(s string) error {
-		n, err := strconv.ParseUint(s, 10, 32)
-		if err != nil || n > clusterversion.Newest {
-			return fmt.Errorf("the versions are 1 to %d", clusterversion.Newest)
-		}
-		c.From = uint32(n)
-		return nil
-	})
 	fs.Func("lease", "the `lease` of NFSv4 clients, 1s or more; by default by the seed", func(s string) (err error) {
 		if c.Lease, err = time.ParseDuration(s); err == nil && c.Lease < time.Second {
 			err = errors.New("a lease is a second or more")
@@ -92,7 +82,6 @@ func (c *Config) Args() []string {
 	add(c.Kind != AnyKind, "kind", c.Kind)
 	add(c.Duration != 0, "simulated", c.Duration)
 	add(c.Mutation != NoMutation, "mutation", c.Mutation)
-	add(c.From != 0, "from", c.From)
 	if c.Ruin {
 		args = append(args, "-ruin")
 	}

@@ -83,8 +83,6 @@ func (l *life) apply(entries []raftpb.Entry) (err error) {
 // applied is called for each entry that was applied, with its reply.
 func (l *life) applied(index uint64, entry, reply []byte, more bool) {
 	l.w.oracle.applied(l, index, entry, reply)
-	l.understands(index, entry)
-	l.noteHandles(index)
 	l.serve.applying = index
 	l.gate.Applied(entry, reply, more)
 	l.serve.applying = 0

@@ -636,14 +636,9 @@ func (r *results) openResult() (id string) {
 func (p *process) call3(proc uint32, args func(e *xdr.Encoder), done func(st status, d *xdr.Decoder)) {
 	var e xdr.Encoder
 	args(&e)
-	remounted := p.c.remounted
 	p.c.send(rpc.ProgNFS, 3, proc, e.Bytes(), func(b []byte) {
 		d := xdr.NewDecoder(b)
 		st := status(d.Uint32())
-		if p.c.mountAnew(st, remounted) {
-			p.call3(proc, args, done)
-			return
-		}
 		if st == stDelay {
 			p.c.w.after(20*msec, func() { p.call3(proc, args, done) })
 			return
@@ -664,7 +659,7 @@ func skipAttr3(d *xdr.Decoder) {
 
 func (p *process) read3(f *file, off uint64, count int, done func(b []byte, st status)) {
 	p.call3(6, func(e *xdr.Encoder) {
-		e.String(p.c.handle(f.fh))
+		e.String(f.fh)
 		e.Uint64(off)
 		e.Uint32(uint32(count))
 	}, func(st status, d *xdr.Decoder) {
@@ -685,7 +680,7 @@ func (p *process) read3(f *file, off uint64, count int, done func(b []byte, st s
 
 func (p *process) write3(f *file, off uint64, data []byte, done func(st status)) {
 	p.call3(7, func(e *xdr.Encoder) {
-		e.String(p.c.handle(f.fh))
+		e.String(f.fh)
 		e.Uint64(off)
 		e.Uint32(uint32(len(data)))
 		e.Uint32(2)

@@ -44,10 +44,6 @@ type Config struct {
 	Off []string
 	// Processes are those that work, numbered through the clients, three for each; nil: all do.
 	Processes []int
-	// From is the cluster version that the volume begins with; 0: by the seed, mostly the newest.
-	// If it is an older one, all nodes begin with a program that knows no newer one, and are
-	// restarted one after the other with one that does.
-	From uint32
 	// Lease is that of NFSv4 clients; 0: by the seed, unless there is a mutation or Faults is set.
 	Lease time.Duration
 	// Operations is how many each process does at most; 0: as many as it can.
@@ -100,7 +96,6 @@ type World struct {
 	err       error
 	class     string // of err
 	checks    checks
-	version   uint32 // that the cluster has agreed on
 	regrow    bool   // a copy was thrown away and is to be made anew
 	limit     uint64 // of events; 0: none
 	stats     Stats
@@ -116,7 +111,6 @@ type World struct {
 	net     network
 	clients []*client
 	oracle  oracle
-	remount remount
 	chaos   bool // faults strike
 	working bool // clients begin new calls
 	began   int64
@@ -191,7 +185,6 @@ func (w *World) init() {
 		w.faults.suit(w.cfg.Kind, kind)
 	}
 	w.oracle.init(w)
-	w.drawVersion()
 	w.drawRuin()
 	w.drawLease()
 	if w.faults.Weights[faultObjectRot]+w.faults.Weights[faultMetaRot] > 0 {

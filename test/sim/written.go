@@ -180,7 +180,7 @@ func (p *process) measure(then func()) {
 		then()
 	}
 	if c.v3 {
-		p.call3(1, func(e *xdr.Encoder) { e.String(c.handle(f.fh)) }, func(st status, d *xdr.Decoder) {
+		p.call3(1, func(e *xdr.Encoder) { e.String(f.fh) }, func(st status, d *xdr.Decoder) {
 			d.Fixed(20) // type, mode, links, user, group
 			size := d.Uint64()
 			if st == stOK && d.Err() != nil {

@@ -339,21 +339,6 @@ func (s *Spec) DropIdle() []string {
 	return all
 }
 
-// NewOption returns an option of an export that not all nodes of a cluster at a version know, "" if
-// there is none.
-func (v *VolumeSpec) NewOption(version uint32) string {
-	for i := range v.Exports {
-		for _, c := range v.Exports[i].Clients {
-			for _, opt := range c.Options {
-				if !export.KnownTo(version, opt) {
-					return opt
-				}
-			}
-		}
-	}
-	return ""
-}
-
 // Table returns the volume's exports as package export takes them.
 func (v *VolumeSpec) Table() ([]export.Export, error) {
 	table, err := exportTable(v.Exports)

@@ -8,7 +8,6 @@ import (
 	"strconv"
 	"strings"
 
-	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/volume"
 )
 
@@ -66,19 +65,18 @@ var OptionNames = func() []string {
 	return append(names, "sync", "no_subtree_check")
 }()
 
-// switches are the options that an entry has or has not. Parsing, printing, comparing, the lists in
-// messages and help texts, and the check that all nodes know the option follow from this table.
+// switches are the options that an entry has or has not. Parsing, printing, comparing and the lists
+// in messages and help texts follow from this table.
 var switches = []optionSwitch{
 	{off: "sec=sys", on: "sec=none", field: func(o *Options) *bool { return &o.NoAuth }, grants: same},
 	{off: "secure", on: "insecure", field: func(o *Options) *bool { return &o.Insecure }, grants: more},
-	{off: "manage_gids", on: "no_manage_gids", field: func(o *Options) *bool { return &o.NamedGroups }, grants: less, since: clusterversion.ManagedGroups},
+	{off: "manage_gids", on: "no_manage_gids", field: func(o *Options) *bool { return &o.NamedGroups }, grants: less},
 }
 
 type optionSwitch struct {
 	off, on string // as exports(5) spells them; off is the default
 	field   func(*Options) *bool
 	grants  grant
-	since   uint32 // the cluster version from which on all nodes know it; 0: always
 }
 
 // grant says what clients may do with an option that they may not without it, or the other way
@@ -108,11 +106,6 @@ func (o Options) grantsLess(other Options) bool {
 		mine, theirs := *s.field(&o), *s.field(&other)
 		return mine != theirs && (s.grants == less && mine || s.grants == more && theirs)
 	})
-}
-
-// KnownTo reports whether all nodes of a cluster at a version know an option.
-func KnownTo(version uint32, opt string) bool {
-	return !slices.ContainsFunc(switches, func(s optionSwitch) bool { return s.on == opt && version < s.since })
 }
 
 // ParseOptions parses export options as exports(5) spells them. Later ones override earlier ones,

@@ -4,7 +4,6 @@ import (
 	"errors"
 
 	"holdfast/internal/nfs/mount"
-	"holdfast/internal/nfs/nfs4"
 	"holdfast/internal/volume"
 	"holdfast/internal/wire/rpc"
 	"holdfast/internal/wire/xdr"
@@ -16,7 +15,7 @@ import (
 var ErrLater = errors.New("gateway: the client's rights follow from a host name that is not known yet")
 
 // doubtful reports whether what a call may do follows from a host name whose address is not known.
-func (g *Gateway) doubtful(req *Request) bool {
+func (g *Gateway) doubtful(req *Request, scope volume.Scope) bool {
 	if g.cfg.Doubts == nil || req.Call.Proc == 0 {
 		return false
 	}
@@ -27,15 +26,11 @@ func (g *Gateway) doubtful(req *Request) bool {
 	}
 	// A refusal would give errors to the programs of a client that has mounted already. A new mount
 	// has none, and should fail rather than hang for as long as the name server does.
-	if len(req.Rules) == 0 && (mount.Mounts(&req.Call) || nfs4.Mounts(&req.Request)) && g.cfg.Unresolvable != nil && g.cfg.Unresolvable(req.Client.Addr()) {
+	if len(req.Rules) == 0 && (mount.Mounts(&req.Call) || req.compound.Mounts()) && g.cfg.Unresolvable != nil && g.cfg.Unresolvable(req.Client.Addr()) {
 		return false
 	}
 	if len(req.Rules) == 0 && !forStrangers(&req.Call) {
 		return true
-	}
-	var scope volume.Scope
-	if s, ok := req.program.(volume.Scoped); ok {
-		scope, _ = s.Scope(&req.Request)
 	}
 	exports := g.cfg.Volume.Exports()
 	for i := range doubts {

@@ -14,7 +14,6 @@ import (
 	"sync"
 	"sync/atomic"
 
-	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/nfs/mount"
 	"holdfast/internal/nfs/nfs3"
 	"holdfast/internal/nfs/nfs4"
@@ -191,10 +190,6 @@ func New(cfg Config) *Gateway {
 // counterBits is the width of the counter within a proposal number; the node id is above it.
 const counterBits = 48
 
-// HeadroomBytes is what a record's buffer needs in front of the record for n rules, so that the
-// entry's header fits without a copy.
-func HeadroomBytes(n int) int { return volume.HeaderBytes(n, 0) }
-
 // Request is a decoded call on its way through the gateway.
 type Request struct {
 	volume.Request
@@ -206,9 +201,11 @@ type Request struct {
 	// Doubtful tells that Decode did not find out what the client may do, and asks it to come
 	// again.
 	Doubtful bool
-	// silent tells that it only reads and must all the same, as its client was silent for long.
-	silent  bool
-	program volume.Program
+	program  volume.Program
+	// Operation identifies the main operation of an NFSv4 compound, for statistics.
+	Operation uint32
+	// compound is the zero value unless the call is an NFSv4 compound.
+	compound nfs4.Summary
 }
 
 // Decode parses a record. If the RPC layer itself has the answer (unknown program, bad
@@ -231,7 +228,12 @@ func (g *Gateway) Decode(conn Conn, record []byte, req *Request) (reply []byte, 
 	req.Client = conn.RemoteAddr()
 	req.program = g.program(req.Call.Prog, req.Call.Vers)
 	req.Rules = g.cfg.Rules(req.Client)
-	if req.Doubtful = g.doubtful(req); req.Doubtful {
+	// Clients that no export admits are refused below without the cost of decoding their calls.
+	scope, scoped := volume.Scope{}, false
+	if len(req.Rules) > 0 || forStrangers(&req.Call) || g.cfg.Doubts != nil && len(g.cfg.Doubts(req.Client)) > 0 {
+		scope, scoped = g.summarize(req)
+	}
+	if req.Doubtful = g.doubtful(req, scope); req.Doubtful {
 		return postpone(req)
 	}
 	if len(req.Rules) == 0 && !forStrangers(&req.Call) {
@@ -240,28 +242,40 @@ func (g *Gateway) Decode(conn Conn, record []byte, req *Request) (reply []byte, 
 		rpc.AppendRejected(&e, &rpc.RejectError{XID: req.Call.XID, AuthStat: rpc.AuthTooWeak})
 		return e.Bytes(), nil
 	}
-	if p, ok := req.program.(volume.Scoped); ok && len(req.Rules) > 1 {
-		if scope, ok := p.Scope(&req.Request); ok {
-			req.Rules = scope.Of(req.Rules)
-		}
+	if scoped && len(req.Rules) > 1 {
+		req.Rules = scope.Of(req.Rules)
 	}
-	if req.program != nil {
-		req.Mutates = req.program.Mutates(&req.Request)
-		if l := g.led.Load(); !req.Mutates && l != nil && req.program == volume.Program(g.cfg.NFS4) {
-			req.silent = l.front.Silent(&req.Request)
-			req.Mutates = req.silent
-		}
+	if l := g.led.Load(); !req.Mutates && l != nil {
+		req.Mutates = l.front.Silent(&req.compound)
 	}
 	g.Settle(req)
 	return nil, nil
+}
+
+// summarize decodes the arguments of a call. It sets req.Mutates, and returns the exports that the
+// call can reach if those are known in advance.
+func (g *Gateway) summarize(req *Request) (scope volume.Scope, scoped bool) {
+	switch p := req.program.(type) {
+	case nil:
+		return scope, false
+	case *nfs4.Program:
+		s := &req.compound
+		s.Decode(&req.Request)
+		req.Mutates, req.Operation = s.Mutates, s.Operation
+		return s.Scope, s.Scoped
+	case volume.Scoped:
+		scope, scoped = p.Scope(&req.Request)
+	}
+	req.Mutates = req.program.Mutates(&req.Request)
+	return scope, scoped
 }
 
 // Settle finds out whom the request is about: the numbers of those whom it names, and which groups
 // the caller is in.
 func (g *Gateway) Settle(req *Request) {
 	req.Unsettled = nil
-	if g.cfg.Number != nil && req.Mutates && req.program == volume.Program(g.cfg.NFS4) {
-		g.cfg.NFS4.NumberOwners(&req.Request, func(name string, group bool) (uint32, bool) {
+	if g.cfg.Number != nil && req.compound.NamesOwners() {
+		req.compound.NumberOwners(func(name string, group bool) (uint32, bool) {
 			id, known, settled := g.cfg.Number(req.Client.Addr(), name, group)
 			if settled != nil {
 				req.Unsettled = settled
@@ -278,7 +292,7 @@ func (g *Gateway) Settle(req *Request) {
 // if it just has.
 func (g *Gateway) settleGroups(req *Request) {
 	a := &req.Call.Auth
-	if g.cfg.Groups == nil || len(a.Groups) < rpc.MaxGroups || g.cfg.Volume.Version() < clusterversion.ManagedGroups ||
+	if g.cfg.Groups == nil || len(a.Groups) < rpc.MaxGroups ||
 		!slices.ContainsFunc(req.Rules, func(r volume.Rule) bool { return !r.NamedGroups }) {
 		return
 	}
@@ -338,14 +352,12 @@ func (g *Gateway) admit(conn Conn, req *Request) (reply []byte, err error) {
 		return nil, ErrNotServing
 	}
 	req.Time = g.cfg.Clock.WallNS()
-	if req.program != volume.Program(g.cfg.NFS4) {
-		return nil, nil
-	}
-	if reply, done := l.front.Admit(conn, &req.Request, req.Mutates && !req.silent, req.Mutates, g.cfg.Clock.MonotonicNS()); done {
+	now := g.cfg.Clock.MonotonicNS()
+	if reply, done := l.front.Admit(conn, &req.Request, &req.compound, req.Mutates, now); done {
 		return reply, nil
 	}
-	req.SeqFlags = l.front.SeqFlags(&req.Request)
-	req.Delegate = req.Mutates && l.front.Worthwhile(&req.Request, g.cfg.Clock.MonotonicNS())
+	req.SeqFlags = l.front.SeqFlags(&req.compound)
+	req.Delegate = l.front.Worthwhile(&req.compound, now)
 	return nil, nil
 }
 
@@ -389,9 +401,9 @@ func (g *Gateway) Read(conn Conn, req *Request, reply *xdr.Encoder) error {
 // Propose sends a mutating request on its way through the log; the reply goes to conn when the
 // entry is applied, and done is called once when the gateway needs the request no longer, whatever
 // became of it: with the reply, which it may look at and not keep, or nil if there is none.
-// buf[off:] is the record; the bytes in front of it are overwritten with the entry's header if they
-// suffice. After an error done is not called.
-func (g *Gateway) Propose(conn Conn, req *Request, buf []byte, off int, done func(reply []byte)) error {
+// buf ends with the call's arguments. The bytes before them are overwritten with the entry's header
+// if they suffice (see volume.HeadroomBytes). After an error done is not called.
+func (g *Gateway) Propose(conn Conn, req *Request, buf []byte, done func(reply []byte)) error {
 	ready, err := g.admit(conn, req)
 	if err != nil {
 		return err
@@ -404,10 +416,10 @@ func (g *Gateway) Propose(conn Conn, req *Request, buf []byte, off int, done fun
 		return nil
 	}
 	e := volume.Entry{
-		Kind: volume.EntryCall, Proposal: g.number(),
+		Kind: volume.EntryCall, Proposal: g.number(), Call: req.Call,
 		Time: req.Time, Client: req.Client, Rules: req.Rules, Groups: req.Groups, SeqFlags: req.SeqFlags, Random: g.cfg.Clock.Random(), Full: g.cfg.Full(), Delegate: req.Delegate,
 	}
-	entry := frame(&e, buf, off)
+	entry := frame(&e, buf)
 	g.mu.Lock()
 	g.waiting[e.Proposal] = waiter{conn, done}
 	g.mu.Unlock()
@@ -431,7 +443,7 @@ func (g *Gateway) Conflict(req *Request) *nfs4.Conflict {
 	if !ok || l == nil {
 		return nil
 	}
-	c := l.front.Conflict(&req.Request, p)
+	c := l.front.Conflict(&req.Request, &req.compound, p)
 	if c != nil && c.Recall != nil {
 		// If it is not taken, the request itself begins the recall.
 		_ = g.CommandNFS4(c.Recall)
@@ -458,7 +470,7 @@ func (g *Gateway) Inquire(req *Request) *nfs4.Inquiry {
 	if l == nil {
 		return nil
 	}
-	return l.front.Inquire(&req.Request)
+	return l.front.Inquire(&req.Request, &req.compound)
 }
 
 // Conclude ends an inquiry after all were asked. then is called once, when what they have said is
@@ -489,15 +501,15 @@ func (g *Gateway) number() uint64 {
 	return g.cfg.Node<<counterBits | g.counter.Add(1)&(1<<counterBits-1)
 }
 
-// frame puts e's header in front of the record at buf[off:], in place if there is room.
-func frame(e *volume.Entry, buf []byte, off int) []byte {
-	n := volume.HeaderBytes(len(e.Rules), len(e.Groups))
-	if n > off {
-		e.Payload = buf[off:]
+// frame encodes e, whose arguments are the end of buf. It avoids copying them if the header fits in
+// front.
+func frame(e *volume.Entry, buf []byte) []byte {
+	start := len(buf) - len(e.Call.Args) - e.HeaderBytes()
+	if start < 0 {
 		return e.Encode()
 	}
-	e.AppendHeader(buf[off-n : off-n])
-	return buf[off-n:]
+	e.AppendHeader(buf[start:start])
+	return buf[start:]
 }
 
 // Command proposes an entry that no client waits for.

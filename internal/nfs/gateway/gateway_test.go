@@ -7,15 +7,16 @@ import (
 	"errors"
 	"fmt"
 	"net/netip"
+	"reflect"
 	"slices"
 	"testing"
 
 	"github.com/buildbarn/go-xdr/pkg/protocols/nfsv4"
 
-	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/storage/store"
 	"holdfast/internal/volume"
 	"holdfast/internal/wire/rpc"
+	"holdfast/internal/wire/rpc/rpctest"
 	"holdfast/internal/wire/xdr"
 )
 
@@ -216,7 +217,7 @@ func TestReadDamaged(t *testing.T) {
 	}
 	var e xdr.Encoder
 	h.must(h.g.Read(h.conn, h.decode(h.getattr(), false), &e)) // what is in memory is whole
-	if _, err := h.volume.Apply(h.index+1, (&volume.Entry{Kind: volume.EntryCall, Rules: h.rules, Payload: h.mkdir("y")}).Encode()); !errors.Is(err, store.ErrUnreadable) {
+	if _, err := h.volume.Apply(h.index+1, (&volume.Entry{Kind: volume.EntryCall, Rules: h.rules, Call: rpctest.MustParse(h.mkdir("y"))}).Encode()); !errors.Is(err, store.ErrUnreadable) {
 		t.Errorf("an entry that needs what cannot be read: %v", err)
 	}
 }
@@ -326,11 +327,13 @@ func TestDone(t *testing.T) {
 			return h.propose(h.mkdir("a"))
 		}, 1, nil},
 		{"applied before Propose returns", func(h *harness) (*int, error) {
-			off := HeadroomBytes(1)
+			off := volume.HeadroomBytes(1)
 			buf := append(make([]byte, off), h.mkdir("a")...)
-			h.raft.refuse = func() error { h.applyEntry(buf); return nil }
+			req := h.decode(buf[off:], true)
+			header := (&volume.Entry{Kind: volume.EntryCall, Rules: req.Rules, Call: req.Call}).HeaderBytes()
+			h.raft.refuse = func() error { h.applyEntry(buf[len(buf)-len(req.Call.Args)-header:]); return nil }
 			done := 0
-			err := h.g.Propose(h.conn, h.decode(buf[off:], true), buf, off, func([]byte) { done++ })
+			err := h.g.Propose(h.conn, req, buf, func([]byte) { done++ })
 			return &done, err
 		}, 1, nil},
 		{"answered by the front", func(h *harness) (*int, error) {
@@ -458,9 +461,8 @@ func TestHeader(t *testing.T) {
 		off     int
 		inPlace bool
 	}{
-		{"exact room", HeadroomBytes(1), true},
-		{"more room than needed", HeadroomBytes(1) + 64, true},
-		{"a byte too little", HeadroomBytes(1) - 1, false},
+		{"exact room", volume.HeadroomBytes(1), true},
+		{"more room than needed", volume.HeadroomBytes(1) + 64, true},
 		{"no room", 0, false},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
@@ -469,7 +471,7 @@ func TestHeader(t *testing.T) {
 			record := h.mkdir("a")
 			buf := append(make([]byte, tt.off), record...)
 			req := h.decode(buf[tt.off:], true)
-			h.must(h.g.Propose(h.conn, req, buf, tt.off, nil))
+			h.must(h.g.Propose(h.conn, req, buf, nil))
 			entry := h.raft.entries[0]
 			if got := &entry[len(entry)-1] == &buf[len(buf)-1]; got != tt.inPlace {
 				t.Errorf("in place: %t, want %t", got, tt.inPlace)
@@ -482,8 +484,8 @@ func TestHeader(t *testing.T) {
 			if len(e.Rules) != 1 || e.Rules[0] != h.rules[0] {
 				t.Errorf("rules %+v", e.Rules)
 			}
-			if !bytes.Equal(e.Payload, record) {
-				t.Errorf("payload %x, want %x", e.Payload, record)
+			if !reflect.DeepEqual(e.Call, rpctest.MustParse(record)) {
+				t.Errorf("the entry holds %+v for the record %x", e.Call, record)
 			}
 			h.full = false
 			h.applyAll() // with done nil
@@ -565,7 +567,6 @@ func TestTickExpires(t *testing.T) {
 // wanted what it holds: the read goes through the log, and the next one need not.
 func TestSilentClientReturns(t *testing.T) {
 	h := newHarness(t)
-	h.must(h.g.Command(volume.EntryVersion, netip.AddrPort{}, volume.VersionPayload(clusterversion.Courtesy, volume.Secret{})))
 	s := h.newSession()
 	for range 12 {
 		h.clock.now += 10e9
@@ -574,7 +575,7 @@ func TestSilentClientReturns(t *testing.T) {
 	}
 	h.conn.replies = nil
 	record := s.next(s.putfh(), getattr4())
-	h.must(h.g.Propose(h.conn, h.decode(record, true), slices.Clone(record), 0, nil))
+	h.must(h.g.Propose(h.conn, h.decode(record, true), slices.Clone(record), nil))
 	if h.applyAll() != 1 || len(h.conn.replies) != 1 || h.status(h.conn.replies[0]) != 0 {
 		t.Fatalf("the read was not answered by way of the log: %x", h.conn.replies)
 	}
@@ -716,7 +717,7 @@ func benchmarkPropose(b *testing.B, exports int) {
 	h.withExports(exports - 1)
 	s := h.newSession()
 	record := s.next(s.putfh(), mkdir4("a"))
-	off := HeadroomBytes(1)
+	off := volume.HeadroomBytes(1)
 	buf := append(make([]byte, off), record...)
 	var entry []byte
 	h.raft.refuse = func() error { return nil }
@@ -730,7 +731,7 @@ func benchmarkPropose(b *testing.B, exports int) {
 		if _, err := h.g.Decode(h.conn, buf[off:], &req); err != nil {
 			b.Fatal(err)
 		}
-		if err := h.g.Propose(h.conn, &req, buf, off, onDone); err != nil {
+		if err := h.g.Propose(h.conn, &req, buf, onDone); err != nil {
 			b.Fatal(err)
 		}
 		h.conn.replies = h.conn.replies[:0]
@@ -759,22 +760,20 @@ func TestManyGroups(t *testing.T) {
 		all = append(all, 5000+i)
 	}
 	for _, tt := range []struct {
-		name    string
-		version uint32
-		named   int // groups in the call
-		rule    volume.Rule
-		known   []uint32
-		want    volume.Errno
+		name  string
+		named int // groups in the call
+		rule  volume.Rule
+		known []uint32
+		want  volume.Errno
 	}{
-		{"looked up", clusterversion.Newest, rpc.MaxGroups, volume.Rule{}, all, volume.OK},
-		{"root squashed", clusterversion.Newest, rpc.MaxGroups, volume.Rule{Squash: volume.SquashRoot}, all, volume.OK},
-		{"unknown here", clusterversion.Newest, rpc.MaxGroups, volume.Rule{}, nil, volume.ErrAccess},
-		{"all are in the call", clusterversion.Newest, rpc.MaxGroups - 1, volume.Rule{}, all, volume.ErrAccess},
-		{"no_manage_gids", clusterversion.Newest, rpc.MaxGroups, volume.Rule{NamedGroups: true}, all, volume.ErrAccess},
-		{"during an upgrade", clusterversion.ManagedGroups - 1, rpc.MaxGroups, volume.Rule{}, all, volume.ErrAccess},
+		{"looked up", rpc.MaxGroups, volume.Rule{}, all, volume.OK},
+		{"root squashed", rpc.MaxGroups, volume.Rule{Squash: volume.SquashRoot}, all, volume.OK},
+		{"unknown here", rpc.MaxGroups, volume.Rule{}, nil, volume.ErrAccess},
+		{"all are in the call", rpc.MaxGroups - 1, volume.Rule{}, all, volume.ErrAccess},
+		{"no_manage_gids", rpc.MaxGroups, volume.Rule{NamedGroups: true}, all, volume.ErrAccess},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
-			h := newHarnessAt(t, tt.version)
+			h := newHarness(t)
 			h.own(1, group, 0o070)
 			tt.rule.Export = h.rules[0].Export
 			h.rules[0] = tt.rule
@@ -789,7 +788,7 @@ func TestManyGroups(t *testing.T) {
 			}
 			h.auth = rpc.Auth{Flavor: rpc.AuthSys, UID: 1000, GID: 1000, Groups: slices.Clone(all[:tt.named])}
 			record := h.mkdir("a")
-			off := HeadroomBytes(1)
+			off := volume.HeadroomBytes(1)
 			buf := append(make([]byte, off), record...)
 			req := h.decode(buf[off:], true)
 			close(settled)
@@ -797,7 +796,7 @@ func TestManyGroups(t *testing.T) {
 				<-req.Unsettled
 				h.g.Settle(req)
 			}
-			h.must(h.g.Propose(h.conn, req, buf, off, nil))
+			h.must(h.g.Propose(h.conn, req, buf, nil))
 			h.applyAll()
 			if got := volume.Errno(h.status(h.lastReply())); got != tt.want {
 				t.Errorf("status %d, want %d", got, tt.want)

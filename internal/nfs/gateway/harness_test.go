@@ -118,14 +118,8 @@ type harness struct {
 
 func newHarness(t testing.TB) *harness {
 	t.Helper()
-	return newHarnessAt(t, clusterversion.Newest)
-}
-
-// newHarnessAt is newHarness for a cluster version.
-func newHarnessAt(t testing.TB, version uint32) *harness {
-	t.Helper()
 	h := &harness{t: t, auth: rpc.Auth{Flavor: rpc.AuthSys, Machine: "test"}, clock: &fakeClock{}, raft: &fakeRaft{serving: func() bool { return true }, term: 1}, conn: &fakeConn{addr: netip.MustParseAddrPort("192.0.2.1:700")}}
-	p4 := nfs4.New(nfs4.Config{Volume: testVolume, Name: "test"})
+	p4 := nfs4.New(nfs4.Config{})
 	programs := []volume.Program{p4, nfs3.New(testVolume)}
 	var err error
 	h.store = &rottenStore{Store: store.NewMem()}
@@ -139,7 +133,7 @@ func newHarnessAt(t testing.TB, version uint32) *harness {
 		Rules: func(netip.AddrPort) []volume.Rule { return h.rules }, Full: func() bool { return h.full },
 	})
 	h.g.Lead(1, h.g.NewFront())
-	h.must(h.g.Command(volume.EntryVersion, netip.AddrPort{}, volume.VersionPayload(version, volume.Secret{1})))
+	h.must(h.g.Command(volume.EntryVersion, netip.AddrPort{}, volume.VersionPayload(clusterversion.Newest, volume.Secret{1})))
 	h.must(h.g.Command(volume.EntryExports, netip.AddrPort{}, volume.EncodeExports([]volume.ExportSpec{{Path: testExport, Mode: 0o777}})))
 	h.applyAll()
 	root := h.volume.Exports()[0].Root
@@ -250,10 +244,10 @@ func (h *harness) decode(record []byte, mutates bool) *Request {
 // propose proposes a record in a buffer with headroom for it, and counts the calls of done.
 func (h *harness) propose(record []byte) (done *int, err error) {
 	h.t.Helper()
-	off := HeadroomBytes(len(h.rules))
+	off := volume.HeadroomBytes(len(h.rules))
 	buf := append(make([]byte, off), record...)
 	done = new(int)
-	return done, h.g.Propose(h.conn, h.decode(buf[off:], true), buf, off, func([]byte) { *done++ })
+	return done, h.g.Propose(h.conn, h.decode(buf[off:], true), buf, func([]byte) { *done++ })
 }
 
 // status returns the first word of an accepted reply's results: a status in all that the tests

@@ -3,7 +3,6 @@ package nfs3
 import (
 	"encoding/binary"
 
-	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/volume"
 )
 
@@ -40,7 +39,7 @@ func (a *Ages) Expired(p *Program, v *volume.Volume, nowNS int64) []byte {
 		a.old = a.marks[0].index
 		a.marks = a.marks[1:]
 	}
-	if a.old == 0 || v.Version() < clusterversion.TimedReplies {
+	if a.old == 0 {
 		return nil
 	}
 	var command []byte

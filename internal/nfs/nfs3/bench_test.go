@@ -8,6 +8,7 @@ import (
 	"github.com/buildbarn/go-xdr/pkg/protocols/nfsv3"
 
 	"holdfast/internal/volume"
+	"holdfast/internal/wire/rpc/rpctest"
 	"holdfast/internal/wire/xdr"
 )
 
@@ -15,7 +16,7 @@ import (
 func (s *server) request(proc uint32, args io.WriterTo) *volume.Request {
 	s.t.Helper()
 	s.xid++
-	entry := volume.Entry{Kind: volume.EntryCall, Client: s.client, Rules: s.rules, Payload: s.record(s.xid, proc, encode(s.t, args))}
+	entry := volume.Entry{Kind: volume.EntryCall, Client: s.client, Rules: s.rules, Call: rpctest.MustParse(s.record(s.xid, proc, encode(s.t, args)))}
 	req := new(volume.Request)
 	if err := entry.Request(0, req); err != nil {
 		s.t.Fatal(err)
@@ -99,7 +100,7 @@ func BenchmarkWrite(b *testing.B) {
 			file := s.create(s.root("/data"), "f", attrs{})
 			s.write(file, 0, pattern(size))
 			record := s.record(0, procWrite, encode(b, &nfsv3.Write3args{File: file, Count: uint32(size), Data: pattern(size)}))
-			entry := (&volume.Entry{Kind: volume.EntryCall, Client: s.client, Rules: s.rules, Payload: record}).Encode()
+			entry := (&volume.Entry{Kind: volume.EntryCall, Client: s.client, Rules: s.rules, Call: rpctest.MustParse(record)}).Encode()
 			xid := entry[len(entry)-len(record):]
 			b.SetBytes(int64(size))
 			b.ReportAllocs()

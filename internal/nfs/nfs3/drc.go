@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"hash/crc32"
 
-	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/volume"
 )
 
@@ -37,8 +36,8 @@ type drcKey struct {
 	xid    uint32
 	proc   uint32
 	length uint32 // of the arguments
-	// sum is a CRC-32C of credentials and arguments. From clusterversion.TimedReplies on the
-	// client's host name is among them, as another machine may get the address.
+	// sum is a CRC-32C of the credentials and arguments. It includes the client's host name, because
+	// another machine may get the address.
 	sum uint32
 }
 
@@ -49,7 +48,6 @@ const drcKeyBytes = 32
 type drcEntry struct {
 	key        drcKey
 	index      uint64 // of the log
-	time       int64  // of the log entry, not to tell its age by (Ages); 0 if it was recorded before clusterversion.TimedReplies
 	reply      []byte
 	prev, next *drcEntry // of the whole cache
 	younger    *drcEntry // the client's next entry
@@ -66,7 +64,6 @@ type replyCache struct {
 	entries          map[drcKey]*drcEntry
 	clients          map[[16]byte]*drcClient
 	oldest, youngest *drcEntry
-	untimed          int // entries without a time
 }
 
 func (rc *replyCache) reset() {
@@ -75,8 +72,8 @@ func (rc *replyCache) reset() {
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// keyOf returns the key of a request, with the client's host name or without.
-func keyOf(req *volume.Request, named bool) drcKey {
+// keyOf returns the key of a request.
+func keyOf(req *volume.Request) drcKey {
 	call := &req.Call
 	var id [12]byte
 	binary.BigEndian.PutUint32(id[0:], call.Auth.Flavor)
@@ -88,9 +85,7 @@ func keyOf(req *volume.Request, named bool) drcKey {
 		length: uint32(len(call.Args)),
 		sum:    crc32.Update(crc32.Checksum(id[:], castagnoli), castagnoli, call.Args),
 	}
-	if named {
-		k.sum = crc32.Update(k.sum, castagnoli, []byte(call.Auth.Machine))
-	}
+	k.sum = crc32.Update(k.sum, castagnoli, []byte(call.Auth.Machine))
 	if addr := req.Client.Addr(); addr.IsValid() {
 		k.client = addr.As16()
 	}
@@ -98,15 +93,8 @@ func keyOf(req *volume.Request, named bool) drcKey {
 }
 
 // find returns the key of a call, and its recorded reply if there is one.
-func (rc *replyCache) find(tx *volume.Tx, req *volume.Request) (k drcKey, reply []byte, recorded bool) {
-	timed := tx.Version() >= clusterversion.TimedReplies
-	if timed && rc.untimed > 0 {
-		// The call may have come for the first time before the cluster was upgraded.
-		if e, ok := rc.entries[keyOf(req, false)]; ok {
-			return e.key, e.reply, true
-		}
-	}
-	k = keyOf(req, timed)
+func (rc *replyCache) find(req *volume.Request) (k drcKey, reply []byte, recorded bool) {
+	k = keyOf(req)
 	if e, ok := rc.entries[k]; ok {
 		return k, e.reply, true
 	}
@@ -131,14 +119,6 @@ func (rc *replyCache) add(tx *volume.Tx, k *drcKey, reply []byte) {
 	value := make([]byte, 0, drcKeyBytes+len(reply))
 	value = append(k.append(value), reply...)
 	e := &drcEntry{key: *k, index: tx.Index(), reply: value[drcKeyBytes:]}
-	if tx.Version() >= clusterversion.TimedReplies {
-		e.time = max(tx.Now(), 1)
-		// Those without a time go two with each new one, oldest first: what a client may still ask
-		// for is the youngest.
-		for range min(rc.untimed, 2) {
-			rc.drop(tx, rc.oldest)
-		}
-	}
 	rc.link(e)
 	tx.Put(drcProgram, e.recordKey(), value)
 	for victim := rc.victim(k.client); victim != nil; victim = rc.victim(k.client) {
@@ -170,9 +150,6 @@ func (rc *replyCache) victim(client [16]byte) *drcEntry {
 
 func (rc *replyCache) link(e *drcEntry) {
 	rc.entries[e.key] = e
-	if e.time == 0 {
-		rc.untimed++
-	}
 	if e.prev = rc.youngest; e.prev != nil {
 		e.prev.next = e
 	} else {
@@ -193,9 +170,6 @@ func (rc *replyCache) link(e *drcEntry) {
 // unlink removes an entry that is the oldest of its client, as every victim is.
 func (rc *replyCache) unlink(e *drcEntry) {
 	delete(rc.entries, e.key)
-	if e.time == 0 {
-		rc.untimed--
-	}
 	if e.prev != nil {
 		e.prev.next = e.next
 	} else {
@@ -218,39 +192,22 @@ func (rc *replyCache) load(tx *volume.Tx) error {
 	rc.reset()
 	var last uint64
 	return tx.ScanState(drcProgram, func(key, value []byte) error {
-		if len(key) != 8 && len(key) != 16 || len(value) < drcKeyBytes+statusBytes {
+		if len(key) != 8 || len(value) < drcKeyBytes+statusBytes {
 			return fmt.Errorf("nfs3: recorded reply %x is malformed", key)
 		}
-		index, time := binary.BigEndian.Uint64(key), int64(0)
-		if len(key) == 16 {
-			time = int64(binary.BigEndian.Uint64(key[8:]))
-		}
+		index := binary.BigEndian.Uint64(key)
 		if index <= last {
 			return fmt.Errorf("nfs3: recorded reply %d follows %d", index, last)
 		}
 		last = index
 		value = append([]byte(nil), value...)
-		rc.link(&drcEntry{key: parseDRCKey(value), index: index, time: time, reply: value[drcKeyBytes:]})
+		rc.link(&drcEntry{key: parseDRCKey(value), index: index, reply: value[drcKeyBytes:]})
 		return nil
 	})
 }
 
-// clear forgets all recorded replies.
-func (rc *replyCache) clear(tx *volume.Tx) {
-	for e := rc.oldest; e != nil; e = e.next {
-		tx.Del(drcProgram, e.recordKey())
-	}
-	rc.reset()
-}
-
-// recordKey is the entry's key in the volume's metadata: its index, then its time if it has one.
-func (e *drcEntry) recordKey() []byte {
-	k := binary.BigEndian.AppendUint64(make([]byte, 0, 16), e.index)
-	if e.time != 0 {
-		k = binary.BigEndian.AppendUint64(k, uint64(e.time))
-	}
-	return k
-}
+// recordKey returns the entry's key in the volume's metadata.
+func (e *drcEntry) recordKey() []byte { return binary.BigEndian.AppendUint64(nil, e.index) }
 
 func (k *drcKey) append(b []byte) []byte {
 	b = append(b, k.client[:]...)

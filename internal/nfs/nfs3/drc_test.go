@@ -348,7 +348,9 @@ func TestRestoreDropsReplies(t *testing.T) {
 	s := newServer(t)
 	s.fill("10.0.2.1:1", 20)
 	s.fill("10.0.2.2:1", 20)
-	s.apply(&volume.Entry{Kind: volume.EntryRestored, Payload: make([]byte, 8)})
+	if err := s.v.BeginAnew(s.v.Applied(), volume.Life{Now: s.now, Random: 5, Version: clusterversion.Newest, TakeOver: true}); err != nil {
+		t.Fatal(err)
+	}
 	for range 2 {
 		if n := len(s.p.drc.entries); n != 0 {
 			t.Errorf("%d replies are left", n)
@@ -363,7 +365,7 @@ func TestRestoreDropsReplies(t *testing.T) {
 // TestRepliesAge has a program begin its xids again: what it creates once more must be created, and
 // not be answered by the reply of then.
 func TestRepliesAge(t *testing.T) {
-	s := newServerAt(t, clusterversion.TimedReplies-1)
+	s := newServer(t)
 	root := s.root("/data")
 	const xid = 1000
 	create := s.record(xid, procCreate, encode(t, &nfsv3.Create3args{Where: in(root, "f"), How: &nfsv3.Createhow3_GUARDED{ObjAttributes: attrs{}.sattr()}}))
@@ -377,13 +379,7 @@ func TestRepliesAge(t *testing.T) {
 	}
 	send("at first", true)
 	remove()
-	s.apply(&volume.Entry{Kind: volume.EntryVersion, Payload: volume.VersionPayload(clusterversion.TimedReplies, volume.Secret{})})
-	send("sent again after an upgrade", false)
-	for range 2 {
-		s.send(s.record(xid+2, procRemove, encode(t, &nfsv3.Remove3args{Object: in(root, "g")})))
-	}
-	send("sent again when the replies of before the upgrade are gone", true)
-	remove()
+
 	var ages Ages
 	age := func(from, to int64) {
 		t.Helper()

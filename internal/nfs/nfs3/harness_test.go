@@ -13,6 +13,7 @@ import (
 	"holdfast/internal/storage/store"
 	"holdfast/internal/volume"
 	"holdfast/internal/wire/rpc"
+	"holdfast/internal/wire/rpc/rpctest"
 	"holdfast/internal/wire/xdr"
 )
 
@@ -40,19 +41,13 @@ type server struct {
 // /ro read-only, /squashed with all callers mapped to user 99, and /hidden to nobody.
 func newServer(t testing.TB) *server {
 	t.Helper()
-	return newServerAt(t, clusterversion.Newest)
-}
-
-// newServerAt is newServer for a cluster version.
-func newServerAt(t testing.TB, version uint32) *server {
-	t.Helper()
 	s := &server{
 		t: t, store: store.NewMem(), now: 1_700_000_000_000_000_000,
 		client: netip.MustParseAddrPort("10.0.0.1:700"),
 		auth:   rpc.Auth{Flavor: rpc.AuthSys},
 	}
 	s.open()
-	s.apply(&volume.Entry{Kind: volume.EntryVersion, Payload: volume.VersionPayload(version, volume.Secret{1})})
+	s.apply(&volume.Entry{Kind: volume.EntryVersion, Payload: volume.VersionPayload(clusterversion.Newest, volume.Secret{1})})
 	var specs []volume.ExportSpec
 	for _, path := range []string{"/data", "/other", "/ro", "/squashed", "/hidden"} {
 		specs = append(specs, volume.ExportSpec{Path: path, Mode: 0o777})
@@ -80,7 +75,7 @@ func (s *server) open() {
 
 func (s *server) apply(e *volume.Entry) []byte {
 	s.t.Helper()
-	s.index++
+	s.index = s.v.Applied() + 1
 	s.now += 1_000_000
 	e.Time = s.now
 	b := e.Encode()
@@ -121,11 +116,8 @@ func (s *server) record(xid, proc uint32, args []byte) []byte {
 // the reply record.
 func (s *server) send(record []byte) []byte {
 	s.t.Helper()
-	entry := volume.Entry{Kind: volume.EntryCall, Client: s.client, Rules: s.rules, Full: s.full, Payload: record}
-	var req volume.Request
-	if err := entry.Request(0, &req); err != nil {
-		s.t.Fatal(err)
-	}
+	entry := volume.Entry{Kind: volume.EntryCall, Client: s.client, Rules: s.rules, Full: s.full, Call: rpctest.MustParse(record)}
+	req := entry.Request(0)
 	if s.p.Mutates(&req) {
 		return s.apply(&entry)
 	}

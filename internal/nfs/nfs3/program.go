@@ -5,7 +5,6 @@ import (
 	"errors"
 	"sync"
 
-	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/volume"
 	"holdfast/internal/wire/rpc"
 	"holdfast/internal/wire/xdr"
@@ -147,7 +146,7 @@ func (p *Program) Execute(tx *volume.Tx, req *volume.Request, reply *xdr.Encoder
 // Once lets run execute a call that changes something and append its results to reply, unless that
 // was done before: then it is the recorded results that are appended. Package nlm needs it, too.
 func (p *Program) Once(tx *volume.Tx, req *volume.Request, reply *xdr.Encoder, run func() rpc.AcceptStat) rpc.AcceptStat {
-	key, recorded, ok := p.drc.find(tx, req)
+	key, recorded, ok := p.drc.find(req)
 	if ok {
 		reply.Raw(recorded)
 		return rpc.Success
@@ -182,7 +181,7 @@ var errNoCommand = errors.New("nfs3: not a command of this program")
 
 // Command implements volume.Program.
 func (p *Program) Command(tx *volume.Tx, payload []byte) error {
-	if tx.Version() < clusterversion.TimedReplies || len(payload) != 8 {
+	if len(payload) != 8 {
 		return errNoCommand
 	}
 	p.drc.expire(tx, binary.BigEndian.Uint64(payload))
@@ -191,9 +190,6 @@ func (p *Program) Command(tx *volume.Tx, payload []byte) error {
 
 // Load implements volume.Program.
 func (p *Program) Load(tx *volume.Tx) error { return p.drc.load(tx) }
-
-// Restored implements volume.Restorable: what a client sends again now may have been undone since.
-func (p *Program) Restored(tx *volume.Tx, _ uint64) { p.drc.clear(tx) }
 
 // InUse implements volume.Program. Version 3 has no open files.
 func (p *Program) InUse(volume.Ino) bool { return false }

@@ -37,9 +37,6 @@ type args struct {
 	exchange exchangeArgs
 	create   createSessionArgs
 	stateids []state.StateID
-	// longBitmap: a bitmap4 had more words than releases from before clusterversion.LongBitmaps
-	// take.
-	longBitmap bool
 }
 
 // fattr is a fattr4 (RFC 8881 section 3.3.10) whose values have not been looked at.
@@ -49,7 +46,7 @@ type fattr struct {
 }
 
 func (a *args) decodeFattr(d *xdr.Decoder) fattr {
-	return fattr{mask: a.decodeBitmap(d), vals: d.Opaque(maxAttrBytes)}
+	return fattr{mask: decodeBitmap(d), vals: d.Opaque(maxAttrBytes)}
 }
 
 func decodeStateid(d *xdr.Decoder) state.StateID {
@@ -73,7 +70,7 @@ func decodeStateidOnly(a *args, d *xdr.Decoder)  { a.stateid = decodeStateid(d) 
 func decodeSessionOnly(a *args, d *xdr.Decoder)  { a.session = decodeSessionID(d) }
 func decodeFlagOnly(a *args, d *xdr.Decoder)     { a.flag = d.Bool() }
 func decodeAttrsOnly(a *args, d *xdr.Decoder)    { a.attrs = a.decodeFattr(d) }
-func decodeBitsOnly(a *args, d *xdr.Decoder)     { a.bits = a.decodeBitmap(d) }
+func decodeBitsOnly(a *args, d *xdr.Decoder)     { a.bits = decodeBitmap(d) }
 func decodePutFH(a *args, d *xdr.Decoder)        { a.fh = d.Opaque(maxHandleBytes) }
 
 func decodeRead(a *args, d *xdr.Decoder) {
@@ -96,7 +93,7 @@ func decodeReaddir(a *args, d *xdr.Decoder) {
 	a.length = d.Uint64()
 	a.verifier = d.Fixed(8)
 	a.dirCount, a.count = d.Uint32(), d.Uint32()
-	a.bits = a.decodeBitmap(d)
+	a.bits = decodeBitmap(d)
 }
 
 func decodeRename(a *args, d *xdr.Decoder) {
@@ -149,7 +146,7 @@ func decodeSeek(a *args, d *xdr.Decoder) {
 
 func decodeIOAdvise(a *args, d *xdr.Decoder) {
 	decodeIO(a, d)
-	a.bits = a.decodeBitmap(d)
+	a.bits = decodeBitmap(d)
 }
 
 func decodeSecinfoNoName(a *args, d *xdr.Decoder) {
@@ -167,11 +164,11 @@ func decodeTestStateid(a *args, d *xdr.Decoder) {
 
 func decodeGetDirDelegation(a *args, d *xdr.Decoder) {
 	a.flag = d.Bool()
-	a.decodeBitmap(d)
+	decodeBitmap(d)
 	for range 2 {
 		d.Int64()
 		d.Uint32()
 	}
-	a.decodeBitmap(d)
-	a.decodeBitmap(d)
+	decodeBitmap(d)
+	decodeBitmap(d)
 }

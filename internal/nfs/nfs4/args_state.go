@@ -191,11 +191,11 @@ func decodeExchangeID(a *args, d *xdr.Decoder) {
 	switch x.protect {
 	case protectNone:
 	case protectMachCred:
-		a.decodeBitmap(d)
-		a.decodeBitmap(d)
+		decodeBitmap(d)
+		decodeBitmap(d)
 	case protectSSV:
-		a.decodeBitmap(d)
-		a.decodeBitmap(d)
+		decodeBitmap(d)
+		decodeBitmap(d)
 		for range 2 {
 			for range d.Count(maxOIDs, 4) {
 				d.Opaque(maxOpaqueBytes)

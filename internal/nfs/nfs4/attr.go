@@ -1,7 +1,5 @@
 package nfs4
 
-import "holdfast/internal/base/clusterversion"
-
 // Attribute numbers (RFC 8881 section 5.6 and 5.7, RFC 7862 section 12.2, RFC 8275 section 4,
 // RFC 8276 section 8.3, RFC 9754 section 3).
 const (
@@ -65,10 +63,8 @@ const (
 const (
 	fhPersistent           = 0 // fh_expire_type FH4_PERSISTENT
 	charsetContainsNonUTF8 = 1 // FSCHARSET_CAP4_CONTAINS_NON_UTF8
-	// NFS4_CHANGE_TYPE_IS_MONOTONIC_INCR is true of exports, too, and not said from
-	// clusterversion.UndefinedChange on: Linux then takes the reply to a GETATTR that was executed
-	// before a direct WRITE for newer than that, and shows a size from before it.
-	changeMonotonic = 0
+	// NFS4_CHANGE_TYPE_IS_MONOTONIC_INCR would be true, but Linux would then treat the reply to a
+	// GETATTR that ran before a direct WRITE as the newer one, and show a stale size.
 	changeUndefined = 4 // NFS4_CHANGE_TYPE_IS_UNDEFINED
 )
 
@@ -97,20 +93,17 @@ var (
 	attrsFromEntry = bitmapOf(attrType, attrFileID, attrMountedOnFileID, attrRdattrError)
 )
 
-// supported returns supported_attrs of a minor version, at a cluster version.
-func supported(minor, version uint32) bitmap {
-	switch {
-	case minor < 2:
+// supported returns the supported_attrs of a minor version.
+func supported(minor uint32) bitmap {
+	if minor < 2 {
 		return attrsSupported41
-	case version < clusterversion.Xattrs || version < clusterversion.OpenArguments:
-		return attrsSupported42.without(bitmapOf(attrXattrSupport, attrOpenArguments))
 	}
 	return attrsSupported42
 }
 
 // supported returns the attributes that the compound may ask for.
-func (c *compound) supported() bitmap { return supported(c.minor, c.tx.Version()) }
+func (c *compound) supported() bitmap { return supported(c.minor) }
 
 // exclcreat returns suppattr_exclcreat (RFC 8881 section 5.8.1.14): everything that can be set at
 // creation, as no attribute is needed to keep the verifier.
-func exclcreat(minor, version uint32) bitmap { return attrsCreatable.and(supported(minor, version)) }
+func exclcreat(minor uint32) bitmap { return attrsCreatable.and(supported(minor)) }

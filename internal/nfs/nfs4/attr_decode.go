@@ -6,7 +6,6 @@ import (
 	"strconv"
 	"time"
 
-	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/volume"
 	"holdfast/internal/wire/xdr"
 )
@@ -14,7 +13,6 @@ import (
 // setAttrs is a decoded fattr4 of SETATTR, CREATE or OPEN. The volume.SetAttr that into fills
 // points into it.
 type setAttrs struct {
-	errata       bool // see clusterversion.Errata
 	mask         bitmap
 	mode         uint32
 	modeMask     uint32 // of mode_set_masked; otherwise all bits
@@ -23,15 +21,14 @@ type setAttrs struct {
 	atime, mtime int64
 	atimeNow     bool
 	mtimeNow     bool
-	wide         bool // times out of range are not refused
 }
 
 // decode reads f, which may hold the attributes of allowed and no others: NFS4ERR_ATTRNOTSUPP for
 // what this minor version does not have, NFS4ERR_INVAL for what cannot be set (RFC 8881 section
 // 18.30.3).
-func (s *setAttrs) decode(f fattr, minor uint32, allowed bitmap, version uint32) status {
-	*s = setAttrs{mask: f.mask, modeMask: 0o7777, wide: version >= clusterversion.WideTimes, errata: version >= clusterversion.Errata}
-	if !f.mask.without(supported(minor, version)).empty() {
+func (s *setAttrs) decode(f fattr, minor uint32, allowed bitmap) status {
+	*s = setAttrs{mask: f.mask, modeMask: 0o7777}
+	if !f.mask.without(supported(minor)).empty() {
 		return errAttrNotSupp
 	}
 	if !f.mask.without(allowed).empty() {
@@ -81,9 +78,9 @@ func (s *setAttrs) decodeOne(d *xdr.Decoder, attr uint) (st status) {
 		}
 		return checkMode(mode)
 	case attrOwner:
-		s.uid, st = decodeID(d, s.errata)
+		s.uid, st = decodeID(d)
 	case attrOwnerGroup:
-		s.gid, st = decodeID(d, s.errata)
+		s.gid, st = decodeID(d)
 	case attrTimeAccessSet:
 		s.atime, s.atimeNow, st = s.decodeTime(d)
 	case attrTimeModifySet:
@@ -133,12 +130,12 @@ const maxOwnerBytes = 1024
 
 // decodeID reads an owner: a decimal number, alone or before an '@' (RFC 8881 section 5.9). We map
 // no names: AUTH_SYS carries numbers, and clients send them as such.
-func decodeID(d *xdr.Decoder, errata bool) (uint32, status) {
+func decodeID(d *xdr.Decoder) (uint32, status) {
 	b := d.Opaque(maxOwnerBytes)
 	if d.Err() != nil {
 		return 0, errBadXDR
 	}
-	if len(b) == 0 && errata {
+	if len(b) == 0 {
 		return 0, volume.ErrInval
 	}
 	if i := bytes.IndexByte(b, '@'); i >= 0 {
@@ -169,7 +166,7 @@ func (s *setAttrs) decodeTime(d *xdr.Decoder) (ns int64, now bool, st status) {
 	}
 	sec, nsec := d.Int64(), d.Uint32()
 	const limit = math.MaxInt64/int64(time.Second) - 1
-	if nsec >= uint32(time.Second) || !s.wide && (sec > limit || sec < -limit) {
+	if nsec >= uint32(time.Second) {
 		return 0, false, volume.ErrInval
 	}
 	sec = min(max(sec, -limit), limit)

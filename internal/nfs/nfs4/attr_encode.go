@@ -4,7 +4,6 @@ import (
 	"strconv"
 	"time"
 
-	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/nfs/nfs4/state"
 	"holdfast/internal/volume"
 	"holdfast/internal/wire/xdr"
@@ -80,7 +79,7 @@ func (c *compound) encodeServerAttr(e *xdr.Encoder, attr uint, o *object) bool {
 	case attrSupportedAttrs:
 		c.supported().encode(e)
 	case attrSuppattrExclcreat:
-		exclcreat(c.minor, c.tx.Version()).encode(e)
+		exclcreat(c.minor).encode(e)
 	case attrFHExpireType:
 		e.Uint32(fhPersistent)
 	case attrLinkSupport, attrSymlinkSupport, attrUniqueHandles, attrCanSetTime, attrCasePreserving, attrChownRestricted, attrHomogeneous, attrNoTrunc:
@@ -92,7 +91,7 @@ func (c *compound) encodeServerAttr(e *xdr.Encoder, attr uint, o *object) bool {
 	case attrOpenArguments:
 		encodeOpenArguments(e)
 	case attrLeaseTime:
-		e.Uint32(uint32(c.toldLease() / time.Second))
+		e.Uint32(uint32(c.p.leaseOf(c.client) / time.Second))
 	case attrRdattrError:
 		e.Uint32(uint32(statusOK))
 	case attrACLSupport, attrFSLayoutTypes: // no ACL type; an empty list
@@ -100,7 +99,7 @@ func (c *compound) encodeServerAttr(e *xdr.Encoder, attr uint, o *object) bool {
 	case attrFilehandle:
 		c.putHandle(e, o.fh)
 	case attrFSID:
-		e.Uint64(uint64(c.p.cfg.Volume))
+		e.Uint64(uint64(c.tx.Volume().ID()))
 		e.Uint64(uint64(o.fh.h.Export))
 	case attrMaxFileSize:
 		e.Uint64(c.tx.MaxFile())
@@ -182,11 +181,7 @@ func (c *compound) encodeInodeAttr(e *xdr.Encoder, attr uint, o *object) {
 	case attrTimeModify:
 		encodeTime(e, n.Mtime)
 	case attrChangeAttrType:
-		if c.tx.Version() >= clusterversion.UndefinedChange {
-			e.Uint32(changeUndefined)
-		} else {
-			e.Uint32(changeMonotonic)
-		}
+		e.Uint32(changeUndefined)
 	}
 }
 

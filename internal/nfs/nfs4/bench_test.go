@@ -8,6 +8,7 @@ import (
 
 	"holdfast/internal/volume"
 	"holdfast/internal/wire/rpc"
+	"holdfast/internal/wire/rpc/rpctest"
 	"holdfast/internal/wire/xdr"
 )
 
@@ -77,7 +78,7 @@ func BenchmarkWrite4K(b *testing.B) {
 		return []nfsv4.NfsArgop4{putfh(fh), write(nfsv4.Stateid4{}, 0, string(make([]byte, 4096))), getattr(attrChange, attrSize, attrTimeMetadata, attrTimeModify)}
 	})
 	seqAt := len(encodeCompound(b, 2, nil)) + 4 + 16 // operation number, session id
-	e := volume.Entry{Kind: volume.EntryCall, Client: testClient, Rules: c.rules, Time: c.now, Payload: c.record(1, req.Call.Args)}
+	e := volume.Entry{Kind: volume.EntryCall, Client: testClient, Rules: c.rules, Time: c.now, Call: rpctest.MustParse(c.record(1, req.Call.Args))}
 	entry := e.Encode()
 	args := entry[len(entry)-len(req.Call.Args):]
 	index := c.v.Applied()

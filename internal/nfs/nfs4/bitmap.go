@@ -52,14 +52,10 @@ func (b bitmap) each(fn func(attr uint) bool) {
 	}
 }
 
-// oldBitmapWords is how long a bitmap4 may be before clusterversion.LongBitmaps.
-const oldBitmapWords = 8
-
 // decodeBitmap reads a bitmap4 of any length that the request holds.
-func (a *args) decodeBitmap(d *xdr.Decoder) bitmap {
+func decodeBitmap(d *xdr.Decoder) bitmap {
 	var b bitmap
 	words := d.Count(math.MaxUint32, 4)
-	a.longBitmap = a.longBitmap || words > oldBitmapWords
 	for i := range words {
 		word := d.Uint32()
 		if i < len(b) {

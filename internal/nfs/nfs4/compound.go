@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"sync"
 
-	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/nfs/nfs4/state"
 	"holdfast/internal/volume"
 	"holdfast/internal/wire/rpc"
@@ -119,16 +118,6 @@ func UnservedMinor(c *rpc.Call) (minor uint32, unserved bool) {
 	return h.minor, ok && !servedMinor(h.minor)
 }
 
-// Mounts reports whether a request is the EXCHANGE_ID with which a mount begins.
-func Mounts(req *volume.Request) bool {
-	if req.Call.Prog != progNFS || req.Call.Vers != versNFS {
-		return false
-	}
-	op := firstOpOf(req)
-	defer op.free()
-	return op.found && op.op == opnumExchangeID
-}
-
 // run executes the compound and appends COMPOUND4res (RFC 8881 section 16.2.2).
 func (c *compound) run() rpc.AcceptStat {
 	h, ok := decodeHeader(&c.d)
@@ -195,9 +184,6 @@ func (c *compound) runOp(i uint32) status {
 		return c.result(opnumIllegal, errBadXDR)
 	}
 	info := opOf(op, c.minor)
-	if op >= opnumGetXattr && c.tx.Version() < clusterversion.Xattrs {
-		info = &illegalOp
-	}
 	if info == &illegalOp {
 		op = opnumIllegal
 	}
@@ -224,9 +210,8 @@ func (c *compound) runOp(i uint32) status {
 }
 
 func (c *compound) execute(info *opInfo) status {
-	c.a.longBitmap = false
 	info.decode(&c.a, &c.d)
-	if c.d.Err() != nil || c.a.longBitmap && c.tx.Version() < clusterversion.LongBitmaps {
+	if c.d.Err() != nil {
 		return errBadXDR
 	}
 	if c.cur.ended != statusOK && info.flags&opLetsGo == 0 {
@@ -309,9 +294,6 @@ func (c *compound) checkIO(n *volume.Inode, sid state.StateID, access uint32) st
 	}
 	if st != statusOK {
 		return st
-	}
-	if !sid.Special() && c.tx.Version() < clusterversion.CheckedUsers {
-		return statusOK
 	}
 	return c.tx.MayOpen(c.cred(c.cur.rule), n, access&state.AccessRead != 0, access&state.AccessWrite != 0)
 }

@@ -29,11 +29,11 @@ type Conflict struct {
 
 // Conflict returns what is in the way of a request that mutates; nil if nothing is. p is the
 // program that it is for.
-func (f *Front) Conflict(req *volume.Request, p volume.Changer) *Conflict {
+func (f *Front) Conflict(req *volume.Request, sum *Summary, p volume.Changer) *Conflict {
 	if !f.p.delegated.Load() {
 		return nil
 	}
-	c := Conflict{f: f, client: f.asking(req)}
+	c := Conflict{f: f, client: sum.client()}
 	var asked []volume.Ino
 	f.v.View(func(tx *volume.Tx) {
 		p.Changes(tx, req, func(n *volume.Inode) {

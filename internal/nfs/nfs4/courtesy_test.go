@@ -7,7 +7,6 @@ import (
 
 	"github.com/buildbarn/go-xdr/pkg/protocols/nfsv4"
 
-	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/nfs/nfs4/state"
 	"holdfast/internal/volume"
 	"holdfast/internal/wire/nfsstatus"
@@ -30,7 +29,6 @@ type silentHolder struct {
 
 func newSilentHolder(t *testing.T) *silentHolder {
 	s := newFrontServer(t)
-	s.apply(&volume.Entry{Kind: volume.EntryVersion, Payload: volume.VersionPayload(clusterversion.Courtesy, volume.Secret{})})
 	h := &silentHolder{frontServer: s, conn: newFakeConn(t)}
 	h.silent, h.other = s.session(h.conn, "silent"), s.session(h.conn, "other")
 	h.fh = h.silent.create("f", "content")
@@ -60,7 +58,7 @@ func (h *silentHolder) pass(d time.Duration) {
 // isSilent reports whether the leader sends a client's reads through the log.
 func (h *silentHolder) isSilent(c *client) bool {
 	h.t.Helper()
-	return h.f.Silent(h.nextRequest(c))
+	return h.f.Silent(summarize(h.nextRequest(c)))
 }
 
 func (h *silentHolder) nextRequest(c *client) *volume.Request {
@@ -79,7 +77,8 @@ func (h *silentHolder) nextRequest(c *client) *volume.Request {
 func TestCourtesyWithRequestUnderWay(t *testing.T) {
 	h := newSilentHolder(t)
 	h.pass(time.Duration(state.DefaultCourtesy) - DefaultLease)
-	if _, done := h.f.Admit(h.conn, h.nextRequest(h.silent), false, true, h.mono); done {
+	req := h.nextRequest(h.silent)
+	if _, done := h.f.Admit(h.conn, req, summarize(req), true, h.mono); done {
 		t.Fatal("the request is not admitted")
 	}
 	if h.pass(DefaultLease); !h.isSilent(h.silent) {

@@ -4,7 +4,6 @@ import (
 	"encoding/binary"
 	"time"
 
-	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/nfs/nfs4/state"
 	"holdfast/internal/volume"
 )
@@ -90,23 +89,15 @@ const limitSize = 1
 
 // mayDelegate reports whether the client wants a delegation and can be called back.
 func (c *compound) mayDelegate(o *openArgs, writes bool) bool {
-	since, kind := uint32(clusterversion.Delegations), uint32(wantRead)
+	kind := uint32(wantRead)
 	if writes {
-		since, kind = clusterversion.WriteDelegations, wantWrite
+		kind = wantWrite
 	}
-	if c.tx.Version() < since || !c.req.Delegate || !c.callable {
+	if !c.req.Delegate || !c.callable {
 		return false
 	}
 	want := o.access & wantMask
 	return o.deny == 0 && (want == 0 || want == kind || want == wantAny) && (o.claim == claimNull || o.claim == claimFH)
-}
-
-// toldLease is the attribute lease_time.
-func (c *compound) toldLease() time.Duration {
-	if c.tx.Version() < clusterversion.Delegations {
-		return c.p.cfg.Lease
-	}
-	return c.p.leaseOf(c.client)
 }
 
 // leaseOf is the lease that a client is told of. Its locks give way to others after one and a half

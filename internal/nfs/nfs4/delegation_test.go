@@ -6,7 +6,6 @@ import (
 
 	"github.com/buildbarn/go-xdr/pkg/protocols/nfsv4"
 
-	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/nfs/nfs4/state"
 	"holdfast/internal/volume"
 )
@@ -57,26 +56,23 @@ func (c *client) reader(t *testing.T, name string) nfsv4.Stateid4 {
 
 func TestDelegationsAreGivenWhereTheyHelp(t *testing.T) {
 	for _, tc := range []struct {
-		name    string
-		version uint32
-		worth   bool
-		flags   uint32
-		access  uint32
-		want    bool
+		name   string
+		worth  bool
+		flags  uint32
+		access uint32
+		want   bool
 	}{
-		{"opened again", clusterversion.Newest, true, 0, 1, true},
-		{"asked for", clusterversion.Newest, true, 0, 1 | wantRead, true},
-		{"opened once", clusterversion.Newest, false, 0, 1, false},
-		{"not wanted", clusterversion.Newest, true, 0, 1 | wantNoDeleg, false},
-		{"for writing", clusterversion.Newest, true, 0, 3, true},
-		{"for writing, asked for", clusterversion.Newest, true, 0, 2 | wantWrite, true},
-		{"for writing, and asked for the other kind", clusterversion.Newest, true, 0, 3 | wantRead, false},
-		{"for writing, by a release that has none", clusterversion.WriteDelegations - 1, true, 0, 3, false},
-		{"no way to call back", clusterversion.Newest, true, state.StatusCBPathDown, 1, false},
-		{"by a release that has none", clusterversion.Delegations - 1, true, 0, 1, false},
+		{"opened again", true, 0, 1, true},
+		{"asked for", true, 0, 1 | wantRead, true},
+		{"opened once", false, 0, 1, false},
+		{"not wanted", true, 0, 1 | wantNoDeleg, false},
+		{"for writing", true, 0, 3, true},
+		{"for writing, asked for", true, 0, 2 | wantWrite, true},
+		{"for writing, and asked for the other kind", true, 0, 3 | wantRead, false},
+		{"no way to call back", true, state.StatusCBPathDown, 1, false},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			s := newServerAt(t, tc.version)
+			s := newServer(t)
 			c := s.newClient("a")
 			c.create("f", "content")
 			s.delegate, s.flags = tc.worth, tc.flags
@@ -330,7 +326,8 @@ func TestConflict(t *testing.T) {
 		t.Helper()
 		seq := c.sequence()
 		c.seq--
-		return s.f.Conflict(s.request(append([]nfsv4.NfsArgop4{seq}, ops...)...), s.p)
+		req := s.request(append([]nfsv4.NfsArgop4{seq}, ops...)...)
+		return s.f.Conflict(req, summarize(req), s.p)
 	}
 	if conflict(b, putfh(dir), remove("f")) != nil {
 		t.Error("something is in the way without a delegation")
@@ -388,7 +385,7 @@ func TestWorthwhile(t *testing.T) {
 		c.seq--
 		req := s.request(append([]nfsv4.NfsArgop4{seq}, ops...)...)
 		s.p.Mutates(req)
-		return s.f.Worthwhile(req, s.mono)
+		return s.f.Worthwhile(summarize(req), s.mono)
 	}
 	name, handle := []nfsv4.NfsArgop4{putfh(dir), open("o", "f", 1, 0, noCreate())}, []nfsv4.NfsArgop4{putfh(fh), byHandle}
 	if worth(name...) || worth(handle...) {

@@ -6,8 +6,6 @@ import (
 	"os"
 	"strings"
 	"testing"
-
-	"holdfast/internal/base/clusterversion"
 )
 
 var update = flag.Bool("update", false, "write the tables in docs/protocol.md anew")
@@ -77,7 +75,7 @@ func attributesTable() string {
 		b += fmt.Sprintf("| %d | %s |", number, name)
 		for _, minor := range []uint32{1, 2} {
 			var can []string
-			if attr := uint(number); supported(minor, clusterversion.Newest).has(attr) {
+			if attr := uint(number); supported(minor).has(attr) {
 				if !attrsWriteOnly.has(attr) {
 					can = append(can, "read")
 				}

@@ -7,7 +7,6 @@ import (
 	"sync"
 	"sync/atomic"
 
-	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/nfs/nfs4/state"
 	"holdfast/internal/volume"
@@ -84,7 +83,7 @@ func (s *frontSession) fits(op *firstOp, argBytes int) status {
 	case argBytes > int(s.fore.MaxRequest):
 		return errReqTooBig
 	}
-	switch limit, cache := op.a.seq.replyLimit(&s.fore); {
+	switch limit, cache := op.seq.replyLimit(&s.fore); {
 	case sequenceResultBytes+len(op.tag) <= limit:
 		return statusOK
 	case cache:
@@ -136,50 +135,6 @@ func NewFront(p *Program, v *volume.Volume, nowNS int64) *Front {
 	return f
 }
 
-// firstOp is the operation that decides what the front does with a compound. It is large and looked
-// at for every request, so it comes from a pool.
-type firstOp struct {
-	dec   xdr.Decoder
-	tag   []byte
-	op    uint32
-	ops   uint32 // that the compound has
-	a     args
-	found bool
-}
-
-var firstOps = sync.Pool{New: func() any { return new(firstOp) }}
-
-// firstOpOf decodes the first operation of a compound. Whatever is wrong with the request is
-// Execute's to answer: then it finds nothing. The caller frees the result.
-func firstOpOf(req *volume.Request) *firstOp {
-	f := firstOps.Get().(*firstOp)
-	f.found = false
-	if req.Call.Proc != procCompound {
-		return f
-	}
-	d := &f.dec
-	d.Reset(req.Call.Args)
-	h, ok := decodeHeader(d)
-	if !ok || !servedMinor(h.minor) || h.ops == 0 {
-		return f
-	}
-	f.tag, f.ops, f.op = h.tag, h.ops, d.Uint32()
-	switch f.op {
-	case opnumSequence, opnumBindConn, opnumExchangeID, opnumCreateSession, opnumDestroySession:
-		opTable[f.op].decode(&f.a, d)
-	default:
-		return f
-	}
-	f.found = d.Err() == nil
-	return f
-}
-
-// free gives f back. Nothing of it points into the request any more.
-func (f *firstOp) free() {
-	*f = firstOp{}
-	firstOps.Put(f)
-}
-
 // slotRecorder reads the replicated slots under the volume's lock.
 type slotRecorder struct{ f *Front }
 
@@ -188,19 +143,15 @@ func (r slotRecorder) Slot(id state.SessionID, slot uint32) (info state.SlotInfo
 	return info, st
 }
 
-// Admit decides whether a request from conn may be executed (mutates false) or proposed (true),
+// Admit decides whether a request from conn may be executed or proposed,
 // renews the client's lease and binds connections to sessions. When done is true, reply is the
 // whole RPC record to answer with and nothing may be executed. logged tells that the request goes
 // through the log, as those that mutate do, and all those for which Silent is true.
-func (f *Front) Admit(conn BackChannel, req *volume.Request, mutates, logged bool, nowNS int64) (reply []byte, done bool) {
-	op := firstOpOf(req)
-	defer op.free()
-	if !op.found {
-		return nil, false
-	}
+func (f *Front) Admit(conn BackChannel, req *volume.Request, sum *Summary, logged bool, nowNS int64) (reply []byte, done bool) {
+	op := &sum.first
 	switch op.op {
 	case opnumSequence:
-		s := &op.a.seq
+		s := &op.seq
 		if known := f.session(s.session, nowNS); known != nil {
 			known.users.add(req.Client)
 			if st := known.fits(op, len(req.Call.Args)); st != statusOK {
@@ -208,35 +159,35 @@ func (f *Front) Admit(conn BackChannel, req *volume.Request, mutates, logged boo
 			}
 		}
 		args := state.SequenceArgs{Session: s.session, Slot: s.slot, Highest: s.highest, Seq: s.seqid}
-		if st := f.leases.Admit(slotRecorder{f}, args, nowNS, mutates, logged); st != statusOK {
+		if st := f.leases.Admit(slotRecorder{f}, args, nowNS, sum.Mutates, logged); st != statusOK {
 			if _, gone := (slotRecorder{f}).Slot(s.session, s.slot); gone == state.ErrBadSession {
 				st = gone // whatever its slots were like: only this has the client make a new one
 			}
 			return firstOpError(req, op, st), true
 		}
 	case opnumBindConn:
-		known := f.session(op.a.session, nowNS)
+		known := f.session(op.session, nowNS)
 		if known == nil {
 			break
 		}
-		if known.users.add(req.Client); op.a.count != bindFore {
-			f.leases.Bind(op.a.session, conn, nowNS)
-			f.noteAbsent(op.a.session.Client(), false)
-			f.reached(op.a.session.Client())
+		if known.users.add(req.Client); op.channels != bindFore {
+			f.leases.Bind(op.session, conn, nowNS)
+			f.noteAbsent(op.session.Client(), false)
+			f.reached(op.session.Client())
 		}
 	case opnumDestroySession:
-		if known := f.session(op.a.session, nowNS); known != nil && op.ops == 1 && !known.users.has(req.Client) {
+		if known := f.session(op.session, nowNS); known != nil && op.ops == 1 && !known.users.has(req.Client) {
 			return firstOpError(req, op, errConnNotBound), true
 		}
 	case opnumExchangeID:
-		if x := &op.a.exchange; x.flags&exchangeUpdateConfirmed == 0 && f.taken(string(x.owner), state.Machine{Verifier: x.verifier, Addr: req.Client.String()}, req.Time, nowNS) {
+		if x := &op.exchange; x.flags&exchangeUpdateConfirmed == 0 && f.taken(string(x.owner), state.Machine{Verifier: x.verifier, Addr: req.Client.String()}, req.Time, nowNS) {
 			return firstOpError(req, op, errDelay), true
 		}
 	case opnumCreateSession:
-		if f.takes(state.ClientID(op.a.clientID), req.Time, nowNS) {
+		if f.takes(op.client, req.Time, nowNS) {
 			return firstOpError(req, op, errDelay), true
 		}
-		if st := f.creatingSession(conn, req.Client, state.ClientID(op.a.clientID), nowNS); st != statusOK {
+		if st := f.creatingSession(conn, req.Client, op.client, nowNS); st != statusOK {
 			return firstOpError(req, op, st), true
 		}
 	}
@@ -245,13 +196,8 @@ func (f *Front) Admit(conn BackChannel, req *volume.Request, mutates, logged boo
 
 // Silent reports whether a request is one of a courtesy client, which has been silent for longer
 // than its lease. It must go through the log whatever it is, as that is what ends the courtesy.
-func (f *Front) Silent(req *volume.Request) bool {
-	if !f.leases.AnySilent() {
-		return false
-	}
-	op := firstOpOf(req)
-	defer op.free()
-	return op.found && op.op == opnumSequence && f.leases.Silent(op.a.seq.session)
+func (f *Front) Silent(sum *Summary) bool {
+	return sum.first.op == opnumSequence && f.leases.AnySilent() && f.leases.Silent(sum.first.seq.session)
 }
 
 // creatingSession remembers the connection of a CREATE_SESSION and renews the client's lease. If
@@ -329,19 +275,18 @@ func firstOpError(req *volume.Request, op *firstOp, st status) []byte {
 // 18.46.3); it belongs into Request.SeqFlags. A back channel that a failover cut off is "down",
 // never "faulty": a client binds a new connection for the one and throws its session away for the
 // other.
-func (f *Front) SeqFlags(req *volume.Request) uint32 {
-	op := firstOpOf(req)
-	defer op.free()
-	if !op.found || op.op != opnumSequence {
+func (f *Front) SeqFlags(sum *Summary) uint32 {
+	op := &sum.first
+	if op.op != opnumSequence {
 		return 0
 	}
 	f.mu.Lock()
-	s := f.sessions[op.a.seq.session]
+	s := f.sessions[op.seq.session]
 	f.mu.Unlock()
 	if s == nil {
 		return 0
 	}
-	return f.leases.StatusFlags(op.a.seq.session, s.wantsBack)
+	return f.leases.StatusFlags(op.seq.session, s.wantsBack)
 }
 
 // Expired returns the payloads of the commands (Program.Command) to propose for clients whose lease
@@ -353,7 +298,7 @@ func (f *Front) Expired(nowNS int64) [][]byte {
 	f.bindCreated(nowNS)
 	var out [][]byte
 	f.v.View(func(tx *volume.Tx) {
-		for _, end := range f.leases.Expired(f.p.tables, nowNS, tx.Version() >= clusterversion.Courtesy) {
+		for _, end := range f.leases.Expired(f.p.tables, nowNS) {
 			kind := byte(commandExpire)
 			if end.Lapse {
 				kind = commandLapse
@@ -365,7 +310,7 @@ func (f *Front) Expired(nowNS int64) [][]byte {
 		defer f.mu.Unlock()
 		out = append(out, f.lookAtTurns(nowNS)...)
 		out = append(out, f.overdue(nowNS)...)
-		if command := f.called(); command != nil && tx.Version() >= clusterversion.CallbackNumbers {
+		if command := f.called(); command != nil {
 			out = append(out, command)
 		}
 		for id := range f.sessions {

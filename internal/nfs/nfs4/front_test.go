@@ -12,7 +12,6 @@ import (
 
 	"github.com/buildbarn/go-xdr/pkg/protocols/nfsv4"
 
-	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/nfs/nfs4/state"
 	"holdfast/internal/volume"
 	"holdfast/internal/wire/rpc"
@@ -102,14 +101,14 @@ func newFrontServer(t *testing.T) *frontServer {
 func (s *frontServer) through(conn BackChannel, ops ...nfsv4.NfsArgop4) *nfsv4.Compound4res {
 	s.t.Helper()
 	req := s.request(ops...)
-	if reply, done := s.f.Admit(conn, req, s.p.Mutates(req), s.p.Mutates(req), s.mono); done {
+	if reply, done := s.f.Admit(conn, req, summarize(req), s.p.Mutates(req), s.mono); done {
 		_, results, err := rpc.ParseReply(reply)
 		if err != nil {
 			s.t.Fatal(err)
 		}
 		return s.decode(results)
 	}
-	s.flags = s.f.SeqFlags(req)
+	s.flags = s.f.SeqFlags(summarize(req))
 	return s.decode(s.raw(req.Call.Args))
 }
 
@@ -186,8 +185,7 @@ func TestFrontBindsConnections(t *testing.T) {
 }
 
 func TestFrontExpiresClients(t *testing.T) {
-	old := newServerAt(t, clusterversion.Courtesy-1)
-	s := &frontServer{server: old, f: NewFront(old.p, old.v, 0)}
+	s := newFrontServer(t)
 	conn := newFakeConn(t)
 	idle, busy := s.session(conn, "idle"), s.session(conn, "busy")
 	step := int64(10 * time.Second)
@@ -205,10 +203,9 @@ func TestFrontExpiresClients(t *testing.T) {
 			s.apply(commandEntry(payload))
 		}
 	}
-	if len(commands) != 2 || !bytes.Equal(commands[0], commands[1]) || !bytes.Equal(commands[0], ExpireCommand(state.ClientID(idle.id))) {
+	if len(commands) != 2 || !bytes.Equal(commands[0], commands[1]) || !bytes.Equal(commands[0], clientCommand(commandLapse, state.ClientID(idle.id))) {
 		t.Fatalf("commands %x, want the one for client %x twice", commands, idle.id)
 	}
-	s.want(errBadSession, 0, s.through(conn, idle.sequence(), putrootfh()))
 	s.want(statusOK, 0, s.through(conn, busy.sequence(), putrootfh()))
 }
 

@@ -11,6 +11,7 @@ import (
 
 	"holdfast/internal/volume"
 	"holdfast/internal/wire/rpc"
+	"holdfast/internal/wire/rpc/rpctest"
 	"holdfast/internal/wire/xdr"
 )
 
@@ -84,10 +85,10 @@ func FuzzCompound(f *testing.F) {
 				t.Fatal(err)
 			}
 			mutates := c.p.Mutates(&req)
-			if reply, done := NewFront(c.p, c.v, 0).Admit(nil, &req, mutates, mutates, 1); done && len(reply) == 0 {
+			if reply, done := NewFront(c.p, c.v, 0).Admit(nil, &req, summarize(&req), mutates, 1); done && len(reply) == 0 {
 				t.Error("the front has an empty answer")
 			}
-			c.v.View(func(tx *volume.Tx) { c.p.Warm(tx, &req) })
+			c.v.View(func(tx *volume.Tx) { c.p.Changes(tx, &req, func(*volume.Inode) {}) })
 			replies[i] = c.execute(args)
 			sums[i] = c.checksum()
 			if !mutates && sums[i] != before {
@@ -132,7 +133,7 @@ func (s *server) execute(args []byte) []byte {
 		s.t.Fatal(err)
 	}
 	if s.p.Mutates(&req) {
-		return s.apply(&volume.Entry{Kind: volume.EntryCall, Client: testClient, Rules: s.rules, Random: 42, Payload: record})
+		return s.apply(&volume.Entry{Kind: volume.EntryCall, Client: testClient, Rules: s.rules, Random: 42, Call: rpctest.MustParse(record)})
 	}
 	var e xdr.Encoder
 	s.v.Read(&req, &e)

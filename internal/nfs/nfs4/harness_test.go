@@ -13,6 +13,7 @@ import (
 	"holdfast/internal/storage/store"
 	"holdfast/internal/volume"
 	"holdfast/internal/wire/rpc"
+	"holdfast/internal/wire/rpc/rpctest"
 	"holdfast/internal/wire/xdr"
 )
 
@@ -49,23 +50,21 @@ var rootAuth = rpc.Auth{Flavor: rpc.AuthSys, Machine: "test"}
 
 // newServer has one export, /data, in which nobody is squashed.
 func newServer(t testing.TB) *server {
-	t.Helper()
-	return newServerAt(t, clusterversion.Newest)
+	return newServerWithSecret(t, volume.Secret{1})
 }
 
-// newServerAt is newServer for a cluster version.
-func newServerAt(t testing.TB, version uint32) *server {
+func newServerWithSecret(t testing.TB, secret volume.Secret) *server {
 	t.Helper()
 	s := &server{t: t, store: store.NewMem(), now: 1_700_000_000e9, auth: rootAuth}
 	s.open()
-	s.apply(&volume.Entry{Kind: volume.EntryVersion, Payload: volume.VersionPayload(version, volume.Secret{1})})
+	s.apply(&volume.Entry{Kind: volume.EntryVersion, Payload: volume.VersionPayload(clusterversion.Newest, secret)})
 	s.setExports(volume.ExportSpec{Path: testDir, Mode: 0o777})
 	return s
 }
 
 func (s *server) open() {
 	s.t.Helper()
-	s.p = New(Config{Volume: testVolume, Name: "test"})
+	s.p = New(Config{})
 	v, err := volume.Open(volume.Config{ID: testVolume, Name: "test", Store: s.store, Programs: []volume.Program{s.p}})
 	if err != nil {
 		s.t.Fatal(err)
@@ -117,10 +116,10 @@ func (s *server) raw(args []byte) []byte {
 	var reply []byte
 	mutates := s.p.Mutates(&req)
 	if s.numbers != nil {
-		s.p.NumberOwners(&req, s.numbers)
+		summarize(&req).NumberOwners(s.numbers)
 	}
 	if s.logged || mutates {
-		reply = s.apply(&volume.Entry{Kind: volume.EntryCall, Client: cmp.Or(s.from, testClient), Rules: s.rules, SeqFlags: s.flags, Full: s.full, Delegate: s.delegate, Random: cmp.Or(s.random, 42), Payload: record})
+		reply = s.apply(&volume.Entry{Kind: volume.EntryCall, Client: cmp.Or(s.from, testClient), Rules: s.rules, SeqFlags: s.flags, Full: s.full, Delegate: s.delegate, Random: cmp.Or(s.random, 42), Call: rpctest.MustParse(record)})
 	} else {
 		var e xdr.Encoder
 		s.v.Read(&req, &e)
@@ -421,4 +420,10 @@ func commandEntry(command []byte) *volume.Entry {
 	payload := binary.BigEndian.AppendUint32(nil, rpc.ProgNFS)
 	payload = binary.BigEndian.AppendUint32(payload, 4)
 	return &volume.Entry{Kind: volume.EntryCommand, Payload: append(payload, command...)}
+}
+
+func summarize(req *volume.Request) *Summary {
+	s := new(Summary)
+	s.Decode(req)
+	return s
 }

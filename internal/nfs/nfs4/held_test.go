@@ -3,7 +3,6 @@ package nfs4
 import (
 	"testing"
 
-	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/volume"
 )
 
@@ -14,18 +13,14 @@ func TestHeldFiles(t *testing.T) {
 	both := []volume.ExportSpec{{Path: testDir, Mode: 0o777}, {Path: other}}
 	for _, tc := range []struct {
 		name string
-		from uint32 // cluster version
 		end  func(s *server)
 		want status
 	}{
-		{"handles are sealed", clusterversion.V3, func(s *server) {
-			s.apply(&volume.Entry{Kind: volume.EntryVersion, Payload: volume.VersionPayload(clusterversion.KeyedHandles, volume.Secret{1})})
-		}, errStale},
-		{"the export is taken away", clusterversion.KeyedHandles, func(s *server) { s.setExports(both[1]) }, errStale},
-		{"the client has no right to it any more", clusterversion.KeyedHandles, func(s *server) { s.rules = s.rules[1:] }, volume.ErrAccess},
+		{"the export is taken away", func(s *server) { s.setExports(both[1]) }, errStale},
+		{"the client has no right to it any more", func(s *server) { s.rules = s.rules[1:] }, volume.ErrAccess},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			s := newServerAt(t, tc.from)
+			s := newServer(t)
 			s.setExports(both...)
 			a, b := s.newClient("a"), s.newClient("b")
 			fh := a.create("f", "content")

@@ -149,7 +149,7 @@ func TestListingKeepsModificationTime(t *testing.T) {
 				}
 				conn.attrs = [2]uint64{1 << 40, 99} // modified
 				s.hear = func(req *volume.Request) {
-					q := s.f.Inquire(req)
+					q := s.f.Inquire(req, summarize(req))
 					q.AskAll(t.Context())
 					if when == "after the answer" {
 						set()

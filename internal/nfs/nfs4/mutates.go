@@ -10,8 +10,9 @@ import (
 
 // walker decodes compounds without executing them.
 type walker struct {
-	d xdr.Decoder
-	a args
+	d      xdr.Decoder
+	header header
+	a      args
 }
 
 var walkerPool = sync.Pool{New: func() any { return new(walker) }}
@@ -35,6 +36,7 @@ func (w *walker) walk(req *volume.Request, fn func(op uint32, info *opInfo, a *a
 	if !ok || !servedMinor(h.minor) {
 		return
 	}
+	w.header = h
 	for i := range h.ops {
 		op := w.d.Uint32()
 		info := opOf(op, h.minor)
@@ -46,23 +48,6 @@ func (w *walker) walk(req *volume.Request, fn func(op uint32, info *opInfo, a *a
 			return
 		}
 	}
-}
-
-// Mutates reports whether the compound holds an operation that may change something and that
-// Execute may come to. It decodes with the functions that Execute uses, so a compound that it calls
-// harmless cannot reach a mutating operation; Execute fails if it ever did.
-func (p *Program) Mutates(req *volume.Request) bool {
-	w := walkerPool.Get().(*walker)
-	defer w.release()
-	mutates := false
-	w.walk(req, func(op uint32, info *opInfo, _ *args) bool {
-		mutates = info.flags&opMutates != 0
-		if mutates || purpose(op) > purpose(req.Operation) {
-			req.Operation = op
-		}
-		return !mutates
-	})
-	return mutates
 }
 
 // purpose ranks operations that only read by how much a compound is for them: clients ask for
@@ -89,32 +74,6 @@ func OperationName(op uint32) string {
 	return opTable[op].name
 }
 
-// Scope implements volume.Scoped: the exports are those of the compound's handles, unless it comes
-// to others by the pseudo file system.
-func (p *Program) Scope(req *volume.Request) (s volume.Scope, ok bool) {
-	w := walkerPool.Get().(*walker)
-	defer w.release()
-	ok = true
-	w.walk(req, func(op uint32, info *opInfo, a *args) bool {
-		if op == opnumPutFH {
-			export, is := volume.HandleExport(a.fh)
-			if !is {
-				return false // the compound ends here
-			}
-			ok = export != 0 && s.Add(export)
-		}
-		ok = ok && info.flags&opLeaves == 0
-		return ok
-	})
-	return s, ok
-}
-
-// Warm looks up what the compound will touch: the inodes of its filehandles, and the names below
-// them (volume.Warmer).
-func (p *Program) Warm(tx *volume.Tx, req *volume.Request) {
-	p.Changes(tx, req, func(*volume.Inode) {})
-}
-
 // Changes implements volume.Changer. What a client writes it has opened before, which it could not
 // while somebody had a delegation. Who has a write delegation has to return it whatever the file is
 // opened for.
@@ -130,36 +89,33 @@ func (p *Program) Changes(tx *volume.Tx, req *volume.Request, fn func(*volume.In
 	w.walk(req, func(op uint32, _ *opInfo, a *args) bool {
 		switch op {
 		case opnumPutFH:
-			cur = warmHandle(tx, a.fh)
+			cur = peekHandle(tx, a.fh)
 		case opnumSaveFH:
 			saved = cur
 		case opnumRestoreFH:
 			cur = saved
 		case opnumLookup:
-			cur = warmName(tx, cur, a.name)
+			cur = peekName(tx, cur, a.name)
 		case opnumOpen:
-			cur = warmOpen(tx, cur, &a.open)
+			cur = peekOpen(tx, cur, &a.open)
 			if a.open.access&state.AccessWrite != 0 || cur != nil && p.Written(cur.Ino) {
 				changes(cur)
 			}
 		case opnumSetattr, opnumSetXattr, opnumRemoveXattr:
 			changes(cur)
-		case opnumCreate:
-			warmName(tx, cur, a.name)
 		case opnumLink:
-			warmName(tx, cur, a.name)
 			changes(saved)
 		case opnumRemove:
-			changes(warmName(tx, cur, a.name))
+			changes(peekName(tx, cur, a.name))
 		case opnumRename:
-			changes(warmName(tx, saved, a.name))
-			changes(warmName(tx, cur, a.newName))
+			changes(peekName(tx, saved, a.name))
+			changes(peekName(tx, cur, a.newName))
 		}
 		return true
 	})
 }
 
-func warmHandle(tx *volume.Tx, b []byte) *volume.Inode {
+func peekHandle(tx *volume.Tx, b []byte) *volume.Inode {
 	h, errno := tx.Handles().Decode(b)
 	if errno != volume.OK || h.Export == 0 {
 		return nil
@@ -168,7 +124,7 @@ func warmHandle(tx *volume.Tx, b []byte) *volume.Inode {
 	return n
 }
 
-func warmName(tx *volume.Tx, dir *volume.Inode, name []byte) *volume.Inode {
+func peekName(tx *volume.Tx, dir *volume.Inode, name []byte) *volume.Inode {
 	if dir == nil || dir.Type != volume.TypeDir || checkName(name) != statusOK {
 		return nil
 	}
@@ -176,9 +132,9 @@ func warmName(tx *volume.Tx, dir *volume.Inode, name []byte) *volume.Inode {
 	return n
 }
 
-func warmOpen(tx *volume.Tx, cur *volume.Inode, o *openArgs) *volume.Inode {
+func peekOpen(tx *volume.Tx, cur *volume.Inode, o *openArgs) *volume.Inode {
 	if o.claim == claimNull {
-		return warmName(tx, cur, o.name)
+		return peekName(tx, cur, o.name)
 	}
 	return cur
 }

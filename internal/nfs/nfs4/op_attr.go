@@ -3,7 +3,6 @@ package nfs4
 import (
 	"bytes"
 
-	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/nfs/nfs4/state"
 	"holdfast/internal/volume"
 )
@@ -37,7 +36,7 @@ func opAccess(c *compound) status {
 		return st
 	}
 	means := volume.AccessSupported(n.Type)
-	if c.minor >= 2 && c.tx.Version() >= clusterversion.Xattrs {
+	if c.minor >= 2 {
 		means |= volume.AccessXattrRead | volume.AccessXattrWrite | volume.AccessXattrList
 	}
 	want &= means
@@ -77,7 +76,7 @@ func opSetattr(c *compound) status {
 	if st != statusOK {
 		return st
 	}
-	if st := c.set.decode(c.a.attrs, c.minor, attrsSettable, c.tx.Version()); st != statusOK {
+	if st := c.set.decode(c.a.attrs, c.minor, attrsSettable); st != statusOK {
 		return st
 	}
 	canWrite := false

@@ -1,9 +1,6 @@
 package nfs4
 
 import (
-	"fmt"
-
-	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/nfs/nfs4/state"
 )
 
@@ -34,16 +31,13 @@ const (
 // own. Clients take two servers of one owner for one, and would have one copy a file that lies on
 // the other; so names that administrators choose do not do.
 func (c *compound) serverOwner() string {
-	if identity, ok := c.tx.Handles().Identity(); ok {
-		return "holdfast/" + identity
-	}
-	return fmt.Sprintf("holdfast/%s/%d", c.p.cfg.Name, c.p.cfg.Volume)
+	return "holdfast/" + c.tx.Handles().Identity()
 }
 
 // opExchangeID is EXCHANGE_ID (RFC 8881 section 18.35).
 func opExchangeID(c *compound) status {
 	x := &c.a.exchange
-	if x.flags&^uint32(exchangeArgFlags) != 0 || c.minor < 2 && x.flags&exchangeSuppFenceOps != 0 && c.tx.Version() >= clusterversion.Errata {
+	if x.flags&^uint32(exchangeArgFlags) != 0 || c.minor < 2 && x.flags&exchangeSuppFenceOps != 0 {
 		return errInval
 	}
 	switch x.protect {
@@ -52,7 +46,6 @@ func opExchangeID(c *compound) status {
 	case protectSSV:
 		return errEncrAlgUnsupp
 	}
-	c.p.tables.Seed(&c.kv, c.req.Random)
 	args := state.ExchangeArgs{
 		Owner:     x.owner,
 		Verifier:  x.verifier,
@@ -60,9 +53,7 @@ func opExchangeID(c *compound) status {
 		Update:    x.flags&exchangeUpdateConfirmed != 0,
 		Addr:      c.req.Client.String(),
 		Impl:      string(x.implementation),
-	}
-	if c.tx.Version() >= clusterversion.SecretSessions {
-		args.Random = c.req.Random
+		Random:    c.req.Random,
 	}
 	res, st := c.p.tables.ExchangeID(&c.kv, &args)
 	c.dropped(&res.Dropped)

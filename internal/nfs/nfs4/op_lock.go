@@ -1,7 +1,6 @@
 package nfs4
 
 import (
-	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/nfs/nfs4/state"
 	"holdfast/internal/volume"
 )
@@ -14,10 +13,8 @@ func opLock(c *compound) status {
 	}
 	l := &c.a.lock
 	writes := l.typ == state.LockWrite || l.typ == state.LockWriteW
-	if c.tx.Version() >= clusterversion.CheckedUsers {
-		if st := c.tx.MayOpen(c.cred(c.cur.rule), n, !writes, writes); st != statusOK {
-			return st
-		}
+	if st := c.tx.MayOpen(c.cred(c.cur.rule), n, !writes, writes); st != statusOK {
+		return st
 	}
 	var handle [volume.HandleBytes]byte
 	args := state.LockArgs{
@@ -31,7 +28,6 @@ func opLock(c *compound) status {
 		NewOwner: l.newOwner,
 		StateID:  sid,
 		Owner:    l.owner,
-		Queue:    c.tx.Version() >= clusterversion.LockQueue,
 	}
 	res, st := c.p.tables.Lock(&c.kv, &args)
 	c.notify = append(c.notify, res.Notify...)
@@ -54,11 +50,7 @@ func (c *compound) denied(d *state.Denied) status {
 	c.e.Uint64(d.Offset)
 	c.e.Uint64(d.Length)
 	c.e.Uint32(uint32(d.Type))
-	client := d.Client
-	if c.tx.Version() >= clusterversion.SecretSessions {
-		client = 0 // who knows it could act for that client; nobody needs it
-	}
-	c.e.Uint64(uint64(client))
+	c.e.Uint64(0) // the holder's client ID is withheld: it would let the caller act for that client
 	c.e.String(d.Owner)
 	c.keepResult = true
 	return errDenied

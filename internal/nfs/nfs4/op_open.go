@@ -1,7 +1,6 @@
 package nfs4
 
 import (
-	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/nfs/nfs4/state"
 	"holdfast/internal/volume"
 )
@@ -94,13 +93,12 @@ func opOpen(c *compound) status {
 func (c *compound) stateArgs(ino volume.Ino) *state.OpenArgs {
 	o := &c.a.open
 	return &state.OpenArgs{
-		OwnersDeny: c.tx.Version() >= clusterversion.OwnersDeny,
-		Client:     c.client,
-		Owner:      o.owner,
-		Ino:        ino,
-		Access:     o.access & state.AccessBoth,
-		Deny:       o.deny,
-		Reclaim:    o.claim == claimPrevious,
+		Client:  c.client,
+		Owner:   o.owner,
+		Ino:     ino,
+		Access:  o.access & state.AccessBoth,
+		Deny:    o.deny,
+		Reclaim: o.claim == claimPrevious,
 	}
 }
 
@@ -154,9 +152,9 @@ func (c *compound) decodeCreateAttrs() status {
 	o := &c.a.open
 	allowed := attrsCreatable
 	if o.mode == createExclusive41 {
-		allowed = exclcreat(c.minor, c.tx.Version())
+		allowed = exclcreat(c.minor)
 	}
-	return c.set.decode(o.attrs, c.minor, allowed, c.tx.Version())
+	return c.set.decode(o.attrs, c.minor, allowed)
 }
 
 // openExisting applies the create mode to a file that is there.
@@ -219,8 +217,6 @@ func (c *compound) openByHandle(g *opening) status {
 // that is recalled (CLAIM_DELEGATE_CUR, CLAIM_DELEG_CUR_FH).
 func (c *compound) openDelegated(g *opening) (st status) {
 	switch {
-	case c.tx.Version() < clusterversion.Delegations:
-		return errBadStateid
 	case c.a.open.create:
 		return volume.ErrInval
 	case c.a.open.claim == claimDelegateCur:
@@ -258,7 +254,7 @@ func (c *compound) openFile(g *opening) (state.StateID, status) {
 	disturbs := (writes || o.deny&state.DenyRead != 0) && c.p.tables.AnyDelegated(g.n.Ino) || c.p.Written(g.n.Ino)
 	if g.truncate || disturbs || c.p.tables.AnyCourtesy() {
 		check := *args
-		if g.truncate && c.tx.Version() >= clusterversion.TruncatingOpens {
+		if g.truncate {
 			check.Access |= state.AccessWrite // whatever it opens the file for afterwards
 		}
 		if st := c.checkOpen(&check); st != statusOK {

@@ -4,7 +4,6 @@ import (
 	"encoding/binary"
 	"hash/crc32"
 
-	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/nfs/nfs4/state"
 	"holdfast/internal/volume"
 	"holdfast/internal/wire/rpc"
@@ -111,11 +110,10 @@ func (c *compound) fingerprint() uint32 {
 }
 
 // writeAt returns where an ordinary WRITE stands after SEQUENCE: behind PUTFH and its handle.
-// Releases from before clusterversion.KeyedHandles take all handles to be as long as theirs.
 func (c *compound) writeAt(rest []byte) int {
-	const head, old = 4 + 4, 28
-	if c.tx.Version() < clusterversion.KeyedHandles || len(rest) < head {
-		return head + old
+	const head = 4 + 4
+	if len(rest) < head {
+		return head
 	}
 	return head + (int(min(binary.BigEndian.Uint32(rest[4:]), fingerprintBytes))+3)&^3
 }
@@ -135,7 +133,7 @@ func opCreateSession(c *compound) status {
 	// After NFS4ERR_TOOSMALL the client may use the next number, as the RFC has it, or the same
 	// one, as knfsd expects. A true retry fails in the same way when it is executed again.
 	if d := xdr.NewDecoder(recorded); verdict == state.Replay {
-		if st := status(d.Uint32()); st != errTooSmall || c.tx.Version() < clusterversion.Errata {
+		if st := status(d.Uint32()); st != errTooSmall {
 			c.e.Raw(d.Rest())
 			return st
 		}
@@ -164,7 +162,6 @@ func (c *compound) createSession(id state.ClientID) status {
 		Fore:      a.fore,
 		Back:      a.back,
 		CBProgram: a.cbProgram,
-		CheckBack: c.tx.Version() >= clusterversion.BackChannels,
 		CBSec:     a.sec.encode(c.minor),
 	}
 	c.returned(id)

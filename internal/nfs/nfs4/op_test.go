@@ -2,14 +2,11 @@ package nfs4
 
 import (
 	"encoding/binary"
-	"errors"
 	"testing"
 
 	"github.com/buildbarn/go-xdr/pkg/protocols/nfsv4"
 
 	"holdfast/internal/base/clusterversion"
-	"holdfast/internal/nfs/nfs4/state"
-	"holdfast/internal/storage/store"
 	"holdfast/internal/volume"
 	"holdfast/internal/wire/rpc"
 	"holdfast/internal/wire/xdr"
@@ -148,7 +145,9 @@ func TestRestored(t *testing.T) {
 	fh := c.create("f", "content")
 	c.ok(putfh(c.data()), open("o", "f", 3, 0, noCreate()))
 	c.ok(putfh(c.data()), remove("f"))
-	s.apply(restoredEntry())
+	if err := s.v.BeginAnew(s.v.Applied(), volume.Life{Now: s.now, Random: 5, Version: clusterversion.Newest, TakeOver: true}); err != nil {
+		t.Fatal(err)
+	}
 	if st := status(c.do(putrootfh()).Status); st != errBadSession {
 		t.Fatalf("old session: status %d, want NFS4ERR_BADSESSION", st)
 	}
@@ -157,10 +156,6 @@ func TestRestored(t *testing.T) {
 	other.ok(putfh(other.data()), open("o", "new", 2, 0, unchecked(nfsv4.Fattr4{})))
 	again.want(volume.ErrStale, putfh(fh), reclaimOpen("o")) // nothing holds a file without a name any more
 }
-
-// Before clusterversion.NewLife clients could reclaim after a restore. Nodes are upgraded one after
-// the other while they do.
-const reclaimVersion = clusterversion.V3
 
 // reclaimer is a client that starts over after a restore.
 func (s *server) reclaimer(owner string) *client {
@@ -175,113 +170,4 @@ func reclaimOpen(owner string) *nfsv4.NfsArgop4_OP_OPEN {
 	return &nfsv4.NfsArgop4_OP_OPEN{Opopen: nfsv4.Open4args{
 		ShareAccess: 3, Owner: nfsv4.StateOwner4{Owner: []byte(owner)}, Openhow: noCreate(), Claim: &nfsv4.OpenClaim4_CLAIM_PREVIOUS{},
 	}}
-}
-
-func restoredEntry() *volume.Entry {
-	return &volume.Entry{Kind: volume.EntryRestored, Random: 99, Payload: make([]byte, 8)}
-}
-
-// A grace period ends by itself, and what nobody reclaimed goes with it: files without a name, even
-// those that lost it meanwhile.
-func TestGraceEndsInTime(t *testing.T) {
-	s := newServerAt(t, reclaimVersion)
-	c := s.newClient("a")
-	kept, lost, late := c.create("kept", "1"), c.create("lost", "2"), c.create("late", "3")
-	for _, name := range []string{"kept", "lost", "late"} {
-		c.ok(putfh(c.data()), open("o", name, 3, 0, noCreate()))
-	}
-	c.ok(putfh(c.data()), remove("kept"))
-	c.ok(putfh(c.data()), remove("lost"))
-	s.apply(restoredEntry())
-	s.open() // the grace period outlives a restart
-	other := s.reclaimer("b")
-	other.ok(&nfsv4.NfsArgop4_OP_RECLAIM_COMPLETE{})
-	other.ok(putfh(other.data()), remove("late"))
-	again := s.reclaimer("a")
-	again.ok(putfh(kept), reclaimOpen("o"))
-	other.want(state.ErrGrace, putfh(other.data()), open("o", "new", 2, 0, unchecked(nfsv4.Fattr4{})))
-	s.open()
-	s.now += graceLeases * int64(DefaultLease)
-	other.ok(putfh(other.data()), open("o", "new", 2, 0, unchecked(nfsv4.Fattr4{})))
-	other.ok(putfh(kept), getattr())
-	other.want(volume.ErrStale, putfh(lost), getattr())
-	other.want(volume.ErrStale, putfh(late), getattr())
-	again.want(errNoGrace, putfh(kept), reclaimOpen("another"))
-}
-
-// TestReclaimAfterCopy goes all the way: the state is copied, restored elsewhere, and the clients
-// find their files by the handles that they have.
-func TestReclaimAfterCopy(t *testing.T) {
-	s := newServerAt(t, reclaimVersion)
-	c := s.newClient("a")
-	fh := c.create("f", "content")
-	sid := openOf(c.ok(putfh(c.data()), open("o", "f", 3, 0, noCreate()))[1]).Stateid
-	c.ok(putfh(fh), lock(nfsv4.WRITE_LT, 0, 10, sid, "l"))
-
-	cp, err := s.v.BeginCopy(0, func(*volume.Piece) {})
-	if err != nil {
-		t.Fatal(err)
-	}
-	mem := store.NewMem()
-	out, err := volume.NewRestorer(mem)
-	if err == nil {
-		err = cp.Objects(t.Context(), out.Put)
-	}
-	if err != nil {
-		t.Fatal(err)
-	}
-	index, err := cp.Finish()
-	if err == nil {
-		err = cp.Metadata(t.Context(), out.Put)
-	}
-	if err = errors.Join(err, cp.Close(), out.EndPart(index)); err != nil {
-		t.Fatal(err)
-	}
-	c.ok(putfh(c.data()), remove("f")) // of this the backup knows nothing
-
-	s.store, s.p = mem, New(Config{Volume: testVolume, Name: "test"})
-	if s.v, err = out.Finish(volume.Config{ID: testVolume, Name: "test", Programs: []volume.Program{s.p}}, volume.Life{Now: s.now, Random: 5, Version: reclaimVersion}); err != nil {
-		t.Fatal(err)
-	}
-	if st := status(c.do(putrootfh()).Status); st != errBadSession {
-		t.Fatalf("old session: status %d, want NFS4ERR_BADSESSION", st)
-	}
-	again, other := s.reclaimer("a"), s.reclaimer("b")
-	other.ok(&nfsv4.NfsArgop4_OP_RECLAIM_COMPLETE{})
-	other.want(state.ErrGrace, putfh(other.data()), open("o", "f", 1, 0, noCreate()))
-	sid = openOf(again.ok(putfh(fh), reclaimOpen("o"))[1]).Stateid
-	l := lock(nfsv4.WRITE_LT, 0, 10, sid, "l").(*nfsv4.NfsArgop4_OP_LOCK)
-	l.Oplock.Reclaim = true
-	again.ok(putfh(fh), l)
-	if data, _ := dataOf(again.ok(putfh(fh), read(sid, 0, 100))[1]); data != "content" {
-		t.Errorf("read %q", data)
-	}
-	again.ok(&nfsv4.NfsArgop4_OP_RECLAIM_COMPLETE{})
-	sid = openOf(other.ok(putfh(other.data()), open("o", "f", 3, 0, noCreate()))[1]).Stateid
-	other.want(errDenied, putfh(fh), lock(nfsv4.WRITE_LT, 5, 1, sid, "l"))
-}
-
-// After a restore from a backup clients start over and reclaim their opens; others wait until that
-// is done.
-func TestReclaimAfterRestore(t *testing.T) {
-	s := newServerAt(t, reclaimVersion)
-	c := s.newClient("a")
-	fh := c.create("f", "content")
-	c.ok(putfh(c.data()), open("o", "f", 3, 0, noCreate()))
-	s.apply(restoredEntry())
-	if st := status(c.do(putrootfh()).Status); st != errBadSession {
-		t.Fatalf("old session: status %d, want NFS4ERR_BADSESSION", st)
-	}
-	again, other := s.reclaimer("a"), s.reclaimer("b")
-	other.ok(&nfsv4.NfsArgop4_OP_RECLAIM_COMPLETE{})
-	other.want(state.ErrGrace, putfh(other.data()), open("o", "f", 1, 0, noCreate()))
-	other.want(state.ErrGrace, putfh(other.data()), open("o", "new", 2, 0, unchecked(nfsv4.Fattr4{})))
-	other.want(volume.ErrNoEnt, putfh(other.data()), lookup("new")) // an OPEN that fails leaves no file
-	again.ok(putfh(fh), reclaimOpen("o"))
-	again.ok(&nfsv4.NfsArgop4_OP_RECLAIM_COMPLETE{})
-	other.ok(putfh(other.data()), open("o", "f", 1, 0, noCreate()))
-	s.apply(commandEntry(EndGraceCommand()))
-	if err := s.p.Command(new(volume.Tx), []byte{77}); err == nil {
-		t.Error("a command of unknown kind was accepted")
-	}
 }

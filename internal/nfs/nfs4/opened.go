@@ -4,7 +4,6 @@ import (
 	"sync"
 
 	"holdfast/internal/nfs/nfs4/state"
-	"holdfast/internal/volume"
 )
 
 const (
@@ -69,30 +68,10 @@ func (o *opened) before(w *wanted, nowNS int64) bool {
 // Worthwhile reports whether a request opens a file that its client has opened lately for the same
 // purpose, and often enough, so that a delegation saves it work; or whether the client asks for
 // one. It belongs into Request.Delegate.
-func (f *Front) Worthwhile(req *volume.Request, nowNS int64) (again bool) {
-	if req.Operation != opnumOpen || nowNS < f.holdUntil.Load() {
+func (f *Front) Worthwhile(sum *Summary, nowNS int64) bool {
+	if sum.Operation != opnumOpen || nowNS < f.holdUntil.Load() {
 		return false
 	}
-	w := walkerPool.Get().(*walker)
-	defer w.release()
-	var what wanted
-	w.walk(req, func(op uint32, _ *opInfo, a *args) bool {
-		switch op {
-		case opnumSequence:
-			what.client = a.seq.session.Client()
-		case opnumPutFH:
-			what.ino, _ = volume.HandleInode(a.fh)
-		case opnumOpen:
-			if a.open.claim == claimNull {
-				what.name = a.open.name
-			}
-			what.writes = a.open.access&state.AccessWrite != 0
-			what.twice = what.writes
-			allowed := f.p.cfg.Delegates == nil || f.p.cfg.Delegates(what.writes)
-			again = allowed && (a.open.wantsDelegation() || f.opened.before(&what, nowNS))
-			return false
-		}
-		return true
-	})
-	return again
+	allowed := f.p.cfg.Delegates == nil || f.p.cfg.Delegates(sum.open.writes)
+	return allowed && (sum.wantsDelegation || f.opened.before(&sum.open, nowNS))
 }

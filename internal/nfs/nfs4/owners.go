@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"strconv"
 
-	"holdfast/internal/volume"
 	"holdfast/internal/wire/xdr"
 )
 
@@ -16,29 +15,22 @@ import (
 //
 // A retry that comes to a leader which knows other users is another request to the slot, which the
 // client repeats (NFS4ERR_SEQ_FALSE_RETRY): a change of owners can be made twice.
-func (p *Program) NumberOwners(req *volume.Request, number func(name string, group bool) (uint32, bool)) {
-	switch req.Operation {
-	case opnumOpen, opnumCreate, opnumSetattr:
-	default:
-		return
+func (s *Summary) NumberOwners(number func(name string, group bool) (uint32, bool)) {
+	for _, attrs := range s.named {
+		numberOwners(attrs, number)
 	}
-	w := walkerPool.Get().(*walker)
-	defer w.release()
-	w.walk(req, func(op uint32, _ *opInfo, a *args) bool {
-		switch op {
-		case opnumOpen:
-			numberOwners(a.open.attrs, number)
-		case opnumCreate, opnumSetattr:
-			numberOwners(a.attrs, number)
-		}
-		return true
-	})
+}
+
+// NamesOwners reports whether NumberOwners has any names to look up.
+func (s *Summary) NamesOwners() bool { return len(s.named) > 0 }
+
+func (s *Summary) noteOwners(attrs fattr) {
+	if (attrs.mask.has(attrOwner) || attrs.mask.has(attrOwnerGroup)) && bytes.IndexByte(attrs.vals, '@') >= 0 {
+		s.named = append(s.named, attrs)
+	}
 }
 
 func numberOwners(attrs fattr, number func(name string, group bool) (uint32, bool)) {
-	if !attrs.mask.has(attrOwner) && !attrs.mask.has(attrOwnerGroup) || bytes.IndexByte(attrs.vals, '@') < 0 {
-		return
-	}
 	d := xdr.NewDecoder(attrs.vals)
 	for attr := range uint(attrOwnerGroup + 1) {
 		if !attrs.mask.has(attr) {

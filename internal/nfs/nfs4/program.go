@@ -7,7 +7,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/nfs/nfs4/state"
 	"holdfast/internal/volume"
 	"holdfast/internal/wire/rpc"
@@ -32,10 +31,6 @@ const DefaultLease = 60 * time.Second
 // Config is what a Program needs to know of its volume. All of it must be the same on every replica
 // and never change while clients are there.
 type Config struct {
-	// Volume and Name, the volume's, identify the server to clients (server owner and scope): what
-	// has both in common is one server.
-	Volume uint32
-	Name   string
 	// Lease is how long clients keep their state without a word; zero means DefaultLease.
 	Lease time.Duration
 	// Courtesy is how long a client keeps its state after its lease has run out, if nobody wants
@@ -93,9 +88,7 @@ func (p *Program) Execute(tx *volume.Tx, req *volume.Request, reply *xdr.Encoder
 	if tx.ReadOnly() {
 		return c.run()
 	}
-	p.tables.Count(tx.Version() >= clusterversion.StateBudget)
-	p.tables.Tick(&c.kv, tx.Now(), graceLeases*int64(p.cfg.Lease))
-	defer p.graceOver(tx)
+	p.tables.At(tx.Now())
 	defer p.refuse(req.Client.Addr(), tx.Now())
 	defer p.tellGranted()
 	defer p.tellDelegations()
@@ -113,43 +106,12 @@ func (p *Program) Load(tx *volume.Tx) error {
 	return nil
 }
 
-// InUse reports whether any client has ino open, or may say so when it reclaims.
-func (p *Program) InUse(ino volume.Ino) bool { return p.tables.InGrace() || p.tables.InUse(ino) }
-
-// Restored implements volume.Restorable: all clients are told to start over. Before
-// clusterversion.NewLife those that had files open may reclaim them; since then the handles that
-// they have of files are stale.
-func (p *Program) Restored(tx *volume.Tx, random uint64) {
-	kv := &txKV{tx}
-	dropped := p.tables.Restored(kv, random)
-	for _, ino := range dropped.Closed {
-		tx.ReleaseOrphan(ino)
-	}
-	if tx.Version() >= clusterversion.NewLife {
-		p.tables.EndGrace(kv)
-		p.graceOver(tx)
-	}
-}
-
-// graceLeases is how long a grace period lasts, in leases: clients find out within one that the
-// server has lost their state.
-const graceLeases = 2
-
-// graceOver lets go, if a grace period has just ended, of the files without a name that nobody has
-// reclaimed.
-func (p *Program) graceOver(tx *volume.Tx) {
-	if !p.tables.TakeGraceEnded() {
-		return
-	}
-	for _, ino := range tx.Orphans() {
-		tx.ReleaseOrphan(ino)
-	}
-}
+// InUse reports whether any client has ino open.
+func (p *Program) InUse(ino volume.Ino) bool { return p.tables.InUse(ino) }
 
 // Kinds of Command; part of the log's format.
 const (
-	commandExpire   = 1 // u64 client id: its lease ran out
-	commandEndGrace = 3
+	commandExpire   = 1  // u64 client id: its lease ran out
 	commandLapse    = 4  // u64 client id: its lease ran out, and it keeps its state for now
 	commandBudget   = 5  // u64: how many bytes clients can make the volume hold
 	commandPassOver = 6  // u64 waiter, bool: he may have the lock, and does not come for it; he was told
@@ -177,11 +139,7 @@ func BudgetCommand(bytes uint64) []byte {
 	return numberCommand(commandBudget, bytes)
 }
 
-// EndGraceCommand is the Command payload that ends the grace period of a restored volume before its
-// time.
-func EndGraceCommand() []byte { return []byte{commandEndGrace} }
-
-// Command executes what Front.Expired or EndGraceCommand made. A client that is gone already is no
+// Command executes what Front.Expired made. A client that is gone already is no
 // error.
 func (p *Program) Command(tx *volume.Tx, payload []byte) error {
 	kv := &txKV{tx}
@@ -242,8 +200,6 @@ func (p *Program) Command(tx *volume.Tx, payload []byte) error {
 				p.tables.Called(kv, state.SessionID(id), seq)
 			}
 		}
-	case commandEndGrace:
-		p.tables.EndGrace(kv)
 	default:
 		return fmt.Errorf("nfs4: command of unknown kind %d", kind)
 	}
@@ -253,7 +209,6 @@ func (p *Program) Command(tx *volume.Tx, payload []byte) error {
 	for _, ino := range dropped.Closed {
 		tx.ReleaseOrphan(ino)
 	}
-	p.graceOver(tx)
 	p.notifyWaiters(dropped.Notify)
 	p.tellGranted()
 	p.tellDelegations()

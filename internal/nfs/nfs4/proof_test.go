@@ -8,7 +8,6 @@ import (
 
 	"github.com/buildbarn/go-xdr/pkg/protocols/nfsv4"
 
-	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/volume"
 	"holdfast/internal/wire/rpc"
 )
@@ -16,11 +15,8 @@ import (
 // Clients take two servers of one owner or scope for one. Two volumes of the same name and number,
 // on clusters of their own, are two.
 func TestServersAreTold(t *testing.T) {
-	owner := func(version uint32, secret byte) string {
-		s := newServerAt(t, clusterversion.KeyedHandles-1)
-		if version >= clusterversion.KeyedHandles {
-			s.apply(&volume.Entry{Kind: volume.EntryVersion, Payload: volume.VersionPayload(version, volume.Secret{secret})})
-		}
+	owner := func(secret byte) string {
+		s := newServerWithSecret(t, volume.Secret{secret})
 		res := s.compound(2, exchangeID("c", [8]byte{1}, 0))
 		ok := res.Resarray[0].(*nfsv4.NfsResop4_OP_EXCHANGE_ID).OpexchangeId.(*nfsv4.ExchangeId4res_NFS4_OK).EirResok4
 		if string(ok.EirServerOwner.SoMajorId) != string(ok.EirServerScope) || ok.EirServerOwner.SoMinorId != 0 {
@@ -28,14 +24,11 @@ func TestServersAreTold(t *testing.T) {
 		}
 		return string(ok.EirServerOwner.SoMajorId)
 	}
-	if owner(clusterversion.Newest, 1) == owner(clusterversion.Newest, 2) {
+	if owner(1) == owner(2) {
 		t.Error("two clusters are one server")
 	}
-	if a := owner(clusterversion.Newest, 1); a != owner(clusterversion.Newest, 1) {
+	if a := owner(1); a != owner(1) {
 		t.Error("the owner differs from replica to replica")
-	}
-	if got := owner(clusterversion.KeyedHandles-1, 0); got != "holdfast/test/7" {
-		t.Errorf("owner %q while the last release is in use", got)
 	}
 }
 
@@ -99,110 +92,92 @@ func TestFilesFitIn32Bits(t *testing.T) {
 	}
 }
 
-// A WRITE that is sent again may hold other data, as an application goes on writing to the page;
-// also after an upgrade, and what a replica of the last release makes of it must be the same until
-// then.
+// A WRITE that is sent again may hold other data, as an application goes on writing to the page.
 func TestFingerprintOfWrites(t *testing.T) {
-	for _, version := range []uint32{clusterversion.KeyedHandles - 1, clusterversion.Newest} {
-		s := newServerAt(t, version)
-		c := s.newClient("a")
-		fh := c.create("f", "x")
-		seq := c.sequence()
-		first := s.raw(encodeCompound(t, 2, []nfsv4.NfsArgop4{seq, putfh(fh), write(nfsv4.Stateid4{}, 0, "one")}))
-		again := s.raw(encodeCompound(t, 2, []nfsv4.NfsArgop4{seq, putfh(fh), write(nfsv4.Stateid4{}, 0, "two")}))
-		if string(first) != string(again) || status(s.decode(first).Status) != statusOK {
-			t.Errorf("version %d: answers %x and %x", version, first, again)
-		}
+	s := newServer(t)
+	c := s.newClient("a")
+	fh := c.create("f", "x")
+	seq := c.sequence()
+	first := s.raw(encodeCompound(t, 2, []nfsv4.NfsArgop4{seq, putfh(fh), write(nfsv4.Stateid4{}, 0, "one")}))
+	again := s.raw(encodeCompound(t, 2, []nfsv4.NfsArgop4{seq, putfh(fh), write(nfsv4.Stateid4{}, 0, "two")}))
+	if string(first) != string(again) || status(s.decode(first).Status) != statusOK {
+		t.Errorf("answers %x and %x", first, again)
 	}
 }
 
 // Every change of a compound shows in the change attribute, also on the next entry, and in what
-// creates and removals say of their directory. Replicas of the last release make one step of them.
+// creates and removals say of their directory.
 func TestChangesOfOneCompound(t *testing.T) {
-	for _, test := range []struct {
-		version uint32
-		steps   int
-	}{{clusterversion.EveryChange - 1, 2}, {clusterversion.Newest, 6}} {
-		s := newServerAt(t, test.version)
-		c := s.newClient("a")
-		c.cache = false
-		change := getattr(attrChange)
-		steps := func(fh []byte, ops ...nfsv4.NfsArgop4) int {
-			seen := []uint64{c.attr(attrChange, putfh(fh))}
-			for range 2 {
-				for _, r := range c.ok(append([]nfsv4.NfsArgop4{putfh(fh)}, ops...)...) {
-					if a, is := r.(*nfsv4.NfsResop4_OP_GETATTR); is {
-						seen = append(seen, uintAttr(t, attrsOf(a)))
-					}
+	s := newServer(t)
+	c := s.newClient("a")
+	c.cache = false
+	change := getattr(attrChange)
+	steps := func(fh []byte, ops ...nfsv4.NfsArgop4) int {
+		seen := []uint64{c.attr(attrChange, putfh(fh))}
+		for range 2 {
+			for _, r := range c.ok(append([]nfsv4.NfsArgop4{putfh(fh)}, ops...)...) {
+				if a, is := r.(*nfsv4.NfsResop4_OP_GETATTR); is {
+					seen = append(seen, uintAttr(t, attrsOf(a)))
 				}
 			}
-			if !slices.IsSorted(seen) {
-				t.Errorf("version %d: change attributes %d", test.version, seen)
-			}
-			return len(slices.Compact(seen)) - 1
 		}
-		var sid nfsv4.Stateid4
-		mode := setattr(sid, modeAttr(0o600))
-		if got := steps(c.create("f", ""), write(sid, 0, "a"), change, write(sid, 0, "b"), change, mode, change); got != test.steps {
-			t.Errorf("version %d: six changes of a file are %d", test.version, got)
+		if !slices.IsSorted(seen) {
+			t.Errorf("change attributes %d", seen)
 		}
-		var infos []nfsv4.ChangeInfo4
-		res := c.ok(putfh(c.data()), mkdir("a", 0o700), putfh(c.data()), mkdir("b", 0o700), putfh(c.data()), remove("a"))
-		for _, r := range res {
-			switch r := r.(type) {
-			case *nfsv4.NfsResop4_OP_CREATE:
-				infos = append(infos, r.Opcreate.(*nfsv4.Create4res_NFS4_OK).Resok4.Cinfo)
-			case *nfsv4.NfsResop4_OP_REMOVE:
-				infos = append(infos, r.Opremove.(*nfsv4.Remove4res_NFS4_OK).Resok4.Cinfo)
-			}
+		return len(slices.Compact(seen)) - 1
+	}
+	var sid nfsv4.Stateid4
+	mode := setattr(sid, modeAttr(0o600))
+	if got := steps(c.create("f", ""), write(sid, 0, "a"), change, write(sid, 0, "b"), change, mode, change); got != 6 {
+		t.Errorf("six changes of a file are %d", got)
+	}
+	var infos []nfsv4.ChangeInfo4
+	res := c.ok(putfh(c.data()), mkdir("a", 0o700), putfh(c.data()), mkdir("b", 0o700), putfh(c.data()), remove("a"))
+	for _, r := range res {
+		switch r := r.(type) {
+		case *nfsv4.NfsResop4_OP_CREATE:
+			infos = append(infos, r.Opcreate.(*nfsv4.Create4res_NFS4_OK).Resok4.Cinfo)
+		case *nfsv4.NfsResop4_OP_REMOVE:
+			infos = append(infos, r.Opremove.(*nfsv4.Remove4res_NFS4_OK).Resok4.Cinfo)
 		}
-		for i, info := range infos {
-			moves := info.After > info.Before
-			if want := i == 0 || test.steps > 2; moves != want || i > 0 && info.Before != infos[i-1].After {
-				t.Errorf("version %d: change %d went from %d to %d", test.version, i, info.Before, info.After)
-			}
+	}
+	for i, info := range infos {
+		if info.After <= info.Before || i > 0 && info.Before != infos[i-1].After {
+			t.Errorf("change %d went from %d to %d", i, info.Before, info.After)
 		}
 	}
 }
 
 // What one user has opened is not for the others of the same client.
 func TestStateidsOfOtherUsers(t *testing.T) {
-	for _, version := range []uint32{clusterversion.CheckedUsers - 1, clusterversion.Newest} {
-		s := newServerAt(t, version)
-		c := s.newClient("a")
-		res := c.ok(putfh(c.data()), open("root", "f", 3, 0, unchecked(modeAttr(0o640))), getfh())
-		fh, sid := fhOf(res[2]), openOf(res[1]).Stateid
-		for _, op := range []nfsv4.NfsArgop4{read(sid, 0, 10), write(sid, 0, "x"), setattr(sid, sizeAttr(0)), lock(2, 0, 1, sid, "other")} {
-			s.auth = rpc.Auth{Flavor: rpc.AuthSys, UID: 3912, GID: 3912}
-			want := volume.ErrAccess
-			if version < clusterversion.CheckedUsers {
-				want = statusOK
-			}
-			c.want(want, putfh(fh), op)
-			s.auth = rootAuth
-		}
-		// The mode does not take from its owner what he has open, nor what a group may.
-		chown := nfsv4.Fattr4{Attrmask: []uint32{0, 1<<(attrMode-32) | 1<<(attrOwner-32) | 1<<(attrOwnerGroup-32)},
-			AttrVals: []byte{0, 0, 0, 0o040, 0, 0, 0, 2, '1', '0', 0, 0, 0, 0, 0, 2, '2', '0', 0, 0}}
-		c.ok(putfh(fh), setattr(nfsv4.Stateid4{}, chown))
-		s.auth = rpc.Auth{Flavor: rpc.AuthSys, UID: 10, GID: 10}
-		c.ok(putfh(fh), write(sid, 0, "x"), read(sid, 0, 1))
-		s.auth = rpc.Auth{Flavor: rpc.AuthSys, UID: 11, GID: 20}
-		c.ok(putfh(fh), read(sid, 0, 1))
+	s := newServer(t)
+	c := s.newClient("a")
+	res := c.ok(putfh(c.data()), open("root", "f", 3, 0, unchecked(modeAttr(0o640))), getfh())
+	fh, sid := fhOf(res[2]), openOf(res[1]).Stateid
+	for _, op := range []nfsv4.NfsArgop4{read(sid, 0, 10), write(sid, 0, "x"), setattr(sid, sizeAttr(0)), lock(2, 0, 1, sid, "other")} {
+		s.auth = rpc.Auth{Flavor: rpc.AuthSys, UID: 3912, GID: 3912}
+		c.want(volume.ErrAccess, putfh(fh), op)
+		s.auth = rootAuth
 	}
+	// The mode does not take from its owner what he has open, nor what a group may.
+	chown := nfsv4.Fattr4{Attrmask: []uint32{0, 1<<(attrMode-32) | 1<<(attrOwner-32) | 1<<(attrOwnerGroup-32)},
+		AttrVals: []byte{0, 0, 0, 0o040, 0, 0, 0, 2, '1', '0', 0, 0, 0, 0, 0, 2, '2', '0', 0, 0}}
+	c.ok(putfh(fh), setattr(nfsv4.Stateid4{}, chown))
+	s.auth = rpc.Auth{Flavor: rpc.AuthSys, UID: 10, GID: 10}
+	c.ok(putfh(fh), write(sid, 0, "x"), read(sid, 0, 1))
+	s.auth = rpc.Auth{Flavor: rpc.AuthSys, UID: 11, GID: 20}
+	c.ok(putfh(fh), read(sid, 0, 1))
 }
 
 // A back channel that cannot carry a callback is refused before anybody binds a connection to it.
 func TestImpossibleBackChannel(t *testing.T) {
-	for version, want := range map[uint32]status{clusterversion.BackChannels - 1: statusOK, clusterversion.Newest: errTooSmall} {
-		s := newServerAt(t, version)
-		ok := s.compound(2, exchangeID("a", [8]byte{1}, 0)).Resarray[0].(*nfsv4.NfsResop4_OP_EXCHANGE_ID).OpexchangeId.(*nfsv4.ExchangeId4res_NFS4_OK).EirResok4
-		create := createSession(ok.EirClientid, ok.EirSequenceid).(*nfsv4.NfsArgop4_OP_CREATE_SESSION)
-		create.OpcreateSession.CsaFlags = 0
-		create.OpcreateSession.CsaBackChanAttrs = nfsv4.ChannelAttrs4{CaMaxrequestsize: 10, CaMaxoperations: 1}
-		if got := status(s.compound(2, create).Status); got != want {
-			t.Errorf("version %d: status %d, want %d", version, got, want)
-		}
+	s := newServer(t)
+	ok := s.compound(2, exchangeID("a", [8]byte{1}, 0)).Resarray[0].(*nfsv4.NfsResop4_OP_EXCHANGE_ID).OpexchangeId.(*nfsv4.ExchangeId4res_NFS4_OK).EirResok4
+	create := createSession(ok.EirClientid, ok.EirSequenceid).(*nfsv4.NfsArgop4_OP_CREATE_SESSION)
+	create.OpcreateSession.CsaFlags = 0
+	create.OpcreateSession.CsaBackChanAttrs = nfsv4.ChannelAttrs4{CaMaxrequestsize: 10, CaMaxoperations: 1}
+	if got := status(s.compound(2, create).Status); got != errTooSmall {
+		t.Errorf("status %d, want %d", got, errTooSmall)
 	}
 }
 
@@ -219,6 +194,4 @@ func TestLongBitmaps(t *testing.T) {
 	}
 	c.want(errAttrNotSupp, putfh(c.data()), &nfsv4.NfsArgop4_OP_VERIFY{Opverify: nfsv4.Verify4args{ObjAttributes: nfsv4.Fattr4{Attrmask: far}}})
 	c.want(errAttrNotSupp, putfh(c.data()), setattr(nfsv4.Stateid4{}, nfsv4.Fattr4{Attrmask: far}))
-	c = newServerAt(t, clusterversion.LongBitmaps-1).newClient("a")
-	c.want(errBadXDR, putfh(c.data()), setattr(nfsv4.Stateid4{}, nfsv4.Fattr4{Attrmask: far}))
 }

@@ -5,7 +5,6 @@ import (
 	"slices"
 	"strings"
 
-	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/volume"
 )
 
@@ -27,9 +26,6 @@ func pseudoIno(path string) volume.Ino {
 // pseudoFileID returns the fileid of the pseudo node at path: 31 bits of its number, as programs of
 // 32 bits cannot read longer ones.
 func (c *compound) pseudoFileID(path string) volume.Ino {
-	if c.tx.Version() < clusterversion.SmallNumbers {
-		return pseudoIno(path)
-	}
 	return pseudoIno(path)>>32 | 1
 }
 

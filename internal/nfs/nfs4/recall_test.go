@@ -31,7 +31,7 @@ func TestRecallBeforeAMove(t *testing.T) {
 					req := s.request(c.sequence(), putfh(dir), open("o", "f", 1|wantRead, 0, noCreate()))
 					c.seq--
 					s.p.Mutates(req)
-					return s.f.Worthwhile(req, now)
+					return s.f.Worthwhile(summarize(req), now)
 				}
 				defer s.run()()
 				ctx, cancel := context.WithTimeout(t.Context(), time.Second)

@@ -3,7 +3,6 @@ package nfs4
 import (
 	"net/netip"
 
-	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/nfs/nfs4/state"
 	"holdfast/internal/volume"
 )
@@ -110,8 +109,7 @@ func (p *Program) ForgetRemovedV3(tx *volume.Tx, ino volume.Ino, since int64) {
 // clients make room.
 func (p *Program) serveV3(tx *volume.Tx, client string, fn func(kv state.KV) (state.Dropped, state.Status)) state.Status {
 	kv := &txKV{tx}
-	p.tables.Count(tx.Version() >= clusterversion.StateBudget)
-	p.tables.Tick(kv, tx.Now(), graceLeases*int64(p.cfg.Lease))
+	p.tables.At(tx.Now())
 	addr, _ := netip.ParseAddr(client) // the zero value for a command
 	all, st := fn(kv)
 	for st == errDelay {
@@ -126,7 +124,6 @@ func (p *Program) serveV3(tx *volume.Tx, client string, fn func(kv state.KV) (st
 	for _, ino := range all.Closed {
 		tx.ReleaseOrphan(ino)
 	}
-	p.graceOver(tx)
 	p.refuse(addr, tx.Now())
 	p.notifyWaiters(all.Notify)
 	p.tellGranted()

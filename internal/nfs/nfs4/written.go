@@ -99,9 +99,9 @@ type Inquiry struct {
 }
 
 // Inquire begins to find out what a request has to know.
-func (f *Front) Inquire(req *volume.Request) *Inquiry {
+func (f *Front) Inquire(req *volume.Request, sum *Summary) *Inquiry {
 	h := &req.Hearing
-	q := &Inquiry{f: f, req: req, client: f.asking(req), recall: h.Recall}
+	q := &Inquiry{f: f, req: req, client: sum.client(), recall: h.Recall}
 	h.Sizes = make(map[uint64]*uint64, len(h.Ask))
 	slices.Sort(h.Ask)
 	f.v.View(func(*volume.Tx) {
@@ -116,19 +116,6 @@ func (f *Front) Inquire(req *volume.Request) *Inquiry {
 		}
 	})
 	return q
-}
-
-// asking returns the client of NFSv4 that sends a request; 0 for other clients.
-func (f *Front) asking(req *volume.Request) (id state.ClientID) {
-	if req.Call.Prog != progNFS || req.Call.Vers != versNFS {
-		return 0
-	}
-	op := firstOpOf(req)
-	defer op.free()
-	if op.found && op.op == opnumSequence {
-		id = op.a.seq.session.Client()
-	}
-	return id
 }
 
 // Heard takes what somebody has answered: the change attribute and the size of a file. As long as

@@ -9,7 +9,6 @@ import (
 
 	"github.com/buildbarn/go-xdr/pkg/protocols/nfsv4"
 
-	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/nfs/nfs4/state"
 	"holdfast/internal/volume"
 	"holdfast/internal/wire/xdr"
@@ -97,7 +96,7 @@ func TestListingBesideAWriter(t *testing.T) {
 // hearing is a front whose inquiries are applied like those of a node.
 func hearing(s *frontServer) func(*volume.Request) {
 	return func(req *volume.Request) {
-		q := s.f.Inquire(req)
+		q := s.f.Inquire(req, summarize(req))
 		q.AskAll(s.t.Context())
 		if command := q.Command(); command != nil {
 			s.apply(commandEntry(command))
@@ -200,15 +199,10 @@ func TestIdleWriter(t *testing.T) {
 
 // What a client learns of OPEN is what OPEN takes: five bitmaps of one word.
 func TestOpenArguments(t *testing.T) {
-	for version, want := range map[uint32]string{
-		clusterversion.OpenArguments - 1: "",
-		clusterversion.OpenArguments:     "000000010000000e000000010000000f00000001000000380000000100000037000000010000000f",
-	} {
-		c := newServerAt(t, version).newClient("a")
-		f := attrsOf(c.ok(putrootfh(), getattr(attrOpenArguments))[1])
-		if got := hex.EncodeToString(f.AttrVals); got != want {
-			t.Errorf("version %d: %s, want %s", version, got, want)
-		}
+	const want = "000000010000000e000000010000000f00000001000000380000000100000037000000010000000f"
+	f := attrsOf(newServer(t).newClient("a").ok(putrootfh(), getattr(attrOpenArguments))[1])
+	if got := hex.EncodeToString(f.AttrVals); got != want {
+		t.Errorf("got %s, want %s", got, want)
 	}
 }
 
@@ -248,7 +242,7 @@ func TestWriterWithoutRights(t *testing.T) {
 	a.writer(t, "f")
 	for recalls, rules := range [][]volume.Rule{s.rules, nil} {
 		s.p.cfg.Rules = func(netip.AddrPort) []volume.Rule { return rules }
-		asked := s.f.Inquire(&volume.Request{Hearing: volume.Hearing{Ask: []volume.Ino{ino}}}).Ask
+		asked := s.f.Inquire(&volume.Request{Hearing: volume.Hearing{Ask: []volume.Ino{ino}}}, new(Summary)).Ask
 		for _, command := range s.f.Expired(1) {
 			s.apply(commandEntry(command))
 		}

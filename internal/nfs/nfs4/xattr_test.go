@@ -8,7 +8,6 @@ import (
 
 	"github.com/buildbarn/go-xdr/pkg/protocols/nfsv4"
 
-	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/volume"
 	"holdfast/internal/wire/xdr"
 )
@@ -134,26 +133,5 @@ func TestXattrs(t *testing.T) {
 	c.rules[0].ReadOnly = true
 	if st, _ := (xattrCall{op: 73, name: "a"}).do(c, fh); st != volume.ErrROFS {
 		t.Errorf("SETXATTR where nothing may be written: %v", st)
-	}
-}
-
-// Releases that do not know extended attributes take part in a cluster that has not risen: the
-// answers that all record have to be theirs.
-func TestXattrsByVersion(t *testing.T) {
-	for version, want := range map[uint32]status{clusterversion.Xattrs - 1: errOpIllegal, clusterversion.Xattrs: statusOK} {
-		c := newServerAt(t, version).newClient("a")
-		fh := c.create("f", "")
-		if st, _ := (xattrCall{op: 73, name: "a"}).do(c, fh); st != want {
-			t.Errorf("version %d: %v, want %v", version, st, want)
-		}
-		f := attrsOf(c.ok(putfh(fh), getattr(attrXattrSupport))[1])
-		if got := len(f.AttrVals) > 0; got != (want == statusOK) {
-			t.Errorf("version %d: xattr_support is answered: %v", version, got)
-		}
-		access := c.ok(putfh(fh), &nfsv4.NfsArgop4_OP_ACCESS{Opaccess: nfsv4.Access4args{Access: 0x1c0}})[1]
-		res := access.(*nfsv4.NfsResop4_OP_ACCESS).Opaccess.(*nfsv4.Access4res_NFS4_OK).Resok4
-		if allowed := res.Access == 0x1c0; res.Access != res.Supported || allowed != (want == statusOK) {
-			t.Errorf("version %d: ACCESS %#x of %#x", version, res.Access, res.Supported)
-		}
 	}
 }

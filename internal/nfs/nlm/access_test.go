@@ -83,7 +83,7 @@ func TestAccess(t *testing.T) {
 		}
 		for r, want := range wants {
 			t.Run(fmt.Sprintf("%s/%s/%d", tc.name, ProcedureNames[r.proc], r.access), func(t *testing.T) {
-				s := newest(t)
+				s := newServer(t)
 				s.chmod(tc.mode)
 				s.auth.UID, s.auth.GID = tc.uid, tc.uid
 				s.rule.ReadOnly, s.rule.Squash, s.rule.AnonUID, s.rule.AnonGID = tc.ro, tc.squash, 65534, 65534

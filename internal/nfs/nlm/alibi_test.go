@@ -26,7 +26,7 @@ func TestAlibis(t *testing.T) {
 		{"it has no status monitor yet", 0, 5, 1},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			s, client := newest(t), newLockd(t)
+			s, client := newServer(t), newLockd(t)
 			client.state.Store(c.says)
 			wantStat(t, "lock", s.locks("ws1", 1, false), nlm.NLM4_GRANTED)
 			a := NewAlibis(s.m, CallerConfig{Volume: s.v, MapperPort: client.port, Log: slog.New(slog.DiscardHandler), From: func() []netip.Addr { return nil }})

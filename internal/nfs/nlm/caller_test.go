@@ -124,7 +124,7 @@ func (s *server) run(c *Caller) (stop func()) {
 // A client that waits is called when its lock is there, by the next leader too if the first could
 // not; once it has heard, it is not called again.
 func TestGranted(t *testing.T) {
-	s, client, applied := newest(t), newLockd(t), make(chan byte, 1)
+	s, client, applied := newServer(t), newLockd(t), make(chan byte, 1)
 	s.locks("a", 1, false)
 	s.locks("b", 4, true)
 	s.unlocks("a", 1)
@@ -157,7 +157,7 @@ func TestGranted(t *testing.T) {
 
 // A client that went while it waited does not keep others from the lock.
 func TestNotThere(t *testing.T) {
-	s, applied := newest(t), make(chan byte, 1)
+	s, applied := newServer(t), make(chan byte, 1)
 	ln, err := net.Listen("tcp4", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -194,7 +194,7 @@ func TestNotThere(t *testing.T) {
 
 // What is asked for by a message is answered by a call.
 func TestMessages(t *testing.T) {
-	s, client := newest(t), newLockd(t)
+	s, client := newServer(t), newLockd(t)
 	stop := s.lead(client.port, nil)
 	defer stop()
 	lock := encode(t, &nlm.Nlm4Lockargs{Cookie: []byte("cookie"), Exclusive: true, Alock: s.lock("mac", 1)})
@@ -221,7 +221,7 @@ func TestMessages(t *testing.T) {
 
 // A machine that takes connections and says nothing keeps no other from hearing of its locks.
 func TestSilentClient(t *testing.T) {
-	s, client := newest(t), newLockd(t)
+	s, client := newServer(t), newLockd(t)
 	// Other tests connect from 127.0.0.2 and so may have the port there.
 	silent, err := net.Listen("tcp4", netip.AddrPortFrom(netip.MustParseAddr("127.0.6.2"), client.port).String())
 	if err != nil {
@@ -259,7 +259,7 @@ func TestSilentClient(t *testing.T) {
 func TestDeadWaiter(t *testing.T) {
 	for name, waits := range map[string]bool{"another client waits": true, "another client tries": false} {
 		t.Run(name, func(t *testing.T) {
-			s, client, applied := newest(t), newLockd(t), make(chan byte, 4)
+			s, client, applied := newServer(t), newLockd(t), make(chan byte, 4)
 			defer s.lead(client.port, applied)()
 			s.read(procTestMsg, encode(t, &nlm.Nlm4Testargs{Cookie: []byte("cookie"), Alock: s.lock("dead", 1)}))
 			client.next(t) // there is a connection now
@@ -283,7 +283,7 @@ func TestDeadWaiter(t *testing.T) {
 // TestWaiterBehindFirewall checks that a client that cannot be called, but polls, gets the lock in
 // the end although another one wants it.
 func TestWaiterBehindFirewall(t *testing.T) {
-	s, client, applied := newest(t), newLockd(t), make(chan byte, 4)
+	s, client, applied := newServer(t), newLockd(t), make(chan byte, 4)
 	defer s.lead(client.port, applied)()
 	client.dead.Store(true)
 	// contend lets the polling client wait, and another one ask once the lock is granted.

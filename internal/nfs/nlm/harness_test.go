@@ -16,6 +16,7 @@ import (
 	"holdfast/internal/storage/store"
 	"holdfast/internal/volume"
 	"holdfast/internal/wire/rpc"
+	"holdfast/internal/wire/rpc/rpctest"
 	"holdfast/internal/wire/xdr"
 )
 
@@ -43,8 +44,8 @@ type server struct {
 	xid   uint32
 }
 
-func newServer(t *testing.T, version uint32) *server {
-	v4, v3 := nfs4.New(nfs4.Config{Volume: testVolume, Name: "test"}), nfs3.New(testVolume)
+func newServer(t *testing.T) *server {
+	v4, v3 := nfs4.New(nfs4.Config{}), nfs3.New(testVolume)
 	s := &server{t: t, p: New(v3, v4), m: NewMonitor(v4), auth: rpc.Auth{Flavor: rpc.AuthSys}, client: netip.MustParseAddrPort("127.0.0.1:700")}
 	var err error
 	s.v, err = volume.Open(volume.Config{ID: testVolume, Name: "test", Store: store.NewMem(), Programs: []volume.Program{v4, v3, s.p, s.m}})
@@ -52,7 +53,7 @@ func newServer(t *testing.T, version uint32) *server {
 		t.Fatal(err)
 	}
 	s.rule = volume.Rule{Export: volume.ExportID(testExport), Squash: volume.SquashNone}
-	s.apply(&volume.Entry{Kind: volume.EntryVersion, Payload: volume.VersionPayload(version, volume.Secret{1})})
+	s.apply(&volume.Entry{Kind: volume.EntryVersion, Payload: volume.VersionPayload(clusterversion.Newest, volume.Secret{1})})
 	s.apply(&volume.Entry{Kind: volume.EntryExports, Payload: volume.EncodeExports([]volume.ExportSpec{{Path: testExport, Mode: 0o777}})})
 	s.v.View(func(tx *volume.Tx) {
 		x := tx.Exports()[0]
@@ -120,7 +121,7 @@ func (s *server) again(prog, vers, proc uint32, args []byte) []byte {
 	e := xdr.NewEncoder(nil)
 	rpc.AppendCall(e, s.xid, prog, vers, proc, &s.auth)
 	e.Raw(args)
-	_, results, err := rpc.ParseReply(s.apply(&volume.Entry{Kind: volume.EntryCall, Client: s.client, Rules: []volume.Rule{s.rule}, Payload: e.Bytes()}))
+	_, results, err := rpc.ParseReply(s.apply(&volume.Entry{Kind: volume.EntryCall, Client: s.client, Rules: []volume.Rule{s.rule}, Call: rpctest.MustParse(e.Bytes())}))
 	if err != nil {
 		s.t.Fatalf("procedure %d: %v", proc, err)
 	}
@@ -184,9 +185,6 @@ func (s *server) unlocks(host string, svid int32) nlm.Nlm4Stats {
 	s.t.Helper()
 	return s.result(s.log(rpc.ProgNLM, Version, procUnlock, encode(s.t, &nlm.Nlm4Unlockargs{Cookie: []byte("cookie"), Alock: s.lock(host, svid)})))
 }
-
-// newest is a server in a cluster whose version has risen.
-func newest(t *testing.T) *server { return newServer(t, clusterversion.Newest) }
 
 // readStat returns how a call without arguments is accepted.
 func readStat(s *server, proc uint32) rpc.AcceptStat {

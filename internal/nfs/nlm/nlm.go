@@ -18,7 +18,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/nfs/nfs3"
 	"holdfast/internal/nfs/nfs4"
 	"holdfast/internal/nfs/nfs4/state"
@@ -184,7 +183,7 @@ func (p *Program) Execute(tx *volume.Tx, req *volume.Request, reply *xdr.Encoder
 	if message {
 		c.e = xdr.NewEncoder(nil)
 	}
-	if p.Mutates(req) && !tx.ReadOnly() && tx.Version() >= clusterversion.V3Locks {
+	if p.Mutates(req) && !tx.ReadOnly() {
 		p.nfs3.Once(tx, req, c.e, c.run)
 	} else {
 		c.run()
@@ -201,7 +200,7 @@ func (p *Program) freeAll(tx *volume.Tx, req *volume.Request) rpc.AcceptStat {
 	if !ok {
 		return rpc.GarbageArgs
 	}
-	if byRoot(req) && !tx.ReadOnly() && tx.Version() >= clusterversion.V3Locks {
+	if byRoot(req) && !tx.ReadOnly() {
 		p.nfs4.RestartedV3(tx, address(req), n.name, 0)
 	}
 	return rpc.Success
@@ -225,10 +224,6 @@ func clientAddr(req *volume.Request) netip.Addr { return req.Client.Addr().Unmap
 // run executes the call and appends its results: the cookie, the status, and what goes with it.
 func (c *call) run() rpc.AcceptStat {
 	c.e.Opaque(c.a.cookie)
-	if c.tx.Version() < clusterversion.V3Locks {
-		c.refuse()
-		return rpc.Success
-	}
 	switch c.proc {
 	case procTest:
 		c.test()
@@ -243,19 +238,6 @@ func (c *call) run() rpc.AcceptStat {
 		c.e.Uint32(0) // sequence, which means nothing
 	}
 	return rpc.Success
-}
-
-// refuse is how releases without these locks answer: there are none.
-func (c *call) refuse() {
-	switch c.proc {
-	case procUnlock, procUnshare, procCancel: // nothing is held, as asked for
-		c.e.Uint32(uint32(granted))
-	default:
-		c.e.Uint32(uint32(deniedNoLocks))
-	}
-	if c.proc == procShare || c.proc == procUnshare {
-		c.e.Uint32(0)
-	}
 }
 
 // file finds the file of a lock, a test or a share reservation, and checks the caller's access as
@@ -414,7 +396,7 @@ var errNoCommand = errors.New("nlm: not a command of this program")
 
 // Command implements volume.Program.
 func (p *Program) Command(tx *volume.Tx, payload []byte) error {
-	if len(payload) != 9 || tx.Version() < clusterversion.V3Locks {
+	if len(payload) != 9 {
 		return errNoCommand
 	}
 	number := xdr.NewDecoder(payload[1:]).Uint64()

@@ -2,14 +2,12 @@ package nlm
 
 import (
 	"bytes"
-	"io"
 	"net/netip"
 	"testing"
 	"time"
 
 	"github.com/buildbarn/go-xdr/pkg/protocols/nlm"
 
-	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/volume"
 	"holdfast/internal/wire/rpc"
 	"holdfast/internal/wire/xdr"
@@ -23,7 +21,7 @@ func wantStat(t *testing.T, what string, got, want nlm.Nlm4Stats) {
 }
 
 func TestLocks(t *testing.T) {
-	s := newest(t)
+	s := newServer(t)
 	wantStat(t, "lock", s.locks("a", 1, false), nlm.NLM4_GRANTED)
 	wantStat(t, "the same again", s.locks("a", 1, false), nlm.NLM4_GRANTED)
 	wantStat(t, "by another process", s.locks("a", 2, false), nlm.NLM4_DENIED)
@@ -50,7 +48,7 @@ func TestLocks(t *testing.T) {
 
 // Exclusive locks are what delegations have to be returned for.
 func TestChanges(t *testing.T) {
-	s := newest(t)
+	s := newServer(t)
 	for _, exclusive := range []bool{false, true} {
 		lock := encode(t, &nlm.Nlm4Lockargs{Exclusive: exclusive, Alock: s.lock("a", 1)})
 		for proc, changes := range map[uint32]bool{procLock: exclusive, procLock + messageStep: exclusive, procUnlock: false} {
@@ -68,7 +66,7 @@ func TestChanges(t *testing.T) {
 // A request that comes twice, as its reply was lost, is executed once: what was locked in between
 // stays locked.
 func TestOnce(t *testing.T) {
-	s := newest(t)
+	s := newServer(t)
 	s.locks("a", 1, false)
 	unlock := encode(t, &nlm.Nlm4Unlockargs{Cookie: []byte("cookie"), Alock: s.lock("a", 1)})
 	s.log(rpc.ProgNLM, Version, procUnlock, unlock)
@@ -81,7 +79,7 @@ func TestOnce(t *testing.T) {
 }
 
 func TestRefused(t *testing.T) {
-	s := newest(t)
+	s := newServer(t)
 	s.rule.ReadOnly = true
 	wantStat(t, "an exclusive lock in a read-only export", s.locks("a", 1, false), nlm.NLM4_ROFS)
 	s.rule.ReadOnly = false
@@ -99,7 +97,7 @@ func TestRefused(t *testing.T) {
 
 // A client that restarts says so, and loses what it had.
 func TestNotify(t *testing.T) {
-	s := newest(t)
+	s := newServer(t)
 	s.locks("ws1", 1, false)
 	wantStat(t, "by another", s.locks("ws2", 1, false), nlm.NLM4_DENIED)
 	notice := encode(t, &nlm.Nlm4Notify{Name: "ws1.example.org", State: 5}) // stat_chge is the same
@@ -109,31 +107,10 @@ func TestNotify(t *testing.T) {
 	wantStat(t, "after all of it was freed", s.locks("ws1", 1, false), nlm.NLM4_GRANTED)
 }
 
-// Until all nodes know these locks, there are none: entries change nothing.
-func TestBeforeTheClusterHasRisen(t *testing.T) {
-	s := newServer(t, clusterversion.V3Locks-1)
-	for _, c := range []struct {
-		proc uint32
-		args io.WriterTo
-		want nlm.Nlm4Stats
-	}{
-		{procLock, &nlm.Nlm4Lockargs{Cookie: []byte("cookie"), Block: true, Alock: s.lock("a", 1)}, nlm.NLM4_DENIED_NOLOCKS},
-		{procUnlock, &nlm.Nlm4Unlockargs{Cookie: []byte("cookie"), Alock: s.lock("a", 1)}, nlm.NLM4_GRANTED},
-		{procCancel, &nlm.Nlm4Cancargs{Cookie: []byte("cookie"), Alock: s.lock("a", 1)}, nlm.NLM4_GRANTED},
-		{procNMLock, &nlm.Nlm4Lockargs{Cookie: []byte("cookie"), Alock: s.lock("a", 1)}, nlm.NLM4_DENIED_NOLOCKS},
-	} {
-		wantStat(t, "before", s.result(s.log(rpc.ProgNLM, Version, c.proc, encode(t, c.args))), c.want)
-	}
-	wantStat(t, "test", s.result(s.read(procTest, encode(t, &nlm.Nlm4Testargs{Cookie: []byte("cookie"), Alock: s.lock("a", 1)}))), nlm.NLM4_DENIED_NOLOCKS)
-	if c := s.p.nfs4.Clients(s.v); len(c) > 0 {
-		t.Errorf("clients %+v", c)
-	}
-}
-
 // Users of a machine can send from ports above 1023. They release nothing of an export that does
 // not let them in; root does, whatever the export says now.
 func TestWhoMayRelease(t *testing.T) {
-	s := newest(t)
+	s := newServer(t)
 	root, user, rule := s.client, netip.MustParseAddrPort("127.0.0.1:40000"), s.rule
 	none := volume.Rule{Export: volume.ExportID("/other")}
 	wantStat(t, "root's lock", s.locks("a", 1, false), nlm.NLM4_GRANTED)
@@ -158,7 +135,7 @@ func TestWhoMayRelease(t *testing.T) {
 // Clients send a notice twice. The copy does not take away what was reserved after the restart, as
 // the next restart does.
 func TestNoticeTwice(t *testing.T) {
-	s := newest(t)
+	s := newServer(t)
 	reserve := func() {
 		t.Helper()
 		share := nlm.Nlm4Share{CallerName: "pc", Fh: s.fh, Oh: []byte("pc"), Mode: 3, Access: 3}
@@ -194,7 +171,7 @@ func TestNoticeTwice(t *testing.T) {
 
 // A removed file is kept while somebody has it locked by NFSv3, but not for ever: he may be gone.
 func TestRemovedFile(t *testing.T) {
-	s := newest(t)
+	s := newServer(t)
 	wantStat(t, "lock", s.locks("gone", 1, false), nlm.NLM4_GRANTED)
 	wantStat(t, "and one that waits", s.locks("gone, too", 1, true), nlm.NLM4_BLOCKED)
 	s.remove()
@@ -226,7 +203,7 @@ func TestNamesInNotices(t *testing.T) {
 		{"esx", "192.168.0.7", false},
 		{"web.a.example.org", "web.b.example.org", false},
 	} {
-		s := newest(t)
+		s := newServer(t)
 		s.locks(c.locked, 1, false)
 		e := xdr.NewEncoder(nil)
 		e.String(c.notified)

@@ -3,7 +3,6 @@ package nlm
 import (
 	"sync"
 
-	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/nfs/nfs4"
 	"holdfast/internal/nfs/nfs4/state"
 	"holdfast/internal/volume"
@@ -61,7 +60,7 @@ func (m *Monitor) Execute(tx *volume.Tx, req *volume.Request, _ *xdr.Encoder) rp
 	if !ok {
 		return rpc.GarbageArgs
 	}
-	if m.Mutates(req) && !tx.ReadOnly() && tx.Version() >= clusterversion.V3Locks {
+	if m.Mutates(req) && !tx.ReadOnly() {
 		m.nfs4.RestartedV3(tx, address(req), n.name, n.state)
 		m.note(address(req), n)
 	}

@@ -9,6 +9,7 @@ import (
 
 	"holdfast/internal/volume"
 	"holdfast/internal/wire/rpc"
+	"holdfast/internal/wire/rpc/rpctest"
 	"holdfast/internal/wire/xdr"
 )
 
@@ -25,7 +26,7 @@ func (s *server) writer() (giveBack func()) {
 		e := xdr.NewEncoder(nil)
 		rpc.AppendCall(e, 1, rpc.ProgNFS, 4, 1, &rpc.Auth{})
 		e.Raw(encode(s.t, &nfsv4.Compound4args{Minorversion: 1, Argarray: ops}))
-		_, results, err := rpc.ParseReply(s.apply(&volume.Entry{Kind: volume.EntryCall, Client: s.client, Rules: []volume.Rule{s.rule}, Delegate: true, Random: 5, Payload: e.Bytes()}))
+		_, results, err := rpc.ParseReply(s.apply(&volume.Entry{Kind: volume.EntryCall, Client: s.client, Rules: []volume.Rule{s.rule}, Delegate: true, Random: 5, Call: rpctest.MustParse(e.Bytes())}))
 		var res nfsv4.Compound4res
 		if err == nil {
 			_, err = res.ReadFrom(bytes.NewReader(results))
@@ -61,7 +62,7 @@ func (s *server) writer() (giveBack func()) {
 // A client with a write delegation may have locked the file without telling. So nobody else gets a
 // lock, not even a shared one, or is told that he could have one, before it is back.
 func TestLocksBesideAWriter(t *testing.T) {
-	s := newest(t)
+	s := newServer(t)
 	giveBack := s.writer()
 	share := encode(t, &nlm.Nlm4Shareargs{Cookie: []byte("cookie"), Share: nlm.Nlm4Share{CallerName: "a", Fh: s.fh, Access: nlm.FSA_R}})
 	shares := func() nlm.Nlm4Stats {

@@ -58,7 +58,7 @@ type Gateway interface {
 	Lead(term uint64, front *nfs4.Front)
 	Follow()
 	Read(conn gateway.Conn, req *gateway.Request, reply *xdr.Encoder) error
-	Propose(conn gateway.Conn, req *gateway.Request, buf []byte, off int, done func(reply []byte)) error
+	Propose(conn gateway.Conn, req *gateway.Request, buf []byte, done func(reply []byte)) error
 	ConnClosed(conn gateway.Conn)
 }
 
@@ -234,13 +234,13 @@ func (s *Server) Read(conn Conn, req *Request, reply *xdr.Encoder) (Next, error)
 
 // Propose tries to send a request that mutates to the log, see gateway.Propose. done is called if
 // the answer is Answered, and only then.
-func (s *Server) Propose(conn Conn, req *Request, buf []byte, off int, done func(reply []byte)) Next {
+func (s *Server) Propose(conn Conn, req *Request, buf []byte, done func(reply []byte)) Next {
 	if req.turned {
 		if next, ok := s.retry(conn); !ok {
 			return next
 		}
 	}
-	err := s.gate.Propose(conn, &req.Request, buf, off, done)
+	err := s.gate.Propose(conn, &req.Request, buf, done)
 	switch {
 	case err == nil:
 		return Answered

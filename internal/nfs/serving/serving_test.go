@@ -54,7 +54,7 @@ func (g gate) Read(gateway.Conn, *gateway.Request, *xdr.Encoder) error {
 	g.note("read")
 	return g.err
 }
-func (g gate) Propose(gateway.Conn, *gateway.Request, []byte, int, func([]byte)) error {
+func (g gate) Propose(gateway.Conn, *gateway.Request, []byte, func([]byte)) error {
 	g.note("propose")
 	return g.err
 }
@@ -162,7 +162,7 @@ func TestRequests(t *testing.T) {
 				c, req := &conn{}, &Request{}
 				try := func() Next {
 					if kind == "propose" {
-						return f.server.Propose(c, req, nil, 0, nil)
+						return f.server.Propose(c, req, nil, nil)
 					}
 					next, err := f.server.Read(c, req, nil)
 					if err != nil {
@@ -197,7 +197,7 @@ func TestRequests(t *testing.T) {
 	}
 	// Tried again for ever it would keep its connection from all else.
 	f.err = errors.Join(gateway.ErrNotServing, replica.ErrTooLarge)
-	if next := f.server.Propose(&conn{}, &Request{}, nil, 0, nil); next != Reset {
+	if next := f.server.Propose(&conn{}, &Request{}, nil, nil); next != Reset {
 		t.Errorf("what the log never takes gives %v", next)
 	}
 }

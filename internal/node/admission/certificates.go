@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"holdfast/internal/admin/api"
-	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/cluster"
 	"holdfast/internal/network/identity"
 )
@@ -77,11 +76,6 @@ func (o *Office) AdminCertificate(ctx context.Context, by string, r api.Certific
 	}
 	// Nobody gets a certificate that the cluster does not know of.
 	cmd := cluster.Command{AddCertificate: &cluster.Certificate{Serial: result.Serial, Name: r.Name, ReadOnly: r.ReadOnly, Issuer: r.Issuer, On: o.id.Name, Expires: result.Expires}}
-	if o.cluster.State().Version < clusterversion.KnownCertificates {
-		cmd = cluster.Command{Note: &cluster.Event{
-			Kind: cluster.EventConfig, Text: fmt.Sprintf("certificate %s for administrator %s, until %s", result.Serial, r.Name, result.Expires.UTC().Format(time.RFC3339)),
-		}}
-	}
 	done, err := o.cluster.Do(ctx, by, cmd)
 	if err == nil {
 		err = done.Err()

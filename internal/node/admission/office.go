@@ -13,7 +13,6 @@ import (
 	"time"
 
 	"holdfast/internal/admin/api"
-	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/join"
 	"holdfast/internal/network/identity"
@@ -225,10 +224,7 @@ func (o *Office) Token(ctx context.Context, by string, r api.TokenRequest) (api.
 	}
 	t := identity.NewToken(cas[0])
 	expires := time.Now().Add(r.Lifetime).UTC().Round(time.Second)
-	token := &cluster.Token{ID: t.ID, Hash: t.Hash(), Role: cluster.Role(r.Role), Expires: expires, Replaces: r.Replaces}
-	if s.Version >= clusterversion.KnownCertificates { // before, there may be nodes that do not take it
-		token.Issuer = r.Issuer
-	}
+	token := &cluster.Token{ID: t.ID, Hash: t.Hash(), Role: cluster.Role(r.Role), Expires: expires, Replaces: r.Replaces, Issuer: r.Issuer}
 	result, err := o.cluster.Do(ctx, by, cluster.Command{AddToken: token})
 	if err == nil {
 		err = result.Err()

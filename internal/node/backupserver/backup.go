@@ -18,7 +18,6 @@ import (
 	"time"
 
 	"holdfast/internal/admin/api"
-	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
@@ -207,7 +206,7 @@ func (b *Server) Restore(ctx context.Context, by string, spec config.VolumeSpec,
 		return api.Errorf(http.StatusConflict, "there is a volume %s already: restore under another name, or delete it first", spec.Name)
 	}
 	cmd := cluster.Command{AddVolume: &cluster.AddVolume{Spec: spec}}
-	if err := errors.Join(cmd.CheckVersion(state.Version), b.cfg.CheckListeners(&cmd)); err != nil {
+	if err := b.cfg.CheckListeners(&cmd); err != nil {
 		return api.Errorf(http.StatusConflict, "%v", err)
 	}
 	// The header says what number the file handles should have; what was read for it is read again.
@@ -284,9 +283,6 @@ func discard(ctx context.Context, folder *datadir.Folder, dir string) error {
 // canTakeOver reports why what is restored cannot take the place of the volume that was backed up.
 // Clients also know that by its number, which no two volumes have.
 func canTakeOver(state *cluster.State, backup *backup.Header) error {
-	if state.Version < clusterversion.NewLife {
-		return api.Errorf(http.StatusConflict, "a volume can take over only once all nodes are upgraded: upgrade them, or restore without --take-over")
-	}
 	for i := range state.Volumes {
 		if v := &state.Volumes[i]; v.Handle == backup.VolumeID {
 			return api.Errorf(http.StatusConflict,

@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"sync"
 
-	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/cluster"
 	"holdfast/internal/raft/replica"
 )
@@ -16,12 +15,12 @@ type seal struct {
 	count uint64     // that of the last command
 }
 
-// enter proposes a command, sealed as soon as all nodes can read that.
+// enter seals and proposes a command.
 func (g *Group) enter(ctx context.Context, cmd cluster.Command) error {
 	g.seal.mu.Lock()
 	defer g.seal.mu.Unlock()
 	s := g.State()
-	sealed := s.Version >= clusterversion.SealedCommands && g.cfg.Identity.ClusterKey != nil
+	sealed := g.cfg.Identity.ClusterKey != nil
 	if sealed {
 		g.seal.count = max(g.seal.count, s.Count) + 1
 		cmd.Count = g.seal.count
@@ -41,7 +40,7 @@ func (g *Group) enter(ctx context.Context, cmd cluster.Command) error {
 
 // demandSeals has the cluster refuse commands from now on that no data node has sealed.
 func (g *Group) demandSeals(ctx context.Context) error {
-	if s := g.State(); s.Version < clusterversion.SealedCommands || len(s.SealedBy) > 0 {
+	if s := g.State(); len(s.SealedBy) > 0 {
 		return nil
 	}
 	by := cluster.NewSealer(g.cfg.Identity.ClusterKey).Public()

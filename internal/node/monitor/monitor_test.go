@@ -10,7 +10,6 @@ import (
 	"testing/synctest"
 	"time"
 
-	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/network/reach"
@@ -91,7 +90,7 @@ func (s *fakeServer) PastObstacles() peerreport.Obstacles { return s.get().past 
 func (s *fakeServer) Status() (st replica.Status) {
 	if view := s.get().peer; view != nil {
 		report := peerreport.Report{View: string(view.Encode())}
-		st.Peers = []replica.PeerStatus{{Report: report.Encode(clusterversion.Newest)}}
+		st.Peers = []replica.PeerStatus{{Report: report.Encode()}}
 	}
 	return st
 }

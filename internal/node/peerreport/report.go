@@ -5,7 +5,6 @@ package peerreport
 import (
 	"encoding/binary"
 
-	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/volume"
 )
 
@@ -28,8 +27,6 @@ type Report struct {
 	Damaged bool
 	// NoRoom: the replica was sent a copy that did not fit, and is not to be sent another one yet.
 	NoRoom bool
-
-	// What follows is sent from clusterversion.ReportFields on.
 
 	// Obstacles are why this node could not serve the volume's clients, a bit for each.
 	Obstacles uint64
@@ -67,9 +64,8 @@ const (
 	fieldAllFiles  byte = 5
 )
 
-// Encode writes the report. Leaders of releases before clusterversion.ReportFields take exactly
-// fixedBytes, and none of them leads once the cluster has agreed on that version.
-func (r *Report) Encode(version uint32) []byte {
+// Encode serializes the report.
+func (r *Report) Encode() []byte {
 	b := make([]byte, 0, 2*fixedBytes)
 	b = binary.BigEndian.AppendUint64(b, r.Free)
 	b = binary.BigEndian.AppendUint64(b, r.Total)
@@ -95,9 +91,6 @@ func (r *Report) Encode(version uint32) []byte {
 	b = append(b, flags)
 	b = binary.BigEndian.AppendUint64(b, r.DigestIndex)
 	b = append(b, r.Digest[:]...)
-	if version < clusterversion.ReportFields {
-		return b
-	}
 	return r.fields(b)
 }
 

@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"testing"
 
-	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/raft/replica"
 	"holdfast/internal/volume"
 )
@@ -12,12 +11,12 @@ import (
 func TestReport(t *testing.T) {
 	want := Report{Free: 1 << 40, Total: 1 << 41, Below: true, DigestIndex: 77, Digest: volume.Digest{1, 2, 3}, DigestBusy: true, Digesting: true}
 	for _, want := range []Report{want, {DigestIndex: 5, Unreadable: true}, {Damaged: true}, {Free: 1, Obstacles: 1 << 40}} {
-		if got, ok := Decode(want.Encode(clusterversion.Newest)); !ok || got != want {
+		if got, ok := Decode(want.Encode()); !ok || got != want {
 			t.Errorf("%+v, %t", got, ok)
 		}
 	}
 	want.Obstacles = 1<<64 - 1
-	b := want.Encode(clusterversion.Newest)
+	b := want.Encode()
 	if len(b) > replica.MaxReportBytes {
 		t.Errorf("a report has %d bytes, at most %d are carried", len(b), replica.MaxReportBytes)
 	}
@@ -25,20 +24,16 @@ func TestReport(t *testing.T) {
 	if got, ok := Decode(later); !ok || got != want {
 		t.Errorf("with a field that is not known: %+v, %t", got, ok)
 	}
-	// A leader of the first release takes no other length.
-	if old := want.Encode(clusterversion.ReportFields - 1); len(old) != 57 || !bytes.Equal(old, b[:57]) {
-		t.Errorf("an older leader is sent %d bytes", len(old))
-	}
 }
 
 func FuzzDecodeReport(f *testing.F) {
-	f.Add((&Report{Free: 5, Obstacles: 3}).Encode(clusterversion.Newest))
+	f.Add((&Report{Free: 5, Obstacles: 3}).Encode())
 	f.Fuzz(func(t *testing.T, b []byte) {
 		r, ok := Decode(b)
 		if !ok {
 			return
 		}
-		if again, ok := Decode(r.Encode(clusterversion.Newest)); !ok || again != r {
+		if again, ok := Decode(r.Encode()); !ok || again != r {
 			t.Errorf("%+v became %+v", r, again)
 		}
 	})

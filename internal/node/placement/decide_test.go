@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"holdfast/internal/admin/api"
-	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/network/reach"
@@ -49,7 +48,7 @@ func (w *world) see(node uint64, v reach.View) { w.reports[node].View = string(v
 func (w *world) facts() *Facts {
 	st := replica.Status{ID: a, Term: w.term, Peers: slices.Clone(w.peers[b:])}
 	for i := range st.Peers {
-		st.Peers[i].Report = w.reports[b+i].Encode(clusterversion.Newest)
+		st.Peers[i].Report = w.reports[b+i].Encode()
 	}
 	f := Gather(w.now, &w.state, &w.volume, &w.reports[a], &st)
 	f.Network, f.Stall = w.network, w.stall

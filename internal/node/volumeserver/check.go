@@ -137,7 +137,7 @@ func (s *Server) sendReport() {
 	r.Free, r.Total, r.Below = have.Free, have.Total, have.Below(reserve)
 	r.Files, r.AllFiles = have.Inodes.Free, have.Inodes.Total
 	r.NoRoom = s.spaceWait.now.Load() || s.disk.Shortages.Waits(s.number, have.Total) != ""
-	s.replica.SetReport(r.Encode(s.host.State().Version))
+	s.replica.SetReport(r.Encode())
 }
 
 // StatusLeadLost is the answer of a node that has begun to check and leads no more: the next leader

@@ -7,7 +7,6 @@ import (
 	"testing/synctest"
 	"time"
 
-	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/cluster"
 	"holdfast/internal/node/peerreport"
 	"holdfast/internal/raft/replica"
@@ -46,7 +45,7 @@ func TestCompare(t *testing.T) {
 		t.Run(tt.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				s := &Server{host: nodesOnly(cluster.Node{Number: 1, Name: "a"}, cluster.Node{Number: 2, Name: "b"}), node: Node{1, "a"}, name: "v"}
-				tt.peer.ID, tt.peer.Report = 2, tt.report.Encode(clusterversion.Newest)
+				tt.peer.ID, tt.peer.Report = 2, tt.report.Encode()
 				var skipped silentMembers
 				res, busy, done := s.compare(own, []replica.PeerStatus{tt.peer}, &skipped)
 				if done != tt.done || done && (res.Equal != tt.equal || busy != tt.busy || (len(res.Missing) == 1) != tt.missing || len(res.Replicas) != 2) {
@@ -101,7 +100,7 @@ func TestCompareDamagedHere(t *testing.T) {
 	for _, third := range []peerreport.Report{good, bad} {
 		var skipped silentMembers
 		res, busy, done := s.compare(peerreport.Report{DigestIndex: 50, Unreadable: true},
-			[]replica.PeerStatus{{ID: 2, Report: good.Encode(clusterversion.Newest)}, {ID: 3, Report: third.Encode(clusterversion.Newest)}}, &skipped)
+			[]replica.PeerStatus{{ID: 2, Report: good.Encode()}, {ID: 3, Report: third.Encode()}}, &skipped)
 		if busy || !done || res.Equal || len(res.Missing) != 0 || len(res.Replicas) != 3 || !res.Replicas[0].Damaged || res.Replicas[0].Digest != "" {
 			t.Errorf("%+v, busy %t, done %t", res, busy, done)
 		}

@@ -72,7 +72,7 @@ func Restore(ctx context.Context, dir string, handle uint32, name string, life v
 		return summary, fmt.Errorf("make a store for what is restored: %w", err)
 	}
 	defer func() { err = errors.Join(err, st.Close()) }()
-	_, programs := newPrograms(nfs4.Config{Volume: handle, Name: name}, nil)
+	_, programs := newPrograms(nfs4.Config{}, nil)
 	_, summary, err = backup.Restore(ctx, backup.Target{
 		Config: volume.Config{ID: handle, Name: name, Store: st, Programs: programs},
 		Life:   life,
@@ -98,7 +98,7 @@ func Build(dir string, handle uint32, name string, life volume.Life, fill func(s
 	if err := fill(st, b); err != nil {
 		return err
 	}
-	_, programs := newPrograms(nfs4.Config{Volume: handle, Name: name}, nil)
+	_, programs := newPrograms(nfs4.Config{}, nil)
 	_, err = b.Finish(volume.Config{ID: handle, Name: name, Store: st, Programs: programs})
 	return err
 }

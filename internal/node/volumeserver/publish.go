@@ -59,8 +59,8 @@ func (s *Server) publishExports(term uint64) error {
 	defer cancel()
 	for proposed := false; ; {
 		if !proposed {
-			// The version comes first: what a new volume gives its clients shall be of the form
-			// that stays. It fails while the lease is interrupted.
+			// The version entry comes first, because it gives a new volume the secret that seals
+			// its file handles. Proposals fail while the lease is interrupted.
 			err := s.publishVersion()
 			if err == nil {
 				err = s.gate.Command(volume.EntryExports, netip.AddrPort{}, volume.EncodeExports(want))
@@ -89,7 +89,7 @@ func (s *Server) published(want []volume.ExportSpec) bool {
 		paths = append(paths, e.Path)
 	}
 	slices.Sort(paths)
-	return slices.EqualFunc(want, paths, func(w volume.ExportSpec, p string) bool { return w.Path == p })
+	return s.volume.Handles().Keyed() && slices.EqualFunc(want, paths, func(w volume.ExportSpec, p string) bool { return w.Path == p })
 }
 
 // publishLimit makes the replicated limit what is configured.
@@ -104,7 +104,7 @@ func (s *Server) publishLimit() error {
 // publishBudget makes what clients can make the volume hold what is configured.
 func (s *Server) publishBudget() error {
 	want := uint64(s.spec.Load().ClientMemory())
-	if s.volume.Version() < clusterversion.StateBudget || s.nfs4.Budget(s.volume) == want {
+	if s.nfs4.Budget(s.volume) == want {
 		return nil
 	}
 	prog, vers := s.nfs4.Number()
@@ -114,7 +114,7 @@ func (s *Server) publishBudget() error {
 // publishVersion makes the volume's entries mean what the cluster has agreed on.
 func (s *Server) publishVersion() error {
 	want := min(s.host.State().Version, clusterversion.Newest)
-	if s.volume.Version() >= want {
+	if s.volume.Version() >= want && s.volume.Handles().Keyed() {
 		return nil
 	}
 	return s.gate.Command(volume.EntryVersion, netip.AddrPort{}, volume.VersionPayload(want, NewSecret()))

@@ -175,7 +175,7 @@ func (s *Server) read(conn *clientConn, rec rpc.Record, req *serving.Request, be
 func (s *Server) propose(conn *clientConn, rec rpc.Record, req *serving.Request, done func(reply []byte)) {
 	for {
 		s.barrier.enter()
-		next := s.serving.Propose(conn, req, rec.Buf, rec.Off, done)
+		next := s.serving.Propose(conn, req, rec.Buf, done)
 		s.barrier.leave()
 		if next == serving.Answered {
 			return

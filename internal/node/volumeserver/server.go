@@ -21,7 +21,6 @@ import (
 	"holdfast/internal/admin/report"
 	"holdfast/internal/base/buffers"
 	"holdfast/internal/base/clock"
-	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
@@ -198,7 +197,7 @@ func Open(ctx context.Context, v *cluster.Volume, c *Config) (_ *Server, err err
 	}
 	s.opened = s.wal.HardState().Term
 	delegates := func(writes bool) bool { return s.spec.Load().Delegates(writes) }
-	nfs, programs := newPrograms(nfs4.Config{Volume: v.Handle, Name: s.name, Delegates: delegates, Rules: s.exports.RulesFrom}, s.exports.ClientList)
+	nfs, programs := newPrograms(nfs4.Config{Delegates: delegates, Rules: s.exports.RulesFrom}, s.exports.ClientList)
 	s.nfs4, s.lockers = nfs, lockersAmong(programs)
 	s.volume, err = volume.Open(volume.Config{ID: v.Handle, Name: s.name, Store: s.store, Programs: programs, Inodes: c.Caches.inodes, Damaged: s.metDamage, Moved: s.countData})
 	if err != nil {
@@ -219,7 +218,7 @@ func Open(ctx context.Context, v *cluster.Volume, c *Config) (_ *Server, err err
 	})
 	s.serving = serving.New(s.gate, servingHost{s})
 	s.server = rpc.NewServer(rpc.ServerConfig{
-		Conn:     rpc.ConnConfig{Headroom: gateway.HeadroomBytes(headroomRules), Alloc: buffers.Get, Handler: s, Log: s.log},
+		Conn:     rpc.ConnConfig{Headroom: volume.HeadroomBytes(headroomRules), Alloc: buffers.Get, Handler: s, Log: s.log},
 		MaxConns: c.MaxConns, MaxInflightBytes: c.InflightBytes,
 		Entitled: func(a netip.Addr) bool { return len(s.exports.Rules(a)) > 0 || s.monitor.ClientNode(a.Unmap()) },
 		Prepare:  s.prepare,
@@ -273,13 +272,6 @@ func (s *Server) setExports(spec *config.VolumeSpec) error {
 	table, err := spec.Table()
 	if err != nil {
 		return err
-	}
-	if s.host.State().Version < clusterversion.SecurePorts {
-		for _, e := range table {
-			for i := range e.Clients {
-				e.Clients[i].Options.Insecure = true
-			}
-		}
 	}
 	return s.exports.Set(table)
 }

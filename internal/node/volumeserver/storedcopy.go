@@ -84,7 +84,7 @@ func (k *openCopy) open(c *StoredCopy, fail context.CancelCauseFunc) (err error)
 	if k.wal, err = wal.Open(vfs.OS(), filepath.Join(c.Dir, "log"), wal.Options{SegmentBytes: c.SegmentBytes, FirstBytes: firstSegmentBytes}); err != nil {
 		return err
 	}
-	_, programs := newPrograms(nfs4.Config{Volume: c.Handle, Name: c.Volume}, nil)
+	_, programs := newPrograms(nfs4.Config{}, nil)
 	if k.volume, err = volume.Open(volume.Config{ID: c.Handle, Name: c.Volume, Store: k.store, Programs: programs}); err != nil {
 		return err
 	}

@@ -32,7 +32,7 @@ func NewTwin(dir string, v *cluster.Volume) (*Twin, error) {
 		return nil, err
 	}
 	t := &Twin{store: st, reserve: max(uint64(v.Spec.Reserve), capacity.KeptFree)}
-	_, programs := newPrograms(nfs4.Config{Volume: v.Handle, Name: v.Spec.Name}, nil)
+	_, programs := newPrograms(nfs4.Config{}, nil)
 	if t.volume, err = volume.Open(volume.Config{ID: v.Handle, Name: v.Spec.Name, Store: st, Programs: programs}); err != nil {
 		return nil, errors.Join(err, st.Close())
 	}

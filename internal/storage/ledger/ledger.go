@@ -37,15 +37,6 @@ type Entry struct {
 	Incarnation uint64 `json:"incarnation,omitempty"`
 }
 
-// UnmarshalJSON takes what the first release wrote as well: the index alone.
-func (p *Entry) UnmarshalJSON(b []byte) error {
-	type plain Entry
-	if *p = (Entry{}); json.Unmarshal(b, &p.Since) == nil {
-		return nil
-	}
-	return json.Unmarshal(b, (*plain)(p))
-}
-
 // Load reads the ledger that is in a node's data folder.
 func Load(data string) (*Ledger, error) {
 	b := &Ledger{file: filepath.Join(data, "groups.json"), groups: map[string]Entry{}}

@@ -13,24 +13,24 @@ import (
 	"holdfast/internal/storage/store"
 	"holdfast/internal/volume"
 	"holdfast/internal/wire/rpc"
+	"holdfast/internal/wire/rpc/rpctest"
 	"holdfast/internal/wire/xdr"
 )
 
 // script is a program each of whose calls does a few random operations, which follow from the
 // number in the call and the state.
-type script struct{ restored int }
+type script struct{}
 
 const (
 	scriptProg = 0x20000003
 	testVolume = 7
 )
 
-func (p *script) Number() (uint32, uint32)            { return scriptProg, 1 }
-func (p *script) Mutates(*volume.Request) bool        { return true }
-func (p *script) Command(*volume.Tx, []byte) error    { return nil }
-func (p *script) Load(*volume.Tx) error               { return nil }
-func (p *script) InUse(volume.Ino) bool               { return false }
-func (p *script) Restored(tx *volume.Tx, rand uint64) { p.restored++ }
+func (p *script) Number() (uint32, uint32)         { return scriptProg, 1 }
+func (p *script) Mutates(*volume.Request) bool     { return true }
+func (p *script) Command(*volume.Tx, []byte) error { return nil }
+func (p *script) Load(*volume.Tx) error            { return nil }
+func (p *script) InUse(volume.Ino) bool            { return false }
 
 func (p *script) Execute(tx *volume.Tx, req *volume.Request, reply *xdr.Encoder) rpc.AcceptStat {
 	rnd := rand.New(rand.NewPCG(xdr.NewDecoder(req.Call.Args).Uint64(), 1))
@@ -107,7 +107,7 @@ func (m *member) advance(n int) {
 			e.Uint32(v)
 		}
 		e.Uint64(m.rnd.Uint64())
-		m.log = append(m.log, (&volume.Entry{Kind: volume.EntryCall, Time: int64(len(m.log)), Payload: e.Bytes()}).Encode())
+		m.log = append(m.log, (&volume.Entry{Kind: volume.EntryCall, Time: int64(len(m.log)), Call: rpctest.MustParse(e.Bytes())}).Encode())
 		if _, err := m.v.Apply(uint64(len(m.log)), m.log[len(m.log)-1]); err != nil {
 			m.t.Error(err)
 		}

@@ -11,6 +11,7 @@ import (
 	"holdfast/internal/storage/store"
 	"holdfast/internal/volume"
 	"holdfast/internal/wire/rpc"
+	"holdfast/internal/wire/rpc/rpctest"
 	"holdfast/internal/wire/xdr"
 )
 
@@ -39,7 +40,7 @@ func callEntry(seed uint64) []byte {
 		e.Uint32(v)
 	}
 	e.Uint64(seed)
-	return (&volume.Entry{Kind: volume.EntryCall, Payload: e.Bytes()}).Encode()
+	return (&volume.Entry{Kind: volume.EntryCall, Call: rpctest.MustParse(e.Bytes())}).Encode()
 }
 
 // pieces is the content of a backup, which a test edits.

@@ -47,9 +47,6 @@ const (
 	LimitHostBytes Limit = "client-state of one address"
 )
 
-// Count makes the tables go by their budget; the caller says so from clusterversion.StateBudget on.
-func (t *Tables) Count(budget bool) { t.counts = budget }
-
 // SetBudget sets how many bytes clients can make the tables hold.
 func (t *Tables) SetBudget(kv KV, bytes uint64) {
 	t.budget = int(bytes)
@@ -111,8 +108,6 @@ func (t *Tables) unsettle(c *client) {
 // room reports whether the clients of an address may hold so many bytes more.
 func (t *Tables) room(h *host, n int) bool {
 	switch {
-	case !t.counts:
-		return true
 	case t.bytes+n > t.budget:
 		return t.refuse(LimitBytes)
 	case h.bytes+n > t.budget/hostShare:

@@ -8,7 +8,6 @@ import (
 // TestBudget has one address take all that it can, and another client work meanwhile.
 func TestBudget(t *testing.T) {
 	w := newWorld(t)
-	w.Count(true)
 	w.SetBudget(w.kv, 1<<20)
 	greedy := w.clientAt("greedy", "192.0.2.1:700")
 	honest := w.clientAt("honest", "192.0.2.2:700")
@@ -44,7 +43,6 @@ func TestBudget(t *testing.T) {
 // TestSmallReplies has large replies take all the room that there is for them.
 func TestSmallReplies(t *testing.T) {
 	w := newWorld(t)
-	w.Count(true)
 	w.limits.ReplyBytes = 4096
 	_, greedy := w.client("greedy")
 	_, honest := w.client("honest")

@@ -98,8 +98,8 @@ func (t *Tables) Unconfirmed(id ClientID) (owner string, m Machine, ok bool) {
 	return c.owner, Machine{c.verifier, c.addr}, true
 }
 
-// makeRoomForClient keeps the number of records within the limit at the cost of an unconfirmed one,
-// the oldest where ids are counted: it takes nothing but an EXCHANGE_ID to get such a record, and
+// makeRoomForClient keeps the number of records within the limit at the cost of an unconfirmed one:
+// it takes nothing but an EXCHANGE_ID to get such a record, and
 // its client can get another. An address that has its share of them makes room among its own.
 func (t *Tables) makeRoomForClient(kv KV, a *ExchangeArgs) Status {
 	h := t.hostOf(a.Addr)
@@ -108,7 +108,7 @@ func (t *Tables) makeRoomForClient(kv KV, a *ExchangeArgs) Status {
 			delete(t.hosts, h.addr)
 		}
 	}()
-	own := t.counts && h.clients >= t.limits.Clients/hostShare
+	own := h.clients >= t.limits.Clients/hostShare
 	if !own && len(t.clients) < t.limits.Clients && t.room(h, clientBytes+len(a.Owner)) {
 		return OK
 	}
@@ -130,29 +130,14 @@ func (t *Tables) makeRoomForClient(kv KV, a *ExchangeArgs) Status {
 
 func (t *Tables) newClient(kv KV, a *ExchangeArgs) *client {
 	id := ClientID(a.Random)
-	for id != 0 && t.clients[id] != nil {
+	for id == 0 || t.clients[id] != nil {
 		id++
-	}
-	if id == 0 {
-		id = t.countedID()
 	}
 	c := &client{id: id, owner: string(a.Owner), verifier: a.Verifier, principal: a.Principal}
 	c.describe(a)
 	t.addClient(c)
-	t.putMeta(kv)
 	t.putClient(kv, c)
 	return c
-}
-
-// countedID returns a client id as they were before clusterversion.SecretSessions.
-func (t *Tables) countedID() ClientID {
-	id := ClientID(t.instance)<<32 | ClientID(t.nextClient)
-	for t.clients[id] != nil { // the counter went once around
-		t.nextClient++
-		id = ClientID(t.instance)<<32 | ClientID(t.nextClient)
-	}
-	t.nextClient++
-	return id
 }
 
 // addClient enters a client into the indexes.
@@ -253,13 +238,6 @@ func (t *Tables) ReclaimComplete(kv KV, id ClientID) Status {
 	}
 	c.reclaimComplete = true
 	t.putClient(kv, c)
-	if t.reclaimers[c.owner] {
-		delete(t.reclaimers, c.owner)
-		kv.Del(t.reclaimerKey(c.owner))
-		if len(t.reclaimers) == 0 {
-			t.EndGrace(kv)
-		}
-	}
 	return OK
 }
 

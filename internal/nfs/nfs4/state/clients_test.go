@@ -187,7 +187,7 @@ func TestExpireClient(t *testing.T) {
 }
 
 func TestClientLimit(t *testing.T) {
-	w := newWorld(t, func(l *Limits) { l.Clients = 3 })
+	w := newWorld(t, func(l *Limits) { l.Clients = 3 * hostShare })
 	a, _ := w.client("a")
 	first := w.unconfirmed("b", 1)
 	second := w.unconfirmed("c", 1)
@@ -199,91 +199,6 @@ func TestClientLimit(t *testing.T) {
 	w.session(third)
 	_, st := w.ExchangeID(w.kv, exchange("e", 1))
 	w.want("all confirmed", st, ErrDelay)
-	w.check()
-}
-
-// Restoring a backup: RFC 8881 section 8.4.2, for the one case where the server lost state.
-// TestGraceUnderClockSteps sets the clock during a grace period. Version 3 of volumes lets time go
-// back; see volume.Tx.Now.
-func TestGraceUnderClockSteps(t *testing.T) {
-	const year = 365 * 24 * 3600 * int64(1e9)
-	for _, test := range []struct {
-		name  string
-		ticks []int64
-		grace bool // after them
-	}{
-		{"it lasts", []int64{year, year + 99, year + 100}, true},
-		{"it ends", []int64{year, year + 101}, false},
-		{"set back", []int64{year, 1, 101}, true},
-		{"set back, and over", []int64{year, 1, 102}, false},
-		{"set back by a little", []int64{year, year + 50, year + 40, year + 100}, true},
-		{"set back by a little, and over", []int64{year, year + 50, year + 40, year + 101}, false},
-	} {
-		t.Run(test.name, func(t *testing.T) {
-			w := newWorld(t)
-			a, _ := w.client("a")
-			w.open(a, "oo", 7, AccessBoth, 0)
-			w.Restored(w.kv, 99)
-			for _, now := range test.ticks {
-				w.Tick(w.kv, now, 100)
-				w.Tables = checkLoad(t, w.Tables, w.kv)
-			}
-			if w.InGrace() != test.grace {
-				t.Errorf("in grace: %v", w.InGrace())
-			}
-		})
-	}
-}
-
-func TestRestoredGrace(t *testing.T) {
-	w := newWorld(t)
-	a, _ := w.client("a")
-	b, _ := w.client("b")
-	w.client("idle")
-	w.open(a, "oo", 7, AccessBoth, 0)
-	w.open(b, "oo", 8, AccessBoth, 0)
-	d := w.Restored(w.kv, 99)
-	if !slices.Equal(d.Closed, []volume.Ino{7, 8}) || !w.InGrace() || len(w.clients) != 0 {
-		t.Fatalf("Restored = %+v, grace %v, %d clients", d, w.InGrace(), len(w.clients))
-	}
-	w.Tables = checkLoad(t, w.Tables, w.kv)
-
-	a2 := w.unconfirmed("a", 1)
-	if a2>>32 == a>>32 {
-		t.Error("a restored volume must hand out other client ids")
-	}
-	w.session(a2)
-	reclaim := func(id ClientID, ino volume.Ino, reclaim bool) Status {
-		_, st := w.Open(w.kv, &OpenArgs{Client: id, Owner: []byte("oo"), Ino: ino, Access: AccessBoth, Reclaim: reclaim})
-		return st
-	}
-	w.want("new open in grace", reclaim(a2, 9, false), ErrGrace)
-	w.want("reclaim", reclaim(a2, 7, true), OK)
-	w.want("anonymous I/O in grace", w.CheckIO(a2, 9, AnonymousStateID, AccessRead), ErrGrace)
-	_, st := w.TestLock(a2, 7, LockRead, 0, 1, nil)
-	w.want("LOCKT in grace", st, ErrGrace)
-	c := w.unconfirmed("stranger", 1)
-	w.session(c)
-	w.want("reclaim by a stranger", reclaim(c, 9, true), ErrNoGrace)
-	w.want("ReclaimComplete", w.ReclaimComplete(w.kv, a2), OK)
-	w.want("ReclaimComplete twice", w.ReclaimComplete(w.kv, a2), ErrCompleteAlready)
-	w.want("reclaim after complete", reclaim(a2, 9, true), ErrNoGrace)
-	w.want("new open while others reclaim", reclaim(a2, 9, false), ErrGrace)
-	b2 := w.unconfirmed("b", 1)
-	w.session(b2)
-	w.want("ReclaimComplete", w.ReclaimComplete(w.kv, b2), OK)
-	if w.InGrace() {
-		t.Fatal("grace goes on after the last RECLAIM_COMPLETE")
-	}
-	w.want("new open after grace", reclaim(a2, 9, false), OK)
-	w.want("new open before RECLAIM_COMPLETE", reclaim(c, 10, false), ErrGrace)
-	w.check()
-
-	w.Restored(w.kv, 99)
-	w.EndGrace(w.kv)
-	if w.InGrace() {
-		t.Error("EndGrace did not")
-	}
 	w.check()
 }
 

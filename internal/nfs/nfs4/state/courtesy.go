@@ -117,11 +117,7 @@ func (t *Tables) OnlyCourtesyRefuses(a *OpenArgs) bool {
 	for _, o := range opens {
 		rest.count(o.access, o.deny, -1)
 	}
-	var own *open
-	if c := t.clients[a.Client]; c != nil && a.Owner != nil && !a.OwnersDeny {
-		own = c.opens[openKey{string(a.Owner), a.Ino}]
-	}
-	return !rest.denies(a.Access, own) && !rest.accessed(a.Deny, own)
+	return !rest.denies(a.Access) && !rest.accessed(a.Deny)
 }
 
 // RevokeOpens revokes the opens of courtesy clients that refuse a request, with the locks under
@@ -220,7 +216,7 @@ func (t *Tables) crowds(c *client, addr string) bool {
 		return c.host.addr == addr
 	case LimitClients:
 		h := t.hosts[addr]
-		if t.counts && h != nil && h.clients >= t.limits.Clients/hostShare {
+		if h != nil && h.clients >= t.limits.Clients/hostShare {
 			return c.host == h
 		}
 		return len(t.clients) >= t.limits.Clients

@@ -118,7 +118,7 @@ func (t *Tables) delegate(kv KV, id ClientID, ino volume.Ino, d *delegation, now
 func (t *Tables) mayDelegate(c *client, f *file, d *delegation) bool {
 	n := delegationBytes + len(d.handle)
 	switch {
-	case t.grace || !t.counts || !c.confirmed || c.late || c.revoked+c.expired > 0 || len(d.handle) > maxHandleBytes:
+	case !c.confirmed || c.late || c.revoked+c.expired > 0 || len(d.handle) > maxHandleBytes:
 		return false
 	case d.write && !t.mayWriteAlone(c, f) || !d.write && f.access[1] > 0:
 		return false

@@ -12,7 +12,6 @@ const second = int64(1e9)
 func delegated(t *testing.T, owners ...string) (w *world, ids []ClientID, sids []StateID) {
 	t.Helper()
 	w = newWorld(t)
-	w.Count(true)
 	for _, owner := range owners {
 		id, _ := w.client(owner)
 		open := w.open(id, "o", 5, AccessRead, 0)
@@ -63,11 +62,9 @@ func TestWhoGetsADelegation(t *testing.T) {
 		}, false},
 		{"with too many", func(w *world, _, _ ClientID) { w.limits.DelegationsEach = 0 }, false},
 		{"with half of the budget taken", func(w *world, _, _ ClientID) { w.SetBudget(w.kv, uint64(w.bytes*2)) }, false},
-		{"in a version that has none", func(w *world, _, _ ClientID) { w.Count(false) }, false},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			w := newWorld(t)
-			w.Count(true)
 			id, _ := w.client("a")
 			other, _ := w.client("b")
 			w.open(id, "o", 5, AccessRead, 0)
@@ -147,7 +144,6 @@ func TestRevocation(t *testing.T) {
 // A client that does not return one delegation is asked for all, so that others wait but once.
 func TestLateClientReturnsAll(t *testing.T) {
 	w := newWorld(t)
-	w.Count(true)
 	id, _ := w.client("a")
 	for ino := range volume.Ino(3) {
 		w.open(id, "o", ino, AccessRead, 0)
@@ -213,7 +209,6 @@ func TestSilentClientsKeepNoDelegations(t *testing.T) {
 // A machine that returns nothing cannot hold up others again by other names.
 func TestOverdueAddress(t *testing.T) {
 	w := newWorld(t)
-	w.Count(true)
 	delegate := func(id ClientID, ino volume.Ino, now int64) bool {
 		w.open(id, "o", ino, AccessRead, 0)
 		_, ok := w.Delegate(w.kv, id, ino, []byte("fh"), now)

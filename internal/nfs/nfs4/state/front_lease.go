@@ -21,8 +21,7 @@ type End struct {
 
 // Expired returns the clients, by id, whose lease ran out: no renewal for one and a half lease
 // times, counted from when this front first saw them. The half more is for requests on their way
-// and clocks that differ. They become courtesy clients, where the volume's version knows of them
-// (mayLapse); from these it returns those that have been silent for too long (FrontConfig.Courtesy;
+// and clocks that differ. They become courtesy clients; from these it returns those that have been silent for too long (FrontConfig.Courtesy;
 // another leader counts afresh). The caller holds the volume's
 // lock shared and proposes what is returned. Expired also forgets sessions and clients that the
 // tables no longer have.
@@ -34,7 +33,7 @@ type End struct {
 //
 // Call it every few seconds. After a pause of half a lease or more the process itself was stopped,
 // and clients could not reach it however they tried: then all leases start afresh.
-func (f *Front[C]) Expired(t *Tables, now int64, mayLapse bool) []End {
+func (f *Front[C]) Expired(t *Tables, now int64) []End {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	for id, s := range f.sessions {
@@ -59,9 +58,9 @@ func (f *Front[C]) Expired(t *Tables, now int64, mayLapse bool) []End {
 		silent := now - c.renewed
 		switch {
 		case c.phase == courtesy && now < c.promised:
-		case c.phase == renewable && silent > f.lease+f.lease/2 && mayLapse:
+		case c.phase == renewable && silent > f.lease+f.lease/2:
 			f.setPhase(c, lapsing)
-		case c.phase == renewable && silent > f.lease+f.lease/2, c.phase == courtesy && silent > f.kept:
+		case c.phase == courtesy && silent > f.kept:
 			f.setPhase(c, ending)
 		}
 		if c.phase == lapsing || c.phase == ending {

@@ -143,7 +143,7 @@ func TestLease(t *testing.T) {
 		var out []ClientID
 		for now := f.lastSweep; now < at*second; {
 			now = min(now+5*second, at*second)
-			out = ended(f.Expired(w.Tables, now, false))
+			out = ended(f.Expired(w.Tables, now))
 		}
 		return fmt.Sprintf("%x", out)
 	}
@@ -177,7 +177,7 @@ func TestLease(t *testing.T) {
 	want(1255, c)
 	// The process was stopped for a while: nobody is to blame for silence, but for what had come to
 	// its end before.
-	if got := ended(f.Expired(w.Tables, 2000*second, false)); len(got) != 1 || got[0] != c {
+	if got := ended(f.Expired(w.Tables, 2000*second)); len(got) != 1 || got[0] != c {
 		t.Errorf("expired %x after a pause", got)
 	}
 	want(2090, c)
@@ -195,12 +195,12 @@ func TestLapse(t *testing.T) {
 	w := newWorld(t)
 	id, session := w.client("a")
 	f := NewFront[string](FrontConfig{Lease: 60}, 0, 0)
-	f.Expired(w.Tables, 0, false)
-	if got := ended(f.Expired(w.Tables, 29, false)); len(got) != 0 {
+	f.Expired(w.Tables, 0)
+	if got := ended(f.Expired(w.Tables, 29)); len(got) != 0 {
 		t.Fatalf("expired %x", got)
 	}
 	for now := int64(58); now <= 116; now += 29 {
-		f.Expired(w.Tables, now, false)
+		f.Expired(w.Tables, now)
 	}
 	for _, mutating := range []bool{false, true} {
 		if st := f.Admit(w.Tables, SequenceArgs{Session: session, Seq: 1}, 120, mutating, mutating); st != ErrDelay {
@@ -211,7 +211,7 @@ func TestLapse(t *testing.T) {
 	if st := f.Renew(id, 120); st != ErrDelay {
 		t.Errorf("CREATE_SESSION: status %d", st)
 	}
-	if got := ended(f.Expired(w.Tables, 120, false)); len(got) != 1 || got[0] != id {
+	if got := ended(f.Expired(w.Tables, 120)); len(got) != 1 || got[0] != id {
 		t.Errorf("expired %x", got)
 	}
 	w.ExpireClient(w.kv, id)
@@ -267,7 +267,7 @@ func TestBackChannels(t *testing.T) {
 		t.Errorf("%d connections kept, %d indexed", n, len(f.conns))
 	}
 	w.DestroySession(w.kv, s1)
-	f.Expired(w.Tables, 1, false)
+	f.Expired(w.Tables, 1)
 	if len(f.conns) != 0 || slices.Contains(f.clients[id].sessions, s1) {
 		t.Error("a destroyed session is remembered")
 	}
@@ -276,9 +276,7 @@ func TestBackChannels(t *testing.T) {
 // ended returns the clients that are to be dropped.
 func ended(ends []End) (out []ClientID) {
 	for _, e := range ends {
-		if !e.Lapse {
-			out = append(out, e.Client)
-		}
+		out = append(out, e.Client)
 	}
 	return out
 }

@@ -62,7 +62,7 @@ func (d *discard) Del(key []byte)        {}
 func dump(t testing.TB, ts *Tables) string {
 	t.Helper()
 	var b strings.Builder
-	fmt.Fprintf(&b, "instance %x nextClient %d next %d grace %v reclaimers %q\n", ts.instance, ts.nextClient, ts.next, ts.grace, ts.sortedReclaimers())
+	fmt.Fprintf(&b, "next %d\n", ts.next)
 	sessions, opens, locks := 0, 0, 0
 	for _, c := range ts.sortedClients() {
 		fmt.Fprintf(&b, "client %x %q %x %v %q %q confirmed %v complete %v create %d %v %q\n", c.id, c.owner, c.verifier, c.principal,
@@ -385,7 +385,15 @@ func checkLoad(t testing.TB, ts *Tables, kv *mapKV) *Tables {
 type world struct {
 	t testing.TB
 	*Tables
-	kv *mapKV
+	kv        *mapKV
+	exchanges uint64
+}
+
+// ExchangeID supplies the number that the leader would draw.
+func (w *world) ExchangeID(kv KV, a *ExchangeArgs) (ExchangeResult, Status) {
+	w.exchanges++
+	a.Random = 1<<40 + w.exchanges
+	return w.Tables.ExchangeID(kv, a)
 }
 
 func newWorld(t testing.TB, change ...func(*Limits)) *world {
@@ -393,8 +401,7 @@ func newWorld(t testing.TB, change ...func(*Limits)) *world {
 	for _, fn := range change {
 		fn(&limits)
 	}
-	w := &world{t, NewTables(limits), newKV(t)}
-	w.Seed(w.kv, 0x1234_0000_0000)
+	w := &world{t: t, Tables: NewTables(limits), kv: newKV(t)}
 	return w
 }
 
@@ -454,11 +461,11 @@ func (w *world) open(id ClientID, owner string, ino volume.Ino, access, deny uin
 }
 
 func (w *world) lockNew(id ClientID, ino volume.Ino, open StateID, owner string, typ LockType, off, length uint64) (LockResult, Status) {
-	return w.Lock(w.kv, &LockArgs{Client: id, Ino: ino, Handle: []byte("fh"), Type: typ, Offset: off, Length: length, NewOwner: true, StateID: open, Owner: []byte(owner), Queue: true})
+	return w.Lock(w.kv, &LockArgs{Client: id, Ino: ino, Handle: []byte("fh"), Type: typ, Offset: off, Length: length, NewOwner: true, StateID: open, Owner: []byte(owner)})
 }
 
 func (w *world) lockOld(id ClientID, ino volume.Ino, sid StateID, typ LockType, off, length uint64) (LockResult, Status) {
-	return w.Lock(w.kv, &LockArgs{Client: id, Ino: ino, Handle: []byte("fh"), Type: typ, Offset: off, Length: length, StateID: sid, Queue: true})
+	return w.Lock(w.kv, &LockArgs{Client: id, Ino: ino, Handle: []byte("fh"), Type: typ, Offset: off, Length: length, StateID: sid})
 }
 
 // check ends a test: the mirror must load into the same tables.

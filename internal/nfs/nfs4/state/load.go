@@ -22,9 +22,7 @@ const maxOpaque = 1 << 20
 // Load replaces the tables by what a KV holds. scan calls its argument for every key and value, in
 // key order; the slices need not outlive the call. After an error the tables are empty.
 func (t *Tables) Load(scan func(fn func(key, value []byte) error) error) error {
-	counts := t.counts
 	*t = *NewTables(t.limits)
-	t.counts = counts
 	l := loader{t: t, owners: make(map[uint64]*lockOwner), v3: make(map[ClientID]*client)}
 	if err := scan(l.record); err != nil {
 		*t = *NewTables(t.limits)
@@ -43,7 +41,7 @@ type loader struct {
 
 func corrupt(key []byte, why string) error { return fmt.Errorf("%w: key %x: %s", ErrCorrupt, key, why) }
 
-// keyBytes are the lengths of keys by their first byte; those of reclaimers and addresses vary.
+// keyBytes are the lengths of keys by their first byte; those of addresses vary.
 var keyBytes = map[byte]int{keyMeta: 1, keyClient: 9, keySession: 17, keySlot: 21, keyOpen: 9, keyLock: 9, keyRange: 25, keyBudget: 1, keyWaiter: 9,
 	keyV3Client: 9, keyV3Owner: 9, keyV3Share: 9, keyV3Waiter: 9, keyDelegation: 9, keyDisturbed: 9}
 
@@ -60,9 +58,7 @@ func (l *loader) record(key, value []byte) error {
 	var err error
 	switch key[0] {
 	case keyMeta:
-		err = l.meta(key, d)
-	case keyReclaimer:
-		l.t.reclaimers[string(key[1:])] = true
+		l.t.next = d.Uint64()
 	case keyClient:
 		l.client(key, d)
 	case keySession:
@@ -108,21 +104,6 @@ func (l *loader) record(key, value []byte) error {
 	return nil
 }
 
-func (l *loader) meta(key []byte, d *xdr.Decoder) error {
-	v := d.Uint32()
-	if v != formatVersion && v != graceVersion {
-		return corrupt(key, fmt.Sprintf("format %d", v))
-	}
-	l.t.instance = d.Uint32()
-	l.t.nextClient = d.Uint32()
-	l.t.next = d.Uint64()
-	l.t.grace = d.Bool()
-	if v == graceVersion {
-		l.t.graceUntil = d.Int64()
-	}
-	return nil
-}
-
 func (l *loader) client(key []byte, d *xdr.Decoder) {
 	c := &client{id: ClientID(binary.BigEndian.Uint64(key[1:]))}
 	c.owner = d.String(maxOpaque)
@@ -138,12 +119,8 @@ func (l *loader) client(key []byte, d *xdr.Decoder) {
 	c.createUsed = d.Bool()
 	c.createResult = slices.Clone(d.Opaque(maxOpaque))
 	l.t.addClient(c)
-	if d.Err() == nil && d.Remaining() > 0 {
-		if since := d.Int64(); since != 0 {
-			l.t.setLapsed(c, since)
-		}
-		c.late = d.Remaining() > 0 && d.Bool()
-	}
+	l.t.setLapsed(c, d.Int64())
+	c.late = d.Bool()
 }
 
 func channel(d *xdr.Decoder) (a ChannelAttrs) {
@@ -161,9 +138,7 @@ func (l *loader) session(key []byte, d *xdr.Decoder) error {
 	s.back = channel(d)
 	s.cbProgram = d.Uint32()
 	s.cbSec = slices.Clone(d.Opaque(maxOpaque))
-	if d.Err() == nil && d.Remaining() > 0 {
-		s.cbSeq = uint32(d.Uint64())
-	}
+	s.cbSeq = d.Uint32()
 	if s.client == nil || s.fore.MaxRequests > l.t.limits.Slots {
 		return corrupt(key, "no client, or too many slots")
 	}

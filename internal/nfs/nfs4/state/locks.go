@@ -23,7 +23,7 @@ func (t *Tables) Lock(kv KV, a *LockArgs) (LockResult, Status) {
 	if a.NewOwner != (l == nil) {
 		return LockResult{}, ErrBadStateID // an open stateid for a lock stateid, or the other way round
 	}
-	if st := t.mayLock(o.client, a.Reclaim); st != OK {
+	if st := o.client.mayLock(a.Reclaim); st != OK {
 		return LockResult{}, st
 	}
 	if need := lockNeeds(a.Type); need&^o.access != 0 {
@@ -38,7 +38,7 @@ func (t *Tables) Lock(kv KV, a *LockArgs) (LockResult, Status) {
 		// new_lock_owner again, harmlessly.
 		l = t.lockOf[ownerOnOpen{o, owner}]
 	}
-	waits := a.Type.waits() && a.Queue
+	waits := a.Type.waits()
 	var tell []Waiter
 	if waits {
 		tell = t.passLate(kv, o.file, o.client.id, name)
@@ -120,9 +120,6 @@ func (t *Tables) TestLock(client ClientID, ino volume.Ino, typ LockType, offset,
 	c := t.clients[client]
 	if c == nil {
 		return Denied{}, ErrStaleClientID
-	}
-	if t.grace {
-		return Denied{}, ErrGrace
 	}
 	f := t.files[ino]
 	if f == nil {

@@ -10,29 +10,18 @@ import (
 // Keys are one byte for the table and big-endian fields, so that a scan in key order meets every
 // record after those it refers to, and in the order in which they were made.
 const (
-	keyMeta      = 'a' // nothing more
-	keyReclaimer = 'b' // client owner
-	keyClient    = 'c' // client id
-	keySession   = 'd' // session id
-	keySlot      = 'e' // session id, slot
-	keyOpen      = 'f' // counter of the stateid
-	keyLock      = 'g' // counter of the stateid
-	keyRange     = 'h' // inode, lock owner, start
-	keyBudget    = 'i' // nothing more; only from clusterversion.StateBudget on
-
-	// Only from clusterversion.Delegations on.
+	keyMeta       = 'a' // nothing more
+	keyClient     = 'c' // client id
+	keySession    = 'd' // session id
+	keySlot       = 'e' // session id, slot
+	keyOpen       = 'f' // counter of the stateid
+	keyLock       = 'g' // counter of the stateid
+	keyRange      = 'h' // inode, lock owner, start
+	keyBudget     = 'i' // nothing more
 	keyDelegation = 'k' // counter of the stateid
 	keyDisturbed  = 'l' // inode
 	keyOverdue    = 'm' // address
 )
-
-// formatVersion is in the meta record. Another format needs another number, and a new cluster
-// version.
-const formatVersion = 1
-
-// graceVersion is the format of a meta record during a grace period, in which only volumes of
-// cluster version 2 can be.
-const graceVersion = 2
 
 func (t *Tables) metaKey() []byte {
 	t.key = append(t.key[:0], keyMeta)
@@ -41,11 +30,6 @@ func (t *Tables) metaKey() []byte {
 
 func (t *Tables) overdueKey(addr string) []byte {
 	t.key = append(append(t.key[:0], keyOverdue), addr...)
-	return t.key
-}
-
-func (t *Tables) reclaimerKey(owner string) []byte {
-	t.key = append(append(t.key[:0], keyReclaimer), owner...)
 	return t.key
 }
 
@@ -79,18 +63,7 @@ func (t *Tables) rangeKey(ino volume.Ino, owner, start uint64) []byte {
 func (t *Tables) putMeta(kv KV) {
 	e := &t.value
 	e.Reset(e.Bytes()[:0])
-	version := uint32(formatVersion)
-	if t.grace {
-		version = graceVersion
-	}
-	e.Uint32(version)
-	e.Uint32(t.instance)
-	e.Uint32(t.nextClient)
 	e.Uint64(t.next)
-	e.Bool(t.grace)
-	if t.grace {
-		e.Int64(t.graceUntil)
-	}
 	kv.Put(t.metaKey(), e.Bytes())
 }
 
@@ -116,12 +89,8 @@ func (t *Tables) putClient(kv KV, c *client) {
 	e.Uint32(c.createSeq)
 	e.Bool(c.createUsed)
 	e.Opaque(c.createResult)
-	if c.lapsed != 0 || c.late { // only from clusterversion.Courtesy on
-		e.Int64(c.lapsed)
-	}
-	if c.late { // only from clusterversion.Delegations on
-		e.Bool(true)
-	}
+	e.Int64(c.lapsed)
+	e.Bool(c.late)
 	kv.Put(t.clientKey(c.id), e.Bytes())
 }
 
@@ -139,9 +108,7 @@ func (t *Tables) putSession(kv KV, s *session) {
 	t.putChannel(&s.back)
 	e.Uint32(s.cbProgram)
 	e.Opaque(s.cbSec)
-	if s.cbSeq != 0 { // since clusterversion.CallbackNumbers
-		e.Uint64(uint64(s.cbSeq))
-	}
+	e.Uint32(s.cbSeq)
 	kv.Put(t.sessionKey(s.id), e.Bytes())
 }
 

@@ -43,32 +43,15 @@ func (f *file) count(access, deny uint32, n int) {
 	}
 }
 
-// denies reports whether an open other than except denies any of access.
-func (f *file) denies(access uint32, except *open) bool {
-	for bit := range 2 {
-		n := f.deny[bit]
-		if except != nil && except.deny&(1<<bit) != 0 {
-			n--
-		}
-		if access&(1<<bit) != 0 && n > 0 {
-			return true
-		}
-	}
-	return false
-}
+// denies reports whether any open or share reservation denies part of access. The owner's own opens
+// count too (RFC 8881 section 9.7).
+func (f *file) denies(access uint32) bool { return anyCounted(f.deny, access) }
 
-// accessed reports whether an open other than except has any of the access that deny forbids.
-func (f *file) accessed(deny uint32, except *open) bool {
-	for bit := range 2 {
-		n := f.access[bit]
-		if except != nil && except.access&(1<<bit) != 0 {
-			n--
-		}
-		if deny&(1<<bit) != 0 && n > 0 {
-			return true
-		}
-	}
-	return false
+// accessed reports whether any open or share reservation has access that deny forbids.
+func (f *file) accessed(deny uint32) bool { return anyCounted(f.access, deny) }
+
+func anyCounted(counts [2]int, bits uint32) bool {
+	return bits&1 != 0 && counts[0] > 0 || bits&2 != 0 && counts[1] > 0
 }
 
 // CheckOpen makes the checks of Open and changes nothing, for use before an OPEN truncates.
@@ -86,15 +69,11 @@ func (t *Tables) checkOpen(a *OpenArgs) (*client, *open, Status) {
 	if !validShare(a.Access, a.Deny) || len(a.Owner) > t.limits.OwnerBytes {
 		return nil, nil, ErrInval
 	}
-	if st := t.mayLock(c, a.Reclaim); st != OK {
+	if st := c.mayLock(a.Reclaim); st != OK {
 		return nil, nil, st
 	}
 	o := c.opens[openKey{string(a.Owner), a.Ino}]
-	except := o
-	if a.OwnersDeny {
-		except = nil
-	}
-	if f := t.files[a.Ino]; f != nil && (f.denies(a.Access, except) || f.accessed(a.Deny, except)) {
+	if f := t.files[a.Ino]; f != nil && (f.denies(a.Access) || f.accessed(a.Deny)) {
 		return nil, nil, ErrShareDenied
 	}
 	if o == nil && (len(c.opens) >= t.limits.OpensPerClient || len(t.opens) >= t.limits.Opens) {

@@ -48,8 +48,7 @@ func TestShareReservations(t *testing.T) {
 	}
 }
 
-// TestOwnersDeny opens a file again for the same owner, as before clusterversion.OwnersDeny and
-// after.
+// TestOwnersDeny opens a file again for the same owner.
 func TestOwnersDeny(t *testing.T) {
 	for _, tt := range []struct {
 		access, deny, wantA, wantD uint32
@@ -65,9 +64,7 @@ func TestOwnersDeny(t *testing.T) {
 		id, _ := w.client("one")
 		w.open(id, "oo", 7, tt.access, tt.deny)
 		args := &OpenArgs{Client: id, Owner: []byte("oo"), Ino: 7, Access: tt.wantA, Deny: tt.wantD}
-		w.want("before", w.CheckOpen(args), OK)
-		args.OwnersDeny = true
-		w.want("after", w.CheckOpen(args), tt.st)
+		w.want("the second OPEN", w.CheckOpen(args), tt.st)
 	}
 }
 
@@ -115,10 +112,9 @@ func TestUpgradeAndDowngrade(t *testing.T) {
 		{"to the same", []share{{1, 0}}, share{1, 0}, OK, share{1, 0}, OK},
 		{"part of BOTH", []share{{3, 0}}, share{1, 0}, ErrInval, share{}, 0},
 		{"read beside BOTH", []share{{1, 0}, {3, 0}}, share{1, 0}, OK, share{3, 0}, ErrInval},
-		{"union of two", []share{{1, 0}, {2, 0}, {3, 3}}, share{3, 0}, OK, share{1, 0}, OK},
+		{"union of two", []share{{1, 0}, {2, 0}, {3, 0}}, share{3, 0}, OK, share{1, 0}, OK},
 		{"deny that was never there", []share{{1, 0}, {2, 0}}, share{1, 2}, ErrInval, share{}, 0},
 		{"access without its deny", []share{{1, 1}, {2, 0}}, share{1, 0}, ErrInval, share{}, 0},
-		{"union of denies", []share{{1, 1}, {1, 2}, {2, 3}}, share{1, 3}, OK, share{1, 2}, OK},
 		{"no access", []share{{1, 0}}, share{0, 0}, ErrInval, share{}, 0},
 	}
 	for _, tt := range tests {

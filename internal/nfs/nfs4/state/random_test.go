@@ -81,7 +81,7 @@ func (r *randomOps) lock() {
 	a := &LockArgs{
 		Client: pick(r, r.clients), Ino: volume.Ino(r.rng.IntN(5)), Handle: []byte("fh"), Type: LockType(1 + r.rng.IntN(4)),
 		Offset: uint64(r.rng.IntN(50)), Length: uint64(1 + r.rng.IntN(20)), NewOwner: r.rng.IntN(3) > 0,
-		StateID: pick(r, r.sids), Owner: []byte{byte('a' + r.rng.IntN(4))}, Queue: true,
+		StateID: pick(r, r.sids), Owner: []byte{byte('a' + r.rng.IntN(4))},
 	}
 	if r.rng.IntN(10) == 0 {
 		a.Length = toEOF
@@ -211,7 +211,7 @@ func (r *randomOps) step() {
 	r.At(r.now)
 	id, ino, sid := pick(r, r.clients), volume.Ino(r.rng.IntN(5)), pick(r, r.sids)
 	switch n := r.rng.IntN(100); {
-	case r.counts && r.rng.IntN(4) == 0:
+	case r.rng.IntN(4) == 0:
 		r.delegation()
 	case r.v3 && r.rng.IntN(3) == 0:
 		r.lockV3()
@@ -253,15 +253,9 @@ func (r *randomOps) step() {
 		r.note("destroy session", r.DestroySession(r.kv, pick(r, r.sessions)))
 	case n < 98:
 		r.note("destroy client", r.DestroyClientID(r.kv, id))
-	case n < 99:
+	default:
 		d, ok := r.ExpireClient(r.kv, id)
 		r.note("expire", d, ok)
-	default:
-		if r.rng.IntN(20) == 0 {
-			r.note("restored", r.Restored(r.kv, r.rng.Uint64()))
-		} else {
-			r.EndGrace(r.kv)
-		}
 	}
 }
 
@@ -272,7 +266,6 @@ func newRandomOps(t *testing.T, seed uint64) *randomOps { // each second one wit
 		l.V3Waits, l.V3WaitsPerHost = 12, 8
 		l.Delegations, l.DelegationsEach = 10, 4
 	})
-	w.Count(seed%3 > 0)
 	return &randomOps{world: w, rng: rand.New(rand.NewPCG(seed, 7)), v3: seed%2 == 1}
 }
 
@@ -286,7 +279,6 @@ func TestReplicasAgree(t *testing.T) {
 			one.step()
 			if step%37 == 36 { // two restarts
 				two.Tables = checkLoad(t, two.Tables, two.kv)
-				two.Count(one.counts)
 				two.recalling = one.recalling
 			}
 			two.step()
@@ -328,7 +320,6 @@ func TestNothingLeaks(t *testing.T) {
 		for _, c := range r.Clients() {
 			r.ExpireClient(r.kv, c.ID)
 		}
-		r.EndGrace(r.kv)
 		for ino := range r.disturbed {
 			r.calm(r.kv, ino)
 		}

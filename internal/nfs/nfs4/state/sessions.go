@@ -64,7 +64,7 @@ func (t *Tables) CreateSession(kv KV, a *CreateSessionArgs) (CreateSessionResult
 	if st != OK {
 		return CreateSessionResult{}, st
 	}
-	back, st := t.negotiateBack(a.Back, a.CheckBack || flags&SessionBackChan != 0)
+	back, st := t.negotiateBack(a.Back)
 	if st != OK {
 		return CreateSessionResult{}, st
 	}
@@ -115,12 +115,12 @@ func (t *Tables) negotiateFore(a ChannelAttrs) (ChannelAttrs, Status) {
 }
 
 // negotiateBack does the same for the back channel, where CB_SEQUENCE and one more operation must
-// fit.
-func (t *Tables) negotiateBack(a ChannelAttrs, check bool) (ChannelAttrs, Status) {
-	if check && (a.MaxRequest < minChannelBytes || a.MaxResponse < minChannelBytes || a.MaxOps < 2) {
+// fit. It is checked even if the client does not ask for it yet, as it may bind a connection later.
+func (t *Tables) negotiateBack(a ChannelAttrs) (ChannelAttrs, Status) {
+	if a.MaxRequest < minChannelBytes || a.MaxResponse < minChannelBytes || a.MaxOps < 2 {
 		return a, ErrTooSmall
 	}
-	if check && a.MaxRequests == 0 {
+	if a.MaxRequests == 0 {
 		return a, ErrInval
 	}
 	return ChannelAttrs{

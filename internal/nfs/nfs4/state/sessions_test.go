@@ -71,7 +71,7 @@ func TestCreateSessionPhases(t *testing.T) {
 		{"back channel too small", change(func(a *CreateSessionArgs) { a.Back.MaxRequest = 20 }), ErrTooSmall},
 		{"back channel of one operation", change(func(a *CreateSessionArgs) { a.Back.MaxOps = 1 }), ErrTooSmall},
 		{"no back slots", change(func(a *CreateSessionArgs) { a.Back.MaxRequests = 0 }), ErrInval},
-		{"useless back channel not wanted", change(func(a *CreateSessionArgs) { a.Flags, a.Back = 0, ChannelAttrs{} }), OK},
+		{"useless back channel not wanted", change(func(a *CreateSessionArgs) { a.Flags, a.Back = 0, ChannelAttrs{} }), ErrTooSmall},
 		{"endless callback security", change(func(a *CreateSessionArgs) { a.CBSec = make([]byte, 5000) }), ErrInval},
 	}
 	for _, tt := range tests {
@@ -114,7 +114,7 @@ func TestNegotiation(t *testing.T) {
 	if info.Client != id || info.CBProgram != 7 || string(info.CBSec) != "sec" || info.Fore != r.Fore || info.Principal != root {
 		t.Errorf("info %+v", info)
 	}
-	small, st := w.CreateSession(w.kv, &CreateSessionArgs{Client: id, Principal: root, Fore: ChannelAttrs{MaxRequest: 4096, MaxResponse: 4096, MaxOps: 8, MaxRequests: 1}})
+	small, st := w.CreateSession(w.kv, &CreateSessionArgs{Client: id, Principal: root, Fore: ChannelAttrs{MaxRequest: 4096, MaxResponse: 4096, MaxOps: 8, MaxRequests: 1}, Back: chanAttrs})
 	w.want("CreateSession", st, OK)
 	if want := (ChannelAttrs{0, 4096, 4096, 0, 8, 1}); small.Fore != want {
 		t.Errorf("small fore %+v, want %+v", small.Fore, want)
@@ -127,7 +127,7 @@ func TestSessionLimit(t *testing.T) {
 	id := w.unconfirmed("a", 1)
 	s := w.session(id)
 	w.session(id)
-	_, st := w.CreateSession(w.kv, &CreateSessionArgs{Client: id, Principal: root, Fore: chanAttrs})
+	_, st := w.CreateSession(w.kv, &CreateSessionArgs{Client: id, Principal: root, Fore: chanAttrs, Back: chanAttrs})
 	w.want("third session", st, ErrNoSpace)
 	w.want("DestroySession", w.DestroySession(w.kv, s.Session), OK)
 	if again := w.session(id); again.Session == s.Session {
@@ -201,7 +201,7 @@ func TestSlotWraparound(t *testing.T) {
 }
 
 func TestRecordLimits(t *testing.T) {
-	w := newWorld(t, func(l *Limits) { l.MaxCached, l.ReplyPerClient = 1000, 1500 })
+	w := newWorld(t, func(l *Limits) { l.MaxCached, l.ReplyPerClient = 1000, 1600 })
 	_, s := w.client("a")
 	replay := func(slot uint32) Status {
 		_, _, st := w.BeginMutating(s, slot, 1, 0)
@@ -211,9 +211,9 @@ func TestRecordLimits(t *testing.T) {
 	w.want("too long", replay(0), ErrRetryUncachedRep)
 	w.Record(w.kv, s, 1, 1, 0, make([]byte, 1000))
 	w.want("just right", replay(1), OK)
-	w.Record(w.kv, s, 2, 1, 0, make([]byte, 501))
+	w.Record(w.kv, s, 2, 1, 0, make([]byte, 601))
 	w.want("too much together", replay(2), ErrRetryUncachedRep)
-	w.Record(w.kv, s, 3, 1, 0, make([]byte, 500))
+	w.Record(w.kv, s, 3, 1, 0, make([]byte, 600))
 	w.want("the last that fits", replay(3), OK)
 	w.Record(w.kv, s, 1, 2, 0, nil)
 	w.Record(w.kv, s, 2, 1, 0, make([]byte, 1000))

@@ -144,7 +144,7 @@ func (t *Tables) record(kv KV, id SessionID, slot, seq, print, flags uint32, rep
 
 // keepsReply reports whether there is room for a recorded reply of so many bytes.
 func (t *Tables) keepsReply(c *client, n int) bool {
-	return t.counts && n <= smallReplyBytes || c.replyBytes+n <= t.limits.ReplyPerClient && t.replyBytes+n <= t.limits.ReplyBytes
+	return n <= smallReplyBytes || c.replyBytes+n <= t.limits.ReplyPerClient && t.replyBytes+n <= t.limits.ReplyBytes
 }
 
 func (t *Tables) countReply(c *client, n int) {

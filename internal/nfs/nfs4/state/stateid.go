@@ -106,7 +106,7 @@ func (t *Tables) FreeStateID(kv KV, client ClientID, sid StateID) Status {
 
 // CheckIO decides whether a READ (AccessRead), WRITE or SETATTR of size (AccessWrite) may go ahead
 // under a stateid (RFC 8881 sections 8.2.3 and 9.1.2): OK, NFS4ERR_OPENMODE, NFS4ERR_LOCKED when a
-// special stateid meets a share deny, NFS4ERR_GRACE, NFS4ERR_BAD_STATEID, NFS4ERR_OLD_STATEID.
+// special stateid meets a share deny, NFS4ERR_BAD_STATEID, NFS4ERR_OLD_STATEID.
 // Byte-range locks are advisory and play no part.
 func (t *Tables) CheckIO(client ClientID, ino volume.Ino, sid StateID, access uint32) Status {
 	if !sid.Special() {
@@ -119,13 +119,10 @@ func (t *Tables) CheckIO(client ClientID, ino volume.Ino, sid StateID, access ui
 		}
 		return st
 	}
-	if t.grace {
-		return ErrGrace // it might conflict with what is yet to be reclaimed
-	}
 	if sid == BypassStateID && access == AccessRead {
 		return OK
 	}
-	if f := t.files[ino]; f != nil && f.denies(access, nil) {
+	if f := t.files[ino]; f != nil && f.denies(access) {
 		return ErrLocked
 	}
 	return OK

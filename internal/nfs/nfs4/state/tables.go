@@ -2,7 +2,6 @@ package state
 
 import (
 	"cmp"
-	"slices"
 
 	"holdfast/internal/nfs/rangelock"
 	"holdfast/internal/volume"
@@ -13,14 +12,7 @@ import (
 type Tables struct {
 	limits Limits
 
-	instance   uint32 // upper half of client ids; tells a restored volume's clients from those of its former life
-	nextClient uint32 // lower half of the next client id
-	next       uint64 // counter behind session ids, stateids and lock owners
-
-	grace      bool
-	graceUntil int64           // in nanoseconds since the epoch; 0: no client has come back yet
-	graceEnded bool            // see TakeGraceEnded
-	reclaimers map[string]bool // owners of clients that may reclaim while grace is on
+	next uint64 // counter behind session ids, stateids and lock owners
 
 	clients  map[ClientID]*client
 	courtesy map[ClientID]*client // those of clients whose lease has run out
@@ -66,7 +58,6 @@ type Tables struct {
 	waits      map[waiterName][]*Waiter
 
 	// See budget.go. met is the limit that the last request met.
-	counts bool
 	budget int
 	bytes  int
 	hosts  map[string]*host
@@ -196,26 +187,24 @@ type lockState struct {
 // NewTables returns empty tables.
 func NewTables(limits Limits) *Tables {
 	return &Tables{
-		limits:     limits,
-		budget:     DefaultBudget,
-		hosts:      make(map[string]*host),
-		nextClient: 1,
-		next:       1,
-		reclaimers: make(map[string]bool),
-		clients:    make(map[ClientID]*client),
-		courtesy:   make(map[ClientID]*client),
-		owners:     make(map[string]records),
-		sessions:   make(map[SessionID]*session),
-		files:      make(map[volume.Ino]*file),
-		opens:      make(map[uint64]*open),
-		locks:      make(map[uint64]*lockState),
-		lockOf:     make(map[ownerOnOpen]*lockState),
-		holders:    make(map[ownerOnFile]int32),
-		users:      make(map[clientOnFile]int32),
-		v3:         make(map[v3Name]*client),
-		grants:     make(map[uint64]*v3Waiter),
-		turns:      make(map[uint64]*Waiter),
-		waits:      make(map[waiterName][]*Waiter),
+		limits:   limits,
+		budget:   DefaultBudget,
+		hosts:    make(map[string]*host),
+		next:     1,
+		clients:  make(map[ClientID]*client),
+		courtesy: make(map[ClientID]*client),
+		owners:   make(map[string]records),
+		sessions: make(map[SessionID]*session),
+		files:    make(map[volume.Ino]*file),
+		opens:    make(map[uint64]*open),
+		locks:    make(map[uint64]*lockState),
+		lockOf:   make(map[ownerOnOpen]*lockState),
+		holders:  make(map[ownerOnFile]int32),
+		users:    make(map[clientOnFile]int32),
+		v3:       make(map[v3Name]*client),
+		grants:   make(map[uint64]*v3Waiter),
+		turns:    make(map[uint64]*Waiter),
+		waits:    make(map[waiterName][]*Waiter),
 
 		delegations: make(map[uint64]*delegation),
 		recalls:     make(map[uint64]*delegation),
@@ -246,26 +235,6 @@ func (t *Tables) take() uint64 {
 	return n
 }
 
-// Seed gives the volume's protocol state its instance number, the upper half of all client ids,
-// when it has none yet; otherwise it does nothing. Call it before ExchangeID with the entry's
-// random number.
-func (t *Tables) Seed(kv KV, random uint64) {
-	if t.instance != 0 {
-		return
-	}
-	t.setInstance(random)
-	t.putMeta(kv)
-}
-
-// setInstance takes an instance number that is neither zero nor the present one.
-func (t *Tables) setInstance(random uint64) {
-	n := uint32(random>>32) ^ uint32(random)
-	for n == 0 || n == t.instance {
-		n++
-	}
-	t.instance = n
-}
-
 // file returns the entry of an inode that is about to be opened.
 func (t *Tables) fileFor(ino volume.Ino) *file {
 	f := t.files[ino]
@@ -281,85 +250,14 @@ func compareLockOwners(a, b *lockOwner) int { return cmp.Compare(a.id, b.id) }
 // nobody stands for a lock owner that holds nothing anywhere.
 var nobody = &lockOwner{id: ^uint64(0)}
 
-// Restored is for a volume that was restored from a backup: it drops all clients, takes a new
-// instance number, and, if any client held opens, starts a grace period in which just those clients
-// may reclaim. It ends when they all have sent RECLAIM_COMPLETE, by Tick, or by EndGrace.
-func (t *Tables) Restored(kv KV, random uint64) Dropped {
-	var d Dropped
-	for _, c := range t.sortedClients() {
-		if len(c.opens) > 0 && !t.reclaimers[c.owner] {
-			t.reclaimers[c.owner] = true
-			kv.Put(t.reclaimerKey(c.owner), nil)
-		}
-		closed := t.drop(kv, c)
-		d.Closed = append(d.Closed, closed.Closed...)
-	}
-	for _, c := range t.sortedV3() {
-		d.Closed = append(d.Closed, t.dropV3(kv, c, everybody).Closed...)
-	}
-	slices.Sort(d.Closed)
-	t.setInstance(random)
-	t.grace, t.graceUntil = len(t.reclaimers) > 0, 0
-	t.putMeta(kv)
-	return d
-}
-
-// InGrace reports whether a grace period is on.
-func (t *Tables) InGrace() bool { return t.grace }
-
-// EndGrace ends the grace period.
-func (t *Tables) EndGrace(kv KV) {
-	if !t.grace {
-		return
-	}
-	for _, owner := range t.sortedReclaimers() {
-		kv.Del(t.reclaimerKey(owner))
-	}
-	clear(t.reclaimers)
-	t.grace, t.graceUntil, t.graceEnded = false, 0, true
-	t.putMeta(kv)
-}
-
-// Tick lets time pass for a grace period: it lasts for length (nanoseconds) from the first call on,
-// which is for the first request after the restore, as nobody knows for how long the volume was
-// away. A clock that is set back begins it anew, as it would last for as long as the clock was
-// ahead. Call it first for every request that mutates.
-func (t *Tables) Tick(kv KV, now, length int64) {
-	t.At(now)
+// mayLock checks a request that creates locking state. No state is lost in a failover, so there is
+// never a grace period and nothing to reclaim. A client must still send RECLAIM_COMPLETE first (RFC
+// 8881 section 18.51.3).
+func (c *client) mayLock(reclaim bool) Status {
 	switch {
-	case !t.grace:
-	case t.graceUntil == 0 || t.graceUntil-now > length:
-		t.graceUntil = now + length
-		t.putMeta(kv)
-	case now > t.graceUntil:
-		t.EndGrace(kv)
-	}
-}
-
-// TakeGraceEnded reports whether a grace period has ended since it was last asked: what was kept
-// for clients that might have reclaimed it can go.
-func (t *Tables) TakeGraceEnded() bool {
-	ended := t.graceEnded
-	t.graceEnded = false
-	return ended
-}
-
-func (t *Tables) sortedReclaimers() []string {
-	out := make([]string, 0, len(t.reclaimers))
-	for owner := range t.reclaimers {
-		out = append(out, owner)
-	}
-	slices.Sort(out)
-	return out
-}
-
-// mayLock applies the grace period to a request that creates or tests locking state (RFC 8881
-// sections 8.4.2.1 and 18.51.3).
-func (t *Tables) mayLock(c *client, reclaim bool) Status {
-	switch {
-	case reclaim && (!t.grace || c.reclaimComplete || !t.reclaimers[c.owner]):
+	case reclaim:
 		return ErrNoGrace
-	case !reclaim && (t.grace || !c.reclaimComplete):
+	case !c.reclaimComplete:
 		return ErrGrace
 	}
 	return OK

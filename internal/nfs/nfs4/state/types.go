@@ -18,8 +18,7 @@ type KV interface {
 	Del(key []byte)
 }
 
-// ClientID is a clientid4: a random number, or, from before clusterversion.SecretSessions, the
-// volume's instance in the upper half and a counter in the lower (see Tables.Seed).
+// ClientID is a clientid4. It is random.
 type ClientID uint64
 
 // SessionID is a sessionid4: the client id, then a counter, big-endian.
@@ -139,7 +138,7 @@ type Limits struct {
 	MaxBackRequest    uint32 // bytes of a callback
 }
 
-// DefaultLimits are the limits of cluster version 1. Requests and responses hold 1 MiB of data and
+// DefaultLimits are the limits of every volume. Requests and responses hold 1 MiB of data and
 // 8 KiB of everything else.
 var DefaultLimits = Limits{
 	Clients:           16384,
@@ -175,7 +174,7 @@ type ExchangeArgs struct {
 	Principal Principal
 	// Update is EXCHGID4_FLAG_UPD_CONFIRMED_REC_A.
 	Update bool
-	// Random becomes the id of a new client; 0 before clusterversion.SecretSessions. It is part of
+	// Random becomes the id of a new client. It is part of
 	// the ids of its sessions, too, and who knows it can do what the client can: it must not be
 	// told to others.
 	Random uint64
@@ -203,9 +202,6 @@ type CreateSessionArgs struct {
 	Flags      uint32
 	Fore, Back ChannelAttrs
 	CBProgram  uint32
-	// CheckBack: the back channel must be one that can carry callbacks also where Flags do not ask
-	// for it, as the client may bind a connection to it later.
-	CheckBack bool
 	// CBSec is the callback security that the client offered and the caller chose, opaque to the
 	// tables; at most 1024 bytes are kept.
 	CBSec []byte
@@ -270,9 +266,6 @@ type OpenArgs struct {
 	Access, Deny uint32
 	// Reclaim says CLAIM_PREVIOUS.
 	Reclaim bool
-	// OwnersDeny: share reservations of the owner's earlier open count as well (RFC 8881 section
-	// 9.7).
-	OwnersDeny bool
 }
 
 // CloseResult is the outcome of a CLOSE.
@@ -297,8 +290,6 @@ type LockArgs struct {
 	NewOwner bool
 	StateID  StateID
 	Owner    []byte
-	// Queue gives a request that waits a place in the queue: from clusterversion.LockQueue on.
-	Queue bool
 }
 
 // LockResult is the outcome of a LOCK: StateID if it was granted, Denied if the status is

@@ -119,15 +119,11 @@ func (t *Tables) findV3(o *V3Owner) *lockOwner {
 	return nil
 }
 
-// LockV3 is NLM_LOCK: ErrDenied with the lock in the way, ErrDeadlock, ErrDelay at the limits,
-// ErrGrace. A
+// LockV3 is NLM_LOCK: ErrDenied with the lock in the way, ErrDeadlock, ErrDelay at the limits. A
 // denied request that waits has a place in the file's queue afterwards, or the one that it had; if
 // too many wait already, it gets ErrNoSpace with the lock in the way. That a lock is reclaimed
 // makes no difference, as none was lost.
 func (t *Tables) LockV3(kv KV, a *V3Request) (Denied, Dropped, Status) {
-	if t.grace {
-		return Denied{}, Dropped{}, ErrGrace
-	}
 	d := t.dropFormer(kv, a)
 	if f := t.files[a.Ino]; f != nil && a.Wait {
 		d.Notify = append(d.Notify, t.passLate(kv, f, 0, "")...)
@@ -199,9 +195,6 @@ func (t *Tables) lockV3(kv KV, a *V3Request) (Denied, Dropped, Status) {
 // TestV3 is NLM_TEST: ErrDenied with the lock in the way. The process that holds it is known if it
 // is one of an NFSv3 client; otherwise it is 0.
 func (t *Tables) TestV3(l *V3Lock) (d Denied, svid int32, st Status) {
-	if t.grace {
-		return d, 0, ErrGrace
-	}
 	f := t.files[l.Ino]
 	if f == nil {
 		return d, 0, OK
@@ -678,7 +671,7 @@ func (t *Tables) clientV3(kv KV, who *V3Owner, need int) *client {
 	if h == nil {
 		h = &host{}
 	}
-	if len(t.v3) >= t.limits.Clients || t.counts && h.clients >= t.limits.Clients/hostShare {
+	if len(t.v3) >= t.limits.Clients || h.clients >= t.limits.Clients/hostShare {
 		t.refuse(LimitClients)
 		return nil
 	}

@@ -182,7 +182,6 @@ func TestV3Shares(t *testing.T) {
 // The state of version 3 counts for the limits.
 func TestV3Limits(t *testing.T) {
 	w := newWorld(t, func(l *Limits) { l.LocksPerClient, l.Clients = 4, 8 })
-	w.Count(true)
 	for i := range uint64(3) {
 		w.want("lock", w.lockV3(v3Lock("a", 1, true, i*10, 5)), OK)
 	}

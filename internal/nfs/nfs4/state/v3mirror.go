@@ -7,7 +7,7 @@ import (
 	"holdfast/internal/wire/xdr"
 )
 
-// The tables of NFSv3 clients, only from clusterversion.V3Locks on. They sort before all others, as
+// The tables of NFSv3 clients. They sort before all others, as
 // the ranges refer to their lock owners.
 const (
 	keyV3Client = 'P' // client id

@@ -18,11 +18,9 @@ type V3Share struct {
 }
 
 // ShareV3 is NLM_SHARE: ErrShareDenied where another reservation or an open of NFSv4 is in the way,
-// ErrInval, ErrDelay at the limits, ErrGrace. It replaces what the owner had reserved of the file.
+// ErrInval, ErrDelay at the limits. It replaces what the owner had reserved of the file.
 func (t *Tables) ShareV3(kv KV, a *V3Share) Status {
 	switch {
-	case t.grace:
-		return ErrGrace
 	case a.Access > AccessBoth || a.Deny > DenyBoth || len(a.OH) > t.limits.OwnerBytes:
 		return ErrInval
 	}
@@ -36,7 +34,7 @@ func (t *Tables) ShareV3(kv KV, a *V3Share) Status {
 		if own != nil {
 			f.count(own.access, own.deny, -1)
 		}
-		refused := f.denies(a.Access, nil) || f.accessed(a.Deny, nil)
+		refused := f.denies(a.Access) || f.accessed(a.Deny)
 		if own != nil {
 			f.count(own.access, own.deny, 1)
 		}

@@ -24,8 +24,7 @@ import (
 //
 // The queue is replicated, so the next leader knows whose turn it is and tells him again.
 
-// keyWaiter is the table of waiters of NFSv4, by what takes their places in the queue; only from
-// clusterversion.LockQueue on.
+// keyWaiter is the table of waiters of NFSv4, by what takes their places in the queue.
 const keyWaiter = 'j'
 
 // turnTime is for how long a turn keeps others out who would wait as well, in nanoseconds: a client

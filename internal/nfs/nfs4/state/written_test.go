@@ -29,7 +29,6 @@ func TestWhoGetsAWriteDelegation(t *testing.T) {
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			w := newWorld(t)
-			w.Count(true)
 			id, _ := w.client("a")
 			other, _ := w.client("b")
 			w.open(id, "o", 5, AccessWrite, 0)
@@ -45,7 +44,6 @@ func TestWhoGetsAWriteDelegation(t *testing.T) {
 // Others learn who may have changed the file, until that one has returned it.
 func TestWriterBeside(t *testing.T) {
 	w := newWorld(t)
-	w.Count(true)
 	id, _ := w.client("a")
 	other, _ := w.client("b")
 	w.open(id, "o", 5, AccessWrite, 0)

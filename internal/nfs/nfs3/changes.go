@@ -5,15 +5,7 @@ import (
 	"holdfast/internal/wire/xdr"
 )
 
-var (
-	_ volume.Warmer  = (*Program)(nil)
-	_ volume.Changer = (*Program)(nil)
-)
-
-// Warm implements volume.Warmer: it looks up the inodes and names that the call will touch.
-func (p *Program) Warm(tx *volume.Tx, req *volume.Request) {
-	p.Changes(tx, req, func(*volume.Inode) {})
-}
+var _ volume.Changer = (*Program)(nil)
 
 // Changes implements volume.Changer.
 func (p *Program) Changes(tx *volume.Tx, req *volume.Request, fn func(*volume.Inode)) {
@@ -25,21 +17,18 @@ func (p *Program) Changes(tx *volume.Tx, req *volume.Request, fn func(*volume.In
 	}
 	switch req.Call.Proc {
 	case procSetAttr, procWrite:
-		changes(p.warmHandle(tx, d))
+		changes(peekHandle(tx, d))
 	case procCreate, procRemove:
-		changes(p.warmName(tx, d))
-	case procMkdir, procSymlink, procMknod, procRmdir:
-		p.warmName(tx, d)
+		changes(peekName(tx, d))
 	case procRename:
-		changes(p.warmName(tx, d))
-		changes(p.warmName(tx, d))
+		changes(peekName(tx, d))
+		changes(peekName(tx, d))
 	case procLink:
-		changes(p.warmHandle(tx, d))
-		p.warmName(tx, d)
+		changes(peekHandle(tx, d))
 	}
 }
 
-func (p *Program) warmHandle(tx *volume.Tx, d *xdr.Decoder) *volume.Inode {
+func peekHandle(tx *volume.Tx, d *xdr.Decoder) *volume.Inode {
 	h, errno := tx.Handles().Decode(d.Opaque(maxHandleBytes))
 	if errno != volume.OK {
 		return nil
@@ -51,8 +40,8 @@ func (p *Program) warmHandle(tx *volume.Tx, d *xdr.Decoder) *volume.Inode {
 	return n
 }
 
-func (p *Program) warmName(tx *volume.Tx, d *xdr.Decoder) *volume.Inode {
-	dir := p.warmHandle(tx, d)
+func peekName(tx *volume.Tx, d *xdr.Decoder) *volume.Inode {
+	dir := peekHandle(tx, d)
 	name := d.Opaque(volume.MaxNameBytes)
 	if dir == nil || d.Err() != nil || dir.Type != volume.TypeDir {
 		return nil

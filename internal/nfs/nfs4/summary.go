@@ -1,0 +1,112 @@
+package nfs4
+
+import (
+	"holdfast/internal/nfs/nfs4/state"
+	"holdfast/internal/volume"
+)
+
+// Summary is what the leader needs to know about a compound before it is executed. The compound is
+// decoded once to fill it. A Summary aliases the request's record. The zero value describes a call
+// that is not a compound, for which all methods that take a Summary do nothing.
+type Summary struct {
+	// Mutates is set if Execute may reach an operation that can change state.
+	Mutates bool
+	// Operation is the number of the compound's main operation, for statistics.
+	Operation uint32
+	// Scope holds the exports of the compound's file handles. It is valid if Scoped is set, which
+	// it is not if the compound can reach other exports through the pseudo file system.
+	Scope  volume.Scope
+	Scoped bool
+
+	first firstOp
+	// named holds the attributes to be set that contain owner names.
+	named []fattr
+	// open describes the file if the main operation is an OPEN, and wantsDelegation is set if that
+	// OPEN asks for a delegation.
+	open            wanted
+	wantsDelegation bool
+}
+
+// firstOp is the first operation of a compound, which determines the leader's admission checks.
+type firstOp struct {
+	op  uint32 // 0 if the compound has no valid first operation
+	ops uint32 // number of operations in the compound
+	tag []byte
+
+	seq      sequenceArgs    // SEQUENCE
+	session  state.SessionID // BIND_CONN_TO_SESSION, DESTROY_SESSION
+	channels uint32          // BIND_CONN_TO_SESSION
+	exchange exchangeArgs    // EXCHANGE_ID
+	client   state.ClientID  // CREATE_SESSION
+}
+
+// Decode fills s from a call to this program. It uses the same decoders as Execute, so a compound
+// that it reports as read-only cannot reach a mutating operation. Malformed compounds are left for
+// Execute to reject.
+func (s *Summary) Decode(req *volume.Request) {
+	*s = Summary{Scoped: true}
+	w := walkerPool.Get().(*walker)
+	defer w.release()
+	w.walk(req, func(op uint32, info *opInfo, a *args) bool {
+		if s.first.op == 0 {
+			s.first = firstOp{
+				op: op, ops: w.header.ops, tag: w.header.tag,
+				seq: a.seq, session: a.session, channels: a.count, exchange: a.exchange, client: state.ClientID(a.clientID),
+			}
+		}
+		switch op {
+		case opnumPutFH:
+			export, ok := volume.HandleExport(a.fh)
+			if !ok {
+				return false // Execute fails here
+			}
+			s.Scoped = s.Scoped && export != 0 && s.Scope.Add(export)
+		case opnumOpen:
+			s.noteOwners(a.open.attrs)
+		case opnumCreate, opnumSetattr:
+			s.noteOwners(a.attrs)
+		}
+		s.Scoped = s.Scoped && info.flags&opLeaves == 0
+		if !s.Mutates {
+			s.notePurpose(op, info, a)
+		}
+		return true
+	})
+}
+
+// notePurpose records an operation up to and including the first one that mutates.
+func (s *Summary) notePurpose(op uint32, info *opInfo, a *args) {
+	s.Mutates = info.flags&opMutates != 0
+	if s.Mutates || purpose(op) > purpose(s.Operation) {
+		s.Operation = op
+	}
+	switch op {
+	case opnumPutFH:
+		s.open.ino, _ = volume.HandleInode(a.fh)
+	case opnumOpen:
+		writes := a.open.access&state.AccessWrite != 0
+		s.open.client, s.open.writes, s.open.twice = s.client(), writes, writes
+		if a.open.claim == claimNull {
+			s.open.name = a.open.name
+		}
+		s.wantsDelegation = a.open.wantsDelegation()
+	}
+}
+
+// client returns the client whose session the compound uses, or 0.
+func (s *Summary) client() state.ClientID {
+	if s.first.op != opnumSequence {
+		return 0
+	}
+	return s.first.seq.session.Client()
+}
+
+// Mounts reports whether the compound is the EXCHANGE_ID with which a mount starts.
+func (s *Summary) Mounts() bool { return s.first.op == opnumExchangeID }
+
+// Mutates implements volume.Program. The gateway uses a Summary instead.
+func (p *Program) Mutates(req *volume.Request) bool {
+	var s Summary
+	s.Decode(req)
+	return s.Mutates
+}

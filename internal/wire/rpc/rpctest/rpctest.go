@@ -1,0 +1,12 @@
+// Package rpctest helps tests to construct RPC calls.
+package rpctest
+
+import "holdfast/internal/wire/rpc"
+
+// MustParse returns the call in record. It panics if record is not a valid call.
+func MustParse(record []byte) (c rpc.Call) {
+	if err := rpc.ParseCall(record, &c); err != nil {
+		panic(err)
+	}
+	return c
+}
