@@ -1,5 +1,5 @@
-// Package examples has files to begin with: a cluster's, a node's, and those of what stands around
-// them. The tests use them all.
+// Package examples contains starter configuration files for a cluster, a node and the surrounding
+// software. The tests use all of them.
 package examples
 
 import _ "embed"

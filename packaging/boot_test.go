@@ -11,8 +11,8 @@ import (
 	"time"
 )
 
-// guestPrelude begins a script that runs in a Debian with systemd as process 1. Each line that
-// begins with "check" is a finding.
+// guestPrelude is the start of a script that runs on Debian with systemd as PID 1. Each line that
+// starts with "check" is a result.
 const guestPrelude = `#!/bin/bash
 exec >/dev/console 2>&1
 echo
@@ -79,15 +79,16 @@ ExecStart=/root/check
 WantedBy=multi-user.target
 `
 
-// The probe in the daemon's place, and a watchdog that a test can wait for.
+// probeDropIn runs the probe instead of the daemon, with a watchdog timeout short enough for a
+// test.
 const probeDropIn = `[Service]
 ExecStart=
 ExecStart=/usr/local/bin/probe
 WatchdogSec=3s
 `
 
-// TestUnit boots a Debian with the package under user-mode Linux and has a program in the daemon's
-// place try what the daemon needs.
+// TestUnit boots Debian with the package under user-mode Linux and runs a probe, instead of the
+// daemon, that tries every operation the daemon needs.
 func TestUnit(t *testing.T) {
 	debian := newGuest(t)
 	build := exec.Command("go", "build", "-o", filepath.Join(debian.root, "usr/local/bin/probe"), "./probe")
@@ -99,7 +100,7 @@ func TestUnit(t *testing.T) {
 	want := map[string]string{
 		"no node yet": "no", "no node yet, state": "inactive", "system": "running",
 		"started": "active", "status": "holds the address",
-		"address": "ok", "privileged port": "ok", "data folder": "ok", "runtime folder": "ok", "timer slack": "ok", "listen backlog": "ok", "files": "ok", "confinement": "ok",
+		"address": "ok", "privileged port": "ok", "data directory": "ok", "runtime directory": "ok", "timer slack": "ok", "listen backlog": "ok", "files": "ok", "confinement": "ok",
 		"restarts after a hang": "1", "stacks in the journal": "1", "restarts after a kill": "2",
 		"after an upgrade": "active", "upgrade restarts": "yes",
 		"stopped": "inactive", "stopped, result": "success", "stopped in order": "2",
@@ -108,7 +109,8 @@ func TestUnit(t *testing.T) {
 	findings(t, debian, guestScript, want)
 }
 
-// newGuest returns a Debian that can boot, with the package and more modules of the kernel.
+// newGuest returns a bootable Debian system with the package and the given additional kernel
+// modules.
 func newGuest(t *testing.T, modules ...string) *chroot {
 	t.Helper()
 	if os.Getenv("LAB_LONG") == "" {
@@ -126,7 +128,7 @@ func newGuest(t *testing.T, modules ...string) *chroot {
 	return debian
 }
 
-// findings boots a guest that runs a script, and compares what that finds.
+// findings boots a guest that runs the script and compares the results with want.
 func findings(t *testing.T, debian *chroot, script string, want map[string]string) {
 	t.Helper()
 	debian.program("/root/check", script)
@@ -151,8 +153,7 @@ func findings(t *testing.T, debian *chroot, script string, want map[string]strin
 	}
 }
 
-// boot runs a guest on a copy of the chroot until it powers itself off, and returns what it wrote
-// to its console.
+// boot runs a guest on a copy of the chroot until it powers off, and returns its console output.
 func boot(t *testing.T, c *chroot) string {
 	t.Helper()
 	image := filepath.Join(t.TempDir(), "root.img")
@@ -170,7 +171,7 @@ func boot(t *testing.T, c *chroot) string {
 	return string(out)
 }
 
-// copyModules gives the chroot modules of the user-mode kernel, and those that they need.
+// copyModules copies the named user-mode kernel modules and their dependencies into the chroot.
 func copyModules(t *testing.T, c *chroot, names ...string) {
 	t.Helper()
 	versions, err := filepath.Glob("/usr/lib/uml/modules/*")

@@ -9,23 +9,23 @@ import (
 	"testing"
 )
 
-// What the package is tried on.
+// These constants describe the system on which the package is tested.
 const (
 	suite  = "bookworm"
 	mirror = "http://deb.debian.org/debian"
-	// include is what the package needs, and what a guest that boots does. In a chroot systemd is
-	// there but does not run, as when an image is built.
+	// include lists the dependencies of the package and of a bootable guest. In a chroot, systemd
+	// is installed but not running, as during an image build.
 	include = "systemd,systemd-sysv,udev,kmod,iproute2,procps"
 )
 
-// chroot is a minimal Debian in a folder.
+// chroot is a minimal Debian system in a directory.
 type chroot struct {
 	t    *testing.T
 	root string
 }
 
-// newChroot unpacks a minimal Debian, or skips the test where that cannot be had. debootstrap makes
-// it once; it is kept in the user's cache folder.
+// newChroot unpacks a minimal Debian system, or skips the test if none is available. The system is
+// created once with debootstrap and kept in the user's cache directory.
 func newChroot(t *testing.T) *chroot {
 	t.Helper()
 	if testing.Short() {
@@ -80,11 +80,11 @@ func debianBase(t *testing.T) string {
 	return archive
 }
 
-// in returns the same chroot, which reports to a part of the test.
+// in returns the same chroot, bound to a subtest.
 func (c *chroot) in(t *testing.T) *chroot { return &chroot{t, c.root} }
 
-// run runs a command in the chroot, with mounts and processes of its own, and returns what it
-// printed. A command that fails ends the test.
+// run runs a command in the chroot, in its own mount and PID namespaces, and returns the output.
+// The test stops if the command fails.
 func (c *chroot) run(command ...string) string {
 	c.t.Helper()
 	args := append([]string{"--mount", "--pid", "--fork", "--mount-proc=" + filepath.Join(c.root, "proc"), "chroot", c.root}, command...)
@@ -97,7 +97,7 @@ func (c *chroot) run(command ...string) string {
 	return string(out)
 }
 
-// write makes a file in the chroot.
+// write creates a file in the chroot.
 func (c *chroot) write(name string, content []byte) {
 	c.t.Helper()
 	path := filepath.Join(c.root, name)
@@ -109,7 +109,7 @@ func (c *chroot) write(name string, content []byte) {
 	}
 }
 
-// program makes a file that can be executed in the chroot.
+// program creates an executable file in the chroot.
 func (c *chroot) program(name, script string) {
 	c.t.Helper()
 	c.write(name, []byte(script))
@@ -118,7 +118,7 @@ func (c *chroot) program(name, script string) {
 	}
 }
 
-// has checks whether a file is there.
+// has checks that the file's existence matches want.
 func (c *chroot) has(name string, want bool) {
 	c.t.Helper()
 	if _, err := os.Lstat(filepath.Join(c.root, name)); (err == nil) != want {
@@ -126,7 +126,7 @@ func (c *chroot) has(name string, want bool) {
 	}
 }
 
-// devPackage runs `./dev package` and returns what it printed.
+// devPackage runs `./dev package` and returns its output.
 func devPackage(version, dist string) (string, error) {
 	cmd := exec.Command("../dev", "package", version, runtime.GOARCH)
 	cmd.Env = append(os.Environ(), "DIST="+dist)

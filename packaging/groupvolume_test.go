@@ -2,8 +2,8 @@ package packaging
 
 import "testing"
 
-// groupVolumeScript has both services, as they are packaged, keep a volume on a file system that a
-// group mounts where the daemon may not even look.
+// groupVolumeScript runs both services, as packaged, with a volume on a file system that a group
+// mounts at a path that the daemon cannot access.
 const groupVolumeScript = guestPrelude + `
 cat >/root/disk <<'END'
 #!/bin/sh

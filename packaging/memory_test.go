@@ -2,8 +2,8 @@ package packaging
 
 import "testing"
 
-// ownMountScript has the real daemon take more from a mount on its own machine than that has
-// memory, much of which is in use otherwise.
+// ownMountScript writes more data to the real daemon through a local mount than the machine has
+// memory, while much of that memory is already in use.
 const ownMountScript = guestPrelude + `
 holdfast init --cluster one --peer 10.94.0.1:7420
 holdfast volume create main --copies 1 --reserve 16MiB --address 10.94.0.100/24 --node-port 12049 --export /data --client '10.94.0.0/24:rw,no_root_squash'
@@ -32,13 +32,14 @@ umount /mnt
 systemctl poweroff --force --force
 `
 
-// TestOwnMount has a node that is short of memory write to its own volume. All threads of the
-// daemon are marked as part of the way to the disk, and none keeps the capability for that.
+// TestOwnMount makes a node that is low on memory write to its own volume. All of the daemon's
+// threads are marked as part of the I/O path, and none retains the capability needed to set that
+// mark.
 func TestOwnMount(t *testing.T) {
 	debian := newGuest(t, "nfsv4")
 	findings(t, debian, ownMountScript, map[string]string{
 		"mounted": "nfs", "written": "0 524288000", "restarts": "0", "flags": "180000", "warnings": "0",
-		"capabilities":  "0000000000803400", // those for the network, and CAP_SYS_NICE
+		"capabilities":  "0000000000803400", // the network capabilities and CAP_SYS_NICE
 		"control flags": "0", "control warnings": "1",
 	})
 }

@@ -1,5 +1,5 @@
-// Package packaging holds what the Debian package and the RPM are made of. Its test installs,
-// upgrades and removes both in a minimal Debian.
+// Package packaging holds the sources of the Debian package and the RPM. Its test installs,
+// upgrades and removes both on a minimal Debian system.
 package packaging
 
 import (
@@ -18,7 +18,7 @@ import (
 	"holdfast/internal/cluster/config"
 )
 
-// unitPath is the unit's place in the package.
+// unitPath is the path of the unit in the package.
 const unitPath = "/usr/lib/systemd/system/holdfast.service"
 
 func TestPackage(t *testing.T) {
@@ -50,7 +50,7 @@ func TestPackage(t *testing.T) {
 			t.Errorf("the user is %q", got)
 		}
 		if got := debian.run("stat", "--format=%U %G %a", "/var/lib/holdfast"); got != "holdfast holdfast 750\n" {
-			t.Errorf("the data folder has owner, group and mode %q", got)
+			t.Errorf("the data directory has owner, group and mode %q", got)
 		}
 		for _, name := range []string{
 			"/etc/holdfast/holdfast.env", "/etc/holdfast/holdfast.yaml", "/usr/share/man/man8/holdfast.8.gz", "/usr/share/man/man8/holdfast-serve.8.gz",
@@ -78,7 +78,7 @@ func TestPackage(t *testing.T) {
 		if out := debian.run("systemd-analyze", "verify", "--man=no", backup+".service", backup+".timer"); out != "" {
 			t.Errorf("systemd-analyze verify, of the example:\n%s", out)
 		}
-		// Fails if the unit is exposed more than 2.5 on systemd's scale of 10.
+		// This fails if the unit's exposure exceeds 2.5 on systemd's scale of 10.
 		debian.run("systemd-analyze", "security", "--offline=true", "--threshold=25", unitPath)
 	})
 
@@ -131,7 +131,7 @@ func TestPackage(t *testing.T) {
 			t.Errorf("the purge left %q, want %q", left, want)
 		}
 		debian.run("rm", "-r", "/var/lib/holdfast/identity")
-		// As the book advises, the data may have a file system of their own.
+		// The data may be on a separate file system, as the manual recommends.
 		debian.run("dpkg", "--install", "/root/after.deb")
 		out = debian.run("sh", "-c", "mount -t tmpfs none /var/lib/holdfast && mkdir /var/lib/holdfast/lost+found && dpkg --purge holdfast")
 		if strings.Contains(out, "is kept") {
@@ -144,14 +144,15 @@ func TestPackage(t *testing.T) {
 		}
 	})
 
-	// From here on the scripts believe that systemd runs.
+	// From here on, the scripts believe that systemd is running.
 	t.Run("running", func(t *testing.T) {
 		debian := debian.in(t)
 		debian.program("/usr/local/sbin/systemctl", "#!/bin/sh\n")
 		debian.program("/usr/local/sbin/deb-systemd-invoke", "#!/bin/sh\necho \"$*\" >>/root/calls\n")
 		for _, step := range []struct{ name, command, want string }{
 			{"first installation", "dpkg --install /root/before.deb", "start holdfast.service\n"},
-			// The old daemon runs on until the files are there, then hands over as it stops.
+			// The old daemon keeps running until the files are installed, then hands over as it
+			// stops.
 			{"upgrade", "dpkg --install /root/after.deb", "try-restart holdfast.service\n"},
 			{"removal", "dpkg --remove holdfast", "stop holdfast.service\n"},
 			{"installation after removal", "dpkg --install /root/after.deb", "start holdfast.service\n"},
@@ -166,7 +167,7 @@ func TestPackage(t *testing.T) {
 	})
 }
 
-// defaults are a node's own settings where its file says nothing.
+// defaults returns a node's default local settings.
 func defaults(t *testing.T) *config.Local {
 	t.Helper()
 	local, err := config.ParseLocal(config.DefaultLocalPath, nil)
@@ -176,7 +177,7 @@ func defaults(t *testing.T) *config.Local {
 	return local
 }
 
-// TestVersionIsChecked gives `./dev package` what Debian would refuse.
+// TestVersionIsChecked passes `./dev package` a version that Debian would reject.
 func TestVersionIsChecked(t *testing.T) {
 	for _, version := range []string{"v1.0", "1.0-1", "1.0 ", "1:2"} {
 		out, err := devPackage(version, t.TempDir())
@@ -186,10 +187,10 @@ func TestVersionIsChecked(t *testing.T) {
 	}
 }
 
-// packages are those of one version.
+// packages holds the packages of one version.
 type packages struct{ deb, rpm []byte }
 
-// buildPackage returns those for this machine's architecture.
+// buildPackage builds the packages for this machine's architecture.
 func buildPackage(t *testing.T, version string) packages {
 	t.Helper()
 	dist := t.TempDir()
@@ -207,7 +208,7 @@ func buildPackage(t *testing.T, version string) packages {
 	return packages{read("holdfast_" + version + "_" + runtime.GOARCH + ".deb"), read("holdfast-" + version + "-1." + machine + ".rpm")}
 }
 
-// paths returns all files and folders but for those that any use of dpkg leaves.
+// paths returns all files and directories except those that dpkg always leaves behind.
 func (c *chroot) paths() map[string]bool {
 	c.t.Helper()
 	all := make(map[string]bool)
@@ -229,7 +230,8 @@ func (c *chroot) paths() map[string]bool {
 	return all
 }
 
-// since returns what is there and was not when before was made, copies of the user database aside.
+// since returns the paths that exist now but are not in before, ignoring copies of the user
+// database.
 func (c *chroot) since(before map[string]bool) []string {
 	c.t.Helper()
 	var added []string

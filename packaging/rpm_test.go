@@ -7,8 +7,8 @@ import (
 	"testing"
 )
 
-// rpm runs this machine's rpm on the chroot, in which the scriptlets then run. What the package
-// depends on is there, but only dpkg knows.
+// rpm runs the host's rpm on the chroot, where the scriptlets also run. The package's dependencies
+// are installed, but are recorded only in dpkg's database.
 func (c *chroot) rpm(args ...string) string {
 	c.t.Helper()
 	enter := []string{"--mount", "--pid", "--fork", "--mount-proc=" + filepath.Join(c.root, "proc"), "rpm", "--root", c.root, "--dbpath", "/root/rpmdb"}
@@ -24,7 +24,7 @@ func (c *chroot) rpm(args ...string) string {
 	return string(out)
 }
 
-// testRPM installs one version, upgrades to another, and removes that.
+// testRPM installs one version, upgrades to another, and removes the package.
 func testRPM(t *testing.T, before, after []byte) {
 	if _, err := exec.LookPath("rpm"); err != nil {
 		t.Skip("no rpm here: apt-get install rpm")
@@ -44,7 +44,7 @@ func testRPM(t *testing.T, before, after []byte) {
 	says("the installation", c.rpm("--install", "before.rpm"), "no node of a cluster yet")
 	c.rpm("--verify", "holdfast")
 	says("the version", c.run("holdfast", "--version"), "1.0.0~rc1")
-	says("the data folder", c.run("stat", "--format=%U %G %a", "/var/lib/holdfast"), "holdfast holdfast 750")
+	says("the data directory", c.run("stat", "--format=%U %G %a", "/var/lib/holdfast"), "holdfast holdfast 750")
 	if needs := c.rpm("--query", "--requires", "holdfast"); !strings.Contains(needs, "systemd\n") || strings.Contains(needs, "|") {
 		t.Errorf("it requires %q", needs)
 	}
@@ -71,7 +71,8 @@ func testRPM(t *testing.T, before, after []byte) {
 		}
 	}
 
-	// From here on the scriptlets believe that systemd runs. All calls fail, and stop nothing.
+	// From here on, the scriptlets believe that systemd is running. Every call to it fails, which
+	// must not abort them.
 	c.run("mkdir", "-p", "/run/systemd/system")
 	c.program("/usr/bin/systemctl", "#!/bin/sh\n[ $1 = --quiet ] || echo \"$*\" >>/root/calls\nexit 1\n")
 	for _, step := range []struct{ command, want string }{

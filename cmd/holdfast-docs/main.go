@@ -1,6 +1,6 @@
-// Command holdfast-docs writes the manual pages and shell completions of holdfast. They are made
-// from the commands themselves, so they say what the binary does. It is a program of its own
-// because what formats manual pages has no place in a file server.
+// Command holdfast-docs writes the manual pages and shell completions for holdfast. They are
+// generated from the commands themselves, so they match the binary. It is a separate program
+// because a manual page formatter does not belong in a file server.
 package main
 
 import (
@@ -16,9 +16,9 @@ import (
 )
 
 func main() {
-	version := flag.String("version", "dev", "version that the pages name")
+	version := flag.String("version", "dev", "version to show in the pages")
 	flag.Usage = func() {
-		fmt.Fprintln(flag.CommandLine.Output(), "usage: holdfast-docs [-version V] FOLDER\n\nWrites FOLDER/man/*.8 and FOLDER/completions/*. SOURCE_DATE_EPOCH is the date of the pages, if set.")
+		fmt.Fprintln(flag.CommandLine.Output(), "usage: holdfast-docs [-version V] DIR\n\nWrites DIR/man/*.8 and DIR/completions/*. If set, SOURCE_DATE_EPOCH is the date of the pages.")
 		flag.PrintDefaults()
 	}
 	flag.Parse()
@@ -32,14 +32,14 @@ func main() {
 	}
 }
 
-// write makes everything in dir.
+// write generates all files in dir.
 func write(dir string, root *cobra.Command, version string) error {
 	completions := filepath.Join(dir, "completions")
 	if err := os.MkdirAll(completions, 0o755); err != nil {
-		return fmt.Errorf("make the folder for completions: %w", err)
+		return fmt.Errorf("create the directory for completions: %w", err)
 	}
-	// Each shell finds the file by its name. They are first, as the manual pages change what
-	// commands say of themselves.
+	// Each shell finds its file by name. Completions come first because generating the manual pages
+	// modifies the commands' descriptions.
 	err := errors.Join(
 		root.GenBashCompletionFileV2(filepath.Join(completions, "holdfast"), true),
 		root.GenZshCompletionFile(filepath.Join(completions, "_holdfast")),

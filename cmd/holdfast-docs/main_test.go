@@ -13,8 +13,8 @@ import (
 	"holdfast/internal/cli"
 )
 
-// render formats a manual page as a reader sees it, in one line, without what the terminal is told
-// about bold type.
+// render formats a manual page as a reader sees it, on one line and without terminal codes for bold
+// type.
 func render(t *testing.T, page string) string {
 	t.Helper()
 	cmd := exec.Command("man", "--warnings", "--encoding=UTF-8", "--local-file", page)
@@ -32,7 +32,7 @@ func render(t *testing.T, page string) string {
 
 func words(s string) string { return strings.Join(strings.Fields(s), " ") }
 
-// TestManual compares what the pages show with what the commands say of themselves.
+// TestManual compares the pages with the commands' help texts.
 func TestManual(t *testing.T) {
 	if _, err := exec.LookPath("man"); err != nil {
 		t.Skip("no man here to format the pages: install man-db")
@@ -76,7 +76,7 @@ func TestMarkdown(t *testing.T) {
 	}
 }
 
-// TestReproducible makes everything twice with a fixed date.
+// TestReproducible generates all files twice with a fixed date.
 func TestReproducible(t *testing.T) {
 	t.Setenv("SOURCE_DATE_EPOCH", "1700000000")
 	var all [2]map[string]string

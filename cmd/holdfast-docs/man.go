@@ -11,30 +11,30 @@ import (
 	"github.com/spf13/cobra/doc"
 )
 
-// section is where manual pages of commands for administrators are.
+// section is the manual section for administration commands.
 const section = "8"
 
-// files goes into the page of holdfast itself.
+// files is the FILES section of the top-level page.
 const files = `.SH FILES
 .TP
 \fI/var/lib/holdfast\fP
-The node's data folder: its identity, the replicas' logs and file data. It belongs to the user holdfast.
+The node's data directory, which holds its identity and the replicas' logs and file data. It is owned by the user holdfast.
 .TP
 \fI/var/lib/holdfast/holdfast.sock\fP
-The socket by which commands talk to the node on the same machine. Root and members of the group holdfast may use it.
+The socket through which commands talk to the local node. Root and members of the Unix group holdfast may use it.
 .TP
 \fI/etc/holdfast/holdfast.yaml\fP
-What this machine has of its own: the data folder, ports, the balancers whose word for a client's address is taken, the log. All of it has defaults.
+Settings for this machine: the data directory, ports, the load balancers trusted to report client addresses, and logging. All have defaults.
 .TP
 \fI/etc/holdfast/holdfast.env\fP
-Environment and extra arguments of holdfast.service.
+Environment and extra arguments for holdfast.service.
 
 `
 
 // writeManual writes one page for each command to dir.
 func writeManual(dir string, root *cobra.Command, version string) error {
 	if err := os.MkdirAll(dir, 0o755); err != nil {
-		return fmt.Errorf("make the folder for manual pages: %w", err)
+		return fmt.Errorf("create the directory for manual pages: %w", err)
 	}
 	return eachCommand(root, func(cmd *cobra.Command) error {
 		page, err := manualPage(cmd, version)
@@ -49,7 +49,7 @@ func writeManual(dir string, root *cobra.Command, version string) error {
 	})
 }
 
-// eachCommand calls f for cmd and all commands below it that users can see.
+// eachCommand calls f for cmd and all of its visible subcommands, recursively.
 func eachCommand(cmd *cobra.Command, f func(*cobra.Command) error) error {
 	if err := f(cmd); err != nil {
 		return err
@@ -85,18 +85,18 @@ func manualPage(cmd *cobra.Command, version string) ([]byte, error) {
 	if !cmd.HasParent() {
 		const next = ".SH SEE ALSO\n"
 		if !strings.Contains(page, next) {
-			return nil, fmt.Errorf("no line %q to put the list of files before", strings.TrimSpace(next))
+			return nil, fmt.Errorf("cannot insert the list of files: line %q not found", strings.TrimSpace(next))
 		}
 		page = strings.Replace(page, next, files+next, 1)
 	}
 	return []byte(page), nil
 }
 
-// special are the characters that Markdown may take for something else than themselves.
+// special escapes the characters that have a special meaning in Markdown.
 var special = strings.NewReplacer("\\", "\\\\", "*", "\\*", "_", "\\_", "<", "\\<", ">", "\\>", "[", "\\[", "]", "\\]", "#", "\\#", "|", "\\|", "~", "\\~")
 
-// markdown makes Markdown, which cobra's manual pages are made from, of help text: what is not
-// between back quotes stands for itself, and indented lines stay as they are.
+// markdown converts help text to Markdown, from which cobra generates manual pages. Text outside
+// backquotes is escaped, and indented lines are kept verbatim.
 func markdown(text string) string {
 	var b strings.Builder
 	var quoted, block bool

@@ -26,7 +26,7 @@ func main() {
 	os.Exit(cli.Main(version, os.Args[1:], os.Stdout, os.Stderr))
 }
 
-// buildVersion describes a build from a checkout.
+// buildVersion returns the version string of a build from a checkout.
 func buildVersion() string {
 	info, ok := debug.ReadBuildInfo()
 	if !ok {

@@ -10,47 +10,49 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// timerSlack is how late the kernel may wake a sleeping thread of a node. Nothing in a node is
-// timed more finely: the shortest interval is raft's tick of 20 ms, and no promise depends on a
-// timer being punctual, as every lease is compared with a clock.
+// timerSlack is how late the kernel may wake a node's sleeping threads. A node needs no finer
+// timing: its shortest interval is the 20 ms Raft tick, and no guarantee depends on a punctual
+// timer, because every lease is checked against a clock.
 const timerSlack = 500 * time.Microsecond
 
-// relaxTimers makes the Go runtime's monitor thread cheap. That thread sleeps for 20 us at a time
-// while a program keeps going idle and busy again, which is what a node does while it waits for
-// disks and peers: with the kernel's default slack of 50 us it took a fifth of all CPU time of a
-// node under O_SYNC writes.
+// relaxTimers reduces the cost of the Go runtime's monitor thread. That thread sleeps for 20 us at
+// a time while a program alternates between idle and busy, as a node does when it waits for disks
+// and peers. With the kernel's default slack of 50 us, the thread used a fifth of a node's CPU time
+// under O_SYNC writes.
 //
-// That thread also goes to sleep for good each time that the program has nothing to do, and then
-// has to be woken first: a third of all switches of threads under load, and more without. It does
-// not if it has a trace to write. With the longest interval for that there is one line that begins
-// with SCHED in a node's messages every 24 days, and one at its start on a machine that has run
-// for as long.
+// The thread also parks whenever the program is idle and must then be woken, which causes a third
+// of all context switches under load, and more without load. It does not park if scheduler tracing
+// is on. With the longest trace interval, the node logs one line starting with SCHED every 24 days,
+// and one at startup on a machine that has been up that long.
 func relaxTimers() {
 	// prctl returns the slack in its result.
 	slack, _, errno := unix.RawSyscall(unix.SYS_PRCTL, unix.PR_GET_TIMERSLACK, 0, 0)
 	if errno == 0 && time.Duration(slack) < timerSlack {
 		_ = unix.Prctl(unix.PR_SET_TIMERSLACK, uintptr(timerSlack), 0, 0, 0)
 	}
-	// Of several the last one counts: whoever starts the program has the last word.
+	// The last setting wins, so the caller's GODEBUG overrides ours.
 	_ = os.Setenv("GODEBUG", strings.TrimSuffix("schedtrace=2147483647,"+os.Getenv("GODEBUG"), ","))
 }
 
-// markFlusher tells the kernel that this thread is part of the way to the disk. Where a node's own
-// machine has mounted a volume, the kernel frees memory by writing to the node. So the node must
-// not wait for such writes when it needs memory, nor be slowed down for the mount's dirty pages.
+// markFlusher tells the kernel that this thread is part of the I/O path. If a node's own machine
+// has mounted a volume, the kernel frees memory by writing to the node. The node must therefore
+// neither wait for those writes when it allocates memory nor be throttled for the mount's dirty
+// pages.
 //
-// That takes CAP_SYS_RESOURCE, which would also let the node exceed quotas and limits. So it is not
-// passed on to the program that is executed next, unless that runs as root.
+// This requires CAP_SYS_RESOURCE, which would also let the node exceed quotas and limits. The
+// capability is therefore not passed on to the next program executed, unless that program runs as
+// root.
 func markFlusher() {
-	_ = unix.Prctl(unix.PR_SET_IO_FLUSHER, 1, 0, 0, 0) // `holdfast serve` says if it is not marked
+	_ = unix.Prctl(unix.PR_SET_IO_FLUSHER, 1, 0, 0, 0) // `holdfast serve` reports if this failed
 	_ = unix.Prctl(unix.PR_CAP_AMBIENT, unix.PR_CAP_AMBIENT_LOWER, unix.CAP_SYS_RESOURCE, 0, 0)
 }
 
-// prepareThreads gives all threads of a node the settings above.
+// prepareThreads applies the settings above to all threads of a node.
 //
-// They belong to each thread and are inherited, but the runtime has threads before main begins. So
-// the program executes itself again, once: the settings outlive that, and so do process id, open
-// files and the parent-death signal. If anything of it fails the node works without.
+// The settings are per thread and inherited, but the runtime creates threads before main starts.
+// The program therefore re-executes itself once; the settings survive the exec, as do the process
+// ID, open files and the parent-death signal. If any step fails, the node runs without the
+// settings.
 func prepareThreads() {
 	if os.Getenv(preparedVariable) != "" {
 		return
@@ -64,6 +66,6 @@ func prepareThreads() {
 	}
 }
 
-// preparedVariable in the environment says that the program has executed itself already, whatever
-// came of it.
+// preparedVariable is set in the environment once the program has re-executed itself, whether or
+// not the settings took effect.
 const preparedVariable = "HOLDFAST_THREADS_PREPARED"

@@ -23,7 +23,7 @@ import (
 	"holdfast/internal/volume"
 )
 
-// adopted is what `adopt` prints for programs.
+// adopted is the machine-readable output of `adopt`.
 type adopted struct {
 	Volume *config.VolumeSpec `json:"volume,omitempty"`
 	adopt.Survey
@@ -35,32 +35,32 @@ func newAdopt(o *options) *cobra.Command {
 	var name string
 	var lossy, dryRun, undo, force bool
 	cmd := &cobra.Command{
-		Use:   "adopt FOLDER (--address IP/LENGTH | --listen IP:PORT) --client WHO:OPTIONS",
-		Short: "Create a volume from the files in a folder, without copying them",
-		Long: `Create a volume from the files in a folder of this node. Run this as root. The data stays where it
-is on the disk, so even terabytes take only minutes. Afterwards the folder is empty, and clients use
-the files through the volume. They mount the path that the folder had, unless you set another one
-with --export.
+		Use:   "adopt DIR (--address IP/LENGTH | --listen IP:PORT) --client WHO:OPTIONS",
+		Short: "Create a volume from the files in a directory, without copying them",
+		Long: `Create a volume from the files in a directory on this node. Run this as root. The data stays where
+it is on disk, so even terabytes take only minutes. Afterwards the directory is empty, and clients
+access the files through the volume. They mount the directory's original path, unless you set
+another path with --export.
 
-Before you start, stop the NFS server that exports the folder, and all programs that use it. The
-folder and the node's data folder must be on the same mounted file system. Files that also have
-names outside the folder are refused.
+Before you start, stop the NFS server that exports the directory and all programs that use it. The
+directory and the node's data directory must be on the same mounted file system. Files with hard
+links outside the directory are refused.
 
-If the folder is on the storage of a failover group, such as DRBD, add --group, and run this where
-the group runs. The volume stays on that storage, and moves with the group, until you run
-` + "`holdfast volume replicate`" + `.
+If the directory is on a failover group's storage, such as DRBD, add --group and run this on the
+node where the group is running. The volume stays on that storage and moves with the group until
+you run ` + "`holdfast volume replicate`" + `.
 
-Volumes keep owners, modes, times, links, devices, holes and extended attributes of users ("user.").
-They do not keep ACLs, capabilities of programs and other attributes. Files that have these are
-refused, unless you add --lossy. --dry-run shows what would be refused.
+Volumes preserve owners, modes, times, links, devices, holes and user extended attributes ("user.").
+They do not preserve ACLs, file capabilities or other attributes. Files that have any of these are
+refused unless you add --lossy. --dry-run shows what would be refused.
 
 If the command is interrupted, no file is lost. Run it again to finish, or use --undo to put
-everything back. --undo works until the volume exists.
+everything back. --undo works until the volume has been created.
 
-Other volumes have one copy at first. To get more, run ` + "`holdfast volume set NAME --copies 3`" + `.
+Without --group, the volume starts with one copy. For more, run ` + "`holdfast volume set NAME --copies 3`" + `.
 
-Exit code: 0 if the volume is served, 2 if the command line is wrong, 3 if --dry-run found something
-that would be refused, 1 otherwise.`,
+Exit code: 0 if the volume is being served, 2 if the command line is invalid, 3 if --dry-run found
+something that would be refused, 1 otherwise.`,
 		Example: `  holdfast adopt /srv/projects --dry-run
   holdfast adopt /srv/projects --address 10.0.0.50/24 --client '10.0.0.0/24:rw'
   holdfast adopt /srv/data/files --group disk --address 10.0.0.50/24 --client '10.0.0.0/24:rw'
@@ -71,7 +71,7 @@ that would be refused, 1 otherwise.`,
 		},
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if o.node != "" {
-				return usagef("the files are on this machine: run this on the node that has them, without --node")
+				return usagef("adopt works on local files: run it on the node that has them, without --node")
 			}
 			a, err := o.newAdoption(cmd, args[0], flags.group)
 			if err != nil {
@@ -89,12 +89,12 @@ that would be refused, 1 otherwise.`,
 				return a.undo()
 			}
 			if name == "" {
-				name = filepath.Base(a.files.Folder)
+				name = filepath.Base(a.files.Dir)
 			}
 			spec := config.NewVolume(name)
 			spec.Copies = 1
 			if flags.export == "" {
-				flags.export = a.files.Folder
+				flags.export = a.files.Dir
 			}
 			if err := flags.apply(cmd, &spec); err != nil {
 				return err
@@ -105,11 +105,11 @@ that would be refused, 1 otherwise.`,
 	flags.register(o, cmd)
 	flags.groupFlag(o, cmd)
 	cmd.Flags().Lookup("copies").DefValue = "1"
-	cmd.Flags().StringVar(&name, "name", "", "`name` of the volume (default: the name of the folder)")
-	cmd.Flags().StringVar(&flags.export, "export", "", "`path` that clients mount (default: the path of the folder)")
-	flags.clientFlag(cmd, "client", "who may use the export, as `WHO:OPTIONS`: see `holdfast export add`; can be repeated")
-	cmd.Flags().BoolVar(&lossy, "lossy", false, "accept that attributes are lost that a volume does not keep")
-	cmd.Flags().BoolVar(&dryRun, "dry-run", false, "change nothing, and show what would be refused or lost")
+	cmd.Flags().StringVar(&name, "name", "", "`name` of the volume (default: the name of the directory)")
+	cmd.Flags().StringVar(&flags.export, "export", "", "`path` that clients mount (default: the path of the directory)")
+	flags.clientFlag(cmd, "client", "clients that may use the export, as `WHO:OPTIONS` (see `holdfast export add`); can be repeated")
+	cmd.Flags().BoolVar(&lossy, "lossy", false, "accept the loss of attributes that a volume does not preserve")
+	cmd.Flags().BoolVar(&dryRun, "dry-run", false, "show what would be refused or lost, without changing anything")
 	cmd.Flags().BoolVar(&undo, "undo", false, "undo an earlier command that did not finish")
 	forceFlag(cmd, &force)
 	return cmd
@@ -122,29 +122,29 @@ type adoption struct {
 	c     *api.Client
 	files adopt.Options
 	site  *adopt.Site
-	group string // on whose storage the files are, if any
+	group string // failover group whose storage holds the files, if any
 }
 
-func (o *options) newAdoption(cmd *cobra.Command, folder, group string) (*adoption, error) {
+func (o *options) newAdoption(cmd *cobra.Command, dir, group string) (*adoption, error) {
 	a := &adoption{options: o, cmd: cmd, c: api.NewClient(o.dataDir()), group: group}
 	var err error
-	if a.files.Data, err = o.volumesFolder(cmd, group); err != nil {
+	if a.files.Data, err = o.volumesDir(cmd, group); err != nil {
 		return nil, err
 	}
-	if a.files.Folder, err = adopt.Resolve(folder); err != nil {
-		return nil, usagef("look for the folder: %w", err)
+	if a.files.Dir, err = adopt.Resolve(dir); err != nil {
+		return nil, usagef("resolve the directory: %w", err)
 	}
 	a.files.Warn = func(text string) { fmt.Fprintln(o.errOut, "warning:", text) }
 	return a, nil
 }
 
-// volumesFolder is where this machine has the volumes of a failover group, or without one the
-// node's data folder.
-func (o *options) volumesFolder(cmd *cobra.Command, group string) (string, error) {
+// volumesDir returns the local volumes directory of a failover group, or the node's data directory
+// if group is empty.
+func (o *options) volumesDir(cmd *cobra.Command, group string) (string, error) {
 	if group == "" {
 		data, err := adopt.Resolve(o.dataDir())
 		if err != nil {
-			return "", fmt.Errorf("look for the node's data folder: %w", err)
+			return "", fmt.Errorf("resolve the node's data directory: %w", err)
 		}
 		return data, nil
 	}
@@ -161,32 +161,32 @@ func (o *options) volumesFolder(cmd *cobra.Command, group string) (string, error
 		switch {
 		case err != nil:
 			return "", err
-		case g.Spec.VolumesFolder() == "":
-			return "", fmt.Errorf("group %s has no folder for volumes: name its resources again, with --volumes FOLDER after the file system (`holdfast group set --help`)", group)
+		case g.Spec.VolumesDir() == "":
+			return "", fmt.Errorf("group %s has no volumes directory: specify its resources again, with --volumes DIR after the file system (`holdfast group set --help`)", group)
 		case storage.State != api.StorageOpen:
-			return "", fmt.Errorf("group %s does not run on this node: run this where it does (`holdfast group list`)", group)
+			return "", fmt.Errorf("group %s is not running on this node: run this command on the group's node (`holdfast group list`)", group)
 		}
-		return groupFolder(g.Spec.VolumesFolder())
+		return groupDir(g.Spec.VolumesDir())
 	})
 }
 
-// groupFolder resolves the path of a group's folder for volumes, and makes sure that it is one.
-func groupFolder(path string) (string, error) {
+// groupDir resolves path and verifies that it is a failover group's volumes directory.
+func groupDir(path string) (string, error) {
 	if _, err := os.Stat(filepath.Join(path, datadir.GroupMark)); err != nil {
-		return "", fmt.Errorf("%s is no folder for volumes of a failover group: %w", path, err)
+		return "", fmt.Errorf("%s is not the volumes directory of a failover group: %w", path, err)
 	}
 	return adopt.Resolve(path)
 }
 
-// look surveys the folder, and says what stands in the way.
-func (a *adoption) look(lossy bool) (*adopt.Survey, error) {
+// survey scans the directory and reports the obstacles to adopting it.
+func (a *adoption) survey(lossy bool) (*adopt.Survey, error) {
 	err := a.files.Check()
 	if errors.Is(err, adopt.ErrOtherMount) && a.group != "" {
-		return nil, fmt.Errorf("%s is not on the file system where group %s keeps its volumes (%s)", a.files.Folder, a.group, a.files.Data)
+		return nil, fmt.Errorf("%s is not on the file system where group %s stores its volumes (%s)", a.files.Dir, a.group, a.files.Data)
 	}
 	if errors.Is(err, adopt.ErrOtherMount) {
-		return nil, fmt.Errorf("%w, so the files cannot get names in both: mount the file system of %s as the node's data folder, or have the data folder there (`data:` in %s, now %s). If a failover group mounts it, add --group NAME",
-			err, a.files.Folder, config.DefaultLocalPath, a.files.Data)
+		return nil, fmt.Errorf("%w, so the files cannot be hard-linked: mount the file system of %s as the node's data directory, or move the data directory to it (`data:` in %s, currently %s). If a failover group mounts it, add --group NAME",
+			err, a.files.Dir, config.DefaultLocalPath, a.files.Data)
 	}
 	if err != nil {
 		return nil, err
@@ -194,20 +194,20 @@ func (a *adoption) look(lossy bool) (*adopt.Survey, error) {
 	p := a.progress()
 	defer p.end()
 	a.files.Say = p.say
-	s, err := a.files.Look(a.cmd.Context())
+	s, err := a.files.Scan(a.cmd.Context())
 	if err != nil {
 		return nil, err
 	}
-	if paths := adopt.Exported(a.files.Folder); len(paths) > 0 {
-		s.Obstacles = append(s.Obstacles, fmt.Sprintf("the kernel's NFS server lets clients use %s: `systemctl disable --now nfs-server` ends that", list(paths)))
+	if paths := adopt.Exported(a.files.Dir); len(paths) > 0 {
+		s.Obstacles = append(s.Obstacles, fmt.Sprintf("the kernel's NFS server exports %s: stop it with `systemctl disable --now nfs-server`", list(paths)))
 	}
-	if users := adopt.Users(a.files.Folder, a.files.Data); len(users) > 0 {
-		s.Obstacles = append(s.Obstacles, fmt.Sprintf("programs are at work there: %s. Stop them", list(users)))
+	if users := adopt.Users(a.files.Dir, a.files.Data); len(users) > 0 {
+		s.Obstacles = append(s.Obstacles, fmt.Sprintf("the directory is in use by these programs: %s. Stop them", list(users)))
 	}
-	if free, need, err := a.room(s); err != nil {
+	if free, need, err := a.space(s); err != nil {
 		return nil, err
 	} else if free < need {
-		s.Obstacles = append(s.Obstacles, fmt.Sprintf("the names and attributes of the files take about %s, and only %s are free", bytesText(need), bytesText(free)))
+		s.Obstacles = append(s.Obstacles, fmt.Sprintf("the metadata of the files needs about %s, but only %s is free", bytesText(need), bytesText(free)))
 	}
 	if len(s.Lost) > 0 && !lossy {
 		s.Obstacles = append(s.Obstacles, strings.Join(s.Lost, "\n  ")+". Save them with `getfacl -R` and `getcap -r` if they matter, and add --lossy")
@@ -215,27 +215,27 @@ func (a *adoption) look(lossy bool) (*adopt.Survey, error) {
 	return s, nil
 }
 
-// What the metadata of a volume takes at most, for each file and altogether.
+// Upper bounds on the size of a volume's metadata: per file, and the fixed overhead.
 const (
 	fileMeta = 1 << 10
-	leastFor = 64 << 20
+	baseMeta = 64 << 20
 )
 
-func (a *adoption) room(s *adopt.Survey) (free, need uint64, err error) {
+func (a *adoption) space(s *adopt.Survey) (free, need uint64, err error) {
 	var fs unix.Statfs_t
 	if err := unix.Statfs(a.files.Data, &fs); err != nil {
-		return 0, 0, fmt.Errorf("look how much is free in %s: %w", a.files.Data, err)
+		return 0, 0, fmt.Errorf("check free space in %s: %w", a.files.Data, err)
 	}
-	return fs.Bavail * uint64(fs.Frsize), leastFor + fileMeta*(s.Files+s.Folders), nil
+	return fs.Bavail * uint64(fs.Frsize), baseMeta + fileMeta*(s.Files+s.Dirs), nil
 }
 
 func (a *adoption) dryRun(lossy bool) error {
-	s, err := a.look(lossy)
+	s, err := a.survey(lossy)
 	if err != nil {
 		return err
 	}
 	err = a.print(adopted{Survey: *s}, func() error {
-		a.sayf("%s: %s, %s", a.files.Folder, count(int(s.Files), "file", "files"), bytesText(s.Bytes))
+		a.sayf("%s: %s, %s", a.files.Dir, count(int(s.Files), "file", "files"), bytesText(s.Bytes))
 		for _, text := range s.Obstacles {
 			a.sayf("! %s", text)
 		}
@@ -247,8 +247,8 @@ func (a *adoption) dryRun(lossy bool) error {
 	return err
 }
 
-// made reports whether the cluster has a volume of an attempt.
-func (a *adoption) made(t *adopt.Attempt) (bool, error) {
+// volumeExists reports whether the cluster has a volume that was created by attempt t.
+func (a *adoption) volumeExists(t *adopt.Attempt) (bool, error) {
 	state, err := a.state(a.cmd.Context(), a.c)
 	if err != nil {
 		return false, err
@@ -261,61 +261,62 @@ func (a *adoption) made(t *adopt.Attempt) (bool, error) {
 	return false, nil
 }
 
-// settle ends an earlier attempt at the folder: with its volume, if there is one, or by undoing it.
-func (a *adoption) settle() (volume string, err error) {
+// resolvePrevious resolves an earlier attempt to adopt the directory. It finishes the attempt if
+// its volume exists, and undoes it otherwise.
+func (a *adoption) resolvePrevious() (volume string, err error) {
 	t, err := a.site.Find(&a.files)
 	if t == nil || err != nil {
 		return "", err
 	}
-	made, err := a.made(t)
+	made, err := a.volumeExists(t)
 	if err != nil {
 		return "", err
 	}
 	if !made {
-		// What is on its way to the cluster comes too late for the node to find the files, or is
-		// known now.
+		// After the withdrawal, a request that is still in flight either is visible in the next
+		// check or arrives too late for the node to find the files.
 		if err := t.Withdraw(); err != nil {
 			return "", err
 		}
-		if made, err = a.made(t); err != nil {
+		if made, err = a.volumeExists(t); err != nil {
 			return "", err
 		}
 		if !made {
-			a.sayf("what was begun before is put back")
+			a.sayf("undoing the earlier attempt")
 			return "", t.Undo()
 		}
 	}
 	if err := t.Offer(); err != nil { // this process or an earlier one may have withdrawn it
 		return "", err
 	}
-	return t.Volume, a.end(t)
+	return t.Volume, a.finish(t)
 }
 
-// end waits until clients get the files from the volume, and removes their old names.
-func (a *adoption) end(t *adopt.Attempt) error {
-	if err := a.awaitServed(a.cmd, t.Volume, "the volume is made"); err != nil {
-		return fmt.Errorf("%w. Then run this command again: it removes the old names of the files", err)
+// finish waits until the volume is being served, then removes the old names of the files.
+func (a *adoption) finish(t *adopt.Attempt) error {
+	if err := a.awaitServed(a.cmd, t.Volume, "the volume was created"); err != nil {
+		return fmt.Errorf("%w. Then run this command again to remove the old names of the files", err)
 	}
 	return t.Forget()
 }
 
 func (a *adoption) undo() error {
-	volume, err := a.settle()
+	volume, err := a.resolvePrevious()
 	if err != nil {
 		return err
 	}
 	if volume != "" {
-		return fmt.Errorf("the files are in volume %s already", volume)
+		return fmt.Errorf("the files are already in volume %s", volume)
 	}
 	return nil
 }
 
 func (a *adoption) run(spec *config.VolumeSpec, lossy, force bool) error {
 	begin := time.Now()
-	if volume, err := a.settle(); err != nil {
+	if volume, err := a.resolvePrevious(); err != nil {
 		return err
 	} else if volume != "" {
-		a.sayf("the files were taken over already: they are in volume %s", volume)
+		a.sayf("the files have already been adopted into volume %s", volume)
 		return nil
 	}
 	ctx := a.cmd.Context()
@@ -328,12 +329,12 @@ func (a *adoption) run(spec *config.VolumeSpec, lossy, force bool) error {
 		return err
 	}
 	if state.Volume(spec.Name) != nil {
-		return fmt.Errorf("there is a volume %s already: choose another --name", spec.Name)
+		return fmt.Errorf("volume %s already exists: choose another --name", spec.Name)
 	}
 	if err := a.checkServe(ctx, a.c, spec, force); err != nil {
 		return err
 	}
-	s, err := a.look(lossy)
+	s, err := a.survey(lossy)
 	if err != nil {
 		return err
 	}
@@ -341,7 +342,7 @@ func (a *adoption) run(spec *config.VolumeSpec, lossy, force bool) error {
 		return fmt.Errorf("nothing was changed:\n  %s", strings.Join(s.Obstacles, "\n  "))
 	}
 	a.files.At, a.files.Volume, a.files.Handle = spec.Exports[0].Path, spec.Name, state.FreeHandle(state.NextVolume)
-	a.files.Life = volume.Life{Now: begin.UnixNano(), Random: clock.System{}.Random(), Version: state.Version, Secret: volumeserver.NewSecret()}
+	a.files.Life = volume.Epoch{Now: begin.UnixNano(), Random: clock.System{}.Random(), Version: state.Version, Secret: volumeserver.NewSecret()}
 	p := a.progress()
 	a.files.Say = p.say
 	t, err := a.site.Begin(ctx, &a.files)
@@ -352,20 +353,20 @@ func (a *adoption) run(spec *config.VolumeSpec, lossy, force bool) error {
 	if err := a.propose(t, cluster.AddVolume{Spec: *spec, Restored: t.ID, On: status.ID, Handle: a.files.Handle}); err != nil {
 		return err
 	}
-	if err := a.end(t); err != nil {
+	if err := a.finish(t); err != nil {
 		return err
 	}
 	return a.print(adopted{Volume: spec, Survey: *s, Seconds: time.Since(begin).Seconds()}, func() error {
-		printMade(a.options, spec, "")
-		a.sayf("%s, %s, in %s; %s is empty now", count(int(s.Files), "file", "files"), bytesText(s.Bytes), spanText(time.Since(begin)), a.files.Folder)
-		if free, _, err := a.room(s); err == nil && free < uint64(spec.Reserve) {
-			fmt.Fprintf(a.errOut, "warning: clients cannot write before more than %v are free on the disk\n", spec.Reserve)
+		printCreated(a.options, spec, "")
+		a.sayf("%s, %s, in %s; %s is now empty", count(int(s.Files), "file", "files"), bytesText(s.Bytes), durationText(time.Since(begin)), a.files.Dir)
+		if free, _, err := a.space(s); err == nil && free < uint64(spec.Reserve) {
+			fmt.Fprintf(a.errOut, "warning: clients cannot write until more than %v is free on the disk\n", spec.Reserve)
 		}
 		return nil
 	})
 }
 
-// propose has the cluster make the volume. What it refuses is undone.
+// propose asks the cluster to create the volume, and undoes the attempt if the cluster refuses.
 func (a *adoption) propose(t *adopt.Attempt, add cluster.AddVolume) error {
 	_, err := a.c.Do(a.cmd.Context(), cluster.Command{AddVolume: &add})
 	var refused *cluster.Error
@@ -376,5 +377,5 @@ func (a *adoption) propose(t *adopt.Attempt, add cluster.AddVolume) error {
 	case errors.As(err, &refused), errors.As(err, &answer) && answer.Status < http.StatusInternalServerError:
 		return errors.Join(err, t.Undo())
 	}
-	return fmt.Errorf("%w. Run this command again: it goes on if the volume is made, and begins anew otherwise. --undo puts the files back", err)
+	return fmt.Errorf("%w. Run this command again: it continues if the volume was created, and starts over otherwise. --undo puts the files back", err)
 }

@@ -13,8 +13,8 @@ import (
 	"holdfast/internal/wire/nfsclient"
 )
 
-// liveNode starts a node, the first of a cluster, that runs until the test ends, and returns a
-// function that types a command there.
+// liveNode starts the first node of a cluster, which runs until the test ends, and returns a
+// function that runs a command on it.
 func liveNode(t *testing.T, data string) func(code int, args ...string) string {
 	t.Helper()
 	ctx, cancel := context.WithCancel(context.Background())
@@ -56,7 +56,7 @@ func liveNode(t *testing.T, data string) func(code int, args ...string) string {
 	}
 }
 
-// TestAdopt has a running node take over files, which a client then uses.
+// TestAdopt adopts files on a running node and then accesses them from a client.
 func TestAdopt(t *testing.T) {
 	if testing.Short() {
 		t.Skip("starts a node: not with -short")
@@ -84,7 +84,7 @@ func TestAdopt(t *testing.T) {
 	if err := os.Link(filepath.Join(files, "hello"), outside); err != nil {
 		t.Fatal(err)
 	}
-	if out := node(ExitAttention, "adopt", files, "--dry-run"); !strings.Contains(out, "2 files") || !strings.Contains(out, "outside of the folder") {
+	if out := node(ExitAttention, "adopt", files, "--dry-run"); !strings.Contains(out, "2 files") || !strings.Contains(out, "outside of the directory") {
 		t.Error(out)
 	}
 	if out := node(ExitFailed, adopt...); !strings.Contains(out, "nothing was changed") {
@@ -94,12 +94,12 @@ func TestAdopt(t *testing.T) {
 		t.Fatal(err)
 	}
 	node(ExitOK, "adopt", files, "--dry-run")
-	node(ExitOK, "adopt", files, "--undo") // nothing was begun
+	node(ExitOK, "adopt", files, "--undo") // nothing to undo
 	if out := node(ExitOK, adopt...); !strings.Contains(out, "2 files") || !strings.Contains(out, "/srv/projects") {
 		t.Error(out)
 	}
 	if left, err := os.ReadDir(files); err != nil || len(left) > 0 {
-		t.Errorf("in the folder there are %v, %v", left, err)
+		t.Errorf("in the directory there are %v, %v", left, err)
 	}
 	c, err := nfsclient.Mount(ctx, nfsclient.Config{Address: at, Export: "/srv/projects"})
 	if err != nil {

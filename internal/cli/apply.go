@@ -17,20 +17,20 @@ import (
 	"holdfast/internal/cluster/config"
 )
 
-// plan is what a file would change.
+// plan describes the changes that a file would make.
 type plan struct {
-	Revision uint64          `json:"revision"` // of the configuration that it was compared with
+	Revision uint64          `json:"revision"` // of the configuration that the file was compared with
 	Changes  []config.Change `json:"changes"`
 
 	spec *config.Spec
 }
 
-// dangerous reports whether somebody should think before.
+// dangerous reports whether any change needs confirmation.
 func (p *plan) dangerous() bool {
 	return slices.ContainsFunc(p.Changes, func(c config.Change) bool { return c.Danger != "" })
 }
 
-// deleted names the volumes that the file does not have.
+// deleted returns the volumes that are missing from the file.
 func (p *plan) deleted(state *cluster.State) []string {
 	var names []string
 	for _, name := range volumeNames(state) {
@@ -41,7 +41,7 @@ func (p *plan) deleted(state *cluster.State) []string {
 	return names
 }
 
-// moved names the volumes that are new, or that clients find elsewhere afterwards.
+// moved returns the volumes that are new or whose client addresses change.
 func (p *plan) moved(state *cluster.State) []string {
 	var names []string
 	for i := range p.spec.Volumes {
@@ -53,7 +53,7 @@ func (p *plan) moved(state *cluster.State) []string {
 	return names
 }
 
-// makePlan reads a specification and compares it with what is configured.
+// makePlan reads a specification and compares it with the current configuration.
 func (o *options) makePlan(ctx context.Context, c *api.Client, file string) (*plan, *cluster.State, error) {
 	text, err := o.readFile(file)
 	if err != nil {
@@ -89,7 +89,7 @@ func (o *options) makePlan(ctx context.Context, c *api.Client, file string) (*pl
 // readFile reads a file, or standard input for "-".
 func (o *options) readFile(name string) ([]byte, error) {
 	if name == "" {
-		return nil, errors.New("which file? Name it with -f, or - for standard input")
+		return nil, errors.New("no file specified: use -f FILE, or -f - for standard input")
 	}
 	if name != "-" {
 		return os.ReadFile(name)
@@ -107,20 +107,19 @@ func newApply(o *options) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "apply -f FILE",
 		Short: "Apply a configuration file",
-		Long: `Change the cluster's configuration to what a file describes: volumes, exports, failover groups and
-the settings of nodes. Either everything changes, or nothing does.
+		Long: `Change the cluster's volumes, exports, failover groups and node settings to match a file. Either
+everything changes or nothing does.
 
-The command first prints what will change. Some changes can do harm: a volume survives fewer
-failures, or clients lose access. On a terminal you are asked to confirm these; elsewhere, add
---yes.
+The changes are printed first. Harmful changes, which reduce a volume's redundancy or cut off
+clients, need confirmation on a terminal, or --yes.
 
-The file must list all existing volumes. If one is missing, the file is refused. With --delete, such
-volumes are deleted with all their data. A new address is refused if no node could serve it, unless
-you add --force. The command returns when new addresses answer.
+A file that omits an existing volume is refused; with --delete, the volume is deleted with all its
+data. A new address that no node could serve is refused unless you add --force. The command returns
+when new addresses respond.
 
-Nothing is applied if somebody else changes the configuration in the meantime. ` + "`holdfast export-config`" + ` prints the current configuration as a file.
+Nothing is applied if the configuration changes in the meantime. ` + "`holdfast export-config`" + ` prints the current configuration as a file.
 
-Exit code: 0 if the configuration is now as in the file (with --dry-run: if it could be applied), 2
+Exit code: 0 if the configuration now matches the file (with --dry-run: if it could be applied), 2
 if the file is invalid or the changes were not confirmed, 1 otherwise.`,
 		Example: `  holdfast export-config > cluster.yaml
   holdfast apply -f cluster.yaml --dry-run
@@ -140,7 +139,7 @@ if the file is invalid or the changes were not confirmed, 1 otherwise.`,
 				return err
 			}
 			if gone := p.deleted(state); len(gone) > 0 && !remove {
-				return usagef("the file does not have %s: to delete what it does not have, with all data in it, add --delete; to keep it, see `holdfast export-config`", list(gone))
+				return usagef("the file is missing %s: add --delete to delete missing volumes with all their data, or see `holdfast export-config` to keep them", list(gone))
 			}
 			moved := p.moved(state)
 			if err := o.checkServeAll(cmd.Context(), c, p.spec, moved, force); err != nil || len(p.Changes) == 0 || dry {
@@ -151,7 +150,7 @@ if the file is invalid or the changes were not confirmed, 1 otherwise.`,
 					return err
 				}
 			}
-			res, err := asking(cmd.Context(), o, "waiting for the cluster to accept the change", func(ctx context.Context) (cluster.Result, error) {
+			res, err := withProgress(cmd.Context(), o, "waiting for the cluster to accept the change", func(ctx context.Context) (cluster.Result, error) {
 				return c.DoAndWait(ctx, cluster.Command{ApplySpec: &cluster.ApplySpec{Base: p.Revision, Spec: *p.spec, Delete: remove}})
 			})
 			if err != nil {
@@ -173,7 +172,7 @@ if the file is invalid or the changes were not confirmed, 1 otherwise.`,
 			if o.json() {
 				return o.printJSON(plan{Revision: res.Revision, Changes: p.Changes})
 			}
-			o.sayf("applied: the configuration is number %d now", res.Revision)
+			o.sayf("applied: the configuration is now at revision %d", res.Revision)
 			return nil
 		},
 	}
@@ -182,11 +181,11 @@ if the file is invalid or the changes were not confirmed, 1 otherwise.`,
 	cmd.Flags().BoolVar(&dry, "dry-run", false, "print what would change, and change nothing")
 	cmd.Flags().BoolVarP(&yes, "yes", "y", false, "confirm changes that can do harm")
 	forceFlag(cmd, &force)
-	cmd.Flags().BoolVar(&noWait, "no-wait", false, "return without waiting for new addresses to answer")
+	cmd.Flags().BoolVar(&noWait, "no-wait", false, "return without waiting for new addresses to respond")
 	return cmd
 }
 
-// showPlan prints what will change. With JSON that is printed once, at the end.
+// showPlan prints the changes. JSON output is printed only once, at the end.
 func (o *options) showPlan(p *plan, last bool) error {
 	if o.json() {
 		if last || len(p.Changes) == 0 {
@@ -195,7 +194,7 @@ func (o *options) showPlan(p *plan, last bool) error {
 		return nil
 	}
 	if len(p.Changes) == 0 {
-		o.sayf("nothing to change: the configuration is so already")
+		o.sayf("nothing to change: the configuration already matches")
 		return nil
 	}
 	_, err := io.WriteString(o.out, config.Render(p.Changes))
@@ -203,7 +202,7 @@ func (o *options) showPlan(p *plan, last bool) error {
 }
 
 func (o *options) confirmPlan(ctx context.Context) error {
-	word, ok, err := o.typed(ctx, "Lines with ! can do harm. Type yes to continue: ")
+	word, ok, err := o.prompt(ctx, "Changes marked with ! can do harm. Type yes to continue: ")
 	switch {
 	case err != nil:
 		return err
@@ -220,10 +219,10 @@ func newDiff(o *options) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "diff -f FILE",
 		Short: "Show what a file would change",
-		Long: `Show what ` + "`holdfast apply`" + ` would change. Lines with + are added, lines with - are removed, lines
-with ~ are changed. A line with ! warns of harm that the line above it can do.
+		Long: `Show what ` + "`holdfast apply`" + ` would change. + marks an addition, - a removal and ~ a change. A line
+with ! warns that the change above it can do harm.
 
-Exit code: like diff(1): 0 if there is nothing to change, 1 if there is, 2 if the comparison failed.`,
+Exit code: as for diff(1), 0 if there are no changes, 1 if there are, 2 if the comparison failed.`,
 		Example: "  holdfast diff -f cluster.yaml\n  git show HEAD~1:cluster.yaml | holdfast diff -f -",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -254,12 +253,11 @@ func newExportConfig(o *options) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "export-config",
 		Short: "Print the configuration as a file",
-		Long: `Print the configuration as a file for ` + "`holdfast apply`" + `. Settings that have their default value are
-left out.
+		Long: `Print the configuration as a file for ` + "`holdfast apply`" + `, omitting default values.
 
-With --example, print a file with all keys and comments instead. That works without a node.
+With --example, print a commented file with all keys instead. This works without a node.
 
-Exit code: 0 if the file was printed, 1 if the node did not answer.`,
+Exit code: 0 if the file was printed, 1 if the node did not respond.`,
 		Example: `  holdfast export-config > cluster.yaml
   holdfast export-config --example | less`,
 		Args: cobra.NoArgs,

@@ -16,8 +16,8 @@ import (
 	"holdfast/internal/volume/backup"
 )
 
-// stream makes a backup of an empty volume, as package backup describes it. It is longer than what
-// HTTP sends in one piece.
+// stream builds a backup of an empty volume in the format of package backup. It is longer than one
+// HTTP chunk.
 func stream(t *testing.T, volume string, since, index uint64) []byte {
 	t.Helper()
 	record := func(b []byte, kind byte, body []byte) []byte {
@@ -45,41 +45,41 @@ func stream(t *testing.T, volume string, since, index uint64) []byte {
 func TestBackups(t *testing.T) {
 	f := newFake(t)
 	s := newSession(f)
-	folder := filepath.Join(t.TempDir(), "001")
+	dir := filepath.Join(t.TempDir(), "001")
 	f.backups = map[uint64][]byte{0: stream(t, "main", 0, 100), 100: stream(t, "main", 100, 250)}
-	s.run(ExitUsage, "backup", "main", folder+"/", "--incremental") // its disk may not be mounted
-	s.run(ExitUsage, "backup", "main", filepath.Join(folder, "one.holdfast"))
-	s.run(ExitUsage, "backup", "main", folder)                              // nor here, without a slash
-	s.run(ExitOK, "backup", "main", folder+"/", "--incremental", "--mkdir") // the first is a full one
-	s.run(ExitOK, "backup", "main", folder, "--incremental")
-	s.run(ExitFailed, "backup", "main", folder, "--incremental") // the node has nothing since 250
+	s.run(ExitUsage, "backup", "main", dir+"/", "--incremental") // its disk may not be mounted
+	s.run(ExitUsage, "backup", "main", filepath.Join(dir, "one.holdfast"))
+	s.run(ExitUsage, "backup", "main", dir)                              // the same without a slash
+	s.run(ExitOK, "backup", "main", dir+"/", "--incremental", "--mkdir") // the first backup is a full backup
+	s.run(ExitOK, "backup", "main", dir, "--incremental")
+	s.run(ExitFailed, "backup", "main", dir, "--incremental") // the node has nothing since 250
 	f.tweakWith(func(s *api.Status) { s.Volumes = []api.VolumeStatus{{Name: "main", Applied: 250}} })
-	s.run(ExitOK, "backup", "main", folder, "--incremental")
+	s.run(ExitOK, "backup", "main", dir, "--incremental")
 	f.tweakWith(nil)
-	file := filepath.Join(folder, "one.holdfast")
+	file := filepath.Join(dir, "one.holdfast")
 	s.run(ExitUsage, "backup", "main", file, "--incremental")
 	s.run(ExitOK, "backup", "main", file)
 	s.run(ExitUsage, "backup", "main", file)
 	s.run(ExitUsage, "backup", "main", file+"/")
 	s.run(ExitUsage, "backup", "main", filepath.Join(file, "two.holdfast"))
-	s.run(ExitUsage, "backup", "main", filepath.Join(folder, "two.holdfast"), "--keep", "1")
-	s.run(ExitUsage, "backup", "main", folder, "--keep", "0")
+	s.run(ExitUsage, "backup", "main", filepath.Join(dir, "two.holdfast"), "--keep", "1")
+	s.run(ExitUsage, "backup", "main", dir, "--keep", "0")
 	f.err = errors.New("the disk is gone")
-	s.run(ExitFailed, "backup", "main", filepath.Join(folder, "two.holdfast"))
-	s.run(ExitFailed, "backup", "main", folder)
+	s.run(ExitFailed, "backup", "main", filepath.Join(dir, "two.holdfast"))
+	s.run(ExitFailed, "backup", "main", dir)
 	f.err = nil
 	f.setChecks(api.ServeCheck{Node: "a", Problems: []api.ServeProblem{{Kind: api.ServePortTaken, Detail: "ganesha.nfsd on node a has port 2049: stop it there"}}})
-	s.run(ExitFailed, "restore", "main", folder, "--address", "10.9.0.50/24")
+	s.run(ExitFailed, "restore", "main", dir, "--address", "10.9.0.50/24")
 	f.setChecks()
 	if f.restored != nil {
 		t.Error("a volume was restored that no node can serve")
 	}
-	full, more := filepath.Join(folder, "main-20260102T030405Z-100-full.holdfast"), filepath.Join(folder, "main-20260102T030405Z-250-since-100.holdfast")
-	s.run(ExitOK, "restore", "main", folder, "--address", "10.0.0.50/24", "--export", "/data", "--client", "*")
+	full, more := filepath.Join(dir, "main-20260102T030405Z-100-full.holdfast"), filepath.Join(dir, "main-20260102T030405Z-250-since-100.holdfast")
+	s.run(ExitOK, "restore", "main", dir, "--address", "10.0.0.50/24", "--export", "/data", "--client", "*")
 	if string(f.restored) != string(f.backups[0])+string(f.backups[100]) {
 		t.Errorf("%d bytes were restored", len(f.restored))
 	}
-	s.run(ExitOK, "restore", "lab", folder, "--from", "main", "--index", "100", "--address", "10.0.0.51/24")
+	s.run(ExitOK, "restore", "lab", dir, "--from", "main", "--index", "100", "--address", "10.0.0.51/24")
 	if string(f.restored) != string(f.backups[0]) {
 		t.Errorf("%d bytes were restored", len(f.restored))
 	}
@@ -92,13 +92,13 @@ func TestBackups(t *testing.T) {
 	}
 	s.run(ExitUsage, "restore", "x", more, "--address", "10.0.0.53/24")
 	s.run(ExitUsage, "restore", "x", full, full, "--address", "10.0.0.53/24")
-	s.run(ExitUsage, "restore", "x", folder, "--address", "10.0.0.53/24")
-	s.run(ExitUsage, "restore", "x", filepath.Join(folder, "none"), "--address", "10.0.0.53/24")
-	s.run(ExitUsage, "restore", "main", folder)
+	s.run(ExitUsage, "restore", "x", dir, "--address", "10.0.0.53/24")
+	s.run(ExitUsage, "restore", "x", filepath.Join(dir, "none"), "--address", "10.0.0.53/24")
+	s.run(ExitUsage, "restore", "main", dir)
 	golden(t, "backup.txt", s.text.String())
-	entries, err := os.ReadDir(folder)
+	entries, err := os.ReadDir(dir)
 	if err != nil || len(entries) != 3 {
-		t.Errorf("%v in the folder, %v", entries, err)
+		t.Errorf("%v in the directory, %v", entries, err)
 	}
 }
 

@@ -11,14 +11,14 @@ import (
 	"holdfast/internal/cluster/config"
 )
 
-// longest is the most that makes sense of what people wait for or plan.
+// longest is the upper limit for timeouts and planned durations.
 const longest = 365 * 24 * time.Hour
 
-// bounded is the value of a flag that makes sense between two others only.
+// bounded is a flag value that must lie within a range.
 type bounded[T cmp.Ordered] struct {
 	to          *T
 	least, most T
-	kind        string // as help shows it
+	kind        string // type name shown in the help
 	parse       func(text string) (T, error)
 	text        func(v T) string
 }
@@ -32,9 +32,9 @@ func (b *bounded[T]) Set(text string) error {
 	case err != nil:
 		return err
 	case v < b.least:
-		return fmt.Errorf("it must be %s at least", b.text(b.least))
+		return fmt.Errorf("must be at least %s", b.text(b.least))
 	case v > b.most:
-		return fmt.Errorf("it must be %s at most", b.text(b.most))
+		return fmt.Errorf("must be at most %s", b.text(b.most))
 	}
 	*b.to = v
 	return nil
@@ -44,7 +44,7 @@ func (b *bounded[T]) Set(text string) error {
 func (b *bounded[T]) String() string {
 	var zero T
 	if b.to == nil || *b.to == zero {
-		return "0" // which help takes for no default
+		return "0" // the help treats "0" as no default
 	}
 	return b.text(*b.to)
 }
@@ -52,8 +52,8 @@ func (b *bounded[T]) String() string {
 // Type implements pflag.Value.
 func (b *bounded[T]) Type() string { return b.kind }
 
-// spanVar adds a flag for a duration from least to most, with a default.
-func spanVar(flags *pflag.FlagSet, to *time.Duration, name string, otherwise, least, most time.Duration, usage string) {
+// durationVar adds a duration flag with a default and the range least to most.
+func durationVar(flags *pflag.FlagSet, to *time.Duration, name string, otherwise, least, most time.Duration, usage string) {
 	*to = otherwise
 	parse := func(text string) (time.Duration, error) {
 		var d config.Duration
@@ -64,14 +64,14 @@ func spanVar(flags *pflag.FlagSet, to *time.Duration, name string, otherwise, le
 	flags.Var(&bounded[time.Duration]{to: to, least: least, most: most, kind: "duration", parse: parse, text: text}, name, usage)
 }
 
-// countVar adds a flag for a number from least to most, with a default and a letter, which may be
-// empty.
+// countVar adds an integer flag with a default, the range least to most, and an optional shorthand
+// letter.
 func countVar(flags *pflag.FlagSet, to *int, name, letter string, otherwise, least, most int, usage string) {
 	*to = otherwise
 	parse := func(text string) (int, error) {
 		n, err := strconv.Atoi(text)
 		if err != nil {
-			return 0, fmt.Errorf("%q is not a whole number, or too large a one", text)
+			return 0, fmt.Errorf("%q is not a whole number, or is too large", text)
 		}
 		return n, nil
 	}

@@ -22,9 +22,9 @@ func newCert(o *options) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "cert",
 		Short: "Manage certificates for administrators on other machines",
-		Long: `On a node, root may run every command. On another machine you need a certificate, which works with
-every data node: ` + "`holdfast --node a.example.com --cert admin.pem status`" + `. Nodes have certificates of
-their own, and renew them automatically.
+		Long: `On a node, root may run every command. On other machines you need a certificate, which works with
+any data node: ` + "`holdfast --node a.example.com --cert admin.pem status`" + `. Nodes have their own
+certificates and renew them automatically.
 
 Exit code: 2 without a subcommand.`,
 		Example: "  holdfast cert create alice --out alice.pem\n  holdfast cert list\n  holdfast cert revoke 1f2e3d",
@@ -40,12 +40,12 @@ func newCertCreate(o *options) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "create NAME",
 		Short: "Create a certificate for an administrator or a monitoring system",
-		Long: `Create a key, and have the cluster sign a certificate for it. The result is one PEM file for --cert,
-with the key, the certificate and the cluster's certificate authority. The key is made on this
-machine, and is not sent to the cluster.
+		Long: `Create a key and have the cluster sign a certificate for it. The result is one PEM file for --cert
+that holds the key, the certificate and the cluster's certificate authority. The key never leaves
+this machine.
 
-Events show NAME for what is done with this certificate. With --read-only, the certificate is good
-for looking at everything, but not for changes. Use that for monitoring.
+Events attribute actions taken with the certificate to NAME. A --read-only certificate can view
+everything but change nothing; use it for monitoring.
 
 Exit code: 0 if the certificate was created, 1 otherwise.`,
 		Example: `  holdfast cert create alice --out alice.pem
@@ -55,10 +55,10 @@ Exit code: 0 if the certificate was created, 1 otherwise.`,
 		Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if file == "" && !o.json() && isTerminal(o.out) {
-				return usagef("the key would be shown on the terminal: send it to a file, with --out FILE")
+				return usagef("refusing to print the key to the terminal: write it to a file with --out FILE")
 			}
 			if file != "" && fileExists(file) {
-				return fmt.Errorf("%s is there already: name another file, or remove it", file)
+				return fmt.Errorf("%s already exists: specify another file, or remove it", file)
 			}
 			key, err := identity.NewKey()
 			if err != nil {
@@ -81,22 +81,22 @@ Exit code: 0 if the certificate was created, 1 otherwise.`,
 			bundle := res.Certificate + string(keyPEM) + res.CA
 			made, err := parseAdmin([]byte(bundle))
 			if err != nil {
-				return fmt.Errorf("the certificate that the cluster made cannot be used: %w", err)
+				return fmt.Errorf("the certificate that the cluster issued is unusable: %w", err)
 			}
-			if readOnly && made.Self().Kind != identity.KindReader { // its key ends here, so nobody can use it
-				return errors.New("the node that answers has a release that knows no certificates to look only: upgrade the nodes first")
+			if readOnly && made.Self().Kind != identity.KindReader { // the key is discarded, so the certificate cannot be used
+				return errors.New("the node's release does not support read-only certificates: upgrade the nodes first")
 			}
-			return o.giveCert(file, bundle, &res)
+			return o.outputCert(file, bundle, &res)
 		},
 	}
-	spanVar(cmd.Flags(), &lifetime, "lifetime", defaultCertLifetime, time.Minute, 5*longest, "how long the certificate is valid")
-	cmd.Flags().BoolVar(&readOnly, "read-only", false, "allow to look at everything, but not to change anything")
+	durationVar(cmd.Flags(), &lifetime, "lifetime", defaultCertLifetime, time.Minute, 5*longest, "how long the certificate is valid")
+	cmd.Flags().BoolVar(&readOnly, "read-only", false, "allow viewing everything but changing nothing")
 	cmd.Flags().StringVar(&file, "out", "", "`file` to write the certificate to; only you can read it (default: standard output)")
 	return cmd
 }
 
-// giveCert prints a certificate, or makes a file of it.
-func (o *options) giveCert(file, bundle string, res *api.CertificateResult) error {
+// outputCert prints a certificate or writes it to a file.
+func (o *options) outputCert(file, bundle string, res *api.CertificateResult) error {
 	if file != "" {
 		if err := writeSecret(file, bundle); err != nil {
 			return err
@@ -122,7 +122,7 @@ func (o *options) giveCert(file, bundle string, res *api.CertificateResult) erro
 	return nil
 }
 
-// writeSecret makes a file that only its owner can read. One that is there is left alone.
+// writeSecret creates a file that only its owner can read. It does not overwrite an existing file.
 func writeSecret(name, text string) error {
 	f, err := os.OpenFile(name, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
 	if err != nil {
@@ -138,7 +138,7 @@ func writeSecret(name, text string) error {
 	return nil
 }
 
-// certificate is what `cert list` prints of one.
+// certificate is one entry in the output of `cert list`.
 type certificate struct {
 	cluster.Certificate
 	// State is valid, expired or revoked.
@@ -150,14 +150,14 @@ func newCertList(o *options) *cobra.Command {
 		Use:     "list",
 		Aliases: []string{"ls"},
 		Short:   "List the certificates of administrators",
-		Long: `List the certificates that were made for administrators: who requested each one, and with which
-certificate, when it was made, when it expires, and whether it is revoked. Expired certificates
-disappear from the list after a while.
+		Long: `List the administrators' certificates: the requester and the certificate used for the request, the
+creation and expiry times, and whether each is revoked. Expired certificates drop off the list after
+a while.
 
-Certificates that are older than this list are missing from it. They are valid until they expire,
-and you can revoke them.
+Certificates that predate the list are not shown, but remain valid until they expire and can be
+revoked.
 
-Exit code: 0 if the node answered, 1 otherwise.`,
+Exit code: 0 if the node responded, 1 otherwise.`,
 		Example: "  holdfast cert list\n  holdfast cert list -o json | jq -r '.[] | select(.state == \"valid\") | .serial'",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -169,13 +169,13 @@ Exit code: 0 if the node answered, 1 otherwise.`,
 			for _, c := range state.Certificates {
 				all = append(all, certificate{c, stateOf(state, &c)})
 			}
-			err = printList(o, all, "no certificate is known: make one with `holdfast cert create`", []string{"SERIAL", "NAME", "ISSUED BY", "WITH", "ON", "MADE", "UNTIL", "MAY", "STATE"},
+			err = printList(o, all, "no certificates found: create one with `holdfast cert create`", []string{"SERIAL", "NAME", "ISSUED BY", "WITH", "ON", "MADE", "UNTIL", "MAY", "STATE"},
 				func(c certificate) []any {
 					may := "change"
 					if c.ReadOnly {
 						may = "look"
 					}
-					return []any{c.Serial, c.Name, printable(c.By), c.Issuer, c.On, timeText(c.Made), timeText(c.Expires), may, c.State}
+					return []any{c.Serial, c.Name, printable(c.By), c.Issuer, c.SignedBy, timeText(c.Issued), timeText(c.Expires), may, c.State}
 				})
 			return err
 		},
@@ -196,23 +196,23 @@ func newCertRevoke(o *options) *cobra.Command {
 	var why string
 	cmd := &cobra.Command{
 		Use:   "revoke SERIAL",
-		Short: "Revoke a certificate, and those that were made with it",
-		Long: `Revoke an administrator's certificate on all nodes. This also revokes all certificates that were
-made with it, directly or indirectly, and withdraws the join tokens that were made with any of them.
-The command first lists these certificates. ` + "`holdfast cert list`" + ` shows the SERIAL.
+		Short: "Revoke a certificate and all certificates issued with it",
+		Long: `Revoke an administrator's certificate on all nodes, along with all certificates and join tokens
+issued with it, directly or indirectly. The command lists those certificates first.
+` + "`holdfast cert list`" + ` shows the SERIAL.
 
-Nodes that have joined with such a token stay in the cluster. ` + "`holdfast events`" + ` shows who made the
-token. To revoke the certificate of a node, remove the node: ` + "`holdfast node remove`" + `.
+Nodes that joined with such a token stay in the cluster; ` + "`holdfast events`" + ` shows the token's
+creator. To revoke a node's certificate, remove the node: ` + "`holdfast node remove`" + `.
 
-Exit code: 0 if the certificate is revoked, 3 if it is revoked but the cluster has no record of a
-certificate with that number, 1 otherwise.`,
+Exit code: 0 if the certificate is revoked, 3 if it is revoked but the cluster has no record of that
+serial number, 1 otherwise.`,
 		Example:           "  holdfast cert revoke 1f2e3d --why 'lost laptop'",
 		Args:              cobra.ExactArgs(1),
 		ValidArgsFunction: o.complete(certSerials),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			serial := strings.ToLower(strings.ReplaceAll(args[0], ":", ""))
 			if serial == "" || strings.Trim(serial, "0123456789abcdef") != "" {
-				return usagef("%q is not the serial number of a certificate, which has hexadecimal digits: `holdfast cert list` has it", args[0])
+				return usagef("%q is not a serial number, which consists of hexadecimal digits: see `holdfast cert list`", args[0])
 			}
 			return o.revoke(cmd, serial, cmp.Or(why, "serial number "+serial))
 		},
@@ -237,9 +237,9 @@ func (o *options) revoke(cmd *cobra.Command, serial, why string) error {
 		return err
 	}
 	err = o.print(res, func() error {
-		o.sayf("certificate %s is refused from now on", serial)
-		for _, with := range res.With {
-			o.sayf("%s, too", with)
+		o.sayf("certificate %s is revoked", serial)
+		for _, with := range res.AlsoRevoked {
+			o.sayf("also revoked: %s", with)
 		}
 		return nil
 	})

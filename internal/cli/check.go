@@ -20,22 +20,21 @@ func newCheck(o *options) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "check [VOLUME]",
 		Short: "Compare the copies of a volume",
-		Long: `Compare all copies of a volume: file data, metadata and the state of NFS clients. Each node computes
-checksums of its copy at the same log index. The volume stays in use. If files change while they are
-read, the check reads them again. If clients never stop writing, their writes may wait for up to a
-second. If even that is not enough, the check gives up after some minutes and says so.
+		Long: `Compare the file data, metadata and NFS client state of all copies of a volume, at the same log
+index, while the volume stays in use. Files that change during the check are read again. If clients
+never stop writing, their writes may be held for up to a second; if that is not enough, the check
+fails after a few minutes.
 
-If copies differ, the command names the files that differ, with their checksums on each node. It
-cannot know which copy is right, not even with three copies: a copy may have been made from a
-damaged one. To decide, look at the disks and the kernel logs of the nodes, and at the files.
-` + "`holdfast backup --as-is`" + ` with --node saves the copy of one node.
+Differing files are listed with their checksums on each node. The command cannot tell which copy is
+right, even with three copies, because a copy may have been built from a damaged one. To decide,
+check the files and the nodes' disks and kernel logs.
+` + "`holdfast backup --as-is`" + ` with --node saves one node's copy.
 
---repair replaces copies whose disks reported errors. To replace another copy, name its node with
---wrong. The volume stays in use. The node keeps the old copy in a folder that the command names;
-delete it when you no longer need it. If there is no room for both, use --discard to delete the old
-copy at once.
+--repair replaces copies whose disks reported errors, or the copy on the node given with --wrong,
+while the volume stays in use. The old copy is kept in a directory that the command prints; delete it
+when you no longer need it. If there is no space for both, --discard deletes it immediately.
 
-Exit code: 0 if all copies are equal (with --repair: in the end), 3 if they differ, 1 if not all of
+Exit code: 0 if all copies are equal (with --repair: afterward), 3 if they differ, 1 if not all of
 them could be compared.`,
 		Example: `  holdfast check
   holdfast check main -o json
@@ -45,7 +44,7 @@ them could be compared.`,
 		ValidArgsFunction: o.complete(volumeNames),
 		RunE: o.withVolume(func(cmd *cobra.Command, volume string) error {
 			if wrong != "" && !repair {
-				return withCode(ExitUsage, fmt.Errorf("--wrong says which copy --repair is to make anew: give both"))
+				return withCode(ExitUsage, fmt.Errorf("--wrong selects the copy for --repair to rebuild: specify both"))
 			}
 			res, err := o.compare(cmd.Context(), volume)
 			if err != nil {
@@ -66,13 +65,13 @@ them could be compared.`,
 		}),
 	}
 	cmd.Flags().BoolVar(&repair, "repair", false, "replace copies that are damaged, or named with --wrong")
-	cmd.Flags().BoolVar(&discard, "discard", false, "delete the old copy at once when --repair replaces it")
+	cmd.Flags().BoolVar(&discard, "discard", false, "delete the old copy immediately when --repair replaces it")
 	cmd.Flags().StringVar(&wrong, "wrong", "", "`node` whose copy is wrong")
 	o.completeFlag(cmd, "wrong", dataNodeNames)
 	return cmd
 }
 
-// compare asks for a comparison of a volume's copies, and says meanwhile how far it is.
+// compare requests a comparison of a volume's replicas and shows its progress.
 func (o *options) compare(ctx context.Context, volume string) (api.CheckResult, error) {
 	c, err := o.client()
 	if err != nil {
@@ -88,7 +87,7 @@ func (o *options) compare(ctx context.Context, volume string) (api.CheckResult, 
 	}()
 	p := o.progress()
 	defer p.end()
-	tick := time.NewTicker(max(o.patience/2, o.poll))
+	tick := time.NewTicker(max(o.progressDelay/2, o.poll))
 	defer tick.Stop()
 	for {
 		select {
@@ -123,7 +122,7 @@ func printCheck(o *options, res api.CheckResult) {
 	}
 }
 
-// differenceText names a file, and what it is on each node.
+// differenceText formats a file's name and its checksum on each node.
 func differenceText(f *api.FileDifference) string {
 	name := printable(f.Path)
 	if name == "" {
@@ -138,18 +137,18 @@ func differenceText(f *api.FileDifference) string {
 
 func checkOutcome(res api.CheckResult) error {
 	if len(res.Missing) > 0 {
-		return withCode(ExitFailed, fmt.Errorf("volume %s: no digest from %s: check again when all are up and in sync", res.Volume, strings.Join(res.Missing, ", ")))
+		return withCode(ExitFailed, fmt.Errorf("volume %s: no digest from %s: check again when all nodes are up and in sync", res.Volume, strings.Join(res.Missing, ", ")))
 	}
 	if damaged := damagedCopies(res); len(damaged) > 0 {
-		return withCode(ExitAttention, fmt.Errorf("volume %s: damaged on %s: look at the disk there; `holdfast check %s --repair` rebuilds the copy", res.Volume, strings.Join(damaged, ", "), res.Volume))
+		return withCode(ExitAttention, fmt.Errorf("volume %s: damaged on %s: check the disk there; `holdfast check %s --repair` rebuilds the copy", res.Volume, strings.Join(damaged, ", "), res.Volume))
 	}
 	if !res.Equal {
-		return withCode(ExitAttention, fmt.Errorf("volume %s: the copies differ. Find out which is wrong, by the files, the disks and the kernel's logs: `holdfast check %s --repair --wrong NODE` rebuilds it", res.Volume, res.Volume))
+		return withCode(ExitAttention, fmt.Errorf("volume %s: the copies differ. Check the files, the disks and the kernel logs to find the wrong copy; `holdfast check %s --repair --wrong NODE` rebuilds it", res.Volume, res.Volume))
 	}
 	return nil
 }
 
-// damagedCopies returns the nodes whose copies could not be read.
+// damagedCopies returns the nodes whose replicas could not be read.
 func damagedCopies(res api.CheckResult) []string {
 	var nodes []string
 	for _, r := range res.Replicas {
@@ -160,16 +159,17 @@ func damagedCopies(res api.CheckResult) []string {
 	return nodes
 }
 
-// wrongCopies returns the nodes whose copies are known to be wrong: those that could not be read,
-// and the one that a person has named, if any, whose copy may be one that cannot even be compared.
-// That a copy differs from most proves nothing, as they may have been made of one that was wrong.
+// wrongCopies returns the nodes whose replicas are known to be wrong: the node that the
+// administrator named, even if its replica could not be compared, or otherwise the nodes with
+// unreadable replicas. Differing from the majority proves nothing, because the majority may have
+// been copied from a bad replica.
 func wrongCopies(res api.CheckResult, named string) ([]string, error) {
 	if err := checkOutcome(res); len(res.Missing) > 0 && !slices.Equal(res.Missing, []string{named}) {
 		return nil, err
 	}
 	if named != "" {
 		if !slices.ContainsFunc(res.Replicas, func(r api.ReplicaDigest) bool { return r.Node == named }) {
-			return nil, withCode(ExitUsage, fmt.Errorf("node %s keeps no copy of volume %s", named, res.Volume))
+			return nil, withCode(ExitUsage, fmt.Errorf("node %s has no copy of volume %s", named, res.Volume))
 		}
 		return []string{named}, nil
 	}
@@ -186,20 +186,20 @@ func wrongCopies(res api.CheckResult, named string) ([]string, error) {
 				sides = append(sides, list(nodes))
 			}
 		}
-		return nil, withCode(ExitAttention, fmt.Errorf("volume %s: nothing was changed: the copies of %s differ, and nothing proves which is right. Look at the files that differ, at the disks and at the kernel's logs, and name the wrong one with --wrong",
+		return nil, withCode(ExitAttention, fmt.Errorf("volume %s: nothing was changed: the copies of %s differ, and nothing proves which is right. Check the differing files, the disks and the kernel logs, and name the node with the wrong copy with --wrong",
 			res.Volume, strings.Join(sides, " / ")))
 	}
 	return damagedCopies(res), nil
 }
 
-// repair has wrong copies rebuilt, one after the other.
+// repair rebuilds the wrong replicas one at a time.
 func (o *options) repair(cmd *cobra.Command, res api.CheckResult, named string, discard bool) error {
 	wrong, err := wrongCopies(res, named)
 	if err != nil {
 		printCheck(o, res)
 		return err
 	}
-	if err := o.leadElsewhere(cmd, res, wrong); err != nil {
+	if err := o.moveToGoodCopy(cmd, res, wrong); err != nil {
 		return err
 	}
 	for _, node := range wrong {
@@ -209,7 +209,7 @@ func (o *options) repair(cmd *cobra.Command, res api.CheckResult, named string, 
 		}
 		if slices.Contains(res.Missing, node) {
 			why = "it cannot be compared with the others"
-			if err := o.mustAnswer(cmd, node); err != nil {
+			if err := o.requireNodeUp(cmd, node); err != nil {
 				return err
 			}
 		}
@@ -221,15 +221,15 @@ func (o *options) repair(cmd *cobra.Command, res api.CheckResult, named string, 
 		if err := o.awaitRebuilt(cmd, res.Volume, node); err != nil {
 			return err
 		}
-		if err := o.sayKept(cmd, node); err != nil {
+		if err := o.reportKept(cmd, node); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// sayKept says where a node keeps what was replaced.
-func (o *options) sayKept(cmd *cobra.Command, node string) error {
+// reportKept prints where a node keeps its replaced replica.
+func (o *options) reportKept(cmd *cobra.Command, node string) error {
 	s, err := ask(cmd, o, o.status)
 	if err != nil {
 		return err
@@ -237,18 +237,19 @@ func (o *options) sayKept(cmd *cobra.Command, node string) error {
 	for i := range s.Nodes {
 		for _, f := range s.Nodes[i].Faults {
 			if f.Kind == api.FaultKept && f.Node == node {
-				o.sayf("node %s keeps the former copy in %s: delete it when nobody needs it", node, f.Detail)
+				o.sayf("node %s keeps the former copy in %s: delete it when it is no longer needed", node, f.Detail)
 			}
 		}
 	}
 	return nil
 }
 
-// leadElsewhere moves a volume to a node whose copy is right: new copies are made of the leader's.
-func (o *options) leadElsewhere(cmd *cobra.Command, res api.CheckResult, wrong []string) error {
+// moveToGoodCopy moves leadership to a node with a good replica, because new replicas are copied
+// from the leader's.
+func (o *options) moveToGoodCopy(cmd *cobra.Command, res api.CheckResult, wrong []string) error {
 	right := slices.IndexFunc(res.Replicas, func(r api.ReplicaDigest) bool { return r.Digest != "" && !slices.Contains(wrong, r.Node) })
 	if right < 0 {
-		return withCode(ExitAttention, fmt.Errorf("volume %s: there is no good copy to make others of: restore a backup (`holdfast restore`)", res.Volume))
+		return withCode(ExitAttention, fmt.Errorf("volume %s: there is no good copy to rebuild from: restore a backup (`holdfast restore`)", res.Volume))
 	}
 	s, err := ask(cmd, o, o.status)
 	if err != nil {
@@ -269,9 +270,9 @@ func (o *options) leadElsewhere(cmd *cobra.Command, res api.CheckResult, wrong [
 	return nil
 }
 
-// mustAnswer is an error unless a node is up: one that is not may have a good copy, and could not
-// make another.
-func (o *options) mustAnswer(cmd *cobra.Command, node string) error {
+// requireNodeUp returns an error unless the node is up. A node that is down may have a good
+// replica, and cannot build a new one.
+func (o *options) requireNodeUp(cmd *cobra.Command, node string) error {
 	s, err := ask(cmd, o, o.status)
 	if err != nil {
 		return err
@@ -280,15 +281,15 @@ func (o *options) mustAnswer(cmd *cobra.Command, node string) error {
 		switch {
 		case n.Name != node:
 		case n.State == api.NodeRefuses, n.State == api.NodeExpired:
-			return fmt.Errorf("node %s cannot be reached because of a certificate, so that its copy cannot be rebuilt: see `holdfast status`", node)
+			return fmt.Errorf("node %s is unreachable because of a certificate problem, so its copy cannot be rebuilt: see `holdfast status`", node)
 		case n.State == api.NodeSilent:
-			return fmt.Errorf("node %s does not answer, so that its copy cannot be rebuilt: start it, or replace it (`holdfast node replace %s`)", node, node)
+			return fmt.Errorf("node %s is not responding, so its copy cannot be rebuilt: start it, or replace it (`holdfast node replace %s`)", node, node)
 		}
 	}
 	return nil
 }
 
-// awaitRebuilt waits until a copy was thrown away and is in sync again.
+// awaitRebuilt waits until a replica has been discarded and is in sync again.
 func (o *options) awaitRebuilt(cmd *cobra.Command, volume, node string) error {
 	c, err := o.client()
 	if err != nil {
@@ -302,10 +303,10 @@ func (o *options) awaitRebuilt(cmd *cobra.Command, volume, node string) error {
 		}
 		v := state.Volume(volume)
 		if v == nil {
-			return "", false, fmt.Errorf("volume %s was deleted meanwhile", volume)
+			return "", false, fmt.Errorf("volume %s was deleted in the meantime", volume)
 		}
 		if len(v.Rebuild) > 0 || len(v.Former) > 0 {
-			return "waiting until node " + node + " has thrown its copy away", false, nil
+			return "waiting for node " + node + " to discard its copy", false, nil
 		}
 		status, err := c.Status(ctx, false)
 		if err != nil {
@@ -318,11 +319,11 @@ func (o *options) awaitRebuilt(cmd *cobra.Command, volume, node string) error {
 				}
 			}
 		}
-		return "waiting until node " + node + " gets a copy", false, nil
+		return "waiting for node " + node + " to receive a copy", false, nil
 	})
 }
 
-// rebuildText says how far a copy is.
+// rebuildText describes the progress of a rebuild.
 func rebuildText(r api.ReplicaStatus) string {
 	text := "node " + r.Node + " is receiving its copy"
 	if r.Snapshot {

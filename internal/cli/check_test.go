@@ -16,7 +16,7 @@ func TestWrongCopies(t *testing.T) {
 		}
 		return res
 	}
-	damaged := func(digests ...string) api.CheckResult { // those without a digest are
+	damaged := func(digests ...string) api.CheckResult { // replicas without a digest are damaged
 		res := copies(digests...)
 		for i := range res.Replicas {
 			res.Replicas[i].Damaged = res.Replicas[i].Digest == ""

@@ -28,14 +28,14 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-// volatile is what differs from one run to the next.
+// volatile matches output that differs between runs.
 var volatile = []struct {
 	re   *regexp.Regexp
 	text string
 }{
 	{regexp.MustCompile(`hf1-[A-Za-z0-9]+`), "hf1-TOKEN"},
 	{regexp.MustCompile(`maintenance until \d[-:\d ]+`), "maintenance until TIME"},
-	{regexp.MustCompile(`/tmp/\S*?/\d+`), "FOLDER"},
+	{regexp.MustCompile(`/tmp/\S*?/\d+`), "DIR"},
 }
 
 // golden compares text with a file in testdata.
@@ -60,8 +60,7 @@ func golden(t *testing.T, name, got string) {
 	}
 }
 
-// TestExitCodes goes through command lines that fail, each with the code that the help promises and
-// a word of what to do.
+// TestExitCodes checks that failing command lines exit with the documented code and say what to do.
 func TestExitCodes(t *testing.T) {
 	dir := t.TempDir()
 	file := func(name, text string) string {
@@ -101,7 +100,7 @@ func TestExitCodes(t *testing.T) {
 		{[]string{"status", "--node", "h", "--cert", good}, ExitUsage, "", "must be in the file"},
 		{[]string{"status", "--node", "h", "--cert", good, "--data", dir}, ExitUsage, "", "use one of them"},
 		{[]string{"serve", "--config", good, "--check"}, ExitOK, "no mistakes found", ""},
-		{[]string{"serve", "--config", good, "--check", "--data", "/srv/x"}, ExitOK, "the data folder is /srv/x", ""},
+		{[]string{"serve", "--config", good, "--check", "--data", "/srv/x"}, ExitOK, "the data directory is /srv/x", ""},
 		{[]string{"serve", "--config", good, "--check", "-o", "json"}, ExitOK, "\"data\": \"/var/lib/holdfast\",\n", ""},
 		{[]string{"serve", "--config", bad, "--check"}, ExitUsage, "", "bad.yaml:2:10: log.level: "},
 		{[]string{"serve", "--config", bad}, ExitUsage, "", "bad.yaml:2:10: log.level: "},
@@ -142,8 +141,8 @@ func TestExitCodes(t *testing.T) {
 	}
 }
 
-// TestHelp wants of every command a summary, an example that begins with the program's name, and
-// its exit codes.
+// TestHelp checks that every command has a summary, an example that starts with the program's name,
+// and exit codes.
 func TestHelp(t *testing.T) {
 	var check func(c *cobra.Command)
 	check = func(c *cobra.Command) {
@@ -194,7 +193,7 @@ func TestTexts(t *testing.T) {
 	for in, want := range map[time.Duration]string{
 		0: "0 s", 59 * time.Second: "59 s", 90 * time.Second: "1 min", 90 * time.Minute: "1 h 30 min", 50 * time.Hour: "2 d 2 h",
 	} {
-		if got := spanText(in); got != want {
+		if got := durationText(in); got != want {
 			t.Errorf("%v is shown as %q, want %q", in, got, want)
 		}
 	}

@@ -10,7 +10,7 @@ import (
 	"holdfast/internal/admin/api"
 )
 
-// clientOf is a client with the volume that it uses.
+// clientOf is a client and the volume that it uses.
 type clientOf struct {
 	Volume string `json:"volume"`
 	api.ClientStatus
@@ -19,13 +19,11 @@ type clientOf struct {
 func newClients(o *options) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "clients [VOLUME]",
-		Short: "List clients, and release one that is gone",
-		Long: `List the clients of a volume: their names, their addresses, and how many files and locks they hold.
-A silent client of NFSv4 keeps its open files and locks until another client needs them, or for a
-day.
+		Short: "List clients, or release a client that is gone",
+		Long: `List a volume's clients with their names, addresses, and numbers of open files and locks. A silent
+NFSv4 client keeps its open files and locks until another client needs them, for up to a day.
 
-Clients of NFSv3 are listed only while they have locks. They keep these however long they are
-silent.
+NFSv3 clients are listed only while they hold locks, which they keep however long they are silent.
 
 Exit code: 0 if the clients were listed, 1 otherwise.`,
 		Example: `  holdfast clients
@@ -51,9 +49,9 @@ Exit code: 0 if the clients were listed, 1 otherwise.`,
 			if len(args) > 0 && volumeStatus(&s, args[0]) == nil {
 				return fmt.Errorf("there is no volume %q: %s", args[0], thereAre(names))
 			}
-			columns := []string{"VOLUME", "CLIENT", "ADDRESS", "OPENS", "LOCKS", "DELEGATIONS", "HEARD OF", "NUMBER"}
-			return printList(o, all, "there are no clients that hold anything", columns, func(c clientOf) []any {
-				return []any{c.Volume, printable(c.Owner), c.Address, c.Opens, c.Locks, c.Delegations, heardCell(c.V3, c.Silent), c.ID}
+			columns := []string{"VOLUME", "CLIENT", "ADDRESS", "OPENS", "LOCKS", "DELEGATIONS", "ACTIVE", "NUMBER"}
+			return printList(o, all, "no clients hold any state", columns, func(c clientOf) []any {
+				return []any{c.Volume, printable(c.Owner), c.Address, c.Opens, c.Locks, c.Delegations, activeCell(c.V3, c.Silent), c.ID}
 			})
 		},
 	}
@@ -61,8 +59,8 @@ Exit code: 0 if the clients were listed, 1 otherwise.`,
 	return cmd
 }
 
-// heardCell says whether a client is heard of. One of NFSv3 that has nothing to say is no trouble.
-func heardCell(v3 bool, silent time.Time) cell {
+// activeCell shows whether a client is active. An idle NFSv3 client is not a problem.
+func activeCell(v3 bool, silent time.Time) cell {
 	switch {
 	case silent.IsZero():
 		return cell{"yes", good}
@@ -75,17 +73,17 @@ func heardCell(v3 bool, silent time.Time) cell {
 func newRelease(o *options) *cobra.Command {
 	return &cobra.Command{
 		Use:   "release VOLUME CLIENT",
-		Short: "Take away a client's open files and locks",
-		Long: `Take away everything that a client holds, so that others get its locks at once. Do this only if the
-machine is gone for good. If it is still running, its programs lose their locks without warning, and
-may overwrite what others write.
+		Short: "Release a client's open files and locks",
+		Long: `Release everything that a client holds, so that other clients get its locks immediately. Do this
+only if the machine is permanently gone. If it is still running, its programs lose their locks
+without warning and may overwrite other clients' data.
 
-You rarely need this for NFSv4: when a client's lease has expired, it loses its locks as soon as
-another client wants them. A client of NFSv3 keeps its locks until it restarts.
+This is rarely needed for NFSv4, where a client whose lease has expired loses its locks as soon as
+another client wants them. An NFSv3 client keeps its locks until it restarts.
 
-CLIENT is the address or the host name of a machine, which is released as a whole, whichever versions
-of NFS it has mounted. If several machines share the address, give a number from
-` + "`holdfast clients`" + ` instead. ` + "`holdfast events`" + ` shows who released which client.
+CLIENT is a machine's address or host name, and covers all its mounts of any NFS version. If several
+machines share the address, use a number from
+` + "`holdfast clients`" + ` instead. ` + "`holdfast events`" + ` records each release and its requester.
 
 Exit code: 0 if the client was released, 1 otherwise.`,
 		Example:           "  holdfast clients release main 10.0.0.71\n  holdfast clients release main 5d0a41c200000003",
@@ -112,12 +110,12 @@ func newLocks(o *options) *cobra.Command {
 	return &cobra.Command{
 		Use:   "locks [VOLUME]",
 		Short: "List locks, share reservations and delegations",
-		Long: `List everything that can keep a client out of a file: byte-range locks, share reservations (opens
-that deny reading or writing to others) and delegations. A client may hold locks under a delegation
-that the server does not know of. Below each file are the clients that wait for a lock, in order, and
-the client that blocks each of them. You can leave out VOLUME if there is only one.
+		Long: `List everything that can block a client's access to a file: byte-range locks, share reservations
+(opens that deny reading or writing to others) and delegations. The server does not see locks that a
+client holds under a delegation. Waiting clients appear below each file, in order, with the client
+that blocks them. A file with several names is listed under one of them.
 
-A file with several names is listed under one of them.
+VOLUME is optional if there is only one.
 
 Exit code: 0 if the locks were listed, 1 otherwise.`,
 		Example:           "  holdfast locks\n  holdfast locks main -o json | jq -r '.[].path'",
@@ -128,9 +126,9 @@ Exit code: 0 if the locks were listed, 1 otherwise.`,
 			if err != nil {
 				return err
 			}
-			columns := []string{"FILE", "BYTES", "KIND", "CLIENT", "ADDRESS", "HEARD OF", "WAITS FOR"}
+			columns := []string{"FILE", "BYTES", "KIND", "CLIENT", "ADDRESS", "ACTIVE", "WAITS FOR"}
 			return printList(o, all, "there are no locks, share reservations or delegations in volume "+volume, columns, func(l api.LockStatus) []any {
-				return []any{lockedFile(&l), lockedBytes(&l), lockKind(&l), printable(l.Owner), l.Address, heardCell(l.V3, l.Silent), waitsFor(&l)}
+				return []any{lockedFile(&l), lockedBytes(&l), lockKind(&l), printable(l.Owner), l.Address, activeCell(l.V3, l.Silent), waitsFor(&l)}
 			})
 		}),
 	}
@@ -140,7 +138,7 @@ func lockedFile(l *api.LockStatus) string {
 	if l.Path == "" {
 		return fmt.Sprintf("inode %d", l.Inode)
 	}
-	return harmless(l.Path)
+	return sanitize(l.Path)
 }
 
 func lockedBytes(l *api.LockStatus) string {
@@ -153,7 +151,7 @@ func lockedBytes(l *api.LockStatus) string {
 	return "all"
 }
 
-// waitsFor names the client in the way of one that waits.
+// waitsFor names the client that blocks a waiting client.
 func waitsFor(l *api.LockStatus) string {
 	switch {
 	case !l.Waits:

@@ -9,14 +9,14 @@ import (
 	"holdfast/internal/cluster"
 )
 
-// completeTimeout bounds how long a shell waits for names.
+// completeTimeout limits how long a shell waits for completions.
 const completeTimeout = time.Second
 
-// completion is what cobra asks for the words that may come next.
+// completion is the function that cobra calls to get the possible next words.
 type completion func(cmd *cobra.Command, args []string, toComplete string) ([]string, cobra.ShellCompDirective)
 
-// names asks the node for names. Whatever goes wrong, there are none: a shell has no place for
-// errors.
+// names fetches names from the node. It returns nil on any error, because shell completion cannot
+// show errors.
 func (o *options) names(of func(*cluster.State) []string) []string {
 	ctx, cancel := context.WithTimeout(context.Background(), completeTimeout)
 	defer cancel()
@@ -32,19 +32,20 @@ func (o *options) names(of func(*cluster.State) []string) []string {
 	return of(s)
 }
 
-// complete completes the argument at each place by its own function; nil leaves a place alone.
-func (o *options) complete(places ...func(*cluster.State) []string) completion {
+// complete completes each positional argument with the function at that position. A nil function
+// completes nothing.
+func (o *options) complete(positions ...func(*cluster.State) []string) completion {
 	return func(_ *cobra.Command, args []string, _ string) ([]string, cobra.ShellCompDirective) {
-		if len(args) >= len(places) || places[len(args)] == nil {
+		if len(args) >= len(positions) || positions[len(args)] == nil {
 			return nil, cobra.ShellCompDirectiveNoFileComp
 		}
-		return o.names(places[len(args)]), cobra.ShellCompDirectiveNoFileComp
+		return o.names(positions[len(args)]), cobra.ShellCompDirectiveNoFileComp
 	}
 }
 
 // completeFlag completes the value of a flag.
 func (o *options) completeFlag(cmd *cobra.Command, flag string, of func(*cluster.State) []string) {
-	// It fails only for a flag that does not exist, which the tests would find.
+	// This fails only for a nonexistent flag, which the tests would catch.
 	_ = cmd.RegisterFlagCompletionFunc(flag, func(*cobra.Command, []string, string) ([]string, cobra.ShellCompDirective) {
 		return o.names(of), cobra.ShellCompDirectiveNoFileComp
 	})

@@ -11,8 +11,8 @@ import (
 	"github.com/spf13/cobra"
 )
 
-// typed asks a person to type a word. It is not ok where nobody is there to ask.
-func (o *options) typed(ctx context.Context, question string) (word string, ok bool, err error) {
+// prompt asks the user to type a word. ok is false if there is no terminal.
+func (o *options) prompt(ctx context.Context, question string) (word string, ok bool, err error) {
 	if !isTerminal(o.in) || !isTerminal(o.errOut) {
 		return "", false, nil
 	}
@@ -21,7 +21,7 @@ func (o *options) typed(ctx context.Context, question string) (word string, ok b
 		line string
 		err  error
 	}
-	// The read cannot be interrupted; after a signal the process ends, and it with it.
+	// The read cannot be interrupted. After a signal the process exits, which also ends the read.
 	done := make(chan outcome, 1)
 	go func() {
 		line, err := bufio.NewReader(o.in).ReadString('\n')
@@ -39,11 +39,11 @@ func (o *options) typed(ctx context.Context, question string) (word string, ok b
 	}
 }
 
-// confirmed asks a person to type the name of a volume again, unless the flag --yes has it. would
-// says what would happen.
+// confirmed asks the user to retype a volume's name, unless --yes supplies it. would describes what
+// would happen.
 func (o *options) confirmed(cmd *cobra.Command, name, yes, question, would string) error {
 	if !cmd.Flags().Changed("yes") {
-		word, ok, err := o.typed(cmd.Context(), question)
+		word, ok, err := o.prompt(cmd.Context(), question)
 		if err != nil {
 			return err
 		}

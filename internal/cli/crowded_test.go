@@ -9,7 +9,7 @@ import (
 	"holdfast/internal/admin/api"
 )
 
-// TestCrowded makes volumes on nodes that have too many.
+// TestCrowded creates volumes on nodes that already have too many.
 func TestCrowded(t *testing.T) {
 	f := newFake(t)
 	s := newSession(f)

@@ -20,12 +20,12 @@ func newDemo(o *options) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "demo",
 		Short: "Run a test cluster on this machine and kill its leader",
-		Long: `Start a cluster of three nodes on this machine, and show a failover. The nodes are ordinary
+		Long: `Start a three-node cluster on this machine and demonstrate a failover. The nodes are ordinary
 processes. They need neither root nor ports below 1024.
 
-NFSv4.1 clients write files and hold locks all the time. Meanwhile the demo kills the leader with
-SIGKILL, restarts it, and moves the volume once as planned. At the end it reads back everything that
-was acknowledged, checks that no lock was lost, and compares the copies.
+NFSv4.1 clients continuously write files and hold locks. Meanwhile the demo kills the leader with
+SIGKILL, restarts it, and performs one planned transfer of the volume. At the end it reads back all
+acknowledged writes, checks that no lock was lost, and compares the copies.
 
 Exit code: 0 if nothing was lost, 1 otherwise.`,
 		Example: `  holdfast demo
@@ -39,24 +39,24 @@ Exit code: 0 if nothing was lost, 1 otherwise.`,
 	}
 	cmd.Flags().BoolVar(&witness, "witness", false, "use two data nodes and a witness instead of three data nodes")
 	cmd.Flags().BoolVar(&keep, "keep", false, "keep the cluster running until you press Ctrl-C")
-	spanVar(cmd.Flags(), &opts.Calm, "calm", 4*time.Second, 0, time.Hour, "how long the workload runs before and after each failover")
-	countVar(cmd.Flags(), &opts.Kills, "kills", "", 1, 0, 1000, "how often the leader is killed")
-	countVar(cmd.Flags(), &opts.Transfers, "transfers", "", 1, 0, 1000, "how often the volume is moved as planned")
-	countVar(cmd.Flags(), &opts.Writers, "writers", "", 2, 1, 100, "how many clients append records")
+	durationVar(cmd.Flags(), &opts.Calm, "calm", 4*time.Second, 0, time.Hour, "how long the workload runs before and after each failover")
+	countVar(cmd.Flags(), &opts.Kills, "kills", "", 1, 0, 1000, "number of times to kill the leader")
+	countVar(cmd.Flags(), &opts.Transfers, "transfers", "", 1, 0, 1000, "number of planned transfers of the volume")
+	countVar(cmd.Flags(), &opts.Writers, "writers", "", 2, 1, 100, "number of clients that append records")
 	return cmd
 }
 
-// errDemoFailed says that the demo found a loss; the details are printed before.
-var errDemoFailed = errors.New("something was lost or failed: this must not happen, please report it with the logs of the nodes")
+// errDemoFailed means that the demo detected a loss. The details have already been printed.
+var errDemoFailed = errors.New("something was lost or failed: this is a bug, please report it with the nodes' logs")
 
 func runDemo(ctx context.Context, o *options, opts demo.Options, witness, keep bool) error {
 	binary, err := os.Executable()
 	if err != nil {
-		return fmt.Errorf("find this program: %w", err)
+		return fmt.Errorf("locate this executable: %w", err)
 	}
 	dir, err := os.MkdirTemp("", "holdfast-demo-")
 	if err != nil {
-		return fmt.Errorf("make a folder for the demo: %w", err)
+		return fmt.Errorf("create a directory for the demo: %w", err)
 	}
 	data := 3
 	if witness {
@@ -79,7 +79,7 @@ func runDemo(ctx context.Context, o *options, opts demo.Options, witness, keep b
 	switch {
 	case o.json():
 		err = errors.Join(err, o.printJSON(res))
-	case !interrupted: // what was not read back would look like loss
+	case !interrupted: // data that was not read back would appear lost
 		printDemo(o, res)
 	}
 	if keep && err == nil {
@@ -88,10 +88,10 @@ func runDemo(ctx context.Context, o *options, opts demo.Options, witness, keep b
 	}
 	err = errors.Join(err, c.Close())
 	if err != nil && !interrupted {
-		return fmt.Errorf("%w (data and logs of the nodes are kept in %s)", err, dir)
+		return fmt.Errorf("%w (the nodes' data and logs are kept in %s)", err, dir)
 	}
 	if gone := os.RemoveAll(dir); gone != nil {
-		return errors.Join(err, fmt.Errorf("remove the demo's folder: %w", gone))
+		return errors.Join(err, fmt.Errorf("remove the demo directory: %w", gone))
 	}
 	return err
 }
@@ -108,7 +108,7 @@ func printDemo(o *options, res demo.Result) {
 }
 
 func printMount(o *options, c *demo.Cluster, dir string) {
-	// What a person must see even where stdout carries JSON for a program.
+	// The user must see this even when stdout carries JSON.
 	out := o.errOut
 	fmt.Fprintf(out, "\nThe cluster keeps running until you press Ctrl-C. As root, mount it with:\n\n  mount -t nfs -o vers=4.2,port=%s 127.0.0.1:%s /mnt\n\n", c.Port(), demo.Export)
 	for _, n := range c.Nodes {
@@ -117,12 +117,13 @@ func printMount(o *options, c *demo.Cluster, dir string) {
 	fmt.Fprintf(out, "\nData and logs are in %s.\n", dir)
 }
 
-// display shows a run to a person: events as lines, and on a terminal a last line that is renewed.
+// display shows the progress of a run: one line per event and, on a terminal, a status line that is
+// updated in place.
 type display struct {
 	o     *options
-	live  bool // a terminal
+	live  bool // output is a terminal
 	start time.Time
-	shown bool // the last line is a live one
+	shown bool // the last line is the status line
 	last  loadgen.Live
 	when  time.Time
 }
@@ -153,7 +154,7 @@ func (d *display) Live(leader string, l loadgen.Live) {
 	if leader == "" {
 		leader = "nobody"
 	}
-	line := fmt.Sprintf("%6.1f s  %s leads, %5.0f operations a second, %s acknowledged, %d locks held, %d errors",
+	line := fmt.Sprintf("%6.1f s  leader: %s, %5.0f operations per second, %s acknowledged, %d locks held, %d errors",
 		now.Sub(d.start).Seconds(), leader, rate, bytesText(l.AckedBytes), l.LocksHeld-l.LocksLost, l.Errors)
 	if d.live {
 		fmt.Fprintf(d.o.errOut, "\r\x1b[K%s", line)
@@ -163,7 +164,7 @@ func (d *display) Live(leader string, l loadgen.Live) {
 	fmt.Fprintln(d.o.errOut, line)
 }
 
-// end finishes the live line.
+// end terminates the status line.
 func (d *display) end() {
 	if d.shown {
 		fmt.Fprintln(d.o.errOut)

@@ -12,7 +12,7 @@ import (
 	"holdfast/internal/cluster/config"
 )
 
-// serviceUser is whom the systemd unit runs a node as.
+// serviceUser is the user that the systemd unit runs a node as.
 const serviceUser = "holdfast"
 
 func newDoctor(o *options) *cobra.Command {
@@ -20,12 +20,11 @@ func newDoctor(o *options) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "doctor",
 		Short: "Check this machine for problems",
-		Long: `Check the machine: disk, clock, memory, kernel, ports, firewall, host names and the connections to
-other nodes. Run it before ` + "`holdfast init`" + ` or ` + "`holdfast join`" + ` to see whether the machine can become
-a node. Later it also checks what it knows from the cluster. It changes nothing.
+		Long: `Check the machine's disk, clock, memory, kernel, ports, firewall, host names and connections to
+other nodes. Run it before ` + "`holdfast init`" + ` or ` + "`holdfast join`" + ` to see whether the machine is fit to be
+a node. On a node, it also uses the cluster's information. It changes nothing.
 
-Exit code: 0 if there is no problem, 3 if something needs your attention, 1 if the checks could not
-run.`,
+Exit code: 0 if there is no problem, 3 if something needs attention, 1 if the checks could not run.`,
 		Example: "  holdfast doctor\n  holdfast doctor --all\n  holdfast --node b.example.com --cert admin.pem doctor",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -48,7 +47,7 @@ run.`,
 	return cmd
 }
 
-// examine asks the node, or looks itself where none runs.
+// examine asks the node to run the checks, or runs them itself if no node is running.
 func (o *options) examine(cmd *cobra.Command) ([]doctor.Result, error) {
 	c, err := o.client()
 	if err != nil {
@@ -59,19 +58,19 @@ func (o *options) examine(cmd *cobra.Command) ([]doctor.Result, error) {
 		ctx, cancel := context.WithTimeout(cmd.Context(), askTimeout)
 		defer cancel()
 		if _, err := c.Status(ctx, true); err != nil {
-			return asking(cmd.Context(), o, "looking at the machine", func(ctx context.Context) ([]doctor.Result, error) {
+			return withProgress(cmd.Context(), o, "checking the machine", func(ctx context.Context) ([]doctor.Result, error) {
 				return doctor.Run(ctx, o.machine()), nil
 			})
 		}
 	}
-	return asking(cmd.Context(), o, "the node looks at its machine", c.Doctor)
+	return withProgress(cmd.Context(), o, "the node is checking its machine", c.Doctor)
 }
 
-// machine says what is to be expected of a machine that no node runs on.
+// machine returns the doctor configuration for a machine with no running node.
 func (o *options) machine() doctor.Config {
 	var as *user.User
 	if os.Geteuid() == 0 {
-		as, _ = user.Lookup(serviceUser) // it is there where the package is installed
+		as, _ = user.Lookup(serviceUser) // the user exists if the package is installed
 	}
 	return doctor.Config{
 		User: as, Data: o.dataDir(), Reserve: uint64(config.NewVolume("").Reserve),
@@ -85,7 +84,7 @@ func printDoctor(o *options, results []doctor.Result, all bool) error {
 	for _, r := range results {
 		counts[r.Status]++
 		mark := map[doctor.Status]cell{
-			doctor.OK: {"ok       ", good}, doctor.Warning: {"WARNING  ", warn}, doctor.Problem: {"PROBLEM  ", bad}, doctor.Skipped: {"left out ", plain},
+			doctor.OK: {"ok       ", good}, doctor.Warning: {"WARNING  ", warn}, doctor.Problem: {"PROBLEM  ", bad}, doctor.Skipped: {"skipped  ", plain},
 		}[r.Status]
 		if (r.Status == doctor.OK || r.Status == doctor.Skipped) && !all {
 			continue
@@ -97,9 +96,9 @@ func printDoctor(o *options, results []doctor.Result, all bool) error {
 	}
 	which := ""
 	if counts[doctor.Skipped] > 0 && !all {
-		which = ", which --all names"
+		which = " (--all lists them)"
 	}
-	_, err := fmt.Fprintf(o.out, "%s, %s; %d checks are fine, %d were left out%s\n",
+	_, err := fmt.Fprintf(o.out, "%s, %s; %d checks passed, %d were skipped%s\n",
 		count(counts[doctor.Problem], "problem", "problems"), count(counts[doctor.Warning], "warning", "warnings"), counts[doctor.OK], counts[doctor.Skipped], which)
 	if err != nil {
 		return fmt.Errorf("print: %w", err)

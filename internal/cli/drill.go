@@ -15,8 +15,8 @@ import (
 	"holdfast/internal/network/address"
 )
 
-// rehearsal is what a drill prints for programs.
-type rehearsal struct {
+// drillOutput is the machine-readable output of `drill`.
+type drillOutput struct {
 	Volume string `json:"volume"`
 	drill.Result
 	OK bool `json:"ok"`
@@ -29,17 +29,17 @@ func newDrill(o *options) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "drill [VOLUME]",
 		Short: "Test a failover and measure the outage",
-		Long: `Move a volume to another node, and measure what clients notice. The command connects to an export
-like an NFS client. It writes to a file without a pause, holds a lock, and moves the volume in the
-meantime. Then it reads back everything that was acknowledged, and tests the lock. The outage is the
-longest time between two acknowledged writes.
+		Long: `Move a volume to another node and measure the effect on clients. The command connects to an export
+as an NFS client, writes to a file continuously and holds a lock while it moves the volume. Then it
+reads back all acknowledged writes and tests the lock. The outage is the longest time between two
+acknowledged writes.
 
-This is a real failover: all clients of the volume wait for as long. The command writes a small file
-to the export, and removes it at the end.
+This is a real failover: all clients of the volume see the same outage. The command writes a small
+file to the export and removes it at the end.
 
-The export must let this machine write. On a node, the command uses the node's address in the
-clients' network. You need root, unless the export has the option "insecure". Nothing is mounted in
-the file system of this machine.
+The export must allow this machine to write. On a node, the command uses the node's address in the
+client network. You need root, unless the export has the option "insecure". Nothing is mounted on
+this machine.
 
 Exit code: 0 if nothing failed, 1 otherwise.`,
 		Example: `  holdfast drill main --back          # there and back again
@@ -48,7 +48,7 @@ Exit code: 0 if nothing failed, 1 otherwise.`,
 		Args:              cobra.MaximumNArgs(1),
 		ValidArgsFunction: o.complete(volumeNames),
 		RunE: o.withVolume(func(cmd *cobra.Command, volume string) error {
-			if err := o.whatToMount(cmd, volume, &cfg); err != nil {
+			if err := o.resolveMount(cmd, volume, &cfg); err != nil {
 				return err
 			}
 			c, err := o.client()
@@ -64,7 +64,7 @@ Exit code: 0 if nothing failed, 1 otherwise.`,
 			if err != nil {
 				return err
 			}
-			if err := o.print(rehearsal{volume, res, res.OK()}, func() error { printDrill(o, res); return nil }); err != nil {
+			if err := o.print(drillOutput{volume, res, res.OK()}, func() error { printDrill(o, res); return nil }); err != nil {
 				return err
 			}
 			if !res.OK() {
@@ -74,16 +74,16 @@ Exit code: 0 if nothing failed, 1 otherwise.`,
 		}),
 	}
 	cmd.Flags().StringVar(&cfg.Export, "export", "", "`path` of the export to write to (default: the first export)")
-	cmd.Flags().StringVar(&to, "to", "", "`node` to move to (default: the best one)")
-	cmd.Flags().BoolVar(&back, "back", false, "move the volume back at the end, and measure that, too")
-	spanVar(cmd.Flags(), &cfg.Calm, "calm", 0, time.Millisecond, time.Hour, "how long to write before and after each move (default 2s)")
+	cmd.Flags().StringVar(&to, "to", "", "`node` to move to (default: the best candidate)")
+	cmd.Flags().BoolVar(&back, "back", false, "move the volume back at the end, and measure that move too")
+	durationVar(cmd.Flags(), &cfg.Calm, "calm", 0, time.Millisecond, time.Hour, "how long to write before and after each move (default 2s)")
 	o.completeFlag(cmd, "to", dataNodeNames)
 	o.completeFlag(cmd, "export", exportPaths)
 	return cmd
 }
 
-// whatToMount finds out where the volume is mounted.
-func (o *options) whatToMount(cmd *cobra.Command, volume string, cfg *drill.Config) error {
+// resolveMount sets the export, server address and source address in cfg.
+func (o *options) resolveMount(cmd *cobra.Command, volume string, cfg *drill.Config) error {
 	state, err := ask(cmd, o, o.state)
 	if err != nil {
 		return err
@@ -93,7 +93,7 @@ func (o *options) whatToMount(cmd *cobra.Command, volume string, cfg *drill.Conf
 	case v == nil:
 		return noVolume(state, volume)
 	case len(v.Spec.Exports) == 0:
-		return fmt.Errorf("volume %s exports nothing that could be mounted: see `holdfast export add --help`", volume)
+		return fmt.Errorf("volume %s has no exports to mount: see `holdfast export add --help`", volume)
 	case cfg.Export == "":
 		cfg.Export = v.Spec.Exports[0].Path
 	case exportAt(&v.Spec, cfg.Export) == nil:
@@ -102,7 +102,7 @@ func (o *options) whatToMount(cmd *cobra.Command, volume string, cfg *drill.Conf
 	to := v.Spec.MountAddr()
 	cfg.Address = to.String()
 	if o.node == "" && v.Spec.Address.Kind == config.AddressIP {
-		// This is a node.
+		// The command is running on a node.
 		status, err := ask(cmd, o, func(ctx context.Context, c *api.Client) (api.Status, error) { return c.Status(ctx, true) })
 		if err != nil {
 			return err
@@ -111,7 +111,7 @@ func (o *options) whatToMount(cmd *cobra.Command, volume string, cfg *drill.Conf
 		if err != nil {
 			return err
 		}
-		cfg.From = clientSide(state, own, v.Spec.Moving()[0].Prefix)
+		cfg.From = clientSide(state, own, v.Spec.FloatingMounts()[0].Prefix)
 		if n := state.NodeNamed(status.Node); n != nil && !cfg.From.IsValid() {
 			cfg.From = peerSide(n.Peer, to.Addr())
 		}
@@ -119,19 +119,20 @@ func (o *options) whatToMount(cmd *cobra.Command, volume string, cfg *drill.Conf
 	return nil
 }
 
-// clientSide is the address that a node has in the network of a volume's address, where clients
-// are, among all that its machine has; the zero one if it has none there. Those of volumes move
-// away.
+// clientSide returns the address in own that lies in the client network (the network of the
+// volume's address), or the zero Addr if there is none. It skips the addresses of volumes, because
+// they move away.
 func clientSide(state *cluster.State, own []netip.Prefix, network netip.Prefix) netip.Addr {
 	for _, p := range own {
-		if network.Contains(p.Addr()) && !state.HasMoving(p.Addr()) {
+		if network.Contains(p.Addr()) && !state.HasFloatingAddress(p.Addr()) {
 			return p.Addr()
 		}
 	}
 	return netip.Addr{}
 }
 
-// peerSide is the address at which other nodes reach one, if it is of the family of to.
+// peerSide returns the IP address of a node's peer endpoint if it is in the same address family as
+// to.
 func peerSide(peer string, to netip.Addr) netip.Addr {
 	a, err := netip.ParseAddrPort(peer)
 	if err != nil || a.Addr().Is4() != to.Is4() {
@@ -140,7 +141,7 @@ func peerSide(peer string, to netip.Addr) netip.Addr {
 	return a.Addr()
 }
 
-// moves moves a volume away, and back if that is wanted.
+// moves returns the steps that move a volume to another node and, optionally, back.
 func moves(c *api.Client, volume, to string, back bool) []drill.Move {
 	home := ""
 	list := []drill.Move{func(ctx context.Context) (string, string, error) {

@@ -22,8 +22,8 @@ func TestPrintDrill(t *testing.T) {
 	golden(t, "drill.txt", out.String())
 }
 
-// TestClientSide is about a node with a network for clients and one for nodes, which serves a
-// volume now.
+// TestClientSide uses a node that has separate client and peer networks and is currently serving a
+// volume.
 func TestClientSide(t *testing.T) {
 	prefix := netip.MustParsePrefix
 	main, lab := config.NewVolume("main"), config.NewVolume("lab")

@@ -15,7 +15,7 @@ import (
 	"holdfast/internal/cluster"
 )
 
-// eventFilter says which events to show.
+// eventFilter selects the events to show.
 type eventFilter struct{ volume, group, node string }
 
 func (f *eventFilter) wants(e cluster.Event) bool {
@@ -29,13 +29,13 @@ func newEvents(o *options) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "events",
 		Short: "Show what happened, and why",
-		Long: `Show what happened in the cluster, newest last: who changed what, which volumes moved and why, and
-which nodes were lost or returned. The cluster keeps the last 1000 events. With -o json, each line
-is one JSON object.
+		Long: `Show the cluster's events, newest last: configuration changes and their authors, volume moves and
+their reasons, and nodes that were lost or returned. The cluster keeps the last 1000 events. With
+-o json, each line is one JSON object.
 
-You can also name a volume, group or node that no longer exists, as long as there are events about it.
+Filters also accept a volume, group or node that no longer exists, if there are events about it.
 
-Exit code: 0 if the node answered, 1 if it did not, or if nothing of that name is known.`,
+Exit code: 0 if the node responded, 1 if it did not or if the name is unknown.`,
 		Example: `  holdfast events
   holdfast events --follow
   holdfast events --volume main -n 10
@@ -47,7 +47,7 @@ Exit code: 0 if the node answered, 1 if it did not, or if nothing of that name i
 				return err
 			}
 			defer c.Close()
-			all, err := asking(cmd.Context(), o, "waiting for the node's answer", func(ctx context.Context) ([]cluster.Event, error) { return o.events(ctx, c) })
+			all, err := withProgress(cmd.Context(), o, "waiting for the node to respond", func(ctx context.Context) ([]cluster.Event, error) { return o.events(ctx, c) })
 			if err != nil {
 				return err
 			}
@@ -73,7 +73,7 @@ Exit code: 0 if the node answered, 1 if it did not, or if nothing of that name i
 			return o.followEvents(cmd.Context(), c, last, &filter)
 		},
 	}
-	cmd.Flags().BoolVarP(&follow, "follow", "f", false, "also show new events, until you press Ctrl-C; --watch is the same")
+	cmd.Flags().BoolVarP(&follow, "follow", "f", false, "keep showing new events until you press Ctrl-C; --watch is a synonym")
 	synonym(cmd, "watch", "follow")
 	cmd.Flags().StringVar(&filter.volume, "volume", "", "show only events of this `volume`")
 	cmd.Flags().StringVar(&filter.group, "group", "", "show only events of this failover `group`")
@@ -85,8 +85,8 @@ Exit code: 0 if the node answered, 1 if it did not, or if nothing of that name i
 	return cmd
 }
 
-// checkFilter is an error if nothing is or was called what the filter names: an event tells of
-// nodes and volumes that are gone, too.
+// checkFilter returns an error if a name in the filter is unknown. Names in events count as known,
+// because events also mention deleted nodes and volumes.
 func (o *options) checkFilter(cmd *cobra.Command, f *eventFilter, all []cluster.Event) error {
 	state, err := ask(cmd, o, o.state)
 	if err != nil {
@@ -102,7 +102,7 @@ func (o *options) checkFilter(cmd *cobra.Command, f *eventFilter, all []cluster.
 	}{{"volume", f.volume, volumes}, {"failover group", f.group, groups}, {"node", f.node, nodes}} {
 		if named.name != "" && !slices.Contains(named.known, named.name) {
 			known := words(slices.Compact(slices.Sorted(slices.Values(named.known))))
-			return fmt.Errorf("there is no %s %q, and no event tells of one: %s", named.what, named.name, thereAre(known))
+			return fmt.Errorf("there is no %s %q, and no event mentions it: %s", named.what, named.name, thereAre(known))
 		}
 	}
 	return nil
@@ -112,11 +112,11 @@ func (o *options) events(ctx context.Context, c *api.Client) ([]cluster.Event, e
 	ctx, cancel := context.WithTimeoutCause(ctx, askTimeout, errNoAnswer)
 	defer cancel()
 	list, err := c.Events(ctx, 0, false)
-	return list, because(ctx, err)
+	return list, withCause(ctx, err)
 }
 
-// followEvents prints events as they happen until ctx ends. The node may be restarted meanwhile:
-// what happened then is printed when it is back.
+// followEvents prints events as they happen until ctx is done. If the node restarts, the missed
+// events are printed once it is back.
 func (o *options) followEvents(ctx context.Context, c *api.Client, last uint64, filter *eventFilter) error {
 	failing := false
 	for {
@@ -125,7 +125,7 @@ func (o *options) followEvents(ctx context.Context, c *api.Client, last uint64, 
 			return nil
 		}
 		if err != nil && !failing {
-			fmt.Fprintln(o.errOut, "holdfast:", err, "(trying again)")
+			fmt.Fprintln(o.errOut, "holdfast:", err, "(retrying)")
 		}
 		if failing = err != nil; failing {
 			if !pause(ctx, time.Second) {
@@ -187,10 +187,10 @@ func newExplain(o *options) *cobra.Command {
 	return &cobra.Command{
 		Use:   "explain [VOLUME]",
 		Short: "Explain why a volume is on its node",
-		Long: `Explain why a volume or failover group is on its node. The command also shows what the cluster will
-do with it next, and its latest events.
+		Long: `Explain why a volume or failover group is on its node, and show the cluster's next action for it and
+its latest events.
 
-Exit code: 0 if the node answered, 1 otherwise.`,
+Exit code: 0 if the node responded, 1 otherwise.`,
 		Example:           "  holdfast explain main",
 		Args:              cobra.MaximumNArgs(1),
 		ValidArgsFunction: o.complete(volumeNames),
@@ -210,7 +210,7 @@ Exit code: 0 if the node answered, 1 otherwise.`,
 	}
 }
 
-// successorText says whether a node could take over a volume, given the reasons against it.
+// successorText describes whether a node could take over a volume, given the reasons against it.
 func successorText(node string, reasons []api.Reason) string {
 	if len(reasons) == 0 {
 		return node + " can take over"
@@ -221,14 +221,14 @@ func successorText(node string, reasons []api.Reason) string {
 		if r.Effect == api.EffectUnable {
 			verdict = " cannot take over: "
 		} else if r.Effect == api.EffectLastResort && i == 0 {
-			verdict = " takes over only from a leader that fails: "
+			verdict = " takes over only if the leader fails: "
 		}
 	}
 	return node + verdict + strings.Join(texts, ", and ")
 }
 
 func printExplanation(o *options, x api.Explanation) {
-	leader := "nobody serves it"
+	leader := "no node is serving it"
 	if x.Leader != "" {
 		leader = "served by " + x.Leader
 	}
@@ -237,9 +237,9 @@ func printExplanation(o *options, x api.Explanation) {
 	}
 	fmt.Fprintf(o.out, "volume %s: %s\n", x.Volume, leader)
 	if x.Placement != "" {
-		fmt.Fprintf(o.out, "why there:  %s\n", x.Placement)
+		fmt.Fprintf(o.out, "reason:     %s\n", x.Placement)
 	}
-	fmt.Fprintf(o.out, "kept by:    %s\n", strings.Join(x.Members, ", "))
+	fmt.Fprintf(o.out, "copies on:  %s\n", strings.Join(x.Members, ", "))
 	for _, s := range x.Successors {
 		fmt.Fprintf(o.out, "successor:  %s\n", successorText(s.Node, s.Reasons))
 	}
@@ -247,7 +247,7 @@ func printExplanation(o *options, x api.Explanation) {
 		fmt.Fprintf(o.out, "next:       %s\n", x.Plan)
 	}
 	if len(x.Events) > 0 {
-		fmt.Fprintln(o.out, "\nwhat happened to it:")
+		fmt.Fprintln(o.out, "\nrecent events:")
 	}
 	for _, e := range x.Events {
 		fmt.Fprintln(o.out, "  "+eventText(e))

@@ -15,14 +15,13 @@ func newExport(o *options) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:     "export",
 		Aliases: []string{"exports"},
-		Short:   "Manage exports: which folders clients can mount",
-		Long: `An export is a folder of a volume that clients can mount. Its client list says who may mount it, and
-with which options.
+		Short:   "Manage exports: the directories that clients can mount",
+		Long: `An export is a directory of a volume that clients can mount. Its client list specifies which clients
+may mount it, and with which options.
 
-If several entries match a client, the most specific one counts: an address or host name before a
-network, a network before a pattern of names, a pattern before *. Among equals, the first one
-counts. As in exports(5), clients must use a port below 1024 unless the entry has the option
-"insecure".
+If several entries match a client, the most specific one wins: an address or host name, then a
+network, then a name pattern, then *. Among equals, the first wins. As in exports(5), clients must
+use a port below 1024 unless the entry has the option "insecure".
 
 Exit code: 2 without a subcommand.`,
 		Example: `  holdfast export add main /home --client '10.0.0.0/24:rw' --client '10.0.0.7:rw,no_root_squash'
@@ -32,26 +31,26 @@ Exit code: 2 without a subcommand.`,
 	return cmd
 }
 
-var clientHelp = `WHO is an address, a network (10.0.0.0/24), a host name, a pattern of names (*.example.com), or * for all.
+var clientHelp = `WHO is an address, a network (10.0.0.0/24), a host name, a name pattern (*.example.com), or * for all clients.
 
-The options are those of exports(5): ` + strings.Join(export.OptionNames, ", ") + `.
+The options are as in exports(5): ` + strings.Join(export.OptionNames, ", ") + `.
 
-These are the defaults: clients can only read (ro), root becomes nobody (root_squash), requests must come from a port below 1024 (secure), and the
-node looks up the groups of users who are in more than 16 (manage_gids).`
+By default, access is read-only (ro), root is mapped to nobody (root_squash), requests must come from a port below 1024 (secure), and the
+node looks up the Unix groups of users in more than 16 (manage_gids).`
 
-// folderFlags are what an export's folder gets when it is first made.
-type folderFlags struct {
+// dirFlags are the initial attributes of an export's directory.
+type dirFlags struct {
 	owner, group uint32
 	mode         string
 }
 
-func (f *folderFlags) register(cmd *cobra.Command) {
-	cmd.Flags().Uint32Var(&f.owner, "owner", 0, "owner of the folder if it is created, as a user `ID`")
-	cmd.Flags().Uint32Var(&f.group, "group", 0, "group of the folder if it is created, as a group `ID`")
-	cmd.Flags().StringVar(&f.mode, "mode", "0755", "`permissions` of the folder if it is created, in octal")
+func (f *dirFlags) register(cmd *cobra.Command) {
+	cmd.Flags().Uint32Var(&f.owner, "owner", 0, "owner of the directory if it is created, as a user `ID`")
+	cmd.Flags().Uint32Var(&f.group, "group", 0, "Unix group of the directory if it is created, as a numeric `ID`")
+	cmd.Flags().StringVar(&f.mode, "mode", "0755", "`permissions` of the directory if it is created, in octal")
 }
 
-func (f *folderFlags) apply(cmd *cobra.Command, e *config.Export) error {
+func (f *dirFlags) apply(cmd *cobra.Command, e *config.Export) error {
 	given := cmd.Flags().Changed
 	if given("owner") {
 		e.Owner = f.owner
@@ -67,7 +66,7 @@ func (f *folderFlags) apply(cmd *cobra.Command, e *config.Export) error {
 	return nil
 }
 
-// cleanPath is the path of an export without the slash that people may end it with.
+// cleanPath removes the trailing slash from an export path.
 func cleanPath(path string) string {
 	if path == "/" {
 		return path
@@ -75,7 +74,7 @@ func cleanPath(path string) string {
 	return strings.TrimSuffix(path, "/")
 }
 
-// exportAt returns the export with a path, or nil.
+// exportAt returns the export with the given path, or nil.
 func exportAt(spec *config.VolumeSpec, path string) *config.Export {
 	for i := range spec.Exports {
 		if spec.Exports[i].Path == path {
@@ -94,16 +93,15 @@ func noExport(spec *config.VolumeSpec, path string) error {
 
 func newExportAdd(o *options) *cobra.Command {
 	var flags volumeFlags
-	var folder folderFlags
+	var dir dirFlags
 	cmd := &cobra.Command{
 		Use:   "add VOLUME PATH --client WHO:OPTIONS...",
-		Short: "Export a folder",
-		Long: `Export a folder of a volume, so that clients can mount it. The folder is created if it does not
-exist.
+		Short: "Export a directory",
+		Long: `Export a directory of a volume so that clients can mount it. The directory is created if necessary.
 
 ` + clientHelp + `
 
-Exit code: 0 if clients can mount the folder, 2 if the command line is wrong, 1 otherwise.`,
+Exit code: 0 if clients can mount the directory, 2 if the command line is wrong, 1 otherwise.`,
 		Example: `  holdfast export add main /home --client '10.0.0.0/24:rw'
   holdfast export add main /build --client '*.ci.example.com:rw,all_squash,anonuid=900,anongid=900' --owner 900 --group 900
   holdfast export add main /iso --client '*'`,
@@ -116,19 +114,19 @@ Exit code: 0 if clients can mount the folder, 2 if the command line is wrong, 1 
 				return err
 			}
 			if len(clients) == 0 {
-				return usagef("say who may mount it, with --client 'NETWORK:rw' for example")
+				return usagef("specify which clients may mount it, for example with --client 'NETWORK:rw'")
 			}
 			c, err := o.changeVolume(cmd, args[0], false, func(spec *config.VolumeSpec) error {
 				if exportAt(spec, args[1]) != nil {
-					return fmt.Errorf("volume %s exports %s already: change it with `holdfast export set`", spec.Name, args[1])
+					return fmt.Errorf("volume %s already exports %s: change the export with `holdfast export set`", spec.Name, args[1])
 				}
 				e := config.NewExport(args[1])
 				e.Clients = clients
-				if err := folder.apply(cmd, &e); err != nil {
+				if err := dir.apply(cmd, &e); err != nil {
 					return err
 				}
 				if given := cmd.Flags().Changed; e.Path == "/" && (given("owner") || given("group") || given("mode")) {
-					return usagef("the root of volume %s exists, so --owner, --group and --mode cannot apply: leave them out, and use chown or chmod on a client", spec.Name)
+					return usagef("the root of volume %s already exists, so --owner, --group and --mode do not apply: omit them, and use chown or chmod on a client", spec.Name)
 				}
 				spec.Exports = append(spec.Exports, e)
 				return nil
@@ -143,21 +141,20 @@ Exit code: 0 if clients can mount the folder, 2 if the command line is wrong, 1 
 			})
 		},
 	}
-	flags.clientFlag(cmd, "client", "who may use the export, as `WHO:OPTIONS`; can be repeated")
-	folder.register(cmd)
+	flags.clientFlag(cmd, "client", "clients that may use the export, as `WHO:OPTIONS`; can be repeated")
+	dir.register(cmd)
 	return cmd
 }
 
 func newExportSet(o *options) *cobra.Command {
 	var flags volumeFlags
-	var folder folderFlags
+	var dir dirFlags
 	var more, less []string
 	cmd := &cobra.Command{
 		Use:   "set VOLUME PATH FLAGS...",
-		Short: "Change who may use an export",
-		Long: `Change the client list of an export. --client replaces the whole list. --add-client and
---remove-client change single entries. The change applies at once, also to clients that have the
-export mounted.
+		Short: "Change which clients may use an export",
+		Long: `Change an export's client list. --client replaces the whole list; --add-client and --remove-client
+change single entries. The change applies immediately, even to existing mounts.
 
 ` + clientHelp + `
 
@@ -188,7 +185,7 @@ Exit code: 0 if the export was changed, 2 if the command line is wrong, 1 otherw
 				if err := editClients(e, add, less); err != nil {
 					return err
 				}
-				return folder.apply(cmd, e)
+				return dir.apply(cmd, e)
 			})
 			if err != nil {
 				return err
@@ -199,11 +196,12 @@ Exit code: 0 if the export was changed, 2 if the command line is wrong, 1 otherw
 	flags.clientFlag(cmd, "client", "replace the whole client list with `WHO:OPTIONS`; can be repeated")
 	cmd.Flags().StringArrayVar(&more, "add-client", nil, "add the entry `WHO:OPTIONS`, or replace the one for WHO; can be repeated")
 	cmd.Flags().StringArrayVar(&less, "remove-client", nil, "remove the entry for `WHO`; can be repeated")
-	folder.register(cmd)
+	dir.register(cmd)
 	return cmd
 }
 
-// editClients adds and removes entries of a client list, which go by whom they match.
+// editClients adds and removes entries of a client list. Entries are identified by their Match
+// field.
 func editClients(e *config.Export, add []config.Client, remove []string) error {
 	at := func(match string) int {
 		return slices.IndexFunc(e.Clients, func(c config.Client) bool { return c.Match == match })
@@ -232,9 +230,9 @@ func newExportList(o *options) *cobra.Command {
 		Use:     "list [VOLUME]",
 		Aliases: []string{"ls"},
 		Short:   "List the exports",
-		Long: `List the exports of one volume, or of all volumes.
+		Long: `List the exports of one volume or of all volumes.
 
-Exit code: 0 if the node answered, 1 otherwise.`,
+Exit code: 0 if the node responded, 1 otherwise.`,
 		Example:           "  holdfast export list\n  holdfast export list main -o json",
 		Args:              cobra.MaximumNArgs(1),
 		ValidArgsFunction: o.complete(volumeNames),
@@ -248,7 +246,7 @@ Exit code: 0 if the node answered, 1 otherwise.`,
 			}
 			type row struct {
 				Volume string `json:"volume"`
-				Mount  string `json:"mount"` // what to give to mount -t nfs
+				Mount  string `json:"mount"` // the arguments for mount -t nfs
 				config.Export
 			}
 			rows := []row{}
@@ -275,11 +273,11 @@ func newExportRemove(o *options) *cobra.Command {
 	return &cobra.Command{
 		Use:     "remove VOLUME PATH",
 		Aliases: []string{"rm", "delete"},
-		Short:   "Stop exporting a folder",
-		Long: `Remove an export. Clients that have it mounted lose access at once. The files stay in the volume.
-They are available again if you export the folder again.
+		Short:   "Stop exporting a directory",
+		Long: `Remove an export. Clients that have it mounted lose access immediately. The files stay in the volume
+and become available if you export the directory again.
 
-Exit code: 0 if the folder is no longer exported, 1 otherwise.`,
+Exit code: 0 if the directory is no longer exported, 1 otherwise.`,
 		Example:           "  holdfast export remove main /home",
 		Args:              cobra.ExactArgs(2),
 		ValidArgsFunction: o.complete(volumeNames, exportPaths),
@@ -296,7 +294,7 @@ Exit code: 0 if the folder is no longer exported, 1 otherwise.`,
 				return err
 			}
 			return o.print(c, func() error {
-				o.sayf("volume %s exports %s no more; its files are still there", c.Volume, args[1])
+				o.sayf("volume %s no longer exports %s; the files remain in the volume", c.Volume, args[1])
 				return nil
 			})
 		},

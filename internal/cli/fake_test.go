@@ -29,26 +29,26 @@ import (
 	"holdfast/internal/storage/vfs"
 )
 
-// began is when the clusters of the tests were made.
+// began is the creation time of the test clusters.
 var began = time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)
 
-// fakeNode is a node whose cluster is the real state machine, and whose volumes are as they should
-// be unless the test says otherwise.
+// fakeNode is a node backed by the real cluster state machine. Its volumes are healthy unless the
+// test changes them.
 type fakeNode struct {
 	t  *testing.T
 	ca *identity.CA
 
-	mu      sync.Mutex // guards what follows
+	mu      sync.Mutex // guards the fields below
 	machine *cluster.Machine
 	index   uint64
-	// now is the time of commands; it passes with each.
+	// now is the timestamp for commands. It advances with each command.
 	now     time.Time
-	leaders map[string]string // of volumes; the first member unless here
-	// tweak, if set, changes what Status says.
+	leaders map[string]string // by volume; defaults to the first member
+	// tweak, if set, modifies the result of Status.
 	tweak func(s *api.Status)
-	// before, if set, is called before a command, as somebody who is quicker.
+	// before, if set, is called before a command to simulate a concurrent change.
 	before func(cmd cluster.Command)
-	// err, if set, is the answer to whatever is not a question about the state.
+	// err, if set, is returned for every request except state queries.
 	err      error
 	check    api.CheckResult
 	results  []doctor.Result
@@ -60,7 +60,7 @@ type fakeNode struct {
 	recovery api.Recovery
 }
 
-// newFake makes a cluster of the data nodes a, b and c.
+// newFake creates a cluster of the data nodes a, b and c.
 func newFake(t *testing.T, nodes ...string) *fakeNode {
 	t.Helper()
 	m, err := cluster.OpenMachine(vfs.OS(), filepath.Join(t.TempDir(), "state"), func(*cluster.State) {})
@@ -116,7 +116,7 @@ func (f *fakeNode) apply(by string, cmd cluster.Command) cluster.Result {
 	return res
 }
 
-// work lets the cluster do what it does by itself, one step.
+// work runs one step of the cluster's automatic actions.
 func (f *fakeNode) work() {
 	s := f.machine.State()
 	for i := range s.Volumes {
@@ -131,7 +131,7 @@ func (f *fakeNode) work() {
 	}
 }
 
-// able lists the nodes that can lead a volume, the best first.
+// able lists the nodes that can lead a volume, best first.
 func able(s *cluster.State, v *cluster.Volume) []string {
 	var names []string
 	for _, standby := range []bool{false, true} {
@@ -144,8 +144,7 @@ func able(s *cluster.State, v *cluster.Volume) []string {
 	return names
 }
 
-// tweakWith sets tweak: a command that has ended may have left a question behind that is still
-// being answered.
+// tweakWith sets tweak safely, since a finished command may have left a request in flight.
 func (f *fakeNode) tweakWith(tweak func(s *api.Status)) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -204,7 +203,7 @@ func (f *fakeNode) Status(_ context.Context, local bool) api.Status {
 	return status
 }
 
-// addReasons adds the reasons that a leader would give for the other figures of its followers.
+// addReasons adds the reasons that a leader would derive from its followers' other fields.
 func addReasons(s *api.Status, v *api.VolumeStatus) {
 	for i := range v.Replicas {
 		r := &v.Replicas[i]
@@ -410,7 +409,7 @@ func (f *fakeNode) CanServe(context.Context, config.VolumeSpec, bool) ([]api.Ser
 	return f.checks, nil
 }
 
-// setChecks sets what the nodes say when they are asked whether they could serve a volume.
+// setChecks sets the nodes' responses to CanServe.
 func (f *fakeNode) setChecks(all ...api.ServeCheck) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -421,7 +420,7 @@ func (f *fakeNode) Doctor(context.Context) ([]doctor.Result, error) { return f.r
 
 var _ api.Backend = (*fakeNode)(nil)
 
-// serve makes f answer on the socket in a new data folder, and returns that.
+// serve serves f on the socket in a new data directory, and returns the directory.
 func (f *fakeNode) serve() string {
 	f.t.Helper()
 	dir := f.t.TempDir()
@@ -442,7 +441,7 @@ func (f *fakeNode) serve() string {
 	return dir
 }
 
-// session is what a person at a terminal types and sees, with the commands that talk to one node.
+// session is a transcript of commands run against one node, with their output.
 type session struct {
 	t    *testing.T
 	dir  string
@@ -452,7 +451,7 @@ type session struct {
 
 func newSession(f *fakeNode) *session { return &session{t: f.t, dir: f.serve()} }
 
-// run runs a command line, which must end with the code, and notes it with what it prints.
+// run runs a command line, checks its exit code, and records it with its output.
 func (s *session) run(code int, args ...string) (out string) {
 	s.t.Helper()
 	got, out, errOut := runWith(strings.NewReader(s.in), append([]string{"--data", s.dir}, args...)...)
@@ -486,7 +485,7 @@ func run(args ...string) (code int, out, errOut string) {
 	return runWith(strings.NewReader(""), args...)
 }
 
-// runWith runs a command line that has something to read. It is as patient as no test is, so that
+// runWith runs a command line with the given input. The progress delay is longer than any test, so
 // no progress is printed.
 func runWith(in io.Reader, args ...string) (code int, out, errOut string) {
 	return runContext(context.Background(), in, args...)
@@ -494,7 +493,7 @@ func runWith(in io.Reader, args ...string) (code int, out, errOut string) {
 
 func runContext(ctx context.Context, in io.Reader, args ...string) (code int, out, errOut string) {
 	var o, e bytes.Buffer
-	code = execute(ctx, &options{release: "v1.2.3", in: in, out: &o, errOut: &e, patience: time.Hour, poll: time.Millisecond}, args)
+	code = execute(ctx, &options{release: "v1.2.3", in: in, out: &o, errOut: &e, progressDelay: time.Hour, poll: time.Millisecond}, args)
 	return code, o.String(), e.String()
 }
 

@@ -20,7 +20,7 @@ import (
 	"holdfast/internal/network/identity"
 )
 
-// formFlags say how this machine becomes a node.
+// formFlags are the flags that init and join share.
 type formFlags struct {
 	name, peer, zone string
 	noStart          bool
@@ -28,7 +28,7 @@ type formFlags struct {
 
 func (f *formFlags) register(cmd *cobra.Command) {
 	cmd.Flags().StringVar(&f.name, "name", "", "`name` of this node (default: the host's name)")
-	cmd.Flags().StringVar(&f.peer, "peer", "", "where other nodes reach this machine, as `host:port` (default: this machine's address and the node's port)")
+	cmd.Flags().StringVar(&f.peer, "peer", "", "`host:port` at which other nodes reach this machine (default: this machine's address and the node's port)")
 	cmd.Flags().StringVar(&f.zone, "zone", "", "`zone` of this node: machines that can fail together, such as a rack; copies are spread over zones")
 	cmd.Flags().BoolVar(&f.noStart, "no-start", false, "do not start the service")
 }
@@ -40,13 +40,12 @@ func newInit(o *options) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "init",
 		Short: "Create a cluster with this machine as its first node",
-		Long: `Create a cluster, with a certificate authority of its own, and make this machine its first node. One
-node is enough to begin with. When other nodes join, volumes get copies on them.
+		Long: `Create a cluster with its own certificate authority, and make this machine its first node. One node
+is enough to start with. Volumes get copies on other nodes as they join.
 
-If the service holdfast.service is installed, it is started, and the command returns when the node
-answers.
+If holdfast.service is installed, the command starts it and waits for the node to respond.
 
-Exit code: 0 if the cluster exists, and the node answers if it was started; 2 if the command line is
+Exit code: 0 if the cluster exists and the node, if started, responds; 2 if the command line is
 wrong; 1 otherwise.`,
 		Example: `  holdfast init --cluster office
   holdfast init --cluster office --name a --peer 10.0.0.11:7420 --zone rack1`,
@@ -64,19 +63,19 @@ wrong; 1 otherwise.`,
 			if err != nil {
 				return err
 			}
-			o.sayf("cluster %s is made; this machine is its first node, %s, which others reach at %s", id.ClusterName, id.Name, id.PeerAddress)
+			o.sayf("cluster %s was created; this machine is its first node, %s, reachable at %s", id.ClusterName, id.Name, id.PeerAddress)
 			next := []string{
-				"add other machines:  holdfast node add" + o.dataFlag() + "   (prints what to run there; three nodes, or two and a witness, survive the loss of any)",
-				"make a volume:       holdfast volume create main --address IP/LENGTH --export /data --mode 0777 --client 'NETWORK:rw'" + o.dataFlag(),
+				"add other machines:  holdfast node add" + o.dataFlag() + "   (prints the command to run there; three nodes, or two and a witness, survive the loss of any one)",
+				"create a volume:     holdfast volume create main --address IP/LENGTH --export /data --mode 0777 --client 'NETWORK:rw'" + o.dataFlag(),
 			}
-			return o.begin(cmd, id, &flags, next)
+			return o.startNode(cmd, id, &flags, next)
 		},
 	}
 	flags.register(cmd)
 	cmd.Flags().StringVar(&opts.Cluster, "cluster", "", "`name` of the cluster (default: holdfast)")
-	spanVar(cmd.Flags(), &tick, "tick", 0, 0, time.Minute, "interval of heartbeats between nodes (default 20ms); use more in a slow network")
+	durationVar(cmd.Flags(), &tick, "tick", 0, 0, time.Minute, "heartbeat interval between nodes (default 20ms); increase it on a slow network")
 	countVar(cmd.Flags(), &opts.Timing.Election, "election", "", 0, 0, 1000, "missed heartbeats after which another node takes over (default 10)")
-	spanVar(cmd.Flags(), &lease, "lease", 0, 0, time.Hour, "how long a leader may serve without hearing from a majority (default: one tick less than --election)")
+	durationVar(cmd.Flags(), &lease, "lease", 0, 0, time.Hour, "how long a leader may serve without a response from a majority (default: one tick less than --election)")
 	return cmd
 }
 
@@ -88,17 +87,16 @@ func newJoin(o *options) *cobra.Command {
 		Use:   "join ADDRESS --token TOKEN",
 		Short: "Add this machine to a cluster",
 		Long: `Make this machine a node of a cluster. ADDRESS is any node of that cluster. To get a token, run
-` + "`holdfast node add`" + ` on a data node. The token decides whether this machine becomes a data node or a
-witness. It also identifies the cluster, so that no other machine can pose as it.
+` + "`holdfast node add`" + ` on a data node. The token determines whether this machine becomes a data node or a
+witness, and identifies the cluster so that no other machine can impersonate it.
 
-If the service holdfast.service is installed, it is started, and the command returns when the node
-answers.
+If holdfast.service is installed, the command starts it and waits for the node to respond.
 
-All users of a machine can see the arguments of a command. To keep the token secret, use --token
-FILE, or --token - to read it from standard input.
+Command arguments are visible to all users of a machine. To keep the token secret, use --token FILE,
+or --token - for standard input.
 
-Exit code: 0 if this machine is a node, and answers if it was started; 2 if the command line is
-wrong; 1 otherwise.`,
+Exit code: 0 if this machine is a node and, if started, responds; 2 if the command line is wrong; 1
+otherwise.`,
 		Example: `  holdfast join 10.0.0.11:7420 --token hf1-...
   holdfast join a.example.com --token - --name b --zone rack2 < token
   holdfast join 10.0.0.11 --token /run/token --witness`,
@@ -115,18 +113,18 @@ wrong; 1 otherwise.`,
 			if err := o.checkPeer(cmd.Context(), &flags); err != nil {
 				return err
 			}
-			id, err := asking(cmd.Context(), o, "asking the cluster to let this machine in", func(ctx context.Context) (*identity.Identity, error) {
+			id, err := withProgress(cmd.Context(), o, "asking the cluster to admit this machine", func(ctx context.Context) (*identity.Identity, error) {
 				return join.Join(ctx, withPort(args[0]), secret, opts)
 			})
 			if err != nil {
 				return err
 			}
-			o.sayf("this machine is node %s of cluster %s, a %s node, which others reach at %s", id.Name, id.ClusterName, id.Role, id.PeerAddress)
-			if witness && id.Role != identity.RoleWitness { // a node of an earlier release has not looked at what was asked for
-				return fmt.Errorf("the token was one for a data node, and so this machine is one. If that is not meant: `holdfast node remove %s` on another node, "+
+			o.sayf("this machine is node %s of cluster %s, a %s node, reachable at %s", id.Name, id.ClusterName, id.Role, id.PeerAddress)
+			if witness && id.Role != identity.RoleWitness { // a node on an earlier release ignores the requested role
+				return fmt.Errorf("the token was for a data node, so this machine is now a data node. If you did not intend that, run `holdfast node remove %s` on another node, "+
 					"delete %s, and join with a token from `holdfast node add --role witness`", id.Name, o.dataDir())
 			}
-			return o.begin(cmd, id, &flags, nil)
+			return o.startNode(cmd, id, &flags, nil)
 		},
 	}
 	cmd.Flags().StringVar(&token, "token", "", "the `token`, a file that holds it, or - for standard input")
@@ -135,15 +133,15 @@ wrong; 1 otherwise.`,
 	return cmd
 }
 
-// maxTokenBytes bounds a file that is said to hold a token.
+// maxTokenBytes limits the size of token input.
 const maxTokenBytes = 4096
 
-// readToken returns the token that the flag gives, or that it says where to find.
+// readToken returns the token that the flag contains or points to.
 func (o *options) readToken(flag string) (string, error) {
 	text := flag
 	switch {
 	case flag == "":
-		return "", usagef("a machine joins with a token: make one with `holdfast node add` on a node of the cluster, and give it with --token")
+		return "", usagef("joining requires a token: create one with `holdfast node add` on a node of the cluster, and pass it with --token")
 	case flag == "-":
 		if isTerminal(o.in) {
 			fmt.Fprint(o.errOut, "Token: ")
@@ -172,7 +170,8 @@ func fileExists(name string) bool {
 	return err == nil
 }
 
-// untilNewline ends with the line: a person at a terminal need not press Ctrl-D.
+// untilNewline reports EOF at the end of the line, so that a user at a terminal need not press
+// Ctrl-D.
 type untilNewline struct{ r io.Reader }
 
 func (u untilNewline) Read(p []byte) (int, error) {
@@ -186,16 +185,16 @@ func (u untilNewline) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// formed is what init and join print for programs.
+// formed is the JSON output of init and join.
 type formed struct {
 	*identity.Identity
 	Data    string `json:"data"`
 	Started bool   `json:"started"`
 }
 
-// begin starts the node that was just made, or says how.
-func (o *options) begin(cmd *cobra.Command, id *identity.Identity, flags *formFlags, next []string) error {
-	if err := giveAway(o.dataDir()); err != nil {
+// startNode starts the newly created node, or prints how to start it.
+func (o *options) startNode(cmd *cobra.Command, id *identity.Identity, flags *formFlags, next []string) error {
+	if err := chownDataDir(o.dataDir()); err != nil {
 		return err
 	}
 	started := false
@@ -204,14 +203,14 @@ func (o *options) begin(cmd *cobra.Command, id *identity.Identity, flags *formFl
 			return err
 		}
 		started = true
-		o.sayf("holdfast.service is started, and the node answers")
+		o.sayf("holdfast.service was started, and the node is responding")
 	} else {
 		next = append([]string{"start the node:      " + o.serveCommand(id.PeerAddress)}, next...)
 	}
 	if o.json() {
 		return o.printJSON(formed{id, o.dataDir(), started})
 	}
-	next = append(next, "see how it is:       holdfast status"+o.dataFlag())
+	next = append(next, "check the status:    holdfast status"+o.dataFlag())
 	o.sayf("\nNext:")
 	for _, n := range next {
 		o.sayf("  %s", n)
@@ -219,7 +218,7 @@ func (o *options) begin(cmd *cobra.Command, id *identity.Identity, flags *formFl
 	return nil
 }
 
-// dataFlag is the flag that names the data folder, where it has to be named.
+// dataFlag returns the --data flag if the data directory is not the configured default.
 func (o *options) dataFlag() string {
 	if filepath.Clean(o.dataDir()) == filepath.Clean(o.local().Data) {
 		return ""
@@ -227,7 +226,7 @@ func (o *options) dataFlag() string {
 	return " --data " + o.dataDir()
 }
 
-// serveCommand is what to type to run a node.
+// serveCommand returns the command line that runs the node.
 func (o *options) serveCommand(peer string) string {
 	text := "holdfast serve" + o.dataFlag()
 	_, listens, _ := net.SplitHostPort(o.local().Listen)
@@ -237,15 +236,16 @@ func (o *options) serveCommand(peer string) string {
 	return text
 }
 
-// giveAway gives what root has made in a data folder to the folder's owner, whom the service runs
-// as. What else is there may be people's files that are to be adopted, and keeps its owners.
-func giveAway(dir string) error {
+// chownDataDir transfers the files that root created in a data directory to the directory's owner,
+// which is the service's user. Other files keep their owners, because they may be user files that
+// are to be adopted.
+func chownDataDir(dir string) error {
 	if os.Geteuid() != 0 {
 		return nil
 	}
 	info, err := os.Stat(dir)
 	if err != nil {
-		return fmt.Errorf("look at the data folder: %w", err)
+		return fmt.Errorf("check the data directory: %w", err)
 	}
 	uid, gid, ok := ownerOf(info)
 	if !ok || uid == 0 {
@@ -253,7 +253,7 @@ func giveAway(dir string) error {
 	}
 	root, err := os.OpenRoot(dir)
 	if err != nil {
-		return fmt.Errorf("open the data folder: %w", err)
+		return fmt.Errorf("open the data directory: %w", err)
 	}
 	defer root.Close()
 	for _, made := range []string{"identity", "cluster"} {
@@ -264,7 +264,7 @@ func giveAway(dir string) error {
 			return root.Lchown(path, uid, gid)
 		})
 		if err != nil && !errors.Is(err, os.ErrNotExist) {
-			return fmt.Errorf("give the data folder to its owner: %w", err)
+			return fmt.Errorf("change the owner of files in the data directory: %w", err)
 		}
 	}
 	return nil

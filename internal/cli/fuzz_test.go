@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-// FuzzParseAdmin reads files that are said to hold a certificate.
+// FuzzParseAdmin fuzzes the parser of certificate files.
 func FuzzParseAdmin(f *testing.F) {
 	f.Add([]byte("-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n-----BEGIN PRIVATE KEY-----\nAAAA\n-----END PRIVATE KEY-----\n"))
 	f.Fuzz(func(t *testing.T, text []byte) {
@@ -15,7 +15,7 @@ func FuzzParseAdmin(f *testing.F) {
 	})
 }
 
-// FuzzParseClient writes what it has read, and reads that again.
+// FuzzParseClient checks that a parsed client can be formatted and parsed again.
 func FuzzParseClient(f *testing.F) {
 	for _, seed := range []string{"10.0.0.0/24:rw,anonuid=5", "fd00::1:rw", "[fd00::1]", "*.example.com(ro)", "*"} {
 		f.Add(seed)

@@ -20,9 +20,9 @@ func newGroup(o *options) *cobra.Command {
 		Use:     "group",
 		Aliases: []string{"groups"},
 		Short:   "Manage failover groups: storage and services that move together",
-		Long: `A failover group is a list of resources that run together on one node: a file system on a disk that
-several machines can reach, a service, an address. They start in the order of the list, and stop in
-reverse order. If the node is lost, or a resource fails there, the group starts on another node.
+		Long: `A failover group is a list of resources that run together on one node, such as a file system on a
+shared disk, a service and an address. They start in list order and stop in reverse. If the node is
+lost or a resource fails, the group starts on another node.
 
 Each machine that runs groups needs a second service: ` + "`systemctl enable --now holdfast-groups`" + `.
 
@@ -35,11 +35,11 @@ Exit code: 2 without a subcommand.`,
 	return cmd
 }
 
-// groupTimeout is how long commands wait for a group: some services take long to start.
+// groupTimeout is how long commands wait for a group. Some services are slow to start.
 const groupTimeout = 10 * time.Minute
 
-// stuckAfter is how long a group may look as if it could run nowhere: services that have just been
-// started are heard of within a moment.
+// stuckAfter is how long a group may appear unable to run anywhere. Services that have just started
+// report in within a moment.
 const stuckAfter = 5 * time.Second
 
 func newGroupCreate(o *options) *cobra.Command {
@@ -48,13 +48,12 @@ func newGroupCreate(o *options) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "create NAME RESOURCE...",
 		Short: "Create a failover group",
-		Long: `Create a failover group from the resources that the flags name, in the order of the flags, and wait
-until it runs. If some of them already run on a node, the group starts on that node, and nothing is
-stopped.
+		Long: `Create a failover group from the resource flags, in the order given, and wait until it is running. If
+some of the resources are already running on a node, the group starts there and nothing is stopped.
 
-A file for ` + "`holdfast apply`" + ` has more settings than there are flags. ` + "`holdfast export-config --example`" + ` shows them.
+A file for ` + "`holdfast apply`" + ` supports more settings than the flags do; see ` + "`holdfast export-config --example`" + `.
 
-Exit code: 0 if the group runs, 2 if the command line is wrong, 1 otherwise.`,
+Exit code: 0 if the group is running, 2 if the command line is wrong, 1 otherwise.`,
 		Example: `  holdfast group create web --mount '/dev/sdb1 /srv/web ext4' --systemd nginx.service --address 10.0.0.60/24
   holdfast group create app --storage shared --exec /usr/local/bin/app-control --nodes a,b --prefer a --monitor 'port 9000'
   holdfast group create db --lvm data --mount '/dev/data/db /var/lib/db xfs' --ocf 'heartbeat:mysql binary=/usr/sbin/mariadbd'`,
@@ -65,30 +64,30 @@ Exit code: 0 if the group runs, 2 if the command line is wrong, 1 otherwise.`,
 				return err
 			}
 			if len(spec.Resources) == 0 {
-				return usagef("say what belongs to it, in the order in which it starts: --mount, --lvm, --systemd, --address, --ocf or --exec")
+				return usagef("specify the group's resources in start order: --mount, --lvm, --systemd, --address, --ocf or --exec")
 			}
 			if _, err := o.do(cmd, cluster.Command{SetGroup: &cluster.SetGroup{New: true, Spec: spec}}); err != nil {
 				return err
 			}
 			if noWait {
-				return o.print(spec, func() error { o.sayf("group %s is made", spec.Name); return nil })
+				return o.print(spec, func() error { o.sayf("group %s was created", spec.Name); return nil })
 			}
-			return o.awaitGroup(cmd, spec.Name, "", "is made and")
+			return o.awaitGroup(cmd, spec.Name, "", "was created and")
 		},
 	}
 	flags.register(o, cmd)
-	cmd.Flags().BoolVar(&noWait, "no-wait", false, "return without waiting until the group runs")
+	cmd.Flags().BoolVar(&noWait, "no-wait", false, "return without waiting until the group is running")
 	return cmd
 }
 
-// awaitGroup waits until a group runs, on a node if one is named, and says so.
+// awaitGroup waits until a group is running, on the node on if that is set, and prints the result.
 func (o *options) awaitGroup(cmd *cobra.Command, name, on, done string) error {
 	c, err := o.client()
 	if err != nil {
 		return err
 	}
 	defer c.Close()
-	ctx, cancel := context.WithTimeoutCause(cmd.Context(), groupTimeout, fmt.Errorf("group %s does not run after %v", name, groupTimeout))
+	ctx, cancel := context.WithTimeoutCause(cmd.Context(), groupTimeout, fmt.Errorf("group %s is not running after %v", name, groupTimeout))
 	defer cancel()
 	var g api.GroupStatus
 	began := time.Now()
@@ -99,39 +98,39 @@ func (o *options) awaitGroup(cmd *cobra.Command, name, on, done string) error {
 		}
 		i := slices.IndexFunc(s.Groups, func(g api.GroupStatus) bool { return g.Name == name })
 		if i < 0 {
-			return "", false, fmt.Errorf("group %s was deleted meanwhile", name)
+			return "", false, fmt.Errorf("group %s was deleted in the meantime", name)
 		}
 		g = s.Groups[i]
-		if g.State == api.GroupRuns && (on == "" || g.Node == on) {
+		if g.State == api.GroupRunning && (on == "" || g.Node == on) {
 			return "", true, nil
 		}
-		for _, f := range g.Failures { // a move forgets those from before
+		for _, f := range g.Failures { // a move clears earlier failures
 			if f.Node == on && g.Node != on {
-				return "", false, fmt.Errorf("group %s has failed on node %s: %s; `holdfast group show %s` says where it is now", name, on, f.Why, name)
+				return "", false, fmt.Errorf("group %s has failed on node %s: %s; `holdfast group show %s` shows where it is now", name, on, f.Why, name)
 			}
 		}
 		if g.Stuck && time.Since(began) > stuckAfter {
-			return "", false, fmt.Errorf("group %s does not run: %s", name, cmp.Or(g.Problem, g.Plan))
+			return "", false, fmt.Errorf("group %s is not running: %s", name, cmp.Or(g.Problem, g.Plan))
 		}
 		return groupProgress(&g), false, nil
 	})
 	if err != nil {
 		return err
 	}
-	return o.print(g, func() error { o.sayf("group %s %s runs on node %s", name, done, g.Node); return nil })
+	return o.print(g, func() error { o.sayf("group %s %s is running on node %s", name, done, g.Node); return nil })
 }
 
-// groupProgress says what a group does that somebody waits for. Its plan is why it is where it is,
-// which says nothing while all goes well.
+// groupProgress describes the progress of a group that a command is waiting for. The group's plan
+// only explains its placement, so it is not shown while all goes well.
 func groupProgress(g *api.GroupStatus) string {
 	switch {
 	case g.Problem != "" || g.Stuck:
-	case g.State == api.GroupStarts:
-		return fmt.Sprintf("group %s starts on node %s", g.Name, g.Node)
-	case g.State == api.GroupStops:
-		return fmt.Sprintf("group %s stops on node %s", g.Name, g.Node)
-	case g.State == api.GroupRuns:
-		return fmt.Sprintf("group %s still runs on node %s", g.Name, g.Node)
+	case g.State == api.GroupStarting:
+		return fmt.Sprintf("group %s is starting on node %s", g.Name, g.Node)
+	case g.State == api.GroupStopping:
+		return fmt.Sprintf("group %s is stopping on node %s", g.Name, g.Node)
+	case g.State == api.GroupRunning:
+		return fmt.Sprintf("group %s is still running on node %s", g.Name, g.Node)
 	}
 	return fmt.Sprintf("group %s: %s", g.Name, cmp.Or(g.Problem, g.Plan, string(g.State)))
 }
@@ -141,10 +140,10 @@ func newGroupList(o *options) *cobra.Command {
 		Use:     "list",
 		Aliases: []string{"ls"},
 		Short:   "List the failover groups",
-		Long: `List the failover groups: the state of each, the node that it is on, and what prevents that two
-nodes run it at the same time.
+		Long: `List the failover groups with their states, their nodes, and what prevents two nodes from running
+each group at the same time.
 
-Exit code: 0 if the node answered, 1 otherwise.`,
+Exit code: 0 if the node responded, 1 otherwise.`,
 		Example: "  holdfast group list",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -155,7 +154,7 @@ Exit code: 0 if the node answered, 1 otherwise.`,
 			if s.Groups == nil {
 				s.Groups = []api.GroupStatus{}
 			}
-			return printList(o, s.Groups, "there is no failover group yet: make one with `holdfast group create`", groupColumns, groupCells)
+			return printList(o, s.Groups, "there are no failover groups yet: create one with `holdfast group create`", groupColumns, groupCells)
 		},
 	}
 }
@@ -165,9 +164,9 @@ var groupColumns = []string{"GROUP", "STATE", "NODE", "GUARD", "RESOURCES"}
 func groupCells(g api.GroupStatus) []any {
 	state := cell{string(g.State), warn}
 	switch g.State {
-	case api.GroupRuns, api.GroupOff:
+	case api.GroupRunning, api.GroupOff:
 		state.style = good
-	case api.GroupWaits, api.GroupSilent:
+	case api.GroupWaiting, api.GroupSilent:
 		state.style = bad
 	}
 	guard := cell{cmp.Or(string(g.Guard), "-"), plain}
@@ -182,8 +181,8 @@ func newGroupShow(o *options) *cobra.Command {
 		Use:     "show NAME",
 		Aliases: []string{"explain"},
 		Short:   "Show a group, and why it is on its node",
-		Long: `Show the state of a failover group, why it is on its node, what the cluster will do with it next,
-and its latest events.
+		Long: `Show a failover group's state, why it is on its node, the cluster's next action for it, and its
+latest events.
 
 Exit code: 0 if the group was shown, 1 otherwise.`,
 		Example:           "  holdfast group show web",
@@ -201,13 +200,13 @@ func newGroupPlan(o *options) *cobra.Command {
 		Long: `Show, step by step, what the cluster would do with a failover group if nodes failed now. Nothing is
 changed.
 
-Exit code: 0 if the node answered, 1 otherwise.`,
+Exit code: 0 if the node responded, 1 otherwise.`,
 		Example:           "  holdfast group plan web --without a",
 		Args:              cobra.ExactArgs(1),
 		ValidArgsFunction: o.complete(groupNames),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if len(without) == 0 {
-				return usagef("say which node is lost, with --without")
+				return usagef("specify the failed node with --without")
 			}
 			return o.explainGroup(cmd, args[0], without)
 		},
@@ -253,7 +252,7 @@ func (o *options) explainGroup(cmd *cobra.Command, name string, without []string
 			return err
 		}
 		if len(x.Events) > 0 {
-			fmt.Fprintln(o.out, "\nwhat happened to it:")
+			fmt.Fprintln(o.out, "\nrecent events:")
 		}
 		for _, e := range x.Events {
 			fmt.Fprintln(o.out, "  "+eventText(e))

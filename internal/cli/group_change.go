@@ -22,7 +22,8 @@ func groupOf(s *cluster.State, name string) (*cluster.FailoverGroup, error) {
 	return nil, fmt.Errorf("there is no failover group %q: %s", name, thereAre(groupNames(s)))
 }
 
-// decideGroup has somebody who knows more than the cluster decide about a group, as that is now.
+// decideGroup executes an administrator's decision about a group, based on the group's current
+// state. It is for cases where the administrator knows more than the cluster.
 func (o *options) decideGroup(cmd *cobra.Command, name string, decide func(s *cluster.State, g *cluster.FailoverGroup) (cluster.Command, error)) error {
 	_, err := ask(cmd, o, func(ctx context.Context, c *api.Client) (cluster.Result, error) {
 		s, err := o.state(ctx, c)
@@ -42,7 +43,7 @@ func (o *options) decideGroup(cmd *cobra.Command, name string, decide func(s *cl
 	return err
 }
 
-// changeGroup reads what is configured of a group, changes that, and sends it back.
+// changeGroup reads a group's configuration, modifies it and writes it back.
 func (o *options) changeGroup(cmd *cobra.Command, name string, change func(g *cluster.FailoverGroup) error) error {
 	_, err := ask(cmd, o, func(ctx context.Context, c *api.Client) (cluster.Result, error) {
 		for try := 1; ; try++ {
@@ -66,7 +67,7 @@ func (o *options) changeGroup(cmd *cobra.Command, name string, change func(g *cl
 	return err
 }
 
-// groupOutcome is what commands that change a group print for programs.
+// groupOutcome is the JSON output of commands that change a group.
 type groupOutcome struct {
 	Group string `json:"group"`
 	Done  string `json:"done"`
@@ -81,8 +82,8 @@ func newGroupSet(o *options) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "set NAME",
 		Short: "Change the settings of a group",
-		Long: `Change the settings of a failover group. If you name resources, they replace all resources of the
-group, and the group is restarted. All other settings change while it runs.
+		Long: `Change the settings of a failover group. Resource flags replace all of the group's resources and
+restart it. Other settings change without a restart.
 
 Exit code: 0 if the group was changed, 2 if the command line is wrong, 1 otherwise.`,
 		Example:           "  holdfast group set web --prefer a --failback auto\n  holdfast group set web --mount '/dev/sdb1 /srv/web ext4' --systemd apache2.service --address 10.0.0.60/24",
@@ -92,7 +93,7 @@ Exit code: 0 if the group was changed, 2 if the command line is wrong, 1 otherwi
 			if err := o.changeGroup(cmd, args[0], func(g *cluster.FailoverGroup) error { return flags.apply(cmd, &g.Spec) }); err != nil {
 				return err
 			}
-			return o.doneGroup(args[0], "is configured so now")
+			return o.doneGroup(args[0], "was updated")
 		},
 	}
 	flags.register(o, cmd)
@@ -103,7 +104,7 @@ func newGroupStart(o *options) *cobra.Command {
 	return &cobra.Command{
 		Use:   "start NAME",
 		Short: "Start a group that was stopped",
-		Long: `Start a failover group that was stopped. The command does not wait until the group runs: ` + "`holdfast group list`" + ` shows its state.
+		Long: `Start a stopped failover group. The command does not wait until the group is running: ` + "`holdfast group list`" + ` shows its state.
 
 Exit code: 0 if the group will start, 1 otherwise.`,
 		Example:           "  holdfast group start web",
@@ -123,8 +124,8 @@ func newGroupStop(o *options) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "stop NAME",
 		Short: "Stop a group on all nodes",
-		Long: `Stop a failover group, and wait until it runs on no node. Then you can work on its storage. The
-group stays stopped until ` + "`holdfast group start`" + `.
+		Long: `Stop a failover group and wait until it is not running on any node, so that you can work on its
+storage. It stays stopped until ` + "`holdfast group start`" + `.
 
 Exit code: 0 if the group has stopped, 1 otherwise.`,
 		Example:           "  holdfast group stop web",
@@ -135,19 +136,19 @@ Exit code: 0 if the group has stopped, 1 otherwise.`,
 				return err
 			}
 			if noWait {
-				return o.doneGroup(args[0], "stops, and stays stopped until `holdfast group start`")
+				return o.doneGroup(args[0], "is stopping, and stays stopped until `holdfast group start`")
 			}
 			if err := o.awaitGroupEnd(cmd, args[0]); err != nil {
 				return err
 			}
-			return o.doneGroup(args[0], "has stopped, and stays so until `holdfast group start`")
+			return o.doneGroup(args[0], "has stopped, and stays stopped until `holdfast group start`")
 		},
 	}
 	cmd.Flags().BoolVar(&noWait, "no-wait", false, "return without waiting until the group has stopped")
 	return cmd
 }
 
-// awaitGroupEnd waits until a group that is to be stopped or deleted runs nowhere.
+// awaitGroupEnd waits until a group that is being stopped or deleted is not running on any node.
 func (o *options) awaitGroupEnd(cmd *cobra.Command, name string) error {
 	c, err := o.client()
 	if err != nil {
@@ -166,8 +167,8 @@ func (o *options) awaitGroupEnd(cmd *cobra.Command, name string) error {
 	})
 }
 
-// groupEnded reports whether a group runs nowhere, and otherwise what that waits for. It is an
-// error if that will not change by itself, and there was time to see it.
+// groupEnded reports whether a group has stopped everywhere, and otherwise what it is waiting for.
+// It returns an error if the group is stuck and its status has had time to settle.
 func groupEnded(groups []api.GroupStatus, name string, settled bool) (waitsFor string, done bool, err error) {
 	i := slices.IndexFunc(groups, func(g api.GroupStatus) bool { return g.Name == name })
 	if i < 0 || groups[i].State == api.GroupOff {
@@ -176,7 +177,7 @@ func groupEnded(groups []api.GroupStatus, name string, settled bool) (waitsFor s
 	g := &groups[i]
 	why := cmp.Or(g.Problem, g.Plan, string(g.State))
 	if g.Stuck && settled {
-		return "", false, fmt.Errorf("group %s may still run: %s", name, why)
+		return "", false, fmt.Errorf("group %s may still be running: %s", name, why)
 	}
 	return fmt.Sprintf("group %s: %s", name, why), false, nil
 }
@@ -186,10 +187,10 @@ func newGroupMove(o *options) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "move NAME",
 		Short: "Move a group to another node",
-		Long: `Stop a failover group on its node, and start it on another one: the node that you name, or the best
-one. The group stays there, unless it prefers another node and its failback is automatic.
+		Long: `Stop a failover group and start it on the given node, or by default on the best one. The group stays
+there unless it prefers another node and has automatic failback.
 
-Exit code: 0 if the group runs on the other node, 1 otherwise.`,
+Exit code: 0 if the group is running on the other node, 1 otherwise.`,
 		Example:           "  holdfast group move web --to b",
 		Args:              cobra.ExactArgs(1),
 		ValidArgsFunction: o.complete(groupNames),
@@ -200,7 +201,8 @@ Exit code: 0 if the group runs on the other node, 1 otherwise.`,
 	return cmd
 }
 
-// moveGroup moves a group to a node, or to the best one if none is named, and waits until it runs.
+// moveGroup moves a group to the given node, or to the best node if to is empty, and waits until it
+// is running.
 func (o *options) moveGroup(cmd *cobra.Command, name, to string) error {
 	if _, err := ask(cmd, o, func(ctx context.Context, c *api.Client) (cluster.Result, error) {
 		s, err := o.state(ctx, c)
@@ -218,7 +220,7 @@ func (o *options) moveGroup(cmd *cobra.Command, name, to string) error {
 		}
 		n := s.NodeNamed(to)
 		if n == nil || !s.MayRun(g, n.Number) {
-			return cluster.Result{}, fmt.Errorf("group %s may not run on a node %q", name, to)
+			return cluster.Result{}, fmt.Errorf("group %s may not run on node %q", name, to)
 		}
 		if g.Holder == n.Number {
 			return cluster.Result{}, nil
@@ -230,31 +232,31 @@ func (o *options) moveGroup(cmd *cobra.Command, name, to string) error {
 		if err != nil {
 			return cluster.Result{}, err
 		}
-		return c.Do(ctx, cluster.Command{EndGroup: &cluster.EndGroup{Name: name, Next: n.Number, Why: "it moves to node " + to}})
+		return c.Do(ctx, cluster.Command{EndGroup: &cluster.EndGroup{Name: name, Next: n.Number, Why: "it is moving to node " + to}})
 	}); err != nil {
 		return err
 	}
 	return o.awaitGroup(cmd, name, to, "has moved and")
 }
 
-// checkTarget refuses a move that would only stop a group, and start it again where it was.
+// checkTarget refuses a move that would only stop the group and restart it on the same node.
 func checkTarget(s *api.Status, g *cluster.FailoverGroup, to *cluster.Node) error {
 	if slices.ContainsFunc(g.Behind, func(b cluster.CopyBehind) bool { return b.Node == to.Number }) {
-		return fmt.Errorf("the data on node %s lacks what was written last, so group %s stays where it is: see `holdfast group show %[2]s`", to.Name, g.Spec.Name)
+		return fmt.Errorf("the data on node %s is missing the latest writes, so group %s stays where it is: see `holdfast group show %[2]s`", to.Name, g.Spec.Name)
 	}
 	if slices.ContainsFunc(s.Nodes, func(n api.NodeStatus) bool { return n.Name == to.Name && n.State == api.NodeSilent }) {
-		return fmt.Errorf("node %s does not answer, so group %s stays where it is: see `holdfast status`", to.Name, g.Spec.Name)
+		return fmt.Errorf("node %s is not responding, so group %s stays where it is: see `holdfast status`", to.Name, g.Spec.Name)
 	}
 	return nil
 }
 
-// isGroup reports whether a name is that of a failover group.
+// isGroup reports whether name is a failover group.
 func (o *options) isGroup(cmd *cobra.Command, name string) (bool, error) {
 	s, err := ask(cmd, o, o.state)
 	return err == nil && s.FailoverGroup(name) != nil, err
 }
 
-// bestNode is the best node for a group but the one that has it.
+// bestNode returns the best node for a group other than its current node.
 func (o *options) bestNode(ctx context.Context, c *api.Client, name string) (string, error) {
 	s, err := o.status(ctx, c)
 	if err != nil {
@@ -267,22 +269,22 @@ func (o *options) bestNode(ctx context.Context, c *api.Client, name string) (str
 			}
 		}
 	}
-	return "", fmt.Errorf("no other node is able to run group %s now: `holdfast group plan %s --without NODE` says why", name, name)
+	return "", fmt.Errorf("no other node is able to run group %s now: `holdfast group plan %s --without NODE` explains why", name, name)
 }
 
 func newGroupRetry(o *options) *cobra.Command {
 	return &cobra.Command{
 		Use:   "retry NAME",
-		Short: "Try failed nodes again now",
-		Long: `If a failover group fails on a node, that node is not tried again for ten minutes. This command lets
-all nodes of the group try again at once.
+		Short: "Retry failed nodes immediately",
+		Long: `A node on which a failover group has failed is not tried again for ten minutes. This command makes
+all of the group's nodes eligible again immediately.
 
 Exit code: 0 if the failures were cleared, 1 otherwise.`,
 		Example:           "  holdfast group retry web",
 		Args:              cobra.ExactArgs(1),
 		ValidArgsFunction: o.complete(groupNames),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			if _, err := o.do(cmd, cluster.Command{ForgiveGroup: &cluster.ForgiveGroup{Name: args[0]}}); err != nil {
+			if _, err := o.do(cmd, cluster.Command{ClearGroupFailures: &cluster.ClearGroupFailures{Name: args[0]}}); err != nil {
 				return err
 			}
 			return o.doneGroup(args[0], "may run on all its nodes again")
@@ -294,12 +296,12 @@ func newGroupConfirm(o *options) *cobra.Command {
 	var off string
 	cmd := &cobra.Command{
 		Use:   "confirm-stopped NAME --off NODE",
-		Short: "Confirm that the machine that had a group is off",
-		Long: `Confirm that a machine is off, or was reset, so that its failover group can start on another node.
-You need this only if the machine has no watchdog and no fencing device.
+		Short: "Confirm that the machine that ran a group is off",
+		Long: `Confirm that a machine is off or was reset, so that its failover group can start on another node.
+This is needed only if the machine has neither a watchdog nor a fencing device.
 
-GO AND LOOK FIRST. If the machine is still running and only cut off from the network, two machines
-use the same storage, and its data is damaged. The command is refused if the node answers.
+Check the machine first. If it is still running and only disconnected, two machines will use the
+same storage and corrupt its data. The command is refused if the node responds.
 
 Exit code: 0 if the group can start elsewhere, 2 if the group was not on that node, 1 otherwise.`,
 		Example:           "  holdfast group confirm-stopped web --off a",
@@ -311,7 +313,7 @@ Exit code: 0 if the group can start elsewhere, 2 if the group was not on that no
 					return cluster.Command{}, fmt.Errorf("no node has group %s: there is nothing to confirm", args[0])
 				}
 				if holder := s.NodeName(g.Holder); off != holder {
-					return cluster.Command{}, usagef("node %s has group %s: if its machine is certainly off, add --off %s", holder, args[0], holder)
+					return cluster.Command{}, usagef("node %s has group %s: if you are sure that its machine is off, add --off %s", holder, args[0], holder)
 				}
 				return cluster.Command{GroupEnded: &cluster.GroupEnded{Name: args[0], Epoch: g.Epoch, How: cluster.EndingConfirmed}}, nil
 			}); err != nil {
@@ -320,7 +322,7 @@ Exit code: 0 if the group can start elsewhere, 2 if the group was not on that no
 			return o.doneGroup(args[0], "may start on another node")
 		},
 	}
-	cmd.Flags().StringVar(&off, "off", "", "`node` whose machine is certainly off")
+	cmd.Flags().StringVar(&off, "off", "", "`node` whose machine you know to be off")
 	return cmd
 }
 
@@ -330,7 +332,8 @@ func newGroupDelete(o *options) *cobra.Command {
 		Use:     "delete NAME",
 		Aliases: []string{"rm", "remove"},
 		Short:   "Stop and delete a group",
-		Long: `Stop a failover group, wait until it runs on no node, and delete it. The data on its storage stays.
+		Long: `Stop a failover group, wait until it is not running on any node, and delete it. The data on its
+storage is kept.
 
 Exit code: 0 if the group was deleted, 1 otherwise.`,
 		Example:           "  holdfast group delete web",
@@ -341,12 +344,12 @@ Exit code: 0 if the group was deleted, 1 otherwise.`,
 				return err
 			}
 			if noWait {
-				return o.doneGroup(args[0], "stops, and is gone then")
+				return o.doneGroup(args[0], "is stopping, and will then be deleted")
 			}
 			if err := o.awaitGroupEnd(cmd, args[0]); err != nil {
 				return err
 			}
-			return o.doneGroup(args[0], "has stopped, and is gone")
+			return o.doneGroup(args[0], "was stopped and deleted")
 		},
 	}
 	cmd.Flags().BoolVar(&noWait, "no-wait", false, "return without waiting until the group is deleted")

@@ -14,11 +14,11 @@ func TestGroupEnded(t *testing.T) {
 		done    bool
 		fails   bool
 	}{
-		{"deleted", []api.GroupStatus{{Name: "db", State: api.GroupRuns}}, true, true, false},
+		{"deleted", []api.GroupStatus{{Name: "db", State: api.GroupRunning}}, true, true, false},
 		{"stopped", []api.GroupStatus{{Name: "web", State: api.GroupOff}}, true, true, false},
-		{"still runs", []api.GroupStatus{{Name: "web", State: api.GroupRuns}}, true, false, false},
-		{"stops", []api.GroupStatus{{Name: "web", State: api.GroupStops}}, true, false, false},
-		{"nobody knows yet", []api.GroupStatus{{Name: "web", State: api.GroupsUnknown}}, true, false, false},
+		{"still runs", []api.GroupStatus{{Name: "web", State: api.GroupRunning}}, true, false, false},
+		{"stops", []api.GroupStatus{{Name: "web", State: api.GroupStopping}}, true, false, false},
+		{"nobody knows yet", []api.GroupStatus{{Name: "web", State: api.GroupUnknown}}, true, false, false},
 		{"seems stuck at first", []api.GroupStatus{{Name: "web", State: api.GroupSilent, Stuck: true}}, false, false, false},
 		{"its node is lost", []api.GroupStatus{{Name: "web", State: api.GroupSilent, Stuck: true}}, true, false, true},
 	} {

@@ -12,7 +12,7 @@ import (
 	"holdfast/internal/cluster/config"
 )
 
-// groupFlags are what can be said of a failover group.
+// groupFlags are the flags that configure a failover group.
 type groupFlags struct {
 	resources     []config.GroupResource
 	nodes, prefer []string
@@ -23,7 +23,8 @@ type groupFlags struct {
 	failbackAfter time.Duration
 }
 
-// resourceFlag appends a resource to the others, so that their order is that of the command line.
+// resourceFlag appends a resource to a shared list, so that resources keep their command-line
+// order.
 type resourceFlag struct {
 	to    *[]config.GroupResource
 	kind  string
@@ -47,17 +48,17 @@ func (f *groupFlags) register(o *options, cmd *cobra.Command) {
 	resource := func(name, usage string, parse func(text string) (config.GroupResource, error)) {
 		flags.Var(resourceFlag{&f.resources, "string", parse}, name, usage)
 	}
-	resource("drbd", "DRBD `resource`; it is primary on the node that has the group", func(text string) (config.GroupResource, error) {
+	resource("drbd", "DRBD `resource`; it is primary on the group's node", func(text string) (config.GroupResource, error) {
 		return config.GroupResource{DRBD: text}, nil
 	})
-	resource("reservation", "SCSI `disk` that is to refuse the writes of other machines; put it first", func(text string) (config.GroupResource, error) {
+	resource("reservation", "SCSI `disk` to reserve against writes from other machines; list it first", func(text string) (config.GroupResource, error) {
 		return config.GroupResource{Reservation: text}, nil
 	})
 	resource("lvm", "LVM `volume group`, used by one machine at a time (LVM system ID)", func(text string) (config.GroupResource, error) {
 		return config.GroupResource{LVM: text}, nil
 	})
-	resource("mount", "file system to mount, as `'DEVICE FOLDER [TYPE [OPTIONS]]'`, like in /etc/fstab", parseMount)
-	resource("volumes", "new `folder` on the group's file system, for the volumes that are created with --group", func(text string) (config.GroupResource, error) {
+	resource("mount", "file system to mount, as `'DEVICE DIR [TYPE [OPTIONS]]'`, like in /etc/fstab", parseMount)
+	resource("volumes", "new `directory` on the group's file system for volumes created with --group", func(text string) (config.GroupResource, error) {
 		return config.GroupResource{Volumes: text}, nil
 	})
 	resource("systemd", "systemd `unit`, such as nginx.service", func(text string) (config.GroupResource, error) {
@@ -66,19 +67,19 @@ func (f *groupFlags) register(o *options, cmd *cobra.Command) {
 	resource("address", "address that moves with the group, as `IP/LENGTH`", func(text string) (config.GroupResource, error) {
 		p, err := netip.ParsePrefix(text)
 		if err != nil {
-			return config.GroupResource{}, usagef("%s: write the address with the length of its network's prefix, such as 10.0.0.60/24", text)
+			return config.GroupResource{}, usagef("%s: specify the address with its prefix length, such as 10.0.0.60/24", text)
 		}
 		return config.GroupResource{Address: config.Prefix(p)}, nil
 	})
 	agent := func(text string) (config.GroupResource, error) {
 		fields := strings.Fields(text)
 		if len(fields) == 0 {
-			return config.GroupResource{}, usagef("name an agent, such as heartbeat:apache")
+			return config.GroupResource{}, usagef("specify an agent, such as heartbeat:apache")
 		}
 		return config.GroupResource{OCF: fields[0], With: fields[1:]}, nil
 	}
 	resource("ocf", "OCF resource agent and its parameters, as `'PROVIDER:AGENT [NAME=VALUE...]'`", agent)
-	resource("promotable", "the same for an agent that runs on all nodes of the group, and is promoted on the one that has it: `'PROVIDER:AGENT [NAME=VALUE...]'`", func(text string) (config.GroupResource, error) {
+	resource("promotable", "OCF agent that runs on all of the group's nodes and is promoted on the active one, as `'PROVIDER:AGENT [NAME=VALUE...]'`", func(text string) (config.GroupResource, error) {
 		r, err := agent(text)
 		r.Promotable = true
 		return r, err
@@ -86,13 +87,13 @@ func (f *groupFlags) register(o *options, cmd *cobra.Command) {
 	resource("exec", "`program` that takes start, stop or status as its argument; status must exit with 0 while it runs", func(text string) (config.GroupResource, error) {
 		return config.GroupResource{Exec: config.ExecResource{Start: text + " start", Stop: text + " stop", Check: text + " status"}}, nil
 	})
-	flags.StringArrayVar(&f.monitors, "monitor", nil, "what else must work, as `'[always] [every=TIME] [timeout=TIME] KIND WHAT'`: write FILE, process NAME or PIDFILE, port [HOST:]PORT, nfs HOST[:PORT][:/EXPORT], or command COMMAND. With always, it runs on all nodes, and the group starts only where it succeeds. Can be repeated; replaces all monitors; '' for none")
+	flags.StringArrayVar(&f.monitors, "monitor", nil, "additional health check, as `'[always] [every=TIME] [timeout=TIME] KIND WHAT'`: write FILE, process NAME or PIDFILE, port [HOST:]PORT, nfs HOST[:PORT][:/EXPORT], or command COMMAND. With always, it runs on all nodes, and the group starts only where it succeeds. Can be repeated; replaces all monitors; '' for none")
 	flags.StringSliceVar(&f.nodes, "nodes", nil, "`nodes` that may run the group (default: all data nodes)")
 	flags.StringSliceVar(&f.prefer, "prefer", nil, "`nodes` that should run the group, best first")
 	flags.StringVar(&f.failback, "failback", config.FailbackManual, "failback `policy`: with auto, the group returns to a preferred node automatically; with manual, it does not")
-	spanVar(flags, &f.failbackAfter, "failback-after", 5*time.Minute, time.Second, 30*24*time.Hour, "how long the preferred node must be ready before the group returns")
-	flags.StringVar(&f.storage, "storage", config.StorageExclusive, "`kind` of storage: exclusive, if two machines at a time would damage it; shared, if it is made for several machines, such as a NAS")
-	flags.BoolVar(&f.mayRunTwice, "may-run-twice", false, "start the group elsewhere when its node is silent, even if it may still run there; two machines can then damage the data")
+	durationVar(flags, &f.failbackAfter, "failback-after", 5*time.Minute, time.Second, 30*24*time.Hour, "how long the preferred node must be ready before the group returns")
+	flags.StringVar(&f.storage, "storage", config.StorageExclusive, "`kind` of storage: exclusive if use by two machines at a time would damage it; shared if it supports several machines, such as a NAS")
+	flags.BoolVar(&f.mayRunTwice, "may-run-twice", false, "start the group elsewhere when its node stops responding, even if it may still be running there; two machines can then damage the data")
 	o.completeFlag(cmd, "nodes", dataNodeNames)
 	o.completeFlag(cmd, "prefer", dataNodeNames)
 }
@@ -100,13 +101,13 @@ func (f *groupFlags) register(o *options, cmd *cobra.Command) {
 func parseMount(text string) (config.GroupResource, error) {
 	fields := strings.Fields(text)
 	if len(fields) < 2 || len(fields) > 4 {
-		return config.GroupResource{}, usagef("%s: write DEVICE FOLDER, and if need be TYPE and OPTIONS, such as '/dev/sdb1 /srv/web ext4 noatime'", text)
+		return config.GroupResource{}, usagef("%s: expected DEVICE DIR and optionally TYPE and OPTIONS, such as '/dev/sdb1 /srv/web ext4 noatime'", text)
 	}
 	fields = append(fields, "", "")
 	return config.GroupResource{Mount: config.MountResource{Device: fields[0], At: fields[1], Type: fields[2], Options: fields[3]}}, nil
 }
 
-// apply changes spec by the flags that were given, and checks it.
+// apply updates spec from the given flags and validates it.
 func (f *groupFlags) apply(cmd *cobra.Command, spec *config.GroupSpec) error {
 	cmd.Flags().Visit(func(flag *pflag.Flag) {
 		switch flag.Name {

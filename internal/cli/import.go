@@ -20,8 +20,8 @@ import (
 	"holdfast/internal/cluster/config"
 )
 
-// importSources are the kinds of files that import reads, as --from names them. The first one is
-// for files whose name tells nothing.
+// importSources are the file formats that import reads, by their --from names. The first is the
+// default for unrecognized files.
 var importSources = []struct {
 	name   string
 	source migrate.Source
@@ -33,28 +33,28 @@ var importSources = []struct {
 	{"drbd-reactor", reactor.Source{}},
 }
 
-// sourceOf returns the source for a file with a text; from is what the flag says.
+// sourceOf returns the source for a file with the given content. from is the value of --from.
 func sourceOf(file string, text []byte, from string) (migrate.Source, error) {
 	var names []string
 	for _, s := range importSources {
-		if s.name == from || from == "" && s.source.Knows(file) {
+		if s.name == from || from == "" && s.source.Recognizes(file) {
 			return s.source, nil
 		}
 		names = append(names, s.name)
 	}
 	if from != "" {
-		return nil, usagef("--from: %q is not known; known are %s", from, strings.Join(names, ", "))
+		return nil, usagef("--from: unknown format %q; valid formats are %s", from, strings.Join(names, ", "))
 	}
-	if reactor.Wrote(text) {
+	if reactor.Detect(text) {
 		return reactor.Source{}, nil
 	}
-	if pacemaker.Wrote(text) {
+	if pacemaker.Detect(text) {
 		return pacemaker.Source{}, nil
 	}
 	return importSources[0].source, nil
 }
 
-// kernelExports returns the files that the kernel's server reads; etc is /etc.
+// kernelExports returns the files that the kernel's NFS server reads. etc is the path of /etc.
 func kernelExports(etc string) ([]string, error) {
 	files, err := filepath.Glob(filepath.Join(etc, "exports.d", "*.exports"))
 	if err != nil {
@@ -66,7 +66,7 @@ func kernelExports(etc string) ([]string, error) {
 		files = append([]string{first}, files...)
 	}
 	if len(files) == 0 {
-		return nil, usagef("there is no %s here: name the files to read, such as /etc/ganesha/ganesha.conf", first)
+		return nil, usagef("%s not found: specify the files to read, such as /etc/ganesha/ganesha.conf", first)
 	}
 	return files, nil
 }
@@ -82,20 +82,18 @@ func newImport(o *options) *cobra.Command {
 nothing, moves no data, and needs no node.
 
 It can read:
-  - the kernel's NFS server: /etc/exports and /etc/exports.d, or the files that you name
-  - NFS-Ganesha: its ganesha.conf
-  - Heartbeat: its haresources, with the ha.cf beside it
+  - the kernel's NFS server: /etc/exports and /etc/exports.d, or the files that you specify
+  - NFS-Ganesha: ganesha.conf
+  - Heartbeat: haresources, with the ha.cf next to it
   - Pacemaker: the output of cibadmin --query, pcs cluster cib, pcs config or crm configure show
   - drbd-reactor: the files in /etc/drbd-reactor.d
 
-All exports go into one volume. Resources of a cluster manager that always run together become a
-failover group. Comments in the file say where each line is from, and which settings were left out
-because Holdfast does not need them. A line with "!" marks what could not be converted, and says
-what to do instead.
+All exports go into one volume. Resources that always run together become a failover group. Comments
+show the origin of each line and the settings that Holdfast does not need. Lines with "!" mark
+anything that could not be converted, and say what to do instead.
 
-Where a group runs the kernel's NFS server, a comment offers Holdfast's own in its place, and
---own-server takes that offer. Name /etc/exports, too: what it exports of the group's file system
-goes into the offer.
+If a group runs the kernel's NFS server, a comment suggests Holdfast's server as a replacement, and
+--own-server applies it. Pass /etc/exports as well to include the exports on the group's file system.
 
 Exit code: 0 if everything was converted, 3 if there are lines with "!", 2 if a file cannot be read
 or the command line is wrong.`,
@@ -137,21 +135,21 @@ or the command line is wrong.`,
 			if err != nil || asks == 0 {
 				return err
 			}
-			where := "look for \"!\" in what was printed"
+			where := "look for \"!\" in the output"
 			if o.json() {
-				where = "see them without -o json"
+				where = "run without -o json to see them"
 			}
-			return withCode(ExitAttention, fmt.Errorf("%s for a decision: %s", count(asks, "line asks", "lines ask"), where))
+			return withCode(ExitAttention, fmt.Errorf("%s a decision: %s", count(asks, "line needs", "lines need"), where))
 		},
 	}
 	cmd.Flags().StringVar(&volume, "volume", "main", "`name` of the volume")
-	cmd.Flags().StringSliceVar(&addresses, "address", nil, "address that clients will mount, as `IP/LENGTH`, such as 10.0.0.50/24; can be repeated. Without it, the file says where to add the address")
-	cmd.Flags().BoolVar(&ownServer, "own-server", false, "in groups, put Holdfast's own server in the place of the kernel's, on the same storage")
+	cmd.Flags().StringSliceVar(&addresses, "address", nil, "address that clients will mount, as `IP/LENGTH`, such as 10.0.0.50/24; can be repeated. If omitted, the file shows where to add the address")
+	cmd.Flags().BoolVar(&ownServer, "own-server", false, "in groups, replace the kernel's NFS server with Holdfast's, on the same storage")
 	cmd.Flags().StringVar(&from, "from", "", "`kind` of the files, if it cannot be recognized: exports, ganesha, heartbeat, pacemaker or drbd-reactor")
 	return cmd
 }
 
-// readSetup reads files of another server.
+// readSetup reads the configuration files of another server.
 func (o *options) readSetup(files []string, from string) (*migrate.Setup, error) {
 	all := new(migrate.Setup)
 	for _, file := range files {

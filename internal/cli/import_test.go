@@ -10,15 +10,15 @@ import (
 
 func TestImport(t *testing.T) {
 	s := newSession(newFake(t))
-	const folder = "migrate/testdata/"
-	s.run(ExitOK, "import", folder+"office.exports", folder+"office.conf", "--volume", "office", "--address", "10.0.0.50/24,fd00::50/64")
-	s.run(ExitOK, "import", folder+"nothing.exports", "-o", "json")
-	s.run(ExitAttention, "import", folder+"order.conf", "-o", "json")
-	s.run(ExitUsage, "import", folder+"none.exports")
-	s.run(ExitUsage, "import", folder+"office.exports", "--from", "samba")
-	s.run(ExitUsage, "import", folder+"office.exports", "--address", "10.0.0.50")
-	s.run(ExitUsage, "import", folder+"office.exports", "--address", "10.0.0.255/24")
-	s.run(ExitUsage, "import", folder+"office.exports", "--volume", "a b")
+	const dir = "migrate/testdata/"
+	s.run(ExitOK, "import", dir+"office.exports", dir+"office.conf", "--volume", "office", "--address", "10.0.0.50/24,fd00::50/64")
+	s.run(ExitOK, "import", dir+"nothing.exports", "-o", "json")
+	s.run(ExitAttention, "import", dir+"order.conf", "-o", "json")
+	s.run(ExitUsage, "import", dir+"none.exports")
+	s.run(ExitUsage, "import", dir+"office.exports", "--from", "samba")
+	s.run(ExitUsage, "import", dir+"office.exports", "--address", "10.0.0.50")
+	s.run(ExitUsage, "import", dir+"office.exports", "--address", "10.0.0.255/24")
+	s.run(ExitUsage, "import", dir+"office.exports", "--volume", "a b")
 	s.in = "/srv/home 10.0.0.0/24(rw)\n"
 	s.run(ExitOK, "import", "-")
 	s.in = "/srv/home 10.0.0.0/24 (rw)\n"
@@ -34,7 +34,7 @@ func TestImport(t *testing.T) {
 	golden(t, "import.txt", s.text.String())
 }
 
-// TestImportApply applies what is made of all files that the sources are tried with.
+// TestImportApply applies the result of importing each of the sources' test files.
 func TestImportApply(t *testing.T) {
 	files, err := filepath.Glob("migrate/testdata/*.*")
 	if err != nil {
@@ -64,7 +64,7 @@ func TestImportApply(t *testing.T) {
 func TestKernelExports(t *testing.T) {
 	etc := t.TempDir()
 	if files, err := kernelExports(etc); err == nil {
-		t.Errorf("%q in an empty folder", files)
+		t.Errorf("%q in an empty directory", files)
 	}
 	if err := os.Mkdir(filepath.Join(etc, "exports.d"), 0o755); err != nil {
 		t.Fatal(err)

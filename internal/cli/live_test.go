@@ -14,7 +14,7 @@ import (
 	"holdfast/internal/network/link/linktest"
 )
 
-// freePort returns a loopback address and port that no other test takes.
+// freePort returns a loopback address and port that no other test uses.
 func freePort(t *testing.T) string {
 	t.Helper()
 	ln, err := net.Listen("tcp", linktest.Loopback())
@@ -25,8 +25,8 @@ func freePort(t *testing.T) string {
 	return ln.Addr().String()
 }
 
-// TestLive types what makes a cluster of two data nodes and a witness, rehearses a failover in it,
-// and takes it through what operators do, with the nodes as they are.
+// TestLive uses real nodes to create a cluster of two data nodes and a witness, rehearse a
+// failover, and run common operator commands.
 func TestLive(t *testing.T) {
 	if testing.Short() {
 		t.Skip("starts three nodes and writes for seconds: not with -short")
@@ -63,7 +63,7 @@ func TestLive(t *testing.T) {
 		}
 		return out
 	}
-	// await runs a command until it ends with 0.
+	// await repeats a command until it exits with 0.
 	await := func(args ...string) {
 		t.Helper()
 		for deadline := time.Now().Add(30 * time.Second); ; {
@@ -89,12 +89,12 @@ func TestLive(t *testing.T) {
 		at := freePort(t)
 		must("join", token.Address, "--token", token.Token, "--data", data(n.name), "--name", n.name, "--peer", at)
 		serve(n.name, at)
-		await("node", "list", "--data", data(n.name)) // its status is not all well as long as two nodes vote
+		await("node", "list", "--data", data(n.name)) // status does not report OK while there are only two voters
 	}
 	must("volume", "create", "main", "--data", data("b"), "--listen", freePort(t), "--export", "/data", "--client", "127.0.0.1:rw,no_root_squash,insecure", "--reserve", "1MiB")
 	await("status", "--data", data("w"))
 
-	var drill rehearsal
+	var drill drillOutput
 	if err := json.Unmarshal([]byte(must("drill", "main", "--back", "--calm", "300ms", "--data", data("b"), "-o", "json")), &drill); err != nil {
 		t.Fatal(err)
 	}
@@ -141,5 +141,5 @@ func TestLive(t *testing.T) {
 	must("volume", "delete", "main", "--yes=main", "--data", data("a"))
 }
 
-// firstOf returns what a command printed, however it ended.
+// firstOf returns a command's output, regardless of its exit code.
 func firstOf(_ int, out, _ string) string { return out }

@@ -12,8 +12,8 @@ func newMaintenance(o *options) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "maintenance",
 		Short: "Stop volumes from moving back while you work",
-		Long: `During maintenance, volumes do not return to their preferred nodes automatically. They still move if
-the node that serves them fails, or if you move them. The same goes for failover groups.
+		Long: `During maintenance, volumes and failover groups do not return to their preferred nodes automatically.
+They still move if their node fails or if you move them.
 
 Exit code: 2 without a subcommand.`,
 		Example: "  holdfast maintenance on --for 2h --why 'new switches'\n  holdfast maintenance off",
@@ -27,8 +27,8 @@ func newMaintenanceOn(o *options) *cobra.Command {
 	var why string
 	cmd := &cobra.Command{
 		Use:   "on",
-		Short: "Begin maintenance",
-		Long: `Begin maintenance, or change when it ends. It ends after the time of --for, or with ` + "`holdfast maintenance off`" + `.
+		Short: "Start maintenance",
+		Long: `Start maintenance, or change when it ends. It ends after the --for duration, or with ` + "`holdfast maintenance off`" + `.
 
 Exit code: 0 if the cluster is in maintenance, 1 otherwise.`,
 		Example: "  holdfast maintenance on --for 2h --why 'new switches'",
@@ -43,7 +43,7 @@ Exit code: 0 if the cluster is in maintenance, 1 otherwise.`,
 				return err
 			}
 			return o.print(res, func() error {
-				until := "somebody turns it off: holdfast maintenance off"
+				until := "you turn it off: holdfast maintenance off"
 				if long > 0 {
 					until = timeText(set.Until)
 				}
@@ -52,7 +52,7 @@ Exit code: 0 if the cluster is in maintenance, 1 otherwise.`,
 			})
 		},
 	}
-	spanVar(cmd.Flags(), &long, "for", 0, 0, longest, "how long maintenance lasts, such as 2h (default: until you end it)")
+	durationVar(cmd.Flags(), &long, "for", 0, 0, longest, "how long maintenance lasts, such as 2h (default: until you end it)")
 	cmd.Flags().StringVar(&why, "why", "", "reason, as `text` for `holdfast status`")
 	return cmd
 }

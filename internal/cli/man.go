@@ -6,8 +6,8 @@ import (
 	"github.com/spf13/cobra"
 )
 
-// Command returns the tree of commands as Main runs it, for programs that describe it: manual pages
-// and shell completions are made from it.
+// Command returns the command tree that Main runs, for generating manual pages and shell
+// completions.
 func Command(version string) *cobra.Command {
 	return newRoot(&options{release: version, out: io.Discard, errOut: io.Discard})
 }

@@ -10,7 +10,7 @@ import (
 	"holdfast/internal/admin/api"
 )
 
-// nagiosTimeout is shorter than the ten seconds after which Nagios and its kin give a check up.
+// nagiosTimeout is shorter than the ten-second check timeout of Nagios and compatible systems.
 const nagiosTimeout = 8 * time.Second
 
 // The exit codes of the Monitoring Plugins Development Guidelines.
@@ -20,7 +20,7 @@ const (
 	nagiosUnknown  = 3
 )
 
-// nagiosState is the exit code and the word for a verdict.
+// nagiosState returns the exit code and status word for a verdict.
 func nagiosState(severity api.Severity) (code int, word string) {
 	switch severity {
 	case api.SeverityOK:
@@ -33,8 +33,8 @@ func nagiosState(severity api.Severity) (code int, word string) {
 	return nagiosWarning, "WARNING"
 }
 
-// checkNagios prints the status in one line, and the alerts below it. It never takes long, whatever
-// the node does.
+// checkNagios prints a one-line status followed by the alerts. It returns within nagiosTimeout,
+// even if the node hangs.
 func checkNagios(ctx context.Context, o *options) error {
 	ctx, cancel := context.WithTimeout(ctx, nagiosTimeout)
 	defer cancel()
@@ -45,7 +45,7 @@ func checkNagios(ctx context.Context, o *options) error {
 		s, err = o.status(ctx, c)
 	}
 	if errors.Is(ctx.Err(), context.DeadlineExceeded) {
-		err = fmt.Errorf("the node gave no answer within %v", nagiosTimeout)
+		err = fmt.Errorf("the node did not respond within %v", nagiosTimeout)
 	}
 	if err != nil {
 		fmt.Fprintln(o.out, "HOLDFAST UNKNOWN -", strings.ReplaceAll(err.Error(), "\n", " "))

@@ -18,15 +18,14 @@ func newNode(o *options) *cobra.Command {
 		Use:     "node",
 		Aliases: []string{"nodes"},
 		Short:   "Add, remove and replace nodes",
-		Long: `Nodes are the machines of the cluster. Data nodes keep copies of volumes. A witness keeps no data,
-but has a vote: if two data nodes lose the connection to each other, it decides which of them
-continues.
+		Long: `Nodes are the machines of the cluster. Data nodes hold copies of volumes. A witness holds no data but
+has a vote: if two data nodes lose contact with each other, it decides which one continues.
 
 Exit code: 2 without a subcommand.`,
 		Example: `  holdfast node list
-  holdfast node add                  # prints what to run on the new machine
+  holdfast node add                  # prints the command for the new machine
   holdfast node add --role witness
-  holdfast node replace c            # its disk is lost
+  holdfast node replace c            # after losing its disk
   holdfast node remove c`,
 	}
 	cmd.AddCommand(newNodeList(o), newNodeAdd(o), newNodeRemove(o), newNodeReplace(o), newNodeFence(o), newNodeConfirmOff(o))
@@ -38,10 +37,10 @@ func newNodeList(o *options) *cobra.Command {
 		Use:     "list",
 		Aliases: []string{"ls"},
 		Short:   "List the nodes",
-		Long: `List the nodes: whether they answer, which volumes they keep and lead, and when their certificates
+		Long: `List the nodes: whether they respond, which volumes they hold and lead, and when their certificates
 expire. Nodes renew their certificates automatically.
 
-Exit code: 0 if the node answered, 1 otherwise.`,
+Exit code: 0 if the node responded, 1 otherwise.`,
 		Example: "  holdfast node list\n  holdfast node list -o json | jq -r '.[].name'",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -78,17 +77,17 @@ func newNodeAdd(o *options) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "add",
 		Short: "Print the command that adds a new machine",
-		Long: `Create a token for one new machine, and print the command to run there. When the machine has joined,
-it gets copies of the volumes that need more.
+		Long: `Create a token for one new machine, and print the command to run there. After joining, the machine
+gets copies of the volumes that need more.
 
-A token for a witness is refused if a witness would not help: with one data node, or with three data
-nodes and no volume with two copies.
+A witness token is refused if a witness would not help: with one data node, or with three data nodes
+and no volume with two copies.
 
 Exit code: 0 if the token was created, 1 otherwise.`,
 		Example: "  holdfast node add\n  holdfast node add --role witness --lifetime 24h",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return makeToken(cmd, o, api.TokenRequest{Role: flags.role, Lifetime: flags.lifetime}, "")
+			return createToken(cmd, o, api.TokenRequest{Role: flags.role, Lifetime: flags.lifetime}, "")
 		},
 	}
 	flags.register(cmd)
@@ -102,15 +101,14 @@ func newNodeReplace(o *options) *cobra.Command {
 		Use:   "replace NAME",
 		Short: "Print the command that replaces a lost node",
 		Long: `Create a token for a machine that replaces a lost node, and print the command to run there. The new
-node gets the copies that the old one had, and the old one is removed. You can use the same machine
-again, with an empty data folder and the same name.
+node gets the old node's copies, and the old node is removed. You can reuse the machine and its name
+with an empty data directory.
 
-If the old node still answers, the command is refused. Use ` + "`holdfast node remove`" + ` then, which first
-moves its copies to other nodes. --force replaces it anyway; data that only this node has may be
-lost.
+The command is refused if the old node still responds; use ` + "`holdfast node remove`" + ` instead, which first
+moves its copies to other nodes. --force replaces it anyway, and may lose data that only it has.
 
-The command is also refused if a volume has no leader without the old node. If its disk is lost for
-good, run ` + "`holdfast recover`" + ` first.
+The command is also refused if a volume has no leader without the old node. If its disk is
+permanently lost, run ` + "`holdfast recover`" + ` first.
 
 Exit code: 0 if the token was created, 1 otherwise.`,
 		Example:           "  holdfast node replace c",
@@ -130,31 +128,31 @@ Exit code: 0 if the token was created, 1 otherwise.`,
 				return err
 			}
 			if status.Group.Leaderless > leaderlessLong {
-				return fmt.Errorf("the cluster has no leader, so that no node can be replaced: start so many that most answer. If most are lost for good, `holdfast recover` on a data node that is left has it go on")
+				return fmt.Errorf("the cluster has no leader, so no node can be replaced: start a majority of the nodes. If most nodes are permanently lost, run `holdfast recover` on a remaining data node")
 			}
 			answers := slices.ContainsFunc(status.Nodes, func(s api.NodeStatus) bool {
 				return s.Name == n.Name && s.State != api.NodeSilent && s.State != api.NodeExpired
 			})
 			switch {
 			case answers && !force:
-				return fmt.Errorf("node %s answers, so it is not gone: to take it out, `holdfast node remove %s` moves what it has first. If its place is to be taken all the same, stop it, or tell this command --force", n.Name, n.Name)
+				return fmt.Errorf("node %s is still responding: to remove it, use `holdfast node remove %s`, which moves its data first. To replace it anyway, stop it or add --force", n.Name, n.Name)
 			case answers:
-				fmt.Fprintf(o.errOut, "holdfast: node %s answers: once a machine has joined with this token, it is removed from the cluster, and its copies are rebuilt from the others; data that only it has is lost\n", n.Name)
+				fmt.Fprintf(o.errOut, "holdfast: node %s is still responding: once a machine joins with this token, the node is removed from the cluster and its copies are rebuilt from the others; data that only it has is lost\n", n.Name)
 			case !force && n.Role == cluster.RoleData:
 				if err := o.mayReplace(cmd, n.Name); err != nil {
 					return err
 				}
 			}
-			return makeToken(cmd, o, api.TokenRequest{Role: string(n.Role), Lifetime: flags.lifetime, Replaces: n.Name}, joinAt(&status, n.Name))
+			return createToken(cmd, o, api.TokenRequest{Role: string(n.Role), Lifetime: flags.lifetime, Replaces: n.Name}, joinAt(&status, n.Name))
 		},
 	}
 	flags.registerLifetime(cmd)
-	cmd.Flags().BoolVar(&force, "force", false, "replace the node although it answers; data that only it has may be lost")
+	cmd.Flags().BoolVar(&force, "force", false, "replace the node even if it responds; data that only it has may be lost")
 	return cmd
 }
 
-// joinAt returns the address at which a machine can join in the place of a node, if that is the one
-// that is asked here; "" otherwise: the one that is asked will do.
+// joinAt returns another node's address for the replacement to join at, if the queried node is the
+// node being replaced. Otherwise it returns "", which means the queried node.
 func joinAt(s *api.Status, replaced string) string {
 	if s.Node != replaced {
 		return ""
@@ -169,14 +167,15 @@ func joinAt(s *api.Status, replaced string) string {
 	return ""
 }
 
-// leaderlessLong is after how long the cluster's own group is not merely between two leaders.
+// leaderlessLong is how long the cluster's Raft group must be without a leader to rule out a normal
+// election.
 const leaderlessLong = 3 * time.Second
 
-// leaderPolls is for how many looks in a row a volume may be without a leader: another node takes
-// over within a second.
+// leaderPolls is the number of consecutive polls for which a volume may have no leader. Another
+// node takes over within a second.
 const leaderPolls = 25
 
-// mayReplace is an error if a volume needs what only this node may have.
+// mayReplace returns an error if a volume needs data that only this node may have.
 func (o *options) mayReplace(cmd *cobra.Command, node string) error {
 	c, err := o.client()
 	if err != nil {
@@ -196,9 +195,9 @@ func (o *options) mayReplace(cmd *cobra.Command, node string) error {
 			}
 		}
 		if polls++; polls > leaderPolls && len(need) > 0 {
-			return "", false, fmt.Errorf("node %s may alone have the newest data of %s, which would be lost with it: start it, or wait until another copy is in sync. If its disk is lost for good, `holdfast recover` continues with what is left; then replace the node", node, list(need))
+			return "", false, fmt.Errorf("node %s may be the only node with the newest data of %s, which would be lost: start it, or wait until another copy is in sync. If its disk is permanently lost, run `holdfast recover` to continue with the remaining copies, then replace the node", node, list(need))
 		}
-		return "waiting until " + list(need) + " is served without node " + node, len(need) == 0, nil
+		return "waiting for " + list(need) + " to be served without node " + node, len(need) == 0, nil
 	})
 }
 
@@ -212,17 +211,16 @@ func newNodeRemove(o *options) *cobra.Command {
 		Use:     "remove NAME",
 		Aliases: []string{"rm"},
 		Short:   "Remove a node from the cluster",
-		Long: `Remove a node from the cluster. Other nodes take over the volumes that it serves, and get its
-copies. Then its certificate is revoked. Copying the data can take long. You can interrupt the
-command; the removal continues. Run the command on another node, because the removed node cannot
-tell when it is done.
+		Long: `Remove a node from the cluster. Other nodes take over its volumes and copies, and then its
+certificate is revoked. Copying can take a long time; the removal continues if you interrupt the
+command. Run it on another node, because the removed node cannot tell when the removal is done.
 
-If volumes would survive fewer failures without the node, the command is refused. --force removes it
-anyway. If a volume is limited to certain nodes (` + "`holdfast volume set --nodes`" + `), --force also takes
-the node off that list. If it is the only node on the list, add another one first.
+The command is refused if volumes would survive fewer failures without the node, unless you add
+--force. If a volume is limited to certain nodes (` + "`holdfast volume set --nodes`" + `), --force also removes
+the node from that list. If it is the only node on the list, add another one first.
 
 Exit code: 0 if the node was removed, 1 otherwise.`,
-		Example:           "  holdfast node remove c\n  holdfast node remove c --no-wait\n  holdfast node remove c --force   # although there is no other node for its copies",
+		Example:           "  holdfast node remove c\n  holdfast node remove c --no-wait\n  holdfast node remove c --force   # even if no other node can take its copies",
 		Args:              cobra.ExactArgs(1),
 		ValidArgsFunction: o.complete(nodeNames),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -245,14 +243,14 @@ Exit code: 0 if the node was removed, 1 otherwise.`,
 			}
 			if noWait {
 				return o.print(res, func() error {
-					o.sayf("node %s is being removed; `holdfast status` shows how far that is", name)
+					o.sayf("node %s is being removed; `holdfast status` shows the progress", name)
 					return nil
 				})
 			}
 			if status.ID == n.Number {
-				// It is told nothing any more once the others have let it go.
+				// The node gets no more updates once the other nodes have removed it.
 				return o.print(res, func() error {
-					o.sayf("node %s is being removed; as it is the node that answers here, only `holdfast status` on another one can say when that is done", name)
+					o.sayf("node %s is being removed; because it is the node that you are connected to, run `holdfast status` on another node to see when that is done", name)
 					return nil
 				})
 			}
@@ -260,17 +258,17 @@ Exit code: 0 if the node was removed, 1 otherwise.`,
 				return err
 			}
 			return o.print(res, func() error {
-				o.sayf("node %s is removed: on its machine, stop holdfast and delete the data folder", name)
+				o.sayf("node %s is removed: on its machine, stop holdfast and delete the data directory", name)
 				return nil
 			})
 		},
 	}
-	cmd.Flags().BoolVar(&force, "force", false, "remove the node although volumes will survive fewer failures")
+	cmd.Flags().BoolVar(&force, "force", false, "remove the node even if volumes will survive fewer failures")
 	cmd.Flags().BoolVar(&noWait, "no-wait", false, "return without waiting until the node is removed")
 	return cmd
 }
 
-// awaitGone waits until a node is no member any more.
+// awaitGone waits until a node is no longer a member.
 func (o *options) awaitGone(cmd *cobra.Command, number uint64, name string) error {
 	c, err := o.client()
 	if err != nil {
@@ -293,18 +291,18 @@ func (o *options) awaitGone(cmd *cobra.Command, number uint64, name string) erro
 	})
 }
 
-// removalText says what the removal of a node waits for.
+// removalText describes what the removal of a node is waiting for.
 func removalText(state *cluster.State, status *api.Status, number uint64, name string) string {
 	var waits []string
 	for i := range state.Volumes {
 		v := &state.Volumes[i]
-		if !slices.Contains(v.Keepers(), number) {
+		if !slices.Contains(v.ReplicaNodes(), number) {
 			continue
 		}
 		text := "volume " + v.Spec.Name
 		if slices.Contains(v.Members, number) && len(v.Former) == 0 {
-			// The cluster would have begun by now if it could.
-			text += " (no other node may keep it: add one, let others keep it with `holdfast volume set " + v.Spec.Name + " --nodes`, or delete it)"
+			// The cluster would have started moving the replica by now if it could.
+			text += " (no other node may hold it: add a node, allow other nodes with `holdfast volume set " + v.Spec.Name + " --nodes`, or delete it)"
 		}
 		if s := volumeStatus(status, v.Spec.Name); s != nil {
 			for _, r := range s.Replicas {
@@ -317,7 +315,7 @@ func removalText(state *cluster.State, status *api.Status, number uint64, name s
 		waits = append(waits, text)
 	}
 	if len(waits) == 0 {
-		return "node " + name + " keeps no volume any more; waiting until the other nodes have agreed on that"
+		return "node " + name + " no longer holds any volumes; waiting for the other nodes to agree"
 	}
-	return "moving what node " + name + " keeps: " + strings.Join(waits, "; ")
+	return "moving the copies off node " + name + ": " + strings.Join(waits, "; ")
 }

@@ -11,22 +11,21 @@ func newNodeFence(o *options) *cobra.Command {
 	return &cobra.Command{
 		Use:   "fence NAME AGENT [PARAMETER=VALUE...]",
 		Short: "Set the fencing device that turns a node off",
-		Long: `Set the fencing device that can turn a node's machine off. AGENT is a program of the package
-fence-agents, and is followed by its parameters. "none" removes the device.
+		Long: `Set the fencing device that can power off a node's machine. AGENT is a program from the fence-agents
+package, followed by its parameters. "none" removes the device.
 
-The device is used if the node stops answering while it has a failover group whose storage only one
-machine may use. When the machine is off, the group starts on another node. Then the machine is
-turned on again.
+The device is used if the node stops responding while it has a failover group with exclusive storage.
+Once the machine is off, the group starts on another node and the machine is powered on again.
 
-In a cluster of two nodes, give both a device. Then the one that is left goes on alone, with volumes
-and failover groups. A SCSI disk that both reach will do, too: write "reservation" for AGENT, with
-device=DISK as that node calls it.
+In a two-node cluster, give both nodes a device so that the survivor can continue alone with all
+volumes and failover groups. A shared SCSI disk also works: use "reservation" as AGENT, with
+device=DISK set to the disk's name on that node.
 
-The other nodes that run holdfast-groups.service control the device. They test it every ten minutes.
-If it does not answer, ` + "`holdfast status`" + ` says so.
+The other nodes that run holdfast-groups.service control the device and test it every ten minutes.
+If it does not respond, ` + "`holdfast status`" + ` reports that.
 
-Do not put a password here, because everybody who can see the configuration can see it. Put a
-program that prints the password on the machines, and name it with password_script=/PROGRAM.
+Do not put a password here, where it is visible in the configuration. Install a program that prints
+the password on the machines, and pass password_script=/PROGRAM.
 
 Exit code: 0 if the device was set, 2 if the command line is wrong, 1 otherwise.`,
 		Example: `  holdfast node fence a fence_ipmilan ip=10.0.9.1 username=holdfast password_script=/etc/holdfast/ipmi-password lanplus=1
@@ -39,7 +38,7 @@ Exit code: 0 if the device was set, 2 if the command line is wrong, 1 otherwise.
 			name, device := args[0], config.Fence{Agent: args[1], With: args[2:]}
 			done := "can be fenced by " + device.String()
 			if args[1] == "none" {
-				device, done = config.Fence{}, "has no fencing device any more"
+				device, done = config.Fence{}, "no longer has a fencing device"
 			}
 			spec := config.Spec{Nodes: []config.NodeSpec{{Name: name, Fence: device}}}
 			if err := spec.Validate(); err != nil {

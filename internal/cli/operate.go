@@ -8,7 +8,8 @@ import (
 	"holdfast/internal/admin/api"
 )
 
-// withVolume makes a command of run, which gets the volume that is named, or the only one there is.
+// withVolume returns a command function that calls run with the named volume, or with the only
+// volume if none is named.
 func (o *options) withVolume(run func(cmd *cobra.Command, volume string) error) func(*cobra.Command, []string) error {
 	return func(cmd *cobra.Command, args []string) error {
 		volume, err := o.volumeArg(cmd, args)
@@ -19,7 +20,7 @@ func (o *options) withVolume(run func(cmd *cobra.Command, volume string) error) 
 	}
 }
 
-// volumeArg returns the named volume, or the only one there is.
+// volumeArg returns the named volume, or the only volume if none is named.
 func (o *options) volumeArg(cmd *cobra.Command, args []string) (string, error) {
 	if len(args) > 0 {
 		return args[0], nil
@@ -37,16 +38,16 @@ func newMove(o *options) *cobra.Command {
 		Use:     "move [VOLUME]",
 		Aliases: []string{"transfer"},
 		Short:   "Move a volume to another node",
-		Long: `Move a volume, with its address, to another node. Requests that are being processed are completed
-first. Clients notice a pause of milliseconds. You can leave out VOLUME if there is only one.
+		Long: `Move a volume and its address to another node. Requests in progress complete first, and clients see
+a pause of milliseconds. VOLUME is optional if there is only one.
 
-A volume on the storage of a failover group moves with all of that group, which takes seconds.
+A volume on a failover group's storage moves with the whole group, which takes seconds.
 
-You can also name a failover group. That is the same as ` + "`holdfast group move`" + `.
+Naming a failover group instead is the same as ` + "`holdfast group move`" + `.
 
 Exit code: 0 if the other node serves the volume, 1 otherwise.`,
 		Example: `  holdfast move main --to b
-  holdfast move main            # to the node that is best`,
+  holdfast move main            # to the best node`,
 		Args:              cobra.MaximumNArgs(1),
 		ValidArgsFunction: o.complete(volumeNames),
 		RunE: o.withVolume(func(cmd *cobra.Command, volume string) error {
@@ -66,7 +67,7 @@ Exit code: 0 if the other node serves the volume, 1 otherwise.`,
 			if v := state.Volume(volume); v != nil && v.OnGroup() {
 				doing, group = doing+" with group "+v.Spec.Group, v.Spec.Group
 			}
-			res, err := asking(cmd.Context(), o, doing, func(ctx context.Context) (api.TransferResult, error) {
+			res, err := withProgress(cmd.Context(), o, doing, func(ctx context.Context) (api.TransferResult, error) {
 				return c.Transfer(ctx, volume, to)
 			})
 			if err != nil {
@@ -74,7 +75,7 @@ Exit code: 0 if the other node serves the volume, 1 otherwise.`,
 			}
 			return o.print(res, func() error {
 				if res.From == res.To {
-					o.sayf("volume %s is led by %s already", res.Volume, res.To)
+					o.sayf("volume %s is already led by %s", res.Volume, res.To)
 					return nil
 				}
 				if group != "" {

@@ -10,7 +10,7 @@ import (
 	"holdfast/internal/cluster/config"
 )
 
-// peer completes where the other nodes are to reach this one by what the machine's file says.
+// peer completes this node's peer address with defaults from the node's configuration file.
 func (o *options) peer(given string) string {
 	if _, _, err := net.SplitHostPort(given); err == nil {
 		return given
@@ -22,23 +22,22 @@ func (o *options) peer(given string) string {
 	return net.JoinHostPort(host, port)
 }
 
-// checkPeer refuses an address at which the service, which is about to be started, would not
-// listen.
+// checkPeer rejects a peer address that the service, which is about to start, would not listen on.
 func (o *options) checkPeer(ctx context.Context, flags *formFlags) error {
 	peer, listen := o.peer(flags.peer), o.local().Listen
 	if flags.noStart || listensAt(listen, peer) || !o.serviceInstalled(ctx) {
 		return nil
 	}
-	return usagef("the other nodes would look for this one at %s, and the service listens at %s: give it the same address and port (`listen` in %s), or say --no-start if another way leads there",
+	return usagef("the other nodes would contact this node at %s, but the service listens on %s: set it to the same address and port (`listen` in %s), or add --no-start if that address reaches it another way",
 		peer, listen, cmp.Or(o.localFile, config.DefaultLocalPath))
 }
 
-// listensAt reports whether a process that listens at an address is reached at peer.
+// listensAt reports whether a process that listens on listen is reachable at peer.
 func listensAt(listen, peer string) bool {
 	at, port, err := net.SplitHostPort(listen)
 	host, peerPort, peerErr := net.SplitHostPort(peer)
 	if err != nil || peerErr != nil || port != peerPort {
-		return err != nil || peerErr != nil // what is no address is refused elsewhere
+		return err != nil || peerErr != nil // invalid addresses are rejected elsewhere
 	}
 	own, err := netip.ParseAddr(at)
 	other, peerErr := netip.ParseAddr(host)

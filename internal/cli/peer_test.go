@@ -8,7 +8,7 @@ import (
 	"testing"
 )
 
-// TestPeer is about nodes that the others would look for where the service does not listen.
+// TestPeer covers nodes whose peer address is not where the service listens.
 func TestPeer(t *testing.T) {
 	for _, tt := range []struct {
 		listen, given, want string

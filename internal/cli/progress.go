@@ -10,31 +10,31 @@ import (
 	"golang.org/x/term"
 )
 
-// isTerminal reports whether a person is at the other end.
+// isTerminal reports whether w is a terminal.
 func isTerminal(w any) bool {
 	f, ok := w.(*os.File)
 	return ok && term.IsTerminal(int(f.Fd()))
 }
 
-// quietInterval is how often progress is printed where it cannot be renewed in place.
+// quietInterval is how often progress is printed when it cannot be updated in place.
 const quietInterval = 10 * time.Second
 
-// progress tells on standard error what a command waits for, once it has waited for a while: on a
-// terminal in a line that is renewed, elsewhere in lines now and then.
+// progress shows on standard error what a command is waiting for, after an initial delay. On a
+// terminal it updates one line in place; otherwise it prints a line periodically.
 type progress struct {
 	w     io.Writer
 	live  bool
-	after time.Time // when to begin
-	shown bool      // the live line is there
+	after time.Time // when to start showing progress
+	shown bool      // the live line is on the screen
 	last  string
 	when  time.Time
 }
 
 func (o *options) progress() *progress {
-	return &progress{w: o.errOut, live: isTerminal(o.errOut), after: time.Now().Add(o.patience)}
+	return &progress{w: o.errOut, live: isTerminal(o.errOut), after: time.Now().Add(o.progressDelay)}
 }
 
-// say shows a text.
+// say shows a progress message.
 func (p *progress) say(text string) {
 	now := time.Now()
 	switch {
@@ -51,7 +51,7 @@ func (p *progress) say(text string) {
 	p.last, p.when = text, now
 }
 
-// end removes the live line: what comes of it is printed next.
+// end clears the live line so that the result can be printed.
 func (p *progress) end() {
 	if p.shown {
 		fmt.Fprint(p.w, "\r\x1b[K")
@@ -59,8 +59,8 @@ func (p *progress) end() {
 	}
 }
 
-// asking calls f, and says what it waits for if f takes long.
-func asking[T any](ctx context.Context, o *options, what string, f func(ctx context.Context) (T, error)) (T, error) {
+// withProgress calls f and shows a progress message if f is slow.
+func withProgress[T any](ctx context.Context, o *options, what string, f func(ctx context.Context) (T, error)) (T, error) {
 	p := o.progress()
 	defer p.end()
 	type outcome struct {
@@ -72,7 +72,7 @@ func asking[T any](ctx context.Context, o *options, what string, f func(ctx cont
 		v, err := f(ctx)
 		done <- outcome{v, err}
 	}()
-	tick := time.NewTicker(max(o.patience/2, time.Millisecond))
+	tick := time.NewTicker(max(o.progressDelay/2, time.Millisecond))
 	defer tick.Stop()
 	for {
 		select {
@@ -84,14 +84,14 @@ func asking[T any](ctx context.Context, o *options, what string, f func(ctx cont
 	}
 }
 
-// await calls look now and then until it says that it is done. look returns what is waited for, for
-// people.
-func (o *options) await(ctx context.Context, look func(ctx context.Context) (waitsFor string, done bool, err error)) error {
+// await calls poll periodically until it reports that it is done. poll also returns a
+// human-readable description of what is being waited for.
+func (o *options) await(ctx context.Context, poll func(ctx context.Context) (waitsFor string, done bool, err error)) error {
 	p := o.progress()
 	defer p.end()
-	what := "it did not even begin"
+	what := "the operation did not start"
 	for {
-		next, done, err := look(ctx)
+		next, done, err := poll(ctx)
 		if done && err == nil {
 			return nil
 		}
@@ -107,7 +107,7 @@ func (o *options) await(ctx context.Context, look func(ctx context.Context) (wai
 	}
 }
 
-// pause waits for d; false means that ctx ended first.
+// pause waits for d. It returns false if ctx is done first.
 func pause(ctx context.Context, d time.Duration) bool {
 	t := time.NewTimer(d)
 	defer t.Stop()

@@ -16,32 +16,31 @@ func newRecover(o *options) *cobra.Command {
 	var yes, force bool
 	cmd := &cobra.Command{
 		Use:   "recover [VOLUME]",
-		Short: "Continue with the best copy after most nodes are lost for good",
-		Long: `If most nodes of a volume are lost, nobody serves it, because nobody can know whether the remaining
-copies are the newest. This command continues with the best remaining copy, at the same address. Run
-it on a node that still works.
+		Short: "Continue with the best copy after most nodes are permanently lost",
+		Long: `A volume that has lost most of its nodes is not served, because the remaining copies may be out of
+date. This command continues with the best remaining copy, at the same address. Run it on a working
+node.
 
-DO NOT use it if a lost node can be repaired, or its disk can still be read. Start that node
-instead, and nothing is lost. Make sure that the lost nodes are off: a node that you cannot reach
-from here may still serve clients. Lost nodes can never rejoin with their old data.
+Do not use it if a lost node can be repaired or its disk is still readable: start that node instead,
+and nothing is lost. Make sure that the lost nodes are off, because an unreachable node may still be
+serving clients. Lost nodes can never rejoin with their old data.
 
-The command first says until when the copy is known to be complete. Changes after that time may be
-missing. Then it asks you to type "yes"; where there is no terminal, add --yes. If something speaks
-against the recovery, the command says what, and needs --force, too.
+The command prints the time up to which the copy is known to be complete; later changes may be
+missing. It then asks you to type "yes"; without a terminal, add --yes. If it prints warnings, it
+also needs --force.
 
-Clients keep their mounts. Files that they have open give "stale file handle" or "bad file
-descriptor", and all locks are lost. Restart databases and other programs that keep files open.
-There is one exception: if the copy is known to have everything, clients keep their open files and
-locks. The command tells you if this is so.
+Clients keep their mounts, but all locks are lost and open files return "stale file handle" or "bad
+file descriptor". Restart databases and other programs that keep files open. If the command reports
+that the copy has everything, clients keep their open files and locks.
 
-If the whole cluster has lost its majority, this node continues alone, and all others are removed.
-Add new nodes with ` + "`holdfast node add`" + ` when the volumes are served again.
+If the whole cluster has lost its majority, this node continues alone and all others are removed.
+Add new nodes with ` + "`holdfast node add`" + ` once the volumes are served again.
 
-Exit code: 0 if the volumes are served again, or nothing was lost; 2 if the recovery was not
+Exit code: 0 if the volumes are served again or nothing was lost; 2 if the recovery was not
 confirmed; 3 if no copy of a volume remains; 1 otherwise.`,
 		Example: `  holdfast recover
   holdfast recover main --yes
-  holdfast backup main /srv/backups/ --as-is   # before, if there is room: all that the copy of this node has`,
+  holdfast backup main /srv/backups/ --as-is   # first, if there is space: save this node's copy`,
 		Args:              cobra.MaximumNArgs(1),
 		ValidArgsFunction: o.complete(volumeNames),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -53,9 +52,9 @@ confirmed; 3 if no copy of a volume remains; 1 otherwise.`,
 			if err != nil {
 				return err
 			}
-			if plan.Nothing() {
+			if plan.Empty() {
 				return o.print(plan, func() error {
-					o.sayf("nothing is lost: there is a leader for everything")
+					o.sayf("nothing is lost: the cluster and its volumes have leaders")
 					return nil
 				})
 			}
@@ -63,7 +62,7 @@ confirmed; 3 if no copy of a volume remains; 1 otherwise.`,
 				return o.noCopyLeft(cmd, plan.Lost)
 			}
 			fmt.Fprint(o.errOut, recoveryText(&plan))
-			if len(plan.Doubts) > 0 && !force {
+			if len(plan.Objections) > 0 && !force {
 				return withCode(ExitFailed, fmt.Errorf("nothing was changed. To recover anyway, add --force"))
 			}
 			if err := o.confirmRecovery(cmd, yes); err != nil {
@@ -85,8 +84,8 @@ confirmed; 3 if no copy of a volume remains; 1 otherwise.`,
 			return nil
 		},
 	}
-	cmd.Flags().BoolVar(&yes, "yes", false, "confirm, and do not ask")
-	cmd.Flags().BoolVar(&force, "force", false, "recover in spite of the warnings")
+	cmd.Flags().BoolVar(&yes, "yes", false, "confirm without prompting")
+	cmd.Flags().BoolVar(&force, "force", false, "recover despite the warnings")
 	return cmd
 }
 
@@ -94,7 +93,7 @@ func (o *options) askRecover(cmd *cobra.Command, r api.RecoverRequest) (api.Reco
 	return ask(cmd, o, func(ctx context.Context, c *api.Client) (api.Recovery, error) { return c.Recover(ctx, r) })
 }
 
-// noCopyLeft says where the copies are of volumes that cannot go on with any.
+// noCopyLeft returns an error that says where the replicas of the unrecoverable volumes are.
 func (o *options) noCopyLeft(cmd *cobra.Command, lost []string) error {
 	s, err := ask(cmd, o, o.status)
 	if err != nil {
@@ -122,7 +121,7 @@ func (o *options) confirmRecovery(cmd *cobra.Command, yes bool) error {
 	if yes {
 		return nil
 	}
-	word, ok, err := o.typed(cmd.Context(), "Type yes to continue without them: ")
+	word, ok, err := o.prompt(cmd.Context(), "Type yes to continue without the lost nodes: ")
 	switch {
 	case err != nil:
 		return err
@@ -134,43 +133,43 @@ func (o *options) confirmRecovery(cmd *cobra.Command, yes bool) error {
 	return nil
 }
 
-// recoveryText says what is about to be decided.
+// recoveryText describes the recovery that is about to be confirmed.
 func recoveryText(r *api.Recovery) string {
 	var b strings.Builder
 	if r.Alone != "" {
-		fmt.Fprintf(&b, "Cluster %s has lost its majority. Node %s continues alone; %s can never rejoin with their old data.\n", r.Cluster, r.Alone, list(r.GivenUp))
+		fmt.Fprintf(&b, "Cluster %s has lost its majority. Node %s continues alone; %s can never rejoin with their old data.\n", r.Cluster, r.Alone, list(r.Abandoned))
 		if len(r.Up) > 0 {
-			fmt.Fprintf(&b, "Of those, %s may still be running: to rejoin, they need empty data folders.\n", list(r.Up))
+			fmt.Fprintf(&b, "Of these nodes, %s may still be running: to rejoin, they need empty data directories.\n", list(r.Up))
 		}
 	}
 	for i := range r.Volumes {
 		c := &r.Volumes[i]
-		fmt.Fprintf(&b, "Volume %s continues with the copy of node %s. %s\n", c.Volume, c.Node, copyText(c))
+		fmt.Fprintf(&b, "Volume %s continues with the copy on node %s. %s\n", c.Volume, c.Node, copyText(c))
 	}
 	if len(r.Lost) > 0 {
-		fmt.Fprintf(&b, "No copy of %s is left that could be used.\n", list(r.Lost))
+		fmt.Fprintf(&b, "No usable copy of %s is left.\n", list(r.Lost))
 	}
-	for _, d := range r.Doubts {
+	for _, d := range r.Objections {
 		fmt.Fprintf(&b, "! %s\n", d)
 	}
-	b.WriteString("If a lost machine can be started, or its disk be read, do that instead. Be sure that the others are off: clients could reach two servers.\n")
+	b.WriteString("If you can start a lost machine or read its disk, do that instead. Make sure that the lost machines are off, or clients could reach two servers.\n")
 	return b.String()
 }
 
-// copyText says what a copy is known to have, and what that means for clients.
+// copyText describes what a replica is known to contain and the consequences for clients.
 func copyText(c *api.LastCopy) string {
-	if c.Whole {
+	if c.Complete {
 		return "It has everything that was acknowledged. Clients keep their open files and locks."
 	}
 	return completeText(c.Until) + " Clients keep their mounts, but must reopen their files; all locks are lost."
 }
 
-// completeText says what a copy is known to have.
+// completeText describes up to when a replica is known to be complete.
 func completeText(until time.Time) string {
 	if until.Unix() <= 0 {
-		return "Nobody knows until when it is complete."
+		return "It is not known how recent its data is."
 	}
-	return "It is complete until " + until.Local().Format(time.DateTime) + "; what was acknowledged after that may be missing."
+	return "It is complete until " + until.Local().Format(time.DateTime) + "; data acknowledged after that may be missing."
 }
 
 // awaitRecovered waits until the volumes are served.
@@ -194,25 +193,25 @@ func (o *options) awaitRecovered(cmd *cobra.Command, plan *api.Recovery) error {
 				waits = append(waits, v.Volume)
 			}
 		}
-		others := plan.Alone != "" && slices.ContainsFunc(s.Nodes, func(n api.NodeStatus) bool { return slices.Contains(plan.GivenUp, n.Name) })
-		return "waiting until " + list(waits) + " is served", len(waits) == 0 && !others, nil
+		others := plan.Alone != "" && slices.ContainsFunc(s.Nodes, func(n api.NodeStatus) bool { return slices.Contains(plan.Abandoned, n.Name) })
+		return "waiting for " + list(waits) + " to be served", len(waits) == 0 && !others, nil
 	})
 }
 
-// startText says what is waited for when the node has not answered for a while.
+// startText returns the progress message for a node that has not responded for the given time.
 func startText(silent time.Duration) string {
 	if silent < 20*time.Second {
-		return "waiting until the node has started again"
+		return "waiting for the node to restart"
 	}
-	return "the node does not start again: look at `systemctl status holdfast`, and start it. It then goes on with the recovery"
+	return "the node has not restarted: check `systemctl status holdfast` and start it. It will then continue the recovery"
 }
 
 func printRecovered(o *options, r *api.Recovery) {
 	for i := range r.Volumes {
 		c := &r.Volumes[i]
-		o.sayf("volume %s is served again, with the copy of node %s. %s", c.Volume, c.Node, copyText(c))
+		o.sayf("volume %s is served again, from the copy on node %s. %s", c.Volume, c.Node, copyText(c))
 	}
 	if r.Alone != "" {
-		o.sayf("node %s is the only one: add others with `holdfast node add`", r.Alone)
+		o.sayf("node %s is the only node: add others with `holdfast node add`", r.Alone)
 	}
 }

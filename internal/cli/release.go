@@ -23,63 +23,62 @@ func newVolumeRelease(o *options) *cobra.Command {
 	var yes, from, privileged string
 	var lossy bool
 	cmd := &cobra.Command{
-		Use:   "release NAME FOLDER",
-		Short: "Turn a volume into a plain folder, without copying its files",
-		Long: `Delete a volume, and keep its files in a new FOLDER on this node. Any program can use them there,
-and any NFS server can export them. This is the reverse of ` + "`holdfast adopt`" + `. Run it as root. The
-data stays where it is on the disk. Owners, modes, times, links and extended attributes stay as
-clients saw them.
+		Use:   "release NAME DIR",
+		Short: "Turn a volume into a plain directory, without copying its files",
+		Long: `Delete a volume but keep its files in a new DIR on this node, where any program or NFS server can
+use them. This is the reverse of ` + "`holdfast adopt`" + `. Run it as root. The data is not moved on disk, and owners,
+modes, times, links and extended attributes are preserved.
 
-Clients lose the volume at once. They can mount the folder from the new server.
+Clients lose the volume immediately. They can mount the directory from the new server.
 
-This node must have the only copy. If it does not, run ` + "`holdfast volume set NAME --nodes NODE`" + `
-first. FOLDER must be on the same mounted file system as the node's data folder.
+This node must have the only copy; if necessary, run ` + "`holdfast volume set NAME --nodes NODE`" + `
+first. DIR must be on the same mount as the node's data directory.
 
-For a volume on the storage of a failover group, run this where the group runs, with a FOLDER on that
-storage. If the cluster is gone, mount the storage on any machine, and add --from.
+For a volume on a failover group's storage, run this on the group's node with a DIR on that storage.
+If the cluster is gone, mount the storage on any machine and add --from.
 
-Setuid and setgid programs and devices give rights on this machine. If the volume has some, the
-command names them and stops. Run it again with --privileged keep or --privileged drop.
+Setuid and setgid programs and devices grant privileges on this machine. If the volume has any, the
+command lists them and stops; run it again with --privileged keep or --privileged drop.
 
-If the command is interrupted, no file is lost. Run it again to finish.
+An interruption loses no files: run the command again to finish.
 
-On a terminal you are asked to type the name again. Elsewhere, add --yes=NAME.
+To confirm, retype the name on a terminal, or add --yes=NAME.
 
-Exit code: 0 if the folder is complete, 2 if the command was not confirmed, 1 otherwise.`,
+Exit code: 0 if the directory is complete, 2 if the command was not confirmed, 1 otherwise.`,
 		Example:           "  holdfast volume set projects --nodes a\n  holdfast volume release projects /srv/plain --yes=projects",
 		Args:              cobra.ExactArgs(2),
 		ValidArgsFunction: o.complete(volumeNames),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if o.node != "" {
-				return usagef("the folder is made on this machine: run this on the node that has the volume, without --node")
+				return usagef("the directory is created on this machine: run this on the node that has the volume, without --node")
 			}
 			p := adopt.Privileged(privileged)
 			if p != "" && p != adopt.KeepPrivileged && p != adopt.DropPrivileged {
-				return usagef("--privileged is keep or drop, not %q", privileged)
+				return usagef("--privileged must be keep or drop, not %q", privileged)
 			}
 			return o.releaseVolume(cmd, args[0], args[1], yes, from, p, lossy)
 		},
 	}
-	cmd.Flags().StringVar(&yes, "yes", "", "confirm, with the `name` of the volume again")
-	cmd.Flags().StringVar(&from, "from", "", "without a cluster: the `folder` for volumes on what was the storage of a failover group")
-	cmd.Flags().StringVar(&privileged, "privileged", "", "`keep` or drop the rights that setuid and setgid programs and devices give")
-	cmd.Flags().BoolVar(&lossy, "lossy", false, "leave out what the file system cannot hold, such as large extended attributes")
+	cmd.Flags().StringVar(&yes, "yes", "", "confirm by repeating the volume's `name`")
+	cmd.Flags().StringVar(&from, "from", "", "without a cluster: the volumes `directory` on the former storage of a failover group")
+	cmd.Flags().StringVar(&privileged, "privileged", "", "`keep` or drop the privileges of setuid and setgid programs and devices")
+	cmd.Flags().BoolVar(&lossy, "lossy", false, "omit anything that the file system cannot store, such as large extended attributes")
 	return cmd
 }
 
-// released is what `volume release` prints for programs.
+// released is the JSON output of `volume release`.
 type released struct {
 	Volume  string   `json:"volume"`
-	Folder  string   `json:"folder"`
+	Dir     string   `json:"dir"`
 	Exports []string `json:"exports,omitempty"` // lines for exports(5)
 }
 
-func (o *options) releaseVolume(cmd *cobra.Command, name, folder, yes, from string, privileged adopt.Privileged, lossy bool) error {
+func (o *options) releaseVolume(cmd *cobra.Command, name, dir, yes, from string, privileged adopt.Privileged, lossy bool) error {
 	data, err := o.releaseFrom(cmd, name, from)
 	if err != nil {
 		return err
 	}
-	to, err := newFolderPath(folder)
+	to, err := newDirPath(dir)
 	if err != nil {
 		return err
 	}
@@ -96,7 +95,7 @@ func (o *options) releaseVolume(cmd *cobra.Command, name, folder, yes, from stri
 	case r == nil:
 		r, err = o.endVolume(cmd, site, data, name, to, yes)
 	case r.To != to:
-		err = fmt.Errorf("an earlier command has begun to release a volume %s into %s: name that folder, and it goes on", name, r.To)
+		err = fmt.Errorf("an earlier command started to release a volume %s into %s: specify that directory to resume", name, r.To)
 	}
 	if err != nil {
 		return err
@@ -110,7 +109,7 @@ func (o *options) releaseVolume(cmd *cobra.Command, name, folder, yes, from stri
 	}, privileged, p.say)
 	p.end()
 	if err != nil {
-		return fmt.Errorf("%w. No file is lost: run this command again, and it goes on", err)
+		return fmt.Errorf("%w. No file is lost: run this command again to resume", err)
 	}
 	return o.print(released{r.Volume, r.To, r.Exports}, func() error {
 		o.sayf("the files of volume %s are in %s", r.Volume, r.To)
@@ -121,10 +120,10 @@ func (o *options) releaseVolume(cmd *cobra.Command, name, folder, yes, from stri
 	})
 }
 
-// releaseFrom finds the folder that has a volume, or what an interrupted release has left of it.
+// releaseFrom finds the directory that holds a volume or the remains of an interrupted release.
 func (o *options) releaseFrom(cmd *cobra.Command, name, from string) (string, error) {
 	if from != "" {
-		data, err := groupFolder(from)
+		data, err := groupDir(from)
 		if err != nil {
 			return "", usagef("--from: %w", err)
 		}
@@ -132,35 +131,35 @@ func (o *options) releaseFrom(cmd *cobra.Command, name, from string) (string, er
 	}
 	state, err := ask(cmd, o, o.state)
 	if err != nil {
-		return o.volumesFolder(cmd, "") // a release that was begun there needs no node
+		return o.volumesDir(cmd, "") // a release that has already started there needs no node
 	}
 	if v := state.Volume(name); v != nil {
-		return o.volumesFolder(cmd, v.Spec.Group)
+		return o.volumesDir(cmd, v.Spec.Group)
 	}
 	for i := range state.Failover {
-		if g := &state.Failover[i].Spec; g.VolumesFolder() != "" && adopt.Releasing(g.VolumesFolder(), name) {
-			return o.volumesFolder(cmd, g.Name)
+		if g := &state.Failover[i].Spec; g.VolumesDir() != "" && adopt.Releasing(g.VolumesDir(), name) {
+			return o.volumesDir(cmd, g.Name)
 		}
 	}
-	return o.volumesFolder(cmd, "")
+	return o.volumesDir(cmd, "")
 }
 
-// newFolderPath is adopt.Resolve for a folder that need not exist.
-func newFolderPath(folder string) (string, error) {
-	above, err := adopt.Resolve(filepath.Dir(filepath.Clean(folder)))
+// newDirPath is adopt.Resolve for a directory that may not exist yet.
+func newDirPath(dir string) (string, error) {
+	above, err := adopt.Resolve(filepath.Dir(filepath.Clean(dir)))
 	if err != nil {
-		return "", usagef("look for the folder in which %s is to be: %w", folder, err)
+		return "", usagef("find the parent directory of %s: %w", dir, err)
 	}
-	return filepath.Join(above, filepath.Base(folder)), nil
+	return filepath.Join(above, filepath.Base(dir)), nil
 }
 
 func (o *options) confirmRelease(cmd *cobra.Command, name, to, yes string) error {
-	return o.confirmed(cmd, name, yes, fmt.Sprintf("Clients will lose volume %s, and its files will be in %s. Type its name to go on: ", name, to),
+	return o.confirmed(cmd, name, yes, fmt.Sprintf("Clients will lose volume %s, and its files will be in %s. Type its name to continue: ", name, to),
 		fmt.Sprintf("clients would lose volume %s", name))
 }
 
-// endVolume deletes a volume of which this node has the only copy, and returns what is to become of
-// that.
+// endVolume deletes a volume whose only replica is on this node, and returns the pending release of
+// that replica.
 func (o *options) endVolume(cmd *cobra.Command, site *adopt.Site, data, name, to, yes string) (*adopt.Release, error) {
 	c := api.NewClient(o.dataDir())
 	defer c.Close()
@@ -169,7 +168,7 @@ func (o *options) endVolume(cmd *cobra.Command, site *adopt.Site, data, name, to
 	if err != nil {
 		return nil, err
 	}
-	files := datadir.Folder{Path: data}
+	files := datadir.Dir{Path: data}
 	dir := files.Volume(name, v.ID)
 	if v.OnGroup() {
 		if err := datadir.CheckStamp(dir, v.Stamp()); err != nil {
@@ -178,7 +177,7 @@ func (o *options) endVolume(cmd *cobra.Command, site *adopt.Site, data, name, to
 	}
 	r := &adopt.Release{Volume: name, Handle: v.Handle, Copy: filepath.Base(dir), To: to, Exports: exportLines(&v.Spec, to)}
 	if err := site.CheckRelease(r); errors.Is(err, adopt.ErrOtherMount) {
-		return nil, fmt.Errorf("%w, so the files cannot get names there: name a folder in %s or beside it", err, data)
+		return nil, fmt.Errorf("%w, so the files cannot be linked there: specify a directory in or next to %s", err, data)
 	} else if err != nil {
 		return nil, err
 	}
@@ -189,21 +188,22 @@ func (o *options) endVolume(cmd *cobra.Command, site *adopt.Site, data, name, to
 		return nil, err
 	}
 	if _, err := c.Do(ctx, cluster.Command{RemoveVolume: &cluster.RemoveVolume{Name: name}}); err != nil {
-		return nil, fmt.Errorf("%w. Clients may lose the volume all the same. No file is lost: run this command again, and it goes on", err)
+		return nil, fmt.Errorf("%w. Clients may still lose the volume. No file is lost: run this command again to resume", err)
 	}
-	limited, cancel := context.WithTimeoutCause(ctx, serveTimeout, errors.New("the volume is deleted, but the node has not let go of its files yet: run this command again in a while"))
+	limited, cancel := context.WithTimeoutCause(ctx, serveTimeout, errors.New("the volume is deleted, but the node has not released its files yet: run this command again later"))
 	defer cancel()
 	var kept *adopt.Release
 	err = o.await(limited, func(ctx context.Context) (string, bool, error) {
 		var err error
 		kept, err = site.FindRelease(name)
-		return "waiting until the node has let go of the files" + whyLeft(ctx, c), kept != nil, err
+		return "waiting for the node to release the files" + leftoverReason(ctx, c), kept != nil, err
 	})
 	return kept, err
 }
 
-// whyLeft is what the node says of files that it cannot put away, to be added to a sentence.
-func whyLeft(ctx context.Context, c *api.Client) string {
+// leftoverReason returns the node's reason for failing to set files aside, formatted as a suffix
+// for a message.
+func leftoverReason(ctx context.Context, c *api.Client) string {
 	s, err := c.Status(ctx, true)
 	if err != nil {
 		return ""
@@ -218,14 +218,14 @@ func whyLeft(ctx context.Context, c *api.Client) string {
 	return ""
 }
 
-// onlyCopy returns a volume of which this node has the only copy. It waits for others that are
-// about to go.
+// onlyCopy returns a volume whose only replica is on this node. It waits for replicas that are
+// being removed.
 func (o *options) onlyCopy(ctx context.Context, c *api.Client, name string) (v *cluster.Volume, err error) {
 	status, err := c.Status(ctx, true)
 	if err != nil {
 		return nil, err
 	}
-	ctx, cancel := context.WithTimeoutCause(ctx, serveTimeout, fmt.Errorf("volume %s has other copies still: see `holdfast volume show %s`", name, name))
+	ctx, cancel := context.WithTimeoutCause(ctx, serveTimeout, fmt.Errorf("volume %s still has other copies: see `holdfast volume show %s`", name, name))
 	defer cancel()
 	err = o.await(ctx, func(ctx context.Context) (string, bool, error) {
 		state, err := o.state(ctx, c)
@@ -236,18 +236,18 @@ func (o *options) onlyCopy(ctx context.Context, c *api.Client, name string) (v *
 			return "", false, noVolume(state, name)
 		}
 		if !slices.Equal(state.Servers(v), []uint64{status.ID}) {
-			return "", false, fmt.Errorf("this node has not got the only copy of volume %s: `holdfast volume set %s --nodes %s` sees to that", name, name, status.Node)
+			return "", false, fmt.Errorf("this node does not have the only copy of volume %s: run `holdfast volume set %s --nodes %s` first", name, name, status.Node)
 		}
 		return "waiting until the other copies are gone", len(v.Former) == 0, nil
 	})
 	return v, err
 }
 
-// exportLines are lines of exports(5) for what a volume exported, which is now in a folder.
-func exportLines(spec *config.VolumeSpec, folder string) (lines []string) {
+// exportLines returns exports(5) lines for the exports of a volume that is now a directory.
+func exportLines(spec *config.VolumeSpec, dir string) (lines []string) {
 	for i := range spec.Exports {
 		e := &spec.Exports[i]
-		path := filepath.Join(folder, e.Path)
+		path := filepath.Join(dir, e.Path)
 		if strings.ContainsAny(path, " \t") {
 			path = `"` + path + `"`
 		}

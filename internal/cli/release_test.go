@@ -12,7 +12,8 @@ import (
 	"holdfast/internal/storage/datadir"
 )
 
-// TestReleaseWithoutAnswer: the cluster deletes the volume after the command has given up.
+// TestReleaseWithoutAnswer covers a cluster that deletes the volume after the command has stopped
+// waiting.
 func TestReleaseWithoutAnswer(t *testing.T) {
 	f := newFake(t, "a")
 	spec := config.NewVolume("files")
@@ -20,7 +21,7 @@ func TestReleaseWithoutAnswer(t *testing.T) {
 	f.must(cluster.Command{AddVolume: &cluster.AddVolume{Spec: spec}})
 	f.err = api.Errorf(http.StatusServiceUnavailable, "the cluster has no leader")
 	s := newSession(f)
-	data := datadir.Folder{Path: s.dir}
+	data := datadir.Dir{Path: s.dir}
 	dir := data.Volume("files", 1)
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		t.Fatal(err)

@@ -22,14 +22,14 @@ import (
 	"holdfast/internal/raft/replica"
 )
 
-// port makes f answer on a port, as a node does: the API for those with a certificate, and machines
-// that want to join.
+// port serves f on a port as a node does, with the API for certificate holders and the join
+// service.
 func (f *fakeNode) port() string {
 	f.t.Helper()
 	return f.portOf(1)
 }
 
-// portOf is port with the certificate of the node with that number.
+// portOf is like port, but uses the certificate of the given node.
 func (f *fakeNode) portOf(number uint64) string {
 	f.t.Helper()
 	key, err := identity.NewKey()
@@ -77,7 +77,7 @@ func (f *fakeNode) portOf(number uint64) string {
 	return ln.Addr().String()
 }
 
-// admit lets a machine in.
+// admit admits a joining machine.
 func (f *fakeNode) admit(_ context.Context, r *join.Request) (*join.Response, error) {
 	token, err := identity.ParseToken(r.Token)
 	if err != nil {
@@ -107,14 +107,14 @@ func (f *fakeNode) admit(_ context.Context, r *join.Request) (*join.Response, er
 	return resp, nil
 }
 
-// lastToken is the id of the newest token.
+// lastToken returns the ID of the newest token.
 func (f *fakeNode) lastToken() string {
 	tokens := f.machine.State().Tokens
 	return tokens[len(tokens)-1].ID
 }
 
-// TestElsewhere makes a certificate, and uses it to talk to a node over the network.
-func TestElsewhere(t *testing.T) {
+// TestRemoteNode creates a certificate and uses it to talk to a node over the network.
+func TestRemoteNode(t *testing.T) {
 	f := newFake(t)
 	s := newSession(f)
 	file := filepath.Join(t.TempDir(), "alice.pem")
@@ -123,7 +123,7 @@ func TestElsewhere(t *testing.T) {
 		t.Errorf("%s%s", bundle, errOut)
 	}
 	s.run(ExitOK, "cert", "create", "alice", "--out", file)
-	s.run(ExitFailed, "cert", "create", "alice", "--out", file) // what is there is left alone
+	s.run(ExitFailed, "cert", "create", "alice", "--out", file) // an existing file is not overwritten
 	s.run(ExitUsage, "cert", "create", "a/b")
 	s.run(ExitOK, "cert", "create", "alice", "-o", "json", "--out", file+"2")
 	info, err := os.Stat(file)
@@ -162,7 +162,7 @@ func TestElsewhere(t *testing.T) {
 	golden(t, "cert.txt", s.text.String())
 }
 
-// TestCertificates lists certificates, and revokes one with which others were issued.
+// TestCertificates lists certificates, and revokes a certificate that was used to issue others.
 func TestCertificates(t *testing.T) {
 	f := newFake(t, "a")
 	s := newSession(f)
@@ -171,7 +171,7 @@ func TestCertificates(t *testing.T) {
 	f.must(cluster.Command{RaiseVersion: &cluster.RaiseVersion{To: clusterversion.Newest}})
 	made := func(by, serial, name, issuer string) {
 		t.Helper()
-		cert := &cluster.Certificate{Serial: serial, Name: name, Issuer: issuer, On: "a", Expires: began.AddDate(100, 0, 0)}
+		cert := &cluster.Certificate{Serial: serial, Name: name, Issuer: issuer, SignedBy: "a", Expires: began.AddDate(100, 0, 0)}
 		if r := f.apply(by, cluster.Command{AddCertificate: cert}); r.Err() != nil {
 			t.Fatal(r.Err())
 		}
@@ -189,7 +189,7 @@ func TestCertificates(t *testing.T) {
 	golden(t, "certificates.txt", s.text.String())
 }
 
-// TestJoin makes machines nodes, as data node and as witness.
+// TestJoin joins machines as a data node and as a witness.
 func TestJoin(t *testing.T) {
 	f := newFake(t)
 	s := newSession(f)
@@ -257,7 +257,7 @@ func TestInit(t *testing.T) {
 	}
 }
 
-// TestService has systemd start the node.
+// TestService starts the node through systemd.
 func TestService(t *testing.T) {
 	f := newFake(t)
 	dir := f.serve()
@@ -267,7 +267,7 @@ func TestService(t *testing.T) {
 	if err := os.WriteFile(file, []byte("data: "+dir+"\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	o := &options{release: "v1", in: strings.NewReader(""), out: &out, errOut: &out, patience: time.Hour, poll: time.Millisecond, localFile: file}
+	o := &options{release: "v1", in: strings.NewReader(""), out: &out, errOut: &out, progressDelay: time.Hour, poll: time.Millisecond, localFile: file}
 	o.systemctl = func(_ context.Context, args ...string) (string, error) {
 		calls = append(calls, strings.Join(args, " "))
 		if args[0] == "show" {
@@ -287,9 +287,8 @@ func TestService(t *testing.T) {
 	}
 }
 
-// TestGiveAway is about a data folder of the user that the service runs as, where root makes a
-// node.
-func TestGiveAway(t *testing.T) {
+// TestChownDataDir covers root creating a node in a data directory that the service's user owns.
+func TestChownDataDir(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("only root can give files away")
 	}

@@ -28,21 +28,19 @@ func newRoll(o *options) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "roll --run COMMAND",
 		Short: "Upgrade or restart all nodes, one at a time",
-		Long: `Run COMMAND for one node after the other, while clients continue to work. For each node, roll waits
-until the volumes can continue without it, and puts it into standby. It runs COMMAND with sh on this
-machine, waits until the node answers and its copies are in sync, and ends the standby. Nodes that
-lead no volume come first. Failover groups are treated likewise: roll waits until they run
-elsewhere, and afterwards until the node could run them again.
+		Long: `Run COMMAND for each node in turn while clients keep working. Nodes that lead no volume go first.
+For each node, roll waits until the volumes can continue without it, puts it into standby, and runs
+COMMAND with sh on this machine. Once the node responds and its copies are in sync, roll ends the
+standby. It also waits for failover groups to move away, and for the node to be able to run them again.
 
-In COMMAND, {node} is the name of the node, {host} its host, and {peer} its host:port. Other words
-in braces are refused.
+In COMMAND, {node} is the node's name, {host} its host, and {peer} its host:port. Other words in
+braces are refused.
 
-If COMMAND fails, or the node does not return in time, roll stops. That node stays in standby, and
-the remaining ones are not touched. If you interrupt roll, it ends COMMAND, and says what state it
-leaves.
+If COMMAND fails or the node does not return in time, roll stops, leaving that node in standby and
+the remaining nodes untouched. If you interrupt roll, it stops COMMAND and reports the resulting state.
 
-During an upgrade, nodes of both releases work together. When all nodes run the new one, the cluster
-version rises automatically.
+During an upgrade, nodes of both releases work together. The cluster version rises automatically
+once all nodes run the new release.
 
 Exit code: 0 if it succeeded for all nodes, 2 if the command line is wrong, 1 otherwise.`,
 		Example: `  holdfast roll --run 'ssh {host} apt-get install -y ./holdfast_1.2.0_amd64.deb'
@@ -50,7 +48,7 @@ Exit code: 0 if it succeeded for all nodes, 2 if the command line is wrong, 1 ot
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if run == "" {
-				return usagef("say with --run what to do with each node, such as --run 'ssh {host} systemctl restart holdfast'")
+				return usagef("specify the command for each node with --run, such as --run 'ssh {host} systemctl restart holdfast'")
 			}
 			if err := checkPlaceholders(run); err != nil {
 				return err
@@ -63,29 +61,29 @@ Exit code: 0 if it succeeded for all nodes, 2 if the command line is wrong, 1 ot
 		},
 	}
 	cmd.Flags().StringVar(&run, "run", "", "`command` to run for each node")
-	cmd.Flags().StringSliceVar(&only, "only", nil, "restrict this to these `nodes`")
-	spanVar(cmd.Flags(), &timeout, "timeout", 30*time.Minute, time.Second, longest, "how long one node may take to return and be in sync")
+	cmd.Flags().StringSliceVar(&only, "only", nil, "roll only these `nodes`")
+	durationVar(cmd.Flags(), &timeout, "timeout", 30*time.Minute, time.Second, longest, "how long one node may take to return and be in sync")
 	o.completeFlag(cmd, "only", nodeNames)
 	return cmd
 }
 
-// placeholder is a word in braces that is not the shell's ${word}.
+// placeholder matches a word in braces, except for the shell's ${word}.
 var placeholder = regexp.MustCompile(`(?:^|[^$])(\{[A-Za-z_]+\})`)
 
-// checkPlaceholders refuses one that stands for nothing, before the shell of each node gets it.
+// checkPlaceholders rejects unknown placeholders before the command runs for any node.
 func checkPlaceholders(command string) error {
 	for _, m := range placeholder.FindAllStringSubmatch(command, -1) {
 		if !slices.Contains([]string{"{node}", "{host}", "{peer}"}, m[1]) {
-			return usagef("%s stands for nothing: there are {node}, {host} and {peer}. If the shell is to have it, put a space in: %s", m[1], "{ "+m[1][1:])
+			return usagef("unknown placeholder %s: use {node}, {host} or {peer}. To pass it to the shell, insert a space: %s", m[1], "{ "+m[1][1:])
 		}
 	}
 	return nil
 }
 
-// rollGrace is how long a command has to end by itself when it is told to.
+// rollGrace is how long a command has to exit after SIGTERM.
 const rollGrace = 10 * time.Second
 
-// roller takes nodes through a command, one after the other.
+// roller runs a command for each node in turn.
 type roller struct {
 	o       *options
 	cmd     *cobra.Command
@@ -93,11 +91,11 @@ type roller struct {
 	timeout time.Duration
 	grace   time.Duration
 
-	at     rollStep // of the node that is being taken through it
+	at     rollStep // progress of the current node
 	rolled []rolled
 }
 
-// rolled is what roll prints of a node for programs.
+// rolled is the JSON output of roll for one node.
 type rolled struct {
 	Node      string `json:"node"`
 	Release   string `json:"release"`
@@ -105,7 +103,7 @@ type rolled struct {
 	Restarted bool   `json:"restarted"`
 }
 
-// rollStep is how far a node is.
+// rollStep is a node's progress through a roll.
 type rollStep int
 
 const (
@@ -115,21 +113,22 @@ const (
 	rollBack
 )
 
-// left says what an interruption leaves of a node.
+// left describes the state in which an interruption leaves a node.
 func (s rollStep) left(node string) string {
 	switch s {
 	case rollStandby:
-		return "it may be in standby, and its command was not run: `holdfast unstandby " + node + "` takes it back"
+		return "it may be in standby, and its command was not run: `holdfast unstandby " + node + "` ends the standby"
 	case rollCommand:
-		return "it is in standby, and its command was ended before it was done: see to that machine, then take the node back with `holdfast unstandby " + node + "`"
+		return "it is in standby, and its command was stopped before it finished: check that machine, then run `holdfast unstandby " + node + "`"
 	case rollBack:
-		return "its command was run, but it is in standby still: when `holdfast status` shows it in sync, take it back with `holdfast unstandby " + node + "`"
+		return "its command was run, but it is still in standby: once `holdfast status` shows it in sync, run `holdfast unstandby " + node + "`"
 	default:
 		return "it was not touched"
 	}
 }
 
-// interrupted says what a roll that is interrupted leaves; rest are the nodes after this one.
+// interrupted returns an error that describes the state after an interrupted roll. rest lists the
+// nodes after node.
 func (r *roller) interrupted(node string, rest []string) error {
 	var done []string
 	for _, d := range r.rolled {
@@ -137,7 +136,7 @@ func (r *roller) interrupted(node string, rest []string) error {
 	}
 	text := fmt.Sprintf("interrupted at node %s: %s", node, r.at.left(node))
 	if len(done) > 0 {
-		text += "; done before: " + list(done)
+		text += "; already done: " + list(done)
 	}
 	if len(rest) > 0 {
 		text += "; not touched: " + list(rest)
@@ -162,7 +161,7 @@ func (r *roller) all(only []string) error {
 	order := rollOrder(&s, only)
 	for i, name := range order {
 		r.at = rollBefore
-		if err := r.one(name); err != nil {
+		if err := r.rollNode(name); err != nil {
 			if r.cmd.Context().Err() != nil {
 				return r.interrupted(name, order[i+1:])
 			}
@@ -172,8 +171,8 @@ func (r *roller) all(only []string) error {
 	return nil
 }
 
-// rollOrder is the order in which nodes are taken: those that lead the fewest volumes first, so
-// that those move as seldom as can be.
+// rollOrder returns the nodes in the order of the roll. Nodes that lead the fewest volumes come
+// first, to minimize moves.
 func rollOrder(s *api.Status, only []string) []string {
 	leads := map[string]int{}
 	for _, v := range s.Volumes {
@@ -195,15 +194,15 @@ func rollOrder(s *api.Status, only []string) []string {
 	return names
 }
 
-// one takes a node through the command.
-func (r *roller) one(name string) error {
-	ctx, cancel := context.WithTimeoutCause(r.cmd.Context(), r.timeout, fmt.Errorf("it took longer than %v; it is in standby, `holdfast status` says what is missing", r.timeout))
+// rollNode runs the command for one node, with the standby and waits around it.
+func (r *roller) rollNode(name string) error {
+	ctx, cancel := context.WithTimeoutCause(r.cmd.Context(), r.timeout, fmt.Errorf("timed out after %v; the node is in standby, and `holdfast status` shows what is missing", r.timeout))
 	defer cancel()
-	var was api.Status // the status in which the node could be spared
+	var was api.Status // the status at the time when the node could be spared
 	before, err := r.await(ctx, name, func(s *api.Status, _ *api.NodeStatus) string {
 		was = *s
 		if hurt := report.HurtByStop(s, name); len(hurt) > 0 {
-			text := "waiting until " + list(hurt) + " can go on without node " + name
+			text := "waiting until " + list(hurt) + " can continue without node " + name
 			if v := report.VolumeOf(s, hurt[0]); v != nil && report.Objections(v) != "" {
 				text += ": " + report.Objections(v)
 			}
@@ -224,7 +223,7 @@ func (r *roller) one(name string) error {
 	}
 	r.at = rollCommand
 	if err := r.run(ctx, before); err != nil {
-		return fmt.Errorf("%w; the node is in standby, the others were not touched", err)
+		return fmt.Errorf("%w; the node is in standby, and the other nodes were not touched", err)
 	}
 	r.at = rollBack
 	after, err := r.await(ctx, name, func(s *api.Status, n *api.NodeStatus) string {
@@ -242,19 +241,19 @@ func (r *roller) one(name string) error {
 	r.rolled = append(r.rolled, rolled{Node: name, Release: after.Release, Was: before.Release, Restarted: !after.Started.Equal(before.Started)})
 	switch {
 	case after.Started.Equal(before.Started):
-		r.o.sayf("node %s: done; it was not restarted, and runs %s", name, after.Release)
+		r.o.sayf("node %s: done; it was not restarted, and is running %s", name, after.Release)
 	case after.Release == before.Release:
-		r.o.sayf("node %s: restarted, and runs %s as before", name, after.Release)
+		r.o.sayf("node %s: restarted, and is still running %s", name, after.Release)
 	default:
-		r.o.sayf("node %s: runs %s now (was %s)", name, after.Release, before.Release)
+		r.o.sayf("node %s: now running %s (was %s)", name, after.Release, before.Release)
 	}
 	return nil
 }
 
-// comesBack says what is missing before a node is what it was; empty if nothing is.
+// comesBack describes what a node still needs before it is fully back, or returns "" if it is.
 func comesBack(s *api.Status, n *api.NodeStatus) string {
 	if n.State != api.NodeAnswers && n.State != api.NodeSelf {
-		return "waiting until node " + n.Name + " answers"
+		return "waiting for node " + n.Name + " to respond"
 	}
 	for _, v := range s.Volumes {
 		for _, c := range v.Replicas {
@@ -269,9 +268,8 @@ func comesBack(s *api.Status, n *api.NodeStatus) string {
 	return ""
 }
 
-// await looks at the status until look finds nothing to wait for, and returns the node's part of
-// it.
-func (r *roller) await(ctx context.Context, name string, look func(s *api.Status, n *api.NodeStatus) string) (api.NodeStatus, error) {
+// await polls the status until poll finds nothing to wait for, and returns the named node's status.
+func (r *roller) await(ctx context.Context, name string, poll func(s *api.Status, n *api.NodeStatus) string) (api.NodeStatus, error) {
 	var node api.NodeStatus
 	c, err := r.o.client()
 	if err != nil {
@@ -281,22 +279,22 @@ func (r *roller) await(ctx context.Context, name string, look func(s *api.Status
 	return node, r.o.await(ctx, func(ctx context.Context) (string, bool, error) {
 		s, err := r.o.status(ctx, c)
 		if err != nil {
-			// The node that is asked may be the one that is being restarted.
-			return "waiting until the node that this command talks to answers: " + err.Error(), false, nil
+			// The queried node may be the node that is restarting.
+			return "waiting for the node that this command talks to: " + err.Error(), false, nil
 		}
 		at := slices.IndexFunc(s.Nodes, func(n api.NodeStatus) bool { return n.Name == name })
 		if at < 0 {
-			return "", false, fmt.Errorf("it was removed meanwhile")
+			return "", false, fmt.Errorf("it was removed in the meantime")
 		}
 		node = s.Nodes[at]
-		what := look(&s, &node)
+		what := poll(&s, &node)
 		return what, what == "", nil
 	})
 }
 
 // run runs the command for a node.
 func (r *roller) run(ctx context.Context, n api.NodeStatus) error {
-	// The cluster has checked both, but they go into a shell.
+	// The cluster has validated both values, but check again because they go into a shell command.
 	if err := errors.Join(cluster.CheckName("node", n.Name), cluster.CheckPeer(n.Peer)); err != nil {
 		return withCode(ExitFailed, err)
 	}
@@ -305,12 +303,12 @@ func (r *roller) run(ctx context.Context, n api.NodeStatus) error {
 	r.o.sayf("node %s: %s", n.Name, text)
 	c := exec.CommandContext(ctx, "sh", "-c", text)
 	c.Stdout, c.Stderr = r.o.errOut, r.o.errOut
-	// With a terminal, what the shell starts gets its Ctrl-C too, and must stay in the foreground
-	// to ask for passwords; without one, it is told as a group.
+	// With a terminal, the shell's children also get Ctrl-C, and must stay in the foreground to
+	// prompt for passwords. Without a terminal, they are signaled as a process group.
 	group := !hasTerminal()
 	c.SysProcAttr = &syscall.SysProcAttr{Setpgid: group}
 	c.Cancel = func() error {
-		r.o.sayf("node %s: ending the command", n.Name)
+		r.o.sayf("node %s: stopping the command", n.Name)
 		if group {
 			return syscall.Kill(-c.Process.Pid, syscall.SIGTERM)
 		}
@@ -322,7 +320,7 @@ func (r *roller) run(ctx context.Context, n api.NodeStatus) error {
 		if group && c.Process != nil {
 			endGroup(c.Process.Pid, r.grace)
 		}
-		return fmt.Errorf("the command was ended: %w", context.Cause(ctx))
+		return fmt.Errorf("the command was stopped: %w", context.Cause(ctx))
 	}
 	if err != nil {
 		return fmt.Errorf("the command failed: %w", err)
@@ -330,18 +328,19 @@ func (r *roller) run(ctx context.Context, n api.NodeStatus) error {
 	return nil
 }
 
-// endGroup waits until the processes of a group, which were told to end, are gone, and kills those
-// that are there after the grace.
+// endGroup waits for a signaled process group to exit, and kills any processes that remain after
+// the grace period.
 func endGroup(group int, grace time.Duration) {
 	for end := time.Now().Add(grace); time.Now().Before(end); time.Sleep(groupPoll) {
 		if err := syscall.Kill(-group, 0); errors.Is(err, syscall.ESRCH) {
 			return
 		}
 	}
-	_ = syscall.Kill(-group, syscall.SIGKILL) // they may just have ended
+	_ = syscall.Kill(-group, syscall.SIGKILL) // they may have just exited
 }
 
-// groupPoll is how often to look whether a group of processes is gone: the kernel tells nobody.
+// groupPoll is the interval for checking whether a process group has exited. The kernel sends no
+// notification.
 const groupPoll = 20 * time.Millisecond
 
 // hasTerminal reports whether this process has a controlling terminal.

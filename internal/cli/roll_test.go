@@ -52,7 +52,7 @@ func TestRollInterrupted(t *testing.T) {
 		t.Errorf("the command of node %q was told to end", node)
 	}
 	want := "holdfast: interrupted at node c: it is in standby, and its command was ended before it was done: see to that machine, then take the node back with `holdfast unstandby c`; done before: b; not touched: a\n"
-	if got.code != ExitFailed || !strings.HasSuffix(got.errOut, want) { // before it, what the command says
+	if got.code != ExitFailed || !strings.HasSuffix(got.errOut, want) { // the command's own output precedes it
 		t.Errorf("exit code %d, %q, want %q\n%s", got.code, got.errOut, want, got.out)
 	}
 	var all []rolled
@@ -61,7 +61,7 @@ func TestRollInterrupted(t *testing.T) {
 	}
 }
 
-// TestRollKills ends a command that does not care, and what it started.
+// TestRollKills checks that a command that ignores SIGTERM is killed, along with its children.
 func TestRollKills(t *testing.T) {
 	pid := filepath.Join(t.TempDir(), "pid")
 	var out, errOut bytes.Buffer
@@ -84,7 +84,7 @@ func TestRollKills(t *testing.T) {
 		t.Errorf("%v", err)
 	}
 	if hasTerminal() {
-		return // what the shell started is for the terminal to end
+		return // the terminal is responsible for stopping the shell's children
 	}
 	for end := time.Now().Add(10 * time.Second); alive(n); time.Sleep(5 * time.Millisecond) {
 		if time.Now().After(end) {
@@ -93,7 +93,8 @@ func TestRollKills(t *testing.T) {
 	}
 }
 
-// alive reports whether a process runs; one that ended may wait for somebody to take note.
+// alive reports whether a process is running. An exited process may linger as a zombie until it is
+// reaped.
 func alive(pid int) bool {
 	b, err := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/stat")
 	return err == nil && !bytes.Contains(b, []byte(") Z "))
@@ -107,7 +108,7 @@ func TestRollSteps(t *testing.T) {
 	}
 }
 
-// TestPlaceholders refuses words in braces that stand for nothing, before any node is touched.
+// TestPlaceholders checks that unknown placeholders are rejected before any node is touched.
 func TestPlaceholders(t *testing.T) {
 	s := newSession(newFake(t))
 	for command, code := range map[string]int{
@@ -120,8 +121,8 @@ func TestPlaceholders(t *testing.T) {
 	}
 }
 
-// TestRollRefusesShellInAddress has a node whose address is a command, as a witness could report
-// it.
+// TestRollRefusesShellInAddress uses a node whose address is a shell command, which a witness could
+// report.
 func TestRollRefusesShellInAddress(t *testing.T) {
 	f, file := newFake(t), filepath.Join(t.TempDir(), "ran")
 	s := newSession(f)

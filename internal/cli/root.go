@@ -1,5 +1,5 @@
-// Package cli is the command line of the holdfast binary: it reads flags, calls the node's API or
-// starts a node, and prints for people or, with -o json, for programs.
+// Package cli implements the command line of the holdfast binary. It parses flags, calls the node's
+// API or starts a node, and prints human-readable text or, with -o json, JSON.
 package cli
 
 import (
@@ -25,11 +25,11 @@ import (
 // Exit codes, the same for every command.
 const (
 	ExitOK        = 0
-	ExitFailed    = 1 // it was tried and did not work
-	ExitUsage     = 2 // the command line or the configuration is wrong; nothing was tried
-	ExitAttention = 3 // it was looked at, and something needs a person: `status`, `doctor`, `import`; `check`: replicas differ
-	ExitDown      = 4 // `status`: clients of a volume get no answer
-	ExitUnknown   = 5 // `status`: the node that was asked cannot tell, because it reaches no other
+	ExitFailed    = 1 // the operation was attempted and failed
+	ExitUsage     = 2 // the command line or the configuration is wrong; nothing was attempted
+	ExitAttention = 3 // `status`, `doctor`, `import`: something needs attention; `check`: replicas differ
+	ExitDown      = 4 // `status`: clients of a volume get no response
+	ExitUnknown   = 5 // `status`: the queried node cannot tell because it reaches no other node
 )
 
 // exitError carries an exit code with an error.
@@ -48,15 +48,15 @@ func withCode(code int, err error) error {
 	return &exitError{code, err}
 }
 
-// usagef is an error of the command line.
+// usagef returns a usage error.
 func usagef(format string, args ...any) error {
 	return withCode(ExitUsage, fmt.Errorf(format, args...))
 }
 
-// errSilent ends a command with an exit code when all has been said already.
+// errSilent makes a command exit with a code but no further message.
 var errSilent = errors.New("")
 
-// options are the flags that every command has, and what a command talks to.
+// options holds the global flags and a command's environment.
 type options struct {
 	release string
 	output  string
@@ -67,18 +67,18 @@ type options struct {
 	in     io.Reader
 	out    io.Writer
 	errOut io.Writer
-	// patience is how long a command is silent before it says what it waits for, and poll how often
-	// it looks.
-	patience, poll time.Duration
-	// systemctl runs systemd's tool; it is nil where systemd does not run.
+	// progressDelay is how long a command waits before it shows progress, and poll is its polling
+	// interval.
+	progressDelay, poll time.Duration
+	// systemctl runs systemctl. It is nil if systemd is not running.
 	systemctl func(ctx context.Context, args ...string) (string, error)
-	// localFile is this machine's own file; empty: the usual one, if it is there.
+	// localFile is the node's configuration file. Empty means the default file, if it exists.
 	localFile string
 }
 
 const (
-	defaultPatience = 2 * time.Second
-	defaultPoll     = 200 * time.Millisecond
+	defaultProgressDelay = 2 * time.Second
+	defaultPoll          = 200 * time.Millisecond
 )
 
 func (o *options) json() bool { return o.output == "json" }
@@ -101,7 +101,7 @@ func (o *options) print(v any, text func() error) error {
 	return text()
 }
 
-// sayf prints a line for people, unless a program reads.
+// sayf prints a line of text unless the output format is JSON.
 func (o *options) sayf(format string, args ...any) {
 	if !o.json() {
 		fmt.Fprintf(o.out, format+"\n", args...)
@@ -113,7 +113,7 @@ func Main(version string, args []string, out, errOut io.Writer) int {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
 	return execute(ctx, &options{
-		release: version, in: os.Stdin, out: out, errOut: errOut, patience: defaultPatience, poll: defaultPoll, systemctl: findSystemctl(),
+		release: version, in: os.Stdin, out: out, errOut: errOut, progressDelay: defaultProgressDelay, poll: defaultPoll, systemctl: findSystemctl(),
 	}, args)
 }
 
@@ -134,7 +134,7 @@ func execute(ctx context.Context, o *options, args []string) int {
 	return ExitUsage
 }
 
-// codeOf gives an error of a command its exit code, if it has none.
+// codeOf attaches an exit code to a command's error if it has none.
 func codeOf(err error) error {
 	var ee *exitError
 	var answer *api.Error
@@ -154,17 +154,16 @@ func newRoot(o *options) *cobra.Command {
 	root := &cobra.Command{
 		Use:   "holdfast",
 		Short: "A highly available NFS server",
-		Long: `Holdfast is a highly available NFS server. Every acknowledged write is on the disks of most nodes.
-If the node that serves a volume fails, another one takes over within a second, and clients keep
+		Long: `Holdfast is a highly available NFS server. Every acknowledged write is on the disks of a majority of
+nodes. If the node that serves a volume fails, another takes over within a second, and clients keep
 their open files and locks.
 
-Commands talk to the node on this machine. To use another node of the cluster, add --node and
---cert.`,
-		Example: `  holdfast demo                             # a test cluster on this machine
+Commands talk to the node on this machine. To use another node, add --node and --cert.`,
+		Example: `  holdfast demo                             # run a test cluster on this machine
   holdfast init --cluster office            # create a cluster
   holdfast node add                         # print the command for the next machine
   holdfast volume create main --address 10.0.0.50/24 --export /data --mode 0777 --client '10.0.0.0/24:rw'
-  holdfast status                           # is everything all right?`,
+  holdfast status                           # check the cluster's health`,
 		Version:       o.release,
 		SilenceUsage:  true,
 		SilenceErrors: true,
@@ -178,7 +177,7 @@ Commands talk to the node on this machine. To use another node of the cluster, a
 	root.SetOut(o.out)
 	root.SetErr(o.errOut)
 	root.PersistentFlags().StringVarP(&o.output, "output", "o", "text", "output `format`: text or json")
-	root.PersistentFlags().StringVar(&o.data, "data", "", "data `folder` of this machine's node (default: $HOLDFAST_DATA, or what "+config.DefaultLocalPath+" says, or "+config.DefaultData+")")
+	root.PersistentFlags().StringVar(&o.data, "data", "", "data `directory` of this machine's node (default: $HOLDFAST_DATA, or the setting in "+config.DefaultLocalPath+", or "+config.DefaultData+")")
 	root.PersistentFlags().StringVar(&o.node, "node", "", "`address` of another node to use, as host or host:port; needs --cert")
 	root.PersistentFlags().StringVar(&o.cert, "cert", "", "`file` with your certificate, from `holdfast cert create` (default: $HOLDFAST_CERT)")
 	root.AddGroup(
@@ -209,8 +208,8 @@ func walk(c *cobra.Command, f func(*cobra.Command)) {
 	}
 }
 
-// finish gives a command what all have: an exit code for every error, and help where it is only a
-// name for others.
+// finish adds the behavior common to all commands: an exit code for every error, and a usage error
+// for a command that only groups subcommands.
 func finish(c *cobra.Command) {
 	c.Flags().SortFlags = false
 	c.Long = fill(c.Long, helpWidth)
@@ -220,7 +219,7 @@ func finish(c *cobra.Command) {
 			if err == nil {
 				return nil
 			}
-			return usagef("%w: it is `%s`, see `%s --help`", err, cmd.UseLine(), cmd.CommandPath())
+			return usagef("%w: usage is `%s`, see `%s --help`", err, cmd.UseLine(), cmd.CommandPath())
 		}
 	}
 	if run := c.RunE; run != nil {
@@ -230,14 +229,14 @@ func finish(c *cobra.Command) {
 		c.ValidArgsFunction = cobra.NoFileCompletions
 	}
 	if c.HasSubCommands() && c.HasParent() && c.RunE == nil {
-		// Without this a mistyped subcommand prints help, and ends with 0.
+		// Without this, a mistyped subcommand prints the help and exits with 0.
 		c.Args = cobra.ArbitraryArgs
 		c.RunE = func(cmd *cobra.Command, args []string) error {
 			if len(args) == 0 {
-				return withCode(ExitUsage, fmt.Errorf("which %s? See `%s --help`", cmd.Name(), cmd.CommandPath()))
+				return withCode(ExitUsage, fmt.Errorf("%s needs a subcommand: see `%s --help`", cmd.Name(), cmd.CommandPath()))
 			}
 			text := fmt.Sprintf("unknown command %q for %q", args[0], cmd.CommandPath())
-			cmd.SuggestionsMinimumDistance = 2 // what cobra itself uses
+			cmd.SuggestionsMinimumDistance = 2 // cobra's own default
 			if near := cmd.SuggestionsFor(args[0]); len(near) > 0 {
 				text += fmt.Sprintf("; did you mean %q?", near[0])
 			}
@@ -246,8 +245,8 @@ func finish(c *cobra.Command) {
 	}
 }
 
-// dataDir is the data folder of the node on this machine: what the command line says, or the
-// environment, or the machine's own file.
+// dataDir returns the local node's data directory from the command line, the environment or the
+// node's configuration file, in that order.
 func (o *options) dataDir() string {
 	for _, dir := range []string{o.data, os.Getenv("HOLDFAST_DATA")} {
 		if dir != "" {
@@ -257,8 +256,8 @@ func (o *options) dataDir() string {
 	return o.local().Data
 }
 
-// local is the machine's own file, with its defaults. One that is wrong is reported by `serve`,
-// which reads it too; others do without.
+// local returns the node's configuration file with defaults applied. If the file is invalid, it
+// returns the defaults; `serve` also reads the file and reports the error.
 func (o *options) local() *config.Local {
 	if l, err := config.LoadLocal(o.localFile); err == nil {
 		return l

@@ -20,20 +20,20 @@ func newServe(o *options) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "serve",
 		Short: "Run the node on this machine",
-		Long: `Run the node that ` + "`holdfast init`" + ` or ` + "`holdfast join`" + ` created. On SIGTERM or SIGINT, other nodes take
-over its volumes, and it stops.
+		Long: `Run the node that ` + "`holdfast init`" + ` or ` + "`holdfast join`" + ` created. On SIGTERM or SIGINT, it hands its
+volumes over to other nodes and stops.
 
-The configuration of volumes is in the cluster. A file can set what belongs to this machine, such as
-the data folder and the log level. You do not need one.
+Volumes are configured in the cluster. An optional file holds this machine's settings, such as the
+data directory and the log level.
 
-Exit code: 0 after a signal, 2 if the file is invalid, 1 if the node failed (the log says why).`,
+Exit code: 0 after a signal, 2 if the file is invalid, 1 if the node failed (see the log).`,
 		Example: `  holdfast serve
   holdfast serve --data /srv/holdfast --listen :7430
   holdfast serve --config /etc/holdfast/holdfast.yaml --check   # check the file only`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if o.node != "" || o.cert != "" {
-				return usagef("--node and --cert are for talking to a node; this runs one")
+				return usagef("--node and --cert are for talking to a remote node; this command runs a node")
 			}
 			if file == "" {
 				file = o.localFile
@@ -50,28 +50,28 @@ Exit code: 0 after a signal, 2 if the file is invalid, 1 if the node failed (the
 			}
 			if check {
 				return o.print(local, func() error {
-					o.sayf("no mistakes found; the data folder is %s", local.Data)
+					o.sayf("no errors found; the data directory is %s", local.Data)
 					return nil
 				})
 			}
 			log := newLogger(local.Log)
 			warnOwner(log, local.Data)
 			if !isFlusher() {
-				log.Info("programs on this machine should not write much to its volumes, or it may hang when memory is short: preventing that takes Linux 5.6 and CAP_SYS_RESOURCE")
+				log.Info("heavy writes from this machine to its own volumes may hang it when memory is short; preventing that requires Linux 5.6 and CAP_SYS_RESOURCE")
 			}
 			return node.Run(cmd.Context(), local, o.release, log)
 		},
 	}
-	cmd.Flags().StringVarP(&file, "config", "c", "", "configuration `file` of this machine (default: "+config.DefaultLocalPath+", if it is there)")
-	cmd.Flags().StringVar(&listen, "listen", "", "listen at this `host:port`; overrides the file")
+	cmd.Flags().StringVarP(&file, "config", "c", "", "configuration `file` of this machine (default: "+config.DefaultLocalPath+", if it exists)")
+	cmd.Flags().StringVar(&listen, "listen", "", "listen on this `host:port`; overrides the file")
 	cmd.Flags().BoolVar(&check, "check", false, "check the file and exit; with -o json, also print the settings")
 	return cmd
 }
 
-// isFlusher reports whether this process is marked with PR_SET_IO_FLUSHER. Asking by prctl would
-// take the capability that it has given up.
+// isFlusher reports whether this process is marked with PR_SET_IO_FLUSHER. Querying with prctl
+// would require the capability that the process has dropped.
 func isFlusher() bool {
-	const flagsField, noIO = 6, 0x80000 // behind the name in proc_pid_stat(5); PF_MEMALLOC_NOIO
+	const flagsField, noIO = 6, 0x80000 // field index after the name in proc_pid_stat(5); PF_MEMALLOC_NOIO
 	stat, err := os.ReadFile("/proc/thread-self/stat")
 	fields := strings.Fields(string(stat[strings.LastIndexByte(string(stat), ')')+1:]))
 	if err != nil || len(fields) <= flagsField {
@@ -81,24 +81,24 @@ func isFlusher() bool {
 	return err == nil && flags&noIO != 0
 }
 
-// warnOwner warns of what keeps the service from running again: root makes files in a folder that
-// belongs to the service's user.
+// warnOwner warns if root is about to create files in a directory that the service's user owns,
+// which would prevent the service from running again.
 func warnOwner(log *slog.Logger, dir string) {
 	info, err := os.Stat(dir)
 	if err != nil || os.Geteuid() != 0 {
 		return
 	}
 	if uid, _, ok := ownerOf(info); ok && uid != 0 {
-		log.Warn("the data folder belongs to another user, who cannot use the files that root makes in it now: stop this, give the folder back with chown -R, and start the service (systemctl start holdfast)",
+		log.Warn("the data directory belongs to another user, who cannot use the files that root creates in it: stop this process, restore the ownership with chown -R, and start the service (systemctl start holdfast)",
 			"data", dir, "owner", uid)
 	}
 }
 
-// newLogger makes the daemon's log on standard error. The journal adds the time itself, and wants
-// to know how much a line matters.
+// newLogger returns the daemon's logger, which writes to standard error. For the journal, it omits
+// the time, which the journal adds, and marks each line's priority.
 func newLogger(c config.Logging) *slog.Logger {
 	var level slog.Level
-	// The configuration was validated: the level parses.
+	// The configuration was validated, so the level parses.
 	_ = level.UnmarshalText([]byte(c.Level))
 	opts := &slog.HandlerOptions{Level: level}
 	handler := func(w io.Writer) slog.Handler {

@@ -19,13 +19,14 @@ import (
 	"holdfast/internal/cluster/config"
 )
 
-// forceFlag is for what a person may know better than the nodes.
+// forceFlag adds --force, which lets the administrator override the nodes' checks.
 func forceFlag(cmd *cobra.Command, force *bool) {
-	cmd.Flags().BoolVar(force, "force", false, "accept that no node can serve the volume now, or that another machine has its address")
+	cmd.Flags().BoolVar(force, "force", false, "proceed even if no node can serve the volume now, or another machine has its address")
 }
 
-// checkServe asks the nodes whether they could serve a volume that is configured so, before it is.
-// What would leave clients without an answer is refused unless it is forced.
+// checkServe asks the nodes whether they could serve a volume as configured in spec, before the
+// change is made. Unless force is set, it refuses a configuration that would leave clients without
+// a response.
 func (o *options) checkServe(ctx context.Context, c *api.Client, spec *config.VolumeSpec, force bool) error {
 	if force {
 		return nil
@@ -33,15 +34,16 @@ func (o *options) checkServe(ctx context.Context, c *api.Client, spec *config.Vo
 	return askServe(ctx, c, spec, o.errOut)
 }
 
-// checksAtOnce is how many volumes are checked at a time. Each takes half a second of waiting.
-const checksAtOnce = 16
+// maxConcurrentChecks is how many volumes are checked at a time. Each check waits for half a
+// second.
+const maxConcurrentChecks = 16
 
-// checkServeAll is checkServe for some volumes of a file.
+// checkServeAll runs checkServe for the named volumes of a file.
 func (o *options) checkServeAll(ctx context.Context, c *api.Client, spec *config.Spec, names []string, force bool) error {
 	if force {
 		return nil
 	}
-	for some := range slices.Chunk(names, checksAtOnce) {
+	for some := range slices.Chunk(names, maxConcurrentChecks) {
 		warnings, errs := make([]strings.Builder, len(some)), make([]error, len(some))
 		var all sync.WaitGroup
 		for i, name := range some {
@@ -64,14 +66,14 @@ func askServe(ctx context.Context, c *api.Client, spec *config.VolumeSpec, warni
 	all, err := c.CanServe(ctx, *spec, false)
 	var refused *api.Error
 	if errors.As(err, &refused) && refused.Status == http.StatusNotFound {
-		return nil // a node of an earlier release
+		return nil // the node runs an earlier release
 	}
 	if err != nil {
-		return because(ctx, err)
+		return withCause(ctx, err)
 	}
 	for _, n := range all {
 		for _, p := range n.Problems {
-			if p.Kind == api.ServeAddressOwn { // to the other nodes that one is another machine
+			if p.Kind == api.ServeAddressOwn { // the other nodes see that node as another machine using the address
 				return fmt.Errorf("nothing was changed: %s", p.Detail)
 			}
 		}
@@ -84,7 +86,7 @@ func askServe(ctx context.Context, c *api.Client, spec *config.VolumeSpec, warni
 		}
 		for _, p := range n.Problems {
 			if p.Kind == api.ServeAddressInUse {
-				return fmt.Errorf("nothing was changed, for clients would reach another machine: %s. If that is about to change, add --force", p.Detail)
+				return fmt.Errorf("nothing was changed, because clients would reach another machine: %s. If that is about to change, add --force", p.Detail)
 			}
 			texts = append(texts, p.Detail)
 		}
@@ -93,19 +95,20 @@ func askServe(ctx context.Context, c *api.Client, spec *config.VolumeSpec, warni
 	case len(texts) == 0:
 		return nil
 	case able == 0:
-		return fmt.Errorf("nothing was changed, for no node could serve volume %s at %s:\n  %s\nIf that is about to change, add --force", spec.Name, list(mounts(spec)), strings.Join(texts, "\n  "))
+		return fmt.Errorf("nothing was changed, because no node could serve volume %s at %s:\n  %s\nIf that is about to change, add --force", spec.Name, list(mounts(spec)), strings.Join(texts, "\n  "))
 	}
 	for _, text := range texts {
-		fmt.Fprintf(warnings, "warning: volume %s: it could not be served everywhere: %s\n", spec.Name, text)
+		fmt.Fprintf(warnings, "warning: volume %s: not every node could serve it: %s\n", spec.Name, text)
 	}
 	return nil
 }
 
-// warnOfLimits tells who has made volumes of nodes that have too many, and of disks too full.
+// warnOfLimits warns, after volumes are created, about nodes with too many volumes and disks that
+// are too full.
 func (o *options) warnOfLimits(cmd *cobra.Command) {
 	s, err := ask(cmd, o, o.status)
 	if err != nil {
-		return // what was asked for is done all the same
+		return // the requested change has been made regardless
 	}
 	for _, a := range s.Alerts {
 		if a.Code == alert.CodeCrowded {
@@ -119,22 +122,23 @@ func (o *options) warnOfLimits(cmd *cobra.Command) {
 	}
 }
 
-// belowReserve says so if a volume's disk has less room than it is to keep free.
+// belowReserve returns a warning if a volume's disk has less free space than its reserve, and ""
+// otherwise.
 func belowReserve(v *api.VolumeStatus) string {
 	if v.Space.FreeBytes >= v.Space.ReserveBytes {
 		return ""
 	}
-	return fmt.Sprintf("clients cannot write to volume %s: its disk has %s free, and is to keep %s. Make room, or lower that: `holdfast volume set %s --reserve SIZE`",
+	return fmt.Sprintf("clients cannot write to volume %s: its disk has %s free, but the reserve is %s. Free up space, or lower the reserve: `holdfast volume set %s --reserve SIZE`",
 		v.Name, bytesText(v.Space.FreeBytes), bytesText(v.Space.ReserveBytes), v.Name)
 }
 
-// checkEffect warns of the settings of a volume that are not in effect after a change, or of those
-// of all volumes if the name is empty. It fails if the change has added an export that clients
-// cannot mount. before is the state before the change.
+// checkEffect warns about settings that are not in effect after a change, for the named volume or
+// for all volumes if the name is empty. It fails if the change added an export that clients cannot
+// mount. before is the state before the change.
 func (o *options) checkEffect(ctx context.Context, c *api.Client, before *cluster.State, volume string) error {
 	s, err := o.status(ctx, c)
 	if err != nil {
-		return nil // the change is made all the same, and the status tells later
+		return nil // the change has been made regardless, and the status will show any problem later
 	}
 	for i := range s.Volumes {
 		v := &s.Volumes[i]
@@ -162,15 +166,15 @@ func (o *options) checkEffect(ctx context.Context, c *api.Client, before *cluste
 func unexported(v *api.VolumeStatus, except []string) error {
 	for _, path := range v.Exports {
 		if why := v.ExportProblem(path); why != "" && !slices.Contains(except, path) {
-			return fmt.Errorf("volume %s: export %s is configured, but clients cannot mount it: %s. `holdfast export remove %[1]s %[2]s` takes it back", v.Name, path, why)
+			return fmt.Errorf("volume %s: export %s is configured, but clients cannot mount it: %s. To undo it, run `holdfast export remove %[1]s %[2]s`", v.Name, path, why)
 		}
 	}
 	return nil
 }
 
-// awaitServed waits until the volume's clients get an answer: a node serves it as it is configured,
-// and another one, if there is any, has asked its address as a client does. done says what was done
-// before.
+// awaitServed waits until the volume responds to clients, which means that a node serves it as
+// configured and another node, if there is one, has probed its address. done describes the
+// preceding step for error messages.
 func (o *options) awaitServed(cmd *cobra.Command, volume, done string) error {
 	c, err := o.client()
 	if err != nil {
@@ -178,9 +182,9 @@ func (o *options) awaitServed(cmd *cobra.Command, volume, done string) error {
 	}
 	defer c.Close()
 	ctx, cancel := context.WithTimeoutCause(cmd.Context(), serveTimeout,
-		fmt.Errorf("%s, but nobody serves it after %v: see `holdfast status` and `holdfast explain %s`", done, serveTimeout, volume))
+		fmt.Errorf("%s, but no node is serving it after %v: see `holdfast status` and `holdfast explain %s`", done, serveTimeout, volume))
 	defer cancel()
-	var served time.Time // since when
+	var served time.Time // when the volume was first seen served
 	return o.await(ctx, func(ctx context.Context) (string, bool, error) {
 		state, err := o.state(ctx, c)
 		if err != nil {
@@ -194,7 +198,7 @@ func (o *options) awaitServed(cmd *cobra.Command, volume, done string) error {
 		if v == nil || want == nil {
 			return "waiting until volume " + volume + " is served", false, nil
 		}
-		if what := v.Lacking(&want.Spec); what != "" {
+		if what := v.Pending(&want.Spec); what != "" {
 			return "waiting until volume " + volume + " is served: " + what, false, nil
 		}
 		if err := unexported(v, nil); err != nil {
@@ -203,13 +207,13 @@ func (o *options) awaitServed(cmd *cobra.Command, volume, done string) error {
 		if served.IsZero() {
 			served = time.Now()
 		}
-		what, known := v.Unreached(&want.Spec)
+		what, known := v.Unreachable(&want.Spec)
 		if time.Since(served) <= addressPolls*o.poll {
-			return "waiting until clients get an answer from volume " + volume, known && what == "", nil
+			return "waiting until clients get a response from volume " + volume, known && what == "", nil
 		}
 		if what != "" {
-			return "", false, fmt.Errorf("%s, but clients do not reach it: %s. The address can be changed: `holdfast volume set %s --address IP/LENGTH`", done, what, volume)
+			return "", false, fmt.Errorf("%s, but clients cannot reach it: %s. To change the address, run `holdfast volume set %s --address IP/LENGTH`", done, what, volume)
 		}
-		return "", true, nil // nobody asks, as with nodes of an earlier release
+		return "", true, nil // no node probes the address, as with nodes on an earlier release
 	})
 }

@@ -19,8 +19,8 @@ import (
 	"holdfast/internal/node/placement"
 )
 
-// The tests here type what a person types, against a node with the cluster's real state machine,
-// and keep what is printed in testdata.
+// These tests run commands as a user would, against a node with the real cluster state machine, and
+// compare the output with files in testdata.
 
 func TestClients(t *testing.T) {
 	f := newFake(t)
@@ -63,16 +63,16 @@ func TestRecover(t *testing.T) {
 	s.run(ExitOK, "volume", "create", "main", "--address", "10.0.0.50/24")
 	s.run(ExitOK, "recover", "main")
 	f.recovery = api.Recovery{
-		Cluster: "office", GivenUp: []string{}, Doubts: []string{"somebody answers at 10.0.0.50:2049"},
+		Cluster: "office", Abandoned: []string{}, Objections: []string{"somebody answers at 10.0.0.50:2049"},
 		Volumes: []api.LastCopy{{Volume: "main", Group: 99, Node: "b", ID: 2, Until: time.Date(2026, 1, 2, 3, 4, 5, 0, time.Local)}},
 	}
 	s.run(ExitFailed, "recover", "--yes")
-	f.recovery.Doubts = nil
+	f.recovery.Objections = nil
 	s.run(ExitUsage, "recover")
 	s.run(ExitOK, "recover", "--yes")
-	f.recovery.Volumes[0].Whole = true
+	f.recovery.Volumes[0].Complete = true
 	s.run(ExitOK, "recover", "--yes")
-	f.recovery = api.Recovery{Cluster: "office", Alone: "a", GivenUp: []string{"x", "y"}, Up: []string{"y"}, Lost: []string{"other"}}
+	f.recovery = api.Recovery{Cluster: "office", Alone: "a", Abandoned: []string{"x", "y"}, Up: []string{"y"}, Lost: []string{"other"}}
 	s.run(ExitAttention, "recover", "--yes")
 	f.recovery = api.Recovery{Cluster: "office", Lost: []string{"single"}}
 	s.run(ExitOK, "volume", "create", "single", "--address", "10.0.0.51/24", "--copies", "1", "--nodes", "c")
@@ -82,7 +82,7 @@ func TestRecover(t *testing.T) {
 	golden(t, "recover.txt", s.text.String())
 }
 
-// TestRecoverStopped has the node not start again: a person is told to start it.
+// TestRecoverStopped checks that the administrator is told to start a node that does not restart.
 func TestRecoverStopped(t *testing.T) {
 	if startText(time.Second) == startText(time.Minute) || !strings.Contains(startText(time.Minute), "start it") {
 		t.Errorf("it says %q", startText(time.Minute))
@@ -162,7 +162,7 @@ func TestVolumes(t *testing.T) {
 	s.run(ExitOK, "volume", "create", "half", "--address", "10.9.0.3/24")
 	f.setChecks(api.ServeCheck{Node: "a", Problems: []api.ServeProblem{taken}})
 	s.run(ExitFailed, "volume", "create", "none", "--address", "10.9.0.4/24")
-	s.run(ExitOK, "volume", "set", "half", "--copies", "2") // which moves no client
+	s.run(ExitOK, "volume", "set", "half", "--copies", "2") // does not change the client addresses
 	s.run(ExitFailed, "volume", "set", "half", "--address", "10.9.0.4/24")
 	f.setChecks(api.ServeCheck{Node: "a", Problems: []api.ServeProblem{{Kind: api.ServeAddressInUse, Detail: "10.9.0.4 is in use by another machine, whose link address is 02:00:00:00:00:07"}}}, api.ServeCheck{Node: "b"})
 	s.run(ExitFailed, "volume", "set", "half", "--address", "10.9.0.4/24")
@@ -202,12 +202,11 @@ func TestExports(t *testing.T) {
 	golden(t, "exports.txt", s.text.String())
 }
 
-// TestConflict has somebody else change the configuration between what a command reads and what it
-// writes.
+// TestConflict changes the configuration between a command's read and its write.
 func TestConflict(t *testing.T) {
 	for _, tt := range []struct {
 		name   string
-		others int // how often somebody is quicker
+		others int // number of concurrent changes
 		code   int
 	}{{"once", 1, ExitOK}, {"always", 100, ExitFailed}} {
 		t.Run(tt.name, func(t *testing.T) {
@@ -243,13 +242,13 @@ func TestNodes(t *testing.T) {
 	s.run(ExitOK, "node", "add", "--role", "witness", "--lifetime", "24h")
 	s.run(ExitUsage, "node", "add", "--role", "chief")
 	s.run(ExitUsage, "node", "add", "--lifetime", "0s")
-	s.run(ExitFailed, "node", "replace", "d") // it is well
+	s.run(ExitFailed, "node", "replace", "d") // the node is healthy
 	s.run(ExitOK, "node", "replace", "d", "--force")
 	s.run(ExitFailed, "node", "replace", "a")
-	s.run(ExitOK, "node", "replace", "a", "--force") // the machine cannot join at the node that goes
+	s.run(ExitOK, "node", "replace", "a", "--force") // the new machine cannot join at the node being replaced
 	f.tweakWith(func(s *api.Status) { s.Nodes[3].State = api.NodeSilent })
 	s.run(ExitOK, "node", "replace", "d")
-	f.tweakWith(func(s *api.Status) { s.Nodes[3].State = api.NodeExpired }) // it was away for too long
+	f.tweakWith(func(s *api.Status) { s.Nodes[3].State = api.NodeExpired }) // it was offline for too long
 	s.run(ExitOK, "node", "replace", "d")
 	s.run(ExitFailed, "node", "replace", "z")
 	f.tweakWith(func(s *api.Status) {
@@ -263,7 +262,7 @@ func TestNodes(t *testing.T) {
 	s.run(ExitFailed, "node", "remove", "z")
 	s.run(ExitOK, "node", "remove", "b")
 	s.run(ExitOK, "node", "remove", "c", "--force", "--no-wait")
-	s.run(ExitOK, "node", "remove", "a", "--force") // the node that answers
+	s.run(ExitOK, "node", "remove", "a", "--force") // the responding node
 	s.run(ExitOK, "node", "list")
 	text := s.text.String()
 	for _, token := range f.machine.State().Tokens {
@@ -295,7 +294,7 @@ func TestTokens(t *testing.T) {
 	s.run(ExitOK, "token", "remove", id)
 	s.run(ExitFailed, "token", "remove", id)
 	text := strings.ReplaceAll(s.text.String(), id, "TOKENID")
-	// The time of day is the machine's.
+	// These times come from the machine's clock.
 	for _, layout := range []string{"2006-01-02 15:04:05", time.RFC3339} {
 		for second := range 10 {
 			text = strings.ReplaceAll(text, f.now.Add(time.Hour-5*time.Second+time.Duration(second)*time.Second).UTC().Format(layout), "TIME")
@@ -359,7 +358,7 @@ func TestStatus(t *testing.T) {
 	golden(t, "status.txt", s.text.String())
 }
 
-// down is a cluster in which nobody leads anything.
+// down modifies a status so that nothing has a leader.
 func down(s *api.Status) {
 	s.ClusterLeader = ""
 	for i := range s.Volumes {
@@ -368,7 +367,7 @@ func down(s *api.Status) {
 	}
 }
 
-// TestStatusKeys pins the names that programs read.
+// TestStatusKeys pins the JSON keys that programs read.
 func TestStatusKeys(t *testing.T) {
 	f := newFake(t)
 	offset := -150 * time.Millisecond
@@ -416,7 +415,7 @@ func TestApply(t *testing.T) {
 	if err := os.WriteFile(file, []byte(strings.Replace(good, `"*"`, "10.0.0.0/8", 1)), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	// Somebody else is quicker: what was shown is not what would happen.
+	// After a concurrent change, the plan that was shown is out of date.
 	zone := "rack9"
 	f.runBefore(func(cluster.Command) { f.must(cluster.Command{SetNode: &cluster.SetNode{Name: "b", Zone: &zone}}) })
 	s.run(ExitFailed, "apply", "-f", file, "--yes")
@@ -440,7 +439,7 @@ func TestOperate(t *testing.T) {
 	s.run(ExitFailed, "standby", "z")
 	s.run(ExitOK, "drain", "a")
 	s.run(ExitOK, "unstandby", "a", "-o", "json")
-	// Only a is able to lead, so it cannot be put into standby without saying so.
+	// Only a can lead, so putting it into standby requires --force.
 	f.tweakWith(func(s *api.Status) {
 		for i := range s.Volumes[0].Replicas {
 			r := &s.Volumes[0].Replicas[i]
@@ -454,7 +453,7 @@ func TestOperate(t *testing.T) {
 	s.run(ExitFailed, "drain", "a")
 	s.run(ExitOK, "drain", "a", "--force")
 	s.run(ExitFailed, "drain", "b")
-	s.run(ExitOK, "drain", "b", "--force") // which makes nothing safer
+	s.run(ExitOK, "drain", "b", "--force") // does not make anything safer
 	f.tweakWith(nil)
 	s.run(ExitOK, "unstandby", "a")
 	f.tweakWith(func(s *api.Status) { s.Volumes[0].Serving = false })
@@ -465,7 +464,7 @@ func TestOperate(t *testing.T) {
 	s.run(ExitUsage, "maintenance")
 	s.run(ExitOK, "maintenance", "on")
 	s.run(ExitOK, "maintenance", "off")
-	s.run(ExitFailed, "drain", "c") // with b, which may be stopped as well
+	s.run(ExitFailed, "drain", "c") // because b may be stopped as well
 	s.run(ExitOK, "unstandby", "b")
 	s.run(ExitOK, "drain", "c", "-o", "json")
 	s.run(ExitOK, "events", "-n", "4")
@@ -477,7 +476,7 @@ func TestOperate(t *testing.T) {
 	f.must(cluster.Command{Note: &cluster.Event{Kind: cluster.EventNode, Node: "gone", Volume: "old", Text: "was there"}})
 	s.run(ExitOK, "events", "--about-node", "gone")
 	s.run(ExitOK, "events", "--volume", "old")
-	s.run(ExitOK, "events", "--volume", "old", "--about-node", "a") // both are there
+	s.run(ExitOK, "events", "--volume", "old", "--about-node", "a") // both names are known
 	s.run(ExitFailed, "drill", "none")
 	s.run(ExitFailed, "drill")
 	s.run(ExitOK, "export", "add", "main", "/data", "--client", "*")
@@ -521,10 +520,10 @@ func TestDoctor(t *testing.T) {
 	golden(t, "doctor.txt", s.text.String())
 }
 
-// TestDoctorAlone runs the checks themselves, where no node is.
+// TestDoctorAlone runs the real checks on a machine with no node.
 func TestDoctorAlone(t *testing.T) {
 	code, out, errOut := run("doctor", "--all", "--data", t.TempDir())
-	if (code != ExitOK && code != ExitAttention) || errOut != "" || !strings.Contains(out, "File system of the data folder") {
+	if (code != ExitOK && code != ExitAttention) || errOut != "" || !strings.Contains(out, "File system of the data directory") {
 		t.Errorf("exit code %d, %s%s", code, out, errOut)
 	}
 }
@@ -536,7 +535,7 @@ func TestFollow(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	seen := make(chan string, 100)
-	o := &options{in: strings.NewReader(""), out: lines(seen), errOut: lines(seen), patience: time.Hour}
+	o := &options{in: strings.NewReader(""), out: lines(seen), errOut: lines(seen), progressDelay: time.Hour}
 	done := make(chan int, 1)
 	go func() { done <- execute(ctx, o, []string{"events", "--watch", "-n", "1", "--data", dir}) }()
 	if first := <-seen; !strings.Contains(first, "node c: joins as node 3") {
@@ -552,7 +551,7 @@ func TestFollow(t *testing.T) {
 	}
 }
 
-// lines sends what is written.
+// lines is a writer that sends each write to the channel.
 type lines chan string
 
 func (l lines) Write(p []byte) (int, error) {
@@ -619,7 +618,7 @@ func TestComplete(t *testing.T) {
 	}
 }
 
-// TestProgress looks at what a command says while it waits.
+// TestProgress checks what a command prints while it waits.
 func TestProgress(t *testing.T) {
 	f := newFake(t)
 	dir := f.serve()
@@ -655,13 +654,13 @@ func TestLiveLine(t *testing.T) {
 	}
 }
 
-// TestRemovalText says what a removal waits for.
+// TestRemovalText checks the description of what a removal is waiting for.
 func TestRemovalText(t *testing.T) {
 	f := newFake(t, "a", "b", "c", "d")
 	f.must(cluster.Command{AddVolume: &cluster.AddVolume{Spec: volumeAt("main", "10.0.0.50/24")}})
 	f.must(cluster.Command{RemoveNode: &cluster.RemoveNode{Name: "b"}})
 	before := f.machine.State()
-	status := f.Status(t.Context(), false) // begins to move the copy
+	status := f.Status(t.Context(), false) // starts moving the replica
 	state := f.machine.State()
 	for i := range status.Volumes[0].Replicas {
 		if r := &status.Volumes[0].Replicas[i]; r.Node == "d" {
@@ -688,15 +687,15 @@ func volumeAt(name, address string) config.VolumeSpec {
 	return v
 }
 
-// TestWatch shows the status again and again until it is interrupted, whatever the node does
-// meanwhile.
+// TestWatch checks that the status is shown repeatedly until interrupted, regardless of the node's
+// state.
 func TestWatch(t *testing.T) {
 	f := newFake(t)
 	dir := f.serve()
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	seen := make(chan string, 100)
-	o := &options{in: strings.NewReader(""), out: lines(seen), errOut: lines(seen), patience: time.Hour}
+	o := &options{in: strings.NewReader(""), out: lines(seen), errOut: lines(seen), progressDelay: time.Hour}
 	done := make(chan int, 1)
 	go func() { done <- execute(ctx, o, []string{"status", "--watch", "--data", dir}) }()
 	for verdicts := 0; verdicts < 2; {
@@ -710,7 +709,8 @@ func TestWatch(t *testing.T) {
 	}
 }
 
-// TestNothingToWaitFor tells a volume that lacks a node from one whose copy will be in sync.
+// TestNothingToWaitFor distinguishes a volume that needs another node from a volume whose replica
+// is catching up.
 func TestNothingToWaitFor(t *testing.T) {
 	a, b := api.ReplicaStatus{Node: "a", Active: true, InSync: true}, api.ReplicaStatus{Node: "b", Active: true, InSync: true}
 	late, w := api.ReplicaStatus{Node: "b", Active: true}, api.ReplicaStatus{Node: "w", Witness: true}
@@ -728,13 +728,13 @@ func TestNothingToWaitFor(t *testing.T) {
 	}
 }
 
-// TestDamagedSuccessor checks that standby and drain go by the leader's reasons: the other copies
-// are in sync, but the leader would not hand over to them.
+// TestDamagedSuccessor checks that standby and drain follow the leader's reasons. The other
+// replicas are in sync, but the leader would not transfer leadership to them.
 func TestDamagedSuccessor(t *testing.T) {
 	f := newFake(t)
 	s := newSession(f)
 	s.run(ExitOK, "volume", "create", "main", "--address", "10.0.0.50/24")
-	var healthy atomic.Int32 // for how many more looks the other copies are undamaged
+	var healthy atomic.Int32 // remaining polls for which the other replicas are undamaged
 	f.tweakWith(func(s *api.Status) {
 		v, damaged := &s.Volumes[0], healthy.Add(-1) < 0
 		v.Leader = "a"
@@ -755,7 +755,7 @@ func TestDamagedSuccessor(t *testing.T) {
 	} {
 		healthy.Store(tt.healthy)
 		var errOut strings.Builder
-		o := &options{in: strings.NewReader(""), out: io.Discard, errOut: &errOut, poll: time.Millisecond, patience: time.Minute}
+		o := &options{in: strings.NewReader(""), out: io.Discard, errOut: &errOut, poll: time.Millisecond, progressDelay: time.Minute}
 		code := execute(t.Context(), o, append(tt.args, "--data", s.dir))
 		if standby := f.machine.State().NodeNamed("a").Standby; code != ExitFailed || standby != tt.standby || !strings.Contains(errOut.String(), "the copy on node b is damaged") {
 			t.Errorf("%v: exit code %d, standby is %v: %s", tt.args, code, standby, errOut.String())
@@ -772,7 +772,7 @@ func TestDrainIgnoresOtherVolumes(t *testing.T) {
 	}
 }
 
-// TestDrainWaitsForCopies drains a node while the others are a moment behind.
+// TestDrainWaitsForCopies drains a node while the other replicas are slightly behind.
 func TestDrainWaitsForCopies(t *testing.T) {
 	f := newFake(t)
 	s := newSession(f)
@@ -785,7 +785,7 @@ func TestDrainWaitsForCopies(t *testing.T) {
 		}
 	})
 	var errOut strings.Builder
-	o := &options{in: strings.NewReader(""), out: io.Discard, errOut: &errOut, poll: time.Millisecond, patience: time.Minute}
+	o := &options{in: strings.NewReader(""), out: io.Discard, errOut: &errOut, poll: time.Millisecond, progressDelay: time.Minute}
 	if code := execute(t.Context(), o, []string{"drain", "a", "--data", s.dir}); code != ExitOK {
 		t.Error(code, errOut.String())
 	}

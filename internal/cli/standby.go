@@ -22,12 +22,12 @@ func newStandby(o *options) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "standby NODE",
 		Short: "Put a node into standby, so that it serves nothing",
-		Long: `Put a node into standby. Other nodes take over the volumes and failover groups that it has. It keeps
-its copies and its vote, and leads a volume only if no other node can. The command returns when the
-node leads nothing.
+		Long: `Put a node into standby. Other nodes take over its volumes and failover groups. It keeps its copies
+and its vote, and leads a volume only if no other node can. The command returns when the node leads
+nothing.
 
-If no other node can take over a volume now, the command is refused. With --force, the node
-continues to serve it until another one can.
+The command is refused if no other node can take over a volume now. With --force, the node keeps
+serving that volume until another node can.
 
 Exit code: 0 if the node is in standby and leads nothing, 1 otherwise.`,
 		Example:           "  holdfast standby b\n  holdfast standby b --force",
@@ -47,7 +47,7 @@ Exit code: 0 if the node is in standby and leads nothing, 1 otherwise.`,
 			return o.print(nodeOutcome{Node: args[0], Standby: true}, func() error {
 				switch {
 				case stuck:
-					o.sayf("node %s is in standby; it leads until another node is able", args[0])
+					o.sayf("node %s is in standby; it remains the leader until another node can take over", args[0])
 				case noWait:
 					o.sayf("node %s is in standby", args[0])
 				default:
@@ -57,7 +57,7 @@ Exit code: 0 if the node is in standby and leads nothing, 1 otherwise.`,
 			})
 		},
 	}
-	cmd.Flags().BoolVar(&force, "force", false, "put the node into standby although no other node can take over")
+	cmd.Flags().BoolVar(&force, "force", false, "put the node into standby even if no other node can take over")
 	cmd.Flags().BoolVar(&noWait, "no-wait", false, "return without waiting until the node leads nothing")
 	return cmd
 }
@@ -68,12 +68,12 @@ func newDrain(o *options) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "drain NODE",
 		Short: "Prepare a node to be stopped",
-		Long: `Put a node into standby, and wait until it leads nothing and all volumes are safe without it. Then
-you can stop, upgrade or restart its machine. The command says what it waits for. Afterwards, run
+		Long: `Put a node into standby, and wait until it leads nothing and all volumes are safe without it. You can
+then stop, upgrade or restart its machine. The command shows what it is waiting for. Afterward, run
 ` + "`holdfast unstandby`" + `.
 
-If a volume or a failover group could not continue without the node, the command is refused. With
---force, it waits only until the node leads nothing that another one can lead.
+The command is refused if a volume or failover group could not continue without the node. With
+--force, it waits only for the moves that are possible.
 
 Exit code: 0 if you can stop the node, or have accepted the consequences with --force; 1 otherwise.`,
 		Example:           "  holdfast drain b && ssh b reboot\n  holdfast drain b --timeout 10m",
@@ -91,10 +91,10 @@ Exit code: 0 if you can stop the node, or have accepted the consequences with --
 			return o.print(nodeOutcome{Node: args[0], Standby: true}, func() error {
 				switch {
 				case len(stuck) > 0:
-					o.sayf("node %s is in standby, but leads what no other node can: stopping it stops %s", args[0], list(stuck))
+					o.sayf("node %s is in standby, but no other node can take over from it: stopping it stops %s", args[0], list(stuck))
 					return nil
 				case len(hurt) > 0:
-					o.sayf("node %s leads nothing, but too few others are there: stopping it may stop %s", args[0], list(hurt))
+					o.sayf("node %s leads nothing, but too few other nodes are up: stopping it may stop %s", args[0], list(hurt))
 					return nil
 				}
 				o.sayf("node %s leads nothing and can be stopped; when it is back: holdfast unstandby %s", args[0], args[0])
@@ -102,28 +102,28 @@ Exit code: 0 if you can stop the node, or have accepted the consequences with --
 			})
 		},
 	}
-	cmd.Flags().BoolVar(&force, "force", false, "drain the node although a volume cannot continue without it")
-	spanVar(cmd.Flags(), &timeout, "timeout", 0, 0, longest, "how long to wait (default: 1m, or 10m if the node has a failover group)")
+	cmd.Flags().BoolVar(&force, "force", false, "drain the node even if a volume cannot continue without it")
+	durationVar(cmd.Flags(), &timeout, "timeout", 0, 0, longest, "how long to wait (default: 1m, or 10m if the node has a failover group)")
 	return cmd
 }
 
-// nodeOutcome is what standby, unstandby and drain print for programs.
+// nodeOutcome is the JSON output of standby, unstandby and drain.
 type nodeOutcome struct {
 	Node    string `json:"node"`
 	Standby bool   `json:"standby"`
 }
 
-// hurtBy names the volumes and groups that cannot do without a node.
+// hurtBy returns the volumes and groups that cannot continue without a node.
 type hurtBy func(s *api.Status, node string) []string
 
-// settlePolls is how often the status is read again before a standby is refused.
+// settlePolls is how many times the status is reread before a standby is refused.
 const settlePolls = 10
 
-// setStandby puts a node into standby, unless may names volumes that this would hurt. A witness
-// leads nothing anyway, but the mark tells the next drain that it may be about to stop.
+// setStandby puts a node into standby, unless may returns volumes that would be harmed. A witness
+// leads nothing, but marking it tells the next drain that it may be about to stop.
 func (o *options) setStandby(cmd *cobra.Command, node string, force bool, may hurtBy) (api.Status, error) {
 	s, err := ask(cmd, o, o.status)
-	// A copy may be a moment behind, or a new leader may not have heard from it yet.
+	// A replica may be slightly behind, or a new leader may not have had a response from it yet.
 	for range settlePolls {
 		if err != nil || force || len(may(&s, node)) == 0 {
 			break
@@ -142,37 +142,38 @@ func (o *options) setStandby(cmd *cobra.Command, node string, force bool, may hu
 		return s, fmt.Errorf("there is no node %q: %s", node, thereAre(names))
 	}
 	if hurt := may(&s, node); len(hurt) > 0 && !force {
-		if away := inStandbyToo(&s, node); len(away) > 0 && len(may(withoutStandby(s), node)) == 0 {
-			return s, fmt.Errorf("without node %s nobody could serve %s if %s, in standby, were stopped as well: take that back first (`holdfast unstandby %s`), or tell this command --force",
+		if away := otherStandbyNodes(&s, node); len(away) > 0 && len(may(withoutStandby(s), node)) == 0 {
+			return s, fmt.Errorf("without node %s, no node could serve %s if %s, in standby, were also stopped: end that standby first (`holdfast unstandby %s`), or add --force",
 				node, list(hurt), list(away), away[0])
 		}
 		if err := groupRefusal(&s, hurt[0], node); err != nil {
 			return s, err
 		}
 		if v := report.VolumeOf(&s, hurt[0]); v.Leader == node && report.Objections(v) != "" && slices.Contains(report.HurtByStandby(&s, node), v.Name) {
-			return s, fmt.Errorf("no other node can take over volume %s: %s. Fix that first (`holdfast explain %[1]s`), or tell this command --force", v.Name, report.Objections(v))
+			return s, fmt.Errorf("no other node can take over volume %s: %s. Fix that first (`holdfast explain %[1]s`), or add --force", v.Name, report.Objections(v))
 		}
 		if v := report.VolumeOf(&s, hurt[0]); v != nil {
 			if i := slices.IndexFunc(v.Replicas, func(r api.ReplicaStatus) bool { return !r.Active && r.Node != node }); i >= 0 {
-				return s, fmt.Errorf("without node %s nobody could serve %s, as node %s does not answer: start that first, or tell this command --force", node, list(hurt), v.Replicas[i].Node)
+				return s, fmt.Errorf("without node %s, no node could serve %s, because node %s is not responding: start it first, or add --force", node, list(hurt), v.Replicas[i].Node)
 			}
 		}
 		if complete(&s, hurt) {
-			return s, fmt.Errorf("without node %s nobody could serve %s, although all is in sync: add a data node or, beside two, a witness first (`holdfast node add --help`), or tell this command --force", node, list(hurt))
+			return s, fmt.Errorf("without node %s, no node could serve %s, although all copies are in sync: first add a data node, or a witness if there are two data nodes (`holdfast node add --help`), or add --force", node, list(hurt))
 		}
-		return s, fmt.Errorf("without node %s nobody could serve %s now: wait until another copy is in sync (`holdfast status`), or tell this command --force", node, list(hurt))
+		return s, fmt.Errorf("without node %s, no node could serve %s now: wait until another copy is in sync (`holdfast status`), or add --force", node, list(hurt))
 	}
 	return s, o.markStandby(cmd, node)
 }
 
-// markStandby puts a node of the status into standby without asking what that would hurt.
+// markStandby puts a node into standby without checking the consequences.
 func (o *options) markStandby(cmd *cobra.Command, node string) error {
 	on := true
 	_, err := o.do(cmd, cluster.Command{SetNode: &cluster.SetNode{Name: node, Standby: &on}})
 	return err
 }
 
-// complete reports whether volumes have all that could be waited for: what they lack are nodes.
+// complete reports whether all replicas of the volumes are in sync, so that waiting cannot help and
+// only more nodes can.
 func complete(s *api.Status, volumes []string) bool {
 	for i := range s.Volumes {
 		v := &s.Volumes[i]
@@ -184,8 +185,8 @@ func complete(s *api.Status, volumes []string) bool {
 	return true
 }
 
-// inStandbyToo names the nodes in standby but this one.
-func inStandbyToo(s *api.Status, node string) []string {
+// otherStandbyNodes returns the nodes in standby other than node.
+func otherStandbyNodes(s *api.Status, node string) []string {
 	var names []string
 	for _, n := range s.Nodes {
 		if n.Standby && n.Name != node {
@@ -195,7 +196,7 @@ func inStandbyToo(s *api.Status, node string) []string {
 	return names
 }
 
-// withoutStandby is a status as it would be if no node were in standby.
+// withoutStandby returns the status as it would be if no node were in standby.
 func withoutStandby(s api.Status) *api.Status {
 	s.Nodes = slices.Clone(s.Nodes)
 	for i := range s.Nodes {
@@ -213,9 +214,9 @@ func withoutStandby(s api.Status) *api.Status {
 	return &s
 }
 
-// awaitIdle waits until what a node led is served elsewhere, and until may names nothing new. It
-// does not wait for what had no successor before, which only --force accepts. A timeout of 0 is
-// chosen by what has to move.
+// awaitIdle waits until everything that a node led is served elsewhere and may returns no new
+// names. It does not wait for volumes or groups that had no successor beforehand, which only
+// --force allows. A timeout of 0 selects a default based on what has to move.
 func (o *options) awaitIdle(ctx context.Context, before *api.Status, node string, may hurtBy, timeout time.Duration) error {
 	c, err := o.client()
 	if err != nil {
@@ -240,7 +241,7 @@ func (o *options) awaitIdle(ctx context.Context, before *api.Status, node string
 	})
 }
 
-// stillNeeded says what awaitIdle waits for.
+// stillNeeded lists the conditions that awaitIdle is waiting for.
 func stillNeeded(before, s *api.Status, node string, may hurtBy) []string {
 	stuck, accepted := report.HurtByStandby(before, node), may(before, node)
 	var waits []string
@@ -273,9 +274,9 @@ func stillNeeded(before, s *api.Status, node string, may hurtBy) []string {
 func newUnstandby(o *options) *cobra.Command {
 	return &cobra.Command{
 		Use:   "unstandby NODE",
-		Short: "End the standby of a node",
-		Long: `Let a node lead volumes again. Volumes that prefer it return after a while if their failback is
-automatic. To move others back, use ` + "`holdfast move`" + `.
+		Short: "Take a node out of standby",
+		Long: `Let a node lead volumes again. Volumes that prefer it and have automatic failback return after a
+while. To move others back, use ` + "`holdfast move`" + `.
 
 Exit code: 0 if the node may lead, 1 otherwise.`,
 		Example:           "  holdfast unstandby b",

@@ -10,21 +10,22 @@ import (
 	"holdfast/internal/admin/report"
 )
 
-// groupRefusal says why a failover group cannot do without a node; nil if none has that name.
+// groupRefusal returns an error that explains why a failover group cannot run without a node, or
+// nil if there is no group with that name.
 func groupRefusal(s *api.Status, name, node string) error {
 	at := slices.IndexFunc(s.Groups, func(g api.GroupStatus) bool { return g.Name == name })
 	if at < 0 {
 		return nil
 	}
 	why := "too few nodes would be left to vote"
-	if slices.Contains(report.GroupsStay(s, node), name) {
+	if slices.Contains(report.PinnedGroups(s, node), name) {
 		why = cmp.Or(strings.Join(s.Groups[at].Obstacles, "; "), "no other node may run it")
 	}
-	return fmt.Errorf("without node %s group %s could not run: %s. Mend that first, or tell this command --force", node, name, why)
+	return fmt.Errorf("without node %s, group %s could not run: %s. Fix that first, or add --force", node, name, why)
 }
 
-// groupsLeave says what is missing until a node has no failover group, and those that it had before
-// run elsewhere. One that fails there may come back.
+// groupsLeave lists what must still happen before a node has no failover groups and its former
+// groups are running elsewhere. A group that fails elsewhere may move back.
 func groupsLeave(before, s *api.Status, node string) []string {
 	var waits []string
 	for i := range s.Groups {
@@ -37,22 +38,22 @@ func groupsLeave(before, s *api.Status, node string) []string {
 		switch {
 		case g.Node == node:
 			waits = append(waits, "group "+g.Name+" to move to another node"+why)
-		case g.State != api.GroupRuns && g.State != api.GroupOff && (had || !g.Stuck):
+		case g.State != api.GroupRunning && g.State != api.GroupOff && (had || !g.Stuck):
 			waits = append(waits, "group "+g.Name+" to run elsewhere"+why)
 		}
 	}
 	return waits
 }
 
-// groupsBack says what is missing until a node could run the failover groups again that it could
-// before, and all run that did; empty if nothing is.
+// groupsBack describes what must still happen before a node can run the same failover groups as
+// before and all previously running groups are running. It returns "" if nothing remains.
 func groupsBack(before, s *api.Status, node string) string {
 	for _, was := range before.Groups {
 		for _, g := range s.Groups {
 			switch {
 			case g.Name != was.Name || g.State == api.GroupOff:
-			case was.State == api.GroupRuns && g.State != api.GroupRuns:
-				return "waiting until group " + g.Name + " runs"
+			case was.State == api.GroupRunning && g.State != api.GroupRunning:
+				return "waiting until group " + g.Name + " is running"
 			case slices.Contains(was.Able, node) && slices.Contains(g.Nodes, node) && !slices.Contains(g.Able, node):
 				return fmt.Sprintf("waiting until node %s could run group %s again: %s", node, g.Name, strings.Join(g.Obstacles, "; "))
 			}

@@ -8,18 +8,18 @@ import (
 	"holdfast/internal/admin/report"
 )
 
-// withGroup is a cluster of a, b and w without volumes, in which a runs the group web.
+// withGroup returns a cluster of a, b and w without volumes, in which a runs the group web.
 func withGroup() (*api.Status, *api.GroupStatus) {
 	s := &api.Status{Group: api.ClusterGroup{Majority: 2}}
 	for _, name := range []string{"a", "b", "w"} {
 		s.Nodes = append(s.Nodes, api.NodeStatus{Name: name})
 		s.Group.Voters = append(s.Group.Voters, api.VoterStatus{Node: name, State: api.NodeAnswers})
 	}
-	s.Groups = []api.GroupStatus{{Name: "web", State: api.GroupRuns, Node: "a", Nodes: []string{"a", "b"}, Able: []string{"a", "b"}}}
+	s.Groups = []api.GroupStatus{{Name: "web", State: api.GroupRunning, Node: "a", Nodes: []string{"a", "b"}, Able: []string{"a", "b"}}}
 	return s, &s.Groups[0]
 }
 
-// TestDrainKeepsMajority: a group needs the votes even of nodes that never run it.
+// TestDrainKeepsMajority checks that a group also needs the votes of nodes that never run it.
 func TestDrainKeepsMajority(t *testing.T) {
 	s, _ := withGroup()
 	if hurt := report.HurtByDrain(s, "w"); len(hurt) > 0 {
@@ -37,7 +37,7 @@ func TestDrainKeepsMajority(t *testing.T) {
 	}
 }
 
-// TestDrainInPair: one of a pair that is stopped gives its vote up.
+// TestDrainInPair checks that a node of a pair relinquishes its vote when it is stopped.
 func TestDrainInPair(t *testing.T) {
 	s, _ := withGroup()
 	s.Group.Voters = s.Group.Voters[:2]
@@ -60,8 +60,8 @@ func TestRollAwaitsGroups(t *testing.T) {
 	}{
 		{"still there", func(*api.GroupStatus) {}, false, true},
 		{"moved", func(g *api.GroupStatus) { g.Node = "b" }, true, true},
-		{"failing elsewhere", func(g *api.GroupStatus) { g.Node, g.State = "b", api.GroupStops }, false, false},
-		{"failed everywhere", func(g *api.GroupStatus) { g.Node, g.State, g.Stuck = "", api.GroupWaits, true }, false, false},
+		{"failing elsewhere", func(g *api.GroupStatus) { g.Node, g.State = "b", api.GroupStopping }, false, false},
+		{"failed everywhere", func(g *api.GroupStatus) { g.Node, g.State, g.Stuck = "", api.GroupWaiting, true }, false, false},
 		{"cannot return", func(g *api.GroupStatus) { g.Node, g.Able = "b", []string{"b"} }, true, false},
 		{"stopped by a person", func(g *api.GroupStatus) { g.Node, g.State = "", api.GroupOff }, true, true},
 	} {

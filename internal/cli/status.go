@@ -16,30 +16,30 @@ func newStatus(o *options) *cobra.Command {
 	var watch, nagios bool
 	cmd := &cobra.Command{
 		Use:   "status",
-		Short: "Show whether data is safe, who serves what, and what to do",
-		Long: `Show the whole cluster on one screen: first the verdict, then what to do, then the volumes and the
-nodes. ` + "`holdfast volume show NAME`" + ` shows more about one volume.
+		Short: "Show whether data is safe, where volumes are served, and what to do",
+		Long: `Show the whole cluster on one screen: the verdict, what to do, the volumes and the nodes.
+` + "`holdfast volume show NAME`" + ` shows more about one volume.
 
 Each volume is in one of these states:
   safe      all copies are in sync
   reduced   a copy is missing or catching up, but the volume survives another failure
   at risk   the next failure stops the volume, or loses the newest data because only one disk has it
-  down      nobody serves the volume
+  down      no node is serving the volume
 
 Exit code:
   0  all is well
-  1  no node answered
-  3  something needs your attention: ATTENTION, REDUCED, AT RISK
-  4  DOWN: clients of a volume get no answer, or a failover group does not run
-  5  the node cannot tell, because it cannot reach any other node: CUT OFF, REMOVED
+  1  no node responded
+  3  something needs attention: ATTENTION, REDUCED, AT RISK
+  4  DOWN: a volume is not responding to clients, or a failover group is not running
+  5  unknown, because the node cannot reach any other node: CUT OFF, REMOVED
 
-With --nagios, the command is a check for Nagios, Icinga and similar systems. It answers within 8
-seconds: 0 OK, 1 WARNING (something needs your attention), 2 CRITICAL (DOWN), 3 UNKNOWN.`,
+With --nagios, the command is a check for Nagios, Icinga and similar systems. It exits within 8
+seconds: 0 OK, 1 WARNING (something needs attention), 2 CRITICAL (DOWN), 3 UNKNOWN.`,
 		Example: `  holdfast status
   holdfast status --watch
   holdfast status -o json | jq '.volumes[].leader'
   holdfast status --nagios
-  holdfast status >/dev/null || echo "look at the file server"`,
+  holdfast status >/dev/null || echo "check the file server"`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if nagios {
@@ -53,7 +53,7 @@ seconds: 0 OK, 1 WARNING (something needs your attention), 2 CRITICAL (DOWN), 3 
 			if watch {
 				return watchStatus(cmd.Context(), o, c)
 			}
-			s, err := asking(cmd.Context(), o, "waiting for the node's answer", func(ctx context.Context) (api.Status, error) { return o.status(ctx, c) })
+			s, err := withProgress(cmd.Context(), o, "waiting for the node to respond", func(ctx context.Context) (api.Status, error) { return o.status(ctx, c) })
 			if err != nil {
 				return err
 			}
@@ -66,7 +66,7 @@ seconds: 0 OK, 1 WARNING (something needs your attention), 2 CRITICAL (DOWN), 3 
 			return nil
 		},
 	}
-	cmd.Flags().BoolVar(&nagios, "nagios", false, "act as a monitoring plug-in: one line of output, and its exit codes")
+	cmd.Flags().BoolVar(&nagios, "nagios", false, "act as a monitoring plug-in, with one line of output and plug-in exit codes")
 	cmd.Flags().BoolVarP(&watch, "watch", "w", false, "update every second until you press Ctrl-C")
 	cmd.MarkFlagsMutuallyExclusive("nagios", "watch")
 	return cmd
@@ -74,8 +74,8 @@ seconds: 0 OK, 1 WARNING (something needs your attention), 2 CRITICAL (DOWN), 3 
 
 const watchInterval = time.Second
 
-// watchStatus shows the status until ctx ends. A node that does not answer for a while is what one
-// watches for.
+// watchStatus shows the status until ctx is done. It continues when the node does not respond,
+// because such outages are what the user is watching for.
 func watchStatus(ctx context.Context, o *options, c *api.Client) error {
 	screen := !o.json() && isTerminal(o.out)
 	for {
@@ -105,7 +105,7 @@ func watchStatus(ctx context.Context, o *options, c *api.Client) error {
 	}
 }
 
-// verdictStyle is how a verdict is painted.
+// verdictStyle returns the style for a verdict.
 func verdictStyle(severity api.Severity) style {
 	switch severity {
 	case api.SeverityOK:
@@ -116,7 +116,7 @@ func verdictStyle(severity api.Severity) style {
 	return bad
 }
 
-// exitOf is the exit code that tells a verdict.
+// exitOf returns the exit code for a verdict.
 func exitOf(severity api.Severity) int {
 	switch severity {
 	case api.SeverityOK:
@@ -164,24 +164,24 @@ func printStatus(o *options, s api.Status) error {
 	if leads == "" {
 		leads = p.paint(bad, "nobody")
 	}
-	_, err := fmt.Fprintf(o.out, "\ncluster %s, version %d, configuration %d, led by %s%s\nnode %s answered, up %s, %s of memory\n",
-		s.Cluster, s.ClusterVersion, s.Revision, leads, votesText(p, &s.Group), s.Node, spanText(time.Since(s.Started)), bytesText(s.RSSBytes))
+	_, err := fmt.Fprintf(o.out, "\ncluster %s, version %d, configuration %d, led by %s%s\nreported by node %s, up %s, %s of memory\n",
+		s.Cluster, s.ClusterVersion, s.Revision, leads, votesText(p, &s.Group), s.Node, durationText(time.Since(s.Started)), bytesText(s.RSSBytes))
 	return err
 }
 
-// addressesText lists where clients mount a volume.
+// addressesText lists the addresses at which clients mount a volume.
 func addressesText(v *api.VolumeStatus) string {
-	all := []string{v.Address} // all that earlier releases tell
+	all := []string{v.Address} // earlier releases report only this address
 	for i, a := range v.Addresses {
 		all = append(all[:i], a.Address)
 	}
 	return strings.Join(all, " ")
 }
 
-// votesText says who decides what is configured.
+// votesText describes the voters of the cluster's Raft group.
 func votesText(p painter, g *api.ClusterGroup) string {
 	if len(g.Voters) == 0 {
-		return "" // a node of an earlier release
+		return "" // the node runs an earlier release
 	}
 	var names, silent []string
 	for _, v := range g.Voters {
@@ -191,23 +191,23 @@ func votesText(p painter, g *api.ClusterGroup) string {
 		}
 	}
 	here := len(names) - len(silent)
-	text := fmt.Sprintf("; %s vote", list(names))
+	text := fmt.Sprintf("; voters: %s", list(names))
 	switch {
 	case len(names) == 1:
-		text = fmt.Sprintf("; %s alone votes", names[0])
+		text = fmt.Sprintf("; %s is the only voter", names[0])
 	case g.Pair:
-		text += ", and one goes on alone when it has fenced the other"
+		text += ", either of which continues alone after fencing the other"
 	case len(silent) == 0:
-		text += fmt.Sprintf(", %d must be there and all are", g.Majority)
+		text += fmt.Sprintf(", %d needed and all are up", g.Majority)
 	case here == 1:
-		text += ", " + p.paint(bad, fmt.Sprintf("%d must be there and 1 is", g.Majority))
+		text += ", " + p.paint(bad, fmt.Sprintf("%d needed and 1 is up", g.Majority))
 	case here < g.Majority:
-		text += ", " + p.paint(bad, fmt.Sprintf("%d must be there and %d are", g.Majority, here))
+		text += ", " + p.paint(bad, fmt.Sprintf("%d needed and %d are up", g.Majority, here))
 	default:
-		text += ", " + p.paint(warn, fmt.Sprintf("%d must be there and %d are", g.Majority, here))
+		text += ", " + p.paint(warn, fmt.Sprintf("%d needed and %d are up", g.Majority, here))
 	}
 	if g.Changing {
-		text += "; that is changing"
+		text += "; membership is changing"
 	}
 	return text
 }
@@ -237,7 +237,7 @@ func leaderText(v api.VolumeStatus) string {
 	return v.Leader
 }
 
-// copiesText says how many copies are in sync, and what the others do.
+// copiesText shows how many replicas are in sync and the state of the others.
 func copiesText(v api.VolumeStatus, pair bool) string {
 	if v.Group != "" {
 		return "on group " + v.Group
@@ -251,7 +251,7 @@ func copiesText(v api.VolumeStatus, pair bool) string {
 		case r.Witness && r.Active:
 			votes = " and a witness"
 		case r.Witness:
-			notes = append(notes, "witness "+r.Node+" does not answer")
+			notes = append(notes, "witness "+r.Node+" is not responding")
 		case slices.ContainsFunc(v.Faults, func(f api.Fault) bool { return f.Kind == api.FaultDamaged && f.Node == r.Node }):
 			notes = append(notes, r.Node+" is damaged")
 		case r.InSync && r.Active:
@@ -261,7 +261,7 @@ func copiesText(v api.VolumeStatus, pair bool) string {
 		}
 	}
 	if pair {
-		v.Copies = min(v.Copies, 2) // a pair is complete: it lacks no third copy
+		v.Copies = min(v.Copies, 2) // a pair is complete without a third replica
 	}
 	text := fmt.Sprintf("%d of %d%s", insync, v.Copies, votes)
 	if len(notes) > 0 {
@@ -270,28 +270,28 @@ func copiesText(v api.VolumeStatus, pair bool) string {
 	return text
 }
 
-// replicaState says what a copy does.
+// replicaState describes the state of a replica.
 func replicaState(r api.ReplicaStatus) string {
 	var text string
 	switch {
 	case r.Ahead:
-		return "has what the others lack"
+		return "has data that the others are missing"
 	case !r.Active:
-		return "does not answer"
+		return "is not responding"
 	case r.Snapshot:
-		text = "receives a copy, " + bytesText(uint64(max(r.SentBytes, 0))) + " so far"
+		text = "is receiving a copy, " + bytesText(uint64(max(r.SentBytes, 0))) + " so far"
 	case r.Witness:
 		return "votes"
 	case r.InSync && !r.Learner:
 		return "in sync"
 	default:
-		text = fmt.Sprintf("catches up, %d behind", r.Lag)
+		text = fmt.Sprintf("is catching up, %d behind", r.Lag)
 	}
 	if r.Rate > 0 {
 		text += ", " + bytesText(uint64(r.Rate)) + "/s"
 	}
 	if r.Remaining > 0 {
-		text += ", " + spanText(time.Duration(r.Remaining*float64(time.Second))) + " left"
+		text += ", " + durationText(time.Duration(r.Remaining*float64(time.Second))) + " left"
 	}
 	return text
 }
@@ -329,13 +329,13 @@ func nodeCell(n api.NodeStatus) cell {
 	c := cell{"answers", good}
 	switch n.State {
 	case api.NodeSilent:
-		c = cell{"DOES NOT ANSWER", bad}
+		c = cell{"NOT RESPONDING", bad}
 	case api.NodeRefuses:
-		c = cell{"REFUSES CERTIFICATE", bad}
+		c = cell{"REJECTS CERTIFICATE", bad}
 	case api.NodeExpired:
-		c = cell{"CERTIFICATE ENDED", bad}
+		c = cell{"CERTIFICATE EXPIRED", bad}
 	case api.NodeUnknown:
-		c = cell{"not asked yet", plain}
+		c = cell{"not queried yet", plain}
 	}
 	if n.Standby {
 		c.text += ", standby"

@@ -10,7 +10,7 @@ import (
 	"unicode/utf8"
 )
 
-// style is how a cell looks on a terminal.
+// style is the appearance of a cell on a terminal.
 type style string
 
 // The styles, as parameters of SGR (ECMA-48).
@@ -22,10 +22,10 @@ const (
 	header style = "1"
 )
 
-// painter writes text in colour where that is wanted.
+// painter colors text if color is enabled.
 type painter bool
 
-// painter returns one for standard output.
+// painter returns a painter for standard output.
 func (o *options) painter() painter {
 	return painter(isTerminal(o.out) && os.Getenv("NO_COLOR") == "" && os.Getenv("TERM") != "dumb")
 }
@@ -37,7 +37,7 @@ func (p painter) paint(s style, text string) string {
 	return "\x1b[" + string(s) + "m" + text + "\x1b[0m"
 }
 
-// cell is a place in a table.
+// cell is one cell of a table.
 type cell struct {
 	text  string
 	style style
@@ -71,7 +71,7 @@ func (t *table) row(values ...any) {
 	t.rows = append(t.rows, row)
 }
 
-// print writes the table; columns without any text but the header are left out.
+// print writes the table, omitting columns that are empty below the header.
 func (t *table) print(w io.Writer, p painter) error {
 	width := make([]int, len(t.rows[0]))
 	used := make([]bool, len(t.rows[0]))
@@ -102,7 +102,7 @@ func (t *table) print(w io.Writer, p painter) error {
 	return nil
 }
 
-// printList prints all as a table, a row each; none is what is said where there is nothing to list.
+// printList prints the items as a table with one row each. none is the message for an empty list.
 func printList[T any](o *options, all []T, none string, columns []string, cells func(T) []any) error {
 	return o.print(all, func() error {
 		if len(all) == 0 {
@@ -117,8 +117,8 @@ func printList[T any](o *options, all []T, none string, columns []string, cells 
 	})
 }
 
-// harmless replaces what a terminal would not print, in a name that a client chose.
-func harmless(s string) string {
+// sanitize replaces unprintable characters in a name that a client chose.
+func sanitize(s string) string {
 	return strings.Map(func(r rune) rune {
 		if !unicode.IsPrint(r) {
 			return '?'
@@ -127,17 +127,17 @@ func harmless(s string) string {
 	}, s)
 }
 
-// printable is harmless, cut to what fits into a table.
+// printable sanitizes s and truncates it to fit in a table.
 func printable(s string) string {
 	const most = 40
-	clean := harmless(s)
+	clean := sanitize(s)
 	if r := []rune(clean); len(r) > most {
 		clean = string(r[:most-1]) + "…"
 	}
 	return clean
 }
 
-// bytesText writes a number of bytes for people.
+// bytesText formats a number of bytes in human-readable form.
 func bytesText(n uint64) string {
 	const unit = 1024
 	if n < unit {
@@ -151,8 +151,8 @@ func bytesText(n uint64) string {
 	return fmt.Sprintf("%.1f %ciB", v, "KMGTPE"[i])
 }
 
-// spanText writes a duration for people, in two units at most.
-func spanText(d time.Duration) string {
+// durationText formats a duration in human-readable form, with at most two units.
+func durationText(d time.Duration) string {
 	const day = 24 * time.Hour
 	switch {
 	case d < time.Minute:
@@ -165,7 +165,7 @@ func spanText(d time.Duration) string {
 	return fmt.Sprintf("%d d %d h", int(d/day), int(d%day/time.Hour))
 }
 
-// timeText writes a time for people, in the machine's zone.
+// timeText formats a time in the local time zone.
 func timeText(t time.Time) string {
 	if t.IsZero() {
 		return ""
@@ -173,7 +173,7 @@ func timeText(t time.Time) string {
 	return t.Local().Format("2006-01-02 15:04:05")
 }
 
-// count writes a number and what it counts.
+// count formats a number with the singular or plural noun.
 func count(n int, one, many string) string {
 	if n == 1 {
 		return "1 " + one
@@ -181,7 +181,7 @@ func count(n int, one, many string) string {
 	return fmt.Sprintf("%d %s", n, many)
 }
 
-// list writes names as people do.
+// list joins names in the form "a, b and c".
 func list(names []string) string {
 	switch len(names) {
 	case 0:
@@ -192,21 +192,21 @@ func list(names []string) string {
 	return strings.Join(names[:len(names)-1], ", ") + " and " + names[len(names)-1]
 }
 
-// thereAre says what there is instead of what was asked for.
+// thereAre lists the existing names, for a not-found message.
 func thereAre(names []string) string {
 	switch len(names) {
 	case 0:
-		return "there is none"
+		return "there are none"
 	case 1:
 		return "there is only " + names[0]
 	}
 	return "there are " + list(names)
 }
 
-// helpWidth is how many columns help takes.
+// helpWidth is the width of the help text in columns.
 const helpWidth = 110
 
-// fill breaks the lines of paragraphs again; indented lines stay as they are.
+// fill rewraps paragraphs and leaves indented lines unchanged.
 func fill(text string, width int) string {
 	var b strings.Builder
 	column := 0

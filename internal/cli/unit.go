@@ -18,11 +18,11 @@ import (
 // unit is the service that the packages install.
 const unit = "holdfast.service"
 
-// startTimeout is how long a node may take until it answers.
+// startTimeout is how long a starting node may take to respond.
 const startTimeout = time.Minute
 
-// findSystemctl returns what runs systemctl, or nil where systemd does not run (sd_booted(3)) or we
-// may not tell it anything.
+// findSystemctl returns a function that runs systemctl, or nil if systemd is not running
+// (sd_booted(3)) or this process may not control it.
 func findSystemctl() func(ctx context.Context, args ...string) (string, error) {
 	if info, err := os.Lstat("/run/systemd/system"); err != nil || !info.IsDir() || os.Geteuid() != 0 {
 		return nil
@@ -37,8 +37,8 @@ func findSystemctl() func(ctx context.Context, args ...string) (string, error) {
 	}
 }
 
-// serviceInstalled reports whether systemd can run this node: the unit is for the data folder that
-// the machine's own file names.
+// serviceInstalled reports whether systemd can run this node. The unit uses the data directory in
+// the node's configuration file.
 func (o *options) serviceInstalled(ctx context.Context) bool {
 	if o.systemctl == nil || filepath.Clean(o.dataDir()) != filepath.Clean(o.local().Data) {
 		return false
@@ -47,30 +47,31 @@ func (o *options) serviceInstalled(ctx context.Context) bool {
 	return err == nil && state == "loaded"
 }
 
-// startService enables and starts the node, and waits until it answers.
+// startService enables and starts the node, and waits until it responds.
 func (o *options) startService(ctx context.Context) error {
 	if _, err := o.systemctl(ctx, "enable", unit); err != nil {
 		return fmt.Errorf("enable %s: %w", unit, err)
 	}
-	// A start would do nothing if it ran already, with another identity.
-	_, err := asking(ctx, o, "starting "+unit, func(ctx context.Context) (string, error) { return o.systemctl(ctx, "restart", unit) })
+	// Restart, because a start would do nothing if the service were already running with another
+	// identity.
+	_, err := withProgress(ctx, o, "starting "+unit, func(ctx context.Context) (string, error) { return o.systemctl(ctx, "restart", unit) })
 	if err != nil {
-		return fmt.Errorf("start %s: %w; its log: journalctl -u holdfast", unit, err)
+		return fmt.Errorf("start %s: %w; see its log: journalctl -u holdfast", unit, err)
 	}
-	ctx, cancel := context.WithTimeoutCause(ctx, startTimeout, fmt.Errorf("%s is started, but after %v the node does not answer, or knows no leader of the cluster; its log: journalctl -u holdfast", unit, startTimeout))
+	ctx, cancel := context.WithTimeoutCause(ctx, startTimeout, fmt.Errorf("%s was started, but after %v the node is not responding or has not found the cluster's leader; see its log: journalctl -u holdfast", unit, startTimeout))
 	defer cancel()
 	c := api.NewClient(o.dataDir())
 	defer c.Close()
 	return o.await(ctx, func(ctx context.Context) (string, bool, error) {
 		s, err := c.Status(ctx, true)
 		if err != nil {
-			return "waiting until the node answers", false, nil
+			return "waiting for the node to respond", false, nil
 		}
-		return "waiting until the node knows who leads the cluster", s.ClusterLeader != "", nil
+		return "waiting for the node to find the cluster's leader", s.ClusterLeader != "", nil
 	})
 }
 
-// ownerOf returns whose a file is.
+// ownerOf returns a file's owner and Unix group.
 func ownerOf(info fs.FileInfo) (uid, gid int, ok bool) {
 	st, ok := info.Sys().(*syscall.Stat_t)
 	if !ok {

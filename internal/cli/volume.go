@@ -19,8 +19,8 @@ func newVolume(o *options) *cobra.Command {
 		Use:     "volume",
 		Aliases: []string{"volumes", "vol"},
 		Short:   "Create, change and delete volumes",
-		Long: `A volume is a file system with an address of its own, which clients mount. Several nodes keep a copy
-of it. One of them serves it, and has the address.
+		Long: `A volume is a file system with its own address, which clients mount. Several nodes hold a copy of it.
+One of them serves it and has the address.
 
 Exit code: 2 without a subcommand.`,
 		Example: `  holdfast volume create main --address 10.0.0.50/24 --export /data --mode 0777 --client '10.0.0.0/24:rw'
@@ -31,29 +31,28 @@ Exit code: 2 without a subcommand.`,
 	return cmd
 }
 
-// serveTimeout is how long a new volume may take until it is served.
+// serveTimeout is how long to wait for a new volume to be served.
 const serveTimeout = time.Minute
 
-// addressPolls is for how many looks in a row the address of a new volume may be missing: it is
-// taken in a moment, or something is wrong.
+// addressPolls is the number of consecutive polls for which a new volume's address may be missing.
+// The address comes up within a moment unless something is wrong.
 const addressPolls = 25
 
 func newVolumeCreate(o *options) *cobra.Command {
 	var flags volumeFlags
-	var folder folderFlags
+	var dir dirFlags
 	var noWait, force bool
 	cmd := &cobra.Command{
 		Use:   "create NAME (--address IP/LENGTH | --listen IP:PORT)",
 		Short: "Create a volume",
-		Long: `Create an empty volume, and wait until another node gets an answer from its address. With only one
-node, wait until that one serves it.
+		Long: `Create an empty volume, and wait until another node gets a response from its address or, with only
+one node, until that node serves it.
 
-The cluster chooses the nodes that keep the volume, unless you name them with --nodes. It takes
-nodes with few volumes, in as many zones as possible. With --group, the volume is on the storage of
-a failover group instead, and moves with that.
+Unless you specify --nodes, the cluster chooses nodes with few volumes, in as many zones as possible.
+With --group, the volume is on a failover group's storage instead, and moves with the group.
 
-The command is refused if no node could serve the volume: another program uses the port, no node is
-in the network of the address, or another machine has the address.
+The command is refused if no node could serve the volume because the port is in use, no node is in
+the address's network, or another machine has the address.
 
 Exit code: 0 if the volume is served, 2 if the command line is wrong, 1 otherwise.`,
 		Example: `  holdfast volume create main --address 10.0.0.50/24 --export /data --mode 0777 --client '10.0.0.0/24:rw'
@@ -68,38 +67,38 @@ Exit code: 0 if the volume is served, 2 if the command line is wrong, 1 otherwis
 				return err
 			}
 			if cmd.Flags().Changed("mode") && len(spec.Exports) == 0 {
-				return usagef("--mode is for the folder of an export: name that with --export")
+				return usagef("--mode applies to the directory of an export: specify the export with --export")
 			}
 			for i := range spec.Exports {
-				if err := folder.apply(cmd, &spec.Exports[i]); err != nil {
+				if err := dir.apply(cmd, &spec.Exports[i]); err != nil {
 					return err
 				}
 			}
-			if err := o.makeVolume(cmd, &spec, force); err != nil {
+			if err := o.createVolume(cmd, &spec, force); err != nil {
 				return err
 			}
 			if noWait {
-				return o.print(spec, func() error { o.sayf("volume %s is made", spec.Name); return nil })
+				return o.print(spec, func() error { o.sayf("volume %s was created", spec.Name); return nil })
 			}
-			if err := o.awaitServed(cmd, spec.Name, "the volume is made"); err != nil {
+			if err := o.awaitServed(cmd, spec.Name, "the volume was created"); err != nil {
 				return err
 			}
 			o.warnOfLimits(cmd)
-			return o.print(spec, func() error { printMade(o, &spec, "/data"); return nil })
+			return o.print(spec, func() error { printCreated(o, &spec, "/data"); return nil })
 		},
 	}
 	flags.register(o, cmd)
 	flags.groupFlag(o, cmd)
-	cmd.Flags().StringVar(&flags.export, "export", "", "`path` of a folder to export")
-	flags.clientFlag(cmd, "client", "who may use the export, as `WHO:OPTIONS`: see `holdfast export add`; can be repeated")
-	cmd.Flags().StringVar(&folder.mode, "mode", "0755", "`permissions` of the exported folder, in octal: with 0777 all users can create files in it, with 0755 only root can")
+	cmd.Flags().StringVar(&flags.export, "export", "", "`path` of a directory to export")
+	flags.clientFlag(cmd, "client", "clients that may use the export, as `WHO:OPTIONS`: see `holdfast export add`; can be repeated")
+	cmd.Flags().StringVar(&dir.mode, "mode", "0755", "`permissions` of the exported directory, in octal: with 0777 all users can create files in it, with 0755 only root can")
 	cmd.Flags().BoolVar(&noWait, "no-wait", false, "return without waiting until the volume is served")
 	forceFlag(cmd, &force)
 	return cmd
 }
 
-// makeVolume makes a volume if some node could serve it.
-func (o *options) makeVolume(cmd *cobra.Command, spec *config.VolumeSpec, force bool) error {
+// createVolume creates a volume after checking that some node could serve it.
+func (o *options) createVolume(cmd *cobra.Command, spec *config.VolumeSpec, force bool) error {
 	_, err := ask(cmd, o, func(ctx context.Context, c *api.Client) (cluster.Result, error) {
 		if err := o.checkServe(ctx, c, spec, force); err != nil {
 			return cluster.Result{}, err
@@ -119,17 +118,17 @@ func volumeStatus(s *api.Status, name string) *api.VolumeStatus {
 	return nil
 }
 
-// printMade tells of a new volume. folder is what could be its first export.
-func printMade(o *options, spec *config.VolumeSpec, folder string) {
-	fmt.Fprintf(o.out, "volume %s is made and served at %s\n", spec.Name, list(mounts(spec)))
+// printCreated prints the result of creating a volume. dir is the suggested first export.
+func printCreated(o *options, spec *config.VolumeSpec, dir string) {
+	fmt.Fprintf(o.out, "volume %s was created and is served at %s\n", spec.Name, list(mounts(spec)))
 	if len(spec.Exports) == 0 {
-		fmt.Fprintf(o.out, "nobody can mount it yet: `holdfast export add %s %s --client 'NETWORK:rw'`\n", spec.Name, folder)
+		fmt.Fprintf(o.out, "no client can mount it yet; add an export: `holdfast export add %s %s --client 'NETWORK:rw'`\n", spec.Name, dir)
 		return
 	}
 	fmt.Fprintf(o.out, "on a client, as root: %s\n", mountCommand(spec, spec.Exports[0].Path))
 }
 
-// mountCommand is what to type on a client.
+// mountCommand returns the mount command to run on a client.
 func mountCommand(spec *config.VolumeSpec, path string) string {
 	port, source := mountSource(spec, path)
 	if port != "" {
@@ -138,7 +137,8 @@ func mountCommand(spec *config.VolumeSpec, path string) string {
 	return fmt.Sprintf("mount -t nfs -o vers=4.2%s %s /mnt", port, source)
 }
 
-// mountSource is what a client mounts, as host:path, and the option for a port that is not NFS's.
+// mountSource returns the mount option for a nonstandard port, if any, and the host:path that a
+// client mounts.
 func mountSource(spec *config.VolumeSpec, path string) (port, source string) {
 	at := spec.MountAddr()
 	host := at.Addr().String()
@@ -151,14 +151,14 @@ func mountSource(spec *config.VolumeSpec, path string) (port, source string) {
 	return port, host + ":" + path
 }
 
-// view is a volume as it is configured, and as it is.
+// view combines a volume's configuration and status.
 type view struct {
 	Spec   config.VolumeSpec `json:"spec"`
 	ID     uint32            `json:"id"`
 	Status *api.VolumeStatus `json:"status,omitempty"`
 }
 
-// views asks for all volumes.
+// views fetches all volumes.
 func (o *options) views(cmd *cobra.Command) ([]view, error) {
 	return ask(cmd, o, func(ctx context.Context, c *api.Client) ([]view, error) {
 		state, err := o.state(ctx, c)
@@ -185,7 +185,7 @@ func newVolumeList(o *options) *cobra.Command {
 		Short:   "List the volumes",
 		Long: `List the volumes and their settings.
 
-Exit code: 0 if the node answered, 1 otherwise.`,
+Exit code: 0 if the node responded, 1 otherwise.`,
 		Example: "  holdfast volume list\n  holdfast volume list -o json | jq -r '.[].spec.name'",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -193,8 +193,8 @@ Exit code: 0 if the node answered, 1 otherwise.`,
 			if err != nil {
 				return err
 			}
-			columns := []string{"VOLUME", "ADDRESS", "STATE", "LED BY", "COPIES", "KEPT BY", "SIZE", "EXPORTS"}
-			return printList(o, all, "there is no volume yet: make one with `holdfast volume create`", columns, func(v view) []any {
+			columns := []string{"VOLUME", "ADDRESS", "STATE", "LED BY", "COPIES", "STORED ON", "SIZE", "EXPORTS"}
+			return printList(o, all, "there are no volumes yet: create one with `holdfast volume create`", columns, func(v view) []any {
 				state, leader, members := cell{"unknown", warn}, "", ""
 				if v.Status != nil {
 					state, leader, members = safetyCell(*v.Status), leaderText(*v.Status), strings.Join(v.Status.Members, " ")
@@ -215,7 +215,7 @@ func sizeText(s config.Size) string {
 	return s.String()
 }
 
-// mounts are the addresses that clients mount.
+// mounts returns the addresses that clients mount.
 func mounts(spec *config.VolumeSpec) []string {
 	var all []string
 	for _, at := range spec.MountAddrs() {
@@ -236,8 +236,7 @@ func newVolumeShow(o *options) *cobra.Command {
 	return &cobra.Command{
 		Use:   "show NAME",
 		Short: "Show everything about one volume",
-		Long: `Show the settings of a volume, its copies and whether they are in sync, its log, its exports and its
-clients.
+		Long: `Show a volume's settings, copies and their sync state, log, exports and clients.
 
 Exit code: 0 if the volume was shown, 1 otherwise.`,
 		Example:           "  holdfast volume show main\n  holdfast volume show main -o json | jq .status.clients",
@@ -266,13 +265,13 @@ Exit code: 0 if the volume was shown, 1 otherwise.`,
 	}
 }
 
-// pick returns the volume that the arguments name, or the only one there is.
+// pick returns the volume named in args, or the only volume if none is named.
 func pick(names, args []string) (string, error) {
 	if len(args) > 0 {
 		return args[0], nil
 	}
 	if len(names) != 1 {
-		return "", usagef("which volume? %s", thereAre(names))
+		return "", usagef("specify a volume: %s", thereAre(names))
 	}
 	return names[0], nil
 }
@@ -312,12 +311,12 @@ func printVolume(o *options, v *view) error {
 		line("used", bytesText(s.UsedBytes))
 		full := ""
 		if s.Space.Full {
-			full = "; FULL: growth is refused until every copy has more room"
+			full = "; FULL: growth is refused until every copy has more space"
 			if len(s.Space.Low) > 0 {
-				full = "; FULL: growth is refused until there is more room on " + list(s.Space.Low)
+				full = "; FULL: growth is refused until there is more space on " + list(s.Space.Low)
 			}
 			if len(s.Space.FewInodes) > 0 {
-				full += ", where inodes are missing on " + list(s.Space.FewInodes)
+				full += ", with too few free inodes on " + list(s.Space.FewInodes)
 			}
 		}
 		line("disk", fmt.Sprintf("%s free of %s on %s%s", bytesText(s.Space.FreeBytes), bytesText(s.Space.TotalBytes), cmp.Or(s.Space.Node, leaderText(*s)), full))
@@ -330,13 +329,13 @@ func printVolume(o *options, v *view) error {
 	return printParts(o, v)
 }
 
-// addressLines says where clients mount a volume, and what is wrong there.
+// addressLines prints a volume's mount addresses and their problems.
 func addressLines(v *view, line func(key string, value any)) {
 	var lost []api.AddressStatus
 	if v.Status != nil {
 		lost = v.Status.Lost()
 	}
-	moving := v.Spec.Moving()
+	moving := v.Spec.FloatingMounts()
 	for i, at := range v.Spec.MountAddrs() {
 		key, text := "address", at.String()
 		if i > 0 {
@@ -360,17 +359,17 @@ func addressLines(v *view, line func(key string, value any)) {
 
 func failbackText(spec *config.VolumeSpec) string {
 	if len(spec.Prefer) == 0 {
-		return "it stays where it is"
+		return "stays on its current node"
 	}
 	text := "prefers " + strings.Join(spec.Prefer, ", then ")
 	if spec.Failback.Policy == config.FailbackAuto {
-		return text + fmt.Sprintf("; returns when that node has been able for %v", spec.Failback.After)
+		return text + fmt.Sprintf("; returns once that node has been ready for %v", spec.Failback.After)
 	}
-	return text + "; returns when told to"
+	return text + "; returns only when moved manually"
 }
 
-// printParts prints the tables of a volume. Each has columns of its own: a client's long name does
-// not move the others'.
+// printParts prints a volume's tables. Each table is aligned separately, so that a long client name
+// does not shift the other tables' columns.
 func printParts(o *options, v *view) error {
 	var tables []*table
 	exports := newTable("EXPORT", "CLIENTS")

@@ -15,27 +15,27 @@ import (
 	"holdfast/internal/cluster/config"
 )
 
-// maxTries bounds how often a change is made again because somebody else was quicker.
+// maxTries limits how often a change is attempted when it conflicts with concurrent changes.
 const maxTries = 5
 
-// changed is what came of a change to a volume.
+// changed is the result of a change to a volume.
 type changed struct {
 	Volume   string          `json:"volume"`
 	Revision uint64          `json:"revision"`
 	Changes  []config.Change `json:"changes"`
 
 	spec  config.VolumeSpec
-	moved bool // clients find the volume elsewhere now
+	moved bool // the volume's client addresses changed
 }
 
-// movesClients reports whether clients have to look for a volume elsewhere after a change.
+// movesClients reports whether a change affects the addresses at which clients reach a volume.
 func movesClients(old, next *config.VolumeSpec) bool {
 	return old.MountAddr() != next.MountAddr() || !old.Address.Equal(&next.Address) || old.NodePort != next.NodePort
 }
 
-// changeVolume reads what is configured of a volume, changes that, and sends it back; if somebody
-// else was quicker, it starts again. It returns when clients see the change, or will in a moment.
-// An address where no node could serve is refused unless it is forced.
+// changeVolume reads a volume's configuration, modifies it and writes it back, retrying after a
+// concurrent change. It returns when clients see the change or are about to. Unless force is set,
+// it refuses an address that no node could serve.
 func (o *options) changeVolume(cmd *cobra.Command, name string, force bool, change func(spec *config.VolumeSpec) error) (changed, error) {
 	return ask(cmd, o, func(ctx context.Context, c *api.Client) (changed, error) {
 		for try := 1; ; try++ {
@@ -71,7 +71,8 @@ func (o *options) changeVolume(cmd *cobra.Command, name string, force bool, chan
 			if !isConflict(err) || try == maxTries {
 				return changed{}, err
 			}
-			// A conflict may be one with the rest of the configuration, too.
+			// The conflict may also be with the rest of the configuration rather than with a
+			// concurrent change.
 			if now, stateErr := o.state(ctx, c); stateErr != nil || now.Revision == state.Revision {
 				return changed{}, errors.Join(err, stateErr)
 			}
@@ -79,7 +80,7 @@ func (o *options) changeVolume(cmd *cobra.Command, name string, force bool, chan
 	})
 }
 
-// isConflict reports whether a command was refused because of the state that it met.
+// isConflict reports whether a command was refused because it conflicts with the current state.
 func isConflict(err error) bool {
 	var refused *cluster.Error
 	var answer *api.Error
@@ -95,16 +96,16 @@ func isConflict(err error) bool {
 func noVolume(s *cluster.State, name string) error {
 	names := volumeNames(s)
 	if len(names) == 0 {
-		return fmt.Errorf("there is no volume %q: there is none at all yet, see `holdfast volume create`", name)
+		return fmt.Errorf("there is no volume %q: no volumes exist yet, see `holdfast volume create`", name)
 	}
 	return fmt.Errorf("there is no volume %q: %s", name, thereAre(names))
 }
 
-// printChanges says what a change did.
+// printChanges prints the effects of a change.
 func printChanges(o *options, c changed) error {
 	return o.print(c, func() error {
 		if len(c.Changes) == 0 {
-			o.sayf("nothing to change: volume %s is so already", c.Volume)
+			o.sayf("nothing to change: volume %s already has these settings", c.Volume)
 			return nil
 		}
 		_, err := fmt.Fprint(o.out, config.Render(c.Changes))
@@ -118,12 +119,11 @@ func newVolumeSet(o *options) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "set NAME FLAGS...",
 		Short: "Change the settings of a volume",
-		Long: `Change the settings that the flags name. All others stay as they are. The command prints what has
-changed, and which harm the change can do.
+		Long: `Change only the settings given as flags, and print the changes and any harm that they can do.
 
---address replaces the whole list of addresses, so name all that the volume is to have. Clients of
-addresses that stay do not notice the change. The command returns when new addresses answer. An
-address is refused if no node could serve it, or if another machine has it.
+--address replaces the whole address list, so give every address that the volume should have. Clients
+of retained addresses are unaffected. The command returns when new addresses respond. An address is
+refused if no node could serve it or another machine has it.
 
 Exit code: 0 if the settings were changed, 2 if the command line is wrong, 1 otherwise.`,
 		Example: `  holdfast volume set main --prefer a,b --failback auto
@@ -139,16 +139,16 @@ Exit code: 0 if the settings were changed, 2 if the command line is wrong, 1 oth
 			if err := printChanges(o, c); err != nil || !c.moved || noWait {
 				return err
 			}
-			return o.awaitServed(cmd, c.Volume, "the address is changed")
+			return o.awaitServed(cmd, c.Volume, "the address was changed")
 		},
 	}
 	flags.register(o, cmd)
 	forceFlag(cmd, &force)
-	cmd.Flags().BoolVar(&noWait, "no-wait", false, "return without waiting for a new address to answer")
+	cmd.Flags().BoolVar(&noWait, "no-wait", false, "return without waiting for a new address to respond")
 	return cmd
 }
 
-// negative is how pflag complains of an argument like -1GiB, which it takes for letters of flags.
+// negative matches pflag's error for an argument such as -1GiB, which it parses as shorthand flags.
 var negative = regexp.MustCompile(`^unknown shorthand flag: '[0-9.]' in (-\S+)`)
 
 func newVolumeResize(o *options) *cobra.Command {
@@ -156,10 +156,9 @@ func newVolumeResize(o *options) *cobra.Command {
 		Use:   "resize NAME SIZE",
 		Short: "Change how much clients can store",
 		Long: `Change how much clients can store in a volume. SIZE is a number with a unit, such as 500GiB. +100GiB
-adds to the present size. "none" removes the limit.
+adds to the current size, and "none" removes the limit.
 
-A volume can be made smaller than the data in it. Then clients can store nothing until they have
-deleted enough.
+If the new size is below the volume's usage, clients cannot store anything until they delete enough.
 
 Exit code: 0 if the size was changed, 2 if the size is invalid, 1 otherwise.`,
 		Example:           "  holdfast volume resize main 2TiB\n  holdfast volume resize main +100GiB\n  holdfast volume resize main none",
@@ -170,16 +169,16 @@ Exit code: 0 if the size was changed, 2 if the size is invalid, 1 otherwise.`,
 				var size config.Size
 				more, add := strings.CutPrefix(args[1], "+")
 				if strings.HasPrefix(args[1], "-") {
-					return smaller(args[1])
+					return negativeSizeError(args[1])
 				}
 				if err := parseSize(more, &size); err != nil {
 					return withCode(ExitUsage, err)
 				}
 				if size == 0 && args[1] != "none" {
-					return usagef("%s: a volume of that size would be none; to lift the limit, write none", args[1])
+					return usagef("%s: a size of zero is not allowed; to remove the limit, use none", args[1])
 				}
 				if add && spec.Size == 0 {
-					return usagef("volume %s has no limit that could be raised", spec.Name)
+					return usagef("volume %s has no limit to raise", spec.Name)
 				}
 				if add {
 					size += spec.Size
@@ -195,16 +194,16 @@ Exit code: 0 if the size was changed, 2 if the size is invalid, 1 otherwise.`,
 	}
 	cmd.SetFlagErrorFunc(func(_ *cobra.Command, err error) error {
 		if m := negative.FindStringSubmatch(err.Error()); m != nil {
-			return smaller(m[1])
+			return negativeSizeError(m[1])
 		}
 		return err
 	})
 	return cmd
 }
 
-// smaller says how a volume is made smaller.
-func smaller(size string) error {
-	return usagef("%s: nothing can be taken from a size; to make the volume smaller, write the size that it shall have, such as 500GiB", size)
+// negativeSizeError returns a usage error that explains how to shrink a volume.
+func negativeSizeError(size string) error {
+	return usagef("%s: a size cannot be negative; to shrink the volume, specify its new size, such as 500GiB", size)
 }
 
 func newVolumeDelete(o *options) *cobra.Command {
@@ -213,8 +212,8 @@ func newVolumeDelete(o *options) *cobra.Command {
 		Use:     "delete NAME",
 		Aliases: []string{"rm", "remove"},
 		Short:   "Delete a volume and its data",
-		Long: `Delete a volume with all its data, on all nodes. This cannot be undone. On a terminal you are asked
-to type the name again. Elsewhere, add --yes=NAME.
+		Long: `Delete a volume and all its data on all nodes. This cannot be undone. To confirm, retype the name on
+a terminal, or add --yes=NAME.
 
 Exit code: 0 if the volume was deleted, 2 if it was not confirmed, 1 otherwise.`,
 		Example:           "  holdfast volume delete scratch\n  holdfast volume delete scratch --yes=scratch",
@@ -229,7 +228,7 @@ Exit code: 0 if the volume was deleted, 2 if it was not confirmed, 1 otherwise.`
 			if state.Volume(name) == nil {
 				return noVolume(state, name)
 			}
-			if err := o.confirmed(cmd, name, yes, fmt.Sprintf("Volume %s and all data in it will be gone for good. Type its name to delete it: ", name),
+			if err := o.confirmed(cmd, name, yes, fmt.Sprintf("Volume %s and all its data will be permanently deleted. Type its name to delete it: ", name),
 				fmt.Sprintf("volume %s would be deleted with all its data", name)); err != nil {
 				return err
 			}
@@ -240,6 +239,6 @@ Exit code: 0 if the volume was deleted, 2 if it was not confirmed, 1 otherwise.`
 			return o.print(res, func() error { o.sayf("volume %s is deleted", name); return nil })
 		},
 	}
-	cmd.Flags().StringVar(&yes, "yes", "", "confirm, with the `name` of the volume again")
+	cmd.Flags().StringVar(&yes, "yes", "", "confirm by repeating the volume's `name`")
 	return cmd
 }

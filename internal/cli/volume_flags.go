@@ -16,7 +16,7 @@ import (
 	"holdfast/internal/nfs/export"
 )
 
-// volumeFlags are what can be said of a volume.
+// volumeFlags are the flags that configure a volume.
 type volumeFlags struct {
 	addresses, devices []string
 	listen             string
@@ -24,14 +24,14 @@ type volumeFlags struct {
 	nodePort           uint16
 	copies             int
 	nodes, prefer      []string
-	mustAnswer         []string
+	requireNodeUp      []string
 	size, reserve      string
 	clientState        string
 	delegations        string
 	failback           string
 	failbackAfter      time.Duration
 
-	// Of a new volume only.
+	// These apply only to a new volume.
 	export  string
 	group   string
 	clients []string
@@ -40,37 +40,38 @@ type volumeFlags struct {
 func (f *volumeFlags) register(o *options, cmd *cobra.Command) {
 	flags := cmd.Flags()
 	flags.StringSliceVar(&f.addresses, "address", nil, "address that clients mount, as `IP/LENGTH`, such as 10.0.0.50/24. It moves with the volume. Can be repeated, for several networks or for IPv4 and IPv6")
-	flags.StringSliceVar(&f.devices, "device", nil, "network `device` for the address (default: the one in that network); with several addresses, name the devices in the same order")
-	spanVar(flags, &f.lifetime, "address-lifetime", 3*time.Second, time.Second, time.Hour, "how long a node that hangs keeps the address")
+	flags.StringSliceVar(&f.devices, "device", nil, "network `device` for the address (default: the one in that network); with several addresses, list the devices in the same order")
+	durationVar(flags, &f.lifetime, "address-lifetime", 3*time.Second, time.Second, time.Hour, "how long a hung node keeps the address")
 	flags.StringVar(&f.listen, "listen", "", "serve the volume at `IP:PORT`. Without --address, clients mount this address, and it does not move")
-	flags.Uint16Var(&f.nodePort, "node-port", 0, "`port` where all data nodes also serve the volume, at their own addresses; 0 for none")
-	countVar(flags, &f.copies, "copies", "", 3, 1, 5, "`number` of copies, each on another node: 1, 2, 3 or 5")
-	flags.StringSliceVar(&f.nodes, "nodes", nil, "`nodes` that keep a copy; replaces --copies (default: the cluster chooses)")
-	flags.StringVar(&f.size, "size", "", "limit of the volume's `size`, such as 500GiB, or none")
+	flags.Uint16Var(&f.nodePort, "node-port", 0, "`port` on which all data nodes also serve the volume at their own addresses; 0 for none")
+	countVar(flags, &f.copies, "copies", "", 3, 1, 5, "`number` of copies, each on a different node: 1, 2, 3 or 5")
+	flags.StringSliceVar(&f.nodes, "nodes", nil, "`nodes` that hold a copy; replaces --copies (default: the cluster chooses)")
+	flags.StringVar(&f.size, "size", "", "`size` limit of the volume, such as 500GiB, or none")
 	flags.StringVar(&f.clientState, "client-state", "512MiB", "memory on each node, as a `size`, for sessions, open files and locks of NFSv4 clients; a single address can use a quarter of it")
 	flags.StringVar(&f.delegations, "delegations", config.DelegationsNone, "`which` delegations NFSv4 clients get: none, read or all; they save requests, but other clients may wait for an idle or dead holder")
 	flags.StringVar(&f.reserve, "reserve", "1GiB", "disk space to keep free on each node, as a `size`: below it, writes are refused")
-	flags.StringSliceVar(&f.mustAnswer, "must-answer", nil, "`addresses` that the serving node must reach, such as the gateway of the clients' network. If only another node reaches them, the volume moves there")
+	flags.StringSliceVar(&f.requireNodeUp, "must-answer", nil, "`addresses` that the serving node must reach, such as the gateway of the clients' network. If only another node reaches them, the volume moves there")
 	flags.StringSliceVar(&f.prefer, "prefer", nil, "`nodes` that should serve the volume, best first")
 	flags.StringVar(&f.failback, "failback", config.FailbackManual, "failback `policy`: with auto, the volume returns to a preferred node automatically; with manual, it does not")
-	spanVar(flags, &f.failbackAfter, "failback-after", 5*time.Minute, time.Second, 30*24*time.Hour, "how long the preferred node must be ready before the volume returns")
+	durationVar(flags, &f.failbackAfter, "failback-after", 5*time.Minute, time.Second, 30*24*time.Hour, "how long the preferred node must be ready before the volume returns")
 	o.completeFlag(cmd, "nodes", dataNodeNames)
 	o.completeFlag(cmd, "prefer", dataNodeNames)
 }
 
 // groupFlag adds the flag that puts a new volume on the storage of a failover group.
 func (f *volumeFlags) groupFlag(o *options, cmd *cobra.Command) {
-	cmd.Flags().StringVar(&f.group, "group", "", "keep the volume on the storage of this failover `group`, such as DRBD or a shared disk, and serve it where that runs")
+	cmd.Flags().StringVar(&f.group, "group", "", "store the volume on the storage of this failover `group`, such as DRBD or a shared disk, and serve it from the group's node")
 	o.completeFlag(cmd, "group", groupNames)
 }
 
-// clientFlag adds a flag for entries of an export's client list. Its plural is understood too.
+// clientFlag adds a flag for entries of an export's client list. The plural of its name is also
+// accepted.
 func (f *volumeFlags) clientFlag(cmd *cobra.Command, name, usage string) {
 	cmd.Flags().StringArrayVar(&f.clients, name, nil, usage)
 	synonym(cmd, name+"s", name)
 }
 
-// synonym makes a flag known by another name.
+// synonym adds an alternative name for a flag.
 func synonym(cmd *cobra.Command, other, name string) {
 	before := cmd.Flags().GetNormalizeFunc()
 	cmd.Flags().SetNormalizeFunc(func(flags *pflag.FlagSet, s string) pflag.NormalizedName {
@@ -81,7 +82,7 @@ func synonym(cmd *cobra.Command, other, name string) {
 	})
 }
 
-// apply changes spec by the flags that were given, and checks it.
+// apply updates spec from the given flags and validates it.
 func (f *volumeFlags) apply(cmd *cobra.Command, spec *config.VolumeSpec) error {
 	given := cmd.Flags().Changed
 	if err := f.applyAddress(cmd, spec); err != nil {
@@ -103,7 +104,7 @@ func (f *volumeFlags) apply(cmd *cobra.Command, spec *config.VolumeSpec) error {
 		spec.NodePort = f.nodePort
 	}
 	if given("must-answer") {
-		spec.MustAnswer = words(f.mustAnswer)
+		spec.MustAnswer = words(f.requireNodeUp)
 	}
 	if given("delegations") {
 		spec.Delegations = f.delegations
@@ -129,7 +130,7 @@ func (f *volumeFlags) apply(cmd *cobra.Command, spec *config.VolumeSpec) error {
 		}
 	}
 	if len(f.clients) > 0 && f.export == "" {
-		return usagef("--client says who may use an export: name that with --export")
+		return usagef("--client applies to an export: specify the export with --export")
 	}
 	if f.export != "" {
 		e := config.NewExport(cleanPath(f.export))
@@ -138,7 +139,7 @@ func (f *volumeFlags) apply(cmd *cobra.Command, spec *config.VolumeSpec) error {
 			return err
 		}
 		if len(e.Clients) == 0 {
-			return usagef("--export: say who may use it, with --client 'NETWORK:rw' for example")
+			return usagef("--export: specify which clients may use it, for example with --client 'NETWORK:rw'")
 		}
 		spec.Exports = append(spec.Exports, e)
 	}
@@ -146,7 +147,7 @@ func (f *volumeFlags) apply(cmd *cobra.Command, spec *config.VolumeSpec) error {
 	return checkVolume(spec)
 }
 
-// applyAddress changes how clients find the volume.
+// applyAddress updates the volume's client addresses from the flags.
 func (f *volumeFlags) applyAddress(cmd *cobra.Command, spec *config.VolumeSpec) error {
 	given := cmd.Flags().Changed
 	fresh := spec.Address.Kind == ""
@@ -162,7 +163,7 @@ func (f *volumeFlags) applyAddress(cmd *cobra.Command, spec *config.VolumeSpec) 
 	case given("listen") && fresh:
 		spec.Address.Kind = config.AddressListen
 	case fresh:
-		return usagef("say which address clients mount: --address IP/LENGTH, one that no machine has yet, such as 10.0.0.50/24")
+		return usagef("specify the address that clients mount with --address IP/LENGTH: an unused address, such as 10.0.0.50/24")
 	}
 	if given("listen") {
 		spec.Listen = f.listen
@@ -177,27 +178,27 @@ func (f *volumeFlags) applyAddress(cmd *cobra.Command, spec *config.VolumeSpec) 
 	}
 	if given("address-lifetime") {
 		if spec.Address.Kind != config.AddressIP {
-			return usagef("--address-lifetime is for an address that moves, which --address gives")
+			return usagef("--address-lifetime applies only to a floating address, set with --address")
 		}
 		spec.Address.Lifetime = config.Duration(f.lifetime)
 	}
 	return nil
 }
 
-// setAddresses gives a volume the addresses of texts instead of those that it has. An address that
-// stays, stays on its device.
+// setAddresses replaces a volume's addresses with the addresses in texts. A retained address stays
+// on its device.
 func setAddresses(a *config.Address, texts []string) error {
 	if len(texts) == 0 {
-		return usagef("--address: name the address that clients mount, such as 10.0.0.50/24")
+		return usagef("--address: specify the address that clients mount, such as 10.0.0.50/24")
 	}
-	all := make([]config.MoreAddress, len(texts))
+	all := make([]config.ExtraAddress, len(texts))
 	had := a.All()
 	all[0].Device = a.Device
 	for i, text := range texts {
 		if err := all[i].IP.UnmarshalText([]byte(text)); err != nil {
 			return usagef("--address: %v", err)
 		}
-		if at := slices.IndexFunc(had, func(m config.MoreAddress) bool { return m.IP == all[i].IP }); at >= 0 {
+		if at := slices.IndexFunc(had, func(m config.ExtraAddress) bool { return m.IP == all[i].IP }); at >= 0 {
 			all[i].Device = had[at].Device
 		}
 	}
@@ -208,8 +209,8 @@ func setAddresses(a *config.Address, texts []string) error {
 	return nil
 }
 
-// setDevices puts a volume's addresses on devices, in their order. Those without one in the list
-// stay where they are.
+// setDevices assigns devices to a volume's addresses, in order. Addresses beyond the end of the
+// list keep their devices.
 func setDevices(a *config.Address, devices []string) error {
 	if len(devices) == 0 {
 		devices = []string{""}
@@ -225,17 +226,18 @@ func setDevices(a *config.Address, devices []string) error {
 	return nil
 }
 
-// checkVolume says what is wrong with a volume that was put together from flags.
+// checkVolume validates a volume that was built from flags.
 func checkVolume(spec *config.VolumeSpec) error {
 	return wrongVolume(spec.Name, (&config.Spec{Volumes: []config.VolumeSpec{*spec}}).Validate())
 }
 
-// wrongVolume returns what is wrong with the only volume of a specification that is in no file.
+// wrongVolume formats the validation errors of a single-volume specification that did not come from
+// a file.
 func wrongVolume(name string, err error) error {
 	var errs config.Errors
 	if errors.As(err, &errs) {
 		for _, e := range errs {
-			// There is one volume, and no file that the key could point into.
+			// There is only one volume, and no file for the key to refer to.
 			e.Key = strings.TrimPrefix(strings.TrimPrefix(e.Key, "volumes[0]"), ".")
 		}
 		return withCode(ExitUsage, fmt.Errorf("volume %s: %w", name, errs))
@@ -243,7 +245,7 @@ func wrongVolume(name string, err error) error {
 	return withCode(ExitUsage, err)
 }
 
-// words drops empty words: `--prefer ""` empties a list.
+// words drops empty words, so that `--prefer ""` clears a list.
 func words(list []string) []string {
 	var all []string
 	for _, w := range list {
@@ -254,7 +256,7 @@ func words(list []string) []string {
 	return all
 }
 
-// parseSize reads a size, or "none".
+// parseSize parses a size or "none".
 func parseSize(text string, to *config.Size) error {
 	if text == "none" {
 		*to = 0
@@ -263,8 +265,8 @@ func parseSize(text string, to *config.Size) error {
 	return to.UnmarshalText([]byte(text))
 }
 
-// parseClients reads entries of a client list as flags have them, and says which of their options
-// change nothing.
+// parseClients parses client list entries from flags, and prints a note for each option that has no
+// effect.
 func parseClients(cmd *cobra.Command, flag string, texts []string) ([]config.Client, error) {
 	clients := []config.Client{}
 	for _, text := range texts {
@@ -273,7 +275,7 @@ func parseClients(cmd *cobra.Command, flag string, texts []string) ([]config.Cli
 			return nil, usagef("--%s %s: %v", flag, text, err)
 		}
 		var notes []string
-		c.Options, notes = export.DropIdle(c.Options)
+		c.Options, notes = export.DropIgnored(c.Options)
 		for _, note := range notes {
 			fmt.Fprintln(cmd.ErrOrStderr(), note)
 		}
@@ -282,14 +284,15 @@ func parseClients(cmd *cobra.Command, flag string, texts []string) ([]config.Cli
 	return clients, nil
 }
 
-// parseClient reads WHO:OPTIONS, and WHO(OPTIONS) as exports(5) has it; WHO alone may only read. An
-// IPv6 address needs no brackets: what is an address as a whole has no options.
+// parseClient parses WHO:OPTIONS, or WHO(OPTIONS) as in exports(5). WHO alone grants read-only
+// access. An IPv6 address needs no brackets, because text that parses entirely as an address has no
+// options.
 func parseClient(text string) (config.Client, error) {
 	match, options := strings.TrimSpace(text), ""
 	if who, rest, ok := strings.Cut(match, "("); ok && strings.HasSuffix(rest, ")") {
 		match, options = who, strings.TrimSuffix(rest, ")")
 	} else if _, err := export.ParseMatch(strings.Trim(match, "[]")); err != nil {
-		// Options may have colons, too: sec=sys:krb5.
+		// Options may also contain colons, as in sec=sys:krb5.
 		first, _, _ := strings.Cut(match, ",")
 		first, _, _ = strings.Cut(first, "=")
 		if at := strings.LastIndexByte(first, ':'); at >= 0 {
@@ -309,7 +312,7 @@ func parseClient(text string) (config.Client, error) {
 	return c, nil
 }
 
-// clientText writes a client as parseClient reads it.
+// clientText formats a client in the syntax of parseClient.
 func clientText(c config.Client) string {
 	if len(c.Options) == 0 {
 		return c.Match

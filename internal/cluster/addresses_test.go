@@ -12,13 +12,13 @@ import (
 func more(name string, ips ...string) config.VolumeSpec {
 	v := spec(name, ips[0])
 	for _, ip := range ips[1:] {
-		v.Address.Also = append(v.Address.Also, config.MoreAddress{IP: config.Prefix(netip.MustParsePrefix(ip))})
+		v.Address.Also = append(v.Address.Also, config.ExtraAddress{IP: config.Prefix(netip.MustParsePrefix(ip))})
 	}
 	return v
 }
 
-// TestAddressesCollide gives volumes addresses that others have, be it the first or a further one
-// of either.
+// TestAddressesCollide gives volumes addresses that are already in use, as either the primary or an
+// additional address.
 func TestAddressesCollide(t *testing.T) {
 	b := newBench(t)
 	b.must(Command{AddVolume: &AddVolume{Spec: more("main", "10.0.0.50/24", "10.1.0.50/24")}})
@@ -38,7 +38,7 @@ func TestAddressesCollide(t *testing.T) {
 		tt.v.Name = "free"
 		b.refused(CodeConflict, Command{SetVolume: &SetVolume{Spec: tt.v}})
 	}
-	// Volumes may exchange addresses in one step.
+	// Volumes may swap addresses in one step.
 	b.must(Command{ApplySpec: &ApplySpec{Base: b.m.State().Revision, Spec: config.Spec{Volumes: []config.VolumeSpec{
 		more("main", "10.0.0.50/24", "10.1.0.51/24"), more("free", "10.0.0.51/24", "10.1.0.50/24"),
 	}}}})

@@ -9,7 +9,7 @@ import (
 	"holdfast/internal/base/clusterversion"
 )
 
-// maxRevoked and maxTokens bound lists that people could let grow for ever.
+// maxRevoked and maxTokens limit lists that administrators could otherwise grow without bound.
 const (
 	maxRevoked = 4096
 	maxTokens  = 256
@@ -22,7 +22,7 @@ type change struct {
 	result Result
 }
 
-// apply executes a command on a copy of s and returns it, and what became of the command. An error
+// apply executes a command on a copy of s and returns the copy and the command's result. An error
 // means that this release cannot continue.
 func (s *State) apply(cmd *Command) (*State, Result, error) {
 	c := &change{State: s.clone(), cmd: cmd}
@@ -37,7 +37,7 @@ func (s *State) apply(cmd *Command) (*State, Result, error) {
 	case err != nil:
 		return s, Result{}, err
 	}
-	c.noteDeleted(s)
+	c.recordDeleted(s)
 	c.result.Revision = c.Revision
 	return c.State, c.result, nil
 }
@@ -45,7 +45,7 @@ func (s *State) apply(cmd *Command) (*State, Result, error) {
 func (c *change) run() error {
 	cmd := c.cmd
 	if (c.ID == "") != (cmd.Init != nil) {
-		return refuse(CodeConflict, "the cluster is made by its first command, and only by that")
+		return refuse(CodeConflict, "the first command, and no other, must initialize the cluster")
 	}
 	switch {
 	case cmd.Init != nil:
@@ -96,7 +96,7 @@ func (c *change) run() error {
 		return c.raiseVersion(cmd.RaiseVersion)
 	case cmd.SetSeal != nil:
 		return c.setSeal(cmd.SetSeal)
-	case cmd.SetGroup != nil, cmd.RemoveGroup != nil, cmd.AssignGroup != nil, cmd.EndGroup != nil, cmd.GroupEnded != nil, cmd.SetCopies != nil, cmd.ForgiveGroup != nil:
+	case cmd.SetGroup != nil, cmd.RemoveGroup != nil, cmd.AssignGroup != nil, cmd.EndGroup != nil, cmd.GroupEnded != nil, cmd.SetCopies != nil, cmd.ClearGroupFailures != nil:
 		return c.failover()
 	case cmd.Note != nil:
 		c.note(cmd.Note)
@@ -105,7 +105,7 @@ func (c *change) run() error {
 	return errUnknownCommand
 }
 
-// note writes down what nodes found out.
+// note records an event that a node reported.
 func (c *change) note(e *Event) {
 	c.event(e.Kind, e.Node, e.Volume, "%s", e.Text)
 	switch v, n := c.Volume(e.Volume), c.NodeNamed(e.Node); {
@@ -123,7 +123,7 @@ func (c *change) note(e *Event) {
 	}
 }
 
-// event records something for people.
+// event records an event for administrators.
 func (c *change) event(kind EventKind, node, volume, format string, args ...any) {
 	text := fmt.Sprintf(format, args...)
 	c.NextEvent++
@@ -136,7 +136,7 @@ func (c *change) event(kind EventKind, node, volume, format string, args ...any)
 
 func (c *change) init(in *Init) error {
 	if in.ID == "" || in.Node.Number != 1 {
-		return refuse(CodeInvalid, "a cluster begins with an identity and node 1")
+		return refuse(CodeInvalid, "a new cluster requires an ID, and its first node must have number 1")
 	}
 	if in.Node.MaxVersion < clusterversion.Oldest {
 		return errTooOld(in.Node.MaxVersion)
@@ -147,7 +147,7 @@ func (c *change) init(in *Init) error {
 	n.Role, n.Joined = RoleData, c.cmd.Time
 	c.Nodes = []Node{n}
 	c.NextNode, c.NextVolume, c.Revision = 2, 1, 1
-	c.event(EventCluster, n.Name, "", "cluster %s is made", in.Name)
+	c.event(EventCluster, n.Name, "", "cluster %s was created", in.Name)
 	return nil
 }
 
@@ -155,29 +155,29 @@ func (c *change) addToken(t *Token) error {
 	c.dropTokens()
 	switch {
 	case t.ID == "" || len(t.Hash) == 0:
-		return refuse(CodeInvalid, "a token has an id and a hash")
+		return refuse(CodeInvalid, "a token requires an ID and a hash")
 	case t.Role != RoleData && t.Role != RoleWitness:
-		return refuse(CodeInvalid, "unknown role %q: a node's role is %s or %s", t.Role, RoleData, RoleWitness)
+		return refuse(CodeInvalid, "unknown role %q: the role must be %s or %s", t.Role, RoleData, RoleWitness)
 	case !t.Expires.After(c.cmd.Time):
-		return refuse(CodeInvalid, "the token would expire before it exists")
+		return refuse(CodeInvalid, "the token's expiration time is in the past")
 	case c.issuerRevoked(t.Issuer):
-		return refuse(CodeDenied, "the certificate %s, with which this was asked for, is revoked", t.Issuer)
+		return refuse(CodeDenied, "certificate %s, which was used for this request, is revoked", t.Issuer)
 	case c.Token(t.ID) != nil:
-		return refuse(CodeConflict, "there is a token %s already", t.ID)
+		return refuse(CodeConflict, "token %s already exists", t.ID)
 	case len(c.Tokens) >= maxTokens:
-		return refuse(CodeConflict, "there are %d tokens that have not expired: remove some with `holdfast token remove`", len(c.Tokens))
+		return refuse(CodeConflict, "there are already %d unexpired tokens; remove some with `holdfast token remove`", len(c.Tokens))
 	}
 	if t.Replaces != "" {
 		n := c.NodeNamed(t.Replaces)
 		if n == nil {
-			return refuse(CodeNotFound, "there is no node %q to replace; the nodes are %s", t.Replaces, c.nodeList())
+			return refuse(CodeNotFound, "cannot replace node %q: not found; the nodes are %s", t.Replaces, c.nodeList())
 		}
 		if n.Role != t.Role {
-			return refuse(CodeInvalid, "node %s has the role %s: what replaces it must have the same", n.Name, n.Role)
+			return refuse(CodeInvalid, "node %s has the role %s; its replacement must have the same role", n.Name, n.Role)
 		}
 	}
 	c.Tokens = append(c.Tokens, *t)
-	c.event(EventConfig, "", "", "token %s lets one %s node join until %s", t.ID, t.Role, t.Expires.UTC().Format(time.RFC3339))
+	c.event(EventConfig, "", "", "token %s allows one %s node to join until %s", t.ID, t.Role, t.Expires.UTC().Format(time.RFC3339))
 	return nil
 }
 
@@ -187,10 +187,10 @@ func (c *change) dropTokens() {
 
 func (c *change) removeToken(r *RemoveToken) error {
 	if c.Token(r.ID) == nil {
-		return refuse(CodeNotFound, "there is no token %s: it was used, has expired, or never existed", r.ID)
+		return refuse(CodeNotFound, "token %s not found: it was used, has expired, or never existed", r.ID)
 	}
 	c.Tokens = slices.DeleteFunc(c.Tokens, func(t Token) bool { return t.ID == r.ID })
-	c.event(EventConfig, "", "", "token %s is withdrawn", r.ID)
+	c.event(EventConfig, "", "", "token %s was removed", r.ID)
 	return nil
 }
 
@@ -200,52 +200,52 @@ func (c *change) setMaintenance(m *SetMaintenance) error {
 			return nil
 		}
 		c.Maintenance = nil
-		c.event(EventConfig, "", "", "maintenance ends: volumes move by themselves again")
+		c.event(EventConfig, "", "", "maintenance mode ended: volumes move automatically again")
 		return nil
 	}
 	if !m.Until.IsZero() && !m.Until.After(c.cmd.Time) {
-		return refuse(CodeInvalid, "maintenance would end before it begins")
+		return refuse(CodeInvalid, "the end time of the maintenance is in the past")
 	}
 	c.Maintenance = &Maintenance{Since: c.cmd.Time, Until: m.Until, Why: m.Why}
-	c.event(EventConfig, "", "", "maintenance begins: volumes move only when their leader is lost, or when told to")
+	c.event(EventConfig, "", "", "maintenance mode started: volumes move only on request or when their leader fails")
 	return nil
 }
 
 func (c *change) raiseVersion(r *RaiseVersion) error {
 	if r.To <= c.Version {
-		return refuse(CodeConflict, "the cluster version is %d already", c.Version)
+		return refuse(CodeConflict, "the cluster version is already %d", c.Version)
 	}
 	for i := range c.Nodes {
 		if c.Nodes[i].MaxVersion < r.To {
-			return refuse(CodeConflict, "node %s supports cluster versions up to %d only", c.Nodes[i].Name, c.Nodes[i].MaxVersion)
+			return refuse(CodeConflict, "node %s only supports cluster versions up to %d", c.Nodes[i].Name, c.Nodes[i].MaxVersion)
 		}
 	}
 	if r.To > clusterversion.Newest {
-		// Cannot happen while this node's own report is true.
+		// This cannot happen as long as this node reported its own version correctly.
 		return fmt.Errorf("%w: cluster version %d", errUnknownCommand, r.To)
 	}
 	c.Version = r.To
-	c.event(EventCluster, "", "", "the cluster version is %d now: all nodes support it", r.To)
+	c.event(EventCluster, "", "", "the cluster version was raised to %d because all nodes support it", r.To)
 	return nil
 }
 
 func (c *change) revoke(r Revocation) error {
 	if r.Node == 0 && r.Serial == "" {
-		return refuse(CodeInvalid, "name a node or a certificate's serial number")
+		return refuse(CodeInvalid, "specify a node or a certificate serial number")
 	}
 	if r.Node != 0 && c.State.Node(r.Node) != nil {
-		return refuse(CodeConflict, "node %s is a member: remove it with `holdfast node remove`", c.NodeName(r.Node))
+		return refuse(CodeConflict, "node %s is a cluster member; remove it with `holdfast node remove`", c.NodeName(r.Node))
 	}
 	for i := range c.Nodes {
-		// A witness may have reported the serial number of a certificate that it has stolen.
+		// A witness may have reported the serial number of a stolen certificate.
 		believed := c.Nodes[i].Role != RoleWitness
 		if r.Serial != "" && c.Nodes[i].Serial == r.Serial && believed {
-			return refuse(CodeConflict, "that is the certificate of node %s: remove the node with `holdfast node remove`", c.Nodes[i].Name)
+			return refuse(CodeConflict, "that certificate belongs to node %s; remove the node with `holdfast node remove`", c.Nodes[i].Name)
 		}
 	}
 	r.Time = c.cmd.Time
 	c.addRevoked(r)
-	c.event(EventConfig, "", "", "a certificate is revoked: %s%s", r.Why, c.revokeIssued(r))
+	c.event(EventConfig, "", "", "a certificate was revoked: %s%s", r.Why, c.revokeIssued(r))
 	return nil
 }
 

@@ -47,7 +47,7 @@ func TestTokens(t *testing.T) {
 	if r := b.must(Command{AddNode: &AddNode{Token: "v", Hash: []byte("h"), Node: node}}); r.Number != 2 {
 		t.Errorf("number %d", r.Number)
 	}
-	b.refused(CodeDenied, Command{AddNode: &AddNode{Token: "v", Hash: []byte("h"), Node: node}}) // it lets one node in
+	b.refused(CodeDenied, Command{AddNode: &AddNode{Token: "v", Hash: []byte("h"), Node: node}}) // a token admits only one node
 	b.must(Command{AddToken: &token2})
 	b.must(Command{RemoveToken: &RemoveToken{ID: token2.ID}})
 	b.refused(CodeNotFound, Command{RemoveToken: &RemoveToken{ID: token2.ID}})
@@ -57,7 +57,7 @@ var token2 = Token{ID: "w", Hash: []byte("h"), Role: RoleWitness, Expires: time.
 
 func members(b *bench, volume string) []uint64 { return b.m.State().Volume(volume).Members }
 
-// TestGrowth brings a cluster from one node to three, by way of two with a witness.
+// TestGrowth grows a cluster from one node to three, by way of two nodes and a witness.
 func TestGrowth(t *testing.T) {
 	b := newBench(t)
 	b.must(Command{AddVolume: &AddVolume{Spec: spec("v", "10.0.0.100/24")}})
@@ -83,16 +83,16 @@ func TestGrowth(t *testing.T) {
 	if first := b.m.State().Volume("v").First; !slices.Equal(first, []replica.MemberID{1}) {
 		t.Errorf("the first configuration has become %v", first)
 	}
-	// A removed node's place is taken by one that is free.
+	// A free node replaces a removed node.
 	b.must(Command{RemoveNode: &RemoveNode{Name: "2"}})
 	check(1, four, five)
 	if b.m.State().NodeNamed("2") != nil || !b.m.State().IsRevoked(two, "") {
 		t.Error("the removed node is not forgotten, or still let in")
 	}
-	// The witness makes up for the third copy.
+	// The witness stands in for the third replica.
 	b.must(Command{RemoveNode: &RemoveNode{Name: "4"}})
 	check(1, five, w)
-	// With nobody to take the place, a person has to insist.
+	// Without a replacement, the removal must be forced.
 	b.refused(CodeConflict, Command{RemoveNode: &RemoveNode{Name: "5"}})
 	b.must(Command{RemoveNode: &RemoveNode{Name: "5", Force: true}})
 	check(1)
@@ -107,7 +107,7 @@ func TestReplace(t *testing.T) {
 		t.Fatal(got)
 	}
 	b.must(Command{AddToken: &Token{ID: "r", Hash: []byte("h"), Role: RoleData, Expires: b.now.Add(time.Hour), Replaces: "2"}})
-	// The new machine may have the name and the address of the old.
+	// The new machine may reuse the name and address of the old one.
 	old := b.m.State().NodeNamed("2")
 	four := b.must(Command{AddNode: &AddNode{Token: "r", Hash: []byte("h"), Node: Node{Name: "2", Peer: old.Peer, MaxVersion: clusterversion.Newest}}}).Number
 	b.settle()
@@ -119,14 +119,14 @@ func TestReplace(t *testing.T) {
 	}
 }
 
-// TestPinned removes and replaces nodes that volumes are for.
+// TestPinned removes and replaces nodes that volumes are restricted to.
 func TestPinned(t *testing.T) {
 	for _, tt := range []struct {
 		name    string
-		nodes   []string // that the volume is for; a, b, c and d are there
+		nodes   []string // the volume's allowed nodes; the cluster has a, b, c and d
 		remove  string
 		force   bool
-		replace string // the node's replacement has this name; it is not removed
+		replace string // if set, the node is replaced by a node with this name instead of being removed
 		refused string
 		left    []string
 		members []uint64
@@ -174,12 +174,13 @@ func TestPinned(t *testing.T) {
 			}
 			again := v.Spec
 			again.Size = 1 << 40
-			b.must(Command{SetVolume: &SetVolume{Spec: again}}) // it names nobody who is gone
+			b.must(Command{SetVolume: &SetVolume{Spec: again}}) // it names no removed node
 		})
 	}
 }
 
-// TestPinnedToFive wants to be told whom four of five nodes shall be.
+// TestPinnedToFive checks that removing one of a volume's five allowed nodes requires a new node
+// list.
 func TestPinnedToFive(t *testing.T) {
 	b := newBench(t)
 	names := []string{"a", "b", "c", "d", "e"}
@@ -194,11 +195,11 @@ func TestPinnedToFive(t *testing.T) {
 	}
 }
 
-// TestRebuild has a copy thrown away and rebuilt.
+// TestRebuild discards and rebuilds a replica.
 func TestRebuild(t *testing.T) {
 	b := newBench(t)
 	b.must(Command{AddVolume: &AddVolume{Spec: spec("v", "10.0.0.100/24")}})
-	b.refused(CodeConflict, Command{RebuildCopy: &RebuildCopy{Volume: "v", Node: "a"}}) // the only one
+	b.refused(CodeConflict, Command{RebuildCopy: &RebuildCopy{Volume: "v", Node: "a"}}) // the only replica
 	two, three := b.join("2", RoleData), b.join("3", RoleData)
 	b.settle()
 	b.refused(CodeNotFound, Command{RebuildCopy: &RebuildCopy{Volume: "x", Node: "a"}})
@@ -257,7 +258,7 @@ func TestApplySpec(t *testing.T) {
 		return Command{ApplySpec: &ApplySpec{Base: base, Spec: s, Delete: del}}
 	}
 	b.refused(CodeConflict, apply(b.m.State().Revision-1, want, false))
-	b.must(apply(b.m.State().Revision, want, false)) // the volumes exchange their addresses
+	b.must(apply(b.m.State().Revision, want, false)) // the volumes swap their addresses
 	if got := b.m.State().Volume("v").Spec.MountAddr().String(); got != "10.0.0.101:2049" {
 		t.Error(got)
 	}
@@ -279,7 +280,7 @@ func TestApplySpec(t *testing.T) {
 	}
 }
 
-// randomCommand is a command as people and nodes send them, senseless ones among them.
+// randomCommand returns a command such as administrators and nodes send, which may be invalid.
 func randomCommand(r *rand.Rand, s *State) Command {
 	node := func() string { return fmt.Sprintf("n%d", r.IntN(6)) }
 	volume := func() string { return fmt.Sprintf("v%d", r.IntN(4)) }
@@ -314,8 +315,8 @@ func randomCommand(r *rand.Rand, s *State) Command {
 	return Command{}
 }
 
-// TestDeterminism applies random commands to two machines, one of which is restarted and installed
-// all the time, and wants them to hold the same bytes.
+// TestDeterminism applies random commands to two machines and checks that their states are
+// byte-identical. One machine is constantly restarted and restored from snapshots.
 func TestDeterminism(t *testing.T) {
 	for seed := range uint64(20) {
 		r := rand.New(rand.NewPCG(seed, 7))
@@ -328,7 +329,7 @@ func TestDeterminism(t *testing.T) {
 			}
 			return m
 		}
-		var log [][]byte // entries, the first of which is Init's
+		var log [][]byte // log entries, starting with Init
 		other := open()
 		first := Command{Time: b.now, By: "test", Init: &Init{ID: "cid", Name: "c", Node: Node{Number: 1, Name: "a", Peer: "10.0.0.1:7420", MaxVersion: clusterversion.Newest}}}
 		push := func(cmd Command) {
@@ -359,7 +360,7 @@ func TestDeterminism(t *testing.T) {
 				fsys.Crash()
 				other = open()
 			case 2:
-				snap, err := b.m.Snapshot(0)
+				snap, err := b.m.Image(0)
 				if err != nil {
 					t.Fatal(err)
 				}
@@ -384,7 +385,7 @@ func TestDeterminism(t *testing.T) {
 	}
 }
 
-// written is what a machine would write to its disk.
+// written returns the bytes that a machine would write to disk.
 func written(t *testing.T, m *Machine) string {
 	t.Helper()
 	b, err := encodeDocument(m.State(), m.Applied())
@@ -410,9 +411,9 @@ func FuzzDecodeCommand(f *testing.F) {
 	})
 }
 
-// TestPreferredKeepers: whoever is to lead a volume gets a copy of it, and others that are
-// preferred do if zones allow.
-func TestPreferredKeepers(t *testing.T) {
+// TestPreferredReplicaNodes checks that the preferred leader gets a replica, and that other
+// preferred nodes do if the zones allow it.
+func TestPreferredReplicaNodes(t *testing.T) {
 	for _, tt := range []struct {
 		name    string
 		copies  int
@@ -439,8 +440,8 @@ func TestPreferredKeepers(t *testing.T) {
 	}
 }
 
-// TestApplyOrder lets a new volume take the address that another gives up, wherever it stands in
-// the file.
+// TestApplyOrder checks that a new volume can take an address that another volume releases,
+// regardless of their order in the file.
 func TestApplyOrder(t *testing.T) {
 	moved, added := spec("main", "10.0.0.51/24"), spec("new", "10.0.0.50/24")
 	for _, volumes := range [][]config.VolumeSpec{{moved, added}, {added, moved}} {

@@ -7,26 +7,26 @@ import (
 	"time"
 )
 
-// maxCertificates bounds the administrators' certificates that can be in use at a time.
+// maxCertificates limits the number of administrator certificates in use at one time.
 const maxCertificates = 1024
 
-// Certificate is that of an administrator.
+// Certificate describes an administrator's certificate.
 type Certificate struct {
 	Serial string `json:"serial"` // in hex
 	Name   string `json:"name"`
-	// ReadOnly: its bearer may look and change nothing.
+	// ReadOnly means that the bearer may view the cluster but not change it.
 	ReadOnly bool `json:"read_only,omitempty"`
-	// By is who asked for it, and Issuer the serial number of the certificate that he showed; it is
-	// empty for who sat at a node.
+	// By is the requester. Issuer is the serial number of the certificate that the requester
+	// presented; it is empty for a request made locally on a node.
 	By     string `json:"by"`
 	Issuer string `json:"issuer,omitempty"`
-	// On is the node that signed it.
-	On      string    `json:"on"`
-	Made    time.Time `json:"made"`
-	Expires time.Time `json:"expires"`
+	// SignedBy is the node that signed the certificate.
+	SignedBy string    `json:"on"`
+	Issued   time.Time `json:"made"`
+	Expires  time.Time `json:"expires"`
 }
 
-// Certificate returns the administrator's certificate with a serial number, or nil.
+// Certificate returns the administrator certificate with the given serial number, or nil.
 func (s *State) Certificate(serial string) *Certificate {
 	for i := range s.Certificates {
 		if s.Certificates[i].Serial == serial {
@@ -36,8 +36,8 @@ func (s *State) Certificate(serial string) *Certificate {
 	return nil
 }
 
-// Descendants are the certificates that were issued with one, or with one of those, and so on, as
-// far as they are not revoked. They are found although that one is older than the list.
+// Descendants returns the unrevoked certificates that were issued, directly or indirectly, with the
+// given certificate. It finds them even if that certificate predates the list.
 func (s *State) Descendants(serial string) []Certificate {
 	var all []Certificate
 	known := map[string]bool{serial: true}
@@ -54,28 +54,28 @@ func (s *State) Descendants(serial string) []Certificate {
 }
 
 func (c *change) addCertificate(cert Certificate) error {
-	cert.By, cert.Made = c.cmd.By, c.cmd.Time
+	cert.By, cert.Issued = c.cmd.By, c.cmd.Time
 	c.dropCertificates()
 	switch {
 	case cert.Serial == "" || cert.Name == "":
-		return refuse(CodeInvalid, "a certificate has a serial number and a name")
+		return refuse(CodeInvalid, "a certificate requires a serial number and a name")
 	case c.Certificate(cert.Serial) != nil:
-		return refuse(CodeConflict, "there is a certificate %s already", cert.Serial)
+		return refuse(CodeConflict, "certificate %s already exists", cert.Serial)
 	case c.issuerRevoked(cert.Issuer):
-		return refuse(CodeDenied, "the certificate %s, with which this was asked for, is revoked", cert.Issuer)
+		return refuse(CodeDenied, "certificate %s, which was used for this request, is revoked", cert.Issuer)
 	case len(c.Certificates) >= maxCertificates:
-		return refuse(CodeConflict, "there are %d certificates of administrators that have not expired: revoke those that nobody needs (`holdfast cert list`), and make others with a shorter --lifetime", len(c.Certificates))
+		return refuse(CodeConflict, "there are already %d unexpired administrator certificates; revoke the unused ones (`holdfast cert list`), and issue new ones with a shorter --lifetime", len(c.Certificates))
 	}
 	c.Certificates = append(c.Certificates, cert)
-	c.event(EventConfig, "", "", "certificate %s for administrator %s, until %s", cert.Serial, cert.Name, cert.Expires.UTC().Format(time.RFC3339))
+	c.event(EventConfig, "", "", "certificate %s was issued to administrator %s, valid until %s", cert.Serial, cert.Name, cert.Expires.UTC().Format(time.RFC3339))
 	return nil
 }
 
 func (c *change) issuerRevoked(serial string) bool { return serial != "" && c.IsRevoked(0, serial) }
 
-// dropCertificates forgets those that are of no use any more: they have expired or, where there is
-// no room, are revoked. One with which others were issued that are still there stays, as it leads
-// to them.
+// dropCertificates removes expired certificates and, if the list is full, revoked ones. A
+// certificate stays as long as certificates issued with it are in the list, because it is needed to
+// find them.
 func (c *change) dropCertificates() {
 	leads := map[string]bool{}
 	for _, cert := range c.Certificates {
@@ -87,8 +87,8 @@ func (c *change) dropCertificates() {
 	})
 }
 
-// revokeIssued revokes what was issued with a certificate, and withdraws the tokens that were made
-// with any of them. It returns in words what that was.
+// revokeIssued revokes the descendants of a certificate and removes the tokens that were created
+// with any of these certificates. It returns a description of everything that it revoked.
 func (c *change) revokeIssued(r Revocation) string {
 	if r.Serial == "" {
 		return ""
@@ -106,9 +106,9 @@ func (c *change) revokeIssued(r Revocation) string {
 		}
 		return made
 	})
-	c.result.With = with
+	c.result.AlsoRevoked = with
 	if len(with) == 0 {
 		return ""
 	}
-	return "; with it go " + strings.Join(with, ", ")
+	return "; also revoked: " + strings.Join(with, ", ")
 }

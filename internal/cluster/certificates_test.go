@@ -7,17 +7,17 @@ import (
 	"time"
 )
 
-// issue has the cluster note certificates, each with the one after its colon.
+// issue adds certificates to the cluster. Each is given as SERIAL:ISSUER.
 func (b *bench) issue(all ...string) {
 	b.t.Helper()
 	for _, one := range all {
 		serial, issuer, _ := strings.Cut(one, ":")
-		b.must(Command{AddCertificate: &Certificate{Serial: serial, Name: "n" + serial, Issuer: issuer, On: "a", Expires: b.now.Add(time.Hour)}})
+		b.must(Command{AddCertificate: &Certificate{Serial: serial, Name: "n" + serial, Issuer: issuer, SignedBy: "a", Expires: b.now.Add(time.Hour)}})
 	}
 }
 
-// TestRevokeWithAllThatWasIssued revokes a certificate in the middle of a tree.
-func TestRevokeWithAllThatWasIssued(t *testing.T) {
+// TestRevokeDescendants revokes a certificate in the middle of a tree.
+func TestRevokeDescendants(t *testing.T) {
 	b := newBench(t)
 	b.issue("1:", "2:1", "3:2", "4:3", "5:1", "6:")
 	token := func(id, issuer string) Command {
@@ -27,8 +27,8 @@ func TestRevokeWithAllThatWasIssued(t *testing.T) {
 	b.must(token("theirs", "4"))
 	b.must(token("local", ""))
 	r := b.must(Command{Revoke: &Revocation{Serial: "2", Why: "lost"}})
-	if want := []string{"certificate 3 (n3)", "certificate 4 (n4)", "token theirs"}; !slices.Equal(r.With, want) {
-		t.Errorf("with it go %q, want %q", r.With, want)
+	if want := []string{"certificate 3 (n3)", "certificate 4 (n4)", "token theirs"}; !slices.Equal(r.AlsoRevoked, want) {
+		t.Errorf("with it go %q, want %q", r.AlsoRevoked, want)
 	}
 	s := b.m.State()
 	for _, c := range s.Certificates {
@@ -42,20 +42,20 @@ func TestRevokeWithAllThatWasIssued(t *testing.T) {
 	if text := s.Events[len(s.Events)-1].Text; !strings.Contains(text, "lost; with it go certificate 3 (n3)") {
 		t.Errorf("the event says %q", text)
 	}
-	// What was on its way when it was revoked.
+	// Requests that were in flight when the certificate was revoked.
 	b.refused(CodeDenied, Command{AddCertificate: &Certificate{Serial: "7", Name: "x", Issuer: "4", Expires: b.now.Add(time.Hour)}})
 	b.refused(CodeDenied, token("late", "4"))
 	b.refused(CodeConflict, Command{AddCertificate: &Certificate{Serial: "6", Name: "x", Expires: b.now.Add(time.Hour)}})
-	// One that is older than the list.
+	// An issuer that predates the list.
 	b.issue("8:old")
-	if r := b.must(Command{Revoke: &Revocation{Serial: "old"}}); len(r.With) != 1 {
-		t.Errorf("with it go %q", r.With)
+	if r := b.must(Command{Revoke: &Revocation{Serial: "old"}}); len(r.AlsoRevoked) != 1 {
+		t.Errorf("with it go %q", r.AlsoRevoked)
 	}
 }
 
-// TestCertificatesAreForgotten wants those that have expired to go, but not while they lead to
-// others.
-func TestCertificatesAreForgotten(t *testing.T) {
+// TestExpiredCertificatesAreDropped checks that expired certificates are dropped unless they still
+// have descendants.
+func TestExpiredCertificatesAreDropped(t *testing.T) {
 	b := newBench(t)
 	b.issue("1:", "2:")
 	b.now = b.now.Add(30 * time.Minute)

@@ -11,17 +11,18 @@ import (
 	"holdfast/internal/raft/replica"
 )
 
-// Command is an entry of the cluster's log: exactly one of the pointers is set.
+// Command is an entry in the cluster's log. Exactly one of the pointers is set.
 type Command struct {
-	// Time is the leader's clock when it proposed; By who asked for it, for the events.
+	// Time is the leader's clock at the time of the proposal. By is the requester, for the event
+	// log.
 	Time time.Time `json:"time"`
 	By   string    `json:"by,omitempty"`
-	// ID tells the proposer which entry is its own.
+	// ID lets the proposer recognize its own entry.
 	ID string `json:"id,omitempty"`
-	// Count is higher than that of the command before.
+	// Count is higher than the previous command's Count.
 	Count uint64 `json:"count,omitempty"`
-	// What says in words what a configuration changes, for the events.
-	What string `json:"what,omitempty"`
+	// Description describes a configuration change, for the event log.
+	Description string `json:"what,omitempty"`
 
 	Init           *Init           `json:"init,omitempty"`
 	AddToken       *Token          `json:"add_token,omitempty"`
@@ -49,17 +50,17 @@ type Command struct {
 	SetSeal        *SetSeal        `json:"set_seal,omitempty"`
 	Note           *Event          `json:"note,omitempty"`
 
-	// Those of failover groups: see failover.go.
-	SetGroup     *SetGroup     `json:"set_group,omitempty"`
-	RemoveGroup  *RemoveGroup  `json:"remove_group,omitempty"`
-	AssignGroup  *AssignGroup  `json:"assign_group,omitempty"`
-	EndGroup     *EndGroup     `json:"end_group,omitempty"`
-	GroupEnded   *GroupEnded   `json:"group_ended,omitempty"`
-	SetCopies    *SetCopies    `json:"set_copies,omitempty"`
-	ForgiveGroup *ForgiveGroup `json:"forgive_group,omitempty"`
+	// Failover group commands; see failover.go.
+	SetGroup           *SetGroup           `json:"set_group,omitempty"`
+	RemoveGroup        *RemoveGroup        `json:"remove_group,omitempty"`
+	AssignGroup        *AssignGroup        `json:"assign_group,omitempty"`
+	EndGroup           *EndGroup           `json:"end_group,omitempty"`
+	GroupEnded         *GroupEnded         `json:"group_ended,omitempty"`
+	SetCopies          *SetCopies          `json:"set_copies,omitempty"`
+	ClearGroupFailures *ClearGroupFailures `json:"forgive_group,omitempty"`
 }
 
-// Init makes the cluster, with its first node.
+// Init creates the cluster with its first node.
 type Init struct {
 	ID        string        `json:"id"`
 	Name      string        `json:"name"`
@@ -69,19 +70,19 @@ type Init struct {
 	Node      Node          `json:"node"` // its number is 1
 }
 
-// RemoveToken withdraws a token.
+// RemoveToken removes a join token.
 type RemoveToken struct {
 	ID string `json:"id"`
 }
 
-// AddNode lets a machine in that has shown a token. Result.Number is its number.
+// AddNode admits a machine that has presented a token. Result.Number is the new node's number.
 type AddNode struct {
-	Token string `json:"token"` // id
-	Hash  []byte `json:"hash"`  // SHA-256 of the secret that the machine has shown
-	Node  Node   `json:"node"`  // number and role are given by the cluster
+	Token string `json:"token"` // token ID
+	Hash  []byte `json:"hash"`  // SHA-256 of the secret that the machine presented
+	Node  Node   `json:"node"`  // the cluster assigns the number and role
 }
 
-// ReportNode says what a node runs now. Zero values change nothing.
+// ReportNode reports a node's current address, release and certificate. Zero values change nothing.
 type ReportNode struct {
 	Number     uint64    `json:"number"`
 	Peer       string    `json:"peer,omitempty"`
@@ -91,47 +92,48 @@ type ReportNode struct {
 	Expires    time.Time `json:"expires,omitzero"`
 }
 
-// SetNode changes what people say of a node; nil leaves a value alone.
+// SetNode changes a node's settings. A nil field leaves the setting unchanged.
 type SetNode struct {
 	Name    string  `json:"name"`
 	Standby *bool   `json:"standby,omitempty"`
 	Zone    *string `json:"zone,omitempty"`
-	// Fence is its fencing device; an empty one: none any more.
+	// Fence is the node's fencing device. An empty value removes the device.
 	Fence *config.Fence `json:"fence,omitempty"`
 }
 
-// RemoveNode begins to remove a node: its copies move elsewhere, then it is forgotten (ForgetNode).
+// RemoveNode starts the removal of a node. Its replicas move to other nodes, and then ForgetNode
+// completes the removal.
 type RemoveNode struct {
 	Name string `json:"name"`
-	// Force: although data would have fewer copies, or a volume none.
+	// Force removes the node even if volumes would be left with fewer replicas, or none.
 	Force bool `json:"force,omitempty"`
 }
 
-// ForgetNode ends the removal of a node: it is in no group any more.
+// ForgetNode completes the removal of a node that is no longer in any group.
 type ForgetNode struct {
 	Number uint64 `json:"number"`
 }
 
-// SetMaintenance begins or ends maintenance.
+// SetMaintenance turns maintenance mode on or off.
 type SetMaintenance struct {
 	On    bool      `json:"on"`
 	Until time.Time `json:"until,omitzero"`
 	Why   string    `json:"why,omitempty"`
 }
 
-// AddVolume makes a volume.
+// AddVolume creates a volume.
 type AddVolume struct {
 	Spec config.VolumeSpec `json:"spec"`
-	// Restored names what a node has restored from a backup, On which node that is: the volume
-	// begins there. Handle is the number that its file handles shall have.
+	// Restored names the data that node On has restored from a backup; the volume starts on that
+	// node. Handle is the volume number to use in its file handles.
 	Restored string `json:"restored,omitempty"`
 	On       uint64 `json:"on,omitempty"`
 	Handle   uint32 `json:"handle,omitempty"`
 }
 
-// SetVolume replaces what is configured of a volume, its name excepted.
+// SetVolume replaces a volume's configuration, except for its name.
 type SetVolume struct {
-	Base uint64            `json:"base,omitempty"` // the Revision that the change was made to; 0: any
+	Base uint64            `json:"base,omitempty"` // the Revision that the change is based on; 0 means any
 	Spec config.VolumeSpec `json:"spec"`
 }
 
@@ -140,77 +142,77 @@ type RemoveVolume struct {
 	Name string `json:"name"`
 }
 
-// ApplySpec makes the configuration what Spec says, or changes nothing.
+// ApplySpec atomically replaces the configuration with Spec.
 type ApplySpec struct {
 	Base uint64      `json:"base"` // the Revision that the change was planned for
 	Spec config.Spec `json:"spec"`
-	// Delete allows that volumes which Spec does not have are deleted.
+	// Delete allows the deletion of volumes that are not in Spec.
 	Delete bool `json:"delete,omitempty"`
 }
 
-// SetMembers says who shall keep a volume.
+// SetMembers sets the nodes that should hold a volume's replicas.
 type SetMembers struct {
 	Volume  uint32   `json:"volume"`
-	Was     []uint64 `json:"was"` // the members that the plan was made for
+	Was     []uint64 `json:"was"` // the members that the plan was based on
 	Members []uint64 `json:"members"`
 	Why     string   `json:"why,omitempty"`
 }
 
-// MembersDone says that a volume's group consists of these members now, as of Changes.
+// MembersDone reports that a volume's Raft group now consists of Members, as of Changes.
 type MembersDone struct {
 	Volume  uint32   `json:"volume"`
 	Members []uint64 `json:"members"`
 	Changes uint32   `json:"changes,omitempty"`
 }
 
-// RebuildCopy throws a node's copy of a volume away and makes it again from the others.
+// RebuildCopy discards a node's replica of a volume and rebuilds it from the other replicas.
 type RebuildCopy struct {
 	Volume string `json:"volume"`
 	Node   string `json:"node"`
 	Why    string `json:"why,omitempty"`
-	// Discard: delete the files of the former copy at once, as there is no room for both.
+	// Discard deletes the old replica's files immediately, because there is no space for both.
 	Discard bool `json:"discard,omitempty"`
 }
 
-// CopyDropped says that a node has thrown its copy away.
+// CopyDropped reports that a node has discarded its replica.
 type CopyDropped struct {
 	Volume uint32 `json:"volume"`
 	Node   uint64 `json:"node"`
 }
 
-// RaiseVersion raises the cluster version by one step or several.
+// RaiseVersion raises the cluster version by one or more steps.
 type RaiseVersion struct {
 	To uint32 `json:"to"`
 }
 
-// Result is what became of a command.
+// Result is the outcome of a command.
 type Result struct {
 	// Error is empty if the command took effect; otherwise nothing has changed.
 	Error string `json:"error,omitempty"`
-	// Code tells programs what kind of error it is.
+	// Code is the machine-readable kind of error.
 	Code Code `json:"code,omitempty"`
-	// Number is that of a new node or volume.
+	// Number is the number of a new node or volume.
 	Number uint64 `json:"number,omitempty"`
-	// With is what else was revoked or withdrawn, in words.
-	With []string `json:"with,omitempty"`
-	// Revision is the state's after the command.
+	// AlsoRevoked describes the other certificates and tokens that the command revoked.
+	AlsoRevoked []string `json:"with,omitempty"`
+	// Revision is the state's revision after the command.
 	Revision uint64 `json:"revision"`
-	// Index is that of the command's entry in the log; the state machine leaves it to the proposer.
+	// Index is the log index of the command. The proposer sets it, not the state machine.
 	Index uint64 `json:"index,omitempty"`
 }
 
 // Code is a kind of error.
 type Code string
 
-// The kinds of error.
+// Error codes.
 const (
-	CodeInvalid  Code = "invalid"   // the command makes no sense
-	CodeNotFound Code = "not_found" // what it names is not there
-	CodeConflict Code = "conflict"  // the state forbids it
-	CodeDenied   Code = "denied"    // who asked has no right to it
+	CodeInvalid  Code = "invalid"   // the command is invalid
+	CodeNotFound Code = "not_found" // the named object does not exist
+	CodeConflict Code = "conflict"  // the current state does not allow the command
+	CodeDenied   Code = "denied"    // the requester is not authorized
 )
 
-// Error is why a command was refused.
+// Error is the reason that a command was rejected.
 type Error struct {
 	Code    Code
 	Message string
@@ -230,27 +232,27 @@ func (r *Result) Err() error {
 	return &Error{r.Code, r.Error}
 }
 
-// Encode returns the command as it is logged.
+// Encode returns the command in the form that is stored in the log.
 func (c *Command) Encode() ([]byte, error) {
 	b, err := json.Marshal(c)
 	if err != nil {
-		return nil, fmt.Errorf("encode a command of the cluster: %w", err)
+		return nil, fmt.Errorf("encode cluster command: %w", err)
 	}
 	return b, nil
 }
 
-// errUnknownCommand: the entry was written by a newer release, under a cluster version that this
-// one must not have agreed to.
-var errUnknownCommand = errors.New("cluster: a command that this release does not know: install the release that the other nodes run")
+// errUnknownCommand means that a newer release wrote the entry, under a cluster version that this
+// release should never have agreed to.
+var errUnknownCommand = errors.New("cluster: this release does not support a command in the log; install the release that the other nodes run")
 
-// DecodeCommand decodes what Encode returned.
+// DecodeCommand decodes the output of Encode.
 func DecodeCommand(b []byte) (*Command, error) {
 	c := new(Command)
 	if err := json.Unmarshal(b, c); err != nil {
-		return nil, fmt.Errorf("decode a command of the cluster: %w", err)
+		return nil, fmt.Errorf("decode cluster command: %w", err)
 	}
 	return c, nil
 }
 
-// formatNumber writes a node's number as people see it: a witness's without its mark.
+// formatNumber formats a node number for display, without the witness bit.
 func formatNumber(n uint64) string { return strconv.FormatUint(n&^replica.WitnessBit, 10) }

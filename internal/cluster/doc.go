@@ -1,11 +1,11 @@
-// Package cluster is the replicated state of a cluster: who its nodes are, who may join, which
-// volumes there are, who keeps and who should lead them.
+// Package cluster holds the replicated state of a cluster: its nodes, its join tokens, its volumes,
+// and which nodes should hold and lead each volume.
 //
-// It is a small state machine that raft group 0 replicates to all nodes, the witness included.
-// Commands come from people (by way of package api) and from the leaders' reconciliation; each is
-// applied whole or not at all. State is never changed in place: readers hold on to a *State for as
+// It is a small state machine that Raft group 0 replicates to all nodes, including the witness.
+// Commands come from administrators (through package api) and from the leaders' reconciliation, and
+// each is applied atomically. State is never modified in place, so readers may keep a *State for as
 // long as they like.
 //
-// Plan and Place are pure functions of a State and of what was observed, so that they can be asked
-// what they would do, and why.
+// Plan and Place are pure functions of a State and of observations, so callers can ask what they
+// would do and why.
 package cluster

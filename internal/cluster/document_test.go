@@ -9,8 +9,8 @@ import (
 	"holdfast/internal/storage/vfs/simdisk"
 )
 
-// TestStoredState reads a state as an earlier build has stored it, and wants it to be written in
-// the same bytes: nodes of both read it.
+// TestStoredState reads a state that an earlier build stored and checks that it encodes to the same
+// bytes, because nodes of both builds read it.
 func TestStoredState(t *testing.T) {
 	stored, err := os.ReadFile("testdata/state.json")
 	if err != nil {
@@ -25,7 +25,7 @@ func TestStoredState(t *testing.T) {
 		t.Fatal(err)
 	}
 	var again bytes.Buffer
-	s, err := m.Snapshot(0)
+	s, err := m.Image(0)
 	if err == nil {
 		_, err = s.WriteTo(&again)
 	}
@@ -33,7 +33,7 @@ func TestStoredState(t *testing.T) {
 		t.Errorf("it is written as\n%s\nand was\n%s\n%v", again.Bytes(), stored, err)
 	}
 	v := m.State().Volume("main")
-	if v == nil || v.Led != 2 || v.MemberID(2) == 2 || len(v.Keepers()) != 3 || v.Resource().Prefer[0] != "b" {
+	if v == nil || v.Led != 2 || v.MemberID(2) == 2 || len(v.ReplicaNodes()) != 3 || v.Resource().Prefer[0] != "b" {
 		t.Errorf("the volume is %+v", v)
 	}
 }

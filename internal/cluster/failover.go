@@ -8,52 +8,56 @@ import (
 	"holdfast/internal/cluster/config"
 )
 
-// FailoverGroup is a group of resources that one node has at a time. Who has it, Holder says, from
-// the command that gives it to a node until the one that says that it has ended there. Between the
-// two nobody else may start it, whatever has become of the node.
+// FailoverGroup is a group of resources that one node holds at a time. Holder identifies that node
+// from the command that assigns the group until the command that reports that it has stopped there.
+// In between, no other node may start the group, regardless of what happens to the holder.
 type FailoverGroup struct {
 	Spec config.GroupSpec `json:"spec"`
-	// List is the revision at which its resources became what they are, and Given the List with
-	// which it was given to a node last. Where they differ something of it may run anywhere, as
-	// people have started it.
-	List  uint64 `json:"list"`
-	Given uint64 `json:"given,omitempty"`
-	// Holder is the node that has it, since Since; 0 if nobody has. Epoch is that of the last time
-	// that it was given to a node.
+	// ListRevision is the revision at which the resource list last changed. AssignedRevision is the
+	// ListRevision at the last assignment. If they differ, resources may be running on any node,
+	// because an administrator may have started them.
+	ListRevision     uint64 `json:"list"`
+	AssignedRevision uint64 `json:"given,omitempty"`
+	// Holder is the node that has held the group since Since, or 0 if the group is unassigned.
+	// Epoch identifies the last assignment.
 	Holder uint64    `json:"holder,omitempty"`
 	Epoch  uint64    `json:"epoch,omitempty"`
 	Since  time.Time `json:"since,omitzero"`
-	// Reset is after what time the holder's watchdog resets its machine when nobody feeds it; 0 if
-	// there is none.
+	// Reset is the timeout after which the holder's watchdog resets the machine if it is not fed,
+	// or 0 if there is no watchdog.
 	Reset time.Duration `json:"reset_ns,omitempty"`
-	// Shared: the holder uses storage that is made for several, whatever was configured since.
+	// Shared means that the holder uses storage that is designed for concurrent access, regardless
+	// of later configuration changes.
 	Shared bool `json:"shared,omitempty"`
-	// Found: it ran on the holder before it was given there, and the holder may not have heard of
-	// that. Then it would neither stop it in time, nor be reset.
+	// Found means that the group was already running on the holder when it was assigned, and that
+	// the holder may not have learned of the assignment. In that case the holder would neither stop
+	// the group in time nor be reset.
 	Found bool `json:"found,omitempty"`
-	// Ending: the holder is to stop it. Next is who should have it then; 0: the best one.
+	// Ending means that the holder must stop the group. Next is the node that should run it
+	// afterward, or 0 for the best node.
 	Ending bool   `json:"ending,omitempty"`
 	Next   uint64 `json:"next,omitempty"`
-	// Failures are the last ones, of each node its newest.
+	// Failures holds the most recent failure on each node.
 	Failures []GroupFailure `json:"failures,omitempty"`
-	// Retries counts how often a person had its failures forgotten. By that the holder knows when
-	// to forget its restarts.
+	// Retries counts how often an administrator has cleared the failures. It signals the holder to
+	// reset its restart count.
 	Retries uint64 `json:"retries,omitempty"`
-	// Behind are the copies of its data that lack something, oldest mark first. They are marked
-	// before the holder writes what they do not get, and nobody may continue with them.
+	// Behind lists the outdated copies of the group's data, oldest mark first. A copy is marked
+	// before the holder writes data that the copy will miss, and the group must not start on a
+	// marked copy.
 	Behind []CopyBehind `json:"behind,omitempty"`
-	// Deleted: it is forgotten when nobody has it any more.
+	// Deleted means that the group is removed from the state once it has no holder.
 	Deleted bool `json:"deleted,omitempty"`
 }
 
-// CopyBehind is a copy of a failover group's data that lacks something. Its mark is greater than
-// all that were given before.
+// CopyBehind is an outdated copy of a failover group's data. Its mark is greater than all earlier
+// marks.
 type CopyBehind struct {
 	Node uint64 `json:"node"`
 	Mark uint64 `json:"mark"`
 }
 
-// LastMark is that of the copy that was marked last; 0: none is behind.
+// LastMark returns the most recent mark, or 0 if no copy is outdated.
 func (g *FailoverGroup) LastMark() uint64 {
 	if len(g.Behind) == 0 {
 		return 0
@@ -65,99 +69,102 @@ func (g *FailoverGroup) isBehind(node uint64) bool {
 	return slices.ContainsFunc(g.Behind, func(c CopyBehind) bool { return c.Node == node })
 }
 
-// GroupFailure is why a node could not run a failover group.
+// GroupFailure records why a node could not run a failover group.
 type GroupFailure struct {
 	Node uint64    `json:"node"`
 	Time time.Time `json:"time"`
 	Why  string    `json:"why"`
 }
 
-// Counts reports whether the failure still keeps the group from its node.
-func (f *GroupFailure) Counts(now time.Time) bool { return now.Sub(f.Time).Abs() < failureLife }
+// Active reports whether the failure still bans the group from its node.
+func (f *GroupFailure) Active(now time.Time) bool { return now.Sub(f.Time).Abs() < failureTimeout }
 
-// SetGroup makes a failover group, or replaces what is configured of one. What runs is stopped and
-// started again if its resources change.
+// SetGroup creates a failover group or replaces its configuration. A running group is restarted if
+// its resources change.
 type SetGroup struct {
 	Base uint64           `json:"base,omitempty"` // as in SetVolume
 	New  bool             `json:"new,omitempty"`
 	Spec config.GroupSpec `json:"spec"`
 }
 
-// RemoveGroup stops a failover group and forgets it.
+// RemoveGroup stops and deletes a failover group.
 type RemoveGroup struct {
 	Name string `json:"name"`
 }
 
-// AssignGroup gives a failover group that nobody has to a node.
+// AssignGroup assigns an unassigned failover group to a node.
 type AssignGroup struct {
 	Name  string        `json:"name"`
-	Epoch uint64        `json:"epoch"` // the one that ended last
-	List  uint64        `json:"list"`  // the one that it was looked for
+	Epoch uint64        `json:"epoch"` // the epoch that ended last
+	List  uint64        `json:"list"`  // the list revision that was probed
 	Node  uint64        `json:"node"`
 	Reset time.Duration `json:"reset_ns,omitempty"`
 	Why   string        `json:"why,omitempty"`
-	// Found is as in FailoverGroup. Heard ends that, for Epoch, and does nothing else.
-	Found bool `json:"found,omitempty"`
-	Heard bool `json:"heard,omitempty"`
+	// Found is as in FailoverGroup. Acknowledged clears Found for Epoch and has no other effect.
+	Found        bool `json:"found,omitempty"`
+	Acknowledged bool `json:"heard,omitempty"`
 }
 
-// EndGroup tells the holder of a failover group to stop it, so that Next can have it.
+// EndGroup asks the holder of a failover group to stop it, so that Next can take over.
 type EndGroup struct {
 	Name  string `json:"name"`
-	Epoch uint64 `json:"epoch,omitempty"` // 0: whichever it is
+	Epoch uint64 `json:"epoch,omitempty"` // 0 means any epoch
 	Next  uint64 `json:"next,omitempty"`
 	Why   string `json:"why,omitempty"`
 }
 
-// GroupEnded says that a failover group runs nowhere any more.
+// GroupEnded reports that a failover group is no longer running on any node.
 type GroupEnded struct {
 	Name  string `json:"name"`
 	Epoch uint64 `json:"epoch"`
 	How   Ending `json:"how"`
-	// Failure is why the holder could not run it, empty if it was told to stop.
+	// Failure is the reason that the holder could not run the group. It is empty if the holder was
+	// asked to stop.
 	Failure string `json:"failure,omitempty"`
 }
 
-// Ending is how it is known that a holder does not run its group any more.
+// Ending is the evidence that a holder no longer runs its group.
 type Ending string
 
 // The values of Ending.
 const (
-	EndingStopped   Ending = "stopped"   // it says so
-	EndingExpired   Ending = "expired"   // its permission has run out, and its watchdog has, where there must be one
-	EndingFenced    Ending = "fenced"    // its machine was turned off
-	EndingConfirmed Ending = "confirmed" // a person says so
+	EndingStopped   Ending = "stopped"   // the holder reported it
+	EndingExpired   Ending = "expired"   // the holder's lease has expired, and so has its watchdog if one is required
+	EndingFenced    Ending = "fenced"    // the holder was powered off
+	EndingConfirmed Ending = "confirmed" // an administrator confirmed it
 )
 
-// SetCopies says which copies of a failover group's data are complete. One of Behind, Whole, Accept
-// and SetBack is set.
+// SetCopies records which copies of a failover group's data are up to date. One of Behind,
+// CaughtUp, Accept and RolledBack is set.
 type SetCopies struct {
 	Name  string `json:"name"`
 	Epoch uint64 `json:"epoch"`
-	// Behind is a node whose copy gets no more of what By, which has the group, writes.
+	// Behind is a node whose copy no longer receives the writes of By, the group's holder.
 	Behind uint64 `json:"behind,omitempty"`
 	By     uint64 `json:"by,omitempty"`
-	// Whole: all copies that were marked so far have caught up.
-	Whole uint64 `json:"whole,omitempty"`
-	// Accept is a node whose copy is to do, as a person has decided: what it lacks is lost.
+	// CaughtUp means that all copies with marks up to this one have caught up.
+	CaughtUp uint64 `json:"whole,omitempty"`
+	// Accept is a node whose outdated copy an administrator has accepted. The writes that it missed
+	// are lost.
 	Accept uint64 `json:"accept,omitempty"`
-	// SetBack: a person has put all copies back to an earlier state, such as a snapshot.
-	SetBack bool `json:"set_back,omitempty"`
+	// RolledBack means that an administrator has rolled all copies back to an earlier state, such
+	// as a snapshot.
+	RolledBack bool `json:"set_back,omitempty"`
 }
 
-// ForgiveGroup forgets the failures of a failover group, so that it is tried again at once.
-type ForgiveGroup struct {
+// ClearGroupFailures clears the failures of a failover group, so that it is retried immediately.
+type ClearGroupFailures struct {
 	Name string `json:"name"`
 }
 
 const (
-	// failureLife is for how long a node is not given a group that failed there.
-	failureLife = 10 * time.Minute
-	// maxFailureBytes bounds what is kept of a reason.
+	// failureTimeout is how long a group is banned from a node on which it failed.
+	failureTimeout = 10 * time.Minute
+	// maxFailureBytes limits the length of a stored failure reason.
 	maxFailureBytes = 1 << 10
 )
 
-// FailoverGroup returns the failover group of that name, or nil.
+// FailoverGroup returns the failover group with the given name, or nil.
 func (s *State) FailoverGroup(name string) *FailoverGroup {
 	for i := range s.Failover {
 		if s.Failover[i].Spec.Name == name {
@@ -167,7 +174,7 @@ func (s *State) FailoverGroup(name string) *FailoverGroup {
 	return nil
 }
 
-// failover executes the commands of failover groups.
+// failover executes the failover group commands.
 func (c *change) failover() error {
 	switch cmd := c.cmd; {
 	case cmd.SetGroup != nil:
@@ -183,22 +190,22 @@ func (c *change) failover() error {
 	case cmd.SetCopies != nil:
 		return c.setCopies(cmd.SetCopies)
 	}
-	g, err := c.group(c.cmd.ForgiveGroup.Name)
+	g, err := c.group(c.cmd.ClearGroupFailures.Name)
 	if err != nil {
 		return err
 	}
 	g.Failures = nil
 	g.Retries++
-	c.groupEvent(EventConfig, "", g, "its failures are forgotten: all its nodes may run it again")
+	c.groupEvent(EventConfig, "", g, "had its failures cleared and may run on any of its nodes again")
 	return nil
 }
 
-// group finds a failover group for a command.
+// group looks up the failover group that a command names.
 func (c *change) group(name string) (*FailoverGroup, error) {
 	if g := c.FailoverGroup(name); g != nil {
 		return g, nil
 	}
-	return nil, refuse(CodeNotFound, "there is no failover group %q; `holdfast group list` shows those there are", name)
+	return nil, refuse(CodeNotFound, "failover group %q not found; `holdfast group list` shows the existing groups", name)
 }
 
 func (c *change) groupEvent(kind EventKind, node string, g *FailoverGroup, format string, args ...any) {
@@ -208,12 +215,12 @@ func (c *change) groupEvent(kind EventKind, node string, g *FailoverGroup, forma
 
 func (c *change) setGroup(set *SetGroup) error {
 	if set.Base != 0 && set.Base != c.Revision {
-		return refuse(CodeConflict, "the configuration was changed by somebody else meanwhile: look at it, and try again")
+		return refuse(CodeConflict, "the configuration was changed concurrently; review it and try again")
 	}
 	g := c.FailoverGroup(set.Spec.Name)
 	switch {
 	case set.New && g != nil:
-		return refuse(CodeConflict, "there is a failover group %s already", set.Spec.Name)
+		return refuse(CodeConflict, "failover group %s already exists", set.Spec.Name)
 	case !set.New && g == nil:
 		_, err := c.group(set.Spec.Name)
 		return err
@@ -221,7 +228,7 @@ func (c *change) setGroup(set *SetGroup) error {
 	return c.putGroup(&set.Spec)
 }
 
-// putGroup makes a failover group or changes it.
+// putGroup creates or updates a failover group.
 func (c *change) putGroup(spec *config.GroupSpec) error {
 	if err := c.checkGroup(spec); err != nil {
 		return err
@@ -229,14 +236,14 @@ func (c *change) putGroup(spec *config.GroupSpec) error {
 	g := c.FailoverGroup(spec.Name)
 	switch {
 	case g == nil && len(c.Failover) >= config.MaxGroups:
-		return refuse(CodeConflict, "there are %d failover groups, the most there can be", len(c.Failover))
+		return refuse(CodeConflict, "the cluster already has the maximum of %d failover groups", len(c.Failover))
 	case g == nil:
 		c.Revision++
-		c.Failover = append(c.Failover, FailoverGroup{Spec: *spec, List: c.Revision})
-		c.groupEvent(EventConfig, "", &c.Failover[len(c.Failover)-1], "is made")
+		c.Failover = append(c.Failover, FailoverGroup{Spec: *spec, ListRevision: c.Revision})
+		c.groupEvent(EventConfig, "", &c.Failover[len(c.Failover)-1], "was created")
 		return nil
 	case g.Deleted:
-		return refuse(CodeConflict, "the failover group %s is just being deleted: try again when it has stopped", spec.Name)
+		return refuse(CodeConflict, "failover group %s is being deleted; try again after it has stopped", spec.Name)
 	}
 	same := g.Spec.Same(spec)
 	sameMonitors := slices.Equal(g.Spec.Monitors, spec.Monitors)
@@ -246,65 +253,65 @@ func (c *change) putGroup(spec *config.GroupSpec) error {
 	}
 	g.Spec = *spec
 	c.Revision++
-	text := c.cmd.What
+	text := c.cmd.Description
 	if text == "" {
-		text = "is configured anew"
+		text = "was reconfigured"
 	}
 	c.groupEvent(EventConfig, "", g, "%s", text)
 	if !sameMonitors {
-		g.Failures = nil // a monitor may have been wrong
+		g.Failures = nil // a monitor may have been misconfigured
 	}
 	if same {
 		return nil
 	}
-	g.List, g.Failures = c.Revision, nil // other resources may not fail
+	g.ListRevision, g.Failures = c.Revision, nil // the new resources may not fail
 	if g.Holder != 0 && !g.Ending {
 		g.Ending, g.Next = true, g.Holder
 	}
 	return nil
 }
 
-// checkGroup checks what a failover group names.
+// checkGroup validates the names and addresses that a failover group uses.
 func (s *State) checkGroup(spec *config.GroupSpec) error {
 	if err := CheckName("failover group", spec.Name); err != nil {
 		return err
 	}
 	if s.Volume(spec.Name) != nil {
-		return refuse(CodeConflict, "there is a volume %s: a failover group needs a name of its own", spec.Name)
+		return refuse(CodeConflict, "a volume named %s already exists; choose a different name for the failover group", spec.Name)
 	}
 	for _, name := range slices.Concat(spec.Nodes, spec.Prefer) {
 		if n := s.NodeNamed(name); n == nil || n.Role != RoleData {
-			return refuse(CodeNotFound, "failover group %s: there is no data node %q; the nodes are %s", spec.Name, name, s.nodeList())
+			return refuse(CodeNotFound, "failover group %s: data node %q not found; the nodes are %s", spec.Name, name, s.nodeList())
 		}
 	}
 	return s.checkGroupAddresses(spec)
 }
 
-// checkGroupAddresses wants each address of a failover group to be nobody else's: a machine that
-// does not have the group takes it away from itself.
+// checkGroupAddresses checks that nothing else uses a failover group's addresses, because every
+// node that does not hold the group removes them from its interfaces.
 func (s *State) checkGroupAddresses(spec *config.GroupSpec) error {
 	for _, addr := range spec.Addresses() {
 		for i := range s.Nodes {
 			if peer, err := netip.ParseAddrPort(s.Nodes[i].Peer); err == nil && peer.Addr() == addr {
-				return refuse(CodeConflict, "failover group %s: %s is the own address of node %s; a group needs one that can move", spec.Name, addr, s.Nodes[i].Name)
+				return refuse(CodeConflict, "failover group %s: %s is the address of node %s; a group needs a floating address", spec.Name, addr, s.Nodes[i].Name)
 			}
 		}
 		for i := range s.Volumes {
 			v := &s.Volumes[i].Spec
 			if slices.ContainsFunc(v.MountAddrs(), func(m netip.AddrPort) bool { return m.Addr() == addr }) {
-				return refuse(CodeConflict, "failover group %s: volume %s has the address %s", spec.Name, v.Name, addr)
+				return refuse(CodeConflict, "failover group %s: volume %s already uses the address %s", spec.Name, v.Name, addr)
 			}
 		}
 		for i := range s.Failover {
 			if g := &s.Failover[i].Spec; g.Name != spec.Name && slices.Contains(g.Addresses(), addr) {
-				return refuse(CodeConflict, "failover group %s: group %s has the address %s", spec.Name, g.Name, addr)
+				return refuse(CodeConflict, "failover group %s: group %s already uses the address %s", spec.Name, g.Name, addr)
 			}
 		}
 	}
 	return nil
 }
 
-// groupAt names the failover group that has one of these addresses, if there is one.
+// groupAt returns the name of the failover group that uses one of addrs, or "".
 func (s *State) groupAt(addrs []netip.AddrPort) string {
 	for i := range s.Failover {
 		own := s.Failover[i].Spec.Addresses()
@@ -321,25 +328,25 @@ func (c *change) removeGroup(name string) error {
 		return err
 	}
 	c.Revision++
-	c.groupEvent(EventConfig, "", g, "is deleted")
+	c.groupEvent(EventConfig, "", g, "was deleted")
 	g.Deleted, g.Ending = true, true
 	c.dropGroups()
 	return nil
 }
 
-// dropGroups forgets the failover groups that are deleted and that nobody has.
+// dropGroups removes the deleted failover groups that have no holder.
 func (c *change) dropGroups() {
 	c.Failover = slices.DeleteFunc(c.Failover, func(g FailoverGroup) bool { return g.Deleted && g.Holder == 0 })
 }
 
-// applyGroups makes the failover groups what a specification says.
+// applyGroups updates the failover groups to match a specification.
 func (c *change) applyGroups(a *ApplySpec) error {
 	for _, g := range slices.Clone(c.Failover) {
 		if g.Deleted || a.Spec.Group(g.Spec.Name) != nil {
 			continue
 		}
 		if !a.Delete {
-			return refuse(CodeConflict, "the failover group %s is not in the file: to stop and delete it, apply with --delete", g.Spec.Name)
+			return refuse(CodeConflict, "failover group %s is not in the file; to stop and delete it, apply with --delete", g.Spec.Name)
 		}
 		if err := c.removeGroup(g.Spec.Name); err != nil {
 			return err
@@ -358,23 +365,23 @@ func (c *change) assignGroup(a *AssignGroup) error {
 	switch {
 	case err != nil:
 		return err
-	case a.Heard:
+	case a.Acknowledged:
 		g.Found = g.Found && g.Epoch != a.Epoch
 		return nil
-	case g.Holder != 0 || g.Epoch != a.Epoch || g.List != a.List || g.Deleted:
-		return refuse(CodeConflict, "the failover group %s was given to a node or changed meanwhile", a.Name)
+	case g.Holder != 0 || g.Epoch != a.Epoch || g.ListRevision != a.List || g.Deleted:
+		return refuse(CodeConflict, "failover group %s was assigned or changed concurrently", a.Name)
 	case c.State.Node(a.Node) == nil:
-		return refuse(CodeNotFound, "there is no node %s", formatNumber(a.Node))
+		return refuse(CodeNotFound, "node %s not found", formatNumber(a.Node))
 	}
 	c.Epochs++
-	g.Epoch, g.Given, g.Shared = c.Epochs, g.List, g.Spec.Storage == config.StorageShared
+	g.Epoch, g.AssignedRevision, g.Shared = c.Epochs, g.ListRevision, g.Spec.Storage == config.StorageShared
 	g.Found = a.Found
 	g.Holder, g.Since, g.Reset, g.Ending, g.Next = a.Node, c.cmd.Time, a.Reset, false, 0
-	c.groupEvent(EventMove, c.NodeName(a.Node), g, "is for node %s now%s", c.NodeName(a.Node), because(a.Why))
+	c.groupEvent(EventMove, c.NodeName(a.Node), g, "was assigned to node %s%s", c.NodeName(a.Node), because(a.Why))
 	return nil
 }
 
-// because puts a reason behind a sentence.
+// because formats a reason for appending to a sentence.
 func because(why string) string {
 	if why == "" {
 		return ""
@@ -388,11 +395,11 @@ func (c *change) endGroup(e *EndGroup) error {
 	case err != nil:
 		return err
 	case e.Epoch != 0 && e.Epoch != g.Epoch:
-		return refuse(CodeConflict, "the failover group %s was given to another node meanwhile", e.Name)
+		return refuse(CodeConflict, "failover group %s has since been assigned to another node", e.Name)
 	case e.Next != 0 && c.State.Node(e.Next) == nil:
-		return refuse(CodeNotFound, "there is no node %s", formatNumber(e.Next))
+		return refuse(CodeNotFound, "node %s not found", formatNumber(e.Next))
 	case g.Deleted:
-		return refuse(CodeConflict, "the failover group %s is being deleted", e.Name)
+		return refuse(CodeConflict, "failover group %s is being deleted", e.Name)
 	}
 	g.Next = e.Next
 	if e.Next != 0 {
@@ -402,7 +409,7 @@ func (c *change) endGroup(e *EndGroup) error {
 		return nil
 	}
 	g.Ending = true
-	c.groupEvent(EventMember, c.NodeName(g.Holder), g, "stops on node %s%s", c.NodeName(g.Holder), because(e.Why))
+	c.groupEvent(EventMember, c.NodeName(g.Holder), g, "is stopping on node %s%s", c.NodeName(g.Holder), because(e.Why))
 	return nil
 }
 
@@ -412,28 +419,28 @@ func (c *change) setCopies(s *SetCopies) error {
 	case err != nil:
 		return err
 	case g.Epoch != s.Epoch:
-		return refuse(CodeConflict, "the failover group %s was given to another node meanwhile", s.Name)
-	case s.SetBack && g.Holder != 0:
-		return refuse(CodeConflict, "the failover group %s runs: `holdfast group stop %[1]s` first", s.Name)
+		return refuse(CodeConflict, "failover group %s has since been assigned to another node", s.Name)
+	case s.RolledBack && g.Holder != 0:
+		return refuse(CodeConflict, "failover group %s is running; stop it first with `holdfast group stop %[1]s`", s.Name)
 	case s.Behind != 0 && (g.Holder != s.By || g.Holder == 0 || s.Behind == s.By):
-		return refuse(CodeDenied, "node %s does not have the failover group %s, and must not write", c.NodeName(s.By), s.Name)
+		return refuse(CodeDenied, "node %s does not hold failover group %s and must not write", c.NodeName(s.By), s.Name)
 	case s.Behind != 0 && g.isBehind(s.By):
-		return refuse(CodeDenied, "the data that node %s has of the failover group %s is not the newest", c.NodeName(s.By), s.Name)
+		return refuse(CodeDenied, "node %s has outdated data for failover group %s", c.NodeName(s.By), s.Name)
 	}
-	behind := slices.DeleteFunc(slices.Clone(g.Behind), func(b CopyBehind) bool { return b.Node == s.Behind || b.Node == s.Accept || b.Mark <= s.Whole })
+	behind := slices.DeleteFunc(slices.Clone(g.Behind), func(b CopyBehind) bool { return b.Node == s.Behind || b.Node == s.Accept || b.Mark <= s.CaughtUp })
 	switch {
 	case s.Behind != 0:
 		c.Epochs++
 		behind = append(behind, CopyBehind{Node: s.Behind, Mark: c.Epochs})
-		c.groupEvent(EventMember, c.NodeName(s.Behind), g, "the data on node %s is behind from now on: it does not get what node %s writes", c.NodeName(s.Behind), c.NodeName(s.By))
+		c.groupEvent(EventMember, c.NodeName(s.Behind), g, "has outdated data on node %s, which no longer receives the writes of node %s", c.NodeName(s.Behind), c.NodeName(s.By))
 	case s.Accept != 0 && g.isBehind(s.Accept):
-		c.groupEvent(EventMember, c.NodeName(s.Accept), g, "may go on with the data on node %s, although that lacks something", c.NodeName(s.Accept))
-		c.setBack(g)
-	case s.SetBack:
-		c.groupEvent(EventMember, "", g, "its storage was set back")
-		c.setBack(g)
-	case s.Whole != 0 && len(behind) < len(g.Behind):
-		c.groupEvent(EventMember, "", g, "all its data is complete again")
+		c.groupEvent(EventMember, c.NodeName(s.Accept), g, "may start on node %s even though the data there is outdated", c.NodeName(s.Accept))
+		c.markRolledBack(g)
+	case s.RolledBack:
+		c.groupEvent(EventMember, "", g, "had its storage rolled back")
+		c.markRolledBack(g)
+	case s.CaughtUp != 0 && len(behind) < len(g.Behind):
+		c.groupEvent(EventMember, "", g, "has up-to-date data on all nodes again")
 	}
 	g.Behind = behind
 	return nil
@@ -445,20 +452,20 @@ func (c *change) groupEnded(e *GroupEnded) error {
 	case err != nil:
 		return err
 	case g.Holder == 0 || g.Epoch != e.Epoch:
-		return refuse(CodeConflict, "the failover group %s has ended already", e.Name)
+		return refuse(CodeConflict, "failover group %s has already stopped", e.Name)
 	}
 	node := c.NodeName(g.Holder)
 	text := map[Ending]string{
 		EndingStopped:   "has stopped on node " + node,
-		EndingExpired:   "cannot run on node " + node + " any more: its time is up",
-		EndingFenced:    "runs on node " + node + " no more, as that machine was turned off",
-		EndingConfirmed: "runs on node " + node + " no more, as a person has confirmed",
+		EndingExpired:   "is no longer running on node " + node + " (the node's lease expired)",
+		EndingFenced:    "is no longer running on node " + node + " (the node was fenced)",
+		EndingConfirmed: "is no longer running on node " + node + " (confirmed by an administrator)",
 	}[e.How]
 	if text == "" {
-		return refuse(CodeInvalid, "%q is no way for a failover group to end", e.How)
+		return refuse(CodeInvalid, "invalid stop reason %q for a failover group", e.How)
 	}
 	if e.Failure != "" {
-		text += ", where it failed: " + e.Failure
+		text += " after a failure: " + e.Failure
 		failures := slices.DeleteFunc(slices.Clone(g.Failures), func(f GroupFailure) bool { return f.Node == g.Holder })
 		g.Failures = append(failures, GroupFailure{Node: g.Holder, Time: c.cmd.Time, Why: e.Failure[:min(len(e.Failure), maxFailureBytes)]})
 	}

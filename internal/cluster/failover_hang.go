@@ -5,39 +5,38 @@ import (
 	"strings"
 )
 
-// hangs reports whether a group that should run is held up by its storage. A reset does not help
-// with storage that all machines have mounted.
+// hangs reports whether a group that should be running is blocked by hung storage. Shared storage
+// is excluded, because a reset does not help when all nodes have it mounted.
 func (g *FailoverGroup) hangs(r *Runners) bool {
 	return !g.Shared && !g.Spec.Stopped && !g.Deleted && slices.Contains(r.node(g.Holder).Hanging, g.Epoch)
 }
 
-// ResetsHolder reports whether the machine that has a group is to be reset or turned off, as the
-// group hangs there.
+// ResetsHolder reports whether the group's holder must be reset or powered off because the group
+// hangs there.
 func (s *State) ResetsHolder(g *FailoverGroup, r *Runners) bool {
 	return g.Ending && g.hangs(r) && !s.planHanging(g, r).Stuck
 }
 
-// planHanging gives up a machine for a group that hangs there, if that helps and harms nothing
-// else.
+// planHanging plans to reset the node on which a group hangs, if that helps and harms nothing else.
 func (s *State) planHanging(g *FailoverGroup, r *Runners) GroupPlan {
-	why := "its storage hangs on node " + s.NodeName(g.Holder)
+	why := "the group's storage is hung on node " + s.NodeName(g.Holder)
 	stays := func(because string) GroupPlan {
-		return GroupPlan{Stuck: true, Why: why + ", which is not reset, as " + because}
+		return GroupPlan{Stuck: true, Why: why + ". The node will not be reset because " + because}
 	}
-	const cure = ". Mend the storage, or turn that machine off"
-	others := slices.DeleteFunc(s.AbleFor(g, r), func(n uint64) bool { return n == g.Holder })
+	const remedy = ". Repair the storage, or power off the node"
+	others := slices.DeleteFunc(s.EligibleNodes(g, r), func(n uint64) bool { return n == g.Holder })
 	holder, needed := s.Node(g.Holder), r.node(g.Holder).Needed
 	switch {
 	case len(others) == 0:
-		return stays("no other node could take over. Mend the storage")
+		return stays("no other node could take over. Repair the storage")
 	case slices.ContainsFunc(s.Failover, func(o FailoverGroup) bool { return o.Holder != g.Holder && o.hangs(r) }):
-		return stays("storage hangs on another node, too. Mend the storage")
+		return stays("storage is also hung on another node. Repair the storage")
 	case len(needed) > 0:
-		return stays(strings.Join(needed, ", ") + " could not go on without it" + cure)
-	case g.Reset == 0 && (holder == nil || !holder.Fence.TurnsOff() || r.Unfenced[g.Holder] != ""):
-		return stays("it has no watchdog, and no fencing device that works" + cure)
+		return stays(strings.Join(needed, ", ") + " could not continue without it" + remedy)
+	case g.Reset == 0 && (holder == nil || !holder.Fence.PowersOff() || r.Unfenced[g.Holder] != ""):
+		return stays("it has neither a watchdog nor a working fencing device" + remedy)
 	}
-	why += ", so that machine is reset"
+	why += ", so the node is being reset"
 	if g.Ending {
 		return GroupPlan{Why: why}
 	}

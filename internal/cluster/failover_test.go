@@ -15,25 +15,25 @@ func groupSpec(name string) config.GroupSpec {
 	return g
 }
 
-// seen returns runners that all answer and have a watchdog.
+// seen returns runners that are all responding and have a watchdog.
 func seen(b *bench) *Runners {
-	r := &Runners{Now: b.now, Nodes: map[uint64]Runner{}, Unheard: time.Hour}
+	r := &Runners{Now: b.now, Nodes: map[uint64]Runner{}, UnknownSilence: time.Hour}
 	for _, n := range b.m.State().Nodes {
-		r.Nodes[n.Number] = Runner{Since: b.now.Add(-time.Hour), Reset: 10 * time.Second, Looked: map[string]RunFound{}}
+		r.Nodes[n.Number] = Runner{Since: b.now.Add(-time.Hour), Reset: 10 * time.Second, Probes: map[string]ProbeResult{}}
 		for _, g := range b.m.State().Failover {
-			r.Nodes[n.Number].Looked[g.Spec.Name] = RunFound{List: g.List}
+			r.Nodes[n.Number].Probes[g.Spec.Name] = ProbeResult{List: g.ListRevision}
 		}
 	}
 	return r
 }
 
-// give gives the group x to a node for the first time.
+// give assigns group x to a node for the first time.
 func give(b *bench, node uint64, reset time.Duration) {
 	b.t.Helper()
-	b.must(Command{AssignGroup: &AssignGroup{Name: "x", List: b.m.State().FailoverGroup("x").List, Node: node, Reset: reset}})
+	b.must(Command{AssignGroup: &AssignGroup{Name: "x", List: b.m.State().FailoverGroup("x").ListRevision, Node: node, Reset: reset}})
 }
 
-// follow executes what is planned for the only group, until nothing is, as if the holder obeyed.
+// follow executes the plans for the only group until none is left, as if the holder obeyed.
 func follow(b *bench, r *Runners) string {
 	b.t.Helper()
 	for range 10 {
@@ -94,7 +94,8 @@ func TestGroupPlacement(t *testing.T) {
 	b.refused(CodeNotFound, Command{RemoveGroup: &RemoveGroup{Name: "x"}})
 }
 
-// TestSilentHolder wants a group to stay where it is until it cannot run there any more.
+// TestSilentHolder checks that a group stays assigned to an unresponsive node until it can no
+// longer be running there.
 func TestSilentHolder(t *testing.T) {
 	for _, tt := range []struct {
 		name    string
@@ -127,7 +128,8 @@ func TestSilentHolder(t *testing.T) {
 	}
 }
 
-// TestGroupFailure wants a group to be tried elsewhere, and again when it was forgiven.
+// TestGroupFailure checks that a failed group is tried on another node, and retried after its
+// failures are cleared.
 func TestGroupFailure(t *testing.T) {
 	b := newBench(t)
 	two := b.join("2", RoleData)
@@ -149,14 +151,14 @@ func TestGroupFailure(t *testing.T) {
 	if why := follow(b, r); !strings.Contains(why, "holdfast group retry x") || !strings.Contains(why, "no such device") {
 		t.Error(why)
 	}
-	b.must(Command{ForgiveGroup: &ForgiveGroup{Name: "x"}})
+	b.must(Command{ClearGroupFailures: &ClearGroupFailures{Name: "x"}})
 	follow(b, r)
 	if g := b.m.State().FailoverGroup("x"); g.Holder != 1 {
 		t.Errorf("node %d has it", g.Holder)
 	}
 }
 
-// TestOneHolder wants commands that come late to change nothing.
+// TestOneHolder checks that late commands have no effect.
 func TestOneHolder(t *testing.T) {
 	b := newBench(t)
 	two := b.join("2", RoleData)
@@ -173,8 +175,8 @@ func TestOneHolder(t *testing.T) {
 	b.must(Command{GroupEnded: &GroupEnded{Name: "x", Epoch: 1, How: EndingConfirmed}})
 }
 
-// TestGroupAddresses wants nobody's address to become that of a group: nodes that do not have the
-// group would take it off.
+// TestGroupAddresses checks that a group cannot take an address that is in use, because nodes that
+// do not hold the group would remove it.
 func TestGroupAddresses(t *testing.T) {
 	b := newBench(t)
 	with := func(name, addr string) Command {
@@ -206,8 +208,8 @@ func TestApplyGroups(t *testing.T) {
 	}
 }
 
-// TestStrays wants a new group, or one with other resources, to begin only when all nodes that may
-// run it have said what of it runs there, as people have started it by hand.
+// TestStrays checks that a new or changed group starts only after all of its nodes have reported
+// their probe results, because an administrator may have started resources manually.
 func TestStrays(t *testing.T) {
 	b := newBench(t)
 	two := b.join("2", RoleData)
@@ -223,19 +225,19 @@ func TestStrays(t *testing.T) {
 			t.Errorf("for node %d: %s; want node %d: %s", got, p.Why, node, why)
 		}
 	}
-	found := func(r *Runners, node uint64, f RunFound) {
-		f.List = b.m.State().FailoverGroup("x").List
-		r.Nodes[node].Looked["x"] = f
+	found := func(r *Runners, node uint64, f ProbeResult) {
+		f.List = b.m.State().FailoverGroup("x").ListRevision
+		r.Nodes[node].Probes["x"] = f
 	}
 	r := seen(b)
 	plan(r, 1, "able")
-	delete(r.Nodes[two].Looked, "x")
+	delete(r.Nodes[two].Probes, "x")
 	plan(r, 0, "node 2 looks")
-	found(r, two, RunFound{Runs: "mount /srv"})
+	found(r, two, ProbeResult{Runs: "mount /srv"})
 	plan(r, two, "runs there already")
-	found(r, 1, RunFound{Runs: "minio.service", First: 1})
+	found(r, 1, ProbeResult{Runs: "minio.service", First: 1})
 	plan(r, 0, "node a has to stop what runs of it there, minio.service")
-	found(r, 1, RunFound{Runs: "minio.service", First: 1, Problem: "it is busy"})
+	found(r, 1, ProbeResult{Runs: "minio.service", First: 1, Problem: "it is busy"})
 	plan(r, 0, "it is busy")
 	delete(r.Nodes, two)
 	plan(r, 0, "holdfast group set x --nodes")
@@ -246,7 +248,7 @@ func TestStrays(t *testing.T) {
 	delete(r.Nodes, two)
 	plan(r, 1, "able")
 
-	// With other resources it is another group.
+	// With different resources, it counts as a new group.
 	spec = groupSpec("x")
 	b.must(Command{SetGroup: &SetGroup{Spec: spec}})
 	give(b, 1, 0)
@@ -259,7 +261,7 @@ func TestStrays(t *testing.T) {
 	plan(seen(b), 1, "next")
 }
 
-// TestEpochs wants a group that is created again to have no epoch again of the one that had its
+// TestEpochs checks that a re-created group never reuses an epoch of the earlier group with that
 // name.
 func TestEpochs(t *testing.T) {
 	b := newBench(t)
@@ -271,8 +273,8 @@ func TestEpochs(t *testing.T) {
 	}
 }
 
-// TestChangedWhileSilent wants a holder's time to be that of the storage that it was given,
-// whatever the group has now.
+// TestChangedWhileSilent checks that a holder's expiry depends on the storage type at the time of
+// assignment, not on the current configuration.
 func TestChangedWhileSilent(t *testing.T) {
 	b := newBench(t)
 	b.join("2", RoleData)
@@ -288,8 +290,8 @@ func TestChangedWhileSilent(t *testing.T) {
 	}
 }
 
-// TestRecoveredGroups wants a person's word for groups of nodes that were given up: these may have
-// a majority, and let each other run groups.
+// TestRecoveredGroups checks that the groups of abandoned nodes require an administrator's
+// confirmation, because those nodes may have a majority and keep granting each other leases.
 func TestRecoveredGroups(t *testing.T) {
 	b := newBench(t)
 	two := b.join("2", RoleData)
@@ -302,7 +304,7 @@ func TestRecoveredGroups(t *testing.T) {
 	}
 }
 
-// TestFailureClock wants a failure to be forgotten although the clock was wrong when it happened.
+// TestFailureClock checks that a failure expires even if the clock was wrong when it occurred.
 func TestFailureClock(t *testing.T) {
 	b := newBench(t)
 	b.must(Command{SetGroup: &SetGroup{New: true, Spec: groupSpec("x")}})
@@ -315,8 +317,8 @@ func TestFailureClock(t *testing.T) {
 	}
 }
 
-// TestCopies wants nobody to continue with data that lacks something, and only those to say what is
-// whole who know.
+// TestCopies checks that a group never starts on outdated data, and that only nodes with current
+// knowledge can declare a copy up to date.
 func TestCopies(t *testing.T) {
 	b := newBench(t)
 	two := b.join("2", RoleData)
@@ -329,9 +331,9 @@ func TestCopies(t *testing.T) {
 	b.refused(CodeDenied, set(SetCopies{By: two, Behind: 1}))
 	b.must(set(SetCopies{By: 1, Behind: two}))
 	first := b.m.State().FailoverGroup("x").LastMark()
-	// It was lost again before what was seen in between is heard of.
+	// The copy falls behind again before the report that it had caught up arrives.
 	b.must(set(SetCopies{By: 1, Behind: two}))
-	b.must(set(SetCopies{Whole: first}))
+	b.must(set(SetCopies{CaughtUp: first}))
 	b.must(Command{GroupEnded: &GroupEnded{Name: "x", Epoch: 1, How: EndingExpired}})
 	r := seen(b)
 	r.Nodes[1] = Runner{Silent: time.Hour}
@@ -344,13 +346,14 @@ func TestCopies(t *testing.T) {
 		t.Errorf("node %d has it", g.Holder)
 	}
 	b.must(set(SetCopies{By: two, Behind: 1}))
-	b.must(set(SetCopies{Whole: b.m.State().FailoverGroup("x").LastMark()}))
+	b.must(set(SetCopies{CaughtUp: b.m.State().FailoverGroup("x").LastMark()}))
 	if g := b.m.State().FailoverGroup("x"); len(g.Behind) > 0 {
 		t.Errorf("%+v", g.Behind)
 	}
 }
 
-// TestStrandedGroup refuses to remove a node that alone may run a group: it would never be gone.
+// TestStrandedGroup checks that a group's only allowed node cannot be removed, because the removal
+// would never finish.
 func TestStrandedGroup(t *testing.T) {
 	b := newBench(t)
 	b.join("2", RoleData)
@@ -363,19 +366,21 @@ func TestStrandedGroup(t *testing.T) {
 	b.must(Command{RemoveNode: &RemoveNode{Name: "2", Force: true}})
 }
 
-// TestRunnersUnheard wants to be told what to type where the second service was not started yet.
-func TestRunnersUnheard(t *testing.T) {
+// TestRunnersNotReporting checks that the message names the command to run when
+// holdfast-groups.service has not been started.
+func TestRunnersNotReporting(t *testing.T) {
 	b := newBench(t)
 	b.join("b", RoleData)
 	b.must(Command{SetGroup: &SetGroup{New: true, Spec: groupSpec("x")}})
-	p := b.m.State().PlanGroups(&Runners{Now: b.now, Unheard: time.Hour})[0]
+	p := b.m.State().PlanGroups(&Runners{Now: b.now, UnknownSilence: time.Hour})[0]
 	if !p.Stuck || !strings.Contains(p.Why, "on a and b: `systemctl enable --now holdfast-groups`") {
 		t.Error(p.Why)
 	}
 }
 
-// TestForeseeFencing wants a fencing device to be counted on only while somebody can use it.
-func TestForeseeFencing(t *testing.T) {
+// TestSimulateFencing checks that a simulation relies on a fencing device only while another node
+// can use it.
+func TestSimulateFencing(t *testing.T) {
 	b := newBench(t)
 	b.join("b", RoleData)
 	b.must(Command{SetGroup: &SetGroup{New: true, Spec: groupSpec("x")}})
@@ -383,11 +388,11 @@ func TestForeseeFencing(t *testing.T) {
 	s := b.m.State()
 	s.Node(1).Fence = config.Fence{Agent: "fence_virsh"}
 	r := seen(b)
-	if steps := strings.Join(s.Foresee("x", r, []string{"a"}), "\n"); !strings.Contains(steps, "turned off") {
+	if steps := strings.Join(s.Simulate("x", r, []string{"a"}), "\n"); !strings.Contains(steps, "turned off") {
 		t.Error(steps)
 	}
 	r.Unfenced = map[uint64]string{1: "no route to host"}
-	steps := strings.Join(s.Foresee("x", r, []string{"a"}), "\n")
+	steps := strings.Join(s.Simulate("x", r, []string{"a"}), "\n")
 	if strings.Contains(steps, "turned off") || !strings.Contains(steps, "no route to host") || !strings.Contains(steps, "certainly stopped") {
 		t.Error(steps)
 	}

@@ -21,8 +21,8 @@ func TestGroupVolumes(t *testing.T) {
 	give(b, two, 0)
 	s := b.m.State()
 	made, epoch := s.Volume("v"), s.FailoverGroup("x").Epoch
-	if len(made.Keepers()) > 0 || !slices.Equal(s.Servers(made), []uint64{two}) {
-		t.Errorf("kept by %v, served by %v", made.Keepers(), s.Servers(made))
+	if len(made.ReplicaNodes()) > 0 || !slices.Equal(s.Servers(made), []uint64{two}) {
+		t.Errorf("kept by %v, served by %v", made.ReplicaNodes(), s.Servers(made))
 	}
 	b.refused(CodeConflict, Command{VolumeBegun: &VolumeBegun{Volume: made.ID, Epoch: epoch - 1}})
 	b.must(Command{VolumeBegun: &VolumeBegun{Volume: made.ID, Epoch: epoch}})
@@ -43,7 +43,7 @@ func TestGroupVolumes(t *testing.T) {
 	}
 }
 
-// begunOnDRBD has the volume v begun on the group x, which node 1 has.
+// begunOnDRBD sets up volume v with files on group x, which node 1 holds.
 func begunOnDRBD(t *testing.T) (b *bench, two uint64, begun VolumeBegun) {
 	b = newBench(t)
 	two = b.join("2", RoleData)
@@ -74,7 +74,7 @@ func TestVolumeLeft(t *testing.T) {
 	}
 }
 
-func TestStorageSetBack(t *testing.T) {
+func TestStorageRolledBack(t *testing.T) {
 	b, two, begun := begunOnDRBD(t)
 	released := spec("released", "10.0.0.51/24")
 	released.Group, released.Copies = "x", 1
@@ -82,9 +82,9 @@ func TestStorageSetBack(t *testing.T) {
 	b.must(Command{SetCopies: &SetCopies{Name: "x", Epoch: begun.Epoch, Behind: two, By: 1}})
 	b.must(Command{RemoveVolume: &RemoveVolume{Name: "released"}})
 	for i, cmd := range []Command{{SetCopies: &SetCopies{Name: "x", Epoch: begun.Epoch, Accept: two}}, {Recover: &Recover{On: two, Alone: true}}} {
-		was := b.m.State().Volume("v").SetBack
+		was := b.m.State().Volume("v").RolledBack
 		b.must(cmd)
-		if s := b.m.State(); s.Volume("v").SetBack == was || len(s.Deleted) > 0 {
+		if s := b.m.State(); s.Volume("v").RolledBack == was || len(s.Deleted) > 0 {
 			t.Errorf("command %d: %+v; to be deleted: %q", i, s.Volume("v"), s.Deleted)
 		}
 	}

@@ -11,7 +11,7 @@ import (
 	"holdfast/internal/storage/vfs/simdisk"
 )
 
-// bench applies commands to a machine on a simulated disk.
+// bench applies commands to a Machine on a simulated disk.
 type bench struct {
 	t     *testing.T
 	m     *Machine
@@ -19,7 +19,7 @@ type bench struct {
 	now   time.Time
 }
 
-// newBench returns a machine whose cluster has node a.
+// newBench returns a bench whose cluster has node a.
 func newBench(t *testing.T) *bench {
 	t.Helper()
 	m, err := OpenMachine(simdisk.New(1), "state.json", func(*State) {})
@@ -65,7 +65,7 @@ func (b *bench) must(cmd Command) Result {
 	return r
 }
 
-// refused applies a command that must be refused without changing anything.
+// refused applies a command that must be rejected without changing the state.
 func (b *bench) refused(code Code, cmd Command) string {
 	b.t.Helper()
 	before := b.m.State()
@@ -90,7 +90,7 @@ func (b *bench) join(name string, role Role) uint64 {
 	return b.must(Command{AddNode: &AddNode{Token: "t" + name, Hash: []byte("h"), Node: Node{Name: name, Peer: "10.0.1." + name + ":7420", MaxVersion: clusterversion.Newest}}}).Number
 }
 
-// settle executes the cluster's plans until there are none, as if every group had followed them.
+// settle executes the cluster's plans until none is left, as if every Raft group had followed them.
 func (b *bench) settle() {
 	b.t.Helper()
 	for range 100 {

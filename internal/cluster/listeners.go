@@ -2,7 +2,7 @@ package cluster
 
 import "holdfast/internal/cluster/config"
 
-// Peers returns the data nodes' own addresses, host and port, by their names.
+// Peers returns the host and port of each data node, keyed by node name.
 func (s *State) Peers() map[string]string {
 	peers := make(map[string]string)
 	for i := range s.Nodes {
@@ -13,9 +13,9 @@ func (s *State) Peers() map[string]string {
 	return peers
 }
 
-// CheckListeners returns as config.Errors where a volume, which is valid for itself, would listen
-// at a port that a node or another volume has, or nil. It is asked before a command is proposed and
-// not when one is applied, as releases may differ in what they find.
+// CheckListeners returns config.Errors if an otherwise valid volume would listen on a port that a
+// node or another volume uses, and nil otherwise. It is called before a command is proposed rather
+// than when it is applied, because releases may differ in the conflicts that they detect.
 func (s *State) CheckListeners(v *config.VolumeSpec) error {
 	alone := config.Spec{Volumes: []config.VolumeSpec{*v}}
 	if err := alone.CheckPorts(s.Peers()); err != nil {

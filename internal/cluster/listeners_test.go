@@ -7,7 +7,7 @@ import (
 	"holdfast/internal/cluster/config"
 )
 
-// TestCheckListeners gives volumes ports that nodes or other volumes have.
+// TestCheckListeners gives volumes ports that nodes or other volumes use.
 func TestCheckListeners(t *testing.T) {
 	listening := func(name, listen string, nodePort uint16) config.VolumeSpec {
 		v := config.NewVolume(name)

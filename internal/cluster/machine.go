@@ -18,8 +18,8 @@ import (
 	"holdfast/internal/storage/vfs"
 )
 
-// Machine is the state machine of the cluster's raft group, and where its state is kept: a file
-// that is replaced as a whole.
+// Machine is the state machine of the cluster's Raft group. It stores the state in a single file
+// that is replaced atomically.
 type Machine struct {
 	fs   vfs.FS
 	file string
@@ -28,17 +28,17 @@ type Machine struct {
 
 	current atomic.Pointer[indexed]
 
-	mu    sync.Mutex // of the file
+	mu    sync.Mutex // guards the file
 	saved uint64
 }
 
-// indexed is a state and the index of the last entry in it.
+// indexed is a state and the index of the last entry applied to it.
 type indexed struct {
 	state *State
 	index uint64
 }
 
-// document is the file's content, and a snapshot's.
+// document is the content of the state file and of a snapshot.
 type document struct {
 	Format int             `json:"format"`
 	Index  uint64          `json:"index"`
@@ -50,8 +50,8 @@ const documentFormat = 1
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// OpenMachine reads the state from a file, which need not exist yet. changed is called by the
-// goroutine that applies, after each entry that changed the state; it must not block.
+// OpenMachine reads the state from a file, which need not exist yet. The apply goroutine calls
+// changed after each entry that changed the state; changed must not block.
 func OpenMachine(fsys vfs.FS, file string, changed func(*State)) (*Machine, error) {
 	m := &Machine{fs: fsys, file: file, changed: changed}
 	m.current.Store(&indexed{state: &State{}})
@@ -71,17 +71,17 @@ func OpenMachine(fsys vfs.FS, file string, changed func(*State)) (*Machine, erro
 	return m, nil
 }
 
-// State returns the current state. It is never nil, and never changes.
+// State returns the current state. The result is never nil and is immutable.
 func (m *Machine) State() *State { return m.current.Load().state }
 
 // Applied implements replica.StateMachine.
 func (m *Machine) Applied() uint64 { return m.current.Load().index }
 
-// ReplayFrom implements replica.StateMachine: what was applied after the last checkpoint is applied
-// again, as Applied says after a restart.
+// ReplayFrom implements replica.StateMachine. After a restart, Applied returns the index of the
+// last checkpoint, so later entries are applied again.
 func (m *Machine) ReplayFrom() uint64 { return m.current.Load().index + 1 }
 
-// Redo implements replica.StateMachine; ReplayFrom leaves nothing to it.
+// Redo implements replica.StateMachine. ReplayFrom leaves no entries to redo.
 func (m *Machine) Redo(uint64, []byte) error { return nil }
 
 // Apply implements replica.StateMachine. The reply is a Result in JSON.
@@ -149,7 +149,7 @@ func encodeDocument(s *State, index uint64) ([]byte, error) {
 	return b, nil
 }
 
-var errDamaged = errors.New("the cluster's state on this node is damaged: look at its disk. Where other nodes are up, replace it (`holdfast node replace` on another). Keep its data folder until then: its copies of volumes may be the only ones")
+var errDamaged = errors.New("the cluster state on this node is damaged; check the node's disk. If other nodes are up, replace this node (run `holdfast node replace` on another node). Keep its data directory until then, because it may hold the only copies of some volumes")
 
 func errTooOld(version uint32) error {
 	return fmt.Errorf("this data directory has cluster version %d, and this build needs %d or later: back up the volumes with the build that wrote it, then restore them into a new cluster",
@@ -162,7 +162,7 @@ func decodeDocument(b []byte) (*State, uint64, error) {
 		return nil, 0, fmt.Errorf("%w (%w)", errDamaged, err)
 	}
 	if d.Format != documentFormat {
-		return nil, 0, fmt.Errorf("the cluster's state has format %d, this release knows %d: install the release that wrote it", d.Format, documentFormat)
+		return nil, 0, fmt.Errorf("the cluster state has format %d, but this release supports format %d; install the release that wrote it", d.Format, documentFormat)
 	}
 	if crc32.Checksum(d.State, castagnoli) != d.CRC {
 		return nil, 0, errDamaged
@@ -175,13 +175,13 @@ func decodeDocument(b []byte) (*State, uint64, error) {
 		return nil, 0, errTooOld(s.Version)
 	}
 	if s.Version > clusterversion.Newest {
-		return nil, 0, fmt.Errorf("the cluster runs at version %d, this release supports up to %d: install the release that the other nodes run", s.Version, clusterversion.Newest)
+		return nil, 0, fmt.Errorf("the cluster version is %d, but this release only supports versions up to %d; install the release that the other nodes run", s.Version, clusterversion.Newest)
 	}
 	return s, d.Index, nil
 }
 
 // Snapshot implements replica.StateMachine.
-func (m *Machine) Snapshot(uint64) (replica.Snapshot, error) {
+func (m *Machine) Image(uint64) (replica.Snapshot, error) {
 	now := m.current.Load()
 	b, err := encodeDocument(now.state, now.index)
 	if err != nil {
@@ -204,7 +204,7 @@ func (s *snapshot) WriteTo(w io.Writer) (int64, error) {
 
 func (s *snapshot) Close() error { return nil }
 
-// maxSnapshotBytes bounds what a snapshot of a cluster's state can be.
+// maxSnapshotBytes limits the size of a snapshot of the cluster state.
 const maxSnapshotBytes = 64 << 20
 
 // Install implements replica.StateMachine.
@@ -225,5 +225,5 @@ func (m *Machine) Install(r io.Reader) error {
 	return nil
 }
 
-// Name is the state's file in a folder.
+// Name returns the path of the state file in dir.
 func Name(dir string) string { return path.Join(dir, "state.json") }

@@ -4,7 +4,8 @@ import (
 	"cmp"
 )
 
-// Partner returns the other node, if the cluster has two data nodes and no third one.
+// Partner returns the other node if the cluster consists of exactly two data nodes, and nil
+// otherwise.
 func (s *State) Partner(self uint64) *Node {
 	if len(s.Nodes) != 2 || s.Nodes[0].Role != RoleData || s.Nodes[1].Role != RoleData {
 		return nil
@@ -17,17 +18,18 @@ func (s *State) Partner(self uint64) *Node {
 	return nil
 }
 
-// IsPair reports whether the cluster has two nodes that can fence each other, in the same way.
+// IsPair reports whether the cluster has two nodes that can fence each other by the same method.
 func (s *State) IsPair() bool {
 	if len(s.Nodes) != 2 || s.Partner(s.Nodes[0].Number) == nil {
 		return false
 	}
 	a, b := s.Nodes[0].Fence, s.Nodes[1].Fence
-	return a.TurnsOff() && b.TurnsOff() || a.Disk() != "" && b.Disk() != ""
+	return a.PowersOff() && b.PowersOff() || a.Disk() != "" && b.Disk() != ""
 }
 
-// FencesFirst returns the node of a pair that is to win when the two lose each other: the one with
-// more failover groups, as those are slow to move; otherwise the one that leads more volumes.
+// FencesFirst returns the node of a pair that should win the fencing race when the two lose
+// contact. It favors the node with more failover groups, because they are slow to move, and then
+// the node that leads more volumes.
 func (s *State) FencesFirst() uint64 {
 	a, b := &s.Nodes[0], &s.Nodes[1]
 	if a.Standby != b.Standby {

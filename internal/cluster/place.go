@@ -8,39 +8,41 @@ import (
 	"holdfast/internal/cluster/config"
 )
 
-// Observed is what the leader of a resource sees.
+// Observed holds the observations of a resource's leader.
 type Observed struct {
 	Leader uint64
-	// Able are the members that could take over now: in sync, answering, and not on a node in
-	// standby only if there is no other.
-	Able []uint64
-	// Stable is since when each of Able has been able without a break.
+	// Eligible lists the members that could take over now: they are in sync and responding. A node
+	// in standby is chosen only if there is no other.
+	Eligible []uint64
+	// Stable is the time since which each member of Eligible has been continuously eligible.
 	Stable map[uint64]time.Time
-	// Reaches is how many of the other members each one reaches in both directions, as far as that
-	// is known.
+	// Reaches is the number of other members that each member can reach in both directions, where
+	// known.
 	Reaches map[uint64]int
 	Now     time.Time
 }
 
-// apart reports whether a member reaches fewer of the others than the leader does.
-func (o *Observed) apart(node uint64) bool {
+// lessConnected reports whether a member reaches fewer of the other members than the leader does.
+func (o *Observed) lessConnected(node uint64) bool {
 	n, known := o.Reaches[node]
 	return known && n < o.Reaches[o.Leader]
 }
 
-// Placement is where a resource should be led, and why.
+// Placement is the node that should lead a resource, and the reason.
 type Placement struct {
-	Leader uint64 // 0: where it is
+	Leader uint64 // 0 means that the current leader stays
 	Why    string
-	// At is when the answer may change although nothing else does; zero if it does not.
+	// At is the time at which the placement may change even if nothing else does, or zero if there
+	// is no such time.
 	At time.Time
 }
 
-// Place says who should lead a resource. A leader stays where it is unless its node is in standby
-// or leaving, or a more preferred node has been able for long enough and the failback is automatic.
+// Place decides which node should lead a resource. The leader stays unless its node is in standby
+// or being removed, or failback is automatic and a more preferred node has been eligible for long
+// enough.
 func (s *State) Place(r *Resource, o Observed) Placement {
 	leader := s.Node(o.Leader)
-	others := slices.DeleteFunc(s.Ranked(r, o.Able), func(n uint64) bool { return n == o.Leader })
+	others := slices.DeleteFunc(s.Ranked(r, o.Eligible), func(n uint64) bool { return n == o.Leader })
 	best := uint64(0)
 	for _, n := range others {
 		if node := s.Node(n); node != nil && !node.Standby && !node.Leaving {
@@ -54,36 +56,37 @@ func (s *State) Place(r *Resource, o Observed) Placement {
 		case leader.Leaving:
 			why = "is being removed"
 		case !slices.Contains(r.Members, o.Leader):
-			why = "is not to keep the volume any more"
+			why = "is no longer among the allowed nodes"
 		}
 		if best == 0 {
-			return Placement{Why: fmt.Sprintf("node %s %s, but no other node is able to lead", leader.Name, why)}
+			return Placement{Why: fmt.Sprintf("node %s %s, but no other node can take over", leader.Name, why)}
 		}
 		return Placement{Leader: best, Why: fmt.Sprintf("node %s %s", leader.Name, why)}
 	}
 	name := s.NodeName(o.Leader)
 	if best == 0 || s.rank(r, best) >= s.rank(r, o.Leader) {
-		return Placement{Why: fmt.Sprintf("no node that is able to lead is preferred to %s", name)}
+		return Placement{Why: fmt.Sprintf("no available node has a higher preference than %s", name)}
 	}
 	preferred := s.NodeName(best)
-	if o.apart(best) {
-		return Placement{Why: fmt.Sprintf("%s is preferred to %s, but reaches fewer of the other nodes", preferred, name)}
+	if o.lessConnected(best) {
+		return Placement{Why: fmt.Sprintf("%s is preferred over %s, but reaches fewer of the other nodes", preferred, name)}
 	}
 	if r.Failback.Policy != config.FailbackAuto {
-		return Placement{Why: fmt.Sprintf("%s is preferred to %s, but failback is manual: `holdfast move %s --to %s`", preferred, name, r.Name, preferred)}
+		return Placement{Why: fmt.Sprintf("%s is preferred over %s, but failback is manual; to fail back, run `holdfast move %s --to %s`", preferred, name, r.Name, preferred)}
 	}
 	if m := s.Maintenance; m != nil && (m.Until.IsZero() || o.Now.Before(m.Until)) {
-		return Placement{Why: fmt.Sprintf("%s is preferred to %s, but the cluster is in maintenance", preferred, name), At: m.Until}
+		return Placement{Why: fmt.Sprintf("%s is preferred over %s, but the cluster is in maintenance mode", preferred, name), At: m.Until}
 	}
 	ready := o.Stable[best].Add(time.Duration(r.Failback.After))
 	if o.Now.Before(ready) {
-		return Placement{Why: fmt.Sprintf("%s is preferred to %s and takes over when it has been able for %v", preferred, name, r.Failback.After), At: ready}
+		return Placement{Why: fmt.Sprintf("%s is preferred over %s and will take over once it has been available for %v", preferred, name, r.Failback.After), At: ready}
 	}
-	return Placement{Leader: best, Why: fmt.Sprintf("node %s is preferred to %s and has been able for %v", preferred, name, r.Failback.After)}
+	return Placement{Leader: best, Why: fmt.Sprintf("node %s is preferred over %s and has been available for %v", preferred, name, r.Failback.After)}
 }
 
-// Home is the data member that should lead a resource at first: the one that it prefers most, or
-// else each resource another one, so that they spread over the nodes.
+// Home returns the data member that should lead a resource initially. That is the most preferred
+// member or, without a preference, a member chosen by resource ID so that leaders spread across the
+// nodes.
 func (s *State) Home(r *Resource) uint64 {
 	members := r.DataMembers()
 	for _, name := range r.Prefer {
@@ -98,8 +101,8 @@ func (s *State) Home(r *Resource) uint64 {
 	return members[int(r.ID-1)%len(members)]
 }
 
-// rank orders nodes by a resource's preferences, the best first; those that are not among them come
-// last, all alike.
+// rank returns a node's position in a resource's preferences; lower is better. Nodes that are not
+// listed tie for last.
 func (s *State) rank(r *Resource, number uint64) int {
 	if at := slices.Index(r.Prefer, s.NodeName(number)); at >= 0 {
 		return at
@@ -107,7 +110,7 @@ func (s *State) rank(r *Resource, number uint64) int {
 	return len(r.Prefer)
 }
 
-// Ranked sorts nodes by a resource's preferences, the best first.
+// Ranked returns nodes sorted by a resource's preferences, best first.
 func (s *State) Ranked(r *Resource, nodes []uint64) []uint64 {
 	sorted := slices.Clone(nodes)
 	slices.Sort(sorted)

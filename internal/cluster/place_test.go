@@ -51,7 +51,7 @@ func TestPlace(t *testing.T) {
 		t.Run(tt.name, func(t *testing.T) {
 			s, v := base()
 			tt.change(s, v)
-			p := s.Place(v.Resource(), Observed{Leader: tt.leader, Able: tt.able, Stable: able, Now: now})
+			p := s.Place(v.Resource(), Observed{Leader: tt.leader, Eligible: tt.able, Stable: able, Now: now})
 			if p.Leader != tt.want || p.Why == "" {
 				t.Errorf("leader %d (%s), want %d", p.Leader, p.Why, tt.want)
 			}
@@ -83,9 +83,9 @@ func TestHome(t *testing.T) {
 	}
 }
 
-// TestParts: a node that comes again to a volume is another member to the group, and what is said
-// of an earlier time does not count.
-func TestParts(t *testing.T) {
+// TestMemberGenerations checks that a node that rejoins a volume is a new Raft member, and that
+// reports about an earlier generation are ignored.
+func TestMemberGenerations(t *testing.T) {
 	b := newBench(t)
 	two := b.join("2", RoleData)
 	b.must(Command{AddVolume: &AddVolume{Spec: spec("v", "10.1.0.1/24")}})
@@ -134,9 +134,9 @@ func TestParts(t *testing.T) {
 	b.refused(CodeConflict, stale)
 }
 
-// TestMoveTakenBack: a change of members gives way to another, as one of those that were to come
-// may be lost; who has not been let go yet comes back as what it is.
-func TestMoveTakenBack(t *testing.T) {
+// TestMoveSuperseded checks that one membership change can supersede another, because an incoming
+// member may be lost. A member that has not been removed yet keeps its ID.
+func TestMoveSuperseded(t *testing.T) {
 	b := newBench(t)
 	b.join("2", RoleData)
 	four, five := b.join("4", RoleData), b.join("5", RoleData)
@@ -172,7 +172,7 @@ func TestMoveTakenBack(t *testing.T) {
 		t.Fatalf("back on %v, from %v", v.MemberIDs(), v.Former)
 	}
 	b.must(Command{MembersDone: &MembersDone{Volume: volume().ID, Members: volume().Members, Changes: volume().Changes}})
-	if v := volume(); len(v.Former) > 0 || len(v.Parts) > 0 {
-		t.Errorf("in the end there are %v and %v", v.Former, v.Parts)
+	if v := volume(); len(v.Former) > 0 || len(v.Generations) > 0 {
+		t.Errorf("in the end there are %v and %v", v.Former, v.Generations)
 	}
 }

@@ -8,10 +8,10 @@ import (
 	"holdfast/internal/raft/replica"
 )
 
-// Plan returns what the cluster should do next by itself: move copies to nodes that joined or from
-// nodes that leave, forget nodes that keep nothing any more, and raise the cluster version. It is a
-// function of the state alone; whoever leads the cluster's group proposes what it returns. inGroup
-// says which nodes are still members of the cluster's own raft group.
+// Plan returns the commands that the cluster should run next automatically: move replicas to new
+// nodes or off departing nodes, forget departing nodes that no longer hold anything, and raise the
+// cluster version. It is a pure function of the state, and the leader of the cluster's Raft group
+// proposes its result. inGroup lists the nodes that are still members of that Raft group.
 func (s *State) Plan(inGroup []uint64) []Command {
 	var plan []Command
 	if s.ID == "" {
@@ -22,16 +22,16 @@ func (s *State) Plan(inGroup []uint64) []Command {
 		if s.Volumes[i].OnGroup() {
 			continue
 		}
-		// A change that is under way may never end, if somebody that was to come is lost: then
-		// another takes its place. As members that stay are kept, there is none unless something
-		// else was told.
+		// A change in progress may never finish if an incoming member is lost, so a new change may
+		// supersede it. Because existing members are kept, there is no new change unless the
+		// requirements have changed.
 		if want := s.wantMembers(r); len(want) > 0 && !slices.Equal(want, r.Members) {
 			plan = append(plan, Command{SetMembers: &SetMembers{Volume: r.ID, Was: r.Members, Members: want, Why: s.why(r, want)}})
 		}
 	}
 	for i := range s.Nodes {
 		n := &s.Nodes[i]
-		if n.Leaving && !slices.Contains(inGroup, n.Number) && !s.keeps(n.Number) {
+		if n.Leaving && !slices.Contains(inGroup, n.Number) && !s.inUse(n.Number) {
 			plan = append(plan, Command{ForgetNode: &ForgetNode{Number: n.Number}})
 		}
 	}
@@ -41,13 +41,13 @@ func (s *State) Plan(inGroup []uint64) []Command {
 	return plan
 }
 
-// keeps reports whether a node keeps a part of any volume, or has a failover group.
-func (s *State) keeps(number uint64) bool {
-	return slices.ContainsFunc(s.Volumes, func(v Volume) bool { return slices.Contains(v.Keepers(), number) }) ||
+// inUse reports whether a node holds a replica of any volume, or holds a failover group.
+func (s *State) inUse(number uint64) bool {
+	return slices.ContainsFunc(s.Volumes, func(v Volume) bool { return slices.Contains(v.ReplicaNodes(), number) }) ||
 		slices.ContainsFunc(s.Failover, func(g FailoverGroup) bool { return g.Holder == number })
 }
 
-// supported is the newest cluster version that all nodes support.
+// supported returns the newest cluster version that all nodes support.
 func (s *State) supported() uint32 {
 	to := uint32(clusterversion.Newest)
 	for i := range s.Nodes {
@@ -56,7 +56,7 @@ func (s *State) supported() uint32 {
 	return to
 }
 
-// why tells people the reason for a change of members.
+// why explains a membership change to administrators.
 func (s *State) why(r *Resource, want []uint64) string {
 	for _, n := range r.Members {
 		if node := s.Node(n); node != nil && node.Leaving && !slices.Contains(want, n) {
@@ -65,7 +65,7 @@ func (s *State) why(r *Resource, want []uint64) string {
 	}
 	for _, n := range r.Rebuild {
 		if slices.Contains(r.Members, n) {
-			return fmt.Sprintf("the copy on node %s is made anew", s.NodeName(n))
+			return fmt.Sprintf("the copy on node %s is being rebuilt", s.NodeName(n))
 		}
 	}
 	for _, n := range want {
@@ -73,13 +73,14 @@ func (s *State) why(r *Resource, want []uint64) string {
 			if replica.IsWitness(n) {
 				return fmt.Sprintf("two copies need the witness %s", s.NodeName(n))
 			}
-			return fmt.Sprintf("node %s can hold a copy, and %d are wanted", s.NodeName(n), r.Copies)
+			return fmt.Sprintf("node %s can hold a copy, and the volume is configured for %d", s.NodeName(n), r.Copies)
 		}
 	}
-	return "fewer copies are wanted"
+	return "the volume is configured for fewer copies"
 }
 
-// Voters are the nodes that shall vote in the cluster's own group: all that are to stay.
+// Voters returns the nodes that should vote in the cluster's Raft group, which are all nodes that
+// are not being removed.
 func (s *State) Voters() []uint64 {
 	var voters []uint64
 	for i := range s.Nodes {
@@ -91,27 +92,27 @@ func (s *State) Voters() []uint64 {
 	return voters
 }
 
-// wantMembers is who should be the members: nodes that keep it stay, as far as they may;
-// what leaves is replaced; then nodes with the fewest volumes are added, the one that is to lead
-// and then those from zones that have no copy first, until there are as many copies as wanted. Two
-// copies get the witness. Sorted.
+// wantMembers returns the desired members, sorted. Current members stay if they are allowed to, and
+// departing members are replaced. Nodes are then added until there are enough replicas: first the
+// preferred leader, then nodes in zones without a replica, and otherwise the nodes with the fewest
+// volumes. Two replicas also get the witness.
 func (s *State) wantMembers(r *Resource) []uint64 {
 	var want []uint64
 	for _, m := range r.Members {
 		n := s.Node(m)
 		switch {
 		case replica.IsWitness(m):
-		case n != nil && s.mayKeep(r, n):
+		case n != nil && s.mayHoldReplica(r, n):
 			want = append(want, m)
 		case n != nil && n.ReplacedBy != 0:
-			if next := s.Node(n.ReplacedBy); next != nil && s.mayKeep(r, next) && !slices.Contains(want, next.Number) {
+			if next := s.Node(n.ReplacedBy); next != nil && s.mayHoldReplica(r, next) && !slices.Contains(want, next.Number) {
 				want = append(want, next.Number)
 			}
 		}
 	}
 	copies := max(r.Copies, 1)
 	for len(want) < copies {
-		next := s.bestKeeper(r, want)
+		next := s.bestReplicaNode(r, want)
 		if next == 0 {
 			break
 		}
@@ -127,13 +128,13 @@ func (s *State) wantMembers(r *Resource) []uint64 {
 	return want
 }
 
-// mayKeep reports whether a node may keep data of a resource.
-func (s *State) mayKeep(r *Resource, n *Node) bool {
+// mayHoldReplica reports whether a node may hold a replica of a resource.
+func (s *State) mayHoldReplica(r *Resource, n *Node) bool {
 	return n.Role == RoleData && !n.Leaving && !slices.Contains(r.Rebuild, n.Number) && !slices.Contains(r.Barred, n.Number) && (len(r.Nodes) == 0 || slices.Contains(r.Nodes, n.Name))
 }
 
-// bestKeeper picks the node that should keep a resource beside those that do, or 0.
-func (s *State) bestKeeper(r *Resource, have []uint64) uint64 {
+// bestReplicaNode returns the best node for an additional replica of a resource, or 0.
+func (s *State) bestReplicaNode(r *Resource, have []uint64) uint64 {
 	zones := map[string]bool{}
 	for _, m := range have {
 		zones[s.Node(m).Zone] = true
@@ -141,19 +142,19 @@ func (s *State) bestKeeper(r *Resource, have []uint64) uint64 {
 	best, bestCost := uint64(0), 0
 	for i := range s.Nodes {
 		n := &s.Nodes[i]
-		if !s.mayKeep(r, n) || slices.Contains(have, n.Number) {
+		if !s.mayHoldReplica(r, n) || slices.Contains(have, n.Number) {
 			continue
 		}
-		const firstGain, zoneCost, preferGain, newCost = 1 << 20, 1 << 16, 1 << 14, 1 << 12 // each more than what counts less, and than there are volumes
+		const firstGain, zoneCost, preferGain, newCost = 1 << 20, 1 << 16, 1 << 14, 1 << 12 // each outweighs the smaller weights and the number of volumes
 		cost := s.load(n.Number)
 		if !slices.Contains(r.Former, n.Number) {
-			cost += newCost // it has no copy
+			cost += newCost // the node has no replica yet
 		}
 		if n.Zone != "" && zones[n.Zone] {
 			cost += zoneCost
 		}
-		// Who is to lead needs a copy. The others that are preferred may be all that there are, so
-		// zones count more.
+		// The preferred leader needs a replica. The remaining preferences may list every node, so
+		// zones outweigh them.
 		if at := slices.Index(r.Prefer, n.Name); at >= 0 {
 			if cost -= preferGain; at == 0 {
 				cost -= firstGain
@@ -166,7 +167,7 @@ func (s *State) bestKeeper(r *Resource, have []uint64) uint64 {
 	return best
 }
 
-// load counts the volumes that a node keeps.
+// load counts the volumes of which a node is a member.
 func (s *State) load(number uint64) int {
 	count := 0
 	for i := range s.Volumes {
@@ -177,8 +178,8 @@ func (s *State) load(number uint64) int {
 	return count
 }
 
-// leastPreferred returns the place in have of the node that should go first: the last of the
-// preferences, else the newest.
+// leastPreferred returns the index in have of the node to remove first: the least preferred, or
+// else the newest.
 func (s *State) leastPreferred(r *Resource, have []uint64) int {
 	rank := func(m uint64) int {
 		if at := slices.Index(r.Prefer, s.NodeName(m)); at >= 0 {

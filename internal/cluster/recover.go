@@ -8,17 +8,17 @@ import (
 	"holdfast/internal/raft/replica"
 )
 
-// Recover lets volumes continue, after a person has decided so, with the copy of one node, where
-// most of their members are gone for good. Each gets a raft group of its own, which the copies of
-// the former one cannot come into.
+// Recover continues volumes from one node's replica after they have permanently lost a majority of
+// their members. It requires an administrator's decision. Each volume gets a new Raft group, which
+// the replicas of the old group cannot join.
 type Recover struct {
 	On uint64 `json:"on"` // the node
-	// Volumes are the numbers of the volumes' groups.
+	// Volumes lists the IDs of the volumes' Raft groups.
 	Volumes []uint32 `json:"volumes,omitempty"`
-	// Whole are those of them whose copy is known to have all that was ever acknowledged.
+	// Whole lists the volumes whose replica is known to contain every acknowledged write.
 	Whole []uint32 `json:"whole,omitempty"`
-	// Alone: all other nodes are given up, as the cluster's own group has lost its majority, too.
-	// Volumes of which this node has no copy are given up with them.
+	// Alone abandons all other nodes, because the cluster's Raft group has also lost its majority.
+	// Volumes that have no replica on this node are abandoned with them.
 	Alone bool `json:"alone,omitempty"`
 }
 
@@ -26,42 +26,44 @@ func (c *change) recover(r *Recover) error {
 	n := c.State.Node(r.On)
 	switch {
 	case n == nil || n.Role != RoleData:
-		return refuse(CodeConflict, "there is no data node %s", formatNumber(r.On))
+		return refuse(CodeConflict, "data node %s not found", formatNumber(r.On))
 	}
 	for _, id := range r.Volumes {
 		v := c.VolumeByID(id)
-		if v == nil || !slices.Contains(v.Keepers(), r.On) {
-			return refuse(CodeConflict, "node %s keeps no copy of volume %d any more: look at `holdfast status`, and try again", n.Name, id)
+		if v == nil || !slices.Contains(v.ReplicaNodes(), r.On) {
+			return refuse(CodeConflict, "node %s no longer holds a copy of volume %d; check `holdfast status` and try again", n.Name, id)
 		}
 	}
 	c.Revision++
 	for _, id := range r.Volumes {
-		c.goOn(c.VolumeByID(id), r.On, slices.Contains(r.Whole, id))
+		c.recoverVolume(c.VolumeByID(id), r.On, slices.Contains(r.Whole, id))
 	}
 	if r.Alone {
-		c.giveUpOthers(r.On)
+		c.abandonOthers(r.On)
 	}
 	return nil
 }
 
-// goOn gives a volume a group that begins with a node's copy, which is whole or may not be.
-func (c *change) goOn(v *Volume, on uint64, whole bool) {
+// recoverVolume gives a volume a new Raft group that starts from one node's replica. whole means
+// that the replica is known to be complete.
+func (c *change) recoverVolume(v *Volume, on uint64, whole bool) {
 	from := c.names(v.Members)
-	v.Without = slices.DeleteFunc(append(slices.Clone(v.Without), v.Keepers()...), func(n uint64) bool { return n == on || replica.IsWitness(n) || c.State.Node(n) == nil })
+	v.Excluded = slices.DeleteFunc(append(slices.Clone(v.Excluded), v.ReplicaNodes()...), func(n uint64) bool { return n == on || replica.IsWitness(n) || c.State.Node(n) == nil })
 	v.Continues, v.Whole = append(slices.Clone(v.Continues), v.ID), whole
 	v.ID = c.NextVolume
 	c.NextVolume++
 	v.First, v.Members, v.Former = []replica.MemberID{replica.MemberID(on)}, []uint64{on}, nil
-	v.Parts, v.Changes, v.Rebuild, v.Restored = nil, 0, nil, ""
-	has := "what only others had is not in it, and clients have to open their files anew"
+	v.Generations, v.Changes, v.Rebuild, v.Restored = nil, 0, nil, ""
+	has := "changes that only other nodes had are lost, and clients must reopen their files"
 	if whole {
-		has = "it has all that was acknowledged"
+		has = "the copy contains all acknowledged changes"
 	}
-	c.event(EventMember, c.NodeName(on), v.Spec.Name, "goes on with the copy of node %s alone (was on %s): %s", c.NodeName(on), from, has)
+	c.event(EventMember, c.NodeName(on), v.Spec.Name, "was recovered from the copy on node %s alone (was on %s): %s", c.NodeName(on), from, has)
 }
 
-// giveUpOthers takes all other nodes out of the cluster, and the volumes that only they have.
-func (c *change) giveUpOthers(on uint64) {
+// abandonOthers removes all other nodes from the cluster, along with the volumes that only they
+// hold.
+func (c *change) abandonOthers(on uint64) {
 	self := c.NodeName(on)
 	var names []string
 	for _, n := range slices.Clone(c.Nodes) {
@@ -77,33 +79,34 @@ func (c *change) giveUpOthers(on uint64) {
 	c.Nodes = slices.DeleteFunc(c.Nodes, func(n Node) bool { return n.Number != on })
 	c.State.Node(on).Leaving, c.State.Node(on).ReplacedBy = false, 0
 	c.Tokens = nil
-	c.event(EventCluster, self, "", "the cluster goes on with node %s alone. Given up, so that they can only join anew, with empty data folders: %s", self, strings.Join(names, ", "))
+	c.event(EventCluster, self, "", "the cluster continues with node %s alone. These nodes were abandoned and can only rejoin with empty data directories: %s", self, strings.Join(names, ", "))
 	for i := range c.Volumes {
-		c.Volumes[i].Without = nil
+		c.Volumes[i].Excluded = nil
 	}
-	// If the others are only cut off they have a majority, and let each other run groups: then no
-	// watchdog ends those, and only people can know that they do not run.
+	// If the other nodes are only partitioned, they have a majority and keep granting each other
+	// leases. No watchdog stops their groups then, so only an administrator can confirm that the
+	// groups have stopped.
 	for i := range c.Failover {
 		g := &c.Failover[i]
 		if g.Holder != on {
 			g.Reset = 0
 		}
-		// They may have marked this node's copy as behind, too, and written on.
+		// They may also have marked this node's copy as outdated and continued to write.
 		if slices.ContainsFunc(g.Spec.Resources, func(r config.GroupResource) bool { return r.DRBD != "" || r.Promotable }) {
-			c.setBack(g)
+			c.markRolledBack(g)
 		}
 	}
 	for _, v := range slices.Clone(c.Volumes) {
-		if v.OnGroup() || slices.Equal(v.Keepers(), []uint64{on}) {
+		if v.OnGroup() || slices.Equal(v.ReplicaNodes(), []uint64{on}) {
 			continue
 		}
 		c.Volumes = slices.DeleteFunc(c.Volumes, func(o Volume) bool { return o.ID == v.ID })
-		c.GivenUp = append(slices.Clone(c.GivenUp), v.ID)
-		c.event(EventConfig, "", v.Spec.Name, "is given up: node %s has no copy that could go on", self)
+		c.Abandoned = append(slices.Clone(c.Abandoned), v.ID)
+		c.event(EventConfig, "", v.Spec.Name, "was abandoned: node %s has no usable copy", self)
 	}
 }
 
-// Continued returns the volume that goes on from a former group, or nil.
+// Continued returns the volume that was recovered from the given former Raft group, or nil.
 func (s *State) Continued(group uint32) *Volume {
 	for i := range s.Volumes {
 		if slices.Contains(s.Volumes[i].Continues, group) {

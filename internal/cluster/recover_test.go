@@ -7,8 +7,8 @@ import (
 	"holdfast/internal/raft/replica"
 )
 
-// TestRecoverVolume has a volume continue with one copy: in another group, and with new copies
-// elsewhere only.
+// TestRecoverVolume recovers a volume from one replica. The volume gets a new Raft group, and other
+// nodes get only new replicas.
 func TestRecoverVolume(t *testing.T) {
 	b := newBench(t)
 	two, three := b.join("b", RoleData), b.join("c", RoleData)
@@ -33,12 +33,12 @@ func TestRecoverVolume(t *testing.T) {
 		t.Errorf("it goes on as %+v", v)
 	}
 	b.must(Command{CopyDropped: &CopyDropped{Volume: v.ID, Node: 1}})
-	if v = b.m.State().Volume("v"); len(v.Without) != 0 {
+	if v = b.m.State().Volume("v"); len(v.Excluded) != 0 {
 		t.Errorf("node a has come back, and may still get no copy: %+v", v)
 	}
 }
 
-// TestRecoverAlone gives all other nodes up, and what only they have.
+// TestRecoverAlone abandons all other nodes and the volumes that only they hold.
 func TestRecoverAlone(t *testing.T) {
 	b := newBench(t)
 	two, three := b.join("b", RoleData), b.join("c", RoleData)
@@ -56,7 +56,7 @@ func TestRecoverAlone(t *testing.T) {
 	if len(s.Nodes) != 1 || !s.IsRevoked(1, "") || !s.IsRevoked(three, "") || s.IsRevoked(two, "") || !slices.Equal(s.Voters(), []uint64{two}) {
 		t.Errorf("the nodes are %+v, revoked %+v", s.Nodes, s.Revoked)
 	}
-	if !slices.Equal(s.GivenUp, []uint32{before.Volume("other").ID}) || s.Volume("other") != nil || s.Volume("own").ID != before.Volume("own").ID || s.Volume("v").ID == before.Volume("v").ID {
+	if !slices.Equal(s.Abandoned, []uint32{before.Volume("other").ID}) || s.Volume("other") != nil || s.Volume("own").ID != before.Volume("own").ID || s.Volume("v").ID == before.Volume("v").ID {
 		t.Errorf("the volumes are %+v", s.Volumes)
 	}
 	b.settle()

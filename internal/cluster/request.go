@@ -10,10 +10,10 @@ import (
 	"holdfast/internal/cluster/config"
 )
 
-// What is checked of a command before it is proposed, and not when it is applied, as releases may
-// differ in what they find.
+// This file holds the checks that run before a command is proposed. They do not run when it is
+// applied, because releases may differ in what they detect.
 
-// Check completes a command's configuration, and checks it with all that package config knows.
+// Check fills in the defaults of a command's configuration and validates it with package config.
 func (cmd *Command) Check() error {
 	switch {
 	case cmd.AddVolume != nil:
@@ -44,7 +44,8 @@ func (cmd *Command) Check() error {
 // maxReportedBytes is enough for the longest host name with a port.
 const maxReportedBytes = 260
 
-// check refuses text that is unfit for events and terminals: a witness may send this command.
+// check rejects text that is unsafe for events and terminals, because a witness may send this
+// command.
 func (r *ReportNode) check() error {
 	for _, text := range []string{r.Peer, r.Release, r.Serial} {
 		if len(text) > maxReportedBytes || strings.ContainsFunc(text, func(c rune) bool { return !unicode.IsPrint(c) }) {
@@ -74,14 +75,14 @@ func CheckPeer(peer string) error {
 	return nil
 }
 
-// CheckVolume completes one volume's configuration and checks it.
+// CheckVolume fills in the defaults of a volume's configuration and validates it.
 func CheckVolume(v *config.VolumeSpec) error {
 	v.Complete()
 	spec := config.Spec{Volumes: []config.VolumeSpec{*v}}
 	return spec.Validate()
 }
 
-// Changes says in words what a command changes of the configuration.
+// Changes describes how a command changes the configuration.
 func (s *State) Changes(cmd *Command) string {
 	old, next := s.Spec(), &config.Spec{}
 	switch {

@@ -2,25 +2,25 @@ package cluster
 
 import "holdfast/internal/cluster/config"
 
-// Resource is something that nodes keep together and one of them leads, as Plan and Place see it. A
-// Volume is one.
+// Resource is the view that Plan and Place have of an object that several nodes replicate and one
+// node leads, such as a Volume.
 type Resource struct {
 	*Group
-	ID   uint32 // of the raft group
+	ID   uint32 // the Raft group's ID
 	Name string
-	// Copies is how many data nodes shall keep it, Nodes which ones may, unless that is empty, and
-	// Barred which ones may not.
+	// Copies is the number of data nodes that should hold a replica. Nodes lists the allowed nodes
+	// (all if empty), and Barred lists the excluded nodes.
 	Copies int
 	Nodes  []string
 	Barred []uint64
-	// Prefer names the nodes that should lead, the best first.
+	// Prefer names the preferred leaders, best first.
 	Prefer   []string
 	Failback config.Failback
 }
 
-// Resource returns the volume as what nodes keep together.
+// Resource returns the volume as a Resource.
 func (v *Volume) Resource() *Resource {
 	return &Resource{
-		Group: &v.Group, ID: v.ID, Name: v.Spec.Name, Copies: v.Spec.Copies, Nodes: v.Spec.Nodes, Barred: v.Without, Prefer: v.Spec.Prefer, Failback: v.Spec.Failback,
+		Group: &v.Group, ID: v.ID, Name: v.Spec.Name, Copies: v.Spec.Copies, Nodes: v.Spec.Nodes, Barred: v.Excluded, Prefer: v.Spec.Prefer, Failback: v.Spec.Failback,
 	}
 }

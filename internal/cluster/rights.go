@@ -8,20 +8,21 @@ import (
 	"holdfast/internal/raft/replica"
 )
 
-// Party is who asks a node for something, as far as that decides what is done for him.
+// Party is the kind of caller that makes a request to a node. It determines the caller's rights.
 type Party string
 
-// The parties. The zero value is nobody, who may do nothing.
+// The parties. The zero value is an unknown caller, which has no rights.
 const (
-	PartyLocal   Party = "whoever may open the node's socket"
+	PartyLocal   Party = "a local user of the node's socket"
 	PartyAdmin   Party = "an administrator"
 	PartyReader  Party = "a reader"
 	PartyData    Party = "a data node"
 	PartyWitness Party = "a witness"
 )
 
-// PartyOf says what the bearer of a certificate is. A witness's number says that it is one, so that
-// its certificate is never taken for a data node's, whatever this node knows of the cluster yet.
+// PartyOf returns the party of a certificate's bearer. A witness is identified by its node number,
+// so its certificate is never mistaken for a data node's, even if this node's cluster state is out
+// of date.
 func (s *State) PartyOf(p identity.Peer) Party {
 	switch n := s.Node(p.Node); {
 	case p.Kind == identity.KindAdmin:
@@ -36,27 +37,27 @@ func (s *State) PartyOf(p identity.Peer) Party {
 	return PartyData
 }
 
-// Right is something that a node does for some parties only.
+// Right is an action that only some parties may request.
 type Right string
 
 // The rights.
 const (
-	RightVote    Right = "take part in raft groups"
-	RightForward Right = "forward clients"
-	RightStatus  Right = "ask how a node is"
-	RightReport  Right = "say what it runs itself"
-	RightRun     Right = "say what it runs of failover groups"
-	RightRenew   Right = "renew its own certificate"
-	RightVouch   Right = "speak for other nodes"
-	RightRead    Right = "read what is configured and who uses what"
-	RightChange  Right = "change anything"
-	RightData    Right = "read and write volumes as a whole"
-	RightCertify Right = "let others in"
+	RightVote    Right = "take part in replication"
+	RightForward Right = "forward client connections"
+	RightStatus  Right = "query a node's status"
+	RightReport  Right = "report a node's own address and release"
+	RightRun     Right = "report the state of failover groups"
+	RightRenew   Right = "renew a node certificate"
+	RightVouch   Right = "act on behalf of other nodes"
+	RightRead    Right = "read the configuration and client activity"
+	RightChange  Right = "make changes"
+	RightData    Right = "read or write entire volumes"
+	RightCertify Right = "grant access to the cluster"
 )
 
-// rights is all that each party may do. What a witness may is what it needs to vote: whoever has
-// its disk has its key. Data nodes let machines in that show a token (RightVouch); whom people
-// trust, people say.
+// rights lists the rights of each party. A witness has only the rights that it needs to vote,
+// because access to its disk gives access to its key. Data nodes admit machines that present a
+// token (RightVouch), but only administrators decide whom to trust.
 var rights = map[Party][]Right{
 	PartyLocal:   {RightStatus, RightRun, RightRead, RightChange, RightData, RightCertify},
 	PartyAdmin:   {RightStatus, RightRead, RightChange, RightData, RightCertify},
@@ -65,25 +66,25 @@ var rights = map[Party][]Right{
 	PartyWitness: {RightVote, RightStatus, RightReport, RightRenew},
 }
 
-// May returns nil if a party has a right, and otherwise why it does not, with the code CodeDenied.
+// May returns nil if the party has the right, and otherwise an error with code CodeDenied.
 func (p Party) May(r Right) error {
 	switch {
 	case slices.Contains(rights[p], r):
 		return nil
 	case p == PartyWitness:
-		return refuse(CodeDenied, "a witness has a vote and nothing else: it may not %s. Do this on a data node, or from elsewhere with --node DATA-NODE and an administrator's certificate", r)
+		return refuse(CodeDenied, "a witness only votes and may not %s. Run this command on a data node, or from another machine with --node DATA-NODE and an administrator's certificate", r)
 	case p == PartyReader && (r == RightChange || r == RightData || r == RightCertify):
-		return refuse(CodeDenied, "your certificate lets you look, but not %s: an administrator's is needed (`holdfast cert create`)", r)
+		return refuse(CodeDenied, "your certificate is read-only and does not allow you to %s; you need an administrator's certificate (`holdfast cert create`)", r)
 	case r == RightReport, r == RightRun, r == RightRenew, r == RightVouch, r == RightVote, r == RightForward:
-		return refuse(CodeDenied, "only nodes may %s: a cluster is made with `holdfast init` and joined with `holdfast join`", r)
+		return refuse(CodeDenied, "only nodes may %s; create a cluster with `holdfast init`, or join one with `holdfast join`", r)
 	}
-	return refuse(CodeDenied, "%s may not %s", cmp.Or(string(p), "who is not known"), r)
+	return refuse(CodeDenied, "%s may not %s", cmp.Or(string(p), "an unknown caller"), r)
 }
 
-// Needs is the right that a command takes, if a node with that number asks for it; 0 stands for
-// people.
-func (c *Command) Needs(node uint64) Right {
-	alone := Command{Time: c.Time, By: c.By, ID: c.ID, Count: c.Count, What: c.What, ReportNode: c.ReportNode}
+// RequiredRight returns the right that the command requires when the given node sends it. Node 0
+// stands for an administrator.
+func (c *Command) RequiredRight(node uint64) Right {
+	alone := Command{Time: c.Time, By: c.By, ID: c.ID, Count: c.Count, Description: c.Description, ReportNode: c.ReportNode}
 	switch {
 	case c.ReportNode != nil && c.ReportNode.Number == node && node != 0 && *c == alone:
 		return RightReport

@@ -12,7 +12,8 @@ import (
 	"holdfast/internal/raft/replica"
 )
 
-// TestRights says of each party what it may do. Whoever adds a right decides here who has it.
+// TestRights lists the rights of each party. When you add a right, decide here which parties have
+// it.
 func TestRights(t *testing.T) {
 	const people, nodes, data, all = "LA", "DW", "D", "LARDW"
 	parties := map[byte]Party{'L': PartyLocal, 'A': PartyAdmin, 'R': PartyReader, 'D': PartyData, 'W': PartyWitness, '-': ""}
@@ -57,7 +58,8 @@ func TestPartyOf(t *testing.T) {
 	}
 }
 
-// TestCommandNeeds wants nobody to get a command through behind one that he may give.
+// TestCommandNeeds checks that a caller cannot smuggle in a command alongside one that it is
+// allowed to send.
 func TestCommandNeeds(t *testing.T) {
 	report := &ReportNode{Number: 3}
 	for _, tt := range []struct {
@@ -75,13 +77,14 @@ func TestCommandNeeds(t *testing.T) {
 		{"anything else", Command{RemoveVolume: &RemoveVolume{}}, 3, RightChange},
 		{"nothing", Command{}, 3, RightChange},
 	} {
-		if got := tt.cmd.Needs(tt.node); got != tt.want {
+		if got := tt.cmd.RequiredRight(tt.node); got != tt.want {
 			t.Errorf("%s: %q, want %q", tt.name, got, tt.want)
 		}
 	}
 }
 
-// TestReportIsChecked: the text of the one command that a witness may send reaches terminals.
+// TestReportIsChecked checks that the only command that a witness may send is validated, because
+// its text reaches terminals.
 func TestReportIsChecked(t *testing.T) {
 	for report, valid := range map[ReportNode]bool{
 		{Peer: "[fd00::1]:7420", Release: "0.2.0 (devel)", Serial: "0a1b"}: true,
@@ -101,7 +104,7 @@ func TestReportIsChecked(t *testing.T) {
 	}
 }
 
-func TestReportClaimsNothingForeign(t *testing.T) {
+func TestReportRejectsForeignClaims(t *testing.T) {
 	b := newBench(t)
 	b.join("2", RoleData)
 	w := b.join("3", RoleWitness)

@@ -7,28 +7,28 @@ import (
 )
 
 // Commands are sealed: data nodes sign them with a key derived from the cluster key, which the
-// witness does not have. Every node can verify a seal, as the public key is in the state. Each
-// command has a higher count than the one before, so that none takes effect again. A witness cannot
-// append to the log in the first place (replica.Core.admitWitness); seals are a second defense.
+// witness does not have. Every node can verify a seal, because the public key is in the state. Each
+// command has a higher count than the previous one, which prevents replay. A witness cannot append
+// to the log in the first place (replica.Core.admitWitness); seals are a second line of defense.
 
-// sealMark begins an entry that is sealed; the signature and the command follow. Others begin with
-// '{'.
+// sealMark is the first byte of a sealed entry; the signature and the command follow. Unsealed
+// entries start with '{'.
 const sealMark = 1
 
 // Sealer seals commands.
 type Sealer struct{ key ed25519.PrivateKey }
 
-// NewSealer makes the Sealer of whoever has the cluster key.
+// NewSealer returns a Sealer whose key is derived from the cluster key.
 func NewSealer(clusterKey []byte) *Sealer {
 	mac := hmac.New(sha256.New, clusterKey)
 	mac.Write([]byte("holdfast commands"))
 	return &Sealer{ed25519.NewKeyFromSeed(mac.Sum(nil))}
 }
 
-// Public is what others know the seal by (State.SealedBy).
+// Public returns the public key that verifies the seals (State.SealedBy).
 func (s *Sealer) Public() []byte { return s.key.Public().(ed25519.PublicKey) }
 
-// Seal makes the entry of an encoded command.
+// Seal returns the sealed log entry for an encoded command.
 func (s *Sealer) Seal(command []byte) []byte {
 	entry := make([]byte, 0, 1+ed25519.SignatureSize+len(command))
 	entry = append(entry, sealMark)
@@ -46,10 +46,10 @@ func Unseal(entry []byte) (command, seal []byte) {
 
 // applyEntry executes the command in an entry, if a data node has sealed it.
 func (s *State) applyEntry(entry []byte) (*State, Result, error) {
-	denied := Result{Error: "no data node has asked for this now", Code: CodeDenied, Revision: s.Revision}
+	denied := Result{Error: "the command was not signed by a data node, or was replayed", Code: CodeDenied, Revision: s.Revision}
 	text, seal := Unseal(entry)
 	if len(s.SealedBy) > 0 && !ed25519.Verify(s.SealedBy, text, seal) {
-		return s, denied, nil // before it is decoded: an entry that cannot be ends the node
+		return s, denied, nil // verify before decoding, because an undecodable entry stops the node
 	}
 	cmd, err := DecodeCommand(text)
 	switch {
@@ -64,24 +64,24 @@ func (s *State) applyEntry(entry []byte) (*State, Result, error) {
 	if err != nil {
 		return s, result, err
 	}
-	if next == s { // it was refused, and must not take effect later either
+	if next == s { // the command was rejected and must not be replayed later
 		next = s.clone()
 	}
 	next.Count = cmd.Count
 	return next, result, nil
 }
 
-// SetSeal begins to demand that commands are sealed.
+// SetSeal starts requiring that commands are sealed.
 type SetSeal struct {
 	By []byte `json:"by"` // Sealer.Public
 }
 
 func (c *change) setSeal(set *SetSeal) error {
 	if len(set.By) != ed25519.PublicKeySize {
-		return refuse(CodeInvalid, "a seal is known by %d bytes, not %d", ed25519.PublicKeySize, len(set.By))
+		return refuse(CodeInvalid, "the seal's public key must have %d bytes, not %d", ed25519.PublicKeySize, len(set.By))
 	}
 	if len(c.SealedBy) > 0 {
-		return refuse(CodeConflict, "commands are sealed already")
+		return refuse(CodeConflict, "commands are already sealed")
 	}
 	c.SealedBy, c.Count = set.By, c.cmd.Count
 	return nil

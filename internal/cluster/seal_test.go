@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-// enter applies an entry as it is in the log.
+// enter applies a raw log entry.
 func (b *bench) enter(entry []byte) Result {
 	b.t.Helper()
 	b.index++
@@ -21,8 +21,8 @@ func (b *bench) enter(entry []byte) Result {
 	return r
 }
 
-// TestSealedCommands puts into the log what whoever leads the cluster's group could put there, and
-// wants only what a data node has sealed to take effect, and that once.
+// TestSealedCommands appends entries that any leader of the cluster's Raft group could forge. Only
+// commands sealed by a data node may take effect, and only once.
 func TestSealedCommands(t *testing.T) {
 	b := newBench(t)
 	b.join("b", RoleData)
@@ -50,7 +50,7 @@ func TestSealedCommands(t *testing.T) {
 		name  string
 		entry []byte
 		code  Code
-		on    bool // whether there is maintenance afterwards
+		on    bool // whether maintenance mode is on afterward
 	}{
 		{"not sealed", entry(nil, 6, on), CodeDenied, false},
 		{"sealed by another", entry(thief, 6, on), CodeDenied, false},
@@ -74,7 +74,7 @@ func TestSealedCommands(t *testing.T) {
 	}
 }
 
-// FuzzUnseal reads entries that nobody has sealed.
+// FuzzUnseal feeds in entries without a valid seal.
 func FuzzUnseal(f *testing.F) {
 	f.Add([]byte{sealMark})
 	f.Add(NewSealer(make([]byte, 32)).Seal([]byte("{}")))

@@ -12,22 +12,22 @@ import (
 	"holdfast/internal/raft/transport"
 )
 
-// OwnGroup is the number of the raft group that replicates the State; volumes have groups of their
-// own, by their numbers, from 1.
+// OwnGroup is the ID of the Raft group that replicates the State. Each volume has its own Raft
+// group, whose ID is the volume's ID, starting at 1.
 const OwnGroup = 0
 
-// MaxNodes bounds a cluster: every node votes in the cluster's own group.
+// MaxNodes limits the size of a cluster, because every node votes in the cluster's Raft group.
 const MaxNodes = 9
 
-// State is all that a cluster agrees on. It must not be changed: Apply makes a new one.
+// State is the replicated state of a cluster. It is immutable; Apply creates a new State.
 type State struct {
 	ID      string    `json:"id"` // empty before the first command
 	Name    string    `json:"name"`
 	Created time.Time `json:"created"`
-	// Version gates what commands mean; see clusterversion.Newest.
+	// Version determines the semantics of commands; see clusterversion.Newest.
 	Version uint32 `json:"version"`
-	// CA is the certificates (PEM) that the nodes trust, and SealedKey the authority's key, which
-	// only data nodes can open.
+	// CA holds the certificates (PEM) that the nodes trust. SealedKey is the certificate
+	// authority's key, which only data nodes can decrypt.
 	CA        string        `json:"ca"`
 	SealedKey []byte        `json:"sealed_key,omitempty"`
 	Timing    config.Timing `json:"timing"`
@@ -35,190 +35,192 @@ type State struct {
 	Nodes   []Node   `json:"nodes"`
 	Tokens  []Token  `json:"tokens,omitempty"`
 	Volumes []Volume `json:"volumes,omitempty"`
-	// Failover are the failover groups. Epochs is the last epoch or mark of any of them, so that
-	// none ever comes again, also where a group is deleted and created again.
+	// Failover holds the failover groups. Epochs is the last epoch or mark issued to any of them,
+	// so that no value is ever reused, even if a group is deleted and created again.
 	Failover []FailoverGroup `json:"failover,omitempty"`
 	Epochs   uint64          `json:"epochs,omitempty"`
-	// Revoked are the node numbers and certificates that are not let in any more.
+	// Revoked lists the node numbers and certificates that are no longer admitted.
 	Revoked []Revocation `json:"revoked,omitempty"`
 	// Certificates are the certificates issued to administrators.
 	Certificates []Certificate `json:"certificates,omitempty"`
-	// Maintenance stops everything that moves volumes by itself.
+	// Maintenance suspends all automatic volume moves.
 	Maintenance *Maintenance `json:"maintenance,omitempty"`
 	Events      []Event      `json:"events,omitempty"` // the newest maxEvents
-	// Alerts are those that have begun and are not over.
+	// Alerts lists the active alerts.
 	Alerts []OpenAlert `json:"alerts,omitempty"`
 
-	// SealedBy is what the seal of commands is verified with, and Count that of the last one that
-	// was sealed; see seal.go.
+	// SealedBy is the public key that verifies sealed commands, and Count is the count of the last
+	// sealed command; see seal.go.
 	SealedBy []byte `json:"sealed_by,omitempty"`
 	Count    uint64 `json:"count,omitempty"`
 
-	// GivenUp are the groups of volumes that were given up with the nodes that had them (Recover).
-	GivenUp []uint32 `json:"given_up,omitempty"`
+	// Abandoned lists the Raft groups of volumes that were abandoned along with their nodes
+	// (Recover).
+	Abandoned []uint32 `json:"given_up,omitempty"`
 
-	// Revision counts changes of what people configure; it is how ApplySpec notices that somebody
-	// else was quicker.
+	// Revision counts configuration changes. ApplySpec uses it to detect concurrent changes.
 	Revision   uint64 `json:"revision"`
 	NextNode   uint64 `json:"next_node"`
 	NextVolume uint32 `json:"next_volume"`
 	NextEvent  uint64 `json:"next_event"`
-	// Deleted are the stamps of the last volumes that were deleted from the storage of groups.
+	// Deleted holds the stamps of the volumes most recently deleted from group storage.
 	Deleted []string `json:"deleted_volumes,omitempty"`
 }
 
-// Role is what a node keeps.
+// Role determines whether a node stores data.
 type Role string
 
 // The roles.
 const (
 	RoleData    Role = "data"
-	RoleWitness Role = "witness" // votes, and keeps terms and indexes of the volumes' logs, but no data
+	RoleWitness Role = "witness" // votes and stores the terms and indexes of the volumes' logs, but no data
 )
 
-// Node is a member of the cluster. Its number is never used again.
+// Node is a member of the cluster. Its number is never reused.
 type Node struct {
 	Number uint64 `json:"number"`
 	Name   string `json:"name"`
 	Role   Role   `json:"role"`
-	// Peer is the host and port that the other nodes reach it at.
+	// Peer is the host and port at which other nodes reach this node.
 	Peer   string    `json:"peer"`
 	Zone   string    `json:"zone,omitempty"`
 	Joined time.Time `json:"joined"`
-	// Release and MaxVersion are what it runs, as it said when it started last.
+	// Release and MaxVersion describe the node's software, as reported at its last start.
 	Release    string `json:"release,omitempty"`
 	MaxVersion uint32 `json:"max_version"`
-	// Serial is its newest certificate's serial number, in hex, and Expires when that ends.
+	// Serial is the serial number of the node's newest certificate, in hex, and Expires is that
+	// certificate's expiration time.
 	Serial  string    `json:"serial,omitempty"`
 	Expires time.Time `json:"expires,omitzero"`
-	// Standby: it keeps its copies, but leads nothing while another can.
+	// Standby means that the node keeps its replicas, but leads only when no other node can.
 	Standby bool `json:"standby,omitempty"`
-	// Leaving: it is being removed; its copies move to ReplacedBy, if that is set, or to whom there
-	// is.
+	// Leaving means that the node is being removed. Its replicas move to ReplacedBy if that is set,
+	// and otherwise to any available node.
 	Leaving    bool   `json:"leaving,omitempty"`
 	ReplacedBy uint64 `json:"replaced_by,omitempty"`
-	// Fence turns its machine off, where there is such a device.
+	// Fence is the device that powers off the node, if there is one.
 	Fence config.Fence `json:"fence,omitzero"`
 }
 
-// Token lets one machine join; only a hash of its secret is kept.
+// Token allows one machine to join. Only a hash of its secret is stored.
 type Token struct {
 	ID      string    `json:"id"`
-	Hash    []byte    `json:"hash,omitempty"` // SHA-256 of the secret; Public leaves it out
+	Hash    []byte    `json:"hash,omitempty"` // SHA-256 of the secret; Public omits it
 	Role    Role      `json:"role"`
 	Expires time.Time `json:"expires"`
-	// Replaces is the name of the node whose place the new one takes.
+	// Replaces is the name of the node that the new node replaces.
 	Replaces string `json:"replaces,omitempty"`
-	// Issuer is the serial number of the certificate that whoever made it showed.
+	// Issuer is the serial number of the certificate that the token's creator presented.
 	Issuer string `json:"issuer,omitempty"`
 }
 
-// Revocation keeps a removed node, or a certificate, out.
+// Revocation denies access to a removed node or a certificate.
 type Revocation struct {
 	Node   uint64 `json:"node,omitempty"`
 	Serial string `json:"serial,omitempty"` // of a certificate, in hex
 	Why    string `json:"why"`
-	// Name and Peer are those of a node that was given up without being asked (Recover).
+	// Name and Peer identify a node that was abandoned without its knowledge (Recover).
 	Name string    `json:"name,omitempty"`
 	Peer string    `json:"peer,omitempty"`
 	Time time.Time `json:"time"`
 }
 
-// Maintenance is a time in which a person works on the cluster.
+// Maintenance is a period during which an administrator works on the cluster.
 type Maintenance struct {
 	Since time.Time `json:"since"`
-	Until time.Time `json:"until,omitzero"` // zero: until told otherwise
+	Until time.Time `json:"until,omitzero"` // zero means until it is turned off
 	Why   string    `json:"why,omitempty"`
 }
 
-// Group is what the cluster has decided of the nodes that keep something together, and of which one
-// leads. Resource has what people want of it, too.
+// Group is the cluster's record of the nodes that replicate an object, one of which leads. Resource
+// adds the administrator's configuration.
 //
-// Its fields are stored among those of what embeds it, in this order.
+// Its fields are stored inline in the embedding struct, in this order.
 type Group struct {
-	// First is the raft group's first configuration, which never changes.
+	// First is the Raft group's initial configuration, which never changes.
 	First []replica.MemberID `json:"first"`
-	// Members are the nodes that shall vote in its group: data nodes, and the witness where there
-	// are two of them.
+	// Members are the nodes that should vote in the Raft group: the data nodes, plus the witness if
+	// there are two data nodes.
 	Members []uint64 `json:"members"`
-	// Former are those that had it before Members changed, until the group has let them go.
+	// Former lists the nodes that were dropped from Members, until the Raft group has removed them.
 	Former []uint64 `json:"former,omitempty"`
-	// Parts are the numbers of the keepers' parts in the group (transport.MemberID): 0 for those of
-	// First, and for others the number of the change with which they came to keep it.
-	// Changes counts those of Members.
-	Parts   map[uint64]uint32 `json:"parts,omitempty"`
-	Changes uint32            `json:"changes,omitempty"`
-	// Rebuild are nodes whose copy is to be thrown away, and rebuilt when they have.
+	// Generations holds the generation of each replica node's member ID (transport.MemberID): 0 for
+	// the members in First, and otherwise the number of the change that added the node. Changes
+	// counts the changes to Members.
+	Generations map[uint64]uint32 `json:"parts,omitempty"`
+	Changes     uint32            `json:"changes,omitempty"`
+	// Rebuild lists the nodes that must discard their replica, which is then rebuilt.
 	Rebuild []uint64 `json:"rebuild,omitempty"`
-	// Discard: its files are deleted then, while usually the node keeps them aside.
+	// Discard means that the node deletes the old replica's files instead of setting them aside.
 	Discard bool `json:"discard,omitempty"`
-	// Led is the node that led when a move was written down last.
+	// Led is the leader at the time of the last recorded move.
 	Led uint64 `json:"led,omitempty"`
 }
 
 // Volume is a replicated volume.
 type Volume struct {
-	// ID is the number of the volume's raft group, which is never used again.
+	// ID is the ID of the volume's Raft group. It is never reused.
 	ID uint32 `json:"id"`
-	// Handle is the number in the volume's file handles: its own, or that of the volume whose
-	// backup it was made of, so that clients of that one go on.
+	// Handle is the number in the volume's file handles. It is the volume's own ID or, for a
+	// restored volume, the number of the original, so that the original's clients keep working.
 	Handle uint32            `json:"handle"`
 	Spec   config.VolumeSpec `json:"spec"`
 	Group
 	Created time.Time `json:"created"`
-	// Restored is the backup that the volume begins with, empty for one that begins empty.
+	// Restored is the backup that the volume starts from, or empty if the volume starts empty.
 	Restored string `json:"restored,omitempty"`
-	// Begun: it has files on the storage of its failover group (VolumeBegun).
+	// Begun means that the volume has files on its failover group's storage (VolumeBegun).
 	Begun bool `json:"begun,omitempty"`
-	// Beginnings counts how often that was said.
+	// Beginnings counts the VolumeBegun commands.
 	Beginnings uint64 `json:"beginnings,omitempty"`
-	// SetBack changes whenever that storage may have lost what was acknowledged. The volume begins
-	// a new life when it is opened next.
-	SetBack uint64 `json:"set_back,omitempty"`
-	// Left is the stamp that it had on the storage of a failover group (VolumeLeft).
+	// RolledBack changes whenever that storage may have lost acknowledged writes. The volume then
+	// starts a new epoch the next time it is opened.
+	RolledBack uint64 `json:"set_back,omitempty"`
+	// Left is the stamp that the volume had on a failover group's storage (VolumeLeft).
 	Left string `json:"left,omitempty"`
-	// Continues are the groups that the volume had before it was recovered, oldest first (Recover).
-	// It begins with what its first member has of the last one.
+	// Continues lists the Raft groups that the volume had before it was recovered, oldest first
+	// (Recover). The volume starts from its first member's replica of the last one.
 	Continues []uint32 `json:"continues,omitempty"`
-	// Whole: that is known to be all that was ever acknowledged. Otherwise the volume begins a new
-	// life.
+	// Whole means that this replica is known to contain every acknowledged write. Otherwise the
+	// volume starts a new epoch.
 	Whole bool `json:"whole,omitempty"`
-	// Without are the nodes that had a copy when it was recovered, and did not continue with it.
-	// They may get another one when they have come back and put that aside.
-	Without []uint64 `json:"without,omitempty"`
+	// Excluded lists the nodes that had a replica when the volume was recovered but were not part
+	// of the recovery. They may get a new replica after they return and set the old one aside.
+	Excluded []uint64 `json:"without,omitempty"`
 }
 
-// EventKind groups events.
+// EventKind classifies events.
 type EventKind string
 
 // The kinds of event.
 const (
-	EventConfig  EventKind = "config"  // somebody changed what is configured
-	EventNode    EventKind = "node"    // a node came, went, or changed its part
-	EventMove    EventKind = "move"    // a volume has another leader
-	EventMember  EventKind = "member"  // a volume's copies moved
+	EventConfig  EventKind = "config"  // the configuration changed
+	EventNode    EventKind = "node"    // a node joined, left, or changed state
+	EventMove    EventKind = "move"    // a volume has a new leader
+	EventMember  EventKind = "member"  // a volume's replicas moved
 	EventCluster EventKind = "cluster" // the cluster as a whole
-	EventClient  EventKind = "client"  // something about a volume's clients
-	EventAlert   EventKind = "alert"   // an alert begins, or is over
+	EventClient  EventKind = "client"  // concerns a volume's clients
+	EventAlert   EventKind = "alert"   // an alert was raised or cleared
 )
 
-// Event is something that happened, with the reason, for people.
+// Event records an occurrence and its reason for administrators.
 type Event struct {
 	Seq    uint64    `json:"seq"`
 	Time   time.Time `json:"time"`
 	Kind   EventKind `json:"kind"`
 	Node   string    `json:"node,omitempty"`
 	Volume string    `json:"volume,omitempty"`
-	// Group is the failover group that it is about.
+	// Group is the failover group that the event concerns.
 	Group string `json:"group,omitempty"`
 	By    string `json:"by,omitempty"`
 	Text  string `json:"text"`
-	// Alert is the code of the alert that begins or, if Over is set, is over; see package alert.
+	// Alert is the code of the alert that was raised or, if Over is set, cleared; see package
+	// alert.
 	Alert string `json:"alert,omitempty"`
 	Over  bool   `json:"over,omitempty"`
 }
 
-// OpenAlert is an alert that has begun, as the events say, and is not over.
+// OpenAlert is an alert that, according to the events, was raised and not yet cleared.
 type OpenAlert struct {
 	Code   string    `json:"code"`
 	Node   string    `json:"node,omitempty"`
@@ -227,7 +229,7 @@ type OpenAlert struct {
 	Since  time.Time `json:"since"`
 }
 
-// Same reports whether two are about the same.
+// Same reports whether two alerts have the same code and subject.
 func (a OpenAlert) Same(b OpenAlert) bool {
 	return a.Code == b.Code && a.Node == b.Node && a.Volume == b.Volume && a.Group == b.Group
 }
@@ -235,7 +237,7 @@ func (a OpenAlert) Same(b OpenAlert) bool {
 // maxEvents is how many events are kept.
 const maxEvents = 1000
 
-// clone copies s so deep that every element may be changed.
+// clone copies s deeply enough that every element may be modified.
 func (s *State) clone() *State {
 	c := *s
 	c.Nodes = slices.Clone(s.Nodes)
@@ -244,13 +246,13 @@ func (s *State) clone() *State {
 	c.Certificates = slices.Clone(s.Certificates)
 	c.Volumes = slices.Clone(s.Volumes)
 	c.Failover = slices.Clone(s.Failover)
-	// Events are only ever appended to and cut, so that sharing the array needs a bound on its
-	// capacity only.
+	// Events are only appended and trimmed, so the array can be shared as long as its capacity is
+	// clipped.
 	c.Events = slices.Clip(s.Events)
 	return &c
 }
 
-// Node returns the node with a number, or nil.
+// Node returns the node with the given number, or nil.
 func (s *State) Node(number uint64) *Node {
 	for i := range s.Nodes {
 		if s.Nodes[i].Number == number {
@@ -260,7 +262,7 @@ func (s *State) Node(number uint64) *Node {
 	return nil
 }
 
-// NodeNamed returns the node of that name, or nil.
+// NodeNamed returns the node with the given name, or nil.
 func (s *State) NodeNamed(name string) *Node {
 	for i := range s.Nodes {
 		if s.Nodes[i].Name == name {
@@ -270,7 +272,7 @@ func (s *State) NodeNamed(name string) *Node {
 	return nil
 }
 
-// NodeName returns a node's name; a node that is gone has its number.
+// NodeName returns a node's name. A node that no longer exists is named by its number.
 func (s *State) NodeName(number uint64) string {
 	if n := s.Node(number); n != nil {
 		return n.Name
@@ -292,10 +294,10 @@ func (s *State) NodeNames() []string {
 	return names
 }
 
-// HasMoving reports whether a volume has an address, which moves with its leader.
-func (s *State) HasMoving(ip netip.Addr) bool {
+// HasFloatingAddress reports whether ip is a volume address that moves with the volume's leader.
+func (s *State) HasFloatingAddress(ip netip.Addr) bool {
 	for i := range s.Volumes {
-		for _, m := range s.Volumes[i].Spec.Moving() {
+		for _, m := range s.Volumes[i].Spec.FloatingMounts() {
 			if m.Prefix.Addr() == ip {
 				return true
 			}
@@ -304,7 +306,7 @@ func (s *State) HasMoving(ip netip.Addr) bool {
 	return false
 }
 
-// Volume returns the volume of that name, or nil.
+// Volume returns the volume with the given name, or nil.
 func (s *State) Volume(name string) *Volume {
 	for i := range s.Volumes {
 		if s.Volumes[i].Spec.Name == name {
@@ -314,7 +316,7 @@ func (s *State) Volume(name string) *Volume {
 	return nil
 }
 
-// VolumeByID returns the volume with a number, or nil.
+// VolumeByID returns the volume with the given ID, or nil.
 func (s *State) VolumeByID(id uint32) *Volume {
 	for i := range s.Volumes {
 		if s.Volumes[i].ID == id {
@@ -324,10 +326,10 @@ func (s *State) VolumeByID(id uint32) *Volume {
 	return nil
 }
 
-// RaftName is the name of a volume's raft group among those of all clusters.
+// RaftName returns a name for the volume's Raft group that is unique across clusters.
 func (s *State) RaftName(v *Volume) string { return fmt.Sprintf("%s/%d", s.ID, v.ID) }
 
-// Token returns the token with an id, or nil.
+// Token returns the token with the given ID, or nil.
 func (s *State) Token(id string) *Token {
 	for i := range s.Tokens {
 		if s.Tokens[i].ID == id {
@@ -337,28 +339,27 @@ func (s *State) Token(id string) *Token {
 	return nil
 }
 
-// IsRevoked reports whether a node's number or a certificate's serial number is not let in any
-// more.
+// IsRevoked reports whether a node number or a certificate serial number is revoked.
 func (s *State) IsRevoked(node uint64, serial string) bool {
 	return slices.ContainsFunc(s.Revoked, func(r Revocation) bool {
 		return (r.Node != 0 && r.Node == node) || (r.Serial != "" && r.Serial == serial)
 	})
 }
 
-// Keepers are the nodes that keep a part of the group: its members, and those that it has
-// not let go yet.
-func (g *Group) Keepers() []uint64 {
+// ReplicaNodes returns the nodes that take part in the group: its members, and the former members
+// that have not been removed yet.
+func (g *Group) ReplicaNodes() []uint64 {
 	all := slices.Concat(g.Members, g.Former)
 	slices.Sort(all)
 	return slices.Compact(all)
 }
 
-// MemberID is a keeper's number in the raft group.
+// MemberID returns a node's member ID in the Raft group.
 func (g *Group) MemberID(node uint64) replica.MemberID {
-	return transport.MemberOf(node, g.Parts[node])
+	return transport.MemberOf(node, g.Generations[node])
 }
 
-// MemberIDs are the numbers of Members in the raft group, sorted.
+// MemberIDs returns the sorted Raft member IDs of Members.
 func (g *Group) MemberIDs() []replica.MemberID {
 	ids := make([]replica.MemberID, len(g.Members))
 	for i, n := range g.Members {
@@ -368,13 +369,13 @@ func (g *Group) MemberIDs() []replica.MemberID {
 	return ids
 }
 
-// setMembers makes members those that shall vote. Each that comes, also if it was there before, has
-// another part from then on: what it promised in an earlier one it has forgotten, and what is still
-// under way to or from that must not count. Only one that has not been let go yet comes back as
-// what it is.
+// setMembers sets the voting members. Each incoming node gets a new generation, even if it was a
+// member before, because it has forgotten its earlier promises, and messages in flight to or from
+// the old generation must be ignored. Only a node that has not been removed yet keeps its
+// generation.
 func (g *Group) setMembers(members []uint64) {
-	keepers, parts := g.Keepers(), make(map[uint64]uint32)
-	maps.Copy(parts, g.Parts)
+	keepers, parts := g.ReplicaNodes(), make(map[uint64]uint32)
+	maps.Copy(parts, g.Generations)
 	g.Changes++
 	for _, n := range members {
 		if !slices.Contains(keepers, n) {
@@ -382,15 +383,15 @@ func (g *Group) setMembers(members []uint64) {
 		}
 	}
 	g.Former = slices.DeleteFunc(keepers, func(n uint64) bool { return slices.Contains(members, n) })
-	g.Parts, g.Members = parts, slices.Clone(members)
+	g.Generations, g.Members = parts, slices.Clone(members)
 }
 
-// DataMembers are the members that keep the data.
+// DataMembers returns the members that store data.
 func (g *Group) DataMembers() []uint64 {
 	return slices.DeleteFunc(slices.Clone(g.Members), replica.IsWitness)
 }
 
-// Spec is the part of the state that people declare.
+// Spec returns the part of the state that administrators declare.
 func (s *State) Spec() *config.Spec {
 	spec := &config.Spec{Cluster: s.Name}
 	for i := range s.Nodes {
@@ -409,8 +410,7 @@ func (s *State) Spec() *config.Spec {
 	return spec
 }
 
-// Public returns the state without what a person who looks at it must not see: the sealed key and
-// the tokens' hashes.
+// Public returns the state without its secrets: the sealed key and the token hashes.
 func (s *State) Public() *State {
 	c := s.clone()
 	c.SealedKey = nil

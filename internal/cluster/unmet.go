@@ -7,7 +7,7 @@ import (
 	"holdfast/internal/nfs/export"
 )
 
-// Unmet is a setting that the cluster cannot honour as it is.
+// Unmet is a setting that the cluster cannot currently honor.
 type Unmet struct {
 	Setting string // a noun phrase
 	Why     string // the cause and the remedy
@@ -18,7 +18,7 @@ func (s *State) Unmet(v *Volume) []Unmet {
 	all := s.unmetPlacement(v)
 	for _, e := range v.Spec.Exports {
 		for _, c := range e.Clients {
-			if _, err := export.ParseMatch(c.Match); err != nil { // an earlier release has accepted it
+			if _, err := export.ParseMatch(c.Match); err != nil { // an earlier release accepted it
 				all = append(all, Unmet{"the client entry " + c.Match + " of export " + e.Path, err.Error()})
 			}
 		}
@@ -26,18 +26,18 @@ func (s *State) Unmet(v *Volume) []Unmet {
 	return all
 }
 
-// unmetPlacement lists the settings of a volume that would need its copies to move. Plan never
-// moves a copy that may stay where it is, because that can take days.
+// unmetPlacement lists the settings of a volume that would require its replicas to move. Plan never
+// moves a replica that may stay where it is, because that can take days.
 func (s *State) unmetPlacement(v *Volume) []Unmet {
 	r := v.Resource()
 	if v.OnGroup() || len(v.Former) > 0 || len(v.Rebuild) > 0 || !slices.Equal(s.wantMembers(r), slices.Sorted(slices.Values(v.Members))) {
 		return nil
 	}
 	var all []Unmet
-	members, remedy := v.DataMembers(), fmt.Sprintf("`holdfast volume set %s --nodes` moves the copies", v.Spec.Name)
+	members, remedy := v.DataMembers(), fmt.Sprintf("use `holdfast volume set %s --nodes` to move the copies", v.Spec.Name)
 	if len(r.Prefer) > 0 {
 		if n := s.NodeNamed(r.Prefer[0]); n != nil && !slices.Contains(members, n.Number) {
-			all = append(all, Unmet{"the preference for node " + n.Name, "that node keeps no copy; " + remedy})
+			all = append(all, Unmet{"the preference for node " + n.Name, "that node has no copy; " + remedy})
 		}
 	}
 	if len(r.Nodes) > 0 {
@@ -52,9 +52,9 @@ func (s *State) unmetPlacement(v *Volume) []Unmet {
 		}
 	}
 	for i := range s.Nodes {
-		if n := &s.Nodes[i]; crowded != "" && n.Zone != "" && copies[n.Zone] == 0 && s.mayKeep(r, n) {
+		if n := &s.Nodes[i]; crowded != "" && n.Zone != "" && copies[n.Zone] == 0 && s.mayHoldReplica(r, n) {
 			why := fmt.Sprintf("%d of its %d copies are in zone %s, and none is in zone %s; %s", copies[crowded], len(members), crowded, n.Zone, remedy)
-			return append(all, Unmet{"the spread over zones", why})
+			return append(all, Unmet{"the distribution across zones", why})
 		}
 	}
 	return all

@@ -10,7 +10,7 @@ import (
 func TestUnmet(t *testing.T) {
 	for _, tt := range []struct {
 		name   string
-		zones  string // of the nodes a to d, of which d keeps no copy
+		zones  string // zones of nodes a to d; d has no replica
 		prefer []string
 		want   string
 	}{

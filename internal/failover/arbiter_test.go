@@ -9,8 +9,8 @@ import (
 	"holdfast/internal/cluster/config"
 )
 
-// TestConfirm wants a machine that comes back just when a person says that it is off not to run its
-// group.
+// TestConfirm checks that a machine does not run its group if it comes back just as an
+// administrator confirms that it is off.
 func TestConfirm(t *testing.T) {
 	g := config.NewGroup("x")
 	s := &cluster.State{
@@ -48,8 +48,9 @@ func TestConfirm(t *testing.T) {
 	}
 }
 
-// TestStandstill wants nobody to be taken for silent while the leader could hear nobody.
-func TestStandstill(t *testing.T) {
+// TestLeaderStall checks that no machine is considered unresponsive while the leader itself is
+// stalled.
+func TestLeaderStall(t *testing.T) {
 	s := &cluster.State{
 		Nodes:    []cluster.Node{{Number: 1, Name: "a", Role: cluster.RoleData}},
 		Failover: []cluster.FailoverGroup{{Spec: config.NewGroup("x"), Holder: 1, Epoch: 3, Reset: 10 * time.Second}},
@@ -65,8 +66,8 @@ func TestStandstill(t *testing.T) {
 	}
 }
 
-// TestFence has a machine turned off that has a group and is silent, and gives the group on only
-// when that is confirmed of the machine as it was.
+// TestFence checks that an unresponsive holder is fenced, and that its group is reassigned only
+// after the fencing of that boot is confirmed.
 func TestFence(t *testing.T) {
 	const second = time.Second
 	g := config.NewGroup("x")
@@ -102,7 +103,7 @@ func TestFence(t *testing.T) {
 		}
 	}
 	asks(1, "1")
-	// All that are left have just booted.
+	// All remaining machines have just booted.
 	up = time.Minute
 	pass()
 	if plan(); asks(2, "1") != "" {
@@ -115,13 +116,13 @@ func TestFence(t *testing.T) {
 	if first == "" || asks(3, "1") != "" {
 		t.Fatalf("one other machine is to turn it off: %q", first)
 	}
-	// It fails there, and is another's turn.
+	// Fencing fails there, so the order goes to another machine.
 	asks(2, "1", FenceReport{Node: 1, Order: first, Problem: "no route to host"})
-	if plan() != nil || !strings.Contains(s.PlanGroups(a.Seen(s, now, time.Time{}))[0].Why, "node c is having it turned off") {
-		t.Errorf("%+v", s.PlanGroups(a.Seen(s, now, time.Time{}))[0])
+	if plan() != nil || !strings.Contains(s.PlanGroups(a.Observe(s, now, time.Time{}))[0].Why, "node c is having it turned off") {
+		t.Errorf("%+v", s.PlanGroups(a.Observe(s, now, time.Time{}))[0])
 	}
 	again := asks(3, "1")
-	// The machine comes back: that it was off before says nothing of what it runs now.
+	// The machine comes back. The earlier power-off proves nothing about its current state.
 	asks(1, "2")
 	asks(3, "1", FenceReport{Node: 1, Order: again, Done: true})
 	if e := plan(); e != nil {
@@ -145,25 +146,25 @@ func TestFence(t *testing.T) {
 	}
 }
 
-// TestFound is about a group that people have started by hand. It starts nowhere else while that
-// machine cannot have it, or may not know that it has it.
+// TestFound covers a group that was started manually. It starts nowhere else while that machine
+// cannot hold it, or may not know that it holds it.
 func TestFound(t *testing.T) {
 	s := &cluster.State{
 		Nodes:    []cluster.Node{{Number: 1, Name: "a", Role: cluster.RoleData}, {Number: 2, Name: "b", Role: cluster.RoleData}},
-		Failover: []cluster.FailoverGroup{{Spec: config.NewGroup("x"), List: 1}},
+		Failover: []cluster.FailoverGroup{{Spec: config.NewGroup("x"), ListRevision: 1}},
 	}
 	var a Arbiter
 	var now time.Duration
 	a.Begin(1, now)
-	a.Ask(s, 2, now, Report{Looked: []Looked{{Name: "x", List: 1}}})
+	a.Ask(s, 2, now, Report{Probed: []Probed{{Name: "x", List: 1}}})
 	after := func(r Report) []cluster.Command {
 		a.Ask(s, 1, now, r)
 		return a.Plan(s, now, time.Time{})
 	}
-	if c := after(Report{Looked: []Looked{{Name: "x", List: 1, Runs: "mount", Unfit: "a monitor fails"}}}); len(c) > 0 {
+	if c := after(Report{Probed: []Probed{{Name: "x", List: 1, Runs: "mount", Unfit: "a monitor fails"}}}); len(c) > 0 {
 		t.Fatalf("it runs on a: %+v", c[0].AssignGroup)
 	}
-	c := after(Report{Looked: []Looked{{Name: "x", List: 1, Runs: "mount"}}})
+	c := after(Report{Probed: []Probed{{Name: "x", List: 1, Runs: "mount"}}})
 	g := &s.Failover[0]
 	g.Holder, g.Found, g.Epoch, g.Reset = c[0].AssignGroup.Node, c[0].AssignGroup.Found, 1, time.Second
 	for ; now < time.Minute; now += time.Second {
@@ -171,7 +172,7 @@ func TestFound(t *testing.T) {
 			t.Fatalf("it still runs on a: %+v", c[0].GroupEnded)
 		}
 	}
-	if c := after(Report{Groups: []GroupReport{{Name: "x", Epoch: 1}}}); len(c) != 1 || !c[0].AssignGroup.Heard {
+	if c := after(Report{Groups: []GroupReport{{Name: "x", Epoch: 1}}}); len(c) != 1 || !c[0].AssignGroup.Acknowledged {
 		t.Errorf("the watchdog does not count yet: %+v", c)
 	}
 }

@@ -1,23 +1,26 @@
-// Package failover decides who may run a failover group, and until when, so that two nodes never
-// run one at a time.
+// Package failover decides which node may run a failover group, and until when, so that two nodes
+// never run a group at the same time.
 //
-// The cluster's state says who has a group (cluster.FailoverGroup); a node may run what it has only
-// for a time, which it renews by asking. Three parts take part in that:
+// The cluster state records each group's holder (cluster.FailoverGroup). The holder may run the
+// group only under a lease, which it renews periodically. Three components are involved:
 //
-//   - The Arbiter, at the leader of the cluster's own group, answers those who ask, and remembers
-//     when it did. From that it finds out what has ended, and who is there to have a group next.
-//   - The Tenant, one on each machine, turns the answers into starts and stops. It counts its time
-//     from when it has asked, not from when the answer came.
-//   - The machine's watchdog. The Tenant says when it may be fed: while its time runs, or when
-//     nothing runs that needs it. So a machine that could not stop in time is reset.
+//   - The Arbiter runs on the leader of the cluster's Raft group. It answers lease requests and
+//     records when it did. From that it determines which groups have stopped and which nodes are
+//     available to take over.
+//   - The LeaseHolder runs on each machine and turns the answers into starts and stops. It measures
+//     its lease from the time it sent the request, not from the time the answer arrived.
+//   - The machine's watchdog. The LeaseHolder allows it to be fed only while the lease is valid, or
+//     while no group that needs it is running. A machine that fails to stop in time is therefore
+//     reset.
 //
-// A machine whose storage hangs cannot stop its group. The Arbiter ceases to answer it, and the
-// rest is as for one that is cut off. So that needs no rule of its own to be safe.
+// A machine whose storage hangs cannot stop its group. The Arbiter stops renewing its lease, and it
+// is then handled like a partitioned machine, so this case needs no safety rule of its own.
 //
-// A leader that is new has not given any permission, but its predecessor may have until that
-// moment: it counts from its own beginning. That is enough, as it begins only after the lease has
-// run out under which its predecessor answered.
+// A new leader has granted no leases, but its predecessor may have granted them until the moment of
+// the takeover, so the new leader counts from the start of its own leadership. That is sufficient,
+// because its leadership starts only after the leader lease under which its predecessor answered
+// has expired.
 //
-// Nothing here reads a clock or does anything: package grouprunner does that on a machine, and the
-// simulator in its own way.
+// This package reads no clock and has no side effects. Package grouprunner provides both on a real
+// machine, and the simulator provides its own.
 package failover

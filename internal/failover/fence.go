@@ -15,46 +15,46 @@ import (
 type Fence struct {
 	Node   uint64       `json:"node"`
 	Device config.Fence `json:"device"`
-	// Order, unless empty, asks for that machine to be turned off, and on again when it certainly
-	// was off. It names the order; each is to be obeyed once.
+	// Order, if set, requests that the machine is powered off and, once that is confirmed, powered
+	// on again. It identifies the order, and each order must be executed only once.
 	Order string `json:"order,omitempty"`
-	// StayOff: a machine that was turned off is not to be turned on yet, as the cluster does not
-	// count it as off. It would be turned off again while it boots.
+	// StayOff means that a powered-off machine must not be powered on yet, because the cluster does
+	// not consider it off and would fence it again while it boots.
 	StayOff bool `json:"stay_off,omitempty"`
 }
 
-// FenceReport is what a machine knows of another's fencing device.
+// FenceReport is a machine's report on another machine's fencing device.
 type FenceReport struct {
 	Node uint64 `json:"node"`
-	// Order is the one that was obeyed last, and Done that the machine was certainly off after it
-	// had been given.
+	// Order is the last order that was executed. Done means that the machine was confirmed to be
+	// off after the order was issued.
 	Order string `json:"order,omitempty"`
 	Done  bool   `json:"done,omitempty"`
-	// Problem is why the device did not do what it was asked for last.
+	// Problem is the reason that the device's last action failed.
 	Problem string `json:"problem,omitempty"`
 }
 
 const (
-	// settled is for how long a machine must be up before it turns others off: after a power cut
-	// all start together, and one that is slow is not to be blamed.
-	settled = 2 * time.Minute
-	// fencePatience is how long a machine may take to turn another one off, before it is another's
-	// turn.
-	fencePatience = 90 * time.Second
-	// ghostAfter is how long a question may have been under way when its machine was turned off.
+	// minUptime is how long a machine must be up before it fences others. After a power failure all
+	// machines boot together, and a slow one must not be fenced.
+	minUptime = 2 * time.Minute
+	// fenceTimeout is how long a machine may take to fence another before the order goes to the
+	// next machine.
+	fenceTimeout = 90 * time.Second
+	// ghostAfter is how long a request may still be in flight after its machine was powered off.
 	ghostAfter = 10 * time.Second
 )
 
-// fencing is an order to turn a machine off.
+// fencing is an order to power off a machine.
 type fencing struct {
 	order   string
 	by      uint64
 	since   time.Duration
 	tried   []uint64
-	problem string // of the last try
+	problem string // from the last attempt
 }
 
-// fence has a machine turned off that has a group and does not answer.
+// fence orders the fencing of an unresponsive machine that holds a group.
 func (a *Arbiter) fence(node uint64, now, hold time.Duration) {
 	f := a.fencing[node]
 	if f == nil {
@@ -63,9 +63,9 @@ func (a *Arbiter) fence(node uint64, now, hold time.Duration) {
 	}
 	able := func(number uint64) bool {
 		n := a.nodes[number]
-		return n != nil && number != node && now-n.heard <= hold/2 && n.report.Problem == "" && n.report.Up >= settled
+		return n != nil && number != node && now-n.lastGrant <= hold/2 && n.report.Problem == "" && n.report.Up >= minUptime
 	}
-	if f.order != "" && able(f.by) && now-f.since < fencePatience {
+	if f.order != "" && able(f.by) && now-f.since < fenceTimeout {
 		return
 	}
 	f.order = ""
@@ -84,12 +84,12 @@ func (a *Arbiter) fence(node uint64, now, hold time.Duration) {
 	}
 }
 
-// fenced takes what a machine says of others' fencing devices.
-func (a *Arbiter) fenced(reports []FenceReport, now time.Duration) {
+// handleFenceReports processes a machine's reports on other machines' fencing devices.
+func (a *Arbiter) handleFenceReports(reports []FenceReport, now time.Duration) {
 	for _, r := range reports {
 		f := a.fencing[r.Node]
 		if f == nil || f.order == "" || r.Order != f.order {
-			continue // the machine has been heard of since, or it is another's turn
+			continue // the target has reported since, or the order has gone to another machine
 		}
 		if f.order, f.problem = "", r.Problem; !r.Done {
 			continue
@@ -98,25 +98,25 @@ func (a *Arbiter) fenced(reports []FenceReport, now time.Duration) {
 	}
 }
 
-// TurnedOff takes note that a machine was off since any leader has answered it last.
+// TurnedOff records that a machine has been powered off since any leader last answered it.
 func (a *Arbiter) TurnedOff(node uint64, now time.Duration) {
 	delete(a.fencing, node)
 	if _, known := a.off[node]; known {
 		return
 	}
 	a.off[node] = now
-	if n := a.nodes[node]; n != nil { // what it has asked before may still be under way
+	if n := a.nodes[node]; n != nil { // its earlier requests may still be in flight
 		n.former = append(n.former, n.report.Boot)
-		n.report = Report{Problem: "it was turned off"}
+		n.report = Report{Problem: "the node was fenced"}
 	}
 }
 
-// devices are the fencing devices that a machine is to look after.
+// devices returns the fencing devices that a machine must monitor and operate.
 func (a *Arbiter) devices(s *cluster.State, node uint64) []Fence {
 	var all []Fence
 	for i := range s.Nodes {
 		n := &s.Nodes[i]
-		if n.Number == node || !n.Fence.TurnsOff() {
+		if n.Number == node || !n.Fence.PowersOff() {
 			continue
 		}
 		_, off := a.off[n.Number]
@@ -130,8 +130,8 @@ func (a *Arbiter) devices(s *cluster.State, node uint64) []Fence {
 	return all
 }
 
-// FenceProblem is why a node's fencing device can be used by no other, as far as they have tried;
-// empty if one can.
+// FenceProblem returns the reason that no other node could use a node's fencing device, based on
+// their attempts so far. It returns "" if any node can.
 func (a *Arbiter) FenceProblem(node uint64) string {
 	if n := a.nodes[node]; n != nil && n.ghost {
 		return n.report.Problem

@@ -7,25 +7,26 @@ import (
 	"holdfast/internal/cluster"
 )
 
-// Hangs reports whether the storage of any group hangs on the machine.
+// Hangs reports whether any group's storage is hung on the machine.
 func (r *Report) Hangs() bool {
 	return slices.ContainsFunc(r.Groups, func(g GroupReport) bool { return g.Hangs })
 }
 
-// Needed takes note of the volumes and groups that could not go on without a machine whose storage
-// hangs. It is not given up before that is known.
-func (a *Arbiter) Needed(node uint64, by []string) {
+// SetDependents records the volumes and groups that could not continue without a machine whose
+// storage hangs. The machine is not reset until they are known.
+func (a *Arbiter) SetDependents(node uint64, by []string) {
 	if n := a.nodes[node]; n != nil {
-		n.needed, n.weighed = by, true
+		n.needed, n.assessed = by, true
 	}
 }
 
-// givenUp reports whether a machine is to get no more time, so that it is reset or turned off.
-func (a *Arbiter) givenUp(s *cluster.State, node uint64, now time.Duration) bool {
+// denyRenewal reports whether a machine's lease must not be renewed, so that the machine is reset
+// or fenced.
+func (a *Arbiter) denyRenewal(s *cluster.State, node uint64, now time.Duration) bool {
 	n := a.nodes[node]
-	n.weighed = n.weighed && n.report.Hangs()
-	return n.weighed && slices.ContainsFunc(n.report.Groups, func(said GroupReport) bool {
+	n.assessed = n.assessed && n.report.Hangs()
+	return n.assessed && slices.ContainsFunc(n.report.Groups, func(said GroupReport) bool {
 		g := s.FailoverGroup(said.Name)
-		return g != nil && g.Holder == node && said.State == Stopping && s.ResetsHolder(g, a.Seen(s, now, time.Time{}))
+		return g != nil && g.Holder == node && said.State == Stopping && s.ResetsHolder(g, a.Observe(s, now, time.Time{}))
 	})
 }

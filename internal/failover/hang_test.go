@@ -9,8 +9,8 @@ import (
 	"holdfast/internal/cluster/config"
 )
 
-// TestHang gives up a machine whose storage hangs only where that helps and harms nothing else, and
-// gives its group on no sooner than that of a machine that is lost.
+// TestHang checks that a machine with hung storage is reset only if that helps and harms nothing
+// else, and that its group is reassigned no sooner than that of a lost machine.
 func TestHang(t *testing.T) {
 	for _, tt := range []struct {
 		name, stays string
@@ -46,8 +46,8 @@ func TestHang(t *testing.T) {
 					}
 				}
 				a.Ask(s, 2, now, other)
-				a.Needed(1, tt.needed)
-				a.Needed(2, nil)
+				a.SetDependents(1, tt.needed)
+				a.SetDependents(2, nil)
 				for _, c := range a.Plan(s, now, time.Time{}) {
 					if g.Ending = true; c.GroupEnded == nil {
 						continue
@@ -58,7 +58,7 @@ func TestHang(t *testing.T) {
 					return
 				}
 			}
-			if why := s.PlanGroups(a.Seen(s, now, time.Time{}))[0].Why; tt.stays == "" || g.Ending || permitted < now || !strings.Contains(why, tt.stays) {
+			if why := s.PlanGroups(a.Observe(s, now, time.Time{}))[0].Why; tt.stays == "" || g.Ending || permitted < now || !strings.Contains(why, tt.stays) {
 				t.Errorf("with a permission until %v: %s", permitted, why)
 			}
 		})

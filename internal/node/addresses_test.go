@@ -14,8 +14,8 @@ import (
 	"holdfast/internal/wire/nfsclient"
 )
 
-// TestAddresses mounts a volume at two addresses of IPv4 and one of IPv6, kills its leader, and
-// adds and takes away addresses: clients at the others do not notice.
+// TestAddresses mounts a volume at two IPv4 addresses and one IPv6 address, kills its leader, and
+// adds and removes addresses. Clients at the other addresses must not notice.
 func TestAddresses(t *testing.T) {
 	c := newCluster(t, clusterOptions{processes: true, exports: defaultExports + "\n          - {match: \"::1\", options: [rw, no_root_squash, insecure]}"})
 	free, err := net.Listen("tcp", "[::1]:0")
@@ -33,7 +33,7 @@ func TestAddresses(t *testing.T) {
 		spec.Address.Also = nil
 		for _, a := range also {
 			ip := netip.MustParseAddrPort(a).Addr()
-			spec.Address.Also = append(spec.Address.Also, config.MoreAddress{IP: config.Prefix(netip.PrefixFrom(ip, ip.BitLen()))})
+			spec.Address.Also = append(spec.Address.Also, config.ExtraAddress{IP: config.Prefix(netip.PrefixFrom(ip, ip.BitLen()))})
 		}
 		c.mustDo(cluster.Command{SetVolume: &cluster.SetVolume{Spec: spec}})
 	}
@@ -70,10 +70,10 @@ func TestAddresses(t *testing.T) {
 	}
 }
 
-// held is a connection on which nothing is said.
+// held is an idle connection.
 type held struct{ net.Conn }
 
-// dial connects as soon as somebody listens.
+// dial connects as soon as the address has a listener.
 func dial(t *testing.T, addr string) held {
 	t.Helper()
 	var conn net.Conn

@@ -10,35 +10,34 @@ import (
 )
 
 const (
-	// alertsEvery is how often the cluster's leader looks for alerts that begin or are over.
-	alertsEvery = 5 * time.Second
-	// alertsPatience bounds one look.
-	alertsPatience = 5 * time.Second
+	// alertsInterval is how often the cluster leader checks for raised and cleared alerts.
+	alertsInterval = 5 * time.Second
+	// alertsTimeout limits the duration of one check.
+	alertsTimeout = 5 * time.Second
 )
 
-// watchAlerts writes an event when an alert begins and when it is over, until the node stops. It
-// runs on every node, and does nothing where the cluster's leader is elsewhere, so that each is
-// written once.
+// watchAlerts records an event whenever an alert is raised or cleared, until the node stops. It
+// runs on every node but acts only on the cluster leader, so that each event is recorded once.
 func (n *Node) watchAlerts() {
-	var last []cluster.OpenAlert // what there was at the last look
+	var last []cluster.OpenAlert // alerts at the previous check
 	for n.ctx.Err() == nil {
-		wait.Pause(n.ctx, alertsEvery)
+		wait.Pause(n.ctx, alertsInterval)
 		if !n.cluster.Leads() {
 			last = nil
 			continue
 		}
-		ctx, cancel := context.WithTimeout(n.ctx, alertsPatience)
+		ctx, cancel := context.WithTimeout(n.ctx, alertsTimeout)
 		s := n.Status(ctx, false)
 		now := report.Eventful(&s)
-		if err := n.noteAlerts(ctx, report.Events(n.state(), last, now, s.Alerts)); err != nil && n.ctx.Err() == nil {
-			n.log.Info("an alert could not be written down; trying on", "err", err)
+		if err := n.recordAlerts(ctx, report.Events(n.state(), last, now, s.Alerts)); err != nil && n.ctx.Err() == nil {
+			n.log.Info("failed to record an alert; retrying", "err", err)
 		}
 		cancel()
 		last = now
 	}
 }
 
-func (n *Node) noteAlerts(ctx context.Context, events []cluster.Event) error {
+func (n *Node) recordAlerts(ctx context.Context, events []cluster.Event) error {
 	for i := range events {
 		if _, err := n.cluster.Do(ctx, n.id.Name, cluster.Command{Note: &events[i]}); err != nil {
 			return err

@@ -28,7 +28,7 @@ func (n *Node) Events(ctx context.Context, after uint64, wait bool) ([]cluster.E
 		case <-ctx.Done():
 			return nil, nil
 		case <-n.ctx.Done():
-			return nil, api.Errorf(http.StatusServiceUnavailable, "the node stops")
+			return nil, api.Errorf(http.StatusServiceUnavailable, "the node is stopping")
 		}
 	}
 }
@@ -42,15 +42,15 @@ func (n *Node) Do(ctx context.Context, by string, cmd cluster.Command) (cluster.
 		return cluster.Result{}, api.Errorf(http.StatusConflict, "%v", err)
 	}
 	if cmd.RebuildCopy != nil {
-		if err := n.spaceToKeep(ctx, cmd.RebuildCopy); err != nil {
+		if err := n.checkSpaceToKeep(ctx, cmd.RebuildCopy); err != nil {
 			return cluster.Result{}, err
 		}
 	}
-	cmd.What = n.state().Changes(&cmd)
+	cmd.Description = n.state().Changes(&cmd)
 	return n.cluster.Do(ctx, by, cmd)
 }
 
-// state is the cluster's, as far as this node knows it.
+// state returns this node's view of the cluster state.
 func (n *Node) state() *cluster.State { return n.cluster.State() }
 
 // State implements api.Backend.
@@ -68,17 +68,17 @@ func (n *Node) FileSums(name string, index uint64) map[uint64]uint32 {
 
 // Token implements api.Backend.
 func (n *Node) Token(ctx context.Context, by string, r api.TokenRequest) (api.TokenResult, error) {
-	return n.office.Token(ctx, by, r)
+	return n.joinService.Token(ctx, by, r)
 }
 
 // NodeCertificate implements api.Backend.
 func (n *Node) NodeCertificate(ctx context.Context, number uint64, request string) (api.CertificateResult, error) {
-	return n.office.NodeCertificate(ctx, number, request)
+	return n.joinService.NodeCertificate(ctx, number, request)
 }
 
 // AdminCertificate implements api.Backend.
 func (n *Node) AdminCertificate(ctx context.Context, by string, r api.CertificateRequest) (api.CertificateResult, error) {
-	return n.office.AdminCertificate(ctx, by, r)
+	return n.joinService.AdminCertificate(ctx, by, r)
 }
 
 // RunGroups implements api.Backend.
@@ -120,9 +120,11 @@ func (n *Node) Recover(ctx context.Context, by string, r api.RecoverRequest) (ap
 	return n.recoverer.Recover(ctx, by, r)
 }
 
-// clusterView is the cluster as the office sees it.
+// clusterView is the join service's view of the cluster.
 type clusterView struct{ volumeHost }
 
-func (v clusterView) Made(ctx context.Context) (*cluster.State, error) { return v.n.cluster.Made(ctx) }
+func (v clusterView) AwaitState(ctx context.Context) (*cluster.State, error) {
+	return v.n.cluster.AwaitState(ctx)
+}
 
 func (v clusterView) Next() <-chan struct{} { return v.n.cluster.Changes.Next() }

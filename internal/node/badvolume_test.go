@@ -12,13 +12,13 @@ import (
 	"holdfast/internal/wire/nfsclient"
 )
 
-// sickStore calls fault before some of its operations.
-type sickStore struct {
+// faultyStore calls fault before some of its operations.
+type faultyStore struct {
 	store.Store
 	fault func(op string) error
 }
 
-func (s sickStore) Get(key []byte) ([]byte, error) {
+func (s faultyStore) Get(key []byte) ([]byte, error) {
 	if string(key) == "mstate" {
 		if err := s.fault("open"); err != nil {
 			return nil, err
@@ -27,14 +27,14 @@ func (s sickStore) Get(key []byte) ([]byte, error) {
 	return s.Store.Get(key)
 }
 
-func (s sickStore) WriteObject(id uint64, off int64, data []byte) error {
+func (s faultyStore) WriteObject(id uint64, off int64, data []byte) error {
 	if err := s.fault("apply"); err != nil {
 		return err
 	}
 	return s.Store.WriteObject(id, off, data)
 }
 
-func (s sickStore) ReadObject(id uint64, off int64, buf []byte) error {
+func (s faultyStore) ReadObject(id uint64, off int64, buf []byte) error {
 	if err := s.fault("read"); err != nil {
 		return err
 	}
@@ -62,7 +62,7 @@ func TestBadVolumeStopsAlone(t *testing.T) {
 				if opened.Add(1)%2 == 0 { // each start opens the volumes in order
 					return st
 				}
-				return sickStore{st, func(op string) error {
+				return faultyStore{st, func(op string) error {
 					switch {
 					case op != tt.op || !sick.Load():
 						return nil
@@ -111,7 +111,7 @@ func TestBadVolumeStopsAlone(t *testing.T) {
 				cancel()
 				<-unanswered
 			}
-			if tt.op != "read" { // the fault comes back by itself
+			if tt.op != "read" { // the fault recurs without a client request
 				c.mustStop(n)
 				c.start(n)
 				stopped()

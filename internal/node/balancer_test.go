@@ -15,8 +15,8 @@ import (
 	"holdfast/internal/wire/rpc"
 )
 
-// testBalancer is a TCP balancer in front of one address. It begins each connection with a header,
-// as haproxy's send-proxy-v2 does.
+// testBalancer is a TCP load balancer in front of one address. It starts each connection with a
+// header, like HAProxy's send-proxy-v2.
 type testBalancer struct {
 	t      *testing.T
 	target string
@@ -25,8 +25,8 @@ type testBalancer struct {
 	work   sync.WaitGroup
 }
 
-// balance runs a balancer at an address of its own until the test ends, which says that all of its
-// clients are client; without one it says nothing.
+// balance runs a load balancer at its own address until the test ends. The balancer reports client
+// as the source of every connection. If client is unset, it sends no header.
 func balance(t *testing.T, own, target string, client netip.AddrPort) (addr string) {
 	t.Helper()
 	ln, err := net.Listen("tcp", net.JoinHostPort(own, "2049"))
@@ -47,7 +47,7 @@ func balance(t *testing.T, own, target string, client netip.AddrPort) (addr stri
 	return ln.Addr().String()
 }
 
-// proxyHeader is a header of version 2 of haproxy's protocol, for TCP over IPv4.
+// proxyHeader returns a PROXY protocol version 2 header for TCP over IPv4.
 func proxyHeader(client, local netip.AddrPort) []byte {
 	b := append([]byte("\r\n\r\n\x00\r\nQUIT\n"), 0x21, 0x11, 0, 12)
 	b = append(b, client.Addr().AsSlice()...)
@@ -75,17 +75,16 @@ func (b *testBalancer) serve(ctx context.Context, ln net.Listener) {
 			}
 			b.work.Go(func() {
 				defer client.Close()
-				_, _ = io.Copy(client, server) // until one of them ends
+				_, _ = io.Copy(client, server) // until either side closes
 			})
 			_, _ = io.Copy(server, client)
 		})
 	}
 }
 
-// TestBalancer has clients mount through balancers at the node ports of the leader and of another
-// node: where the nodes' files list the balancer, a client is judged by the address that the
-// balancer's header has; who is not listed and sends a header, and who is listed and sends none, is
-// refused.
+// TestBalancer mounts through load balancers at the node ports of the leader and of another node.
+// If the nodes' configuration lists the balancer, access is decided by the client address in the
+// header. An unlisted peer that sends a header is refused, and so is a listed peer that sends none.
 func TestBalancer(t *testing.T) {
 	checkGoroutines(t)
 	c := newCluster(t, clusterOptions{
@@ -102,10 +101,10 @@ func TestBalancer(t *testing.T) {
           - {match: 192.0.2.0/24, options: [rw, no_root_squash, insecure]}`,
 	}).startAll()
 	client := netip.MustParseAddrPort("192.0.2.7:812")
-	mount := func(t *testing.T, own, export string, via *testNode, says netip.AddrPort, patience time.Duration) error {
+	mount := func(t *testing.T, own, export string, via *testNode, says netip.AddrPort, timeout time.Duration) error {
 		t.Helper()
 		addr := balance(t, c.network+own, strings.Replace(via.peer, ":7420", ":2050", 1), says)
-		ctx, cancel := context.WithTimeout(context.Background(), patience)
+		ctx, cancel := context.WithTimeout(context.Background(), timeout)
 		defer cancel()
 		cl, err := nfsclient.Mount(ctx, nfsclient.Config{Address: addr, Export: export})
 		if err != nil {
@@ -131,11 +130,11 @@ func TestBalancer(t *testing.T) {
 			{"not listed, without a header", ".91", "/data", netip.AddrPort{}, nil},
 		} {
 			t.Run(name+"/"+tt.name, func(t *testing.T) {
-				patience := testTimeout
+				timeout := testTimeout
 				if errors.Is(tt.refused, context.DeadlineExceeded) {
-					patience = 300 * time.Millisecond // the client tries on: its connection is reset each time
+					timeout = 300 * time.Millisecond // the client keeps retrying because its connection is reset each time
 				}
-				if err := mount(t, tt.own, tt.export, via, tt.says, patience); !errors.Is(err, tt.refused) {
+				if err := mount(t, tt.own, tt.export, via, tt.says, timeout); !errors.Is(err, tt.refused) {
 					t.Errorf("error %v, want %v", err, tt.refused)
 				}
 			})

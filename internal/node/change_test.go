@@ -31,8 +31,8 @@ import (
 
 var twoAndWitness = []cluster.Role{cluster.RoleData, cluster.RoleData, cluster.RoleWitness}
 
-// TestTwoAndWitness kills each node of two data nodes and a witness in turn, with catch-up in
-// between: the others continue.
+// TestTwoAndWitness kills each of two data nodes and a witness in turn, with catch-up in between.
+// The other nodes must continue.
 func TestTwoAndWitness(t *testing.T) {
 	long(t)
 	c := newCluster(t, clusterOptions{processes: true, roles: twoAndWitness}).startAll()
@@ -48,13 +48,13 @@ func TestTwoAndWitness(t *testing.T) {
 		if lost.name != "c" {
 			await(t, testTimeout, func() bool {
 				leader := c.leader()
-				_, v, err := c.look(leader)
+				_, v, err := c.view(leader)
 				return err == nil && v.OneCopy && v.Safety == api.SafetyNone && len(c.alerts(leader, "one-copy")) == 1
 			}, func() string { return "status does not say that the newest data has one copy" })
 		}
 		c.start(lost)
 		await(t, testTimeout, func() bool {
-			_, v, err := c.look(c.leader())
+			_, v, err := c.view(c.leader())
 			return err == nil && !v.OneCopy && v.Safety == api.SafetyFull
 		}, func() string { return "status does not say that all is well again" })
 	}
@@ -62,7 +62,7 @@ func TestTwoAndWitness(t *testing.T) {
 	c.equal()
 }
 
-// TestGrow brings a volume from one node to two with a witness, to three, and back to two, while a
+// TestGrow takes a volume from one node to two with a witness, to three, and back to two, while a
 // client writes.
 func TestGrow(t *testing.T) {
 	long(t)
@@ -72,7 +72,7 @@ func TestGrow(t *testing.T) {
 	members := func(want ...string) {
 		t.Helper()
 		await(t, testTimeout, func() bool {
-			_, v, err := c.look(c.leader())
+			_, v, err := c.view(c.leader())
 			if err != nil || len(v.Replicas) != len(want) {
 				return false
 			}
@@ -82,7 +82,7 @@ func TestGrow(t *testing.T) {
 				}
 			}
 			return true
-		}, func() string { _, v, err := c.look(c.leader()); return fmt.Sprintf("%v: %+v", err, v.Replicas) })
+		}, func() string { _, v, err := c.view(c.leader()); return fmt.Sprintf("%v: %+v", err, v.Replicas) })
 		c.busy(w, 100)
 	}
 	members("a")
@@ -92,12 +92,12 @@ func TestGrow(t *testing.T) {
 	members("a", "b", "c")
 	c.join(c.newNode("d"), cluster.RoleData, "")
 	members("a", "b", "d")
-	// The leader's node is removed: it hands over first.
+	// Remove the leader's node. It transfers leadership first.
 	leader := c.leader()
 	c.mustDo(cluster.Command{RemoveNode: &cluster.RemoveNode{Name: leader.name}})
 	rest := slices.DeleteFunc([]string{"a", "b", "c", "d"}, func(n string) bool { return n == leader.name })
 	await(t, testTimeout, func() bool {
-		_, _, err := c.look(leader) // it has no volume any more
+		_, _, err := c.view(leader) // the node no longer has the volume
 		return err != nil || c.leader() != leader
 	}, func() string { return "the removed node leads on" })
 	c.mustStop(leader)
@@ -110,8 +110,8 @@ func TestGrow(t *testing.T) {
 	}
 }
 
-// TestRebuildCopy has copies rebuilt: one in which a disk has changed a byte of a file, and the
-// leader's.
+// TestRebuildCopy rebuilds a replica in which one byte of a file is corrupted, and the leader's
+// replica.
 func TestRebuildCopy(t *testing.T) {
 	long(t)
 	checkGoroutines(t)
@@ -119,12 +119,12 @@ func TestRebuildCopy(t *testing.T) {
 	cl := c.mount("4.1", "/data")
 	content := bytes.Repeat([]byte("a string that a client wrote. "), 8<<10)
 	c.mustWrite(cl, "f", content)
-	rotten := c.other(c.leader())
-	c.mustStop(rotten)
-	if n := rot(t, filepath.Join(rotten.dir, datadir.Volumes), content[:64]); n != 1 {
+	damagedCluster := c.other(c.leader())
+	c.mustStop(damagedCluster)
+	if n := corruptFiles(t, filepath.Join(damagedCluster.dir, datadir.Volumes), content[:64]); n != 1 {
 		t.Fatalf("%d files hold the client's data", n)
 	}
-	c.start(rotten)
+	c.start(damagedCluster)
 	c.inSync(3)
 	check := func() api.CheckResult {
 		t.Helper()
@@ -139,7 +139,7 @@ func TestRebuildCopy(t *testing.T) {
 	}
 	w := c.workload()
 	c.busy(w, 100)
-	for _, n := range []*testNode{rotten, c.leader()} {
+	for _, n := range []*testNode{damagedCluster, c.leader()} {
 		c.mustDo(cluster.Command{RebuildCopy: &cluster.RebuildCopy{Volume: "v", Node: n.name}})
 		c.logged(n, "this node keeps the volume no longer")
 		c.inSync(3)
@@ -150,9 +150,9 @@ func TestRebuildCopy(t *testing.T) {
 	c.mustRead(cl, "f", content)
 }
 
-// TestRebuildEach has the copy of each node rebuilt, again and again, so that nobody is left of
-// those that the volume began with: a node that comes again has forgotten what it promised, and
-// reads in the log of times in which it was a member.
+// TestRebuildEach rebuilds each node's replica repeatedly, so that none of the volume's original
+// members remains. A node that rejoins has forgotten its promises and reads log entries from its
+// earlier membership.
 func TestRebuildEach(t *testing.T) {
 	long(t)
 	for _, roles := range [][]cluster.Role{{cluster.RoleData, cluster.RoleData}, twoAndWitness} {
@@ -186,9 +186,9 @@ func rebuildEach(t *testing.T, roles []cluster.Role) {
 	}
 }
 
-// rot changes a byte in each file below a folder that begins with some content, and returns how
-// many there are.
-func rot(t *testing.T, dir string, begins []byte) (changed int) {
+// corruptFiles changes one byte in each file under dir that starts with the given content, and
+// returns the number of files changed.
+func corruptFiles(t *testing.T, dir string, begins []byte) (changed int) {
 	t.Helper()
 	err := filepath.WalkDir(dir, func(path string, d fs.DirEntry, err error) error {
 		if err != nil || d.IsDir() {
@@ -213,9 +213,9 @@ func rot(t *testing.T, dir string, begins []byte) (changed int) {
 	return changed
 }
 
-// TestMoveTakenBack lets a volume move to a node that is lost, which can never end, and then stay
-// where it is, while a client works. Without anybody to ask, the lost node can be removed as well.
-func TestMoveTakenBack(t *testing.T) {
+// TestMoveReverted starts moving a volume to a lost node, which can never finish, and then reverts
+// the move while a client works. The lost node can then be removed without being contacted.
+func TestMoveReverted(t *testing.T) {
 	checkGoroutines(t)
 	c := newCluster(t, clusterOptions{}).startAll()
 	w := c.workload()
@@ -261,8 +261,8 @@ func TestMoveTakenBack(t *testing.T) {
 	c.equal()
 }
 
-// TestStandby puts the leader's node into standby: it hands over, does not take the lead again, and
-// a preferred node gets it back only if failback is automatic.
+// TestStandby puts the leader's node into standby. The node transfers leadership and does not
+// regain it. A preferred node regains it only if failback is automatic.
 func TestStandby(t *testing.T) {
 	long(t)
 	checkGoroutines(t)
@@ -271,7 +271,7 @@ func TestStandby(t *testing.T) {
 		t.Helper()
 		await(t, testTimeout, func() bool { return c.leader().name == name }, func() string { return "node " + c.leader().name + " leads" })
 	}
-	led("b") // it is preferred
+	led("b") // b is preferred
 	w := c.workload()
 	c.busy(w, 100)
 	on, off := true, false
@@ -299,7 +299,7 @@ func TestStandby(t *testing.T) {
 	c.verify(w)
 }
 
-// TestSpread makes volumes, each of which begins at another node.
+// TestSpread creates volumes, each of which starts on a different node.
 func TestSpread(t *testing.T) {
 	long(t)
 	checkGoroutines(t)
@@ -324,12 +324,12 @@ func TestSpread(t *testing.T) {
 		return led["a"]+led["b"]+led["c"] == 6
 	}, func() string { return fmt.Sprintf("not all volumes are served: %v", led) })
 	if len(led) < 2 || led["a"] > 3 || led["b"] > 3 || led["c"] > 3 {
-		t.Errorf("six volumes are led by %v", led) // by two each, unless the machine is very busy
+		t.Errorf("six volumes are led by %v", led) // two per node, unless the machine is very busy
 	}
 }
 
-// TestRenewal starts a node whose certificate has reached its last third: it gets another by
-// itself.
+// TestRenewal starts a node whose certificate is in the last third of its lifetime. The node must
+// renew it automatically.
 func TestRenewal(t *testing.T) {
 	checkGoroutines(t)
 	c := newCluster(t, clusterOptions{roles: []cluster.Role{cluster.RoleData}})
@@ -369,7 +369,7 @@ func TestConfigure(t *testing.T) {
 	spec.Size = 0
 	c.mustDo(cluster.Command{SetVolume: &cluster.SetVolume{Spec: spec}})
 	await(t, testTimeout, func() bool { return c.write(cl, "big", make([]byte, 2<<20)) == nil }, func() string { return "there is a limit still" })
-	// Another address.
+	// Change the address.
 	old := c.addr
 	c.addr = c.network + ".101:2049"
 	c.mustDo(cluster.Command{SetVolume: &cluster.SetVolume{Spec: c.spec()}})
@@ -378,7 +378,7 @@ func TestConfigure(t *testing.T) {
 		conn.Close()
 		t.Error("somebody listens at the old address")
 	}
-	// And none at all.
+	// Remove the volume.
 	c.mustDo(cluster.Command{RemoveVolume: &cluster.RemoveVolume{Name: "v"}})
 	for _, n := range c.nodes {
 		await(t, testTimeout, func() bool {
@@ -386,13 +386,13 @@ func TestConfigure(t *testing.T) {
 			return err == nil && len(s.Volumes) == 0
 		}, func() string { return "the volume is still there" })
 	}
-	if msg := wrong(c, cluster.Command{AddVolume: &cluster.AddVolume{Spec: config.VolumeSpec{Name: "x y"}}}); !strings.Contains(msg, "name") {
+	if msg := mustRefuse(c, cluster.Command{AddVolume: &cluster.AddVolume{Spec: config.VolumeSpec{Name: "x y"}}}); !strings.Contains(msg, "name") {
 		t.Errorf("a wrong volume: %s", msg)
 	}
 }
 
-// TestWrongAddress gives a volume an address that no machine can have, and then the right one: of
-// the first nothing may be left.
+// TestWrongAddress gives a volume an address that no machine can have, and then the right address.
+// No trace of the first address may remain.
 func TestWrongAddress(t *testing.T) {
 	checkGoroutines(t)
 	c := newCluster(t, clusterOptions{roles: []cluster.Role{cluster.RoleData}}).startAll()
@@ -410,7 +410,7 @@ func TestWrongAddress(t *testing.T) {
 	await(t, testTimeout, func() bool { return strings.Contains(problem(), "198.51.100.7") }, func() string { return "nobody says that the address is wrong" })
 	c.mustDo(cluster.Command{SetVolume: &cluster.SetVolume{Spec: right}})
 	c.mustWrite(c.mount("4.1", "/data"), "f", []byte("x"))
-	// It must not be tried on.
+	// The wrong address must not be retried.
 	for end := time.Now().Add(time.Second * 5 / 4); time.Now().Before(end); time.Sleep(10 * time.Millisecond) {
 		if p := problem(); p != "" {
 			t.Fatalf("the former address is a problem still: %s", p)
@@ -418,8 +418,8 @@ func TestWrongAddress(t *testing.T) {
 	}
 }
 
-// wrong executes a command that must be refused and returns why it was.
-func wrong(c *testCluster, cmd cluster.Command) string {
+// mustRefuse executes a command that must be refused and returns the reason.
+func mustRefuse(c *testCluster, cmd cluster.Command) string {
 	c.t.Helper()
 	_, err := c.nodes[0].api().Do(c.context(), cmd)
 	if err == nil {
@@ -429,7 +429,7 @@ func wrong(c *testCluster, cmd cluster.Command) string {
 	return err.Error()
 }
 
-// TestNodePort mounts at the nodes' own addresses: each forwards to the leader.
+// TestNodePort mounts at the nodes' own addresses. Each node forwards to the leader.
 func TestNodePort(t *testing.T) {
 	checkGoroutines(t)
 	c := newCluster(t, clusterOptions{extra: "    node_port: 2050\n"}).startAll()
@@ -453,12 +453,12 @@ func TestNodePort(t *testing.T) {
 	}
 }
 
-// TestBackup restores what was backed up under load, as a volume beside the first.
+// TestBackup takes a backup under load and restores it as a second volume.
 func TestBackup(t *testing.T) {
 	long(t)
 	checkGoroutines(t)
 	c := newCluster(t, clusterOptions{}).startAll()
-	// Clients that hold no state, or the restored volume would wait for them to reclaim it.
+	// Use stateless clients, or the restored volume would wait for them to reclaim their state.
 	cl := c.mount("3", "/data")
 	content := bytes.Repeat([]byte("0123456789abcdef"), 32<<10)
 	c.mustWrite(cl, "f", content)
@@ -497,7 +497,7 @@ func TestBackup(t *testing.T) {
 	}
 	spec := c.spec()
 	spec.Name, spec.Listen = "w", c.network+".102:2049"
-	// Not at the node that leads everything.
+	// Use a node other than the leader.
 	other := c.other(c.leader())
 	if err := other.api().Restore(c.context(), spec, api.RestoreOptions{}, bytes.NewReader(full)); err != nil {
 		t.Fatal(err)
@@ -536,8 +536,8 @@ func TestBackup(t *testing.T) {
 	}
 }
 
-// TestCertificates uses the API from elsewhere, with an administrator's certificate, until that is
-// revoked.
+// TestCertificates uses the API remotely with an administrator's certificate until the certificate
+// is revoked.
 func TestCertificates(t *testing.T) {
 	checkGoroutines(t)
 	c := newCluster(t, clusterOptions{roles: twoAndWitness})
@@ -570,7 +570,7 @@ func TestCertificates(t *testing.T) {
 	if err != nil || !slices.ContainsFunc(events, func(e cluster.Event) bool { return strings.Contains(e.By, "me") }) {
 		t.Errorf("events %+v, %v", events, err)
 	}
-	// He makes another one, which goes with his.
+	// The administrator issues another certificate, which is revoked along with the first.
 	issued, err := remote.AdminCertificate(c.context(), api.CertificateRequest{Name: "you", Lifetime: time.Hour, Request: string(request)})
 	if err != nil {
 		t.Fatal(err)
@@ -578,7 +578,7 @@ func TestCertificates(t *testing.T) {
 	if s, err := remote.State(c.context()); err != nil || len(s.Certificates) != 2 || s.Certificates[1].Issuer != r.Serial {
 		t.Errorf("certificates %+v, %v", s.Certificates, err)
 	}
-	// The connection that says it is ended by it, perhaps before the answer.
+	// The revocation closes the connection that requested it, possibly before the response arrives.
 	if _, err := remote.Do(c.context(), cluster.Command{Revoke: &cluster.Revocation{Serial: r.Serial, Why: "test"}}); err != nil && !errors.Is(err, io.EOF) && !errors.Is(err, syscall.ECONNRESET) {
 		t.Fatal(err)
 	}
@@ -589,7 +589,7 @@ func TestCertificates(t *testing.T) {
 	if s, err := c.nodes[0].api().State(c.context()); err != nil || !s.IsRevoked(0, issued.Serial) {
 		t.Errorf("what was issued with it is accepted still: %v", err)
 	}
-	// A node's certificate is renewed with the same key, by a data node.
+	// A data node renews a node's certificate with the same key.
 	n, err := identity.Load(identity.Dir(c.nodes[2].dir))
 	if err != nil {
 		t.Fatal(err)

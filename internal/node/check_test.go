@@ -10,8 +10,8 @@ import (
 	"holdfast/internal/wire/nfsclient"
 )
 
-// TestCheckDuringRebuild compares while a node is being given a snapshot: check must come to an end
-// and never call copies equal that it did not see.
+// TestCheckDuringRebuild runs a check while a node is receiving a snapshot. The check must finish
+// and must never report replicas as equal without having read them.
 func TestCheckDuringRebuild(t *testing.T) {
 	long(t)
 	checkGoroutines(t)
@@ -19,7 +19,7 @@ func TestCheckDuringRebuild(t *testing.T) {
 	cl := c.mount("4.1", "/data")
 	away := c.other(c.leader())
 	c.inSync(3)
-	_, before, err := c.look(c.leader())
+	_, before, err := c.view(c.leader())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -29,7 +29,7 @@ func TestCheckDuringRebuild(t *testing.T) {
 		c.mustWrite(cl, fmt.Sprintf("f%d", i), content)
 	}
 	await(t, testTimeout, func() bool {
-		_, v, err := c.look(c.leader())
+		_, v, err := c.view(c.leader())
 		return err == nil && v.First > before.Last+1
 	}, func() string { return "the log does not go" })
 	c.start(away)
@@ -46,13 +46,13 @@ func TestCheckDuringRebuild(t *testing.T) {
 	c.equal()
 }
 
-// TestCheckGoesOn takes the leader away from checks that have begun, by a transfer and by its
-// death: whoever was asked has the next leader start again.
-func TestCheckGoesOn(t *testing.T) {
+// TestCheckContinues removes the leader during running checks, once by a transfer and once by
+// killing it. The node that received the request restarts the check on the next leader.
+func TestCheckContinues(t *testing.T) {
 	long(t)
 	c := newCluster(t, clusterOptions{processes: true}).startAll()
 	cl := c.mount("4.1", "/data")
-	// Reading it takes longer than it takes to see that it is read.
+	// The file is large enough for the test to observe the check reading it.
 	large, err := cl.Open(c.context(), cl.Root(), "large", nfsclient.OpenOptions{Create: nfsclient.Unchecked})
 	if err != nil {
 		t.Fatal(err)
@@ -81,7 +81,7 @@ func TestCheckGoesOn(t *testing.T) {
 			}
 			var done chan outcome
 			await(t, testTimeout, func() bool {
-				if done == nil || len(done) > 0 { // or it was over before it was seen
+				if done == nil || len(done) > 0 { // or the check finished before it was observed
 					asked := make(chan outcome, 1)
 					done = asked
 					go func() {
@@ -89,7 +89,7 @@ func TestCheckGoesOn(t *testing.T) {
 						asked <- outcome{res, err}
 					}()
 				}
-				_, v, err := c.look(leader)
+				_, v, err := c.view(leader)
 				return err == nil && v.Check != ""
 			}, func() string { return "the check does not begin" })
 			tt.take(leader)
@@ -104,12 +104,12 @@ func TestCheckGoesOn(t *testing.T) {
 	}
 }
 
-// TestCheckUnderLoad compares the copies while clients overwrite files without a pause.
+// TestCheckUnderLoad compares the replicas while clients continuously overwrite files.
 func TestCheckUnderLoad(t *testing.T) {
 	long(t)
 	checkGoroutines(t)
 	c := newCluster(t, clusterOptions{}).startAll()
-	// What nobody changes makes sure that reading takes longer than there is between two writes.
+	// Static data ensures that reading takes longer than the interval between two writes.
 	cl := c.mount("4.1", "/data")
 	large, err := cl.Open(c.context(), cl.Root(), "large", nfsclient.OpenOptions{Create: nfsclient.Unchecked})
 	if err != nil {

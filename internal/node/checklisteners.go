@@ -11,8 +11,8 @@ import (
 	"holdfast/internal/cluster/config"
 )
 
-// checkListeners checks where volumes would listen against where the nodes and the other volumes
-// do.
+// checkListeners checks the addresses that volumes would listen on for conflicts with the nodes and
+// the other volumes.
 func (n *Node) checkListeners(cmd *cluster.Command) error {
 	s := n.state()
 	switch {
@@ -30,8 +30,8 @@ func (n *Node) checkListeners(cmd *cluster.Command) error {
 	return nil
 }
 
-// checkHealthPort refuses a node port at which this node answers health checks. It knows its own
-// file only, but those of a cluster's nodes are mostly alike.
+// checkHealthPort rejects a node port on which this node serves health checks. It can check only
+// the local configuration file, but the nodes of a cluster are usually configured alike.
 func (n *Node) checkHealthPort(v *config.VolumeSpec) error {
 	host, port, err := net.SplitHostPort(n.local.Health)
 	if err != nil || v.NodePort == 0 || port != strconv.Itoa(int(v.NodePort)) {
@@ -40,5 +40,5 @@ func (n *Node) checkHealthPort(v *config.VolumeSpec) error {
 	if addr, err := netip.ParseAddr(host); err == nil && addr.IsLoopback() {
 		return nil
 	}
-	return fmt.Errorf("volume %s: node_port: at port %d node %s answers health checks (health in its file); use another port", v.Name, v.NodePort, n.id.Name)
+	return fmt.Errorf("volume %s: node_port: port %d is used for health checks on node %s (health in its configuration file); use another port", v.Name, v.NodePort, n.id.Name)
 }

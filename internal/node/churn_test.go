@@ -10,13 +10,12 @@ import (
 	"holdfast/internal/cluster"
 )
 
-// churnTime is how long TestChurn continues.
+// churnTime is how long TestChurn runs.
 const churnTime = 10 * time.Second
 
-// TestChurn changes who keeps a volume in every way that there is, while nodes are killed and
-// stopped and a client works: copies are rebuilt, nodes are replaced by new ones, put into
-// standby, and the lead is moved. No node may give up by itself, and nothing acknowledged may be
-// lost.
+// TestChurn changes a volume's membership in every possible way while nodes are killed and stopped
+// and a client works. It rebuilds replicas, replaces nodes, puts nodes into standby, and moves
+// leadership. No node may exit on its own, and no acknowledged write may be lost.
 func TestChurn(t *testing.T) {
 	limit := churnTime
 	if testing.Short() {
@@ -57,7 +56,8 @@ func churn(t *testing.T, rng *rand.Rand, roles []cluster.Role, limit time.Durati
 			role[fresh] = role[n]
 			c.join(fresh, role[n], n.name)
 			c.forget(n)
-			// Until the old node is out, the loss of another one is the second at a time.
+			// Until the old node is removed, losing another node would be a second concurrent
+			// failure.
 			c.gone(n.name)
 		case "kill":
 			c.kill(n)
@@ -68,7 +68,7 @@ func churn(t *testing.T, rng *rand.Rand, roles []cluster.Role, limit time.Durati
 			time.Sleep(time.Duration(rng.IntN(500)) * time.Millisecond)
 			c.signal(n, syscall.SIGCONT)
 		case "move":
-			// Whether it can be done is not the point: the leader may just be changing.
+			// The result does not matter, because the leader may be changing.
 			_, _ = c.leader().api().Transfer(c.context(), "v", "")
 		case "standby":
 			for _, on := range []bool{true, false} {
@@ -83,7 +83,7 @@ func churn(t *testing.T, rng *rand.Rand, roles []cluster.Role, limit time.Durati
 	c.equal()
 }
 
-// rebuild has a copy rebuilt, and may kill a node on the way.
+// rebuild rebuilds a replica, and may kill a node in the process.
 func (c *testCluster) rebuild(rng *rand.Rand, n *testNode) {
 	c.t.Helper()
 	c.mustDo(cluster.Command{RebuildCopy: &cluster.RebuildCopy{Volume: "v", Node: n.name}})
@@ -96,7 +96,7 @@ func (c *testCluster) rebuild(rng *rand.Rand, n *testNode) {
 	c.rebuilt(3)
 }
 
-// gone waits until a node is no member any more.
+// gone waits until a node is no longer a member.
 func (c *testCluster) gone(name string) {
 	c.t.Helper()
 	await(c.t, testTimeout, func() bool {
@@ -105,7 +105,7 @@ func (c *testCluster) gone(name string) {
 	}, func() string { return "node " + name + " is still a member" })
 }
 
-// rebuilt waits until the volume has its members and no copies are moving.
+// rebuilt waits until the volume has all its members and no replicas are moving.
 func (c *testCluster) rebuilt(members int) {
 	c.t.Helper()
 	await(c.t, testTimeout, func() bool {

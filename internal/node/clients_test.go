@@ -8,7 +8,7 @@ import (
 	"holdfast/internal/wire/nfsclient"
 )
 
-// TestRelease asks who holds a lock, from a node that does not lead, and takes it away from him.
+// TestRelease asks a follower which client holds a lock, and then releases that client's lock.
 func TestRelease(t *testing.T) {
 	checkGoroutines(t)
 	c := newCluster(t, clusterOptions{}).startAll()

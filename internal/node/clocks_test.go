@@ -12,8 +12,8 @@ import (
 	"holdfast/internal/admin/doctor"
 )
 
-// skewed is a cluster of three nodes, and a function that sets the clock of one of them ahead of
-// the others'.
+// skewed returns a three-node cluster and a function that sets one node's clock ahead of the
+// others.
 func skewed(t *testing.T) (c *testCluster, set func(n *testNode, ahead time.Duration)) {
 	var name atomic.Pointer[string]
 	var ahead atomic.Int64
@@ -30,7 +30,7 @@ func skewed(t *testing.T) (c *testCluster, set func(n *testNode, ahead time.Dura
 	}
 }
 
-// awaitStatus asks a node until its status is as wanted.
+// awaitStatus polls a node until its status satisfies ok.
 func (c *testCluster) awaitStatus(n *testNode, ok func(s *api.Status) bool) api.Status {
 	c.t.Helper()
 	var s api.Status
@@ -42,7 +42,7 @@ func (c *testCluster) awaitStatus(n *testNode, ok func(s *api.Status) bool) api.
 	return s
 }
 
-// TestClocksDiffer gives one of three nodes another clock.
+// TestClocksDiffer skews the clock of one of three nodes.
 func TestClocksDiffer(t *testing.T) {
 	c, set := skewed(t)
 	a, odd := c.nodes[0], c.nodes[2]

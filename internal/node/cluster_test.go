@@ -25,27 +25,27 @@ import (
 	"holdfast/internal/wire/nfsclient"
 )
 
-// testTimeout bounds what a test waits for: enough for a machine with much else to do.
+// testTimeout limits each wait in a test. It is long enough for a busy machine.
 const testTimeout = 30 * time.Second
 
-// testNode is one member, a goroutine of this process or a process of its own.
+// testNode is one cluster member, run as a goroutine or as a separate process.
 type testNode struct {
 	client atomic.Pointer[api.Client]
 	name   string
-	dir    string // its data folder
-	peer   string // its address
-	file   string // its own file
+	dir    string // data directory
+	peer   string // peer address
+	file   string // configuration file
 	log    string // path of its log
 
-	// While it runs:
-	cancel context.CancelFunc // a goroutine
-	cmd    *exec.Cmd          // a process
+	// These fields are set while the node is running.
+	cancel context.CancelFunc // if run as a goroutine
+	cmd    *exec.Cmd          // if run as a process
 	done   chan error
 }
 
 func (n *testNode) running() bool { return n.done != nil }
 
-// api returns a new client. It closes the idle connections of the last one, or a test that polls
+// api returns a new client. It closes the previous client's idle connections, or a test that polls
 // would reach the API's limit.
 func (n *testNode) api() *api.Client {
 	c := api.NewClient(n.dir)
@@ -55,14 +55,15 @@ func (n *testNode) api() *api.Client {
 	return c
 }
 
-// testCluster is nodes that serve one volume on a loopback address of its own: 127.x.y.100, the
-// nodes 127.x.y.1 and so on. Nobody else is there, so ports are never taken.
+// testCluster is a set of nodes that serve one volume on a private loopback network. The volume is
+// at 127.x.y.100 and the nodes are at 127.x.y.1 and up. Nothing else uses that network, so ports
+// never conflict.
 type testCluster struct {
 	t       testing.TB
 	dir     string
 	network string
 	nodes   []*testNode
-	all     []*testNode // those that were replaced, too
+	all     []*testNode // includes replaced nodes
 	addr    string
 	options clusterOptions
 }
@@ -73,7 +74,7 @@ const defaultExports = `
         clients:
           - {match: 127.0.0.0/8, options: [rw, no_root_squash, insecure]}`
 
-// long leaves a test that takes more than a few seconds to runs without -short.
+// long skips a test that takes more than a few seconds when -short is set.
 func long(t *testing.T) {
 	t.Helper()
 	if testing.Short() {
@@ -82,23 +83,23 @@ func long(t *testing.T) {
 }
 
 type clusterOptions struct {
-	// processes makes nodes processes of their own, which can be killed.
+	// processes runs the nodes as separate processes, which can be killed.
 	processes bool
-	// panics allows the stacks of recovered panics in the logs.
+	// panics allows stack traces of recovered panics in the logs.
 	panics  bool
 	exports string
-	// roles of the nodes; three data nodes unless given. The first is a data node.
+	// roles lists the nodes' roles. The default is three data nodes. The first must be a data node.
 	roles []cluster.Role
-	extra string // further keys of the volume
-	// space stands for the size of the nodes' disks, if they are no processes.
+	extra string // additional volume keys
+	// space overrides the disk size of in-process nodes.
 	space func(data string) (free, total uint64, err error)
-	// disk gives each node a file system in memory, with those options of tmpfs(5). It needs root.
+	// disk gives each node an in-memory file system with these tmpfs(5) options. It requires root.
 	disk   string
-	tuning tuning // of nodes that are no processes; testTuning unless given
-	local  string // further lines of the nodes' own files; NETWORK stands for the first three bytes of the cluster's addresses
+	tuning tuning // for in-process nodes; defaults to testTuning
+	local  string // additional lines for the nodes' configuration files; NETWORK is replaced by the first three bytes of the cluster's addresses
 }
 
-// newCluster forms a cluster whose nodes run. There is no volume before startAll.
+// newCluster forms a cluster of running nodes. It has no volume until startAll is called.
 func newCluster(t testing.TB, o clusterOptions) *testCluster {
 	t.Helper()
 	if o.exports == "" {
@@ -129,7 +130,7 @@ func newCluster(t testing.TB, o clusterOptions) *testCluster {
 	return c
 }
 
-// newNode makes a node that belongs to no cluster.
+// newNode creates a node that belongs to no cluster.
 func (c *testCluster) newNode(name string) *testNode {
 	c.t.Helper()
 	n := &testNode{name: name, peer: fmt.Sprintf("%s.%d:7420", c.network, len(c.all)+1)}
@@ -144,18 +145,18 @@ func (c *testCluster) newNode(name string) *testNode {
 	return n
 }
 
-// metrics is where the node tells its figures.
+// metrics returns the address of the node's metrics endpoint.
 func (n *testNode) metrics() string {
 	host, _, _ := net.SplitHostPort(n.peer)
 	return host + ":7422"
 }
 
-// forget takes a node that is gone for good out of the test's list.
+// forget removes a permanently lost node from the test's list.
 func (c *testCluster) forget(n *testNode) {
 	c.nodes = slices.DeleteFunc(slices.Clone(c.nodes), func(o *testNode) bool { return o == n })
 }
 
-// join lets a node join and starts it.
+// join adds a node to the cluster and starts it.
 func (c *testCluster) join(n *testNode, role cluster.Role, replaces string) {
 	c.t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
@@ -178,7 +179,7 @@ func (c *testCluster) join(n *testNode, role cluster.Role, replaces string) {
 	c.start(n)
 }
 
-// freeNetwork returns the first three bytes of a loopback network that nobody uses.
+// freeNetwork returns the first three bytes of an unused loopback network.
 func freeNetwork(t testing.TB) string {
 	t.Helper()
 	for range 100 {
@@ -193,7 +194,7 @@ func freeNetwork(t testing.TB) string {
 	return ""
 }
 
-// checkLogs fails the test if a node that was a process of its own died of its own, or raced.
+// checkLogs fails the test if a node process crashed or reported a data race.
 func (c *testCluster) checkLogs() {
 	c.t.Helper()
 	for _, n := range c.all {
@@ -224,7 +225,7 @@ func (c *testCluster) showLogs() {
 	}
 }
 
-// spec is the volume's configuration.
+// spec returns the volume's configuration.
 func (c *testCluster) spec() config.VolumeSpec {
 	c.t.Helper()
 	text := fmt.Sprintf("volumes:\n  - name: v\n    address: {kind: listen}\n    listen: %s\n    reserve: 16MiB\n%s    exports:%s\n", c.addr, c.options.extra, c.options.exports)
@@ -235,7 +236,7 @@ func (c *testCluster) spec() config.VolumeSpec {
 	return s.Volumes[0]
 }
 
-// startAll makes the volume and waits until all nodes take part in it.
+// startAll creates the volume and waits until all nodes are members of it.
 func (c *testCluster) startAll() *testCluster {
 	c.t.Helper()
 	c.mustDo(cluster.Command{AddVolume: &cluster.AddVolume{Spec: c.spec()}})
@@ -243,7 +244,7 @@ func (c *testCluster) startAll() *testCluster {
 	return c
 }
 
-// mustDo executes a command of the cluster.
+// mustDo executes a cluster command.
 func (c *testCluster) mustDo(cmd cluster.Command) cluster.Result {
 	c.t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
@@ -305,7 +306,7 @@ func (c *testCluster) start(n *testNode) {
 	}()
 }
 
-// stop ends a node in good order and returns what it ended with.
+// stop shuts a node down gracefully and returns its exit error.
 func (c *testCluster) stop(n *testNode) error {
 	c.t.Helper()
 	if n.cmd != nil {
@@ -323,14 +324,14 @@ func (c *testCluster) mustStop(n *testNode) {
 	}
 }
 
-// kill ends a node at once if it is a process; it does nothing to one that does not run.
+// kill stops a node, immediately if it is a process. It does nothing if the node is not running.
 func (c *testCluster) kill(n *testNode) {
 	c.t.Helper()
 	switch {
 	case !n.running():
 		return
 	case n.cmd != nil:
-		_ = n.cmd.Process.Kill() // it may have ended
+		_ = n.cmd.Process.Kill() // it may have exited already
 	default:
 		n.cancel()
 	}
@@ -360,8 +361,8 @@ func (c *testCluster) ended(n *testNode) error {
 	}
 }
 
-// look returns a running node's view of the volume.
-func (c *testCluster) look(n *testNode) (api.Status, api.VolumeStatus, error) {
+// view returns a running node's view of the volume.
+func (c *testCluster) view(n *testNode) (api.Status, api.VolumeStatus, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
 	defer cancel()
 	s, err := n.api().Status(ctx, true)
@@ -374,7 +375,7 @@ func (c *testCluster) look(n *testNode) (api.Status, api.VolumeStatus, error) {
 	return s, s.Volumes[0], nil
 }
 
-// alerts returns the alerts with a code that a running node's status has of the whole cluster.
+// alerts returns the cluster-wide alerts with the given code from a running node's status.
 func (c *testCluster) alerts(n *testNode, code string) []api.Alert {
 	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
 	defer cancel()
@@ -400,7 +401,7 @@ func (c *testCluster) leader() *testNode {
 				c.t.Fatalf("node %s has ended: %v", n.name, err)
 			default:
 			}
-			if _, v, err := c.look(n); err == nil && v.Serving && v.Role == "leader" {
+			if _, v, err := c.view(n); err == nil && v.Serving && v.Role == "leader" {
 				found = n
 				return true
 			}
@@ -427,7 +428,7 @@ func (c *testCluster) inSync(count int) {
 	c.t.Helper()
 	var last api.VolumeStatus
 	await(c.t, testTimeout, func() bool {
-		_, v, err := c.look(c.leader())
+		_, v, err := c.view(c.leader())
 		if err != nil {
 			return false
 		}
@@ -442,8 +443,8 @@ func (c *testCluster) inSync(count int) {
 	}, func() string { return fmt.Sprintf("replicas are not in sync: %+v", last.Replicas) })
 }
 
-// transfer moves the leadership to a node, again if a busy machine has others elect each other
-// meanwhile.
+// transfer moves leadership to a node. It retries if a busy machine causes another election in the
+// meantime.
 func (c *testCluster) transfer(to *testNode) {
 	c.t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
@@ -458,7 +459,7 @@ func (c *testCluster) transfer(to *testNode) {
 	}, func() string { return fmt.Sprintf("the lead does not go to node %s: %v", to.name, err) })
 }
 
-// equal waits until all replicas are there, and compares them.
+// equal waits until all replicas are up, and compares them.
 func (c *testCluster) equal() {
 	c.t.Helper()
 	want := slices.DeleteFunc(slices.Clone(c.options.roles), func(r cluster.Role) bool { return r == cluster.RoleWitness })
@@ -501,7 +502,7 @@ func (c *testCluster) mount(version, export string) nfsclient.Client {
 	return cl
 }
 
-// write makes or overwrites a file.
+// write creates or overwrites a file.
 func (c *testCluster) write(cl nfsclient.Client, name string, content []byte) error {
 	ctx := c.context()
 	f, err := cl.Open(ctx, cl.Root(), name, nfsclient.OpenOptions{Create: nfsclient.Unchecked})
@@ -521,7 +522,7 @@ func (c *testCluster) mustWrite(cl nfsclient.Client, name string, content []byte
 	}
 }
 
-// mustRead checks what a file holds.
+// mustRead checks the contents of a file.
 func (c *testCluster) mustRead(cl nfsclient.Client, name string, want []byte) {
 	c.t.Helper()
 	ctx := c.context()
@@ -542,7 +543,7 @@ func (c *testCluster) mustRead(cl nfsclient.Client, name string, want []byte) {
 	}
 }
 
-// workload starts the workload that remembers what it was promised.
+// workload starts a workload that tracks which operations were acknowledged.
 func (c *testCluster) workload() *loadgen.Workload {
 	c.t.Helper()
 	working, cut := context.WithCancel(context.Background())
@@ -554,7 +555,7 @@ func (c *testCluster) workload() *loadgen.Workload {
 		c.t.Fatal(err)
 	}
 	c.t.Cleanup(func() {
-		cut() // or workers whose server is gone would wait for it
+		cut() // otherwise workers would wait for a server that is gone
 		ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 		defer cancel()
 		w.Close(ctx)
@@ -562,7 +563,7 @@ func (c *testCluster) workload() *loadgen.Workload {
 	return w
 }
 
-// busy waits until the workload has done some more.
+// busy waits until the workload has completed more operations.
 func (c *testCluster) busy(w *loadgen.Workload, ops uint64) {
 	c.t.Helper()
 	start := w.Live().Ops
@@ -585,7 +586,7 @@ func (c *testCluster) verify(w *loadgen.Workload) {
 	c.t.Logf("%d operations, %d bytes acknowledged, none lost", rep.Ops, rep.AckedBytes)
 }
 
-// logged waits until a node's log has text in it.
+// logged waits until a node's log contains text.
 func (c *testCluster) logged(n *testNode, text string) {
 	c.t.Helper()
 	await(c.t, testTimeout, func() bool {

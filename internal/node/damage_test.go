@@ -23,18 +23,18 @@ import (
 	"holdfast/internal/wire/nfsclient"
 )
 
-// text returns random text that no compression shortens by much.
+// text returns random text that does not compress well.
 func text(n int) string {
 	b := make([]byte, n)
 	_, _ = rand.Read(b) // never fails
 	return base64.RawURLEncoding.EncodeToString(b)
 }
 
-// damageMetadata flips a bit of what a node that does not run has stored of text. Before that all
-// tables are made one without deleted keys, so that nothing is compacted soon after the start.
+// damageMetadata flips a bit in a stopped node's stored copy of text. It first compacts all tables
+// into a single table without deleted keys, so that no compaction runs soon after the start.
 func damageMetadata(t *testing.T, n *testNode, text string) {
 	t.Helper()
-	dirs, err := filepath.Glob(filepath.Join(n.dir, datadir.Volumes, "v-*", storeFolder, "meta", "db-*"))
+	dirs, err := filepath.Glob(filepath.Join(n.dir, datadir.Volumes, "v-*", storeDir, "meta", "db-*"))
 	if err != nil || len(dirs) != 1 {
 		t.Fatalf("databases: %v, %v", dirs, err)
 	}
@@ -46,7 +46,7 @@ func damageMetadata(t *testing.T, n *testNode, text string) {
 		func() error { return db.Set([]byte{0}, nil, pebble.NoSync) },
 		func() error { return db.Delete([]byte{0}, pebble.NoSync) },
 	} {
-		// A table that overlaps no other would be moved, not written again.
+		// A table that overlaps no other table would be moved rather than rewritten.
 		if err := errors.Join(change(), db.Flush(), db.Compact(context.Background(), []byte{0}, []byte{0xff}, false)); err != nil {
 			t.Fatal(err)
 		}
@@ -64,7 +64,8 @@ func damageMetadata(t *testing.T, n *testNode, text string) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		// A part of it, as the rest may be there as a repetition of something.
+		// Search for a substring, because compression may have replaced the rest with a
+		// back-reference.
 		for from := 0; from+12 <= len(text); from += 4 {
 			at := bytes.Index(b, []byte(text[from:from+12]))
 			if at < 0 {
@@ -83,16 +84,16 @@ func damageMetadata(t *testing.T, n *testNode, text string) {
 	}
 }
 
-// quietLogger is Pebble's.
+// quietLogger is a logger for Pebble.
 type quietLogger struct{}
 
 func (quietLogger) Infof(string, ...any)              {}
 func (quietLogger) Errorf(string, ...any)             {}
 func (quietLogger) Fatalf(format string, args ...any) { panic(fmt.Sprintf(format, args...)) }
 
-// rotten is a cluster whose leader has damaged metadata: the entry of one file in its directory, or
-// its content, which is small.
-type rotten struct {
+// damagedCluster is a cluster whose leader has damaged metadata: either a file's directory entry or
+// the contents of a small file.
+type damagedCluster struct {
 	*testCluster
 	cl      nfsclient.Client
 	names   []string
@@ -101,10 +102,10 @@ type rotten struct {
 	bad     *testNode
 }
 
-// newRotten makes one; absent is called before the damage is done.
-func newRotten(c *testCluster, version string, what func(r *rotten) string, absent func(r *rotten)) *rotten {
+// newDamagedCluster creates a damagedCluster. It calls absent before doing the damage.
+func newDamagedCluster(c *testCluster, version string, what func(r *damagedCluster) string, absent func(r *damagedCluster)) *damagedCluster {
 	c.t.Helper()
-	r := &rotten{testCluster: c.startAll(), content: map[string]string{}}
+	r := &damagedCluster{testCluster: c.startAll(), content: map[string]string{}}
 	r.cl = c.mount(version, "/data")
 	for range 40 {
 		name := text(30)
@@ -141,8 +142,8 @@ func (c *testCluster) mustEnd(n *testNode) {
 	}
 }
 
-// handedOver checks that the lead is elsewhere, that the node says why, and what to do.
-func (r *rotten) handedOver() {
+// handedOver checks that leadership has moved, and that the node reports the reason and the remedy.
+func (r *damagedCluster) handedOver() {
 	r.t.Helper()
 	if l := r.leader(); l == r.bad {
 		r.t.Errorf("node %s leads, whose copy is damaged", l.name)
@@ -167,17 +168,17 @@ func (r *rotten) handedOver() {
 	}, func() string { return "the events do not tell of the damage" })
 }
 
-func (r *rotten) markFile() string {
+func (r *damagedCluster) markFile() string {
 	r.t.Helper()
 	dirs, err := filepath.Glob(filepath.Join(r.bad.dir, datadir.Volumes, "v-*"))
 	if err != nil || len(dirs) != 1 {
-		r.t.Fatalf("folders of the volume: %v, %v", dirs, err)
+		r.t.Fatalf("directories of the volume: %v, %v", dirs, err)
 	}
 	return filepath.Join(dirs[0], damagedFile)
 }
 
-// warned waits until the status of the cluster says something of the bad node.
-func (r *rotten) warned(what string) {
+// warned waits until the cluster status reports the given text about the bad node.
+func (r *damagedCluster) warned(what string) {
 	r.t.Helper()
 	var got []string
 	await(r.t, testTimeout, func() bool {
@@ -188,8 +189,8 @@ func (r *rotten) warned(what string) {
 	}, func() string { return fmt.Sprintf("status does not warn: %q", got) })
 }
 
-// rebuild has the bad copy rebuilt.
-func (r *rotten) rebuild() {
+// rebuild rebuilds the bad replica.
+func (r *damagedCluster) rebuild() {
 	r.t.Helper()
 	r.remake(r.bad)
 	r.equal()
@@ -205,8 +206,8 @@ func (r *rotten) rebuild() {
 	}, func() string { return "status warns of a copy that was made anew" })
 }
 
-// remake has a copy rebuilt and waits until it is, or another in its place. It returns the state
-// then.
+// remake rebuilds a replica and waits until it is rebuilt or replaced. It returns the resulting
+// state.
 func (c *testCluster) remake(bad *testNode) (state *cluster.State) {
 	c.t.Helper()
 	via := c.other(bad).api()
@@ -225,8 +226,8 @@ func (c *testCluster) remake(bad *testNode) (state *cluster.State) {
 	return state
 }
 
-// checked returns what a check says of the bad node.
-func (r *rotten) checked() (res api.CheckResult, bad api.ReplicaDigest) {
+// checked runs a check and returns its result for the bad node.
+func (r *damagedCluster) checked() (res api.CheckResult, bad api.ReplicaDigest) {
 	r.t.Helper()
 	res, err := r.leader().api().Check(r.context(), "v")
 	if err != nil {
@@ -240,14 +241,14 @@ func (r *rotten) checked() (res api.CheckResult, bad api.ReplicaDigest) {
 	return res, bad
 }
 
-func theEntry(r *rotten) string   { return r.victim }
-func theContent(r *rotten) string { return r.content[r.victim] }
+func theEntry(r *damagedCluster) string   { return r.victim }
+func theContent(r *damagedCluster) string { return r.content[r.victim] }
 
-// TestDamagedLeader reads what the leader's disk does not give back any more: the client gets it,
-// from another node, and hears of no error.
+// TestDamagedLeader reads data that the leader's disk can no longer return. The client gets the
+// data from another node and sees no error.
 func TestDamagedLeader(t *testing.T) {
 	long(t)
-	list := func(r *rotten) error {
+	list := func(r *damagedCluster) error {
 		seen := 0
 		err := r.cl.ReadDir(r.context(), r.cl.Root(), false, func(nfsclient.DirEntry) error { seen++; return nil })
 		if err == nil && seen != len(r.names) {
@@ -255,18 +256,18 @@ func TestDamagedLeader(t *testing.T) {
 		}
 		return err
 	}
-	lookup := func(r *rotten) error {
+	lookup := func(r *damagedCluster) error {
 		_, _, err := r.cl.Lookup(r.context(), r.cl.Root(), r.victim)
 		return err
 	}
-	read := func(r *rotten) error {
+	read := func(r *damagedCluster) error {
 		r.mustRead(r.cl, r.victim, []byte(r.content[r.victim]))
 		return nil
 	}
 	for _, tt := range []struct {
 		name, version string
-		what          func(r *rotten) string
-		do            func(r *rotten) error
+		what          func(r *damagedCluster) string
+		do            func(r *damagedCluster) error
 	}{
 		{"lookup, version 4.1", "4.1", theEntry, lookup},
 		{"readdir, version 3", "3", theEntry, list},
@@ -275,7 +276,7 @@ func TestDamagedLeader(t *testing.T) {
 		{"read, version 3", "3", theContent, read},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
-			r := newRotten(newCluster(t, clusterOptions{}), tt.version, tt.what, nil)
+			r := newDamagedCluster(newCluster(t, clusterOptions{}), tt.version, tt.what, nil)
 			if err := tt.do(r); err != nil {
 				t.Fatalf("a client gets an error: %v", err)
 			}
@@ -284,7 +285,7 @@ func TestDamagedLeader(t *testing.T) {
 			if res.Equal || len(res.Missing) > 0 || !bad.Damaged || bad.Error == "" || len(res.Replicas) != 3 {
 				t.Errorf("check: %+v", res)
 			}
-			// The mark survives a restart, and the node does not come to lead.
+			// The mark survives a restart, and the node does not become leader.
 			r.mustStop(r.bad)
 			r.start(r.bad)
 			r.inSync(3)
@@ -298,10 +299,10 @@ func TestDamagedLeader(t *testing.T) {
 	}
 }
 
-// TestDamagedCheck begins a check on a leader that does not know yet that its copy is damaged.
+// TestDamagedCheck starts a check on a leader that does not know yet that its replica is damaged.
 func TestDamagedCheck(t *testing.T) {
 	long(t)
-	r := newRotten(newCluster(t, clusterOptions{}), "4.1", theContent, nil)
+	r := newDamagedCluster(newCluster(t, clusterOptions{}), "4.1", theContent, nil)
 	res, bad := r.checked()
 	if res.Equal || len(res.Missing) > 0 || !bad.Damaged || len(res.Replicas) != 3 {
 		t.Errorf("check: %+v", res)
@@ -309,13 +310,13 @@ func TestDamagedCheck(t *testing.T) {
 	r.handedOver()
 }
 
-// TestDamagedSender lets a member come back that needs a snapshot, which the leader cannot read.
+// TestDamagedSender brings back a member that needs a snapshot, which the leader cannot read.
 func TestDamagedSender(t *testing.T) {
 	long(t)
 	var away *testNode
-	r := newRotten(newCluster(t, clusterOptions{}), "4.1", theContent, func(r *rotten) {
+	r := newDamagedCluster(newCluster(t, clusterOptions{}), "4.1", theContent, func(r *damagedCluster) {
 		away = r.other(r.bad)
-		_, before, err := r.look(r.bad)
+		_, before, err := r.view(r.bad)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -325,7 +326,7 @@ func TestDamagedSender(t *testing.T) {
 		}
 		for _, n := range []*testNode{r.bad, r.other(r.bad)} {
 			await(t, testTimeout, func() bool {
-				_, v, err := r.look(n)
+				_, v, err := r.view(n)
 				return err == nil && v.First > before.Last+1
 			}, func() string { return "the log does not go" })
 		}
@@ -336,8 +337,8 @@ func TestDamagedSender(t *testing.T) {
 	r.rebuild()
 }
 
-// TestDamagedAlone has nobody who could take over: the client hears of the error, and so does
-// everybody who looks.
+// TestDamagedAlone has no node that could take over. The client gets the error, and the status
+// shows it.
 func TestDamagedAlone(t *testing.T) {
 	c := newCluster(t, clusterOptions{roles: []cluster.Role{cluster.RoleData}}).startAll()
 	cl := c.mount("3", "/data")
@@ -358,7 +359,7 @@ func TestDamagedAlone(t *testing.T) {
 		t.Fatalf("a lookup that needs what cannot be read: %v", err)
 	}
 	c.logged(n, "is damaged, but no other node is able to lead")
-	if _, v, err := c.look(n); err != nil || !v.Serving {
+	if _, v, err := c.view(n); err != nil || !v.Serving {
 		t.Errorf("serving %t, %v", v.Serving, err)
 	}
 	if found := c.alerts(n, "replica-damaged"); len(found) != 1 {
@@ -373,22 +374,22 @@ func TestDamagedAlone(t *testing.T) {
 	}
 }
 
-// TestDamagedApply writes what needs the damaged part: the copy that cannot apply it stops, the
-// others continue, equal, and at its next start the node says what it has met, and leaves that copy
-// closed.
+// TestDamagedApply issues a write that needs the damaged data. The replica that cannot apply it
+// stops, and the others continue and stay equal. At its next start, the node reports the damage and
+// leaves that replica closed.
 func TestDamagedApply(t *testing.T) {
 	long(t)
-	r := newRotten(newCluster(t, clusterOptions{processes: true}), "4.1", theEntry, nil)
+	r := newDamagedCluster(newCluster(t, clusterOptions{processes: true}), "4.1", theEntry, nil)
 	if err := r.cl.Remove(r.context(), r.cl.Root(), r.victim); err != nil {
 		t.Fatalf("a client gets an error: %v", err)
 	}
 	r.names = append(r.names[:20], r.names[21:]...)
 	r.warned("it stopped")
 	r.mustEnd(r.bad)
-	for range 2 { // it stays up, however often it is started
+	for range 2 { // the node stays up across restarts
 		r.start(r.bad)
 		r.warned("is damaged or cannot be opened")
-		time.Sleep(reconcileRetry + 100*time.Millisecond) // it tries to open the copy again
+		time.Sleep(reconcileRetry + 100*time.Millisecond) // the node tries to reopen the replica
 		s, err := r.bad.api().Status(r.context(), true)
 		if err != nil || s.Volumes[0].Role != "none" {
 			t.Fatalf("%+v, %v", s.Volumes, err)
@@ -400,9 +401,9 @@ func TestDamagedApply(t *testing.T) {
 	r.rebuild()
 }
 
-// TestRebuildOfGood has the leader's copy rebuilt, whose file data are wrong, while there is a
-// node that keeps no copy yet: it gets one at once, but not of that one.
-func TestRebuildOfGood(t *testing.T) {
+// TestRebuildFromGoodCopy rebuilds the leader's replica, whose file data is corrupt, while another
+// node holds no replica yet. That node gets a replica immediately, but not from the corrupt source.
+func TestRebuildFromGoodCopy(t *testing.T) {
 	long(t)
 	c := newCluster(t, clusterOptions{roles: []cluster.Role{cluster.RoleData, cluster.RoleData, cluster.RoleData, cluster.RoleData}})
 	c.mustDo(cluster.Command{AddVolume: &cluster.AddVolume{Spec: c.spec()}})
@@ -412,14 +413,14 @@ func TestRebuildOfGood(t *testing.T) {
 	c.mustWrite(cl, "f", content)
 	c.inSync(3)
 	bad := c.leader()
-	objects, err := filepath.Glob(filepath.Join(bad.dir, datadir.Volumes, "v-*", storeFolder, "objects", "*", "*"))
+	objects, err := filepath.Glob(filepath.Join(bad.dir, datadir.Volumes, "v-*", storeDir, "objects", "*", "*"))
 	if err != nil || len(objects) != 1 {
 		t.Fatalf("objects: %v, %v", objects, err)
 	}
-	// So that the new copy is made of a snapshot, not of the log.
+	// Ensure that the new replica is built from a snapshot rather than from the log.
 	await(t, testTimeout, func() bool {
 		c.mustWrite(cl, "g", make([]byte, 256<<10))
-		_, v, err := c.look(bad)
+		_, v, err := c.view(bad)
 		return err == nil && v.First > 1
 	}, func() string { return "the log does not go" })
 	f, err := os.OpenFile(objects[0], os.O_WRONLY, 0)
@@ -435,10 +436,11 @@ func TestRebuildOfGood(t *testing.T) {
 		t.Errorf("a check says of the file that differs: %+v, %v", res, err)
 	}
 	state := c.remake(bad)
-	if kept, err := filepath.Glob(filepath.Join(bad.dir, datadir.Kept, "v-*", storeFolder, "objects", "*", "*")); err != nil || len(kept) == 0 {
+	if kept, err := filepath.Glob(filepath.Join(bad.dir, datadir.Kept, "v-*", storeDir, "objects", "*", "*")); err != nil || len(kept) == 0 {
 		t.Errorf("what was replaced is not kept: %v", err)
 	}
-	// It must not even begin: the new member might need a snapshot before the lead has moved.
+	// The change must not even start, because the new member might need a snapshot before
+	// leadership has moved.
 	if b, err := os.ReadFile(bad.log); err != nil || strings.Contains(string(b), "the volume's members change") {
 		t.Errorf("the node whose copy is wrong brought a new member in (%v)", err)
 	}

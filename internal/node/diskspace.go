@@ -16,33 +16,34 @@ import (
 	"holdfast/internal/storage/wal"
 )
 
-// makeSpace frees space if the disk is full, before the node writes anything: the ballast, copies
-// that did not come whole, and what is to be deleted anyway.
-func (n *Node) makeSpace() error {
+// freeSpace frees disk space before the node writes anything, if the disk is full. It removes the
+// ballast, partially received copies, and files already due for deletion.
+func (n *Node) freeSpace() error {
 	if full, err := n.disk.PrepareStart(); err != nil || !full {
 		return err
 	}
-	volumes, err := os.ReadDir(n.folder.Join(datadir.Volumes))
+	volumes, err := os.ReadDir(n.dir.Join(datadir.Volumes))
 	if err != nil && !errors.Is(err, os.ErrNotExist) {
 		return fmt.Errorf("free space: %w", err)
 	}
 	for _, v := range volumes {
-		if err := wal.RemoveSpares(vfs.OS(), n.folder.Join(datadir.Volumes, v.Name(), "log")); err != nil {
+		if err := wal.RemoveSpares(vfs.OS(), n.dir.Join(datadir.Volumes, v.Name(), "log")); err != nil {
 			return fmt.Errorf("free space: %w", err)
 		}
-		if err := volumeserver.DiscardPartial(n.folder.Join(datadir.Volumes, v.Name()), n.folder.ToTrash, n.log); err != nil {
-			n.log.Error("what was received of a copy cannot be thrown away", "folder", v.Name(), "err", err)
+		if err := volumeserver.DiscardPartial(n.dir.Join(datadir.Volumes, v.Name()), n.dir.ToTrash, n.log); err != nil {
+			n.log.Error("failed to discard a partially received copy", "directory", v.Name(), "err", err)
 		}
 	}
-	if err := os.RemoveAll(n.folder.Join(datadir.Trash)); err != nil {
+	if err := os.RemoveAll(n.dir.Join(datadir.Trash)); err != nil {
 		return fmt.Errorf("free space: %w", err)
 	}
 	return nil
 }
 
-// spaceToOpen refuses to open a part in a volume on a full disk, on which that would be the end of
-// the node, and to begin one of which this node is to get a copy, if not even its log would fit.
-func (n *Node) spaceToOpen(v *cluster.Volume) error {
+// checkSpaceToOpen refuses to open a replica on a full disk, where doing so would bring the node
+// down. It also refuses to create a replica that is to receive a full copy if not even its log
+// would fit.
+func (n *Node) checkSpaceToOpen(v *cluster.Volume) error {
 	free, err := n.disk.SpaceToOpen()
 	if err != nil {
 		return err
@@ -52,13 +53,13 @@ func (n *Node) spaceToOpen(v *cluster.Volume) error {
 	}
 	log := uint64(volumeserver.EmptyLogBytes(cmp.Or(n.tuning.segmentBytes, int64(n.local.LogSegment))))
 	if need := log + capacity.KeptFree; free < need {
-		return fmt.Errorf("%w: %s are free, and its log alone takes %s", capacity.ErrNoSpace, capacity.Text(free), capacity.Text(need))
+		return fmt.Errorf("%w: %s is free, and its log alone needs %s", capacity.ErrNoSpace, capacity.Text(free), capacity.Text(need))
 	}
 	return nil
 }
 
-// reopenOutgrown closes a volume's part whose copy had no room; keep opens it again, without what
-// was received.
+// reopenOutgrown closes a replica that ran out of space while receiving a copy. Reconciliation then
+// reopens it without the received data.
 func (n *Node) reopenOutgrown(v *cluster.Volume) {
 	if !n.disk.Shortages.Discarding(v.ID) {
 		return
@@ -71,13 +72,13 @@ func (n *Node) reopenOutgrown(v *cluster.Volume) {
 		return
 	}
 	if err := g.Close(); err != nil {
-		n.log.Info("a volume's part whose copy had no room did not close in order", "volume", v.Spec.Name, "err", err)
+		n.log.Info("failed to close a replica that ran out of space", "volume", v.Spec.Name, "err", err)
 	}
 }
 
-// tidyLogs drops what the logs of this node's volumes can spare.
-func (n *Node) tidyLogs() {
+// compactLogs drops the entries that the logs of this node's volumes no longer need.
+func (n *Node) compactLogs() {
 	for _, s := range n.ownServers() {
-		s.TidyLog()
+		s.CompactLog()
 	}
 }

@@ -23,13 +23,13 @@ import (
 	"holdfast/internal/storage/vfs"
 )
 
-// smallDisk stands for the disk of one node, whose other files do not count; those of others are
+// smallDisk simulates the disk of one node, ignoring unrelated files. The other nodes' disks are
 // large.
 type smallDisk struct {
 	node string
 	size atomic.Uint64
-	// shrunk is the size that it has, once, when more than after bytes of a copy are there:
-	// somebody else uses the space.
+	// shrunk is the size to which the disk shrinks, once, when more than after bytes of a replica
+	// have arrived. This simulates another program using the space.
 	after, shrunk uint64
 	full          atomic.Bool
 }
@@ -47,11 +47,11 @@ func (d *smallDisk) space(data string) (free, total uint64, err error) {
 	return size - min(size, used), size, nil
 }
 
-// usage is how many bytes the files of a folder take.
+// usage returns the total size of the files in a directory, in bytes.
 func usage(dir string) (n uint64) {
 	_ = filepath.WalkDir(dir, func(_ string, e fs.DirEntry, err error) error {
 		if err != nil {
-			return nil // it has gone meanwhile
+			return nil // the file was removed in the meantime
 		}
 		if info, err := e.Info(); err == nil && info.Mode().IsRegular() {
 			n += uint64(info.Sys().(*syscall.Stat_t).Blocks) * 512
@@ -61,7 +61,7 @@ func usage(dir string) (n uint64) {
 	return n
 }
 
-// filled makes a cluster of one node with a volume of some 40 MB, of which node b is to get a copy
+// filled creates a one-node cluster with a volume of about 40 MB. Node b is to receive a replica
 // when it joins.
 func filled(t *testing.T, d *smallDisk) *testCluster {
 	c := newCluster(t, clusterOptions{roles: []cluster.Role{cluster.RoleData}, space: d.space}).startAll()
@@ -74,33 +74,33 @@ func filled(t *testing.T, d *smallDisk) *testCluster {
 	return c
 }
 
-// noRoom waits until the leader says that node b has no room.
-func (c *testCluster) noRoom(what string) {
+// awaitNoSpace waits until the leader reports that node b is out of space.
+func (c *testCluster) awaitNoSpace(what string) {
 	c.t.Helper()
 	var said []api.Alert
 	await(c.t, testTimeout, func() bool {
-		_, v, err := c.look(c.nodes[0])
+		_, v, err := c.view(c.nodes[0])
 		said = c.alerts(c.nodes[0], "no-room")
-		return err == nil && len(v.NoRoom) == 1 && strings.Contains(v.NoRoom[0], what) && len(said) == 1 && strings.Contains(said[0].Text, "node b has too little disk space for a copy: ")
+		return err == nil && len(v.NoSpace) == 1 && strings.Contains(v.NoSpace[0], what) && len(said) == 1 && strings.Contains(said[0].Text, "node b has too little disk space for a copy: ")
 	}, func() string { return fmt.Sprintf("status does not say that there is no room: %v", said) })
 }
 
-// TestNoRoom has a node join whose disk has no room for the copy that it is to get: none is begun
-// before it has.
-func TestNoRoom(t *testing.T) {
+// TestNoSpace joins a node whose disk has no space for its replica. The copy must not start until
+// there is space.
+func TestNoSpace(t *testing.T) {
 	long(t)
 	checkGoroutines(t)
 	d := &smallDisk{node: "b"}
 	d.size.Store(60 << 20)
 	c := filled(t, d)
-	c.noRoom("what the volume uses, 40 MiB, ")
+	c.awaitNoSpace("what the volume uses, 40 MiB, ")
 	await(t, testTimeout, func() bool {
 		s, err := c.nodes[0].api().State(c.context())
 		return err == nil && slices.ContainsFunc(s.Events, func(e cluster.Event) bool {
 			return e.Node == "b" && strings.Contains(e.Text, "no copy is begun on node b: ")
 		})
 	}, func() string { return "there is no event" })
-	if _, v, err := c.look(c.nodes[0]); err != nil || len(v.Replicas) != 1 || v.Changing {
+	if _, v, err := c.view(c.nodes[0]); err != nil || len(v.Replicas) != 1 || v.Changing {
 		t.Errorf("the group has changed: %+v, %v", v.Replicas, err)
 	}
 	if got := usage(filepath.Join(c.nodes[1].dir, datadir.Volumes)); got > 20<<20 {
@@ -108,30 +108,30 @@ func TestNoRoom(t *testing.T) {
 	}
 	d.size.Store(1 << 30)
 	c.equal()
-	if _, v, err := c.look(c.leader()); err != nil || len(v.NoRoom) != 0 {
-		t.Errorf("there is room now: %v, %v", v.NoRoom, err)
+	if _, v, err := c.view(c.leader()); err != nil || len(v.NoSpace) != 0 {
+		t.Errorf("there is room now: %v, %v", v.NoSpace, err)
 	}
 }
 
-// TestNoLogRoom has a node join on whose disk not even the volume's log fits.
-func TestNoLogRoom(t *testing.T) {
+// TestNoLogSpace joins a node whose disk cannot even hold the volume's log.
+func TestNoLogSpace(t *testing.T) {
 	long(t)
 	d := &smallDisk{node: "b"}
 	d.size.Store(30 << 20)
 	c := filled(t, d)
-	c.noRoom("30 MiB are free")
+	c.awaitNoSpace("30 MiB are free")
 	var v api.VolumeStatus
 	var err error
-	await(t, testTimeout, func() bool { // the leader knows before node b has heard of the volume
-		_, v, err = c.look(c.nodes[1])
-		return err == nil && v.Role == "none" && len(v.Problems) == 0 && len(v.NoRoom) == 1 && strings.Contains(v.NoRoom[0], "its log alone takes 34 MiB")
+	await(t, testTimeout, func() bool { // the leader knows before node b has learned of the volume
+		_, v, err = c.view(c.nodes[1])
+		return err == nil && v.Role == "none" && len(v.Problems) == 0 && len(v.NoSpace) == 1 && strings.Contains(v.NoSpace[0], "its log alone takes 34 MiB")
 	}, func() string { return fmt.Sprintf("node b says %+v, %v", v, err) })
 	d.size.Store(1 << 30)
 	c.equal()
 }
 
-// TestOutgrown has a disk run full while a copy is received: what came is thrown away, and the node
-// goes on. When the disk is larger the copy comes.
+// TestOutgrown fills a disk while a copy is being received. The node discards the received data and
+// continues. The copy succeeds once the disk is enlarged.
 func TestOutgrown(t *testing.T) {
 	long(t)
 	checkGoroutines(t)
@@ -141,11 +141,11 @@ func TestOutgrown(t *testing.T) {
 	b := c.nodes[1]
 	c.logged(b, "THE DISK HAS TOO LITTLE ROOM")
 	c.logged(b, "a copy that did not come whole is thrown away")
-	c.noRoom("node b: ")
+	c.awaitNoSpace("node b: ")
 	await(t, testTimeout, func() bool { return usage(filepath.Join(b.dir, datadir.Volumes)) < 15<<20 }, func() string { return "what came is still there" })
 	w := c.workload()
 	c.busy(w, 100)
-	if _, _, err := c.look(b); err != nil {
+	if _, _, err := c.view(b); err != nil {
 		t.Fatalf("node b does not go on: %v", err)
 	}
 	d.size.Store(1 << 30)
@@ -160,14 +160,14 @@ func TestOutgrown(t *testing.T) {
 	c.equal()
 }
 
-// TestMakeRoom checks what a node frees that starts on a full disk, and that it keeps something for
-// the next time.
-func TestMakeRoom(t *testing.T) {
+// TestFreeSpace checks which files a node frees when it starts on a full disk, and that it reserves
+// space for the next time.
+func TestFreeSpace(t *testing.T) {
 	dir := t.TempDir()
 	free := uint64(1 << 30)
 	var mu sync.Mutex
 	log := slog.New(slog.DiscardHandler)
-	n := &Node{local: &config.Local{Data: dir}, folder: &datadir.Folder{Path: dir, Log: log}, log: log}
+	n := &Node{local: &config.Local{Data: dir}, dir: &datadir.Dir{Path: dir, Log: log}, log: log}
 	n.disk.Data, n.disk.Log = dir, n.log
 	n.disk.MeasureSpace = func(string) (uint64, uint64, error) { mu.Lock(); defer mu.Unlock(); return free, 2 << 30, nil }
 	if err := n.disk.KeepBallast(); err != nil {
@@ -176,13 +176,13 @@ func TestMakeRoom(t *testing.T) {
 	if got := usage(dir); got < 16<<20 {
 		t.Fatalf("the ballast takes %d bytes", got)
 	}
-	// One copy that came in part, and one that is whole.
+	// Create one partially received replica and one complete replica.
 	for name, m := range map[string]replica.Meta{
 		"part-1":  {Conf: replica.ConfState{Voters: []uint64{1}}, Installing: &replica.SnapshotMeta{Index: 7, Term: 1}},
 		"whole-2": {Conf: replica.ConfState{Voters: []uint64{1}}},
 	} {
 		v := filepath.Join(dir, datadir.Volumes, name)
-		if err := os.MkdirAll(filepath.Join(v, storeFolder), 0o700); err != nil {
+		if err := os.MkdirAll(filepath.Join(v, storeDir), 0o700); err != nil {
 			t.Fatal(err)
 		}
 		if err := os.WriteFile(filepath.Join(v, receivingFile), nil, 0o600); err != nil {
@@ -200,11 +200,11 @@ func TestMakeRoom(t *testing.T) {
 		}
 		return names
 	}
-	if err := n.makeSpace(); err != nil || len(left()) != 5 {
+	if err := n.freeSpace(); err != nil || len(left()) != 5 {
 		t.Fatalf("with space enough, %v is left, %v", left(), err)
 	}
 	free = 1 << 20
-	if err := n.makeSpace(); err != nil || !slices.Equal(left(), []string{"volumes/whole-2/store"}) {
+	if err := n.freeSpace(); err != nil || !slices.Equal(left(), []string{"volumes/whole-2/store"}) {
 		t.Errorf("without, %v is left, %v", left(), err)
 	}
 	if err := n.disk.KeepBallast(); err != nil || len(left()) != 1 {
@@ -222,12 +222,12 @@ func TestMakeRoom(t *testing.T) {
 		t.Errorf("growth is refused although the ballast is back: %+v, %v", have, err)
 	}
 	n.disk.MeasureInodes = func(string) (free, total uint64) { return 100, 1000 }
-	if err := n.makeSpace(); err != nil || len(left()) != 1 {
+	if err := n.freeSpace(); err != nil || len(left()) != 1 {
 		t.Errorf("without inodes, %v is left, %v", left(), err)
 	}
 }
 
-// TestFullDisk starts a node whose disk is full: its copy is opened when there is space.
+// TestFullDisk starts a node whose disk is full. Its replica is opened once there is space.
 func TestFullDisk(t *testing.T) {
 	checkGoroutines(t)
 	d := &smallDisk{node: "a"}
@@ -238,16 +238,16 @@ func TestFullDisk(t *testing.T) {
 	d.size.Store(1)
 	c.start(a)
 	c.logged(a, "the disk is full, 0 MiB are free")
-	if _, v, err := c.look(a); err != nil || len(v.NoRoom) != 1 || !strings.Contains(v.NoRoom[0], "node a: ") {
+	if _, v, err := c.view(a); err != nil || len(v.NoSpace) != 1 || !strings.Contains(v.NoSpace[0], "node a: ") {
 		t.Errorf("node a says %+v, %v", v, err)
 	}
 	d.size.Store(1 << 30)
 	c.equal()
 }
 
-// TestRoomAgain has a node find its disk nearly full while it leads, and room on it when it leads
-// again: nothing is refused then for what was before.
-func TestRoomAgain(t *testing.T) {
+// TestSpaceAgain has a node find its disk nearly full while it leads, and find free space when it
+// leads again. The earlier shortage must not cause any refusal.
+func TestSpaceAgain(t *testing.T) {
 	checkGoroutines(t)
 	d := &smallDisk{node: "a"}
 	d.size.Store(1 << 30)
@@ -258,7 +258,7 @@ func TestRoomAgain(t *testing.T) {
 	cl := c.mount("4.1", "/data")
 	full := func(n *testNode, want bool) {
 		t.Helper()
-		await(t, testTimeout, func() bool { _, v, err := c.look(n); return err == nil && v.Space.Full == want }, func() string {
+		await(t, testTimeout, func() bool { _, v, err := c.view(n); return err == nil && v.Space.Full == want }, func() string {
 			return fmt.Sprintf("node %s does not come to say that growth is refused: %v", n.name, want)
 		})
 	}
@@ -273,7 +273,7 @@ func TestRoomAgain(t *testing.T) {
 	}
 	c.transfer(b)
 	full(b, true)
-	for _, local := range []bool{false, true} { // what a knows by itself, too
+	for _, local := range []bool{false, true} { // also check the local view of node a
 		if s, err := a.api().Status(c.context(), local); err != nil || !s.Volumes[0].Space.Full || !slices.Equal(s.Volumes[0].Space.Low, []string{"a"}) {
 			t.Errorf("node a, whose disk is full, does not say so: %+v, %v", s.Volumes, err)
 		}
@@ -284,8 +284,8 @@ func TestRoomAgain(t *testing.T) {
 	c.mustWrite(cl, "g", make([]byte, 100<<10))
 }
 
-// TestOutgrownByLog has a disk run nearly full while a copy comes entry by entry: it waits until
-// there is more room, and the node goes on.
+// TestOutgrownByLog nearly fills a disk while a replica is catching up from the log. The replica
+// waits for more space, and the node continues.
 func TestOutgrownByLog(t *testing.T) {
 	long(t)
 	checkGoroutines(t)
@@ -298,24 +298,24 @@ func TestOutgrownByLog(t *testing.T) {
 	c.join(b, cluster.RoleData, "")
 	c.options.roles = append(c.options.roles, cluster.RoleData)
 	c.logged(b, "which waits for more")
-	c.noRoom("node b: ")
+	c.awaitNoSpace("node b: ")
 	await(t, testTimeout, func() bool {
-		_, v, err := c.look(c.nodes[0])
+		_, v, err := c.view(c.nodes[0])
 		return err == nil && len(v.Replicas) == 1
 	}, func() string { return "the group waits for node b" })
-	c.noRoom("the copy waits for more room")
+	c.awaitNoSpace("the copy waits for more room")
 	c.mustWrite(cl, "g", []byte("meanwhile"))
 	d.size.Store(1 << 30)
 	c.equal()
 }
 
-// TestNoStore starts a node that cannot open the store of a volume: it goes on, and tries again.
+// TestNoStore starts a node that cannot open a volume's store. The node continues and retries.
 func TestNoStore(t *testing.T) {
 	checkGoroutines(t)
 	c := newCluster(t, clusterOptions{roles: []cluster.Role{cluster.RoleData}}).startAll()
 	a := c.nodes[0]
 	c.mustStop(a)
-	meta := filepath.Join(a.dir, datadir.Volumes, "v-1", storeFolder, "meta")
+	meta := filepath.Join(a.dir, datadir.Volumes, "v-1", storeDir, "meta")
 	if err := errors.Join(os.Rename(meta, meta+".away"), os.WriteFile(meta, nil, 0o600)); err != nil {
 		t.Fatal(err)
 	}

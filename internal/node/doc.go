@@ -1,6 +1,6 @@
-// Package node runs the process of one node of a cluster, and wires it: the cluster's own group, a
-// server for each volume that the node has a part in (package volumeserver), what they share, and
-// the API. It does what the cluster's state says of this node.
+// Package node runs one node of a cluster and wires its components together: the cluster's Raft
+// group, a server for each volume of which the node is a member (package volumeserver), their
+// shared resources, and the API. It applies the cluster state to this node.
 //
-// Run opens and starts everything; reconcile follows the state; Node implements api.Backend.
+// Run opens and starts everything, reconcile follows the state, and Node implements api.Backend.
 package node

@@ -36,15 +36,15 @@ func (n *Node) Doctor(ctx context.Context) ([]doctor.Result, error) {
 			cfg.NFS = append(cfg.NFS, at.String())
 		}
 		cfg.Reserve = max(cfg.Reserve, uint64(spec.Reserve))
-		for _, m := range spec.Moving() {
+		for _, m := range spec.FloatingMounts() {
 			cfg.Addresses = append(cfg.Addresses, doctor.Address{Prefix: m.Prefix, Device: m.Device, Held: true, Rival: rivalOf(&status, m.Addr)})
 		}
 	}
 	return doctor.Run(limited, cfg), nil
 }
 
-// rivalOf is the link address of a machine that has a volume's address too, as its holder says; ""
-// without.
+// rivalOf returns the link-layer address of another machine that also uses a volume's address, as
+// reported by the address's holder, or "" if there is none.
 func rivalOf(s *api.Status, at netip.AddrPort) string {
 	for i := range s.Volumes {
 		for _, a := range s.Volumes[i].Addresses {
@@ -56,16 +56,16 @@ func rivalOf(s *api.Status, at netip.AddrPort) string {
 	return ""
 }
 
-// prober looks for machines outside the cluster that have a volume's address.
+// prober detects machines outside the cluster that use a volume's address.
 type prober struct{ n *Node }
 
 // Probe implements doctor.Prober. The cluster's own nodes do not count.
 func (p prober) Probe(ctx context.Context, addr netip.Addr, device string) (hardware string, err error) {
 	s := p.n.state()
 	for i := range s.Volumes {
-		for _, m := range s.Volumes[i].Spec.Moving() {
+		for _, m := range s.Volumes[i].Spec.FloatingMounts() {
 			if m.Prefix.Addr() == addr {
-				return p.n.checker.Stranger(ctx, m.Prefix, device)
+				return p.n.checker.FindConflict(ctx, m.Prefix, device)
 			}
 		}
 	}

@@ -9,8 +9,8 @@ import (
 	"holdfast/internal/node/clustergroup"
 )
 
-// note writes an event, in the background, when the cluster can.
-func (n *Node) note(e cluster.Event) {
+// recordEvent records an event in the background, as soon as the cluster can accept it.
+func (n *Node) recordEvent(e cluster.Event) {
 	n.work.Go(func() {
 		for n.ctx.Err() == nil {
 			limited, cancel := context.WithTimeout(n.ctx, clustergroup.LeaderTimeout)
@@ -19,11 +19,11 @@ func (n *Node) note(e cluster.Event) {
 			if err == nil {
 				return
 			}
-			n.log.Info("an event could not be written down; trying on", "volume", e.Volume, "event", e.Text, "err", err)
-			wait.Pause(n.ctx, noteRetry)
+			n.log.Info("failed to record an event; retrying", "volume", e.Volume, "event", e.Text, "err", err)
+			wait.Pause(n.ctx, eventRetry)
 		}
 	})
 }
 
-// noteRetry is how long it takes until it is tried again to write an event.
-const noteRetry = 2 * time.Second
+// eventRetry is the delay between attempts to record an event.
+const eventRetry = 2 * time.Second

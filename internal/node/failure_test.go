@@ -21,7 +21,7 @@ import (
 	"holdfast/internal/network/link"
 )
 
-// TestRebuild takes a node's disk away while clients write, and gives it an empty one.
+// TestRebuild replaces a node's disk with an empty disk while clients write.
 func TestRebuild(t *testing.T) {
 	long(t)
 	c := newCluster(t, clusterOptions{processes: true}).startAll()
@@ -37,14 +37,14 @@ func TestRebuild(t *testing.T) {
 		c.join(lost, cluster.RoleData, lost.name)
 		c.inSync(3)
 		c.busy(w, 100)
-		c.transfer(lost) // it counts as any other
+		c.transfer(lost) // it is a full member again
 	}
 	c.verify(w)
 	c.equal()
 }
 
-// TestMinority ends two of three nodes: nothing is served, status says why, requests wait, and go
-// on when one of the two is back.
+// TestMinority stops two of three nodes. Nothing is served, the status explains why, and requests
+// wait until one of the two nodes is back.
 func TestMinority(t *testing.T) {
 	long(t)
 	for _, version := range []string{"4.1", "3"} {
@@ -61,7 +61,7 @@ func TestMinority(t *testing.T) {
 			written := make(chan error, 1)
 			go func() { written <- c.write(cl, "f", []byte("within")) }()
 			await(t, testTimeout, func() bool {
-				_, v, err := c.look(leader)
+				_, v, err := c.view(leader)
 				return err == nil && !v.Serving && v.Leader == "" && len(c.alerts(leader, "node-alone")) == 1
 			}, func() string { return "status does not say that there is no leader" })
 			ctx, cancel := context.WithTimeout(context.Background(), time.Second)
@@ -85,11 +85,11 @@ func TestMinority(t *testing.T) {
 	}
 }
 
-// killTime is how long TestKillLoop kills.
+// killTime is how long TestKillLoop keeps killing nodes.
 const killTime = 12 * time.Second
 
-// TestKillLoop kills nodes at random moments under load, or stops their processes for a while, one
-// at a time, and in the end kills all at once. Everything acknowledged must be there.
+// TestKillLoop kills or pauses one node at a time at random moments under load, and finally kills
+// all nodes simultaneously. No acknowledged write may be lost.
 func TestKillLoop(t *testing.T) {
 	limit := killTime
 	if testing.Short() {
@@ -108,8 +108,8 @@ func TestKillLoop(t *testing.T) {
 			victim = c.leader()
 		}
 		if rng.IntN(4) == 0 {
-			// A leader that stands still keeps the listener's address, and so the clients, until it
-			// notices that it leads no more.
+			// A paused leader keeps the listener's address, and therefore the clients, until it
+			// notices that it has lost leadership.
 			c.signal(victim, syscall.SIGSTOP)
 			time.Sleep(time.Duration(rng.IntN(700)) * time.Millisecond)
 			c.signal(victim, syscall.SIGCONT)
@@ -120,12 +120,13 @@ func TestKillLoop(t *testing.T) {
 			}
 			c.start(victim)
 		}
-		// The next one may be killed when this one counts again: two of three must have everything.
+		// Wait until this node is in sync before killing the next, because two of three nodes must
+		// have all data.
 		c.inSync(3)
 		c.busy(w, uint64(1+rng.IntN(100)))
 	}
 	for _, n := range c.nodes {
-		c.signal(n, syscall.SIGKILL) // all of them before any is waited for
+		c.signal(n, syscall.SIGKILL) // kill all nodes before waiting for any
 	}
 	for _, n := range c.nodes {
 		c.kill(n)
@@ -140,9 +141,9 @@ func TestKillLoop(t *testing.T) {
 	c.equal()
 }
 
-// TestStrangers has nodes join with tokens that are worth nothing, and connects with the
-// certificate of another cluster: they stay outside, and hear why.
-func TestStrangers(t *testing.T) {
+// TestUnauthenticatedPeers tries to join with invalid tokens and connects with another cluster's
+// certificate. Each attempt is rejected with a reason.
+func TestUnauthenticatedPeers(t *testing.T) {
 	checkGoroutines(t)
 	c, other := newCluster(t, clusterOptions{}), newCluster(t, clusterOptions{roles: []cluster.Role{cluster.RoleData}})
 	ctx := c.context()
@@ -186,15 +187,15 @@ func TestStrangers(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := knock(ctx, id, c.nodes[0].peer); err == nil {
+	if err := statusAs(ctx, id, c.nodes[0].peer); err == nil {
 		t.Error("a node of another cluster was let in")
 	}
-	// A node that was removed is not let in any more.
+	// A removed node is no longer admitted.
 	id, err = identity.Load(identity.Dir(c.nodes[2].dir))
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := knock(ctx, id, c.nodes[0].peer); err != nil {
+	if err := statusAs(ctx, id, c.nodes[0].peer); err != nil {
 		t.Errorf("a node was not let in: %v", err)
 	}
 	c.mustDo(cluster.Command{RemoveNode: &cluster.RemoveNode{Name: "z", Force: true}})
@@ -203,13 +204,13 @@ func TestStrangers(t *testing.T) {
 		s, err := c.nodes[0].api().State(ctx)
 		return err == nil && s.NodeNamed("c") == nil
 	}, func() string { return "the node is not removed" })
-	if err := knock(ctx, id, c.nodes[0].peer); err == nil || !errors.Is(err, link.ErrRefused) {
+	if err := statusAs(ctx, id, c.nodes[0].peer); err == nil || !errors.Is(err, link.ErrRefused) {
 		t.Errorf("a removed node was let in, or hears something else: %v", err)
 	}
 }
 
-// knock asks a node for its status, with an identity.
-func knock(ctx context.Context, id *identity.Identity, addr string) error {
+// statusAs requests a node's status using the given identity.
+func statusAs(ctx context.Context, id *identity.Identity, addr string) error {
 	creds, err := id.Credentials()
 	if err != nil {
 		return err
@@ -221,14 +222,14 @@ func knock(ctx context.Context, id *identity.Identity, addr string) error {
 	return err
 }
 
-// TestStartErrors starts nodes that cannot work, and wants to be told what to do.
+// TestStartErrors starts nodes that cannot work, and checks that each error explains what to do.
 func TestStartErrors(t *testing.T) {
 	checkGoroutines(t)
 	c := newCluster(t, clusterOptions{roles: []cluster.Role{cluster.RoleData}}).startAll()
 	first := c.nodes[0]
 	copied, whole := filepath.Join(t.TempDir(), "copy"), filepath.Join(t.TempDir(), "whole")
-	for _, folder := range []string{filepath.Join(copied, "identity"), filepath.Join(whole, "identity"), filepath.Join(whole, "cluster")} {
-		if err := os.CopyFS(folder, os.DirFS(filepath.Join(first.dir, filepath.Base(folder)))); err != nil {
+	for _, dir := range []string{filepath.Join(copied, "identity"), filepath.Join(whole, "identity"), filepath.Join(whole, "cluster")} {
+		if err := os.CopyFS(dir, os.DirFS(filepath.Join(first.dir, filepath.Base(dir)))); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -242,10 +243,10 @@ func TestStartErrors(t *testing.T) {
 	for i, tt := range []struct {
 		name, data, listen, want string
 	}{
-		{"folder in use", first.dir, c.network + ".8:7420", "is in use by another holdfast process"},
+		{"directory in use", first.dir, c.network + ".8:7420", "is in use by another holdfast process"},
 		{"no identity", t.TempDir(), c.network + ".8:7420", "run holdfast init or holdfast join"},
 		{"port in use", whole, first.peer, "`listen` in the node's file"},
-		{"half a folder", copied, c.network + ".8:7420", "the data folder is not whole"},
+		{"half a directory", copied, c.network + ".8:7420", "the data directory is not whole"},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			n := &testNode{name: "x", dir: tt.data, file: fmt.Sprintf("%s/%d.yaml", t.TempDir(), i), log: c.dir + "/x.log"}
@@ -261,8 +262,8 @@ func TestStartErrors(t *testing.T) {
 	}
 }
 
-// TestListenAddressInUse lets another program hold the volume's address: the leader says so, and
-// serves when it can.
+// TestListenAddressInUse lets another program hold the volume's address. The leader reports this
+// and serves once the address is free.
 func TestListenAddressInUse(t *testing.T) {
 	checkGoroutines(t)
 	c := newCluster(t, clusterOptions{})

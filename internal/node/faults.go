@@ -17,32 +17,33 @@ import (
 	"holdfast/internal/storage/vfs"
 )
 
-// faults are all that is wrong at this node, apart from its volumes.
+// faults returns this node's faults, excluding the faults of its volumes.
 func (n *Node) faults(state *cluster.State) []api.Fault {
 	return slices.Concat(n.linkFaults(state), n.diskFaults(), n.exhaustionFaults(), n.crowdFaults(state), n.keptFaults(), n.returnedFaults(), n.addressFaults(), n.lockerFaults(), n.pair.Faults(state),
 		n.groupVolumes.Faults(n.id.Name), n.settingFaults(state))
 }
 
-// fault is something wrong here.
+// fault returns a fault of this node.
 func (n *Node) fault(kind api.FaultKind, detail string) api.Fault {
 	return api.Fault{Kind: kind, Node: n.id.Name, Detail: detail}
 }
 
-// lapses are what a replica lacks, or has and should not be alone with.
-func (n *Node) lapses(st *replica.Status) []api.Fault {
+// dataLossFaults returns the faults of a replica that is missing data, or that has data the other
+// replicas are missing.
+func (n *Node) dataLossFaults(st *replica.Status) []api.Fault {
 	switch {
 	case st.Ahead:
 		return []api.Fault{n.fault(api.FaultAhead, "")}
-	case st.SetBack:
-		return []api.Fault{n.fault(api.FaultSetBack, "")}
+	case st.RolledBack:
+		return []api.Fault{n.fault(api.FaultRolledBack, "")}
 	case st.Role == replica.RoleBlank || st.Recovering:
 		return []api.Fault{n.fault(api.FaultFilesGone, "")}
 	}
 	return nil
 }
 
-// linkFaults are what is wrong between this node and others. That Holdfast does not run on one is
-// not.
+// linkFaults returns the network faults between this node and its peers. A peer on which Holdfast
+// is not running is not a link fault.
 func (n *Node) linkFaults(state *cluster.State) []api.Fault {
 	kinds := map[transport.LinkCode]api.FaultKind{
 		transport.LinkLossy: api.FaultLossy, transport.LinkSmall: api.FaultLargeLost, transport.LinkOneWay: api.FaultOneWay, transport.LinkSilent: api.FaultNoLink,
@@ -56,18 +57,18 @@ func (n *Node) linkFaults(state *cluster.State) []api.Fault {
 	return all
 }
 
-// diskFaults says that this node's disk hangs, if one of its replicas has got nothing done for so
-// long that a leader would have handed over, or that it is slow.
+// diskFaults reports that this node's disk is slow or hung. The disk counts as hung if a replica
+// has made no progress for so long that a leader would have transferred leadership.
 func (n *Node) diskFaults() []api.Fault {
 	of := n.cluster.Status()
-	hangs, takes := of.DiskHangsNS, of.DiskTakesNS
+	hangs, takes := of.DiskHangsNS, of.DiskLatencyNS
 	for _, g := range n.allGroups() {
 		s := g.Raft().Status()
-		hangs, takes = max(hangs, s.DiskHangsNS), max(takes, s.DiskTakesNS)
+		hangs, takes = max(hangs, s.DiskHangsNS), max(takes, s.DiskLatencyNS)
 	}
 	f := n.fault(api.FaultDiskHangs, "")
 	switch {
-	case vfs.Awaiting(): // the delay is not the disk's
+	case vfs.Awaiting(): // the disk is not the cause of the delay
 		return nil
 	case hangs >= int64(replica.DefaultDiskTimeout):
 		f.For = time.Duration(hangs)
@@ -79,8 +80,8 @@ func (n *Node) diskFaults() []api.Fault {
 	return []api.Fault{f}
 }
 
-// exhaustionFaults reports that storage waits for descriptors or memory, or that a volume could
-// not be opened without them.
+// exhaustionFaults reports that storage is waiting for file descriptors or memory, or that a volume
+// failed to open for lack of them.
 func (n *Node) exhaustionFaults() []api.Fault {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -90,7 +91,7 @@ func (n *Node) exhaustionFaults() []api.Fault {
 	return nil
 }
 
-// crowdFaults says that this node keeps too many volumes, if it does.
+// crowdFaults reports a fault if this node holds too many volumes.
 func (n *Node) crowdFaults(state *cluster.State) []api.Fault {
 	if crowd := doctor.Crowd(n.volumesHere(state), runtime.NumCPU()); crowd != "" {
 		return []api.Fault{n.fault(api.FaultCrowded, crowd)}
@@ -98,7 +99,7 @@ func (n *Node) crowdFaults(state *cluster.State) []api.Fault {
 	return nil
 }
 
-// volumesHere is how many volumes this node is to keep.
+// volumesHere returns the number of volumes assigned to this node.
 func (n *Node) volumesHere(state *cluster.State) int {
 	here := 0
 	for i := range state.Volumes {
@@ -109,9 +110,9 @@ func (n *Node) volumesHere(state *cluster.State) int {
 	return here
 }
 
-// addressFaults says that others look for this node where its machine is not.
+// addressFaults reports a fault if this node's peer address does not belong to its machine.
 func (n *Node) addressFaults() []api.Fault {
-	if join.CheckOwn(n.id.PeerAddress) == nil {
+	if join.CheckLocal(n.id.PeerAddress) == nil {
 		return nil
 	}
 	return []api.Fault{n.fault(api.FaultForeign, n.id.PeerAddress)}

@@ -10,7 +10,7 @@ import (
 	"holdfast/internal/network/link"
 )
 
-// serveForwarded takes the clients that other nodes forward.
+// serveForwarded accepts the client connections that other nodes forward.
 func (n *Node) serveForwarded() {
 	receiver := forward.NewReceiver(forward.ReceiverConfig{
 		Server: func(volume uint64) func(ctx context.Context, nc net.Conn) {
@@ -30,12 +30,12 @@ func (n *Node) serveForwarded() {
 func (n *Node) dialNFS(ctx context.Context, node uint64) (net.Conn, error) {
 	member := n.state().Node(node)
 	if member == nil {
-		return nil, fmt.Errorf("there is no node %d", node)
+		return nil, fmt.Errorf("node %d not found", node)
 	}
 	return n.dialer.Dial(ctx, member.Peer, node, link.ProtoNFS)
 }
 
-// balancers are the networks whose PROXY headers are believed.
+// balancers returns the networks whose PROXY headers are trusted.
 func (n *Node) balancers() []netip.Prefix {
 	var all []netip.Prefix
 	for _, b := range n.local.Balancers {

@@ -27,23 +27,23 @@ func (n *Node) Replicate(ctx context.Context, by, name string, q api.ReplicateRe
 		state := n.state()
 		v := state.Volume(name)
 		if v == nil || !v.OnGroup() {
-			return api.Replicated{}, api.Errorf(http.StatusConflict, "volume %s is not on the storage of a failover group: `holdfast volume set %[1]s --copies N` changes how many copies it has", name)
+			return api.Replicated{}, api.Errorf(http.StatusConflict, "volume %s is not on the storage of a failover group: use `holdfast volume set %[1]s --copies N` to change its number of copies", name)
 		}
 		spec := v.Spec.Clone()
 		spec.Group, spec.Copies = "", q.Copies
 		if err := cluster.CheckVolume(&spec); err != nil {
 			return api.Replicated{}, api.Errorf(http.StatusBadRequest, "%v", err)
 		}
-		kept := path.Join(state.FailoverGroup(v.Spec.Group).Spec.VolumesFolder(), datadir.Kept)
+		kept := path.Join(state.FailoverGroup(v.Spec.Group).Spec.VolumesDir(), datadir.Kept)
 		return api.Replicated{Volume: name, Node: n.id.Name, Kept: kept}, n.groupVolumes.Leave(ctx, by, v, q.Copies)
 	}
 	return onLeader(ctx, n, by, name, here, func(c *api.Client) (api.Replicated, error) { return c.Replicate(ctx, name, q) })
 }
 
-// movePoll is how often it is looked whether a group has moved.
+// movePoll is the interval between checks of whether a group has moved.
 const movePoll = 200 * time.Millisecond
 
-// moveWithGroup moves the group on whose storage a volume is, and waits until the volume is served.
+// moveWithGroup moves the group whose storage holds a volume, and waits until the volume is served.
 func (n *Node) moveWithGroup(ctx context.Context, by string, v *cluster.Volume, to string) (api.TransferResult, error) {
 	res := api.TransferResult{Volume: v.Spec.Name, To: to}
 	g, next, err := n.awaitSuccessor(ctx, v.Spec.Group, to)
@@ -51,18 +51,18 @@ func (n *Node) moveWithGroup(ctx context.Context, by string, v *cluster.Volume, 
 		return res, err
 	}
 	if res.From = g.Node; res.From == "" {
-		return res, api.Errorf(http.StatusConflict, "volume %s moves with group %s, which does not run: %s", res.Volume, g.Name, g.Plan)
+		return res, api.Errorf(http.StatusConflict, "volume %s moves with group %s, which is not running: %s", res.Volume, g.Name, g.Plan)
 	}
 	if to == g.Node {
 		return res, nil
 	}
 	if next == nil {
-		return res, api.Errorf(http.StatusConflict, "volume %s moves with group %s, which cannot go to %s now: %s. See `holdfast group plan %[2]s --without %[5]s`",
+		return res, api.Errorf(http.StatusConflict, "volume %s moves with group %s, which cannot move to %s now: %s. See `holdfast group plan %[2]s --without %[5]s`",
 			res.Volume, g.Name, cmp.Or(to, "another node"), cmp.Or(strings.Join(g.Obstacles, "; "), "it is in standby, or not among the group's nodes"), g.Node)
 	}
 	res.To = next.Name
 	began := time.Now()
-	r, err := n.cluster.Do(ctx, by, cluster.Command{EndGroup: &cluster.EndGroup{Name: g.Name, Next: next.Number, Why: "it moves to node " + res.To}})
+	r, err := n.cluster.Do(ctx, by, cluster.Command{EndGroup: &cluster.EndGroup{Name: g.Name, Next: next.Number, Why: "it is moving to node " + res.To}})
 	if err = cmp.Or(err, r.Err()); err == nil {
 		err = n.awaitMoved(ctx, res.Volume, res.To)
 	}
@@ -70,12 +70,12 @@ func (n *Node) moveWithGroup(ctx context.Context, by string, v *cluster.Volume, 
 	return res, err
 }
 
-// successorTimeout is how long a move waits for an obstacle to end. A node reports every five
-// seconds whether it could run a group, so an obstacle may be over for that long.
+// successorTimeout is how long a move waits for an obstacle to clear. A node reports every five
+// seconds whether it can run a group, so a reported obstacle may be that much out of date.
 const successorTimeout = 7 * time.Second
 
-// awaitSuccessor returns a group's status and the node that it can move to: the one of that name,
-// or the best one if the name is empty. The node is nil if there is none.
+// awaitSuccessor returns a group's status and the node that it can move to: the named node, or the
+// best node if the name is empty. The node is nil if there is none.
 func (n *Node) awaitSuccessor(ctx context.Context, group, to string) (*api.GroupStatus, *cluster.Node, error) {
 	limited, cancel := context.WithTimeout(ctx, successorTimeout)
 	defer cancel()
@@ -96,20 +96,21 @@ func (n *Node) awaitSuccessor(ctx context.Context, group, to string) (*api.Group
 	}
 }
 
-// awaitMoved waits until a volume's group runs on a node, or is known not to get there.
+// awaitMoved waits until a volume's group is running on the given node or the move is known to have
+// failed.
 func (n *Node) awaitMoved(ctx context.Context, volume, to string) error {
 	for ; ctx.Err() == nil; wait.Pause(ctx, movePoll) {
 		status := n.Status(ctx, false)
 		v := report.VolumeOf(&status, volume)
 		if v == nil {
-			return api.Errorf(http.StatusNotFound, "volume %s was deleted meanwhile", volume)
+			return api.Errorf(http.StatusNotFound, "volume %s was deleted in the meantime", volume)
 		}
 		switch g := status.GroupOf(v); {
 		case g == nil:
-		case g.State == api.GroupRuns && g.Node == to:
+		case g.State == api.GroupRunning && g.Node == to:
 			return nil
-		case g.State == api.GroupRuns, g.State == api.GroupOff, g.Stuck, g.Problem != "":
-			return api.Errorf(http.StatusConflict, "group %s has not moved to node %s: %s", g.Name, to, cmp.Or(g.Problem, "`holdfast group show "+g.Name+"` says why"))
+		case g.State == api.GroupRunning, g.State == api.GroupOff, g.Stuck, g.Problem != "":
+			return api.Errorf(http.StatusConflict, "group %s has not moved to node %s: %s", g.Name, to, cmp.Or(g.Problem, "`holdfast group show "+g.Name+"` shows why"))
 		}
 	}
 	return context.Cause(ctx)

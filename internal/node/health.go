@@ -7,28 +7,29 @@ import (
 	"holdfast/internal/network/health"
 )
 
-// serveHealth answers load balancers, if the node's file says so.
+// serveHealth serves health checks for load balancers, if the node's configuration file enables
+// them.
 func (n *Node) serveHealth() error {
 	if n.local.Health == "" {
 		return nil
 	}
 	ln, err := net.Listen("tcp", n.local.Health)
 	if err != nil {
-		return fmt.Errorf("listen for health checks (`health` in the node's file): %w", err)
+		return fmt.Errorf("listen for health checks (`health` in the node's configuration file): %w", err)
 	}
-	n.work.Go(func() { n.fail(health.Serve(n.ctx, ln, n.healths, n.log)) })
+	n.work.Go(func() { n.fail(health.Serve(n.ctx, ln, n.volumeHealth, n.log)) })
 	return nil
 }
 
-// healths is the health of all volumes at this node.
-func (n *Node) healths() []health.Volume {
+// volumeHealth returns the health of every volume on this node.
+func (n *Node) volumeHealth() []health.Volume {
 	s := n.state()
 	var all []health.Volume
 	for i := range s.Volumes {
 		v := &s.Volumes[i]
-		h := health.Volume{ID: uint64(v.ID), Name: v.Spec.Name, Why: "this node keeps no copy"}
+		h := health.Volume{ID: uint64(v.ID), Name: v.Spec.Name, Why: "this node holds no copy"}
 		if v.OnGroup() {
-			h.Why = "group " + v.Spec.Group + " does not run on this node"
+			h.Why = "group " + v.Spec.Group + " is not running on this node"
 		}
 		if svc := n.server(v.ID); svc != nil {
 			h.Serving = svc.IsServing()

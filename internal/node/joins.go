@@ -8,7 +8,7 @@ import (
 	"holdfast/internal/network/link"
 )
 
-// serveJoins answers machines that want to join.
+// serveJoins serves requests from machines that want to join the cluster.
 func (n *Node) serveJoins() {
 	const (
 		requestTimeout = 5 * time.Second
@@ -19,8 +19,8 @@ func (n *Node) serveJoins() {
 	)
 	ln := n.mux.Listener(link.ProtoJoin)
 	srv := inbound.HTTP{
-		Limits:  inbound.Limits{Name: "machines that join", Conns: conns},
-		Handler: join.Handler(n.office.Admit), HeaderBytes: headerBytes, BodyBytes: bodyBytes, ReadTimeout: requestTimeout, WriteTimeout: wholeTimeout,
+		Limits:  inbound.Limits{Name: "joining machines", Conns: conns},
+		Handler: join.Handler(n.joinService.Admit), HeaderBytes: headerBytes, BodyBytes: bodyBytes, ReadTimeout: requestTimeout, WriteTimeout: wholeTimeout,
 	}
 	n.work.Go(func() { n.fail(srv.Serve(n.ctx, ln, n.log)) })
 }

@@ -14,7 +14,8 @@ import (
 	"holdfast/internal/network/identity"
 )
 
-// TestJoinRefused has machines join as what they cannot be, and wants the cluster as it was.
+// TestJoinRefused has machines try to join in roles that they cannot have, and checks that the
+// cluster is unchanged.
 func TestJoinRefused(t *testing.T) {
 	checkGoroutines(t)
 	c := newCluster(t, clusterOptions{roles: []cluster.Role{cluster.RoleData}})
@@ -57,16 +58,16 @@ func TestJoinRefused(t *testing.T) {
 	if err := try(first.Token, cluster.RoleData); err == nil || !strings.Contains(err.Error(), "withdrawn") {
 		t.Errorf("with a token that was withdrawn: %v", err)
 	}
-	c.strangersCostNothing(witness.Token)
+	c.checkBogusTokens(witness.Token)
 	s, err := a.api().State(c.context())
 	if err != nil || len(s.Nodes) != 1 || len(s.Tokens) != 1 {
 		t.Errorf("nodes %v, tokens %v, %v", s.Nodes, s.Tokens, err)
 	}
 }
 
-// strangersCostNothing shows tokens that the cluster did not give out, and wants no trace of them
-// in its log. They look like real ones: the hash of the authority is no secret.
-func (c *testCluster) strangersCostNothing(real string) {
+// checkBogusTokens presents tokens that the cluster did not issue, and checks that they leave no
+// trace in its log. They look like real tokens, because the CA's hash is not secret.
+func (c *testCluster) checkBogusTokens(real string) {
 	c.t.Helper()
 	known, err := identity.ParseToken(real)
 	if err != nil {
@@ -78,7 +79,7 @@ func (c *testCluster) strangersCostNothing(real string) {
 	before := entry()
 	var wg sync.WaitGroup
 	for i, token := range []identity.Token{invented, guessed, invented, guessed} {
-		peer := fmt.Sprintf("%s.%d:7420", c.network, 9+i) // its own, as each looks whether it is free
+		peer := fmt.Sprintf("%s.%d:7420", c.network, 9+i) // a separate address, because each join checks that its address is free
 		wg.Go(func() {
 			_, err := join.Join(c.context(), c.nodes[0].peer, token.String(), join.Options{Data: filepath.Join(c.t.TempDir(), "x"), Name: "x", Peer: peer})
 			if err == nil || !strings.Contains(err.Error(), "not known here") {

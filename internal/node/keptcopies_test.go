@@ -9,8 +9,9 @@ import (
 	"holdfast/internal/node/capacity"
 )
 
-// TestRebuildNeedsRoom does not begin to make a copy again where only one of both would fit.
-func TestRebuildNeedsRoom(t *testing.T) {
+// TestRebuildNeedsSpace checks that a rebuild does not start if the old and the new copy would not
+// both fit.
+func TestRebuildNeedsSpace(t *testing.T) {
 	var free atomic.Uint64
 	free.Store(1 << 40)
 	c := newCluster(t, clusterOptions{space: func(string) (uint64, uint64, error) { return free.Load(), 1 << 41, nil }}).startAll()
@@ -25,9 +26,9 @@ func TestRebuildNeedsRoom(t *testing.T) {
 	}
 }
 
-// TestWhyKept deletes the files of volumes that were deleted, and of no others.
+// TestWhyKept checks that only the files of deleted volumes are deleted.
 func TestWhyKept(t *testing.T) {
-	s := &cluster.State{Volumes: []cluster.Volume{{ID: 7, Continues: []uint32{2, 3}}, {ID: 4, Group: cluster.Group{Rebuild: []uint64{1}}}, {ID: 5, Group: cluster.Group{Rebuild: []uint64{1}, Discard: true}}}, GivenUp: []uint32{6}}
+	s := &cluster.State{Volumes: []cluster.Volume{{ID: 7, Continues: []uint32{2, 3}}, {ID: 4, Group: cluster.Group{Rebuild: []uint64{1}}}, {ID: 5, Group: cluster.Group{Rebuild: []uint64{1}, Discard: true}}}, Abandoned: []uint32{6}}
 	for group, kept := range map[uint32]bool{1: false, 2: true, 3: true, 4: true, 5: false, 6: true} {
 		if k := whyKept(s, s.VolumeByID(group), group, 1); (k.why != "") != kept || k.last != (group == 6) {
 			t.Errorf("group %d: %+v", group, k)

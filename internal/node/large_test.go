@@ -10,8 +10,8 @@ import (
 	"holdfast/internal/wire/nfsclient"
 )
 
-// TestVolumeTakesLargeWrites has the memory of requests used again and again, while the lead moves
-// and a node comes and goes. No byte may end up where it does not belong.
+// TestVolumeTakesLargeWrites reuses request buffers repeatedly while leadership moves and a node
+// stops and restarts. No byte may end up in the wrong place.
 func TestVolumeTakesLargeWrites(t *testing.T) {
 	c := newCluster(t, clusterOptions{
 		tuning: tuning{segmentBytes: 8 << 20, checkpointBytes: 16 << 20, retainBytes: 16 << 20, retainMaxBytes: 32 << 20},

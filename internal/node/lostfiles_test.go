@@ -11,21 +11,21 @@ import (
 	"holdfast/internal/storage/datadir"
 )
 
-// volumeFolder is that of the only volume on a node.
-func volumeFolder(t *testing.T, n *testNode) string {
+// volumeDir returns the directory of the only volume on a node.
+func volumeDir(t *testing.T, n *testNode) string {
 	t.Helper()
 	dirs, err := filepath.Glob(filepath.Join(n.dir, datadir.Volumes, "v-*"))
 	if err != nil || len(dirs) != 1 {
-		t.Fatalf("folders of the volume: %v, %v", dirs, err)
+		t.Fatalf("directories of the volume: %v, %v", dirs, err)
 	}
 	return dirs[0]
 }
 
-// takeFiles moves away the files of a copy, on a node that does not run, as a disk does that is not
-// mounted. What it returns brings them back.
+// takeFiles moves a stopped node's replica files away, simulating an unmounted disk. The returned
+// function restores them.
 func takeFiles(t *testing.T, n *testNode) (back func()) {
 	t.Helper()
-	dir, away := volumeFolder(t, n), filepath.Join(n.dir, "away")
+	dir, away := volumeDir(t, n), filepath.Join(n.dir, "away")
 	if err := os.Rename(dir, away); err != nil {
 		t.Fatal(err)
 	}
@@ -40,9 +40,9 @@ func takeFiles(t *testing.T, n *testNode) (back func()) {
 	}
 }
 
-// saysGone waits until every node's status says that most copies are gone, on which nodes, and
-// checks that nobody leads meanwhile.
-func (c *testCluster) saysGone(nodes string) {
+// awaitFilesGone waits until every node's status reports that most replicas are missing, and on
+// which nodes. It checks that no node leads in the meantime.
+func (c *testCluster) awaitFilesGone(nodes string) {
 	c.t.Helper()
 	if last := strings.LastIndex(nodes, ", "); last >= 0 {
 		nodes = nodes[:last] + " and " + nodes[last+2:]
@@ -60,16 +60,16 @@ func (c *testCluster) saysGone(nodes string) {
 	}
 }
 
-// TestFilesGone starts nodes of which most have lost the files of their copies: nobody may take
-// that for a volume that begins. Status says what is the matter, and the volume goes on when the
-// files are back.
+// TestFilesGone starts nodes of which most have lost their replica files. No node may mistake this
+// for a new volume. The status reports the problem, and the volume continues when the files are
+// back.
 func TestFilesGone(t *testing.T) {
 	long(t)
 	for _, tt := range []struct {
 		name  string
 		nodes int
 		gone  int
-		back  int // that get their files back; the others must do without
+		back  int // number of nodes that get their files back; the rest do not
 		roles []cluster.Role
 	}{
 		{"all of one", 1, 1, 1, []cluster.Role{cluster.RoleData}},
@@ -96,7 +96,7 @@ func TestFilesGone(t *testing.T) {
 			for _, n := range c.nodes {
 				c.start(n)
 			}
-			c.saysGone(strings.Join(gone, ", "))
+			c.awaitFilesGone(strings.Join(gone, ", "))
 			for i, n := range c.nodes[:tt.back] {
 				c.mustStop(n)
 				back[i]()
@@ -114,8 +114,8 @@ func TestFilesGone(t *testing.T) {
 	}
 }
 
-// TestFilesOfFirstGone takes the files of the member that a volume began with away, when others
-// have joined it since: it must not take itself for the only one.
+// TestFilesOfFirstGone removes the files of a volume's initial member after other members have
+// joined. That node must not consider itself the only member.
 func TestFilesOfFirstGone(t *testing.T) {
 	c := newCluster(t, clusterOptions{roles: []cluster.Role{cluster.RoleData}}).startAll()
 	first := c.nodes[0]
@@ -137,7 +137,7 @@ func TestFilesOfFirstGone(t *testing.T) {
 		return err == nil && strings.Contains(text, warned) && strings.Contains(text, "`holdfast check v --repair --wrong a`")
 	}, func() string { return "status does not say it: " + text })
 	for _, n := range c.nodes {
-		_, v, err := c.look(n)
+		_, v, err := c.view(n)
 		if err != nil || v.Leader == first.name || v.Serving && n == first {
 			t.Fatalf("at node %s: %+v, %v", n.name, v, err)
 		}
@@ -151,8 +151,8 @@ func TestFilesOfFirstGone(t *testing.T) {
 	}
 }
 
-// TestFilesOfLaterMembersGone takes the files of members away that came after the volume had begun:
-// they cannot come back without, and status counts them, too.
+// TestFilesOfLaterMembersGone removes the files of members that joined after the volume was
+// created. They cannot rejoin without the files, and the status counts them too.
 func TestFilesOfLaterMembersGone(t *testing.T) {
 	c := newCluster(t, clusterOptions{roles: []cluster.Role{cluster.RoleData}}).startAll()
 	for _, name := range []string{"b", "c"} {
@@ -168,5 +168,5 @@ func TestFilesOfLaterMembersGone(t *testing.T) {
 	for _, n := range c.nodes {
 		c.start(n)
 	}
-	c.saysGone("b, c")
+	c.awaitFilesGone("b, c")
 }

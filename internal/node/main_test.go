@@ -18,16 +18,16 @@ import (
 	"holdfast/internal/cluster/config"
 )
 
-// nodeEnv names the file of the node that this binary is to run as, in place of tests: nodes that
-// are killed must be processes.
+// nodeEnv is the variable that names a node configuration file. If it is set, this binary runs as
+// that node instead of running tests, because nodes that are killed must be processes.
 const nodeEnv = "HOLDFAST_TEST_NODE"
 
-// What is in the folder of a volume.
+// These are the files in a volume's directory.
 const (
-	storeFolder   = "store"
+	storeDir      = "store"
 	replicaFile   = "replica.json"
-	receivingFile = "receiving"   // while a copy comes
-	damagedFile   = "damage.json" // if the copy is damaged
+	receivingFile = "receiving"   // present while a copy is being received
+	damagedFile   = "damage.json" // present if the replica is damaged
 )
 
 func TestMain(m *testing.M) {
@@ -44,8 +44,8 @@ func TestMain(m *testing.M) {
 
 type dialFunc = func(ctx context.Context, network, address string) (net.Conn, error)
 
-// fakeNameServer, if set, takes the place of the machine's name server. Tests cannot replace
-// net.DefaultResolver itself, as every dial reads that.
+// fakeNameServer, if set, replaces the machine's name server. Tests cannot replace
+// net.DefaultResolver itself, because every dial reads it.
 var fakeNameServer atomic.Pointer[dialFunc]
 
 func useNameServer(t *testing.T, dial dialFunc) {
@@ -71,16 +71,16 @@ func runAsNode(path string) error {
 	return run(ctx, local, "test", log, testTuning)
 }
 
-// testTuning makes the log go soon, so that a node that was away for a few seconds needs a
+// testTuning truncates the log early, so that a node that was down for a few seconds needs a
 // snapshot.
 var testTuning = tuning{segmentBytes: 1 << 20, checkpointBytes: 512 << 10, retainBytes: 1 << 20, retainMaxBytes: 2 << 20}
 
-// failedHere: a node that is no process of its own has ended by a failure. It closes nothing then,
-// as its process is to end, so that its goroutines go on.
+// failedHere is set when an in-process node has stopped with a failure. A failed node closes
+// nothing because it expects its process to exit, so its goroutines keep running.
 var failedHere atomic.Bool
 
-// checkGoroutines fails the test if goroutines of this program are left when everything of the test
-// is closed, unless they may be those of a node that failed in an earlier one.
+// checkGoroutines fails the test if goroutines of this program remain after cleanup, unless they
+// may belong to a node that failed in an earlier test.
 func checkGoroutines(t *testing.T) {
 	t.Helper()
 	t.Cleanup(func() {
@@ -97,7 +97,8 @@ func checkGoroutines(t *testing.T) {
 	})
 }
 
-// ourGoroutines returns the stacks of goroutines that run our code, but for this test's own.
+// ourGoroutines returns the stacks of the goroutines that run our code, excluding this test's
+// goroutine.
 func ourGoroutines() []string {
 	buf := make([]byte, 4<<20)
 	buf = buf[:runtime.Stack(buf, true)]
@@ -110,8 +111,8 @@ func ourGoroutines() []string {
 	return out
 }
 
-// await looks until ok is true. What it waits for is seen from outside only, so that there is no
-// event to wait for.
+// await polls until ok returns true. The conditions are visible only from outside, so there is no
+// event to wait on.
 func await(t testing.TB, limit time.Duration, ok func() bool, why func() string) {
 	t.Helper()
 	for end := time.Now().Add(limit); !ok(); {
@@ -122,7 +123,7 @@ func await(t testing.TB, limit time.Duration, ok func() bool, why func() string)
 	}
 }
 
-// occupy takes a TCP address until free is called.
+// occupy binds a TCP address until free is called.
 func occupy(t *testing.T, addr string) (free func()) {
 	t.Helper()
 	ln, err := net.Listen("tcp", addr)

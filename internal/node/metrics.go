@@ -10,13 +10,14 @@ import (
 	"holdfast/internal/cluster/config"
 )
 
-// metricsRetry is how soon a node tries again to get the port for its metrics.
+// metricsRetry is the delay between attempts to listen on the metrics port.
 const metricsRetry = 2 * time.Second
 
-const metricsSetting = "`metrics` in the node's file"
+const metricsSetting = "`metrics` in the node's configuration file"
 
-// serveMetrics answers Prometheus, unless the node's file says otherwise. Volumes are served
-// without it, too: a port that is taken is no reason for a node to stay down.
+// serveMetrics serves Prometheus metrics, unless the node's configuration file disables them.
+// Volumes are served even without metrics, because a port in use is no reason for a node to stay
+// down.
 func (n *Node) serveMetrics() {
 	if n.local.Metrics == "" {
 		return
@@ -24,10 +25,10 @@ func (n *Node) serveMetrics() {
 	ln, err := net.Listen("tcp", n.local.Metrics)
 	if err != nil {
 		n.noMetrics.Store(new(err.Error()))
-		if n.local.Metrics != config.DefaultMetrics { // which several nodes on one machine share
+		if n.local.Metrics != config.DefaultMetrics { // several nodes on one machine share the default
 			n.problems.Note(api.FaultNotInEffect, metricsSetting, err)
 		}
-		n.log.Warn("there are no metrics until this address can be had; if it is wrong, correct `metrics` in the node's file, and restart the service", "err", err)
+		n.log.Warn("metrics are unavailable until this address can be bound; if it is wrong, correct `metrics` in the node's configuration file and restart the service", "err", err)
 	}
 	n.work.Go(func() {
 		for err != nil {
@@ -38,7 +39,7 @@ func (n *Node) serveMetrics() {
 		}
 		n.noMetrics.Store(nil)
 		n.problems.Forget(metricsSetting)
-		n.log.Info("metrics are served", "address", ln.Addr().String())
+		n.log.Info("serving metrics", "address", ln.Addr().String())
 		n.fail(metrics.Serve(n.ctx, ln, metrics.Handler(n.log, n.clients, &metrics.Status{Of: n.Status}), n.log))
 	})
 }

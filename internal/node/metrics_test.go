@@ -13,7 +13,7 @@ import (
 	"time"
 )
 
-// TestMetrics reads a node's figures after it has taken over and answered a client.
+// TestMetrics reads a node's metrics after it has taken over and served a client.
 func TestMetrics(t *testing.T) {
 	checkGoroutines(t)
 	c := newCluster(t, clusterOptions{}).startAll()
@@ -25,7 +25,7 @@ func TestMetrics(t *testing.T) {
 		`holdfast_nfs_operation_duration_seconds_count{operation="READ",protocol="nfs3"}`,
 		`holdfast_nfs_operation_duration_seconds_count{operation="READ",protocol="nfs4"}`,
 	} {
-		if figure(t, former, name) < 0 {
+		if metricValue(t, former, name) < 0 {
 			t.Errorf("%s does not begin at zero", name)
 		}
 	}
@@ -39,16 +39,17 @@ func TestMetrics(t *testing.T) {
 		`holdfast_volume_serving{volume="v"}`:                                              1,
 		`holdfast_replica_in_sync{replica="` + former.name + `",volume="v"}`:               0,
 	} {
-		if got := figure(t, leader, name); got < atLeast {
+		if got := metricValue(t, leader, name); got < atLeast {
 			t.Errorf("%s is %v", name, got)
 		}
 	}
-	if took := figure(t, leader, `holdfast_takeover_duration_seconds_sum{volume="v"}`); took <= 0 || took > testTimeout.Seconds() {
+	if took := metricValue(t, leader, `holdfast_takeover_duration_seconds_sum{volume="v"}`); took <= 0 || took > testTimeout.Seconds() {
 		t.Errorf("the takeover took %v s", took)
 	}
 }
 
-// TestMetricsOfWork: the bytes of clients count once in the cluster, and the work of each copy.
+// TestMetricsOfWork checks that client bytes are counted once per cluster, and that each replica
+// counts its own work.
 func TestMetricsOfWork(t *testing.T) {
 	c := newCluster(t, clusterOptions{}).startAll()
 	c.inSync(3)
@@ -64,9 +65,9 @@ func TestMetricsOfWork(t *testing.T) {
 	for _, name := range []string{"holdfast_volume_read_bytes_total", "holdfast_volume_written_bytes_total"} {
 		sum := 0.0
 		for _, n := range c.nodes {
-			sum += figure(t, n, name+`{volume="v"}`)
+			sum += metricValue(t, n, name+`{volume="v"}`)
 		}
-		if sum < moved || sum >= 2*moved { // a change of the leader repeats some
+		if sum < moved || sum >= 2*moved { // a leader change causes some retries
 			t.Errorf("%s is %v on all nodes together, want %d", name, sum, moved)
 		}
 	}
@@ -77,13 +78,14 @@ func TestMetricsOfWork(t *testing.T) {
 		"holdfast_apply_backlog_entries":           0,
 		"holdfast_lease_remaining_seconds":         0,
 	} {
-		if got := figure(t, c.leader(), name+`{volume="v"}`); got < atLeast {
+		if got := metricValue(t, c.leader(), name+`{volume="v"}`); got < atLeast {
 			t.Errorf("%s is %v", name, got)
 		}
 	}
 }
 
-// TestMetricsAfterRestart: an outage counts also if the next leader has never seen the last.
+// TestMetricsAfterRestart checks that an outage is counted even if the new leader never saw the
+// previous leader.
 func TestMetricsAfterRestart(t *testing.T) {
 	c := newCluster(t, clusterOptions{}).startAll()
 	c.inSync(3)
@@ -94,13 +96,14 @@ func TestMetricsAfterRestart(t *testing.T) {
 		c.start(n)
 	}
 	c.mustWrite(c.mount("4.1", "/data"), "f", []byte("x"))
-	if got := figure(t, c.leader(), `holdfast_takeover_duration_seconds_count{volume="v"}`); got < 1 {
+	if got := metricValue(t, c.leader(), `holdfast_takeover_duration_seconds_count{volume="v"}`); got < 1 {
 		t.Errorf("%v takeovers", got)
 	}
 }
 
-// TestOutageIsTold: without a majority nothing can be written down, so that is done afterwards.
-func TestOutageIsTold(t *testing.T) {
+// TestOutageIsReported checks that an outage is recorded afterward, because nothing can be recorded
+// without a majority.
+func TestOutageIsReported(t *testing.T) {
 	c := newCluster(t, clusterOptions{}).startAll()
 	c.inSync(3)
 	leader := c.leader()
@@ -109,15 +112,16 @@ func TestOutageIsTold(t *testing.T) {
 	c.mustWrite(c.mount("4.1", "/data"), "f", []byte("x"))
 	c.mustStop(others[1])
 	c.logged(leader, "this node no longer serves the volume")
-	if got := figure(t, leader, `holdfast_lease_lapses_total{volume="v"}`); got < 1 {
+	if got := metricValue(t, leader, `holdfast_lease_lapses_total{volume="v"}`); got < 1 {
 		t.Errorf("the lease ran out %v times", got)
 	}
 	time.Sleep(6 * time.Second) // the outage
-	c.start(others[0])          // which lacks the file, and cannot be elected
+	c.start(others[0])          // this node is missing the file and cannot be elected
 	c.event("which had no leader for at least")
 }
 
-// TestMetricsPortTaken: the node runs, its doctor tells, and it takes the port when that is free.
+// TestMetricsPortTaken checks that the node runs, that doctor reports the problem, and that the
+// node binds the port once it is free.
 func TestMetricsPortTaken(t *testing.T) {
 	c := newCluster(t, clusterOptions{}).startAll()
 	n := c.nodes[0]
@@ -143,8 +147,8 @@ func TestMetricsPortTaken(t *testing.T) {
 	}
 }
 
-// figure scrapes one of a node's figures; -1 if it is not there.
-func figure(t *testing.T, n *testNode, name string) float64 {
+// metricValue scrapes one of a node's metrics. It returns -1 if the metric is missing.
+func metricValue(t *testing.T, n *testNode, name string) float64 {
 	t.Helper()
 	resp, err := http.Get("http://" + n.metrics() + "/metrics")
 	if err != nil {

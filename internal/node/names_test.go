@@ -11,8 +11,8 @@ import (
 )
 
 // TestSilentNameServer serves a volume with host names in its client lists while no name server
-// answers: neither the nodes, which ask its address all the time, nor clients that are let in by
-// network may wait.
+// responds. Neither the nodes, which constantly probe the volume's address, nor clients that are
+// allowed by network may be delayed.
 func TestSilentNameServer(t *testing.T) {
 	checkGoroutines(t)
 	over := make(chan struct{})
@@ -20,7 +20,7 @@ func TestSilentNameServer(t *testing.T) {
 	useNameServer(t, func(ctx context.Context, _, _ string) (net.Conn, error) {
 		select {
 		case <-ctx.Done():
-		case <-over: // the resolver goes on after those who asked
+		case <-over: // the resolver outlives its callers
 		}
 		return nil, context.DeadlineExceeded
 	})
@@ -36,8 +36,8 @@ func TestSilentNameServer(t *testing.T) {
 	c.leader()
 	spec := c.spec()
 	for range 3 {
-		a := reach.Asker{Address: spec.MountAddrs()[0]}
-		if err := a.Ask(c.context()); err != nil {
+		a := reach.Prober{Address: spec.MountAddrs()[0]}
+		if err := a.Probe(c.context()); err != nil {
 			t.Errorf("a node has no answer: %v", err)
 		}
 		a.Close()

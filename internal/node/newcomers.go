@@ -5,13 +5,13 @@ import (
 	"holdfast/internal/raft/replica"
 )
 
-// setPeers tells the transport whom this node talks to: those of the cluster's state, and those
-// that joined after that state. One of these may lead, and only a leader brings the state up to
-// date.
+// setPeers gives the transport this node's peers: the nodes in the cluster state, and the nodes
+// that joined after that state. A newer node may be the leader, and only a leader can bring the
+// state up to date.
 func (n *Node) setPeers(s *cluster.State) {
-	if n.transport.Knocked() && n.cluster.Leader() == 0 {
+	if n.transport.RejectedUnknown() && n.cluster.Leader() == 0 {
 		if told := n.peers.AskForNodes(n.ctx, n.knownPeers(s)); len(told) > 0 {
-			n.hearsay = told
+			n.reportedPeers = told
 		}
 	}
 	n.transport.SetPeers(n.knownPeers(s))
@@ -19,7 +19,7 @@ func (n *Node) setPeers(s *cluster.State) {
 
 func (n *Node) knownPeers(s *cluster.State) map[uint64]string {
 	peers := make(map[uint64]string)
-	for number, address := range n.hearsay {
+	for number, address := range n.reportedPeers {
 		if number&^replica.WitnessBit >= s.NextNode {
 			peers[number] = address
 		}
@@ -27,5 +27,5 @@ func (n *Node) knownPeers(s *cluster.State) map[uint64]string {
 	for i := range s.Nodes {
 		peers[s.Nodes[i].Number] = s.Nodes[i].Peer
 	}
-	return n.without(peers)
+	return n.withoutSelf(peers)
 }

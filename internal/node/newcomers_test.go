@@ -7,7 +7,7 @@ import (
 	"holdfast/internal/cluster"
 )
 
-// A node comes back, and the cluster is led by one that has joined meanwhile.
+// A node comes back to a cluster whose leader joined while it was down.
 func TestLeaderJoinedMeanwhile(t *testing.T) {
 	c := newCluster(t, clusterOptions{}).startAll()
 	away := c.nodes[2]
@@ -15,32 +15,32 @@ func TestLeaderJoinedMeanwhile(t *testing.T) {
 	c.mustStop(away)
 	d := c.newNode("d")
 	c.join(d, cluster.RoleData, "")
-	c.says(d, func(s *api.Status) bool { return len(s.Group.Voters) == 4 })
+	c.awaitReport(d, func(s *api.Status) bool { return len(s.Group.Voters) == 4 })
 	c.restartUntilLeads(d)
 	c.start(away)
-	c.says(away, func(s *api.Status) bool { return len(s.Nodes) == 4 })
+	c.awaitReport(away, func(s *api.Status) bool { return len(s.Nodes) == 4 })
 }
 
-// A third node joins a pair of which one is away. That one comes back while its partner is off.
+// A third node joins a pair while one node is down. That node comes back while its partner is off.
 func TestPairGrewMeanwhile(t *testing.T) {
 	c, _ := newPair(t, false)
 	a, b := c.nodes[0], c.nodes[1]
-	c.says(a, noRisk)
+	c.awaitReport(a, noRisk)
 	c.kill(b)
-	c.says(a, warning("goes on without"))
+	c.awaitReport(a, warning("goes on without"))
 	c.leader()
 	c.mustWrite(c.mount("4.1", "/data"), "alone", []byte("kept"))
 	third := c.newNode("c")
 	c.join(third, cluster.RoleData, "")
-	c.says(third, func(s *api.Status) bool { return len(s.Group.Voters) == 2 })
+	c.awaitReport(third, func(s *api.Status) bool { return len(s.Group.Voters) == 2 })
 	c.kill(a)
 	c.start(b)
-	c.says(b, warning("may have newer data"))
-	c.kill(b) // or it would hear of the third from a, if that won the election
+	c.awaitReport(b, warning("may have newer data"))
+	c.kill(b) // otherwise it would learn of the third node from a, if a won the election
 	c.start(a)
 	c.restartUntilLeads(third)
 	c.start(b)
-	c.says(b, func(s *api.Status) bool {
+	c.awaitReport(b, func(s *api.Status) bool {
 		return len(s.Nodes) == 3 && len(s.Group.Voters) == 3 && !s.Group.Changing && noRisk(s)
 	})
 	c.inSync(3)
@@ -49,7 +49,7 @@ func TestPairGrewMeanwhile(t *testing.T) {
 	c.mustRead(c.mount("4.1", "/data"), "alone", []byte("kept"))
 }
 
-// restartUntilLeads restarts the cluster's leaders until a node is that.
+// restartUntilLeads restarts the cluster leader repeatedly until want is the leader.
 func (c *testCluster) restartUntilLeads(want *testNode) {
 	for leader := ""; leader != want.name; {
 		for _, n := range c.nodes {
@@ -58,7 +58,7 @@ func (c *testCluster) restartUntilLeads(want *testNode) {
 				c.start(n)
 			}
 		}
-		c.says(want, func(s *api.Status) bool {
+		c.awaitReport(want, func(s *api.Status) bool {
 			leader = s.ClusterLeader
 			return leader != "" && s.Group.Serving
 		})

@@ -46,8 +46,8 @@ import (
 	"holdfast/internal/storage/wal"
 )
 
-// handOverTimeout bounds how long a node that is told to stop tries to hand over what it leads.
-// That includes the recall of delegations.
+// handOverTimeout limits how long a stopping node tries to transfer its leaderships, including the
+// time to recall delegations.
 const handOverTimeout = 5 * time.Second
 
 // Node is one running node.
@@ -59,128 +59,131 @@ type Node struct {
 	started time.Time
 	tuning  tuning
 
-	creds     *identity.Credentials
-	mux       *link.Mux
-	dialer    *link.Dialer
-	transport *transport.Transport
-	ledger    *ledger.Ledger
-	cluster   *clustergroup.Group
-	runs      *groupcontrol.Controller
-	pair      *paircontrol.Controller
-	office    *admission.Office
-	peers     *peers.Peers
-	portmap   *portmap.Server
-	// hearsay are nodes that the cluster's state may not have yet, see setPeers.
-	hearsay   map[uint64]string
-	nodePorts *nodeport.Ports
-	problems  *report.Problems
-	asker     *report.Asker
-	checker   *servecheck.Checker
-	backups   *backupserver.Server
-	recoverer *recovery.Recoverer
-	clock     clock.System
-	ticks     replica.Ticks // of all groups
-	sysmon    *sysmon.Governor
-	// groupVolumes are those on the storage of failover groups. They are not among groups.
-	groupVolumes *groupvolumes.Keeper
-	// now reads the wall clock, by which certificates end and which the status tells.
+	creds       *identity.Credentials
+	mux         *link.Mux
+	dialer      *link.Dialer
+	transport   *transport.Transport
+	ledger      *ledger.Ledger
+	cluster     *clustergroup.Member
+	runs        *groupcontrol.Controller
+	pair        *paircontrol.Controller
+	joinService *admission.Service
+	peers       *peers.Peers
+	portmap     *portmap.Server
+	// reportedPeers holds nodes that may not be in the cluster state yet. See setPeers.
+	reportedPeers map[uint64]string
+	nodePorts     *nodeport.Ports
+	problems      *report.Problems
+	asker         *report.Asker
+	checker       *servecheck.Checker
+	backups       *backupserver.Server
+	recoverer     *recovery.Recoverer
+	clock         clock.System
+	ticks         replica.Ticks // shared by all groups
+	sysmon        *sysmon.Governor
+	// groupVolumes manages the volumes on the storage of failover groups. They are not in the
+	// groups map.
+	groupVolumes *groupvolumes.Manager
+	// now reads the wall clock, which is used for certificate expiry and reported in the status.
 	now func() time.Time
 
-	ctx  context.Context // ends with the node's work
+	ctx  context.Context // canceled when the node stops
 	work sync.WaitGroup  // the node's own goroutines
 
 	mu     sync.Mutex
-	groups map[uint32]group // the volumes that this node keeps a part of; nil once it stops
-	// broken is why parts of volumes could not be opened, noSpace why there is not enough room to
-	// begin them.
+	groups map[uint32]group // the volumes of which this node is a member; nil once the node is stopping
+	// broken holds the errors of replicas that failed to open. noSpace describes the shortage for
+	// replicas that could not be created for lack of space.
 	broken  map[uint32]error
 	noSpace map[uint32]string
 
-	folder *datadir.Folder
+	dir    *datadir.Dir
 	disk   capacity.Disk
-	caches *volumeserver.Caches // of all volumes
+	caches *volumeserver.Caches // shared by all volumes
 
 	returned atomic.Pointer[[]api.Fault]
-	// logs are those of all volumes, each of which asks for them once a second.
+	// logs caches the log statistics of all volumes, because every volume requests them once a
+	// second.
 	logs clock.Recent[[]wal.Stats]
 
 	clients *metrics.Clients
-	// noMetrics is why the port for metrics cannot be had; nil if it can.
+	// noMetrics is the reason why the metrics port cannot be bound, or nil.
 	noMetrics atomic.Pointer[string]
 
-	// network is what this machine's interfaces are, and what the addresses of its volumes share.
+	// network holds this machine's interfaces and the state that its volumes' addresses share.
 	network *address.Host
-	// neighbours are on the networks that clients come by.
-	neighbours *monitor.Neighbours
+	// neighbors monitors other machines on the client networks.
+	neighbors *monitor.Neighbors
 
-	// hung: the disk did not answer when the node was closed.
+	// hung is set if the disk was not responding when the node was closed.
 	hung bool
-	// fatal receives the first failure that a node must not survive.
+	// fatal receives the first error that must stop the node.
 	fatal chan error
 }
 
-// group is this node's part in a volume: a copy with its server, or a witness.
+// group is this node's member of a volume: either a replica with its server, or a witness.
 type group interface {
-	// Start sets it to work.
+	// Start starts the member.
 	Start()
-	// Configure follows a change of the volume's configuration.
+	// Configure applies a change to the volume's configuration.
 	Configure(v *cluster.Volume)
-	// HandOver gives the leadership up, if it is here.
+	// HandOver transfers leadership away if this node is the leader.
 	HandOver(ctx context.Context)
-	// Close ends it, and leaves its files as they are then.
+	// Close stops the member and leaves its files in place.
 	Close() error
 	// Raft returns this node's member of the volume's group.
 	Raft() volumeserver.Member
-	// Reluctant reports whether this node should rather not lead the group.
-	Reluctant() bool
+	// LowPriority reports whether this node should have low election priority in the group.
+	LowPriority() bool
 }
 
-// tuning are sizes that only tests have a reason to change. Zero values stand for the defaults.
+// tuning holds settings that only tests need to change. Zero values select the defaults.
 type tuning struct {
-	segmentBytes    int64 // of the log; the configuration's
-	checkpointBytes int64 // replica.Config's, as the next two
+	segmentBytes    int64 // log segment size; defaults to the configured value
+	checkpointBytes int64 // this field and the next two are passed to replica.Config
 	retainBytes     int64
 	retainMaxBytes  int64
-	// store is put around the store of each copy of a volume.
+	// store wraps the store of each volume replica.
 	store func(data string, st store.Store) store.Store
-	// space stands for the size of the data folder's disk, and what is free on it.
+	// space overrides the free and total bytes of the data directory's disk.
 	space func(data string) (free, total uint64, err error)
-	// files stands for its inodes.
+	// files overrides the disk's inode counts.
 	files func(data string) (free, total uint64)
-	// now stands for the node's wall clock, by which certificates end and which the status tells.
+	// now overrides the node's wall clock, which is used for certificate expiry and reported in the
+	// status.
 	now func(data string) time.Time
 }
 
-// Run runs the node until ctx ends, then hands over what it leads and stops. It returns an error if
-// the node cannot continue: the process must exit then, as nothing is known of data that a failed
-// disk was given.
+// Run runs the node until ctx is done, then transfers its leaderships and stops. It returns an
+// error if the node cannot continue. The process must then exit, because the state of data written
+// to a failed disk is unknown.
 func Run(ctx context.Context, local *config.Local, release string, log *slog.Logger) error {
 	return run(ctx, local, release, log, tuning{})
 }
 
 func run(ctx context.Context, local *config.Local, release string, log *slog.Logger, t tuning) error {
 	for {
-		if err := runOnce(ctx, local, release, log, t); !errors.Is(err, errAgain) {
+		if err := runOnce(ctx, local, release, log, t); !errors.Is(err, errRestart) {
 			return err
 		}
 	}
 }
 
-// runOnce is Run, but ends with errAgain where the node is to start again.
+// runOnce is like Run, but returns errRestart when the node must restart.
 func runOnce(ctx context.Context, local *config.Local, release string, log *slog.Logger, t tuning) error {
 	n := &Node{
 		local: local, release: release, log: log, started: time.Now(), tuning: t,
 		groups: make(map[uint32]group), broken: make(map[uint32]error), noSpace: make(map[uint32]string), fatal: make(chan error, 1),
 		now: time.Now, network: address.NewHost(log), clients: metrics.NewClients(volumeserver.OperationName),
 	}
-	n.neighbours = monitor.NewNeighbours(volumeHost{n}.Run, log)
-	n.disk.Data, n.disk.Log, n.disk.TidyLogs = local.Data, log, n.tidyLogs
+	n.neighbors = monitor.NewNeighbors(volumeHost{n}.Run, log)
+	n.disk.Data, n.disk.Log, n.disk.CompactLogs = local.Data, log, n.compactLogs
 	n.caches = volumeserver.NewCaches(int64(local.Cache))
-	tellCache(log, local.Cache)
+	logCacheSize(log, local.Cache)
 	n.disk.MeasureSpace, n.disk.MeasureInodes = t.space, t.files
 	defer func() {
 		if err := n.network.Close(); err != nil {
-			log.Warn("the network's events were not given up in order", "err", err)
+			log.Warn("failed to unsubscribe from network events", "err", err)
 		}
 	}()
 	if t.now != nil {
@@ -189,20 +192,20 @@ func runOnce(ctx context.Context, local *config.Local, release string, log *slog
 	var err error
 	switch n.id, err = identity.Load(identity.Dir(local.Data)); {
 	case errors.Is(err, identity.ErrNone):
-		return fmt.Errorf("%w (its data would be in %s; if there was a node, is that the right folder, and is its disk mounted?)", err, local.Data)
+		return fmt.Errorf("%w (looked for its data in %s; if a node existed, check that this is the right directory and that its disk is mounted)", err, local.Data)
 	case err != nil:
 		return err
 	}
-	n.folder = &datadir.Folder{Path: local.Data, Clock: n.clock, Log: log}
-	unlock, err := n.folder.Lock()
+	n.dir = &datadir.Dir{Path: local.Data, Clock: n.clock, Log: log}
+	unlock, err := n.dir.Lock()
 	if err != nil {
 		return err
 	}
 	defer unlock()
-	if err := n.makeSpace(); err != nil {
+	if err := n.freeSpace(); err != nil {
 		return err
 	}
-	// The servers outlive ctx for as long as handing over takes.
+	// The servers outlive ctx until the leadership transfers finish.
 	work, stop := context.WithCancel(context.WithoutCancel(ctx))
 	n.ctx = work
 	defer n.wait()
@@ -215,48 +218,48 @@ func runOnce(ctx context.Context, local *config.Local, release string, log *slog
 		stop()
 		return errors.Join(err, n.close())
 	}
-	if err := join.CheckOwn(n.id.PeerAddress); err != nil {
-		log.Warn("the other nodes may not find this one", "err", err)
+	if err := join.CheckLocal(n.id.PeerAddress); err != nil {
+		log.Warn("other nodes may be unable to reach this node", "err", err)
 	}
 	log.Info("node started", "node", n.id.Name, "number", n.id.Node, "cluster", n.id.ClusterName, "data", local.Data, "release", release)
 	n.notify(systemd.Ready)
 	select {
 	case <-ctx.Done():
-		log.Info("node stops")
+		log.Info("node is stopping")
 		n.notify(systemd.Stopping)
 		n.handOver()
 		n.pair.Leave()
 		stop()
 		return n.close()
 	case err := <-n.fatal:
-		if errors.Is(err, errAgain) {
+		if errors.Is(err, errRestart) {
 			n.handOver()
 			stop()
 			return errors.Join(err, n.close())
 		}
-		// Nothing is closed: the state must stay as the failure left it, and the process is about
-		// to end.
+		// Close nothing, because the state must stay as the failure left it and the process is
+		// about to exit.
 		n.hung = errors.Is(err, paircontrol.ErrDiskHangs)
 		return err
 	}
 }
 
-// errAgain is why a node ends that is to start again at once.
-var errAgain = errors.New("the node starts again")
+// errRestart is the error with which a node stops in order to restart immediately.
+var errRestart = errors.New("the node is restarting")
 
-// goAlone writes down that this node continues without all others, and has it start again when ctx
-// ends.
-func (n *Node) goAlone(ctx context.Context, by string, volumes, whole []uint32) error {
-	if err := n.cluster.GoAlone(by, n.now(), volumes, whole); err != nil {
+// continueAlone records that this node continues without all other nodes, and restarts the node
+// when ctx is done.
+func (n *Node) continueAlone(ctx context.Context, by string, volumes, whole []uint32) error {
+	if err := n.cluster.ContinueAlone(by, n.now(), volumes, whole); err != nil {
 		return err
 	}
-	n.log.Warn("THIS NODE GOES ON WITHOUT ALL OTHERS, as it was told to, and starts again for that", "by", by)
-	context.AfterFunc(ctx, func() { n.fail(errAgain) })
+	n.log.Warn("this node is restarting to continue without all other nodes, as requested", "by", by)
+	context.AfterFunc(ctx, func() { n.fail(errRestart) })
 	return nil
 }
 
-// open makes the node's port, the transport and the cluster's own group, whose state says what else
-// there is.
+// open creates the node's port, the transport and the cluster's Raft group, whose state determines
+// everything else that the node runs.
 func (n *Node) open() error {
 	var err error
 	if n.creds, err = n.id.Credentials(); err != nil {
@@ -275,9 +278,9 @@ func (n *Node) open() error {
 	}
 	if n.cluster, err = clustergroup.Open(n.ctx, clustergroup.Config{
 		Identity: n.id, Data: n.local.Data, Disk: &n.disk, Ledger: n.ledger, Clock: n.clock, Ticks: &n.ticks, Log: n.log,
-		Peers: n.peers, Fail: n.fail, Note: n.note, MayConfirm: func(e *cluster.GroupEnded) error { return n.runs.MayConfirm(e) },
+		Peers: n.peers, Fail: n.fail, Note: n.recordEvent, MayConfirm: func(e *cluster.GroupEnded) error { return n.runs.MayConfirm(e) },
 	}); err != nil {
-		return fmt.Errorf("this node's part of the cluster's own group cannot be opened: %w. If its disk cannot be mended, replace the node: `holdfast node replace %s` on another", err, n.id.Name)
+		return fmt.Errorf("failed to open this node's member of the cluster's Raft group: %w. If its disk cannot be repaired, replace the node by running `holdfast node replace %s` on another node", err, n.id.Name)
 	}
 	n.assemble()
 	if n.ledger.Missing && n.cluster.Begun() {
@@ -288,25 +291,25 @@ func (n *Node) open() error {
 	if err != nil {
 		return err
 	}
-	n.mux = link.Listen(ln, n.creds, link.Options{Logger: n.log, Paths: paths, May: n.may})
+	n.mux = link.Listen(ln, n.creds, link.Options{Logger: n.log, Paths: paths, Authorize: n.authorize})
 	n.transport, err = transport.New(transport.Config{
-		ID: n.id.Node, Peers: n.without(hints.Peers), Dial: n.dialRaft, DialUsual: n.dialRaftUsual, Paths: paths, Logger: n.log,
+		ID: n.id.Node, Peers: n.withoutSelf(hints.Peers), Dial: n.dialRaft, DialUsual: n.dialRaftUsual, Paths: paths, Logger: n.log,
 	}, n.mux.Listener(link.ProtoRaft))
 	if err != nil {
 		return fmt.Errorf("open the node's port: %w", err)
 	}
 	n.sysmon = sysmon.New()
-	n.ticks.Together, n.ticks.Stirred = n.transport.Together, n.sysmon.Stir
-	n.hearsay = hints.Peers
+	n.ticks.Together, n.ticks.OnActivity = n.transport.Together, n.sysmon.Stir
+	n.reportedPeers = hints.Peers
 	if err := n.cluster.Join(n.transport, hints); err != nil {
-		return fmt.Errorf("the cluster's own group: %w", err)
+		return fmt.Errorf("the cluster's Raft group: %w", err)
 	}
 	return nil
 }
 
-// assemble makes those parts of the node that work with the cluster's state and other nodes.
+// assemble creates the components that depend on the cluster state and on other nodes.
 func (n *Node) assemble() {
-	n.office = admission.New(clusterView{volumeHost{n}}, n.id, n.now)
+	n.joinService = admission.New(clusterView{volumeHost{n}}, n.id, n.now)
 	n.problems = report.NewProblems(n.log)
 	n.nodePorts = nodeport.New(nodeport.Config{
 		Self: n.id.Node, Address: n.id.PeerAddress, State: n.state, Dial: n.dialNFS, Balancers: n.balancers(), MaxConns: n.maxConns(), Peers: n.peers,
@@ -317,26 +320,26 @@ func (n *Node) assemble() {
 		Self: n.id.Node, Name: n.id.Name, State: n.state, Network: n.network, Peers: n.peers, ListensAt: n.listensAt, NodePortAddrs: n.nodePorts.Addrs, Log: n.log,
 	})
 	n.portmap = portmap.New(portmap.Config{Log: n.log})
-	n.runs = groupcontrol.New(groupcontrol.Config{Self: n.id.Node, Name: n.id.Name, Cluster: n.cluster, Peers: n.peers, Needing: n.needing, Clock: n.clock, Log: n.log})
+	n.runs = groupcontrol.New(groupcontrol.Config{Self: n.id.Node, Name: n.id.Name, Cluster: n.cluster, Peers: n.peers, Dependents: n.dependents, Clock: n.clock, Log: n.log})
 	n.groupVolumes = groupvolumes.New(n.ctx, groupvolumes.Config{
-		Self: n.id.Node, Host: volumeHost{n}, Changes: n.cluster.Changes, Server: n.volumeConfig, Data: n.folder, NewLife: n.newLife,
+		Self: n.id.Node, Host: volumeHost{n}, Changes: n.cluster.Changes, Server: n.volumeConfig, Data: n.dir, NewEpoch: n.newEpoch,
 		CacheBytes: int64(n.local.Cache), Log: n.log,
 	})
 	n.pair = paircontrol.New(paircontrol.Config{
-		Self: n.id.Node, Name: n.id.Name, Cluster: n.cluster, Peers: n.peers, Members: n.members, Off: n.runs.TurnedOff, Note: n.note,
+		Self: n.id.Node, Name: n.id.Name, Cluster: n.cluster, Peers: n.peers, Members: n.members, Off: n.runs.TurnedOff, Note: n.recordEvent,
 		Mute: sync.OnceFunc(n.mute), Fail: n.fail, Clock: n.clock, Log: n.log,
 	})
 	status := func(ctx context.Context) api.Status { return n.Status(ctx, false) }
 	n.recoverer = recovery.New(recovery.Config{
-		Self: n.id.Node, Name: n.id.Name, Cluster: n.cluster, Peers: n.peers, Status: status, Copies: n.Copies, GoAlone: n.goAlone,
+		Self: n.id.Node, Name: n.id.Name, Cluster: n.cluster, Peers: n.peers, Status: status, Copies: n.Copies, ContinueAlone: n.continueAlone,
 	})
 	n.backups = backupserver.New(backupserver.Config{
-		Identity: n.id, Folder: n.folder, SegmentBytes: int64(n.local.LogSegment), Cluster: n.cluster, Peers: n.peers, Log: n.log,
-		Status: status, Copy: n.server, OnGroup: n.groupVolumes.Use, CheckListeners: n.checkListeners, NewLife: n.newLife,
+		Identity: n.id, Dir: n.dir, SegmentBytes: int64(n.local.LogSegment), Cluster: n.cluster, Peers: n.peers, Log: n.log,
+		Status: status, Copy: n.server, OnGroup: n.groupVolumes.Use, CheckListeners: n.checkListeners, NewEpoch: n.newEpoch,
 	})
 }
 
-// serve sets everything to work.
+// serve starts all components.
 func (n *Node) serve() error {
 	socket, err := api.Listen(n.local.Data)
 	if err != nil {
@@ -351,40 +354,40 @@ func (n *Node) serve() error {
 	}
 	n.serveMetrics()
 	n.serveForwarded()
-	// What this node knows of the cluster from before it stopped, so that its volumes need not wait
-	// for the cluster's leader.
+	// Apply the cluster state saved before the node stopped, so that its volumes need not wait for
+	// the cluster leader.
 	if err := n.reconcile(); err != nil {
 		return err
 	}
 	n.work.Go(func() { n.fail(n.mux.Serve(n.ctx)) })
 	n.cluster.Start()
 	n.work.Go(n.follow)
-	n.work.Go(n.upkeep)
+	n.work.Go(n.housekeeping)
 	n.work.Go(n.watchRequests)
-	n.work.Go(n.doze)
+	n.work.Go(n.reduceIdleWakeups)
 	n.work.Go(n.watch)
 	n.work.Go(n.watchAlerts)
 	n.work.Go(n.watchFile)
 	n.work.Go(n.watchReturned)
 	n.work.Go(func() { n.fail(n.portmap.Run(n.ctx)) })
-	n.work.Go(func() { n.cluster.Govern(n.ctx) })
+	n.work.Go(func() { n.cluster.Reconcile(n.ctx) })
 	n.work.Go(func() { n.runs.Run(n.ctx) })
 	n.work.Go(func() { n.pair.Run(n.ctx) })
 	n.work.Go(func() { systemd.Run(n.ctx, n.log, n.alive) })
 	return nil
 }
 
-// protocolRights are the rights that the protocols of the node's port take.
+// protocolRights maps each protocol on the node's port to the right that it requires.
 var protocolRights = map[string]cluster.Right{
 	link.ProtoRaft: cluster.RightVote, link.ProtoNFS: cluster.RightForward, link.ProtoAPI: cluster.RightStatus,
 }
 
-// may says why the bearer of a certificate may not use a protocol.
-func (n *Node) may(p identity.Peer, proto string) error {
+// authorize returns an error if the holder of a certificate may not use a protocol.
+func (n *Node) authorize(p identity.Peer, proto string) error {
 	return n.state().PartyOf(p).May(protocolRights[proto])
 }
 
-// caller is who uses the API by the node's port.
+// caller identifies the API client on a connection to the node's port.
 func (n *Node) caller(conn net.Conn) api.Caller {
 	c, ok := conn.(*link.Conn)
 	if !ok {
@@ -398,18 +401,19 @@ func (n *Node) caller(conn net.Conn) api.Caller {
 	return who
 }
 
-// dialRaft connects to another node for the raft groups.
+// dialRaft connects to another node for Raft traffic.
 func (n *Node) dialRaft(ctx context.Context, node uint64, addr string) (*link.Conn, error) {
 	return n.dialer.Dial(ctx, addr, node, link.ProtoRaft)
 }
 
-// dialRaftUsual does so with packets of the usual size, whether they get through or not.
+// dialRaftUsual is like dialRaft but uses packets of the normal size, whether or not they get
+// through.
 func (n *Node) dialRaftUsual(ctx context.Context, node uint64, addr string) (*link.Conn, error) {
-	return n.dialer.DialUsual(ctx, addr, node, link.ProtoRaft)
+	return n.dialer.DialFullSize(ctx, addr, node, link.ProtoRaft)
 }
 
-// without returns addresses without this node's own.
-func (n *Node) without(peers map[uint64]string) map[uint64]string {
+// withoutSelf removes this node's address from peers and returns the map.
+func (n *Node) withoutSelf(peers map[uint64]string) map[uint64]string {
 	delete(peers, n.id.Node)
 	return peers
 }
@@ -419,34 +423,34 @@ func listenPeers(ctx context.Context, addr string) (net.Listener, error) {
 	lc := net.ListenConfig{Control: address.ReuseAddr}
 	ln, err := lc.Listen(ctx, "tcp", addr)
 	if err != nil {
-		return nil, fmt.Errorf("listen for the other nodes on %s (`listen` in the node's file): %w", addr, err)
+		return nil, fmt.Errorf("listen for the other nodes on %s (`listen` in the node's configuration file): %w", addr, err)
 	}
 	return ln, nil
 }
 
-// fail reports a failure that ends the node.
+// fail reports an error that stops the node.
 func (n *Node) fail(err error) {
 	if err == nil {
 		return
 	}
 	select {
 	case n.fatal <- err:
-	default: // one is enough
+	default: // the first error is enough
 	}
 }
 
-// notify tells the service manager.
+// notify sends state changes to the service manager.
 func (n *Node) notify(states ...string) {
 	if err := systemd.Notify(states...); err != nil {
-		n.log.Warn("the service manager could not be told", "err", err)
+		n.log.Warn("failed to notify the service manager", "err", err)
 	}
 }
 
-// aliveTimeout is how long the parts of a node that must never stand still may take to answer the
+// aliveTimeout is how long the components that must never block may take to respond to the
 // watchdog.
 const aliveTimeout = 5 * time.Second
 
-// alive reports whether the groups' loops still turn.
+// alive returns an error if the groups' event loops are not responding.
 func (n *Node) alive() error {
 	done := make(chan struct{})
 	go func() {
@@ -460,11 +464,11 @@ func (n *Node) alive() error {
 	case <-done:
 		return nil
 	case <-time.After(aliveTimeout):
-		return fmt.Errorf("the node's raft groups did not answer for %v", aliveTimeout)
+		return fmt.Errorf("the node's Raft groups did not respond for %v", aliveTimeout)
 	}
 }
 
-// allGroups returns this node's parts in volumes.
+// allGroups returns this node's members of all volumes.
 func (n *Node) allGroups() []group {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -475,12 +479,12 @@ func (n *Node) allGroups() []group {
 	return all
 }
 
-// servers returns the copies of volumes on this node, wherever their files are.
+// servers returns the volume replicas on this node, wherever their files are stored.
 func (n *Node) servers() []*volumeserver.Server {
 	return append(n.ownServers(), n.groupVolumes.Servers()...)
 }
 
-// ownServers returns the copies of volumes in this node's data folder.
+// ownServers returns the volume replicas in this node's data directory.
 func (n *Node) ownServers() []*volumeserver.Server {
 	var all []*volumeserver.Server
 	for _, g := range n.allGroups() {
@@ -509,7 +513,7 @@ func (n *Node) close() error {
 	groups := n.groups
 	n.groups = nil // reconcile starts nothing from here on
 	n.mu.Unlock()
-	// All addresses first, as the rest waits for the disk.
+	// Release all addresses first, because the remaining steps wait for the disk.
 	var leaving sync.WaitGroup
 	for _, g := range groups {
 		if s, ok := g.(*volumeserver.Server); ok {
@@ -523,9 +527,9 @@ func (n *Node) close() error {
 	case err := <-closed:
 		errs = append(errs, err)
 	case <-time.After(closeTimeout):
-		// The goroutine ends with the process, which is about to.
+		// The goroutine is left running, because the process is about to exit.
 		n.hung = true
-		errs = append(errs, fmt.Errorf("the disk of %s did not take the last data within %v: they are left as by a power cut, which loses nothing that was acknowledged. Look at the disk", n.local.Data, closeTimeout))
+		errs = append(errs, fmt.Errorf("the disk of %s did not accept the final writes within %v: its data is left as after a power failure, so no acknowledged write is lost. Check the disk", n.local.Data, closeTimeout))
 	}
 	if n.transport != nil {
 		if err := n.transport.Close(); !errors.Is(err, net.ErrClosed) {
@@ -533,7 +537,7 @@ func (n *Node) close() error {
 		}
 	}
 	if n.mux != nil {
-		// It has closed already if it served until now.
+		// The mux is already closed if it was serving.
 		if err := n.mux.Close(); !errors.Is(err, net.ErrClosed) {
 			errs = append(errs, err)
 		}
@@ -544,16 +548,16 @@ func (n *Node) close() error {
 	return errors.Join(errs...)
 }
 
-// closeTimeout is how long a node that stops waits for its disk. What was acknowledged is on the
-// disks of others, too.
+// closeTimeout is how long a stopping node waits for its disk. Acknowledged data is also on the
+// disks of other nodes.
 const closeTimeout = 30 * time.Second
 
-// closeGroups ends this node's parts in volumes and in the cluster's group.
+// closeGroups closes this node's members of the volumes and of the cluster's Raft group.
 func (n *Node) closeGroups(groups map[uint32]group) error {
 	var errs []error
 	for _, g := range groups {
-		// A replica that failed a moment ago is no failure of the node.
-		if err := g.Close(); g.Raft().Failure() == nil || n.endsNode(err) {
+		// A replica that has just failed does not count as a node failure.
+		if err := g.Close(); g.Raft().Failure() == nil || n.isFatal(err) {
 			errs = append(errs, err)
 		}
 	}
@@ -564,7 +568,7 @@ func (n *Node) closeGroups(groups map[uint32]group) error {
 	return errors.Join(errs...)
 }
 
-// wait waits for the node's goroutines, unless they wait for a disk that hangs.
+// wait waits for the node's goroutines, unless they are blocked on a hung disk.
 func (n *Node) wait() {
 	if !n.hung {
 		n.work.Wait()
@@ -574,7 +578,7 @@ func (n *Node) wait() {
 	}
 }
 
-// server returns this node's copy of a volume, or nil.
+// server returns this node's replica of a volume, or nil.
 func (n *Node) server(id uint32) *volumeserver.Server {
 	if s, _ := n.groupVolumes.Server(id); s != nil {
 		return s
@@ -585,8 +589,8 @@ func (n *Node) server(id uint32) *volumeserver.Server {
 	return s
 }
 
-// listensAt reports whether a volume of this node has a port, or is to have it and tells about that
-// itself.
+// listensAt reports whether a volume on this node listens on a port, or is configured to and
+// reports any failure itself.
 func (n *Node) listensAt(at netip.AddrPort) bool {
 	return slices.ContainsFunc(n.servers(), func(s *volumeserver.Server) bool { return s.ListensAt(at) })
 }

@@ -15,9 +15,9 @@ import (
 	"holdfast/internal/wire/nfsclient"
 )
 
-// TestVisits mounts a volume at the node port of a node that keeps no copy of it: it forwards to
-// whoever leads, also when copies come to it and go.
-func TestVisits(t *testing.T) {
+// TestRemoteNodePort mounts a volume at the node port of a node that holds no replica of it. The
+// node forwards to the current leader, even as replicas move to and from it.
+func TestRemoteNodePort(t *testing.T) {
 	checkGoroutines(t)
 	c := newCluster(t, clusterOptions{extra: "    node_port: 2050\n    nodes: [a, b]\n"})
 	c.mustDo(cluster.Command{AddVolume: &cluster.AddVolume{Spec: c.spec()}})
@@ -50,18 +50,18 @@ func TestVisits(t *testing.T) {
 	works()
 	c.transfer(a)
 	works()
-	// The leader is lost, and comes back: two copies wait for it.
+	// The leader is lost and comes back. With only two replicas, the volume waits for it.
 	c.mustStop(a)
 	c.start(a)
 	works()
-	// A copy comes here, and goes from b.
+	// Move a replica from b to this node.
 	spec := c.spec()
 	spec.Nodes = []string{"a", "c"}
 	c.mustDo(cluster.Command{SetVolume: &cluster.SetVolume{Spec: spec}})
 	moved := func(members ...string) {
 		t.Helper()
 		await(t, testTimeout, func() bool {
-			_, v, err := c.look(c.leader())
+			_, v, err := c.view(c.leader())
 			return err == nil && !v.Changing && slices.Equal(v.Members, members) && len(v.Replicas) == len(members)
 		}, func() string { return "the copies do not move" })
 	}
@@ -72,11 +72,11 @@ func TestVisits(t *testing.T) {
 	c.transfer(visited)
 	works()
 	c.mustRead(at, "f", []byte(fmt.Sprint("round ", round)))
-	// And back.
+	// Move it back.
 	c.mustDo(cluster.Command{SetVolume: &cluster.SetVolume{Spec: c.spec()}})
 	moved("a", "b")
 	works()
-	// Without a node port nobody listens.
+	// Without a node port, nothing listens.
 	spec = c.spec()
 	spec.NodePort = 0
 	c.mustDo(cluster.Command{SetVolume: &cluster.SetVolume{Spec: spec}})
@@ -89,26 +89,26 @@ func TestVisits(t *testing.T) {
 	}, func() string { return "the node port is open" })
 }
 
-// TestPortsTaken gives a volume node ports that the nodes have themselves.
+// TestPortsTaken gives a volume node ports that the nodes already use themselves.
 func TestPortsTaken(t *testing.T) {
 	checkGoroutines(t)
 	c := newCluster(t, clusterOptions{roles: []cluster.Role{cluster.RoleData}, extra: "    copies: 1\n"}).startAll()
 	v := c.spec()
 	v.NodePort = 7420
-	if msg := wrong(c, cluster.Command{SetVolume: &cluster.SetVolume{Spec: v}}); !strings.Contains(msg, "port 7420 is node a's own") {
+	if msg := mustRefuse(c, cluster.Command{SetVolume: &cluster.SetVolume{Spec: v}}); !strings.Contains(msg, "port 7420 is node a's own") {
 		t.Errorf("the nodes' own port: %s", msg)
 	}
-	if msg := wrong(c, cluster.Command{ApplySpec: &cluster.ApplySpec{Spec: config.Spec{Volumes: []config.VolumeSpec{v}}}}); !strings.Contains(msg, "port 7420 is node a's own") {
+	if msg := mustRefuse(c, cluster.Command{ApplySpec: &cluster.ApplySpec{Spec: config.Spec{Volumes: []config.VolumeSpec{v}}}}); !strings.Contains(msg, "port 7420 is node a's own") {
 		t.Errorf("the nodes' own port, in a file: %s", msg)
 	}
 	other := c.spec()
 	other.Name, other.Listen, other.NodePort = "w", strings.Replace(c.nodes[0].peer, ":7420", ":2051", 1), 2049
-	if msg := wrong(c, cluster.Command{AddVolume: &cluster.AddVolume{Spec: other}}); !strings.Contains(msg, "volumes[v].listen") {
+	if msg := mustRefuse(c, cluster.Command{AddVolume: &cluster.AddVolume{Spec: other}}); !strings.Contains(msg, "volumes[v].listen") {
 		t.Errorf("another volume's port: %s", msg)
 	}
 }
 
-// TestHealthPort is about node ports and where a node answers health checks.
+// TestHealthPort checks for conflicts between node ports and the health check port.
 func TestHealthPort(t *testing.T) {
 	for _, tt := range []struct {
 		health string

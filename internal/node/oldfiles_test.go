@@ -13,8 +13,8 @@ import (
 	"holdfast/internal/wire/nfsclient"
 )
 
-// withoutFiles is three nodes, the last of which has gone on without the files of its copy. What it
-// returns brings them back, when that node does not run.
+// withoutFiles returns three nodes, the last of which has continued without its replica files. The
+// returned function restores the files while that node is stopped.
 func withoutFiles(t *testing.T) (c *testCluster, cl nfsclient.Client, n *testNode, back func()) {
 	t.Helper()
 	c = newCluster(t, clusterOptions{}).startAll()
@@ -29,8 +29,8 @@ func withoutFiles(t *testing.T) (c *testCluster, cl nfsclient.Client, n *testNod
 	return c, cl, n, back
 }
 
-// refusesFiles waits until a node's status says why it does not take the files of its copy, and how
-// to continue.
+// refusesFiles waits until a node's status explains why it rejects its replica files, and how to
+// proceed.
 func (c *testCluster) refusesFiles(n *testNode, why string) {
 	c.t.Helper()
 	var text string
@@ -41,16 +41,16 @@ func (c *testCluster) refusesFiles(n *testNode, why string) {
 	}, func() string { return "status does not say it: " + text })
 }
 
-// TestOldFiles brings the files back with which a node was before it went on without them, as a
-// disk does that is mounted again: it would have forgotten what it promised since. With the newer
-// ones it continues, and without any it is rebuilt.
+// TestOldFiles restores a node's old files after it has continued without them, as a remounted disk
+// would. Using them would make the node forget its promises since then. With the newer files it
+// continues, and with no files it is rebuilt.
 func TestOldFiles(t *testing.T) {
 	long(t)
 	c, cl, n, back := withoutFiles(t)
 	c.mustWrite(cl, "f", []byte("new"))
 	c.inSync(3)
 	c.mustStop(n)
-	newer, kept := volumeFolder(t, n), filepath.Join(n.dir, "newer")
+	newer, kept := volumeDir(t, n), filepath.Join(n.dir, "newer")
 	if err := errors.Join(os.Rename(newer, kept), os.Mkdir(newer, 0o700)); err != nil {
 		t.Fatal(err)
 	}
@@ -73,8 +73,8 @@ func TestOldFiles(t *testing.T) {
 	c.mustRead(cl, "f", []byte("new"))
 }
 
-// TestOldFilesAgain brings the files of an earlier part of the same node back, after the copy was
-// rebuilt.
+// TestOldFilesAgain restores the files of an earlier generation of the same node after the replica
+// was rebuilt.
 func TestOldFilesAgain(t *testing.T) {
 	long(t)
 	c, cl, n, back := withoutFiles(t)
@@ -91,16 +91,16 @@ func TestOldFilesAgain(t *testing.T) {
 	c.mustRead(cl, "f", []byte("new"))
 }
 
-// TestFilesOfFirstRelease starts a node with files that say neither whose they are nor of when, and
-// notes that.
+// TestFilesOfFirstRelease starts a node whose files record neither their owner nor their
+// incarnation, and checks that the node adds both.
 func TestFilesOfFirstRelease(t *testing.T) {
 	c := newCluster(t, clusterOptions{roles: []cluster.Role{cluster.RoleData}}).startAll()
 	cl := c.mount("3", "/data")
 	c.mustWrite(cl, "f", []byte("old"))
 	n := c.nodes[0]
 	c.mustStop(n)
-	file := filepath.Join(volumeFolder(t, n), replicaFile)
-	// whose returns what the file says of that, and takes it out if it is to.
+	file := filepath.Join(volumeDir(t, n), replicaFile)
+	// whose returns these fields of the file, and removes them if takeOut is set.
 	whose := func(takeOut bool) string {
 		var meta map[string]any
 		text, err := os.ReadFile(file)

@@ -15,9 +15,9 @@ import (
 	"holdfast/internal/node/volumeserver"
 )
 
-// whoLeads returns the node that leads a volume, as far as this node or those that keep the volume
-// know.
-func (n *Node) whoLeads(ctx context.Context, v *cluster.Volume) (uint64, error) {
+// findLeader returns the node that leads a volume, according to this node or the nodes that hold
+// its replicas.
+func (n *Node) findLeader(ctx context.Context, v *cluster.Volume) (uint64, error) {
 	if s := n.server(v.ID); s != nil {
 		if leader := s.Raft().Status().Leader.Node(); leader != 0 {
 			return leader, nil
@@ -45,43 +45,45 @@ func (n *Node) whoLeads(ctx context.Context, v *cluster.Volume) (uint64, error) 
 		}
 	}
 	if v.OnGroup() {
-		return 0, api.Errorf(statusNotLeader, "nobody serves volume %s at the moment: `holdfast group show %s` says why", v.Spec.Name, v.Spec.Group)
+		return 0, api.Errorf(statusNotLeader, "volume %s is not being served right now: `holdfast group show %s` shows why", v.Spec.Name, v.Spec.Group)
 	}
-	return 0, api.Errorf(statusNotLeader, "volume %s has no leader at the moment: most of the nodes that keep it must be up", v.Spec.Name)
+	return 0, api.Errorf(statusNotLeader, "volume %s has no leader right now: a majority of its nodes must be up", v.Spec.Name)
 }
 
-// changePatience is how long what only a volume's leader can do waits for one: many times what an
-// election takes.
-const changePatience = 3 * time.Second
+// changeTimeout is how long a leader-only operation waits for the volume to have a leader. It is
+// many times the duration of an election.
+const changeTimeout = 3 * time.Second
 
-// onLeader runs here if this node leads the volume, or there at the node that does. While the
-// leader changes it waits for the next one; nothing has been done then.
+// onLeader calls the function here if this node leads the volume. Otherwise it calls the function
+// there with a client for the leader. During a leader change it waits and retries, which is safe
+// because the operation has not run.
 func onLeader[T any](ctx context.Context, n *Node, by, name string, here func(s *volumeserver.Server) (T, error), there func(c *api.Client) (T, error)) (T, error) {
-	limited, cancel := context.WithTimeout(ctx, changePatience)
+	limited, cancel := context.WithTimeout(ctx, changeTimeout)
 	defer cancel()
 	for {
 		v, err := tryOnLeader(limited, ctx, n, by, name, here, there)
 		if !hasStatus(err, statusNotLeader) {
 			return v, err
 		}
-		if wait.Pause(limited, clustergroup.LeaderPoll); limited.Err() != nil || api.PassedOn(ctx) {
+		if wait.Pause(limited, clustergroup.LeaderPoll); limited.Err() != nil || api.Forwarded(ctx) {
 			return v, err
 		}
 	}
 }
 
-// statusNotLeader is the answer of a node that was taken for the leader of a volume, or knows of
-// none, and so has done nothing.
+// statusNotLeader is the response of a node that was mistaken for a volume's leader or knows no
+// leader. The node has not run the operation.
 const statusNotLeader = http.StatusMisdirectedRequest
 
-// tryOnLeader looks for the leader until limited ends; what it does then may take as long as ctx.
+// tryOnLeader looks for the leader until limited is done. The operation itself may run until ctx is
+// done.
 func tryOnLeader[T any](limited, ctx context.Context, n *Node, by, name string, here func(s *volumeserver.Server) (T, error), there func(c *api.Client) (T, error)) (T, error) {
 	var none T
 	v, err := n.cluster.Volume(name)
 	if err != nil {
 		return none, err
 	}
-	leader, err := n.whoLeads(limited, v)
+	leader, err := n.findLeader(limited, v)
 	if err != nil {
 		return none, err
 	}
@@ -90,8 +92,8 @@ func tryOnLeader[T any](limited, ctx context.Context, n *Node, by, name string, 
 			return here(s)
 		}
 	}
-	if api.PassedOn(ctx) {
-		return none, api.Errorf(statusNotLeader, "volume %s is changing its leader: try again", name)
+	if api.Forwarded(ctx) {
+		return none, api.Errorf(statusNotLeader, "the leader of volume %s is changing: try again", name)
 	}
 	c, err := n.peers.Client(leader, by)
 	if err != nil {
@@ -100,14 +102,14 @@ func tryOnLeader[T any](limited, ctx context.Context, n *Node, by, name string, 
 	return there(c)
 }
 
-// isAnswer reports whether an error is what another node answered, and not that it cannot be
-// reached.
+// isAnswer reports whether an error is a response from another node rather than a failure to reach
+// it.
 func isAnswer(err error) bool {
 	var refused *api.Error
 	return errors.As(err, &refused)
 }
 
-// hasStatus reports whether an error is an answer with an HTTP status.
+// hasStatus reports whether an error is a response with the given HTTP status.
 func hasStatus(err error, status int) bool {
 	var refused *api.Error
 	return errors.As(err, &refused) && refused.Status == status
@@ -130,11 +132,11 @@ func (n *Node) Explain(ctx context.Context, by, name string) (api.Explanation, e
 		func(c *api.Client) (api.Explanation, error) { return c.Explain(ctx, name) })
 }
 
-// Check implements api.Backend. A check that loses its leader, be it moved or dead, starts again on
-// the next one.
+// Check implements api.Backend. If leadership moves or the leader dies during a check, the check
+// restarts on the next leader.
 func (n *Node) Check(ctx context.Context, by, name string) (api.CheckResult, error) {
 	began := time.Now()
-	var silent time.Time // since when the leader does not answer
+	var silent time.Time // when the leader stopped responding
 	for {
 		answered := true
 		res, err := onLeader(ctx, n, by, name,
@@ -145,15 +147,15 @@ func (n *Node) Check(ctx context.Context, by, name string) (api.CheckResult, err
 				return res, err
 			})
 		switch {
-		case err == nil || ctx.Err() != nil || api.PassedOn(ctx):
+		case err == nil || ctx.Err() != nil || api.Forwarded(ctx):
 			return res, err
-		case answered && (!hasStatus(err, volumeserver.StatusLeadLost) || time.Since(began) > volumeserver.CheckLimit):
+		case answered && (!hasStatus(err, volumeserver.StatusLeadershipLost) || time.Since(began) > volumeserver.CheckLimit):
 			return res, err
 		case answered:
 			silent = time.Time{}
 		case silent.IsZero():
 			silent = time.Now()
-		case time.Since(silent) > changePatience:
+		case time.Since(silent) > changeTimeout:
 			return res, err
 		}
 		wait.Pause(ctx, clustergroup.LeaderPoll)
@@ -182,7 +184,7 @@ func (n *Node) Leader(ctx context.Context, name string, known uint64) (api.Leade
 	}
 	s := n.server(v.ID)
 	if s == nil {
-		return api.LeaderResult{}, api.Errorf(http.StatusConflict, "node %s keeps no copy of volume %s", n.id.Name, name)
+		return api.LeaderResult{}, api.Errorf(http.StatusConflict, "node %s holds no copy of volume %s", n.id.Name, name)
 	}
 	limited, cancel := context.WithTimeout(ctx, nodeport.LeaderHold)
 	defer cancel()

@@ -8,8 +8,8 @@ import (
 	"holdfast/internal/admin/api"
 )
 
-// TestOnLeader has a leader asked for at once when the old one has just gone: whoever asks need not
-// try again himself.
+// TestOnLeader sends a leader-only request right after the old leader is lost. The caller must not
+// need to retry.
 func TestOnLeader(t *testing.T) {
 	checkGoroutines(t)
 	c := newCluster(t, clusterOptions{}).startAll()
@@ -20,14 +20,14 @@ func TestOnLeader(t *testing.T) {
 	if err != nil || r.Leader == leader.name {
 		t.Errorf("%+v, %v", r, err)
 	}
-	// Where there is none it says so, after a while.
+	// If there is no leader, the request fails after a while.
 	for _, n := range c.nodes {
 		if n != asked && n.running() {
 			c.mustStop(n)
 		}
 	}
 	await(t, testTimeout, func() bool {
-		_, v, err := c.look(asked)
+		_, v, err := c.view(asked)
 		return err == nil && v.Leader == ""
 	}, func() string { return "it knows of a leader" })
 	var e *api.Error

@@ -9,15 +9,15 @@ import (
 	"holdfast/internal/wire/nfsclient"
 )
 
-// What a client may have to wait at most, by the median of its failovers.
+// These are the limits on a client's median wait during a failover.
 const (
 	killLimit     = 300 * time.Millisecond
 	transferLimit = 200 * time.Millisecond
 )
 
-// BenchmarkOutage measures the longest time between two O_SYNC writes that a client issues every 10
-// ms, when the leader's process is killed and when the leadership is handed over. Run it with
-// -benchtime=10x on a machine that does nothing else: it fails if the median of ten is over the
+// BenchmarkOutage measures the longest gap between O_SYNC writes that a client issues every 10 ms,
+// both when the leader's process is killed and when leadership is transferred. Run it with
+// -benchtime=10x on an otherwise idle machine. It fails if the median of ten runs exceeds the
 // limit.
 func BenchmarkOutage(b *testing.B) {
 	for _, bb := range []struct {

@@ -9,7 +9,7 @@ import (
 // Pair implements api.Backend.
 func (n *Node) Pair() api.Pair { return n.pair }
 
-// members returns this node's members of all raft groups.
+// members returns this node's members of all Raft groups.
 func (n *Node) members() map[uint32]pair.Member {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -20,9 +20,9 @@ func (n *Node) members() map[uint32]pair.Member {
 	return all
 }
 
-// mute ends all talk of this node's raft groups, for good.
+// mute permanently stops all communication of this node's Raft groups.
 func (n *Node) mute() {
 	if err := n.transport.Close(); err != nil {
-		n.log.Warn("the connections to other nodes were not closed in order", "err", err)
+		n.log.Warn("failed to close the connections to other nodes", "err", err)
 	}
 }

@@ -10,20 +10,19 @@ import (
 	"holdfast/internal/admin/api"
 )
 
-// TestStatusAfterLoss stops the witness and the other data node, one after the other, so that
-// nothing tells of their loss but their silence, and asks for the status in the next moment: it
-// must not count what is not there.
+// TestStatusAfterLoss pauses the witness and then the other data node, so that silence is the only
+// sign of their loss. A status requested immediately afterward must not count them.
 func TestStatusAfterLoss(t *testing.T) {
 	c := newCluster(t, clusterOptions{processes: true, roles: twoAndWitness}).startAll()
 	leader := c.leader()
 	for _, lost := range []*testNode{c.nodes[2], c.other(leader)} {
 		await(t, testTimeout, func() bool {
-			_, v, err := c.look(leader)
+			_, v, err := c.view(leader)
 			return err == nil && v.Safety == api.SafetyFull
 		}, func() string { return "the volume does not become safe" })
 		c.signal(lost, syscall.SIGSTOP)
 		await(t, testTimeout, func() bool { return stopped(t, lost.cmd.Process.Pid) }, func() string { return "the process goes on" })
-		s, v, err := c.look(leader)
+		s, v, err := c.view(leader)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -46,7 +45,7 @@ func TestStatusAfterLoss(t *testing.T) {
 	}
 }
 
-// stopped reports whether a process stands still.
+// stopped reports whether a process is paused.
 func stopped(t *testing.T, pid int) bool {
 	t.Helper()
 	b, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))

@@ -21,10 +21,10 @@ import (
 	"holdfast/internal/wire/rpc"
 )
 
-// reconcileRetry is how soon it is tried again to start a volume that could not be started.
+// reconcileRetry is the delay before retrying a volume that failed to start.
 const reconcileRetry = 2 * time.Second
 
-// follow keeps the node as the cluster's state says, until the node stops.
+// follow reconciles the node with the cluster state until the node stops.
 func (n *Node) follow() {
 	for n.ctx.Err() == nil {
 		changed := n.cluster.Changes.Next()
@@ -42,28 +42,29 @@ func (n *Node) follow() {
 	}
 }
 
-// reconcile brings the node to what the cluster's state says, durably: whom it talks to, and which
-// volumes it keeps. An error is the end of the node.
+// reconcile durably applies the cluster state to the node: its peers and the volumes it holds. An
+// error stops the node.
 func (n *Node) reconcile() error {
 	s := n.state()
 	n.setPeers(s)
 	if s.ID == "" {
 		return nil
 	}
-	n.meet(s)
-	n.nodePorts.End(s)
+	n.applyMembership(s)
+	n.nodePorts.CloseStale(s)
 	for i := range s.Volumes {
 		v := &s.Volumes[i]
-		if p, begun := n.ledger.Get(uint64(v.ID)); !slices.Contains(v.Keepers(), n.id.Node) || begun && p.Part != v.Parts[n.id.Node] {
-			continue // what it has of an earlier time goes first; or the state is older than what it has
+		if p, begun := n.ledger.Get(uint64(v.ID)); !slices.Contains(v.ReplicaNodes(), n.id.Node) || begun && p.Part != v.Generations[n.id.Node] {
+			continue // a replica of an earlier generation must be removed first, or the state is older than the replica
 		}
 		n.reopenOutgrown(v)
 		n.stopFailed(v)
-		n.noteBroken(v, n.keep(v))
+		n.recordOpenError(v, n.ensureReplica(v))
 	}
-	// Before anything goes: after a crash this node must know that it is not to have it.
+	// Checkpoint before deleting anything, so that after a crash this node knows that it no longer
+	// holds the replica.
 	saved, err := n.cluster.Checkpoint(n.ctx)
-	if err == nil && saved == 0 && len(n.leaving(s)) > 0 { // the disk is full, and room is to come
+	if err == nil && saved == 0 && len(n.leaving(s)) > 0 { // the disk is full, but the deletion will free space
 		if err = n.disk.DropStart(); err == nil {
 			saved, err = n.cluster.Checkpoint(n.ctx)
 		}
@@ -72,34 +73,35 @@ func (n *Node) reconcile() error {
 		return err
 	}
 	if saved > 0 {
-		err = n.letGo(s)
+		err = n.dropUnassigned(s)
 	} else {
-		err = n.folder.EmptyTrash(n.ctx, n.work.Go) // the disk is full
+		err = n.dir.EmptyTrash(n.ctx, n.work.Go) // the disk is full
 	}
 	if err != nil {
 		return err
 	}
-	n.nodePorts.Begin(n.ctx, s)
+	n.nodePorts.OpenMissing(n.ctx, s)
 	n.mapPorts()
 	return nil
 }
 
-// endsNode reports whether the failure of a volume's replica ends the process. In a pair any fault
-// of the disk does: the other node can go on alone only when this one is gone.
-func (n *Node) endsNode(err error) bool {
+// isFatal reports whether the failure of a volume's replica stops the process. In a pair every disk
+// fault does, because the other node can continue alone only once this node is down.
+func (n *Node) isFatal(err error) bool {
 	return volumeserver.SyncFailed(err) || n.state().IsPair() && volumeserver.DiskFailed(err)
 }
 
-// replicaFailed is told that a volume's replica has failed.
+// replicaFailed handles the failure of a volume's replica.
 func (n *Node) replicaFailed(err error) {
-	if n.endsNode(err) {
+	if n.isFatal(err) {
 		n.fail(err)
 		return
 	}
 	n.cluster.Changes.Signal() // for stopFailed
 }
 
-// stopFailed closes this node's replica of a volume if it has failed; keep opens it again later.
+// stopFailed closes this node's replica of a volume if it has failed. ensureReplica reopens it
+// later.
 func (n *Node) stopFailed(v *cluster.Volume) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -107,15 +109,15 @@ func (n *Node) stopFailed(v *cluster.Volume) {
 	if g == nil {
 		return
 	}
-	if err := g.Raft().Failure(); err != nil && !n.endsNode(err) {
+	if err := g.Raft().Failure(); err != nil && !n.isFatal(err) {
 		delete(n.groups, v.ID)
 		n.broken[v.ID] = volumeserver.Stop(g, err, n.log.With("volume", v.Spec.Name), n.work.Go)
 	}
 }
 
-// noteBroken remembers why this node's part of a volume could not be opened; the others must not
-// suffer. It is tried again.
-func (n *Node) noteBroken(v *cluster.Volume, err error) {
+// recordOpenError records why this node's replica of a volume failed to open, so that the failure
+// does not affect other volumes. The open is retried later.
+func (n *Node) recordOpenError(v *cluster.Volume, err error) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	was := n.noSpace[v.ID]
@@ -133,12 +135,12 @@ func (n *Node) noteBroken(v *cluster.Volume, err error) {
 		n.broken[v.ID] = err
 	}
 	if was != err.Error() {
-		n.log.Error("this node's part of a volume cannot be opened; trying on", "volume", v.Spec.Name, "err", err)
+		n.log.Error("failed to open this node's replica of a volume; retrying", "volume", v.Spec.Name, "err", err)
 	}
 }
 
-// mapPorts tells NFSv3 clients that ask for ports where the volumes' addresses serve what. The
-// addresses need not be here.
+// mapPorts gives the port mapper the ports of the services at each volume address, for NFSv3
+// clients. The addresses need not be on this node.
 func (n *Node) mapPorts() {
 	var mappings []portmap.Mapping
 	for _, s := range n.servers() {
@@ -150,7 +152,8 @@ func (n *Node) mapPorts() {
 	n.portmap.Set(mappings)
 }
 
-// lockerFaults says that clients that ask rpcbind find this machine's own kernel, if it is so.
+// lockerFaults reports a fault if clients that query rpcbind are directed to this machine's kernel
+// services.
 func (n *Node) lockerFaults() []api.Fault {
 	var names []string
 	for _, prog := range n.portmap.Occupied() {
@@ -162,9 +165,9 @@ func (n *Node) lockerFaults() []api.Fault {
 	return []api.Fault{n.fault(api.FaultLockers, strings.Join(names, " and "))}
 }
 
-// meet ends the connections of those who are not let in any more, and tells the groups whether this
-// node wants to lead.
-func (n *Node) meet(s *cluster.State) {
+// applyMembership closes the connections of revoked peers and updates this node's election priority
+// in each group.
+func (n *Node) applyMembership(s *cluster.State) {
 	n.mux.Disconnect(func(p identity.Peer) bool { return s.IsRevoked(p.Node, p.Serial) })
 	self := s.Node(n.id.Node)
 	if self == nil {
@@ -173,14 +176,15 @@ func (n *Node) meet(s *cluster.State) {
 	for _, g := range n.allGroups() {
 		r := g.Raft()
 		if r.Status().Leader == 0 && !self.Standby && !self.Leaving {
-			continue // it may be reluctant because it is not the volume's home, until there is a first leader
+			continue // until the first leader is elected, the node may have low priority because it is not the volume's home
 		}
-		r.SetReluctant(g.Reluctant())
+		r.SetLowPriority(g.LowPriority())
 	}
 }
 
-// keep starts this node's part of a volume, or tells it of what has changed.
-func (n *Node) keep(v *cluster.Volume) error {
+// ensureReplica starts this node's member of a volume, or passes it the new configuration if it is
+// running.
+func (n *Node) ensureReplica(v *cluster.Volume) error {
 	n.mu.Lock()
 	g, open, broken := n.groups[v.ID], n.groups != nil, n.broken[v.ID]
 	n.mu.Unlock()
@@ -209,10 +213,10 @@ func (n *Node) keep(v *cluster.Volume) error {
 	}
 	g.Start()
 	state := n.state()
-	// A new volume is led first by the node that is its home, if that is there.
+	// The first leader of a new volume is its home node, if that node is up.
 	away := !begun && state.Home(v.Resource()) != n.id.Node
-	g.Raft().SetReluctant(away || g.Reluctant())
-	n.log.Info("this node keeps the volume", "volume", v.Spec.Name, "id", v.ID)
+	g.Raft().SetLowPriority(away || g.LowPriority())
+	n.log.Info("this node holds the volume", "volume", v.Spec.Name, "id", v.ID)
 	n.cluster.Changes.Signal()
 	return nil
 }
@@ -222,7 +226,7 @@ func (n *Node) openGroup(v *cluster.Volume) (group, error) {
 	if replica.IsWitness(n.id.Node) {
 		return volumeserver.OpenWitness(n.ctx, v, c)
 	}
-	if err := n.spaceToOpen(v); err != nil {
+	if err := n.checkSpaceToOpen(v); err != nil {
 		return nil, err
 	}
 	if err := errors.Join(n.fetchRestored(v, c.Dir), n.fetchFormer(v, c.Dir)); err != nil {
@@ -231,34 +235,36 @@ func (n *Node) openGroup(v *cluster.Volume) (group, error) {
 	return volumeserver.Open(n.ctx, v, c)
 }
 
-// leaving returns the volumes in which this node has a part that the state has not given it.
+// leaving returns the volumes of which this node has a replica that the state does not assign to
+// it.
 func (n *Node) leaving(s *cluster.State) (ids []uint32) {
 	index := n.cluster.Applied()
 	for _, id := range n.ledger.List() {
 		p, _ := n.ledger.Get(id)
 		if id == cluster.OwnGroup || index < p.Since {
-			continue // the state is older than this node's part in the group
+			continue // the state predates this node's membership in the group
 		}
 		v := s.VolumeByID(uint32(id))
-		if v == nil || !slices.Contains(v.Keepers(), n.id.Node) || v.Parts[n.id.Node] != p.Part {
+		if v == nil || !slices.Contains(v.ReplicaNodes(), n.id.Node) || v.Generations[n.id.Node] != p.Part {
 			ids = append(ids, uint32(id))
 		}
 	}
 	return ids
 }
 
-// letGo ends this node's part in volumes that the state has not given it, and deletes their files.
-func (n *Node) letGo(s *cluster.State) error {
+// dropUnassigned stops the replicas that the state does not assign to this node, and deletes their
+// files.
+func (n *Node) dropUnassigned(s *cluster.State) error {
 	for _, id := range n.leaving(s) {
 		if err := n.drop(id, whyKept(s, s.VolumeByID(id), id, n.id.Node)); err != nil {
-			return fmt.Errorf("drop this node's part of volume %d: %w", id, err)
+			return fmt.Errorf("drop this node's replica of volume %d: %w", id, err)
 		}
 	}
-	return n.folder.EmptyTrash(n.ctx, n.work.Go)
+	return n.dir.EmptyTrash(n.ctx, n.work.Go)
 }
 
-// drop ends this node's part in a volume and deletes it, unless there is a reason to keep the
-// files.
+// drop stops this node's replica of a volume and deletes it, unless there is a reason to preserve
+// the files.
 func (n *Node) drop(id uint32, kept keepReason) error {
 	n.mu.Lock()
 	g, open, broken := n.groups[id], n.groups != nil, n.broken[id]
@@ -271,36 +277,36 @@ func (n *Node) drop(id uint32, kept keepReason) error {
 	if stopped, ok := errors.AsType[*volumeserver.Stopped](broken); ok {
 		select {
 		case <-stopped.Closed():
-		case <-time.After(closeTimeout): // it writes nothing any more
+		case <-time.After(closeTimeout): // it no longer writes anything
 		}
 	}
 	s, isCopy := g.(*volumeserver.Server)
 	if isCopy && !kept.last && (s.Volume().Applied() == 0 || s.LastCopy().Problem != "") {
-		kept = keepReason{} // nobody could use it
+		kept = keepReason{} // the replica is unusable
 	}
 	if g != nil {
 		if err := g.Close(); err != nil {
-			n.log.Warn("this node's part of a volume that is being deleted did not close in order", "id", id, "err", err)
+			n.log.Warn("failed to close a replica that is being deleted", "id", id, "err", err)
 		}
 	}
-	dir, name, err := n.folder.FindVolume(id)
+	dir, name, err := n.dir.FindVolume(id)
 	if err != nil {
 		return err
 	}
 	if dir != "" {
-		released, err := n.folder.Release(dir)
+		released, err := n.dir.Release(dir)
 		switch {
 		case released || err != nil:
 		case kept.why != "":
 			err = n.setAside(dir, cmp.Or(kept.volume, name), kept.why)
 		default:
-			err = n.folder.ToTrash(dir, filepath.Base(dir))
+			err = n.dir.ToTrash(dir, filepath.Base(dir))
 		}
 		if err != nil {
 			return err
 		}
-		n.log.Info("this node keeps the volume no longer", "folder", filepath.Base(dir))
+		n.log.Info("this node no longer holds the volume", "directory", filepath.Base(dir))
 	}
-	defer n.cluster.Changes.Signal() // upkeep may have to tell
+	defer n.cluster.Changes.Signal() // housekeeping may need to report the drop
 	return n.ledger.Remove(uint64(id))
 }

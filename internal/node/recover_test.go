@@ -16,7 +16,7 @@ import (
 	"holdfast/internal/wire/nfsclient"
 )
 
-// mustRecover has a node recover what there is, and returns what it said.
+// mustRecover runs a recovery on a node and returns the result.
 func (c *testCluster) mustRecover(n *testNode, r api.RecoverRequest) api.Recovery {
 	c.t.Helper()
 	var plan api.Recovery
@@ -31,8 +31,8 @@ func (c *testCluster) mustRecover(n *testNode, r api.RecoverRequest) api.Recover
 	return plan
 }
 
-// TestRecoverAlone loses two of three nodes for good. The third saves what it has, continues alone
-// with that, and its clients with it. The lost ones do not come back into it.
+// TestRecoverAlone permanently loses two of three nodes. The third backs up its data and continues
+// alone, and so do its clients. The lost nodes cannot rejoin.
 func TestRecoverAlone(t *testing.T) {
 	long(t)
 	checkGoroutines(t)
@@ -41,7 +41,7 @@ func TestRecoverAlone(t *testing.T) {
 	before := time.Now()
 	c.mustWrite(cl, "f", []byte("acknowledged"))
 	c.inSync(3)
-	if r := c.mustRecover(c.nodes[1], api.RecoverRequest{Do: true}); !r.Nothing() {
+	if r := c.mustRecover(c.nodes[1], api.RecoverRequest{Do: true}); !r.Empty() {
 		t.Errorf("there is something to recover where nothing is wrong: %+v", r)
 	}
 	last, lost := c.nodes[0], c.nodes[1:]
@@ -49,7 +49,7 @@ func TestRecoverAlone(t *testing.T) {
 		c.mustStop(n)
 	}
 
-	// Not the newest for certain, and it says so.
+	// The backup may not be the newest state, and is marked accordingly.
 	stream, err := last.api().Backup(c.context(), "v", api.BackupOptions{AsIs: true})
 	if err != nil {
 		t.Fatal(err)
@@ -60,11 +60,11 @@ func TestRecoverAlone(t *testing.T) {
 	}
 
 	plan := c.mustRecover(last, api.RecoverRequest{})
-	if plan.Alone != last.name || strings.Join(plan.GivenUp, " ") != "b c" || len(plan.Up)+len(plan.Lost)+len(plan.Doubts) != 0 || len(plan.Volumes) != 1 ||
+	if plan.Alone != last.name || strings.Join(plan.Abandoned, " ") != "b c" || len(plan.Up)+len(plan.Lost)+len(plan.Objections) != 0 || len(plan.Volumes) != 1 ||
 		plan.Volumes[0].Until.Before(before.Add(-time.Second)) {
 		t.Errorf("the plan is %+v", plan)
 	}
-	if _, v, err := c.look(last); err != nil || v.Serving {
+	if _, v, err := c.view(last); err != nil || v.Serving {
 		t.Fatalf("it serves before it was told to: %+v, %v", v, err)
 	}
 	c.mustRecover(last, api.RecoverRequest{Do: true})
@@ -87,21 +87,21 @@ func TestRecoverAlone(t *testing.T) {
 	}, func() string { return "nobody says that a lost node is up again" })
 	c.mustStop(lost[0])
 
-	// The disk of another lost one can be read elsewhere.
+	// The disk of a lost node can be read on another node.
 	if err := os.MkdirAll(filepath.Join(last.dir, datadir.Kept), 0o700); err != nil {
 		t.Fatal(err)
 	}
-	copyFolder(t, volumeFolder(t, lost[1]), filepath.Join(last.dir, datadir.Kept, "found-1"))
+	copyDir(t, volumeDir(t, lost[1]), filepath.Join(last.dir, datadir.Kept, "found-1"))
 	stream, err = last.api().Backup(c.context(), "found", api.BackupOptions{Kept: "found-1"})
 	if err != nil {
 		t.Fatal(err)
 	}
 	saved, err = backup.Verify(stream)
 	if err := errors.Join(err, stream.Close()); err != nil || saved.VolumeID != 1 || saved.Pieces == 0 {
-		t.Errorf("a backup of a folder that was found: %+v, %v", saved, err)
+		t.Errorf("a backup of a directory that was found: %+v, %v", saved, err)
 	}
 
-	// It grows again.
+	// Grow the cluster again.
 	c.join(c.newNode("d"), cluster.RoleData, "")
 	c.options.roles = []cluster.Role{cluster.RoleData, cluster.RoleData}
 	c.equal()
@@ -110,7 +110,7 @@ func TestRecoverAlone(t *testing.T) {
 	c.start(last)
 	c.mustRead(cl, "g", []byte("afterwards"))
 
-	// Those that joined since count nobody whom the cluster has given up: two of three are enough.
+	// Nodes that joined later do not count the abandoned nodes, so two of three are enough.
 	c.join(c.newNode("e"), cluster.RoleData, "")
 	c.inSync(3)
 	c.mustStop(last)
@@ -119,10 +119,10 @@ func TestRecoverAlone(t *testing.T) {
 	c.mustRead(cl, "g", []byte("afterwards"))
 }
 
-// TestRecoverVolume loses one of the two nodes that keep a volume, in a cluster that continues: the
-// volume continues with the other copy, and gets a new second one. As the two always had the same,
-// clients notice nothing but the pause, and keep their locks. What the lost node had is kept there
-// when it comes back.
+// TestRecoverVolume loses one of a volume's two replica nodes while the cluster keeps running. The
+// volume continues with the other replica and gets a new second replica. Because the two were
+// always identical, clients notice only the pause and keep their locks. The lost node sets its old
+// replica aside when it comes back.
 func TestRecoverVolume(t *testing.T) {
 	long(t)
 	checkGoroutines(t)
@@ -142,7 +142,7 @@ func TestRecoverVolume(t *testing.T) {
 	var has []*testNode
 	var third *testNode
 	for _, n := range c.nodes {
-		if _, v, err := c.look(n); err == nil && v.Role != "none" {
+		if _, v, err := c.view(n); err == nil && v.Role != "none" {
 			has = append(has, n)
 		} else {
 			third = n
@@ -150,7 +150,7 @@ func TestRecoverVolume(t *testing.T) {
 	}
 	lost, last := has[0], has[1]
 	c.mustStop(lost)
-	if plan := c.mustRecover(third, api.RecoverRequest{Do: true}); plan.Alone != "" || len(plan.Volumes) != 1 || plan.Volumes[0].Node != last.name || !plan.Volumes[0].Whole {
+	if plan := c.mustRecover(third, api.RecoverRequest{Do: true}); plan.Alone != "" || len(plan.Volumes) != 1 || plan.Volumes[0].Node != last.name || !plan.Volumes[0].Complete {
 		t.Errorf("the plan is %+v", plan)
 	}
 	c.inSync(2)
@@ -158,21 +158,21 @@ func TestRecoverVolume(t *testing.T) {
 	if err := held.Unlock(c.context(), "p", 0, 10); err != nil {
 		t.Errorf("a lock from before: %v", err)
 	}
-	if _, v, err := c.look(third); err != nil || v.Role == "none" {
+	if _, v, err := c.view(third); err != nil || v.Role == "none" {
 		t.Errorf("the third node gets no copy: %+v, %v", v, err)
 	}
 	c.start(lost)
 	await(t, testTimeout, func() bool {
-		kept, err := filepath.Glob(filepath.Join(lost.dir, datadir.Kept, "v-1.*", storeFolder))
+		kept, err := filepath.Glob(filepath.Join(lost.dir, datadir.Kept, "v-1.*", storeDir))
 		return err == nil && len(kept) == 1
 	}, func() string { return "the copy of the node that comes back is not kept" })
 	c.mustRead(cl, "f", []byte("acknowledged"))
-	folders, err := filepath.Glob(filepath.Join(lost.dir, datadir.Kept, "v-1.*"))
-	if err != nil || len(folders) != 1 {
-		t.Fatalf("%v, %v", folders, err)
+	dirs, err := filepath.Glob(filepath.Join(lost.dir, datadir.Kept, "v-1.*"))
+	if err != nil || len(dirs) != 1 {
+		t.Fatalf("%v, %v", dirs, err)
 	}
-	for range 2 { // again, as somebody does who has lost the file
-		stream, err := lost.api().Backup(c.context(), "v", api.BackupOptions{Kept: folders[0]})
+	for range 2 { // repeat, as an administrator who has lost the file would
+		stream, err := lost.api().Backup(c.context(), "v", api.BackupOptions{Kept: dirs[0]})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -183,9 +183,9 @@ func TestRecoverVolume(t *testing.T) {
 	}
 }
 
-// TestRecoverOlderCopy loses the copy that went on alone with the witness: the other one, which is
-// older, can continue when a person says so. It lacks the newest entries of the cluster's group as
-// well, so it gives up the witness too.
+// TestRecoverOlderCopy loses the replica that continued alone with the witness. The other, older
+// replica can continue if an administrator decides so. Its node is also missing the newest entries
+// of the cluster's Raft group, so it abandons the witness too.
 func TestRecoverOlderCopy(t *testing.T) {
 	checkGoroutines(t)
 	c := newCluster(t, clusterOptions{roles: []cluster.Role{cluster.RoleData, cluster.RoleData, cluster.RoleWitness}}).startAll()
@@ -206,14 +206,15 @@ func TestRecoverOlderCopy(t *testing.T) {
 	c.mustWrite(cl, "h", []byte("afterwards"))
 }
 
-// TestRecoverWithoutNewest loses what was acknowledged last, with the nodes that had it. Clients
-// still know of it, and so does a backup: neither may take what follows for its continuation.
+// TestRecoverWithoutNewest loses the most recently acknowledged writes along with the nodes that
+// had them. Clients and a backup have seen those writes, and neither may treat the recovered volume
+// as their continuation.
 func TestRecoverWithoutNewest(t *testing.T) {
 	checkGoroutines(t)
 	c := newCluster(t, clusterOptions{}).startAll()
 	cl := c.mount("3", "/data")
 	c.mustWrite(cl, "log", []byte("everywhere"))
-	folder, err := cl.Mkdir(c.context(), cl.Root(), "folder", 0o755)
+	dir, err := cl.Mkdir(c.context(), cl.Root(), "directory", 0o755)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -253,8 +254,8 @@ func TestRecoverWithoutNewest(t *testing.T) {
 	if err := log.Write(c.context(), []byte("."), 26, nfsclient.FileSync); !errors.Is(err, nfsclient.ErrStale) {
 		t.Errorf("a program that appends goes on behind a hole: %v", err)
 	}
-	if _, err := cl.Mkdir(c.context(), folder, "new", 0o755); err != nil {
-		t.Errorf("in a folder that a client has open: %v", err)
+	if _, err := cl.Mkdir(c.context(), dir, "new", 0o755); err != nil {
+		t.Errorf("in a directory that a client has open: %v", err)
 	}
 	for i := range 20 { // so that the log is longer than it was
 		c.mustWrite(cl, fmt.Sprint("new", i), nil)
@@ -270,8 +271,7 @@ func TestRecoverWithoutNewest(t *testing.T) {
 	}
 }
 
-// changeOfRoot returns the change attribute of the export's root, as a client sees it that mounts
-// now.
+// changeOfRoot returns the change attribute of the export's root as a newly mounted client sees it.
 func (c *testCluster) changeOfRoot() uint64 {
 	c.t.Helper()
 	cl := c.mount("4.1", "/data")
@@ -282,7 +282,7 @@ func (c *testCluster) changeOfRoot() uint64 {
 	return a.Change
 }
 
-// TestRecoverThroughCrashes kills the node that goes on alone again and again while it begins to.
+// TestRecoverThroughCrashes repeatedly kills a node while it is starting to continue alone.
 func TestRecoverThroughCrashes(t *testing.T) {
 	long(t)
 	c := newCluster(t, clusterOptions{processes: true}).startAll()

@@ -10,7 +10,7 @@ import (
 	"holdfast/internal/cluster"
 )
 
-// TestRemoved asks a node for its status that runs although it was removed.
+// TestRemoved requests the status of a node that is still running after it was removed.
 func TestRemoved(t *testing.T) {
 	c := newCluster(t, clusterOptions{})
 	gone := c.nodes[2]
@@ -29,7 +29,7 @@ func TestRemoved(t *testing.T) {
 		s, err = gone.api().Status(c.context(), false)
 		return err == nil && s.Removed != ""
 	}, func() string { return strings.Join(s.Warnings, "\n") })
-	if len(s.Warnings) != 1 || !strings.Contains(s.Warnings[0], "node c was removed from the cluster") || !strings.Contains(s.Warnings[0], "delete its data folder "+gone.dir) {
+	if len(s.Warnings) != 1 || !strings.Contains(s.Warnings[0], "node c was removed from the cluster") || !strings.Contains(s.Warnings[0], "delete its data directory "+gone.dir) {
 		t.Errorf("warnings: %q", s.Warnings)
 	}
 	for _, n := range s.Nodes {
@@ -42,8 +42,8 @@ func TestRemoved(t *testing.T) {
 	}
 }
 
-// TestNoGroups starts a node without the file that says in which groups it has a part: not before
-// it ran is that as it should be.
+// TestNoGroups starts a node without the file that lists its group memberships. That is valid only
+// before the node's first run.
 func TestNoGroups(t *testing.T) {
 	c := newCluster(t, clusterOptions{roles: []cluster.Role{cluster.RoleData}}).startAll()
 	n := c.nodes[0]

@@ -7,8 +7,8 @@ import (
 	"holdfast/internal/wire/nfsclient"
 )
 
-// BenchmarkRequests sends requests to a node that is alone, one at a time. What is allocated is
-// that of both ends.
+// BenchmarkRequests sends requests to a single node, one at a time. The allocations include both
+// client and server.
 func BenchmarkRequests(b *testing.B) {
 	c := newCluster(b, clusterOptions{roles: []cluster.Role{cluster.RoleData}}).startAll()
 	ctx, cl := b.Context(), c.mount("3", "/data")

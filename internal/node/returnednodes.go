@@ -14,18 +14,18 @@ import (
 	"holdfast/internal/network/link"
 )
 
-// returnedInterval is how often a node looks whether others that were given up are up again. They
-// are not let in, but if most of them are, they continue as the cluster that they remember, and
-// clients could reach both.
+// returnedInterval is how often a node checks whether abandoned nodes are up again. They are not
+// admitted, but if a majority of them is up, they continue as the old cluster, and clients could
+// reach both clusters.
 const returnedInterval = 5 * time.Second
 
-// watchReturned looks for nodes that were given up, until the node stops.
+// watchReturned checks for abandoned nodes that are up again, until the node stops.
 func (n *Node) watchReturned() {
 	for n.ctx.Err() == nil {
 		var found []api.Fault
 		s := n.state()
 		for _, r := range s.Revoked {
-			joined := slices.ContainsFunc(s.Nodes, func(m cluster.Node) bool { return m.Peer == r.Peer }) // again
+			joined := slices.ContainsFunc(s.Nodes, func(m cluster.Node) bool { return m.Peer == r.Peer }) // rejoined
 			if r.Peer != "" && !joined && n.isUp(r.Node, r.Peer) {
 				f := n.fault(api.FaultReturned, r.Peer)
 				f.Peer = r.Name
@@ -33,13 +33,13 @@ func (n *Node) watchReturned() {
 			}
 		}
 		if before := n.returned.Swap(&found); len(found) > 0 && (before == nil || len(*before) < len(found)) {
-			n.log.Error("A NODE THAT WAS GIVEN UP IS UP AGAIN: stop it, as clients could reach both", "node", found[0].Peer, "address", found[0].Detail)
+			n.log.Error("an abandoned node is up again: stop it, because clients could reach both clusters", "node", found[0].Peer, "address", found[0].Detail)
 		}
 		wait.Pause(n.ctx, returnedInterval)
 	}
 }
 
-// isUp reports whether a node that is not let in any more answers at an address.
+// isUp reports whether a revoked node responds at an address.
 func (n *Node) isUp(number uint64, addr string) bool {
 	ctx, cancel := context.WithTimeout(n.ctx, peers.AnswerTimeout)
 	defer cancel()
@@ -50,7 +50,7 @@ func (n *Node) isUp(number uint64, addr string) bool {
 	return errors.Is(err, identity.ErrRevoked)
 }
 
-// returnedFaults are the nodes that watchReturned has found.
+// returnedFaults returns the faults for the nodes that watchReturned found.
 func (n *Node) returnedFaults() []api.Fault {
 	if f := n.returned.Load(); f != nil {
 		return *f

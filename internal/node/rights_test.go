@@ -14,8 +14,8 @@ import (
 	"holdfast/internal/network/link"
 )
 
-// TestWitnessSendsEverything uses the key of a witness on every protocol of a data node's port.
-// Packages api and replica have tests of this name for every route and every raft message.
+// TestWitnessSendsEverything uses a witness's key with every protocol on a data node's port.
+// Packages api and replica have tests of the same name for every route and every Raft message.
 func TestWitnessSendsEverything(t *testing.T) {
 	c := newCluster(t, clusterOptions{roles: []cluster.Role{cluster.RoleData, cluster.RoleData, cluster.RoleWitness}})
 	a, w := c.nodes[0], c.nodes[2]
@@ -28,7 +28,7 @@ func TestWitnessSendsEverything(t *testing.T) {
 		}
 		return answers == 3
 	})
-	await(t, testTimeout, func() bool { // what it told the cluster of itself
+	await(t, testTimeout, func() bool { // wait for its report to the cluster
 		s, err := a.api().State(c.context())
 		return err == nil && s.NodeNamed(w.name) != nil && s.NodeNamed(w.name).Serial != ""
 	}, func() string { return "the witness did not report its certificate" })
@@ -90,8 +90,8 @@ func TestWitnessSendsEverything(t *testing.T) {
 	}
 }
 
-// TestWitnessNeverLeads loses the one data node that has the cluster's newest decision. The witness
-// has it too, but must not pass it on: the cluster waits for that data node.
+// TestWitnessNeverLeads loses the only data node that has the cluster's newest decision. The
+// witness has it too but must not pass it on, so the cluster waits for that data node.
 func TestWitnessNeverLeads(t *testing.T) {
 	checkGoroutines(t)
 	c := newCluster(t, clusterOptions{roles: twoAndWitness})

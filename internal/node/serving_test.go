@@ -15,7 +15,7 @@ import (
 	"holdfast/internal/wire/rpc"
 )
 
-// TestServe writes through one leader and reads through each.
+// TestServe writes through one leader and reads through each leader.
 func TestServe(t *testing.T) {
 	checkGoroutines(t)
 	c := newCluster(t, clusterOptions{}).startAll()
@@ -38,7 +38,7 @@ func TestServe(t *testing.T) {
 	c.equal()
 }
 
-// TestAdmin checks what the node answers to questions that it cannot do anything about.
+// TestAdmin checks the node's responses to requests that it cannot carry out.
 func TestAdmin(t *testing.T) {
 	checkGoroutines(t)
 	c := newCluster(t, clusterOptions{}).startAll()
@@ -65,11 +65,11 @@ func TestAdmin(t *testing.T) {
 			}
 		})
 	}
-	// A volume that is there already need not move.
+	// A volume that is already on the target node need not move.
 	if r, err := leader.api().Transfer(ctx, "v", leader.name); err != nil || r.From != r.To {
 		t.Errorf("a transfer to the leader itself: %+v, %v", r, err)
 	}
-	// A follower passes on what only the leader can do.
+	// A follower forwards leader-only requests.
 	if r, err := follower.api().Check(ctx, "v"); err != nil || !r.Equal {
 		t.Errorf("check at a follower: %+v, %v", r, err)
 	}
@@ -78,7 +78,7 @@ func TestAdmin(t *testing.T) {
 	}
 	cl := c.mount("4.1", "/data")
 	c.mustWrite(cl, "f", []byte("x"))
-	s, v, err := c.look(c.leader())
+	s, v, err := c.view(c.leader())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -87,7 +87,7 @@ func TestAdmin(t *testing.T) {
 	}
 }
 
-// TestGracefulStop stops the leader while clients write: they see a pause of milliseconds and no
+// TestGracefulStop stops the leader while clients write. They see a pause of milliseconds and no
 // error.
 func TestGracefulStop(t *testing.T) {
 	checkGoroutines(t)
@@ -108,7 +108,7 @@ func TestGracefulStop(t *testing.T) {
 		t.Logf("node %s handed over: the client waited %v", leader.name, gap)
 		c.start(leader)
 		if best <= limit {
-			break // a machine with much else to do needs more tries
+			break // a busy machine needs more attempts
 		}
 	}
 	if best > limit {
@@ -118,8 +118,8 @@ func TestGracefulStop(t *testing.T) {
 	c.equal()
 }
 
-// TestCatchUp stops a follower while others write, and lets it catch up by the log, by a snapshot,
-// and from nothing.
+// TestCatchUp stops a follower during writes, and lets it catch up from the log, from a snapshot,
+// and from an empty state.
 func TestCatchUp(t *testing.T) {
 	long(t)
 	checkGoroutines(t)
@@ -132,12 +132,12 @@ func TestCatchUp(t *testing.T) {
 		snapshot bool
 	}{
 		{"log", 4, false},
-		{"snapshot", 80, true}, // 5 MiB, where 2 MiB of the log are kept
+		{"snapshot", 80, true}, // 5 MiB, of which the log retains 2 MiB
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			away := c.other(c.leader())
 			c.mustStop(away)
-			_, before, err := c.look(c.leader())
+			_, before, err := c.view(c.leader())
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -146,7 +146,7 @@ func TestCatchUp(t *testing.T) {
 			}
 			if tt.snapshot {
 				await(t, testTimeout, func() bool {
-					_, v, err := c.look(c.leader())
+					_, v, err := c.view(c.leader())
 					return err == nil && v.First > before.Last+1
 				}, func() string { return "the log does not go" })
 			}
@@ -164,7 +164,7 @@ func TestCatchUp(t *testing.T) {
 	}
 }
 
-// TestExports checks what clients may do in exports with different rules, in both versions.
+// TestExports checks what clients may do in exports with different rules, in both NFS versions.
 func TestExports(t *testing.T) {
 	checkGoroutines(t)
 	c := newCluster(t, clusterOptions{exports: `
@@ -217,10 +217,10 @@ func TestExports(t *testing.T) {
 	c.equal()
 }
 
-// TestMountAtOnce has clients mount exports that the volume learns of only as its first leader
-// begins, and a new one after the configuration was changed: no client may hear that there is no
-// such export.
-func TestMountAtOnce(t *testing.T) {
+// TestMountImmediately mounts exports that the volume learns of only when its first leader starts,
+// and a new export right after a configuration change. No client may be told that the export does
+// not exist.
+func TestMountImmediately(t *testing.T) {
 	checkGoroutines(t)
 	c := newCluster(t, clusterOptions{})
 	mount := func(export string) (mounted func()) {

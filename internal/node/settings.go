@@ -11,7 +11,7 @@ import (
 	"holdfast/internal/nfs/portmap"
 )
 
-// settingFaults lists the settings that are not in effect at this node, and the ports at which new
+// settingFaults lists the settings that are not in effect on this node, and the ports to which new
 // clients cannot connect.
 func (n *Node) settingFaults(state *cluster.State) []api.Fault {
 	all := n.problems.Faults(n.id.Name)
@@ -22,8 +22,8 @@ func (n *Node) settingFaults(state *cluster.State) []api.Fault {
 		add(api.FaultShutOut, "the ports", "%s", why)
 	}
 	for _, st := range n.portmap.Status() {
-		if st.By == portmap.ByNobody && st.Err != nil {
-			add(api.FaultShutOut, "the port mapper of NFSv3 at "+st.Addr.String(), "%v", st.Err)
+		if st.By == portmap.ByNone && st.Err != nil {
+			add(api.FaultShutOut, "the NFSv3 port mapper at "+st.Addr.String(), "%v", st.Err)
 		}
 	}
 	if want, have := uint64(n.local.Limits.Connections), inbound.DescriptorsForConns(); want > have {
@@ -35,7 +35,7 @@ func (n *Node) settingFaults(state *cluster.State) []api.Fault {
 	return all
 }
 
-// fileInterval is how often a node reads its own configuration file again.
+// fileInterval is how often a node rereads its configuration file.
 const fileInterval = 10 * time.Second
 
 // watchFile reports edits of the node's configuration file, which take effect only at a restart.

@@ -23,7 +23,8 @@ func (c *testCluster) changeVolume(change func(*config.VolumeSpec)) {
 	c.mustDo(cluster.Command{SetVolume: &cluster.SetVolume{Spec: spec}})
 }
 
-// awaitAlert waits for an alert with a code and a text, and checks that the verdict respects it.
+// awaitAlert waits for an alert with the given code and text, and checks that the verdict reflects
+// it.
 func (c *testCluster) awaitAlert(code, text string) {
 	c.t.Helper()
 	var s api.Status
@@ -41,7 +42,7 @@ func (c *testCluster) awaitAlert(code, text string) {
 	}
 }
 
-// TestSettingsNotInEffect configures, on one node, what can be accepted but cannot work.
+// TestSettingsNotInEffect configures one node with settings that are accepted but cannot work.
 func TestSettingsNotInEffect(t *testing.T) {
 	checkGoroutines(t)
 	c := newCluster(t, clusterOptions{roles: []cluster.Role{cluster.RoleData}}).startAll()
@@ -57,12 +58,12 @@ func TestSettingsNotInEffect(t *testing.T) {
 	add("/data/file/below")
 	c.awaitAlert("not-in-effect", "/data/file is not a directory")
 	add("/other")
-	c.mount("3", "/other") // the bad export holds up no other change
+	c.mount("3", "/other") // the bad export does not block other changes
 	if err := cl.Remove(ctx, cl.Root(), "file"); err != nil {
 		t.Fatal(err)
 	}
 	await(t, testTimeout, func() bool {
-		_, v, _ := c.look(c.nodes[0])
+		_, v, _ := c.view(c.nodes[0])
 		return len(v.Faults) == 0 && len(v.Published) == len(v.Exports)
 	}, func() string { return "the export does not come into effect by itself" })
 

@@ -28,14 +28,14 @@ func (c *testCluster) mountDisk(dir string) {
 		c.t.Fatal(err)
 	}
 	c.t.Cleanup(func() {
-		if err := unix.Unmount(dir, unix.MNT_DETACH); err != nil { // its node may run yet
+		if err := unix.Unmount(dir, unix.MNT_DETACH); err != nil { // its node may still be running
 			c.t.Error(err)
 		}
 	})
 }
 
-// fill has several clients write files of that size until each is told that there is no space, and
-// returns the names of those that were written.
+// fill has several clients write files of the given size until each gets a no-space error. It
+// returns the names of the files written.
 func (c *testCluster) fill(size, clients int) (names []string) {
 	c.t.Helper()
 	var mu sync.Mutex
@@ -63,18 +63,18 @@ func (c *testCluster) fill(size, clients int) (names []string) {
 	return names
 }
 
-// allRun fails the test if a node has ended.
+// allRun fails the test if a node has exited.
 func (c *testCluster) allRun() {
 	c.t.Helper()
 	for _, n := range c.nodes {
-		if _, _, err := c.look(n); err != nil {
+		if _, _, err := c.view(n); err != nil {
 			c.t.Fatalf("node %s does not run: %v", n.name, err)
 		}
 	}
 }
 
-// TestFewInodes has clients make files until the nodes' disks have no inodes: they are told so, all
-// nodes continue, also after a start, and there is room again once files are removed.
+// TestFewInodes has clients create files until the nodes' disks run out of inodes. The clients get
+// an error, all nodes keep running, even after a restart, and removing files frees space again.
 func TestFewInodes(t *testing.T) {
 	long(t)
 	c := newCluster(t, clusterOptions{disk: "size=400m,nr_inodes=3000"}).startAll()
@@ -103,7 +103,8 @@ func TestFewInodes(t *testing.T) {
 	c.equal()
 }
 
-// steal makes empty files in a folder, as another program would, until its disk has no inodes.
+// steal creates empty files in a directory, as another program might, until its disk runs out of
+// inodes.
 func steal(t *testing.T, dir string) {
 	t.Helper()
 	for i := 0; ; i++ {
@@ -129,8 +130,8 @@ func give(t *testing.T, dir string) {
 	}
 }
 
-// ballasted waits until all nodes keep something for a full disk.
-func (c *testCluster) ballasted() {
+// awaitBallast waits until all nodes have their ballast.
+func (c *testCluster) awaitBallast() {
 	c.t.Helper()
 	for _, n := range c.nodes {
 		await(c.t, testTimeout, func() bool { _, err := os.Stat(filepath.Join(n.dir, "ballast.files")); return err == nil }, func() string {
@@ -139,15 +140,15 @@ func (c *testCluster) ballasted() {
 	}
 }
 
-// TestStolenInodes has another program take all inodes of all nodes at once: clients are told that
-// there is no space, and can remove files.
+// TestStolenInodes has another program take all inodes on all nodes simultaneously. Clients get a
+// no-space error and can still remove files.
 func TestStolenInodes(t *testing.T) {
 	c := newCluster(t, clusterOptions{disk: "size=400m,nr_inodes=4000"}).startAll()
 	cl := c.mount("4.1", "/data")
 	for i := range 10 {
 		c.mustWrite(cl, fmt.Sprint("old", i), make([]byte, 5000))
 	}
-	c.ballasted()
+	c.awaitBallast()
 	for _, n := range c.nodes {
 		steal(t, n.dir)
 	}
@@ -165,13 +166,13 @@ func TestStolenInodes(t *testing.T) {
 	c.equal()
 }
 
-// TestWaitsForRoom has a host refuse what its figures promise, when its node has nothing left to
-// give up: the node waits, the others serve, and it comes back when there is room.
-func TestWaitsForRoom(t *testing.T) {
+// TestWaitsForSpace has a host refuse writes despite reporting free space, when its node has no
+// ballast left. The node waits while the others serve, and it rejoins when there is space.
+func TestWaitsForSpace(t *testing.T) {
 	blind := testTuning
 	blind.files = func(string) (free, total uint64) { return 1 << 30, 1 << 30 }
 	c := newCluster(t, clusterOptions{disk: "size=400m,nr_inodes=4000", tuning: blind}).startAll()
-	c.ballasted()
+	c.awaitBallast()
 	bad := c.leader()
 	if err := os.RemoveAll(filepath.Join(bad.dir, "ballast.files")); err != nil {
 		t.Fatal(err)
@@ -188,7 +189,7 @@ func TestWaitsForRoom(t *testing.T) {
 		t.Error("the node leads whose disk refuses everything")
 	}
 	await(t, testTimeout, func() bool { return len(c.alerts(bad, "no-room")) == 1 }, func() string { return "no alert says so" })
-	if err := c.stop(bad); err == nil { // it does not wait, and says what it could not write
+	if err := c.stop(bad); err == nil { // it does not wait, and reports the failed write
 		t.Error("a node whose disk is full stops as if it was not")
 	}
 	give(t, bad.dir)
@@ -196,9 +197,9 @@ func TestWaitsForRoom(t *testing.T) {
 	c.equal()
 }
 
-// TestLogsOfAll has clients overwrite one file in each of two volumes while a node is away: what is
-// kept for it of all logs together leaves room on the disks.
-func TestLogsOfAll(t *testing.T) {
+// TestLogsShareDisk has clients overwrite one file in each of two volumes while a node is down. The
+// log entries retained for that node must not fill the disks, even across all logs.
+func TestLogsShareDisk(t *testing.T) {
 	long(t)
 	c := newCluster(t, clusterOptions{disk: "size=140m", tuning: tuning{segmentBytes: 1 << 20, checkpointBytes: 1 << 20, retainBytes: 1 << 20, retainMaxBytes: 1 << 30}}).startAll()
 	away := c.other(c.leader())
@@ -241,7 +242,7 @@ func TestLogsOfAll(t *testing.T) {
 	}
 }
 
-// takeAll writes a file to each disk until there is no room, as another program might.
+// takeAll writes a file to each disk until the disk is full, as another program might.
 func (c *testCluster) takeAll(name string) {
 	c.t.Helper()
 	for _, n := range c.nodes {
@@ -255,8 +256,8 @@ func (c *testCluster) takeAll(name string) {
 	}
 }
 
-// TestFullToTheBrim has another program take every byte of all disks, twice, so that what the nodes
-// keep is used, and starts them all on disks that are full: clients can remove files.
+// TestFullToTheBrim has another program fill all disks twice, so that the ballast is used up, and
+// then starts all nodes on full disks. Clients can still remove files.
 func TestFullToTheBrim(t *testing.T) {
 	long(t)
 	c := newCluster(t, clusterOptions{disk: "size=200m"}).startAll()
@@ -264,7 +265,7 @@ func TestFullToTheBrim(t *testing.T) {
 	for i := range 10 {
 		c.mustWrite(cl, fmt.Sprint("old", i), make([]byte, 1<<20))
 	}
-	c.ballasted()
+	c.awaitBallast()
 	overwrite := func() {
 		t.Helper()
 		for i := range 10 {
@@ -275,7 +276,7 @@ func TestFullToTheBrim(t *testing.T) {
 	overwrite()
 	c.takeAll("stolen-2")
 	for _, n := range c.nodes {
-		_ = c.stop(n) // it says what it could not write
+		_ = c.stop(n) // it reports the failed write
 	}
 	for _, n := range c.nodes {
 		c.start(n)
@@ -293,8 +294,8 @@ func TestFullToTheBrim(t *testing.T) {
 	c.equal()
 }
 
-// TestDeleteOnFullDisk deletes a volume when another program has taken every byte of all disks, and
-// all that the nodes keep for that: there is room for the other volume then.
+// TestDeleteOnFullDisk deletes a volume after another program has filled all disks, including the
+// space of the ballast. The other volume then has space again.
 func TestDeleteOnFullDisk(t *testing.T) {
 	long(t)
 	c := newCluster(t, clusterOptions{disk: "size=250m"}).startAll()
@@ -310,7 +311,7 @@ func TestDeleteOnFullDisk(t *testing.T) {
 		c.mustWrite(cl, fmt.Sprint("old", i), make([]byte, 1<<20))
 		c.mustWrite(other, fmt.Sprint("old", i), make([]byte, 3<<20))
 	}
-	c.ballasted()
+	c.awaitBallast()
 	c.takeAll("stolen-1")
 	for i := range 10 {
 		c.mustWrite(cl, fmt.Sprint("old", i), bytes.Repeat([]byte{1}, 1<<20))

@@ -10,13 +10,13 @@ import (
 	"holdfast/internal/storage/store"
 )
 
-// disks are those of a cluster's nodes, which the test lets hang.
+// disks simulates the disks of a cluster's nodes, which the test can make hang.
 type disks struct {
 	mu   sync.Mutex
-	hung map[string]hang // by data folder
+	hung map[string]hang // by data directory
 }
 
-// hang is what a disk does not answer until it is released.
+// hang describes the operations that a disk blocks until it is released.
 type hang struct {
 	reads, writes bool
 	release       chan struct{}
@@ -44,7 +44,7 @@ func (d *disks) await(dir string, hangs func(hang) bool) {
 	}
 }
 
-// diskStore is a store on such a disk.
+// diskStore is a store on a simulated disk.
 type diskStore struct {
 	store.Store
 	disks *disks
@@ -61,9 +61,8 @@ func (s diskStore) ReadObject(id uint64, off int64, buf []byte) error {
 	return s.Store.ReadObject(id, off, buf)
 }
 
-// TestLeaderStalls has the leader's disk hang under one read, and under all that an entry changes:
-// another node takes over, says why, and the node that hangs says how it is, gives its part up and
-// stops.
+// TestLeaderStalls hangs the leader's disk on one read, and on all writes of an entry. Another node
+// takes over and reports why. The hung node still reports its status, releases its role and stops.
 func TestLeaderStalls(t *testing.T) {
 	long(t)
 	for _, tc := range []struct {
@@ -94,13 +93,13 @@ func TestLeaderStalls(t *testing.T) {
 			c.mustWrite(cl, "new", content)
 			waited := time.Since(from)
 			t.Logf("a client waited %v", waited)
-			if waited > 10*time.Second { // 3 s on a machine that has nothing else to do
+			if waited > 10*time.Second { // 3 s on an idle machine
 				t.Errorf("a client waited %v", waited)
 			}
 			if now := c.leader(); now == bad {
 				t.Errorf("node %s leads on", bad.name)
 			}
-			if _, _, err := c.look(bad); err != nil {
+			if _, _, err := c.view(bad); err != nil {
 				t.Errorf("the node that hangs does not say how it is: %v", err)
 			}
 			if tc.why != "" {
@@ -108,8 +107,7 @@ func TestLeaderStalls(t *testing.T) {
 			}
 			c.busy(w, 100)
 
-			// What is left open by a disk that hangs must not keep a node from letting others have
-			// the address.
+			// Resources held open by a hung disk must not keep a node from releasing the address.
 			stopped := make(chan error, 1)
 			bad.cancel()
 			go func() { stopped <- c.ended(bad) }()
@@ -125,7 +123,7 @@ func TestLeaderStalls(t *testing.T) {
 	}
 }
 
-// event waits until the cluster has an event with a text.
+// event waits until the cluster has an event with the given text.
 func (c *testCluster) event(text string) {
 	c.t.Helper()
 	await(c.t, testTimeout, func() bool {

@@ -26,8 +26,8 @@ func (n *Node) Status(ctx context.Context, local bool) api.Status {
 	if !local {
 		others = n.asker.Ask(ctx, state)
 	}
-	// The node's own view last, so that it is not older than the others' when a node has not
-	// answered.
+	// Collect the local view last, so that it is not older than the other views when a node was
+	// slow to respond.
 	s := n.localStatus(ctx, state)
 	if !local {
 		others.Merge(&s)
@@ -40,7 +40,7 @@ func (n *Node) Status(ctx context.Context, local bool) api.Status {
 	return s
 }
 
-// localStatus is what this node knows by itself.
+// localStatus returns the status as this node sees it, without querying other nodes.
 func (n *Node) localStatus(ctx context.Context, state *cluster.State) api.Status {
 	members := []report.Member{n.cluster}
 	for _, g := range n.allGroups() {
@@ -75,8 +75,8 @@ func (n *Node) localStatus(ctx context.Context, state *cluster.State) api.Status
 		if m.Number == n.id.Node {
 			ns.State, ns.Release, ns.Started, ns.Expires = api.NodeSelf, n.release, n.started, n.creds.Certificate().NotAfter
 			ns.Faults = n.faults(state)
-			if group.SetBack || group.Ahead {
-				ns.Faults = append(ns.Faults, n.lapses(&group)...)
+			if group.RolledBack || group.Ahead {
+				ns.Faults = append(ns.Faults, n.dataLossFaults(&group)...)
 			}
 		}
 		s.Nodes = append(s.Nodes, ns)
@@ -90,7 +90,7 @@ func (n *Node) localStatus(ctx context.Context, state *cluster.State) api.Status
 	return s
 }
 
-// volumeStatus is what this node, whose disk has that many bytes, knows of a volume.
+// volumeStatus returns this node's view of a volume. disk is the size of the node's disk in bytes.
 func (n *Node) volumeStatus(state *cluster.State, v *cluster.Volume, q report.Inquiry, disk uint64) api.VolumeStatus {
 	vs := api.VolumeStatus{
 		Name: v.Spec.Name, ID: v.ID, Address: v.Spec.MountAddr().String(), Copies: v.Spec.Copies, Prefer: v.Spec.Prefer,
@@ -118,7 +118,7 @@ func (n *Node) volumeStatus(state *cluster.State, v *cluster.Volume, q report.In
 		broken = err
 	}
 	if why := cmp.Or(cramped, n.disk.Shortages.Waits(v.ID, disk)); why != "" {
-		vs.Faults = append(vs.Faults, n.fault(api.FaultNoRoom, why))
+		vs.Faults = append(vs.Faults, n.fault(api.FaultNoSpace, why))
 	}
 	if g == nil {
 		vs.Role = "none"
@@ -134,7 +134,7 @@ func (n *Node) volumeStatus(state *cluster.State, v *cluster.Volume, q report.In
 	st := q.Known(g.Raft())
 	vs.Role, vs.Leader, vs.Term = st.Role.String(), state.NodeName(st.Leader.Node()), st.Term
 	vs.Commit, vs.Applied, vs.First, vs.Last, vs.MissedTicks = st.Commit, st.Applied, st.First, st.Last, st.MissedTicks
-	vs.Faults = append(vs.Faults, n.lapses(&st)...)
+	vs.Faults = append(vs.Faults, n.dataLossFaults(&st)...)
 	if s, ok := g.(*volumeserver.Server); ok {
 		s.Describe(&vs, state, v, &st)
 	} else {
@@ -143,10 +143,10 @@ func (n *Node) volumeStatus(state *cluster.State, v *cluster.Volume, q report.In
 	return vs
 }
 
-// nodeName returns a member's name, empty for 0.
+// nodeName returns a member's name, or "" for 0.
 func (n *Node) nodeName(number uint64) string { return n.state().NodeName(number) }
 
-// residentBytes returns how much memory the process holds, 0 if the kernel does not say.
+// residentBytes returns the resident memory of the process, or 0 if the kernel does not report it.
 func residentBytes() uint64 {
 	b, err := os.ReadFile("/proc/self/statm")
 	if err != nil {
@@ -163,8 +163,8 @@ func residentBytes() uint64 {
 	return pages * uint64(os.Getpagesize())
 }
 
-// votes says who decides in the cluster's own group, as far as this node knows: the leader knows
-// who is there.
+// votes returns this node's view of the voters in the cluster's Raft group. Only the leader knows
+// which voters are up.
 func (n *Node) votes(state *cluster.State, st *replica.Status) api.ClusterGroup {
 	g := api.ClusterGroup{
 		Role: st.Role.String(), Term: st.Term, Serving: st.Serving, Changing: st.Joint || len(st.Learners) > 0, Majority: len(st.Voters)/2 + 1,
@@ -185,8 +185,8 @@ func (n *Node) votes(state *cluster.State, st *replica.Status) api.ClusterGroup 
 	return g
 }
 
-// needing names the volumes and groups that could not go on without a node.
-func (n *Node) needing(ctx context.Context, node string) []string {
+// dependents lists the volumes and groups that could not continue without a node.
+func (n *Node) dependents(ctx context.Context, node string) []string {
 	s := n.Status(ctx, false)
 	return report.HurtByStop(&s, node)
 }

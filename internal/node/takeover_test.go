@@ -17,7 +17,7 @@ import (
 	"holdfast/internal/network/identity"
 )
 
-// TestTakeover stops the leader, twice: it is an event that another node leads, and why.
+// TestTakeover stops the leader twice. An event must record each takeover and its reason.
 func TestTakeover(t *testing.T) {
 	checkGoroutines(t)
 	c := newCluster(t, clusterOptions{}).startAll()
@@ -43,7 +43,8 @@ func TestTakeover(t *testing.T) {
 	}
 }
 
-// TestMoveToStandby refuses to move a volume to a node that would hand it over again.
+// TestMoveToStandby checks that a move is refused if the target node would transfer the volume away
+// again.
 func TestMoveToStandby(t *testing.T) {
 	checkGoroutines(t)
 	c := newCluster(t, clusterOptions{}).startAll()
@@ -92,8 +93,8 @@ func TestMoveToDamagedCopy(t *testing.T) {
 	}
 }
 
-// TestNewAddress starts a node at another address than it had: the others, who cannot reach it,
-// learn of that from it.
+// TestNewAddress restarts a node at a new address. The other nodes cannot reach it, so it must
+// notify them of the address.
 func TestNewAddress(t *testing.T) {
 	checkGoroutines(t)
 	c := newCluster(t, clusterOptions{}).startAll()
@@ -123,7 +124,7 @@ func TestNewAddress(t *testing.T) {
 	}
 }
 
-// TestMaintenanceEnds lets a time of maintenance pass: it is not spoken of any more.
+// TestMaintenanceEnds checks that a maintenance window is no longer reported once it has passed.
 func TestMaintenanceEnds(t *testing.T) {
 	checkGoroutines(t)
 	c := newCluster(t, clusterOptions{roles: []cluster.Role{cluster.RoleData}}).startAll()

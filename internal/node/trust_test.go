@@ -10,8 +10,8 @@ import (
 	"holdfast/internal/network/identity"
 )
 
-// TestClockMonthsAhead starts one of three nodes with a clock for which all certificates have
-// ended.
+// TestClockMonthsAhead starts one of three nodes with a clock so far ahead that all certificates
+// have expired.
 func TestClockMonthsAhead(t *testing.T) {
 	c, set := skewed(t)
 	odd := c.nodes[2]
@@ -31,7 +31,7 @@ func TestClockMonthsAhead(t *testing.T) {
 	if text := strings.Join(s.Warnings, "\n"); !strings.Contains(text, "node c refuses this node's certificate") || !strings.Contains(text, "compare the clocks") || strings.Contains(text, "node c does not answer at") || s.Removed != "" {
 		t.Errorf("node a says %q, %q", s.Warnings, s.Removed)
 	}
-	// The clock is set.
+	// Correct the clock.
 	set(odd, 0)
 	for _, n := range c.nodes {
 		c.awaitStatus(n, func(s *api.Status) bool {
@@ -40,8 +40,8 @@ func TestClockMonthsAhead(t *testing.T) {
 	}
 }
 
-// TestCheckRenewed wants a node to keep its certificate rather than take one that ends before, or
-// that it cannot use.
+// TestCheckRenewed checks that a node keeps its certificate if the new certificate expires earlier
+// or is unusable.
 func TestCheckRenewed(t *testing.T) {
 	made := time.Now().AddDate(-1, 0, 0)
 	authority := func() *identity.CA {

@@ -17,10 +17,10 @@ import (
 	"holdfast/internal/wire/nfsclient"
 )
 
-// nameServer says that every host is 127.0.0.1, unless it is silent.
+// nameServer resolves every host to 127.0.0.1, unless it is silent.
 type nameServer struct{ silent atomic.Bool }
 
-// dial is for net.Resolver.
+// dial is the Dial function for net.Resolver.
 func (s *nameServer) dial(context.Context, string, string) (net.Conn, error) {
 	if s.silent.Load() {
 		return nil, context.DeadlineExceeded
@@ -59,9 +59,9 @@ func (s *nameServer) answer(c io.ReadWriter) error {
 	return err
 }
 
-// TestNamesUnknown: while the name server is silent a client that only its name lets in is neither
-// refused nor let in, and one whose name has fewer rights than its network does not get those of
-// the network. Once they are known, the addresses outlive a restart.
+// TestNamesUnknown checks access while the name server is not responding. A client that is allowed
+// only by name is neither refused nor admitted. A client whose name has fewer rights than its
+// network does not get the network's rights. Once resolved, the addresses survive a restart.
 func TestNamesUnknown(t *testing.T) {
 	checkGoroutines(t)
 	names := &nameServer{}
@@ -113,7 +113,7 @@ func TestNamesUnknown(t *testing.T) {
 		}
 	}
 
-	for _, n := range c.nodes { // each asks for itself
+	for _, n := range c.nodes { // each node resolves names itself
 		await(t, testTimeout, func() bool {
 			files, _ := filepath.Glob(filepath.Join(c.dir, n.name, "volumes", "*", "names.json"))
 			if len(files) == 0 {

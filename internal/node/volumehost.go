@@ -18,18 +18,18 @@ import (
 	"holdfast/internal/storage/wal"
 )
 
-// volumeHost is the node as the servers of its volumes see it.
+// volumeHost is the view of the node that its volume servers use.
 type volumeHost struct{ n *Node }
 
 func (h volumeHost) State() *cluster.State { return h.n.state() }
 
-func (h volumeHost) Note(e cluster.Event) { h.n.note(e) }
+func (h volumeHost) Note(e cluster.Event) { h.n.recordEvent(e) }
 
 func (h volumeHost) Changed() { h.n.cluster.Changes.Signal() }
 
 func (h volumeHost) PeerAddresses() []netip.Addr { return h.n.peers.Addresses() }
 
-func (h volumeHost) Trash(dir, name string) error { return h.n.folder.ToTrash(dir, name) }
+func (h volumeHost) Trash(dir, name string) error { return h.n.dir.ToTrash(dir, name) }
 
 func (h volumeHost) Do(ctx context.Context, by string, cmd cluster.Command) (cluster.Result, error) {
 	return h.n.cluster.Do(ctx, by, cmd)
@@ -66,28 +66,30 @@ func (h volumeHost) NewReplica(v *cluster.Volume, cfg replica.Config) (*replica.
 	if err != nil {
 		return nil, err
 	}
-	// Only now, as a member that begins has something durable first; and before it starts, because
-	// it has something to forget from then on.
-	if err := n.ledger.Add(uint64(v.ID), ledger.Entry{Since: n.cluster.Applied(), Part: v.Parts[n.id.Node]}); err != nil {
-		return nil, fmt.Errorf("begin: %w", err)
+	// Add the ledger entry only now, because a new member must first have durable state. Add it
+	// before the member starts, because from then on the member has state that it could lose.
+	if err := n.ledger.Add(uint64(v.ID), ledger.Entry{Since: n.cluster.Applied(), Part: v.Generations[n.id.Node]}); err != nil {
+		return nil, fmt.Errorf("record the new replica: %w", err)
 	}
 	return r, nil
 }
 
-// volumeConfig is with what this node's part in a volume works.
+// volumeConfig returns the configuration for this node's member of a volume.
 func (n *Node) volumeConfig(v *cluster.Volume) *volumeserver.Config {
 	n.mu.Lock()
 	failed := n.broken[v.ID]
 	n.mu.Unlock()
 	c := &volumeserver.Config{
-		Host: volumeHost{n}, Node: volumeserver.Node{Number: n.id.Node, Name: n.id.Name}, Dir: n.folder.Volume(v.Spec.Name, v.ID), Log: n.log,
-		Disk: &n.disk, Transport: n.transport, Fail: n.replicaFailed, Network: n.network, Neighbours: n.neighbours,
+		Host: volumeHost{n}, Node: volumeserver.Node{Number: n.id.Node, Name: n.id.Name}, Dir: n.dir.Volume(v.Spec.Name, v.ID), Log: n.log,
+		Disk: &n.disk, Transport: n.transport, Fail: n.replicaFailed, Network: n.network, Neighbors: n.neighbors,
 		MaxConns: n.maxConns(), InflightBytes: int(n.local.Limits.InflightBytes),
 		Caches:          n.caches,
 		SegmentBytes:    cmp.Or(n.tuning.segmentBytes, int64(n.local.LogSegment)),
 		CheckpointBytes: n.tuning.checkpointBytes, RetainBytes: n.tuning.retainBytes, RetainMaxBytes: n.tuning.retainMaxBytes,
 		Failed: failed, Metrics: n.clients,
-		Begin: func(f *volumeserver.CopyFiles) error { return errors.Join(n.beginRestored(v, f), n.beginFormer(v, f)) },
+		Begin: func(f *volumeserver.CopyFiles) error {
+			return errors.Join(n.initRestored(v, f), n.initFromFormer(v, f))
+		},
 	}
 	if wrap := n.tuning.store; wrap != nil {
 		c.Wrap = func(st store.Store) store.Store { return wrap(n.local.Data, st) }

@@ -7,22 +7,22 @@ import (
 	"holdfast/internal/nfs/serving"
 )
 
-// watch looks at what may last, until the node stops.
+// watch samples conditions whose duration matters, until the node stops.
 func (n *Node) watch() {
 	for n.ctx.Err() == nil {
 		n.cluster.Leaderless()
 		for _, s := range n.servers() {
 			s.Observe()
 		}
-		wait.Pause(n.ctx, wait.UntilBeat(watchEvery))
+		wait.Pause(n.ctx, wait.UntilBeat(watchInterval))
 	}
 }
 
-// watchEvery is how often a node looks at what may last.
-const watchEvery = 500 * time.Millisecond
+// watchInterval is how often watch takes a sample.
+const watchInterval = 500 * time.Millisecond
 
-// watchRequests looks at how long clients of this node's volumes have waited. It must not wait for
-// a disk itself.
+// watchRequests checks how long the clients of this node's volumes have been waiting. It must not
+// block on a disk itself.
 func (n *Node) watchRequests() {
 	for {
 		select {
@@ -36,9 +36,9 @@ func (n *Node) watchRequests() {
 	}
 }
 
-// doze has the node wake less often while it is idle, until it stops.
-func (n *Node) doze() {
+// reduceIdleWakeups makes the node wake less often while it is idle, until it stops.
+func (n *Node) reduceIdleWakeups() {
 	if err := n.sysmon.Run(n.ctx); err != nil {
-		n.log.Debug("this node wakes more often than it needs to while it is idle", "err", err)
+		n.log.Debug("failed to reduce wakeups while this node is idle", "err", err)
 	}
 }

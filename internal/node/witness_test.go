@@ -11,9 +11,9 @@ import (
 	"holdfast/internal/storage/datadir"
 )
 
-// TestWitnessHoldsNoData writes a file whose name and content can be recognised, while all nodes
-// are there and while the witness's vote counts. Both must be found in the folders of the data
-// nodes, and nowhere in the witness's.
+// TestWitnessHoldsNoData writes a file with a recognizable name and content, both while all nodes
+// are up and while the witness's vote is needed. Name and content must appear in the data nodes'
+// directories and nowhere in the witness's directory.
 func TestWitnessHoldsNoData(t *testing.T) {
 	long(t)
 	roles := []cluster.Role{cluster.RoleData, cluster.RoleData, cluster.RoleWitness}
@@ -31,7 +31,7 @@ func TestWitnessHoldsNoData(t *testing.T) {
 		lost = c.nodes[1]
 	}
 	c.kill(lost)
-	c.mustWrite(cl, degraded, small) // on one disk, by the vote of the witness
+	c.mustWrite(cl, degraded, small) // stored on one disk, with the witness's vote
 	c.start(lost)
 	c.inSync(3)
 	for _, n := range c.nodes {
@@ -41,20 +41,20 @@ func TestWitnessHoldsNoData(t *testing.T) {
 	for _, marker := range [][]byte{small, large[:32], []byte(name), []byte(degraded)} {
 		for _, n := range c.nodes[:2] {
 			if file := findIn(t, n.dir, marker); file == "" {
-				t.Errorf("%q is not in the folder of node %s: it cannot be recognised", marker, n.name)
+				t.Errorf("%q is not in the directory of node %s: it cannot be recognised", marker, n.name)
 			}
 		}
 		if file := findIn(t, witness.dir, marker); file != "" {
 			t.Errorf("%q is in %s of the witness", marker, file)
 		}
 	}
-	found, err := filepath.Glob(filepath.Join(witness.dir, datadir.Volumes, "*", storeFolder))
+	found, err := filepath.Glob(filepath.Join(witness.dir, datadir.Volumes, "*", storeDir))
 	if err != nil || len(found) > 0 {
 		t.Errorf("the witness has %v, %v", found, err)
 	}
 }
 
-// findIn returns a file below dir that holds text, or "".
+// findIn returns a file under dir that contains text, or "".
 func findIn(t *testing.T, dir string, text []byte) string {
 	t.Helper()
 	found := ""

@@ -8,35 +8,36 @@ import (
 	"time"
 )
 
-// Access times are kept as the Linux mount option "relatime" has them: reading sets the access time
-// of a file or folder if it was changed since it was read last, or read more than a day ago. So one
-// can tell what is in use, and most reads change nothing. The leader collects what was read and
-// proposes it in one entry (Accessed). What it has collected when it is lost is noted again with
+// Access times follow the Linux mount option "relatime": a read sets the access time of a file or
+// directory if it has changed since the last read, or if the last read was more than a day ago.
+// This shows which files are in use, while most reads change nothing. The leader collects the reads
+// and proposes them in one entry (Accessed). Times lost in a leader failure are recorded again by
 // the next read.
 
 const (
-	// accessDay is how old an access time gets while a file is read all the time.
+	// accessDay is the maximum age of the access time of a file that is read constantly.
 	accessDay = int64(24 * time.Hour)
-	// maxAccessed bounds an entry. What is read beyond that is noted with the next one.
+	// maxAccessed bounds the number of inodes in an entry. Further reads are recorded in a later
+	// entry.
 	maxAccessed = 4096
-	// accessedBytes is how much an inode takes in an entry: its number, and the time.
+	// accessedBytes is the size of one inode in an entry: its number and the time.
 	accessedBytes = 16
 )
 
-// accessed are the inodes whose access times are to change.
+// accessed holds the pending access time updates.
 type accessed struct {
 	mu sync.Mutex
 	at map[Ino]int64
 }
 
-// lateAccess reports whether reading n at now changes its access time.
-func lateAccess(n *Inode, now int64) bool {
+// needsAtimeUpdate reports whether reading n at now changes its access time.
+func needsAtimeUpdate(n *Inode, now int64) bool {
 	return n.Atime <= n.Mtime || n.Atime <= n.Ctime || now-n.Atime >= accessDay
 }
 
-// read notes that n was read for a client.
-func (tx *Tx) read(n *Inode) {
-	if !tx.serves || !lateAccess(n, tx.now) {
+// recordRead records that a client has read n.
+func (tx *Tx) recordRead(n *Inode) {
+	if !tx.serves || !needsAtimeUpdate(n, tx.now) {
 		return
 	}
 	a := &tx.v.accessed
@@ -50,8 +51,8 @@ func (tx *Tx) read(n *Inode) {
 	}
 }
 
-// Accessed returns the payload of an EntryAccess for what was read since the last call, nil if
-// nothing was whose access time is to change.
+// Accessed returns the payload of an EntryAccess for the reads since the last call, or nil if no
+// access time needs updating.
 func (v *Volume) Accessed() []byte {
 	v.accessed.mu.Lock()
 	at := v.accessed.at
@@ -64,7 +65,7 @@ func (v *Volume) Accessed() []byte {
 	for ino := range at {
 		inodes = append(inodes, ino)
 	}
-	slices.Sort(inodes) // the store reads neighbours together
+	slices.Sort(inodes) // the store reads neighbors together
 	b := make([]byte, 0, len(inodes)*accessedBytes)
 	for _, ino := range inodes {
 		b = binary.BigEndian.AppendUint64(b, uint64(ino))
@@ -73,8 +74,8 @@ func (v *Volume) Accessed() []byte {
 	return b
 }
 
-// setAccessed applies an EntryAccess. Neither ctime nor the change attribute follow, as on a local
-// file system: clients keep what they have cached.
+// setAccessed applies an EntryAccess. As on a local file system, ctime and the change attribute are
+// unaffected, so clients keep their caches.
 func (tx *Tx) setAccessed(b []byte) error {
 	if len(b)%accessedBytes != 0 {
 		return fmt.Errorf("%w: access times of %d bytes", ErrBadEntry, len(b))
@@ -82,8 +83,8 @@ func (tx *Tx) setAccessed(b []byte) error {
 	for ; len(b) > 0; b = b[accessedBytes:] {
 		ino, at := Ino(binary.BigEndian.Uint64(b)), int64(binary.BigEndian.Uint64(b[8:]))
 		n, errno := tx.inode(ino)
-		if errno != OK || !lateAccess(n, at) {
-			continue // it is gone, or the next leader was told as well; a disk that failed is in tx.err
+		if errno != OK || !needsAtimeUpdate(n, at) {
+			continue // the inode is gone, or the next leader has already updated it; disk errors are in tx.err
 		}
 		m := *n
 		m.Atime, m.accessed = at, tx.index

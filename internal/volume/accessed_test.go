@@ -6,7 +6,7 @@ import (
 	"holdfast/internal/storage/store"
 )
 
-// TestAccessTimes reads a file at several times, and looks which of them become its access time.
+// TestAccessTimes reads a file at several times and checks which reads update its access time.
 func TestAccessTimes(t *testing.T) {
 	const hour = int64(3600e9)
 	h := newHarness(t, store.NewMem())
@@ -59,7 +59,7 @@ func TestAccessTimes(t *testing.T) {
 		if now.Atime != at+1 || now.Ctime != was.Ctime || now.Change != was.Change {
 			t.Errorf("%s: read at %d: %+v, was %+v", step.name, at+1, now, was)
 		}
-		h.open() // what is stored
+		h.open() // reload from the store
 		if got := h.current(f).Atime; got != now.Atime {
 			t.Errorf("%s: %d is stored, want %d", step.name, got, now.Atime)
 		}
@@ -69,5 +69,5 @@ func TestAccessTimes(t *testing.T) {
 			t.Fatal(errno)
 		}
 	})
-	h.mustApply(Entry{Kind: EntryAccess, Payload: make([]byte, accessedBytes)}) // of a file that is gone
+	h.mustApply(Entry{Kind: EntryAccess, Payload: make([]byte, accessedBytes)}) // for a deleted file
 }

@@ -8,8 +8,8 @@ import (
 	"holdfast/internal/storage/store"
 )
 
-// TestDigestAhead digests a state whose objects may be newer than its metadata: after a crash, and
-// after a snapshot that was sent while more was applied.
+// TestDigestAhead digests a state whose objects may be newer than its metadata, both after a crash
+// and after an image that was sent while entries were being applied.
 func TestDigestAhead(t *testing.T) {
 	log, _, want := randomLog(t, 2, 200)
 	stable := func(r *replica) bool {
@@ -36,25 +36,25 @@ func TestDigestAhead(t *testing.T) {
 	for _, entry := range log[:50] {
 		crashed.apply(entry)
 	}
-	crashed.v.NoteAhead(60)
+	crashed.v.MarkAhead(60)
 	expect("after a crash", crashed, 60)
 
 	sender := newReplica(t, store.NewMem())
 	for _, entry := range log[:100] {
 		sender.apply(entry)
 	}
-	snap, err := sender.v.Snapshot(0)
+	img, err := sender.v.Image(0)
 	check(t, err)
 	for _, entry := range log[100:120] {
 		sender.apply(entry)
 	}
 	var b bytes.Buffer
-	_, err = snap.WriteTo(&b)
+	_, err = img.WriteTo(&b)
 	check(t, err)
-	check(t, snap.Close())
+	check(t, img.Close())
 	receiver := newReplica(t, store.NewMem())
 	check(t, receiver.v.Install(&b))
-	receiver.reopen() // it is remembered
+	receiver.reopen() // the mark survives a restart
 	expect("after a snapshot", receiver, 121)
 	for _, entry := range log[receiver.v.Applied():] {
 		receiver.apply(entry)

@@ -10,12 +10,13 @@ import (
 )
 
 // ErrUnknownEntry is returned by Apply for an entry that only a newer release understands. The
-// replica must stop: to skip it would be to diverge.
+// replica must stop, because skipping the entry would make it diverge.
 var ErrUnknownEntry = errors.New("volume: log entry of an unknown kind or version; this program is too old")
 
-// Apply executes the entry at Applied()+1 and returns the RPC reply record (nil for entries that
-// are no calls). An error means that this replica cannot continue (disk); it never means that the
-// request failed. An empty entry (raft's own) only advances Applied. entry is not kept.
+// Apply executes the entry at Applied()+1 and returns the RPC reply record, or nil if the entry is
+// not a call. An error means that this replica cannot continue (for example, after a disk failure),
+// never that the request failed. An empty entry (internal to Raft) only advances Applied. entry is
+// not retained.
 func (v *Volume) Apply(index uint64, entry []byte) (reply []byte, err error) {
 	v.applying.Lock()
 	defer v.applying.Unlock()
@@ -25,7 +26,7 @@ func (v *Volume) Apply(index uint64, entry []byte) (reply []byte, err error) {
 		return nil, fmt.Errorf("volume %s: apply entry %d: %w", v.name, index, ErrInvalid)
 	}
 	if index != v.state.applied+1 {
-		return nil, fmt.Errorf("volume %s: apply entry %d: the last one applied is %d", v.name, index, v.state.applied)
+		return nil, fmt.Errorf("volume %s: apply entry %d: the last applied entry is %d", v.name, index, v.state.applied)
 	}
 	var e Entry
 	if len(entry) > 0 {
@@ -36,7 +37,7 @@ func (v *Volume) Apply(index uint64, entry []byte) (reply []byte, err error) {
 	applied := false
 	defer func() { // also after a panic
 		if !applied {
-			v.failed.Store(true) // before any reader can see what was done of it
+			v.failed.Store(true) // before any reader can see the partial changes
 		}
 		v.cuts.publish()
 	}()
@@ -53,14 +54,14 @@ func (v *Volume) Apply(index uint64, entry []byte) (reply []byte, err error) {
 		err = tx.publish()
 	}
 	if err != nil {
-		return nil, v.met(fmt.Errorf("volume %s: apply entry %d: %w", v.name, index, err), true)
+		return nil, v.reportDamage(fmt.Errorf("volume %s: apply entry %d: %w", v.name, index, err), true)
 	}
 	applied = true
 	return reply, nil
 }
 
-// AdvanceTo notes that the entries up to index are applied although they are not the volume's
-// business (raft configuration changes).
+// AdvanceTo marks the entries up to index as applied. It is for entries that do not concern the
+// volume (Raft configuration changes).
 func (v *Volume) AdvanceTo(index uint64) error {
 	v.applying.Lock()
 	defer v.applying.Unlock()
@@ -75,7 +76,7 @@ func (v *Volume) AdvanceTo(index uint64) error {
 	tx := &v.tx
 	tx.begin(v, index, &Entry{}, nil)
 	if err := tx.publish(); err != nil {
-		return v.met(fmt.Errorf("volume %s: advance to %d: %w", v.name, index, err), true)
+		return v.reportDamage(fmt.Errorf("volume %s: advance to %d: %w", v.name, index, err), true)
 	}
 	return nil
 }
@@ -143,7 +144,7 @@ func (tx *Tx) raiseVersion(payload []byte) error {
 	}
 	vers := binary.BigEndian.Uint32(payload)
 	if vers > clusterversion.Newest {
-		return fmt.Errorf("%w: cluster version %d, known up to %d", ErrUnknownEntry, vers, clusterversion.Newest)
+		return fmt.Errorf("%w: cluster version %d, supported up to %d", ErrUnknownEntry, vers, clusterversion.Newest)
 	}
 	tx.state.version = max(tx.state.version, vers)
 	if tx.handles.Keyed() {
@@ -160,7 +161,7 @@ func VersionPayload(version uint32, secret Secret) []byte {
 
 func (tx *Tx) setSpace(payload []byte) error {
 	if len(payload) != 16 {
-		return fmt.Errorf("%w: space figures of %d bytes", ErrBadEntry, len(payload))
+		return fmt.Errorf("%w: space statistics of %d bytes", ErrBadEntry, len(payload))
 	}
 	tx.space = &FSStat{TotalBytes: binary.BigEndian.Uint64(payload), FreeBytes: binary.BigEndian.Uint64(payload[8:])}
 	tx.batch.Set(keySpace, payload)
@@ -170,8 +171,8 @@ func (tx *Tx) setSpace(payload []byte) error {
 // SpacePayload returns the payload of an EntrySpace.
 func SpacePayload(total, free uint64) []byte { return putSpace(total, free) }
 
-// publish commits the changes of the entry in one batch and lets readers see them. The order of the
-// batch does not matter, as its keys differ.
+// publish commits the entry's changes in one batch and makes them visible to readers. The order
+// within the batch does not matter, because its keys are distinct.
 func (tx *Tx) publish() error {
 	b := &tx.batch
 	for ino, n := range tx.inodes {
@@ -212,7 +213,7 @@ func (tx *Tx) publish() error {
 		return fmt.Errorf("commit metadata: %w", err)
 	}
 	v.state, v.exports, v.handles = tx.state, tx.exports, tx.handles
-	v.show()
+	v.updateStatus()
 	if len(v.waiting) > 0 {
 		v.wakeWaiting()
 	}

@@ -12,12 +12,12 @@ import (
 	"holdfast/internal/storage/store"
 )
 
-// Builder makes a volume's state of files that are there already. The content of each regular file
-// that has some is in an object, which who calls the Builder has put there. Until Finish has
-// returned the state is invalid, as that of a Restorer.
+// Builder builds a volume's state from existing files. The caller must place the content of each
+// nonempty regular file in an object. As with a Restorer, the state is invalid until Finish has
+// returned.
 type Builder struct {
 	r     *Restorer
-	life  Life
+	epoch Epoch
 	state state
 	hash  func(name string) uint64 // see Volume
 }
@@ -25,29 +25,30 @@ type Builder struct {
 // DataRange is a part of a file that holds data.
 type DataRange struct{ From, To uint64 }
 
-// builtIndex is the index of the state that a Builder makes: there is no earlier one.
+// builtIndex is the index of the state that a Builder creates, the lowest possible.
 const builtIndex = 1
 
-// NewBuilder begins with an empty volume, in a store that holds none.
-func NewBuilder(s store.Store, life Life) (*Builder, error) {
+// NewBuilder starts with an empty volume in a store that holds no volume.
+func NewBuilder(s store.Store, epoch Epoch) (*Builder, error) {
 	r, err := NewRestorer(s)
 	if err != nil {
 		return nil, err
 	}
-	return &Builder{r: r, life: life, state: state{applied: builtIndex, nextIno: RootIno + 1, version: clusterversion.Oldest}, hash: hashName}, nil
+	return &Builder{r: r, epoch: epoch, state: state{applied: builtIndex, nextIno: RootIno + 1, version: clusterversion.Oldest}, hash: hashName}, nil
 }
 
-// Next returns the number of another inode.
+// Next allocates an inode number.
 func (b *Builder) Next() Ino {
 	b.state.nextIno++
 	return b.state.nextIno - 1
 }
 
-// Put adds an inode, with everything but its generation, its change attribute and what it uses.
-// data is where a file with holes has data; it is nil for one without.
+// Put adds an inode. It computes the generation, the change attribute and the space used; the
+// caller sets all other fields. data lists the data ranges of a sparse file, and is nil for a file
+// without holes.
 func (b *Builder) Put(n *Inode, data []DataRange, xattrs map[string][]byte) error {
 	m := *n
-	m.Gen, m.Change = randomGeneration(b.life.Random, m.Ino), builtIndex
+	m.Gen, m.Change = randomGeneration(b.epoch.Random, m.Ino), builtIndex
 	switch {
 	case m.Type == TypeSymlink:
 		m.Size, m.Used = uint64(len(m.Target)), uint64(len(m.Target))
@@ -62,7 +63,7 @@ func (b *Builder) Put(n *Inode, data []DataRange, xattrs map[string][]byte) erro
 		for _, d := range data {
 			x = x.with(d.From/blockBytes, blocksTo(min(d.To, m.Size)))
 		}
-		m.has(x)
+		m.setExtents(x)
 	}
 	for _, name := range slices.Sorted(maps.Keys(xattrs)) {
 		value := xattrs[name]
@@ -82,7 +83,7 @@ func (b *Builder) Put(n *Inode, data []DataRange, xattrs map[string][]byte) erro
 	return b.r.set(inodeKey(m.Ino), encodeInode(&m))
 }
 
-// PutNames adds all entries of a directory. Their cookies are not looked at.
+// PutNames adds all entries of a directory. Their cookies are ignored.
 func (b *Builder) PutNames(dir Ino, entries []DirEntry) error {
 	byCookie := slices.Clone(entries)
 	for i := range byCookie {
@@ -94,10 +95,10 @@ func (b *Builder) PutNames(dir Ino, entries []DirEntry) error {
 	for i, ordinal := 0, uint64(0); i < len(byCookie); i++ {
 		e := &byCookie[i]
 		if checkName(e.Name) != OK || isDots(e.Name) {
-			return fmt.Errorf("%q cannot be the name of a file", e.Name)
+			return fmt.Errorf("%q is not a valid file name", e.Name)
 		}
 		if ordinal > maxOrdinal {
-			return fmt.Errorf("%q: too many names are like this one", e.Name)
+			return fmt.Errorf("%q: too many names have the same hash", e.Name)
 		}
 		same := i+1 < len(byCookie) && byCookie[i+1].Cookie == e.Cookie
 		d := dirent{ino: e.Ino, typ: e.Type, name: e.Name, more: same && ordinal == 0}
@@ -111,7 +112,7 @@ func (b *Builder) PutNames(dir Ino, entries []DirEntry) error {
 	return nil
 }
 
-// Finish makes the state one that a volume can begin from, and durable, as Restorer.Finish does.
+// Finish makes the state valid and durable, as Restorer.Finish does.
 func (b *Builder) Finish(cfg Config) (*Volume, error) {
 	if err := b.r.set(keyState, b.state.encode()); err != nil {
 		return nil, err
@@ -120,5 +121,5 @@ func (b *Builder) Finish(cfg Config) (*Volume, error) {
 		return nil, err
 	}
 	b.r.hash = b.hash
-	return b.r.Finish(cfg, b.life)
+	return b.r.Finish(cfg, b.epoch)
 }

@@ -10,10 +10,10 @@ import (
 	"holdfast/internal/storage/store"
 )
 
-// TestBuilder makes a volume of files that are there, and uses it as any other.
+// TestBuilder builds a volume from existing files and uses it like any other volume.
 func TestBuilder(t *testing.T) {
 	mem := store.NewMem()
-	b, err := NewBuilder(mem, Life{Now: 1.8e18, Random: 5, Version: clusterversion.Newest})
+	b, err := NewBuilder(mem, Epoch{Now: 1.8e18, Random: 5, Version: clusterversion.Newest})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -85,7 +85,7 @@ func TestBuilder(t *testing.T) {
 			t.Errorf("read %d bytes, %q, %v", n, buf, errno)
 		}
 	})
-	// What is used must come to what a count of all inodes comes to, also when they change and go.
+	// Usage must match a recount of all inodes, even after they are changed and removed.
 	root, files := h.root(), []*Inode{h.inode(small), h.inode(empty), h.inode(holes)}
 	h.do(func(tx *Tx) {
 		must(t)(tx.Write(nil, files[0], 3, []byte("p me")))
@@ -101,14 +101,14 @@ func TestBuilder(t *testing.T) {
 	if _, _, err := h.v.Checksum(context.Background()); err != nil {
 		t.Error(err)
 	}
-	if _, err := NewBuilder(mem, Life{Version: clusterversion.Newest}); err == nil {
+	if _, err := NewBuilder(mem, Epoch{Version: clusterversion.Newest}); err == nil {
 		t.Error("built over a volume")
 	}
 }
 
-// TestBuilderRefuses has what a volume cannot hold.
+// TestBuilderRefuses checks that the Builder rejects input that a volume cannot hold.
 func TestBuilderRefuses(t *testing.T) {
-	b, err := NewBuilder(store.NewMem(), Life{Version: clusterversion.Newest})
+	b, err := NewBuilder(store.NewMem(), Epoch{Version: clusterversion.Newest})
 	if err != nil {
 		t.Fatal(err)
 	}

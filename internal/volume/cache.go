@@ -8,22 +8,22 @@ import (
 	"unsafe"
 )
 
-// Inodes is room for the inodes that volumes keep decoded; several may share it (Config.Inodes).
-// What was not used since the last look goes first.
+// Inodes is a cache of decoded inodes, which several volumes may share (Config.Inodes). Inodes that
+// have not been used recently are evicted first.
 type Inodes struct {
 	shards [cacheShards]cacheShard
-	views  atomic.Uint32 // numbers given out
+	views  atomic.Uint32 // last view number assigned
 }
 
 const (
 	cacheShards = 16
-	// inodeOverhead is about what an inode takes in a shard besides itself.
+	// inodeOverhead is the approximate per-inode overhead in a shard, in bytes.
 	inodeOverhead = 60
-	// defaultInodesBytes is for a volume that shares with none.
+	// defaultInodesBytes is the cache size of a volume that does not share its cache.
 	defaultInodesBytes = 16 << 20
 )
 
-// NewInodes returns room for bytes.
+// NewInodes returns a cache of the given size.
 func NewInodes(bytes int64) *Inodes {
 	c := new(Inodes)
 	for i := range c.shards {
@@ -32,22 +32,22 @@ func NewInodes(bytes int64) *Inodes {
 	return c
 }
 
-// inodeCache is a volume's part of Inodes. It is filled by readers under the shared volume lock and
-// by apply under the exclusive one, so what it holds is always what is published.
+// inodeCache is a volume's view of Inodes. Readers fill it under the shared volume lock and apply
+// under the exclusive lock, so it always holds the published state.
 type inodeCache struct {
 	*Inodes
-	view uint32 // the number under which its inodes are there
+	view uint32 // identifies this volume's inodes in the cache
 }
 
-// cacheShard is a hash table with linear probing, and a clock: its hand passes over what was used
-// since it came by last, and takes the rest. Unlike with a map, where an inode is can be told
-// without waiting for memory, which is most of what a large listing does.
+// cacheShard is a hash table with linear probing and CLOCK eviction: the hand skips inodes used
+// since its last visit and evicts the others. Unlike with a map, an inode's slot can be computed
+// without waiting for memory, and those waits dominate a large listing.
 type cacheShard struct {
 	limit int64
 
 	mu    sync.Mutex
 	bytes int64
-	slots []cacheSlot // a power of two, of which a quarter at least are empty; or none
+	slots []cacheSlot // length is zero or a power of two; at least a quarter are empty
 	count int
 	hand  uint64
 }
@@ -59,8 +59,8 @@ type cacheSlot struct {
 	used  bool
 }
 
-// golden is 2^64 divided by the golden ratio. Its multiples lie evenly however many there are
-// (Knuth, TAOCP 3, section 6.4).
+// golden is 2^64 divided by the golden ratio. Any number of its consecutive multiples is evenly
+// distributed (Knuth, TAOCP 3, section 6.4).
 const golden = 0x9e3779b97f4a7c15
 
 // place scales a fraction of 2^64 to a slot.
@@ -69,12 +69,12 @@ func (s *cacheShard) place(fraction uint64) int {
 	return int(i)
 }
 
-// home is where the search for an inode begins.
+// home returns the first slot to probe for an inode.
 func (s *cacheShard) home(view uint32, ino Ino) int {
 	return s.place((uint64(ino/cacheShards) + uint64(view)<<32) * golden)
 }
 
-// find returns where an inode is, or else the empty slot where it belongs. There must be slots.
+// find returns an inode's slot, or the empty slot where it belongs. slots must not be empty.
 func (s *cacheShard) find(view uint32, ino Ino) int {
 	for i := s.home(view, ino); ; i = (i + 1) & (len(s.slots) - 1) {
 		if slot := &s.slots[i]; slot.inode == nil || slot.ino == ino && slot.view == view {
@@ -101,9 +101,9 @@ func (c *inodeCache) get(ino Ino) *Inode {
 	return slot.inode
 }
 
-// prefetch has the processor load the inodes of up to listAhead entries. Those of a large folder
-// lie all over the memory, and get waits for it twice for each. In short loops without locks these
-// waits overlap.
+// prefetch loads the inodes of up to listAhead entries into the CPU cache. The inodes of a large
+// directory are scattered in memory, and get takes two cache misses for each. In short loops
+// without locks, these misses overlap.
 func (c *inodeCache) prefetch(entries []DirEntry) {
 	for i := range c.shards {
 		c.shards[i].mu.Lock()
@@ -151,8 +151,8 @@ func (s *cacheShard) grow() {
 	}
 }
 
-// evict moves the hand on to the next inode that was not used, and drops it. The hand jumps: going
-// from slot to slot it would leave those ahead of it full, and searches there long.
+// evict advances the hand to the next unused inode and drops it. The hand jumps, because a
+// sequential sweep would leave the slots ahead of it full and make probes there long.
 func (s *cacheShard) evict() {
 	for {
 		s.hand += golden
@@ -181,7 +181,7 @@ func (s *cacheShard) remove(view uint32, ino Ino) bool {
 	return true
 }
 
-// empty drops what is in a slot, and moves up those whose search would now end at the gap.
+// empty clears a slot and shifts back the inodes whose probe would now stop at the gap.
 func (s *cacheShard) empty(gap int) {
 	s.bytes -= cachedBytes(s.slots[gap].inode)
 	s.count--
@@ -201,5 +201,6 @@ func (c *inodeCache) remove(ino Ino) {
 	s.mu.Unlock()
 }
 
-// clear forgets the volume's inodes. What is there under the old number goes as it is not used.
+// clear invalidates the volume's inodes. Entries under the old view number are never used again and
+// are eventually evicted.
 func (c *inodeCache) clear() { c.view = c.views.Add(1) }

@@ -11,8 +11,8 @@ func cacheOf(room *Inodes) *inodeCache {
 	return c
 }
 
-// TestInodeCache: it may forget only for lack of room, and never returns anything but what a volume
-// has put in last.
+// TestInodeCache checks that the cache evicts only when it is full, and returns only the inode that
+// a volume stored last.
 func TestInodeCache(t *testing.T) {
 	const numbers = 3000
 	for name, fit := range map[string]int64{"roomy": 100 * numbers, "tight": numbers / 4, "no room": 0} {
@@ -21,7 +21,7 @@ func TestInodeCache(t *testing.T) {
 			caches := []*inodeCache{cacheOf(room), cacheOf(room)}
 			models := []map[Ino]*Inode{{}, {}}
 			random := rand.New(rand.NewPCG(1, 2))
-			inos := make([]Ino, numbers) // not in a row, so that they collide
+			inos := make([]Ino, numbers) // not consecutive, so that they collide
 			for i := range inos {
 				inos[i] = Ino(random.Uint32())
 			}
@@ -55,8 +55,8 @@ func TestInodeCache(t *testing.T) {
 	}
 }
 
-// TestInodeCacheUnderChurn: what is in use stays while much passes through, and searches stay
-// short.
+// TestInodeCacheUnderChurn checks that hot inodes stay cached under heavy churn and that probes
+// stay short.
 func TestInodeCacheUnderChurn(t *testing.T) {
 	const fit, hot = 48_000, 100 // nearly as many as the slots may hold
 	c := cacheOf(NewInodes(fit * cachedBytes(&Inode{})))

@@ -8,12 +8,12 @@ import (
 	"holdfast/internal/storage/store"
 )
 
-// Checkpoint makes everything applied so far durable and returns the index up to which (inclusive)
-// the log may be dropped. Apply may continue meanwhile.
+// Checkpoint makes everything applied so far durable and returns the last index that may be dropped
+// from the log. Apply may run concurrently.
 //
-// The order matters: the effects up to an index may only be dropped when the objects are durable,
-// in whatever state a crash leaves the metadata, and the log only when it is certain that the
-// dropped effects will not come back.
+// The order matters. The effects up to an index may be dropped only once the objects are durable,
+// whatever state a crash leaves the metadata in. The log may be dropped only once the dropped
+// effects cannot reappear.
 func (v *Volume) Checkpoint(ctx context.Context) (index uint64, err error) {
 	v.checkpointing.Lock()
 	defer v.checkpointing.Unlock()
@@ -28,16 +28,16 @@ func (v *Volume) Checkpoint(ctx context.Context) (index uint64, err error) {
 		return index, nil
 	}
 	if err := v.store.SyncObjects(ctx); err != nil {
-		return 0, v.met(fmt.Errorf("volume %s: checkpoint: %w", v.name, err), true)
+		return 0, v.reportDamage(fmt.Errorf("volume %s: checkpoint: %w", v.name, err), true)
 	}
 	var b store.Batch
 	b.Set(keyCheckpoint, binary.BigEndian.AppendUint64(nil, index))
 	b.DeleteRange(effectsKey(last), effectsKey(index+1))
 	if err := v.store.Commit(&b); err != nil {
-		return 0, v.met(fmt.Errorf("volume %s: checkpoint: %w", v.name, err), true)
+		return 0, v.reportDamage(fmt.Errorf("volume %s: checkpoint: %w", v.name, err), true)
 	}
 	if err := v.store.FlushMeta(ctx); err != nil {
-		return 0, v.met(fmt.Errorf("volume %s: checkpoint: %w", v.name, err), true)
+		return 0, v.reportDamage(fmt.Errorf("volume %s: checkpoint: %w", v.name, err), true)
 	}
 	v.mu.Lock()
 	v.checkpoint = index

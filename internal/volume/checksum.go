@@ -11,38 +11,38 @@ import (
 // Digest is a SHA-256 of a replica state.
 type Digest [32]byte
 
-// Checksum returns a digest of the whole state at the applied index, equal on replicas that are
-// equal; file data is included.
+// Checksum returns a digest of the whole state at the applied index, including file data. Identical
+// replicas have the same digest.
 //
-// The metadata is that at index. The objects are read afterwards, while apply may continue, so
-// digests can be compared only if nothing was applied until Checksum returned (Applied still is
-// index), on either replica; who finds them different otherwise tries again.
+// The metadata is captured at index, but the objects are read afterwards, while apply may continue.
+// Digests are therefore comparable only if neither replica applied an entry before Checksum
+// returned (Applied is still index). Otherwise the caller should retry on a mismatch.
 func (v *Volume) Checksum(ctx context.Context) (index uint64, sum Digest, err error) {
-	snap, err := v.Snapshot(0)
+	img, err := v.Image(0)
 	if err != nil {
 		return 0, sum, err
 	}
 	h := sha256.New()
-	err = snap.hash(ctx, h, func(FileSum) {})
-	if closing := snap.Close(); err == nil {
+	err = img.hash(ctx, h, func(FileSum) {})
+	if closing := img.Close(); err == nil {
 		err = closing
 	}
 	if err != nil {
-		return 0, sum, v.met(fmt.Errorf("volume %s: checksum: %w", v.name, err), false)
+		return 0, sum, v.reportDamage(fmt.Errorf("volume %s: checksum: %w", v.name, err), false)
 	}
 	h.Sum(sum[:0])
-	return snap.Index, sum, nil
+	return img.Index, sum, nil
 }
 
-// FileSum is the checksum of one file's data, if it is kept as an object.
+// FileSum is the checksum of the data of a file that is stored as an object.
 type FileSum struct {
 	Ino Ino
 	CRC uint32
 }
 
-// hash feeds all keys and values but the local ones to h, then the checksums of the objects, which
-// it tells each, in the order of the inodes.
-func (s *Snapshot) hash(ctx context.Context, h hash.Hash, each func(FileSum)) error {
+// hash writes all non-local keys and values to h, followed by the checksums of the objects in inode
+// order. It also passes those checksums to each.
+func (s *Image) hash(ctx context.Context, h hash.Hash, each func(FileSum)) error {
 	var size [8]byte
 	add := func(b []byte) {
 		binary.BigEndian.PutUint64(size[:], uint64(len(b)))

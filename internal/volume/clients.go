@@ -10,15 +10,14 @@ import (
 	"holdfast/internal/storage/store"
 )
 
-// The set of client connections is bounded: beyond that the oldest go. A takeover sends each of
-// them one packet. One takes some 200 bytes of memory on every replica.
+// Limits on the set of client connections. Beyond the limit, the oldest are dropped. A takeover
+// sends one packet per connection, and each takes about 200 bytes of memory on every replica.
 const maxClients = 1 << 16
 
 // clientBytes is the length of a client's record: address 16 bytes, port u16.
 const clientBytes = 18
 
-// clientSet is the replicated set of connections that clients hold open. Its mutex is held for
-// moments only.
+// clientSet is the replicated set of open client connections. Its mutex is held only briefly.
 type clientSet struct {
 	mu    sync.Mutex
 	order *list.List // of client, the oldest first
@@ -31,21 +30,22 @@ type client struct {
 	addr     netip.AddrPort
 }
 
-// ClientOpened and ClientClosed are payloads of EntryClient; FormerClients returns the third one.
+// ClientOpened and ClientClosed are payloads of EntryClient. FormerClients returns the third kind
+// of payload.
 var (
 	ClientOpened = []byte{1}
 	ClientClosed = []byte{0}
 )
 
-// clientsFormer begins the payload that forgets all connections from before a sequence, which
-// follows.
+// clientsFormer is the first byte of the payload that drops all connections before a sequence
+// number. The number follows.
 const clientsFormer = 2
 
 // FormerClients returns the payload of an EntryClient that forgets the connections noted so far.
 // When another node takes over they are all dead, but nobody is left to tell of their ends. It is
 // proposed when the new leader has woken their clients. It is nil if there are no connections.
 func (v *Volume) FormerClients() []byte {
-	_, st, _ := v.look()
+	_, st, _ := v.loadStatus()
 	if v.clients.len() == 0 {
 		return nil
 	}
@@ -76,7 +76,7 @@ func (c *clientSet) load(s store.Store) error {
 	return bad
 }
 
-// add appends a connection, whose sequence is the highest.
+// add appends a connection, which must have the highest sequence number.
 func (c *clientSet) add(sequence uint64, addr netip.AddrPort) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -94,7 +94,7 @@ func (c *clientSet) removeLocked(e *list.Element) {
 	c.order.Remove(e)
 }
 
-// removeBefore removes all connections from before a sequence.
+// removeBefore removes all connections with a lower sequence number.
 func (c *clientSet) removeBefore(sequence uint64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -145,8 +145,8 @@ func (tx *Tx) client(e *Entry) error {
 func (tx *Tx) clientOpened(addr netip.AddrPort) {
 	c := &tx.v.clients
 	if known := c.at[addr]; known != nil {
-		// Clients connect from the same port again: this is a new connection, to another leader
-		// perhaps.
+		// Clients reconnect from the same port, so this is a new connection, possibly to another
+		// leader.
 		tx.dropClient(known)
 	}
 	if c.order.Len() >= maxClients {

@@ -18,9 +18,9 @@ const (
 	prefixInline  = 'f' // inode u64 -> content
 	prefixInode   = 'i' // inode u64 -> inode
 	prefixMeta    = 'm' // name -> value: the records below
-	prefixOrphan  = 'o' // inode u64 -> nothing: has no name but is open
+	prefixOrphan  = 'o' // inode u64 -> empty; the inode is unlinked but open
 	prefixProgram = 'p' // program u8, key -> value
-	prefixLocal   = 'x' // name -> value: what this replica alone knows
+	prefixLocal   = 'x' // name -> value: state local to this replica
 )
 
 var (
@@ -28,25 +28,25 @@ var (
 	keyExports    = []byte("mexports")    // export table
 	keySpace      = []byte("mspace")      // total u64, free u64
 	keySecret     = []byte("msecret")     // Secret
-	keyHistory    = []byte("mhistory")    // restores: for each the backup's index u64, the first index afterwards u64
+	keyHistory    = []byte("mhistory")    // for each restore: the backup's index u64, the first index after it u64
 	keyCheckpoint = []byte("xcheckpoint") // index u64: object writes up to it are durable
-	keyAhead      = []byte("xahead")      // index u64: objects may be as of it, by the snapshot that they came with
+	keyAhead      = []byte("xahead")      // index u64: objects from an installed image may reflect entries up to this index
 	keyValid      = []byte("xvalid")      // u8: 0 while an Install is unfinished
 )
 
 // errCorrupt is returned for metadata that cannot have been written by this program.
 var errCorrupt = errors.New("volume: metadata is corrupt")
 
-// state is the part of the volume's state that changes with almost every entry.
+// state holds the fields of the volume's state that change with almost every entry.
 type state struct {
 	applied    uint64
 	lastTime   int64  // Tx.Now of the last entry
 	nextIno    Ino    // the next inode number
-	inodes     uint64 // that exist, orphans included
-	nextClient uint64 // sequence of the next client
+	inodes     uint64 // existing inodes, including orphans
+	nextClient uint64 // sequence number of the next client
 	version    uint32 // cluster version
 	used       uint64 // what the inodes cost
-	limit      uint64 // of used; 0: none
+	limit      uint64 // limit on used; 0 means none
 }
 
 const stateBytes = 60
@@ -82,7 +82,7 @@ func decodeState(b []byte) (state, error) {
 		limit:      binary.BigEndian.Uint64(b[52:]),
 	}
 	if s.version > clusterversion.Newest {
-		return state{}, fmt.Errorf("volume: state of cluster version %d; this program knows only up to %d: install a newer one", s.version, clusterversion.Newest)
+		return state{}, fmt.Errorf("volume: the state has cluster version %d, but this program supports only up to %d: install a newer release", s.version, clusterversion.Newest)
 	}
 	if s.version < clusterversion.OldestBackup {
 		return state{}, errTooOld(s.version)
@@ -90,7 +90,7 @@ func decodeState(b []byte) (state, error) {
 	return s, nil
 }
 
-// key9 is a prefix byte and a number.
+// key9 returns a key made of a prefix byte and a number.
 func key9(prefix byte, n uint64) []byte {
 	k := make([]byte, 9)
 	k[0] = prefix
@@ -112,9 +112,10 @@ func direntKey(dir Ino, cookie uint64) []byte {
 	return k
 }
 
-// Inode records: version u8, flags u8, type u8, zero u8, then the fixed fields in the order of
-// encodeInode, the verifier if flagged, what the extended attributes take (2 u32) if flagged, the
-// index of the last access (u64) if flagged, the target; of a file, where its data is, if flagged.
+// An inode record holds version u8, flags u8, type u8, zero u8 and the fixed fields in the order of
+// encodeInode. Depending on the flags, these are followed by the verifier, the sizes of the
+// extended attributes (2 u32) and the index of the last access (u64). The record ends with the link
+// target or, for a mapped file, its extents.
 const (
 	inodeVersion    = 1
 	inodeFixedBytes = 4 + 5*4 + 10*8
@@ -189,26 +190,26 @@ func decodeInode(ino Ino, b []byte) (*Inode, error) {
 	rest := b[inodeFixedBytes:]
 	if n.HasVerifier {
 		if len(rest) < 8 {
-			return nil, fmt.Errorf("%w: inode %d: verifier is cut off", errCorrupt, ino)
+			return nil, fmt.Errorf("%w: inode %d: verifier is truncated", errCorrupt, ino)
 		}
 		rest = rest[copy(n.Verifier[:], rest):]
 	}
 	if b[1]&inodeXattrs != 0 {
 		if len(rest) < 8 {
-			return nil, fmt.Errorf("%w: inode %d: extended attributes are cut off", errCorrupt, ino)
+			return nil, fmt.Errorf("%w: inode %d: extended attributes are truncated", errCorrupt, ino)
 		}
 		n.xattrs = xattrs{had: true, bytes: binary.BigEndian.Uint32(rest), list: binary.BigEndian.Uint32(rest[4:])}
 		rest = rest[8:]
 	}
 	if b[1]&inodeAccessed != 0 {
 		if len(rest) < 8 {
-			return nil, fmt.Errorf("%w: inode %d: the index of the last access is cut off", errCorrupt, ino)
+			return nil, fmt.Errorf("%w: inode %d: the index of the last access is truncated", errCorrupt, ino)
 		}
 		n.accessed, rest = binary.BigEndian.Uint64(rest), rest[8:]
 	}
 	if n.mapped = b[1]&inodeMapped != 0; n.mapped {
 		if n.data = string(rest); !validExtents(n.data) {
-			return nil, fmt.Errorf("%w: inode %d: extents", errCorrupt, ino)
+			return nil, fmt.Errorf("%w: inode %d: invalid extents", errCorrupt, ino)
 		}
 	} else {
 		n.Target = string(rest)
@@ -217,8 +218,8 @@ func decodeInode(ino Ino, b []byte) (*Inode, error) {
 	return n, nil
 }
 
-// dirent is a record of a directory. A tombstone holds the place of a removed first ordinal while
-// others of its hash live.
+// dirent is a directory record. A tombstone replaces a removed ordinal 0 while other entries with
+// the same hash exist.
 type dirent struct {
 	ino  Ino // 0: tombstone
 	typ  FileType

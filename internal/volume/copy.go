@@ -9,7 +9,7 @@ import (
 	"holdfast/internal/storage/store"
 )
 
-// PieceKind says what a Piece is.
+// PieceKind is the type of a Piece.
 type PieceKind uint8
 
 // The kinds of Piece; part of the format of backups.
@@ -20,10 +20,11 @@ const (
 	PiecePunch    PieceKind = 4 // object Ino has a hole of Length at Off
 	PieceSet      PieceKind = 5 // metadata Key is Data
 	PieceDelete   PieceKind = 6 // there are no metadata keys in [Key, Data)
-	PieceGone     PieceKind = 7 // there are no inodes from Ino on, Length of them
+	PieceGone     PieceKind = 7 // the Length inodes starting at Ino do not exist
 )
 
-// Piece is a piece of a Copy: put into a Restorer in their order, pieces make a volume's state.
+// Piece is one unit of a Copy. Passing the pieces to a Restorer in order rebuilds the volume's
+// state.
 type Piece struct {
 	Kind        PieceKind
 	Ino         Ino
@@ -31,15 +32,15 @@ type Piece struct {
 	Key, Data   []byte
 }
 
-// Copy copies a volume while it continues, so that the copy is of exactly one index: that at which
-// Finish is called. See the package documentation of backup for why it works.
+// Copy copies a running volume. The result is the state at exactly one index, the applied index
+// when Finish is called. The documentation of package backup explains why this works.
 type Copy struct {
-	v     *Volume
-	since uint64
-	watch func(p *Piece)
-	anew  bool // since is of a former life: the beginning of another may have changed any inode since then
-	limit Ino  // inodes from here on did not exist when the copy began
-	page  int  // how many inodes are looked through at a time, with apply waiting
+	v        *Volume
+	since    uint64
+	watch    func(p *Piece)
+	newEpoch bool // since is from a previous epoch; starting a new epoch may have changed any inode
+	limit    Ino  // inodes from here on did not exist when the copy started
+	page     int  // number of inodes scanned at a time, while apply waits
 
 	cursor Ino   // the last inode that Objects has reached; guarded by v.applying
 	failed error // why the copy cannot continue; guarded by v.applying
@@ -47,23 +48,23 @@ type Copy struct {
 }
 
 var (
-	// ErrCopyBusy is returned by BeginCopy while another copy is being made.
-	ErrCopyBusy = errors.New("volume: another copy is being made on this node: wait until it is done, or cancel it")
-	// ErrCopyLost is returned by a Copy whose volume was replaced by a snapshot.
-	ErrCopyLost = errors.New("volume: this node received a snapshot of the volume while it was copied: begin again")
-	// ErrNotInHistory is returned by BeginCopy for a since that the volume's state does not stem
-	// from.
-	ErrNotInHistory = errors.New("volume: what is to be continued is not of this volume's history: begin with a full copy")
+	// ErrCopyBusy is returned by BeginCopy while another copy is in progress.
+	ErrCopyBusy = errors.New("volume: another copy is in progress on this node: wait until it is done, or cancel it")
+	// ErrCopyLost is returned by a Copy whose volume was replaced by an image.
+	ErrCopyLost = errors.New("volume: this node received a full copy of the volume while the volume was being copied: start again")
+	// ErrNotInHistory is returned by BeginCopy if since is not in the history of the volume's
+	// state.
+	ErrNotInHistory = errors.New("volume: the base of the incremental copy is not in this volume's history: start with a full copy")
 )
 
-// BeginCopy begins a copy of what changed after since; 0 means everything. watch gets the changes
-// of objects that Objects has passed already, as pieces that must follow every piece that Objects
-// has yielded before; it is called by Apply, must be quick, and what a piece points to is valid
-// during the call only. Close must follow.
+// BeginCopy starts a copy of the changes after since, or of everything if since is 0. watch
+// receives changes to objects that Objects has already passed. These pieces must be ordered after
+// every piece that Objects has already yielded. watch is called by Apply and must be fast, and the
+// data of a piece is valid only during the call. The caller must call Close.
 //
-// After a crash or a snapshot objects can be ahead of the applied index, and a copy would mix the
-// two. So WaitApplied must come before, with an index that was committed after this replica was
-// last started or sent a snapshot.
+// After a crash or an installed image, objects can be ahead of the applied index, and a copy would
+// mix the two states. The caller must therefore first call WaitApplied with an index that was
+// committed after this replica last started or received an image.
 func (v *Volume) BeginCopy(since uint64, watch func(p *Piece)) (*Copy, error) {
 	v.applying.Lock()
 	defer v.applying.Unlock()
@@ -75,24 +76,24 @@ func (v *Volume) BeginCopy(since uint64, watch func(p *Piece)) (*Copy, error) {
 	case v.copy != nil:
 		return nil, ErrCopyBusy
 	case since > v.state.applied:
-		return nil, fmt.Errorf("%w: it ends at entry %d, and this copy of volume %s at %d", ErrNotInHistory, since, v.name, v.state.applied)
+		return nil, fmt.Errorf("%w: it ends at entry %d, but this copy of volume %s ends at %d", ErrNotInHistory, since, v.name, v.state.applied)
 	}
 	history, err := loadHistory(v.store)
 	if err != nil {
-		return nil, v.met(fmt.Errorf("volume %s: copy: %w", v.name, err), false)
+		return nil, v.reportDamage(fmt.Errorf("volume %s: copy: %w", v.name, err), false)
 	}
 	for _, h := range history {
 		if since > h.backup && since < h.restored {
-			return nil, fmt.Errorf("%w: it ends at entry %d, but volume %s was restored or recovered as of entry %d later on", ErrNotInHistory, since, v.name, h.backup)
+			return nil, fmt.Errorf("%w: it ends at entry %d, but volume %s was later restored or recovered to entry %d", ErrNotInHistory, since, v.name, h.backup)
 		}
 	}
 	anew := len(history) > 0 && since < history[len(history)-1].restored
-	c := &Copy{v: v, since: since, anew: anew, watch: watch, limit: v.state.nextIno, page: copyPage}
+	c := &Copy{v: v, since: since, newEpoch: anew, watch: watch, limit: v.state.nextIno, page: copyPage}
 	v.copy = c
 	return c, nil
 }
 
-// observe passes on changes of objects that Objects will not meet. v.applying is held.
+// observe passes to watch the object changes that Objects will not see. v.applying must be held.
 func (c *Copy) observe(ops []objectOp) {
 	for i := range ops {
 		op := &ops[i]
@@ -110,27 +111,27 @@ func (c *Copy) observe(ops []objectOp) {
 		case opRemove:
 			p.Kind = PieceClear
 		default:
-			continue // reserved space is no content
+			continue // reserved space is not content
 		}
 		c.watch(&p)
 	}
 }
 
-// copyPage is Copy.page; in some hundred microseconds so many inodes are read.
+// copyPage is the default of Copy.page. Reading this many inodes takes a few hundred microseconds.
 const copyPage = 512
 
-// Objects yields the contents of the objects that changed, as they are when they are read: what
-// changes behind it goes to watch. A piece is valid during the call only.
+// Objects yields the contents of the changed objects as they are at the time of reading. Changes
+// behind the cursor go to watch. A piece is valid only during the call.
 func (c *Copy) Objects(ctx context.Context, yield func(p *Piece) error) error {
 	buf := make([]byte, frameDataBytes)
 	for {
 		page, more, err := c.nextPage()
 		if err != nil {
-			return c.v.met(fmt.Errorf("volume %s: copy objects: %w", c.v.name, err), false)
+			return c.v.reportDamage(fmt.Errorf("volume %s: copy objects: %w", c.v.name, err), false)
 		}
 		for _, ino := range page {
 			if err := c.object(ctx, ino, buf, yield); err != nil {
-				return c.v.met(fmt.Errorf("volume %s: copy object %d: %w", c.v.name, ino, err), false)
+				return c.v.reportDamage(fmt.Errorf("volume %s: copy object %d: %w", c.v.name, ino, err), false)
 			}
 		}
 		if !more {
@@ -139,9 +140,9 @@ func (c *Copy) Objects(ctx context.Context, yield func(p *Piece) error) error {
 	}
 }
 
-// nextPage moves the cursor on and returns the files up to it whose objects are to be copied.
-// Between two entries objects and metadata agree, so whatever an object was changed by before shows
-// in its inode, and whatever it is changed by later is watched.
+// nextPage advances the cursor and returns the files it passed whose objects must be copied.
+// Objects and metadata agree between two entries, so every earlier change to an object shows in its
+// inode, and every later change is watched.
 func (c *Copy) nextPage() (page []Ino, more bool, err error) {
 	c.v.applying.Lock()
 	defer c.v.applying.Unlock()
@@ -156,8 +157,8 @@ func (c *Copy) nextPage() (page []Ino, more bool, err error) {
 			bad = err
 			return false
 		}
-		// Of a file that has no object any more what is continued may hold one, which the file
-		// could grow into again.
+		// The base copy may hold an object for a file that is now inline, and the file could grow
+		// into that stale object again.
 		if n.Type == TypeFile && n.Change > c.since && (!n.Inline || c.since > 0) {
 			page = append(page, n.Ino)
 		}
@@ -172,9 +173,9 @@ func (c *Copy) nextPage() (page []Ino, more bool, err error) {
 	return page, more, err
 }
 
-// object yields one object. The piece that empties it undoes what was yielded of changes since the
-// cursor passed it, so the size within which it is read must be one that covers them: that of now,
-// between two entries.
+// object yields one object. Its first piece empties the object, which undoes the changes yielded
+// since the cursor passed it. The object must therefore be read up to a size that covers those
+// changes, namely its current size between two entries.
 func (c *Copy) object(ctx context.Context, ino Ino, buf []byte, yield func(p *Piece) error) error {
 	n, err := c.current(ino)
 	if err != nil {
@@ -194,7 +195,7 @@ func (c *Copy) object(ctx context.Context, ino Ino, buf []byte, yield func(p *Pi
 	})
 }
 
-// current returns an inode as it is between two entries, nil if it is gone.
+// current returns the current inode, read between two entries, or nil if it no longer exists.
 func (c *Copy) current(ino Ino) (*Inode, error) {
 	c.v.applying.Lock()
 	defer c.v.applying.Unlock()
@@ -208,8 +209,8 @@ func (c *Copy) current(ino Ino) (*Inode, error) {
 	return decodeInode(ino, b)
 }
 
-// Finish ends the watching and returns the index that the copy is of. What watch got until now
-// belongs to the copy.
+// Finish stops watching and returns the index of the copy. Everything passed to watch so far is
+// part of the copy.
 func (c *Copy) Finish() (index uint64, err error) {
 	c.v.applying.Lock()
 	defer c.v.applying.Unlock()
@@ -224,7 +225,7 @@ func (c *Copy) Finish() (index uint64, err error) {
 	return index, nil
 }
 
-// Close ends the copy, whether it is finished or not.
+// Close releases the copy, whether or not it is finished.
 func (c *Copy) Close() error {
 	c.v.applying.Lock()
 	if c.v.copy == c {
@@ -237,7 +238,7 @@ func (c *Copy) Close() error {
 	return c.meta.Close()
 }
 
-// loseCopy tells a copy that the state is being replaced. applying must be held.
+// loseCopy fails any running copy because the state is being replaced. applying must be held.
 func (v *Volume) loseCopy() {
 	if v.copy != nil {
 		v.copy.failed = ErrCopyLost
@@ -245,24 +246,24 @@ func (v *Volume) loseCopy() {
 	}
 }
 
-// Metadata yields the metadata at the index that Finish returned: all of it, or what changed after
-// since.
+// Metadata yields the metadata at the index that Finish returned, either in full or only the
+// changes after since.
 func (c *Copy) Metadata(ctx context.Context, yield func(p *Piece) error) (err error) {
 	switch {
 	case c.since == 0:
 		err = c.each(ctx, []byte{0}, []byte{0xff}, yield)
-	case c.anew:
+	case c.newEpoch:
 		err = c.replaceAll(ctx, replicatedPrefixes, yield)
 	default:
 		err = c.changedMetadata(ctx, yield)
 	}
 	if err != nil {
-		return c.v.met(fmt.Errorf("volume %s: copy metadata: %w", c.v.name, err), false)
+		return c.v.reportDamage(fmt.Errorf("volume %s: copy metadata: %w", c.v.name, err), false)
 	}
 	return nil
 }
 
-// each yields the pairs in [lo, hi), those of this replica alone left out.
+// each yields the pairs in [lo, hi), omitting keys that are local to this replica.
 func (c *Copy) each(ctx context.Context, lo, hi []byte, yield func(p *Piece) error) error {
 	var failed error
 	err := c.meta.Scan(lo, hi, func(key, value []byte) bool {
@@ -277,7 +278,7 @@ func (c *Copy) each(ctx context.Context, lo, hi []byte, yield func(p *Piece) err
 	return errors.Join(failed, err)
 }
 
-// replace yields what makes the pairs in [lo, hi) what they are.
+// replace yields pieces that replace the range [lo, hi) with its current pairs.
 func (c *Copy) replace(ctx context.Context, lo, hi []byte, yield func(p *Piece) error) error {
 	if err := yield(&Piece{Kind: PieceDelete, Key: lo, Data: hi}); err != nil {
 		return err
@@ -294,8 +295,8 @@ func (c *Copy) replaceAll(ctx context.Context, prefixes []byte, yield func(p *Pi
 	return nil
 }
 
-// changedMetadata goes by the inodes: whatever changes a file's content or a directory's entries
-// stamps the inode. Of the rest, which is small, it yields all.
+// changedMetadata finds changes through the inodes, since every change to a file's content or a
+// directory's entries stamps the inode. The remaining metadata is small and is yielded in full.
 func (c *Copy) changedMetadata(ctx context.Context, yield func(p *Piece) error) error {
 	if err := c.replaceAll(ctx, []byte{prefixClient, prefixMeta, prefixOrphan, prefixProgram}, yield); err != nil {
 		return err
@@ -356,7 +357,7 @@ func (c *Copy) inode(ctx context.Context, n *Inode, yield func(p *Piece) error) 
 	return nil
 }
 
-// waiting is one WaitApplied.
+// waiting is a pending WaitApplied call.
 type waiting struct {
 	index uint64
 	done  chan struct{}
@@ -379,11 +380,11 @@ func (v *Volume) WaitApplied(ctx context.Context, index uint64) error {
 		v.mu.Lock()
 		v.waiting = slices.DeleteFunc(v.waiting, func(o waiting) bool { return o == w })
 		v.mu.Unlock()
-		return fmt.Errorf("volume %s: wait until entry %d is applied, the last one is %d: %w", v.name, index, v.Applied(), context.Cause(ctx))
+		return fmt.Errorf("volume %s: wait until entry %d is applied (the last applied entry is %d): %w", v.name, index, v.Applied(), context.Cause(ctx))
 	}
 }
 
-// wakeWaiting ends the waits that are over. mu must be held.
+// wakeWaiting wakes the waiters whose index has been applied. mu must be held.
 func (v *Volume) wakeWaiting() {
 	v.waiting = slices.DeleteFunc(v.waiting, func(w waiting) bool {
 		if w.index > v.state.applied {

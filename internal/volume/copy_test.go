@@ -13,7 +13,7 @@ import (
 	"holdfast/internal/storage/store"
 )
 
-// copyLog is as randomLog, with more files that live longer.
+// copyLog is like randomLog, with more and longer-lived files.
 func copyLog(t *testing.T, seed uint64, length int) (log [][]byte) {
 	r, g := newReplica(t, store.NewMem()), newRandomOps(seed)
 	for i := range length {
@@ -30,7 +30,7 @@ func copyLog(t *testing.T, seed uint64, length int) (log [][]byte) {
 			entry = nil
 		}
 		call := entry != nil
-		if i%40 == 23 { // a file or folder is only read
+		if i%40 == 23 { // a file or directory is only read
 			payload := binary.BigEndian.AppendUint64(nil, uint64(1+g.rnd.IntN(20)))
 			read := Entry{Kind: EntryAccess, Time: int64(i), Payload: binary.BigEndian.AppendUint64(payload, uint64(int64(i)*accessDay))}
 			entry, call = read.Encode(), false
@@ -43,7 +43,7 @@ func copyLog(t *testing.T, seed uint64, length int) (log [][]byte) {
 	return log
 }
 
-// steppingStore calls step before an object is looked at from outside of apply.
+// steppingStore calls step before an object is accessed outside apply.
 type steppingStore struct {
 	store.Store
 	step    func()
@@ -106,7 +106,7 @@ func copyAll(t *testing.T, r *replica, since uint64, page int) (pieces []Piece, 
 		t.Fatal(err)
 	}
 	pieces = append(pieces, watched...)
-	r.store.(*steppingStore).do() // what happens now is not in the copy
+	r.store.(*steppingStore).do() // changes from here on are not in the copy
 	if err := c.Metadata(ctx, keep); err != nil {
 		t.Fatal(err)
 	}
@@ -141,8 +141,8 @@ func digestsOf(t *testing.T, log [][]byte, at []uint64) []Digest {
 	return out
 }
 
-// TestCopyIsOfOneIndex makes chains of copies of a volume that changes between any two reads, and
-// compares what they restore with a replica that stopped there.
+// TestCopyIsOfOneIndex takes chains of copies of a volume that changes between any two reads, and
+// compares the restored state with a replica that stopped at the same index.
 func TestCopyIsOfOneIndex(t *testing.T) {
 	for seed := range uint64(12) {
 		log := copyLog(t, seed, 900)
@@ -261,15 +261,15 @@ func TestCopyRefusals(t *testing.T) {
 	if _, err := h.v.BeginCopy(0, nil); !errors.Is(err, ErrCopyBusy) {
 		t.Errorf("a second copy: %v", err)
 	}
-	snap, err := h.v.Snapshot(0)
+	img, err := h.v.Image(0)
 	if err != nil {
 		t.Fatal(err)
 	}
 	var stream bytes.Buffer
-	if _, err := snap.WriteTo(&stream); err != nil {
+	if _, err := img.WriteTo(&stream); err != nil {
 		t.Fatal(err)
 	}
-	if err := errors.Join(snap.Close(), h.v.Install(&stream)); err != nil {
+	if err := errors.Join(img.Close(), h.v.Install(&stream)); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := c.Finish(); !errors.Is(err, ErrCopyLost) {
@@ -316,12 +316,12 @@ func TestRestorerRefusesPieces(t *testing.T) {
 	if err := r.EndPart(1); err == nil {
 		t.Error("ended a part without a state")
 	}
-	if _, err := r.Finish(Config{}, Life{}); !errors.Is(err, ErrBadPiece) {
+	if _, err := r.Finish(Config{}, Epoch{}); !errors.Is(err, ErrBadPiece) {
 		t.Errorf("finished without a part: %v", err)
 	}
 }
 
-// TestRestoredVolume follows a volume into its next life.
+// TestRestoredVolume follows a volume into its next epoch.
 func TestRestoredVolume(t *testing.T) {
 	const now = 1_800_000_000e9
 	s := &steppingStore{Store: store.NewMem()}
@@ -342,11 +342,11 @@ func TestRestoredVolume(t *testing.T) {
 	if v, err := Open(cfg); err != nil || v.Valid() || v.Applied() != 0 {
 		t.Fatalf("an unfinished restore opens as a volume: %v", err)
 	}
-	v, err := out.Finish(cfg, Life{Now: now, Random: 1})
+	v, err := out.Finish(cfg, Epoch{Now: now, Random: 1})
 	if err != nil {
 		t.Fatal(err)
 	}
-	restored := uint64(now/1e9) << lifeBits
+	restored := uint64(now/1e9) << epochBits
 	if v.Applied() != restored || !v.Valid() || v.ReplayFrom() != restored+1 || len(v.Clients()) != 0 {
 		t.Fatalf("valid %v at %d, replay from %d, %d clients", v.Valid(), v.Applied(), v.ReplayFrom(), len(v.Clients()))
 	}
@@ -355,21 +355,21 @@ func TestRestoredVolume(t *testing.T) {
 	if next.v.Applied() != restored {
 		t.Fatalf("after a crash it is at %d", next.v.Applied())
 	}
-	// The other members get it by a snapshot.
+	// The other members receive it as an image.
 	other := newReplica(t, store.NewMem())
-	snap, err := next.v.Snapshot(0)
+	img, err := next.v.Image(0)
 	if err != nil {
 		t.Fatal(err)
 	}
 	var stream bytes.Buffer
-	if _, err := snap.WriteTo(&stream); err != nil {
+	if _, err := img.WriteTo(&stream); err != nil {
 		t.Fatal(err)
 	}
-	if err := errors.Join(snap.Close(), other.v.Install(&stream)); err != nil {
+	if err := errors.Join(img.Close(), other.v.Install(&stream)); err != nil {
 		t.Fatal(err)
 	}
 	other.v.hash = collidingHash
-	// An inode number that the former life gave out after the backup comes again, with another
+	// An inode number that the previous epoch assigned after the backup is reused with another
 	// generation.
 	made := func(r *replica, random uint64) *Inode {
 		c := opsCall{kind: opsCreate, dir: RootIno, name: "new in this life"}

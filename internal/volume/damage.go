@@ -6,15 +6,15 @@ import (
 	"holdfast/internal/storage/store"
 )
 
-// IsDamage reports whether an error means that the replica's own store gave bad data or none:
-// another replica may have it whole.
+// IsDamage reports whether err means that the replica's own store returned corrupt data or no data.
+// Another replica may have an intact copy.
 func IsDamage(err error) bool {
 	return errors.Is(err, store.ErrUnreadable) || errors.Is(err, errCorrupt)
 }
 
-// met passes on an error, and tells of it if it is damage. stops: the replica cannot continue after
-// it.
-func (v *Volume) met(err error, stops bool) error {
+// reportDamage calls Config.Damaged if err indicates damage, and returns err. stops means that the
+// replica cannot continue.
+func (v *Volume) reportDamage(err error, stops bool) error {
 	if err != nil && v.damaged != nil && IsDamage(err) {
 		v.damaged(err, stops)
 	}

@@ -16,10 +16,10 @@ import (
 	"holdfast/internal/wire/xdr"
 )
 
-// rottenStore is a Mem of which the read whose turn it is fails, and all after it.
+// rottenStore is a Mem whose reads start to fail after a given count.
 type rottenStore struct {
 	*store.Mem
-	left int // reads until then; negative: none fails
+	left int // reads until the first failure; negative means never
 }
 
 func (s *rottenStore) read() error {
@@ -55,31 +55,31 @@ func (s *rottenStore) ReadObject(id uint64, off int64, buf []byte) error {
 }
 
 func (s *rottenStore) SnapshotMeta() (store.MetaSnapshot, error) {
-	snap, err := s.Mem.SnapshotMeta()
-	return rottenSnapshot{snap, s}, err
+	img, err := s.Mem.SnapshotMeta()
+	return rottenMeta{img, s}, err
 }
 
-// rottenSnapshot is one of a rottenStore.
-type rottenSnapshot struct {
+// rottenMeta is the frozen metadata of a rottenStore.
+type rottenMeta struct {
 	store.MetaSnapshot
 	s *rottenStore
 }
 
-func (f rottenSnapshot) Scan(lo, hi []byte, fn func(key, value []byte) bool) error {
+func (f rottenMeta) Scan(lo, hi []byte, fn func(key, value []byte) bool) error {
 	if err := f.s.read(); err != nil {
 		return err
 	}
 	return f.MetaSnapshot.Scan(lo, hi, fn)
 }
 
-func (f rottenSnapshot) WriteTo(w io.Writer) (int64, error) {
+func (f rottenMeta) WriteTo(w io.Writer) (int64, error) {
 	if err := f.s.read(); err != nil {
 		return 0, err
 	}
 	return f.MetaSnapshot.WriteTo(w)
 }
 
-// contents is all metadata of a store.
+// contents returns all metadata of a store.
 func contents(t *testing.T, s store.Store) map[string]string {
 	t.Helper()
 	all := map[string]string{}
@@ -89,10 +89,10 @@ func contents(t *testing.T, s store.Store) map[string]string {
 	return all
 }
 
-// told is what a volume has said of damage.
-type told struct{ reads, stops int }
+// damageReports counts the damage that a volume has reported.
+type damageReports struct{ reads, stops int }
 
-func (d *told) note(_ error, stops bool) {
+func (d *damageReports) note(_ error, stops bool) {
 	if stops {
 		d.stops++
 	} else {
@@ -100,9 +100,9 @@ func (d *told) note(_ error, stops bool) {
 	}
 }
 
-// TestApplyDamaged lets each read fail, one after the other, of those that the entries of a log
-// need: the replica stops there, without a trace of the entry in its metadata, and what it replied
-// before is what the others replied.
+// TestApplyDamaged fails each read that a log's entries need, one at a time. The replica must stop
+// there with no trace of the entry in its metadata, and its earlier replies must match those of the
+// other replicas.
 func TestApplyDamaged(t *testing.T) {
 	log, replies, _ := randomLog(t, 3, 400)
 	whole := newReplica(t, store.NewMem())
@@ -117,13 +117,13 @@ func TestApplyDamaged(t *testing.T) {
 	for n := 0; ; n += 1 + rnd.IntN(3) {
 		s := &rottenStore{Mem: store.NewMem(), left: -1}
 		r := newReplica(t, s)
-		var damage told
+		var damage damageReports
 		r.v.damaged = damage.note
 		s.left = n
 		var err error
 		index := uint64(0)
 		for err == nil && index < uint64(len(log)) {
-			// As if the cache had forgotten it all.
+			// Simulate eviction of the whole cache.
 			r.v.cache.clear()
 			var reply []byte
 			if reply, err = r.v.Apply(index+1, log[index]); err != nil {
@@ -138,7 +138,7 @@ func TestApplyDamaged(t *testing.T) {
 			break // there are no more reads
 		}
 		stopped[index+1] = true
-		if !errors.Is(err, store.ErrUnreadable) || !r.v.Failed() || r.v.Applied() != index || damage != (told{stops: 1}) {
+		if !errors.Is(err, store.ErrUnreadable) || !r.v.Failed() || r.v.Applied() != index || damage != (damageReports{stops: 1}) {
 			t.Fatalf("read %d, in entry %d: %v; failed %t, applied %d, told %+v", n, index+1, err, r.v.Failed(), r.v.Applied(), damage)
 		}
 		if got := contents(t, s.Mem); !maps.Equal(got, states[index]) {
@@ -150,7 +150,7 @@ func TestApplyDamaged(t *testing.T) {
 	}
 }
 
-// TestReadDamaged meets damage in each of the ways that are not apply, and expects to be told.
+// TestReadDamaged hits damage on each path other than apply, and expects it to be reported.
 func TestReadDamaged(t *testing.T) {
 	s := &rottenStore{Mem: store.NewMem(), left: -1}
 	h := newHarness(t, s)
@@ -159,7 +159,7 @@ func TestReadDamaged(t *testing.T) {
 		f := must(t)(tx.Create(nil, root, "f", TypeFile, CreateAttr{}))
 		must(t)(tx.Write(nil, f, 0, make([]byte, InlineBytes+1)))
 	})
-	var damage told
+	var damage damageReports
 	h.v.damaged = damage.note
 	ctx := context.Background()
 	digest := func(int) error {
@@ -212,38 +212,38 @@ func TestReadDamaged(t *testing.T) {
 		{"checksum", func(int) error { _, _, err := h.v.Checksum(ctx); return err }},
 		{"copy", copying},
 		{"snapshot", func(int) error {
-			snap, err := h.v.Snapshot(0)
+			img, err := h.v.Image(0)
 			if err != nil {
 				return err
 			}
-			defer func() { check(t, snap.Close()) }()
-			_, err = snap.WriteTo(io.Discard)
+			defer func() { check(t, img.Close()) }()
+			_, err = img.WriteTo(io.Discard)
 			return err
 		}},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			for n := range 2 {
-				damage = told{}
+				damage = damageReports{}
 				s.left = n
 				h.v.cache.clear()
 				err := tt.do(n)
 				if n > 0 && s.left > 0 {
 					break // it needs one read only
 				}
-				if !errors.Is(err, store.ErrUnreadable) || damage != (told{reads: 1}) {
+				if !errors.Is(err, store.ErrUnreadable) || damage != (damageReports{reads: 1}) {
 					t.Errorf("read %d: %v, told %+v", n, err, damage)
 				}
 			}
 			s.left = -1
 		})
 	}
-	damage = told{}
-	snap, err := h.v.Snapshot(0)
+	damage = damageReports{}
+	img, err := h.v.Image(0)
 	check(t, err)
-	if _, err := snap.WriteTo(writerFunc(func([]byte) (int, error) { return 0, gone })); !errors.Is(err, gone) || damage != (told{}) {
+	if _, err := img.WriteTo(writerFunc(func([]byte) (int, error) { return 0, gone })); !errors.Is(err, gone) || damage != (damageReports{}) {
 		t.Errorf("a receiver that is gone: %v, told %+v", err, damage)
 	}
-	check(t, snap.Close())
+	check(t, img.Close())
 }
 
 func check(t testing.TB, err error) {

@@ -14,21 +14,21 @@ const blockBytes = 4096
 
 func roundUp(n, unit uint64) uint64 { return (n + unit - 1) / unit * unit }
 
-// blocksOf is the storage that [off, end) touches.
+// blocksOf returns the size in bytes of the blocks that [off, end) touches.
 func blocksOf(off, end uint64) uint64 { return roundUp(end, blockBytes) - off/blockBytes*blockBytes }
 
-// hollow notes that n gets a hole. Its size must still be what it was.
-func (tx *Tx) hollow(n *Inode) {
+// markSparse records that n is getting a hole. It must be called before the size changes.
+func (tx *Tx) markSparse(n *Inode) {
 	if !n.Sparse {
 		n.data, n.mapped = solid(n.Size).encode(), true
 	}
 	n.Sparse = true
 }
 
-// account sets Used after the content of an object changed, [off, end) of it by a write: a file
-// without holes uses what its size needs; one with holes what it has data in. Where that is not
-// known it adds up what was written, which counts twice what was written twice, but never more than
-// the size needs.
+// account updates Used after an object's content has changed; [off, end) is the range written, if
+// any. A file without holes uses the space that its size requires, and a sparse file uses the
+// blocks that hold data. If those blocks are unknown, account adds up the writes. That counts
+// overwrites twice, but is capped at the space that the size requires.
 func account(n *Inode, off, end uint64) {
 	switch {
 	case n.Size == 0:
@@ -36,7 +36,7 @@ func account(n *Inode, off, end uint64) {
 	case n.Inline:
 		n.Used = roundUp(n.Size, 512)
 	case n.mapped:
-		n.has(n.extents().with(off/blockBytes, blocksTo(end)).without(blocksTo(n.Size), math.MaxUint64))
+		n.setExtents(n.extents().with(off/blockBytes, blocksTo(end)).without(blocksTo(n.Size), math.MaxUint64))
 		return
 	case n.Sparse:
 		n.Used = min(n.Used+blocksOf(off, end), roundUp(n.Size, blockBytes))
@@ -47,7 +47,7 @@ func account(n *Inode, off, end uint64) {
 	n.Sparse, n.mapped, n.data = false, false, ""
 }
 
-// content returns what an inline file holds: always Size bytes.
+// content returns the content of an inline file, which is always Size bytes long.
 func (tx *Tx) content(n *Inode) ([]byte, Errno) {
 	if n.Size == 0 {
 		return nil, OK
@@ -76,8 +76,7 @@ func (tx *Tx) setContent(n *Inode, b []byte) {
 	account(n, 0, 0)
 }
 
-// spill moves the content of an inline file to an object, before the file grows beyond what may be
-// inline.
+// spill moves the content of an inline file to an object before the file outgrows InlineBytes.
 func (tx *Tx) spill(n *Inode) Errno {
 	b, errno := tx.content(n)
 	if errno != OK {
@@ -97,8 +96,8 @@ func (tx *Tx) MaxFile() uint64 {
 	return maxFileGrown
 }
 
-// Write writes data (aliasing the log entry: it is not kept) at off; c is checked for clearing
-// setuid and setgid only.
+// Write writes data at off. data aliases the log entry and is not retained. c is used only to
+// decide whether to clear setuid and setgid.
 func (tx *Tx) Write(c *Cred, n *Inode, off uint64, data []byte) (*Inode, Errno) {
 	n, errno := tx.writableFile(n)
 	if errno != OK || len(data) == 0 {
@@ -108,10 +107,10 @@ func (tx *Tx) Write(c *Cred, n *Inode, off uint64, data []byte) (*Inode, Errno) 
 		return nil, ErrFBig
 	}
 	end := off + uint64(len(data))
-	if tx.full && (end > n.Size || !n.holds(off, end)) || !tx.room(more(n, usedAfterWrite(n, off, end))) {
+	if tx.full && (end > n.Size || !n.holds(off, end)) || !tx.hasSpace(more(n, usedAfterWrite(n, off, end))) {
 		return nil, ErrNoSpace
 	}
-	if errno := tx.Disturb(n); errno != OK {
+	if errno := tx.BreakDelegations(n); errno != OK {
 		return nil, errno
 	}
 	m := *n
@@ -181,7 +180,7 @@ func (tx *Tx) writeObject(n *Inode, off uint64, data []byte) Errno {
 	}
 	end := off + uint64(len(data))
 	if off > roundUp(n.Size, blockBytes) {
-		tx.hollow(n)
+		tx.markSparse(n)
 	}
 	n.Size = max(n.Size, end)
 	tx.object(objectOp{kind: opWrite, ino: n.Ino, off: off, data: data})
@@ -189,7 +188,7 @@ func (tx *Tx) writeObject(n *Inode, off uint64, data []byte) Errno {
 	return OK
 }
 
-// resize is truncate. n is a copy that is not published yet.
+// resize truncates or extends n, which must be an unpublished copy.
 func (tx *Tx) resize(n *Inode, size uint64) {
 	switch {
 	case size == n.Size:
@@ -215,16 +214,16 @@ func (tx *Tx) resize(n *Inode, size uint64) {
 		n.Size = size
 		account(n, 0, 0)
 	default:
-		// Nothing beyond the old size is in the object, so a hole needs no change of it.
+		// The object holds nothing beyond the old size, so adding a hole does not change it.
 		tx.extend(n, size)
 		account(n, 0, 0)
 	}
 }
 
-// extend makes n larger by a hole.
+// extend grows n by appending a hole.
 func (tx *Tx) extend(n *Inode, size uint64) {
 	if roundUp(n.Size, blockBytes) < size {
-		tx.hollow(n)
+		tx.markSparse(n)
 	}
 	n.Size = size
 }
@@ -244,10 +243,10 @@ func (tx *Tx) Allocate(c *Cred, n *Inode, off, length uint64) (*Inode, Errno) {
 		return nil, ErrNoSpace
 	}
 	end := off + length
-	if !tx.room(more(n, usedAfterWrite(n, off, end))) {
+	if !tx.hasSpace(more(n, usedAfterWrite(n, off, end))) {
 		return nil, ErrNoSpace
 	}
-	if errno := tx.Disturb(n); errno != OK {
+	if errno := tx.BreakDelegations(n); errno != OK {
 		return nil, errno
 	}
 	m := *n
@@ -263,7 +262,7 @@ func (tx *Tx) Allocate(c *Cred, n *Inode, off, length uint64) (*Inode, Errno) {
 		}
 		tx.object(objectOp{kind: opAllocate, ino: m.Ino, off: off, length: length})
 		if off > roundUp(m.Size, blockBytes) {
-			tx.hollow(&m)
+			tx.markSparse(&m)
 		}
 		m.Size = max(m.Size, end)
 		account(&m, off, end)
@@ -280,9 +279,9 @@ func (tx *Tx) allocated(c *Cred, n *Inode) {
 	tx.written(n)
 }
 
-// allocatable is how much ALLOCATE may ask for: the space that the replicated figures show, so that
-// no client can make a replica run out of space by one call; all there is while no figures are
-// known.
+// allocatable returns the most that ALLOCATE may request. This is the free space in the replicated
+// statistics, so that no client can fill a replica with a single call. It is unlimited while no
+// statistics are known.
 func (tx *Tx) allocatable() uint64 {
 	s := tx.hostSpace()
 	if s.TotalBytes == 0 {
@@ -291,7 +290,8 @@ func (tx *Tx) allocatable() uint64 {
 	return s.FreeBytes
 }
 
-// Deallocate is DEALLOCATE of RFC 7862 section 15.4: it makes a hole; the size stays.
+// Deallocate implements DEALLOCATE (RFC 7862 section 15.4). It punches a hole without changing the
+// size.
 func (tx *Tx) Deallocate(c *Cred, n *Inode, off, length uint64) (*Inode, Errno) {
 	n, errno := tx.writableFile(n)
 	switch {
@@ -302,7 +302,7 @@ func (tx *Tx) Deallocate(c *Cred, n *Inode, off, length uint64) (*Inode, Errno) 
 	case off > MaxFileBytes || length > MaxFileBytes-off:
 		return nil, ErrFBig
 	}
-	if errno := tx.Disturb(n); errno != OK {
+	if errno := tx.BreakDelegations(n); errno != OK {
 		return nil, errno
 	}
 	end := min(off+length, n.Size)
@@ -336,13 +336,13 @@ func (tx *Tx) punched(n *Inode, off, end uint64) {
 	}
 	all := first == 0 && end == n.Size
 	if all {
-		n.mapped = true // whatever was there
+		n.mapped = true // the previous extents no longer matter
 	}
 	solid := !n.Sparse
-	tx.hollow(n)
+	tx.markSparse(n)
 	switch {
 	case n.mapped:
-		n.has(n.extents().without(first, last))
+		n.setExtents(n.extents().without(first, last))
 	case all:
 		n.Used = 0
 	case solid:
@@ -350,12 +350,12 @@ func (tx *Tx) punched(n *Inode, off, end uint64) {
 	}
 }
 
-// Seek is SEEK of RFC 7862 section 15.11: the first offset at or after off that is in a hole, or
-// holds data. eof says that there is none, in which case at is the size; off at or beyond the size
-// is ErrNXIO.
+// Seek implements SEEK (RFC 7862 section 15.11). It returns the first offset at or after off that
+// is in a hole, or that holds data. If there is none, eof is true and at is the size. If off is at
+// or beyond the size, it returns ErrNXIO.
 //
-// Where holes lie is the host's business and may differ between replicas, so in Apply every file is
-// taken to have none but the one at its end.
+// The location of holes depends on the host and may differ between replicas, so in Apply every file
+// is treated as having only the implicit hole at its end.
 func (tx *Tx) Seek(n *Inode, off uint64, hole bool) (at uint64, eof bool, errno Errno) {
 	n, errno = tx.current(n)
 	switch {
@@ -380,7 +380,7 @@ func (tx *Tx) Seek(n *Inode, off uint64, hole bool) (at uint64, eof bool, errno 
 	switch {
 	case errors.Is(err, store.ErrNoData):
 		if hole {
-			return off, false, OK // beyond the object's end all is a hole
+			return off, false, OK // everything beyond the object's end is a hole
 		}
 		return n.Size, true, OK
 	case err != nil:
@@ -391,7 +391,7 @@ func (tx *Tx) Seek(n *Inode, off uint64, hole bool) (at uint64, eof bool, errno 
 	return uint64(found), false, OK
 }
 
-// offsetIn returns where part, if it is a part of whole, starts in it.
+// offsetIn returns the offset of part within whole, if part is a subslice of whole.
 func offsetIn(whole, part []byte) (int, bool) {
 	if len(part) == 0 || len(whole) == 0 {
 		return 0, false

@@ -129,8 +129,9 @@ func TestManyOpsOfOneEntry(t *testing.T) {
 	})
 }
 
-// TestReadersSeeWholeFiles writes a file and cuts it again while readers look: what is read is all
-// of one byte value, as it was written, never the zeros of a cut that the inode does not show yet.
+// TestReadersSeeWholeFiles repeatedly writes and truncates a file during concurrent reads. Each
+// read must return a single byte value as written, never zeros from a truncation that the inode
+// does not show yet.
 func TestReadersSeeWholeFiles(t *testing.T) {
 	for _, s := range []store.Store{store.NewMem(), openDisk(t, t.TempDir())} {
 		h := newHarness(t, s)
@@ -227,8 +228,8 @@ func (s *slowStore) ReadObject(id uint64, off int64, buf []byte) error {
 	return s.Store.ReadObject(id, off, buf)
 }
 
-// Who may write to a program must not change it and leave it setuid, by whatever operation. A
-// chown to -1 changes nothing.
+// No operation may let a user with write access modify a program and leave it setuid. A chown to -1
+// changes nothing.
 func TestPrivilegesOfChangedFiles(t *testing.T) {
 	user, nobody := &Cred{UID: 7}, ^uint32(0)
 	for name, c := range map[string]struct {

@@ -6,7 +6,8 @@ import (
 	"holdfast/internal/storage/store"
 )
 
-// TestRenameDepth moves folders to where it is deep: each such request would walk all the way up.
+// TestRenameDepth moves directories into a very deep directory, where each request would walk all
+// the way up to the root.
 func TestRenameDepth(t *testing.T) {
 	h := newHarness(t, store.NewMem())
 	h.do(func(tx *Tx) {

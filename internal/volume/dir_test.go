@@ -38,8 +38,7 @@ func TestHashCollisions(t *testing.T) {
 		if _, errno := tx.Create(nil, root, "one too many", TypeFile, CreateAttr{}); errno != ErrNoSpace || tx.state.inodes != inodes {
 			t.Errorf("%v, %d inodes", errno, tx.state.inodes-inodes)
 		}
-		// A name that moves within its own hash needs no more room than before only if another
-		// ordinal is free.
+		// Renaming within the same hash succeeds only if another ordinal is free.
 		if errno := tx.Rename(nil, root, name(0), root, "renamed"); errno != ErrNoSpace {
 			t.Errorf("rename: %v", errno)
 		}
@@ -93,8 +92,8 @@ func TestHashCollisions(t *testing.T) {
 	}
 }
 
-// TestLargeDirectory makes a directory of a million entries (50,000 with -short), lists it in
-// pieces while names come and go, and empties it.
+// TestLargeDirectory creates a directory of a million entries (50,000 with -short), lists it in
+// pieces while names are added and removed, and empties it.
 func TestLargeDirectory(t *testing.T) {
 	count := 300000
 	if testing.Short() || raceEnabled {

@@ -10,14 +10,14 @@ import (
 	"holdfast/internal/storage/store"
 )
 
-// A directory entry's cookie is hash<<8 | ordinal, where hash is 55 bits of the name's and ordinal
-// tells apart names of one hash. Entries are stored in cookie order, so a cookie is a position that
-// no other change of the directory moves. Ordinal 0 stays as a tombstone while higher ones live, so
-// one Get finds whether a name can be there at all.
+// A directory entry's cookie is hash<<8 | ordinal, where hash is 55 bits of the name's hash and
+// ordinal distinguishes names with the same hash. Entries are stored in cookie order, so a cookie
+// is a position that other changes to the directory do not move. Ordinal 0 remains as a tombstone
+// while higher ordinals exist, so a single Get shows whether a name can exist.
 const (
 	ordinalBits = 8
 	maxOrdinal  = 1<<ordinalBits - 1
-	// FirstCookie is the least cookie of an entry; what is below is free for "." and "..".
+	// FirstCookie is the lowest cookie of an entry. Lower values are available for "." and "..".
 	FirstCookie = 2 << ordinalBits
 	lastHash    = 1<<(63-ordinalBits) - 1
 )
@@ -80,7 +80,7 @@ func (tx *Tx) scanDir(dir Ino, lo, hi uint64, fn func(cookie uint64, d *dirent) 
 		return !stopped
 	}
 	var bad error
-	var stored dirent // one for all: fn does not keep it
+	var stored dirent // reused, since fn does not retain it
 	err := tx.store.Scan(direntKey(dir, lo), direntKey(dir, hi), func(key, value []byte) bool {
 		cookie := cookieOfKey(key)
 		for len(changes) > 0 && changes[0] <= cookie {
@@ -129,7 +129,7 @@ func (tx *Tx) direntChanges(dir Ino, lo, hi uint64) []uint64 {
 	return cookies
 }
 
-// find looks a name up.
+// find looks up a name.
 func (tx *Tx) find(dir Ino, name string) (cookie uint64, d dirent, found bool, errno Errno) {
 	first := tx.v.firstCookie(name)
 	d, ok, errno := tx.dirent(dir, first)
@@ -192,7 +192,7 @@ func (tx *Tx) addEntry(dir Ino, name string, ino Ino, typ FileType) Errno {
 	return OK
 }
 
-// removeEntry takes away the entry at cookie.
+// removeEntry removes the entry at cookie.
 func (tx *Tx) removeEntry(dir Ino, cookie uint64) Errno {
 	first := cookie &^ maxOrdinal
 	head, _, errno := tx.dirent(dir, first)
@@ -221,8 +221,8 @@ func (tx *Tx) removeEntry(dir Ino, cookie uint64) Errno {
 	return OK
 }
 
-// replaceEntry lets an existing name stand for another inode. The cookie stays: to a reader of the
-// directory it is the same entry.
+// replaceEntry points an existing name at another inode. The cookie is unchanged, so readers of the
+// directory see the same entry.
 func (tx *Tx) replaceEntry(dir Ino, cookie uint64, old dirent, ino Ino, typ FileType) {
 	old.ino, old.typ = ino, typ
 	tx.setDirent(dir, cookie, old)
@@ -233,7 +233,7 @@ type DirEntry struct {
 	Name   string
 	Ino    Ino
 	Type   FileType
-	Cookie uint64 // >= 512, below 1<<63, the same for ever while the entry lives; the same on every replica
+	Cookie uint64 // >= 512 and < 1<<63; stable while the entry exists, and the same on every replica
 }
 
 // ReadDir calls fn for the entries after cookie (0: from the start; "." and ".." are left out)
@@ -251,7 +251,7 @@ func (tx *Tx) ReadDir(dir *Inode, cookie uint64, fn func(e DirEntry) bool) (eof 
 	if cookie >= end {
 		return false, ErrBadCookie
 	}
-	tx.read(dir)
+	tx.recordRead(dir)
 	eof = true
 	errno = tx.scanDir(dir.Ino, cookie+1, end, func(at uint64, d *dirent) bool {
 		if d.ino == 0 {
@@ -263,10 +263,10 @@ func (tx *Tx) ReadDir(dir *Inode, cookie uint64, fn func(e DirEntry) bool) (eof 
 	return eof && errno == OK, errno
 }
 
-// listAhead is how many entries ReadDirPlus takes at a time.
+// listAhead is the number of entries that ReadDirPlus processes at a time.
 const listAhead = 16
 
-// ReadDirPlus is ReadDir for a caller who goes on to look at the inode of each entry.
+// ReadDirPlus is like ReadDir, for callers that also read the inode of each entry.
 func (tx *Tx) ReadDirPlus(dir *Inode, cookie uint64, fn func(e DirEntry) bool) (eof bool, errno Errno) {
 	ahead := make([]DirEntry, 0, listAhead)
 	pass := func() bool {

@@ -5,10 +5,10 @@ import (
 	"fmt"
 )
 
-// Effects are the object changes of one log entry, kept with the metadata until a checkpoint has
-// made them durable. After a crash the metadata may be newer than the objects; then Redo repeats
-// the changes in log order. It needs no other metadata for that, which would be too new, and no
-// copy of the data: that is in the log entry.
+// Effects are the object changes of one log entry. They are stored with the metadata until a
+// checkpoint has made them durable. After a crash the metadata may be newer than the objects, and
+// Redo replays the changes in log order. Redo needs no other metadata, which would be too new, and
+// no copy of the data, which is in the log entry.
 
 type objectOpKind uint8
 
@@ -31,12 +31,12 @@ type objectOp struct {
 	data        []byte // opWrite
 }
 
-// object adds a change of an object to the entry's.
+// object appends an object change to the current entry.
 func (tx *Tx) object(op objectOp) { tx.ops = append(tx.ops, op) }
 
 func (tx *Tx) removeObject(ino Ino) { tx.object(objectOp{kind: opRemove, ino: ino}) }
 
-// flushObjects carries out the object changes so far, with the lock released.
+// flushObjects carries out the pending object changes with the lock released.
 func (tx *Tx) flushObjects() {
 	ops := tx.ops[tx.started:]
 	if len(ops) == 0 || tx.err != nil {
@@ -82,8 +82,8 @@ func (op *objectOp) run(v *Volume) error {
 	return fmt.Errorf("%w: object change %d", errCorrupt, op.kind)
 }
 
-// encodeEffects writes ops: each is kind u8 and uvarints inode, offset, length; after opWrite
-// follow that many bytes, after opWriteEntry the uvarint offset of the data in the entry.
+// encodeEffects encodes ops. Each is a kind u8 and the uvarints inode, offset and length. opWrite
+// is followed by that many bytes, and opWriteEntry by the uvarint offset of the data in the entry.
 func encodeEffects(ops []objectOp, entry []byte) []byte {
 	b := make([]byte, 0, 32*len(ops))
 	for i := range ops {
@@ -110,7 +110,7 @@ func encodeEffects(ops []objectOp, entry []byte) []byte {
 	return b
 }
 
-// decodeEffects calls fn for each change in b, with the data that it takes from entry.
+// decodeEffects calls fn for each change in b, taking write data from entry as needed.
 func decodeEffects(b, entry []byte, fn func(op *objectOp) error) error {
 	bad := func(what string) error { return fmt.Errorf("%w: effects: %s", errCorrupt, what) }
 	for len(b) > 0 {
@@ -124,7 +124,7 @@ func decodeEffects(b, entry []byte, fn func(op *objectOp) error) error {
 		for i := range wanted {
 			v, k := binary.Uvarint(b)
 			if k <= 0 {
-				return bad("cut off")
+				return bad("truncated")
 			}
 			fields[i], b = v, b[k:]
 		}
@@ -132,18 +132,18 @@ func decodeEffects(b, entry []byte, fn func(op *objectOp) error) error {
 		switch op.kind {
 		case opWrite:
 			if op.length > uint64(len(b)) {
-				return bad("data cut off")
+				return bad("data is truncated")
 			}
 			op.data, b = b[:op.length], b[op.length:]
 		case opWriteEntry:
 			at := fields[3]
 			if at > uint64(len(entry)) || op.length > uint64(len(entry))-at {
-				return bad("data lies outside the log entry; is this another entry?")
+				return bad("data lies outside the log entry, which may be the wrong entry")
 			}
 			op.kind, op.data = opWrite, entry[at:at+op.length]
 		}
 		if op.off > MaxFileBytes || op.length > MaxFileBytes-op.off {
-			return bad("beyond the largest file")
+			return bad("beyond the maximum file size")
 		}
 		if err := fn(&op); err != nil {
 			return err
@@ -152,8 +152,8 @@ func decodeEffects(b, entry []byte, fn func(op *objectOp) error) error {
 	return nil
 }
 
-// Redo repeats the object writes of an entry at index <= Applied(). Entries must come in order,
-// from ReplayFrom on.
+// Redo replays the object writes of an entry at index <= Applied(). Entries must be passed in
+// order, starting at ReplayFrom.
 func (v *Volume) Redo(index uint64, entry []byte) error {
 	if applied := v.Applied(); index > applied {
 		return fmt.Errorf("volume %s: redo entry %d: only %d are applied", v.name, index, applied)
@@ -163,7 +163,7 @@ func (v *Volume) Redo(index uint64, entry []byte) error {
 		err = decodeEffects(b, entry, func(op *objectOp) error { return op.run(v) })
 	}
 	if err != nil {
-		return v.met(fmt.Errorf("volume %s: redo entry %d: %w", v.name, index, err), true)
+		return v.reportDamage(fmt.Errorf("volume %s: redo entry %d: %w", v.name, index, err), true)
 	}
 	return nil
 }

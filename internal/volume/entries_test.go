@@ -182,7 +182,8 @@ func TestFormerClients(t *testing.T) {
 	}
 }
 
-// BenchmarkClientOpened is what a new connection costs each replica while the set of them is full.
+// BenchmarkClientOpened measures the per-replica cost of a new connection while the client set is
+// full.
 func BenchmarkClientOpened(b *testing.B) {
 	h := newHarness(b, store.NewMem())
 	port := uint16(0)
@@ -337,12 +338,12 @@ func FuzzDecodeEffects(f *testing.F) {
 
 func FuzzInstall(f *testing.F) {
 	_, _, r := randomLog(f, 1, 100)
-	snap, err := r.v.Snapshot(0)
+	img, err := r.v.Image(0)
 	if err != nil {
 		f.Fatal(err)
 	}
 	var b bytes.Buffer
-	if _, err := snap.WriteTo(&b); err != nil {
+	if _, err := img.WriteTo(&b); err != nil {
 		f.Fatal(err)
 	}
 	f.Add(b.Bytes())

@@ -9,7 +9,7 @@ import (
 	"holdfast/internal/wire/rpc"
 )
 
-// EntryKind says what a log entry asks of the state machine.
+// EntryKind is the type of a log entry.
 type EntryKind uint8
 
 // The kinds of entry.
@@ -19,10 +19,11 @@ const (
 	EntryCommand EntryKind = 3 // Program.Command: prog u32, vers u32, payload
 	EntryClient  EntryKind = 4 // a client's connection opened (Client, payload 1) or closed (payload 0), for tickle ACKs
 	EntryVersion EntryKind = 5 // raises the cluster version: payload u32
-	EntrySpace   EntryKind = 6 // replicated space figures: payload total u64, free u64
-	EntryMark    EntryKind = 7 // changes nothing: a point in the log that replicas compare themselves at
+	EntrySpace   EntryKind = 6 // replicated space statistics: payload total u64, free u64
+	EntryMark    EntryKind = 7 // changes nothing; marks a point in the log at which replicas compare their state
 	EntryLimit   EntryKind = 8 // sets the volume's limit: payload of LimitPayload
-	// EntryRestored begins a new life (Volume.begin), and is in no log: payload of restoredPayload.
+	// EntryRestored starts a new epoch (Volume.beginEpoch) and never appears in a log. Its payload
+	// comes from restoredPayload.
 	EntryRestored EntryKind = 9
 	EntryAccess   EntryKind = 10 // sets access times: payload of Volume.Accessed
 )
@@ -234,8 +235,8 @@ func decodeWords(b []byte) []uint32 {
 	return words
 }
 
-// Sender returns whose request an encoded entry is; the unspecified address for those of the volume
-// itself.
+// Sender returns the address of the client that sent an encoded entry, or the unspecified address
+// for the volume's own entries.
 func Sender(entry []byte) netip.Addr {
 	if len(entry) < entryFixedBytes {
 		return netip.Addr{}

@@ -12,8 +12,8 @@ import (
 	"strings"
 )
 
-// ExportSpec is an export as the configuration states it. Its folder is made with this owner and
-// mode if it does not exist yet.
+// ExportSpec is an export as configured. If its directory does not exist, it is created with this
+// owner and mode.
 type ExportSpec struct {
 	Path     string
 	UID, GID uint32
@@ -21,22 +21,22 @@ type ExportSpec struct {
 }
 
 // ErrBadExport is returned by CheckExports.
-var ErrBadExport = errors.New("volume: bad export")
+var ErrBadExport = errors.New("volume: invalid export")
 
 // maxExports bounds the export table.
 const maxExports = 4096
 
-// ExportID returns the number of the export at path, part of its file handles: it depends on the
-// path alone, and is never 0.
+// ExportID returns the ID of the export at path, which is part of its file handles. It depends only
+// on the path and is never 0.
 func ExportID(path string) uint32 {
 	h := fnv.New32a()
 	h.Write([]byte(path))
 	return max(h.Sum32(), 1)
 }
 
-// CheckExports reports why a table of exports cannot be set: a path that is not absolute and clean
-// or too long, a folder given twice, or two paths of one ExportID (about one chance in 2^32 per
-// pair; rename one).
+// CheckExports validates an export table. It rejects a path that is not absolute and clean or is
+// too long, a duplicate directory, and two paths with the same ExportID (about one chance in 2^32
+// per pair; rename one of them).
 func CheckExports(specs []ExportSpec) error {
 	if len(specs) > maxExports {
 		return fmt.Errorf("%w: %d exports, limit %d", ErrBadExport, len(specs), maxExports)
@@ -53,7 +53,7 @@ func CheckExports(specs []ExportSpec) error {
 		}
 		id := ExportID(s.Path)
 		if other, ok := seen[id]; ok {
-			return fmt.Errorf("%w: %q and %q have the same number", ErrBadExport, other, s.Path)
+			return fmt.Errorf("%w: %q and %q have the same ID", ErrBadExport, other, s.Path)
 		}
 		seen[id] = s.Path
 	}
@@ -74,7 +74,7 @@ func EncodeExports(specs []ExportSpec) []byte {
 	return b
 }
 
-// DecodeExports decodes what EncodeExports wrote.
+// DecodeExports is the inverse of EncodeExports.
 func DecodeExports(b []byte) ([]ExportSpec, error) {
 	bad := func() ([]ExportSpec, error) { return nil, fmt.Errorf("%w: export table", ErrBadEntry) }
 	if len(b) < 4 {
@@ -103,9 +103,9 @@ func DecodeExports(b []byte) ([]ExportSpec, error) {
 	return specs, nil
 }
 
-// setExports applies an EntryExports. A table that CheckExports refuses changes nothing, and an
-// export whose folder cannot be made (a file is in the way) is left out: the entry is in the log
-// already, so every replica must do the same with it.
+// setExports applies an EntryExports. It ignores a table that CheckExports rejects, and omits an
+// export whose directory cannot be created because a file is in the way. The entry is already in
+// the log, so every replica must handle it the same way.
 func (tx *Tx) setExports(payload []byte) error {
 	specs, err := DecodeExports(payload)
 	if err != nil {
@@ -115,13 +115,13 @@ func (tx *Tx) setExports(payload []byte) error {
 		return nil
 	}
 	sort.Slice(specs, func(i, j int) bool { return specs[i].Path < specs[j].Path })
-	// The folder of an export is the operator's to make, however full the volume is.
+	// An administrator may create an export's directory no matter how full the volume is.
 	limit := tx.state.limit
 	tx.state.limit = 0
 	defer func() { tx.state.limit = limit }()
 	table, firstNew := make([]Export, 0, len(specs)), tx.state.nextIno
 	for i := range specs {
-		root, errno := tx.exportFolder(&specs[i])
+		root, errno := tx.exportDir(&specs[i])
 		if tx.err != nil {
 			return tx.err
 		}
@@ -135,10 +135,10 @@ func (tx *Tx) setExports(payload []byte) error {
 	return nil
 }
 
-// stampExports fills in since when each export of a new table has had its extent. It may keep
-// handles from before only if it was there already, and every export within it, too: a handle of
-// what now belongs to the inner one would open it by the outer one's rules. There is no such handle
-// if the inner one's folder was made for it: those have inodes from firstNew on.
+// stampExports sets Since for each export of a new table. An export keeps its old handles only if
+// it and every export nested in it already existed. Otherwise a handle to a file that now belongs
+// to the inner export would open the file under the outer export's rules. No such handle exists if
+// the inner export's directory was just created, that is, if its inode number is at least firstNew.
 func (tx *Tx) stampExports(table []Export, firstNew Ino) {
 	before := make(map[string]Export, len(tx.exports))
 	for _, x := range tx.exports {
@@ -154,7 +154,7 @@ func (tx *Tx) stampExports(table []Export, firstNew Ino) {
 	}
 }
 
-// IsBelow reports whether path lies properly below dir; both are clean.
+// IsBelow reports whether path is strictly below dir. Both must be clean.
 func IsBelow(path, dir string) bool {
 	if dir == "/" {
 		return path != "/"
@@ -187,10 +187,12 @@ func (v *Volume) CheckExportPath(p string) (err error) {
 	return err
 }
 
-// exportFolder finds or makes the folder of an export. Folders above it belong to root.
-func (tx *Tx) exportFolder(s *ExportSpec) (*Inode, Errno) {
+// exportDir finds or creates the directory of an export. Parent directories that it creates are
+// owned by root.
+func (tx *Tx) exportDir(s *ExportSpec) (*Inode, Errno) {
 	dir, errno := tx.inode(RootIno)
-	// The root exists before its export does. In a new volume it still counts as made for it.
+	// The root exists before its export does, but in a new volume it counts as created for the
+	// export.
 	if errno == OK && s.Path == "/" && len(tx.exports) == 0 && tx.state.nextIno == RootIno+1 {
 		if mode := cmp.Or(s.Mode, dir.Mode); mode != dir.Mode || s.UID != dir.UID || s.GID != dir.GID {
 			dir, errno = tx.SetAttr(nil, dir, SetAttr{Mode: &mode, UID: &s.UID, GID: &s.GID}, true)

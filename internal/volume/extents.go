@@ -5,36 +5,36 @@ import (
 	"slices"
 )
 
-// extent is a run of blocks of a file, used of which hold data, at most: all, unless it was joined
-// from several for want of room. vague tells that all of a joined one count, though some may have
-// no data.
+// extent is a run of file blocks, of which at most used hold data. All of them do, unless the
+// extent was joined from several to stay within maxExtents. inexact means that all blocks of a
+// joined extent are counted although some may hold no data.
 type extent struct {
 	first, end, used uint64
-	vague            bool
+	inexact          bool
 }
 
 func (e extent) blocks() uint64 { return e.end - e.first }
 
-// full reports whether all blocks have data for certain.
-func (e extent) full() bool { return e.used == e.blocks() && !e.vague }
+// full reports whether all blocks are known to hold data.
+func (e extent) full() bool { return e.used == e.blocks() && !e.inexact }
 
-// count sets how many blocks have data, at most, of an extent that is not full.
+// count sets the upper bound on the data blocks of an extent that is not full.
 func (e *extent) count(used uint64) {
 	e.used = min(used, e.blocks())
-	e.vague = e.used == e.blocks()
+	e.inexact = e.used == e.blocks()
 }
 
-// extents are where a file with holes may have data, in order. They are never changed in place.
-// What they count is never less than what there is, and exact while there are few.
+// extents lists, in order, the ranges where a sparse file may have data. It is never modified in
+// place. Its block count is an upper bound, and is exact while there are few extents.
 type extents []extent
 
-// maxExtents bounds what an inode takes. Those beyond are joined where they are closest.
+// maxExtents bounds the size of an inode. Beyond it, the closest extents are joined.
 const maxExtents = 128
 
-// blocksTo is how many blocks a file of that size has.
+// blocksTo returns the number of blocks in a file of the given size.
 func blocksTo(size uint64) uint64 { return roundUp(size, blockBytes) / blockBytes }
 
-// solid are the extents of a file without holes.
+// solid returns the extents of a file without holes.
 func solid(size uint64) extents {
 	if size == 0 {
 		return nil
@@ -42,7 +42,7 @@ func solid(size uint64) extents {
 	return extents{{end: blocksTo(size), used: blocksTo(size)}}
 }
 
-// used is how many blocks there are at most.
+// used returns an upper bound on the number of data blocks.
 func (x extents) used() (blocks uint64) {
 	for _, e := range x {
 		blocks += e.used
@@ -50,7 +50,7 @@ func (x extents) used() (blocks uint64) {
 	return blocks
 }
 
-// push appends an extent that lies behind all others.
+// push appends an extent that follows all others.
 func (x extents) push(e extent) extents {
 	if last := len(x) - 1; last >= 0 && x[last].end == e.first && x[last].full() && e.full() {
 		x[last].end, x[last].used = e.end, x[last].used+e.used
@@ -59,7 +59,7 @@ func (x extents) push(e extent) extents {
 	return append(x, e)
 }
 
-// hold reports whether all of [first, end) has data for certain.
+// hold reports whether all of [first, end) is known to hold data.
 func (x extents) hold(first, end uint64) bool {
 	return slices.ContainsFunc(x, func(e extent) bool { return e.full() && e.first <= first && end <= e.end })
 }
@@ -80,9 +80,9 @@ func (x extents) with(first, end uint64) extents {
 		hole(e.first)
 		if both := overlap(e, first, end); both > 0 {
 			if both == e.blocks() {
-				e.used, e.vague = both, false
+				e.used, e.inexact = both, false
 			} else if !e.full() {
-				e.count(e.used + both) // which of them had data nobody knows
+				e.count(e.used + both) // it is unknown which of these blocks already held data
 			}
 			first = min(e.end, end)
 		}
@@ -119,7 +119,7 @@ func (x extents) without(first, end uint64) extents {
 			e.end = first
 			e.count(e.used)
 			next = next.push(e)
-		default: // within one that was joined
+		default: // inside a joined extent
 			e.count(min(e.used, e.blocks()-both))
 			next = next.push(e)
 		}
@@ -127,13 +127,13 @@ func (x extents) without(first, end uint64) extents {
 	return next.join()
 }
 
-// overlap is how many blocks of [first, end) are e's.
+// overlap returns the number of blocks of [first, end) that are in e.
 func overlap(e extent, first, end uint64) uint64 {
 	first, end = max(e.first, first), min(e.end, end)
 	return max(first, end) - first
 }
 
-// join joins the closest while there are too many.
+// join merges the closest extents until at most maxExtents remain.
 func (x extents) join() extents {
 	for len(x) > maxExtents {
 		closest := 1
@@ -149,8 +149,9 @@ func (x extents) join() extents {
 	return x
 }
 
-// encode returns what an inode stores: for each extent the hole before it, its blocks, and how many
-// of them have no data; all stands for a vague one, as none is empty.
+// encode returns the form stored in an inode. For each extent it writes the size of the preceding
+// hole, the number of blocks, and the number of blocks without data. No extent is empty, so a last
+// number equal to the block count marks an inexact extent.
 func (x extents) encode() string {
 	b := make([]byte, 0, 8*len(x))
 	at := uint64(0)
@@ -158,7 +159,7 @@ func (x extents) encode() string {
 		b = binary.AppendUvarint(b, e.first-at)
 		b = binary.AppendUvarint(b, e.blocks())
 		free := e.blocks() - e.used
-		if e.vague {
+		if e.inexact {
 			free = e.blocks()
 		}
 		b = binary.AppendUvarint(b, free)
@@ -167,14 +168,14 @@ func (x extents) encode() string {
 	return string(b)
 }
 
-// extents returns where a mapped file has data.
+// extents returns the data ranges of a mapped file.
 func (n *Inode) extents() extents {
-	x, _ := decodeExtents(n.data) // it was made by encode, or looked at when it was read
+	x, _ := decodeExtents(n.data) // it came from encode or was validated when it was read
 	return x
 }
 
-// has notes where a mapped file has data.
-func (n *Inode) has(x extents) { n.data, n.Used = x.encode(), x.used()*blockBytes }
+// setExtents sets the data ranges of a mapped file.
+func (n *Inode) setExtents(x extents) { n.data, n.Used = x.encode(), x.used()*blockBytes }
 
 func validExtents(data string) bool { _, ok := decodeExtents(data); return ok }
 

@@ -8,8 +8,8 @@ import (
 	"holdfast/internal/storage/store"
 )
 
-// TestExtents compares extents with the blocks themselves: what they count is exact while there are
-// few of them, and never too little.
+// TestExtents compares extents with the actual blocks. The count must be exact while there are few
+// extents, and never too low.
 func TestExtents(t *testing.T) {
 	for seed, blocks := range []int{40, 2 * maxExtents, 20 * maxExtents} {
 		rng := rand.New(rand.NewPCG(1, uint64(seed)))

@@ -10,36 +10,36 @@ import (
 	"github.com/dchest/siphash"
 )
 
-// HandleBytes is the most that an encoded Handle takes; NFSv3 has room for 64 bytes, NFSv4 for 128.
+// HandleBytes is the maximum size of an encoded Handle. NFSv3 allows 64 bytes and NFSv4 allows 128.
 const HandleBytes = 32
 
-// The layout of a handle, all numbers big-endian: version u8, three zero bytes, export u32, inode
-// u64, generation u32, four zero bytes, seal u64. The zero bytes are room for what is to come; a
-// release that gives them a meaning can tell what it gave out before by them.
+// The layout of a handle, with all numbers big-endian, is version u8, three zero bytes, export u32,
+// inode u64, generation u32, four zero bytes and seal u64. The zero bytes are reserved; a release
+// that assigns them a meaning can use them to recognize older handles.
 const (
 	handleVersion = 2
 	handleSealed  = 24 // bytes before the seal
 )
 
-// Secret makes a volume's file handles its own: who does not know it cannot make one up. It is also
-// what the volume's identity is derived from, by which clients tell one server from another. The
-// leader draws it, all replicas have it, and so have backups.
+// Secret is the key that makes a volume's file handles unforgeable. The volume's identity, which
+// clients use to distinguish servers, is also derived from it. The leader generates it, and all
+// replicas and backups contain it.
 type Secret [16]byte
 
-// Handles makes and reads the file handles of a volume. It never changes: when the secret or the
-// exports do, there is another one.
+// Handles encodes and decodes the file handles of a volume. It is immutable and is replaced when
+// the secret or the exports change.
 //
-// The seal is SipHash-2-4 over the handle's other bytes and over the index from which on the export
-// has had its present extent (Export.Since). So a handle opens nothing but what it was given out
-// for: not another inode, not through another export, not on another volume or cluster, and not
-// once an export with rights of its own was made within this one, or this one was taken away and
-// created again. Only the root of an export is sealed without that index: what it gives access to
-// is what a mount gives to the same client, and so mounts outlive such changes.
+// The seal is SipHash-2-4 over the handle's other bytes and the index since which the export has
+// had its present extent (Export.Since). A handle therefore opens only the inode it was issued for,
+// and only through the same export, volume and cluster. It becomes stale when a nested export with
+// its own rules is created, or when the export is removed and recreated. Only an export's root is
+// sealed without that index. Its handle grants no more than a new mount would grant the same
+// client, so mounts survive such changes.
 type Handles struct {
 	keyed   bool
 	k0, k1  uint64
 	exports []Export // sorted by ID
-	// inner has the exports that lie within others, by the inodes of their folders.
+	// inner holds the nested exports, keyed by the inode of their directory.
 	inner map[Ino]Export
 }
 
@@ -83,12 +83,12 @@ func innerExports(exports []Export) map[Ino]Export {
 	return inner
 }
 
-// Nested reports whether an export lies within another.
+// Nested reports whether any export is nested in another.
 func (s *Handles) Nested() bool { return len(s.inner) > 0 }
 
-// Inner returns the export of which ino is the folder, if it lies within another export. Whoever
-// comes there from the other one is under the rules of the inner one from there on, and has no
-// access if that has none for him.
+// Inner returns the nested export whose directory is ino, if any. A client that enters it from the
+// outer export is subject to the inner export's rules, and has no access if none of them matches
+// the client.
 func (s *Handles) Inner(ino Ino) (Export, bool) {
 	x, ok := s.inner[ino]
 	return x, ok
@@ -106,10 +106,10 @@ func (s *Handles) Append(b []byte, h Handle) []byte {
 	return binary.BigEndian.AppendUint64(b, s.seal(b[at:], since))
 }
 
-// Decode is the inverse of Append. It returns ErrStale for whatever this volume did not give out,
-// or no longer stands for: a client that copies between two servers shows one the handles of the
-// other, and continues by itself only after that error. Whether the inode exists is the caller's to
-// find out.
+// Decode is the inverse of Append. It returns ErrStale for any handle that this volume did not
+// issue or no longer honors. A client that copies between two servers presents one server's handles
+// to the other, and falls back automatically only after that error. The caller must check whether
+// the inode exists.
 func (s *Handles) Decode(b []byte) (Handle, Errno) {
 	if len(b) != HandleBytes || b[0] != handleVersion || b[1]|b[2]|b[3]|b[20]|b[21]|b[22]|b[23] != 0 {
 		return Handle{}, ErrStale
@@ -126,8 +126,8 @@ func (s *Handles) Decode(b []byte) (Handle, Errno) {
 	return h, OK
 }
 
-// HandleExport returns the export that b claims to be of. Nothing is checked: it serves to refuse
-// early what would be refused anyway.
+// HandleExport returns the export that b claims to belong to, without verification. It is for
+// rejecting early a request that would be rejected anyway.
 func HandleExport(b []byte) (export uint32, ok bool) {
 	if len(b) < 8 {
 		return 0, false
@@ -156,7 +156,7 @@ func (s *Handles) since(h Handle) (uint64, bool) {
 	return x.Since, true
 }
 
-// Export returns the export with a number, and false if there is none.
+// Export returns the export with the given ID, and false if there is none.
 func (s *Handles) Export(id uint32) (Export, bool) {
 	i, ok := slices.BinarySearchFunc(s.exports, id, func(x Export, id uint32) int { return cmp.Compare(x.ID, id) })
 	if !ok {
@@ -175,7 +175,7 @@ func (s *Handles) seal(fields []byte, since uint64) uint64 {
 // Identity returns a string that distinguishes this volume from all others in any cluster. It is not
 // secret.
 func (s *Handles) Identity() string {
-	// No handle has this length, so that none has this seal.
+	// No handle has this length, so no handle has this seal.
 	a, b := siphash.Hash128(s.k0, s.k1, []byte("identity"))
 	return fmt.Sprintf("%016x%016x", a, b)
 }

@@ -45,9 +45,9 @@ func TestHandleBytesAreFixed(t *testing.T) {
 	}
 }
 
-// A handle that is changed in any bit, or that another volume gave out, opens nothing. Nor does one
-// without a generation, although the volume's own code takes 0 for any.
-func TestHandlesCannotBeMadeUp(t *testing.T) {
+// A handle with any bit changed, or issued by another volume, must be rejected. So must a handle
+// without a generation, although the volume's own code treats 0 as a wildcard.
+func TestHandlesCannotBeForged(t *testing.T) {
 	s := testHandles(Secret{1})
 	good := s.Append(nil, Handle{Export: ExportID("/a"), Ino: 5, Gen: 4})
 	stale := func(name string, b []byte) {
@@ -69,7 +69,7 @@ func TestHandlesCannotBeMadeUp(t *testing.T) {
 	stale("of no export", s.Append(nil, Handle{Export: 12345, Ino: 5, Gen: 4}))
 }
 
-// setExports makes the export table one of the paths.
+// setExports sets the export table to the given paths.
 func (h *harness) setExports(paths ...string) {
 	h.t.Helper()
 	var specs []ExportSpec
@@ -79,19 +79,19 @@ func (h *harness) setExports(paths ...string) {
 	h.mustApply(Entry{Kind: EntryExports, Payload: EncodeExports(specs)})
 }
 
-// Handles follow the rules of the export that a file belongs to now: those that were given out when
-// another belonged to it are stale.
+// Handles follow the rules of the export that a file currently belongs to. Handles issued while it
+// belonged to another export are stale.
 func TestHandlesWhenExportsChange(t *testing.T) {
 	const inner = "/data/secret"
 	for _, c := range []struct {
 		name        string
-		first, then [][]string // export tables before and after the handle was given out
-		file, root  Errno      // of the handles of a file in /data, and of its root
+		first, then [][]string // export tables before and after the handle was issued
+		file, root  Errno      // results for the handles of a file in /data and of its root
 	}{
 		{"the same again", [][]string{{"/data"}}, [][]string{{"/data"}}, OK, OK},
 		{"another beside it", [][]string{{"/data"}}, [][]string{{"/data", "/other"}}, OK, OK},
-		{"one within it, of a folder that is there", [][]string{{inner}, {"/data"}}, [][]string{{"/data", inner}}, ErrStale, OK},
-		{"one within it, of a new folder", [][]string{{"/data"}}, [][]string{{"/data", inner}}, OK, OK},
+		{"one within it, of a directory that is there", [][]string{{inner}, {"/data"}}, [][]string{{"/data", inner}}, ErrStale, OK},
+		{"one within it, of a new directory", [][]string{{"/data"}}, [][]string{{"/data", inner}}, OK, OK},
 		{"one within it no longer", [][]string{{"/data", inner}}, [][]string{{"/data"}}, OK, OK},
 		{"one around it", [][]string{{"/data"}}, [][]string{{"/data", "/"}}, OK, OK},
 		{"gone", [][]string{{"/data"}}, [][]string{{inner}}, ErrStale, ErrStale},
@@ -114,7 +114,7 @@ func TestHandlesWhenExportsChange(t *testing.T) {
 		for _, paths := range c.then {
 			h.setExports(paths...)
 		}
-		h.open() // the table is as it was stored
+		h.open() // reload the table from the store
 		if _, errno := h.v.Handles().Decode(file); errno != c.file {
 			t.Errorf("%s: a file's handle: %v, want %v", c.name, errno, c.file)
 		}

@@ -7,7 +7,7 @@ import (
 	"holdfast/internal/storage/store"
 )
 
-// hangingStore is one whose disk takes no metadata until released.
+// hangingStore blocks metadata writes until it is released.
 type hangingStore struct {
 	store.Store
 	entered, release chan struct{}
@@ -19,9 +19,9 @@ func (s *hangingStore) Commit(b *store.Batch) error {
 	return s.Store.Commit(b)
 }
 
-// TestLookWhileDiskHangs: a leader whose disk hangs in the middle of an entry has to know whom to
-// wake at its address, and to say what is wrong.
-func TestLookWhileDiskHangs(t *testing.T) {
+// TestStatusWhileDiskHangs checks that a leader whose disk hangs during an entry can still list the
+// clients to wake at its address and report the problem.
+func TestStatusWhileDiskHangs(t *testing.T) {
 	mem := store.NewMem()
 	if _, err := Open(Config{ID: 1, Name: "test", Store: mem}); err != nil {
 		t.Fatal(err)

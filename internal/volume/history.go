@@ -7,14 +7,15 @@ import (
 	"holdfast/internal/storage/store"
 )
 
-// restoring is the beginning of a new life: the entries from backup+1 to restored-1 are of a former
-// one, and what a client or a backup knows of them is not of this volume's history.
+// restoring records the start of a new epoch. The entries from backup+1 to restored-1 belong to a
+// previous epoch, and anything that a client or a backup knows about them is not part of this
+// volume's history.
 type restoring struct {
-	backup   uint64 // the last entry that the state has of the former life
-	restored uint64 // the first index afterwards
+	backup   uint64 // the last entry of the previous epoch that the state includes
+	restored uint64 // the first index of the new epoch
 }
 
-// loadHistory returns the beginnings that the state stems from, oldest first.
+// loadHistory returns the epoch starts in the state's history, oldest first.
 func loadHistory(s store.Store) ([]restoring, error) {
 	b, err := get(s, keyHistory)
 	if err != nil {
@@ -30,21 +31,21 @@ func loadHistory(s store.Store) ([]restoring, error) {
 	return all, nil
 }
 
-// lifeBits is how many changes a second may have, as a power of two: far more than any machine can
-// write, also where one entry of the log makes several.
-const lifeBits = 24
+// epochBits is log2 of the number of changes allowed per second. That is far more than any machine
+// can write, even if one log entry makes several changes.
+const epochBits = 24
 
-// restoredIndex returns the index at which a volume goes on that begins a new life at now
-// (nanoseconds since the epoch) with what it had at applied. Change attributes are taken from the
-// index, and clients remember those of the former life, of which nobody may know how far it got; so
-// the index becomes one that no log can have reached until now, or is far from applied if the clock
-// is wrong.
+// restoredIndex returns the index at which a volume continues when it starts a new epoch at now
+// (Unix nanoseconds) from its state at applied. Change attributes are derived from the index, and
+// clients remember values from the previous epoch, whose last index may be unknown. The result is
+// therefore an index that no log can have reached by now or, if the clock is wrong, an index far
+// beyond applied.
 func restoredIndex(applied uint64, now int64) uint64 {
-	return max(uint64(max(now, 0))/1e9, applied>>lifeBits+2) << lifeBits
+	return max(uint64(max(now, 0))/1e9, applied>>epochBits+2) << epochBits
 }
 
-// randomGeneration returns the generation of an inode that is made with the entry's random number:
-// it cannot be guessed, is never 0, and differs for each inode of one entry.
+// randomGeneration derives an inode's generation from the entry's random number. It is
+// unpredictable, never 0, and differs for each inode of an entry.
 func randomGeneration(random uint64, ino Ino) uint32 {
 	x := random + uint64(ino)*0x9e3779b97f4a7c15 // the finalizer of SplitMix64 follows
 	x = (x ^ x>>30) * 0xbf58476d1ce4e5b9

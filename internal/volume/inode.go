@@ -56,7 +56,7 @@ func (tx *Tx) current(n *Inode) (*Inode, Errno) {
 	return tx.inode(n.Ino)
 }
 
-// touch stamps the change of n, a copy that nobody else has yet, and makes it current.
+// touch stamps a change to n, which must be an unshared copy, and makes it current.
 func (tx *Tx) touch(n *Inode) {
 	n.Ctime = tx.now
 	if n.Change < tx.index {
@@ -68,7 +68,7 @@ func (tx *Tx) touch(n *Inode) {
 	tx.inodes[n.Ino] = n
 }
 
-// newInode makes an inode without a name.
+// newInode creates an inode without a name.
 func (tx *Tx) newInode(typ FileType) *Inode {
 	n := &Inode{
 		Ino: tx.state.nextIno, Gen: randomGeneration(tx.random, tx.state.nextIno), Type: typ, Nlink: 1,
@@ -80,7 +80,7 @@ func (tx *Tx) newInode(typ FileType) *Inode {
 	return n
 }
 
-// unlinked takes one name from n and frees it if that was the last and nobody holds it open.
+// unlinked drops one link from n, and frees n if that was the last link and n is not open.
 func (tx *Tx) unlinked(n *Inode) {
 	m := *n
 	m.Nlink--

@@ -9,7 +9,7 @@ import (
 	"holdfast/internal/storage/store"
 )
 
-// model is the file system in the plainest way: what the volume is compared with.
+// model is the simplest possible file system, against which the volume is compared.
 type model struct {
 	nodes map[Ino]*modelNode
 	next  Ino
@@ -33,7 +33,7 @@ func newModel() *model {
 	}
 }
 
-// run does what opsProgram.run does.
+// run mirrors opsProgram.run.
 func (m *model) run(c *opsCall) (made Ino, errno Errno) {
 	switch c.kind {
 	case opsCreate, opsMkdir, opsSymlink, opsLookup, opsRemove, opsLink, opsRename:

@@ -2,7 +2,7 @@ package volume
 
 import "strings"
 
-// CreateAttr are the first attributes of a new inode.
+// CreateAttr holds the initial attributes of a new inode.
 type CreateAttr struct {
 	SetAttr
 	Rdev     uint64
@@ -10,7 +10,7 @@ type CreateAttr struct {
 	Verifier *[8]byte
 }
 
-// RemoveKind says what a Remove may remove.
+// RemoveKind restricts the file types that Remove accepts.
 type RemoveKind uint8
 
 // The values of RemoveKind.
@@ -20,7 +20,7 @@ const (
 	RemoveDir                    // RMDIR of NFSv3
 )
 
-// checkName refuses what cannot be the name of an entry; "." and ".." it lets pass.
+// checkName rejects invalid entry names. It accepts "." and "..".
 func checkName(name string) Errno {
 	switch {
 	case len(name) > MaxNameBytes:
@@ -95,13 +95,13 @@ func (tx *Tx) vacant(c *Cred, dir *Inode, name string) (*Inode, Errno) {
 		return nil, errno
 	case found:
 		return nil, ErrExist
-	case tx.full || !tx.room(inodeCost+nameCost):
+	case tx.full || !tx.hasSpace(inodeCost+nameCost):
 		return nil, ErrNoSpace
 	}
 	return dir, permitted(c, dir, permWrite)
 }
 
-// addName enters n into dir and stamps the directory.
+// addName adds an entry for n to dir and stamps the directory.
 func (tx *Tx) addName(dir *Inode, name string, n *Inode) Errno {
 	if errno := tx.addEntry(dir.Ino, name, n.Ino, n.Type); errno != OK {
 		return errno
@@ -121,7 +121,7 @@ func (tx *Tx) touchDir(d *Inode) {
 	tx.touch(d)
 }
 
-// Create makes a regular file, or any other non-directory type. It fails with ErrExist if the name
+// Create creates a regular file or any other non-directory type. It fails with ErrExist if the name
 // is taken.
 func (tx *Tx) Create(c *Cred, dir *Inode, name string, typ FileType, attr CreateAttr) (*Inode, Errno) {
 	dir, errno := tx.vacant(c, dir, name)
@@ -147,7 +147,7 @@ func (tx *Tx) Create(c *Cred, dir *Inode, name string, typ FileType, attr Create
 	if typ == TypeFile && attr.Size != nil && *attr.Size > tx.MaxFile() {
 		return nil, ErrFBig
 	}
-	if !tx.room(inodeCost + nameCost + firstUsed(typ, &attr)) {
+	if !tx.hasSpace(inodeCost + nameCost + firstUsed(typ, &attr)) {
 		return nil, ErrNoSpace
 	}
 	n := tx.newInode(typ)
@@ -166,7 +166,7 @@ func (tx *Tx) Create(c *Cred, dir *Inode, name string, typ FileType, attr Create
 	return tx.enter(dir, name, n, &attr.SetAttr)
 }
 
-// firstUsed is what Used of a new inode will be, at most.
+// firstUsed returns an upper bound on Used for a new inode.
 func firstUsed(typ FileType, attr *CreateAttr) uint64 {
 	switch {
 	case typ == TypeSymlink:
@@ -177,7 +177,7 @@ func firstUsed(typ FileType, attr *CreateAttr) uint64 {
 	return 0
 }
 
-// enter gives a new inode its name; if that fails the inode never was.
+// enter links a new inode into dir. If that fails, the inode is discarded.
 func (tx *Tx) enter(dir *Inode, name string, n *Inode, attr *SetAttr) (*Inode, Errno) {
 	if errno := tx.addName(dir, name, n); errno != OK {
 		tx.state.inodes--
@@ -190,7 +190,7 @@ func (tx *Tx) enter(dir *Inode, name string, n *Inode, attr *SetAttr) (*Inode, E
 	return n, OK
 }
 
-// Mkdir makes a directory.
+// Mkdir creates a directory.
 func (tx *Tx) Mkdir(c *Cred, dir *Inode, name string, attr SetAttr) (*Inode, Errno) {
 	dir, errno := tx.vacant(c, dir, name)
 	if errno != OK {
@@ -256,7 +256,7 @@ func (tx *Tx) Link(c *Cred, n, dir *Inode, name string) Errno {
 	case n.Nlink >= MaxLinks:
 		return ErrMLink
 	}
-	if errno := tx.Disturb(n); errno != OK {
+	if errno := tx.BreakDelegations(n); errno != OK {
 		return errno
 	}
 	if errno := tx.addName(dir, name, n); errno != OK {
@@ -268,7 +268,8 @@ func (tx *Tx) Link(c *Cred, n, dir *Inode, name string) Errno {
 	return OK
 }
 
-// Remove takes a name away, and with the last one the inode, unless a program holds it open.
+// Remove removes a name. Removing the last name also frees the inode, unless a program holds it
+// open.
 func (tx *Tx) Remove(c *Cred, dir *Inode, name string, kind RemoveKind) Errno {
 	if errno := tx.changeable(); errno != OK {
 		return errno
@@ -310,13 +311,13 @@ func (tx *Tx) Remove(c *Cred, dir *Inode, name string, kind RemoveKind) Errno {
 	case tx.exported(n):
 		return ErrAccess
 	}
-	if errno := tx.Disturb(n); errno != OK {
+	if errno := tx.BreakDelegations(n); errno != OK {
 		return errno
 	}
 	return tx.dropName(dir, cookie, n)
 }
 
-// dropName takes away the entry of n at cookie and stamps both.
+// dropName removes the entry of n at cookie and stamps both inodes.
 func (tx *Tx) dropName(dir *Inode, cookie uint64, n *Inode) Errno {
 	if errno := tx.removeEntry(dir.Ino, cookie); errno != OK {
 		return errno
@@ -331,8 +332,8 @@ func (tx *Tx) dropName(dir *Inode, cookie uint64, n *Inode) Errno {
 	return OK
 }
 
-// exported reports whether n is the folder of an export, or on the way from one to another: its
-// name stays.
+// exported reports whether n is the directory of an export or is on the path between two nested
+// exports. Its name must not change.
 func (tx *Tx) exported(n *Inode) bool {
 	for i := range tx.exports {
 		if tx.exports[i].Root == n.Ino {
@@ -350,7 +351,7 @@ func (tx *Tx) exported(n *Inode) bool {
 	return false
 }
 
-// above reports whether the folder dir lies somewhere in ino.
+// above reports whether ino is an ancestor of the directory dir.
 func (tx *Tx) above(ino, dir Ino) bool {
 	for dir != RootIno {
 		n, errno := tx.inode(dir)

@@ -170,7 +170,7 @@ func (p *opsProgram) run(tx *Tx, c *opsCall) (n *Inode, data []byte, errno Errno
 		names, errno = tx.Xattrs(nil, n)
 		data = []byte(strings.Join(names, "\x00"))
 	case opsReadFile:
-		// Only what is the same on replicas that catch up may be in a reply.
+		// A reply may contain only data that is the same on replicas that are catching up.
 		buf := make([]byte, min(c.length, 1<<20))
 		var count int
 		count, _, errno = tx.Read(n, c.off, buf)
@@ -242,7 +242,7 @@ func (r *replica) reopen() {
 func (r *replica) apply(entry []byte) []byte {
 	r.t.Helper()
 	entry = slices.Clone(entry)
-	defer clear(entry) // a node uses its memory again
+	defer clear(entry) // a node reuses the buffer
 	reply, err := r.v.Apply(r.v.Applied()+1, entry)
 	if err != nil {
 		r.t.Fatal(err)
@@ -288,8 +288,8 @@ func decodeResult(t testing.TB, kind uint32, reply []byte) result {
 	return r
 }
 
-// randomOps makes operations out of inode numbers that were seen and a few names, so that most of
-// them hit something.
+// randomOps generates operations from known inode numbers and a few names, so that most of them hit
+// existing files.
 type randomOps struct {
 	rnd  *rand.Rand
 	inos []Ino
@@ -334,7 +334,7 @@ func (g *randomOps) next() *opsCall {
 	return c
 }
 
-// seen adds what an operation made to the inodes to play with.
+// seen adds the inode that an operation created to the known inodes.
 func (g *randomOps) seen(r result) {
 	if r.n != nil && r.n.Ino > g.inos[len(g.inos)-1] {
 		g.inos = append(g.inos, r.n.Ino)

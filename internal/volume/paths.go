@@ -8,11 +8,11 @@ import (
 	"holdfast/internal/storage/store"
 )
 
-// pathLook is after how many names of a search it is looked whether it is to end.
-const pathLook = 4096
+// pathCheckInterval is the number of names that a search scans between cancellation checks.
+const pathCheckInterval = 4096
 
-// Paths finds a path for each of the inodes: nothing but a search through all names leads from a
-// file to one of its names. It ends with ctx, and then has those that it found. It takes no lock.
+// Paths finds a path for each of the inodes. A file does not record its names, so this scans all
+// directory entries. If ctx is canceled, it returns the paths found so far. It takes no lock.
 func (v *Volume) Paths(ctx context.Context, inos []Ino) (map[Ino]string, error) {
 	meta, err := v.store.SnapshotMeta()
 	if err != nil {
@@ -27,7 +27,7 @@ func (v *Volume) Paths(ctx context.Context, inos []Ino) (map[Ino]string, error) 
 	dirs := map[Ino]string{RootIno: ""}
 	names, bad := 0, error(nil)
 	err = meta.Scan([]byte{prefixDirent}, []byte{prefixDirent + 1}, func(key, value []byte) bool {
-		if names++; names%pathLook == 0 && ctx.Err() != nil {
+		if names++; names%pathCheckInterval == 0 && ctx.Err() != nil {
 			return false
 		}
 		d, err := decodeDirent(value)
@@ -52,7 +52,7 @@ func (v *Volume) Paths(ctx context.Context, inos []Ino) (map[Ino]string, error) 
 	return found, nil
 }
 
-// dirPath returns the path of a directory; known are those that were asked for before.
+// dirPath returns the path of a directory. known caches earlier results.
 func dirPath(meta store.MetaSnapshot, dir Ino, known map[Ino]string) (string, error) {
 	var below []string
 	at := dir
@@ -76,7 +76,7 @@ func dirPath(meta store.MetaSnapshot, dir Ino, known map[Ino]string) (string, er
 	return path.String(), nil
 }
 
-// parentOf returns the directory that a directory is in; the root for one that is not there.
+// parentOf returns the parent of a directory, or the root if the directory does not exist.
 func parentOf(meta store.MetaSnapshot, dir Ino) Ino {
 	parent := RootIno
 	_ = meta.Scan(inodeKey(dir), inodeKey(dir+1), func(_, value []byte) bool {

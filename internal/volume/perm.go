@@ -21,7 +21,7 @@ const (
 	AccessExtend  = 8
 	AccessDelete  = 16
 	AccessExecute = 32
-	// Of extended attributes (RFC 8276 section 8.5).
+	// Bits for extended attributes (RFC 8276 section 8.5).
 	AccessXattrRead  = 64
 	AccessXattrWrite = 128
 	AccessXattrList  = 256
@@ -33,7 +33,7 @@ func perms(c *Cred, n *Inode) uint32 {
 	case c == nil:
 		return permRead | permWrite | permExec
 	case c.UID == 0:
-		// The superuser may do everything, but execute only what somebody may.
+		// The superuser may do anything, but may execute a file only if an execute bit is set.
 		if n.Type == TypeDir || n.Mode&0o111 != 0 {
 			return permRead | permWrite | permExec
 		}
@@ -53,7 +53,7 @@ func permitted(c *Cred, n *Inode, want uint32) Errno {
 	return OK
 }
 
-// owns reports whether the caller may do what is the owner's to do.
+// owns reports whether the caller has the owner's privileges.
 func owns(c *Cred, n *Inode) bool { return c == nil || c.UID == 0 || c.UID == n.UID }
 
 // AccessSupported returns the ACCESS bits that mean something for a type: DELETE and LOOKUP only
@@ -94,9 +94,9 @@ func (tx *Tx) Access(c *Cred, n *Inode, want uint32) uint32 {
 	return have & want
 }
 
-// MayOpen checks read and write permission of an open; the owner passes always, as NFS servers do
-// (a file stays usable for its creator after chmod 0), and who may execute may read, since the
-// client must read what it runs.
+// MayOpen checks read and write permission for an open. As is usual for NFS servers, the owner
+// always passes, so a file stays usable for its creator after chmod 0. Execute permission implies
+// read permission, because a client must read a file to run it.
 func (tx *Tx) MayOpen(c *Cred, n *Inode, read, write bool) Errno {
 	if owns(c, n) {
 		return OK
@@ -125,8 +125,8 @@ func mayRemove(c *Cred, dir, n *Inode) Errno {
 	return OK
 }
 
-// withoutPrivileges is the mode after somebody but the superuser changed the content: setuid goes,
-// and setgid where it means execution as the group.
+// withoutPrivileges returns the mode after a user other than the superuser has changed the content.
+// It clears setuid, and clears setgid if the file is group-executable.
 func withoutPrivileges(mode uint32) uint32 {
 	mode &^= modeSetUID
 	if mode&modeGroupX != 0 {

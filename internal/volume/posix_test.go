@@ -13,8 +13,8 @@ var (
 	bobCred   = &Cred{UID: 200, GID: 200}
 )
 
-// world is a file system for the table tests: /open (0777), /sticky (01777), /shared (02777, group
-// 500), /alice (0755, hers), each file in it hers.
+// world is the file system for the table tests: /open (0777), /sticky (01777), /shared (02777,
+// group 500) and /alice (0755, owned by alice). alice owns every file.
 type world struct {
 	*harness
 	dirs map[string]*Inode

@@ -14,48 +14,48 @@ type Program interface {
 	// Mutates reports whether the call may change the volume and so must be logged. It sees only
 	// the request (no state) and may run concurrently.
 	Mutates(req *Request) bool
-	// Execute runs the call and appends the results (what follows the accepted-reply header) to
-	// reply. When it returns another status than Success, what it appended is dropped; what it
-	// changed is not, so it decodes before it acts.
+	// Execute runs the call and appends the results (everything after the accepted-reply header) to
+	// reply. If it returns a status other than Success, the appended bytes are dropped but its
+	// changes are not, so it must decode before it acts.
 	Execute(tx *Tx, req *Request, reply *xdr.Encoder) rpc.AcceptStat
-	// Command runs a logged command of the program's own (payload from its leader side), such as
-	// the expiry of a client. An error stops the replica: a command that merely came too late must
-	// be ignored instead.
+	// Command runs one of the program's own logged commands (with a payload from its leader side),
+	// such as the expiry of a client. An error stops the replica, so a command that is merely
+	// outdated must be ignored instead.
 	Command(tx *Tx, payload []byte) error
-	// Load rebuilds the program's memory from the volume's metadata, dropping what it had; called
-	// before any Execute, and again after Install.
+	// Load rebuilds the program's in-memory state from the volume's metadata, discarding the old
+	// state. It is called before any Execute, and again after Install.
 	Load(tx *Tx) error
 	// InUse reports whether the program holds ino open, so that its content must outlive its last
 	// name.
 	InUse(ino Ino) bool
 }
 
-// Guard is a Program whose clients may have been promised that a file stays as it is until they are
-// told otherwise.
+// Guard is a Program whose clients may hold delegations, which promise that a file does not change
+// until the client is notified.
 type Guard interface {
-	// Disturb is called in Apply before a request changes ino, for the client that Tx.Client
-	// returns. Anything but OK is the answer to the request, which has changed nothing: it is to
-	// come again.
-	Disturb(tx *Tx, ino Ino) Errno
-	// Observe is called before a client learns what is in a file, or who has locked it: another
-	// client may have changed it and not have said so yet. Anything but OK is the answer to the
-	// request: it is to come again.
+	// BreakDelegations is called in Apply before a request from the client returned by Tx.Client
+	// changes ino. Any result other than OK is the reply to the request, which has changed nothing
+	// and must be retried.
+	BreakDelegations(tx *Tx, ino Ino) Errno
+	// Observe is called before a client learns a file's content or locks, because another client
+	// may have changed them without reporting it yet. Any result other than OK is the reply to the
+	// request, which must be retried.
 	Observe(tx *Tx, ino Ino) Errno
-	// Look is called before a client is told of the size, the times or the change attribute of n.
-	// It returns n as it is to be told of.
-	Look(tx *Tx, n *Inode) (*Inode, Errno)
+	// ClientView is called before the size, times or change attribute of n are reported to a
+	// client. It returns the inode to report.
+	ClientView(tx *Tx, n *Inode) (*Inode, Errno)
 }
 
-// Disturb is for who is about to change a regular file, or to let a client change it: whoever was
-// promised that it stays as it is has to know first. ErrDelay: the request is to come again.
-func (tx *Tx) Disturb(n *Inode) Errno {
+// BreakDelegations must be called before changing a regular file or allowing a client to change it,
+// so that delegation holders are notified first. ErrDelay means that the request must be retried.
+func (tx *Tx) BreakDelegations(n *Inode) Errno {
 	if tx.v.guard == nil || n == nil || n.Type != TypeFile {
 		return OK
 	}
-	return tx.v.guard.Disturb(tx, n.Ino)
+	return tx.v.guard.BreakDelegations(tx, n.Ino)
 }
 
-// Observe is for who is about to tell a client what is in a file, or who has locked it.
+// Observe must be called before reporting a file's content or locks to a client.
 func (tx *Tx) Observe(n *Inode) Errno {
 	if tx.v.guard == nil || n.Type != TypeFile {
 		return OK
@@ -63,37 +63,38 @@ func (tx *Tx) Observe(n *Inode) Errno {
 	return tx.v.guard.Observe(tx, n.Ino)
 }
 
-// Look returns n as clients are to be told of it.
-func (tx *Tx) Look(n *Inode) (*Inode, Errno) {
+// ClientView returns n as it should be reported to clients.
+func (tx *Tx) ClientView(n *Inode) (*Inode, Errno) {
 	if tx.v.guard == nil || n.Type != TypeFile {
 		return n, OK
 	}
-	return tx.v.guard.Look(tx, n)
+	return tx.v.guard.ClientView(tx, n)
 }
 
-// Hearing is what a request that only reads has to know of clients that may have changed files
-// without having said so (Guard). A volume asks nobody: it notes whom the request has to do with,
-// and the leader hears them and has the request executed again.
-type Hearing struct {
-	// Ask are files of which somebody else may know the size better, Recall those that somebody
-	// else has to give back first. While there are any, the reply means nothing.
+// PendingCallbacks holds the information that a read-only request needs from clients that may have
+// unreported changes to files (Guard). The volume makes no callbacks itself. It records which are
+// needed, and the leader makes them and executes the request again.
+type PendingCallbacks struct {
+	// Ask lists files whose current size another client may know. Recall lists files whose
+	// delegation another client must return first. The reply is meaningless unless both are empty.
 	Ask, Recall []Ino
-	// Sizes is what those have said who have changed a file, by the number of what they were
-	// promised; a size that is not set is the one that the volume knows.
+	// Sizes holds the answers of clients that have changed a file, keyed by delegation number. A
+	// nil size means that the volume's size is correct.
 	Sizes map[uint64]*uint64
-	// Over: they were heard. What is not known by now makes the client come again.
-	Over bool
+	// Done is set once the callbacks have been made. If information is still missing, the client
+	// must retry.
+	Done bool
 }
 
-// Open reports whether somebody has to be heard.
-func (h *Hearing) Open() bool { return len(h.Ask)+len(h.Recall) > 0 }
+// Pending reports whether any callbacks are needed.
+func (h *PendingCallbacks) Pending() bool { return len(h.Ask)+len(h.Recall) > 0 }
 
-// Hearing returns that of a request that only reads; nil in Apply.
-func (tx *Tx) Hearing() *Hearing { return tx.hearing }
+// PendingCallbacks returns the pending callbacks of a read-only request, or nil in Apply.
+func (tx *Tx) PendingCallbacks() *PendingCallbacks { return tx.callbacks }
 
-// Modified notes that a client has changed a file and keeps the change to itself for now. It leaves
-// the modification time alone: the write sets that when it arrives, and the client may have set
-// another time since it was asked.
+// Modified records that a client has changed a file but has not written the change back yet. It
+// does not update the modification time, because the write sets it on arrival and the client may
+// have set another time since it was asked.
 func (tx *Tx) Modified(ino Ino) {
 	n, errno := tx.inode(ino)
 	if errno != OK {
@@ -103,9 +104,10 @@ func (tx *Tx) Modified(ino Ino) {
 	tx.touch(&m)
 }
 
-// Changer is a Program that can tell which files a call will change, or let its client change.
+// Changer is a Program that can predict which files a call will change or allow its client to
+// change.
 type Changer interface {
-	// Changes calls fn for each, as far as it can tell; tx is read-only.
+	// Changes calls fn for each such file that it can identify. tx is read-only.
 	Changes(tx *Tx, req *Request, fn func(n *Inode))
 }
 
@@ -140,7 +142,7 @@ func (v *Volume) execute(tx *Tx, req *Request, reply *xdr.Encoder) {
 	reply.Uint32(high)
 }
 
-// numbered is a Program with its numbers at hand.
+// numbered is a Program with its program number and version cached.
 type numbered struct {
 	Program
 	prog, vers uint32

@@ -24,7 +24,7 @@ func (tx *Tx) Del(prog byte, key []byte) {
 }
 
 // ScanState calls fn for the records of a program's state in key order, for Program.Load. It does
-// not see what the entry being applied has Put.
+// not see records that the current entry has Put.
 func (tx *Tx) ScanState(prog byte, fn func(key, value []byte) error) error {
 	var failed error
 	err := tx.store.Scan(programKey(prog, nil), programKey(prog+1, nil), func(key, value []byte) bool {

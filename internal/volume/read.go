@@ -1,15 +1,14 @@
 package volume
 
-// cuts lets readers of file data notice that content was taken away under them: truncated, punched
-// or removed. Apply does that without the volume's lock and before the inode shows it. Guarded by
-// Volume.mu.
+// cuts lets readers detect that file data was truncated, punched or removed during their read.
+// Apply does this without the volume's lock, before the inode shows it. Guarded by Volume.mu.
 type cuts struct {
-	count   uint64           // of cuts ever begun
-	running map[Ino]struct{} // begun by the entry that is being applied
+	count   uint64           // number of cuts ever started
+	running map[Ino]struct{} // cuts started by the entry being applied
 	done    chan struct{}    // closed when that entry is published
 }
 
-// begin notes a cut that is about to start.
+// begin records that a cut is about to start.
 func (c *cuts) begin(ino Ino) {
 	c.count++
 	if c.running == nil {
@@ -21,7 +20,7 @@ func (c *cuts) begin(ino Ino) {
 	c.running[ino] = struct{}{}
 }
 
-// publish ends all running cuts.
+// publish marks all running cuts as finished.
 func (c *cuts) publish() {
 	if len(c.running) > 0 {
 		clear(c.running)
@@ -29,16 +28,16 @@ func (c *cuts) publish() {
 	}
 }
 
-// readTries is how often a reader reads without the lock before it shuts out cuts by keeping it.
+// readTries is the number of unlocked attempts before a reader keeps the lock to exclude cuts.
 const readTries = 3
 
-// Read fills buf from off and returns how many bytes lie before the end of file and whether the end
-// was reached.
+// Read fills buf from off. It returns the number of bytes before the end of the file and whether
+// the end was reached.
 //
-// The volume's lock is released while the disk is read, so in a read Tx the data may be newer than
-// n, never older. In Apply the count and eof are the same on every replica, but on one that is
-// catching up after a crash or from a snapshot, data of files larger than InlineBytes may be newer
-// than the entry: it must not find its way into replicated state (a recorded reply).
+// The volume's lock is released during the disk read, so in a read Tx the data may be newer than n,
+// but never older. In Apply, count and eof are the same on every replica. However, on a replica
+// that is catching up after a crash or from an image, the data of files larger than InlineBytes may
+// be newer than the entry. That data must not end up in replicated state, such as a recorded reply.
 func (tx *Tx) Read(n *Inode, off uint64, buf []byte) (count int, eof bool, errno Errno) {
 	n, errno = tx.current(n)
 	if errno != OK {
@@ -52,7 +51,7 @@ func (tx *Tx) Read(n *Inode, off uint64, buf []byte) (count int, eof bool, errno
 		default:
 			return 0, false, ErrInval
 		}
-		tx.read(n)
+		tx.recordRead(n)
 		if off >= n.Size {
 			return 0, true, OK
 		}
@@ -80,12 +79,12 @@ func (tx *Tx) Read(n *Inode, off uint64, buf []byte) (count int, eof bool, errno
 	}
 }
 
-// readObject reads an object with the lock released and reports whether what it read is whole; if
-// not it was cut meanwhile, and the inode to try again with is returned.
+// readObject reads an object with the lock released and reports whether the data is consistent. If
+// the object was cut in the meantime, it returns the inode to retry with.
 func (tx *Tx) readObject(n *Inode, off uint64, buf []byte, try int) (*Inode, bool, Errno) {
 	c := &tx.v.cuts
 	if tx.writable {
-		// The changes so far must be in the object. Nobody else changes it.
+		// Pending changes must reach the object first. There are no other writers.
 		if tx.flushObjects(); tx.err != nil {
 			return nil, false, ErrIO
 		}

@@ -21,22 +21,22 @@ func openDisk(t testing.TB, dir string) store.Store {
 	return s
 }
 
-// randomLog makes a log of random operations, as a replica that saw all of them answered them:
-// log[i] is entry i+1.
+// randomLog generates a log of random operations and the replies of a replica that applied all of
+// them. log[i] is entry i+1.
 func randomLog(t testing.TB, seed uint64, length int) (log, replies [][]byte, r *replica) {
 	r = newReplica(t, store.NewMem())
 	g := newRandomOps(seed)
 	for i := range length {
 		var entry []byte
 		switch i % 50 {
-		case 7: // raft's own
+		case 7: // internal to Raft
 		case 11:
 			entry = (&Entry{Kind: EntryCommand, Payload: CommandPayload(opsProg, 2, []byte{byte(i)})}).Encode()
 		case 13:
 			entry = (&Entry{Kind: EntryExports, Payload: EncodeExports([]ExportSpec{{Path: "/x/y"}, {Path: "/a", Mode: 0o700}})}).Encode()
 		case 17:
 			entry = (&Entry{Kind: EntrySpace, Payload: SpacePayload(1<<40, 1<<30+uint64(i))}).Encode()
-		case 19: // tight now and then, below what is used at times
+		case 19: // sometimes tight, and sometimes below the usage
 			limit := uint64(0)
 			if i/50%4 == 0 {
 				limit = 64 << 10
@@ -131,7 +131,7 @@ func TestCrashAndRedo(t *testing.T) {
 	}
 }
 
-// dyingStore takes no more than some commits.
+// dyingStore accepts only a limited number of commits.
 type dyingStore struct {
 	store.Store
 	commits int
@@ -146,9 +146,9 @@ func (d *dyingStore) Commit(b *store.Batch) error {
 	return d.Store.Commit(b)
 }
 
-// TestBeginAnewAfterCrashes cuts the power after each step of the beginning of a new life. The
-// former log is there until that is done.
-func TestBeginAnewAfterCrashes(t *testing.T) {
+// TestStartEpochAfterCrashes cuts the power after each step of starting a new epoch. The previous
+// log remains until the start is complete.
+func TestStartEpochAfterCrashes(t *testing.T) {
 	for seed := range uint64(25) {
 		log, _, want := randomLog(t, seed, 200)
 		do := func(c opsCall) result {
@@ -159,7 +159,7 @@ func TestBeginAnewAfterCrashes(t *testing.T) {
 		do(opsCall{kind: opsOpen, ino: held})
 		do(opsCall{kind: opsWriteFile, ino: held, data: make([]byte, 3*InlineBytes)})
 		do(opsCall{kind: opsRemove, dir: RootIno, name: "held"})
-		if err := want.v.BeginAnew(uint64(len(log)), takeOver); err != nil {
+		if err := want.v.StartEpoch(uint64(len(log)), takeOver); err != nil {
 			t.Fatal(err)
 		}
 		for commits, died := 0, true; died; commits++ {
@@ -173,7 +173,7 @@ func TestBeginAnewAfterCrashes(t *testing.T) {
 			}
 			r.store = &dyingStore{mem, commits}
 			r.reopen()
-			err := r.v.BeginAnew(uint64(len(log)), takeOver)
+			err := r.v.StartEpoch(uint64(len(log)), takeOver)
 			if died = err != nil; died {
 				if !errors.Is(err, errDied) {
 					t.Fatal(err)
@@ -189,7 +189,7 @@ func TestBeginAnewAfterCrashes(t *testing.T) {
 				for r.v.Applied() < uint64(len(log)) {
 					r.apply(log[r.v.Applied()])
 				}
-				if err := r.v.BeginAnew(uint64(len(log)), takeOver); err != nil {
+				if err := r.v.StartEpoch(uint64(len(log)), takeOver); err != nil {
 					t.Fatalf("seed %d, after a crash at commit %d: %v", seed, commits, err)
 				}
 			}
@@ -235,7 +235,7 @@ func TestRedoIsNeeded(t *testing.T) {
 	}
 }
 
-func TestSnapshotWhileApplying(t *testing.T) {
+func TestImageWhileApplying(t *testing.T) {
 	for seed := range uint64(16) {
 		log, replies, want := randomLog(t, seed, 500)
 		rnd := rand.New(rand.NewPCG(seed, 5))
@@ -258,35 +258,35 @@ func TestSnapshotWhileApplying(t *testing.T) {
 			advance(lagging, rnd.IntN(100))
 			since = lagging.v.Applied()
 		}
-		snap, err := leader.v.Snapshot(since)
+		img, err := leader.v.Image(since)
 		if err != nil {
 			t.Fatal(err)
 		}
 		var stream bytes.Buffer
-		// Apply goes on between any two pieces of the snapshot.
-		n, err := snap.WriteTo(writerFunc(func(p []byte) (int, error) {
+		// Apply continues between any two pieces of the image.
+		n, err := img.WriteTo(writerFunc(func(p []byte) (int, error) {
 			advance(leader, rnd.IntN(5))
 			return stream.Write(p)
 		}))
 		if err != nil || n != int64(stream.Len()) {
 			t.Fatalf("wrote %d of %d bytes: %v", n, stream.Len(), err)
 		}
-		if err := snap.Close(); err != nil {
+		if err := img.Close(); err != nil {
 			t.Fatal(err)
 		}
 		if err := lagging.v.Install(&stream); err != nil {
 			t.Fatal(err)
 		}
-		if !lagging.v.Valid() || lagging.v.Applied() != snap.Index || lagging.v.ReplayFrom() != snap.Index+1 {
+		if !lagging.v.Valid() || lagging.v.Applied() != img.Index || lagging.v.ReplayFrom() != img.Index+1 {
 			t.Fatalf("after install of %d: valid %v, applied %d, replay from %d",
-				snap.Index, lagging.v.Valid(), lagging.v.Applied(), lagging.v.ReplayFrom())
+				img.Index, lagging.v.Valid(), lagging.v.Applied(), lagging.v.ReplayFrom())
 		}
 		if mem, ok := lagging.store.(*store.Mem); ok {
 			mem.Crash(rnd)
 			recoverFrom(lagging, log)
 		}
-		if lagging.v.Applied() != snap.Index {
-			t.Fatalf("a crash after install leaves %d applied, want %d", lagging.v.Applied(), snap.Index)
+		if lagging.v.Applied() != img.Index {
+			t.Fatalf("a crash after install leaves %d applied, want %d", lagging.v.Applied(), img.Index)
 		}
 		advance(lagging, len(log))
 		if lagging.checksum() != want.checksum() {
@@ -301,13 +301,13 @@ func (f writerFunc) Write(p []byte) (int, error) { return f(p) }
 
 func TestInstallFailure(t *testing.T) {
 	log, _, leader := randomLog(t, 1, 300)
-	snap, err := leader.v.Snapshot(0)
+	img, err := leader.v.Image(0)
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer snap.Close()
+	defer img.Close()
 	var whole bytes.Buffer
-	if _, err := snap.WriteTo(&whole); err != nil {
+	if _, err := img.WriteTo(&whole); err != nil {
 		t.Fatal(err)
 	}
 	fresh := func() (*replica, *store.Mem) {
@@ -340,7 +340,7 @@ func TestInstallFailure(t *testing.T) {
 		if _, err := r.v.Apply(1, nil); !errors.Is(err, ErrInvalid) {
 			t.Fatalf("apply on an invalid state: %v", err)
 		}
-		if _, err := r.v.Snapshot(0); !errors.Is(err, ErrInvalid) {
+		if _, err := r.v.Image(0); !errors.Is(err, ErrInvalid) {
 			t.Fatalf("snapshot of an invalid state: %v", err)
 		}
 		r.v.View(func(tx *Tx) {

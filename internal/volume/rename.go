@@ -1,19 +1,19 @@
 package volume
 
-// renaming is what Rename has found out.
+// renaming holds the lookup results of a Rename.
 type renaming struct {
 	from, to   *Inode // the directories
 	cookie     uint64 // of the old name
-	n          *Inode // what moves
+	n          *Inode // the inode being renamed
 	toCookie   uint64 // of the entry that is replaced
 	toEntry    dirent
 	replaced   *Inode // nil: the new name is free
 	newName    string
-	crossesDir bool // a directory gets another parent
+	crossesDir bool // a directory moves to another parent
 }
 
-// Rename gives an entry another name, replacing what had it as POSIX rename does: directories
-// replace empty directories only, and move nowhere below themselves; if both names are links of one
+// Rename renames an entry, replacing any existing target as POSIX rename does. A directory can
+// replace only an empty directory and cannot move below itself. If both names are links to the same
 // file, nothing happens.
 func (tx *Tx) Rename(c *Cred, from *Inode, oldName string, to *Inode, newName string) Errno {
 	if errno := tx.changeable(); errno != OK {
@@ -44,9 +44,9 @@ func (tx *Tx) Rename(c *Cred, from *Inode, oldName string, to *Inode, newName st
 	if errno := tx.checkRename(c, &r); errno != OK {
 		return errno
 	}
-	disturbed, replaced := tx.Disturb(r.n), tx.Disturb(r.replaced) // both are asked for at once
-	if disturbed != OK || replaced != OK {
-		return max(disturbed, replaced)
+	moved, replaced := tx.BreakDelegations(r.n), tx.BreakDelegations(r.replaced) // recall both together
+	if moved != OK || replaced != OK {
+		return max(moved, replaced)
 	}
 	return tx.rename(&r)
 }
@@ -109,7 +109,7 @@ func (tx *Tx) checkRename(c *Cred, r *renaming) Errno {
 	return OK
 }
 
-// checkNotBelow fails if dir is ino or lies below it, or is too deep to find that out.
+// checkNotBelow fails if dir is ino, is below ino, or is too deep to check.
 func (tx *Tx) checkNotBelow(ino Ino, dir *Inode) Errno {
 	for depth := 0; ; depth++ {
 		if depth > maxRenameDepth {
@@ -129,7 +129,7 @@ func (tx *Tx) checkNotBelow(ino Ino, dir *Inode) Errno {
 	}
 }
 
-// rename carries out what was checked. It adds before it removes, as only adding can fail.
+// rename carries out a validated rename. It adds before it removes, because only adding can fail.
 func (tx *Tx) rename(r *renaming) Errno {
 	if r.replaced != nil {
 		tx.replaceEntry(r.to.Ino, r.toCookie, r.toEntry, r.n.Ino, r.n.Type)

@@ -11,9 +11,9 @@ import (
 	"holdfast/internal/storage/store"
 )
 
-// Restorer makes a volume's state in a store out of the pieces of a full Copy and those that
-// continue it. Until Finish has returned the state is invalid, and stays so if the process dies:
-// Open says so, and another Restorer begins from nothing.
+// Restorer rebuilds a volume's state in a store from the pieces of a full Copy and of subsequent
+// incremental copies. The state is invalid until Finish has returned. If the process dies first,
+// Open finds the state invalid, and the next Restorer starts from scratch.
 type Restorer struct {
 	metaWriter
 	index uint64                   // of the last part
@@ -27,16 +27,17 @@ type metaWriter struct {
 	bytes int
 }
 
-// ErrBadPiece is returned by a Restorer for a piece that is not of any Copy.
-var ErrBadPiece = errors.New("volume: the copy holds something that is not of a volume")
+// ErrBadPiece is returned by a Restorer for a piece that no Copy could have produced.
+var ErrBadPiece = errors.New("volume: the copy contains invalid data")
 
 // ErrOccupied is returned by NewRestorer for a store that holds a volume.
-var ErrOccupied = errors.New("volume: there is a volume already")
+var ErrOccupied = errors.New("volume: a volume already exists")
 
-// restoreBatchBytes is how much metadata is committed at once.
+// restoreBatchBytes is the amount of metadata per commit.
 const restoreBatchBytes = 256 << 10
 
-// NewRestorer begins a restore into a store that holds nothing but the remains of another restore.
+// NewRestorer starts a restore into a store that is empty or holds only the remains of another
+// restore.
 func NewRestorer(s store.Store) (*Restorer, error) {
 	valid, err := get(s, keyValid)
 	if err != nil {
@@ -48,7 +49,7 @@ func NewRestorer(s store.Store) (*Restorer, error) {
 			return nil, fmt.Errorf("restore: %w", err)
 		}
 		if some != nil {
-			return nil, fmt.Errorf("%w: restore into an empty folder", ErrOccupied)
+			return nil, fmt.Errorf("%w: restore into an empty directory", ErrOccupied)
 		}
 	}
 	r := &Restorer{metaWriter: metaWriter{store: s}, hash: hashName}
@@ -71,7 +72,7 @@ func NewRestorer(s store.Store) (*Restorer, error) {
 	return r, nil
 }
 
-// set keeps key and value until the batch is committed.
+// set adds a pair to the batch. It retains key and value until the batch is committed.
 func (w *metaWriter) set(key, value []byte) error {
 	w.batch.Set(key, value)
 	return w.added(len(key) + len(value))
@@ -94,12 +95,12 @@ func (w *metaWriter) commit() error {
 	return nil
 }
 
-// Put takes a piece, which it does not keep.
+// Put applies a piece. It does not retain p.
 func (r *Restorer) Put(p *Piece) error {
 	var err error
 	id := uint64(p.Ino)
 	if p.Off > MaxFileBytes || p.Kind == PiecePunch && p.Length > MaxFileBytes-p.Off || uint64(len(p.Data)) > MaxFileBytes-p.Off {
-		return fmt.Errorf("%w: beyond the largest file", ErrBadPiece)
+		return fmt.Errorf("%w: beyond the maximum file size", ErrBadPiece)
 	}
 	switch p.Kind {
 	case PieceClear:
@@ -123,7 +124,7 @@ func (r *Restorer) Put(p *Piece) error {
 	return nil
 }
 
-// replicatedPrefixes are those of the keys that all replicas have.
+// replicatedPrefixes lists the prefixes of the keys that are the same on all replicas.
 var replicatedPrefixes = []byte{prefixXattr, prefixClient, prefixDirent, prefixInline, prefixInode, prefixMeta, prefixOrphan, prefixProgram}
 
 func replicated(key []byte) bool {
@@ -146,7 +147,7 @@ func (r *Restorer) putMeta(p *Piece) error {
 	return r.added(len(key) + len(value))
 }
 
-// gone removes inodes that earlier parts made. The pieces of this part name none of them.
+// gone removes inodes that earlier parts created. No piece of the current part refers to them.
 func (r *Restorer) gone(first Ino, count uint64) error {
 	if count > ^uint64(0)-uint64(first) {
 		return fmt.Errorf("%w: %d inodes from %d", ErrBadPiece, count, first)
@@ -177,7 +178,7 @@ func (r *Restorer) gone(first Ino, count uint64) error {
 	}
 }
 
-// EndPart ends the pieces of one Copy, which was of index.
+// EndPart completes the pieces of one Copy, which was taken at index.
 func (r *Restorer) EndPart(index uint64) error {
 	if err := r.commit(); err != nil {
 		return err
@@ -191,7 +192,7 @@ func (r *Restorer) EndPart(index uint64) error {
 		return fmt.Errorf("restore: %w", err)
 	}
 	if s.applied != index || index <= r.index {
-		return fmt.Errorf("%w: the state is of entry %d, promised was %d, and it follows %d", ErrBadPiece, s.applied, index, r.index)
+		return fmt.Errorf("%w: the state is at entry %d, but %d was expected, and the previous part is at %d", ErrBadPiece, s.applied, index, r.index)
 	}
 	r.index = index
 	return nil
@@ -204,7 +205,7 @@ func (r *Restorer) Checksum(ctx context.Context) (sum Digest, err error) {
 		return sum, fmt.Errorf("restore: checksum: %w", err)
 	}
 	h := sha256.New()
-	err = (&Snapshot{v: &Volume{store: r.store}, meta: meta}).hash(ctx, h, func(FileSum) {})
+	err = (&Image{v: &Volume{store: r.store}, meta: meta}).hash(ctx, h, func(FileSum) {})
 	if err = errors.Join(err, meta.Close()); err != nil {
 		return sum, fmt.Errorf("restore: checksum: %w", err)
 	}
@@ -212,17 +213,17 @@ func (r *Restorer) Checksum(ctx context.Context) (sum Digest, err error) {
 	return sum, nil
 }
 
-// Finish makes the restored state one that a volume can begin from, and durable: clients have to
-// start over. It returns the volume, whose Applied is the index of which the log of its replicas
-// must begin. It fails with ErrBadStructure unless the state is a consistent file system.
-func (r *Restorer) Finish(cfg Config, life Life) (_ *Volume, err error) {
-	defer func() { // the programs load records that the structure check does not know
+// Finish makes the restored state valid and durable. Clients must start over. It returns the
+// volume, whose Applied is the index from which the log of its replicas must start. It fails with
+// ErrBadStructure unless the state is a consistent file system.
+func (r *Restorer) Finish(cfg Config, epoch Epoch) (_ *Volume, err error) {
+	defer func() { // the programs load records that the structure check does not cover
 		if p := recover(); p != nil {
 			err = badStructure("%v", p)
 		}
 	}()
 	if r.index == 0 {
-		return nil, fmt.Errorf("%w: no part is whole", ErrBadPiece)
+		return nil, fmt.Errorf("%w: no part is complete", ErrBadPiece)
 	}
 	checked, err := checkStructure(r.store, r.hash)
 	if err == nil {
@@ -240,12 +241,12 @@ func (r *Restorer) Finish(cfg Config, life Life) (_ *Volume, err error) {
 	if err != nil {
 		return nil, err
 	}
-	if has := v.Version(); has > max(life.Version, clusterversion.Oldest) {
-		return nil, fmt.Errorf("volume %s: restore: the backup is of a newer release: it needs cluster version %d, and this cluster is at %d: upgrade all its nodes", v.name, has, life.Version)
+	if has := v.Version(); has > max(epoch.Version, clusterversion.Oldest) {
+		return nil, fmt.Errorf("volume %s: restore: the backup is from a newer release and needs cluster version %d, but this cluster is at %d: upgrade all nodes", v.name, has, epoch.Version)
 	}
-	err = v.begin(r.index, &life)
+	err = v.beginEpoch(r.index, &epoch)
 	if err == nil {
-		err = v.settle()
+		err = v.persistEpoch()
 	}
 	if err == nil {
 		err = v.validate(v.Applied(), 0)

@@ -5,10 +5,10 @@ import (
 	"slices"
 )
 
-// Scope is which exports a call names: one, two, or none, with 0 in the places that are left.
+// Scope is the set of up to two exports that a call names. Unused slots are 0.
 type Scope [2]uint32
 
-// Add reports false if there is no place for another export.
+// Add adds an export. It returns false if there is no free slot.
 func (s *Scope) Add(export uint32) bool {
 	for i, have := range s {
 		if have == 0 || have == export {
@@ -19,17 +19,17 @@ func (s *Scope) Add(export uint32) bool {
 	return false
 }
 
-// Scoped is a Program that can tell whose rules a call needs, so that the log need not carry those
-// of all exports with each call.
+// Scoped is a Program that can determine which exports' rules a call needs, so that log entries
+// need not carry the rules of all exports.
 type Scoped interface {
-	// Scope returns the exports on whose rules alone the outcome can depend. It is false if only
-	// the volume's state tells, as where the way leads from one export into another that lies
-	// within it. Like Mutates it sees only the request.
+	// Scope returns the only exports whose rules can affect the outcome. It returns false if that
+	// depends on the volume's state, as when a path leads into a nested export. Like Mutates, it
+	// sees only the request.
 	Scope(req *Request) (Scope, bool)
 }
 
-// Of returns those of a client's rules that are of the exports in s. All must be sorted by export,
-// as the result is, which may share their memory.
+// Of returns a client's rules for the exports in s. all must be sorted by export. The result is
+// also sorted and may alias all.
 func (s Scope) Of(all []Rule) []Rule {
 	find := func(export uint32) []Rule {
 		i, ok := slices.BinarySearchFunc(all, export, func(r Rule, export uint32) int { return cmp.Compare(r.Export, export) })

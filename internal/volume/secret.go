@@ -13,7 +13,7 @@ func loadSecret(s store.Store) (*Secret, error) {
 		return nil, err
 	}
 	if len(b) != len(Secret{}) {
-		return nil, fmt.Errorf("%w: the secret of file handles has %d bytes", errCorrupt, len(b))
+		return nil, fmt.Errorf("%w: the file handle secret has %d bytes", errCorrupt, len(b))
 	}
 	return (*Secret)(b), nil
 }

@@ -4,7 +4,7 @@ import (
 	"math"
 )
 
-// SetAttr says what to change; a nil pointer or false leaves an attribute as it is.
+// SetAttr specifies the attributes to change. A nil pointer or false leaves an attribute unchanged.
 type SetAttr struct {
 	Mode, UID, GID *uint32
 	Size           *uint64
@@ -15,9 +15,9 @@ type SetAttr struct {
 
 func (a *SetAttr) empty() bool { return *a == SetAttr{} }
 
-// SetAttr changes attributes as POSIX chmod, chown, truncate and utimensat allow the caller;
-// canWrite says that an open stateid already proved write access (truncate). Either everything is
-// changed or nothing.
+// SetAttr changes attributes, with the permission checks of POSIX chmod, chown, truncate and
+// utimensat. canWrite means that an open stateid has already proved write access (for truncate).
+// The change is atomic.
 func (tx *Tx) SetAttr(c *Cred, n *Inode, attr SetAttr, canWrite bool) (*Inode, Errno) {
 	if errno := tx.changeable(); errno != OK {
 		return nil, errno
@@ -33,10 +33,10 @@ func (tx *Tx) SetAttr(c *Cred, n *Inode, attr SetAttr, canWrite bool) (*Inode, E
 	if errno := tx.maySetAttr(c, n, &attr, canWrite); errno != OK {
 		return nil, errno
 	}
-	if attr.Size != nil && (tx.full && tx.spills(n, *attr.Size) || !tx.room(more(n, usedAfterResize(n, *attr.Size)))) {
+	if attr.Size != nil && (tx.full && tx.spills(n, *attr.Size) || !tx.hasSpace(more(n, usedAfterResize(n, *attr.Size)))) {
 		return nil, ErrNoSpace
 	}
-	if errno := tx.Disturb(n); errno != OK {
+	if errno := tx.BreakDelegations(n); errno != OK {
 		return nil, errno
 	}
 	m := *n
@@ -68,7 +68,7 @@ func (tx *Tx) SetAttr(c *Cred, n *Inode, attr SetAttr, canWrite bool) (*Inode, E
 	return &m, OK
 }
 
-// dropNoOwner takes an owner or a group of -1 for none.
+// dropNoOwner treats an owner or group of -1 as not set.
 func (tx *Tx) dropNoOwner(attr *SetAttr) {
 	if attr.UID != nil && *attr.UID == math.MaxUint32 {
 		attr.UID = nil
@@ -78,8 +78,8 @@ func (tx *Tx) dropNoOwner(attr *SetAttr) {
 	}
 }
 
-// spills reports whether a new size moves content to an object, which takes space and an inode of
-// the host.
+// spills reports whether a new size moves the content to an object, which takes space and an inode
+// on the host.
 func (tx *Tx) spills(n *Inode, size uint64) bool {
 	return n.Inline && n.Size > 0 && size > InlineBytes
 }
@@ -114,9 +114,9 @@ func (tx *Tx) maySetAttr(c *Cred, n *Inode, a *SetAttr, canWrite bool) Errno {
 	return OK
 }
 
-// modeAfter applies chmod, and what chown and truncate do to the setuid and setgid bits. As in
-// Linux chown clears them for everybody, the superuser included, since NFS clients leave that to
-// the server; truncate clears them for everybody else.
+// modeAfter applies chmod, and the effects of chown and truncate on the setuid and setgid bits. As
+// in Linux, chown clears them for all users including the superuser, since NFS clients leave that
+// to the server. truncate clears them for all users except the superuser.
 func modeAfter(c *Cred, n *Inode, a *SetAttr) uint32 {
 	root := c == nil || c.UID == 0
 	mode := n.Mode

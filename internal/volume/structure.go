@@ -30,12 +30,12 @@ type structure struct {
 
 	inodes []inodeSummary // sorted by number
 	dirs   map[Ino]*dirSummary
-	xattrs map[Ino]xattrs // what the inodes claim
+	xattrs map[Ino]xattrs // totals recorded in the inodes
 }
 
 type inodeSummary struct {
 	ino Ino
-	// names is how many directory entries are still expected; of an orphan, orphan records.
+	// names is the number of directory entries still expected or, for an orphan, of orphan records.
 	names  uint32
 	inline uint16 // the size of the inline content that is still expected
 	typ    FileType
@@ -44,13 +44,13 @@ type inodeSummary struct {
 
 type dirSummary struct {
 	parent Ino
-	// entries and subdirs are how many are still expected.
+	// entries and subdirs are the numbers still expected.
 	entries, subdirs uint64
 	reached          bool // there is a path from the root
 }
 
 // checkStructure verifies the metadata in s. It returns the state record with its totals
-// recomputed: a wrong total is no reason to refuse the only backup of a volume.
+// recomputed, because a wrong total is no reason to reject the only backup of a volume.
 func checkStructure(s store.Store, hash func(string) uint64) (state, error) {
 	c := &structure{store: s, hash: hash, dirs: map[Ino]*dirSummary{}, xattrs: map[Ino]xattrs{}}
 	for _, check := range []func() error{c.checkState, c.checkInodes, c.checkContents, c.checkXattrs, c.checkEntries, c.checkOrphans, c.checkCounts, c.checkTree, c.checkExports} {
@@ -108,7 +108,7 @@ func (c *structure) checkInodes() error {
 			return err
 		}
 		if n.Ino < RootIno || n.Ino >= c.state.nextIno {
-			return badStructure("inode %d has a number that was not given out", n.Ino)
+			return badStructure("inode %d has a number that was never allocated", n.Ino)
 		}
 		if flaw := n.flaw(); flaw != "" {
 			return badStructure("inode %d has %s", n.Ino, flaw)
@@ -133,7 +133,7 @@ func (c *structure) checkInodes() error {
 	})
 }
 
-// flaw describes what is impossible about an inode taken by itself, or returns "".
+// flaw describes why an inode is invalid in isolation, or returns "".
 func (n *Inode) flaw() string {
 	switch {
 	case n.Type < TypeFile || n.Type > TypeFIFO:
@@ -143,7 +143,7 @@ func (n *Inode) flaw() string {
 	case n.Size > MaxFileBytes || n.Used > roundUp(MaxFileBytes, blockBytes) || n.Inline && n.Size > InlineBytes:
 		return "an impossible size"
 	case n.Type == TypeDir && n.Nlink < 2:
-		return "too low a link count"
+		return "a link count that is too low"
 	case n.Type != TypeFile && (n.Inline || n.mapped), n.Inline && n.mapped, n.Type != TypeDir && n.Entries != 0, n.Type != TypeSymlink && n.Target != "":
 		return "fields of another type"
 	case n.Type == TypeSymlink && (n.Target == "" || len(n.Target) > MaxSymlinkBytes || n.Size != uint64(len(n.Target)) || strings.Contains(n.Target, "\x00")):
@@ -165,7 +165,7 @@ func (c *structure) checkContents() error {
 	return c.scan(prefixInline, 9, 9, func(key, value []byte) error {
 		n := c.inode(inoOfKey(key))
 		if n == nil || n.inline == 0 || int(n.inline) != len(value) {
-			return badStructure("the content of %d bytes does not fit inode %d", len(value), inoOfKey(key))
+			return badStructure("content of %d bytes does not match inode %d", len(value), inoOfKey(key))
 		}
 		n.inline = 0
 		return nil
@@ -198,7 +198,7 @@ func (c *structure) checkEntries() error {
 	var (
 		head  direntID // the last record of ordinal 0
 		more  bool     // its flag
-		names []string // from there on
+		names []string // names seen since head
 	)
 	return c.scan(prefixDirent, 17, 17, func(key, value []byte) error {
 		d, err := decodeDirent(value)
@@ -213,7 +213,7 @@ func (c *structure) checkEntries() error {
 		dir, n := c.dirs[in], c.inode(d.ino)
 		switch {
 		case dir == nil:
-			return badStructure("inode %d has the entry %q, but is no directory", in, d.name)
+			return badStructure("inode %d has the entry %q, but is not a directory", in, d.name)
 		case d.ino == 0 && cookie == first.cookie && d.more: // a tombstone
 			return nil
 		case checkName(d.name) != OK || isDots(d.name):
@@ -250,7 +250,7 @@ func (c *structure) checkOrphans() error {
 	})
 }
 
-// checkCounts verifies that all records were found that the inodes announce.
+// checkCounts verifies that all records that the inodes call for were found.
 func (c *structure) checkCounts() error {
 	for _, n := range c.inodes {
 		switch dir := c.dirs[n.ino]; {
@@ -259,14 +259,14 @@ func (c *structure) checkCounts() error {
 		case n.names != 0:
 			return badStructure("inode %d has fewer names than its link count, or none", n.ino)
 		case dir != nil && (dir.entries != 0 || dir.subdirs != 0):
-			return badStructure("directory %d miscounts its entries or links", n.ino)
+			return badStructure("directory %d has a wrong entry or link count", n.ino)
 		}
 	}
 	return nil
 }
 
-// checkTree verifies that all directories are below the root. Each is known to be in its parent,
-// so one that is not below the root is in or below a cycle.
+// checkTree verifies that all directories are below the root. Each is already known to be in its
+// parent, so an unreachable directory must be in or below a cycle.
 func (c *structure) checkTree() error {
 	root := c.dirs[RootIno]
 	if root == nil || root.parent != RootIno {
@@ -299,7 +299,7 @@ func (c *structure) checkExports() error {
 	var specs []ExportSpec
 	for _, x := range table {
 		if n := c.inode(x.Root); x.ID != ExportID(x.Path) || n != nil && n.typ != TypeDir {
-			return badStructure("export %.300q has a wrong number, or is no directory", x.Path)
+			return badStructure("export %.300q has a wrong ID or is not a directory", x.Path)
 		}
 		specs = append(specs, ExportSpec{Path: x.Path})
 	}

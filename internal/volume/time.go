@@ -1,14 +1,15 @@
 package volume
 
-// clockSkew is how far apart, in nanoseconds, the clocks of nodes are at most if somebody looks
-// after them. So much less than the last time is the clock of another leader, and the times of
-// files do not go back for it: what was changed later looks newer, and nothing that goes by that
-// (make) is led astray. More is a clock that was set, and then the new one counts.
+// clockSkew is the maximum difference, in nanoseconds, between properly maintained node clocks. A
+// time that is at most this far behind the last time is attributed to another leader's clock, and
+// file times do not go backward. Later changes thus look newer, and tools such as make are not
+// misled. A larger difference means that the clock was stepped, and the new time is used.
 const clockSkew = 60e9
 
-// timeOf is the time of an entry. Each that was stamped has one of its own, as clients of NFSv3
-// know from the times alone that a file was changed. What was not changes nothing: replicas pass
-// over the entries that are none of the volume's one by one or many at once (AdvanceTo).
+// timeOf returns the time of an entry. Every timestamped entry gets a distinct time, because NFSv3
+// clients detect changes from times alone. An entry without a timestamp does not advance the time,
+// because replicas may skip entries that do not concern the volume either singly or in batches
+// (AdvanceTo).
 func (s *state) timeOf(e *Entry) int64 {
 	switch behind := s.lastTime - e.Time; {
 	case behind < 0:

@@ -6,7 +6,7 @@ import (
 	"holdfast/internal/storage/store"
 )
 
-// TestTimes applies entries that were stamped by clocks that differ, and by one that was set.
+// TestTimes applies entries stamped by skewed clocks and by a stepped clock.
 func TestTimes(t *testing.T) {
 	const (
 		sec  = int64(1e9)

@@ -7,33 +7,34 @@ import (
 	"holdfast/internal/storage/store"
 )
 
-// Tx is one request's access to the volume: read-only in Read and View, read-write in Apply. Not
-// for concurrent use.
+// Tx is one request's access to the volume: read-only in Read and View, read-write in Apply. It is
+// not safe for concurrent use.
 //
-// Methods that take a *Cred check permissions as POSIX asks (uid 0 passes; nil passes everything).
-// Inodes handed out are immutable: a method that changes one returns or makes a new one. Methods
-// that take an *Inode use its current state, so an older pointer does. While a Tx runs the volume's
-// lock is held, so its holder must not call the methods of Volume that take it (Exports, View,
-// ...).
+// Methods that take a *Cred check permissions as POSIX requires (uid 0 passes; nil passes
+// everything). Returned inodes are immutable; a method that changes an inode creates a new one.
+// Methods that take an *Inode use its current state, so an older pointer is fine. The volume's lock
+// is held while a Tx runs, so the caller must not call Volume methods that take the lock (Exports,
+// View, ...).
 type Tx struct {
-	v        *Volume
-	store    store.Store
-	writable bool
-	now      int64
-	index    uint64
-	serves   bool   // a client reads by it, which access times follow
-	asking   uint64 // see SetClient
-	hearing  *Hearing
+	v         *Volume
+	store     store.Store
+	writable  bool
+	now       int64
+	index     uint64
+	serves    bool   // the Tx serves a client's read, which updates access times
+	clientID  uint64 // see SetClient
+	callbacks *PendingCallbacks
 
-	// What follows is used in Apply only: the changes so far, which shadow the published state.
+	// The following fields are used only in Apply. They hold the changes so far, which shadow the
+	// published state.
 	full    bool
 	entry   []byte
 	state   state
 	inodes  map[Ino]*Inode // nil: gone
 	dirents map[direntID]direntChange
-	looked  map[direntID]direntChange // records as the store has them: a name is looked up before it is changed
+	looked  map[direntID]direntChange // records read from the store; a name is looked up before it is changed
 	inline  map[Ino][]byte            // nil: gone
-	orphans map[Ino]bool              // false: no longer
+	orphans map[Ino]bool              // false: no longer an orphan
 	xattrs  map[xattrID][]byte        // nil: gone
 	batch   store.Batch               // everything else
 	exports []Export
@@ -55,7 +56,7 @@ type direntChange struct {
 	gone bool
 }
 
-// noStore stands for the state of a volume that has none.
+// noStore is the empty store that is read while a volume has no valid state.
 var noStore store.Store = store.NewMem()
 
 var txPool = sync.Pool{New: func() any { return new(Tx) }}
@@ -78,7 +79,7 @@ func (v *Volume) endRead(tx *Tx) {
 	txPool.Put(tx)
 }
 
-// begin readies the Tx of apply for an entry. mu must be held.
+// begin prepares the apply Tx for an entry. mu must be held.
 func (tx *Tx) begin(v *Volume, index uint64, e *Entry, entry []byte) {
 	if tx.inodes == nil {
 		tx.inodes, tx.dirents = map[Ino]*Inode{}, map[direntID]direntChange{}
@@ -99,10 +100,10 @@ func (tx *Tx) begin(v *Volume, index uint64, e *Entry, entry []byte) {
 	tx.state.lastTime = tx.state.timeOf(e)
 	tx.now = tx.state.lastTime
 	tx.exports, tx.handles, tx.random, tx.space = v.exports, v.handles, e.Random, nil
-	tx.ops, tx.started, tx.err, tx.asking = tx.ops[:0], 0, nil, 0
+	tx.ops, tx.started, tx.err, tx.clientID = tx.ops[:0], 0, nil, 0
 }
 
-// fail notes an error of the disk. In Apply it stops the replica; a reader gets ErrIO.
+// fail records a disk error. In Apply it stops the replica; a reader gets ErrIO.
 func (tx *Tx) fail(doing string, err error) Errno {
 	if tx.err == nil {
 		tx.err = fmt.Errorf("%s: %w", doing, err)
@@ -110,8 +111,9 @@ func (tx *Tx) fail(doing string, err error) Errno {
 	return ErrIO
 }
 
-// unlocked calls wait, which waits for file data, without the volume's lock. The lock is held again
-// even after a panic: the caller's deferred unlock would otherwise end the process.
+// unlocked calls wait, which waits for file data, with the volume's lock released. It reacquires
+// the lock even after a panic, because the caller's deferred unlock would otherwise crash the
+// process.
 func (tx *Tx) unlocked(wait func()) {
 	if mu := &tx.v.mu; tx.writable {
 		mu.Unlock()
@@ -126,23 +128,23 @@ func (tx *Tx) unlocked(wait func()) {
 // Volume returns the volume that the Tx works on.
 func (tx *Tx) Volume() *Volume { return tx.v }
 
-// SetClient says which client of NFSv4 makes the request, by its id.
-func (tx *Tx) SetClient(id uint64) { tx.asking = id }
+// SetClient sets the ID of the NFSv4 client that sent the request.
+func (tx *Tx) SetClient(id uint64) { tx.clientID = id }
 
-// Client returns what SetClient said; 0 for the clients of other protocols.
-func (tx *Tx) Client() uint64 { return tx.asking }
+// Client returns the ID set by SetClient, or 0 for clients of other protocols.
+func (tx *Tx) Client() uint64 { return tx.clientID }
 
 // ReadOnly reports whether the Tx may not change anything.
 func (tx *Tx) ReadOnly() bool { return !tx.writable }
 
-// Now returns the time of the request in nanoseconds since the epoch. In Apply a later request has
-// a later one, unless a leader's clock was set back by more than clockSkew in between.
+// Now returns the time of the request in Unix nanoseconds. In Apply, later requests have later
+// times, unless a leader's clock was stepped back by more than clockSkew in between.
 func (tx *Tx) Now() int64 { return tx.now }
 
 // Index returns the log index of the entry being applied; in a read Tx the applied index.
 func (tx *Tx) Index() uint64 { return tx.index }
 
-// Version returns the cluster version, by which changes of what commands do are gated.
+// Version returns the cluster version, which gates changes in the behavior of commands.
 func (tx *Tx) Version() uint32 {
 	if tx.writable {
 		return tx.state.version
@@ -158,7 +160,7 @@ func (tx *Tx) Exports() []Export {
 	return tx.v.exports
 }
 
-// Handles returns what makes and reads the volume's file handles.
+// Handles returns the codec for the volume's file handles.
 func (tx *Tx) Handles() *Handles {
 	if tx.writable {
 		return tx.handles
@@ -166,7 +168,7 @@ func (tx *Tx) Handles() *Handles {
 	return tx.v.handles
 }
 
-// FSStat is what FSSTAT, FSINFO and the fs-wide attributes report.
+// FSStat holds the values reported by FSSTAT, FSINFO and the file-system-wide attributes.
 type FSStat struct {
 	TotalBytes, FreeBytes, AvailBytes uint64
 	TotalFiles, FreeFiles             uint64
@@ -181,11 +183,12 @@ func (s *state) files() (total, free uint64) {
 	return maxFiles, maxFiles - min(s.inodes, maxFiles)
 }
 
-// ReplicatedSpace returns the figures of the last EntrySpace: total and free bytes.
+// ReplicatedSpace returns the total and free bytes from the last EntrySpace.
 func (tx *Tx) ReplicatedSpace() FSStat { return tx.v.space }
 
-// FSStat returns space figures: those of the volume's limit if it has one, else those of the host:
-// live on a read Tx, the replicated figures of the last EntrySpace in Apply.
+// FSStat returns space statistics. They are based on the volume's limit if it has one, and
+// otherwise on the host. Host statistics are live in a read Tx, and come from the last EntrySpace
+// in Apply.
 func (tx *Tx) FSStat() FSStat {
 	if tx.writable {
 		return tx.state.limited(tx.hostSpace())
@@ -209,7 +212,7 @@ func (tx *Tx) hostSpace() FSStat {
 	if err != nil {
 		free, total = tx.v.space.FreeBytes, tx.v.space.TotalBytes
 	}
-	if room := tx.v.room.Load(); room != nil {
+	if room := tx.v.capacity.Load(); room != nil {
 		free, total = min(free, room.Free), min(total, room.Total)
 		s.AvailBytes = free - min(free, room.Reserve)
 		if room.FewInodes && room.Inodes < s.FreeFiles {
@@ -222,22 +225,23 @@ func (tx *Tx) hostSpace() FSStat {
 	return s
 }
 
-// Room is what the other replicas have room for: growth stops at the fullest.
-type Room struct {
-	Free, Total uint64 // bytes, of the one with the least free
-	// Reserve is what stays free: below it growth is refused.
+// Capacity describes the space available on the other replicas. The fullest replica limits growth.
+type Capacity struct {
+	Free, Total uint64 // bytes on the replica with the least free space
+	// Reserve is the number of bytes that must stay free. Below it, growth is rejected.
 	Reserve uint64
-	// Inodes is how many larger files there is room for, if the hosts have a limit (FewInodes).
+	// Inodes is the number of additional non-inline files that fit, if the hosts have a limit
+	// (FewInodes).
 	Inodes    uint64
 	FewInodes bool
 }
 
-// NoteRoom tells what the figures have to follow from that clients see who ask for free space.
-// Without it they are those of this replica's disk. What is applied follows from the replicated
-// figures alone.
-func (v *Volume) NoteRoom(r Room) { v.room.Store(&r) }
+// SetCapacity sets the basis for the free space reported to clients. By default they see this
+// replica's disk. Apply depends only on the replicated statistics.
+func (v *Volume) SetCapacity(r Capacity) { v.capacity.Store(&r) }
 
-// changeable fails in a read Tx: the program's Mutates said that the request changes nothing.
+// changeable fails in a read Tx, for which the program's Mutates reported that the request changes
+// nothing.
 func (tx *Tx) changeable() Errno {
 	if !tx.writable {
 		return ErrROFS

@@ -9,7 +9,7 @@ import (
 // Ino is an inode number. Numbers are never used twice within a volume.
 type Ino uint64
 
-// RootIno is the root directory of the volume; exports are folders below it.
+// RootIno is the root directory of the volume. Exports are directories below it.
 const RootIno Ino = 1
 
 // FileType is the type of an inode, with the values of nfs_ftype4 (RFC 8881 section 5.8.1.2) and
@@ -32,11 +32,11 @@ const (
 	MaxNameBytes    = 255       // NAME_MAX
 	MaxSymlinkBytes = 4096      // PATH_MAX
 	MaxFileBytes    = 1<<63 - 1 // 8 EiB less one byte: off_t; see Tx.MaxFile
-	// maxFileGrown is how large files may become. A sparse one has a host file for every few TiB
-	// that hold something, all of which some requests have to look at.
+	// maxFileGrown is the size to which files may grow. A sparse file has one host file for every
+	// few TiB that hold data, and some requests must visit all of them.
 	maxFileGrown = 1 << 50
-	// maxRenameDepth is how deep a folder may lie into which another is moved: the way up from
-	// there is walked. It is more than any path of PATH_MAX bytes names.
+	// maxRenameDepth is the maximum depth of a directory into which another directory is moved,
+	// because the rename walks up to the root. It is deeper than any path of PATH_MAX bytes.
 	maxRenameDepth = 4096
 	MaxLinks       = 1 << 20
 	InlineBytes    = 4096 // files up to this size live in the metadata
@@ -46,31 +46,30 @@ const (
 // package volume changes inodes, by replacing them. Times are nanoseconds since the epoch.
 type Inode struct {
 	Ino    Ino
-	Gen    uint32 // generation: differs between two files of one number, which a restored volume may give out again
+	Gen    uint32 // generation; distinguishes files with the same number, which a restored volume may reuse
 	Type   FileType
 	Mode   uint32 // permission bits, 07777
 	Nlink  uint32
 	UID    uint32
 	GID    uint32
 	Size   uint64
-	Used   uint64 // bytes of storage, the same on every replica; for sparse files an estimate from above
+	Used   uint64 // bytes of storage, the same on every replica; an upper bound for sparse files
 	Rdev   uint64 // major<<32 | minor, for block and character devices
 	Atime  int64
 	Mtime  int64
 	Ctime  int64
 	Btime  int64
-	Change uint64 // grows with every change (RFC 8881 section 5.8.1.4); at least the index of the entry that made the last
+	Change uint64 // grows with every change (RFC 8881 section 5.8.1.4); at least the index of the entry that made the last change
 	Parent Ino    // directories only: "..". The root is its own parent
-	// Entries counts a directory's entries ("." and ".." not among them).
+	// Entries counts a directory's entries, excluding "." and "..".
 	Entries uint64
 	Target  string // symbolic links
 	Inline  bool   // the content is in the metadata, not in an object
 	Sparse  bool   // a hole may be inside Size (affects Used only)
-	// Verifier is the create verifier of EXCLUSIVE and EXCLUSIVE4(_1) creates; a retried create
-	// with the same verifier finds the file it made.
+	// Verifier is the create verifier of EXCLUSIVE and EXCLUSIVE4(_1) creates. A retried create
+	// with the same verifier finds the file that it created.
 	Verifier [8]byte
-	// HasVerifier tells that Verifier is set; it is cleared by the first SETATTR or WRITE that
-	// follows.
+	// HasVerifier reports that Verifier is set. The next SETATTR or WRITE clears it.
 	HasVerifier bool
 
 	// data holds the encoded extents of a sparse file, and is valid if mapped is set. A backup may
@@ -78,12 +77,12 @@ type Inode struct {
 	data    string
 	mapped  bool
 	xattrs  xattrs
-	counted uint64 // what it counts for in state.used; not stored, as it is what the stored inode costs
+	counted uint64 // contribution to state.used; not stored, since it equals the cost of the stored inode
 	// accessed is the index of the last entry that set Atime alone, for incremental backups.
 	accessed uint64
 }
 
-// Cred is whom an operation runs as, after squashing.
+// Cred is the identity that an operation runs as, after squashing.
 type Cred struct {
 	UID, GID uint32
 	Groups   []uint32
@@ -102,14 +101,14 @@ func (c *Cred) InGroup(gid uint32) bool {
 	return false
 }
 
-// Handle identifies an inode of a volume to clients; Handles makes the NFS file handle of it.
+// Handle identifies an inode of a volume to clients. Handles encodes it as an NFS file handle.
 type Handle struct {
 	Export uint32 // 0: the pseudo file system above the exports (Ino is then a pseudo node, not an inode)
 	Ino    Ino
 	Gen    uint32
 }
 
-// SquashMode says which callers an export maps to its anonymous user.
+// SquashMode selects which callers an export maps to its anonymous user.
 type SquashMode uint8
 
 // The values of SquashMode.
@@ -119,22 +118,22 @@ const (
 	SquashAll
 )
 
-// Rule is what one client may do in one export, as the leader decided from the export's client
-// list. It travels in the log entry.
+// Rule describes one client's access to one export, as the leader determined it from the export's
+// client list. It is carried in the log entry.
 type Rule struct {
 	Export           uint32
 	ReadOnly         bool
 	Squash           SquashMode
 	AnonUID, AnonGID uint32
-	// NamedGroups: callers are in the groups that their calls name, and in no others.
+	// NamedGroups means that callers belong only to the groups listed in their calls.
 	NamedGroups bool
 }
 
-// Export is a folder of the volume that clients can mount. The table is replicated; client lists
+// Export is a directory of the volume that clients can mount. The table is replicated; client lists
 // stay with the leader.
 type Export struct {
 	ID   uint32 // ExportID(Path); never 0
-	Path string // absolute and clean, as clients mount it and as it lies in the volume
+	Path string // absolute and clean; both the mount path and the path in the volume
 	Root Ino
 	// Since is the log index from which on the export has had its present extent: that at which it,
 	// or an export within it, was made.
@@ -148,21 +147,21 @@ type Request struct {
 	Call   rpc.Call
 	Client netip.AddrPort
 	Time   int64  // nanoseconds since the epoch, stamped by the leader
-	Index  uint64 // log index; 0 for a request that only reads
-	Rules  []Rule // of the exports that the client may use at all
-	// Groups are all that the caller is in, where the leader has looked them up; nil: those that
-	// the call names.
+	Index  uint64 // log index; 0 for a read-only request
+	Rules  []Rule // for the exports that the client may use
+	// Groups lists all of the caller's groups if the leader has looked them up. If it is nil, the
+	// groups in the call apply.
 	Groups []uint32
 	Full   bool // the leader saw a replica below its reserve: growth is refused with ErrNoSpace
-	// Delegate: the leader finds that a delegation of what the call opens is worth it.
+	// Delegate means that the leader recommends delegating the file that the call opens.
 	Delegate bool
 	// SeqFlags are the sr_status_flags of SEQUENCE (RFC 8881 section 18.46.3) that only the leader
 	// knows.
 	SeqFlags uint32
 	// Random is entropy drawn by the leader, for confirm verifiers and the like.
 	Random uint64
-	// Hearing is for a request that only reads.
-	Hearing Hearing
+	// PendingCallbacks is used only by read-only requests.
+	PendingCallbacks PendingCallbacks
 }
 
 // Rule returns the rule for an export, and false if the client has no access to it.
@@ -175,8 +174,8 @@ func (r *Request) Rule(export uint32) (Rule, bool) {
 	return Rule{}, false
 }
 
-// Cred returns whom the request runs as within an export: the AUTH_SYS identity, squashed as the
-// rule says.
+// Cred returns the identity that the request runs as within an export: the AUTH_SYS identity,
+// squashed according to the rule.
 func (r *Request) Cred(rule Rule) Cred {
 	a := &r.Call.Auth
 	if a.Flavor != rpc.AuthSys || rule.Squash == SquashAll {

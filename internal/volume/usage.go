@@ -16,34 +16,35 @@ import (
 // without holes.
 
 const (
-	// inodeCost and nameCost are what an inode and an entry of a directory count for, about what
-	// they take in the metadata of one replica.
+	// inodeCost and nameCost are the bytes charged for an inode and a directory entry, roughly
+	// their size in one replica's metadata.
 	inodeCost = 512
 	nameCost  = 128
 )
 
-// cost is what an inode counts for, its extended attributes and the names in it included.
+// cost returns the bytes charged for an inode, including its extended attributes and directory
+// entries.
 func (n *Inode) cost() uint64 {
 	return inodeCost + n.Used + nameCost*n.Entries + uint64(n.xattrs.bytes)
 }
 
-// count replaces what n counted for by what it costs now.
+// count updates the volume's usage with the current cost of n.
 func (tx *Tx) count(n *Inode) {
 	cost := n.cost()
 	tx.state.used += cost - n.counted
 	n.counted = cost
 }
 
-// room reports whether the volume may grow by that many bytes.
-func (tx *Tx) room(bytes uint64) bool {
+// hasSpace reports whether the volume may grow by the given number of bytes.
+func (tx *Tx) hasSpace(bytes uint64) bool {
 	s := &tx.state
 	return s.limit == 0 || bytes == 0 || s.used <= s.limit && bytes <= s.limit-s.used
 }
 
-// more is by how much n grows if it comes to use that many bytes.
+// more returns by how many bytes n grows if its Used becomes used.
 func more(n *Inode, used uint64) uint64 { return max(used, n.Used) - n.Used }
 
-// usedAfterWrite is at least what Used becomes by a write (or a reservation) of [off, end).
+// usedAfterWrite returns an upper bound on Used after writing or reserving [off, end).
 func usedAfterWrite(n *Inode, off, end uint64) uint64 {
 	size := max(n.Size, end)
 	switch {
@@ -57,7 +58,7 @@ func usedAfterWrite(n *Inode, off, end uint64) uint64 {
 	return roundUp(size, blockBytes)
 }
 
-// usedAfterResize is at least what Used becomes by a change of the size.
+// usedAfterResize returns an upper bound on Used after a size change.
 func usedAfterResize(n *Inode, size uint64) uint64 {
 	switch {
 	case size <= n.Size:
@@ -77,20 +78,20 @@ func (tx *Tx) setLimit(payload []byte) error {
 	return nil
 }
 
-// LimitPayload returns the payload of an EntryLimit: how many bytes the volume may use; 0: as many
-// as there are.
+// LimitPayload returns the payload of an EntryLimit, the number of bytes that the volume may use. 0
+// means no limit.
 func LimitPayload(bytes uint64) []byte { return binary.BigEndian.AppendUint64(nil, bytes) }
 
 // Usage returns how many bytes the volume uses, as they count against its limit, and the limit; 0:
 // it has none.
 func (v *Volume) Usage() (used, limit uint64) {
-	_, st, _ := v.look()
+	_, st, _ := v.loadStatus()
 	return st.used, st.limit
 }
 
-// limited returns the figures of a file system as users of a volume with a limit see them: it is as
-// large as the limit, and no more can be had than its host has. host.TotalBytes is 0 if nothing is
-// known of the host.
+// limited returns the statistics that users of a volume with a limit see. The size is the limit,
+// and the available space is capped by the host's. host.TotalBytes is 0 if the host's statistics
+// are unknown.
 func (s *state) limited(host FSStat) FSStat {
 	if s.limit == 0 {
 		return host

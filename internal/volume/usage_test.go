@@ -8,8 +8,8 @@ import (
 	"holdfast/internal/storage/store"
 )
 
-// checkUsage compares what the state says is used with what its inodes cost. Nothing may be pending
-// in tx.
+// checkUsage compares the usage in the state with the cost of its inodes. tx must have no pending
+// changes.
 func checkUsage(t *testing.T, tx *Tx) {
 	t.Helper()
 	want := uint64(0)
@@ -26,7 +26,7 @@ func (h *harness) setLimit(bytes uint64) {
 	h.mustApply(Entry{Kind: EntryLimit, Payload: LimitPayload(bytes)})
 }
 
-// expect runs fn as an entry and fails the test unless it ends in want.
+// expect runs fn as an entry and fails the test unless it returns want.
 func (h *harness) expect(what string, want Errno, fn func(tx *Tx) Errno) {
 	h.t.Helper()
 	var got Errno
@@ -90,7 +90,7 @@ func TestLimit(t *testing.T) {
 		t.Error("an export of a full volume was not made")
 	}
 
-	// Room for a name, but not for what would come with it.
+	// There is space for a name, but not for the rest of the new file.
 	used, _ = h.v.Usage()
 	h.setLimit(used + inodeCost + nameCost + 100)
 	h.expect("long symlink", ErrNoSpace, create("s", TypeSymlink, CreateAttr{Target: strings.Repeat("x", 101)}))
@@ -169,7 +169,7 @@ func TestSpaceOfALimitedVolume(t *testing.T) {
 			}
 		})
 	}
-	// In apply only what is replicated counts.
+	// Apply uses only replicated statistics.
 	h.mustApply(Entry{Kind: EntrySpace, Payload: SpacePayload(1000, 400)})
 	h.do(func(tx *Tx) {
 		if s := tx.FSStat(); s.TotalBytes != host*8 || s.FreeBytes != host*8-used || s.AvailBytes != 400 {
@@ -178,23 +178,23 @@ func TestSpaceOfALimitedVolume(t *testing.T) {
 	})
 }
 
-// TestRoom: clients see the room of the poorest copy, without what stays free; what is applied
-// follows from the log.
-func TestRoom(t *testing.T) {
+// TestCapacity checks that clients see the space of the fullest replica, less the reserve, and that
+// apply depends only on the log.
+func TestCapacity(t *testing.T) {
 	h := newHarness(t, store.NewMem())
 	free, total, err := h.v.store.Space()
 	if err != nil {
 		t.Fatal(err)
 	}
 	for _, tt := range []struct {
-		room               Room
+		room               Capacity
 		total, free, avail uint64
 	}{
-		{Room{Free: 1000, Total: 5000, Reserve: 300}, 5000, 1000, 700},
-		{Room{Free: 200, Total: 5000, Reserve: 300}, 5000, 200, 0},
-		{Room{Free: 2 * total, Total: 4 * total, Reserve: 300}, total, free, free - 300},
+		{Capacity{Free: 1000, Total: 5000, Reserve: 300}, 5000, 1000, 700},
+		{Capacity{Free: 200, Total: 5000, Reserve: 300}, 5000, 200, 0},
+		{Capacity{Free: 2 * total, Total: 4 * total, Reserve: 300}, total, free, free - 300},
 	} {
-		h.v.NoteRoom(tt.room)
+		h.v.SetCapacity(tt.room)
 		h.v.View(func(tx *Tx) {
 			if s := tx.FSStat(); s.TotalBytes != tt.total || s.FreeBytes != tt.free || s.AvailBytes != tt.avail {
 				t.Errorf("%+v: %+v", tt.room, s)
@@ -209,18 +209,19 @@ func TestRoom(t *testing.T) {
 	})
 }
 
-// TestRoomForFiles: clients see how many larger files the poorest copy has inodes for.
-func TestRoomForFiles(t *testing.T) {
+// TestCapacityForFiles checks that clients see how many non-inline files the fullest replica has
+// inodes for.
+func TestCapacityForFiles(t *testing.T) {
 	h := newHarness(t, store.NewMem())
 	for _, tt := range []struct {
-		room        Room
+		room        Capacity
 		total, free uint64
 	}{
-		{Room{}, maxFiles, maxFiles - 1},
-		{Room{Inodes: 300, FewInodes: true}, 301, 300},
-		{Room{FewInodes: true}, 1, 0},
+		{Capacity{}, maxFiles, maxFiles - 1},
+		{Capacity{Inodes: 300, FewInodes: true}, 301, 300},
+		{Capacity{FewInodes: true}, 1, 0},
 	} {
-		h.v.NoteRoom(tt.room)
+		h.v.SetCapacity(tt.room)
 		h.v.View(func(tx *Tx) {
 			if s := tx.FSStat(); s.TotalFiles != tt.total || s.FreeFiles != tt.free {
 				t.Errorf("%+v: %d of %d files", tt.room, s.FreeFiles, s.TotalFiles)
@@ -252,7 +253,7 @@ func TestStateRecords(t *testing.T) {
 	}
 }
 
-// TestFullRefusesToSpill enlarges small files on a full disk, by their size alone.
+// TestFullRefusesToSpill enlarges small files on a full disk by setting their size.
 func TestFullRefusesToSpill(t *testing.T) {
 	h := newHarness(t, store.NewMem())
 	root := h.root()
@@ -271,8 +272,8 @@ func TestFullRefusesToSpill(t *testing.T) {
 	h.expect("a small file that becomes a large one", ErrNoSpace, resize(small, 1<<20))
 }
 
-// TestFullOverwrites writes on a full disk where a file has data: that takes no space, also if the
-// file had a hole there once, as those that are written out of order.
+// TestFullOverwrites overwrites existing data on a full disk. That needs no space, even if the
+// range was once a hole, as in files written out of order.
 func TestFullOverwrites(t *testing.T) {
 	h := newHarness(t, store.NewMem())
 	root := h.root()

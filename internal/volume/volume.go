@@ -14,26 +14,27 @@ import (
 	"holdfast/internal/wire/xdr"
 )
 
-// ErrInvalid is returned when the replica's state is unusable because an Install did not finish;
-// another Install mends it.
-var ErrInvalid = errors.New("volume: the state of this replica is incomplete; it needs a snapshot")
+// ErrInvalid is returned when the replica's state is unusable because an Install did not finish.
+// Another Install repairs it.
+var ErrInvalid = errors.New("volume: the state of this replica is incomplete; it needs a full copy")
 
-// Config is what Open needs.
+// Config holds the parameters of Open.
 type Config struct {
 	// ID is the volume's number, part of every file handle; it never changes.
 	ID       uint32
 	Name     string
 	Store    store.Store
 	Programs []Program
-	// Inodes is room for decoded inodes, which volumes can share; nil: the volume has its own.
+	// Inodes is the cache of decoded inodes, which volumes can share. If it is nil, the volume has
+	// a private cache.
 	Inodes *Inodes
-	// Damaged is told each time that the replica's own store could not be read, in a request, a
-	// snapshot, a digest or a copy; stops says that it was in work without which the replica cannot
-	// go on, and ends. It is called by whoever met the damage, so it must neither wait nor use the
-	// volume. Nil: nobody is told.
+	// Damaged, if not nil, is called whenever the replica's own store cannot be read during a
+	// request, an image, a digest or a copy. stops means that the failed work was essential and the
+	// replica stops. Damaged runs on the goroutine that found the damage, so it must not block or
+	// use the volume.
 	Damaged func(err error, stops bool)
-	// Moved, if not nil, is told how many bytes each Tx.Read and Tx.Write has moved. It must
-	// neither wait nor use the volume.
+	// Moved, if not nil, is called with the number of bytes that each Tx.Read and Tx.Write has
+	// transferred. It must not block or use the volume.
 	Moved func(read, written int)
 }
 
@@ -48,34 +49,34 @@ type Volume struct {
 	name     string
 	store    store.Store
 	programs []numbered
-	guard    Guard                    // among them; nil without
+	guard    Guard                    // the program that is a Guard, or nil
 	hash     func(name string) uint64 // of names; tests replace it to provoke collisions
 	damaged  func(err error, stops bool)
 	moved    func(read, written int)
 	failed   atomic.Bool
 
-	// applying is held while an entry is applied, so that who holds it finds objects and metadata
-	// as some index has them. It comes before mu.
+	// applying is held while an entry is applied, so its holder sees objects and metadata that are
+	// consistent at some index. It is acquired before mu.
 	applying sync.Mutex
-	copy     *Copy // that is being made, or nil; guarded by applying
+	copy     *Copy // the copy in progress, or nil; guarded by applying
 
-	// room is what NoteRoom was told.
-	room atomic.Pointer[Room]
+	// capacity is the value set by SetCapacity.
+	capacity atomic.Pointer[Capacity]
 
 	// checkpointing serializes Checkpoint and Install.
 	checkpointing sync.Mutex
 
-	shown    shown
-	accessed accessed
+	cachedStatus cachedStatus
+	accessed     accessed
 
-	mu         sync.RWMutex // guards what follows
+	mu         sync.RWMutex // guards the following fields
 	valid      bool
 	state      state
 	checkpoint uint64
-	ahead      uint64 // see NoteAhead
+	ahead      uint64 // see MarkAhead
 	exports    []Export
 	handles    *Handles // of the state's exports
-	space      FSStat   // replicated figures: total and free bytes only
+	space      FSStat   // replicated statistics: total and free bytes only
 	clients    clientSet
 	cache      inodeCache
 	cuts       cuts
@@ -83,27 +84,27 @@ type Volume struct {
 	waiting    []waiting
 }
 
-// shown is what may be known of the volume without waiting for mu. An entry that is being applied
-// holds that for as long as the disk takes, and the disk may hang: then this node has to give the
-// volume's address up, and to say what is wrong.
-type shown struct {
+// cachedStatus is the part of the state that can be read without waiting for mu. Apply holds mu for
+// as long as the disk takes, and the disk may hang. This node must then still be able to release
+// the volume's address and report the problem.
+type cachedStatus struct {
 	mu      sync.Mutex
 	valid   bool
 	state   state
 	exports []Export
 }
 
-// show brings what is shown up to date. mu is held.
-func (v *Volume) show() {
-	s := &v.shown
+// updateStatus updates the cached status. mu must be held.
+func (v *Volume) updateStatus() {
+	s := &v.cachedStatus
 	s.mu.Lock()
 	s.valid, s.state, s.exports = v.valid, v.state, v.exports
 	s.mu.Unlock()
 }
 
-// look returns what was shown last.
-func (v *Volume) look() (valid bool, st state, exports []Export) {
-	s := &v.shown
+// loadStatus returns the cached status.
+func (v *Volume) loadStatus() (valid bool, st state, exports []Export) {
+	s := &v.cachedStatus
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.valid, s.state, s.exports
@@ -113,7 +114,8 @@ func (v *Volume) look() (valid bool, st state, exports []Export) {
 // from the log before the first Apply or Read.
 func Open(cfg Config) (*Volume, error) { return open(cfg, false) }
 
-// open is Open; restoring says to take the state for valid whatever it says itself.
+// open implements Open. If restoring is set, the state is treated as valid even if it is marked
+// invalid.
 func open(cfg Config, restoring bool) (*Volume, error) {
 	v := &Volume{id: cfg.ID, name: cfg.Name, store: cfg.Store, hash: hashName, damaged: cfg.Damaged, moved: cfg.Moved}
 	if v.moved == nil {
@@ -135,7 +137,7 @@ func open(cfg Config, restoring bool) (*Volume, error) {
 	return v, nil
 }
 
-// get is Store.Get with nil for a key that is not there.
+// get is like Store.Get, but returns nil for a missing key.
 func get(s store.Store, key []byte) ([]byte, error) {
 	b, err := s.Get(key)
 	if errors.Is(err, store.ErrNotFound) {
@@ -144,10 +146,10 @@ func get(s store.Store, key []byte) ([]byte, error) {
 	return b, err
 }
 
-// load reads everything that is kept in memory. Called by Open, and by Install with mu held.
-// restoring says that the state is what it should be although it is not marked so yet.
+// load reads all state that is kept in memory. It is called by Open, and by Install with mu held.
+// restoring means that the state is complete although it is not yet marked valid.
 func (v *Volume) load(restoring bool) error {
-	defer v.show()
+	defer v.updateStatus()
 	v.cache.clear()
 	v.state, v.checkpoint, v.valid = state{}, 0, false
 	v.exports, v.handles, v.space = nil, newHandles(nil, nil), FSStat{}
@@ -227,8 +229,8 @@ func (v *Volume) loadRecords() error {
 	return v.clients.load(v.store)
 }
 
-// format makes the empty file system. It depends on nothing, so that replicas that start empty
-// start equal.
+// format creates the empty file system. It has no inputs, so replicas that start empty are
+// identical.
 func (v *Volume) format() error {
 	root := &Inode{Ino: RootIno, Gen: 1, Type: TypeDir, Mode: 0o755, Nlink: 2, Parent: RootIno}
 	v.state = state{nextIno: RootIno + 1, inodes: 1, version: clusterversion.Oldest, used: root.cost()}
@@ -247,20 +249,20 @@ func (v *Volume) ID() uint32 { return v.id }
 // Name returns the volume's name.
 func (v *Volume) Name() string { return v.name }
 
-// Valid reports whether the state is usable; it is not after an Install that failed.
+// Valid reports whether the state is usable. It is false after a failed Install.
 func (v *Volume) Valid() bool {
-	valid, _, _ := v.look()
+	valid, _, _ := v.loadStatus()
 	return valid
 }
 
-// Failed reports whether an Apply failed. What it left is half an entry: file data that is cut off
-// although its inode does not say so, protocol state without the files that it is about. A reply
-// that was read when Failed is true afterwards must not be sent.
+// Failed reports whether an Apply has failed and left an entry half applied. For example, file data
+// may be truncated although the inode does not show it, or protocol state may refer to missing
+// files. A reply must not be sent if Failed is true after the read.
 func (v *Volume) Failed() bool { return v.failed.Load() }
 
 // Applied returns the index of the last applied entry; 0 if the state is invalid.
 func (v *Volume) Applied() uint64 {
-	_, st, _ := v.look()
+	_, st, _ := v.loadStatus()
 	return st.applied
 }
 
@@ -272,10 +274,10 @@ func (v *Volume) ReplayFrom() uint64 {
 	return v.checkpoint + 1
 }
 
-// NoteAhead says that objects may be as of any entry up to index: those that the log held when this
-// process began may have been applied by an earlier one, whose metadata went back in a crash. Until
-// they are applied again, a digest means nothing.
-func (v *Volume) NoteAhead(index uint64) {
+// MarkAhead records that objects may reflect any entry up to index. An earlier process may have
+// applied the entries that were in the log at startup and then lost its metadata in a crash.
+// Digests are meaningless until those entries are applied again.
+func (v *Volume) MarkAhead(index uint64) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	v.ahead = max(v.ahead, index)
@@ -283,25 +285,24 @@ func (v *Volume) NoteAhead(index uint64) {
 
 // Version returns the cluster version.
 func (v *Volume) Version() uint32 {
-	_, st, _ := v.look()
+	_, st, _ := v.loadStatus()
 	return st.version
 }
 
 // Exports returns the replicated export table, sorted by path. The slice is never changed.
 func (v *Volume) Exports() []Export {
-	_, _, exports := v.look()
+	_, _, exports := v.loadStatus()
 	return exports
 }
 
-// Handles returns what makes and reads the volume's file handles now.
+// Handles returns the current codec for the volume's file handles.
 func (v *Volume) Handles() *Handles {
 	v.mu.RLock()
 	defer v.mu.RUnlock()
 	return v.handles
 }
 
-// Clients returns the addresses of the connections that clients hold open as far as the log tells,
-// oldest first.
+// Clients returns the addresses of the open client connections according to the log, oldest first.
 func (v *Volume) Clients() []netip.AddrPort {
 	return v.clients.list()
 }
@@ -311,11 +312,11 @@ func (v *Volume) HasClient(addr netip.AddrPort) bool {
 	return v.clients.has(addr)
 }
 
-// Read executes a request that does not mutate against the applied state, appending a whole reply
-// record to reply. Safe for concurrent use.
+// Read executes a non-mutating request against the applied state and appends a complete reply
+// record to reply. It is safe for concurrent use.
 //
-// An error means that this replica's own store could not be read. The reply then says so, in the
-// protocol's words, but another replica may have a better one.
+// An error means that this replica's own store could not be read. The reply then holds the
+// corresponding protocol error, but another replica may be able to serve the request.
 func (v *Volume) Read(req *Request, reply *xdr.Encoder) error {
 	v.mu.RLock()
 	defer v.mu.RUnlock()
@@ -326,12 +327,12 @@ func (v *Volume) Read(req *Request, reply *xdr.Encoder) error {
 	tx := v.readTx(req.Time)
 	defer v.endRead(tx)
 	tx.serves = true
-	tx.hearing, req.Hearing.Ask, req.Hearing.Recall = &req.Hearing, nil, nil
+	tx.callbacks, req.PendingCallbacks.Ask, req.PendingCallbacks.Recall = &req.PendingCallbacks, nil, nil
 	v.execute(tx, req, reply)
-	return v.met(tx.err, false)
+	return v.reportDamage(tx.err, false)
 }
 
-// View runs fn with a read-only Tx on the applied state; on an invalid state with one that finds
+// View runs fn with a read-only Tx on the applied state. If the state is invalid, the Tx finds
 // nothing.
 func (v *Volume) View(fn func(tx *Tx)) {
 	v.mu.RLock()
@@ -339,5 +340,5 @@ func (v *Volume) View(fn func(tx *Tx)) {
 	tx := v.readTx(0)
 	defer v.endRead(tx)
 	fn(tx)
-	_ = v.met(tx.err, false) // fn has had it
+	_ = v.reportDamage(tx.err, false) // fn has already seen the error
 }

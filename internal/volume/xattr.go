@@ -8,25 +8,26 @@ import (
 	"holdfast/internal/storage/store"
 )
 
-// Extended attributes (RFC 8276) are records of their own beside the inode, which knows what they
-// take. Only those of users are there, "user." in Linux, and names are kept without that.
+// Extended attributes (RFC 8276) are stored as separate records, and the inode tracks their total
+// size. Only the user namespace ("user." in Linux) is supported, and names are stored without that
+// prefix.
 
 // Limits of extended attributes.
 const (
 	userPrefix = "user."
-	// MaxXattrNameBytes is XATTR_NAME_MAX of Linux, less what is not kept.
+	// MaxXattrNameBytes is Linux's XATTR_NAME_MAX, less the prefix that is not stored.
 	MaxXattrNameBytes = 255 - len(userPrefix)
 	MaxXattrBytes     = 64 << 10 // of a value: XATTR_SIZE_MAX of Linux
-	// maxXattrsBytes is what all of a file may cost.
+	// maxXattrsBytes bounds the total cost of a file's attributes.
 	maxXattrsBytes = 1 << 20
-	// maxXattrList is XATTR_LIST_MAX of Linux: names that take more can be set, but not listed.
+	// maxXattrList is Linux's XATTR_LIST_MAX. Names beyond it could be set but not listed.
 	maxXattrList = 64 << 10
-	// xattrCost is what an attribute counts for beside its name and its value.
+	// xattrCost is the bytes charged for an attribute in addition to its name and value.
 	xattrCost = 64
 )
 
-// XattrMode says whether an extended attribute may, must or must not be there already when it is
-// set, with the values of setxattr_option4 (RFC 8276 section 8.4.3).
+// XattrMode specifies whether an extended attribute may, must or must not already exist when it is
+// set. It has the values of setxattr_option4 (RFC 8276 section 8.4.3).
 type XattrMode uint32
 
 // The values of XattrMode.
@@ -36,11 +37,11 @@ const (
 	XattrReplace XattrMode = 2
 )
 
-// xattrs is what an inode knows of its extended attributes.
+// xattrs is an inode's summary of its extended attributes.
 type xattrs struct {
-	had   bool   // it has some, or had: then there may be records that a backup has to replace
-	bytes uint32 // what they cost
-	list  uint32 // what a list of their names takes
+	had   bool   // the inode has or had attributes, so a backup may have records to replace
+	bytes uint32 // their total cost
+	list  uint32 // size of the list of their names
 }
 
 func (x *xattrs) add(name string, value []byte) {
@@ -59,12 +60,12 @@ type xattrID struct {
 	name string
 }
 
-// xattrKey is the key of an attribute; that of "" is the lowest of an inode.
+// xattrKey returns the key of an attribute. The key for "" is the lowest key of an inode.
 func xattrKey(ino Ino, name string) []byte { return append(key9(prefixXattr, uint64(ino)), name...) }
 
-// withXattrs returns the current state of n if the caller has want, which permission bits decide
-// on. As in Linux only files and folders have such attributes, and in sticky folders, which many
-// may write to, only the owner sets them.
+// withXattrs returns the current state of n if the permission bits grant the caller want. As in
+// Linux, only files and directories have extended attributes, and only the owner may set them on a
+// sticky directory, which many users may write to.
 func (tx *Tx) withXattrs(c *Cred, n *Inode, want uint32) (*Inode, Errno) {
 	n, errno := tx.current(n)
 	if errno != OK {
@@ -180,11 +181,11 @@ func (tx *Tx) SetXattr(c *Cred, n *Inode, name string, value []byte, mode XattrM
 		switch {
 		case m.xattrs.bytes > maxXattrsBytes, m.xattrs.list > maxXattrList:
 			return nil, ErrXattrTooBig
-		case tx.full, !tx.room(more):
+		case tx.full, !tx.hasSpace(more):
 			return nil, ErrNoSpace
 		}
 	}
-	if errno := tx.Disturb(n); errno != OK {
+	if errno := tx.BreakDelegations(n); errno != OK {
 		return nil, errno
 	}
 	tx.xattrs[xattrID{n.Ino, name}] = append([]byte{}, value...)
@@ -192,7 +193,7 @@ func (tx *Tx) SetXattr(c *Cred, n *Inode, name string, value []byte, mode XattrM
 	return &m, OK
 }
 
-// RemoveXattr takes an extended attribute away.
+// RemoveXattr removes an extended attribute.
 func (tx *Tx) RemoveXattr(c *Cred, n *Inode, name string) (*Inode, Errno) {
 	if errno := tx.changeable(); errno != OK {
 		return nil, errno
@@ -208,7 +209,7 @@ func (tx *Tx) RemoveXattr(c *Cred, n *Inode, name string) (*Inode, Errno) {
 	case !found:
 		return nil, ErrNoXattr
 	}
-	if errno := tx.Disturb(n); errno != OK {
+	if errno := tx.BreakDelegations(n); errno != OK {
 		return nil, errno
 	}
 	m := *n
@@ -218,7 +219,7 @@ func (tx *Tx) RemoveXattr(c *Cred, n *Inode, name string) (*Inode, Errno) {
 	return &m, OK
 }
 
-// dropXattrs removes the extended attributes of an inode that goes.
+// dropXattrs removes the extended attributes of an inode that is being freed.
 func (tx *Tx) dropXattrs(n *Inode) {
 	names, _ := tx.xattrNames(n)
 	for _, name := range names {

@@ -29,9 +29,9 @@ func TestXattrRules(t *testing.T) {
 		{"the owner sets it", OK, set(aliceCred, "open/file", "a", 1, XattrEither)},
 		{"others may not write", ErrAccess, set(bobCred, "open/file", "a", 1, XattrEither)},
 		{"others may read", ErrNoXattr, get(bobCred, "open/file", "a")},
-		{"a folder that all may write to", OK, set(bobCred, "open", "a", 1, XattrEither)},
-		{"a sticky folder", ErrPerm, set(bobCred, "sticky", "a", 1, XattrEither)},
-		{"a folder that is closed", ErrAccess, get(bobCred, "closed", "a")},
+		{"a directory that all may write to", OK, set(bobCred, "open", "a", 1, XattrEither)},
+		{"a sticky directory", ErrPerm, set(bobCred, "sticky", "a", 1, XattrEither)},
+		{"a directory that is closed", ErrAccess, get(bobCred, "closed", "a")},
 		{"one that is not there cannot be replaced", ErrNoXattr, set(nil, "open/file", "a", 1, XattrReplace)},
 		{"no name", ErrInval, set(nil, "open/file", "", 1, XattrEither)},
 		{"the longest name", OK, set(nil, "open/file", strings.Repeat("n", 250), 1, XattrEither)},
@@ -50,7 +50,7 @@ func TestXattrRules(t *testing.T) {
 	}
 }
 
-// What one file can have is bounded, counts as usage, and is given back with the file.
+// A file's extended attributes are bounded, count as usage, and are freed with the file.
 func TestXattrsCount(t *testing.T) {
 	h := newHarness(t, store.NewMem())
 	root := h.root()

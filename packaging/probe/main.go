@@ -1,5 +1,5 @@
-// Command probe takes the daemon's place in a test of the unit: it does what the daemon needs to be
-// allowed to do, and says what it was refused.
+// Command probe replaces the daemon in a test of the unit. It tries every operation that the daemon
+// needs and reports the operations that were denied.
 package main
 
 import (
@@ -50,8 +50,8 @@ func run(ctx context.Context) error {
 	}{
 		{"address", func() error { return tryAddress(ctx, holder) }},
 		{"privileged port", tryPort},
-		{"data folder", func() error { return tryFolder(data) }},
-		{"runtime folder", func() error { return tryFolder("/run/holdfast") }},
+		{"data directory", func() error { return tryDir(data) }},
+		{"runtime directory", func() error { return tryDir("/run/holdfast") }},
 		{"timer slack", func() error { return unix.Prctl(unix.PR_SET_TIMERSLACK, uintptr(500*time.Microsecond), 0, 0, 0) }},
 		{"listen backlog", tryBacklog},
 		{"files", tryFiles},
@@ -77,8 +77,8 @@ func run(ctx context.Context) error {
 	return systemd.Notify(systemd.Stopping)
 }
 
-// tryAddress takes the address, which has to sit on a device of the process, and sends what wakes
-// up clients.
+// tryAddress acquires the address, which must be on a device owned by the process, and sends the
+// packets that wake clients.
 func tryAddress(ctx context.Context, m *address.Manager) error {
 	if err := m.Release(); err != nil {
 		return err
@@ -108,8 +108,9 @@ func tryPort() error {
 	return ln.Close()
 }
 
-// tryFolder makes a file as the store does: space is reserved, and given back in the middle.
-func tryFolder(dir string) error {
+// tryDir creates a file as the store does, by preallocating space and punching a hole in the
+// middle.
+func tryDir(dir string) error {
 	f, err := os.Create(filepath.Join(dir, "probe"))
 	if err != nil {
 		return err
@@ -130,7 +131,7 @@ func tryFolder(dir string) error {
 	return os.Remove(f.Name())
 }
 
-// tryBacklog reads what the Go runtime sizes the queue of new connections by.
+// tryBacklog reads the setting from which the Go runtime sizes the listen backlog.
 func tryBacklog() error {
 	_, err := os.ReadFile("/proc/sys/net/core/somaxconn")
 	return err
@@ -147,7 +148,7 @@ func tryFiles() error {
 	return nil
 }
 
-// tryConfinement does what the daemon has no business to do.
+// tryConfinement attempts operations that the daemon must not be allowed to perform.
 func tryConfinement() error {
 	if os.Getuid() == 0 {
 		return errors.New("the daemon runs as root")

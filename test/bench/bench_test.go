@@ -10,10 +10,10 @@ import (
 
 func TestReportPutsServersSideBySide(t *testing.T) {
 	r := &Report{CPUs: 2, IdleRSS: map[string]int64{ServerThree: 30 << 20}}
-	r.add(ClientLoadgen, "4.1", "write", ServerYardstick, Figure{Ops: 100, Bytes: 100 << 20, Seconds: 1, Usage: loadgen.Usage{CPUSeconds: 0.1, Switches: 1200}})
-	r.add(ClientLoadgen, "4.1", "write", ServerThree, Figure{Ops: 100, Bytes: 100 << 20, Seconds: 4, Usage: loadgen.Usage{CPUSeconds: 0.4, Switches: 1200}})
-	r.add(ClientLoadgen, "4.1", "stat", ServerYardstick, Figure{Ops: 100, Seconds: 1, P50: 0.5, P99: 2, Usage: loadgen.Usage{CPUSeconds: 0.1, Switches: 1200}})
-	r.add(ClientLoadgen, "3", "stat", ServerThree, Figure{Ops: 300, Seconds: 1})
+	r.add(ClientLoadgen, "4.1", "write", ServerBaseline, Measurement{Ops: 100, Bytes: 100 << 20, Seconds: 1, Usage: loadgen.Usage{CPUSeconds: 0.1, Switches: 1200}})
+	r.add(ClientLoadgen, "4.1", "write", ServerThree, Measurement{Ops: 100, Bytes: 100 << 20, Seconds: 4, Usage: loadgen.Usage{CPUSeconds: 0.4, Switches: 1200}})
+	r.add(ClientLoadgen, "4.1", "stat", ServerBaseline, Measurement{Ops: 100, Seconds: 1, P50: 0.5, P99: 2, Usage: loadgen.Usage{CPUSeconds: 0.1, Switches: 1200}})
+	r.add(ClientLoadgen, "3", "stat", ServerThree, Measurement{Ops: 300, Seconds: 1})
 	if n := len(r.Rows); n != 3 {
 		t.Fatalf("%d rows, want one for each client, version and case: 3", n)
 	}
@@ -23,7 +23,7 @@ func TestReportPutsServersSideBySide(t *testing.T) {
 	if got := r.Rows[1].Ratio; got != 0 {
 		t.Errorf("ratio %v of a case that only one server ran", got)
 	}
-	if got := r.Rows[1].Servers[ServerYardstick].CPUPerOp; got != 1000 {
+	if got := r.Rows[1].Servers[ServerBaseline].CPUPerOp; got != 1000 {
 		t.Errorf("%v us of CPU for each operation, want 1000", got)
 	}
 	var out bytes.Buffer
@@ -40,8 +40,8 @@ func TestReportPutsServersSideBySide(t *testing.T) {
 func TestRoundsAndBuilds(t *testing.T) {
 	r := new(Report)
 	for _, ops := range []int{100, 900, 300} {
-		r.add(ClientLoadgen, "4.1", "write", ServerThree, Figure{Ops: ops, Seconds: 1, P50: float64(ops), Usage: loadgen.Usage{Switches: int64(ops) * 7}})
-		r.add(ClientLoadgen, "4.1", "write", ServerThreeBefore, Figure{Ops: 200, Seconds: 1})
+		r.add(ClientLoadgen, "4.1", "write", ServerThree, Measurement{Ops: ops, Seconds: 1, P50: float64(ops), Usage: loadgen.Usage{Switches: int64(ops) * 7}})
+		r.add(ClientLoadgen, "4.1", "write", ServerThreeBefore, Measurement{Ops: 200, Seconds: 1})
 	}
 	if f := r.Rows[0].Servers[ServerThree]; f.PerSec != 300 || f.P50 != 300 || r.Rows[0].Change != 1.5 {
 		t.Errorf("of three rounds %+v is shown, %v times the rate before", f, r.Rows[0].Change)
@@ -75,10 +75,10 @@ func TestUnknownNames(t *testing.T) {
 
 func TestSummary(t *testing.T) {
 	r := &Report{PeakRSS: map[string]int64{ServerThreeBefore: 400 << 20, ServerThree: 200 << 20}}
-	for server, ops := range map[string]int{ServerThreeBefore: 100, ServerThree: 200, ServerOne: 600, ServerYardstick: 800} {
-		r.add(ClientLoadgen, "4.1", "write", server, Figure{Ops: ops, Seconds: 1, Usage: loadgen.Usage{CPUSeconds: 1, Switches: 1000}})
+	for server, ops := range map[string]int{ServerThreeBefore: 100, ServerThree: 200, ServerOne: 600, ServerBaseline: 800} {
+		r.add(ClientLoadgen, "4.1", "write", server, Measurement{Ops: ops, Seconds: 1, Usage: loadgen.Usage{CPUSeconds: 1, Switches: 1000}})
 	}
-	r.add(ClientLoadgen, "4.1", "alone", ServerThree, Figure{Ops: 1, Seconds: 1})
+	r.add(ClientLoadgen, "4.1", "alone", ServerThree, Measurement{Ops: 1, Seconds: 1})
 	var out bytes.Buffer
 	if err := r.PrintSummary(&out); err != nil {
 		t.Fatal(err)

@@ -19,14 +19,14 @@ import (
 	"holdfast/internal/wire/nfsclient"
 )
 
-// GeneratorArg is the argument with which the program that uses this package must call Generate and
-// nothing else: the load generator runs in a process of its own, so that it can do so in the
-// network namespace of its server.
+// GeneratorArg is the argument on which a program that uses this package must call Generate and do
+// nothing else. The load generator is a separate process so that it can run in its server's network
+// namespace.
 const GeneratorArg = "load-generator"
 
-// job is what a generator process is to do; it comes on its standard input, and the
-// []loadgen.Result leaves on its standard output. A null before that says that the process waits
-// for its next turn, which a null on its input begins.
+// job describes the work of a generator process. The process reads it from standard input and
+// writes a []loadgen.Result to standard output. A null before the results means that the process is
+// paused, and a null on its input resumes it.
 type job struct {
 	Address, MountAddress, Export, Version string
 	Cases                                  []string
@@ -34,7 +34,7 @@ type job struct {
 	Pids                                   loadgen.Processes
 }
 
-// Generate is the load generator's process.
+// Generate is the main function of the load generator process.
 func Generate(ctx context.Context, in io.Reader, out io.Writer) error {
 	var j job
 	from, to := json.NewDecoder(in), json.NewEncoder(out)
@@ -55,7 +55,7 @@ func Generate(ctx context.Context, in io.Reader, out io.Writer) error {
 // settle is the pause between writing a large file and reading it.
 const settle = 2 * time.Second
 
-// groups are cases that build on each other and run in one go; the servers take turns between
+// groups lists cases that depend on each other and run back to back. The servers alternate between
 // groups.
 var groups = [][]string{{"seq-write", "seq-read"}, {"sync-write"}, {"small-files", "stat", "remove"}, {"readdir"}}
 
@@ -79,7 +79,7 @@ func runLoadgen(ctx context.Context, o Options, r *Report) (err error) {
 		}
 		fmt.Fprintf(o.Log, "bench: warming up %s\n", s.name)
 		warm := generator{server: s, job: job{Version: o.Versions[0], Cases: []string{"seq-write"}, Size: Size{Bytes: o.Size.Warm}}}
-		if _, err := warm.turn(ctx); err != nil {
+		if _, err := warm.step(ctx); err != nil {
 			return fmt.Errorf("warm up %s: %w", s.name, err)
 		}
 	}
@@ -87,10 +87,10 @@ func runLoadgen(ctx context.Context, o Options, r *Report) (err error) {
 		for _, group := range groups {
 			for round := range max(o.Rounds, 1) {
 				if round > 0 && group[0] == "readdir" {
-					break // to make its files takes longer than all else
+					break // creating its files takes longer than everything else
 				}
 				first := round % max(len(servers), 1)
-				if err := r.turns(ctx, o, slices.Concat(servers[first:], servers[:first]), version, chosen(group, o.Cases)); err != nil {
+				if err := r.roundRobin(ctx, o, slices.Concat(servers[first:], servers[:first]), version, chosen(group, o.Cases)); err != nil {
 					return err
 				}
 			}
@@ -104,13 +104,13 @@ func runLoadgen(ctx context.Context, o Options, r *Report) (err error) {
 	return nil
 }
 
-// turns has one server after the other go through cases.
-func (r *Report) turns(ctx context.Context, o Options, servers []*server, version string, cases []string) error {
+// roundRobin runs the cases against each server in turn.
+func (r *Report) roundRobin(ctx context.Context, o Options, servers []*server, version string, cases []string) error {
 	if len(cases) == 0 {
 		return nil
 	}
 	fmt.Fprintf(o.Log, "bench: NFS %s: %v\n", version, cases)
-	ctx, cancel := context.WithCancel(ctx) // ends those that wait, if one fails
+	ctx, cancel := context.WithCancel(ctx) // stops the waiting generators if one fails
 	defer cancel()
 	var waiting []*generator
 	for _, s := range servers {
@@ -118,8 +118,8 @@ func (r *Report) turns(ctx context.Context, o Options, servers []*server, versio
 	}
 	for ; len(waiting) > 0; waiting = waiting[1:] {
 		g, s := waiting[0], waiting[0].server
-		syscall.Sync() // no server pays for what the one before has left unwritten
-		results, err := g.turn(ctx)
+		syscall.Sync() // so that no server pays for the previous server's dirty data
+		results, err := g.step(ctx)
 		if err != nil {
 			return fmt.Errorf("%s, version %s: %w", s.name, version, err)
 		}
@@ -127,7 +127,7 @@ func (r *Report) turns(ctx context.Context, o Options, servers []*server, versio
 			waiting = append(waiting, g)
 		}
 		for _, res := range results {
-			r.add(ClientLoadgen, version, res.Name, s.name, Figure{
+			r.add(ClientLoadgen, version, res.Name, s.name, Measurement{
 				Ops: res.Ops, Bytes: res.Bytes, Seconds: res.Seconds, P50: res.P50, P99: res.P99, Usage: res.Usage,
 			})
 		}
@@ -135,13 +135,13 @@ func (r *Report) turns(ctx context.Context, o Options, servers []*server, versio
 	return nil
 }
 
-// idleSeconds is how long servers are watched that have nothing to do.
+// idleSeconds is how long idle servers are observed.
 const idleSeconds = 5
 
-// idle measures all servers in the same seconds.
+// idle measures all servers over the same interval.
 func (r *Report) idle(ctx context.Context, servers []*server) error {
 	before := make([]loadgen.Usage, len(servers))
-	for round := range 2 { // the first one is for what follows the start
+	for round := range 2 { // the first round absorbs startup activity
 		select {
 		case <-time.After(idleSeconds * time.Second):
 		case <-ctx.Done():
@@ -150,7 +150,7 @@ func (r *Report) idle(ctx context.Context, servers []*server) error {
 		for i, s := range servers {
 			now := s.pids.Usage()
 			if round > 0 {
-				f := Figure{Ops: idleSeconds, Seconds: idleSeconds, Usage: now.Since(before[i])}
+				f := Measurement{Ops: idleSeconds, Seconds: idleSeconds, Usage: now.Since(before[i])}
 				f.finish()
 				r.Idle[s.name] = f
 			}
@@ -160,7 +160,7 @@ func (r *Report) idle(ctx context.Context, servers []*server) error {
 	return nil
 }
 
-// chosen returns what of group is wanted; nil: all.
+// chosen returns the members of group that are in wanted, or all members if wanted is nil.
 func chosen(group, wanted []string) []string {
 	if wanted == nil {
 		return group
@@ -179,14 +179,14 @@ type generator struct {
 	server *server
 	job    job
 
-	cmd      *exec.Cmd // nil before the first turn
+	cmd      *exec.Cmd // nil before the first step
 	to       *json.Encoder
 	from     *json.Decoder
 	problems bytes.Buffer
 }
 
-// turn lets it work. Without results it waits for another turn.
-func (g *generator) turn(ctx context.Context) (results []loadgen.Result, err error) {
+// step lets the generator run. If there are no results, the generator is waiting for another step.
+func (g *generator) step(ctx context.Context) (results []loadgen.Result, err error) {
 	if g.cmd == nil {
 		err = g.start(ctx)
 	} else {

@@ -11,8 +11,8 @@ import (
 	"holdfast/test/lab/work"
 )
 
-// runLinux measures with the Linux client: one server after the other, each fresh and with a fresh
-// guest, as a guest is too slow to share the machine.
+// runLinux measures with the Linux client. It runs one server at a time, each freshly started with
+// a fresh guest, because a guest is too slow to share the machine.
 func runLinux(ctx context.Context, o Options, r *Report) error {
 	if reason := lab.Missing(); reason != "" {
 		fmt.Fprintln(o.Log, "bench: without the Linux client:", reason)
@@ -20,7 +20,7 @@ func runLinux(ctx context.Context, o Options, r *Report) error {
 	}
 	for _, version := range o.LinuxVersions {
 		for _, name := range slices.Repeat(o.Servers, max(o.Rounds, 1)) {
-			if reason := lab.GaneshaMissing(); name == ServerYardstick && reason != "" {
+			if reason := lab.GaneshaMissing(); name == ServerBaseline && reason != "" {
 				fmt.Fprintln(o.Log, "bench: without the yardstick:", reason)
 				continue
 			}
@@ -61,7 +61,7 @@ func (r *Report) linux(ctx context.Context, o Options, name, version string) (er
 			return fmt.Errorf("phase %s: %w", p.Name, err)
 		}
 		used := usage(s).Since(before)
-		r.add(ClientLinux, version, p.Name+": "+p.What, name, Figure{
+		r.add(ClientLinux, version, p.Name+": "+p.What, name, Measurement{
 			Ops: m.Ops, Bytes: m.Bytes, Seconds: m.Seconds, P50: m.P50.Seconds() * 1e3, P99: m.P99.Seconds() * 1e3, Usage: used,
 		})
 	}
@@ -70,7 +70,7 @@ func (r *Report) linux(ctx context.Context, o Options, name, version string) (er
 
 func startInLab(ctx context.Context, l *lab.Lab, o Options, name string) (lab.Server, error) {
 	switch name {
-	case ServerYardstick:
+	case ServerBaseline:
 		return l.StartGanesha(ctx)
 	case ServerOne:
 		return l.StartCluster(ctx, 1, o.Holdfast)
@@ -84,7 +84,7 @@ func startInLab(ctx context.Context, l *lab.Lab, o Options, name string) (lab.Se
 	return nil, fmt.Errorf("there is no server %q", name)
 }
 
-// usage is what all of the server's processes have used so far.
+// usage returns the resources used so far by all of the server's processes.
 func usage(s lab.Server) loadgen.Usage {
 	var pids loadgen.Processes
 	for _, p := range s.Processes() {

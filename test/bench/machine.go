@@ -11,13 +11,14 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// dataDir is where all servers keep their data: a real disk, unlike /tmp on many machines.
+// dataDir is where all servers store their data. Unlike /tmp on many machines, it is on a real
+// disk.
 const dataDir = "/var/tmp"
 
-// diskSyncs is how often the disk is asked.
+// diskSyncs is the number of disk latency samples.
 const diskSyncs = 200
 
-// machine notes what the figures depend on.
+// machine records the machine properties that affect the measurements.
 func (r *Report) machine() (err error) {
 	r.CPUs = runtime.NumCPU()
 	f, err := os.CreateTemp(dataDir, "holdfast-bench-disk-")

@@ -13,28 +13,28 @@ import (
 	"holdfast/test/lab"
 )
 
-// server is one that runs.
+// server is a running server.
 type server struct {
 	name   string
 	pids   loadgen.Processes
 	addr   string // host:port of NFS
 	mount  string // host:port of MOUNT
 	export string
-	// namespaceOf is a process in whose network namespace the server is reached; 0: our own. All
-	// traffic runs over a loopback device either way.
+	// namespaceOf is the PID of a process in the server's network namespace, or 0 for the current
+	// namespace. Either way, all traffic uses a loopback device.
 	namespaceOf int
 	close       func() error
 }
 
-// startTimeout bounds how long a server may take until it serves.
+// startTimeout bounds how long a server may take to start serving.
 const startTimeout = 30 * time.Second
 
-// startServers starts the named servers side by side. The yardstick is left out, with a word about
-// it, where it cannot run.
+// startServers starts the named servers side by side. If the baseline server cannot run, it is
+// skipped with a log message.
 func startServers(ctx context.Context, o Options) (all []*server, err error) {
 	for _, name := range o.Servers {
-		if name == ServerYardstick {
-			if reason := yardstickMissing(); reason != "" {
+		if name == ServerBaseline {
+			if reason := baselineMissing(); reason != "" {
 				fmt.Fprintln(o.Log, "bench: without the yardstick:", reason)
 				continue
 			}
@@ -56,8 +56,8 @@ func closeServers(all []*server) error {
 	return errors.Join(errs...)
 }
 
-// yardstickMissing says why Ganesha cannot run here.
-func yardstickMissing() string {
+// baselineMissing returns the reason why Ganesha cannot run here.
+func baselineMissing() string {
 	if os.Geteuid() != 0 {
 		return "it needs root, for a network namespace of its own"
 	}
@@ -76,10 +76,10 @@ func startServer(ctx context.Context, o Options, name string) (*server, error) {
 		return startHoldfast(ctx, o, name, o.Against, 1)
 	case ServerThreeBefore:
 		return startHoldfast(ctx, o, name, o.Against, 3)
-	case ServerYardstick:
-		return startYardstick(ctx)
+	case ServerBaseline:
+		return startBaseline(ctx)
 	}
-	return nil, fmt.Errorf("there is no such server: there are %s, %s and %s", ServerYardstick, ServerOne, ServerThree)
+	return nil, fmt.Errorf("there is no such server: there are %s, %s and %s", ServerBaseline, ServerOne, ServerThree)
 }
 
 // startHoldfast runs nodes as processes of this machine, all on one disk.
@@ -98,7 +98,7 @@ func startHoldfast(ctx context.Context, o Options, name, binary string, nodes in
 	}
 	stop := func() error { return errors.Join(c.Close(), os.RemoveAll(dir)) }
 	if name == ServerOneBefore || name == ServerThreeBefore {
-		for _, n := range c.Nodes { // with no key that an earlier build may not know
+		for _, n := range c.Nodes { // omit keys that an earlier build may not recognize
 			if err := os.WriteFile(n.Config, fmt.Appendf(nil, "data: %s\nlisten: %s\n", n.Dir, n.Peer), 0o600); err != nil {
 				return nil, errors.Join(err, stop())
 			}
@@ -113,8 +113,9 @@ func startHoldfast(ctx context.Context, o Options, name, binary string, nodes in
 	return &server{name: name, pids: c.PIDs(), addr: c.Addr, mount: c.Addr, export: demo.Export, close: stop}, nil
 }
 
-// startYardstick runs Ganesha in a network namespace of its own, as it wants well-known ports.
-func startYardstick(ctx context.Context) (*server, error) {
+// startBaseline runs Ganesha in its own network namespace, because Ganesha needs the well-known
+// ports.
+func startBaseline(ctx context.Context) (*server, error) {
 	l, err := lab.New()
 	if err != nil {
 		return nil, err
@@ -125,7 +126,7 @@ func startYardstick(ctx context.Context) (*server, error) {
 	}
 	pid, e := g.Process.Pid(), g.Export()
 	return &server{
-		name: ServerYardstick, pids: loadgen.Processes{pid}, addr: fmt.Sprintf("127.0.0.1:%d", e.Port), mount: fmt.Sprintf("127.0.0.1:%d", e.MountPort),
+		name: ServerBaseline, pids: loadgen.Processes{pid}, addr: fmt.Sprintf("127.0.0.1:%d", e.Port), mount: fmt.Sprintf("127.0.0.1:%d", e.MountPort),
 		export: e.Path, namespaceOf: pid, close: l.Close,
 	}, nil
 }

@@ -7,10 +7,10 @@ import (
 	"text/tabwriter"
 )
 
-// bulkBytes: from this much payload an operation on, a case is about bytes.
+// bulkBytes is the payload per operation at or above which a case is reported as byte throughput.
 const bulkBytes = 256 << 10
 
-// Print writes the report for people: one table for each client and version, a line for each case.
+// Print writes a human-readable report with one table per client and version and one line per case.
 func (r *Report) Print(out io.Writer) error {
 	fmt.Fprintf(out, "%d CPUs. The disk itself: 4 KiB write and fdatasync, one at a time: p50 %.2f ms, p99 %.2f ms.\n", r.CPUs, r.DiskSyncP50MS, r.DiskSyncP99MS)
 	for _, s := range columns {
@@ -36,9 +36,9 @@ func (r *Report) Print(out io.Writer) error {
 }
 
 // columns are the servers in the order of the table.
-var columns = []string{ServerYardstick, ServerOneBefore, ServerOne, ServerThreeBefore, ServerThree}
+var columns = []string{ServerBaseline, ServerOneBefore, ServerOne, ServerThreeBefore, ServerThree}
 
-// WithBefore puts in front of each server that is Holdfast the same of another build.
+// WithBefore inserts, before each Holdfast server, its counterpart from the other build.
 func WithBefore(servers []string) []string {
 	var all []string
 	for _, s := range servers {
@@ -86,31 +86,31 @@ func printRows(out io.Writer, rows []Row) error {
 	return w.Flush()
 }
 
-func (f *Figure) bulk() bool { return f.Ops > 0 && f.Bytes/int64(f.Ops) >= bulkBytes }
+func (f *Measurement) bulk() bool { return f.Ops > 0 && f.Bytes/int64(f.Ops) >= bulkBytes }
 
-func (f *Figure) rate() string {
+func (f *Measurement) rate() string {
 	if f.bulk() {
 		return fmt.Sprintf("%.0f MB/s", f.MBPerSec)
 	}
 	return fmt.Sprintf("%.0f/s", f.PerSec)
 }
 
-func (f *Figure) latency() string {
+func (f *Measurement) latency() string {
 	if f.P50 == 0 {
 		return "-"
 	}
 	return fmt.Sprintf("%.2f/%.2f", f.P50, f.P99)
 }
 
-func (f *Figure) cpu() string {
+func (f *Measurement) cpu() string {
 	if f.bulk() {
 		return fmt.Sprintf("%.2f s/GB", f.CPUPerGB)
 	}
 	return fmt.Sprintf("%.0f us", f.CPUPerOp)
 }
 
-// PrintSummary writes tables for docs/performance.md: this build against the other one, and against
-// the yardstick.
+// PrintSummary writes the tables for docs/performance.md, which compare this build with the other
+// build and with the baseline.
 func (r *Report) PrintSummary(out io.Writer) error {
 	w := bufio.NewWriter(out)
 	times := func(a, b float64) string {
@@ -122,7 +122,7 @@ func (r *Report) PrintSummary(out io.Writer) error {
 	fmt.Fprintln(w, "| case (NFS version) | three nodes | rate to before | CPU to before | switches before, now | rate to Ganesha | one node to Ganesha |")
 	fmt.Fprintln(w, "| --- | --- | --- | --- | --- | --- | --- |")
 	for _, row := range r.Rows {
-		now, before, yardstick := row.Servers[ServerThree], row.Servers[ServerThreeBefore], row.Servers[ServerYardstick]
+		now, before, yardstick := row.Servers[ServerThree], row.Servers[ServerThreeBefore], row.Servers[ServerBaseline]
 		fmt.Fprintf(w, "| %s (%s) | %s | %s | %s | %.1f, %.1f | %s | %s |\n", row.Case, row.Version, now.rate(),
 			times(now.PerSec, before.PerSec), times(now.CPUPerOp, before.CPUPerOp), before.switches(), now.switches(),
 			times(now.PerSec, yardstick.PerSec), times(row.Servers[ServerOne].PerSec, yardstick.PerSec))
@@ -138,14 +138,14 @@ func (r *Report) PrintSummary(out io.Writer) error {
 	return w.Flush()
 }
 
-func (f *Figure) switches() float64 { return float64(f.Switches) / float64(max(f.Ops, 1)) }
+func (f *Measurement) switches() float64 { return float64(f.Switches) / float64(max(f.Ops, 1)) }
 
-// PrintCounts writes what an operation costs all processes of a server, in figures that depend less
-// on what else the machine does.
+// PrintCounts writes the cost per operation across a server's processes, using metrics that are
+// less sensitive to other load on the machine.
 func (r *Report) PrintCounts(out io.Writer) error {
 	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(w, "client\tNFS\tcase\tserver\trate\tCPU us\tswitches\tI/O calls\tKB out\tpage faults")
-	line := func(client, version, name, server string, f *Figure) {
+	line := func(client, version, name, server string, f *Measurement) {
 		each := func(n int64) float64 { return float64(n) / float64(max(f.Ops, 1)) }
 		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%.0f\t%.1f\t%.1f\t%.1f\t%.1f\n", client, version, name, server, f.rate(),
 			f.CPUPerOp, each(f.Switches), each(f.Calls), each(f.Written)/1e3, each(f.Faults))

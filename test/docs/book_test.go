@@ -22,10 +22,10 @@ import (
 
 const root = "../.."
 
-// setups are the chapters that each lead from one common set-up to Holdfast.
+// setups matches the chapters that each describe a migration from a common setup to Holdfast.
 const setups = "docs/setups/*.md"
 
-// matching returns the files that match a pattern, as paths from the root.
+// matching returns the files that match a pattern, relative to the repository root.
 func matching(t *testing.T, pattern string) []string {
 	t.Helper()
 	names, err := fs.Glob(os.DirFS(root), pattern)
@@ -40,10 +40,10 @@ type step struct {
 	file string
 	line int
 
-	machine string // where the command is typed
+	machine string // where the command runs
 	command string
-	code    int  // that it shall end with
-	awaited bool // it is typed until it does
+	code    int  // expected exit code
+	awaited bool // retry until the command exits with that code
 
 	directive string
 }
@@ -123,7 +123,7 @@ func hereDocument(command string) string {
 	return ""
 }
 
-// book types the commands.
+// book runs the documentation's commands.
 type book struct {
 	t    *testing.T
 	dir  string
@@ -131,21 +131,21 @@ type book struct {
 	site *site
 	ln   net.Listener
 	made int
-	// slowMoves: volumes move with a failover group, whose agents take their time.
+	// slowMoves is set if volumes move with a failover group, whose agents are slow.
 	slowMoves bool
-	// seen are things that commands have printed and that later ones are to be given.
+	// seen holds values that earlier commands printed and later commands need.
 	seen map[string]string
 }
 
-// secrets are what the reader has to put in from what was printed before: in the documentation, the
-// key.
+// secrets matches the values that the reader must copy from earlier output. Each key is the
+// placeholder used in the documentation.
 var secrets = map[string]*regexp.Regexp{
 	"hf1-...": regexp.MustCompile(`--token (hf1-\S+)`),
 	"SERIAL":  regexp.MustCompile(`holdfast cert revoke ([0-9a-f]+)`),
 	"TOKEN":   regexp.MustCompile(`The token (\S+) can be used once`),
 }
 
-// fresh gives the book new machines.
+// fresh replaces all machines with new machines.
 func (b *book) fresh() {
 	b.t.Helper()
 	b.close()
@@ -157,7 +157,7 @@ func (b *book) fresh() {
 		b.t.Fatal(err)
 	}
 	b.ln = ln
-	go b.site.obey(ln)
+	go b.site.serveShims(ln)
 }
 
 func (b *book) close() {
@@ -168,22 +168,23 @@ func (b *book) close() {
 	}
 }
 
-// direct does what happens without a command:
+// direct executes a directive, which describes something that happens without a command:
 //
-//	fresh           all machines are new
-//	lose MACHINE    its process is killed
-//	wipe MACHINE    its disks are lost, too
-//	form a b w      all machines are new, and those are a cluster with the volume main; w is
-//	                a witness
-//	files a FOLDER  there are files of people in a folder of a machine
-//	on a COMMAND    what the reader has already, or what goes wrong, is brought about by a command
-//	until a COMMAND the reader waits for something: until the command succeeds
-//	nas FOLDER a b  those machines have mounted the same storage at a folder
-//	disk DEVICE a b those machines reach the same disk, which has an empty file system
-//	drbd a b        the same, as /dev/drbd0, with a stand-in for DRBD
-//	needs PROGRAM   the rest of the chapter is skipped where that program is missing
-//	long            the rest of the chapter is typed only with LAB_LONG=1
-//	lab TEST        the rest of the chapter needs kernels of its own: see that test of test/lab
+//	fresh           replace all machines
+//	lose MACHINE    kill the machine's process
+//	wipe MACHINE    also destroy its disks
+//	form a b w      replace all machines, and form a cluster of these with the
+//	volume main; w is a witness
+//	files a DIR     create user files in a directory on a machine
+//	on a COMMAND    run a command to set up a precondition or a fault
+//	until a COMMAND wait until the command succeeds
+//	nas DIR a b     mount the same storage at a directory on these machines
+//	disk DEVICE a b attach a shared disk with an empty file system
+//	drbd a b        the same, as /dev/drbd0, with a fake DRBD
+//	needs PROGRAM   skip the rest of the chapter if the program is missing
+//	long            run the rest of the chapter only with LAB_LONG=1
+//	lab TEST        the rest of the chapter needs separate kernels; see that test
+//	in test/lab
 func (b *book) direct(d string) error {
 	words := strings.Fields(d)
 	switch words[0] {
@@ -215,8 +216,8 @@ func (b *book) direct(d string) error {
 		b.fresh()
 		return b.form(words[1:])
 	case "files":
-		folder := words[2]
-		code, out, err := b.typed(b.site.machine(words[1]), "mkdir -m 1777 "+folder+" && cp -r /etc "+folder)
+		dir := words[2]
+		code, out, err := b.runLine(b.site.machine(words[1]), "mkdir -m 1777 "+dir+" && cp -r /etc "+dir)
 		if code != 0 {
 			err = fmt.Errorf("make files: %s, %w", out, err)
 		}
@@ -225,7 +226,7 @@ func (b *book) direct(d string) error {
 	return b.site.change(b.site.machine(words[1]), words[0])
 }
 
-// nas mounts one folder on several machines.
+// nas mounts one directory on several machines.
 func (b *book) nas(at string, machines []string) error {
 	line := fmt.Sprintf("mkdir -p %[1]s %[2]s && /bin/mount --bind %[1]s %[2]s", filepath.Join(b.site.dir, "nas"), at)
 	for _, m := range machines {
@@ -236,7 +237,7 @@ func (b *book) nas(at string, machines []string) error {
 	return nil
 }
 
-// form makes a cluster.
+// form creates a cluster.
 func (b *book) form(machines []string) error {
 	lines := []step{{machine: "a", command: "holdfast init --cluster office"}}
 	for _, m := range machines[1:] {
@@ -257,8 +258,8 @@ func (b *book) form(machines []string) error {
 	return nil
 }
 
-// lacks returns a program that a command needs and that this machine does not have, or "".
-func (s *step) lacks() string {
+// missingProgram returns a program that the command needs but this machine does not have, or "".
+func (s *step) missingProgram() string {
 	for program, marks := range map[string][]string{balancer: {"haproxy", addresses["lb"]}, "jq": {"| jq "}, "curl": {"curl "}} {
 		if _, err := exec.LookPath(program); err == nil {
 			continue
@@ -272,8 +273,8 @@ func (s *step) lacks() string {
 	return ""
 }
 
-// run types a command. What only tells is typed again for a while, until it is as the documentation
-// says, as a person would.
+// run runs a command. Like a real reader, it retries a read-only command for a while until the
+// result matches the documentation.
 func (b *book) run(s *step) error {
 	line := s.command
 	for name, value := range b.seen {
@@ -282,8 +283,8 @@ func (b *book) run(s *step) error {
 	m := b.site.machine(s.machine)
 	words := strings.Fields(line)
 	again := s.awaited || len(words) > 1 && words[0] == "holdfast" && (words[1] == "status" || words[1] == "check" || strings.HasPrefix(words[1], "--node")) || words[0] == "curl"
-	for deadline := time.Now().Add(patience); ; {
-		code, out, err := b.typed(m, line)
+	for deadline := time.Now().Add(timeout); ; {
+		code, out, err := b.runLine(m, line)
 		if err == nil && (code == s.code || code == 3 && words[1] == "doctor") {
 			for name, pattern := range secrets {
 				if found := pattern.FindStringSubmatch(out); found != nil {
@@ -296,21 +297,21 @@ func (b *book) run(s *step) error {
 			if b.slowMoves {
 				return nil
 			}
-			return quick(out)
+			return checkDrillWaits(out)
 		}
 		if !again || err != nil || time.Now().After(deadline) {
 			return fmt.Errorf("exit code %d instead of %d (%v):\n%s", code, s.code, err, out)
 		}
-		time.Sleep(100 * time.Millisecond) // between two questions of one who watches
+		time.Sleep(100 * time.Millisecond) // polling interval
 	}
 }
 
-// waited is how long a drill says that its client waited.
+// waited matches the client wait time in a drill's output.
 var waited = regexp.MustCompile(`the client waited ([0-9]+) ms`)
 
-// quick says which move in the output of a drill kept its client waiting: it runs on a node here,
-// whose connections must be woken as all others.
-func quick(out string) error {
+// checkDrillWaits returns an error if a move in a drill's output kept the client waiting. Here the
+// client runs on a node, and its connections must be woken like any others.
+func checkDrillWaits(out string) error {
 	for _, found := range waited.FindAllStringSubmatch(out, -1) {
 		if ms, err := strconv.Atoi(found[1]); err != nil || ms > 3000 {
 			return fmt.Errorf("a planned move took too long: %s", found[0])
@@ -319,14 +320,14 @@ func quick(out string) error {
 	return nil
 }
 
-// typed runs a line in a shell. One that goes on by itself is interrupted when it has printed
-// something.
-func (b *book) typed(m *machine, line string) (code int, out string, err error) {
-	ctx, cancel := context.WithTimeout(context.Background(), 2*patience)
+// runLine runs a command line in a shell. A command that runs indefinitely is interrupted once it
+// has printed something.
+func (b *book) runLine(m *machine, line string) (code int, out string, err error) {
+	ctx, cancel := context.WithTimeout(context.Background(), 2*timeout)
 	defer cancel()
 	follows := strings.Contains(line, "--watch") || strings.Contains(line, "--follow")
 	if follows {
-		line = "exec " + line // or the shell would be interrupted, too
+		line = "exec " + line // otherwise the shell would be interrupted too
 	}
 	cmd := m.command(ctx, "sh", "-c", "cd /root || exit\n"+line)
 	var text, progress bytes.Buffer
@@ -394,7 +395,7 @@ func TestCommands(t *testing.T) {
 			commands := 0
 			for i := range all {
 				s := &all[i]
-				if lacks := s.lacks(); lacks != "" {
+				if lacks := s.missingProgram(); lacks != "" {
 					t.Logf("%v: not tried, as there is no %s here", s, lacks)
 					continue
 				}
@@ -420,7 +421,7 @@ func TestCommands(t *testing.T) {
 	}
 }
 
-// documents returns the texts of the documentation by their paths.
+// documents returns the documentation's texts, keyed by path.
 func documents(t *testing.T) map[string]string {
 	t.Helper()
 	all := map[string]string{}
@@ -435,7 +436,7 @@ func documents(t *testing.T) map[string]string {
 	return all
 }
 
-// TestLinks checks that links within the documentation lead somewhere.
+// TestLinks checks that the documentation's internal links resolve.
 func TestLinks(t *testing.T) {
 	link := regexp.MustCompile(`\]\(([^)\s]+)\)`)
 	heading := regexp.MustCompile(`(?m)^#+ (.*)$`)
@@ -466,8 +467,8 @@ func TestLinks(t *testing.T) {
 	}
 }
 
-// TestExamples checks that the examples which no program reads are those of the book, whose
-// commands are typed.
+// TestExamples checks that the examples that no program reads match those in the book, whose
+// commands are tested.
 func TestExamples(t *testing.T) {
 	book := documents(t)[filepath.Join(root, "docs", "operations.md")]
 	for _, name := range []string{"haproxy.cfg", "fstab"} {
@@ -481,8 +482,7 @@ func TestExamples(t *testing.T) {
 	}
 }
 
-// TestMentions checks that commands that are only spoken of exist, with the flags that are spoken
-// of.
+// TestMentions checks that the commands and flags mentioned in prose exist.
 func TestMentions(t *testing.T) {
 	mention := regexp.MustCompile("`(holdfast [a-z][^`]*)`")
 	count := 0
@@ -510,7 +510,7 @@ func TestMentions(t *testing.T) {
 	}
 }
 
-// TestNamedTests checks that the tests exist by which the documentation proves something.
+// TestNamedTests checks that the tests cited in the documentation exist.
 func TestNamedTests(t *testing.T) {
 	exist := map[string]bool{}
 	err := filepath.WalkDir(root, func(path string, _ fs.DirEntry, err error) error {
@@ -535,13 +535,13 @@ func TestNamedTests(t *testing.T) {
 	}
 }
 
-// anchor is how a heading is linked to.
+// anchor returns the link anchor for a heading.
 func anchor(heading string) string {
 	keep := regexp.MustCompile(`[^a-z0-9 _-]`)
 	return strings.ReplaceAll(keep.ReplaceAllString(strings.ToLower(heading), ""), " ", "-")
 }
 
-// TestSteps checks how commands are found.
+// TestSteps checks how commands are extracted.
 func TestSteps(t *testing.T) {
 	const text = "<!-- book: lose c -->\n```console\na# one \\\n    two\noutput\nb# three # exit code 3\nc# cat <<EOF\nx# not a command\nEOF\nc# four\n```\n```text\nfive\n```\n"
 	got, err := steps("f", text)

@@ -8,14 +8,14 @@ import (
 	"strings"
 )
 
-// plugDisk gives a machine a /dev of its own, in which the loop device %[1]s is %[2]s, and what
-// agents need of /etc.
+// plugDisk gives a machine a private /dev, in which loop device %[1]s appears as %[2]s, and the
+// files in /etc that agents need.
 const plugDisk = `set -e
 mkdir /run/dev; /bin/mount -t tmpfs none /run/dev; cp -ax /dev/. /run/dev
 rm -f /run%[2]s; cp -a %[1]s /run%[2]s; /bin/mount --bind /run/dev /dev
 mkdir -p /etc/alternatives; ln -sf /usr/bin/gawk /etc/alternatives/awk; ln -sf /usr/bin/which.debianutils /etc/alternatives/which`
 
-// disk gives machines one empty disk with ext4, under a name in /dev.
+// disk attaches one shared, empty ext4 disk to the machines under the given name in /dev.
 func (b *book) disk(device string, machines []string) error {
 	if _, err := os.Stat("/usr/lib/ocf/resource.d/heartbeat/Filesystem"); err != nil {
 		b.t.Skip("the rest is not typed: the package resource-agents is not installed")
@@ -32,7 +32,8 @@ func (b *book) disk(device string, machines []string) error {
 		b.t.Skipf("the rest is not typed, as there is no loop device: %s", out)
 	}
 	loop := strings.TrimSpace(string(out))
-	// A loop device that is detached while it is open goes with its last user, however that ends.
+	// A loop device that is detached while open disappears when its last user exits, however that
+	// happens.
 	held, err := os.Open(loop)
 	if err != nil {
 		return err
@@ -49,15 +50,15 @@ func (b *book) disk(device string, machines []string) error {
 	return nil
 }
 
-// fakeDRBD puts an agent that is promoted and does nothing else in the place of DRBD's, and a
-// drbdadm that only shows the configuration that the book asks for.
+// fakeDRBD replaces the DRBD agent with an agent that only accepts promotion, and drbdadm with a
+// script that only prints the configuration that the book requires.
 const fakeDRBD = `set -e
 printf '#!/bin/sh\n[ $1 = dump ] && echo resource-and-stonith holdfast group fence-peer\n' >/run/drbdadm; chmod +x /run/drbdadm
 mkdir -p /run/resource-agents; cd /usr/lib/ocf/resource.d
 /bin/mount --bind /run/drbdadm /usr/sbin/drbdadm; /bin/mount --bind heartbeat/Stateful linbit/drbd`
 
-// drbd gives machines what stands in for DRBD, which takes a kernel each: test/lab has the real
-// one.
+// drbd installs a fake DRBD on the machines, because real DRBD needs one kernel per machine.
+// test/lab tests real DRBD.
 func (b *book) drbd(machines []string) error {
 	if _, err := os.Stat("/usr/lib/ocf/resource.d/linbit/drbd"); err != nil {
 		b.t.Skip("the rest is not typed: the package drbd-utils is not installed")

@@ -22,27 +22,27 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// patience bounds what is waited for: much more than it takes.
-const patience = 45 * time.Second
+// timeout bounds every wait. It is much longer than necessary.
+const timeout = 45 * time.Second
 
-// addresses are the machines that the documentation speaks of. Those with a node's name come with
-// the package installed, as it were.
+// addresses lists the machines that the documentation mentions. Machines with a node's name behave
+// as if the package were installed.
 var addresses = map[string]string{
 	"a": "10.0.0.11", "b": "10.0.0.12", "c": "10.0.0.13", "d": "10.0.0.14", "e": "10.0.0.15", "w": "10.0.0.19",
 	"client": "10.0.0.90", "admin": "10.0.0.91", "lb": "10.0.0.92",
 }
 
-// site is a number of machines on one network.
+// site is a set of machines on one network.
 type site struct {
 	t   testing.TB
 	dir string // for the machines' files
-	bin string // what is in their PATH besides the system's
+	bin string // directory added to the machines' PATH
 
 	mu       sync.Mutex
 	machines map[string]*machine
 }
 
-// find returns a machine, or nil if there is none of that name yet.
+// find returns the named machine, or nil if it does not exist yet.
 func (s *site) find(name string) *machine {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -56,12 +56,12 @@ func (s *site) list() []*machine {
 	return slices.Collect(maps.Values(s.machines))
 }
 
-// machine has a network, folders and a host name of its own.
+// machine has its own network, directories and host name.
 type machine struct {
 	site *site
 	name string
 	dir  string
-	host *exec.Cmd // the process whose namespaces are the machine's
+	host *exec.Cmd // the process that holds the machine's namespaces
 
 	mu     sync.Mutex
 	node   *exec.Cmd // holdfast serve, while it runs
@@ -69,7 +69,7 @@ type machine struct {
 	done   chan error
 }
 
-// newSite makes a network without machines: they come when something is typed on them.
+// newSite creates an empty network. Machines are created when a command first runs on them.
 func newSite(t testing.TB, dir, bin string) *site {
 	t.Helper()
 	s := &site{t: t, dir: dir, bin: bin, machines: map[string]*machine{}}
@@ -92,7 +92,7 @@ func (s *site) must(err error) {
 	}
 }
 
-// machine returns a machine, which is made if it is not there.
+// machine returns the named machine, creating it if necessary.
 func (s *site) machine(name string) *machine {
 	s.t.Helper()
 	if m := s.find(name); m != nil {
@@ -102,7 +102,7 @@ func (s *site) machine(name string) *machine {
 		s.t.Fatalf("there is no machine %q", name)
 	}
 	m := &machine{site: s, name: name, dir: filepath.Join(s.dir, name)}
-	s.must(m.furnish())
+	s.must(m.createDirs())
 	m.host = exec.Command("/proc/self/exe")
 	m.host.Env = append(os.Environ(), machineEnv+"="+name, "DIR="+m.dir)
 	m.host.Stderr = os.Stderr
@@ -133,15 +133,15 @@ func (s *site) machine(name string) *machine {
 	return m
 }
 
-// folders are those that a machine has of its own.
-var folders = map[string]string{"etc": "/etc", "lib": "/var/lib", "run": "/run", "root": "/root", "srv": "/srv", "mnt": "/mnt"}
+// dirs lists the directories that are private to each machine.
+var dirs = map[string]string{"etc": "/etc", "lib": "/var/lib", "run": "/run", "root": "/root", "srv": "/srv", "mnt": "/mnt"}
 
-// rootLine is in every machine's fstab(5). Without it a machine does not start again.
+// rootLine is in every machine's fstab(5). A machine cannot reboot without it.
 const rootLine = "UUID=7a3c / ext4 defaults 0 1\n"
 
-// furnish makes the machine's folders.
-func (m *machine) furnish() error {
-	for f := range folders {
+// createDirs creates the machine's directories.
+func (m *machine) createDirs() error {
+	for f := range dirs {
 		if err := os.MkdirAll(filepath.Join(m.dir, f), 0o755); err != nil {
 			return err
 		}
@@ -163,7 +163,8 @@ func (m *machine) furnish() error {
 			return err
 		}
 	}
-	// What sd_booted(3) looks for: package cli then asks systemctl, which is a shim here.
+	// sd_booted(3) checks for this directory. Package cli then calls systemctl, which is a shim
+	// here.
 	for _, f := range []string{"etc/holdfast", "lib/holdfast", "run/systemd/system"} {
 		if err := os.MkdirAll(filepath.Join(m.dir, f), 0o755); err != nil {
 			return err
@@ -172,9 +173,9 @@ func (m *machine) furnish() error {
 	return nil
 }
 
-// beMachine is what the process of a machine does: set itself up, and stay until its standard input
-// ends.
-func beMachine() error {
+// machineMain is the main function of a machine's process. It sets up the machine and runs until
+// its standard input is closed.
+func machineMain() error {
 	name, dir := os.Getenv(machineEnv), os.Getenv("DIR")
 	if err := unix.Sethostname([]byte(name)); err != nil {
 		return fmt.Errorf("set the host name: %w", err)
@@ -182,7 +183,7 @@ func beMachine() error {
 	if err := unix.Mount("", "/", "", unix.MS_REC|unix.MS_PRIVATE, ""); err != nil {
 		return fmt.Errorf("make mounts private: %w", err)
 	}
-	for f, at := range folders {
+	for f, at := range dirs {
 		if err := unix.Mount(filepath.Join(dir, f), at, "", unix.MS_BIND, ""); err != nil {
 			return fmt.Errorf("mount %s: %w", at, err)
 		}
@@ -209,7 +210,7 @@ func beMachine() error {
 			return fmt.Errorf("set %s up: %w", device, err)
 		}
 	}
-	// By its route to elsewhere a machine finds its own address; nothing is sent there.
+	// A machine finds its own address from its default route. Nothing is sent to the gateway.
 	if err := netlink.RouteAdd(&netlink.Route{Gw: net.ParseIP("10.0.0.1")}); err != nil {
 		return fmt.Errorf("add a default route: %w", err)
 	}
@@ -218,7 +219,7 @@ func beMachine() error {
 	return err
 }
 
-// command prepares a program on the machine.
+// command prepares a command to run on the machine.
 func (m *machine) command(ctx context.Context, program string, args ...string) *exec.Cmd {
 	enter := []string{"-t", fmt.Sprint(m.host.Process.Pid), "-m", "-n", "-u", program}
 	cmd := exec.CommandContext(ctx, "nsenter", append(enter, args...)...)
@@ -281,7 +282,7 @@ func (m *machine) ready() error {
 	if m.name == "lb" {
 		return nil
 	}
-	for deadline := time.Now().Add(patience); ; {
+	for deadline := time.Now().Add(timeout); ; {
 		c, err := net.Dial("unix", fmt.Sprintf("/proc/%d/root/var/lib/holdfast/holdfast.sock", m.host.Process.Pid))
 		if err == nil {
 			return c.Close()
@@ -290,18 +291,18 @@ func (m *machine) ready() error {
 		case err := <-m.done:
 			m.node = nil
 			return fmt.Errorf("the node on %s ended: %w", m.name, err)
-		case <-time.After(10 * time.Millisecond): // nothing tells
+		case <-time.After(10 * time.Millisecond): // there is no notification to wait for
 		}
 		if time.Now().After(deadline) {
-			return fmt.Errorf("the node on %s is not ready after %v: %w", m.name, patience, err)
+			return fmt.Errorf("the node on %s is not ready after %v: %w", m.name, timeout, err)
 		}
 	}
 }
 
-// balancer is the program that the machine lb runs.
+// balancer is the program that runs on machine lb.
 const balancer = "haproxy"
 
-// unit is what the machine's service runs.
+// unit returns the command line of the machine's service.
 func (m *machine) unit() []string {
 	if m.name == "lb" {
 		return []string{balancer, "-db", "-f", "/etc/haproxy/haproxy.cfg"}
@@ -309,7 +310,7 @@ func (m *machine) unit() []string {
 	return []string{"holdfast", "serve"}
 }
 
-// stop ends the node by a signal: SIGTERM, which must end it in good order, or SIGKILL.
+// stop stops the node with SIGTERM, which must cause a clean exit, or with SIGKILL.
 func (m *machine) stop(sig syscall.Signal) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -326,19 +327,19 @@ func (m *machine) stop(sig syscall.Signal) error {
 			return nil
 		}
 		return err
-	case <-time.After(patience):
+	case <-time.After(timeout):
 		return fmt.Errorf("the node on %s does not end", m.name)
 	}
 }
 
-// runs reports whether the node runs.
+// runs reports whether the node is running.
 func (m *machine) runs() bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return m.node != nil
 }
 
-// wipe is the loss of the machine's disks.
+// wipe simulates the loss of the machine's disks.
 func (m *machine) wipe() error {
 	if err := m.stop(syscall.SIGKILL); err != nil {
 		return err
@@ -350,9 +351,9 @@ func (m *machine) wipe() error {
 	return os.Mkdir(data, 0o755)
 }
 
-// close ends all machines, and what runs on them.
+// close stops all machines and their processes.
 func (s *site) close() {
-	for _, m := range s.list() { // before the nodes, to which they say that all has stopped
+	for _, m := range s.list() { // before the nodes, to which these services report that everything has stopped
 		if err := m.endGroups(); err != nil {
 			s.t.Errorf("the groups of %s: %v", m.name, err)
 		}
@@ -367,7 +368,7 @@ func (s *site) close() {
 		_ = m.host.Process.Kill()
 		_ = m.host.Wait() // it was killed
 		if link, err := netlink.LinkByName("to-" + m.name); err == nil {
-			_ = netlink.LinkDel(link) // it may go with the namespace
+			_ = netlink.LinkDel(link) // it may disappear with the namespace
 		}
 	}
 }
@@ -382,21 +383,21 @@ func (m *machine) log() string {
 	return string(b[max(0, len(b)-most):])
 }
 
-// control is the socket at which shims tell what shall happen to a machine.
+// control returns the socket on which shims request actions on a machine.
 func (s *site) control() string { return filepath.Join(s.dir, "control") }
 
-// obey does what shims ask for, until the listener is closed.
-func (s *site) obey(ln net.Listener) {
+// serveShims handles requests from shims until the listener is closed.
+func (s *site) serveShims(ln net.Listener) {
 	for {
 		c, err := ln.Accept()
 		if err != nil {
 			return
 		}
-		go s.answer(c) // it ends with the shim that asks, which the test waits for
+		go s.answer(c) // exits with the requesting shim, which the test waits for
 	}
 }
 
-// answer does what one shim asks for.
+// answer handles one shim's request.
 func (s *site) answer(c net.Conn) {
 	defer c.Close()
 	line, err := bufio.NewReader(c).ReadString('\n')
@@ -408,10 +409,10 @@ func (s *site) answer(c net.Conn) {
 	if err != nil {
 		answer = err.Error()
 	}
-	_, _ = io.WriteString(c, answer) // whoever asked fails without it
+	_, _ = io.WriteString(c, answer) // the shim fails if it gets no reply
 }
 
-// change is what can happen to a machine.
+// change applies an action to a machine.
 func (s *site) change(m *machine, verb string, args ...string) error {
 	if m == nil {
 		return errors.New("there is no such machine")
@@ -450,7 +451,7 @@ func (s *site) change(m *machine, verb string, args ...string) error {
 	return fmt.Errorf("%q: what shall that be?", verb)
 }
 
-// at runs a command on the machine of an address.
+// at runs a command on the machine with the given address.
 func (s *site) at(host, line string) error {
 	for _, m := range s.list() {
 		if host == addresses[m.name] {

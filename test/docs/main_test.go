@@ -1,12 +1,12 @@
-// Package docs runs the commands of the README and of the administrator's book, docs/operations.md,
-// in the order in which they stand there, on machines made of network, mount and host name
-// namespaces: as root, or without where users may make namespaces of their own. The commands run as
-// they are printed, with the addresses, folders and host names that are printed.
+// Package docs runs the commands in the README and the administrator's book, docs/operations.md, in
+// order, on machines built from network, mount and UTS namespaces. It needs root, or permission for
+// users to create namespaces. The commands run exactly as printed, including addresses, directories
+// and host names.
 //
-// A fenced block with the info string console holds commands; a line of it that begins with
-// MACHINE# is one, typed by root on that machine. One that shall fail ends with the comment "# exit
-// code N". Other lines are output, shown to the reader and not compared. What happens to machines
-// otherwise is told by comments that are not rendered, see (*book).direct.
+// A fenced block with the info string console contains commands. A line that starts with MACHINE#
+// is a command that root runs on that machine. A command that is expected to fail ends with the
+// comment "# exit code N". Other lines are output, which is shown to the reader but not compared.
+// Comments that are not rendered describe other events on the machines; see (*book).direct.
 package docs
 
 import (
@@ -19,14 +19,14 @@ import (
 	"testing"
 )
 
-// hubEnv is set in the process that runs in namespaces of its own, machineEnv, to the name, in one
-// that is a machine.
+// hubEnv is set in the process that runs in its own namespaces. machineEnv is set to the machine's
+// name in a machine's process.
 const (
 	hubEnv     = "HOLDFAST_DOCS_HUB"
 	machineEnv = "HOLDFAST_DOCS_MACHINE"
 )
 
-// noNamespaces is why the commands cannot be run here; nil if they can.
+// noNamespaces is the reason why the commands cannot run here, or nil if they can.
 var noNamespaces error
 
 func TestMain(m *testing.M) {
@@ -34,7 +34,7 @@ func TestMain(m *testing.M) {
 		exitWith(shim(os.Args[1:]))
 	}
 	if os.Getenv(machineEnv) != "" {
-		exitWith(beMachine())
+		exitWith(machineMain())
 	}
 	if os.Getenv(hubEnv) == "" {
 		code, err := runInNamespaces()
@@ -54,8 +54,8 @@ func exitWith(err error) {
 	os.Exit(0)
 }
 
-// runInNamespaces runs this program again, as root of namespaces of its own. It returns an error if
-// it cannot.
+// runInNamespaces re-executes this program as root in new namespaces. It returns an error if that
+// is not possible.
 func runInNamespaces() (int, error) {
 	for _, tool := range []string{"nsenter", "unshare", "sh"} {
 		if _, err := exec.LookPath(tool); err != nil {
@@ -68,8 +68,8 @@ func runInNamespaces() (int, error) {
 	}
 	cmd := exec.Command(self, os.Args[1:]...)
 	if os.Geteuid() == 0 {
-		// Agents kill what uses a file system, so they must see no process of the host. The shell
-		// is process 1, and collects those whose parents have ended.
+		// Agents kill the processes that use a file system, so they must not see the host's
+		// processes. The shell is PID 1 and reaps orphans.
 		cmd = exec.Command("unshare", append([]string{"--pid", "--kill-child", "--mount-proc", "sh", "-c", `"$@"; exit $?`, "sh"}, cmd.Args...)...)
 	}
 	cmd.Env = append(os.Environ(), hubEnv+"=1")

@@ -22,7 +22,8 @@ const (
 	nameEnv    = "HOLDFAST_DOCS_NAME"
 )
 
-// shims are programs that the machines do not have: this binary, under their names.
+// shims lists the programs that the machines do not have. This binary runs under their names
+// instead.
 var shims = map[string]func(args []string) error{
 	"systemctl": systemctl,
 	"reboot":    func([]string) error { return control("restart") },
@@ -32,7 +33,7 @@ var shims = map[string]func(args []string) error{
 	"ssh":       func(args []string) error { return control("ssh " + strings.Join(args, " ")) },
 }
 
-// control asks for something to happen to the machine.
+// control requests an action on the machine.
 func control(verb string) error {
 	c, err := net.Dial("unix", os.Getenv(controlEnv))
 	if err != nil {
@@ -49,7 +50,7 @@ func control(verb string) error {
 	return err
 }
 
-// systemctl knows one unit on each machine, see (*machine).unit.
+// systemctl supports one unit per machine; see (*machine).unit.
 func systemctl(args []string) error {
 	if slices.Equal(args, []string{"enable", "--now", "holdfast-groups"}) {
 		return control("groups")
@@ -72,7 +73,7 @@ func systemctl(args []string) error {
 	return fmt.Errorf("systemctl %q: not known", args)
 }
 
-// apt does to the service what the package does, see packaging/scripts.
+// apt treats the service as the package's scripts do; see packaging/scripts.
 func apt(args []string) error {
 	if len(args) != 2 || args[0] != "install" || !strings.HasPrefix(args[1], "./holdfast_") {
 		return fmt.Errorf("apt %q: not known", args)
@@ -80,8 +81,8 @@ func apt(args []string) error {
 	return control("upgrade")
 }
 
-// mount mounts an export, named or from fstab(5), with a client in user space, and writes and reads
-// a file. Disks and folders are really mounted.
+// mount mounts an export, given as an argument or in fstab(5), with a user-space client, and writes
+// and reads a file. Disks and directories are really mounted.
 func mount(args []string) error {
 	var source, options string
 	switch {
@@ -143,7 +144,7 @@ func mount(args []string) error {
 	return errors.Join(try(ctx, cl), cl.Close(ctx))
 }
 
-// try writes a file and reads it. Where root may not write, the export is only looked at.
+// try writes a file and reads it back. If root has no write access, it only reads the export.
 func try(ctx context.Context, cl nfsclient.Client) error {
 	f, err := cl.Open(ctx, cl.Root(), "greeting", nfsclient.OpenOptions{Create: nfsclient.Unchecked, Mode: 0o644})
 	switch {

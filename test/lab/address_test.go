@@ -10,29 +10,28 @@ import (
 	"time"
 )
 
-// nullCall asks a server over TCP whether NFS is there (RFC 1813 section 3.3.0), as one record of
-// RPC.
+// nullCall returns an NFS NULL call (RFC 1813 section 3.3.0) as one RPC record for TCP.
 func nullCall() []byte {
 	const lastFragment, rpcVersion, nfsProgram, nfsVersion = 1 << 31, 2, 100003, 3
 	var call []byte
-	// Its number, that it is a call, what is called, and neither credentials nor verifier.
+	// XID, message type CALL, the procedure, and an empty credential and verifier.
 	for _, word := range []uint32{1, 0, rpcVersion, nfsProgram, nfsVersion, 0, 0, 0, 0, 0} {
 		call = binary.BigEndian.AppendUint32(call, word)
 	}
 	return append(binary.BigEndian.AppendUint32(nil, lastFragment|uint32(len(call))), call...)
 }
 
-// answer connects to an address from the clients' network, and waits for an answer.
+// answer connects to an address from the client network and waits for a reply.
 func answer(ctx context.Context, l *Lab, addr string) error {
-	const patience = 200 * time.Millisecond
-	ctx, cancel := context.WithTimeout(ctx, patience)
+	const timeout = 200 * time.Millisecond
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	c, err := l.Net.Dial(ctx, addr)
 	if err != nil {
 		return err
 	}
 	defer c.Close()
-	if err := c.SetDeadline(time.Now().Add(patience)); err != nil {
+	if err := c.SetDeadline(time.Now().Add(timeout)); err != nil {
 		return err
 	}
 	if _, err := c.Write(nullCall()); err != nil {
@@ -42,7 +41,7 @@ func answer(ctx context.Context, l *Lab, addr string) error {
 	return err
 }
 
-// awaitAnswer waits until a client gets an answer from an address, and returns how long that took.
+// awaitAnswer waits until a client gets a reply from an address, and returns how long that took.
 func awaitAnswer(t *testing.T, l *Lab, addr string, within time.Duration) time.Duration {
 	t.Helper()
 	start := time.Now()
@@ -59,8 +58,8 @@ func awaitAnswer(t *testing.T, l *Lab, addr string, within time.Duration) time.D
 	}
 }
 
-// TestAddressAfterPause: a node without others is stopped for a while, as the snapshot of a virtual
-// machine does. It serves on.
+// TestAddressAfterPause pauses a single node for a while, as a virtual machine snapshot does, and
+// checks that it keeps serving.
 func TestAddressAfterPause(t *testing.T) {
 	l := newLab(t)
 	c := formCluster(t, l, ClusterOptions{Roles: DataNodes(1), Copies: 1})
@@ -75,8 +74,8 @@ func TestAddressAfterPause(t *testing.T) {
 		if err := node.Process.Signal(syscall.SIGCONT); err != nil {
 			t.Fatal(err)
 		}
-		// The address is given up at its next renewal, if at all: a client that is answered at once
-		// says nothing yet.
+		// If the address is released, that happens at its next renewal, so an immediate reply
+		// proves nothing.
 		for end := time.Now().Add(2 * time.Second); time.Now().Before(end); time.Sleep(pollEvery) {
 			if took := awaitAnswer(t, l, server, time.Second); took > 100*time.Millisecond {
 				t.Logf("after a pause of %v a client waited for %v", pause, took)

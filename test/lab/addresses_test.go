@@ -13,9 +13,9 @@ import (
 	"holdfast/internal/admin/api"
 )
 
-// TestAddresses has clients in two networks, and of IPv4 and IPv6. They survive the leader, and the
-// network that one of them is in there; what no other node could do better is an alert that names
-// the address.
+// TestAddresses uses IPv4 and IPv6 clients on two networks. The clients survive the loss of the
+// leader and of the leader's link to one of the networks. If no other node can do better, an alert
+// names the address.
 func TestAddresses(t *testing.T) {
 	l := newLab(t)
 	addrs := []string{clusterAddr, "10.95.0.100", "fd94::100"}
@@ -62,11 +62,11 @@ func TestAddresses(t *testing.T) {
 		}
 		writers = append(writers, w)
 	}
-	// waits fails if one of some writers waits for too long since a time.
+	// waits fails the test if any of the writers has waited too long since the given time.
 	waits := func(begun time.Time, writers ...*Writer) {
 		t.Helper()
 		for _, w := range writers {
-			ctx, cancel := context.WithTimeout(t.Context(), mendLimit)
+			ctx, cancel := context.WithTimeout(t.Context(), recoveryLimit)
 			defer cancel()
 			if err := w.Await(ctx, begun.Add(waitLimit)); err != nil {
 				t.Error(err)
@@ -91,7 +91,7 @@ func TestAddresses(t *testing.T) {
 	for _, fault := range []struct {
 		name       string
 		begin, end func(port string) error
-	}{{"no carrier", l.Net.LinkDown, l.Net.LinkUp}, {"silent cut", l.Net.Cut, l.Net.Mend}} {
+	}{{"no carrier", l.Net.LinkDown, l.Net.LinkUp}, {"silent cut", l.Net.Cut, l.Net.Reconnect}} {
 		t.Run(fault.name, func(t *testing.T) {
 			leader, begun := awaitHealthy(t, c), time.Now()
 			if err := fault.begin(second[leader]); err != nil {
@@ -104,7 +104,7 @@ func TestAddresses(t *testing.T) {
 					t.Fatal(err)
 				}
 			}
-			ctx, cancel := context.WithTimeout(t.Context(), mendLimit)
+			ctx, cancel := context.WithTimeout(t.Context(), recoveryLimit)
 			defer cancel()
 			if _, err := c.AwaitStatus(ctx, "the address to be lost", func(v *api.VolumeStatus) bool {
 				lost := v.Lost()
@@ -118,7 +118,7 @@ func TestAddresses(t *testing.T) {
 					t.Fatal(err)
 				}
 			}
-			ctx, cancel = context.WithTimeout(t.Context(), mendLimit)
+			ctx, cancel = context.WithTimeout(t.Context(), recoveryLimit)
 			defer cancel()
 			if err := writers[1].Await(ctx, time.Now()); err != nil {
 				t.Error(err)
@@ -127,8 +127,8 @@ func TestAddresses(t *testing.T) {
 	}
 }
 
-// TestConnectDuringMove has clients that connect all the time while leadership moves. A connection
-// that is made during a transfer is not in the log, so the successor cannot tickle it.
+// TestConnectDuringMove makes clients connect continuously while leadership moves. A connection
+// opened during a transfer is not in the log, so the new leader cannot tickle it.
 func TestConnectDuringMove(t *testing.T) {
 	l := newLab(t)
 	c, err := l.FormNodes(t.Context(), ClusterOptions{Binary: holdfastBinary(t), Roles: DataNodes(3)})

@@ -11,9 +11,9 @@ import (
 	"holdfast/test/lab/work"
 )
 
-// What tests of a cluster's life with its administrators have in common.
+// This file has helpers for tests that administer a cluster.
 
-// command runs a command of holdfast on a node, which must succeed, and returns what it printed.
+// command runs a holdfast command on a node and returns its output. The command must succeed.
 func command(t *testing.T, n *Node, args ...string) string {
 	t.Helper()
 	out, err := n.Holdfast(t.Context(), args...)
@@ -23,7 +23,7 @@ func command(t *testing.T, n *Node, args ...string) string {
 	return out
 }
 
-// refused runs a command that must fail, and returns what it said.
+// refused runs a command that must fail and returns its output.
 func refused(t *testing.T, n *Node, args ...string) string {
 	t.Helper()
 	_, err := n.Holdfast(t.Context(), args...)
@@ -33,7 +33,7 @@ func refused(t *testing.T, n *Node, args ...string) string {
 	return err.Error()
 }
 
-// mount mounts an export, which must succeed within a time that a person would wait.
+// mount mounts an export. The mount must succeed within a time that is acceptable to a user.
 func mount(t *testing.T, g *Guest, e Export, version, dir string) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
@@ -50,8 +50,8 @@ func unmount(t *testing.T, g *Guest, dir string) {
 	}
 }
 
-// fileStep does one thing with a file, and fails if it ends with another error than the one that is
-// wanted, "" being none.
+// fileStep performs one file operation and fails the test unless the result is errno ("" for
+// success).
 func fileStep(t *testing.T, g *Guest, step work.FileStep, errno string) work.FileOutcome {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
@@ -77,7 +77,7 @@ func startProbe(t *testing.T, g *Guest, e Export) *Load {
 	return l
 }
 
-// stopProbe ends a load of startProbe, which must not have seen errors.
+// stopProbe stops a load started by startProbe and checks that it saw no errors.
 func stopProbe(t *testing.T, l *Load) {
 	t.Helper()
 	r, err := l.Stop()
@@ -90,7 +90,7 @@ func stopProbe(t *testing.T, l *Load) {
 	t.Logf("%d writes, longest gap of all %v", r.Probes, r.LongestGap.Round(time.Millisecond))
 }
 
-// checkEqual waits until all is well, and compares the copies.
+// checkEqual waits until the cluster is healthy and compares the replicas.
 func checkEqual(t *testing.T, c *Cluster) {
 	t.Helper()
 	if err := compareCopies(t, c); err != nil {
@@ -98,8 +98,8 @@ func checkEqual(t *testing.T, c *Cluster) {
 	}
 }
 
-// checkBusy compares the copies while clients write. On a machine that is busy they may not be had
-// at one index; that is said, and no failure.
+// checkBusy compares the replicas while clients write. On a busy machine the replicas may never be
+// at the same index, which is logged and is not a failure.
 func checkBusy(t *testing.T, c *Cluster) {
 	t.Helper()
 	switch err := compareCopies(t, c); {
@@ -110,7 +110,8 @@ func checkBusy(t *testing.T, c *Cluster) {
 	}
 }
 
-// compareCopies waits until all is well, and compares the copies, several times if need be.
+// compareCopies waits until the cluster is healthy and compares the replicas, retrying if
+// necessary.
 func compareCopies(t *testing.T, c *Cluster) (err error) {
 	t.Helper()
 	for range 5 {
@@ -121,13 +122,13 @@ func compareCopies(t *testing.T, c *Cluster) (err error) {
 	return err
 }
 
-// isBusy tells whether copies could not be compared because too much was written, or because the
-// leader's lease lapsed meanwhile.
+// isBusy reports whether the replicas could not be compared because of heavy writes or because the
+// leader's lease expired.
 func isBusy(err error) bool {
 	return strings.Contains(err.Error(), "check again") || strings.Contains(err.Error(), "does not serve the volume now")
 }
 
-// awaitHealthy waits until all is well, and returns the leader.
+// awaitHealthy waits until the cluster is healthy and returns the leader.
 func awaitHealthy(t *testing.T, c *Cluster) *Node {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
@@ -139,7 +140,7 @@ func awaitHealthy(t *testing.T, c *Cluster) *Node {
 	return leader
 }
 
-// other returns a data node that is not any of these.
+// other returns a data node other than the given nodes.
 func other(t *testing.T, c *Cluster, not ...*Node) *Node {
 	t.Helper()
 	for _, n := range c.Nodes {

@@ -5,9 +5,9 @@ import (
 	"testing"
 )
 
-// TestAttacks lets an adversary do his worst to three nodes: none of what he tries may work. It
-// prints the table of docs/fault-tests.md, with what an honest client felt, which depends on what
-// else the machine does. LAB_ATTACK is a part of the name of those to try.
+// TestAttacks runs attacks against three nodes, none of which may succeed. It prints the table in
+// docs/fault-tests.md, including the impact on a legitimate client, which depends on the machine's
+// other load. LAB_ATTACK selects attacks by a substring of their names.
 func TestAttacks(t *testing.T) {
 	long(t)
 	l := newLab(t)
@@ -16,7 +16,8 @@ func TestAttacks(t *testing.T) {
 		t.Fatal(err)
 	}
 	showLogs(t, c)
-	// The bystander, the neighbour and the stranger; see the command attack.
+	// The addresses of the bystander, the neighbor and the unauthenticated peer; see the attack
+	// command.
 	from := []string{"10.94.0.60", "10.94.0.61", "10.94.0.66"}
 	for _, addr := range from {
 		if err := ip(l.Net.hub, "addr", "add", addr+"/24", "dev", bridge); err != nil {

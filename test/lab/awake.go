@@ -9,27 +9,27 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// awakeEvery is how often a guest gets a frame of no meaning. Now and then the user-mode kernel's
-// network driver does not notice that frames have come before the next one does, which may be when
-// TCP repeats what was lost to it, 200 ms and more later. Clients of real machines wait for nothing
-// of the kind, so no measurement should contain it.
-const awakeEvery = 5 * time.Millisecond
+// wakeInterval is how often a guest is sent a dummy frame. The user-mode kernel's network driver
+// occasionally does not notice frames until the next frame arrives, which may be a TCP
+// retransmission 200 ms or more later. Real clients have no such delay, so it must not appear in
+// measurements.
+const wakeInterval = 5 * time.Millisecond
 
-// alarmEvery is how often, in such frames, a guest gets SIGALRM, which is its kernel's timer
-// interrupt. Once in some hundred runs one went missing, and the guest was silent from then on, as
-// if its clock, which is set again at each, stood still; a SIGALRM from outside brought it back.
-// One too many is like any interrupt that comes early.
+// alarmEvery is the number of dummy frames between SIGALRMs sent to a guest. SIGALRM is the guest
+// kernel's timer interrupt. About once in several hundred runs, a SIGALRM was lost and the guest
+// hung as if its clock, which each interrupt rearms, had stopped. An external SIGALRM revived it.
+// An extra signal is no different from an early interrupt.
 const alarmEvery = 20
 
-// awakeFrame is for no machine, of an EtherType for experiments (IEEE 802).
+// awakeFrame is addressed to no machine and has an experimental EtherType (IEEE 802).
 var awakeFrame = append([]byte{
-	0x02, 0x48, 0x46, 0, 0, 0x01, // to
-	0x02, 0x48, 0x46, 0, 0, 0x02, // from
+	0x02, 0x48, 0x46, 0, 0, 0x01, // destination
+	0x02, 0x48, 0x46, 0, 0, 0x02, // source
 	0x88, 0xb5,
 }, make([]byte, 46)...)
 
-// keepAwake sends such frames to a guest, past the bridge, until it ends, and alarms when it is
-// ready for them.
+// keepAwake sends dummy frames to a guest, bypassing the bridge, until the guest exits. It also
+// sends SIGALRM once the guest is ready.
 func (g *Guest) keepAwake() error {
 	var fd int
 	err := inNamespace(g.lab.Net.hub, func() (err error) {
@@ -37,7 +37,7 @@ func (g *Guest) keepAwake() error {
 		if err != nil {
 			return fmt.Errorf("find the tap: %w", err)
 		}
-		if fd, err = unix.Socket(unix.AF_PACKET, unix.SOCK_RAW|unix.SOCK_CLOEXEC, 0); err != nil { // of no protocol: it only sends
+		if fd, err = unix.Socket(unix.AF_PACKET, unix.SOCK_RAW|unix.SOCK_CLOEXEC, 0); err != nil { // no protocol, since the socket only sends
 			return fmt.Errorf("open a packet socket: %w", err)
 		}
 		to := unix.SockaddrLinklayer{Protocol: binary.NativeEndian.Uint16([]byte{0x88, 0xb5}), Ifindex: tap.Index}
@@ -52,17 +52,17 @@ func (g *Guest) keepAwake() error {
 	}
 	go func() {
 		defer unix.Close(fd)
-		tick := time.NewTicker(awakeEvery)
+		tick := time.NewTicker(wakeInterval)
 		defer tick.Stop()
 		for frames := 1; ; frames++ {
 			select {
 			case <-g.done:
 				return
 			case <-tick.C:
-				_, _ = unix.Write(fd, awakeFrame) // the next one is as good
+				_, _ = unix.Write(fd, awakeFrame) // the next frame will do
 			}
 			if frames%alarmEvery == 0 && g.isReady() {
-				_ = g.cmd.Process.Signal(unix.SIGALRM) // it may have ended just now
+				_ = g.cmd.Process.Signal(unix.SIGALRM) // it may have just exited
 			}
 		}
 	}()

@@ -10,7 +10,7 @@ import (
 	"holdfast/test/lab/work"
 )
 
-// TestBackup backs a volume up while clients write, and compares what a volume made of that has.
+// TestBackup backs up a volume while clients write, and verifies a volume restored from the backup.
 func TestBackup(t *testing.T) {
 	l := newLab(t)
 	c, guests := startCluster(t, l, 2)
@@ -22,8 +22,8 @@ func TestBackup(t *testing.T) {
 	}
 	loads := startLoads(t, c, guests[:1], "4.2")
 	grows := work.FileStep{Path: "/main/" + guests[0].Name + "-append", Do: "size"}
-	folder := filepath.Join(l.Dir, "backups")
-	if err := os.Mkdir(folder, 0o700); err != nil {
+	dir := filepath.Join(l.Dir, "backups")
+	if err := os.Mkdir(dir, 0o700); err != nil {
 		t.Fatal(err)
 	}
 	backup := func(flags ...string) (size int64) {
@@ -31,21 +31,21 @@ func TestBackup(t *testing.T) {
 		runFreely(t, c, loads)
 		size = fileStep(t, g, grows, "").Size
 		start := time.Now()
-		command(t, c.Nodes[1], append([]string{"backup", clusterVolume, folder}, flags...)...)
-		t.Logf("backup %v: %v, longest gap %v", flags, round(time.Since(start)), goOn(t, loads, start, "the backup"))
+		command(t, c.Nodes[1], append([]string{"backup", clusterVolume, dir}, flags...)...)
+		t.Logf("backup %v: %v, longest gap %v", flags, round(time.Since(start)), awaitProgress(t, loads, start, "the backup"))
 		return size
 	}
 	backup()
 	fileStep(t, g, work.FileStep{Path: "/main/late", Do: "write", Size: 3 << 20}, "")
 	late := fileStep(t, g, work.FileStep{Path: "/main/late", Do: "digest"}, "")
 	size := backup("--incremental")
-	// What is done after the backup is not in it.
+	// Changes made after the backup are not in it.
 	fileStep(t, g, work.FileStep{Path: "/main/late", Do: "remove"}, "")
 
 	e := c.Export()
 	e.Addr = "10.94.0.102"
 	start := time.Now()
-	command(t, c.Nodes[2], "restore", "copy", folder, "--from", clusterVolume, "--address", e.Addr+"/24", "--reserve", "64MiB",
+	command(t, c.Nodes[2], "restore", "copy", dir, "--from", clusterVolume, "--address", e.Addr+"/24", "--reserve", "64MiB",
 		"--export", e.Path, "--client", "10.94.0.0/24:rw,no_root_squash")
 	t.Logf("restored in %v", round(time.Since(start)))
 	mount(t, g, e, "4.2", "/copy")
@@ -71,25 +71,25 @@ func TestBackup(t *testing.T) {
 	checkEqual(t, c)
 }
 
-// TestTakeOver restores a volume in its own place. Its clients have appended to files since the
-// backup, which are open, and stand in a folder. They do not mount again.
+// TestTakeOver restores a volume in place. Its clients have open files to which they appended after
+// the backup, and a working directory in the volume. They do not remount.
 func TestTakeOver(t *testing.T) {
 	l := newLab(t)
 	c, guests := startClusterOf(t, l, ClusterOptions{Roles: DataNodes(1), Copies: 1}, 1)
 	g, e := guests[0], c.Export()
 	logs := writeLogs(t, g, e)
-	folder := filepath.Join(l.Dir, "backups")
-	command(t, c.Nodes[0], "backup", clusterVolume, folder+"/", "--mkdir")
+	dir := filepath.Join(l.Dir, "backups")
+	command(t, c.Nodes[0], "backup", clusterVolume, dir+"/", "--mkdir")
 	logs.grow(t, g)
 	command(t, c.Nodes[0], "volume", "delete", clusterVolume, "--yes="+clusterVolume)
 	start := time.Now()
-	command(t, c.Nodes[0], "restore", clusterVolume, folder, "--take-over", "--address", e.Addr+"/24", "--reserve", "64MiB", "--copies", "1",
+	command(t, c.Nodes[0], "restore", clusterVolume, dir, "--take-over", "--address", e.Addr+"/24", "--reserve", "64MiB", "--copies", "1",
 		"--export", e.Path, "--client", "10.94.0.0/24:rw,no_root_squash")
-	logs.beginAnew(t, g, start)
+	logs.checkRolledBack(t, g, start)
 }
 
-// TestRecover has a volume continue with a copy that lacks what clients have appended to files,
-// which are open, as only the lost nodes had that. They do not mount again.
+// TestRecover continues a volume from a replica that is missing data that clients appended to open
+// files, because only the lost nodes had that data. The clients do not remount.
 func TestRecover(t *testing.T) {
 	l := newLab(t)
 	c, guests := startCluster(t, l, 1)
@@ -122,11 +122,10 @@ func TestRecover(t *testing.T) {
 	}
 	start := time.Now()
 	t.Log(command(t, last, "recover", "--yes"))
-	logs.beginAnew(t, guests[0], start)
+	logs.checkRolledBack(t, guests[0], start)
 }
 
-// logFiles are files that a client has open, one over a mount of each version, by the mounts'
-// folders.
+// logFiles holds a client's open files, one per NFS version, keyed by mount point.
 type logFiles map[string]*logFile
 
 type logFile struct {
@@ -134,7 +133,8 @@ type logFile struct {
 	saved work.FileOutcome // before it grew
 }
 
-// writeLogs mounts an export, writes a file over each mount, and has the client stand in a folder.
+// writeLogs mounts an export, writes a file through each mount, and sets the client's working
+// directory inside it.
 func writeLogs(t *testing.T, g *Guest, e Export) logFiles {
 	t.Helper()
 	logs := logFiles{"/v3": {name: "/v3/log3"}, "/v4": {name: "/v4/log4"}}
@@ -143,7 +143,7 @@ func writeLogs(t *testing.T, g *Guest, e Export) logFiles {
 		fileStep(t, g, work.FileStep{Path: logs[dir].name, Do: "write", Size: 10_000}, "")
 		logs[dir].saved = fileStep(t, g, work.FileStep{Path: logs[dir].name, Do: "digest"}, "")
 	}
-	fileStep(t, g, work.FileStep{Path: "/v4/folder", Do: "folder"}, "")
+	fileStep(t, g, work.FileStep{Path: "/v4/directory", Do: "directory"}, "")
 	return logs
 }
 
@@ -157,12 +157,12 @@ func (l logFiles) grow(t *testing.T, g *Guest) {
 	}
 }
 
-// beginAnew checks that the client continues in a volume that has the files as they were before
-// they grew. It must not append to them as if they had not shrunk: a hole would be where it takes
-// its earlier data to be.
-func (l logFiles) beginAnew(t *testing.T, g *Guest, start time.Time) {
+// checkRolledBack checks that the client continues on a volume in which the files have their size
+// from before they grew. The client must not append at the old end, which would leave a hole where
+// it believes its earlier data to be.
+func (l logFiles) checkRolledBack(t *testing.T, g *Guest, start time.Time) {
 	t.Helper()
-	fileStep(t, g, work.FileStep{Path: "in the working folder", Do: "write", Size: 100}, "")
+	fileStep(t, g, work.FileStep{Path: "in the working directory", Do: "write", Size: 100}, "")
 	t.Logf("the client goes on after %v", round(time.Since(start)))
 	for _, f := range l {
 		err := appendHeld(t, g, f.name, f.saved.Size+20)
@@ -180,7 +180,7 @@ func (l logFiles) beginAnew(t *testing.T, g *Guest, start time.Time) {
 	}
 }
 
-// appendHeld writes to a file that stays open until that fails, and returns the error.
+// appendHeld writes to an open file until a write fails, and returns the error.
 func appendHeld(t *testing.T, g *Guest, file string, at int64) string {
 	t.Helper()
 	steps := []work.LockStep{{File: file, Do: "write", Start: at}, {File: file, Do: "fsync"}}

@@ -10,22 +10,22 @@ import (
 	"holdfast/internal/network/identity"
 )
 
-// chaosFault impairs one node. Two of different parts can be had at once.
+// chaosFault impairs one node. Two faults that affect different parts can be combined.
 type chaosFault struct {
 	name string
 	part string // "process", "files", "network", "disk", "clock" or "role"
-	// apply impairs the node and returns what undoes that.
+	// apply impairs the node and returns a function that undoes the fault.
 	apply func(ctx context.Context, c *Cluster, n *Node) (heal func() error, err error)
 }
 
-// chaosFaults are chosen from with equal chances.
+// chaosFaults lists the faults, which are chosen with equal probability.
 var chaosFaults = []chaosFault{
 	{string(LossKill), "process", kill},
 	{string(LossStop), "process", lossOf(LossStop)},
 	{"SIGTERM", "process", terminate},
 	{"files of its copy gone", "files", filesGone},
 	{string(LossLink), "network", lossOf(LossLink)},
-	{"cut off at the bridge", "network", network((*Network).Cut, (*Network).Mend)},
+	{"cut off at the bridge", "network", network((*Network).Cut, (*Network).Reconnect)},
 	{"loss of what it sends", "network", network((*Network).DropFrom, (*Network).Pass)},
 	{"loss of what it is sent", "network", network((*Network).DropTo, (*Network).Pass)},
 	{"disk below the reserve", "disk", fill(chaosReserve / 2)},
@@ -36,12 +36,12 @@ var chaosFaults = []chaosFault{
 	{string(LossTransfer), "role", transfer},
 }
 
-// chaosReserve is the reserve in the configuration of nodes.
+// chaosReserve is the reserve in the nodes' configuration.
 const chaosReserve = 64 << 20
 
-// goesWith reports whether a node can have both faults at once. A process that is stopped does not
-// start without its files, and one without room does not ask for them.
-func (f chaosFault) goesWith(o chaosFault) bool {
+// compatibleWith reports whether a node can have both faults at the same time. A paused process
+// cannot start without its files, and a node without space does not request them.
+func (f chaosFault) compatibleWith(o chaosFault) bool {
 	files := f.part == "files" || o.part == "files"
 	other := func(part string) bool { return f.part == part || o.part == part }
 	return f.part != o.part && !other("role") && !(files && (other("process") || other("disk")))
@@ -55,12 +55,13 @@ func kill(_ context.Context, _ *Cluster, n *Node) (func() error, error) {
 	return func() error { return restart(n) }, n.Process.Kill()
 }
 
-// terminate is an orderly stop. A node that does not end in time is killed, which is an error.
+// terminate stops a node cleanly. If the node does not exit in time, it is killed and an error is
+// returned.
 func terminate(ctx context.Context, _ *Cluster, n *Node) (func() error, error) {
 	return func() error { return restart(n) }, n.Process.Stop(ctx)
 }
 
-// restart starts a node unless it runs.
+// restart starts a node unless it is running.
 func restart(n *Node) error {
 	select {
 	case <-n.Process.Done():
@@ -76,8 +77,8 @@ func network(do, undo func(n *Network, port string) error) func(context.Context,
 	}
 }
 
-// fill leaves so much space on a node's disk. A node without any may end itself, and is then
-// started again.
+// fill leaves only the given amount of space on a node's disk. A node with no space may exit, and
+// is then restarted.
 func fill(leave int64) func(context.Context, *Cluster, *Node) (func() error, error) {
 	return func(_ context.Context, _ *Cluster, n *Node) (func() error, error) {
 		heal := func() error {
@@ -90,15 +91,15 @@ func fill(leave int64) func(context.Context, *Cluster, *Node) (func() error, err
 	}
 }
 
-// stepClock makes the wall clock of a node's machine wrong.
+// stepClock steps the wall clock of a node's machine.
 func stepClock(ahead time.Duration) func(context.Context, *Cluster, *Node) (func() error, error) {
 	return func(ctx context.Context, _ *Cluster, n *Node) (func() error, error) {
 		return func() error { return n.SetClock(ctx, 0) }, n.SetClock(ctx, ahead)
 	}
 }
 
-// transfer hands over if the node leads, and else takes the leadership over. There is nothing to
-// undo, and a cluster that changes its leader just now may refuse.
+// transfer moves leadership away from the node if it is the leader, and to it otherwise. There is
+// nothing to undo. A cluster that is already changing leaders may refuse.
 func transfer(ctx context.Context, c *Cluster, n *Node) (func() error, error) {
 	nothing := func() error { return nil }
 	leader, err := c.AwaitLeader(ctx, nil)
@@ -114,7 +115,7 @@ func transfer(ctx context.Context, c *Cluster, n *Node) (func() error, error) {
 	return nothing, c.Transfer(ctx, leader, to)
 }
 
-// killAll kills all nodes at once and starts them again.
+// killAll kills all nodes simultaneously and restarts them.
 func killAll(c *Cluster) error {
 	var errs []error
 	for _, n := range c.Nodes {

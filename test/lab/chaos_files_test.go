@@ -10,13 +10,13 @@ import (
 	"strings"
 )
 
-// filesGone kills a node and starts it again without the files of its copy, as when a file system
-// is not mounted. In the end they are back: if the node has gone on without them it refuses them,
-// and continues with the newer ones.
+// filesGone kills a node and restarts it without its replica's files, as if a file system were not
+// mounted. Healing puts the files back. If the node has continued without them, it rejects them and
+// continues with the newer files.
 func filesGone(ctx context.Context, _ *Cluster, n *Node) (func() error, error) {
 	dirs, err := filepath.Glob(filepath.Join(n.Data, "volumes", "*"))
 	if err != nil || len(dirs) != 1 {
-		return nil, fmt.Errorf("folders of volumes: %v, %w", dirs, err)
+		return nil, fmt.Errorf("directories of volumes: %v, %w", dirs, err)
 	}
 	f := copyFiles{n: n, dir: dirs[0], old: filepath.Join(n.Data, "old-files"), newer: filepath.Join(n.Data, "newer-files")}
 	if err := n.Process.Kill(); err != nil {
@@ -28,7 +28,7 @@ func filesGone(ctx context.Context, _ *Cluster, n *Node) (func() error, error) {
 	return func() error { return f.bringBack(ctx) }, n.Start()
 }
 
-// copyFiles are those of a node's copy: dir is where they belong.
+// copyFiles represents the files of a node's replica. dir is their normal location.
 type copyFiles struct {
 	n               *Node
 	dir, old, newer string
@@ -58,7 +58,7 @@ func (f copyFiles) bringBack(ctx context.Context) error {
 	return errors.Join(f.n.Start(), os.RemoveAll(f.old))
 }
 
-// swap ends the node, moves its files to one folder and takes those of another.
+// swap stops the node, moves its files to one directory and replaces them with those from another.
 func (f copyFiles) swap(to, from string) error {
 	if err := f.n.Process.Kill(); err != nil {
 		return err
@@ -69,7 +69,7 @@ func (f copyFiles) swap(to, from string) error {
 	return os.Rename(from, f.dir)
 }
 
-// outdated reports whether the node has gone on without the files that are in place.
+// outdated reports whether the node has continued without the files that are now in place.
 func (f copyFiles) outdated() (bool, error) {
 	var parts map[string]struct{ Incarnation uint64 }
 	var meta struct{ Incarnation uint64 }
@@ -86,7 +86,7 @@ func (f copyFiles) outdated() (bool, error) {
 	return meta.Incarnation < parts[number].Incarnation, nil
 }
 
-// awaitRefusal waits until the node's status says that the files are old.
+// awaitRefusal waits until the node's status reports that the files are outdated.
 func (f copyFiles) awaitRefusal(ctx context.Context) error {
 	for {
 		v, err := f.n.volume(ctx, clusterVolume)

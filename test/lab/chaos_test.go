@@ -15,22 +15,23 @@ import (
 
 const (
 	chaosUsual = time.Minute
-	// chaosDisk is the size of a node's file system: more than a run needs, so that it is full only
-	// when it is filled.
+	// chaosDisk is the size of a node's file system. It exceeds what a run needs, so the disk is
+	// full only when the test fills it.
 	chaosDisk = 2 << 30
-	// chaosBack is how soon service must be back while one node is impaired, and all nodes be in
-	// sync when none is. What clients feel is measured elsewhere; this is for machines that are
-	// slow besides.
-	chaosBack = time.Minute
-	// chaosFullGrace is how long after space was made a refusal may still reach the harness: what
-	// the client had under way counts too.
+	// chaosRecoveryLimit is how soon service must resume while one node is impaired, and how soon
+	// all nodes must be in sync once none is. It allows for slow machines; other tests measure the
+	// impact on clients.
+	chaosRecoveryLimit = time.Minute
+	// chaosFullGrace is how long after space is freed an out-of-space error may still reach the
+	// harness, given the client's in-flight requests.
 	chaosFullGrace = 15 * time.Second
 )
 
-// guestClocks are what a client's clock can be ahead by; it stays so until it is set again.
+// guestClocks lists the possible offsets of a client's clock. An offset lasts until the clock is
+// set again.
 var guestClocks = []time.Duration{0, time.Hour, -time.Hour, 20 * 365 * 24 * time.Hour, -20 * 365 * 24 * time.Hour}
 
-// chaosLength is LAB_CHAOS, a duration such as 5m, or the usual.
+// chaosLength returns LAB_CHAOS, a duration such as 5m, or the default.
 func chaosLength(t *testing.T) time.Duration {
 	t.Helper()
 	text := os.Getenv("LAB_CHAOS")
@@ -44,7 +45,7 @@ func chaosLength(t *testing.T) time.Duration {
 	return d
 }
 
-// chaosSeed is LAB_SEED, or a fresh one.
+// chaosSeed returns LAB_SEED, or a new seed.
 func chaosSeed(t *testing.T) uint64 {
 	t.Helper()
 	text := os.Getenv("LAB_SEED")
@@ -58,7 +59,8 @@ func chaosSeed(t *testing.T) uint64 {
 	return seed
 }
 
-// chaos is a run of random faults. The seed decides on the faults, not on what they meet.
+// chaos is a run of random faults. The seed determines the faults, but not the state in which they
+// hit the cluster.
 type chaos struct {
 	t   *testing.T
 	rnd *rand.Rand
@@ -68,11 +70,11 @@ type chaos struct {
 	loads  []*Load
 	start  time.Time
 	done   map[string]int
-	// full are the times during which clients may be refused for lack of space.
+	// full lists the intervals during which clients may get out-of-space errors.
 	full [][2]time.Time
 }
 
-// TestChaos impairs nodes at random, one at a time or all at once, under the load of two clients
+// TestChaos impairs nodes at random, one at a time or all together, under load from two clients
 // with three mounts.
 func TestChaos(t *testing.T) {
 	length, seed := chaosLength(t), chaosSeed(t)
@@ -90,7 +92,7 @@ func TestChaos(t *testing.T) {
 	x.finish()
 }
 
-// startChaosLoads puts a load on each guest, and a second one by NFSv3 on the last.
+// startChaosLoads starts a load on each guest, and a second load over NFSv3 on the last guest.
 func startChaosLoads(t *testing.T, s Server, guests []*Guest, seed uint64) (loads []*Load) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
@@ -120,24 +122,23 @@ func (x *chaos) logf(format string, args ...any) {
 	x.t.Logf("%6.1fs %s", time.Since(x.start).Seconds(), fmt.Sprintf(format, args...))
 }
 
-// round impairs one node, or kills all, and waits until everything is well again.
+// round impairs one node, or kills all nodes, and waits until the cluster is healthy again.
 func (x *chaos) round() {
 	x.t.Helper()
-	ctx, cancel := context.WithTimeout(x.t.Context(), 4*chaosBack)
+	ctx, cancel := context.WithTimeout(x.t.Context(), 4*chaosRecoveryLimit)
 	defer cancel()
 	leader, err := x.c.AwaitHealthy(ctx)
 	if err != nil {
 		x.t.Fatal(err)
 	}
-	// All random choices are made before it shows what comes of them, so that the seed decides on
-	// them.
+	// Make all random choices before observing any outcome, so that they depend only on the seed.
 	node := x.c.Nodes[x.rnd.IntN(len(x.c.Nodes))]
 	if x.rnd.IntN(2) == 0 {
 		node = leader
 	}
 	faults := []chaosFault{chaosFaults[x.rnd.IntN(len(chaosFaults))]}
 	second := chaosFaults[x.rnd.IntN(len(chaosFaults))]
-	if second.goesWith(faults[0]) && x.rnd.IntN(3) == 0 {
+	if second.compatibleWith(faults[0]) && x.rnd.IntN(3) == 0 {
 		faults = append(faults, second)
 	}
 	hold, untilBack, all := time.Duration(x.rnd.IntN(3000))*time.Millisecond, x.rnd.IntN(2) == 0, x.rnd.IntN(10) == 0
@@ -171,9 +172,9 @@ func (x *chaos) round() {
 	x.checkNodes()
 }
 
-// awaitHealthy waits until all nodes are in sync. One whose disk was full may end itself even after
-// there is space again, when it had been refused before, and is started again as systemd would;
-// nil: no disk was full.
+// awaitHealthy waits until all nodes are in sync. filled is the node whose disk was full, or nil.
+// That node may exit because of an earlier failed write even after space is freed, and is then
+// restarted as systemd would do.
 func (x *chaos) awaitHealthy(ctx context.Context, filled *Node) error {
 	if filled == nil {
 		_, err := x.c.AwaitHealthy(ctx)
@@ -202,7 +203,7 @@ func (x *chaos) awaitHealthy(ctx context.Context, filled *Node) error {
 	}
 }
 
-// impair applies the faults to a node, holds them for a while or until service is back, and mends
+// impair applies the faults to a node, holds them for a while or until service resumes, and heals
 // them. It reports whether the node's disk was full.
 func (x *chaos) impair(ctx context.Context, n *Node, leads bool, faults []chaosFault, hold time.Duration, untilBack bool) (filled bool) {
 	x.t.Helper()
@@ -238,10 +239,10 @@ func (x *chaos) impair(ctx context.Context, n *Node, leads bool, faults []chaosF
 	return !fullSince.IsZero()
 }
 
-// awaitBack waits until all loads go on.
+// awaitBack waits until all loads make progress again.
 func (x *chaos) awaitBack(ctx context.Context, after string, since time.Time) {
 	x.t.Helper()
-	ctx, cancel := context.WithTimeout(ctx, chaosBack)
+	ctx, cancel := context.WithTimeout(ctx, chaosRecoveryLimit)
 	defer cancel()
 	for i, l := range x.loads {
 		if err := l.AwaitBeats(ctx, since, 1); err != nil {
@@ -258,8 +259,7 @@ func (x *chaos) gaps(since time.Time) (gaps []time.Duration) {
 	return gaps
 }
 
-// checkNodes finds nodes that ended by themselves, and what a node says only when something is
-// wrong with it.
+// checkNodes detects nodes that exited unexpectedly and log messages that indicate a defect.
 func (x *chaos) checkNodes() {
 	x.t.Helper()
 	for _, n := range x.c.Nodes {
@@ -279,7 +279,7 @@ func (x *chaos) checkNodes() {
 	}
 }
 
-// checkRefusals checks that clients were refused for lack of space only when a disk was full.
+// checkRefusals checks that clients got out-of-space errors only while a disk was full.
 func (x *chaos) checkRefusals() {
 	x.t.Helper()
 	for i, l := range x.loads {
@@ -295,16 +295,16 @@ func (x *chaos) checkRefusals() {
 	}
 }
 
-// finish ends the loads, verifies what they did, and compares the replicas.
+// finish stops the loads, verifies their results, and compares the replicas.
 func (x *chaos) finish() {
 	x.t.Helper()
-	ctx, cancel := context.WithTimeout(x.t.Context(), chaosBack)
+	ctx, cancel := context.WithTimeout(x.t.Context(), chaosRecoveryLimit)
 	defer cancel()
 	if _, err := x.c.AwaitHealthy(ctx); err != nil {
 		x.t.Fatal(err)
 	}
-	// If the last thing was a full disk, the leader learns within two seconds that there is room
-	// again. A load that ends before ends with a refusal, and knows less of what must be there.
+	// If the last fault was a full disk, the leader learns within two seconds that space is
+	// available again. A load that stops earlier ends on an error and can verify less of its data.
 	now := time.Now()
 	for i, l := range x.loads {
 		if err := l.AwaitBeats(ctx, now, 40); err != nil { // 4 s

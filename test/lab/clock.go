@@ -10,16 +10,16 @@ import (
 	"holdfast/test/lab/work"
 )
 
-// SetClock makes the wall clock of the node's machine run so much ahead of the true time, or behind
-// it if that is negative, in whole seconds. It stays so when the node is started again, and may be
-// set while the node does not run.
+// SetClock sets the wall clock of the node's machine ahead of the true time by the given whole
+// number of seconds, or behind it if negative. The offset survives restarts and may be set while
+// the node is stopped.
 func (n *Node) SetClock(ctx context.Context, ahead time.Duration) error {
 	n.ahead = ahead.Truncate(time.Second)
 	return n.applyClock(ctx)
 }
 
-// applyClock gives the current process, if there is one, the machine's clock as soon as it can take
-// it: it begins as ip, which enters the namespace.
+// applyClock applies the machine's clock offset to the node's process, if any, as soon as possible.
+// The process starts as ip, which enters the namespace.
 func (n *Node) applyClock(ctx context.Context) error {
 	binary, err := os.Stat(n.cluster.options.Binary)
 	if err != nil {
@@ -33,9 +33,9 @@ func (n *Node) applyClock(ctx context.Context) error {
 		if err == nil {
 			return nil
 		}
-		wait := time.Millisecond // nobody tells when a process has become another program
+		wait := time.Millisecond // there is no notification when a process calls exec
 		if !errors.Is(err, errNoClockYet) {
-			wait = time.Second // it may be about to end
+			wait = time.Second // it may be about to exit
 		}
 		select {
 		case <-n.Process.Done():
@@ -50,9 +50,9 @@ func (n *Node) applyClock(ctx context.Context) error {
 	}
 }
 
-// startClock gives a process that just begins the machine's clock, until the node itself says the
-// time: the program executes itself again in the beginning, and has forgotten then. A process that
-// ends is no error here.
+// startClock keeps applying the machine's clock offset to a starting process until the node itself
+// reports that time, because the program re-executes itself at startup and loses the offset. It is
+// not an error if the process exits.
 func (n *Node) startClock(ctx context.Context) error {
 	for {
 		if err := n.applyClock(ctx); err != nil {
@@ -74,7 +74,8 @@ func (n *Node) startClock(ctx context.Context) error {
 	}
 }
 
-// SetClock makes the guest's wall clock run so much ahead of the true time, or behind it.
+// SetClock sets the guest's wall clock ahead of the true time by the given duration, or behind it
+// if negative.
 func (g *Guest) SetClock(ctx context.Context, ahead time.Duration) error {
 	return g.Run(ctx, "clock", work.ClockArgs{Unix: time.Now().Add(ahead).Unix()}, nil)
 }

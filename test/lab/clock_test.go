@@ -11,8 +11,9 @@ import (
 	"holdfast/test/lab/work"
 )
 
-// TestWallClock gives machines wrong clocks, while a client writes. Nothing is decided by them, but
-// certificates end: a clock that is that far ahead cuts its node off, until it is right.
+// TestWallClock gives machines wrong clocks while a client writes. No decision depends on the wall
+// clock, but certificates expire, so a clock that is far enough ahead isolates its node until it is
+// corrected.
 func TestWallClock(t *testing.T) {
 	long(t)
 	l := newLab(t)
@@ -23,9 +24,10 @@ func TestWallClock(t *testing.T) {
 	for _, test := range []struct {
 		name  string
 		ahead time.Duration
-		// apart: the certificates of the others have ended, by that clock.
+		// apart is set if the other nodes' certificates have expired according to that clock.
 		apart bool
-		// says is what the node says in its log, in time; it renews its certificate, if it can.
+		// says is a message that the node eventually logs. The node renews its certificate if it
+		// can.
 		says string
 	}{
 		{"ahead", 2 * time.Hour, false, ""},
@@ -58,12 +60,11 @@ func TestWallClock(t *testing.T) {
 			if test.says != "" {
 				awaitLog(ctx, t, leader, logged, test.says)
 			}
-			gap := goOn(t, loads, start, "the step of the clock")
-			// Whether a connection from before is left that can still be asked over decides on how
-			// it shows.
+			gap := awaitProgress(t, loads, start, "the step of the clock")
+			// The symptom depends on whether an earlier connection is still usable.
 			awaitWarning(ctx, t, other(t, c, leader), "the clock of node "+leader.Name+" is", "node "+leader.Name+" refuses this node's certificate")
 			if !test.apart {
-				// Others find it, and it finds others.
+				// The node and its peers can reach each other.
 				for _, n := range []*Node{other(t, c, leader), leader} {
 					if err := n.Process.Kill(); err != nil {
 						t.Fatal(err)
@@ -78,7 +79,7 @@ func TestWallClock(t *testing.T) {
 				t.Fatal(err)
 			}
 			awaitHealthy(t, c)
-			// With what it has stored meanwhile it begins, and is let in.
+			// The node starts with the state that it stored in the meantime, and is admitted.
 			if err := leader.Process.Kill(); err != nil {
 				t.Fatal(err)
 			}
@@ -93,7 +94,7 @@ func TestWallClock(t *testing.T) {
 	checkEqual(t, c)
 }
 
-// awaitLog waits until a node says something in its log, after so many bytes.
+// awaitLog waits until a message appears in a node's log after the given byte offset.
 func awaitLog(ctx context.Context, t *testing.T, n *Node, after int, says string) {
 	t.Helper()
 	for !strings.Contains(n.Log(1 << 20)[after:], says) {
@@ -103,7 +104,7 @@ func awaitLog(ctx context.Context, t *testing.T, n *Node, after int, says string
 	}
 }
 
-// awaitWarning waits until a node warns of one of these things in its status.
+// awaitWarning waits until a node's status contains one of the given warnings.
 func awaitWarning(ctx context.Context, t *testing.T, n *Node, of ...string) {
 	t.Helper()
 	for {

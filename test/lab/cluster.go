@@ -23,60 +23,59 @@ const (
 	firstNodeAddr = 11
 	nodePort      = 7420
 	healthPort    = 7421
-	// statusTimeout bounds a question to a node that may be stopped.
+	// statusTimeout bounds a status request to a node that may be paused.
 	statusTimeout = 500 * time.Millisecond
-	// pollEvery is how often nodes are asked while the harness waits for a state that nobody
-	// announces.
+	// pollEvery is the polling interval for states that have no notification.
 	pollEvery = 10 * time.Millisecond
-	// clockTimeout bounds the wait for a process that just begins to go by the clock of its
-	// machine.
+	// clockTimeout bounds the wait for a starting process to adopt its machine's clock.
 	clockTimeout = 10 * time.Second
-	// formTimeout bounds the forming of a cluster.
+	// formTimeout bounds cluster formation.
 	formTimeout = 2 * time.Minute
 )
 
-// ClusterOptions say what cluster to form.
+// ClusterOptions describes the cluster to form.
 type ClusterOptions struct {
-	// Binary is Holdfast; it is built if this is empty.
+	// Binary is the path of Holdfast. If it is empty, Holdfast is built.
 	Binary string
-	// Roles of the nodes, the first of which is a data node: see DataNodes.
+	// Roles lists the nodes' roles. The first must be a data node; see DataNodes.
 	Roles []cluster.Role
-	// Copies of the volume that are wanted; 3 unless given.
+	// Copies is the volume's number of replicas. The default is 3.
 	Copies int
-	// DiskBytes gives each node a file system of that size; 0: the lab's folder.
+	// DiskBytes gives each node a file system of that size. If it is 0, nodes use the lab's
+	// directory.
 	DiskBytes int64
-	// TwoNetworks gives the nodes a network among themselves, apart from that of the clients.
+	// TwoNetworks gives the nodes a private network, separate from the client network.
 	TwoNetworks bool
-	// Volume are further flags of `holdfast volume create`.
+	// Volume holds extra flags for `holdfast volume create`.
 	Volume []string
-	// RPCServices runs rpcbind and rpc.statd beside the first node, as on a machine that has
-	// mounted by NFSv3.
+	// RPCServices runs rpcbind and rpc.statd alongside the first node, as on a machine with NFSv3
+	// mounts.
 	RPCServices bool
 	// Prepare is a script that runs before each start of a node, in a mount namespace of its own.
 	Prepare string
 }
 
-// DataNodes are the roles of so many data nodes.
+// DataNodes returns the roles for count data nodes.
 func DataNodes(count int) []cluster.Role {
 	return slices.Repeat([]cluster.Role{cluster.RoleData}, count)
 }
 
-// TwoPlusWitness are the roles of the smallest cluster that survives the loss of any node.
+// TwoPlusWitness returns the roles of the smallest cluster that survives the loss of any node.
 func TwoPlusWitness() []cluster.Role { return append(DataNodes(2), cluster.RoleWitness) }
 
-// Cluster is a number of Holdfast nodes, each in a namespace of its own, that serve one volume on
-// one address.
+// Cluster is a set of Holdfast nodes, each in its own namespace, that serve one volume on one
+// address.
 type Cluster struct {
-	// Nodes are those that belong to the cluster.
+	// Nodes lists the cluster's current members.
 	Nodes []*Node
 
 	lab     *Lab
 	options ClusterOptions
-	made    int // nodes so far, those that are gone included
+	made    int // nodes created so far, including removed nodes
 }
 
-// StartCluster forms a cluster of so many data nodes with one volume and waits until all are in
-// sync. Holdfast is built unless a binary is given.
+// StartCluster forms a cluster with the given number of data nodes and one volume, and waits until
+// all nodes are in sync. It builds Holdfast unless a binary is given.
 func (l *Lab) StartCluster(ctx context.Context, nodes int, binary string) (*Cluster, error) {
 	return l.FormCluster(ctx, ClusterOptions{Binary: binary, Roles: DataNodes(nodes)})
 }
@@ -131,7 +130,7 @@ func (l *Lab) FormNodes(ctx context.Context, o ClusterOptions) (*Cluster, error)
 	return c, nil
 }
 
-// CreateVolume makes the volume and its export.
+// CreateVolume creates the volume and its export.
 func (c *Cluster) CreateVolume(ctx context.Context) error {
 	args := []string{"volume", "create", clusterVolume, "--address", clusterAddr + "/24", "--device", "eth0", "--reserve", "64MiB", "--copies", fmt.Sprint(c.options.Copies)}
 	if _, err := c.Nodes[0].Holdfast(ctx, append(args, c.options.Volume...)...); err != nil {
@@ -146,7 +145,7 @@ func (c *Cluster) Export() Export {
 	return Export{Addr: clusterAddr, Path: "/data", Port: clusterNFSPort, MountPort: clusterNFSPort}
 }
 
-// Node returns the member of that name.
+// Node returns the member with the given name.
 func (c *Cluster) Node(name string) *Node {
 	for _, n := range c.Nodes {
 		if n.Name == name {
@@ -156,7 +155,7 @@ func (c *Cluster) Node(name string) *Node {
 	return nil
 }
 
-// volumes asks all nodes at once; a node that does not answer has an error.
+// volumes queries all nodes concurrently and returns an error for each node that does not respond.
 func (c *Cluster) volumes(ctx context.Context) ([]api.VolumeStatus, []error) {
 	all := make([]api.VolumeStatus, len(c.Nodes))
 	errs := make([]error, len(c.Nodes))
@@ -168,7 +167,7 @@ func (c *Cluster) volumes(ctx context.Context) ([]api.VolumeStatus, []error) {
 	return all, errs
 }
 
-// await asks all nodes until a condition is met.
+// await polls all nodes until a condition is met.
 func (c *Cluster) await(ctx context.Context, what string, met func([]api.VolumeStatus, []error) *Node) (*Node, error) {
 	tick := time.NewTicker(pollEvery)
 	defer tick.Stop()
@@ -185,7 +184,7 @@ func (c *Cluster) await(ctx context.Context, what string, met func([]api.VolumeS
 	}
 }
 
-// describe is what the nodes said, and the ends of their logs.
+// describe formats the nodes' responses and the tails of their logs.
 func (c *Cluster) describe(all []api.VolumeStatus, errs []error) string {
 	var out bytes.Buffer
 	for i, n := range c.Nodes {
@@ -195,7 +194,7 @@ func (c *Cluster) describe(all []api.VolumeStatus, errs []error) string {
 	return out.String()
 }
 
-// AwaitLeader waits for a node other than not that serves, and returns it.
+// AwaitLeader waits until a node other than the given node is serving, and returns it.
 func (c *Cluster) AwaitLeader(ctx context.Context, not *Node) (*Node, error) {
 	return c.await(ctx, "a leader", func(all []api.VolumeStatus, errs []error) *Node {
 		for i, n := range c.Nodes {
@@ -207,7 +206,8 @@ func (c *Cluster) AwaitLeader(ctx context.Context, not *Node) (*Node, error) {
 	})
 }
 
-// AwaitStatus waits until the volume's leader says of itself what is asked for, and returns it.
+// AwaitStatus waits until the status reported by the volume's leader satisfies met, and returns the
+// leader.
 func (c *Cluster) AwaitStatus(ctx context.Context, what string, met func(*api.VolumeStatus) bool) (*Node, error) {
 	return c.await(ctx, what, func(all []api.VolumeStatus, errs []error) *Node {
 		for i, n := range c.Nodes {
@@ -219,8 +219,8 @@ func (c *Cluster) AwaitStatus(ctx context.Context, what string, met func(*api.Vo
 	})
 }
 
-// AwaitHealthy waits until one node serves, and all that should take part do and are in sync with
-// it, and returns the leader.
+// AwaitHealthy waits until one node is serving and all expected members are in sync with it, and
+// returns the leader.
 func (c *Cluster) AwaitHealthy(ctx context.Context) (*Node, error) {
 	want := c.members()
 	return c.await(ctx, "all nodes in sync", func(all []api.VolumeStatus, errs []error) *Node {
@@ -233,7 +233,7 @@ func (c *Cluster) AwaitHealthy(ctx context.Context) (*Node, error) {
 				continue
 			}
 			if leader != nil {
-				return nil // one of them does not know yet
+				return nil // a member has not learned the leader yet
 			}
 			leader = n
 			if len(all[i].Members) != want || len(all[i].Replicas) != want {
@@ -249,7 +249,7 @@ func (c *Cluster) AwaitHealthy(ctx context.Context) (*Node, error) {
 	})
 }
 
-// members is how many nodes should take part in the volume.
+// members returns the expected number of members of the volume.
 func (c *Cluster) members() int {
 	data, witnesses := 0, 0
 	for _, n := range c.Nodes {
@@ -271,7 +271,7 @@ func (c *Cluster) Transfer(ctx context.Context, from, to *Node) error {
 	return err
 }
 
-// Check runs `holdfast check` on a node: it fails unless all replicas are equal.
+// Check runs `holdfast check` on a node. It fails unless all replicas are identical.
 func (c *Cluster) Check(ctx context.Context, n *Node) error {
 	_, err := n.Holdfast(ctx, "check", clusterVolume)
 	return err

@@ -7,8 +7,8 @@ import (
 	"holdfast/internal/cluster/config"
 )
 
-// TestNodeConfig: the file that the lab writes is one that a node accepts, and says what the
-// harness relies on.
+// TestNodeConfig checks that a node accepts the lab's configuration file, and that the file has the
+// settings that the harness relies on.
 func TestNodeConfig(t *testing.T) {
 	got, err := config.ParseLocal("a.yaml", fmt.Appendf(nil, nodeConfig, "/var/tmp/a", nodePort, healthPort))
 	if err != nil {

@@ -18,7 +18,7 @@ import (
 	"holdfast/test/lab/work"
 )
 
-// cost is what nodes have used for one operation, or in one second.
+// cost is the nodes' resource usage per operation or per second.
 type cost struct {
 	cpu      time.Duration
 	switches float64
@@ -41,21 +41,22 @@ func pidsOf(c *Cluster) (pids loadgen.Processes) {
 	return pids
 }
 
-// costDuring is what a second costs a process on average.
+// costDuring returns the average cost per process per second over span.
 func costDuring(pids loadgen.Processes, span time.Duration) cost {
 	start, before := time.Now(), pids.Usage()
 	time.Sleep(span)
 	return costOf(pids.Usage().Since(before), time.Since(start).Seconds()*float64(len(pids)))
 }
 
-// steadyCost is costDuring a time that is long enough to tell the CPU, and to have rare work in it.
+// steadyCost is like costDuring, over a span long enough to measure CPU time and to include
+// infrequent work.
 func steadyCost(pids loadgen.Processes) cost {
-	time.Sleep(10 * time.Second) // what follows a start
+	time.Sleep(10 * time.Second) // skip startup activity
 	return costDuring(pids, 15*time.Second)
 }
 
-// idleCost is what a second costs a node on average. It is the quietest of some spans of time, as
-// the first have what follows a start in them.
+// idleCost returns the average cost per node per second. It uses the quietest of several intervals,
+// because the first ones include startup activity.
 func idleCost(c *Cluster) cost {
 	var spans []cost
 	for range 4 {
@@ -86,7 +87,7 @@ func scrape(t *testing.T, n *Node) string {
 	return string(text)
 }
 
-// allocated returns how many bytes of memory the nodes have asked for so far.
+// allocated returns the total bytes of memory that the nodes have allocated so far.
 func allocated(t *testing.T, c *Cluster) (sum float64) {
 	t.Helper()
 	for _, n := range c.Nodes {
@@ -107,7 +108,8 @@ func atMost(t *testing.T, what string, got, most float64) {
 	}
 }
 
-// TestCostOfIdling holds what an idle node of three with several volumes does in a second.
+// TestCostOfIdling bounds the per-second cost of an idle node in a three-node cluster with several
+// volumes.
 func TestCostOfIdling(t *testing.T) {
 	c, err := newLab(t).FormNodes(t.Context(), ClusterOptions{Binary: holdfastBinary(t), Roles: DataNodes(3)})
 	if err != nil {
@@ -121,7 +123,7 @@ func TestCostOfIdling(t *testing.T) {
 	atMost(t, "reads and writes", got.calls, 450)
 }
 
-// TestCostOfIdlingAlone holds the same for a node without others.
+// TestCostOfIdlingAlone bounds the same cost for a single node.
 func TestCostOfIdlingAlone(t *testing.T) {
 	long(t)
 	c, err := newLab(t).FormNodes(t.Context(), ClusterOptions{Binary: holdfastBinary(t), Roles: DataNodes(1)})
@@ -136,8 +138,8 @@ func TestCostOfIdlingAlone(t *testing.T) {
 	atMost(t, "percent of a CPU", got.cpu.Seconds()*100, 1)
 }
 
-// TestCostOfWork holds what operations of the Linux client cost three nodes together, so that speed
-// is not lost by accident. Unlike times, these counts change little on a busy machine.
+// TestCostOfWork bounds the total cost of Linux client operations on three nodes, to catch
+// performance regressions. Unlike timings, these counts vary little on a busy machine.
 func TestCostOfWork(t *testing.T) {
 	c, guests := startCluster(t, newLab(t), 1)
 	mount(t, guests[0], c.Export(), "4.2", "/mnt")
@@ -148,7 +150,7 @@ func TestCostOfWork(t *testing.T) {
 	}{
 		{"sync-1", 1.1, 16, 21, 50},
 		{"untar", 6.3, 90, 100, 250},
-		{"write", 1.5, 350, 200, 2700}, // 3,300 KB if no buffer is used again
+		{"write", 1.5, 350, 200, 2700}, // 3,300 KB if no buffer is reused
 	} {
 		t.Run(most.phase, func(t *testing.T) {
 			bytes, entries := allocated(t, c), committed(t, c)
@@ -160,7 +162,7 @@ func TestCostOfWork(t *testing.T) {
 			ops := float64(m.Ops)
 			got := costOf(pidsOf(c).Usage().Since(before), ops)
 			logged, kb := float64(committed(t, c)-entries)/ops, (allocated(t, c)-bytes)/ops/1e3
-			seconds := m.Seconds / ops // heartbeats go on, however long it takes
+			seconds := m.Seconds / ops // heartbeats continue for as long as it takes
 			t.Logf("%.1f ms, %.2f entries, %v, %.0f KB allocated", seconds*1e3, logged, got, kb)
 			atMost(t, "entries", logged, most.entries+2*seconds)
 			atMost(t, "switches of threads", got.switches, most.switches+2000*seconds)

@@ -46,7 +46,7 @@ func (a *archive) add(name string, mode, major, minor uint32, data []byte) {
 	a.pad(len(data))
 }
 
-// pad aligns what follows n written bytes to 4.
+// pad pads the output to a multiple of 4 bytes after n bytes were written.
 func (a *archive) pad(n int) {
 	if rest := n % 4; rest != 0 && a.err == nil {
 		_, a.err = a.w.Write(make([]byte, 4-rest))

@@ -22,22 +22,23 @@ import (
 
 var clientCount = flag.Int("clients", 10000, "how many clients TestManyClients has")
 
-// crowd is many clients of one volume. They are a process of their own in the hub's namespace: to
-// enter that for each connection would cost more than the connection.
+// crowd is a large set of clients of one volume. They run as a separate process in the hub's
+// namespace, because entering the namespace for each connection would cost more than the connection
+// itself.
 type crowd struct {
 	Address string
 	From    []netip.Addr
 	Clients int
-	Change  bool // they change something; otherwise they read
+	Change  bool // whether the clients modify or only read
 	Leader  int  // the process to kill
 	Others  loadgen.Processes
 }
 
-// crowdVariable in the environment has a crowd for TestManyClients to be.
+// crowdVariable names the environment variable that describes the crowd for TestManyClients to run.
 const crowdVariable = "LAB_CROWD"
 
-// TestManyClients kills the leader of a volume of which 10,000 clients have a file open, at the
-// moment when all of them want something. All get their answer, and keep their files open.
+// TestManyClients kills the leader of a volume on which 10,000 clients have a file open, just as
+// they all send a request. Every client gets a reply and keeps its file open.
 func TestManyClients(t *testing.T) {
 	if text := os.Getenv(crowdVariable); text != "" {
 		var c crowd
@@ -81,7 +82,7 @@ func serveCrowd(t *testing.T, all crowd) {
 	t.Logf("%d leases have run out", lapses(t, c))
 }
 
-// each calls f for all clients, for so many at a time.
+// each calls f for every client, with limited concurrency.
 func (c *crowd) each(t testing.TB, atOnce int, f func(i int) error) {
 	t.Helper()
 	var all sync.WaitGroup
@@ -100,10 +101,10 @@ func (c *crowd) each(t testing.TB, atOnce int, f func(i int) error) {
 }
 
 func (c *crowd) run(t *testing.T) {
-	ctx := context.Background() // all would contend for one that can end
+	ctx := context.Background() // all clients would contend on a cancelable context
 	clients, files := make([]nfsclient.Client, c.Clients), make([]nfsclient.File, c.Clients)
 	c.each(t, 64, func(i int) (err error) {
-		// As with Linux, a SYN that is lost is left to TCP.
+		// As on Linux, TCP retransmits a lost SYN.
 		cfg := nfsclient.Config{Address: c.Address, From: c.From[i%len(c.From)], Export: "/data", Slots: 2, DialTimeout: time.Minute}
 		if clients[i], err = nfsclient.Mount(ctx, cfg); err == nil {
 			files[i], err = clients[i].Open(ctx, clients[i].Root(), fmt.Sprint(i), nfsclient.OpenOptions{Create: nfsclient.Guarded})
@@ -111,7 +112,7 @@ func (c *crowd) run(t *testing.T) {
 		return err
 	})
 	runtime.GC()
-	debug.SetGCPercent(-1) // the processors are the nodes', too
+	debug.SetGCPercent(-1) // the nodes share these CPUs
 	self, waits := loadgen.Processes{os.Getpid()}, make([]time.Duration, c.Clients)
 	start, nodes, own := time.Now(), c.Others.Usage(), self.Usage()
 	if err := syscall.Kill(c.Leader, syscall.SIGKILL); err != nil {

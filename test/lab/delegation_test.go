@@ -14,7 +14,7 @@ func enableDelegations(t *testing.T, c *Cluster) {
 	command(t, c.Nodes[0], "volume", "set", clusterVolume, "--delegations", "all")
 }
 
-// awaitDelegations waits until clients have so many delegations.
+// awaitDelegations waits until clients hold the given number of delegations.
 func awaitDelegations(t *testing.T, c *Cluster, want int) {
 	t.Helper()
 	_, err := c.AwaitStatus(t.Context(), "delegations", func(s *api.VolumeStatus) bool {
@@ -29,9 +29,9 @@ func awaitDelegations(t *testing.T, c *Cluster, want int) {
 	}
 }
 
-// TestDelegationOutlivesItsLeader has a client of version 4 read files again and again, which gives
-// it delegations, and a client of version 3 change them, one after the death of their leader: the
-// reader sees each change, and the writer waits no longer than for the failover.
+// TestDelegationOutlivesItsLeader makes an NFSv4 client read files repeatedly, which earns it
+// delegations, and an NFSv3 client modify them, once after the leader dies. The reader sees every
+// change, and the writer waits no longer than the failover takes.
 func TestDelegationOutlivesItsLeader(t *testing.T) {
 	l := newLab(t)
 	c, guests := startCluster(t, l, 2)
@@ -63,7 +63,7 @@ func TestDelegationOutlivesItsLeader(t *testing.T) {
 		}
 	}
 	awaitDelegations(t, c, len(files))
-	// Linux waits for 5 s when it is told to come again.
+	// Linux waits 5 s when it is told to retry.
 	change(work.FileStep{Path: files[0], Do: "write", Size: 2000}, 4*time.Second)
 	read(files[0], 2000)
 	change(work.FileStep{Path: files[1], Do: "remove"}, 4*time.Second)

@@ -9,18 +9,17 @@ import (
 	"time"
 )
 
-// answerTimeout is for a guest that does nothing else.
+// answerTimeout bounds the response time of an idle guest.
 const answerTimeout = 5 * time.Second
 
-// diagnose says for a person why a guest may have stopped, or seems to have. A user-mode kernel
-// lives on signals of its host, SIGIO for its devices and SIGALRM for its clock, and one that it
-// has missed it can be given again: what a guest that had fallen silent does after that tells what
-// it has missed.
+// diagnose returns a human-readable report on why a guest has, or seems to have, stopped. A
+// user-mode kernel depends on signals from its host, SIGIO for devices and SIGALRM for the clock. A
+// missed signal can be sent again, and the reaction of a hung guest shows which signal it missed.
 func (g *Guest) diagnose() string {
 	var b strings.Builder
 	first := g.network()
 	fmt.Fprintf(&b, "%s\na second later:\n", first)
-	time.Sleep(time.Second) // between two looks at a clock that may stand still
+	time.Sleep(time.Second) // between two samples of a clock that may have stopped
 	fmt.Fprintf(&b, "%s\n%s", g.network(), g.host())
 	for _, sig := range []syscall.Signal{syscall.SIGIO, syscall.SIGALRM} {
 		if err := g.cmd.Process.Signal(sig); err != nil {
@@ -32,7 +31,7 @@ func (g *Guest) diagnose() string {
 	return b.String()
 }
 
-// network is what the guest's kernel says of its network, or why it says nothing.
+// network returns the guest kernel's network state, or the reason why it is unavailable.
 func (g *Guest) network() (state string) {
 	ctx, cancel := context.WithTimeout(context.Background(), answerTimeout)
 	defer cancel()
@@ -42,7 +41,7 @@ func (g *Guest) network() (state string) {
 	return state
 }
 
-// host is what the machine says of the guest's process and tap.
+// host returns the host's view of the guest's process and tap device.
 func (g *Guest) host() string {
 	var b strings.Builder
 	for _, file := range []string{"wchan", "syscall", "status"} {

@@ -15,17 +15,17 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Disk is a small file system of its own, which can be filled, and can hang. It lies in a sparse
+// Disk is a small, separate file system that can be filled or frozen. It is backed by a sparse
 // file.
 type Disk struct {
-	// Dir is where it is mounted.
+	// Dir is the mount point.
 	Dir string
 
 	lab   *Lab
 	guard io.Closer // see startGuard
 }
 
-// AddDisk makes an ext4 file system of that size and mounts it in the lab's folder.
+// AddDisk creates an ext4 file system of the given size and mounts it in the lab's directory.
 func (l *Lab) AddDisk(name string, size int64) (*Disk, error) {
 	image := filepath.Join(l.Dir, name+".img")
 	d := &Disk{Dir: filepath.Join(l.Dir, name), lab: l}
@@ -52,13 +52,13 @@ func (l *Lab) AddDisk(name string, size int64) (*Disk, error) {
 	return d, nil
 }
 
-// startGuard starts a process that outlives this one for the moment that it takes to thaw the file
-// system: whoever writes to one that hangs cannot be killed, and sync(2) of anybody on this machine
-// would wait for it.
+// startGuard starts a process that outlives this process just long enough to thaw the file system.
+// A process that writes to a frozen file system cannot be killed, and every sync(2) on the machine
+// would block on it.
 func startGuard(dir string) (io.Closer, error) {
 	guard := exec.Command("sh", "-c", `cat >/dev/null; fsfreeze -u "$1" 2>/dev/null`, "sh", dir)
 	guard.Dir = "/"
-	guard.SysProcAttr = &syscall.SysProcAttr{Setpgid: true} // an interrupt from the terminal is not for it
+	guard.SysProcAttr = &syscall.SysProcAttr{Setpgid: true} // shield it from terminal interrupts
 	in, err := guard.StdinPipe()
 	if err != nil {
 		return nil, err
@@ -68,7 +68,7 @@ func startGuard(dir string) (io.Closer, error) {
 	}
 	return closer(sync.OnceValue(func() error {
 		err := in.Close()
-		_ = guard.Wait() // it fails where nothing was to be thawed
+		_ = guard.Wait() // it fails if there was nothing to thaw
 		return err
 	})), nil
 }
@@ -83,8 +83,8 @@ const (
 	fiThaw   = 0xc0045878
 )
 
-// Freeze makes the disk hang: whoever writes to it waits, and cannot be killed, until Thaw. What
-// was read before can still be read.
+// Freeze makes the disk hang. Writers block and cannot be killed until Thaw is called. Data that
+// was read earlier remains readable.
 func (d *Disk) Freeze() error {
 	if err := ioctlDir(d.Dir, fiFreeze); err != nil {
 		return fmt.Errorf("freeze %s: %w", d.Dir, err)
@@ -92,7 +92,7 @@ func (d *Disk) Freeze() error {
 	return nil
 }
 
-// Thaw undoes Freeze. That there is nothing to undo is no error.
+// Thaw undoes Freeze. It is not an error if the disk is not frozen.
 func (d *Disk) Thaw() error {
 	if err := thaw(d.Dir); err != nil && !errors.Is(err, unix.EINVAL) {
 		return fmt.Errorf("thaw %s: %w", d.Dir, err)
@@ -111,8 +111,8 @@ func ioctlDir(dir string, request uint) error {
 	return unix.IoctlSetInt(int(f.Fd()), request, 0)
 }
 
-// Crawl makes the disk slow: it hangs for the given time, again and again, with a moment for a few
-// writes in between. The function that it returns ends that.
+// Crawl slows the disk by repeatedly freezing it for the given time, allowing a few writes in
+// between. The returned function stops this.
 func (d *Disk) Crawl(hang time.Duration) (heal func() error) {
 	const moment = 5 * time.Millisecond
 	stop, done := make(chan struct{}), make(chan error, 1)
@@ -147,7 +147,8 @@ func (d *Disk) Crawl(hang time.Duration) (heal func() error) {
 
 func (d *Disk) ballast() string { return filepath.Join(d.Dir, "ballast") }
 
-// Fill takes all space but so many bytes. Others may take more of it meanwhile.
+// Fill consumes all but leave bytes of the free space. Other processes may consume more in the
+// meantime.
 func (d *Disk) Fill(leave int64) error {
 	var st unix.Statfs_t
 	if err := unix.Statfs(d.Dir, &st); err != nil {
@@ -162,7 +163,8 @@ func (d *Disk) Fill(leave int64) error {
 		return err
 	}
 	defer f.Close()
-	// What is asked for in one piece may not be there any more, or not without what describes it.
+	// A single large allocation may fail because the space has since been used, or because its
+	// metadata also needs space.
 	for off, step := int64(0), size; step >= 4096; {
 		err := unix.Fallocate(int(f.Fd()), 0, off, min(step, size-off))
 		switch {
@@ -187,14 +189,14 @@ func (d *Disk) Free() error {
 	return nil
 }
 
-// unmountStale unmounts what a harness that is gone has left mounted below a folder.
+// unmountStale unmounts the file systems that a dead harness left mounted under dir.
 func unmountStale(dir string) {
 	for _, mount := range mountsBelow(dir) {
 		unix.Unmount(mount, unix.MNT_DETACH)
 	}
 }
 
-// mountsBelow lists where file systems are mounted below a folder.
+// mountsBelow lists the mount points under dir.
 func mountsBelow(dir string) (found []string) {
 	mounts, err := os.ReadFile("/proc/self/mounts")
 	if err != nil {

@@ -1,17 +1,18 @@
-// Package lab tests an NFS server with real Linux kernels on one machine: user-mode Linux guests
-// mount its exports over a network of namespaces, and nodes of a cluster are killed, stopped and
-// cut off under their load. Linux and root are needed; Missing says what else is.
+// Package lab tests an NFS server against real Linux kernels on one machine. User-mode Linux guests
+// mount its exports over a network of namespaces, while cluster nodes are killed, paused and
+// partitioned under load. The lab requires Linux and root; Missing reports any other missing
+// prerequisites.
 //
-// A Lab is a bridge in a network namespace of its own (the hub). Guests hang on it by a tap,
-// servers by a veth pair into a namespace each. All addresses are in 10.94.0.0/24 and fd94::/64,
-// and exist inside these namespaces only. The harness reaches both by opening its sockets in the
-// hub. Nodes may have a second network, for themselves (ClusterOptions.TwoNetworks), in
-// 10.95.0.0/24, and a disk each (DiskBytes). Faults of either network are Network.LinkDown, Cut and
-// Lose; those of a disk Disk.Freeze, Crawl and Fill.
+// A Lab is a bridge in its own network namespace (the hub). Guests attach to it through a tap
+// device, and each server through a veth pair into its own namespace. All addresses are in
+// 10.94.0.0/24 and fd94::/64 and exist only inside these namespaces. The harness reaches guests and
+// servers by opening its sockets in the hub. Nodes may have a second, private network in
+// 10.95.0.0/24 (ClusterOptions.TwoNetworks) and a disk each (DiskBytes). Network.LinkDown, Cut and
+// Lose inject faults into either network. Disk.Freeze, Crawl and Fill inject disk faults.
 //
 //	Lab ── Network (namespaces, links, partitions)
-//	    ├─ Guest (a kernel; does the work of test/lab/work; test/lab/control tells it)
-//	    └─ Server: Ganesha or Knfsd (the yardsticks), or Cluster (Holdfast nodes)
+//	├─ Guest (a kernel; runs test/lab/work, driven by test/lab/control)
+//	└─ Server: Ganesha or Knfsd (the baselines), or Cluster (Holdfast nodes)
 package lab
 
 import (
@@ -24,13 +25,14 @@ import (
 	"sync"
 )
 
-// A lab's folder is labsDir/labPrefix, followed by the harness's process id and a random part.
+// A lab's directory is labsDir/labPrefix, followed by the harness's PID and a random suffix.
 const (
 	labsDir   = "/var/tmp"
 	labPrefix = "holdfast-lab-"
 )
 
-// Missing says why the lab cannot run here, and what would help; it is empty when it can.
+// Missing returns the reason why the lab cannot run here and how to fix it, or "" if the lab can
+// run.
 func Missing() string {
 	if os.Geteuid() != 0 {
 		return "the lab needs root for network namespaces; run the tests as root"
@@ -52,10 +54,10 @@ func Missing() string {
 	return ""
 }
 
-// Lab is one set-up: a network, and the guests and servers on it.
+// Lab is one test environment: a network with guests and servers.
 type Lab struct {
-	// Dir holds logs, consoles and images. It is on a real disk, so that what servers store there
-	// costs what it costs.
+	// Dir holds logs, consoles and images. It is on a real disk, so that the servers' I/O has a
+	// realistic cost.
 	Dir string
 	// Net is the network of the lab.
 	Net *Network
@@ -69,12 +71,12 @@ type Lab struct {
 	disks   []*Disk
 }
 
-// New makes an empty lab, after removing what crashed runs before it have left.
+// New removes the leftovers of crashed runs and creates an empty lab.
 func New() (*Lab, error) {
 	removeStale()
 	dir, err := os.MkdirTemp(labsDir, fmt.Sprintf("%s%d-", labPrefix, os.Getpid()))
 	if err != nil {
-		return nil, fmt.Errorf("make the lab's folder: %w", err)
+		return nil, fmt.Errorf("make the lab's directory: %w", err)
 	}
 	l := &Lab{Dir: dir, spawn: newSpawner()}
 	if l.Net, err = newNetwork(l.spawn); err != nil {
@@ -84,22 +86,22 @@ func New() (*Lab, error) {
 	return l, nil
 }
 
-// onClose registers what Close runs, last registered first.
+// onClose registers a function for Close to run. The functions run in reverse order.
 func (l *Lab) onClose(f func() error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.closers = append(l.closers, f)
 }
 
-// Close ends all guests and servers and removes the network and the lab's folder. Logs that are
-// wanted longer have to be read before.
+// Close stops all guests and servers and removes the network and the lab's directory. Read any logs
+// that are needed before calling it.
 func (l *Lab) Close() error {
 	l.mu.Lock()
 	closers, disks := l.closers, l.disks
 	l.closers, l.disks = nil, nil
 	l.mu.Unlock()
 	var errs []error
-	for _, d := range disks { // before the nodes: a process that waits for its disk cannot be killed
+	for _, d := range disks { // before the nodes, because a process blocked on its disk cannot be killed
 		errs = append(errs, d.Thaw())
 	}
 	for i := len(closers) - 1; i >= 0; i-- {
@@ -112,8 +114,8 @@ func (l *Lab) Close() error {
 	return errors.Join(append(errs, os.RemoveAll(l.Dir))...)
 }
 
-// build compiles a command of this module into dir and returns the path of the binary. Its symbols
-// stay, for setProcessClock.
+// build compiles a command of this module into dir and returns the path of the binary. Symbols are
+// kept for setProcessClock.
 func build(ctx context.Context, dir, pkg, name string) (string, error) {
 	out := filepath.Join(dir, name)
 	cmd := exec.CommandContext(ctx, "go", "build", "-ldflags", "-w", "-o", out, pkg)

@@ -10,7 +10,7 @@ import (
 	"holdfast/test/lab/work"
 )
 
-// measure is timed for what moves the group to a machine.
+// measure is like timed, for an action that moves the group to a machine.
 func (p *drbdPair) measure(what, to string, loads []*Load, do func()) {
 	p.t.Helper()
 	p.timed(what, loads, func() {
@@ -19,8 +19,8 @@ func (p *drbdPair) measure(what, to string, loads []*Load, do func()) {
 	})
 }
 
-// holdLock has the first guest lock a file, and write to another all the while. The function that
-// it returns checks that the second guest does not get the lock, and that no write has failed.
+// holdLock makes the first guest lock one file and write continuously to another. The returned
+// function checks that the second guest cannot get the lock and that no write has failed.
 func holdLock(t *testing.T, e Export, guests []*Guest) (loads []*Load, check func()) {
 	t.Helper()
 	for _, g := range guests {
@@ -39,8 +39,8 @@ func holdLock(t *testing.T, e Export, guests []*Guest) (loads []*Load, check fun
 	}
 }
 
-// TestDRBDFailover kills the machine that serves a volume from DRBD, under a client that holds a
-// lock and writes.
+// TestDRBDFailover kills the machine that serves a volume from DRBD while a client holds a lock and
+// writes.
 func TestDRBDFailover(t *testing.T) {
 	p := newDRBDPair(t, softWatchdog, "")
 	p.createGroup("--volumes", "/srv/data/holdfast")
@@ -52,8 +52,9 @@ func TestDRBDFailover(t *testing.T) {
 	mustAll(t, err)
 }
 
-// TestDRBDVolume makes a volume of files on DRBD. It moves as planned, and its machine is killed
-// twice: under a client that holds a lock, and under two that check all they were promised.
+// TestDRBDVolume creates a volume from files on DRBD. The volume makes a planned move, and its
+// machine is killed twice: once while a client holds a lock, and once while two clients verify all
+// acknowledged operations.
 func TestDRBDVolume(t *testing.T) {
 	long(t)
 	p := newDRBDPair(t, softWatchdog, "")
@@ -81,8 +82,8 @@ func TestDRBDVolume(t *testing.T) {
 	p.shell("d2", "/mnt/holdfast volume release main /srv/data/plain --yes=main; cmp /bin/sh /srv/data/plain/data/old")
 }
 
-// kernelServer is what a distribution does at boot for the kernel's NFS server. The grace period
-// has to outlast the start of the agents that follow.
+// kernelServer performs a distribution's boot-time setup for the kernel's NFS server. The grace
+// period must outlast the startup of the subsequent agents.
 const kernelServer = `
 modprobe -d /run/kernel nfsd
 mkdir -p /var/lib/nfs/sm /var/lib/nfs/sm.bak /var/lib/nfs/statd /run/rpcbind; touch /var/lib/nfs/etab /etc/exports
@@ -98,8 +99,8 @@ if [ $name = d1 ]; then
 fi
 `
 
-// kernelService stands in for systemd, which these machines lack. Debian's own init script does not
-// stop the server.
+// kernelService stands in for systemd, which these machines do not have. Debian's own init script
+// does not stop the server.
 const kernelService = `#!/bin/sh
 case $1 in
 start) rpc.mountd && rpc.nfsd 8 ;;
@@ -108,7 +109,7 @@ status) read threads </proc/fs/nfsd/threads; [ $threads != 0 ] || exit 3 ;;
 esac
 `
 
-// kernelGroup has the times that agents need where it is slow to start a program.
+// kernelGroup uses the timeouts that agents need on machines where programs start slowly.
 const kernelGroup = `
 volumes: []
 groups:
@@ -123,8 +124,9 @@ groups:
       - {ocf: "heartbeat:nfsnotify", with: [source_host=10.94.0.100], timeout: 5m, every: 10m}
 `
 
-// TestDRBDKernelServer runs the kernel's NFS server by its agents, as docs/groups.md has it.
-// Clients reclaim their locks: those of NFSv3 when their rpc.statd is told to.
+// TestDRBDKernelServer runs the kernel's NFS server through its agents, as described in
+// docs/groups.md. Clients reclaim their locks; NFSv3 clients do so when their rpc.statd is
+// notified.
 func TestDRBDKernelServer(t *testing.T) {
 	long(t)
 	if _, err := os.Stat("/usr/sbin/rpc.nfsd"); err != nil {
@@ -141,7 +143,7 @@ func TestDRBDKernelServer(t *testing.T) {
 	sh(t, guests[1], lockByV3)
 	check3 := func() {
 		t.Helper()
-		// By NFSv4, which waits for the end of the grace period.
+		// Use NFSv4, which waits for the grace period to end.
 		var got work.LockOutcome
 		mustAll(t, guests[0].Run(t.Context(), "lock", work.LockStep{File: "/v4/three", Do: "fcntl", Kind: "w"}, &got))
 		if got.Errno != "EAGAIN" {
@@ -152,7 +154,7 @@ func TestDRBDKernelServer(t *testing.T) {
 	p.measure("a planned move", "d2", loads, func() { command(t, p.third, "group", "move", "disk", "--to", "d2") })
 	check()
 	check3()
-	p.shell("d2", "sync") // rpc.statd does not wait until the name of its note is on the disk
+	p.shell("d2", "sync") // rpc.statd does not sync the directory entry of its record
 	p.awaitAble("d1")
 	p.measure("the primary is killed", "d1", loads, func() { mustAll(t, p.machines["d2"].Kill()) })
 	check()
@@ -161,7 +163,7 @@ func TestDRBDKernelServer(t *testing.T) {
 	lockStep(t, guests[0], "/v4/three", "fcntl")
 }
 
-// lockByV3 has a client with the real rpc.statd hold a lock until something is written to a pipe.
+// lockByV3 makes a client with the real rpc.statd hold a lock until something is written to a pipe.
 const lockByV3 = `
 printf '127.0.0.1 localhost\n` + clusterAddr + ` files\n' >/tmp/hosts; echo 'hosts: files' >/tmp/nsswitch.conf
 for file in hosts nsswitch.conf; do mount --bind /tmp/$file /etc/$file; done

@@ -12,7 +12,7 @@ import (
 	"holdfast/internal/admin/api"
 )
 
-// drbdMachine is what a machine does at each boot whose disk DRBD copies to the other one.
+// drbdMachine is the boot script of a machine whose disk DRBD replicates to the other machine.
 const drbdMachine = `
 cp /mnt/drbd.conf /etc/
 modprobe -d /run/kernel drbd
@@ -26,7 +26,7 @@ if [ $name = d1 ] && [ ! -e /mnt/made ]; then
 fi
 `
 
-// joinedMachine starts a node that has joined before its machine was there.
+// joinedMachine starts a node that joined before its machine existed.
 const joinedMachine = `
 mkdir -p /var/lib/holdfast
 [ -e /mnt/$name.data ] || mkfs.ext4 -q -d /mnt/identity-$name /mnt/$name.data 512M
@@ -50,7 +50,7 @@ resource r0 {
 }
 `
 
-// diary is an application that needs the files of the one before.
+// diary is an application that needs the files written by its previous instance.
 const diary = `#!/bin/sh
 case $1 in
 start) echo "$(hostname) start" >>/srv/data/diary; cp /srv/data/diary /mnt/diary; sync; touch /run/diary ;;
@@ -59,14 +59,15 @@ status) [ -e /run/diary ] ;;
 esac
 `
 
-// drbdPair are the machines d1 and d2, each with a kernel of its own, and a third node.
+// drbdPair consists of machines d1 and d2, each with its own kernel, and a third node.
 type drbdPair struct {
 	*kernels
 	c     *Cluster
 	third *Node
 }
 
-// newDRBDPair boots them. watchdog is their device, and prepare what else they do at each boot.
+// newDRBDPair boots the machines. watchdog is their watchdog device, and prepare is an extra script
+// that they run at each boot.
 func newDRBDPair(t *testing.T, watchdog, prepare string) *drbdPair {
 	t.Helper()
 	k := newKernels(t)
@@ -90,7 +91,7 @@ func newDRBDPair(t *testing.T, watchdog, prepare string) *drbdPair {
 	return p
 }
 
-// join lets a machine join from a namespace that has its address until the machine is there.
+// join joins a machine from a namespace that holds its address until the machine exists.
 func (p *drbdPair) join(name, addr string) {
 	p.t.Helper()
 	var token api.TokenResult
@@ -114,7 +115,7 @@ func (p *drbdPair) await(what string, is func(g *api.GroupStatus) bool) {
 
 func (p *drbdPair) awaitRuns(on string) {
 	p.t.Helper()
-	p.await("it runs on "+on, func(g *api.GroupStatus) bool { return g.State == api.GroupRuns && g.Node == on })
+	p.await("it runs on "+on, func(g *api.GroupStatus) bool { return g.State == api.GroupRunning && g.Node == on })
 }
 
 func (p *drbdPair) awaitAble(name string) {
@@ -122,8 +123,8 @@ func (p *drbdPair) awaitAble(name string) {
 	p.await(name+" could take over", func(g *api.GroupStatus) bool { return slices.Contains(g.Able, name) })
 }
 
-// createGroup makes the group "disk", with more resources after DRBD and its file system, and waits
-// until it runs on d1.
+// createGroup creates the group "disk", with the given resources after DRBD and its file system,
+// and waits until it runs on d1.
 func (p *drbdPair) createGroup(resources ...string) {
 	p.t.Helper()
 	command(p.t, p.third, append([]string{"group", "create", "disk", "--nodes", "d1,d2", "--prefer", "d1", "--failback", "auto", "--failback-after", "1s", "--no-wait",
@@ -133,7 +134,8 @@ func (p *drbdPair) createGroup(resources ...string) {
 	p.awaitAble("d2")
 }
 
-// killAndConfirm ends a machine that has the group, and no watchdog.
+// killAndConfirm kills a machine that runs the group and has no watchdog, and confirms that it is
+// off.
 func (p *drbdPair) killAndConfirm(name string) {
 	p.t.Helper()
 	mustAll(p.t, p.machines[name].Kill())
@@ -143,8 +145,8 @@ func (p *drbdPair) killAndConfirm(name string) {
 	})
 }
 
-// TestDRBDGroup loses the machine that has a group on DRBD. The other one continues with all that
-// was written, and the lost one's copy counts for nothing until it has caught up.
+// TestDRBDGroup loses the machine that runs a group on DRBD. The other machine continues with all
+// written data, and the lost machine's copy is not used until it has caught up.
 func TestDRBDGroup(t *testing.T) {
 	long(t)
 	p := newDRBDPair(t, noWatchdog, "")

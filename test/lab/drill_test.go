@@ -2,8 +2,8 @@ package lab
 
 import "testing"
 
-// TestDrillOnNodes rehearses a failover from every node, where clients and nodes have networks of
-// their own: the export lets in only that of the clients.
+// TestDrillOnNodes runs a failover drill from every node when clients and nodes are on separate
+// networks and the export allows only the client network.
 func TestDrillOnNodes(t *testing.T) {
 	c := formCluster(t, newLab(t), ClusterOptions{Roles: DataNodes(3), TwoNetworks: true})
 	awaitHealthy(t, c)

@@ -10,8 +10,8 @@ import (
 	"holdfast/internal/admin/api"
 )
 
-// everydayFiles makes an archive and a repository of 500 small files in the guest's memory. Twenty
-// of them are sources that include 50 headers each.
+// everydayFiles creates an archive and a repository of 500 small files in the guest's memory.
+// Twenty of them are source files that include 50 headers each.
 const everydayFiles = `mkdir /tmp/src; cd /tmp/src; mkdir $(seq -f d%g 0 9)
 	for i in $(seq 479); do printf "int f$i(void); /* %$((i * i % 8000))s */\n" '' >d$((i % 10))/$i.h; done
 	for h in $(seq 50); do echo "#include \"d$((h % 10))/$h.h\""; done >/tmp/head
@@ -20,7 +20,7 @@ const everydayFiles = `mkdir /tmp/src; cd /tmp/src; mkdir $(seq -f d%g 0 9)
 	tar cf /tmp/src.tar .
 	git init -q; git add .; git -c user.name=t -c user.email=t@t commit -qm all`
 
-// everydayWork is run in this order, in an empty folder.
+// everydayWork is run in this order, in an empty directory.
 var everydayWork = []struct{ name, script string }{
 	{"untar of 500 files", "mkdir tar; tar xf /tmp/src.tar -C tar"},
 	{"git checkout of them", "git clone -q --shared /tmp/src git"},
@@ -38,7 +38,7 @@ type everydayServer struct {
 	delegations string
 }
 
-// everydayCost is what one piece of work took.
+// everydayCost is the cost of one workload.
 type everydayCost struct {
 	took              time.Duration
 	requests, entries uint64
@@ -52,8 +52,8 @@ func (c everydayCost) String() string {
 	return text
 }
 
-// TestEverydayWork measures what people wait for, with and without delegations, beside other
-// servers. They take turns, and the table has the median of the rounds.
+// TestEverydayWork measures interactive workloads, with and without delegations, against other
+// servers. The servers alternate, and the table shows the median of the rounds.
 func TestEverydayWork(t *testing.T) {
 	if !allTests() {
 		t.Skip("measures; set LAB_LONG")
@@ -66,7 +66,7 @@ func TestEverydayWork(t *testing.T) {
 		{"Ganesha", startGanesha(t, l), ""}, {"knfsd", startKnfsd(t, l), ""},
 	}
 	sh(t, guests[0], everydayFiles)
-	costs := map[[2]int][]everydayCost{} // by work and server
+	costs := map[[2]int][]everydayCost{} // keyed by workload and server
 	for range rounds(t, 3) {
 		for s := range servers {
 			for w, cost := range servers[s].measure(t, guests[0]) {
@@ -88,7 +88,7 @@ func TestEverydayWork(t *testing.T) {
 		}
 	}
 	t.Log(table.String())
-	for w := 2; w <= 4; w++ { // those that open files again
+	for w := 2; w <= 4; w++ { // the workloads that reopen files
 		if with, without := costs[[2]int{w, 0}][0], costs[[2]int{w, 1}][0]; with.entries > without.entries/2 {
 			t.Errorf("%s: delegations save too little: %v, without them %v", everydayWork[w].name, with, without)
 		}
@@ -124,7 +124,7 @@ func (s *everydayServer) measure(t *testing.T, g *Guest) (costs []everydayCost) 
 	return costs
 }
 
-// committed is the index of the last committed entry of the volume's log.
+// committed returns the index of the last committed entry in the volume's log.
 func committed(t *testing.T, c *Cluster) (index uint64) {
 	t.Helper()
 	_, err := c.AwaitStatus(t.Context(), "a leader", func(s *api.VolumeStatus) bool {

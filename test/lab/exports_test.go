@@ -14,7 +14,7 @@ func TestExportsAtRunTime(t *testing.T) {
 	l := newLab(t)
 	c, guests := startCluster(t, l, 1)
 	g := guests[0]
-	on := c.Nodes[1] // any will do
+	on := c.Nodes[1] // any node will do
 	write := func(path string, size int64, errno string) work.FileOutcome {
 		t.Helper()
 		return fileStep(t, g, work.FileStep{Path: path, Do: "write", Size: size}, errno)
@@ -41,7 +41,7 @@ func TestExportsAtRunTime(t *testing.T) {
 			t.Errorf("a client writes to what is exported no more: %+v, %v", o, err)
 		}
 		command(t, on, "export", "add", clusterVolume, e.Path, "--client", client+":rw,no_root_squash")
-		write("/more/g", 2, "") // the same mount, as file handles stay
+		write("/more/g", 2, "") // the same mount, since file handles are stable
 		unmount(t, g, "/more")
 		t.Logf("read-only took %v; once removed, clients see %s", round(took), o.Errno)
 	})
@@ -85,7 +85,8 @@ func TestExportsAtRunTime(t *testing.T) {
 		defer unmount(t, g, "/two")
 		write("/two/f", 1<<20, "")
 		fileStep(t, g, work.FileStep{Path: "/mnt/f", Do: "size"}, "ENOENT")
-		// Led elsewhere, it is still there when the first one's leader is lost.
+		// With a different leader, this volume stays available when the first volume's leader is
+		// lost.
 		leader := awaitHealthy(t, c)
 		command(t, on, "move", "second", "--to", other(t, c, leader).Name)
 		if err := leader.Process.Kill(); err != nil {
@@ -112,7 +113,7 @@ func TestExportsAtRunTime(t *testing.T) {
 	})
 }
 
-// TestIPv6 mounts a volume whose address is one of IPv6, moves it and loses its leader.
+// TestIPv6 mounts a volume that has an IPv6 address, moves it, and loses its leader.
 func TestIPv6(t *testing.T) {
 	l := newLab(t)
 	booted := startGuests(t, l, 1)
@@ -142,7 +143,7 @@ func TestIPv6(t *testing.T) {
 	}
 }
 
-// addVolume makes a volume with one export at an address.
+// addVolume creates a volume with one export at an address.
 func addVolume(t *testing.T, n *Node, name string, e Export) {
 	t.Helper()
 	bits, clients := "/24", "10.94.0.0/24"

@@ -18,10 +18,10 @@ import (
 	"holdfast/internal/base/wait"
 )
 
-// application is one that must run once: it holds a lock on a file that all machines see, and says
-// there when it starts, when it stops, and when another holds the lock.
+// application must never run twice concurrently. It holds a lock on a file shared by all machines,
+// and records there when it starts, when it stops, and when another instance holds the lock.
 const application = `#!/bin/sh
-# %[1]s is the folder that all see, %[2]s that of this machine.
+# %[1]s is the directory that all see, %[2]s that of this machine.
 case $1 in
 start)
 	[ -e /srv/shared ] || { echo "%[3]s WITHOUT ITS FILES" >>%[1]s/log; exit 1; }
@@ -39,17 +39,17 @@ esac
 
 const (
 	groupAddr = "10.94.0.60"
-	// groupReset is when the watchdogs of this test bite.
+	// groupReset is the watchdog timeout in this test.
 	groupReset = 5 * time.Second
 )
 
-// groupMachines are the machines of a cluster, with what runs failover groups on them.
+// groupMachines is a cluster's machines, each running the failover group service.
 type groupMachines struct {
 	t      *testing.T
 	c      *Cluster
 	binary string
 	shared string
-	// agents is the folder of the fence agents. Where there are some the machines have no
+	// agents is the directory of the fence agents. If there are any, the machines have no
 	// watchdogs.
 	agents string
 
@@ -60,7 +60,7 @@ type groupMachines struct {
 
 func (m *groupMachines) own(n *Node) string { return filepath.Join(m.c.lab.Dir, "machine-"+n.Name) }
 
-// boot starts a machine, for the first time or again.
+// boot starts or restarts a machine.
 func (m *groupMachines) boot(n *Node) {
 	m.t.Helper()
 	own := m.own(n)
@@ -71,7 +71,7 @@ func (m *groupMachines) boot(n *Node) {
 	if err := os.WriteFile(filepath.Join(own, "app"), script, 0o755); err != nil {
 		m.t.Fatal(err)
 	}
-	// Each machine has the script at the same place, in a mount namespace of its own.
+	// Each machine has the script at the same path, in its own mount namespace.
 	run := fmt.Sprintf("mount --bind %s /opt && exec %s --data %s --state %s", own, m.binary, n.Data, own)
 	if m.agents == "" {
 		run += fmt.Sprintf(" --watchdog %s/fed --after %v", own, groupReset)
@@ -87,17 +87,17 @@ func (m *groupMachines) boot(n *Node) {
 	m.runners[n] = p
 }
 
-// powerOff ends all that runs on a machine, at once.
+// powerOff kills all of a machine's processes simultaneously.
 func (m *groupMachines) powerOff(n *Node) {
 	out, err := exec.Command("ip", "netns", "pids", n.netns).Output()
 	if err != nil {
 		m.t.Error(err)
 	}
-	for _, stop := range []syscall.Signal{syscall.SIGSTOP, syscall.SIGKILL} { // so that none sees another end
+	for _, stop := range []syscall.Signal{syscall.SIGSTOP, syscall.SIGKILL} { // so that no process sees another exit
 		for _, pid := range strings.Fields(string(out)) {
 			var number int
 			if _, err := fmt.Sscan(pid, &number); err == nil {
-				_ = syscall.Kill(number, stop) // it may have ended
+				_ = syscall.Kill(number, stop) // it may have exited
 			}
 		}
 	}
@@ -106,7 +106,7 @@ func (m *groupMachines) powerOff(n *Node) {
 	}
 }
 
-// watch resets machines whose watchdogs are hungry, until ctx ends.
+// watch resets machines whose watchdogs have expired, until ctx is done.
 func (m *groupMachines) watch(ctx context.Context) {
 	for ctx.Err() == nil {
 		wait.Pause(ctx, 50*time.Millisecond)
@@ -122,7 +122,7 @@ func (m *groupMachines) watch(ctx context.Context) {
 	}
 }
 
-// await waits until the group runs on another node than one, as a third sees it.
+// await waits until node at reports that the group runs on a node other than the excluded node.
 func (m *groupMachines) await(at, not *Node) *Node {
 	m.t.Helper()
 	began := time.Now()
@@ -132,7 +132,7 @@ func (m *groupMachines) await(at, not *Node) *Node {
 	for ctx.Err() == nil {
 		var all []api.GroupStatus
 		out, err := at.Holdfast(ctx, "group", "list", "-o", "json")
-		if err == nil && json.Unmarshal([]byte(out), &all) == nil && len(all) == 1 && all[0].State == api.GroupRuns && (not == nil || all[0].Node != not.Name) {
+		if err == nil && json.Unmarshal([]byte(out), &all) == nil && len(all) == 1 && all[0].State == api.GroupRunning && (not == nil || all[0].Node != not.Name) {
 			m.t.Logf("it runs on %s after %v", all[0].Node, time.Since(began).Round(100*time.Millisecond))
 			return m.c.Node(all[0].Node)
 		}
@@ -143,8 +143,9 @@ func (m *groupMachines) await(at, not *Node) *Node {
 	return nil
 }
 
-// TestFailoverGroup has an application with an address and a mount move: by hand, when its machine
-// is lost, when that is cut off, and when it is cut off and cannot stop. It never runs twice.
+// TestFailoverGroup moves an application with an address and a mount: manually, when its machine is
+// lost, when the machine is partitioned, and when the machine is partitioned and the application
+// cannot stop. The application never runs twice concurrently.
 func TestFailoverGroup(t *testing.T) {
 	if !allTests() {
 		t.Skip("takes two minutes, as a machine must have been reset before another takes over: LAB_LONG=1")
@@ -189,7 +190,7 @@ func TestFailoverGroup(t *testing.T) {
 	t.Log("the machine is lost")
 	was, holder = holder, m.lose(holder, func(n *Node) { m.powerOff(n) })
 	has(holder)
-	m.back(was)
+	m.powerOn(was)
 
 	t.Log("the machine is cut off")
 	was, holder = holder, m.lose(holder, func(n *Node) {
@@ -201,7 +202,7 @@ func TestFailoverGroup(t *testing.T) {
 	if m.resets > 0 {
 		t.Error("the watchdog has reset a machine that could stop its group")
 	}
-	if err := l.Net.Mend(was.Name); err != nil {
+	if err := l.Net.Reconnect(was.Name); err != nil {
 		t.Fatal(err)
 	}
 
@@ -219,18 +220,18 @@ func TestFailoverGroup(t *testing.T) {
 		t.Errorf("the watchdogs have reset machines %d times", m.resets)
 	}
 
-	m.once(6)
+	m.checkStarts(6)
 }
 
-// TestSharedStorageGroup prints for how long an application over a NAS is away. Nobody waits for a
-// watchdog there.
+// TestSharedStorageGroup prints the downtime of an application on a NAS, where failover does not
+// wait for a watchdog.
 func TestSharedStorageGroup(t *testing.T) {
 	if !allTests() {
 		t.Skip("waits for the holding time: LAB_LONG=1")
 	}
 	m := newGroupMachines(t, 3, "")
 	m.createApplication("--storage", "shared")
-	next := other(t, m.c, m.c.Node(m.until(isWhole).Groups[0].Node))
+	next := other(t, m.c, m.c.Node(m.until(isRedundant).Groups[0].Node))
 	began := time.Now()
 	command(t, next, "group", "move", "app", "--to", next.Name)
 	t.Logf("a planned move took %v", round(time.Since(began)))
@@ -238,11 +239,11 @@ func TestSharedStorageGroup(t *testing.T) {
 	if m.lose(next, m.powerOff); time.Since(began) > 7*time.Second+groupReset {
 		t.Error("the group has waited for a watchdog")
 	}
-	m.once(3)
+	m.checkStarts(3)
 }
 
-// newGroupMachines starts machines with what runs failover groups. agent is a script that
-// turns machines off, if there is one.
+// newGroupMachines starts machines that run the failover group service. agent is an optional script
+// that powers machines off.
 func newGroupMachines(t *testing.T, count int, agent string) *groupMachines {
 	t.Helper()
 	return newGroupMachinesOf(t, ClusterOptions{Roles: DataNodes(count)}, agent)
@@ -280,8 +281,9 @@ func newGroupMachinesOf(t *testing.T, o ClusterOptions, agent string) *groupMach
 	return m
 }
 
-// once wants the application to have been started so often, and never twice at a time.
-func (m *groupMachines) once(starts int) {
+// checkStarts checks that the application was started the given number of times and never ran twice
+// concurrently.
+func (m *groupMachines) checkStarts(starts int) {
 	m.t.Helper()
 	log, err := os.ReadFile(filepath.Join(m.shared, "log"))
 	if err != nil {
@@ -293,7 +295,7 @@ func (m *groupMachines) once(starts int) {
 	}
 }
 
-// powerSwitch is a fence agent for the machines of the lab: it ends all that runs in a namespace.
+// powerSwitch is a fence agent for lab machines. It kills all processes in a namespace.
 const powerSwitch = `#!/bin/sh
 while IFS='=' read -r key value; do
 	case $key in action) action=$value ;; netns) netns=$value ;; plug) plug=$value ;; esac
@@ -317,8 +319,8 @@ off)
 esac
 `
 
-// TestFencedGroup has machines without watchdogs stand still that have a group. They are turned off
-// by another one before the group starts elsewhere, and come back.
+// TestFencedGroup freezes machines that run a group and have no watchdog. Another machine powers
+// them off before the group starts elsewhere, and they then return.
 func TestFencedGroup(t *testing.T) {
 	if !allTests() {
 		t.Skip("takes a minute: LAB_LONG=1")
@@ -344,18 +346,18 @@ func TestFencedGroup(t *testing.T) {
 			}
 			for _, pid := range strings.Fields(string(out)) {
 				if out, err := exec.Command("kill", "-STOP", pid).CombinedOutput(); err != nil {
-					t.Logf("%v: %s", err, out) // it may have ended
+					t.Logf("%v: %s", err, out) // it may have exited
 				}
 			}
 		})
-		m.back(was)
-		m.able(holder, was)
+		m.powerOn(was)
+		m.awaitEligible(holder, was)
 	}
-	m.once(3)
+	m.checkStarts(3)
 }
 
-// able waits until a node could have the group.
-func (m *groupMachines) able(at, n *Node) {
+// awaitEligible waits until a node is eligible to run the group.
+func (m *groupMachines) awaitEligible(at, n *Node) {
 	m.t.Helper()
 	ctx, cancel := context.WithTimeout(m.t.Context(), time.Minute)
 	defer cancel()
@@ -370,15 +372,15 @@ func (m *groupMachines) able(at, n *Node) {
 	m.t.Fatalf("node %s cannot have the group", n.Name)
 }
 
-// lose has a machine be lost, and returns which one has the group then.
+// lose fails a machine and returns the machine that then runs the group.
 func (m *groupMachines) lose(n *Node, how func(n *Node)) *Node {
 	m.t.Helper()
 	how(n)
 	return m.await(other(m.t, m.c, n), n)
 }
 
-// back starts a machine again that was off.
-func (m *groupMachines) back(n *Node) {
+// powerOn restarts a machine that was off.
+func (m *groupMachines) powerOn(n *Node) {
 	m.t.Helper()
 	if err := n.Start(); err != nil {
 		m.t.Fatal(err)

@@ -14,7 +14,7 @@ import (
 	"holdfast/test/lab/work"
 )
 
-// rounds is how often something is repeated: LAB_ROUNDS, or what the test thinks is enough.
+// rounds returns the number of repetitions: LAB_ROUNDS, or the test's default.
 func rounds(t *testing.T, usual int) int {
 	t.Helper()
 	text := os.Getenv("LAB_ROUNDS")
@@ -55,11 +55,11 @@ func formCluster(t *testing.T, l *Lab, o ClusterOptions) *Cluster {
 	return c
 }
 
-// showLogs shows the logs of the nodes when the test fails, and makes it fail if one of them
-// crashed or raced.
+// showLogs shows the nodes' logs if the test fails, and fails the test if a node crashed or hit a
+// data race.
 func showLogs(t *testing.T, c *Cluster) {
 	t.Cleanup(func() {
-		logs, err := filepath.Glob(filepath.Join(c.lab.Dir, "node-*.log")) // of nodes that were removed, too
+		logs, err := filepath.Glob(filepath.Join(c.lab.Dir, "node-*.log")) // including removed nodes
 		if err != nil {
 			t.Error(err)
 		}
@@ -80,8 +80,8 @@ func showLogs(t *testing.T, c *Cluster) {
 	})
 }
 
-// loseLeader makes the cluster lose its leader, waits until all loads go on under another one,
-// mends what was broken, and returns the longest gap that any of the loads saw.
+// loseLeader makes the cluster lose its leader, waits until all loads continue under a new leader,
+// heals the fault, and returns the longest gap that any load saw.
 func loseLeader(t *testing.T, c *Cluster, loads []*Load, how Loss) time.Duration {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
@@ -95,15 +95,15 @@ func loseLeader(t *testing.T, c *Cluster, loads []*Load, how Loss) time.Duration
 	if _, err := c.AwaitLeader(ctx, leader); err != nil {
 		t.Fatal(err)
 	}
-	gap := goOn(t, loads, start, fmt.Sprintf("%s of node %s", how, leader.Name))
+	gap := awaitProgress(t, loads, start, fmt.Sprintf("%s of node %s", how, leader.Name))
 	if err := heal(); err != nil {
 		t.Fatal(err)
 	}
 	return gap
 }
 
-// runFreely waits until all is well and the loads run freely, or a gap of the last loss would be
-// taken for one of the next. It returns the leader.
+// runFreely waits until the cluster is healthy and the loads run without stalls, so that a gap from
+// the previous loss is not attributed to the next. It returns the leader.
 func runFreely(t *testing.T, c *Cluster, loads []*Load) *Node {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
@@ -121,9 +121,9 @@ func runFreely(t *testing.T, c *Cluster, loads []*Load) *Node {
 	return leader
 }
 
-// goOn waits until all loads go on after something that began at start, and returns the longest gap
-// that any of them saw since.
-func goOn(t *testing.T, loads []*Load, start time.Time, after string) (gap time.Duration) {
+// awaitProgress waits until all loads make progress after an event at start, and returns the
+// longest gap that any load has seen since.
+func awaitProgress(t *testing.T, loads []*Load, start time.Time, after string) (gap time.Duration) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
@@ -137,8 +137,8 @@ func goOn(t *testing.T, loads []*Load, start time.Time, after string) (gap time.
 	return gap.Round(time.Millisecond)
 }
 
-// startLoads mounts the export on the guests and starts the full load on each; the first one holds
-// the lock.
+// startLoads mounts the export on the guests and starts the full load on each. The first guest
+// holds the lock.
 func startLoads(t *testing.T, s Server, guests []*Guest, version string) []*Load {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
@@ -157,12 +157,12 @@ func startLoads(t *testing.T, s Server, guests []*Guest, version string) []*Load
 	return loads
 }
 
-// stopLoads ends the loads and verifies, on fresh mounts of every guest, that what was acknowledged
-// is there.
+// stopLoads stops the loads and verifies, on a fresh mount on every guest, that all acknowledged
+// data is present.
 func stopLoads(t *testing.T, s Server, guests []*Guest, loads []*Load, version string) {
 	t.Helper()
 	var results []work.LoadResult
-	// The holder of the lock goes last: its lock is free for the taking when it has gone.
+	// Stop the lock holder last, because other clients can take the lock once it exits.
 	for i := len(loads) - 1; i >= 0; i-- {
 		r, err := loads[i].Stop()
 		if err != nil {
@@ -195,7 +195,7 @@ func stopLoads(t *testing.T, s Server, guests []*Guest, loads []*Load, version s
 	}
 }
 
-// TestFailover loses ten leaders in a row under the load of two clients, and then compares the
+// TestFailover loses ten leaders in a row under load from two clients, and then compares the
 // replicas.
 func TestFailover(t *testing.T) {
 	l := newLab(t)
@@ -210,8 +210,8 @@ func TestFailover(t *testing.T) {
 	checkEqual(t, c)
 }
 
-// outageLimits are what the median of the longest gap between two acknowledged O_SYNC writes, one
-// every 10 ms, may be.
+// outageLimits bounds the median of the longest gap between two acknowledged O_SYNC writes, issued
+// every 10 ms.
 var outageLimits = []struct {
 	how   Loss
 	limit time.Duration
@@ -222,7 +222,7 @@ var outageLimits = []struct {
 	{LossTransfer, 200 * time.Millisecond},
 }
 
-// TestOutage measures what a client feels of the loss of a leader.
+// TestOutage measures how the loss of a leader affects a client.
 func TestOutage(t *testing.T) {
 	l := newLab(t)
 	c, guests := startCluster(t, l, 1)
@@ -256,8 +256,8 @@ func TestOutage(t *testing.T) {
 	}
 }
 
-// TestLoad runs the failover load against Ganesha, without losing it: the load itself must be
-// right. It has one guest, as Ganesha lets two of them win an exclusive create now and then.
+// TestLoad validates the failover load by running it against Ganesha without failures. It uses one
+// guest, because Ganesha occasionally lets two guests win an exclusive create.
 func TestLoad(t *testing.T) {
 	l := newLab(t)
 	s := startGanesha(t, l)

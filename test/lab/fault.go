@@ -7,19 +7,19 @@ import (
 	"sync/atomic"
 )
 
-// Drop says which packets a bridge loses between its ports. Both ports are of one network; a bridge
-// knows nothing of the other.
+// Drop specifies which packets a bridge drops between its ports. Both ports must be on the same
+// network, because the bridges are independent.
 type Drop struct {
-	// From and To are the ports of the sender and of the receiver. Empty: any.
+	// From and To are the sender's and receiver's ports. An empty value matches any port.
 	From, To string
-	// Above loses packets only that are larger than so many bytes, as a switch without jumbo frames
-	// does. 0: all.
+	// Above restricts the drop to packets larger than this many bytes, like a switch without jumbo
+	// frames. Zero matches all packets.
 	Above int
-	// Percent is the chance of a packet to be lost. 0: certain.
+	// Percent is the probability that a packet is dropped. Zero means always.
 	Percent int
 }
 
-// rule is the drop in the words of nft.
+// rule returns the drop in nft syntax.
 func (d Drop) rule() string {
 	var match []string
 	if d.From != "" {
@@ -37,14 +37,14 @@ func (d Drop) rule() string {
 	return strings.Join(append(match, "drop"), " ")
 }
 
-// dropTable is the table of nft with a chain for each Lose.
+// dropTable is the nft table that holds one chain per call to Lose.
 const dropTable = "lab"
 
 // chains numbers the chains of this process.
 var chains atomic.Int32
 
-// Lose loses packets on their way through the bridges, until heal is called. Nobody sees it at an
-// interface.
+// Lose drops packets as they cross the bridges, until heal is called. The loss is not visible on
+// any interface.
 func (n *Network) Lose(drops ...Drop) (heal func() error, err error) {
 	chain := fmt.Sprintf("lose%d", chains.Add(1))
 	nft := func(command string) error {

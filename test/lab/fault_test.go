@@ -8,7 +8,7 @@ import (
 	"time"
 )
 
-// datagrams opens a socket on each of some new machines' second network.
+// datagrams creates the named machines and opens a socket on each machine's second network.
 func datagrams(t *testing.T, l *Lab, names ...string) map[string]net.PacketConn {
 	t.Helper()
 	all := make(map[string]net.PacketConn)
@@ -34,7 +34,7 @@ func datagrams(t *testing.T, l *Lab, names ...string) map[string]net.PacketConn 
 	return all
 }
 
-// arrived sends a number of datagrams of a size and tells how many get through.
+// arrived sends count datagrams of the given size and returns how many arrive.
 func arrived(t *testing.T, from, to net.PacketConn, size, count int) (got int) {
 	t.Helper()
 	for range count {
@@ -51,7 +51,7 @@ func arrived(t *testing.T, from, to net.PacketConn, size, count int) (got int) {
 	}
 }
 
-// TestLose loses packets in every way that a bridge can.
+// TestLose drops packets in every way that a bridge supports.
 func TestLose(t *testing.T) {
 	l := newLab(t)
 	sockets := datagrams(t, l, "a", "b", "c")
@@ -67,9 +67,9 @@ func TestLose(t *testing.T) {
 		{"one link, one way", Drop{From: "a-peer", To: "b-peer"}, 0, count, 0, count, count},
 		{"large ones", Drop{Above: 1400}, count, count, 0, count, count},
 		{"half of what a sends to c", Drop{From: "a-peer", To: "c-peer", Percent: 50}, count, count, count, 50, 10},
-		{"nothing", Drop{From: "a"}, count, count, count, count, count}, // a port of the other network
+		{"nothing", Drop{From: "a"}, count, count, count, count, count}, // a port on the other network
 	} {
-		for _, to := range []net.PacketConn{b, c} { // they ask for each other's addresses
+		for _, to := range []net.PacketConn{b, c} { // let them resolve each other's addresses
 			arrived(t, a, to, small, 1)
 		}
 		heal, err := l.Net.Lose(s.drop)
@@ -91,8 +91,8 @@ func TestLose(t *testing.T) {
 	}
 }
 
-// TestDiskHangs: whoever writes waits until the disk is thawed, by whom ever; and a harness that
-// dies leaves no disk that hangs.
+// TestDiskHangs checks that writers block until any process thaws the disk, and that a harness that
+// dies leaves no frozen disk.
 func TestDiskHangs(t *testing.T) {
 	l := newLab(t)
 	d, err := l.AddDisk("disk", 64<<20)
@@ -131,7 +131,7 @@ func TestDiskHangs(t *testing.T) {
 		if err := os.WriteFile(filepath.Join(d.Dir, "g"), []byte("x"), 0o600); err != nil {
 			t.Fatal(err)
 		}
-		time.Sleep(10 * time.Millisecond) // longer than the moment in which it is fast
+		time.Sleep(10 * time.Millisecond) // longer than the window in which the disk is fast
 	}
 	if took := time.Since(start); took < 150*time.Millisecond {
 		t.Errorf("five writes to a slow disk take %v", took)
@@ -139,6 +139,6 @@ func TestDiskHangs(t *testing.T) {
 	if err := heal(); err != nil {
 		t.Fatal(err)
 	}
-	// The end of the harness closes the guard's input.
+	// When the harness exits, the guard's input is closed.
 	hangs(d.guard.Close)
 }

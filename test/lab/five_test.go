@@ -5,8 +5,8 @@ import (
 	"time"
 )
 
-// TestFiveNodes loses two of five nodes, the leader first and the leader last, under the load of a
-// client.
+// TestFiveNodes loses two of five nodes under client load, once with the leader first and once with
+// the leader last.
 func TestFiveNodes(t *testing.T) {
 	long(t)
 	l := newLab(t)
@@ -28,7 +28,7 @@ func TestFiveNodes(t *testing.T) {
 					t.Fatal(err)
 				}
 				heals = append(heals, heal)
-				gaps = append(gaps, goOn(t, loads, start, string(how)+" of node "+n.Name))
+				gaps = append(gaps, awaitProgress(t, loads, start, string(how)+" of node "+n.Name))
 			}
 			for _, heal := range heals {
 				if err := heal(); err != nil {

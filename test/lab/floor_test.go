@@ -15,12 +15,13 @@ import (
 	"holdfast/internal/cli/loadgen"
 )
 
-// floorVariable in the environment has the addresses of the processes of a benchmark, this one's
-// first.
+// floorVariable names the environment variable that lists the addresses of a benchmark's processes,
+// starting with this process.
 const floorVariable = "LAB_FLOOR"
 
-// BenchmarkBareHeartbeats measures what a second costs three programs that do nothing but send the
-// packets of idle nodes: 25 heartbeats a second over TLS to the two others in turns, and answers.
+// BenchmarkBareHeartbeats measures the per-second cost of three programs that only send the traffic
+// of idle nodes: 25 heartbeats per second over TLS, alternating between the two peers, and the
+// replies.
 func BenchmarkBareHeartbeats(b *testing.B) {
 	if addrs := strings.Fields(os.Getenv(floorVariable)); len(addrs) > 0 {
 		b.Fatal(beatBarely(addrs))
@@ -41,7 +42,7 @@ func BenchmarkBareHeartbeats(b *testing.B) {
 }
 
 func beatBarely(addrs []string) error {
-	lender := httptest.NewTLSServer(nil) // of a certificate
+	lender := httptest.NewTLSServer(nil) // only for its certificate
 	lender.Close()
 	ln, err := tls.Listen("tcp", addrs[0], lender.TLS)
 	if err != nil {
@@ -66,8 +67,8 @@ func beatBarely(addrs []string) error {
 	}
 }
 
-// BenchmarkBareCrowd is TestManyClients without NFS, and without a leader to wait for: as many
-// connections are reset, made again, and carry one question and its answer.
+// BenchmarkBareCrowd is TestManyClients without NFS and without a leader election. The same number
+// of connections are reset and reopened, and each carries one request and reply.
 func BenchmarkBareCrowd(b *testing.B) {
 	if addr := os.Getenv(floorVariable); addr != "" {
 		b.Fatal(echoBarely(addr))

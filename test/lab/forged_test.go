@@ -11,9 +11,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// TestForgedARP tells the only node that asks for the volume as clients do, and nobody else, that
-// its address is at a machine that there is not. Who mounts is served, so status must not say that
-// clients get no answer.
+// TestForgedARP sends a forged ARP reply that maps the volume's address to a nonexistent machine.
+// It goes only to the single node that probes the volume as a client would. Real clients are still
+// served, so the status must not report that they get no response.
 func TestForgedARP(t *testing.T) {
 	l := newLab(t)
 	c := formCluster(t, l, ClusterOptions{Roles: TwoPlusWitness(), TwoNetworks: true})
@@ -30,8 +30,8 @@ func TestForgedARP(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	asker := s.asked.Ask(t.Context())
-	// A kernel believes nothing new for a second after it has learned something.
+	asker := s.asked.PollStatus(t.Context())
+	// The kernel ignores updates to an ARP entry for a second after learning it.
 	for range 2 {
 		if err := inNamespace(netns, func() error { return forgeReply(clusterAddr, link.HardwareAddr) }); err != nil {
 			t.Fatal(err)
@@ -46,7 +46,7 @@ func TestForgedARP(t *testing.T) {
 	}
 }
 
-// forgeReply sends an ARP reply (RFC 826) to one machine by eth0.
+// forgeReply sends an ARP reply (RFC 826) to one machine through eth0.
 func forgeReply(address string, to net.HardwareAddr) error {
 	link, err := net.InterfaceByName("eth0")
 	if err != nil {

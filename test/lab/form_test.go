@@ -9,10 +9,10 @@ import (
 	"holdfast/test/lab/work"
 )
 
-// formLimit is how long it may take from nothing to a client that has mounted.
+// formLimit bounds the time from empty machines to a mounted client.
 const formLimit = time.Minute
 
-// TestForm forms clusters from nothing, as the README tells, until a client has mounted and
+// TestForm forms clusters from scratch, following the README, until a client has mounted and
 // written.
 func TestForm(t *testing.T) {
 	for _, tt := range []struct {
@@ -44,7 +44,7 @@ func TestForm(t *testing.T) {
 				t.Log(line)
 			}
 			if len(tt.roles) > 1 {
-				// With all nodes in sync nothing needs a person: exit code 0.
+				// With all nodes in sync, nothing needs attention and the exit code is 0.
 				command(t, leader, "status")
 			}
 		})

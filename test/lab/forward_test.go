@@ -13,14 +13,14 @@ import (
 	"holdfast/test/lab/work"
 )
 
-// forwardPort is the volume's port at the nodes' own addresses.
+// forwardPort is the volume's port on the nodes' own addresses.
 const forwardPort = 12049
 
 // balancerAddr is haproxy's address.
 const balancerAddr = "10.94.0.40"
 
-// TestForward mounts by the address of a node that does not lead, and through a balancer, for
-// networks where no address can move.
+// TestForward mounts through the address of a follower and through a load balancer, as on networks
+// where addresses cannot move.
 func TestForward(t *testing.T) {
 	long(t)
 	l := newLab(t)
@@ -31,7 +31,7 @@ func TestForward(t *testing.T) {
 	}
 	t.Run("node", func(t *testing.T) {
 		entry := other(t, c, awaitHealthy(t, c))
-		// The rules are for the client, and not for the node in between.
+		// The export rules apply to the client, not to the forwarding node.
 		command(t, entry, "export", "set", clusterVolume, "/data", "--client", g.Addr+":rw,no_root_squash")
 		s := fixedExport{c, at(entry.Addr)}
 		loads := startLoads(t, s, guests, "4.2")
@@ -52,7 +52,7 @@ func TestForward(t *testing.T) {
 			if err := c.Transfer(t.Context(), leader, entry); err != nil {
 				t.Fatal(err)
 			}
-			gap := goOn(t, loads, start, "the move to the node in between")
+			gap := awaitProgress(t, loads, start, "the move to the node in between")
 			t.Logf("a move to the node in between: longest gap %v", gap)
 			if gap > lossLimit {
 				t.Error("a client waited")
@@ -84,7 +84,7 @@ func TestForward(t *testing.T) {
 	checkEqual(t, c)
 }
 
-// fixedExport is a server that is mounted in another way.
+// fixedExport is a server with its mount location overridden.
 type fixedExport struct {
 	Server
 	export Export
@@ -92,9 +92,9 @@ type fixedExport struct {
 
 func (f fixedExport) Export() Export { return f.export }
 
-// startHaproxy runs haproxy on a machine of its own. The node that is known to serve is preferred;
-// while none is, the others forward: a client that is turned away again and again, because there is
-// no server, waits for 3 s.
+// startHaproxy runs haproxy on its own machine. It prefers the node that is known to be serving.
+// While there is none, the other nodes forward, because a client whose connections are repeatedly
+// refused waits 3 s.
 func startHaproxy(t *testing.T, l *Lab, c *Cluster) {
 	t.Helper()
 	var config strings.Builder
@@ -143,11 +143,12 @@ backend nodes
 	}
 }
 
-// TestProgramsOnNodes writes to a volume from a node, which leads it at times: by the node's own
-// address, as that of the volume would leave with the connection's own end.
+// TestProgramsOnNodes writes to a volume from a node that is sometimes the leader. It uses the
+// node's own address, because the volume's address would take the local end of the connection with
+// it when it moves.
 func TestProgramsOnNodes(t *testing.T) {
 	l := newLab(t)
-	// With two networks, as the port is to be open towards clients, too.
+	// Use two networks, because the port must also be open on the client network.
 	c := formCluster(t, l, ClusterOptions{Roles: DataNodes(3), TwoNetworks: true, Volume: []string{"--node-port", fmt.Sprint(forwardPort)}})
 	on := awaitHealthy(t, c)
 	w, err := on.StartWriter(t.Context(), Export{Addr: on.Addr, Path: "/data", Port: forwardPort})

@@ -9,10 +9,9 @@ import (
 	"holdfast/test/lab/work"
 )
 
-// TestRefusedWrites has a client change many files at random while the disk is full again and
-// again, so that some of the writes to a file are refused and others are not. Nothing that was
-// synced may be lost, and a file that is opened again has the size that the server knows, also if
-// the client had a write delegation of it.
+// TestRefusedWrites makes a client modify many files at random while the disk fills up repeatedly,
+// so that only some of the writes to a file fail. No synced data may be lost, and a reopened file
+// must have the size that the server has, even if the client held a write delegation.
 func TestRefusedWrites(t *testing.T) {
 	c, guests := startClusterOf(t, newLab(t), ClusterOptions{Roles: DataNodes(1), DiskBytes: chaosDisk}, 1)
 	enableDelegations(t, c)
@@ -31,10 +30,10 @@ func TestRefusedWrites(t *testing.T) {
 		}
 		loads = append(loads, l)
 	}
-	goOn := func() {
+	awaitProgress := func() {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
-		if err := loads[0].AwaitBeats(ctx, time.Now(), 25); err != nil { // the node looks at its disk meanwhile
+		if err := loads[0].AwaitBeats(ctx, time.Now(), 25); err != nil { // the node checks its disk in the meantime
 			t.Fatal(err)
 		}
 	}
@@ -48,7 +47,7 @@ func TestRefusedWrites(t *testing.T) {
 			if err := change(); err != nil {
 				t.Fatal(err)
 			}
-			goOn()
+			awaitProgress()
 		}
 	}
 	for _, l := range loads {

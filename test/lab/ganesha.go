@@ -9,7 +9,7 @@ import (
 	"time"
 )
 
-// GaneshaMissing says why Ganesha cannot be run here; it is empty when it can.
+// GaneshaMissing returns the reason why Ganesha cannot run here, or "" if it can.
 func GaneshaMissing() string {
 	if _, err := exec.LookPath("ganesha.nfsd"); err != nil {
 		return "NFS-Ganesha is not here; apt-get install nfs-ganesha nfs-ganesha-vfs"
@@ -31,21 +31,20 @@ EXPORT { Export_Id = 1; Path = %[2]q; Pseudo = "/data"; Access_Type = RW; Squash
 LOG { Default_Log_Level = EVENT; }
 `
 
-// ganeshaScript runs its arguments with an rpcbind beside them, without which Ganesha refuses to
-// serve NFSv3. The mount namespace is the one that "ip netns exec" has made, so the socket in /run
-// is nobody else's.
+// ganeshaScript runs its arguments alongside rpcbind, without which Ganesha refuses to serve NFSv3.
+// It runs in the mount namespace created by "ip netns exec", so the socket in /run is private.
 const ganeshaScript = `mount -t tmpfs none /run && { rpcbind -f & } &&
 for i in $(seq 500); do [ -S /run/rpcbind.sock ] && break; sleep 0.01; done; exec "$0" "$@"`
 
-// Ganesha is NFS-Ganesha on one node, without replication, on a folder of the host: the yardstick
-// for measurements, and a check of the workloads themselves.
+// Ganesha is a single unreplicated NFS-Ganesha node that exports a host directory. It is the
+// baseline for measurements and validates the workloads themselves.
 type Ganesha struct {
-	// Process is the server, for its log and the CPU time it used.
+	// Process is the server process, which provides its log and CPU time.
 	Process *Process
 	addr    string
 }
 
-// StartGanesha starts it on a node of its own, storing in the lab's folder.
+// StartGanesha starts Ganesha on its own node, with its data in the lab's directory.
 func (l *Lab) StartGanesha(ctx context.Context) (*Ganesha, error) {
 	dir := filepath.Join(l.Dir, "ganesha")
 	data, recovery := filepath.Join(dir, "data"), filepath.Join(dir, "recovery")
@@ -54,7 +53,7 @@ func (l *Lab) StartGanesha(ctx context.Context) (*Ganesha, error) {
 			return nil, err
 		}
 	}
-	// The root of the export is as open as that of a fresh volume.
+	// Give the export's root the same permissions as the root of a new volume.
 	if err := os.Chmod(data, 0o777); err != nil {
 		return nil, err
 	}
@@ -87,8 +86,8 @@ func (g *Ganesha) Export() Export {
 	return Export{Addr: g.addr, Path: "/data", Port: 2049, MountPort: 20048}
 }
 
-// awaitPort waits until a process accepts connections. There is no event for that across processes,
-// so it asks.
+// awaitPort waits until a process accepts connections. It polls, because there is no cross-process
+// notification.
 func (l *Lab) awaitPort(ctx context.Context, p *Process, addr string) error {
 	tick := time.NewTicker(10 * time.Millisecond)
 	defer tick.Stop()

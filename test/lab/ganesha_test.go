@@ -2,7 +2,7 @@ package lab
 
 import "testing"
 
-// startGanesha starts the yardstick, or skips the test where it is not installed.
+// startGanesha starts the baseline server, or skips the test if it is not installed.
 func startGanesha(t *testing.T, l *Lab) *Ganesha {
 	t.Helper()
 	if reason := GaneshaMissing(); reason != "" {

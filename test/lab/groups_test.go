@@ -10,11 +10,11 @@ import (
 	"holdfast/test/lab/work"
 )
 
-// The user "busy" is in so many groups, whose numbers follow each other.
+// The user "busy" is in busyGroups consecutively numbered Unix groups.
 const busyUser, busyFirst, busyGroups = 4711, 50000, 200
 
-// TestManyGroups has a user of a Linux client write where only the last of his 200 groups may,
-// before and after a failover.
+// TestManyGroups makes a user on a Linux client write to a directory that only the last of the
+// user's 200 groups may write to, before and after a failover.
 func TestManyGroups(t *testing.T) {
 	t.Run("files", func(t *testing.T) {
 		l := newLab(t)
@@ -30,7 +30,7 @@ func TestManyGroups(t *testing.T) {
 	})
 }
 
-// writeInGroups is the test, with nodes whose name service a script sets up.
+// writeInGroups runs the test on nodes whose name service is set up by the given script.
 func writeInGroups(t *testing.T, l *Lab, nameService string) {
 	c, guests := startClusterOf(t, l, ClusterOptions{Roles: DataNodes(3), Prepare: nameService}, 1)
 	var groups []int
@@ -60,7 +60,7 @@ func writeInGroups(t *testing.T, l *Lab, nameService string) {
 	write("after")
 }
 
-// writeLabFiles writes files into the lab's folder, by name.
+// writeLabFiles writes the named files to the lab's directory.
 func writeLabFiles(t *testing.T, l *Lab, files map[string]string) {
 	t.Helper()
 	var err error
@@ -104,8 +104,8 @@ ldap_uri = ldap://` + ldapAddr + `
 ldap_search_base = o=lab
 ldap_id_use_start_tls = false
 `
-	// sssdScript gives each node an SSSD of its own, with an empty cache. In a namespace of
-	// processes, all of them end with the node.
+	// sssdScript gives each node its own SSSD with an empty cache. A PID namespace ensures that its
+	// processes exit with the node.
 	sssdScript = `for d in /run /var/lib/sss /var/log/sssd; do mount -t tmpfs none $d; done
 for d in db mc pubconf pipes/private; do mkdir -p /var/lib/sss/$d; done
 mount --bind %[1]s/nsswitch.conf /etc/nsswitch.conf

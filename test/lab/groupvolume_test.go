@@ -19,8 +19,8 @@ import (
 	"holdfast/test/lab/work"
 )
 
-// diskScript mounts the image %[1]s at %[2]s. Unlike an agent it kills nobody to unmount it, and
-// tries once: a file that is still open fails the test.
+// diskScript mounts the image %[1]s at %[2]s. Unlike an agent, it tries to unmount only once and
+// kills no processes, so a file that is still open fails the test.
 const diskScript = `#!/bin/sh
 case $1 in
 start) mount -o loop %[1]s %[2]s ;;
@@ -29,15 +29,14 @@ status) grep -q " %[2]s " /proc/self/mounts ;;
 esac
 `
 
-// diskPair are the nodes a and b, between which the group "disk" moves a file system, and a
-// witness. As in the package, a and b run without the rights of root, and as users of different
-// numbers.
+// diskPair consists of a witness and nodes a and b, between which the group "disk" moves a file
+// system. As in the package, a and b run without root privileges. They have different UIDs.
 type diskPair struct {
 	t       *testing.T
 	c       *Cluster
 	a, b    *Node
 	at      string             // where the file system is mounted
-	runners map[*Node]*Process // a machine's mounts are those of this process
+	runners map[*Node]*Process // the process that holds each machine's mounts
 }
 
 func newDiskPair(t *testing.T, l *Lab) *diskPair {
@@ -67,7 +66,7 @@ func newDiskPair(t *testing.T, l *Lab) *diskPair {
 	return p
 }
 
-// mustAll ends the test at the first of these steps that has failed.
+// mustAll stops the test at the first non-nil error.
 func mustAll(t *testing.T, errs ...error) {
 	t.Helper()
 	for _, err := range errs {
@@ -77,7 +76,8 @@ func mustAll(t *testing.T, errs ...error) {
 	}
 }
 
-// confine starts what runs groups on a node's machine, and the node again as a user.
+// confine starts the failover group service on a node's machine and restarts the node as the given
+// user.
 func (p *diskPair) confine(n *Node, user string) {
 	p.t.Helper()
 	l := p.c.lab
@@ -96,12 +96,12 @@ func (p *diskPair) confine(n *Node, user string) {
 	p.awaitStatus(n, func(s *api.Status) bool { return s.Group.Serving })
 }
 
-// on prepares a program that sees the mounts of a node's machine.
+// on prepares a command that sees the mounts of a node's machine.
 func (p *diskPair) on(n *Node, argv ...string) *exec.Cmd {
 	return exec.Command("nsenter", append([]string{"-t", strconv.Itoa(p.runners[n].Pid()), "-m", "-n"}, argv...)...)
 }
 
-// shell runs commands in the mounted file system, as root, and returns what they print.
+// shell runs commands as root in the mounted file system and returns their output.
 func (p *diskPair) shell(n *Node, line string) string {
 	p.t.Helper()
 	out, err := p.on(n, "sh", "-ec", fmt.Sprintf(`D=%s; holdfast() { %s --data %s "$@"; }; %s`, p.at, p.c.options.Binary, n.Data, line)).CombinedOutput()
@@ -133,21 +133,21 @@ func (p *diskPair) awaitGroup(state api.GroupState, on *Node) {
 	p.awaitStatus(on, func(s *api.Status) bool { return s.Groups[0].State == state && s.Groups[0].Node == on.Name })
 }
 
-// freeze lets the file system hang until thaw is called, or this process ends.
+// freeze freezes the file system until thaw is called or this process exits.
 func (p *diskPair) freeze(n *Node) (thaw func()) {
 	p.t.Helper()
 	cmd := p.on(n, "setsid", "sh", "-c", `fsfreeze -f "$0" && echo && { read end; fsfreeze -u "$0"; }`, p.at)
 	in, inErr := cmd.StdinPipe()
 	out, outErr := cmd.StdoutPipe()
 	mustAll(p.t, inErr, outErr, cmd.Start())
-	thaw = func() { _, _ = in.Close(), cmd.Wait() } // they fail the second time
+	thaw = func() { _, _ = in.Close(), cmd.Wait() } // both fail on a second call
 	p.t.Cleanup(thaw)
 	_, err := bufio.NewReader(out).ReadByte()
 	mustAll(p.t, err)
 	return thaw
 }
 
-// breakDisk has the file system lose what was not synced, and fail until it is mounted again.
+// breakDisk makes the file system lose unsynced data and fail until it is remounted.
 func (p *diskPair) breakDisk(n *Node) {
 	p.t.Helper()
 	const ext4Shutdown, noLogFlush = 0x8004587d, 2
@@ -156,11 +156,11 @@ func (p *diskPair) breakDisk(n *Node) {
 	mustAll(p.t, unix.IoctlSetPointerInt(int(f.Fd()), ext4Shutdown, noLogFlush), f.Close())
 }
 
-// adoptFlags make the lab's usual volume of a folder.
+// adoptFlags are the flags that adopt a directory as the lab's usual volume.
 const adoptFlags = " --group disk --name " + clusterVolume + " --export /data --address " + clusterAddr + "/24 --reserve 64MiB --client 10.94.0.0/24:rw,no_root_squash"
 
-// TestGroupVolume takes files on a disk into a volume, moves that under a client that holds a lock,
-// and gives the files back.
+// TestGroupVolume adopts files on a disk as a volume, moves the volume while a client holds a lock,
+// and releases the files again.
 func TestGroupVolume(t *testing.T) {
 	l := newLab(t)
 	booted := startGuests(t, l, 1)
@@ -180,7 +180,7 @@ func TestGroupVolume(t *testing.T) {
 	began := time.Now()
 	command(t, p.a, "move", clusterVolume)
 	took := time.Since(began)
-	gap := goOn(t, []*Load{load}, began, "a move")
+	gap := awaitProgress(t, []*Load{load}, began, "a move")
 	t.Logf("a planned move kept the client waiting for %v", gap)
 	if gap > took+4*time.Second {
 		t.Errorf("the client was not woken: the move took %v", took)
@@ -207,8 +207,8 @@ func TestGroupVolume(t *testing.T) {
 	}
 }
 
-// TestGroupVolumeFaults lets the disk of such a volume hang and fail, and kills its node, under two
-// clients that check all they were promised. Another volume of that node is not held up.
+// TestGroupVolumeFaults makes the disk of a group volume hang and fail, and kills its node, while
+// two clients verify all acknowledged operations. Another volume on that node is not delayed.
 func TestGroupVolumeFaults(t *testing.T) {
 	if !allTests() {
 		t.Skip("takes a minute: LAB_LONG=1")
@@ -227,7 +227,7 @@ func TestGroupVolumeFaults(t *testing.T) {
 		t.Helper()
 		began := time.Now()
 		do()
-		t.Logf("%s: clients waited %v, those of the other volume %v", what, goOn(t, loads, began, what), round(beside.LongestWait(began, time.Now())))
+		t.Logf("%s: clients waited %v, those of the other volume %v", what, awaitProgress(t, loads, began, what), round(beside.LongestWait(began, time.Now())))
 	}
 	unharmed := func() {
 		t.Helper()
@@ -244,9 +244,9 @@ func TestGroupVolumeFaults(t *testing.T) {
 		command(t, p.a, "export", "add", "own", "/more", "--client", client)
 		p.awaitStatus(p.a, func(s *api.Status) bool { return len(s.Volumes[1].Published) == 2 })
 		unharmed()
-		p.awaitGroup(api.GroupStops, p.a)
+		p.awaitGroup(api.GroupStopping, p.a)
 		thaw()
-		p.awaitGroup(api.GroupRuns, p.b)
+		p.awaitGroup(api.GroupRunning, p.b)
 		command(t, p.a, "unstandby", "a")
 	})
 	step("the node is killed and starts again", func() { mustAll(t, p.b.Process.Kill(), p.b.Start()) })
@@ -255,7 +255,7 @@ func TestGroupVolumeFaults(t *testing.T) {
 		step("a move", func() { command(t, p.a, "move", clusterVolume, "--to", "a") })
 		step("the disk fails", func() {
 			p.breakDisk(p.a)
-			p.awaitGroup(api.GroupRuns, p.b)
+			p.awaitGroup(api.GroupRunning, p.b)
 			unharmed()
 		})
 	}

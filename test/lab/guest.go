@@ -21,7 +21,7 @@ import (
 // bootTimeout is generous: a guest needs about two seconds on an idle machine.
 const bootTimeout = 60 * time.Second
 
-// Guest is a booted user-mode Linux kernel with the agent in it.
+// Guest is a booted user-mode Linux kernel that runs the agent.
 type Guest struct {
 	// Name is the guest's host name and the name of its tap.
 	Name string
@@ -35,7 +35,7 @@ type Guest struct {
 	done    chan struct{}
 }
 
-// Boot starts guests with 256 MiB each, side by side, and waits until they are ready.
+// Boot starts guests in parallel, with 256 MiB each, and waits until they are ready.
 func (l *Lab) Boot(ctx context.Context, count int) ([]*Guest, error) {
 	guests, err := l.StartGuests(ctx, count)
 	if err != nil {
@@ -44,8 +44,8 @@ func (l *Lab) Boot(ctx context.Context, count int) ([]*Guest, error) {
 	return guests, AwaitGuests(ctx, guests)
 }
 
-// StartGuests starts guests and does not wait: they boot while other things are prepared.
-// AwaitGuests follows.
+// StartGuests starts guests without waiting, so that they boot during other preparations. Call
+// AwaitGuests afterward.
 func (l *Lab) StartGuests(ctx context.Context, count int) ([]*Guest, error) {
 	var guests []*Guest
 	for range count {
@@ -74,7 +74,7 @@ func AwaitGuests(ctx context.Context, guests []*Guest) error {
 	return nil
 }
 
-// startGuest starts one, with more words on its kernel's command line.
+// startGuest starts one guest with extra kernel command-line arguments.
 func (l *Lab) startGuest(ctx context.Context, more ...string) (*Guest, error) {
 	l.image.once.Do(func() { l.image.path, l.image.err = writeImage(ctx, l.Dir) })
 	if l.image.err != nil {
@@ -97,8 +97,8 @@ func (l *Lab) startGuest(ctx context.Context, more ...string) (*Guest, error) {
 		return nil, err
 	}
 	defer in.Close()
-	// A user-mode kernel hands over between its own processes all the time, which is far cheaper on
-	// one core.
+	// A user-mode kernel constantly switches between its own processes, which is far cheaper on a
+	// single core.
 	core := runtime.NumCPU() - 1 - (index-1)%runtime.NumCPU()
 	g.cmd = l.Net.Command(context.Background(), "taskset", "-c", strconv.Itoa(core))
 	g.cmd.Args = append(append(g.cmd.Args, kernelCommand()...),
@@ -118,8 +118,8 @@ func (l *Lab) startGuest(ctx context.Context, more ...string) (*Guest, error) {
 	return g, g.keepAwake()
 }
 
-// watch copies the console to its file, notices readiness, and reaps the kernel's process when the
-// console ends.
+// watch copies the console to its file, detects readiness, and reaps the kernel's process when the
+// console closes.
 func (g *Guest) watch(console io.ReadCloser) {
 	defer close(g.done)
 	defer console.Close()
@@ -142,7 +142,7 @@ func (g *Guest) watch(console io.ReadCloser) {
 	g.cmd.Wait()
 }
 
-// isReady reports whether the agent runs.
+// isReady reports whether the agent is running.
 func (g *Guest) isReady() bool {
 	select {
 	case <-g.ready:
@@ -155,7 +155,7 @@ func (g *Guest) isReady() bool {
 // Console returns the last lines of the console.
 func (g *Guest) Console(lines int) string { return tailFile(g.console, lines) }
 
-// Start begins a piece of work, see package work; events go to onEvent.
+// Start starts a task (see package work) and passes its events to onEvent.
 func (g *Guest) Start(ctx context.Context, name string, args any, onEvent func(json.RawMessage)) (*control.Task, error) {
 	c, err := g.lab.Net.Dial(ctx, fmt.Sprintf("%s:%d", g.Addr, control.Port))
 	if err != nil {
@@ -168,7 +168,7 @@ func (g *Guest) Start(ctx context.Context, name string, args any, onEvent func(j
 	return t, nil
 }
 
-// Run carries out a piece of work and decodes what it returns into result, unless that is nil.
+// Run runs a task and decodes its return value into result, unless result is nil.
 func (g *Guest) Run(ctx context.Context, name string, args, result any) error {
 	t, err := g.Start(ctx, name, args, nil)
 	if err != nil {
@@ -187,12 +187,12 @@ func (g *Guest) Mount(ctx context.Context, e Export, version, dir string) error 
 	}, nil)
 }
 
-// Unmount unmounts what Mount has mounted.
+// Unmount undoes Mount.
 func (g *Guest) Unmount(ctx context.Context, dir string) error {
 	return g.Run(ctx, "umount", work.UnmountArgs{Dir: dir}, nil)
 }
 
-// PowerOff ends the guest as a machine goes that has nothing more to do: nothing is unmounted.
+// PowerOff powers off the guest without unmounting anything.
 func (g *Guest) PowerOff() error {
 	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
 	defer cancel()
@@ -211,7 +211,7 @@ func (g *Guest) PowerOff() error {
 	}
 }
 
-// Kill ends the guest as a power cut would.
+// Kill stops the guest as a power failure would.
 func (g *Guest) Kill() error { return g.process().Kill() }
 
 func (g *Guest) process() *Process { return &Process{Name: g.Name, cmd: g.cmd, done: g.done} }

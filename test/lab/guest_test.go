@@ -27,16 +27,15 @@ var built struct {
 	err       error
 }
 
-// holdfastBinary is the one that LAB_HOLDFAST names, or one that is built when it is first asked
-// for.
+// holdfastBinary returns the binary named by LAB_HOLDFAST, or builds a binary on first use.
 func holdfastBinary(t *testing.T) string {
 	t.Helper()
 	if path := os.Getenv("LAB_HOLDFAST"); path != "" {
 		return path
 	}
 	built.once.Do(func() {
-		// Should this process be killed, the next lab takes it for a lab that was left behind, and
-		// removes it.
+		// If this process is killed, the next lab treats the directory as a stale lab and removes
+		// it.
 		if built.dir, built.err = os.MkdirTemp(labsDir, fmt.Sprintf("%s%d-build-", labPrefix, os.Getpid())); built.err == nil {
 			built.path, built.err = build(context.Background(), built.dir, "holdfast/cmd/holdfast", "holdfast")
 		}
@@ -47,10 +46,10 @@ func holdfastBinary(t *testing.T) string {
 	return built.path
 }
 
-// allTests reports whether tests that take minutes are wanted too.
+// allTests reports whether the tests that take minutes are enabled.
 func allTests() bool { return os.Getenv("LAB_LONG") != "" }
 
-// long leaves a test that takes more than half a minute to runs of all tests.
+// long skips a test that takes more than half a minute, unless all tests are enabled.
 func long(t *testing.T) {
 	t.Helper()
 	if !allTests() {
@@ -58,7 +57,7 @@ func long(t *testing.T) {
 	}
 }
 
-// newLab makes a lab for a test, or skips it where labs cannot be.
+// newLab creates a lab for a test, or skips the test if labs cannot run here.
 func newLab(t *testing.T) *Lab {
 	t.Helper()
 	if testing.Short() {
@@ -127,7 +126,7 @@ func TestBoot(t *testing.T) {
 	if err := guests[0].Run(ctx, "ping", nil, nil); err == nil {
 		t.Error("a guest that is cut off answers")
 	}
-	if err := l.Net.Mend(guests[0].Name); err != nil {
+	if err := l.Net.Reconnect(guests[0].Name); err != nil {
 		t.Fatal(err)
 	}
 	if err := guests[0].Run(t.Context(), "ping", nil, nil); err != nil {

@@ -10,9 +10,9 @@ import (
 // hangLimit is how long a client may wait when the leader's disk hangs.
 const hangLimit = 2500 * time.Millisecond
 
-// TestLeaderDiskHangs lets the disk of the leader hang while a client writes: another node takes
-// over by itself, and commands do not wait for the disk. A disk that is merely slow is no reason
-// to.
+// TestLeaderDiskHangs freezes the leader's disk while a client writes. Another node takes over
+// automatically, and commands do not block on the disk. A disk that is only slow causes no
+// takeover.
 func TestLeaderDiskHangs(t *testing.T) {
 	l := newLab(t)
 	c, guests := startClusterOf(t, l, ClusterOptions{Roles: DataNodes(3), DiskBytes: 4 << 30}, 1)
@@ -20,9 +20,9 @@ func TestLeaderDiskHangs(t *testing.T) {
 	loads := []*Load{load}
 	for _, tt := range []struct {
 		name    string
-		command []string // after a moment; LEADER and OTHER are names of nodes
+		command []string // run shortly after the fault; LEADER and OTHER stand for node names
 	}{
-		{"standby", []string{"standby", "LEADER"}}, // of the node that leads both the volume and the cluster
+		{"standby", []string{"standby", "LEADER"}}, // on the node that leads both the volume and the cluster
 		{"by itself", nil},
 		{"status", []string{"status"}},
 		{"move", []string{"move", clusterVolume, "--to", "OTHER"}},
@@ -41,7 +41,7 @@ func TestLeaderDiskHangs(t *testing.T) {
 			}
 			defer thaw()
 			if tt.command != nil {
-				time.Sleep(600 * time.Millisecond) // the fault lasts for a moment before somebody acts
+				time.Sleep(600 * time.Millisecond) // the fault lasts a moment before an administrator acts
 				for _, on := range []*Node{leader, next} {
 					args := strings.Fields(strings.NewReplacer("LEADER", leader.Name, "OTHER", next.Name).Replace(strings.Join(tt.command, " ")))
 					began := time.Now()
@@ -51,7 +51,7 @@ func TestLeaderDiskHangs(t *testing.T) {
 					t.Logf("%v on %s, after %v: %v\n%s", args, on.Name, time.Since(began).Round(time.Millisecond), err, out)
 				}
 			}
-			gap := goOn(t, loads, start, "the disk hangs")
+			gap := awaitProgress(t, loads, start, "the disk hangs")
 			if out, err := next.Holdfast(t.Context(), "status"); err == nil || !strings.Contains(out, "the disk of node "+leader.Name+" hangs") {
 				t.Errorf("status does not name the disk: %v\n%s", err, out)
 			}

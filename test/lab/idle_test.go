@@ -22,8 +22,8 @@ type idleLab struct {
 
 const (
 	idleFiles = 3
-	// keptLock is locked by the holder, and wanted by no other client while the holder is away.
-	// takenLock is one that the other client does want.
+	// keptLock is held by the holder, and no other client requests it while the holder is away.
+	// takenLock is requested by the other client.
 	keptLock  = "/mnt/kept"
 	takenLock = "/mnt/taken"
 )
@@ -44,7 +44,7 @@ func newIdleLab(t *testing.T, delegations bool) *idleLab {
 // delegations where they are enabled.
 func (x *idleLab) use(dir string) {
 	x.t.Helper()
-	fileStep(x.t, x.holder, work.FileStep{Path: dir, Do: "folder"}, "")
+	fileStep(x.t, x.holder, work.FileStep{Path: dir, Do: "directory"}, "")
 	for i := range idleFiles {
 		conf, log := fmt.Sprint(dir, "/conf", i), fmt.Sprint(dir, "/log", i)
 		fileStep(x.t, x.holder, work.FileStep{Path: conf, Do: "write", Size: 100}, "")
@@ -101,7 +101,7 @@ func (x *idleLab) killAndVisit(dir, when string) {
 
 func (x *idleLab) lock(g *Guest, file, do, errno string) {
 	x.t.Helper()
-	// After a long outage the client's TCP takes its time to retransmit.
+	// After a long outage, the client's TCP is slow to retransmit.
 	ctx, cancel := context.WithTimeout(x.t.Context(), 3*time.Minute)
 	defer cancel()
 	var o work.LockOutcome
@@ -128,8 +128,8 @@ func (x *idleLab) lockAndCut(files ...string) {
 	x.cutAt = time.Now()
 }
 
-// outlastLease keeps the holder isolated for two more minutes, in runs of all tests. A change of
-// leader restarts the lease, so the time counts from now.
+// outlastLease keeps the holder isolated for two more minutes if all tests are enabled. A leader
+// change restarts the lease, so the time counts from now.
 func (x *idleLab) outlastLease() bool {
 	if allTests() {
 		time.Sleep(2 * time.Minute)
@@ -140,7 +140,7 @@ func (x *idleLab) outlastLease() bool {
 // reconnect ends the isolation, and checks that the holder still has keptLock.
 func (x *idleLab) reconnect() {
 	x.t.Helper()
-	if err := x.l.Net.Mend(x.holder.Name); err != nil {
+	if err := x.l.Net.Reconnect(x.holder.Name); err != nil {
 		x.t.Fatal(err)
 	}
 	x.t.Logf("the holder was isolated for %v", time.Since(x.cutAt).Round(time.Second))
@@ -150,9 +150,9 @@ func (x *idleLab) reconnect() {
 	x.lock(x.other, keptLock, "fcntl", "EAGAIN")
 }
 
-// TestIdleClientDelaysNoOther checks the promise for default settings: an idle or unreachable
-// client makes no other wait for a second, whatever happens to the leader, and loses only the lock
-// that another client asks for.
+// TestIdleClientDelaysNoOther checks the guarantee for default settings. Whatever happens to the
+// leader, an idle or unreachable client delays other clients by less than a second and loses only
+// the lock that another client requests.
 func TestIdleClientDelaysNoOther(t *testing.T) {
 	x := newIdleLab(t, false)
 	x.use("/mnt/a")

@@ -8,7 +8,7 @@ import (
 	"testing"
 )
 
-// TestArchive compares an archive with what the format's description says, field by field.
+// TestArchive checks an archive against the format's specification, field by field.
 func TestArchive(t *testing.T) {
 	var out bytes.Buffer
 	a := &archive{w: &out}

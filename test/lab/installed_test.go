@@ -9,7 +9,7 @@ import (
 	"holdfast/test/lab/work"
 )
 
-// sh runs a script in a guest, with the programs of this machine.
+// sh runs a script in a guest, using the host's programs.
 func sh(t *testing.T, g *Guest, script string) string {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
@@ -21,7 +21,7 @@ func sh(t *testing.T, g *Guest, script string) string {
 	return out
 }
 
-// needPrograms skips a test where programs are missing that guests run.
+// needPrograms skips a test if programs that the guests need are missing.
 func needPrograms(t *testing.T, names ...string) {
 	t.Helper()
 	for _, name := range names {
@@ -31,8 +31,8 @@ func needPrograms(t *testing.T, names ...string) {
 	}
 }
 
-// TestInstalled does what people do on an installed Linux, with the programs of its packages. The
-// first leader has rpcbind and rpc.statd beside it, the next one has not.
+// TestInstalled performs typical tasks on an installed Linux system with its packaged programs. The
+// first leader runs alongside rpcbind and rpc.statd, and the next leader does not.
 func TestInstalled(t *testing.T) {
 	needPrograms(t, "mount.nfs", "rpcbind", "rpcinfo", "rpc.statd", "flock", "setfattr", "getfattr", "rsync", "rpc.idmapd")
 	l := newLab(t)
@@ -42,7 +42,7 @@ func TestInstalled(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	// Version 3 without an option about locks.
+	// NFSv3 with no locking option.
 	mountV3 := "mount -t nfs -o vers=3 " + clusterAddr + ":/data /mnt"
 	sh(t, guests[0], "rpcbind -w; rpcinfo -p "+clusterAddr+" | grep ' status' | grep -v ' 2049 ' # of rpc.statd\n"+mountV3)
 	sh(t, guests[1], "mount -t nfs "+clusterAddr+":/data /mnt")
@@ -65,7 +65,7 @@ func TestInstalled(t *testing.T) {
 	t.Run("names of owners", func(t *testing.T) { nameOwners(t, guests[1]) })
 }
 
-// nameOwners has a client send owners as names, and read them from the server again.
+// nameOwners makes a client send owners as names and read them back from the server.
 func nameOwners(t *testing.T, g *Guest) {
 	sh(t, g, `mkdir /run/rpc_pipefs; mount -t rpc_pipefs none /run/rpc_pipefs; rpc.idmapd
 		echo N > /sys/module/nfs/parameters/nfs4_disable_idmapping; mount -t nfs `+clusterAddr+`:/data /mnt
@@ -73,7 +73,7 @@ func nameOwners(t *testing.T, g *Guest) {
 		test "$(stat -c %U:%G /mnt/owned)" = daemon:games; umount /mnt`)
 }
 
-// lockInstalled has one guest lock a file, and the other wait for it.
+// lockInstalled makes one guest lock a file and the other wait for the lock.
 func lockInstalled(t *testing.T, guests []*Guest) {
 	sh(t, guests[0], `flock -n /mnt/f true
 		(flock 9; touch /tmp/locked; while [ -e /tmp/locked ]; do sleep .1; done) 9>/mnt/f &
@@ -86,7 +86,7 @@ func lockInstalled(t *testing.T, guests []*Guest) {
 // copyXattrs copies files with extended attributes, after a failover.
 func copyXattrs(t *testing.T, c *Cluster, g *Guest) {
 	leader := awaitHealthy(t, c)
-	sh(t, g, `mkdir /mnt/from; cd /mnt/from; setfattr -n user.of -v folder .
+	sh(t, g, `mkdir /mnt/from; cd /mnt/from; setfattr -n user.of -v directory .
 		for i in $(seq 30); do echo $i > f$i; setfattr -n user.number -v $i f$i; done`)
 	heal, err := c.Lose(t.Context(), leader, LossKill)
 	if err != nil {
@@ -104,7 +104,8 @@ func copyXattrs(t *testing.T, c *Cluster, g *Guest) {
 	}
 }
 
-// keepAccessTimes has one guest read a file, and the other see that, also after a failover.
+// keepAccessTimes checks that one guest sees the access time of another guest's read, even after a
+// failover.
 func keepAccessTimes(t *testing.T, c *Cluster, guests []*Guest) {
 	const accessed = "stat --cached=never -c %X /mnt/read /mnt/unread | xargs"
 	sh(t, guests[1], "cd /mnt; date | tee read >unread; touch -d @1000 read unread")

@@ -16,8 +16,8 @@ import (
 	"holdfast/internal/base/wait"
 )
 
-// kernelInit is /init of a machine with a kernel of its own and a distribution. Its root is that
-// of the host, which it cannot write to; %[1]s is the lab's folder there, which it can.
+// kernelInit is /init of a machine with its own kernel and a distribution. Its root is the host's
+// root, read-only. %[1]s is the lab's directory, which is writable.
 const kernelInit = `#!/bin/sh
 export PATH=/usr/sbin:/usr/bin:/sbin:/bin HOME=/
 name=%[2]s addr=%[3]s lab=%[1]s
@@ -42,19 +42,20 @@ while sleep 1; do
 done
 `
 
-// Devices for --watchdog. The first watchdog of user-mode Linux is its own, which takes a
-// minute.
+// Devices for --watchdog. The first watchdog in user-mode Linux is the built-in one, whose timeout
+// is a minute.
 const noWatchdog, softWatchdog = "/dev/none", "/dev/watchdog1"
 
 var kernelAddrs = map[string]string{"d1": "10.94.0.71", "d2": "10.94.0.72"}
 
-// kernels are two such machines, d1 and d2. The disk of each is NAME.disk in the lab's folder.
+// kernels is a pair of machines, d1 and d2, that boot with kernelInit. Each machine's disk is
+// NAME.disk in the lab's directory.
 type kernels struct {
 	t        *testing.T
 	l        *Lab
-	shared   string // what the machines have at /mnt
+	shared   string // the directory that the machines mount at /mnt
 	machines map[string]*Process
-	options  map[string]string // one more for a machine's kernel
+	options  map[string]string // extra kernel option, by machine
 }
 
 func newKernels(t *testing.T) *kernels {
@@ -101,7 +102,7 @@ func (p *kernels) share(name, text string) {
 	mustAll(p.t, os.WriteFile(file+".new", []byte(text), 0o755), os.Rename(file+".new", file))
 }
 
-// until waits until something is so. is also says how it is.
+// until waits until the function is reports true. The function also describes the current state.
 func (p *kernels) until(what string, is func() (bool, string)) {
 	p.t.Helper()
 	ctx, cancel := context.WithTimeout(p.t.Context(), 4*time.Minute)
@@ -115,7 +116,7 @@ func (p *kernels) until(what string, is func() (bool, string)) {
 	}
 }
 
-// shell runs commands on a machine. What they print is in its log.
+// shell runs commands on a machine. Their output goes to the machine's log.
 func (p *kernels) shell(name, commands string) {
 	p.t.Helper()
 	p.share("job-"+name, commands)
@@ -130,16 +131,16 @@ func (p *kernels) shell(name, commands string) {
 	}
 }
 
-// phaseLine is what run-groups logs of a start or a stop.
+// phaseLine matches the line that run-groups logs for a start or stop.
 var phaseLine = regexp.MustCompile(`time=(\S+) level=INFO msg=(start|stop) group=disk resource="?([\w:]+).* took=(\S+)`)
 
-// timed does something, and logs how long clients waited, and for what.
+// timed runs an action and logs how long clients waited, and for what.
 func (p *kernels) timed(what string, loads []*Load, do func()) {
 	p.t.Helper()
-	goOn(p.t, loads, time.Now(), "what was before")
+	awaitProgress(p.t, loads, time.Now(), "what was before")
 	began := time.Now()
 	do()
-	gap := goOn(p.t, loads, began, what)
+	gap := awaitProgress(p.t, loads, began, what)
 	var phases []string
 	for name := range p.machines {
 		text, err := os.ReadFile(filepath.Join(p.shared, name+".log"))

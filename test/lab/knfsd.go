@@ -9,7 +9,7 @@ import (
 	"holdfast/test/lab/work"
 )
 
-// KnfsdMissing says why the kernel's NFS server cannot be run here; it is empty when it can.
+// KnfsdMissing returns the reason why the kernel's NFS server cannot run here, or "" if it can.
 func KnfsdMissing() string {
 	if _, err := exec.LookPath("rpc.nfsd"); err != nil {
 		return "the programs of the kernel's NFS server are not here; apt-get install nfs-kernel-server"
@@ -28,14 +28,15 @@ rpc.mountd
 rpc.nfsd --grace-time 10 -N 3 8
 until grep -q Y /proc/fs/nfsd/v4_end_grace; do sleep .2; done`
 
-// Knfsd is the NFSv4 server of Linux in a guest, on ext4, without replication. As a yardstick it
-// is at a disadvantage: a kernel in user mode pays more for its disk and its network than a process
-// of the host does.
+// Knfsd is the Linux NFSv4 server, running unreplicated on ext4 in a guest. It is at a disadvantage
+// as a baseline, because disk and network I/O cost more in a user-mode kernel than in a host
+// process.
 type Knfsd struct {
 	guest *Guest
 }
 
-// StartKnfsd starts it with a disk of so many bytes, whose writes are synchronous on the host.
+// StartKnfsd starts the server with a disk of diskBytes bytes whose writes are synchronous on the
+// host.
 func (l *Lab) StartKnfsd(ctx context.Context, diskBytes int64) (*Knfsd, error) {
 	disk := filepath.Join(l.Dir, "knfsd.disk")
 	mkfs := exec.CommandContext(ctx, "mkfs.ext4", "-q", "-b4096", "-m0", "-Elazy_itable_init=0", disk, fmt.Sprint(diskBytes/4096))

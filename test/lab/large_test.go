@@ -7,9 +7,8 @@ import (
 	"holdfast/internal/admin/api"
 )
 
-// TestLargeWritesSurvive kills leaders in the middle of large writes, and reads them from the next
-// one. The same file is written over each time, so that pages which were left in a cache would
-// show.
+// TestLargeWritesSurvive kills leaders in the middle of large writes and reads the data back from
+// the next leader. It overwrites the same file each time, to expose stale cached pages.
 func TestLargeWritesSurvive(t *testing.T) {
 	long(t)
 	needPrograms(t, "mount.nfs", "dd", "cmp")

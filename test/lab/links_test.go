@@ -12,12 +12,11 @@ import (
 	"holdfast/internal/admin/doctor"
 )
 
-// linkPatience is how long the doctor may take to know what is wrong between two nodes, or that it
-// is over.
-const linkPatience = 20 * time.Second
+// linkTimeout is how long the doctor may take to detect a fault between two nodes, or its end.
+const linkTimeout = 20 * time.Second
 
-// TestLinks breaks what is between nodes in every way: a client that writes hardly notices, and the
-// doctor names the fault and both ends, from whichever node.
+// TestLinks breaks the network between nodes in every way. A writing client barely notices, and the
+// doctor, run on any node, names the fault and both ends.
 func TestLinks(t *testing.T) {
 	long(t)
 	l := newLab(t)
@@ -30,7 +29,7 @@ func TestLinks(t *testing.T) {
 	for _, test := range []struct {
 		name  string
 		drops func(s *scene) []Drop
-		says  string // with the names of the leader and of a follower for L and F
+		says  string // L and F stand for the names of the leader and a follower
 		moves bool   // the third node takes over
 	}{
 		{"large packets", func(s *scene) []Drop { return between(s, Drop{Above: 1400}) }, "arge packets are lost between L and F: MTU", false},
@@ -50,7 +49,7 @@ func TestLinks(t *testing.T) {
 			awaitDoctor(t, s.asked, says(s.leader, s.next), says(s.next, s.leader))
 			awaitDoctor(t, s.leader, says(s.leader, s.next), says(s.next, s.leader))
 			if test.moves {
-				ctx, cancel := context.WithTimeout(t.Context(), linkPatience)
+				ctx, cancel := context.WithTimeout(t.Context(), linkTimeout)
 				defer cancel()
 				if _, err := c.AwaitStatus(ctx, "the node that reaches both others to lead", func(v *api.VolumeStatus) bool { return v.Leader == s.asked.Name }); err != nil {
 					t.Error(err)
@@ -69,8 +68,7 @@ func TestLinks(t *testing.T) {
 	}
 }
 
-// awaitDoctor waits until the doctor finds one of several things between nodes; "" stands for
-// nothing.
+// awaitDoctor waits until the doctor reports one of the given link faults. "" means no fault.
 func awaitDoctor(t *testing.T, n *Node, any ...string) {
 	t.Helper()
 	began := time.Now()
@@ -93,7 +91,7 @@ func awaitDoctor(t *testing.T, n *Node, any ...string) {
 				return
 			}
 		}
-		if time.Since(began) > linkPatience {
+		if time.Since(began) > linkTimeout {
 			t.Errorf("the doctor at %s does not say %q but %q", n.Name, any, results[at].Found)
 			return
 		}

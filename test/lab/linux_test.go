@@ -9,14 +9,13 @@ import (
 	"holdfast/test/lab/work"
 )
 
-// versions are the protocol versions that the tests mount with, "4.2" being what a Linux client
-// does by default.
+// versions lists the NFS versions that the tests mount. Linux clients use 4.2 by default.
 var versions = []string{"4.2", "4.1", "3"}
 
-// exercise is how much is done over one mount.
+// exercise sets the amount of work on one mount.
 type exercise struct {
-	entries int               // of the big folder
-	files   int               // of the tree
+	entries int               // in the large directory
+	files   int               // in the tree
 	known   map[string]string // checks that this server is known to fail, with the reason
 }
 
@@ -80,8 +79,8 @@ func runTree(t *testing.T, g *Guest, files int) {
 		times.UnpackMillis, times.CompareMillis, times.RemoveMillis)
 }
 
-// TestWorkloads runs the client's exercise, made small, against Ganesha, to tell a defect of the
-// workloads from one of Holdfast.
+// TestWorkloads runs a small version of the client exercise against Ganesha, to distinguish bugs in
+// the workloads from bugs in Holdfast.
 func TestWorkloads(t *testing.T) {
 	long(t)
 	l := newLab(t)
@@ -100,8 +99,8 @@ func TestLinuxClient(t *testing.T) {
 	c, guests := startCluster(t, l, 2)
 	for _, version := range versions {
 		t.Run("v"+version, func(t *testing.T) {
-			// All of the machinery below is the same for each version, so that one is enough for
-			// what takes long.
+			// The underlying code is the same for all versions, so the slow cases need to run with
+			// only one.
 			e := exercise{entries: 1000, files: 250}
 			switch {
 			case !allTests():
@@ -110,7 +109,7 @@ func TestLinuxClient(t *testing.T) {
 				e = exercise{entries: 3000, files: 1000}
 			}
 			exerciseClient(t, guests[0], c, version, e)
-			if version != "3" { // mounted without locks between clients
+			if version != "3" { // NFSv3 is mounted without cross-client locking
 				playLocks(t, guests, c, version)
 			}
 		})

@@ -9,7 +9,7 @@ import (
 	"holdfast/test/lab/work"
 )
 
-// lockPlay is one line of a play about locks: who does what, and what comes of it.
+// lockPlay is one step of a locking scenario: the guest, its action, and the expected result.
 type lockPlay struct {
 	guest int
 	step  work.LockStep
@@ -17,7 +17,8 @@ type lockPlay struct {
 	found string
 }
 
-// plays between two guests. Ranges are of file "f"; "x" of flock locks.
+// plays is the locking scenario for two guests. Byte-range locks use file "f", and flock locks use
+// "x".
 var plays = func() []lockPlay {
 	lock := func(guest int, kind string, start, length int64, errno string) lockPlay {
 		return lockPlay{guest, work.LockStep{File: "f", Do: "fcntl", Kind: kind, Start: start, Length: length}, errno, ""}
@@ -30,30 +31,30 @@ var plays = func() []lockPlay {
 	}
 	const busy = "EAGAIN"
 	return []lockPlay{
-		// Ranges that touch do not conflict, ranges that overlap do.
+		// Adjacent ranges do not conflict, but overlapping ranges do.
 		lock(0, "w", 0, 10, ""), lock(1, "w", 10, 10, ""), lock(1, "w", 5, 10, busy), lock(1, "r", 9, 1, busy),
 		test(1, 0, 5, "w"), test(1, 20, 5, "u"),
-		// Shared locks are shared, and upgraded only when alone.
+		// Shared locks coexist, and only a sole holder can upgrade.
 		lock(0, "r", 100, 10, ""), lock(1, "r", 100, 10, ""), lock(0, "w", 100, 10, busy), test(0, 100, 10, "r"),
 		lock(1, "u", 100, 10, ""), lock(0, "w", 100, 10, ""), lock(1, "r", 100, 10, busy),
-		// Downgraded, and split by unlocking the middle.
+		// Downgrade a lock, and split it by unlocking the middle.
 		lock(0, "r", 100, 10, ""), lock(1, "r", 105, 1, ""), lock(1, "u", 105, 1, ""),
 		lock(0, "w", 200, 30, ""), lock(0, "u", 210, 10, ""),
 		lock(1, "w", 210, 10, ""), lock(1, "w", 209, 1, busy), lock(1, "w", 220, 1, busy),
 		// To the end of the file and beyond.
 		lock(0, "w", 1000, 0, ""), lock(1, "w", 1<<40, 1, busy), lock(1, "w", 999, 1, ""),
-		// All locks go with the file.
+		// Closing the file releases all locks.
 		{0, work.LockStep{File: "f", Do: "close"}, "", ""},
 		lock(1, "w", 0, 0, ""), {1, work.LockStep{File: "f", Do: "close"}, "", ""},
 		lock(0, "w", 0, 0, ""), {0, work.LockStep{File: "f", Do: "close"}, "", ""},
-		// flock, between machines too.
+		// flock also works across machines.
 		flock(0, "r", ""), flock(1, "r", ""), flock(0, "w", busy), flock(1, "u", ""), flock(0, "w", ""), flock(1, "r", busy),
 		flock(0, "u", ""), flock(1, "w", ""), {1, work.LockStep{File: "x", Do: "close"}, "", ""},
 		flock(0, "w", ""), {0, work.LockStep{File: "x", Do: "close"}, "", ""},
 	}
 }()
 
-// playLocks mounts on two guests, and plays on them.
+// playLocks mounts on two guests and runs the scenario on them.
 func playLocks(t *testing.T, guests []*Guest, s Server, version string) {
 	for _, g := range guests {
 		if err := g.Mount(t.Context(), s.Export(), version, "/mnt"); err != nil {
@@ -68,7 +69,7 @@ func playLocks(t *testing.T, guests []*Guest, s Server, version string) {
 	play(t, guests, version)
 }
 
-// play plays on two guests, and then lets one wait for a lock of the other.
+// play runs the scenario on two guests, and then makes one wait for the other's lock.
 func play(t *testing.T, guests []*Guest, name string) {
 	for i, p := range plays {
 		p.step.File = fmt.Sprintf("/mnt/locks-%s-%s", name, p.step.File)
@@ -83,7 +84,7 @@ func play(t *testing.T, guests []*Guest, name string) {
 	waitForLock(t, guests, "/mnt/locks-wait-"+name)
 }
 
-// waitForLock: a lock that is waited for is not given early, and is given after it is free.
+// waitForLock checks that a blocked lock is granted after it is released, and not before.
 func waitForLock(t *testing.T, guests []*Guest, file string) {
 	step := func(kind string, wait bool) work.LockStep {
 		return work.LockStep{File: file, Do: "fcntl", Kind: kind, Length: 10, Wait: wait}
@@ -103,7 +104,7 @@ func waitForLock(t *testing.T, guests []*Guest, file string) {
 	if err := guests[0].Run(t.Context(), "lock", step("u", false), nil); err != nil {
 		t.Fatal(err)
 	}
-	// A client that is not called back asks again, at intervals that grow up to half a minute.
+	// A client that gets no callback polls at intervals that grow to half a minute.
 	ctx, cancel := context.WithTimeout(t.Context(), 40*time.Second)
 	defer cancel()
 	freed := time.Now()
@@ -125,7 +126,7 @@ func waitForLock(t *testing.T, guests []*Guest, file string) {
 	}
 }
 
-// TestLockPlays runs the plays against Ganesha: they themselves must be right.
+// TestLockPlays validates the scenario by running it against Ganesha.
 func TestLockPlays(t *testing.T) {
 	l := newLab(t)
 	s := startGanesha(t, l)

@@ -9,7 +9,7 @@ import (
 	"holdfast/test/lab/work"
 )
 
-// startLock asks for an exclusive lock on a byte, and waits for it in the background.
+// startLock requests an exclusive lock on a byte and waits for it in the background.
 func startLock(t *testing.T, g *Guest, file string, at int64) *control.Task {
 	t.Helper()
 	task, err := g.Start(t.Context(), "lock", work.LockStep{File: file, Do: "fcntl", Kind: "w", Start: at, Length: 1, Wait: true}, nil)
@@ -19,12 +19,12 @@ func startLock(t *testing.T, g *Guest, file string, at int64) *control.Task {
 	return task
 }
 
-// awaitLock returns the errno with which a lock was refused, or empty.
+// awaitLock returns the errno with which a lock was denied, or "".
 func awaitLock(t *testing.T, task *control.Task) string {
 	t.Helper()
 	select {
 	case <-task.Done():
-	case <-time.After(25 * time.Second): // clients that are told nothing ask again after 30 s
+	case <-time.After(25 * time.Second): // clients that are not notified retry after 30 s
 		t.Fatal("a client was not told of its lock")
 	}
 	var o work.LockOutcome
@@ -34,7 +34,7 @@ func awaitLock(t *testing.T, task *control.Task) string {
 	return o.Errno
 }
 
-// awaitWaiters waits until so many wait for locks.
+// awaitWaiters waits until count clients are waiting for locks.
 func awaitWaiters(t *testing.T, n *Node, count int) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
@@ -58,15 +58,15 @@ func awaitWaiters(t *testing.T, n *Node, count int) {
 	}
 }
 
-// queueTogether has clients of both versions wait for one lock, whose leader dies before it is
-// free: they get it in the order in which they came.
+// queueTogether makes clients of both versions wait for one lock, and kills the leader before the
+// lock is released. The clients get the lock in arrival order.
 func queueTogether(t *testing.T, c *Cluster, guests []*Guest) {
 	const file = "/mnt/queue"
 	leader := awaitHealthy(t, c)
 	if got := awaitLock(t, startLock(t, guests[0], file, 0)); got != "" {
 		t.Fatal(got)
 	}
-	first := startLock(t, guests[2], file, 0) // by version 4.2
+	first := startLock(t, guests[2], file, 0) // over NFSv4.2
 	awaitWaiters(t, leader, 1)
 	second := startLock(t, guests[1], file, 0)
 	awaitWaiters(t, leader, 2)
@@ -74,7 +74,7 @@ func queueTogether(t *testing.T, c *Cluster, guests []*Guest) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	// Linux connects again when it has something to say, and is told then.
+	// Linux reconnects when it has a request to send, and is notified then.
 	fileStep(t, guests[2], work.FileStep{Path: "/mnt/else", Do: "write", Size: 1}, "")
 	freed := time.Now()
 	for i, next := range []struct {
@@ -94,7 +94,8 @@ func queueTogether(t *testing.T, c *Cluster, guests []*Guest) {
 	}
 }
 
-// waitForEachOther has two clients wait for what the other holds: one of them is told.
+// waitForEachOther deadlocks two clients on each other's locks and checks that one of them gets an
+// error.
 func waitForEachOther(t *testing.T, a, b *Guest) {
 	const file = "/mnt/circle"
 	for at, g := range []*Guest{a, b} {

@@ -10,7 +10,7 @@ import (
 	"holdfast/test/lab/work"
 )
 
-// mountLocking mounts on a guest by a version, with locks that the server keeps.
+// mountLocking mounts on a guest with the given version and server-side locking.
 func mountLocking(t *testing.T, g *Guest, version string) {
 	t.Helper()
 	args := work.MountArgs{Server: clusterAddr, Path: "/data", Dir: "/mnt", Version: version}
@@ -34,8 +34,8 @@ func mountLocking(t *testing.T, g *Guest, version string) {
 	}
 }
 
-// TestLocksOfV3 has clients of NFSv3 and NFSv4 lock the same files: each excludes the other, who
-// waits is called back, and locks survive their leader.
+// TestLocksOfV3 makes NFSv3 and NFSv4 clients lock the same files. They exclude each other, waiting
+// clients get callbacks, and locks survive the loss of the leader.
 func TestLocksOfV3(t *testing.T) {
 	l := newLab(t)
 	c, guests := startCluster(t, l, 3)
@@ -53,7 +53,7 @@ func TestLocksOfV3(t *testing.T) {
 	}
 }
 
-// countTogether has all guests raise one number under a lock, while the leader is killed.
+// countTogether makes all guests increment one counter under a lock while the leader is killed.
 func countTogether(t *testing.T, c *Cluster, guests []*Guest) {
 	const times = 150
 	leader := awaitHealthy(t, c)
@@ -92,8 +92,8 @@ func countTogether(t *testing.T, c *Cluster, guests []*Guest) {
 	}
 }
 
-// forgetRestarted has somebody say that a client has restarted that holds a lock, which stays, and
-// then the client itself: others get the lock.
+// forgetRestarted first makes a third party claim that a lock holder has restarted, which must not
+// release the lock. When the holder itself reports the restart, other clients get the lock.
 func forgetRestarted(t *testing.T, guests []*Guest) {
 	step := func(g *Guest, do, want string) {
 		t.Helper()

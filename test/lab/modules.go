@@ -12,12 +12,13 @@ import (
 // modulesRoot is where Debian's user-mode-linux package puts the modules of its kernel, by version.
 const modulesRoot = "/usr/lib/uml/modules"
 
-// kernelRoot is a directory with another release's user-mode kernel and C library, which guests
-// then boot; "" for this machine's own. `./dev lab-kernels` sets it.
+// kernelRoot returns a directory with another release's user-mode kernel and C library for guests
+// to boot, or "" to use this machine's. `./dev lab-kernels` sets it.
 func kernelRoot() string { return os.Getenv("LAB_KERNEL") }
 
-// enterKernelRoot runs a command in the directory $1, with what a user-mode kernel needs of the
-// host. A newer kernel does not start by way of its own dynamic loader, so it takes a chroot.
+// enterKernelRoot runs a command in the directory $1, with the host resources that a user-mode
+// kernel needs. A chroot is required because newer kernels cannot be started through their own
+// dynamic loader.
 const enterKernelRoot = `root=$1; shift
 mount --rbind /dev $root/dev && mount -t tmpfs shm $root/dev/shm && mount -t proc proc $root/proc &&
 mount --bind ` + labsDir + ` $root` + labsDir + ` && exec chroot $root "$@"`
@@ -30,10 +31,10 @@ func kernelCommand() []string {
 	return []string{"linux.uml"}
 }
 
-// guestModules are loaded in every guest, with what they depend on.
+// guestModules are loaded in every guest, along with their dependencies.
 var guestModules = []string{"nfsv3", "nfsv4"}
 
-// moduleDir finds the folder of the newest installed version.
+// moduleDir returns the directory of the latest installed version.
 func moduleDir() (string, error) {
 	dirs, err := filepath.Glob(filepath.Join(kernelRoot(), modulesRoot, "*", "modules.dep"))
 	if err != nil {
@@ -46,9 +47,9 @@ func moduleDir() (string, error) {
 	return filepath.Dir(dirs[len(dirs)-1]), nil
 }
 
-// loadOrder lists the module files, relative to the folder of modules.dep, that have to be loaded
-// for the named modules, dependencies first. In modules.dep a line is "file: dependencies", the
-// dependencies in reverse order of loading.
+// loadOrder lists the files that must be loaded for the named modules, dependencies first, relative
+// to the directory of modules.dep. Each line of modules.dep has the form "file: dependencies", with
+// the dependencies in reverse load order.
 func loadOrder(dep []byte, names []string) ([]string, error) {
 	deps := make(map[string][]string)
 	byName := make(map[string]string)

@@ -8,18 +8,18 @@ import (
 	"holdfast/test/lab/work"
 )
 
-// mounted is a mount that has to live through an upgrade, and what goes on there.
+// mounted is a mount that must survive an upgrade, and the activity on it.
 type mounted struct {
 	guest   *Guest
 	version string
 	dir     string
-	load    *Load            // writes to a file that it has open
+	load    *Load            // writes to an open file
 	kept    work.FileOutcome // the digest of the file "kept"
 }
 
 type mountedAll []*mounted
 
-// mountAll mounts an export once with each version, and writes there all the while.
+// mountAll mounts an export once per version and writes to each mount continuously.
 func mountAll(t *testing.T, g *Guest, e Export) (all mountedAll) {
 	t.Helper()
 	for _, version := range versions {
@@ -27,7 +27,7 @@ func mountAll(t *testing.T, g *Guest, e Export) (all mountedAll) {
 		mount(t, g, e, version, m.dir)
 		fileStep(t, g, work.FileStep{Path: m.file("kept"), Do: "write", Size: 100 << 10}, "")
 		m.kept = fileStep(t, g, work.FileStep{Path: m.file("kept"), Do: "digest"}, "")
-		if version != "3" { // mounted without locks between clients
+		if version != "3" { // NFSv3 is mounted without cross-client locking
 			lockStep(t, g, m.file("locked"), "fcntl")
 		}
 		var err error
@@ -46,7 +46,7 @@ func (all mountedAll) loads() (loads []*Load) {
 	return loads
 }
 
-// file is the path of a file that belongs to this mount.
+// file returns the path of a file that belongs to this mount.
 func (m *mounted) file(name string) string { return m.dir + "/" + name + m.version }
 
 // check ends what goes on, and finds out whether the mounts work as before.
@@ -67,8 +67,8 @@ func (m *mounted) check(t *testing.T) {
 	unmount(t, m.guest, m.dir)
 }
 
-// checkLocks ends the programs that hold locks, and takes these locks over another mount, which is
-// another client's to the server.
+// checkLocks stops the programs that hold locks and takes those locks through another mount, which
+// the server sees as a different client.
 func (all mountedAll) checkLocks(t *testing.T) {
 	t.Helper()
 	for i, m := range all[:2] { // versions 4.2 and 4.1
@@ -79,7 +79,7 @@ func (all mountedAll) checkLocks(t *testing.T) {
 	}
 }
 
-// lockStep does something with a lock on all of a file, which must succeed.
+// lockStep performs a whole-file lock operation, which must succeed.
 func lockStep(t *testing.T, g *Guest, file, do string) {
 	t.Helper()
 	var o work.LockOutcome
@@ -88,7 +88,7 @@ func lockStep(t *testing.T, g *Guest, file, do string) {
 	}
 }
 
-// awaitStale waits until all loads have met the change of the file handles, and have gone on.
+// awaitStale waits until all loads have hit the file handle change and continued.
 func (all mountedAll) awaitStale(t *testing.T) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)

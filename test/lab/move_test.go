@@ -8,10 +8,10 @@ import (
 	"holdfast/test/lab/work"
 )
 
-// moveLimit is what the median of the longest gap that a client sees of a planned move may be.
+// moveLimit bounds the median of the longest gap that a client sees during a planned move.
 const moveLimit = 200 * time.Millisecond
 
-// TestMoves hands the volume round and round while a client writes and holds locks that another one
+// TestMoves moves the volume repeatedly while a client writes and holds locks that another client
 // wants.
 func TestMoves(t *testing.T) {
 	long(t)
@@ -19,7 +19,7 @@ func TestMoves(t *testing.T) {
 	c, guests := startCluster(t, l, 2)
 	load := startProbe(t, guests[0], c.Export())
 	mount(t, guests[1], c.Export(), "4.2", "/mnt")
-	// Ranges of one file, and the whole of another by flock.
+	// Lock byte ranges of one file, and all of another file with flock.
 	locks := []work.LockStep{
 		{File: "/mnt/ranges", Do: "fcntl", Kind: "w", Start: 100, Length: 50},
 		{File: "/mnt/ranges", Do: "fcntl", Kind: "r", Start: 1000, Length: 50},
@@ -46,15 +46,16 @@ func TestMoves(t *testing.T) {
 		start := time.Now()
 		command(t, from, "move", clusterVolume, "--to", to.Name)
 		commands = append(commands, round(time.Since(start)))
-		gaps = append(gaps, goOn(t, []*Load{load}, start, "the move to node "+to.Name))
-		// Whoever holds a lock can write under it, and nobody else gets it.
+		gaps = append(gaps, awaitProgress(t, []*Load{load}, start, "the move to node "+to.Name))
+		// The holder can write under its lock, and no other client gets the lock.
 		lock(guests[0], work.LockStep{File: "/mnt/ranges", Do: "write", Start: 100}, "")
 		for _, s := range locks {
 			s.Kind = "w"
 			lock(guests[1], s, "EAGAIN")
 		}
 	}
-	// They are locks still, and not merely refused: the other client gets what is let go.
+	// The locks still work, rather than always being denied: the other client gets each lock once
+	// it is released.
 	for _, s := range locks {
 		s.Kind = "u"
 		lock(guests[0], s, "")

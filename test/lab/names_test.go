@@ -11,8 +11,8 @@ import (
 	"holdfast/test/lab/work"
 )
 
-// TestUnknownHostName has Linux mount an export that lets it in by a host name only, of which the
-// nodes do not find out anything at first: it waits, and gets what it asked for.
+// TestUnknownHostName makes Linux mount an export that allows it only by a host name that the nodes
+// cannot resolve at first. The client waits and then succeeds.
 func TestUnknownHostName(t *testing.T) {
 	long(t)
 	l := newLab(t)
@@ -20,7 +20,7 @@ func TestUnknownHostName(t *testing.T) {
 	g := guests[0]
 	hosts := make([]string, len(c.Nodes))
 	for i, n := range c.Nodes {
-		dir := filepath.Join("/etc/netns", n.netns) // "ip netns exec" has programs see these files
+		dir := filepath.Join("/etc/netns", n.netns) // "ip netns exec" makes these files visible to programs
 		if err := os.MkdirAll(dir, 0o755); err != nil {
 			t.Fatal(err)
 		}

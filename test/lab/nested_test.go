@@ -6,8 +6,8 @@ import (
 	"holdfast/test/lab/work"
 )
 
-// TestExportWithinAnother has a Linux client that mounted an export come to two folders in it that
-// are exports of their own: one that it may only read, and one that is for others.
+// TestExportWithinAnother makes a Linux client enter two subdirectories of its mount that are
+// separate exports. One is read-only for this client, and the other allows only other clients.
 func TestExportWithinAnother(t *testing.T) {
 	l := newLab(t)
 	c, guests := startCluster(t, l, 1)
@@ -16,7 +16,7 @@ func TestExportWithinAnother(t *testing.T) {
 	command(t, c.Nodes[0], "export", "add", clusterVolume, e.Path+"/closed", "--client", "10.94.0.250:rw")
 	for _, version := range []string{"4.2", "3"} {
 		mount(t, g, e, version, "/mnt")
-		if version == "4.2" { // the next leader knows them, too
+		if version == "4.2" { // the next leader enforces them too
 			if _, err := c.Lose(t.Context(), awaitHealthy(t, c), LossKill); err != nil {
 				t.Fatal(err)
 			}

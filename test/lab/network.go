@@ -18,11 +18,11 @@ import (
 
 const (
 	netnsDir    = "/run/netns"
-	netnsPrefix = "hflab-" // followed by the harness's process id, a sequence number, and the name of the part
+	netnsPrefix = "hflab-" // followed by the harness's PID, a sequence number and the component's name
 	hubAddr     = "10.94.0.254"
 	bridge      = "br0"
-	// The second network, on which nodes talk to each other where they have two; its ports end in
-	// peerSuffix.
+	// peerBridge is the second network, which nodes with two networks use for peer traffic. Its
+	// port names end in peerSuffix.
 	peerBridge = "br1"
 	peerSuffix = "-peer"
 	peerNet    = "10.95.0."
@@ -31,13 +31,13 @@ const (
 // networks numbers the networks of this process.
 var networks atomic.Int32
 
-// Network is a bridge in a namespace, and links from it to nodes and guests; and a second bridge,
-// for nodes with a network among themselves.
+// Network is a bridge in a namespace, with links to nodes and guests. A second bridge connects
+// nodes that have a private network.
 type Network struct {
 	spawn      *spawner
 	prefix     string
 	hub        string   // namespace of the bridge, the taps and the harness's sockets
-	namespaces []string // all that were made, the hub among them
+	namespaces []string // all namespaces created, including the hub
 }
 
 func newNetwork(s *spawner) (*Network, error) {
@@ -47,15 +47,15 @@ func newNetwork(s *spawner) (*Network, error) {
 		return nil, err
 	}
 	for _, args := range []string{
-		// With an address of its own. That of the lowest port, which it would take otherwise,
-		// changes when a port is cut off, and guests would send what they have to tell the harness
-		// to the old one until they ask again.
+		// Give the bridge a fixed MAC address. By default it takes the lowest port's address, which
+		// changes when a port is cut. Guests would then send their messages for the harness to the
+		// old address until their next ARP request.
 		"link add " + bridge + " address 02:48:46:00:00:fe type bridge mcast_snooping 0",
 		"addr add " + hubAddr + "/24 dev " + bridge,
 		"link set " + bridge + " up",
 		"link add " + peerBridge + " address 02:48:46:00:01:fe type bridge mcast_snooping 0",
 		"link set " + peerBridge + " up",
-		// The far end of dropped directions, see DropFrom: a pair whose other half stays down.
+		// Dropped traffic is redirected to a veth pair whose other end stays down; see DropFrom.
 		"link add sink type veth peer name drain",
 		"link set sink up",
 	} {
@@ -74,7 +74,7 @@ func (n *Network) addNamespace(name string) error {
 	return ip(name, "link", "set", "lo", "up")
 }
 
-// addTap makes a tap for a guest, on the bridge.
+// addTap creates a tap device for a guest and attaches it to the bridge.
 func (n *Network) addTap(name string) error {
 	if err := ip(n.hub, "tuntap", "add", "dev", name, "mode", "tap"); err != nil {
 		return err
@@ -85,8 +85,8 @@ func (n *Network) addTap(name string) error {
 	return ip(n.hub, "link", "set", "dev", name, "up")
 }
 
-// AddNode makes a namespace with one interface, eth0, that has the address, and the one of IPv6
-// that goes with it, and hangs on the bridge as port NAME. It returns the name of the namespace.
+// AddNode creates a namespace with one interface, eth0, which has addr and the matching IPv6
+// address and is attached to the bridge as port NAME. It returns the name of the namespace.
 func (n *Network) AddNode(name, addr string) (netns string, err error) {
 	netns = n.prefix + name
 	if err := n.addNamespace(netns); err != nil {
@@ -104,8 +104,8 @@ func (n *Network) AddNode(name, addr string) (netns string, err error) {
 	})
 }
 
-// addPeerLink gives a node a second interface, eth1, on the network that nodes have among
-// themselves, and returns its address there and the bridge's port.
+// addPeerLink gives a node a second interface, eth1, on the nodes' private network, and returns its
+// address and bridge port.
 func (n *Network) addPeerLink(name, netns, addr string) (peer, port string, err error) {
 	peer, port = peerNet+addr[strings.LastIndexByte(addr, '.')+1:], name+peerSuffix
 	return peer, port, ipAll([]inNetns{
@@ -117,21 +117,22 @@ func (n *Network) addPeerLink(name, netns, addr string) (peer, port string, err 
 	})
 }
 
-// addr6 is the IPv6 address of a node or guest: the last number is the same.
+// addr6 returns the IPv6 address of a node or guest, which ends in the same number as its IPv4
+// address.
 func addr6(addr string) string { return "fd94::" + addr[strings.LastIndexByte(addr, '.')+1:] }
 
-// LinkDown takes the bridge's port of a node down: the node sees its carrier go.
+// LinkDown takes down a node's bridge port, so that the node loses carrier.
 func (n *Network) LinkDown(port string) error { return ip(n.hub, "link", "set", "dev", port, "down") }
 
 // LinkUp undoes LinkDown.
 func (n *Network) LinkUp(port string) error { return ip(n.hub, "link", "set", "dev", port, "up") }
 
-// Cut takes a port off the bridge: a partition that neither side can see on its interface. It is
-// also the way to cut off a guest, whose tap may not come back after it was down.
+// Cut detaches a port from the bridge, causing a partition that is invisible on both sides'
+// interfaces. Use it for guests too, because a tap may not recover after being down.
 func (n *Network) Cut(port string) error { return ip(n.hub, "link", "set", "dev", port, "nomaster") }
 
-// Mend undoes Cut.
-func (n *Network) Mend(port string) error {
+// Reconnect undoes Cut.
+func (n *Network) Reconnect(port string) error {
 	to := bridge
 	if strings.HasSuffix(port, peerSuffix) {
 		to = peerBridge
@@ -139,7 +140,8 @@ func (n *Network) Mend(port string) error {
 	return ip(n.hub, "link", "set", "dev", port, "master", to)
 }
 
-// Separate lets ports reach all others but not each other, or ends that.
+// Separate isolates the ports from each other while they still reach all other ports, or removes
+// that isolation.
 func (n *Network) Separate(apart bool, ports ...string) error {
 	state := "off"
 	if apart {
@@ -152,13 +154,14 @@ func (n *Network) Separate(apart bool, ports ...string) error {
 	return errors.Join(errs...)
 }
 
-// DropFrom loses everything that a node or guest sends, while what is sent to it still arrives.
+// DropFrom drops everything that a node or guest sends. Incoming traffic still arrives.
 func (n *Network) DropFrom(port string) error { return n.drop(port, "ingress") }
 
-// DropTo loses everything that is sent to a node or guest, while what it sends still arrives.
+// DropTo drops everything sent to a node or guest. Outgoing traffic still arrives.
 func (n *Network) DropTo(port string) error { return n.drop(port, "egress") }
 
-// drop loses what comes out of a port into the bridge (ingress), or goes into it (egress).
+// drop discards the traffic from a port to the bridge (ingress) or from the bridge to the port
+// (egress).
 func (n *Network) drop(port, direction string) error {
 	if err := run("tc", "-n", n.hub, "qdisc", "add", "dev", port, "clsact"); err != nil {
 		return err
@@ -172,10 +175,10 @@ func (n *Network) Pass(port string) error {
 	return run("tc", "-n", n.hub, "qdisc", "del", "dev", port, "clsact")
 }
 
-// Dial connects from the hub, to a TCP port of a node or guest.
+// Dial connects from the hub to a TCP port of a node or guest.
 func (n *Network) Dial(ctx context.Context, addr string) (c net.Conn, err error) {
 	err = inNamespace(n.hub, func() error {
-		// The address is literal, so that the socket is made by this goroutine and so in the
+		// The address is a literal, so this goroutine creates the socket, which is therefore in the
 		// namespace.
 		c, err = (&net.Dialer{}).DialContext(ctx, "tcp4", addr)
 		return err
@@ -201,7 +204,7 @@ func (n *Network) close() error {
 func inNamespace(name string, f func() error) error {
 	done := make(chan error, 1)
 	go func() {
-		// The thread is not unlocked unless it was brought back to where it came from; then it ends
+		// Unlock the thread only if it has returned to its original namespace. Otherwise it exits
 		// with the goroutine.
 		runtime.LockOSThread()
 		home, err := os.Open("/proc/thread-self/ns/net")
@@ -229,18 +232,17 @@ func inNamespace(name string, f func() error) error {
 	return <-done
 }
 
-// removeStale removes what harnesses that are gone have left: namespaces, with the processes in
-// them, and folders.
+// removeStale removes the namespaces, processes and directories left behind by dead harnesses.
 func removeStale() {
-	// Whoever waits for a disk that hangs cannot be killed.
+	// A process blocked on a frozen disk cannot be killed.
 	for _, name := range staleNames(labsDir, labPrefix) {
 		for _, dir := range mountsBelow(filepath.Join(labsDir, name)) {
 			thaw(dir)
 		}
 	}
 	for _, name := range staleNames(netnsDir, netnsPrefix) {
-		// Processes die with their harness, see spawner; those that outlived it were started by the
-		// dead ones.
+		// Processes die with their harness (see spawner), so any survivors are children of those
+		// processes.
 		if out, err := exec.Command("ip", "netns", "pids", name).Output(); err == nil {
 			for _, field := range strings.Fields(string(out)) {
 				var p int
@@ -257,8 +259,8 @@ func removeStale() {
 	}
 }
 
-// staleNames lists entries of a folder whose names are the prefix, the id of a process that is
-// gone, and a rest.
+// staleNames lists the directory entries whose names consist of the prefix, the PID of a dead
+// process, and a suffix.
 func staleNames(dir, prefix string) (stale []string) {
 	entries, err := os.ReadDir(dir)
 	if err != nil {
@@ -277,7 +279,7 @@ func staleNames(dir, prefix string) (stale []string) {
 	return stale
 }
 
-// ip runs the ip command, in a namespace unless that is empty.
+// ip runs the ip command, in the namespace netns unless netns is empty.
 func ip(netns string, args ...string) error {
 	if netns != "" {
 		args = append([]string{"-n", netns}, args...)
@@ -285,7 +287,7 @@ func ip(netns string, args ...string) error {
 	return run("ip", args...)
 }
 
-// inNetns is a command of ip in a namespace.
+// inNetns is an ip command to run in a namespace.
 type inNetns struct{ netns, args string }
 
 func ipAll(commands []inNetns) error {

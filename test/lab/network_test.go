@@ -12,7 +12,8 @@ import (
 	"time"
 )
 
-// TestPartitions connects two nodes and breaks the connection in every way that the network offers.
+// TestPartitions connects two nodes and breaks the connection in every way that the network
+// supports.
 func TestPartitions(t *testing.T) {
 	l := newLab(t)
 	a, err := l.Net.AddNode("a", "10.94.0.11")
@@ -23,7 +24,7 @@ func TestPartitions(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	// Datagrams show one direction at a time.
+	// Datagrams test one direction at a time.
 	var from, to net.PacketConn
 	if err := inNamespace(a, func() (err error) { from, err = net.ListenPacket("udp4", "10.94.0.11:5000"); return err }); err != nil {
 		t.Fatal(err)
@@ -33,7 +34,7 @@ func TestPartitions(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer to.Close()
-	// arrives tells whether one of many datagrams gets through within a time.
+	// arrives reports whether any of several datagrams arrives within the given time.
 	arrives := func(from, to net.PacketConn, wait time.Duration) bool {
 		got := make(chan bool, 1)
 		to.SetReadDeadline(time.Now().Add(wait))
@@ -44,11 +45,11 @@ func TestPartitions(t *testing.T) {
 		tick := time.NewTicker(10 * time.Millisecond)
 		defer tick.Stop()
 		for {
-			// An error here is what a link that is down looks like.
+			// An error here means that the link is down.
 			from.WriteTo([]byte("x"), to.LocalAddr())
 			select {
 			case ok := <-got:
-				for to.SetReadDeadline(time.Now().Add(20 * time.Millisecond)); ; { // what else was on its way
+				for to.SetReadDeadline(time.Now().Add(20 * time.Millisecond)); ; { // drain the datagrams still in flight
 					if _, _, err := to.ReadFrom(make([]byte, 100)); err != nil {
 						return ok
 					}
@@ -85,7 +86,7 @@ func TestPartitions(t *testing.T) {
 	expect("link up again", true, true)
 	must(l.Net.Cut("a"))
 	expect("cut", false, false)
-	must(l.Net.Mend("a"))
+	must(l.Net.Reconnect("a"))
 	expect("mended", true, true)
 	if err := l.Net.DropFrom("a"); err != nil {
 		t.Skipf("no one-way loss on this kernel: %v", err)
@@ -99,11 +100,11 @@ func TestPartitions(t *testing.T) {
 	expect("both ways at last", true, true)
 }
 
-// TestStaleNetworks: what a harness that was killed has left is removed by the next one, with the
-// processes in it.
+// TestStaleNetworks checks that a new harness removes the namespaces and processes left by a killed
+// harness.
 func TestStaleNetworks(t *testing.T) {
-	newLab(t) // for its skips
-	// A process id that is free, of a process that has just ended.
+	newLab(t) // only to skip the test where labs cannot run
+	// Get an unused PID from a process that has just exited.
 	gone := exec.Command("true")
 	if err := gone.Run(); err != nil {
 		t.Fatal(err)
@@ -112,8 +113,8 @@ func TestStaleNetworks(t *testing.T) {
 	if err := ip("", "netns", "add", stale); err != nil {
 		t.Fatal(err)
 	}
-	folder := filepath.Join(labsDir, fmt.Sprintf("%s%d-1", labPrefix, gone.Process.Pid))
-	if err := os.Mkdir(folder, 0o755); err != nil {
+	dir := filepath.Join(labsDir, fmt.Sprintf("%s%d-1", labPrefix, gone.Process.Pid))
+	if err := os.Mkdir(dir, 0o755); err != nil {
 		t.Fatal(err)
 	}
 	left := exec.Command("ip", "netns", "exec", stale, "sleep", "600")
@@ -138,7 +139,7 @@ func TestStaleNetworks(t *testing.T) {
 	case <-ctx.Done():
 		t.Error("a process in a stale namespace lives on")
 	}
-	for _, path := range []string{filepath.Join(netnsDir, stale), folder} {
+	for _, path := range []string{filepath.Join(netnsDir, stale), dir} {
 		if _, err := os.Stat(path); !errors.Is(err, os.ErrNotExist) {
 			t.Errorf("%s is still there: %v", path, err)
 		}

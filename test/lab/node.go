@@ -17,36 +17,36 @@ import (
 
 // Node is one Holdfast process, the machine that it runs on, and its data.
 type Node struct {
-	// Name is the node's, and that of the machine's port at the bridge.
+	// Name is the name of the node and of its bridge port.
 	Name string
 	Addr string
-	// PeerAddr is where the other nodes reach it, and PeerPort the port of that at the bridge. They
-	// are Addr and Name unless the nodes have a network of their own.
+	// PeerAddr is the address at which other nodes reach the node, and PeerPort is the
+	// corresponding bridge port. They equal Addr and Name unless the nodes have a private network.
 	PeerAddr, PeerPort string
-	// Data is the folder that it stores everything in.
+	// Data is the node's data directory.
 	Data string
 	Role cluster.Role
-	// Disk is the file system of Data if that has one of its own.
+	// Disk is the dedicated file system of Data, if any.
 	Disk *Disk
-	// Process is the current one; it changes with every start.
+	// Process is the current process. It changes on every start.
 	Process *Process
 
 	cluster *Cluster
-	wrapper []string // the command that the node is started by, if any
+	wrapper []string // the command that starts the node, if any
 	netns   string
-	config  string // file
+	config  string // path of the configuration file
 	ahead   time.Duration
 	api     *api.Client
 }
 
-// nodeConfig is a node's own file, see config.Local.
+// nodeConfig is a node's local configuration file; see config.Local.
 const nodeConfig = `data: %s
 listen: ":%d"
 health: ":%d"
 log: {format: text, level: info}
 `
 
-// AddMachine makes a machine that belongs to no cluster yet.
+// AddMachine creates a machine that does not belong to a cluster yet.
 func (c *Cluster) AddMachine() (*Node, error) {
 	l := c.lab
 	n := &Node{Name: string(rune('a' + c.made)), Addr: fmt.Sprintf("10.94.0.%d", firstNodeAddr+c.made), cluster: c}
@@ -72,42 +72,43 @@ func (c *Cluster) AddMachine() (*Node, error) {
 	return n, os.WriteFile(n.config, fmt.Appendf(nil, nodeConfig, n.Data, nodePort, healthPort), 0o644)
 }
 
-// peer is where other nodes reach it.
+// peer returns the address at which other nodes reach the node.
 func (n *Node) peer() string { return fmt.Sprintf("%s:%d", n.PeerAddr, nodePort) }
 
-// init makes the cluster, with its first node, and starts that.
+// init creates the cluster and starts its first node.
 func (c *Cluster) init(ctx context.Context, n *Node) error {
 	n.Role = cluster.RoleData
 	if _, err := n.Holdfast(ctx, "init", "--cluster", "lab", "--name", n.Name, "--peer", n.peer(), "--no-start"); err != nil {
 		return err
 	}
-	return c.begin(ctx, n)
+	return c.firstStart(ctx, n)
 }
 
-// Join lets a machine join with a role, and starts it.
+// Join adds a machine to the cluster with the given role and starts it.
 func (c *Cluster) Join(ctx context.Context, n *Node, role cluster.Role) error {
 	n.Role = role
 	return c.join(ctx, n, "node", "add", "--role", string(role))
 }
 
-// Replace lets a machine take the place of a member. It may be that member's own, without its data.
+// Replace replaces a member with a machine, which may be the member's own machine without its data.
 func (c *Cluster) Replace(ctx context.Context, old, n *Node) error {
 	n.Role = old.Role
 	c.drop(old)
 	return c.join(ctx, n, "node", "replace", old.Name)
 }
 
-// Remove removes a node from the cluster, and ends it.
+// Remove removes a node from the cluster and stops it.
 func (c *Cluster) Remove(ctx context.Context, n *Node) error {
 	c.drop(n)
-	if _, err := c.office().Holdfast(ctx, "node", "remove", n.Name); err != nil {
+	if _, err := c.adminNode().Holdfast(ctx, "node", "remove", n.Name); err != nil {
 		return err
 	}
 	return n.Process.Kill()
 }
 
-// office is the node where administrators work: a witness may change nothing.
-func (c *Cluster) office() *Node {
+// adminNode returns the node on which to run administrative commands. A witness cannot make
+// changes.
+func (c *Cluster) adminNode() *Node {
 	return c.Nodes[max(0, slices.IndexFunc(c.Nodes, func(n *Node) bool { return n.Role == cluster.RoleData }))]
 }
 
@@ -115,9 +116,10 @@ func (c *Cluster) drop(n *Node) {
 	c.Nodes = slices.DeleteFunc(c.Nodes, func(o *Node) bool { return o == n })
 }
 
-// join gets a token by a command on a member that runs, joins with it, and starts the node.
+// join runs a command on a running member to get a token, joins with the token, and starts the
+// node.
 func (c *Cluster) join(ctx context.Context, n *Node, command ...string) error {
-	out, err := c.office().Holdfast(ctx, append(command, "-o", "json")...)
+	out, err := c.adminNode().Holdfast(ctx, append(command, "-o", "json")...)
 	if err != nil {
 		return err
 	}
@@ -128,11 +130,11 @@ func (c *Cluster) join(ctx context.Context, n *Node, command ...string) error {
 	if _, err := n.Holdfast(ctx, "join", token.Address, "--token", token.Token, "--name", n.Name, "--peer", n.peer(), "--no-start"); err != nil {
 		return err
 	}
-	return c.begin(ctx, n)
+	return c.firstStart(ctx, n)
 }
 
-// begin starts a node for the first time, and waits until it knows of the cluster that it is in.
-func (c *Cluster) begin(ctx context.Context, n *Node) error {
+// firstStart starts a node for the first time and waits until it has learned about its cluster.
+func (c *Cluster) firstStart(ctx context.Context, n *Node) error {
 	if err := n.Start(); err != nil {
 		return err
 	}
@@ -151,13 +153,13 @@ func (c *Cluster) begin(ctx context.Context, n *Node) error {
 	}
 }
 
-// rpcServicesScript runs its arguments beside rpcbind and rpc.statd, in the mount namespace that
-// "ip netns exec" has made.
+// rpcServicesScript runs its arguments alongside rpcbind and rpc.statd, in the mount namespace
+// created by "ip netns exec".
 const rpcServicesScript = `mount -t tmpfs none /run && mount -t tmpfs none /var/lib/nfs && mkdir /var/lib/nfs/sm /var/lib/nfs/sm.bak && { rpcbind -f & } &&
 for i in $(seq 500); do [ -S /run/rpcbind.sock ] && break; sleep 0.01; done; { rpc.statd -F --no-notify & }
 for i in $(seq 500); do rpcinfo -p | grep -q status && break; sleep 0.01; done; exec "$0" "$@"`
 
-// Start runs the node's process, for the first time or again. Its log is appended to.
+// Start starts or restarts the node's process, appending to its log.
 func (n *Node) Start() (err error) {
 	argv := append(slices.Clone(n.wrapper), n.cluster.options.Binary, "serve", "--config", n.config)
 	if n.cluster.options.RPCServices && n.Name == "a" {
@@ -175,12 +177,12 @@ func (n *Node) Start() (err error) {
 	return n.startClock(ctx)
 }
 
-// Holdfast runs a command on the node's machine and returns what it printed.
+// Holdfast runs a command on the node's machine and returns its output.
 func (n *Node) Holdfast(ctx context.Context, args ...string) (string, error) {
 	return holdfast(ctx, n.cluster.options.Binary, n.netns, append([]string{"--data", n.Data}, args...)...)
 }
 
-// LoseDisk kills the node and deletes all that it has stored.
+// LoseDisk kills the node and deletes all its data.
 func (n *Node) LoseDisk() error {
 	if err := n.Process.Kill(); err != nil {
 		return err
@@ -214,11 +216,11 @@ type Loss string
 const (
 	LossKill     Loss = "SIGKILL"   // its process dies
 	LossStop     Loss = "SIGSTOP"   // it hangs
-	LossLink     Loss = "link down" // it is cut off, from clients too
-	LossTransfer Loss = "transfer"  // it hands over
+	LossLink     Loss = "link down" // it is cut off from nodes and clients
+	LossTransfer Loss = "transfer"  // it transfers leadership
 )
 
-// Lose makes the cluster lose this node, and returns what undoes that.
+// Lose makes the cluster lose the node and returns a function that undoes the loss.
 func (c *Cluster) Lose(ctx context.Context, n *Node, how Loss) (heal func() error, err error) {
 	switch how {
 	case LossKill:

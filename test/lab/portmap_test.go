@@ -6,8 +6,8 @@ import (
 	"holdfast/test/lab/work"
 )
 
-// TestPortmap mounts by NFSv3 without saying any port, as many do: the client asks port 111 of the
-// volume's address.
+// TestPortmap mounts over NFSv3 without specifying ports, as is common. The client queries port 111
+// on the volume's address.
 func TestPortmap(t *testing.T) {
 	l := newLab(t)
 	c, guests := startCluster(t, l, 1)

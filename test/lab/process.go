@@ -14,8 +14,8 @@ import (
 	"time"
 )
 
-// spawner starts processes that die with this one. The kernel ties the parent-death signal to the
-// thread that forked, so all forks are done by one goroutine that keeps its thread until close.
+// spawner starts processes that die with this process. The kernel ties the parent-death signal to
+// the forking thread, so one goroutine performs all forks and keeps its thread until close.
 type spawner struct {
 	requests chan func()
 	once     sync.Once
@@ -43,13 +43,13 @@ func (s *spawner) start(cmd *exec.Cmd) error {
 	return <-done
 }
 
-// close ends the thread, and thereby whatever it started and is still there.
+// close stops the thread, which kills any remaining processes that it started.
 func (s *spawner) close() { s.once.Do(func() { close(s.requests) }) }
 
 // Process is a running program with its output in a file.
 type Process struct {
 	Name string
-	// LogPath is the file with what it printed.
+	// LogPath is the file that holds the output.
 	LogPath string
 
 	cmd  *exec.Cmd
@@ -77,13 +77,13 @@ func startProcess(s *spawner, netns, name, logPath string, argv ...string) (*Pro
 	return p, nil
 }
 
-// Pid is the process id; it is also the id of the process group.
+// Pid returns the process ID, which is also the process group ID.
 func (p *Process) Pid() int { return p.cmd.Process.Pid }
 
-// Done is closed when the process has ended.
+// Done returns a channel that is closed when the process has exited.
 func (p *Process) Done() <-chan struct{} { return p.done }
 
-// Signal sends a signal to the process and all it has started.
+// Signal sends a signal to the process and its descendants.
 func (p *Process) Signal(sig syscall.Signal) error {
 	select {
 	case <-p.done:
@@ -93,7 +93,7 @@ func (p *Process) Signal(sig syscall.Signal) error {
 	}
 }
 
-// Kill ends the process with SIGKILL, and waits until it is gone.
+// Kill sends SIGKILL and waits for the process to exit.
 func (p *Process) Kill() error {
 	if err := p.Signal(syscall.SIGKILL); err != nil && !errors.Is(err, os.ErrProcessDone) {
 		return fmt.Errorf("kill %s: %w", p.Name, err)
@@ -102,7 +102,7 @@ func (p *Process) Kill() error {
 	return nil
 }
 
-// Stop asks with SIGTERM for an orderly end, and kills when ctx ends before that.
+// Stop sends SIGTERM for a clean shutdown, and kills the process if ctx is done first.
 func (p *Process) Stop(ctx context.Context) error {
 	if err := p.Signal(syscall.SIGTERM); err != nil {
 		return nil
@@ -115,7 +115,7 @@ func (p *Process) Stop(ctx context.Context) error {
 	}
 }
 
-// pause waits for d; that the process or ctx ends before is an error.
+// pause waits for d. It returns an error if the process exits or ctx is done first.
 func (p *Process) pause(ctx context.Context, d time.Duration) error {
 	t := time.NewTimer(d)
 	defer t.Stop()

@@ -11,34 +11,36 @@ import (
 	"time"
 )
 
-// A namespace gives a process other monotonic clocks, but the wall clock is the machine's
-// (time_namespaces(7)), and must stay right for whatever else runs. What a Go program does to know
-// the time, however, is to call clock_gettime of the vDSO, through a pointer that its runtime
-// keeps. So a process gets another wall clock by a function that adds to what the kernel's returns,
-// and by that pointer. Nothing is stopped meanwhile: whoever is in the kernel's function returns
-// from it. All that asks for the wall clock sees the change, libraries too. Written through /proc,
-// a page of the program becomes the process's own.
+// A time namespace gives a process different monotonic clocks, but the wall clock belongs to the
+// machine (time_namespaces(7)) and must stay correct for other programs. However, a Go program
+// reads the time by calling the vDSO's clock_gettime through a pointer in its runtime. To give a
+// process a different wall clock, this file redirects that pointer to a function that adds an
+// offset to the kernel's result. The process need not be stopped, because a thread that is already
+// in the kernel's function returns normally. Every reader of the wall clock sees the change,
+// including libraries. Writing through /proc gives the process a private copy of the program's
+// page.
 
 const (
 	// clockPointer is the runtime's pointer (runtime/vdso_linux_amd64.go).
 	clockPointer = "runtime.vdsoClockgettimeSym"
-	// clockPlace is where the function goes: one of the runtime's that no program without cgo ever
-	// calls.
-	clockPlace = "runtime.cgoSigtramp.abi0"
+	// clockShimSymbol is the runtime function that the shim overwrites. A program without cgo never
+	// calls it.
+	clockShimSymbol = "runtime.cgoSigtramp.abi0"
 )
 
-// What is written to clockPlace begins with two words; the code follows.
+// The data written to clockShimSymbol consists of two words followed by the code.
 const (
 	shimOriginal = 0 // the kernel's function
-	shimOffset   = 8 // in seconds, what is added to the wall clock
+	shimOffset   = 8 // seconds added to the wall clock
 	shimCode     = 16
 )
 
-// clockShim is clock_gettime(edi: the clock, rsi: its result, a struct timespec), for amd64.
+// clockShim implements clock_gettime for amd64. edi is the clock ID and rsi points to the resulting
+// struct timespec.
 var clockShim = []byte{
 	0x85, 0xff, // test edi, edi; CLOCK_REALTIME is 0
 	0x75, 0x13, // jne other
-	0x56,                               // push rsi; it aligns the stack, too
+	0x56,                               // push rsi; also aligns the stack
 	0xff, 0x15, 0xe5, 0xff, 0xff, 0xff, // call [original]
 	0x5e,                                     // pop rsi
 	0x48, 0x8b, 0x0d, 0xe5, 0xff, 0xff, 0xff, // mov rcx, [offset]
@@ -47,12 +49,12 @@ var clockShim = []byte{
 	0xff, 0x25, 0xd3, 0xff, 0xff, 0xff, // other: jmp [original]
 }
 
-// errNoClockYet: the process's runtime does not know of the vDSO yet, or the process is about to
-// become another program.
+// errNoClockYet means that the process's runtime has not located the vDSO yet, or that the process
+// is about to call exec.
 var errNoClockYet = errors.New("the process does not ask for the time (yet)")
 
-// setProcessClock makes the wall clock of a Go process, built without cgo and with its symbols, run
-// so much ahead of the machine's. What is less than a second is left out.
+// setProcessClock sets the wall clock of a Go process ahead of the machine's by the given duration,
+// truncated to seconds. The program must be built with symbols and without cgo.
 func setProcessClock(pid int, ahead time.Duration) error {
 	pointer, place, err := clockSymbols(fmt.Sprintf("/proc/%d/exe", pid))
 	if err != nil {
@@ -65,7 +67,7 @@ func setProcessClock(pid int, ahead time.Duration) error {
 	defer mem.Close()
 	word := make([]byte, 8)
 	if _, err := mem.ReadAt(word, pointer); errors.Is(err, io.EOF) || errors.Is(err, syscall.EIO) {
-		return errNoClockYet // its memory is gone, or not there yet
+		return errNoClockYet // its memory is gone or not mapped yet
 	} else if err != nil {
 		return fmt.Errorf("read %s: %w", clockPointer, err)
 	}
@@ -74,7 +76,7 @@ func setProcessClock(pid int, ahead time.Duration) error {
 	switch binary.LittleEndian.Uint64(word) {
 	case 0:
 		return errNoClockYet
-	case uint64(place + shimCode): // it was set before
+	case uint64(place + shimCode): // already patched
 		_, err = mem.WriteAt(offset, place+shimOffset)
 	default:
 		if _, err = mem.WriteAt(append(append(word, offset...), clockShim...), place); err == nil {
@@ -87,7 +89,8 @@ func setProcessClock(pid int, ahead time.Duration) error {
 	return nil
 }
 
-// clockSymbols are the addresses of clockPointer and clockPlace in a program that is not relocated.
+// clockSymbols returns the addresses of clockPointer and clockShimSymbol in a program that is not
+// relocated.
 func clockSymbols(program string) (pointer, place int64, err error) {
 	f, err := elf.Open(program)
 	if err != nil {
@@ -105,12 +108,12 @@ func clockSymbols(program string) (pointer, place int64, err error) {
 		switch s := &symbols[i]; {
 		case s.Name == clockPointer:
 			pointer = int64(s.Value)
-		case s.Name == clockPlace && s.Size >= shimCode+uint64(len(clockShim)):
+		case s.Name == clockShimSymbol && s.Size >= shimCode+uint64(len(clockShim)):
 			place = int64(s.Value)
 		}
 	}
 	if pointer == 0 || place == 0 {
-		return 0, 0, fmt.Errorf("%s lacks %s, or room at %s: another release of Go has other names for them", program, clockPointer, clockPlace)
+		return 0, 0, fmt.Errorf("%s lacks %s, or room at %s: another release of Go has other names for them", program, clockPointer, clockShimSymbol)
 	}
 	return pointer, place, nil
 }

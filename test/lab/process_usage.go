@@ -8,10 +8,11 @@ import (
 	"time"
 )
 
-// clockTick is the unit of CPU time in /proc, the same on all Linux systems that matter (USER_HZ).
+// clockTick is the unit of CPU time in /proc (USER_HZ), which is the same on all relevant Linux
+// systems.
 const clockTick = 10 * time.Millisecond
 
-// CPU is the processor time that the process has used so far.
+// CPU returns the CPU time that the process has used so far.
 func (p *Process) CPU() (time.Duration, error) {
 	data, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", p.Pid()))
 	if err != nil {
@@ -20,8 +21,8 @@ func (p *Process) CPU() (time.Duration, error) {
 	return parseCPU(string(data))
 }
 
-// parseCPU adds up user and system time of a line of /proc/PID/stat: fields 14 and 15, where the
-// second field is a name in parentheses that may contain anything.
+// parseCPU sums the user and system time, fields 14 and 15, of a /proc/PID/stat line. Field 2 is a
+// parenthesized name that may contain any character.
 func parseCPU(stat string) (time.Duration, error) {
 	fields := strings.Fields(stat[strings.LastIndexByte(stat, ')')+1:])
 	if len(fields) < 13 {

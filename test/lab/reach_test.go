@@ -9,8 +9,8 @@ import (
 	"holdfast/internal/admin/api"
 )
 
-// TestClientsReachLeader breaks what lies between the leader and its clients, and nothing else:
-// another node takes over, and where a follower is broken nothing moves.
+// TestClientsReachLeader breaks only the network between a node and the clients. If the node is the
+// leader, another node takes over. If it is a follower, nothing moves.
 func TestClientsReachLeader(t *testing.T) {
 	for _, roles := range []struct {
 		name    string
@@ -35,7 +35,7 @@ func TestClientsReachLeader(t *testing.T) {
 				limit      time.Duration
 			}{
 				{"no carrier", l.Net.LinkDown, l.Net.LinkUp, time.Second},
-				{"silent cut", l.Net.Cut, l.Net.Mend, 3 * time.Second},
+				{"silent cut", l.Net.Cut, l.Net.Reconnect, 3 * time.Second},
 			} {
 				t.Run("leader, "+fault.name, func(t *testing.T) {
 					leader := awaitHealthy(t, c)
@@ -64,7 +64,7 @@ func TestClientsReachLeader(t *testing.T) {
 						t.Fatal(err)
 					}
 					begun := time.Now()
-					time.Sleep(10 * time.Second) // in which nothing is to happen
+					time.Sleep(10 * time.Second) // nothing must happen during this time
 					if now, err := c.AwaitLeader(t.Context(), nil); err != nil || now != leader {
 						t.Errorf("the lead went from %s to %s: %v", leader.Name, now.Name, err)
 					}
@@ -80,8 +80,8 @@ func TestClientsReachLeader(t *testing.T) {
 	}
 }
 
-// TestLookFirst types commands that would leave clients without an answer: they are refused, with
-// who or what is in the way.
+// TestLookFirst runs commands that would leave clients unserved. They must be refused with a
+// message that names the obstacle.
 func TestLookFirst(t *testing.T) {
 	long(t)
 	l := newLab(t)
@@ -108,7 +108,7 @@ func TestLookFirst(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, s := range []struct {
-		want string // "": it is done
+		want string // "" if the command succeeds
 		args []string
 	}{
 		{"lab.test on node " + next.Name + " has port 2049", []string{"move", clusterVolume, "--to", next.Name}},

@@ -7,14 +7,14 @@ import (
 	"holdfast/internal/cluster"
 )
 
-// TestReplace changes who the nodes of a cluster are, under the load of a client: from two and a
-// witness to three copies and back, with disks lost in between.
+// TestReplace changes a cluster's membership under client load, from two data nodes and a witness
+// to three replicas and back, losing disks along the way.
 func TestReplace(t *testing.T) {
 	long(t)
 	l := newLab(t)
 	c, guests := startClusterOf(t, l, ClusterOptions{Roles: TwoPlusWitness()}, 1)
 	loads := startLoads(t, c, guests, "4.2")
-	// step does something to the cluster, waits until all is well, and compares the copies.
+	// step changes the cluster, waits until it is healthy, and compares the replicas.
 	step := func(what string, do func() error) {
 		t.Helper()
 		runFreely(t, c, loads)
@@ -24,7 +24,7 @@ func TestReplace(t *testing.T) {
 		}
 		awaitHealthy(t, c)
 		took := time.Since(start)
-		gap := goOn(t, loads, start, what)
+		gap := awaitProgress(t, loads, start, what)
 		checkBusy(t, c)
 		t.Logf("%s: in sync after %v, longest gap %v", what, round(took), gap)
 		if gap > lossLimit {
@@ -44,7 +44,7 @@ func TestReplace(t *testing.T) {
 			if err := c.Replace(t.Context(), n, n); err != nil {
 				return err
 			}
-			// What has forgotten its votes must not vote as the one that gave them.
+			// A node that has forgotten its votes must not vote under its old ID.
 			if is, err := n.api.Status(t.Context(), true); err != nil || is.ID == was.ID {
 				t.Errorf("node %s is number %d again (%v)", name, is.ID, err)
 			}

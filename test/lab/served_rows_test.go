@@ -11,11 +11,11 @@ import (
 
 type begin = func(ctx context.Context, s *scene) (heal func() error, err error)
 
-// connectPause is how long a client's kernel waits until it tries again to connect, when it has got
-// no answer for eight seconds: after 1 s, and each time twice as long.
+// connectPause is how long a client's kernel waits before retrying a connection after eight seconds
+// without a response. The retry interval starts at 1 s and doubles each time.
 const connectPause = 9 * time.Second
 
-// threeNodesTroubles happen to three nodes with a copy each.
+// threeNodesTroubles lists the faults for three nodes that each hold a replica.
 var threeNodesTroubles = []trouble{
 	{fault: "the process dies", place: "leader", short: true, begin: lose(LossKill)},
 	{fault: "the process hangs", place: "leader", begin: lose(LossStop)},
@@ -37,7 +37,7 @@ var threeNodesTroubles = []trouble{
 	{fault: "cut off from clients and nodes, silently", place: "leader", begin: cut(allPorts(leader))},
 	{fault: "nothing gets to clients", place: "leader", begin: drop(func(s *scene) []Drop { return []Drop{{From: s.leader.Name}} })},
 	{fault: "nothing arrives from clients", place: "leader", begin: drop(func(s *scene) []Drop { return []Drop{{To: s.leader.Name}} })},
-	{fault: "20 % loss towards clients", place: "leader", lasts: 2 * troubleLasts, begin: drop(func(s *scene) []Drop { return both(s.leader.Name, "", Drop{Percent: 20}) })},
+	{fault: "20 % loss towards clients", place: "leader", lasts: 2 * faultDuration, begin: drop(func(s *scene) []Drop { return both(s.leader.Name, "", Drop{Percent: 20}) })},
 	{fault: "large packets are lost towards clients", place: "leader", begin: afterPings(drop(func(s *scene) []Drop { return both(s.leader.Name, "", Drop{Above: 1400}) }))},
 	{fault: "a wrong route to the client", place: "leader", begin: misroute},
 	{fault: "a firewall lets nodes in, but not clients", place: "leader", begin: firewallFor("ip saddr "+writerAddr, leader)},
@@ -56,7 +56,7 @@ var threeNodesTroubles = []trouble{
 	{fault: "large packets are lost between nodes", place: "leader", short: true, begin: drop(func(s *scene) []Drop { return both(s.leader.PeerPort, "", Drop{Above: 1400}) })},
 	{fault: "large packets are lost between nodes", place: "all nodes", begin: drop(func(s *scene) []Drop { return both(s.leader.PeerPort, "", Drop{Above: 1400}, s.next.PeerPort) })},
 	{fault: "20 % loss between nodes", place: "leader", begin: drop(func(s *scene) []Drop { return both(s.leader.PeerPort, "", Drop{Percent: 20}) })},
-	// Connections of TCP stand still for seconds when a packet and what repeats it are lost.
+	// TCP connections stall for seconds if a packet and its retransmissions are lost.
 	{fault: "20 % loss between nodes", place: "all nodes", limit: 10 * time.Second, begin: drop(func(s *scene) []Drop { return both(s.leader.PeerPort, "", Drop{Percent: 20}, s.next.PeerPort) })},
 
 	{fault: "port 2049 is taken, the leader dies", place: "follower", begin: takePort(lose(LossKill))},
@@ -65,8 +65,8 @@ var threeNodesTroubles = []trouble{
 	{fault: "the network service restarts", place: "leader", begin: restartNetwork},
 }
 
-// twoNodesTroubles happen to two nodes with a copy each and a witness: nobody else can say what
-// clients get.
+// twoNodesTroubles lists the faults for two data nodes and a witness, where no further node can
+// check what clients see.
 var twoNodesTroubles = []trouble{
 	{fault: "large packets are lost towards clients", place: "follower of two", begin: drop(func(s *scene) []Drop { return both(s.next.Name, "", Drop{Above: 1400}) })},
 	{fault: "large packets are lost towards clients", place: "leader of two", begin: afterPings(drop(func(s *scene) []Drop { return both(s.leader.Name, "", Drop{Above: 1400}) }))},
@@ -74,7 +74,7 @@ var twoNodesTroubles = []trouble{
 	{fault: "a firewall closes port 2049", place: "both nodes", short: true, lasts: 8 * time.Second, limit: connectPause, begin: firewall(leader, next), hopeless: true},
 }
 
-// oneNodeTroubles happen to a node that is alone.
+// oneNodeTroubles lists the faults for a single node.
 var oneNodeTroubles = []trouble{
 	{fault: "the process hangs for a second", place: "the only node", short: true, begin: pause},
 	{fault: "all addresses are flushed", place: "the only node", begin: flush},
@@ -106,7 +106,7 @@ func pause(ctx context.Context, s *scene) (func() error, error) {
 	return done, heal()
 }
 
-// onAll does something to each and returns what undoes it all.
+// onAll applies do to each element and returns a function that undoes all of it.
 func onAll[T any](all []T, do func(T) (heal func() error, err error)) (func() error, error) {
 	var heals []func() error
 	heal := func() error {
@@ -132,8 +132,8 @@ func freeze(who ...role) begin {
 	}
 }
 
-// endHung ends the leader's process while its disk hangs: the kernel keeps what is left of it, and
-// its sockets, until the disk is back.
+// endHung signals the leader's process to exit while its disk hangs. The kernel keeps the remains
+// of the process, including its sockets, until the disk recovers.
 func endHung(sig syscall.Signal) begin {
 	return func(_ context.Context, s *scene) (func() error, error) {
 		n := s.leader
@@ -144,7 +144,7 @@ func endHung(sig syscall.Signal) begin {
 			select {
 			case <-n.Process.Done():
 				return n.Start()
-			case <-time.After(mendLimit):
+			case <-time.After(recoveryLimit):
 				return errors.New("the process does not end although its disk is back")
 			}
 		}
@@ -186,8 +186,8 @@ func down(which ports) begin {
 	}
 }
 
-// replug pulls cables for so long that their nodes have got no answer for a while, and plugs them
-// in again.
+// replug unplugs cables long enough for their nodes to go without responses for a while, and then
+// plugs them back in.
 func replug(which ports) begin {
 	return func(ctx context.Context, s *scene) (func() error, error) {
 		plug, err := down(which)(ctx, s)
@@ -199,11 +199,11 @@ func replug(which ports) begin {
 	}
 }
 
-// firewall drops what comes for the volume's port, as a firewall does that was set up again without
-// it.
+// firewall drops traffic to the volume's port, like a firewall that was reconfigured without that
+// port.
 func firewall(who ...role) begin { return firewallFor("", who...) }
 
-// firewallFor is one for the packets that match, in the words of nft.
+// firewallFor is like firewall, but only for packets that satisfy match, which is in nft syntax.
 func firewallFor(match string, who ...role) begin {
 	return func(_ context.Context, s *scene) (func() error, error) {
 		return onAll(who, func(r role) (func() error, error) {
@@ -215,8 +215,8 @@ func firewallFor(match string, who ...role) begin {
 	}
 }
 
-// afterPings lets the nodes find out first that all of them reach the client. Nothing tells when
-// they have.
+// afterPings first gives the nodes time to learn that they can all reach the client. There is no
+// notification for that.
 func afterPings(then begin) begin {
 	return func(ctx context.Context, s *scene) (func() error, error) {
 		time.Sleep(3 * time.Second)
@@ -224,7 +224,7 @@ func afterPings(then begin) begin {
 	}
 }
 
-// misroute has the leader send what is for the client to a router that is not there.
+// misroute makes the leader route the client's traffic to a nonexistent router.
 func misroute(_ context.Context, s *scene) (func() error, error) {
 	route := func(verb string) error {
 		return ipAll([]inNetns{{s.leader.netns, "route " + verb + " " + writerAddr + " via 10.94.0.254"}})
@@ -232,7 +232,7 @@ func misroute(_ context.Context, s *scene) (func() error, error) {
 	return func() error { return route("del") }, route("add")
 }
 
-// withoutNext kills a follower before something happens.
+// withoutNext kills a follower before injecting the given fault.
 func withoutNext(then begin) begin {
 	return func(ctx context.Context, s *scene) (func() error, error) {
 		kill := func(ctx context.Context, s *scene) (func() error, error) { return s.Lose(ctx, s.next, LossKill) }
@@ -240,8 +240,8 @@ func withoutNext(then begin) begin {
 	}
 }
 
-// rival gives the volume's address to a machine that is no node, and has the client believe it, as
-// if that one had answered first.
+// rival assigns the volume's address to a machine outside the cluster and points the client at it,
+// as if that machine had answered first.
 func rival(_ context.Context, s *scene) (func() error, error) {
 	netns, err := s.net.AddNode("rival", "10.94.0.66")
 	if err != nil {
@@ -264,7 +264,7 @@ func rival(_ context.Context, s *scene) (func() error, error) {
 func cut(which ports) begin {
 	return func(_ context.Context, s *scene) (func() error, error) {
 		return onAll(which(s), func(port string) (func() error, error) {
-			return func() error { return s.net.Mend(port) }, s.net.Cut(port)
+			return func() error { return s.net.Reconnect(port) }, s.net.Cut(port)
 		})
 	}
 }
@@ -273,8 +273,8 @@ func drop(which func(s *scene) []Drop) begin {
 	return func(_ context.Context, s *scene) (func() error, error) { return s.net.Lose(which(s)...) }
 }
 
-// both loses packets in both directions between a port and another, "" being all others, and so for
-// each of the further ports.
+// both drops packets in both directions between port and with ("" means all other ports), and does
+// the same for each further port.
 func both(port, with string, how Drop, further ...string) (all []Drop) {
 	for _, p := range append([]string{port}, further...) {
 		there, back := how, how
@@ -285,8 +285,8 @@ func both(port, with string, how Drop, further ...string) (all []Drop) {
 	return all
 }
 
-// takePort lets another program listen where the next leader is to, as a forgotten knfsd does from
-// the machine's start on, and then something happen.
+// takePort makes another program listen on the next leader's port, as a forgotten knfsd does from
+// boot, and then injects the given fault.
 func takePort(then begin) begin {
 	return func(ctx context.Context, s *scene) (func() error, error) {
 		if err := s.next.Process.Kill(); err != nil {
@@ -320,8 +320,8 @@ func moveToNext(ctx context.Context, s *scene) (func() error, error) {
 	return done, nil
 }
 
-// flush takes all addresses away from the interface that clients reach; the machine's own comes
-// back in the end.
+// flush removes all addresses from the client-facing interface. Healing restores the machine's own
+// address.
 func flush(_ context.Context, s *scene) (func() error, error) {
 	own := func() error { return ipAll([]inNetns{{s.leader.netns, "addr add " + s.leader.Addr + "/24 dev eth0"}}) }
 	return own, ipAll([]inNetns{{s.leader.netns, "addr flush dev eth0"}})

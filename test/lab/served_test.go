@@ -13,61 +13,61 @@ import (
 )
 
 const (
-	// waitLimit is how long a client may wait where some node could serve.
+	// waitLimit is how long a client may wait if any node is able to serve.
 	waitLimit = 3 * time.Second
-	// verdictLimit is how long a client may have been waiting before the status must not say any
-	// more that all is well.
+	// verdictLimit is how long a client may wait before the status must stop reporting that all is
+	// well.
 	verdictLimit = 2 * time.Second
-	// servedLimit is how long a client may have been served before the status must not say any more
-	// that it waits.
+	// servedLimit is how long a client may be served before the status must stop reporting that it
+	// is waiting.
 	servedLimit = time.Second
-	// troubleLasts is how long a fault lasts, unless it says otherwise.
-	troubleLasts = 7 * time.Second
-	// mendLimit is how long clients may wait when the fault is over.
-	mendLimit  = 10 * time.Second
-	servedDisk = 1 << 30
-	// exitDown is the exit code of holdfast status where clients wait.
+	// faultDuration is the default duration of a fault.
+	faultDuration = 7 * time.Second
+	// recoveryLimit is how long clients may wait after the fault ends.
+	recoveryLimit = 10 * time.Second
+	servedDisk    = 1 << 30
+	// exitDown is the exit code of holdfast status when clients are waiting.
 	exitDown = 4
 )
 
-// scene is what a fault happens to.
+// scene is the setup into which a fault is injected.
 type scene struct {
 	*Cluster
 	net *Network
-	// leader leads as the fault begins. Next and asked are the others; asked is the one that is
-	// asked for the status, which the fault spares if it can. With two data nodes these two are the
-	// same, with one node all are.
+	// leader is the leader when the fault starts, and next and asked are the other nodes. asked is
+	// queried for the status, and the fault spares it if possible. With two data nodes, next and
+	// asked are the same node. With one node, all three are.
 	leader, next, asked *Node
 }
 
-// trouble is a row of the table.
+// trouble is a fault scenario and a row of the table.
 type trouble struct {
 	fault, place string
-	// begin does it, and returns what undoes it.
+	// begin injects the fault and returns a function that undoes it.
 	begin func(ctx context.Context, s *scene) (heal func() error, err error)
-	// hopeless: no node can serve, so clients wait as long as it lasts.
+	// hopeless is set if no node can serve, so that clients wait for as long as the fault lasts.
 	hopeless bool
-	// limit is how long clients may wait, where waitLimit cannot be had.
+	// limit is how long clients may wait if waitLimit is not achievable.
 	limit time.Duration
 	lasts time.Duration
-	short bool // a row of the short form, too
+	short bool // also included in the short run
 }
 
-// outcome is what came of it.
+// outcome is the result of a fault scenario.
 type outcome struct {
-	wait    time.Duration
-	always  bool // for most of the time, and when it ended
-	forGood bool // clients waited on when the fault was over
-	ledBy   []string
-	said    []Verdict // each that differs from the one before
-	wrong   []Verdict // that all was well, while the client waited
-	alarms  []Verdict // that clients wait, while the client was served
+	wait           time.Duration
+	always         bool // for most of the fault's duration, and at its end
+	neverRecovered bool // clients kept waiting after the fault ended
+	ledBy          []string
+	said           []Verdict // verdicts, without consecutive duplicates
+	wrong          []Verdict // verdicts that all was well while the client waited
+	alarms         []Verdict // verdicts that clients were waiting while the client was served
 }
 
-// TestClientsAreServed makes the table of docs/fault-tests.md: a client writes while something
-// breaks, and another process asks for the status. Clients must not wait for long where some node
-// could serve, nor the status say that all is well while they wait, or that they wait while they
-// are served. Without LAB_LONG most rows are left out.
+// TestClientsAreServed generates the table in docs/fault-tests.md. A client writes during a fault
+// while another process polls the status. Clients must not wait long if any node is able to serve.
+// The status must not report that all is well while they wait, or that they are waiting while they
+// are served. Most rows are skipped without LAB_LONG.
 func TestClientsAreServed(t *testing.T) {
 	table := []string{"| fault | where | longest wait | status meanwhile (exit code) | led by |", "| --- | --- | --- | --- | --- |"}
 	for _, nodes := range []struct {
@@ -92,7 +92,7 @@ func TestClientsAreServed(t *testing.T) {
 					continue
 				}
 				t.Run(trouble.fault+", "+trouble.place, func(t *testing.T) {
-					o := endure(t, c, w, trouble)
+					o := runFault(t, c, w, trouble)
 					o.judge(t, trouble)
 					table = append(table, o.row(trouble))
 				})
@@ -102,18 +102,19 @@ func TestClientsAreServed(t *testing.T) {
 	t.Log("\n" + strings.Join(table, "\n"))
 }
 
-// endure lets a fault happen, last and end, and sees to it that the next one finds all well.
-func endure(t *testing.T, c *Cluster, w *Writer, trouble trouble) (o outcome) {
+// runFault injects a fault, holds it, heals it, and makes sure that the cluster is healthy for the
+// next fault.
+func runFault(t *testing.T, c *Cluster, w *Writer, trouble trouble) (o outcome) {
 	t.Helper()
 	s := setScene(t, c)
-	asker := s.asked.Ask(t.Context())
+	asker := s.asked.PollStatus(t.Context())
 	start := time.Now()
 	heal, err := trouble.begin(t.Context(), s)
 	if err != nil {
 		asker.Stop()
 		t.Fatal(err)
 	}
-	for lasts := max(trouble.lasts, troubleLasts) - time.Since(start); lasts > 0; lasts = 0 {
+	for lasts := max(trouble.lasts, faultDuration) - time.Since(start); lasts > 0; lasts = 0 {
 		select {
 		case <-time.After(lasts):
 		case <-t.Context().Done():
@@ -125,21 +126,21 @@ func endure(t *testing.T, c *Cluster, w *Writer, trouble trouble) (o outcome) {
 	if err := heal(); err != nil {
 		t.Fatal(err)
 	}
-	ctx, cancel := context.WithTimeout(t.Context(), mendLimit)
+	ctx, cancel := context.WithTimeout(t.Context(), recoveryLimit)
 	defer cancel()
-	o.forGood = w.Await(ctx, time.Now()) != nil
+	o.neverRecovered = w.Await(ctx, time.Now()) != nil
 	o.wait = w.LongestWait(start, end)
 	if o.always = w.Waited(end) > end.Sub(start)/2; trouble.hopeless {
 		o.wait = w.WaitedAfter(end)
 	}
-	o.listen(w, said)
-	if o.forGood {
+	o.classify(w, said)
+	if o.neverRecovered {
 		restartAll(t, c)
 	}
 	return o
 }
 
-// setScene waits until all is well, and says who is who.
+// setScene waits until the cluster is healthy and assigns the nodes' roles.
 func setScene(t *testing.T, c *Cluster) *scene {
 	t.Helper()
 	s := &scene{Cluster: c, net: c.lab.Net, leader: awaitHealthy(t, c)}
@@ -155,7 +156,7 @@ func setScene(t *testing.T, c *Cluster) *scene {
 	return s
 }
 
-// serving names the nodes that say that they serve.
+// serving names the nodes that report that they are serving.
 func (c *Cluster) serving(ctx context.Context) string {
 	var names []string
 	all, errs := c.volumes(ctx)
@@ -167,13 +168,13 @@ func (c *Cluster) serving(ctx context.Context) string {
 	return strings.Join(names, " and ")
 }
 
-// listen sorts what the status said.
-func (o *outcome) listen(w *Writer, said []Verdict) {
+// classify sorts the verdicts into the outcome.
+func (o *outcome) classify(w *Writer, said []Verdict) {
 	for _, v := range said {
 		if len(o.said) == 0 || o.said[len(o.said)-1].Text != v.Text {
 			o.said = append(o.said, v)
 		}
-		// The client waited before the question, and on when the answer came.
+		// The client was waiting before the query and was still waiting when the response arrived.
 		if waited := w.Waited(v.Answered); v.Code == 0 && waited-v.Answered.Sub(v.Asked) > verdictLimit {
 			o.wrong = append(o.wrong, v)
 		}
@@ -194,8 +195,8 @@ func (o *outcome) judge(t *testing.T, trouble trouble) {
 	if trouble.hopeless && o.always && o.said[len(o.said)-1].Code != exitDown {
 		t.Errorf("in the end status does not say that clients wait: %s", o.said[len(o.said)-1].Text)
 	}
-	if o.forGood {
-		t.Errorf("clients waited on for %v when it was over", mendLimit)
+	if o.neverRecovered {
+		t.Errorf("clients waited on for %v when it was over", recoveryLimit)
 	}
 	if len(o.wrong) > 0 {
 		t.Errorf("%d times status said that all is well to somebody who waited: %s", len(o.wrong), o.wrong[0].Text)
@@ -205,11 +206,11 @@ func (o *outcome) judge(t *testing.T, trouble trouble) {
 	}
 }
 
-// row is the outcome as a line of the table.
+// row formats the outcome as a table row.
 func (o *outcome) row(trouble trouble) string {
 	wait := round(o.wait).String()
 	switch {
-	case o.forGood:
+	case o.neverRecovered:
 		wait = "for good"
 	case trouble.hopeless && o.always:
 		wait = "while it lasts, and " + wait
@@ -231,7 +232,7 @@ func (o *outcome) row(trouble trouble) string {
 	return fmt.Sprintf("| %s | %s | %s | %s | %s |", trouble.fault, trouble.place, wait, strings.Join(said, ", "), strings.Join(slices.Compact(o.ledBy), ", then "))
 }
 
-// restartAll ends all nodes and starts them again.
+// restartAll stops all nodes and restarts them.
 func restartAll(t *testing.T, c *Cluster) {
 	t.Helper()
 	for _, n := range c.Nodes {

@@ -1,19 +1,19 @@
 package lab
 
-// Export is where a client finds what a server exports.
+// Export tells a client where to mount a server's export.
 type Export struct {
 	Addr string // IPv4 address
 	Path string // exported path
-	Port int    // of NFS
+	Port int    // NFS port
 	// MountPort is the port of the MOUNT protocol, for version 3.
 	MountPort int
 }
 
-// Server is something that exports one file system.
+// Server exports one file system.
 type Server interface {
-	// Export is where it can be mounted.
+	// Export returns the location to mount.
 	Export() Export
-	// Processes are what it runs as.
+	// Processes returns the server's processes.
 	Processes() []*Process
 }
 

@@ -13,7 +13,8 @@ import (
 	"holdfast/internal/admin/api"
 )
 
-// pairMachine is what a machine of a pair does at each boot. Its node's files are on its own disk.
+// pairMachine is the boot script of a machine in a pair. The node's files are on the machine's
+// local disk.
 const pairMachine = `
 mkdir -p /dev/pts /var/lib/holdfast /run/bin; mount -t devpts none /dev/pts
 ln -s /mnt/holdfast /run/bin; PATH=$PATH:/run/bin
@@ -24,7 +25,8 @@ holdfast run-groups --watchdog %s &
 echo $! >/run/groups.pid
 `
 
-// lvmMachine lets LVM do without udev, and keeps what people configure for the next boot.
+// lvmMachine makes LVM work without udev and preserves the administrator's configuration across
+// reboots.
 const lvmMachine = `
 modprobe -d /run/kernel -a dm-mod xfs
 echo 'devices { types = ["ubd", 16] hints = "none" obtain_device_list_from_udev = 0 }
@@ -33,7 +35,7 @@ touch /mnt/lvm-$name.conf; ln -sf /mnt/lvm-$name.conf /etc/lvm/lvmlocal.conf
 `
 
 const (
-	// servicesAddr is where the iSCSI target and the hypervisor are.
+	// servicesAddr is the address of the iSCSI target and the hypervisor.
 	servicesAddr = "10.94.0.80"
 	bookDisk     = "/dev/disk/by-id/wwn-0x6001"
 )
@@ -55,15 +57,16 @@ mount -t tmpfs none /run
 ) &
 exec tgtd -f`
 
-// hypervisor lets root in by ssh, with a key that it makes in the folder $0, where virsh is.
+// hypervisor allows root to log in over ssh with a key that it creates in the directory $0, which
+// also contains virsh.
 const hypervisor = `
 mount -t tmpfs none /run; mkdir /run/sshd
 for key in host id; do ssh-keygen -q -t ed25519 -N '' -f $0/$key; done
 exec /usr/sbin/sshd -De -f /dev/null -h $0/host -o AuthorizedKeysFile=$0/id.pub -o StrictModes=no \
 	-o PasswordAuthentication=no -o "SetEnv=PATH=$0:/usr/bin HISTFILE=/dev/null"`
 
-// virsh is what fence_virsh needs of libvirt. A guest's process has its number in %[1]s/NAME/pid.
-// The test boots those that are to start.
+// virsh implements the part of libvirt that fence_virsh needs. A guest's PID is in %[1]s/NAME/pid.
+// The test boots the guests that are asked to start.
 const virsh = `#!/bin/bash
 pid=$(<%[1]s/$2/pid)
 case $1 in
@@ -73,7 +76,7 @@ start) touch %[1]s/start-$2 ;;
 esac
 `
 
-// kernelPair is a cluster of the machines d1 and d2, and nothing else.
+// kernelPair is a cluster of only the machines d1 and d2.
 type kernelPair struct{ *kernels }
 
 func newKernelPair(t *testing.T, programs ...string) kernelPair {
@@ -99,15 +102,15 @@ func (p kernelPair) service(script, argument string) {
 	p.until("the service listens", func() (bool, string) { return strings.Contains(s.tail(10), "listening"), s.tail(10) })
 }
 
-// image makes an empty disk.
+// image creates an empty disk image.
 func (p kernelPair) image(name, size string) string {
 	file := filepath.Join(p.l.Dir, name)
 	mustAll(p.t, run("truncate", "-s", size, file))
 	return file
 }
 
-// form boots the machines and makes the cluster. Guests are slow, so the tick is the longest that
-// leaves the holding time, and the wait before fencing, as they usually are.
+// form boots the machines and creates the cluster. Guests are slow, so it uses the longest tick
+// that leaves the holding time and the fencing delay at their defaults.
 func (p kernelPair) form(prepare, watchdog string) {
 	p.t.Helper()
 	for name := range kernelAddrs {
@@ -118,7 +121,7 @@ func (p kernelPair) form(prepare, watchdog string) {
 	var token api.TokenResult
 	mustAll(p.t, p.read("token", &token))
 	p.shell("d2", "holdfast join "+token.Address+" --token "+token.Token+" --no-start --peer "+kernelAddrs["d2"]+":7420; holdfast serve &")
-	p.says("d1", "both vote", func(s *api.Status) bool { return len(s.Group.Voters) == 2 })
+	p.awaitStatus("d1", "both vote", func(s *api.Status) bool { return len(s.Group.Voters) == 2 })
 }
 
 func (p kernelPair) read(name string, into any) error {
@@ -129,8 +132,8 @@ func (p kernelPair) read(name string, into any) error {
 	return json.Unmarshal(text, into)
 }
 
-// says waits for a status on a machine.
-func (p kernelPair) says(name, what string, is func(s *api.Status) bool) {
+// awaitStatus waits until a machine's status satisfies the condition.
+func (p kernelPair) awaitStatus(name, what string, is func(s *api.Status) bool) {
 	p.t.Helper()
 	p.until(what, func() (bool, string) {
 		var s api.Status
@@ -140,25 +143,26 @@ func (p kernelPair) says(name, what string, is func(s *api.Status) bool) {
 	})
 }
 
-// survives does something to a whole pair whose group is on holder, and waits until one is left.
+// survives injects a fault into a healthy pair whose group runs on holder, and waits until one node
+// remains.
 func (p kernelPair) survives(holder, left, what string, loads []*Load, do func()) {
 	p.t.Helper()
-	p.says(left, "the pair is whole", isWhole)
+	p.awaitStatus(left, "the pair is whole", isRedundant)
 	p.shell(left, "holdfast move files --to "+holder)
-	p.says(left, "the pair is whole", isWhole)
+	p.awaitStatus(left, "the pair is whole", isRedundant)
 	p.timed(what, loads, func() {
 		do()
-		p.says(left, left+" goes on alone", isAlone)
+		p.awaitStatus(left, left+" goes on alone", isAlone)
 	})
 }
 
-// makeFiles puts LVM, XFS and files on a disk, as the reader of the book has them.
+// makeFiles sets up LVM, XFS and files on a disk, as the book assumes.
 func (p kernelPair) makeFiles(disk string) {
 	p.shell("d1", "vgcreate shared "+disk+`; lvcreate -l 100%FREE -n nfs shared; mkfs.xfs -q -K /dev/shared/nfs
 		mount /dev/shared/nfs /srv/data; cp /bin/sh /srv/data/old; mkdir /srv/data/nfsinfo; umount /srv/data`)
 }
 
-// follow types the commands of a section of the book, with changes, given as old and new.
+// follow runs the commands in a section of the book. changes lists replacements as old, new pairs.
 func (p kernelPair) follow(section string, changes ...string) {
 	p.t.Helper()
 	book, err := os.ReadFile("../../docs/setups/shared-disk.md")
@@ -195,29 +199,29 @@ func newSharedDisk(t *testing.T) kernelPair {
 	return p
 }
 
-// awaitReset waits until its watchdog resets a machine.
+// awaitReset waits until a machine is reset by its watchdog.
 func (p *kernels) awaitReset(name string) {
 	p.t.Helper()
-	// User-mode Linux says so, and stands still or boots without its network.
+	// User-mode Linux logs the reset, and then hangs or reboots without its network.
 	p.until("the watchdog resets "+name, func() (bool, string) {
 		return strings.Contains(p.machines[name].tail(1000), "softdog: Initiating system reboot"), ""
 	})
 	mustAll(p.t, p.machines[name].Kill())
 }
 
-// TestSharedDisk moves the volume and loses each machine, under a client that holds a lock.
+// TestSharedDisk moves the volume and loses each machine while a client holds a lock.
 func TestSharedDisk(t *testing.T) {
 	p := newSharedDisk(t)
 	guests := bootGuests(t, p.l, 2)
 	loads, check := holdLock(t, p.Export(), guests)
-	p.says("d1", "the pair is whole", isWhole)
+	p.awaitStatus("d1", "the pair is whole", isRedundant)
 	p.timed("a planned move", loads, func() { p.follow("Try it") })
 	check()
 	const refusesWrites = "dd if=/dev/sda of=/tmp/first count=1 iflag=direct; ! dd if=/tmp/first of=/dev/sda oflag=direct"
 	p.shell("d1", refusesWrites)
 
 	p.survives("d2", "d2", "the network between the two is cut", loads, func() { mustAll(t, p.l.Net.Separate(true, "d1", "d2")) })
-	p.says("d1", "the loser waits", func(s *api.Status) bool { return strings.Contains(fmt.Sprint(s.Warnings), "may have newer data") })
+	p.awaitStatus("d1", "the loser waits", func(s *api.Status) bool { return strings.Contains(fmt.Sprint(s.Warnings), "may have newer data") })
 	p.shell("d1", "! holdfast node confirm-off d2")
 	mustAll(t, p.l.Net.Separate(false, "d1", "d2"))
 	check()
@@ -233,7 +237,7 @@ func TestSharedDisk(t *testing.T) {
 	check()
 	p.boot("d1")
 
-	p.says("d2", "the pair is whole", isWhole)
+	p.awaitStatus("d2", "the pair is whole", isRedundant)
 	full := startLoads(t, p, guests, "4.2")
 	p.survives("d2", "d1", "the holder is killed under load", full, func() { mustAll(t, p.machines["d2"].Kill()) })
 	check()
@@ -244,17 +248,18 @@ func TestSharedDisk(t *testing.T) {
 	p.shell("d1", "cmp /bin/sh /srv/data/plain/srv/data/old")
 }
 
-// startHypervisor starts what fence_virsh talks to. It returns what lets machines trust it.
+// startHypervisor starts the server that fence_virsh connects to. It returns the script that makes
+// machines trust that server.
 func (p kernelPair) startHypervisor() string {
 	p.share("virsh", fmt.Sprintf(virsh, p.l.Dir))
 	p.service(hypervisor, p.shared)
 	return "\nmkdir /etc/ssh; echo " + servicesAddr + " $(cat /mnt/host.pub) >/etc/ssh/ssh_known_hosts\n"
 }
 
-// virshDevice lacks the name of the machine.
+// virshDevice is the fencing device specification, to which the machine's name must be appended.
 const virshDevice = "fence_virsh ip=" + servicesAddr + " username=root identity_file=/mnt/id login_timeout=30 shell_timeout=30 plug="
 
-// awaitFenced waits until a machine was killed and is to start again, and boots it.
+// awaitFenced waits until a machine has been killed and asked to start again, and boots it.
 func (p kernelPair) awaitFenced(name string) {
 	p.t.Helper()
 	p.until(name+" is turned on again", func() (bool, string) {
@@ -269,7 +274,7 @@ func (p kernelPair) awaitFenced(name string) {
 	p.boot(name)
 }
 
-// newVirshDisk has the book's set-up on a disk without reservations, and without watchdogs.
+// newVirshDisk creates the book's setup on a disk without reservations, and without watchdogs.
 func newVirshDisk(t *testing.T) kernelPair {
 	p := newKernelPair(t, "lvm", "mkfs.xfs", "fence_virsh", "sshd", "ssh")
 	disk := "ubd1c=" + p.image("shared.disk", "4G")
@@ -281,7 +286,7 @@ func newVirshDisk(t *testing.T) kernelPair {
 	return p
 }
 
-// TestFenceVirsh has the real fence_virsh kill a guest that is suspended, and one that is cut off.
+// TestFenceVirsh makes the real fence_virsh kill a suspended guest and a partitioned guest.
 func TestFenceVirsh(t *testing.T) {
 	p := newVirshDisk(t)
 	loads, check := holdLock(t, p.Export(), bootGuests(t, p.l, 2))
@@ -291,11 +296,12 @@ func TestFenceVirsh(t *testing.T) {
 	p.survives("d2", "d2", "the other one is cut off", loads, func() { mustAll(t, p.l.Net.Cut("d1")) })
 	check()
 	p.awaitFenced("d1")
-	mustAll(t, p.l.Net.Mend("d1"))
-	p.says("d2", "the pair is whole", isWhole)
+	mustAll(t, p.l.Net.Reconnect("d1"))
+	p.awaitStatus("d2", "the pair is whole", isRedundant)
 }
 
-// TestDRBDPair loses each of two machines with DRBD, whose own fencing has to wait for the pair's.
+// TestDRBDPair loses each of two machines that use DRBD, whose own fencing must wait for the pair's
+// fencing.
 func TestDRBDPair(t *testing.T) {
 	p := newKernelPair(t, "drbdadm", "fence_virsh", "sshd", "ssh")
 	p.options = map[string]string{"d1": "ubd1=" + p.image("d1.drbd", "512M"), "d2": "ubd1=" + p.image("d2.drbd", "512M")}
@@ -305,9 +311,9 @@ func TestDRBDPair(t *testing.T) {
 		holdfast group create disk --nodes d1,d2 --prefer d1 --drbd r0 --mount '/dev/drbd0 /srv/data ext4' --volumes /srv/data/holdfast
 		holdfast volume create files --group disk --export /srv/data --address `+clusterAddr+`/24 --reserve 64MiB --client 10.94.0.0/24:rw,no_root_squash`)
 	loads, check := holdLock(t, p.Export(), bootGuests(t, p.l, 2))
-	p.says("d1", "the pair is whole", isWhole)
+	p.awaitStatus("d1", "the pair is whole", isRedundant)
 	p.shell("d1", "holdfast move files --to d1")
-	p.says("d1", "the pair is whole", isWhole)
+	p.awaitStatus("d1", "the pair is whole", isRedundant)
 	p.timed("a planned move", loads, func() { p.shell("d1", "holdfast move files --to d2") })
 	p.survives("d1", "d1", "the secondary is killed", loads, func() { mustAll(t, p.machines["d2"].Kill()) })
 	check()

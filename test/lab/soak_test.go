@@ -17,11 +17,11 @@ import (
 
 var soakFor = flag.Duration("soak", 0, "how long TestSoak runs: 30m or more, as caches and logs grow to their sizes at first")
 
-// holdings are what a node has of the machine.
-type holdings struct{ memoryMB, descriptors, diskMB int64 }
+// resourceUsage is a node's use of machine resources.
+type resourceUsage struct{ memoryMB, descriptors, diskMB int64 }
 
-// note raises h to what a node has now.
-func (h *holdings) note(t *testing.T, pid int, dir string) {
+// recordPeak raises h to a node's current usage.
+func (h *resourceUsage) recordPeak(t *testing.T, pid int, dir string) {
 	t.Helper()
 	memory, _, err := loadgen.Processes{pid}.Memory()
 	if err != nil {
@@ -33,16 +33,17 @@ func (h *holdings) note(t *testing.T, pid int, dir string) {
 	}
 	var disk int64
 	_ = filepath.Walk(dir, func(_ string, info fs.FileInfo, err error) error {
-		if err == nil { // else it is gone meanwhile
+		if err == nil { // otherwise it has disappeared in the meantime
 			disk += info.Sys().(*syscall.Stat_t).Blocks * 512
 		}
 		return nil
 	})
-	*h = holdings{max(h.memoryMB, memory/1e6), max(h.descriptors, int64(len(open))), max(h.diskMB, disk/1e6)}
+	*h = resourceUsage{max(h.memoryMB, memory/1e6), max(h.descriptors, int64(len(open))), max(h.diskMB, disk/1e6)}
 }
 
-// TestSoak has client after client mount from two nodes and a witness, write, read, list, and
-// remove all again. In the last third of the time nodes must hold no more than in the one before.
+// TestSoak makes a series of clients mount from two data nodes and a witness, and write, read, list
+// and remove files. The nodes must use no more resources in the last third of the run than in the
+// middle third.
 func TestSoak(t *testing.T) {
 	if *soakFor == 0 {
 		t.Skip("takes as long as it is told: go test -v -timeout 0 -run TestSoak ./test/lab -soak 1h")
@@ -55,9 +56,9 @@ func TestSoak(t *testing.T) {
 	if _, err := c.Form(t.Context(), t.Logf); err != nil {
 		t.Fatal(err)
 	}
-	pace := time.NewTicker(5 * time.Second) // the size of the log follows how fast it is written
+	pace := time.NewTicker(5 * time.Second) // the log size depends on the write rate
 	defer pace.Stop()
-	most, clients := make([][3]holdings, len(c.Nodes)), 0
+	most, clients := make([][3]resourceUsage, len(c.Nodes)), 0
 	for third := range 3 {
 		for end := time.Now().Add(*soakFor / 3); time.Now().Before(end); <-pace.C {
 			clients++
@@ -68,7 +69,7 @@ func TestSoak(t *testing.T) {
 				t.Fatalf("client %d: %v", clients, err)
 			}
 			for i, pid := range c.PIDs() {
-				most[i][third].note(t, pid, c.Nodes[i].Dir)
+				most[i][third].recordPeak(t, pid, c.Nodes[i].Dir)
 			}
 		}
 		for i, n := range c.Nodes {

@@ -16,7 +16,7 @@ import (
 	"holdfast/internal/base/wait"
 )
 
-// bindScript gives the application its files, and needs no agent.
+// bindScript provides the application's files without an agent.
 const bindScript = `#!/bin/sh
 case $1 in
 start) mount --bind %s/files /srv ;;
@@ -25,7 +25,8 @@ status) [ -e /srv/shared ] ;;
 esac
 `
 
-// createApplication makes the group, and has the machines turned off when the test ends.
+// createApplication creates the group and arranges for the machines to be powered off when the test
+// ends.
 func (m *groupMachines) createApplication(flags ...string) {
 	m.t.Helper()
 	showLogs(m.t, m.c)
@@ -39,7 +40,7 @@ func (m *groupMachines) createApplication(flags ...string) {
 	command(m.t, m.c.Nodes[0], append([]string{"group", "create", "app", "--exec", bind, "--exec", "/opt/app", "--address", groupAddr + "/24"}, flags...)...)
 }
 
-// makePair lets the two machines fence each other, and gives them a volume.
+// makePair configures the two machines to fence each other and creates a volume on them.
 func (m *groupMachines) makePair() {
 	t, c := m.t, m.c
 	for _, n := range c.Nodes {
@@ -48,26 +49,27 @@ func (m *groupMachines) makePair() {
 	command(t, c.Nodes[0], "volume", "create", clusterVolume, "--address", clusterAddr+"/24", "--export", "/data", "--client", "10.94.0.0/24:rw,no_root_squash")
 }
 
-// switchedOff reports whether the power switch has a machine off.
+// switchedOff reports whether the power switch has turned a machine off.
 func (m *groupMachines) switchedOff(n *Node) bool {
 	_, err := os.Stat(filepath.Join(m.c.lab.Dir, "off-"+n.Name))
 	return err == nil
 }
 
-// isWhole reports whether all is served, and would be after the loss of any node.
-func isWhole(s *api.Status) bool {
+// isRedundant reports whether everything is served and would survive the loss of any node.
+func isRedundant(s *api.Status) bool {
 	return (s.Verdict.Severity == api.SeverityOK || s.Verdict.Severity == api.SeverityAttention) && len(s.Group.Voters) == len(s.Nodes) &&
 		!slices.ContainsFunc(s.Nodes, func(n api.NodeStatus) bool { return n.State == api.NodeSilent }) &&
-		!slices.ContainsFunc(s.Groups, func(g api.GroupStatus) bool { return g.State != api.GroupRuns || len(g.Able) < len(s.Nodes) })
+		!slices.ContainsFunc(s.Groups, func(g api.GroupStatus) bool { return g.State != api.GroupRunning || len(g.Able) < len(s.Nodes) })
 }
 
-// isAlone reports whether one node decides, and runs all groups.
+// isAlone reports whether one node is the only voter and runs all groups.
 func isAlone(s *api.Status) bool {
 	return s.Group.Serving && len(s.Group.Voters) == 1 &&
-		!slices.ContainsFunc(s.Groups, func(g api.GroupStatus) bool { return g.State != api.GroupRuns || g.Node != s.Node })
+		!slices.ContainsFunc(s.Groups, func(g api.GroupStatus) bool { return g.State != api.GroupRunning || g.Node != s.Node })
 }
 
-// until waits until any node says something, and boots machines meanwhile that have power again.
+// until waits until any node's status satisfies the condition. Meanwhile it boots machines whose
+// power has been restored.
 func (m *groupMachines) until(is func(s *api.Status) bool) (s api.Status) {
 	m.t.Helper()
 	ctx, cancel := context.WithTimeout(m.t.Context(), 2*time.Minute)
@@ -76,7 +78,7 @@ func (m *groupMachines) until(is func(s *api.Status) bool) (s api.Status) {
 		for _, n := range m.c.Nodes {
 			if _, err := os.Stat(m.own(n)); err != nil && !m.switchedOff(n) {
 				<-n.Process.Done()
-				m.back(n)
+				m.powerOn(n)
 			}
 			if now, err := n.api.Status(ctx, false); err == nil {
 				if s = now; is(&s) {
@@ -89,7 +91,7 @@ func (m *groupMachines) until(is func(s *api.Status) bool) (s api.Status) {
 	return s
 }
 
-// neverTwice reads what the application has written down at each start.
+// neverTwice checks the application's start records to verify that it never ran twice concurrently.
 func (m *groupMachines) neverTwice() {
 	m.t.Helper()
 	log, err := os.ReadFile(filepath.Join(m.shared, "log"))
@@ -99,8 +101,8 @@ func (m *groupMachines) neverTwice() {
 	m.t.Logf("the application was started %d times", strings.Count(string(log), "start"))
 }
 
-// TestSplitPair cuts the network between two machines, while clients and the power switch reach
-// both. LAB_ROUNDS says how often. The machine that loses boots while the network is still cut.
+// TestSplitPair cuts the network between two machines, LAB_ROUNDS times, while clients and the
+// power switch can reach both. The fenced machine boots while the network is still cut.
 func TestSplitPair(t *testing.T) {
 	m := newGroupMachines(t, 2, powerSwitch)
 	c, l := m.c, m.c.lab
@@ -110,7 +112,7 @@ func TestSplitPair(t *testing.T) {
 	defer m.neverTwice()
 	loads, check := holdLock(t, c.Export(), booted())
 	for round := range rounds(t, 3) {
-		before := m.until(isWhole).Groups[0]
+		before := m.until(isRedundant).Groups[0]
 		began, jam := time.Now(), filepath.Join(l.Dir, "jammed-"+other(t, c, c.Node(before.Node)).Name)
 		mustAll(t, l.Net.Separate(true, c.Nodes[0].Name, c.Nodes[1].Name))
 		what := [...]string{"the holder wins", "the holder cannot fence, and loses", "the cut ends while one fences"}[round%3]
@@ -129,14 +131,14 @@ func TestSplitPair(t *testing.T) {
 			wait.Pause(t.Context(), 2500*time.Millisecond+rand.N(time.Second))
 		}
 		mustAll(t, l.Net.Separate(false, c.Nodes[0].Name, c.Nodes[1].Name))
-		m.until(isWhole)
-		t.Logf("%s: the client waited %v", what, goOn(t, loads, began, what))
+		m.until(isRedundant)
+		t.Logf("%s: the client waited %v", what, awaitProgress(t, loads, began, what))
 		check()
 	}
 }
 
-// TestPairSlowDevice mends the network while a device is at work. The machine that it turns off all
-// the same, and that is slow to boot, must not be turned off a second time.
+// TestPairSlowDevice repairs the network while a fencing operation is in progress. The machine is
+// powered off anyway and is slow to boot, and it must not be powered off a second time.
 func TestPairSlowDevice(t *testing.T) {
 	if !allTests() {
 		t.Skip("waits for silences: LAB_LONG=1")
@@ -146,7 +148,7 @@ func TestPairSlowDevice(t *testing.T) {
 	m.makePair()
 	m.createApplication()
 	defer m.neverTwice()
-	left := m.c.Node(m.until(isWhole).Groups[0].Node)
+	left := m.c.Node(m.until(isRedundant).Groups[0].Node)
 	shots := func() []string {
 		text, _ := os.ReadFile(filepath.Join(l.Dir, "shots"))
 		return strings.Fields(string(text))
@@ -164,12 +166,12 @@ func TestPairSlowDevice(t *testing.T) {
 	for s := (api.Status{}); !isAlone(&s); s, _ = left.api.Status(ctx, false) {
 		mustAll(t, left.Process.pause(ctx, 200*time.Millisecond))
 	}
-	if m.until(isWhole); len(shots()) != 1 {
+	if m.until(isRedundant); len(shots()) != 1 {
 		t.Errorf("the power was cut of %v", shots())
 	}
 }
 
-// TestPairDiskHangs lets the disk of each node of a pair hang, under a client that holds a lock.
+// TestPairDiskHangs freezes the disk of each node of a pair while a client holds a lock.
 func TestPairDiskHangs(t *testing.T) {
 	if !allTests() {
 		t.Skip("takes a minute: LAB_LONG=1")
@@ -179,26 +181,26 @@ func TestPairDiskHangs(t *testing.T) {
 	m.makePair()
 	loads, check := holdLock(t, m.c.Export(), bootGuests(t, m.c.lab, 2))
 	for _, whose := range []string{"leader", "follower"} {
-		n := m.c.Node(m.until(isWhole).Volumes[0].Leader)
+		n := m.c.Node(m.until(isRedundant).Volumes[0].Leader)
 		if whose == "follower" {
 			n = other(t, m.c, n)
 		}
 		began := time.Now()
 		mustAll(t, n.Disk.Freeze())
-		t.Logf("the %s's disk hangs: the client waited %v", whose, goOn(t, loads, began, "a disk hangs"))
+		t.Logf("the %s's disk hangs: the client waited %v", whose, awaitProgress(t, loads, began, "a disk hangs"))
 		check()
 		mustAll(t, n.Disk.Thaw())
 		<-n.Process.Done()
 		mustAll(t, n.Start())
 	}
-	m.until(isWhole)
+	m.until(isRedundant)
 	for _, n := range m.c.Nodes {
 		m.powerOff(n)
 	}
 }
 
-// TestSplitOfThree cuts the holder off from two others, LAB_ROUNDS times. There are watchdogs, and
-// every second time the application cannot be stopped.
+// TestSplitOfThree cuts off the group's holder from the other two nodes, LAB_ROUNDS times. The
+// machines have watchdogs, and in every second round the application cannot be stopped.
 func TestSplitOfThree(t *testing.T) {
 	if !allTests() {
 		t.Skip("waits for watchdogs: LAB_LONG=1")
@@ -210,11 +212,11 @@ func TestSplitOfThree(t *testing.T) {
 	watching.Go(func() { m.watch(t.Context()) })
 	t.Cleanup(watching.Wait)
 	for round := range rounds(t, 4) {
-		holder := m.c.Node(m.until(isWhole).Groups[0].Node)
+		holder := m.c.Node(m.until(isRedundant).Groups[0].Node)
 		if round%2 == 1 {
 			mustAll(t, os.WriteFile(filepath.Join(m.own(holder), "stuck"), nil, 0o600))
 		}
 		m.lose(holder, func(n *Node) { mustAll(t, m.c.lab.Net.Cut(n.Name)) })
-		mustAll(t, m.c.lab.Net.Mend(holder.Name))
+		mustAll(t, m.c.lab.Net.Reconnect(holder.Name))
 	}
 }

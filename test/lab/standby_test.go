@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// stays checks that a node leads, and still does when the load has gone on for a while.
+// stays checks that a node is the leader and remains the leader after the load has run for a while.
 func stays(t *testing.T, c *Cluster, load *Load, leader *Node, why string) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
@@ -20,8 +20,8 @@ func stays(t *testing.T, c *Cluster, load *Load, leader *Node, why string) {
 	}
 }
 
-// TestStandby takes nodes out of service and back, as for the maintenance of machines, while a
-// client writes.
+// TestStandby takes nodes out of service and back in, as for machine maintenance, while a client
+// writes.
 func TestStandby(t *testing.T) {
 	l := newLab(t)
 	c, guests := startCluster(t, l, 1)
@@ -34,7 +34,7 @@ func TestStandby(t *testing.T) {
 			was := runFreely(t, c, loads)
 			start := time.Now()
 			command(t, was, "standby", was.Name)
-			gaps = append(gaps, goOn(t, loads, start, "standby of node "+was.Name))
+			gaps = append(gaps, awaitProgress(t, loads, start, "standby of node "+was.Name))
 			now := awaitHealthy(t, c)
 			if now == was {
 				t.Errorf("node %s leads in standby", was.Name)
@@ -53,15 +53,15 @@ func TestStandby(t *testing.T) {
 		start := time.Now()
 		command(t, other(t, c, was), "drain", was.Name, "--timeout", "20s")
 		drained := time.Since(start)
-		moved := goOn(t, loads, start, "drain")
+		moved := awaitProgress(t, loads, start, "drain")
 		start = time.Now()
 		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
 		defer cancel()
 		if err := was.Process.Stop(ctx); err != nil {
 			t.Fatal(err)
 		}
-		stopped := goOn(t, loads, start, "the stop of a drained node")
-		// With one node gone, no other may be drained.
+		stopped := awaitProgress(t, loads, start, "the stop of a drained node")
+		// With one node down, no other node may be drained.
 		t.Log(refused(t, other(t, c, was), "drain", other(t, c, was).Name, "--timeout", "5s"))
 		if err := was.Start(); err != nil {
 			t.Fatal(err)
@@ -88,7 +88,7 @@ func TestStandby(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		gap := goOn(t, loads, start, "the return to the preferred node")
+		gap := awaitProgress(t, loads, start, "the return to the preferred node")
 		t.Logf("back at the preferred node %v after maintenance, with a gap of %v", round(time.Since(start)), gap)
 		if now != prefer || gap > lossLimit {
 			t.Errorf("node %s leads, %s is preferred", now.Name, prefer.Name)

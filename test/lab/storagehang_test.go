@@ -7,11 +7,11 @@ import (
 	"holdfast/internal/admin/api"
 )
 
-// hangDisk has all that a machine gives to the shared disk wait for ever.
+// hangDisk makes all of a machine's I/O to the shared disk block forever.
 const hangDisk = "dmsetup suspend --nolockfs --noflush shared-nfs"
 
-// TestStorageHangsWatchdog lets the disk under a group's volume hang on one machine. Its watchdog
-// resets it, and the client goes on with its lock.
+// TestStorageHangsWatchdog hangs the disk of a group's volume on one machine. The watchdog resets
+// the machine, and the client continues with its lock intact.
 func TestStorageHangsWatchdog(t *testing.T) {
 	p := newSharedDisk(t)
 	loads, check := holdLock(t, p.Export(), bootGuests(t, p.l, 2))
@@ -23,7 +23,8 @@ func TestStorageHangsWatchdog(t *testing.T) {
 	check()
 }
 
-// TestStorageHangsFenced is the same with a fencing device. Then the other node's own disk hangs.
+// TestStorageHangsFenced does the same with a fencing device, and then hangs the other node's local
+// disk.
 func TestStorageHangsFenced(t *testing.T) {
 	p := newVirshDisk(t)
 	loads, check := holdLock(t, p.Export(), bootGuests(t, p.l, 2))
@@ -33,13 +34,13 @@ func TestStorageHangsFenced(t *testing.T) {
 	p.shell("d2", "holdfast group retry disk")
 	p.survives("d2", "d1", "the holder's own disk hangs", loads, func() {
 		p.shell("d2", "fsfreeze -f /var/lib/holdfast")
-		p.shell("d1", "holdfast group retry disk &") // gives the disk something to do
+		p.shell("d1", "holdfast group retry disk &") // generates I/O on the disk
 	})
 	check()
 	p.awaitFenced("d2")
 }
 
-// unmountGroup has nothing but a file system, on a disk that both machines may write to.
+// unmountGroup contains only a file system, on a disk that both machines can write to.
 const unmountGroup = `
 volumes: []
 groups:
@@ -48,8 +49,8 @@ groups:
       - {mount: {device: /dev/mapper/shared-nfs, at: /srv/data, type: ext4}, timeout: 10s}
 `
 
-// TestUnmountHangs moves a file system whose disk hangs. It is in no table of mounts any more, but
-// has writes under way, so the other machine must not mount it.
+// TestUnmountHangs moves a file system whose disk hangs. The file system is no longer in any mount
+// table but has writes in flight, so the other machine must not mount it.
 func TestUnmountHangs(t *testing.T) {
 	p := newKernelPair(t, "dmsetup")
 	image := p.image("shared.disk", "64M")
@@ -59,17 +60,17 @@ func TestUnmountHangs(t *testing.T) {
 	p.share("cluster.yaml", unmountGroup)
 	p.shell("d1", "mount /dev/mapper/shared-nfs /srv/data; holdfast apply -f /mnt/cluster.yaml")
 	runsOn := func(name string) func(*api.Status) bool {
-		return func(s *api.Status) bool { return s.Groups[0].State == api.GroupRuns && s.Groups[0].Node == name }
+		return func(s *api.Status) bool { return s.Groups[0].State == api.GroupRunning && s.Groups[0].Node == name }
 	}
-	p.says("d1", "it runs", runsOn("d1"))
+	p.awaitStatus("d1", "it runs", runsOn("d1"))
 	p.shell("d1", "cp /bin/sh /srv/data; "+hangDisk+"; holdfast group move disk --to d2 &")
-	p.says("d1", "status says why it stays", func(s *api.Status) bool {
+	p.awaitStatus("d1", "status says why it stays", func(s *api.Status) bool {
 		if s.Groups[0].Node != "d1" {
 			t.Fatal("the group has left a machine that still writes to its disk")
 		}
 		return strings.Contains(strings.Join(s.Warnings, " "), "its storage hangs on node d1, which is not reset")
 	})
 	p.shell("d1", "dmsetup resume --noudevsync shared-nfs")
-	p.says("d1", "it has moved", runsOn("d2"))
+	p.awaitStatus("d1", "it has moved", runsOn("d2"))
 	p.shell("d2", "cmp /bin/sh /srv/data/sh")
 }

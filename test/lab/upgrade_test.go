@@ -30,7 +30,7 @@ func TestRollingUpgrade(t *testing.T) {
 	start := time.Now()
 	runFreely(t, c, mounts.loads())
 	out := rollAll(t, c, from, old)
-	gap := goOn(t, mounts.loads(), start, "the upgrade")
+	gap := awaitProgress(t, mounts.loads(), start, "the upgrade")
 	after, _ := releases(t, from)
 	t.Logf("from %v to %v in %v, longest gap %v\n%s", before, after, round(time.Since(start)), gap, out)
 	for name, release := range after {
@@ -55,7 +55,7 @@ func rollAll(t *testing.T, c *Cluster, from *Node, binary string) string {
 	t.Helper()
 	wishes := t.TempDir()
 	served, stop := make(chan error, 1), make(chan struct{})
-	go func() { served <- serveWishes(c, wishes, stop) }()
+	go func() { served <- serveRestartRequests(c, wishes, stop) }()
 	out, err := holdfast(t.Context(), binary, from.netns, "--data", from.Data, "roll", "--timeout", "1m", "--run",
 		fmt.Sprintf(`touch %[1]s/{node}.wish; while [ -e %[1]s/{node}.wish ]; do sleep 0.02; done; cat %[1]s/{node}.done`, wishes))
 	close(stop)
@@ -81,7 +81,7 @@ func awaitVersion(t *testing.T, c *Cluster, want uint32) {
 	}
 }
 
-// releases is what the nodes run, by their names, and the cluster version, as a node knows it.
+// releases returns each node's release, keyed by name, and the cluster version, as reported by n.
 func releases(t *testing.T, n *Node) (all map[string]string, version uint32) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
@@ -97,9 +97,9 @@ func releases(t *testing.T, n *Node) (all map[string]string, version uint32) {
 	return all, s.ClusterVersion
 }
 
-// serveWishes restarts the nodes for which there are files NAME.wish in a folder, until stop is
-// closed, and answers with NAME.done.
-func serveWishes(c *Cluster, dir string, stop <-chan struct{}) error {
+// serveRestartRequests restarts each node for which a file NAME.wish appears in dir, and replies
+// with NAME.done. It runs until stop is closed.
+func serveRestartRequests(c *Cluster, dir string, stop <-chan struct{}) error {
 	tick := time.NewTicker(pollEvery)
 	defer tick.Stop()
 	for {
@@ -113,7 +113,7 @@ func serveWishes(c *Cluster, dir string, stop <-chan struct{}) error {
 			if _, err := os.Stat(wish); err != nil {
 				continue
 			}
-			if err := restartInOrder(n); err != nil {
+			if err := restartCleanly(n); err != nil {
 				return err
 			}
 			if err := os.Rename(wish, filepath.Join(dir, n.Name+".done")); err != nil {
@@ -123,8 +123,8 @@ func serveWishes(c *Cluster, dir string, stop <-chan struct{}) error {
 	}
 }
 
-// restartInOrder stops a node in good order and starts it with the cluster's binary of now.
-func restartInOrder(n *Node) error {
+// restartCleanly stops a node cleanly and starts it with the cluster's current binary.
+func restartCleanly(n *Node) error {
 	ctx, cancel := context.WithTimeout(context.Background(), 20*time.Second)
 	defer cancel()
 	if err := n.Process.Stop(ctx); err != nil {

@@ -9,49 +9,49 @@ import (
 	"time"
 )
 
-// Verdict is what `holdfast status` said once.
+// Verdict is the result of one run of `holdfast status`.
 type Verdict struct {
-	// Asked and Answered are when the command began and ended.
+	// Asked and Answered are the times at which the command started and finished.
 	Asked, Answered time.Time
-	// Text is the first line of what it printed, on whichever output.
+	// Text is the first line of its standard output or standard error.
 	Text string
 	Code int
 }
 
-// Word is the first word of a verdict, such as OK or DOWN.
+// Word returns the first word of the verdict, such as OK or DOWN.
 func (v Verdict) Word() string {
 	word, _, _ := strings.Cut(v.Text, ":")
 	return word
 }
 
-// askEvery is the pause between two questions.
-const askEvery = 200 * time.Millisecond
+// statusPollInterval is the pause between two status queries.
+const statusPollInterval = 200 * time.Millisecond
 
-// Asker asks a node for the status all the while, as monitoring does.
-type Asker struct {
+// StatusPoller polls a node's status continuously, as a monitoring system does.
+type StatusPoller struct {
 	stop context.CancelFunc
 	done chan struct{}
 
-	mu   sync.Mutex // guards said
-	said []Verdict
+	mu       sync.Mutex // guards verdicts
+	verdicts []Verdict
 }
 
-// Ask starts to ask a node.
-func (n *Node) Ask(ctx context.Context) *Asker {
+// PollStatus starts polling the node's status.
+func (n *Node) PollStatus(ctx context.Context) *StatusPoller {
 	ctx, stop := context.WithCancel(ctx)
-	a := &Asker{stop: stop, done: make(chan struct{})}
+	a := &StatusPoller{stop: stop, done: make(chan struct{})}
 	go func() {
 		defer close(a.done)
 		for ctx.Err() == nil {
 			v := n.verdict(ctx)
 			if ctx.Err() != nil {
-				return // the answer was cut short
+				return // the command was interrupted
 			}
 			a.mu.Lock()
-			a.said = append(a.said, v)
+			a.verdicts = append(a.verdicts, v)
 			a.mu.Unlock()
 			select {
-			case <-time.After(askEvery):
+			case <-time.After(statusPollInterval):
 			case <-ctx.Done():
 			}
 		}
@@ -59,11 +59,11 @@ func (n *Node) Ask(ctx context.Context) *Asker {
 	return a
 }
 
-// Stop ends the asking and returns all that was said.
-func (a *Asker) Stop() []Verdict {
+// Stop stops polling and returns all verdicts.
+func (a *StatusPoller) Stop() []Verdict {
 	a.stop()
 	<-a.done
-	return a.said
+	return a.verdicts
 }
 
 func (n *Node) verdict(ctx context.Context) Verdict {

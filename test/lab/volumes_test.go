@@ -14,10 +14,10 @@ import (
 	"time"
 )
 
-// volumeCounts are of TestManyVolumes. The addresses of its network suffice for 150.
+// volumeCounts configures TestManyVolumes. Its network has enough addresses for 150 volumes.
 var volumeCounts = flag.String("volumes", "25,50", "how many volumes to serve, one `number` after the other")
 
-// manyVolumes is a file for `holdfast apply` with so many volumes, and their addresses.
+// manyVolumes returns a file for `holdfast apply` with count volumes, and their addresses.
 func manyVolumes(count int) (file string, addrs []string) {
 	var text strings.Builder
 	text.WriteString("volumes:\n")
@@ -29,8 +29,8 @@ func manyVolumes(count int) (file string, addrs []string) {
 	return text.String(), addrs
 }
 
-// TestManyVolumes kills the busiest of three nodes that serve 25 volumes, and then 50, or as many
-// as -volumes says: clients of all of them get answers again.
+// TestManyVolumes kills the busiest of three nodes that serve 25 and then 50 volumes, or the
+// numbers given by -volumes. Clients of all volumes must get replies again.
 func TestManyVolumes(t *testing.T) {
 	long(t)
 	l := newLab(t)
@@ -58,7 +58,7 @@ func TestManyVolumes(t *testing.T) {
 		awaitAll(t, l, addrs)
 		t.Logf("%d volumes: all are served again %v after node %s was killed", count, time.Since(start).Round(time.Millisecond), busiest.Name)
 		atMost(t, "seconds until all are served again", time.Since(start).Seconds(), 1.5)
-		awaitAll(t, l, addrs) // and they stay so
+		awaitAll(t, l, addrs) // and they keep getting replies
 		if err := busiest.Start(); err != nil {
 			t.Fatal(err)
 		}
@@ -72,7 +72,7 @@ func TestManyVolumes(t *testing.T) {
 	}
 }
 
-// serveVolumes has a cluster serve so many volumes, and returns their addresses.
+// serveVolumes makes a cluster serve count volumes and returns their addresses.
 func serveVolumes(t *testing.T, c *Cluster, count int) []string {
 	t.Helper()
 	text, addrs := manyVolumes(count)
@@ -87,7 +87,7 @@ func serveVolumes(t *testing.T, c *Cluster, count int) []string {
 	return addrs
 }
 
-// awaitAll waits until a client of each address has got an answer.
+// awaitAll waits until a client has received a reply from each address.
 func awaitAll(t *testing.T, l *Lab, addrs []string) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 3*time.Minute)
@@ -107,7 +107,7 @@ func awaitAll(t *testing.T, l *Lab, addrs []string) {
 	}
 }
 
-// lapses counts how often a lease has run out so far.
+// lapses returns the number of lease expirations so far.
 func lapses(t *testing.T, c *Cluster) (count int) {
 	t.Helper()
 	for _, n := range c.Nodes {
@@ -120,7 +120,7 @@ func lapses(t *testing.T, c *Cluster) (count int) {
 	return count
 }
 
-// busiestNode is the one that serves most volumes.
+// busiestNode returns the node that serves the most volumes.
 func busiestNode(t *testing.T, c *Cluster) *Node {
 	t.Helper()
 	busiest, most := c.Nodes[0], -1

@@ -11,7 +11,7 @@ import (
 	"holdfast/test/lab/work"
 )
 
-// Load is a load that runs on a guest, see work.LoadArgs.
+// Load is a workload running on a guest; see work.LoadArgs.
 type Load struct {
 	guest *Guest
 	task  *control.Task
@@ -19,12 +19,12 @@ type Load struct {
 	mu      sync.Mutex
 	changed chan struct{} // closed and replaced at each event
 	beats   []beat
-	full    []time.Time // when refusals for lack of space were reported
+	full    []time.Time // when out-of-space errors were reported
 	errors  []string
 	holding bool
 }
 
-// beat is a work.Beat and when it arrived.
+// beat is a work.Beat with its arrival time.
 type beat struct {
 	work.Beat
 	at time.Time
@@ -65,7 +65,7 @@ func (l *Load) event(raw json.RawMessage) {
 	l.changed = make(chan struct{})
 }
 
-// await waits until a condition on the load, whose mutex it holds, is met.
+// await waits until met returns true. It calls met with the load's mutex held.
 func (l *Load) await(ctx context.Context, met func() bool) error {
 	for {
 		l.mu.Lock()
@@ -85,7 +85,7 @@ func (l *Load) await(ctx context.Context, met func() bool) error {
 	}
 }
 
-// AwaitBeats waits until the probe has sent a number of beats after a time.
+// AwaitBeats waits until the probe has sent count beats since the given time.
 func (l *Load) AwaitBeats(ctx context.Context, after time.Time, count int) error {
 	return l.await(ctx, func() bool {
 		n := 0
@@ -96,7 +96,8 @@ func (l *Load) AwaitBeats(ctx context.Context, after time.Time, count int) error
 	})
 }
 
-// LongestGap is the longest time without an acknowledged write in what arrived after a time.
+// LongestGap returns the longest interval without an acknowledged write among the beats that
+// arrived after the given time.
 func (l *Load) LongestGap(after time.Time) time.Duration {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -109,21 +110,21 @@ func (l *Load) LongestGap(after time.Time) time.Duration {
 	return gap
 }
 
-// Errors are the errors so far.
+// Errors returns the errors so far.
 func (l *Load) Errors() []string {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return append([]string(nil), l.errors...)
 }
 
-// Refusals are the times at which the guest reported a refusal for lack of space.
+// Refusals returns the times at which the guest reported an out-of-space error.
 func (l *Load) Refusals() []time.Time {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return append([]time.Time(nil), l.full...)
 }
 
-// Stop ends the load and returns what it did.
+// Stop stops the load and returns its result.
 func (l *Load) Stop() (work.LoadResult, error) {
 	var r work.LoadResult
 	l.task.Stop()

@@ -12,14 +12,14 @@ import (
 // lossLimit is how long clients may wait when any single node is lost.
 const lossLimit = time.Second
 
-// TestTwoPlusWitness loses each node of two and a witness after each other, with the time to catch
-// up in between and no more, under the load of a client.
+// TestTwoPlusWitness loses each of two data nodes and a witness in turn under client load, allowing
+// only enough time in between to catch up.
 func TestTwoPlusWitness(t *testing.T) {
 	l := newLab(t)
 	c, guests := startClusterOf(t, l, ClusterOptions{Roles: TwoPlusWitness()}, 1)
 	loads := startLoads(t, c, guests, "4.2")
 	for _, how := range []Loss{LossKill, LossLink} {
-		for _, name := range []string{"a", "b", "c", "a", "c", "b", "a"} { // each after each other
+		for _, name := range []string{"a", "b", "c", "a", "c", "b", "a"} { // every node follows every other node
 			leader := runFreely(t, c, loads)
 			lost := c.Node(name)
 			start := time.Now()
@@ -27,9 +27,9 @@ func TestTwoPlusWitness(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			gap := goOn(t, loads, start, string(how)+" of node "+name)
+			gap := awaitProgress(t, loads, start, string(how)+" of node "+name)
 			awaitCopies(t, c, lost.Role == cluster.RoleData)
-			gap = max(gap, goOn(t, loads, start, "the loss of a copy"))
+			gap = max(gap, awaitProgress(t, loads, start, "the loss of a copy"))
 			if err := heal(); err != nil {
 				t.Fatal(err)
 			}
@@ -47,8 +47,8 @@ func TestTwoPlusWitness(t *testing.T) {
 	checkEqual(t, c)
 }
 
-// awaitCopies waits until the status says whether the newest data is on one node only, and what
-// that means.
+// awaitCopies waits until the status reports the expected state (whether the latest data is on only
+// one node) and its consequences.
 func awaitCopies(t *testing.T, c *Cluster, one bool) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)

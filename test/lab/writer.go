@@ -17,18 +17,18 @@ import (
 
 const writerAddr = "10.94.0.50"
 
-// Writer is a client that writes all the while, in a process and, as a rule, on a machine of its
-// own; see the program test/lab/writer.
+// Writer is a client that writes continuously, in its own process and usually on its own machine.
+// See the program test/lab/writer.
 type Writer struct {
-	done   chan struct{} // closed when it has ended
-	stderr bytes.Buffer  // valid then
+	done   chan struct{} // closed when the process has exited
+	stderr bytes.Buffer  // valid once done is closed
 
 	mu   sync.Mutex // guards acks
 	acks []time.Time
 }
 
-// StartWriter starts a client that writes to a file of the export, and waits for its first
-// acknowledgement.
+// StartWriter starts a client that writes to a file in the export, and waits for its first
+// acknowledgment.
 func (l *Lab) StartWriter(ctx context.Context, e Export) (*Writer, error) {
 	netns, err := l.Net.AddNode("client", writerAddr)
 	if err != nil {
@@ -37,7 +37,7 @@ func (l *Lab) StartWriter(ctx context.Context, e Export) (*Writer, error) {
 	return l.startWriter(ctx, netns, e, "written")
 }
 
-// StartWriter is that of a Lab, on the node's own machine.
+// StartWriter is like Lab.StartWriter, but runs the client on the node's machine.
 func (n *Node) StartWriter(ctx context.Context, e Export) (*Writer, error) {
 	return n.cluster.lab.startWriter(ctx, n.netns, e, "written")
 }
@@ -67,7 +67,7 @@ func (l *Lab) startWriter(ctx context.Context, netns string, e Export, file stri
 				w.mu.Unlock()
 			}
 		}
-		_ = cmd.Wait() // why it ended is in stderr
+		_ = cmd.Wait() // the reason for the exit is in stderr
 	}()
 	l.onClose(func() error {
 		err := cmd.Process.Kill()
@@ -80,7 +80,7 @@ func (l *Lab) startWriter(ctx context.Context, netns string, e Export, file stri
 	return w, w.Await(ctx, time.Time{})
 }
 
-// Await waits until a write is acknowledged after a time.
+// Await waits until a write is acknowledged after the given time.
 func (w *Writer) Await(ctx context.Context, after time.Time) error {
 	tick := time.NewTicker(pollEvery)
 	defer tick.Stop()
@@ -105,7 +105,7 @@ func (w *Writer) last() time.Time {
 	return w.acks[len(w.acks)-1]
 }
 
-// Waited is how long the writer had been without an acknowledgement at a time.
+// Waited returns how long the writer had gone without an acknowledgment at the given time.
 func (w *Writer) Waited(at time.Time) time.Duration {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -117,7 +117,8 @@ func (w *Writer) Waited(at time.Time) time.Duration {
 	return 0
 }
 
-// WaitedAfter is how long after a time the next write was acknowledged, or up to now if none was.
+// WaitedAfter returns the time from at to the next acknowledgment, or to now if there has been
+// none.
 func (w *Writer) WaitedAfter(at time.Time) time.Duration {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -128,8 +129,8 @@ func (w *Writer) WaitedAfter(at time.Time) time.Duration {
 	return w.acks[i].Sub(at)
 }
 
-// LongestWait is the longest time without an acknowledgement that reaches into the time from the
-// one to the other; a wait that goes on counts as far as to.
+// LongestWait returns the longest wait for an acknowledgment that overlaps the interval [from, to].
+// A wait that continues is counted up to the end of the interval.
 func (w *Writer) LongestWait(from, to time.Time) (longest time.Duration) {
 	w.mu.Lock()
 	defer w.mu.Unlock()

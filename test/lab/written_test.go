@@ -8,10 +8,9 @@ import (
 	"holdfast/test/lab/work"
 )
 
-// TestWriteDelegation has one client write the same files again and again, which gives it write
-// delegations, and another one, by version 4 and by version 3, look at them: how large they are
-// while the writer has them open and has sent nothing, and what is in them when they are closed,
-// also after the death of the leader.
+// TestWriteDelegation makes one client write the same files repeatedly, which earns it write
+// delegations. Another client, using NFSv4 and NFSv3, checks their sizes while the writer has them
+// open with unsent data, and their contents once they are closed, including after the leader dies.
 func TestWriteDelegation(t *testing.T) {
 	l := newLab(t)
 	c, guests := startCluster(t, l, 3)
@@ -44,7 +43,7 @@ func TestWriteDelegation(t *testing.T) {
 			awaitDelegations(t, c, 1)
 			add(file, "hold", 500)
 			look(g, file, "size")
-			awaitDelegations(t, c, 1) // it was enough to ask
+			awaitDelegations(t, c, 1) // querying the holder was enough
 			fileStep(t, writer, work.FileStep{Path: file, Do: "close"}, "")
 			add(file, "append", 5000)
 			look(g, file, "read")
@@ -62,9 +61,9 @@ func TestWriteDelegation(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	look(others[0], file, "size") // which waits for no idle client
+	look(others[0], file, "size") // does not wait for an idle client
 	if !allTests() {
-		fileStep(t, writer, work.FileStep{Path: "/mnt", Do: "space"}, "") // which brings it back
+		fileStep(t, writer, work.FileStep{Path: "/mnt", Do: "space"}, "") // makes the client reconnect
 	}
 	look(others[1], file, "read")
 	if err := heal(); err != nil {

@@ -13,12 +13,12 @@ import (
 	"testing"
 )
 
-// clocks are the functions of package time that read a clock, or wait for one.
+// clocks lists the functions in package time that read or wait on a clock.
 var clocks = []string{"Now", "Since", "Until", "After", "AfterFunc", "Sleep", "Tick", "NewTimer", "NewTicker"}
 
-// TestNoClock holds the packages to it of which docs/architecture.md says that they read no clock
-// and draw no random number: what they do follows from what they are given, on every replica and in
-// the simulator.
+// TestNoClock checks the packages that, according to docs/architecture.md, use no clock and no
+// random numbers. Their behavior must depend only on their input, on every replica and in the
+// simulator.
 func TestNoClock(t *testing.T) {
 	b, err := os.ReadFile("../../docs/architecture.md")
 	if err != nil {
@@ -52,7 +52,7 @@ func TestNoClock(t *testing.T) {
 	}
 }
 
-// impure lists where a file reads a clock or imports random numbers.
+// impure lists the positions at which a file reads a clock or imports a random number package.
 func impure(f *ast.File) []token.Pos {
 	var found []token.Pos
 	for _, i := range f.Imports {
@@ -71,7 +71,7 @@ func impure(f *ast.File) []token.Pos {
 	return found
 }
 
-// TestImpure wants the search to find something.
+// TestImpure checks that impure detects violations.
 func TestImpure(t *testing.T) {
 	f, err := parser.ParseFile(token.NewFileSet(), "x.go", `package x
 import ("math/rand/v2"; "time")

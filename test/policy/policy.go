@@ -1,2 +1,2 @@
-// Package policy holds the tests of rules that the compiler does not know.
+// Package policy tests coding rules that the compiler does not enforce.
 package policy

@@ -12,9 +12,9 @@ import (
 	"testing"
 )
 
-// ports lists every file that opens a listening socket, and the file that hands the socket to
-// package inbound. "" marks a socket that is closed at once, to find out whether a port is free.
-// Add a new port to the table in docs/architecture.md, too.
+// ports maps every file that opens a listening socket to the file that hands the socket to package
+// inbound. "" marks a socket that is closed immediately and only tests whether a port is free. Add
+// any new port to the table in docs/architecture.md too.
 var ports = map[string]string{
 	"internal/admin/api/server.go":            "internal/admin/api/server.go", // the admin socket
 	"internal/cli/demo/cluster.go":            "",
@@ -26,7 +26,7 @@ var ports = map[string]string{
 	"internal/nfs/portmap/portmap.go":         "internal/wire/rpc/server.go",
 	"internal/nfs/portmap/udp.go":             "internal/nfs/portmap/portmap.go",
 	"internal/node/volumeserver/listeners.go": "internal/wire/rpc/server.go",           // NFS, MOUNT, NLM
-	"internal/node/volumeserver/lockers.go":   "internal/node/volumeserver/lockers.go", // NSM by UDP
+	"internal/node/volumeserver/lockers.go":   "internal/node/volumeserver/lockers.go", // NSM over UDP
 }
 
 var (

@@ -9,11 +9,11 @@ import (
 	"unicode/utf8"
 )
 
-// commentWidth is how many columns a comment on lines of its own has at most; a tab counts four.
+// commentWidth is the maximum width of a full-line comment, in columns. A tab counts as four.
 const commentWidth = 100
 
-// TestCommentWidth holds comments to a width at which two files can stand side by side. Links and
-// what tools read are as long as they are.
+// TestCommentWidth limits comments to a width at which two files fit side by side. Links and tool
+// directives are exempt.
 func TestCommentWidth(t *testing.T) {
 	files := 0
 	err := filepath.WalkDir("../..", func(path string, d fs.DirEntry, err error) error {
@@ -34,7 +34,7 @@ func TestCommentWidth(t *testing.T) {
 	}
 }
 
-// tooWide returns the columns of a comment that has too many, 0 for all other lines.
+// tooWide returns the width of a comment line that is too wide, and 0 for any other line.
 func tooWide(line string) int {
 	columns := utf8.RuneCountInString(strings.ReplaceAll(line, "\t", "    "))
 	text, comment := strings.CutPrefix(strings.TrimSpace(line), "//")
@@ -44,7 +44,7 @@ func tooWide(line string) int {
 	return columns
 }
 
-// TestTooWide wants the search to find something.
+// TestTooWide checks that tooWide detects violations.
 func TestTooWide(t *testing.T) {
 	long := strings.Repeat("word ", 20)
 	for line, want := range map[string]int{"\t// " + long: 107, "// " + long[:97]: 0, "code() // " + long: 0, "// https://example.org/" + long: 0} {

@@ -7,23 +7,23 @@ import (
 	"holdfast/internal/raft/replica"
 )
 
-// patience is how long nobody may serve although somebody could.
-const patience = 3 * sec
+// timeout is how long an outage may last while some node could serve.
+const timeout = 3 * sec
 
-// serviceInterval is how often it is looked whether somebody serves, and could.
+// serviceInterval is how often the simulation checks whether a node is serving or could serve.
 const serviceInterval = 10 * msec
 
-// watch follows whether clients are served.
+// watch tracks whether clients are being served.
 type watch struct {
-	served int64 // when somebody served last
-	// linked is since when two nodes reach each other.
+	served int64 // last time at which a node was serving
+	// linked records the time since which each pair of nodes has been connected.
 	linked map[[2]*node]int64
-	// stable is since when the membership does not change.
+	// stable is the time since which the membership has been unchanged.
 	stable int64
 }
 
-// watchService asks again and again whether some node could have served all the while, and nobody
-// did.
+// watchService periodically checks for an outage during which some node could have served
+// throughout.
 func (w *World) watchService() {
 	w.service = watch{served: w.now, linked: map[[2]*node]int64{}, stable: w.now}
 	for _, n := range w.all {
@@ -32,7 +32,7 @@ func (w *World) watchService() {
 	var look func()
 	look = func() {
 		if !w.chaos {
-			return // what follows has bounds of its own
+			return // the later phases have their own bounds
 		}
 		w.lookAtService()
 		w.after(serviceInterval, look)
@@ -42,7 +42,7 @@ func (w *World) watchService() {
 
 func (w *World) lookAtService() {
 	s := &w.service
-	if l := w.leader(); l != nil && l.n.moves() && l.phase() == serving.Serving || w.ruined != nil {
+	if l := w.leader(); l != nil && l.n.responsive() && l.phase() == serving.Serving || w.ruined != nil {
 		s.served = w.now
 	}
 	if w.want != nil {
@@ -58,27 +58,27 @@ func (w *World) lookAtService() {
 			}
 		}
 	}
-	if since := w.now - patience; s.served < since && s.stable < since {
+	if since := w.now - timeout; s.served < since && s.stable < since {
 		if able := w.couldServe(since); able != nil {
 			w.fail("nobody has served for %v, and nodes %v could have: %s", time.Duration(w.now-s.served), able, w.describe())
 		}
 	}
 }
 
-// moves reports whether a node does what it is asked for at this moment. One whose disk has rotten
-// parts that nobody has read does, too.
-func (n *node) moves() bool {
+// responsive reports whether a node is currently processing requests. That includes a node whose
+// disk has corruption that has not been read yet.
+func (n *node) responsive() bool {
 	return n.up != nil && n.up.failed == nil && n.pausedUntil <= n.w.now && !n.hangs()
 }
 
-// fine reports whether nothing keeps a node from taking part at this moment.
+// fine reports whether a node is currently able to participate.
 func (n *node) fine() bool {
-	return n.moves() && !n.bad() && !n.marked && n.hasAll() && (n.shared == nil || !n.shared.tooSmall())
+	return n.responsive() && !n.bad() && !n.marked && n.hasAll() && (n.shared == nil || !n.shared.tooSmall())
 }
 
-// couldServe returns a majority of nodes that have been fine since then, that have reached each
-// other all the while, and one of which has all data; nil if there is none. Where a disk crawls,
-// twice the patience is due: an election takes several writes.
+// couldServe returns a majority of nodes that have been fine and connected since the given time and
+// that include a node with all the data, or nil if there is none. If a disk is very slow, the
+// timeout is doubled, because an election takes several writes.
 func (w *World) couldServe(since int64) []uint64 {
 	for set := range 1 << len(w.nodes) {
 		var able []uint64
@@ -88,7 +88,7 @@ func (w *World) couldServe(since int64) []uint64 {
 			if set>>i&1 == 0 {
 				continue
 			}
-			whole = whole && n.fineSince < since && (n.crawlUntil < since || w.service.served < since-patience)
+			whole = whole && n.fineSince < since && (n.crawlUntil < since || w.service.served < since-timeout)
 			for j, o := range w.nodes[:i] {
 				whole = whole && (set>>j&1 == 0 || w.service.linked[[2]*node{n, o}] < since)
 			}
@@ -109,7 +109,7 @@ func (w *World) couldServe(since int64) []uint64 {
 	return nil
 }
 
-// lastEntry returns term and index of the last entry of the node's log.
+// lastEntry returns the term and index of the last entry in the node's log.
 func (n *node) lastEntry() [2]uint64 {
 	log := n.up.log
 	last := log.LastIndex()
@@ -120,7 +120,7 @@ func (n *node) lastEntry() [2]uint64 {
 	return [2]uint64{term, last}
 }
 
-// later returns the more up to date of two ends of logs.
+// later returns the more up-to-date of two log positions.
 func later(a, b [2]uint64) [2]uint64 {
 	if b[0] > a[0] || b[0] == a[0] && b[1] > a[1] {
 		return b

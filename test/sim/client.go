@@ -12,9 +12,9 @@ import (
 
 type rpcAuth = rpc.Auth
 
-// client is a machine that mounts the export: its connection, and the calls that wait for an
-// answer. It retries for ever, on one connection after the other, with a new source port each time,
-// as the kernel's client does with a hard mount.
+// client is a machine that mounts the export, with its connection and outstanding calls. Like the
+// kernel's client with a hard mount, it retries forever, reconnecting from a new source port each
+// time.
 type client struct {
 	w     *World
 	num   int
@@ -24,41 +24,41 @@ type client struct {
 	port  uint16
 	xid   uint32
 	conn  *conn
-	calls []*call // not answered, oldest first
-	// connecting: an attempt is under way.
+	calls []*call // outstanding, oldest first
+	// connecting is set while a connection attempt is in progress.
 	connecting bool
 	sleeping   bool
-	session    *session // version 4
-	answered   *life    // who sent the last answer
-	vague      bool     // it was given without hearing a client that may know better
-	busy       int      // processes with an operation under way
+	session    *session       // version 4
+	answered   *serverProcess // sender of the last reply
+	vague      bool           // that reply was sent without consulting a client that may have newer data
+	busy       int            // processes with an operation in progress
 	// See delegations.go.
 	delegations map[string]*delegation // by file handle
 	writes      map[string]ownWrites   // by file handle
 	written     *written               // see written.go
-	sizing      bool                   // a process sets the size of the file where the server hears of it
+	sizing      bool                   // a process is setting the file's size on the server
 	returns     []returned
 	returner    *process
 	returning   bool
 	binding     bool
-	// patience is how long it waits for an answer before it tries another connection.
-	patience int64
+	// timeout is how long the client waits for a reply before it tries another connection.
+	timeout int64
 }
 
-// call is an RPC on its way.
+// call is an outstanding RPC.
 type call struct {
 	xid    uint32
 	record []byte
-	sent   int64 // when it was sent first
-	last   int64 // when it was sent last
+	sent   int64 // time of the first transmission
+	last   int64 // time of the latest transmission
 	done   func(results []byte)
 }
 
-// Timeouts of a client, in simulated time; the kernel's are a minute, and so nothing much would
-// happen.
+// Client timeouts, in simulated time. With the kernel's one-minute timeouts, little would happen in
+// a run.
 const (
-	minPatience   = 100 * msec
-	maxPatience   = 2 * sec
+	minTimeout    = 100 * msec
+	maxTimeout    = 2 * sec
 	redialPause   = 20 * msec
 	dialTimeout   = 100 * msec // at most
 	watchInterval = 100 * msec
@@ -68,14 +68,14 @@ func newClient(w *World, num int, v3 bool) *client {
 	c := &client{w: w, num: num, v3: v3, addr: netip.AddrFrom4([4]byte{192, 0, 2, byte(num + 1)}), port: 700, xid: uint32(num+1) << 24, rng: w.stream("client", uint64(num))}
 	c.delegations, c.writes = map[string]*delegation{}, map[string]ownWrites{}
 	c.returner = &process{c: c, num: slotCount, slot: slotCount}
-	c.patience = c.rng.between(minPatience, maxPatience)
+	c.timeout = c.rng.between(minTimeout, maxTimeout)
 	c.watch()
 	return c
 }
 
 func (c *client) station() station { return clientStations + station(c.num) }
 
-// send makes a call. done gets the results, once.
+// send makes a call and passes the results to done exactly once.
 func (c *client) send(prog, vers, proc uint32, args []byte, done func(results []byte)) {
 	c.xid++
 	var e xdr.Encoder
@@ -100,7 +100,7 @@ func (c *client) transmit(k *call) {
 	c.conn.up.put(k.record)
 }
 
-// connect connects to where the address seems to be.
+// connect connects to the node that appears to hold the address.
 func (c *client) connect() {
 	if c.connecting || c.conn != nil || c.sleeping {
 		return
@@ -146,7 +146,7 @@ func (c *client) connect() {
 	})
 }
 
-// addressHolder is the node that took the address last.
+// addressHolder returns the node that acquired the address most recently.
 func (w *World) addressHolder() *node {
 	var holder *node
 	newest := int64(0)
@@ -158,7 +158,7 @@ func (w *World) addressHolder() *node {
 	return holder
 }
 
-// resend sends again, on a new connection, what was not answered.
+// resend retransmits the outstanding calls on a new connection.
 func (c *client) resend() {
 	for _, k := range c.calls {
 		c.w.stats.Retries++
@@ -170,7 +170,7 @@ func (c *client) resend() {
 	}
 }
 
-// received takes a reply.
+// received handles a reply.
 func (c *client) received(from *conn, record []byte) {
 	if c.conn != from || c.sleeping {
 		return
@@ -183,14 +183,14 @@ func (c *client) received(from *conn, record []byte) {
 	i := slices.IndexFunc(c.calls, func(k *call) bool { return k.xid == xid })
 	c.w.note("reply", uint64(c.num), uint64(xid), digest(record))
 	if i < 0 {
-		return // an answer to a call that was repeated
+		return // duplicate reply to a retransmitted call
 	}
 	k := c.calls[i]
-	c.answered = from.life
+	c.answered = from.serverProcess
 	c.vague = c.w.vague[xid]
-	if from.life.rot && len(results) >= 4 && status(binary.BigEndian.Uint32(results)) == stIO {
-		// What cannot be read any more there is asked for again, of another node when this one is
-		// found out.
+	if from.serverProcess.rot && len(results) >= 4 && status(binary.BigEndian.Uint32(results)) == stIO {
+		// Retry a request for unreadable data. It goes to another node once this node's corruption
+		// is detected.
 		c.w.stats.Unreadable++
 		c.drop()
 		return
@@ -200,7 +200,7 @@ func (c *client) received(from *conn, record []byte) {
 	k.done(results)
 }
 
-// disconnected: the server has closed the connection.
+// disconnected handles the server closing the connection.
 func (c *client) disconnected(from *conn) {
 	from.hungUp = true
 	if c.conn != from {
@@ -212,7 +212,7 @@ func (c *client) disconnected(from *conn) {
 	}
 }
 
-// drop closes the connection. What is on its way may still reach the server.
+// drop closes the connection. Requests in flight may still reach the server.
 func (c *client) drop() {
 	k := c.conn
 	if k == nil {
@@ -227,18 +227,18 @@ func (c *client) drop() {
 	} else {
 		d += c.rng.Int64N(200 * msec)
 	}
-	c.w.after(d, func() { k.life.after(0, func() { k.life.closed(k) }) })
+	c.w.after(d, func() { k.serverProcess.after(0, func() { k.serverProcess.closed(k) }) })
 	if len(c.calls) > 0 {
 		c.connect()
 	}
 }
 
-// reboot makes the client's machine start anew: what it waits for, has open and has locked is
-// forgotten, and by another verifier the server hears of it (RFC 8881 section 2.4).
+// reboot restarts the client's machine, which forgets its outstanding calls, opens and locks. The
+// server learns of the restart from the new verifier (RFC 8881 section 2.4).
 func (c *client) reboot() {
 	ss := c.session
 	if c.v3 || ss.id == "" {
-		return // nothing to forget, or about to introduce itself
+		return // no state to forget, or about to register
 	}
 	c.w.stats.Faults[faultReboot]++
 	calls := c.calls
@@ -263,7 +263,7 @@ func (c *client) sleep(d int64) {
 	})
 }
 
-// watch gives up connections on which nothing comes back.
+// watch abandons connections on which no replies arrive.
 func (c *client) watch() {
 	c.w.after(watchInterval, func() {
 		c.watch()
@@ -275,7 +275,7 @@ func (c *client) watch() {
 			return
 		}
 		for _, k := range c.calls {
-			if c.conn != nil && c.w.now-k.last > c.patience {
+			if c.conn != nil && c.w.now-k.last > c.timeout {
 				c.drop()
 				return
 			}
@@ -283,7 +283,7 @@ func (c *client) watch() {
 	})
 }
 
-// waitingCalls counts calls that wait for answers.
+// waitingCalls counts the outstanding calls.
 func (w *World) waitingCalls() int {
 	n := 0
 	for _, c := range w.clients {
@@ -292,7 +292,7 @@ func (w *World) waitingCalls() int {
 	return n
 }
 
-// minorVersionAt is where the minor version is in a COMPOUND whose tag is empty.
+// minorVersionAt is the offset of the minor version in a COMPOUND with an empty tag.
 const minorVersionAt = 4
 
 // compound builds a COMPOUND of version 4.1 (RFC 8881 section 16.2).
@@ -312,7 +312,7 @@ func newCompound() *compound {
 	return c
 }
 
-// minorVersion makes it one of another minor version than 1.
+// minorVersion overrides the default minor version of 1.
 func (c *compound) minorVersion(v uint32) { c.PutUint32(minorVersionAt, v) }
 
 func (c *compound) op(n uint32) *compound {
@@ -354,7 +354,7 @@ const (
 // status is nfsstat4 or nfsstat3.
 type status uint32
 
-// The statuses that the simulation knows.
+// The status codes that the simulation handles.
 const (
 	stOK             status = 0
 	stNoEnt          status = 2
@@ -371,7 +371,7 @@ const (
 	stDeadSession    status = 10078
 	stOpIllegal      status = 10044
 	stNoXattr        status = 10095
-	stLost           status = 1 << 30 // of the simulation: the session was lost, nothing is known
+	stLost           status = 1 << 30 // simulation only: the session was lost and the outcome is unknown
 	stMalformed      status = 1<<30 + 1
 	statusBroken     status = 1<<30 + 2
 	maxOpaque               = 1 << 20
@@ -385,7 +385,7 @@ const (
 
 func (c *compound) putFH(fh string) *compound {
 	c.op(opPutFH)
-	c.String(c.client.handle(fh))
+	c.String(fh)
 	return c
 }
 
@@ -395,14 +395,14 @@ func (c *compound) named(op uint32, name string) *compound {
 	return c
 }
 
-// results walks the answer to a COMPOUND.
+// results iterates over a COMPOUND reply.
 type results struct {
 	*xdr.Decoder
-	world *World // nil if there are no handles in them
+	world *World // nil if the reply contains no handles
 	all   status // of the whole compound
 	left  int
 	last  status
-	// delegation is the stateid of the one that an OPEN gave.
+	// delegation is the stateid of the delegation granted by an OPEN.
 	delegation string
 }
 
@@ -414,7 +414,7 @@ func parseResults(b []byte) *results {
 	return r
 }
 
-// next reads the head of the next operation's result.
+// next reads the header of the next operation's result.
 func (r *results) next(op uint32) status {
 	if r.last != stOK {
 		return r.last
@@ -453,7 +453,7 @@ func (r *results) changeInfo() {
 	r.Uint64()
 }
 
-// check turns what could not be decoded into a status. A call whose session was lost has no answer.
+// check converts a decoding error to a status. A call whose session was lost has no reply.
 func (r *results) check() status {
 	if r.last != stLost && r.Err() != nil {
 		return stMalformed
@@ -461,7 +461,7 @@ func (r *results) check() status {
 	return r.last
 }
 
-// session is a client's session, or the lack of one.
+// session is a client's session state. The session may not exist yet.
 type session struct {
 	c        *client
 	id       string // "" while there is none
@@ -471,16 +471,16 @@ type session struct {
 	making     bool
 	verifier   uint64
 	waiting    []func()
-	// renewed is when the last call was sent that the server answered: until a lease time later the
-	// client may rely on its state.
+	// renewed is the send time of the last call that the server answered. The client may rely on
+	// its state for one lease period from then.
 	renewed int64
 }
 
-// slotCount is the number of slots, one for each process of the client. One more is for returning
+// slotCount is the number of slots, one per client process. An extra slot is used to return
 // delegations.
 const slotCount = 3
 
-// ready calls fn when there is a session.
+// ready calls fn once a session exists.
 func (ss *session) ready(fn func()) {
 	if ss.id != "" {
 		fn()
@@ -537,8 +537,8 @@ func (ss *session) create(seq uint32) {
 	ss.c.send(rpc.ProgNFS, 4, 1, c.Bytes(), func(b []byte) {
 		r := parseResults(b)
 		if st := r.next(opCreateSession); st != stOK {
-			// The client id may have expired meanwhile, or a repeated EXCHANGE_ID that was late has
-			// put another in its place.
+			// The client ID may have expired, or a delayed duplicate EXCHANGE_ID may have replaced
+			// it.
 			ss.retry("CREATE_SESSION", st, ss.exchange)
 			return
 		}
@@ -596,8 +596,8 @@ func (ss *session) retry(what string, st status, fn func()) {
 	}
 }
 
-// lost: the server does not know the session any more. That is right only after a lease time of
-// silence.
+// lost handles the server no longer recognizing the session. That is legitimate only after a full
+// lease period of silence.
 func (ss *session) lost(generation int, st status) {
 	w := ss.c.w
 	if generation != ss.generation || ss.id == "" {
@@ -618,23 +618,23 @@ type process struct {
 	num  int
 	slot uint32
 	seq  uint32
-	// generation is that of the session that seq and the state below belong to.
+	// generation identifies the session to which seq and the state below belong.
 	generation int
 	opens      map[string]string // file handle -> stateid
 	locks      map[string]string // file handle -> lock stateid
 	id         int               // in histories
-	operations int               // begun
-	rng        stream            // of the present operation
+	operations int               // number started
+	rng        stream            // for the current operation
 }
 
-// compound executes a COMPOUND exactly once. done gets what follows SEQUENCE; if the session was
-// lost, results whose status is stLost.
+// compound executes a COMPOUND exactly once. done receives the results after SEQUENCE, or results
+// with status stLost if the session was lost.
 func (p *process) compound(cache bool, build func(c *compound), done func(r *results)) {
 	p.c.session.ready(func() { p.inSession(cache, build, done) })
 }
 
-// stateful is compound for what has to do with the process's opens and locks: it is not sent when
-// they were lost with the session.
+// stateful is like compound, for requests that use the process's opens and locks. The request is
+// not sent if they were lost with the session.
 func (p *process) stateful(cache bool, build func(c *compound), done func(r *results)) {
 	p.c.session.ready(func() {
 		if p.renew() {
@@ -645,7 +645,7 @@ func (p *process) stateful(cache bool, build func(c *compound), done func(r *res
 	})
 }
 
-// renew makes the process begin anew if its client has another session than it knew.
+// renew resets the process if its client's session has changed.
 func (p *process) renew() bool {
 	ss := p.c.session
 	if p.generation == ss.generation {
@@ -659,8 +659,8 @@ func (p *process) renew() bool {
 	return true
 }
 
-// request is a COMPOUND in a session. Sent again it is the same to the byte, or the server may take
-// it for another under a used number.
+// request is a COMPOUND in a session. A retransmission must be identical byte for byte, or the
+// server may treat it as a different request that reuses a sequence number.
 type request struct {
 	args       []byte
 	generation int // of the session
@@ -731,7 +731,8 @@ func (p *process) exchange(q *request) {
 	})
 }
 
-// again repeats a request that the server was not ready for, unless its session is gone by now.
+// again retries a request that the server was not ready for, unless the session has since been
+// lost.
 func (p *process) again(q *request) {
 	p.c.session.ready(func() {
 		if p.renew() {

@@ -8,9 +8,9 @@ import (
 	"holdfast/internal/wire/xdr"
 )
 
-// cuts are files that are written in blocks, cut, grown and punched, and read as a whole: what is
-// gone must not come back. The blocks of one are so small that the volume keeps the file with the
-// metadata until it has grown.
+// cuts lists files that are written in blocks, truncated, extended and hole-punched, and are read
+// whole. Removed data must not reappear. One file has blocks so small that the volume stores it
+// inline with the metadata until it grows.
 var cuts = []file{
 	{name: "short", blockBytes: 1500, blocks: cutBlocks},
 	{name: "long", blockBytes: 5000, blocks: cutBlocks},
@@ -18,7 +18,7 @@ var cuts = []file{
 
 const cutBlocks = 4
 
-// cutKind is an operation on such a file.
+// cutKind is a kind of operation on a file in cuts.
 type cutKind uint8
 
 const (
@@ -30,27 +30,27 @@ const (
 
 func (k cutKind) String() string { return [...]string{"read", "write", "size", "punch"}[k] }
 
-// cutOp is an operation on such a file.
+// cutOp is an operation on a file in cuts.
 type cutOp struct {
 	kind  cutKind
-	block int    // that is written, or the last in which a hole is punched
-	value uint64 // that is written
-	// halves is the size that is set, or where the hole begins, in halves of a block.
+	block int    // the block to write, or the last block of the hole
+	value uint64 // the value to write
+	// halves is the new size or the start of the hole, in half blocks.
 	halves int
-	// state is what was read.
+	// state is the result of a read.
 	state cutState
 }
 
-// cutState is what such a file holds.
+// cutState is the content of a file in cuts.
 type cutState struct {
 	halves int // the size
 	values [cutBlocks]uint64
-	// half marks blocks of whose value only the first half is left: the second reads as zeros, or
-	// is beyond the end.
+	// half marks blocks in which only the first half of the value remains. The second half reads as
+	// zeros or is past the end of the file.
 	half [cutBlocks]bool
 }
 
-// cutModel is the whole file.
+// cutModel models the whole file.
 var cutModel = porcupine.Model{
 	Init: func() any { return cutState{} },
 	Step: func(state, in, out any) (bool, any) {
@@ -81,7 +81,7 @@ func (s *cutState) size(halves int) {
 	s.zero(halves, cutBlocks-1)
 }
 
-// zero makes zeros of what follows some halves, up to the end of a block.
+// zero zeroes the range from the given number of half blocks to the end of the given block.
 func (s *cutState) zero(halves, block int) {
 	for i := range block + 1 {
 		switch left := halves - 2*i; {
@@ -93,7 +93,7 @@ func (s *cutState) zero(halves, block int) {
 	}
 }
 
-// parseCut is what the bytes of the file f say, false if they are no content that it can have.
+// parseCut decodes the bytes of file f. It returns false if they are not a possible content of f.
 func parseCut(f *file, b []byte) (s cutState, ok bool) {
 	half := f.blockBytes / 2
 	if len(b)%half != 0 || len(b) > cutBlocks*f.blockBytes {
@@ -106,7 +106,8 @@ func parseCut(f *file, b []byte) (s cutState, ok bool) {
 		block := whole[i*f.blockBytes:][:f.blockBytes]
 		v, ok := valueOf(block, f.blockBytes)
 		if !ok {
-			// The second half is zeros, then, of another block than the first.
+			// The second half must then be zeros, since it is from a different block than the
+			// first.
 			var first uint64
 			if first, ok = valueOf(block[:half], half); !ok {
 				return s, false
@@ -125,7 +126,7 @@ func parseCut(f *file, b []byte) (s cutState, ok bool) {
 
 func cutKey(f *file) string { return "cuts " + f.name }
 
-// cut does an operation on f.
+// cut performs an operation on f.
 func (p *process) cut(f *file, then func()) {
 	o := &p.c.w.oracle
 	var op cutOp
@@ -209,12 +210,12 @@ func (p *process) setSize4(f *file, id string, size uint64, done func(st status)
 func (p *process) setSize3(f *file, size uint64, done func(st status)) {
 	p.call3(2, func(e *xdr.Encoder) {
 		e.String(f.fh)
-		for range 3 { // mode, owner and group stay
+		for range 3 { // mode, owner and group are unchanged
 			e.Uint32(0)
 		}
 		e.Bool(true)
 		e.Uint64(size)
-		for range 3 { // both times, and there is no guard
+		for range 3 { // both times are unchanged, and there is no guard
 			e.Uint32(0)
 		}
 	}, func(st status, d *xdr.Decoder) { done(st) })

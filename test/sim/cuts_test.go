@@ -8,8 +8,8 @@ import (
 	"github.com/anishathalye/porcupine"
 )
 
-// TestCutModel checks what may be read of a file that is cut, grown and punched: the operations are
-// done one after the other, and the last answer is judged.
+// TestCutModel checks which reads are valid for a file that is truncated, extended and
+// hole-punched. The operations run sequentially, and the last reply is checked.
 func TestCutModel(t *testing.T) {
 	write := func(block int, value uint64) cutOp { return cutOp{kind: cutWrite, block: block, value: value} }
 	size := func(halves int) cutOp { return cutOp{kind: cutSize, halves: halves} }
@@ -30,7 +30,7 @@ func TestCutModel(t *testing.T) {
 		{"written over", []cutOp{write(0, 7), punch(1, 0), write(0, 8)}, cutState{halves: 2, values: [cutBlocks]uint64{0: 8}}},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
-			// Another size, another value, and the cut half again, must not be read.
+			// Reading a different size, a different value, or the truncated half must be invalid.
 			longer, other, whole := tt.want, tt.want, tt.want
 			longer.halves++
 			other.values[3] = 99
@@ -44,7 +44,7 @@ func TestCutModel(t *testing.T) {
 	}
 }
 
-// inOrder is a history of operations that follow each other. The last is answered.
+// inOrder returns a history of sequential operations, the last of which has the given reply.
 func inOrder(ops []cutOp, answer cutOp) (history []porcupine.Operation) {
 	for i, op := range ops {
 		history = append(history, porcupine.Operation{Input: op, Output: answer, Call: int64(2 * i), Return: int64(2*i + 1)})
@@ -52,7 +52,7 @@ func inOrder(ops []cutOp, answer cutOp) (history []porcupine.Operation) {
 	return history
 }
 
-// TestUnansweredCut checks that a cut without an answer may have happened, and need not.
+// TestUnansweredCut checks that an unanswered truncation may or may not have taken effect.
 func TestUnansweredCut(t *testing.T) {
 	history := inOrder([]cutOp{{kind: cutWrite, value: 7}, {kind: cutSize}, {}}, cutOp{})
 	history[1].Return = math.MaxInt64

@@ -10,9 +10,9 @@ import (
 	"holdfast/internal/wire/rpc"
 )
 
-// Clients of version 4 read the shared files under delegations: for as long as they have one, they
-// answer reads from what they have read before. In the history of the file those are reads like any
-// other, so nobody may have been told meanwhile that something else was written.
+// shared lists the files that NFSv4 clients read under delegations. While a client holds a
+// delegation, it serves reads from its cache. The file's history treats these like any other reads,
+// so no write of another value may have been acknowledged in the meantime.
 var shared = []file{{name: "shared0", blockBytes: 700, blocks: 1}, {name: "shared1", blockBytes: 6000, blocks: 1}}
 
 const (
@@ -27,17 +27,18 @@ const (
 	stDelegRevoked   = 10087
 )
 
-// delegation is what a client has of a file.
+// delegation is a client's delegation of a file.
 type delegation struct {
 	id         string
 	generation int // of the session
-	// value is what the file holds, if known.
+	// value is the file's content, if known.
 	value uint64
 	known bool
 }
 
-// ownWrites are a client's writes of a shared file. They recall no delegation of the client's own,
-// not even one that it gets meanwhile: while one is under way nothing is known of the file.
+// ownWrites counts a client's writes to a shared file. They do not recall the client's own
+// delegation, even one granted in the meantime, so the file's content is unknown while a write is
+// in flight.
 type ownWrites struct{ underWay, begun int }
 
 // delegated returns the client's delegation of a file if it may rely on it.
@@ -49,7 +50,7 @@ func (c *client) delegated(f *file) *delegation {
 	return d
 }
 
-// readShared reads a shared file, without asking if the client knows what is in it.
+// readShared reads a shared file, from the cache if the client knows its content.
 func (p *process) readShared(f *file, then func()) {
 	o := &p.c.w.oracle
 	if d := p.c.delegated(f); d != nil && d.known {
@@ -61,7 +62,7 @@ func (p *process) readShared(f *file, then func()) {
 	p.compound(true, func(c *compound) {
 		c.putFH(o.tree.root).op(opOpen)
 		c.Uint32(0)
-		c.Uint32(1) // for reading; a delegation is welcome
+		c.Uint32(1) // read access; a delegation is accepted
 		c.Uint32(0)
 		c.Uint64(p.c.session.clientID)
 		c.String(p.owner())
@@ -90,7 +91,7 @@ func (p *process) readShared(f *file, then func()) {
 	})
 }
 
-// readOpened reads a shared file that is open, and keeps what it finds under a delegation.
+// readOpened reads an open shared file and caches the result under a delegation.
 func (p *process) readOpened(f *file, id string, then func()) {
 	h := p.c.w.oracle.begin(p, registerKey(f, 0), registerOp{})
 	d, before := p.c.delegated(f), p.c.writes[f.fh]
@@ -126,8 +127,8 @@ func (p *process) readOpened(f *file, id string, then func()) {
 	})
 }
 
-// writeShared writes a shared file, by any version. It is told to come again while others have
-// delegations.
+// writeShared writes a shared file over any NFS version. The server tells it to retry while other
+// clients hold delegations.
 func (p *process) writeShared(f *file, then func()) {
 	o := &p.c.w.oracle
 	o.values++
@@ -156,8 +157,8 @@ func (p *process) writeShared(f *file, then func()) {
 	try()
 }
 
-// recalled: the server wants a delegation back. One that the client has not heard of yet will be
-// asked for again.
+// recalled handles a delegation recall. If the client does not know the delegation yet, the server
+// will recall it again.
 func (c *client) recalled(id string) {
 	if d := c.written; d != nil && d.id == id {
 		c.returnWritten()
@@ -171,15 +172,15 @@ func (c *client) recalled(id string) {
 	}
 }
 
-// returned is a delegation that the client has no more, and how it says so.
+// returned is a delegation that the client has released, and the way to report that to the server.
 type returned struct {
 	fh, id string
 	op     uint32
-	// before, if it is set, is something else that has to be done first, or at the end.
+	// before is an optional action that must run first, or at the end.
 	before func(next func())
 }
 
-// giveBack returns delegations, one after the other, in a slot of its own.
+// giveBack returns delegations one at a time, using a dedicated slot.
 func (c *client) giveBack() {
 	if c.returning || len(c.returns) == 0 {
 		return
@@ -214,7 +215,7 @@ func (c *client) giveBack() {
 	})
 }
 
-// flagged takes the flags of a SEQUENCE.
+// flagged handles the status flags of a SEQUENCE reply.
 func (c *client) flagged(flags uint32) {
 	if flags&delegsRevoked != 0 {
 		if c.written != nil {
@@ -222,7 +223,7 @@ func (c *client) flagged(flags uint32) {
 		}
 		for _, f := range c.w.oracle.tree.shared {
 			if d := c.delegations[f.fh]; d != nil {
-				delete(c.delegations, f.fh) // which of them is gone does not matter here
+				delete(c.delegations, f.fh) // it does not matter which delegation was revoked
 				c.returns = append(c.returns, returned{f.fh, d.id, opDelegReturn, nil}, returned{f.fh, d.id, opFreeStateID, nil})
 			}
 		}
@@ -239,9 +240,9 @@ func (c *client) flagged(flags uint32) {
 	c.send(rpc.ProgNFS, 4, 1, b.Bytes(), func([]byte) { c.binding = false })
 }
 
-// recall tells clients which delegations to return, in place of nfs4.Front.Run. again says to
-// repeat what they were told before.
-func (l *life) recall(again bool) {
+// recall tells clients which delegations to return, in place of nfs4.Leader.Run. If again is set,
+// it repeats earlier recalls.
+func (l *serverProcess) recall(again bool) {
 	front := l.serve.front
 	if front == nil || l.phase() != serving.Serving {
 		return
@@ -255,7 +256,7 @@ func (l *life) recall(again bool) {
 	}
 }
 
-func (l *life) callBack(r *state.Recall) {
+func (l *serverProcess) callBack(r *state.Recall) {
 	w, from := l.w, station(l.n.id)
 	id := string(binary.BigEndian.AppendUint32(nil, r.StateID.Seqid)) + string(r.StateID.Other[:])
 	for _, c := range w.clients {
@@ -270,30 +271,30 @@ func (l *life) callBack(r *state.Recall) {
 	}
 }
 
-// heedless is a program that has no regard for delegations (IgnoreDelegations), or none for some
-// entries after a takeover (ForgetDelegations), or tells the size of a file without asking who may
-// have changed it (AskNobody).
-type heedless struct {
+// delegationMutant is a program that ignores delegations (IgnoreDelegations), ignores them for some
+// entries after a takeover (ForgetDelegations), or reports a file's size without asking the client
+// that may have changed it (AskNobody).
+type delegationMutant struct {
 	volume.Program
 	w *World
 	volume.Guard
 }
 
-func (h heedless) Look(tx *volume.Tx, n *volume.Inode) (*volume.Inode, volume.Errno) {
+func (h delegationMutant) ClientView(tx *volume.Tx, n *volume.Inode) (*volume.Inode, volume.Errno) {
 	if h.w.cfg.Mutation == AskNobody {
 		return n, volume.OK
 	}
-	return h.Guard.Look(tx, n)
+	return h.Guard.ClientView(tx, n)
 }
 
-// forgetfulEntries is for how many entries a new leader knows of no delegations.
+// forgetfulEntries is the number of entries for which a new leader ignores delegations.
 const forgetfulEntries = 200
 
-func (h heedless) Disturb(tx *volume.Tx, ino volume.Ino) volume.Errno {
+func (h delegationMutant) BreakDelegations(tx *volume.Tx, ino volume.Ino) volume.Errno {
 	forgets := func(since uint64) bool { return tx.Index() > since && tx.Index() <= since+forgetfulEntries }
 	m := h.w.cfg.Mutation
 	if m == IgnoreDelegations || m == ForgetDelegations && slices.ContainsFunc(h.w.takeovers, forgets) {
 		return volume.OK
 	}
-	return h.Guard.Disturb(tx, ino)
+	return h.Guard.BreakDelegations(tx, ino)
 }

@@ -13,36 +13,36 @@ import (
 	"holdfast/internal/storage/vfs/simdisk"
 )
 
-// errStoreFault is what a store returns that was told to fail.
+// errStoreFault is returned by a store that was told to fail.
 var errStoreFault = errors.New("sim: the store's disk fails")
 
-// errNoFiles is what a store returns that has no room for another file.
+// errNoFiles is returned by a store that has no space for another file.
 var errNoFiles = fmt.Errorf("sim: make an object: %w", syscall.ENOSPC)
 
-// simStore is a store.Mem that fails when told to, and lies when a mutation says so.
+// simStore is a store.Mem that fails on demand and returns wrong results under a mutation.
 type simStore struct {
 	*store.Mem
 	w   *World
 	rng stream
-	// left counts down the changes until the store fails for good; 0: it does not.
+	// left counts down the changes until the store fails permanently. Zero means that it does not
+	// fail.
 	left   int
 	failed bool
-	// noFiles counts the reasons why no object can be made that there is not.
+	// noFiles counts the active faults that prevent new objects from being created.
 	noFiles int
-	// rotten are the metadata keys [lo, hi) whose block has another checksum than when it was
-	// written; nil: none.
+	// rotten is the range [lo, hi) of metadata keys whose block fails its checksum, or nil.
 	rotten [2][]byte
-	// stale is a write that will be done again (mutation).
+	// stale is a write that will be replayed (mutation).
 	stale func() error
-	// cutting: objects seem shorter than they are (mutation).
+	// cutting makes objects appear shorter than they are (mutation).
 	cutting bool
-	// account is what it takes of a disk that others share.
+	// account is the store's usage of a shared disk.
 	account account
 }
 
 func newStore(w *World, rng stream) *simStore { return &simStore{Mem: store.NewMem(), w: w, rng: rng} }
 
-// Crash is Mem's.
+// Crash wraps Mem.Crash.
 func (st *simStore) Crash(rnd *rand.Rand) {
 	st.Mem.Crash(rnd)
 	st.measureAll()
@@ -59,7 +59,7 @@ func (st *simStore) forgetReplies() {
 	_ = st.Mem.Commit(&b)
 }
 
-// stopAfter makes the nth change from now on fail, and all after it.
+// stopAfter makes the nth change from now, and all later changes, fail.
 func (st *simStore) stopAfter(n int) { st.left, st.failed = n, false }
 
 // restart makes the store work again.
@@ -109,7 +109,7 @@ func (st *simStore) exists(id uint64) bool {
 	return err == nil
 }
 
-// repeat does an earlier write again now and then, and remembers one for later.
+// repeat occasionally replays an earlier write, and saves a write to replay later.
 func (st *simStore) repeat(id uint64, off int64, data []byte) {
 	if st.stale != nil && st.rng.chance(0.05) {
 		_ = st.stale()
@@ -184,7 +184,7 @@ func (st *simStore) SeekObject(id uint64, off int64, hole bool) (int64, error) {
 	return at, err
 }
 
-// simFS is a simdisk.Disk that forgets to sync when a mutation says so.
+// simFS is a simdisk.Disk that skips syncs under a mutation.
 type simFS struct {
 	*simdisk.Disk
 	w *World

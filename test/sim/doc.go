@@ -1,37 +1,37 @@
-// Package sim runs a whole cluster and its NFS clients in one goroutine schedule, under a simulated
-// clock, network and disk, from one seed, and checks that the clients get what they were promised.
+// Package sim runs a whole cluster and its NFS clients on one deterministic schedule, with a
+// simulated clock, network and disk, from one seed. It checks that the guarantees to clients hold.
 //
-// The code of the product runs unchanged: replica.Core with the workers' own code (replica.Manual),
-// the log on a simdisk.Disk disk, the volume with all its protocols, the gateway. Only clock,
-// network, disk and randomness are handed in; store.Mem stands for Pebble and the host's files,
-// with the same crash semantics. What package replica's and package node's goroutines do (see
-// replica.Replica, volumeserver.Server) is done by events here.
+// The product code runs unchanged: replica.Core with the workers' own code (replica.Manual), the
+// log on a simdisk.Disk, the volume with all its protocols, and the gateway. Only the clock,
+// network, disk and randomness are injected. store.Mem replaces Pebble and the host's files, with
+// the same crash semantics. Events take the place of the goroutines in packages replica and node
+// (see replica.Replica and volumeserver.Server).
 //
-// A cluster is one of three kinds: with members that stay, with members that come and go, or two
-// with data and a witness (Kind).
+// There are three kinds of cluster (Kind): fixed membership, changing membership, and two data
+// nodes with a witness.
 //
-// One World is one run. It sets the cluster up, lets clients work while faults strike, heals
-// everything, waits for all clients to finish, and looks at the outcome. The first violation of a
-// promise ends the run (World.Err). The same Config gives the same run, event by event:
-// World.Digest tells.
+// A World is one run. It sets up the cluster, runs the clients while injecting faults, heals
+// everything, waits for all clients to finish, and checks the outcome. The first violation ends the
+// run (World.Err). The same Config produces the same run, event for event, which World.Digest
+// verifies.
 //
-// What is checked always, at each event:
-//   - at most one node may serve, by its own clock, at any true moment,
-//   - a node that may serve has applied everything that was ever acknowledged,
-//   - all replicas apply the same entry at each index and compute the same reply to it,
-//   - nobody serves for 3 s at most, where some node could: a majority is up and connected, their
-//     disks move, and one of them has all data.
+// These invariants are checked at every event:
+//   - At any instant of true time, at most one node may serve according to its own clock.
+//   - A node that may serve has applied everything that was ever acknowledged.
+//   - All replicas apply the same entry at each index and compute the same reply to it.
+//   - An outage lasts at most 3 s if some node could serve, meaning that a majority is up and
+//     connected, their disks are making progress, and one of them has all the data.
 //
-// What is checked of clients, as they saw it:
-//   - file contents and the namespace are linearizable (package porcupine), which includes that
-//     each call took effect once,
-//   - a lock is held by one client at a time, and is not lost by a client that renewed its lease,
-//   - a client that renews its lease keeps its session and state,
-//   - after the faults stop, every call is answered within a bound.
+// These properties are checked from the clients' point of view:
+//   - File contents and the namespace are linearizable (package porcupine), which implies that each
+//     call took effect once.
+//   - A lock is held by one client at a time, and a client that renews its lease does not lose it.
+//   - A client that renews its lease keeps its session and state.
+//   - After the faults stop, every call is answered within a bounded time.
 //
-// When most members have lost their disks (Config.Ruin): nobody serves any more, each of those
-// members says that it lost something, and what clients saw is right.
+// If most members have lost their disks (Config.Ruin), no node may serve, each of those members
+// must report its loss, and everything that clients saw must be correct.
 //
-// What is checked at the end: all replicas have the same checksum, and what clients read then fits
-// what they were told before.
+// At the end, all replicas must have the same checksum, and the clients' final reads must be
+// consistent with their earlier replies.
 package sim

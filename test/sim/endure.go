@@ -5,15 +5,17 @@ import (
 	"time"
 )
 
-// Endurance: when all is well again, a node goes, and the others go on within a bound; then it
-// comes back, and as soon as the cluster can do without any of its nodes the next one goes.
+// In the endurance phase, once the cluster is healthy again, one node is stopped and the others
+// must continue within a bounded time. The node then returns, and the next node is stopped as soon
+// as the cluster can tolerate the loss of any node.
 
-// endureBound is how soon the others go on: an election, or the decision that a copy is out of
-// sync, and clients that look for the leader.
+// endureBound is how soon the other nodes must continue. It covers an election or the decision that
+// a replica is out of sync, plus the time for clients to find the leader.
 const endureBound = 5 * sec
 
-// endure lets one node after the other go while clients work. Not where copies may be rotten, as a
-// comparison waits for clients that write, or a log is damaged that nobody has read since.
+// endure stops one node after another while clients work. It is skipped if replicas may be corrupt,
+// because a comparison waits for writing clients, or if a log has damage that has not been read
+// yet.
 func (w *World) endure() {
 	if w.oracle.reference != nil || w.cfg.Operations > 0 || w.cfg.Processes != nil && len(w.cfg.Processes) == 0 {
 		return
@@ -24,12 +26,12 @@ func (w *World) endure() {
 		}
 		rng := w.stream("endure", uint64(w.stats.Endured))
 		until := w.now + rng.Int64N([]int64{1, 20 * msec, sec}[rng.IntN(3)])
-		if !w.runUntil(settleBound, func() bool { return w.now >= until && w.sure() }) {
+		if !w.runUntil(settleBound, func() bool { return w.now >= until && w.toleratesLoss() }) {
 			w.fail("the nodes did not come together within %v: %s", time.Duration(settleBound), w.describe())
 			return
 		}
 		if len(w.nodes) < 3 {
-			return // the membership has changed meanwhile
+			return // the membership has changed in the meantime
 		}
 		n := w.nodes[rng.IntN(len(w.nodes))]
 		if l := w.leader(); l != nil && rng.chance(0.5) {
@@ -51,8 +53,8 @@ func (w *World) endure() {
 	}
 }
 
-// sure reports whether the cluster can do without any of its nodes.
-func (w *World) sure() bool {
+// toleratesLoss reports whether the cluster can tolerate the loss of any one node.
+func (w *World) toleratesLoss() bool {
 	l := w.leader()
 	if l == nil || w.want != nil || w.cfg.Kind == Witnessed && !l.manual.Core.Status(l.n.clock()).InSync {
 		return false

@@ -6,8 +6,8 @@ import (
 	"time"
 )
 
-// TestEndure loses one node after the other of three, or of two and a witness, each as soon as all
-// is well again.
+// TestEndure loses one node after another in a cluster of three nodes, or of two and a witness,
+// each as soon as the cluster is healthy again.
 func TestEndure(t *testing.T) {
 	last, rounds := uint64(6), 12
 	if testing.Short() {

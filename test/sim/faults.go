@@ -9,22 +9,22 @@ import (
 	"holdfast/internal/raft/replica"
 )
 
-// faultKind is a kind of misfortune.
+// faultKind is a kind of fault.
 type faultKind int
 
 const (
-	faultKill        faultKind = iota // the process dies, the host stays
-	faultCrash                        // the power of a node goes
-	faultCrashAll                     // the power of all nodes goes
-	faultPause                        // a process stands still
-	faultIsolate                      // a node reaches nobody
+	faultKill        faultKind = iota // the process dies but the host stays up
+	faultCrash                        // a node loses power
+	faultCrashAll                     // all nodes lose power
+	faultPause                        // a process is paused
+	faultIsolate                      // a node cannot reach any other
 	faultOneWay                       // a link works in one direction
 	faultBridge                       // two nodes reach each other only through a third
-	faultSplit                        // two groups of nodes
-	faultClients                      // clients do not reach a node
+	faultSplit                        // the nodes are split into two partitions
+	faultClients                      // clients cannot reach a node
 	faultHeal                         // the network works again
-	faultNoise                        // messages get lost, doubled, late
-	faultSlowDisk                     // writes take long
+	faultNoise                        // messages are lost, duplicated or delayed
+	faultSlowDisk                     // writes are slow
 	faultSyncError                    // a sync fails
 	faultWriteError                   // a write fails
 	faultFull                         // the disk is full
@@ -35,18 +35,18 @@ const (
 	faultWallClock                    // the wall clock steps
 	faultClientDrop                   // a client loses its connection
 	faultClientSleep                  // a client is silent beyond its lease
-	faultMembers                      // a node comes, goes, or takes another's place
+	faultMembers                      // a node is added, removed or replaced
 	faultObjectRot                    // a bit of file data flips
-	faultMetaRot                      // a block of the metadata cannot be read any more
+	faultMetaRot                      // a metadata block becomes unreadable
 	faultRuin                         // most members lose their disks, once
-	faultOldDisk                      // a disk comes back that the node has gone on without
-	faultReboot                       // a client's machine starts anew
-	faultHang                         // a disk does nothing any more, and says nothing
-	faultCrawl                        // each write and each apply takes long
-	faultFlutter                      // a process stands still again and again
+	faultOldDisk                      // a disk returns after the node has continued without it
+	faultReboot                       // a client's machine reboots
+	faultHang                         // a disk hangs without reporting errors
+	faultCrawl                        // every write and every apply is slow
+	faultFlutter                      // a process is paused repeatedly
 	faultCable                        // a node is cut off from the clients' network
-	faultSetBack                      // a node is set back to an earlier state
-	faultInodes                       // no file can be made on a disk
+	faultRollback                     // a node is rolled back to an earlier state
+	faultInodes                       // no files can be created on a disk
 	faultKinds
 )
 
@@ -64,33 +64,35 @@ func FaultNames() []string {
 	return names
 }
 
-// Faults says how often what goes wrong.
+// Faults specifies how often each kind of fault occurs.
 type Faults struct {
 	// Interval is the mean time between two faults.
 	Interval time.Duration
-	// Weights of the kinds of fault.
+	// Weights holds the relative frequency of each kind of fault.
 	Weights [faultKinds]int
-	// Drift is how much of the allowed difference of clocks is used, 0 to 1.
+	// Drift is the fraction of the allowed clock drift to use, from 0 to 1.
 	Drift float64
-	// SlowApply is the chance of an apply to take long.
+	// SlowApply is the probability that an apply is slow.
 	SlowApply float64
-	// AtLeader is the chance of a fault to strike the leader whoever was drawn; 0: 0.3.
+	// AtLeader is the probability that a fault hits the leader instead of the randomly chosen node.
+	// Zero means 0.3.
 	AtLeader float64
-	// Long is the chance of a pause or an absence to be longer than an election takes; 0: 0.3.
+	// Long is the probability that a pause or outage lasts longer than an election. Zero means 0.3.
 	Long float64
-	// Noticed is the chance of a lost disk to be noticed at once, so that another member takes the
-	// place of the node before that comes back without its files; 0: 0.6.
+	// Noticed is the probability that a lost disk is noticed immediately, so that the node is
+	// replaced before it returns without its files. Zero means 0.6.
 	Noticed float64
-	// SetBack is the chance of a state that a node starts with to be what it is set back to later;
-	// 0: 0.03.
-	SetBack float64
-	// KeepClients lets a node that is isolated from the others be reached by clients.
+	// Rollback is the probability that a node's state at startup is saved for a later rollback.
+	// Zero means 0.03.
+	Rollback float64
+	// KeepClients lets clients reach a node that is isolated from the other nodes.
 	KeepClients bool
-	// RetainBytes of the log are kept for laggards: little makes for many snapshots.
+	// RetainBytes is the amount of log kept for lagging replicas. A small value causes many
+	// snapshots.
 	RetainBytes int64
 }
 
-// randomFaults draws a mix: some kinds often, some not at all.
+// randomFaults draws a mix of faults in which some kinds are frequent and others are absent.
 func randomFaults(rng stream) Faults {
 	f := Faults{
 		Interval:    time.Duration([]int64{60, 120, 250, 500}[rng.IntN(4)]) * time.Millisecond,
@@ -104,7 +106,7 @@ func randomFaults(rng stream) Faults {
 	f.Weights[faultHeal] = 4 + rng.IntN(8)
 	f.Weights[faultCrashAll] = min(f.Weights[faultCrashAll], 1)
 	f.Weights[faultClientSleep] = min(f.Weights[faultClientSleep], 1)
-	// Drawn last, so that these kinds do not change what the others are.
+	// These kinds are drawn last so that they do not affect the other draws.
 	if rng.chance(0.3) {
 		f.Weights[faultObjectRot], f.Weights[faultMetaRot] = 1+rng.IntN(4), 1+rng.IntN(3)
 	}
@@ -117,21 +119,22 @@ func randomFaults(rng stream) Faults {
 	return f
 }
 
-// suit makes the mix one for a kind of cluster.
-func (f *Faults) suit(kind Kind, rng stream) {
+// adaptTo adapts the mix to a kind of cluster.
+func (f *Faults) adaptTo(kind Kind, rng stream) {
 	if kind == Fixed {
 		return
 	}
 	f.Weights[faultMembers] = []int{1, 2, 6}[rng.IntN(3)]
 	if kind == Witnessed {
-		// Damage shows when the node starts next, and the other copy may be behind by then: that is
-		// a second loss. Of two copies nobody can say which is the rotten one.
+		// Damage appears at the node's next start, when the other replica may be behind, which
+		// amounts to a second failure. With two replicas, it is also impossible to tell which is
+		// corrupt.
 		f.Weights[faultRot], f.Weights[faultObjectRot], f.Weights[faultMetaRot] = 0, 0, 0
 	}
 }
 
-// fault is one misfortune. Its number and the seed determine it, as far as the cluster is then as
-// it would have been: it draws from a source of its own.
+// fault is one injected fault. It has its own random source, so its number and the seed determine
+// it, provided that the cluster is in the same state.
 type fault struct {
 	w       *World
 	ordinal int
@@ -139,25 +142,25 @@ type fault struct {
 	rng     stream
 }
 
-// Strike is a fault that struck.
+// Strike records an injected fault.
 type Strike struct {
 	// Ordinal is the fault's number in the run, from 1; see Config.Only.
 	Ordinal int
 	// Kind is one of FaultNames.
 	Kind string
-	// At is when, in simulated time since the begin of the run.
+	// At is the simulated time since the start of the run.
 	At time.Duration
 }
 
-// Strikes returns the faults that struck, in their order.
+// Strikes returns the injected faults in order.
 func (w *World) Strikes() []Strike { return w.strikes }
 
-// strike makes something happen, again and again.
+// strike injects faults repeatedly.
 func (w *World) strike() {
 	if !w.chaos {
 		return
 	}
-	if left := w.lull(lullOfFaults); left > 0 {
+	if left := w.idleRemaining(lullOfFaults); left > 0 {
 		w.after(left, w.strike)
 		return
 	}
@@ -183,7 +186,7 @@ func (w *World) strike() {
 	w.after(next, w.strike)
 }
 
-// inflict lets a fault strike a node drawn at random, the leader more often than others.
+// inflict injects a fault into a random node, with a bias toward the leader.
 func (w *World) inflict(f *fault) {
 	n := w.nodes[f.rng.IntN(len(w.nodes))]
 	atLeader := f.rng.chance(or(w.faults.AtLeader, 0.3))
@@ -211,15 +214,15 @@ func (w *World) inflict(f *fault) {
 	case faultTransfer:
 		f.transfer()
 	case faultHang, faultCrawl, faultFlutter:
-		f.stand(n)
+		f.stall(n)
 	case faultMembers:
 		f.changeMembers(n)
 	case faultWallClock:
 		n.wallStep = f.wallStep()
 	case faultClientDrop, faultClientSleep, faultReboot:
-		f.disturbClient()
+		f.injectClientFault()
 	default:
-		f.spoil(n)
+		f.injectStorageFault(n)
 	}
 }
 
@@ -231,7 +234,7 @@ func or(v, otherwise float64) float64 {
 	return v
 }
 
-// down ends processes.
+// down stops processes.
 func (f *fault) down(n *node) {
 	w := f.w
 	nodes := []*node{n}
@@ -254,7 +257,7 @@ func (f *fault) down(n *node) {
 	}
 }
 
-// partition changes who reaches whom.
+// partition changes the network's connectivity.
 func (f *fault) partition(n *node) {
 	w, net := f.w, &f.w.net
 	me := station(n.id)
@@ -335,8 +338,8 @@ func (f *fault) transfer() {
 	}
 }
 
-// disturbClient does something to a client.
-func (f *fault) disturbClient() {
+// injectClientFault injects a fault into a client.
+func (f *fault) injectClientFault() {
 	w := f.w
 	if len(w.clients) == 0 {
 		return
@@ -352,8 +355,8 @@ func (f *fault) disturbClient() {
 	}
 }
 
-// wallStep is by how much a wall clock is wrong: by what clocks differ that are kept, or by as much
-// as they are when nobody keeps them.
+// wallStep returns a wall clock error, typical either of synchronized clocks or of unsynchronized
+// clocks.
 func (f *fault) wallStep() int64 {
 	most := []int64{2 * sec, 100 * sec, 3600 * sec, 30 * 365 * 24 * 3600 * sec}[f.rng.IntN(4)]
 	return f.rng.between(-most, most)
@@ -378,7 +381,7 @@ func (w *World) heal() {
 	}
 }
 
-// describe says what the nodes are doing.
+// describe summarizes the state of the nodes.
 func (w *World) describe() string {
 	var b strings.Builder
 	for _, n := range w.nodes {

@@ -17,7 +17,7 @@ import (
 type record struct {
 	o         *oracle
 	process   int
-	call, ret int64 // in the oracle's count, so that no two are equal
+	call, ret int64 // in the oracle's logical time, so that no two are equal
 	at, until int64 // true time of the call and of its answer
 	in, out   any
 	state     recordState
@@ -28,7 +28,7 @@ type recordState uint8
 const (
 	recordOpen    recordState = iota // no answer yet
 	recordDone                       // answered
-	recordUnknown                    // never answered: it may have happened, or happen still
+	recordUnknown                    // never answered; it may have taken effect, or may still do so
 	recordDropped                    // never answered, and changes nothing
 )
 
@@ -43,13 +43,13 @@ func (o *oracle) begin(p *process, key string, in any) *record {
 	return r
 }
 
-// end: the operation was answered.
+// end records the operation's reply.
 func (r *record) end(out any) {
 	r.o.stamp++
 	r.ret, r.out, r.state, r.until = r.o.stamp, out, recordDone, r.o.w.now
 }
 
-// lost: nobody knows whether it happened, or still will.
+// lost records that the operation may have taken effect, or may still do so.
 func (r *record) lost() { r.state = recordUnknown }
 
 // drop forgets an operation that changes nothing.
@@ -76,15 +76,15 @@ var registerModel = porcupine.Model{
 	DescribeOperation: func(in, out any) string { return fmt.Sprintf("%+v -> %+v", in, out) },
 }
 
-// nameState is a namespace: the file that each name leads to, "" for none.
+// nameState is a namespace that maps each name to a file, or to "" for none.
 type nameState [spaceDirs * names]string
 
-// untold begins what stands for the handle of a file that nobody was told. Links to it are to be
-// known as those of one file.
-const untold = "untold "
+// unreportedPrefix starts the placeholder for a file whose handle no client received. The
+// placeholder identifies links to the same file.
+const unreportedPrefix = "untold "
 
 // unknown reports whether a file's handle is not known.
-func unknown(file string) bool { return strings.HasPrefix(file, untold) }
+func unknown(file string) bool { return strings.HasPrefix(file, unreportedPrefix) }
 
 var nameModel = porcupine.Model{
 	Init: func() any { return nameState{} },
@@ -108,7 +108,7 @@ var nameModel = porcupine.Model{
 	DescribeOperation: func(in, out any) string { return fmt.Sprintf("%v -> %v", in, out) },
 }
 
-// do executes an operation and returns what its answer must be.
+// do executes an operation and returns its expected reply.
 func (s *nameState) do(op nameOp, out any) (st status, id string) {
 	switch op.kind {
 	case nameLookup:
@@ -122,7 +122,7 @@ func (s *nameState) do(op nameOp, out any) (st status, id string) {
 		if s[op.a] != "" {
 			return stExist, ""
 		}
-		s[op.a] = untold + strconv.FormatInt(op.serial, 10)
+		s[op.a] = unreportedPrefix + strconv.FormatInt(op.serial, 10)
 		if out != nil && out.(nameOp).st == stOK && out.(nameOp).id != "" {
 			s[op.a] = out.(nameOp).id
 		}
@@ -137,7 +137,7 @@ func (s *nameState) do(op nameOp, out any) (st status, id string) {
 		if s[op.a] == "" {
 			return stNoEnt, ""
 		}
-		if s[op.a] != s[op.b] { // of two names of one file both stay (RFC 8881 section 18.26.3)
+		if s[op.a] != s[op.b] { // renaming between two names of one file keeps both (RFC 8881 section 18.26.3)
 			s[op.a], s[op.b] = "", s[op.a]
 		}
 		return stOK, ""
@@ -154,7 +154,7 @@ func (s *nameState) do(op nameOp, out any) (st status, id string) {
 	return statusBroken, ""
 }
 
-// shows reports whether a listing of a folder is what is in it.
+// shows reports whether a listing matches the directory's contents.
 func (s *nameState) shows(dir int, list [names]string) bool {
 	for i, got := range list {
 		if want := s[dir*names+i]; got != want && (!unknown(want) || got == "") {
@@ -164,15 +164,15 @@ func (s *nameState) shows(dir int, list [names]string) bool {
 	return true
 }
 
-// judgeTimeout bounds the checking of one history, in real time: the search can explode. What is
-// not decided by then counts as unknown.
+// judgeTimeout bounds the real time spent checking one history, because the search can explode. A
+// history that is undecided by then counts as unknown.
 const judgeTimeout = 20 * time.Second
 
 // judge checks the histories.
 func (o *oracle) judge() {
 	for _, c := range o.w.clients {
-		if d := c.written; d != nil && len(d.unsaid) > 0 {
-			c.loseWritten(d) // it may have begun anew, or be about to
+		if d := c.written; d != nil && len(d.localChange) > 0 {
+			c.loseWritten(d) // the client may have restarted, or be about to
 		}
 	}
 	for _, key := range o.keys {
@@ -198,8 +198,8 @@ func (o *oracle) judge() {
 	}
 }
 
-// operations returns an object's history as it was known at a count: what was answered later is
-// still open.
+// operations returns an object's history as of the given logical time. Operations that were
+// answered later are still open.
 func (o *oracle) operations(key string, count int64) (ops []porcupine.Operation) {
 	for _, r := range o.histories[key] {
 		op := porcupine.Operation{ClientId: r.process, Input: r.in, Call: r.call, Output: r.out, Return: r.ret}
@@ -215,8 +215,8 @@ func (o *oracle) operations(key string, count int64) (ops []porcupine.Operation)
 	return ops
 }
 
-// readsOnly reports whether an operation changes nothing, so that without its answer it says
-// nothing.
+// readsOnly reports whether an operation changes nothing, and so carries no information without its
+// reply.
 func readsOnly(in any) bool {
 	switch op := in.(type) {
 	case registerOp:
@@ -229,8 +229,8 @@ func readsOnly(in any) bool {
 	return false
 }
 
-// culprit returns the first operation whose answer makes a history one that cannot be: with it
-// known, and all before it, the check fails.
+// culprit returns the first operation whose reply makes a history impossible, meaning that the
+// check fails once that reply and all earlier replies are known.
 func (o *oracle) culprit(key string, model porcupine.Model) *record {
 	var done []*record
 	for _, r := range o.histories[key] {
@@ -245,10 +245,10 @@ func (o *oracle) culprit(key string, model porcupine.Model) *record {
 	return done[i]
 }
 
-// historyLines is how much of a history is written to the log.
+// historyLines is the number of history lines written to the log.
 const historyLines = 24
 
-// describeHistory writes the end of a history to the log, up to the operation that spoils it.
+// describeHistory logs the end of a history, up to the offending operation.
 func (o *oracle) describeHistory(key string, wrong *record) {
 	if o.w.cfg.Log == nil {
 		return
@@ -273,7 +273,7 @@ func (o *oracle) describeHistory(key string, wrong *record) {
 	}
 }
 
-// brief shows an operation with handles shortened.
+// brief formats an operation with shortened handles.
 func brief(v any) string {
 	if op, ok := v.(nameOp); ok {
 		short := func(id string) string { return fmt.Sprintf("%x", digest([]byte(id))&0xffff) }

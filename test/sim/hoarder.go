@@ -7,32 +7,32 @@ import (
 	"holdfast/internal/wire/xdr"
 )
 
-// A hoarder is a client's process that works on a disk shared with other volumes. Greedy ones write
-// new files until they are told that there is no space, and on; all overwrite, read and remove what
-// they have, which must go on whatever others take.
+// A hoarder is a client process that works on a disk shared with other volumes. Greedy hoarders
+// keep writing new files, even after out-of-space errors. All hoarders overwrite, read and remove
+// their own files, which must keep working however much space the others use.
 type hoarder struct {
 	p      *process
 	greedy bool
 	files  []*hoard
-	made   int // files, ever
+	made   int // total files created
 }
 
-// hoard is a file of a hoarder, who alone changes it.
+// hoard is a file that only its hoarder modifies.
 type hoard struct {
 	name, fh string
-	value    uint64 // 0: nothing is written
+	value    uint64 // 0 if nothing has been written
 }
 
 const (
 	hoardBytes = 8 << 10
-	// hoardFirst is how many files each has before anybody is greedy.
+	// hoardFirst is the number of files that each hoarder creates before any becomes greedy.
 	hoardFirst = 2
-	// hoardPause is the longest time between two calls of one. All together write as fast as disks
-	// of the size that package capacity sees.
+	// hoardPause is the longest pause between a hoarder's calls. Together, the hoarders write as
+	// fast as a disk of the size that package capacity sees.
 	hoardPause = 500 * msec
-	// hoardPatience is how long a call may take that needs no room: an election, and time for a
+	// hoardTimeout bounds a call that needs no space. It covers an election and the time for a
 	// client to find the new leader.
-	hoardPatience = 10 * sec
+	hoardTimeout = 10 * sec
 )
 
 // Procedures of NFSv3.
@@ -43,7 +43,7 @@ const (
 	proc3Remove = 12
 )
 
-// startHoarders sets the clients to work.
+// startHoarders starts the hoarders.
 func (w *World) startHoarders() {
 	w.rack.manned++
 	for _, c := range w.clients {
@@ -60,7 +60,7 @@ func (w *World) startHoarders() {
 	}
 }
 
-// begin makes the first files.
+// begin creates the initial files.
 func (h *hoarder) begin() {
 	if len(h.files) < hoardFirst {
 		h.grow(func(st status) {
@@ -76,7 +76,7 @@ func (h *hoarder) begin() {
 	h.act()
 }
 
-// act does one thing after the other.
+// act performs operations one after another.
 func (h *hoarder) act() {
 	p, w := h.p, h.p.c.w
 	if !w.working {
@@ -99,7 +99,7 @@ func (h *hoarder) act() {
 	})
 }
 
-// clean removes everything, and then finds that there is room again.
+// clean removes all files and then checks that space is available again.
 func (h *hoarder) clean() {
 	w := h.p.c.w
 	if len(h.files) > 0 {
@@ -121,7 +121,7 @@ func (h *hoarder) clean() {
 			switch {
 			case st == stOK:
 				h.p.c.busy--
-			case w.now-began > hoardPatience:
+			case w.now-began > hoardTimeout:
 				w.fail("client %d finds no room %d s after everything was removed", h.p.c.num, (w.now-began)/sec)
 			default:
 				w.after(100*msec, again)
@@ -131,8 +131,8 @@ func (h *hoarder) clean() {
 	again()
 }
 
-// needed makes a call that needs no room, and so must be done.
-func (h *hoarder) needed(what string, proc uint32, args func(e *xdr.Encoder), done func(d *xdr.Decoder)) {
+// mustSucceed makes a call that needs no space and therefore must succeed.
+func (h *hoarder) mustSucceed(what string, proc uint32, args func(e *xdr.Encoder), done func(d *xdr.Decoder)) {
 	w := h.p.c.w
 	began := w.now
 	h.p.call3(proc, args, func(st status, d *xdr.Decoder) {
@@ -140,7 +140,7 @@ func (h *hoarder) needed(what string, proc uint32, args func(e *xdr.Encoder), do
 			h.p.unexpected(what, st)
 			return
 		}
-		if took := w.now - began; took > hoardPatience {
+		if took := w.now - began; took > hoardTimeout {
 			w.fail("client %d waits for %d ms with %s: %s", h.p.c.num, took/msec, what, w.describe())
 			return
 		}
@@ -148,7 +148,7 @@ func (h *hoarder) needed(what string, proc uint32, args func(e *xdr.Encoder), do
 	})
 }
 
-// grow makes a file and writes it. done gets stNoSpace if there was none for it.
+// grow creates and writes a file. done receives stNoSpace if there was no space for it.
 func (h *hoarder) grow(done func(status)) {
 	p, w := h.p, h.p.c.w
 	h.made++
@@ -158,7 +158,7 @@ func (h *hoarder) grow(done func(status)) {
 		e.String(f.name)
 		e.Uint32(1) // GUARDED
 		for range 6 {
-			e.Uint32(0) // nothing is set
+			e.Uint32(0) // no attributes
 		}
 	}, func(st status, d *xdr.Decoder) {
 		if st == stNoSpace {
@@ -203,7 +203,7 @@ func (h *hoarder) write(f *hoard, done func(status)) {
 		return
 	}
 	value := h.value()
-	h.needed("WRITE over "+f.name, proc3Write, func(e *xdr.Encoder) {
+	h.mustSucceed("WRITE over "+f.name, proc3Write, func(e *xdr.Encoder) {
 		e.String(f.fh)
 		e.Uint64(0)
 		e.Uint32(hoardBytes)
@@ -215,9 +215,9 @@ func (h *hoarder) write(f *hoard, done func(status)) {
 	})
 }
 
-// read finds in a file what was written last.
+// read checks that a file holds the last value written.
 func (h *hoarder) read(f *hoard, done func(status)) {
-	h.needed("READ "+f.name, proc3Read, func(e *xdr.Encoder) {
+	h.mustSucceed("READ "+f.name, proc3Read, func(e *xdr.Encoder) {
 		e.String(f.fh)
 		e.Uint64(0)
 		e.Uint32(hoardBytes)
@@ -238,7 +238,7 @@ func (h *hoarder) read(f *hoard, done func(status)) {
 // remove removes a file.
 func (h *hoarder) remove(i int, done func(status)) {
 	f := h.files[i]
-	h.needed("REMOVE "+f.name, proc3Remove, func(e *xdr.Encoder) {
+	h.mustSucceed("REMOVE "+f.name, proc3Remove, func(e *xdr.Encoder) {
 		e.String(h.p.c.w.oracle.tree.root)
 		e.String(f.name)
 	}, func(*xdr.Decoder) {

@@ -6,8 +6,8 @@ import (
 	"testing"
 )
 
-// TestLeasesRunOut checks that clients of runs with short leases do lose sessions, and what hangs
-// on that: it takes a silent client and a leader that stays for long enough.
+// TestLeasesRunOut checks that clients in runs with short leases do lose their sessions and the
+// dependent state. That requires a silent client and a leader that lasts long enough.
 func TestLeasesRunOut(t *testing.T) {
 	last, want := uint64(60), int64(3)
 	if testing.Short() {

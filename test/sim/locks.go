@@ -6,14 +6,14 @@ import (
 	"math"
 )
 
-// holder is who holds the lock of a counter, as far as clients were told.
+// holder is the holder of a counter's lock, according to the replies that clients received.
 type holder struct {
 	p          *process
 	generation int
 	value      uint64 // the highest value that was acknowledged
 }
 
-// increment locks a counter, reads it, writes it one higher, and unlocks it.
+// increment locks a counter, reads it, increments it, and unlocks it.
 func (p *process) increment(f *file, then func()) {
 	p.openFile(f, func(id string) {
 		if id == "" {
@@ -24,7 +24,7 @@ func (p *process) increment(f *file, then func()) {
 	})
 }
 
-// lockTries bounds how often a process tries a lock that another holds.
+// lockTries bounds a process's attempts to take a contended lock.
 const lockTries = 40
 
 func (p *process) lock(f *file, open string, wait bool, tries int, then func()) {
@@ -32,7 +32,7 @@ func (p *process) lock(f *file, open string, wait bool, tries int, then func()) 
 	var sent int64
 	var seq uint32
 	p.stateful(true, func(c *compound) {
-		if seq != p.seq+1 { // or else it is sent again, and is answered as it was when it came first
+		if seq != p.seq+1 { // otherwise the request is a retransmission and gets its original reply
 			seq, sent = p.seq+1, w.now
 		}
 		w.oracle.claims(p, f)
@@ -73,12 +73,12 @@ func (p *process) lock(f *file, open string, wait bool, tries int, then func()) 
 			}
 		case stDenied:
 			if wait {
-				w.oracle.held(p, f, sent) // it may have its turn before it asks again
+				w.oracle.held(p, f, sent) // the lock may be granted before the process asks again
 			} else {
 				w.oracle.denied(p, f, sent)
 			}
-			// In the end nobody holds it who comes back: it is free when the lease of who does not
-			// has run out.
+			// At the end, no active client holds the lock. It becomes free when an absent holder's
+			// lease expires.
 			if !w.oracle.last && (tries == lockTries || !w.working) {
 				if wait {
 					w.oracle.released(p, f)
@@ -166,8 +166,8 @@ func (p *process) unlock(f *file, then func()) {
 	})
 }
 
-// locked: a client was told that it holds the lock. Nobody else may hold it who may still rely on
-// its lease; clients of version 3 have none, and keep what they have.
+// locked records that a client was granted the lock. No other client that can still rely on its
+// lease may hold it. NFSv3 clients have no lease and keep their locks.
 func (o *oracle) locked(p *process, f *file) {
 	h := o.holders[f.fh]
 	if h == nil {
@@ -183,8 +183,8 @@ func (o *oracle) locked(p *process, f *file) {
 	h.p, h.generation = p, p.generation
 }
 
-// raised: a client has written a counter under the lock. It reports whether that is higher than
-// what others wrote.
+// raised records that a client wrote a counter under the lock. It reports whether the value is
+// higher than those that other clients wrote.
 func (o *oracle) raised(p *process, f *file, value uint64) bool {
 	h := o.holders[f.fh]
 	if value <= h.value {
@@ -195,20 +195,20 @@ func (o *oracle) raised(p *process, f *file, value uint64) bool {
 	return true
 }
 
-// unlocking: a client is about to give the lock up.
+// unlocking records that a client is about to release the lock.
 func (o *oracle) unlocking(p *process, f *file) {
 	if h := o.holders[f.fh]; h != nil && h.p == p {
 		h.p = nil
 	}
 }
 
-// A process may hold a lock, whatever it was told, from when it asks for it until it knows that it
-// does not, or until its client has another session than the one in which it asked. To be denied
-// the lock takes such a process.
+// Whatever reply it received, a process may hold a lock from the time it requests the lock until it
+// knows that it does not hold it, or until its client's session is replaced. A denial is valid only
+// if such a process exists.
 
 const stillClaimed = math.MaxInt64
 
-// claims: a process asks for the lock.
+// claims records that a process is requesting the lock.
 func (o *oracle) claims(p *process, f *file) {
 	if o.claimed[f.fh] == nil {
 		o.claimed[f.fh] = map[*process]int64{}
@@ -216,10 +216,10 @@ func (o *oracle) claims(p *process, f *file) {
 	o.claimed[f.fh][p] = stillClaimed
 }
 
-// released: a process knows that it does not hold the lock.
+// released records that a process knows that it does not hold the lock.
 func (o *oracle) released(p *process, f *file) { o.claimed[f.fh][p] = o.w.now }
 
-// begins: a client has a new session, and nothing is left of the former.
+// begins records that a client has a new session and that its previous state is gone.
 func (o *oracle) begins(c *client) {
 	for _, claimed := range o.claimed {
 		for p, until := range claimed {
@@ -230,21 +230,22 @@ func (o *oracle) begins(c *client) {
 	}
 }
 
-// denied: a process that asked at a moment was told that another holds the lock.
+// denied records that a request sent at the given time was denied because another process holds the
+// lock.
 func (o *oracle) denied(p *process, f *file, sent int64) {
 	o.released(p, f)
 	o.needsHolder(p, f, sent)
 }
 
-// held: a process that asked at a moment was told that another holds the lock, and may wait for it.
-// Clients of version 4 do not say when they wait no longer: such a one can have its turn still.
+// held is like denied, for a process that may wait for the lock. NFSv4 clients do not report when
+// they stop waiting, so they may still be granted the lock.
 func (o *oracle) held(p *process, f *file, sent int64) {
 	if !o.deserted[f.fh] {
 		o.needsHolder(p, f, sent)
 	}
 }
 
-// needsHolder fails unless another may have held the lock since a moment.
+// needsHolder fails the run unless another process may have held the lock since the given time.
 func (o *oracle) needsHolder(p *process, f *file, sent int64) {
 	for other, until := range o.claimed[f.fh] {
 		if other != p && until >= sent {

@@ -8,10 +8,11 @@ import (
 	"holdfast/internal/wire/xdr"
 )
 
-// Clients of NFSv3 take the same locks as the others, by the lock manager. Those that wait ask
-// again until they have the lock: a leader's calls are not simulated, and clients may miss them.
+// NFSv3 clients take the same locks as other clients, through the lock manager. Waiting clients
+// poll until they have the lock, because the leader's callbacks are not simulated and real clients
+// may miss them.
 
-// Procedures of the lock manager, and its statuses.
+// Lock manager procedures and status codes.
 const (
 	nlmLock   = 2
 	nlmCancel = 3
@@ -24,7 +25,7 @@ const (
 	nlmStale   = 7
 )
 
-// callLocker makes a call about the lock of a counter.
+// callLocker makes a lock manager call for a counter's lock.
 func (p *process) callLocker(proc uint32, f *file, wait bool, done func(st uint32)) {
 	var e xdr.Encoder
 	e.String("cookie")
@@ -55,7 +56,7 @@ func (p *process) callLocker(proc uint32, f *file, wait bool, done func(st uint3
 	})
 }
 
-// increment3 is increment by version 3.
+// increment3 is increment over NFSv3.
 func (p *process) increment3(f *file, then func()) { p.lock3(f, p.rng.chance(0.7), 0, then) }
 
 func (p *process) lock3(f *file, wait bool, tries int, then func()) {
@@ -70,7 +71,7 @@ func (p *process) lock3(f *file, wait bool, tries int, then func()) {
 				p.raise3(f, then)
 			}
 			return
-		case nlmNoLocks: // the cluster has not risen yet
+		case nlmNoLocks: // the cluster version has not been raised yet
 			w.oracle.released(p, f)
 			then()
 			return
@@ -84,7 +85,7 @@ func (p *process) lock3(f *file, wait bool, tries int, then func()) {
 		}
 		w.after(p.rng.between(2*msec, 60*msec), func() {
 			if tries == lockTries || !w.working {
-				p.giveUp3(f, then)
+				p.cancel3(f, then)
 				return
 			}
 			p.lock3(f, wait, tries+1, then)
@@ -92,8 +93,8 @@ func (p *process) lock3(f *file, wait bool, tries int, then func()) {
 	})
 }
 
-// giveUp3 ends the wait for a lock, which may have come meanwhile.
-func (p *process) giveUp3(f *file, then func()) {
+// cancel3 stops waiting for a lock, which may have been granted in the meantime.
+func (p *process) cancel3(f *file, then func()) {
 	p.callLocker(nlmCancel, f, true, func(st uint32) {
 		if st != nlmGranted {
 			p.unlock3(f, then)

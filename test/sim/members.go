@@ -7,27 +7,27 @@ import (
 	"holdfast/internal/raft/replica"
 )
 
-// Kind is what sort of cluster a World is.
+// Kind is the kind of cluster that a World simulates.
 type Kind uint8
 
 // The kinds of cluster.
 const (
-	// AnyKind: by the seed.
+	// AnyKind lets the seed choose.
 	AnyKind Kind = iota
-	// Fixed: the membership never changes, and a node that lost its disk comes back as a blank one
-	// under its number.
+	// Fixed never changes its membership. A node that loses its disk returns empty under the same
+	// ID.
 	Fixed
-	// Elastic: nodes come and go, and one that lost its disk is replaced by a new one under a new
-	// number.
+	// Elastic adds and removes nodes. A node that loses its disk is replaced by a new node with a
+	// new ID.
 	Elastic
-	// Witnessed: two nodes with data and a witness; each may be replaced.
+	// Witnessed has two data nodes and a witness, each of which may be replaced.
 	Witnessed
 	kinds
 )
 
 func (k Kind) String() string { return [...]string{"any", "fixed", "elastic", "witnessed"}[k%kinds] }
 
-// ParseKind returns the kind of a name.
+// ParseKind returns the kind with the given name.
 func ParseKind(name string) (Kind, bool) {
 	for k := range kinds {
 		if k.String() == name {
@@ -37,11 +37,11 @@ func ParseKind(name string) (Kind, bool) {
 	return AnyKind, false
 }
 
-// maxMembers is how large an elastic cluster grows.
+// maxMembers is the maximum size of an elastic cluster.
 const maxMembers = 5
 
-// drawKind settles what the configuration leaves open. It draws from a source of its own, so that
-// what else a seed means does not depend on it.
+// drawKind chooses the settings that the configuration leaves open. It uses its own random source,
+// so that it does not affect the seed's other draws.
 func (w *World) drawKind() stream {
 	rng := w.stream("kind")
 	drawn := []Kind{Fixed, Fixed, Elastic, Witnessed}[rng.IntN(4)]
@@ -57,7 +57,7 @@ func (w *World) drawKind() stream {
 	return rng
 }
 
-// populate makes the first nodes.
+// populate creates the initial nodes.
 func (w *World) populate() {
 	if w.cfg.Kind == Witnessed {
 		w.cfg.Nodes = 2
@@ -73,7 +73,7 @@ func (w *World) populate() {
 	}
 }
 
-// newNumber returns a number that no node ever had.
+// newNumber returns a node ID that has never been used.
 func (w *World) newNumber(witness bool) uint64 {
 	w.numbers++
 	if witness {
@@ -91,14 +91,14 @@ func (w *World) addNode(id uint64) *node {
 	return n
 }
 
-// dataNodes are the nodes that clients talk to.
+// dataNodes returns the nodes that clients connect to.
 func (w *World) dataNodes() []*node {
 	return slices.DeleteFunc(slices.Clone(w.nodes), func(n *node) bool { return n.witness() })
 }
 
 func (n *node) witness() bool { return replica.IsWitness(n.id) }
 
-// wantMembers begins a change to the present nodes without gone, and with fresh ones in its place.
+// wantMembers starts a membership change that removes gone and adds fresh.
 func (w *World) wantMembers(gone *node, fresh ...*node) {
 	w.want = nil
 	for _, n := range w.nodes {
@@ -113,13 +113,13 @@ func (w *World) wantMembers(gone *node, fresh ...*node) {
 	}
 }
 
-// settled reports whether nothing is changing and no disk is damaged, so that another member may
-// go.
+// settled reports whether no change is in progress and no disk is damaged, so that another member
+// may be removed.
 func (w *World) settled() bool {
 	return w.want == nil && !slices.ContainsFunc(w.nodes, func(n *node) bool { return n.bad() })
 }
 
-// minority reports whether n and the others that are bad are fewer than half of the members.
+// minority reports whether n and the other bad nodes make up fewer than half of the members.
 func (w *World) minority(n *node, bad func(o *node) bool) bool {
 	count := 1
 	for _, o := range w.nodes {
@@ -130,8 +130,8 @@ func (w *World) minority(n *node, bad func(o *node) bool) bool {
 	return count <= (len(w.nodes)-1)/2
 }
 
-// mayGo reports whether the cluster can do without what only n has, for good: a majority of others
-// has it. Of two copies, the other must be complete.
+// mayGo reports whether the cluster can permanently lose n's data, because a majority of the other
+// nodes has it. With two replicas, the other replica must be complete.
 func (w *World) mayGo(n *node) bool {
 	if !w.settled() && !(n.bad() && w.want == nil && w.minority(n, (*node).bad)) {
 		return false
@@ -143,7 +143,7 @@ func (w *World) mayGo(n *node) bool {
 	return n.witness() || l != nil && l.manual.Core.Status(l.n.clock()).InSync
 }
 
-// replace puts a new node in the place of one that is gone for good.
+// replace replaces a permanently lost node with a new node.
 func (w *World) replace(n *node) {
 	n.stop()
 	w.note("replace", n.id)
@@ -152,13 +152,13 @@ func (w *World) replace(n *node) {
 	w.wantMembers(nil, w.addNode(w.newNumber(n.witness())))
 }
 
-// retire takes a node away: it is not started again.
+// retire removes a node permanently.
 func (w *World) retire(n *node) {
 	w.nodes = slices.DeleteFunc(w.nodes, func(o *node) bool { return o == n })
 	n.retired = true
 }
 
-// changeMembers decides on another membership while all is well.
+// changeMembers chooses a new membership while the cluster is healthy.
 func (f *fault) changeMembers(n *node) {
 	w := f.w
 	if !w.settled() || w.now < sec {
@@ -176,8 +176,8 @@ func (f *fault) changeMembers(n *node) {
 	}
 }
 
-// changeMembers moves the change of membership on if this process leads.
-func (l *life) changeMembers() {
+// changeMembers advances the membership change if this process is the leader.
+func (l *serverProcess) changeMembers() {
 	w := l.w
 	if w.want == nil || l.ended || l.failed != nil {
 		l.change = nil
@@ -197,7 +197,7 @@ func (l *life) changeMembers() {
 		state, err := l.change.Advance(now)
 		switch {
 		case err != nil:
-			l.change = nil // another leads, or will
+			l.change = nil // another node is or will be the leader
 		case state.HandTo != 0:
 			_, _ = core.TransferLeader(now, state.HandTo)
 		case state.Done:
@@ -206,8 +206,7 @@ func (l *life) changeMembers() {
 	})
 }
 
-// changed ends a change of membership. Nodes that are no members any more are switched off, or run
-// on for all that anybody cares.
+// changed completes a membership change. Removed nodes are either switched off or left running.
 func (w *World) changed(voters []uint64) {
 	if !slices.Equal(voters, w.want) {
 		w.fail("the members are %v, wanted were %v", voters, w.want)

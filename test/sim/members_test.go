@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-// TestKinds runs each kind of cluster, with changes of the membership.
+// TestKinds runs each kind of cluster, with membership changes.
 func TestKinds(t *testing.T) {
 	last := uint64(16)
 	if testing.Short() {
@@ -44,7 +44,7 @@ func TestDeterminismOfKinds(t *testing.T) {
 	}
 }
 
-// TestDrawnKinds checks that the seeds are of all kinds.
+// TestDrawnKinds checks that the seeds cover all kinds.
 func TestDrawnKinds(t *testing.T) {
 	var drawn [kinds]int
 	for seed := range uint64(100) {

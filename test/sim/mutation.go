@@ -12,62 +12,62 @@ import (
 	"holdfast/internal/storage/wal"
 )
 
-// Mutation is one way to break the system on purpose, to show that the checks notice.
+// Mutation is a deliberate bug that shows that the checks detect it.
 type Mutation uint8
 
 // The mutations.
 const (
-	// NoMutation leaves the system as it is.
+	// NoMutation leaves the system unchanged.
 	NoMutation Mutation = iota
-	// AckBeforeMajority counts an entry as stored by a follower before its disk has it.
+	// AckBeforeMajority counts an entry as stored by a follower before it is on the follower's
+	// disk.
 	AckBeforeMajority
 	// SkipLogSync skips every other sync of the log.
 	SkipLogSync
-	// SkipObjectSync leaves out the sync of objects in checkpoints.
+	// SkipObjectSync skips the sync of objects in checkpoints.
 	SkipObjectSync
-	// ServeAfterLease lets a leader answer although its lease has run out, until it hears of
-	// another leader.
+	// ServeAfterLease lets a leader answer after its lease has expired, until it learns of another
+	// leader.
 	ServeAfterLease
 	// ForgetReply loses recorded replies when a replica restarts.
 	ForgetReply
-	// ApplyTwice executes a call again that was executed before.
+	// ApplyTwice re-executes a call that was already executed.
 	ApplyTwice
-	// CutSnapshot leaves out the end of objects in snapshots.
+	// CutSnapshot truncates objects in snapshots.
 	CutSnapshot
-	// IgnoreDamage takes any record that is damaged for one that was torn, and the log for one that
-	// ends before it.
+	// IgnoreDamage treats any damaged record as a torn write and ends the log before it.
 	IgnoreDamage
-	// WitnessAhead lets a leader send to the witness what neither its own disk nor the other copy
-	// has.
+	// WitnessAhead lets a leader send the witness entries that are neither on its own disk nor on
+	// the other replica.
 	WitnessAhead
-	// BeginAnew lets a node that lost its disk take itself for a new member.
+	// BeginAnew lets a node that lost its disk act as a new member.
 	BeginAnew
-	// ForgetIncarnation lets a node start with files that it has gone on without.
+	// ForgetIncarnation lets a node start with outdated files after it has continued without them.
 	ForgetIncarnation
-	// LeadWithoutDisk lets a leader whose disk hangs stay leader.
+	// LeadWithoutDisk lets a leader whose disk hangs remain the leader.
 	LeadWithoutDisk
-	// KeepFront lets a node that leads again go by what it saw of clients when it led before.
+	// KeepFront lets a node that regains leadership reuse the client state from its previous term.
 	KeepFront
-	// ForgetAcks lets nodes forget what others have acknowledged, so that nobody notices one that
-	// was set back.
+	// ForgetAcks makes nodes forget what their peers have acknowledged, so that a rollback goes
+	// unnoticed.
 	ForgetAcks
-	// LocksApart keeps the locks of NFSv3 in a table of their own.
+	// LocksApart keeps NFSv3 locks in a separate table.
 	LocksApart
-	// LoseFile takes a file for written that could not be made.
+	// LoseFile treats a file that could not be created as written.
 	LoseFile
-	// LetStrangersIn gives machines that no export names the rights of clients.
+	// LetStrangersIn grants client access to machines that no export allows.
 	LetStrangersIn
-	// IgnoreDelegations has files change that clients have delegations of.
+	// IgnoreDelegations allows changes to files that are delegated to clients.
 	IgnoreDelegations
-	// ForgetDelegations does so for a while after another leader took over.
+	// ForgetDelegations does the same for a while after a new leader takes over.
 	ForgetDelegations
-	// AskNobody tells the size of a file without asking the client that may have changed it.
+	// AskNobody reports a file's size without asking the client that may have changed it.
 	AskNobody
-	// EndlessLogs lets the logs of volumes that share a disk keep what each would alone.
+	// EndlessLogs lets each volume on a shared disk retain as much log as it would on its own disk.
 	EndlessLogs
-	// GrowOnFullDisk lets files grow on a disk without room.
+	// GrowOnFullDisk lets files grow on a full disk.
 	GrowOnFullDisk
-	// NoBallast keeps nothing for the start on a full disk.
+	// NoBallast reserves no space for starting on a full disk.
 	NoBallast
 	mutations
 )
@@ -80,7 +80,7 @@ func (m Mutation) String() string {
 	return "?"
 }
 
-// Mutations returns all mutations but NoMutation.
+// Mutations returns all mutations except NoMutation.
 func Mutations() []Mutation {
 	var all []Mutation
 	for m := NoMutation + 1; m < mutations; m++ {
@@ -89,13 +89,14 @@ func Mutations() []Mutation {
 	return all
 }
 
-// ParseMutation returns the mutation of a name.
+// ParseMutation returns the mutation with the given name.
 func ParseMutation(name string) (Mutation, bool) {
 	i := slices.IndexFunc(append([]Mutation{NoMutation}, Mutations()...), func(m Mutation) bool { return m.String() == name })
 	return Mutation(max(i, 0)), i >= 0
 }
 
-// forgeAck makes the answer of a follower to entries that have not reached it (AckBeforeMajority).
+// forgeAck forges a follower's acknowledgment of entries that it has not received
+// (AckBeforeMajority).
 func forgeAck(m replica.Message) (replica.Message, bool) {
 	if m.Type != raftpb.MsgApp || len(m.Entries) == 0 {
 		return m, false
@@ -103,7 +104,7 @@ func forgeAck(m replica.Message) (replica.Message, bool) {
 	return replica.Message{Type: raftpb.MsgAppResp, From: m.To, To: m.From, Term: m.Term, Index: m.Entries[len(m.Entries)-1].Index}, true
 }
 
-// cutLog removes what follows a damaged place of the log and reports whether it did (IgnoreDamage).
+// cutLog truncates the log at a damaged record and reports whether it did (IgnoreDamage).
 func (n *node) cutLog(err error) bool {
 	var damage *wal.CorruptError
 	if n.w.cfg.Mutation != IgnoreDamage || !errors.As(err, &damage) {
@@ -129,34 +130,34 @@ func (n *node) cutLog(err error) bool {
 	return true
 }
 
-// faults is a mix in which the mutation shows early; nil: any.
+// faults returns a mix of faults that exposes the mutation quickly, or nil if any mix will do.
 func (m Mutation) faults() *Faults {
 	f := &Faults{RetainBytes: 64 << 10}
 	switch m {
 	case WitnessAhead:
-		// Crashes of the only copy after the other was lost for good, and disks that are slower
-		// than the network.
+		// Crash the only replica after the other is permanently lost, with disks slower than the
+		// network.
 		f.Interval, f.Noticed = 60*time.Millisecond, 1
 		f.Weights[faultSlowDisk], f.Weights[faultCrash], f.Weights[faultReplace], f.Weights[faultHeal] = 4, 4, 4, 1
 	case ServeAfterLease:
-		// Leaders that do not hear that there is another one, and clients that stay with them.
+		// Keep leaders unaware of their successors, and keep clients connected to them.
 		f.Interval, f.AtLeader, f.KeepClients = 250*time.Millisecond, 1, true
 		f.Weights[faultIsolate], f.Weights[faultHeal], f.Weights[faultClientDrop] = 2, 1, 1
 	case IgnoreDamage:
-		// Damage that shows soon, when others are away.
+		// Cause damage that shows up soon, while other nodes are down.
 		f.Interval = 60 * time.Millisecond
 		f.Weights[faultRot], f.Weights[faultKill], f.Weights[faultIsolate], f.Weights[faultHeal] = 4, 6, 3, 3
 	case KeepFront:
-		// Leaders that come and go, and come again.
+		// Make nodes lose and regain leadership.
 		f.Interval, f.AtLeader = 100*time.Millisecond, 0.9
 		f.Weights[faultTransfer], f.Weights[faultIsolate], f.Weights[faultPause], f.Weights[faultHeal] = 6, 2, 2, 4
 	case ForgetIncarnation:
-		// Disks that are lost and found, while others are away.
+		// Lose and restore disks while other nodes are down.
 		f.Interval, f.AtLeader = 250*time.Millisecond, 0.8
 		f.Weights[faultReplace], f.Weights[faultIsolate], f.Weights[faultKill], f.Weights[faultHeal] = 2, 2, 2, 6
 	case ForgetAcks:
-		// Nodes that are set back, while leaders come and go.
-		f.Interval, f.AtLeader, f.SetBack = 150*time.Millisecond, 0.7, 0.5
+		// Roll back nodes while leadership changes.
+		f.Interval, f.AtLeader, f.Rollback = 150*time.Millisecond, 0.7, 0.5
 		f.Weights[faultKill], f.Weights[faultIsolate], f.Weights[faultHeal] = 4, 3, 5
 	case ForgetDelegations:
 		f.Interval, f.AtLeader = 250*time.Millisecond, 1
@@ -172,7 +173,7 @@ func (m Mutation) faults() *Faults {
 	return f
 }
 
-// diskTimeout is Config.DiskTimeout of all replicas.
+// diskTimeout returns Config.DiskTimeout for all replicas.
 func (m Mutation) diskTimeout() time.Duration {
 	if m == LeadWithoutDisk {
 		return 24 * time.Hour

@@ -2,8 +2,9 @@ package sim
 
 import "testing"
 
-// bound is within how many seeds each mutation is found. A quarter of the seeds or more find those
-// that bring a mix of their own, so that a change elsewhere does not matter.
+// bound is the number of seeds within which each mutation must be detected. At least a quarter of
+// the seeds detect a mutation that has its own fault mix, so unrelated changes do not affect the
+// test.
 const bound = 20
 
 func TestMutationsAreFound(t *testing.T) {

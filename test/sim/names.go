@@ -4,7 +4,7 @@ import (
 	"holdfast/internal/wire/xdr"
 )
 
-// nameKind is an operation on a namespace.
+// nameKind is a kind of namespace operation.
 type nameKind uint8
 
 const (
@@ -20,25 +20,25 @@ func (k nameKind) String() string {
 	return [...]string{"lookup", "create", "remove", "rename", "link", "list"}[k]
 }
 
-// nameOp is an operation on a namespace and what came of it. Names are numbered through the
-// folders.
+// nameOp is a namespace operation and its result. Names are numbered consecutively across
+// directories.
 type nameOp struct {
 	kind nameKind
 	a, b int // names; b for RENAME and LINK
 	st   status
 	id   string // file handle
-	// serial tells CREATEs apart.
+	// serial distinguishes CREATEs.
 	serial int64
-	// list is what LIST found: the file handle of each name of folder a, "" for none.
+	// list is the result of LIST: the file handle for each name in directory a, or "" for none.
 	list [names]string
 }
 
-// place is the folder and the name of a number.
+// place returns the directory and name for a name number.
 func (p *process) place(space, n int) (dir, name string) {
 	return p.c.w.oracle.tree.dirs[space*spaceDirs+n/names], string(rune('a' + n%names))
 }
 
-// namespace does an operation on a namespace.
+// namespace performs a namespace operation.
 func (p *process) namespace(space int, then func()) {
 	a, b := p.rng.IntN(spaceDirs*names), p.rng.IntN(spaceDirs*names)
 	switch k := p.rng.IntN(10); {
@@ -57,7 +57,7 @@ func (p *process) namespace(space int, then func()) {
 	}
 }
 
-// outcome ends an operation on a namespace.
+// outcome completes a namespace operation.
 func (p *process) outcome(h *record, op nameOp, then func()) {
 	switch op.st {
 	case stLost:
@@ -194,7 +194,7 @@ func (p *process) link(space, a, b int, then func()) {
 	})
 }
 
-// list reads a whole folder, which is so small that it fits one READDIR.
+// list reads a whole directory, which is small enough for one READDIR.
 func (p *process) list(space, dir int, then func()) {
 	op := nameOp{kind: nameList, a: dir}
 	h := p.c.w.oracle.begin(p, spaceKey(space), op)

@@ -6,19 +6,19 @@ import (
 	"holdfast/internal/raft/replica"
 )
 
-// station is an end of a link: a node's id, or a client's number above clientStations.
+// station is a link endpoint: a node ID, or a client number offset by clientStations.
 type station uint64
 
 const clientStations = 100
 
-// network carries messages between stations. Cuts are of one direction each.
+// network carries messages between stations. Each cut affects one direction.
 type network struct {
 	w     *World
 	links map[[2]station]stream
 	cut   map[[2]station]bool
-	// Chances of a message between nodes to get lost, to come twice, to come late.
+	// Probabilities that a message between nodes is lost, duplicated or delayed.
 	drop, dup, slow float64
-	// lag is added to every message, jitter at random.
+	// lag is added to every message's delay, plus a random amount of jitter.
 	lag, jitter int64
 }
 
@@ -29,7 +29,7 @@ func (n *network) init(w *World) {
 	}
 }
 
-// heal makes the network a good one again.
+// heal removes all network faults.
 func (n *network) heal() {
 	n.init(n.w)
 	for _, o := range n.w.all {
@@ -37,7 +37,7 @@ func (n *network) heal() {
 	}
 }
 
-// blocked reports whether nothing gets from a to b.
+// blocked reports whether traffic from a to b is blocked.
 func (n *network) blocked(a, b station) bool { return n.cut[[2]station{a, b}] || n.outside(a, b) }
 
 // sever cuts the link from a to b.
@@ -47,7 +47,7 @@ func (n *network) sever(a, b station) {
 	}
 }
 
-// link returns the source of chance of what goes from a to b.
+// link returns the random source for traffic from a to b.
 func (n *network) link(a, b station) stream {
 	s, ok := n.links[[2]station{a, b}]
 	if !ok {
@@ -62,13 +62,13 @@ func (n *network) delay(a, b station) int64 {
 	return 50*usec + n.lag + n.link(a, b).Int64N(n.jitter+1)
 }
 
-// send takes a message of the raft group.
+// send sends a Raft message.
 func (n *network) send(m replica.Message) {
 	w := n.w
 	w.note("send", m.From, m.To, uint64(m.Type), m.Term, m.Index, m.Commit)
 	if ack, ok := forgeAck(m); ok && w.cfg.Mutation == AckBeforeMajority && w.chaos {
 		w.after(0, func() {
-			w.byID[m.From].input(func(l *life) { l.turn(func(core *replica.Core, now int64) { core.Step(now, ack) }) })
+			w.byID[m.From].input(func(l *serverProcess) { l.turn(func(core *replica.Core, now int64) { core.Step(now, ack) }) })
 		})
 	}
 	a, b := station(m.From), station(m.To)
@@ -90,7 +90,7 @@ func (n *network) send(m replica.Message) {
 				return
 			}
 			to := w.byID[m.To]
-			to.input(func(l *life) {
+			to.input(func(l *serverProcess) {
 				c := m
 				c.Context = slices.Clone(m.Context)
 				c.Entries = slices.Clone(m.Entries)
@@ -100,7 +100,7 @@ func (n *network) send(m replica.Message) {
 	}
 }
 
-// pipe is one direction of a stream connection: what is put in comes out in order, or not at all.
+// pipe is one direction of a stream connection. Data arrives in order or not at all.
 type pipe struct {
 	w        *World
 	from, to station
@@ -110,7 +110,7 @@ type pipe struct {
 	deliver  func(record []byte)
 }
 
-// stallRetry is how often a stream that gets nothing through tries again, as TCP does.
+// stallRetry is the retransmission interval of a blocked stream, as in TCP.
 const stallRetry = 40 * msec
 
 func (p *pipe) put(record []byte) {

@@ -34,71 +34,73 @@ const (
 
 var quiet = slog.New(slog.DiscardHandler)
 
-// node is a machine: what outlives the process on it.
+// node is a machine, with the state that outlives its process.
 type node struct {
 	w     *World
 	id    uint64
 	rng   stream
-	disks uint64 // that it had
+	disks uint64 // number of disks that it has had
 	disk  *simdisk.Disk
 	store *simStore
-	// shared is the disk, where other volumes share it.
+	// shared is the disk, if other volumes share it.
 	shared *sharedDisk
-	up     *life // the running process, nil while there is none
-	// starting: a start is due.
-	lives       int
+	up     *serverProcess // the running process, or nil
+	// starting is set while a start is scheduled.
+	starts      int
 	pausedUntil int64
-	// The clock: offset + rate × true time. wallStep is how far the wall clock is off.
+	// The clock reads offset + rate × true time. wallStep is the wall clock's error.
 	rate     float64
 	offset   int64
 	wallStep int64
-	// faulty: storage was told to fail, or was damaged, since the last start. armed counts the
-	// faults that may still strike. A process may end because of them.
+	// faulty is set if storage was told to fail, or was damaged, since the last start. armed counts
+	// the faults that may still trigger. Either may cause the process to exit.
 	faulty bool
 	armed  int
-	// damaged: bits were flipped; if the node refuses to start its disk is replaced.
+	// damaged is set if bits were flipped. If the node refuses to start, its disk is replaced.
 	damaged bool
-	// empty: it came back without its files, under its number, and is to be replaced unless it gets
-	// them again.
+	// empty is set if the node returned under its old ID without its files. It must be replaced
+	// unless it gets them back.
 	empty bool
-	// rotten: bits of the store flipped, or came with a snapshot from where they had; a check has
-	// not yet said otherwise.
+	// rotten is set if the store has flipped bits, possibly received in a snapshot, and no check
+	// has cleared it yet.
 	rotten   bool
-	rottenAt int64 // when that began, or happened again
-	// marked: a process on it has met damage of its copy, and no check has read all of it since.
+	rottenAt int64 // time of the latest corruption
+	// marked is set if a process found damage in this replica and no check has read the whole
+	// replica since.
 	marked bool
-	// incarnation is what the node remembers of that. outdated: its disk is one that it has gone on
-	// without; newer is the one that it went on with.
+	// incarnation is the node's recorded incarnation. outdated is set if the node has continued
+	// without its current disk, and newer is the disk that it continued with.
 	incarnation uint64
 	outdated    bool
 	newer       disk
-	// lost: the disk was replaced and what was on it is not yet back.
+	// lost is set if the disk was replaced and its contents have not been restored yet.
 	lost bool
-	// had is how far its log went before it was set back.
+	// had is the node's last log index before it was rolled back.
 	had uint64
-	// fresh: it has never had the group, and knows it. retired: it is no member any more.
+	// fresh is set if the node has never held the group and knows that. retired is set if it is no
+	// longer a member.
 	fresh, retired bool
-	// slowDisk makes each write take longer by up to so much.
+	// slowDisk is the maximum extra delay per write.
 	slowDisk int64
-	// Until hungUntil the disk does nothing, and until crawlUntil all that is done on it takes
-	// long.
+	// The disk hangs until hungUntil and is very slow until crawlUntil.
 	hungUntil, crawlUntil int64
-	// fineSince is since when nothing keeps it from serving or voting; see World.watchService.
+	// fineSince is the time since which the node has been able to serve or vote; see
+	// World.watchService.
 	fineSince int64
-	// cable is how it hangs on the clients' network.
+	// cable is the state of the node's link to the client network.
 	cable cable
 }
 
 func newNode(w *World, id uint64) *node {
 	n := &node{w: w, id: id, rng: w.stream("node", id)}
 	n.offset = n.rng.Int64N(1e15)
-	// Two clocks may differ by the drift allowed, 1/16; each stays within half of it.
+	// Two clocks may drift apart by 1/16, so each stays within half of that.
 	n.rate = 1 + w.faults.Drift*(2*n.rng.Float64()-1)/32
 	n.newDisk()
 	return n
 }
 
-// newDisk puts an empty disk in.
+// newDisk installs an empty disk.
 func (n *node) newDisk() {
 	n.disks++
 	if n.w.rack != nil {
@@ -115,14 +117,14 @@ func (n *node) newDisk() {
 	n.hungUntil, n.crawlUntil = 0, 0
 }
 
-// clock is the node's monotonic clock.
+// clock reads the node's monotonic clock.
 func (n *node) clock() int64 { return n.offset + int64(float64(n.w.now)*n.rate) }
 
-// wall is the node's wall clock.
+// wall reads the node's wall clock.
 func (n *node) wall() int64 { return 1_750_000_000*sec + n.w.now + n.wallStep }
 
-// input gives something from outside to the running process, now or when its pause is over.
-func (n *node) input(fn func(l *life)) {
+// input delivers external input to the running process, immediately or when its pause ends.
+func (n *node) input(fn func(l *serverProcess)) {
 	l := n.up
 	if l == nil {
 		return
@@ -130,62 +132,62 @@ func (n *node) input(fn func(l *life)) {
 	l.after(0, func() { fn(l) })
 }
 
-// life is a process: one run of the server on a node.
-type life struct {
-	n        *node
-	w        *World
-	started  int64
-	manual   *replica.Manual
-	log      *wal.Log
-	volume   *volume.Volume
-	gate     *gateway.Gateway
-	rng      stream
-	late     stream // of events that are heard of late
-	ended    bool
-	failed   error // fatal; the process is about to end
-	serve    service
-	appends  []replica.AppendWork
-	applies  []replica.ApplyWork
-	writing  []replica.AppendWork // handed to the disk
-	applying bool
-	events   []replica.Event
-	handling bool
-	open     bool     // proposals are taken
-	stale    bool     // it serves on until it hears of another leader (mutation)
-	pending  [][]byte // proposals of this turn
-	turns    replica.Turns
-	waiters  []func() bool
-	alarm    int64 // the last Output.Wake
-	approach approach
-	stops    []func() // what to break off when the process ends
-	// stopInstall breaks off the installation that is under way.
+// serverProcess is one run of the server on a node.
+type serverProcess struct {
+	n               *node
+	w               *World
+	started         int64
+	manual          *replica.Manual
+	log             *wal.Log
+	volume          *volume.Volume
+	gate            *gateway.Gateway
+	rng             stream
+	late            stream // for events that are delivered late
+	ended           bool
+	failed          error // fatal; the process is about to exit
+	serve           service
+	appends         []replica.AppendWork
+	applies         []replica.ApplyWork
+	writing         []replica.AppendWork // handed to the disk
+	applying        bool
+	events          []replica.Event
+	handling        bool
+	open            bool     // proposals are accepted
+	stale           bool     // keeps serving until it learns of another leader (mutation)
+	pending         [][]byte // proposals of this loop iteration
+	turns           replica.FairQueue
+	waiters         []func() bool
+	alarm           int64 // the last Output.Wake
+	clientPathState clientPathState
+	stops           []func() // cancellations to run when the process exits
+	// stopInstall aborts the installation in progress.
 	stopInstall func()
-	rot         bool      // it has answered, or may have, from a store that rots
-	digest      *digested // of the last mark that it applied
+	rot         bool      // it has, or may have, answered from a corrupt store
+	digest      *digested // at the last applied mark
 	change      *replica.MemberChange
 	changeTo    []uint64
-	view        reach.View // what it sees of the clients' network
-	tenant      tenant
+	view        reach.View // its view of the client network
+	diskShare   diskShare
 }
 
 func (n *node) dir() string { return fmt.Sprintf("/volume%d", n.w.number) }
 
-// start starts the server, if it does not run.
+// start starts the server unless it is running.
 func (n *node) start() {
 	if n.up != nil || n.w.err != nil || n.retired {
 		return
 	}
 	if n.hangs() {
-		n.w.after(hangPoll, n.start) // it would stand still at the first file
+		n.w.after(hangPoll, n.start) // it would block on the first file
 		return
 	}
 	if n.shared != nil && !n.shared.admits(n) {
 		return
 	}
-	n.lives++
+	n.starts++
 	n.w.note("start", n.id)
 	n.store.restart()
-	l := &life{n: n, w: n.w, started: n.w.now, turns: replica.Turns{Sender: volume.Sender}, rng: n.w.stream("life", n.id, uint64(n.lives)), late: n.w.stream("late", n.id, uint64(n.lives)), rot: n.rotten}
+	l := &serverProcess{n: n, w: n.w, started: n.w.now, turns: replica.FairQueue{Sender: volume.Sender}, rng: n.w.stream("life", n.id, uint64(n.starts)), late: n.w.stream("late", n.id, uint64(n.starts)), rot: n.rotten}
 	n.up = l
 	l.share()
 	if err := l.begin(); err != nil {
@@ -199,23 +201,23 @@ func (n *node) start() {
 		return
 	}
 	if n.shared != nil {
-		l.tenant.waiter.Begin()
+		l.diskShare.waiter.Begin()
 	}
 	n.started()
 	if !n.bad() && n.armed == 0 {
 		n.faulty = false
 	}
-	n.photograph()
+	n.snapshotDisk()
 	l.turn(func(*replica.Core, int64) {})
 	l.tick()
 	l.after(l.rng.between(300*msec, 900*msec), l.checkpoint)
 	l.after(500*msec, l.serviceTick)
-	l.after(int64(lookInterval), l.lookOutside)
+	l.after(int64(probeInterval), l.probeClientNetwork)
 	l.after(int64(serving.WatchInterval), l.watchRequests)
 }
 
-// refused handles that the server did not start. That is right if its disk is damaged; then
-// somebody puts in another.
+// refused handles a server that failed to start. That is legitimate if its disk is damaged, in
+// which case the disk is replaced.
 func (n *node) refused(err error) {
 	w := n.w
 	if !n.faulty {
@@ -234,7 +236,7 @@ func (n *node) refused(err error) {
 	case n.bad() && w.cfg.Kind == Fixed && w.mayLoseDisk(n):
 		n.replaceDisk()
 	case n.bad():
-		// Another node is being rebuilt; this one has to wait.
+		// Another node is being rebuilt, so this node must wait.
 		w.after(200*msec, n.start)
 		return
 	}
@@ -242,14 +244,14 @@ func (n *node) refused(err error) {
 }
 
 // begin opens everything, as package node does.
-func (l *life) begin() (err error) {
+func (l *serverProcess) begin() (err error) {
 	defer func() {
 		if p := recover(); p != nil {
 			err = fmt.Errorf("panic: %v\n%s", p, debug.Stack())
 		}
 	}()
 	n := l.n
-	if n.w.cfg.Mutation == ForgetReply && n.lives > 1 {
+	if n.w.cfg.Mutation == ForgetReply && n.starts > 1 {
 		n.store.forgetReplies()
 	}
 	fsys := simFS{n.disk, n.w}
@@ -268,7 +270,7 @@ func (l *life) begin() (err error) {
 	if err != nil {
 		return err
 	}
-	l.volume.NoteAhead(l.log.LastIndex())
+	l.volume.MarkAhead(l.log.LastIndex())
 	if err := l.join(fsys, machine{l.volume, n}); err != nil {
 		return err
 	}
@@ -279,7 +281,7 @@ func (l *life) begin() (err error) {
 	l.gate = gateway.New(gateway.Config{
 		Volume: l.volume, Raft: raft{l}, NFS4: p4, Programs: programs, Clock: processClock{l}, Node: n.id,
 		Rules: n.w.rulesOf(rules),
-		Full:  func() bool { return l.tenant.full },
+		Full:  func() bool { return l.diskShare.full },
 	})
 	l.serve.Server = serving.New(l.gate, host{l})
 	return nil
@@ -287,24 +289,24 @@ func (l *life) begin() (err error) {
 
 func (w *World) nfs4Server() *nfs4.Program {
 	limits := state.DefaultLimits
-	limits.Calm = 50 * msec // a run lasts for seconds
+	limits.RecallBackoff = 50 * msec // a run lasts only seconds
 	return nfs4.New(nfs4.Config{Lease: w.cfg.Lease, Courtesy: w.courtesy(), Limits: limits})
 }
 
 func (w *World) programs(p4 *nfs4.Program) []volume.Program {
-	p3, locks := nfs3.New(volumeID), p4
+	p3, locks := nfs3.New(), p4
 	if w.cfg.Mutation == LocksApart {
 		locks = w.nfs4Server()
 	}
 	all := []volume.Program{p4, p3, mount.New(nil), nlm.New(p3, locks)}
 	if m := w.cfg.Mutation; m == IgnoreDelegations || m == ForgetDelegations || m == AskNobody {
-		all = append(all, heedless{nfs3.New(0), w, p4}) // the last that guards files does
+		all = append(all, delegationMutant{nfs3.New(), w, p4}) // the last program that guards files takes effect
 	}
 	return all
 }
 
-// lender takes each entry away again when it is applied, as a node uses the memory of large ones
-// for others. Those of a simulation are too small for that.
+// lender invalidates each entry after it is applied, because a real node reuses the buffers of
+// large entries. Simulated entries are too small to trigger that reuse.
 type lender struct{ replica.StateMachine }
 
 func (l lender) Apply(index uint64, entry []byte) ([]byte, error) {
@@ -313,8 +315,8 @@ func (l lender) Apply(index uint64, entry []byte) ([]byte, error) {
 	return l.StateMachine.Apply(index, lent)
 }
 
-// join makes the replica.
-func (l *life) join(fsys simFS, sm replica.StateMachine) (err error) {
+// join creates the replica.
+func (l *serverProcess) join(fsys simFS, sm replica.StateMachine) (err error) {
 	n := l.n
 	retain := n.w.faults.RetainBytes
 	if n.witness() {
@@ -332,7 +334,7 @@ func (l *life) join(fsys simFS, sm replica.StateMachine) (err error) {
 	if err != nil {
 		return err
 	}
-	n.fresh = false // package node notes that durably before the replica works
+	n.fresh = false // package node records this durably before the replica runs
 	if n.w.cfg.Mutation == WitnessAhead {
 		l.manual.LetWitnessesRunAhead()
 	}
@@ -342,15 +344,15 @@ func (l *life) join(fsys simFS, sm replica.StateMachine) (err error) {
 	return nil
 }
 
-// applied is the index up to which the process has applied the log.
-func (l *life) appliedIndex() uint64 {
+// appliedIndex returns the index up to which the process has applied the log.
+func (l *serverProcess) appliedIndex() uint64 {
 	if l.volume == nil {
 		return l.manual.Core.Status(l.n.clock()).Applied
 	}
 	return l.volume.Applied()
 }
 
-func (l *life) openLog(fsys simFS) (*wal.Log, error) {
+func (l *serverProcess) openLog(fsys simFS) (*wal.Log, error) {
 	opt := wal.Options{
 		SegmentBytes: 32 << 10, CacheBytes: 32 << 10, Spares: 3, SyncPrepare: true, Rand: l.rng.Uint64,
 		Now: func() time.Time { return time.Unix(0, l.n.clock()) },
@@ -362,25 +364,26 @@ func (l *life) openLog(fsys simFS) (*wal.Log, error) {
 	return log, err
 }
 
-// after schedules fn in the process: not while it is paused, and not if it has ended.
-func (l *life) after(d int64, fn func()) {
+// after schedules fn in the process. fn is delayed while the process is paused, and dropped if the
+// process has exited.
+func (l *serverProcess) after(d int64, fn func()) {
 	l.w.after(d, func() { l.run(fn) })
 }
 
-func (l *life) run(fn func()) {
+func (l *serverProcess) run(fn func()) {
 	if l.ended {
 		return
 	}
 	if wait := l.n.pausedUntil - l.w.now; wait > 0 {
-		// What waits for a process that stood still is looked at in no certain order.
+		// A process that resumes handles its pending work in arbitrary order.
 		l.after(wait+l.rng.Int64N(2*msec), fn)
 		return
 	}
 	fn()
 }
 
-// turn is a turn of replica's run loop. A panic is the end of the process.
-func (l *life) turn(fn func(core *replica.Core, now int64)) {
+// turn runs one iteration of the replica's run loop. A panic terminates the process.
+func (l *serverProcess) turn(fn func(core *replica.Core, now int64)) {
 	if l.ended || l.failed != nil {
 		return
 	}
@@ -390,15 +393,15 @@ func (l *life) turn(fn func(core *replica.Core, now int64)) {
 	l.dispatch()
 }
 
-// catch turns a panic into the end of the process, as the run loop's does.
-func (l *life) catch() {
+// catch converts a panic into a process exit, as the run loop does.
+func (l *serverProcess) catch() {
 	if p := recover(); p != nil {
 		l.fatal(fmt.Errorf("panic: %v\n%s", p, debug.Stack()))
 	}
 }
 
-// fatal ends the process: storage failed, or an invariant is broken.
-func (l *life) fatal(err error) {
+// fatal terminates the process after a storage failure or a broken invariant.
+func (l *serverProcess) fatal(err error) {
 	if l.failed != nil || l.ended {
 		return
 	}
@@ -422,16 +425,16 @@ func (l *life) fatal(err error) {
 	})
 }
 
-// offer hands proposals to raft as far as it has room.
-func (l *life) offer() {
+// offer passes Raft as many proposals as it accepts.
+func (l *serverProcess) offer() {
 	if len(l.pending) > 0 || l.turns.Len() > 0 {
 		l.turns.Propose(l.manual.Core, l.n.clock(), l.pending)
 		l.pending = nil
 	}
 }
 
-// dispatch does what Replica.dispatch does.
-func (l *life) dispatch() {
+// dispatch mirrors Replica.dispatch.
+func (l *serverProcess) dispatch() {
 	out := l.manual.Core.Take()
 	for _, e := range out.Events {
 		switch e.Kind {
@@ -478,8 +481,8 @@ func (l *life) dispatch() {
 	}
 }
 
-// tick ticks for ever.
-func (l *life) tick() {
+// tick ticks forever.
+func (l *serverProcess) tick() {
 	d := int64(float64(20*msec) / l.n.rate)
 	l.after(d+l.rng.Int64N(msec), func() {
 		l.turn(func(core *replica.Core, now int64) { core.Tick(now) })
@@ -488,7 +491,7 @@ func (l *life) tick() {
 	})
 }
 
-// stop ends the process, without a power cut.
+// stop stops the process without a power failure.
 func (n *node) stop() {
 	l := n.up
 	if l == nil {
@@ -500,14 +503,13 @@ func (n *node) stop() {
 		stop()
 	}
 	l.serve.resetConns()
-	// The host keeps what objects were written; the metadata that was not flushed was in the
-	// process.
+	// The host keeps the object writes, but unflushed metadata is lost with the process.
 	_ = n.store.Mem.SyncObjects(context.Background())
 	n.store.Crash(n.rng.Rand)
 	n.tellPeers()
 }
 
-// tellPeers lets some of the others notice that the process is gone by its closed connections.
+// tellPeers lets some peers detect the process's exit from its closed connections.
 func (n *node) tellPeers() {
 	for _, o := range n.w.nodes {
 		if o != n && n.rng.chance(0.6) {
@@ -515,7 +517,7 @@ func (n *node) tellPeers() {
 				if n.up != nil || n.w.net.blocked(station(n.id), station(o.id)) {
 					return
 				}
-				o.input(func(l *life) {
+				o.input(func(l *serverProcess) {
 					if n.up == nil {
 						l.turn(func(core *replica.Core, now int64) { core.PeerGone(now, n.id) })
 					}
@@ -525,7 +527,7 @@ func (n *node) tellPeers() {
 	}
 }
 
-// crash cuts the power: some of what was under way is done, in part.
+// crash cuts the power. Some in-flight operations complete partially.
 func (n *node) crash() {
 	l := n.up
 	if l != nil {
@@ -546,8 +548,8 @@ func (n *node) crash() {
 	}
 }
 
-// interrupt does in part what the process has under way when the power goes.
-func (n *node) interrupt(l *life) {
+// interrupt partially completes the process's in-flight operations when the power fails.
+func (n *node) interrupt(l *serverProcess) {
 	defer func() {
 		if p := recover(); p != nil {
 			n.w.fail("node %d panics when the power goes: %v\n%s", n.id, p, debug.Stack())
@@ -567,10 +569,10 @@ func (n *node) interrupt(l *life) {
 	}
 }
 
-// bad reports whether something of what the node stored may be lost.
+// bad reports whether any of the node's stored data may be lost.
 func (n *node) bad() bool { return n.damaged || n.rotten || n.empty || n.outdated }
 
-// replaceDisk puts in an empty disk.
+// replaceDisk replaces the disk with an empty disk.
 func (n *node) replaceDisk() {
 	n.stop()
 	n.w.note("replace", n.id)
@@ -598,7 +600,7 @@ func (n *node) hasAll() bool {
 	return st.Role != replica.RoleBlank && !st.NeedsSnapshot && !st.Recovering && st.Last >= n.had
 }
 
-// machine is the volume as the raft group takes it.
+// machine adapts the volume to the Raft group's state machine interface.
 type machine struct {
 	*volume.Volume
 	n *node
@@ -614,7 +616,7 @@ func (m machine) Install(r io.Reader) error {
 	return err
 }
 
-func (m machine) Snapshot(since uint64) (replica.Snapshot, error) {
+func (m machine) Image(since uint64) (replica.Snapshot, error) {
 	return nil, errors.New("sim: snapshots are taken by the simulation")
 }
 
@@ -627,14 +629,14 @@ func (noTransport) OpenSnapshot(context.Context, replica.MemberID) (transport.St
 }
 
 // processClock is a gateway.Clock and a replica.Clock.
-type processClock struct{ l *life }
+type processClock struct{ l *serverProcess }
 
 func (c processClock) WallNS() int64      { return c.l.n.wall() }
 func (c processClock) MonotonicNS() int64 { return c.l.n.clock() }
 func (c processClock) Random() uint64     { return c.l.rng.Uint64() }
 
-// raft is the gateway's view of the raft group.
-type raft struct{ l *life }
+// raft is the gateway's view of the Raft group.
+type raft struct{ l *serverProcess }
 
 func (r raft) ServingTerm() uint64 {
 	l := r.l

@@ -8,21 +8,22 @@ import (
 	"holdfast/internal/storage/vfs/simdisk"
 )
 
-// Old disks: a node that lost its disk and went on without gets it back, as when a file system is
-// mounted again that had not been. What is on it is older than what the node has promised since: it
-// may not start with that. If it had not taken part yet, it has to.
+// This file simulates old disks. A node that lost its disk and continued without it gets the disk
+// back, as when a missing file system is mounted again. The disk predates the node's later
+// promises, so the node must refuse to start with it. If the node had not participated in the
+// meantime, it must start.
 
-// oldDiskChance is how many of the disks that were lost are found again.
+// oldDiskChance is the fraction of lost disks that reappear.
 const oldDiskChance = 0.6
 
-// disk is what a node stores its files on.
+// disk holds a node's files.
 type disk struct {
 	files *simdisk.Disk
 	store *simStore
 }
 
-// keepOld keeps the disk that the node is about to lose, and brings it back some time later, if
-// what is on it is right.
+// keepOld saves the disk that the node is about to lose and, if its contents are intact, brings it
+// back later.
 func (n *node) keepOld() {
 	w := n.w
 	rng := w.stream("old disk", n.id, n.disks)
@@ -48,7 +49,7 @@ func (n *node) keepOld() {
 	w.after(rng.between(10*msec, latest), try)
 }
 
-// bringBack puts a disk in again with which the node was in an incarnation.
+// bringBack reinstalls a disk that the node used in the given incarnation.
 func (n *node) bringBack(old disk, incarnation uint64) {
 	w := n.w
 	w.note("old disk", n.id, n.incarnation-incarnation)
@@ -58,14 +59,14 @@ func (n *node) bringBack(old disk, incarnation uint64) {
 	n.disk, n.store = old.files, old.store
 	n.disks++
 	n.outdated = n.incarnation > incarnation
-	n.faulty = true // or it could not refuse to start
+	n.faulty = true // otherwise refusing to start would be a violation
 	if !n.outdated {
 		n.empty = false
 	}
 	w.after(n.rng.between(10*msec, 300*msec), n.start)
 }
 
-// started checks that the files that a node has started with are those that it has to go on with.
+// started checks that the node started with the files that it must continue with.
 func (n *node) started() {
 	if n.outdated && n.w.cfg.Mutation != ForgetIncarnation {
 		n.w.fail("node %d starts with files that it went on without", n.id)
@@ -73,8 +74,8 @@ func (n *node) started() {
 	n.outdated, n.newer = false, disk{}
 }
 
-// refusedOld handles that the node does not start with an old disk, if that is why: mostly somebody
-// finds the newer one. It reports whether they did.
+// refusedOld handles a node that refused to start because of an old disk. Usually the newer disk is
+// then found and restored, and the result reports whether it was.
 func (n *node) refusedOld(err error) bool {
 	if !n.outdated || !errors.Is(err, replica.ErrOldFiles) {
 		return false
@@ -90,7 +91,8 @@ func (n *node) refusedOld(err error) bool {
 	return true
 }
 
-// incarnations is package node's: what a node remembers elsewhere than on the disk that it loses.
+// incarnations mirrors package node's record, which is stored apart from the disk that the node
+// loses.
 type incarnations struct{ n *node }
 
 func (i incarnations) Incarnation() uint64 {

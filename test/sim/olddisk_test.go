@@ -5,8 +5,8 @@ import (
 	"time"
 )
 
-// TestOldDisks lets nodes lose disks and find them again: those that went on without do not start
-// with them.
+// TestOldDisks makes nodes lose their disks and get them back. A node that has continued without
+// its disk must not start with it.
 func TestOldDisks(t *testing.T) {
 	f := Faults{Interval: 250 * time.Millisecond, RetainBytes: 16 << 10, Noticed: 0.01}
 	f.Weights[faultReplace], f.Weights[faultKill], f.Weights[faultHeal] = 4, 1, 1
@@ -30,7 +30,7 @@ func TestOldDisks(t *testing.T) {
 	if testing.Short() {
 		return
 	}
-	// Few come back before their node has gone on without them.
+	// Few disks return before their node has continued without them.
 	for seed := last; found <= refused && seed < 300; seed++ {
 		st := run(t, Config{Seed: seed, Kind: Fixed, Faults: &f}).Stats()
 		found += st.Faults[faultOldDisk]

@@ -10,34 +10,34 @@ import (
 	"holdfast/internal/wire/xdr"
 )
 
-// oracle knows what must be true of the cluster, whoever asks.
+// oracle tracks the invariants that must hold for every observer of the cluster.
 type oracle struct {
 	w *World
-	// truth is what was applied at an index somewhere: entry and reply.
+	// truth maps each index to the entry and reply that some replica applied there.
 	truth map[uint64][2]uint64
-	// acked is the highest index whose reply left a server.
+	// acked is the highest index whose reply has left a server.
 	acked   uint64
 	highest uint64
-	stamped int64             // what the newest entry was stamped with by the leader's clock; 0: no more is known than that
+	stamped int64             // the leader's timestamp on the latest entry; 0 if nothing more is known
 	leaders map[uint64]uint64 // term -> node
 
-	// reference is a replica on a disk that never fails; nil if nothing rots. marks are its digests
-	// at the marks of checks.
+	// reference is a replica on a disk that never fails, or nil in runs without corruption. marks
+	// holds its digests at the check marks.
 	reference *volume.Volume
 	marks     map[uint64]volume.Digest
 
 	tree  *tree
-	setup *process // that made it
+	setup *process // the process that created it
 	// What clients saw.
 	stamp     int64
-	values    uint64 // the last value written to a block; all are different
-	sizes     uint64 // the last size of the file that is a register
+	values    uint64 // the last value written to a block; values are unique
+	sizes     uint64 // the last size of the file that acts as a register
 	keys      []string
 	histories map[string][]*record
-	holders   map[string]*holder            // of the locks, by file handle
-	claimed   map[string]map[*process]int64 // by file handle: until when who may have held the lock
-	deserted  map[string]bool               // by file handle: somebody gave up waiting for the lock without a word
-	last      bool                          // the last reads are under way
+	holders   map[string]*holder            // lock holders, by file handle
+	claimed   map[string]map[*process]int64 // by file handle: the time until which each process may have held the lock
+	deserted  map[string]bool               // by file handle: a process silently stopped waiting for the lock
+	last      bool                          // the final reads are in progress
 }
 
 func (o *oracle) init(w *World) {
@@ -50,7 +50,7 @@ func digest(b []byte) uint64 {
 	return h.Sum64()
 }
 
-// leads: a node is ready to lead a term.
+// leads records that a node is ready to lead a term.
 func (o *oracle) leads(node, term uint64) {
 	if other, ok := o.leaders[term]; ok && other != node {
 		o.w.fail("nodes %d and %d both lead term %d", other, node, term)
@@ -58,8 +58,8 @@ func (o *oracle) leads(node, term uint64) {
 	o.leaders[term] = node
 }
 
-// applied checks an entry and its reply against what other replicas had.
-func (o *oracle) applied(l *life, index uint64, entry, reply []byte) {
+// applied checks an entry and its reply against those of the other replicas.
+func (o *oracle) applied(l *serverProcess, index uint64, entry, reply []byte) {
 	got := [2]uint64{digest(entry), digest(reply)}
 	want, known := o.truth[index]
 	if !known {
@@ -77,9 +77,9 @@ func (o *oracle) applied(l *life, index uint64, entry, reply []byte) {
 	}
 }
 
-// readsFile reports whether an entry is a READ, as of a client that was silent for long. What a
-// replica that catches up finds in a large file may be newer than the entry, so such replies are
-// neither sent nor recorded.
+// readsFile reports whether an entry is a READ, such as from a client that was silent for a long
+// time. On a replica that is catching up, a large file may be newer than the entry, so these
+// replies are neither sent nor recorded.
 func readsFile(entry []byte) bool {
 	var e volume.Entry
 	if volume.DecodeEntry(entry, &e) != nil || e.Call.Prog != rpc.ProgNFS || e.Call.Vers != 4 {
@@ -88,18 +88,18 @@ func readsFile(entry []byte) bool {
 	d := xdr.NewDecoder(e.Call.Args)
 	d.Opaque(100)   // tag
 	d.Uint32()      // minor version
-	d.Uint32()      // operations: SEQUENCE, PUTFH, and what they are for
+	d.Uint32()      // operation count: SEQUENCE, PUTFH and the actual operation
 	d.Fixed(36 + 4) // SEQUENCE with its arguments, PUTFH
 	d.Opaque(128)
 	return d.Uint32() == 25 && d.Err() == nil
 }
 
-// acknowledged: the reply to an entry leaves.
+// acknowledged records that the reply to an entry was sent.
 func (o *oracle) acknowledged(index uint64) { o.acked = max(o.acked, index) }
 
-// always checks what must be true at every moment.
+// always checks the invariants that must hold at every moment.
 func (o *oracle) always() {
-	var first *life
+	var first *serverProcess
 	for _, n := range o.w.all {
 		l := n.up
 		if l == nil || l.failed != nil || !l.manual.Core.Serving(n.clock()) {
@@ -117,7 +117,7 @@ func (o *oracle) always() {
 }
 
 // leader returns the process that may serve, or nil.
-func (w *World) leader() *life {
+func (w *World) leader() *serverProcess {
 	for _, n := range w.nodes {
 		if l := n.up; l != nil && l.failed == nil && l.manual.Core.Serving(n.clock()) {
 			return l
@@ -126,7 +126,7 @@ func (w *World) leader() *life {
 	return nil
 }
 
-// converged reports whether all nodes run and have applied the same.
+// converged reports whether all nodes are running and have applied the same entries.
 func (w *World) converged() bool {
 	lead := w.leader()
 	if lead == nil || w.want != nil || w.cfg.Kind == Witnessed && !lead.manual.Core.Status(lead.n.clock()).InSync {
@@ -145,8 +145,8 @@ func (w *World) converged() bool {
 	return true
 }
 
-// noteStamp keeps the time that the newest entry was stamped with. The one that raises the version
-// is judged by the old one still.
+// noteStamp records the timestamp of the latest entry. The entry that raises the version still
+// follows the old version's rules.
 func (o *oracle) noteStamp(index uint64, entry []byte) {
 	var e volume.Entry
 	if index <= o.highest || len(entry) == 0 || volume.DecodeEntry(entry, &e) != nil || e.Time == 0 {
@@ -158,9 +158,10 @@ func (o *oracle) noteStamp(index uint64, entry []byte) {
 	}
 }
 
-// checkTime: the time of the last entry is that of the clock that stamped it, however wrong clocks
-// were before, up to what is between clocks that are right (clockSkew in package volume).
-func (o *oracle) checkTime(lead *life) {
+// checkTime checks that the last entry's time matches the clock that stamped it, however wrong
+// earlier clocks were, within the skew allowed between correct clocks (clockSkew in package
+// volume).
+func (o *oracle) checkTime(lead *serverProcess) {
 	var now int64
 	lead.volume.View(func(tx *volume.Tx) { now = tx.Now() })
 	if ahead := now - o.stamped; o.stamped != 0 && ahead > 60*sec {
@@ -168,7 +169,7 @@ func (o *oracle) checkTime(lead *life) {
 	}
 }
 
-// final compares the replicas and judges what the clients saw.
+// final compares the replicas and checks the clients' histories.
 func (o *oracle) final() {
 	w := o.w
 	lead := w.leader()

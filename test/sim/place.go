@@ -11,16 +11,16 @@ import (
 )
 
 // monotonic reads the node's monotonic clock for package placement.
-func (l *life) monotonic() time.Time { return time.Unix(0, l.n.clock()) }
+func (l *serverProcess) monotonic() time.Time { return time.Unix(0, l.n.clock()) }
 
-// fitness is the part of the process's report that says whether it could lead.
-func (l *life) fitness() peerreport.Report {
-	return peerreport.Report{View: string(l.view.Encode()), Damaged: l.n.marked, Obstacles: uint64(l.approach.obstacles)}
+// fitness returns the part of the process's report that says whether it could lead.
+func (l *serverProcess) fitness() peerreport.Report {
+	return peerreport.Report{View: string(l.view.Encode()), Damaged: l.n.marked, Obstacles: uint64(l.clientPathState.obstacles)}
 }
 
 // decide asks package placement whether leadership should move, as the placer of a volume's server
 // does. The simulated cluster has no standby and no preferences.
-func (l *life) decide() placement.Decision {
+func (l *serverProcess) decide() placement.Decision {
 	st := l.manual.Core.Status(l.n.clock())
 	if st.Role != replica.RoleLeader {
 		return placement.Decision{}
@@ -33,14 +33,14 @@ func (l *life) decide() placement.Decision {
 	own := l.fitness()
 	f := placement.Gather(l.monotonic(), state, v, &own, &st)
 	if l.phase() == serving.Serving {
-		f.Network, f.Stall = l.approach.observation, l.serve.stall
+		f.Network, f.Stall = l.clientPathState.observation, l.serve.stall
 	}
-	l.approach.history.Observe(f)
-	return placement.Decide(f, &l.approach.history)
+	l.clientPathState.history.Observe(f)
+	return placement.Decide(f, &l.clientPathState.history)
 }
 
 // place transfers leadership if package placement says so.
-func (l *life) place() {
+func (l *serverProcess) place() {
 	d := l.decide()
 	if d.To == 0 {
 		return
@@ -56,7 +56,7 @@ func (l *life) place() {
 		if _, err := transfer(now, d.To); err == nil {
 			*count++
 			l.w.note("placed", l.n.id, d.To, uint64(d.Cause))
-			l.approach.history.Moved(l.monotonic(), d)
+			l.clientPathState.history.Moved(l.monotonic(), d)
 		}
 	})
 }

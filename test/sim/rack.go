@@ -8,31 +8,32 @@ import (
 	"time"
 )
 
-// rack is machines with several volumes.
+// rack is a set of machines with several volumes.
 type rack struct {
 	worlds []*World
 	disks  map[uint64]*sharedDisk
 	rng    stream
-	ended  int // worlds whose runs are over
+	ended  int // worlds whose runs have finished
 
-	manned int // worlds whose clients have begun
-	// Clients: see hoarder.
+	manned int // worlds whose clients have started
+	// Client counts; see hoarder.
 	hoarders, ready, cleaned int
 }
 
-// settled reports whether all clients have their first files, so that there may be too little room.
+// settled reports whether all clients have created their initial files, so that space may now run
+// out.
 func (r *rack) settled() bool { return r.manned == len(r.worlds) && r.ready == r.hoarders }
 
-// With so many bytes and inodes free, a node keeps some for a full disk.
+// A node sets aside its ballast when this many bytes and inodes are free.
 const (
 	roomToPrepare   = 256 << 10
 	inodesToPrepare = 2100
 )
 
-// rackVolumes is how many volumes a rack has if nothing else is said.
+// rackVolumes is the default number of volumes in a rack.
 const rackVolumes = 3
 
-// drawVolumes settles how many volumes share the disks.
+// drawVolumes chooses how many volumes share the disks.
 func drawVolumes(cfg *Config) {
 	if cfg.Volumes != 0 {
 		return
@@ -48,7 +49,8 @@ func drawVolumes(cfg *Config) {
 	}
 }
 
-// newRack prepares a run with several volumes and returns the first, which stands for all.
+// newRack prepares a run with several volumes and returns the first world, which represents the
+// whole run.
 func newRack(cfg Config) *World {
 	r := &rack{disks: map[uint64]*sharedDisk{}}
 	cfg.Nodes, cfg.Kind = 3, Fixed
@@ -56,7 +58,7 @@ func newRack(cfg Config) *World {
 		cfg.Duration = 15 * time.Second
 	}
 	cfg.Faults = &Faults{Interval: time.Hour, RetainBytes: sharedRetain}
-	cfg.Off = []string{faultSetBack.String()}
+	cfg.Off = []string{faultRollback.String()}
 	for i := range cfg.Volumes {
 		w := &World{cfg: cfg, rack: r, number: i}
 		r.worlds = append(r.worlds, w)
@@ -78,7 +80,7 @@ func (r *rack) disk(node uint64) *sharedDisk {
 	return r.disks[node]
 }
 
-// run lets the worlds take turns: the one whose next event comes first goes on.
+// run interleaves the worlds, always advancing the world with the earliest next event.
 func (r *rack) run() error {
 	type turn struct {
 		w    *World
@@ -91,14 +93,14 @@ func (r *rack) run() error {
 			w.turn = func() bool { return yield(struct{}{}) }
 			_ = w.runAlone()
 			r.ended++
-			for w.err == nil && w.step(math.MaxInt64) { // its logs may have what the others need
+			for w.err == nil && w.step(math.MaxInt64) { // its logs may hold space that the other worlds need
 			}
 		})
 		next() // to its first event
 		turns = append(turns, turn{w, next, stop})
 	}
 	first := r.worlds[0]
-	first.after(100*msec, r.upkeep) // the machines have started
+	first.after(100*msec, r.housekeeping) // the machines have started
 	first.after(0, r.crowd)
 	var err error
 	for err == nil && r.ended < len(turns) {
@@ -136,10 +138,10 @@ func (s *Stats) add(o *Stats) {
 	s.Outgrown += o.Outgrown
 }
 
-// upkeep is package node's, as far as disks go.
-func (r *rack) upkeep() {
+// housekeeping mirrors the disk-related part of package node's maintenance loop.
+func (r *rack) housekeeping() {
 	w := r.worlds[0]
-	w.after(sec, r.upkeep)
+	w.after(sec, r.housekeeping)
 	for _, id := range w.first {
 		d := r.disks[id]
 		if !d.started {
@@ -156,7 +158,7 @@ func (r *rack) upkeep() {
 	}
 }
 
-// crowd lets the faults begin, on disks that others use, too.
+// crowd starts the faults, on disks that other programs also use.
 func (r *rack) crowd() {
 	w := r.worlds[0]
 	if !r.settled() {
@@ -169,8 +171,8 @@ func (r *rack) crowd() {
 	r.strike()
 }
 
-// strike has one machine at a time go, for longer than the logs can be kept for it, and other
-// programs fill disks.
+// strike takes down one machine at a time, for longer than the logs can be retained for it, and
+// makes other programs fill the disks.
 func (r *rack) strike() {
 	w := r.worlds[0]
 	if !w.chaos {

@@ -5,8 +5,8 @@ import (
 	"time"
 )
 
-// TestReboots lets machines of clients start anew all the time, while nodes go and the leadership
-// moves: what they held is free as soon as they are back.
+// TestReboots reboots client machines constantly while nodes fail and leadership moves. A client's
+// state is released as soon as the client is back.
 func TestReboots(t *testing.T) {
 	f := Faults{Interval: 60 * time.Millisecond, RetainBytes: 16 << 10}
 	f.Weights[faultReboot], f.Weights[faultKill], f.Weights[faultTransfer], f.Weights[faultClientDrop], f.Weights[faultHeal] = 6, 1, 1, 2, 1

@@ -14,15 +14,16 @@ import (
 	"holdfast/internal/volume"
 )
 
-// Rot of what a replica stores. Metadata has checksums: what cannot be read ends the replica if an
-// entry needs it; otherwise the leader hands over to one that can read it, and what was asked for
-// comes from there. File data has none: reads answer with what is there, until somebody has the
-// copies compared. Then the rotten one, and no other, differs from most, and is made anew.
+// This file simulates corruption of a replica's store. Metadata has checksums. Unreadable metadata
+// stops the replica if an entry needs it. Otherwise the leader hands over to a replica that can
+// read it, and that replica serves the request. File data has no checksums, so reads return
+// whatever is stored until the replicas are compared. Only the corrupt replica then differs from
+// the majority, and it is rebuilt.
 
-// errMetaRot is what Pebble's checksum of a block comes to.
+// errMetaRot simulates a Pebble block checksum failure.
 var errMetaRot = fmt.Errorf("sim: a block of the metadata has another checksum than when it was written: %w", store.ErrUnreadable)
 
-// errVoid ends a run in which rot has spread so far that nothing is promised.
+// errVoid ends a run in which corruption has spread so far that no guarantees apply.
 var errVoid = errors.New("sim: half of the copies or more are rotten")
 
 // rotObject flips a bit of file data.
@@ -60,7 +61,7 @@ func (f *fault) rotMeta(n *node) {
 	f.rots(n)
 }
 
-// rots notes that a node's store rots. Somebody has the copies compared some time later.
+// rots records that a node's store is corrupt and schedules a comparison of the replicas.
 func (f *fault) rots(n *node) {
 	w := f.w
 	w.stats.Faults[f.kind]++
@@ -71,7 +72,7 @@ func (f *fault) rots(n *node) {
 	w.after(f.rng.between(10*msec, sec), w.check)
 }
 
-// unreadable reports whether [lo, hi) touches what cannot be read.
+// unreadable reports whether [lo, hi) overlaps the unreadable range.
 func (st *simStore) unreadable(lo, hi []byte) bool {
 	return st.rotten[0] != nil && bytes.Compare(lo, st.rotten[1]) < 0 && bytes.Compare(st.rotten[0], hi) < 0
 }
@@ -87,7 +88,7 @@ func (st *simStore) Scan(lo, hi []byte, fn func(key, value []byte) bool) error {
 	return st.scan(st.Mem, lo, hi, fn)
 }
 
-// scan scans until it meets what cannot be read.
+// scan scans until it reaches the unreadable range.
 func (st *simStore) scan(from interface {
 	Scan(lo, hi []byte, fn func(key, value []byte) bool) error
 }, lo, hi []byte, fn func(key, value []byte) bool) error {
@@ -110,7 +111,7 @@ func (st *simStore) SnapshotMeta() (store.MetaSnapshot, error) {
 	return rottenSnapshot{snap, st}, nil
 }
 
-// rottenSnapshot is one of a store whose metadata rot.
+// rottenSnapshot is a snapshot of a store with corrupt metadata.
 type rottenSnapshot struct {
 	store.MetaSnapshot
 	st *simStore
@@ -120,7 +121,7 @@ func (s rottenSnapshot) Scan(lo, hi []byte, fn func(key, value []byte) bool) err
 	return s.st.scan(s.MetaSnapshot, lo, hi, fn)
 }
 
-// WriteTo implements store.MetaSnapshot: the sender meets what it cannot read.
+// WriteTo implements store.MetaSnapshot. The sender fails at the unreadable range.
 func (s rottenSnapshot) WriteTo(w io.Writer) (int64, error) {
 	if err := s.Scan([]byte{0}, []byte{0xff}, func(_, _ []byte) bool { return true }); err != nil {
 		return 0, err
@@ -128,8 +129,8 @@ func (s rottenSnapshot) WriteTo(w io.Writer) (int64, error) {
 	return s.MetaSnapshot.WriteTo(w)
 }
 
-// metDamage is package node's: the process learns that its copy is damaged.
-func (l *life) metDamage(_ error, stops bool) {
+// metDamage mirrors package node's handling of the discovery that the replica is damaged.
+func (l *serverProcess) metDamage(_ error, stops bool) {
 	if stops || l.n.marked {
 		return
 	}
@@ -138,17 +139,18 @@ func (l *life) metDamage(_ error, stops bool) {
 	l.after(l.rng.between(0, msec), l.stepAside)
 }
 
-// mark says whether the process's copy is known to be damaged, which makes it reluctant to lead.
-func (l *life) mark(damaged bool) {
+// mark sets whether the process's replica is known to be damaged, which lowers its election
+// priority.
+func (l *serverProcess) mark(damaged bool) {
 	l.n.marked = damaged
-	l.turn(func(core *replica.Core, _ int64) { core.SetReluctant(damaged || l.approach.reluctant) })
+	l.turn(func(core *replica.Core, _ int64) { core.SetLowPriority(damaged || l.clientPathState.reluctant) })
 }
 
-// asideRetry is how long a leader with a damaged copy waits until it tries again to hand over.
+// asideRetry is how long a leader with a damaged replica waits before it retries the transfer.
 const asideRetry = 50 * msec
 
-// stepAside hands over while the copy is damaged and another could lead.
-func (l *life) stepAside() {
+// stepAside transfers leadership while the replica is damaged and another node could lead.
+func (l *serverProcess) stepAside() {
 	if !l.n.marked || l.failed != nil {
 		return
 	}
@@ -157,14 +159,14 @@ func (l *life) stepAside() {
 	l.after(asideRetry, l.stepAside)
 }
 
-// successor returns the node that should lead instead of this process, 0 if there is none.
-func (l *life) successor() uint64 { return l.decide().To }
+// successor returns the node that should lead instead of this process, or 0 if there is none.
+func (l *serverProcess) successor() uint64 { return l.decide().To }
 
 // checks is the state of `holdfast check --repair`.
 type checks struct {
 	running bool
-	floor   uint64 // the mark is beyond this index
-	until   int64  // when this try is given up
+	floor   uint64 // the mark is after this index
+	until   int64  // deadline of this attempt
 }
 
 // digested is a replica's digest at a mark.
@@ -182,7 +184,7 @@ func isMark(entry []byte) bool {
 }
 
 // digestMark digests the state at a mark, as package node does.
-func (l *life) digestMark(index uint64) {
+func (l *serverProcess) digestMark(index uint64) {
 	d := &digested{index: index, began: l.w.now}
 	c, err := l.volume.BeginChecksum()
 	if err != nil {
@@ -199,7 +201,7 @@ func (l *life) digestMark(index uint64) {
 	})
 }
 
-// sound reports whether no copy may be rotten, and has the copies compared otherwise.
+// sound reports whether all replicas are known to be intact. If not, it starts a comparison.
 func (w *World) sound() bool {
 	if slices.ContainsFunc(w.nodes, func(n *node) bool { return n.rotten }) {
 		w.check()
@@ -208,10 +210,10 @@ func (w *World) sound() bool {
 	return true
 }
 
-// checkRetry is how long a check waits that could not be done.
+// checkRetry is the delay before retrying a check that could not run.
 const checkRetry = 100 * msec
 
-// check has all copies compared until that succeeds.
+// check compares all replicas, retrying until the comparison succeeds.
 func (w *World) check() {
 	if !w.checks.running {
 		w.checks.running = true
@@ -219,7 +221,7 @@ func (w *World) check() {
 	}
 }
 
-// mark begins a comparison.
+// mark starts a comparison.
 func (w *World) mark() {
 	l := w.leader()
 	if !slices.ContainsFunc(w.nodes, func(n *node) bool { return n.rotten }) {
@@ -256,9 +258,9 @@ func (w *World) collect() {
 	}
 }
 
-// hopeless reports whether half of the copies or more are bad, and a comparison does not come about
-// for that: the leader cannot read its copy and nobody can take over, or a node does not start with
-// its own, or with its log when there are no faults any more.
+// hopeless reports whether at least half of the replicas are bad and this prevents a comparison.
+// Either the leader cannot read its replica and no node can take over, or a node cannot start with
+// its replica or, after the faults have stopped, with its log.
 func (w *World) hopeless() bool {
 	nodes, marked, bad, down := w.dataNodes(), 0, 0, false
 	for _, n := range nodes {
@@ -277,14 +279,14 @@ func (w *World) hopeless() bool {
 	return l != nil && l.n.marked && l.successor() == 0 && 2*marked >= len(nodes)
 }
 
-// void ends a run in which nothing is promised any more.
+// void ends a run to which no guarantees apply anymore.
 func (w *World) void() {
 	w.stats.Void++
 	w.err = errVoid
 }
 
-// compare does what `holdfast check --repair` does with the digests: a copy that differs from most
-// is made anew. Those must be the ones that are wrong.
+// compare handles the digests as `holdfast check --repair` does, by rebuilding any replica that
+// differs from the majority. Those replicas must be the corrupt ones.
 func (w *World) compare(nodes []*node, all []*digested) {
 	w.stats.Checks++
 	right := w.oracle.marks[all[0].index]
@@ -323,10 +325,10 @@ func (w *World) compare(nodes []*node, all []*digested) {
 	for _, n := range wrong {
 		if rebuilt = w.mayLoseDisk(n); rebuilt {
 			w.rebuild(n)
-			break // the next when this one is whole again
+			break // rebuild the next replica once this replica is complete
 		}
 	}
-	// Another log may be damaged where nobody has looked yet.
+	// Another log may have damage that has not been read yet.
 	if bad := slices.DeleteFunc(slices.Clone(nodes), func(n *node) bool { return !n.bad() }); len(wrong) > 0 && !rebuilt && !w.chaos && 2*len(bad) >= len(nodes) {
 		w.void()
 		return
@@ -334,7 +336,7 @@ func (w *World) compare(nodes []*node, all []*digested) {
 	w.after(checkRetry, w.mark)
 }
 
-// rebuild makes a copy anew from the others.
+// rebuild rebuilds a replica from the other replicas.
 func (w *World) rebuild(n *node) {
 	if w.cfg.Kind == Fixed {
 		n.replaceDisk()
@@ -346,7 +348,7 @@ func (w *World) rebuild(n *node) {
 	w.wantMembers(n)
 }
 
-// beginReference makes the reference.
+// beginReference creates the reference replica.
 func (o *oracle) beginReference() {
 	st := newStore(o.w, o.w.stream("reference"))
 	err := o.w.format(st)
@@ -355,7 +357,7 @@ func (o *oracle) beginReference() {
 	}
 	v, err := volume.Open(volume.Config{ID: volumeID, Name: "sim", Store: st, Programs: o.w.programs(o.w.nfs4Server())})
 	if err != nil {
-		panic(fmt.Sprintf("sim: the reference does not start: %v", err)) // nothing can be wrong with an empty store in memory
+		panic(fmt.Sprintf("sim: the reference does not start: %v", err)) // an empty in-memory store cannot fail
 	}
 	o.reference, o.marks = v, map[uint64]volume.Digest{}
 }
@@ -377,7 +379,7 @@ func (o *oracle) refer(index uint64, entry, reply []byte) {
 	}
 }
 
-// advance passes over what is no entry of the volume.
+// advance skips the entries that do not belong to the volume.
 func (o *oracle) advance(index uint64) {
 	if err := o.reference.AdvanceTo(index); err != nil {
 		o.w.fail("the reference does not go on to %d: %v", index, err)

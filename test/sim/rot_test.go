@@ -6,8 +6,8 @@ import (
 	"time"
 )
 
-// TestRot lets file data and metadata rot, and expects that a check names the rotten copies and no
-// others, and that all is well when they were made anew.
+// TestRot corrupts file data and metadata. A check must identify exactly the corrupt replicas, and
+// the cluster must be healthy once they are rebuilt.
 func TestRot(t *testing.T) {
 	last := uint64(4)
 	if testing.Short() {

@@ -8,17 +8,18 @@ import (
 	"holdfast/internal/raft/replica"
 )
 
-// Ruin: most members lose their disks at once, or their logs are damaged. Something may have been
-// acknowledged then that is on no disk any more, so nobody may serve, for ever, and who has lost
-// something says so.
+// In a ruin, most members simultaneously lose their disks or suffer log damage. Acknowledged data
+// may then be on no disk, so no node may ever serve again, and each member that lost data must
+// report it.
 
-// ruinChance is how many of the seeds are of a ruin, among those that draw their faults.
+// ruinChance is the fraction of seeds that end in a ruin, among the seeds that draw their own
+// faults.
 const ruinChance = 0.08
 
-// ruinBound is how long a ruined cluster is watched after the last fault.
+// ruinBound is how long a ruined cluster is observed after the last fault.
 const ruinBound = 10 * sec
 
-// drawRuin settles whether and when the run comes to a ruin. Nothing else is lost in it.
+// drawRuin chooses whether and when the run has a ruin. Such a run has no other data loss.
 func (w *World) drawRuin() {
 	rng := w.stream("ruin")
 	drawn := rng.chance(ruinChance) && w.cfg.Mutation == NoMutation && w.cfg.Faults == nil
@@ -31,15 +32,15 @@ func (w *World) drawRuin() {
 	}
 }
 
-// ruinedLogs is how many of those that lose something keep their disks, with a damaged log.
+// ruinedLogs is the fraction of affected members that keep their disks but have a damaged log.
 const ruinedLogs = 0.3
 
-// ruin takes the disks of most members away, with the power of all.
+// ruin cuts the power of all members and removes the disks of most.
 func (w *World) ruin() {
 	if !w.chaos {
 		return
 	}
-	if w.want != nil { // who the members are is being decided
+	if w.want != nil { // a membership change is in progress
 		w.after(50*msec, w.ruin)
 		return
 	}
@@ -58,7 +59,7 @@ func (w *World) ruin() {
 		if !rng.chance(ruinedLogs) || w.cfg.Mutation != NoMutation || !n.damageLog(rng) {
 			n.newDisk()
 		}
-		n.faulty = true // or it could not refuse to start
+		n.faulty = true // otherwise refusing to start would be a violation
 		w.ruined[n] = true
 	}
 	for _, n := range w.nodes {
@@ -66,21 +67,21 @@ func (w *World) ruin() {
 	}
 }
 
-// A segment begins with a page, then come frames, the first with a header of so many bytes at least
-// (package wal).
+// A segment starts with a page, followed by frames. The first frame has a header of at least this
+// many bytes (package wal).
 const (
 	segmentPage = 4096
 	frameHeader = 104
 )
 
-// damageLog flips a bit in the first frame of some sealed segments of the log, which nothing hides.
-// It reports whether there are any.
+// damageLog flips a bit in the first frame of some sealed log segments, where the damage cannot go
+// unnoticed. It reports whether there are any sealed segments.
 func (n *node) damageLog(rng stream) bool {
 	sealed := n.sealed()
 	if len(sealed) < 2 {
 		return false
 	}
-	sealed = sealed[:len(sealed)-1] // the last may be the one that is being written, with one prepared behind it
+	sealed = sealed[:len(sealed)-1] // the last may be the active segment, with a preallocated segment after it
 	for _, i := range rng.Perm(len(sealed))[:1+rng.IntN(len(sealed))] {
 		if err := n.disk.FlipBit(sealed[i], segmentPage+rng.Int64N(frameHeader), uint(rng.IntN(8))); err != nil {
 			n.w.fail("damage a log: %v", err)
@@ -91,8 +92,8 @@ func (n *node) damageLog(rng stream) bool {
 	return true
 }
 
-// settleRuined heals what can be healed, and expects that nobody serves, that each member that has
-// lost something says so, and that clients were told nothing wrong.
+// settleRuined heals everything that can be healed. It then checks that no node serves, that each
+// member that lost data reports it, and that clients received no wrong replies.
 func (w *World) settleRuined() {
 	w.note("settle ruined")
 	w.chaos, w.working = false, false
@@ -102,7 +103,7 @@ func (w *World) settleRuined() {
 		return
 	}
 	for _, n := range w.nodes {
-		if w.ruined[n] && !n.tellsOfLoss() {
+		if w.ruined[n] && !n.reportsLoss() {
 			w.fail("node %d has lost its disk and takes part as if it had not", n.id)
 			return
 		}
@@ -110,18 +111,18 @@ func (w *World) settleRuined() {
 	w.oracle.judge()
 }
 
-// tellsOfLoss reports whether a person can see that the node has lost its disk: its server does not
-// start, or its status says so.
-func (n *node) tellsOfLoss() bool {
+// reportsLoss reports whether an administrator can see that the node has lost its disk, because its
+// server does not start or its status says so.
+func (n *node) reportsLoss() bool {
 	if n.up == nil {
-		return true // it refuses to start; everything else is over
+		return true // it refuses to start, and all other faults have ended
 	}
 	st := n.up.manual.Core.Status(n.clock())
 	return st.Role == replica.RoleBlank || st.Recovering
 }
 
-// nobodyServes checks that a ruined cluster does not.
-func (w *World) nobodyServes() {
+// checkNotServing checks that a ruined cluster does not serve.
+func (w *World) checkNotServing() {
 	if l := w.leader(); l != nil && w.ruined != nil {
 		var ids []string
 		for _, n := range w.nodes {

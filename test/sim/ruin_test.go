@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-// TestRuin takes the disks of most members of each kind of cluster away.
+// TestRuin removes the disks of most members in each kind of cluster.
 func TestRuin(t *testing.T) {
 	last := uint64(8)
 	if testing.Short() {
@@ -22,7 +22,7 @@ func TestRuin(t *testing.T) {
 				damaged += st.Faults[faultRot]
 			})
 		}
-		if ruined < int(last)/2 || operations == 0 { // some end before it, while members change
+		if ruined < int(last)/2 || operations == 0 { // some runs end before the ruin, during a membership change
 			t.Errorf("%v: %d of %d clusters were ruined, %d operations were judged", kind, ruined, last, operations)
 		}
 	}

@@ -13,24 +13,25 @@ import (
 	"holdfast/internal/wire/xdr"
 )
 
-// service is clients' connections, the address, and requests that wait, as package node keeps them.
+// service holds the client connections, the address and the waiting requests, as in package node.
 type service struct {
 	*serving.Server
-	address int64 // when the address came here; 0 while it is not here
+	address int64 // when this node acquired the address; 0 if it does not hold it
 	conns   []*conn
-	waiting []func() // requests that wait for another phase
-	front   *nfs4.Front
-	// recalled are the delegations of which clients were told; in no order.
+	waiting []func() // requests waiting for another phase
+	front   *nfs4.Leader
+	// recalled lists, in no particular order, the delegations whose recall was sent to clients.
 	recalled []uint64
 
 	watch serving.Watch
 	stall serving.Stall
-	// applying is the index of the entry that is being applied, while replies to it leave.
+	// applying is the index of the entry being applied, while its replies are sent.
 	applying uint64
 }
 
-// handleEvents is replica's event worker: package node hears of events a little later, in order.
-func (l *life) handleEvents() {
+// handleEvents mirrors the replica's event worker. Package node receives events in order, after a
+// short delay.
+func (l *serverProcess) handleEvents() {
 	if l.handling || len(l.events) == 0 {
 		return
 	}
@@ -40,7 +41,7 @@ func (l *life) handleEvents() {
 		d += l.rng.Int64N(30 * msec)
 	}
 	if l.late.chance(0.01) {
-		d += l.late.Int64N(sec) // an address that is hard to take, or exports to publish: leaderships come and go meanwhile
+		d += l.late.Int64N(sec) // acquiring the address or publishing exports is slow, and leadership may change meanwhile
 	}
 	l.after(d, func() {
 		l.handling = false
@@ -51,8 +52,8 @@ func (l *life) handleEvents() {
 	})
 }
 
-// event hands an event on, as package node does, or holds the end of a leadership back (mutation).
-func (l *life) event(e replica.Event) {
+// event forwards an event as package node does, or withholds a loss of leadership (mutation).
+func (l *serverProcess) event(e replica.Event) {
 	if l.gate == nil {
 		return // a witness
 	}
@@ -68,10 +69,10 @@ func (l *life) event(e replica.Event) {
 	l.serve.Event(e)
 }
 
-// host does what package serving decides.
-type host struct{ l *life }
+// host carries out the decisions of package serving.
+type host struct{ l *serverProcess }
 
-// Prepare implements serving.Host: the export table is published before clients may ask for it.
+// Prepare implements serving.Host. It publishes the export table before clients can request it.
 func (h host) Prepare(term uint64) {
 	l, proposed := h.l, false
 	var look func()
@@ -91,10 +92,10 @@ func (h host) Prepare(term uint64) {
 	look()
 }
 
-// newFront makes the front of a new leadership, or takes that of the last one (mutation).
-func (l *life) newFront() *nfs4.Front {
+// newFront creates the front for a new term of leadership, or reuses the previous front (mutation).
+func (l *serverProcess) newFront() *nfs4.Leader {
 	if l.serve.front == nil || l.w.cfg.Mutation != KeepFront {
-		l.serve.front = l.gate.NewFront()
+		l.serve.front = l.gate.NewLeader()
 		l.serve.recalled = nil
 	}
 	return l.serve.front
@@ -108,13 +109,13 @@ func (h host) Lead(uint64) {
 }
 
 // Unlead implements serving.Host.
-func (h host) Unlead() {}
+func (h host) StopLeading() {}
 
 // TakeAddress implements serving.Host.
 func (h host) TakeAddress() { h.l.serve.address = h.l.w.now }
 
-// GiveUpAddress implements serving.Host.
-func (h host) GiveUpAddress() { h.l.serve.address = 0 }
+// ReleaseAddress implements serving.Host.
+func (h host) ReleaseAddress() { h.l.serve.address = 0 }
 
 // ResetConns implements serving.Host.
 func (h host) ResetConns() { h.l.serve.resetConns() }
@@ -129,8 +130,8 @@ func (h host) PhaseChanged(serving.Phase) {
 	}
 }
 
-// resetConns resets all connections. Those of a process that is gone are reset by its host, when it
-// hears of them again.
+// resetConns resets all connections. The connections of a dead process are reset by its host when
+// traffic next arrives on them.
 func (sv *service) resetConns() {
 	conns := sv.conns
 	sv.conns = nil
@@ -139,9 +140,9 @@ func (sv *service) resetConns() {
 	}
 }
 
-// serviceTick is package node's periodic work, more often where leases are so short that a second
-// would be taken for a process that stood still.
-func (l *life) serviceTick() {
+// serviceTick mirrors package node's periodic work. It runs more often if leases are so short that
+// a one-second gap would look like a paused process.
+func (l *serverProcess) serviceTick() {
 	l.after(min(sec, int64(l.w.cfg.Lease)/4), l.serviceTick)
 	if l.gate != nil {
 		l.gate.Tick()
@@ -151,14 +152,14 @@ func (l *life) serviceTick() {
 
 // conn is a client's connection to a process.
 type conn struct {
-	w      *World
-	client *client
-	life   *life
-	addr   netip.AddrPort
-	up     pipe // to the server
-	down   pipe
-	gone   bool // closed at the server
-	hungUp bool // closed at the client
+	w             *World
+	client        *client
+	serverProcess *serverProcess
+	addr          netip.AddrPort
+	up            pipe // to the server
+	down          pipe
+	gone          bool // closed at the server
+	hungUp        bool // closed at the client
 }
 
 // Ended implements serving.Conn.
@@ -174,7 +175,7 @@ func (c *conn) Call(context.Context, uint32, uint32, uint32, *rpcAuth, []byte) (
 
 // Reply implements gateway.Conn.
 func (c *conn) Reply(record []byte) {
-	if index := c.life.serve.applying; index != 0 {
+	if index := c.serverProcess.serve.applying; index != 0 {
 		c.w.oracle.acknowledged(index)
 	}
 	c.send(record)
@@ -186,7 +187,7 @@ func (c *conn) send(record []byte) {
 	}
 }
 
-// reset closes the connection at the server's side; the client hears of it if the network lets it.
+// reset closes the server's end of the connection. The client is notified if the network allows.
 func (c *conn) reset() {
 	if c.gone {
 		return
@@ -196,7 +197,7 @@ func (c *conn) reset() {
 	w := c.w
 	d := w.net.delay(c.down.from, c.down.to)
 	if w.net.link(c.down.from, c.down.to).chance(0.1) {
-		c.down.closed = true // what was on its way is lost
+		c.down.closed = true // data in flight is lost
 	}
 	w.after(d, func() {
 		if !w.net.blocked(c.down.from, c.down.to) {
@@ -206,9 +207,9 @@ func (c *conn) reset() {
 	})
 }
 
-// accept takes a connection at a node. It is closed at once by a node that does not lead.
-func (l *life) accept(c *conn) {
-	c.life = l
+// accept accepts a connection on a node. A node that is not the leader closes it immediately.
+func (l *serverProcess) accept(c *conn) {
+	c.serverProcess = l
 	c.up = pipe{w: l.w, from: c.client.station(), to: station(l.n.id)}
 	c.up.deliver = func(record []byte) { l.run(func() { l.handle(c, record) }) }
 	c.down = pipe{w: l.w, from: station(l.n.id), to: c.client.station()}
@@ -220,8 +221,8 @@ func (l *life) accept(c *conn) {
 	l.serve.conns = append(l.serve.conns, c)
 }
 
-// closed: the client has hung up, and the server has read to the end.
-func (l *life) closed(c *conn) {
+// closed handles the server reading EOF after the client has closed the connection.
+func (l *serverProcess) closed(c *conn) {
 	if i := slices.Index(l.serve.conns, c); i >= 0 {
 		l.serve.conns = slices.Delete(l.serve.conns, i, i+1)
 	}
@@ -232,15 +233,15 @@ func (l *life) closed(c *conn) {
 	}
 }
 
-// handle takes a request, as package node's service.Handle does.
-func (l *life) handle(c *conn, record []byte) {
+// handle handles a request, as package node's service.Handle does.
+func (l *serverProcess) handle(c *conn, record []byte) {
 	if c.gone || l.failed != nil {
 		return
 	}
 	defer l.catch()
 	l.overhear(c, record)
 	var req serving.Request
-	// The record gets room in front for the entry's header, as package node gives it.
+	// Reserve headroom for the entry's header, as package node does.
 	off := volume.HeadroomBytes(1)
 	buf := append(make([]byte, off), record...)
 	reply, err := l.gate.Decode(c, buf[off:], &req.Request)
@@ -254,7 +255,7 @@ func (l *life) handle(c *conn, record []byte) {
 		done := func([]byte) { l.serve.watch.End(began) }
 		if req.Mutates {
 			if m := l.w.cfg.Mutation; m != IgnoreDelegations && m != ForgetDelegations {
-				l.gate.Conflict(&req.Request) // without waiting: the client is told to come again
+				l.gate.Conflict(&req.Request) // does not wait; the client is told to retry
 			}
 			l.propose(c, &req, buf, off, done)
 		} else {
@@ -263,7 +264,7 @@ func (l *life) handle(c *conn, record []byte) {
 	}
 }
 
-func (l *life) read(c *conn, req *serving.Request, done func([]byte)) {
+func (l *serverProcess) read(c *conn, req *serving.Request, done func([]byte)) {
 	var e xdr.Encoder
 	next, _ := l.serve.Read(c, req, &e)
 	if next == serving.HandOver {
@@ -272,7 +273,7 @@ func (l *life) read(c *conn, req *serving.Request, done func([]byte)) {
 			next = serving.Pause
 		}
 	}
-	if next == serving.Hear {
+	if next == serving.RunCallbacks {
 		l.hear(req, func() {
 			defer l.catch()
 			l.read(c, req, done)
@@ -287,14 +288,14 @@ func (l *life) read(c *conn, req *serving.Request, done func([]byte)) {
 	l.await(c, next, func() { l.read(c, req, done) }, done)
 }
 
-func (l *life) propose(c *conn, req *serving.Request, buf []byte, off int, done func([]byte)) {
+func (l *serverProcess) propose(c *conn, req *serving.Request, buf []byte, off int, done func([]byte)) {
 	if next := l.serve.Propose(c, req, buf, done); next != serving.Answered {
 		l.await(c, next, func() { l.propose(c, req, buf, off, done) }, done)
 	}
 }
 
-// await lets a request be tried again, or forgets it.
-func (l *life) await(c *conn, next serving.Next, try func(), done func([]byte)) {
+// await schedules a retry of a request, or drops it.
+func (l *serverProcess) await(c *conn, next serving.Next, try func(), done func([]byte)) {
 	again := func() {
 		defer l.catch()
 		try()
@@ -312,21 +313,21 @@ func (l *life) await(c *conn, next serving.Next, try func(), done func([]byte)) 
 	}
 }
 
-// watchRequests gives the lead up while clients wait for this process, as package node does.
-func (l *life) watchRequests() {
+// watchRequests gives up leadership if clients are stalled on this process, as package node does.
+func (l *serverProcess) watchRequests() {
 	l.after(int64(serving.WatchInterval), l.watchRequests)
 	if l.gate == nil || l.failed != nil || l.w.cfg.Mutation == LeadWithoutDisk {
 		return
 	}
 	sv, now := &l.serve, l.n.clock()
-	sv.stall = sv.watch.Look(now, l.phase() == serving.Serving && l.manual.Core.Serving(now), l.turns.Len() > 0)
+	sv.stall = sv.watch.Sample(now, l.phase() == serving.Serving && l.manual.Core.Serving(now), l.turns.Len() > 0)
 	if sv.stall.Waits() > 0 {
 		l.place()
 	}
 }
 
-// phase is what clients meet here.
-func (l *life) phase() serving.Phase {
+// phase returns the serving phase that clients see on this node.
+func (l *serverProcess) phase() serving.Phase {
 	if l.gate == nil {
 		return serving.Following // a witness
 	}

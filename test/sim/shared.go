@@ -19,54 +19,55 @@ import (
 	"holdfast/internal/storage/wal"
 )
 
-// Several volumes on the same machines share and fill their disks. Each volume is a World with
-// clients of its own; they take turns by the simulated time. What divides a disk between them, and
-// what is done on a full one, is package capacity's, as in package volumeserver.
+// This file simulates several volumes that share and fill the disks of the same machines. Each
+// volume is a World with its own clients, and the worlds are interleaved by simulated time. As in
+// package volumeserver, package capacity divides a disk between them and handles a full disk.
 
-// diskScale is how much larger the disks seem to package capacity than they are, so that its sizes
-// are right and little has to be written to fill them.
+// diskScale is the factor by which disks appear larger to package capacity than they are. This
+// keeps its sizes realistic while little data is needed to fill a disk.
 const diskScale = 1024
 
-// Sizes of a shared disk, as it is.
+// Actual sizes of a shared disk.
 const (
 	sharedBytes   = 8 << 20
 	sharedReserve = 512 << 10
-	// sharedRetain is what each log alone keeps for a member that is away: together they would fill
-	// the disk.
+	// sharedRetain is how much each log would retain on its own for an absent member. Together, the
+	// logs would fill the disk.
 	sharedRetain = 2 << 20
 	sharedInodes = 64 << 10
-	// fewInodes are those of a disk on which they run out before the bytes, and crowdedInodes what
-	// other programs take of them.
+	// fewInodes is the inode count of a disk that runs out of inodes before bytes. crowdedInodes is
+	// how many of them other programs use.
 	fewInodes     = 2600
 	crowdedInodes = 1720
-	// mostCrowded is how many bytes other programs take at most. What they leave has room for the
-	// reserve and for the logs of all volumes at their least.
+	// mostCrowded is the maximum number of bytes that other programs use. The rest is enough for
+	// the reserve and the minimum logs of all volumes.
 	mostCrowded = sharedBytes / 16 * 11
 )
 
-// errFull is how a disk refuses something.
+// errFull is the error from a full disk.
 var errFull = fmt.Errorf("sim: %w", syscall.ENOSPC)
 
-// sharedDisk is a machine's disk, and whether the machine is there.
+// sharedDisk is a machine's disk and the machine's availability.
 type sharedDisk struct {
 	*simdisk.Disk
 	rack     *rack
 	node     uint64
 	capacity capacity.Disk
 	inodes   uint64
-	objects  uint64 // of the volumes; each is a file on a real disk
+	objects  uint64 // objects of all volumes; each is a file on a real disk
 	crowd    struct {
 		files uint64
 		bytes int64
-	} // of other programs
-	// started: the process runs, for all volumes. awayUntil is when the machine is back.
+	} // used by other programs
+	// started is set while the process runs, for all volumes. awayUntil is when the machine
+	// returns.
 	started   bool
 	awayUntil int64
-	// prepared: there was room to keep some free for the next start.
+	// prepared is set if there was enough space to reserve some for the next start.
 	prepared bool
-	// pause has who works on the disk now wait; nil while nobody does.
+	// pause blocks the worker that is currently using the disk. It is nil if there is none.
 	pause func(time.Duration) bool
-	// stolen is what another program has taken.
+	// stolen is the space that another program has taken.
 	stolen int64
 }
 
@@ -75,7 +76,7 @@ func newSharedDisk(r *rack, node uint64, inodes uint64) *sharedDisk {
 	d.SetTornSectors(false)
 	d.SetCapacity(sharedBytes)
 	d.capacity = capacity.Disk{
-		Data: "/node", Log: quiet, TidyLogs: d.tidyLogs, FS: scaledFS{d.Disk}, Pause: d.wait,
+		Data: "/node", Log: quiet, CompactLogs: d.tidyLogs, FS: scaledFS{d.Disk}, Pause: d.wait,
 		MeasureSpace: func(string) (free, total uint64, err error) {
 			free, total, err = d.Space("/")
 			return free * diskScale, total * diskScale, err
@@ -88,7 +89,7 @@ func newSharedDisk(r *rack, node uint64, inodes uint64) *sharedDisk {
 	return d
 }
 
-// scaledFS takes less for what is preallocated than it is asked for.
+// scaledFS preallocates less space than requested.
 type scaledFS struct{ vfs.FS }
 
 type scaledFile struct{ vfs.File }
@@ -105,9 +106,9 @@ func (f scaledFile) Preallocate(off, length int64, keepSize bool) error {
 	return f.File.Preallocate(off/diskScale, length/diskScale, keepSize)
 }
 
-// lives are the volumes' processes on the machine: in truth it is one.
-func (d *sharedDisk) lives() []*life {
-	var all []*life
+// processes returns the volumes' processes on the machine, which are one process in reality.
+func (d *sharedDisk) processes() []*serverProcess {
+	var all []*serverProcess
 	for _, w := range d.rack.worlds {
 		if l := w.byID[d.node].up; l != nil && l.log != nil && l.manual != nil {
 			all = append(all, l)
@@ -116,16 +117,17 @@ func (d *sharedDisk) lives() []*life {
 	return all
 }
 
-// tooSmall reports whether the volumes have outgrown this disk and not another, as they may while
-// its machine is away: it is full, and would be below the reserve with the shortest logs.
+// tooSmall reports whether the volumes have outgrown this disk but not another, which can happen
+// while its machine is down. The disk is full and would be below the reserve even with the shortest
+// logs.
 func (d *sharedDisk) tooSmall() bool {
 	const leastLog = 4 * 32 << 10 // segments
-	free, _, _ := d.Space("/")    // it does not fail
+	free, _, _ := d.Space("/")    // cannot fail
 	room := int64(free) + d.stolen
 	if room >= sharedReserve/4 {
 		return false
 	}
-	for _, l := range d.lives() {
+	for _, l := range d.processes() {
 		st := l.log.Stats()
 		room += max(st.DiskBytes()-leastLog, 0)
 	}
@@ -134,13 +136,13 @@ func (d *sharedDisk) tooSmall() bool {
 	})
 }
 
-// describe says what takes the disk.
+// describe summarizes the disk's usage.
 func (d *sharedDisk) describe() string {
 	var b strings.Builder
-	free, total, _ := d.Space("/") // it does not fail
+	free, total, _ := d.Space("/") // cannot fail
 	files, _ := d.capacity.MeasureInodes("")
 	fmt.Fprintf(&b, " disk of %d KiB with %d free, %d inodes free, %d taken by others", total>>10, free>>10, files, d.stolen>>10)
-	for _, l := range d.lives() {
+	for _, l := range d.processes() {
 		st, objects := l.log.Stats(), int64(0)
 		for _, bytes := range l.n.store.account.objects {
 			objects += bytes
@@ -151,20 +153,20 @@ func (d *sharedDisk) describe() string {
 }
 
 func (d *sharedDisk) tidyLogs() {
-	for _, l := range d.lives() {
-		capacity.TidyLog(sharedLog{l})
+	for _, l := range d.processes() {
+		capacity.CompactLog(sharedLog{l})
 	}
 }
 
-// wait is capacity.Disk.Pause.
+// wait implements capacity.Disk.Pause.
 func (d *sharedDisk) wait(ctx context.Context, t time.Duration) {
 	if pause := d.pause; pause != nil && ctx.Err() == nil {
 		pause(t)
-		d.pause = pause // others have worked meanwhile
+		d.pause = pause // other workers have run in the meantime
 	}
 }
 
-// admits reports whether a volume's part may start on the machine. If not, that is tried again.
+// admits reports whether a volume's replica may start on the machine. If not, the start is retried.
 func (d *sharedDisk) admits(n *node) bool {
 	w := n.w
 	if w.now < d.awayUntil {
@@ -191,7 +193,7 @@ func (d *sharedDisk) admits(n *node) bool {
 	return true
 }
 
-// makeSpace is package node's.
+// makeSpace mirrors the function in package node.
 func (d *sharedDisk) makeSpace() error {
 	if err := d.MkdirAll(d.capacity.Data); err != nil {
 		return err
@@ -207,7 +209,7 @@ func (d *sharedDisk) makeSpace() error {
 	return err
 }
 
-// down lets the machine or its process go for a while, with all volumes on it.
+// down stops the machine or its process for a while, along with all its volumes.
 func (d *sharedDisk) down(now, away int64, power bool) {
 	d.awayUntil, d.started = now+away, false
 	for _, w := range d.rack.worlds {
@@ -220,15 +222,15 @@ func (d *sharedDisk) down(now, away int64, power bool) {
 		}
 		w.after(away, n.start)
 	}
-	// What was removed last may be there again. File systems give its room to others only when it
-	// cannot come back.
+	// Recently removed files may reappear. File systems reuse their space only once the removal is
+	// durable.
 	if over := d.Excess(); over > 0 {
 		d.Take(-over)
 		d.crowd.bytes -= over
 	}
 }
 
-// crowded has other programs take a part of the disk.
+// crowded makes other programs use part of the disk.
 func (d *sharedDisk) crowded(rng stream) {
 	if d.inodes == fewInodes {
 		d.crowd.files = crowdedInodes
@@ -241,14 +243,14 @@ func (d *sharedDisk) crowded(rng stream) {
 	d.Take(d.crowd.bytes)
 }
 
-// relieve has them give it back.
+// relieve makes the other programs release their space.
 func (d *sharedDisk) relieve() {
 	d.steal(false)
 	d.Take(-d.crowd.bytes)
 	d.crowd.files, d.crowd.bytes = 0, 0
 }
 
-// steal has another program take all that is free but some bytes, or give it back.
+// steal makes another program take all but a few bytes of the free space, or release it.
 func (d *sharedDisk) steal(all bool) {
 	d.Take(-d.stolen)
 	d.stolen = 0
@@ -258,56 +260,55 @@ func (d *sharedDisk) steal(all bool) {
 	d.Take(d.stolen)
 }
 
-// tenant is a process's part in sharing the disk.
-type tenant struct {
+// diskShare is a process's state for sharing the disk.
+type diskShare struct {
 	ctx    context.Context
 	waiter *capacity.Waiter
 	margin *capacity.Margin
 	full   bool // growth is refused
-	// worker is who works on the disk now, by number, and saving who writes the replica's Meta,
-	// which nobody else may begin to do then.
+	// worker identifies the worker that is currently using the disk. saving identifies the worker
+	// that is writing the replica's Meta, which excludes other writers.
 	workers, worker, saving int
 	checkpointing           bool
 }
 
-// share makes the process one of those that share the disk.
-func (l *life) share() {
+// share registers the process as a user of the shared disk.
+func (l *serverProcess) share() {
 	d := l.n.shared
 	if d == nil {
 		return
 	}
 	ctx, cancel := context.WithCancel(context.Background())
 	l.stops = append(l.stops, cancel)
-	l.tenant = tenant{ctx: ctx, waiter: capacity.NewWaiter(ctx, &d.capacity, l.fatal), margin: capacity.NewMargin()}
+	l.diskShare = diskShare{ctx: ctx, waiter: capacity.NewWaiter(ctx, &d.capacity, l.fatal), margin: capacity.NewMargin()}
 	l.after(0, l.spaceTick)
 }
 
-// waiting returns the log and what is stored beside it as they are written on a disk that may be
-// full.
-func (l *life) waiting(meta replica.MetaStore) (replica.Log, replica.MetaStore) {
+// waiting returns the log and the metadata store, wrapped for a disk that may be full.
+func (l *serverProcess) waiting(meta replica.MetaStore) (replica.Log, replica.MetaStore) {
 	if l.n.shared == nil {
 		return l.log, meta
 	}
-	return l.tenant.waiter.Log(l.log), sharedMeta{l.tenant.waiter.Meta(meta), l}
+	return l.diskShare.waiter.Log(l.log), sharedMeta{l.diskShare.waiter.Meta(meta), l}
 }
 
-// sharedMeta notes who writes.
+// sharedMeta records which worker is writing.
 type sharedMeta struct {
 	capacity.Meta
-	l *life
+	l *serverProcess
 }
 
 func (m sharedMeta) Save(meta *replica.Meta) error {
-	t := &m.l.tenant
+	t := &m.l.diskShare
 	t.saving = t.worker
 	defer func() { t.saving = 0 }()
 	return m.Meta.Save(meta)
 }
 
-// labour does something on the disk, and then done. On a shared disk it may have to wait for room,
-// while everything else goes on.
-func (l *life) labour(fn func() error, done func(error)) {
-	d, t := l.n.shared, &l.tenant
+// runDiskWork runs fn on the disk and then calls done. On a shared disk, fn may have to wait for
+// space while everything else continues.
+func (l *serverProcess) runDiskWork(fn func() error, done func(error)) {
+	d, t := l.n.shared, &l.diskShare
 	if d == nil {
 		done(fn())
 		return
@@ -328,7 +329,7 @@ func (l *life) labour(fn func() error, done func(error)) {
 		}
 		t.worker = me
 		pause, waits := next()
-		l.rests()
+		l.clearWorker()
 		if !waits {
 			done(err)
 			return
@@ -346,30 +347,33 @@ func (l *life) labour(fn func() error, done func(error)) {
 // installer is the worker that receives a snapshot.
 const installer = -1
 
-// mustWaitFor reports whether a worker would meet another one that writes the replica's Meta.
-func (l *life) mustWaitFor(me int) bool { return l.tenant.saving != 0 && l.tenant.saving != me }
+// mustWaitFor reports whether a worker must wait for another worker that is writing the replica's
+// Meta.
+func (l *serverProcess) mustWaitFor(me int) bool {
+	return l.diskShare.saving != 0 && l.diskShare.saving != me
+}
 
-// rests notes that nobody works on the disk.
-func (l *life) rests() {
-	l.tenant.worker = 0
+// clearWorker records that no worker is using the disk.
+func (l *serverProcess) clearWorker() {
+	l.diskShare.worker = 0
 	if d := l.n.shared; d != nil {
 		d.pause = nil
 	}
 }
 
-// waitIn has the installation of a snapshot, which yields to others, wait for room in the same way.
-// What it returns ends an installation that is broken off while it waits.
-func (l *life) waitIn(yield func(struct{}) bool) (end func()) {
+// waitIn makes a snapshot installation, which is a coroutine, wait for space in the same way. The
+// returned function ends an installation that is aborted while it waits.
+func (l *serverProcess) waitIn(yield func(struct{}) bool) (end func()) {
 	d := l.n.shared
 	if d == nil {
 		return func() {}
 	}
-	l.tenant.worker = installer
+	l.diskShare.worker = installer
 	d.pause = func(time.Duration) bool {
 		if !yield(struct{}{}) {
 			panic(errTransferCut)
 		}
-		l.tenant.worker = installer
+		l.diskShare.worker = installer
 		return true
 	}
 	return func() {
@@ -380,7 +384,7 @@ func (l *life) waitIn(yield func(struct{}) bool) (end func()) {
 }
 
 // sharedLog is the process's log, as package capacity sees it.
-type sharedLog struct{ l *life }
+type sharedLog struct{ l *serverProcess }
 
 // Stats implements capacity.CopyLog.
 func (s sharedLog) Stats() wal.Stats {
@@ -404,14 +408,14 @@ func (s sharedLog) Limit(bytes int64) {
 // Tidy implements capacity.CopyLog.
 func (s sharedLog) Tidy() { s.l.after(0, s.l.checkpointNow) }
 
-// spaceTick looks at the disk again and again, as volumeserver.Server.tick does.
-func (l *life) spaceTick() {
+// spaceTick checks the disk periodically, as volumeserver.Server.tick does.
+func (l *serverProcess) spaceTick() {
 	l.after(sec, l.spaceTick)
 	l.watchSpace()
 }
 
-// watchSpace is that of volumeserver.Server.
-func (l *life) watchSpace() {
+// watchSpace mirrors the method of volumeserver.Server.
+func (l *serverProcess) watchSpace() {
 	d := l.n.shared
 	if l.failed != nil {
 		return
@@ -421,10 +425,10 @@ func (l *life) watchSpace() {
 		l.w.fail("the space of node %d: %v", l.n.id, err)
 		return
 	}
-	l.tenant.margin.Note(have, sharedReserve*diskScale)
+	l.diskShare.margin.Note(have, sharedReserve*diskScale)
 	l.sendReport()
 	var logs []wal.Stats
-	for _, o := range d.lives() {
+	for _, o := range d.processes() {
 		logs = append(logs, sharedLog{o}.Stats())
 	}
 	d.capacity.LimitLog(sharedLog{l}, logs, sharedReserve*diskScale)
@@ -432,12 +436,12 @@ func (l *life) watchSpace() {
 	if !st.Serving {
 		return
 	}
-	l.tenant.full = len(capacity.ShortOfRoom(l.n.id, have, sharedReserve*diskScale, st.Peers)) > 0 && l.w.cfg.Mutation != GrowOnFullDisk
+	l.diskShare.full = len(capacity.ShortOfSpace(l.n.id, have, sharedReserve*diskScale, st.Peers)) > 0 && l.w.cfg.Mutation != GrowOnFullDisk
 }
 
-// awaitRoom waits until the disk takes what entries will add to it, in the worst case. On a real
-// disk each write of an entry waits by itself.
-func (l *life) awaitRoom(entries []raftpb.Entry) error {
+// awaitSpace waits until the disk can hold the worst-case growth from the entries. On a real disk,
+// each write of an entry waits individually.
+func (l *serverProcess) awaitSpace(entries []raftpb.Entry) error {
 	d := l.n.shared
 	if d == nil {
 		return nil
@@ -448,15 +452,15 @@ func (l *life) awaitRoom(entries []raftpb.Entry) error {
 			bytes += uint64(len(e.Data) + 2*simPage)
 			files++
 		}
-		l.tenant.margin.Applied(len(e.Data) * diskScale)
+		l.diskShare.margin.Applied(len(e.Data) * diskScale)
 	}
 	select {
-	case <-l.tenant.margin.Crossed:
+	case <-l.diskShare.margin.Crossed:
 		l.after(0, l.watchSpace)
 	default:
 	}
 	for !d.room(bytes, files) {
-		if err := l.tenant.waiter.Refused(errFull); err != nil {
+		if err := l.diskShare.waiter.Refused(errFull); err != nil {
 			return err
 		}
 	}
@@ -475,15 +479,16 @@ func (d *sharedDisk) room(bytes, files uint64) bool {
 	return err == nil && free >= bytes && left >= files
 }
 
-// account is what a store takes of a shared disk.
+// account is a store's usage of a shared disk.
 type account struct {
 	disk    *sharedDisk
 	objects map[uint64]int64
-	// installing: what does not fit is refused, not waited for; outgrown says that this happened.
+	// While installing is set, writes that do not fit fail instead of waiting. outgrown records
+	// that this happened.
 	installing, outgrown bool
 }
 
-// measure notes what an object takes now.
+// measure records an object's current size.
 func (st *simStore) measure(id uint64) {
 	a := &st.account
 	if a.disk == nil {
@@ -505,7 +510,7 @@ func (st *simStore) measure(id uint64) {
 	}
 }
 
-// measureAll notes what all objects take, after a crash.
+// measureAll records the sizes of all objects after a crash.
 func (st *simStore) measureAll() {
 	if st.account.disk == nil {
 		return
@@ -520,7 +525,7 @@ func (st *simStore) measureAll() {
 	}
 }
 
-// outgrown throws away what was received of a copy that did not fit; it is received anew.
+// outgrown discards a partially received replica that did not fit. It is then received again.
 func (n *node) outgrown() {
 	w := n.w
 	w.note("outgrown", n.id)

@@ -2,8 +2,8 @@ package sim
 
 import "testing"
 
-// TestSharedDisk checks that clients fill a disk that several volumes share, and that nodes start
-// on a full one.
+// TestSharedDisk checks that clients fill a disk shared by several volumes, and that nodes start on
+// a full disk.
 func TestSharedDisk(t *testing.T) {
 	st := run(t, Config{Seed: 1, Volumes: 2}).Stats()
 	if st.Refused == 0 || st.FullStarts == 0 {

@@ -10,21 +10,20 @@ import (
 	"time"
 )
 
-// Shrunk is a failing run from which as much as possible was left out.
+// Shrunk is a failing run that has been minimized.
 type Shrunk struct {
-	// Config is of the smaller run.
+	// Config is the configuration of the smaller run.
 	Config Config
-	// Err is how it fails: the same check as that of the run that it was made of.
+	// Err is the smaller run's failure, from the same check as the original failure.
 	Err error
-	// Before and After are the sizes of the two, Runs how many were tried.
+	// Before and After are the sizes of the two runs. Runs is the number of runs tried.
 	Before, After Size
 	Runs          int
-	// Events are the last things that happened in the smaller run which have to do with its
-	// failure.
+	// Events lists the last events of the smaller run that relate to its failure.
 	Events []string
 }
 
-// Size is how much happened in a run.
+// Size measures how much happened in a run.
 type Size struct {
 	Faults, Processes int
 	Events            uint64
@@ -35,7 +34,7 @@ func (s Size) String() string {
 	return fmt.Sprintf("%d faults, %d processes, %d events, %v", s.Faults, s.Processes, s.Events, s.Simulated.Round(time.Millisecond))
 }
 
-// shrinker holds the smallest run found so far that fails as the first did.
+// shrinker holds the smallest run found so far that fails like the original.
 type shrinker struct {
 	ctx   context.Context
 	best  Config
@@ -44,9 +43,9 @@ type shrinker struct {
 	runs  int
 }
 
-// Shrink makes a failing run smaller as long as ctx lets it: it leaves out faults, processes,
-// operations, nodes and time, and keeps what still fails in the same way (delta debugging). It
-// returns nil if cfg does not fail.
+// Shrink minimizes a failing run until ctx is done. It removes faults, processes, operations, nodes
+// and time, and keeps each variant that still fails in the same way (delta debugging). It returns
+// nil if cfg does not fail.
 func Shrink(ctx context.Context, cfg Config) *Shrunk {
 	cfg.Log = nil
 	w := New(cfg)
@@ -71,7 +70,7 @@ func (w *World) size() Size {
 	return Size{Faults: len(w.strikes), Processes: len(w.processes()), Events: w.stats.Events, Simulated: time.Duration(w.now)}
 }
 
-// processes are the numbers of those that were let work.
+// processes returns the numbers of the enabled processes.
 func (w *World) processes() []int {
 	all := []int{}
 	for id := range w.faults.clients() * slotCount {
@@ -82,8 +81,8 @@ func (w *World) processes() []int {
 	return all
 }
 
-// keep takes a run that fails as the best. What the seed settled is written down, and what came
-// after the failure is left out.
+// keep records a failing run as the best so far. It makes the seed's choices explicit and drops
+// everything after the failure.
 func (s *shrinker) keep(w *World) {
 	cfg := w.cfg
 	if w.chaos {
@@ -115,7 +114,7 @@ func (s *shrinker) try(cfg Config) bool {
 	return true
 }
 
-// round tries everything once and reports whether something could be left out.
+// round tries every reduction once and reports whether any succeeded.
 func (s *shrinker) round() bool {
 	size := s.world.size()
 	s.kinds()
@@ -129,7 +128,7 @@ func (s *shrinker) round() bool {
 	return s.world.size() != size
 }
 
-// kinds leaves out all faults of a kind at once.
+// kinds tries removing all faults of each kind.
 func (s *shrinker) kinds() {
 	for _, name := range FaultNames() {
 		var without []int
@@ -146,7 +145,7 @@ func (s *shrinker) kinds() {
 	}
 }
 
-// list leaves out elements of a list: halves first, then ever smaller parts.
+// list tries removing elements from a list, first in halves and then in ever smaller parts.
 func (s *shrinker) list(of func(*Config) *[]int) {
 	for part := (len(*of(&s.best)) + 1) / 2; part > 0 && s.ctx.Err() == nil; part /= 2 {
 		for at := 0; at < len(*of(&s.best)); {
@@ -160,7 +159,7 @@ func (s *shrinker) list(of func(*Config) *[]int) {
 	}
 }
 
-// number lowers a number below high, by halves; 0 stands for as many as there are.
+// number tries lowering a number below high by bisection. Zero means unlimited.
 func (s *shrinker) number(of func(*Config) *int, low, high int) {
 	if n := *of(&s.best); n != 0 {
 		high = n
@@ -177,7 +176,7 @@ func (s *shrinker) number(of func(*Config) *int, low, high int) {
 	}
 }
 
-// time lets the faults and the clients stop earlier.
+// time tries stopping the faults and the clients earlier.
 func (s *shrinker) time() {
 	low, high := time.Duration(0), s.best.Duration
 	for high-low > 50*time.Millisecond && s.ctx.Err() == nil {
@@ -191,8 +190,8 @@ func (s *shrinker) time() {
 	}
 }
 
-// classOf tells failures apart by the check that failed: its words without the figures, and those
-// of the error that it met.
+// classOf identifies a failure by the check that failed, using the text of the check's message and
+// of its error without the numbers.
 func classOf(format string, args []any) string {
 	class := format
 	for _, a := range args {
@@ -209,12 +208,11 @@ func classOf(format string, args []any) string {
 	return class
 }
 
-// storyLines bounds the events of a Shrunk.
+// storyLines bounds the number of events in a Shrunk.
 const storyLines = 60
 
-// story runs a failing run again and returns the last of what happened in it that has to do with
-// the failure: what befell the cluster, and for clients' calls those of the client or the entry
-// that the failure names.
+// story reruns a failing run and returns the last events that relate to the failure: cluster
+// events, and the calls of the client or entry that the failure names.
 func story(cfg Config) []string {
 	var log bytes.Buffer
 	cfg.Log = &log
@@ -232,10 +230,10 @@ func story(cfg Config) []string {
 	return lines[max(0, len(lines)-storyLines):]
 }
 
-// concerns reports whether a line of the log has to do with the failure.
+// concerns reports whether a log line relates to the failure.
 func (w *World) concerns(line string) bool {
 	if len(line) < 14 || line[0] == ' ' && line[12] != ' ' {
-		return true // of a history
+		return true // part of a history
 	}
 	what := line[13:]
 	name, args := what, []uint64(nil)
@@ -263,7 +261,7 @@ func (w *World) concerns(line string) bool {
 	return true
 }
 
-// names reports whether the failure names something.
+// names reports whether the failure mentions the given item.
 func (w *World) names(what string, number uint64) bool {
 	return strings.Contains(w.err.Error()+" ", fmt.Sprintf("%s %d ", what, number))
 }

@@ -9,7 +9,7 @@ import (
 	"time"
 )
 
-// TestShrink makes failures smaller, and replays what is left by the flags that are printed.
+// TestShrink minimizes failures and replays the result from the printed flags.
 func TestShrink(t *testing.T) {
 	if testing.Short() {
 		t.Skip("runs hundreds of seeds; not in short mode")
@@ -61,7 +61,7 @@ func parseArgs(t *testing.T, args []string) Config {
 	return cfg
 }
 
-// TestArgs checks that the flags of a configuration make it again.
+// TestArgs checks that a configuration's flags reproduce it.
 func TestArgs(t *testing.T) {
 	cfg := Config{Seed: 7, Nodes: 5, Volumes: 1, Kind: Elastic, Duration: 1234567, Mutation: ApplyTwice, Ruin: true, Endure: 4, Only: []int{}, Off: []string{"kill", "crash-all"}, Processes: []int{0, 14}, Lease: time.Second, Operations: 3}
 	got := parseArgs(t, cfg.Args())
@@ -77,7 +77,7 @@ func TestArgs(t *testing.T) {
 	}
 }
 
-// TestWithoutSomeFaults checks that what is left out does not change what the other faults are.
+// TestWithoutSomeFaults checks that omitting some faults does not change the others.
 func TestWithoutSomeFaults(t *testing.T) {
 	all := New(Config{Seed: 3})
 	if err := all.Run(); err != nil {

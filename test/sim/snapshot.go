@@ -10,48 +10,48 @@ import (
 
 var errTransferCut = errors.New("sim: the snapshot's connection is gone")
 
-// transfer is a snapshot on its way from one process to another. Sending and installing are
-// coroutines, so that both nodes go on applying meanwhile as they do in reality.
+// transfer is a snapshot in transit between two processes. Sending and installing are coroutines,
+// so that both nodes keep applying entries, as they do in reality.
 type transfer struct {
 	w        *World
-	from, to *life
+	from, to *serverProcess
 	work     replica.SnapshotWork
-	begun    bool // the receiver's core knows
+	begun    bool // the receiver's core has been notified
 	ended    bool
 	since    uint64
 	offer    replica.SnapshotMeta
 	snap     snapshot
 	next     func() ([]byte, bool) // next chunk
-	unread   bool                  // the sender could not read on
+	unread   bool                  // the sender hit a read error
 	stopSend func()
 
-	// The receiving coroutine takes from buffer; it yields when it is empty.
+	// The receiving coroutine reads from buffer and yields when the buffer is empty.
 	buffer   []byte
-	whole    bool // nothing more comes
+	whole    bool // all data has arrived
 	cut      bool // the connection is gone
 	resume   func() (struct{}, bool)
 	stopTake func()
 	meta     *replica.SnapshotMeta
 }
 
-// snapshot is a volume's, or one for a witness.
+// snapshot is a snapshot of a volume, or a snapshot for a witness.
 type snapshot interface {
 	io.WriterTo
 	Close() error
 }
 
-// snapshotChunk is how much goes in one message.
+// snapshotChunk is the amount of data per message.
 const snapshotChunk = 8 << 10
 
-// sendSnapshot does a SnapshotWork.
-func (l *life) sendSnapshot(work replica.SnapshotWork) {
+// sendSnapshot executes a SnapshotWork.
+func (l *serverProcess) sendSnapshot(work replica.SnapshotWork) {
 	t := &transfer{w: l.w, from: l, work: work}
 	l.w.note("snapshot", l.n.id, work.To, work.Index)
 	l.stops = append(l.stops, t.fromEnded)
 	t.hop(func() { t.arriveOffer() })
 }
 
-// hop lets something happen after a message's time if both ends still live and reach each other.
+// hop runs fn after one message delay if both ends are still running and connected.
 func (t *transfer) hop(fn func()) {
 	a, b := station(t.from.n.id), station(t.work.To)
 	t.w.after(t.w.net.delay(a, b), func() {
@@ -67,7 +67,7 @@ func (t *transfer) hop(fn func()) {
 	})
 }
 
-// arriveOffer is the receiver's beginning.
+// arriveOffer starts the transfer on the receiver.
 func (t *transfer) arriveOffer() {
 	to := t.w.byID[t.work.To].up
 	if to == nil || to.failed != nil {
@@ -78,7 +78,7 @@ func (t *transfer) arriveOffer() {
 	to.stops = append(to.stops, t.toEnded)
 	to.run(func() {
 		if t.ended {
-			return // while the receiver stood still
+			return // while the receiver was paused
 		}
 		to.turn(func(core *replica.Core, now int64) {
 			if err := core.BeginInstall(now, t.from.n.id, t.work.Term, t.work.Index); err != nil {
@@ -102,7 +102,7 @@ func (t *transfer) arriveOffer() {
 	})
 }
 
-// accepted is the sender's taking of the snapshot.
+// accepted makes the sender take the snapshot.
 func (t *transfer) accepted() {
 	t.from.run(func() {
 		if t.ended {
@@ -141,7 +141,7 @@ func (t *transfer) capture() (uint64, error) {
 		t.snap = replica.SnapshotForWitness(t.work.Index)
 		return t.work.Index, nil
 	}
-	snap, err := t.from.volume.Snapshot(t.since)
+	snap, err := t.from.volume.Image(t.since)
 	if err != nil {
 		return 0, err
 	}
@@ -149,7 +149,7 @@ func (t *transfer) capture() (uint64, error) {
 	return snap.Index, nil
 }
 
-// chunks streams the snapshot. Between two chunks the sender goes on applying.
+// chunks streams the snapshot. The sender keeps applying entries between chunks.
 func (t *transfer) chunks() iter.Seq[[]byte] {
 	return func(yield func([]byte) bool) {
 		w := &chunkWriter{yield: yield}
@@ -177,12 +177,12 @@ func (c *chunkWriter) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// install begins the receiver's installation.
+// install starts the installation on the receiver.
 func (t *transfer) install() {
 	t.resume, t.stopTake = iter.Pull(func(yield func(struct{}) bool) {
 		defer t.to.catch()
 		defer t.to.waitIn(yield)()
-		// A copy that does not fit is no fault of the disk: package volumeserver ends the stream.
+		// A replica that does not fit is not a disk fault. Package volumeserver ends the stream.
 		whole := func() bool { return !t.cut && !t.to.n.store.account.outgrown }
 		meta, err := t.to.manual.Install(t.offer, t.since, &chunkReader{t: t, yield: yield}, whole)
 		if err == nil {
@@ -192,7 +192,7 @@ func (t *transfer) install() {
 	t.take()
 }
 
-// chunkReader is what the receiver reads from.
+// chunkReader is the receiver's input.
 type chunkReader struct {
 	t     *transfer
 	yield func(struct{}) bool
@@ -216,7 +216,7 @@ func (r *chunkReader) Read(p []byte) (int, error) {
 	return n, nil
 }
 
-// take lets the receiver install what has arrived, and asks for more.
+// take lets the receiver install the data that has arrived, and requests more.
 func (t *transfer) take() {
 	t.to.onDisk(0, func() {
 		if t.ended {
@@ -226,9 +226,9 @@ func (t *transfer) take() {
 			t.hop(t.take)
 			return
 		}
-		t.to.manual.Core.InstallMoves(t.to.n.clock())
+		t.to.manual.Core.InstallProgressed(t.to.n.clock())
 		_, more := t.resume()
-		t.to.rests()
+		t.to.clearWorker()
 		if more {
 			t.hop(t.sendChunk)
 			return
@@ -240,7 +240,7 @@ func (t *transfer) take() {
 	})
 }
 
-// sendChunk is the sender's next step.
+// sendChunk performs the sender's next step.
 func (t *transfer) sendChunk() {
 	t.from.onDisk(0, func() {
 		if t.ended {
@@ -261,10 +261,10 @@ func (t *transfer) sendChunk() {
 	})
 }
 
-// abort ends a transfer that does not go on.
+// abort ends a transfer that cannot continue.
 func (t *transfer) abort() { t.done(false) }
 
-// done ends the transfer and tells both cores.
+// done ends the transfer and notifies both cores.
 func (t *transfer) done(ok bool) {
 	if t.ended {
 		return
@@ -297,7 +297,7 @@ func (t *transfer) tellReceiver() {
 	}
 }
 
-// breakOff ends the coroutines.
+// breakOff stops the coroutines.
 func (t *transfer) breakOff() {
 	if t.stopTake != nil {
 		t.cut = true
@@ -311,10 +311,10 @@ func (t *transfer) breakOff() {
 	}
 }
 
-// fromEnded: the sender's process ended.
+// fromEnded handles the exit of the sender's process.
 func (t *transfer) fromEnded() { t.done(false) }
 
-// toEnded: the receiver's process ended. What it was writing is broken off now.
+// toEnded handles the exit of the receiver's process and aborts its pending write.
 func (t *transfer) toEnded() { t.done(false) }
 
 func boolean(b bool) uint64 {

@@ -8,13 +8,12 @@ import (
 	"math/rand/v2"
 )
 
-// stream is a source of randomness. Each thing that draws has one of its own: each fault, process
-// of a client, node, link. So what is left out of a run (see Config.Only, Config.Processes) does
-// not change what the others draw, and what is left stays as near as can be to what it was.
+// stream is a random source. Each fault, client process, node and link has its own. Removing part
+// of a run (see Config.Only and Config.Processes) therefore does not change the other parts' draws,
+// and the rest stays as close as possible to the original.
 type stream struct{ *rand.Rand }
 
-// stream returns the source of something by its name and numbers; it follows from those and the
-// seed.
+// stream returns the random source derived from the given name, the numbers and the seed.
 func (w *World) stream(name string, numbers ...uint64) stream {
 	h := fnv.New64a()
 	io.WriteString(h, name)

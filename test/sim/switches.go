@@ -11,17 +11,17 @@ import (
 	"time"
 )
 
-// strikes reports whether a fault is let strike.
+// strikes reports whether a fault is enabled.
 func (c *Config) strikes(f *fault) bool {
 	return (c.Only == nil || slices.Contains(c.Only, f.ordinal)) && !slices.Contains(c.Off, f.kind.String())
 }
 
-// works reports whether a process is to work.
+// works reports whether a process is enabled.
 func (c *Config) works(process int) bool {
 	return c.Processes == nil || slices.Contains(c.Processes, process)
 }
 
-// Flags defines flags that set what is in c, but for Faults and Log.
+// Flags defines flags for all fields of c except Faults and Log.
 func (c *Config) Flags(fs *flag.FlagSet) {
 	fs.Uint64Var(&c.Seed, "seed", c.Seed, "run this `seed` only")
 	fs.IntVar(&c.Nodes, "nodes", c.Nodes, "nodes of the cluster; 0: by the seed")
@@ -69,7 +69,7 @@ func (c *Config) Flags(fs *flag.FlagSet) {
 	fs.IntVar(&c.Operations, "operations", c.Operations, "how many operations each process does at most; 0: as many as it can")
 }
 
-// Args are the flags that make c of an empty Config, but for Faults and Log.
+// Args returns the flags that reproduce c from an empty Config, except for Faults and Log.
 func (c *Config) Args() []string {
 	args := []string{"-seed", strconv.FormatUint(c.Seed, 10)}
 	add := func(use bool, name string, value any) {

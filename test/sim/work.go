@@ -9,9 +9,9 @@ import (
 	"holdfast/internal/raft/replica"
 )
 
-// writeNext is replica's append worker: everything that is queued goes in one write, which takes
-// its time.
-func (l *life) writeNext() {
+// writeNext mirrors the replica's append worker. All queued work goes into one write, which takes
+// simulated time.
+func (l *serverProcess) writeNext() {
 	if len(l.writing) > 0 || len(l.appends) == 0 {
 		return
 	}
@@ -25,7 +25,7 @@ func (l *life) writeNext() {
 			return
 		}
 		works := l.writing
-		l.labour(func() error { return l.store(works) }, func(err error) {
+		l.runDiskWork(func() error { return l.store(works) }, func(err error) {
 			if err != nil {
 				l.fatal(err)
 				return
@@ -40,13 +40,13 @@ func (l *life) writeNext() {
 	})
 }
 
-func (l *life) store(works []replica.AppendWork) (err error) {
+func (l *serverProcess) store(works []replica.AppendWork) (err error) {
 	defer l.catch()
 	return l.manual.Append(works)
 }
 
-// applyNext is replica's apply worker.
-func (l *life) applyNext() {
+// applyNext mirrors the replica's apply worker.
+func (l *serverProcess) applyNext() {
 	if l.applying || len(l.applies) == 0 {
 		return
 	}
@@ -61,7 +61,7 @@ func (l *life) applyNext() {
 		}
 		work := l.applies[0]
 		l.applies = slices.Delete(l.applies, 0, 1)
-		l.labour(func() error { return l.apply(work.Entries) }, func(err error) {
+		l.runDiskWork(func() error { return l.apply(work.Entries) }, func(err error) {
 			l.applying = false
 			if err != nil {
 				l.fatal(err)
@@ -72,16 +72,16 @@ func (l *life) applyNext() {
 	})
 }
 
-func (l *life) apply(entries []raftpb.Entry) (err error) {
+func (l *serverProcess) apply(entries []raftpb.Entry) (err error) {
 	defer l.catch()
-	if err := l.awaitRoom(entries); err != nil {
+	if err := l.awaitSpace(entries); err != nil {
 		return err
 	}
 	return l.manual.Apply(entries)
 }
 
-// applied is called for each entry that was applied, with its reply.
-func (l *life) applied(index uint64, entry, reply []byte, more bool) {
+// applied is called with each applied entry and its reply.
+func (l *serverProcess) applied(index uint64, entry, reply []byte, more bool) {
 	l.w.oracle.applied(l, index, entry, reply)
 	l.serve.applying = index
 	l.gate.Applied(entry, reply, more)
@@ -92,30 +92,30 @@ func (l *life) applied(index uint64, entry, reply []byte, more bool) {
 	}
 }
 
-// checkpoint is replica's checkpoint worker.
-func (l *life) checkpoint() {
+// checkpoint mirrors the replica's checkpoint worker.
+func (l *serverProcess) checkpoint() {
 	l.after(l.rng.between(200*msec, 2*sec), l.checkpoint)
 	l.checkpointNow()
 }
 
-func (l *life) checkpointNow() {
+func (l *serverProcess) checkpointNow() {
 	if l.failed != nil || l.n.hangs() || l.installing() || l.manual.Core.Status(l.n.clock()).Role == replica.RoleBlank {
 		return
 	}
-	if l.tenant.checkpointing {
+	if l.diskShare.checkpointing {
 		return
 	}
 	l.w.note("checkpoint", l.n.id)
-	l.tenant.checkpointing = true
-	l.labour(func() (err error) {
+	l.diskShare.checkpointing = true
+	l.runDiskWork(func() (err error) {
 		defer l.catch()
 		return l.manual.Checkpoint(context.Background(), l.n.clock())
 	}, func(err error) {
-		l.tenant.checkpointing = false
+		l.diskShare.checkpointing = false
 		if err != nil {
 			l.fatal(err)
 		}
 	})
 }
 
-func (l *life) installing() bool { return l.manual.Core.Status(l.n.clock()).Installing }
+func (l *serverProcess) installing() bool { return l.manual.Core.Status(l.n.clock()).Installing }

@@ -9,9 +9,9 @@ import (
 	"holdfast/internal/wire/xdr"
 )
 
-// The export holds files of blocks, each block a register that is written and read as a whole;
-// files that are cut (see cuts); counters that are incremented under a lock; and folders, two of
-// which form a namespace.
+// The export holds files of blocks, where each block is a register that is written and read whole.
+// It also holds files that are truncated (see cuts), counters that are incremented under a lock,
+// and directories, which form namespaces in pairs.
 type file struct {
 	name       string
 	fh         string
@@ -19,8 +19,8 @@ type file struct {
 	blocks     int
 }
 
-// layout is what setup makes. Some files are so small that the volume keeps them with the metadata,
-// blocks of others do not begin on a page.
+// layout lists the files that setup creates. Some are small enough for the volume to store inline
+// with the metadata, and others have blocks that are not page aligned.
 var layout = []file{
 	{name: "small", blockBytes: 40, blocks: 2},
 	{name: "large", blockBytes: 5000, blocks: 3},
@@ -30,15 +30,15 @@ var layout = []file{
 const (
 	counters  = 2
 	spaces    = 2 // namespaces
-	spaceDirs = 2 // folders in each
-	names     = 4 // in each folder
+	spaceDirs = 2 // directories per namespace
+	names     = 4 // per directory
 	// pileBytes is the size of a large write.
 	pileBytes = 20 << 10
-	// counterBytes is the length of the range of a counter that is locked.
+	// counterBytes is the length of a counter's locked range.
 	counterBytes = 8
 )
 
-// tree is what was made of the layout.
+// tree holds the files created from the layout.
 type tree struct {
 	root     string
 	files    []file
@@ -50,8 +50,8 @@ type tree struct {
 	dirs     [spaces * spaceDirs]string
 }
 
-// content is what a block holds for a value: every byte follows from it, so that a mixture of two
-// is noticed. 0 is a block that was never written.
+// content returns a block's content for a value. Every byte depends on the value, so that a mix of
+// two values is detected. The value 0 is a block that was never written.
 func content(value uint64, size int) []byte {
 	b := make([]byte, size)
 	if value == 0 {
@@ -74,7 +74,7 @@ func valueOf(b []byte, size int) (uint64, bool) {
 	return v, string(content(v, size)) == string(whole)
 }
 
-// setup makes the tree, as the first client and before anything goes wrong.
+// setup creates the tree as the first client, before any faults.
 type setup struct {
 	w    *World
 	p    *process
@@ -108,7 +108,7 @@ func (st *setup) root() {
 		r.skip(opPutRootFH, opLookup)
 		fh = r.getFH()
 		if r.check() != stOK {
-			st.w.after(100*msec, st.root) // the exports are not there yet
+			st.w.after(100*msec, st.root) // the exports do not exist yet
 			return
 		}
 		t := st.w.oracle.tree
@@ -117,7 +117,7 @@ func (st *setup) root() {
 	})
 }
 
-// make makes the ith thing of the tree.
+// make creates item i of the tree.
 func (st *setup) make(i int) {
 	t := st.w.oracle.tree
 	all := append(slices.Concat(pointers(t.files), pointers(t.cuts), pointers(t.counters), pointers(t.shared)), &t.heap, &t.sized)
@@ -177,7 +177,7 @@ func (c *client) process(slot int) *process {
 	return p
 }
 
-// startClients sets the processes to work.
+// startClients starts the client processes.
 func (w *World) startClients() {
 	if w.rack != nil {
 		w.startHoarders()
@@ -185,7 +185,7 @@ func (w *World) startClients() {
 	}
 	for _, c := range w.clients {
 		for slot := range slotCount {
-			p := w.oracle.setup // goes on in its slot
+			p := w.oracle.setup // continues in its slot
 			if c.num > 0 || slot > 0 {
 				p = c.process(slot)
 			}
@@ -197,7 +197,7 @@ func (w *World) startClients() {
 	}
 }
 
-// clientsIdle reports whether no call is under way, nor a process.
+// clientsIdle reports whether no call is in flight and no process is busy.
 func (w *World) clientsIdle() bool {
 	for _, c := range w.clients {
 		if len(c.calls) > 0 || c.busy > 0 || c.session.making {
@@ -207,7 +207,7 @@ func (w *World) clientsIdle() bool {
 	return true
 }
 
-// think lets the process pause and then do something.
+// think pauses the process before its next operation.
 func (p *process) think() {
 	w := p.c.w
 	if limit := w.cfg.Operations; !w.working || limit > 0 && p.operations == limit {
@@ -220,28 +220,27 @@ func (p *process) think() {
 	if p.rng.chance(0.03) {
 		d += p.rng.Int64N(2 * sec)
 	}
-	w.after(d, p.goOn)
+	w.after(d, p.proceed)
 }
 
-// goOn acts, unless the work is over or there is a lull.
-func (p *process) goOn() {
+// proceed runs the next operation, unless the workload has ended or is in an idle period.
+func (p *process) proceed() {
 	w := p.c.w
-	switch left := w.lull(lullOfClients); {
+	switch left := w.idleRemaining(lullOfClients); {
 	case !w.working:
 		p.c.busy--
 	case left > 0:
-		w.after(left, p.goOn)
+		w.after(left, p.proceed)
 	default:
 		p.act()
 	}
 }
 
-// act does one operation drawn at random, and thinks again after it.
+// act performs one random operation and then calls think.
 func (p *process) act() {
 	w := p.c.w
 	t := w.oracle.tree
-	// One process of each client reads only, so that it goes on while those that write have to
-	// wait.
+	// One process per client only reads, so that it continues while the writers have to wait.
 	reads := p.slot == slotCount-1
 	switch k := p.rng.IntN(20); {
 	case reads && k < 6:
@@ -284,9 +283,9 @@ func (p *process) act() {
 	}
 }
 
-// pile has many large writes under way at once, as a greedy client does: more than raft takes at a
-// time, so that others have to get their turns. What the file holds in the end is nobody's
-// business, but the same on all replicas.
+// pile issues many large writes concurrently, as a greedy client does. They exceed what Raft
+// accepts at a time, which exercises fair queuing for other clients. The file's final content is
+// unspecified, but must be the same on all replicas.
 func (p *process) pile(f *file, then func()) {
 	left := 4 + p.rng.IntN(12)
 	for i := range left {
@@ -345,8 +344,8 @@ func (w *World) readBack() {
 
 // Files.
 
-// stateFor calls fn with a stateid for I/O on f: that of an open, or the anonymous one, which
-// stands for none in version 3, too; "" if the session was lost.
+// stateFor calls fn with a stateid for I/O on f. It is an open stateid, the anonymous stateid (also
+// used as a placeholder in NFSv3), or "" if the session was lost.
 func (p *process) stateFor(f *file, fn func(stateid string)) {
 	if p.c.v3 || p.c.num%2 == 1 {
 		fn(anonymousStateID)
@@ -355,7 +354,8 @@ func (p *process) stateFor(f *file, fn func(stateid string)) {
 	p.openFile(f, fn)
 }
 
-// openFile opens f unless it is open, and calls fn with the stateid, "" if the session was lost.
+// openFile opens f unless it is already open, and calls fn with the stateid, or "" if the session
+// was lost.
 func (p *process) openFile(f *file, fn func(stateid string)) {
 	ss := p.c.session
 	if id := p.opens[f.fh]; id != "" && p.generation == ss.generation && ss.id != "" {
@@ -443,8 +443,9 @@ func (p *process) readBlock(f *file, block int, then func()) {
 	})
 }
 
-// garbled reports whether what was read is to be forgotten: it is no content that clients wrote.
-// That must not be, unless it came from a rotten disk, which no read is promised to notice.
+// garbled reports whether a read must be discarded because it returned data that no client wrote.
+// That is a violation unless the data came from a corrupt disk, which reads are not guaranteed to
+// detect.
 func (p *process) garbled(ok bool, where string) bool {
 	switch {
 	case ok:
@@ -499,7 +500,7 @@ func (p *process) writeBlock(f *file, block int, then func()) {
 	})
 }
 
-// changed takes the answer to what changes a file, out if it was done.
+// changed handles the reply to an operation that modifies a file. out is the result on success.
 func (p *process) changed(h *record, what string, out any, then func()) func(st status) {
 	return func(st status) {
 		switch st {
@@ -546,7 +547,7 @@ func (p *process) write4(fh, id string, off uint64, data []byte, done func(st st
 	})
 }
 
-// create makes a file and closes it again. GUARDED: the name must be free.
+// create creates a file and closes it. With GUARDED, the name must not exist.
 func (p *process) create(dir, name string, done func(st status, fh string)) {
 	var clientID uint64
 	p.compound(true, func(c *compound) {
@@ -615,11 +616,11 @@ func (r *results) openResult() (id string) {
 		r.Uint32()
 	}
 	switch r.Uint32() {
-	case 1: // a read delegation, with whom it is for
+	case 1: // a read delegation, with its ACE
 		r.delegation = string(r.Fixed(stateIDBytes))
 		r.Fixed(4 * 4)
 		r.String(100)
-	case 2: // a write delegation, with a limit of space as well
+	case 2: // a write delegation, which also has a space limit
 		r.delegation = string(r.Fixed(stateIDBytes))
 		r.Fixed(4 + 4 + 8 + 3*4)
 		r.String(100)

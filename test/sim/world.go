@@ -17,38 +17,43 @@ const (
 	sec  = int64(time.Second)
 )
 
-// Config says what to run. The zero value of everything but Seed picks a default.
+// Config describes a run. For every field except Seed, the zero value selects a default.
 type Config struct {
 	// Seed determines the run.
 	Seed uint64
-	// Nodes is the size of the cluster, 1 to 5. 0: by the seed, mostly 3.
+	// Nodes is the cluster size, from 1 to 5. If it is 0, the seed chooses, usually 3.
 	Nodes int
-	// Volumes is how many share the disks of the machines. 0: by the seed, mostly 1.
+	// Volumes is the number of volumes that share the machines' disks. If it is 0, the seed
+	// chooses, usually 1.
 	Volumes int
-	// Kind is the sort of cluster.
+	// Kind is the kind of cluster.
 	Kind Kind
-	// Duration is how long clients work and faults strike, in simulated time.
+	// Duration is how long clients work and faults are injected, in simulated time.
 	Duration time.Duration
-	// Faults says how often what goes wrong. nil: a mix by the seed.
+	// Faults specifies how often each kind of fault occurs. If it is nil, the seed chooses a mix.
 	Faults *Faults
-	// Mutation breaks the system on purpose. One that shows seldom brings a mix of faults.
+	// Mutation breaks the system on purpose. A mutation that is rarely exposed supplies its own mix
+	// of faults.
 	Mutation Mutation
-	// Ruin takes the disks of most members away at some moment; otherwise it is by the seed whether
-	// that happens.
+	// Ruin removes the disks of most members at some point. If it is false, the seed decides
+	// whether that happens.
 	Ruin bool
-	// Endure is how often a node goes when all is well after the faults, while clients work.
+	// Endure is how many times a node is stopped, while clients work, once the cluster has
+	// recovered from the faults.
 	Endure int
-	// Only are the numbers of the faults that strike, see Strike; nil: all do.
+	// Only lists the numbers of the faults to inject (see Strike). Nil means all faults.
 	Only []int
-	// Off are the kinds of fault that do not strike, see FaultNames.
+	// Off lists the disabled kinds of fault; see FaultNames.
 	Off []string
-	// Processes are those that work, numbered through the clients, three for each; nil: all do.
+	// Processes lists the enabled processes, numbered consecutively with three per client. Nil
+	// means all processes.
 	Processes []int
-	// Lease is that of NFSv4 clients; 0: by the seed, unless there is a mutation or Faults is set.
+	// Lease is the NFSv4 lease time. If it is 0, the seed chooses, unless Mutation or Faults is
+	// set.
 	Lease time.Duration
-	// Operations is how many each process does at most; 0: as many as it can.
+	// Operations is the maximum number of operations per process. Zero means no limit.
 	Operations int
-	// Log gets a line for everything that happens. nil: none.
+	// Log receives one line per event. It may be nil.
 	Log io.Writer
 }
 
@@ -57,29 +62,29 @@ type Stats struct {
 	Events     uint64
 	Simulated  time.Duration
 	Calls      int // answered
-	Retries    int // calls sent again
+	Retries    int // retransmitted calls
 	Entries    uint64
 	Leaders    int
 	Snapshots  int
 	Unknown    int // histories that the checker gave up on
-	Checks     int // comparisons of all copies
-	Rotten     int // reads that were answered with rotten data
-	Unreadable int // calls that a node with rotten metadata could not answer, when nobody could take over from it
-	Aside      int // times that a leader with rotten metadata began to hand over
-	Moved      int // times that a leader handed over, as another member was better placed for clients
-	Stalled    int // times that a leader resigned, as clients waited for it
-	Endured    int // times that a node went when all was well
-	Expired    int // sessions that clients had lost, by their silence
-	Cached     int // reads that clients answered themselves, under delegations
-	Unsaid     int // changes that clients made without telling, under write delegations
+	Checks     int // comparisons of all replicas
+	Rotten     int // reads that returned corrupt data
+	Unreadable int // calls that a node with corrupt metadata could not answer while no other node could take over
+	Aside      int // transfers started by a leader with corrupt metadata
+	Moved      int // transfers to a member with better client connectivity
+	Stalled    int // times that a leader stepped down because clients were stalled on it
+	Endured    int // times that a node was stopped in a healthy cluster
+	Expired    int // sessions that clients lost by being silent
+	Cached     int // reads served from a client's cache under a delegation
+	Unsaid     int // changes that clients made locally under write delegations
 	Forgotten  int // times that such changes were lost with the delegation
-	Heard      int // answers of clients that had such delegations
+	Heard      int // replies from clients that held write delegations
 	Refused    int // calls that found no space on a shared disk
-	FullWaits  int // times that a process waited for room on one
-	FullStarts int // starts with what was kept for a full disk
-	Outgrown   int // copies that did not fit on one, and were thrown away
-	Outdated   int // starts that a node refused with a disk that it had gone on without
-	Void       int // runs that ended because rot had spread to so many copies that nothing is promised
+	FullWaits  int // times that a process waited for space on a shared disk
+	FullStarts int // starts that used the ballast
+	Outgrown   int // replicas that did not fit on a shared disk and were discarded
+	Outdated   int // starts that a node refused because its disk was outdated
+	Void       int // runs that ended because too many replicas were corrupt for any guarantee to apply
 	Faults     [faultKinds]int
 	Histories  int
 	Operations int
@@ -89,42 +94,42 @@ type Stats struct {
 type World struct {
 	cfg       Config
 	faults    Faults
-	now       int64 // true time in ns since the begin
+	now       int64 // true time in ns since the start
 	queue     eventQueue
 	seq       uint64
 	digest    uint64
 	err       error
-	class     string // of err
+	class     string // class of err
 	checks    checks
-	regrow    bool   // a copy was thrown away and is to be made anew
-	limit     uint64 // of events; 0: none
+	regrow    bool   // a replica was discarded and must be rebuilt
+	limit     uint64 // maximum number of events; 0 means no limit
 	stats     Stats
-	takeovers []uint64        // up to where the leaders after the first had applied the log
-	vague     map[uint32]bool // calls whose answers say how large a file is without its holder having been heard
+	takeovers []uint64        // applied index at which each leader after the first took over
+	vague     map[uint32]bool // calls whose replies give a file's size without consulting the delegation holder
 
-	nodes   []*node // members, and those that are to be or are about to go
-	all     []*node // ever
-	byID    map[uint64]*node
-	first   []uint64 // members of the first configuration
-	numbers uint64   // the last that was given to a node
-	want    []uint64 // the members that there are to be; nil: those that there are
-	net     network
-	clients []*client
-	oracle  oracle
-	chaos   bool // faults strike
-	working bool // clients begin new calls
-	began   int64
-	ordinal int  // of the last fault
-	lulls   bool // see lull
-	strikes []Strike
-	// ruinAfter is when most disks are lost, in ns after clients began; 0: never. ruined are the
-	// nodes that lost them, nil before.
+	nodes       []*node // members, including those about to join or leave
+	all         []*node // every node that has ever existed
+	byID        map[uint64]*node
+	first       []uint64 // members of the first configuration
+	numbers     uint64   // the last node ID assigned
+	want        []uint64 // the target membership; nil if no change is wanted
+	net         network
+	clients     []*client
+	oracle      oracle
+	chaos       bool // faults are being injected
+	working     bool // clients are starting new calls
+	began       int64
+	ordinal     int  // of the last fault
+	idlePeriods bool // see idleRemaining
+	strikes     []Strike
+	// ruinAfter is when most disks are lost, in ns after the clients started, or 0 for never.
+	// ruined lists the nodes that lost their disks, and is nil until then.
 	ruinAfter int64
 	ruined    map[*node]bool
 	service   watch
-	stranger  stream // what strangers do
-	// rack is what the volume shares with others, nil if it is alone; number is the volume's there,
-	// and turn lets the others go on.
+	intruder  stream // random source for intruders
+	// rack is the machines that the volume shares with other volumes, or nil. number is the
+	// volume's number in the rack, and turn yields to the other volumes.
 	rack   *rack
 	number int
 	turn   func() bool
@@ -136,7 +141,7 @@ type event struct {
 	fn  func()
 }
 
-// eventQueue is a heap by time, then by the order in which events were made.
+// eventQueue is a heap ordered by time and then by creation order.
 type eventQueue []event
 
 func (q eventQueue) Len() int { return len(q) }
@@ -169,9 +174,9 @@ func (w *World) init() {
 	if w.cfg.Duration == 0 {
 		w.cfg.Duration = 6 * time.Second
 	}
-	w.lulls = cfg.Mutation == 0 && cfg.Faults == nil && w.stream("lulls").chance(lullChance)
+	w.idlePeriods = cfg.Mutation == 0 && cfg.Faults == nil && w.stream("lulls").chance(lullChance)
 	w.byID, w.vague = map[uint64]*node{}, map[uint32]bool{}
-	kind := w.drawKind() // which depends on whether the number of nodes is given
+	kind := w.drawKind() // depends on whether the number of nodes was specified
 	if w.cfg.Nodes == 0 {
 		w.cfg.Nodes = []int{3, 3, 3, 3, 2, 5, 1, 3}[w.stream("nodes").IntN(8)]
 	}
@@ -182,7 +187,7 @@ func (w *World) init() {
 		w.faults = *w.cfg.Faults
 	} else {
 		w.faults = randomFaults(w.stream("faults"))
-		w.faults.suit(w.cfg.Kind, kind)
+		w.faults.adaptTo(w.cfg.Kind, kind)
 	}
 	w.oracle.init(w)
 	w.drawRuin()
@@ -191,11 +196,11 @@ func (w *World) init() {
 		w.oracle.beginReference()
 	}
 	w.net.init(w)
-	w.stranger = w.stream("stranger")
+	w.intruder = w.stream("stranger")
 	w.populate()
 }
 
-// Err returns the first violation of a promise, nil if there was none.
+// Err returns the first violation of a guarantee, or nil.
 func (w *World) Err() error {
 	if w.err == errVoid {
 		return nil
@@ -206,7 +211,7 @@ func (w *World) Err() error {
 // Digest returns a digest of everything that happened, in order.
 func (w *World) Digest() uint64 { return w.digest }
 
-// Stats returns what was counted.
+// Stats returns the run's statistics.
 func (w *World) Stats() Stats {
 	st := w.stats
 	st.Simulated = time.Duration(w.now)
@@ -219,7 +224,7 @@ func (w *World) after(d int64, fn func()) {
 	heap.Push(&w.queue, event{w.now + max(d, 0), w.seq, fn})
 }
 
-// fail notes a violation. The run ends.
+// fail records a violation and ends the run.
 func (w *World) fail(format string, args ...any) {
 	if w.err != nil {
 		return
@@ -231,7 +236,7 @@ func (w *World) fail(format string, args ...any) {
 	}
 }
 
-// note adds something that happened to the digest and to the log.
+// note adds an event to the digest and the log.
 func (w *World) note(what string, args ...uint64) {
 	h := fnv.New64a()
 	var b [8]byte
@@ -271,7 +276,7 @@ func (w *World) step(end int64) bool {
 	}
 	e.fn()
 	w.oracle.always()
-	w.nobodyServes()
+	w.checkNotServing()
 	return true
 }
 
@@ -285,7 +290,7 @@ func (w *World) runFor(d int64) {
 	}
 }
 
-// runUntil runs until ok, at most d, and reports whether ok came true.
+// runUntil runs until ok returns true or d has passed, and reports whether ok returned true.
 func (w *World) runUntil(d int64, ok func() bool) bool {
 	end := w.now + d
 	next := w.now
@@ -303,20 +308,20 @@ func (w *World) runUntil(d int64, ok func() bool) bool {
 	return false
 }
 
-// Bounds of the phases of a run.
+// Time limits for the phases of a run.
 const (
 	setupBound  = 20 * sec
 	settleBound = 40 * sec
 )
 
-// Leases of NFSv4 clients. With the short one a client that is silent for a while, or cut off,
-// finds its session gone.
+// NFSv4 lease times. With the short lease, a client that is silent or cut off for a while loses its
+// session.
 const (
 	longLease  = 4 * time.Second
 	shortLease = time.Second
 )
 
-// drawLease settles how long leases are.
+// drawLease chooses the lease time.
 func (w *World) drawLease() {
 	if w.cfg.Lease != 0 {
 		return
@@ -327,8 +332,8 @@ func (w *World) drawLease() {
 	}
 }
 
-// courtesy is how long a silent client keeps its state although its lease has run out: in a
-// third of the runs as long as nobody wants it, in the others hardly at all.
+// courtesy returns how long a silent client keeps its state after its lease expires. In a third of
+// the runs, that is until another client needs the state. In the other runs it is very short.
 func (w *World) courtesy() time.Duration {
 	if w.stream("courtesy").chance(1.0 / 3) {
 		return 0 // the default, a day
@@ -336,7 +341,7 @@ func (w *World) courtesy() time.Duration {
 	return 1
 }
 
-// Run runs to the end and returns Err. A panic is a violation like any other, and can be run again.
+// Run runs to completion and returns Err. A panic is treated as a violation and is reproducible.
 func (w *World) Run() error {
 	if w.rack != nil {
 		return w.rack.run()
@@ -377,8 +382,8 @@ func (w *World) run() {
 	w.stats.Entries = w.oracle.highest
 }
 
-// settle heals everything and expects service to come back, clients to finish and replicas to
-// become equal.
+// settle heals everything and expects service to resume, clients to finish and replicas to
+// converge.
 func (w *World) settle() {
 	if w.err != nil {
 		return

@@ -10,7 +10,7 @@ import (
 	"time"
 )
 
-// run runs a configuration and says how to see more of a failure.
+// run runs a configuration and, on failure, explains how to get more detail.
 func run(t *testing.T, cfg Config) *World {
 	t.Helper()
 	w := New(cfg)
@@ -22,7 +22,7 @@ func run(t *testing.T, cfg Config) *World {
 
 func TestWithoutFaults(t *testing.T) {
 	f := Faults{Interval: time.Second, RetainBytes: 64 << 10}
-	cached, unsaid, heard := 0, 0, 0
+	cached, localChange, heard := 0, 0, 0
 	for _, n := range []int{1, 2, 3} {
 		t.Run(fmt.Sprintf("nodes=%d", n), func(t *testing.T) {
 			w := run(t, Config{Seed: uint64(n), Nodes: n, Faults: &f, Duration: 2 * time.Second})
@@ -30,7 +30,7 @@ func TestWithoutFaults(t *testing.T) {
 			if st.Operations < 300 || st.Histories < 12 {
 				t.Errorf("the clients did next to nothing: %+v", st)
 			}
-			cached, unsaid, heard = cached+st.Cached, unsaid+st.Unsaid, heard+st.Heard
+			cached, localChange, heard = cached+st.Cached, localChange+st.Unsaid, heard+st.Heard
 			if st.Leaders != 1 {
 				t.Errorf("%d leaderships although nothing went wrong", st.Leaders)
 			}
@@ -39,8 +39,8 @@ func TestWithoutFaults(t *testing.T) {
 	if cached == 0 {
 		t.Error("no client has read anything under a delegation")
 	}
-	if unsaid == 0 || heard == 0 {
-		t.Errorf("%d changes under write delegations, %d answers about them", unsaid, heard)
+	if localChange == 0 || heard == 0 {
+		t.Errorf("%d changes under write delegations, %d answers about them", localChange, heard)
 	}
 }
 
@@ -53,8 +53,8 @@ func TestDeterminism(t *testing.T) {
 	}
 }
 
-// regressions are seeds that found something once, beside the first few. A change of the simulation
-// changes what a seed does; what was found has a test of its own where it was mended.
+// regressions lists seeds that once found a bug, and are run in addition to the first few. Changing
+// the simulation changes what a seed does, so each bug also has its own test next to the fix.
 var regressions = []uint64{111, 30252, 40695, 70021, 8014804039481, 30000426, 2961329089561, 56191148274348, 200966830446496, 257809670727779, 149340726273098, 79419580149857, 174466617628415,
 	31996807380846, 31996807380879, 9971475709080, 9971475714000, 271113786716675, 271113786719948, 187903778105624, 2862708155620, 559834171774,
 	128933178223217, 128933178225891, 128933178227214}
@@ -73,8 +73,7 @@ func TestSeeds(t *testing.T) {
 	}
 }
 
-// TestFreshSeeds runs seeds that nobody has run before, for as long as HOLDFAST_SIM says (20 s if
-// it says nothing).
+// TestFreshSeeds runs new seeds for the duration in HOLDFAST_SIM (20 s by default).
 func TestFreshSeeds(t *testing.T) {
 	d, s := 20*time.Second, os.Getenv("HOLDFAST_SIM")
 	if testing.Short() && s == "" {

@@ -8,41 +8,42 @@ import (
 	"holdfast/internal/wire/xdr"
 )
 
-// The size of one file is a register, too. Clients of version 4 get write delegations of it: then
-// they set it without telling anybody, and tell the server when they have to return the delegation.
-// What they have set counts from then on at which they set it, whoever asks.
+// sized is a file whose size also acts as a register. NFSv4 clients get write delegations on it,
+// change the size locally, and inform the server when they have to return the delegation. For every
+// observer, a change takes effect at the time that the client made it.
 var sized = file{name: "sized"}
 
 const (
-	writtenPause = 5 * msec // between looks whether a delegation is back
-	// hearTimeout is how long a client may take to say how large the file is.
-	hearTimeout = 30 * msec
+	writtenPause = 5 * msec // polling interval while a delegation is being returned
+	// sizeQueryTimeout is how long a client may take to report the file's size.
+	sizeQueryTimeout = 30 * msec
 
 	opGetAttr  = 9
 	attrChange = 3
 )
 
-// written is a write delegation that a client has.
+// written is a write delegation held by a client.
 type written struct {
 	id         string
 	generation int // of the session
 	change     uint64
-	// size is what the file has for the client, base what the server has. unsaid are the operations
-	// that it does not know of.
-	size, base uint64
-	unsaid     []unsaid
-	// wanted: the server wants it back. returning: the client is about it.
+	// size is the file's size on the client, and base is its size on the server. localChange lists
+	// the operations that the server has not seen.
+	size, base  uint64
+	localChange []localChange
+	// wanted is set if the server has recalled the delegation. returning is set while the client is
+	// returning it.
 	wanted, returning bool
 }
 
-// unsaid is a change that was done when the client had made it, if it is not lost with the client's
-// delegation.
-type unsaid struct {
+// localChange is a change that takes effect when the client makes it, unless it is lost with the
+// client's delegation.
+type localChange struct {
 	r          *record
 	ret, until int64
 }
 
-// reliable reports whether the client may go by its write delegation.
+// reliable reports whether the client may rely on its write delegation.
 func (c *client) reliable(d *written) bool {
 	ss := c.session
 	return !d.returning && d.generation == ss.generation && ss.id != "" && c.w.now-ss.renewed < int64(c.w.cfg.Lease)
@@ -69,13 +70,13 @@ func (p *process) resize(then func()) {
 	o.sizes++
 	r := o.begin(p, registerKey(f, 0), registerOp{write: true, value: o.sizes})
 	o.stamp++
-	d.size, d.unsaid = o.sizes, append(d.unsaid, unsaid{r, o.stamp, c.w.now})
+	d.size, d.localChange = o.sizes, append(d.localChange, localChange{r, o.stamp, c.w.now})
 	c.w.stats.Unsaid++
 	then()
 }
 
-// awaitWritten calls again later, and returns true, if the client must not go by its write
-// delegation now, or nobody knows yet whether it gets one.
+// awaitWritten schedules again and returns true if the client cannot rely on its write delegation
+// now, or does not know yet whether it will get one.
 func (c *client) awaitWritten(again func()) bool {
 	d := c.written
 	if d != nil && !c.reliable(d) {
@@ -87,7 +88,7 @@ func (c *client) awaitWritten(again func()) bool {
 	return true
 }
 
-// openSized opens the file, which may give a write delegation, sets its size, and closes it.
+// openSized opens the file, which may grant a write delegation, sets its size, and closes it.
 func (p *process) openSized(f *file, then func()) {
 	c, o := p.c, &p.c.w.oracle
 	var clientID uint64
@@ -95,7 +96,7 @@ func (p *process) openSized(f *file, then func()) {
 		clientID = c.session.clientID
 		b.putFH(o.tree.root).op(opOpen)
 		b.Uint32(0)
-		b.Uint32(3) // a delegation is welcome
+		b.Uint32(3) // a delegation is accepted
 		b.Uint32(0)
 		b.Uint64(clientID)
 		b.String(p.owner())
@@ -214,7 +215,7 @@ func (r *results) size() (change, size uint64) {
 	return r.Uint64(), r.Uint64()
 }
 
-// returnWritten tells the server what it does not know, and returns the write delegation.
+// returnWritten sends the local changes to the server and returns the write delegation.
 func (c *client) returnWritten() {
 	d, f := c.written, &c.w.oracle.tree.sized
 	if d.wanted = true; d.returning || c.sizing {
@@ -223,16 +224,16 @@ func (c *client) returnWritten() {
 	d.returning = true
 	save := func(next func()) {
 		if d.generation == c.session.generation {
-			c.returner.renew() // it may not have had anything to do in this session
+			c.returner.renew() // it may not have been used in this session yet
 		}
-		if len(d.unsaid) == 0 {
+		if len(d.localChange) == 0 {
 			next()
 			return
 		}
 		c.returner.setSize(f, d.id, d.size, func(st status) {
 			switch st {
 			case stOK:
-				for _, u := range d.unsaid {
+				for _, u := range d.localChange {
 					u.r.end(registerOp{})
 					u.r.ret, u.r.until = u.ret, u.until
 				}
@@ -250,28 +251,28 @@ func (c *client) returnWritten() {
 	c.giveBack()
 }
 
-// loseWritten: the client was away for so long that it has lost the delegation, and with it what it
-// had not said. Somebody may have heard of it: so the size may go back to what it was.
+// loseWritten handles a client that was absent long enough to lose its delegation and its local
+// changes. Other clients may have seen those changes, so the size is allowed to revert.
 func (c *client) loseWritten(d *written) {
 	o := &c.w.oracle
-	for _, u := range d.unsaid {
+	for _, u := range d.localChange {
 		u.r.lost()
 	}
 	back := o.begin(c.returner, registerKey(&o.tree.sized, 0), registerOp{write: true, value: d.base})
-	back.call, back.at = d.unsaid[0].r.call, d.unsaid[0].r.at
+	back.call, back.at = d.localChange[0].r.call, d.localChange[0].r.at
 	back.lost()
-	d.unsaid = nil
+	d.localChange = nil
 	c.w.stats.Forgotten++
 }
 
-// hear asks clients what a request has to know, in place of gateway.Gateway.Hear.
-func (l *life) hear(req *serving.Request, again func()) {
-	q := l.gate.Inquire(&req.Request)
+// hear queries clients for the information that a request needs, in place of gateway.Gateway.Hear.
+func (l *serverProcess) hear(req *serving.Request, again func()) {
+	q := l.gate.StartInquiry(&req.Request)
 	if q == nil {
 		again()
 		return
 	}
-	left := len(q.Ask)
+	left := len(q.Holders)
 	over := false
 	conclude := func() {
 		if !over {
@@ -279,20 +280,20 @@ func (l *life) hear(req *serving.Request, again func()) {
 			if left > 0 {
 				l.w.vague[req.Call.XID] = true // as for a holder without a connection
 			}
-			l.gate.Conclude(q, func() { l.after(0, again) })
+			l.gate.FinishInquiry(q, func() { l.after(0, again) })
 		}
 	}
-	for i := range q.Ask {
-		one := &q.Ask[i]
+	for i := range q.Holders {
+		one := &q.Holders[i]
 		if !l.connected(uint64(one.Client)) {
-			q.Absent(one)
-			l.w.vague[req.Call.XID] = true // these clients keep to themselves what Linux would not
+			q.RecordUnreachable(one)
+			l.w.vague[req.Call.XID] = true // unlike Linux, these clients keep such changes local
 			left--
 			continue
 		}
 		l.askSize(uint64(one.Client), func(change, size uint64) {
 			if !over {
-				q.Heard(one, change, size)
+				q.RecordAttrs(one, change, size)
 				l.w.stats.Heard++
 			}
 			if left--; left == 0 {
@@ -302,18 +303,18 @@ func (l *life) hear(req *serving.Request, again func()) {
 	}
 	d := int64(0)
 	if left > 0 {
-		d = hearTimeout
+		d = sizeQueryTimeout
 	}
 	l.after(d, conclude)
 }
 
 // connected reports whether a client has a connection to this process.
-func (l *life) connected(id uint64) bool {
+func (l *serverProcess) connected(id uint64) bool {
 	return slices.ContainsFunc(l.serve.conns, func(k *conn) bool { return k.client.session.clientID == id })
 }
 
-// askSize asks a client how large the file is of which it has a write delegation.
-func (l *life) askSize(id uint64, heard func(change, size uint64)) {
+// askSize asks a client for the size of the file on which it holds a write delegation.
+func (l *serverProcess) askSize(id uint64, heard func(change, size uint64)) {
 	w, from := l.w, station(l.n.id)
 	for _, c := range w.clients {
 		if c.session.clientID != id || w.net.blocked(from, c.station()) || w.net.blocked(c.station(), from) {
@@ -325,7 +326,7 @@ func (l *life) askSize(id uint64, heard func(change, size uint64)) {
 				return
 			}
 			change, size := d.change, d.size
-			if len(d.unsaid) > 0 {
+			if len(d.localChange) > 0 {
 				change++
 			}
 			l.after(w.net.delay(c.station(), from), func() { heard(change, size) })

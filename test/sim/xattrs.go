@@ -2,18 +2,19 @@ package sim
 
 import "fmt"
 
-// An extended attribute is a register, too: it is set, read and removed as a whole. 0 is for one
-// that is not there.
+// An extended attribute also acts as a register that is set, read and removed whole. The value 0
+// means that the attribute does not exist.
 
 const (
-	xattrNames = 2 // of each file
-	// xattrBytes are more than a slot keeps of the answer to who asks for it.
+	xattrNames = 2 // per file
+	// xattrBytes is larger than the reply that a slot can cache.
 	xattrBytes = 300
 )
 
 func xattrKey(f *file, name string) string { return fmt.Sprintf("xattr %s/%s", f.name, name) }
 
-// xattr does an operation on an extended attribute. Clusters that have not risen know none.
+// xattr performs an operation on an extended attribute. Clusters on the older version do not
+// support them.
 func (p *process) xattr(f *file, then func()) {
 	name := string(rune('a' + p.rng.IntN(xattrNames)))
 	switch k := p.rng.IntN(5); {
@@ -63,7 +64,7 @@ func (p *process) setXattr(f *file, name string, then func()) {
 	p.compound(true, func(c *compound) {
 		c.minorVersion(2)
 		c.putFH(f.fh).op(opSetXattr)
-		c.Uint32(0) // whether it is there or not
+		c.Uint32(0) // create or replace
 		c.String(name)
 		c.Opaque(content(value, xattrBytes))
 	}, p.xattrChanged(h, opSetXattr, f, then))
@@ -77,14 +78,14 @@ func (p *process) removeXattr(f *file, name string, then func()) {
 	}, p.xattrChanged(h, opRemoveXattr, f, then))
 }
 
-// xattrChanged takes the answer to what changes an extended attribute.
+// xattrChanged handles the reply to an operation that modifies an extended attribute.
 func (p *process) xattrChanged(h *record, op uint32, f *file, then func()) func(r *results) {
 	return func(r *results) {
 		switch st := r.xattr(op); {
 		case st == stOK:
 			h.end(registerOp{})
 		case st == stNoXattr && op == opRemoveXattr:
-			h.in = registerOp{} // it has found out that there is none
+			h.in = registerOp{} // the reply shows that the attribute does not exist
 			h.end(registerOp{})
 		case st == stLost:
 			h.lost()
@@ -98,8 +99,8 @@ func (p *process) xattrChanged(h *record, op uint32, f *file, then func()) func(
 	}
 }
 
-// xattr reads the head of a result behind PUTFH. What a server does not know is answered as another
-// operation.
+// xattr reads the header of the result after PUTFH. A server answers an unknown operation with a
+// different operation code.
 func (r *results) xattr(op uint32) status {
 	if r.all == stOpIllegal {
 		return stOpIllegal

@@ -1,13 +1,14 @@
-// Package alert says what a person should look at, and how the cluster is in a word.
+// Package alert reports the conditions that need an administrator's attention and summarizes the
+// cluster's health.
 //
-// It is one list of rules and one pure function: Judge reads the facts of an api.Status and returns
-// the alerts that follow from them and the verdict, which is that of the worst. Time is among the
-// facts, as durations: what lasts for a moment is no alarm (Rule.After).
+// It consists of a list of rules and a pure function. Judge reads the facts in an api.Status and
+// returns the resulting alerts and the verdict, which has the severity of the worst alert. The
+// facts include durations, so that a brief condition raises no alert (Rule.After).
 //
-// To add an alert: let whoever finds it out write the fact into the status (an api.Fault, of a new
-// kind, needs no other code to get here); add a rule where it belongs in the list, worst first; and
-// an example to the test. `go test ./internal/admin/alert -update` brings the table in docs/operations.md
-// up to date.
+// To add an alert, have the code that detects the condition record it in the status (a new kind of
+// api.Fault reaches this package without further code). Then add a rule to the list, which is
+// ordered worst first, and an example to the test. `go test ./internal/admin/alert -update`
+// regenerates the table in docs/operations.md.
 package alert
 
 import (
@@ -20,37 +21,39 @@ import (
 // Rule is one kind of alert.
 type Rule struct {
 	Code string
-	// Severity is that of its alerts, unless they have one of their own.
+	// Severity is the default severity of the rule's alerts.
 	Severity api.Severity
-	// After is for how long it must have been so before it is an alarm. That counts for alerts that
-	// say how long it has been (For); 0 there means that it is not known, and so that it is one.
+	// After is how long the condition must last before it raises an alert. It is compared with the
+	// alert's For field. If For is 0, the duration is unknown and the alert is raised.
 	After time.Duration
-	// Here is set where it is about what the node that was asked sees, so that it is no event.
-	Here bool
-	// Benign is set if volumes can be safe and served in spite of such an alert. Any other alert
-	// keeps the verdict from saying so: a new rule is cautious by default.
+	// Local is set if the rule describes only the queried node's view. Such alerts are not recorded
+	// as events.
+	Local bool
+	// Benign is set if volumes can be safe and served despite the alert. Any other alert prevents
+	// the verdict from saying so, which makes a new rule cautious by default.
 	Benign bool
-	// Says, Means and Do are the row of the administrator's table. Says is a part of the text, in
-	// which X, N and the like stand for names and numbers.
-	Says, Means, Do string
+	// Message, Meaning and Action form the rule's row in the administrator's table. Message is a
+	// substring of the alert's text, with placeholders such as X and N for names and numbers.
+	Message, Meaning, Action string
 
-	// find gives the alerts that follow from a status to found. Code and Severity are filled in.
+	// find calls found for each alert that the status implies. Judge fills in Code and Severity.
 	find func(s *view, found func(api.Alert))
 }
 
-// view is a status as the rules read it.
+// view is the status as seen by the rules.
 type view struct {
 	*api.Status
-	// apart: no other node answers the one that was asked, so that silence means nothing.
-	apart bool
-	// alerts are what the rules before have found.
+	// isolated is set if no other node responds to the queried node, so their silence proves
+	// nothing about them.
+	isolated bool
+	// alerts holds the alerts raised by earlier rules.
 	alerts []api.Alert
 }
 
-// Judge returns what a person should look at, worst first, and the verdict. It is a function of the
-// status alone, whose own Alerts and Verdict it does not read.
+// Judge returns the alerts, worst first, and the verdict. It depends only on the status and ignores
+// the status's Alerts and Verdict fields.
 func Judge(s *api.Status) ([]api.Alert, api.Verdict) {
-	v := &view{Status: s, apart: reachesNone(s)}
+	v := &view{Status: s, isolated: isIsolated(s)}
 	for i := range rules {
 		r := &rules[i]
 		r.find(v, func(a api.Alert) {
@@ -59,7 +62,7 @@ func Judge(s *api.Status) ([]api.Alert, api.Verdict) {
 			}
 			a.Code = r.Code
 			if slices.ContainsFunc(v.alerts, func(b api.Alert) bool { return b.Code == a.Code && b.String() == a.String() }) {
-				return // another node sees the same
+				return // already reported by another node
 			}
 			if a.Severity == "" {
 				a.Severity = r.Severity
@@ -68,14 +71,14 @@ func Judge(s *api.Status) ([]api.Alert, api.Verdict) {
 		})
 	}
 	if i := slices.IndexFunc(v.alerts, func(a api.Alert) bool { return a.Severity == api.SeverityRemoved }); i >= 0 {
-		// That the others do not answer, as it looks from here, is not what is wrong.
+		// A removed node sees the other nodes as unresponsive, but that is only a symptom.
 		v.alerts = v.alerts[i : i+1]
 	}
 	slices.SortStableFunc(v.alerts, func(a, b api.Alert) int { return rank(b.Severity) - rank(a.Severity) })
 	return v.alerts, v.verdict()
 }
 
-// Fill writes what Judge finds into the status, also in the forms of the last release.
+// Fill stores the result of Judge in the status, including the fields used by the previous release.
 func Fill(s *api.Status) {
 	s.Alerts, s.Verdict = Judge(s)
 	for i := range s.Volumes {
@@ -91,14 +94,15 @@ func Fill(s *api.Status) {
 	}
 }
 
-// Eventful reports whether it is an event when an alert with a code begins, or is over.
-func Eventful(code string) bool {
+// IsEvent reports whether an event is recorded when an alert with the given code is raised or
+// cleared.
+func IsEvent(code string) bool {
 	i := slices.IndexFunc(rules, func(r Rule) bool { return r.Code == code })
-	return i >= 0 && !rules[i].Here
+	return i >= 0 && !rules[i].Local
 }
 
-// doubt returns the first alert of the mildest severity that is not benign, or nil.
-func (s *view) doubt() *api.Alert {
+// firstNonBenign returns the first alert of the lowest severity that is not benign, or nil.
+func (s *view) firstNonBenign() *api.Alert {
 	for i := range s.alerts {
 		a := &s.alerts[i]
 		if a.Severity == api.SeverityAttention && !slices.ContainsFunc(rules, func(r Rule) bool { return r.Code == a.Code && r.Benign }) {
@@ -108,13 +112,12 @@ func (s *view) doubt() *api.Alert {
 	return nil
 }
 
-// rank orders severities, the worst last.
+// rank orders severities from least to most severe.
 func rank(s api.Severity) int { return slices.Index(api.Severities, s) }
 
-// reachesNone reports whether the node that answers was answered by no other, although it asked,
-// and knows of no leader of the cluster either. Where it does, the others are merely slow to
-// answer.
-func reachesNone(s *api.Status) bool {
+// isIsolated reports whether the queried node got no response from any node that it contacted and
+// also has no cluster leader. If it has a leader, the other nodes are only slow to respond.
+func isIsolated(s *api.Status) bool {
 	if s.ClusterLeader != "" && s.Group.Leaderless == 0 {
 		return false
 	}
@@ -130,12 +133,12 @@ func reachesNone(s *api.Status) bool {
 	return asked
 }
 
-// told reports whether there is an alert about a volume that is at least so bad.
-func (s *view) told(volume string, least api.Severity) bool {
+// hasAlert reports whether the volume has an alert of at least the given severity.
+func (s *view) hasAlert(volume string, least api.Severity) bool {
 	return slices.ContainsFunc(s.alerts, func(a api.Alert) bool { return a.Volume == volume && rank(a.Severity) >= rank(least) })
 }
 
-// self is the node that answers, as a member; an empty one if it is none.
+// self returns the queried node's status, or an empty status if the node is not a member.
 func (s *view) self() *api.NodeStatus {
 	for i := range s.Nodes {
 		if s.Nodes[i].ID == s.ID {
@@ -145,8 +148,8 @@ func (s *view) self() *api.NodeStatus {
 	return &api.NodeStatus{}
 }
 
-// in lists the nodes that are in a state.
-func (s *view) in(state api.NodeState) []string {
+// nodesIn lists the nodes in the given state.
+func (s *view) nodesIn(state api.NodeState) []string {
 	var names []string
 	for i := range s.Nodes {
 		if s.Nodes[i].State == state {

@@ -17,8 +17,8 @@ import (
 
 var update = flag.Bool("update", false, "write the table in docs/operations.md anew")
 
-// healthy is a cluster of the data nodes a, b and c, of which a answers, and of the witness w. The
-// volume main has three copies, and db two and the witness.
+// healthy returns a cluster with data nodes a, b and c and witness w, as reported by a. Volume main
+// has three copies, and volume db has two copies and the witness.
 func healthy() *api.Status {
 	now := time.Date(2026, 7, 1, 12, 0, 0, 0, time.Local)
 	s := &api.Status{
@@ -40,7 +40,7 @@ func healthy() *api.Status {
 	return s
 }
 
-// volume is one that the first of its members leads, and all is well.
+// volume returns a healthy volume led by its first member.
 func volume(name string, copies int, members ...string) api.VolumeStatus {
 	v := api.VolumeStatus{Name: name, ID: 1, Role: "leader", Leader: members[0], Serving: true, Safety: api.SafetyFull, Copies: copies, Members: members}
 	for i, m := range members {
@@ -49,7 +49,7 @@ func volume(name string, copies int, members ...string) api.VolumeStatus {
 	return v
 }
 
-// silence lets nodes not answer.
+// silence marks the named nodes as unresponsive.
 func silence(s *api.Status, names ...string) {
 	for i := range s.Nodes {
 		if slices.Contains(names, s.Nodes[i].Name) {
@@ -58,13 +58,13 @@ func silence(s *api.Status, names ...string) {
 	}
 }
 
-// lead lets nobody lead the first volume, for so long.
+// leaderlessFor leaves the first volume without a leader for d.
 func leaderlessFor(s *api.Status, d time.Duration) {
 	v := &s.Volumes[0]
 	v.Role, v.Leader, v.Serving, v.Safety, v.Replicas, v.Unserved = "follower", "", false, api.SafetyDown, nil, d
 }
 
-// state sets that of the nodes b, c and w.
+// state sets the states of nodes b, c and w.
 func state(s *api.Status, states ...api.NodeState) {
 	for i, state := range states {
 		s.Nodes[i+1].State = state
@@ -78,11 +78,11 @@ func pairFault(kind api.FaultKind) func(s *api.Status) {
 	}
 }
 
-// examples say of each rule what makes an alert of it, and what is almost so and makes none.
+// examples gives, for each rule, a status that raises the alert and a near miss that does not.
 var examples = []struct {
 	code    string
 	is, not func(s *api.Status)
-	text    string // a part of the alert
+	text    string // substring of the alert
 }{
 	{"node-removed", func(s *api.Status) { s.Revoked = true }, func(s *api.Status) { state(s, api.NodeRefuses, api.NodeSilent, api.NodeSilent) }, "node a was removed"},
 	{"cluster-unheard", func(s *api.Status) { s.Nodes, s.Volumes, s.ClusterLeader = nil, nil, "" }, func(s *api.Status) { s.Volumes = nil }, "Ask again in a moment"},
@@ -152,14 +152,14 @@ var examples = []struct {
 		func(s *api.Status) {
 			s.Volumes[0].Answers = []api.Answer{{By: "b", For: time.Minute}, {By: "c", OK: true}}
 		}, "no route"},
-	{"address-unanswered", // the new leader does not answer either, and nobody has asked it for long
+	{"address-unanswered", // the new leader does not respond either, and has only been probed briefly
 		func(s *api.Status) {
 			s.Volumes[0].Answers = []api.Answer{{By: "b", For: time.Second, Never: true}, {By: "c", For: time.Minute}}
 		},
 		func(s *api.Status) {
 			s.Volumes[0].Answers = []api.Answer{{By: "b", For: time.Second}, {By: "c", For: time.Minute}}
 		}, "node c asks"},
-	{"address-unanswered", // nor has the last one
+	{"address-unanswered", // the previous leader did not respond either
 		func(s *api.Status) { s.Volumes[0].Answers = []api.Answer{{By: "a", For: time.Minute}} },
 		func(s *api.Status) {
 			s.Volumes[0].Answers = []api.Answer{{By: "a", For: time.Minute}, {By: "b", OK: true}}
@@ -189,9 +189,9 @@ var examples = []struct {
 		s.Nodes[1].Faults = []api.Fault{{Kind: api.FaultLeftover, Node: "b", Detail: "group disk: denied"}}
 	}, nil, "denied"},
 	{"replica-ahead", func(s *api.Status) { s.Volumes[0].Faults = []api.Fault{{Kind: api.FaultAhead, Node: "c"}} }, nil, "--as-is"},
-	{"replica-set-back", func(s *api.Status) { s.Volumes[0].Faults = []api.Fault{{Kind: api.FaultSetBack, Node: "c"}} }, nil, "gets that from the others"},
+	{"replica-set-back", func(s *api.Status) { s.Volumes[0].Faults = []api.Fault{{Kind: api.FaultRolledBack, Node: "c"}} }, nil, "gets that from the others"},
 	{"replica-set-back", func(s *api.Status) {
-		s.Volumes[0].Faults, s.Volumes[0].Leader = []api.Fault{{Kind: api.FaultSetBack, Node: "c"}}, ""
+		s.Volumes[0].Faults, s.Volumes[0].Leader = []api.Fault{{Kind: api.FaultRolledBack, Node: "c"}}, ""
 	}, nil, "`holdfast recover main`"},
 	{"copies-kept", func(s *api.Status) {
 		s.Nodes[1].Faults = []api.Fault{{Kind: api.FaultKept, Node: "b", Detail: "/d/kept"}}
@@ -252,7 +252,7 @@ var examples = []struct {
 			s.Volumes[0].Space = api.SpaceStatus{Node: "b", FreeBytes: 2 << 30, ReserveBytes: 1 << 30}
 		}, "another 512 MiB"},
 	{"names-unknown", func(s *api.Status) {
-		s.Volumes[0].Faults = []api.Fault{{Kind: api.FaultUnknown, Node: "a", Detail: "nosuchhost"}}
+		s.Volumes[0].Faults = []api.Fault{{Kind: api.FaultUnknownHosts, Node: "a", Detail: "nosuchhost"}}
 	}, nil, "allow nosuchhost"},
 	{"client-path", func(s *api.Status) {
 		s.Volumes[0].Faults = []api.Fault{{Kind: api.FaultClientPath, Node: "a", Detail: "node a has no route to some clients"}}
@@ -261,7 +261,7 @@ var examples = []struct {
 		s.Volumes[0].Faults = []api.Fault{{Kind: api.FaultMustAnswer, Node: "a", Detail: "10.0.0.1"}}
 	}, nil, "cannot reach 10.0.0.1"},
 	{"no-room", func(s *api.Status) {
-		s.Volumes[0].Faults = []api.Fault{{Kind: api.FaultNoRoom, Node: "c", Detail: "1 GiB is free"}}
+		s.Volumes[0].Faults = []api.Fault{{Kind: api.FaultNoSpace, Node: "c", Detail: "1 GiB is free"}}
 	}, nil, "1 GiB is free"},
 	{"replica-silent", func(s *api.Status) { s.Volumes[0].Replicas[1].Active = false }, nil, "node b"},
 	{"replica-behind",
@@ -316,52 +316,52 @@ var examples = []struct {
 		}, nil, "`limits: {connections: N}`"},
 	{"clients-alike",
 		func(s *api.Status) {
-			s.Volumes[0].Namesakes = []api.Namesakes{{Name: "web", Addresses: []string{"10.0.0.7", "10.0.0.8"}, Returns: 3, Last: s.Time}}
+			s.Volumes[0].DuplicateOwners = []api.DuplicateOwners{{Name: "web", Addresses: []string{"10.0.0.7", "10.0.0.8"}, Returns: 3, Last: s.Time}}
 		},
 		func(s *api.Status) {
-			s.Volumes[0].Namesakes = []api.Namesakes{{Name: "web", Addresses: []string{"10.0.0.7", "10.0.0.8"}, Returns: 3, Last: s.Time.Add(-time.Hour)}}
+			s.Volumes[0].DuplicateOwners = []api.DuplicateOwners{{Name: "web", Addresses: []string{"10.0.0.7", "10.0.0.8"}, Returns: 3, Last: s.Time.Add(-time.Hour)}}
 		}, "clients at 10.0.0.7 and 10.0.0.8 use the same name (\"web\")"},
 	{"failover-stopped",
 		func(s *api.Status) {
-			s.Groups = []api.GroupStatus{{Name: "web", State: api.GroupWaits, Down: time.Second, Stuck: true, Plan: "no node can run it"}}
+			s.Groups = []api.GroupStatus{{Name: "web", State: api.GroupWaiting, Down: time.Second, Stuck: true, Plan: "no node can run it"}}
 		},
 		func(s *api.Status) {
-			s.Groups = []api.GroupStatus{{Name: "web", State: api.GroupStarts, Down: time.Second}}
+			s.Groups = []api.GroupStatus{{Name: "web", State: api.GroupStarting, Down: time.Second}}
 		}, "no node can run it"},
 	{"failover-unguarded",
 		func(s *api.Status) {
-			s.Groups = []api.GroupStatus{{Name: "web", State: api.GroupRuns, Node: "a", Guard: api.GuardPerson}}
+			s.Groups = []api.GroupStatus{{Name: "web", State: api.GroupRunning, Node: "a", Guard: api.GuardManual}}
 		},
 		func(s *api.Status) {
-			s.Groups = []api.GroupStatus{{Name: "web", State: api.GroupRuns, Node: "a", Guard: api.GuardWatchdog}}
+			s.Groups = []api.GroupStatus{{Name: "web", State: api.GroupRunning, Node: "a", Guard: api.GuardWatchdog}}
 		}, "softdog"},
 	{"failover-fence",
 		func(s *api.Status) {
-			s.Groups = []api.GroupStatus{{Name: "web", State: api.GroupRuns, Node: "a", Guard: api.GuardFencing, Fencing: "no route to host"}}
+			s.Groups = []api.GroupStatus{{Name: "web", State: api.GroupRunning, Node: "a", Guard: api.GuardFencing, Fencing: "no route to host"}}
 		},
 		func(s *api.Status) {
-			s.Groups = []api.GroupStatus{{Name: "web", State: api.GroupRuns, Node: "a", Guard: api.GuardFencing}}
+			s.Groups = []api.GroupStatus{{Name: "web", State: api.GroupRunning, Node: "a", Guard: api.GuardFencing}}
 		}, "no route to host"},
 	{"failover-failed",
 		func(s *api.Status) {
-			s.Groups = []api.GroupStatus{{Name: "web", State: api.GroupRuns, Node: "a", Failures: []api.GroupFailure{{Node: "a", Why: "ill"}}}}
+			s.Groups = []api.GroupStatus{{Name: "web", State: api.GroupRunning, Node: "a", Failures: []api.GroupFailure{{Node: "a", Why: "ill"}}}}
 		},
 		func(s *api.Status) {
 			s.Groups = []api.GroupStatus{{Name: "web", State: api.GroupOff, Failures: []api.GroupFailure{{Node: "a", Why: "ill"}}}}
 		}, "holdfast group retry web"},
 	{"failover-alone",
 		func(s *api.Status) {
-			s.Groups = []api.GroupStatus{{Name: "web", State: api.GroupRuns, Node: "a", Nodes: []string{"a", "b"}, Able: []string{"a"}}}
+			s.Groups = []api.GroupStatus{{Name: "web", State: api.GroupRunning, Node: "a", Nodes: []string{"a", "b"}, Able: []string{"a"}}}
 		},
 		func(s *api.Status) {
-			s.Groups = []api.GroupStatus{{Name: "web", State: api.GroupRuns, Node: "a", Nodes: []string{"a", "b"}, Able: []string{"a", "b"}}}
+			s.Groups = []api.GroupStatus{{Name: "web", State: api.GroupRunning, Node: "a", Nodes: []string{"a", "b"}, Able: []string{"a", "b"}}}
 		}, "--without a"},
 	{"near-limit", func(s *api.Status) { s.Volumes[0].SizeBytes, s.Volumes[0].UsedBytes = 100, 96 }, func(s *api.Status) { s.Volumes[0].SizeBytes, s.Volumes[0].UsedBytes = 100, 95 }, "resize main"},
 	{"standby", func(s *api.Status) { s.Nodes[1].Standby = true }, nil, "unstandby b"},
 	{"shut-out", settingFault(api.FaultShutOut, time.Minute), settingFault(api.FaultShutOut, time.Second), "node port 10.0.0.1:2049 on node a"},
 	{"not-in-effect", settingFault(api.FaultNotInEffect, time.Minute), settingFault(api.FaultNotInEffect, time.Second), "address already in use"},
 	{"failover-unsettled",
-		func(s *api.Status) { s.Groups = []api.GroupStatus{{Name: "web", Node: "a", State: api.GroupsUnknown}} },
+		func(s *api.Status) { s.Groups = []api.GroupStatus{{Name: "web", Node: "a", State: api.GroupUnknown}} },
 		func(s *api.Status) { s.Groups = []api.GroupStatus{{Name: "web", State: api.GroupOff}} }, "cannot be asked"},
 	{"maintenance", func(s *api.Status) { s.Maintenance = "new switches" }, nil, "new switches"},
 }
@@ -372,9 +372,9 @@ func settingFault(kind api.FaultKind, lasts time.Duration) func(s *api.Status) {
 	}
 }
 
-// TestVerdictClaimsNoMore checks that only benign alerts leave the verdict saying that all volumes
-// are safe and served.
-func TestVerdictClaimsNoMore(t *testing.T) {
+// TestVerdictDoesNotOverstate checks that the verdict calls all volumes safe and served only if
+// every alert is benign.
+func TestVerdictDoesNotOverstate(t *testing.T) {
 	for _, e := range examples {
 		s := healthy()
 		e.is(s)
@@ -388,12 +388,12 @@ func TestVerdictClaimsNoMore(t *testing.T) {
 	}
 }
 
-// TestHolderWithoutMajority asks the node that runs a group a moment after the others fell silent,
-// while it still believes in a leader of the cluster.
+// TestHolderWithoutMajority queries the node that runs a group just after the other nodes stop
+// responding, while it still believes that the cluster has a leader.
 func TestHolderWithoutMajority(t *testing.T) {
 	s := healthy()
 	s.Volumes = []api.VolumeStatus{volume("main", 1, "a")}
-	s.Volumes[0].Group, s.Groups = "web", []api.GroupStatus{{Name: "web", Node: "a", Nodes: []string{"a", "b"}, State: api.GroupsUnknown}}
+	s.Volumes[0].Group, s.Groups = "web", []api.GroupStatus{{Name: "web", Node: "a", Nodes: []string{"a", "b"}, State: api.GroupUnknown}}
 	silence(s, "b", "c", "w")
 	Fill(s)
 	if text := s.Verdict.Text + strings.Join(s.Warnings, " "); strings.Contains(text, "served") {
@@ -403,12 +403,12 @@ func TestHolderWithoutMajority(t *testing.T) {
 
 func ptr[T any](v T) *T { return &v }
 
-// TestRules wants an example of every rule, and that the table says what the alert does.
+// TestRules checks that every rule has an example and that the table's message matches the alert.
 func TestRules(t *testing.T) {
 	if alerts, verdict := Judge(healthy()); len(alerts) > 0 || verdict.Severity != api.SeverityOK {
 		t.Fatalf("nothing is wrong: %+v, %v", alerts, verdict)
 	}
-	left := map[string]*Rule{} // without an example
+	left := map[string]*Rule{} // rules without an example
 	for i := range rules {
 		if left[rules[i].Code] != nil {
 			t.Errorf("two rules have the code %s", rules[i].Code)
@@ -416,7 +416,7 @@ func TestRules(t *testing.T) {
 		left[rules[i].Code] = &rules[i]
 	}
 	for _, e := range examples {
-		r := left[e.code] // nil: there was an example
+		r := left[e.code] // nil if the rule already had an example
 		delete(left, e.code)
 		t.Run(e.code, func(t *testing.T) {
 			find := func(change func(s *api.Status)) *api.Alert {
@@ -435,7 +435,7 @@ func TestRules(t *testing.T) {
 			if a == nil {
 				t.Fatal("there is no alert")
 			}
-			if text := a.String(); !strings.Contains(text, e.text) || r != nil && !says(r.Says).MatchString(text) {
+			if text := a.String(); !strings.Contains(text, e.text) || r != nil && !messagePattern(r.Message).MatchString(text) {
 				t.Errorf("%q, want %q and what the table says", text, e.text)
 			}
 			if e.not == nil {
@@ -451,8 +451,8 @@ func TestRules(t *testing.T) {
 	}
 }
 
-// TestFullDisks proposes to stop the nodes whose disks are full only where two copies and most
-// nodes are left.
+// TestFullDisks checks that stopping the nodes with full disks is suggested only if two copies and
+// a majority remain.
 func TestFullDisks(t *testing.T) {
 	for _, tt := range []struct {
 		members, low []string
@@ -469,7 +469,7 @@ func TestFullDisks(t *testing.T) {
 		v.Space = api.SpaceStatus{Full: true, Low: tt.low}
 		s.Volumes = []api.VolumeStatus{v}
 		alerts, verdict := Judge(s)
-		if i := slices.IndexFunc(alerts, func(a api.Alert) bool { return a.Code == codeFull }); i < 0 || strings.Contains(alerts[i].Cure, "stop holdfast") != tt.stop {
+		if i := slices.IndexFunc(alerts, func(a api.Alert) bool { return a.Code == codeFull }); i < 0 || strings.Contains(alerts[i].Remedy, "stop holdfast") != tt.stop {
 			t.Errorf("%v of %v: %+v", tt.low, tt.members, alerts)
 		}
 		if !strings.Contains(verdict.Text, "clients cannot write to volume main") {
@@ -478,8 +478,8 @@ func TestFullDisks(t *testing.T) {
 	}
 }
 
-// TestSeenByTwo has two nodes see the same: people read it once.
-func TestSeenByTwo(t *testing.T) {
+// TestDuplicateReports checks that a fault reported by two nodes raises one alert.
+func TestDuplicateReports(t *testing.T) {
 	s := healthy()
 	for i := range 2 {
 		s.Nodes[i].Faults = []api.Fault{{Kind: api.FaultReturned, Node: s.Nodes[i].Name, Peer: "x", Detail: "10.0.0.19:7420"}}
@@ -489,7 +489,8 @@ func TestSeenByTwo(t *testing.T) {
 	}
 }
 
-// TestSeveralAddresses loses one of two addresses, be it at the leader or for those who ask.
+// TestSeveralAddresses loses one of two addresses, either on the leader or as seen by the probing
+// nodes.
 func TestSeveralAddresses(t *testing.T) {
 	one, two := "10.0.0.50:2049", "10.1.0.50:2049"
 	for want, change := range map[string]func(v *api.VolumeStatus){
@@ -517,12 +518,13 @@ func TestSeveralAddresses(t *testing.T) {
 	}
 }
 
-// says makes an expression of what the table says, in which X, N and the like stand for anything.
-func says(text string) *regexp.Regexp {
+// messagePattern converts a message from the table to a regular expression in which placeholders
+// such as X and N match anything.
+func messagePattern(text string) *regexp.Regexp {
 	return regexp.MustCompile(regexp.MustCompile(`\b(V|X|Y|N|M|DATE)\b`).ReplaceAllString(regexp.QuoteMeta(text), ".+"))
 }
 
-// TestTable holds the administrator's table equal to the rules.
+// TestTable checks that the administrator's table matches the rules.
 func TestTable(t *testing.T) {
 	const path, first = "../../../docs/operations.md", "| message | code | what it means | what to do |\n"
 	b, err := os.ReadFile(path)
@@ -537,7 +539,7 @@ func TestTable(t *testing.T) {
 	var table strings.Builder
 	table.WriteString("| --- | --- | --- | --- |")
 	for _, r := range rules {
-		fmt.Fprintf(&table, "\n| %s | `%s` | %s | %s |", r.Says, r.Code, r.Means, r.Do)
+		fmt.Fprintf(&table, "\n| %s | `%s` | %s | %s |", r.Message, r.Code, r.Meaning, r.Action)
 	}
 	switch {
 	case old == table.String():

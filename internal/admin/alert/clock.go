@@ -9,27 +9,27 @@ import (
 	"holdfast/internal/admin/doctor"
 )
 
-// wallClock is a node's clock, compared with that of the node that answers.
+// wallClock is a node's clock relative to the queried node's clock.
 type wallClock struct {
 	node        string
-	offset      time.Duration // by how much it is ahead; negative: behind
-	uncertainty time.Duration // by which offset is wrong at most
+	offset      time.Duration // positive if ahead, negative if behind
+	uncertainty time.Duration // maximum error of offset
 }
 
-// differs reports whether two clocks differ by so much or more, whatever was uncertain about them.
+// differs reports whether two clocks differ by at least limit, even allowing for their uncertainty.
 func (c wallClock) differs(o wallClock, limit time.Duration) bool {
 	return (c.offset-o.offset).Abs()-c.uncertainty-o.uncertainty >= limit
 }
 
-// against says how far a clock is ahead of another, or behind.
-func (c wallClock) against(o wallClock) string {
+// relativeTo describes how far c is ahead of or behind o.
+func (c wallClock) relativeTo(o wallClock) string {
 	if d := c.offset - o.offset; d >= 0 {
-		return span(d) + " ahead"
+		return formatDuration(d) + " ahead"
 	}
-	return span(o.offset-c.offset) + " behind"
+	return formatDuration(o.offset-c.offset) + " behind"
 }
 
-// wallClocks are the clocks that are known, that of the answering node among them.
+// wallClocks returns the known clocks, including that of the queried node.
 func wallClocks(s *api.Status) []wallClock {
 	var all []wallClock
 	for i := range s.Nodes {
@@ -44,19 +44,19 @@ func wallClocks(s *api.Status) []wallClock {
 	return all
 }
 
-// rightClock is one that more than half of the clocks agree with, if there is one: a node of
-// theirs, and all others that differ from it.
-func rightClock(all []wallClock) (right wallClock, wrong []wallClock, ok bool) {
+// majorityClock returns a reference clock and the clocks that differ from it. ok reports whether
+// more than half of the clocks agree with the reference.
+func majorityClock(all []wallClock) (right wallClock, wrong []wallClock, ok bool) {
 	if len(all) == 0 {
 		return wallClock{}, nil, false
 	}
 	sorted := slices.SortedStableFunc(slices.Values(all), func(a, b wallClock) int { return cmp.Compare(a.offset, b.offset) })
-	right = sorted[(len(sorted)-1)/2] // where more than half agree, the one in the middle is one of them
+	right = sorted[(len(sorted)-1)/2] // if a majority agrees, it includes the median
 	wrong = others(all, right)
 	return right, wrong, 2*(len(all)-len(wrong)) > len(all)
 }
 
-// others are the clocks that differ from one.
+// others returns the clocks that differ from the given clock.
 func others(all []wallClock, from wallClock) []wallClock {
 	var differ []wallClock
 	for _, c := range all {
@@ -67,29 +67,30 @@ func others(all []wallClock, from wallClock) []wallClock {
 	return differ
 }
 
-// likelyTime is what the clocks of most nodes said when s was made; where that is not known, the
-// clock of the node that answers.
+// likelyTime returns the time at which s was created according to most nodes' clocks. If that is
+// unknown, it uses the queried node's clock.
 func likelyTime(s *api.Status) time.Time {
-	if right, _, ok := rightClock(wallClocks(s)); ok {
+	if right, _, ok := majorityClock(wallClocks(s)); ok {
 		return s.Time.Add(right.offset)
 	}
 	return s.Time
 }
 
-// clocksDiffer says whose clocks are wrong or, if that cannot be told, that they differ.
+// clocksDiffer reports the nodes whose clocks are wrong or, if there is no majority, that the
+// clocks differ.
 func clocksDiffer(s *view, found func(api.Alert)) {
 	all := wallClocks(s.Status)
-	right, wrong, ok := rightClock(all)
-	beside := "most nodes'"
+	right, wrong, ok := majorityClock(all)
+	beside := "most nodes"
 	if !ok {
 		right = wallClock{node: s.Node}
-		wrong, beside = others(all, right), "that of node "+s.Node+", where it cannot be told which is right"
+		wrong, beside = others(all, right), "node "+s.Node+" (either may be wrong)"
 	}
 	for _, c := range wrong {
 		found(api.Alert{
-			Node: c.node,
-			Text: "the clock of node " + c.node + " is " + c.against(right) + ", compared with " + beside,
-			Cure: "Keep the clocks of all nodes by the same time servers (`chronyc sources`, `timedatectl`): the times of files come from the node that leads, and certificates depend on clocks",
+			Node:   c.node,
+			Text:   "the clock of node " + c.node + " is " + c.relativeTo(right) + ", compared with " + beside,
+			Remedy: "Synchronize all nodes with the same time servers (`chronyc sources`, `timedatectl`), because file times and certificates depend on the clocks",
 		})
 	}
 }

@@ -9,8 +9,8 @@ import (
 	"holdfast/internal/admin/api"
 )
 
-// clockStatus is the status that node a gives; the clocks of b and so on are ahead of its own by so
-// much.
+// clockStatus returns the status reported by node a when the clocks of nodes b, c and so on are
+// ahead of its own by the given offsets.
 func clockStatus(uncertainty time.Duration, offsets ...time.Duration) *api.Status {
 	s := &api.Status{Node: "a", ID: 1, ClusterLeader: "a", Time: time.Now(), Nodes: []api.NodeStatus{{Name: "a", ID: 1, State: api.NodeSelf}}}
 	for i := range offsets {
@@ -57,13 +57,13 @@ func TestClockWarning(t *testing.T) {
 		})
 	}
 	s := clockStatus(ms, 5*sec, 5*sec)
-	s.Nodes[1].ClockOffset = nil // of an earlier release, which makes two
+	s.Nodes[1].ClockOffset = nil // runs an earlier release, which leaves two known clocks
 	if got := texts(s, "clocks-differ"); len(got) != 1 || !strings.HasSuffix(got[0], differ) {
 		t.Errorf("%q", got)
 	}
 }
 
-// texts are those of the alerts with a code, or of all for "".
+// texts returns the texts of the alerts with the given code, or of all alerts if code is "".
 func texts(s *api.Status, code string) []string {
 	var all []string
 	alerts, _ := Judge(s)
@@ -75,8 +75,8 @@ func texts(s *api.Status, code string) []string {
 	return all
 }
 
-// TestClockAndCertificates wants a node whose clock is known to be wrong to say that, and nothing
-// of certificates that it takes for old.
+// TestClockAndCertificates checks that a node whose clock is known to be wrong reports the clock,
+// and not the certificates that it considers old.
 func TestClockAndCertificates(t *testing.T) {
 	const ahead = 80 * 24 * time.Hour
 	for _, wrong := range []bool{false, true} {

@@ -7,19 +7,19 @@ import (
 	"holdfast/internal/admin/api"
 )
 
-// groupStopped is about failover groups that should run and do not.
+// groupStopped reports failover groups that should be running but are not.
 func groupStopped(s *view, found func(api.Alert)) {
 	for i := range s.Groups {
 		g := &s.Groups[i]
-		if g.State == api.GroupsUnknown && g.Node != "" && s.Group.Leaderless > 0 && !s.apart {
-			found(api.Alert{Group: g.Name, Node: g.Node, For: s.Group.Leaderless, Text: "failover group " + g.Name + " does not run: the cluster has no leader that could permit it"})
+		if g.State == api.GroupUnknown && g.Node != "" && s.Group.Leaderless > 0 && !s.isolated {
+			found(api.Alert{Group: g.Name, Node: g.Node, For: s.Group.Leaderless, Text: "failover group " + g.Name + " is not running because the cluster has no leader"})
 		}
 		if g.Down == 0 {
 			continue
 		}
-		a := api.Alert{Group: g.Name, Node: g.Node, For: g.Down, Text: "failover group " + g.Name + " does not run"}
+		a := api.Alert{Group: g.Name, Node: g.Node, For: g.Down, Text: "failover group " + g.Name + " is not running"}
 		if g.Stuck {
-			a.For = 0 // it will not be better by itself
+			a.For = 0 // it will not recover automatically
 		}
 		if why := cmp.Or(g.Problem, g.Plan); why != "" {
 			a.Text += ": " + why
@@ -28,32 +28,33 @@ func groupStopped(s *view, found func(api.Alert)) {
 	}
 }
 
-// groupUnsettled is about failover groups that should run and are not known to, before that has
-// lasted long enough for groupStopped.
+// groupUnsettled reports failover groups that should be running but are not known to be, until the
+// condition has lasted long enough for groupStopped.
 func groupUnsettled(s *view, found func(api.Alert)) {
 	why := map[api.GroupState]string{
-		api.GroupStarts: "it is starting", api.GroupStops: "it is stopping", api.GroupWaits: "it waits for a node",
-		api.GroupSilent: "its node does not answer", api.GroupsUnknown: "the cluster's leader cannot be asked",
+		api.GroupStarting: "it is starting", api.GroupStopping: "it is stopping", api.GroupWaiting: "it is waiting for a node",
+		api.GroupSilent: "its node is not responding", api.GroupUnknown: "the cluster's leader is unreachable",
 	}
 	for i := range s.Groups {
 		g := &s.Groups[i]
 		stopped := slices.ContainsFunc(s.alerts, func(a api.Alert) bool { return a.Group == g.Name && a.Severity == api.SeverityDown })
-		if why[g.State] != "" && !stopped && !s.apart {
-			found(api.Alert{Group: g.Name, Node: g.Node, Text: "failover group " + g.Name + " is not known to run: " + why[g.State], Cure: "Ask again"})
+		if why[g.State] != "" && !stopped && !s.isolated {
+			found(api.Alert{Group: g.Name, Node: g.Node, Text: "failover group " + g.Name + " may not be running: " + why[g.State], Remedy: "Check again shortly"})
 		}
 	}
 }
 
-// groupUnguarded is about failover groups that only a person can free from a lost machine.
+// groupUnguarded reports failover groups that cannot leave a failed machine without an
+// administrator's confirmation.
 func groupUnguarded(s *view, found func(api.Alert)) {
 	for i := range s.Groups {
 		g := &s.Groups[i]
-		if g.Guard != api.GuardPerson {
+		if g.Guard != api.GuardManual {
 			continue
 		}
 		a := api.Alert{
 			Group: g.Name, Node: g.Node, Text: "failover group " + g.Name + " has no watchdog on node " + g.Node,
-			Cure: "If that machine is lost, the group starts elsewhere only when a person has confirmed that it is off. Load a watchdog there (`modprobe softdog`), and let the group begin anew with `holdfast group move " + g.Name + "`",
+			Remedy: "To allow automatic failover, load a watchdog there (`modprobe softdog`) and restart the group with `holdfast group move " + g.Name + "`",
 		}
 		if g.Unguarded != "" {
 			a.Text += ": " + g.Unguarded
@@ -62,33 +63,33 @@ func groupUnguarded(s *view, found func(api.Alert)) {
 	}
 }
 
-// groupFence is about fencing devices that could not turn off the machine that they are for.
+// groupFence reports fencing devices that would be unable to power off their machines.
 func groupFence(s *view, found func(api.Alert)) {
 	for i := range s.Groups {
 		g := &s.Groups[i]
 		for _, f := range g.Unfenceable {
-			found(api.Alert{Group: g.Name, Node: f.Node, Text: "no other node can use the fencing device of node " + f.Node + ", which may take over failover group " + g.Name + ": " + f.Why})
+			found(api.Alert{Group: g.Name, Node: f.Node, Text: "no other node can use the fencing device of node " + f.Node + ", a candidate for failover group " + g.Name + ": " + f.Why})
 		}
 		if g.Fencing != "" {
-			found(api.Alert{Group: g.Name, Node: g.Node, Text: "no other node can use the fencing device of node " + g.Node + ", which has failover group " + g.Name + ": " + g.Fencing})
+			found(api.Alert{Group: g.Name, Node: g.Node, Text: "no other node can use the fencing device of node " + g.Node + ", which runs failover group " + g.Name + ": " + g.Fencing})
 		}
 	}
 }
 
-// groupAlone is about failover groups that would not survive the loss of their node.
-func groupAlone(s *view, found func(api.Alert)) {
+// groupSingleNode reports failover groups that would not survive the loss of their node.
+func groupSingleNode(s *view, found func(api.Alert)) {
 	for i := range s.Groups {
 		g := &s.Groups[i]
 		if g.Alone() {
 			found(api.Alert{
 				Group: g.Name, Node: g.Node, Text: "failover group " + g.Name + " can run only on node " + g.Node,
-				Cure: "`holdfast group plan " + g.Name + " --without " + g.Node + "` says why",
+				Remedy: "Run `holdfast group plan " + g.Name + " --without " + g.Node + "` to see why",
 			})
 		}
 	}
 }
 
-// groupFailed is about failures that a failover group has got over, as long as they count.
+// groupFailed reports failures from which a failover group has recovered, until they expire.
 func groupFailed(s *view, found func(api.Alert)) {
 	for i := range s.Groups {
 		g := &s.Groups[i]
@@ -98,27 +99,28 @@ func groupFailed(s *view, found func(api.Alert)) {
 		for _, f := range g.Failures {
 			then := ""
 			if f.Node == g.Node {
-				then = ", and was restarted"
+				then = " and was restarted"
 			}
 			found(api.Alert{
-				Group: g.Name, Node: f.Node, Text: "failover group " + g.Name + " has failed on node " + f.Node + then + ": " + f.Why,
-				Cure: "This is forgotten after ten minutes, or at once with `holdfast group retry " + g.Name + "`",
+				Group: g.Name, Node: f.Node, Text: "failover group " + g.Name + " failed on node " + f.Node + then + ": " + f.Why,
+				Remedy: "Wait ten minutes for the failure to expire, or clear it with `holdfast group retry " + g.Name + "`",
 			})
 		}
 	}
 }
 
-// groupVolumeDown says why nobody serves a volume on the storage of a group, and what to do.
-func groupVolumeDown(g *api.GroupStatus) (why, cure string) {
-	on := "It is on the storage of group " + g.Name
-	show := "`holdfast group show " + g.Name + "` has more"
+// groupVolumeDown explains why a volume on a failover group's storage is not served, and gives the
+// remedy.
+func groupVolumeDown(g *api.GroupStatus) (why, remedy string) {
+	on := "Its storage belongs to group " + g.Name
+	show := "For details, run `holdfast group show " + g.Name + "`"
 	switch g.State {
 	case api.GroupOff:
-		return on + ", which was stopped", "`holdfast group start " + g.Name + "`"
-	case api.GroupRuns, api.GroupStarts, api.GroupStops:
+		return on + ", which was stopped", "Run `holdfast group start " + g.Name + "`"
+	case api.GroupRunning, api.GroupStarting, api.GroupStopping:
 		return on + ", which " + string(g.State) + " on node " + g.Node, show
-	case api.GroupsUnknown:
-		return on + ", which runs only while the cluster has a leader", "Most nodes must be up and reach each other"
+	case api.GroupUnknown:
+		return on + ", which cannot run without a cluster leader", "Make sure that a majority of the nodes are up and connected"
 	}
 	return on + ": " + cmp.Or(g.Problem, g.Plan), show
 }

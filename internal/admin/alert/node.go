@@ -10,11 +10,11 @@ import (
 	"holdfast/internal/cluster"
 )
 
-// certificateMargin is how long before its end a certificate that was not renewed is worth an
-// alert: nodes renew theirs much earlier.
+// certificateMargin is how long before expiry an unrenewed certificate raises an alert. Nodes
+// normally renew much earlier.
 const certificateMargin = 14 * 24 * time.Hour
 
-// eachNode makes a rule of one that is about a node.
+// eachNode builds a rule that applies a check to every node.
 func eachNode(one func(s *view, n *api.NodeStatus, found func(api.Alert))) func(s *view, found func(api.Alert)) {
 	return func(s *view, found func(api.Alert)) {
 		for i := range s.Nodes {
@@ -27,7 +27,7 @@ func eachNode(one func(s *view, n *api.NodeStatus, found func(api.Alert))) func(
 	}
 }
 
-// eachNodeFault makes a rule of a kind of fault of nodes.
+// eachNodeFault builds a rule for one kind of node fault.
 func eachNodeFault(kind api.FaultKind, one func(f *api.Fault) api.Alert) func(s *view, found func(api.Alert)) {
 	return eachNode(func(_ *view, n *api.NodeStatus, found func(api.Alert)) {
 		for i := range n.Faults {
@@ -40,26 +40,25 @@ func eachNodeFault(kind api.FaultKind, one func(f *api.Fault) api.Alert) func(s 
 	})
 }
 
-// clusterUnheard is about the node that answers, which knows nothing of the cluster that it belongs
-// to.
-func clusterUnheard(s *view, found func(api.Alert)) {
+// clusterUnknown reports that the queried node has no information about its cluster.
+func clusterUnknown(s *view, found func(api.Alert)) {
 	if len(s.Nodes) == 0 {
 		found(api.Alert{
-			Node: s.Node,
-			Text: "node " + s.Node + " has not heard from the cluster yet, and knows nothing of its volumes",
-			Cure: "Ask again in a moment, or ask another node. If it stays so, the others do not reach it at the address that it gave them (`peer_address`)",
+			Node:   s.Node,
+			Text:   "node " + s.Node + " has not been contacted by the cluster yet",
+			Remedy: "Retry shortly or query another node; if this persists, check that the other nodes can reach its `peer_address`",
 		})
 	}
 }
 
-// nodeAlone is about the node that answers, which nobody else does.
-func nodeAlone(s *view, found func(api.Alert)) {
-	if !s.apart || s.CutOff() {
+// nodeIsolated reports that no other node responds to the queried node.
+func nodeIsolated(s *view, found func(api.Alert)) {
+	if !s.isolated || s.CutOff() {
 		return
 	}
 	a := api.Alert{Node: s.Node, For: s.Group.Leaderless, Text: "node " + s.Node + " cannot reach any other node"}
 	if a.For > 0 {
-		a.Text += ", since " + date(s.Time.Add(-a.For)) + ". What it knows is from that time"
+		a.Text += " (since " + date(s.Time.Add(-a.For)) + ")"
 	}
 	var down []string
 	for i := range s.Volumes {
@@ -68,47 +67,48 @@ func nodeAlone(s *view, found func(api.Alert)) {
 		}
 	}
 	if !slices.ContainsFunc(s.self().Faults, func(f api.Fault) bool { return f.Kind == api.FaultPairFencing }) {
-		a.Cure = "The others may serve: ask one of them"
+		a.Remedy = "Query another node, which may still be serving"
 	}
 	if len(down) > 0 && !s.Group.Pair { // a pair has alerts of its own
-		a.Cure += ". If none answers, no node serves " + list(down) + ": start them. If they are lost for good, `holdfast recover` continues without them"
+		a.Remedy += "; if none responds, start them to restore service for " + list(down) + ", or run `holdfast recover` if they are permanently lost"
 	}
 	found(a)
 }
 
-// needed reports whether a node keeps a volume that nobody serves.
-func needed(s *view, node string) bool {
+// holdsUnserved reports whether a node is a member of a volume that is not being served.
+func holdsUnserved(s *view, node string) bool {
 	return slices.ContainsFunc(s.Volumes, func(v api.VolumeStatus) bool { return unserved(&v) && slices.Contains(v.Members, node) })
 }
 
 var nodeSilent = eachNode(func(s *view, n *api.NodeStatus, found func(api.Alert)) {
-	if n.State != api.NodeSilent || s.apart {
+	if n.State != api.NodeSilent || s.isolated {
 		return
 	}
-	a := api.Alert{Text: "node " + n.Name + " does not answer at " + n.Peer}
+	a := api.Alert{Text: "node " + n.Name + " is not responding at " + n.Peer}
 	switch {
 	case n.Leaving:
-		a.Text = "node " + n.Name + " does not answer; it is being removed"
-	case needed(s, n.Name):
-		a.Cure = "Look why it stopped (`systemctl status holdfast` there), or at its network. Do not replace it while its disk can be read: volumes wait for what is on it"
+		a.Text = "node " + n.Name + " is not responding and is being removed"
+	case holdsUnserved(s, n.Name):
+		a.Remedy = "Check its service (`systemctl status holdfast`) and network, but do not replace it while its disk is readable, because volumes need its data"
 	default:
-		a.Cure = "Look why it stopped (`systemctl status holdfast` there), or at its network. If it is lost for good: `holdfast node replace " + n.Name + "`"
+		a.Remedy = "Check its service (`systemctl status holdfast`) and network or, if it is permanently lost, run `holdfast node replace " + n.Name + "`"
 	}
 	found(a)
 })
 
 var foreignAddress = eachNodeFault(api.FaultForeign, func(f *api.Fault) api.Alert {
 	return api.Alert{
-		Text: "other nodes look for node " + f.Node + " at " + f.Detail + ", but its machine does not have that address",
-		Cure: "Give the machine that address, or write the one that it has as `peer_address` into `identity/node.json` in its data folder, while holdfast is stopped there",
+		Text:   "other nodes expect node " + f.Node + " at " + f.Detail + ", but its machine does not have that address",
+		Remedy: "Assign that address to the machine, or stop holdfast there and correct `peer_address` in `identity/node.json` in its data directory",
 	}
 })
 
-// diskHangs is worse on a witness: it cannot vote, and no copy that falls behind tells of that.
+// diskHangs raises the severity for a witness, because the witness cannot vote and has no lagging
+// replica to reveal the problem.
 func diskHangs(s *view, found func(api.Alert)) {
 	hangingDisks(s, func(a api.Alert) {
 		if slices.ContainsFunc(s.Nodes, func(n api.NodeStatus) bool { return n.Name == a.Node && isWitness(&n) }) {
-			a.Severity, a.Text = api.SeverityRisk, a.Text+". The witness cannot vote if a data node is lost"
+			a.Severity, a.Text = api.SeverityRisk, a.Text+", so this witness cannot vote"
 		}
 		found(a)
 	})
@@ -116,69 +116,69 @@ func diskHangs(s *view, found func(api.Alert)) {
 
 var hangingDisks = eachNodeFault(api.FaultDiskHangs, func(f *api.Fault) api.Alert {
 	return api.Alert{
-		Text: "the disk of node " + f.Node + " hangs: what was given to it " + span(f.For) + " ago is not written",
-		Cure: "Look at the disk, and at the kernel's log there (`dmesg`)",
+		Text:   "the disk of node " + f.Node + " is not responding (a write was issued " + formatDuration(f.For) + " ago)",
+		Remedy: "Check the disk and the kernel log (`dmesg`) on that node",
 	}
 })
 
 var diskSlow = eachNodeFault(api.FaultDiskSlow, func(f *api.Fault) api.Alert {
 	return api.Alert{
-		Text: "the disk of node " + f.Node + " is slow: a write takes " + f.Detail,
-		Cure: "See what else uses it, and whether it or its controller fails (`dmesg`, `smartctl`)",
+		Text:   "the disk of node " + f.Node + " is slow: a write takes " + f.Detail,
+		Remedy: "Check for other load on the disk and for a failing disk or controller (`dmesg`, `smartctl`)",
 	}
 })
 
 var exhausted = eachNodeFault(api.FaultExhausted, func(f *api.Fault) api.Alert {
 	return api.Alert{
-		Text: "node " + f.Node + " is out of file descriptors or kernel memory, and its storage waits",
-		Cure: "Raise LimitNOFILE in the systemd unit or the sysctl fs.file-max, or free memory",
+		Text:   "node " + f.Node + " is out of file descriptors or kernel memory, so its storage is stalled",
+		Remedy: "Raise LimitNOFILE in the systemd unit or the sysctl fs.file-max, or free memory",
 	}
 })
 
 var crowded = eachNodeFault(api.FaultCrowded, func(f *api.Fault) api.Alert {
 	return api.Alert{
-		Text: "node " + f.Node + " has " + f.Detail + ": after a failure clients may wait for long",
-		Cure: "Spread the volumes over more nodes, or make exports of one volume of them",
+		Text:   "node " + f.Node + " has " + f.Detail + ", so failover may be slow",
+		Remedy: "Spread the volumes over more nodes, or merge them into one volume with several exports",
 	}
 })
 
-var lockersElsewhere = eachNodeFault(api.FaultLockers, func(f *api.Fault) api.Alert {
+var kernelLockServices = eachNodeFault(api.FaultLockers, func(f *api.Fault) api.Alert {
 	return api.Alert{
-		Text: "the kernel of node " + f.Node + " runs " + f.Detail + " of NFSv3 itself: while this node leads, clients of NFSv3 cannot lock files, or keep locks after a restart",
-		Cure: "Unmount what that machine mounts by NFSv3, or mount it with `nolock` or version 4, and stop its NFS server, if there is one; then `systemctl stop rpc-statd`",
+		Text:   "the kernel of node " + f.Node + " runs its own copy of " + f.Detail + " for NFSv3, so NFSv3 locking does not work correctly while this node is the leader",
+		Remedy: "On that machine, remove NFSv3 mounts (or use `nolock` or version 4), stop any kernel NFS server, and run `systemctl stop rpc-statd`",
 	}
 })
 
 var returned = eachNodeFault(api.FaultReturned, func(f *api.Fault) api.Alert {
 	return api.Alert{
-		Text: "node " + f.Peer + ", which was removed by `holdfast recover`, IS RUNNING AGAIN at " + f.Detail + ": clients could reach both",
-		Cure: "Stop holdfast there. What only it has, `holdfast backup VOLUME FILE --as-is` there saves; then let it join anew, with an empty data folder",
+		Text:   "node " + f.Peer + ", which was removed by `holdfast recover`, is running again at " + f.Detail + " and may be serving clients",
+		Remedy: "Stop holdfast there, save any data that only it has (`holdfast backup VOLUME FILE --as-is`), and rejoin it with an empty data directory",
 	}
 })
 
 var copyKept = eachNodeFault(api.FaultKept, func(f *api.Fault) api.Alert {
 	return api.Alert{
-		Text: "node " + f.Node + " keeps old copies that nobody uses, in " + f.Detail,
-		Cure: "Delete what is in that folder when nobody needs it",
+		Text:   "node " + f.Node + " has unused old copies in " + f.Detail,
+		Remedy: "Delete the contents of that directory when you no longer need them",
 	}
 })
 
 var strayVolumes = eachNodeFault(api.FaultStray, func(f *api.Fault) api.Alert {
 	return api.Alert{
-		Text: "volumes that the cluster does not know are on the storage of " + f.Detail,
-		Cure: "To get their files, stop the group, mount its disk, and run `holdfast volume release NAME TO --from FOLDER` with each of these names and the group's folder for volumes",
+		Text:   "unknown volumes were found on the storage of " + f.Detail,
+		Remedy: "To retrieve their files, stop the group, mount its disk, and run `holdfast volume release NAME TO --from DIR` for each, where DIR is the group's volume directory",
 	}
 })
 
 var leftoverFiles = eachNodeFault(api.FaultLeftover, func(f *api.Fault) api.Alert {
 	return api.Alert{
-		Text: "node " + f.Node + " cannot put away the files of a deleted or released volume of " + f.Detail,
-		Cure: "Mend that: the node keeps trying. Then repeat `holdfast volume release`, if that was waiting",
+		Text:   "node " + f.Node + " cannot clean up the files of a deleted or released volume of " + f.Detail,
+		Remedy: "Fix the cause (the node keeps retrying), then repeat any pending `holdfast volume release`",
 	}
 })
 
-// eachLink makes a rule of a kind of fault between two nodes. What both report of each other is
-// one.
+// eachLink builds a rule for one kind of fault between two nodes. If both is set, the two nodes'
+// reports about each other yield a single alert.
 func eachLink(kind api.FaultKind, both bool, one func(f *api.Fault) api.Alert) func(s *view, found func(api.Alert)) {
 	return func(s *view, found func(api.Alert)) {
 		type pair struct{ node, peer string }
@@ -200,26 +200,27 @@ func eachLink(kind api.FaultKind, both bool, one func(f *api.Fault) api.Alert) f
 
 var largeLost = eachLink(api.FaultLargeLost, true, func(f *api.Fault) api.Alert {
 	return api.Alert{
-		Text: "large packets are lost between nodes " + f.Node + " and " + f.Peer,
-		Cure: "Give their interfaces and the switch between them the same MTU: `holdfast doctor` says more",
+		Text:   "large packets are being lost between nodes " + f.Node + " and " + f.Peer,
+		Remedy: "Set the same MTU on their interfaces and on the switch between them (see `holdfast doctor`)",
 	}
 })
 
 var lossy = eachLink(api.FaultLossy, true, func(f *api.Fault) api.Alert {
 	return api.Alert{
-		Text: fmt.Sprintf("%d %% of the packets are lost between nodes %s and %s", f.Percent, f.Node, f.Peer),
-		Cure: "Look at the cable and the counters of the ports (`ip -s link`)",
+		Text:   fmt.Sprintf("%d%% of packets are being lost between nodes %s and %s", f.Percent, f.Node, f.Peer),
+		Remedy: "Check the cable and the port counters (`ip -s link`)",
 	}
 })
 
 var oneWay = eachLink(api.FaultOneWay, false, func(f *api.Fault) api.Alert {
 	return api.Alert{
-		Text: "packets from node " + f.Node + " do not reach node " + f.Peer + ", but those in the other direction arrive",
-		Cure: "Compare the routes and firewalls of both",
+		Text:   "packets from node " + f.Node + " do not reach node " + f.Peer + ", although the reverse direction works",
+		Remedy: "Compare the routes and firewall rules of both nodes",
 	}
 })
 
-// noLink is about two nodes that both answer. Silence has an alert of its own.
+// noLink reports a broken link between two nodes that both respond. An unresponsive node has its
+// own alert.
 func noLink(s *view, found func(api.Alert)) {
 	answers := func(name string) bool {
 		return slices.ContainsFunc(s.Nodes, func(n api.NodeStatus) bool {
@@ -231,8 +232,8 @@ func noLink(s *view, found func(api.Alert)) {
 			return api.Alert{}
 		}
 		return api.Alert{
-			Text: "nodes " + f.Node + " and " + f.Peer + " cannot reach each other",
-			Cure: "Look at the network between them",
+			Text:   "nodes " + f.Node + " and " + f.Peer + " cannot reach each other",
+			Remedy: "Check the network between them",
 		}
 	})(s, func(a api.Alert) {
 		if a.Text != "" {
@@ -243,15 +244,15 @@ func noLink(s *view, found func(api.Alert)) {
 
 var standby = eachNode(func(_ *view, n *api.NodeStatus, found func(api.Alert)) {
 	if n.Standby && n.State != api.NodeSilent {
-		found(api.Alert{Text: "node " + n.Name + " is in standby and will not serve", Cure: "`holdfast unstandby " + n.Name + "` when the work is done"})
+		found(api.Alert{Text: "node " + n.Name + " is in standby and will not serve clients", Remedy: "Run `holdfast unstandby " + n.Name + "` when you have finished"})
 	}
 })
 
-var certificateEnds = eachNode(func(s *view, n *api.NodeStatus, found func(api.Alert)) {
+var certificateExpiring = eachNode(func(s *view, n *api.NodeStatus, found func(api.Alert)) {
 	if !n.Expires.IsZero() && n.Expires.Sub(likelyTime(s.Status)) < certificateMargin && n.State != api.NodeExpired && !s.CutOff() {
 		found(api.Alert{
-			Text: "the certificate of node " + n.Name + " expires on " + date(n.Expires) + " and was not renewed",
-			Cure: "The node must be up and reach a data node",
+			Text:   "the certificate of node " + n.Name + " expires on " + date(n.Expires) + " and has not been renewed",
+			Remedy: "Make sure that the node is up and can reach a data node",
 		})
 	}
 })
@@ -259,13 +260,13 @@ var certificateEnds = eachNode(func(s *view, n *api.NodeStatus, found func(api.A
 func maintenance(s *view, found func(api.Alert)) {
 	if s.Maintenance != "" {
 		found(api.Alert{
-			Text: "the cluster is in maintenance (" + s.Maintenance + "): volumes do not move by themselves to nodes that they prefer",
-			Cure: "`holdfast maintenance off` ends it",
+			Text:   "the cluster is in maintenance mode (" + s.Maintenance + "), so volumes do not move to their preferred nodes automatically",
+			Remedy: "Run `holdfast maintenance off` when you have finished",
 		})
 	}
 }
 
-// voters names those who vote in the cluster's own group, and those of them who do not answer.
+// voters returns the voters of the cluster's Raft group, and the subset that is not responding.
 func (s *view) voters() (all, silent []string) {
 	for _, v := range s.Group.Voters {
 		all = append(all, v.Node)
@@ -276,65 +277,66 @@ func (s *view) voters() (all, silent []string) {
 	return all, silent
 }
 
-// groupDown is about the cluster's own group, if it has no leader or no majority.
+// groupDown reports that the cluster's Raft group has no leader or no majority.
 func groupDown(s *view, found func(api.Alert)) {
 	all, silent := s.voters()
-	if len(all) == 0 || len(s.Nodes) == 0 || s.apart { // it is being made, or nothing is known of it
+	if len(all) == 0 || len(s.Nodes) == 0 || s.isolated { // the group is being created, or its state is unknown
 		return
 	}
-	must := fmt.Sprintf("%d of %s must be up and reach each other", s.Group.Majority, list(all))
+	must := fmt.Sprintf("%d of %s must be up and connected", s.Group.Majority, list(all))
 	switch {
 	case len(all)-len(silent) < s.Group.Majority:
-		others := "Volumes whose own nodes are up are served"
+		others := "Volumes that have their own majority are still served"
 		if len(s.Groups) > 0 {
-			others = "Failover groups stop, with the volumes on their storage"
+			others = "Until then, failover groups and their volumes are stopped"
 		}
 		found(api.Alert{
-			For:  s.Group.Leaderless,
-			Text: "the configuration cannot be changed, because that needs a majority of the nodes: " + list(silent) + number(silent, " does", " do") + " not answer",
-			Cure: strings.ToUpper(must[:1]) + must[1:] + ". " + others + ". If so many are lost for good, `holdfast recover` continues without them",
+			For:    s.Group.Leaderless,
+			Text:   "the configuration cannot be changed without a majority of the nodes, and " + list(silent) + plural(silent, " does", " do") + " not respond",
+			Remedy: strings.ToUpper(must[:1]) + must[1:] + ". " + others + ". If the nodes are permanently lost, run `holdfast recover`",
 		})
 	case s.ClusterLeader == "" && len(all) == 3 && len(silent) == 1 && slices.ContainsFunc(s.Nodes, func(n api.NodeStatus) bool { return isWitness(&n) && n.Name != silent[0] }):
 		found(api.Alert{
-			For:  s.Group.Leaderless,
-			Text: "the configuration cannot be changed, because node " + silent[0] + " does not answer and may be the only data node with the newest changes",
-			Cure: "Start node " + silent[0] + ", or run `holdfast recover` if it is lost for good",
+			For:    s.Group.Leaderless,
+			Text:   "the configuration cannot be changed because node " + silent[0] + " is not responding and may be the only data node with the latest changes",
+			Remedy: "Start node " + silent[0] + ", or run `holdfast recover` if it is permanently lost",
 		})
 	case s.ClusterLeader == "":
 		found(api.Alert{
-			For:  s.Group.Leaderless,
-			Text: "the configuration cannot be changed, because the nodes have not elected a leader",
-			Cure: strings.ToUpper(must[:1]) + must[1:] + ". If they are, they elect one in a moment",
+			For:    s.Group.Leaderless,
+			Text:   "the configuration cannot be changed because the cluster has no leader",
+			Remedy: strings.ToUpper(must[:1]) + must[1:] + " to elect one",
 		})
 	}
 }
 
-// twoVoters is not about larger even numbers, which survive no fewer losses than one node less.
+// twoVoters reports a cluster with exactly two voters. Larger even numbers raise no alert, since
+// they tolerate as many failures as one node fewer.
 func twoVoters(s *view, found func(api.Alert)) {
 	if all, _ := s.voters(); len(all) == 2 && !s.Group.Changing && !s.Group.Pair {
 		found(api.Alert{
-			Text: "only two nodes can vote, " + list(all) + ": if either is lost, the configuration cannot be changed, and no volume moves",
-			Cure: "Add a third data node (`holdfast node add`) or, beside two data nodes, a witness (`holdfast node add --role witness`)",
+			Text:   "only two nodes can vote (" + list(all) + "), so losing either blocks configuration changes and volume moves",
+			Remedy: "Add a third data node (`holdfast node add`) or, if both are data nodes, a witness (`holdfast node add --role witness`)",
 		})
 	}
 }
 
-// nodeRemoved is about the node that answers: it knows that it was removed, or several others
-// refuse it and none answers. Usually it does not know, as it was none any more when that was
-// decided. Others' refusal can hardly have another reason then: that of a single node may be due to
-// its clock, and that of several to this node's.
+// nodeRemoved reports that the queried node was removed. Either the node knows this, or several
+// nodes reject it and none responds. It usually does not know, because it was no longer a member
+// when the removal was decided. Rejection has few other causes: a single node may reject it because
+// of that node's clock, and several because of this node's clock.
 func nodeRemoved(s *view, found func(api.Alert)) {
-	looks := s.CutOff() && len(s.in(api.NodeRefuses)) > 1 && !ended(s, s.self()) && clockBehind(s).IsZero()
+	looks := s.CutOff() && len(s.nodesIn(api.NodeRefuses)) > 1 && !certExpired(s, s.self()) && clockBehind(s).IsZero()
 	if !s.Revoked && !looks {
 		return
 	}
 	found(api.Alert{
 		Node: s.Node,
-		Text: "the other nodes refuse this node's certificate, as node " + s.Node + " was removed from the cluster, or its certificate was revoked",
-		Cure: "Stop it, and delete its data folder " + s.Data +
-			", if what is there is not needed any more; to take part again it has to join anew (`holdfast join`), with an empty data folder",
+		Text: "this node's certificate is rejected because node " + s.Node + " was removed from the cluster or its certificate was revoked",
+		Remedy: "Stop it and delete its data directory " + s.Data +
+			" if you no longer need the data; rejoining (`holdfast join`) requires an empty data directory",
 	})
 }
 
-// isWitness reports whether a node keeps no data.
+// isWitness reports whether a node is a witness, which stores no data.
 func isWitness(n *api.NodeStatus) bool { return n.Role == string(cluster.RoleWitness) }

@@ -7,7 +7,7 @@ import (
 	"holdfast/internal/admin/api"
 )
 
-// TestVoters says of which sets of voters, and of whom of them being there, a person is told.
+// TestVoters checks which combinations of voters and responding nodes raise an alert.
 func TestVoters(t *testing.T) {
 	const here, gone = api.NodeAnswers, api.NodeSilent
 	for _, tt := range []struct {
@@ -15,7 +15,7 @@ func TestVoters(t *testing.T) {
 		leader   string
 		voters   []api.NodeState
 		changing bool
-		down     string // a part of the alert
+		down     string // substring of the alert
 		two      bool
 	}{
 		{"being made", "", nil, false, "", false},
@@ -44,7 +44,8 @@ func TestVoters(t *testing.T) {
 	}
 }
 
-// TestGroupWaitsForDataNode: beside a witness a majority is up, and yet no election may succeed.
+// TestGroupWaitsForDataNode covers a majority that includes a witness but still cannot elect a
+// leader.
 func TestGroupWaitsForDataNode(t *testing.T) {
 	s := &api.Status{
 		Nodes: []api.NodeStatus{{Name: "a", ID: 1}, {Name: "b", ID: 2}, {Name: "w", ID: 3, Role: "witness"}},

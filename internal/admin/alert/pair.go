@@ -4,29 +4,29 @@ import "holdfast/internal/admin/api"
 
 var pairSplit = eachNodeFault(api.FaultPairSplit, func(f *api.Fault) api.Alert {
 	return api.Alert{
-		Text: "nodes " + min(f.Node, f.Peer) + " and " + max(f.Node, f.Peer) + " HAVE BOTH GONE ON ALONE, and each may have data that the other lacks",
-		Cure: "Stop holdfast-groups on one of them at once, save its volumes (`holdfast backup --as-is`), and stop holdfast there. Then replace that node: `holdfast node replace` on the other",
+		Text:   "nodes " + min(f.Node, f.Peer) + " and " + max(f.Node, f.Peer) + " have both continued alone, so their data may have diverged",
+		Remedy: "On one of them, immediately stop holdfast-groups, save its volumes (`holdfast backup --as-is`) and stop holdfast; then run `holdfast node replace` on the other",
 	}
 })
 
 var pairWaits = eachNodeFault(api.FaultPairWaits, func(f *api.Fault) api.Alert {
 	return api.Alert{
-		Text: "node " + f.Node + " was alone before it started, and waits for node " + f.Peer,
-		Cure: "Start node " + f.Peer + ". Or, if that machine is certainly off: `holdfast node confirm-off " + f.Peer + "`",
+		Text:   "node " + f.Node + " was alone before it restarted and is waiting for node " + f.Peer,
+		Remedy: "Start node " + f.Peer + " or, if you are sure that it is powered off, run `holdfast node confirm-off " + f.Peer + "`",
 	}
 })
 
 var pairBehind = eachNodeFault(api.FaultPairBehind, func(f *api.Fault) api.Alert {
 	return api.Alert{
-		Text: "node " + f.Node + " does not go on alone: node " + f.Peer + " may have newer data of " + f.Detail,
-		Cure: "If node " + f.Peer + " runs, ask there, and mend the network. Otherwise start it. Only if it is lost for good: `holdfast recover`",
+		Text:   "node " + f.Node + " cannot continue alone because node " + f.Peer + " may have newer data for " + f.Detail,
+		Remedy: "Start node " + f.Peer + " or repair the network to it, and run `holdfast recover` only if it is permanently lost",
 	}
 })
 
 var pairStuck = eachNodeFault(api.FaultPairStuck, func(f *api.Fault) api.Alert {
 	return api.Alert{
-		Text: "node " + f.Node + " cannot fence node " + f.Peer + ", which is silent: " + f.Detail,
-		Cure: "It tries on. If that machine is certainly off: `holdfast node confirm-off " + f.Peer + "`",
+		Text:   "node " + f.Node + " cannot fence node " + f.Peer + ", which is not responding: " + f.Detail,
+		Remedy: "Wait for a retry or, if you are sure that the machine is powered off, run `holdfast node confirm-off " + f.Peer + "`",
 	}
 })
 
@@ -34,24 +34,24 @@ const codeFencing = "pair-fencing"
 
 func pairFencing(s *view, found func(api.Alert)) {
 	eachNodeFault(api.FaultPairFencing, func(f *api.Fault) api.Alert {
-		cure := "that machine is certainly off: `holdfast node confirm-off " + f.Peer + "`"
+		remedy := "you are sure that the machine is powered off, run `holdfast node confirm-off " + f.Peer + "`"
 		if f.Detail != "" {
-			cure = "nothing changes, look at the way to " + f.Detail // no person's word stands for a disk
+			remedy = "nothing changes, check the path to " + f.Detail // an administrator's confirmation cannot replace fencing a disk
 		}
 		return api.Alert{
-			Text: "node " + f.Node + " is fencing node " + f.Peer + ", which has been silent since " + date(s.Time.Add(-f.For)),
-			Cure: "It waits for its turn, then for the device. If that takes long and " + cure,
+			Text:   "node " + f.Node + " is fencing node " + f.Peer + ", which has not responded since " + date(s.Time.Add(-f.For)),
+			Remedy: "Wait for the fencing delay and the device; if that takes too long and " + remedy,
 		}
 	})(s, found)
 }
 
 var pairAlone = eachNodeFault(api.FaultPairAlone, func(f *api.Fault) api.Alert {
 	return api.Alert{
-		Text: "node " + f.Node + " goes on without node " + f.Peer,
-		Cure: "Bring node " + f.Peer + " back: it catches up by itself. Do not restart node " + f.Node + " before that",
+		Text:   "node " + f.Node + " is running without node " + f.Peer,
+		Remedy: "Bring node " + f.Peer + " back and let it catch up before you restart node " + f.Node + "",
 	}
 })
 
 var pairUnready = eachNodeFault(api.FaultPairUnready, func(f *api.Fault) api.Alert {
-	return api.Alert{Text: "node " + f.Node + " could not go on if node " + f.Peer + " were lost: " + f.Detail}
+	return api.Alert{Text: "node " + f.Node + " could not continue if node " + f.Peer + " failed: " + f.Detail}
 })

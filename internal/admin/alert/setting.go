@@ -2,7 +2,7 @@ package alert
 
 import "holdfast/internal/admin/api"
 
-// eachSetting makes a rule of a kind of fault that both volumes and nodes can have.
+// eachSetting builds a rule for a kind of fault that both volumes and nodes can have.
 func eachSetting(kind api.FaultKind, one func(f *api.Fault) api.Alert) func(s *view, found func(api.Alert)) {
 	ofVolumes, ofNodes := eachFault(kind, func(_ *api.VolumeStatus, f *api.Fault) api.Alert { return one(f) }), eachNodeFault(kind, one)
 	return func(s *view, found func(api.Alert)) {

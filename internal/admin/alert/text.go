@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-// list writes names as people do: "a", "a and b", "a, b and c".
+// list joins names as in English prose: "a", "a and b", "a, b and c".
 func list(names []string) string {
 	if len(names) < 2 {
 		return strings.Join(names, "")
@@ -15,16 +15,16 @@ func list(names []string) string {
 	return strings.Join(names[:last], ", ") + " and " + names[last]
 }
 
-// number returns one for a single name, and more for several.
-func number(names []string, one, more string) string {
+// plural returns its second argument for a single name and its third otherwise.
+func plural(names []string, one, more string) string {
 	if len(names) == 1 {
 		return one
 	}
 	return more
 }
 
-// span writes a length of time for people, no finer than it matters to them.
-func span(d time.Duration) string {
+// formatDuration formats a duration for display, with only as much precision as a reader needs.
+func formatDuration(d time.Duration) string {
 	const day = 24 * time.Hour
 	switch {
 	case d < 10*time.Second:
@@ -39,5 +39,5 @@ func span(d time.Duration) string {
 	return fmt.Sprintf("%d days", d/day)
 }
 
-// date writes a time for people.
+// date formats a time for display.
 func date(t time.Time) string { return t.Local().Format(time.DateTime) }

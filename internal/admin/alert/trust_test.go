@@ -10,7 +10,8 @@ import (
 	"holdfast/internal/cluster"
 )
 
-// TestTrustWarnings is about what a node says when certificates stand between it and others.
+// TestTrustWarnings checks the alerts of a node that cannot connect to other nodes because of
+// certificates.
 func TestTrustWarnings(t *testing.T) {
 	const day = 24 * time.Hour
 	const here, silent, refuses, expired = api.NodeAnswers, api.NodeSilent, api.NodeRefuses, api.NodeExpired
@@ -19,10 +20,10 @@ func TestTrustWarnings(t *testing.T) {
 	for _, tt := range []struct {
 		name    string
 		others  states
-		role    cluster.Role // of all of them
+		role    cluster.Role // role of every node
 		own     time.Duration
-		newest  time.Duration // event, from now
-		want    []string      // a part of each, in their order
+		newest  time.Duration // time of the latest event, relative to now
+		want    []string      // substring of each alert, in order
 		not     string
 		removed bool
 	}{
@@ -77,9 +78,9 @@ func TestTrustWarnings(t *testing.T) {
 	}
 }
 
-// TestCertificatesApart wants a volume's newest copy not to be taken for lost, and the reason
-// first, when it is certificates that keep nodes apart.
-func TestCertificatesApart(t *testing.T) {
+// TestIsolatedByCertificates checks that when certificates prevent nodes from connecting, the cause
+// is reported first and a volume's latest copy is not considered lost.
+func TestIsolatedByCertificates(t *testing.T) {
 	s := &api.Status{Node: "e", ID: 2, Time: time.Now(), Volumes: []api.VolumeStatus{{Name: "main", Members: []string{"d", "e", "w"}}}, Nodes: []api.NodeStatus{
 		{Name: "d", ID: 1, Role: string(cluster.RoleData), State: api.NodeRefuses}, {Name: "e", ID: 2, Role: string(cluster.RoleData), State: api.NodeSelf},
 		{Name: "w", ID: 3, Role: string(cluster.RoleWitness), State: api.NodeAnswers},
@@ -94,8 +95,9 @@ func TestCertificatesApart(t *testing.T) {
 	}
 }
 
-// TestGivenUp asks a node that `holdfast recover` on node c has given up, and that runs again.
-func TestGivenUp(t *testing.T) {
+// TestRemovedByRecover queries a node that is running again after `holdfast recover` on node c
+// removed it.
+func TestRemovedByRecover(t *testing.T) {
 	atRisk := func(s *api.Status) {
 		v := &s.Volumes[0]
 		v.Safety, v.Replicas[2].Active, v.Replicas[2].InSync = api.SafetyNone, false, false

@@ -6,71 +6,71 @@ import (
 	"holdfast/internal/admin/api"
 )
 
-// verdict sums the alerts up in a line.
+// verdict summarizes the alerts in one line.
 func (s *view) verdict() api.Verdict {
 	worst := api.SeverityOK
 	if len(s.alerts) > 0 {
 		worst = s.alerts[0].Severity
 	}
-	return api.Verdict{Severity: worst, Text: s.sum(worst)}
+	return api.Verdict{Severity: worst, Text: s.summary(worst)}
 }
 
-func (s *view) sum(worst api.Severity) string {
-	if text := s.disowned(); text != "" && worst != api.SeverityRemoved {
+func (s *view) summary(worst api.Severity) string {
+	if text := s.rejectedVerdict(); text != "" && worst != api.SeverityRemoved {
 		return text
 	}
 	volumes := s.volumes(worst)
 	if volumes == "" && worst != api.SeverityOK && rank(worst) <= rank(api.SeverityDown) && worst != api.SeverityAttention {
-		return s.alerts[0].Text + "." + s.silence()
+		return s.alerts[0].Text + "." + s.unresponsive()
 	}
 	switch worst {
 	case api.SeverityRemoved:
-		return "node " + s.Node + " is no longer part of the cluster. Below is what it knew last. For the present state, ask another node."
+		return "node " + s.Node + " is no longer part of the cluster. Its last known status is shown below. For the current status, query another node."
 	case api.SeverityCutOff:
 		if len(s.Nodes) == 0 {
-			return "node " + s.Node + " has not heard from the cluster yet. Ask again in a moment, or ask another node."
+			return "node " + s.Node + " has not been contacted by the cluster yet. Retry shortly, or query another node."
 		}
 		if s.CutOff() {
-			return "node " + s.Node + " and the others do not accept each other's certificates. Below is what this node knows by itself. For the present state, ask another node."
+			return "node " + s.Node + " and the other nodes reject each other's certificates. Only its local view is shown below. For the current status, query another node."
 		}
 		if i := slices.IndexFunc(s.alerts, func(a api.Alert) bool { return a.Code == codeFencing }); i >= 0 {
-			return s.alerts[i].Text + ". It goes on alone when that is done."
+			return s.alerts[i].Text + ". It will continue alone once fencing completes."
 		}
-		return "node " + s.Node + " cannot reach any other node. The others may still serve: ask one of them. Below is what this node knows by itself."
+		return "node " + s.Node + " cannot reach any other node. The other nodes may still be serving, so query one of them. Only this node's local view is shown below."
 	case api.SeverityDown:
-		return "clients of " + volumes + " get no answer." + s.silence()
+		return "clients of " + volumes + " are getting no response." + s.unresponsive()
 	case api.SeverityRisk:
-		next := " or loses the newest data."
-		if s.doubled() {
-			next = " until a node is back."
+		next := " or lose the latest data."
+		if s.onTwoDisks() {
+			next = " until a node returns."
 		}
 		if slices.ContainsFunc(s.alerts, func(a api.Alert) bool { return a.Code == codeShutOut || a.Code == codeUnanswered }) {
-			return "new clients cannot connect everywhere, and the next failure stops " + volumes + next + s.silence()
+			return "some new clients cannot connect, and another failure would stop " + volumes + next + s.unresponsive()
 		}
-		return volumes + number(s.about(worst), " is", " are") + " served, but the next failure stops " + number(s.about(worst), "it", "them") + next + s.silence()
+		return volumes + plural(s.volumesWith(worst), " is", " are") + " being served, but another failure would stop " + plural(s.volumesWith(worst), "it", "them") + next + s.unresponsive()
 	case api.SeverityReduced:
-		if s.doubt() != nil {
-			return volumes + number(s.about(worst), " lacks", " lack") + " a copy, and something else needs your attention." + s.silence()
+		if s.firstNonBenign() != nil {
+			return volumes + plural(s.volumesWith(worst), " is missing", " are missing") + " a copy, and another problem needs your attention." + s.unresponsive()
 		}
-		return "all volumes are served and survive another failure, but " + volumes + number(s.about(worst), " lacks", " lack") + " a copy." + s.silence()
+		return "all volumes are served and can survive another failure, but " + volumes + plural(s.volumesWith(worst), " is missing", " are missing") + " a copy." + s.unresponsive()
 	case api.SeverityAttention:
 		return s.attention()
 	}
 	if len(s.Volumes) == 0 && len(s.Groups) > 0 {
-		return "all failover groups run as configured. Nothing to do."
+		return "all failover groups are running as configured. Nothing to do."
 	}
 	if len(s.Volumes) == 0 {
-		return "there is no volume yet. Create one with `holdfast volume create`."
+		return "there are no volumes yet. Create one with `holdfast volume create`."
 	}
 	if single := s.single(); len(single) > 0 {
-		return "all volumes are served. " + number(single, "Volume ", "Volumes ") + list(single) + number(single, " has", " have") +
-			" one copy, as configured: if that disk fails, the data is lost."
+		return "all volumes are served. " + plural(single, "Volume ", "Volumes ") + list(single) + plural(single, " has", " have") +
+			" one copy, as configured. If that disk fails, the data is lost."
 	}
 	return "all volumes are safe and served. Nothing to do."
 }
 
-// doubled reports whether each volume at risk has its newest data on two disks.
-func (s *view) doubled() bool {
+// onTwoDisks reports whether every volume at risk has its latest data on two disks.
+func (s *view) onTwoDisks() bool {
 	return !slices.ContainsFunc(s.Volumes, func(v api.VolumeStatus) bool {
 		copies := 0
 		for i := range v.Replicas {
@@ -82,31 +82,31 @@ func (s *view) doubled() bool {
 	})
 }
 
-// attention is the sum where no volume lacks anything.
+// attention returns the summary for the case in which no volume is degraded.
 func (s *view) attention() string {
 	moving := slices.IndexFunc(s.alerts, func(a api.Alert) bool { return a.Code == codeTakeover || a.Code == codeLeaderUnseen })
 	switch {
 	case moving >= 0 && s.alerts[moving].Code == codeTakeover:
-		return "volume " + s.alerts[moving].Volume + " is being taken over. Ask again in a moment." + s.silence()
+		return "volume " + s.alerts[moving].Volume + " is being taken over. Check again shortly." + s.unresponsive()
 	case moving >= 0:
-		return "node " + s.Node + " does not see the whole cluster: ask another node." + s.silence()
+		return "node " + s.Node + " cannot see the whole cluster. Query another node." + s.unresponsive()
 	case slices.ContainsFunc(s.alerts, func(a api.Alert) bool { return a.Code == codeShared }):
-		return "all volumes are served, but another machine has the address of one, too, so that clients may wait." + s.silence()
+		return "all volumes are served, but another machine is using a volume's address, so clients may stall." + s.unresponsive()
 	case slices.ContainsFunc(s.alerts, func(a api.Alert) bool { return a.Code == codeFull }):
-		return "all volumes are safe, but clients cannot write to " + s.unwritable() + ": a disk is full." + s.silence()
-	case s.doubt() != nil:
-		a := *s.doubt()
-		a.Cure = ""
-		return a.String() + "." + s.silence()
+		return "all volumes are safe, but clients cannot write to " + s.unwritable() + " because a disk is full." + s.unresponsive()
+	case s.firstNonBenign() != nil:
+		a := *s.firstNonBenign()
+		a.Remedy = ""
+		return a.String() + "." + s.unresponsive()
 	case len(s.Volumes) == 0 && len(s.Groups) > 0:
-		return "no failover group is down, but something needs your attention." + s.silence()
-	case len(s.in(api.NodeSilent)) > 0:
-		return "all volumes are safe and served." + s.silence()
+		return "no failover group is down, but something needs your attention." + s.unresponsive()
+	case len(s.nodesIn(api.NodeSilent)) > 0:
+		return "all volumes are safe and served." + s.unresponsive()
 	}
 	return "all volumes are safe and served, but something needs your attention."
 }
 
-// unwritable names the volumes that accept nothing more.
+// unwritable names the volumes that are full.
 func (s *view) unwritable() string {
 	var names []string
 	for i := range s.alerts {
@@ -114,20 +114,20 @@ func (s *view) unwritable() string {
 			names = append(names, s.alerts[i].Volume)
 		}
 	}
-	return number(names, "volume ", "volumes ") + list(names)
+	return plural(names, "volume ", "volumes ") + list(names)
 }
 
-// silence says which nodes do not answer.
-func (s *view) silence() string {
-	silent := s.in(api.NodeSilent)
+// unresponsive returns a sentence that names the nodes that are not responding, or "".
+func (s *view) unresponsive() string {
+	silent := s.nodesIn(api.NodeSilent)
 	if len(silent) == 0 {
 		return ""
 	}
-	return number(silent, " Node ", " Nodes ") + list(silent) + number(silent, " does", " do") + " not answer."
+	return plural(silent, " Node ", " Nodes ") + list(silent) + plural(silent, " does", " do") + " not respond."
 }
 
-// about lists the volumes with an alert of a severity.
-func (s *view) about(severity api.Severity) []string {
+// volumesWith lists the volumes that have an alert of the given severity.
+func (s *view) volumesWith(severity api.Severity) []string {
 	var names []string
 	for i := range s.Volumes {
 		name := s.Volumes[i].Name
@@ -138,16 +138,16 @@ func (s *view) about(severity api.Severity) []string {
 	return names
 }
 
-// volumes names those of about.
+// volumes formats the result of volumesWith as a phrase.
 func (s *view) volumes(severity api.Severity) string {
-	names := s.about(severity)
+	names := s.volumesWith(severity)
 	if len(names) == 0 {
 		return ""
 	}
-	return number(names, "volume ", "volumes ") + list(names)
+	return plural(names, "volume ", "volumes ") + list(names)
 }
 
-// single lists the volumes that are to have one copy only.
+// single lists the volumes that are configured with only one copy.
 func (s *view) single() []string {
 	var names []string
 	for i := range s.Volumes {

@@ -6,8 +6,8 @@ import (
 	"holdfast/internal/admin/api"
 )
 
-// TestNextLoss: where two disks have all that is acknowledged, people are not told that it might
-// be lost.
+// TestNextLoss checks that the verdict does not warn of data loss if all acknowledged data is on
+// two disks.
 func TestNextLoss(t *testing.T) {
 	const stops, costs = "volume main is served, but the next failure stops it until a node is back. Node c does not answer.",
 		"volume main is served, but the next failure stops it or loses the newest data. Node c does not answer."

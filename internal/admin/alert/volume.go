@@ -10,7 +10,7 @@ import (
 	"holdfast/internal/cluster"
 )
 
-// eachVolume makes a rule of one that is about a volume.
+// eachVolume builds a rule that applies a check to every volume.
 func eachVolume(one func(s *view, v *api.VolumeStatus, found func(api.Alert))) func(s *view, found func(api.Alert)) {
 	return func(s *view, found func(api.Alert)) {
 		for i := range s.Volumes {
@@ -23,7 +23,7 @@ func eachVolume(one func(s *view, v *api.VolumeStatus, found func(api.Alert))) f
 	}
 }
 
-// eachFault makes a rule of a kind of fault of a volume's replicas.
+// eachFault builds a rule for one kind of replica fault.
 func eachFault(kind api.FaultKind, one func(v *api.VolumeStatus, f *api.Fault) api.Alert) func(s *view, found func(api.Alert)) {
 	return eachVolume(func(_ *view, v *api.VolumeStatus, found func(api.Alert)) {
 		for i := range v.Faults {
@@ -36,8 +36,8 @@ func eachFault(kind api.FaultKind, one func(v *api.VolumeStatus, f *api.Fault) a
 	})
 }
 
-// leaderFault is eachFault for what whoever leads finds: it is the same alert when another one
-// does.
+// leaderFault is like eachFault for faults that the leader detects. The alert omits the node, so it
+// stays the same when the leader changes.
 func leaderFault(kind api.FaultKind, one func(v *api.VolumeStatus, f *api.Fault) api.Alert) func(s *view, found func(api.Alert)) {
 	rule := eachFault(kind, one)
 	return func(s *view, found func(api.Alert)) {
@@ -48,7 +48,7 @@ func leaderFault(kind api.FaultKind, one func(v *api.VolumeStatus, f *api.Fault)
 	}
 }
 
-// at lists the nodes whose replicas of v have a fault.
+// at lists the nodes whose replicas of v have the given kind of fault.
 func at(v *api.VolumeStatus, kind api.FaultKind) []string {
 	var nodes []string
 	for i := range v.Faults {
@@ -59,10 +59,10 @@ func at(v *api.VolumeStatus, kind api.FaultKind) []string {
 	return nodes
 }
 
-// unserved reports whether no node is known that serves the volume.
+// unserved reports whether no node is known to be serving the volume.
 func unserved(v *api.VolumeStatus) bool { return v.Leader == "" || v.Role == "leader" && !v.Serving }
 
-// severity is how bad it is that a replica of v is missing.
+// severity returns the severity of a missing replica of v.
 func severity(v *api.VolumeStatus) api.Severity {
 	if v.Safety == api.SafetyNone {
 		return api.SeverityRisk
@@ -70,21 +70,22 @@ func severity(v *api.VolumeStatus) api.Severity {
 	return api.SeverityReduced
 }
 
-// repair is the command that makes a replica anew.
+// repair returns the command that rebuilds a replica.
 func repair(v *api.VolumeStatus, node string) string {
 	return "`holdfast check " + v.Name + " --repair --wrong " + node + "`"
 }
 
-// recovery is what is left to do where most replicas are lost for good.
+// recovery returns the remedy for the permanent loss of most replicas.
 func recovery(s *view, v *api.VolumeStatus) string {
-	if len(s.copiesAway(v)) > 0 {
-		return "only a backup is left (`holdfast restore`)"
+	if len(s.unreachableCopies(v)) > 0 {
+		return "restore from a backup (`holdfast restore`)"
 	}
-	return "`holdfast recover " + v.Name + "` continues with the best remaining copy"
+	return "run `holdfast recover " + v.Name + "` to continue with the best remaining copy"
 }
 
-// copiesAway lists the nodes that keep a volume's data, if none of them answers.
-func (s *view) copiesAway(v *api.VolumeStatus) []string {
+// unreachableCopies lists the nodes that hold a volume's data if none of them is responding, and
+// returns nil otherwise.
+func (s *view) unreachableCopies(v *api.VolumeStatus) []string {
 	var away []string
 	for i := range s.Nodes {
 		n := &s.Nodes[i]
@@ -106,24 +107,24 @@ var filesGone = eachVolume(func(s *view, v *api.VolumeStatus, found func(api.Ale
 	case 2*len(gone) > len(v.Members):
 		found(api.Alert{
 			For: v.Unserved,
-			Text: "THE FILES OF MOST COPIES ARE MISSING, on " + list(gone) +
-				": so the newest data may be, and no node serves the volume",
-			Cure: fmt.Sprintf("Is a disk not mounted, or a folder moved? Stop holdfast there, bring back what was in volumes/v-%d of the data folders, "+
-				"and then start it again: most of %s must have theirs. If it is gone for good, %s; without any, only the newest backup is left", v.ID, list(v.Members), recovery(s, v)),
+			Text: "the files of most copies are missing (on " + list(gone) +
+				"), so the volume is not being served",
+			Remedy: fmt.Sprintf("Stop holdfast there, remount or move back volumes/v-%d in the data directories, "+
+				"and restart it on a majority of %s; if the files are permanently lost, %s", v.ID, list(v.Members), recovery(s, v)),
 		})
 	default:
 		found(api.Alert{
-			For:  v.Unserved,
-			Text: "THE FILES OF A COPY ARE GONE, on " + list(gone) + ", and no node serves the volume",
-			Cure: "All the others of " + list(v.Members) + " must be up and reach each other. If they are lost for good, " + recovery(s, v),
+			For:    v.Unserved,
+			Text:   "the files of a copy are missing (on " + list(gone) + "), and the volume is not being served",
+			Remedy: "Bring up and connect all other nodes among " + list(v.Members) + "; if they are permanently lost, " + recovery(s, v),
 		})
 	}
 })
 
-// newestAway is the data node that a volume with a witness waits for, although the others are most
-// of its nodes: the one that went on alone, as they know. It is nil where that is not what is
-// missing.
-func newestAway(s *view, v *api.VolumeStatus) *api.NodeStatus {
+// awaitedDataNode returns the data node that a volume with a witness is waiting for even though a
+// majority is up. The remaining members know that this node continued alone. It returns nil if the
+// volume is not in this situation.
+func awaitedDataNode(s *view, v *api.VolumeStatus) *api.NodeStatus {
 	var newest *api.NodeStatus
 	witness, away := false, 0
 	for i := range s.Nodes {
@@ -146,69 +147,69 @@ func newestAway(s *view, v *api.VolumeStatus) *api.NodeStatus {
 	return newest
 }
 
-var newestDataAway = eachVolume(func(s *view, v *api.VolumeStatus, found func(api.Alert)) {
-	alone := newestAway(s, v)
+var latestDataUnreachable = eachVolume(func(s *view, v *api.VolumeStatus, found func(api.Alert)) {
+	alone := awaitedDataNode(s, v)
 	switch {
-	case !unserved(v) || alone == nil || s.told(v.Name, api.SeverityDown):
+	case !unserved(v) || alone == nil || s.hasAlert(v.Name, api.SeverityDown):
 	case alone.State == api.NodeSilent:
 		found(api.Alert{
 			Node: alone.Name, For: v.Unserved,
-			Text: "no node serves it, and its clients wait. Only node " + alone.Name + " may have the newest data, and it does not answer",
-			Cure: "Start node " + alone.Name + ". If its disk is lost for good, " + recovery(s, v),
+			Text:   "it is not being served because only node " + alone.Name + " may have the latest data, and that node is not responding",
+			Remedy: "Start node " + alone.Name + " or, if its disk is permanently lost, " + recovery(s, v),
 		})
 	default:
 		found(api.Alert{
 			Node: alone.Name, For: v.Unserved,
-			Text: "no node serves it, and its clients wait. Only node " + alone.Name + " may have the newest data, and it cannot be reached because of a certificate",
+			Text: "it is not being served because only node " + alone.Name + " may have the latest data, and a certificate problem makes that node unreachable",
 		})
 	}
 })
 
 var volumeDown = eachVolume(func(s *view, v *api.VolumeStatus, found func(api.Alert)) {
-	if !unserved(v) || s.apart || s.told(v.Name, api.SeverityDown) {
+	if !unserved(v) || s.isolated || s.hasAlert(v.Name, api.SeverityDown) {
 		return
 	}
 	a := api.Alert{
-		For:  v.Unserved,
-		Text: "no node serves it, and its clients wait",
-		Cure: "Most of " + list(v.Members) + " must be up and reach each other. If they are lost for good, " + recovery(s, v),
+		For:    v.Unserved,
+		Text:   "it is not being served and its clients are waiting",
+		Remedy: "Bring up and connect a majority of " + list(v.Members) + "; if they are permanently lost, " + recovery(s, v),
 	}
 	if g := s.GroupOf(v); g != nil {
-		why, cure := groupVolumeDown(g)
-		a.Text, a.Cure = a.Text+". "+why, cure
-	} else if away := s.copiesAway(v); len(away) == 1 {
-		a.Text += ". Its only copy is on node " + away[0] + ", which does not answer"
-		a.Cure = "Start node " + away[0] + ". If its disk is lost for good, " + recovery(s, v)
+		why, remedy := groupVolumeDown(g)
+		a.Text, a.Remedy = a.Text+". "+why, remedy
+	} else if away := s.unreachableCopies(v); len(away) == 1 {
+		a.Text += " for node " + away[0] + ", which has the only copy and is not responding"
+		a.Remedy = "Start node " + away[0] + " or, if its disk is permanently lost, " + recovery(s, v)
 	}
 	found(a)
 })
 
 var volumeTakeover = eachVolume(func(s *view, v *api.VolumeStatus, found func(api.Alert)) {
-	if unserved(v) && !s.apart && !s.told(v.Name, api.SeverityDown) {
-		found(api.Alert{For: v.Unserved, Text: "its leader is changing, and its clients wait for a moment", Cure: "Ask again"})
+	if unserved(v) && !s.isolated && !s.hasAlert(v.Name, api.SeverityDown) {
+		found(api.Alert{For: v.Unserved, Text: "its leader is changing, so clients are briefly paused", Remedy: "Check again shortly"})
 	}
 })
 
-var leaderUnseen = eachVolume(func(s *view, v *api.VolumeStatus, found func(api.Alert)) {
-	if v.Safety == api.SafetyUnknown && !unserved(v) && !s.apart {
+var leaderUnreachable = eachVolume(func(s *view, v *api.VolumeStatus, found func(api.Alert)) {
+	if v.Safety == api.SafetyUnknown && !unserved(v) && !s.isolated {
 		found(api.Alert{
-			Node: v.Leader,
-			Text: "this node cannot reach its leader, node " + v.Leader,
-			Cure: "Ask another node; look at the network between nodes " + s.Node + " and " + v.Leader,
+			Node:   v.Leader,
+			Text:   "this node cannot reach its leader, node " + v.Leader,
+			Remedy: "Query another node, and check the network between nodes " + s.Node + " and " + v.Leader,
 		})
 	}
 })
 
 var requestsWait = eachVolume(func(_ *view, v *api.VolumeStatus, found func(api.Alert)) {
 	if v.Waiting > 0 {
-		cure := "Look at the disk of node " + v.Leader + ", and at the other copies: none can take over"
+		remedy := "Check the disk of node " + v.Leader + " and why no other copy can take over"
 		if v.Group != "" {
-			cure = "Look at the storage of group " + v.Group + ". If it hangs for long, that machine is reset where that helps: `holdfast group show " + v.Group + "`"
+			remedy = "Check the storage of group " + v.Group + " and run `holdfast group show " + v.Group + "`"
 		}
 		found(api.Alert{
 			Node: v.Leader, For: v.Waiting,
-			Text: fmt.Sprintf("its leader, node %s, has answered no request for %s", v.Leader, span(v.Waiting)),
-			Cure: cure,
+			Text:   fmt.Sprintf("its leader, node %s, has not answered any request for %s", v.Leader, formatDuration(v.Waiting)),
+			Remedy: remedy,
 		})
 	}
 })
@@ -232,19 +233,19 @@ var addressShared = eachVolume(func(_ *view, v *api.VolumeStatus, found func(api
 	for _, at := range v.Addresses {
 		if at.Rival != "" {
 			found(api.Alert{
-				Node: v.Leader,
-				Text: "another machine also has its address " + at.Address + ", at the link address " + at.Rival + ": clients that reach that one wait",
-				Cure: cureRival,
+				Node:   v.Leader,
+				Text:   "another machine is also using its address " + at.Address + " (MAC address " + at.Rival + "), so clients may stall",
+				Remedy: remedyRival,
 			})
 		}
 	}
 })
 
-const cureRival = "Find it in the network by its link address, and take the address from it"
+const remedyRival = "Find that machine by its MAC address and remove the IP address from it"
 
-// unanswered returns what a node got from an address that answers none of those that ask, nil if
-// there is none: the one that had an answer last, or, if nobody had any, that has asked for
-// longest.
+// unanswered returns a probe result for an address that responds to none of the probing nodes, or
+// nil if there is no such address. It picks the node that got a response most recently or, if none
+// ever did, the node that has been probing longest.
 func unanswered(v *api.VolumeStatus) *api.Answer {
 	answers := make(map[string]bool)
 	for i := range v.Answers {
@@ -264,35 +265,35 @@ func unanswered(v *api.VolumeStatus) *api.Answer {
 	return last
 }
 
-// served reports whether the leader knows of clients that get answers at an address.
+// served reports whether the leader is serving any clients at the address.
 func served(v *api.VolumeStatus, address string) bool {
 	return slices.ContainsFunc(v.Answers, func(a api.Answer) bool { return a.OK && a.By == v.Leader && a.Address == address })
 }
 
-// addressUnanswered is an alarm if nobody gets an answer from an address who asked lately.
+// addressUnanswered raises an alert if all recent probes of an address have failed.
 var addressUnanswered = eachVolume(func(s *view, v *api.VolumeStatus, found func(api.Alert)) {
 	last := unanswered(v)
-	if last == nil || unserved(v) || s.told(v.Name, api.SeverityDown) {
+	if last == nil || unserved(v) || s.hasAlert(v.Name, api.SeverityDown) {
 		return
 	}
 	a := api.Alert{
 		Node: v.Leader, For: last.For,
-		Text: "its address " + last.Address + " does not answer: node " + last.By + " asks as clients do",
-		Cure: "Look at the cables, the switches and the firewalls between clients and node " + v.Leader + "; `holdfast move " + v.Name + "` tries another node",
+		Text:   "its address " + last.Address + " is not responding to probes from node " + last.By + "",
+		Remedy: "Check the cables, switches and firewalls between the clients and node " + v.Leader + ", or run `holdfast move " + v.Name + "` to try another node",
 	}
 	if last.By == v.Leader {
-		a.Text = "its address " + last.Address + " does not answer, nor did it before node " + v.Leader + " took over, which asked as clients do"
+		a.Text = "its address " + last.Address + " is not responding and already failed probes from node " + v.Leader + " before that node took over"
 	}
 	if last.Detail != "" {
-		a.Text += " and gets: " + last.Detail
+		a.Text += ": " + last.Detail
 	}
 	if at := slices.IndexFunc(v.Addresses, func(at api.AddressStatus) bool { return at.Address == last.Address && at.Rival != "" }); at >= 0 {
-		a.Text += ". Another machine has it too, at the link address " + v.Addresses[at].Rival
-		a.Cure = cureRival
+		a.Text += "; it is also in use by MAC address " + v.Addresses[at].Rival
+		a.Remedy = remedyRival
 	}
 	if served(v, last.Address) {
 		a.Severity = api.SeverityAttention
-		a.Text = "clients that are connected are served, but others may not be: " + a.Text
+		a.Text = "only connected clients are known to be served: " + a.Text
 	}
 	found(a)
 })
@@ -300,14 +301,14 @@ var addressUnanswered = eachVolume(func(s *view, v *api.VolumeStatus, found func
 var oneCopy = eachVolume(func(_ *view, v *api.VolumeStatus, found func(api.Alert)) {
 	if v.OneCopy {
 		found(api.Alert{
-			Node: v.Leader,
-			Text: "THE NEWEST DATA IS ON ONE DISK ONLY, on node " + v.Leader + ": the other data node is lost or behind",
-			Cure: "Do not stop or delete node " + v.Leader + " until it is back in sync",
+			Node:   v.Leader,
+			Text:   "the latest data is on only one disk, on node " + v.Leader + ", because the other data node is lost or behind",
+			Remedy: "Do not stop or delete node " + v.Leader + " until the other node is back in sync",
 		})
 	}
 })
 
-// dataReplicas is how many replicas hold data.
+// dataReplicas returns the number of replicas that hold data.
 func dataReplicas(v *api.VolumeStatus) int {
 	n := 0
 	for i := range v.Replicas {
@@ -328,18 +329,18 @@ var singleCopy = eachVolume(func(s *view, v *api.VolumeStatus, found func(api.Al
 			data++
 		}
 	}
-	cure := "Add a node: `holdfast node add`"
+	remedy := "Add a node with `holdfast node add`"
 	if data > 1 {
-		cure = "Another node gets one by itself; `holdfast volume show " + v.Name + "` says how far that is"
+		remedy = "Wait for another node to receive a copy (`holdfast volume show " + v.Name + "` shows the progress)"
 	}
-	found(api.Alert{Node: v.Leader, Text: fmt.Sprintf("it has one copy instead of %d: if that disk is lost, the data is lost", v.Copies), Cure: cure})
+	found(api.Alert{Node: v.Leader, Text: fmt.Sprintf("it has one copy instead of %d, so a disk failure would lose the data", v.Copies), Remedy: remedy})
 })
 
 var noWitness = eachVolume(func(s *view, v *api.VolumeStatus, found func(api.Alert)) {
 	if len(v.Replicas) == 2 && dataReplicas(v) == 2 && !s.Group.Pair {
 		found(api.Alert{
-			Text: "it has two copies and no witness: if either node is lost, it stops",
-			Cure: "Add a witness or a third node: `holdfast node add --role witness`",
+			Text:   "it has two copies and no witness, so it stops if either node fails",
+			Remedy: "Add a witness (`holdfast node add --role witness`) or a third data node",
 		})
 	}
 })
@@ -347,7 +348,7 @@ var noWitness = eachVolume(func(s *view, v *api.VolumeStatus, found func(api.Ale
 var fewCopies = eachVolume(func(_ *view, v *api.VolumeStatus, found func(api.Alert)) {
 	data := dataReplicas(v)
 	if data > 1 && data < v.Copies && len(v.Replicas) != 2 && !(data == 2 && len(v.Replicas) == 3) {
-		found(api.Alert{Text: fmt.Sprintf("it has %d copies instead of %d", data, v.Copies), Cure: "Add a data node"})
+		found(api.Alert{Text: fmt.Sprintf("it has %d copies instead of %d", data, v.Copies), Remedy: "Add a data node"})
 	}
 })
 
@@ -356,13 +357,13 @@ var replicaDamaged = eachFault(api.FaultDamaged, func(v *api.VolumeStatus, f *ap
 		return api.Alert{
 			Severity: api.SeverityRisk,
 			Text:     "its only copy is damaged or cannot be opened: " + f.Detail,
-			Cure:     "Look at the storage of group " + v.Group + ", on node " + f.Node,
+			Remedy:   "Check the storage of group " + v.Group + " on node " + f.Node,
 		}
 	}
 	return api.Alert{
 		Severity: severity(v),
 		Text:     "the copy on node " + f.Node + " is damaged or cannot be opened: " + f.Detail,
-		Cure:     "Where that does not mend by itself, look at the disk, and rebuild the copy: " + repair(v, f.Node),
+		Remedy:   "If this persists, check the disk and rebuild the copy with " + repair(v, f.Node),
 	}
 })
 
@@ -370,73 +371,75 @@ var replicaFilesGone = eachVolume(func(_ *view, v *api.VolumeStatus, found func(
 	if gone := at(v, api.FaultFilesGone); len(gone) > 0 && !unserved(v) {
 		found(api.Alert{
 			Node: gone[0], Severity: severity(v),
-			Text: "the files of the copy on " + list(gone) + " were missing when it started",
-			Cure: "If the copy does not come back by itself, make it anew: " + repair(v, gone[0]) +
-				". Do not put the old files back: what it has promised since is not in them",
+			Text: "the files of the copy on " + list(gone) + " were missing at startup",
+			Remedy: "If the copy does not recover automatically, rebuild it with " + repair(v, gone[0]) +
+				", but do not put the outdated files back",
 		})
 	}
 })
 
-// wasSetBack is about replicas, and about nodes whose part in the cluster's own group was.
-func wasSetBack(s *view, found func(api.Alert)) {
-	eachFault(api.FaultSetBack, func(v *api.VolumeStatus, f *api.Fault) api.Alert {
+// rolledBack reports volume replicas, and members of the cluster's Raft group, that were rolled
+// back.
+func rolledBack(s *view, found func(api.Alert)) {
+	eachFault(api.FaultRolledBack, func(v *api.VolumeStatus, f *api.Fault) api.Alert {
 		a := api.Alert{
 			Severity: severity(v),
-			Text:     "the copy on node " + f.Node + " was set back to an earlier state, and lacks what it has acknowledged since",
-			Cure:     "It gets that from the others, and does not count before",
+			Text:     "the copy on node " + f.Node + " was rolled back and is missing data that it acknowledged",
+			Remedy:   "Wait for it to catch up, after which it counts again",
 		}
 		if unserved(v) {
 			a.Severity = api.SeverityDown
-			a.Text += "; no node serves the volume, as one that does not answer may alone have that"
-			a.Cure = "All the others of " + list(v.Members) + " must be up and reach each other. If they are lost for good, " + recovery(s, v)
+			a.Text += ", so the volume is waiting for an unresponsive node that may have that data"
+			a.Remedy = "Bring up and connect all other nodes among " + list(v.Members) + "; if they are permanently lost, " + recovery(s, v)
 		}
 		return a
 	})(s, found)
-	eachNodeFault(api.FaultSetBack, func(f *api.Fault) api.Alert {
+	eachNodeFault(api.FaultRolledBack, func(f *api.Fault) api.Alert {
 		return api.Alert{
-			Text: "node " + f.Node + " was set back to an earlier state of the cluster, and does not count in its decisions",
-			Cure: "It gets the rest from the others when they are up",
+			Text:   "node " + f.Node + " was rolled back to an earlier cluster state, so its vote does not count",
+			Remedy: "Make sure that the other nodes are up so that it can catch up",
 		}
 	})(s, found)
 }
 
-// hasMore is about replicas that have what the others lack. They are never called behind.
-func hasMore(s *view, found func(api.Alert)) {
+// replicaAhead reports replicas that have data that the others are missing. Such replicas are never
+// reported as lagging.
+func replicaAhead(s *view, found func(api.Alert)) {
 	eachFault(api.FaultAhead, func(v *api.VolumeStatus, f *api.Fault) api.Alert {
 		return api.Alert{
-			Text: "the copy on node " + f.Node + " HAS ACKNOWLEDGED DATA THAT THE OTHERS LACK, as they were set back to an earlier state",
-			Cure: "Save it, there: `holdfast backup " + v.Name + " FILE --as-is`. Restore that as another volume, and take over what is missing; then " + repair(v, f.Node),
+			Text:   "the copy on node " + f.Node + " has acknowledged data that the other copies are missing because they were rolled back",
+			Remedy: "Run `holdfast backup " + v.Name + " FILE --as-is` on that node, restore the backup as another volume, copy over the missing data, and then run " + repair(v, f.Node),
 		}
 	})(s, found)
 	eachNodeFault(api.FaultAhead, func(f *api.Fault) api.Alert {
 		return api.Alert{
-			Text: "node " + f.Node + " knows of changes to the cluster that the others lack, as they were set back to an earlier state",
-			Cure: "Look at `holdfast events` there, make the changes anew, and then replace it: `holdfast node replace " + f.Node + " --force`",
+			Text:   "node " + f.Node + " has cluster changes that the other nodes are missing because they were rolled back",
+			Remedy: "Repeat the changes that `holdfast events` lists on that node, then run `holdfast node replace " + f.Node + " --force`",
 		}
 	})(s, found)
 }
 
 var cannotServe = eachFault(api.FaultCannotServe, func(v *api.VolumeStatus, f *api.Fault) api.Alert {
-	a := api.Alert{Text: "node " + f.Node + " cannot serve its clients: " + f.Detail, Cure: "`holdfast doctor` there says more"}
+	a := api.Alert{Text: "node " + f.Node + " cannot serve its clients: " + f.Detail, Remedy: "Run `holdfast doctor` on that node for details"}
 	if f.Node == v.Leader {
 		a.Severity = api.SeverityDown
-		a.Text = "no client gets an answer: its leader, node " + f.Node + ", cannot serve it: " + f.Detail
-		a.Cure = "No other node could take over: see to this one, or bring another one up"
+		a.Text = "its leader, node " + f.Node + ", cannot serve any clients: " + f.Detail
+		a.Remedy = "Repair this node, or bring up another node that can take over"
 	}
 	return a
 })
 
 var namesUnanswered = eachFault(api.FaultNames, func(_ *api.VolumeStatus, f *api.Fault) api.Alert {
 	return api.Alert{
-		Text: "the name server of node " + f.Node + " does not answer: clients wait there whose rights follow from a new name",
-		Cure: "Look at the name server, or let clients in by address",
+		Text:   "the name server of node " + f.Node + " is not responding, so clients allowed by a new host name must wait",
+		Remedy: "Check the name server, or allow clients by address",
 	}
 })
 
-var noRoom = eachFault(api.FaultNoRoom, func(v *api.VolumeStatus, f *api.Fault) api.Alert {
+var noSpace = eachFault(api.FaultNoSpace, func(v *api.VolumeStatus, f *api.Fault) api.Alert {
 	return api.Alert{
-		Text: "node " + f.Node + " has too little disk space for a copy: " + f.Detail,
-		Cure: "Free space there, enlarge its disk, or let another node keep the copy (`holdfast volume set " + v.Name + " --nodes`)",
+		Text:   "node " + f.Node + " has too little disk space for a copy: " + f.Detail,
+		Remedy: "Free space there, enlarge its disk, or place the copy on another node (`holdfast volume set " + v.Name + " --nodes`)",
 	}
 })
 
@@ -448,33 +451,33 @@ var volumeFull = eachVolume(func(_ *view, v *api.VolumeStatus, found func(api.Al
 	if len(low) == 0 && v.Space.Node != "" {
 		low = []string{v.Space.Node}
 	}
-	where := number(low, "the disk of node ", "the disks of nodes ") + list(low)
-	full := "clients cannot write, because " + where + number(low, " is", " are") + " full: "
+	where := plural(low, "the disk of node ", "the disks of nodes ") + list(low)
+	full := "clients cannot write because " + where + plural(low, " is", " are") + " full: "
 	a := api.Alert{
-		Text: full + "less is free than the volume's reserve",
-		Cure: "Free space there, or enlarge the file system of " + folderOf(v) + ". The volume takes " + room(v.UsedBytes) + "; `du -x` shows what else does",
+		Text:   full + "free space is below the volume's reserve",
+		Remedy: "Free space or enlarge the file system of " + dirOf(v) + " (the volume uses " + formatBytes(v.UsedBytes) + "; `du -x` shows the rest)",
 	}
 	if few := v.Space.FewInodes; len(few) > 0 {
-		a.Text = full + "node " + few[0] + " has few free inodes, and each file above 4 KiB takes one"
-		a.Cure = "Remove files, or give the data folder a file system with more inodes (`mkfs.ext4 -i 4096`, or xfs)"
+		a.Text = full + "node " + few[0] + " is low on inodes (each file over 4 KiB needs one)"
+		a.Remedy = "Remove files, or move the data directory to a file system with more inodes (`mkfs.ext4 -i 4096`, or xfs)"
 	}
-	if goesOnWithout(v, low) {
-		a.Cure += ". Or stop holdfast there (`systemctl stop holdfast`) until there is room: the others go on, and clients can write at once"
+	if survivesWithout(v, low) {
+		a.Remedy += "; until then, `systemctl stop holdfast` there lets clients write again immediately"
 	}
 	found(a)
 })
 
-// folderOf names where a volume's files are.
-func folderOf(v *api.VolumeStatus) string {
+// dirOf describes where a volume's files are stored.
+func dirOf(v *api.VolumeStatus) string {
 	if v.Group != "" {
 		return "group " + v.Group
 	}
-	return "the data folder"
+	return "the data directory"
 }
 
-// goesOnWithout reports whether a volume is served when some of its nodes stop: most are left, and
-// two copies, so that its newest data is not on one disk.
-func goesOnWithout(v *api.VolumeStatus, nodes []string) bool {
+// survivesWithout reports whether a volume is still served if the given nodes stop. That requires a
+// majority, and two copies so that the latest data is not on a single disk.
+func survivesWithout(v *api.VolumeStatus, nodes []string) bool {
 	voters, left, copies := 0, 0, 0
 	for i := range v.Replicas {
 		r := &v.Replicas[i]
@@ -495,49 +498,50 @@ func goesOnWithout(v *api.VolumeStatus, nodes []string) bool {
 	return 2*left > voters && copies > 1
 }
 
-// nearlyFull begins where the doctor warns, too: when as much is left as the reserve has.
+// nearlyFull uses the same threshold as the doctor's warning: the space left above the reserve is
+// less than the reserve itself.
 var nearlyFull = eachVolume(func(_ *view, v *api.VolumeStatus, found func(api.Alert)) {
 	if s := &v.Space; !s.Full && s.FreeBytes < 2*s.ReserveBytes {
 		left := s.FreeBytes - min(s.FreeBytes, s.ReserveBytes)
 		found(api.Alert{
-			Text: fmt.Sprintf("the disk of node %s is nearly full: when another %s are written, growth is refused", s.Node, room(left)),
-			Cure: "Remove files, or enlarge the file system of " + folderOf(v) + " there",
+			Text:   fmt.Sprintf("the disk of node %s is nearly full, so the volume can grow by only %s", s.Node, formatBytes(left)),
+			Remedy: "Remove files, or enlarge the file system of " + dirOf(v) + " on that node",
 		})
 	}
 })
 
-func room(bytes uint64) string {
+func formatBytes(bytes uint64) string {
 	if bytes < 10<<30 {
 		return fmt.Sprintf("%d MiB", bytes>>20)
 	}
 	return fmt.Sprintf("%d GiB", bytes>>30)
 }
 
-var unknownNames = leaderFault(api.FaultUnknown, func(v *api.VolumeStatus, f *api.Fault) api.Alert {
+var unknownNames = leaderFault(api.FaultUnknownHosts, func(v *api.VolumeStatus, f *api.Fault) api.Alert {
 	return api.Alert{
-		Text: "its exports allow " + f.Detail + ", but node " + f.Node + " cannot resolve that name",
-		Cure: "Look for a mistake in the client lists (`holdfast export list " + v.Name + "`), and at the name server (`/etc/resolv.conf`); or let clients in by address",
+		Text:   "its exports allow " + f.Detail + ", but node " + f.Node + " cannot resolve that name",
+		Remedy: "Check the client lists (`holdfast export list " + v.Name + "`) and the name server (`/etc/resolv.conf`), or allow clients by address",
 	}
 })
 
 var mustAnswer = leaderFault(api.FaultMustAnswer, func(v *api.VolumeStatus, f *api.Fault) api.Alert {
 	return api.Alert{
-		Text: "its leader, node " + f.Node + ", cannot reach " + f.Detail + " (`--must-answer`), and no other node can",
-		Cure: "See whether it is there, or name another one: `holdfast volume set " + v.Name + " --must-answer`",
+		Text:   "its leader, node " + f.Node + ", cannot reach " + f.Detail + " (`--must-answer`), and neither can any other node",
+		Remedy: "Check that the host is up, or choose another with `holdfast volume set " + v.Name + " --must-answer`",
 	}
 })
 
 var clientPath = leaderFault(api.FaultClientPath, func(v *api.VolumeStatus, f *api.Fault) api.Alert {
 	return api.Alert{
-		Text: "clients may wait: " + f.Detail,
-		Cure: "Look at the firewall, the routes, the MTU and the switch port of node " + f.Node + "; `holdfast move " + v.Name + "` tries another node",
+		Text:   "clients may stall: " + f.Detail,
+		Remedy: "Check the firewall, routes, MTU and switch port of node " + f.Node + ", or run `holdfast move " + v.Name + "` to try another node",
 	}
 })
 
-var replicaComing = eachVolume(func(_ *view, v *api.VolumeStatus, found func(api.Alert)) {
+var replicaReceiving = eachVolume(func(_ *view, v *api.VolumeStatus, found func(api.Alert)) {
 	for i := range v.Replicas {
 		r := &v.Replicas[i]
-		if !r.Learner && !r.Snapshot || !r.Active || slices.Contains(at(v, api.FaultNoRoom), r.Node) {
+		if !r.Learner && !r.Snapshot || !r.Active || slices.Contains(at(v, api.FaultNoSpace), r.Node) {
 			continue
 		}
 		text := "node " + r.Node + " is receiving its copy"
@@ -551,9 +555,9 @@ var replicaComing = eachVolume(func(_ *view, v *api.VolumeStatus, found func(api
 var replicaSilent = eachVolume(func(_ *view, v *api.VolumeStatus, found func(api.Alert)) {
 	for i := range v.Replicas {
 		if r := &v.Replicas[i]; !r.Active && !r.Ahead {
-			text := "node " + r.Node + " does not answer its leader: its copy falls behind"
+			text := "node " + r.Node + " is not responding to the leader, so its copy is falling behind"
 			if r.Witness {
-				text = "node " + r.Node + " does not answer its leader: its vote is missing"
+				text = "node " + r.Node + " is not responding to the leader, so its vote is missing"
 			}
 			found(api.Alert{Node: r.Node, Severity: severity(v), Text: text})
 		}
@@ -568,58 +572,59 @@ var replicaBehind = eachVolume(func(_ *view, v *api.VolumeStatus, found func(api
 		}
 		behind := fmt.Sprintf("%d entries", r.Lag)
 		if r.Behind > 0 {
-			behind = span(r.Behind) + " and " + behind
+			behind = formatDuration(r.Behind) + " and " + behind
 		}
 		found(api.Alert{Node: r.Node, Severity: severity(v), For: r.Behind, Text: "the copy on node " + r.Node + " is " + behind + " behind"})
 	}
 })
 
-// volumeWeak is what is said where the figures of a volume are worse than its alerts.
+// volumeWeak is the fallback for a volume whose safety level is worse than its other alerts
+// indicate.
 var volumeWeak = eachVolume(func(s *view, v *api.VolumeStatus, found func(api.Alert)) {
 	noSuccessor := slices.IndexFunc(v.Faults, func(f api.Fault) bool { return f.Kind == api.FaultNoSuccessor })
 	switch {
 	case v.Safety == api.SafetyNone && v.Group != "":
-		found(api.Alert{Severity: api.SeverityRisk, Text: "no other node could take over its storage", Cure: "`holdfast group plan " + v.Group + " --without " + v.Leader + "` says why"})
+		found(api.Alert{Severity: api.SeverityRisk, Text: "no other node can take over its storage", Remedy: "Run `holdfast group plan " + v.Group + " --without " + v.Leader + "` to see why"})
 	case noSuccessor >= 0:
 		found(api.Alert{
-			Severity: api.SeverityRisk, Text: "it stops if node " + v.Leader + " is lost, as " + v.Faults[noSuccessor].Detail,
-			Cure: "`holdfast explain " + v.Name + "` and the other alerts have the details",
+			Severity: api.SeverityRisk, Text: "it stops if node " + v.Leader + " fails, because " + v.Faults[noSuccessor].Detail,
+			Remedy: "See `holdfast explain " + v.Name + "` and the other alerts for details",
 		})
-	case v.Safety == api.SafetyNone && !s.told(v.Name, api.SeverityRisk):
-		found(api.Alert{Severity: api.SeverityRisk, Text: "it lacks a copy or a vote: the next failure stops it, or loses the newest data", Cure: "`holdfast volume show " + v.Name + "` has more"})
-	case v.Safety == api.SafetyReduced && !s.told(v.Name, api.SeverityReduced):
-		found(api.Alert{Text: "it lacks a copy, or its copies are moving", Cure: "`holdfast volume show " + v.Name + "` has more"})
+	case v.Safety == api.SafetyNone && !s.hasAlert(v.Name, api.SeverityRisk):
+		found(api.Alert{Severity: api.SeverityRisk, Text: "it is missing a copy or a vote, so another failure would stop it or lose the latest data", Remedy: "Run `holdfast volume show " + v.Name + "` for details"})
+	case v.Safety == api.SafetyReduced && !s.hasAlert(v.Name, api.SeverityReduced):
+		found(api.Alert{Text: "it is missing a copy, or its copies are being moved", Remedy: "Run `holdfast volume show " + v.Name + "` for details"})
 	}
 })
 
-// refusalMemory is for how long it is told that a client was refused something.
-const refusalMemory = 10 * time.Minute
+// refusalWindow is how long a refused client request continues to raise an alert.
+const refusalWindow = 10 * time.Minute
 
 var clientsRefused = eachVolume(func(s *view, v *api.VolumeStatus, found func(api.Alert)) {
 	for i := range v.Refused {
 		r := &v.Refused[i]
-		if likelyTime(s.Status).Sub(r.Last) >= refusalMemory {
+		if likelyTime(s.Status).Sub(r.Last) >= refusalWindow {
 			continue
 		}
 		a := api.Alert{
-			Text: fmt.Sprintf("clients at %s were refused %d times: they hold as many %s as they may", r.Address, r.Times, r.Limit),
-			Cure: "Look at what runs there; `holdfast volume set " + v.Name + " --client-state SIZE` gives more room",
+			Text:   fmt.Sprintf("clients at %s were refused %d times because they reached the limit on %s", r.Address, r.Times, r.Limit),
+			Remedy: "Check what is running there, or raise the limit with `holdfast volume set " + v.Name + " --client-state SIZE`",
 		}
 		switch r.Setting {
 		case "":
-			a.Cure = "Look at what runs there; mounts of version 4 have no such limit"
+			a.Remedy = "Check what is running there, or mount with NFSv4, which has no such limit"
 		case api.SettingConnections:
-			a.Text = fmt.Sprintf("clients at %s could not connect %d times: there are as many %s as there may be", r.Address, r.Times, r.Limit)
-			a.Cure = "Look at what runs there; `limits: {connections: N}` in /etc/holdfast/holdfast.yaml on the volume's nodes allows more"
+			a.Text = fmt.Sprintf("clients at %s failed to connect %d times because the limit on %s was reached", r.Address, r.Times, r.Limit)
+			a.Remedy = "Check what is running there, or raise `limits: {connections: N}` in /etc/holdfast/holdfast.yaml on the volume's nodes"
 		}
 		found(a)
 	}
 })
 
-var clientsAlike = eachVolume(func(s *view, v *api.VolumeStatus, found func(api.Alert)) {
-	for i := range v.Namesakes {
-		n := &v.Namesakes[i]
-		if likelyTime(s.Status).Sub(n.Last) >= refusalMemory {
+var duplicateClientOwners = eachVolume(func(s *view, v *api.VolumeStatus, found func(api.Alert)) {
+	for i := range v.DuplicateOwners {
+		n := &v.DuplicateOwners[i]
+		if likelyTime(s.Status).Sub(n.Last) >= refusalWindow {
 			continue
 		}
 		who := "clients at " + list(n.Addresses)
@@ -627,14 +632,14 @@ var clientsAlike = eachVolume(func(s *view, v *api.VolumeStatus, found func(api.
 			who = "two clients at " + list(n.Addresses)
 		}
 		found(api.Alert{
-			Text: fmt.Sprintf("%s use the same name (%q), so one waits until the other is gone, or ends its sessions, opens and locks", who, n.Name),
-			Cure: "Give each machine a host name of its own (`/etc/hostname`), or a value of its own in `/sys/module/nfs/parameters/nfs4_unique_id`, and mount anew",
+			Text:   fmt.Sprintf("%s use the same name (%q), so they block each other or destroy each other's sessions, opens and locks", who, n.Name),
+			Remedy: "Give each machine a unique host name (`/etc/hostname`) or a unique `/sys/module/nfs/parameters/nfs4_unique_id`, and remount",
 		})
 	}
 })
 
 var nearLimit = eachVolume(func(_ *view, v *api.VolumeStatus, found func(api.Alert)) {
 	if v.SizeBytes > 0 && v.UsedBytes*100 > v.SizeBytes*95 {
-		found(api.Alert{Text: "it has nearly reached its size limit", Cure: "`holdfast volume resize " + v.Name + " SIZE`, or remove files"})
+		found(api.Alert{Text: "it has nearly reached its size limit", Remedy: "Run `holdfast volume resize " + v.Name + " SIZE`, or remove files"})
 	}
 })

@@ -1,6 +1,6 @@
-// Package api is how programs and people talk to a running node: JSON over HTTP, on a Unix socket
-// in the node's data folder, and with a certificate of the cluster on the node's port. The types
-// here are what `-o json` prints.
+// Package api is the administrative interface of a running node. It is JSON over HTTP, served on a
+// Unix socket in the node's data directory and, to holders of a cluster certificate, on the node's
+// port. The types in this package are what `-o json` prints.
 package api
 
 import (
@@ -16,60 +16,59 @@ import (
 	"holdfast/internal/failover"
 )
 
-// SocketName is the name of the admin socket within a node's data folder.
+// SocketName is the name of the admin socket in a node's data directory.
 const SocketName = "holdfast.sock"
 
-// Status is the cluster as one node sees it: its own state, and what the other nodes said when they
-// were asked.
+// Status is one node's view of the cluster: its own state plus the replies of the other nodes.
 type Status struct {
 	Cluster   string    `json:"cluster"`
 	ClusterID string    `json:"cluster_id"`
-	Node      string    `json:"node"` // who answers
+	Node      string    `json:"node"` // the responding node
 	ID        uint64    `json:"id"`
 	Role      string    `json:"role"`
 	Release   string    `json:"release"`
 	Started   time.Time `json:"started"`
-	// Time is what the clock of the node that answers said when it did. Older releases leave it
-	// out.
+	// Time is the responding node's clock when it responded. Older releases omit it.
 	Time time.Time `json:"time,omitzero"`
-	// ClusterVersion is what all nodes have agreed to; see package cluster.
+	// ClusterVersion is the version that all nodes have agreed on; see package cluster.
 	ClusterVersion uint32 `json:"cluster_version"`
-	// Revision counts changes of the configuration.
+	// Revision counts configuration changes.
 	Revision uint64 `json:"revision"`
-	// ClusterLeader leads the cluster's own group: without one nothing can be configured, but
-	// volumes are served.
+	// ClusterLeader is the leader of the cluster's Raft group. Without a leader the configuration
+	// cannot change, but volumes are still served.
 	ClusterLeader string         `json:"cluster_leader"`
 	Group         ClusterGroup   `json:"cluster_group"`
-	Maintenance   string         `json:"maintenance,omitempty"` // why and until when, empty outside of it
+	Maintenance   string         `json:"maintenance,omitempty"` // reason and end time; empty outside maintenance
 	Nodes         []NodeStatus   `json:"nodes"`
 	Volumes       []VolumeStatus `json:"volumes"`
 	// Groups are the failover groups.
 	Groups []GroupStatus `json:"groups,omitempty"`
-	// RSSBytes is the memory that the answering process holds.
+	// RSSBytes is the resident memory of the responding process.
 	RSSBytes uint64 `json:"rss_bytes"`
-	// Removed says what to do if the node that answers is no node of the cluster any more, as far
-	// as it can tell; what it knows of the others is old then.
+	// Removed tells the administrator what to do if the responding node believes that it is no
+	// longer a cluster member. Its information about the other nodes is then stale.
 	Removed string `json:"removed,omitempty"`
-	// DiskFreeBytes and DiskTotalBytes are those of the file system of the data folder of the node
-	// that answers.
+	// DiskFreeBytes and DiskTotalBytes describe the file system that holds the responding node's
+	// data directory.
 	DiskFreeBytes  uint64 `json:"disk_free_bytes,omitempty"`
 	DiskTotalBytes uint64 `json:"disk_total_bytes,omitempty"`
-	// Revoked: the certificate of the node that answers was revoked, as it knows itself.
+	// Revoked is set if the responding node knows that its certificate was revoked.
 	Revoked bool `json:"revoked,omitempty"`
-	// Data is the data folder of the node that answers.
+	// Data is the responding node's data directory.
 	Data string `json:"data,omitempty"`
-	// NewestEvent is the time of the newest event that it knows of.
+	// NewestEvent is the time of the newest event known to the responding node.
 	NewestEvent time.Time `json:"newest_event,omitzero"`
-	// Verdict and Alerts say how the cluster is and what a person should look at, worst first. They
-	// follow from the rest; see package alert.
+	// Verdict summarizes the cluster's health, and Alerts lists the problems that need attention,
+	// worst first. Both are derived from the other fields; see package alert.
 	Verdict Verdict `json:"verdict,omitzero"`
 	Alerts  []Alert `json:"alerts,omitempty"`
-	// Warnings are the alerts as text, for scripts that read them: to be removed after a release.
+	// Warnings are the alerts as text, for scripts that read them. The field will be removed after
+	// one release.
 	Warnings []string `json:"warnings,omitempty"`
 }
 
-// CutOff reports whether certificates stand between the node that answers and others, and no other
-// answers it.
+// CutOff reports whether no other node responds and at least one is unreachable because of a
+// certificate problem.
 func (s *Status) CutOff() bool {
 	apart := false
 	for i := range s.Nodes {
@@ -83,28 +82,29 @@ func (s *Status) CutOff() bool {
 	return apart
 }
 
-// ClusterGroup is the cluster's own group, which decides what is configured: as its leader sees it
-// where the leader could be asked, otherwise as the answering node does.
+// ClusterGroup describes the cluster's Raft group, which decides the configuration. It is the
+// leader's view if the leader was reachable, and otherwise the responding node's.
 type ClusterGroup struct {
-	// Pair: there are two nodes, of which one goes on alone when it has fenced the other.
+	// Pair is set if there are two nodes, either of which continues alone after fencing the other.
 	Pair    bool   `json:"pair,omitempty"`
-	Role    string `json:"role"` // in the group, of the node that said this
+	Role    string `json:"role"` // Raft role of the reporting node
 	Term    uint64 `json:"term"`
-	Serving bool   `json:"serving"` // it leads, and a majority is there
-	// Changing: nodes come or go; until that is done, both the old and the new ones have to agree.
+	Serving bool   `json:"serving"` // the node is the leader and has a majority
+	// Changing is set during a membership change, when both the old and the new members must agree.
 	Changing bool          `json:"changing,omitempty"`
 	Voters   []VoterStatus `json:"voters"`
-	// Majority is how many of the voters must be up and reach each other.
+	// Majority is the number of voters that must be up and connected to each other.
 	Majority int `json:"majority"`
-	// Leaderless is for how long no leader with a majority is known.
+	// Leaderless is how long there has been no known leader with a majority.
 	Leaderless time.Duration `json:"leaderless_ns,omitempty"`
 }
 
-// VoterStatus is a node that votes in the cluster's own group.
+// VoterStatus describes a voter in the cluster's Raft group.
 type VoterStatus struct {
 	Node string `json:"node"`
 	ID   uint64 `json:"id"`
-	// State is whether the leader hears of it or, where there is none, whether it answered.
+	// State reports whether the leader is in contact with the voter or, if there is no leader,
+	// whether the voter responded.
 	State NodeState `json:"state"`
 }
 
@@ -117,22 +117,22 @@ type NodeStatus struct {
 	Zone    string    `json:"zone,omitempty"`
 	State   NodeState `json:"state"`
 	Release string    `json:"release,omitempty"`
-	Started time.Time `json:"started,omitzero"` // where the node could be asked
+	Started time.Time `json:"started,omitzero"` // set if the node was reachable
 	Standby bool      `json:"standby,omitempty"`
-	Leaving bool      `json:"leaving,omitempty"` // it is being removed or replaced
-	// Expires is when its certificate ends; nodes renew theirs by themselves.
+	Leaving bool      `json:"leaving,omitempty"` // being removed or replaced
+	// Expires is when the node's certificate expires. Nodes renew their certificates automatically.
 	Expires time.Time `json:"certificate_expires,omitzero"`
-	// Faults are what is wrong with the machine, as it says itself, and as others see it.
+	// Faults are the machine's problems, as reported by the node itself and by other nodes.
 	Faults []Fault `json:"faults,omitempty"`
-	// ClockOffset is by how much its clock is ahead of that of the node that answers, in
-	// nanoseconds; negative if it is behind. That is an estimate, wrong by ClockUncertainty
-	// (nanoseconds) at most. It is absent of the answering node itself, and where the node did not
-	// tell its time.
+	// ClockOffset is how far the node's clock is ahead of the responding node's, in nanoseconds; it
+	// is negative if the clock is behind. It is an estimate with a maximum error of
+	// ClockUncertainty (nanoseconds). It is absent for the responding node and for nodes that did
+	// not report their time.
 	ClockOffset      *time.Duration `json:"clock_offset_ns,omitempty"`
 	ClockUncertainty time.Duration  `json:"clock_uncertainty_ns,omitempty"`
 }
 
-// NodeState is what the answering node knows of another's being there.
+// NodeState is a node's reachability as seen by the responding node.
 type NodeState string
 
 // The values of NodeState.
@@ -140,35 +140,37 @@ const (
 	NodeSelf    NodeState = "self"
 	NodeAnswers NodeState = "answers"
 	NodeSilent  NodeState = "silent"
-	NodeUnknown NodeState = "unknown" // nobody has asked yet
-	NodeRefuses NodeState = "refuses" // it does not accept the certificate of the node that asked
-	NodeExpired NodeState = "expired" // its certificate has ended, as the clock of the node that asked says
+	NodeUnknown NodeState = "unknown" // not queried yet
+	NodeRefuses NodeState = "refuses" // rejects the querying node's certificate
+	NodeExpired NodeState = "expired" // its certificate has expired by the querying node's clock
 )
 
-// Safety says how many more losses a volume survives, in a word.
+// Safety summarizes how many more failures a volume can survive.
 type Safety string
 
 // The values of Safety.
 const (
-	// SafetyFull: every copy that is wanted is in sync.
+	// SafetyFull means that all configured replicas are in sync.
 	SafetyFull Safety = "safe"
-	// SafetyReduced: a copy is missing or behind, but another loss is survived.
+	// SafetyReduced means that a replica is missing or behind, but the volume survives another
+	// failure.
 	SafetyReduced Safety = "reduced"
-	// SafetyNone: the next loss stops the volume, or costs the newest data if one disk has it.
+	// SafetyNone means that the next failure stops the volume, or loses the newest data if only one
+	// disk has it.
 	SafetyNone Safety = "at risk"
-	// SafetyDown: nobody serves it.
+	// SafetyDown means that no node serves the volume.
 	SafetyDown Safety = "down"
-	// SafetyUnknown: its leader, whom others know, cannot be asked.
+	// SafetyUnknown means that other nodes know the volume's leader, but it cannot be queried.
 	SafetyUnknown Safety = "unknown"
 )
 
-// VolumeStatus is one volume, as its leader sees it where the leader could be asked, otherwise as
-// the answering node does.
+// VolumeStatus describes one volume. It is the leader's view if the leader was reachable, and
+// otherwise the responding node's.
 type VolumeStatus struct {
 	Name    string `json:"name"`
 	ID      uint32 `json:"id"`
-	Address string `json:"address,omitempty"` // where clients mount
-	Role    string `json:"role"`              // of the node that gave these figures: leader, follower, candidate, ...
+	Address string `json:"address,omitempty"` // the address that clients mount
+	Role    string `json:"role"`              // of the reporting node: leader, follower, candidate, ...
 	Leader  string `json:"leader"`            // name of the leader, empty if none is known
 	Safety  Safety `json:"safety"`
 	Term    uint64 `json:"term"`
@@ -176,69 +178,69 @@ type VolumeStatus struct {
 	Applied uint64 `json:"applied_index"`
 	First   uint64 `json:"first_index"`
 	Last    uint64 `json:"last_index"`
-	// Serving tells that the leader answers clients now: it holds the lease and has applied an
-	// entry of its own term.
+	// Serving reports whether the leader is serving clients, which requires that it holds the lease
+	// and has applied an entry of its own term.
 	Serving bool `json:"serving"`
-	// Group is the failover group on whose storage it is. Members may run that, then.
+	// Group is the failover group whose storage holds the volume. If it is set, Members are the
+	// nodes that may run that group.
 	Group string `json:"group,omitempty"`
-	// Down: its clients get no answer, as an alert says.
+	// Down is set if an alert reports that the volume's clients get no response.
 	Down bool `json:"down,omitempty"`
-	// OneCopy: of two data nodes one is lost, and the newest data is on the other only.
+	// OneCopy is set if one of two data nodes is lost and only the other has the newest data.
 	OneCopy bool `json:"one_copy,omitempty"`
-	// Unserved is for how long no node is known that serves it.
+	// Unserved is how long no node has been known to serve the volume.
 	Unserved time.Duration `json:"unserved_ns,omitempty"`
-	// Waiting is how long the oldest request has waited at a leader that does not answer as it
-	// should, 0 if it does; leader only.
+	// Waiting is the age of the oldest request at a stalled leader, or 0 if the leader responds
+	// normally; leader only.
 	Waiting time.Duration `json:"waiting_ns,omitempty"`
-	// WaitingRequests is how many requests wait then.
+	// WaitingRequests is the number of requests waiting at a stalled leader.
 	WaitingRequests int `json:"waiting_requests,omitempty"`
-	// Answers are what nodes got that asked Address as a client does.
+	// Answers are the results of nodes probing Address as a client would.
 	Answers []Answer `json:"answers,omitempty"`
-	// Faults are what is wrong with replicas, by node.
+	// Faults are the replicas' problems, by node.
 	Faults []Fault `json:"faults,omitempty"`
-	// Changing: members come or go; until that is done, both the old and the new ones have to
-	// agree.
+	// Changing is set during a membership change, when both the old and the new members must agree.
 	Changing bool `json:"changing,omitempty"`
-	// LeaseMS is how long the lease still runs, in milliseconds; leader only.
+	// LeaseMS is the remaining lease time in milliseconds; leader only.
 	LeaseMS  int64           `json:"lease_ms"`
-	Copies   int             `json:"copies"` // wanted
+	Copies   int             `json:"copies"` // configured number
 	Members  []string        `json:"members"`
 	Replicas []ReplicaStatus `json:"replicas,omitempty"` // as the leader sees them; leader only
 	Clients  []ClientStatus  `json:"clients,omitempty"`  // leader only
-	Refused  []Refused       `json:"refused,omitempty"`  // clients that met a limit; leader only
-	// Namesakes are clients that throw each other out; leader only.
-	Namesakes []Namesakes `json:"namesakes,omitempty"`
-	Exports   []string    `json:"exports"`
-	// Published are the exports that this node's copy knows of; they follow Exports in moments.
+	Refused  []Refused       `json:"refused,omitempty"`  // clients that hit a limit; leader only
+	// DuplicateOwners are clients that share an owner name and evict each other; leader only.
+	DuplicateOwners []DuplicateOwners `json:"namesakes,omitempty"`
+	Exports         []string          `json:"exports"`
+	// Published are the exports known to this node's replica. They trail Exports briefly.
 	Published []string `json:"published,omitempty"`
 	Prefer    []string `json:"prefer,omitempty"`
-	// Placement says why the volume is led where it is.
+	// Placement explains why the leader is on its current node.
 	Placement string `json:"placement,omitempty"`
-	// Problems say on which nodes the volume's copy is damaged or could not be opened, and why.
+	// Problems lists the nodes whose replica is damaged or could not be opened, with the reasons.
 	Problems []string `json:"problems,omitempty"`
-	// Gone names the nodes at which the files of the volume's copy were gone when they started, and
-	// that have not got them again.
+	// Gone lists the nodes whose replica files were missing at startup and have not been restored.
 	Gone []string `json:"gone,omitempty"`
-	// NoRoom says which nodes have too little room for the copy that they should get, and what is
-	// missing.
-	NoRoom []string `json:"no_room,omitempty"`
-	// Check says how far a comparison of the copies is, while there is one.
+	// NoSpace lists the nodes that have too little space for their planned replica, with the
+	// shortfall.
+	NoSpace []string `json:"no_room,omitempty"`
+	// Check is the progress of a running replica comparison.
 	Check string `json:"check,omitempty"`
-	// Addresses are all that clients can mount, Address first.
+	// Addresses are all addresses that clients can mount, starting with Address.
 	Addresses []AddressStatus `json:"addresses,omitempty"`
-	// AddressProblem is why Address is not where it should be.
+	// AddressProblem explains why Address is not on the node where it belongs.
 	AddressProblem string `json:"address_problem,omitempty"`
-	// AddressGone is for how long that has been so.
+	// AddressGone is how long AddressProblem has lasted.
 	AddressGone time.Duration `json:"address_gone_ns,omitempty"`
-	SizeBytes   uint64        `json:"size_bytes,omitempty"` // the limit; 0: none
+	SizeBytes   uint64        `json:"size_bytes,omitempty"` // the limit; 0 means unlimited
 	UsedBytes   uint64        `json:"used_bytes"`
 	Space       SpaceStatus   `json:"space"`
 	Log         LogStatus     `json:"log"`
-	// MissedTicks counts ticks that came late since the node started: a loaded or paused machine.
+	// MissedTicks counts late ticks since the node started. They indicate an overloaded or paused
+	// machine.
 	MissedTicks uint64 `json:"missed_ticks"`
 }
 
-// ReplicaStatus is one copy of a volume as the leader sees it.
+// ReplicaStatus is the leader's view of one replica of a volume.
 type ReplicaStatus struct {
 	Node   string `json:"node"`
 	ID     uint64 `json:"id"`
@@ -247,31 +249,32 @@ type ReplicaStatus struct {
 	Lag    uint64 `json:"lag_entries"`
 	Active bool   `json:"active"`
 	InSync bool   `json:"in_sync"`
-	// Behind is how old the newest data is that it has, when newer data was committed meanwhile.
+	// Behind is the age of the replica's newest data, if newer data has been committed since.
 	Behind time.Duration `json:"behind_ns,omitempty"`
-	// Learner: it is catching up and has no vote yet. Witness: it votes and keeps no data.
+	// A Learner is catching up and has no vote yet. A Witness votes but stores no data.
 	Learner bool `json:"learner,omitempty"`
 	Witness bool `json:"witness,omitempty"`
-	// Ahead: it has what the others lack (FaultAhead).
+	// Ahead is set if the replica has data that the others are missing (FaultAhead).
 	Ahead bool `json:"ahead,omitempty"`
-	// Snapshot: it is sent the whole state, of which SentBytes are over, at Rate bytes a second.
+	// Snapshot is set while the replica is receiving the whole state. SentBytes have been sent so
+	// far, at Rate bytes per second.
 	Snapshot  bool    `json:"snapshot,omitempty"`
 	SentBytes int64   `json:"sent_bytes,omitempty"`
 	Rate      float64 `json:"rate,omitempty"`
-	// Remaining is how long it will take at that rate, in seconds; 0: not known.
+	// Remaining is the estimated time left at that rate, in seconds, or 0 if unknown.
 	Remaining float64 `json:"remaining_seconds,omitempty"`
-	// Reasons are what speaks against it as the next leader, the worst first.
+	// Reasons are the reasons against making the replica the next leader, worst first.
 	Reasons []Reason `json:"reasons,omitempty"`
 }
 
-// Eligible reports whether the leader would choose the copy's node in a planned transfer.
+// Eligible reports whether the leader would choose the replica's node in a planned transfer.
 func (r *ReplicaStatus) Eligible() bool {
-	// A leader of the last release gives no reasons, but the other figures.
+	// A leader on the previous release reports no reasons, but does set the other fields.
 	follows := r.Role != "leader" && r.Active && r.InSync && !r.Learner && !r.Witness
 	return follows && !slices.ContainsFunc(r.Reasons, func(x Reason) bool { return x.Effect != EffectAvoided })
 }
 
-// Reason is one reason against a node as the leader of a volume.
+// Reason is a reason against making a node the leader of a volume.
 type Reason struct {
 	Code   string `json:"code"` // for programs, such as "damaged"
 	Effect Effect `json:"effect"`
@@ -284,20 +287,21 @@ const (
 	ReasonCatchingUp = "catching-up"
 )
 
-// Effect is what follows from a Reason.
+// Effect is the consequence of a Reason.
 type Effect string
 
 // The values of Effect.
 const (
-	// EffectAvoided: the node takes over if no better one can.
+	// EffectAvoided means that the node takes over only if no better node can.
 	EffectAvoided Effect = "avoided"
-	// EffectLastResort: the node takes over only from a leader that is lost or fails its clients.
+	// EffectLastResort means that the node takes over only from a leader that is lost or is failing
+	// its clients.
 	EffectLastResort Effect = "last resort"
-	// EffectUnable: the node could not serve the volume's clients.
+	// EffectUnable means that the node could not serve the volume's clients.
 	EffectUnable Effect = "unable"
 )
 
-// ClientStatus is one NFSv4 client, or one of NFSv3 that has locks.
+// ClientStatus describes an NFSv4 client, or an NFSv3 client that holds locks.
 type ClientStatus struct {
 	ID       string `json:"id"`
 	Owner    string `json:"owner"`
@@ -305,13 +309,13 @@ type ClientStatus struct {
 	Sessions int    `json:"sessions"`
 	Opens    int    `json:"opens"`
 	Locks    int    `json:"locks"`
-	// Delegations are the files of which the client was promised that they stay as they are.
+	// Delegations is the number of files delegated to the client.
 	Delegations int `json:"delegations"`
-	// Silent is since when the client's lease has run out. It keeps what it has until somebody else
-	// wants it, or a day has passed. One of NFSv3 has no lease: it may be well although nothing was
-	// heard of it for more than a minute, and keeps what it has.
+	// Silent is when the client's lease expired. The client keeps its state until another client
+	// needs it or a day has passed. An NFSv3 client has no lease; it keeps its state, and may be
+	// healthy even after more than a minute of silence.
 	Silent time.Time `json:"silent_since,omitzero"`
-	// V3: it is one of NFSv3.
+	// V3 is set for an NFSv3 client.
 	V3 bool `json:"v3,omitempty"`
 }
 
@@ -322,15 +326,16 @@ const (
 	KindDelegation = "delegation"
 )
 
-// LockStatus is something that can keep a client out of a file, or a client that waits for a lock.
+// LockStatus describes state that can block a client's access to a file, or a client waiting for a
+// lock.
 type LockStatus struct {
-	// Kind is lock (of a range of bytes), share (a share reservation) or delegation.
+	// Kind is lock (a byte-range lock), share (a share reservation) or delegation.
 	Kind string `json:"kind"`
 	// Path is one of the file's names, empty if none was found in time; Inode is what `ls -i`
 	// shows.
 	Path  string `json:"path,omitempty"`
 	Inode uint64 `json:"inode"`
-	// Client, Owner and Address are those of ClientStatus.
+	// Client, Owner and Address identify the client as in ClientStatus.
 	Client  string    `json:"client"`
 	Owner   string    `json:"owner"`
 	Address string    `json:"address"`
@@ -338,51 +343,50 @@ type LockStatus struct {
 	V3      bool      `json:"v3,omitempty"`
 	Write   bool      `json:"write"` // exclusive
 	Offset  uint64    `json:"offset"`
-	// Length is in bytes; absent if the lock reaches to the end of the file.
+	// Length is in bytes. It is absent if the lock extends to the end of the file.
 	Length uint64 `json:"length,omitempty"`
-	// Access and Deny are what a share reservation uses and what it denies to others: none, read,
-	// write or both.
+	// Access and Deny are the modes of a share reservation: none, read, write or both.
 	Access string `json:"access,omitempty"`
 	Deny   string `json:"deny,omitempty"`
-	// Recalled: the client has been asked to return the delegation.
+	// Recalled is set if the client has been asked to return the delegation.
 	Recalled bool `json:"recalled,omitempty"`
-	// Waits: the client does not have the lock, but waits for it. WaitsFor and WaitsForAddress are
-	// the client in its way; empty if it is the next to have it.
+	// Waits is set if the client is waiting for the lock rather than holding it. WaitsFor and
+	// WaitsForAddress identify the blocking client; they are empty if the waiter is next in line.
 	Waits           bool   `json:"waits,omitempty"`
 	WaitsFor        string `json:"waits_for,omitempty"`
 	WaitsForAddress string `json:"waits_for_address,omitempty"`
 }
 
-// SpaceStatus is the room on the file system that holds the volume; on the leader, that of the copy
-// with the least.
+// SpaceStatus describes the space on the file system that holds the volume. The leader reports the
+// replica with the least space.
 type SpaceStatus struct {
-	Node       string `json:"node,omitempty"` // where that is
+	Node       string `json:"node,omitempty"` // the node with that file system
 	FreeBytes  uint64 `json:"free_bytes"`
 	TotalBytes uint64 `json:"total_bytes"`
-	// ReserveBytes stay free: with less growth is refused.
+	// ReserveBytes is the space that must stay free. Below it, the volume refuses to grow.
 	ReserveBytes uint64 `json:"reserve_bytes,omitempty"`
 	Full         bool   `json:"full"` // growth is refused: a replica is below its reserve
-	// Low are the nodes whose replicas are below it, as far as the leader knows.
+	// Low lists the nodes that are below their reserve, as far as the leader knows.
 	Low []string `json:"low,omitempty"`
-	// FewInodes are those of them whose file systems have too few free inodes.
+	// FewInodes lists the nodes in Low whose file systems have too few free inodes.
 	FewInodes []string `json:"few_inodes,omitempty"`
 }
 
-// LogStatus is the raft log's size here.
+// LogStatus describes the size of the local Raft log.
 type LogStatus struct {
 	Segments   int    `json:"segments"`
 	Bytes      uint64 `json:"bytes"`
 	LastSyncUS int64  `json:"last_sync_us"`
 }
 
-// ReplicaDigest is the state of one copy at one index.
+// ReplicaDigest is the digest of one replica at one index.
 type ReplicaDigest struct {
 	Node  string `json:"node"`
 	Index uint64 `json:"index"`
 	// Digest is a SHA-256 of the whole state, file data included, in hex; empty if Error is set.
 	Digest string `json:"digest,omitempty"`
 	Error  string `json:"error,omitempty"`
-	// Damaged: there is no digest because the copy could not be read.
+	// Damaged is set if there is no digest because the replica could not be read.
 	Damaged bool `json:"damaged,omitempty"`
 }
 
@@ -391,28 +395,28 @@ type CheckResult struct {
 	Volume   string          `json:"volume"`
 	Equal    bool            `json:"equal"`
 	Replicas []ReplicaDigest `json:"replicas"`
-	// Missing names the nodes that could not be asked.
+	// Missing lists the nodes that could not be queried.
 	Missing []string `json:"missing,omitempty"`
-	// Files are those whose data differs, at most MaxDifferences of them, and Differ is how many
-	// there are. Both are empty where copies differ in something else, or it cannot be said in
-	// what.
+	// Files lists up to MaxDifferences files whose data differs, and Differ is their total number.
+	// Both are empty if the replicas differ in something other than file data or the difference
+	// cannot be identified.
 	Files  []FileDifference `json:"files,omitempty"`
 	Differ int              `json:"differ,omitempty"`
 }
 
-// ReplicateRequest asks to take a volume off the storage of its failover group.
+// ReplicateRequest asks to move a volume off the storage of its failover group.
 type ReplicateRequest struct {
 	Copies int `json:"copies"`
 }
 
-// Replicated is a volume that has left the storage of its failover group.
+// Replicated describes a volume that was moved off the storage of its failover group.
 type Replicated struct {
 	Volume string `json:"volume"`
-	Node   string `json:"node"` // that has the first copy
-	Kept   string `json:"kept"` // the folder on the group's storage that gets the old files
+	Node   string `json:"node"` // holds the first replica
+	Kept   string `json:"kept"` // the directory on the group's storage that receives the old files
 }
 
-// TransferResult is the outcome of a planned move of a volume's leadership.
+// TransferResult is the outcome of a planned leadership transfer.
 type TransferResult struct {
 	Volume  string  `json:"volume"`
 	From    string  `json:"from"`
@@ -420,14 +424,14 @@ type TransferResult struct {
 	Seconds float64 `json:"seconds"`
 }
 
-// LeaderResult is who leads a volume, as a node that keeps it knows.
+// LeaderResult identifies a volume's leader, as known to one of its replica nodes.
 type LeaderResult struct {
-	ID   uint32 `json:"id"`   // the volume's
-	Node uint64 `json:"node"` // its number; 0: nobody
-	Term uint64 `json:"term"` // in which that was so
+	ID   uint32 `json:"id"`   // volume ID
+	Node uint64 `json:"node"` // the leader's node ID, or 0 if there is none
+	Term uint64 `json:"term"` // the term that the answer applies to
 }
 
-// Error is what the API answers when it cannot do what was asked; Message says why and what to do.
+// Error is the API's response to a failed request. Message gives the reason and the remedy.
 type Error struct {
 	Status  int    `json:"-"`
 	Message string `json:"error"`
@@ -436,7 +440,7 @@ type Error struct {
 // Error returns Message.
 func (e *Error) Error() string { return e.Message }
 
-// Errorf makes an Error with an HTTP status.
+// Errorf returns an Error with the given HTTP status.
 func Errorf(status int, format string, args ...any) *Error {
 	return &Error{Status: status, Message: fmt.Sprintf(format, args...)}
 }
@@ -444,33 +448,32 @@ func Errorf(status int, format string, args ...any) *Error {
 // TokenRequest asks for a join token.
 type TokenRequest struct {
 	Role     string        `json:"role"`               // data or witness
-	Lifetime time.Duration `json:"lifetime_ns"`        // how long it can be used
-	Replaces string        `json:"replaces,omitempty"` // the node whose place the new one takes
-	Issuer   string        `json:"-"`                  // the certificate that whoever asks has shown
+	Lifetime time.Duration `json:"lifetime_ns"`        // how long the token is valid
+	Replaces string        `json:"replaces,omitempty"` // the node that the new node replaces
+	Issuer   string        `json:"-"`                  // the certificate that the caller presented
 }
 
 // TokenResult is a new join token.
 type TokenResult struct {
 	ID      string    `json:"id"`
-	Token   string    `json:"token"` // to be given to `holdfast join`; it is shown once
+	Token   string    `json:"token"` // for `holdfast join`; shown only once
 	Expires time.Time `json:"expires"`
-	// Address is where the new node can join: the answering node's peer address.
+	// Address is the responding node's peer address, at which the new node can join.
 	Address string `json:"address"`
 }
 
-// CertificateRequest asks for an administrator's certificate, with which the API can be used from
-// elsewhere.
+// CertificateRequest asks for an administrator's certificate for remote use of the API.
 type CertificateRequest struct {
 	Name     string        `json:"name"`
 	Lifetime time.Duration `json:"lifetime_ns"`
-	// Request is a certificate signing request (PEM); its key stays with whoever asks.
+	// Request is a certificate signing request (PEM). The private key stays with the caller.
 	Request string `json:"request"`
-	// ReadOnly: its bearer may look and change nothing.
+	// ReadOnly limits the certificate's holder to read access.
 	ReadOnly bool   `json:"read_only,omitempty"`
-	Issuer   string `json:"-"` // the certificate that whoever asks has shown
+	Issuer   string `json:"-"` // the certificate that the caller presented
 }
 
-// CertificateResult is a certificate with those of the authority, in PEM.
+// CertificateResult holds a certificate and the CA's certificates, in PEM.
 type CertificateResult struct {
 	Certificate string    `json:"certificate"`
 	CA          string    `json:"ca"`
@@ -478,105 +481,108 @@ type CertificateResult struct {
 	Expires     time.Time `json:"expires"`
 }
 
-// Explanation says why a volume is where it is.
+// Explanation explains a volume's placement.
 type Explanation struct {
 	Volume    string    `json:"volume"`
 	Leader    string    `json:"leader"`
 	Since     time.Time `json:"since,omitzero"` // when this leader took over
-	Placement string    `json:"placement"`      // why it is led there now
+	Placement string    `json:"placement"`      // why this node is the leader
 	Members   []string  `json:"members"`
 	// Successors are the other data nodes, with the reasons against each as the next leader.
 	Successors []Successor     `json:"successors,omitempty"`
-	Plan       string          `json:"plan,omitempty"` // what the cluster is about to do with it
-	Events     []cluster.Event `json:"events"`         // of this volume, the newest last
+	Plan       string          `json:"plan,omitempty"` // the cluster's next action for the volume
+	Events     []cluster.Event `json:"events"`         // the volume's events, newest last
 }
 
-// Successor is a node that keeps a volume and does not lead it.
+// Successor is a node that holds a replica of a volume but is not its leader.
 type Successor struct {
 	Node    string   `json:"node"`
-	Reasons []Reason `json:"reasons,omitempty"` // none: it is fit to lead
+	Reasons []Reason `json:"reasons,omitempty"` // empty if the node is fit to lead
 }
 
-// BackupOptions say what a backup holds.
+// BackupOptions select the contents of a backup.
 type BackupOptions struct {
-	// Since is the index of the backup that this one continues; 0 for a full one.
+	// Since is the index of the backup that this backup continues, or 0 for a full backup.
 	Since uint64
-	// Here: read the asked node's own copy, and no other.
+	// Here restricts the backup to the queried node's own replica.
 	Here bool
-	// AsIs: read the asked node's own copy, although nobody can tell whether it is the newest.
+	// AsIs reads the queried node's own replica even if it is not known to be up to date.
 	AsIs bool
-	// Kept names the folder of a copy that the asked node has put aside: read that.
+	// Kept, if set, names the directory of a replica that the queried node has set aside. The
+	// backup reads that replica.
 	Kept string
 }
 
-// RestoreOptions say how a restored volume continues.
+// RestoreOptions control how a restored volume appears to clients.
 type RestoreOptions struct {
-	// TakeOver: it takes the place of the volume that was backed up, which is gone for good, and
-	// mounts of that go on. Otherwise it is a new one to clients.
+	// TakeOver makes the restored volume replace the original, which must be permanently lost, so
+	// that existing mounts keep working. Otherwise clients see a new volume.
 	TakeOver bool
 }
 
-// Backend is what the API needs of a node. Whatever has to be done by a leader elsewhere, the node
-// passes on.
+// Backend is the interface that a node provides to the API. The node forwards any request that a
+// leader on another node must handle.
 type Backend interface {
-	// Status tells of the whole cluster, or of this node alone if local is set.
+	// Status returns the status of the whole cluster, or of this node only if local is set.
 	Status(ctx context.Context, local bool) Status
-	// State is what is configured, without secrets.
+	// State returns the configuration, without secrets.
 	State(ctx context.Context) (*cluster.State, error)
 	// Events returns the events after a sequence number, and waits for one if wait is set and there
 	// is none.
 	Events(ctx context.Context, after uint64, wait bool) ([]cluster.Event, error)
-	// Do executes a command of the cluster: it returns when this node has applied it, with what
-	// became of it. by is who asks, for the events.
+	// Do executes a cluster command and returns the result once this node has applied it. by names
+	// the caller in events.
 	Do(ctx context.Context, by string, cmd cluster.Command) (cluster.Result, error)
-	// Token makes a token with which one machine can join.
+	// Token creates a token that lets one machine join.
 	Token(ctx context.Context, by string, r TokenRequest) (TokenResult, error)
-	// NodeCertificate renews a node's certificate; node is the one that asks.
+	// NodeCertificate renews the certificate of node, which is the caller.
 	NodeCertificate(ctx context.Context, node uint64, request string) (CertificateResult, error)
 	// AdminCertificate signs a certificate for an administrator.
 	AdminCertificate(ctx context.Context, by string, r CertificateRequest) (CertificateResult, error)
-	// Check compares the copies of a volume. Like Transfer and Explain it is passed on to the
-	// volume's leader; by is who asks.
+	// Check compares the replicas of a volume. Like Transfer and Explain, it is forwarded to the
+	// volume's leader. by names the caller.
 	Check(ctx context.Context, by, volume string) (CheckResult, error)
-	// Replicate makes a replicated volume of one on the storage of a failover group.
+	// Replicate converts a volume on a failover group's storage to a replicated volume.
 	Replicate(ctx context.Context, by, volume string, q ReplicateRequest) (Replicated, error)
-	// FileSums are the checksums of files, by their inodes, that this node's copy of a volume had
-	// at the index of a check; nil if they are not known.
+	// FileSums returns the file checksums, by inode, of this node's replica at the index of a
+	// check, or nil if they are unknown.
 	FileSums(volume string, index uint64) map[uint64]uint32
-	// Transfer moves the leadership of a volume to the named node, or to the best one if to is
-	// empty, and returns when the new leader serves.
+	// Transfer moves the leadership of a volume to the named node, or to the best node if to is
+	// empty. It returns once the new leader is serving.
 	Transfer(ctx context.Context, by, volume, to string) (TransferResult, error)
-	// Explain says why a volume is where it is.
+	// Explain explains a volume's placement.
 	Explain(ctx context.Context, by, volume string) (Explanation, error)
 	// Locks lists the locks, share reservations and delegations in a volume.
 	Locks(ctx context.Context, by, volume string) ([]LockStatus, error)
-	// Release drops a client, or all clients of a machine, with all that they hold.
+	// Release drops a client, or all clients of a machine, along with all their state.
 	Release(ctx context.Context, by, volume, client string) ([]ClientStatus, error)
-	// Leader says who leads a volume that the asked node keeps a copy of, as soon as that is
-	// somebody else than the node known; otherwise after a few seconds.
+	// Leader returns the leader of a volume that has a replica on this node. It returns as soon as
+	// the leader differs from known, or otherwise after a few seconds.
 	Leader(ctx context.Context, volume string, known uint64) (LeaderResult, error)
 	// Backup writes a backup of a volume to w.
 	Backup(ctx context.Context, by, volume string, o BackupOptions, w io.Writer) error
-	// Restore makes a volume from backups, a full one and those that continue it, which r yields
-	// one after the other.
+	// Restore creates a volume from a full backup and its incremental backups, which r yields in
+	// order.
 	Restore(ctx context.Context, by string, spec config.VolumeSpec, o RestoreOptions, r io.Reader) error
-	// Copies are this node's copies of volumes, as they could continue without the others.
+	// Copies describes this node's replicas as candidates for continuing without the other
+	// replicas.
 	Copies() []LastCopy
-	// Recover lets volumes continue whose majority is lost for good, or says how.
+	// Recover recovers volumes that have permanently lost their majority, or reports how it would
+	// do so.
 	Recover(ctx context.Context, by string, r RecoverRequest) (Recovery, error)
-	// CanServe asks the nodes that keep a volume, or may be given it, whether they could serve it
-	// if it were configured so; here: only the one that is asked.
+	// CanServe asks a volume's current and potential replica nodes whether they could serve it as
+	// configured in spec. If here is set, it checks only this node.
 	CanServe(ctx context.Context, spec config.VolumeSpec, here bool) ([]ServeCheck, error)
-	// Pair returns the node's part in a cluster of two.
+	// Pair returns the node's interface for two-node clusters.
 	Pair() Pair
-	// RunGroups says what a machine may run of failover groups, and takes what it tells of them.
-	// node is its number, 0 for the one that is asked.
+	// RunGroups accepts a machine's report on its failover groups and returns the groups that it
+	// may run. node is the machine's node ID, or 0 for this node.
 	RunGroups(ctx context.Context, node uint64, r failover.Report) (failover.Answer, error)
-	// GroupStorage has this node open or close the volumes on the storage of a failover group.
+	// GroupStorage makes this node open or close the volumes on the storage of a failover group.
 	GroupStorage(ctx context.Context, group string, o StorageOrder) StorageStatus
-	// ExplainGroup says why a failover group is where it is, and what would happen if nodes were
-	// lost.
+	// ExplainGroup explains a failover group's placement and what would happen if the given nodes
+	// were lost.
 	ExplainGroup(ctx context.Context, name string, without []string) (GroupExplanation, error)
-	// Doctor says what is wrong with this node's machine.
+	// Doctor checks this node's machine for problems.
 	Doctor(ctx context.Context) ([]doctor.Result, error)
 }

@@ -24,9 +24,9 @@ import (
 	"holdfast/internal/network/identity"
 )
 
-// fakeNode answers with what it was asked.
+// fakeNode echoes requests in its responses.
 type fakeNode struct {
-	Backend // what no test asks for is nil
+	Backend // nil; covers the methods that no test calls
 	err     error
 }
 
@@ -79,11 +79,11 @@ func (f fakeNode) Restore(_ context.Context, _ string, spec config.VolumeSpec, o
 
 func quiet() *slog.Logger { return slog.New(slog.NewTextHandler(io.Discard, nil)) }
 
-// serve runs Serve in a new data folder and returns the folder and what ends it.
+// serve runs Serve in a new data directory and returns the directory and a stop function.
 func serve(t *testing.T, b Backend) (dir string, stop func() error) {
 	t.Helper()
 	dir = t.TempDir()
-	// What a killed process left behind must not be in the way.
+	// A socket left by a killed process must not prevent listening.
 	stale, err := net.ListenUnix("unix", &net.UnixAddr{Name: filepath.Join(dir, SocketName), Net: "unix"})
 	if err != nil {
 		t.Fatal(err)
@@ -113,7 +113,7 @@ func TestClientAndServer(t *testing.T) {
 	}
 	ctx := context.Background()
 	c := NewClient(dir)
-	// Names of volumes and nodes that a careless encoding would tear apart.
+	// These volume and node names would break under careless encoding.
 	for _, name := range []string{"main", "a b", "x/y", "ü?to=z", "100%", "a&b=c"} {
 		check, err := c.Check(ctx, name)
 		want := CheckResult{Volume: name, Equal: true, Replicas: []ReplicaDigest{{Node: "a", Index: 7, Digest: "00"}}}
@@ -133,8 +133,8 @@ func TestClientAndServer(t *testing.T) {
 	}
 }
 
-// TestRequests sends each kind of request whose answer is more than JSON of one value, or comes by
-// a body.
+// TestRequests sends each kind of request that has a body or whose response is more than one JSON
+// value.
 func TestRequests(t *testing.T) {
 	dir, _ := serve(t, fakeNode{})
 	c, ctx := NewClient(dir), context.Background()
@@ -176,12 +176,12 @@ func TestRequests(t *testing.T) {
 	}
 }
 
-// TestBackupBreaks has a backup fail in the middle: nobody may take it for whole.
+// TestBackupBreaks checks that a backup that fails midway cannot be mistaken for a complete backup.
 func TestBackupBreaks(t *testing.T) {
 	dir, _ := serve(t, fakeNode{err: errors.New("disk on fire")})
 	r, err := NewClient(dir).Backup(context.Background(), "v", BackupOptions{})
 	if err != nil {
-		return // it was told before the first byte
+		return // the error was reported before the first byte
 	}
 	defer r.Close()
 	if b, err := io.ReadAll(r); err == nil {
@@ -236,10 +236,10 @@ func TestRoutes(t *testing.T) {
 	}
 }
 
-// as has a handler asked by somebody.
-func as(who Caller, h http.Handler) http.Handler {
+// as wraps h so that requests appear to come from the given caller.
+func as(peer Caller, h http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		h.ServeHTTP(w, r.WithContext(context.WithValue(r.Context(), callerKey{}, who)))
+		h.ServeHTTP(w, r.WithContext(context.WithValue(r.Context(), callerKey{}, peer)))
 	})
 }
 
@@ -247,7 +247,7 @@ func as(who Caller, h http.Handler) http.Handler {
 // nil, so a request that reaches it panics. Packages replica and node have tests of this name for
 // raft messages and protocols.
 func TestWitnessSendsEverything(t *testing.T) {
-	who := Caller{Name: "node 3", Node: 3, Party: cluster.PartyWitness}
+	peer := Caller{Name: "node 3", Node: 3, Party: cluster.PartyWitness}
 	const reached = 0
 	send := func(pattern, body string) (code int) {
 		defer func() { _ = recover() }()
@@ -255,7 +255,7 @@ func TestWitnessSendsEverything(t *testing.T) {
 		r := httptest.NewRequest(method, strings.NewReplacer("{", "", "}", "").Replace(path), strings.NewReader(body))
 		r.Header.Set(headerBy, "root")
 		w := httptest.NewRecorder()
-		as(who, Handler(struct{ Backend }{})).ServeHTTP(w, r)
+		as(peer, Handler(struct{ Backend }{})).ServeHTTP(w, r)
 		return w.Code
 	}
 	check := func(pattern, body string, want int) {
@@ -276,7 +276,7 @@ func TestWitnessSendsEverything(t *testing.T) {
 		if field.Type.Kind() != reflect.Pointer {
 			continue
 		}
-		// Alone, and hidden behind the one command that a witness may send.
+		// Send it alone, and hidden behind the only command that a witness may send.
 		for _, cmd := range []cluster.Command{{}, {ReportNode: &cluster.ReportNode{Number: 3}}} {
 			reflect.ValueOf(&cmd).Elem().FieldByIndex(field.Index).Set(reflect.New(field.Type.Elem()))
 			body, err := json.Marshal(cmd)
@@ -290,9 +290,9 @@ func TestWitnessSendsEverything(t *testing.T) {
 	check(commands, `{"report_node":{"number":1}}`, http.StatusForbidden)
 	check(commands, `{"report_node":{"number":3,"release":"`+strings.Repeat("x", 20_000)+`"}}`, http.StatusBadRequest)
 
-	r := httptest.NewRequestWithContext(context.WithValue(t.Context(), callerKey{}, who), "GET", "/", nil)
+	r := httptest.NewRequestWithContext(context.WithValue(t.Context(), callerKey{}, peer), "GET", "/", nil)
 	r.Header.Set(headerBy, "root")
-	if name := caller(r).Name; name != who.Name {
+	if name := caller(r).Name; name != peer.Name {
 		t.Errorf("a witness passes for %q", name)
 	}
 }
@@ -318,7 +318,7 @@ func TestNoNode(t *testing.T) {
 			t.Errorf("%v is explained as %q", tt.err, err)
 		}
 	}
-	// Where a node was made, it only has to be started.
+	// If a node was created in the directory, it only needs to be started.
 	if err := errors.Join(os.Mkdir(identity.Dir(dir), 0o700), os.WriteFile(filepath.Join(identity.Dir(dir), "node.json"), []byte("{}"), 0o600)); err != nil {
 		t.Fatal(err)
 	}
@@ -327,7 +327,7 @@ func TestNoNode(t *testing.T) {
 	}
 }
 
-// TestNotTheNode has something else answer on the socket.
+// TestNotTheNode checks the case where another program responds on the socket.
 func TestNotTheNode(t *testing.T) {
 	for _, tt := range []struct {
 		name    string

@@ -5,20 +5,19 @@ import (
 	"strconv"
 )
 
-// MaxDifferences is how many files that differ are named.
+// MaxDifferences is the maximum number of differing files that a check lists.
 const MaxDifferences = 100
 
-// FileDifference is a file whose data is not the same in all copies.
+// FileDifference describes a file whose data differs between replicas.
 type FileDifference struct {
-	Path  string `json:"path,omitempty"` // empty: none was found
+	Path  string `json:"path,omitempty"` // empty if no path was found
 	Inode uint64 `json:"inode"`
-	// Checksums are the CRC-32C of its data, by the names of the nodes; a copy that lacks it has
-	// none.
+	// Checksums maps node names to the CRC-32C of the file's data. A replica that is missing the
+	// file has no entry.
 	Checksums map[string]string `json:"checksums"`
 }
 
-// FileSums asks for the checksums of files that the node's copy of a volume had at the index of a
-// check.
+// FileSums returns the file checksums of the node's replica at the index of a check.
 func (c *Client) FileSums(ctx context.Context, volume string, index uint64) (map[uint64]uint32, error) {
 	return get[map[uint64]uint32](ctx, c, volumePath(volume, "sums?index=")+strconv.FormatUint(index, 10))
 }

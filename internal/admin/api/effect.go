@@ -10,37 +10,38 @@ import (
 	"holdfast/internal/cluster/config"
 )
 
-// ServeCheck is whether a node could serve a volume's clients.
+// ServeCheck reports whether a node could serve a volume's clients.
 type ServeCheck struct {
 	Node string `json:"node"`
-	// Interface is the one that the address would be on.
+	// Interface is the network interface that would carry the address.
 	Interface string         `json:"interface,omitempty"`
 	Problems  []ServeProblem `json:"problems"`
 }
 
-// ServeProblem is why a node could not serve a volume's clients.
+// ServeProblem is a reason why a node could not serve a volume's clients.
 type ServeProblem struct {
 	Kind ServeProblemKind `json:"kind"`
-	// Detail says what is wrong and what to do, for people.
+	// Detail is a human-readable description of the problem and its remedy.
 	Detail string `json:"detail"`
 }
 
-// ServeProblemKind says what is wrong.
+// ServeProblemKind classifies a ServeProblem.
 type ServeProblemKind string
 
 // The values of ServeProblemKind.
 const (
-	ServePortTaken    ServeProblemKind = "port-taken"     // another program listens there
+	ServePortTaken    ServeProblemKind = "port-taken"     // another program is listening on the port
 	ServeNoNetwork    ServeProblemKind = "no-network"     // no interface is in the address's network
 	ServeNoCarrier    ServeProblemKind = "no-carrier"     // the interface is down
 	ServeAddressInUse ServeProblemKind = "address-in-use" // a machine outside the cluster has the address
-	ServeAddressOwn   ServeProblemKind = "address-own"    // the node's machine has the address for itself
+	ServeAddressOwn   ServeProblemKind = "address-own"    // the address is one of the machine's own
 )
 
-// ExportSetting is the Setting of a fault of the export with that path.
+// ExportSetting returns the Fault.Setting value for the export with the given path.
 func ExportSetting(path string) string { return "export " + path }
 
-// ExportProblem says why the volume's leader cannot export a path; "" if it has not said so.
+// ExportProblem returns why the volume's leader cannot export path, or "" if it has reported no
+// problem.
 func (v *VolumeStatus) ExportProblem(path string) string {
 	for _, f := range v.Faults {
 		if f.Kind == FaultNotInEffect && f.Setting == ExportSetting(path) {
@@ -50,9 +51,9 @@ func (v *VolumeStatus) ExportProblem(path string) string {
 	return ""
 }
 
-// Lacking says what clients of a volume still wait for until they get it as spec says; "" if
-// nothing. An export with an ExportProblem is not waited for.
-func (v *VolumeStatus) Lacking(spec *config.VolumeSpec) string {
+// Pending returns why clients do not yet see the volume as configured in spec, or "" if they do. It
+// ignores exports that have an ExportProblem.
+func (v *VolumeStatus) Pending(spec *config.VolumeSpec) string {
 	var paths []string
 	for i := range spec.Exports {
 		if path := spec.Exports[i].Path; v.ExportProblem(path) == "" {
@@ -62,16 +63,16 @@ func (v *VolumeStatus) Lacking(spec *config.VolumeSpec) string {
 	slices.Sort(paths)
 	switch {
 	case !v.Serving || v.Leader == "":
-		return "nobody serves it yet"
+		return "no node is serving it yet"
 	case v.SizeBytes != uint64(spec.Size) || !slices.Equal(paths, v.Published):
-		return "its leader has not yet taken over what was configured"
+		return "its leader has not applied the configuration yet"
 	}
 	return ""
 }
 
-// Unreached says why clients do not reach a volume's leader, "" if they do, as far as other nodes
-// that ask its address can tell. known is false while none has asked it.
-func (v *VolumeStatus) Unreached(spec *config.VolumeSpec) (why string, known bool) {
+// Unreachable returns why clients cannot reach the volume's leader, or "" if they can, based on
+// other nodes' probes of its address. known is false until a node has probed the address.
+func (v *VolumeStatus) Unreachable(spec *config.VolumeSpec) (why string, known bool) {
 	if lost := v.Lost(); len(lost) > 0 {
 		return fmt.Sprintf("the address %s is not on node %s: %s", lost[0].Address, v.Leader, lost[0].Problem), true
 	}
@@ -87,8 +88,8 @@ func (v *VolumeStatus) Unreached(spec *config.VolumeSpec) (why string, known boo
 	return "", true
 }
 
-// answered says why nobody gets an answer from an address, "" if somebody does; known is false
-// while none has asked it.
+// answered returns why no probe of address got a response, or "" if one did. known is false until a
+// node has probed the address.
 func (v *VolumeStatus) answered(address string) (why string, known bool) {
 	for _, a := range v.Answers {
 		switch {
@@ -96,26 +97,26 @@ func (v *VolumeStatus) answered(address string) (why string, known bool) {
 		case a.OK:
 			return "", true
 		default:
-			why, known = fmt.Sprintf("node %s gets no answer from %s: %s", a.By, address, a.Detail), true
+			why, known = fmt.Sprintf("node %s gets no response from %s: %s", a.By, address, a.Detail), true
 		}
 	}
 	return why, known
 }
 
 const (
-	// effectPatience is how long a command waits until clients see what it changed. That is decided
-	// by then, and takes effect later.
-	effectPatience = 3 * time.Second
-	effectPoll     = 20 * time.Millisecond
+	// effectTimeout is how long a command waits for clients to see its change. After a timeout the
+	// change is still committed and takes effect later.
+	effectTimeout = 3 * time.Second
+	effectPoll    = 20 * time.Millisecond
 )
 
-// awaitEffect waits until clients see what a command has changed of volumes, so that the next thing
-// that somebody does can rely on it.
+// awaitEffect waits until clients see a command's changes to volumes, so that the caller's next
+// action can rely on them.
 func awaitEffect(ctx context.Context, b Backend, cmd *cluster.Command) {
 	if cmd.SetVolume == nil && cmd.ApplySpec == nil && cmd.AddVolume == nil {
 		return
 	}
-	ctx, cancel := context.WithTimeout(ctx, effectPatience)
+	ctx, cancel := context.WithTimeout(ctx, effectTimeout)
 	defer cancel()
 	t := time.NewTicker(effectPoll)
 	defer t.Stop()
@@ -125,11 +126,11 @@ func awaitEffect(ctx context.Context, b Backend, cmd *cluster.Command) {
 			return
 		}
 		s := b.Status(ctx, false)
-		lacking := slices.ContainsFunc(s.Volumes, func(v VolumeStatus) bool {
+		pending := slices.ContainsFunc(s.Volumes, func(v VolumeStatus) bool {
 			want := state.VolumeByID(v.ID)
-			return want != nil && v.Lacking(&want.Spec) != ""
+			return want != nil && v.Pending(&want.Spec) != ""
 		})
-		if !lacking {
+		if !pending {
 			return
 		}
 		select {

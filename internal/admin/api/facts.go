@@ -5,130 +5,147 @@ import (
 	"time"
 )
 
-// Facts are what package alert makes its texts of. Whoever finds something out writes it down here
-// as numbers, names and codes. How long something has been so is a duration, because the clocks of
-// nodes differ.
+// The types in this file are the facts from which package alert builds its messages. Code that
+// detects a condition records it here as numbers, names and codes. Ages are durations because the
+// nodes' clocks differ.
 
-// Fault is something wrong at one node: with the machine (NodeStatus.Faults) or with its replica of
-// a volume (VolumeStatus.Faults). Each node reports its own, and may report those that it sees of
-// others; the status of the cluster has all of them.
+// Fault is a problem on one node, either with the machine (NodeStatus.Faults) or with its replica
+// of a volume (VolumeStatus.Faults). Each node reports its own faults and may report faults that it
+// observes on other nodes. The cluster status contains them all.
 type Fault struct {
 	Kind FaultKind `json:"kind"`
-	// Node is where the fault is.
+	// Node is the affected node.
 	Node string `json:"node"`
 	// Peer is the other end, if the fault is between two nodes.
 	Peer string `json:"peer,omitempty"`
-	// Setting names what is not in effect, or the port that is closed, for the kinds that have one.
+	// Setting names the ineffective setting or the closed port, for the kinds that have one.
 	Setting string `json:"setting,omitempty"`
-	// Detail is for people: an error, or what is missing. No code reads it.
+	// Detail is human-readable text, such as an error or a missing item. No code parses it.
 	Detail string `json:"detail,omitempty"`
-	// Percent is how much, of a fault that has a share.
+	// Percent is the extent of a fault that is measured as a percentage.
 	Percent int `json:"percent,omitempty"`
-	// For is how long it has been so, where that matters.
+	// For is how long the fault has lasted, if that is relevant.
 	For time.Duration `json:"for_ns,omitempty"`
 }
 
-// FaultKind says what is wrong. Package alert has an entry for each.
+// FaultKind classifies a Fault. Package alert has an entry for each kind.
 type FaultKind string
 
 // The values of FaultKind.
 const (
-	// FaultFilesGone: the files of a replica were gone when its node started.
+	// FaultFilesGone means that a replica's files were missing when its node started.
 	FaultFilesGone FaultKind = "files-gone"
-	// FaultDamaged: a replica is damaged, or cannot be opened.
+	// FaultDamaged means that a replica is damaged or cannot be opened.
 	FaultDamaged FaultKind = "replica-damaged"
-	// FaultSetBack: a replica was set back to an earlier state, and lacks what it has acknowledged
-	// since.
-	FaultSetBack FaultKind = "set-back"
-	// FaultAhead: a replica has what was acknowledged and the others lack, as they were set back.
+	// FaultRolledBack means that a replica was rolled back and is missing data that it had
+	// acknowledged.
+	FaultRolledBack FaultKind = "set-back"
+	// FaultAhead means that a replica has acknowledged data that the others lost in a rollback.
 	FaultAhead FaultKind = "has-more"
-	// FaultKept: Detail is the folder of a copy that a node keeps although it is not used any more.
+	// FaultKept means that a node retains an unused replica. Detail is its directory.
 	FaultKept FaultKind = "copy-kept"
-	// FaultStray: Detail are volumes on a group's storage that the cluster does not know.
+	// FaultStray means that a group's storage holds volumes unknown to the cluster. Detail lists
+	// them.
 	FaultStray FaultKind = "stray-volumes"
-	// FaultLeftover: Detail is why the files of a deleted volume stay on a group's storage.
+	// FaultLeftover means that the files of a deleted volume remain on a group's storage. Detail is
+	// the reason.
 	FaultLeftover FaultKind = "leftover-files"
-	// FaultNoRoom: there is too little room for a replica.
-	FaultNoRoom FaultKind = "no-room"
-	// FaultDiskHangs: what was given to the disk is not on it, for as long as For says.
+	// FaultNoSpace means that there is too little space for a replica.
+	FaultNoSpace FaultKind = "no-room"
+	// FaultDiskHangs means that a disk write has been outstanding for the duration in For.
 	FaultDiskHangs FaultKind = "disk-hangs"
-	// FaultDiskSlow: a write to the disk takes as long as Detail says.
+	// FaultDiskSlow means that disk writes are slow. Detail is their latency.
 	FaultDiskSlow FaultKind = "disk-slow"
-	// FaultCrowded: the node keeps more volumes than its processors have time for; Detail says how
-	// many they are.
+	// FaultCrowded means that the node holds more volumes than its processors can handle. Detail
+	// gives the count.
 	FaultCrowded FaultKind = "crowded"
-	// FaultExhausted: the node's storage waits for file descriptors or kernel memory.
+	// FaultExhausted means that the node's storage is waiting for file descriptors or kernel
+	// memory.
 	FaultExhausted FaultKind = "exhausted"
-	// FaultCannotServe: the node cannot serve a volume's clients: its port is taken, or its
-	// client-side interface has no carrier.
+	// FaultCannotServe means that the node cannot serve a volume's clients because its port is in
+	// use or its client-side interface has no carrier.
 	FaultCannotServe FaultKind = "cannot-serve"
-	// FaultNotInEffect: Setting was accepted, but is not in effect; Detail says why. Node is empty
-	// if the cause lies at no particular node.
+	// FaultNotInEffect means that Setting was accepted but is not in effect. Detail is the reason.
+	// Node is empty if the cause is not specific to a node.
 	FaultNotInEffect FaultKind = "not-in-effect"
-	// FaultShutOut: new clients cannot connect to Setting; Detail says why.
+	// FaultShutOut means that new clients cannot connect to Setting. Detail is the reason.
 	FaultShutOut FaultKind = "shut-out"
-	// FaultNames: the name server does not answer, and an export's client list has host names.
+	// FaultNames means that the name server is not responding and an export's client list contains
+	// host names.
 	FaultNames FaultKind = "names-unanswered"
 
-	// FaultUnknown: Detail are host names in client lists that the name server does not know.
-	FaultUnknown FaultKind = "names-unknown"
-	// FaultMustAnswer: Detail are addresses that the leader must reach, and does not.
+	// FaultUnknownHosts means that the name server does not know some host names in client lists.
+	// Detail lists them.
+	FaultUnknownHosts FaultKind = "names-unknown"
+	// FaultMustAnswer means that the leader cannot reach addresses that it is required to reach.
+	// Detail lists them.
 	FaultMustAnswer FaultKind = "must-answer"
-	// FaultClientPath: Detail says what is lost between the leader and its clients.
+	// FaultClientPath means that traffic is lost between the leader and its clients. Detail
+	// describes the loss.
 	FaultClientPath FaultKind = "client-path"
-	// FaultForeign: the node's machine does not have the address where others look for it, Detail.
+	// FaultForeign means that the node's machine does not have the address that other nodes use for
+	// it. Detail is that address.
 	FaultForeign FaultKind = "foreign-address"
-	// FaultLockers: rpcbind sends the locks of NFSv3, or the notices of restarted clients, to the
-	// node's own machine; Detail says which.
+	// FaultLockers means that rpcbind directs NFSv3 lock requests or client restart notifications
+	// to the machine's own services. Detail says which.
 	FaultLockers FaultKind = "v3-locks-elsewhere"
 
-	// Those that follow are between two nodes, Node and Peer.
+	// The following faults are between two nodes, Node and Peer.
 
-	// FaultLargeLost: large packets are lost, small ones are not. Everything is sent in small ones.
+	// FaultLargeLost means that large packets are lost but small packets are not. All data is then
+	// sent in small packets.
 	FaultLargeLost FaultKind = "large-packets-lost"
-	// FaultLossy: Percent of the packets are lost.
+	// FaultLossy means that Percent percent of the packets are lost.
 	FaultLossy FaultKind = "packets-lost"
-	// FaultReturned: Peer was given up when the cluster was recovered, and is up again, at Detail.
+	// FaultReturned means that Peer was abandoned in a cluster recovery and is up again. Detail is
+	// its address.
 	FaultReturned FaultKind = "returned"
-	// FaultOneWay: what Node sends does not reach Peer, what Peer sends does arrive.
+	// FaultOneWay means that traffic from Peer reaches Node, but traffic from Node does not reach
+	// Peer.
 	FaultOneWay FaultKind = "one-way"
-	// FaultNoLink: Node hears nothing of Peer, which may be off.
+	// FaultNoLink means that Node receives nothing from Peer, which may be off.
 	FaultNoLink FaultKind = "no-link"
-	// FaultNoSuccessor: Node leads a volume that no other member could take over; Detail says why.
+	// FaultNoSuccessor means that Node leads a volume that no other member could take over. Detail
+	// is the reason.
 	FaultNoSuccessor FaultKind = "no-successor"
 
-	// Those that follow are of a pair.
+	// The following faults apply to a pair.
 
-	// FaultPairUnready: Node could not go on if Peer were lost; Detail is why.
+	// FaultPairUnready means that Node could not continue if Peer were lost. Detail is the reason.
 	FaultPairUnready FaultKind = "pair-unready"
-	// FaultPairFencing: Peer is silent, and Node fences it or waits for its turn to. Detail is the
-	// shared disk, if that is the device.
+	// FaultPairFencing means that Peer is not responding and Node is fencing it or waiting for its
+	// turn to do so. Detail is the shared disk, if that is the fencing device.
 	FaultPairFencing FaultKind = "pair-fencing"
-	// FaultPairStuck: Peer is silent, and Node cannot fence it; Detail is why.
+	// FaultPairStuck means that Peer is not responding and Node cannot fence it. Detail is the
+	// reason.
 	FaultPairStuck FaultKind = "pair-stuck"
-	// FaultPairBehind: Peer is silent, and Node may lack the newest of what Detail names.
+	// FaultPairBehind means that Peer is not responding and Node may be missing the newest data of
+	// the items in Detail.
 	FaultPairBehind FaultKind = "pair-behind"
-	// FaultPairAlone: Node goes on without Peer.
+	// FaultPairAlone means that Node is running without Peer.
 	FaultPairAlone FaultKind = "pair-alone"
-	// FaultPairWaits: so it did before it started, and it has not heard of Peer since.
+	// FaultPairWaits means that Node was running without Peer before it restarted and has received
+	// nothing from Peer since.
 	FaultPairWaits FaultKind = "pair-waits"
-	// FaultPairSplit: both have gone on alone.
+	// FaultPairSplit means that both nodes have continued alone.
 	FaultPairSplit FaultKind = "pair-split"
 )
 
-// Setting is one that limits what clients may have.
+// Setting names a setting that limits clients' resources.
 type Setting string
 
 const (
-	// SettingClientState is of the volume.
+	// SettingClientState is a volume setting.
 	SettingClientState Setting = "client_state"
-	// SettingConnections is in the node's own file.
+	// SettingConnections is a setting in the node's configuration file.
 	SettingConnections Setting = "limits.connections"
 )
 
-// Refused is a client that was refused something because a limit was reached. Only a leader knows.
+// Refused describes a client whose request was refused because a limit was reached. Only the leader
+// reports it.
 type Refused struct {
-	// Limit names what is used up, Setting what gives more room; it is empty if nothing does.
+	// Limit names the exhausted resource. Setting is the setting that raises the limit, or empty if
+	// there is none.
 	Limit   string    `json:"limit"`
 	Setting Setting   `json:"setting"`
 	Address string    `json:"address"`
@@ -136,13 +153,13 @@ type Refused struct {
 	Last    time.Time `json:"last"`
 }
 
-// Namesakes are machines that call themselves the same, so that each ends what the others have on
-// the server when it comes back. Only a leader knows.
-type Namesakes struct {
+// DuplicateOwners describes machines that use the same client owner name, so that each one destroys
+// the others' state on the server when it reconnects. Only the leader reports it.
+type DuplicateOwners struct {
 	Name string `json:"name"`
-	// Addresses may be a single one that the machines share.
+	// Addresses may contain a single address that the machines share.
 	Addresses []string `json:"addresses"`
-	// Returns is how often one came back that another had replaced, Last when that was.
+	// Returns counts how often a replaced client came back, and Last is the most recent time.
 	Returns int       `json:"returns"`
 	Last    time.Time `json:"last"`
 }
@@ -150,17 +167,17 @@ type Namesakes struct {
 // AddressStatus is an address that clients mount.
 type AddressStatus struct {
 	Address string `json:"address"`
-	// Problem is why the address is not where it should be, or why its network does not reach the
-	// leader.
+	// Problem explains why the address is not on the node where it belongs, or why its network
+	// cannot reach the leader.
 	Problem string `json:"problem,omitempty"`
-	// Gone is for how long that has been so.
+	// Gone is how long Problem has lasted.
 	Gone time.Duration `json:"gone_ns,omitempty"`
-	// Rival is the link address of a machine outside the cluster that has the address, too.
+	// Rival is the link-layer address of a machine outside the cluster that also uses the address.
 	Rival string `json:"rival,omitempty"`
 }
 
-// Lost lists the addresses that clients do not reach the leader by. Releases that know of one
-// address only say less.
+// Lost lists the addresses at which clients cannot reach the leader. Releases that support only one
+// address report less detail.
 func (v *VolumeStatus) Lost() []AddressStatus {
 	var all []AddressStatus
 	for _, a := range v.Addresses {
@@ -174,79 +191,83 @@ func (v *VolumeStatus) Lost() []AddressStatus {
 	return all
 }
 
-// Answer is what a node got when it asked a volume's address as a client does.
+// Answer is the result of a node probing a volume's address as a client would.
 type Answer struct {
-	// By is the node that asked.
+	// By is the probing node.
 	By string `json:"by"`
-	// Address is what it asked.
+	// Address is the probed address.
 	Address string `json:"address,omitempty"`
-	// OK tells whether there was an answer the last time, For how long that has been so.
+	// OK reports whether the last probe got a response. For is how long OK has had its current
+	// value.
 	OK  bool          `json:"ok"`
 	For time.Duration `json:"for_ns"`
-	// Never: there was none since the node began to ask, so that For says nothing of the time
-	// before.
+	// Never is set if there has been no response since the node started probing. For then says
+	// nothing about the time before.
 	Never bool `json:"never,omitempty"`
-	// Ago is how long ago it asked.
+	// Ago is the time since the last probe.
 	Ago time.Duration `json:"ago_ns"`
-	// Detail is why there was none, for people.
+	// Detail is the human-readable reason why there was no response.
 	Detail string `json:"detail,omitempty"`
 }
 
-// Alert is one thing that a person should look at. Package alert has the list of them.
+// Alert is a condition that needs an administrator's attention. Package alert lists all alerts.
 type Alert struct {
 	// Code names the kind of alert for programs. It does not change between releases.
 	Code     string   `json:"code"`
 	Severity Severity `json:"severity"`
-	// Node, Volume and Group are what it is about, where it is about one.
+	// Node, Volume and Group identify the subject of the alert, if any.
 	Node   string `json:"node,omitempty"`
 	Volume string `json:"volume,omitempty"`
 	Group  string `json:"group,omitempty"`
-	// Text says what is wrong, Cure what to do, in sentences.
-	Text string `json:"text"`
-	Cure string `json:"cure,omitempty"`
-	// For is how long it has been so, where that is known.
+	// Text describes the problem and Remedy says what to do, both in full sentences.
+	Text   string `json:"text"`
+	Remedy string `json:"cure,omitempty"`
+	// For is how long the condition has lasted, if known.
 	For time.Duration `json:"for_ns,omitempty"`
 }
 
-// String returns the alert in a line, for people.
+// String returns the alert as one human-readable line.
 func (a *Alert) String() string {
 	text := a.Text
 	if a.Volume != "" {
 		text = "volume " + a.Volume + ": " + text
 	}
-	if a.Cure != "" {
-		text += ". " + a.Cure
+	if a.Remedy != "" {
+		text += ". " + a.Remedy
 	}
 	return text
 }
 
-// Severity is how bad an alert is, and with it the whole cluster: the verdict is that of the worst.
+// Severity ranks an alert. The cluster's verdict has the severity of its worst alert.
 type Severity string
 
-// The values of Severity, from the best to the worst.
+// The values of Severity, from best to worst.
 const (
-	// SeverityOK: a client of any volume gets an answer, and nothing needs a person.
+	// SeverityOK means that all volumes are served and nothing needs attention.
 	SeverityOK Severity = "ok"
-	// SeverityAttention: it is served, and survives losses, but something needs a person.
+	// SeverityAttention means that volumes are served and survive failures, but something needs
+	// attention.
 	SeverityAttention Severity = "attention"
-	// SeverityReduced: a replica is missing; another loss is survived.
+	// SeverityReduced means that a replica is missing, but the volume survives another failure.
 	SeverityReduced Severity = "reduced"
-	// SeverityRisk: the next loss stops a volume, or costs the newest data if one disk has it.
+	// SeverityRisk means that the next failure stops a volume, or loses the newest data if only one
+	// disk has it.
 	SeverityRisk Severity = "at risk"
-	// SeverityDown: clients of a volume get no answer.
+	// SeverityDown means that the clients of a volume get no response.
 	SeverityDown Severity = "down"
-	// SeverityCutOff: the node that was asked reaches no other, so that it cannot tell.
+	// SeverityCutOff means that the queried node cannot reach any other node, so the cluster's
+	// state is unknown.
 	SeverityCutOff Severity = "cut off"
-	// SeverityRemoved: the node that was asked is none of the cluster any more.
+	// SeverityRemoved means that the queried node is no longer a cluster member.
 	SeverityRemoved Severity = "removed"
 )
 
-// Severities are all values of Severity, from the best to the worst.
+// Severities lists all values of Severity, from best to worst.
 var Severities = []Severity{
 	SeverityOK, SeverityAttention, SeverityReduced, SeverityRisk, SeverityDown, SeverityCutOff, SeverityRemoved,
 }
 
-// Verdict sums the state of the cluster up.
+// Verdict summarizes the state of the cluster.
 type Verdict struct {
 	Severity Severity `json:"severity"`
 	Text     string   `json:"text"`

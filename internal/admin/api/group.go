@@ -11,107 +11,109 @@ import (
 	"holdfast/internal/failover"
 )
 
-// GroupState is how a failover group is, in a word.
+// GroupState is the state of a failover group.
 type GroupState string
 
 // The values of GroupState.
 const (
-	GroupRuns     GroupState = "runs"
-	GroupStarts   GroupState = "starts"
-	GroupStops    GroupState = "stops"
-	GroupOff      GroupState = "off"     // as it is configured
-	GroupWaits    GroupState = "waits"   // nobody has it
-	GroupSilent   GroupState = "silent"  // who has it does not answer
-	GroupsUnknown GroupState = "unknown" // the cluster's leader cannot be asked
+	GroupRunning  GroupState = "runs"
+	GroupStarting GroupState = "starts"
+	GroupStopping GroupState = "stops"
+	GroupOff      GroupState = "off"     // configured to be off
+	GroupWaiting  GroupState = "waits"   // not assigned to any node
+	GroupSilent   GroupState = "silent"  // its node is not responding
+	GroupUnknown  GroupState = "unknown" // the cluster's leader is unreachable
 )
 
 // GroupStatus is a failover group as the cluster's leader sees it.
 type GroupStatus struct {
 	Name  string     `json:"name"`
 	State GroupState `json:"state"`
-	// Node has it, since Since.
+	// Node is the node that the group is assigned to, and Since is the time of the assignment.
 	Node  string    `json:"node,omitempty"`
 	Since time.Time `json:"since,omitzero"`
-	// Problem is what its node says is wrong.
+	// Problem is the problem that the group's node reports.
 	Problem string `json:"problem,omitempty"`
-	// Plan is what the cluster is about to do with it, or why it does nothing.
+	// Plan is the cluster's next action for the group, or the reason for taking none.
 	Plan string `json:"plan,omitempty"`
-	// Down is for how long it has not been running, although it should.
+	// Down is how long the group has not been running although it should be.
 	Down time.Duration `json:"down_ns,omitempty"`
-	// Guard is what keeps two nodes from running it at a time. It is empty while that depends on
-	// which node gets the group.
+	// Guard is the mechanism that prevents two nodes from running the group at the same time. It is
+	// empty while the mechanism depends on which node gets the group.
 	Guard Guard `json:"guard"`
-	// Unguarded is why Node has no watchdog, as it says.
+	// Unguarded is the reason that Node reports for having no watchdog.
 	Unguarded string `json:"unguarded,omitempty"`
-	// Fencing is why no other node can use the fencing device of Node.
+	// Fencing explains why no other node can use the fencing device of Node.
 	Fencing string `json:"fencing,omitempty"`
-	// Unfenceable are the other nodes of Able whose fencing device no node can use.
+	// Unfenceable lists the other nodes in Able whose fencing device no node can use.
 	Unfenceable []GroupFailure `json:"unfenceable,omitempty"`
 	Resources   []string       `json:"resources"`
 	Monitors    []string       `json:"monitors,omitempty"`
-	// Failures are those that still count: on Node it was restarted, other nodes gave it up.
+	// Failures lists the failures that still count. On Node they caused a restart; on other nodes
+	// they caused the group to be released.
 	Failures []GroupFailure `json:"failures,omitempty"`
-	// Nodes are those that may run it.
+	// Nodes lists the nodes that are allowed to run the group.
 	Nodes []string `json:"nodes,omitempty"`
-	// Able are the nodes that could run it now, best first.
+	// Able lists the nodes that could run the group now, best first.
 	Able []string `json:"able,omitempty"`
-	// Obstacles say why the others could not.
+	// Obstacles explain why the other nodes could not.
 	Obstacles []string `json:"obstacles,omitempty"`
-	// Stuck: it stays as it is until somebody does something, or a long time has passed.
+	// Stuck is set if the state will not change until an administrator acts or a long time passes.
 	Stuck bool `json:"stuck,omitempty"`
 }
 
-// GroupFailure is why a failover group has failed on a node.
+// GroupFailure records why a failover group failed on a node.
 type GroupFailure struct {
 	Node string `json:"node"`
 	Why  string `json:"why"`
 }
 
-// Alone reports whether the group runs, and none of the other nodes that are meant to could.
+// Alone reports whether the group is running and none of its other configured nodes could run it.
 func (g *GroupStatus) Alone() bool {
-	return g.State == GroupRuns && slices.ContainsFunc(g.Nodes, func(n string) bool { return n != g.Node }) &&
+	return g.State == GroupRunning && slices.ContainsFunc(g.Nodes, func(n string) bool { return n != g.Node }) &&
 		!slices.ContainsFunc(g.Able, func(n string) bool { return n != g.Node })
 }
 
-// Guard is what keeps two nodes from running a failover group at a time when one is silent.
+// Guard is the mechanism that prevents two nodes from running a failover group at the same time
+// when one of them stops responding.
 type Guard string
 
 // The values of Guard.
 const (
-	GuardWatchdog Guard = "watchdog"               // it resets a machine that cannot stop the group
-	GuardFencing  Guard = "fencing device"         // it turns that machine off
-	GuardShared   Guard = "not needed"             // its storage is made for several
-	GuardPerson   Guard = "a person must confirm"  // there is no watchdog
+	GuardWatchdog Guard = "watchdog"               // resets a machine that cannot stop the group
+	GuardFencing  Guard = "fencing device"         // powers that machine off
+	GuardShared   Guard = "not needed"             // the storage supports concurrent use
+	GuardManual   Guard = "a person must confirm"  // there is no watchdog
 	GuardNone     Guard = "NONE, it may run twice" // as configured
 )
 
-// GroupExplanation says why a failover group is where it is.
+// GroupExplanation explains a failover group's placement.
 type GroupExplanation struct {
 	Status GroupStatus `json:"status"`
-	// Without: what would become of it without these nodes.
+	// Without lists the nodes whose loss is simulated.
 	Without []string `json:"without,omitempty"`
-	// Then is what would happen.
+	// Then describes what would happen without those nodes.
 	Then   []string        `json:"then,omitempty"`
 	Events []cluster.Event `json:"events"`
 }
 
-// RunGroups asks what this machine may run; see Backend.RunGroups.
+// RunGroups asks which groups this machine may run; see Backend.RunGroups.
 func (c *Client) RunGroups(ctx context.Context, r failover.Report) (failover.Answer, error) {
 	return post[failover.Answer](ctx, c, "/v1/groups", r)
 }
 
-// ExplainGroup asks why a failover group is where it is; see Backend.ExplainGroup.
+// ExplainGroup returns the reasons for a failover group's placement; see Backend.ExplainGroup.
 func (c *Client) ExplainGroup(ctx context.Context, name string, without []string) (GroupExplanation, error) {
 	return get[GroupExplanation](ctx, c, "/v1/groups/"+url.PathEscape(name)+"/explain?"+url.Values{"without": without}.Encode())
 }
 
 func groupRoutes(b Backend) []route {
 	return []route{
-		order("/v1/groups", cluster.RightRun, "For `holdfast run-groups`: says what runs on the machine of failover groups, and asks what may.", func(r *http.Request, report failover.Report) (failover.Answer, error) {
+		order("/v1/groups", cluster.RightRun, "Used by `holdfast run-groups` to report which failover groups are running on the machine and to ask which may run.", func(r *http.Request, report failover.Report) (failover.Answer, error) {
 			return b.RunGroups(r.Context(), caller(r).Node, report)
 		}),
 		storageRoute(b),
-		read("/v1/groups/{group}/explain", cluster.RightRead, "Why a failover group is where it is, and what would become of it without the nodes `without`.", func(r *http.Request) (GroupExplanation, error) {
+		read("/v1/groups/{group}/explain", cluster.RightRead, "Explains a failover group's placement and what would happen if the nodes in `without` were lost.", func(r *http.Request) (GroupExplanation, error) {
 			return b.ExplainGroup(r.Context(), r.PathValue("group"), r.URL.Query()["without"])
 		}),
 	}

@@ -7,11 +7,11 @@ import (
 	"holdfast/internal/admin/doctor"
 )
 
-// linkPatience is for how long a node may hear nothing of another until that is said to be due to
-// what is between them.
-const linkPatience = 3 * time.Second
+// linkTimeout is how long a node may receive nothing from another node before the link between them
+// is blamed.
+const linkTimeout = 3 * time.Second
 
-// Links are the faults between two nodes that are both there.
+// Links returns the faults between pairs of nodes that are both up.
 func (s *Status) Links() []doctor.Link {
 	var all []doctor.Link
 	for i := range s.Nodes {
@@ -19,7 +19,7 @@ func (s *Status) Links() []doctor.Link {
 			l := doctor.Link{Kind: doctor.LinkKind(f.Kind), From: f.Node, To: f.Peer, Percent: f.Percent}
 			switch f.Kind {
 			case FaultNoLink:
-				if f.For < linkPatience || !s.there(f.Node, f.Peer) || !s.there(f.Peer, f.Node) {
+				if f.For < linkTimeout || !s.seenByOthers(f.Node, f.Peer) || !s.seenByOthers(f.Peer, f.Node) {
 					continue
 				}
 			case FaultLargeLost, FaultLossy, FaultOneWay:
@@ -32,18 +32,18 @@ func (s *Status) Links() []doctor.Link {
 	return doctor.Links(all)
 }
 
-// there reports whether somebody other than one node hears of another.
-func (s *Status) there(name, but string) bool {
+// seenByOthers reports whether a node other than except is in contact with the named node.
+func (s *Status) seenByOthers(name, except string) bool {
 	for i := range s.Nodes {
-		if n := &s.Nodes[i]; n.Name == name && (n.State == NodeSelf || n.State == NodeAnswers && s.Node != but) {
+		if n := &s.Nodes[i]; n.Name == name && (n.State == NodeSelf || n.State == NodeAnswers && s.Node != except) {
 			return true
 		}
 	}
 	heard := func(v VoterStatus) bool { return v.Node == name && v.State == NodeAnswers }
-	if s.ClusterLeader != but && slices.ContainsFunc(s.Group.Voters, heard) {
+	if s.ClusterLeader != except && slices.ContainsFunc(s.Group.Voters, heard) {
 		return true
 	}
 	return slices.ContainsFunc(s.Volumes, func(v VolumeStatus) bool {
-		return v.Leader != but && slices.ContainsFunc(v.Replicas, func(r ReplicaStatus) bool { return r.Node == name && r.Active })
+		return v.Leader != except && slices.ContainsFunc(v.Replicas, func(r ReplicaStatus) bool { return r.Node == name && r.Active })
 	})
 }

@@ -8,17 +8,16 @@ import (
 	"holdfast/internal/admin/doctor"
 )
 
-// TestLinks: that a node hears nothing of another is due to what is between them only if the other
-// one is there.
+// TestLinks checks that a node's silence is blamed on the link only if the node is up.
 func TestLinks(t *testing.T) {
 	silent := func(from, to string, d time.Duration) []Fault {
 		return []Fault{{Kind: FaultNoLink, Node: from, Peer: to, For: d}}
 	}
 	between := []doctor.Link{{Kind: doctor.LinkNone, From: "a", To: "b"}}
 	for name, test := range map[string]struct {
-		states  []NodeState // of a, b and c, of which a answers
-		faults  []Fault     // that a has found
-		replica bool        // c leads and hears of b
+		states  []NodeState // of a, b and c; a is the responding node
+		faults  []Fault     // found by a
+		replica bool        // c is the leader and is in contact with b
 		want    []doctor.Link
 	}{
 		"b is off":                        {[]NodeState{NodeSelf, NodeSilent, NodeAnswers}, silent("a", "b", time.Minute), false, nil},

@@ -8,14 +8,15 @@ import (
 	"holdfast/internal/failover/pair"
 )
 
-// Pair is a node's part in a cluster of two.
+// Pair is a node's interface for two-node clusters.
 type Pair interface {
-	// Answer answers the other node.
-	Answer(pair.Question) pair.Word
-	// Turn answers the process that works the fencing device on this machine.
+	// Answer responds to the other node.
+	Answer(pair.Question) pair.Response
+	// Turn responds to the process that operates the fencing device on this machine.
 	Turn(pair.Report) pair.Order
-	// ConfirmOff has this node go on alone, as a person knows that the other one is off.
-	ConfirmOff(node string) (WentOn, error)
+	// ConfirmOff makes this node continue alone, because an administrator has confirmed that the
+	// other node is off.
+	ConfirmOff(node string) (OffResult, error)
 }
 
 // OffRequest names a node whose machine is off.
@@ -23,40 +24,41 @@ type OffRequest struct {
 	Node string `json:"node"`
 }
 
-// WentOn says which node goes on alone.
-type WentOn struct {
+// OffResult names the node that continues alone.
+type OffResult struct {
 	Node string `json:"node"`
-	// Behind are the volumes that it does not serve, as its copies may lack something.
+	// Behind lists the volumes that the node does not serve because its replicas may be missing
+	// data.
 	Behind []string `json:"behind,omitempty"`
 }
 
-// AskPartner is Pair.Answer.
-func (c *Client) AskPartner(ctx context.Context, q pair.Question) (pair.Word, error) {
-	return post[pair.Word](ctx, c, "/v1/pair/word", q)
+// AskPartner calls Pair.Answer on the node.
+func (c *Client) AskPartner(ctx context.Context, q pair.Question) (pair.Response, error) {
+	return post[pair.Response](ctx, c, "/v1/pair/word", q)
 }
 
-// PairTurn is Pair.Turn.
+// PairTurn calls Pair.Turn on the node.
 func (c *Client) PairTurn(ctx context.Context, r pair.Report) (pair.Order, error) {
 	return post[pair.Order](ctx, c, "/v1/pair/fence", r)
 }
 
-// ConfirmOff is Pair.ConfirmOff.
-func (c *Client) ConfirmOff(ctx context.Context, node string) (WentOn, error) {
-	return post[WentOn](ctx, c, "/v1/pair/off", OffRequest{Node: node})
+// ConfirmOff calls Pair.ConfirmOff on the node.
+func (c *Client) ConfirmOff(ctx context.Context, node string) (OffResult, error) {
+	return post[OffResult](ctx, c, "/v1/pair/off", OffRequest{Node: node})
 }
 
 func pairRoutes(b Backend) []route {
 	return []route{
-		order("/v1/pair/word", cluster.RightVouch, "For the other one of two nodes: what it must have to go on alone.", func(_ *http.Request, q pair.Question) (pair.Word, error) {
+		order("/v1/pair/word", cluster.RightVouch, "Used by the other node of a pair to ask what it must have to continue alone.", func(_ *http.Request, q pair.Question) (pair.Response, error) {
 			return b.Pair().Answer(q), nil
 		}),
-		order("/v1/pair/fence", cluster.RightRun, "For `holdfast run-groups` on the node's own machine: asks whether to fence the other one of two nodes.", func(r *http.Request, report pair.Report) (pair.Order, error) {
+		order("/v1/pair/fence", cluster.RightRun, "Used by `holdfast run-groups` on the node's own machine to ask whether to fence the other node of a pair.", func(r *http.Request, report pair.Report) (pair.Order, error) {
 			if caller(r).Node != 0 {
-				return pair.Order{}, Errorf(http.StatusConflict, "a node takes this only from its own machine")
+				return pair.Order{}, Errorf(http.StatusConflict, "a node accepts this request only from its own machine")
 			}
 			return b.Pair().Turn(report), nil
 		}),
-		order("/v1/pair/off", cluster.RightChange, "Confirms that the other one of two nodes is off, so that this one goes on alone.", func(_ *http.Request, q OffRequest) (WentOn, error) {
+		order("/v1/pair/off", cluster.RightChange, "Confirms that the other node of a pair is off, so that this node continues alone.", func(_ *http.Request, q OffRequest) (OffResult, error) {
 			return b.Pair().ConfirmOff(q.Node)
 		}),
 	}

@@ -8,28 +8,28 @@ import (
 	"holdfast/internal/cluster"
 )
 
-// LastCopy is a node's copy of a volume, as the volume could continue with it if the others are
-// lost.
+// LastCopy describes a node's replica as a candidate for recovering the volume if the other
+// replicas are lost.
 type LastCopy struct {
 	Volume string `json:"volume"`
 	Group  uint32 `json:"group"`
 	Node   string `json:"node"`
-	ID     uint64 `json:"id"` // the node's number
-	// Term and Index are those of the last entry of its log. Of two copies of one group, that with
-	// the higher term has all that the other has of what was acknowledged; of one term, that with
-	// the higher index.
+	ID     uint64 `json:"id"` // node ID
+	// Term and Index identify the last entry in the replica's log. Of two replicas in the same Raft
+	// group, the one with the higher term, or with the higher index in the same term, has all the
+	// acknowledged data that the other has.
 	Term  uint64 `json:"term"`
 	Index uint64 `json:"index"`
-	// Until: what was acknowledged before is in this copy. Zero: nothing is known.
+	// Until is the time up to which the replica has all acknowledged data, or zero if unknown.
 	Until time.Time `json:"until,omitzero"`
-	// Whole: the copy is known to have all that was ever acknowledged, so that clients can continue
-	// with the files that they have open.
-	Whole bool `json:"whole,omitempty"`
-	// Problem is why the volume cannot continue with this copy; empty if it can.
+	// Complete is set if the replica is known to have all data ever acknowledged, so that clients
+	// can keep using their open files.
+	Complete bool `json:"whole,omitempty"`
+	// Problem explains why the volume cannot be recovered from this replica. It is empty if it can.
 	Problem string `json:"problem,omitempty"`
 }
 
-// Newer reports whether c may have something that o lacks.
+// Newer reports whether c may have data that o is missing.
 func (c *LastCopy) Newer(o *LastCopy) bool {
 	if (c.Problem == "") != (o.Problem == "") {
 		return c.Problem == ""
@@ -37,53 +37,54 @@ func (c *LastCopy) Newer(o *LastCopy) bool {
 	return c.Term > o.Term || c.Term == o.Term && c.Index > o.Index
 }
 
-// Recovery is what `holdfast recover` does, or would do.
+// Recovery describes what `holdfast recover` does or would do.
 type Recovery struct {
 	Cluster string `json:"cluster"`
-	// Alone is the node that goes on without all others, as the cluster's own group has lost its
-	// majority; empty where it has not.
+	// Alone is the node that continues alone because the cluster's Raft group has lost its
+	// majority. It is empty if the majority is intact.
 	Alone string `json:"alone,omitempty"`
-	// GivenUp are the nodes that can never come back as what they are, Up those of them that
-	// answer.
-	GivenUp []string `json:"given_up"`
-	Up      []string `json:"up,omitempty"`
-	// Volumes are those that go on, each with the copy that it continues with.
+	// Abandoned lists the nodes that can never rejoin with their current identity. Up lists the
+	// abandoned nodes that are responding.
+	Abandoned []string `json:"given_up"`
+	Up        []string `json:"up,omitempty"`
+	// Volumes lists the recovered volumes, each with the replica that it continues from.
 	Volumes []LastCopy `json:"volumes"`
-	// Lost are the volumes of which there is no copy that could continue.
+	// Lost lists the volumes that have no usable replica.
 	Lost []string `json:"lost,omitempty"`
-	// Doubts are reasons not to do it, which only a person can weigh.
-	Doubts []string `json:"doubts,omitempty"`
+	// Objections are reasons against the recovery that only an administrator can weigh.
+	Objections []string `json:"doubts,omitempty"`
 }
 
-// Nothing reports whether there is nothing to recover.
-func (r *Recovery) Nothing() bool { return r.Alone == "" && len(r.Volumes) == 0 && len(r.Lost) == 0 }
+// Empty reports whether there is nothing to recover.
+func (r *Recovery) Empty() bool { return r.Alone == "" && len(r.Volumes) == 0 && len(r.Lost) == 0 }
 
 // RecoverRequest asks for a recovery.
 type RecoverRequest struct {
-	// Volume names the only one that is meant; empty: all.
+	// Volume limits the recovery to one volume. Empty means all volumes.
 	Volume string `json:"volume,omitempty"`
-	// Do it; otherwise only say what would be done.
+	// Do performs the recovery. Otherwise the request is a dry run.
 	Do bool `json:"do,omitempty"`
-	// Force: in spite of Recovery.Doubts.
+	// Force overrides Recovery.Objections.
 	Force bool `json:"force,omitempty"`
 }
 
-// Recover lets volumes continue whose majority is lost for good, or says how.
+// Recover recovers volumes that have permanently lost their majority, or reports how it would do
+// so.
 func (c *Client) Recover(ctx context.Context, r RecoverRequest) (Recovery, error) {
 	return post[Recovery](ctx, c, "/v1/recover", r)
 }
 
-// Copies asks for the node's own copies of volumes.
+// Copies returns the node's own replicas.
 func (c *Client) Copies(ctx context.Context) ([]LastCopy, error) {
 	return get[[]LastCopy](ctx, c, "/v1/copies")
 }
 
-// recoverRoute is the one that Recover asks. The node may be about to start again, which ends its
-// connections, so the answer leaves at once.
+// recoverRoute returns the route that Recover calls. It flushes the response immediately, because
+// the node may be about to restart and close its connections.
 func recoverRoute(b Backend) route {
-	rt := order("/v1/recover", cluster.RightChange, "Lets volumes go on whose majority is lost for good, or says how.", func(r *http.Request, req RecoverRequest) (res Recovery, err error) {
+	rt := order("/v1/recover", cluster.RightChange, "Recovers volumes that have permanently lost their majority, or reports how it would do so.", func(r *http.Request, req RecoverRequest) (res Recovery, err error) {
 		if caller(r).Node != 0 {
-			return res, Errorf(http.StatusForbidden, "only people decide that nodes are lost for good")
+			return res, Errorf(http.StatusForbidden, "only an administrator can declare nodes permanently lost")
 		}
 		return b.Recover(r.Context(), caller(r).Name, req)
 	})

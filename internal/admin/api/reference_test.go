@@ -19,7 +19,7 @@ import (
 
 var update = flag.Bool("update", false, "write docs/api.md anew")
 
-// TestReference holds docs/api.md to what the code answers.
+// TestReference checks that docs/api.md matches the code.
 func TestReference(t *testing.T) {
 	const path = "../../../docs/api.md"
 	old, err := os.ReadFile(path)
@@ -42,7 +42,7 @@ func TestReference(t *testing.T) {
 	}
 }
 
-// reference tells of all routes, and of the types that they take and give.
+// reference documents all routes and their request and response types.
 func reference(t *testing.T) string {
 	var out strings.Builder
 	types := &typeList{comments: fieldComments(t)}
@@ -57,13 +57,13 @@ func reference(t *testing.T) string {
 	return out.String()
 }
 
-// typeList are the types that the reference describes, in the order in which it names them.
+// typeList holds the types that the reference describes, in order of first mention.
 type typeList struct {
 	named    []reflect.Type
 	comments map[string]string // by package, type and field
 }
 
-// name links to the description of a value's type.
+// name returns a link to the description of a value's type.
 func (l *typeList) name(v any) string {
 	if v == nil {
 		return ""
@@ -103,7 +103,7 @@ func (l *typeList) link(t reflect.Type) string {
 	return "number"
 }
 
-// title is a type's name, with its package's before it if another one has the name already.
+// title returns a type's name, qualified with its package if another type already has that name.
 func (l *typeList) title(t reflect.Type) string {
 	for _, o := range l.named[:slices.Index(l.named, t)] {
 		if o.Name() == t.Name() {
@@ -138,7 +138,7 @@ func (l *typeList) fields(out *strings.Builder, t reflect.Type) {
 	}
 }
 
-// fieldComments reads what the source says of types and their fields.
+// fieldComments reads the doc comments of types and their fields from the source.
 func fieldComments(t *testing.T) map[string]string {
 	comments := make(map[string]string)
 	for _, dir := range []string{".", "../../cluster", "../../cluster/config", "../doctor", "../../network/identity", "../../network/address"} {
@@ -180,7 +180,7 @@ func readComments(f *ast.File, into map[string]string) {
 	}
 }
 
-// inCell makes one line of a comment, without links to what only the code has.
+// inCell converts a comment to one line, without links to identifiers that exist only in the code.
 func inCell(text string) string {
 	var p comment.Parser
 	text = string((&comment.Printer{TextWidth: -1}).Text(p.Parse(text)))

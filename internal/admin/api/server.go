@@ -19,52 +19,55 @@ import (
 	"holdfast/internal/cluster"
 )
 
-// maxSocketPath is the longest path that a Unix socket can have (unix(7): sun_path, and a zero
-// behind it).
+// maxSocketPath is the maximum length of a Unix socket's path: the size of sun_path less the
+// terminating zero (unix(7)).
 const maxSocketPath = len(syscall.RawSockaddrUnix{}.Path) - 1
 
-// maxBodyBytes bounds a request's body, those of restores excepted.
+// maxBodyBytes limits the body of every request except a restore.
 const maxBodyBytes = 4 << 20
 
-// maxWitnessBytes is more than a witness has to say of itself.
+// maxWitnessBytes limits a witness's request body. It exceeds what a witness needs to report on
+// itself.
 const maxWitnessBytes = 16 << 10
 
 const (
 	headerTimeout = 10 * time.Second
 	idleTimeout   = 2 * time.Minute
-	// stallTimeout is long because the other end of a backup may wait for a tape or a busy NAS.
+	// stallTimeout is long because the other end of a backup may be waiting for a tape or a busy
+	// NAS.
 	stallTimeout = 15 * time.Minute
-	// maxConns bounds the connections of a listener, and maxPerCaller those of one certificate's
-	// name or of the socket. A node holds one open for each volume whose leader it watches.
+	// maxConns limits the connections per listener, and maxPerCaller limits them per certificate
+	// name or for the socket. A node keeps one connection open for each volume whose leader it
+	// watches.
 	maxConns, maxPerCaller = 8192, 1024
-	// maxHeaderBytes has room for headerVolume.
+	// maxHeaderBytes is large enough for headerVolume.
 	maxHeaderBytes = 256 << 10
-	// headerBy names who asked, when one node passes a request on to another.
+	// headerBy names the original caller when one node forwards a request to another.
 	headerBy = "Holdfast-By"
-	// headerVolume holds the specification of the volume that a restore makes, in JSON.
+	// headerVolume holds the JSON specification of the volume that a restore creates.
 	headerVolume = "Holdfast-Volume"
 )
 
-// Caller is who is on the other side of a connection.
+// Caller identifies the peer of a connection.
 type Caller struct {
-	// Name is for the events: an administrator's, a node's, or that of the local user.
+	// Name identifies the administrator, node or local user in events.
 	Name string
-	// Node is the number of the node that asks; 0 for people.
+	// Node is the ID of the calling node, or 0 for an administrator.
 	Node uint64
-	// Serial is the serial number of the certificate that an administrator has shown.
+	// Serial is the serial number of the certificate that an administrator presented.
 	Serial string
-	// Party decides what is done for him.
+	// Party determines the caller's rights.
 	Party cluster.Party
 }
 
-// Listen opens the socket in the data folder.
+// Listen opens the admin socket in the data directory.
 func Listen(dataDir string) (net.Listener, error) {
 	path := filepath.Join(dataDir, SocketName)
 	if len(path) > maxSocketPath {
-		return nil, fmt.Errorf("open admin socket: the path %s has %d bytes, a Unix socket's has at most %d: give the node a data folder with a shorter path", path, len(path), maxSocketPath)
+		return nil, fmt.Errorf("open admin socket: the path %s is %d bytes long, but the limit for a Unix socket is %d: use a data directory with a shorter path", path, len(path), maxSocketPath)
 	}
-	// A socket file that a killed process left behind would make the bind fail; the data folder's
-	// lock has already shown that no other process is alive.
+	// A socket file left by a killed process would make the bind fail. The lock on the data
+	// directory has already shown that no other process is running.
 	if err := os.Remove(path); err != nil && !errors.Is(err, os.ErrNotExist) {
 		return nil, fmt.Errorf("remove stale admin socket: %w", err)
 	}
@@ -72,7 +75,7 @@ func Listen(dataDir string) (net.Listener, error) {
 	if err != nil {
 		return nil, fmt.Errorf("open admin socket: %w", err)
 	}
-	// The process's group may use it, which with the Debian package is holdfast's.
+	// The process's Unix group (holdfast in the Debian package) may use the socket.
 	if err := os.Chmod(path, 0o660); err != nil {
 		ln.Close()
 		return nil, fmt.Errorf("restrict admin socket: %w", err)
@@ -80,21 +83,22 @@ func Listen(dataDir string) (net.Listener, error) {
 	return ln, nil
 }
 
-// Serve answers API requests on ln until ctx ends. who says who is on the other side of an accepted
-// connection.
-func Serve(ctx context.Context, ln net.Listener, b Backend, who func(net.Conn) Caller, log *slog.Logger) error {
+// Serve serves API requests on ln until ctx is done. The callback identifies the caller of each
+// accepted connection.
+func Serve(ctx context.Context, ln net.Listener, b Backend, peer func(net.Conn) Caller, log *slog.Logger) error {
 	return inbound.HTTP{
 		Limits:  inbound.Limits{Name: "the API", Conns: maxConns, PerSource: maxPerCaller, Essential: true},
 		Handler: Handler(b), HeaderBytes: maxHeaderBytes, ReadTimeout: headerTimeout, Stall: stallTimeout, IdleTimeout: idleTimeout,
 		ConnContext: func(ctx context.Context, c net.Conn) context.Context {
-			return context.WithValue(ctx, callerKey{}, who(c))
+			return context.WithValue(ctx, callerKey{}, peer(c))
 		},
 	}.Serve(ctx, ln, log)
 }
 
 type callerKey struct{}
 
-// caller returns who asks. A data node that passes a request on says for whom.
+// caller returns the caller of r. A data node that forwards a request supplies the original
+// caller's name.
 func caller(r *http.Request) Caller {
 	c, _ := r.Context().Value(callerKey{}).(Caller)
 	if by := r.Header.Get(headerBy); by != "" && c.Node != 0 && c.Party != cluster.PartyWitness {
@@ -103,26 +107,26 @@ func caller(r *http.Request) Caller {
 	return c
 }
 
-type passedOnKey struct{}
+type forwardedKey struct{}
 
-// passedOnHandler marks the requests that another node has passed on.
-func passedOnHandler(next http.Handler) http.Handler {
+// forwardedHandler marks requests that another node has forwarded.
+func forwardedHandler(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if caller(r).Node != 0 && r.Header.Get(headerBy) != "" {
-			r = r.WithContext(context.WithValue(r.Context(), passedOnKey{}, true))
+			r = r.WithContext(context.WithValue(r.Context(), forwardedKey{}, true))
 		}
 		next.ServeHTTP(w, r)
 	})
 }
 
-// PassedOn reports whether the request that ctx is of was passed on by another node. It is not to
-// be passed on again: two nodes that disagree about the leader would do that for ever.
-func PassedOn(ctx context.Context) bool {
-	passed, _ := ctx.Value(passedOnKey{}).(bool)
+// Forwarded reports whether another node forwarded the request that ctx belongs to. Such a request
+// must not be forwarded again, or two nodes that disagree about the leader would loop forever.
+func Forwarded(ctx context.Context) bool {
+	passed, _ := ctx.Value(forwardedKey{}).(bool)
 	return passed
 }
 
-// LocalUser is the Caller on the other side of the admin socket.
+// LocalUser returns the Caller of a connection to the admin socket.
 func LocalUser(conn net.Conn) Caller {
 	unknown := Caller{Name: "local user", Party: cluster.PartyLocal}
 	unixConn, ok := conn.(*net.UnixConn)
@@ -151,11 +155,11 @@ func Handler(b Backend) http.Handler {
 	for _, rt := range routes(b) {
 		mux.HandleFunc(rt.pattern, rt.handler)
 	}
-	return passedOnHandler(mux)
+	return forwardedHandler(mux)
 }
 
-// body decodes a request's body. Keys that this release does not know are refused: they would be
-// lost without a word.
+// body decodes a request's body. It rejects keys that this release does not know, because they
+// would be silently lost.
 func body[T any](r *http.Request) (v T, err error) {
 	d := json.NewDecoder(r.Body)
 	d.DisallowUnknownFields()
@@ -181,8 +185,8 @@ func events(b Backend, r *http.Request) ([]cluster.Event, error) {
 	return list, err
 }
 
-// backup streams a backup. An error after the first byte ends the connection in the middle of a
-// chunk, so that nobody takes the stream for whole.
+// backup streams a backup. An error after the first byte aborts the connection in the middle of a
+// chunk, so that the stream cannot be mistaken for a complete backup.
 func backup(b Backend, w http.ResponseWriter, r *http.Request) {
 	o := BackupOptions{Here: r.URL.Query().Has("here"), AsIs: r.URL.Query().Has("as-is"), Kept: r.URL.Query().Get("kept")}
 	if r.URL.Query().Get("since") != "" {
@@ -195,22 +199,23 @@ func backup(b Backend, w http.ResponseWriter, r *http.Request) {
 	out := &lazyWriter{w: w}
 	err := b.Backup(r.Context(), caller(r).Name, r.PathValue("volume"), o, out)
 	switch {
-	case err != nil && out.begun:
+	case err != nil && out.started:
 		panic(http.ErrAbortHandler)
 	case err != nil:
 		answer(w, nil, err)
 	}
 }
 
-// lazyWriter begins the answer with the first byte, so that an error before it still can be told.
+// lazyWriter delays the response until the first byte, so that an earlier error can still be
+// reported.
 type lazyWriter struct {
-	w     http.ResponseWriter
-	begun bool
+	w       http.ResponseWriter
+	started bool
 }
 
 func (l *lazyWriter) Write(p []byte) (int, error) {
-	if !l.begun {
-		l.begun = true
+	if !l.started {
+		l.started = true
 		l.w.Header().Set("Content-Type", "application/octet-stream")
 	}
 	n, err := l.w.Write(p)
@@ -230,11 +235,11 @@ func answer(w http.ResponseWriter, v any, err error) {
 		w.WriteHeader(statusOf(err))
 		body, _ = json.Marshal(&Error{Message: err.Error()}) // any string can be encoded
 	}
-	// The client is gone if this fails; there is nobody left to tell.
+	// If this fails the client is gone, so the error cannot be reported.
 	_, _ = w.Write(append(body, '\n'))
 }
 
-// statusOf is the HTTP status of an error.
+// statusOf returns the HTTP status for an error.
 func statusOf(err error) int {
 	var e *Error
 	if errors.As(err, &e) {
@@ -256,8 +261,7 @@ func statusOf(err error) int {
 	return http.StatusInternalServerError
 }
 
-// discard reads what is left of a body that is of no interest, so that the connection can be used
-// again.
+// discard drains an unwanted body so that the connection can be reused.
 func discard(r io.Reader) {
 	const most = 64 << 10
 	_, _ = io.CopyN(io.Discard, r, most)

@@ -28,7 +28,7 @@ type witnessStatus struct {
 	} `json:"volumes"`
 }
 
-// maxWitnessVolumes is of how many volumes a witness's status is read.
+// maxWitnessVolumes is the maximum number of volumes read from a witness's status.
 const maxWitnessVolumes = 1024
 
 // Distrust marks c as the client of a witness, which must not be able to exhaust the caller's

@@ -13,30 +13,30 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Differences between the clocks of nodes from which on a person is told, and from which on it is
-// urgent. Holdfast's leases do not depend on them; times of files and in logs do, and whether a
-// certificate has ended.
+// Clock differences between nodes at which the administrator is warned, and at which the problem is
+// urgent. Holdfast's leases do not depend on synchronized clocks, but file times, log timestamps
+// and certificate expiry do.
 const (
 	ClockWarning = time.Second
 	ClockProblem = time.Minute
 )
 
 const (
-	// Pauses beyond these risk elections (which begin after 200 ms of silence), and lose leases.
+	// Longer pauses risk elections (which start after 200 ms of silence) and lost leases.
 	pauseWarning = 50 * time.Millisecond
 	pauseProblem = 150 * time.Millisecond
-	// pauseMeasured is how long is measured.
+	// pauseMeasured is the duration of the measurement.
 	pauseMeasured = 200 * time.Millisecond
-	// stealWarning is the part of the time, in percent, that the hypervisor gave to others.
+	// stealWarning is the steal time, in percent, that triggers a warning.
 	stealWarning = 10
 )
 
-// clockDaemons keep clocks, by the names of their processes (15 characters are kept).
+// clockDaemons are the process names of time daemons, truncated to 15 characters.
 var clockDaemons = []string{"chronyd", "ntpd", "systemd-timesyn", "openntpd", "ptp4l", "phc2sys", "ntpd-rs", "ntp-daemon", "vmtoolsd"}
 
-// clockState is what is known of the clock.
+// clockState is the known state of the clock.
 type clockState struct {
-	synchronised bool
+	synchronized bool
 	maxError     time.Duration // the kernel's estimate
 	daemons      []string
 }
@@ -45,11 +45,11 @@ func checkClock(_ context.Context, h *host, cfg *Config) []finding {
 	var tx unix.Timex
 	state, err := unix.Adjtimex(&tx)
 	if err != nil {
-		return []finding{skip("The kernel does not tell the state of the clock (%v).", err)}
+		return []finding{skip("The kernel does not report the state of the clock (%v).", err)}
 	}
 	const timeError = 5 // TIME_ERROR
 	s := clockState{
-		synchronised: state != timeError && tx.Status&unix.STA_UNSYNC == 0,
+		synchronized: state != timeError && tx.Status&unix.STA_UNSYNC == 0,
 		maxError:     time.Duration(tx.Maxerror) * time.Microsecond,
 	}
 	for _, p := range h.processes() {
@@ -62,18 +62,18 @@ func checkClock(_ context.Context, h *host, cfg *Config) []finding {
 
 func judgeClock(s clockState, peers []Peer) []finding {
 	var all []finding
-	who := strings.Join(s.daemons, ", ")
+	daemonNames := strings.Join(s.daemons, ", ")
 	switch {
-	case s.synchronised && who != "":
-		all = append(all, fine("The clock is kept by %s, to within %v.", who, s.maxError.Round(time.Millisecond)))
-	case s.synchronised:
-		all = append(all, fine("The clock is synchronised, to within %v.", s.maxError.Round(time.Millisecond)))
-	case who != "":
-		all = append(all, finding{Warning, fmt.Sprintf("The clock is not synchronised, although %s runs.", who),
-			"Wait for a minute if it was just started; otherwise see whether it reaches its time servers (chronyc sources, timedatectl timesync-status)."})
+	case s.synchronized && daemonNames != "":
+		all = append(all, fine("The clock is synchronized by %s, to within %v.", daemonNames, s.maxError.Round(time.Millisecond)))
+	case s.synchronized:
+		all = append(all, fine("The clock is synchronized, to within %v.", s.maxError.Round(time.Millisecond)))
+	case daemonNames != "":
+		all = append(all, finding{Warning, fmt.Sprintf("The clock is not synchronized, although %s is running.", daemonNames),
+			"If it was just started, wait a minute. Otherwise check that it can reach its time servers (chronyc sources, timedatectl timesync-status)."})
 	default:
-		all = append(all, finding{Warning, "The clock is not synchronised, and nothing runs that would keep it.",
-			"Install chrony: the times of files, and in the logs of several nodes, come from this clock."})
+		all = append(all, finding{Warning, "The clock is not synchronized, and no time daemon is running.",
+			"Install chrony: file times and the timestamps in the nodes' logs come from this clock."})
 	}
 	for _, p := range peers {
 		if p.ClockKnown {
@@ -83,8 +83,8 @@ func judgeClock(s clockState, peers []Peer) []finding {
 	return all
 }
 
-// judgeOffset compares a peer's clock with this machine's. What the uncertainty explains is no
-// difference.
+// judgeOffset compares a peer's clock with this machine's, ignoring any difference within the
+// uncertainty.
 func judgeOffset(p *Peer) finding {
 	off := p.ClockOffset.Abs()
 	sure := off - p.ClockUncertainty
@@ -95,8 +95,8 @@ func judgeOffset(p *Peer) finding {
 	if p.ClockOffset < 0 {
 		direction = "behind"
 	}
-	f := finding{Warning, fmt.Sprintf("The clock of %s is %v %s this one.", p.Name, off.Round(time.Millisecond), direction),
-		"Keep the clocks of all nodes by the same time servers: times of files come from the node that leads, and certificates end too early or too late."}
+	f := finding{Warning, fmt.Sprintf("The clock of %s is %v %s this node's.", p.Name, off.Round(time.Millisecond), direction),
+		"Synchronize all nodes with the same time servers: file times come from the leader's clock, and a wrong clock makes certificates expire too early or too late."}
 	if sure >= ClockProblem {
 		f.status = Problem
 	}
@@ -113,7 +113,7 @@ func checkPauses(ctx context.Context, h *host, _ *Config) []finding {
 	for time.Since(start) < pauseMeasured && ctx.Err() == nil {
 		at := time.Now()
 		ts := unix.NsecToTimespec(int64(step))
-		_ = unix.Nanosleep(&ts, nil) // an interrupted one is just shorter
+		_ = unix.Nanosleep(&ts, nil) // an interrupted sleep is just shorter
 		longest = max(longest, time.Since(at)-step)
 	}
 	elapsed := time.Since(start)
@@ -128,7 +128,7 @@ func judgePauses(longest time.Duration, steal float64) []finding {
 	f := fine("The longest pause in %v was %v.", pauseMeasured, longest.Round(10*time.Microsecond))
 	if longest >= pauseWarning {
 		f.status = Warning
-		f.advice = "Nodes that stand still for longer than 200 ms lose their leadership. See whether the hypervisor has too many machines, takes snapshots of this one, " +
+		f.advice = "A node that is paused for more than 200 ms loses leadership. Check whether the hypervisor is overcommitted, takes snapshots of this machine, " +
 			"or limits its processor time."
 	}
 	if longest >= pauseProblem {
@@ -136,14 +136,14 @@ func judgePauses(longest time.Duration, steal float64) []finding {
 	}
 	all := []finding{f}
 	if steal >= stealWarning {
-		all = append(all, finding{Warning, fmt.Sprintf("The hypervisor gave %.0f %% of this machine's processor time to others.", steal),
-			"Give the machine processors of its own."})
+		all = append(all, finding{Warning, fmt.Sprintf("The hypervisor gave %.0f %% of this machine's processor time to other machines.", steal),
+			"Give the machine dedicated processors."})
 	}
 	return all
 }
 
-// stolen returns the processor time that a hypervisor kept from this machine since it was started:
-// the eighth column of /proc/stat, in hundredths of a second.
+// stolen returns the steal time since boot, which is the eighth column of /proc/stat, in hundredths
+// of a second.
 func stolen(stat string) (time.Duration, bool) {
 	line, _, _ := strings.Cut(stat, "\n")
 	f := strings.Fields(line)
@@ -154,13 +154,13 @@ func stolen(stat string) (time.Duration, bool) {
 	return time.Duration(n) * 10 * time.Millisecond, err == nil
 }
 
-// process is a process of this machine.
+// process is a process on this machine.
 type process struct {
 	pid  int
 	comm string // its name, at most 15 characters
 }
 
-// processes lists the processes that can be seen.
+// processes lists the visible processes.
 func (h *host) processes() []process {
 	entries, err := os.ReadDir(h.path("/proc"))
 	if err != nil {

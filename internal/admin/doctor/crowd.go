@@ -6,13 +6,13 @@ import (
 	"runtime"
 )
 
-// volumesPerCPU is how many volumes a processor has time for. Each takes some of it while nothing
-// happens, for heartbeats and for looking at its disk and network, and a failure makes work for all
-// at once. docs/performance.md has figures.
+// volumesPerCPU is how many volumes one processor can handle. Even an idle volume uses CPU time for
+// heartbeats and for disk and network checks, and a failure creates work for all volumes at the
+// same time. See docs/performance.md for measurements.
 const volumesPerCPU = 75
 
-// Crowd says how many volumes a node keeps, if they are more than its processors have time for; ""
-// if not.
+// Crowd describes the overload if a node holds more volumes than its processors can handle.
+// Otherwise it returns "".
 func Crowd(volumes, cpus int) string {
 	if volumes <= cpus*volumesPerCPU {
 		return ""
@@ -26,7 +26,7 @@ func checkVolumes(_ context.Context, _ *host, cfg *Config) []finding {
 
 func judgeVolumes(volumes, cpus int) []finding {
 	if crowd := Crowd(volumes, cpus); crowd != "" {
-		return []finding{{Warning, "This node has " + crowd + ".", "After a failure clients may wait for long. Spread the volumes over more nodes, or make exports of one volume of them."}}
+		return []finding{{Warning, "This node has " + crowd + ".", "Clients may wait a long time after a failure. Spread the volumes over more nodes, or merge them into exports of one volume."}}
 	}
 	return []finding{fine("%d; this machine can handle %d.", volumes, cpus*volumesPerCPU)}
 }

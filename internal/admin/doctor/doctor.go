@@ -1,9 +1,9 @@
-// Package doctor looks at the machine that a node runs on, or is to run on, for what will make
-// trouble: before the node is in a cluster, and after.
+// Package doctor checks a node's machine for problems, both before and after the node joins a
+// cluster.
 //
-// Each check gathers facts and has a pure function that judges them. Nothing is changed, except
-// that two files are made in the data folder and removed again, to measure its disk. The checks run
-// at the same time and take less than Limit.
+// Each check gathers facts and passes them to a pure function that judges them. The checks change
+// nothing, except that they create and remove two files in the data directory to measure its disk.
+// They run concurrently and take less than Limit.
 package doctor
 
 import (
@@ -21,8 +21,8 @@ import (
 	"time"
 )
 
-// Limit is how long a check may take. One that takes longer, as on a file system that hangs, is
-// reported as a problem.
+// Limit is the time limit for a check. A check that takes longer, for example on a hung file
+// system, is reported as a problem.
 const Limit = 2 * time.Second
 
 // Status is the outcome of a check.
@@ -31,109 +31,114 @@ type Status string
 // The values of Status.
 const (
 	OK      Status = "ok"
-	Warning Status = "warning" // it works, but worse than it could, or the operator should know
-	Problem Status = "problem" // it will not work, or data are at risk
-	Skipped Status = "skipped" // it does not apply, or could not be found out
+	Warning Status = "warning" // works, but is suboptimal or worth knowing about
+	Problem Status = "problem" // will not work, or puts data at risk
+	Skipped Status = "skipped" // does not apply, or could not be determined
 )
 
 // Result is the outcome of one check.
 type Result struct {
-	// ID names the check for programs, and never changes; Name is for people.
+	// ID identifies the check for programs and never changes. Name is the human-readable name.
 	ID   string `json:"id"`
 	Name string `json:"name"`
-	// Status is the worst of what was found.
+	// Status is the status of the worst finding.
 	Status Status `json:"status"`
-	// Found is what was found, in a sentence or several.
+	// Found describes the findings in one or more sentences.
 	Found string `json:"found"`
-	// Advice is what to do; empty if there is nothing to do.
+	// Advice says what to do. It is empty if no action is needed.
 	Advice string `json:"advice,omitempty"`
-	// Took is how long it took, in nanoseconds.
+	// Took is the duration of the check, in nanoseconds.
 	Took time.Duration `json:"took_ns"`
 }
 
 // Peer is another node.
 type Peer struct {
 	Name string
-	// Address is the host, a name or an address, and the node port.
+	// Address is the host (a name or an IP address) and the node port.
 	Address string
-	// NFS is where the peer accepts NFS clients whether it leads or not, host:port, if it does so
-	// anywhere.
+	// NFS lists the host:port addresses, if any, at which the peer accepts NFS clients whether or
+	// not it is the leader.
 	NFS []string
-	// ClockOffset is by how much the peer's clock is ahead, if ClockKnown: an estimate that is
-	// wrong by ClockUncertainty at most.
+	// ClockOffset, valid if ClockKnown is set, is how far the peer's clock is ahead. It is an
+	// estimate with a maximum error of ClockUncertainty.
 	ClockOffset, ClockUncertainty time.Duration
 	ClockKnown                    bool
 }
 
-// Address is an address of a volume that moves with its leader.
+// Address is a volume address that moves with the volume's leader.
 type Address struct {
 	Prefix netip.Prefix
-	// Device is where it is to be; empty: the device that has an address in the same network.
+	// Device is the device for the address. If it is empty, the device with an address in the same
+	// network is used.
 	Device string
-	// Held: the volume runs, and some node holds the address, so that it is no surprise if somebody
-	// answers for it.
+	// Held is set if the volume is running and a node holds the address, so that a reply to a probe
+	// is expected.
 	Held bool
-	// Rival is the hardware address of a machine outside the cluster that has the address while a
-	// node holds it, "" without.
+	// Rival is the hardware address of a machine outside the cluster that uses the address while a
+	// node holds it, or "" if there is none.
 	Rival string
 }
 
-// Prober asks the neighbours who has an address (ARP probes of RFC 5227, or neighbour
-// solicitations).
+// Prober finds the neighbor that has an address, using ARP probes (RFC 5227) or neighbor
+// solicitations.
 type Prober interface {
-	// Probe returns the hardware address of whoever answers for addr, or "" if nobody does. device
-	// may be empty.
+	// Probe returns the hardware address of the machine that responds for addr, or "" if none does.
+	// device may be empty.
 	Probe(ctx context.Context, addr netip.Addr, device string) (hardware string, err error)
 }
 
-// Resolver resolves names; *net.Resolver is one.
+// Resolver resolves names. *net.Resolver implements it.
 type Resolver interface {
 	// LookupNetIP returns the addresses of a host; network is ip, ip4 or ip6.
 	LookupNetIP(ctx context.Context, network, host string) ([]netip.Addr, error)
 }
 
-// Config says what the node is, or is to be. The zero value of a field leaves out what needs it.
+// Config describes an existing or planned node. Leaving a field zero skips the checks that need it.
 type Config struct {
-	// Data is the node's data folder. If it does not exist yet, the nearest folder above it that
-	// does is looked at.
+	// Data is the node's data directory. If it does not exist yet, its nearest existing ancestor is
+	// checked.
 	Data string
-	// Reserve is how many bytes of the data folder's file system the node keeps free.
+	// Reserve is the number of bytes that the node keeps free on the data directory's file system.
 	Reserve uint64
-	// Listen is the address of the node port, host:port with or without the host.
+	// Listen is the address of the node port, as host:port. The host is optional.
 	Listen string
-	// Cache is how many bytes the node's cache may take.
+	// Cache is the maximum size of the node's cache in bytes.
 	Cache uint64
-	// NoMetrics is why the node, which runs, has no metrics; "" if it has, or wants none.
+	// NoMetrics is the reason why the running node serves no metrics, or "" if it serves them or
+	// they are disabled.
 	NoMetrics string
-	// Volumes is how many the node keeps.
+	// Volumes is the number of volumes that the node holds.
 	Volumes int
-	// Self is where the other nodes look for this one, host:port; empty where it is none yet.
+	// Self is the host:port that other nodes use to reach this node. It is empty if the machine is
+	// not a node yet.
 	Self string
-	// NFS is where NFS clients are served, host:port with or without the host.
+	// NFS lists the host:port addresses at which NFS clients are served. The host is optional.
 	NFS []string
-	// Portmap: the node answers on port 111 too.
+	// Portmap is set if the node also listens on port 111.
 	Portmap bool
-	// Peers are the other nodes, as far as they are known.
+	// Peers are the other known nodes.
 	Peers []Peer
-	// Links are what nodes that run have found out about what is between them; LinksKnown that
-	// somebody was asked.
+	// Links are the link faults that running nodes have detected. LinksKnown is set if a node was
+	// queried.
 	Links      []Link
 	LinksKnown bool
-	// User is whom the node will run as, where none runs yet and another user looks. nil: the one
-	// who looks.
+	// User is the user that the node will run as, if no node is running yet and a different user
+	// runs the checks. Nil means the current user.
 	User *user.User
-	// Addresses are those that move. Prober is needed to look for others who have them.
+	// Addresses are the addresses that move with a leader. Prober is needed to detect other
+	// machines that use them.
 	Addresses []Address
 	Prober    Prober
 	// Resolver is net.DefaultResolver if nil.
 	Resolver Resolver
 }
 
-// host is access to the machine, so that tests can have another.
+// host provides access to the machine, so that tests can substitute a fake.
 type host struct {
 	root  string        // of /proc and /sys
 	limit time.Duration // for each check
-	// command runs a command and returns what it prints; exec.ErrNotFound: there is none.
+	// command runs a command and returns its output, or exec.ErrNotFound if the command does not
+	// exist.
 	command func(ctx context.Context, name string, arg ...string) (string, error)
 }
 
@@ -148,7 +153,7 @@ func realHost() *host {
 	}}
 }
 
-// lookPath finds administrators' commands for ordinary users too.
+// lookPath also searches the sbin directories, which ordinary users may not have in their PATH.
 func lookPath(name string) (string, error) {
 	path, err := exec.LookPath(name)
 	for _, dir := range []string{"/usr/sbin", "/sbin"} {
@@ -163,11 +168,10 @@ func lookPath(name string) (string, error) {
 	return path, nil
 }
 
-// path returns where a file like /proc/stat is.
+// path returns the location of a file such as /proc/stat.
 func (h *host) path(name string) string { return filepath.Join(h.root, name) }
 
-// read returns the content of a file like /proc/stat without space around it; "" if it cannot be
-// read.
+// read returns the trimmed content of a file such as /proc/stat, or "" if it cannot be read.
 func (h *host) read(name string) string {
 	b, err := os.ReadFile(h.path(name))
 	if err != nil {
@@ -176,7 +180,7 @@ func (h *host) read(name string) string {
 	return strings.TrimSpace(string(b))
 }
 
-// finding is one thing that a check found.
+// finding is one observation of a check.
 type finding struct {
 	status        Status
 	found, advice string
@@ -187,20 +191,21 @@ func skip(format string, arg ...any) finding {
 	return finding{Skipped, fmt.Sprintf(format, arg...), ""}
 }
 
-// check is one of the checks. It returns at least one finding, and soon after ctx has ended.
+// check is a single check. Its run function returns at least one finding, and returns promptly once
+// ctx is done.
 type check struct {
 	id, name string
 	run      func(ctx context.Context, h *host, cfg *Config) []finding
 }
 
-// checks are all checks, in the order of their results.
+// checks lists all checks in the order of their results.
 var checks = []check{
-	{"filesystem", "File system of the data folder", checkFilesystem},
+	{"filesystem", "File system of the data directory", checkFilesystem},
 	{"space", "Free space", checkSpace},
 	{"inodes", "Free inodes", checkInodes},
-	{"fsync", "Disk keeps what it acknowledges", checkSync},
+	{"fsync", "Disk durability", checkSync},
 	{"clock", "Clock", checkClock},
-	{"pauses", "Machine is not paused", checkPauses},
+	{"pauses", "Machine pauses", checkPauses},
 	{"memory", "Memory", checkMemory},
 	{"volumes", "Number of volumes", checkVolumes},
 	{"kernel", "Kernel", checkKernel},
@@ -210,16 +215,16 @@ var checks = []check{
 	{"servers", "Other NFS servers", checkServers},
 	{"firewall", "Firewall", checkFirewall},
 	{"names", "Name resolution", checkNames},
-	{"self", "Others find this node", checkSelf},
-	{"peers", "Other nodes answer", checkPeers},
+	{"self", "This node's address", checkSelf},
+	{"peers", "Other nodes respond", checkPeers},
 	{"mtu", "Packet sizes", checkMTU},
-	{"links", "Between nodes", checkLinks},
-	{"addresses", "Addresses that move", checkAddresses},
+	{"links", "Links between nodes", checkLinks},
+	{"addresses", "Floating addresses", checkAddresses},
 	{"mounts", "Mounts of volumes on this machine", checkMounts},
 }
 
-// Run runs all checks and returns their results, always in the same order. It returns when all are
-// done or have used up their time.
+// Run runs all checks and returns their results, always in the same order. It returns when every
+// check has finished or timed out.
 func Run(ctx context.Context, cfg Config) []Result {
 	if cfg.Resolver == nil {
 		cfg.Resolver = net.DefaultResolver
@@ -237,10 +242,10 @@ func run(ctx context.Context, h *host, cfg *Config, checks []check) []Result {
 	return results
 }
 
-// grace is what a check has to return in once its time is over.
+// grace is the time that a check has to return after its deadline.
 const grace = 200 * time.Millisecond
 
-// result runs a check. A system call that hangs is left behind: nothing can end it.
+// result runs a check. A hung system call is abandoned because it cannot be interrupted.
 func (c check) result(ctx context.Context, h *host, cfg *Config) Result {
 	start := time.Now()
 	limited, cancel := context.WithTimeout(ctx, h.limit-min(grace, h.limit/2))
@@ -252,16 +257,17 @@ func (c check) result(ctx context.Context, h *host, cfg *Config) Result {
 	case f := <-done:
 		r.sum(f)
 	case <-time.After(h.limit):
-		r.sum([]finding{{Problem, fmt.Sprintf("this took more than %v.", h.limit), "See whether the disk, or a file system mounted from elsewhere, hangs."}})
+		r.sum([]finding{{Problem, fmt.Sprintf("The check took more than %v.", h.limit), "Check whether the disk or a network file system is hanging."}})
 	}
 	r.Took = time.Since(start)
 	return r
 }
 
-// severity orders statuses: what is skipped does not hide what was found to be well.
+// severity orders the statuses. Skipped ranks lowest so that it does not hide an OK finding.
 var severity = []Status{Skipped, OK, Warning, Problem}
 
-// sum puts findings together, the worst first. What is well is left out beside what is not.
+// sum combines findings, worst first. If there is a warning or a problem, it omits OK and skipped
+// findings that have no advice.
 func (r *Result) sum(all []finding) {
 	rank := func(f finding) int { return slices.Index(severity, f.status) }
 	all = slices.Clone(all)
@@ -278,7 +284,7 @@ func (r *Result) sum(all []finding) {
 	r.Found, r.Advice = strings.Join(found, " "), strings.Join(advice, " ")
 }
 
-// appendNew appends a sentence unless it is empty or there already.
+// appendNew appends s unless it is empty or already present.
 func appendNew(to []string, s string) []string {
 	if s == "" || slices.Contains(to, s) {
 		return to
@@ -286,7 +292,7 @@ func appendNew(to []string, s string) []string {
 	return append(to, s)
 }
 
-// size writes a number of bytes for people.
+// size formats a number of bytes in human-readable form.
 func size(n uint64) string {
 	units := []string{"bytes", "KiB", "MiB", "GiB", "TiB", "PiB"}
 	v, u := float64(n), 0

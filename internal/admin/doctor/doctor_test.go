@@ -15,15 +15,15 @@ import (
 	"time"
 )
 
-// noNames is a resolver that knows no name, so that no test waits for a name server.
+// noNames is a resolver that resolves nothing, so that no test waits for a name server.
 type noNames struct{}
 
 func (noNames) LookupNetIP(_ context.Context, _, host string) ([]netip.Addr, error) {
 	return nil, &net.DNSError{Err: "no such host", Name: host, IsNotFound: true}
 }
 
-// TestRun runs all checks on this machine: whatever they find, they find something, in order, and
-// leave nothing behind.
+// TestRun runs all checks on this machine and verifies that each yields a result, in order, and
+// leaves no files behind.
 func TestRun(t *testing.T) {
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -40,7 +40,7 @@ func TestRun(t *testing.T) {
 	if h.limit != Limit {
 		t.Errorf("a check may take %v", h.limit)
 	}
-	h.limit = time.Minute // a busy machine can exceed Limit; TestHang shows that the limit is kept
+	h.limit = time.Minute // a busy machine can exceed Limit; TestHang checks that the limit is enforced
 	cfg.Resolver = noNames{}
 	results := run(t.Context(), h, &cfg, checks)
 	byID := make(map[string]Result)
@@ -71,7 +71,7 @@ func TestRun(t *testing.T) {
 		t.Errorf("ports: %s", f)
 	}
 	if left, err := os.ReadDir(data); err != nil || len(left) != 0 {
-		t.Errorf("left in the data folder: %v, %v", left, err)
+		t.Errorf("left in the data directory: %v, %v", left, err)
 	}
 
 	b, err := json.Marshal(Result{ID: "clock", Name: "Clock", Status: OK, Found: "x", Took: 5})
@@ -80,7 +80,7 @@ func TestRun(t *testing.T) {
 	}
 }
 
-// TestNothingKnown checks that a machine of which nothing is known yet can be looked at.
+// TestNothingKnown checks that the checks can run with an empty configuration.
 func TestNothingKnown(t *testing.T) {
 	for _, r := range Run(t.Context(), Config{}) {
 		if slices.Contains([]string{"filesystem", "space", "inodes", "fsync", "ports", "firewall", "peers", "mtu", "addresses"}, r.ID) && r.Status != Skipped {
@@ -89,8 +89,8 @@ func TestNothingKnown(t *testing.T) {
 	}
 }
 
-// TestHang checks that a check that does not return holds up nothing, and that others hear that
-// their time is over.
+// TestHang checks that a hung check blocks nothing, and that other checks are notified of their
+// deadline.
 func TestHang(t *testing.T) { synctest.Test(t, testHang) }
 
 func testHang(t *testing.T) {
@@ -137,7 +137,7 @@ func TestSize(t *testing.T) {
 	}
 }
 
-// fakeHost has the given files below /proc and /sys, and no commands.
+// fakeHost returns a host with the given files under /proc and /sys, and no commands.
 func fakeHost(t *testing.T, files map[string]string) *host {
 	h := &host{root: t.TempDir(), limit: Limit, command: func(context.Context, string, ...string) (string, error) { return "", exec.ErrNotFound }}
 	for name, content := range files {

@@ -14,16 +14,16 @@ import (
 )
 
 const (
-	// longestFile is what a file of a volume may grow to at least.
+	// longestFile is the minimum file size limit that a volume needs.
 	longestFile = 8 << 40
-	// Free space and inodes, in percent of all.
+	// Free space and inodes, in percent of the total.
 	spaceWarningPercent  = 10
 	inodesWarningPercent = 5
-	// inodesProblem is too few for the store to work with.
+	// inodesProblem is the number of free inodes below which the store cannot work.
 	inodesProblem = 10000
 )
 
-// suitability of a kind of file system.
+// fsKind describes the suitability of a file system type.
 type fsKind struct {
 	name   string
 	status Status
@@ -31,18 +31,18 @@ type fsKind struct {
 }
 
 const (
-	networkFS = "is on another machine: a copy there is no copy of its own, and it may hang or lie about what is on disk"
-	memoryFS  = "is in memory and gone after a restart"
+	networkFS = "is on another machine: a copy there is not independent, and the file system may hang or misreport what is on disk"
+	memoryFS  = "is in memory and is lost on restart"
 )
 
-// fsKinds are by the magic number of statfs(2).
+// fsKinds is keyed by the magic number from statfs(2).
 var fsKinds = map[uint32]fsKind{
 	unix.EXT4_SUPER_MAGIC:      {"ext4", OK, ""}, // ext2 and ext3 have the same number
 	unix.XFS_SUPER_MAGIC:       {"xfs", OK, ""},
 	unix.BTRFS_SUPER_MAGIC:     {"btrfs", Warning, "copies every block that is overwritten, which makes a log slow and files fragmented"},
-	0x2fc12fc1:                 {"zfs", Warning, "writes data twice and is not among the file systems that Holdfast is tested on"},
-	unix.F2FS_SUPER_MAGIC:      {"f2fs", Warning, "is not among the file systems that Holdfast is tested on"},
-	0xca451a4e:                 {"bcachefs", Warning, "is not among the file systems that Holdfast is tested on"},
+	0x2fc12fc1:                 {"zfs", Warning, "writes data twice and is not tested with Holdfast"},
+	unix.F2FS_SUPER_MAGIC:      {"f2fs", Warning, "is not tested with Holdfast"},
+	0xca451a4e:                 {"bcachefs", Warning, "is not tested with Holdfast"},
 	unix.NFS_SUPER_MAGIC:       {"nfs", Problem, networkFS},
 	unix.SMB_SUPER_MAGIC:       {"smb", Problem, networkFS},
 	unix.SMB2_SUPER_MAGIC:      {"smb", Problem, networkFS},
@@ -51,80 +51,81 @@ var fsKinds = map[uint32]fsKind{
 	unix.V9FS_MAGIC:            {"9p", Problem, networkFS},
 	unix.TMPFS_MAGIC:           {"tmpfs", Problem, memoryFS},
 	unix.RAMFS_MAGIC:           {"ramfs", Problem, memoryFS},
-	unix.OVERLAYFS_SUPER_MAGIC: {"overlay", Problem, "belongs to a container and is gone with it: mount a volume for the data"},
-	unix.FUSE_SUPER_MAGIC:      {"fuse", Problem, "is a program's: nobody knows what its fsync means"},
+	unix.OVERLAYFS_SUPER_MAGIC: {"overlay", Problem, "belongs to a container and is deleted with it: mount a volume for the data"},
+	unix.FUSE_SUPER_MAGIC:      {"fuse", Problem, "is implemented by a program whose fsync guarantees are unknown"},
 	unix.ECRYPTFS_SUPER_MAGIC:  {"ecryptfs", Problem, "has no sparse files: use dm-crypt below ext4 or xfs"},
 	unix.MSDOS_SUPER_MAGIC:     {"vfat", Problem, "has no sparse files and no journal"},
 }
 
-// existing returns the folder, or the nearest above it that exists, without symbolic links.
-func existing(folder string) (string, error) {
-	folder, err := filepath.Abs(folder)
+// existing returns the directory or its nearest existing ancestor, with symbolic links resolved.
+func existing(dir string) (string, error) {
+	dir, err := filepath.Abs(dir)
 	if err != nil {
 		return "", err
 	}
 	for {
-		real, err := filepath.EvalSymlinks(folder)
-		if err == nil || !errors.Is(err, os.ErrNotExist) || folder == "/" {
+		real, err := filepath.EvalSymlinks(dir)
+		if err == nil || !errors.Is(err, os.ErrNotExist) || dir == "/" {
 			return real, err
 		}
-		folder = filepath.Dir(folder)
+		dir = filepath.Dir(dir)
 	}
 }
 
-// statfs asks for the state of the data folder's file system. A finding is why it could not.
-func statfs(cfg *Config) (folder string, st unix.Statfs_t, bad []finding) {
+// statfs returns the state of the data directory's file system, or a finding that explains why it
+// could not.
+func statfs(cfg *Config) (dir string, st unix.Statfs_t, bad []finding) {
 	if cfg.Data == "" {
-		return "", st, []finding{skip("The data folder is not known.")}
+		return "", st, []finding{skip("The data directory is not known.")}
 	}
-	folder, err := existing(cfg.Data)
+	dir, err := existing(cfg.Data)
 	if err == nil {
-		err = unix.Statfs(folder, &st)
+		err = unix.Statfs(dir, &st)
 	}
 	if err != nil {
-		return "", st, []finding{{Problem, fmt.Sprintf("The data folder %s cannot be looked at: %v.", cfg.Data, err), "See to its permissions, and those of the folders above."}}
+		return "", st, []finding{{Problem, fmt.Sprintf("The data directory %s cannot be accessed: %v.", cfg.Data, err), "Check the permissions of the directory and its parents."}}
 	}
-	return folder, st, nil
+	return dir, st, nil
 }
 
 func checkFilesystem(_ context.Context, h *host, cfg *Config) []finding {
-	folder, st, bad := statfs(cfg)
+	dir, st, bad := statfs(cfg)
 	if bad != nil {
 		return bad
 	}
 	all := judgeKind(uint32(st.Type))
 	if st.Flags&unix.ST_RDONLY != 0 {
-		return append(all, finding{Problem, fmt.Sprintf("It is mounted read-only at %s.", folder), "Look into the kernel's log for errors of the disk, then remount it."})
+		return append(all, finding{Problem, fmt.Sprintf("It is mounted read-only at %s.", dir), "Check the kernel log for disk errors, then remount it."})
 	}
-	if m, ok := findMount(parseMounts(h.read("/proc/self/mountinfo")), folder); ok {
+	if m, ok := findMount(parseMounts(h.read("/proc/self/mountinfo")), dir); ok {
 		all = append(all, judgeMount(m)...)
 	}
-	return append(all, checkLongFile(folder)...)
+	return append(all, checkLongFile(dir)...)
 }
 
 func judgeKind(magic uint32) []finding {
 	k, ok := fsKinds[magic]
 	switch {
 	case !ok:
-		return []finding{{Warning, fmt.Sprintf("The data folder is on a file system of an unknown kind (%#x).", magic), "Use ext4 or xfs."}}
+		return []finding{{Warning, fmt.Sprintf("The data directory is on a file system of unknown type (%#x).", magic), "Use ext4 or xfs."}}
 	case k.status == OK:
-		return []finding{fine("The data folder is on %s.", k.name)}
+		return []finding{fine("The data directory is on %s.", k.name)}
 	default:
-		return []finding{{k.status, fmt.Sprintf("The data folder is on %s, which %s.", k.name, k.why), "Use ext4 or xfs on a local disk."}}
+		return []finding{{k.status, fmt.Sprintf("The data directory is on %s, which %s.", k.name, k.why), "Use ext4 or xfs on a local disk."}}
 	}
 }
 
-// checkLongFile tries how long a file may be.
-func checkLongFile(folder string) []finding {
-	f, err := os.CreateTemp(folder, ".holdfast-doctor-*")
+// checkLongFile checks that a file can grow to longestFile.
+func checkLongFile(dir string) []finding {
+	f, err := os.CreateTemp(dir, ".holdfast-doctor-*")
 	if err != nil {
-		return []finding{{Problem, fmt.Sprintf("No file can be made in %s: %v.", folder, err), "Run this as the user that Holdfast runs as, and see to the folder's permissions."}}
+		return []finding{{Problem, fmt.Sprintf("Cannot create a file in %s: %v.", dir, err), "Run this as the user that Holdfast runs as, and check the directory's permissions."}}
 	}
 	defer os.Remove(f.Name())
 	defer f.Close()
 	if err := unix.Ftruncate(int(f.Fd()), longestFile); err != nil {
-		return []finding{{Problem, fmt.Sprintf("A file cannot be %s long here: %v.", size(longestFile), err),
-			"Make the file system with blocks of 4 KiB, and see that no limit is set (ulimit -f)."}}
+		return []finding{{Problem, fmt.Sprintf("A file cannot grow to %s here: %v.", size(longestFile), err),
+			"Create the file system with 4 KiB blocks, and make sure that no file size limit is set (ulimit -f)."}}
 	}
 	return nil
 }
@@ -148,16 +149,16 @@ func parseMounts(mountinfo string) []mount {
 	return all
 }
 
-// unescape replaces what mountinfo has for space, tab, newline and backslash.
+// unescape decodes mountinfo's escapes for space, tab, newline and backslash.
 func unescape(s string) string {
 	return strings.NewReplacer(`\040`, " ", `\011`, "\t", `\012`, "\n", `\134`, `\`).Replace(s)
 }
 
-// findMount returns where a folder is mounted: the longest mount point above it, the last one
-// mounted there.
-func findMount(all []mount, folder string) (found mount, ok bool) {
+// findMount returns the mount that contains a directory, which is the last mount on the longest
+// matching mount point.
+func findMount(all []mount, dir string) (found mount, ok bool) {
 	for _, m := range all {
-		if (folder == m.point || strings.HasPrefix(folder, strings.TrimSuffix(m.point, "/")+"/")) && len(m.point) >= len(found.point) {
+		if (dir == m.point || strings.HasPrefix(dir, strings.TrimSuffix(m.point, "/")+"/")) && len(m.point) >= len(found.point) {
 			found, ok = m, true
 		}
 	}
@@ -172,10 +173,10 @@ func judgeMount(m mount) []finding {
 		}
 	}
 	if slices.Contains(m.options, "sync") {
-		all = append(all, finding{Warning, fmt.Sprintf("%s is mounted with sync, which makes every write slow.", m.point), "Mount it without: Holdfast makes sure itself."})
+		all = append(all, finding{Warning, fmt.Sprintf("%s is mounted with sync, which makes every write slow.", m.point), "Mount it without that option: Holdfast syncs its own writes."})
 	}
 	if m.point == "/" {
-		all = append(all, finding{OK, "It is the root file system.", "A file system of its own keeps logs and packages from filling it."})
+		all = append(all, finding{OK, "It is the root file system.", "A dedicated file system would keep logs and packages from filling it."})
 	}
 	return all
 }
@@ -196,9 +197,9 @@ func judgeSpace(free, total, reserve uint64) []finding {
 	f := fine("%s of %s are free; %s are kept in reserve.", size(free), size(total), size(reserve))
 	switch {
 	case free < reserve:
-		f.status, f.advice = Problem, "Make room: clients cannot write anything new while a node is below its reserve."
+		f.status, f.advice = Problem, "Free up space: clients cannot write new data while a node is below its reserve."
 	case free-reserve < reserve || percent < spaceWarningPercent:
-		f.status, f.advice = Warning, "Make room before the reserve is reached: clients cannot write anything new then."
+		f.status, f.advice = Warning, "Free up space: clients cannot write new data once the reserve is reached."
 	}
 	return []finding{f}
 }
@@ -213,7 +214,7 @@ func checkInodes(_ context.Context, _ *host, cfg *Config) []finding {
 
 func judgeInodes(free, total uint64) []finding {
 	if total == 0 || total > math.MaxInt64 {
-		return []finding{fine("The file system makes inodes as they are needed.")}
+		return []finding{fine("The file system allocates inodes on demand.")}
 	}
 	f := fine("%d of %d inodes are free.", free, total)
 	switch {
@@ -223,7 +224,7 @@ func judgeInodes(free, total uint64) []finding {
 		f.status = Warning
 	}
 	if f.status != OK {
-		f.advice = "Make room, or make the file system anew with more inodes (mkfs.ext4 -i) or as xfs: every larger file of a volume takes one."
+		f.advice = "Delete files, or recreate the file system with more inodes (mkfs.ext4 -i) or as xfs: every large file in a volume uses an inode."
 	}
 	return []finding{f}
 }

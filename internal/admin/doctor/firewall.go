@@ -10,17 +10,17 @@ import (
 	"strings"
 )
 
-// A firewall's rules can be read, but what they do to a packet depends on more than can be known
-// here: sets, marks, where it comes from. So this looks for what usually goes wrong: packets are
-// dropped unless a rule lets them pass, and no rule names our ports; or a rule that drops names
-// them.
+// Firewall rules can be read, but their effect on a packet depends on things that are unknown here,
+// such as sets, marks and the packet's source. This check therefore looks only for the usual
+// mistakes: the default is to drop and no rule names our ports, or a drop rule names them.
 
-// rule is what a rule of nftables or iptables says of ports that packets come in for.
+// rule is the part of an nftables or iptables rule that concerns the destination ports of incoming
+// packets.
 type rule struct {
-	ports  []portRange // empty: it does not speak of ports
+	ports  []portRange // empty if the rule mentions no ports
 	accept bool
 	drop   bool // or reject
-	named  bool // it refers to a set by name, whose content is not looked at
+	named  bool // refers to a named set, whose content is not checked
 }
 
 type portRange struct{ from, to uint16 }
@@ -29,9 +29,9 @@ func (r rule) names(port uint16) bool {
 	return slices.ContainsFunc(r.ports, func(p portRange) bool { return p.from <= port && port <= p.to })
 }
 
-// ruleset is the part of a firewall that concerns what comes in.
+// ruleset is the part of a firewall that concerns incoming packets.
 type ruleset struct {
-	closed bool // what no rule lets pass is dropped
+	closed bool // packets are dropped unless a rule accepts them
 	rules  []rule
 }
 
@@ -43,15 +43,15 @@ func checkFirewall(ctx context.Context, h *host, cfg *Config) []finding {
 	all, found, failed := h.rules(ctx)
 	switch {
 	case !found && failed != nil:
-		return []finding{{Skipped, fmt.Sprintf("Its rules cannot be read (%v).", failed), "Run this as root."}}
+		return []finding{{Skipped, fmt.Sprintf("The firewall rules cannot be read (%v).", failed), "Run this as root."}}
 	case !found:
-		return []finding{skip("There is neither nft nor iptables here to ask; whether other nodes answer is a check of its own.")}
+		return []finding{skip("Neither nft nor iptables is installed. A separate check tests whether other nodes respond.")}
 	}
 	return judgeFirewall(all, want)
 }
 
-// rules reads the rules of nftables, and those of iptables where nft does not know them. found:
-// some could be read; failed is why others could not.
+// rules reads the nftables rules, and any iptables rules that nft cannot show. found reports
+// whether any rules could be read, and failed is why others could not.
 func (h *host) rules(ctx context.Context) (all ruleset, found bool, failed error) {
 	ask := func(parse func(string) ruleset, name string, arg ...string) (out string) {
 		out, err := h.command(ctx, name, arg...)
@@ -77,7 +77,7 @@ func (h *host) rules(ctx context.Context) (all ruleset, found bool, failed error
 func judgeFirewall(r ruleset, want []wanted) []finding {
 	var all []finding
 	open := func(port uint16) string {
-		return fmt.Sprintf("Let TCP port %d in (firewall-cmd --permanent --add-port=%d/tcp, or ufw allow %d/tcp), from clients and other nodes as it concerns them.", port, port, port)
+		return fmt.Sprintf("Allow TCP port %d (firewall-cmd --permanent --add-port=%d/tcp, or ufw allow %d/tcp) from the clients or nodes that need it.", port, port, port)
 	}
 	for _, w := range want {
 		var accepted, dropped, unsure bool
@@ -90,25 +90,25 @@ func judgeFirewall(r ruleset, want []wanted) []finding {
 		case dropped && !accepted:
 			all = append(all, finding{Warning, fmt.Sprintf("A rule drops packets for port %d (%s).", w.port, w.what), open(w.port)})
 		case r.closed && !accepted && unsure:
-			all = append(all, fine("Only what rules let in comes in; whether port %d (%s) does depends on named sets.", w.port, w.what))
+			all = append(all, fine("Incoming packets are dropped by default; whether port %d (%s) is allowed depends on named sets.", w.port, w.what))
 		case r.closed && !accepted:
-			all = append(all, finding{Warning, fmt.Sprintf("Only what rules let in comes in, and none names port %d (%s).", w.port, w.what), open(w.port)})
+			all = append(all, finding{Warning, fmt.Sprintf("Incoming packets are dropped by default, and no rule allows port %d (%s).", w.port, w.what), open(w.port)})
 		}
 	}
 	switch {
 	case all != nil:
 		return all
 	case r.closed:
-		return []finding{fine("Rules let our ports in.")}
+		return []finding{fine("The rules allow Holdfast's ports.")}
 	default:
-		return []finding{fine("Nothing is dropped that comes in for our ports.")}
+		return []finding{fine("No incoming packets for Holdfast's ports are dropped.")}
 	}
 }
 
-// parseNft reads what nft list ruleset prints.
+// parseNft parses the output of nft list ruleset.
 func parseNft(s string) ruleset {
 	var r ruleset
-	input := false // in a base chain of what comes in
+	input := false // inside a base chain of the input hook
 	for line := range strings.Lines(s) {
 		line = strings.TrimSpace(line)
 		switch {
@@ -132,7 +132,7 @@ func parseNft(s string) ruleset {
 					ru.ports, ru.named = parsePorts(words[i+1 : verdict])
 				}
 			}
-			// A last rule that drops whatever is left.
+			// Detect a final rule that drops all remaining packets.
 			conditions := slices.DeleteFunc(slices.Clone(words[:verdict]), func(w string) bool { return w == "counter" || w == "log" })
 			r.closed = r.closed || input && ru.drop && (len(conditions) == 0 || len(conditions) == 4 && words[0] == "counter")
 			if ru.ports != nil || ru.named {
@@ -143,7 +143,7 @@ func parseNft(s string) ruleset {
 	return r
 }
 
-// parseIptables reads what iptables -S prints.
+// parseIptables parses the output of iptables -S.
 func parseIptables(s string) ruleset {
 	var r ruleset
 	for line := range strings.Lines(s) {
@@ -177,8 +177,8 @@ func parseIptables(s string) ruleset {
 	return r
 }
 
-// parsePorts reads ports and ranges of them, until there is something else. named: there is a set
-// by its name.
+// parsePorts parses ports and port ranges up to the first other word. named reports whether it
+// found a named set.
 func parsePorts(words []string) (all []portRange, named bool) {
 	for _, w := range words {
 		if strings.HasPrefix(w, "@") {

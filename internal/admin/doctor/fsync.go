@@ -13,26 +13,26 @@ import (
 )
 
 const (
-	// syncRounds and syncTime bound the measurement, and syncBytes is one write.
+	// syncRounds and syncTime limit the measurement, and syncBytes is the size of one write.
 	syncRounds = 100
 	syncTime   = 700 * time.Millisecond
 	syncBytes  = 4 << 10
-	// No disk that has a cache to empty, and no host below a virtual one, does it faster than
-	// syncFast; no platter turns faster than syncPlatter.
+	// No disk with a cache to flush, and no host behind a virtual disk, syncs faster than syncFast.
+	// No rotating disk syncs faster than syncPlatter.
 	syncFast    = 20 * time.Microsecond
 	syncPlatter = time.Millisecond
-	// Every write of a client waits for this at least once.
+	// Every client write waits for at least one sync.
 	syncSlow     = 20 * time.Millisecond
 	syncVerySlow = 100 * time.Millisecond
 	syncStall    = 500 * time.Millisecond
 )
 
-// disk is what the kernel says of the disk below a folder.
+// disk holds the kernel's information about the disk that stores a directory.
 type disk struct {
-	name       string // like sda; "" if unknown
+	name       string // such as sda; "" if unknown
 	rotational bool
 	virtual    bool
-	cached     bool // it has a volatile write cache that must be emptied
+	cached     bool // has a volatile write cache that must be flushed
 }
 
 // String describes the disk.
@@ -54,24 +54,24 @@ func (d disk) String() string {
 }
 
 func checkSync(ctx context.Context, h *host, cfg *Config) []finding {
-	folder, st, bad := statfs(cfg)
+	dir, st, bad := statfs(cfg)
 	if bad != nil {
 		return bad
 	}
 	if k := fsKinds[uint32(st.Type)]; k.why == memoryFS {
-		return []finding{skip("The data folder is in memory.")}
+		return []finding{skip("The data directory is in memory.")}
 	}
-	times, err := measureSync(ctx, folder)
+	times, err := measureSync(ctx, dir)
 	if err != nil {
-		return []finding{{Problem, fmt.Sprintf("The disk could not be measured: %v.", err), "Run this as the user that Holdfast runs as, and look into the kernel's log for errors of the disk."}}
+		return []finding{{Problem, fmt.Sprintf("The disk could not be measured: %v.", err), "Run this as the user that Holdfast runs as, and check the kernel log for disk errors."}}
 	}
-	return judgeSync(times, h.diskOf(folder))
+	return judgeSync(times, h.diskOf(dir))
 }
 
-// measureSync writes to a file that was allocated before, as the log is, and returns how long each
-// write took to be on disk.
-func measureSync(ctx context.Context, folder string) (times []time.Duration, err error) {
-	f, err := os.CreateTemp(folder, ".holdfast-doctor-*")
+// measureSync writes to a preallocated file, as the log does, and returns how long each write took
+// to become durable.
+func measureSync(ctx context.Context, dir string) (times []time.Duration, err error) {
+	f, err := os.CreateTemp(dir, ".holdfast-doctor-*")
 	if err != nil {
 		return nil, err
 	}
@@ -111,39 +111,39 @@ func judgeSync(times []time.Duration, d disk) []finding {
 	times = slices.Sorted(slices.Values(times))
 	median, longest := times[len(times)/2], times[len(times)-1]
 	round := func(t time.Duration) time.Duration { return t.Round(max(time.Microsecond, t/1000)) }
-	f := fine("A write of 4 KiB is on %v after %v (median of %d; the longest took %v).", d, round(median), len(times), round(longest))
-	liar := "A power cut may lose writes that were acknowledged, on this node. Turn the write cache off, or let the hypervisor pass flushes on (QEMU: cache=none or " +
-		"writethrough, never unsafe); with a controller whose cache has a battery all is well."
+	f := fine("A durable 4 KiB write to %v takes %v (median of %d; the longest took %v).", d, round(median), len(times), round(longest))
+	liar := "A power cut may lose acknowledged writes on this node. Turn the write cache off, or make the hypervisor pass flushes through (QEMU: cache=none or " +
+		"writethrough, never unsafe). A controller with a battery-backed cache is safe."
 	switch {
 	case median < syncFast && (d.rotational || d.virtual && d.cached):
 		f.status, f.advice = Problem, liar
-		f.found += " No such disk is that fast: it acknowledges what it has not written."
+		f.found += " No disk of this kind is that fast: it acknowledges data that it has not written."
 	case median < syncFast && d.cached, median < syncPlatter && d.rotational:
 		f.status, f.advice = Warning, liar
-		f.found += " That is faster than such disks are."
+		f.found += " That is unusually fast for this kind of disk."
 	case median > syncVerySlow:
-		f.status, f.advice = Problem, "Use a faster disk, one with power-loss protection: every write of a client waits for this."
+		f.status, f.advice = Problem, "Use a faster disk with power-loss protection: every client write waits for the disk."
 	case median > syncSlow:
-		f.status, f.advice = Warning, "Use a faster disk, one with power-loss protection: every write of a client waits for this."
+		f.status, f.advice = Warning, "Use a faster disk with power-loss protection: every client write waits for the disk."
 	case longest > syncStall:
-		f.status, f.advice = Warning, "See what else uses the disk: clients feel such stalls."
+		f.status, f.advice = Warning, "Check what else is using the disk: clients notice these stalls."
 	}
 	return []finding{f}
 }
 
-// virtualVendors are of SCSI disks that a hypervisor makes.
+// virtualVendors are the vendor names of SCSI disks that hypervisors emulate.
 var virtualVendors = []string{"QEMU", "VMware", "Msft", "VBOX", "Google", "XENSRC"}
 
-// diskOf finds the disk below a folder.
-func (h *host) diskOf(folder string) disk {
+// diskOf finds the disk that stores a directory.
+func (h *host) diskOf(dir string) disk {
 	var st unix.Stat_t
-	if err := unix.Stat(folder, &st); err != nil {
+	if err := unix.Stat(dir, &st); err != nil {
 		return disk{}
 	}
 	return h.diskAt(fmt.Sprintf("%d:%d", unix.Major(st.Dev), unix.Minor(st.Dev)))
 }
 
-// diskAt describes the disk with that device number.
+// diskAt describes the disk with the given device number.
 func (h *host) diskAt(number string) disk {
 	dir, err := filepath.EvalSymlinks(h.path("/sys/dev/block/" + number))
 	if err != nil {
@@ -153,12 +153,12 @@ func (h *host) diskAt(number string) disk {
 		dir = filepath.Dir(dir)
 	}
 	read := func(name string) string {
-		b, _ := os.ReadFile(filepath.Join(dir, name)) // a kernel that does not say is like one that says nothing
+		b, _ := os.ReadFile(filepath.Join(dir, name)) // a missing attribute counts as empty
 		return strings.TrimSpace(string(b))
 	}
 	d := disk{name: filepath.Base(dir), rotational: read("queue/rotational") == "1", cached: read("queue/write_cache") == "write back"}
 	d.virtual = strings.HasPrefix(d.name, "vd") || strings.HasPrefix(d.name, "xvd") || slices.Contains(virtualVendors, read("device/vendor"))
-	// Virtual disks call themselves rotating when nobody told them otherwise.
+	// Virtual disks claim to be rotational by default.
 	d.rotational = d.rotational && !d.virtual
 	return d
 }

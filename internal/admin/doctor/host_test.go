@@ -14,7 +14,7 @@ import (
 	"time"
 )
 
-// summed is the result of a check on a host.
+// summed returns the result of a check on a host.
 func summed(t *testing.T, h *host, cfg *Config, id string) Result {
 	t.Helper()
 	for _, c := range checks {
@@ -131,18 +131,18 @@ const mountinfo = `22 1 254:0 / / rw,relatime shared:1 - ext4 /dev/vda1 rw,error
 
 func TestMounts(t *testing.T) {
 	all := parseMounts(mountinfo)
-	for folder, want := range map[string]string{
+	for dir, want := range map[string]string{
 		"/": "/", "/var/lib/holdfast": "/", "/srv": "/srv", "/srv/x": "/srv", "/srvx": "/", "/srv/my data/holdfast": "/srv/my data",
 	} {
-		if got, ok := findMount(all, folder); !ok || got.point != want {
-			t.Errorf("%s is on %+v, want %s", folder, got, want)
+		if got, ok := findMount(all, dir); !ok || got.point != want {
+			t.Errorf("%s is on %+v, want %s", dir, got, want)
 		}
 	}
-	for folder, want := range map[string]Status{"/var": OK, "/srv": Problem, "/srv/my data": Warning} {
-		m, _ := findMount(all, folder)
+	for dir, want := range map[string]Status{"/var": OK, "/srv": Problem, "/srv/my data": Warning} {
+		m, _ := findMount(all, dir)
 		var r Result
 		if r.sum(judgeMount(m)); r.Status != want {
-			t.Errorf("%s is %s: %s", folder, r.Status, r.Found)
+			t.Errorf("%s is %s: %s", dir, r.Status, r.Found)
 		}
 	}
 }
@@ -156,9 +156,9 @@ func TestExisting(t *testing.T) {
 	if err := errors.Join(os.Mkdir(filepath.Join(dir, "disk"), 0o700), os.Symlink("disk", link)); err != nil {
 		t.Fatal(err)
 	}
-	for folder, want := range map[string]string{dir: dir, dir + "/a/b": dir, link: dir + "/disk", link + "/holdfast": dir + "/disk"} {
-		if got, err := existing(folder); err != nil || got != want {
-			t.Errorf("%s: %s, %v; want %s", folder, got, err, want)
+	for directory, want := range map[string]string{dir: dir, dir + "/a/b": dir, link: dir + "/disk", link + "/holdfast": dir + "/disk"} {
+		if got, err := existing(directory); err != nil || got != want {
+			t.Errorf("%s: %s, %v; want %s", directory, got, err, want)
 		}
 	}
 }
@@ -261,7 +261,7 @@ func TestParsePorts(t *testing.T) {
 	}
 }
 
-// FuzzParse checks that nothing that commands and the kernel may print makes a check panic.
+// FuzzParse checks that no output of commands or the kernel makes a check panic.
 func FuzzParse(f *testing.F) {
 	f.Add(mountinfo)
 	f.Add(tcpSockets + tcp6Sockets)
@@ -291,8 +291,8 @@ func FuzzParse(f *testing.F) {
 	})
 }
 
-// TestTunOfAnother: root may open what the user may not that the node will run as.
-func TestTunOfAnother(t *testing.T) {
+// TestTunOtherUser covers the case where root can open the device but the node's user cannot.
+func TestTunOtherUser(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("only root looks on behalf of others")
 	}

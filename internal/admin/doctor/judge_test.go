@@ -21,7 +21,7 @@ func repeat(d time.Duration, n int) (all []time.Duration) {
 	return all
 }
 
-// TestJudge checks what is made of the facts: the status, and a part of what is said.
+// TestJudge checks the status and part of the message that each set of facts yields.
 func TestJudge(t *testing.T) {
 	const ms = time.Millisecond
 	peer := Peer{Name: "n2", Address: "n2:7420"}
@@ -29,7 +29,7 @@ func TestJudge(t *testing.T) {
 	hour := Peer{Name: "n2", ClockKnown: true, ClockOffset: time.Hour}
 	near := Peer{Name: "n2", ClockKnown: true, ClockOffset: 3 * ms}
 	slow := Peer{Name: "n2", ClockKnown: true, ClockOffset: 1200 * ms, ClockUncertainty: 300 * ms}
-	synced := clockState{synchronised: true, daemons: []string{"chronyd"}}
+	synced := clockState{synchronized: true, daemons: []string{"chronyd"}}
 	one := func(f finding) []finding { return []finding{f} }
 	tests := []struct {
 		name string
@@ -38,7 +38,7 @@ func TestJudge(t *testing.T) {
 		says string
 	}{
 		{"clock", judgeClock(synced, []Peer{peer, near}), OK, "chronyd"},
-		{"clock by the hypervisor", judgeClock(clockState{synchronised: true}, nil), OK, "synchronised"},
+		{"clock by the hypervisor", judgeClock(clockState{synchronized: true}, nil), OK, "synchronised"},
 		{"clock unsynchronised", judgeClock(clockState{daemons: []string{"ntpd"}}, nil), Warning, "although ntpd runs"},
 		{"clock without a daemon", judgeClock(clockState{}, nil), Warning, "nothing runs"},
 		{"clocks differ", judgeClock(synced, []Peer{near, late}), Warning, "2s behind this one"},
@@ -164,7 +164,7 @@ func TestJudgeAddress(t *testing.T) {
 		{"192.0.2.50/24", "eth0", OK, "eth0"},
 		{"198.51.100.1/24", "eth0", OK, "eth0"},
 		{"198.51.100.1/24", "", Problem, "No device"},
-		{"192.0.2.10/24", "", Problem, "No device"}, // it is the device's only one itself
+		{"192.0.2.10/24", "", Problem, "No device"}, // the address is the device's only address
 		{"192.0.2.50/24", "eth7", Problem, "does not have"},
 		{"2001:db8::50/64", "", Problem, "down"},
 	} {
@@ -181,7 +181,7 @@ func (f proberFunc) Probe(_ context.Context, addr netip.Addr, device string) (st
 	return f(addr, device)
 }
 
-// TestProbe checks that neighbours are asked for an address, unless the cluster has it already.
+// TestProbe checks that an address is probed unless the cluster already holds it.
 func TestProbe(t *testing.T) {
 	asked := 0
 	cfg := &Config{
@@ -195,7 +195,7 @@ func TestProbe(t *testing.T) {
 	if got := checkAddresses(t.Context(), nil, cfg); got[0].status != OK || asked != 1 {
 		t.Errorf("asked %d times: %+v", asked, got)
 	}
-	cfg.Addresses[0].Rival = "02:00:00:00:00:66" // its holder has heard of one
+	cfg.Addresses[0].Rival = "02:00:00:00:00:66" // the holding node has detected a rival
 	if got := checkAddresses(t.Context(), nil, cfg); got[0].status != Problem || !strings.Contains(got[0].found, "02:00:00:00:00:66") {
 		t.Errorf("another machine has the address: %+v", got)
 	}

@@ -8,35 +8,34 @@ import (
 	"strings"
 )
 
-// Link is what is wrong between two nodes.
+// Link describes a fault between two nodes.
 type Link struct {
 	Kind LinkKind
-	// From and To are their names. Where it is the same in both directions the smaller one comes
-	// first.
+	// From and To are the nodes' names. For a symmetric fault, From is the smaller name.
 	From, To string
-	// Percent is how many packets are lost, of LinkLossy.
+	// Percent is the packet loss for LinkLossy.
 	Percent int
 }
 
-// LinkKind says what is wrong between two nodes.
+// LinkKind classifies a fault between two nodes.
 type LinkKind string
 
-// The values of LinkKind, the worst first.
+// The values of LinkKind, worst first.
 const (
-	// LinkNone: they do not reach each other, although others reach both.
+	// LinkNone means that the nodes cannot reach each other, although other nodes reach both.
 	LinkNone LinkKind = "no-link"
-	// LinkOneWay: what From sends does not reach To.
+	// LinkOneWay means that traffic from From does not reach To.
 	LinkOneWay LinkKind = "one-way"
-	// LinkLarge: large packets are lost, small ones are not.
+	// LinkLarge means that large packets are lost but small packets are not.
 	LinkLarge LinkKind = "large-packets-lost"
-	// LinkLossy: packets are lost by chance.
+	// LinkLossy means that packets are lost at random.
 	LinkLossy LinkKind = "packets-lost"
 )
 
 var linkKinds = []LinkKind{LinkNone, LinkOneWay, LinkLarge, LinkLossy}
 
-// Says is what is wrong, as a part of a sentence.
-func (l Link) Says() string {
+// Describe returns a clause that describes the fault.
+func (l Link) Describe() string {
 	switch l.Kind {
 	case LinkOneWay:
 		return fmt.Sprintf("packets from %s do not reach %s", l.From, l.To)
@@ -45,25 +44,24 @@ func (l Link) Says() string {
 	case LinkLossy:
 		return fmt.Sprintf("%d %% of packets are lost between %s and %s", l.Percent, l.From, l.To)
 	}
-	return fmt.Sprintf("nothing passes between %s and %s", l.From, l.To)
+	return fmt.Sprintf("no traffic passes between %s and %s", l.From, l.To)
 }
 
-// Advice is what to do about it, in a sentence.
+// Advice returns a sentence that says how to fix the fault.
 func (l Link) Advice() string {
 	switch l.Kind {
 	case LinkOneWay:
-		return fmt.Sprintf("See whether a firewall on %s or on the way to it drops what comes from %s, and whether both have the right routes.", l.To, l.From)
+		return fmt.Sprintf("Check whether a firewall on %s or on the path to it drops traffic from %s, and whether both nodes have correct routes.", l.To, l.From)
 	case LinkLarge:
-		return "Give all devices, switches and tunnels between the two the same MTU. Until then everything is sent in small packets, which costs speed."
+		return "Give all devices, switches and tunnels between the two nodes the same MTU. Until then all data is sent in small packets, which is slower."
 	case LinkLossy:
-		return "See to cables, ports and switches between the two: `ip -s link` and the switch count errors."
+		return "Check the cables, ports and switches between the two nodes: `ip -s link` and the switch show error counters."
 	}
-	return "See to cables, switches, firewalls and routes between the two: each is reached by others."
+	return "Check the cables, switches, firewalls and routes between the two nodes: other nodes can reach both."
 }
 
-// Links puts in order what nodes have found out about their links: what two nodes say of the same
-// thing is there once, the worst of what is wrong between two nodes counts, and the worst comes
-// first.
+// Links merges the link faults that nodes have reported. It keeps only the worst fault for each
+// pair of nodes and sorts the result worst first.
 func Links(found []Link) []Link {
 	worst := make(map[[2]string]Link)
 	for _, l := range found {
@@ -74,7 +72,7 @@ func Links(found []Link) []Link {
 		old, known := worst[pair]
 		switch {
 		case !known, old.Kind == l.Kind && l.Percent > old.Percent:
-		case old.Kind == LinkNone && l.Kind == LinkOneWay: // the other end merely hears nothing
+		case old.Kind == LinkNone && l.Kind == LinkOneWay: // the other end merely receives nothing
 		case old.Kind == LinkOneWay && l.Kind == LinkNone, slices.Index(linkKinds, l.Kind) >= slices.Index(linkKinds, old.Kind):
 			continue
 		}
@@ -90,27 +88,27 @@ func Links(found []Link) []Link {
 	return all
 }
 
-// checkLinks says what the nodes have found out while they talk to each other.
+// checkLinks reports the faults that the nodes have detected in their traffic to each other.
 func checkLinks(_ context.Context, _ *host, cfg *Config) []finding {
 	if !cfg.LinksKnown {
-		return []finding{skip("This is known when the node runs.")}
+		return []finding{skip("This check needs a running node.")}
 	}
 	var all []finding
 	for _, l := range Links(cfg.Links) {
-		f := finding{Problem, sentence(l.Says()), l.Advice()}
+		f := finding{Problem, sentence(l.Describe()), l.Advice()}
 		if l.Kind == LinkLossy && l.Percent < lossProblem {
 			f.status = Warning
 		}
 		all = append(all, f)
 	}
 	if len(all) == 0 {
-		return []finding{fine("What the nodes send each other arrives.")}
+		return []finding{fine("Traffic between the nodes is getting through.")}
 	}
 	return all
 }
 
-// sentence makes one of its words.
+// sentence capitalizes words and appends a period.
 func sentence(words string) string { return strings.ToUpper(words[:1]) + words[1:] + "." }
 
-// lossProblem is how many packets of a hundred may be lost until clients feel it.
+// lossProblem is the packet loss, in percent, at which clients notice it.
 const lossProblem = 10

@@ -13,7 +13,8 @@ func checkMounts(_ context.Context, h *host, cfg *Config) []finding {
 	return judgeMounts(h.read("/proc/self/mounts"), cfg.Addresses, address.CheckAbort)
 }
 
-// judgeMounts finds those in a table as in fstab(5) that would hang when an address moves away.
+// judgeMounts finds the mounts in an fstab(5)-style table that would hang when an address moves
+// away.
 func judgeMounts(table string, moving []Address, checkAbort func() error) (all []finding) {
 	for line := range strings.Lines(table) {
 		f := strings.Fields(line)
@@ -30,7 +31,7 @@ func judgeMounts(table string, moving []Address, checkAbort func() error) (all [
 		}
 	}
 	if all == nil {
-		return []finding{fine("None would hang when an address moves.")}
+		return []finding{fine("No mount would hang when an address moves.")}
 	}
 	return all
 }

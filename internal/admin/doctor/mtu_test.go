@@ -13,8 +13,8 @@ import (
 	"github.com/vishvananda/netns"
 )
 
-// TestPath checks on real devices, in network namespaces, that a path that is narrower than its
-// first device is noticed, reported by routers or not.
+// TestPath checks, on real devices in network namespaces, that a path MTU smaller than the first
+// device's MTU is detected whether or not routers report it.
 func TestPath(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("network namespaces need root")
@@ -37,7 +37,7 @@ func TestPath(t *testing.T) {
 				if err != nil {
 					return err
 				}
-				defer there.Close() // which ends it, and the cable
+				defer there.Close() // destroys the namespace and the cable
 				if err := layCable(there, tt.far, tt.route); err != nil {
 					return err
 				}
@@ -57,7 +57,7 @@ func TestPath(t *testing.T) {
 	}
 }
 
-// inNamespace runs f on a thread that may change its network namespace meanwhile.
+// inNamespace runs f on a thread whose network namespace f may change.
 func inNamespace(f func() error) error {
 	runtime.LockOSThread()
 	before, err := netns.Get()
@@ -67,14 +67,14 @@ func inNamespace(f func() error) error {
 	defer before.Close()
 	err = f()
 	if restoreErr := netns.Set(before); restoreErr != nil {
-		return errors.Join(err, restoreErr) // the thread stays locked, for nobody else to run on
+		return errors.Join(err, restoreErr) // the thread stays locked so that no other goroutine runs on it
 	}
 	runtime.UnlockOSThread()
 	return err
 }
 
-// layCable makes a network namespace for this thread (192.0.2.1) and connects it to another one
-// (192.0.2.2). Neither has anything else.
+// layCable creates a network namespace for this thread (192.0.2.1) and connects it to another
+// namespace (192.0.2.2). Both are otherwise empty.
 func layCable(there netns.NsHandle, farMTU, routeMTU int) error {
 	here, err := netns.New()
 	if err != nil {
@@ -106,7 +106,7 @@ func layCable(there netns.NsHandle, farMTU, routeMTU int) error {
 			}
 		}
 	}
-	// Until the kernel has seen that there is a carrier it drops what is sent.
+	// The kernel drops outgoing packets until it has detected the carrier.
 	for _, ns := range []netns.NsHandle{here, there} {
 		if err := awaitCarrier(ns); err != nil {
 			return err

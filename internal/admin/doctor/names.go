@@ -51,23 +51,23 @@ func judgeName(name string, own bool, addrs []netip.Addr, took time.Duration, er
 	f := fine("%s is %s.", name, strings.Join(words, ", "))
 	switch {
 	case err != nil && own:
-		f = finding{Warning, fmt.Sprintf("This machine's own name, %s, cannot be resolved: %v.", name, err), "Put it into /etc/hosts."}
+		f = finding{Warning, fmt.Sprintf("This machine's own name, %s, cannot be resolved: %v.", name, err), "Add it to /etc/hosts."}
 	case err != nil:
-		f = finding{Problem, fmt.Sprintf("The name %s cannot be resolved: %v.", name, err), "Put it into /etc/hosts of all nodes, so that the cluster does not depend on a name server."}
+		f = finding{Problem, fmt.Sprintf("The name %s cannot be resolved: %v.", name, err), "Add it to /etc/hosts on all nodes, so that the cluster does not depend on a name server."}
 	case !own && slices.ContainsFunc(addrs, netip.Addr.IsLoopback):
-		f.status, f.advice = Problem, "Another node's name must not lead to this machine: correct /etc/hosts."
+		f.status, f.advice = Problem, "Another node's name must not resolve to this machine: correct /etc/hosts."
 	}
 	if took > nameSlow && (err == nil || f.status == Warning) {
 		f.status = Warning
 		f.found += fmt.Sprintf(" That took %v.", took.Round(time.Millisecond))
-		f.advice = strings.TrimSpace(f.advice + " Put the names of nodes into /etc/hosts, and see whether the name servers in /etc/resolv.conf answer: clients whose export is by name wait for them.")
+		f.advice = strings.TrimSpace(f.advice + " Add the nodes' names to /etc/hosts, and check that the name servers in /etc/resolv.conf respond: clients that an export lists by name have to wait for them.")
 	}
 	return f
 }
 
 func checkAddresses(ctx context.Context, _ *host, cfg *Config) []finding {
 	if len(cfg.Addresses) == 0 {
-		return []finding{skip("There are no addresses that move.")}
+		return []finding{skip("There are no floating addresses.")}
 	}
 	devices, err := net.Interfaces()
 	if err != nil {
@@ -83,9 +83,9 @@ func checkAddresses(ctx context.Context, _ *host, cfg *Config) []finding {
 		wg.Go(func() {
 			f := judgeAddress(a, networks)
 			if a.Rival != "" {
-				f = finding{Problem, fmt.Sprintf("Another machine has %v too: %s answers for it.", a.Prefix.Addr(), a.Rival), "Find it in the network, and take the address from it: clients that reach it wait."}
+				f = finding{Problem, fmt.Sprintf("Another machine also has %v: %s responds for it.", a.Prefix.Addr(), a.Rival), "Find that machine and remove the address from it: clients that reach it will hang."}
 			}
-			// Nobody is asked for an address that this machine has itself.
+			// Do not probe for an address that this machine itself has.
 			if f.status == OK && cfg.Prober != nil && !a.Held && !here(a.Prefix.Addr(), networks) {
 				hardware, err := cfg.Prober.Probe(ctx, a.Prefix.Addr(), a.Device)
 				f = judgeOccupied(a, hardware, err)
@@ -110,7 +110,7 @@ func here(a netip.Addr, networks []network) bool {
 	})
 }
 
-// judgeAddress looks for the device that the address belongs on.
+// judgeAddress finds the device that the address belongs on.
 func judgeAddress(a Address, networks []network) finding {
 	addr := a.Prefix.Addr()
 	i := slices.IndexFunc(networks, func(n network) bool {
@@ -121,11 +121,11 @@ func judgeAddress(a Address, networks []network) finding {
 	})
 	switch {
 	case i < 0 && a.Device != "":
-		return finding{Problem, fmt.Sprintf("%v is to be on device %s, which this machine does not have.", addr, a.Device), "Correct the device's name; ip link lists them."}
+		return finding{Problem, fmt.Sprintf("%v is configured for device %s, which this machine does not have.", addr, a.Device), "Correct the device name; ip link lists the devices."}
 	case i < 0:
-		return finding{Problem, fmt.Sprintf("No device of this machine is in the network of %v.", addr), "Name the device, or choose an address of a network that all nodes are in."}
+		return finding{Problem, fmt.Sprintf("No device of this machine is in the network of %v.", addr), "Specify the device, or choose an address in a network that all nodes are in."}
 	case !networks[i].up:
-		return finding{Problem, fmt.Sprintf("%v belongs on device %s, which is down.", addr, networks[i].name), fmt.Sprintf("Set it up: ip link set %s up.", networks[i].name)}
+		return finding{Problem, fmt.Sprintf("%v belongs on device %s, which is down.", addr, networks[i].name), fmt.Sprintf("Bring it up: ip link set %s up.", networks[i].name)}
 	}
 	return fine("%v belongs on device %s.", addr, networks[i].name)
 }
@@ -134,9 +134,9 @@ func judgeOccupied(a Address, hardware string, err error) finding {
 	addr := a.Prefix.Addr()
 	switch {
 	case err != nil:
-		return skip("Whether somebody else has %v cannot be found out: %v.", addr, err)
+		return skip("Cannot determine whether another machine has %v: %v.", addr, err)
 	case hardware != "":
-		return finding{Problem, fmt.Sprintf("Another machine has %v already: %s answers for it.", addr, hardware), "Choose an address that is free, and take it out of the range that DHCP gives away."}
+		return finding{Problem, fmt.Sprintf("Another machine already has %v: %s responds for it.", addr, hardware), "Choose a free address, and exclude it from the DHCP range."}
 	}
-	return fine("Nobody else has %v.", addr)
+	return fine("No other machine has %v.", addr)
 }

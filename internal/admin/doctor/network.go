@@ -18,19 +18,20 @@ import (
 )
 
 const (
-	// connectTimeout is for one connection to a peer.
+	// connectTimeout limits one connection attempt to a peer.
 	connectTimeout = 1500 * time.Millisecond
-	// Round trips: every write waits for one, elections begin after 200 ms of silence.
+	// Round-trip thresholds. Every write waits for a round trip, and elections start after 200 ms
+	// of silence.
 	rttWarning = 20 * time.Millisecond
 	rttProblem = 100 * time.Millisecond
-	// nameSlow is too slow for a resolver: a client whose export is by name waits for it when it
-	// connects.
+	// nameSlow is the lookup time above which a resolver is too slow. A client that an export lists
+	// by name waits for a lookup when it connects.
 	nameSlow = 500 * time.Millisecond
-	// longestPacket is IPv4's limit; a loopback device has more.
+	// longestPacket is the IPv4 packet size limit. The MTU of a loopback device is larger.
 	longestPacket = 65535
 )
 
-// eachPeer calls f for all peers at once and returns what it finds, in their order.
+// eachPeer calls f for all peers concurrently and returns the findings in peer order.
 func eachPeer(cfg *Config, f func(p Peer) []finding) []finding {
 	found := make([][]finding, len(cfg.Peers))
 	var wg sync.WaitGroup
@@ -60,13 +61,13 @@ func checkPeers(ctx context.Context, _ *host, cfg *Config) []finding {
 
 func judgeNFS(p Peer, address string, err error) finding {
 	if err != nil {
-		return finding{Warning, fmt.Sprintf("%s does not accept NFS at %s: %v.", p.Name, address, err), "See whether Holdfast runs there, and whether a firewall lets the port in: clients need it too."}
+		return finding{Warning, fmt.Sprintf("%s does not accept NFS at %s: %v.", p.Name, address, err), "Check that Holdfast is running there and that the firewall allows the port, which clients also need."}
 	}
 	return fine("%s accepts NFS at %s.", p.Name, address)
 }
 
-// roundTrip returns how long a connection takes to be made: one round trip. The quicker of two
-// counts: the first one may wait for ARP.
+// roundTrip measures one round trip as the time to establish a connection. It returns the faster of
+// two attempts, because the first may wait for ARP.
 func roundTrip(ctx context.Context, address string) (best time.Duration, err error) {
 	for i := range 2 {
 		start := time.Now()
@@ -85,7 +86,7 @@ func roundTrip(ctx context.Context, address string) (best time.Duration, err err
 
 func checkSelf(ctx context.Context, _ *host, cfg *Config) []finding {
 	if cfg.Self == "" {
-		return []finding{skip("This machine is no node yet.")}
+		return []finding{skip("This machine is not a node yet.")}
 	}
 	ctx, cancel := context.WithTimeout(ctx, connectTimeout)
 	defer cancel()
@@ -97,19 +98,19 @@ func checkSelf(ctx context.Context, _ *host, cfg *Config) []finding {
 	return []finding{judgeSelf(cfg.Self, own, err)}
 }
 
-// judgeSelf judges the address where others look for a node whose machine has the addresses own,
-// and what comes of a connection to it.
+// judgeSelf judges the address that other nodes use for this node, given the machine's own
+// addresses and the result of connecting to it.
 func judgeSelf(self string, own []netip.Prefix, err error) finding {
-	const advice = "Stop holdfast, write the right address as `peer_address` into `identity/node.json` in the data folder, and start it again."
+	const advice = "Stop holdfast, set `peer_address` in `identity/node.json` in the data directory to the correct address, and start it again."
 	at, notIP := netip.ParseAddrPort(self)
 	switch {
 	case notIP == nil && !address.Has(own, at.Addr()):
-		return finding{Problem, fmt.Sprintf("The other nodes look for this one at %s, an address that this machine does not have.", self), advice}
+		return finding{Problem, fmt.Sprintf("The other nodes contact this node at %s, an address that this machine does not have.", self), advice}
 	case err != nil:
-		return finding{Warning, fmt.Sprintf("The other nodes look for this one at %s, where nobody answers from here: %v.", self, err),
-			"If they do not reach it either (`holdfast status` there): " + advice}
+		return finding{Warning, fmt.Sprintf("The other nodes contact this node at %s, which is unreachable from here: %v.", self, err),
+			"If they cannot reach it either (run `holdfast status` there): " + advice}
 	}
-	return fine("The other nodes look for this one at %s, where it is.", self)
+	return fine("The other nodes contact this node at %s, which is correct.", self)
 }
 
 func judgePeer(p Peer, rtt time.Duration, err error) []finding {
@@ -117,33 +118,33 @@ func judgePeer(p Peer, rtt time.Duration, err error) []finding {
 	var netErr net.Error
 	switch {
 	case errors.Is(err, syscall.ECONNREFUSED):
-		return []finding{{Problem, fmt.Sprintf("%s refuses connections at %s.", p.Name, p.Address), "Start Holdfast there; if it runs, see whether it listens on that address and a firewall rejects."}}
+		return []finding{{Problem, fmt.Sprintf("%s refuses connections at %s.", p.Name, p.Address), "Start Holdfast there. If it is running, check that it listens on that address and that no firewall rejects the connection."}}
 	case errors.Is(err, syscall.EHOSTUNREACH), errors.Is(err, syscall.ENETUNREACH):
-		return []finding{{Problem, fmt.Sprintf("%s cannot be reached: there is no way to %s.", p.Name, p.Address), "See whether the machine is on, and to addresses and routes of both."}}
+		return []finding{{Problem, fmt.Sprintf("%s cannot be reached: there is no route to %s.", p.Name, p.Address), "Check that the machine is on, and check the addresses and routes of both nodes."}}
 	case errors.As(err, &dns):
-		return []finding{{Problem, fmt.Sprintf("%s cannot be reached: %v.", p.Name, err), "Put the name into /etc/hosts of all nodes, or use addresses."}}
+		return []finding{{Problem, fmt.Sprintf("%s cannot be reached: %v.", p.Name, err), "Add the name to /etc/hosts on all nodes, or use addresses."}}
 	case errors.Is(err, context.DeadlineExceeded), errors.As(err, &netErr) && netErr.Timeout():
-		return []finding{{Problem, fmt.Sprintf("%s does not answer at %s.", p.Name, p.Address), "See whether the machine is on, and whether a firewall between the nodes drops the port."}}
+		return []finding{{Problem, fmt.Sprintf("%s is not responding at %s.", p.Name, p.Address), "Check that the machine is on and that no firewall between the nodes blocks the port."}}
 	case err != nil:
-		return []finding{{Problem, fmt.Sprintf("%s cannot be reached: %v.", p.Name, err), "See to the network between the nodes."}}
+		return []finding{{Problem, fmt.Sprintf("%s cannot be reached: %v.", p.Name, err), "Check the network between the nodes."}}
 	}
-	f := fine("%s answers in %v.", p.Name, rtt.Round(10*time.Microsecond))
+	f := fine("%s responds in %v.", p.Name, rtt.Round(10*time.Microsecond))
 	switch {
 	case rtt > rttProblem:
-		f.status, f.advice = Problem, "Nodes that are so far apart lose their leader at every hiccup: put them closer together."
+		f.status, f.advice = Problem, "Nodes this far apart lose their leader at every network hiccup: move them closer together."
 	case rtt > rttWarning:
-		f.status, f.advice = Warning, "Every write waits for a round trip to another data node: expect that to be felt. For a witness it does not matter."
+		f.status, f.advice = Warning, "Every write waits for a round trip to another data node, so expect slower writes. This does not matter for a witness."
 	}
 	return []finding{f}
 }
 
-// path is what is known of the way to a peer.
+// path describes the network path to a peer.
 type path struct {
-	device    string // through which it begins
+	device    string // the outgoing device
 	deviceMTU int
-	mtu       int  // what the kernel believes
-	small     bool // a small packet was answered
-	large     bool // so was one of the size of mtu
+	mtu       int  // the kernel's path MTU
+	small     bool // a small packet got a reply
+	large     bool // a packet of size mtu got a reply
 }
 
 func checkMTU(ctx context.Context, _ *host, cfg *Config) []finding {
@@ -168,15 +169,15 @@ func checkMTU(ctx context.Context, _ *host, cfg *Config) []finding {
 func judgePath(p Peer, w path) []finding {
 	switch {
 	case w.small && !w.large:
-		return []finding{{Problem, fmt.Sprintf("Packets of %d bytes do not reach %s, small ones do.", w.mtu, p.Name),
-			fmt.Sprintf("Something on the way is smaller than device %s says and does not report it: give all devices, switches and tunnels between the nodes the same MTU.", w.device)}}
+		return []finding{{Problem, fmt.Sprintf("Packets of %d bytes do not reach %s, but small packets do.", w.mtu, p.Name),
+			fmt.Sprintf("A hop on the path has a smaller MTU than device %s and does not report it: give all devices, switches and tunnels between the nodes the same MTU.", w.device)}}
 	case w.mtu < min(w.deviceMTU, longestPacket):
-		return []finding{{Warning, fmt.Sprintf("Packets to %s may be %d bytes long, although device %s takes %d.", p.Name, w.mtu, w.device, w.deviceMTU),
+		return []finding{{Warning, fmt.Sprintf("Packets to %s are limited to %d bytes, although device %s allows %d.", p.Name, w.mtu, w.device, w.deviceMTU),
 			"Give all devices, switches and tunnels between the nodes the same MTU."}}
 	case w.large:
 		return []finding{fine("Packets of %d bytes reach %s.", w.mtu, p.Name)}
 	default:
-		return []finding{skip("%s does not say whether packets of %d bytes reach it.", p.Name, w.mtu)}
+		return []finding{skip("%s does not report whether packets of %d bytes reach it.", p.Name, w.mtu)}
 	}
 }
 
@@ -194,11 +195,11 @@ func judgeDevices(used []path) []finding {
 		return nil
 	}
 	slices.Sort(words)
-	return []finding{{Warning, fmt.Sprintf("The devices towards the other nodes have different MTUs: %s.", strings.Join(words, ", ")), "Give them the same, unless they are on different networks."}}
+	return []finding{{Warning, fmt.Sprintf("The devices that lead to the other nodes have different MTUs: %s.", strings.Join(words, ", ")), "Give them the same MTU, unless they are on different networks."}}
 }
 
-// probePath sends packets of two sizes, which must not be fragmented, to a port of the peer where
-// nobody is: it answers with an ICMP error if they arrive.
+// probePath sends unfragmentable packets of two sizes to an unused port of the peer, which replies
+// with an ICMP error if they arrive.
 func probePath(ctx context.Context, address string) (w path, err error) {
 	nc, err := (&net.Dialer{}).DialContext(ctx, "udp", address)
 	if err != nil {
@@ -215,7 +216,7 @@ func probePath(ctx context.Context, address string) (w path, err error) {
 		return w, fmt.Errorf("forbid fragments: %w", err)
 	}
 	const wait = 300 * time.Millisecond
-	// Twice, because hosts answer only so often.
+	// Try twice, because hosts rate-limit their replies.
 	for range 2 {
 		if w.small = w.small || answered(ctx, u, 1, wait); !w.small {
 			continue
@@ -227,11 +228,11 @@ func probePath(ctx context.Context, address string) (w path, err error) {
 			break
 		}
 	}
-	w.mtu, err = pathMTU(ctx, u.RemoteAddr().String(), local.Is4()) // a router may have told a smaller one
+	w.mtu, err = pathMTU(ctx, u.RemoteAddr().String(), local.Is4()) // a router may have reported a smaller MTU
 	return w, err
 }
 
-// answered sends n bytes and reports whether an ICMP error says that they arrived.
+// answered sends n bytes and reports whether an ICMP error confirms their arrival.
 func answered(ctx context.Context, u *net.UDPConn, n int, wait time.Duration) bool {
 	if ctx.Err() != nil || n > longestPacket {
 		return false
@@ -241,11 +242,11 @@ func answered(ctx context.Context, u *net.UDPConn, n int, wait time.Duration) bo
 		_ = u.SetReadDeadline(time.Now().Add(wait))
 		_, err = u.Read(make([]byte, 1))
 	}
-	// After EMSGSIZE the kernel knows more of the path, for the next try.
+	// After EMSGSIZE the kernel has a better path MTU for the next attempt.
 	return errors.Is(err, syscall.ECONNREFUSED)
 }
 
-// forbidFragments makes the socket send packets as they are, and returns the size of their headers.
+// forbidFragments disables fragmentation on the socket and returns the size of the packet headers.
 func forbidFragments(u *net.UDPConn, is4 bool) (headers int, err error) {
 	level, option, value, headers := unix.IPPROTO_IPV6, unix.IPV6_MTU_DISCOVER, unix.IPV6_PMTUDISC_DO, 40+8
 	if is4 {
@@ -259,8 +260,8 @@ func forbidFragments(u *net.UDPConn, is4 bool) (headers int, err error) {
 	return headers, errors.Join(ctlErr, err)
 }
 
-// pathMTU returns what the kernel believes to be the MTU of the path to an address. It takes a
-// socket of its own, because one that was used may have forgotten its route.
+// pathMTU returns the kernel's path MTU for an address. It opens a new socket, because a used
+// socket may have dropped its route.
 func pathMTU(ctx context.Context, address string, is4 bool) (mtu int, err error) {
 	nc, err := (&net.Dialer{}).DialContext(ctx, "udp", address)
 	if err != nil {
@@ -277,7 +278,7 @@ func pathMTU(ctx context.Context, address string, is4 bool) (mtu int, err error)
 	}
 	ctlErr := raw.Control(func(fd uintptr) { mtu, err = unix.GetsockoptInt(int(fd), level, option) })
 	if err := errors.Join(ctlErr, err); err != nil {
-		return 0, fmt.Errorf("ask for the MTU of the path: %w", err)
+		return 0, fmt.Errorf("query the path MTU: %w", err)
 	}
 	return mtu, nil
 }
@@ -302,7 +303,7 @@ func deviceOf(addr netip.Addr) (name string, mtu int, err error) {
 func prefixes(d net.Interface) []netip.Prefix {
 	addrs, err := d.Addrs()
 	if err != nil {
-		return nil // it is gone
+		return nil // the device is gone
 	}
 	var all []netip.Prefix
 	for _, a := range addrs {

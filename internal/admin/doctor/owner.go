@@ -5,9 +5,9 @@ import (
 	"strings"
 )
 
-// PortOwner names the program that listens on an address, or on its port on all addresses; "" if
-// none does. What the kernel has itself, or a process that cannot be seen, is "the kernel or a
-// process that cannot be seen".
+// PortOwner returns the name of the program that listens on an address, or on its port on all
+// addresses, or "" if there is none. A socket of the kernel or of an invisible process yields "the
+// kernel or a process that cannot be seen".
 func PortOwner(at netip.AddrPort) string {
 	h := realHost()
 	for _, l := range h.listeners() {
@@ -25,5 +25,5 @@ func PortOwner(at netip.AddrPort) string {
 	return ""
 }
 
-// nfsPort is where NFS servers listen.
+// nfsPort is the standard NFS port.
 const nfsPort = 2049

@@ -19,26 +19,26 @@ const portmapPort = 111
 // ownName is the name of our own process.
 const ownName = "holdfast"
 
-// wanted is a port that the node listens on.
+// wanted is a port that the node needs to listen on.
 type wanted struct {
-	addr netip.Addr // unspecified: all
+	addr netip.Addr // unspecified means all addresses
 	port uint16
 	what string
 }
 
-// wantedPorts lists the ports that the node needs; what cannot be read as host:port becomes a
-// finding.
+// wantedPorts lists the ports that the node needs. An address that is not a valid host:port yields
+// a finding.
 func wantedPorts(cfg *Config) (all []wanted, bad []finding) {
 	add := func(listen, what string) {
 		h, p, err := net.SplitHostPort(listen)
 		port, pErr := strconv.ParseUint(p, 10, 16)
 		if err != nil || pErr != nil {
-			bad = append(bad, finding{Problem, fmt.Sprintf("%q is no address to listen on.", listen), "Write host:port, or :port for all addresses."})
+			bad = append(bad, finding{Problem, fmt.Sprintf("%q is not a valid listen address.", listen), "Use host:port, or :port for all addresses."})
 			return
 		}
 		addr, err := netip.ParseAddr(h)
 		if err != nil {
-			addr = netip.IPv6Unspecified() // a name, or none: at worst it is all
+			addr = netip.IPv6Unspecified() // a name or empty; assume all addresses
 		}
 		w := wanted{addr.Unmap(), uint16(port), what}
 		if !slices.Contains(all, w) {
@@ -57,14 +57,14 @@ func wantedPorts(cfg *Config) (all []wanted, bad []finding) {
 	return all, bad
 }
 
-// listener is a socket that listens.
+// listener is a listening socket.
 type listener struct {
 	addr  netip.Addr
 	port  uint16
-	owner string // the process's name; "" if it cannot be told: the kernel's, or one of another user
+	owner string // process name; "" if the socket belongs to the kernel or another user
 }
 
-// clashes reports whether a socket on w cannot be made because of l.
+// clashes reports whether l prevents binding to w.
 func (l listener) clashes(w wanted) bool {
 	return l.port == w.port && (l.addr == w.addr || l.addr.IsUnspecified() || w.addr.IsUnspecified())
 }
@@ -72,7 +72,7 @@ func (l listener) clashes(w wanted) bool {
 func checkPorts(_ context.Context, h *host, cfg *Config) []finding {
 	want, bad := wantedPorts(cfg)
 	if cfg.NoMetrics != "" {
-		bad = append(bad, finding{Warning, fmt.Sprintf("There are no metrics: %s.", cfg.NoMetrics), "Free that port, or correct `metrics` in the node's file and restart the service."})
+		bad = append(bad, finding{Warning, fmt.Sprintf("There are no metrics: %s.", cfg.NoMetrics), "Free that port, or correct `metrics` in the node's configuration file and restart the service."})
 	}
 	if len(want) == 0 {
 		return append(bad, skip("The node's ports are not known."))
@@ -90,18 +90,18 @@ func judgePorts(want []wanted, have []listener) []finding {
 			}
 			switch l.owner {
 			case ownName:
-				f = fine("Holdfast has port %d (%s).", w.port, w.what)
+				f = fine("Holdfast is listening on port %d (%s).", w.port, w.what)
 				continue
 			case "":
-				f = finding{Problem, fmt.Sprintf("Port %d (%s) is taken, by the kernel or a process that cannot be seen.", w.port, w.what),
-					"Run this as root to see who has it; on 2049 it is most likely the kernel's NFS server (systemctl disable --now nfs-server)."}
+				f = finding{Problem, fmt.Sprintf("Port %d (%s) is taken by the kernel or a process that cannot be seen.", w.port, w.what),
+					"Run this as root to see the process. On port 2049 it is most likely the kernel's NFS server (systemctl disable --now nfs-server)."}
 			default:
 				f = finding{Problem, fmt.Sprintf("Port %d (%s) is taken by %s.", w.port, w.what, l.owner), fmt.Sprintf("Stop %s, or give Holdfast another port.", l.owner)}
 				switch {
-				case w.port == portmapPort && (l.owner == "rpcbind" || l.owner == "systemd"): // systemd listens for it until somebody asks
-					f = fine("rpcbind has port %d: Holdfast tells it the ports that NFSv3 clients ask for.", w.port)
+				case w.port == portmapPort && (l.owner == "rpcbind" || l.owner == "systemd"): // systemd holds the socket until the first request
+					f = fine("rpcbind has port %d: Holdfast registers its ports there for NFSv3 clients.", w.port)
 				case w.port == portmapPort:
-					f.status, f.advice = Warning, fmt.Sprintf("Holdfast cannot answer NFSv3 clients that ask for its ports there: stop %s, if nothing else needs it.", l.owner)
+					f.status, f.advice = Warning, fmt.Sprintf("Holdfast cannot answer the port queries of NFSv3 clients: stop %s if nothing else needs it.", l.owner)
 				}
 			}
 			break
@@ -111,14 +111,14 @@ func judgePorts(want []wanted, have []listener) []finding {
 	return all
 }
 
-// listeners lists the TCP sockets that listen.
+// listeners lists the listening TCP sockets.
 func (h *host) listeners() []listener {
 	type socket struct {
 		listener
 		inode string
 	}
 	var all []socket
-	inodes := make(map[string]string) // to owners
+	inodes := make(map[string]string) // socket inode to owner
 	for _, name := range []string{"/proc/net/tcp", "/proc/net/tcp6"} {
 		for line := range strings.Lines(h.read(name)) {
 			f := strings.Fields(line)
@@ -142,7 +142,7 @@ func (h *host) listeners() []listener {
 	return out
 }
 
-// findOwners fills in the names of the processes that have the sockets.
+// findOwners fills in the names of the processes that own the sockets.
 func (h *host) findOwners(sockets map[string]string) {
 	for _, p := range h.processes() {
 		dir := h.path(fmt.Sprintf("/proc/%d/fd", p.pid))
@@ -159,8 +159,8 @@ func (h *host) findOwners(sockets map[string]string) {
 	}
 }
 
-// parseSocket reads an address as /proc/net/tcp has it: words of four bytes in the machine's order,
-// and a port, all in hexadecimal.
+// parseSocket parses an address from /proc/net/tcp, which consists of four-byte words in native
+// byte order and a port, all in hexadecimal.
 func parseSocket(s string) (netip.Addr, uint16, bool) {
 	a, p, ok := strings.Cut(s, ":")
 	b, err := hex.DecodeString(a)
@@ -175,19 +175,19 @@ func parseSocket(s string) (netip.Addr, uint16, bool) {
 	return addr.Unmap(), uint16(port), true
 }
 
-// otherServers are NFS servers and what belongs to them, by the names of their processes.
+// otherServers lists other NFS servers and related programs by process name.
 var otherServers = map[string]finding{
-	"ganesha.nfsd": {Warning, "NFS-Ganesha runs (ganesha.nfsd).", "If Holdfast is to serve on the same port, stop it: systemctl disable --now nfs-ganesha."},
-	"rpcbind":      {OK, "rpcbind runs.", "NFSv3 clients that ask it hear of Holdfast."},
-	"unfsd":        {Warning, "UNFS3 runs (unfsd).", "If Holdfast is to serve on the same port, stop it."},
-	"corosync":     {OK, "Corosync runs.", "Do not let Pacemaker manage Holdfast or its addresses: both would move them."},
+	"ganesha.nfsd": {Warning, "NFS-Ganesha is running (ganesha.nfsd).", "Stop it if Holdfast needs the same port: systemctl disable --now nfs-ganesha."},
+	"rpcbind":      {OK, "rpcbind is running.", "It directs NFSv3 clients to Holdfast."},
+	"unfsd":        {Warning, "UNFS3 is running (unfsd).", "Stop it if Holdfast needs the same port."},
+	"corosync":     {OK, "Corosync is running.", "Do not let Pacemaker manage Holdfast or its addresses: both would move them."},
 }
 
 func checkServers(_ context.Context, h *host, _ *Config) []finding {
 	var all []finding
 	if n, err := strconv.Atoi(h.read("/proc/fs/nfsd/threads")); err == nil && n > 0 {
-		all = append(all, finding{Warning, fmt.Sprintf("The kernel's NFS server runs, with %d threads.", n),
-			"If Holdfast is to serve on the same port, stop it: systemctl disable --now nfs-server."})
+		all = append(all, finding{Warning, fmt.Sprintf("The kernel's NFS server is running with %d threads.", n),
+			"Stop it if Holdfast needs the same port: systemctl disable --now nfs-server."})
 	}
 	seen := make(map[string]bool)
 	for _, p := range h.processes() {

@@ -15,13 +15,14 @@ import (
 const (
 	memoryWarning = 1 << 30
 	memoryProblem = 256 << 20
-	// swapWarningPercent of the memory swapped out slows a node down whenever it is needed again.
+	// swapWarningPercent is the share of memory in swap that triggers a warning. The node slows
+	// down whenever it needs that memory again.
 	swapWarningPercent = 10
-	filesWarning       = 65536 // an address's device wants a descriptor of 60000
+	filesWarning       = 65536 // an address's device needs file descriptor 60000
 	filesProblem       = 4096
 )
 
-// oldestKernel is the oldest that Holdfast is meant for.
+// oldestKernel is the oldest kernel version that Holdfast supports.
 var oldestKernel = [2]int{5, 4}
 
 // Capabilities (capabilities(7)).
@@ -35,12 +36,12 @@ func checkMemory(_ context.Context, h *host, cfg *Config) []finding {
 	m := parseMeminfo(h.read("/proc/meminfo"))
 	all := judgeMemory(m)
 	if total := m["MemTotal"]; total > 0 && cfg.Cache > total/2 {
-		all = append(all, finding{Warning, fmt.Sprintf("The cache may take %s of it.", size(cfg.Cache)), "Lower `cache` in the node's file, and restart the service."})
+		all = append(all, finding{Warning, fmt.Sprintf("The cache may use up to %s of it.", size(cfg.Cache)), "Lower `cache` in the node's configuration file, and restart the service."})
 	}
 	return all
 }
 
-// parseMeminfo reads /proc/meminfo, in bytes.
+// parseMeminfo parses /proc/meminfo and returns the values in bytes.
 func parseMeminfo(s string) map[string]uint64 {
 	all := make(map[string]uint64)
 	for line := range strings.Lines(s) {
@@ -58,18 +59,18 @@ func parseMeminfo(s string) map[string]uint64 {
 func judgeMemory(m map[string]uint64) []finding {
 	total, available := m["MemTotal"], m["MemAvailable"]
 	if total == 0 {
-		return []finding{skip("The kernel does not say how much there is.")}
+		return []finding{skip("The kernel does not report the amount of memory.")}
 	}
 	f := fine("%s, of which %s are available.", size(total), size(available))
 	switch {
 	case available < memoryProblem:
-		f.status, f.advice = Problem, "Give the machine more memory, or stop what else runs: the kernel kills processes when there is none left."
+		f.status, f.advice = Problem, "Add memory, or stop other programs: the kernel kills processes when memory runs out."
 	case total < memoryWarning:
-		f.status, f.advice = Warning, "1 GiB is little for a data node, whose speed comes from caches. For a witness it is plenty."
+		f.status, f.advice = Warning, "Less than 1 GiB is too little for a data node, whose speed depends on caches. It is plenty for a witness."
 	}
 	all := []finding{f}
 	if swapped := m["SwapTotal"] - min(m["SwapFree"], m["SwapTotal"]); swapped*100 > total*swapWarningPercent {
-		all = append(all, finding{Warning, fmt.Sprintf("%s are swapped out.", size(swapped)), "A node that waits for its memory from disk loses its leadership: give the machine more memory, or turn swap off."})
+		all = append(all, finding{Warning, fmt.Sprintf("%s are swapped out.", size(swapped)), "A node that waits for swapped-out memory loses leadership: add memory, or turn swap off."})
 	}
 	return all
 }
@@ -81,7 +82,7 @@ func checkKernel(_ context.Context, h *host, _ *Config) []finding {
 func judgeKernel(release string) []finding {
 	var major, minor int
 	if n, _ := fmt.Sscanf(release, "%d.%d", &major, &minor); n != 2 {
-		return []finding{skip("Its version is not known (%q).", release)}
+		return []finding{skip("The kernel version is not known (%q).", release)}
 	}
 	if major < oldestKernel[0] || major == oldestKernel[0] && minor < oldestKernel[1] {
 		return []finding{{Warning, fmt.Sprintf("Linux %s is older than %d.%d.", release, oldestKernel[0], oldestKernel[1]), "Holdfast is not tested on kernels that old: upgrade the distribution."}}
@@ -97,7 +98,7 @@ func checkFiles(context.Context, *host, *Config) []finding {
 	return judgeFiles(limit.Max)
 }
 
-// judgeFiles judges the hard limit: Go programs raise the soft one to it.
+// judgeFiles judges the hard limit, because Go programs raise the soft limit to match it.
 func judgeFiles(limit uint64) []finding {
 	f := fine("Up to %d.", limit)
 	switch {
@@ -107,7 +108,7 @@ func judgeFiles(limit uint64) []finding {
 		f.status = Warning
 	}
 	if f.status != OK {
-		f.advice = fmt.Sprintf("Allow %d or more (LimitNOFILE in the systemd unit, ulimit -Hn otherwise): connections and open files take one each.", filesWarning)
+		f.advice = fmt.Sprintf("Allow %d or more (LimitNOFILE in the systemd unit, ulimit -Hn otherwise): each connection and open file uses a descriptor.", filesWarning)
 	}
 	return []finding{f}
 }
@@ -122,14 +123,14 @@ func checkCapabilities(_ context.Context, h *host, cfg *Config) []finding {
 		}
 	}
 	if !known {
-		return []finding{skip("The kernel does not say which there are.")}
+		return []finding{skip("The kernel does not report the capabilities.")}
 	}
 	lowest, err := strconv.Atoi(h.read("/proc/sys/net/ipv4/ip_unprivileged_port_start"))
 	if err != nil {
 		lowest = 1024
 	}
 	var tun error
-	addresses := len(cfg.Addresses) > 0 || cfg.User != nil // a node that is to be will have some
+	addresses := len(cfg.Addresses) > 0 || cfg.User != nil // a planned node will have addresses
 	if addresses {
 		tun = checkTun(h.path("/dev/net/tun"), cfg.User)
 	}
@@ -137,7 +138,7 @@ func checkCapabilities(_ context.Context, h *host, cfg *Config) []finding {
 	return judgeCapabilities(effective, uint16(lowest), want, addresses, tun)
 }
 
-// checkTun opens the device, and looks whether a user may who is not the one that asks.
+// checkTun opens the device. If as is not nil, it also checks that this user may open it.
 func checkTun(path string, as *user.User) error {
 	f, err := os.OpenFile(path, os.O_RDWR, 0)
 	if err != nil {
@@ -153,7 +154,7 @@ func checkTun(path string, as *user.User) error {
 		return nil
 	}
 	const readWrite = 0o6
-	may := info.Mode().Perm() & readWrite // of others
+	may := info.Mode().Perm() & readWrite // permissions for others
 	switch {
 	case as.Uid == strconv.FormatUint(uint64(stat.Uid), 10):
 		may = info.Mode().Perm() >> 6 & readWrite
@@ -169,24 +170,24 @@ func checkTun(path string, as *user.User) error {
 func judgeCapabilities(effective uint64, lowest uint16, want []wanted, addresses bool, tun error) []finding {
 	has := func(c int) bool { return effective>>c&1 == 1 }
 	var all []finding
-	const give = "Run this as Holdfast runs; its systemd unit gives them (AmbientCapabilities=CAP_NET_ADMIN CAP_NET_RAW CAP_NET_BIND_SERVICE)."
+	const give = "Run this the way Holdfast runs; its systemd unit grants the capabilities (AmbientCapabilities=CAP_NET_ADMIN CAP_NET_RAW CAP_NET_BIND_SERVICE)."
 	if addresses && !has(capNetAdmin) {
 		all = append(all, finding{Problem, "CAP_NET_ADMIN is missing: addresses cannot be moved.", give})
 	}
 	if addresses && !has(capNetRaw) {
-		all = append(all, finding{Problem, "CAP_NET_RAW is missing: clients and switches are not told that an address moved.", give})
+		all = append(all, finding{Problem, "CAP_NET_RAW is missing: clients and switches are not notified when an address moves.", give})
 	}
 	for _, w := range want {
 		if w.port < lowest && !has(capNetBindService) {
-			all = append(all, finding{Problem, fmt.Sprintf("CAP_NET_BIND_SERVICE is missing: port %d (%s) cannot be listened on.", w.port, w.what), give})
+			all = append(all, finding{Problem, fmt.Sprintf("CAP_NET_BIND_SERVICE is missing: cannot listen on port %d (%s).", w.port, w.what), give})
 		}
 	}
 	if addresses && tun != nil {
-		all = append(all, finding{Warning, fmt.Sprintf("/dev/net/tun cannot be opened (%v): a moving IPv4 address outlives a killed node for a moment, and clients then wait for some seconds.", tun),
-			"Load the module (modprobe tun), let a container have the device, and every user open it (chmod 666 /dev/net/tun), as udev does."})
+		all = append(all, finding{Warning, fmt.Sprintf("/dev/net/tun cannot be opened (%v): a floating IPv4 address briefly outlives a killed node, which delays clients by a few seconds.", tun),
+			"Load the module (modprobe tun), pass the device to the container if there is one, and let all users open it (chmod 666 /dev/net/tun), as udev does."})
 	}
 	if all == nil {
-		all = append(all, fine("All that are needed are there."))
+		all = append(all, fine("All required capabilities are present."))
 	}
 	return all
 }

@@ -8,7 +8,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 )
 
-// Protocol is one of those that clients speak.
+// Protocol identifies a client protocol.
 type Protocol uint8
 
 // The protocols.
@@ -22,23 +22,23 @@ const (
 
 var protocolNames = [protocols]string{"nfs4", "nfs3", "mount3", "nlm4"}
 
-// operationNumbers is more than any of the protocols has procedures or operations.
+// operationNumbers exceeds the number of procedures or operations in any of the protocols.
 const operationNumbers = 128
 
-// latencyBuckets go from what memory answers at once to what a client calls a hang, in seconds.
+// latencyBuckets, in seconds, range from a response from memory to a delay that a client sees as a
+// hang.
 var latencyBuckets = []float64{.0001, .00025, .0005, .001, .0025, .005, .01, .025, .05, .1, .25, .5, 1, 2.5, 10}
 
-// Clients counts what clients ask for: procedures of NFSv3, MOUNT and NLM, and of NFSv4 the
-// operation that a compound is for. It also has what that comes to in each Volume. Counting takes
-// some atomic additions, and no memory once an operation has been seen. A nil Clients counts
-// nothing.
+// Clients counts client requests: the procedures of NFSv3, MOUNT and NLM, and the main operation of
+// each NFSv4 compound. It also holds the metrics of each Volume. Counting costs a few atomic
+// additions and does not allocate once an operation has been seen. A nil Clients counts nothing.
 type Clients struct {
 	name    func(Protocol, uint32) string
 	took    *prometheus.HistogramVec
 	errors  *prometheus.CounterVec
 	seen    [protocols][operationNumbers]atomic.Pointer[operation]
 	dropped prometheus.Counter
-	volumes sync.Map // of *Volume, by name
+	volumes sync.Map // volume name to *Volume
 }
 
 type operation struct {
@@ -46,27 +46,27 @@ type operation struct {
 	took prometheus.Observer
 }
 
-// NewClients returns a counter that has seen nothing yet. name says how operations are called.
+// NewClients returns an empty Clients. name returns the name of an operation.
 func NewClients(name func(p Protocol, number uint32) string) *Clients {
 	labels := []string{"protocol", "operation"}
 	return &Clients{
 		name: name,
 		took: prometheus.NewHistogramVec(prometheus.HistogramOpts{
 			Name: "holdfast_nfs_operation_duration_seconds", Buckets: latencyBuckets,
-			Help: "How long requests took from their arrival to their answer.",
+			Help: "Time from the arrival of a request to its reply.",
 		}, labels),
 		errors: prometheus.NewCounterVec(prometheus.CounterOpts{
 			Name: "holdfast_nfs_errors_total",
-			Help: "Answers with a status that is not OK. Some are usual: one is that a file does not exist.",
+			Help: "Replies with a status other than OK. Some are normal, such as a file not existing.",
 		}, append(labels, "status")),
 		dropped: prometheus.NewCounter(prometheus.CounterOpts{
 			Name: "holdfast_nfs_dropped_total",
-			Help: "Requests without an answer, as this node ceased to serve. Clients repeat them.",
+			Help: "Requests left unanswered because this node stopped serving. Clients retry them.",
 		}),
 	}
 }
 
-// Answered counts a request and its answer; an empty status is OK.
+// Answered counts a request and its reply. An empty status means OK.
 func (c *Clients) Answered(p Protocol, number uint32, took time.Duration, status string) {
 	if c == nil {
 		return
@@ -85,15 +85,15 @@ func (c *Clients) Dropped() {
 	}
 }
 
-// Expect has the figures of an operation begin at zero. Prometheus sees no increase in the first
-// value of a series.
+// Expect initializes an operation's metrics to zero, because Prometheus does not count the first
+// value of a series as an increase.
 func (c *Clients) Expect(p Protocol, number uint32) {
 	if c != nil {
 		c.operation(p, number)
 	}
 }
 
-// Volume returns new figures of a volume, which are told in place of any others of that name.
+// Volume returns new metrics for a volume. They replace any existing metrics of the same name.
 func (c *Clients) Volume(name string) *Volume {
 	v := newVolume(name)
 	if c != nil {
@@ -102,7 +102,7 @@ func (c *Clients) Volume(name string) *Volume {
 	return v
 }
 
-// Forget has the figures of a volume told no more.
+// Forget stops exporting a volume's metrics.
 func (c *Clients) Forget(v *Volume) {
 	if c != nil {
 		c.volumes.CompareAndDelete(v.name, v)
@@ -120,8 +120,8 @@ func (c *Clients) operation(p Protocol, number uint32) *operation {
 	return op
 }
 
-// Describe implements prometheus.Collector. What there is depends on the volumes, so nothing is
-// promised.
+// Describe implements prometheus.Collector. It sends no descriptors because the set of metrics
+// depends on the volumes.
 func (c *Clients) Describe(chan<- *prometheus.Desc) {}
 
 // Collect implements prometheus.Collector.

@@ -1,7 +1,7 @@
-// Package metrics tells a Prometheus server how a node fares: what clients ask for and how long it
-// takes, and what `holdfast status` knows of volumes, replicas, disks and alerts.
+// Package metrics exports a node's metrics to Prometheus. They cover client requests and their
+// latency, and the data of `holdfast status` on volumes, replicas, disks and alerts.
 //
-// Names and units follow https://prometheus.io/docs/practices/naming/. Values of labels are
-// bounded: protocols, operations and statuses by the protocols, the rest by what is configured.
-// Nothing is told of single clients or files.
+// Names and units follow https://prometheus.io/docs/practices/naming/. Label values are bounded:
+// protocols, operations and statuses by the protocols, and the rest by the configuration. There are
+// no per-client or per-file metrics.
 package metrics

@@ -27,7 +27,7 @@ func sample(_ context.Context, local bool) api.Status {
 	}
 	if !local {
 		s.Volumes[1].Down = true
-		s.Groups = []api.GroupStatus{{Name: "web", Node: "a", State: api.GroupRuns}, {Name: "mail", Node: "b", State: api.GroupRuns}}
+		s.Groups = []api.GroupStatus{{Name: "web", Node: "a", State: api.GroupRunning}, {Name: "mail", Node: "b", State: api.GroupRunning}}
 		s.Alerts = []api.Alert{{Code: "volume-down", Severity: "down", Volume: "other"}, {Code: "disk-slow", Node: "b"}, {Code: "disk-slow", Node: "b"}}
 	}
 	return s
@@ -88,7 +88,8 @@ func TestMetrics(t *testing.T) {
 	}
 }
 
-// TestVolumeOfSameName: a node may open a new volume before it closes the one that had its name.
+// TestVolumeOfSameName covers a node that opens a new volume before it closes the old volume of the
+// same name.
 func TestVolumeOfSameName(t *testing.T) {
 	clients, scrape := sampleHandler()
 	old, next := clients.Volume("v"), clients.Volume("v")
@@ -103,8 +104,8 @@ func TestVolumeOfSameName(t *testing.T) {
 	}
 }
 
-// TestAnsweredCostsNoMemory holds the counting of requests to what the busiest path can bear.
-func TestAnsweredCostsNoMemory(t *testing.T) {
+// TestAnsweredDoesNotAllocate checks that counting requests is cheap enough for the hot path.
+func TestAnsweredDoesNotAllocate(t *testing.T) {
 	clients, _ := sampleHandler()
 	if n := testing.AllocsPerRun(100, func() { clients.Answered(NFS4, 38, time.Millisecond, "") }); n > 0 {
 		t.Errorf("%v allocations", n)
@@ -119,7 +120,7 @@ func BenchmarkAnswered(b *testing.B) {
 	}
 }
 
-// TestRules checks that the example rules of Prometheus speak of figures that there are.
+// TestRules checks that the example Prometheus rules refer only to existing metrics.
 func TestRules(t *testing.T) {
 	clients, scrape := sampleHandler()
 	clients.Answered(NFS4, 38, time.Millisecond, "")
@@ -135,7 +136,8 @@ func TestRules(t *testing.T) {
 	}
 }
 
-// TestCutOff: a node that reaches no other does not say that clients are served.
+// TestCutOff checks that a node that cannot reach any other node does not report that clients are
+// served.
 func TestCutOff(t *testing.T) {
 	status := &Status{Of: func(ctx context.Context, local bool) api.Status {
 		s := sample(ctx, true)

@@ -16,29 +16,32 @@ import (
 
 const (
 	requestTimeout = 5 * time.Second
-	// scrapesAtOnce bounds what those cost a node who ask all the time.
-	scrapesAtOnce = 2
-	// maxConns and maxPerSource bound the connections; beyond them the oldest one is closed.
+	// maxConcurrentScrapes limits the load that constant scraping puts on a node.
+	maxConcurrentScrapes = 2
+	// maxConns and maxPerSource limit the connections. Beyond these limits the oldest connection is
+	// closed.
 	maxConns, maxPerSource = 64, 16
-	// maxHeaderBytes leaves room for the tokens that proxies add.
+	// maxHeaderBytes leaves space for the tokens that proxies add.
 	maxHeaderBytes = 16 << 10
 )
 
-// Handler answers GET /metrics with what the collectors have, and with figures of the process.
+// Handler serves GET /metrics with the metrics of the collectors and of the process.
 func Handler(log *slog.Logger, from ...prometheus.Collector) http.Handler {
 	all := prometheus.NewRegistry()
 	all.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
 	all.MustRegister(from...)
 	mux := http.NewServeMux()
 	mux.Handle("GET /metrics", promhttp.HandlerFor(all, promhttp.HandlerOpts{
-		ErrorLog: slog.NewLogLogger(log.Handler(), slog.LevelWarn), MaxRequestsInFlight: scrapesAtOnce,
+		ErrorLog: slog.NewLogLogger(log.Handler(), slog.LevelWarn), MaxRequestsInFlight: maxConcurrentScrapes,
 	}))
 	return mux
 }
 
-// Serve answers on ln until ctx ends, and then closes it. It returns an error if ln fails.
+// Serve serves requests on ln until ctx is done, and then closes ln. It returns an error if ln
+// fails.
 func Serve(ctx context.Context, ln net.Listener, h http.Handler, log *slog.Logger) error {
-	// Connections are not kept: a kept one would be the oldest, and be evicted during a scrape.
+	// Keep-alive is off because a kept connection would be the oldest and could be evicted during a
+	// scrape.
 	return inbound.HTTP{
 		Limits:  inbound.Limits{Name: "metrics", Conns: maxConns, PerSource: maxPerSource, EvictOldest: true, Essential: true},
 		Handler: h, HeaderBytes: maxHeaderBytes, ReadTimeout: requestTimeout, WriteTimeout: 2 * requestTimeout,

@@ -10,16 +10,17 @@ import (
 	"holdfast/internal/admin/api"
 )
 
-// statusTimeout is for the answers of other nodes: a scrape is not to fail with one of them.
+// statusTimeout limits the wait for other nodes, so that a failed node does not make the scrape
+// fail.
 const statusTimeout = 4 * time.Second
 
-// Status gives what `holdfast status` knows, as it is at each scrape.
+// Status exports the data of `holdfast status`, collected at each scrape.
 type Status struct {
-	// Of returns the status of this node alone, or that of the cluster.
+	// Of returns the status of the cluster, or of this node only if local is set.
 	Of func(ctx context.Context, local bool) api.Status
 }
 
-// gauge describes a figure that is taken from the status.
+// gauge describes a metric derived from the status.
 type gauge struct {
 	desc *prometheus.Desc
 	kind prometheus.ValueType
@@ -36,79 +37,79 @@ func newCounter(name, help string, labels ...string) gauge {
 }
 
 var (
-	info = newGauge("node_info", "One, with what this node is.", "cluster", "node", "role", "release")
-	// Verdict and alerts are of the whole cluster, as this node sees it.
-	alerts    = newGauge("alerts", "One for each thing that wants a person, by its code (see the book's list).", "code", "severity", "volume", "group", "node")
-	served    = newGauge("clients_served", "Whether clients of all volumes get answers: 1 or 0. A node that reaches no other cannot tell, and has no figure.")
-	groupRuns = newGauge("group_running", "Whether this node runs the failover group, and its monitors succeed: 1 or 0.", "group")
+	info = newGauge("node_info", "Always 1; the labels describe this node.", "cluster", "node", "role", "release")
+	// The verdict and alerts cover the whole cluster, as seen by this node.
+	alerts    = newGauge("alerts", "Conditions that need an administrator, by alert code (see the list in the book).", "code", "severity", "volume", "group", "node")
+	served    = newGauge("clients_served", "Whether all volumes respond to clients: 1 or 0. Absent on a node that cannot reach any other node.")
+	groupRuns = newGauge("group_running", "Whether this node is running the failover group and its monitors succeed: 1 or 0.", "group")
 
-	diskFree  = newGauge("disk_free_bytes", "Free space of the file system with the node's data.")
-	diskTotal = newGauge("disk_size_bytes", "Size of that file system.")
-	usable    = newGauge("disk_usable_bytes", "Free space until the first of the node's volumes refuses growth.")
-	inodes    = newGauge("disk_free_inodes", "Inodes that it has left; some file systems make them as they go and have no figure.")
-	allInodes = newGauge("disk_size_inodes", "Inodes that it has in all.")
+	diskFree  = newGauge("disk_free_bytes", "Free space on the file system that holds the node's data.")
+	diskTotal = newGauge("disk_size_bytes", "Size of the file system that holds the node's data.")
+	usable    = newGauge("disk_usable_bytes", "Free space left before the first of the node's volumes refuses to grow.")
+	inodes    = newGauge("disk_free_inodes", "Free inodes on the node's data file system. Absent if the file system allocates inodes on demand.")
+	allInodes = newGauge("disk_size_inodes", "Total inodes on the node's data file system.")
 
 	serving = newGauge("volume_serving", "Whether this node serves the volume's clients: 1 or 0. The sum over all nodes is 1.", "volume")
-	waiting = newGauge("volume_waiting_seconds", "How long the oldest request has waited at a leader that does not answer as it should; 0 if it does.", "volume")
-	used    = newGauge("volume_used_bytes", "What clients have stored.", "volume")
-	limit   = newGauge("volume_limit_bytes", "How much they may store; 0 is no limit.", "volume")
-	full    = newGauge("volume_full", "Whether growth is refused, as a disk is nearly full: 1 or 0.", "volume")
-	clients = newGauge("volume_clients", "Clients that the leader knows.", "volume")
+	waiting = newGauge("volume_waiting_seconds", "Age of the oldest request at a stalled leader; 0 if the leader responds normally.", "volume")
+	used    = newGauge("volume_used_bytes", "Data that clients have stored in the volume.", "volume")
+	limit   = newGauge("volume_limit_bytes", "The volume's size limit; 0 means unlimited.", "volume")
+	full    = newGauge("volume_full", "Whether the volume refuses to grow because a disk is nearly full: 1 or 0.", "volume")
+	clients = newGauge("volume_clients", "Clients known to the leader.", "volume")
 	applied = newCounter("volume_applied_entries_total", "Entries of the volume's log that this replica has applied.", "volume")
-	backlog = newGauge("apply_backlog_entries", "Entries that are committed, and that this replica has yet to apply.", "volume")
-	lease   = newGauge("lease_remaining_seconds", "For how long the leader may serve without another answer of its followers.", "volume")
+	backlog = newGauge("apply_backlog_entries", "Committed entries that this replica has not applied yet.", "volume")
+	lease   = newGauge("lease_remaining_seconds", "How long the leader may keep serving without another response from its followers.", "volume")
 
-	logBytes = newGauge("log_size_bytes", "What the volume's replicated log takes on this node's disk.", "volume")
-	logSync  = newGauge("log_last_sync_seconds", "How long the disk took the last time to make the log durable.", "volume")
+	logBytes = newGauge("log_size_bytes", "Size of the volume's replicated log on this node's disk.", "volume")
+	logSync  = newGauge("log_last_sync_seconds", "Duration of the most recent sync of the log to disk.", "volume")
 
-	inSync = newGauge("replica_in_sync", "Whether a replica has all that is acknowledged, but for the last moment: 1 or 0. The leader tells.", "volume", "replica")
-	lag    = newGauge("replica_lag_entries", "Entries that a replica lacks. The leader tells.", "volume", "replica")
-	behind = newGauge("replica_lag_seconds", "How old the newest data is that a replica has. The leader tells.", "volume", "replica")
+	inSync = newGauge("replica_in_sync", "Whether a replica has all acknowledged data except the very latest: 1 or 0. Reported by the leader.", "volume", "replica")
+	lag    = newGauge("replica_lag_entries", "Entries that a replica is missing. Reported by the leader.", "volume", "replica")
+	behind = newGauge("replica_lag_seconds", "Age of a replica's newest data. Reported by the leader.", "volume", "replica")
 )
 
-// Describe implements prometheus.Collector. What there is depends on the volumes, so nothing is
-// promised.
+// Describe implements prometheus.Collector. It sends no descriptors because the set of metrics
+// depends on the volumes.
 func (s *Status) Describe(chan<- *prometheus.Desc) {}
 
 // Collect implements prometheus.Collector.
 func (s *Status) Collect(to chan<- prometheus.Metric) {
 	ctx, cancel := context.WithTimeout(context.Background(), statusTimeout)
 	defer cancel()
-	tell := func(g gauge, value float64, labels ...string) {
+	emit := func(g gauge, value float64, labels ...string) {
 		to <- prometheus.MustNewConstMetric(g.desc, g.kind, value, labels...)
 	}
 	own := s.Of(ctx, true)
-	tell(info, 1, own.Cluster, own.Node, own.Role, own.Release)
-	tell(diskFree, float64(own.DiskFreeBytes))
-	tell(diskTotal, float64(own.DiskTotalBytes))
+	emit(info, 1, own.Cluster, own.Node, own.Role, own.Release)
+	emit(diskFree, float64(own.DiskFreeBytes))
+	emit(diskTotal, float64(own.DiskTotalBytes))
 	reserve := uint64(0)
 	for i := range own.Volumes {
 		reserve = max(reserve, own.Volumes[i].Space.ReserveBytes)
 	}
-	tell(usable, float64(own.DiskFreeBytes-min(own.DiskFreeBytes, reserve)))
+	emit(usable, float64(own.DiskFreeBytes-min(own.DiskFreeBytes, reserve)))
 	var fs unix.Statfs_t
 	if unix.Statfs(own.Data, &fs) == nil && fs.Files > 0 {
-		tell(inodes, float64(fs.Ffree))
-		tell(allInodes, float64(fs.Files))
+		emit(inodes, float64(fs.Ffree))
+		emit(allInodes, float64(fs.Files))
 	}
 	for i := range own.Volumes {
-		tellVolume(tell, &own.Volumes[i])
+		emitVolume(emit, &own.Volumes[i])
 	}
 	all := s.Of(ctx, false)
 	for _, g := range all.Groups {
-		tell(groupRuns, one(g.State == api.GroupRuns && g.Node == own.Node), g.Name)
+		emit(groupRuns, boolValue(g.State == api.GroupRunning && g.Node == own.Node), g.Name)
 	}
-	tellAlerts(tell, all)
+	emitAlerts(emit, all)
 }
 
-func tellAlerts(tell func(g gauge, value float64, labels ...string), all api.Status) {
+func emitAlerts(emit func(g gauge, value float64, labels ...string), all api.Status) {
 	type key struct{ code, severity, volume, group, node string }
 	count := make(map[key]int)
 	for _, a := range all.Alerts {
 		count[key{a.Code, string(a.Severity), a.Volume, a.Group, a.Node}]++
 	}
 	for k, n := range count {
-		tell(alerts, float64(n), k.code, k.severity, k.volume, k.group, k.node)
+		emit(alerts, float64(n), k.code, k.severity, k.volume, k.group, k.node)
 	}
 	if all.Verdict.Severity == api.SeverityCutOff || all.Verdict.Severity == api.SeverityRemoved {
 		return
@@ -117,35 +118,35 @@ func tellAlerts(tell func(g gauge, value float64, labels ...string), all api.Sta
 	for i := range all.Volumes {
 		answered = answered && !all.Volumes[i].Down
 	}
-	tell(served, one(answered))
+	emit(served, boolValue(answered))
 }
 
-func tellVolume(tell func(g gauge, value float64, labels ...string), v *api.VolumeStatus) {
-	tell(serving, one(v.Serving), v.Name)
-	tell(applied, float64(v.Applied), v.Name)
-	tell(backlog, float64(v.Commit-min(v.Commit, v.Applied)), v.Name)
-	tell(logBytes, float64(v.Log.Bytes), v.Name)
-	tell(logSync, float64(v.Log.LastSyncUS)/1e6, v.Name)
+func emitVolume(emit func(g gauge, value float64, labels ...string), v *api.VolumeStatus) {
+	emit(serving, boolValue(v.Serving), v.Name)
+	emit(applied, float64(v.Applied), v.Name)
+	emit(backlog, float64(v.Commit-min(v.Commit, v.Applied)), v.Name)
+	emit(logBytes, float64(v.Log.Bytes), v.Name)
+	emit(logSync, float64(v.Log.LastSyncUS)/1e6, v.Name)
 	if !v.Serving {
 		return
 	}
-	tell(lease, float64(v.LeaseMS)/1e3, v.Name)
-	tell(waiting, v.Waiting.Seconds(), v.Name)
-	tell(used, float64(v.UsedBytes), v.Name)
-	tell(limit, float64(v.SizeBytes), v.Name)
-	tell(clients, float64(len(v.Clients)), v.Name)
-	tell(full, one(v.Space.Full), v.Name)
+	emit(lease, float64(v.LeaseMS)/1e3, v.Name)
+	emit(waiting, v.Waiting.Seconds(), v.Name)
+	emit(used, float64(v.UsedBytes), v.Name)
+	emit(limit, float64(v.SizeBytes), v.Name)
+	emit(clients, float64(len(v.Clients)), v.Name)
+	emit(full, boolValue(v.Space.Full), v.Name)
 	for _, r := range v.Replicas {
 		if r.Witness {
 			continue
 		}
-		tell(inSync, one(r.InSync), v.Name, r.Node)
-		tell(lag, float64(r.Lag), v.Name, r.Node)
-		tell(behind, r.Behind.Seconds(), v.Name, r.Node)
+		emit(inSync, boolValue(r.InSync), v.Name, r.Node)
+		emit(lag, float64(r.Lag), v.Name, r.Node)
+		emit(behind, r.Behind.Seconds(), v.Name, r.Node)
 	}
 }
 
-func one(is bool) float64 {
+func boolValue(is bool) float64 {
 	if is {
 		return 1
 	}

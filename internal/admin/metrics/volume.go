@@ -6,20 +6,20 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 )
 
-// Volume counts what happens to one copy of a volume. Counting takes no memory.
+// Volume holds the metrics of one replica of a volume. Updating them does not allocate.
 type Volume struct {
 	name string
-	// Read and Written are bytes of file data, while this node serves.
+	// Read and Written count bytes of file data while this node is serving.
 	Read, Written prometheus.Counter
-	// Logged is bytes of entries.
+	// Logged counts bytes of log entries.
 	Logged prometheus.Counter
-	// Lapses is how often the lease ran out.
+	// Lapses counts lease expirations.
 	Lapses prometheus.Counter
-	// Requests, Syncs, Applies and Takeovers take how long each of them took.
+	// Requests, Syncs, Applies and Takeovers record the duration of each such event.
 	Requests, Syncs, Applies, Takeovers Durations
 }
 
-// Durations is a histogram or a summary of times.
+// Durations is a histogram or summary of durations.
 type Durations struct {
 	of interface {
 		prometheus.Collector
@@ -27,10 +27,10 @@ type Durations struct {
 	}
 }
 
-// Observe adds one.
+// Observe records one duration.
 func (d Durations) Observe(took time.Duration) { d.of.Observe(took.Seconds()) }
 
-// newVolume returns figures that begin at zero.
+// newVolume returns metrics initialized to zero.
 func newVolume(name string) *Volume {
 	labels := prometheus.Labels{"volume": name}
 	counter := func(name, help string) prometheus.Counter {
@@ -42,18 +42,18 @@ func newVolume(name string) *Volume {
 	return &Volume{
 		name:    name,
 		Read:    counter("holdfast_volume_read_bytes_total", "File data that clients have read from this node."),
-		Written: counter("holdfast_volume_written_bytes_total", "File data that clients have written while this node served."),
-		Logged:  counter("holdfast_log_appended_bytes_total", "Entries that this node has added to the volume's log."),
-		Lapses:  counter("holdfast_lease_lapses_total", "How often this node led and had to stop serving, as too few others answered in time."),
+		Written: counter("holdfast_volume_written_bytes_total", "File data that clients have written while this node was serving."),
+		Logged:  counter("holdfast_log_appended_bytes_total", "Size of the entries that this node has appended to the volume's log."),
+		Lapses:  counter("holdfast_lease_lapses_total", "How often this node, as leader, had to stop serving because too few other nodes responded in time."),
 		Requests: Durations{prometheus.NewSummary(prometheus.SummaryOpts{
 			Name: "holdfast_volume_request_duration_seconds", ConstLabels: labels,
-			Help: "How long the volume's requests of all kinds took from their arrival to their answer.",
+			Help: "Time from arrival to reply for all of the volume's requests.",
 		})},
 		Syncs: histogram("holdfast_log_sync_duration_seconds", "How long it took to write entries to the log and make them durable.",
 			.00025, .001, .0025, .01, .025, .1, .25, 1, 10),
 		Applies: histogram("holdfast_apply_duration_seconds", "How long it took to apply an entry to this node's copy.",
 			.0001, .001, .01, .1, 1, 10),
-		Takeovers: histogram("holdfast_takeover_duration_seconds", "How long a volume had no leader that served, before this node did. Moves count, too.",
+		Takeovers: histogram("holdfast_takeover_duration_seconds", "How long a volume had no serving leader before this node took over. Includes planned moves.",
 			.05, .1, .25, .5, 1, 2.5, 5, 10, 30, 60, 300),
 	}
 }

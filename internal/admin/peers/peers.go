@@ -1,4 +1,4 @@
-// Package peers is how a node talks to the others of its cluster.
+// Package peers lets a node call the other nodes of its cluster.
 package peers
 
 import (
@@ -20,21 +20,21 @@ import (
 	"holdfast/internal/raft/replica"
 )
 
-// Peers are the other nodes: API clients of them, one for each node and for each person that
-// requests are passed on for, and their addresses.
+// Peers holds the other nodes' addresses and their API clients. There is one client for each
+// combination of node and original caller of forwarded requests.
 type Peers struct {
 	cfg Config
 
 	mu      sync.Mutex
 	clients map[client]*api.Client
 
-	// hosts are the addresses of the nodes that are given by name, as they were resolved last.
+	// hosts holds the last resolved addresses of the nodes that are configured by name.
 	hosts atomic.Pointer[map[string][]netip.Addr]
 }
 
-// Config is what Peers work with.
+// Config holds the dependencies of Peers.
 type Config struct {
-	Self   uint64 // this node's number
+	Self   uint64 // this node's ID
 	State  func() *cluster.State
 	Dialer *link.Dialer
 	Log    *slog.Logger
@@ -45,7 +45,7 @@ type client struct {
 	by   string
 }
 
-// maxClients bounds how many are kept, with their connections.
+// maxClients limits the number of cached clients and thus their connections.
 const maxClients = 64
 
 // New returns the peers of a node.
@@ -55,12 +55,13 @@ func New(c Config) *Peers { return &Peers{cfg: c, clients: make(map[client]*api.
 // leads the cluster: callers act on the answers, some of them as root.
 func (p *Peers) Client(number uint64, by string) (*api.Client, error) {
 	if replica.IsWitness(number) {
-		return nil, api.Errorf(http.StatusServiceUnavailable, "node %s is a witness, whose answers do not count: ask a data node", p.cfg.State().NodeName(number))
+		return nil, api.Errorf(http.StatusServiceUnavailable, "node %s is a witness, whose responses are not trusted: ask a data node", p.cfg.State().NodeName(number))
 	}
 	return p.StatusClient(number, by)
 }
 
-// StatusClient is Client for asking any node, including a witness, for its status only.
+// StatusClient is like Client but accepts any node, including a witness. Use it only to request
+// status.
 func (p *Peers) StatusClient(number uint64, by string) (*api.Client, error) {
 	member := p.cfg.State().Node(number)
 	if member == nil {
@@ -79,7 +80,7 @@ func (p *Peers) StatusClient(number uint64, by string) (*api.Client, error) {
 		}
 	}
 	c := api.NewRemoteClient(fmt.Sprintf("node %s at %s", member.Name, member.Peer), by, func(ctx context.Context) (net.Conn, error) {
-		// Asked again for each connection: the address may change.
+		// Look the node up for each connection, because its address may change.
 		now := p.cfg.State().Node(number)
 		if now == nil {
 			return nil, fmt.Errorf("node %d was removed", number)
@@ -88,7 +89,7 @@ func (p *Peers) StatusClient(number uint64, by string) (*api.Client, error) {
 		defer cancel()
 		conn, err := p.cfg.Dialer.Dial(limited, now.Peer, number, link.ProtoAPI)
 		if err != nil {
-			return nil, &UnreachedError{err}
+			return nil, &UnreachableError{err}
 		}
 		return conn, nil
 	})
@@ -99,18 +100,17 @@ func (p *Peers) StatusClient(number uint64, by string) (*api.Client, error) {
 	return c, nil
 }
 
-// UnreachedError is that of a node that could not be connected to: what was to be asked of it has
-// not been sent.
-type UnreachedError struct{ err error }
+// UnreachableError reports that connecting to a node failed, so the request was not sent.
+type UnreachableError struct{ err error }
 
-func (e *UnreachedError) Error() string { return e.err.Error() }
+func (e *UnreachableError) Error() string { return e.err.Error() }
 
-func (e *UnreachedError) Unwrap() error { return e.err }
+func (e *UnreachableError) Unwrap() error { return e.err }
 
-// AnswerTimeout is how long another node may take to answer before it counts as silent.
+// AnswerTimeout is how long another node may take to respond before it is considered unresponsive.
 const AnswerTimeout = time.Second
 
-// Answers reports whether another node is there.
+// Answers reports whether a node is responding.
 func (p *Peers) Answers(ctx context.Context, number uint64) bool {
 	if number == p.cfg.Self {
 		return true
@@ -125,11 +125,11 @@ func (p *Peers) Answers(ctx context.Context, number uint64) bool {
 	return err == nil
 }
 
-// AskForNodes asks some nodes which nodes the cluster has. Both are addresses by numbers. What a
-// node says lets nobody in who has no certificate.
-func (p *Peers) AskForNodes(ctx context.Context, whom map[uint64]string) map[uint64]string {
-	told := make(map[uint64]string)
-	for number, address := range whom {
+// AskForNodes asks the given nodes for the cluster's members. Both maps go from node ID to address.
+// The responses cannot admit a peer that has no certificate.
+func (p *Peers) AskForNodes(ctx context.Context, nodes map[uint64]string) map[uint64]string {
+	reported := make(map[uint64]string)
+	for number, address := range nodes {
 		c := api.NewRemoteClient(address, "", func(ctx context.Context) (net.Conn, error) {
 			return p.cfg.Dialer.Dial(ctx, address, number, link.ProtoAPI)
 		})
@@ -137,17 +137,17 @@ func (p *Peers) AskForNodes(ctx context.Context, whom map[uint64]string) map[uin
 			c.Distrust()
 		}
 		limited, cancel := context.WithTimeout(ctx, AnswerTimeout)
-		s, _ := c.Status(limited, true) // another one may answer
+		s, _ := c.Status(limited, true) // another node may respond
 		cancel()
 		c.Close()
 		for _, n := range s.Nodes[:min(len(s.Nodes), 2*cluster.MaxNodes)] {
-			told[n.ID] = n.Peer
+			reported[n.ID] = n.Peer
 		}
 	}
-	return told
+	return reported
 }
 
-// Close ends the connections to them.
+// Close closes the connections to the other nodes.
 func (p *Peers) Close() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -156,7 +156,7 @@ func (p *Peers) Close() {
 	}
 }
 
-// Addresses are the IP addresses of the other nodes, as far as they are known.
+// Addresses returns the known IP addresses of the other nodes.
 func (p *Peers) Addresses() []netip.Addr {
 	var all []netip.Addr
 	resolved := p.hosts.Load()
@@ -170,7 +170,7 @@ func (p *Peers) Addresses() []netip.Addr {
 	return all
 }
 
-// names are the hosts of the other nodes, addresses or names.
+// names returns the other nodes' hosts, which are addresses or names.
 func (p *Peers) names() []string {
 	var hosts []string
 	s := p.cfg.State()
@@ -182,13 +182,13 @@ func (p *Peers) names() []string {
 	return hosts
 }
 
-// Resolve looks the names of other nodes up, so that their addresses are known when there is
-// no time to ask.
+// Resolve looks up the other nodes' names, so that their addresses are available when there is no
+// time for a lookup.
 func (p *Peers) Resolve(ctx context.Context) {
 	resolved := map[string][]netip.Addr{}
 	names := p.names()
 	if old := p.hosts.Load(); old != nil {
-		maps.Copy(resolved, *old) // what cannot be resolved now is likely to be where it was
+		maps.Copy(resolved, *old) // a name that fails to resolve now probably has its old address
 		maps.DeleteFunc(resolved, func(host string, _ []netip.Addr) bool { return !slices.Contains(names, host) })
 	}
 	for _, host := range names {
@@ -200,8 +200,8 @@ func (p *Peers) Resolve(ctx context.Context) {
 		cancel()
 		if err != nil {
 			if _, known := resolved[host]; !known {
-				resolved[host] = nil // it is said once
-				p.cfg.Log.Warn("the name of a node cannot be resolved", "host", host, "err", err)
+				resolved[host] = nil // so that the warning is logged only once
+				p.cfg.Log.Warn("failed to resolve a node's name", "host", host, "err", err)
 			}
 			continue
 		}

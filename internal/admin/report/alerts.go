@@ -8,20 +8,20 @@ import (
 	"holdfast/internal/cluster"
 )
 
-// Eventful lists the alerts that are worth an event.
+// Eventful lists the alerts that warrant an event.
 func Eventful(s *api.Status) []cluster.OpenAlert {
-	open := []cluster.OpenAlert{} // not nil: this was a look
+	open := []cluster.OpenAlert{} // non-nil, to show that a check took place
 	for i := range s.Alerts {
 		a := &s.Alerts[i]
-		if o := (cluster.OpenAlert{Code: a.Code, Node: a.Node, Volume: a.Volume, Group: a.Group}); alert.Eventful(a.Code) && !slices.ContainsFunc(open, o.Same) {
+		if o := (cluster.OpenAlert{Code: a.Code, Node: a.Node, Volume: a.Volume, Group: a.Group}); alert.IsEvent(a.Code) && !slices.ContainsFunc(open, o.Same) {
 			open = append(open, o)
 		}
 	}
 	return open
 }
 
-// Events are the events that bring what is written down to what there is: an alert has begun,
-// or is over, when two looks agree about it. last is nil at the first look.
+// Events returns the events that bring the recorded alerts up to date. An alert is raised or
+// cleared when two consecutive checks agree on it. last is nil on the first check.
 func Events(state *cluster.State, last, now []cluster.OpenAlert, alerts []api.Alert) []cluster.Event {
 	written := state.Alerts
 	var events []cluster.Event
@@ -36,14 +36,15 @@ func Events(state *cluster.State, last, now []cluster.OpenAlert, alerts []api.Al
 	}
 	for _, o := range written {
 		if last != nil && !slices.ContainsFunc(now, o.Same) && !slices.ContainsFunc(last, o.Same) {
-			events = append(events, cluster.Event{Kind: cluster.EventAlert, Node: o.Node, Volume: o.Volume, Group: o.Group, Alert: o.Code, Over: true, Text: "over: " + whatBegan(state, o)})
+			events = append(events, cluster.Event{Kind: cluster.EventAlert, Node: o.Node, Volume: o.Volume, Group: o.Group, Alert: o.Code, Over: true, Text: "over: " + raisedText(state, o)})
 		}
 	}
 	return events
 }
 
-// whatBegan is what the event said when an alert began; its code, if that is forgotten.
-func whatBegan(state *cluster.State, o cluster.OpenAlert) string {
+// raisedText returns the text of the event that raised an alert, or the alert's code if that event
+// is no longer stored.
+func raisedText(state *cluster.State, o cluster.OpenAlert) string {
 	for _, e := range slices.Backward(state.Events) {
 		if !e.Over && o.Same(cluster.OpenAlert{Code: e.Alert, Node: e.Node, Volume: e.Volume, Group: e.Group}) {
 			return e.Text

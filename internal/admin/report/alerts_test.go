@@ -7,7 +7,7 @@ import (
 	"holdfast/internal/cluster"
 )
 
-// TestAlertEvents wants an alert to be written down once, and what flickers not at all.
+// TestAlertEvents checks that an alert is recorded once and that a flapping alert is not recorded.
 func TestAlertEvents(t *testing.T) {
 	type open = []cluster.OpenAlert
 	silent, full := cluster.OpenAlert{Code: "node-silent", Node: "b"}, cluster.OpenAlert{Code: "volume-full", Volume: "main"}

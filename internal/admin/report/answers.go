@@ -1,5 +1,5 @@
-// Package report puts together what administrators are told: the status of a cluster from what its
-// nodes answer, and the events of alerts that begin and end.
+// Package report assembles information for administrators: the cluster status, merged from the
+// nodes' responses, and the events for alerts that are raised and cleared.
 package report
 
 import (
@@ -11,16 +11,17 @@ import (
 	"holdfast/internal/raft/replica"
 )
 
-// Answers is what became of asking the other nodes, by their numbers. Those that are in none of it
-// are silent.
+// Answers holds the results of querying the other nodes, by node number. A node that appears in no
+// field did not respond.
 type Answers struct {
 	Nodes   map[uint64]api.Status
-	Clocks  map[uint64]ClockReading // of those that told their time
-	Refused []uint64                // they do not accept this node's certificate
-	Expired []uint64                // their certificates have ended, as this node's clock says
+	Clocks  map[uint64]ClockReading // for the nodes that reported their time
+	Refused []uint64                // nodes that reject this node's certificate
+	Expired []uint64                // nodes whose certificates have expired according to this node's clock
 }
 
-// mergeFaults adds what the others said of machines, their own and those that they look at.
+// mergeFaults adds the node faults that the other nodes reported, about themselves and about the
+// nodes they monitor.
 func (a *Answers) mergeFaults(s *api.Status) {
 	for i := range s.Nodes {
 		n := &s.Nodes[i]
@@ -32,7 +33,7 @@ func (a *Answers) mergeFaults(s *api.Status) {
 	}
 }
 
-// Merge adds what the others said: of each volume the leader's view counts.
+// Merge adds the other nodes' responses to s. For each volume, the leader's view takes precedence.
 func (a *Answers) Merge(s *api.Status) {
 	for i := range s.Nodes {
 		ns := &s.Nodes[i]
@@ -92,32 +93,34 @@ func (a *Answers) Merge(s *api.Status) {
 	followLinks(s)
 }
 
-// ClockReading is what is known of another node's clock.
+// ClockReading is a measurement of another node's clock.
 type ClockReading struct {
-	Offset      time.Duration // by how much it is ahead of this node's; negative: behind
-	Uncertainty time.Duration // by which Offset is wrong at most
+	Offset      time.Duration // how far it is ahead of this node's clock; negative if behind
+	Uncertainty time.Duration // maximum error of Offset
 }
 
-// maxOffset is more than clocks differ by, and so small that differences of offsets can be counted.
+// maxOffset exceeds any real clock offset, but is small enough that subtracting two offsets cannot
+// overflow.
 const maxOffset = time.Duration(1 << 61)
 
-// ReadClock compares another node's time with this node's, when the question was sent and when the
-// answer was there. The other may have looked at its clock at any moment between.
+// ReadClock compares another node's reported time with this node's times of sending the request and
+// receiving the response. The other node may have read its clock at any point in between.
 func ReadClock(sent, received, told time.Time) ClockReading {
-	half := received.Sub(sent) / 2 // both have monotonic readings, so that a step of the clock does not count
+	half := received.Sub(sent) / 2 // both have monotonic readings, so a clock step has no effect
 	offset := told.Sub(sent.Add(half))
 	return ClockReading{max(min(offset, maxOffset), -maxOffset), half}
 }
 
-// refusers are the nodes that did not accept this node's certificate when they were heard last.
-// One that is refused again and again is soon not answered at all, which must not pass for silence.
+// refusers tracks the nodes that rejected this node's certificate at last contact. A node that is
+// rejected repeatedly soon gets no response at all, which must not be mistaken for an unresponsive
+// peer.
 type refusers struct {
 	mu sync.Mutex
 	by map[uint64]bool
 }
 
-// remember learns from what became of a round of questions, and adds to it who refused before and
-// said nothing now.
+// remember records the results of a round of queries. It adds to a.Refused the nodes that refused
+// earlier and did not respond this time.
 func (r *refusers) remember(a *Answers) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -137,8 +140,8 @@ func (r *refusers) remember(a *Answers) {
 	}
 }
 
-// mergeVotes adds what the others said: the leader's view counts. Without a leader it is who
-// answers that can be known.
+// mergeVotes merges the other nodes' views of the cluster's Raft group. The leader's view takes
+// precedence. Without a leader, it can only determine which voters respond.
 func mergeVotes(s *api.Status, answers map[uint64]api.Status) {
 	leads := func(g *api.ClusterGroup) bool { return g.Role == replica.RoleLeader.String() && g.Serving }
 	for _, a := range answers {
@@ -151,7 +154,7 @@ func mergeVotes(s *api.Status, answers map[uint64]api.Status) {
 	}
 	for _, a := range answers {
 		if s.ClusterLeader == "" {
-			s.ClusterLeader = a.ClusterLeader // which does not answer this node
+			s.ClusterLeader = a.ClusterLeader // a leader that is not responding to this node
 		}
 		if a.Group.Leaderless > 0 {
 			s.Group.Leaderless = min(s.Group.Leaderless, a.Group.Leaderless)
@@ -169,8 +172,8 @@ func mergeVotes(s *api.Status, answers map[uint64]api.Status) {
 	}
 }
 
-// MarkAhead notes with the replicas that have more than the others that it is so: their leaders
-// cannot know.
+// MarkAhead flags the replicas that have more data than the others, because their leaders cannot
+// detect this.
 func MarkAhead(s *api.Status) {
 	for i := range s.Volumes {
 		v := &s.Volumes[i]

@@ -17,13 +17,13 @@ import (
 	"holdfast/internal/raft/replica"
 )
 
-// statusTimeout is how long other nodes may take to tell their status.
+// statusTimeout is how long other nodes may take to report their status.
 const statusTimeout = 800 * time.Millisecond
 
-// Asker asks the other nodes of a cluster for what they know.
+// Asker queries the other nodes of a cluster for their status.
 type Asker struct {
 	Self uint64 // this node's number
-	// Client returns a client of a node's API that speaks for somebody.
+	// Client returns a client for a node's API that acts on behalf of the user named in by.
 	Client func(node uint64, by string) (*api.Client, error)
 	// Now reads the wall clock.
 	Now func() time.Time
@@ -31,8 +31,8 @@ type Asker struct {
 	refusers refusers
 }
 
-// Ask asks all of them at once. If one has kept it waiting, it asks the others again: one of them
-// may have taken that one's volumes over meanwhile.
+// Ask queries all other nodes concurrently. If a node times out, Ask queries the rest again,
+// because they may have taken over its volumes in the meantime.
 func (a *Asker) Ask(ctx context.Context, state *cluster.State) *Answers {
 	all := &Answers{Nodes: make(map[uint64]api.Status), Clocks: make(map[uint64]ClockReading)}
 	var others []uint64
@@ -50,7 +50,7 @@ func (a *Asker) Ask(ctx context.Context, state *cluster.State) *Answers {
 	return all
 }
 
-// ask adds what some nodes answer in time.
+// ask queries the given nodes and records the responses that arrive in time.
 func (a *Asker) ask(ctx context.Context, nodes []uint64, timeout time.Duration, all *Answers) {
 	limited, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
@@ -59,7 +59,7 @@ func (a *Asker) ask(ctx context.Context, nodes []uint64, timeout time.Duration, 
 	for _, number := range nodes {
 		c, err := a.Client(number, "")
 		if err != nil {
-			continue // it was removed a moment ago
+			continue // the node was just removed
 		}
 		wg.Go(func() {
 			sent := a.Now()
@@ -83,17 +83,17 @@ func (a *Asker) ask(ctx context.Context, nodes []uint64, timeout time.Duration, 
 	wg.Wait()
 }
 
-// Inquiry lets the status say of others only what is known. A leader takes a member for active, and
-// so for in sync, until it has not heard of it for an election's time: by that alone a copy that
-// was lost a moment ago would count as one that is there.
+// Inquiry restricts the status to confirmed information about other members. A leader considers a
+// member active, and therefore in sync, until it has been silent for an election timeout. On that
+// basis alone, a replica that was just lost would still count as present.
 type Inquiry struct {
 	began time.Time
 	tick  time.Duration
 }
 
-// Inquire waits until those of a node's members of groups that lead have heard, since now, of all
-// that they take for active, or do not take them for active any more. Where all are there that
-// takes two ticks, and up to five in a quiet group.
+// Inquire waits until each of the given members that is a leader has received a new message from
+// every peer it considers active, or no longer considers that peer active. When all peers are up,
+// this takes two ticks, or up to five in a quiescent group.
 func Inquire(ctx context.Context, agreed config.Timing, members []Member) Inquiry {
 	agreed.Complete()
 	q := Inquiry{began: time.Now(), tick: time.Duration(agreed.Tick)}
@@ -101,29 +101,28 @@ func Inquire(ctx context.Context, agreed config.Timing, members []Member) Inquir
 	defer cancel()
 	for _, m := range members {
 		for st := m.Status(); limited.Err() == nil && !q.answered(&st, time.Since(q.began)); st = m.Status() {
-			wait.Pause(limited, wait.UntilBeat(q.tick)+q.tick/10) // when the next answers have come
+			wait.Pause(limited, wait.UntilBeat(q.tick)+q.tick/10) // until the next responses have arrived
 		}
 	}
 	return q
 }
 
-// Member is a member of a group, as the status asks it.
+// Member is the view of a Raft group member that the status needs.
 type Member interface{ Status() replica.Status }
 
-// heard reports whether a member was heard of since the inquiry began. What arrived in its first
-// tick may have been sent before.
+// heard reports whether a message from a peer has arrived since the inquiry started. Messages from
+// the first tick do not count, because they may have been sent earlier.
 func (q Inquiry) heard(p *replica.PeerStatus, since time.Duration) bool {
 	return p.SeenNS >= 0 && time.Duration(p.SeenNS) <= since-q.tick
 }
 
-// answered reports whether there is nothing more to wait for; since is how long ago the inquiry
-// began.
+// answered reports whether there is nothing left to wait for. since is the age of the inquiry.
 func (q Inquiry) answered(st *replica.Status, since time.Duration) bool {
 	return st.Role != replica.RoleLeader || !slices.ContainsFunc(st.Peers, func(p replica.PeerStatus) bool { return p.Active && !q.heard(&p, since) })
 }
 
-// Known returns what is known of a group now: members that were not heard of since the inquiry
-// began are not active.
+// Known returns the confirmed status of a group. Peers that have been silent since the inquiry
+// started are marked inactive.
 func (q Inquiry) Known(m Member) replica.Status {
 	st := m.Status()
 	return q.without(st, time.Since(q.began))

@@ -8,8 +8,8 @@ import (
 	"holdfast/internal/raft/replica"
 )
 
-// TestInquiry is about what counts as heard since a question, and what is left of a status in which
-// something is only remembered.
+// TestInquiry checks which messages count as received since a query, and that stale information is
+// removed from the status.
 func TestInquiry(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		q := Inquiry{began: time.Now(), tick: 20 * time.Millisecond}
@@ -23,7 +23,7 @@ func TestInquiry(t *testing.T) {
 		const ms = time.Millisecond
 		for _, tt := range []struct {
 			name     string
-			since    time.Duration // the question
+			since    time.Duration // time since the query
 			seen     []time.Duration
 			answered bool
 			active   []bool

@@ -10,7 +10,7 @@ func TestReadClock(t *testing.T) {
 	sent := time.Now()
 	for _, tt := range []struct {
 		name         string
-		took, ahead  time.Duration // of the answer, and what the other's clock said, compared with sent
+		took, ahead  time.Duration // response time, and the other clock's reading relative to sent
 		offset, half time.Duration
 	}{
 		{"at once", 0, 0, 0, 0},
@@ -26,7 +26,7 @@ func TestReadClock(t *testing.T) {
 			}
 		})
 	}
-	for _, year := range []int{1, 9999} { // beyond what a Duration holds
+	for _, year := range []int{1, 9999} { // outside the range of a Duration
 		r := ReadClock(sent, sent, time.Date(year, 1, 1, 0, 0, 0, 0, time.UTC))
 		if r.Offset.Abs() != maxOffset {
 			t.Errorf("year %d: %v", year, r)

@@ -7,8 +7,8 @@ import (
 	"holdfast/internal/admin/api"
 )
 
-// MergeFaults adds faults to a list. What was found of the same thing by two nodes is there once,
-// by the one that has seen it for longer.
+// MergeFaults adds faults to a list. If two nodes report the same fault, it keeps the report of the
+// node that has observed it longer.
 func MergeFaults(list, more []api.Fault) []api.Fault {
 	list = slices.Clone(list)
 	for _, f := range more {
@@ -28,7 +28,8 @@ func MergeFaults(list, more []api.Fault) []api.Fault {
 	return list
 }
 
-// FaultAt returns the fault of a kind that a volume's replica has at a node, nil if it has none.
+// FaultAt returns the fault of the given kind for a volume's replica on a node, or nil if there is
+// none.
 func FaultAt(v *api.VolumeStatus, kind api.FaultKind, node string) *api.Fault {
 	at := slices.IndexFunc(v.Faults, func(f api.Fault) bool { return f.Kind == kind && f.Node == node })
 	if at < 0 {
@@ -37,10 +38,10 @@ func FaultAt(v *api.VolumeStatus, kind api.FaultKind, node string) *api.Fault {
 	return &v.Faults[at]
 }
 
-// FillOldLists writes a volume's faults also as the last release did, for its nodes and for
-// scripts.
+// FillOldLists also stores a volume's faults in the previous release's format, for nodes running
+// that release and for scripts.
 func FillOldLists(v *api.VolumeStatus) {
-	v.Problems, v.Gone, v.NoRoom = nil, nil, nil
+	v.Problems, v.Gone, v.NoSpace = nil, nil, nil
 	for i := range v.Faults {
 		f := &v.Faults[i]
 		text := "node " + f.Node + ": " + f.Detail
@@ -49,14 +50,14 @@ func FillOldLists(v *api.VolumeStatus) {
 			v.Gone = append(v.Gone, f.Node)
 		case api.FaultDamaged:
 			v.Problems = append(v.Problems, text)
-		case api.FaultNoRoom:
-			v.NoRoom = append(v.NoRoom, text)
+		case api.FaultNoSpace:
+			v.NoSpace = append(v.NoSpace, text)
 		}
 	}
 }
 
-// faultsOf returns what a node said of a volume's replicas. One of the last release has no faults,
-// and says of its own replica the same in lists.
+// faultsOf returns the faults that a node reported for a volume's replicas. A node running the
+// previous release sends no faults and describes its own replica in the old lists instead.
 func faultsOf(node string, v *api.VolumeStatus) []api.Fault {
 	if len(v.Faults) > 0 {
 		return v.Faults
@@ -68,8 +69,8 @@ func faultsOf(node string, v *api.VolumeStatus) []api.Fault {
 	for _, text := range v.Problems {
 		faults = append(faults, api.Fault{Kind: api.FaultDamaged, Node: node, Detail: text})
 	}
-	if len(v.NoRoom) > 0 && v.Role != "leader" {
-		faults = append(faults, api.Fault{Kind: api.FaultNoRoom, Node: node, Detail: v.NoRoom[0]})
+	if len(v.NoSpace) > 0 && v.Role != "leader" {
+		faults = append(faults, api.Fault{Kind: api.FaultNoSpace, Node: node, Detail: v.NoSpace[0]})
 	}
 	return faults
 }

@@ -9,10 +9,11 @@ import (
 	"holdfast/internal/cluster"
 )
 
-// TestGroupAlerts: without a leader all groups have stopped, and each has an event of its own.
+// TestGroupAlerts checks that without a leader all groups are reported as stopped, each with its
+// own event.
 func TestGroupAlerts(t *testing.T) {
 	s := &api.Status{Group: api.ClusterGroup{Leaderless: time.Minute}, Groups: []api.GroupStatus{
-		{Name: "web", Node: "a", State: api.GroupsUnknown}, {Name: "mail", Node: "a", State: api.GroupsUnknown}, {Name: "off", State: api.GroupsUnknown},
+		{Name: "web", Node: "a", State: api.GroupUnknown}, {Name: "mail", Node: "a", State: api.GroupUnknown}, {Name: "off", State: api.GroupUnknown},
 	}}
 	alert.Fill(s)
 	open, got := Eventful(s), ""

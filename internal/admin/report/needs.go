@@ -7,7 +7,7 @@ import (
 	"holdfast/internal/admin/api"
 )
 
-// HurtByStandby names the volumes that the node leads and that no other node is able to lead.
+// HurtByStandby lists the volumes that the node leads and that no other node can lead.
 func HurtByStandby(s *api.Status, node string) []string {
 	var hurt []string
 	for i := range s.Volumes {
@@ -15,16 +15,16 @@ func HurtByStandby(s *api.Status, node string) []string {
 			hurt = append(hurt, v.Name)
 		}
 	}
-	return append(hurt, GroupsStay(s, node)...)
+	return append(hurt, PinnedGroups(s, node)...)
 }
 
-// hasEligible reports whether the volume's leader would find a successor in a planned transfer.
-// The leader may not have heard of a standby yet.
+// hasEligible reports whether the volume's leader would find a successor in a planned transfer. The
+// leader may not know yet that a node is in standby.
 func hasEligible(s *api.Status, v *api.VolumeStatus) bool {
 	return slices.ContainsFunc(v.Replicas, func(r api.ReplicaStatus) bool { return r.Eligible() && !InStandby(s, r.Node) })
 }
 
-// Objections says why no other data node could take over the volume in a planned transfer.
+// Objections explains why no other data node could take over the volume in a planned transfer.
 func Objections(v *api.VolumeStatus) string {
 	var texts []string
 	for _, r := range v.Replicas {
@@ -35,24 +35,25 @@ func Objections(v *api.VolumeStatus) string {
 	return strings.Join(texts, "; ")
 }
 
-// InStandby reports whether a node leads nothing because somebody wants that.
+// InStandby reports whether an administrator has excluded a node from leadership.
 func InStandby(s *api.Status, node string) bool {
 	return slices.ContainsFunc(s.Nodes, func(n api.NodeStatus) bool { return n.Name == node && (n.Standby || n.Leaving) })
 }
 
-// HurtByStop names the volumes that could not continue if the node were stopped: nobody could lead
-// them, or the others are no majority.
+// HurtByStop lists the volumes that could not continue if the node were stopped, because no other
+// node could lead them or the remaining nodes are not a majority.
 func HurtByStop(s *api.Status, node string) []string {
 	return hurtByLoss(s, node, func(string) bool { return false })
 }
 
-// HurtByDrain is HurtByStop if the nodes in standby were stopped, too: whoever drained them may be
-// about to do so.
+// HurtByDrain is like HurtByStop but assumes that the nodes in standby are stopped too, because the
+// administrator who drained them may be about to stop them.
 func HurtByDrain(s *api.Status, node string) []string {
 	return hurtByLoss(s, node, func(other string) bool { return InStandby(s, other) })
 }
 
-// hurtByLoss names the volumes and groups that need a node, if those that are away are missing too.
+// hurtByLoss lists the volumes and groups that depend on a node, assuming that the nodes for which
+// away returns true are also down.
 func hurtByLoss(s *api.Status, node string, away func(node string) bool) []string {
 	hurt := HurtByStandby(s, node)
 	for i := range s.Volumes {
@@ -72,13 +73,13 @@ func hurtByLoss(s *api.Status, node string, away func(node string) bool) []strin
 			}
 		}
 		if s.Group.Pair {
-			voters = 1 // a node that is stopped gives its vote up
+			voters = 1 // a node that is stopped releases its vote
 		}
 		if member && v.Group == "" && present <= voters/2 && !slices.Contains(hurt, v.Name) {
 			hurt = append(hurt, v.Name)
 		}
 	}
-	for _, name := range groupsOutvoted(s, node, away) {
+	for _, name := range groupsLosingQuorum(s, node, away) {
 		if !slices.Contains(hurt, name) {
 			hurt = append(hurt, name)
 		}
@@ -86,8 +87,8 @@ func hurtByLoss(s *api.Status, node string, away func(node string) bool) []strin
 	return hurt
 }
 
-// GroupsStay names the failover groups that the node has and that no other node is able to run.
-func GroupsStay(s *api.Status, node string) []string {
+// PinnedGroups lists the failover groups that the node holds and that no other node can run.
+func PinnedGroups(s *api.Status, node string) []string {
 	var stay []string
 	for i := range s.Groups {
 		g := &s.Groups[i]
@@ -98,9 +99,9 @@ func GroupsStay(s *api.Status, node string) []string {
 	return stay
 }
 
-// groupsOutvoted names the failover groups that would stop, wherever they run, as the cluster had
-// no majority without a node and those that are away.
-func groupsOutvoted(s *api.Status, node string, away func(node string) bool) []string {
+// groupsLosingQuorum lists the failover groups that would stop, wherever they run, because the
+// cluster would have no majority without the given node and the nodes that are away.
+func groupsLosingQuorum(s *api.Status, node string, away func(node string) bool) []string {
 	votes, present := false, 0
 	for _, v := range s.Group.Voters {
 		switch {

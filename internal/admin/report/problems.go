@@ -8,9 +8,9 @@ import (
 	"holdfast/internal/admin/api"
 )
 
-// Problems records the settings that a node has accepted and cannot put into effect. A loop that
-// keeps trying notes each outcome here, so that the failure reaches the status and not only the
-// log. Its methods are safe for concurrent use.
+// Problems records the settings that a node has accepted but cannot apply. Retry loops record each
+// outcome here, so that a failure appears in the status as well as the log. Its methods are safe
+// for concurrent use.
 type Problems struct {
 	log *slog.Logger
 
@@ -24,7 +24,7 @@ type problem struct {
 	since  time.Time
 }
 
-// NewProblems returns an empty record that logs when a problem begins and ends.
+// NewProblems returns an empty Problems that logs when a problem appears and when it is resolved.
 func NewProblems(log *slog.Logger) *Problems {
 	return &Problems{log: log, open: make(map[string]problem)}
 }
@@ -38,12 +38,12 @@ func (p *Problems) Note(kind api.FaultKind, setting string, err error) {
 	switch {
 	case err == nil && known:
 		delete(p.open, setting)
-		p.log.Info("a setting is no longer a problem", "setting", setting)
+		p.log.Info("problem with a setting is resolved", "setting", setting)
 	case err != nil && known:
 		p.open[setting] = problem{kind, err.Error(), was.since}
 	case err != nil:
 		p.open[setting] = problem{kind, err.Error(), time.Now()}
-		p.log.Warn("a setting is not in effect; trying again", "setting", setting, "err", err)
+		p.log.Warn("a setting is not in effect; retrying", "setting", setting, "err", err)
 	}
 }
 

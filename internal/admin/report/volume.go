@@ -9,7 +9,7 @@ import (
 	"holdfast/internal/raft/replica"
 )
 
-// Safety is how many more losses the volume survives.
+// Safety returns how many more failures the volume can survive.
 func Safety(vs *api.VolumeStatus, v *cluster.Volume, pair bool) api.Safety {
 	voters, up, copies := 0, 0, 0
 	for _, r := range vs.Replicas {
@@ -17,7 +17,7 @@ func Safety(vs *api.VolumeStatus, v *cluster.Volume, pair bool) api.Safety {
 			continue
 		}
 		voters++
-		late := !r.InSync && (r.Snapshot || r.Behind == 0 || r.Behind >= alert.Late)
+		late := !r.InSync && (r.Snapshot || r.Behind == 0 || r.Behind >= alert.MaxLag)
 		if r.Active && (!late || r.Witness) {
 			up++
 			if !r.Witness {
@@ -30,9 +30,9 @@ func Safety(vs *api.VolumeStatus, v *cluster.Volume, pair bool) api.Safety {
 	case !vs.Serving:
 		return api.SafetyDown
 	case vs.Copies == 1 && voters == 1 && !vs.Changing:
-		return api.SafetyFull // as it is meant to be
+		return api.SafetyFull // as configured
 	case pair && copies == 2 && !vs.Changing:
-		return api.SafetyFull // either goes on alone; a node that could not has an alert
+		return api.SafetyFull // either node can continue alone; a node that cannot raises an alert
 	case vs.OneCopy, up-1 < majority, copies < 2:
 		return api.SafetyNone
 	case vs.Changing, up < voters, len(v.DataMembers()) < vs.Copies && len(v.Members) < vs.Copies:
@@ -41,8 +41,8 @@ func Safety(vs *api.VolumeStatus, v *cluster.Volume, pair bool) api.Safety {
 	return api.SafetyFull
 }
 
-// followLinks marks the volumes that would stop without their leader although they have enough
-// copies: none of the others could serve clients, or they do not reach each other.
+// followLinks marks the volumes that have enough replicas but would still stop without their
+// leader, because no other replica could serve clients or the others cannot reach each other.
 func followLinks(s *api.Status) {
 	cut := map[[2]string]bool{}
 	for _, l := range s.Links() {
@@ -60,7 +60,7 @@ func followLinks(s *api.Status) {
 		case allUnable(v):
 			why = Objections(v)
 		case hasSuccessor(v, nil) && !hasSuccessor(v, cut):
-			why = "its other nodes do not reach each other"
+			why = "its other nodes cannot reach each other"
 		default:
 			continue
 		}
@@ -69,18 +69,18 @@ func followLinks(s *api.Status) {
 	}
 }
 
-// unable reports whether a copy could not serve clients even as the last resort. Safety has its own
-// rule for copies that are catching up, which allows them some seconds.
+// unable reports whether a replica could not serve clients even as a last resort. Safety has its
+// own rule for replicas that are catching up, which allows them a few seconds.
 func unable(r *api.ReplicaStatus) bool {
 	return r.Witness || slices.ContainsFunc(r.Reasons, func(x api.Reason) bool { return x.Effect == api.EffectUnable && x.Code != api.ReasonCatchingUp })
 }
 
-// allUnable reports whether the volume has other copies, none of which could serve its clients.
+// allUnable reports whether the volume has other replicas and none of them could serve its clients.
 func allUnable(v *api.VolumeStatus) bool {
 	return len(v.Replicas) > 1 && !slices.ContainsFunc(v.Replicas, func(r api.ReplicaStatus) bool { return r.Node != v.Leader && !unable(&r) })
 }
 
-// hasSuccessor reports whether a copy would reach a majority without the leader.
+// hasSuccessor reports whether some replica could reach a majority without the leader.
 func hasSuccessor(v *api.VolumeStatus, cut map[[2]string]bool) bool {
 	voters := slices.DeleteFunc(slices.Clone(v.Replicas), func(r api.ReplicaStatus) bool { return r.Learner })
 	majority := len(voters)/2 + 1
@@ -96,7 +96,7 @@ func hasSuccessor(v *api.VolumeStatus, cut map[[2]string]bool) bool {
 	})
 }
 
-// VolumeOf returns what is known of a volume, or nil.
+// VolumeOf returns the status of the named volume, or nil.
 func VolumeOf(s *api.Status, name string) *api.VolumeStatus {
 	if i := slices.IndexFunc(s.Volumes, func(v api.VolumeStatus) bool { return v.Name == name }); i >= 0 {
 		return &s.Volumes[i]
@@ -104,13 +104,13 @@ func VolumeOf(s *api.Status, name string) *api.VolumeStatus {
 	return nil
 }
 
-// IsServed reports whether a node is known that leads a volume and can.
+// IsServed reports whether the volume has a known leader that is able to serve it.
 func IsServed(v *api.VolumeStatus) bool {
 	return v.Leader != "" && (v.Role != replica.RoleLeader.String() || v.Serving)
 }
 
-// followGroup adds to a volume on the storage of a failover group what only that group's status
-// tells.
+// followGroup completes the status of a volume on a failover group's storage with information that
+// only the group's status has.
 func followGroup(v *api.VolumeStatus, g *api.GroupStatus) {
 	switch {
 	case !v.Serving:

@@ -6,7 +6,7 @@ import (
 	"holdfast/internal/admin/api"
 )
 
-// TestMergeVotes is about whose view of the cluster's own group counts.
+// TestMergeVotes checks which node's view of the cluster's Raft group takes precedence.
 func TestMergeVotes(t *testing.T) {
 	view := func(name, role string, term uint64, serving bool) api.Status {
 		return api.Status{Node: name, Group: api.ClusterGroup{Role: role, Term: term, Serving: serving, Majority: 2, Voters: []api.VoterStatus{

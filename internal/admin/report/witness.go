@@ -11,24 +11,24 @@ import (
 	"holdfast/internal/raft/replica"
 )
 
-// The faults that a witness's machine, and its part of a volume, can have.
+// These are the faults that a witness's machine and its volume replicas can have.
 var (
 	witnessNodeFaults = []api.FaultKind{
 		api.FaultLossy, api.FaultLargeLost, api.FaultOneWay, api.FaultNoLink, api.FaultForeign,
 		api.FaultDiskHangs, api.FaultDiskSlow, api.FaultExhausted, api.FaultCrowded,
-		api.FaultNotInEffect, api.FaultShutOut, api.FaultSetBack, api.FaultAhead, api.FaultFilesGone,
+		api.FaultNotInEffect, api.FaultShutOut, api.FaultRolledBack, api.FaultAhead, api.FaultFilesGone,
 	}
-	witnessVolumeFaults = []api.FaultKind{api.FaultFilesGone, api.FaultDamaged, api.FaultSetBack, api.FaultNoRoom}
+	witnessVolumeFaults = []api.FaultKind{api.FaultFilesGone, api.FaultDamaged, api.FaultRolledBack, api.FaultNoSpace}
 )
 
-// A witness's words end up in alerts, on terminals and in the replicated events, so they are
-// bounded.
+// Text from a witness ends up in alerts, on terminals and in the replicated events, so its size is
+// limited.
 const (
 	maxWitnessFaults = 2 * cluster.MaxNodes
 	maxWitnessRunes  = 300
 )
 
-// witnessFaults returns those faults that are about the witness itself and of one of the kinds.
+// witnessFaults returns the faults that concern the witness itself and have one of the given kinds.
 func witnessFaults(state *cluster.State, witness string, said []api.Fault, kinds []api.FaultKind) []api.Fault {
 	var kept []api.Fault
 	for _, f := range said {
@@ -51,7 +51,7 @@ func witnessText(text string) string {
 	return strings.Map(printable, fmt.Sprintf("%.*s", maxWitnessRunes, text))
 }
 
-// distrustWitnesses reduces each witness's answer to what it says about itself, and to which data
+// distrustWitnesses reduces each witness's response to its statements about itself and the data
 // nodes it follows. Backups, recovery and drains act on the merged status, so a witness must not
 // supply a leader's view. Naming a leader can turn "down" into "unknown", but never into "served".
 func (a *Answers) distrustWitnesses(state *cluster.State) {

@@ -44,7 +44,7 @@ func TestWitnessStatusIsNotBelieved(t *testing.T) {
 	}}
 	state := &cluster.State{Nodes: []cluster.Node{{Number: 1, Name: "a"}, {Number: w, Name: "w"}}}
 	answers := asker.Ask(t.Context(), state)
-	for len(answers.Nodes) == 0 { // Ask gives up after statusTimeout, which a loaded machine can exceed
+	for len(answers.Nodes) == 0 { // Ask times out after statusTimeout, which a loaded machine can exceed
 		answers = asker.Ask(t.Context(), state)
 	}
 	s := api.Status{ID: 1, Nodes: []api.NodeStatus{{ID: 1, Name: "a"}, {ID: w, Name: "w"}}, Volumes: []api.VolumeStatus{{ID: 1, Safety: api.SafetyDown}}}

@@ -1,7 +1,7 @@
-// Package buffers keeps the memory of large WRITEs for the next ones. New memory has to be cleared,
-// and a stream of it has the garbage collector run many times a second.
+// Package buffers recycles the buffers of large WRITEs. Newly allocated memory must be zeroed, and
+// a steady stream of allocations triggers the garbage collector many times a second.
 //
-// Giving back is optional: what does not come back is collected as usual.
+// Returning a buffer is optional: unreturned buffers are collected as usual.
 package buffers
 
 import (
@@ -9,17 +9,17 @@ import (
 	"sync"
 )
 
-// Clients write in powers of two, so there is one pool for each from MinBytes to 1 MiB. Its buffers
-// are a sixteenth longer, for the headers around the data.
+// Clients write in powers of two, so there is one pool for each power from MinBytes to 1 MiB.
+// Buffers are one sixteenth larger to fit the headers around the data.
 const (
 	minBits, maxBits = 17, 20
-	// MinBytes is the least that is worth giving back.
+	// MinBytes is the size of the smallest buffer worth recycling.
 	MinBytes = 1 << minBits
 )
 
 var pools [maxBits - minBits + 1]sync.Pool // of *[]byte
 
-// poolFor returns the pool for n bytes and how long its new buffers are, or nil.
+// poolFor returns the pool for n bytes and the size of its new buffers, or nil if no pool fits.
 func poolFor(n int) (*sync.Pool, int) {
 	power := bits.Len(uint(n)) - 1
 	if power < minBits || power > maxBits {
@@ -31,7 +31,7 @@ func poolFor(n int) (*sync.Pool, int) {
 	return nil, 0
 }
 
-// Get returns n bytes of any content, such as what another client has written.
+// Get returns a buffer of n bytes. The buffer is not zeroed and may hold another client's data.
 func Get(n int) []byte {
 	pool, size := poolFor(n)
 	if pool == nil {
@@ -43,8 +43,8 @@ func Get(n int) []byte {
 	return make([]byte, n, size)
 }
 
-// Put gives back b up to its capacity, which nobody may use any more. It may be the tail of what
-// Get has returned: a buffer that loses a header each time still lasts for many uses.
+// Put recycles b up to its capacity. The memory must not be used afterwards. b may be the tail of a
+// buffer returned by Get: a buffer that loses a header on each use can still be reused many times.
 func Put(b []byte) {
 	if pool, _ := poolFor(cap(b)); pool != nil {
 		pool.Put(&b)

@@ -17,7 +17,7 @@ func TestGet(t *testing.T) {
 	}
 }
 
-func TestUsedAgain(t *testing.T) {
+func TestReuse(t *testing.T) {
 	again := 0
 	for range 100 {
 		b := Get(1<<20 + 300)
@@ -27,7 +27,7 @@ func TestUsedAgain(t *testing.T) {
 		b[1000], b[1100] = 0, 1
 		Put(b[100:])
 	}
-	if again < 40 { // with the race detector a pool forgets one in four
+	if again < 40 { // under the race detector, a pool drops one item in four
 		t.Errorf("%d of 100 buffers were used again", again)
 	}
 }

@@ -9,34 +9,36 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// bootTime tells CLOCK_BOOTTIME, nearly always without the system call that Go needs for it: that
-// clock is ahead of the monotonic one by as long as the machine has been suspended, and the wall
-// clock gets ahead of the monotonic one by the same time in the same moment. So the system call is
-// needed only when the wall clock has moved against the monotonic one, and now and then.
+// bootTime reads CLOCK_BOOTTIME, almost always without the system call that Go needs for that
+// clock. CLOCK_BOOTTIME is ahead of the monotonic clock by the total time the machine has been
+// suspended, and a suspend advances the wall clock relative to the monotonic clock by the same
+// amount. The system call is therefore needed only when the wall clock has moved relative to the
+// monotonic clock, and periodically.
 //
-// The time never steps back, as what it is ahead by only grows.
+// The result never steps back, because the offset only grows.
 type bootTime struct {
-	boot   func() int64              // CLOCK_BOOTTIME, by a system call
-	clocks func() (mono, wall int64) // without one
+	boot   func() int64              // reads CLOCK_BOOTTIME with a system call
+	clocks func() (mono, wall int64) // needs no system call
 
 	checking sync.Mutex
 	last     atomic.Pointer[check]
 }
 
-// check is what the clocks said when CLOCK_BOOTTIME was read.
+// check records the state of the clocks when CLOCK_BOOTTIME was read.
 type check struct {
-	at    int64 // by the monotonic clock
-	wall  int64 // how far the wall clock was ahead of it
-	ahead int64 // and CLOCK_BOOTTIME: never more than it was in truth
+	at    int64 // monotonic time
+	wall  int64 // offset of the wall clock from the monotonic clock
+	ahead int64 // offset of CLOCK_BOOTTIME; never overestimated
 }
 
 const (
-	// checkEvery is how long a check holds at most.
+	// checkEvery is the maximum time for which a check is valid.
 	checkEvery = int64(100 * time.Millisecond)
-	// checkMoved is how much the wall clock may move against the monotonic one meanwhile. Time
-	// daemons slew it by a two thousandth at most.
+	// checkMoved is how far the wall clock may drift from the monotonic clock between checks. Time
+	// daemons slew it by at most 500 ppm.
 	checkMoved = int64(time.Millisecond)
-	// checkTries is how often a check reads the clocks, as it may be interrupted between them.
+	// checkTries is the number of times a check reads the clocks, because it may be preempted
+	// between the reads.
 	checkTries = 4
 )
 
@@ -49,7 +51,7 @@ func (b *bootTime) now() int64 {
 	return mono + c.ahead
 }
 
-// check replaces the check old, unless somebody has done so already.
+// check replaces old with a new check, unless another goroutine has already done so.
 func (b *bootTime) check(old *check) *check {
 	b.checking.Lock()
 	defer b.checking.Unlock()
@@ -74,7 +76,7 @@ var started = time.Now()
 var system = bootTime{
 	boot: func() int64 {
 		var ts unix.Timespec
-		// It never blocks, so the scheduler need not know of it.
+		// The call never blocks, so it can bypass the scheduler.
 		if _, _, errno := unix.RawSyscall(unix.SYS_CLOCK_GETTIME, unix.CLOCK_BOOTTIME, uintptr(unsafe.Pointer(&ts)), 0); errno != 0 {
 			// The call cannot fail with these arguments (Linux 2.6.39 and newer).
 			panic("clock: CLOCK_BOOTTIME: " + errno.Error())

@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-// machine has clocks that a test moves.
+// machine provides fake clocks that a test controls.
 type machine struct {
 	mono, wall, boot time.Duration
 	calls            int // system calls
@@ -26,7 +26,7 @@ func TestBootTime(t *testing.T) {
 	tests := []struct {
 		name string
 		do   func(m *machine)
-		want time.Duration // how much later it is afterwards
+		want time.Duration // expected advance of the clock
 	}{
 		{"time passes", func(m *machine) { m.pass(time.Millisecond) }, time.Millisecond},
 		{"a long time passes", func(m *machine) { m.pass(time.Hour) }, time.Hour},
@@ -53,7 +53,7 @@ func TestBootTime(t *testing.T) {
 	}
 }
 
-// TestBootTimeCalls has the clock read often: it must not cost a system call each time.
+// TestBootTimeCalls checks that frequent reads of the clock do not each cost a system call.
 func TestBootTimeCalls(t *testing.T) {
 	m := new(machine)
 	c := m.clock()

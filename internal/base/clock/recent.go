@@ -5,11 +5,11 @@ import (
 	"time"
 )
 
-// moment is for how long a Recent keeps its value.
-const moment = 100 * time.Millisecond
+// recentTTL is how long a Recent caches its value.
+const recentTTL = 100 * time.Millisecond
 
-// Recent keeps for a moment what is dear to find out, for many who ask at the same beat. Nobody
-// waits for another who finds it out. The zero value is ready for use.
+// Recent briefly caches a value that is expensive to compute and that many callers request on the
+// same tick. Callers never wait for each other's computation. The zero value is ready for use.
 type Recent[T any] struct{ last atomic.Pointer[found[T]] }
 
 type found[T any] struct {
@@ -17,16 +17,17 @@ type found[T any] struct {
 	at    time.Time
 }
 
-// Get returns what find returns, or did a moment ago. The value must not be changed.
+// Get returns the cached value if it is fresh, and otherwise calls find. The caller must not modify
+// the value.
 func (r *Recent[T]) Get(find func() T) T {
 	now := time.Now()
 	f := r.last.Load()
-	if f == nil || now.Sub(f.at) >= moment {
+	if f == nil || now.Sub(f.at) >= recentTTL {
 		f = &found[T]{find(), now}
 		r.last.Store(f)
 	}
 	return f.value
 }
 
-// Forget has the next Get find the value out anew.
+// Forget makes the next Get recompute the value.
 func (r *Recent[T]) Forget() { r.last.Store(nil) }

@@ -14,7 +14,7 @@ import (
 )
 
 const (
-	// controlBytes has room for an IP_PKTINFO or IPV6_PKTINFO message.
+	// controlBytes is large enough for an IP_PKTINFO or IPV6_PKTINFO message.
 	controlBytes = 128
 	// readPause follows a failed read, so that a persistent error does not occupy a processor.
 	readPause = 10 * time.Millisecond
@@ -27,9 +27,9 @@ type Datagram struct {
 	Control []byte // the socket's control messages
 }
 
-// ServeDatagrams calls handle for one datagram after the other. It drops those longer than
-// maxBytes, and those beyond the rate of their network or of the socket. When ctx ends it closes
-// conn and returns nil. It returns an error only if conn was closed by other code.
+// ServeDatagrams calls handle for each datagram in sequence. It drops datagrams that are longer
+// than maxBytes or exceed the rate limit of their network or of the socket. When ctx is done, it
+// closes conn and returns nil. It returns an error only if conn was closed by other code.
 func ServeDatagrams(ctx context.Context, conn *net.UDPConn, maxBytes int, handle func(Datagram)) error {
 	defer context.AfterFunc(ctx, func() { _ = conn.Close() })()
 	defer conn.Close()

@@ -8,12 +8,12 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// keptDescriptors is how many of the process's descriptors are reserved, or half of them if there
-// are few. Essential ports may use half of the reserve; the rest is for storage.
-const keptDescriptors = 4096
+// reservedDescriptors is the number of file descriptors held in reserve, capped at half of the
+// process's limit. Essential ports may use half of the reserve; the rest is for storage.
+const reservedDescriptors = 4096
 
-// errScarce is why a connection is not served that has one of those.
-var errScarce = errors.New("nearly all descriptors that this process may have are in use: allow more (LimitNOFILE in the systemd unit, or `ulimit -Hn`)")
+// errScarce is the reason for refusing a connection that was given a reserved descriptor.
+var errScarce = errors.New("the process is almost out of file descriptors: raise the limit (LimitNOFILE in the systemd unit, or `ulimit -Hn`)")
 
 // DescriptorsForConns returns how many descriptors may be in use before clients are refused.
 func DescriptorsForConns() uint64 { return usableDescriptors(false) }
@@ -21,17 +21,17 @@ func DescriptorsForConns() uint64 { return usableDescriptors(false) }
 func usableDescriptors(essential bool) uint64 {
 	var limit unix.Rlimit
 	if err := unix.Getrlimit(unix.RLIMIT_NOFILE, &limit); err != nil {
-		return 0 // it never fails
+		return 0 // cannot happen
 	}
-	kept := min(limit.Cur/2, keptDescriptors)
+	kept := min(limit.Cur/2, reservedDescriptors)
 	if essential {
 		kept /= 2
 	}
 	return limit.Cur - kept
 }
 
-// isScarce reports whether a connection has one of the last descriptors. The kernel gives out the
-// lowest that is free, so that its number tells how many are in use.
+// isScarce reports whether nc uses a reserved descriptor. The kernel allocates the lowest free
+// descriptor, so the descriptor's number shows how many are in use.
 func isScarce(nc net.Conn, essential bool) bool {
 	c, ok := nc.(syscall.Conn)
 	if !ok {
@@ -39,11 +39,11 @@ func isScarce(nc net.Conn, essential bool) bool {
 	}
 	raw, err := c.SyscallConn()
 	if err != nil {
-		return false // it is closed
+		return false // already closed
 	}
 	number := uint64(0)
 	if err := raw.Control(func(fd uintptr) { number = uint64(fd) }); err != nil {
-		return false // the same
+		return false // already closed
 	}
 	return number >= usableDescriptors(essential)
 }

@@ -1,6 +1,6 @@
 // Package inbound is the only code that accepts connections or receives datagrams on a port. It
-// bounds what peers can take of the process: descriptors, memory and time. A test in test/policy
-// lists all ports and checks that none is served in another way.
+// bounds the descriptors, memory and time that peers can consume. A test in test/policy lists all
+// ports and checks that none is served in any other way.
 package inbound
 
 import (
@@ -37,7 +37,8 @@ type Limits struct {
 	// Essential lets the port use part of the descriptor reserve, so that nodes and administrators
 	// can connect while NFS clients hold all other descriptors.
 	Essential bool
-	// Clients marks a port for NFS clients: a connection that it cannot take is a Shortage.
+	// Clients marks a port for NFS clients. Connections that the port lacks the resources to accept
+	// are reported by Shortage.
 	Clients bool
 	// Screen, if set, is called in the accept loop before a connection is counted. It returns
 	// false to refuse the connection.
@@ -54,9 +55,9 @@ type Authenticated interface {
 type Gate struct {
 	limits     Limits
 	log        *slog.Logger
-	complaints *limit.Complaints
+	rejections *limit.RejectionLog
 	full       error
-	places     *limit.Places // with EvictOldest
+	slots      *limit.Slots // with EvictOldest
 
 	mu      sync.Mutex // guards the counts without EvictOldest
 	open    int
@@ -72,19 +73,19 @@ func NewGate(l Limits, log *slog.Logger) *Gate {
 		l.PerSource = l.Conns
 	}
 	g := &Gate{
-		limits: l, log: log, complaints: limit.NewComplaints(log, nil), sources: make(map[string]int),
-		full: fmt.Errorf("there are too many connections for %s: the limit is %d, and %d from one source", l.Name, l.Conns, l.PerSource),
+		limits: l, log: log, rejections: limit.NewRejectionLog(log, nil), sources: make(map[string]int),
+		full: fmt.Errorf("too many connections for %s: the limit is %d in total and %d per source", l.Name, l.Conns, l.PerSource),
 	}
 	if l.EvictOldest {
-		g.places = limit.NewPlaces(l.Conns, l.PerSource, func(from net.Addr) { g.complaints.Log(from, g.full) })
+		g.slots = limit.NewSlots(l.Conns, l.PerSource, func(from net.Addr) { g.rejections.Log(from, g.full) })
 	}
 	return g
 }
 
 // Open returns the number of connections that count against the limit.
 func (g *Gate) Open() int {
-	if g.places != nil {
-		return g.places.Taken()
+	if g.slots != nil {
+		return g.slots.Taken()
 	}
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -120,8 +121,8 @@ func (g *Gate) Serve(ctx context.Context, ln net.Listener, serve func(context.Co
 	}
 }
 
-// accept returns the next admitted connection, and the function that ends its count. It fails only
-// if ln is closed or ctx has ended: all other errors, such as EMFILE, are retried.
+// accept returns the next admitted connection and a function that releases its slot. It fails only
+// if ln is closed or ctx is done; all other errors, such as EMFILE, are retried.
 func (g *Gate) accept(ctx context.Context, ln net.Listener) (net.Conn, func(), error) {
 	for backoff := backoffMin; ; {
 		nc, err := ln.Accept()
@@ -139,7 +140,7 @@ func (g *Gate) accept(ctx context.Context, ln net.Listener) (net.Conn, func(), e
 			return nil, nil, fmt.Errorf("accept connections for %s: %w", g.limits.Name, err)
 		default:
 			if g.limits.Clients {
-				noteShortage(g.limits.Name, err)
+				recordShortage(g.limits.Name, err)
 			}
 			g.log.Error("cannot accept a connection", "for", g.limits.Name, "addr", ln.Addr().String(), "err", err, "retry", backoff)
 			wait.Pause(ctx, backoff)
@@ -148,20 +149,21 @@ func (g *Gate) accept(ctx context.Context, ln net.Listener) (net.Conn, func(), e
 	}
 }
 
-// admit counts a connection and returns the function that ends the count, or nil to refuse it.
+// admit counts a connection and returns a function that releases its slot, or nil if the connection
+// is refused.
 func (g *Gate) admit(nc net.Conn) (leave func()) {
 	if g.limits.Screen != nil && !g.limits.Screen(nc) {
 		return nil
 	}
-	if g.places != nil {
-		return g.places.Take(nc)
+	if g.slots != nil {
+		return g.slots.Take(nc)
 	}
 	source := sourceOf(nc)
 	if !g.enter(source) {
 		if g.limits.Clients && g.Open() >= g.limits.Conns {
-			noteShortage(g.limits.Name, g.full)
+			recordShortage(g.limits.Name, g.full)
 		}
-		g.complaints.Log(nc.RemoteAddr(), g.full)
+		g.rejections.Log(nc.RemoteAddr(), g.full)
 		return nil
 	}
 	return func() { g.leave(source) }

@@ -35,7 +35,7 @@ type HTTP struct {
 // It returns an error only if ln was closed by other code. It panics if a limit is missing.
 func (h HTTP) Serve(ctx context.Context, ln net.Listener, log *slog.Logger) error {
 	if h.HeaderBytes <= 0 || h.ReadTimeout <= 0 || h.WriteTimeout <= 0 && h.Stall <= 0 {
-		panic("inbound: " + h.Limits.Name + " lacks a limit")
+		panic("inbound: " + h.Limits.Name + " is missing a limit")
 	}
 	gated := &gatedListener{Listener: ln, ctx: ctx, gate: NewGate(h.Limits, log)}
 	srv := &http.Server{
@@ -89,10 +89,10 @@ func (l *gatedListener) changed(nc net.Conn, state http.ConnState) {
 func stallHandler(next http.Handler, stall time.Duration) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		out := &stallWriter{ResponseWriter: w, control: http.NewResponseController(w), stall: stall}
-		defer out.renew() // for what net/http flushes after the handler
+		defer out.renew() // covers the data that net/http flushes after the handler returns
 		if r.Body != http.NoBody {
 			in := &stallReader{ReadCloser: r.Body, control: out.control, stall: stall}
-			in.renew() // for what net/http discards if the handler reads nothing
+			in.renew() // covers the body that net/http discards if the handler does not read it
 			r = r.WithContext(r.Context())
 			r.Body = in
 		}
@@ -127,8 +127,8 @@ type stallReader struct {
 func (r *stallReader) renew() { _ = r.control.SetReadDeadline(time.Now().Add(r.stall)) }
 
 func (r *stallReader) Read(p []byte) (int, error) {
-	// After the body net/http watches the connection for its end, and a deadline would cancel a
-	// request that takes long.
+	// After the body, net/http keeps reading to detect a closed connection, and a deadline would
+	// cancel a long-running request.
 	if !r.ended {
 		r.renew()
 	}

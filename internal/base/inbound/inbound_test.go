@@ -113,7 +113,7 @@ func TestConnectionLimits(t *testing.T) {
 			t.Run(kind+"/"+tt.name, func(t *testing.T) {
 				synctest.Test(t, func(t *testing.T) {
 					ln := serve(t, tt.limits)
-					for round := range 2 { // closed connections must count no longer
+					for round := range 2 { // closed connections must no longer count
 						var conns []net.Conn
 						for _, source := range tt.sources {
 							conns = append(conns, ln.dial(t, source))
@@ -146,7 +146,7 @@ func TestAcceptSurvivesExhaustion(t *testing.T) {
 				if Shortage() == "" {
 					t.Error("the shortage is not reported")
 				}
-				if <-time.After(shortageLasts); Shortage() != "" {
+				if <-time.After(shortageTTL); Shortage() != "" {
 					t.Error("the shortage is reported for ever")
 				}
 			})
@@ -182,7 +182,7 @@ func TestHTTPLimits(t *testing.T) {
 		server HTTP
 		send   []string // 40 s apart
 		deaf   bool     // the client reads nothing
-		status string   // of the response, if there must be one
+		status string   // expected response status, if any
 	}{
 		{name: "request", server: short, send: []string{get + "\r\n"}, status: "200"},
 		{name: "silence", server: short},

@@ -7,18 +7,20 @@ import (
 )
 
 const (
-	// networkRate and networkBurst bound the answers by UDP to one network, in answers a second and
-	// at once: enough for all machines of a network that mount after a power cut.
+	// networkRate (per second) and networkBurst limit the UDP replies to one network. They are high
+	// enough for all machines of a network to mount after a power failure.
 	networkRate  = 200
 	networkBurst = 400
-	// totalRate and totalBurst bound the answers by UDP to everybody.
+	// totalRate and totalBurst limit the UDP replies to all networks combined.
 	totalRate  = 2000
 	totalBurst = 2000
-	// buckets is how many networks are told apart; those that share a bucket share its rate.
+	// buckets is the number of per-network token buckets. Networks that share a bucket share its
+	// rate.
 	buckets = 1024
 )
 
-// limiter bounds the answers to senders that may be forged. It belongs to one goroutine.
+// limiter rate-limits replies to senders, whose addresses may be spoofed. It is not safe for
+// concurrent use.
 type limiter struct {
 	seed     maphash.Seed
 	total    bucket
@@ -27,7 +29,7 @@ type limiter struct {
 
 func newLimiter() *limiter { return &limiter{seed: maphash.MakeSeed()} }
 
-// allow tells whether the sender may have an answer now.
+// allow reports whether a reply may be sent to the sender now.
 func (l *limiter) allow(from netip.Addr, now time.Time) bool {
 	bits := 24
 	if from.Is6() {
@@ -43,7 +45,7 @@ func (l *limiter) allow(from netip.Addr, now time.Time) bool {
 
 // bucket is a token bucket; the zero value is full.
 type bucket struct {
-	used float64 // tokens that are gone
+	used float64 // tokens consumed
 	at   time.Time
 }
 

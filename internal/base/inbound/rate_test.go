@@ -6,7 +6,8 @@ import (
 	"time"
 )
 
-// TestLimiter: a network gets its burst and then its rate, and others get theirs, up to the total.
+// TestLimiter checks that each network independently gets its burst and then its rate, up to the
+// total limit.
 func TestLimiter(t *testing.T) {
 	l := newLimiter()
 	now := time.Unix(1000, 0)

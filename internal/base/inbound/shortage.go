@@ -5,26 +5,26 @@ import (
 	"time"
 )
 
-// shortageLasts is how long a refused connection is reported. Clients retry within that time, so
-// the report stands for as long as one is kept out.
-const shortageLasts = 30 * time.Second
+// shortageTTL is how long a refused connection is reported. Clients retry within that time, so the
+// report persists as long as any client is being refused.
+const shortageTTL = 30 * time.Second
 
 type shortage struct {
 	at  time.Time
 	why string
 }
 
-// lastShortage belongs to the process, as the descriptors do.
+// lastShortage is global because descriptors are a process-wide resource.
 var lastShortage atomic.Pointer[shortage]
 
-func noteShortage(port string, err error) {
+func recordShortage(port string, err error) {
 	lastShortage.Store(&shortage{time.Now(), "a connection for " + port + " was refused: " + err.Error()})
 }
 
-// Shortage says why this process has recently refused a connection for lack of resources; "" if it
-// has not.
+// Shortage returns the reason why this process recently refused a connection for lack of resources,
+// or "" if it refused none.
 func Shortage() string {
-	if s := lastShortage.Load(); s != nil && time.Since(s.at) < shortageLasts {
+	if s := lastShortage.Load(); s != nil && time.Since(s.at) < shortageTTL {
 		return s.why
 	}
 	return ""

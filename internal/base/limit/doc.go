@@ -1,4 +1,4 @@
-// Package limit bounds what those may take of a port whom nobody knows yet: connections, and
-// lines in the log. A source is an address, or a network of IPv6, of which one machine may have all
-// addresses.
+// Package limit bounds the connections and log lines that unauthenticated peers can consume on a
+// port. A source is an IPv4 address or an IPv6 network, because one machine may own all addresses
+// of an IPv6 network.
 package limit

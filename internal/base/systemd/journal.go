@@ -9,8 +9,7 @@ import (
 	"syscall"
 )
 
-// ToJournal reports whether what is written to a file goes to the journal (systemd.exec(5),
-// $JOURNAL_STREAM).
+// ToJournal reports whether f is connected to the journal (systemd.exec(5), $JOURNAL_STREAM).
 func ToJournal(f *os.File) bool {
 	var device, inode uint64
 	if _, err := fmt.Sscanf(os.Getenv("JOURNAL_STREAM"), "%d:%d", &device, &inode); err != nil {
@@ -24,7 +23,8 @@ func ToJournal(f *os.File) bool {
 	return ok && stat.Dev == device && stat.Ino == inode
 }
 
-// priorities are those of sd-daemon(3), which the journal takes from the beginning of a line.
+// priorities lists the sd-daemon(3) priority prefixes, which the journal parses from the start of a
+// line.
 var priorities = []struct {
 	level  slog.Level // and above
 	prefix string
@@ -41,8 +41,8 @@ func prefix(level slog.Level) string {
 	return debugPrefix
 }
 
-// JournalHandler returns a handler whose lines begin with their priority, so that `journalctl -p
-// warning` finds them. It writes by handlers that are made by make, one for each priority.
+// JournalHandler returns a handler that prefixes each line with its priority, so that `journalctl
+// -p warning` works. It calls make to create one underlying handler per priority.
 func JournalHandler(w io.Writer, make func(w io.Writer) slog.Handler) slog.Handler {
 	h := &journalHandler{by: map[string]slog.Handler{debugPrefix: make(&prefixed{w, debugPrefix})}}
 	for _, p := range priorities {
@@ -77,7 +77,7 @@ func (h *journalHandler) with(change func(slog.Handler) slog.Handler) slog.Handl
 	return changed
 }
 
-// prefixed puts a text in front of each write; the handlers of slog write a record at once.
+// prefixed prepends a prefix to each write. The slog handlers emit each record in a single write.
 type prefixed struct {
 	w      io.Writer
 	prefix string

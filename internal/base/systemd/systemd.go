@@ -1,6 +1,6 @@
-// Package systemd tells the service manager how a process fares, as sd_notify(3) describes it: that
-// it is ready, that it stops, what it is busy with, and, for the watchdog, that it is alive.
-// Without systemd, when NOTIFY_SOCKET is not set, all of it does nothing, so callers need not ask.
+// Package systemd reports the state of the process to the service manager, as described in
+// sd_notify(3): readiness, shutdown, current activity and watchdog keep-alives. Without systemd
+// (NOTIFY_SOCKET is not set) all functions are no-ops, so callers need not check.
 package systemd
 
 import (
@@ -15,13 +15,13 @@ import (
 
 // States for Notify.
 const (
-	Ready    = daemon.SdNotifyReady    // the service serves; what is ordered after it may start
-	Stopping = daemon.SdNotifyStopping // the service is on its way down
+	Ready    = daemon.SdNotifyReady    // the service is ready; units ordered after it may start
+	Stopping = daemon.SdNotifyStopping // the service is shutting down
 )
 
-// Status is a state for Notify: one line that `systemctl status` shows.
+// Status returns a state for Notify that sets the line shown by `systemctl status`.
 func Status(text string) string {
-	// The protocol has one assignment a line.
+	// The protocol allows one assignment per line.
 	return "STATUS=" + strings.Join(strings.Fields(text), " ")
 }
 
@@ -33,8 +33,8 @@ func Notify(states ...string) error {
 	return nil
 }
 
-// Watchdog returns how long the service manager waits for a sign of life before it kills this
-// process (WatchdogSec=). It is not ok where nobody waits.
+// Watchdog returns how long the service manager waits for a keep-alive before it kills this process
+// (WatchdogSec=). ok is false if the watchdog is disabled.
 func Watchdog() (interval time.Duration, ok bool, err error) {
 	interval, err = daemon.SdWatchdogEnabled(false)
 	if err != nil {
@@ -43,17 +43,17 @@ func Watchdog() (interval time.Duration, ok bool, err error) {
 	return interval, interval > 0, nil
 }
 
-// Run gives the watchdog a sign of life three times an interval for as long as alive returns nil,
-// until ctx ends. Without a watchdog it returns at once.
+// Run sends the watchdog a keep-alive three times per interval while alive returns nil, until ctx
+// is done. Without a watchdog it returns immediately.
 //
-// alive may wait: as long as it does there is no sign of life. It should go through whatever a hang
-// would show in, and must not ask for anything that a healthy process can be without for a while,
-// such as a majority or a fast disk. ctx may end when the process begins to stop: from then on
-// systemd does not watch, but has TimeoutStopSec=.
+// alive may block, and no keep-alive is sent while it does. It should exercise the paths where a
+// hang would show, and must not depend on anything that a healthy process can temporarily be
+// without, such as a quorum or a fast disk. ctx may be canceled as soon as shutdown starts, because
+// systemd then applies TimeoutStopSec= instead of the watchdog.
 func Run(ctx context.Context, log *slog.Logger, alive func() error) {
 	interval, ok, err := Watchdog()
 	if err != nil {
-		log.Error("the watchdog gets no sign of life, so systemd will restart this process", "err", err)
+		log.Error("cannot send watchdog keep-alives; systemd will restart this process", "err", err)
 		return
 	}
 	if !ok {
@@ -69,9 +69,9 @@ func Run(ctx context.Context, log *slog.Logger, alive func() error) {
 		}
 		switch {
 		case err != nil && !failing:
-			log.Error("no sign of life for the watchdog: systemd restarts this process if it stays so", "after", interval, "err", err)
+			log.Error("watchdog keep-alive not sent; systemd will restart this process if this persists", "after", interval, "err", err)
 		case err == nil && failing:
-			log.Info("alive again")
+			log.Info("watchdog keep-alives resumed")
 		}
 		failing = err != nil
 		select {

@@ -21,7 +21,7 @@ import (
 // manager is the receiving end of a notification socket.
 type manager struct{ conn *net.UnixConn }
 
-// newManager listens on name and has this process believe that it is systemd's socket.
+// newManager listens on name and makes this process use it as systemd's socket.
 func newManager(t *testing.T, name string) *manager {
 	t.Helper()
 	conn, err := net.ListenUnixgram("unixgram", &net.UnixAddr{Name: name, Net: "unixgram"})
@@ -100,7 +100,7 @@ func TestWatchdog(t *testing.T) {
 		{usec: "", pid: ""},
 		{usec: "30000000", pid: self, want: 30 * time.Second},
 		{usec: "30000000", pid: "", want: 30 * time.Second},
-		{usec: "30000000", pid: "1"}, // it is our parent's
+		{usec: "30000000", pid: "1"}, // the watchdog is meant for the parent process
 		{usec: "soon", pid: self, wantErr: true},
 		{usec: "-1", pid: self, wantErr: true},
 	} {
@@ -113,7 +113,7 @@ func TestWatchdog(t *testing.T) {
 	}
 }
 
-// TestRun has a process that is alive, hangs for two rounds, and is alive again.
+// TestRun simulates a process that is healthy, hangs for two rounds, and recovers.
 func TestRun(t *testing.T) {
 	m := newManager(t, filepath.Join(t.TempDir(), "notify"))
 	t.Setenv("WATCHDOG_USEC", "30000")

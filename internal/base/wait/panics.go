@@ -7,9 +7,9 @@ import (
 
 type panicHandlerKey struct{}
 
-// WithPanicHandler returns a context under which Go passes a panic to handle instead of ending the
-// process. handle runs on the stack that panicked. It should cancel the context, because other
-// goroutines may wait for the one that is gone.
+// WithPanicHandler returns a context under which Go passes a panic to handle instead of crashing
+// the process. handle runs on the panicking stack. It should cancel the context, because other
+// goroutines may be waiting for the goroutine that panicked.
 func WithPanicHandler(ctx context.Context, handle func(p any)) context.Context {
 	return context.WithValue(ctx, panicHandlerKey{}, handle)
 }

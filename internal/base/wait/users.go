@@ -5,23 +5,25 @@ import (
 	"sync"
 )
 
-// Users are the calls under way that use something which must not be closed beneath them.
+// Users tracks the in-flight calls that use a resource, so that the resource is not closed while in
+// use.
 type Users struct {
 	ended context.Context
 	end   context.CancelCauseFunc
 
-	mu    sync.Mutex // orders the beginning of a call and End
+	mu    sync.Mutex // orders the start of a call relative to End
 	calls sync.WaitGroup
 }
 
-// NewUsers returns those of something that is open.
+// NewUsers returns a Users for an open resource.
 func NewUsers() *Users {
 	u := new(Users)
 	u.ended, u.end = context.WithCancelCause(context.Background())
 	return u
 }
 
-// Do calls f with a context that End ends, too. After End it returns why.
+// Do calls f with a context that End also cancels. After End, Do returns the error that was passed
+// to End.
 func (u *Users) Do(ctx context.Context, f func(ctx context.Context) error) error {
 	u.mu.Lock()
 	if u.ended.Err() != nil {
@@ -41,7 +43,7 @@ func (u *Users) Do(ctx context.Context, f func(ctx context.Context) error) error
 	return err
 }
 
-// End interrupts the calls that are under way, and waits until they have returned.
+// End cancels the in-flight calls and waits for them to return.
 func (u *Users) End(why error) {
 	u.mu.Lock()
 	u.end(why)

@@ -1,4 +1,4 @@
-// Package wait has goroutines wait: for a time, or for a change of something.
+// Package wait provides helpers that wait for a time or for a change.
 package wait
 
 import (
@@ -7,13 +7,13 @@ import (
 	"time"
 )
 
-// Changes lets goroutines wait for the next change of something.
+// Changes lets goroutines wait for the next change to some state.
 type Changes struct {
 	mu      sync.Mutex
 	changed chan struct{}
 }
 
-// NewChanges returns one to which nothing has happened.
+// NewChanges returns a Changes that has not been signaled.
 func NewChanges() *Changes { return &Changes{changed: make(chan struct{})} }
 
 // Next returns a channel that is closed at the next change.
@@ -23,7 +23,7 @@ func (c *Changes) Next() <-chan struct{} {
 	return c.changed
 }
 
-// Signal wakes all who wait.
+// Signal wakes all waiters.
 func (c *Changes) Signal() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -41,20 +41,20 @@ func Pause(ctx context.Context, d time.Duration) {
 	}
 }
 
-// origin is where the beats of this process are counted from.
+// origin is the time from which this process counts beats.
 var origin = time.Now()
 
-// grain is how often an idle node wakes for its heartbeats, with the default timing.
+// grain is the interval at which an idle node wakes for heartbeats with the default timing.
 const grain = 40 * time.Millisecond
 
-// UntilBeat returns how long it is until the next beat of a period, which is more than nothing. All
-// in a process who have the same period, or multiples of one, have their beats at the same moments,
-// and those of long periods are put off to the next multiple of grain. To wake an idle process
-// costs more than most periodic work does, and so it is woken once for all of them.
+// UntilBeat returns the time until the next beat (aligned tick) of period. The result is always
+// positive. Beats coincide across the process for equal periods and their multiples, and the beats
+// of long periods are delayed to the next multiple of grain. Waking an idle process costs more than
+// most periodic work, so one wakeup serves all timers.
 func UntilBeat(period time.Duration) time.Duration { return untilBeat(time.Since(origin), period) }
 
 func untilBeat(now, period time.Duration) time.Duration {
-	if now < 0 { // by the clock of a test
+	if now < 0 { // possible with a test's fake clock
 		return period - (now%period+period)%period
 	}
 	step := min(grain, period)
@@ -68,7 +68,7 @@ func Beat(period time.Duration) <-chan time.Time { return time.After(UntilBeat(p
 // Beats returns how many periods have passed.
 func Beats(period time.Duration) uint64 { return uint64(max(time.Since(origin), 0) / period) }
 
-// UntilBeatNumber returns how long it is until Beats returns number.
+// UntilBeatNumber returns the time until Beats returns number.
 func UntilBeatNumber(period time.Duration, number uint64) time.Duration {
 	return time.Duration(number)*period - time.Since(origin)
 }

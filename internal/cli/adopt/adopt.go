@@ -1,18 +1,19 @@
-// Package adopt makes a volume of files that are there already, and a plain folder of a volume
-// (Release). Nothing is copied: a file's content becomes an object of the volume's store by another
-// name of the same file, and the other way round.
+// Package adopt turns existing files into a volume, and a volume back into a plain directory
+// (Release). Nothing is copied: each file becomes an object in the volume's store through a hard
+// link, and vice versa.
 //
-// The steps to a volume, in the folder adopt/ID of the node's data folder:
+// Adoption takes these steps, in the directory adopt/ID of the node's data directory:
 //
-//  1. The store is built in it, with links to the files. The folder of people stays as it is.
-//  2. What was in the folder of people is moved beside the store, so that nobody can change it any
-//     more, and compared with what was there when it was linked.
-//  3. It is written down whose the files are, and they are given to the service's user.
-//  4. The store goes to where the node looks for what was restored.
-//  5. Who calls has the cluster make a volume of it.
-//  6. The old names are removed.
+//  1. Build the store with hard links to the files. The source directory is unchanged.
+//  2. Move the source directory's contents next to the store, where they can no longer be
+//     changed, and compare them with their state when they were linked.
+//  3. Record the files' owners, and chown the files to the service user.
+//  4. Move the store to where the node looks for restored volumes.
+//  5. The caller asks the cluster to create a volume from the store.
+//  6. Remove the old names.
 //
-// Until 5 all can be undone, whenever the process ended, and from then on it continues.
+// Before step 5 everything can be undone, no matter when the process exited. From step 5 on, an
+// interrupted adoption is resumed instead.
 package adopt
 
 import (
@@ -34,18 +35,19 @@ import (
 	"holdfast/internal/volume"
 )
 
-// Options say what is taken over.
+// Options describes what to adopt.
 type Options struct {
-	Data   string // the node's data folder
-	Folder string // that is taken over; both as Resolve returns them
-	At     string // where it is in the volume
+	Data   string // the node's data directory
+	Dir    string // the source directory; both paths as returned by Resolve
+	At     string // path of the source directory within the volume
 	Volume string
 	Handle uint32 // the number in the volume's file handles
-	Life   volume.Life
-	// Say is told how far it is, and Warn what could not be put back as it was. Nil: nobody is.
+	Life   volume.Epoch
+	// Say receives progress messages, and Warn reports anything that could not be restored to its
+	// original state. Either may be nil.
 	Say, Warn func(string)
 
-	step func(name string) error // tests end there
+	step func(name string) error // lets tests simulate a crash after a step
 }
 
 func (o *Options) say(text string) {
@@ -61,29 +63,30 @@ func (o *Options) warn(text string) {
 }
 
 func (o *Options) changed() error {
-	return fmt.Errorf("files in %s were changed meanwhile: stop what writes there, and try again", o.Folder)
+	return fmt.Errorf("files in %s changed during the operation: stop the programs that write there, and try again", o.Dir)
 }
 
-func (o *Options) did(step string) error {
+func (o *Options) afterStep(step string) error {
 	if o.step == nil {
 		return nil
 	}
 	return o.step(step)
 }
 
-// Attempt is a folder being taken over. It outlives the process.
+// Attempt is an adoption in progress. It survives the exit of the process.
 type Attempt struct {
-	// ID is what the volume is restored from, to the cluster.
+	// ID identifies the attempt to the cluster, as the source that the volume is restored from.
 	ID string `json:"-"`
-	// Folder is that of people, Volume what it becomes.
-	Folder string `json:"folder"`
+	// Dir is the source directory, and Volume is the volume that it becomes.
+	Dir    string `json:"dir"`
 	Volume string `json:"volume"`
-	// Atime and Mtime are the folder's own times.
+	// Atime and Mtime are the times of the directory itself.
 	Atime int64 `json:"atime"`
 	Mtime int64 `json:"mtime"`
-	// Offered is since when the service can reach the files, by the clock of their file system.
+	// Offered is the time at which the files became accessible to the service, by their file
+	// system's clock.
 	Offered int64 `json:"offered,omitempty"`
-	// Service is the number of the user who had the copy last. It may differ among machines.
+	// Service is the UID that last owned the replica. It may differ between machines.
 	Service uint32 `json:"service,omitempty"`
 
 	o    Options
@@ -93,15 +96,15 @@ type Attempt struct {
 const (
 	journalFile = "attempt.json"
 	ownersFile  = "owners"
-	copyDir     = "copy" // the volume's copy
-	oldDir      = "old"  // what was in the folder
+	copyDir     = "copy" // the volume's replica
+	oldDir      = "old"  // the original contents of the source directory
 )
 
 func (a *Attempt) dir(names ...string) string {
 	return a.site.work.path(a.ID, filepath.Join(names...))
 }
 
-// Find returns the attempt at a folder that has not ended; nil if there is none.
+// Find returns the unfinished attempt for a directory, or nil if there is none.
 func (s *Site) Find(o *Options) (_ *Attempt, err error) {
 	defer s.explain(&err)
 	entries, err := os.ReadDir(s.work.path())
@@ -116,38 +119,39 @@ func (s *Site) Find(o *Options) (_ *Attempt, err error) {
 		switch found, err := s.read(a.ID, journalFile, a); {
 		case err != nil:
 			return nil, err
-		case !found: // nothing was done yet, all is over, or it is a release
+		case !found: // not started yet, already finished, or a release
 			_, _ = os.Remove(a.dir(journalFile+".tmp")), os.Remove(a.dir())
-		case a.Folder == o.Folder:
+		case a.Dir == o.Dir:
 			return a, nil
 		}
 	}
 	return nil, nil
 }
 
-// ErrOtherMount is returned by Check for a folder that is not where the data folder is.
-var ErrOtherMount = errors.New("the folder and the node's data folder are not on one mounted file system")
+// ErrOtherMount is returned by Check for a directory that is not on the same mount as the data
+// directory.
+var ErrOtherMount = errors.New("the directory and the node's data directory are not on the same mounted file system")
 
-// Check reports why the folder could not be taken over at all.
+// Check returns an error if the directory cannot be adopted at all.
 func (o *Options) Check() error {
-	if below, err := filepath.Rel(o.Data, o.Folder); err == nil && (below == "." || isOwn(below)) {
-		return fmt.Errorf("%s is the node's own: name the folder with people's files", o.Folder)
+	if below, err := filepath.Rel(o.Data, o.Dir); err == nil && (below == "." || isOwn(below)) {
+		return fmt.Errorf("%s belongs to the node: specify the directory that contains the users' files", o.Dir)
 	}
-	if below, err := filepath.Rel(o.Folder, o.Data); err == nil && below != ".." && !strings.HasPrefix(below, "../") && strings.Contains(below, "/") {
-		return fmt.Errorf("the node's data folder %s is deep in %s: take over the folders beside it one by one", o.Data, o.Folder)
+	if below, err := filepath.Rel(o.Dir, o.Data); err == nil && below != ".." && !strings.HasPrefix(below, "../") && strings.Contains(below, "/") {
+		return fmt.Errorf("the node's data directory %s is nested deep inside %s: adopt the directories next to it one by one", o.Data, o.Dir)
 	}
 	return o.sameMount()
 }
 
 func (o *Options) sameMount() error {
 	var mounts [2]struct{ device, mount uint64 }
-	for i, dir := range []string{o.Folder, o.Data} {
+	for i, dir := range []string{o.Dir, o.Data} {
 		var st unix.Statx_t
 		if err := unix.Statx(unix.AT_FDCWD, dir, 0, unix.STATX_TYPE|unix.STATX_MNT_ID, &st); err != nil {
-			return &os.PathError{Op: "look at", Path: dir, Err: err}
+			return &os.PathError{Op: "stat", Path: dir, Err: err}
 		}
 		if st.Mode&unix.S_IFMT != unix.S_IFDIR {
-			return fmt.Errorf("%s is not a folder", dir)
+			return fmt.Errorf("%s is not a directory", dir)
 		}
 		mounts[i].device, mounts[i].mount = unix.Mkdev(st.Dev_major, st.Dev_minor), st.Mnt_id
 	}
@@ -157,7 +161,7 @@ func (o *Options) sameMount() error {
 	return nil
 }
 
-// isOwn reports whether a path in the data folder is the node's.
+// isOwn reports whether a path within the data directory belongs to the node.
 func isOwn(below string) bool {
 	first, _, _ := strings.Cut(below, "/")
 	switch first {
@@ -167,11 +171,11 @@ func isOwn(below string) bool {
 	return strings.HasPrefix(first, "ballast")
 }
 
-// Begin takes the folder over as far as that is possible without the cluster. If it fails, all is
-// as it was.
+// Begin performs the steps of an adoption that do not involve the cluster. If it fails, it undoes
+// its changes.
 func (s *Site) Begin(ctx context.Context, o *Options) (_ *Attempt, err error) {
 	defer s.explain(&err)
-	a := &Attempt{ID: rand.Text(), Folder: o.Folder, Volume: o.Volume, o: *o, site: s}
+	a := &Attempt{ID: rand.Text(), Dir: o.Dir, Volume: o.Volume, o: *o, site: s}
 	top, err := a.openTop()
 	if err != nil {
 		return nil, err
@@ -182,23 +186,23 @@ func (s *Site) Begin(ctx context.Context, o *Options) (_ *Attempt, err error) {
 		return a, err
 	}
 	if undone := a.undo(top); undone != nil {
-		return nil, fmt.Errorf("%w; and it could not be undone yet: %w", err, undone)
+		return nil, fmt.Errorf("%w; the undo also failed: %w", err, undone)
 	}
-	return nil, fmt.Errorf("%w. The folder is as it was", err)
+	return nil, fmt.Errorf("%w. The directory is unchanged", err)
 }
 
-// errCrash is what tests let a step return that is the last one of a process.
+// errCrash is returned by a test's step hook to simulate a crash of the process.
 var errCrash = errors.New("crash")
 
-// openTop opens the folder of people.
-func (a *Attempt) openTop() (*folder, error) {
-	top, err := openFolder(a.Folder)
+// openTop opens the source directory.
+func (a *Attempt) openTop() (*dir, error) {
+	top, err := openDir(a.Dir)
 	if err != nil {
 		return nil, err
 	}
 	st, err := top.stat()
 	if err == nil && isPrivate(st.uid, uint32(st.mode)) {
-		err = fmt.Errorf("%s has the mode %o, like the folder in which this command works: find out who has renamed that, or `chmod -t` this one", a.Folder, privateMode)
+		err = fmt.Errorf("%s has mode %o, like this command's work directory: check whether the work directory was renamed, or run `chmod -t` on this one", a.Dir, privateMode)
 	}
 	if err != nil {
 		top.close(&err)
@@ -207,17 +211,17 @@ func (a *Attempt) openTop() (*folder, error) {
 	return top, nil
 }
 
-func (a *Attempt) begin(ctx context.Context, top *folder) error {
+func (a *Attempt) begin(ctx context.Context, top *dir) error {
 	o := &a.o
 	st, err := top.stat()
 	if err != nil {
-		return &os.PathError{Op: "look at", Path: o.Folder, Err: err}
+		return &os.PathError{Op: "stat", Path: o.Dir, Err: err}
 	}
 	a.Atime, a.Mtime = st.atime, st.mtime
 	if err := a.write(); err != nil {
 		return err
 	}
-	if err := o.did("journal"); err != nil {
+	if err := o.afterStep("journal"); err != nil {
 		return err
 	}
 	var sum fingerprint
@@ -225,35 +229,35 @@ func (a *Attempt) begin(ctx context.Context, top *folder) error {
 		if sum, err = o.build(ctx, top, st, b); err != nil {
 			return err
 		}
-		return o.did("links")
+		return o.afterStep("links")
 	})
 	if err != nil {
 		return err
 	}
-	if err := o.did("store"); err != nil {
+	if err := o.afterStep("store"); err != nil {
 		return err
 	}
-	if err := a.takeAway(top); err != nil {
+	if err := a.moveAside(top); err != nil {
 		return err
 	}
 	if users := Users(filepath.Join(a.site.work.name, a.ID, oldDir), o.Data); len(users) > 0 {
-		return fmt.Errorf("there are programs at work in %s: %s. Stop them, and try again", o.Folder, strings.Join(users, ", "))
+		return fmt.Errorf("%s is in use by these programs: %s. Stop them, and try again", o.Dir, strings.Join(users, ", "))
 	}
-	if err := a.noteOwners(ctx, sum); err != nil {
+	if err := a.recordOwners(ctx, sum); err != nil {
 		return err
 	}
-	if err := o.did("compared"); err != nil {
+	if err := o.afterStep("compared"); err != nil {
 		return err
 	}
-	if err := a.give(ctx); err != nil {
+	if err := a.chownToService(ctx); err != nil {
 		return err
 	}
-	// No log of the volume has the new owners, or what people wrote last.
-	o.say("waiting for the disk")
+	// Neither the new owners nor the users' latest writes are in the volume's log.
+	o.say("syncing to disk")
 	if err := top.syncAll(); err != nil {
 		return err
 	}
-	if err := o.did("owners"); err != nil {
+	if err := o.afterStep("owners"); err != nil {
 		return err
 	}
 	if a.Offered, err = a.nextTick(); err != nil {
@@ -266,11 +270,11 @@ func (a *Attempt) begin(ctx context.Context, top *folder) error {
 	return a.Offer()
 }
 
-// write makes the attempt known to whoever comes next.
+// write persists the attempt so that a later process can find it.
 func (a *Attempt) write() error { return a.site.write(a.ID, journalFile, a) }
 
-// takeAway moves what is in the folder to where only we look.
-func (a *Attempt) takeAway(top *folder) error {
+// moveAside moves the source directory's contents into the private work directory.
+func (a *Attempt) moveAside(top *dir) error {
 	if err := os.MkdirAll(a.dir(oldDir), 0o700); err != nil {
 		return err
 	}
@@ -286,7 +290,7 @@ func (a *Attempt) takeAway(top *folder) error {
 			return err
 		}
 		if i == 0 {
-			if err := a.o.did("moving"); err != nil {
+			if err := a.o.afterStep("moving"); err != nil {
 				return err
 			}
 		}
@@ -294,15 +298,15 @@ func (a *Attempt) takeAway(top *folder) error {
 	return nil
 }
 
-// Offer puts the copy where the node looks for it when the cluster has the volume.
+// Offer moves the replica to where the node looks for it once the cluster has created the volume.
 func (a *Attempt) Offer() (err error) {
 	s := a.site
 	defer s.explain(&err)
 	if _, err := os.Lstat(a.dir(copyDir)); errors.Is(err, os.ErrNotExist) {
-		return nil // it is there, or the node has fetched it
+		return nil // already offered, or already picked up by the node
 	}
 	if _, err := os.Lstat(s.data.path(datadir.Restored)); errors.Is(err, os.ErrNotExist) {
-		// It gets its owner here, where nobody can put another folder in its place.
+		// Set the owner here, where no other user can substitute another directory.
 		made := a.dir(datadir.Restored)
 		if err := errors.Join(os.MkdirAll(made, 0o700), os.Lchown(made, int(s.uid), int(s.gid))); err != nil {
 			return err
@@ -311,7 +315,7 @@ func (a *Attempt) Offer() (err error) {
 			return err
 		}
 	}
-	return s.inService(datadir.Restored, func(d *folder) error {
+	return s.inService(datadir.Restored, func(d *dir) error {
 		if err := os.Rename(a.dir(copyDir), d.path(a.ID)); err != nil {
 			return err
 		}
@@ -319,7 +323,7 @@ func (a *Attempt) Offer() (err error) {
 	})
 }
 
-// Withdraw takes the copy back, if the node has not fetched it.
+// Withdraw takes the replica back, unless the node has already picked it up.
 func (a *Attempt) Withdraw() (err error) {
 	defer a.site.explain(&err)
 	if _, err := os.Lstat(a.dir(copyDir)); err == nil || a.Offered == 0 {
@@ -337,7 +341,8 @@ func (a *Attempt) Withdraw() (err error) {
 	return nil
 }
 
-// Undo makes all as it was. The cluster must have no volume of it, and get none.
+// Undo restores the original state. The cluster must not have a volume from this attempt, and must
+// not create one later.
 func (a *Attempt) Undo() (err error) {
 	defer a.site.explain(&err)
 	top, err := a.openTop()
@@ -348,14 +353,14 @@ func (a *Attempt) Undo() (err error) {
 	return a.undo(top)
 }
 
-func (a *Attempt) undo(top *folder) error {
+func (a *Attempt) undo(top *dir) error {
 	if err := a.Withdraw(); err != nil {
 		return err
 	}
-	if err := a.giveBack(); err != nil {
+	if err := a.restoreOwners(); err != nil {
 		return err
 	}
-	if err := a.o.did("given back"); err != nil {
+	if err := a.o.afterStep("given back"); err != nil {
 		return err
 	}
 	entries, err := os.ReadDir(a.dir(oldDir))
@@ -365,7 +370,7 @@ func (a *Attempt) undo(top *folder) error {
 	for _, e := range entries {
 		to := top.path(e.Name())
 		if _, err := os.Lstat(to); err == nil {
-			return fmt.Errorf("there is a new %s, and the one that was there is in %s: move one of them away, and try again", to, a.dir(oldDir))
+			return fmt.Errorf("%s has been created again, and the original is in %s: move one of them away, and try again", to, a.dir(oldDir))
 		}
 		if err := os.Rename(a.dir(oldDir, e.Name()), to); err != nil {
 			return err
@@ -380,19 +385,19 @@ func (a *Attempt) undo(top *folder) error {
 	return a.Forget()
 }
 
-// Forget removes what is left of the attempt, the old names of the files among it.
+// Forget removes the remains of the attempt, including the old names of the files.
 func (a *Attempt) Forget() (err error) {
 	defer a.site.explain(&err)
-	if a.Offered != 0 { // the service may have moved folders there that it could not empty itself
+	if a.Offered != 0 { // the service may have moved in directories that it could not empty itself
 		err := seize(a.site.work, filepath.Join(a.ID, copyDir), a.Service, func(string, *file) error { return nil })
 		if err != nil && !errors.Is(err, os.ErrNotExist) {
-			return fmt.Errorf("remove what is left: %w", err)
+			return fmt.Errorf("remove leftover files: %w", err)
 		}
 	}
-	// Without the journal nobody would look for the rest.
+	// Remove the journal last, because without it the other files would never be found.
 	for _, name := range []string{ownersFile, copyDir, oldDir} {
 		if err := os.RemoveAll(a.dir(name)); err != nil {
-			return fmt.Errorf("remove what is left: %w", err)
+			return fmt.Errorf("remove leftover files: %w", err)
 		}
 	}
 	return os.RemoveAll(a.dir())

@@ -20,17 +20,17 @@ import (
 	"holdfast/internal/volume"
 )
 
-// service is the user of the service, if root runs the tests.
+// service is the UID of the service when the tests run as root.
 const service = 12345
 
-// scene is a folder of people beside a data folder.
-type scene struct {
+// fixture is a source directory next to a data directory.
+type fixture struct {
 	*Options
 	site *Site
 }
 
-func (o *scene) Begin(ctx context.Context) (*Attempt, error) { return o.site.Begin(ctx, o.Options) }
-func (o *scene) Find() (*Attempt, error)                     { return o.site.Find(o.Options) }
+func (o *fixture) Begin(ctx context.Context) (*Attempt, error) { return o.site.Begin(ctx, o.Options) }
+func (o *fixture) Find() (*Attempt, error)                     { return o.site.Find(o.Options) }
 
 func (a *Attempt) restored() string { return filepath.Join(a.o.Data, datadir.Restored, a.ID) }
 
@@ -41,15 +41,15 @@ func must(t *testing.T, errs ...error) {
 	}
 }
 
-// same compares a folder with its picture.
-func same(t *testing.T, before []string, folder string) {
+// same compares a directory with an earlier listing.
+func same(t *testing.T, before []string, dir string) {
 	t.Helper()
-	if after := picture(t, folder); !slices.Equal(before, after) {
+	if after := listing(t, dir); !slices.Equal(before, after) {
 		t.Errorf("before:\n%s\nafter:\n%s", strings.Join(before, "\n"), strings.Join(after, "\n"))
 	}
 }
 
-// crashAt ends the process after a step.
+// crashAt simulates a crash after the given step.
 func crashAt(last string) func(string) error {
 	return func(name string) error {
 		if name == last {
@@ -59,15 +59,15 @@ func crashAt(last string) func(string) error {
 	}
 }
 
-// people makes a folder with all kinds of files, and returns options to take it over.
-func people(t *testing.T) *scene {
+// newFixture creates a directory with all kinds of files, and returns the options to adopt it.
+func newFixture(t *testing.T) *fixture {
 	t.Helper()
 	dir := t.TempDir()
 	o := &Options{
-		Data: filepath.Join(dir, "data"), Folder: filepath.Join(dir, "files"), At: "/srv/files", Volume: "files", Handle: 5,
-		Life: volume.Life{Now: time.Now().UnixNano(), Random: 7, Version: clusterversion.Newest},
+		Data: filepath.Join(dir, "data"), Dir: filepath.Join(dir, "files"), At: "/srv/files", Volume: "files", Handle: 5,
+		Life: volume.Epoch{Now: time.Now().UnixNano(), Random: 7, Version: clusterversion.Newest},
 	}
-	at := func(name string) string { return filepath.Join(o.Folder, name) }
+	at := func(name string) string { return filepath.Join(o.Dir, name) }
 	write := func(name, text string, mode os.FileMode) {
 		t.Helper()
 		must(t, os.WriteFile(at(name), []byte(text), 0o600), os.Chmod(at(name), mode))
@@ -98,17 +98,17 @@ func people(t *testing.T) *scene {
 	site, err := Enter(o.Data)
 	must(t, err)
 	t.Cleanup(site.Close)
-	return &scene{o, site}
+	return &fixture{o, site}
 }
 
-// picture is all that people can see of a folder, but for the times of changes of inodes.
-func picture(t *testing.T, folder string) (lines []string) {
+// listing returns everything that users can see of a directory, except ctimes.
+func listing(t *testing.T, dir string) (lines []string) {
 	t.Helper()
-	err := filepath.WalkDir(folder, func(path string, _ fs.DirEntry, err error) error {
+	err := filepath.WalkDir(dir, func(path string, _ fs.DirEntry, err error) error {
 		if err != nil {
 			return err
 		}
-		f, err := look(unix.AT_FDCWD, path)
+		f, err := statAt(unix.AT_FDCWD, path)
 		if err != nil {
 			return err
 		}
@@ -116,7 +116,7 @@ func picture(t *testing.T, folder string) (lines []string) {
 		if err != nil {
 			return err
 		}
-		below, _ := filepath.Rel(folder, path)
+		below, _ := filepath.Rel(dir, path)
 		line := fmt.Sprintf("%q: mode %o, %d links, %d:%d, %d bytes, device %x, changed %d, %v", below, f.mode, f.links, f.uid, f.gid, f.size, f.rdev, f.mtime, a.user)
 		if f.isRegular() {
 			text, err := os.ReadFile(path)
@@ -125,8 +125,8 @@ func picture(t *testing.T, folder string) (lines []string) {
 			}
 			line += fmt.Sprintf(", %x", sha256.Sum256(text))
 		}
-		if f.isFolder() {
-			line = strings.Replace(line, fmt.Sprintf("%d bytes", f.size), "a folder", 1)
+		if f.isDir() {
+			line = strings.Replace(line, fmt.Sprintf("%d bytes", f.size), "a directory", 1)
 		}
 		lines = append(lines, line)
 		return nil
@@ -137,12 +137,12 @@ func picture(t *testing.T, folder string) (lines []string) {
 	return lines
 }
 
-// TestCrashes ends the process after each step. Then all can be as it was, or another process does
-// it again.
+// TestCrashes simulates a crash after each step. Afterwards the attempt can be undone, or repeated
+// by another process.
 func TestCrashes(t *testing.T) {
 	ctx := context.Background()
 	var steps []string
-	o := people(t)
+	o := newFixture(t)
 	o.step = func(name string) error { steps = append(steps, name); return nil }
 	if _, err := o.Begin(ctx); err != nil {
 		t.Fatal(err)
@@ -152,8 +152,8 @@ func TestCrashes(t *testing.T) {
 	}
 	for _, last := range append(steps, "offered") {
 		t.Run(last, func(t *testing.T) {
-			o := people(t)
-			before := picture(t, o.Folder)
+			o := newFixture(t)
+			before := listing(t, o.Dir)
 			o.step = crashAt(last)
 			if _, err := o.Begin(ctx); last != "offered" && !errors.Is(err, errCrash) {
 				t.Fatalf("it went on: %v", err)
@@ -170,7 +170,7 @@ func TestCrashes(t *testing.T) {
 			if err := a.Undo(); err != nil {
 				t.Fatal(err)
 			}
-			same(t, before, o.Folder)
+			same(t, before, o.Dir)
 			if a, err := o.Find(); a != nil || err != nil {
 				t.Errorf("it is still there: %+v, %v", a, err)
 			}
@@ -180,8 +180,8 @@ func TestCrashes(t *testing.T) {
 			if err := a.Forget(); err != nil {
 				t.Fatal(err)
 			}
-			if left, err := os.ReadDir(o.Folder); err != nil || len(left) > 0 {
-				t.Errorf("in the folder there are %v, %v", left, err)
+			if left, err := os.ReadDir(o.Dir); err != nil || len(left) > 0 {
+				t.Errorf("in the directory there are %v, %v", left, err)
 			}
 		})
 	}

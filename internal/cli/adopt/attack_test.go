@@ -19,21 +19,21 @@ import (
 	"holdfast/internal/storage/store/diskstore"
 )
 
-// attacked is a scene in which the service has been broken into. The test fails if anything happens
-// to the folder victim.
-func attacked(t *testing.T) (o *scene, victim string) {
+// attacked returns a fixture with a compromised service. The test fails if the directory victim is
+// modified.
+func attacked(t *testing.T) (o *fixture, victim string) {
 	t.Helper()
 	if os.Geteuid() != 0 {
 		t.Skip("needs root, and another user")
 	}
-	o, victim = people(t), t.TempDir()
+	o, victim = newFixture(t), t.TempDir()
 	must(t, os.Mkdir(victim+"/deep", 0o700), os.WriteFile(victim+"/large", []byte("secret"), 0o640))
-	before := picture(t, victim)
+	before := listing(t, victim)
 	t.Cleanup(func() { same(t, before, victim) })
 	return o, victim
 }
 
-// swap puts a link in the place of a folder, which need not be there.
+// swap replaces a directory, which need not exist, with a symlink.
 func swap(t *testing.T, path, target string) {
 	t.Helper()
 	_ = os.Rename(path, path+".away")
@@ -47,7 +47,7 @@ func refused(t *testing.T, err error, why string) {
 	}
 }
 
-// at has something happen after a step.
+// at returns a hook that calls do after the given step.
 func at(step string, do func()) func(string) error {
 	return func(name string) error {
 		if name == step {
@@ -58,7 +58,7 @@ func at(step string, do func()) func(string) error {
 	}
 }
 
-// object finds the object that has a content.
+// object finds the object with the given content.
 func object(t *testing.T, dir, content string) string {
 	t.Helper()
 	all, err := filepath.Glob(dir + "/store/objects/*/*")
@@ -84,11 +84,11 @@ func TestSwappedWhileAdopting(t *testing.T) {
 	}
 }
 
-// TestSwappedWhileWalking changes names after they were looked at, and before they are used.
+// TestSwappedWhileWalking replaces names between their check and their use.
 func TestSwappedWhileWalking(t *testing.T) {
 	for name, why := range map[string]string{"team": "is a link", "hello": "changed meanwhile"} {
 		o, victim := attacked(t)
-		path, away := filepath.Join(o.Folder, name), filepath.Join(o.Data, "away")
+		path, away := filepath.Join(o.Dir, name), filepath.Join(o.Data, "away")
 		o.Say = func(string) {
 			if _, err := os.Lstat(away); err == nil {
 				return
@@ -107,17 +107,17 @@ func TestSwappedWhileWalking(t *testing.T) {
 
 func TestLinkedAfterTheSurvey(t *testing.T) {
 	o, victim := attacked(t)
-	must(t, os.Link(victim+"/large", o.Folder+"/stolen"))
+	must(t, os.Link(victim+"/large", o.Dir+"/stolen"))
 	_, err := o.Begin(t.Context())
 	refused(t, err, "changed meanwhile")
-	must(t, os.Remove(o.Folder+"/stolen"))
+	must(t, os.Remove(o.Dir+"/stolen"))
 }
 
 func TestForgedRecords(t *testing.T) {
 	o, victim := attacked(t)
 	work := o.Data + "/adopt"
 	must(t, os.Rename(work, work+".real"), os.MkdirAll(work+"/ID", 0o700))
-	_, err := Enter(o.Data) // some other folder of root has got the name
+	_, err := Enter(o.Data) // another root-owned directory now has the name
 	refused(t, err, "may be forged")
 	must(t, os.Chown(work, service, service), unix.Chmod(work, privateMode))
 	_, err = Enter(o.Data)
@@ -135,15 +135,15 @@ func TestForgedRecords(t *testing.T) {
 
 func TestResolve(t *testing.T) {
 	o, victim := attacked(t)
-	must(t, os.Symlink(victim, o.Data+"/projects"), os.Symlink("team/deep/..", o.Folder+"/ours"))
+	must(t, os.Symlink(victim, o.Data+"/projects"), os.Symlink("team/deep/..", o.Dir+"/ours"))
 	_, err := Resolve(o.Data + "/projects/deep")
 	refused(t, err, "another user may have made")
-	if got, err := Resolve(o.Folder + "/ours/deep"); got != o.Folder+"/team/deep" {
+	if got, err := Resolve(o.Dir + "/ours/deep"); got != o.Dir+"/team/deep" {
 		t.Errorf("got %s, %v", got, err)
 	}
 }
 
-// TestUndoChangedProgram has the service write to a setuid program, or get ready to.
+// TestUndoChangedProgram covers a service that writes to a setuid program, or prepares to.
 func TestUndoChangedProgram(t *testing.T) {
 	for _, written := range []bool{true, false} {
 		o, _ := attacked(t)
@@ -159,14 +159,14 @@ func TestUndoChangedProgram(t *testing.T) {
 			must(t, err, f.Close())
 		}
 		must(t, a.Undo())
-		program := o.Folder + "/team/program"
+		program := o.Dir + "/team/program"
 		if info, err := os.Stat(program); err != nil || info.Mode() != 0o755 || !strings.Contains(warned, program) {
 			t.Errorf("written %v: %v, %v; warned: %s", written, info.Mode(), err, warned)
 		}
 	}
 }
 
-// TestForgedCopy changes a copy after it was checked.
+// TestForgedCopy modifies a replica after it was checked.
 func TestForgedCopy(t *testing.T) {
 	for name, c := range map[string]struct {
 		forge func(t *testing.T, dir, victim string)
@@ -186,14 +186,14 @@ func TestForgedCopy(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			o, victim := attacked(t)
-			c.forge(t, o.letGo(t), victim)
+			c.forge(t, o.startRelease(t), victim)
 			refused(t, o.finish(KeepPrivileged, nil), c.why)
 			must(t, os.RemoveAll(o.Data))
 		})
 	}
 }
 
-// forgeName changes a name in the metadata of a copy.
+// forgeName changes a name in the metadata of a replica.
 func forgeName(t *testing.T, dir, from, to string) {
 	st, err := diskstore.Open(dir+"/store", diskstore.Options{})
 	must(t, err)
@@ -208,10 +208,11 @@ func forgeName(t *testing.T, dir, from, to string) {
 	}))
 }
 
-// TestSeized has the service keep a folder of the copy open, and use that while root works there.
+// TestSeized covers a service that keeps a directory of the replica open and uses it while root
+// works there.
 func TestSeized(t *testing.T) {
 	o, victim := attacked(t)
-	held, err := os.Open(o.letGo(t) + "/store")
+	held, err := os.Open(o.startRelease(t) + "/store")
 	must(t, err)
 	defer held.Close()
 	asService := func(line string) error {
@@ -229,8 +230,8 @@ func TestSeized(t *testing.T) {
 
 func TestPrivileged(t *testing.T) {
 	o, _ := attacked(t)
-	must(t, os.Chmod(o.Folder+"/device", 0o666), unix.Chmod(o.Folder+"/team/deep", privateMode))
-	held, err := os.Open(object(t, o.letGo(t), "#!/bin/sh"))
+	must(t, os.Chmod(o.Dir+"/device", 0o666), unix.Chmod(o.Dir+"/team/deep", privateMode))
+	held, err := os.Open(object(t, o.startRelease(t), "#!/bin/sh"))
 	must(t, err)
 	defer held.Close()
 	refused(t, o.finish("", nil), `"/srv/files/device", "/srv/files/team/program"`)

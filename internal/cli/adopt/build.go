@@ -15,33 +15,33 @@ import (
 	"holdfast/internal/volume"
 )
 
-// builder makes the metadata of a volume out of a walk, and links the files' content into its
-// store.
+// builder builds a volume's metadata from a directory walk and hard-links the files into the
+// volume's store.
 type builder struct {
-	o       *Options
-	st      *diskstore.Disk
-	b       *volume.Builder
-	several map[uint64]*severalNames // by the number of the inode
-	sum     fingerprint
-	files   int
+	o           *Options
+	st          *diskstore.Disk
+	b           *volume.Builder
+	multiLinked map[uint64]*multiLink // by inode number
+	sum         fingerprint
+	files       int
 }
 
-// severalNames is a file whose names are being found.
-type severalNames struct {
+// multiLink is a file with several hard links that are still being counted.
+type multiLink struct {
 	inode *volume.Inode
 	found *found
 }
 
-// found is what belongs to an inode beside it.
+// found holds the data ranges and extended attributes of an inode.
 type found struct {
 	data   []volume.DataRange
 	xattrs map[string][]byte
 }
 
-// build fills the store, with the folder at the path o.At of the volume.
-func (o *Options) build(ctx context.Context, top *folder, st *diskstore.Disk, b *volume.Builder) (fingerprint, error) {
-	w := &builder{o: o, st: st, b: b, several: map[uint64]*severalNames{}, sum: fingerprint{seed: maphash.MakeSeed()}}
-	root, parent, err := w.above()
+// build fills the store, placing the source directory at path o.At in the volume.
+func (o *Options) build(ctx context.Context, top *dir, st *diskstore.Disk, b *volume.Builder) (fingerprint, error) {
+	w := &builder{o: o, st: st, b: b, multiLinked: map[uint64]*multiLink{}, sum: fingerprint{seed: maphash.MakeSeed()}}
+	root, parent, err := w.createParents()
 	if err != nil {
 		return w.sum, err
 	}
@@ -49,13 +49,13 @@ func (o *Options) build(ctx context.Context, top *folder, st *diskstore.Disk, b 
 		if dir.ino == 0 {
 			dir.ino, dir.parent = root, parent
 		}
-		o.say(fmt.Sprintf("taking over %s: %d files", o.Folder, w.files))
-		return errors.Join(w.folder(dir, entries), ctx.Err())
+		o.say(fmt.Sprintf("adopting %s: %d files", o.Dir, w.files))
+		return errors.Join(w.dir(dir, entries), ctx.Err())
 	})
 	if err != nil {
 		return w.sum, err
 	}
-	for _, s := range w.several {
+	for _, s := range w.multiLinked {
 		if err := b.Put(s.inode, s.found.data, s.found.xattrs); err != nil {
 			return w.sum, err
 		}
@@ -63,9 +63,9 @@ func (o *Options) build(ctx context.Context, top *folder, st *diskstore.Disk, b 
 	return w.sum, nil
 }
 
-// above makes the folders above the one that is taken over, and returns that one's number and its
-// parent's.
-func (w *builder) above() (ino, parent volume.Ino, err error) {
+// createParents creates the ancestors of the adopted directory, and returns the inode numbers of
+// that directory and its parent.
+func (w *builder) createParents() (ino, parent volume.Ino, err error) {
 	ino, parent = volume.RootIno, volume.RootIno
 	for _, name := range strings.Split(strings.Trim(w.o.At, "/"), "/") {
 		if name == "" {
@@ -73,7 +73,7 @@ func (w *builder) above() (ino, parent volume.Ino, err error) {
 		}
 		now := w.o.Life.Now
 		n := &volume.Inode{Ino: ino, Parent: parent, Type: volume.TypeDir, Mode: 0o755, Nlink: 3, Entries: 1, Atime: now, Mtime: now, Ctime: now, Btime: now}
-		n.UID, n.GID = uint32(os.Geteuid()), uint32(os.Getegid()) // who adopts can release, too
+		n.UID, n.GID = uint32(os.Geteuid()), uint32(os.Getegid()) // so that the adopting user can also release
 		if err := w.b.Put(n, nil, nil); err != nil {
 			return 0, 0, err
 		}
@@ -85,14 +85,15 @@ func (w *builder) above() (ino, parent volume.Ino, err error) {
 	return ino, parent, nil
 }
 
-// folder takes a folder over with what is in it. Folders in it get their numbers, and follow.
-func (w *builder) folder(dir *file, entries []*file) error {
+// dir adopts a directory and its entries. Subdirectories only get their inode numbers here and are
+// visited later.
+func (w *builder) dir(dir *file, entries []*file) error {
 	names := make([]volume.DirEntry, 0, len(entries))
-	folders := uint32(0)
+	dirs := uint32(0)
 	for _, f := range entries {
 		w.sum.add(dir, f)
-		if f.isFolder() {
-			folders++
+		if f.isDir() {
+			dirs++
 			f.ino, f.parent = w.b.Next(), dir.ino
 		} else if err := w.file(dir.open.path(f.name), f); err != nil {
 			return err
@@ -107,16 +108,16 @@ func (w *builder) folder(dir *file, entries []*file) error {
 		return err
 	}
 	n := dir.inode(a.acl)
-	n.Parent, n.Entries, n.Nlink = dir.parent, uint64(len(entries)), 2+folders
+	n.Parent, n.Entries, n.Nlink = dir.parent, uint64(len(entries)), 2+dirs
 	if err := w.b.Put(n, nil, a.user); err != nil {
 		return fmt.Errorf("%s: %w", dir.open.name, err)
 	}
 	return nil
 }
 
-// file takes over what is no folder.
+// file adopts anything other than a directory.
 func (w *builder) file(path string, f *file) error {
-	if s := w.several[f.host]; s != nil {
+	if s := w.multiLinked[f.host]; s != nil {
 		s.inode.Nlink++
 		f.ino = s.inode.Ino
 		return nil
@@ -146,7 +147,7 @@ func (w *builder) file(path string, f *file) error {
 		}
 	}
 	if f.links > 1 {
-		w.several[f.host] = &severalNames{n, &more}
+		w.multiLinked[f.host] = &multiLink{n, &more}
 		return nil
 	}
 	if err := w.b.Put(n, more.data, more.xattrs); err != nil {
@@ -155,20 +156,21 @@ func (w *builder) file(path string, f *file) error {
 	return nil
 }
 
-// link makes an object of a file. Its name may be another's by now, which must not be given away.
+// link hard-links a file into the store as an object. It checks the result, because the path may by
+// now refer to another file, which must not be handed to the service.
 func (w *builder) link(path string, f *file) error {
 	object, err := w.st.LinkObject(uint64(f.ino), path)
 	if err != nil {
 		return err
 	}
-	got, err := look(unix.AT_FDCWD, object)
+	got, err := statAt(unix.AT_FDCWD, object)
 	if err == nil && (got.host != f.host || !got.isRegular()) {
 		return w.o.changed()
 	}
 	return err
 }
 
-// kind is the type of a file.
+// kind returns the type of the file.
 func (f *file) kind() volume.FileType {
 	switch f.mode & unix.S_IFMT {
 	case unix.S_IFDIR:
@@ -187,7 +189,7 @@ func (f *file) kind() volume.FileType {
 	return volume.TypeFile
 }
 
-// inode is what the host says of a file, as a volume has it.
+// inode converts the host's attributes of the file to a volume inode.
 func (f *file) inode(acl []byte) *volume.Inode {
 	n := &volume.Inode{
 		Ino: f.ino, Type: f.kind(), Mode: f.permissions(acl), UID: f.uid, GID: f.gid,
@@ -202,8 +204,8 @@ func (f *file) inode(acl []byte) *volume.Inode {
 	return n
 }
 
-// fingerprint shows whether files were changed between two walks, whatever the order is in which
-// they were met.
+// fingerprint detects changes to files between two walks, regardless of the order in which the
+// files are visited.
 type fingerprint struct {
 	seed maphash.Seed
 	sum  uint64
@@ -212,7 +214,7 @@ type fingerprint struct {
 func (p *fingerprint) add(dir, f *file) {
 	above := dir.host
 	if dir.top {
-		above = 0 // its entries are moved
+		above = 0 // the top directory's entries get a new parent
 	}
 	b := binary.BigEndian.AppendUint64(nil, above)
 	b = binary.BigEndian.AppendUint64(b, f.host)

@@ -12,30 +12,32 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// folder is an open folder. It stays the same one, whatever others do to its name.
-type folder struct {
+// dir is an open directory. It refers to the same directory even if its path is renamed or
+// replaced.
+type dir struct {
 	f    *os.File
-	name string // its path when it was opened, for people
+	name string // path at the time of opening, for messages
 }
 
-func (d *folder) fd() int { return int(d.f.Fd()) }
+func (d *dir) fd() int { return int(d.f.Fd()) }
 
-// path leads to something in the folder by way of the descriptor. Where others may write, it must
-// be one name only, and be given to calls that follow no link.
-func (d *folder) path(names ...string) string {
+// path returns a path that reaches into the directory through its descriptor. If other users can
+// write to the directory, the path must have a single component and be passed only to calls that do
+// not follow symlinks.
+func (d *dir) path(names ...string) string {
 	return "/proc/self/fd/" + strconv.Itoa(d.fd()) + "/" + filepath.Join(names...)
 }
 
-func (d *folder) stat() (*file, error) { return look(d.fd(), "") }
+func (d *dir) stat() (*file, error) { return statAt(d.fd(), "") }
 
-// close closes the folder, and calls it by its name in an error.
-func (d *folder) close(err *error) {
+// close closes the directory and rewrites *err as explain does.
+func (d *dir) close(err *error) {
 	d.explain(err)
 	d.f.Close()
 }
 
-// explain calls the folder by its name in an error.
-func (d *folder) explain(err *error) {
+// explain replaces the descriptor path in *err with the directory's name.
+func (d *dir) explain(err *error) {
 	if *err != nil {
 		own := regexp.MustCompile(filepath.Clean(d.path()) + `\b`)
 		*err = &reworded{own.ReplaceAllLiteralString((*err).Error(), d.name), *err}
@@ -50,40 +52,40 @@ type reworded struct {
 func (e *reworded) Error() string { return e.text }
 func (e *reworded) Unwrap() error { return e.err }
 
-// open opens a folder in this one, or below it, and follows no link on the way.
-func (d *folder) open(below string) (*folder, error) {
+// open opens a descendant directory without following any symlinks.
+func (d *dir) open(below string) (*dir, error) {
 	return openBelow(d.fd(), strings.Split(below, "/"), filepath.Join(d.name, below))
 }
 
-// openFolder opens a folder by a path that Resolve has returned.
-func openFolder(path string) (*folder, error) {
+// openDir opens a directory by a path that Resolve returned.
+func openDir(path string) (*dir, error) {
 	return openBelow(unix.AT_FDCWD, append([]string{"/"}, strings.Split("."+strings.TrimSuffix(path, "/"), "/")...), path)
 }
 
-func openBelow(at int, names []string, path string) (*folder, error) {
+func openBelow(at int, names []string, path string) (*dir, error) {
 	for i, name := range names {
 		flags := unix.O_DIRECTORY
 		if i < len(names)-1 {
 			flags |= unix.O_PATH
 		}
-		next, err := openQuietly(at, name, flags)
+		next, err := openNoAtime(at, name, flags)
 		if i > 0 {
 			unix.Close(at)
 		}
 		if errors.Is(err, unix.ENOTDIR) {
-			return nil, fmt.Errorf("open %s: %q is a link or a file, where a folder should be: find out who made it", path, name)
+			return nil, fmt.Errorf("open %s: %q is a link or a file instead of a directory: find out how it was created", path, name)
 		}
 		if err != nil {
 			return nil, &os.PathError{Op: "open", Path: path, Err: err}
 		}
 		at = next
 	}
-	return &folder{os.NewFile(uintptr(at), path), path}, nil
+	return &dir{os.NewFile(uintptr(at), path), path}, nil
 }
 
-// openQuietly opens a file for reading without setting its access time, if we may. It follows no
-// link, and does not wait for the other end of a pipe.
-func openQuietly(dir int, name string, flags int) (int, error) {
+// openNoAtime opens a file for reading, without updating its access time if that is permitted. It
+// does not follow symlinks or wait for the other end of a FIFO.
+func openNoAtime(dir int, name string, flags int) (int, error) {
 	flags |= unix.O_RDONLY | unix.O_CLOEXEC | unix.O_NOFOLLOW | unix.O_NONBLOCK
 	fd, err := unix.Openat(dir, name, flags|unix.O_NOATIME, 0)
 	if errors.Is(err, unix.EPERM) {
@@ -92,19 +94,19 @@ func openQuietly(dir int, name string, flags int) (int, error) {
 	return fd, err
 }
 
-// syncAll makes all durable that is on the folder's file system.
-func (d *folder) syncAll() error {
+// syncAll syncs the entire file system that contains the directory.
+func (d *dir) syncAll() error {
 	if err := unix.Syncfs(d.fd()); err != nil {
 		return fmt.Errorf("sync the file system of %s: %w", d.name, err)
 	}
 	return nil
 }
 
-// maxLinks is how many symbolic links a path may lead through, as in Linux.
+// maxLinks is the maximum number of symlinks in a path, as in Linux.
 const maxLinks = 40
 
-// Resolve returns a path from the root without symbolic links. It refuses links that another user
-// could have put there: he would choose what the administrator has named.
+// Resolve returns an absolute path without symlinks. It refuses symlinks that another user could
+// have created, because that user could then redirect the path that the administrator specified.
 func Resolve(path string) (string, error) {
 	path, err := filepath.Abs(path)
 	if err != nil {
@@ -135,9 +137,10 @@ func Resolve(path string) (string, error) {
 	return at, nil
 }
 
-// readOwnLink reads a link in a folder that only root and we can change.
+// readOwnLink reads a symlink, provided that only root and the current user can modify its
+// directory.
 func readOwnLink(path string) (target string, err error) {
-	d, err := openFolder(filepath.Dir(path))
+	d, err := openDir(filepath.Dir(path))
 	if err != nil {
 		return "", err
 	}
@@ -148,7 +151,7 @@ func readOwnLink(path string) (target string, err error) {
 	}
 	target, err = os.Readlink(d.path(filepath.Base(path)))
 	if err == nil && (st.uid != 0 && int(st.uid) != os.Geteuid() || st.mode&0o022 != 0) {
-		return "", fmt.Errorf("%s is a link to %q that another user may have made: name the folder that you mean by its own path", path, target)
+		return "", fmt.Errorf("%s is a link to %q that another user may have created: specify the directory by its real path", path, target)
 	}
 	return target, err
 }

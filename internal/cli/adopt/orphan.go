@@ -12,11 +12,11 @@ import (
 	"holdfast/internal/storage/datadir"
 )
 
-// ReleaseOrphan begins to release a volume in the folder of a failover group whose cluster is gone.
-// confirm is called before anything is changed.
+// ReleaseOrphan starts to release a volume in the directory of a failover group whose cluster no
+// longer exists. It calls confirm before it changes anything.
 func (s *Site) ReleaseOrphan(volume, to string, confirm func() error) (_ *Release, err error) {
 	defer s.explain(&err)
-	data := &datadir.Folder{Path: filepath.Clean(s.data.path())}
+	data := &datadir.Dir{Path: filepath.Clean(s.data.path())}
 	unlock, err := data.Lock()
 	if err != nil {
 		return nil, err
@@ -29,7 +29,7 @@ func (s *Site) ReleaseOrphan(volume, to string, confirm func() error) (_ *Releas
 	if err := s.CheckRelease(r); err != nil {
 		return nil, err
 	}
-	err = s.inService(filepath.Join(datadir.Volumes, r.Copy), func(d *folder) error {
+	err = s.inService(filepath.Join(datadir.Volumes, r.Copy), func(d *dir) error {
 		f, err := os.OpenFile(d.path(datadir.HandleFile), unix.O_NOFOLLOW|unix.O_NONBLOCK, 0)
 		if err != nil {
 			return err
@@ -47,9 +47,10 @@ func (s *Site) ReleaseOrphan(volume, to string, confirm func() error) (_ *Releas
 	return r, r.fetch(datadir.Volumes)
 }
 
-// findNamed names the folder of a volume, by the name of either. It does not guess among several.
-func findNamed(folder *datadir.Folder, volume string) (string, error) {
-	names, err := folder.VolumeFolders()
+// findNamed returns the name of a volume's directory, given the name of either the volume or the
+// directory. It fails if the name is ambiguous.
+func findNamed(dir *datadir.Dir, volume string) (string, error) {
+	names, err := dir.VolumeDirs()
 	if err != nil {
 		return "", err
 	}
@@ -58,9 +59,9 @@ func findNamed(folder *datadir.Folder, volume string) (string, error) {
 	})
 	switch len(found) {
 	case 0:
-		return "", fmt.Errorf("there is no volume %q in %s; there are %q", volume, folder.Path, names)
+		return "", fmt.Errorf("volume %q not found in %s; available: %q", volume, dir.Path, names)
 	case 1:
 		return found[0], nil
 	}
-	return "", fmt.Errorf("several volumes in %s have the name %s: name one of %q", folder.Path, volume, found)
+	return "", fmt.Errorf("several volumes in %s are named %s: specify one of %q", dir.Path, volume, found)
 }

@@ -16,36 +16,36 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// The service that keeps a volume's files may have no rights but its own. So the files have to
-// belong to it, whomever they belong to in the volume. Whose they were is written down before that
-// changes, and not in the files themselves, where the service could change it.
+// The service that stores a volume's files may be unprivileged, so it must own the host files
+// regardless of their owners within the volume. The original owners are recorded before the chown,
+// and not in the files themselves, where the service could alter the record.
 
-// was is an entry of ownersFile.
-type was struct {
+// ownerRecord is an entry of ownersFile.
+type ownerRecord struct {
 	Host           uint64 // inode number
 	UID, GID, Mode uint32
 }
 
-// noteOwners makes sure that what was taken away is what was linked, and has no name elsewhere. It
-// writes down whose the files are.
-func (a *Attempt) noteOwners(ctx context.Context, linked fingerprint) (err error) {
+// recordOwners verifies that the moved files are the files that were linked and have no hard links
+// elsewhere. It records their owners.
+func (a *Attempt) recordOwners(ctx context.Context, linked fingerprint) (err error) {
 	out, err := os.OpenFile(a.dir(ownersFile+".tmp"), os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, out.Close()) }()
 	w, now := bufio.NewWriter(out), fingerprint{seed: linked.seed}
-	names := map[uint64]uint32{} // found so far, of files that have more
+	names := map[uint64]uint32{} // links found so far, for files that have more
 	err = a.walkOld(func(dir *file, entries []*file) error {
 		for _, f := range entries {
 			if now.add(dir, f); !f.isRegular() || f.size == 0 {
 				continue
 			}
-			if names[f.host]++; names[f.host]+1 != f.links { // one is in the store
+			if names[f.host]++; names[f.host]+1 != f.links { // one link is in the store
 				continue
 			}
 			delete(names, f.host)
-			if err := binary.Write(w, binary.BigEndian, was{f.host, f.uid, f.gid, uint32(f.mode) & 0o7777}); err != nil {
+			if err := binary.Write(w, binary.BigEndian, ownerRecord{f.host, f.uid, f.gid, uint32(f.mode) & 0o7777}); err != nil {
 				return err
 			}
 		}
@@ -75,8 +75,9 @@ func (a *Attempt) walkOld(visit func(dir *file, entries []*file) error) (err err
 	return walk(old, skipNothing, visit)
 }
 
-// give makes all in the copy the service's, which cannot reach it yet.
-func (a *Attempt) give(ctx context.Context) error {
+// chownToService makes the service the owner of everything in the replica, which the service cannot
+// access yet.
+func (a *Attempt) chownToService(ctx context.Context) error {
 	files := 0
 	return filepath.WalkDir(a.dir(copyDir), func(path string, e fs.DirEntry, err error) error {
 		if err = errors.Join(err, ctx.Err()); err != nil {
@@ -86,19 +87,19 @@ func (a *Attempt) give(ctx context.Context) error {
 			return err
 		}
 		if files++; files%1024 == 0 {
-			a.o.say(fmt.Sprintf("giving the files to the service: %d files", files))
+			a.o.say(fmt.Sprintf("changing the owner to the service user: %d files", files))
 		}
 		return os.Chmod(path, 0o600)
 	})
 }
 
-// nextTick returns a time of the file system's clock that is after all changes so far.
+// nextTick returns a file system timestamp that is later than all changes so far.
 func (a *Attempt) nextTick() (int64, error) {
 	for first := int64(0); ; time.Sleep(time.Millisecond) {
 		if err := os.Chmod(a.dir(), 0o700); err != nil {
 			return 0, err
 		}
-		switch st, err := look(unix.AT_FDCWD, a.dir()); {
+		switch st, err := statAt(unix.AT_FDCWD, a.dir()); {
 		case err != nil:
 			return 0, err
 		case first == 0:
@@ -109,15 +110,15 @@ func (a *Attempt) nextTick() (int64, error) {
 	}
 }
 
-func (a *Attempt) readOwners() (map[uint64]was, error) {
+func (a *Attempt) readOwners() (map[uint64]ownerRecord, error) {
 	in, err := os.Open(a.dir(ownersFile))
 	if err != nil {
 		return nil, err
 	}
 	defer in.Close()
-	owners := map[uint64]was{}
+	owners := map[uint64]ownerRecord{}
 	for r := bufio.NewReader(in); ; {
-		var w was
+		var w ownerRecord
 		if err := binary.Read(r, binary.BigEndian, &w); errors.Is(err, io.EOF) {
 			return owners, nil
 		} else if err != nil {
@@ -127,11 +128,11 @@ func (a *Attempt) readOwners() (map[uint64]was, error) {
 	}
 }
 
-// giveBack makes the files that were taken away whose they were.
-func (a *Attempt) giveBack() error {
+// restoreOwners restores the original owners of the moved files.
+func (a *Attempt) restoreOwners() error {
 	owners, err := a.readOwners()
 	if errors.Is(err, os.ErrNotExist) {
-		return nil // none was given away, or all are back
+		return nil // no owner was changed, or all have been restored
 	}
 	if err != nil {
 		return err
@@ -143,8 +144,8 @@ func (a *Attempt) giveBack() error {
 				continue
 			}
 			delete(owners, f.host)
-			if err := a.giveFileBack(dir.open, f.name, w); err != nil {
-				return fmt.Errorf("give %s back to its owner: %w", filepath.Join(dir.open.name, f.name), err)
+			if err := a.restoreOwner(dir.open, f.name, w); err != nil {
+				return fmt.Errorf("restore the owner of %s: %w", filepath.Join(dir.open.name, f.name), err)
 			}
 		}
 		return nil
@@ -158,41 +159,41 @@ func (a *Attempt) giveBack() error {
 	return os.Remove(a.dir(ownersFile))
 }
 
-// setID are the bits by which a program runs as its owner, or its group.
+// setID is the mask of the setuid and setgid bits.
 const setID = unix.S_ISUID | unix.S_ISGID
 
-// runsAsOwner reports whether a file with that mode gives rights to whoever runs it.
+// runsAsOwner reports whether a file with this mode grants privileges to the user that executes it.
 func runsAsOwner(mode uint32) bool {
 	return mode&unix.S_ISUID != 0 || mode&unix.S_ISGID != 0 && mode&unix.S_IXGRP != 0
 }
 
-func (a *Attempt) giveFileBack(d *folder, name string, w was) error {
-	fd, err := openQuietly(d.fd(), name, unix.O_PATH)
+func (a *Attempt) restoreOwner(d *dir, name string, w ownerRecord) error {
+	fd, err := openNoAtime(d.fd(), name, unix.O_PATH)
 	if err != nil {
 		return err
 	}
 	defer unix.Close(fd)
-	switch f, err := look(fd, ""); {
+	switch f, err := statAt(fd, ""); {
 	case err != nil:
 		return err
 	case f.host != w.Host || !f.isRegular():
 		return a.o.changed()
-	case w == was{f.host, f.uid, f.gid, uint32(f.mode) & 0o7777}:
+	case w == ownerRecord{f.host, f.uid, f.gid, uint32(f.mode) & 0o7777}:
 		return nil
 	}
 	path := "/proc/self/fd/" + strconv.Itoa(fd)
 	if a.Offered == 0 || !runsAsOwner(w.Mode) {
 		return setOwner(path, w.UID, w.GID, w.Mode)
 	}
-	// The service must not get a program of its own making run as somebody else. There is a lease
-	// only as long as nobody has the file open for writing, or tries to open it so.
+	// The service must not be able to make its own code run as another user. A read lease is held
+	// only while no process has the file open for writing or tries to open it for writing.
 	in, err := os.Open(path)
 	if err != nil {
 		return err
 	}
 	defer in.Close()
-	_, _ = unix.FcntlInt(in.Fd(), unix.F_SETLEASE, unix.F_RDLCK) // asked for below
-	f, err := look(fd, "")
+	_, _ = unix.FcntlInt(in.Fd(), unix.F_SETLEASE, unix.F_RDLCK) // checked below with F_GETLEASE
+	f, err := statAt(fd, "")
 	if err != nil {
 		return err
 	}
@@ -203,11 +204,11 @@ func (a *Attempt) giveFileBack(d *folder, name string, w was) error {
 		return unix.Chmod(path, w.Mode)
 	}
 	below, _ := filepath.Rel(filepath.Join(a.site.work.name, a.ID, oldDir), d.name)
-	a.o.warn(fmt.Sprintf("%q may have been changed while the service had it, so it does not run as its owner any more. If it is as it should be: chmod %o", filepath.Join(a.Folder, below, name), w.Mode))
+	a.o.warn(fmt.Sprintf("%q may have been modified while the service owned it, so its setuid and setgid bits were cleared. If the file is intact, restore them: chmod %o", filepath.Join(a.Dir, below, name), w.Mode))
 	return nil
 }
 
-// setOwner sets the mode last, as chown takes setuid away.
+// setOwner sets the owner and then the mode, because chown clears the setuid bit.
 func setOwner(path string, uid, gid, mode uint32) error {
 	if err := unix.Chown(path, int(uid), int(gid)); err != nil {
 		return err

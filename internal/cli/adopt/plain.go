@@ -14,18 +14,19 @@ import (
 	"holdfast/internal/volume"
 )
 
-// Privileged says what becomes of files that give rights on this machine to whoever uses them:
-// programs with setuid or setgid, and devices. The service could have made them up. Unless a person
-// has decided, a volume that has some is not released.
+// Privileged selects how to treat files that grant privileges on this machine: setuid and setgid
+// programs, and devices. The service could have forged them. A volume that contains such files is
+// not released until an administrator has chosen.
 type Privileged string
 
-// What a person can decide.
+// The administrator's choices.
 const (
 	KeepPrivileged Privileged = "keep"
-	DropPrivileged Privileged = "drop" // programs lose those bits, and devices are for root alone
+	DropPrivileged Privileged = "drop" // clear the bits on programs, and restrict devices to root
 )
 
-// releaser makes a plain folder of a volume, where only we can enter. It does not trust the volume.
+// releaser builds a plain directory from a volume, inside the private work directory. It does not
+// trust the volume.
 type releaser struct {
 	c          Copy
 	v          *volume.Volume
@@ -33,23 +34,23 @@ type releaser struct {
 	privileged Privileged
 	lose       func(what error)
 	undecided  findings
-	names      map[volume.Ino]string // of folders, and the first of files with several
+	names      map[volume.Ino]string // paths of directories, and the first path of each hard-linked file
 	files      int
 	say        func(string)
 }
 
-// releasedFolder gets its attributes when it is filled.
-type releasedFolder struct {
+// releasedDir is a directory whose attributes are set after it has been populated.
+type releasedDir struct {
 	path string
 	n    *volume.Inode
 }
 
-// entry is a file in a folder, with what the volume keeps of it beside its inode.
+// entry is a directory entry with its inode and the other metadata that the volume stores for it.
 type entry struct {
 	name    string
 	n       *volume.Inode
 	xattrs  map[string][]byte
-	content []byte // of one in the metadata
+	content []byte // for an inline file
 }
 
 func (w *releaser) run(ctx context.Context) error {
@@ -61,33 +62,33 @@ func (w *releaser) run(ctx context.Context) error {
 		return fmt.Errorf("read the volume's root: %w", errno)
 	}
 	if root.n.Type != volume.TypeDir {
-		return errors.New("the volume is damaged or forged: its root is no folder")
+		return errors.New("the volume is damaged or forged: its root is not a directory")
 	}
-	all := []releasedFolder{{top, root.n}}
-	if err := w.folder(top, &root); err != nil {
+	all := []releasedDir{{top, root.n}}
+	if err := w.dir(top, &root); err != nil {
 		return err
 	}
 	for i := 0; i < len(all); i++ {
 		entries, err := w.read(all[i].n)
 		if err != nil {
-			return fmt.Errorf("read the folder %s: %w", all[i].path, err)
+			return fmt.Errorf("read directory %s: %w", all[i].path, err)
 		}
 		for _, e := range entries {
 			if !isName(e.name) || e.n.Type == volume.TypeDir && w.names[e.n.Ino] != "" {
-				return fmt.Errorf("the volume is damaged or forged: there cannot be %q in %q", e.name, all[i].path)
+				return fmt.Errorf("the volume is damaged or forged: invalid entry %q in %q", e.name, all[i].path)
 			}
 			path := filepath.Join(all[i].path, e.name)
 			if e.n.Type == volume.TypeDir {
 				w.names[e.n.Ino] = path
-				if err := w.folder(path, &e); err != nil {
+				if err := w.dir(path, &e); err != nil {
 					return err
 				}
-				all = append(all, releasedFolder{path, e.n})
+				all = append(all, releasedDir{path, e.n})
 			} else if err := w.at(path, func(short string) error { return w.file(path, short, &e) }); err != nil {
 				return fmt.Errorf("%s: %w", path, err)
 			}
 		}
-		w.say(fmt.Sprintf("making the folder: %d files", w.files))
+		w.say(fmt.Sprintf("creating the directory: %d files", w.files))
 		if ctx.Err() != nil {
 			return context.Cause(ctx)
 		}
@@ -98,13 +99,13 @@ func (w *releaser) run(ctx context.Context) error {
 		}
 	}
 	if w.undecided.count > 0 {
-		w.undecided.text = "they would give rights on this machine, as setuid and setgid programs and devices do. If you trust the service and its clients, add --privileged keep, otherwise --privileged drop"
+		w.undecided.text = "these files would grant privileges on this machine, as setuid and setgid programs and devices do. If you trust the service and its clients, add --privileged keep; otherwise add --privileged drop"
 		return errors.New(texts(&w.undecided)[0])
 	}
 	return nil
 }
 
-// inVolume names a file for people.
+// inVolume returns the quoted path of a file within the volume, for messages.
 func (w *releaser) inVolume(path string) string {
 	return quoted(filepath.Join("/", strings.TrimPrefix(path, w.top)))
 }
@@ -125,23 +126,24 @@ func (w *releaser) at(path string, do func(short string) error) (err error) {
 	return do(d.path(filepath.Base(path)))
 }
 
-// leaveOut passes over an error that says that the file system cannot hold part of a file, if a
-// person has agreed. The volume is deleted by now, so no client can remove the obstacle.
+// leaveOut ignores an error that means the file system cannot store part of a file, if the
+// administrator has accepted such losses. The volume has already been deleted, so no client can
+// remove the obstacle.
 func (w *releaser) leaveOut(what, path string, err error) error {
 	var errno unix.Errno
 	limits := []unix.Errno{unix.ENOSPC, unix.E2BIG, unix.ERANGE, unix.EOPNOTSUPP, unix.EFBIG, unix.ENAMETOOLONG}
 	if !errors.As(err, &errno) || !slices.Contains(limits, errno) {
 		return err
 	}
-	err = fmt.Errorf("the file system does not take %s %s: %w", what, w.inVolume(path), errno)
+	err = fmt.Errorf("the file system cannot store %s %s: %w", what, w.inVolume(path), errno)
 	if w.lose == nil {
-		return fmt.Errorf("%w. If the disk is full, make room. Otherwise add --lossy, which leaves that out", err)
+		return fmt.Errorf("%w. If the disk is full, free some space. Otherwise add --lossy to omit it", err)
 	}
 	w.lose(err)
 	return nil
 }
 
-// isName reports whether something can be the name of a file in a folder.
+// isName reports whether name is a valid name for a directory entry.
 func isName(name string) bool {
 	return name != "" && name != "." && name != ".." && !strings.Contains(name, "/")
 }
@@ -157,7 +159,7 @@ func (w *releaser) allowed(path string, n *volume.Inode) *volume.Inode {
 	case n.Type == volume.TypeBlock || n.Type == volume.TypeChar:
 		safe.UID, safe.Mode = 0, n.Mode&0o700
 	case n.Type == volume.TypeDir && (isPrivate(n.UID, n.Mode) || n.UID == sameOwner):
-		safe.Mode &^= unix.S_ISVTX // or it could pass for the folder with our records
+		safe.Mode &^= unix.S_ISVTX // otherwise it could pass for the private work directory
 	default:
 		return n
 	}
@@ -167,10 +169,10 @@ func (w *releaser) allowed(path string, n *volume.Inode) *volume.Inode {
 	return &safe
 }
 
-// sameOwner is the user with whom chown leaves a file ours.
+// sameOwner is the UID that makes chown leave the owner unchanged.
 const sameOwner = ^uint32(0)
 
-// create makes a new file. It follows no link that has the name already.
+// create creates a new file. It does not follow an existing symlink at path.
 func create(path string, content []byte) error {
 	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
 	if err != nil {
@@ -180,7 +182,7 @@ func create(path string, content []byte) error {
 	return errors.Join(err, f.Close())
 }
 
-// read reads a folder of the volume, and all that is in the metadata of its files.
+// read reads a directory of the volume, including all metadata of its entries.
 func (w *releaser) read(dir *volume.Inode) (entries []entry, err error) {
 	w.v.View(func(tx *volume.Tx) {
 		_, errno := tx.ReadDir(dir, 0, func(e volume.DirEntry) bool {
@@ -220,7 +222,7 @@ func (e *entry) read(tx *volume.Tx) (errno volume.Errno) {
 	return errno
 }
 
-func (w *releaser) folder(path string, e *entry) error {
+func (w *releaser) dir(path string, e *entry) error {
 	return w.at(path, func(short string) error {
 		if err := os.Mkdir(short, 0o700); err != nil {
 			return err
@@ -229,7 +231,7 @@ func (w *releaser) folder(path string, e *entry) error {
 	})
 }
 
-// file makes what is no folder.
+// file creates anything other than a directory.
 func (w *releaser) file(path, short string, e *entry) error {
 	n := e.n
 	if first := w.names[n.Ino]; first != "" {
@@ -263,23 +265,23 @@ func (w *releaser) file(path, short string, e *entry) error {
 	return setAttributes(short, w.allowed(path, n))
 }
 
-// content makes a regular file: of its object, if it has one.
+// content creates a regular file, by linking its object if it has one.
 func (w *releaser) content(path, short string, e *entry) error {
 	if e.n.Inline {
 		return create(short, e.content)
 	}
 	object, whole := w.c.Object(e.n.Ino)
 	if !whole {
-		return errors.New("the volume keeps this file in several parts")
+		return errors.New("the volume stores this file in several parts")
 	}
 	err := os.Link(object, short)
-	if errors.Is(err, os.ErrNotExist) { // it is one hole
+	if errors.Is(err, os.ErrNotExist) { // the whole file is a hole
 		err = create(short, nil)
 	}
 	if err != nil {
 		return err
 	}
-	f, err := look(unix.AT_FDCWD, short)
+	f, err := statAt(unix.AT_FDCWD, short)
 	if err == nil && f.links > 2 {
 		return otherNames(object)
 	}
@@ -289,8 +291,8 @@ func (w *releaser) content(path, short string, e *entry) error {
 	return err
 }
 
-// setXattrs gives a file the extended attributes of users that it has in the volume, and takes away
-// what its host file has beside them.
+// setXattrs sets the user extended attributes that the file has in the volume, and removes any
+// other user attributes and the ACL from the host file.
 func (w *releaser) setXattrs(path, short string, want map[string][]byte) error {
 	names, err := sized(func(buf []byte) (int, error) { return unix.Llistxattr(short, buf) })
 	if err != nil && !errors.Is(err, unix.EOPNOTSUPP) {
@@ -309,7 +311,7 @@ func (w *releaser) setXattrs(path, short string, want map[string][]byte) error {
 		if err == nil {
 			continue
 		}
-		_ = unix.Lremovexattr(short, userPrefix+name) // a file that was adopted may have an older value
+		_ = unix.Lremovexattr(short, userPrefix+name) // an adopted file may still have an older value
 		err = &os.PathError{Op: "set " + userPrefix + name + " of", Path: path, Err: err}
 		if err := w.leaveOut("the attribute "+quoted(userPrefix+name)+" of", path, err); err != nil {
 			return err
@@ -318,13 +320,13 @@ func (w *releaser) setXattrs(path, short string, want map[string][]byte) error {
 	return nil
 }
 
-// setAttributes gives a file the owner, the mode and the times that it has in the volume.
+// setAttributes sets the owner, mode and times that the file has in the volume.
 func setAttributes(path string, n *volume.Inode) error {
 	if err := os.Lchown(path, int(n.UID), int(n.GID)); err != nil {
 		return err
 	}
 	if n.Type != volume.TypeSymlink {
-		if err := unix.Chmod(path, n.Mode); err != nil { // after chown, which takes setuid away
+		if err := unix.Chmod(path, n.Mode); err != nil { // after chown, which clears setuid
 			return &os.PathError{Op: "chmod", Path: path, Err: err}
 		}
 	}

@@ -16,39 +16,42 @@ import (
 	"holdfast/internal/volume"
 )
 
-// Release is a volume's copy becoming a plain folder: the way back. It outlives the process.
+// Release is the conversion of a volume's replica into a plain directory, the reverse of an
+// adoption. It survives the exit of the process.
 //
-// It is written down, and a mark is put beside the only copy that there is. Then who calls has the
-// cluster delete the volume, and the node keeps the copy for the sake of the mark. The copy is
-// taken away from the service. Out of it a folder is made, with links to the content of the files,
-// which gets its name when it is whole. At last the copy is removed.
+// The release is recorded, and a marker is placed in the volume's only replica. The caller then
+// asks the cluster to delete the volume, and the marker makes the node keep the replica. The
+// replica is seized from the service. A directory is built from it with hard links to the file
+// contents, and is renamed into place when complete. Finally the replica is removed.
 type Release struct {
 	Volume string `json:"volume"`
 	Handle uint32 `json:"handle"` // the number in its file handles
-	To     string `json:"to"`     // the folder that is made
+	To     string `json:"to"`     // the directory to create
 	// Exports are lines for exports(5).
 	Exports []string `json:"exports,omitempty"`
-	// Copy is the name of the copy's folder, and Service the number of the user who had it.
+	// Copy is the name of the replica's directory, and Service is the UID that owned it.
 	Copy    string `json:"copy"`
 	Service uint32 `json:"service"`
-	// Seized: the service cannot change names in the copy any more, and all of them were its own.
+	// Seized is set once the service can no longer change names in the replica, and all files have
+	// been verified to belong to the service.
 	Seized bool `json:"seized,omitempty"`
-	// Built: the folder is whole, and only its name may be missing.
+	// Built is set once the directory is complete and at most the final rename remains.
 	Built bool `json:"built,omitempty"`
 
-	// Lose is told what is left out because the file system cannot hold it. Nil: that is an error.
+	// Lose is called for each item that is omitted because the file system cannot store it. If Lose
+	// is nil, such an item is an error.
 	Lose func(what error) `json:"-"`
 
 	site *Site
-	step func(name string) error // tests end there
+	step func(name string) error // lets tests simulate a crash after a step
 }
 
 const (
 	releaseFile = "release.json"
-	plainDir    = "plain" // the folder while it is being made
+	plainDir    = "plain" // the directory under construction
 )
 
-// releaseDir is the name of the folder in which a volume is released.
+// releaseDir returns the name of the work directory for releasing a volume.
 func releaseDir(volume string) string { return "release." + url.PathEscape(volume) }
 
 func (r *Release) dir(names ...string) string {
@@ -57,52 +60,52 @@ func (r *Release) dir(names ...string) string {
 
 func (r *Release) write() error { return r.site.write(releaseDir(r.Volume), releaseFile, r) }
 
-func (r *Release) did(step string) error {
+func (r *Release) afterStep(step string) error {
 	if r.step == nil {
 		return nil
 	}
 	return r.step(step)
 }
 
-// Copy is what is released; *volumeserver.StoredCopy.
+// Copy is the replica being released. It is implemented by *volumeserver.StoredCopy.
 type Copy interface {
-	// Read calls use with the state, complete until then.
+	// Read calls use with the volume's state, which is complete up to the time until.
 	Read(ctx context.Context, use func(ctx context.Context, v *volume.Volume, until time.Time) error) error
-	// Object returns the host file with the content of a file that is not in the metadata. whole
-	// says that all of it is there.
+	// Object returns the host file that holds the content of a non-inline file. whole reports
+	// whether that host file holds all of the content.
 	Object(ino volume.Ino) (path string, whole bool)
 }
 
-// CheckRelease reports why a folder could not be made of a copy. It looks at what later would be
-// too late: the volume is served still.
+// CheckRelease returns an error if the replica cannot be turned into a directory. It runs while the
+// volume is still being served, to catch problems that could not be fixed later.
 func (s *Site) CheckRelease(r *Release) error {
 	data, to := s.data.name, r.To
-	above := Options{Data: data, Folder: filepath.Dir(to)}
+	above := Options{Data: data, Dir: filepath.Dir(to)}
 	if err := above.sameMount(); err != nil {
 		return err
 	}
 	if below, err := filepath.Rel(data, to); err == nil && (below == "." || isOwn(below)) {
-		return fmt.Errorf("%s is the node's own: name another folder", to)
+		return fmt.Errorf("%s belongs to the node: specify another directory", to)
 	}
 	if left, err := os.ReadDir(to); err == nil && len(left) > 0 {
-		return fmt.Errorf("%s is not empty: name a new folder", to)
+		return fmt.Errorf("%s is not empty: specify a new directory", to)
 	} else if err != nil && !errors.Is(err, os.ErrNotExist) {
 		return err
 	}
 	if !isName(r.Copy) {
-		return fmt.Errorf("%q is no name of a volume's folder", r.Copy)
+		return fmt.Errorf("invalid volume directory name %q", r.Copy)
 	}
-	return s.inService(filepath.Join(datadir.Volumes, r.Copy), func(d *folder) error {
+	return s.inService(filepath.Join(datadir.Volumes, r.Copy), func(d *dir) error {
 		objects := filepath.Join(d.name, "store", "objects")
 		return walk(d, skipNothing, func(dir *file, entries []*file) error {
 			for _, f := range entries {
 				path := filepath.Join(dir.open.name, f.name)
 				switch isObject := within(path, objects); {
 				case dir.top && f.name == datadir.ReleaseMark:
-				case f.uid != s.uid || !f.isFolder() && !f.isRegular():
+				case f.uid != s.uid || !f.isDir() && !f.isRegular():
 					return notOfService(path)
 				case isObject && strings.HasSuffix(f.name, ".d"):
-					return errors.New("a file is so large that the volume keeps it in several parts: copy that through a client, and remove it")
+					return errors.New("a file is so large that the volume stores it in several parts: copy it through a client, then remove it")
 				case isObject && f.isRegular() && f.links > 1:
 					return otherNames(path)
 				}
@@ -113,19 +116,19 @@ func (s *Site) CheckRelease(r *Release) error {
 }
 
 func otherNames(object string) error {
-	return fmt.Errorf("%q has another name, under which it would get another owner, too. If `holdfast adopt` was interrupted, run that again. Otherwise remove the name (`find -samefile` finds it)", object)
+	return fmt.Errorf("%q has another hard link, whose owner would change too. If `holdfast adopt` was interrupted, run it again. Otherwise remove the link (`find -samefile` finds it)", object)
 }
 
-// BeginRelease writes a release down, and marks its copy. The node keeps a copy with that mark when
-// its volume is deleted. The mark is never taken back: a command to delete that got no answer may
-// take effect at any later time.
+// BeginRelease records a release and marks its replica. The node keeps a marked replica when the
+// volume is deleted. The marker is never removed, because an unanswered delete command may take
+// effect at any later time.
 func (s *Site) BeginRelease(r *Release) (err error) {
 	defer s.explain(&err)
 	r.site = s
 	if err := r.write(); err != nil {
 		return err
 	}
-	return s.inService(filepath.Join(datadir.Volumes, r.Copy), func(d *folder) error {
+	return s.inService(filepath.Join(datadir.Volumes, r.Copy), func(d *dir) error {
 		if err := create(d.path(datadir.ReleaseMark), nil); err != nil && !errors.Is(err, os.ErrExist) {
 			return err
 		}
@@ -133,14 +136,14 @@ func (s *Site) BeginRelease(r *Release) (err error) {
 	})
 }
 
-// Releasing reports whether it is worth while to look for the release of a volume in a data folder.
+// Releasing reports whether a data directory may contain a release of the volume.
 func Releasing(data, volume string) bool {
 	_, err := os.Lstat(filepath.Join(data, datadir.Adopted, releaseDir(volume), releaseFile))
 	return err == nil
 }
 
-// FindRelease returns the release of a volume whose copy the node has let go of; nil if there is
-// none.
+// FindRelease returns the release of a volume whose replica the node has relinquished, or nil if
+// there is none.
 func (s *Site) FindRelease(volume string) (_ *Release, err error) {
 	defer s.explain(&err)
 	r := &Release{site: s}
@@ -162,7 +165,7 @@ func (s *Site) FindRelease(volume string) (_ *Release, err error) {
 	return r, nil
 }
 
-// fetch moves the copy out of a folder of the service.
+// fetch moves the replica out of one of the service's directories.
 func (r *Release) fetch(from string) error {
 	r.Service = r.site.uid
 	if err := r.write(); err != nil {
@@ -171,36 +174,36 @@ func (r *Release) fetch(from string) error {
 	return r.site.fetch(from, r.Copy, r.dir(copyDir))
 }
 
-// Finish makes the folder, and removes the copy, which open opens. It is repeated after an error or
-// a crash.
+// Finish creates the directory and removes the replica, which it opens with open. It can be called
+// again after an error or a crash.
 func (r *Release) Finish(ctx context.Context, open func(dir string) Copy, privileged Privileged, say func(string)) (err error) {
 	defer r.site.explain(&err)
 	if !r.Seized {
-		say("taking the files away from the service")
-		if err := r.reach(&r.Seized, "seized", r.seize(ctx)); err != nil {
+		say("taking ownership of the files from the service")
+		if err := r.commitStep(&r.Seized, "seized", r.seize(ctx)); err != nil {
 			return err
 		}
 	}
 	if !r.Built {
-		if err := r.reach(&r.Built, "built", r.build(ctx, open(r.dir(copyDir)), privileged, say)); err != nil {
+		if err := r.commitStep(&r.Built, "built", r.build(ctx, open(r.dir(copyDir)), privileged, say)); err != nil {
 			return err
 		}
 	}
-	if err := r.name(); err != nil {
-		return fmt.Errorf("%w. What is to be there is in %s", err, r.dir(plainDir))
+	if err := r.moveIntoPlace(); err != nil {
+		return fmt.Errorf("%w. The released files are in %s", err, r.dir(plainDir))
 	}
-	if err := r.did("named"); err != nil {
+	if err := r.afterStep("named"); err != nil {
 		return err
 	}
-	// Without the record nobody would look for the rest.
+	// Remove the record last, because without it the other files would never be found.
 	if err := os.RemoveAll(r.dir(copyDir)); err != nil {
 		return err
 	}
 	return os.RemoveAll(r.dir())
 }
 
-// reach notes that a step is done and durable, unless it has failed.
-func (r *Release) reach(done *bool, step string, failed error) error {
+// commitStep syncs a step and records it as done, unless the step failed.
+func (r *Release) commitStep(done *bool, step string, failed error) error {
 	if failed != nil {
 		return failed
 	}
@@ -211,17 +214,17 @@ func (r *Release) reach(done *bool, step string, failed error) error {
 	if err := r.write(); err != nil {
 		return err
 	}
-	return r.did(step)
+	return r.afterStep(step)
 }
 
 func (r *Release) seize(ctx context.Context) error {
 	dir := filepath.Join(releaseDir(r.Volume), copyDir)
-	mark := filepath.Join(r.site.work.name, dir, datadir.ReleaseMark) // it is ours, and is never opened
+	mark := filepath.Join(r.site.work.name, dir, datadir.ReleaseMark) // created by this command, and never opened
 	return seize(r.site.work, dir, r.Service, func(path string, f *file) error {
 		if path != mark && (!f.isRegular() || f.uid != r.Service) {
 			return notOfService(path)
 		}
-		return errors.Join(ctx.Err(), r.did("seizing"))
+		return errors.Join(ctx.Err(), r.afterStep("seizing"))
 	})
 }
 
@@ -234,13 +237,14 @@ func (r *Release) build(ctx context.Context, c Copy, privileged Privileged, say 
 		if err := w.run(ctx); err != nil {
 			return err
 		}
-		return r.did("links")
+		return r.afterStep("links")
 	})
 }
 
-// name puts the folder where it is to be, unless it is there. It takes the place of an empty one.
-func (r *Release) name() (err error) {
-	above, err := openFolder(filepath.Dir(r.To))
+// moveIntoPlace renames the directory to its destination, unless that has already been done. It
+// replaces an empty directory.
+func (r *Release) moveIntoPlace() (err error) {
+	above, err := openDir(filepath.Dir(r.To))
 	if err != nil {
 		return err
 	}

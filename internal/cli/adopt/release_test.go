@@ -17,7 +17,7 @@ import (
 	"holdfast/internal/volume"
 )
 
-// plainCopy is a copy whose log holds nothing.
+// plainCopy is a replica with an empty log.
 type plainCopy struct{ dir string }
 
 func (c plainCopy) Read(ctx context.Context, use func(ctx context.Context, v *volume.Volume, until time.Time) error) error {
@@ -36,17 +36,17 @@ func (c plainCopy) Object(ino volume.Ino) (path string, whole bool) {
 	return diskstore.ObjectFile(filepath.Join(c.dir, "store"), uint64(ino))
 }
 
-func (o *scene) out() string { return filepath.Join(filepath.Dir(o.Data), "out") }
+func (o *fixture) out() string { return filepath.Join(filepath.Dir(o.Data), "out") }
 
-// letGo takes the folder over, begins to release it, and does the node's part of both. It returns
-// where the copy is then.
-func (o *scene) letGo(t *testing.T) string {
+// startRelease adopts the directory and starts to release it, playing the node's part in both. It
+// returns the resulting location of the replica.
+func (o *fixture) startRelease(t *testing.T) string {
 	t.Helper()
 	a, err := o.Begin(t.Context())
 	must(t, err)
-	data, r := datadir.Folder{Path: o.Data}, &Release{Volume: "files", Copy: "files-5", To: o.out()}
+	data, r := datadir.Dir{Path: o.Data}, &Release{Volume: "files", Copy: "files-5", To: o.out()}
 	dir := data.Volume("files", 5)
-	must(t, data.Fetch(a.restored(), dir))
+	must(t, data.MoveInto(a.restored(), dir))
 	refused(t, o.site.CheckRelease(r), "has another name")
 	must(t, a.Forget(), o.site.CheckRelease(r), o.site.BeginRelease(r), o.site.BeginRelease(r))
 	if r, err := o.site.FindRelease("files"); r != nil || err != nil {
@@ -57,7 +57,7 @@ func (o *scene) letGo(t *testing.T) string {
 	return data.Join(datadir.Released, r.Copy)
 }
 
-func (o *scene) finish(p Privileged, step func(string) error) error {
+func (o *fixture) finish(p Privileged, step func(string) error) error {
 	r, err := o.site.FindRelease("files")
 	if err != nil || r == nil {
 		return fmt.Errorf("found %+v, %w", r, err)
@@ -66,16 +66,16 @@ func (o *scene) finish(p Privileged, step func(string) error) error {
 	return r.Finish(context.Background(), func(dir string) Copy { return plainCopy{dir} }, p, func(string) {})
 }
 
-// TestThereAndBack takes a folder over, and makes a folder of the volume, in a process that ends
-// after any of its steps, and another one. All is as it was.
-func TestThereAndBack(t *testing.T) {
+// TestRoundTrip adopts a directory and releases the volume, with a crash after each step and a
+// second process that resumes. The result must match the original.
+func TestRoundTrip(t *testing.T) {
 	for _, last := range []string{"", "seizing", "seized", "links", "built", "named"} {
 		t.Run(last, func(t *testing.T) {
-			o := people(t)
-			before := picture(t, o.Folder)
-			o.letGo(t)
+			o := newFixture(t)
+			before := listing(t, o.Dir)
+			o.startRelease(t)
 			if last == "" {
-				must(t, os.Mkdir(o.out(), 0o755)) // an empty folder will do
+				must(t, os.Mkdir(o.out(), 0o755)) // an empty directory will do
 			} else if err := o.finish(KeepPrivileged, crashAt(last)); !errors.Is(err, errCrash) {
 				t.Fatalf("it went on: %v", err)
 			}
@@ -90,27 +90,28 @@ func TestThereAndBack(t *testing.T) {
 }
 
 func TestFindNamed(t *testing.T) {
-	folder := &datadir.Folder{Path: t.TempDir()}
+	dir := &datadir.Dir{Path: t.TempDir()}
 	for _, name := range []string{"a-4", "b-4", "b-5"} {
-		if err := os.MkdirAll(folder.Join(datadir.Volumes, name), 0o700); err != nil {
+		if err := os.MkdirAll(dir.Join(datadir.Volumes, name), 0o700); err != nil {
 			t.Fatal(err)
 		}
 	}
 	for name, want := range map[string]string{"a": "a-4", "b-4": "b-4", "b": "", "c": ""} {
-		if dir, err := findNamed(folder, name); !strings.HasSuffix(dir, want) || (err != nil) != (want == "") {
+		if dir, err := findNamed(dir, name); !strings.HasSuffix(dir, want) || (err != nil) != (want == "") {
 			t.Errorf("%s: %q, %v", name, dir, err)
 		}
 	}
 }
 
-// TestLongPaths: clients can make paths that are longer than the kernel takes in one call.
+// TestLongPaths covers paths, created by clients, that are longer than the kernel accepts in one
+// call.
 func TestLongPaths(t *testing.T) {
-	o := people(t)
+	o := newFixture(t)
 	deep := strings.Repeat(strings.Repeat("x", 200)+"/", 22)
-	in, err := os.OpenRoot(o.Folder)
+	in, err := os.OpenRoot(o.Dir)
 	must(t, err)
 	must(t, in.MkdirAll(deep, 0o755), in.WriteFile(deep+"a", []byte("deep"), 0o644), in.Link(deep+"a", deep+"b"), in.Close())
-	o.letGo(t)
+	o.startRelease(t)
 	must(t, o.finish(KeepPrivileged, nil))
 	out, err := os.OpenRoot(filepath.Join(o.out(), o.At))
 	must(t, err)
@@ -122,13 +123,13 @@ func TestLongPaths(t *testing.T) {
 	}
 }
 
-// TestLossyRelease: one attribute that is too large does not lock all files away.
+// TestLossyRelease checks that one oversized attribute does not make all files inaccessible.
 func TestLossyRelease(t *testing.T) {
 	o, _ := attacked(t)
-	if err := unix.Setxattr(o.Folder+"/hello", "user.large", []byte("small at first"), 0); err != nil {
+	if err := unix.Setxattr(o.Dir+"/hello", "user.large", []byte("small at first"), 0); err != nil {
 		t.Skip("no extended attributes here:", err)
 	}
-	forgeName(t, o.letGo(t), "small at first", strings.Repeat("x", volume.MaxXattrBytes+1))
+	forgeName(t, o.startRelease(t), "small at first", strings.Repeat("x", volume.MaxXattrBytes+1))
 	refused(t, o.finish(KeepPrivileged, nil), "add --lossy")
 	r, err := o.site.FindRelease("files")
 	must(t, err)

@@ -13,33 +13,35 @@ import (
 	"holdfast/internal/storage/vfs"
 )
 
-// Root works here in a folder of the service's user, who may have been broken into, and may change
-// whatever is his at any moment. docs/architecture.md says what he must not gain by that. So:
+// This code runs as root in a directory owned by the service user, which may be compromised and can
+// change its own files at any time. docs/architecture.md describes what such an attacker must not
+// gain. Therefore:
 //
-//   - Records, and all that is being built, are in one folder that only root can enter.
-//   - Elsewhere, root goes from one open folder to the next, and follows no link.
-//   - What was the service's is taken away from it before root works in it (seize).
+//   - Records and everything under construction are in one directory that only root can enter.
+//   - Elsewhere, root traverses open directories one by one and never follows symlinks.
+//   - Root takes ownership of the service's directories before it works in them (see seize).
 
-// Site is a data folder while this process has files go in or out there.
+// Site is a data directory that this process has locked to adopt or release files.
 type Site struct {
-	data     *folder
-	work     *folder // only we can enter it
-	uid, gid uint32  // of the service
+	data     *dir
+	work     *dir   // private to the current user
+	uid, gid uint32 // of the service
 }
 
-// privateMode is that of folders that we have closed to all others. The sticky bit does nothing
-// there. It tells them from other folders of root, which the service could give their names.
+// privateMode is the mode of directories that are closed to all other users. The sticky bit has no
+// effect there. It distinguishes them from other root-owned directories, which the service could
+// rename into their place.
 const privateMode = unix.S_ISVTX | 0o700
 
 func isPrivate(uid, mode uint32) bool {
 	return int(uid) == os.Geteuid() && mode&(unix.S_ISVTX|0o777) == privateMode
 }
 
-// Enter opens a data folder, by a path that Resolve has returned, and keeps other processes from
-// doing so until Close.
+// Enter opens a data directory by a path that Resolve returned, and locks out other processes until
+// Close.
 func Enter(data string) (_ *Site, err error) {
 	s := &Site{}
-	if s.data, err = openFolder(data); err != nil {
+	if s.data, err = openDir(data); err != nil {
 		return nil, err
 	}
 	if err = s.enter(); err != nil {
@@ -56,10 +58,10 @@ func (s *Site) enter() error {
 	}
 	s.uid, s.gid = st.uid, st.gid
 	if me := os.Geteuid(); me != 0 && me != int(s.uid) {
-		return errors.New("only root can change the owners of people's files: run this as root")
+		return errors.New("only root can change the owners of users' files: run this as root")
 	}
-	if st, err := look(s.data.fd(), datadir.Adopted); err == nil && !isPrivate(st.uid, uint32(st.mode)) {
-		_ = unix.Rmdir(s.data.path(datadir.Adopted)) // as after chown -R; it is refused below unless it was empty
+	if st, err := statAt(s.data.fd(), datadir.Adopted); err == nil && !isPrivate(st.uid, uint32(st.mode)) {
+		_ = unix.Rmdir(s.data.path(datadir.Adopted)) // for example after chown -R; rejected below unless it was empty
 	}
 	if err := unix.Mkdir(s.data.path(datadir.Adopted), privateMode); err != nil && !errors.Is(err, os.ErrExist) {
 		return &os.PathError{Op: "make", Path: s.data.path(datadir.Adopted), Err: err}
@@ -77,28 +79,29 @@ func (s *Site) lock() error {
 	if st, err := s.work.stat(); err != nil {
 		return err
 	} else if !isPrivate(st.uid, uint32(st.mode)) {
-		return fmt.Errorf("%s has another owner or mode than this command gives it, so what is in it may be forged. If you have changed that yourself: `chown %d %[1]s; chmod %[3]o %[1]s`. Otherwise move it away, and find out who made it",
+		return fmt.Errorf("%s has an unexpected owner or mode, so its contents may be forged. If you changed it yourself, run `chown %d %[1]s; chmod %[3]o %[1]s`. Otherwise move it away, and find out how it was created",
 			s.work.name, os.Geteuid(), privateMode)
 	}
 	if err := unix.Flock(s.work.fd(), unix.LOCK_EX|unix.LOCK_NB); err != nil {
-		return fmt.Errorf("another command is taking files in or out on this node: wait until it has ended (%w)", err)
+		return fmt.Errorf("another command is adopting or releasing files on this node: wait for it to finish (%w)", err)
 	}
 	return s.data.f.Sync()
 }
 
-// Close lets other processes enter.
+// Close releases the lock.
 func (s *Site) Close() {
 	s.work.f.Close()
 	s.data.f.Close()
 }
 
-// explain calls the site's folders by their names in an error.
+// explain replaces the descriptor paths in *err with the names of the site's directories.
 func (s *Site) explain(err *error) {
 	s.work.explain(err)
 	s.data.explain(err)
 }
 
-// write durably puts a record into a folder of ours, which is made if need be.
+// write durably stores a record in a subdirectory of the work directory, creating the subdirectory
+// if necessary.
 func (s *Site) write(dir, name string, record any) error {
 	text, err := json.Marshal(record)
 	if err != nil {
@@ -110,7 +113,7 @@ func (s *Site) write(dir, name string, record any) error {
 	return errors.Join(vfs.WriteFile(vfs.OS(), s.work.path(dir, name), text), s.work.f.Sync())
 }
 
-// read reads what write has written, if it has.
+// read reads a record stored by write, if it exists.
 func (s *Site) read(dir, name string, record any) (found bool, err error) {
 	text, err := os.ReadFile(s.work.path(dir, name))
 	if errors.Is(err, os.ErrNotExist) {
@@ -120,13 +123,14 @@ func (s *Site) read(dir, name string, record any) (found bool, err error) {
 		err = json.Unmarshal(text, record)
 	}
 	if err != nil {
-		return false, fmt.Errorf("read what was begun: %w", err)
+		return false, fmt.Errorf("read the record of an earlier attempt: %w", err)
 	}
 	return true, nil
 }
 
-// inService calls do with one of the service's own folders, by its path in the data folder.
-func (s *Site) inService(below string, do func(d *folder) error) (err error) {
+// inService calls do with a directory owned by the service, given its path within the data
+// directory.
+func (s *Site) inService(below string, do func(d *dir) error) (err error) {
 	d, err := s.data.open(below)
 	if err != nil {
 		return err
@@ -140,9 +144,10 @@ func (s *Site) inService(below string, do func(d *folder) error) (err error) {
 	return do(d)
 }
 
-// fetch durably moves something from a folder of the service to a path in ours.
+// fetch durably moves an entry from one of the service's directories to a path in the work
+// directory.
 func (s *Site) fetch(from, name, to string) error {
-	return s.inService(from, func(d *folder) error {
+	return s.inService(from, func(d *dir) error {
 		if err := os.Rename(d.path(name), to); err != nil {
 			return err
 		}
@@ -151,12 +156,13 @@ func (s *Site) fetch(from, name, to string) error {
 }
 
 func notOfService(path string) error {
-	return fmt.Errorf("%q is a link, a special file or another user's, so Holdfast has not made it: find out who did, and move it away", path)
+	return fmt.Errorf("%q is a link, a special file or owned by another user, so Holdfast did not create it: find out where it came from, and move it away", path)
 }
 
-// seize closes a folder of the service, and all below it, to everybody else. From then on no name
-// in them changes, not even by a descriptor from before. check is called for all but folders.
-func seize(above *folder, name string, service uint32, check func(path string, f *file) error) (err error) {
+// seize closes a directory tree of the service to all other users. Afterwards no name in the tree
+// can change, not even through a descriptor opened earlier. check is called for every entry that is
+// not a directory.
+func seize(above *dir, name string, service uint32, check func(path string, f *file) error) (err error) {
 	d, err := above.open(name)
 	if err != nil {
 		return err
@@ -167,17 +173,17 @@ func seize(above *folder, name string, service uint32, check func(path string, f
 	} else if st.uid != service && !isPrivate(st.uid, uint32(st.mode)) {
 		return notOfService(d.name)
 	}
-	// The mode comes first, to know the folder again after a crash, and last, as its owner could
-	// change it until then.
+	// Set the mode before the chown, to recognize the directory after a crash, and again after it,
+	// because the old owner can change the mode until then.
 	if err := errors.Join(unix.Fchmod(d.fd(), privateMode), d.f.Chown(os.Geteuid(), -1), unix.Fchmod(d.fd(), privateMode)); err != nil {
-		return fmt.Errorf("take %s away from the service: %w", d.name, err)
+		return fmt.Errorf("take ownership of %s from the service: %w", d.name, err)
 	}
 	entries, err := d.entries(skipNothing)
 	if err != nil {
 		return err
 	}
 	for _, f := range entries {
-		if f.isFolder() {
+		if f.isDir() {
 			err = seize(d, f.name, service, check)
 		} else {
 			err = check(filepath.Join(d.name, f.name), f)

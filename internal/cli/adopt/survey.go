@@ -10,28 +10,28 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Survey is what a folder holds.
+// Survey summarizes the contents of a directory.
 type Survey struct {
-	Files   uint64 `json:"files"`
-	Folders uint64 `json:"folders"`
-	Bytes   uint64 `json:"bytes"`
-	// Obstacles are why the folder cannot be taken over as it is.
+	Files uint64 `json:"files"`
+	Dirs  uint64 `json:"dirs"`
+	Bytes uint64 `json:"bytes"`
+	// Obstacles lists the reasons why the directory cannot be adopted as it is.
 	Obstacles []string `json:"obstacles,omitempty"`
-	// Lost is what a volume would not keep.
+	// Lost lists the attributes that a volume would not preserve.
 	Lost []string `json:"lost,omitempty"`
 }
 
-// findings are files that have something in common. The first few are named.
+// findings counts the files that share a problem, and keeps the names of the first few.
 type findings struct {
 	text  string
 	count int
 	names []string
 }
 
-const findingsNamed = 3
+const maxFindingNames = 3
 
 func (f *findings) add(name string) {
-	if f.count++; len(f.names) < findingsNamed {
+	if f.count++; len(f.names) < maxFindingNames {
 		f.names = append(f.names, name)
 	}
 }
@@ -50,27 +50,27 @@ func texts(all ...*findings) (texts []string) {
 	return texts
 }
 
-// linked is a file with several names.
+// linked is a file with several hard links.
 type linked struct {
 	found, links uint32
-	path         string // the first that was found
+	path         string // the first path found
 }
 
-// Look surveys a folder, and changes nothing. say is told how far it is.
-func (o *Options) Look(ctx context.Context) (_ *Survey, err error) {
-	top, err := openFolder(o.Folder)
+// Scan surveys the directory without changing anything. It reports progress to o.Say.
+func (o *Options) Scan(ctx context.Context) (_ *Survey, err error) {
+	top, err := openDir(o.Dir)
 	if err != nil {
 		return nil, err
 	}
 	defer top.close(&err)
 	var s Survey
-	outside := &findings{text: "they have other names outside of the folder, under which whatever clients write would show. Remove those (`find -samefile` finds them), or make a copy of the file"}
-	locked := &findings{text: "they are immutable or can only be appended to: `chattr -i -a` changes that"}
-	secret := &findings{text: "they are encrypted by the file system, and the service has no key: copy them through a client instead"}
-	mounted := &findings{text: "another file system is mounted there: unmount it, and take it over as a volume of its own"}
-	dropped := &findings{text: "they have attributes that a volume does not keep, such as ACLs"}
-	several := map[uint64]*linked{} // by the number of the inode
-	examine := func(d *folder, name string, f *file) error {
+	outside := &findings{text: "these files have hard links outside the directory, through which client writes would be visible. Remove the links (`find -samefile` finds them), or copy the files"}
+	locked := &findings{text: "these files are immutable or append-only: clear the flags with `chattr -i -a`"}
+	secret := &findings{text: "these files are encrypted by the file system, and the service has no key: copy them through a client instead"}
+	mounted := &findings{text: "another file system is mounted there: unmount it, and adopt it as a separate volume"}
+	dropped := &findings{text: "these files have attributes that a volume does not preserve, such as ACLs"}
+	multiLinked := map[uint64]*linked{} // by inode number
+	examine := func(d *dir, name string, f *file) error {
 		path := filepath.Join(d.name, name)
 		switch {
 		case f.attributes&(unix.STATX_ATTR_IMMUTABLE|unix.STATX_ATTR_APPEND) != 0:
@@ -88,20 +88,20 @@ func (o *Options) Look(ctx context.Context) (_ *Survey, err error) {
 		if err := examine(dir.open, ".", dir); err != nil {
 			return err
 		}
-		s.Folders++
+		s.Dirs++
 		for _, f := range entries {
 			path := filepath.Join(dir.open.name, f.name)
 			if f.mounted {
 				mounted.add(quoted(path))
 			}
-			if f.isFolder() || f.mounted {
+			if f.isDir() || f.mounted {
 				continue
 			}
 			if f.links > 1 {
-				l := several[f.host]
+				l := multiLinked[f.host]
 				if l == nil {
 					l = &linked{links: f.links, path: path}
-					several[f.host] = l
+					multiLinked[f.host] = l
 				}
 				if l.found++; l.found > 1 {
 					continue
@@ -115,13 +115,13 @@ func (o *Options) Look(ctx context.Context) (_ *Survey, err error) {
 				s.Bytes += f.blocks * 512
 			}
 		}
-		o.say(fmt.Sprintf("looking at %s: %d files", o.Folder, s.Files))
+		o.say(fmt.Sprintf("scanning %s: %d files", o.Dir, s.Files))
 		return ctx.Err()
 	})
 	if err != nil {
 		return nil, err
 	}
-	for _, l := range several {
+	for _, l := range multiLinked {
 		if l.found < l.links {
 			outside.add(quoted(l.path))
 		}
@@ -131,9 +131,10 @@ func (o *Options) Look(ctx context.Context) (_ *Survey, err error) {
 	return &s, nil
 }
 
-// stays reports whether something stays in the folder: the file system's own, and the node's.
+// stays reports whether an entry is left in the source directory because it belongs to the file
+// system or the node.
 func (o *Options) stays(name string) bool {
-	return name == "lost+found" || filepath.Join(o.Folder, name) == o.Data
+	return name == "lost+found" || filepath.Join(o.Dir, name) == o.Data
 }
 
 func quoted(path string) string { return fmt.Sprintf("%q", path) }

@@ -16,8 +16,8 @@ import (
 	"holdfast/internal/volume"
 )
 
-// acl is a POSIX ACL as the kernel has it: the owner and user 1000 may do all, the group may read,
-// and others nothing.
+// acl returns a POSIX ACL in the kernel's format: full access for the owner and user 1000, read
+// access for the group, and none for others.
 func acl() []byte {
 	b := binary.LittleEndian.AppendUint32(nil, 2)
 	for _, e := range []struct {
@@ -31,18 +31,18 @@ func acl() []byte {
 	return b
 }
 
-// TestACL takes over a file with an ACL, which a volume does not keep: its group may do no more
-// than before. When that is undone the ACL is as it was.
+// TestACL adopts a file with an ACL, which a volume does not preserve. The file's group must not
+// gain permissions, and an undo must leave the ACL intact.
 func TestACL(t *testing.T) {
 	ctx := context.Background()
-	o := people(t)
-	name := filepath.Join(o.Folder, "team/large")
+	o := newFixture(t)
+	name := filepath.Join(o.Dir, "team/large")
 	if err := unix.Setxattr(name, aclName, acl(), 0); errors.Is(err, unix.EOPNOTSUPP) {
 		t.Skip("there are no ACLs here")
 	} else if err != nil {
 		t.Fatal(err)
 	}
-	s, err := o.Look(ctx)
+	s, err := o.Scan(ctx)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -79,49 +79,48 @@ func TestACL(t *testing.T) {
 	}
 }
 
-// TestObstacles finds what would go wrong.
 func TestObstacles(t *testing.T) {
-	o := people(t)
-	outside := filepath.Join(filepath.Dir(o.Folder), "outside")
-	if err := os.Link(filepath.Join(o.Folder, "hello"), outside); err != nil {
+	o := newFixture(t)
+	outside := filepath.Join(filepath.Dir(o.Dir), "outside")
+	if err := os.Link(filepath.Join(o.Dir, "hello"), outside); err != nil {
 		t.Fatal(err)
 	}
-	s, err := o.Look(context.Background())
+	s, err := o.Scan(context.Background())
 	if err != nil {
 		t.Fatal(err)
 	}
-	if len(s.Obstacles) != 1 || !strings.Contains(s.Obstacles[0], "hello") || s.Folders != 3 {
+	if len(s.Obstacles) != 1 || !strings.Contains(s.Obstacles[0], "hello") || s.Dirs != 3 {
 		t.Errorf("%+v", s)
 	}
-	for folder, possible := range map[string]bool{
-		o.Folder: true, o.Data: false, filepath.Join(o.Data, "volumes"): false, filepath.Join(o.Data, "people"): true, filepath.Dir(filepath.Dir(o.Data)): false,
+	for dir, possible := range map[string]bool{
+		o.Dir: true, o.Data: false, filepath.Join(o.Data, "volumes"): false, filepath.Join(o.Data, "people"): true, filepath.Dir(filepath.Dir(o.Data)): false,
 		outside: false,
 	} {
-		if folder != outside {
-			if err := os.MkdirAll(folder, 0o755); err != nil {
+		if dir != outside {
+			if err := os.MkdirAll(dir, 0o755); err != nil {
 				t.Fatal(err)
 			}
 		}
-		at := Options{Data: o.Data, Folder: folder}
+		at := Options{Data: o.Data, Dir: dir}
 		if err := at.Check(); (err == nil) != possible {
-			t.Errorf("%s: %v", folder, err)
+			t.Errorf("%s: %v", dir, err)
 		}
 	}
 }
 
-// TestChangedMeanwhile has a file change while the folder is taken over.
-func TestChangedMeanwhile(t *testing.T) {
-	o := people(t)
+// TestConcurrentChange modifies a file while the directory is being adopted.
+func TestConcurrentChange(t *testing.T) {
+	o := newFixture(t)
 	o.step = func(name string) error {
 		if name != "store" {
 			return nil
 		}
-		return os.WriteFile(filepath.Join(o.Folder, "new"), []byte("in the last moment"), 0o644)
+		return os.WriteFile(filepath.Join(o.Dir, "new"), []byte("in the last moment"), 0o644)
 	}
 	if a, err := o.Begin(context.Background()); err == nil || !strings.Contains(err.Error(), "changed meanwhile") {
 		t.Errorf("%+v, %v", a, err)
 	}
-	if text, err := os.ReadFile(filepath.Join(o.Folder, "new")); err != nil || string(text) != "in the last moment" {
+	if text, err := os.ReadFile(filepath.Join(o.Dir, "new")); err != nil || string(text) != "in the last moment" {
 		t.Errorf("the new file has %q, %v", text, err)
 	}
 }

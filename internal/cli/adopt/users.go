@@ -7,25 +7,25 @@ import (
 	"strings"
 )
 
-// usersNamed is how many programs are named.
-const usersNamed = 5
+// maxUsers is the maximum number of programs that Users returns.
+const maxUsers = 5
 
-// Users names programs of this machine that have something in a folder open, or work there, as far
-// as we may know. A data folder within it does not count.
-func Users(folder, data string) (users []string) {
+// Users returns the local programs that have an open file or their working directory in dir, as far
+// as permissions reveal. A data directory inside dir is ignored.
+func Users(dir, data string) (users []string) {
 	processes, err := filepath.Glob("/proc/[0-9]*")
 	if err != nil {
 		return nil
 	}
 	own := fmt.Sprintf("/proc/%d", os.Getpid())
 	for _, p := range processes {
-		if p == own || len(users) == usersNamed {
+		if p == own || len(users) == maxUsers {
 			continue
 		}
 		open, _ := filepath.Glob(p + "/fd/*")
 		for _, link := range append(open, p+"/cwd", p+"/root") {
 			at, err := os.Readlink(link)
-			if err == nil && within(at, folder) && !(within(data, folder) && within(at, data)) {
+			if err == nil && within(at, dir) && !(within(data, dir) && within(at, data)) {
 				name, _ := os.ReadFile(p + "/comm")
 				users = append(users, fmt.Sprintf("%s (process %s)", strings.TrimSpace(string(name)), filepath.Base(p)))
 				break
@@ -35,20 +35,20 @@ func Users(folder, data string) (users []string) {
 	return users
 }
 
-func within(path, folder string) bool {
-	return path == folder || strings.HasPrefix(path, strings.TrimSuffix(folder, "/")+"/")
+func within(path, dir string) bool {
+	return path == dir || strings.HasPrefix(path, strings.TrimSuffix(dir, "/")+"/")
 }
 
-// Where the kernel's NFS server tells of itself.
+// Status files of the kernel's NFS server.
 const (
 	nfsdThreads = "/proc/fs/nfsd/threads"
 	nfsdExports = "/var/lib/nfs/etab"
 )
 
-// Exported returns what the kernel's NFS server lets clients use of a folder now.
-func Exported(folder string) []string { return exported(folder, nfsdThreads, nfsdExports) }
+// Exported returns the paths currently exported by the kernel's NFS server that overlap dir.
+func Exported(dir string) []string { return exported(dir, nfsdThreads, nfsdExports) }
 
-func exported(folder, threads, exports string) (paths []string) {
+func exported(dir, threads, exports string) (paths []string) {
 	if n, err := os.ReadFile(threads); err != nil || strings.TrimSpace(string(n)) == "0" {
 		return nil
 	}
@@ -59,7 +59,7 @@ func exported(folder, threads, exports string) (paths []string) {
 	for _, line := range strings.Split(string(table), "\n") {
 		path, _, _ := strings.Cut(line, "\t")
 		path = strings.ReplaceAll(path, `\040`, " ")
-		if path != "" && (within(path, folder) || within(folder, path)) && (len(paths) == 0 || paths[len(paths)-1] != path) {
+		if path != "" && (within(path, dir) || within(dir, path)) && (len(paths) == 0 || paths[len(paths)-1] != path) {
 			paths = append(paths, path)
 		}
 	}

@@ -9,7 +9,7 @@ import (
 	"testing"
 )
 
-// TestUsers finds a program that works in a folder.
+// TestUsers finds a program that is using a directory.
 func TestUsers(t *testing.T) {
 	dir, err := filepath.EvalSymlinks(t.TempDir())
 	if err != nil {
@@ -31,7 +31,7 @@ func TestUsers(t *testing.T) {
 		t.Errorf("found were %q", users)
 	}
 	if users := Users(filepath.Dir(dir), dir); len(users) > 0 {
-		t.Errorf("in the data folder, found were %q", users)
+		t.Errorf("in the data directory, found were %q", users)
 	}
 	if err := in.Close(); err != nil {
 		t.Error(err)
@@ -41,7 +41,7 @@ func TestUsers(t *testing.T) {
 	}
 }
 
-// TestExported reads what the kernel's NFS server says of itself.
+// TestExported parses the status files of the kernel's NFS server.
 func TestExported(t *testing.T) {
 	dir := t.TempDir()
 	threads, table := filepath.Join(dir, "threads"), filepath.Join(dir, "etab")

@@ -13,17 +13,17 @@ import (
 	"holdfast/internal/volume"
 )
 
-// file is what the host says of a file.
+// file holds the host's attributes of a file.
 type file struct {
-	open       *folder // of a folder, while it is visited
+	open       *dir // set for a directory while it is being visited
 	name       string
 	host       uint64 // inode number
 	mode       uint16
 	links      uint32
 	uid, gid   uint32
 	size       uint64
-	blocks     uint64 // of 512 bytes
-	rdev       uint64 // as volume.Inode has it
+	blocks     uint64 // in units of 512 bytes
+	rdev       uint64 // encoded as in volume.Inode
 	atime      int64
 	mtime      int64
 	ctime      int64
@@ -31,18 +31,19 @@ type file struct {
 	device     [2]uint32
 	attributes uint64
 
-	top     bool // the walk began with it
-	mounted bool // another file system is there, or another part of this one
-	// The numbers in the volume: its own, and of a folder that of the one above.
+	top     bool // the root of the walk
+	mounted bool // a mount point of another file system, or a bind mount
+	// ino is the inode number in the volume. For a directory, parent is the inode number of its
+	// parent.
 	ino, parent volume.Ino
 }
 
-func (f *file) isFolder() bool  { return f.mode&unix.S_IFMT == unix.S_IFDIR }
+func (f *file) isDir() bool     { return f.mode&unix.S_IFMT == unix.S_IFDIR }
 func (f *file) isRegular() bool { return f.mode&unix.S_IFMT == unix.S_IFREG }
 
-// look asks the host for a file; dir is an open folder, or unix.AT_FDCWD. Without a name it is
-// the file itself.
-func look(dir int, name string) (*file, error) {
+// statAt returns the attributes of name relative to dir, which is an open directory or
+// unix.AT_FDCWD. An empty name refers to dir itself.
+func statAt(dir int, name string) (*file, error) {
 	var st unix.Statx_t
 	if err := unix.Statx(dir, name, unix.AT_SYMLINK_NOFOLLOW|unix.AT_EMPTY_PATH, unix.STATX_BASIC_STATS|unix.STATX_BTIME, &st); err != nil {
 		return nil, err
@@ -56,12 +57,12 @@ func look(dir int, name string) (*file, error) {
 	}, nil
 }
 
-// walk calls visit for a folder and each one below it, with what is in it. skip says what of the
-// topmost one is left out.
-func walk(top *folder, skip func(name string) bool, visit func(dir *file, entries []*file) error) error {
+// walk calls visit for top and each directory below it, along with the directory's entries. skip
+// selects the entries of top to leave out.
+func walk(top *dir, skip func(name string) bool, visit func(dir *file, entries []*file) error) error {
 	first, err := top.stat()
 	if err != nil {
-		return &os.PathError{Op: "look at", Path: top.name, Err: err}
+		return &os.PathError{Op: "stat", Path: top.name, Err: err}
 	}
 	first.name, first.top = ".", true
 	return walkBelow(top, first, skip, visit)
@@ -69,7 +70,7 @@ func walk(top *folder, skip func(name string) bool, visit func(dir *file, entrie
 
 func skipNothing(string) bool { return false }
 
-func walkBelow(above *folder, dir *file, skip func(name string) bool, visit func(dir *file, entries []*file) error) (err error) {
+func walkBelow(above *dir, dir *file, skip func(name string) bool, visit func(dir *file, entries []*file) error) (err error) {
 	if dir.open, err = above.open(dir.name); err != nil {
 		return err
 	}
@@ -84,7 +85,7 @@ func walkBelow(above *folder, dir *file, skip func(name string) bool, visit func
 	if err := visit(dir, entries); err != nil {
 		return err
 	}
-	for _, e := range slices.DeleteFunc(entries, func(e *file) bool { return !e.isFolder() || e.mounted }) {
+	for _, e := range slices.DeleteFunc(entries, func(e *file) bool { return !e.isDir() || e.mounted }) {
 		if err := walkBelow(dir.open, e, skipNothing, visit); err != nil {
 			return err
 		}
@@ -92,8 +93,9 @@ func walkBelow(above *folder, dir *file, skip func(name string) bool, visit func
 	return nil
 }
 
-// entries reads a folder that was opened for that. What vanishes meanwhile is left out.
-func (d *folder) entries(skip func(name string) bool) (entries []*file, err error) {
+// entries reads a directory that is open for reading. It omits entries that disappear in the
+// meantime.
+func (d *dir) entries(skip func(name string) bool) (entries []*file, err error) {
 	for {
 		names, err := d.f.Readdirnames(4096)
 		if errors.Is(err, io.EOF) {
@@ -106,24 +108,24 @@ func (d *folder) entries(skip func(name string) bool) (entries []*file, err erro
 			if skip(name) {
 				continue
 			}
-			f, err := look(d.fd(), name)
+			f, err := statAt(d.fd(), name)
 			if errors.Is(err, os.ErrNotExist) {
 				continue
 			}
 			if err != nil {
-				return nil, &os.PathError{Op: "look at", Path: filepath.Join(d.name, name), Err: err}
+				return nil, &os.PathError{Op: "stat", Path: filepath.Join(d.name, name), Err: err}
 			}
 			entries = append(entries, f)
 		}
 	}
 }
 
-// data returns where a file with holes has data; nil if it has none.
+// data returns the data ranges of a sparse file, or nil if the file has no holes.
 func (f *file) data(path string) ([]volume.DataRange, error) {
 	if f.blocks*512 >= f.size {
 		return nil, nil
 	}
-	in, err := openQuietly(unix.AT_FDCWD, path, 0)
+	in, err := openNoAtime(unix.AT_FDCWD, path, 0)
 	if err != nil {
 		return nil, &os.PathError{Op: "open", Path: path, Err: err}
 	}
@@ -138,7 +140,7 @@ func (f *file) data(path string) ([]volume.DataRange, error) {
 			at, err = unix.Seek(in, from, unix.SEEK_HOLE)
 		}
 		if err != nil {
-			return nil, &os.PathError{Op: "look for holes in", Path: path, Err: err}
+			return nil, &os.PathError{Op: "find holes in", Path: path, Err: err}
 		}
 		ranges = append(ranges, volume.DataRange{From: uint64(from), To: uint64(at)})
 	}
@@ -155,7 +157,7 @@ const (
 type attributes struct {
 	user  map[string][]byte // without their prefix
 	acl   []byte            // POSIX ACL
-	other []string          // what a volume does not keep
+	other []string          // names of attributes that a volume does not preserve
 }
 
 // readAttributes reads the extended attributes of a file.
@@ -194,7 +196,7 @@ func readAttributes(path string) (a attributes, err error) {
 	return a, nil
 }
 
-// sized calls a function that says how much room it needs.
+// sized calls fn with a large enough buffer. fn returns the required size when called with nil.
 func sized(fn func(buf []byte) (int, error)) ([]byte, error) {
 	buf := make([]byte, 256)
 	for {
@@ -212,8 +214,8 @@ func sized(fn func(buf []byte) (int, error)) ([]byte, error) {
 	}
 }
 
-// permissions are the bits of a file's mode. With an ACL the host shows there for the group what
-// anybody in the ACL may do at most; what the group itself may do is in the ACL.
+// permissions returns the file's mode bits. With an ACL, the group bits of the host's mode are the
+// ACL mask, and the owning group's own permissions are in the ACL.
 func (f *file) permissions(acl []byte) uint32 {
 	const groupTag, head, entry = 4, 4, 8
 	mode := uint32(f.mode) & 0o7777

@@ -1,6 +1,6 @@
-// Package demo runs a whole cluster as processes of this machine and shows a failover in it: the
-// workload of package loadgen on a real NFSv4.1 connection, the leader killed in the middle, then a
-// planned transfer, and at the end whether anything was lost.
+// Package demo runs a whole cluster as local processes and demonstrates a failover. It runs the
+// workload of package loadgen over a real NFSv4.1 connection, kills the leader midway, performs a
+// planned transfer, and finally checks whether anything was lost.
 package demo
 
 import (
@@ -21,24 +21,24 @@ import (
 // Node is one process of the demo's cluster.
 type Node struct {
 	Name    string
-	Dir     string // its data folder
-	Config  string // its own file
-	Peer    string // host:port that the other nodes reach it at
+	Dir     string // data directory
+	Config  string // path of the node's configuration file
+	Peer    string // host:port at which other nodes connect
 	Witness bool
 	api     *api.Client
 	cmd     *exec.Cmd
-	exited  chan struct{} // closed when cmd has ended
+	exited  chan struct{} // closed when cmd exits
 }
 
-// Cluster is some nodes on this machine that serve NFS on one loopback address.
+// Cluster is a set of local nodes that serve NFS on one loopback address.
 type Cluster struct {
 	Addr   string // where NFS is served, host:port
 	Nodes  []*Node
 	binary string
 }
 
-// NewCluster prepares data nodes, and with witness a node more that holds no data, whose folders
-// are below dir. There is no cluster before Form.
+// NewCluster prepares the given number of data nodes, plus a witness if requested, with their
+// directories under dir. The cluster does not exist until Form is called.
 func NewCluster(binary, dir string, data int, witness bool) (*Cluster, error) {
 	n := data
 	if witness {
@@ -57,7 +57,7 @@ func NewCluster(binary, dir string, data int, witness bool) (*Cluster, error) {
 		node.api = api.NewClient(node.Dir)
 		text := fmt.Sprintf("data: %s\nlisten: %s\nmetrics: none\n", node.Dir, node.Peer)
 		if err := os.WriteFile(node.Config, []byte(text), 0o600); err != nil {
-			return nil, fmt.Errorf("write the file of node %s: %w", name, err)
+			return nil, fmt.Errorf("write the configuration file of node %s: %w", name, err)
 		}
 		c.Nodes = append(c.Nodes, node)
 	}
@@ -68,15 +68,15 @@ func loopback(port int) string { return fmt.Sprintf("127.0.0.1:%d", port) }
 
 func nodeName(i int) string { return string(rune('a' + i)) }
 
-// The ports are below those that Linux gives to outgoing connections (ip_local_port_range): nobody
-// takes one while its node is down for a moment.
+// The ports are below Linux's ephemeral range (ip_local_port_range), so that no outgoing connection
+// takes a port while its node is briefly down.
 const (
 	minPort = 20000
 	maxPort = 32000
 )
 
-// freePorts returns n TCP ports of the loopback address that are free now. All are held until all
-// are found, so that they differ.
+// freePorts returns n TCP ports that are currently free on the loopback address. It holds each port
+// until the last is found, so that they are distinct.
 func freePorts(n int) ([]int, error) {
 	const tries = 1000
 	var ports []int
@@ -97,7 +97,7 @@ func freePorts(n int) ([]int, error) {
 	return nil, fmt.Errorf("find free ports from %d to %d: %w", minPort, maxPort, last)
 }
 
-// Start starts a node. Its log goes to a file beside its data folder.
+// Start starts a node. The node logs to a file next to its data directory.
 func (c *Cluster) Start(n *Node) error {
 	logFile, err := os.OpenFile(n.Dir+".log", os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
 	if err != nil {
@@ -113,14 +113,14 @@ func (c *Cluster) Start(n *Node) error {
 	}
 	n.cmd, n.exited = cmd, make(chan struct{})
 	go func(done chan struct{}) {
-		// How it ended is in its log; Kill makes it an error on purpose.
+		// The log shows why the node exited. After Kill, an error is expected.
 		_ = cmd.Wait()
 		close(done)
 	}(n.exited)
 	return nil
 }
 
-// Kill ends a node with SIGKILL, as a power cut would end it, and returns when it is gone.
+// Kill stops a node with SIGKILL to simulate a power failure, and waits for it to exit.
 func (c *Cluster) Kill(n *Node) error {
 	if n.cmd == nil {
 		return nil
@@ -133,7 +133,7 @@ func (c *Cluster) Kill(n *Node) error {
 	return nil
 }
 
-// Close ends all nodes.
+// Close kills all nodes.
 func (c *Cluster) Close() error {
 	var errs []error
 	for _, n := range c.Nodes {
@@ -175,11 +175,11 @@ func (c *Cluster) Leader(ctx context.Context) (*Node, api.VolumeStatus, error) {
 	}
 }
 
-// alive returns an error if a node that was started has ended, with what it said.
+// alive returns an error with the end of the node's log if a started node has exited.
 func (n *Node) alive() error {
 	select {
 	case <-n.exited:
-		return fmt.Errorf("node %s ended by itself; its log %s.log says why:\n%s", n.Name, n.Dir, tail(n.Dir+".log"))
+		return fmt.Errorf("node %s exited unexpectedly; see its log %s.log:\n%s", n.Name, n.Dir, tail(n.Dir+".log"))
 	default:
 		return nil
 	}
@@ -198,7 +198,7 @@ func tail(path string) string {
 	return string(b)
 }
 
-// pause waits for d; false means that ctx ended first.
+// pause waits for d. It returns false if ctx is done first.
 func pause(ctx context.Context, d time.Duration) bool {
 	t := time.NewTimer(d)
 	defer t.Stop()
@@ -212,7 +212,7 @@ func pause(ctx context.Context, d time.Duration) bool {
 
 // Port returns the port of Addr.
 func (c *Cluster) Port() string {
-	// Addr was made by NewCluster, of a host and a port.
+	// NewCluster built Addr from a host and a port, so this cannot fail.
 	_, port, _ := net.SplitHostPort(c.Addr)
 	return port
 }

@@ -19,7 +19,7 @@ import (
 	"holdfast/internal/cli/loadgen"
 )
 
-// binary is the program, built once.
+// binary is the path of the executable, which is built once.
 var binary string
 
 func TestMain(m *testing.M) { os.Exit(buildAndRun(m)) }
@@ -43,7 +43,7 @@ func buildAndRun(m *testing.M) int {
 type demoRun struct {
 	t   *testing.T
 	cmd *exec.Cmd
-	dir string // where it makes its folder
+	dir string // parent of the demo's directory
 	out bytes.Buffer
 	err *bufio.Scanner
 }
@@ -66,7 +66,7 @@ func startDemo(t *testing.T, args ...string) *demoRun {
 	return r
 }
 
-// await reads what is shown to people until a line has text in it.
+// await reads the progress output until a line contains text.
 func (r *demoRun) await(text string) {
 	r.t.Helper()
 	for r.err.Scan() {
@@ -78,7 +78,7 @@ func (r *demoRun) await(text string) {
 	r.t.Fatalf("the demo ended without %q", text)
 }
 
-// end waits for the end and returns the exit code.
+// end waits for the process to exit and returns the exit code.
 func (r *demoRun) end() int {
 	r.t.Helper()
 	for r.err.Scan() {
@@ -92,7 +92,7 @@ func (r *demoRun) end() int {
 	return r.cmd.ProcessState.ExitCode()
 }
 
-// result decodes the object for programs.
+// result decodes the JSON output.
 func (r *demoRun) result() Result {
 	r.t.Helper()
 	var res Result
@@ -102,7 +102,7 @@ func (r *demoRun) result() Result {
 	return res
 }
 
-// kept returns the folder that the run left behind, empty if there is none.
+// kept returns the directory that the run left behind, or "" if there is none.
 func (r *demoRun) kept() string {
 	r.t.Helper()
 	found, err := filepath.Glob(filepath.Join(r.dir, "holdfast-demo-*"))
@@ -115,7 +115,7 @@ func (r *demoRun) kept() string {
 	return found[0]
 }
 
-// nodesGone fails the test if a process still uses the run's folder.
+// nodesGone fails the test if a process is still using the run's directory.
 func (r *demoRun) nodesGone() {
 	r.t.Helper()
 	cmdlines, err := filepath.Glob("/proc/[0-9]*/cmdline")
@@ -175,14 +175,14 @@ func testDemo(t *testing.T, args ...string) {
 	r.nodesGone()
 }
 
-// TestDemoFindsLoss overwrites file data behind the nodes' backs, in all copies alike, and wants
-// the demo to notice.
+// TestDemoFindsLoss overwrites file data on disk, identically in all replicas, and expects the demo
+// to detect it.
 func TestDemoFindsLoss(t *testing.T) {
 	r := startDemo(t, "-o", "json", "--calm", "1500ms", "--kills", "0")
 	r.await("operations a second")
 	zeroed := 0
 	err := filepath.WalkDir(r.kept(), func(path string, d fs.DirEntry, err error) error {
-		// What is walked over is in use: files come and go.
+		// The tree is in use, so files may appear and disappear.
 		if err != nil || !d.Type().IsRegular() || !strings.Contains(path, "/store/objects/") {
 			return nil
 		}
@@ -211,8 +211,8 @@ func TestDemoFindsLoss(t *testing.T) {
 	r.nodesGone()
 }
 
-// wiper takes all data away and makes an empty cluster in the same place, as soon as the workload
-// is at work.
+// wiper deletes all data and creates an empty cluster in the same place as soon as the workload is
+// running.
 type wiper struct {
 	t     *testing.T
 	c     *Cluster
@@ -241,8 +241,7 @@ func (w *wiper) Live(_ string, l loadgen.Live) {
 	}
 }
 
-// TestDemoFindsEverythingLost puts an empty cluster in place of the one that has the data, in the
-// middle.
+// TestDemoFindsEverythingLost replaces the cluster with an empty cluster in the middle of the run.
 func TestDemoFindsEverythingLost(t *testing.T) {
 	c, err := NewCluster(binary, t.TempDir(), 3, false)
 	if err != nil {
@@ -279,7 +278,7 @@ func TestDemoKeep(t *testing.T) {
 	r.nodesGone()
 }
 
-// TestDemoInterrupted ends a demo in its middle.
+// TestDemoInterrupted interrupts a demo midway.
 func TestDemoInterrupted(t *testing.T) {
 	r := startDemo(t, "--calm", "20s", "-o", "json")
 	r.await("operations a second")
@@ -295,8 +294,9 @@ func TestDemoInterrupted(t *testing.T) {
 	r.nodesGone()
 }
 
-// TestClusterSaysWhy has a node that cannot start: the error must hold what the node said.
-func TestClusterSaysWhy(t *testing.T) {
+// TestClusterReportsStartError checks that the error for a node that cannot start includes the
+// node's output.
+func TestClusterReportsStartError(t *testing.T) {
 	c, err := NewCluster(binary, t.TempDir(), 1, false)
 	if err != nil {
 		t.Fatal(err)

@@ -18,7 +18,7 @@ import (
 	"holdfast/internal/cluster/config"
 )
 
-// What the demo's cluster has.
+// Names used in the demo cluster.
 const (
 	clusterName = "demo"
 	volumeName  = "demo"
@@ -26,9 +26,9 @@ const (
 	Export = "/data"
 )
 
-// Form makes the cluster as people make theirs: init on the first node, a token for each other one,
-// join, and a volume. It returns when all nodes run and all copies of the volume are in sync, with
-// the node that leads. note is told of each step.
+// Form creates the cluster as an administrator would: init on the first node, a token and a join
+// for each other node, and then a volume. It returns the leader once all nodes are running and all
+// replicas of the volume are in sync. It reports each step to note.
 func (c *Cluster) Form(ctx context.Context, note func(format string, args ...any)) (leader *Node, err error) {
 	ctx, cancel := context.WithTimeoutCause(ctx, startTimeout, errors.New("the cluster did not start within "+startTimeout.String()))
 	defer cancel()
@@ -39,12 +39,12 @@ func (c *Cluster) Form(ctx context.Context, note func(format string, args ...any
 	if err := c.Start(first); err != nil {
 		return nil, err
 	}
-	note("node %s has made the cluster (holdfast init)", first.Name)
+	note("node %s created the cluster (holdfast init)", first.Name)
 	for _, n := range c.Nodes[1:] {
 		if err := c.join(ctx, n); err != nil {
 			return nil, err
 		}
-		note("node %s has joined as a %s node (holdfast join)", n.Name, n.role())
+		note("node %s joined as a %s node (holdfast join)", n.Name, n.role())
 	}
 	add := cluster.Command{AddVolume: &cluster.AddVolume{Spec: c.volume()}}
 	err = c.retry(ctx, first, func(a *api.Client) error {
@@ -52,12 +52,12 @@ func (c *Cluster) Form(ctx context.Context, note func(format string, args ...any
 		return err
 	})
 	if err != nil {
-		return nil, fmt.Errorf("make the volume: %w", err)
+		return nil, fmt.Errorf("create the volume: %w", err)
 	}
 	return c.awaitInSync(ctx, startTimeout)
 }
 
-// volume is what is configured of the volume.
+// volume returns the configuration of the demo volume.
 func (c *Cluster) volume() config.VolumeSpec {
 	v := config.NewVolume(volumeName)
 	v.Copies = len(slices.DeleteFunc(slices.Clone(c.Nodes), func(n *Node) bool { return n.Witness }))
@@ -68,7 +68,7 @@ func (c *Cluster) volume() config.VolumeSpec {
 	return v
 }
 
-// join lets a node join the cluster that the first one has made, and starts it.
+// join adds a node to the cluster that the first node created, and starts it.
 func (c *Cluster) join(ctx context.Context, n *Node) error {
 	var token api.TokenResult
 	err := c.retry(ctx, c.Nodes[0], func(a *api.Client) (err error) {
@@ -76,7 +76,7 @@ func (c *Cluster) join(ctx context.Context, n *Node) error {
 		return err
 	})
 	if err != nil {
-		return fmt.Errorf("make a token for node %s: %w", n.Name, err)
+		return fmt.Errorf("create a token for node %s: %w", n.Name, err)
 	}
 	if err := c.command(ctx, token.Token, "join", token.Address, "--token", "-", "--name", n.Name, "--data", n.Dir, "--peer", n.Peer, "--no-start"); err != nil {
 		return err
@@ -94,7 +94,8 @@ func (n *Node) role() cluster.Role {
 	return cluster.RoleData
 }
 
-// retry asks a node that was started a moment ago until it listens and its cluster is ready.
+// retry repeats a request to a newly started node until the node is listening and its cluster is
+// ready.
 func (c *Cluster) retry(ctx context.Context, n *Node, ask func(a *api.Client) error) error {
 	for {
 		err := ask(n.api)
@@ -112,7 +113,7 @@ func (c *Cluster) retry(ctx context.Context, n *Node, ask func(a *api.Client) er
 	}
 }
 
-// command runs a command of the program.
+// command runs a holdfast subcommand.
 func (c *Cluster) command(ctx context.Context, input string, args ...string) error {
 	var out bytes.Buffer
 	cmd := exec.CommandContext(ctx, c.binary, args...)
@@ -123,7 +124,8 @@ func (c *Cluster) command(ctx context.Context, input string, args ...string) err
 	return nil
 }
 
-// environment is this process's own without what would tell the nodes to be others.
+// environment returns this process's environment without the variables that would reconfigure the
+// nodes.
 func environment() []string {
 	return slices.DeleteFunc(os.Environ(), func(v string) bool {
 		return strings.HasPrefix(v, "HOLDFAST_") || strings.HasPrefix(v, "NOTIFY_SOCKET=")

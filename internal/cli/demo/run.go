@@ -17,22 +17,22 @@ const (
 	eventTimeout  = 30 * time.Second
 	verifyTimeout = 2 * time.Minute
 	closeTimeout  = 5 * time.Second
-	// lookBack is how long before an event the gap that it caused may begin: the last write before
-	// it.
+	// lookBack is how long before an event its gap may start, because the gap starts at the last
+	// write before the event.
 	lookBack = 100 * time.Millisecond
 )
 
-// Options of a run.
+// Options configures a run.
 type Options struct {
 	// Calm is how long the workload runs before, between and after the failovers.
 	Calm time.Duration
-	// Kills and Transfers are how many of each are done.
+	// Kills and Transfers are the numbers of leader kills and planned transfers.
 	Kills, Transfers int
-	// Workload runs on this many appending writers.
+	// Writers is the number of appending writers in the workload.
 	Writers int
 }
 
-// Failover is one change of leaders.
+// Failover describes one change of leader.
 type Failover struct {
 	Kind     string  `json:"kind"` // kill or transfer
 	From     string  `json:"from"`
@@ -40,18 +40,18 @@ type Failover struct {
 	OutageMS float64 `json:"outage_ms"` // the longest time between two acknowledged writes of a client that writes every 10 ms
 }
 
-// Result is what a run found.
+// Result is the outcome of a run.
 type Result struct {
 	Failovers  []Failover `json:"failovers"`
 	Ops        uint64     `json:"ops"`
 	AckedBytes uint64     `json:"acked_bytes"`
-	Lost       uint64     `json:"lost"`    // bytes, increments and names that were acknowledged and are not there
+	Lost       uint64     `json:"lost"`    // acknowledged bytes, increments and names that are missing
 	Doubled    uint64     `json:"doubled"` // requests executed more than once
 	LocksLost  int        `json:"locks_lost"`
 	Errors     int        `json:"errors"`
-	// Equal tells whether all replicas were equal at the end.
+	// Equal reports whether all replicas were equal at the end.
 	Equal bool `json:"replicas_equal"`
-	// Details are the first findings, for people.
+	// Details describes the first few problems in readable form.
 	Details []string `json:"details,omitempty"`
 }
 
@@ -60,18 +60,18 @@ func (r *Result) OK() bool {
 	return r.Lost == 0 && r.Doubled == 0 && r.LocksLost == 0 && r.Errors == 0 && r.Equal
 }
 
-// Observer is told what happens, as it happens.
+// Observer receives progress reports during a run.
 type Observer interface {
-	// Note tells of an event.
+	// Note reports an event.
 	Note(format string, args ...any)
 	// Live is called several times a second with the counters and the leader's name (empty while
 	// there is none).
 	Live(leader string, l loadgen.Live)
 }
 
-// Run forms the cluster, starts the workload, does the failovers, and verifies. The cluster still
-// runs when it returns. A run that could not be brought to its end counts as an error in the
-// result, too: whoever looks at the result alone must not take it for a good one.
+// Run forms the cluster, starts the workload, performs the failovers, and verifies the data. It
+// leaves the cluster running. An incomplete run also counts as an error in the result, so that the
+// result alone cannot be mistaken for a success.
 func Run(ctx context.Context, c *Cluster, o Options, obs Observer) (Result, error) {
 	var res Result
 	err := run(ctx, c, o, obs, &res)
@@ -87,7 +87,7 @@ func run(ctx context.Context, c *Cluster, o Options, obs Observer, res *Result) 
 	if err != nil {
 		return err
 	}
-	obs.Note("all copies are in sync; node %s leads and serves NFS on %s", leader.Name, c.Addr)
+	obs.Note("all copies are in sync; node %s is the leader and serves NFS on %s", leader.Name, c.Addr)
 	w, err := loadgen.StartWorkload(ctx, loadgen.WorkloadConfig{
 		Mount:   loadgen.MountWith(nfsclient.Config{Address: c.Addr, Export: Export}),
 		Writers: o.Writers,
@@ -108,7 +108,7 @@ func run(ctx context.Context, c *Cluster, o Options, obs Observer, res *Result) 
 	return verify(ctx, c, w, obs, res)
 }
 
-// failovers does what the run is about.
+// failovers performs the configured kills and transfers.
 func failovers(ctx context.Context, c *Cluster, o Options, w *loadgen.Workload, obs Observer, res *Result) error {
 	if err := watch(ctx, c, w, obs, o.Calm); err != nil {
 		return err
@@ -148,13 +148,13 @@ func watch(ctx context.Context, c *Cluster, w *loadgen.Workload, obs Observer, d
 	return nil
 }
 
-// kill ends the leader with SIGKILL, lets the workload go on, and starts the node again.
+// kill stops the leader with SIGKILL, lets the workload continue, and restarts the node.
 func kill(ctx context.Context, c *Cluster, o Options, w *loadgen.Workload, obs Observer) (Failover, error) {
 	old, err := c.awaitLeader(ctx, eventTimeout)
 	if err != nil {
 		return Failover{}, err
 	}
-	obs.Note("SIGKILL for node %s, which leads", old.Name)
+	obs.Note("sending SIGKILL to node %s, the leader", old.Name)
 	from := time.Now()
 	if err := c.Kill(old); err != nil {
 		return Failover{}, err
@@ -171,12 +171,12 @@ func kill(ctx context.Context, c *Cluster, o Options, w *loadgen.Workload, obs O
 	if err := c.Start(old); err != nil {
 		return f, err
 	}
-	obs.Note("node %s is started again and catches up", old.Name)
+	obs.Note("node %s was restarted and is catching up", old.Name)
 	_, err = c.awaitInSync(ctx, eventTimeout)
 	return f, err
 }
 
-// transfer hands the leadership over.
+// transfer performs a planned leadership transfer.
 func transfer(ctx context.Context, c *Cluster, o Options, w *loadgen.Workload, obs Observer) (Failover, error) {
 	old, err := c.awaitLeader(ctx, eventTimeout)
 	if err != nil {
@@ -195,8 +195,7 @@ func transfer(ctx context.Context, c *Cluster, o Options, w *loadgen.Workload, o
 	return f, nil
 }
 
-// verify compares everything that was acknowledged with what is there, and the replicas with each
-// other.
+// verify compares all acknowledged data with the stored data, and the replicas with each other.
 func verify(ctx context.Context, c *Cluster, w *loadgen.Workload, obs Observer, res *Result) error {
 	ctx, cancel := context.WithTimeout(ctx, verifyTimeout)
 	defer cancel()
@@ -227,12 +226,13 @@ func (c *Cluster) awaitLeader(ctx context.Context, limit time.Duration) (*Node, 
 	return n, err
 }
 
-// awaitInSync waits until the leader sees all copies and the witness in sync, and all have applied
-// what it has: one that has not yet cannot take over. It returns the leader.
+// awaitInSync waits until the leader sees all replicas and the witness in sync and all of them have
+// applied its committed entries, because a replica cannot take over before then. It returns the
+// leader.
 func (c *Cluster) awaitInSync(ctx context.Context, limit time.Duration) (*Node, error) {
 	ctx, cancel := context.WithTimeoutCause(ctx, limit, errors.New("the nodes were not in sync within "+limit.String()))
 	defer cancel()
-	var applied uint64 // what all must have
+	var applied uint64 // the index that all nodes must reach
 	for {
 		n, v, err := c.Leader(ctx)
 		if err != nil {
@@ -260,7 +260,8 @@ func (c *Cluster) awaitInSync(ctx context.Context, limit time.Duration) (*Node, 
 	}
 }
 
-// applied returns up to where all nodes have applied the log, 0 if one does not tell.
+// applied returns the highest index that all nodes have applied, or 0 if a node does not report its
+// index.
 func (c *Cluster) applied(ctx context.Context) uint64 {
 	least := uint64(math.MaxUint64)
 	for _, n := range c.Nodes {

@@ -6,18 +6,18 @@ import (
 	"time"
 )
 
-// maxAcks bounds what is remembered; a drill ends long before.
+// maxAcks bounds the number of recorded acknowledgements. A normal drill stays far below it.
 const maxAcks = 1 << 20
 
-// ackLog remembers when writes were acknowledged. The zero value is ready for use.
+// ackLog records when writes were acknowledged. The zero value is ready for use.
 type ackLog struct {
 	mu    sync.Mutex // guards the fields below
 	times []time.Time
 	took  []time.Duration
-	more  chan struct{} // closed by the next acknowledgement; nil if nobody waits
+	more  chan struct{} // closed by the next acknowledgement; nil if there is no waiter
 }
 
-// add notes a write that began at begin and was acknowledged at end.
+// add records a write that started at begin and was acknowledged at end.
 func (l *ackLog) add(begin, end time.Time) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -47,8 +47,8 @@ func (l *ackLog) wait() <-chan struct{} {
 	return l.more
 }
 
-// gap returns the longest time between two acknowledgements that reaches into the window, or from
-// the last one to the window's end.
+// gap returns the longest interval between two acknowledgements that overlaps the window, including
+// the interval from the last acknowledgement to the end of the window.
 func (l *ackLog) gap(from, to time.Time) time.Duration {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -67,7 +67,7 @@ func (l *ackLog) gap(from, to time.Time) time.Duration {
 	return max(longest, to.Sub(last))
 }
 
-// median returns how long a write took, typically.
+// median returns the median write latency.
 func (l *ackLog) median() time.Duration {
 	l.mu.Lock()
 	defer l.mu.Unlock()

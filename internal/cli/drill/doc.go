@@ -1,5 +1,5 @@
-// Package drill rehearses a failover: it mounts an export of a volume as a client does, writes to
-// it without a pause while the volume is moved to another node, and says how long the client waited
-// and whether anything was lost. The package speaks NFS to the volume and knows nothing else of the
-// cluster; who moves the volume is given to it.
+// Package drill tests a failover. It mounts an export of a volume as a client, writes to it
+// continuously while the volume moves to another node, and reports how long the client waited and
+// whether anything was lost. The package only speaks NFS to the volume and knows nothing else about
+// the cluster; the caller supplies the functions that move the volume.
 package drill

@@ -13,7 +13,8 @@ import (
 	"holdfast/internal/wire/rpc"
 )
 
-// Client is what a drill needs of an NFS client; its methods are those of nfsclient.Client.
+// Client is the part of an NFS client that a drill needs. Its methods match those of
+// nfsclient.Client.
 type Client interface {
 	Root() nfsclient.Handle
 	GetAttr(ctx context.Context, h nfsclient.Handle) (nfsclient.Attr, error)
@@ -24,51 +25,52 @@ type Client interface {
 	Close(ctx context.Context) error
 }
 
-// File is an open file with byte-range locks; *nfsclient.V4File.
+// File is an open file with byte-range locks. It is implemented by *nfsclient.V4File.
 type File interface {
 	nfsclient.File
-	// Lock takes a byte-range lock for owner, a name within this client. If another owner is in the
-	// way the error is nfsclient.ErrDenied.
+	// Lock takes a byte-range lock for owner, a name within this client. It returns
+	// nfsclient.ErrDenied if another owner holds a conflicting lock.
 	Lock(ctx context.Context, owner string, typ nfsclient.LockType, off, length uint64) error
 	// TestLock reports whether owner could take a lock: nil, or nfsclient.ErrDenied. It changes
 	// nothing.
 	TestLock(ctx context.Context, owner string, typ nfsclient.LockType, off, length uint64) error
-	// Unlock gives up a range.
+	// Unlock releases a range.
 	Unlock(ctx context.Context, owner string, off, length uint64) error
 }
 
-// Config says what to rehearse.
+// Config describes a drill.
 type Config struct {
-	// Address is where clients mount the volume, host:port, and Export the path that they mount.
+	// Address is the host:port at which clients mount the volume, and Export is the path that they
+	// mount.
 	Address, Export string
-	// From is the address to connect from, the kernel's choice if it is zero. On a node it must be
-	// the node's own: the kernel would take the volume's, which moves away.
+	// From is the source address; if it is zero, the kernel chooses. On a node it must be the
+	// node's own address, because the kernel would choose the volume's address, which moves away.
 	From netip.Addr
 	// Moves are executed one after the other.
 	Moves []Move
 	// Calm is how long the client writes before, between and after the moves. Default 2 s.
 	Calm time.Duration
-	// Patience is how long one request may take before the drill counts as failed; clients wait for
-	// ever. Default 60 s.
-	Patience time.Duration
-	// Mount connects; nil stands for NFSv4.1 over TCP.
+	// Timeout is how long one request may take before the drill fails; real clients wait forever.
+	// Default 60 s.
+	Timeout time.Duration
+	// Mount connects to the server. If it is nil, NFSv4.1 over TCP is used.
 	Mount func(ctx context.Context, cfg nfsclient.Config) (Client, error)
-	// Note, unless nil, hears what the drill is about to do.
+	// Note, if not nil, is called with a description of each step before it starts.
 	Note func(text string)
 }
 
-// Move moves the volume, and returns from which node to which when the new one serves.
+// Move moves the volume. It returns the old and the new node once the new node is serving.
 type Move func(ctx context.Context) (from, to string, err error)
 
 // Defaults of Config.
 const (
-	defaultCalm     = 2 * time.Second
-	defaultPatience = time.Minute
-	mountTimeout    = 15 * time.Second
-	cleanupTimeout  = 10 * time.Second
+	defaultCalm    = 2 * time.Second
+	defaultTimeout = time.Minute
+	mountTimeout   = 15 * time.Second
+	cleanupTimeout = 10 * time.Second
 )
 
-// Outage is one move as the client felt it.
+// Outage describes one move as the client experienced it.
 type Outage struct {
 	From string `json:"from"`
 	To   string `json:"to"`
@@ -78,16 +80,16 @@ type Outage struct {
 	OutageMS float64 `json:"outage_ms"`
 }
 
-// Result is what came of a drill.
+// Result is the outcome of a drill.
 type Result struct {
 	Address string   `json:"address"`
 	Export  string   `json:"export"`
 	Outages []Outage `json:"outages"`
-	Writes  uint64   `json:"writes"` // acknowledged, of RecordBytes each
+	Writes  uint64   `json:"writes"` // acknowledged writes of RecordBytes each
 	// TypicalMS is the median time that a write took, in milliseconds.
 	TypicalMS  float64 `json:"typical_ms"`
 	Reconnects uint64  `json:"reconnects"`
-	// Failures are the things that went wrong; a client must see none.
+	// Failures lists the errors that the client saw. It should be empty.
 	Failures []string `json:"failures,omitempty"`
 }
 
@@ -98,14 +100,14 @@ func (r *Result) failed(format string, args ...any) {
 	r.Failures = append(r.Failures, fmt.Sprintf(format, args...))
 }
 
-// Run executes a drill. An error means that it could not take place: nothing was moved. What went
-// wrong in the drill itself is in Result.Failures.
+// Run executes a drill. An error means that the drill could not take place and nothing was moved.
+// Failures during the drill are reported in Result.Failures.
 func Run(ctx context.Context, cfg Config) (Result, error) {
 	if cfg.Calm <= 0 {
 		cfg.Calm = defaultCalm
 	}
-	if cfg.Patience <= 0 {
-		cfg.Patience = defaultPatience
+	if cfg.Timeout <= 0 {
+		cfg.Timeout = defaultTimeout
 	}
 	if cfg.Mount == nil {
 		cfg.Mount = mountV4
@@ -120,7 +122,7 @@ func Run(ctx context.Context, cfg Config) (Result, error) {
 		return res, err
 	}
 	err = rehearse(ctx, &cfg, p, &res)
-	// Also after an interrupt: no file and no lock stay behind.
+	// Clean up even after an interrupt, so that no file or lock is left behind.
 	cleanup, cancel := context.WithTimeout(context.WithoutCancel(ctx), cleanupTimeout)
 	defer cancel()
 	if cleanErr := p.close(cleanup); cleanErr != nil && err == nil {
@@ -129,9 +131,9 @@ func Run(ctx context.Context, cfg Config) (Result, error) {
 	return res, err
 }
 
-// rehearse writes, moves, and looks at what is there at the end.
+// rehearse writes, moves the volume, and verifies the data at the end.
 func rehearse(ctx context.Context, cfg *Config, p *probe, res *Result) error {
-	p.start(ctx, cfg.Patience)
+	p.start(ctx, cfg.Timeout)
 	cfg.Note("writing")
 	stopped := p.calm(ctx, cfg.Calm)
 	for i, move := range cfg.Moves {
@@ -150,7 +152,7 @@ func rehearse(ctx context.Context, cfg *Config, p *probe, res *Result) error {
 			res.failed("move the volume: %v", err)
 			break
 		}
-		cfg.Note(fmt.Sprintf("%s leads, writing on", to))
+		cfg.Note(fmt.Sprintf("%s is the leader, continuing to write", to))
 		stopped = p.calm(ctx, cfg.Calm)
 		res.Outages = append(res.Outages, Outage{From: from, To: to, MoveMS: millis(took), OutageMS: millis(p.acks.gap(begin, time.Now()))})
 		if !stopped {
@@ -164,12 +166,12 @@ func rehearse(ctx context.Context, cfg *Config, p *probe, res *Result) error {
 		return fmt.Errorf("the drill was interrupted: %w", err)
 	}
 	cfg.Note("reading back")
-	p.verify(ctx, cfg.Patience)
+	p.verify(ctx, cfg.Timeout)
 	res.Failures = append(res.Failures, p.failures()...)
 	res.Writes, res.TypicalMS = p.written(), millis(p.acks.median())
 	res.Reconnects = p.client.Stats().Reconnects
 	if lost := p.client.Stats().LostState; lost > 0 {
-		res.failed("the server said %d times that it lost the client's state", lost)
+		res.failed("the server reported %d times that it lost the client's state", lost)
 	}
 	return nil
 }
@@ -178,7 +180,7 @@ func millis(d time.Duration) float64 { return float64(d.Microseconds()) / 1000 }
 
 type v4Client struct{ *nfsclient.V4 }
 
-// OpenFile returns a nil File, not a nil *V4File in one, with an error.
+// OpenFile returns a nil File on error, rather than an interface that holds a nil *V4File.
 func (c v4Client) OpenFile(ctx context.Context, dir nfsclient.Handle, name string, o nfsclient.OpenOptions) (File, error) {
 	f, err := c.V4.OpenFile(ctx, dir, name, o)
 	if err != nil {
@@ -195,12 +197,12 @@ func mountV4(ctx context.Context, cfg nfsclient.Config) (Client, error) {
 	return v4Client{c}, nil
 }
 
-// asksFrom is the address that the server sees.
-func asksFrom(cfg *Config) string {
+// sourceAddr returns the client address that the server sees.
+func sourceAddr(cfg *Config) string {
 	if cfg.From.IsValid() {
 		return cfg.From.String()
 	}
-	// Nothing is sent: the kernel picks the address.
+	// Dialing UDP sends nothing, but makes the kernel pick the source address.
 	c, err := net.Dial("udp", cfg.Address)
 	if err != nil {
 		return "this machine"
@@ -210,7 +212,7 @@ func asksFrom(cfg *Config) string {
 	return host
 }
 
-// explainMount says what a person can do about a mount that failed.
+// explainMount adds advice for the administrator to a mount error.
 func explainMount(cfg *Config, err error) error {
 	var status nfsclient.Status
 	var reply *rpc.ReplyError
@@ -218,13 +220,13 @@ func explainMount(cfg *Config, err error) error {
 	case errors.As(err, &reply) && reply.Denied, errors.As(err, &status) && (status == nfsclient.ErrNoEnt || status == nfsclient.ErrAccess || status == nfsclient.ErrPerm):
 		root := ""
 		if os.Geteuid() != 0 {
-			root = " An export without the option insecure lets in root only."
+			root = " An export without the option insecure admits only root."
 		}
-		from := asksFrom(cfg)
-		return fmt.Errorf("%s, where the drill asks from, may not mount %s: let it in (`holdfast export set VOLUME %s --add-client '%s:rw'`), name another export with --export, or run the drill on a client.%s (%w)",
+		from := sourceAddr(cfg)
+		return fmt.Errorf("the drill connects from %s, which may not mount %s: allow it (`holdfast export set VOLUME %s --add-client '%s:rw'`), choose another export with --export, or run the drill on a client.%s (%w)",
 			from, cfg.Export, cfg.Export, from, root, err)
 	case errors.Is(err, context.DeadlineExceeded):
-		return fmt.Errorf("nobody answers NFS at %s from this machine: look at `holdfast status`, and whether this machine can reach that address: %w", cfg.Address, err)
+		return fmt.Errorf("the NFS server at %s is not responding: check `holdfast status`, and check that this machine can reach that address: %w", cfg.Address, err)
 	}
 	return err
 }

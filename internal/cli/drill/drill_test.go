@@ -14,7 +14,7 @@ import (
 	"holdfast/internal/wire/rpc"
 )
 
-// server is an NFS server in memory with one folder, and with faults to order.
+// server is an in-memory NFS server with one directory and injectable faults.
 type server struct {
 	mu     sync.Mutex // guards what follows
 	files  map[string][]byte
@@ -23,11 +23,12 @@ type server struct {
 	open   int // clients and files that were not closed
 
 	rootUID uint32
-	deny    error // the answer to mounts
-	refuse  error // the answer to making a file
-	// away makes every call wait until it is closed.
+	deny    error // the error returned for mounts
+	refuse  error // the error returned for creating a file
+	// away blocks every call until the channel is closed.
 	away chan struct{}
-	// drop says which write, from 1, is acknowledged and forgotten; fail which one fails.
+	// drop is the number (from 1) of the write that is acknowledged but discarded, and fail is the
+	// number of the write that fails.
 	drop, fail, writes int
 }
 
@@ -36,7 +37,7 @@ func (s *server) call(ctx context.Context) error {
 	away := s.away
 	s.mu.Unlock()
 	if away == nil {
-		// A disk takes its time.
+		// Simulate disk latency.
 		away = make(chan struct{})
 		time.AfterFunc(time.Millisecond, func() { close(away) })
 	}
@@ -103,7 +104,7 @@ func (c *client) OpenFile(ctx context.Context, _ nfsclient.Handle, name string, 
 		if o.Create == nfsclient.NoCreate {
 			return nil, nfsclient.ErrNoEnt
 		}
-		c.s.files[name] = make([]byte, places*RecordBytes)
+		c.s.files[name] = make([]byte, slots*RecordBytes)
 	}
 	c.s.open++
 	return &file{c: c, name: name}, nil
@@ -129,7 +130,7 @@ func (c *client) Close(ctx context.Context) error {
 }
 
 type file struct {
-	nfsclient.File // what is not called
+	nfsclient.File // the methods that are never called
 	c              *client
 	name           string
 }
@@ -201,7 +202,7 @@ func TestRun(t *testing.T) {
 		name   string
 		server *server
 		move   func(s *server) error
-		want   string // in the failures; none if empty
+		want   string // expected in the failures; empty if no failure is expected
 	}{
 		{"nothing is lost", &server{rootUID: 1000}, nil, ""},
 		{"write lost", &server{drop: 20}, nil, "write number 19 was acknowledged and is not there"},
@@ -248,9 +249,9 @@ func TestRun(t *testing.T) {
 	}
 }
 
-// TestCannot goes through what keeps a drill from taking place: it says what to do and leaves
-// nothing behind.
-func TestCannot(t *testing.T) {
+// TestCannotStart covers the conditions that prevent a drill. The error must say what to do, and
+// nothing may be left behind.
+func TestCannotStart(t *testing.T) {
 	hangs := make(chan struct{})
 	for _, tt := range []struct {
 		name   string
@@ -270,7 +271,7 @@ func TestCannot(t *testing.T) {
 				s := tt.server
 				s.files = map[string][]byte{}
 				if s.away != nil {
-					s.away = make(chan struct{}) // one of this bubble
+					s.away = make(chan struct{}) // must be created inside this synctest bubble
 				}
 				move := func(context.Context) (string, string, error) { return "", "", tt.move }
 				_, err := Run(t.Context(), Config{Address: "h:1", From: netip.MustParseAddr("10.0.0.11"), Export: "/data", Moves: []Move{move}, Mount: s.mount})
@@ -307,7 +308,7 @@ func TestGap(t *testing.T) {
 		l.add(at(ms-2), at(ms))
 	}
 	for _, tt := range []struct{ from, to, want int }{
-		{0, 30, 100},    // the gap reaches out of the window
+		{0, 30, 100},    // the gap extends beyond the window
 		{15, 130, 100},  // from 20 to 120
 		{125, 500, 270}, // from 130 to 400
 		{401, 450, 50},  // nothing since 400

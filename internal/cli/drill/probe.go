@@ -18,15 +18,14 @@ import (
 const (
 	// RecordBytes is the size of each write.
 	RecordBytes = 4096
-	places      = 256 // of the file, written to in turn
-	// FilePrefix begins the name of the file that a drill writes.
+	slots       = 256 // record slots in the file, written round robin
+	// FilePrefix is the prefix of the name of the file that a drill writes.
 	FilePrefix = ".holdfast-drill-"
 	holder     = "holder"
 	tester     = "tester"
 )
 
-// probe writes small records, each stable before the next, while it holds a lock on all of the
-// file.
+// probe writes small records, each stable before the next, while it holds a lock on the whole file.
 type probe struct {
 	client, other   Client
 	file, otherFile File
@@ -34,15 +33,15 @@ type probe struct {
 	acks            ackLog
 
 	quit    chan struct{} // closed by stop
-	stopped chan struct{} // closed when the writer has ended
+	stopped chan struct{} // closed when the writer has exited
 
 	mu       sync.Mutex // guards the fields below
-	next     uint64     // number of the next write; all before it are acknowledged
+	next     uint64     // number of the next write; all earlier writes are acknowledged
 	writeErr error
 	failed   []string
 }
 
-// newProbe mounts twice, makes the file and takes the lock.
+// newProbe mounts the export twice, creates the file and takes the lock.
 func newProbe(ctx context.Context, cfg *Config) (_ *probe, err error) {
 	ctx, cancel := context.WithTimeout(ctx, mountTimeout)
 	defer cancel()
@@ -56,7 +55,7 @@ func newProbe(ctx context.Context, cfg *Config) (_ *probe, err error) {
 			err = errors.Join(err, p.close(cleanup))
 		}
 	}()
-	auth, err := p.whom(ctx, cfg)
+	auth, err := p.credentials(ctx, cfg)
 	if err != nil {
 		return nil, err
 	}
@@ -75,14 +74,14 @@ func newProbe(ctx context.Context, cfg *Config) (_ *probe, err error) {
 		}
 	}
 	if err := p.file.Lock(ctx, holder, nfsclient.WriteLock, 0, nfsclient.ToEnd); err != nil {
-		return nil, fmt.Errorf("lock the file of the drill: %w", err)
+		return nil, fmt.Errorf("lock the drill's file: %w", err)
 	}
 	return p, nil
 }
 
-// whom returns who the drill's client is: the owner of the export's folder. It may write there, and
-// unlike root no export makes it somebody else, unless all are.
-func (p *probe) whom(ctx context.Context, cfg *Config) (*rpc.Auth, error) {
+// credentials returns the identity that the drill uses: the owner of the export's directory. That
+// user can write there and, unlike root, is not squashed unless the export squashes all users.
+func (p *probe) credentials(ctx context.Context, cfg *Config) (*rpc.Auth, error) {
 	auth := &rpc.Auth{Flavor: rpc.AuthSys, Machine: "holdfast-drill"}
 	m, err := cfg.Mount(ctx, nfsclient.Config{Address: cfg.Address, From: cfg.From, Export: cfg.Export, Auth: auth})
 	if err != nil {
@@ -90,7 +89,7 @@ func (p *probe) whom(ctx context.Context, cfg *Config) (*rpc.Auth, error) {
 	}
 	attr, err := m.GetAttr(ctx, m.Root())
 	if err := errors.Join(err, m.Close(ctx)); err != nil {
-		return nil, fmt.Errorf("look at the folder of %s: %w", cfg.Export, err)
+		return nil, fmt.Errorf("get the attributes of %s: %w", cfg.Export, err)
 	}
 	auth.UID, auth.GID = attr.UID, attr.GID
 	return auth, nil
@@ -99,19 +98,19 @@ func (p *probe) whom(ctx context.Context, cfg *Config) (*rpc.Auth, error) {
 func explainOpen(cfg *Config, auth *rpc.Auth, err error) error {
 	var status nfsclient.Status
 	if !errors.As(err, &status) {
-		return fmt.Errorf("make a file in %s: %w", cfg.Export, err)
+		return fmt.Errorf("create a file in %s: %w", cfg.Export, err)
 	}
 	switch status {
 	case nfsclient.ErrROFS:
-		return fmt.Errorf("this machine may only read %s: give its address the option rw in the export's clients, or name another export with --export: %w", cfg.Export, err)
+		return fmt.Errorf("%s is read-only for this machine: give its address the option rw in the export's clients, or choose another export with --export: %w", cfg.Export, err)
 	case nfsclient.ErrAccess, nfsclient.ErrPerm:
-		return fmt.Errorf("this machine may not write to %s as user %d, who owns its folder: its export rules make that user somebody else (root_squash, all_squash). Give this machine no_root_squash, or name another export with --export: %w",
+		return fmt.Errorf("this machine may not write to %s as user %d, the owner of its directory: the export rules map that user to another (root_squash, all_squash). Give this machine no_root_squash, or choose another export with --export: %w",
 			cfg.Export, auth.UID, err)
 	}
-	return fmt.Errorf("make a file in %s: %w", cfg.Export, err)
+	return fmt.Errorf("create a file in %s: %w", cfg.Export, err)
 }
 
-// record is the content of write number n.
+// record returns the content of write number n.
 func record(n uint64) []byte {
 	b := make([]byte, RecordBytes)
 	binary.BigEndian.PutUint64(b, n)
@@ -122,10 +121,10 @@ func record(n uint64) []byte {
 	return b
 }
 
-func place(n uint64) uint64 { return n % places * RecordBytes }
+func slotOffset(n uint64) uint64 { return n % slots * RecordBytes }
 
-// start begins to write, until stop, an error, or the end of ctx.
-func (p *probe) start(ctx context.Context, patience time.Duration) {
+// start starts the writer, which runs until stop is called, a write fails, or ctx is done.
+func (p *probe) start(ctx context.Context, timeout time.Duration) {
 	go func() {
 		defer close(p.stopped)
 		for {
@@ -135,7 +134,7 @@ func (p *probe) start(ctx context.Context, patience time.Duration) {
 			default:
 			}
 			begin := time.Now()
-			if err := p.write(ctx, patience); err != nil {
+			if err := p.write(ctx, timeout); err != nil {
 				p.mu.Lock()
 				p.writeErr = err
 				p.mu.Unlock()
@@ -146,13 +145,13 @@ func (p *probe) start(ctx context.Context, patience time.Duration) {
 	}()
 }
 
-func (p *probe) write(ctx context.Context, patience time.Duration) error {
+func (p *probe) write(ctx context.Context, timeout time.Duration) error {
 	n := p.written()
-	ctx, cancel := context.WithTimeout(ctx, patience)
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	if err := p.file.Write(ctx, record(n), place(n), nfsclient.FileSync); err != nil {
+	if err := p.file.Write(ctx, record(n), slotOffset(n), nfsclient.FileSync); err != nil {
 		if errors.Is(ctx.Err(), context.DeadlineExceeded) {
-			return fmt.Errorf("a write was not acknowledged within %v: %w", patience, err)
+			return fmt.Errorf("a write was not acknowledged within %v: %w", timeout, err)
 		}
 		return fmt.Errorf("a write failed: %w", err)
 	}
@@ -169,8 +168,8 @@ func (p *probe) written() uint64 {
 	return p.next
 }
 
-// calm lets the writer write for a while, from its next acknowledgement on. It reports whether the
-// writer has ended meanwhile.
+// calm lets the writer run for d after its next acknowledgement. It reports whether the writer has
+// stopped in the meantime.
 func (p *probe) calm(ctx context.Context, d time.Duration) (stopped bool) {
 	for before := p.acks.count(); p.acks.count() == before; {
 		select {
@@ -191,7 +190,8 @@ func (p *probe) calm(ctx context.Context, d time.Duration) (stopped bool) {
 	}
 }
 
-// stop lets the writer finish what it is about and returns why it ended before, if it did.
+// stop waits for the writer to finish its current write, and returns the error that stopped it
+// early, if any.
 func (p *probe) stop() error {
 	close(p.quit)
 	<-p.stopped
@@ -223,31 +223,32 @@ func (p *probe) testLock(ctx context.Context) {
 	}
 }
 
-// verify reads back from the other client what was acknowledged, and gives the lock up.
-func (p *probe) verify(ctx context.Context, patience time.Duration) {
-	ctx, cancel := context.WithTimeout(ctx, patience)
+// verify releases the lock and reads back the acknowledged writes through the other client.
+func (p *probe) verify(ctx context.Context, timeout time.Duration) {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	p.testLock(ctx)
 	if err := p.file.Unlock(ctx, holder, 0, nfsclient.ToEnd); err != nil {
-		p.fail("give up the lock: %v", err)
+		p.fail("release the lock: %v", err)
 	}
 	next := p.written()
 	got := make([]byte, RecordBytes)
-	// The write after the last one acknowledged may have been cut off, and then its place holds
-	// either.
-	for n := next - min(next, places-1); n < next; n++ {
-		read, _, err := p.otherFile.Read(ctx, got, place(n))
+	// The write after the last acknowledged one may have been interrupted, so its slot may hold
+	// either record.
+	for n := next - min(next, slots-1); n < next; n++ {
+		read, _, err := p.otherFile.Read(ctx, got, slotOffset(n))
 		if err != nil {
 			p.fail("read back write number %d: %v", n, err)
 			return
 		}
 		if string(got[:read]) != string(record(n)) {
-			p.fail("write number %d was acknowledged and is not there", n)
+			p.fail("write number %d was acknowledged but is missing", n)
 		}
 	}
 }
 
-// close removes the file and everything that the clients have on the server, as far as it was made.
+// close removes the file and releases the clients' state on the server, to the extent that they
+// were created.
 func (p *probe) close(ctx context.Context) error {
 	var errs []error
 	for _, f := range []File{p.file, p.otherFile} {

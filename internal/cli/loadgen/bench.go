@@ -9,48 +9,48 @@ import (
 	"holdfast/internal/wire/nfsclient"
 )
 
-// BenchConfig is what Bench needs. Zero values stand for the defaults.
+// BenchConfig configures Bench. Zero values select the defaults.
 type BenchConfig struct {
-	// Mount says what to mount, and with which version.
+	// Mount specifies the export to mount and the NFS version.
 	Mount nfsclient.Config
-	// Cases are the names of the cases to run, out of Cases; nil: all.
+	// Cases names the cases to run (see the function Cases). If nil, all cases run.
 	Cases []string
 	// Bytes is the size of the file for sequential I/O. Default 256 MiB.
 	Bytes int64
-	// Duration is how long the cases run that have no natural end. Default 5 s.
+	// Duration is the running time of the cases that have no natural end. Default 5 s.
 	Duration time.Duration
-	// Files is how many small files are made. Default 2000.
+	// Files is the number of small files to create. Default 2000.
 	Files int
-	// Entries is how many entries the listed directory has. Default 100000.
+	// Entries is the number of entries in the listed directory. Default 100000.
 	Entries int
-	// InFlight is how many requests the cases have under way that have several. Default 16.
+	// InFlight is the number of outstanding requests in the concurrent cases. Default 16.
 	InFlight int
-	// Settle is how long to wait between writing a large file and reading it, so that what the
-	// server still does about the writes is not taken for reading. Default 0.
+	// Settle is the delay between writing a large file and reading it, so that the server's
+	// remaining work on the writes is not attributed to the reads. Default 0.
 	Settle time.Duration
-	// Pids are the server's processes; what they use is measured too.
+	// Pids lists the server's processes, whose resource usage is also measured.
 	Pids Processes
 	// Progress, if set, is called with each result.
 	Progress func(Result)
-	// Yield, if set, is called before each part of the work with the large directory, so that other
-	// servers can be measured in the same seconds. To do all of it again would take too long.
+	// Yield, if set, is called before each part of the large-directory case, so that other servers
+	// can be measured during the same period. Repeating the whole case would take too long.
 	Yield func() error
 }
 
 // Sizes of the cases.
 const (
-	chunkBytes      = 1 << 20 // of sequential I/O
-	chunksInFlight  = 8       // as a kernel's read-ahead and write-back
+	chunkBytes      = 1 << 20 // for sequential I/O
+	chunksInFlight  = 8       // like a kernel's read-ahead and write-back
 	smallBytes      = 4 << 10
-	smallFolders    = 16 // small files are spread over folders
+	smallDirs       = 16 // small files are spread over this many directories
 	prepareInFlight = 32
 )
 
-// A benchCase measures one or several things and leaves the folder as it found it, except for what
-// a later case needs.
+// A benchCase takes one or more measurements and leaves the directory unchanged, except for files
+// that a later case needs.
 type benchCase struct {
 	name  string
-	needs []string // cases that must run before
+	needs []string // cases that must run first
 	run   func(b *bench, ctx context.Context) error
 }
 
@@ -73,7 +73,7 @@ func Cases() []string {
 	return names
 }
 
-// bench is one run.
+// bench holds the state of one run.
 type bench struct {
 	cfg     BenchConfig
 	client  nfsclient.Client
@@ -81,13 +81,13 @@ type bench struct {
 	server  Processes
 	results []Result
 
-	file    nfsclient.File     // of seqWrite
-	folders []nfsclient.Handle // of smallFiles
-	files   []nfsclient.Handle
+	file  nfsclient.File     // created by seqWrite
+	dirs  []nfsclient.Handle // created by smallFiles
+	files []nfsclient.Handle
 }
 
-// Bench runs the cases and the ones that they need, in a folder of its own that it removes, and
-// returns their results in order.
+// Bench runs the selected cases and their prerequisites in a temporary directory and returns the
+// results in order.
 func Bench(ctx context.Context, cfg BenchConfig) ([]Result, error) {
 	setDefault(&cfg.Bytes, 256<<20)
 	setDefault(&cfg.Duration, 5*time.Second)
@@ -108,7 +108,7 @@ func Bench(ctx context.Context, cfg BenchConfig) ([]Result, error) {
 	if err != nil {
 		return nil, err
 	}
-	defer func() { _ = client.Close(ctx) }() // what stays on the server expires
+	defer func() { _ = client.Close(ctx) }() // any state left on the server expires
 	b := &bench{cfg: cfg, client: client, server: cfg.Pids}
 	name := fmt.Sprintf("bench-%d", time.Now().UnixNano())
 	if b.dir, err = client.Mkdir(ctx, client.Root(), name, 0o755); err != nil {
@@ -121,19 +121,19 @@ func Bench(ctx context.Context, cfg BenchConfig) ([]Result, error) {
 	}
 	if b.file != nil {
 		if err := b.file.Close(ctx); err != nil {
-			return b.results, fmt.Errorf("loadgen: clearing up: %w", err)
+			return b.results, fmt.Errorf("loadgen: cleaning up: %w", err)
 		}
 	}
 	if err := removeTree(ctx, client, b.dir); err != nil {
-		return b.results, fmt.Errorf("loadgen: clearing up: %w", err)
+		return b.results, fmt.Errorf("loadgen: cleaning up: %w", err)
 	}
 	if err := client.Rmdir(ctx, client.Root(), name); err != nil {
-		return b.results, fmt.Errorf("loadgen: clearing up: %w", err)
+		return b.results, fmt.Errorf("loadgen: cleaning up: %w", err)
 	}
 	return b.results, nil
 }
 
-// selectCases returns the named cases with what they need, in order.
+// selectCases returns the named cases and their prerequisites, in order.
 func selectCases(names []string) ([]benchCase, error) {
 	if len(names) == 0 {
 		return benchCases, nil
@@ -142,7 +142,7 @@ func selectCases(names []string) ([]benchCase, error) {
 	for _, name := range names {
 		i := slices.IndexFunc(benchCases, func(c benchCase) bool { return c.name == name })
 		if i < 0 {
-			return nil, fmt.Errorf("loadgen: no case %q: there are %v", name, Cases())
+			return nil, fmt.Errorf("loadgen: unknown case %q: valid cases are %v", name, Cases())
 		}
 		wanted[name] = true
 		for _, need := range benchCases[i].needs {
@@ -158,7 +158,7 @@ func selectCases(names []string) ([]benchCase, error) {
 	return cases, nil
 }
 
-// run measures op under a name; opBytes is the payload of one.
+// run measures op and records the result under name. opBytes is the payload size of one operation.
 func (b *bench) run(ctx context.Context, name string, p plan, opBytes int, op func(ctx context.Context, worker, i int) error) error {
 	r, err := measure(ctx, p, b.server, op)
 	if err != nil {

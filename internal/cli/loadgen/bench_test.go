@@ -114,8 +114,9 @@ func TestSelectCases(t *testing.T) {
 	}
 }
 
-// TestLive runs small benchmarks and a short workload against a server:
-// HOLDFAST_NFS_TARGET=HOST:PORT:/EXPORT, and HOLDFAST_MOUNT_ADDRESS where MOUNT listens elsewhere.
+// TestLive runs small benchmarks and a short workload against a real server. Set
+// HOLDFAST_NFS_TARGET=HOST:PORT:/EXPORT, and HOLDFAST_MOUNT_ADDRESS if MOUNT listens on a different
+// address.
 func TestLive(t *testing.T) {
 	target := os.Getenv("HOLDFAST_NFS_TARGET")
 	if target == "" {
@@ -148,7 +149,7 @@ func TestLive(t *testing.T) {
 	}
 	defer w.Close(context.Background())
 	start := time.Now()
-	time.Sleep(2 * time.Second) // let it work
+	time.Sleep(2 * time.Second) // let the workload run
 	t.Logf("%+v, gap %v", w.Live(), w.Gap(start, time.Now()))
 	r, err := w.Verify(t.Context())
 	if err != nil || !r.OK() {

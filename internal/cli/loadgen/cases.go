@@ -12,8 +12,8 @@ import (
 	"holdfast/internal/wire/nfsclient"
 )
 
-// seqWrite writes a file in large chunks, several under way, and ends with an fsync that is part of
-// the time.
+// seqWrite writes a file in large chunks, with several in flight. The measured time includes a
+// final fsync.
 func (b *bench) seqWrite(ctx context.Context) error {
 	f, err := b.client.Open(ctx, b.dir, "sequential", nfsclient.OpenOptions{Create: nfsclient.Guarded})
 	if err != nil {
@@ -22,7 +22,7 @@ func (b *bench) seqWrite(ctx context.Context) error {
 	b.file = f
 	chunk := make([]byte, chunkBytes)
 	rng := rand.NewChaCha8([32]byte{})
-	_, _ = rng.Read(chunk) // never fails; data that a clever disk cannot squeeze
+	_, _ = rng.Read(chunk) // never fails; random data, so that the disk cannot compress it
 	chunks := int(max(b.cfg.Bytes/chunkBytes, 1))
 	r, err := measure(ctx, plan{inFlight: chunksInFlight, count: chunks}, b.server, func(ctx context.Context, _, i int) error {
 		return f.Write(ctx, chunk, uint64(i)*chunkBytes, nfsclient.Unstable)
@@ -41,8 +41,8 @@ func (b *bench) seqWrite(ctx context.Context) error {
 	return nil
 }
 
-// seqRead reads the file of seqWrite. It comes from the server's page cache: what is measured is
-// the server, not the disk.
+// seqRead reads the file that seqWrite wrote. The data comes from the server's page cache, so this
+// measures the server, not the disk.
 func (b *bench) seqRead(ctx context.Context) error {
 	select {
 	case <-time.After(b.cfg.Settle):
@@ -63,7 +63,8 @@ func (b *bench) seqRead(ctx context.Context) error {
 	})
 }
 
-// syncWrite overwrites 4 KiB blocks of a file, each stable before the next one of that worker.
+// syncWrite overwrites 4 KiB blocks of a file. Each worker waits for a block to be stable before it
+// writes the next.
 func (b *bench) syncWrite(ctx context.Context) error {
 	const blocks = 1024
 	f, err := b.client.Open(ctx, b.dir, "sync", nfsclient.OpenOptions{Create: nfsclient.Guarded})
@@ -86,15 +87,15 @@ func (b *bench) syncWrite(ctx context.Context) error {
 	return f.Close(ctx)
 }
 
-// smallFiles creates, writes and closes files of 4 KiB, half of them one at a time and half with
-// several under way.
+// smallFiles creates, writes and closes 4 KiB files, half of them sequentially and half
+// concurrently.
 func (b *bench) smallFiles(ctx context.Context) error {
-	for i := range smallFolders {
+	for i := range smallDirs {
 		h, err := b.client.Mkdir(ctx, b.dir, fmt.Sprintf("small-%d", i), 0o755)
 		if err != nil {
 			return err
 		}
-		b.folders = append(b.folders, h)
+		b.dirs = append(b.dirs, h)
 	}
 	b.files = make([]nfsclient.Handle, b.cfg.Files)
 	data := make([]byte, smallBytes)
@@ -119,7 +120,7 @@ func (b *bench) smallFiles(ctx context.Context) error {
 func smallName(i int) string { return fmt.Sprintf("file-%d", i) }
 
 func (b *bench) smallFile(ctx context.Context, i int, data []byte) error {
-	f, err := b.client.Open(ctx, b.folders[i%smallFolders], smallName(i), nfsclient.OpenOptions{Create: nfsclient.Guarded, Write: true})
+	f, err := b.client.Open(ctx, b.dirs[i%smallDirs], smallName(i), nfsclient.OpenOptions{Create: nfsclient.Guarded, Write: true})
 	if err != nil {
 		return err
 	}
@@ -130,7 +131,7 @@ func (b *bench) smallFile(ctx context.Context, i int, data []byte) error {
 	return f.Close(ctx)
 }
 
-// stat asks for the attributes of the small files, by handle and by name.
+// stat fetches the attributes of the small files, by handle and by name.
 func (b *bench) stat(ctx context.Context) error {
 	n := b.cfg.Files
 	for _, inFlight := range []int{1, b.cfg.InFlight} {
@@ -143,7 +144,7 @@ func (b *bench) stat(ctx context.Context) error {
 			return err
 		}
 		err = b.run(ctx, fmt.Sprintf("LOOKUP, %d in flight", inFlight), p, 0, func(ctx context.Context, _, i int) error {
-			_, _, err := b.client.Lookup(ctx, b.folders[i%n%smallFolders], smallName(i%n))
+			_, _, err := b.client.Lookup(ctx, b.dirs[i%n%smallDirs], smallName(i%n))
 			return err
 		})
 		if err != nil {
@@ -156,7 +157,7 @@ func (b *bench) stat(ctx context.Context) error {
 // remove removes the small files.
 func (b *bench) remove(ctx context.Context) error {
 	err := b.run(ctx, fmt.Sprintf("remove, %d in flight", b.cfg.InFlight), plan{inFlight: b.cfg.InFlight, count: b.cfg.Files}, 0, func(ctx context.Context, _, i int) error {
-		return b.client.Remove(ctx, b.folders[i%smallFolders], smallName(i))
+		return b.client.Remove(ctx, b.dirs[i%smallDirs], smallName(i))
 	})
 	b.files = nil
 	return err
@@ -188,10 +189,10 @@ func (b *bench) readDir(ctx context.Context) error {
 	})
 }
 
-// parts is into how many a measurement is divided, of which the median counts.
+// parts is the number of parts into which a measurement is divided. The median part is reported.
 const parts = 9
 
-// median measures parts one after the other, and notes the one with the median rate.
+// median measures the parts in sequence and records the result with the median rate.
 func (b *bench) median(part func(i int) (Result, error)) error {
 	var all []Result
 	for i := range parts {
@@ -213,7 +214,7 @@ func (b *bench) median(part func(i int) (Result, error)) error {
 	return nil
 }
 
-// forEntries measures op, which is called for each name of the large directory.
+// forEntries measures op, calling it for each name in the large directory.
 func (b *bench) forEntries(ctx context.Context, what string, op func(ctx context.Context, name string) error) error {
 	return b.median(func(part int) (Result, error) {
 		first, end := b.cfg.Entries*part/parts, b.cfg.Entries*(part+1)/parts
@@ -228,7 +229,8 @@ func (b *bench) forEntries(ctx context.Context, what string, op func(ctx context
 	})
 }
 
-// list measures a whole listing; its operations are entries, and it has no latencies.
+// list measures a complete listing. Each entry counts as an operation, and no latencies are
+// recorded.
 func (b *bench) list(ctx context.Context, dir nfsclient.Handle, attrs bool) (Result, error) {
 	r := Result{Name: fmt.Sprintf("readdir of %d entries", b.cfg.Entries), Version: b.client.Version(), InFlight: 1}
 	if attrs {

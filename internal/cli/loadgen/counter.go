@@ -10,12 +10,12 @@ import (
 	"holdfast/internal/wire/nfsclient"
 )
 
-// denyPause is how long to wait for a lock that somebody has.
+// denyPause is the delay before retrying a denied lock.
 const denyPause = time.Millisecond
 
-// counter has two clients that increment one number in one file, each under a byte-range lock. The
-// number must be the sum of the increments: more means that a write was executed without its lock
-// or a stale value was read; so does less.
+// counter runs two clients that increment a number in a shared file under a byte-range lock. The
+// number must equal the sum of the increments. Any difference means that a write was executed
+// without its lock or that a stale value was read.
 type counter struct {
 	w     *Workload
 	sides [2]*counterSide
@@ -26,9 +26,9 @@ type counterSide struct {
 	file    Locker
 	owner   string
 	acked   uint64 // increments acknowledged
-	unknown uint64 // increments whose outcome is unknown, as ctx ended
-	last    uint64 // value seen last
-	locked  bool   // the lock is ours: a step failed after taking it
+	unknown uint64 // increments whose outcome is unknown because ctx was canceled
+	last    uint64 // last value seen
+	locked  bool   // the lock is still held because a step failed after taking it
 }
 
 const counterName = "counter"
@@ -54,7 +54,7 @@ func (w *Workload) newCounter(ctx context.Context) (worker, error) {
 	return c, nil
 }
 
-// step makes both sides increment at once, so that one waits for the other's lock.
+// step increments on both sides concurrently, so that one side waits for the other's lock.
 func (c *counter) step(ctx context.Context) error {
 	errs := make([]error, len(c.sides))
 	for i, s := range c.sides {
@@ -92,7 +92,7 @@ func (c *counter) increment(ctx context.Context, s *counterSide) error {
 	}
 	value := binary.BigEndian.Uint64(b)
 	if value < s.last {
-		c.w.findings.lost(s.last-value, "%s went back from %d to %d", counterName, s.last, value)
+		c.w.findings.lost(s.last-value, "%s decreased from %d to %d", counterName, s.last, value)
 	}
 	binary.BigEndian.PutUint64(b, value+1)
 	if err := s.file.Write(ctx, b, 0, nfsclient.FileSync); err != nil {
@@ -105,7 +105,7 @@ func (c *counter) increment(ctx context.Context, s *counterSide) error {
 		return err
 	}
 	s.locked = false
-	c.w.did(4, 0)
+	c.w.recordOps(4, 0)
 	return nil
 }
 

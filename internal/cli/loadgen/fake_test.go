@@ -9,28 +9,28 @@ import (
 	"holdfast/internal/wire/nfsclient"
 )
 
-// fakeServer is an NFS server in memory, without a network and with faults to order.
+// fakeServer is an in-memory NFS server with fault injection and no network.
 type fakeServer struct {
-	mu      sync.Mutex // guards all below
+	mu      sync.Mutex // guards the fields below
 	nodes   map[nfsclient.Handle]*fakeNode
 	clients int
-	calls   map[string]int // by operation and, where it has one, name
+	calls   map[string]int // keyed by operation and name, if any
 
-	// fault, if set, is asked about each call; nth counts the calls of that operation on that name,
-	// from 1.
+	// fault, if set, is consulted for each call. nth counts the calls of that operation on that
+	// name, starting at 1.
 	fault func(op, name string, nth int) fault
 }
 
-// fault is what a server may do wrong.
+// fault is a way in which a server can misbehave.
 type fault uint8
 
 const (
 	none    fault = iota
 	drop          // acknowledge and do nothing
-	twice         // execute again, and answer as the second time: a retry that was not recognised
-	corrupt       // of a write: flip a bit
-	fail          // answer IO
-	forget        // of any: release all locks
+	twice         // execute twice and return the second reply, like an unrecognized retry
+	corrupt       // writes only: flip a bit
+	fail          // return an I/O error
+	forget        // any operation: release all locks
 )
 
 type fakeNode struct {
@@ -38,7 +38,7 @@ type fakeNode struct {
 	name    string
 	data    []byte
 	entries map[string]nfsclient.Handle
-	locks   map[uint64]string // start: owner
+	locks   map[uint64]string // owner by start offset
 }
 
 func newFakeServer() *fakeServer {
@@ -53,7 +53,7 @@ func (s *fakeServer) mount(context.Context) (Client, error) {
 	return &fakeClient{s: s, id: s.clients}, nil
 }
 
-// call executes fn under the server's lock, as often as the fault orders.
+// call executes fn under the server's lock, as many times as the fault dictates.
 func (s *fakeServer) call(ctx context.Context, op, name string, fn func() error) error {
 	if err := ctx.Err(); err != nil {
 		return err
@@ -202,7 +202,7 @@ func (f *fakeFile) Handle() nfsclient.Handle         { return f.h }
 func (f *fakeFile) Close(context.Context) error      { return nil }
 func (f *fakeFile) Commit(ctx context.Context) error { return ctx.Err() }
 
-// node returns the file; the server's lock must be held, or the name alone be used.
+// node returns the file. The caller must hold the server's lock, unless it uses only the name.
 func (f *fakeFile) node() *fakeNode { return f.c.s.nodes[f.h] }
 
 func (f *fakeFile) name() string {
@@ -240,8 +240,8 @@ func (f *fakeFile) Write(ctx context.Context, p []byte, off uint64, _ nfsclient.
 
 func (f *fakeFile) owner(owner string) string { return fmt.Sprint(f.c.id, "/", owner) }
 
-// heldByOther reports whether another owner has a lock that starts in the range: all that the
-// workload needs.
+// heldByOther reports whether another owner has a lock that starts in the range. That is sufficient
+// for the workload.
 func (f *fakeFile) heldByOther(owner string, off, length uint64) bool {
 	for at, who := range f.node().locks {
 		if at >= off && at < off+length && who != f.owner(owner) {
@@ -279,8 +279,8 @@ func (f *fakeFile) Unlock(ctx context.Context, owner string, off, _ uint64) erro
 	})
 }
 
-// on returns a fault that happens at the nth call of an operation on a name, or on names with a
-// prefix that ends in "*".
+// on returns a fault that occurs at the nth call of an operation on a name. A name that ends in "*"
+// matches by prefix.
 func on(op, name string, nth int, f fault) func(string, string, int) fault {
 	return func(gotOp, gotName string, n int) fault {
 		match := gotName == name

@@ -10,17 +10,17 @@ import (
 const (
 	heldName   = "held"
 	heldLocks  = 16  // locks held for the whole run
-	heldBytes  = 100 // length of each
-	heldStride = 200 // between the starts of two: what lies between is free
+	heldBytes  = 100 // length of each lock
+	heldStride = 200 // distance between lock offsets; the gaps are unlocked
 	holder     = "holder"
 	tester     = "tester"
 )
 
-// held is a client that holds locks for the whole run, and another one that tries them: each must
-// be denied, and what lies between them must be free.
+// held runs one client that holds locks for the whole run and another that tests them. Each locked
+// range must be denied, and the gaps must be free.
 type held struct {
 	w     *Workload
-	mine  Locker // of the client with the locks
+	mine  Locker // opened by the client that holds the locks
 	other Locker
 	next  int
 }
@@ -50,20 +50,20 @@ func (h *held) step(ctx context.Context) error {
 	if err := h.try(ctx, h.next); err != nil {
 		return err
 	}
-	h.w.did(2, 0)
+	h.w.recordOps(2, 0)
 	h.w.pause(ctx, h.w.cfg.LockInterval)
 	return nil
 }
 
-// try checks that lock i is held and that what follows it is free.
+// try checks that lock i is held and that the gap after it is free.
 func (h *held) try(ctx context.Context, i int) error {
 	at := uint64(i * heldStride)
 	err := h.other.TestLock(ctx, tester, nfsclient.ReadLock, at, heldBytes)
 	switch {
 	case err == nil:
-		h.w.findings.lockLost("bytes %d to %d of %s are locked, and another client could lock them", at, at+heldBytes-1, heldName)
+		h.w.findings.lockLost("bytes %d to %d of %s are locked, but another client could lock them", at, at+heldBytes-1, heldName)
 	case !isStatus(err, nfsclient.ErrDenied):
-		return fmt.Errorf("testing a lock of %s: %w", heldName, err)
+		return fmt.Errorf("testing a lock on %s: %w", heldName, err)
 	}
 	err = h.other.TestLock(ctx, tester, nfsclient.WriteLock, at+heldBytes, heldStride-heldBytes)
 	if err != nil {
@@ -72,8 +72,8 @@ func (h *held) try(ctx context.Context, i int) error {
 	return nil
 }
 
-// verify tries every lock once more, checks that the holder can still write, and that its locks can
-// be given up: then they must be free.
+// verify tests every lock again, then checks that the holder can still write and that a lock is
+// free once the holder releases it.
 func (h *held) verify(ctx context.Context, _ Client) error {
 	for i := range heldLocks {
 		if err := h.try(ctx, i); err != nil {
@@ -88,7 +88,7 @@ func (h *held) verify(ctx context.Context, _ Client) error {
 		return nil
 	}
 	if err := h.other.TestLock(ctx, tester, nfsclient.WriteLock, 0, heldBytes); err != nil {
-		h.w.findings.failed(fmt.Errorf("testing a lock of %s that was given up: %w", heldName, err))
+		h.w.findings.failed(fmt.Errorf("testing a released lock on %s: %w", heldName, err))
 	}
 	if err := h.mine.Lock(ctx, holder, nfsclient.WriteLock, 0, heldBytes); err != nil {
 		h.w.findings.failed(fmt.Errorf("locking %s again: %w", heldName, err))

@@ -1,7 +1,7 @@
-// Package loadgen loads an NFS server through package nfsclient, for two purposes. Bench measures:
-// throughput, latencies and CPU time of the common operations. Workload checks: it writes, locks,
-// creates and renames for as long as it is left running, remembers every acknowledgement, and tells
-// at the end whether the server kept all that it had acknowledged.
+// Package loadgen generates load on an NFS server through package nfsclient. Bench measures the
+// throughput, latency and CPU time of common operations. Workload checks correctness: it writes,
+// locks, creates and renames until it is stopped, records every acknowledgment, and finally reports
+// whether the server kept everything that it acknowledged.
 package loadgen
 
 import (
@@ -10,27 +10,28 @@ import (
 	"holdfast/internal/wire/nfsclient"
 )
 
-// Client is what the workload needs of an NFS client; version 4.1, as it locks.
+// Client is the NFS client that the workload uses. It must speak version 4.1, because the workload
+// takes locks.
 type Client interface {
 	nfsclient.Client
-	// OpenLocker is Open for a file that is to be locked.
+	// OpenLocker is like Open, but returns a file that can be locked.
 	OpenLocker(ctx context.Context, dir nfsclient.Handle, name string, o nfsclient.OpenOptions) (Locker, error)
 }
 
-// Locker is an open file with byte-range locks; *nfsclient.V4File.
+// Locker is an open file that supports byte-range locks. *nfsclient.V4File implements it.
 type Locker interface {
 	nfsclient.File
-	// Lock takes a byte-range lock for owner, a name within this client. If another owner is in the
-	// way the error is nfsclient.ErrDenied.
+	// Lock takes a byte-range lock for owner, a name local to this client. It returns
+	// nfsclient.ErrDenied if another owner holds a conflicting lock.
 	Lock(ctx context.Context, owner string, typ nfsclient.LockType, off, length uint64) error
-	// TestLock reports whether owner could take a lock: nil, or nfsclient.ErrDenied. It changes
+	// TestLock returns nil if owner could take the lock and nfsclient.ErrDenied if not. It changes
 	// nothing.
 	TestLock(ctx context.Context, owner string, typ nfsclient.LockType, off, length uint64) error
-	// Unlock gives up a range.
+	// Unlock releases a range.
 	Unlock(ctx context.Context, owner string, off, length uint64) error
 }
 
-// MountFunc makes a client with a session of its own.
+// MountFunc creates a client with its own session.
 type MountFunc func(ctx context.Context) (Client, error)
 
 type v4Client struct{ *nfsclient.V4 }
@@ -43,7 +44,7 @@ func (c v4Client) OpenLocker(ctx context.Context, dir nfsclient.Handle, name str
 	return f, nil
 }
 
-// MountWith returns a MountFunc that mounts with cfg, version 4.1 whatever cfg says.
+// MountWith returns a MountFunc that mounts with cfg, but always uses version 4.1.
 func MountWith(cfg nfsclient.Config) MountFunc {
 	return func(ctx context.Context) (Client, error) {
 		c, err := nfsclient.MountV4(ctx, cfg)

@@ -13,7 +13,7 @@ import (
 // Result is one measurement.
 type Result struct {
 	Name     string  `json:"name"`
-	Version  string  `json:"version"` // of NFS
+	Version  string  `json:"version"` // NFS version
 	InFlight int     `json:"in_flight"`
 	Ops      int     `json:"ops"`
 	Bytes    int64   `json:"bytes,omitempty"`
@@ -26,21 +26,21 @@ type Result struct {
 	P99  float64 `json:"p99_ms"`
 	P999 float64 `json:"p999_ms"`
 	Max  float64 `json:"max_ms"`
-	// Usage is what the processes that BenchConfig.Pids names used meanwhile, and CPUPerOp the CPU
-	// time of that per operation in microseconds.
+	// Usage is the resource usage of the processes in BenchConfig.Pids during the measurement.
+	// CPUPerOp is their CPU time per operation, in microseconds.
 	Usage
 	CPUPerOp float64 `json:"cpu_us_per_op,omitempty"`
 }
 
-// maxSamples bounds the latencies that are kept of one measurement; beyond it every second one is
-// dropped, again and again.
+// maxSamples limits the number of latencies kept for one measurement. Each time the limit is
+// reached, every second sample is dropped.
 const maxSamples = 1 << 20
 
-// samples are latencies, thinned evenly when there are too many.
+// samples holds latencies, thinned evenly when there are too many.
 type samples struct {
 	d    []time.Duration
-	skip int // how many to leave out for each one kept
-	left int // how many to leave out still
+	skip int // samples to skip for each sample kept
+	left int // samples still to skip
 	max  time.Duration
 }
 
@@ -62,8 +62,8 @@ func (s *samples) add(d time.Duration) {
 	s.left = s.skip
 }
 
-// quantile returns the q-quantile of sorted latencies, in milliseconds: the least that at least q
-// of them do not exceed.
+// quantile returns the q-quantile of sorted latencies, in milliseconds: the smallest sample that a
+// fraction of at least q of the samples does not exceed.
 func quantile(sorted []time.Duration, q float64) float64 {
 	if len(sorted) == 0 {
 		return 0
@@ -74,15 +74,15 @@ func quantile(sorted []time.Duration, q float64) float64 {
 
 func milliseconds(d time.Duration) float64 { return float64(d) / float64(time.Millisecond) }
 
-// plan says how often to run an operation: until count is reached, or for a duration.
+// plan specifies whether to run an operation count times or for a duration.
 type plan struct {
 	inFlight int
 	count    int           // 0: as often as duration allows
 	duration time.Duration // 0: until count is reached
 }
 
-// measure runs op for i = 0, 1, 2, ... from inFlight goroutines and times each run. The first error
-// ends it.
+// measure runs op for i = 0, 1, 2, ... from inFlight goroutines and times each call. It stops at
+// the first error.
 func measure(ctx context.Context, p plan, server Processes, op func(ctx context.Context, worker, i int) error) (Result, error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
@@ -137,7 +137,7 @@ func (r *Result) latencies(all []samples) {
 	r.Max = milliseconds(longest)
 }
 
-// finish computes what follows from the measured figures.
+// finish computes the derived fields from the measured values.
 func (r *Result) finish() {
 	if r.Seconds > 0 {
 		r.PerSec = float64(r.Ops) / r.Seconds

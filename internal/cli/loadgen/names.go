@@ -9,16 +9,16 @@ import (
 
 const namesDir = "names"
 
-// names creates, renames and removes files. Nobody else knows the names, so a creation that finds
-// its name taken, or a rename or removal that does not find it, was executed before: a retry that
-// the server did not recognise.
+// names creates, renames and removes files. No other client uses these names, so a create that
+// finds its name taken, or a rename or remove that finds it missing, must have been executed
+// already: the server failed to recognize a retry.
 type names struct {
-	w      *Workload
-	client Client
-	dir    nfsclient.Handle
-	next   uint64
-	there  map[string]bool
-	order  []string // what is there, oldest first
+	w       *Workload
+	client  Client
+	dir     nfsclient.Handle
+	next    uint64
+	present map[string]bool
+	order   []string // existing names, oldest first
 }
 
 func (w *Workload) newNames(ctx context.Context) (worker, error) {
@@ -26,9 +26,9 @@ func (w *Workload) newNames(ctx context.Context) (worker, error) {
 	if err != nil {
 		return nil, err
 	}
-	n := &names{w: w, client: c, there: make(map[string]bool)}
+	n := &names{w: w, client: c, present: make(map[string]bool)}
 	if n.dir, err = c.Mkdir(ctx, w.dir, namesDir, 0o755); err != nil {
-		return nil, fmt.Errorf("making %s: %w", namesDir, err)
+		return nil, fmt.Errorf("creating %s: %w", namesDir, err)
 	}
 	return n, nil
 }
@@ -40,8 +40,8 @@ func (n *names) step(ctx context.Context) error {
 	f, err := n.client.Open(ctx, n.dir, name, nfsclient.OpenOptions{Create: nfsclient.Guarded, Write: true})
 	switch {
 	case isStatus(err, nfsclient.ErrExist):
-		n.w.findings.doubled(1, "creation of %s: it exists", name)
-		n.note(name) // it must be there now
+		n.w.findings.doubled(1, "creation of %s: file already exists", name)
+		n.record(name) // the file must exist now
 		return nil
 	case err != nil:
 		return fmt.Errorf("creating %s: %w", name, err)
@@ -52,20 +52,20 @@ func (n *names) step(ctx context.Context) error {
 	err = n.client.Rename(ctx, n.dir, name, n.dir, renamed)
 	switch {
 	case isStatus(err, nfsclient.ErrNoEnt):
-		n.w.findings.doubled(1, "rename of %s: it does not exist", name)
+		n.w.findings.doubled(1, "rename of %s: file does not exist", name)
 	case err != nil:
 		return fmt.Errorf("renaming %s: %w", name, err)
 	}
-	n.note(renamed)
-	n.w.did(3, 0)
+	n.record(renamed)
+	n.w.recordOps(3, 0)
 	if len(n.order) > n.w.cfg.Names {
 		return n.removeOldest(ctx)
 	}
 	return nil
 }
 
-func (n *names) note(name string) {
-	n.there[name] = true
+func (n *names) record(name string) {
+	n.present[name] = true
 	n.order = append(n.order, name)
 }
 
@@ -74,18 +74,18 @@ func (n *names) removeOldest(ctx context.Context) error {
 	err := n.client.Remove(ctx, n.dir, name)
 	switch {
 	case isStatus(err, nfsclient.ErrNoEnt):
-		n.w.findings.doubled(1, "removal of %s: it does not exist", name)
+		n.w.findings.doubled(1, "removal of %s: file does not exist", name)
 	case err != nil:
 		return fmt.Errorf("removing %s: %w", name, err)
 	}
 	n.order = n.order[1:]
-	delete(n.there, name)
-	n.w.did(1, 0)
+	delete(n.present, name)
+	n.w.recordOps(1, 0)
 	return nil
 }
 
-// verify compares the folder with what must be in it. Names of a step that failed may be there or
-// not.
+// verify compares the directory with its expected contents. Names from a failed step may or may not
+// exist.
 func (n *names) verify(ctx context.Context, fresh Client) error {
 	found := make(map[string]bool)
 	err := fresh.ReadDir(ctx, n.dir, false, func(e nfsclient.DirEntry) error {
@@ -102,7 +102,7 @@ func (n *names) verify(ctx context.Context, fresh Client) error {
 	}
 	errors, _ := n.w.findings.counts()
 	for name := range found {
-		if !n.there[name] && errors == 0 {
+		if !n.present[name] && errors == 0 {
 			n.w.findings.doubled(1, "%s is in %s although it was renamed or removed", name, namesDir)
 		}
 	}

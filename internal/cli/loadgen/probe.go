@@ -13,13 +13,13 @@ import (
 const (
 	probeName  = "probe"
 	probeBytes = 512
-	probeSlots = 128 // places that the probe writes to in turn
-	// ackHistory is how many acknowledgements are remembered: 20 minutes at 100 a second.
+	probeSlots = 128 // slots that the probe writes in rotation
+	// ackHistory is the number of acknowledgments remembered: 20 minutes' worth at 100 per second.
 	ackHistory = 120_000
 )
 
-// probe writes a few bytes every few milliseconds, waiting for each to be stable, as a database
-// does. How long it waits at worst is the outage that a user feels.
+// probe writes a few bytes every few milliseconds and waits for each write to be stable, as a
+// database does. Its longest wait is the outage that a user experiences.
 type probe struct {
 	w    *Workload
 	file nfsclient.File
@@ -57,7 +57,7 @@ func (p *probe) step(ctx context.Context) error {
 	}
 	p.acks.add(time.Now())
 	p.next++
-	p.w.did(1, probeBytes)
+	p.w.recordOps(1, probeBytes)
 	return nil
 }
 
@@ -67,8 +67,8 @@ func (p *probe) verify(ctx context.Context, fresh Client) error {
 		return fmt.Errorf("opening %s: %w", probeName, err)
 	}
 	got := make([]byte, probeBytes)
-	// The write after the last one acknowledged may have been cut off, and then its place holds
-	// either.
+	// The write after the last acknowledged write may have been interrupted, so its slot may hold
+	// either the old or the new record.
 	for n := p.next - min(p.next, probeSlots-1); n < p.next; n++ {
 		read, _, err := f.Read(ctx, got, n%probeSlots*probeBytes)
 		if err != nil {
@@ -76,17 +76,17 @@ func (p *probe) verify(ctx context.Context, fresh Client) error {
 		}
 		var bad differences
 		if bad.compare(probeRecord(n), got[:read], 0); bad.count > 0 {
-			p.w.findings.lost(uint64(bad.count), "%s: write number %d is not there", probeName, n)
+			p.w.findings.lost(uint64(bad.count), "%s: write number %d is missing", probeName, n)
 		}
 	}
 	return f.Close(ctx)
 }
 
-// ackLog remembers when writes were acknowledged. The zero value is ready for use.
+// ackLog records when writes were acknowledged. The zero value is ready for use.
 type ackLog struct {
 	mu    sync.Mutex // guards the fields below
 	times []time.Time
-	at    int // where the oldest is, once times is full
+	at    int // index of the oldest entry once times is full
 }
 
 func (l *ackLog) add(t time.Time) {
@@ -100,8 +100,8 @@ func (l *ackLog) add(t time.Time) {
 	l.at = (l.at + 1) % len(l.times)
 }
 
-// gap returns the longest time between two acknowledgements that reaches into the window, or from
-// the last one to the window's end.
+// gap returns the longest interval that overlaps the window and lies between two acknowledgments,
+// or between the last acknowledgment and the end of the window.
 func (l *ackLog) gap(from, to time.Time) time.Duration {
 	l.mu.Lock()
 	defer l.mu.Unlock()

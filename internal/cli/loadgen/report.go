@@ -5,32 +5,32 @@ import (
 	"sync"
 )
 
-// maxProblems is how many problems a report describes; all are counted.
+// maxProblems limits the number of problems that a report describes. All problems are counted.
 const maxProblems = 50
 
-// Report is what a workload found.
+// Report holds the findings of a workload.
 type Report struct {
 	Ops        uint64   `json:"ops"`         // operations that succeeded
 	AckedBytes uint64   `json:"acked_bytes"` // bytes acknowledged as stable
-	Lost       uint64   `json:"lost"`        // acknowledged bytes, increments and names that are not there
+	Lost       uint64   `json:"lost"`        // acknowledged bytes, increments and names that are missing
 	Doubled    uint64   `json:"doubled"`     // requests that were executed more than once
 	LocksLost  int      `json:"locks_lost"`  // times that a held lock was found free
 	Errors     int      `json:"errors"`      // operations that failed
 	Problems   []string `json:"problems,omitempty"`
 }
 
-// OK reports whether nothing was lost, doubled or failed.
+// OK reports whether nothing was lost, executed twice or failed.
 func (r *Report) OK() bool {
 	return r.Lost == 0 && r.Doubled == 0 && r.LocksLost == 0 && r.Errors == 0
 }
 
-// findings collect what goes wrong.
+// findings collects the problems that the workers detect.
 type findings struct {
 	mu sync.Mutex // guards r
 	r  Report
 }
 
-func (f *findings) note(format string, args ...any) {
+func (f *findings) addProblem(format string, args ...any) {
 	if len(f.r.Problems) < maxProblems {
 		f.r.Problems = append(f.r.Problems, fmt.Sprintf(format, args...))
 	}
@@ -40,28 +40,28 @@ func (f *findings) failed(err error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.r.Errors++
-	f.note("failed: %v", err)
+	f.addProblem("failed: %v", err)
 }
 
 func (f *findings) lost(n uint64, format string, args ...any) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.r.Lost += n
-	f.note("lost: "+format, args...)
+	f.addProblem("lost: "+format, args...)
 }
 
 func (f *findings) doubled(n uint64, format string, args ...any) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.r.Doubled += n
-	f.note("executed twice: "+format, args...)
+	f.addProblem("executed twice: "+format, args...)
 }
 
 func (f *findings) lockLost(format string, args ...any) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.r.LocksLost++
-	f.note("lock lost: "+format, args...)
+	f.addProblem("lock lost: "+format, args...)
 }
 
 func (f *findings) counts() (errors, locksLost int) {

@@ -15,12 +15,13 @@ import (
 // (proc_pid_stat(5)).
 const userHZ = 100
 
-// Usage is what processes have used. Counts tell more than times on a machine that others use.
+// Usage is the resource usage of processes. On a shared machine, counts are more informative than
+// times.
 type Usage struct {
 	CPUSeconds float64 `json:"cpu_seconds,omitempty"`
 	Switches   int64   `json:"context_switches,omitempty"`
 	Calls      int64   `json:"read_write_calls,omitempty"` // system calls that read or write files and sockets
-	Written    int64   `json:"written_bytes,omitempty"`    // by those, to files and sockets
+	Written    int64   `json:"written_bytes,omitempty"`    // bytes written to files and sockets by these calls
 	Faults     int64   `json:"page_faults,omitempty"`
 }
 
@@ -32,26 +33,26 @@ func (u *Usage) add(other Usage, sign int64) {
 	u.Faults += other.Faults * sign
 }
 
-// Since returns what was used after before.
+// Since returns the usage accumulated since before.
 func (u Usage) Since(before Usage) Usage {
 	u.add(before, -1)
 	return u
 }
 
-// Processes are those whose use is measured.
+// Processes lists the IDs of the processes whose usage is measured.
 type Processes []int
 
-// check says whether they are there.
+// check returns an error unless all the processes exist.
 func (p Processes) check() error {
 	for _, pid := range p {
 		if _, err := usageOf(pid); err != nil {
-			return fmt.Errorf("loadgen: reading what process %d uses: %w", pid, err)
+			return fmt.Errorf("loadgen: reading resource usage of process %d: %w", pid, err)
 		}
 	}
 	return nil
 }
 
-// Usage returns what they have used so far; a process that is gone counts as nothing.
+// Usage returns the total usage of the processes so far. A process that has exited counts as zero.
 func (p Processes) Usage() Usage {
 	var sum Usage
 	for _, pid := range p {
@@ -62,7 +63,8 @@ func (p Processes) Usage() Usage {
 	return sum
 }
 
-// Memory returns how many bytes the largest of them holds, and the most that one ever held.
+// Memory returns the largest current and the largest peak resident size among the processes, in
+// bytes.
 func (p Processes) Memory() (now, peak int64, err error) {
 	for _, pid := range p {
 		status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))
@@ -84,27 +86,27 @@ func usageOf(pid int) (u Usage, err error) {
 	if err := u.parseStat(stat); err != nil {
 		return u, err
 	}
-	// That counts in hundredths of a second. The process's own clock is exact; this is its number
-	// (clock_getcpuclockid).
+	// The stat file counts in hundredths of a second, but the process's CPU clock is exact. The
+	// clock ID is computed as in clock_getcpuclockid.
 	var exact unix.Timespec
 	if unix.ClockGettime(^int32(pid)<<3|2, &exact) == nil {
 		u.CPUSeconds = float64(exact.Nano()) / 1e9
 	}
-	// Others' processes do not show this one.
+	// This file is unreadable for other users' processes.
 	if io, err := os.ReadFile(dir + "io"); err == nil {
 		u.Calls = number(io, "syscr:") + number(io, "syscw:")
 		u.Written = number(io, "wchar:")
 	}
 	threads, err := filepath.Glob(dir + "task/*/status")
 	for _, file := range threads {
-		if status, err := os.ReadFile(file); err == nil { // else the thread has ended
+		if status, err := os.ReadFile(file); err == nil { // on error, the thread has exited
 			u.Switches += number(status, "\nvoluntary_ctxt_switches:") + number(status, "nonvoluntary_ctxt_switches:")
 		}
 	}
 	return u, err
 }
 
-// number returns the number behind a name; 0: it is not there.
+// number returns the number that follows name in text, or 0 if name is absent.
 func number(text []byte, name string) int64 {
 	_, rest, _ := bytes.Cut(text, []byte(name))
 	value, _, _ := bytes.Cut(rest, []byte("\n"))
@@ -112,9 +114,10 @@ func number(text []byte, name string) int64 {
 	return n
 }
 
-// parseStat takes CPU time and page faults of all threads from a /proc/PID/stat line.
+// parseStat extracts the CPU time and page faults of all threads from a /proc/PID/stat line.
 func (u *Usage) parseStat(b []byte) error {
-	// The second field is the command in parentheses and may hold anything, parentheses too.
+	// The second field is the command in parentheses and may contain anything, including
+	// parentheses.
 	fields := bytes.Fields(b[bytes.LastIndexByte(b, ')')+1:])
 	const minflt, utime, stime = 10 - 3, 14 - 3, 15 - 3 // numbered from 1; the first field here is number 3
 	if len(fields) <= stime {

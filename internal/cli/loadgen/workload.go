@@ -11,25 +11,25 @@ import (
 	"holdfast/internal/wire/nfsclient"
 )
 
-// WorkloadConfig is what StartWorkload needs. Zero values stand for the defaults.
+// WorkloadConfig configures StartWorkload. Zero values select the defaults.
 type WorkloadConfig struct {
-	// Mount makes the clients: MountWith. Each worker has one of its own.
+	// Mount creates the clients (see MountWith). Each worker has its own.
 	Mount MountFunc
-	// Dir is the name of the folder that the workload makes in the export, and that must not be
-	// there; empty: a name with the time in it.
+	// Dir names the directory that the workload creates in the export. It must not exist yet. If
+	// empty, a name with a timestamp is used.
 	Dir string
-	// Writers is how many workers append records. Default 2.
+	// Writers is the number of workers that append records. Default 2.
 	Writers int
-	// FileBytes is when a writer continues in a new file, and Files how many it keeps (older ones
-	// are verified and removed). Defaults 8 MiB and 8.
+	// FileBytes is the size at which a writer starts a new file, and Files is the number of files
+	// that it keeps (older files are verified and removed). Defaults 8 MiB and 8.
 	FileBytes int
 	Files     int
-	// Names is how many of the files that are created and renamed stay; older ones are removed.
-	// Default 200.
+	// Names is the number of created and renamed files to keep. Older files are removed. Default
+	// 200.
 	Names int
 	// ProbeInterval is how often the probe writes. Default 10 ms.
 	ProbeInterval time.Duration
-	// LockInterval is how often another client tries a held lock. Default 20 ms.
+	// LockInterval is how often another client tests a held lock. Default 20 ms.
 	LockInterval time.Duration
 }
 
@@ -54,11 +54,11 @@ func setDefault[T int | int64 | time.Duration](v *T, def T) {
 // errorPause keeps a worker whose calls fail from spinning.
 const errorPause = 50 * time.Millisecond
 
-// worker is one activity of the workload. run repeats step until the workload stops; verify then
-// compares what the worker had acknowledged with what a fresh client finds.
+// worker is one activity of the workload. run repeats step until the workload stops. Then verify
+// compares the worker's acknowledged operations with the state that a fresh client sees.
 type worker interface {
-	// step does one thing and returns an error if the server failed at it. It ends as a whole: what
-	// it began it knows the outcome of, unless ctx ends.
+	// step performs one unit of work and returns an error if the server failed it. Unless ctx is
+	// canceled, step learns the outcome of every request that it started.
 	step(ctx context.Context) error
 	verify(ctx context.Context, fresh Client) error
 }
@@ -82,10 +82,10 @@ type Workload struct {
 	clients []Client
 }
 
-// Live are counters for display while the workload runs.
+// Live holds counters for display while the workload runs.
 type Live struct {
 	Ops        uint64 // operations that succeeded
-	AckedBytes uint64 // of data, acknowledged as stable
+	AckedBytes uint64 // data bytes acknowledged as stable
 	Errors     int
 	LocksLost  int
 	LocksHeld  int
@@ -93,8 +93,8 @@ type Live struct {
 	Retries    uint64
 }
 
-// StartWorkload mounts the clients and starts the workers. They run until Stop; if ctx ends they
-// are cut off, and Verify may then report outcomes that are unknown.
+// StartWorkload mounts the clients and starts the workers, which run until Stop is called.
+// Canceling ctx interrupts them, and Verify may then report unknown outcomes.
 func StartWorkload(ctx context.Context, cfg WorkloadConfig) (*Workload, error) {
 	cfg.setDefaults()
 	w := &Workload{cfg: cfg, stopping: make(chan struct{})}
@@ -108,7 +108,7 @@ func StartWorkload(ctx context.Context, cfg WorkloadConfig) (*Workload, error) {
 	return w, nil
 }
 
-// prepare makes the folder, the clients and the workers.
+// prepare creates the directory, the clients and the workers.
 func (w *Workload) prepare(ctx context.Context) error {
 	first, err := w.mount(ctx)
 	if err != nil {
@@ -149,7 +149,7 @@ func (w *Workload) closeClients(ctx context.Context) {
 	w.mu.Unlock()
 	var wg sync.WaitGroup
 	for _, c := range clients {
-		// What is left on the server expires with its lease.
+		// Any state left on the server expires with the lease.
 		wg.Go(func() { _ = c.Close(ctx) })
 	}
 	wg.Wait()
@@ -190,8 +190,8 @@ func (w *Workload) pause(ctx context.Context, d time.Duration) {
 	}
 }
 
-// did notes operations that succeeded, and the bytes that they made stable.
-func (w *Workload) did(ops, bytes int) {
+// recordOps counts successful operations and the bytes that they made stable.
+func (w *Workload) recordOps(ops, bytes int) {
 	w.ops.Add(uint64(ops))
 	w.acked.Add(uint64(bytes))
 }
@@ -210,20 +210,20 @@ func (w *Workload) Live() Live {
 	return l
 }
 
-// Gap returns the longest time, within from and to, that the probe went without an acknowledged
-// write. A gap that reaches beyond the window counts in full; one that has not ended yet counts up
-// to to.
+// Gap returns the longest time between from and to that the probe went without an acknowledged
+// write. A gap that extends beyond the window counts in full. A gap that is still open counts until
+// the end of the window.
 func (w *Workload) Gap(from, to time.Time) time.Duration { return w.probe.acks.gap(from, to) }
 
-// Stop lets every worker end what it is doing, and waits for that. The locks stay held. It may be
+// Stop waits for every worker to finish its current step and exit. The locks stay held. Stop may be
 // called more than once.
 func (w *Workload) Stop() {
 	w.stopOnce.Do(func() { close(w.stopping) })
 	w.running.Wait()
 }
 
-// Verify stops the workload, reads everything back through a new client and reports what it found.
-// The error is for a verification that could not be done; what was lost is in the report.
+// Verify stops the workload, reads everything back through a new client and returns its findings.
+// An error means that the verification could not be completed. Data loss appears in the report.
 func (w *Workload) Verify(ctx context.Context) (Report, error) {
 	w.Stop()
 	fresh, err := w.mount(ctx)
@@ -239,7 +239,7 @@ func (w *Workload) Verify(ctx context.Context) (Report, error) {
 	defer w.mu.Unlock()
 	for _, c := range w.clients {
 		if n := c.Stats().LostState; n > 0 {
-			w.findings.failed(fmt.Errorf("the server told a client %d times that its state is lost", n))
+			w.findings.failed(fmt.Errorf("the server reported lost state to a client %d times", n))
 		}
 	}
 	return w.report(), nil
@@ -251,14 +251,14 @@ func (w *Workload) report() Report {
 	return r
 }
 
-// Close stops the workload if it runs and gives up its clients, and with them its locks. The folder
-// stays; see Remove.
+// Close stops the workload if it is running and closes its clients, which releases its locks. The
+// directory remains; see Remove.
 func (w *Workload) Close(ctx context.Context) {
 	w.Stop()
 	w.closeClients(ctx)
 }
 
-// Remove removes the workload's folder from the server. Call it after Verify and before Close.
+// Remove removes the workload's directory from the server. Call it after Verify and before Close.
 func (w *Workload) Remove(ctx context.Context) error {
 	w.Stop()
 	c, err := w.mount(ctx)
@@ -271,7 +271,7 @@ func (w *Workload) Remove(ctx context.Context) error {
 	return c.Rmdir(ctx, c.Root(), w.cfg.Dir)
 }
 
-// removeTree removes all that a folder holds.
+// removeTree recursively removes the contents of a directory.
 func removeTree(ctx context.Context, c nfsclient.Client, dir nfsclient.Handle) error {
 	var names []string
 	err := c.ReadDir(ctx, dir, false, func(e nfsclient.DirEntry) error {

@@ -6,8 +6,8 @@ import (
 	"time"
 )
 
-// runWorkload runs a workload until it has done enough of everything for a fault to show, and
-// verifies it.
+// runWorkload runs a workload long enough for a fault in any operation to show, and then verifies
+// it.
 func runWorkload(t *testing.T, s *fakeServer) Report {
 	t.Helper()
 	w, err := StartWorkload(t.Context(), WorkloadConfig{
@@ -31,7 +31,7 @@ func runWorkload(t *testing.T, s *fakeServer) Report {
 	return r
 }
 
-// until waits until the workload has done enough, which the fake has no event for.
+// until polls until the workload has done enough. The fake has no event for that.
 func until(t *testing.T, w *Workload, enough func() bool) {
 	t.Helper()
 	for deadline := time.Now().Add(20 * time.Second); !enough(); time.Sleep(time.Millisecond) {
@@ -57,8 +57,8 @@ func TestWorkloadHealthy(t *testing.T) {
 	}
 }
 
-// TestWorkloadFinds checks that each thing that a server may do wrong once is found.
-func TestWorkloadFinds(t *testing.T) {
+// TestWorkloadDetectsFaults checks that a single occurrence of each server fault is detected.
+func TestWorkloadDetectsFaults(t *testing.T) {
 	lost := func(r Report) bool { return r.Lost > 0 && r.Doubled == 0 && r.LocksLost == 0 && r.Errors == 0 }
 	doubled := func(r Report) bool { return r.Lost == 0 && r.Doubled > 0 && r.LocksLost == 0 && r.Errors == 0 }
 	unlocked := func(r Report) bool { return r.LocksLost > 0 }
@@ -93,7 +93,7 @@ func TestWorkloadFinds(t *testing.T) {
 	}
 }
 
-// TestWorkloadFindsLostProbe checks the probe's own write, of which only the last round is there at
+// TestWorkloadFindsLostProbe checks the probe's own writes, of which only the last round remains at
 // the end.
 func TestWorkloadFindsLostProbe(t *testing.T) {
 	s := newFakeServer()

@@ -9,7 +9,8 @@ import (
 	"holdfast/internal/wire/nfsclient"
 )
 
-// A record is its length, the writer, its number, a checksum of the payload, and the payload.
+// A record consists of its length, the writer ID, the record number, a checksum of the payload, and
+// the payload.
 const (
 	recordHeaderBytes = 20
 	maxRecordBytes    = 16 << 10
@@ -17,7 +18,7 @@ const (
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// appendRecord appends a writer's n-th record, which its numbers determine.
+// appendRecord appends a writer's nth record, whose contents depend only on writer and n.
 func appendRecord(b []byte, writer int, n uint64) []byte {
 	x := (uint64(writer)+1)*0x9e3779b97f4a7c15 + n*0xbf58476d1ce4e5b9
 	next := func() uint64 { // splitmix64
@@ -41,15 +42,15 @@ func appendRecord(b []byte, writer int, n uint64) []byte {
 	return b
 }
 
-// writer appends records to one file after the other.
+// writer appends records to a sequence of files.
 type writer struct {
-	w      *Workload
-	client Client
-	id     int
-	files  []*written // oldest first; the last one grows
-	made   int
-	next   uint64 // number of the next record
-	buf    []byte
+	w       *Workload
+	client  Client
+	id      int
+	files   []*written // oldest first; the last one grows
+	created int
+	next    uint64 // number of the next record
+	buf     []byte
 }
 
 // written is a file of acknowledged records.
@@ -70,12 +71,12 @@ func (w *Workload) newWriter(ctx context.Context, id int) (worker, error) {
 }
 
 func (wr *writer) newFile(ctx context.Context) error {
-	name := fmt.Sprintf("writer-%d-%d", wr.id, wr.made)
+	name := fmt.Sprintf("writer-%d-%d", wr.id, wr.created)
 	f, err := wr.client.Open(ctx, wr.w.dir, name, nfsclient.OpenOptions{Create: nfsclient.Guarded, Write: true})
 	if err != nil {
 		return fmt.Errorf("creating %s: %w", name, err)
 	}
-	wr.made++
+	wr.created++
 	wr.files = append(wr.files, &written{name: name, file: f, first: wr.next})
 	return nil
 }
@@ -91,11 +92,11 @@ func (wr *writer) step(ctx context.Context) error {
 	}
 	f.acked += len(wr.buf)
 	wr.next++
-	wr.w.did(1, len(wr.buf))
+	wr.w.recordOps(1, len(wr.buf))
 	return nil
 }
 
-// rotate continues in a new file, and gives up the oldest if there are too many.
+// rotate starts a new file and removes the oldest file if there are too many.
 func (wr *writer) rotate(ctx context.Context, f *written) error {
 	if f.file != nil {
 		if err := f.file.Close(ctx); err != nil {
@@ -113,7 +114,7 @@ func (wr *writer) rotate(ctx context.Context, f *written) error {
 		}
 		wr.files = wr.files[1:]
 	}
-	wr.w.did(2, 0)
+	wr.w.recordOps(2, 0)
 	return wr.newFile(ctx)
 }
 
@@ -133,7 +134,7 @@ func (wr *writer) check(ctx context.Context, c Client, f *written) error {
 	}
 	file, err := c.Open(ctx, wr.w.dir, f.name, nfsclient.OpenOptions{Read: true})
 	if isStatus(err, nfsclient.ErrNoEnt) {
-		wr.w.findings.lost(uint64(f.acked), "%s is gone, with %d acknowledged bytes", f.name, f.acked)
+		wr.w.findings.lost(uint64(f.acked), "%s is missing (%d acknowledged bytes)", f.name, f.acked)
 		return nil
 	}
 	if err != nil {
@@ -153,12 +154,12 @@ func (wr *writer) check(ctx context.Context, c Client, f *written) error {
 		at += len(want)
 	}
 	if bad.count > 0 {
-		wr.w.findings.lost(uint64(bad.count), "%s: %d of %d acknowledged bytes differ, the first at %d", f.name, bad.count, f.acked, bad.first)
+		wr.w.findings.lost(uint64(bad.count), "%s: %d of %d acknowledged bytes differ, the first at offset %d", f.name, bad.count, f.acked, bad.first)
 	}
 	return file.Close(ctx)
 }
 
-// differences counts bytes that are not as they were written.
+// differences counts the bytes that differ from the written data.
 type differences struct{ count, first int }
 
 func (d *differences) compare(want, got []byte, at int) {

@@ -7,48 +7,48 @@ import (
 	"holdfast/internal/cluster/config"
 )
 
-// Param is a parameter of an agent.
+// Param is a parameter of a resource agent.
 type Param struct{ Name, Value string }
 
-// Agent makes the resource what an agent with these parameters manages: by a short name where there
-// is one for all that the parameters say, otherwise by the agent itself.
+// Agent sets the resource to the equivalent of a resource agent with the given parameters. It uses
+// a built-in resource type if that covers all of the parameters, and the agent itself otherwise.
 func (r *Resource) Agent(provider, kind string, params []Param) {
 	given := map[string]string{}
 	for _, p := range params {
 		given[p.Name] = p.Value
 	}
-	// only reports whether all parameters are among those that are known; what changes nothing here
-	// is left out.
+	// only reports whether every parameter is in known. Known parameters that have no effect in
+	// Holdfast are omitted.
 	only := func(known ...string) bool {
 		return !slices.ContainsFunc(params, func(p Param) bool { return !slices.Contains(known, p.Name) })
 	}
 	switch {
 	case kind == "Filesystem" && only("device", "directory", "fstype", "options") && !strings.ContainsAny(given["device"], " "):
-		r.Is.Mount = config.MountResource{Device: given["device"], At: given["directory"], Type: given["fstype"], Options: given["options"]}
+		r.Spec.Mount = config.MountResource{Device: given["device"], At: given["directory"], Type: given["fstype"], Options: given["options"]}
 	case (kind == "IPaddr2" || kind == "IPaddr") && only("ip", "cidr_netmask", "nic", "broadcast", "iflabel", "arp_count", "arp_interval", "arp_bg"):
 		for _, p := range params {
 			if p.Name != "ip" && p.Name != "cidr_netmask" {
-				r.Leave(p.Name, "the interface is the one with an address in the same network, and its neighbours are told")
+				r.Omit(p.Name, "Holdfast uses the interface that has an address in the same network, and announces the address to its neighbors")
 			}
 		}
 		r.Address(given["ip"], given["cidr_netmask"])
 	case provider == "linbit" && kind == "drbd" && only("drbd_resource"):
-		r.Is.DRBD = given["drbd_resource"]
-		r.Tell("DRBD has to ask the cluster before it goes on alone: `holdfast group fence-peer --help` says what its configuration needs")
+		r.Spec.DRBD = given["drbd_resource"]
+		r.Note("DRBD must ask the cluster before it continues without its peer; see `holdfast group fence-peer --help` for the required configuration")
 	case kind == "LVM-activate" && given["vg_access_mode"] == "system_id" && only("vgname", "vg_access_mode", "activation_mode"):
-		r.Is.LVM = given["vgname"]
+		r.Spec.LVM = given["vgname"]
 	default:
-		r.Is.OCF = provider + ":" + kind
+		r.Spec.OCF = provider + ":" + kind
 		for _, p := range params {
-			r.Is.With = append(r.Is.With, p.Name+"="+p.Value)
+			r.Spec.With = append(r.Spec.With, p.Name+"="+p.Value)
 		}
 	}
 }
 
-// Service makes the resource a service of systemd.
+// Service sets the resource to a systemd service.
 func (r *Resource) Service(name string) {
 	if !strings.Contains(name, ".") {
 		name += ".service"
 	}
-	r.Is.Systemd = name
+	r.Spec.Systemd = name
 }

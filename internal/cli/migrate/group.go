@@ -12,44 +12,44 @@ import (
 	"holdfast/internal/cluster/config"
 )
 
-// Group is a failover group, as another cluster manager has it.
+// Group is a failover group imported from another cluster manager.
 type Group struct {
-	Place Place
-	// Spec is all of it but the resources.
+	Position Position
+	// Spec holds everything except the resources.
 	Spec      config.GroupSpec
 	Resources []Resource
 	Remarks   []Remark
-	LeftOut   []Word
-	// Held says that all of it is written as a comment, for a person to decide.
+	Omitted   []Omission
+	// Held means that the whole group is commented out until an administrator decides.
 	Held bool
 
 	offer *offer
 }
 
-// Resource is an entry of a group.
+// Resource is a member of a group.
 type Resource struct {
-	Place   Place
-	Is      config.GroupResource
-	Remarks []Remark
-	LeftOut []Word
-	// Held says that it is written as a comment, for a person to decide; Was is what it says then
-	// if Is cannot.
-	Held bool
-	Was  string
-	// Apart says that the group can do without it, as it runs on all machines at a time.
-	Apart bool
-}
-
-// Node is what is known of a machine.
-type Node struct {
-	Place   Place
-	Spec    config.NodeSpec
-	Remarks []Remark
+	Position Position
+	Spec     config.GroupResource
+	Remarks  []Remark
+	Omitted  []Omission
+	// Held means that the resource is commented out until an administrator decides. RawText is the
+	// text to write if Spec cannot express the resource.
 	Held    bool
+	RawText string
+	// Optional means that the group can run without the resource, because it is a clone that runs
+	// on all nodes.
+	Optional bool
 }
 
-// NewName returns a name for a group that none has yet: the one that is given, as far as it can be
-// one.
+// Node is the imported configuration of a node.
+type Node struct {
+	Position Position
+	Spec     config.NodeSpec
+	Remarks  []Remark
+	Held     bool
+}
+
+// NewName returns an unused, valid group name that is as close to like as possible.
 func (s *Setup) NewName(like string) string {
 	plain := strings.Trim(strings.Map(func(c rune) rune {
 		if c < 0x80 && (c == '-' || c == '_' || unicode.IsLetter(c) || unicode.IsDigit(c)) {
@@ -67,35 +67,35 @@ func (s *Setup) NewName(like string) string {
 }
 
 // Ask adds a remark that asks for a decision.
-func (g *Group) Ask(at Place, format string, args ...any) {
+func (g *Group) Ask(at Position, format string, args ...any) {
 	g.Remarks = append(g.Remarks, Remark{at, fmt.Sprintf(format, args...), true})
 }
 
-// Tell adds a remark that only tells.
-func (g *Group) Tell(at Place, format string, args ...any) {
+// Note adds an informational remark.
+func (g *Group) Note(at Position, format string, args ...any) {
 	g.Remarks = append(g.Remarks, Remark{at, fmt.Sprintf(format, args...), false})
 }
 
 // Ask adds a remark that asks for a decision.
 func (r *Resource) Ask(format string, args ...any) {
-	r.Remarks = append(r.Remarks, Remark{r.Place, fmt.Sprintf(format, args...), true})
+	r.Remarks = append(r.Remarks, Remark{r.Position, fmt.Sprintf(format, args...), true})
 }
 
-// Tell adds a remark that only tells.
-func (r *Resource) Tell(format string, args ...any) {
-	r.Remarks = append(r.Remarks, Remark{r.Place, fmt.Sprintf(format, args...), false})
+// Note adds an informational remark.
+func (r *Resource) Note(format string, args ...any) {
+	r.Remarks = append(r.Remarks, Remark{r.Position, fmt.Sprintf(format, args...), false})
 }
 
-// Leave adds a word that is left out.
-func (r *Resource) Leave(name, why string) { r.LeftOut = append(r.LeftOut, Word{name, why}) }
+// Omit records a setting that is omitted, and the reason.
+func (r *Resource) Omit(name, why string) { r.Omitted = append(r.Omitted, Omission{name, why}) }
 
-// Address makes an address of a resource. bits is the length of its network's prefix, or a netmask;
-// where there is none it has to be asked for.
+// Address sets the resource to an IP address. bits is a prefix length or a netmask. If it is
+// missing, Address guesses a length and asks for a decision.
 func (r *Resource) Address(ip, bits string) {
 	addr, err := netip.ParseAddr(ip)
 	if err != nil {
-		r.Was, r.Held = "{address: "+ip+"}", true
-		r.Ask("%q is no IP address: write the one that is meant, with the length of its network's prefix", ip)
+		r.RawText, r.Held = "{address: "+ip+"}", true
+		r.Ask("%q is not an IP address; enter the intended address with its prefix length", ip)
 		return
 	}
 	length := 24
@@ -105,18 +105,19 @@ func (r *Resource) Address(ip, bits string) {
 	if p, err := netip.ParsePrefix(network(ip + "/" + bits)); err == nil {
 		length = p.Bits()
 	} else {
-		r.Ask("the length of the network's prefix is not given: it was found out by itself; /%d is a guess", length)
+		r.Ask("no prefix length is given, because the old cluster manager detected it automatically; check that /%d is correct", length)
 	}
-	r.Is.Address = config.Prefix(netip.PrefixFrom(addr, length))
+	r.Spec.Address = config.Prefix(netip.PrefixFrom(addr, length))
 }
 
-// Last puts the addresses behind all else, so that nobody meets a service that is not there yet.
-func (g *Group) Last() {
+// MoveAddressesLast moves the addresses after all other resources, so that clients cannot reach a
+// service before it has started.
+func (g *Group) MoveAddressesLast() {
 	isAddress := func(r Resource) int {
-		if r.isAgent("nfsnotify") { // it sends from the address
+		if r.isAgent("nfsnotify") { // it sends its notifications from the address
 			return 2
 		}
-		if r.Is.Address != (config.Prefix{}) {
+		if r.Spec.Address != (config.Prefix{}) {
 			return 1
 		}
 		return 0
@@ -124,34 +125,34 @@ func (g *Group) Last() {
 	by := func(a, b Resource) int { return isAddress(a) - isAddress(b) }
 	if !slices.IsSortedFunc(g.Resources, by) {
 		slices.SortStableFunc(g.Resources, by)
-		g.Tell(g.Place, "the address comes last now, so that nobody meets a service that is not there yet")
+		g.Note(g.Position, "the address now starts last, so that clients cannot reach a service before it has started")
 	}
 }
 
-// waits reports whether all of a group waits for a decision: it does if any of its resources does,
-// as what comes after that may need it, such as a file system its disk.
-func (g *Group) waits() bool {
-	return g.Held || slices.ContainsFunc(g.Resources, func(r Resource) bool { return r.Held && !r.Apart })
+// needsDecision reports whether the whole group is waiting for a decision. One held resource is
+// enough, because later resources may depend on it, as a file system depends on its disk.
+func (g *Group) needsDecision() bool {
+	return g.Held || slices.ContainsFunc(g.Resources, func(r Resource) bool { return r.Held && !r.Optional })
 }
 
-// spec is the group with those resources that are not held back.
+// spec returns the group's specification without the held resources.
 func (g *Group) spec() config.GroupSpec {
 	s := g.Spec.Clone()
 	s.Resources = nil
-	if g.waits() {
+	if g.needsDecision() {
 		s.Complete()
 		return s
 	}
 	for _, r := range g.Resources {
 		if !r.Held {
-			s.Resources = append(s.Resources, r.Is)
+			s.Resources = append(s.Resources, r.Spec)
 		}
 	}
 	s.Complete()
 	return s
 }
 
-// checkGroups holds back what a cluster would refuse of groups and nodes.
+// checkGroups holds back the groups, resources and nodes that a cluster would reject.
 func (s *Setup) checkGroups() error {
 	for {
 		err := s.groupSpec().Validate()
@@ -159,14 +160,15 @@ func (s *Setup) checkGroups() error {
 		if !errors.As(err, &wrong) {
 			return err
 		}
-		// One at a time, as the others count what is held back then.
+		// Handle one error at a time, because holding an entry back shifts the indexes in the other
+		// errors.
 		if !slices.ContainsFunc(wrong, s.holdGroup) && !slices.ContainsFunc(wrong, s.holdNamed) {
 			return err
 		}
 	}
 }
 
-// groupSpec is a specification with nothing but the groups and the nodes.
+// groupSpec returns a specification that contains only the groups and nodes.
 func (s *Setup) groupSpec() *config.Spec {
 	spec := &config.Spec{Volumes: []config.VolumeSpec{}}
 	for i := range s.Nodes {
@@ -182,8 +184,8 @@ func (s *Setup) groupSpec() *config.Spec {
 	return spec
 }
 
-// holdGroup holds back the resource or the node that an error is about, and reports whether there
-// is one.
+// holdGroup holds back the resource or node that an error refers to, and reports whether it found
+// one.
 func (s *Setup) holdGroup(w *config.Error) bool {
 	var at, index int
 	if n, _ := fmt.Sscanf(w.Key, "nodes[%d]", &at); n == 1 {
@@ -191,7 +193,7 @@ func (s *Setup) holdGroup(w *config.Error) bool {
 			if n := &s.Nodes[i]; !n.Held {
 				if at == 0 {
 					n.Held = true
-					n.Remarks = append(n.Remarks, Remark{n.Place, w.Message, true})
+					n.Remarks = append(n.Remarks, Remark{n.Position, w.Message, true})
 					return true
 				}
 				at--
@@ -202,7 +204,7 @@ func (s *Setup) holdGroup(w *config.Error) bool {
 	if n, _ := fmt.Sscanf(w.Key, "groups[%d].resources[%d]", &at, &index); n == 0 {
 		return false
 	} else if n == 1 {
-		index = -1 // it is about the group itself
+		index = -1 // the error refers to the group itself
 	}
 	for i := range s.Groups {
 		g := &s.Groups[i]
@@ -214,7 +216,7 @@ func (s *Setup) holdGroup(w *config.Error) bool {
 		}
 		if index < 0 {
 			g.Held = true
-			g.Ask(g.Place, "%s", w.Message)
+			g.Ask(g.Position, "%s", w.Message)
 			return true
 		}
 		for k := range g.Resources {
@@ -231,20 +233,20 @@ func (s *Setup) holdGroup(w *config.Error) bool {
 	return false
 }
 
-// holdNamed is holdGroup for errors that name a node or a group instead of counting, as those do
-// about bytes that YAML cannot keep.
+// holdNamed is like holdGroup for errors that identify a node or group by name rather than by
+// index, such as errors about bytes that YAML cannot represent.
 func (s *Setup) holdNamed(w *config.Error) bool {
 	for i := range s.Nodes {
 		if n := &s.Nodes[i]; !n.Held && strings.HasPrefix(w.Key, "nodes["+n.Spec.Name+"]") {
 			n.Held = true
-			n.Remarks = append(n.Remarks, Remark{n.Place, w.Message, true})
+			n.Remarks = append(n.Remarks, Remark{n.Position, w.Message, true})
 			return true
 		}
 	}
 	for i := range s.Groups {
 		if g := &s.Groups[i]; !g.Held && strings.HasPrefix(w.Key, "groups["+g.Spec.Name+"]") {
 			g.Held = true
-			g.Ask(g.Place, "%s", w.Message)
+			g.Ask(g.Position, "%s", w.Message)
 			return true
 		}
 	}
@@ -258,7 +260,7 @@ func (w *writer) groups(s *Setup) {
 	}
 	w.line("\ngroups:")
 	if len(s.groupSpec().Groups) == 0 {
-		w.line("  [] # take this line away with the first # below")
+		w.line("  [] # remove this line when you uncomment a group below")
 	}
 	for i := range s.Groups {
 		w.group(&s.Groups[i])
@@ -272,7 +274,7 @@ func (w *writer) group(g *Group) {
 		off = "# "
 	}
 	w.remarks("  ", g.Remarks)
-	w.entry("  "+off, "- name: "+config.Quote(spec.Name), g.Place, g.LeftOut)
+	w.entry("  "+off, "- name: "+config.Quote(spec.Name), g.Position, g.Omitted)
 	add := func(key, value string) {
 		if value != "" {
 			w.line("  %s  %s: %s", off, key, value)
@@ -306,12 +308,12 @@ func (w *writer) group(g *Group) {
 		if r.Held && off == "" {
 			at += "# "
 		}
-		w.entry(at, "- "+cmp.Or(r.Was, r.Is.Text()), r.Place, r.LeftOut)
+		w.entry(at, "- "+cmp.Or(r.RawText, r.Spec.Text()), r.Position, r.Omitted)
 	}
 	w.offer(g.offer)
 }
 
-// nodes writes what is known of the machines.
+// nodes writes the nodes section.
 func (w *writer) nodes(s *Setup) {
 	if len(s.Nodes) == 0 {
 		return
@@ -327,7 +329,7 @@ func (w *writer) nodes(s *Setup) {
 		if n.Held {
 			off = "# "
 		}
-		w.entry("  "+off, "- name: "+config.Quote(n.Spec.Name), n.Place, nil)
+		w.entry("  "+off, "- name: "+config.Quote(n.Spec.Name), n.Position, nil)
 		if f := n.Spec.Fence; !f.IsZero() {
 			with := make([]string, len(f.With))
 			for i, p := range f.With {
@@ -343,26 +345,26 @@ func (w *writer) nodes(s *Setup) {
 	w.WriteByte('\n')
 }
 
-// groupHead says what the file is, and what to do with it, where it has groups and no exports.
+// groupHead writes the header and instructions for a file that has groups but no exports.
 func (w *writer) groupHead(asks int, outage string) {
-	w.comment("", "For `holdfast apply`: what another cluster manager runs, by `holdfast import`. What to do now:")
+	w.comment("", "Generated by `holdfast import` from another cluster manager's configuration, for use with `holdfast apply`. Next steps:")
 	steps := []string{
-		"Make a cluster of these machines and a third one, which can be a small witness (`holdfast init`, `holdfast join`). Its nodes need the names that are here.",
-		"Stop the old cluster manager on all machines, so that what it has started goes on, and disable it: for Pacemaker `crm configure property maintenance-mode=true` or `pcs property set maintenance-mode=true`, then `systemctl disable --now pacemaker corosync`.",
-		"Start the second service on all machines: `systemctl enable --now holdfast-groups`.",
-		"`holdfast diff -f FILE`, then `holdfast apply -f FILE`. In a cluster that has volumes, add the groups to the file that `holdfast export-config` prints.",
+		"Create a cluster from these machines plus a third, which can be a small witness (`holdfast init`, `holdfast join`). The node names must match the names in this file.",
+		"On all machines, stop and disable the old cluster manager in a way that leaves its resources running. For Pacemaker, run `crm configure property maintenance-mode=true` or `pcs property set maintenance-mode=true`, then `systemctl disable --now pacemaker corosync`.",
+		"Start the failover group service on all machines: `systemctl enable --now holdfast-groups`.",
+		"Run `holdfast diff -f FILE`, then `holdfast apply -f FILE`. If the cluster already has volumes, add the groups to the output of `holdfast export-config` and apply that file instead.",
 	}
 	if outage != "" {
 		steps = []string{
 			steps[0],
 			steps[2],
-			"`holdfast diff -f FILE` shows whether the file is right. In a cluster that has volumes, add the groups to the file that `holdfast export-config` prints.",
-			"AN OUTAGE BEGINS: " + outage,
-			"At once: `holdfast apply -f FILE`. The outage ends when `holdfast group list` says that the groups run.",
+			"Check the file with `holdfast diff -f FILE`. If the cluster already has volumes, add the groups to the output of `holdfast export-config` and use that file instead.",
+			"This step starts an outage. " + outage,
+			"Immediately run `holdfast apply -f FILE`. The outage ends when `holdfast group list` shows that the groups are running.",
 		}
 	}
 	if asks > 0 {
-		steps = append([]string{"Decide what has a \"!\" below: it was not understood, or is not as it was. What waits for that is behind a #."}, steps...)
+		steps = append([]string{"Review each item marked \"!\" below: it was not recognized, or it behaves differently in Holdfast. Entries that need a decision are commented out."}, steps...)
 	}
 	for i, s := range steps {
 		w.comment("", "%d. %s", i+1, s)

@@ -8,19 +8,19 @@ import (
 	"holdfast/internal/nfs/export"
 )
 
-// Name says whom an entry is about: as another server names clients, which is more than Holdfast
-// takes. Whom nothing here can stand for, holds the entry back.
-func (c *Client) Name(who string) {
+// SetMatch sets the clients that the entry applies to from another server's syntax, which allows
+// more than Holdfast does. If Holdfast has no equivalent, the entry is held back.
+func (c *Client) SetMatch(who string) {
 	c.Match = who
 	group, netgroup := strings.CutPrefix(who, "@")
 	switch {
 	case strings.HasPrefix(who, "gss/"):
 		c.Match = "*"
-		c.Hold("%s: there is no Kerberos here; let clients in by their addresses", who)
+		c.Hold("%s: Kerberos is not supported; allow clients by address instead", who)
 	case netgroup:
-		c.Hold("%s: there are no netgroups here; write an entry for each host that `getent netgroup %s` lists", who, group)
+		c.Hold("%s: netgroups are not supported; add an entry for each host that `getent netgroup %s` lists", who, group)
 	case strings.ContainsAny(who, "[]"):
-		c.Hold("%s: there are no lists of characters here; write an entry for each name, or ? for any character", who)
+		c.Hold("%s: character classes are not supported; add an entry for each name, or use ? to match any character", who)
 	default:
 		c.Match = network(who)
 		if _, err := export.ParseMatch(c.Match); err != nil {
@@ -29,11 +29,11 @@ func (c *Client) Name(who string) {
 	}
 }
 
-// network returns a network as one writes it that was given by any address in it, with a netmask or
-// with wildcards: 10.1.2.3/255.255.0.0 and 10.1.*.* are 10.1.0.0/16. Other text it returns as it
-// is.
+// network returns the canonical form of a network that is given by any of its addresses, with a
+// netmask, or with wildcards: 10.1.2.3/255.255.0.0 and 10.1.*.* both become 10.1.0.0/16. Other text
+// is returned unchanged.
 func network(who string) string {
-	if p, ok := starred(who); ok {
+	if p, ok := parseWildcardNetwork(who); ok {
 		return p.String()
 	}
 	addr, bits, _ := strings.Cut(who, "/")
@@ -43,7 +43,8 @@ func network(who string) string {
 	}
 	length, err := strconv.Atoi(bits)
 	if err != nil {
-		// Any address has the prefix of the mask's network that export.ParseMatch finds out.
+		// Let export.ParseMatch convert the netmask to a prefix length, which is the same for any
+		// address.
 		m, err := export.ParseMatch("0.0.0.0/" + bits)
 		if err != nil || !ip.Is4() {
 			return who
@@ -57,9 +58,9 @@ func network(who string) string {
 	return p.String()
 }
 
-// starred reads an IPv4 network with a * for each last octet. Host names are matched with
-// wildcards, so such an entry works with the kernel's server where a client has no name.
-func starred(who string) (netip.Prefix, bool) {
+// parseWildcardNetwork parses an IPv4 network whose trailing octets are *. The kernel NFS server
+// matches host names against wildcards, so such an entry works there for clients that have no name.
+func parseWildcardNetwork(who string) (netip.Prefix, bool) {
 	octets := strings.Split(who, ".")
 	known := len(octets)
 	for known > 0 && octets[known-1] == "*" {

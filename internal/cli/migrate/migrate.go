@@ -1,10 +1,11 @@
-// Package migrate turns the configuration of another NFS server, or of another cluster manager,
-// into a file for "holdfast apply".
+// Package migrate converts the configuration of another NFS server or cluster manager into a file
+// for "holdfast apply".
 //
-// A Source reads one kind of file and says in the words of Holdfast what it finds: a Setup. Words
-// that change nothing here are left out, each with its reason. What would be different here, or was
-// not understood, is a Remark that asks for a decision; an entry that cannot stay as it is, is held
-// back. Setup.File writes all of it, each entry with the line that it is from.
+// A Source reads one file format and translates it into a Setup. Settings that have no effect in
+// Holdfast are omitted, each with a reason. Anything that would behave differently or is not
+// recognized produces a Remark that asks for a decision, and an entry that cannot be used as it is
+// gets held back (commented out). Setup.File writes the result and annotates each entry with its
+// source line.
 package migrate
 
 import (
@@ -15,126 +16,129 @@ import (
 	"holdfast/internal/nfs/export"
 )
 
-// Source reads files of one kind.
+// Source reads one file format.
 type Source interface {
-	// Knows reports whether the name of a file tells that it is of this kind.
-	Knows(name string) bool
-	// Read returns what a file says. open reads the files that it includes.
+	// Recognizes reports whether the file name indicates this format.
+	Recognizes(name string) bool
+	// Read parses a file. It calls open to read included files.
 	Read(name string, text []byte, open Open) *Setup
 }
 
-// Open returns the text of a file.
+// Open returns the contents of a file.
 type Open func(name string) ([]byte, error)
 
-// Place is a line of a file.
-type Place struct {
+// Position identifies a line in a file.
+type Position struct {
 	File string
-	Line int // from 1
+	Line int // starts at 1
 }
 
 // String returns p as file:line.
-func (p Place) String() string { return fmt.Sprintf("%s:%d", p.File, p.Line) }
+func (p Position) String() string { return fmt.Sprintf("%s:%d", p.File, p.Line) }
 
-// Setup is what files of another server say.
+// Setup is the configuration imported from another server's files.
 type Setup struct {
 	Exports []Export
 	Groups  []Group
 	Nodes   []Node
-	// Remarks are about the server as a whole, or about lines that belong to no export.
+	// Remarks concern the server as a whole, or lines that belong to no export.
 	Remarks []Remark
-	LeftOut []Word
-	// OwnServer has Check put Holdfast's server in the place of the kernel's, in groups.
+	Omitted []Omission
+	// OwnServer makes Check replace the kernel NFS server with Holdfast's server in groups.
 	OwnServer bool
-	// Outage says how to stop the other cluster manager, if what it runs cannot go on without it.
+	// Outage explains how to stop the other cluster manager, if its resources cannot keep running
+	// without it.
 	Outage string
 }
 
-// Export is a folder that clients mount.
+// Export is a directory that clients mount.
 type Export struct {
-	Place   Place
-	Path    string
-	Clients []Client
-	Remarks []Remark
-	LeftOut []Word
-	// Held says that the export is written as a comment. So is one whose clients all are.
+	Position Position
+	Path     string
+	Clients  []Client
+	Remarks  []Remark
+	Omitted  []Omission
+	// Held means that the export is commented out. An export is also commented out if all of its
+	// clients are held.
 	Held bool
-	// Open says that clients of an export around it got into it, too, whatever its own list says.
+	// Open means that clients of an enclosing export could also access this export, regardless of
+	// its own client list.
 	Open bool
 }
 
-// Client is an entry of an export's client list.
+// Client is an entry in an export's client list.
 type Client struct {
-	Place Place
-	// Match is as export.ParseMatch takes it, unless the entry is held back.
+	Position Position
+	// Match is valid input for export.ParseMatch, unless the entry is held back.
 	Match   string
 	Options export.Options
 	Remarks []Remark
-	LeftOut []Word
-	// Held says that the entry is written as a comment, for a person to decide.
+	Omitted []Omission
+	// Held means that the entry is commented out until an administrator decides.
 	Held bool
 }
 
-// Remark is something that a person should know about a line.
+// Remark is a note to the administrator about a source line.
 type Remark struct {
-	Place Place
-	Text  string
-	// Asks says that the person has to decide or to do something, as it is not as it was.
-	Asks bool
+	Position Position
+	Text     string
+	// NeedsDecision means that the behavior changes, so the administrator must decide or act.
+	NeedsDecision bool
 }
 
-// Word is one of the source's that changes nothing here.
-type Word struct{ Name, Why string }
+// Omission is a source setting that has no effect in Holdfast, with the reason.
+type Omission struct{ Name, Why string }
 
 // Ask adds a remark that asks for a decision.
-func (s *Setup) Ask(at Place, format string, args ...any) {
+func (s *Setup) Ask(at Position, format string, args ...any) {
 	s.Remarks = append(s.Remarks, Remark{at, fmt.Sprintf(format, args...), true})
 }
 
-// Ask adds a remark that asks for a decision, unless it is there.
+// Ask adds a remark that asks for a decision, unless it is a duplicate.
 func (e *Export) Ask(format string, args ...any) { e.remark(true, fmt.Sprintf(format, args...)) }
 
-// Tell adds a remark that only tells, unless it is there.
-func (e *Export) Tell(format string, args ...any) { e.remark(false, fmt.Sprintf(format, args...)) }
+// Note adds an informational remark, unless it is a duplicate.
+func (e *Export) Note(format string, args ...any) { e.remark(false, fmt.Sprintf(format, args...)) }
 
 func (e *Export) remark(asks bool, text string) {
 	if !slices.ContainsFunc(e.Remarks, func(r Remark) bool { return r.Text == text }) {
-		e.Remarks = append(e.Remarks, Remark{e.Place, text, asks})
+		e.Remarks = append(e.Remarks, Remark{e.Position, text, asks})
 	}
 }
 
-// Leave adds a word that is left out, unless it is there.
-func (e *Export) Leave(name, why string) {
-	if w := (Word{name, why}); !slices.Contains(e.LeftOut, w) {
-		e.LeftOut = append(e.LeftOut, w)
+// Omit records an omitted setting, unless it is a duplicate.
+func (e *Export) Omit(name, why string) {
+	if w := (Omission{name, why}); !slices.Contains(e.Omitted, w) {
+		e.Omitted = append(e.Omitted, w)
 	}
 }
 
 // Ask adds a remark that asks for a decision.
 func (c *Client) Ask(format string, args ...any) {
-	c.Remarks = append(c.Remarks, Remark{c.Place, fmt.Sprintf(format, args...), true})
+	c.Remarks = append(c.Remarks, Remark{c.Position, fmt.Sprintf(format, args...), true})
 }
 
-// Hold adds such a remark, and holds the entry back.
+// Hold adds a remark that asks for a decision, and holds the entry back.
 func (c *Client) Hold(format string, args ...any) {
 	c.Ask(format, args...)
 	c.Held = true
 }
 
-// Leave adds a word that is left out, unless it is there.
-func (c *Client) Leave(name, why string) {
-	if w := (Word{name, why}); !slices.Contains(c.LeftOut, w) {
-		c.LeftOut = append(c.LeftOut, w)
+// Omit records an omitted setting, unless it is a duplicate.
+func (c *Client) Omit(name, why string) {
+	if w := (Omission{name, why}); !slices.Contains(c.Omitted, w) {
+		c.Omitted = append(c.Omitted, w)
 	}
 }
 
-// NoKerberos is what clients have to do that may use Kerberos with another server, and AUTH_SYS,
-// too.
-const NoKerberos = "there is no Kerberos here: clients that mount with sec=krb5 have to mount with sec=sys"
+// NoKerberos is the remark for clients that the old server allowed to use both Kerberos and
+// AUTH_SYS.
+const NoKerberos = "Kerberos is not supported; clients that mount with sec=krb5 must use sec=sys instead"
 
-// Add adds what other files say. The clients of a path that has several entries are put together.
+// Add merges other into s. Exports with the same path are combined into one client list.
 func (s *Setup) Add(other *Setup) {
 	s.Remarks = append(s.Remarks, other.Remarks...)
-	s.LeftOut = append(s.LeftOut, other.LeftOut...)
+	s.Omitted = append(s.Omitted, other.Omitted...)
 	s.Outage = cmp.Or(s.Outage, other.Outage)
 	s.Groups, s.Nodes = append(s.Groups, other.Groups...), append(s.Nodes, other.Nodes...)
 	for _, e := range other.Exports {
@@ -146,7 +150,7 @@ func (s *Setup) Add(other *Setup) {
 		o := &s.Exports[at]
 		o.Clients = append(o.Clients, e.Clients...)
 		o.Remarks = append(o.Remarks, e.Remarks...)
-		o.LeftOut = append(o.LeftOut, e.LeftOut...)
+		o.Omitted = append(o.Omitted, e.Omitted...)
 		o.Held = o.Held || e.Held
 	}
 }

@@ -23,13 +23,13 @@ import (
 
 var update = flag.Bool("update", false, "write the golden files anew")
 
-// sources are those of the files in testdata, by how their names end.
+// sources maps the file name suffixes in testdata to their sources.
 var sources = map[string]migrate.Source{
 	".exports": exports.Source{}, ".conf": ganesha.Source{}, ".haresources": heartbeat.Source{}, ".crm": pacemaker.Source{}, ".cib": pacemaker.Source{},
 	".pcs": pacemaker.Source{}, ".toml": reactor.Source{},
 }
 
-// address is what the volume of the tests has.
+// address is the address of the test volume.
 var address = func() (a config.Address) {
 	a.Kind = config.AddressIP
 	if err := a.IP.UnmarshalText([]byte("10.0.0.50/24")); err != nil {
@@ -38,7 +38,7 @@ var address = func() (a config.Address) {
 	return a
 }()
 
-// parse makes the file for a volume of what a source has read, and wants a cluster to take it.
+// parse generates the file for an imported setup and checks that a cluster accepts it.
 func parse(t *testing.T, s *migrate.Setup) (text string, asks int) {
 	t.Helper()
 	v := config.NewVolume("main")
@@ -71,8 +71,7 @@ func parse(t *testing.T, s *migrate.Setup) (text string, asks int) {
 	return string(b), asks
 }
 
-// TestFiles reads all files of testdata, and compares what is made of them with the file beside
-// each.
+// TestFiles imports every file in testdata and compares the result with the golden file next to it.
 func TestFiles(t *testing.T) {
 	files, err := filepath.Glob("testdata/*.*")
 	if err != nil {
@@ -86,7 +85,7 @@ func TestFiles(t *testing.T) {
 		}
 		count++
 		t.Run(filepath.Base(file), func(t *testing.T) {
-			if !source.Knows(file) {
+			if !source.Recognizes(file) {
 				t.Error("the source does not know the name")
 			}
 			text, err := os.ReadFile(file)
@@ -117,12 +116,13 @@ func TestFiles(t *testing.T) {
 	}
 }
 
-// TestNotations wants the same groups of one configuration, however it is written. office.pcs is
-// what pcs 0.11.5 prints of office.cib; the other two are written as earlier and later releases do.
+// TestNotations checks that a configuration yields the same groups in every notation. office.pcs is
+// the output of pcs 0.11.5 for office.cib; the other two use the formats of earlier and later
+// releases.
 func TestNotations(t *testing.T) {
 	read := func(name string) *config.Spec {
 		text, err := os.ReadFile("testdata/" + name)
-		if err != nil || !pacemaker.Wrote(text) {
+		if err != nil || !pacemaker.Detect(text) {
 			t.Fatalf("%s is not recognized: %v", name, err)
 		}
 		spec := pacemaker.Source{}.Read(name, text, nil).Spec(config.NewVolume("main"))
@@ -140,7 +140,7 @@ func TestNotations(t *testing.T) {
 	}
 }
 
-// TestDecided takes the # away from what waits for a decision.
+// TestDecided uncomments the entries that are waiting for a decision.
 func TestDecided(t *testing.T) {
 	const text = "/srv/a *(rw,sec=krb5p)\n/srv/b alpha(ro,sec=krb5) beta(rw)\n"
 	for _, lines := range []string{text, "/srv/a *(rw,sec=krb5p)\n"} {
@@ -174,7 +174,7 @@ func FuzzPCS(f *testing.F) { fuzz(f, ".pcs") }
 
 func FuzzReactor(f *testing.F) { fuzz(f, ".toml") }
 
-// fuzz wants a file that a cluster takes, whatever there is to read.
+// fuzz checks that any input yields a file that a cluster accepts.
 func fuzz(f *testing.F, kind string) {
 	files, err := filepath.Glob("testdata/*" + kind)
 	if err != nil || len(files) == 0 {

@@ -7,8 +7,8 @@ import (
 	"holdfast/internal/nfs/export"
 )
 
-// askNested names the clients that got into an export by one around it, and do not by its own list,
-// which alone counts here.
+// askNested asks about clients that could access an export through an enclosing export but are not
+// in its own client list. Holdfast uses only the export's own list.
 func (s *Setup) askNested() {
 	for i := range s.Exports {
 		e := &s.Exports[i]
@@ -18,33 +18,33 @@ func (s *Setup) askNested() {
 		var out, less []string
 		for k := range s.Exports {
 			if outer := &s.Exports[k]; outer.contains(e.Path) {
-				o, l := e.shutOut(outer)
+				o, l := e.restrictedClients(outer)
 				out, less = append(out, o...), append(less, l...)
 			}
 		}
-		e.askShutOut("lose access to it", out)
-		e.askShutOut("may do less in it", less)
+		e.askRestricted("lose access to it", out)
+		e.askRestricted("have less access to it", less)
 	}
 }
 
-// askShutOut asks about clients of the exports around e, if there are any.
-func (e *Export) askShutOut(what string, who []string) {
+// askRestricted asks about the given clients of the exports that enclose e, if there are any.
+func (e *Export) askRestricted(what string, who []string) {
 	if len(who) == 0 {
 		return
 	}
 	slices.Sort(who)
-	e.Ask("clients of the exports around this folder %s, unless another entry here is for them: %s. The kernel's server let them in from there, if all is one file system; "+
-		"here only this list counts. Add them, if they need it", what, strings.Join(slices.Compact(who), ", "))
+	e.Ask("these clients of the exports that enclose this directory %s, unless another entry here matches them: %s. Within one file system, the kernel NFS server admitted them through the enclosing export; "+
+		"Holdfast uses only this export's list. Add them if they need access", what, strings.Join(slices.Compact(who), ", "))
 }
 
-// contains reports whether a path is below that of e.
+// contains reports whether path is below e's path.
 func (e *Export) contains(path string) bool {
 	return path != e.Path && strings.HasPrefix(path, strings.TrimSuffix(e.Path, "/")+"/")
 }
 
-// shutOut lists the clients of an export around e whom no entry of e lets in for certain, and those
-// who may do less by the one that counts for them.
-func (e *Export) shutOut(outer *Export) (out, less []string) {
+// restrictedClients returns the clients of the enclosing export outer that no entry of e is certain
+// to admit, and the clients whose matching entry in e grants less access.
+func (e *Export) restrictedClients(outer *Export) (out, less []string) {
 	for _, c := range outer.Clients {
 		who, err := export.ParseMatch(c.Match)
 		if err != nil || c.Held {
@@ -60,7 +60,7 @@ func (e *Export) shutOut(outer *Export) (out, less []string) {
 	return out, less
 }
 
-// entryFor returns the most specific entry that lets all of some clients in, or nil.
+// entryFor returns the most specific entry that covers all of the given clients, or nil.
 func (e *Export) entryFor(who export.Match) *Client {
 	var best *Client
 	var kind export.MatchKind

@@ -23,19 +23,19 @@ var oracleSeeds = flag.Uint64("oracle", 8, "how many configurations to compare w
 
 var machines = []string{"a", "b", "c"}
 
-// chains is how many lists of resources each configuration has.
+// chains is the number of resource chains in each configuration.
 const chains = 20
 
-// sketch is a CIB that is being made up.
+// sketch is a randomly generated CIB under construction.
 type sketch struct {
 	*rand.Rand
-	optIn                  bool // resources run only where a location lets them
+	optIn                  bool // resources run only where a location constraint allows them
 	resources, constraints string
 	promotable             []string
 	ids                    int
 }
 
-// tag returns an element with an id of its own.
+// tag returns an element with a unique ID.
 func (k *sketch) tag(name, inner, attributes string, args ...any) string {
 	k.ids++
 	return fmt.Sprintf("<%s id='i%d' %s>%s</%[1]s>\n", name, k.ids, fmt.Sprintf(attributes, args...), inner)
@@ -45,7 +45,8 @@ func (k *sketch) setting(set, name string, value any) string {
 	return k.tag(set, k.tag("nvpair", "", "name='%s' value='%v'", name, value), "")
 }
 
-// stickiness returns one in three cases. No sum of them equals a difference between locations.
+// stickiness returns a stickiness in one of three cases. No sum of the values equals a difference
+// between location scores.
 func (k *sketch) stickiness() string {
 	if k.IntN(3) > 0 {
 		return ""
@@ -53,12 +54,14 @@ func (k *sketch) stickiness() string {
 	return k.setting("meta_attributes", "resource-stickiness", []string{"0", "1", "41", "1001", "INFINITY"}[k.IntN(5)])
 }
 
-// primitive has its name as a parameter, by which it is found again after the import.
+// primitive returns a primitive that has its name as a parameter, so that it can be found after the
+// import.
 func (k *sketch) primitive(name, meta string) string {
 	return fmt.Sprintf("<primitive id='%s' class='ocf' provider='heartbeat' type='Dummy'>%s%s</primitive>\n", name, k.setting("instance_attributes", "name", name), meta)
 }
 
-// chain adds resources that run together, in one of the ways to say so, and where they should.
+// chain adds colocated resources, using one of the possible notations, and their location
+// constraints.
 func (k *sketch) chain(name string) {
 	var members []string
 	var primitives, refs string
@@ -77,7 +80,7 @@ func (k *sketch) chain(name string) {
 			k.constraints += k.tag("rsc_colocation", "", "rsc='%s' with-rsc='%s' score='INFINITY'", m, members[i])
 			k.constraints += k.tag("rsc_order", "", "then='%s' first='%s'", m, members[i])
 		}
-	case 2: // a group on something like DRBD
+	case 2: // a group on top of a DRBD-like resource
 		data := name + "-data"
 		k.promotable = append(k.promotable, data)
 		k.resources += fmt.Sprintf("<clone id='%s-clone'>%s%s</clone>\n", data, k.setting("meta_attributes", "promotable", true), k.primitive(data, ""))
@@ -91,7 +94,7 @@ func (k *sketch) chain(name string) {
 		k.resources += fmt.Sprintf("<group id='%s'>%s%s</group>\n", name, k.stickiness(), primitives)
 		members = []string{name}
 	}
-	// No two nodes are alike, as either would be right then.
+	// Avoid ties between nodes, because either placement would then be correct.
 	for rank, i := range k.Perm(len(machines)) {
 		if rank == 0 && k.IntN(3) == 0 {
 			if !k.optIn {
@@ -133,7 +136,7 @@ func randomCIB(seed uint64) string {
 		"</constraints><rsc_defaults>" + k.stickiness() + "</rsc_defaults></configuration><status/></cib>"
 }
 
-// oracle is Pacemaker with a file in the place of a cluster.
+// oracle runs Pacemaker against a CIB file instead of a cluster.
 type oracle struct {
 	t    *testing.T
 	file string
@@ -155,7 +158,7 @@ var (
 	placed = regexp.MustCompile(`<resource id="([^":]+)[^>]* role="(?:Started|Promoted|Master)"[^>]*>\s*<node name="(\w+)"`)
 )
 
-// settle lets something happen, and returns where each resource is once nothing moves any more.
+// settle simulates an event and returns the location of each resource once the placement is stable.
 func (o oracle) settle(event ...string) map[string]string {
 	o.t.Helper()
 	for range 10 {
@@ -173,9 +176,10 @@ func (o oracle) settle(event ...string) map[string]string {
 	return nil
 }
 
-// settle does what the cluster's leader plans, until that is nothing. lost does not answer.
+// settle applies the cluster leader's plans until there is nothing left to do. The node named lost
+// does not respond.
 func settle(s *cluster.State, lost string) {
-	seen := &cluster.Runners{Now: time.Now(), Unheard: time.Hour, Nodes: map[uint64]cluster.Runner{}}
+	seen := &cluster.Runners{Now: time.Now(), UnknownSilence: time.Hour, Nodes: map[uint64]cluster.Runner{}}
 	for _, n := range s.Nodes {
 		if n.Name != lost {
 			seen.Nodes[n.Number] = cluster.Runner{}
@@ -196,7 +200,8 @@ func settle(s *cluster.State, lost string) {
 	}
 }
 
-// imported returns a cluster with those groups of a CIB about which the import asks nothing.
+// imported returns a cluster with the groups of a CIB that were imported without needing a
+// decision.
 func imported(t *testing.T, cib string) *cluster.State {
 	t.Helper()
 	setup := pacemaker.Source{}.Read("cib", []byte(cib), nil)
@@ -210,7 +215,7 @@ func imported(t *testing.T, cib string) *cluster.State {
 		s.Nodes = append(s.Nodes, cluster.Node{Number: uint64(i + 1), Name: name, Role: cluster.RoleData})
 	}
 	for i, g := range spec.Groups {
-		if !slices.ContainsFunc(setup.Groups[i].Remarks, func(r migrate.Remark) bool { return r.Asks }) {
+		if !slices.ContainsFunc(setup.Groups[i].Remarks, func(r migrate.Remark) bool { return r.NeedsDecision }) {
 			s.Failover = append(s.Failover, cluster.FailoverGroup{Spec: g})
 		}
 	}
@@ -220,8 +225,8 @@ func imported(t *testing.T, cib string) *cluster.State {
 	return s
 }
 
-// TestOracle imports configurations that are made up, and wants each resource on the node that
-// Pacemaker's own scheduler puts it on: after the loss, the standby and the return of each node.
+// TestOracle imports generated configurations and checks that each resource runs on the node that
+// Pacemaker's scheduler chooses, after each node fails, enters standby and returns.
 func TestOracle(t *testing.T) {
 	if _, err := exec.LookPath("crm_simulate"); err != nil || os.Getenv("LAB_LONG") == "" {
 		t.Skip("takes long: needs LAB_LONG=1, and crm_simulate: apt-get install --no-install-recommends pacemaker-cli-utils")

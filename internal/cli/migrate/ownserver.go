@@ -14,25 +14,29 @@ import (
 	"holdfast/internal/volume"
 )
 
-// offer is a group that runs the kernel's NFS server, with Holdfast's own in its place.
+// offer is an alternative to a group that runs the kernel NFS server, using Holdfast's server
+// instead.
 type offer struct {
 	resources []Resource
-	// taken: the group has these resources. Otherwise they are shown beside its own.
+	// taken means that the group uses these resources. Otherwise they are shown as a suggestion
+	// next to the group's own.
 	taken bool
-	// commands make a volume of the files. No file can say that: apply would make an empty one.
+	// commands turn the existing files into a volume. A configuration file cannot express this,
+	// because apply would create an empty volume.
 	commands []string
 	notes    []string
 }
 
-// isAgent reports whether the resource is one of these agents of the package resource-agents.
+// isAgent reports whether the resource uses one of the given agents from the resource-agents
+// package.
 func (r *Resource) isAgent(kinds ...string) bool {
-	kind, ok := strings.CutPrefix(r.Is.OCF, "heartbeat:")
+	kind, ok := strings.CutPrefix(r.Spec.OCF, "heartbeat:")
 	return ok && slices.Contains(kinds, kind)
 }
 
-// param returns a parameter of the resource's agent, "" if it is not given.
+// param returns a parameter of the resource's agent, or "" if it is not set.
 func (r *Resource) param(name string) string {
-	for _, p := range r.Is.With {
+	for _, p := range r.Spec.With {
 		if value, ok := strings.CutPrefix(p, name+"="); ok {
 			return value
 		}
@@ -40,25 +44,27 @@ func (r *Resource) param(name string) string {
 	return ""
 }
 
-// kernelUnits are what distributions call the parts of the kernel's NFS server.
+// kernelUnits are the unit names that distributions use for the components of the kernel NFS
+// server.
 var kernelUnits = []string{"nfs", "nfs-server", "nfs-kernel-server", "nfsserver", "nfs-common", "nfslock", "nfs-lock", "nfs-mountd", "nfs-idmapd", "rpc-statd"}
 
 func isKernelNFS(r Resource) bool {
-	return r.isAgent("nfsserver", "exportfs", "nfsnotify") || slices.Contains(kernelUnits, strings.TrimSuffix(r.Is.Systemd, ".service"))
+	return r.isAgent("nfsserver", "exportfs", "nfsnotify") || slices.Contains(kernelUnits, strings.TrimSuffix(r.Spec.Systemd, ".service"))
 }
 
-// mountPoint is where the resource mounts a file system, "" if it does not.
+// mountPoint returns the directory where the resource mounts a file system, or "" if it mounts
+// none.
 func (r *Resource) mountPoint() string {
 	if at := r.param("directory"); r.isAgent("Filesystem") && at != "" {
 		return path.Clean(at)
 	}
-	return r.Is.Mount.At
+	return r.Spec.Mount.At
 }
 
-func within(name, folder string) bool { return name == folder || volume.IsBelow(name, folder) }
+func within(name, dir string) bool { return name == dir || volume.IsBelow(name, dir) }
 
-// makeOffers finds the groups that run the kernel's NFS server on one file system. What is exported
-// of that belongs to the group from then on, and not to the replicated volume v.
+// makeOffers finds the groups that run the kernel NFS server on a single file system. Exports of
+// that file system then belong to the group rather than to the replicated volume v.
 func (s *Setup) makeOffers(v *config.VolumeSpec) {
 	made := 0
 	for i := range s.Groups {
@@ -69,7 +75,7 @@ func (s *Setup) makeOffers(v *config.VolumeSpec) {
 		g.setScope()
 		mounts := slices.DeleteFunc(slices.Clone(g.Resources), func(r Resource) bool { return r.mountPoint() == "" })
 		if len(mounts) != 1 {
-			g.Tell(g.Place, "Holdfast's own server keeps the clients' locks when a group moves. It needs a group with one file system: see `holdfast adopt --help`")
+			g.Note(g.Position, "Holdfast's own server preserves client locks when a group moves, but requires a group with exactly one file system; see `holdfast adopt --help`")
 			continue
 		}
 		name := v.Name
@@ -85,34 +91,35 @@ func (s *Setup) makeOffers(v *config.VolumeSpec) {
 	}
 }
 
-// setScope has the kernel's server call itself the same on all machines.
+// setScope makes the kernel NFS server report the same server scope on all nodes.
 func (g *Group) setScope() {
 	for i := range g.Resources {
 		if r := &g.Resources[i]; r.isAgent("nfsserver") && r.param("nfs_server_scope") == "" {
-			r.Is.With = append(r.Is.With, "nfs_server_scope="+g.Spec.Name)
-			r.Tell("nfs_server_scope is new: without it, clients of NFSv4 lose their locks at each move")
+			r.Spec.With = append(r.Spec.With, "nfs_server_scope="+g.Spec.Name)
+			r.Note("nfs_server_scope was added: without it, NFSv4 clients lose their locks whenever the group moves")
 		}
 	}
 }
 
-// withOwnServer returns the group's resources with a folder for volumes where the kernel's server
-// was, and without the addresses, which are the volume's.
+// withOwnServer returns the group's resources with a volumes directory in place of the kernel NFS
+// server, and without the addresses, which now belong to the volume.
 func (g *Group) withOwnServer(mount string) []Resource {
 	var all []Resource
 	for _, r := range g.Resources {
-		if isKernelNFS(r) || r.Is.Address != (config.Prefix{}) {
+		if isKernelNFS(r) || r.Spec.Address != (config.Prefix{}) {
 			continue
 		}
 		all = append(all, r)
 		if r.mountPoint() != "" {
 			server := g.Resources[slices.IndexFunc(g.Resources, isKernelNFS)]
-			all = append(all, Resource{Place: server.Place, Is: config.GroupResource{Volumes: path.Join(mount, "holdfast")}})
+			all = append(all, Resource{Position: server.Position, Spec: config.GroupResource{Volumes: path.Join(mount, "holdfast")}})
 		}
 	}
 	return all
 }
 
-// addressFlags give a volume the group's addresses, or else those that the user has named.
+// addressFlags returns the flags that give a volume the group's addresses, or else the addresses
+// that the user specified.
 func (g *Group) addressFlags(v *config.VolumeSpec) string {
 	var named, own string
 	for _, a := range v.Address.All() {
@@ -121,28 +128,28 @@ func (g *Group) addressFlags(v *config.VolumeSpec) string {
 		}
 	}
 	for _, r := range g.Resources {
-		if r.Is.Address != (config.Prefix{}) {
-			own += " --address " + r.Is.Address.String()
+		if r.Spec.Address != (config.Prefix{}) {
+			own += " --address " + r.Spec.Address.String()
 		}
 	}
 	return cmp.Or(own, named, " --address IP/LENGTH")
 }
 
-// takeExports returns the flags that let clients in, by the paths that are exported of a group's
-// file system.
+// takeExports removes the exports of a group's file system from s and returns their --client flags,
+// keyed by path.
 func (s *Setup) takeExports(g *Group, mount string) map[string]string {
 	all := map[string]string{}
-	add := func(folder, who string, options []string) {
-		all[folder] += " --client " + shellWord(strings.TrimSuffix(who+":"+strings.Join(options, ","), ":"))
+	add := func(dir, who string, options []string) {
+		all[dir] += " --client " + shellWord(strings.TrimSuffix(who+":"+strings.Join(options, ","), ":"))
 	}
 	for _, r := range g.Resources {
-		if folder := path.Clean(r.param("directory")); r.isAgent("exportfs") && within(folder, mount) {
-			options, _ := export.DropIdle(strings.Split(r.param("options"), ","))
+		if dir := path.Clean(r.param("directory")); r.isAgent("exportfs") && within(dir, mount) {
+			options, _ := export.DropIgnored(strings.Split(r.param("options"), ","))
 			for _, who := range strings.Fields(r.param("clientspec")) {
-				add(folder, who, options)
+				add(dir, who, options)
 			}
 			if id := r.param("fsid"); id == "0" || id == "root" {
-				g.offer.notes = append(g.offer.notes, fmt.Sprintf("%v: "+RootExport, r.Place, folder))
+				g.offer.notes = append(g.offer.notes, fmt.Sprintf("%v: "+RootExport, r.Position, dir))
 			}
 		}
 	}
@@ -157,21 +164,22 @@ func (s *Setup) takeExports(g *Group, mount string) map[string]string {
 			}
 		}
 		for _, r := range remarks {
-			g.offer.notes = append(g.offer.notes, fmt.Sprintf("%v: %s", r.Place, r.Text))
+			g.offer.notes = append(g.offer.notes, fmt.Sprintf("%v: %s", r.Position, r.Text))
 		}
 		return true
 	})
 	if len(all) == 0 {
 		add(mount, "NETWORK", []string{"rw"})
-		g.offer.notes = append(g.offer.notes, "Who may mount what is not known: name /etc/exports, too, when you run `holdfast import`.")
+		g.offer.notes = append(g.offer.notes, "The exports and their clients are unknown. Also pass /etc/exports to `holdfast import`.")
 	}
 	return all
 }
 
-// RootExport is what to do about an export, %s, with fsid=0.
-const RootExport = "with fsid=0, NFSv4 clients mounted %s as /. For these mounts to go on, export / instead, and the others by their paths below it"
+// RootExport is the remark for an export with fsid=0. %s is the export's path.
+const RootExport = "with fsid=0, NFSv4 clients mounted %s as /. To keep these mounts working, export / instead, and export the other directories by their paths below it"
 
-// adopt writes the commands that make one volume of the folder that all exports are in.
+// adopt generates the commands that create one volume from the directory that contains all of the
+// exports.
 func (o *offer) adopt(g *Group, name, addresses string, exports map[string]string) {
 	paths := slices.Sorted(maps.Keys(exports))
 	top := paths[0]
@@ -192,7 +200,7 @@ func (o *offer) adopt(g *Group, name, addresses string, exports map[string]strin
 
 var plainWord = regexp.MustCompile(`^[\w/.,:=-]+$`)
 
-// shellWord quotes a word for the shell, if it needs that.
+// shellWord quotes s for the shell if necessary.
 func shellWord(s string) string {
 	if plainWord.MatchString(s) {
 		return s
@@ -200,20 +208,20 @@ func shellWord(s string) string {
 	return "'" + strings.ReplaceAll(s, "'", `'\''`) + "'"
 }
 
-// offer writes what a group could have instead, and how its files become a volume.
+// offer writes a group's alternative resources and the commands that turn its files into a volume.
 func (w *writer) offer(o *offer) {
 	if o == nil {
 		return
 	}
 	const indent = "    "
 	if !o.taken {
-		w.comment(indent, "Holdfast's own server can take the place of the kernel's, on the same storage. Then a move has no grace period, and no lock is lost.")
-		w.comment(indent, "`holdfast import --own-server` prints the group so, with this list:")
+		w.comment(indent, "Holdfast's own server can replace the kernel NFS server on the same storage. The group then moves without a grace period, and no locks are lost.")
+		w.comment(indent, "`holdfast import --own-server` generates the group with these resources instead:")
 		for _, r := range o.resources {
-			w.comment(indent, "    %s", cmp.Or(r.Was, r.Is.Text()))
+			w.comment(indent, "    %s", cmp.Or(r.RawText, r.Spec.Text()))
 		}
 	}
-	w.comment(indent, "Let the clients unmount, and stop the kernel's server and its address for good. Then, where the group runs, make a volume of the files:")
+	w.comment(indent, "Unmount the clients, and permanently stop the kernel NFS server and its address. Then, on the node that runs the group, turn the files into a volume:")
 	for _, command := range o.commands {
 		w.comment(indent, "    %s", command)
 	}

@@ -11,7 +11,7 @@ var (
 	unescape = strings.NewReplacer(`\"`, `"`, `\\`, `\`)
 )
 
-// Words splits a text at blanks that are not in quotes, and takes the quotes away.
+// Words splits text at unquoted white space and removes the quotes.
 func Words(text string) []string {
 	words := word.FindAllString(text, -1)
 	for i, w := range words {
@@ -25,7 +25,7 @@ func Words(text string) []string {
 	return words
 }
 
-// Params returns those of the words that are NAME=VALUE.
+// Params returns the words that have the form NAME=VALUE.
 func Params(words []string) []Param {
 	var all []Param
 	for _, w := range words {

@@ -12,13 +12,12 @@ import (
 	"holdfast/internal/cluster/config"
 )
 
-// Spec returns a specification with v, which has the exports of s and those entries of them that
-// are not held back.
+// Spec returns a specification that contains v with the exports of s, excluding held entries.
 func (s *Setup) Spec(v config.VolumeSpec) *config.Spec {
 	v.Exports = []config.Export{}
 	for i := range s.Exports {
 		e := &s.Exports[i]
-		if e.waits() {
+		if e.needsDecision() {
 			continue
 		}
 		out := config.NewExport(e.Path)
@@ -37,20 +36,21 @@ func (s *Setup) Spec(v config.VolumeSpec) *config.Spec {
 	return spec
 }
 
-// onlyGroups: there are groups, and nothing that a volume would be for.
+// onlyGroups reports whether there are groups but no exports that would need a volume.
 func (s *Setup) onlyGroups() bool { return len(s.Exports) == 0 && len(s.Groups) > 0 }
 
-// waits reports whether all of an export waits for a decision.
-func (e *Export) waits() bool {
+// needsDecision reports whether the whole export is waiting for a decision.
+func (e *Export) needsDecision() bool {
 	return e.Held || !slices.ContainsFunc(e.Clients, func(c Client) bool { return !c.Held })
 }
 
-// anyAddress stands for the one that is not known yet. It is one for documentation (RFC 5737).
-var anyAddress = config.Prefix(netip.MustParsePrefix("192.0.2.1/24"))
+// placeholderAddress stands in for an address that is not known yet. It is reserved for
+// documentation (RFC 5737).
+var placeholderAddress = config.Prefix(netip.MustParsePrefix("192.0.2.1/24"))
 
-// Check holds back the exports that a cluster would refuse, each with what it would say. It returns
-// an error if v is refused for itself. It also asks about clients that exports within others would
-// shut out.
+// Check holds back the exports that a cluster would reject, and records the cluster's error for
+// each. It returns an error if v itself is invalid. It also asks about clients that nested exports
+// would lock out.
 func (s *Setup) Check(v config.VolumeSpec) error {
 	s.makeOffers(&v)
 	if err := s.checkGroups(); err != nil {
@@ -58,7 +58,7 @@ func (s *Setup) Check(v config.VolumeSpec) error {
 	}
 	s.askNested()
 	if v.Address.Kind == "" {
-		v.Address = config.Address{Kind: config.AddressIP, IP: anyAddress}
+		v.Address = config.Address{Kind: config.AddressIP, IP: placeholderAddress}
 	}
 	for {
 		err := s.Spec(v).Validate()
@@ -72,11 +72,11 @@ func (s *Setup) Check(v config.VolumeSpec) error {
 	}
 }
 
-// hold holds back the exports that errors are about, and reports whether there are any.
+// hold holds back the exports that the errors refer to, and reports whether it found any.
 func (s *Setup) hold(wrong config.Errors) bool {
-	var live []*Export // as Spec counts them
+	var live []*Export // indexed as in Spec
 	for i := range s.Exports {
-		if e := &s.Exports[i]; !e.waits() {
+		if e := &s.Exports[i]; !e.needsDecision() {
 			live = append(live, e)
 		}
 	}
@@ -91,16 +91,16 @@ func (s *Setup) hold(wrong config.Errors) bool {
 	return found
 }
 
-// File returns the file that gives v the exports of s, and how many remarks ask for a decision.
-// Where v has no address, a comment says how to fill it in.
+// File returns the configuration file that gives v the exports of s, and the number of remarks that
+// ask for a decision. If v has no address, a comment explains how to add one.
 func (s *Setup) File(v config.VolumeSpec) (text []byte, asks int) {
-	var w, b writer // the head, which depends on the body, and that
+	var w, b writer // the header and the body; the header depends on the body
 	b.remarks("", s.Remarks)
 	b.nodes(s)
 	if s.onlyGroups() {
 		b.line("volumes: []")
 		b.groups(s)
-		b.leftOut(s)
+		b.omitted(s)
 		w.groupHead(b.asks, s.Outage)
 		return []byte(w.String() + b.String()), b.asks
 	}
@@ -110,8 +110,8 @@ func (s *Setup) File(v config.VolumeSpec) (text []byte, asks int) {
 	switch {
 	case len(s.Exports) == 0:
 		b.line("    exports: []")
-	case !slices.ContainsFunc(s.Exports, func(e Export) bool { return !e.waits() }):
-		b.line("    exports: [] # take the [] away with the first # below")
+	case !slices.ContainsFunc(s.Exports, func(e Export) bool { return !e.needsDecision() }):
+		b.line("    exports: [] # remove the [] when you uncomment an export below")
 	default:
 		b.line("    exports:")
 	}
@@ -119,12 +119,12 @@ func (s *Setup) File(v config.VolumeSpec) (text []byte, asks int) {
 		b.export(&s.Exports[i])
 	}
 	b.groups(s)
-	b.leftOut(s)
+	b.omitted(s)
 	w.head(&v, b.asks)
 	return []byte(w.String() + b.String()), b.asks
 }
 
-// writer writes the file, and counts the remarks that ask.
+// writer writes the file and counts the remarks that ask for a decision.
 type writer struct {
 	strings.Builder
 	asks int
@@ -135,13 +135,13 @@ func (w *writer) line(format string, args ...any) {
 	w.WriteByte('\n')
 }
 
-// comment writes a line of a comment, whatever a file's author has put into the words that it
-// repeats.
+// comment writes one comment line. It sanitizes the text, which may quote arbitrary input from the
+// source file.
 func (w *writer) comment(indent, format string, args ...any) {
 	w.line("%s# %s", indent, printable(fmt.Sprintf(format, args...)))
 }
 
-// printable replaces what could end a comment, or that no terminal should get.
+// printable replaces characters that could end a comment or are unsafe to send to a terminal.
 func printable(s string) string {
 	return strings.Map(func(r rune) rune {
 		if !unicode.IsPrint(r) {
@@ -151,33 +151,33 @@ func printable(s string) string {
 	}, s)
 }
 
-// head says what the file is, and what to do with it.
+// head writes the file's header and instructions.
 func (w *writer) head(v *config.VolumeSpec, asks int) {
-	w.comment("", "For `holdfast apply`: what another server exports, by `holdfast import`. No data is moved by this. What to do now:")
+	w.comment("", "Generated by `holdfast import` from another server's exports, for use with `holdfast apply`. It does not move any data. Next steps:")
 	step := 0
 	next := func(format string, args ...any) {
 		step++
 		w.comment("", "%d. "+format, append([]any{step}, args...)...)
 	}
 	if asks > 0 {
-		next("Decide what has a \"!\" below: it was not understood, or is not as it was. What waits for that is behind a #;")
-		w.comment("", "   meanwhile broader entries count for these clients, if there are any.")
+		next("Review each item marked \"!\" below: it was not recognized, or it behaves differently in Holdfast. Entries that need a decision are commented out;")
+		w.comment("", "   until you uncomment them, any broader entries apply to those clients.")
 	}
 	if v.Address.Kind == "" {
 		next("Fill in the address.")
 	}
-	next("`holdfast diff -f FILE`, then `holdfast apply -f FILE`. In a cluster that has volumes, add this one to the file")
-	w.comment("", "   that `holdfast export-config` prints.")
-	next("For each export, let the old server in as root, mount it there, and copy the files with `rsync -aHSX --numeric-ids`")
-	w.comment("", "   or `cp -a`: `holdfast export set %s PATH --add-client 'OLDSERVER:rw,no_root_squash'`.", v.Name)
-	w.comment("", "   ACLs are lost, which can widen access: `getfacl -R -s -p PATH` on the old server lists them.")
-	next("Let the clients mount the new address.")
+	next("Run `holdfast diff -f FILE`, then `holdfast apply -f FILE`. If the cluster already has volumes, add this volume to the output")
+	w.comment("", "   of `holdfast export-config` and apply that file instead.")
+	next("Give the old server root access to each export, mount the export there, and copy the files with `rsync -aHSX --numeric-ids`")
+	w.comment("", "   or `cp -a`. To grant access: `holdfast export set %s PATH --add-client 'OLDSERVER:rw,no_root_squash'`.", v.Name)
+	w.comment("", "   ACLs are lost, which can widen access. To list them, run `getfacl -R -s -p PATH` on the old server.")
+	next("Mount the new address on the clients.")
 	w.WriteByte('\n')
 }
 
 func (w *writer) address(a *config.Address) {
 	if a.Kind == "" {
-		w.comment("    ", "One of the clients' network that no machine has yet, with the length of the network's prefix:")
+		w.comment("    ", "An unused address in the clients' network, with its prefix length:")
 		w.line("    # address: {kind: ip, ip: 10.0.0.50/24}")
 		return
 	}
@@ -193,26 +193,26 @@ func (w *writer) address(a *config.Address) {
 
 func (w *writer) remark(indent string, r Remark) {
 	mark := ""
-	if r.Asks {
+	if r.NeedsDecision {
 		w.asks++
 		mark = "! "
 	}
-	w.comment(indent, "%s%v: %s", mark, r.Place, r.Text)
+	w.comment(indent, "%s%v: %s", mark, r.Position, r.Text)
 }
 
-// export writes an export. One that is held back is a comment as a whole, below all that there is
-// to say of it, so that it takes one change of an editor to bring it back.
+// export writes an export. A held export is commented out as one block, below all of its remarks,
+// so that a single edit restores it.
 func (w *writer) export(e *Export) {
 	const indent = "      "
 	off := ""
 	w.remarks(indent, e.Remarks)
-	if e.waits() {
+	if e.needsDecision() {
 		off = "# "
 		for _, c := range e.Clients {
 			w.remarks(indent, c.Remarks)
 		}
 	}
-	w.entry(indent+off, "- path: "+config.Quote(e.Path), e.Place, e.LeftOut)
+	w.entry(indent+off, "- path: "+config.Quote(e.Path), e.Position, e.Omitted)
 	w.line("%s  clients:", indent+off)
 	for _, c := range e.Clients {
 		at := indent + off + "    "
@@ -222,7 +222,7 @@ func (w *writer) export(e *Export) {
 				at += "# "
 			}
 		}
-		w.entry(at, fmt.Sprintf("- {match: %s, options: [%s]}", config.Quote(c.Match), strings.Join(c.Options.Strings(), ", ")), c.Place, c.LeftOut)
+		w.entry(at, fmt.Sprintf("- {match: %s, options: [%s]}", config.Quote(c.Match), strings.Join(c.Options.Strings(), ", ")), c.Position, c.Omitted)
 	}
 }
 
@@ -232,8 +232,8 @@ func (w *writer) remarks(indent string, all []Remark) {
 	}
 }
 
-// entry writes a line with its origin behind it.
-func (w *writer) entry(indent, text string, at Place, without []Word) {
+// entry writes a line, followed by a comment with its source position.
+func (w *writer) entry(indent, text string, at Position, without []Omission) {
 	origin := at.String()
 	if len(without) > 0 {
 		var names []string
@@ -248,19 +248,19 @@ func (w *writer) entry(indent, text string, at Place, without []Word) {
 	w.line("%s%s # %s", indent, text, printable(origin))
 }
 
-// leftOut explains the words that were left out, each once.
-func (w *writer) leftOut(s *Setup) {
-	all := slices.Clone(s.LeftOut)
+// omitted explains each omitted setting once.
+func (w *writer) omitted(s *Setup) {
+	all := slices.Clone(s.Omitted)
 	for _, e := range s.Exports {
-		all = append(all, e.LeftOut...)
+		all = append(all, e.Omitted...)
 		for _, c := range e.Clients {
-			all = append(all, c.LeftOut...)
+			all = append(all, c.Omitted...)
 		}
 	}
 	for _, g := range s.Groups {
-		all = append(all, g.LeftOut...)
+		all = append(all, g.Omitted...)
 		for _, r := range g.Resources {
-			all = append(all, r.LeftOut...)
+			all = append(all, r.Omitted...)
 		}
 	}
 	width := 0
@@ -271,9 +271,9 @@ func (w *writer) leftOut(s *Setup) {
 	if len(all) == 0 {
 		return
 	}
-	slices.SortFunc(all, func(a, b Word) int { return cmp.Compare(strings.ToLower(a.Name), strings.ToLower(b.Name)) })
-	all = slices.CompactFunc(all, func(a, b Word) bool { return strings.EqualFold(a.Name, b.Name) })
-	w.line("\n# Left out, as it changes nothing here:")
+	slices.SortFunc(all, func(a, b Omission) int { return cmp.Compare(strings.ToLower(a.Name), strings.ToLower(b.Name)) })
+	all = slices.CompactFunc(all, func(a, b Omission) bool { return strings.EqualFold(a.Name, b.Name) })
+	w.line("\n# Omitted because they have no effect in Holdfast:")
 	for _, o := range all {
 		w.comment("", "  %-*s  %s", width, o.Name, o.Why)
 	}

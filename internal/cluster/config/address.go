@@ -8,17 +8,17 @@ import (
 // Mount is an address that clients mount.
 type Mount struct {
 	Addr netip.AddrPort
-	// Listen is where connections to it are taken. Several addresses may have one listener.
+	// Listen is the address that accepts its connections. Several addresses may share a listener.
 	Listen netip.AddrPort
-	// Prefix is the address with the length of its network's prefix, and Device the interface that
-	// gets it, empty for the one in that network. Both are zero for the kind listen, which does not
-	// move.
+	// Prefix is the address with its prefix length. Device is the interface that gets the address,
+	// or empty for the interface in that network. Both are zero for the kind listen, whose address
+	// does not move.
 	Prefix netip.Prefix
 	Device string
 }
 
-// Mounts returns the addresses that clients mount, the volume's first one first. There is one at
-// least; it is the zero Mount if the volume is not valid.
+// Mounts returns the addresses that clients mount, starting with the primary address. It returns at
+// least one element, which is the zero Mount if the volume is invalid.
 func (v *VolumeSpec) Mounts() []Mount {
 	listen, err := netip.ParseAddrPort(v.Listen)
 	if err != nil {
@@ -41,16 +41,17 @@ func (v *VolumeSpec) Mounts() []Mount {
 	return all
 }
 
-// Moving returns those of Mounts that the leader holds: all, or none for the kind listen.
-func (v *VolumeSpec) Moving() []Mount {
+// FloatingMounts returns the Mounts that move with the leader: all of them, or none for the kind
+// listen.
+func (v *VolumeSpec) FloatingMounts() []Mount {
 	if v.Address.Kind != AddressIP {
 		return nil
 	}
 	return v.Mounts()
 }
 
-// MountAddr returns the address that clients mount, the first if there are several, or the zero
-// AddrPort if the volume is not valid. For the kind listen it is where the listener binds.
+// MountAddr returns the primary address that clients mount, or the zero AddrPort if the volume is
+// invalid. For the kind listen, it is the listener's bind address.
 func (v *VolumeSpec) MountAddr() netip.AddrPort { return v.Mounts()[0].Addr }
 
 // MountAddrs returns all addresses that clients can mount, MountAddr first.
@@ -62,9 +63,9 @@ func (v *VolumeSpec) MountAddrs() []netip.AddrPort {
 	return all
 }
 
-// All returns the first address and the further ones.
-func (a *Address) All() []MoreAddress {
-	return append([]MoreAddress{{IP: a.IP, Device: a.Device}}, a.Also...)
+// All returns the primary address followed by the additional addresses.
+func (a *Address) All() []ExtraAddress {
+	return append([]ExtraAddress{{IP: a.IP, Device: a.Device}}, a.Also...)
 }
 
 // Equal reports whether two addresses are the same.
@@ -73,9 +74,9 @@ func (a *Address) Equal(b *Address) bool {
 }
 
 // short implements shorthand.
-func (*MoreAddress) short() string { return "ip" }
+func (*ExtraAddress) short() string { return "ip" }
 
-// texts writes further addresses as a person does.
+// texts formats the additional addresses for display.
 func (a *Address) texts() []string {
 	var all []string
 	for _, m := range a.Also {

@@ -7,7 +7,7 @@ import (
 	"testing"
 )
 
-// TestMoreAddresses reads volumes with several addresses and looks where clients find them.
+// TestMoreAddresses parses volumes with several addresses and checks their mount addresses.
 func TestMoreAddresses(t *testing.T) {
 	for name, tt := range map[string]struct{ address, listen, mounts, listens string }{
 		"one":                      {`{kind: ip, ip: 10.0.0.50/24}`, "", "10.0.0.50:2049", "10.0.0.50:2049"},
@@ -37,8 +37,8 @@ func TestMoreAddresses(t *testing.T) {
 	}
 }
 
-// TestMoreAddressesStored checks how further addresses are stored, and that one address is stored
-// as it was before there could be several.
+// TestMoreAddressesStored checks how additional addresses are stored, and that a single address is
+// still stored in the original format.
 func TestMoreAddressesStored(t *testing.T) {
 	a := mustParseSpec(t, `volumes: [{name: v, address: {kind: ip, ip: 10.0.0.50/24, also: [10.1.0.50/24, {ip: 10.2.0.50/24, device: eth2}]}, exports: []}]`).Volumes[0].Address
 	for _, want := range []string{
@@ -57,7 +57,7 @@ func TestMoreAddressesStored(t *testing.T) {
 	}
 }
 
-// TestMoreAddressesDiffer checks what a person is told of a change of addresses.
+// TestMoreAddressesDiffer checks how Diff reports address changes.
 func TestMoreAddressesDiffer(t *testing.T) {
 	spec := func(address string) *Spec {
 		return mustParseSpec(t, "volumes: [{name: v, address: {kind: ip, "+address+"}, exports: []}]")

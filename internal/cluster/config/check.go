@@ -13,16 +13,17 @@ import (
 )
 
 const (
-	// maxNameBytes bounds names of nodes, zones, volumes and clusters, as of a DNS label.
+	// maxNameBytes limits the names of nodes, zones, volumes and clusters to the length of a DNS
+	// label.
 	maxNameBytes   = 63
 	maxDeviceBytes = 15          // IFNAMSIZ without its NUL
-	minLifetime    = time.Second // the kernel counts lifetimes of addresses in whole seconds
+	minLifetime    = time.Second // the kernel counts address lifetimes in whole seconds
 	maxLifetime    = time.Hour
 	maxFailback    = 30 * 24 * time.Hour
 )
 
-// required complains about a key that is missing, unless what should contain it is wrong as a
-// whole.
+// required reports whether a key is present. If not, it records an error, unless the key's parent
+// is already invalid.
 func (d *decoder) required(key string) bool {
 	if d.has(key) {
 		return true
@@ -30,14 +31,14 @@ func (d *decoder) required(key string) bool {
 	if d.bad[parentOf(key)] {
 		return false
 	}
-	d.failAt(key, "the key is missing")
+	d.failAt(key, "this key is required")
 	return false
 }
 
-// parentOf returns the key of the mapping that a key is in; "" is the file's own.
+// parentOf returns the key of the mapping that contains key, or "" for the top level.
 func parentOf(key string) string { return key[:max(0, strings.LastIndexByte(key, '.'))] }
 
-// oneOf complains about a value that is not among the known ones.
+// oneOf records an error if value is not one of the known values.
 func (d *decoder) oneOf(key, value string, known ...string) {
 	if !d.usable(key) {
 		return
@@ -51,16 +52,16 @@ func (d *decoder) oneOf(key, value string, known ...string) {
 		d.failAt(key, "unknown value %q; did you mean %q?", value, meant)
 		return
 	}
-	d.failAt(key, "unknown value %q; known are %s", value, strings.Join(known, ", "))
+	d.failAt(key, "unknown value %q; valid values are %s", value, strings.Join(known, ", "))
 }
 
-// name checks a name that ends up in file names, metrics and messages.
+// name validates a name that is used in file names, metrics and messages.
 func (d *decoder) name(key, name string) {
 	if !d.usable(key) {
 		return
 	}
 	if name == "" || len(name) > maxNameBytes {
-		d.failAt(key, "%q: a name has 1 to %d characters", name, maxNameBytes)
+		d.failAt(key, "invalid name %q: a name must have 1 to %d characters", name, maxNameBytes)
 		return
 	}
 	for i, r := range name {
@@ -68,19 +69,19 @@ func (d *decoder) name(key, name string) {
 		case r >= 'a' && r <= 'z', r >= 'A' && r <= 'Z', r >= '0' && r <= '9', r == '_':
 		case (r == '-' || r == '.') && i > 0:
 		default:
-			d.failAt(key, "%q: a name is made of letters, digits, - _ and ., the first a letter, digit or _", name)
+			d.failAt(key, "invalid name %q: a name may contain only letters, digits, hyphens, underscores and periods, and must start with a letter, digit or underscore", name)
 			return
 		}
 	}
 }
 
-// unique complains about a value that an earlier key has.
+// unique records an error if an earlier key has the same value.
 func unique[T comparable](d *decoder, seen map[T]string, key string, value T, what string) {
 	if d.bad[key] {
 		return
 	}
 	if first, twice := seen[value]; twice {
-		d.failAt(key, "%s %v is taken by %s", what, value, d.where(first))
+		d.failAt(key, "%s %v is already used by %s", what, value, d.where(first))
 		return
 	}
 	seen[value] = key
@@ -88,13 +89,13 @@ func unique[T comparable](d *decoder, seen map[T]string, key string, value T, wh
 
 // where names a key and its line.
 func (d *decoder) where(key string) string {
-	if at, ok := d.places[key]; ok && !d.placeless {
-		return fmt.Sprintf("%s in line %d", key, at.line)
+	if at, ok := d.positions[key]; ok && !d.generated {
+		return fmt.Sprintf("%s on line %d", key, at.line)
 	}
 	return key
 }
 
-// validHost reports whether host is an IP address or could be the name of a host.
+// validHost reports whether host is an IP address or a well-formed host name.
 func validHost(host string) bool {
 	if addr, err := netip.ParseAddr(host); err == nil {
 		return addr.IsValid()
@@ -108,15 +109,15 @@ func validPort(port string) bool {
 	return err == nil && n > 0
 }
 
-// listener is where connections are taken, and the key that says so.
+// listener is a listen address and the key that configures it.
 type listener struct {
 	addr netip.AddrPort
 	key  string
-	// node says that the port is taken at every own address of every node; addr is unspecified
-	// then.
+	// node means that the port is bound on every node's own addresses. addr's IP is then
+	// unspecified.
 	node bool
-	// moving says that addr is no node's own.
-	moving bool
+	// floating means that addr is not a node's own address.
+	floating bool
 }
 
 // collides reports whether l and o cannot listen on one node at the same time.
@@ -124,7 +125,7 @@ func (l listener) collides(o listener) bool {
 	switch {
 	case l.addr.Port() != o.addr.Port():
 		return false
-	case l.node && o.moving, l.moving && o.node:
+	case l.node && o.floating, l.floating && o.node:
 		return l.addr.Addr().IsUnspecified() && o.addr.Addr().IsUnspecified()
 	}
 	return l.addr.Addr() == o.addr.Addr() || l.addr.Addr().IsUnspecified() || o.addr.Addr().IsUnspecified()
@@ -137,8 +138,9 @@ func (l listener) String() string {
 	return l.addr.String()
 }
 
-// apart complains if l collides with one of others, and returns them with l.
-func (d *decoder) apart(others []listener, l listener) []listener {
+// checkCollision records an error if l collides with one of others, and returns others with l
+// appended.
+func (d *decoder) checkCollision(others []listener, l listener) []listener {
 	for _, o := range others {
 		if !l.collides(o) {
 			continue
@@ -146,21 +148,22 @@ func (d *decoder) apart(others []listener, l listener) []listener {
 		if l.node || o.node {
 			d.failAt(l.key, "%s collides with %s (%s); use another port", l, o, d.where(o.key))
 		} else {
-			d.failAt(l.key, "%s collides with %s (%s), as one node may lead both volumes; let each listen on an IP address of its own", l, o, d.where(o.key))
+			d.failAt(l.key, "%s collides with %s (%s), because one node may lead both volumes; give each volume its own IP address to listen on", l, o, d.where(o.key))
 		}
 		break
 	}
 	return append(others, l)
 }
 
-// listen checks where NFS is served and returns it, or the zero AddrPort; such is an example.
-func (d *decoder) listen(text, key, such string) netip.AddrPort {
+// listen validates and returns the NFS listen address, or the zero AddrPort if it is invalid.
+// example is shown in the error message.
+func (d *decoder) listen(text, key, example string) netip.AddrPort {
 	if d.bad[key] {
 		return netip.AddrPort{}
 	}
 	listen, err := netip.ParseAddrPort(text)
 	if err != nil || listen.Port() == 0 {
-		d.failAt(key, "%q is not an IP address with a port, such as %s", text, such)
+		d.failAt(key, "%q is not an IP address with a port, such as %s", text, example)
 		return netip.AddrPort{}
 	}
 	return listen
@@ -176,13 +179,13 @@ func (d *decoder) device(key, name string) {
 	}
 }
 
-// lifetime checks how long the kernel keeps an address.
+// lifetime validates how long the kernel keeps an address.
 func (d *decoder) lifetime(key string, l Duration) {
 	switch {
 	case !d.usable(key):
 	case time.Duration(l) < minLifetime:
 		d.failAt(key, "the kernel counts in seconds; use at least %v", minLifetime)
 	case time.Duration(l) > maxLifetime:
-		d.failAt(key, "a node that hangs would have the address beside the one that serves for %v; use at most %v", l, Duration(maxLifetime))
+		d.failAt(key, "a hung node would keep the address for %v after another node has taken over; use at most %v", l, Duration(maxLifetime))
 	}
 }

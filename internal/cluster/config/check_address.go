@@ -10,35 +10,37 @@ import (
 	"strconv"
 )
 
-// portmapPort is where NFSv3 clients look for ports (RFC 1833), at a volume's address and at a
-// node's own.
+// portmapPort is the port on which NFSv3 clients look up service ports (RFC 1833), on both volume
+// and node addresses.
 const portmapPort = 111
 
-// movable checks that an address is one that a server can have and that can move between machines.
-// It is not part of Prefix: what a cluster stores must be read whatever later releases think of it.
+// movable checks that an address is valid for a server and can move between machines. The check is
+// not part of Prefix, because stored values must remain readable even if later releases reject
+// them.
 func (d *decoder) movable(key string, p netip.Prefix) {
 	addr := p.Addr()
-	switch what := noHost(p); {
+	switch what := reservedKind(p); {
 	case addr.IsLoopback():
-		d.failAt(key, "%s is every machine's own and reaches no other: name an address of the clients' network that no machine has yet (for nodes on one machine there is kind %s)", addr, AddressListen)
+		d.failAt(key, "%s is a loopback address, which other machines cannot reach; specify an unused address in the clients' network (for nodes on a single machine, use kind %s)", addr, AddressListen)
 	case addr.Is4In6():
-		d.failAt(key, "%s is an IPv4 address in the form of an IPv6 one: write %s, with the length of the prefix in its network", addr, addr.Unmap())
+		d.failAt(key, "%s is an IPv4-mapped IPv6 address; write %s with its prefix length", addr, addr.Unmap())
 	case addr.Is4() && addr.As4()[0] == 0:
-		d.failAt(key, "%s is in 0.0.0.0/8, which no machine can have: name an address in the clients' network that no machine has yet", addr)
+		d.failAt(key, "%s is in the reserved range 0.0.0.0/8; specify an unused address in the clients' network", addr)
 	case p.Bits() == 0:
-		d.failAt(key, "%s: a prefix of length 0 is all addresses, not a network: write %s/24 or whatever the network has", p, addr)
+		d.failAt(key, "%s: a prefix length of 0 covers all addresses; use the network's prefix length, such as %s/24", p, addr)
 	case what != "":
-		d.failAt(key, "%s is the %s of its network, which no server can have: name an address in it that no machine has yet", p, what)
+		d.failAt(key, "%s is the %s of its network and cannot be assigned to a server; specify an unused address in that network", p, what)
 	}
 }
 
-// noHost tells what an address of a network stands for that is no machine's; "" for others.
-func noHost(p netip.Prefix) string {
+// reservedKind names the purpose of an address that is reserved within its network. It returns ""
+// for a host address.
+func reservedKind(p netip.Prefix) string {
 	addr := p.Addr()
 	switch {
 	case addr.Is6() && p.Bits() < 127 && addr == p.Masked().Addr():
-		return "address of all routers" // RFC 4291 section 2.6.1; RFC 6164 excepts networks of two
-	case !addr.Is4() || p.Bits() > 30: // RFC 3021 excepts networks of two
+		return "subnet-router anycast address" // RFC 4291 section 2.6.1; RFC 6164 exempts /127 networks
+	case !addr.Is4() || p.Bits() > 30: // RFC 3021 exempts /31 networks
 		return ""
 	}
 	host := uint32(1)<<(32-p.Bits()) - 1
@@ -51,31 +53,30 @@ func noHost(p netip.Prefix) string {
 	return ""
 }
 
-// listenable checks that connections can be taken at an address.
+// listenable checks that an address can accept connections.
 func (d *decoder) listenable(key string, at netip.AddrPort) {
 	addr := at.Addr()
 	switch {
 	case addr.IsMulticast(), addr == netip.AddrFrom4([4]byte{255, 255, 255, 255}):
-		d.failAt(key, "%s is for many machines at once: nobody can connect to it", addr)
+		d.failAt(key, "%s is a multicast or broadcast address, so clients cannot connect to it", addr)
 	case addr.Is6() && addr.IsLinkLocalUnicast() && addr.Zone() == "":
-		d.failAt(key, "%s is in every network, so that the device must be named, as in [%s%%eth0]:%d; better, use an address that routers know", addr, addr, at.Port())
+		d.failAt(key, "%s is a link-local address and needs an interface, as in [%s%%eth0]:%d; a routable address is a better choice", addr, addr, at.Port())
 	case at.Port() == portmapPort:
-		d.failAt(key, "port %d tells NFSv3 clients where the others are (rpcbind); use another port", portmapPort)
+		d.failAt(key, "port %d is reserved for rpcbind, which NFSv3 clients need; use another port", portmapPort)
 	}
 }
 
-// nodePort checks a volume's port at the nodes' own addresses.
+// nodePort validates a volume's port on the nodes' own addresses.
 func (d *decoder) nodePort(key string, port uint16) {
 	if port == portmapPort {
-		d.failAt(key, "port %d of every node tells NFSv3 clients where the others are (rpcbind); use another port", portmapPort)
+		d.failAt(key, "port %d is reserved on every node for rpcbind, which NFSv3 clients need; use another port", portmapPort)
 	}
 }
 
-// CheckPorts returns as Errors without lines which ports of volumes are those at which the nodes
-// themselves listen, or nil; peers are the nodes' own addresses, host and port, by their names.
-// Locate adds the lines.
+// CheckPorts returns Errors for volume ports on which the nodes themselves listen, or nil. peers
+// maps node names to their host and port. The errors have no line numbers; Locate adds them.
 func (s *Spec) CheckPorts(peers map[string]string) error {
-	d := &decoder{places: map[string]place{}, bad: map[string]bool{}}
+	d := &decoder{positions: map[string]position{}, bad: map[string]bool{}}
 	own := make(map[uint16]string)
 	for _, name := range slices.Sorted(maps.Keys(peers)) {
 		if at, ok := parsePort(peers[name]); ok && own[at] == "" {
@@ -86,22 +87,22 @@ func (s *Spec) CheckPorts(peers map[string]string) error {
 	for i := range s.Volumes {
 		v, key := &s.Volumes[i], fmt.Sprintf("volumes[%d]", i)
 		if name := own[v.NodePort]; v.NodePort != 0 && name != "" {
-			d.failAt(key+".node_port", "port %d is node %s's own, for the other nodes and for administrators; use another port", v.NodePort, name)
+			d.failAt(key+".node_port", "port %d is used by node %s for cluster and administration traffic; use another port", v.NodePort, name)
 		}
 		listen, err := netip.ParseAddrPort(v.Listen)
 		if err != nil {
 			continue
 		}
-		// A node takes its port at all its addresses, unless its file says otherwise, and so at
-		// those of volumes that it leads.
+		// Unless its configuration says otherwise, a node binds its port on all addresses,
+		// including those of the volumes that it leads.
 		if name := own[listen.Port()]; name != "" && (v.Address.Kind == AddressIP || slices.Contains(taken, v.Listen)) {
-			d.failAt(key+".listen", "port %d is node %s's own, for the other nodes and for administrators; use another port", listen.Port(), name)
+			d.failAt(key+".listen", "port %d is used by node %s for cluster and administration traffic; use another port", listen.Port(), name)
 		}
 	}
 	return d.result()
 }
 
-// parsePort returns the port of a host and port.
+// parsePort returns the port of a host:port address.
 func parsePort(peer string) (uint16, bool) {
 	_, port, err := net.SplitHostPort(peer)
 	if err != nil {
@@ -111,12 +112,11 @@ func parsePort(peer string) (uint16, bool) {
 	return uint16(n), err == nil && n > 0
 }
 
-// CheckListeners returns as Errors without lines how a volume, which is valid for itself, would
-// collide with other volumes of s where it or they listen, or nil. A volume of s that has its name
-// is the one that it takes the place of. Two that clients would mount at the same address the
-// cluster itself refuses.
+// CheckListeners returns Errors, without line numbers, if the listeners of an otherwise valid
+// volume collide with those of other volumes in s, and nil otherwise. v replaces the volume of the
+// same name in s. Volumes with the same mount address are left for the cluster to reject.
 func (s *Spec) CheckListeners(v *VolumeSpec) error {
-	d := &decoder{places: map[string]place{}, bad: map[string]bool{}}
+	d := &decoder{positions: map[string]position{}, bad: map[string]bool{}}
 	var seen []listener
 	for i := range s.Volumes {
 		if o := &s.Volumes[i]; o.Name != v.Name && !o.sharesAddress(v) {
@@ -124,25 +124,25 @@ func (s *Spec) CheckListeners(v *VolumeSpec) error {
 		}
 	}
 	for _, l := range v.listeners("volumes[" + v.Name + "]") {
-		d.apart(seen, l)
+		d.checkCollision(seen, l)
 	}
 	return d.result()
 }
 
-// sharesAddress reports whether clients would mount both volumes at one address.
+// sharesAddress reports whether the two volumes have a mount address in common.
 func (v *VolumeSpec) sharesAddress(o *VolumeSpec) bool {
 	return slices.ContainsFunc(v.MountAddrs(), func(at netip.AddrPort) bool { return slices.Contains(o.MountAddrs(), at) })
 }
 
-// listeners returns where a valid volume takes connections.
+// listeners returns the listeners of a valid volume.
 func (v *VolumeSpec) listeners(key string) []listener {
 	var all []listener
 	if at, err := netip.ParseAddrPort(v.Listen); err == nil {
-		all = append(all, listener{addr: at, key: key + ".listen", moving: v.Address.Kind == AddressIP})
+		all = append(all, listener{addr: at, key: key + ".listen", floating: v.Address.Kind == AddressIP})
 	}
 	for i, m := range v.Mounts()[1:] {
 		if m.Listen == m.Addr {
-			all = append(all, listener{addr: m.Listen, key: fmt.Sprintf("%s.address.also[%d]", key, i), moving: v.Address.Kind == AddressIP})
+			all = append(all, listener{addr: m.Listen, key: fmt.Sprintf("%s.address.also[%d]", key, i), floating: v.Address.Kind == AddressIP})
 		}
 	}
 	if v.NodePort != 0 {

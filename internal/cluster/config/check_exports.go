@@ -21,23 +21,23 @@ func (d *decoder) exports(exports []Export, key string) {
 			continue
 		}
 		if len(e.Clients) == 0 {
-			d.failAt(at+".clients", `nobody could use the export; for everybody, write {match: "*", options: [ro]}`)
+			d.failAt(at+".clients", `no client could use this export; to allow all clients, write {match: "*", options: [ro]}`)
 		}
 		for j := range e.Clients {
 			d.client(&e.Clients[j], fmt.Sprintf("%s.clients[%d]", at, j))
 			if k := HiddenBy(e.Clients[:j], e.Clients[j]); k >= 0 {
-				d.failAt(fmt.Sprintf("%s.clients[%d].match", at, j), "the entry for %s would never count, because the earlier one for %s matches all of its clients: put it first, or remove it", e.Clients[j].Match, e.Clients[k].Match)
+				d.failAt(fmt.Sprintf("%s.clients[%d].match", at, j), "the entry for %s would never apply, because the earlier entry for %s matches all of its clients; move it up or remove it", e.Clients[j].Match, e.Clients[k].Match)
 			}
 		}
 	}
-	if err := fitTogether(exports); err != nil {
+	if err := checkExportTable(exports); err != nil {
 		d.failAt(key, "%s", err)
 	}
 }
 
-// HiddenBy returns the index of the first entry in earlier that would count in place of c for all
-// of its clients, with other options; -1 if there is none. Of entries of one kind, such as
-// networks, the first that matches counts.
+// HiddenBy returns the index of the first entry in earlier that shadows c for all of its clients
+// and has different options, or -1. Among entries of the same kind, such as networks, the first
+// match wins.
 func HiddenBy(earlier []Client, c Client) int {
 	match, err := export.ParseMatch(c.Match)
 	options, optionsErr := export.ParseOptions(c.Options)
@@ -55,9 +55,9 @@ func HiddenBy(earlier []Client, c Client) int {
 	return -1
 }
 
-// fitTogether checks what a volume demands of its export table as a whole. Paths that are wrong or
-// repeated have errors of their own.
-func fitTogether(exports []Export) error {
+// checkExportTable checks a volume's requirements for its export table as a whole. Invalid and
+// duplicate paths are reported separately.
+func checkExportTable(exports []Export) error {
 	var specs []volume.ExportSpec
 	seen := make(map[string]bool)
 	for _, e := range exports {
@@ -84,7 +84,7 @@ func (d *decoder) exportPath(exports []Export, i int, key string) {
 	for j := range i {
 		other := fmt.Sprintf("%s[%d].path", key, j)
 		if d.usable(other) && exports[j].Path == exports[i].Path {
-			d.failAt(at, "%s is exported already (%s); an export has one client list", exports[i].Path, d.where(other))
+			d.failAt(at, "%s is already exported (%s); an export can have only one client list", exports[i].Path, d.where(other))
 			return
 		}
 	}

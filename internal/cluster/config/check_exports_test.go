@@ -6,8 +6,8 @@ import (
 	"testing"
 )
 
-// TestSettingsThatCannotCount checks that settings which could never take effect are refused.
-func TestSettingsThatCannotCount(t *testing.T) {
+// TestIneffectiveSettings checks that settings that could never take effect are rejected.
+func TestIneffectiveSettings(t *testing.T) {
 	clients := func(entries ...string) func(*VolumeSpec) {
 		return func(v *VolumeSpec) {
 			v.Exports[0].Clients = nil

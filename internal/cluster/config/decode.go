@@ -13,58 +13,58 @@ import (
 	"github.com/goccy/go-yaml/token"
 )
 
-// defaulter is a struct that has values before its keys are read.
+// defaulter is a struct that sets default values before its keys are decoded.
 type defaulter interface{ setDefaults() }
 
-// hinter is a struct that knows of keys that people may expect in it but that belong elsewhere.
+// hinter is a struct that has hints for keys that users may expect in it but that belong elsewhere.
 type hinter interface {
-	// hint says what to do instead, or nothing.
+	// hint returns advice for a misplaced key, or "".
 	hint(key string) string
 }
 
-// shorthand is a struct that the value of one of its keys may stand for.
+// shorthand is a struct that may be abbreviated to the value of one of its keys.
 type shorthand interface{ short() (key string) }
 
-// place is where in the file a value is.
-type place struct{ line, column int }
+// position is the location of a value in the file.
+type position struct{ line, column int }
 
-// decoder fills structs from a syntax tree. It collects what is wrong and continues, so that a
-// person sees everything at once.
+// decoder fills structs from a syntax tree. It collects errors and continues, so that the user sees
+// all of them in one run.
 type decoder struct {
-	file    string
-	lines   []string
-	errs    Errors
-	places  map[string]place // of every value, by its key as Error.Key has it
-	bad     map[string]bool  // keys that an error is about already
-	anchors map[string]ast.Node
-	depth   int
-	values  int
-	// optional says that the file may be empty.
+	file      string
+	lines     []string
+	errs      Errors
+	positions map[string]position // position of every value, keyed like Error.Key
+	bad       map[string]bool     // keys that already have an error
+	anchors   map[string]ast.Node
+	depth     int
+	values    int
+	// optional means that the file may be empty.
 	optional bool
-	// placeless says that the text was made from values: it is their keys that a person knows, not
-	// its lines.
-	placeless bool
+	// generated means that the text was generated from values, so errors should cite keys rather
+	// than lines.
+	generated bool
 }
 
-// maxDepth bounds nesting, aliases of aliases included; the schema needs a tenth of it.
+// maxDepth limits nesting, including aliases of aliases. The schema needs a tenth of this.
 const maxDepth = 64
 
-// maxValues bounds what aliases of lists of aliases multiply to; a file with 10,000 exports has
-// less.
+// maxValues limits the number of values that nested aliases expand to. A file with 10,000 exports
+// has fewer.
 const maxValues = 1 << 18
 
 func newDecoder(file string, text []byte) *decoder {
 	return &decoder{
-		file:    file,
-		lines:   strings.Split(string(text), "\n"),
-		places:  make(map[string]place),
-		bad:     make(map[string]bool),
-		anchors: make(map[string]ast.Node),
+		file:      file,
+		lines:     strings.Split(string(text), "\n"),
+		positions: make(map[string]position),
+		bad:       make(map[string]bool),
+		anchors:   make(map[string]ast.Node),
 	}
 }
 
-// fail records an error at a place of the file.
-func (d *decoder) fail(at place, key, format string, args ...any) {
+// fail records an error at a position in the file.
+func (d *decoder) fail(at position, key, format string, args ...any) {
 	e := &Error{File: d.file, Line: at.line, Column: max(at.column, 1), Key: key, Message: fmt.Sprintf(format, args...)}
 	if at.line > 0 && at.line <= len(d.lines) {
 		e.Source = strings.TrimRight(d.lines[at.line-1], "\r")
@@ -73,30 +73,30 @@ func (d *decoder) fail(at place, key, format string, args ...any) {
 	d.bad[key] = true
 }
 
-// failAt records an error about the value of a key; if the file has no such value, about what
-// should contain it.
+// failAt records an error at the value of a key or, if the file has no such value, at its closest
+// parent.
 func (d *decoder) failAt(key, format string, args ...any) {
 	for k := key; ; {
-		if at, ok := d.places[k]; ok {
+		if at, ok := d.positions[k]; ok {
 			d.fail(at, key, format, args...)
 			return
 		}
 		cut := strings.LastIndexAny(k, ".[")
 		if cut < 0 {
-			d.fail(place{}, key, format, args...)
+			d.fail(position{}, key, format, args...)
 			return
 		}
 		k = k[:cut]
 	}
 }
 
-// result returns what was wrong as Errors in the order of the lines, or nil.
+// result returns the recorded Errors in line order, or nil.
 func (d *decoder) result() error {
 	if len(d.errs) == 0 {
 		return nil
 	}
 	d.errs.sort()
-	if d.placeless {
+	if d.generated {
 		for _, e := range d.errs {
 			e.Line, e.Column, e.Source = 0, 0, ""
 		}
@@ -104,13 +104,13 @@ func (d *decoder) result() error {
 	return d.errs
 }
 
-// has reports whether the file gives a value for key, be it a wrong one.
+// has reports whether the file has a value for key, valid or not.
 func (d *decoder) has(key string) bool {
-	_, ok := d.places[key]
+	_, ok := d.positions[key]
 	return ok
 }
 
-// usable reports whether the file gives a value for key with which nothing was wrong so far.
+// usable reports whether the file has a value for key that has caused no error so far.
 func (d *decoder) usable(key string) bool { return d.has(key) && !d.bad[key] }
 
 // parse reads the text and decodes its only document into v, a pointer to a struct.
@@ -119,17 +119,17 @@ func (d *decoder) parse(text []byte, v any) {
 	if err != nil {
 		var syntax yaml.Error
 		if errors.As(err, &syntax) && syntax.GetToken() != nil {
-			at, message := placeOf(syntax.GetToken()), syntax.GetMessage()
+			at, message := positionOf(syntax.GetToken()), syntax.GetMessage()
 			if at.line > 0 && at.line <= len(d.lines) && strings.HasPrefix(d.lines[at.line-1], "\t") {
-				message += "; YAML is indented with spaces only"
+				message += "; YAML must be indented with spaces"
 			}
 			if strings.Contains(message, "not allowed in this context") {
-				message += "; is the line indented as those above it are?"
+				message += "; check that the line is indented like the lines above it"
 			}
 			d.fail(at, "", "%s", message)
 			return
 		}
-		d.fail(place{}, "", "%s", err)
+		d.fail(position{}, "", "%s", err)
 		return
 	}
 	var body ast.Node
@@ -139,7 +139,7 @@ func (d *decoder) parse(text []byte, v any) {
 		case body == nil:
 			body = doc.Body
 		default:
-			d.fail(placeOfNode(doc.Body), "", "a second document begins here; the file has one")
+			d.fail(positionOfNode(doc.Body), "", "a second YAML document starts here; the file must contain only one")
 		}
 	}
 	if body == nil {
@@ -147,44 +147,44 @@ func (d *decoder) parse(text []byte, v any) {
 			s.setDefaults()
 		}
 		if !d.optional {
-			d.fail(place{}, "", "the file is empty")
+			d.fail(position{}, "", "the file is empty")
 		}
 		return
 	}
 	d.value(body, reflect.ValueOf(v).Elem(), "")
 }
 
-func placeOf(t *token.Token) place {
+func positionOf(t *token.Token) position {
 	if t == nil || t.Position == nil {
-		return place{}
+		return position{}
 	}
-	return place{line: t.Position.Line, column: t.Position.Column}
+	return position{line: t.Position.Line, column: t.Position.Column}
 }
 
-// placeOfNode returns where a node begins. The token of a block mapping is its first colon.
-func placeOfNode(n ast.Node) place {
+// positionOfNode returns the start of a node. The token of a block mapping is its first colon.
+func positionOfNode(n ast.Node) position {
 	switch n := n.(type) {
 	case *ast.MappingNode:
 		if !n.IsFlowStyle && len(n.Values) > 0 {
-			return placeOf(n.Values[0].Key.GetToken())
+			return positionOf(n.Values[0].Key.GetToken())
 		}
 	case *ast.MappingValueNode:
-		return placeOf(n.Key.GetToken())
+		return positionOf(n.Key.GetToken())
 	}
-	return placeOf(n.GetToken())
+	return positionOf(n.GetToken())
 }
 
 // value decodes a node into v; key names it in messages.
 func (d *decoder) value(n ast.Node, v reflect.Value, key string) {
 	if d.depth++; d.depth > maxDepth {
-		d.fail(placeOfNode(n), key, "nested too deeply")
+		d.fail(positionOfNode(n), key, "nested too deeply")
 		d.depth--
 		return
 	}
 	defer func() { d.depth-- }()
 	if d.values++; d.values > maxValues {
 		if d.values == maxValues+1 {
-			d.fail(placeOfNode(n), key, "these are more than %d values, aliases included", maxValues)
+			d.fail(positionOfNode(n), key, "the file has more than %d values after expanding aliases", maxValues)
 		}
 		return
 	}
@@ -197,8 +197,8 @@ func (d *decoder) value(n ast.Node, v reflect.Value, key string) {
 		name := t.Value.GetToken().Value
 		target, ok := d.anchors[name]
 		if !ok {
-			d.places[key] = placeOfNode(n)
-			d.fail(placeOfNode(n), key, "no anchor &%s comes before this alias", name)
+			d.positions[key] = positionOfNode(n)
+			d.fail(positionOfNode(n), key, "anchor &%s is not defined before this alias", name)
 			return
 		}
 		d.value(target, v, key)
@@ -207,7 +207,7 @@ func (d *decoder) value(n ast.Node, v reflect.Value, key string) {
 		d.value(t.Value, v, key)
 		return
 	}
-	d.places[key] = placeOfNode(n)
+	d.positions[key] = positionOfNode(n)
 	if v.CanAddr() {
 		if s, ok := v.Addr().Interface().(scalar); ok {
 			d.scalar(n, key, s.parse)
@@ -228,11 +228,11 @@ func (d *decoder) value(n ast.Node, v reflect.Value, key string) {
 func (d *decoder) scalar(n ast.Node, key string, set func(text string) error) {
 	text, ok := textOf(n)
 	if !ok {
-		d.fail(placeOfNode(n), key, "want a plain value, not %s", describe(n))
+		d.fail(positionOfNode(n), key, "expected a plain value, got %s", describe(n))
 		return
 	}
 	if err := set(text); err != nil {
-		d.fail(placeOfNode(n), key, "%s", err)
+		d.fail(positionOfNode(n), key, "%s", err)
 	}
 }
 
@@ -252,7 +252,7 @@ func textOf(n ast.Node) (string, bool) {
 func describe(n ast.Node) string {
 	switch n.(type) {
 	case *ast.MappingNode, *ast.MappingValueNode:
-		return "keys with values"
+		return "a mapping"
 	case *ast.SequenceNode:
 		return "a list"
 	case *ast.NullNode:
@@ -280,14 +280,14 @@ func setBasic(v reflect.Value, text string) error {
 	case reflect.Int:
 		n, err := strconv.ParseInt(text, 10, 32)
 		if err != nil {
-			return fmt.Errorf("%q is not a whole number, or too large a one", text)
+			return fmt.Errorf("%q is not an integer, or is out of range", text)
 		}
 		v.SetInt(n)
 		return nil
 	case reflect.Uint16, reflect.Uint32, reflect.Uint64:
 		n, err := strconv.ParseUint(text, 10, v.Type().Bits())
 		if err != nil {
-			return fmt.Errorf("%q is not a whole number, or too large a one", text)
+			return fmt.Errorf("%q is not a non-negative integer, or is out of range", text)
 		}
 		v.SetUint(n)
 		return nil
@@ -299,7 +299,7 @@ func setBasic(v reflect.Value, text string) error {
 func (d *decoder) list(n ast.Node, v reflect.Value, key string) {
 	seq, ok := n.(*ast.SequenceNode)
 	if !ok {
-		d.fail(placeOfNode(n), key, "want a list, not %s", describe(n))
+		d.fail(positionOfNode(n), key, "expected a list, got %s", describe(n))
 		return
 	}
 	v.Set(reflect.MakeSlice(v.Type(), len(seq.Values), len(seq.Values)))
@@ -325,18 +325,18 @@ func (d *decoder) structure(n ast.Node, v reflect.Value, key string) {
 			d.value(n, fieldOf(v, s.short()), key+"."+s.short())
 			return
 		}
-		d.fail(placeOfNode(n), key, "want keys with values (%s), not %s", strings.Join(keysOf(v.Type()), ", "), describe(n))
+		d.fail(positionOfNode(n), key, "expected a mapping (keys: %s), got %s", strings.Join(keysOf(v.Type()), ", "), describe(n))
 		return
 	}
-	seen := make(map[string]place)
+	seen := make(map[string]position)
 	for _, pair := range pairs {
 		d.pair(pair, v, key, seen)
 	}
 }
 
 // pair decodes one key of a mapping.
-func (d *decoder) pair(pair *ast.MappingValueNode, v reflect.Value, parent string, seen map[string]place) {
-	name, at := pair.Key.GetToken().Value, placeOf(pair.Key.GetToken())
+func (d *decoder) pair(pair *ast.MappingValueNode, v reflect.Value, parent string, seen map[string]position) {
+	name, at := pair.Key.GetToken().Value, positionOf(pair.Key.GetToken())
 	key := name
 	if parent != "" {
 		key = parent + "." + name
@@ -350,32 +350,32 @@ func (d *decoder) pair(pair *ast.MappingValueNode, v reflect.Value, parent strin
 			d.fail(at, key, "unknown key; did you mean %q?", meant)
 			d.mistyped(parent, meant, at)
 		} else {
-			d.fail(at, key, "unknown key; known here are %s", strings.Join(known, ", "))
+			d.fail(at, key, "unknown key; valid keys are %s", strings.Join(known, ", "))
 		}
 		return
 	}
 	if first, twice := seen[name]; twice {
-		d.fail(at, key, "the key was given in line %d already", first.line)
+		d.fail(at, key, "duplicate key; it first appears on line %d", first.line)
 		return
 	}
 	seen[name] = at
 	if pair.Value == nil || pair.Value.Type() == ast.NullType {
 		d.fail(at, key, "the key has no value")
-		d.places[key] = at
+		d.positions[key] = at
 		return
 	}
 	d.value(pair.Value, field, key)
 }
 
-// mistyped takes note that a key is there under another name, so that nobody complains that it is
-// missing.
-func (d *decoder) mistyped(parent, meant string, at place) {
+// mistyped records that a key is present under a misspelled name, so that it is not also reported
+// as missing.
+func (d *decoder) mistyped(parent, meant string, at position) {
 	key := meant
 	if parent != "" {
 		key = parent + "." + meant
 	}
 	if !d.has(key) {
-		d.places[key] = at
+		d.positions[key] = at
 		d.bad[key] = true
 	}
 }

@@ -9,10 +9,10 @@ import (
 	"holdfast/internal/nfs/export"
 )
 
-// Op is what a change does to its key.
+// Op is the operation that a change performs on its key.
 type Op string
 
-// What a change does.
+// The operations.
 const (
 	OpAdd    Op = "add"
 	OpRemove Op = "remove"
@@ -22,18 +22,18 @@ const (
 // Change is one difference between two specifications.
 type Change struct {
 	Op Op `json:"op"`
-	// Key says what is changed; members of lists go by their names, as in
+	// Key identifies the changed value. List elements are identified by name, as in
 	// volumes[main].exports[/data].clients.
 	Key string `json:"key"`
-	// Old and New are the values, or what there is to say of a whole volume or export.
+	// Old and New are the values, or a summary of a whole volume or export.
 	Old string `json:"old,omitempty"`
 	New string `json:"new,omitempty"`
-	// Danger says what the change hurts, if it does, or that it does not do what one may expect.
+	// Danger is a warning if the change is harmful or does not have the expected effect.
 	Danger string `json:"danger,omitempty"`
 }
 
-// String returns the change for people, on one line: "+ key: new", "- key: old" or "~ key: old ->
-// new", and the danger behind it.
+// String formats the change on one line as "+ key: new", "- key: old" or "~ key: old -> new",
+// followed by the warning.
 func (c Change) String() string {
 	var b strings.Builder
 	switch c.Op {
@@ -56,10 +56,10 @@ func (c Change) String() string {
 	return b.String()
 }
 
-// Diff returns what makes next of old, volumes, exports and nodes by their names: first the
-// cluster, then nodes, volumes that go, are changed and come, each in the order of their names. The
-// order in which a file has volumes and exports does not matter. Nodes that next does not name keep
-// what they have, and so does a cluster without a name.
+// Diff returns the changes that turn old into next. It matches volumes, exports and nodes by name,
+// so their order in a file does not matter. The changes cover the cluster, then the nodes, then the
+// removed, changed and added volumes, each sorted by name. Nodes that next does not list are
+// unchanged, and so is the cluster name if next has none.
 func Diff(old, next *Spec) []Change {
 	d := new(differ)
 	if next.Cluster != "" {
@@ -69,7 +69,7 @@ func Diff(old, next *Spec) []Change {
 	volumes := byName(old.Volumes, next.Volumes, func(v *VolumeSpec) string { return v.Name })
 	for _, p := range volumes {
 		if p.next == nil {
-			d.add(Change{Op: OpRemove, Key: volumeKey(p.name), Old: p.old.summary(), Danger: "its data is deleted"})
+			d.add(Change{Op: OpRemove, Key: volumeKey(p.name), Old: p.old.summary(), Danger: "the volume's data will be deleted"})
 		}
 	}
 	for _, p := range volumes {
@@ -87,7 +87,7 @@ func Diff(old, next *Spec) []Change {
 	return d.changes
 }
 
-// Render returns changes for people, a line for each; the danger is on a line of its own below.
+// Render formats changes for display, one per line, with each warning on its own line below.
 func Render(changes []Change) string {
 	var b strings.Builder
 	for _, c := range changes {
@@ -105,7 +105,7 @@ type differ struct{ changes []Change }
 
 func (d *differ) add(c Change) { d.changes = append(d.changes, c) }
 
-// value adds a change if the values differ. An empty one is none.
+// value adds a change if the values differ. An empty value means unset.
 func (d *differ) value(key, old, next, danger string) {
 	if old == next {
 		return
@@ -120,13 +120,14 @@ func (d *differ) value(key, old, next, danger string) {
 	d.add(c)
 }
 
-// pair is a member of two lists; one of them is nil if only the other list has it.
+// pair holds the elements with the same name in two lists. One is nil if only the other list has
+// the name.
 type pair[T any] struct {
 	name      string
 	old, next *T
 }
 
-// byName returns the members of two lists in the order of their names.
+// byName pairs up the elements of two lists, sorted by name.
 func byName[T any](old, next []T, name func(*T) string) []pair[T] {
 	var pairs []pair[T]
 	for i := range old {
@@ -156,7 +157,7 @@ func (d *differ) nodes(old, next []NodeSpec) {
 		d.value("nodes["+p.name+"].zone", was.Zone, p.next.Zone, "")
 		danger := ""
 		if p.next.Fence.IsZero() {
-			danger = "nothing turns that machine off any more when it is silent and has a failover group"
+			danger = "the node can no longer be fenced if it stops responding while it holds a failover group"
 		}
 		d.value("nodes["+p.name+"].fence", was.Fence.String(), p.next.Fence.String(), danger)
 	}
@@ -164,7 +165,7 @@ func (d *differ) nodes(old, next []NodeSpec) {
 
 func volumeKey(name string) string { return "volumes[" + name + "]" }
 
-// summary says of a volume what tells it from others.
+// summary returns the distinguishing properties of a volume.
 func (v *VolumeSpec) summary() string {
 	at, copies, exports := "no address", "copies", "exports"
 	if addr := v.MountAddr(); addr.IsValid() {
@@ -208,22 +209,22 @@ func (d *differ) volume(old, next *VolumeSpec) {
 	d.value(key+".listen", old.Listen, next.Listen, moved)
 	danger = ""
 	if old.NodePort != 0 {
-		danger = "clients that mounted a node's own address lose it"
+		danger = "clients that mounted a node's own address will lose access"
 	}
 	d.value(key+".node_port", portText(old.NodePort), portText(next.NodePort), danger)
 	danger = ""
 	if next.Size != 0 && (old.Size == 0 || next.Size < old.Size) {
-		danger = "writes fail if more than that is stored"
+		danger = "writes will fail if the volume holds more than this"
 	}
 	d.value(key+".size", sizeText(old.Size), sizeText(next.Size), danger)
 	danger = ""
 	if next.Reserve > old.Reserve {
-		danger = "writes fail while a node has less than that free"
+		danger = "writes will fail while a node has less free space than this"
 	}
 	d.value(key+".reserve", old.Reserve.String(), next.Reserve.String(), danger)
 	danger = ""
 	if next.ClientMemory() < old.ClientMemory() {
-		danger = "clients are refused opens and locks if they hold more than that"
+		danger = "opens and locks will be refused if client state exceeds this"
 	}
 	d.value(key+".client_state", old.ClientMemory().String(), next.ClientMemory().String(), danger)
 	d.value(key+".delegations", old.Delegated(), next.Delegated(), "")
@@ -239,12 +240,12 @@ func copiesDanger(old, next int) string {
 	case next >= old:
 		return ""
 	case next == 1:
-		return "the failure of one node makes the volume unavailable, that of its disk loses the data"
+		return "a single node failure will make the volume unavailable, and a single disk failure will lose its data"
 	}
-	return "the volume survives fewer failures"
+	return "the volume will tolerate fewer failures"
 }
 
-// join writes a list of words; an empty one is nothing.
+// join joins words with commas.
 func join(words []string) string { return strings.Join(words, ", ") }
 
 func portText(port uint16) string {
@@ -254,7 +255,7 @@ func portText(port uint16) string {
 	return fmt.Sprint(port)
 }
 
-// durationText writes a time; none is nothing.
+// durationText formats a duration, or returns "" for zero.
 func durationText(d Duration) string {
 	if d == 0 {
 		return ""
@@ -262,7 +263,7 @@ func durationText(d Duration) string {
 	return d.String()
 }
 
-// sizeText writes a limit; none is nothing.
+// sizeText formats a size limit, or returns "" for zero.
 func sizeText(s Size) string {
 	if s == 0 {
 		return ""
@@ -275,11 +276,11 @@ func (d *differ) exports(volume string, old, next []Export) {
 		key := volumeKey(volume) + ".exports[" + p.name + "]"
 		switch {
 		case p.next == nil:
-			d.add(Change{Op: OpRemove, Key: key, Old: join(p.old.entries()), Danger: "clients lose access; the files stay in the volume"})
+			d.add(Change{Op: OpRemove, Key: key, Old: join(p.old.entries()), Danger: "clients will lose access; the files remain in the volume"})
 		case p.old == nil:
 			danger := ""
-			if e := around(old, p.name); e != nil {
-				danger = "clients of " + e.Path + " get into this folder only as its own list lets them"
+			if e := enclosingExport(old, p.name); e != nil {
+				danger = "clients of " + e.Path + " will have access to this directory only if its own client list allows them"
 			}
 			d.add(Change{Op: OpAdd, Key: key, New: join(p.next.entries()), Danger: danger})
 		default:
@@ -298,21 +299,22 @@ func (d *differ) export(key string, old, next *Export) {
 	}
 	danger := ""
 	if len(lost) > 0 {
-		danger = "clients lose what " + join(lost) + " gave them"
+		danger = "clients will lose the access granted by " + join(lost) + ""
 	}
 	d.value(key+".clients", join(was), join(is), danger)
-	d.value(key+".owner", fmt.Sprint(old.Owner), fmt.Sprint(next.Owner), kept("owner", "chown", next.Owner))
-	d.value(key+".group", fmt.Sprint(old.Group), fmt.Sprint(next.Group), kept("group", "chgrp", next.Group))
-	d.value(key+".mode", old.Mode.String(), next.Mode.String(), kept("mode", "chmod", next.Mode))
+	d.value(key+".owner", fmt.Sprint(old.Owner), fmt.Sprint(next.Owner), existingDirWarning("owner", "chown", next.Owner))
+	d.value(key+".group", fmt.Sprint(old.Group), fmt.Sprint(next.Group), existingDirWarning("group", "chgrp", next.Group))
+	d.value(key+".mode", old.Mode.String(), next.Mode.String(), existingDirWarning("mode", "chmod", next.Mode))
 }
 
-// kept says that a folder which is there does not change with what it was to be made with.
-func kept(what, command string, value any) string {
-	return fmt.Sprintf("the folder exists and keeps its %s: change it as root of a client that has no_root_squash, with `%s %v`", what, command, value)
+// existingDirWarning returns the warning that an existing directory is not affected by changes to
+// its creation attributes.
+func existingDirWarning(what, command string, value any) string {
+	return fmt.Sprintf("the directory already exists and keeps its %s; to change that, run `%s %v` as root on a client that has no_root_squash", what, command, value)
 }
 
-// covers reports whether the clients of an entry may still do all that it let them. Entries for
-// others that they match too are not looked at.
+// covers reports whether the clients of an old entry keep all of the access that it granted. It
+// ignores other entries that also match those clients.
 func (e *Export) covers(old *Client) bool {
 	at := slices.IndexFunc(e.Clients, func(c Client) bool { return c.Match == old.Match })
 	if at < 0 {
@@ -323,7 +325,7 @@ func (e *Export) covers(old *Client) bool {
 	return err == nil && wasErr == nil && is.Covers(was)
 }
 
-// entries returns the client list as exports(5) writes its entries.
+// entries returns the client list in exports(5) syntax.
 func (e *Export) entries() []string {
 	var out []string
 	for _, c := range e.Clients {

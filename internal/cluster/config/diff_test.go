@@ -14,9 +14,9 @@ import (
 func TestDiff(t *testing.T) {
 	old := examples.Cluster
 	for name, c := range map[string]struct {
-		replace []string // pairs in the text of the new specification
-		append  string   // to it
-		want    string   // as Render has it
+		replace []string // old and new strings to replace in the new specification
+		append  string   // text to append to the new specification
+		want    string   // in Render's format
 	}{
 		"nothing":  {},
 		"no names": {replace: []string{"cluster: holdfast", "", "- {name: c, zone: rack3}", ""}},
@@ -55,11 +55,11 @@ func TestDiff(t *testing.T) {
 ~ volumes[main].failback.policy: manual -> auto
 ~ volumes[main].failback.after: 5m -> 1h
 ~ volumes[main].exports[/data].owner: 0 -> 7
-  ! the folder exists and keeps its owner: change it as root of a client that has no_root_squash, with ` + "`chown 7`" + `
+  ! the directory exists and keeps its owner: change it as root of a client that has no_root_squash, with ` + "`chown 7`" + `
 ~ volumes[main].exports[/data].group: 0 -> 8
-  ! the folder exists and keeps its group: change it as root of a client that has no_root_squash, with ` + "`chgrp 8`" + `
+  ! the directory exists and keeps its group: change it as root of a client that has no_root_squash, with ` + "`chgrp 8`" + `
 ~ volumes[main].exports[/data].mode: 0755 -> 0700
-  ! the folder exists and keeps its mode: change it as root of a client that has no_root_squash, with ` + "`chmod 0700`" + `
+  ! the directory exists and keeps its mode: change it as root of a client that has no_root_squash, with ` + "`chmod 0700`" + `
 `,
 		},
 		"sizes": {
@@ -128,8 +128,8 @@ func TestChangeString(t *testing.T) {
 	}
 }
 
-// TestDiffProperty checks that Diff finds a difference exactly where the specifications differ,
-// whatever the order in which they list things.
+// TestDiffProperty checks that Diff reports a change exactly when the specifications differ,
+// regardless of the order of their lists.
 func TestDiffProperty(t *testing.T) {
 	for seed := range uint64(500) {
 		r := rand.New(rand.NewPCG(seed, 2))
@@ -152,7 +152,7 @@ func TestDiffProperty(t *testing.T) {
 			for j := range other.Volumes {
 				a, b := s.Volumes[i], other.Volumes[j]
 				a.Name, b.Name = "v", "v"
-				// Two lists of exports may differ in their order only.
+				// Two export lists may differ only in their order.
 				byPath := func(x, y Export) int { return strings.Compare(x.Path, y.Path) }
 				a.Exports, b.Exports = slices.SortedFunc(slices.Values(a.Exports), byPath), slices.SortedFunc(slices.Values(b.Exports), byPath)
 				one, two := &Spec{Volumes: []VolumeSpec{a}}, &Spec{Volumes: []VolumeSpec{b}}
@@ -164,13 +164,13 @@ func TestDiffProperty(t *testing.T) {
 	}
 }
 
-// TestDiffSeesEveryField changes one field of a volume after another.
+// TestDiffSeesEveryField changes each field of a volume in turn.
 func TestDiffSeesEveryField(t *testing.T) {
 	for name, spoil := range map[string]func(v *VolumeSpec){
 		"copies": func(v *VolumeSpec) { v.Copies++ }, "nodes": func(v *VolumeSpec) { v.Nodes = []string{"x"} },
 		"kind": func(v *VolumeSpec) { v.Address.Kind += "x" }, "ip": func(v *VolumeSpec) { v.Address.IP = Prefix{} },
 		"device": func(v *VolumeSpec) { v.Address.Device += "x" }, "lifetime": func(v *VolumeSpec) { v.Address.Lifetime++ },
-		"also":   func(v *VolumeSpec) { v.Address.Also = []MoreAddress{{Device: "eth1"}} },
+		"also":   func(v *VolumeSpec) { v.Address.Also = []ExtraAddress{{Device: "eth1"}} },
 		"listen": func(v *VolumeSpec) { v.Listen += "1" }, "node_port": func(v *VolumeSpec) { v.NodePort++ }, "size": func(v *VolumeSpec) { v.Size++ },
 		"reserve": func(v *VolumeSpec) { v.Reserve++ }, "prefer": func(v *VolumeSpec) { v.Prefer = nil },
 		"must_answer": func(v *VolumeSpec) { v.MustAnswer = []string{"10.0.0.1"} },

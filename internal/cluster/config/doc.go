@@ -1,16 +1,17 @@
-// Package config holds what people decide about a cluster and how they write it down.
+// Package config defines a cluster's configuration and its file formats.
 //
-//   - Spec is the declarative part of the cluster's state: volumes with their exports, and
-//     attributes of nodes. It is YAML in files (ParseSpec, Spec.YAML) and JSON in the state and the
-//     API; Diff says what one Spec would change of another, and what of that hurts.
-//   - Local is a node's own file: where it stores, where it listens, its limits and messages.
-//   - Timing is how fast failures are noticed, chosen once when a cluster is made.
+//   - Spec is the declarative part of the cluster state: volumes with their exports, and node
+//     attributes. It is YAML in files (ParseSpec, Spec.YAML) and JSON in the state and the API.
+//     Diff lists the changes between two Specs and flags the dangerous ones.
+//   - Local is a node's own configuration file: its data directory, listen addresses, limits and
+//     logging.
+//   - Timing determines how quickly failures are detected. It is chosen once, when a cluster is
+//     created.
 //
-// What is wrong is returned as Errors: all of it at once, each with its line, column, key and
-// source line, and for a mistyped key or word the one that was meant. Values that are in no file
-// (Validate, CheckAgainst) have keys only; Locate adds the lines if there is a file after all.
+// Problems are returned together as Errors, each with its line, column, key and source line, and
+// with a suggestion for a misspelled key or value. Errors about values that come from no file
+// (Validate, CheckAgainst) have only keys; Locate adds the lines if a file is available.
 //
-// decode.go turns a syntax tree into structs and remembers where each value came from; check.go,
-// check_exports.go and spec_check.go check what the values mean, and blame the line that they came
-// from.
+// decode.go converts a syntax tree into structs and records the position of each value. check.go,
+// check_exports.go and spec_check.go validate the values and report errors at those positions.
 package config

@@ -8,18 +8,18 @@ import (
 	"strings"
 )
 
-// Error is one thing that is wrong with a file.
+// Error is a single problem in a file.
 type Error struct {
 	File    string `json:"file,omitempty"`
-	Line    int    `json:"line,omitempty"` // from 1; 0 when the error is about the file as a whole, or about values that are in no file
+	Line    int    `json:"line,omitempty"` // starts at 1; 0 if the error concerns the whole file, or values that come from no file
 	Column  int    `json:"column,omitempty"`
-	Key     string `json:"key,omitempty"` // where in the file, such as volumes[0].exports[1].path; may be empty
+	Key     string `json:"key,omitempty"` // path of the value, such as volumes[0].exports[1].path; may be empty
 	Message string `json:"message"`
 	Source  string `json:"source,omitempty"` // the line
 }
 
-// Error returns "file:line:column: key: message", less what is not known, and, below it, the source
-// line with a mark under the column.
+// Error returns "file:line:column: key: message", omitting unknown parts, followed by the source
+// line with a caret under the column.
 func (e *Error) Error() string {
 	var b strings.Builder
 	b.WriteString(e.File)
@@ -40,7 +40,7 @@ func (e *Error) Error() string {
 		mark := []rune(strings.Repeat(" ", e.Column-1))
 		for i, r := range []rune(e.Source) {
 			if i < len(mark) && r == '\t' {
-				mark[i] = '\t' // so that the mark stays under its column however wide a tab is
+				mark[i] = '\t' // keeps the caret under its column for any tab width
 			}
 		}
 		fmt.Fprintf(&b, "\n  %s | %s", number, e.Source)
@@ -49,7 +49,7 @@ func (e *Error) Error() string {
 	return b.String()
 }
 
-// Errors is everything that is wrong with a file, in the order of its lines.
+// Errors lists all problems in a file, in line order.
 type Errors []*Error
 
 // Error returns the messages one after another.
@@ -61,9 +61,9 @@ func (e Errors) Error() string {
 	return strings.Join(text, "\n")
 }
 
-// Locate adds file, line and source line to errors about keys, as those that Validate, CheckAgainst
-// or another machine returned, where the text gives these keys. Errors of another kind it returns
-// as they are.
+// Locate adds the file name, line number and source line to errors that have only keys, such as
+// errors from Validate, CheckAgainst or another machine, if text contains those keys. It returns
+// other errors unchanged.
 func Locate(file string, text []byte, err error) error {
 	var errs Errors
 	if !errors.As(err, &errs) {
@@ -72,7 +72,7 @@ func Locate(file string, text []byte, err error) error {
 	known := newDecoder(file, text)
 	known.parse(text, new(Spec))
 	d := newDecoder(file, text)
-	d.places = known.places
+	d.positions = known.positions
 	for _, e := range errs {
 		if e.Line > 0 || e.Key == "" {
 			d.errs = append(d.errs, e)
@@ -100,8 +100,8 @@ func nearest(word string, words []string) string {
 	return best
 }
 
-// distance is the optimal string alignment distance: how many insertions, deletions, replacements
-// and swaps of neighbours make b of a.
+// distance returns the optimal string alignment distance: the number of insertions, deletions,
+// substitutions and adjacent swaps that turn a into b.
 func distance(a, b string) int {
 	rows := make([][]int, len(a)+1)
 	for i := range rows {

@@ -11,76 +11,78 @@ import (
 )
 
 // GroupSpec is a failover group: resources that run together on one node at a time. They are
-// started in their order, and stopped in the reverse one.
+// started in order and stopped in reverse order.
 type GroupSpec struct {
 	Name string `yaml:"name" json:"name"`
-	// Nodes are those that may run it; all data nodes if empty.
+	// Nodes lists the nodes that may run the group. Empty means all data nodes.
 	Nodes []string `yaml:"nodes" json:"nodes,omitempty"`
-	// Prefer names the nodes that should run it, best first.
+	// Prefer lists the preferred nodes, best first.
 	Prefer   []string `yaml:"prefer" json:"prefer,omitempty"`
 	Failback Failback `yaml:"failback" json:"failback"`
-	// Storage says what happens if two nodes use the group's storage at a time: StorageExclusive or
-	// StorageShared.
+	// Storage specifies whether two nodes may use the group's storage at the same time:
+	// StorageExclusive or StorageShared.
 	Storage string `yaml:"storage" json:"storage"`
-	// MayRunTwice: it starts elsewhere when its node is silent, although there is no watchdog that
-	// has ended it there.
+	// MayRunTwice lets the group fail over from an unresponsive node even if no watchdog has
+	// stopped it there.
 	MayRunTwice bool `yaml:"may_run_twice" json:"may_run_twice,omitempty"`
-	// Stopped: nobody is to run it for now.
+	// Stopped means that the group must not run on any node.
 	Stopped   bool            `yaml:"stopped" json:"stopped,omitempty"`
 	Resources []GroupResource `yaml:"resources" json:"resources"`
-	// Monitors may change while it runs.
+	// Monitors may be changed while the group is running.
 	Monitors []Monitor `yaml:"monitors" json:"monitors,omitempty"`
 }
 
 // Kinds of storage.
 const (
-	// StorageExclusive is lost if two nodes use it at a time, such as a file system on a disk that
-	// both reach. The group starts elsewhere only when it is certain to have stopped.
+	// StorageExclusive is storage that is corrupted if two nodes use it at the same time, such as a
+	// file system on a shared disk. The group fails over only when it is certain to have stopped.
 	StorageExclusive = "exclusive"
-	// StorageShared is made for several machines, such as a mounted NAS. The group starts elsewhere
-	// when its holder has been told to stop, or must have noticed that it is alone.
+	// StorageShared is storage that is designed for concurrent access, such as a mounted NAS. The
+	// group fails over once its holder has been asked to stop, or must have detected that it is
+	// isolated.
 	StorageShared = "shared"
 )
 
-// GroupResource is one thing that a failover group starts, checks and stops. Exactly one of the
-// kinds is given.
+// GroupResource is a resource that a failover group starts, monitors and stops. Exactly one of the
+// kinds is set.
 type GroupResource struct {
-	// OCF is an agent, as PROVIDER:TYPE; With are its parameters, each as name=value.
+	// OCF is a resource agent, as PROVIDER:TYPE. With holds its parameters, each as name=value.
 	OCF  string   `yaml:"ocf" json:"ocf,omitempty"`
 	With []string `yaml:"with" json:"with,omitempty"`
-	// Promotable: the agent runs on all nodes of the group, and is promoted on the one that has it.
+	// Promotable means that the agent runs on all nodes of the group and is promoted on the holder.
 	Promotable bool `yaml:"promotable" json:"promotable,omitempty"`
-	// DRBD is a resource of DRBD, which becomes the primary where the group is.
+	// DRBD is a DRBD resource, which is promoted to primary on the group's holder.
 	DRBD string `yaml:"drbd" json:"drbd,omitempty"`
 	// Systemd is a unit.
 	Systemd string `yaml:"systemd" json:"systemd,omitempty"`
-	// Exec is a program of one's own.
+	// Exec is a custom program.
 	Exec ExecResource `yaml:"exec" json:"exec,omitzero"`
 	// Mount is a file system.
 	Mount MountResource `yaml:"mount" json:"mount,omitzero"`
-	// Reservation is a SCSI disk that is to refuse the writes of all other machines.
+	// Reservation is a SCSI disk to reserve, so that it rejects writes from all other machines.
 	Reservation string `yaml:"reservation" json:"reservation,omitempty"`
-	// LVM is a volume group whose system ID says which node may use it.
+	// LVM is a volume group whose system ID determines which node may use it.
 	LVM string `yaml:"lvm" json:"lvm,omitempty"`
-	// Volumes is a folder on the group's storage. The volumes that name the group are kept in it.
+	// Volumes is a directory on the group's storage. It holds the volumes that name this group.
 	Volumes string `yaml:"volumes" json:"volumes,omitempty"`
 	// Address is an IP address that moves with the group.
 	Address Prefix `yaml:"address" json:"address,omitzero"`
-	// Every is how often it is checked.
+	// Every is the monitor interval.
 	Every Duration `yaml:"every" json:"every,omitempty"`
-	// Timeout bounds its start and its stop; 0 is what the agent says, or DefaultResourceTimeout.
+	// Timeout limits the start and stop operations. 0 means the agent's own timeout, or
+	// DefaultResourceTimeout.
 	Timeout Duration `yaml:"timeout" json:"timeout,omitempty"`
 }
 
-// ExecResource are commands that start, stop and check something, run by /bin/sh. The check ends
-// with 0 if it runs, and with anything else if not.
+// ExecResource holds the commands that start, stop and monitor a resource. /bin/sh runs them. Check
+// exits with status 0 if the resource is running, and nonzero otherwise.
 type ExecResource struct {
 	Start string `yaml:"start" json:"start"`
 	Stop  string `yaml:"stop" json:"stop"`
 	Check string `yaml:"check" json:"check"`
 }
 
-// MountResource is a file system that is mounted.
+// MountResource is a file system to mount.
 type MountResource struct {
 	Device  string `yaml:"device" json:"device"`
 	At      string `yaml:"at" json:"at"`
@@ -88,12 +90,12 @@ type MountResource struct {
 	Options string `yaml:"options" json:"options,omitempty"`
 }
 
-// Defaults and bounds of failover groups.
+// Defaults and limits for failover groups.
 const (
 	DefaultResourceEvery   = 10 * time.Second
 	DefaultResourceTimeout = time.Minute
 
-	// MaxGroups is how many there can be.
+	// MaxGroups is the maximum number of failover groups.
 	MaxGroups = 64
 
 	maxResources      = 64
@@ -102,7 +104,7 @@ const (
 	resourceKindsText = "drbd, reservation, lvm, mount, volumes, systemd, address, ocf or exec"
 )
 
-// NewGroup returns a failover group with every default, and no resources yet.
+// NewGroup returns a failover group with default settings and no resources.
 func NewGroup(name string) GroupSpec {
 	g := GroupSpec{Name: name}
 	g.setDefaults()
@@ -114,13 +116,13 @@ func (g *GroupSpec) setDefaults() {
 	g.Failback.setDefaults()
 }
 
-// Complete gives fields that are empty their defaults.
+// Complete sets empty fields to their defaults.
 func (g *GroupSpec) Complete() {
 	g.Storage = cmp.Or(g.Storage, StorageExclusive)
 	g.Failback.Policy, g.Failback.After = cmp.Or(g.Failback.Policy, FailbackManual), cmp.Or(g.Failback.After, Duration(defaultFailbackAfter))
 }
 
-// Addresses are those that move with the group.
+// Addresses returns the IP addresses that move with the group.
 func (g *GroupSpec) Addresses() []netip.Addr {
 	var all []netip.Addr
 	for i := range g.Resources {
@@ -131,7 +133,7 @@ func (g *GroupSpec) Addresses() []netip.Addr {
 	return all
 }
 
-// Kinds names the kinds that are given.
+// Kinds returns the names of the kinds that are set.
 func (r *GroupResource) Kinds() []string {
 	var kinds []string
 	for _, k := range []struct {
@@ -149,7 +151,7 @@ func (r *GroupResource) Kinds() []string {
 	return kinds
 }
 
-// String names the resource for people, in few words.
+// String returns a short name for the resource, for messages.
 func (r *GroupResource) String() string {
 	switch {
 	case r.OCF != "":
@@ -172,7 +174,7 @@ func (r *GroupResource) String() string {
 	return "address " + r.Address.String()
 }
 
-// Text is all of the resource as a file has it, on one line.
+// Text returns the whole resource as one line of YAML.
 func (r *GroupResource) Text() string {
 	var parts []string
 	add := func(key, value string) {
@@ -230,8 +232,8 @@ func (g *GroupSpec) Clone() GroupSpec {
 	return c
 }
 
-// Same reports whether two groups run the same things on the same storage, so that one that runs
-// need not be started again.
+// Same reports whether two groups have the same resources and storage type, so that a running group
+// need not be restarted.
 func (g *GroupSpec) Same(o *GroupSpec) bool {
 	return g.Storage == o.Storage && slices.Equal(g.texts(), o.texts())
 }
@@ -244,7 +246,7 @@ func (g *GroupSpec) texts() []string {
 	return texts
 }
 
-// Group returns the failover group of that name, or nil.
+// Group returns the failover group with the given name, or nil.
 func (s *Spec) Group(name string) *GroupSpec {
 	if i := slices.IndexFunc(s.Groups, func(g GroupSpec) bool { return g.Name == name }); i >= 0 {
 		return &s.Groups[i]
@@ -254,11 +256,11 @@ func (s *Spec) Group(name string) *GroupSpec {
 
 func (d *decoder) groups(s *Spec, names map[string]string) {
 	if len(s.Groups) > MaxGroups {
-		d.failAt("groups", "there can be %d groups at most", MaxGroups)
+		d.failAt("groups", "at most %d groups are allowed", MaxGroups)
 	}
 	addresses := map[netip.Addr]string{}
 	for i := range s.Volumes {
-		for _, m := range s.Volumes[i].Moving() {
+		for _, m := range s.Volumes[i].FloatingMounts() {
 			addresses[m.Prefix.Addr()] = fmt.Sprintf("volumes[%d].address", i)
 		}
 	}
@@ -280,12 +282,12 @@ func (d *decoder) groupSpec(g *GroupSpec, key string, names map[string]string, a
 		return
 	}
 	if len(g.Resources) == 0 || len(g.Resources) > maxResources {
-		d.failAt(key+".resources", "a group has 1 to %d resources", maxResources)
+		d.failAt(key+".resources", "a group must have 1 to %d resources", maxResources)
 	}
 	for i := range g.Resources {
 		d.resource(&g.Resources[i], fmt.Sprintf("%s.resources[%d]", key, i), addresses)
 	}
-	d.volumesFolder(g, key)
+	d.volumesDir(g, key)
 }
 
 func (d *decoder) resource(r *GroupResource, key string, addresses map[netip.Addr]string) {
@@ -294,37 +296,37 @@ func (d *decoder) resource(r *GroupResource, key string, addresses map[netip.Add
 	}
 	switch kinds := r.Kinds(); {
 	case len(kinds) == 0 && !d.has(key+".address"):
-		d.failAt(key, "say what it is: %s", resourceKindsText)
+		d.failAt(key, "specify the resource type: %s", resourceKindsText)
 	case len(kinds) > 1:
-		d.failAt(key, "these are %d resources (%s): make each an entry of its own", len(kinds), strings.Join(kinds, ", "))
+		d.failAt(key, "this entry defines %d resources (%s); use a separate entry for each", len(kinds), strings.Join(kinds, ", "))
 	}
 	if len(r.Text()) > maxResourceBytes {
-		d.failAt(key, "this is longer than %d bytes: put it into a script", maxResourceBytes)
+		d.failAt(key, "this resource is longer than %d bytes; move it into a script", maxResourceBytes)
 	}
 	if provider, agent, ok := strings.Cut(r.OCF, ":"); r.OCF != "" && (!ok || !plainFile(provider) || !plainFile(agent)) {
-		d.failAt(key+".ocf", "%q is no agent; write PROVIDER:TYPE, such as heartbeat:Filesystem", r.OCF)
+		d.failAt(key+".ocf", "invalid resource agent %q; write PROVIDER:TYPE, such as heartbeat:Filesystem", r.OCF)
 	}
 	for i, p := range r.With {
 		at := fmt.Sprintf("%s.with[%d]", key, i)
 		name, _, ok := strings.Cut(p, "=")
 		if !ok || !parameterName(name) {
-			d.failAt(at, "%q is no parameter; write name=value", p)
+			d.failAt(at, "invalid parameter %q; write name=value", p)
 		}
 		if strings.ContainsRune(p, 0) {
-			d.failAt(at, "a parameter cannot have a NUL in it")
+			d.failAt(at, "a parameter must not contain a NUL byte")
 		}
 	}
 	if r.Promotable && r.OCF == "" {
-		d.failAt(key+".promotable", "only agents (ocf) can be promoted")
+		d.failAt(key+".promotable", "only resource agents (ocf) can be promoted")
 	}
 	if r.DRBD != "" && !plainFile(r.DRBD) {
-		d.failAt(key+".drbd", "%q is no name of a DRBD resource", r.DRBD)
+		d.failAt(key+".drbd", "invalid DRBD resource name %q", r.DRBD)
 	}
 	if len(r.With) > 0 && r.OCF == "" {
-		d.failAt(key+".with", "only agents (ocf) have parameters")
+		d.failAt(key+".with", "only resource agents (ocf) have parameters")
 	}
 	if u := r.Systemd; u != "" && (!plainFile(u) || !strings.ContainsRune(u, '.')) {
-		d.failAt(key+".systemd", "%q is no unit; write its whole name, such as minio.service", u)
+		d.failAt(key+".systemd", "invalid unit name %q; write the full name, such as minio.service", u)
 	}
 	if r.Exec != (ExecResource{}) {
 		for _, k := range []string{"start", "stop", "check"} {
@@ -334,14 +336,14 @@ func (d *decoder) resource(r *GroupResource, key string, addresses map[netip.Add
 	if m := r.Mount; m != (MountResource{}) {
 		d.required(key + ".mount.device")
 		if d.required(key+".mount.at") && (!path.IsAbs(m.At) || path.Clean(m.At) != m.At || m.At == "/") {
-			d.failAt(key+".mount.at", "%q is not the path of a folder to mount at", m.At)
+			d.failAt(key+".mount.at", "invalid mount point %q; write the absolute path of a directory other than /", m.At)
 		}
 	}
 	if r.Reservation != "" && !strings.HasPrefix(r.Reservation, "/") {
-		d.failAt(key+".reservation", "%q is no disk; write a path that is the same on all machines, such as /dev/disk/by-id/NAME", r.Reservation)
+		d.failAt(key+".reservation", "invalid disk %q; write a path that is the same on all nodes, such as /dev/disk/by-id/NAME", r.Reservation)
 	}
 	if r.LVM != "" && !plainFile(r.LVM) {
-		d.failAt(key+".lvm", "%q is no name of a volume group", r.LVM)
+		d.failAt(key+".lvm", "invalid volume group name %q", r.LVM)
 	}
 	if r.Address != (Prefix{}) && d.usable(key+".address") {
 		d.movable(key+".address", netip.Prefix(r.Address))
@@ -350,19 +352,20 @@ func (d *decoder) resource(r *GroupResource, key string, addresses map[netip.Add
 	d.checkTimes(key, r.Every, r.Timeout)
 }
 
-// checkTimes checks those of a resource or a monitor.
+// checkTimes validates the interval and timeout of a resource or monitor.
 func (d *decoder) checkTimes(key string, every, timeout Duration) {
 	for _, t := range []struct {
 		key   string
 		value Duration
 	}{{"every", every}, {"timeout", timeout}} {
 		if d.usable(key+"."+t.key) && (time.Duration(t.value) > maxResourceTime || time.Duration(t.value) < time.Second) {
-			d.failAt(key+"."+t.key, "use at least %v, and at most %v", Duration(time.Second), Duration(maxResourceTime))
+			d.failAt(key+"."+t.key, "the value must be between %v and %v", Duration(time.Second), Duration(maxResourceTime))
 		}
 	}
 }
 
-// plainFile reports whether a name can be that of a file in a folder, and nothing else.
+// plainFile reports whether name is a plain file name that cannot be mistaken for a path or an
+// option.
 func plainFile(name string) bool {
 	return name != "" && name[0] != '.' && name[0] != '-' && !strings.ContainsAny(name, "/\x00 \t\n")
 }
@@ -394,7 +397,7 @@ func (d *differ) groups(old, next []GroupSpec) {
 		key := groupKey(p.name)
 		switch {
 		case p.next == nil:
-			d.add(Change{Op: OpRemove, Key: key, Old: p.old.summary(), Danger: "its resources are stopped"})
+			d.add(Change{Op: OpRemove, Key: key, Old: p.old.summary(), Danger: "the group's resources will be stopped"})
 		case p.old == nil:
 			d.add(Change{Op: OpAdd, Key: key, New: p.next.summary()})
 		default:
@@ -419,19 +422,19 @@ func (d *differ) group(key string, old, next *GroupSpec) {
 	d.value(key+".failback.after", old.Failback.After.String(), next.Failback.After.String(), "")
 	danger := ""
 	if next.Storage == StorageShared {
-		danger = "nothing keeps two nodes from using it at a time any more: right only for storage that is made for it"
+		danger = "two nodes will no longer be prevented from using the storage at the same time; this is safe only for storage that is designed for it"
 	}
 	d.value(key+".storage", old.Storage, next.Storage, danger)
 	twice := ""
 	if next.MayRunTwice {
-		twice = "two nodes may run it at a time, and what both write is damaged"
+		twice = "two nodes may run the group at the same time, which corrupts any data that both write"
 	}
 	d.value(key+".may_run_twice", fmt.Sprint(old.MayRunTwice), fmt.Sprint(next.MayRunTwice), twice)
 	stops := ""
 	if next.Stopped {
-		stops = "its resources are stopped"
+		stops = "the group's resources will be stopped"
 	}
 	d.value(key+".stopped", fmt.Sprint(old.Stopped), fmt.Sprint(next.Stopped), stops)
-	d.value(key+".resources", join(old.texts()), join(next.texts()), "the group is stopped and started anew")
+	d.value(key+".resources", join(old.texts()), join(next.texts()), "the group will be restarted")
 	d.value(key+".monitors", join(old.monitorTexts()), join(next.monitorTexts()), "")
 }

@@ -8,55 +8,56 @@ import (
 	"holdfast/internal/volume"
 )
 
-// VolumesFolder is where the group's storage keeps volumes, "" if it keeps none.
-func (g *GroupSpec) VolumesFolder() string {
+// VolumesDir returns the directory on the group's storage that holds volumes, or "" if there is
+// none.
+func (g *GroupSpec) VolumesDir() string {
 	for i := range g.Resources {
-		if folder := g.Resources[i].Volumes; folder != "" {
-			return folder
+		if dir := g.Resources[i].Volumes; dir != "" {
+			return dir
 		}
 	}
 	return ""
 }
 
-// volumesFolder checks where a group keeps volumes.
-func (d *decoder) volumesFolder(g *GroupSpec, key string) {
+// volumesDir validates a group's volumes directory.
+func (d *decoder) volumesDir(g *GroupSpec, key string) {
 	seen := false
 	for i := range g.Resources {
-		folder, at := g.Resources[i].Volumes, fmt.Sprintf("%s.resources[%d].volumes", key, i)
+		dir, at := g.Resources[i].Volumes, fmt.Sprintf("%s.resources[%d].volumes", key, i)
 		switch {
-		case folder == "":
+		case dir == "":
 			continue
 		case seen:
-			d.failAt(at, "a group has one folder for all its volumes")
-		case !path.IsAbs(folder) || path.Clean(folder) != folder || folder == "/":
-			d.failAt(at, "%q is not the path of a folder, such as /srv/data/holdfast", folder)
+			d.failAt(at, "a group can have only one volumes directory")
+		case !path.IsAbs(dir) || path.Clean(dir) != dir || dir == "/":
+			d.failAt(at, "%q is not an absolute directory path, such as /srv/data/holdfast", dir)
 		case g.Storage == StorageShared:
-			d.failAt(at, "two nodes at a time would damage a volume: the group's storage must be %s", StorageExclusive)
-		case !slices.ContainsFunc(g.Resources[:i], func(r GroupResource) bool { return r.mayMount(folder) }):
-			d.failAt(at, "%s would not move with the group: name a folder within a file system that is mounted earlier on the list", folder)
+			d.failAt(at, "concurrent access by two nodes would corrupt a volume, so the group's storage must be %s", StorageExclusive)
+		case !slices.ContainsFunc(g.Resources[:i], func(r GroupResource) bool { return r.mayMount(dir) }):
+			d.failAt(at, "%s would not move with the group; specify a directory on a file system that an earlier resource mounts", dir)
 		}
 		seen = true
 	}
 }
 
-// mayMount reports whether a folder may be within what the resource mounts. Nobody knows what
-// agents, units and programs do.
-func (r *GroupResource) mayMount(folder string) bool {
-	return r.Mount.At != "" && volume.IsBelow(folder, r.Mount.At) || r.OCF != "" || r.Systemd != "" || r.Exec != ExecResource{}
+// mayMount reports whether the resource may mount a file system that contains the directory.
+// Agents, units and programs may mount anything.
+func (r *GroupResource) mayMount(dir string) bool {
+	return r.Mount.At != "" && volume.IsBelow(dir, r.Mount.At) || r.OCF != "" || r.Systemd != "" || r.Exec != ExecResource{}
 }
 
-// volumeOnGroup refuses what a volume cannot say for itself because its group decides it.
+// volumeOnGroup rejects the volume settings that the volume's group determines.
 func (d *decoder) volumeOnGroup(v *VolumeSpec, key string) {
 	if v.Group == "" {
 		return
 	}
 	d.name(key+".group", v.Group)
 	if d.usable(key+".copies") && v.Copies != 1 {
-		d.failAt(key+".copies", "the volume has one copy, on the storage of group %s: leave this out. Once it exists, `holdfast volume replicate %s` moves it to the nodes' own disks", v.Group, v.Name)
+		d.failAt(key+".copies", "the volume has a single copy on the storage of group %s, so remove this setting. After the volume is created, `holdfast volume replicate %s` moves it to the nodes' local disks", v.Group, v.Name)
 	}
 	for _, setting := range []string{"nodes", "prefer", "failback", "must_answer"} {
 		if d.has(key + "." + setting) {
-			d.failAt(key+"."+setting, "the volume is served where group %s runs: leave this out, and configure the group", v.Group)
+			d.failAt(key+"."+setting, "the volume is served by the node that runs group %s; remove this setting and configure the group instead", v.Group)
 		}
 	}
 }

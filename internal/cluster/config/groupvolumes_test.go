@@ -21,7 +21,7 @@ func TestGroupVolumes(t *testing.T) {
 		{"", "[" + mount + ", {volumes: /srv2/h}]", "would not move"},
 		{"", "[" + mount + ", {volumes: /srv}]", "would not move"},
 		{"", "[" + mount + ", {volumes: /srv/../etc}]", "not the path"},
-		{"", "[" + mount + ", {volumes: /srv/a}, {volumes: /srv/b}]", "one folder"},
+		{"", "[" + mount + ", {volumes: /srv/a}, {volumes: /srv/b}]", "one directory"},
 	} {
 		spec, err := ParseSpec("f", fmt.Appendf(nil, file, c.volume, c.resources))
 		if err == nil {

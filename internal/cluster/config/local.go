@@ -10,30 +10,31 @@ import (
 	"path/filepath"
 )
 
-// Local is a node's own file: what differs from machine to machine and has no place in the
-// cluster's state. All of it has defaults.
+// Local is a node's own configuration file. It holds the per-machine settings that do not belong in
+// the cluster state. Every setting has a default.
 type Local struct {
-	// Data is the folder that holds everything the node stores.
+	// Data is the directory that holds all of the node's data.
 	Data string `yaml:"data" json:"data"`
-	// Listen is the host and port of the node's one port; without a host, it is every address of
-	// the node.
+	// Listen is the host and port of the node's single cluster port. An empty host means all of the
+	// node's addresses.
 	Listen string `yaml:"listen" json:"listen"`
-	// Health is the host and port of the plain HTTP endpoint for load balancers and monitoring;
-	// empty, there is none.
+	// Health is the host and port of the plain HTTP endpoint for load balancers and monitoring.
+	// Empty disables it.
 	Health string `yaml:"health" json:"health,omitempty"`
-	// Metrics is the host and port of the endpoint for Prometheus; NoMetrics for none.
+	// Metrics is the host and port of the Prometheus endpoint. NoMetrics disables it.
 	Metrics string `yaml:"metrics" json:"metrics,omitempty"`
-	// Balancers are TCP balancers that begin each connection to a volume's node port with a PROXY
-	// header, which says who the client is. Nobody else's is believed.
+	// Balancers lists the TCP load balancers that start each connection to a volume's node port
+	// with a PROXY header, which identifies the client. PROXY headers from other sources are not
+	// trusted.
 	Balancers []Network `yaml:"balancers" json:"balancers,omitempty"`
 	Log       Logging   `yaml:"log" json:"log"`
 	Limits    Limits    `yaml:"limits" json:"limits"`
-	// Cache is how much memory the node's volumes may take together for what they have on disk.
+	// Cache is the total memory that the node's volumes may use to cache on-disk data.
 	Cache Size `yaml:"cache" json:"cache"`
 	// LogSegment is the size of a segment of the replicated logs on disk.
 	LogSegment Size `yaml:"log_segment" json:"log_segment"`
 
-	file *localFile // nil unless LoadLocal made it
+	file *localFile // nil unless created by LoadLocal
 }
 
 // Logging is the format and level of the messages that the daemon prints.
@@ -42,25 +43,25 @@ type Logging struct {
 	Level  string `yaml:"level" json:"level"`   // debug, info, warn or error
 }
 
-// Limits keep a flood of clients from taking a node down.
+// Limits protect a node from being overloaded by clients.
 type Limits struct {
-	// Connections is how many clients may be connected to one volume; 0: as many as the machine's
-	// memory has room for.
+	// Connections is the maximum number of client connections per volume. 0 derives the limit from
+	// the machine's memory.
 	Connections int `yaml:"connections" json:"connections"`
-	// InflightBytes is how much memory requests under way may take.
+	// InflightBytes limits the memory used by requests in flight.
 	InflightBytes Size `yaml:"inflight_bytes" json:"inflight_bytes"`
 }
 
 const (
-	// DefaultLocalPath is where a node's own file is looked for; there need not be one.
+	// DefaultLocalPath is the default path of a node's own configuration file, which is optional.
 	DefaultLocalPath = "/etc/holdfast/holdfast.yaml"
-	// DefaultData is where a node stores everything unless told otherwise.
+	// DefaultData is the default data directory.
 	DefaultData = "/var/lib/holdfast"
-	// DefaultPort is the nodes' one port.
+	// DefaultPort is the default cluster port.
 	DefaultPort = 7420
-	// DefaultMetrics is where Prometheus finds a node's figures.
+	// DefaultMetrics is the default address of the Prometheus endpoint.
 	DefaultMetrics = "127.0.0.1:7422"
-	// NoMetrics turns that off.
+	// NoMetrics disables the Prometheus endpoint.
 	NoMetrics = "none"
 
 	defaultInflightBytes = 256 << 20
@@ -88,11 +89,11 @@ func (l *Limits) setDefaults() {
 func (*Local) hint(key string) string {
 	switch key {
 	case "volumes", "nodes", "cluster":
-		return "it belongs to the cluster's configuration, which `holdfast apply` takes"
+		return "it belongs in the cluster configuration, which you load with `holdfast apply`"
 	case "timing":
-		return "timing belongs to the cluster and is chosen with `holdfast init`"
+		return "timing is a cluster setting that is chosen with `holdfast init`"
 	case "balancer", "proxy", "send_proxy", "proxy_protocol", "trusted_proxies":
-		return "the balancers whose PROXY headers are believed are listed under balancers"
+		return "list the load balancers whose PROXY headers are trusted under balancers"
 	case "node":
 		return "a node gets its name from `holdfast init` or `holdfast join`"
 	}
@@ -101,13 +102,13 @@ func (*Local) hint(key string) string {
 
 func (*Logging) hint(key string) string {
 	if key == "segment" {
-		return "the size of a segment is log_segment, outside of log"
+		return "set the segment size with the top-level key log_segment"
 	}
 	return ""
 }
 
-// LoadLocal reads and checks a node's own file. With an empty path it is DefaultLocalPath. That
-// file need not exist; another that is named must. What is wrong with the content is returned as
+// LoadLocal reads and validates a node's own configuration file. An empty path means
+// DefaultLocalPath, which need not exist; any other file must exist. Invalid content is reported as
 // Errors.
 func LoadLocal(path string) (*Local, error) {
 	optional := path == "" || path == DefaultLocalPath
@@ -129,8 +130,8 @@ func LoadLocal(path string) (*Local, error) {
 	return l, nil
 }
 
-// ParseLocal checks the text of a node's own file and fills in the defaults; file is its name in
-// messages. What is wrong is returned as Errors.
+// ParseLocal validates the text of a node's own configuration file and fills in the defaults. file
+// is the name to use in messages. Invalid content is reported as Errors.
 func ParseLocal(file string, text []byte) (*Local, error) {
 	d := newDecoder(file, text)
 	d.optional = true
@@ -154,30 +155,30 @@ func (d *decoder) local(l *Local) {
 	} else {
 		d.bind("metrics", l.Metrics, DefaultMetrics+`; "`+NoMetrics+`" turns metrics off`)
 	}
-	d.otherPort("health", l.Health, "listen", l.Listen)
-	d.otherPort("metrics", l.Metrics, "listen", l.Listen)
-	d.otherPort("metrics", l.Metrics, "health", l.Health)
+	d.distinctPort("health", l.Health, "listen", l.Listen)
+	d.distinctPort("metrics", l.Metrics, "listen", l.Listen)
+	d.distinctPort("metrics", l.Metrics, "health", l.Health)
 	d.balancers(l.Balancers)
 	d.oneOf("log.format", l.Log.Format, "text", "json")
 	d.oneOf("log.level", l.Log.Level, "debug", "info", "warn", "error")
 	d.limits(&l.Limits)
 	if d.usable("cache") && l.Cache < minCacheBytes {
-		d.failAt("cache", "at least %v are needed", Size(minCacheBytes))
+		d.failAt("cache", "the value must be at least %v", Size(minCacheBytes))
 	}
 	if d.usable("log_segment") && l.LogSegment < minSegmentBytes {
-		d.failAt("log_segment", "a segment has at least %v", Size(minSegmentBytes))
+		d.failAt("log_segment", "a segment must be at least %v", Size(minSegmentBytes))
 	}
 }
 
-// bind checks an address to listen at, whose host may be empty.
-func (d *decoder) bind(key, s, such string) {
+// bind validates a listen address, whose host may be empty.
+func (d *decoder) bind(key, s, example string) {
 	if !d.usable(key) {
 		return
 	}
 	host, port, err := net.SplitHostPort(s)
 	switch {
 	case err != nil:
-		d.failAt(key, "%q is not an address with a port, such as %s", s, such)
+		d.failAt(key, "%q is not an address with a port, such as %s", s, example)
 	case !validPort(port):
 		d.failAt(key, "%q is not a port from 1 to 65535", port)
 	case host != "" && !validHost(host):
@@ -185,14 +186,14 @@ func (d *decoder) bind(key, s, such string) {
 	}
 }
 
-// otherPort refuses a port that another key has.
-func (d *decoder) otherPort(key, bind, other, taken string) {
+// distinctPort rejects a port that another key uses.
+func (d *decoder) distinctPort(key, bind, other, taken string) {
 	if d.usable(key) && !d.bad[other] && bind != "" && portOf(bind) == portOf(taken) {
-		d.failAt(key, "port %s is the node's own, of %s; use another", portOf(bind), d.where(other))
+		d.failAt(key, "port %s is already used by %s; use another port", portOf(bind), d.where(other))
 	}
 }
 
-// balancers checks whose word is taken for who a client is.
+// balancers validates the networks that are trusted to report client addresses.
 func (d *decoder) balancers(networks []Network) {
 	seen := make(map[Network]string)
 	for i, n := range networks {
@@ -201,7 +202,7 @@ func (d *decoder) balancers(networks []Network) {
 			continue
 		}
 		if netip.Prefix(n).Bits() == 0 {
-			d.failAt(key, "%v is everybody, so that every client could claim any address; name the balancers only", n)
+			d.failAt(key, "%v matches all hosts, so any client could claim any address; list only the load balancers", n)
 			continue
 		}
 		unique(d, seen, key, n, "the network")
@@ -209,7 +210,7 @@ func (d *decoder) balancers(networks []Network) {
 }
 
 func portOf(s string) string {
-	_, port, _ := net.SplitHostPort(s) // bind has checked it
+	_, port, _ := net.SplitHostPort(s) // bind has validated it
 	return port
 }
 
@@ -218,6 +219,6 @@ func (d *decoder) limits(l *Limits) {
 		d.failAt("limits.connections", "at least one client must be able to connect")
 	}
 	if d.usable("limits.inflight_bytes") && l.InflightBytes < minInflight {
-		d.failAt("limits.inflight_bytes", "at least %v are needed", Size(minInflight))
+		d.failAt("limits.inflight_bytes", "the value must be at least %v", Size(minInflight))
 	}
 }

@@ -14,7 +14,7 @@ import (
 	"holdfast/examples"
 )
 
-func TestWrongLocals(t *testing.T) {
+func TestInvalidLocals(t *testing.T) {
 	compareErrors(t, "testdata/local", 10, func(file string, text []byte) error {
 		_, err := ParseLocal(file, text)
 		return err
@@ -74,7 +74,8 @@ func TestLoadLocal(t *testing.T) {
 	}
 }
 
-// FuzzParseLocal checks that no file makes the parser panic, and that what it takes is complete.
+// FuzzParseLocal checks that no file makes the parser panic, and that every accepted configuration
+// is complete.
 func FuzzParseLocal(f *testing.F) {
 	f.Add(examples.Node)
 	addFiles(f, "testdata/local")

@@ -7,7 +7,7 @@ import (
 	"reflect"
 )
 
-// localFile is where a Local was read, and what it said before flags overrode any of it.
+// localFile holds the path that a Local was read from, and its settings before flags overrode any.
 type localFile struct {
 	path     string
 	settings Local
@@ -21,8 +21,8 @@ func (l *Local) File() string {
 	return l.file.path
 }
 
-// CheckFile reads the file of l again, and returns an error if it no longer has the same settings.
-// Comments and layout do not count. It returns nil if l has no file that can be read twice.
+// CheckFile rereads l's file and returns an error if its settings have changed. Comments and layout
+// are ignored. It returns nil if l has no file that can be read twice.
 func (l *Local) CheckFile() error {
 	if l.file == nil {
 		return nil
@@ -33,9 +33,9 @@ func (l *Local) CheckFile() error {
 	now, err := LoadLocal(l.file.path)
 	switch {
 	case err != nil:
-		return fmt.Errorf("the node could not start with it; `holdfast serve --check --config %s` says why", l.file.path)
+		return fmt.Errorf("the node could not restart with this file; run `holdfast serve --check --config %s` for details", l.file.path)
 	case !reflect.DeepEqual(now.file.settings, l.file.settings):
-		return errors.New("it has changed since the node started; restart the node")
+		return errors.New("the file has changed since the node started; restart the node")
 	}
 	return nil
 }

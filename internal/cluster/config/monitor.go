@@ -12,29 +12,30 @@ import (
 	"time"
 )
 
-// Monitor is a check of what a failover group is for, beside those of its resources. Exactly one of
-// the kinds is given.
+// Monitor is a health check of a failover group's service, in addition to the monitor operations of
+// its resources. Exactly one of the kinds is set.
 type Monitor struct {
-	// Write is a file of one byte, which is written and made durable.
+	// Write is the path of a one-byte file that the monitor writes and syncs.
 	Write string `yaml:"write" json:"write,omitempty"`
-	// Process is the name of one, or the path of a file with its number.
+	// Process is a process name or the path of a PID file.
 	Process string `yaml:"process" json:"process,omitempty"`
-	// Port takes TCP connections: [HOST:]PORT.
+	// Port is a TCP port that must accept connections: [HOST:]PORT.
 	Port string `yaml:"port" json:"port,omitempty"`
-	// NFS is a server that answers: HOST[:PORT][:/EXPORT].
+	// NFS is an NFS server that must respond: HOST[:PORT][:/EXPORT].
 	NFS string `yaml:"nfs" json:"nfs,omitempty"`
-	// Command is run by /bin/sh, and ends with 0.
+	// Command is run by /bin/sh and must exit with status 0.
 	Command string `yaml:"command" json:"command,omitempty"`
-	// Always: it checks what the group needs rather than what it does. So it runs on all nodes of
-	// the group, which starts only where it succeeds.
+	// Always means that the monitor checks a prerequisite of the group rather than its service. It
+	// runs on all nodes of the group, and the group starts only where it succeeds.
 	Always bool `yaml:"always" json:"always,omitempty"`
-	// Every is how often it runs; 0 is DefaultResourceEvery.
+	// Every is the monitor interval. 0 means DefaultResourceEvery.
 	Every Duration `yaml:"every" json:"every,omitempty"`
-	// Timeout is for how long it is tried before it has failed; 0 is DefaultMonitorTimeout.
+	// Timeout is how long the monitor is retried before it counts as failed. 0 means
+	// DefaultMonitorTimeout.
 	Timeout Duration `yaml:"timeout" json:"timeout,omitempty"`
 }
 
-// DefaultMonitorTimeout is the Timeout of a monitor that names none.
+// DefaultMonitorTimeout is the default Timeout of a monitor.
 const DefaultMonitorTimeout = 20 * time.Second
 
 const (
@@ -42,7 +43,7 @@ const (
 	monitorKindsText = "write, process, port, nfs or command"
 )
 
-// monitorKind is a kind of monitor, with the field that says what it looks at.
+// monitorKind is a kind of monitor and the field that holds its target.
 type monitorKind struct {
 	name   string
 	target *string
@@ -56,8 +57,8 @@ func (m *Monitor) given() []monitorKind {
 	return slices.DeleteFunc(m.kinds(), func(k monitorKind) bool { return *k.target == "" })
 }
 
-// ParseMonitor reads "[always] [every=TIME] [timeout=TIME] KIND WHAT". The settings come first, as
-// a command may have any words in it.
+// ParseMonitor parses "[always] [every=TIME] [timeout=TIME] KIND TARGET". The settings come first
+// because a command may contain any words.
 func ParseMonitor(text string) (Monitor, error) {
 	var m Monitor
 	for {
@@ -78,7 +79,7 @@ func ParseMonitor(text string) (Monitor, error) {
 		case name == "timeout":
 			err = m.Timeout.UnmarshalText([]byte(value))
 		default:
-			err = fmt.Errorf("name the kind (%s) and what it looks at, such as 'port 9000' or 'always every=5s write /mnt/nas/app/monitor'", monitorKindsText)
+			err = fmt.Errorf("specify the monitor type (%s) and its target, such as 'port 9000' or 'always every=5s write /mnt/nas/app/monitor'", monitorKindsText)
 		}
 		if err != nil {
 			return Monitor{}, err
@@ -86,7 +87,7 @@ func ParseMonitor(text string) (Monitor, error) {
 	}
 }
 
-// String names the monitor for people.
+// String returns a name for the monitor, for messages.
 func (m *Monitor) String() string {
 	var words []string
 	if m.Always {
@@ -98,7 +99,7 @@ func (m *Monitor) String() string {
 	return strings.Join(words, " ")
 }
 
-// text is all of the monitor as a file has it, on one line.
+// text returns the whole monitor as one line of YAML.
 func (m *Monitor) text() string {
 	var parts []string
 	for _, k := range m.given() {
@@ -124,8 +125,8 @@ func (g *GroupSpec) monitorTexts() []string {
 	return texts
 }
 
-// Server returns where a monitor of a port or of NFS connects to, as host:port, and the export that
-// it names, if any.
+// Server returns the host:port that a port or NFS monitor connects to, and the export that it
+// names, if any.
 func (m *Monitor) Server() (address, export string) {
 	address = cmp.Or(m.Port, m.NFS)
 	if server, rest, ok := strings.Cut(m.NFS, ":/"); ok {
@@ -142,7 +143,7 @@ func (m *Monitor) Server() (address, export string) {
 
 func (d *decoder) monitors(g *GroupSpec, key string) {
 	if len(g.Monitors) > maxMonitors {
-		d.failAt(key, "a group has %d monitors at most", maxMonitors)
+		d.failAt(key, "a group can have at most %d monitors", maxMonitors)
 	}
 	for i := range g.Monitors {
 		if at := fmt.Sprintf("%s[%d]", key, i); !d.bad[at] {
@@ -154,30 +155,30 @@ func (d *decoder) monitors(g *GroupSpec, key string) {
 func (d *decoder) monitor(g *GroupSpec, m *Monitor, key string) {
 	given := m.given()
 	if len(given) != 1 {
-		d.failAt(key, "a monitor is exactly one of %s", monitorKindsText)
+		d.failAt(key, "a monitor must have exactly one of %s", monitorKindsText)
 		return
 	}
 	d.checkTimes(key, m.Every, m.Timeout)
 	at, target := key+"."+given[0].name, *given[0].target
-	own := false // it looks at something that only the group's holder has
+	own := false // the target exists only on the group's holder
 	switch {
 	case len(target) > maxResourceBytes || strings.ContainsRune(target, 0):
-		d.failAt(at, "this is longer than %d bytes, or has a NUL in it", maxResourceBytes)
+		d.failAt(at, "the value is longer than %d bytes or contains a NUL byte", maxResourceBytes)
 	case m.Write != "", strings.Contains(m.Process, "/"):
 		if !path.IsAbs(target) || path.Clean(target) != target || target == "/" {
-			d.failAt(at, "%q is not the whole path of a file", target)
+			d.failAt(at, "%q is not an absolute file path", target)
 		}
 		own = slices.ContainsFunc(g.Resources, func(r GroupResource) bool { return r.Mount.At != "" && strings.HasPrefix(target, r.Mount.At+"/") })
 	case m.Port != "", m.NFS != "":
 		address, _ := m.Server()
-		host, port, _ := net.SplitHostPort(address) // both are empty if it is wrong
+		host, port, _ := net.SplitHostPort(address) // both are empty if the address is invalid
 		if n, err := strconv.ParseUint(port, 10, 16); err != nil || n == 0 || host == "" || strings.ContainsAny(host, " /") {
-			d.failAt(at, "%q is no server; write [HOST:]PORT for a port, and HOST[:PORT][:/EXPORT] for NFS", target)
+			d.failAt(at, "invalid server %q; write [HOST:]PORT for a port, or HOST[:PORT][:/EXPORT] for NFS", target)
 		}
 		addr, err := netip.ParseAddr(host)
 		own = err == nil && slices.Contains(g.Addresses(), addr)
 	}
 	if own && m.Always {
-		d.failAt(key+".always", "%s is there only while the group runs, so the group could never start: leave \"always\" out", target)
+		d.failAt(key+".always", "%s exists only while the group is running, so the group could never start; remove \"always\"", target)
 	}
 }

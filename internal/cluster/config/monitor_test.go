@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-// TestMonitors takes monitors from the command line through a file, as Validate does.
+// TestMonitors round-trips monitors from the command line through a file, as Validate does.
 func TestMonitors(t *testing.T) {
 	for _, c := range []struct{ text, server, wrong string }{
 		{text: "always every=5s timeout=1m write /mnt/nas/a b"},

@@ -11,7 +11,7 @@ import (
 	"time"
 )
 
-// scalar is a value with a syntax of its own.
+// scalar is a value with its own syntax.
 type scalar interface {
 	// parse sets the value from the text in the file.
 	parse(text string) error
@@ -61,10 +61,10 @@ func (s Size) String() string {
 // MarshalText writes s as String does.
 func (s Size) MarshalText() ([]byte, error) { return []byte(s.String()), nil }
 
-// UnmarshalText reads s as a file has it.
+// UnmarshalText parses the syntax used in files.
 func (s *Size) UnmarshalText(text []byte) error { return s.parse(string(text)) }
 
-// UnmarshalJSON takes a string such as "64MiB", and a number of bytes.
+// UnmarshalJSON accepts a string such as "64MiB" or a number of bytes.
 func (s *Size) UnmarshalJSON(text []byte) error {
 	unquoted := string(text)
 	if unquoted == "null" {
@@ -86,12 +86,12 @@ func (d *Duration) parse(text string) error {
 		return err
 	}
 	if *d <= 0 {
-		return fmt.Errorf("%q: a duration here must be longer than nothing", text)
+		return fmt.Errorf("%q: the duration must be positive", text)
 	}
 	return nil
 }
 
-// String returns d as the file has it: 5m, not 5m0s.
+// String formats d as in a file: 5m, not 5m0s.
 func (d Duration) String() string {
 	s := time.Duration(d).String()
 	if strings.HasSuffix(s, "m0s") {
@@ -106,7 +106,7 @@ func (d Duration) String() string {
 // MarshalText writes d as String does.
 func (d Duration) MarshalText() ([]byte, error) { return []byte(d.String()), nil }
 
-// UnmarshalText reads d as a file has it, and zero and less too.
+// UnmarshalText parses the syntax used in files, and also accepts zero and negative values.
 func (d *Duration) UnmarshalText(text []byte) error {
 	v, err := time.ParseDuration(string(text))
 	if err != nil {
@@ -116,25 +116,25 @@ func (d *Duration) UnmarshalText(text []byte) error {
 	return nil
 }
 
-// Prefix is an IP address with the length of its network's prefix, as 10.94.0.100/24.
+// Prefix is an IP address with its prefix length, such as 10.94.0.100/24.
 type Prefix netip.Prefix
 
 func (p *Prefix) parse(text string) error {
 	v, err := netip.ParsePrefix(text)
 	if err != nil {
 		if addr, err := netip.ParseAddr(text); err == nil {
-			return fmt.Errorf("%q lacks the length of its network's prefix; write %s/24 or whatever the network has", text, addr)
+			return fmt.Errorf("%q has no prefix length; add the network's prefix length, such as %s/24", text, addr)
 		}
-		return fmt.Errorf("%q is not an IP address with the length of its network's prefix, such as 10.94.0.100/24", text)
+		return fmt.Errorf("%q is not an IP address with a prefix length, such as 10.94.0.100/24", text)
 	}
 	if !v.Addr().IsGlobalUnicast() && !v.Addr().IsLoopback() {
-		return fmt.Errorf("%q is not an address that a server can have: name one of the clients' network that no machine has yet", text)
+		return fmt.Errorf("%q cannot be assigned to a server; specify an unused address in the clients' network", text)
 	}
 	*p = Prefix(v)
 	return nil
 }
 
-// String returns p as the file has it, or nothing for the zero Prefix.
+// String formats p as in a file, or returns "" for the zero Prefix.
 func (p Prefix) String() string {
 	if p == (Prefix{}) {
 		return ""
@@ -145,7 +145,7 @@ func (p Prefix) String() string {
 // MarshalText writes p as String does.
 func (p Prefix) MarshalText() ([]byte, error) { return []byte(p.String()), nil }
 
-// UnmarshalText reads p as a file has it; nothing is the zero Prefix.
+// UnmarshalText parses the syntax used in files. Empty text yields the zero Prefix.
 func (p *Prefix) UnmarshalText(text []byte) error {
 	if len(text) == 0 {
 		*p = Prefix{}
@@ -154,8 +154,8 @@ func (p *Prefix) UnmarshalText(text []byte) error {
 	return p.parse(string(text))
 }
 
-// Network is the IP addresses of a network, such as 10.94.0.0/24; in the file one address stands
-// for the network of itself.
+// Network is an IP network, such as 10.94.0.0/24. In a file, a bare address stands for a
+// single-host network.
 type Network netip.Prefix
 
 func (n *Network) parse(text string) error {
@@ -169,13 +169,13 @@ func (n *Network) parse(text string) error {
 	case err != nil || v.Addr().Is4In6():
 		return fmt.Errorf("%q is neither an IP address nor a network, such as 10.94.0.5 or 10.94.0.0/24", text)
 	case v != v.Masked():
-		return fmt.Errorf("%q is not a network: write %v for all of it, or %v for the one address", text, v.Masked(), v.Addr())
+		return fmt.Errorf("%q is not a network; write %v for the whole network, or %v for the single address", text, v.Masked(), v.Addr())
 	}
 	*n = Network(v)
 	return nil
 }
 
-// String returns n as the file has it: one address without the length of its prefix.
+// String formats n as in a file. A single address has no prefix length.
 func (n Network) String() string {
 	p := netip.Prefix(n)
 	if p.IsValid() && p.IsSingleIP() {
@@ -187,10 +187,10 @@ func (n Network) String() string {
 // MarshalText writes n as String does.
 func (n Network) MarshalText() ([]byte, error) { return []byte(n.String()), nil }
 
-// UnmarshalText reads n as a file has it.
+// UnmarshalText parses the syntax used in files.
 func (n *Network) UnmarshalText(text []byte) error { return n.parse(string(text)) }
 
-// Mode is the permission bits of a folder, in octal: "0755".
+// Mode is the permission bits of a directory, in octal: "0755".
 type Mode uint32
 
 func (m *Mode) parse(text string) error {
@@ -202,11 +202,11 @@ func (m *Mode) parse(text string) error {
 	return nil
 }
 
-// String returns m as the file has it.
+// String formats m as in a file.
 func (m Mode) String() string { return fmt.Sprintf("%04o", uint32(m)) }
 
 // MarshalText writes m as String does.
 func (m Mode) MarshalText() ([]byte, error) { return []byte(m.String()), nil }
 
-// UnmarshalText reads m as a file has it.
+// UnmarshalText parses the syntax used in files.
 func (m *Mode) UnmarshalText(text []byte) error { return m.parse(string(text)) }

@@ -43,7 +43,7 @@ func TestDistance(t *testing.T) {
 	}
 }
 
-// TestJSONScalars checks that values are in JSON what they are in a file.
+// TestJSONScalars checks that values have the same syntax in JSON as in a file.
 func TestJSONScalars(t *testing.T) {
 	type all struct {
 		S Size

@@ -14,59 +14,61 @@ import (
 	"holdfast/internal/volume"
 )
 
-// Spec is the declarative part of the cluster's state: what "holdfast apply" takes and "holdfast
-// export-config" prints as YAML, and what the cluster keeps and the API shows as JSON.
+// Spec is the declarative part of the cluster state. "holdfast apply" reads it and "holdfast
+// export-config" prints it as YAML; the cluster stores it and the API returns it as JSON.
 type Spec struct {
-	// Cluster is the cluster's name: a guard against applying a file to the wrong cluster. A file
-	// may leave it out.
+	// Cluster is the cluster's name, which guards against applying a file to the wrong cluster. It
+	// is optional in a file.
 	Cluster string `yaml:"cluster" json:"cluster,omitempty"`
-	// Nodes are attributes of nodes that have joined. Nodes that are not named keep theirs.
+	// Nodes holds attributes of nodes that have joined. Nodes that are not listed keep their
+	// attributes.
 	Nodes   []NodeSpec   `yaml:"nodes" json:"nodes,omitempty"`
 	Volumes []VolumeSpec `yaml:"volumes" json:"volumes"`
 	// Groups are failover groups: storage and services that are not volumes.
 	Groups []GroupSpec `yaml:"groups" json:"groups,omitempty"`
 }
 
-// NodeSpec is what a person decides about a node that has joined.
+// NodeSpec holds the administrator's settings for a node that has joined.
 type NodeSpec struct {
 	Name string `yaml:"name" json:"name"`
-	// Zone is what fails together, such as a rack or a building. Copies of a volume are spread over
-	// zones.
+	// Zone is the node's failure domain, such as a rack or a building. A volume's replicas are
+	// spread across zones.
 	Zone string `yaml:"zone" json:"zone,omitempty"`
-	// Fence turns the machine off when it is silent and has a failover group.
+	// Fence powers off the node if it stops responding while it holds a failover group.
 	Fence Fence `yaml:"fence" json:"fence,omitzero"`
 }
 
 // VolumeSpec is a replicated volume: a virtual NFS server with exports. NewVolume returns one with
-// its defaults; JSON that leaves a key out gives the default too.
+// default settings, and keys that are missing from JSON also get their defaults.
 type VolumeSpec struct {
 	Name string `yaml:"name" json:"name"`
-	// Group, unless empty, is the failover group on whose storage the volume is. It has one copy
-	// then, and is served where that group runs.
+	// Group, if set, is the failover group whose storage holds the volume. The volume then has one
+	// copy and is served by the node that runs the group.
 	Group string `yaml:"group" json:"group,omitempty"`
-	// Copies is how many data nodes hold the volume, as far as there are so many: 1, 2, 3 or 5.
+	// Copies is the number of data nodes that hold the volume, if that many exist: 1, 2, 3 or 5.
 	Copies int `yaml:"copies" json:"copies"`
-	// Nodes, unless empty, pins which data nodes hold the volume; there are as many as Copies then.
+	// Nodes, if set, pins the volume to these data nodes. Its length equals Copies.
 	Nodes   []string `yaml:"nodes" json:"nodes,omitempty"`
 	Address Address  `yaml:"address" json:"address"`
-	// Listen is the IP address and port that NFS is served at: port 2049 of the volume's address
-	// unless given.
+	// Listen is the IP address and port on which NFS is served. The default is port 2049 on the
+	// volume's address.
 	Listen string `yaml:"listen" json:"listen"`
-	// NodePort, unless 0, is a port at which every node serves the volume at its own addresses,
+	// NodePort, if nonzero, is a port on which every node serves the volume on its own addresses by
 	// forwarding to the leader.
 	NodePort uint16 `yaml:"node_port" json:"node_port,omitempty"`
-	// Size is how many bytes clients may store; 0 is no limit but the disks'.
+	// Size is the number of bytes that clients may store. 0 means that only the disks limit it.
 	Size Size `yaml:"size" json:"size"`
-	// Reserve is how many bytes every replica keeps free: below it, writes that need space are
-	// refused.
+	// Reserve is the number of bytes that every replica keeps free. Below it, writes that need
+	// space are rejected.
 	Reserve Size `yaml:"reserve" json:"reserve"`
-	// ClientState is how many bytes of memory the state of NFSv4 clients may take on every node:
-	// sessions, opens, locks and recorded replies. 0 is DefaultClientState.
+	// ClientState limits the memory, in bytes, that NFSv4 client state may use on each node:
+	// sessions, opens, locks and cached replies. 0 means DefaultClientState.
 	ClientState Size `yaml:"client_state" json:"client_state,omitempty"`
-	// Delegations says which ones clients of NFSv4 get: all, read or none. Empty is none.
+	// Delegations selects the delegations that NFSv4 clients get: all, read or none. Empty means
+	// none.
 	Delegations string `yaml:"delegations" json:"delegations,omitempty"`
-	// MustAnswer are addresses in the clients' network, such as that of a gateway, that the node
-	// which leads must reach: if it does not and another does, that one takes over.
+	// MustAnswer lists addresses in the clients' network, such as a gateway, that the leader must
+	// be able to reach. If the leader cannot and another node can, that node takes over.
 	MustAnswer []string `yaml:"must_answer" json:"must_answer,omitempty"`
 	// Prefer names the nodes that should lead the volume, best first.
 	Prefer   []string `yaml:"prefer" json:"prefer,omitempty"`
@@ -81,15 +83,15 @@ const (
 	DelegationsNone = "none"
 )
 
-// Policies of failing back.
+// Failback policies.
 const (
-	// FailbackManual leaves a volume where it is until somebody moves it.
+	// FailbackManual leaves a volume where it is until an administrator moves it.
 	FailbackManual = "manual"
 	// FailbackAuto moves a volume to a more preferred node once that has been stable for a while.
 	FailbackAuto = "auto"
 )
 
-// Failback says whether a volume returns by itself to the node that it prefers.
+// Failback specifies whether a volume returns to its preferred node automatically.
 type Failback struct {
 	Policy string `yaml:"policy" json:"policy"`
 	// After is how long a preferred node must have been stable.
@@ -104,60 +106,62 @@ const (
 	AddressListen = "listen"
 )
 
-// Address says how clients find the leader.
+// Address specifies how clients find the leader.
 type Address struct {
 	Kind string `yaml:"kind" json:"kind"`
-	// IP is the address and the length of its network's prefix.
+	// IP is the address with its prefix length.
 	IP Prefix `yaml:"ip" json:"ip,omitzero"`
-	// Device is the network device that gets the address; if empty, the one that is in the
+	// Device is the network interface that gets the address. The default is the interface in the
 	// address's network.
 	Device string `yaml:"device" json:"device,omitempty"`
-	// Lifetime is how long the kernel keeps an IP address when nobody renews it.
+	// Lifetime is how long the kernel keeps the IP address unless it is renewed.
 	Lifetime Duration `yaml:"lifetime" json:"lifetime,omitzero"`
-	// Also are further addresses at which clients find the volume, such as one in another network.
-	Also []MoreAddress `yaml:"also" json:"also,omitempty"`
+	// Also lists additional addresses of the volume, for example in another network.
+	Also []ExtraAddress `yaml:"also" json:"also,omitempty"`
 }
 
-// MoreAddress is an IP address that a volume has beside its first. A file may have the IP alone.
-type MoreAddress struct {
+// ExtraAddress is an additional IP address of a volume. In a file, it may be abbreviated to the IP
+// alone.
+type ExtraAddress struct {
 	IP     Prefix `yaml:"ip" json:"ip,omitzero"`
 	Device string `yaml:"device" json:"device,omitempty"`
 }
 
-// Export is a folder that clients can mount.
+// Export is a directory that clients can mount.
 type Export struct {
 	Path    string   `yaml:"path" json:"path"`
 	Clients []Client `yaml:"clients" json:"clients"`
-	// Owner, Group and Mode are given to the folder when it is first made.
+	// Owner, Group and Mode are applied to the directory when it is created.
 	Owner uint32 `yaml:"owner" json:"owner"`
 	Group uint32 `yaml:"group" json:"group"`
 	Mode  Mode   `yaml:"mode" json:"mode"`
 }
 
-// Client is an entry of an export's client list.
+// Client is an entry in an export's client list.
 type Client struct {
-	// Match says which clients: an address, a network, a name, a pattern of names, or * for all.
+	// Match selects the clients: an address, a network, a host name, a host name pattern, or * for
+	// all clients.
 	Match string `yaml:"match" json:"match"`
 	// Options are as in exports(5).
 	Options []string `yaml:"options" json:"options,omitempty"`
 }
 
-// Defaults of what a specification leaves out.
+// Defaults for settings that a specification omits.
 const (
 	DefaultNFSPort  = 2049
 	defaultListen   = "0.0.0.0:2049"
 	defaultCopies   = 3
 	defaultLifetime = 3 * time.Second
 	defaultReserve  = 1 << 30
-	// DefaultClientState is what VolumeSpec.ClientState is unless it says otherwise.
+	// DefaultClientState is the default of VolumeSpec.ClientState.
 	DefaultClientState   Size = 512 << 20
 	minClientState       Size = 16 << 20
 	defaultDirMode            = 0o755
 	defaultFailbackAfter      = 5 * time.Minute
 )
 
-// NewVolume returns a volume with every default but that of Listen, which follows from the address:
-// see Complete.
+// NewVolume returns a volume with default settings, except for Listen, which depends on the
+// address; see Complete.
 func NewVolume(name string) VolumeSpec {
 	v := VolumeSpec{Copies: defaultCopies}
 	v.setDefaults()
@@ -165,15 +169,15 @@ func NewVolume(name string) VolumeSpec {
 	return v
 }
 
-// NewExport returns an export with every default: nobody may use it yet.
+// NewExport returns an export with default settings and no clients.
 func NewExport(path string) Export {
 	e := Export{Path: path}
 	e.setDefaults()
 	return e
 }
 
-// Complete gives fields that are zero their defaults, where zero has no meaning of its own, so that
-// equal volumes are equal values.
+// Complete sets zero fields to their defaults, unless zero has its own meaning, so that equivalent
+// volumes compare equal.
 func (v *VolumeSpec) Complete() {
 	if v.Copies == 0 {
 		v.Copies = v.impliedCopies()
@@ -195,7 +199,7 @@ func (v *VolumeSpec) Complete() {
 	}
 }
 
-// impliedCopies is how many copies there are where nobody says.
+// impliedCopies returns the default number of copies.
 func (v *VolumeSpec) impliedCopies() int {
 	if v.Group != "" {
 		return 1
@@ -203,8 +207,8 @@ func (v *VolumeSpec) impliedCopies() int {
 	return cmp.Or(len(v.Nodes), defaultCopies)
 }
 
-// defaultListen returns the volume's own address with the port of NFS, or every address if it has
-// none.
+// defaultListen returns the volume's address with the NFS port, or the wildcard address if the
+// volume has no address.
 func (v *VolumeSpec) defaultListen() string {
 	if ip := netip.Prefix(v.Address.IP); v.Address.Kind == AddressIP && ip.IsValid() {
 		return netip.AddrPortFrom(ip.Addr(), DefaultNFSPort).String()
@@ -230,7 +234,7 @@ func (a *Address) setDefaults() { a.Lifetime = Duration(defaultLifetime) }
 
 func (e *Export) setDefaults() { e.Mode = defaultDirMode }
 
-// UnmarshalJSON gives what the JSON leaves out its default.
+// UnmarshalJSON sets omitted fields to their defaults.
 func (v *VolumeSpec) UnmarshalJSON(text []byte) error {
 	type plain VolumeSpec
 	v.setDefaults()
@@ -241,21 +245,21 @@ func (v *VolumeSpec) UnmarshalJSON(text []byte) error {
 	return nil
 }
 
-// UnmarshalJSON gives what the JSON leaves out its default.
+// UnmarshalJSON sets omitted fields to their defaults.
 func (f *Failback) UnmarshalJSON(text []byte) error {
 	type plain Failback
 	f.setDefaults()
 	return json.Unmarshal(text, (*plain)(f))
 }
 
-// UnmarshalJSON gives what the JSON leaves out its default.
+// UnmarshalJSON sets omitted fields to their defaults.
 func (a *Address) UnmarshalJSON(text []byte) error {
 	type plain Address
 	a.setDefaults()
 	return json.Unmarshal(text, (*plain)(a))
 }
 
-// UnmarshalJSON gives what the JSON leaves out its default.
+// UnmarshalJSON sets omitted fields to their defaults.
 func (e *Export) UnmarshalJSON(text []byte) error {
 	type plain Export
 	e.setDefaults()
@@ -297,7 +301,7 @@ func (e *Export) Clone() Export {
 	return c
 }
 
-// Volume returns the volume of that name, or nil.
+// Volume returns the volume with the given name, or nil.
 func (s *Spec) Volume(name string) *VolumeSpec {
 	if i := slices.IndexFunc(s.Volumes, func(v VolumeSpec) bool { return v.Name == name }); i >= 0 {
 		return &s.Volumes[i]
@@ -305,13 +309,13 @@ func (s *Spec) Volume(name string) *VolumeSpec {
 	return nil
 }
 
-// Nested reports whether an export lies within another.
+// Nested reports whether any export is inside another.
 func (v *VolumeSpec) Nested() bool {
-	return slices.ContainsFunc(v.Exports, func(e Export) bool { return around(v.Exports, e.Path) != nil })
+	return slices.ContainsFunc(v.Exports, func(e Export) bool { return enclosingExport(v.Exports, e.Path) != nil })
 }
 
-// around returns the innermost export that path lies properly within, or nil.
-func around(exports []Export, path string) *Export {
+// enclosingExport returns the innermost export that strictly contains path, or nil.
+func enclosingExport(exports []Export, path string) *Export {
 	var best *Export
 	for i := range exports {
 		if e := &exports[i]; volume.IsBelow(path, e.Path) && (best == nil || len(e.Path) > len(best.Path)) {
@@ -321,15 +325,15 @@ func around(exports []Export, path string) *Export {
 	return best
 }
 
-// DropIdle takes the options that change nothing out of the client lists, and returns a line for
-// each that is worth one.
+// DropIdle removes options that have no effect from the client lists, and returns a note for each
+// one that is worth mentioning.
 func (s *Spec) DropIdle() []string {
 	var all []string
 	for i := range s.Volumes {
 		for _, e := range s.Volumes[i].Exports {
 			for j := range e.Clients {
 				c, notes := &e.Clients[j], []string(nil)
-				c.Options, notes = export.DropIdle(c.Options)
+				c.Options, notes = export.DropIgnored(c.Options)
 				for _, note := range notes {
 					all = append(all, fmt.Sprintf("%s, %s: %s", e.Path, c.Match, note))
 				}
@@ -339,7 +343,7 @@ func (s *Spec) DropIdle() []string {
 	return all
 }
 
-// Table returns the volume's exports as package export takes them.
+// Table returns the volume's exports in the form that package export uses.
 func (v *VolumeSpec) Table() ([]export.Export, error) {
 	table, err := exportTable(v.Exports)
 	if err != nil {
@@ -355,7 +359,7 @@ func exportTable(exports []Export) ([]export.Export, error) {
 		for _, c := range e.Clients {
 			match, err := export.ParseMatch(c.Match)
 			if errors.As(err, &export.NoClientError{}) {
-				continue // an earlier release has accepted it; the status reports it
+				continue // an earlier release accepted it; the status reports it
 			}
 			if err != nil {
 				return nil, fmt.Errorf("export %s: %w", strconv.Quote(e.Path), err)
@@ -371,13 +375,14 @@ func exportTable(exports []Export) ([]export.Export, error) {
 	return out, export.Check(out)
 }
 
-// Delegated is Delegations, or what that is by default.
+// Delegated returns Delegations, or its default.
 func (v *VolumeSpec) Delegated() string { return cmp.Or(v.Delegations, DelegationsNone) }
 
-// Delegates reports whether clients get write delegations, or else read delegations.
+// Delegates reports whether clients get write delegations if writes is true, or read delegations
+// otherwise.
 func (v *VolumeSpec) Delegates(writes bool) bool {
 	return v.Delegated() == DelegationsAll || v.Delegated() == DelegationsRead && !writes
 }
 
-// ClientMemory is ClientState, or what that is by default.
+// ClientMemory returns ClientState, or its default.
 func (v *VolumeSpec) ClientMemory() Size { return cmp.Or(v.ClientState, DefaultClientState) }

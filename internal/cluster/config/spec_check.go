@@ -11,17 +11,18 @@ import (
 // minVolumeBytes catches sizes without a unit.
 const minVolumeBytes = 1 << 20
 
-// numbersOfCopies are those that make sense: 4 copies survive no more failures than 3.
-var numbersOfCopies = []int{1, 2, 3, 5}
+// validCopyCounts lists the useful numbers of copies. Four copies tolerate no more failures than
+// three.
+var validCopyCounts = []int{1, 2, 3, 5}
 
-// taken collects what no two volumes may share, each with the key that has it.
+// taken collects the values that no two volumes may share, each with the key that uses it.
 type taken struct {
 	names     map[string]string
 	addresses map[netip.Addr]string
 	listeners []listener
 }
 
-// checkSpec checks what the values of a specification mean, and completes them.
+// checkSpec validates the values of a specification and fills in defaults.
 func (d *decoder) checkSpec(s *Spec) {
 	d.name("cluster", s.Cluster)
 	nodes := map[string]string{}
@@ -62,20 +63,20 @@ func (d *decoder) volumeSpec(v *VolumeSpec, key string, seen *taken) {
 	if listen.IsValid() && !d.bad[key+".address.ip"] {
 		moving := v.Address.Kind == AddressIP
 		d.listenable(key+".listen", listen)
-		seen.listeners = d.apart(seen.listeners, listener{addr: listen, key: key + ".listen", moving: moving})
-		d.moreListeners(v, key, seen)
+		seen.listeners = d.checkCollision(seen.listeners, listener{addr: listen, key: key + ".listen", floating: moving})
+		d.extraListeners(v, key, seen)
 	}
 	if v.NodePort != 0 && !d.bad[key+".node_port"] {
 		d.nodePort(key+".node_port", v.NodePort)
 		every := netip.AddrPortFrom(netip.IPv6Unspecified(), v.NodePort)
-		seen.listeners = d.apart(seen.listeners, listener{addr: every, key: key + ".node_port", node: true})
+		seen.listeners = d.checkCollision(seen.listeners, listener{addr: every, key: key + ".node_port", node: true})
 	}
 	if d.usable(key+".size") && v.Size != 0 && v.Size < minVolumeBytes {
-		d.failAt(key+".size", "%v is too small for a volume: the least is %v. Write a size with a unit, such as 500GiB, or 0 for no limit", v.Size, Size(minVolumeBytes))
+		d.failAt(key+".size", "%v is too small for a volume; the minimum is %v. Write a size with a unit, such as 500GiB, or 0 for no limit", v.Size, Size(minVolumeBytes))
 	}
 	d.oneOf(key+".delegations", v.Delegated(), DelegationsAll, DelegationsRead, DelegationsNone)
 	if d.usable(key+".client_state") && v.ClientState != 0 && v.ClientState < minClientState {
-		d.failAt(key+".client_state", "%v is too little: the least is %v, and %v does for thousands of clients", v.ClientState, minClientState, DefaultClientState)
+		d.failAt(key+".client_state", "%v is too small; the minimum is %v, and %v is enough for thousands of clients", v.ClientState, minClientState, DefaultClientState)
 	}
 	d.mustAnswer(v, key)
 	d.preference(v, key)
@@ -84,7 +85,7 @@ func (d *decoder) volumeSpec(v *VolumeSpec, key string, seen *taken) {
 	}
 }
 
-// nodeNames checks a list of names of nodes.
+// nodeNames validates a list of node names.
 func (d *decoder) nodeNames(key string, names []string) {
 	seen := map[string]string{}
 	for i, name := range names {
@@ -94,33 +95,33 @@ func (d *decoder) nodeNames(key string, names []string) {
 	}
 }
 
-// copies checks how many nodes hold a volume, and which.
+// copies validates a volume's number of copies against its node list.
 func (d *decoder) copies(v *VolumeSpec, key string) {
 	given, pinned := d.has(key+".copies"), d.usable(key+".nodes") && len(v.Nodes) > 0
 	switch {
 	case given && d.bad[key+".copies"]:
-	case given && !slices.Contains(numbersOfCopies, v.Copies):
-		d.failAt(key+".copies", "there can be 1, 2, 3 or 5 copies, not %d", v.Copies)
+	case given && !slices.Contains(validCopyCounts, v.Copies):
+		d.failAt(key+".copies", "the number of copies must be 1, 2, 3 or 5, not %d", v.Copies)
 	case given && pinned && v.Copies != len(v.Nodes):
-		d.failAt(key+".nodes", "%d copies (%s) need as many nodes, not %d; to have one on each of these, leave copies out", v.Copies, d.where(key+".copies"), len(v.Nodes))
-	case !given && pinned && !slices.Contains(numbersOfCopies, len(v.Nodes)):
-		d.failAt(key+".nodes", "there can be 1, 2, 3 or 5 copies, not %d", len(v.Nodes))
+		d.failAt(key+".nodes", "%d copies (%s) require the same number of nodes, not %d; to place one copy on each listed node, remove copies", v.Copies, d.where(key+".copies"), len(v.Nodes))
+	case !given && pinned && !slices.Contains(validCopyCounts, len(v.Nodes)):
+		d.failAt(key+".nodes", "the number of copies must be 1, 2, 3 or 5, not %d", len(v.Nodes))
 	case !given:
 		v.Copies = 0 // for Complete
 	}
 }
 
-// maxMustAnswer bounds the addresses that every node asks several times a second.
+// maxMustAnswer limits the number of addresses that every node probes several times a second.
 const maxMustAnswer = 4
 
-// mustAnswer checks the addresses that the leader must reach: they are asked by ARP or neighbour
-// discovery, so they must be in the clients' network.
+// mustAnswer validates the addresses that the leader must reach. They are probed with ARP or
+// neighbor discovery, so they must be in the clients' network.
 func (d *decoder) mustAnswer(v *VolumeSpec, key string) {
 	if len(v.MustAnswer) > maxMustAnswer {
-		d.failAt(key+".must_answer", "there can be %d at most", maxMustAnswer)
+		d.failAt(key+".must_answer", "at most %d addresses are allowed", maxMustAnswer)
 	}
 	if len(v.MustAnswer) > 0 && v.Address.Kind == AddressListen {
-		d.failAt(key+".must_answer", "it works only with an address that moves, not with one of kind %s", AddressListen)
+		d.failAt(key+".must_answer", "this setting requires a floating address, not an address of kind %s", AddressListen)
 	}
 	network := netip.Prefix(v.Address.IP)
 	for i, text := range v.MustAnswer {
@@ -128,40 +129,40 @@ func (d *decoder) mustAnswer(v *VolumeSpec, key string) {
 		ip, err := netip.ParseAddr(text)
 		switch {
 		case err != nil:
-			d.failAt(at, "%q is no IP address", text)
+			d.failAt(at, "%q is not an IP address", text)
 		case v.Address.Kind == AddressIP && network.IsValid() && (!network.Contains(ip) || ip == network.Addr()):
-			d.failAt(at, "%s is not another address in the volume's network %s", text, network.Masked())
+			d.failAt(at, "%s must be another host's address in the volume's network %s", text, network.Masked())
 		}
 	}
 }
 
-// preference checks which nodes a volume prefers, and whether it returns to them.
+// preference validates a volume's preferred nodes and failback policy.
 func (d *decoder) preference(v *VolumeSpec, key string) {
 	d.placement(key, v.Nodes, v.Prefer, v.Failback, "the volume")
 }
 
-// placement checks which of its nodes something prefers, and whether it returns to them; what names
-// it.
+// placement validates the preferred nodes and failback policy of a volume or group. The what
+// argument names it in messages.
 func (d *decoder) placement(key string, nodes, prefer []string, back Failback, what string) {
 	d.nodeNames(key+".prefer", prefer)
 	if len(nodes) > 0 && !d.bad[key+".nodes"] {
 		for i, name := range prefer {
 			if at := fmt.Sprintf("%s.prefer[%d]", key, i); !d.bad[at] && !slices.Contains(nodes, name) {
-				d.unknownNode(at, name, nodes, what+" is not on %q", fmt.Sprintf("%s has", d.where(key+".nodes")))
+				d.unknownNode(at, name, nodes, what+" is not allowed on node %q", fmt.Sprintf("%s lists", d.where(key+".nodes")))
 			}
 		}
 	}
 	d.oneOf(key+".failback.policy", back.Policy, FailbackManual, FailbackAuto)
 	if d.usable(key+".failback.after") && time.Duration(back.After) > maxFailback {
-		d.failAt(key+".failback.after", "use at most %v, or the policy %s for what stays where it is", Duration(maxFailback), FailbackManual)
+		d.failAt(key+".failback.after", "use at most %v, or the policy %s to disable automatic failback", Duration(maxFailback), FailbackManual)
 	}
 	if back.Policy == FailbackAuto && d.usable(key+".failback.policy") && len(prefer) == 0 && !d.bad[key+".prefer"] {
-		d.failAt(key+".failback.policy", "there is no node to return to; name it in prefer")
+		d.failAt(key+".failback.policy", "there is no node to fail back to; list one in prefer")
 	}
 }
 
-// unknownNode complains about a node that is not among known. what has a verb for the name, and
-// where says who knows the others.
+// unknownNode records an error for a node that is not in known. The what argument is a format
+// string with a verb for the name, and where introduces the list of known nodes.
 func (d *decoder) unknownNode(key, name string, known []string, what, where string) {
 	text := fmt.Sprintf(what, name)
 	if meant := nearest(name, known); meant != "" {
@@ -186,13 +187,13 @@ func (d *decoder) address(v *VolumeSpec, key string, listen netip.AddrPort, seen
 	}
 	for _, name := range []string{"ip", "device", "lifetime"} {
 		if d.has(at + "." + name) {
-			d.failAt(at+"."+name, "an address of kind %s has no %s: the listener's own address is what clients mount", a.Kind, name)
+			d.failAt(at+"."+name, "an address of kind %s has no %s, because clients mount the listen address", a.Kind, name)
 		}
 	}
 	if listen.IsValid() && listen.Addr().IsUnspecified() {
-		d.failAt(key+".listen", "with an address of kind listen, this is what clients mount: name the IP address")
+		d.failAt(key+".listen", "with an address of kind listen, clients mount this address, so it must have a specific IP address")
 	}
-	d.moreAddresses(v, key, listen, seen)
+	d.extraAddresses(v, key, listen, seen)
 }
 
 func (d *decoder) ipAddress(v *VolumeSpec, key string, listen netip.AddrPort, seen *taken) {
@@ -201,20 +202,20 @@ func (d *decoder) ipAddress(v *VolumeSpec, key string, listen netip.AddrPort, se
 	if d.required(at+".ip") && d.usable(at+".ip") {
 		d.movable(at+".ip", netip.Prefix(v.Address.IP))
 		unique(d, seen.addresses, at+".ip", ip, "the address")
-		deaf := listen.Addr() != ip && !listen.Addr().IsUnspecified() || listen.Addr().Is4() && ip.Is6()
-		if listen.IsValid() && deaf {
-			d.failAt(key+".listen", "clients mount %s, where nothing would listen; leave listen out, or use %s", ip, netip.AddrPortFrom(ip, listen.Port()))
+		notListening := listen.Addr() != ip && !listen.Addr().IsUnspecified() || listen.Addr().Is4() && ip.Is6()
+		if listen.IsValid() && notListening {
+			d.failAt(key+".listen", "clients mount %s, but the volume would not listen there; remove listen, or use %s", ip, netip.AddrPortFrom(ip, listen.Port()))
 		}
 	}
 	if d.has(at + ".device") {
 		d.device(at+".device", v.Address.Device)
 	}
 	d.lifetime(at+".lifetime", v.Address.Lifetime)
-	d.moreAddresses(v, key, listen, seen)
+	d.extraAddresses(v, key, listen, seen)
 }
 
-// moreAddresses checks the addresses that a volume has beside its first.
-func (d *decoder) moreAddresses(v *VolumeSpec, key string, listen netip.AddrPort, seen *taken) {
+// extraAddresses validates a volume's additional addresses.
+func (d *decoder) extraAddresses(v *VolumeSpec, key string, listen netip.AddrPort, seen *taken) {
 	moves := v.Address.Kind == AddressIP
 	for i, a := range v.Address.Also {
 		at := fmt.Sprintf("%s.address.also[%d]", key, i)
@@ -225,7 +226,7 @@ func (d *decoder) moreAddresses(v *VolumeSpec, key string, listen netip.AddrPort
 				unique(d, seen.addresses, at+".ip", ip, "the address")
 			}
 			if ip.Is6() && listen.Addr().Is4() && listen.Addr().IsUnspecified() {
-				d.failAt(at+".ip", "nothing would listen at %s, as listen has IPv4 addresses only; leave listen out, or use [::]:%d", ip, listen.Port())
+				d.failAt(at+".ip", "the volume would not listen on %s, because listen covers only IPv4; remove listen, or use [::]:%d", ip, listen.Port())
 			}
 		}
 		switch {
@@ -233,18 +234,18 @@ func (d *decoder) moreAddresses(v *VolumeSpec, key string, listen netip.AddrPort
 		case moves:
 			d.device(at+".device", a.Device)
 		default:
-			d.failAt(at+".device", "an address of kind %s has no device: the machine has it already", v.Address.Kind)
+			d.failAt(at+".device", "an address of kind %s has no device, because the machine already has the address", v.Address.Kind)
 		}
 	}
 }
 
-// moreListeners checks where a volume listens for its further addresses.
-func (d *decoder) moreListeners(v *VolumeSpec, key string, seen *taken) {
+// extraListeners validates the listeners for a volume's additional addresses.
+func (d *decoder) extraListeners(v *VolumeSpec, key string, seen *taken) {
 	for i, m := range v.Mounts()[1:] {
 		at := fmt.Sprintf("%s.address.also[%d].ip", key, i)
 		if m.Listen == m.Addr && d.usable(at) {
 			d.listenable(at, m.Listen)
-			seen.listeners = d.apart(seen.listeners, listener{addr: m.Listen, key: at, moving: v.Address.Kind == AddressIP})
+			seen.listeners = d.checkCollision(seen.listeners, listener{addr: m.Listen, key: at, floating: v.Address.Kind == AddressIP})
 		}
 	}
 }

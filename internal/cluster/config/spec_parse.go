@@ -5,9 +5,9 @@ import (
 	"strconv"
 )
 
-// ParseSpec checks the text of a specification, YAML or JSON, and fills in the defaults; file is
-// its name in messages. What is wrong is returned as Errors. Whether the nodes that it names exist,
-// CheckAgainst knows.
+// ParseSpec validates a specification in YAML or JSON and fills in the defaults. file is the name
+// to use in messages. Problems are returned as Errors. Use CheckAgainst to check that the named
+// nodes exist.
 func ParseSpec(file string, text []byte) (*Spec, error) {
 	s, err := parseSpec(newDecoder(file, text), text)
 	if err != nil {
@@ -19,9 +19,8 @@ func ParseSpec(file string, text []byte) (*Spec, error) {
 func parseSpec(d *decoder, text []byte) (*Spec, error) {
 	s := new(Spec)
 	d.parse(text, s)
-	// A file that cannot be read as YAML, or holds nothing or too much, has no values to be
-	// checked.
-	if len(d.places) > 0 && !d.bad[""] && d.values <= maxValues {
+	// A file that is not valid YAML, is empty or is too large has no values to check.
+	if len(d.positions) > 0 && !d.bad[""] && d.values <= maxValues {
 		d.checkSpec(s)
 	}
 	for i := range s.Volumes {
@@ -33,17 +32,18 @@ func parseSpec(d *decoder, text []byte) (*Spec, error) {
 	return s, d.result()
 }
 
-// Validate returns what is wrong with a specification that is from no file, as Errors without
-// lines, or nil. Volumes must be complete: see VolumeSpec.Complete.
+// Validate validates a specification that does not come from a file, and returns Errors without
+// line numbers, or nil. Volumes must be complete; see VolumeSpec.Complete.
 func (s *Spec) Validate() error {
 	text := s.YAML()
 	d := newDecoder("", text)
-	d.placeless = true
+	d.generated = true
 	parsed, err := parseSpec(d, text)
 	if err != nil {
 		return err
 	}
-	// Nothing that is valid gets here: it is the last defence against text that YAML bends.
+	// This never fails for valid input. It is the last defense against text that does not survive a
+	// YAML round trip.
 	complete := s.Clone()
 	for i := range complete.Volumes {
 		complete.Volumes[i].Complete()
@@ -54,10 +54,10 @@ func (s *Spec) Validate() error {
 	return nil
 }
 
-// CheckAgainst returns as Errors without lines which of the nodes that s names have not joined, or
-// nil. Locate adds the lines.
+// CheckAgainst returns Errors for the nodes that s names but that have not joined, or nil. The
+// errors have no line numbers; Locate adds them.
 func (s *Spec) CheckAgainst(nodes []string) error {
-	d := &decoder{places: map[string]place{}, bad: map[string]bool{}}
+	d := &decoder{positions: map[string]position{}, bad: map[string]bool{}}
 	known := make(map[string]bool, len(nodes))
 	for _, n := range nodes {
 		known[n] = true
@@ -66,9 +66,9 @@ func (s *Spec) CheckAgainst(nodes []string) error {
 		switch {
 		case known[name]:
 		case len(nodes) == 0:
-			d.failAt(key, "no node is called %q; none has joined", name)
+			d.failAt(key, "node %q not found; no nodes have joined", name)
 		default:
-			d.unknownNode(key, name, nodes, "no node is called %q", "the nodes are")
+			d.unknownNode(key, name, nodes, "node %q not found", "the nodes are")
 		}
 	}
 	for i := range s.Nodes {
@@ -93,24 +93,24 @@ func (s *Spec) CheckAgainst(nodes []string) error {
 	return d.result()
 }
 
-// CheckCluster returns an error if s is for another cluster than the one of that name.
+// CheckCluster returns an error if s is for a cluster other than the named one.
 func (s *Spec) CheckCluster(name string) error {
 	if s.Cluster == "" || s.Cluster == name {
 		return nil
 	}
-	return Errors{{Key: "cluster", Message: fmt.Sprintf("this is for the cluster %q, not %q; to apply it all the same, change or leave out the key", s.Cluster, name)}}
+	return Errors{{Key: "cluster", Message: fmt.Sprintf("this file is for cluster %q, not %q; to apply it anyway, change or remove this key", s.Cluster, name)}}
 }
 
-// What people may look for here but belongs elsewhere, or has another name.
+// Hints for keys that users may expect here but that belong elsewhere or have another name.
 
 func (*Spec) hint(key string) string {
 	switch key {
 	case "data", "listen", "health", "log", "limits", "cache", "log_segment":
-		return "it belongs to a node's own file, " + DefaultLocalPath
+		return "it belongs in the node's own configuration file, " + DefaultLocalPath
 	case "timing":
 		return "timing is chosen with `holdfast init`"
 	case "node":
-		return "the same file is for all nodes: leave it out"
+		return "the same file applies to all nodes, so remove this key"
 	}
 	return ""
 }
@@ -118,7 +118,7 @@ func (*Spec) hint(key string) string {
 func (*NodeSpec) hint(key string) string {
 	switch key {
 	case "id", "peer", "address", "admin", "role":
-		return "a node says it itself when it joins: leave it out"
+		return "a node reports this itself when it joins, so remove this key"
 	}
 	return ""
 }
@@ -126,7 +126,7 @@ func (*NodeSpec) hint(key string) string {
 func (*VolumeSpec) hint(key string) string {
 	switch key {
 	case "id":
-		return "the cluster numbers its volumes: leave it out"
+		return "the cluster assigns volume IDs, so remove this key"
 	case "replicas":
 		return `did you mean "copies"?`
 	case "quota", "limit":
@@ -142,4 +142,4 @@ func (*Address) hint(key string) string {
 	return ""
 }
 
-func (*MoreAddress) hint(key string) string { return (*Address)(nil).hint(key) }
+func (*ExtraAddress) hint(key string) string { return (*Address)(nil).hint(key) }

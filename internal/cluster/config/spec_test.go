@@ -21,9 +21,10 @@ import (
 
 var update = flag.Bool("update", false, "rewrite the golden files of testdata")
 
-// compareErrors compares the errors of each *.yaml of a folder with the golden file beside it.
-func compareErrors(t *testing.T, folder string, least int, parse func(file string, text []byte) error) {
-	files, err := filepath.Glob(filepath.Join(folder, "*.yaml"))
+// compareErrors compares the errors for each *.yaml file in a directory with the golden file next
+// to it.
+func compareErrors(t *testing.T, dir string, least int, parse func(file string, text []byte) error) {
+	files, err := filepath.Glob(filepath.Join(dir, "*.yaml"))
 	if err != nil || len(files) < least {
 		t.Fatalf("%d files, %v", len(files), err)
 	}
@@ -56,7 +57,7 @@ func compareErrors(t *testing.T, folder string, least int, parse func(file strin
 	}
 }
 
-func TestWrongSpecs(t *testing.T) {
+func TestInvalidSpecs(t *testing.T) {
 	compareErrors(t, "testdata/spec", 40, func(file string, text []byte) error {
 		_, err := ParseSpec(file, text)
 		return err
@@ -72,7 +73,7 @@ func mustParseSpec(t *testing.T, text string) *Spec {
 	return s
 }
 
-// samePrefix is how cmp compares what it cannot look into.
+// samePrefix lets cmp compare Prefix values, whose fields are unexported.
 var samePrefix = cmp.Comparer(func(a, b Prefix) bool { return a == b })
 
 func TestExampleSpec(t *testing.T) {
@@ -149,7 +150,7 @@ func TestSpecDefaults(t *testing.T) {
 	}
 }
 
-// TestJSON checks that what the API shows can be given back to it: YAML includes JSON.
+// TestJSON checks that the API's output is accepted as input, since YAML is a superset of JSON.
 func TestJSON(t *testing.T) {
 	for _, text := range []string{examples.Cluster, minimalSpec, "volumes: []"} {
 		s := mustParseSpec(t, text)
@@ -271,7 +272,7 @@ volumes[0].prefer[1]: no node is called "x"; the nodes are a, b`
 	}
 }
 
-func TestTableOfWrongExports(t *testing.T) {
+func TestTableOfInvalidExports(t *testing.T) {
 	for _, e := range []Export{
 		{Path: "relative"},
 		{Path: "/a", Clients: []Client{{Match: "10.0.0.0/99"}}},
@@ -298,7 +299,7 @@ func TestAnchors(t *testing.T) {
 	}
 }
 
-// TestClone overwrites all of a copy.
+// TestClone overwrites every part of a clone.
 func TestClone(t *testing.T) {
 	s := mustParseSpec(t, strings.Replace(examples.Cluster, "# nodes: [a, b, c]", "nodes: [a, b, c] ", 1))
 	before := string(s.YAML())

@@ -7,14 +7,14 @@ import (
 	"strings"
 )
 
-// yamlWriter writes a specification with defaults left out.
+// yamlWriter writes a specification, omitting defaults.
 type yamlWriter struct{ strings.Builder }
 
-// YAML returns s as a file for ParseSpec that gives the same value again, as long as s is valid.
-// Defaults are left out, and the order is that of s.
+// YAML returns s as a file that ParseSpec parses back to the same value, provided that s is valid.
+// It omits defaults and preserves the order of s.
 func (s *Spec) YAML() []byte {
 	var w yamlWriter
-	w.line(0, "# What the cluster serves. Change it, look at `holdfast diff -f FILE`, then `holdfast apply -f FILE`.")
+	w.line(0, "# Cluster configuration. Edit it, review the changes with `holdfast diff -f FILE`, then run `holdfast apply -f FILE`.")
 	if s.Cluster != "" {
 		w.line(0, "cluster: %s", Quote(s.Cluster))
 		w.WriteByte('\n')
@@ -59,7 +59,7 @@ func (s *Spec) YAML() []byte {
 	return []byte(w.String())
 }
 
-// line writes a line indented by so many levels.
+// line writes a line at the given indentation level.
 func (w *yamlWriter) line(level int, format string, args ...any) {
 	w.WriteString(strings.Repeat("  ", level))
 	fmt.Fprintf(w, format, args...)
@@ -172,10 +172,10 @@ func flow(words []string) string {
 	return "[" + strings.Join(quoted, ", ") + "]"
 }
 
-// reserved words mean something else than text to one YAML parser or another.
+// reserved lists the words that some YAML parsers do not read as strings.
 var reserved = []string{"true", "false", "null", "yes", "no", "on", "off", "y", "n"}
 
-// Quote returns s as a YAML scalar that is text to every parser.
+// Quote returns s as a YAML scalar that every parser reads as a string.
 func Quote(s string) string {
 	if _, err := netip.ParsePrefix(s); err == nil && !strings.ContainsRune(s, ':') {
 		return s

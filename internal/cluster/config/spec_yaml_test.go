@@ -72,7 +72,7 @@ func randomSpec(r *rand.Rand) *Spec {
 	}
 	for i := range r.IntN(4) {
 		v := NewVolume(name(i))
-		v.Copies = pick(r, numbersOfCopies...)
+		v.Copies = pick(r, validCopyCounts...)
 		if v.Copies <= len(nodes) && r.IntN(2) == 0 {
 			v.Nodes = nodes[:v.Copies]
 			v.Prefer = nodes[:r.IntN(v.Copies+1)]
@@ -95,7 +95,7 @@ func randomSpec(r *rand.Rand) *Spec {
 			}
 			for j := range r.IntN(3) {
 				more := netip.MustParsePrefix(pick(r, fmt.Sprintf("10.%d.0.%d/16", j+1, i+1), fmt.Sprintf("fd00:%d::%d/64", j+1, i+1)))
-				v.Address.Also = append(v.Address.Also, MoreAddress{IP: Prefix(more), Device: pick(r, "", "eth1", "null", `a"b\`)})
+				v.Address.Also = append(v.Address.Also, ExtraAddress{IP: Prefix(more), Device: pick(r, "", "eth1", "null", `a"b\`)})
 			}
 			v.Listen = pick(r, "", fmt.Sprintf("[::]:%d", 4000+i))
 		}
@@ -138,8 +138,8 @@ func randomSpec(r *rand.Rand) *Spec {
 	return s
 }
 
-// TestYAMLProperty checks that every valid specification survives YAML, ours and another reader's,
-// and JSON, and does not differ from itself.
+// TestYAMLProperty checks that every valid specification survives a round trip through JSON and
+// YAML, with both our parser and another one, and has no diff against itself.
 func TestYAMLProperty(t *testing.T) {
 	for seed := range uint64(1000) {
 		s := randomSpec(rand.New(rand.NewPCG(seed, 1)))
@@ -175,7 +175,7 @@ func TestYAMLProperty(t *testing.T) {
 	}
 }
 
-// checkForeign checks that another YAML reader takes names and paths for text too.
+// checkForeign checks that another YAML parser also reads names and paths as strings.
 func checkForeign(t *testing.T, s *Spec, text []byte) {
 	t.Helper()
 	var foreign struct {
@@ -199,7 +199,7 @@ func checkForeign(t *testing.T, s *Spec, text []byte) {
 	}
 }
 
-// TestKeysOfYAMLAndJSON checks that each field has one name for both.
+// TestKeysOfYAMLAndJSON checks that each field has the same name in both formats.
 func TestKeysOfYAMLAndJSON(t *testing.T) {
 	var check func(typ reflect.Type)
 	check = func(typ reflect.Type) {
@@ -226,9 +226,9 @@ func TestKeysOfYAMLAndJSON(t *testing.T) {
 	}
 }
 
-// addFiles adds every wrong file of a folder to the corpus.
-func addFiles(f *testing.F, folder string) {
-	files, _ := filepath.Glob(filepath.Join(folder, "*.yaml"))
+// addFiles adds every invalid file in a directory to the corpus.
+func addFiles(f *testing.F, dir string) {
+	files, _ := filepath.Glob(filepath.Join(dir, "*.yaml"))
 	for _, file := range files {
 		text, err := os.ReadFile(file)
 		if err != nil {
@@ -238,8 +238,8 @@ func addFiles(f *testing.F, folder string) {
 	}
 }
 
-// FuzzParseSpec checks that no file makes the parser panic, that errors say something, and that
-// what was taken survives YAML and JSON.
+// FuzzParseSpec checks that no file makes the parser panic, that errors have messages, and that
+// accepted input survives a round trip through YAML and JSON.
 func FuzzParseSpec(f *testing.F) {
 	f.Add(examples.Cluster)
 	f.Add(minimalSpec)

@@ -6,29 +6,29 @@ import (
 	"time"
 )
 
-// Timing is how fast failures are noticed. It is chosen when a cluster is made and kept in the
-// cluster's state.
+// Timing determines how quickly failures are detected. It is chosen when a cluster is created and
+// is stored in the cluster state.
 type Timing struct {
 	Tick Duration `yaml:"tick" json:"tick"`
-	// Election is how many ticks without a word from the leader pass, at least, before a node
+	// Election is the minimum number of ticks without a message from the leader before a node
 	// campaigns.
 	Election int `yaml:"election" json:"election"`
-	// Lease is how long a leader serves reads after a majority heard from it; it must run out
-	// before an election can begin.
+	// Lease is how long a leader serves reads after a majority has acknowledged it. It must expire
+	// before an election can start.
 	Lease Duration `yaml:"lease" json:"lease"`
-	// Drift is how far clocks may drift apart during a lease; the leader cuts its own lease short
-	// by it.
+	// Drift is the maximum clock drift during a lease. The leader shortens its own lease by this
+	// amount.
 	Drift Duration `yaml:"drift" json:"drift"`
 }
 
 const (
 	defaultTick     = 20 * time.Millisecond
 	defaultElection = 10
-	// The lease ends this many ticks before the first election can begin.
+	// The lease ends this many ticks before the first election can start.
 	leaseMarginTicks = 1
-	// Drift is this part of the lease unless given: crystals differ by far less than one part in a
-	// hundred.
-	driftPart = 100
+	// The default drift is the lease divided by this number. Clock crystals differ by far less than
+	// one percent.
+	driftDivisor = 100
 
 	minTick       = time.Millisecond
 	maxTick       = 10 * time.Second
@@ -39,7 +39,7 @@ const (
 
 func (t *Timing) setDefaults() { t.Tick, t.Election = Duration(defaultTick), defaultElection }
 
-// Complete gives what is zero its default. Lease and drift follow from tick and election.
+// Complete sets zero fields to their defaults. Lease and Drift are derived from Tick and Election.
 func (t *Timing) Complete() {
 	if t.Tick == 0 {
 		t.Tick = Duration(defaultTick)
@@ -51,12 +51,12 @@ func (t *Timing) Complete() {
 		t.Lease = t.Tick * Duration(t.Election-leaseMarginTicks)
 	}
 	if t.Drift == 0 {
-		t.Drift = t.Lease / driftPart
+		t.Drift = t.Lease / driftDivisor
 	}
 }
 
-// Validate returns what is wrong with the timing as Errors, or nil. What is zero counts as its
-// default.
+// Validate returns the problems with the timing as Errors, or nil. Zero fields count as their
+// defaults.
 func (t *Timing) Validate() error {
 	text := bytes.NewBufferString("timing:\n")
 	for _, v := range []struct {
@@ -75,39 +75,39 @@ func (t *Timing) Validate() error {
 		Timing Timing `yaml:"timing"`
 	}
 	d := newDecoder("", text.Bytes())
-	d.placeless = true
+	d.generated = true
 	d.parse(text.Bytes(), &file)
 	d.timing(&file.Timing)
 	return d.result()
 }
 
-// timing checks the values of the key "timing" and completes them.
+// timing validates the values under the "timing" key and fills in defaults.
 func (d *decoder) timing(t *Timing) {
 	switch tick := time.Duration(t.Tick); {
 	case !d.usable("timing.tick"):
 	case tick < minTick:
-		d.failAt("timing.tick", "a tick lasts at least %v", minTick)
+		d.failAt("timing.tick", "a tick must be at least %v", minTick)
 	case tick > maxTick:
-		d.failAt("timing.tick", "a tick lasts at most %v: nodes would notice the loss of another after minutes only", maxTick)
+		d.failAt("timing.tick", "a tick must be at most %v; otherwise, detecting a node failure would take minutes", maxTick)
 	}
 	if d.usable("timing.election") && (t.Election < minElection || t.Election > maxElection) {
-		d.failAt("timing.election", "an election begins after %d to %d ticks", minElection, maxElection)
+		d.failAt("timing.election", "the election timeout must be %d to %d ticks", minElection, maxElection)
 	}
 	if d.bad["timing.tick"] || d.bad["timing.election"] {
 		return
 	}
 	quiet := time.Duration(t.Tick) * time.Duration(t.Election)
 	if d.usable("timing.lease") && time.Duration(t.Lease) >= quiet {
-		d.failAt("timing.lease", "the lease (%v) must run out before an election can begin (%d ticks of %v: %v)", t.Lease, t.Election, t.Tick, quiet)
+		d.failAt("timing.lease", "the lease (%v) must be shorter than the election timeout (%d ticks of %v = %v)", t.Lease, t.Election, t.Tick, quiet)
 	}
 	t.Complete()
 	if d.usable("timing.drift") && t.Drift >= t.Lease {
-		d.failAt("timing.drift", "a drift of %v leaves nothing of the lease of %v", t.Drift, t.Lease)
+		d.failAt("timing.drift", "the drift (%v) must be shorter than the lease (%v)", t.Drift, t.Lease)
 	}
 	if d.bad["timing.lease"] || d.bad["timing.drift"] {
 		return
 	}
-	// Where neither is given, it is the election that decides about both.
+	// If neither is set, both are derived from the election timeout.
 	key := "timing.election"
 	for _, k := range []string{"timing.drift", "timing.lease"} {
 		if d.has(k) {
@@ -116,8 +116,8 @@ func (d *decoder) timing(t *Timing) {
 	}
 	switch least := minLeaseTicks * time.Duration(t.Tick); {
 	case time.Duration(t.Lease+t.Drift) >= quiet:
-		d.failAt(key, "the lease (%v) and the drift (%v) must run out before an election can begin (%d ticks of %v: %v)", t.Lease, t.Drift, t.Election, t.Tick, quiet)
+		d.failAt(key, "the lease (%v) plus the drift (%v) must be shorter than the election timeout (%d ticks of %v = %v)", t.Lease, t.Drift, t.Election, t.Tick, quiet)
 	case time.Duration(t.Lease-t.Drift) < least:
-		d.failAt(key, "the lease (%v) less the drift (%v) must last for %d ticks of %v at least", t.Lease, t.Drift, minLeaseTicks, t.Tick)
+		d.failAt(key, "the lease (%v) minus the drift (%v) must be at least %d ticks of %v", t.Lease, t.Drift, minLeaseTicks, t.Tick)
 	}
 }

@@ -47,7 +47,7 @@ func TestTiming(t *testing.T) {
 	}
 }
 
-// textOfError is the text of an error, or nothing.
+// textOfError returns the text of an error, or "" for nil.
 func textOfError(err error) string {
 	if err == nil {
 		return ""

@@ -1,8 +1,8 @@
-// Package join makes clusters and brings machines into them: what `holdfast init` and `holdfast
-// join` do before a node runs, and the answer that a running node gives.
+// Package join creates clusters and adds machines to them. It implements the steps that `holdfast
+// init` and `holdfast join` take before a node runs, and the response of a running node.
 //
-// A joiner knows the cluster by the hash of its certificate authority, which is in the token. It
-// makes its own key, shows the token's secret over a connection that is verified by that hash, and
-// gets a number and a certificate. It is a member from then on, and begins to take part when it is
-// started.
+// A joining machine identifies the cluster by the hash of its certificate authority, which is part
+// of the token. The machine generates its own key, presents the token's secret over a connection
+// that is verified against that hash, and receives a node number and a certificate. It is a member
+// from then on, and starts to participate when the node is started.
 package join

@@ -8,22 +8,22 @@ import (
 	"holdfast/internal/network/address"
 )
 
-// CheckOwn refuses an address at which other nodes are to reach this one, host:port, if this
-// machine does not have it. What a name stands for the other nodes know better: where they reach
-// this one by translated addresses, it has a name.
-func CheckOwn(peer string) error {
+// CheckLocal rejects a peer address (host:port) whose IP address this machine does not have. Host
+// names are accepted, because only the other nodes know how they resolve; a node behind NAT uses a
+// name.
+func CheckLocal(peer string) error {
 	at, err := netip.ParseAddrPort(peer)
 	if err != nil {
 		return nil
 	}
 	own, err := address.Own()
 	if err != nil {
-		return nil // nothing is known against it
+		return nil // the address cannot be checked, so accept it
 	}
-	return foreign(own, at.Addr())
+	return checkLocalAddress(own, at.Addr())
 }
 
-func foreign(own []netip.Prefix, ip netip.Addr) error {
+func checkLocalAddress(own []netip.Prefix, ip netip.Addr) error {
 	if address.Has(own, ip) {
 		return nil
 	}
@@ -33,9 +33,9 @@ func foreign(own []netip.Prefix, ip netip.Addr) error {
 			has = append(has, p.Addr().String())
 		}
 	}
-	text := "no other"
+	text := "no routable address"
 	if len(has) > 0 {
 		text = strings.Join(has, ", ")
 	}
-	return fmt.Errorf("this machine does not have the address %s, where the other nodes would look for it: it has %s", ip, text)
+	return fmt.Errorf("this machine does not have the address %s, which the other nodes would use to reach it; it has %s", ip, text)
 }

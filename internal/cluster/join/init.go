@@ -15,33 +15,33 @@ import (
 	"holdfast/internal/storage/vfs"
 )
 
-// Options say how a node begins. What is empty is found out.
+// Options configures a new node. Empty fields are detected or set to defaults.
 type Options struct {
-	// Data is the folder that holds everything the node stores.
+	// Data is the directory that holds all of the node's data.
 	Data string
-	// Name is the node's; the host's name unless given.
+	// Name is the node's name. The default is the host name.
 	Name string
-	// Peer is the host and port that the other nodes reach it at; an address of the machine and
-	// DefaultPort unless given.
+	// Peer is the host and port at which other nodes reach this node. The default is one of the
+	// machine's addresses and DefaultPort.
 	Peer string
-	// Cluster is the cluster's name, for Init; "holdfast" unless given.
+	// Cluster is the cluster's name, for Init. The default is "holdfast".
 	Cluster string
-	// Zone is what fails together with the node.
+	// Zone is the node's failure domain.
 	Zone string
-	// Role is what Join is to make of this machine; empty: whatever the token is for.
+	// Role is the role that Join requests. Empty means the token's role.
 	Role cluster.Role
-	// Release is what the node runs.
+	// Release is the node's software release.
 	Release string
-	// Timing is the cluster's, for Init; the defaults unless given.
+	// Timing is the cluster's timing, for Init. Zero fields get their defaults.
 	Timing config.Timing
-	// Now is the time that Init's certificates begin at; the clock's unless given.
+	// Now is the start of the validity of Init's certificates. The default is the current time.
 	Now time.Time
 }
 
-// earliest is before this program was made: a clock that says less has lost the time.
+// earliest predates this program, so a clock that shows an earlier time is wrong.
 var earliest = time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
 
-// DefaultPort is the port of a node.
+// DefaultPort is the default port of a node.
 const DefaultPort = "7420"
 
 const (
@@ -50,11 +50,11 @@ const (
 	hintsFile  = "hints.json"
 )
 
-// Dir is the folder of the cluster's own group within a data folder.
+// Dir returns the directory of the cluster's Raft group within a data directory.
 func Dir(data string) string { return filepath.Join(data, clusterDir) }
 
-// Init makes a cluster: its authority, and this machine as its first node. The cluster's first
-// command is left for the node to propose when it is started (Pending).
+// Init creates a cluster: its certificate authority, and this machine as its first node. The node
+// proposes the cluster's first command when it starts (see Pending).
 func Init(o Options) (*identity.Identity, error) {
 	if err := o.complete(""); err != nil {
 		return nil, err
@@ -74,7 +74,7 @@ func Init(o Options) (*identity.Identity, error) {
 		now = time.Now()
 	}
 	if now.Before(earliest) {
-		return nil, fmt.Errorf("this machine's clock says %s, which cannot be: set it (`timedatectl`, `chronyc makestep`) and begin again, as the cluster's certificates would have ended when it is right",
+		return nil, fmt.Errorf("this machine's clock shows %s, which must be wrong; set the clock (`timedatectl`, `chronyc makestep`) and try again. Otherwise the cluster's certificates would expire as soon as the clock is corrected",
 			now.Local().Format(time.DateTime))
 	}
 	ca, err := identity.NewCA(o.Cluster, identity.NewClusterID(), now)
@@ -112,7 +112,7 @@ func Init(o Options) (*identity.Identity, error) {
 	return id, id.Save(identity.Dir(o.Data))
 }
 
-// Pending returns the command that a node which made its cluster has to propose when the cluster's
+// Pending returns the command that the node that created the cluster must propose while the cluster
 // state is empty, or nil.
 func Pending(data string) (*cluster.Init, error) {
 	var first cluster.Init
@@ -123,53 +123,53 @@ func Pending(data string) (*cluster.Init, error) {
 	return &first, nil
 }
 
-// Hints are what a node knows of its cluster as long as it has no other state.
+// Hints holds a node's information about its cluster until it has a cluster state.
 type Hints struct {
-	// Peers are the addresses of the nodes by their numbers, when this one joined.
+	// Peers maps node numbers to their addresses at the time this node joined.
 	Peers map[uint64]string `json:"peers"`
-	// Timing is the cluster's, which all nodes must share.
+	// Timing is the cluster's timing, which all nodes must share.
 	Timing config.Timing `json:"timing"`
 }
 
-// LoadHints returns what Init or Join has left.
+// LoadHints returns the hints that Init or Join saved.
 func LoadHints(data string) (Hints, error) {
 	var h Hints
 	ok, err := loadJSON(filepath.Join(Dir(data), hintsFile), &h)
 	if err == nil && !ok {
-		err = fmt.Errorf("%s is missing: the data folder is not whole. Put the file back, or replace the node (`holdfast node replace` on another)", filepath.Join(Dir(data), hintsFile))
+		err = fmt.Errorf("%s is missing, so the data directory is incomplete. Restore the file, or replace this node (run `holdfast node replace` on another node)", filepath.Join(Dir(data), hintsFile))
 	}
 	return h, err
 }
 
-// complete fills in what is not given, and refuses what could not work later: a folder that belongs
-// to a cluster or cannot be written to, an address that others cannot reach, a port that is taken.
-// toward is an address of the cluster that the machine shall reach, if any.
+// complete fills in missing options and rejects options that would fail later: a directory that
+// belongs to a cluster or is not writable, an address that other nodes cannot reach, or a port that
+// is in use. toward, if set, is a cluster address that the machine must reach.
 func (o *Options) complete(toward string) error {
 	if o.Data == "" {
-		return errors.New("a node needs a data folder")
+		return errors.New("a node needs a data directory")
 	}
 	switch old, err := identity.Load(identity.Dir(o.Data)); {
 	case err == nil:
-		return fmt.Errorf("this is node %s of cluster %s already (its data is in %s): start it with `systemctl start holdfast`. If it was removed from that cluster, stop it and empty that folder first",
+		return fmt.Errorf("this machine is already node %s of cluster %s (its data is in %s); start it with `systemctl start holdfast`. If it was removed from that cluster, stop it and empty that directory first",
 			old.Name, old.ClusterName, o.Data)
 	case !errors.Is(err, identity.ErrNone):
 		return err
 	}
 	if left := leftover(o.Data); left != "" {
-		return fmt.Errorf("%s has what a node stored (%s), but not which node that was: put its folder `identity` back if there is a copy of it; otherwise give this node an empty data folder", o.Data, left)
+		return fmt.Errorf("%s contains a node's data (%s) but not its identity; restore the `identity` directory if you have a copy, or give this node an empty data directory", o.Data, left)
 	}
-	if err := makeFolder(o.Data); err != nil {
+	if err := makeDir(o.Data); err != nil {
 		return err
 	}
 	if o.Name == "" {
 		host, err := os.Hostname()
 		if err != nil {
-			return fmt.Errorf("find out the host's name: %w; give the node's with --name", err)
+			return fmt.Errorf("get the host name: %w; specify the node's name with --name", err)
 		}
 		o.Name = shortName(host)
 	}
 	if err := cluster.CheckName("node", o.Name); err != nil {
-		return fmt.Errorf("%w; give another with --name", err)
+		return fmt.Errorf("%w; specify another name with --name", err)
 	}
 	peer, err := peerAddress(o.Peer, toward)
 	if err != nil {
@@ -179,8 +179,8 @@ func (o *Options) complete(toward string) error {
 	return checkPeer(peer, toward)
 }
 
-// leftover names something in a data folder that a node makes when it runs, "" if there is nothing:
-// another node would take it for its own, and delete the volumes.
+// leftover returns the name of a file that a running node has left in the data directory, or "". A
+// new node would treat that data as its own and delete the volumes.
 func leftover(data string) string {
 	for _, name := range []string{"volumes", "groups.json", filepath.Join(clusterDir, "state.json"), filepath.Join(clusterDir, "log")} {
 		if _, err := os.Lstat(filepath.Join(data, name)); err == nil {
@@ -190,18 +190,18 @@ func leftover(data string) string {
 	return ""
 }
 
-// makeFolder makes the data folder, and makes sure that something can be written there.
-func makeFolder(data string) error {
+// makeDir creates the data directory and checks that it is writable.
+func makeDir(data string) error {
 	dir := Dir(data)
 	if err := os.MkdirAll(dir, 0o700); err != nil {
-		return fmt.Errorf("make the data folder: %w", err)
+		return fmt.Errorf("create the data directory: %w", err)
 	}
 	f, err := os.CreateTemp(dir, "probe-*")
 	if err != nil {
-		return fmt.Errorf("write to the data folder: %w", err)
+		return fmt.Errorf("write to the data directory: %w", err)
 	}
 	if err := errors.Join(f.Close(), os.Remove(f.Name())); err != nil {
-		return fmt.Errorf("write to the data folder: %w", err)
+		return fmt.Errorf("write to the data directory: %w", err)
 	}
 	return nil
 }
@@ -217,7 +217,7 @@ func saveJSON(name string, v any) error {
 	return nil
 }
 
-// loadJSON reports whether the file is there.
+// loadJSON decodes a file into v and reports whether the file exists.
 func loadJSON(name string, v any) (bool, error) {
 	b, err := os.ReadFile(name)
 	if errors.Is(err, os.ErrNotExist) {
@@ -227,7 +227,7 @@ func loadJSON(name string, v any) (bool, error) {
 		err = json.Unmarshal(b, v)
 	}
 	if err != nil {
-		return false, fmt.Errorf("read %s, which is damaged or cannot be read: %w: mend the disk, or replace the node (`holdfast node replace` on another)", name, err)
+		return false, fmt.Errorf("%s is damaged or unreadable: %w; repair the disk, or replace this node (run `holdfast node replace` on another node)", name, err)
 	}
 	return true, nil
 }

@@ -19,14 +19,13 @@ import (
 	"holdfast/internal/network/link"
 )
 
-// Request is what a machine that wants to join sends.
+// Request is a machine's request to join.
 type Request struct {
 	Token string `json:"token"`
 	Name  string `json:"name"`
 	Peer  string `json:"peer"`
 	Zone  string `json:"zone,omitempty"`
-	// Role is what the machine is to become, where whoever sits at it has said so; it must be the
-	// token's then.
+	// Role is the role that the administrator requested, if any. It must match the token's role.
 	Role       cluster.Role `json:"role,omitempty"`
 	Release    string       `json:"release"`
 	MaxVersion uint32       `json:"max_version"`
@@ -34,20 +33,20 @@ type Request struct {
 	CSR string `json:"csr"`
 }
 
-// CheckRole refuses a machine that is to become something else than its token is for.
+// CheckRole rejects a request for a role other than the token's.
 func (r *Request) CheckRole(token cluster.Role) error {
 	if r.Role == "" || r.Role == token {
 		return nil
 	}
-	return fmt.Errorf("the token is one for a %s node, and this machine is to be a %s node: nothing was done. Make a token of the right kind with `holdfast node add --role %s`, or join as what this one is for",
+	return fmt.Errorf("the token is for a %s node, but this machine asked to join as a %s node; nothing was changed. Create a matching token with `holdfast node add --role %s`, or join with the token's role",
 		token, r.Role, r.Role)
 }
 
-// Response is what it gets.
+// Response is the response to a Request.
 type Response struct {
 	Error string `json:"error,omitempty"`
-	// Ask are the peer addresses of nodes that can answer, when the one that was asked cannot.
-	Ask []string `json:"ask,omitempty"`
+	// Redirects lists the peer addresses of nodes that can handle the request, if this node cannot.
+	Redirects []string `json:"ask,omitempty"`
 
 	Number      uint64       `json:"number"`
 	Role        cluster.Role `json:"role"`
@@ -59,20 +58,21 @@ type Response struct {
 	Hints
 }
 
-// Path is where a node answers requests, on connections of link.ProtoJoin.
+// Path is the URL path for join requests on link.ProtoJoin connections.
 const Path = "/v1/join"
 
-// timeout bounds the whole exchange with one node.
+// timeout limits the whole exchange with one node.
 const timeout = 30 * time.Second
 
-// maxBytes bounds a response, and maxRequestBytes a request, which anybody can send.
+// maxBytes limits the size of a response, and maxRequestBytes the size of a request, which
+// unauthenticated peers can send.
 const (
 	maxBytes        = 1 << 20
 	maxRequestBytes = 64 << 10
 )
 
-// Join makes this machine a node of the cluster that the node at address belongs to. Nothing is
-// written before the cluster has accepted it.
+// Join adds this machine to the cluster of the node at address. Nothing is written until the
+// cluster has accepted the machine.
 func Join(ctx context.Context, address, token string, o Options) (*identity.Identity, error) {
 	t, err := identity.ParseToken(token)
 	if err != nil {
@@ -110,14 +110,14 @@ func Join(ctx context.Context, address, token string, o Options) (*identity.Iden
 	return id, id.Save(identity.Dir(o.Data))
 }
 
-// ask asks the node at address, or those that it names instead of itself.
+// ask sends the request to the node at address, and follows its redirects.
 func ask(ctx context.Context, address string, t identity.Token, req *Request) (*Response, error) {
 	resp, err := askOne(ctx, address, t, req)
 	if err != nil {
 		return nil, err
 	}
 	var errs []error
-	for _, other := range resp.Ask {
+	for _, other := range resp.Redirects {
 		next, err := askOne(ctx, other, t, req)
 		if err == nil {
 			resp = next
@@ -142,29 +142,30 @@ func askOne(ctx context.Context, address string, t identity.Token, req *Request)
 	}}
 	body, err := json.Marshal(req)
 	if err != nil {
-		return nil, fmt.Errorf("encode the request to join: %w", err)
+		return nil, fmt.Errorf("encode the join request: %w", err)
 	}
 	r, err := http.NewRequestWithContext(ctx, http.MethodPost, "http://holdfast"+Path, bytes.NewReader(body))
 	if err != nil {
-		return nil, fmt.Errorf("make the request to join: %w", err)
+		return nil, fmt.Errorf("create the join request: %w", err)
 	}
 	answer, err := client.Do(r)
 	if err != nil {
-		var what *url.Error // which says what was asked for, too
+		var what *url.Error // unwrap it, because it repeats the request
 		if errors.As(err, &what) {
 			err = what.Err
 		}
-		return nil, fmt.Errorf("%w. Is %s the address of a node, does holdfast run there, and does the network let this machine reach it?", err, address)
+		return nil, fmt.Errorf("%w. Check that %s is the address of a node, that holdfast is running there, and that this machine can reach it", err, address)
 	}
 	defer answer.Body.Close()
 	var resp Response
 	if err := json.NewDecoder(io.LimitReader(answer.Body, maxBytes)).Decode(&resp); err != nil {
-		return nil, fmt.Errorf("read the answer of the node at %s: %w", address, err)
+		return nil, fmt.Errorf("read the response from the node at %s: %w", address, err)
 	}
 	return &resp, nil
 }
 
-// Handler answers requests to join by admit, whose error is told to the joiner.
+// Handler serves join requests by calling admit. An error from admit is returned to the joining
+// machine.
 func Handler(admit func(ctx context.Context, r *Request) (*Response, error)) http.Handler {
 	mux := http.NewServeMux()
 	mux.HandleFunc("POST "+Path, func(w http.ResponseWriter, r *http.Request) {
@@ -172,8 +173,8 @@ func Handler(admit func(ctx context.Context, r *Request) (*Response, error)) htt
 		resp := &Response{}
 		err := json.NewDecoder(http.MaxBytesReader(w, r.Body, maxRequestBytes)).Decode(&req)
 		if err == nil {
-			// The time that a request may take to arrive is not one for the answer, which takes the
-			// cluster.
+			// The deadline for reading the request must not apply to the response, which has to
+			// wait for the cluster.
 			err = http.NewResponseController(w).SetReadDeadline(time.Time{})
 		}
 		if err == nil {
@@ -186,7 +187,7 @@ func Handler(admit func(ctx context.Context, r *Request) (*Response, error)) htt
 			resp.Error = err.Error()
 		}
 		w.Header().Set("Content-Type", "application/json")
-		// The joiner is gone if this fails; there is nobody left to tell.
+		// If this fails, the joining machine is gone and the error cannot be reported.
 		_ = json.NewEncoder(w).Encode(resp)
 	})
 	return mux

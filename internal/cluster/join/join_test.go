@@ -18,7 +18,7 @@ import (
 	"holdfast/internal/network/link"
 )
 
-// member answers requests to join, with the credentials of a node that Init made.
+// member serves join requests with the credentials of a node that Init created.
 func member(t *testing.T, dir string, admit func(context.Context, *Request) (*Response, error)) (addr string) {
 	t.Helper()
 	id, err := identity.Load(identity.Dir(dir))
@@ -49,7 +49,7 @@ func member(t *testing.T, dir string, admit func(context.Context, *Request) (*Re
 	return ln.Addr().String()
 }
 
-// initial makes a cluster and returns its data folder, its authority and a token for it.
+// initial creates a cluster and returns its data directory, its certificate authority and a token.
 func initial(t *testing.T) (dir string, ca *identity.CA, token string) {
 	t.Helper()
 	dir = t.TempDir()
@@ -67,7 +67,8 @@ func initial(t *testing.T) (dir string, ca *identity.CA, token string) {
 	return dir, ca, identity.NewToken(ca.Certificate).String()
 }
 
-// TestJoin joins by a node that cannot sign and names others, the first of which is not there.
+// TestJoin joins through a node that cannot sign and redirects to other nodes, the first of which
+// is unreachable.
 func TestJoin(t *testing.T) {
 	dir, ca, token := initial(t)
 	admit := func(_ context.Context, r *Request) (*Response, error) {
@@ -83,7 +84,7 @@ func TestJoin(t *testing.T) {
 	able := member(t, dir, admit)
 	unable := func(ask ...string) string {
 		return member(t, dir, func(context.Context, *Request) (*Response, error) {
-			return &Response{Ask: ask}, errors.New("this is a witness")
+			return &Response{Redirects: ask}, errors.New("this is a witness")
 		})
 	}
 	for _, tt := range []struct {
@@ -170,8 +171,8 @@ func TestOptions(t *testing.T) {
 	}
 }
 
-// TestDeadClock refuses to make a cluster whose certificates would have ended when the clock is
-// right.
+// TestDeadClock checks that a cluster is not created if its certificates would expire once the
+// clock is corrected.
 func TestDeadClock(t *testing.T) {
 	o := Options{Data: t.TempDir(), Name: "x", Peer: "127.0.0.11", Now: time.Unix(0, 0).AddDate(0, 6, 0)}
 	if _, err := Init(o); err == nil || !strings.Contains(err.Error(), "1970") || !strings.Contains(err.Error(), "timedatectl") {
@@ -179,12 +180,12 @@ func TestDeadClock(t *testing.T) {
 	}
 	o.Now = time.Time{}
 	if _, err := Init(o); err != nil {
-		t.Errorf("in the same folder, with the clock of this machine: %v", err)
+		t.Errorf("in the same directory, with the clock of this machine: %v", err)
 	}
 }
 
-// TestLeftover refuses a data folder that another node has left without its identity: its volumes
-// would be deleted.
+// TestLeftover checks that a data directory with another node's data but no identity is rejected,
+// because its volumes would be deleted.
 func TestLeftover(t *testing.T) {
 	for _, name := range []string{"volumes", "groups.json", "cluster/state.json", "cluster/log"} {
 		data := t.TempDir()
@@ -195,9 +196,9 @@ func TestLeftover(t *testing.T) {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
-	// What a try that failed has left does no harm.
+	// The leftovers of a failed attempt are harmless.
 	data := t.TempDir()
-	if err := makeFolder(data); err != nil {
+	if err := makeDir(data); err != nil {
 		t.Fatal(err)
 	}
 	if err := saveJSON(filepath.Join(data, clusterDir, hintsFile), Hints{}); err != nil {
@@ -208,8 +209,8 @@ func TestLeftover(t *testing.T) {
 	}
 }
 
-// TestDataFolder wants to hear of a folder that nothing can be written to before anybody is asked.
-func TestDataFolder(t *testing.T) {
+// TestDataDir checks that an unwritable directory is reported before the cluster is contacted.
+func TestDataDir(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "file")
 	if err := os.WriteFile(file, nil, 0o600); err != nil {
 		t.Fatal(err)
@@ -246,7 +247,8 @@ func TestCheckRole(t *testing.T) {
 	}
 }
 
-// TestLargeRequest wants what anybody can send to be small, before anyone looks at it.
+// TestLargeRequest checks that the size of an unauthenticated request is limited before it is
+// processed.
 func TestLargeRequest(t *testing.T) {
 	asked := 0
 	srv := httptest.NewServer(Handler(func(context.Context, *Request) (*Response, error) { asked++; return nil, errors.New("no") }))

@@ -11,14 +11,14 @@ import (
 	"holdfast/internal/cluster"
 )
 
-// shortName is the first label of a host's name.
+// shortName returns the first label of a host name.
 func shortName(host string) string {
 	name, _, _ := strings.Cut(host, ".")
 	return name
 }
 
-// peerAddress completes the address that other nodes shall reach this one at. Without a host it is
-// the address that the machine itself uses toward another one.
+// peerAddress completes the address at which other nodes reach this node. If the host is missing,
+// it uses the machine's source address for the address toward.
 func peerAddress(given, toward string) (string, error) {
 	host, port := given, DefaultPort
 	if h, p, err := net.SplitHostPort(given); err == nil {
@@ -33,7 +33,7 @@ func peerAddress(given, toward string) (string, error) {
 	}
 	host = strings.Trim(host, "[]")
 	if addr, err := netip.ParseAddr(host); err == nil && addr.IsUnspecified() {
-		return "", fmt.Errorf("%s is no address that other nodes can reach: give one with --peer", host)
+		return "", fmt.Errorf("other nodes cannot reach the address %s; specify a reachable address with --peer", host)
 	}
 	peer := net.JoinHostPort(host, port)
 	if err := cluster.CheckPeer(peer); err != nil {
@@ -42,46 +42,46 @@ func peerAddress(given, toward string) (string, error) {
 	return peer, nil
 }
 
-// checkPeer refuses an address at which the other nodes could not reach this one.
+// checkPeer rejects an address at which the other nodes could not reach this node.
 func checkPeer(peer, toward string) error {
 	own, err := netip.ParseAddrPort(peer)
 	if err != nil {
-		return nil // a name, of which the other nodes know more
+		return nil // a host name, which only the other nodes can check
 	}
 	host, _, _ := net.SplitHostPort(toward)
 	if other, err := netip.ParseAddr(host); err == nil && own.Addr().IsLoopback() && !other.IsLoopback() {
-		return fmt.Errorf("%s is this machine itself for every node, so that the one at %s cannot reach this one there: give an address of the network with --peer", own.Addr(), toward)
+		return fmt.Errorf("%s is a loopback address, so the node at %s cannot use it to reach this node; specify a network address with --peer", own.Addr(), toward)
 	}
-	if err := CheckOwn(peer); err != nil {
-		return fmt.Errorf("%w. Give one of those with --peer, or a name where addresses are translated on the way", err)
+	if err := CheckLocal(peer); err != nil {
+		return fmt.Errorf("%w. Specify one of this machine's addresses with --peer, or a host name if the machine is behind NAT", err)
 	}
 	ln, err := net.Listen("tcp", peer)
 	if errors.Is(err, syscall.EADDRINUSE) {
-		return fmt.Errorf("another process of this machine listens at %s already: end that one, or give this node another port with --peer and `listen` in its file", peer)
+		return fmt.Errorf("another process on this machine is already listening on %s; stop that process, or give this node another port with --peer and with `listen` in its configuration file", peer)
 	}
 	if err != nil {
-		return nil // whether the port may be used is found out by the service, which may do more
+		return nil // the service may have more privileges, so leave this check to it
 	}
 	return ln.Close()
 }
 
-// ownAddressError says why the machine's own address toward another is not known.
+// ownAddressError explains why the machine's source address for toward is unknown.
 func ownAddressError(toward string, err error) error {
 	var unknown *net.DNSError
 	if errors.As(err, &unknown) {
-		return fmt.Errorf("find the node at %s: %w", toward, err)
+		return fmt.Errorf("resolve the node address %s: %w", toward, err)
 	}
-	return fmt.Errorf("find out the address that the other nodes reach this one at: %w; give it with --peer", err)
+	return fmt.Errorf("detect this node's peer address: %w; specify it with --peer", err)
 }
 
-// anywhere is an address of the networks for documentation (RFC 5737): nothing is sent to it, it
-// stands for what the default route leads to.
-const anywhere = "192.0.2.1:9"
+// defaultRouteProbe is a documentation address (RFC 5737). Nothing is sent to it; it only selects
+// the default route.
+const defaultRouteProbe = "192.0.2.1:9"
 
-// ownAddress returns the address that this machine sends from when it talks to another.
+// ownAddress returns the source address that this machine uses to reach toward.
 func ownAddress(toward string) (string, error) {
 	if toward == "" {
-		toward = anywhere
+		toward = defaultRouteProbe
 	}
 	// Connecting a UDP socket sends nothing; it picks the route.
 	conn, err := net.Dial("udp", toward)

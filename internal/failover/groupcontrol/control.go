@@ -1,5 +1,4 @@
-// Package groupcontrol has failover groups run where they should, as long as its node leads the
-// cluster.
+// Package groupcontrol places failover groups while its node leads the cluster.
 package groupcontrol
 
 import (
@@ -20,51 +19,51 @@ import (
 	"holdfast/internal/failover"
 )
 
-// Controller is what the cluster's leader does for failover groups: it says who may run what, and
-// finds out who should. It does nothing where the leader is elsewhere.
+// Controller is the cluster leader's side of failover groups. It grants leases and decides where
+// each group should run. It does nothing on other nodes.
 type Controller struct {
 	cfg Config
-	// due has Run look at once, while a group is between two nodes and its clients wait.
+	// due wakes Run immediately while a group is between two nodes and its clients are waiting.
 	due chan struct{}
-	// hanging brings the nodes that say that storage hangs there.
+	// hanging receives the nodes that report hung storage.
 	hanging chan uint64
 
 	mu      sync.Mutex
-	term    uint64 // that the arbiter is of
+	term    uint64 // the arbiter's term
 	arbiter failover.Arbiter
-	off     uint64                    // see TurnedOff
-	down    map[string]*clock.Lasting // the groups that do not run although they should
+	off     uint64                      // see TurnedOff
+	down    map[string]*clock.Condition // the groups that should be running but are not
 }
 
-// Config is what a controller works with.
+// Config holds a controller's dependencies.
 type Config struct {
 	Self    uint64 // this node's number
-	Name    string // and name
+	Name    string // this node's name
 	Cluster Cluster
 	Peers   Peers
-	// Needing names the volumes and groups that could not go on without a node.
-	Needing func(ctx context.Context, node string) []string
-	Clock   clock.System
-	Log     *slog.Logger
+	// Dependents returns the volumes and groups that could not continue without a node.
+	Dependents func(ctx context.Context, node string) []string
+	Clock      clock.System
+	Log        *slog.Logger
 }
 
-// Cluster is the cluster's own group at this node.
+// Cluster is this node's member of the cluster's Raft group.
 type Cluster interface {
-	// State returns the cluster's state as far as this node knows it.
+	// State returns this node's view of the cluster state.
 	State() *cluster.State
 	// Leader returns the number of the node that leads the cluster, or 0.
 	Leader() uint64
-	// ServingTerm returns the term in which this node decides, 0 if it does not.
+	// ServingTerm returns the term in which this node is serving as leader, or 0 if it is not.
 	ServingTerm() uint64
-	// Propose executes a command, on the leader.
+	// Propose executes a command on the leader.
 	Propose(ctx context.Context, cmd cluster.Command) (cluster.Result, error)
 }
 
-// Peers are the other nodes.
+// Peers provides access to the other nodes.
 type Peers interface {
-	// Client returns a client of a node's API that speaks for somebody.
+	// Client returns a client for a node's API that acts on behalf of by.
 	Client(node uint64, by string) (*api.Client, error)
-	// Addresses are their IP addresses, as far as they are known.
+	// Addresses returns the known IP addresses of the other nodes.
 	Addresses() []netip.Addr
 }
 
@@ -73,22 +72,22 @@ func New(c Config) *Controller {
 	return &Controller{cfg: c, due: make(chan struct{}, 1), hanging: make(chan uint64, 1)}
 }
 
-func (c *Controller) hurry() {
+func (c *Controller) wake() {
 	select {
 	case c.due <- struct{}{}:
 	default:
 	}
 }
 
-// errElsewhere: the cluster's leader is another node.
-var errElsewhere = api.Errorf(http.StatusServiceUnavailable, "the cluster has no leader at the moment, who could say what may run")
+// errNotLeader means that this node is not the cluster's leader.
+var errNotLeader = api.Errorf(http.StatusServiceUnavailable, "the cluster currently has no leader to decide where groups may run")
 
-// judge calls f with the arbiter of this node's leadership, if there is one. What f has found holds
-// only if there is no error.
-func (c *Controller) judge(f func(a *failover.Arbiter, s *cluster.State, now time.Duration)) error {
+// withArbiter calls f with the arbiter of the current term if this node is the leader. The results
+// of f are valid only if withArbiter returns nil.
+func (c *Controller) withArbiter(f func(a *failover.Arbiter, s *cluster.State, now time.Duration)) error {
 	term := c.cfg.Cluster.ServingTerm()
 	if term == 0 {
-		return errElsewhere
+		return errNotLeader
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -102,13 +101,13 @@ func (c *Controller) judge(f func(a *failover.Arbiter, s *cluster.State, now tim
 	}
 	f(&c.arbiter, c.cfg.Cluster.State(), now)
 	if c.cfg.Cluster.ServingTerm() != term {
-		return errElsewhere
+		return errNotLeader
 	}
 	return nil
 }
 
-// TurnedOff takes note that the other one of two nodes was off since it was heard of last, which
-// was found out while there was no leader. 0 says that it is back.
+// TurnedOff records that the other node of a pair has been powered off since its last contact, as
+// determined while there was no leader. 0 means that it is back.
 func (c *Controller) TurnedOff(node uint64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -122,19 +121,19 @@ func (c *Controller) RunGroups(ctx context.Context, node uint64, report failover
 	if from == 0 {
 		from = c.cfg.Self
 	}
-	err := c.judge(func(a *failover.Arbiter, s *cluster.State, now time.Duration) {
+	err := c.withArbiter(func(a *failover.Arbiter, s *cluster.State, now time.Duration) {
 		if from == c.off {
 			c.off = 0
 		}
 		answer = a.Ask(s, from, now, report)
 	})
 	if err == nil && slices.ContainsFunc(report.Groups, func(g failover.GroupReport) bool { return g.State == failover.Ended }) {
-		c.hurry()
+		c.wake()
 	}
 	if err == nil && report.Hangs() {
 		select {
 		case c.hanging <- from:
-		default: // it says so again
+		default: // the node will report it again
 		}
 	}
 	if err == nil || node != 0 {
@@ -161,17 +160,17 @@ func (c *Controller) RunGroups(ctx context.Context, node uint64, report failover
 }
 
 const (
-	// interval is how often the leader looks whether a failover group should be elsewhere.
+	// interval is how often the leader checks whether a failover group should move.
 	interval = 200 * time.Millisecond
-	// commandTimeout bounds how long one change may take.
+	// commandTimeout limits how long one change may take.
 	commandTimeout = 5 * time.Second
 )
 
-// Run has failover groups run where they should, until ctx ends.
+// Run places the failover groups until ctx is canceled.
 func (c *Controller) Run(ctx context.Context) {
-	var weighing sync.WaitGroup
-	weighing.Go(func() { c.weigh(ctx) })
-	defer weighing.Wait()
+	var assessing sync.WaitGroup
+	assessing.Go(func() { c.assessResets(ctx) })
+	defer assessing.Wait()
 	for ctx.Err() == nil {
 		select {
 		case <-wait.Beat(interval):
@@ -183,7 +182,7 @@ func (c *Controller) Run(ctx context.Context) {
 			continue
 		}
 		var commands []cluster.Command
-		if err := c.judge(func(a *failover.Arbiter, s *cluster.State, now time.Duration) { commands = a.Plan(s, now, time.Now()) }); err != nil {
+		if err := c.withArbiter(func(a *failover.Arbiter, s *cluster.State, now time.Duration) { commands = a.Plan(s, now, time.Now()) }); err != nil {
 			continue
 		}
 		for _, cmd := range commands {
@@ -192,43 +191,45 @@ func (c *Controller) Run(ctx context.Context) {
 			r, err := c.cfg.Cluster.Propose(limited, cmd)
 			cancel()
 			if err = errors.Join(err, r.Err()); err != nil && ctx.Err() == nil {
-				c.cfg.Log.Info("a failover group could not be given on; trying on", "err", err)
+				c.cfg.Log.Info("failed to update a failover group's assignment; retrying", "err", err)
 			}
 			if err == nil && cmd.GroupEnded != nil {
-				c.hurry()
+				c.wake()
 			}
 		}
 	}
 }
 
-// weigh tells the arbiter what it would cost to reset machines whose storage hangs, until ctx ends.
-// All nodes are asked for that, and groups must not wait for their answers.
-func (c *Controller) weigh(ctx context.Context) {
+// assessResets passes the arbiter the dependents of machines whose storage hangs, until ctx is
+// canceled. This requires querying all nodes, and other groups must not wait for the responses.
+func (c *Controller) assessResets(ctx context.Context) {
 	for {
 		select {
 		case node := <-c.hanging:
-			by := c.cfg.Needing(ctx, c.cfg.Cluster.State().NodeName(node))
-			// The next leader finds out for itself.
-			_ = c.judge(func(a *failover.Arbiter, _ *cluster.State, _ time.Duration) { a.Needed(node, by) })
+			by := c.cfg.Dependents(ctx, c.cfg.Cluster.State().NodeName(node))
+			// The next leader does its own assessment.
+			_ = c.withArbiter(func(a *failover.Arbiter, _ *cluster.State, _ time.Duration) { a.SetDependents(node, by) })
 		case <-ctx.Done():
 			return
 		}
 	}
 }
 
-// MayConfirm says why a person cannot be right who says that a failover group runs nowhere.
+// MayConfirm returns an error if an administrator's confirmation that a failover group has stopped
+// cannot be true.
 func (c *Controller) MayConfirm(e *cluster.GroupEnded) error {
 	var refused error
-	err := c.judge(func(a *failover.Arbiter, s *cluster.State, now time.Duration) {
+	err := c.withArbiter(func(a *failover.Arbiter, s *cluster.State, now time.Duration) {
 		if !a.Confirm(s, e.Name, e.Epoch, now) {
 			g := s.FailoverGroup(e.Name)
-			refused = api.Errorf(http.StatusConflict, "node %s answered a moment ago, and may run %s: `holdfast group move %s` stops it there", s.NodeName(g.Holder), e.Name, e.Name)
+			refused = api.Errorf(http.StatusConflict, "node %s responded a moment ago and may be running %s; use `holdfast group move %s` to stop the group there", s.NodeName(g.Holder), e.Name, e.Name)
 		}
 	})
 	return errors.Join(refused, err)
 }
 
-// Status says how the failover groups are. Only the cluster's leader knows more than who has them.
+// Status returns the status of the failover groups. Nodes other than the cluster's leader know only
+// the holders.
 func (c *Controller) Status(state *cluster.State) []api.GroupStatus {
 	all := make([]api.GroupStatus, len(state.Failover))
 	for i := range state.Failover {
@@ -237,8 +238,8 @@ func (c *Controller) Status(state *cluster.State) []api.GroupStatus {
 	if len(all) == 0 {
 		return nil
 	}
-	err := c.judge(func(a *failover.Arbiter, s *cluster.State, now time.Duration) {
-		seen := a.Seen(s, now, time.Now())
+	err := c.withArbiter(func(a *failover.Arbiter, s *cluster.State, now time.Duration) {
+		seen := a.Observe(s, now, time.Now())
 		plans := s.PlanGroups(seen)
 		all = all[:0]
 		for i := range s.Failover {
@@ -250,10 +251,10 @@ func (c *Controller) Status(state *cluster.State) []api.GroupStatus {
 					st.Guard = guardWithoutFencing(g)
 				}
 			}
-			if st.Guard == api.GuardPerson {
+			if st.Guard == api.GuardManual {
 				st.Unguarded = a.Unguarded(g.Holder)
 			}
-			for _, n := range s.AbleFor(g, seen) {
+			for _, n := range s.EligibleNodes(g, seen) {
 				st.Able = append(st.Able, s.NodeName(n))
 				if why := a.FenceProblem(n); why != "" && n != g.Holder {
 					st.Unfenceable = append(st.Unfenceable, api.GroupFailure{Node: s.NodeName(n), Why: why})
@@ -265,23 +266,23 @@ func (c *Controller) Status(state *cluster.State) []api.GroupStatus {
 				st.Problem = st.Plan
 			}
 			st.Failures, st.Obstacles = failures(s, g, said, seen.Now), s.Obstacles(g, seen)
-			st.Down = c.lasting(g.Spec.Name).Note(said.Hangs || st.State != api.GroupRuns && st.State != api.GroupOff)
+			st.Down = c.lasting(g.Spec.Name).Observe(said.Hangs || st.State != api.GroupRunning && st.State != api.GroupOff)
 			all = append(all, st)
 		}
 	})
 	if err != nil {
 		for i := range all {
-			all[i].State = api.GroupsUnknown
+			all[i].State = api.GroupUnknown
 		}
 	}
 	return all
 }
 
-// failures lists those of a group that still count; said is what its holder reports.
+// failures lists a group's unexpired failures. said is the holder's report.
 func failures(s *cluster.State, g *cluster.FailoverGroup, said failover.GroupReport, now time.Time) []api.GroupFailure {
 	var all []api.GroupFailure
 	for _, f := range g.Failures {
-		if f.Counts(now) {
+		if f.Active(now) {
 			all = append(all, api.GroupFailure{Node: s.NodeName(f.Node), Why: f.Why})
 		}
 	}
@@ -291,22 +292,22 @@ func failures(s *cluster.State, g *cluster.FailoverGroup, said failover.GroupRep
 	return all
 }
 
-func (c *Controller) lasting(name string) *clock.Lasting {
+func (c *Controller) lasting(name string) *clock.Condition {
 	if c.down == nil {
-		c.down = make(map[string]*clock.Lasting)
+		c.down = make(map[string]*clock.Condition)
 	}
 	if c.down[name] == nil {
-		c.down[name] = new(clock.Lasting)
+		c.down[name] = new(clock.Condition)
 	}
 	return c.down[name]
 }
 
 func groupStatus(s *cluster.State, g *cluster.FailoverGroup) api.GroupStatus {
-	st := api.GroupStatus{Name: g.Spec.Name, State: api.GroupsUnknown, Since: g.Since, Guard: guardWithoutFencing(g), Resources: []string{}}
+	st := api.GroupStatus{Name: g.Spec.Name, State: api.GroupUnknown, Since: g.Since, Guard: guardWithoutFencing(g), Resources: []string{}}
 	if g.Holder != 0 {
 		st.Node = s.NodeName(g.Holder)
 	}
-	if n := s.Node(g.Holder); n != nil && n.Fence.TurnsOff() && st.Guard != api.GuardShared {
+	if n := s.Node(g.Holder); n != nil && n.Fence.PowersOff() && st.Guard != api.GuardShared {
 		st.Guard = api.GuardFencing
 	}
 	for i := range s.Nodes {
@@ -323,7 +324,7 @@ func groupStatus(s *cluster.State, g *cluster.FailoverGroup) api.GroupStatus {
 	return st
 }
 
-// guardWithoutFencing is what counts where no fencing device can be used.
+// guardWithoutFencing returns the guard that applies when no fencing device can be used.
 func guardWithoutFencing(g *cluster.FailoverGroup) api.Guard {
 	switch {
 	case g.Spec.Storage == config.StorageShared:
@@ -333,7 +334,7 @@ func guardWithoutFencing(g *cluster.FailoverGroup) api.Guard {
 	case g.Holder == 0:
 		return "" // it depends on the machine that gets the group
 	case g.Reset == 0:
-		return api.GuardPerson
+		return api.GuardManual
 	}
 	return api.GuardWatchdog
 }
@@ -343,15 +344,15 @@ func groupState(g *cluster.FailoverGroup, silent bool, said failover.GroupReport
 	case g.Holder == 0 && g.Spec.Stopped:
 		return api.GroupOff
 	case g.Holder == 0:
-		return api.GroupWaits
+		return api.GroupWaiting
 	case silent:
 		return api.GroupSilent
 	case g.Ending, known && said.State == failover.Stopping, known && said.State == failover.Ended:
-		return api.GroupStops
+		return api.GroupStopping
 	case known && said.State == failover.Running:
-		return api.GroupRuns
+		return api.GroupRunning
 	}
-	return api.GroupStarts
+	return api.GroupStarting
 }
 
 // ExplainGroup implements api.Backend.
@@ -360,19 +361,19 @@ func (c *Controller) ExplainGroup(ctx context.Context, name string, without []st
 	state := c.cfg.Cluster.State()
 	g := state.FailoverGroup(name)
 	if g == nil {
-		return x, api.Errorf(http.StatusNotFound, "there is no failover group %q; `holdfast group list` shows those there are", name)
+		return x, api.Errorf(http.StatusNotFound, "failover group %q not found; `holdfast group list` shows the existing groups", name)
 	}
 	for _, w := range without {
 		if state.NodeNamed(w) == nil {
-			return x, api.Errorf(http.StatusNotFound, "there is no node %q", w)
+			return x, api.Errorf(http.StatusNotFound, "node %q not found", w)
 		}
 	}
-	err := c.judge(func(a *failover.Arbiter, s *cluster.State, now time.Duration) {
+	err := c.withArbiter(func(a *failover.Arbiter, s *cluster.State, now time.Duration) {
 		if len(without) > 0 {
-			x.Then = s.Foresee(name, a.Seen(s, now, time.Now()), without)
+			x.Then = s.Simulate(name, a.Observe(s, now, time.Now()), without)
 		}
 	})
-	if leader := c.cfg.Cluster.Leader(); err != nil && leader != 0 && leader != c.cfg.Self && !api.PassedOn(ctx) {
+	if leader := c.cfg.Cluster.Leader(); err != nil && leader != 0 && leader != c.cfg.Self && !api.Forwarded(ctx) {
 		peer, err := c.cfg.Peers.Client(leader, c.cfg.Name)
 		if err != nil {
 			return x, err

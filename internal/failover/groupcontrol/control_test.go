@@ -10,7 +10,7 @@ import (
 func TestGuard(t *testing.T) {
 	for want, g := range map[api.Guard]*cluster.FailoverGroup{
 		"":                {},
-		api.GuardPerson:   {Holder: 1},
+		api.GuardManual:   {Holder: 1},
 		api.GuardWatchdog: {Holder: 1, Reset: 1},
 	} {
 		if got := groupStatus(&cluster.State{}, g).Guard; got != want {

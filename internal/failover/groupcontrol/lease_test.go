@@ -11,8 +11,8 @@ import (
 	"holdfast/internal/failover"
 )
 
-// leader is a cluster in which node 1 leads and holds group x. ServingTerm returns the terms one
-// after the other, and then the last one for ever.
+// leader is a cluster in which node 1 leads and holds group x. ServingTerm returns the terms in
+// order, and then keeps returning the last one.
 type leader struct {
 	Cluster
 	terms []uint64
@@ -33,7 +33,8 @@ func (*leader) State() *cluster.State {
 	}
 }
 
-// TestAnswerNeedsLease: a permission decided while the lease ended could overlap the next leader's.
+// TestAnswerNeedsLease checks that no group lease is granted as the leader lease ends, because it
+// could overlap one from the next leader.
 func TestAnswerNeedsLease(t *testing.T) {
 	for name, terms := range map[string][]uint64{"held": {5}, "none": {0}, "lost meanwhile": {5, 0}, "new term meanwhile": {5, 7}} {
 		synctest.Test(t, func(t *testing.T) {
@@ -45,8 +46,8 @@ func TestAnswerNeedsLease(t *testing.T) {
 	}
 }
 
-// TestNewTermResetsArbiter: what a node reported in an earlier term says nothing about what
-// another leader has allowed since.
+// TestNewTermResetsArbiter checks that reports from an earlier term are discarded, because another
+// leader may have granted leases since.
 func TestNewTermResetsArbiter(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := &leader{terms: []uint64{5}}
@@ -67,7 +68,8 @@ func TestNewTermResetsArbiter(t *testing.T) {
 	})
 }
 
-// TestDeviceOfStandbyNode: a bad fencing device must show before its node holds the group.
+// TestDeviceOfStandbyNode checks that a faulty fencing device is reported before its node holds the
+// group.
 func TestDeviceOfStandbyNode(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := &leader{terms: []uint64{5}}

@@ -38,7 +38,7 @@ func ownDefinitions(s *cluster.State, report *failover.Report, a failover.Answer
 		}
 	}
 	for _, f := range a.Fences {
-		if n := s.Node(f.Node); n != nil && n.Fence.TurnsOff() && n.Fence.Equal(f.Device) {
+		if n := s.Node(f.Node); n != nil && n.Fence.PowersOff() && n.Fence.Equal(f.Device) {
 			f.Device = n.Fence
 			own.Fences = append(own.Fences, f)
 		}

@@ -11,21 +11,21 @@ import (
 	"holdfast/internal/network/address"
 )
 
-// movingAddress is an address of a group. The kernel takes it away by itself when this process
-// hangs or dies, or the group's time is up.
-type movingAddress struct {
+// floatingAddress is a group's IP address. The kernel removes it automatically if this process
+// hangs or dies, or if the group's lease expires.
+type floatingAddress struct {
 	cfg address.Config
-	// manager is nil before the first start or stop: it takes the address off when it is closed,
-	// and who only looks must leave it where it is.
+	// manager is nil until the first start or stop. Closing it removes the address, and a probe
+	// must leave the address in place.
 	manager *address.Manager
 	held    context.CancelFunc
 }
 
 func (r *Runner) address(prefix netip.Prefix, may func() bool) resource {
-	return &movingAddress{cfg: address.Config{Host: r.host, Prefix: prefix, MayHold: may, Peers: r.peerAddresses, Logger: r.cfg.Log}}
+	return &floatingAddress{cfg: address.Config{Host: r.host, Prefix: prefix, MayHold: may, Peers: r.peerAddresses, Logger: r.cfg.Log}}
 }
 
-func (a *movingAddress) open() error {
+func (a *floatingAddress) open() error {
 	if a.manager != nil {
 		return nil
 	}
@@ -34,11 +34,11 @@ func (a *movingAddress) open() error {
 	return err
 }
 
-func (a *movingAddress) start(context.Context) error {
+func (a *floatingAddress) start(context.Context) error {
 	if err := a.open(); err != nil {
 		return err
 	}
-	// It is held until stop, not until the start has ended.
+	// The address is held until stop, not just until start returns.
 	ctx, cancel := context.WithCancel(context.Background())
 	if a.held != nil {
 		a.held()
@@ -47,7 +47,7 @@ func (a *movingAddress) start(context.Context) error {
 	return a.manager.Acquire(ctx)
 }
 
-func (a *movingAddress) stop(context.Context) error {
+func (a *floatingAddress) stop(context.Context) error {
 	if err := a.open(); err != nil {
 		return err
 	}
@@ -58,8 +58,8 @@ func (a *movingAddress) stop(context.Context) error {
 	return a.manager.Release()
 }
 
-func (a *movingAddress) check(context.Context) (condition, error) {
-	why := errors.New("it is not here")
+func (a *floatingAddress) check(context.Context) (condition, error) {
+	why := errors.New("the address is not assigned to this node")
 	if a.manager != nil {
 		d := a.manager.Describe()
 		if d.Held {
@@ -69,21 +69,21 @@ func (a *movingAddress) check(context.Context) (condition, error) {
 	}
 	own, err := address.Own()
 	if err != nil {
-		return ailing, err
+		return failing, err
 	}
 	for _, p := range own {
 		if p.Addr() == a.cfg.Prefix.Addr() {
-			return up, errors.New("the machine has it, but not from this group")
+			return up, errors.New("the address is assigned to this node, but not by this group")
 		}
 	}
 	return down, why
 }
 
-func (a *movingAddress) close() error {
+func (a *floatingAddress) close() error {
 	if a.manager == nil {
 		return nil
 	}
 	return a.manager.Close()
 }
 
-func (*movingAddress) limit(string) time.Duration { return config.DefaultResourceTimeout }
+func (*floatingAddress) limit(string) time.Duration { return config.DefaultResourceTimeout }

@@ -14,14 +14,14 @@ import (
 	"holdfast/internal/cluster/config"
 )
 
-// ocfRoot is where agents are.
+// ocfRoot is the root directory of the resource agents.
 const ocfRoot = "/usr/lib/ocf"
 
 // agentPath is the environment of all programs that are run.
 var agentPath = []string{"PATH=/usr/sbin:/usr/bin:/sbin:/bin", "LC_ALL=C", "HOME=/root"}
 
-// Exit codes of agents. Those from ocfArguments to ocfNotConfigured say that this machine cannot do
-// it at all.
+// OCF exit codes. The codes from ocfArguments to ocfNotConfigured mean that this machine cannot run
+// the resource at all.
 const (
 	ocfOK              = 0
 	ocfArguments       = 2
@@ -55,10 +55,10 @@ func newAgent(s starts, provider, kind, instance string, with []string) *agent {
 	return &agent{path: filepath.Join(ocfRoot, "resource.d", provider, kind), instance: instance, env: env, starts: s}
 }
 
-// call runs an action of the agent. An error is why it has no exit code.
+// call runs an action of the agent. It returns an error only if there is no exit code.
 func (a *agent) call(ctx context.Context, action string, interval time.Duration) (code int, why string, err error) {
 	if _, err := os.Stat(a.path); errors.Is(err, os.ErrNotExist) {
-		return ocfNotInstalled, fmt.Sprintf("there is no agent %s on this machine: install the package that has it, resource-agents for most", a.path), nil
+		return ocfNotInstalled, fmt.Sprintf("resource agent %s is not installed on this node; install its package, which is usually resource-agents", a.path), nil
 	}
 	env := append(a.env[:len(a.env):len(a.env)], fmt.Sprintf("OCF_RESKEY_CRM_meta_interval=%d", interval.Milliseconds()))
 	if deadline, ok := ctx.Deadline(); ok {
@@ -72,7 +72,7 @@ func (a *agent) call(ctx context.Context, action string, interval time.Duration)
 	return code, reason(out, code), err
 }
 
-// reason is why an agent did not do what it should, as it says for people.
+// reason extracts the human-readable failure reason from an agent's output.
 func reason(output string, code int) string {
 	why := lastLine(output)
 	for line := range strings.Lines(output) {
@@ -81,7 +81,7 @@ func reason(output string, code int) string {
 		}
 	}
 	if why == "" {
-		return fmt.Sprintf("its agent ended with %d", code)
+		return fmt.Sprintf("the resource agent exited with status %d", code)
 	}
 	return why
 }
@@ -107,15 +107,15 @@ func (a *agent) check(ctx context.Context) (condition, error) {
 	code, why, err := a.call(ctx, "monitor", 0)
 	switch {
 	case err != nil:
-		return ailing, err
+		return failing, err
 	case code == ocfOK:
 		return up, nil
 	}
-	return ofCode(code, why)
+	return conditionFromCode(code, why)
 }
 
-// ofCode is what the exit code of a monitor says of something that is not as it should be.
-func ofCode(code int, why string) (condition, error) {
+// conditionFromCode maps the exit code of an unsuccessful monitor action to a condition.
+func conditionFromCode(code int, why string) (condition, error) {
 	switch {
 	case code == ocfRunningPromoted, code == ocfFailedPromoted:
 		return up, errors.New(why)
@@ -124,26 +124,26 @@ func ofCode(code int, why string) (condition, error) {
 	case code >= ocfArguments && code <= ocfNotConfigured:
 		return unclear, errors.New(why)
 	}
-	return ailing, errors.New(why)
+	return failing, errors.New(why)
 }
 
-// metaPatience is for how long an agent may take to describe itself.
-const metaPatience = 10 * time.Second
+// metaTimeout limits an agent's meta-data action.
+const metaTimeout = 10 * time.Second
 
-// agentLimits are the times that agents have named, by their paths: none is asked again while
-// clients wait for its start.
+// agentLimits caches the agents' advertised timeouts by path, so that an agent is not queried again
+// while clients wait for it to start.
 var agentLimits sync.Map
 
-// limit implements resource: the agent says it itself.
+// limit implements resource. It uses the timeouts that the agent advertises.
 func (a *agent) limit(action string) time.Duration {
 	a.once.Do(func() {
 		if known, ok := agentLimits.Load(a.path); ok {
 			a.limits = known.(map[string]time.Duration)
 			return
 		}
-		ctx, cancel := context.WithTimeout(context.Background(), metaPatience)
+		ctx, cancel := context.WithTimeout(context.Background(), metaTimeout)
 		defer cancel()
-		if a.limits = a.described(ctx); a.limits != nil {
+		if a.limits = a.readTimeouts(ctx); a.limits != nil {
 			agentLimits.Store(a.path, a.limits)
 		}
 	})
@@ -153,8 +153,8 @@ func (a *agent) limit(action string) time.Duration {
 	return config.DefaultResourceTimeout
 }
 
-// described are the times that an agent wants for its actions.
-func (a *agent) described(ctx context.Context) map[string]time.Duration {
+// readTimeouts returns the action timeouts from the agent's metadata.
+func (a *agent) readTimeouts(ctx context.Context) map[string]time.Duration {
 	text, err := output(ctx, a.env, a.path, "meta-data")
 	var meta struct {
 		Actions []struct {
@@ -167,13 +167,14 @@ func (a *agent) described(ctx context.Context) map[string]time.Duration {
 	}
 	limits := map[string]time.Duration{}
 	for _, action := range meta.Actions {
-		// Several have monitors of more than one depth: the longest time is for all.
+		// Some agents have monitors of several depths; use the longest timeout for all of them.
 		limits[action.Name] = max(limits[action.Name], agentTime(action.Timeout))
 	}
 	return limits
 }
 
-// agentTime reads a time as agents write them: 20, 20s, 1min, 500ms; 0 if it is none.
+// agentTime parses a duration as agents write it: 20, 20s, 1min, 500ms. It returns 0 if text is
+// invalid.
 func agentTime(text string) time.Duration {
 	text = strings.TrimSpace(text)
 	if text != "" && strings.Trim(text, "0123456789") == "" {

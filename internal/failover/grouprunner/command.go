@@ -15,42 +15,44 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// maxOutput bounds what is kept of a program's output: its end says what went wrong.
+// maxOutput limits how much of a program's output is kept. The end is kept, because it explains the
+// failure.
 const maxOutput = 4 << 10
 
-// maxDescription bounds what an agent may say of itself.
+// maxDescription limits the size of an agent's metadata.
 const maxDescription = 1 << 20
 
-// killPatience is how long a program may take to be gone after it was killed.
-const killPatience = 2 * time.Second
+// killTimeout is how long a program may take to exit after it is killed.
+const killTimeout = 2 * time.Second
 
-// errHangs is why something does not end that only a reset of the machine would.
-var errHangs = errors.New("it waits for a disk or the network")
+// errHangs means that a process is stuck and only a reset of the machine would end it.
+var errHangs = errors.New("the process is blocked on disk or network I/O")
 
-// run runs a program to its end, or kills it with all that it has begun when ctx ends. It returns
-// its exit code and the end of what it has printed; an error if it did not end by itself.
+// run runs a program to completion, or kills its process group when ctx is canceled. It returns the
+// exit code and the end of the output, or an error if the program did not exit normally.
 func run(ctx context.Context, env []string, name string, args ...string) (code int, output string, err error) {
 	cmd := command(ctx, env, name, args...)
 	return finish(ctx, cmd, nil)
 }
 
-// command prepares a program that run or starts.run runs.
+// command prepares a program for run or starts.run.
 func command(ctx context.Context, env []string, name string, args ...string) *exec.Cmd {
 	cmd := exec.CommandContext(ctx, name, args...)
 	cmd.Env, cmd.Dir = env, "/"
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
-	cmd.WaitDelay = killPatience
+	cmd.WaitDelay = killTimeout
 	return cmd
 }
 
-// finish runs a command to its end. begun is told its process group, and may object; it may be nil.
-// What the command prints is returned, unless its output goes elsewhere.
+// finish runs a command to completion. begun, if not nil, is called with the process group and may
+// abort the command by returning an error. finish returns the command's output unless that is
+// redirected.
 func finish(ctx context.Context, cmd *exec.Cmd, begun func(group int) error) (code int, output string, err error) {
-	// Not a pipe: a daemon that the program leaves behind keeps its output open.
+	// Do not use a pipe, because a daemon that the program leaves behind would keep it open.
 	fd, err := unix.MemfdCreate("output", unix.MFD_CLOEXEC)
 	if err != nil {
-		return 0, "", fmt.Errorf("run %s: make room for its output: %w", cmd.Path, err)
+		return 0, "", fmt.Errorf("run %s: create output buffer: %w", cmd.Path, err)
 	}
 	out := os.NewFile(uintptr(fd), "output")
 	defer out.Close()
@@ -62,7 +64,7 @@ func finish(ctx context.Context, cmd *exec.Cmd, begun func(group int) error) (co
 	}
 	if begun != nil {
 		if err := begun(cmd.Process.Pid); err != nil {
-			_, _ = cmd.Cancel(), cmd.Wait() // the reason matters
+			_, _ = cmd.Cancel(), cmd.Wait() // only the original error matters
 			return 0, "", err
 		}
 	}
@@ -73,8 +75,8 @@ func finish(ctx context.Context, cmd *exec.Cmd, begun func(group int) error) (co
 	case <-ctx.Done():
 		select {
 		case err = <-done:
-		case <-time.After(killPatience):
-			return 0, "", fmt.Errorf("%w, and cannot be killed: %w", context.Cause(ctx), errHangs)
+		case <-time.After(killTimeout):
+			return 0, "", fmt.Errorf("%w and could not be killed: %w", context.Cause(ctx), errHangs)
 		}
 	}
 	output = tail(out)
@@ -90,23 +92,23 @@ func finish(ctx context.Context, cmd *exec.Cmd, begun func(group int) error) (co
 	return 0, output, nil
 }
 
-// output returns all that a program prints to its standard output.
+// output runs a program and returns its complete standard output.
 func output(ctx context.Context, env []string, name string, args ...string) ([]byte, error) {
 	fd, err := unix.MemfdCreate("output", unix.MFD_CLOEXEC)
 	if err != nil {
-		return nil, fmt.Errorf("run %s: make room for its output: %w", name, err)
+		return nil, fmt.Errorf("run %s: create output buffer: %w", name, err)
 	}
 	f := os.NewFile(uintptr(fd), "output")
 	defer f.Close()
 	cmd := command(ctx, env, name, args...)
 	cmd.Stdout = f
 	if code, why, err := finish(ctx, cmd, nil); err != nil || code != 0 {
-		return nil, errors.Join(err, fmt.Errorf("run %s: it ended with %d: %s", name, code, lastLine(why)))
+		return nil, errors.Join(err, fmt.Errorf("run %s: exited with status %d (output: \"%s\")", name, code, lastLine(why)))
 	}
 	return io.ReadAll(io.NewSectionReader(f, 0, maxDescription))
 }
 
-// tail returns the end of what is in a file, as one line.
+// tail returns the end of a file's contents, trimmed and as valid UTF-8.
 func tail(f *os.File) string {
 	size, err := f.Seek(0, io.SeekEnd)
 	if err != nil {
@@ -119,15 +121,15 @@ func tail(f *os.File) string {
 	return string(bytes.ToValidUTF8(bytes.TrimSpace(b), []byte("?")))
 }
 
-// lastLine is what of an output is worth telling.
+// lastLine returns the last line of output, which is the part worth reporting.
 func lastLine(output string) string {
 	lines := strings.Split(output, "\n")
 	return strings.TrimSpace(lines[len(lines)-1])
 }
 
-// within runs f with a bound on its time, which is named where it runs out.
-func within[T any](ctx context.Context, limit time.Duration, f func(ctx context.Context) (T, error)) (T, error) {
-	ctx, cancel := context.WithTimeoutCause(ctx, limit, fmt.Errorf("it did not end within %v", limit))
+// withTimeout runs f with a timeout. The context's cause states the timeout if it expires.
+func withTimeout[T any](ctx context.Context, limit time.Duration, f func(ctx context.Context) (T, error)) (T, error) {
+	ctx, cancel := context.WithTimeoutCause(ctx, limit, fmt.Errorf("timed out after %v", limit))
 	defer cancel()
 	return f(ctx)
 }

@@ -1,4 +1,4 @@
-// Package grouprunner does on a machine what a failover group needs: as root it starts the group's
-// resources in their order, looks after them, and stops them in the reverse one. What may run, and
-// until when, package failover decides.
+// Package grouprunner runs failover groups on a machine. As root, it starts each group's resources
+// in order, monitors them, and stops them in reverse order. Package failover decides which groups
+// may run, and until when.
 package grouprunner

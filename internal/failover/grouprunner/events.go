@@ -8,8 +8,9 @@ import (
 	"holdfast/internal/cluster"
 )
 
-// followEvents has the cluster asked at once when something has happened to a group, until ctx
-// ends. Clients of a group that moves would otherwise wait for the next regular question, too.
+// followEvents triggers an immediate lease request whenever a group event occurs, until ctx is
+// canceled. Otherwise the clients of a moving group would also have to wait for the next regular
+// request.
 func (r *Runner) followEvents(ctx context.Context) {
 	for after := uint64(0); ctx.Err() == nil && r.cfg.Events != nil; {
 		events, err := r.cfg.Events(ctx, after, true)
@@ -19,7 +20,7 @@ func (r *Runner) followEvents(ctx context.Context) {
 		}
 		after = events[len(events)-1].Seq
 		if slices.ContainsFunc(events, func(e cluster.Event) bool { return e.Group != "" }) {
-			r.news(ctx, func() {})
+			r.callAndReport(ctx, func() {})
 		}
 	}
 }

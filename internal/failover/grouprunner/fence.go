@@ -15,35 +15,36 @@ import (
 	"holdfast/internal/failover"
 )
 
-// fence looks after the fencing device of another machine.
+// fence monitors and operates the fencing device of another machine.
 type fence struct {
 	failover.Fence
 	stop  context.CancelFunc
 	done  chan struct{}
 	found *failover.FenceReport // nil if nothing is known yet
-	// stayOff is the newest Fence.StayOff; the next fence of that machine has the same.
+	// stayOff is the latest Fence.StayOff. It is shared with the next fence for the same machine.
 	stayOff *atomic.Bool
 }
 
 const (
-	// fenceEvery is how often a device is asked whether it can be used, and fenceAgain where it
-	// could not be.
-	fenceEvery = 10 * time.Minute
-	fenceAgain = time.Minute
-	// fenceLimit is how long a device may take for one thing.
+	// fenceEvery is how often a device is checked, and fenceRetryInterval applies instead after a
+	// failed check.
+	fenceEvery         = 10 * time.Minute
+	fenceRetryInterval = time.Minute
+	// fenceLimit is the timeout for one action of a device.
 	fenceLimit = 40 * time.Second
-	// offLimit is for how long a machine is left off at most: the cluster may need it to decide.
+	// offLimit is the longest time that a machine is left off, because the cluster may need it for
+	// quorum.
 	offLimit = time.Minute
 )
 
-// Exit codes of fence agents that are asked for the status.
+// Exit codes of a fence agent's status action.
 const (
 	fenceOn  = 0
 	fenceOff = 2
 )
 
-// guard looks after the fencing devices that the cluster names.
-func (r *Runner) guard(now []failover.Fence) {
+// updateFences manages the fencing devices that the cluster lists.
+func (r *Runner) updateFences(now []failover.Fence) {
 	there := map[uint64]bool{}
 	for _, f := range now {
 		there[f.Node] = true
@@ -54,7 +55,7 @@ func (r *Runner) guard(now []failover.Fence) {
 		if former != nil && former.Order == f.Order && former.Device.Equal(f.Device) {
 			continue
 		}
-		r.fences[f.Node] = r.beginGuard(former, f)
+		r.fences[f.Node] = r.startFence(former, f)
 	}
 	for node, f := range r.fences {
 		if !there[node] {
@@ -65,8 +66,8 @@ func (r *Runner) guard(now []failover.Fence) {
 	}
 }
 
-func (r *Runner) beginGuard(former *fence, is failover.Fence) *fence {
-	ctx, stop := context.WithCancel(r.life)
+func (r *Runner) startFence(former *fence, is failover.Fence) *fence {
+	ctx, stop := context.WithCancel(r.runCtx)
 	f := &fence{Fence: is, stop: stop, done: make(chan struct{}), stayOff: new(atomic.Bool)}
 	f.stayOff.Store(is.StayOff)
 	if former != nil {
@@ -75,7 +76,7 @@ func (r *Runner) beginGuard(former *fence, is failover.Fence) *fence {
 	}
 	say := func(found failover.FenceReport) {
 		found.Node, found.Order = is.Node, is.Order
-		r.news(ctx, func() { f.found = &found })
+		r.callAndReport(ctx, func() { f.found = &found })
 	}
 	go func() {
 		defer close(f.done)
@@ -83,10 +84,11 @@ func (r *Runner) beginGuard(former *fence, is failover.Fence) *fence {
 			<-former.done
 		}
 		if is.Order != "" && ctx.Err() == nil {
-			// It is not interrupted: a machine that was turned off is to be turned on again.
-			found := r.turnOff(r.life, &is.Device)
+			// Do not interrupt this, because a machine that was powered off must be powered on
+			// again.
+			found := r.turnOff(r.runCtx, &is.Device)
 			if say(found); found.Done {
-				r.reviving.Go(func() { r.revive(f) })
+				r.poweringOn.Go(func() { r.powerOnWhenSafe(f) })
 			}
 			return
 		}
@@ -97,9 +99,9 @@ func (r *Runner) beginGuard(former *fence, is failover.Fence) *fence {
 			}
 			pause := fenceEvery
 			if err != nil {
-				r.cfg.Log.Warn("a fencing device cannot be used", "device", is.Device.String(), "err", err)
+				r.cfg.Log.Warn("fencing device is unusable", "device", is.Device.String(), "err", err)
 				say(failover.FenceReport{Problem: err.Error()})
-				pause = fenceAgain
+				pause = fenceRetryInterval
 			} else {
 				say(failover.FenceReport{})
 			}
@@ -109,33 +111,34 @@ func (r *Runner) beginGuard(former *fence, is failover.Fence) *fence {
 	return f
 }
 
-// revive turns a machine on again as soon as nobody would turn it off for its silence.
-func (r *Runner) revive(f *fence) {
-	for end := now() + offLimit; f.stayOff.Load() && now() < end && r.life.Err() == nil; {
-		wait.Pause(r.life, turnEvery)
+// powerOnWhenSafe powers a machine back on as soon as it would no longer be fenced for being
+// unresponsive.
+func (r *Runner) powerOnWhenSafe(f *fence) {
+	for end := now() + offLimit; f.stayOff.Load() && now() < end && r.runCtx.Err() == nil; {
+		wait.Pause(r.runCtx, stepInterval)
 	}
-	if err := r.turnOn(r.life, &f.Device); err != nil {
-		r.cfg.Log.Error("the machine cannot be turned on again", "device", f.Device.String(), "err", err)
+	if err := r.turnOn(r.runCtx, &f.Device); err != nil {
+		r.cfg.Log.Error("failed to power the fenced node back on", "device", f.Device.String(), "err", err)
 	}
 }
 
-// turnOff turns a machine off, and makes sure of that.
+// turnOff powers off a machine and verifies that it is off.
 func (r *Runner) turnOff(ctx context.Context, d *config.Fence) failover.FenceReport {
-	r.cfg.Log.Warn("another machine is silent and is turned off", "device", d.String())
+	r.cfg.Log.Warn("fencing an unresponsive node", "device", d.String())
 	_, failed := r.device(ctx, d, "off")
 	on, err := r.device(ctx, d, "status")
 	if failed != nil || err != nil || on {
 		err := errors.Join(failed, err)
 		if err == nil {
-			err = errors.New("it says that the machine is still on")
+			err = errors.New("the fencing device reports that the node is still on")
 		}
-		r.cfg.Log.Error("the machine is not turned off", "device", d.String(), "err", err)
+		r.cfg.Log.Error("failed to fence the node", "device", d.String(), "err", err)
 		return failover.FenceReport{Problem: strings.ReplaceAll(err.Error(), "\n", "; ")}
 	}
 	return failover.FenceReport{Done: true}
 }
 
-// turnOn turns a machine on again. It tries a few times, as nobody else will.
+// turnOn powers a machine back on. It retries a few times, because no other node will.
 func (r *Runner) turnOn(ctx context.Context, d *config.Fence) (err error) {
 	for range 3 {
 		if _, err = r.device(ctx, d, "on"); err == nil {
@@ -146,17 +149,17 @@ func (r *Runner) turnOn(ctx context.Context, d *config.Fence) (err error) {
 	return err
 }
 
-// device has a fencing device do something, and reports for the action "status" whether the machine
-// is on.
+// device runs an action of a fencing device. For the "status" action, it reports whether the
+// machine is on.
 func (r *Runner) device(ctx context.Context, d *config.Fence, action string) (on bool, err error) {
 	path := filepath.Join(r.cfg.FenceAgents, d.Agent)
 	if _, err := os.Stat(path); errors.Is(err, os.ErrNotExist) {
-		return false, fmt.Errorf("there is no %s on this machine: install the package fence-agents", path)
+		return false, fmt.Errorf("fence agent %s is not installed on this node; install the fence-agents package", path)
 	}
-	ctx, cancel := context.WithTimeoutCause(ctx, fenceLimit, fmt.Errorf("%s did not end within %v", d.Agent, fenceLimit))
+	ctx, cancel := context.WithTimeoutCause(ctx, fenceLimit, fmt.Errorf("%s timed out after %v", d.Agent, fenceLimit))
 	defer cancel()
 	cmd := command(ctx, agentPath, path)
-	// Its parameters are not for everybody who lists processes.
+	// Pass the parameters on standard input to keep them out of the process list.
 	cmd.Stdin = strings.NewReader("action=" + action + "\n" + strings.Join(d.With, "\n") + "\n")
 	code, out, err := finish(ctx, cmd, nil)
 	switch {
@@ -165,13 +168,13 @@ func (r *Runner) device(ctx context.Context, d *config.Fence, action string) (on
 	case action == "status" && code == fenceOff:
 		return false, nil
 	case code != fenceOn:
-		return false, fmt.Errorf("%s %s ended with %d: %s", d.Agent, action, code, lastLine(out))
+		return false, fmt.Errorf("%s %s exited with status %d (output: \"%s\")", d.Agent, action, code, lastLine(out))
 	}
 	return true, nil
 }
 
-// guarded says what is known of fencing devices.
-func (r *Runner) guarded() []failover.FenceReport {
+// fenceReports returns the known status of the fencing devices.
+func (r *Runner) fenceReports() []failover.FenceReport {
 	var all []failover.FenceReport
 	for _, f := range r.fences {
 		if f.found != nil {

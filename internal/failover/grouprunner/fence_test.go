@@ -11,7 +11,8 @@ import (
 	"holdfast/internal/failover"
 )
 
-// TestFenceAgent has one of the package fence-agents turn something off, by its standard input.
+// TestFenceAgent runs a real agent from the fence-agents package, passing the power-off request on
+// standard input.
 func TestFenceAgent(t *testing.T) {
 	t.Parallel()
 	if _, err := os.Stat("/usr/sbin/fence_dummy"); err != nil {
@@ -44,14 +45,14 @@ func TestFenceAgent(t *testing.T) {
 	if b, err := os.ReadFile(power); string(b) != "off" {
 		t.Errorf("the machine is to stay off, and the power is %s: %v", b, err)
 	}
-	m.end(t) // which waits until it is on again
+	m.end(t) // waits until the machine is on again
 	if b, err := os.ReadFile(power); string(b) != "on" {
 		t.Errorf("the power is %s: %v", b, err)
 	}
 }
 
-// TestFenceFails wants a machine to count as off only if the device says so after it was turned
-// off.
+// TestFenceFails checks that a machine counts as off only if the device confirms it after the
+// power-off.
 func TestFenceFails(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
@@ -76,7 +77,7 @@ func TestFenceFails(t *testing.T) {
 	}
 }
 
-// TestTurnOnAgain has a device fail the first time.
+// TestTurnOnAgain makes a device fail on the first attempt.
 func TestTurnOnAgain(t *testing.T) {
 	dir := t.TempDir()
 	if err := os.WriteFile(filepath.Join(dir, "fence_busy"), []byte("#!/bin/sh\n! mkdir $0.tried\n"), 0o755); err != nil {

@@ -16,29 +16,29 @@ import (
 	"holdfast/internal/failover"
 )
 
-// group are the resources of a group as it runs here. Only one goroutine at a time uses it.
+// group holds the resources of a group on this machine. Only one goroutine uses it at a time.
 type group struct {
 	r         *Runner
 	order     failover.Order
 	starts    starts
 	resources []resource
-	// begun says of each resource whether something of it may have been started.
+	// begun records, for each resource, whether it may have been at least partly started.
 	begun      []bool
 	restarted  restartCount
 	monitors   monitoring
-	mending    atomic.Bool   // it has failed, and does not run well again yet
-	ran        atomic.Bool   // it has run well here
-	unkillable atomic.Bool   // its last stop has met something that hangs
-	until      atomic.Int64  // when its time here runs out; Run's goroutine sets it
-	behind     atomic.Uint64 // as in failover.Order; likewise
+	recovering atomic.Bool   // the group has failed and is not healthy again yet
+	ran        atomic.Bool   // the group has been healthy here
+	unkillable atomic.Bool   // the last stop ran into a hung process
+	until      atomic.Int64  // when the lease expires; set by Run's goroutine
+	behind     atomic.Uint64 // as in failover.Order; set by Run's goroutine
 }
 
 // may reports whether the group may run here now.
 func (g *group) may() bool { return now() < time.Duration(g.until.Load()) }
 
-// newGroup opens the resources. inherited: a process before this one may have started them.
+// newGroup opens the resources. inherited means that an earlier process may have started them.
 func (r *Runner) newGroup(o failover.Order, inherited bool) *group {
-	g := &group{r: r, order: o, starts: starts{r.cfg.Folder, o.Spec.Name}}
+	g := &group{r: r, order: o, starts: starts{r.cfg.Dir, o.Spec.Name}}
 	for i := range o.Spec.Resources {
 		g.resources = append(g.resources, r.open(&o.Spec.Resources[i], g, fmt.Sprintf("%s-%d", o.Spec.Name, i+1)))
 		g.begun = append(g.begun, inherited)
@@ -48,23 +48,25 @@ func (r *Runner) newGroup(o failover.Order, inherited bool) *group {
 	return g
 }
 
-// follow takes from an order what may change while the group runs. Any goroutine may call it.
+// follow applies the parts of an order that may change while the group is running. Any goroutine
+// may call it.
 func (g *group) follow(o *failover.Order) {
 	g.monitors.set(g.r.monitors(&o.Spec))
 	g.restarted.retried(o.Retries)
 }
 
-// describe adds to a report what the tenant does not know. Any goroutine may call it.
+// describe adds the details that the lease holder does not know to a report. Any goroutine may call
+// it.
 func (g *group) describe(report *failover.GroupReport) {
 	report.Restarted = g.restarted.last(time.Now())
-	if report.State == failover.Running && g.mending.Load() {
+	if report.State == failover.Running && g.recovering.Load() {
 		report.State, report.Problem = failover.Starting, report.Restarted
 	}
 	report.Hangs = report.State != failover.Ended && g.hangs()
 }
 
-// hangs is failover.GroupReport.Hangs. Storage that hangs from the start does not count: where it
-// does so for all, they would be reset in turns.
+// hangs computes failover.GroupReport.Hangs. Storage that hangs from the start does not count,
+// because if it hangs on all machines, they would be reset one after another.
 func (g *group) hangs() bool {
 	return g.ran.Load() && (g.unkillable.Load() || slices.ContainsFunc(g.resources, func(res resource) bool {
 		v, ok := res.(*volumes)
@@ -72,12 +74,12 @@ func (g *group) hangs() bool {
 	}))
 }
 
-// close gives up what the resources need in this process.
+// close releases the in-process state of the resources.
 func (g *group) close() {
 	for _, res := range g.resources {
 		if c, ok := res.(interface{ close() error }); ok {
 			if err := c.close(); err != nil {
-				g.r.cfg.Log.Warn("an address could not be given up in order", "group", g.order.Spec.Name, "err", err)
+				g.r.cfg.Log.Warn("failed to release an address cleanly", "group", g.order.Spec.Name, "err", err)
 			}
 		}
 	}
@@ -85,10 +87,10 @@ func (g *group) close() {
 
 func (g *group) spec(i int) *config.GroupResource { return &g.order.Spec.Resources[i] }
 
-// act does something with a resource within its time, and names the resource if that fails.
+// act runs an action on a resource with its timeout, and adds the resource's name to any error.
 func (g *group) act(ctx context.Context, i int, action string, f func(ctx context.Context) error) error {
 	began := time.Now()
-	_, err := within(ctx, timeout(g.spec(i), g.resources[i], action), func(ctx context.Context) (struct{}, error) { return struct{}{}, f(ctx) })
+	_, err := withTimeout(ctx, timeout(g.spec(i), g.resources[i], action), func(ctx context.Context) (struct{}, error) { return struct{}{}, f(ctx) })
 	if action != "monitor" {
 		g.r.cfg.Log.Info(action, "group", g.order.Spec.Name, "resource", g.spec(i).String(), "took", time.Since(began).Round(time.Millisecond), "err", err)
 	}
@@ -98,19 +100,19 @@ func (g *group) act(ctx context.Context, i int, action string, f func(ctx contex
 	return nil
 }
 
-// check asks how a resource is.
+// check runs a resource's monitor action.
 func (g *group) check(ctx context.Context, i int) (is condition, err error) {
 	err = g.act(ctx, i, "monitor", func(ctx context.Context) error {
 		is, err = g.resources[i].check(ctx)
 		return err
 	})
-	if is == up || is == ailing {
+	if is == up || is == failing {
 		g.begun[i] = true
 	}
 	return is, err
 }
 
-// start starts what does not run yet, from a resource on.
+// start starts the resources that are not running yet, beginning at index from.
 func (g *group) start(ctx context.Context, from int) error {
 	if err := g.starts.end(ctx); err != nil {
 		return err
@@ -121,9 +123,9 @@ func (g *group) start(ctx context.Context, from int) error {
 	for i := from; i < len(g.resources); i++ {
 		is, err := g.check(ctx, i)
 		if is == up && err == nil {
-			continue // it ran before this process began
+			continue // it was already running before this process started
 		}
-		if is == up || is == ailing {
+		if is == up || is == failing {
 			if err := g.act(ctx, i, "stop", g.resources[i].stop); err != nil {
 				return err
 			}
@@ -140,8 +142,9 @@ func (g *group) start(ctx context.Context, from int) error {
 	return nil
 }
 
-// stop stops everything down to a resource, and makes sure of it: a stop that failed, or took too
-// long, may have done its work, but nothing has stopped because nobody can tell.
+// stop stops the resources in reverse order down to index downTo, and verifies each stop. A stop
+// that failed or timed out may still have worked, but a resource in an unknown state does not count
+// as stopped.
 func (g *group) stop(ctx context.Context, downTo int) (err error) {
 	defer func() { g.unkillable.Store(errors.Is(err, errHangs) || err != nil && g.monitors.hang(ctx)) }()
 	if err := g.starts.end(ctx); err != nil {
@@ -150,7 +153,8 @@ func (g *group) stop(ctx context.Context, downTo int) (err error) {
 	for i := len(g.resources) - 1; i >= downTo; i-- {
 		failed := g.act(ctx, i, "stop", g.resources[i].stop)
 		if g.order.Spec.Storage != config.StorageShared {
-			// A file system is in no table any more while umount still writes to its disk.
+			// A file system disappears from the mount table while umount is still writing to its
+			// disk.
 			if err := g.starts.end(ctx); err != nil {
 				return fmt.Errorf("%s: stop: %w", g.spec(i), err)
 			}
@@ -160,38 +164,38 @@ func (g *group) stop(ctx context.Context, downTo int) (err error) {
 		case is == down, is == unclear && !g.begun[i], is != up && failed == nil:
 			g.begun[i] = false
 		case is == up:
-			return fmt.Errorf("it still runs: %w", cmp.Or(failed, why, errors.New(g.spec(i).String())))
+			return fmt.Errorf("a resource is still running: %w", cmp.Or(failed, why, errors.New(g.spec(i).String())))
 		default:
-			return fmt.Errorf("%w, and nobody can tell whether it still runs: %w", failed, why)
+			return fmt.Errorf("%w; the resource may still be running: %w", failed, why)
 		}
 	}
 	return nil
 }
 
-// run starts the group and looks after it until ctx ends, or it cannot run here. started is called
-// when all runs, and the monitors agree.
+// run starts the group and monitors it until ctx is canceled or the group cannot run here. It calls
+// started when all resources are running and all monitors have succeeded.
 func (g *group) run(ctx context.Context, started func()) error {
 	if err := g.start(ctx, 0); err != nil {
 		return err
 	}
 	for {
 		at, why := g.watch(ctx, func() {
-			g.mending.Store(false)
+			g.recovering.Store(false)
 			g.ran.Store(true)
 			started()
 		})
 		if ctx.Err() != nil {
 			return context.Cause(ctx)
 		}
-		g.mending.Store(true)
+		g.recovering.Store(true)
 		if err := g.restart(ctx, at, why); err != nil {
 			return err
 		}
 	}
 }
 
-// watch waits for a failure, and returns the first resource that may be to blame: for a monitor,
-// that is any. It calls well when all monitors have succeeded.
+// watch waits for a failure and returns the index of the first resource that may have caused it,
+// which is 0 if a monitor failed. It calls well when all monitors have succeeded.
 func (g *group) watch(ctx context.Context, well func()) (int, error) {
 	ctx, fail := context.WithCancelCause(ctx)
 	var monitors sync.WaitGroup
@@ -214,44 +218,44 @@ func (g *group) watch(ctx context.Context, well func()) (int, error) {
 			return 0, context.Cause(ctx)
 		}
 		is, err := g.check(ctx, at)
-		g.compare(ctx, at)
+		g.checkCaughtUp(ctx, at)
 		next[at] = time.Now().Add(every(g.spec(at)))
 		if ctx.Err() != nil || is == up && err == nil {
 			continue
 		}
-		return at, cmp.Or(err, fmt.Errorf("%s does not run", g.spec(at)))
+		return at, cmp.Or(err, fmt.Errorf("%s is not running", g.spec(at)))
 	}
 }
 
-// compare finds out whether copies on other nodes that were behind have caught up. Only what is
-// seen after it was known that they are behind says so.
-func (g *group) compare(ctx context.Context, i int) {
+// checkCaughtUp checks whether the outdated copies on other nodes have caught up. Only an
+// observation made after the mark was received counts.
+func (g *group) checkCaughtUp(ctx context.Context, i int) {
 	behind := g.behind.Load()
 	copied, ok := g.resources[i].(interface {
-		whole(ctx context.Context) bool
+		inSync(ctx context.Context) bool
 	})
-	if behind == 0 || !ok || !copied.whole(ctx) {
+	if behind == 0 || !ok || !copied.inSync(ctx) {
 		return
 	}
-	g.r.news(ctx, func() { g.r.tenant.Whole(g.order.Spec.Name, g.order.Epoch, behind) })
+	g.r.callAndReport(ctx, func() { g.r.leaseHolder.CaughtUp(g.order.Spec.Name, g.order.Epoch, behind) })
 }
 
-// attend starts what of the group runs on all nodes. It returns why the group could not run here,
-// and whether there is anything to attend to.
-func (g *group) attend(ctx context.Context) (unfit string, any bool) {
+// runUnpromoted starts the group's resources that run on all nodes. It returns the reason that the
+// group could not run here, if any, and whether the group has such resources.
+func (g *group) runUnpromoted(ctx context.Context) (unfit string, any bool) {
 	for i, res := range g.resources {
-		a, ok := res.(attendant)
+		a, ok := res.(clonedResource)
 		if !ok {
 			continue
 		}
 		any = true
-		_, err := within(ctx, timeout(g.spec(i), res, "start"), func(ctx context.Context) (struct{}, error) {
-			why, err := a.attend(ctx)
+		_, err := withTimeout(ctx, timeout(g.spec(i), res, "start"), func(ctx context.Context) (struct{}, error) {
+			why, err := a.runUnpromoted(ctx)
 			unfit = cmp.Or(unfit, why)
 			return struct{}{}, err
 		})
 		if err != nil && ctx.Err() == nil {
-			g.r.cfg.Log.Warn("what runs on all nodes of a group does not run here", "group", g.order.Spec.Name, "resource", g.spec(i).String(), "err", err)
+			g.r.cfg.Log.Warn("a promotable resource is not running on this node", "group", g.order.Spec.Name, "resource", g.spec(i).String(), "err", err)
 			unfit = cmp.Or(unfit, err.Error())
 		}
 	}
@@ -268,24 +272,25 @@ func every(c *config.GroupResource) time.Duration {
 	return config.DefaultResourceEvery
 }
 
-// restart starts a resource that has failed again, and those behind it, which build upon it.
+// restart restarts a failed resource and the later resources, which depend on it.
 func (g *group) restart(ctx context.Context, at int, why error) error {
 	if !g.restarted.add(time.Now(), why) {
-		return fmt.Errorf("%w (it was started anew here %d times before)", why, restarts)
+		return fmt.Errorf("%w (already restarted %d times on this node)", why, maxRestarts)
 	}
-	g.r.cfg.Log.Warn("a group has failed and is started anew", "group", g.order.Spec.Name, "err", why)
+	g.r.cfg.Log.Warn("group failed; restarting it", "group", g.order.Spec.Name, "err", why)
 	if err := g.stop(ctx, at); err != nil {
 		return err
 	}
 	return g.start(ctx, at)
 }
 
-// found names the resources that run, whoever started them, and says which is the first; -1: none.
-func (g *group) found(ctx context.Context) (names string, first int) {
+// activeResources returns the names of the active resources, regardless of how they were started,
+// and the index of the first one, or -1 if there is none.
+func (g *group) activeResources(ctx context.Context) (names string, first int) {
 	var all []string
 	first = -1
 	for i := range g.resources {
-		if is, _ := g.check(ctx, i); is == up || is == ailing {
+		if is, _ := g.check(ctx, i); is == up || is == failing {
 			if first < 0 {
 				first = i
 			}

@@ -9,9 +9,9 @@ import (
 	"strings"
 )
 
-// lvm is a volume group of LVM, which its system ID reserves for one machine. Its agent has LVM
-// scan the disks a dozen times while clients wait for a move, so the usual case is tried without
-// it. Whatever does not succeed at once is left to the agent.
+// lvm is an LVM volume group, which its system ID reserves for one machine. Its agent makes LVM
+// scan the disks a dozen times while clients wait for a move, so the common case is tried without
+// the agent. If that does not succeed immediately, the agent takes over.
 type lvm struct {
 	*agent
 	name string
@@ -21,8 +21,8 @@ func newLVM(s starts, name, instance string) lvm {
 	return lvm{newAgent(s, "heartbeat", "LVM-activate", instance, []string{"vgname=" + name, "vg_access_mode=system_id", "activation_mode=exclusive"}), name}
 }
 
-// inVolumeGroup reports whether a device of the device mapper belongs to a volume group. Its name
-// is those of the group and the volume with a dash between them; their own dashes are doubled.
+// inVolumeGroup reports whether a device-mapper device belongs to a volume group. The device's name
+// is the group name and the volume name joined by a dash, with their own dashes doubled.
 func inVolumeGroup(device, group string) bool {
 	volume, ok := strings.CutPrefix(device, strings.ReplaceAll(group, "-", "--")+"-")
 	return ok && !strings.HasPrefix(volume, "-")
@@ -47,7 +47,7 @@ func (l lvm) check(ctx context.Context) (condition, error) {
 			return up, nil
 		}
 	}
-	return down, errors.New("it is not active")
+	return down, errors.New("the volume group is not active")
 }
 
 func (l lvm) start(ctx context.Context) error {
@@ -57,8 +57,8 @@ func (l lvm) start(ctx context.Context) error {
 	return l.agent.start(ctx)
 }
 
-// claim gives the volume group this machine's system ID, if it is as the agent leaves it: whole,
-// with a system ID, and not activated at boot.
+// claim gives the volume group this machine's system ID if the group is in the state that the agent
+// leaves it in: complete, with a system ID, and not activated at boot.
 func (l lvm) claim(ctx context.Context) bool {
 	said, ownErr := output(ctx, agentPath, "lvm", "systemid")
 	_, own, _ := strings.Cut(strings.TrimSpace(string(said)), ": ")

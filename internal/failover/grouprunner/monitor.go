@@ -15,35 +15,35 @@ import (
 	"holdfast/internal/cluster/config"
 )
 
-// probeAgain is how soon a monitor that has not succeeded is tried again.
-const probeAgain = 500 * time.Millisecond
+// monitorRetryInterval is the delay before an unsuccessful monitor is retried.
+const monitorRetryInterval = 500 * time.Millisecond
 
-// monitor is one of a group on this machine.
+// monitor is a group's monitor on this machine.
 type monitor struct {
 	config.Monitor
 	children starts
 }
 
-// monitors returns those of a group.
+// monitors returns the monitors of a group.
 func (r *Runner) monitors(spec *config.GroupSpec) []monitor {
 	all := make([]monitor, len(spec.Monitors))
 	for i, m := range spec.Monitors {
-		all[i] = monitor{m, starts{state: filepath.Join(r.cfg.Folder, "monitors"), group: filepath.Join(spec.Name, strconv.Itoa(i))}}
+		all[i] = monitor{m, starts{state: filepath.Join(r.cfg.Dir, "monitors"), group: filepath.Join(spec.Name, strconv.Itoa(i))}}
 	}
 	return all
 }
 
-// check tries until it succeeds, or its time is up: a service may need a moment after its start,
-// and one connection that is refused is no reason to restart it.
+// check retries until the monitor succeeds or times out. A service may need a moment after it
+// starts, and one refused connection is no reason to restart it.
 func (m *monitor) check(ctx context.Context) error {
-	_, err := within(ctx, cmp.Or(time.Duration(m.Timeout), config.DefaultMonitorTimeout), func(ctx context.Context) (_ struct{}, why error) {
+	_, err := withTimeout(ctx, cmp.Or(time.Duration(m.Timeout), config.DefaultMonitorTimeout), func(ctx context.Context) (_ struct{}, why error) {
 		for why == nil || ctx.Err() == nil {
 			err := probe(ctx, &m.Monitor, m.children)
 			if err == nil {
 				return struct{}{}, nil
 			}
-			why = cmp.Or(why, err) // the last try may say only that it was cut short
-			wait.Pause(ctx, probeAgain)
+			why = cmp.Or(why, err) // the last attempt may report only that it was canceled
+			wait.Pause(ctx, monitorRetryInterval)
 		}
 		return struct{}{}, why
 	})
@@ -53,7 +53,7 @@ func (m *monitor) check(ctx context.Context) error {
 	return nil
 }
 
-// repeat checks until ctx ends, and tells each result.
+// repeat runs check until ctx is canceled, and passes each result to tell.
 func (m *monitor) repeat(ctx context.Context, tell func(error)) {
 	for ctx.Err() == nil {
 		if err := m.check(ctx); ctx.Err() == nil {
@@ -63,11 +63,12 @@ func (m *monitor) repeat(ctx context.Context, tell func(error)) {
 	}
 }
 
-// monitoring are the monitors of a group that this machine has. They may change while it runs.
+// monitoring holds the monitors of a group that this machine holds. They may change while the group
+// is running.
 type monitoring struct {
 	mu      sync.Mutex
 	list    []monitor
-	changed context.CancelFunc // ends what is being done with list; may be nil
+	changed context.CancelFunc // cancels the current use of list; may be nil
 }
 
 func (m *monitoring) set(list []monitor) {
@@ -79,7 +80,7 @@ func (m *monitoring) set(list []monitor) {
 	m.list = list
 }
 
-// with runs f with the monitors, and anew whenever they change before it has returned.
+// with calls f with the monitors, and calls it again whenever they change before it returns.
 func (m *monitoring) with(ctx context.Context, f func(ctx context.Context, list []monitor) error) error {
 	for ctx.Err() == nil {
 		current, cancel := context.WithCancel(ctx)
@@ -97,7 +98,8 @@ func (m *monitoring) with(ctx context.Context, f func(ctx context.Context, list 
 	return context.Cause(ctx)
 }
 
-// hang reports whether a monitor that was given up still waits for a disk. None may be running.
+// hang reports whether an abandoned monitor is still blocked on a disk. No monitor may be running
+// during the call.
 func (m *monitoring) hang(ctx context.Context) bool {
 	m.mu.Lock()
 	list := m.list
@@ -105,7 +107,7 @@ func (m *monitoring) hang(ctx context.Context) bool {
 	return slices.ContainsFunc(list, func(one monitor) bool { return errors.Is(one.children.end(ctx), errHangs) })
 }
 
-// ready says what is missing here of what the group needs before it starts.
+// ready returns an error if a prerequisite for starting the group is missing on this machine.
 func (m *monitoring) ready(ctx context.Context) error {
 	return m.with(ctx, func(ctx context.Context, list []monitor) error {
 		for _, one := range list {
@@ -120,7 +122,8 @@ func (m *monitoring) ready(ctx context.Context) error {
 	})
 }
 
-// watch returns when a monitor has failed, or ctx ends. It calls well when all have succeeded.
+// watch returns when a monitor fails or ctx is canceled. It calls well when all monitors have
+// succeeded.
 func (m *monitoring) watch(ctx context.Context, well func()) error {
 	return m.with(ctx, func(ctx context.Context, list []monitor) error {
 		ctx, fail := context.WithCancelCause(ctx)
@@ -148,8 +151,8 @@ func (m *monitoring) watch(ctx context.Context, well func()) error {
 	})
 }
 
-// watchOther runs the monitors that say whether this machine could take a group over, until ctx
-// ends.
+// watchOther runs the monitors that determine whether this machine could take over a group, until
+// ctx is canceled.
 func (r *Runner) watchOther(ctx context.Context, o *other) {
 	var running sync.WaitGroup
 	for i, one := range r.monitors(&o.Spec) {

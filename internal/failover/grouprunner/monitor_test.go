@@ -15,7 +15,8 @@ import (
 	"holdfast/internal/failover"
 )
 
-// TestProbes has each kind of monitor succeed and fail. The book's test has NFS that answers.
+// TestProbes makes each kind of monitor succeed and fail. The book's test covers a responding NFS
+// server.
 func TestProbes(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
@@ -34,7 +35,7 @@ func TestProbes(t *testing.T) {
 	fill := strings.NewReplacer("DIR", dir, "MUTE", mute.Addr().String(), "SELF", filepath.Base(os.Args[0]))
 	for _, c := range []struct{ monitor, want string }{
 		{"write DIR/new", ""},
-		{"write DIR/new", ""}, // now that it is there
+		{"write DIR/new", ""}, // the file exists now
 		{"write DIR/unmounted/new", "No such file"},
 		{"write DIR/data", "left alone"},
 		{"write DIR/link", "left alone"},
@@ -75,13 +76,14 @@ func TestProbes(t *testing.T) {
 	}
 }
 
-// fileMonitor is a monitor that succeeds while a file is there.
+// fileMonitor returns a monitor that succeeds while a file exists.
 func fileMonitor(file string) config.Monitor {
 	return config.Monitor{Command: "test -e " + file, Every: config.Duration(time.Second), Timeout: config.Duration(3 * time.Second)}
 }
 
-// TestMonitorRestarts gives a monitor to a group that runs. A restart mends its first failure,
-// which a person has forgotten; two more do not mend the next, and the group is given up.
+// TestMonitorRestarts adds a monitor to a running group. A restart fixes the first failure, which
+// an administrator then clears. Two more restarts do not fix the next failure, so the node releases
+// the group.
 func TestMonitorRestarts(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
@@ -113,8 +115,8 @@ func TestMonitorRestarts(t *testing.T) {
 	}
 }
 
-// TestMonitorAlways wants nothing started on a machine that lacks what a group needs, and the
-// cluster told for as long as it does.
+// TestMonitorAlways checks that nothing starts on a machine that is missing a group's prerequisite,
+// and that this is reported to the cluster for as long as it lasts.
 func TestMonitorAlways(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
@@ -130,12 +132,12 @@ func TestMonitorAlways(t *testing.T) {
 	}
 	o.set(func() { o.answer.Groups, o.answer.Others = nil, []failover.Other{{Spec: given.Spec, Held: true}} })
 	o.await(t, "the reason", func(r *failover.Report) bool {
-		return len(r.Looked) == 1 && strings.Contains(r.Looked[0].Unfit, "/nas")
+		return len(r.Probed) == 1 && strings.Contains(r.Probed[0].Unfit, "/nas")
 	})
 	if err := os.WriteFile(dir+"/nas", nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	o.await(t, "the machine to be fit", func(r *failover.Report) bool { return r.Looked[0].Unfit == "" })
+	o.await(t, "the machine to be fit", func(r *failover.Report) bool { return r.Probed[0].Unfit == "" })
 }
 
 func TestRestartsExpire(t *testing.T) {
@@ -144,7 +146,7 @@ func TestRestartsExpire(t *testing.T) {
 	if got := [...]bool{c.add(at, why), c.add(at, why), c.add(at, why)}; got != [...]bool{true, true, false} || c.last(at) != "ill" {
 		t.Errorf("allowed: %v, because of %q", got, c.last(at))
 	}
-	if at = at.Add(restartsIn + time.Second); c.last(at) != "" || !c.add(at, why) {
+	if at = at.Add(restartWindow + time.Second); c.last(at) != "" || !c.add(at, why) {
 		t.Error("old restarts count")
 	}
 }

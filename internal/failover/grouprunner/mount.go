@@ -15,7 +15,8 @@ import (
 )
 
 // mount is a file system. Its agent starts dozens of programs while clients wait for a move, so the
-// usual case is tried without it. Whatever does not succeed at once is left to the agent.
+// common case is tried without the agent. If that does not succeed immediately, the agent takes
+// over.
 type mount struct {
 	*agent
 	config.MountResource
@@ -33,31 +34,34 @@ func newMount(s starts, c config.MountResource, instance string) mount {
 	return mount{newAgent(s, "heartbeat", "Filesystem", instance, with), c, slices.Contains(strings.Split(c.Options, ","), "bind")}
 }
 
-// notMounted is the exit code of mountpoint(1) that says so. Older ones end with 1, as for errors.
+// notMounted is the exit code of mountpoint(1) for a path that is not a mount point. Older versions
+// exit with 1, as they do for errors.
 const notMounted = 32
 
-// glance says how it is. Where it is ailing, the agent has to be asked.
-func (m mount) glance(ctx context.Context) (condition, error) {
+// quickCheck returns the mount's condition without running the agent. If it returns failing, the
+// agent must be consulted.
+func (m mount) quickCheck(ctx context.Context) (condition, error) {
 	code, device, err := run(ctx, agentPath, "mountpoint", "--fs-devno", m.At)
 	var root unix.Stat_t
 	switch {
 	case err != nil:
 	case code == notMounted:
-		return down, errors.New("it is not mounted")
+		return down, errors.New("the file system is not mounted")
 	case !m.bind && unix.Stat("/", &root) == nil && device == deviceNumber(root.Dev):
-		// The agent would take it for the group's, and to unmount it kill every process.
-		return unclear, &unableError{"a part of the machine's root file system is mounted at " + m.At + ": unmount that, or name another folder"}
+		// The agent would mistake it for the group's file system and kill every process to unmount
+		// it.
+		return unclear, &unableError{"part of the node's root file system is mounted at " + m.At + "; unmount it, or use another mount point"}
 	case code == 0:
 		return up, nil
 	}
-	return ailing, nil
+	return failing, nil
 }
 
 func deviceNumber(dev uint64) string { return fmt.Sprintf("%d:%d", unix.Major(dev), unix.Minor(dev)) }
 
-// usual reports whether the file system needs no fsck, is on a disk that is there, and has nothing
-// to do with any other mount.
-func (m mount) usual() bool {
+// isSimple reports whether the file system needs no fsck, is on a disk that exists, and is
+// unrelated to any other mount.
+func (m mount) isSimple() bool {
 	var disk unix.Stat_t
 	if m.Type != "ext4" && m.Type != "xfs" || !strings.HasPrefix(m.Device, "/dev/") || unix.Stat(m.Device, &disk) != nil || disk.Mode&unix.S_IFMT != unix.S_IFBLK {
 		return false
@@ -66,8 +70,8 @@ func (m mount) usual() bool {
 	return err == nil && standsAlone(string(table), deviceNumber(disk.Rdev), m.At)
 }
 
-// standsAlone reports whether a table as in proc_pid_mountinfo(5) has a device nowhere but at a
-// folder, and nothing else there or below.
+// standsAlone reports whether a mount table in proc_pid_mountinfo(5) format has the device mounted
+// only at the given directory, and no other mount at or below it.
 func standsAlone(table, device, at string) bool {
 	for line := range strings.Lines(table) {
 		f := strings.Fields(line)
@@ -79,30 +83,30 @@ func standsAlone(table, device, at string) bool {
 }
 
 func (m mount) check(ctx context.Context) (condition, error) {
-	if is, err := m.glance(ctx); is != ailing {
+	if is, err := m.quickCheck(ctx); is != failing {
 		return is, err
 	}
 	return m.agent.check(ctx)
 }
 
 func (m mount) start(ctx context.Context) error {
-	is, err := m.glance(ctx)
+	is, err := m.quickCheck(ctx)
 	if is == unclear {
 		return err
 	}
-	// What this machine has read of the disk is out of date: another one has written since.
-	if is == down && m.usual() && m.starts.try(ctx, "blockdev", "--flushbufs", m.Device) && m.starts.try(ctx, "mount", "-t", m.Type, "-o", cmp.Or(m.Options, "defaults"), m.Device, m.At) {
+	// This machine's cached disk blocks are stale, because another machine has written since.
+	if is == down && m.isSimple() && m.starts.try(ctx, "blockdev", "--flushbufs", m.Device) && m.starts.try(ctx, "mount", "-t", m.Type, "-o", cmp.Or(m.Options, "defaults"), m.Device, m.At) {
 		return nil
 	}
 	return m.do(ctx, "start")
 }
 
 func (m mount) stop(ctx context.Context) error {
-	is, err := m.glance(ctx)
+	is, err := m.quickCheck(ctx)
 	if is == unclear {
 		return err
 	}
-	if is == up && m.usual() && m.starts.try(ctx, "umount", m.At) {
+	if is == up && m.isSimple() && m.starts.try(ctx, "umount", m.At) {
 		return nil
 	}
 	return m.do(ctx, "stop")

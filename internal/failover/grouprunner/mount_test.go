@@ -7,10 +7,10 @@ import (
 	"holdfast/internal/cluster/config"
 )
 
-// TestForeignMount: the agent is not let loose on the root file system.
+// TestForeignMount checks that the agent is never run on the root file system.
 func TestForeignMount(t *testing.T) {
 	m := newMount(starts{t.TempDir(), "g"}, config.MountResource{Device: "/dev/sdb", At: "/"}, "g-1")
-	m.path = "/bin/true" // never the real one
+	m.path = "/bin/true" // never run the real agent
 	if is, _ := m.check(t.Context()); is != unclear {
 		t.Errorf("it is taken for the group's: %v", is)
 	}

@@ -11,44 +11,45 @@ import (
 	"holdfast/internal/failover"
 )
 
-// other is a group that this machine may run and does not have. Something of it may run all the
-// same: it was started by hand, or with the machine.
+// other is a group that this machine may run but does not hold. Some of its resources may be active
+// anyway, because they were started manually or at boot.
 type other struct {
 	failover.Other
 	stop context.CancelFunc
 	done chan struct{}
-	// found is what is known to run of it; nil if nothing is known yet.
-	found *failover.Looked
-	unfit string // why it could not run here
-	// failing has the last result of each monitor.
+	// found is the latest probe result, or nil if there is none yet.
+	found *failover.Probed
+	unfit string // why the group could not run here
+	// failing holds the last result of each monitor.
 	failing []error
-	// problem is why it could not be stopped last time; only the goroutine uses it that looks.
+	// problem is the reason that the last stop failed. Only the probing goroutine uses it.
 	problem string
 }
 
 const (
-	// againEvery is how soon it is tried again to stop what runs without permission.
-	againEvery = 5 * time.Second
-	// lookEvery is how often it is looked what runs of a group that nobody has had yet, as people
-	// start and stop it by hand until then.
-	lookEvery = 10 * time.Second
+	// stopRetryInterval is the delay between attempts to stop resources that are active without a
+	// lease.
+	stopRetryInterval = 5 * time.Second
+	// probeInterval is how often a group that has never been assigned is probed, because
+	// administrators may start and stop it manually until then.
+	probeInterval = 10 * time.Second
 )
 
-// look finds out what runs of the groups that this machine does not have, and stops it where
-// another machine has them.
-func (r *Runner) look(now []failover.Other) {
+// probeOthers probes the groups that this machine does not hold, and stops their resources if
+// another machine holds them.
+func (r *Runner) probeOthers(now []failover.Other) {
 	there := map[string]bool{}
 	for _, o := range now {
 		name := o.Spec.Name
 		there[name] = true
-		if r.tenant.Has(name) || r.work[name] != nil {
-			continue // the answer is older, or it is just being stopped
+		if r.leaseHolder.Has(name) || r.work[name] != nil {
+			continue // the answer is stale, or the group is being stopped
 		}
 		former := r.others[name]
 		if former != nil && former.Held == o.Held && former.List == o.List && slices.Equal(former.Spec.Monitors, o.Spec.Monitors) {
 			continue
 		}
-		r.others[name] = r.beginLook(former, o)
+		r.others[name] = r.startProbing(former, o)
 	}
 	for name, o := range r.others {
 		if !there[name] {
@@ -58,7 +59,7 @@ func (r *Runner) look(now []failover.Other) {
 	}
 }
 
-func (r *Runner) beginLook(former *other, is failover.Other) *other {
+func (r *Runner) startProbing(former *other, is failover.Other) *other {
 	ctx, stop := context.WithCancel(context.Background())
 	o := &other{Other: is, stop: stop, done: make(chan struct{}), failing: make([]error, len(is.Spec.Monitors))}
 	if former != nil {
@@ -81,17 +82,17 @@ func (r *Runner) beginLook(former *other, is failover.Other) *other {
 		g := r.newGroup(failover.Order{Spec: is.Spec}, false)
 		defer g.close()
 		for ctx.Err() == nil {
-			clean := r.lookOnce(ctx, o, g)
-			if unfit, any := g.attend(ctx); any {
-				clean = false // and will never be
+			clean := r.probeOnce(ctx, o, g)
+			if unfit, any := g.runUnpromoted(ctx); any {
+				clean = false // promotable resources need continued monitoring
 				r.call(ctx, func() { o.unfit = unfit })
 			}
 			if clean && o.Held {
 				return
 			}
-			pause := lookEvery
+			pause := probeInterval
 			if o.Held {
-				pause = againEvery
+				pause = stopRetryInterval
 			}
 			wait.Pause(ctx, pause)
 		}
@@ -99,39 +100,39 @@ func (r *Runner) beginLook(former *other, is failover.Other) *other {
 	return o
 }
 
-// lookOnce finds out what runs of a group, and stops it if another machine has that. It reports
-// whether nothing runs any more.
-func (r *Runner) lookOnce(ctx context.Context, o *other, g *group) bool {
-	say := func(found failover.Looked) {
+// probeOnce probes a group and stops its resources if another machine holds it. It reports whether
+// all resources are now stopped.
+func (r *Runner) probeOnce(ctx context.Context, o *other, g *group) bool {
+	say := func(found failover.Probed) {
 		found.Name, found.List = o.Spec.Name, o.List
-		r.news(ctx, func() { o.found = &found })
+		r.callAndReport(ctx, func() { o.found = &found })
 	}
-	runs, first := g.found(ctx)
+	runs, first := g.activeResources(ctx)
 	switch {
 	case ctx.Err() != nil:
 		return false
 	case runs == "":
-		say(failover.Looked{})
+		say(failover.Probed{})
 		return true
 	case !o.Held:
-		say(failover.Looked{Runs: runs, First: first})
+		say(failover.Probed{Runs: runs, First: first})
 		return false
 	}
-	say(failover.Looked{Runs: runs, First: first, Problem: o.problem})
-	r.cfg.Log.Warn("what belongs to another machine runs here, and is stopped", "group", o.Spec.Name, "resources", runs)
+	say(failover.Probed{Runs: runs, First: first, Problem: o.problem})
+	r.cfg.Log.Warn("stopping resources of a group that another node holds", "group", o.Spec.Name, "resources", runs)
 	if err := g.stop(ctx, 0); err != nil {
-		r.cfg.Log.Error("it cannot be stopped", "group", o.Spec.Name, "err", err)
+		r.cfg.Log.Error("failed to stop resources of a group that another node holds", "group", o.Spec.Name, "err", err)
 		o.problem = err.Error()
-		say(failover.Looked{Runs: runs, First: first, Problem: o.problem})
+		say(failover.Probed{Runs: runs, First: first, Problem: o.problem})
 		return false
 	}
-	say(failover.Looked{})
+	say(failover.Probed{})
 	return true
 }
 
-// looked says what is known of groups that this machine does not have.
-func (r *Runner) looked() []failover.Looked {
-	var all []failover.Looked
+// probeResults returns the probe results for the groups that this machine does not hold.
+func (r *Runner) probeResults() []failover.Probed {
+	var all []failover.Probed
 	for _, o := range r.others {
 		if o.found != nil {
 			found := *o.found

@@ -11,46 +11,48 @@ import (
 )
 
 const (
-	// pairEvery is how often the node of a pair is asked whether to fence the other one.
+	// pairEvery is how often the local node of a pair is asked whether to fence the other node.
 	pairEvery = 200 * time.Millisecond
-	// keyEvery is how often it is looked whether this machine still has its key on the shared disk.
+	// keyEvery is how often this machine checks that its key is still registered on the shared
+	// disk.
 	keyEvery = 2 * time.Second
 )
 
-// partner works the device by which this machine fences the other one of two. Its orders come from
-// its own node, as the cluster has no leader when they are needed.
+// partner operates the device with which this machine fences the other node of a pair. Its orders
+// come from the local node, because the cluster has no leader when they are needed.
 type partner struct {
 	r      *Runner
 	device config.Fence
 	report pair.Report
-	// job brings the report after what is being done with the device; nil if nothing is.
+	// job delivers the report when the current device operation finishes. It is nil if none is in
+	// progress.
 	job chan pair.Report
-	// next is when the device is tried again.
+	// next is the time of the next device check.
 	next time.Duration
-	// off is when the other machine was turned off, while the report says that it is.
+	// off is when the other machine was powered off. It is valid while report.Off is set.
 	off time.Duration
 
-	keeping sync.Mutex // held while keep is at work
+	keeping sync.Mutex // held while keep is running
 	work    sync.WaitGroup
 }
 
-// attendPartner does that until ctx ends.
-func (r *Runner) attendPartner(ctx context.Context) {
+// runPartner operates the pair's fencing device until ctx is canceled.
+func (r *Runner) runPartner(ctx context.Context) {
 	p := &partner{r: r}
 	for ctx.Err() == nil {
 		pause := pairEvery
-		if p.turn(ctx); p.device.IsZero() {
+		if p.step(ctx); p.device.IsZero() {
 			pause = askEvery
 		}
 		select {
 		case report := <-p.job:
-			p.took(report)
+			p.finishJob(report)
 		case <-time.After(pause):
 		case <-ctx.Done():
 		}
 	}
 	if p.job != nil {
-		p.took(<-p.job)
+		p.finishJob(<-p.job)
 	}
 	if p.report.Off {
 		p.turnOn(ctx)
@@ -58,7 +60,8 @@ func (r *Runner) attendPartner(ctx context.Context) {
 	p.work.Wait()
 }
 
-// turnOn begins to turn the other machine on. That is not given up with ctx: nobody else would.
+// turnOn starts powering on the other machine. Canceling ctx does not abort this, because no other
+// node would do it.
 func (p *partner) turnOn(ctx context.Context) {
 	p.begin(func(r *pair.Report) error {
 		r.Off = false
@@ -66,29 +69,29 @@ func (p *partner) turnOn(ctx context.Context) {
 	})
 }
 
-// took takes note that a job has ended.
-func (p *partner) took(report pair.Report) {
+// finishJob records the result of a job.
+func (p *partner) finishJob(report pair.Report) {
 	if report.Problem != "" && report.Problem != p.report.Problem {
-		p.r.cfg.Log.Warn("the other machine cannot be fenced", "device", p.device.String(), "err", report.Problem)
+		p.r.cfg.Log.Warn("cannot fence the other node", "device", p.device.String(), "err", report.Problem)
 	}
 	if report.Off && !p.report.Off {
 		p.off = now()
 	}
 	p.report, p.job = report, nil
 	switch {
-	case !p.device.TurnsOff():
+	case !p.device.PowersOff():
 		p.next = now() + keyEvery
 	case report.Problem != "":
-		p.next = now() + fenceAgain
+		p.next = now() + fenceRetryInterval
 	default:
 		p.next = now() + fenceEvery
 	}
 }
 
-// turn asks the node, and begins what it says.
-func (p *partner) turn(ctx context.Context) {
+// step asks the local node for its order and starts executing it.
+func (p *partner) step(ctx context.Context) {
 	asked := now()
-	o, err := within(ctx, askPatience, func(ctx context.Context) (pair.Order, error) { return p.r.cfg.Pair(ctx, p.report) })
+	o, err := withTimeout(ctx, askTimeout, func(ctx context.Context) (pair.Order, error) { return p.r.cfg.Pair(ctx, p.report) })
 	if o.Keep > 0 && o.Device.Equal(p.device) {
 		p.keep(ctx, asked, o.Keep)
 	}
@@ -103,25 +106,25 @@ func (p *partner) turn(ctx context.Context) {
 		p.begin(func(r *pair.Report) error {
 			err := p.fence(ctx, r.Disk.Registration)
 			r.Order, r.Done = o.Fence, err == nil
-			r.Off = r.Off || r.Done && p.device.TurnsOff()
+			r.Off = r.Off || r.Done && p.device.PowersOff()
 			return err
 		})
-	case p.device.TurnsOff() && asked >= p.next:
+	case p.device.PowersOff() && asked >= p.next:
 		p.begin(func(*pair.Report) error {
 			_, err := p.r.device(ctx, &p.device, "status")
 			return err
 		})
 	case p.device.Disk() != "" && asked >= p.next:
 		p.begin(func(r *pair.Report) (err error) {
-			r.Disk, err = within(ctx, fenceLimit, func(ctx context.Context) (pair.Disk, error) { return p.r.disks.register(ctx, p.device.Disk()) })
+			r.Disk, err = withTimeout(ctx, fenceLimit, func(ctx context.Context) (pair.Disk, error) { return p.r.disks.register(ctx, p.device.Disk()) })
 			return err
 		})
 	}
 }
 
-// keep lets this machine's groups run on. With a disk that takes proof that the other machine had
-// not won when the node was asked. It does not wait for a job: fencing may take longer than groups
-// have.
+// keep extends the leases of this machine's groups. With a shared disk, that requires proof that
+// the other machine had not won the fencing race at time asked. keep does not wait for the current
+// job, because fencing may outlast the leases.
 func (p *partner) keep(ctx context.Context, asked, more time.Duration) {
 	disk, registration := p.device.Disk(), p.report.Disk.Registration
 	if !p.keeping.TryLock() {
@@ -132,15 +135,15 @@ func (p *partner) keep(ctx context.Context, asked, more time.Duration) {
 		ctx, cancel := context.WithTimeout(ctx, more)
 		defer cancel()
 		if disk != "" {
-			if _, err := p.r.disks.lasts(ctx, disk, registration); err != nil {
+			if _, err := p.r.disks.checkRegistration(ctx, disk, registration); err != nil {
 				return
 			}
 		}
-		p.r.call(ctx, func() { p.r.tenant.Keep(asked, more) })
+		p.r.call(ctx, func() { p.r.leaseHolder.Keep(asked, more) })
 	})
 }
 
-// begin does something with the device, while the node is asked on.
+// begin runs a device operation in the background, so that polling the node continues.
 func (p *partner) begin(f func(*pair.Report) error) {
 	job, report := make(chan pair.Report, 1), p.report
 	p.job = job
@@ -154,13 +157,13 @@ func (p *partner) begin(f func(*pair.Report) error) {
 }
 
 func (p *partner) fence(ctx context.Context, registration string) error {
-	if p.device.TurnsOff() {
+	if p.device.PowersOff() {
 		if found := p.r.turnOff(ctx, &p.device); !found.Done {
 			return errors.New(found.Problem)
 		}
 		return nil
 	}
-	p.r.cfg.Log.Warn("the other machine is silent and loses its key", "disk", p.device.Disk())
+	p.r.cfg.Log.Warn("removing the unresponsive node's key from the shared disk", "disk", p.device.Disk())
 	ctx, cancel := context.WithTimeout(ctx, fenceLimit)
 	defer cancel()
 	return p.r.disks.lockOut(ctx, p.device.Disk(), registration)

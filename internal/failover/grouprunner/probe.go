@@ -15,22 +15,23 @@ import (
 	"holdfast/internal/wire/rpc"
 )
 
-// writeByte writes to the file $1, unless that may be somebody's data. This is root, in a folder
-// where others may put links.
+// writeByte writes to the file $1, unless the file may contain user data. It runs as root in a
+// directory where other users may create links.
 const writeByte = `if [ -e "$1" ]; then
 	size=$(stat -c %s "$1") || exit
-	[ -f "$1" ] && [ "$size" -le 1 ] || { echo "something else is there, and is left alone: name a file for the monitor only"; exit 1; }
+	[ -f "$1" ] && [ "$size" -le 1 ] || { echo "refusing to overwrite an existing file; give the monitor a file of its own"; exit 1; }
 fi
 exec dd if=/dev/zero of="$1" bs=1 count=1 conv=notrunc,fsync oflag=nofollow status=none`
 
-// probe looks once at what a monitor is about.
+// probe checks a monitor's target once.
 //
-// Only child processes touch files. A thread that hangs on a disk would keep this process from
-// ending, and whoever unmounts a file system kills those that have a file open there.
+// Only child processes touch files. A thread that hangs on a disk would prevent this process from
+// exiting, and the agent that unmounts a file system kills every process that has a file open
+// there.
 func probe(ctx context.Context, m *config.Monitor, children starts) error {
 	shell := func(script, argument string) (string, error) {
 		if children.end(ctx) != nil {
-			return "", errors.New("the last try has not ended: it waits for a disk or the network")
+			return "", errors.New("the previous attempt is still blocked on disk or network I/O")
 		}
 		code, out, err := children.run(ctx, agentPath, "/bin/sh", "-c", script, "monitor", argument)
 		if err != nil {
@@ -52,7 +53,7 @@ func probe(ctx context.Context, m *config.Monitor, children starts) error {
 		}
 		pid, err := strconv.Atoi(line)
 		if err != nil {
-			return errors.New("the file does not begin with the number of a process")
+			return errors.New("the file does not start with a process ID")
 		}
 		return probeProcess(func(p process) bool { return p.pid == pid })
 	case m.Process != "":
@@ -73,13 +74,13 @@ func probe(ctx context.Context, m *config.Monitor, children starts) error {
 func probeProcess(is func(process) bool) error {
 	all, err := processes()
 	if err == nil && !slices.ContainsFunc(all, func(p process) bool { return is(p) && !p.stopped }) {
-		return errors.New("no such process runs")
+		return errors.New("the process is not running")
 	}
 	return err
 }
 
-// probeNFS asks for the attributes of the monitor's export. If it names none, it makes the call
-// that does nothing, which anybody may.
+// probeNFS requests the attributes of the monitor's export. If the monitor names no export, it
+// calls the NULL procedure, which needs no authorization.
 func probeNFS(ctx context.Context, m *config.Monitor) error {
 	address, export := m.Server()
 	if export != "" {
@@ -95,7 +96,7 @@ func probeNFS(ctx context.Context, m *config.Monitor) error {
 		return err
 	}
 	var reading sync.WaitGroup
-	reading.Go(func() { _ = c.Run() }) // the call says what went wrong
+	reading.Go(func() { _ = c.Run() }) // the call reports any error
 	defer reading.Wait()
 	defer c.Close()
 	const null = 0
@@ -104,5 +105,5 @@ func probeNFS(ctx context.Context, m *config.Monitor) error {
 			return nil
 		}
 	}
-	return fmt.Errorf("it takes connections, but does not answer NFS: %w", err)
+	return fmt.Errorf("the server accepts connections but does not respond to NFS requests: %w", err)
 }

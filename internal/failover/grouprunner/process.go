@@ -7,17 +7,17 @@ import (
 	"strings"
 )
 
-// maxProcessName is how much the kernel keeps of the name of a process.
+// maxProcessName is the length to which the kernel truncates process names.
 const maxProcessName = 15
 
-// process is one of this machine.
+// process is a process on this machine.
 type process struct {
 	pid, group, session int
 	name                string
 	stopped             bool // by a signal
 }
 
-// processes lists those that have not ended.
+// processes lists the processes that have not exited.
 func processes() ([]process, error) {
 	list, err := os.ReadDir("/proc")
 	if err != nil {
@@ -31,9 +31,9 @@ func processes() ([]process, error) {
 		}
 		stat, err := os.ReadFile(filepath.Join("/proc", f.Name(), "stat"))
 		if err != nil {
-			continue // it has just ended
+			continue // it has just exited
 		}
-		// The name, in brackets, can have anything in it (proc(5)).
+		// The name, in parentheses, can contain any character (proc(5)).
 		_, rest, _ := strings.Cut(string(stat), "(")
 		end := strings.LastIndexByte(rest, ')')
 		fields := strings.Fields(rest[end+1:])

@@ -12,23 +12,24 @@ import (
 	"time"
 )
 
-// promotable is an agent that runs on all nodes of a group, and is promoted on the one that has it,
-// such as DRBD: for the group it runs where it is promoted.
+// promotable is a promotable clone, such as DRBD. It runs on all nodes of a group and is promoted
+// on the holder. For the group, it counts as running only where it is promoted.
 type promotable struct{ *agent }
 
-// attendant is a resource of which something runs on the nodes, too, that do not have the group.
-type attendant interface {
-	// attend starts that. unfit is why the resource could not run here as it should.
-	attend(ctx context.Context) (unfit string, err error)
+// clonedResource is a resource that also runs on the nodes that do not hold the group.
+type clonedResource interface {
+	// runUnpromoted starts the local instance. unfit is the reason that the resource could not run
+	// properly here.
+	runUnpromoted(ctx context.Context) (unfit string, err error)
 }
 
-// promotableEnv is what Pacemaker tells agents that are promoted.
+// promotableEnv is the environment that Pacemaker passes to promotable agents.
 var promotableEnv = []string{
 	"OCF_RESKEY_CRM_meta_clone_max=2", "OCF_RESKEY_CRM_meta_clone_node_max=1", "OCF_RESKEY_CRM_meta_notify=false",
 	"OCF_RESKEY_CRM_meta_promoted_max=1", "OCF_RESKEY_CRM_meta_promoted_node_max=1", "OCF_RESKEY_CRM_meta_master_max=1", "OCF_RESKEY_CRM_meta_master_node_max=1",
 }
 
-var errNotPromoted = errors.New("it is not promoted here")
+var errNotPromoted = errors.New("the resource is not promoted on this node")
 
 func newPromotable(s starts, provider, kind, instance string, with []string) promotable {
 	a := newAgent(s, provider, kind, instance, with)
@@ -40,23 +41,23 @@ func (p promotable) check(ctx context.Context) (condition, error) {
 	code, why, err := p.call(ctx, "monitor", 0)
 	switch {
 	case err != nil:
-		return ailing, err
+		return failing, err
 	case code == ocfRunningPromoted:
 		return up, nil
 	case code == ocfOK:
 		return down, errNotPromoted
 	}
-	return ofCode(code, why)
+	return conditionFromCode(code, why)
 }
 
-func (p promotable) attend(ctx context.Context) (unfit string, err error) {
+func (p promotable) runUnpromoted(ctx context.Context) (unfit string, err error) {
 	code, why, err := p.call(ctx, "monitor", 0)
 	if err != nil {
 		return "", err
 	}
 	if code != ocfOK && code != ocfRunningPromoted {
 		if code != ocfNotRunning {
-			// What is left of one that has failed is in the way of the next.
+			// The remains of a failed instance would block the next start.
 			if err := p.do(ctx, "stop"); err != nil {
 				return why, err
 			}
@@ -66,13 +67,13 @@ func (p promotable) attend(ctx context.Context) (unfit string, err error) {
 		}
 	}
 	if _, err := os.Stat(filepath.Join(p.starts.scores(), p.instance)); errors.Is(err, os.ErrNotExist) {
-		return "its agent does not want to be promoted there: the data is not complete, or not known to be the newest", nil
+		return "the resource agent has set no promotion score on this node, because the data there is incomplete or not known to be the latest", nil
 	}
 	return "", nil
 }
 
 func (p promotable) start(ctx context.Context) error {
-	if _, err := p.attend(ctx); err != nil {
+	if _, err := p.runUnpromoted(ctx); err != nil {
 		return err
 	}
 	return p.do(ctx, "promote")
@@ -80,7 +81,7 @@ func (p promotable) start(ctx context.Context) error {
 
 func (p promotable) stop(ctx context.Context) error {
 	if is, _ := p.check(ctx); is == down {
-		return nil // agents refuse to demote what does not run
+		return nil // agents refuse to demote a resource that is not running
 	}
 	return p.do(ctx, "demote")
 }
@@ -95,15 +96,16 @@ func (p promotable) limit(action string) time.Duration {
 	return p.agent.limit(action)
 }
 
-// standIns are the programs of Pacemaker that agents call. The most they do with them is to say how
-// much they want to be promoted.
+// standIns lists the Pacemaker programs that agents call. At most, agents use them to set their
+// promotion score.
 var standIns = []string{"crm_attribute", "crm_master", "crm_node", "crm_resource"}
 
-// scoresEnv names the folder in which agents' scores are.
+// scoresEnv is the environment variable that names the directory of promotion scores.
 const scoresEnv = "HOLDFAST_SCORES"
 
-// StandIn does what a program of Pacemaker does for agents, if the process was started by the name
-// of one: args are all of its arguments, its name first. It returns the exit code.
+// StandIn emulates a Pacemaker program for resource agents if the process was started under the
+// name of one. args is the full argument list, starting with the program name. StandIn returns the
+// exit code.
 func StandIn(args []string) (code int, is bool) {
 	name := filepath.Base(args[0])
 	if !slices.Contains(standIns, name) || os.Getenv(scoresEnv) == "" {
@@ -120,7 +122,7 @@ func StandIn(args []string) (code int, is bool) {
 func standIn(name string, args []string) error {
 	switch name {
 	case "crm_resource":
-		return nil // where others run it is no business of the agent
+		return nil // the agent does not need to know where other instances run
 	case "crm_node":
 		host, err := os.Hostname()
 		fmt.Println(host)
@@ -128,7 +130,7 @@ func standIn(name string, args []string) error {
 	}
 	file := filepath.Join(os.Getenv(scoresEnv), filepath.Base(os.Getenv("OCF_RESOURCE_INSTANCE")))
 	if name == "crm_attribute" && !slices.ContainsFunc(args, func(a string) bool { return strings.HasPrefix(a, "-p") || strings.HasPrefix(a, "--promotion") }) {
-		return errors.New("attributes of nodes are Pacemaker's: this agent needs it")
+		return errors.New("this resource agent requires Pacemaker node attributes, which are not supported")
 	}
 	for i, a := range args {
 		value, update := strings.CutPrefix(a, "--update=")
@@ -138,7 +140,7 @@ func standIn(name string, args []string) error {
 		switch {
 		case update:
 			if _, err := strconv.Atoi(value); err != nil {
-				return fmt.Errorf("%q is no score", value)
+				return fmt.Errorf("invalid score %q", value)
 			}
 			return os.WriteFile(file, []byte(value), 0o600)
 		case a == "-D", a == "--delete":
@@ -152,22 +154,22 @@ func standIn(name string, args []string) error {
 			return err
 		}
 	}
-	return fmt.Errorf("%s does not know %q", name, args)
+	return fmt.Errorf("%s does not support the arguments %q", name, args)
 }
 
-// makeStandIns makes the stand-ins: links to this program, as a file system on which nothing may be
-// run can have them, too.
+// makeStandIns creates the stand-ins as symbolic links to this program, which work even on a noexec
+// file system.
 func (s starts) makeStandIns() error {
 	self, err := os.Executable()
 	if err != nil {
 		return err
 	}
-	for _, folder := range []string{s.standIns(), s.scores()} {
-		if err := os.MkdirAll(folder, 0o700); err != nil {
+	for _, dir := range []string{s.standIns(), s.scores()} {
+		if err := os.MkdirAll(dir, 0o700); err != nil {
 			return err
 		}
 	}
-	// The agent nfsnotify looks for this one beside Pacemaker's programs.
+	// The nfsnotify agent looks for this program next to Pacemaker's programs.
 	programs := map[string]string{"sm-notify": "/sbin/sm-notify"}
 	for _, name := range standIns {
 		programs[name] = self

@@ -19,23 +19,25 @@ import (
 	"holdfast/internal/failover/pair"
 )
 
-// disks are the SCSI disks on which this machine has a key (persistent reservations, SPC-3 5.6). A
-// machine has one key on a disk, so groups and the pair share it, and take turns.
+// disks manages the SCSI disks on which this machine has a key (persistent reservations, SPC-3
+// 5.6). A machine has one key per disk, so groups and pair fencing share the key, and their access
+// is serialized.
 type disks struct {
 	key string
 	// persist runs sg_persist.
 	persist func(ctx context.Context, device string, args ...string) (string, error)
 
-	// mu is held while a key is registered or others are locked out.
+	// mu is held while a key is registered or other machines are locked out.
 	mu sync.Mutex
-	// registrations are pair.Disk.Registration, by the names that devices were given.
+	// registrations holds pair.Disk.Registration, keyed by the configured device name.
 	registrations sync.Map
 }
 
 // writeExclusive lets all machines read, so that LVM sees the disk, and only the holder write.
 const writeExclusive = "--prout-type=1"
 
-// newDisks derives the key from the machine's boot, as machines that were cloned share all else.
+// newDisks derives the key from the machine's boot ID, because cloned machines share all other
+// identifiers.
 func newDisks(boot string) *disks {
 	sum := sha256.Sum256([]byte(boot))
 	return &disks{key: fmt.Sprintf("%#x", binary.BigEndian.Uint64(sum[:])|1), persist: sgPersist}
@@ -43,37 +45,37 @@ func newDisks(boot string) *disks {
 
 // Exit codes of sg3_utils.
 const (
-	sgAttention = 6 // the disk had news, such as that of a lost key, and did nothing else
+	sgAttention = 6 // unit attention: the disk reported an event, such as a lost key, instead of executing the command
 	sgNoCommand = 9
 )
 
 func sgPersist(ctx context.Context, device string, args ...string) (string, error) {
 	switch path, err := filepath.EvalSymlinks(device); {
 	case err != nil:
-		return "", &unableError{fmt.Sprintf("this machine has no disk %s", device)}
+		return "", &unableError{fmt.Sprintf("disk %s not found on this node", device)}
 	case strings.HasPrefix(filepath.Base(path), "dm-"):
-		return "", &unableError{device + " is a device of multipath or LVM: reservations work only on a SCSI disk with one path"}
+		return "", &unableError{device + " is a multipath or LVM device; reservations require a single-path SCSI disk"}
 	}
 	const news = 5
 	for try := 0; ; try++ {
 		code, out, err := run(ctx, agentPath, "sg_persist", append([]string{"--no-inquiry", "--device=" + device}, args...)...)
 		switch {
 		case errors.Is(err, exec.ErrNotFound):
-			return "", &unableError{"there is no sg_persist on this machine: install the package sg3-utils (sg3_utils)"}
+			return "", &unableError{"sg_persist is not installed on this node; install the sg3-utils (sg3_utils) package"}
 		case err != nil || code == 0:
 			return out, err
 		case code == sgNoCommand:
-			return "", &unableError{device + " knows no persistent reservations"}
+			return "", &unableError{device + " does not support persistent reservations"}
 		case code != sgAttention || try == news:
-			return "", fmt.Errorf("sg_persist %s on %s ended with %d: %s", args[1], device, code, lastLine(out))
+			return "", fmt.Errorf("sg_persist %s on %s exited with status %d (output: \"%s\")", args[1], device, code, lastLine(out))
 		}
 	}
 }
 
-// keyLine is a key in the list of keys, or that of the reservation.
+// keyLine matches a registered key or the reservation's key.
 var keyLine = regexp.MustCompile(`(?m)^\s+(?:Key=)?(0x[0-9a-f]+)\s*$`)
 
-// read returns the keys that a question to the disk names.
+// read returns the keys in the disk's response to a query.
 func (d *disks) read(ctx context.Context, device, question string) ([]string, error) {
 	out, err := d.persist(ctx, device, "--in", question)
 	var keys []string
@@ -89,8 +91,8 @@ func (d *disks) change(ctx context.Context, device, action string, args ...strin
 	return err
 }
 
-// preempt removes another key, and takes its reservation. Writes that the disk has accepted under
-// it are aborted, where the disk can do that.
+// preempt removes another machine's key and takes over its reservation. If the disk supports it,
+// writes that were accepted under that key are aborted.
 func (d *disks) preempt(ctx context.Context, device, key string) error {
 	if d.change(ctx, device, "--preempt-abort", "--param-sark="+key, writeExclusive) == nil {
 		return nil
@@ -98,20 +100,20 @@ func (d *disks) preempt(ctx context.Context, device, key string) error {
 	return d.change(ctx, device, "--preempt", "--param-sark="+key, writeExclusive)
 }
 
-// keys reports whether this machine's key is registered, and which others are.
+// keys reports whether this machine's key is registered, and returns the other registered keys.
 func (d *disks) keys(ctx context.Context, device string) (own bool, others []string, err error) {
 	all, err := d.read(ctx, device, "--read-keys")
 	own = slices.Contains(all, d.key)
 	return own, slices.DeleteFunc(all, func(k string) bool { return k == d.key }), err
 }
 
-// register makes sure that this machine has a key on a disk.
+// register ensures that this machine has a key on a disk.
 func (d *disks) register(ctx context.Context, device string) (pair.Disk, error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	own, others, err := d.keys(ctx, device)
 	if err == nil && !own {
-		d.registrations.Clear() // of all names, as the disk may have several
+		d.registrations.Clear() // clear all names, because the disk may have several
 		_, err = d.persist(ctx, device, "--out", "--register-ignore", "--param-sark="+d.key)
 	}
 	if err == nil {
@@ -122,24 +124,25 @@ func (d *disks) register(ctx context.Context, device string) (pair.Disk, error) 
 	return pair.Disk{Registration: registration, Key: d.key, Others: others}, err
 }
 
-var errKeyLost = errors.New("this machine has lost its key on the disk: the other one may have gone on alone")
+var errKeyLost = errors.New("this node has lost its key on the disk, so the other node may have continued alone")
 
-// lasts returns the other keys, or an error unless a registration of this machine still lasts.
-func (d *disks) lasts(ctx context.Context, device, registration string) (others []string, err error) {
+// checkRegistration returns the other keys, or an error if this machine's registration is no longer
+// valid.
+func (d *disks) checkRegistration(ctx context.Context, device, registration string) (others []string, err error) {
 	own, others, err := d.keys(ctx, device)
-	// In this order, as a registration is forgotten before the key is registered again.
+	// The order matters, because a registration is cleared before the key is registered again.
 	if now, _ := d.registrations.Load(device); err == nil && (!own || now != registration) {
 		return nil, errKeyLost
 	}
 	return others, err
 }
 
-// lockOut removes all other keys, if a registration of this machine lasts. Of two machines that do
-// so at once, the disk lets only one.
+// lockOut removes all other keys if this machine's registration is still valid. If two machines try
+// this at the same time, the disk lets only one succeed.
 func (d *disks) lockOut(ctx context.Context, device, registration string) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	others, err := d.lasts(ctx, device, registration)
+	others, err := d.checkRegistration(ctx, device, registration)
 	if err != nil {
 		return err
 	}
@@ -151,12 +154,12 @@ func (d *disks) lockOut(ctx context.Context, device, registration string) error 
 	return nil
 }
 
-// reservation has a disk refuse the writes of all other machines.
+// reservation makes a disk reject writes from all other machines.
 type reservation struct {
 	disks  *disks
 	device string
 	may    func() bool
-	held   bool // since the group was given here
+	held   bool // reserved at some point since the group was assigned here
 }
 
 func (r *reservation) holder(ctx context.Context) (string, error) {
@@ -172,12 +175,13 @@ func (r *reservation) start(ctx context.Context) error {
 	switch {
 	case err != nil:
 	case !r.may():
-		err = errors.New("this machine's time for the group is up")
+		err = errors.New("this node's lease on the group has expired")
 	case holder == "" || holder == r.disks.key:
 		err = r.disks.change(ctx, r.device, "--reserve", writeExclusive)
 	case r.held:
-		// A machine that was suspended with its clock believes that its time still runs.
-		err = errors.New("another machine has taken the disk from this one")
+		// A machine whose clock stopped while it was suspended believes that its lease is still
+		// valid.
+		err = errors.New("another node has preempted this node's reservation")
 	default:
 		err = r.disks.preempt(ctx, r.device, holder)
 	}
@@ -196,11 +200,11 @@ func (r *reservation) check(ctx context.Context) (condition, error) {
 	holder, err := r.holder(ctx)
 	switch {
 	case err != nil:
-		// Whoever is next takes the reservation, so it must not keep a group on a machine that has
-		// lost its way to the disk.
+		// The next holder preempts the reservation, so it must not pin a group to a machine that
+		// has lost its path to the disk.
 		return down, err
 	case holder != r.disks.key:
-		return down, errors.New("the disk is not reserved for this machine")
+		return down, errors.New("the disk is not reserved for this node")
 	}
 	r.held = true
 	return up, nil

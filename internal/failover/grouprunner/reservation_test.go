@@ -13,9 +13,9 @@ import (
 	"holdfast/internal/failover/pair"
 )
 
-// scsiDisk answers as sg_persist does. The lab has a real one.
+// scsiDisk responds as sg_persist does. The lab tests use a real disk.
 type scsiDisk struct {
-	keys   map[string]string // by machines
+	keys   map[string]string // keyed by machine
 	holder string            // a machine
 }
 
@@ -51,7 +51,8 @@ func (s *scsiDisk) attach(machine string) *disks {
 	return d
 }
 
-// TestLockOut lets one of two win, also if the loser gets a key again, by any name of the disk.
+// TestLockOut checks that only one of two machines wins, even if the loser registers a key again
+// under any name of the disk.
 func TestLockOut(t *testing.T) {
 	ctx, disk := t.Context(), &scsiDisk{keys: map[string]string{}}
 	a, b := disk.attach("a"), disk.attach("b")
@@ -73,7 +74,7 @@ func TestLockOut(t *testing.T) {
 	}
 }
 
-// TestReservation has a machine wake up that believes that it still has the group.
+// TestReservation resumes a machine that believes that it still holds the group.
 func TestReservation(t *testing.T) {
 	ctx, disk := t.Context(), &scsiDisk{keys: map[string]string{}}
 	open := func(machine string, may bool) *reservation {
@@ -102,8 +103,8 @@ func TestReservation(t *testing.T) {
 	}
 }
 
-// TestKeepWhileFencing gives groups more time while the disk is busy with fencing, and none once
-// this machine has lost its key.
+// TestKeepWhileFencing checks that leases are extended while the disk is busy with fencing, but not
+// after this machine has lost its key.
 func TestKeepWhileFencing(t *testing.T) {
 	ctx, disk := t.Context(), &scsiDisk{keys: map[string]string{}}
 	order := pair.Order{Device: config.Fence{Agent: config.FenceByDisk, With: []string{"device=/dev/sda"}}, Keep: time.Minute}
@@ -119,7 +120,7 @@ func TestKeepWhileFencing(t *testing.T) {
 	r.disks.mu.Lock()
 	defer r.disks.mu.Unlock()
 	for _, when := range []string{"with its key", "without"} {
-		p.turn(ctx)
+		p.step(ctx)
 		if p.work.Wait(); len(r.calls) != 1 {
 			t.Fatalf("%s: groups have got more time %d times in all", when, len(r.calls))
 		}

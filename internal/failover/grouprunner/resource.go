@@ -14,37 +14,37 @@ import (
 	"holdfast/internal/cluster/config"
 )
 
-// resource is one thing that a group starts, checks and stops. Each method returns at the latest a
-// moment after ctx has ended.
+// resource is a resource that a group starts, monitors and stops. Each method returns shortly after
+// ctx is canceled, at the latest.
 type resource interface {
-	// start starts it; it does not run, or not well. An unableError says that nothing was begun.
+	// start starts a resource that is stopped or unhealthy. An unableError means that nothing was
+	// started.
 	start(ctx context.Context) error
-	// stop stops it, and does nothing if it does not run.
+	// stop stops the resource. It does nothing if the resource is not running.
 	stop(ctx context.Context) error
-	// check says how it is, and what is wrong unless it is up.
+	// check returns the resource's condition and, unless the resource is healthy, the problem.
 	check(ctx context.Context) (condition, error)
-	// limit is for how long an action ("start", "stop" or "monitor") may take where the
-	// configuration does not say it.
+	// limit returns the default timeout of an action ("start", "stop" or "monitor").
 	limit(action string) time.Duration
 }
 
-// condition is how a resource is on this machine.
+// condition is the state of a resource on this machine.
 type condition int
 
 const (
-	down    condition = iota // it does not run
-	up                       // it runs; if there is an error, not as it should
-	ailing                   // something of it may run
-	unclear                  // this machine can neither run it nor say whether it does
+	down    condition = iota // not running
+	up                       // running; unhealthy if there is also an error
+	failing                  // may be partly running
+	unclear                  // this machine can neither run the resource nor determine its state
 )
 
-// unableError is why a machine cannot run a resource at all: a program or what that needs is
-// missing.
+// unableError means that a machine cannot run a resource at all, because a program or one of its
+// dependencies is missing.
 type unableError struct{ why string }
 
 func (e *unableError) Error() string { return e.why }
 
-// open returns a resource of a group. instance names it among all.
+// open returns a resource of a group. instance is its unique name.
 func (r *Runner) open(c *config.GroupResource, g *group, instance string) resource {
 	s := g.starts
 	switch {
@@ -74,7 +74,7 @@ func (r *Runner) open(c *config.GroupResource, g *group, instance string) resour
 	return unknown{}
 }
 
-// timeout is for how long an action of a resource may take.
+// timeout returns the timeout for an action of a resource.
 func timeout(c *config.GroupResource, res resource, action string) time.Duration {
 	if c.Timeout != 0 {
 		return time.Duration(c.Timeout)
@@ -85,20 +85,20 @@ func timeout(c *config.GroupResource, res resource, action string) time.Duration
 // unknown is a resource of a kind that this release does not know.
 type unknown struct{}
 
-var errUnknown = &unableError{"this release does not know what it is"}
+var errUnknown = &unableError{"this release does not support this type"}
 
 func (unknown) start(context.Context) error              { return errUnknown }
 func (unknown) stop(context.Context) error               { return errUnknown }
 func (unknown) check(context.Context) (condition, error) { return unclear, errUnknown }
 func (unknown) limit(string) time.Duration               { return config.DefaultResourceTimeout }
 
-// unit is one of systemd.
+// unit is a systemd unit.
 type unit string
 
 func (u unit) systemctl(ctx context.Context, args ...string) (string, error) {
 	code, out, err := run(ctx, agentPath, "systemctl", append(args, "--", string(u))...)
 	if errors.Is(err, exec.ErrNotFound) {
-		return "", &unableError{"this machine has no systemd"}
+		return "", &unableError{"systemd is not available on this node"}
 	}
 	if err == nil && code != 0 {
 		err = errors.New(lastLine(out))
@@ -122,34 +122,34 @@ func (u unit) check(ctx context.Context) (condition, error) {
 		return unclear, err
 	}
 	if err != nil {
-		return ailing, err
+		return failing, err
 	}
 	return unitCondition(out)
 }
 
-// unitCondition reads what systemctl shows of a unit.
-func unitCondition(shown string) (condition, error) {
+// unitCondition parses the output of systemctl show for a unit.
+func unitCondition(bindPath string) (condition, error) {
 	is := map[string]string{}
-	for line := range strings.Lines(shown) {
+	for line := range strings.Lines(bindPath) {
 		key, value, _ := strings.Cut(strings.TrimSpace(line), "=")
 		is[key] = value
 	}
-	tasks, err := strconv.ParseUint(is["TasksCurrent"], 10, 64) // where there are none it may be no number, or the largest
+	tasks, err := strconv.ParseUint(is["TasksCurrent"], 10, 64) // without tasks, the value may be non-numeric or the maximum integer
 	switch state := is["ActiveState"]; {
 	case state == "failed" && err == nil && tasks > 0 && tasks < math.MaxUint64:
-		// systemd gives up on what it cannot kill, and calls that failed, too.
-		return up, fmt.Errorf("it has failed, and %d of its processes cannot be killed", tasks)
+		// systemd also marks a unit as failed when it cannot kill the unit's processes.
+		return up, fmt.Errorf("the unit has failed, and %d of its processes cannot be killed", tasks)
 	case state == "inactive", state == "failed":
-		return down, fmt.Errorf("it is %s", state)
+		return down, fmt.Errorf("the unit's state is %s", state)
 	case state == "deactivating":
-		return up, errors.New("it is being stopped")
+		return up, errors.New("the unit is stopping")
 	}
 	return up, nil
 }
 
 func (unit) limit(string) time.Duration { return config.DefaultResourceTimeout }
 
-// program is one of the user's own.
+// program is a resource that is managed by the user's own commands.
 type program struct {
 	config.ExecResource
 	starts starts
@@ -161,7 +161,7 @@ const (
 	shellNotFound  = 127
 )
 
-// outcome is why a command did not do what it should, nil if it did.
+// outcome converts a command's exit code and output into an error, or nil on success.
 func outcome(code int, out string) error {
 	switch code {
 	case 0:
@@ -169,7 +169,7 @@ func outcome(code int, out string) error {
 	case shellCannotRun, shellNotFound:
 		return &unableError{lastLine(out)}
 	}
-	return fmt.Errorf("it ended with %d: %s", code, lastLine(out))
+	return fmt.Errorf("the command exited with status %d (output: \"%s\")", code, lastLine(out))
 }
 
 func (p program) start(ctx context.Context) error {
@@ -192,7 +192,7 @@ func (p program) check(ctx context.Context) (condition, error) {
 	code, out, err := run(ctx, agentPath, "/bin/sh", "-c", p.Check)
 	switch {
 	case err != nil:
-		return ailing, err // nothing is known
+		return failing, err // the state is unknown
 	case code == 0:
 		return up, nil
 	case code == shellCannotRun, code == shellNotFound:

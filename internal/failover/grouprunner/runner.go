@@ -27,179 +27,183 @@ import (
 	"holdfast/internal/storage/vfs"
 )
 
-// Config is what a Runner needs.
+// Config holds a Runner's dependencies.
 type Config struct {
-	// Folder is where it writes down what runs. It need not outlive the machine's run.
-	Folder string
-	// Ask asks the cluster what may run here.
+	// Dir is where the runner stores its state. It need not survive a reboot.
+	Dir string
+	// Ask sends a lease request to the cluster.
 	Ask func(ctx context.Context, r failover.Report) (failover.Answer, error)
-	// Events waits for those of the cluster after one; see api.Client. It may be nil.
+	// Events waits for cluster events after the given sequence number; see api.Client. It may be
+	// nil.
 	Events func(ctx context.Context, after uint64, wait bool) ([]cluster.Event, error)
-	// Storage has the node open or close the volumes on a group's storage.
+	// Storage asks the node to open or close the volumes on a group's storage.
 	Storage func(ctx context.Context, group string, o api.StorageOrder) (api.StorageStatus, error)
-	// VolumeMounts is a folder below which the node's service may write. If it does not exist, the
-	// node gets the folders of volumes where they are.
+	// VolumeMounts is a directory under which the node's service may write. If it does not exist,
+	// the node uses the volumes directories at their original paths.
 	VolumeMounts string
-	// Pair asks the node whether to fence the other one of two. Nil: it is never done.
+	// Pair asks the local node whether to fence the other node of a pair. If it is nil, pair
+	// fencing is disabled.
 	Pair func(ctx context.Context, r pair.Report) (pair.Order, error)
 	// Watchdog arms the machine's watchdog.
 	Watchdog func() (Watchdog, error)
-	// FenceAgents is the folder of the programs that turn other machines off.
+	// FenceAgents is the directory that contains the fence agents.
 	FenceAgents string
 	Log         *slog.Logger
 }
 
 const (
-	// turnEvery is how often it is looked whether something is to be done, and the watchdog fed.
-	turnEvery = 100 * time.Millisecond
-	// askEvery is how often the cluster is asked, and askPatience how long its answer may take.
-	askEvery    = time.Second
-	askPatience = 2 * time.Second
-	// tellTries is how often a machine that goes down tells the cluster that nothing runs there any
-	// more; if it is not heard, the group starts elsewhere later.
-	tellTries = 5
-	// armEvery is how often a watchdog that cannot be had is tried again.
+	// stepInterval is how often the runner checks for pending actions and feeds the watchdog.
+	stepInterval = 100 * time.Millisecond
+	// askEvery is the interval between lease requests, and askTimeout is their timeout.
+	askEvery   = time.Second
+	askTimeout = 2 * time.Second
+	// finalReportTries is how many times a machine that is shutting down tries to report that its
+	// groups have stopped. If the report does not arrive, the groups start elsewhere later.
+	finalReportTries = 5
+	// armEvery is the interval between attempts to open an unavailable watchdog.
 	armEvery = 10 * time.Second
-	// feedSlack is how late the watchdog may have been fed: others wait longer than they must by a
-	// second.
+	// feedSlack is how late the watchdog may be fed. Other nodes wait one second longer than they
+	// need to.
 	feedSlack = 500 * time.Millisecond
 )
 
 // Runner runs the failover groups of a machine.
 type Runner struct {
-	cfg    Config
-	host   *address.Host
-	disks  *disks
-	tenant failover.Tenant
-	memory memory
-	saved  []byte
-	calls  chan func()     // what other goroutines have for this one
-	life   context.Context // of Run
-	work   map[string]*work
-	others map[string]*other
-	fences map[uint64]*fence // by the nodes whose machines they turn off
-	peers  atomic.Pointer[[]netip.Addr]
+	cfg         Config
+	host        *address.Host
+	disks       *disks
+	leaseHolder failover.LeaseHolder
+	savedState  savedState
+	saved       []byte
+	calls       chan func()     // functions that other goroutines pass to Run's goroutine
+	runCtx      context.Context // canceled when Run returns
+	work        map[string]*work
+	others      map[string]*other
+	fences      map[uint64]*fence // keyed by the node that each device fences
+	peers       atomic.Pointer[[]netip.Addr]
 
-	// reviving waits for the machines that were turned off to be on again.
-	reviving sync.WaitGroup
+	// poweringOn waits for fenced machines to be powered on again.
+	poweringOn sync.WaitGroup
 
-	// inherited are the groups that a process before this one may have started, by their epochs.
+	// inherited maps the groups that an earlier process may have started to their epochs.
 	inherited map[string]uint64
 
-	dog      Watchdog
-	wanted   bool          // the cluster wants a watchdog here
-	arm      time.Duration // not to be tried before
-	dogless  string        // why there is no watchdog
-	asked    time.Duration
-	asking   bool
-	silent   bool // the cluster did not answer last time
-	stopping bool
-	told     bool // the cluster knows that nothing runs here any more
-	untold   int  // how often it could not be told
+	watchdog        Watchdog
+	wanted          bool          // the cluster wants a watchdog here
+	arm             time.Duration // earliest time for the next attempt to arm the watchdog
+	watchdogProblem string        // why there is no watchdog
+	asked           time.Duration
+	asking          bool
+	silent          bool // the cluster did not answer the last request
+	stopping        bool
+	stopReported    bool // the cluster knows that all groups here have stopped
+	failedReports   int  // failed attempts to report that
 }
 
-// memory is what is written down.
-type memory struct {
-	// Boot names the time from this machine's start to its end, and Kernel is how the kernel does.
+// savedState is the runner's stored state.
+type savedState struct {
+	// Boot is our ID for the machine's current boot, and Kernel is the kernel's boot ID.
 	Boot   string          `json:"boot"`
 	Kernel string          `json:"kernel"`
 	Runs   json.RawMessage `json:"runs"`
 }
 
-// work is what is being done with a group.
+// work is the operation in progress on a group.
 type work struct {
 	group *group
 	stop  context.CancelFunc
 	done  chan struct{}
 }
 
-// New makes a Runner that goes on where one that has ended left off.
+// New creates a Runner that resumes from the state of the previous one.
 func New(cfg Config) (*Runner, error) {
-	if err := private(cfg.Folder); err != nil {
+	if err := checkPrivate(cfg.Dir); err != nil {
 		return nil, err
 	}
 	r := &Runner{cfg: cfg, calls: make(chan func()), work: map[string]*work{}, others: map[string]*other{}, fences: map[uint64]*fence{}}
 	if err := r.load(); err != nil {
 		return nil, err
 	}
-	r.host, r.disks = address.NewHost(cfg.Log), newDisks(r.memory.Boot)
+	r.host, r.disks = address.NewHost(cfg.Log), newDisks(r.savedState.Boot)
 	return r, nil
 }
 
-// private refuses a folder in which others could write what this process then runs.
-func private(folder string) error {
-	info, err := os.Stat(folder)
+// checkPrivate rejects a directory that other users can write to, because they could make this
+// process run their commands.
+func checkPrivate(dir string) error {
+	info, err := os.Stat(dir)
 	if err != nil {
-		return fmt.Errorf("look at the folder for what runs here: %w", err)
+		return fmt.Errorf("check the state directory: %w", err)
 	}
 	if stat, ok := info.Sys().(*syscall.Stat_t); !ok || int(stat.Uid) != os.Geteuid() || info.Mode().Perm()&0o022 != 0 {
-		return fmt.Errorf("others may write in %s, and so say what runs here as root: name a folder that is root's alone", folder)
+		return fmt.Errorf("other users can write to %s and could use it to run commands as root; specify a directory that only root can write to", dir)
 	}
 	return nil
 }
 
-func (r *Runner) file() string { return filepath.Join(r.cfg.Folder, "runs.json") }
+func (r *Runner) file() string { return filepath.Join(r.cfg.Dir, "runs.json") }
 
 func (r *Runner) load() error {
 	kernel, err := os.ReadFile("/proc/sys/kernel/random/boot_id")
 	if err != nil {
-		return fmt.Errorf("ask which start of the machine this is: %w", err)
+		return fmt.Errorf("read the boot ID: %w", err)
 	}
 	text, err := os.ReadFile(r.file())
 	if err != nil && !errors.Is(err, os.ErrNotExist) {
-		return fmt.Errorf("read what runs here: %w", err)
+		return fmt.Errorf("read the group state: %w", err)
 	}
-	var last memory
+	var last savedState
 	if err == nil {
 		if err := json.Unmarshal(text, &last); err != nil {
-			return fmt.Errorf("read what runs here, in %s: %w", r.file(), err)
+			return fmt.Errorf("read the group state from %s: %w", r.file(), err)
 		}
 	}
 	if last.Kernel == string(bytes.TrimSpace(kernel)) {
-		r.memory = last
-		err := r.tenant.Load(last.Runs)
-		r.wanted = r.tenant.Guarded()
+		r.savedState = last
+		err := r.leaseHolder.Load(last.Runs)
+		r.wanted = r.leaseHolder.Guarded()
 		r.inherited = make(map[string]uint64)
-		for _, g := range r.tenant.Report() {
+		for _, g := range r.leaseHolder.Report() {
 			r.inherited[g.Name] = g.Epoch
 		}
 		return err
 	}
-	r.memory = memory{Boot: rand.Text(), Kernel: string(bytes.TrimSpace(kernel))}
+	r.savedState = savedState{Boot: rand.Text(), Kernel: string(bytes.TrimSpace(kernel))}
 	return nil
 }
 
-// save writes down what runs, before anything is done about it.
+// save stores the group state. It must be called before any action is taken.
 func (r *Runner) save() error {
-	runs, err := r.tenant.Save()
+	runs, err := r.leaseHolder.Save()
 	if err != nil || bytes.Equal(runs, r.saved) {
 		return err
 	}
-	r.memory.Runs = runs
-	text, err := json.Marshal(&r.memory)
+	r.savedState.Runs = runs
+	text, err := json.Marshal(&r.savedState)
 	if err != nil {
-		return fmt.Errorf("encode what runs here: %w", err)
+		return fmt.Errorf("encode the group state: %w", err)
 	}
 	if err := vfs.WriteFile(vfs.OS(), r.file(), text); err != nil {
-		return fmt.Errorf("write down what runs here: %w", err)
+		return fmt.Errorf("save the group state: %w", err)
 	}
 	r.saved = runs
 	return nil
 }
 
-// lock makes sure that no other process runs the groups of this machine: each would stop what the
-// other has started.
+// lock ensures that no other process runs this machine's groups, because each would stop the
+// resources that the other has started.
 func (r *Runner) lock() (unlock func(), err error) {
-	f, err := os.OpenFile(filepath.Join(r.cfg.Folder, "lock"), os.O_CREATE|os.O_RDWR, 0o600)
+	f, err := os.OpenFile(filepath.Join(r.cfg.Dir, "lock"), os.O_CREATE|os.O_RDWR, 0o600)
 	if err != nil {
-		return nil, fmt.Errorf("make sure that this process is the only one: %w", err)
+		return nil, fmt.Errorf("open the lock file: %w", err)
 	}
 	if err := unix.Flock(int(f.Fd()), unix.LOCK_EX|unix.LOCK_NB); err != nil {
 		f.Close()
-		return nil, fmt.Errorf("another process runs the failover groups of this machine, probably holdfast-groups.service: %w", err)
+		return nil, fmt.Errorf("another process, probably holdfast-groups.service, is already running this node's failover groups: %w", err)
 	}
 	return func() {
-		// Closing alone leaves it locked for a program that is being started just now.
+		// Closing is not enough, because a child that is being started may still share the
+		// descriptor.
 		_ = unix.Flock(int(f.Fd()), unix.LOCK_UN)
 		f.Close()
 	}, nil
@@ -207,34 +211,34 @@ func (r *Runner) lock() (unlock func(), err error) {
 
 func now() time.Duration { return time.Duration(clock.System{}.MonotonicNS()) }
 
-// Run runs the groups until ctx ends, and then stops them. It returns an error if it cannot
-// continue: then whoever starts it again must do so soon, or the machine is reset.
+// Run runs the groups until ctx is canceled, and then stops them. It returns an error if it cannot
+// continue. The runner must then be restarted soon, or the watchdog resets the machine.
 func (r *Runner) Run(ctx context.Context) error {
 	unlock, err := r.lock()
 	if err != nil {
 		return err
 	}
 	defer unlock()
-	if err := (starts{state: r.cfg.Folder}).makeStandIns(); err != nil {
-		return fmt.Errorf("make stand-ins for what agents call: %w", err)
+	if err := (starts{state: r.cfg.Dir}).makeStandIns(); err != nil {
+		return fmt.Errorf("create stand-ins for the Pacemaker programs that agents call: %w", err)
 	}
 	life, end := context.WithCancel(context.Background())
 	var attending sync.WaitGroup
 	defer attending.Wait()
 	defer end()
-	r.life = life
+	r.runCtx = life
 	if r.cfg.Pair != nil {
-		attending.Go(func() { r.attendPartner(life) })
+		attending.Go(func() { r.runPartner(life) })
 	}
 	attending.Go(func() { r.followEvents(life) })
-	t := time.NewTicker(turnEvery)
+	t := time.NewTicker(stepInterval)
 	defer t.Stop()
 	stop := ctx.Done()
 	for {
-		if err := r.turn(); err != nil {
+		if err := r.step(); err != nil {
 			return err
 		}
-		if r.stopping && r.told {
+		if r.stopping && r.stopReported {
 			return r.end()
 		}
 		select {
@@ -242,14 +246,14 @@ func (r *Runner) Run(ctx context.Context) error {
 		case f := <-r.calls:
 			f()
 		case <-stop:
-			r.cfg.Log.Info("stopping all groups of this machine")
+			r.cfg.Log.Info("stopping all groups on this node")
 			r.stopping, stop = true, nil
-			r.tenant.StopAll()
+			r.leaseHolder.StopAll()
 		}
 	}
 }
 
-// end gives up what this process has, when nothing runs any more.
+// end releases this process's resources after all groups have stopped.
 func (r *Runner) end() error {
 	for _, w := range r.work {
 		w.stop()
@@ -261,23 +265,23 @@ func (r *Runner) end() error {
 		<-o.done
 	}
 	var err error
-	if r.dog != nil {
-		err = r.dog.Disarm()
+	if r.watchdog != nil {
+		err = r.watchdog.Disarm()
 	}
 	for _, f := range r.fences {
 		f.stop()
 		f.stayOff.Store(false)
 		<-f.done
 	}
-	r.reviving.Wait()
+	r.poweringOn.Wait()
 	return errors.Join(err, r.host.Close())
 }
 
-// turn does what is to be done now.
-func (r *Runner) turn() error {
+// step runs one iteration of the main loop.
+func (r *Runner) step() error {
 	at := now()
 	r.feed(at)
-	actions := r.tenant.Next(at)
+	actions := r.leaseHolder.Next(at)
 	if err := r.save(); err != nil {
 		return err
 	}
@@ -285,9 +289,9 @@ func (r *Runner) turn() error {
 		r.act(a)
 	}
 	for name, w := range r.work {
-		w.group.until.Store(int64(r.tenant.Until(name, w.group.order.Epoch)))
-		w.group.behind.Store(r.tenant.Behind(name, w.group.order.Epoch))
-		if !r.tenant.Has(name) && ended(w.done) {
+		w.group.until.Store(int64(r.leaseHolder.Until(name, w.group.order.Epoch)))
+		w.group.behind.Store(r.leaseHolder.Behind(name, w.group.order.Epoch))
+		if !r.leaseHolder.Has(name) && ended(w.done) {
 			w.stop()
 			w.group.close()
 			delete(r.work, name)
@@ -299,98 +303,97 @@ func (r *Runner) turn() error {
 	return nil
 }
 
-// feed feeds the watchdog while everything here is as it should be, and arms it where there must be
-// one.
+// feed feeds the watchdog while all leases are valid, and arms it if one is required.
 func (r *Runner) feed(at time.Duration) {
-	if !r.tenant.MayFeed(at) {
+	if !r.leaseHolder.MayFeed(at) {
 		return
 	}
-	if r.dog == nil {
+	if r.watchdog == nil {
 		if !r.wanted || at < r.arm || r.stopping {
 			return
 		}
 		r.arm = at + armEvery
 		dog, err := r.cfg.Watchdog()
 		if err != nil {
-			r.cfg.Log.Warn("there is no watchdog", "err", err)
-			r.dogless = err.Error()
+			r.cfg.Log.Warn("no watchdog is available", "err", err)
+			r.watchdogProblem = err.Error()
 			return
 		}
-		r.dogless = ""
-		r.dog, r.tenant.Reset = dog, dog.After()
-		r.cfg.Log.Info("the watchdog resets this machine if it cannot stop its groups in time", "after", dog.After())
+		r.watchdogProblem = ""
+		r.watchdog, r.leaseHolder.Reset = dog, dog.After()
+		r.cfg.Log.Info("watchdog armed; it resets this node if its groups do not stop in time", "after", dog.After())
 	}
-	if err := r.dog.Feed(); err != nil {
-		r.cfg.Log.Error("the watchdog does not take its food", "err", err)
+	if err := r.watchdog.Feed(); err != nil {
+		r.cfg.Log.Error("failed to feed the watchdog", "err", err)
 	}
-	// This process may have stood still between the question and the feeding. Then the machine
-	// would be reset later than others count on.
-	if late := now(); !r.tenant.MayFeed(late - feedSlack) {
-		r.cfg.Log.Error("the watchdog was fed too late, and this machine is reset at once", "late", late-at)
-		if err := r.dog.Bite(); err != nil {
-			r.cfg.Log.Error("this machine cannot be reset", "err", err)
+	// This process may have stalled between the check and the feed. The machine would then be reset
+	// later than other nodes expect.
+	if late := now(); !r.leaseHolder.MayFeed(late - feedSlack) {
+		r.cfg.Log.Error("watchdog was fed too late; resetting this node immediately", "late", late-at)
+		if err := r.watchdog.ResetNow(); err != nil {
+			r.cfg.Log.Error("failed to reset this node", "err", err)
 		}
 	}
 }
 
-// ask asks the cluster what may run here.
+// ask sends a lease request to the cluster.
 func (r *Runner) ask(at time.Duration) {
 	r.asked, r.asking = at, true
-	report := failover.Report{Boot: r.memory.Boot, Reset: r.tenant.Reset, Unguarded: r.dogless, Groups: r.tenant.Report(), Looked: r.looked(), Up: at, Fences: r.guarded()}
+	report := failover.Report{Boot: r.savedState.Boot, Reset: r.leaseHolder.Reset, Unguarded: r.watchdogProblem, Groups: r.leaseHolder.Report(), Probed: r.probeResults(), Up: at, Fences: r.fenceReports()}
 	for i, g := range report.Groups {
 		if w := r.work[g.Name]; w != nil && w.group.order.Epoch == g.Epoch {
 			w.group.describe(&report.Groups[i])
 		}
 	}
-	last := r.stopping && r.tenant.Idle()
+	last := r.stopping && r.leaseHolder.Idle()
 	if r.stopping {
-		report.Problem = "its holdfast-groups.service is being stopped"
+		report.Problem = "holdfast-groups.service is stopping"
 	}
 	go func() {
-		ctx, cancel := context.WithTimeout(context.Background(), askPatience)
+		ctx, cancel := context.WithTimeout(context.Background(), askTimeout)
 		defer cancel()
 		answer, err := r.cfg.Ask(ctx, report)
-		r.call(r.life, func() {
+		r.call(r.runCtx, func() {
 			r.asking = false
 			if last && err != nil {
-				r.untold++
+				r.failedReports++
 			}
-			r.told = last && (err == nil || r.untold > tellTries)
+			r.stopReported = last && (err == nil || r.failedReports > finalReportTries)
 			if err != nil {
 				if !r.silent {
-					r.cfg.Log.Warn("the cluster does not say what may run here; what runs is stopped if that lasts", "err", err)
+					r.cfg.Log.Warn("failed to renew the lease with the cluster; groups will be stopped if this persists", "err", err)
 				}
 				r.silent = true
 				return
 			}
 			if r.silent {
-				r.cfg.Log.Info("the cluster answers again")
+				r.cfg.Log.Info("the cluster is responding again")
 			}
 			r.silent = false
-			r.heard(at, answer)
+			r.handleAnswer(at, answer)
 		})
 	}()
 }
 
-func (r *Runner) heard(asked time.Duration, a failover.Answer) {
-	r.tenant.Heard(asked, a)
+func (r *Runner) handleAnswer(asked time.Duration, a failover.Answer) {
+	r.leaseHolder.HandleAnswer(asked, a)
 	for _, o := range a.Groups {
 		if w := r.work[o.Spec.Name]; w != nil && w.group.order.Epoch == o.Epoch {
 			w.group.follow(&o)
 		}
 	}
 	if r.stopping {
-		r.tenant.StopAll()
+		r.leaseHolder.StopAll()
 	}
 	if a.For > 0 {
 		r.wanted = a.Watchdog
 		r.peers.Store(&a.Peers)
-		r.look(a.Others)
-		r.guard(a.Fences)
+		r.probeOthers(a.Others)
+		r.updateFences(a.Fences)
 	}
 }
 
-// peerAddresses are those of the other nodes.
+// peerAddresses returns the addresses of the other nodes.
 func (r *Runner) peerAddresses() []netip.Addr {
 	if p := r.peers.Load(); p != nil {
 		return *p
@@ -398,7 +401,7 @@ func (r *Runner) peerAddresses() []netip.Addr {
 	return nil
 }
 
-// act begins a start or a stop, and ends what was being done with the group.
+// act launches a start or stop, and cancels the group's previous operation.
 func (r *Runner) act(a failover.Action) {
 	name, epoch := a.Order.Spec.Name, a.Order.Epoch
 	former := r.work[name]
@@ -417,7 +420,7 @@ func (r *Runner) act(a failover.Action) {
 		w.group = former.group
 	} else {
 		w.group = r.newGroup(a.Order, r.inherited[name] == epoch)
-		w.group.until.Store(int64(r.tenant.Until(name, epoch)))
+		w.group.until.Store(int64(r.leaseHolder.Until(name, epoch)))
 	}
 	ctx, stop := context.WithCancel(context.Background())
 	w.stop = stop
@@ -431,31 +434,31 @@ func (r *Runner) act(a failover.Action) {
 			former.group.close()
 		}
 		if a.Start {
-			err := w.group.run(ctx, func() { r.news(ctx, func() { r.tenant.Started(name, epoch) }) })
+			err := w.group.run(ctx, func() { r.callAndReport(ctx, func() { r.leaseHolder.Started(name, epoch) }) })
 			if ctx.Err() == nil {
-				r.cfg.Log.Error("a group cannot run here", "group", name, "err", err)
-				r.call(ctx, func() { r.tenant.Failed(name, epoch, err.Error()) })
+				r.cfg.Log.Error("group cannot run on this node", "group", name, "err", err)
+				r.call(ctx, func() { r.leaseHolder.Failed(name, epoch, err.Error()) })
 			}
 			return
 		}
 		problem := ""
 		if err := w.group.stop(ctx, 0); err != nil {
-			r.cfg.Log.Error("a group cannot be stopped", "group", name, "err", err)
+			r.cfg.Log.Error("failed to stop group", "group", name, "err", err)
 			problem = err.Error()
 		}
-		r.news(ctx, func() { r.tenant.Stopped(name, epoch, now(), problem) })
+		r.callAndReport(ctx, func() { r.leaseHolder.Stopped(name, epoch, now(), problem) })
 	}()
 }
 
-// news is call for what the cluster should know at once.
-func (r *Runner) news(ctx context.Context, f func()) {
+// callAndReport is like call, but also triggers an immediate report to the cluster.
+func (r *Runner) callAndReport(ctx context.Context, f func()) {
 	r.call(ctx, func() {
 		f()
 		r.asked = 0
 	})
 }
 
-// call has f done by Run's goroutine, unless ctx ends before.
+// call runs f on Run's goroutine, unless ctx is canceled first.
 func (r *Runner) call(ctx context.Context, f func()) {
 	select {
 	case r.calls <- f:
@@ -472,7 +475,7 @@ func ended(done <-chan struct{}) bool {
 	}
 }
 
-// both returns a channel that is closed when both are; a may be nil.
+// both returns a channel that is closed once a and b are closed. a may be nil.
 func both(a, b <-chan struct{}) <-chan struct{} {
 	done := make(chan struct{})
 	go func() {

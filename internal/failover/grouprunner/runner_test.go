@@ -20,8 +20,8 @@ import (
 	"holdfast/internal/failover"
 )
 
-// office stands for the cluster: it answers what a test wants.
-type office struct {
+// fakeCluster stands in for the cluster and returns the answers that a test sets.
+type fakeCluster struct {
 	mu      sync.Mutex
 	answer  failover.Answer
 	silent  bool
@@ -29,11 +29,11 @@ type office struct {
 	changed chan struct{}
 }
 
-func newOffice(groups ...failover.Order) *office {
-	return &office{answer: failover.Answer{For: time.Minute, Groups: groups}, changed: make(chan struct{})}
+func newOffice(groups ...failover.Order) *fakeCluster {
+	return &fakeCluster{answer: failover.Answer{For: time.Minute, Groups: groups}, changed: make(chan struct{})}
 }
 
-func (o *office) ask(_ context.Context, r failover.Report) (failover.Answer, error) {
+func (o *fakeCluster) ask(_ context.Context, r failover.Report) (failover.Answer, error) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	o.report = r
@@ -47,14 +47,14 @@ func (o *office) ask(_ context.Context, r failover.Report) (failover.Answer, err
 	return answer, nil
 }
 
-func (o *office) set(f func()) {
+func (o *fakeCluster) set(f func()) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	f()
 }
 
 // await waits for a report.
-func (o *office) await(t *testing.T, what string, is func(r *failover.Report) bool) {
+func (o *fakeCluster) await(t *testing.T, what string, is func(r *failover.Report) bool) {
 	t.Helper()
 	limit := time.After(time.Minute)
 	for {
@@ -76,12 +76,12 @@ func inState(state failover.State) func(r *failover.Report) bool {
 	return func(r *failover.Report) bool { return len(r.Groups) == 1 && r.Groups[0].State == state }
 }
 
-// dog is a watchdog that tells when it would have reset the machine.
+// dog is a fake watchdog that signals when it would have reset the machine.
 type dog struct {
 	timer  *time.Timer
 	bitten chan struct{}
 	bite   func() // closes bitten
-	stall  func() // before it is fed; may be nil
+	stall  func() // called before each feed; may be nil
 }
 
 func newDog() *dog {
@@ -99,7 +99,7 @@ func (d *dog) Feed() error {
 	return nil
 }
 
-func (d *dog) Bite() error          { d.bite(); return nil }
+func (d *dog) ResetNow() error      { d.bite(); return nil }
 func (d *dog) After() time.Duration { return 3 * time.Second }
 func (d *dog) Disarm() error        { d.timer.Stop(); return nil }
 
@@ -109,10 +109,10 @@ type machine struct {
 	done chan error
 }
 
-func start(t *testing.T, folder string, o *office, w Watchdog) *machine {
+func start(t *testing.T, dir string, o *fakeCluster, w Watchdog) *machine {
 	t.Helper()
 	log := slog.New(slog.NewTextHandler(t.Output(), nil))
-	r, err := New(Config{Folder: folder, Ask: o.ask, Log: log, FenceAgents: "/usr/sbin", Watchdog: func() (Watchdog, error) {
+	r, err := New(Config{Dir: dir, Ask: o.ask, Log: log, FenceAgents: "/usr/sbin", Watchdog: func() (Watchdog, error) {
 		if w == nil {
 			return nil, ErrNoWatchdog
 		}
@@ -135,8 +135,8 @@ func (m *machine) end(t *testing.T) {
 	}
 }
 
-// script is a resource that writes a line for each start and stop, and runs while its file is
-// there.
+// script returns a resource that writes a line for each start and stop, and is running while its
+// file exists.
 func script(dir, name string) config.GroupResource {
 	file, log := filepath.Join(dir, name), filepath.Join(dir, "log")
 	return config.GroupResource{Every: config.Duration(time.Second), Exec: config.ExecResource{
@@ -159,8 +159,8 @@ func logged(t *testing.T, dir string) string {
 	return strings.Join(strings.Fields(string(b)), " ")
 }
 
-// TestOrder starts resources in their order, starts one again that has failed, with what is built
-// upon it, gives up after the third time, and stops in the reverse order.
+// TestOrder checks that resources start in order, that a failed resource is restarted with its
+// dependents, that the third failure releases the group, and that resources stop in reverse order.
 func TestOrder(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
@@ -168,7 +168,7 @@ func TestOrder(t *testing.T) {
 	m := start(t, dir, o, nil)
 	o.await(t, "a start", inState(failover.Running))
 	want := "+a +b +c"
-	for range restarts {
+	for range maxRestarts {
 		if err := os.Remove(filepath.Join(dir, "b")); err != nil {
 			t.Fatal(err)
 		}
@@ -190,8 +190,8 @@ func TestOrder(t *testing.T) {
 	m.end(t)
 }
 
-// TestSilence stops a group in time when the cluster is not heard, and has the machine reset where
-// that does not work.
+// TestSilence checks that a group stops in time when the cluster does not respond, and that the
+// machine is reset if it does not.
 func TestSilence(t *testing.T) {
 	t.Parallel()
 	for _, stuck := range []bool{false, true} {
@@ -224,17 +224,17 @@ func TestSilence(t *testing.T) {
 	}
 }
 
-// TestNextProcess wants a process to take over what one before it has started, and to stop what
-// belongs to another machine.
+// TestNextProcess checks that a new process adopts the resources that its predecessor started, and
+// stops those that belong to another machine.
 func TestNextProcess(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	o := newOffice(order(script(dir, "a")))
-	r, err := New(Config{Folder: dir, Ask: o.ask, Log: slog.New(slog.DiscardHandler)})
+	r, err := New(Config{Dir: dir, Ask: o.ask, Log: slog.New(slog.DiscardHandler)})
 	if err != nil {
 		t.Fatal(err)
 	}
-	r.tenant.Heard(now(), o.answer)
+	r.leaseHolder.HandleAnswer(now(), o.answer)
 	if err := r.save(); err != nil {
 		t.Fatal(err)
 	}
@@ -253,9 +253,9 @@ func TestNextProcess(t *testing.T) {
 	spec := o.answer.Groups[0].Spec
 	o.set(func() { o.answer.Groups, o.answer.Others = nil, []failover.Other{{Spec: spec}} })
 	m = start(t, dir, o, nil)
-	o.await(t, "a look", func(r *failover.Report) bool { return len(r.Looked) == 1 && r.Looked[0].Runs != "" })
+	o.await(t, "a look", func(r *failover.Report) bool { return len(r.Probed) == 1 && r.Probed[0].Runs != "" })
 	o.set(func() { o.answer.Others = []failover.Other{{Spec: spec, Held: true}} })
-	o.await(t, "the stop", func(r *failover.Report) bool { return len(r.Looked) == 1 && r.Looked[0].Runs == "" })
+	o.await(t, "the stop", func(r *failover.Report) bool { return len(r.Probed) == 1 && r.Probed[0].Runs == "" })
 	m.end(t)
 }
 
@@ -305,7 +305,8 @@ func TestAgents(t *testing.T) {
 	}
 }
 
-// TestLeftBehind runs a program that leaves a daemon with its output, and one that does not end.
+// TestLeftBehind runs a program that leaves behind a daemon holding its output, and a program that
+// never exits.
 func TestLeftBehind(t *testing.T) {
 	t.Parallel()
 	began := time.Now()
@@ -325,14 +326,14 @@ func TestLeftBehind(t *testing.T) {
 	if err := unix.Kill(daemon, unix.SIGKILL); err != nil {
 		t.Errorf("the daemon was not left running: %v", err)
 	}
-	_, err = within(t.Context(), 100*time.Millisecond, func(ctx context.Context) (struct{}, error) { return struct{}{}, p.stop(ctx) })
+	_, err = withTimeout(t.Context(), 100*time.Millisecond, func(ctx context.Context) (struct{}, error) { return struct{}{}, p.stop(ctx) })
 	if err == nil || !strings.Contains(err.Error(), "did not end within 100ms") {
 		t.Errorf("a program that does not end: %v", err)
 	}
 }
 
-// TestStop wants a group to have stopped only if that is known, and a mistake in its configuration
-// not to be taken for one that cannot be stopped.
+// TestStop checks that a group counts as stopped only if that is certain, and that a configuration
+// error is not mistaken for a failed stop.
 func TestStop(t *testing.T) {
 	t.Parallel()
 	for _, tt := range []struct {
@@ -356,9 +357,9 @@ func TestStop(t *testing.T) {
 			res := config.GroupResource{Exec: config.ExecResource{
 				Start: tt.start, Stop: "touch " + mark + "; " + tt.stop, Check: "if [ -e " + mark + " ]; then " + tt.then + "; else exit 3; fi",
 			}}
-			r := &Runner{cfg: Config{Folder: dir, Log: slog.New(slog.NewTextHandler(t.Output(), nil))}}
+			r := &Runner{cfg: Config{Dir: dir, Log: slog.New(slog.NewTextHandler(t.Output(), nil))}}
 			g := r.newGroup(order(res), false)
-			_ = g.start(t.Context(), 0) // some do not start, and have to be stopped all the same
+			_ = g.start(t.Context(), 0) // some fail to start but must be stopped anyway
 			if err := g.stop(t.Context(), 0); (err == nil) != tt.stops {
 				t.Errorf("it has stopped: %v, want %v: %v", err == nil, tt.stops, err)
 			}
@@ -366,15 +367,15 @@ func TestStop(t *testing.T) {
 	}
 }
 
-// TestStartGoesOn wants nothing to have stopped while a program may still start it whose runner has
-// died.
-func TestStartGoesOn(t *testing.T) {
+// TestOrphanedStart checks that a group does not count as stopped while a program whose runner has
+// died may still start it.
+func TestOrphanedStart(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	res := script(dir, "a")
 	res.Exec.Start = "sleep 60; " + res.Exec.Start
 	o := order(res)
-	r := &Runner{cfg: Config{Folder: dir, Log: slog.New(slog.NewTextHandler(t.Output(), nil))}}
+	r := &Runner{cfg: Config{Dir: dir, Log: slog.New(slog.NewTextHandler(t.Output(), nil))}}
 	died := make(chan struct{})
 	go func() {
 		defer close(died)
@@ -398,14 +399,14 @@ func TestStartGoesOn(t *testing.T) {
 	}
 }
 
-// TestFedTooLate has the machine reset at once if the watchdog was fed by a process that had stood
-// still until the group's time was up.
+// TestFedTooLate checks that the machine is reset immediately if the process feeds the watchdog
+// after stalling until the group's lease expired.
 func TestFedTooLate(t *testing.T) {
 	t.Parallel()
 	w := newDog()
-	r := &Runner{cfg: Config{Log: slog.New(slog.NewTextHandler(t.Output(), nil))}, dog: w}
+	r := &Runner{cfg: Config{Log: slog.New(slog.NewTextHandler(t.Output(), nil))}, watchdog: w}
 	at := now()
-	r.tenant.Heard(at, failover.Answer{For: time.Second, Groups: []failover.Order{order()}})
+	r.leaseHolder.HandleAnswer(at, failover.Answer{For: time.Second, Groups: []failover.Order{order()}})
 	r.feed(at)
 	select {
 	case <-w.bitten:
@@ -421,7 +422,7 @@ func TestFedTooLate(t *testing.T) {
 	}
 }
 
-// TestOneRunner wants a second process to leave the groups alone.
+// TestOneRunner checks that a second process leaves the groups alone.
 func TestOneRunner(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
@@ -434,10 +435,10 @@ func TestOneRunner(t *testing.T) {
 	m.end(t)
 }
 
-// TestUnits reads what systemctl shows.
+// TestUnits parses the output of systemctl show.
 func TestUnits(t *testing.T) {
 	t.Parallel()
-	for shown, want := range map[string]condition{
+	for bindPath, want := range map[string]condition{
 		"ActiveState=active\nTasksCurrent=3":                    up,
 		"ActiveState=activating\nTasksCurrent=3":                up,
 		"TasksCurrent=[not set]\nActiveState=inactive":          down,
@@ -445,13 +446,13 @@ func TestUnits(t *testing.T) {
 		"ActiveState=failed\nTasksCurrent=0":                    down,
 		"ActiveState=failed\nTasksCurrent=1":                    up,
 	} {
-		if is, _ := unitCondition(shown); is != want {
-			t.Errorf("%q: %v, want %v", shown, is, want)
+		if is, _ := unitCondition(bindPath); is != want {
+			t.Errorf("%q: %v, want %v", bindPath, is, want)
 		}
 	}
 }
 
-// TestMain lets agents call this program by the names of Pacemaker's.
+// TestMain lets agents call this binary under the names of Pacemaker's programs.
 func TestMain(m *testing.M) {
 	if code, is := StandIn(os.Args); is {
 		os.Exit(code)
@@ -459,8 +460,8 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-// TestPromotable runs Debian's agent for things with two roles on two machines: everywhere, and
-// promoted on the one that has the group.
+// TestPromotable runs Debian's promotable agent on two machines. It must run on both and be
+// promoted on the group's holder.
 func TestPromotable(t *testing.T) {
 	t.Parallel()
 	if _, err := os.Stat(ocfRoot + "/resource.d/heartbeat/Stateful"); err != nil {
@@ -482,7 +483,7 @@ func TestPromotable(t *testing.T) {
 	a.await(t, "a start", inState(failover.Running))
 	role("a", "master")
 	b.await(t, "the other half", func(r *failover.Report) bool {
-		return len(r.Looked) == 1 && r.Looked[0].Runs == "" && r.Looked[0].Unfit == "" && exists(filepath.Join(files, "b"))
+		return len(r.Probed) == 1 && r.Probed[0].Runs == "" && r.Probed[0].Unfit == "" && exists(filepath.Join(files, "b"))
 	})
 	role("b", "slave")
 	a.set(func() { a.answer.Groups[0].Stop = true })
@@ -500,10 +501,10 @@ func exists(file string) bool {
 	return err == nil
 }
 
-// TestUnlock wants the lock to be free for the next process although a program that is being
-// started has a copy of its descriptor still.
+// TestUnlock checks that the lock is free for the next process even if a child that is being
+// started still has a copy of its descriptor.
 func TestUnlock(t *testing.T) {
-	r := &Runner{cfg: Config{Folder: t.TempDir()}}
+	r := &Runner{cfg: Config{Dir: t.TempDir()}}
 	unlock, err := r.lock()
 	if err != nil {
 		t.Fatal(err)
@@ -517,7 +518,7 @@ func TestUnlock(t *testing.T) {
 	}
 	copied := false
 	for _, e := range fds {
-		if name, _ := os.Readlink("/proc/self/fd/" + e.Name()); name == filepath.Join(r.cfg.Folder, "lock") {
+		if name, _ := os.Readlink("/proc/self/fd/" + e.Name()); name == filepath.Join(r.cfg.Dir, "lock") {
 			fd, _ := strconv.Atoi(e.Name())
 			copy, err := unix.FcntlInt(uintptr(fd), unix.F_DUPFD_CLOEXEC, 0)
 			if err != nil {

@@ -15,26 +15,27 @@ import (
 	"holdfast/internal/storage/vfs"
 )
 
-// volumesFolder is the folder of a group's volumes, as root has to see to it.
-type volumesFolder struct {
+// volumesDir manages the parts of a group's volumes directory that require root.
+type volumesDir struct {
 	path string
-	// shown is where the node finds it. Its service may write in few places, and may not enter
-	// people's folders, so the folder is mounted there once more.
-	shown string
-	log   *slog.Logger
-	busy  chan struct{} // has a value while something is being done on the disk
+	// bindPath is where the node finds the directory. The node's service may write in only a few
+	// places and may not enter users' directories, so the directory is bind-mounted there.
+	bindPath string
+	log      *slog.Logger
+	busy     chan struct{} // holds a value while a disk operation is in progress
 }
 
-func newVolumesFolder(path, mounts, group string, log *slog.Logger) volumesFolder {
-	f := volumesFolder{path: path, shown: path, log: log, busy: make(chan struct{}, 1)}
+func newVolumesDir(path, mounts, group string, log *slog.Logger) volumesDir {
+	f := volumesDir{path: path, bindPath: path, log: log, busy: make(chan struct{}, 1)}
 	if _, err := os.Stat(mounts); err == nil {
-		f.shown = filepath.Join(mounts, group)
+		f.bindPath = filepath.Join(mounts, group)
 	}
 	return f
 }
 
-// onDisk does one thing after the other, and waits no longer than ctx lasts, as the disk may hang.
-func (f *volumesFolder) onDisk(ctx context.Context, do func() error) error {
+// onDisk runs disk operations one at a time. It stops waiting when ctx is canceled, because the
+// disk may hang.
+func (f *volumesDir) onDisk(ctx context.Context, do func() error) error {
 	done := make(chan error, 1)
 	select {
 	case f.busy <- struct{}{}:
@@ -53,62 +54,63 @@ func (f *volumesFolder) onDisk(ctx context.Context, do func() error) error {
 	}
 }
 
-// give lets a user work in the folder, which is made if need be.
-func (f *volumesFolder) give(ctx context.Context, uid, gid int) error {
+// give gives a user access to the directory, creating it if necessary.
+func (f *volumesDir) give(ctx context.Context, uid, gid int) error {
 	return f.onDisk(ctx, func() error {
 		if err := f.mark(); err != nil {
 			return err
 		}
 		if err := f.own(ctx, uid, gid); err != nil {
-			return fmt.Errorf("give %s to the service: %w", f.path, err)
+			return fmt.Errorf("change the owner of %s to the service user: %w", f.path, err)
 		}
-		if f.shown == f.path {
+		if f.bindPath == f.path {
 			return nil
 		}
-		if err := os.Mkdir(f.shown, 0o700); err != nil {
+		if err := os.Mkdir(f.bindPath, 0o700); err != nil {
 			return err
 		}
-		if err := unix.Mount(f.path, f.shown, "", unix.MS_BIND, ""); err != nil {
-			return fmt.Errorf("mount %s at %s, for the service: %w", f.path, f.shown, err)
+		if err := unix.Mount(f.path, f.bindPath, "", unix.MS_BIND, ""); err != nil {
+			return fmt.Errorf("bind-mount %s at %s for the service: %w", f.path, f.bindPath, err)
 		}
 		return nil
 	})
 }
 
-// takeBack leaves nothing that would keep the file system mounted.
-func (f *volumesFolder) takeBack(ctx context.Context) error {
+// takeBack removes everything that would keep the file system mounted.
+func (f *volumesDir) takeBack(ctx context.Context) error {
 	return f.onDisk(ctx, func() error {
-		if !f.isShown() {
+		if !f.isBound() {
 			return nil
 		}
-		if err := unix.Unmount(f.shown, unix.UMOUNT_NOFOLLOW); err != nil && !errors.Is(err, unix.EINVAL) {
-			return fmt.Errorf("unmount %s: %w", f.shown, err)
+		if err := unix.Unmount(f.bindPath, unix.UMOUNT_NOFOLLOW); err != nil && !errors.Is(err, unix.EINVAL) {
+			return fmt.Errorf("unmount %s: %w", f.bindPath, err)
 		}
-		return os.Remove(f.shown)
+		return os.Remove(f.bindPath)
 	})
 }
 
-// isShown reports whether the second mount may be there. One whose disk has failed gives errors.
-func (f *volumesFolder) isShown() bool {
-	if f.shown == f.path {
+// isBound reports whether the bind mount may exist. A mount whose disk has failed returns errors.
+func (f *volumesDir) isBound() bool {
+	if f.bindPath == f.path {
 		return false
 	}
-	_, err := os.Lstat(f.shown)
+	_, err := os.Lstat(f.bindPath)
 	return !errors.Is(err, os.ErrNotExist)
 }
 
 // inUse reports whether takeBack has anything left to do.
-func (f *volumesFolder) inUse() bool { return len(f.busy) > 0 || f.isShown() }
+func (f *volumesDir) inUse() bool { return len(f.busy) > 0 || f.isBound() }
 
-// mark makes sure that the folder is one for volumes: people's files must not get another owner.
-func (f *volumesFolder) mark() error {
+// mark ensures that the directory is dedicated to volumes, so that the ownership of users' files is
+// never changed.
+func (f *volumesDir) mark() error {
 	if err := os.Mkdir(f.path, 0o700); err != nil && !errors.Is(err, os.ErrExist) {
-		return fmt.Errorf("make the folder for volumes: %w", err)
+		return fmt.Errorf("create the volumes directory: %w", err)
 	}
 	if info, err := os.Lstat(f.path); err != nil {
 		return err
 	} else if !info.IsDir() {
-		return fmt.Errorf("%s is a file or a link: name a new folder", f.path)
+		return fmt.Errorf("%s is a file or a link; specify a new directory", f.path)
 	}
 	mark := filepath.Join(f.path, datadir.GroupMark)
 	if _, err := os.Lstat(mark); !errors.Is(err, os.ErrNotExist) {
@@ -117,7 +119,7 @@ func (f *volumesFolder) mark() error {
 	if entries, err := os.ReadDir(f.path); err != nil {
 		return err
 	} else if len(entries) > 0 {
-		return fmt.Errorf("%s has other files: name a new folder beside them. `holdfast adopt` makes a volume of files that are there", f.path)
+		return fmt.Errorf("%s contains other files; specify a new directory next to them. To turn existing files into a volume, use `holdfast adopt`", f.path)
 	}
 	if err := errors.Join(os.Chmod(f.path, 0o700), os.WriteFile(mark, nil, 0o600)); err != nil {
 		return err
@@ -125,13 +127,14 @@ func (f *volumesFolder) mark() error {
 	return errors.Join(vfs.OS().SyncDir(f.path), vfs.OS().SyncDir(filepath.Dir(f.path)))
 }
 
-// inTransit is the mode of the folder while its files have different owners.
+// inTransit is the directory's mode while its files have mixed owners.
 const inTransit = 0o500
 
-// own gives all in the folder to a user: the service's may have another number on each machine.
-// The folder itself says whose all is, so that usually there is nothing to do.
-func (f *volumesFolder) own(ctx context.Context, uid, gid int) error {
-	root, err := os.OpenRoot(f.path) // no link that the service has made leads out of it
+// own changes the owner of everything in the directory, because the service user may have a
+// different UID on each machine. The directory's own owner indicates the owner of its contents, so
+// there is usually nothing to do.
+func (f *volumesDir) own(ctx context.Context, uid, gid int) error {
+	root, err := os.OpenRoot(f.path) // links that the service created cannot escape the directory
 	if err != nil {
 		return err
 	}
@@ -146,7 +149,7 @@ func (f *volumesFolder) own(ctx context.Context, uid, gid int) error {
 		return err
 	}
 	if was.Uid != 0 {
-		f.log.Warn("clients wait while all files of the volumes get another owner: give the user holdfast the same number on all machines", "folder", f.path, "was", was.Uid, "here", uid)
+		f.log.Warn("changing the owner of all volume files while clients wait; to avoid this, give the holdfast user the same UID on all nodes", "directory", f.path, "was", was.Uid, "here", uid)
 	}
 	if err := errors.Join(top.Chmod(inTransit), top.Sync()); err != nil {
 		return err
@@ -157,9 +160,9 @@ func (f *volumesFolder) own(ctx context.Context, uid, gid int) error {
 		case err != nil || ctx.Err() != nil:
 			return errors.Join(err, ctx.Err())
 		case name == ".":
-			return nil // comes last, as it says whose the files were
+			return nil // changed last, because it records the previous owner
 		case e.IsDir() && name == datadir.Adopted:
-			return fs.SkipDir // these files are people's still, or again
+			return fs.SkipDir // these files still, or again, belong to users
 		}
 		return change.give(name)
 	})
@@ -167,7 +170,7 @@ func (f *volumesFolder) own(ctx context.Context, uid, gid int) error {
 		return err
 	}
 	for _, names := range change.names {
-		f.log.Warn("a file keeps its owner, as it has a name outside the folder for volumes, too", "folder", f.path, "file", names[0])
+		f.log.Warn("not changing the owner of a file that has a hard link outside the volumes directory", "directory", f.path, "file", names[0])
 	}
 	if err := top.Chown(uid, gid); err != nil {
 		return err
@@ -175,22 +178,23 @@ func (f *volumesFolder) own(ctx context.Context, uid, gid int) error {
 	return top.Chmod(0o700)
 }
 
-// ownerChange gives the files in a folder to another user.
+// ownerChange changes the owner of the files in a directory.
 type ownerChange struct {
 	root     *os.Root
-	from     uint32 // the folder's owner so far
+	from     uint32 // the directory's previous owner
 	uid, gid int
-	names    map[uint64][]string // by inode, of files that have more names than were found yet
+	names    map[uint64][]string // names found so far, by inode, for files with more links to find
 }
 
-// give changes a file's owner, unless it is somebody else's and has a name outside the folder.
+// give changes a file's owner, unless the file belongs to another user and has a hard link outside
+// the directory.
 func (c *ownerChange) give(name string) error {
 	dir, err := c.root.OpenFile(filepath.Dir(name), unix.O_DIRECTORY, 0)
 	if err != nil {
 		return err
 	}
 	defer dir.Close()
-	// By a descriptor, so that the file that is changed is the one that was looked at.
+	// Use a descriptor, so that the file that is changed is the one that was checked.
 	fd, err := unix.Openat(int(dir.Fd()), filepath.Base(name), unix.O_PATH|unix.O_NOFOLLOW|unix.O_CLOEXEC, 0)
 	if err != nil {
 		return &os.PathError{Op: "open", Path: name, Err: err}
@@ -198,7 +202,7 @@ func (c *ownerChange) give(name string) error {
 	defer unix.Close(fd)
 	var st unix.Stat_t
 	if err := unix.Fstat(fd, &st); err != nil {
-		return &os.PathError{Op: "look at", Path: name, Err: err}
+		return &os.PathError{Op: "stat", Path: name, Err: err}
 	}
 	if ours := int(st.Uid) == c.uid || st.Uid == c.from && st.Uid != 0; !ours && st.Mode&unix.S_IFMT != unix.S_IFDIR {
 		if c.names[st.Ino] = append(c.names[st.Ino], name); len(c.names[st.Ino]) < int(st.Nlink) {

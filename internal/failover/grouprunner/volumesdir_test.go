@@ -11,7 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-func TestVolumesFolder(t *testing.T) {
+func TestVolumesDir(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("only root can give files away")
 	}
@@ -26,12 +26,12 @@ func TestVolumesFolder(t *testing.T) {
 			}
 		}
 	}
-	f := newVolumesFolder(at("h"), "", "g", log)
+	f := newVolumesDir(at("h"), "", "g", log)
 	owned(errors.Join(f.give(t.Context(), 901, 901), os.MkdirAll(at("h/volumes/v-1"), 0o700), os.MkdirAll(at("h/adopt/old"), 0o700),
 		os.Mkdir(at("people"), 0o700), os.Symlink("../people", at("h/link"))), map[string]uint32{"h": 901})
 	owned(f.give(t.Context(), 902, 902), map[string]uint32{"h": 902, "h/volumes/v-1": 902, "h/adopt/old": 0, "people": 0})
 
-	// Another machine has begun to change the owners, and was lost.
+	// Another machine started changing the owners and then failed.
 	ended, end := context.WithCancel(t.Context())
 	end()
 	if f.own(ended, 901, 901) == nil {
@@ -39,11 +39,11 @@ func TestVolumesFolder(t *testing.T) {
 	}
 	owned(errors.Join(os.Chown(at("h/volumes/v-1"), 901, 901), f.give(t.Context(), 902, 902)), map[string]uint32{"h/volumes/v-1": 902})
 
-	// One of root's files has a name outside, the other has both inside.
+	// One of root's files has a hard link outside the directory; the other has both links inside.
 	owned(errors.Join(os.WriteFile(at("secret"), nil, 0o600), os.Link(at("secret"), at("h/hard")), os.WriteFile(at("h/one"), nil, 0o600), os.Link(at("h/one"), at("h/two")),
 		f.give(t.Context(), 903, 903)), map[string]uint32{"h": 903, "secret": 0, "h/one": 903})
 
-	if whole := newVolumesFolder(disk, "", "g", log); whole.give(t.Context(), 901, 901) == nil {
-		t.Error("a folder with people's files was given away")
+	if inSync := newVolumesDir(disk, "", "g", log); inSync.give(t.Context(), 901, 901) == nil {
+		t.Error("a directory with people's files was given away")
 	}
 }

@@ -8,13 +8,14 @@ import (
 	"holdfast/internal/raft/replica"
 )
 
-// Nothing is committed while the disk of one of two nodes hangs, and that node is not silent. So it
-// leaves, as if it were stopped, which is safe at any time. This file says when that helps.
+// Nothing is committed while the disk of one node of a pair hangs, yet that node still responds.
+// The node therefore leaves as if it were shut down, which is safe at any time. This file decides
+// when leaving helps.
 
-// DiskPatience is for how long a node's disk may hold up the pair.
-func (v *View) DiskPatience() time.Duration { return 2 * v.Hold }
+// DiskTimeout returns how long a node's disk may block the pair.
+func (v *View) DiskTimeout() time.Duration { return 2 * v.Hold }
 
-// fit is Word.Fit.
+// fit computes Response.Fit.
 func (n *Node) fit(v *View, s *survey) bool {
 	for _, st := range s.status {
 		if st.DiskHangs || st.State == replica.PairBehind {
@@ -24,20 +25,21 @@ func (n *Node) fit(v *View, s *survey) bool {
 	return n.mayFence(v, s)
 }
 
-// noteHindrance keeps Node.hinders. Where both disks hang, as they are on one array, neither node
-// is in the way.
-func (n *Node) noteHindrance(v *View, s *survey) {
+// updateBlocking maintains Node.blockingSince. If both disks hang, for example because they are on
+// one array, neither node counts as blocking.
+func (n *Node) updateBlocking(v *View, s *survey) {
 	holdsUp := slices.ContainsFunc(slices.Concat(s.groups[replica.PairReady], s.groups[replica.PairBehind]), func(id uint32) bool {
-		return s.status[id].DiskHangs && !slices.Contains(n.word.Alone, id)
+		return s.status[id].DiskHangs && !slices.Contains(n.lastResponse.Alone, id)
 	})
 	if holdsUp && n.Dispensable(v) {
-		n.hinders = cmp.Or(n.hinders, v.Now)
+		n.blockingSince = cmp.Or(n.blockingSince, v.Now)
 	} else {
-		n.hinders = 0
+		n.blockingSince = 0
 	}
 }
 
-// Dispensable reports whether the other node could go on without this one. It asks no member.
+// Dispensable reports whether the other node could continue without this one. It does not call any
+// member.
 func (n *Node) Dispensable(v *View) bool {
-	return !v.Device.IsZero() && n.word.Fit && v.Now-n.heard <= v.silence()
+	return !v.Device.IsZero() && n.lastResponse.Fit && v.Now-n.lastContact <= v.silence()
 }

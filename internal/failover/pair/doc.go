@@ -1,20 +1,24 @@
-// Package pair decides which of two nodes goes on alone, where there is no third vote.
+// Package pair decides which of two nodes continues alone when there is no third vote.
 //
-// With two voters nothing is committed that is not on both disks. So either could go on and lose
-// nothing. What must never happen is that both do, at the same time or one after the other:
+// With two voters, every committed entry is on both disks, so either node could continue without
+// losing data. They must never both continue, whether at the same time or one after the other:
 //
-//   - A member of a raft group may go on alone only with a voucher of the other one, which says
-//     that it lacks nothing. Vouchers are kept in memory. So a node that has just started has none,
-//     and neither fences nor goes on before it has heard the other.
-//   - Before a node goes on alone it destroys the other's vouchers, and has that confirmed. A
-//     fencing device does so by turning the machine off. On a shared disk vouchers count only as
-//     long as the machine's key stays registered, and only a machine with a key can remove another.
-//     A node that is stopped in order gives its own up.
-//   - A confirmation counts only if the node has given no voucher since it gave the order.
+//   - A member of a Raft group may continue alone only with a voucher from the other member, which
+//     certifies that it is missing nothing. Vouchers are kept in memory, so a node that has just
+//     started has none, and neither fences nor continues alone until it has contacted the other
+//     node.
+//   - Before a node continues alone, it destroys the other node's vouchers and waits for
+//     confirmation. A fencing device destroys them by powering off the machine. With a shared disk,
+//     vouchers are valid only while the machine's key stays registered, and only a machine with a
+//     key can remove another key. A node that shuts down cleanly discards its own vouchers.
+//   - A confirmation is valid only if the node has issued no voucher since it gave the fencing
+//     order.
 //
-// If both fence at once, both may be off afterwards, and go on together when they are back. To make
-// that rare, one of them waits. Safety does not rest on that, nor on any other time here.
+// If both nodes fence at the same time, both may end up powered off, and they continue together
+// when they return. To make that rare, one node waits before it fences. Safety does not depend on
+// that delay, or on any other timing in this package.
 //
-// Nothing here reads a clock or does anything: package paircontrol does that at a node, package
-// grouprunner works the devices, and the simulation in package replica does both in its own way.
+// This package reads no clock and has no side effects. Package paircontrol drives it on a node,
+// package grouprunner operates the devices, and the simulation in package replica provides its own
+// version of both.
 package pair

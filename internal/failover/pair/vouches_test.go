@@ -6,15 +6,16 @@ import (
 	"holdfast/internal/raft/replica"
 )
 
-// unchanging is a member that only tells how it is.
-type unchanging struct {
+// staticMember is a member that only reports a fixed status.
+type staticMember struct {
 	Member
 	status replica.PairStatus
 }
 
-func (m unchanging) PairStatus() replica.PairStatus { return m.status }
+func (m staticMember) PairStatus() replica.PairStatus { return m.status }
 
-// TestVouches: a node that stops owes the other a voucher, also if it has got none itself yet.
+// TestVouches checks that a node that is shutting down owes the other node a voucher, even if it
+// has not received one yet.
 func TestVouches(t *testing.T) {
 	for status, want := range map[replica.PairStatus]bool{
 		{State: replica.PairReady}:                                      false,
@@ -22,7 +23,7 @@ func TestVouches(t *testing.T) {
 		{State: replica.PairBehind, Voucher: replica.Voucher{Index: 1}}: true,
 		{State: replica.PairSingle}:                                     true,
 	} {
-		v := &View{Members: map[uint32]Member{0: unchanging{status: status}}}
+		v := &View{Members: map[uint32]Member{0: staticMember{status: status}}}
 		if got := New("a", 0).Status(v).Vouches; got != want {
 			t.Errorf("%+v: %v, want %v", status, got, want)
 		}

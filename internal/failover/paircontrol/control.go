@@ -1,5 +1,6 @@
-// Package paircontrol is a node's part in a cluster of two: it talks to the other node and to what
-// works the fencing device, and does what package pair decides.
+// Package paircontrol implements a node's role in a two-node cluster. It communicates with the
+// other node and with the process that operates the fencing device, and carries out the decisions
+// of package pair.
 package paircontrol
 
 import (
@@ -19,20 +20,21 @@ import (
 	"holdfast/internal/raft/replica"
 )
 
-// Config is what a controller works with.
+// Config holds a controller's dependencies.
 type Config struct {
 	Self    uint64 // this node's number
-	Name    string // and name
+	Name    string // this node's name
 	Cluster Cluster
 	Peers   Peers
-	// Members returns this node's members of all raft groups, by the numbers of those.
+	// Members returns this node's members of all Raft groups, keyed by group ID.
 	Members func() map[uint32]pair.Member
-	// Off is told of the node whose machine was off since it was heard of last; 0: there is none.
+	// Off is called with the node that has been powered off since its last contact, or with 0 if
+	// there is none.
 	Off func(node uint64)
-	// Mute ends all talk of this node's raft groups, and Fail the node.
+	// Mute stops all communication of this node's Raft groups, and Fail stops the node.
 	Mute func()
 	Fail func(error)
-	// Note writes an event, in the background, when the cluster can.
+	// Note records an event in the background, as soon as the cluster can accept it.
 	Note  func(cluster.Event)
 	Clock Clock
 	Log   *slog.Logger
@@ -40,49 +42,50 @@ type Config struct {
 
 // Clock is the part of clock.System that a controller uses.
 type Clock interface {
-	// MonotonicNS returns a time that never steps.
+	// MonotonicNS returns the monotonic time in nanoseconds.
 	MonotonicNS() int64
 	// ID returns a unique name.
 	ID() string
 }
 
-// Cluster is the cluster's own group at this node.
+// Cluster is this node's member of the cluster's Raft group.
 type Cluster interface {
-	// State returns the cluster's state as far as this node knows it.
+	// State returns this node's view of the cluster state.
 	State() *cluster.State
 	// Leader returns the number of the node that leads the cluster, or 0.
 	Leader() uint64
 }
 
-// Peers are the other nodes.
+// Peers provides access to the other nodes.
 type Peers interface {
-	// Client returns a client of a node's API that speaks for somebody.
+	// Client returns a client for a node's API that acts on behalf of by.
 	Client(node uint64, by string) (*api.Client, error)
 }
 
-// Controller is that part.
+// Controller runs a node's side of a pair.
 type Controller struct {
 	cfg Config
-	// status is as of the last decision. Who asks for it must not wait for a raft group.
+	// status is the status as of the last decision. Readers must not have to wait for a Raft group.
 	status atomic.Pointer[pair.Status]
-	// farewells has a token for each time that the other node was told that this one leaves.
-	farewells chan struct{}
+	// leaveNotices receives a token each time the other node is notified that this node is leaving.
+	leaveNotices chan struct{}
 
 	mu   sync.Mutex
 	node *pair.Node
 }
 
 const (
-	// askEvery is how often the other node is asked, and askPatience how long its answer may take.
-	askEvery    = 250 * time.Millisecond
-	askPatience = 2 * time.Second
-	// leavePatience bounds each of the two steps of leaving.
-	leavePatience = 2 * time.Second
+	// askEvery is the interval between questions to the other node, and askTimeout is their
+	// timeout.
+	askEvery   = 250 * time.Millisecond
+	askTimeout = 2 * time.Second
+	// leaveTimeout limits each of the two steps of leaving.
+	leaveTimeout = 2 * time.Second
 )
 
 // New returns the controller of a node that has just started.
 func New(cfg Config) *Controller {
-	c := &Controller{cfg: cfg, farewells: make(chan struct{}, 2)}
+	c := &Controller{cfg: cfg, leaveNotices: make(chan struct{}, 2)}
 	c.node = pair.New(cfg.Clock.ID(), c.now())
 	c.status.Store(&pair.Status{Behind: []uint32{cluster.OwnGroup}})
 	return c
@@ -90,7 +93,7 @@ func New(cfg Config) *Controller {
 
 func (c *Controller) now() time.Duration { return time.Duration(c.cfg.Clock.MonotonicNS()) }
 
-// decide calls f with what is so now, and makes known what has come of it.
+// decide calls f with the current view and publishes the result.
 func (c *Controller) decide(f func(v *pair.View) pair.Reason) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -102,14 +105,14 @@ func (c *Controller) decide(f func(v *pair.View) pair.Reason) {
 	if other != nil && s.IsPair() {
 		v.Device, v.First = other.Fence, s.FencesFirst() == c.cfg.Self
 		v.Devices = fmt.Sprintln(s.Nodes[0].Number, s.Nodes[0].Fence, s.Nodes[1].Number, s.Nodes[1].Fence)
-		if !v.Device.TurnsOff() {
+		if !v.Device.PowersOff() {
 			v.Device = s.Node(c.cfg.Self).Fence // each machine has its own name for the disk
 		}
 	}
 	if c.node.Dispensable(v) {
-		// A member that reads its log from a disk that hangs does not answer at all. Then this node
-		// cannot even say that it leaves, and is fenced.
-		defer time.AfterFunc(2*v.DiskPatience(), c.giveUp).Stop()
+		// A member that reads its log from a hung disk does not respond at all. This node then
+		// cannot even announce that it is leaving, and is fenced.
+		defer time.AfterFunc(2*v.DiskTimeout(), c.failOnHungDisk).Stop()
 	}
 	went := f(v)
 	st := c.node.Status(v)
@@ -122,31 +125,32 @@ func (c *Controller) decide(f func(v *pair.View) pair.Reason) {
 	if st.Off {
 		c.cfg.Off(other.Number)
 	}
-	text := fmt.Sprintf("goes on alone: node %s %s", other.Name, reasons[went])
+	text := fmt.Sprintf("is continuing alone: node %s %s", other.Name, reasons[went])
 	c.cfg.Log.Warn("this node " + text)
 	c.cfg.Note(cluster.Event{Kind: cluster.EventNode, Node: c.cfg.Name, Text: text})
 }
 
-// ErrDiskHangs is why a node of a pair ends by itself.
-var ErrDiskHangs = errors.New("this node's disk hangs, so it ends, and the other node goes on alone. Look at the disk, and at the kernel's log (`dmesg`)")
+// ErrDiskHangs is the error with which a node of a pair stops itself.
+var ErrDiskHangs = errors.New("this node's disk is hung, so the node is stopping and the other node will continue alone. Check the disk and the kernel log (`dmesg`)")
 
-func (c *Controller) giveUp() {
+func (c *Controller) failOnHungDisk() {
 	c.cfg.Fail(ErrDiskHangs)
 	c.cfg.Mute()
 }
 
 var reasons = map[pair.Reason]string{
-	pair.TurnedOff: "was silent, and its fencing device has turned it off",
-	pair.LockedOut: "was silent, and has lost its key on the shared disk",
-	pair.Left:      "was stopped, or has given up as its disk hangs",
-	pair.Confirmed: "is off, as a person has confirmed",
+	pair.TurnedOff: "stopped responding and was powered off by its fencing device",
+	pair.LockedOut: "stopped responding and was locked out of the shared disk",
+	pair.Left:      "was shut down, or stopped itself because its disk is hung",
+	pair.Confirmed: "was confirmed to be off by an administrator",
 }
 
-// Run keeps in touch with the other node, until ctx ends.
+// Run polls the other node until ctx is canceled.
 func (c *Controller) Run(ctx context.Context) {
 	for ; ctx.Err() == nil; wait.Pause(ctx, askEvery) {
 		c.decide(func(v *pair.View) pair.Reason {
-			// A volume may be left over from a pair. A cluster that has a leader has been heard.
+			// A volume may still be waiting from when the cluster was a pair. If the cluster has a
+			// leader, this node is in contact with it.
 			if waits := c.status.Load().Waits; len(waits) > 0 && v.Device.IsZero() && c.cfg.Cluster.Leader() != 0 {
 				for _, m := range v.Members {
 					m.Resume()
@@ -154,9 +158,9 @@ func (c *Controller) Run(ctx context.Context) {
 			}
 			return 0
 		})
-		if c.status.Load().InTheWay {
+		if c.status.Load().Blocking {
 			c.Leave()
-			c.giveUp()
+			c.failOnHungDisk()
 			return
 		}
 		s := c.cfg.Cluster.State()
@@ -168,29 +172,29 @@ func (c *Controller) Run(ctx context.Context) {
 	}
 }
 
-// ask asks the other node once. If that fails, its silence says all.
+// ask queries the other node once. Errors are ignored, because they show up as silence.
 func (c *Controller) ask(ctx context.Context, other uint64) {
 	peer, err := c.cfg.Peers.Client(other, "")
 	if err != nil {
 		return
 	}
-	ctx, cancel := context.WithTimeout(ctx, askPatience)
+	ctx, cancel := context.WithTimeout(ctx, askTimeout)
 	defer cancel()
 	asked := c.now()
 	if w, err := peer.AskPartner(ctx, c.node.Question()); err == nil {
-		c.decide(func(v *pair.View) pair.Reason { return c.node.Heard(v, asked, w) })
+		c.decide(func(v *pair.View) pair.Reason { return c.node.HandleResponse(v, asked, w) })
 	}
 }
 
 // Answer implements api.Pair.
-func (c *Controller) Answer(q pair.Question) (w pair.Word) {
+func (c *Controller) Answer(q pair.Question) (w pair.Response) {
 	c.decide(func(v *pair.View) pair.Reason {
 		w = c.node.Answer(v, q)
 		return 0
 	})
 	if w.Leaving {
 		select {
-		case c.farewells <- struct{}{}:
+		case c.leaveNotices <- struct{}{}:
 		default:
 		}
 	}
@@ -200,22 +204,22 @@ func (c *Controller) Answer(q pair.Question) (w pair.Word) {
 // Turn implements api.Pair.
 func (c *Controller) Turn(r pair.Report) (o pair.Order) {
 	c.decide(func(v *pair.View) (went pair.Reason) {
-		o, went = c.node.Turn(v, r)
+		o, went = c.node.HandleReport(v, r)
 		return went
 	})
 	return o
 }
 
 // ConfirmOff implements api.Pair.
-func (c *Controller) ConfirmOff(name string) (api.WentOn, error) {
+func (c *Controller) ConfirmOff(name string) (api.OffResult, error) {
 	s := c.cfg.Cluster.State()
 	switch n := s.NodeNamed(name); {
 	case n == nil:
-		return api.WentOn{}, api.Errorf(http.StatusNotFound, "there is no node %q", name)
+		return api.OffResult{}, api.Errorf(http.StatusNotFound, "node %q not found", name)
 	case n.Number == c.cfg.Self:
-		return api.WentOn{}, api.Errorf(http.StatusConflict, "this is node %s: name the node that is off", name)
+		return api.OffResult{}, api.Errorf(http.StatusConflict, "this is node %s; specify the node that is off", name)
 	case !s.IsPair() && len(c.status.Load().Waits) == 0:
-		return api.WentOn{}, api.Errorf(http.StatusConflict, "this is for a cluster of two nodes with fencing devices. Here, `holdfast group confirm-stopped` frees a failover group, and `holdfast recover` goes on without nodes that are lost for good")
+		return api.OffResult{}, api.Errorf(http.StatusConflict, "this command applies only to a two-node cluster with fencing devices. In this cluster, use `holdfast group confirm-stopped` to release a failover group, or `holdfast recover` to continue without permanently lost nodes")
 	}
 	var err error
 	c.decide(func(v *pair.View) pair.Reason {
@@ -225,33 +229,34 @@ func (c *Controller) ConfirmOff(name string) (api.WentOn, error) {
 		return pair.Confirmed
 	})
 	switch {
-	case errors.Is(err, pair.ErrAnswers):
-		return api.WentOn{}, api.Errorf(http.StatusConflict, "node %s has not been silent for %v yet: look again whether it is off", name, s.HoldTime()/2)
+	case errors.Is(err, pair.ErrResponding):
+		return api.OffResult{}, api.Errorf(http.StatusConflict, "node %s responded within the last %v; check again that it is off", name, s.HoldTime()/2)
 	case err != nil:
-		return api.WentOn{}, api.Errorf(http.StatusConflict, "%v. Start node %s, and nothing is lost. If it is gone for good: `holdfast recover`", err, name)
+		return api.OffResult{}, api.Errorf(http.StatusConflict, "%v. Start node %s to avoid losing data. If it is permanently lost, run `holdfast recover`", err, name)
 	}
-	return api.WentOn{Node: c.cfg.Name, Behind: volumeNames(s, c.status.Load().Behind)}, nil
+	return api.OffResult{Node: c.cfg.Name, Behind: volumeNames(s, c.status.Load().Behind)}, nil
 }
 
-// Leave has the other node go on alone without fencing this one, which stops.
+// Leave lets the other node continue alone without fencing this node, which is shutting down.
 func (c *Controller) Leave() {
 	if !c.cfg.Cluster.State().IsPair() || c.status.Load().Lost {
 		return
 	}
-	// What was handed over a moment ago has no voucher before the new leader has committed.
-	for end := c.now() + leavePatience; c.now() < end; time.Sleep(askEvery / 10) {
+	// After a recent leadership transfer, a group has no voucher until the new leader has committed
+	// an entry.
+	for end := c.now() + leaveTimeout; c.now() < end; time.Sleep(askEvery / 10) {
 		if c.decide(func(*pair.View) pair.Reason { return 0 }); c.status.Load().Vouches {
 			break
 		}
 	}
 	c.cfg.Mute()
 	c.decide(func(*pair.View) pair.Reason { c.node.Leave(); return 0 })
-	limit := time.After(leavePatience)
-	for range cap(c.farewells) { // who asks again has read the first answer
+	limit := time.After(leaveTimeout)
+	for range cap(c.leaveNotices) { // a second question shows that the first response was received
 		select {
-		case <-c.farewells:
+		case <-c.leaveNotices:
 		case <-limit:
-			c.cfg.Log.Warn("the other node has not heard that this one stops, and may fence it")
+			c.cfg.Log.Warn("the other node has not acknowledged this node's shutdown and may fence it")
 			return
 		}
 	}

@@ -20,13 +20,14 @@ func (twoNodes) State() *cluster.State {
 	return &cluster.State{Version: clusterversion.Newest, Nodes: []cluster.Node{{Number: 1, Role: cluster.RoleData, Fence: device}, {Number: 2, Role: cluster.RoleData, Fence: device}}}
 }
 
-// TestDecisionHangs: a node whose members do not answer ends, if the other one could go on.
+// TestDecisionHangs checks that a node whose members do not respond stops if the other node could
+// continue.
 func TestDecisionHangs(t *testing.T) {
 	for _, fit := range []bool{false, true} {
 		synctest.Test(t, func(t *testing.T) {
 			failed := make(chan error, 1)
 			c := New(Config{Self: 1, Clock: newClock(), Cluster: twoNodes{}, Members: func() map[uint32]pair.Member { return nil }, Mute: func() {}, Fail: func(err error) { failed <- err }})
-			c.decide(func(v *pair.View) pair.Reason { return c.node.Heard(v, v.Now, pair.Word{Fit: fit}) })
+			c.decide(func(v *pair.View) pair.Reason { return c.node.HandleResponse(v, v.Now, pair.Response{Fit: fit}) })
 			c.decide(func(*pair.View) pair.Reason {
 				time.Sleep(time.Minute)
 				return 0

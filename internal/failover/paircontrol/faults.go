@@ -8,7 +8,8 @@ import (
 	"holdfast/internal/cluster"
 )
 
-// Faults are what keeps this node from going on alone, now or when it has to.
+// Faults returns the problems that prevent this node from continuing alone, now or when it needs
+// to.
 func (c *Controller) Faults(s *cluster.State) []api.Fault {
 	other, st := s.Partner(c.cfg.Self), c.status.Load()
 	if other == nil {
@@ -40,7 +41,7 @@ func (c *Controller) Faults(s *cluster.State) []api.Fault {
 	return nil
 }
 
-// subject names raft groups for people.
+// subject describes Raft groups in terms that administrators know.
 func subject(s *cluster.State, groups []uint32) string {
 	if slices.Contains(groups, cluster.OwnGroup) {
 		return "the cluster"

@@ -37,18 +37,18 @@ var (
 
 var voucher = replica.Voucher{Index: 7, Term: 1}
 
-// world is the surroundings of node a's controller: its Raft member, the cluster and node b.
+// world is the environment of node a's controller: its Raft member, the cluster and node b.
 type world struct {
 	*Controller
-	ctx   context.Context // the test's
+	ctx   context.Context // the test's context
 	state *cluster.State
 
 	mu     sync.Mutex
 	member replica.PairStatus
 	leader uint64
-	silent bool          // node b does not answer
-	delay  time.Duration // of node b's answers
-	calls  []string      // what the controller did, in order
+	silent bool          // node b does not respond
+	delay  time.Duration // delay of node b's responses
+	calls  []string      // the controller's calls, in order
 }
 
 // start runs the controller of node a. setup, unless nil, changes the world first.
@@ -102,15 +102,15 @@ func (w *world) Leader() uint64        { return w.leader }
 
 // Client returns node b, which asks a question of its own whenever it answers one.
 func (w *world) Client(uint64, string) (*api.Client, error) {
-	return apitest.Client(w.ctx, func(pair.Question) (pair.Word, error) {
+	return apitest.Client(w.ctx, func(pair.Question) (pair.Response, error) {
 		var silent bool
 		var delay time.Duration
 		if w.with(func() { silent, delay = w.silent, w.delay }); silent {
-			return pair.Word{}, apitest.ErrSilent
+			return pair.Response{}, apitest.ErrSilent
 		}
-		devices := w.Answer(pair.Question{Life: "life-of-b"}).Devices
+		devices := w.Answer(pair.Question{Incarnation: "life-of-b"}).Devices
 		time.Sleep(delay)
-		return pair.Word{Life: "life-of-b", Devices: devices, Key: "b", Fit: true, Vouchers: map[uint32]replica.Voucher{cluster.OwnGroup: voucher}}, nil
+		return pair.Response{Incarnation: "life-of-b", Devices: devices, Key: "b", Fit: true, Vouchers: map[uint32]replica.Voucher{cluster.OwnGroup: voucher}}, nil
 	}), nil
 }
 
@@ -128,15 +128,15 @@ func (w *world) move(from, to replica.PairState) (moved bool) {
 	return moved
 }
 
-func (w *world) Doubt()  { w.move(replica.PairReady, replica.PairBehind) }
-func (w *world) Resume() { w.move(replica.PairWaits, replica.PairAlone) }
+func (w *world) RevokeVouchers() { w.move(replica.PairReady, replica.PairBehind) }
+func (w *world) Resume()         { w.move(replica.PairWaits, replica.PairAlone) }
 
 func (w *world) Redeem(replica.Voucher) bool {
 	w.move(replica.PairBehind, replica.PairReady)
 	return w.PairStatus().State == replica.PairReady
 }
 
-func (w *world) GoOnAlone() bool {
+func (w *world) ContinueAlone() bool {
 	w.record("alone")
 	return w.move(replica.PairReady, replica.PairAlone)
 }
@@ -181,7 +181,7 @@ func TestFencesBeforeGoingAlone(t *testing.T) {
 				w.expect(t, tt.fenced...)
 
 				w.with(func() { w.silent = false })
-				time.Sleep(2 * askPatience)
+				time.Sleep(2 * askTimeout)
 				w.expect(t, tt.back...)
 			})
 		})
@@ -200,8 +200,8 @@ func TestStartedNodeDoesNotFence(t *testing.T) {
 	})
 }
 
-// TestVoucherInFlight checks that a voucher does not count if the node lost its key on the shared
-// disk after asking for it: the partner may have gone on alone since.
+// TestVoucherInFlight checks that a voucher is invalid if the node lost its key on the shared disk
+// after requesting it, because the partner may have continued alone since.
 func TestVoucherInFlight(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := start(t, disk, func(w *world) { w.delay = time.Second })
@@ -216,11 +216,11 @@ func TestVoucherInFlight(t *testing.T) {
 			t.Errorf("after a fresh voucher the member is in state %v", st)
 		}
 		w.with(func() { w.silent = true })
-		time.Sleep(askPatience) // for the answer that is on its way
+		time.Sleep(askTimeout) // wait for the response in flight
 	})
 }
 
-// TestResume restarts a node that had gone on alone.
+// TestResume restarts a node that had continued alone.
 func TestResume(t *testing.T) {
 	for _, tt := range []struct {
 		name    string
@@ -250,7 +250,7 @@ func TestConfirmOff(t *testing.T) {
 	for _, tt := range []struct {
 		name, node     string
 		devices        [2]config.Fence
-		heard, silence time.Duration // for how long node b answers, and is silent afterwards
+		heard, silence time.Duration // how long node b responds, and how long it is then silent
 		refusal        string
 	}{
 		{"silent partner", "b", power, time.Second, time.Minute, ""},
@@ -283,14 +283,14 @@ func TestConfirmOff(t *testing.T) {
 	}
 }
 
-// TestLeave checks the order of a planned stop. The partner goes on alone when it reads that this
-// node leaves, so the node must have a voucher to give, and its members must be mute by then.
+// TestLeave checks the order of a planned stop. The partner continues alone when it reads that this
+// node is leaving, so by then the node must have a voucher to give and its members must be muted.
 func TestLeave(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := start(t, power, func(w *world) { w.member.Voucher = replica.Voucher{} })
 		time.Sleep(time.Second)
-		ask := func() pair.Word { return w.Answer(pair.Question{Life: "life-of-b"}) }
-		w.with(func() { w.silent = true }) // from now on the test asks for node b
+		ask := func() pair.Response { return w.Answer(pair.Question{Incarnation: "life-of-b"}) }
+		w.with(func() { w.silent = true }) // from now on the test sends node b's questions
 		mute := w.cfg.Mute
 		w.cfg.Mute = func() {
 			if ask().Leaving {
@@ -302,7 +302,7 @@ func TestLeave(t *testing.T) {
 			w.Leave()
 			w.record("left")
 		}()
-		time.Sleep(leavePatience / 2)
+		time.Sleep(leaveTimeout / 2)
 		w.expect(t)
 
 		w.with(func() { w.member.Voucher = voucher })
@@ -317,8 +317,8 @@ func TestLeave(t *testing.T) {
 	})
 }
 
-// TestHangingDisk checks that a node whose disk holds up the pair ends, but only if the partner
-// can go on.
+// TestHangingDisk checks that a node whose disk blocks the pair stops, but only if the partner can
+// continue.
 func TestHangingDisk(t *testing.T) {
 	for _, tt := range []struct {
 		name   string

@@ -10,50 +10,52 @@ import (
 )
 
 const (
-	// probeWait is how long the neighbours have to say that they have the address, before it is
-	// taken. On a wire they need less than a millisecond; the rest is for machines that are busy.
-	// Who answers later is found while the address is held.
+	// probeWait is how long neighbors have to claim the address before it is taken. On a wired
+	// network they need less than a millisecond; the rest allows for busy machines. A machine that
+	// replies later is detected while the address is held.
 	probeWait = 20 * time.Millisecond
-	// probeFresh is how long the answers to a probe are good for.
+	// probeFresh is how long the replies to a probe remain valid.
 	probeFresh = time.Second
-	// checkWait is how long Check waits for answers: nobody waits for the address meanwhile.
+	// checkWait is how long Check waits for replies. It can be long because it does not delay a
+	// takeover.
 	checkWait = 500 * time.Millisecond
-	// watchEvery is how often the holder asks whether another machine has the address, too. One
-	// that was merely given it tells nobody but those who ask, so that otherwise some clients would
-	// go there and the holder never hear of it.
+	// watchEvery is how often the holder probes for another machine with the address. A machine
+	// that was simply assigned the address reveals it only when asked, so without probes some
+	// clients would go to that machine and the holder would never notice.
 	watchEvery = time.Second
-	// defendEvery is how often the address is announced at most against others. RFC 5227 section
-	// 2.4 wants 10 s, lest two that never give in flood the network. Two frames with each answer
-	// are no flood, and clients that believed the other machine are back at once.
+	// defendEvery is the minimum interval between defensive announcements. RFC 5227 section 2.4
+	// requires 10 s, so that two hosts that never yield do not flood the network. Two frames per
+	// reply are not a flood, however, and they bring misdirected clients back immediately.
 	defendEvery = watchEvery / 2
-	// conflictOver is how long a stranger is silent before it counts as gone: one that is there
-	// answers the holder's questions.
-	conflictOver = 3 * watchEvery
+	// conflictExpiry is how long a foreign host must be silent before it counts as gone. A host
+	// that is still present answers the holder's probes.
+	conflictExpiry = 3 * watchEvery
 )
 
-// Conflict is a machine outside the cluster that has the address too.
+// Conflict describes a machine outside the cluster that also has the address.
 type Conflict struct {
-	// MAC is its link address.
+	// MAC is the machine's MAC address.
 	MAC net.HardwareAddr
-	// Since and Last are when it was seen first and last.
+	// Since and Last are the times at which the machine was first and last seen.
 	Since, Last time.Time
 }
 
-// ConflictError says that an address was not taken, as a machine outside the cluster has it.
+// ConflictError reports that an address was not taken because a machine outside the cluster is
+// using it.
 type ConflictError struct {
 	Address netip.Addr
-	Device  string           // the interface that the machine is behind
-	MAC     net.HardwareAddr // the machine's link address
+	Device  string           // the interface on which the machine was seen
+	MAC     net.HardwareAddr // the machine's MAC address
 }
 
-// Error says who has the address, and what to do.
+// Error identifies the other machine and suggests a remedy.
 func (e *ConflictError) Error() string {
-	return fmt.Sprintf("%s is in use by another machine, whose link address on %s is %s and which is no node of this cluster: "+
-		"take the address away from that machine, or give the volume another one", e.Address, e.Device, e.MAC)
+	return fmt.Sprintf("%s is in use by another machine (interface %s, MAC address %s) that is not a node of this cluster: "+
+		"remove the address from that machine, or give the volume a different address", e.Address, e.Device, e.MAC)
 }
 
-// sighted notes that a stranger has the address.
-func (m *Manager) sighted(mac macAddr) {
+// recordConflict records that a foreign host has the address.
+func (m *Manager) recordConflict(mac macAddr) {
 	m.seen.Lock()
 	defer m.seen.Unlock()
 	now := time.Now()
@@ -75,71 +77,71 @@ func (m *Manager) currentConflict() *Conflict {
 	return &c
 }
 
-func (m *Manager) noConflict() {
+func (m *Manager) clearConflict() {
 	m.seen.Lock()
 	defer m.seen.Unlock()
 	m.conflict = nil
 }
 
-// defence is what the holder of an address does about others who say that they have it. It belongs
-// to one keeper.
-type defence struct {
+// defense handles other machines' claims to a held address. It belongs to one maintainer.
+type defense struct {
 	m *Manager
 	h *hold
-	// timer is when to look again: at the suspect, after the nodes had time to say whether it is
-	// one of them; else who has the address.
+	// timer triggers the next check: of the suspect, once the nodes have had time to identify
+	// themselves, or else the next probe for the address.
 	timer     *time.Timer
 	suspect   *macAddr
-	announced time.Time // the last time on this account
+	announced time.Time // time of the last defensive announcement
 }
 
-// claimed is told of another machine that says that it has the address.
-func (d *defence) claimed(mac macAddr) {
+// onClaim handles another machine's claim to the address.
+func (d *defense) onClaim(mac macAddr) {
 	c := d.m.currentConflict()
 	switch {
 	case d.m.host.known.has(mac):
-		d.reassert() // a node whose kernel has the address for a moment longer than its daemon
+		d.reassert() // a node whose kernel keeps the address slightly longer than its daemon
 	case c != nil && string(c.MAC) == string(mac[:]):
-		d.m.sighted(mac)
+		d.m.recordConflict(mac)
 		d.reassert()
 	case d.suspect == nil:
 		d.suspect = &mac
-		d.m.post.askPeers(0)
+		d.m.registration.askPeers(0)
 		d.timer.Reset(probeWait)
 	}
 }
 
-// look is called when the timer has fired.
-func (d *defence) look() {
+// onTimer is called when the timer fires.
+func (d *defense) onTimer() {
 	d.timer.Reset(wait.UntilBeat(watchEvery))
 	if d.suspect != nil {
-		d.judge(*d.suspect)
+		d.checkSuspect(*d.suspect)
 		d.suspect = nil
 		return
 	}
-	if c := d.m.currentConflict(); c != nil && time.Since(c.Last) >= conflictOver {
+	if c := d.m.currentConflict(); c != nil && time.Since(c.Last) >= conflictExpiry {
 		d.m.cfg.Logger.Info("the other machine no longer uses the address", "address", d.m.cfg.Prefix, "mac", c.MAC.String())
-		d.m.noConflict()
+		d.m.clearConflict()
 	}
-	if _, up, _ := d.h.state(); up && d.m.post != nil {
-		d.m.post.watch()
+	if _, up, _ := d.h.state(); up && d.m.registration != nil {
+		d.m.registration.watch()
 	}
 }
 
-// judge decides on a suspect, after the nodes were asked for their link addresses.
-func (d *defence) judge(mac macAddr) {
+// checkSuspect decides whether a suspect is a foreign host, after the nodes have been asked for
+// their MAC addresses.
+func (d *defense) checkSuspect(mac macAddr) {
 	if !d.m.host.known.has(mac) {
 		first := d.m.currentConflict() == nil
-		if d.m.sighted(mac); first {
-			d.m.cfg.Logger.Error("another machine uses the address, too, and is no node of this cluster: some clients may reach it instead of this volume",
+		if d.m.recordConflict(mac); first {
+			d.m.cfg.Logger.Error("a machine outside this cluster is also using the address; some clients may reach that machine instead of this volume",
 				"address", d.m.cfg.Prefix, "mac", mac, "device", d.h.where().announce.name)
 		}
 	}
 	d.reassert()
 }
 
-// reassert announces the address unless that was done a moment ago.
-func (d *defence) reassert() {
+// reassert announces the address, unless it has just done so.
+func (d *defense) reassert() {
 	if !d.announced.IsZero() && time.Since(d.announced) < defendEvery || !d.m.cfg.MayHold() {
 		return
 	}

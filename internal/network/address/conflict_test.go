@@ -12,13 +12,13 @@ import (
 )
 
 var (
-	strangerMAC = net.HardwareAddr{2, 0, 0, 0, 0, 0x66}
-	nodeMAC     = net.HardwareAddr{2, 0, 0, 0, 0, 0x0b}
-	nodeIP      = netip.MustParseAddr("10.94.0.12")
+	foreignMAC = net.HardwareAddr{2, 0, 0, 0, 0, 0x66}
+	nodeMAC    = net.HardwareAddr{2, 0, 0, 0, 0, 0x0b}
+	nodeIP     = netip.MustParseAddr("10.94.0.12")
 )
 
-// neighbours answers questions for addresses with the link addresses of who has them.
-func neighbours(table map[netip.Addr]net.HardwareAddr) func(*message) []byte {
+// neighbors answers address queries with the MAC addresses in table.
+func neighbors(table map[netip.Addr]net.HardwareAddr) func(*message) []byte {
 	return func(m *message) []byte {
 		if mac := table[m.asks]; mac != nil {
 			answer := *m
@@ -37,13 +37,13 @@ func newPeerManager(t *testing.T, prefix string, change ...func(*Config, *fakeNe
 	}}, change...)...)
 }
 
-// TestProbe: what Acquire does with the answers, and how long it takes.
+// TestProbe checks how Acquire handles probe replies, and how long it takes.
 func TestProbe(t *testing.T) {
 	ip := netip.MustParseAddr("10.94.0.100")
 	for _, c := range []struct {
 		name  string
 		table map[netip.Addr]net.HardwareAddr
-		ahead time.Duration // how long before Acquire the question is asked; 0: not
+		ahead time.Duration // how long before Acquire the probe is sent; 0 for no early probe
 		takes time.Duration
 		taken bool
 	}{
@@ -52,13 +52,13 @@ func TestProbe(t *testing.T) {
 		{name: "nobody, asked just before", ahead: 5 * time.Millisecond, takes: probeWait - 5*time.Millisecond, taken: true},
 		{name: "nobody, asked long before", ahead: 2 * time.Second, takes: probeWait, taken: true},
 		{name: "a node that hangs", table: map[netip.Addr]net.HardwareAddr{ip: nodeMAC, nodeIP: nodeMAC}, taken: true},
-		{name: "a stranger", table: map[netip.Addr]net.HardwareAddr{ip: strangerMAC, nodeIP: nodeMAC}, takes: probeWait},
-		{name: "a stranger, asked ahead", table: map[netip.Addr]net.HardwareAddr{ip: strangerMAC}, ahead: 100 * time.Millisecond},
+		{name: "a stranger", table: map[netip.Addr]net.HardwareAddr{ip: foreignMAC, nodeIP: nodeMAC}, takes: probeWait},
+		{name: "a stranger, asked ahead", table: map[netip.Addr]net.HardwareAddr{ip: foreignMAC}, ahead: 100 * time.Millisecond},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				m, f := newPeerManager(t, "10.94.0.100/24")
-				f.answer = neighbours(c.table)
+				f.answer = neighbors(c.table)
 				if c.ahead > 0 {
 					m.Probe()
 					time.Sleep(c.ahead)
@@ -76,13 +76,13 @@ func TestProbe(t *testing.T) {
 					return
 				}
 				var conflict *ConflictError
-				if !errors.As(err, &conflict) || !bytes.Equal(conflict.MAC, strangerMAC) || !strings.Contains(err.Error(), strangerMAC.String()) {
+				if !errors.As(err, &conflict) || !bytes.Equal(conflict.MAC, foreignMAC) || !strings.Contains(err.Error(), foreignMAC.String()) {
 					t.Errorf("got %v", err)
 				}
-				if f.present() || d.Held || d.Conflict == nil || !bytes.Equal(d.Conflict.MAC, strangerMAC) {
+				if f.present() || d.Held || d.Conflict == nil || !bytes.Equal(d.Conflict.MAC, foreignMAC) {
 					t.Errorf("%+v", d)
 				}
-				// The stranger goes away.
+				// The foreign host goes away.
 				f.answer = nil
 				if err := m.Acquire(t.Context()); err != nil || m.Describe().Conflict != nil {
 					t.Errorf("second attempt: %v, %+v", err, m.Describe().Conflict)
@@ -92,15 +92,16 @@ func TestProbe(t *testing.T) {
 	}
 }
 
-// TestDefence: a stranger that turns up while the address is held, be it that it says so or that it
-// answers who asks, is opposed, but not too often, and forgotten when it is gone.
-func TestDefence(t *testing.T) {
+// TestDefense checks that a held address is defended, at a limited rate, against a foreign host
+// that announces it or answers probes for it, and that the conflict is cleared when the host is
+// gone.
+func TestDefense(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m, f := newPeerManager(t, "10.94.0.100/24")
 		if err := m.Acquire(t.Context()); err != nil {
 			t.Fatal(err)
 		}
-		time.Sleep(5 * time.Second) // the announcements of the beginning
+		time.Sleep(5 * time.Second) // wait out the initial announcements
 		announced := func() int {
 			f.mu.Lock()
 			defer f.mu.Unlock()
@@ -113,13 +114,13 @@ func TestDefence(t *testing.T) {
 			return n
 		}
 		before := announced()
-		claim := arpFrame(strangerMAC, m.cfg.Prefix.Addr(), arpReply)
+		claim := arpFrame(foreignMAC, m.cfg.Prefix.Addr(), arpReply)
 		for range 40 { // for 4 s
 			f.arrive(claim)
 			time.Sleep(100 * time.Millisecond)
 		}
 		c := m.Describe().Conflict
-		if c == nil || !bytes.Equal(c.MAC, strangerMAC) || !c.Last.After(c.Since) {
+		if c == nil || !bytes.Equal(c.MAC, foreignMAC) || !c.Last.After(c.Since) {
 			t.Fatalf("conflict %+v", c)
 		}
 		if n := announced() - before; n < 12 || n > 16 {
@@ -128,13 +129,13 @@ func TestDefence(t *testing.T) {
 		if !m.Describe().Held {
 			t.Fatal("the address was given up for a stranger")
 		}
-		time.Sleep(conflictOver + watchEvery)
+		time.Sleep(conflictExpiry + watchEvery)
 		if c := m.Describe().Conflict; c != nil {
 			t.Errorf("conflict %+v with one that answers no question", c)
 		}
-		// It answers questions from now on, so it is known to be there still.
+		// From now on the host answers probes, which shows that it is still present.
 		f.mu.Lock()
-		f.answer = neighbours(map[netip.Addr]net.HardwareAddr{m.cfg.Prefix.Addr(): strangerMAC})
+		f.answer = neighbors(map[netip.Addr]net.HardwareAddr{m.cfg.Prefix.Addr(): foreignMAC})
 		f.mu.Unlock()
 		before = announced()
 		time.Sleep(time.Minute)
@@ -147,19 +148,19 @@ func TestDefence(t *testing.T) {
 		f.mu.Lock()
 		f.answer = nil
 		f.mu.Unlock()
-		time.Sleep(conflictOver + watchEvery)
+		time.Sleep(conflictExpiry + watchEvery)
 		if c := m.Describe().Conflict; c != nil {
 			t.Errorf("conflict %+v after the stranger has gone", c)
 		}
 	})
 }
 
-// TestReassert: a node that hung and whose kernel speaks for the address is no conflict, but the
-// neighbours are told again where the address is.
+// TestReassert checks that a hung node whose kernel claims the address is not a conflict, but
+// causes the address to be announced again.
 func TestReassert(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m, f := newPeerManager(t, "10.94.0.100/24")
-		f.answer = neighbours(map[netip.Addr]net.HardwareAddr{nodeIP: nodeMAC})
+		f.answer = neighbors(map[netip.Addr]net.HardwareAddr{nodeIP: nodeMAC})
 		if err := m.Acquire(t.Context()); err != nil {
 			t.Fatal(err)
 		}
@@ -180,13 +181,12 @@ func TestReassert(t *testing.T) {
 	})
 }
 
-// TestAnswers: where the kernel is silent the sentry answers who asks for the address, as long as
-// it is held.
+// TestAnswers checks that the sentry answers queries for a held address when the kernel does not.
 func TestAnswers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m, f := newPeerManager(t, "fd00::64/64", func(c *Config, _ *fakeNetwork) { c.Peers = nil })
-		client := message{mac: macAddr(strangerMAC), from: netip.MustParseAddr("fd00::33")}
-		question := solicitationFrame(strangerMAC, m.cfg.Prefix.Addr())
+		client := message{mac: macAddr(foreignMAC), from: netip.MustParseAddr("fd00::33")}
+		probeFrame := solicitationFrame(foreignMAC, m.cfg.Prefix.Addr())
 		if err := m.Acquire(t.Context()); err != nil {
 			t.Fatal(err)
 		}
@@ -197,8 +197,8 @@ func TestAnswers(t *testing.T) {
 		f.mu.Lock()
 		f.sent = nil
 		f.mu.Unlock()
-		f.arrive(question)
-		f.arrive(solicitationFrame(strangerMAC, client.from)) // somebody else's
+		f.arrive(probeFrame)
+		f.arrive(solicitationFrame(foreignMAC, client.from)) // a query for another address
 		synctest.Wait()
 		f.mu.Lock()
 		if len(f.sent) != 1 || f.sent[0].claim != m.cfg.Prefix.Addr() {
@@ -214,8 +214,8 @@ func TestAnswers(t *testing.T) {
 	})
 }
 
-// TestPlainWithoutSentry: where nobody can answer for an address on a carrier it is put where the
-// kernel answers.
+// TestPlainWithoutSentry checks that if no sentry can answer for an address on a carrier, the
+// address is placed where the kernel answers for it.
 func TestPlainWithoutSentry(t *testing.T) {
 	m, f := newPeerManager(t, "fd00::64/64")
 	f.listenErr = errors.New("no packet sockets here")
@@ -227,11 +227,11 @@ func TestPlainWithoutSentry(t *testing.T) {
 	}
 }
 
-// TestCheck asks without taking anything.
+// TestCheck checks that Check probes without taking the address.
 func TestCheck(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m, f := newPeerManager(t, "10.94.0.100/24")
-		f.answer = neighbours(map[netip.Addr]net.HardwareAddr{m.cfg.Prefix.Addr(): strangerMAC})
+		f.answer = neighbors(map[netip.Addr]net.HardwareAddr{m.cfg.Prefix.Addr(): foreignMAC})
 		d, err := m.Check(t.Context())
 		if err != nil || d.Conflict == nil || d.Held || f.present() || d.Device != "eth0" || !d.Vanishes {
 			t.Errorf("%v, %+v", err, d)
@@ -246,7 +246,7 @@ func TestCheck(t *testing.T) {
 	})
 }
 
-// FuzzParseFrame: any frame is refused or says something that makes sense.
+// FuzzParseFrame checks that every frame is either rejected or parsed into a sensible message.
 func FuzzParseFrame(f *testing.F) {
 	v4, v6 := netip.MustParseAddr("10.94.0.100"), netip.MustParseAddr("fd00::64")
 	for _, frame := range [][]byte{

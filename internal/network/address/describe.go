@@ -8,45 +8,46 @@ import (
 	"net/netip"
 )
 
-// Description is the state of an address at this node.
+// Description is the state of an address on this node.
 type Description struct {
 	Address netip.Prefix
-	// Device is the interface whose neighbours reach the address, and MAC its link address, nil
-	// where there are none.
+	// Device is the interface through which neighbors reach the address. MAC is its MAC address, or
+	// nil if it has none.
 	Device string
 	MAC    net.HardwareAddr
-	// Carrier is the interface that has, or would have, the address: Device, or one that is made
-	// for it and goes with the process; it is empty before it is made.
+	// Carrier is the interface that has, or would have, the address: either Device or a dedicated
+	// device that disappears with the process. It is empty until that device is created.
 	Carrier string
-	// Vanishes tells that the address goes with the process in the instant in which it dies. Where
-	// it does not, the kernel keeps it for its lifetime, and clients that connect meanwhile are
-	// refused, and wait.
+	// Vanishes reports whether the address disappears the instant the process dies. If not, the
+	// kernel keeps the address until its lifetime expires, and clients that connect in the meantime
+	// are refused and have to wait.
 	Vanishes bool
-	// Held tells whether this node keeps the address up.
+	// Held reports whether this node currently holds the address.
 	Held bool
-	// Conflict is a machine outside the cluster that has the address too; nil if none was seen.
+	// Conflict describes a machine outside the cluster that also has the address. It is nil if none
+	// was seen.
 	Conflict *Conflict
-	// Err tells why the address is not here although it was asked for, or why this machine cannot
-	// have it; nil if neither.
+	// Err explains why a requested address is not present, or why this machine cannot have it.
+	// Otherwise it is nil.
 	Err error
 }
 
-// Describe tells where the address is or would be, and what is wrong with it.
+// Describe reports where the address is or would be placed, and any problems with it.
 func (m *Manager) Describe() Description {
 	m.mu.Lock()
 	h := m.hold
 	m.mu.Unlock()
-	var p place
+	var p placement
 	var held bool
 	var err error
 	if h != nil {
 		p, held, err = h.state()
 	}
-	if errors.Is(err, errMayNot) {
+	if errors.Is(err, errMayNotHold) {
 		err = nil
 	}
 	if !held {
-		would, findErr := m.would()
+		would, findErr := m.plannedPlacement()
 		if p = would; err == nil && findErr != nil {
 			err = fmt.Errorf("take over %s: %w", m.cfg.Prefix, findErr)
 		}
@@ -57,27 +58,27 @@ func (m *Manager) Describe() Description {
 	}
 }
 
-// Check is Describe after it asked the neighbours, for half a second, whether a machine outside the
-// cluster has the address. It takes nothing, and may be called by any node at any time.
+// Check is like Describe, but first probes for half a second for a machine outside the cluster that
+// has the address. It does not take the address, and any node may call it at any time.
 func (m *Manager) Check(ctx context.Context) (Description, error) {
 	d := m.Describe()
 	if d.Err != nil || d.Held || m.cfg.Peers == nil {
-		return d, nil // the holder watches all the time
+		return d, nil // the holder probes continuously
 	}
-	p, err := m.would()
+	p, err := m.plannedPlacement()
 	if err != nil || len(p.announce.mac) == 0 {
 		return d, err
 	}
-	// One of its own: the node may take the address meanwhile.
-	own := newPost(m.cfg.Prefix.Addr(), m.cfg.Peers, false)
-	if err := m.host.post(p.announce, own); err != nil {
+	// Use a separate registration, because the node may take the address in the meantime.
+	own := newRegistration(m.cfg.Prefix.Addr(), m.cfg.Peers, false)
+	if err := m.host.register(p.announce, own); err != nil {
 		return d, err
 	}
-	defer m.host.leave(own)
-	own.begin()
-	mac, found, err := own.stranger(ctx, checkWait)
+	defer m.host.unregister(own)
+	own.startProbe()
+	mac, found, err := own.awaitConflict(ctx, checkWait)
 	if found {
-		d.Conflict = &Conflict{MAC: mac[:], Since: own.began, Last: own.began}
+		d.Conflict = &Conflict{MAC: mac[:], Since: own.probeStarted, Last: own.probeStarted}
 	}
 	return d, err
 }

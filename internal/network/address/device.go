@@ -15,43 +15,43 @@ import (
 type device struct {
 	index int
 	name  string
-	mac   net.HardwareAddr // empty where there are none, as on loopback
-	// member tells that the interface is in the network of the address that moves without it: by
-	// another address or by a route.
+	mac   net.HardwareAddr // empty if the interface has none, as with loopback
+	// member reports whether the interface is on the floating address's network even without that
+	// address, through another address or a route.
 	member bool
-	// carrier tells that the interface was made to carry moving addresses.
+	// carrier reports whether the interface was created to carry floating addresses.
 	carrier bool
-	up      bool // set up, with somebody at the other end
+	up      bool // administratively up, with a link
 }
 
-// iface is a network interface as the monitor knows it. Those of carriers have neither addresses
-// nor routes here.
+// iface is the monitor's view of a network interface. Addresses and routes are not recorded for
+// carriers.
 type iface struct {
 	index    int
 	name     string
-	mac      net.HardwareAddr // nil where there are none
-	carrier  bool             // made to carry moving addresses, by this process or another
-	up       bool             // set up and with a carrier
+	mac      net.HardwareAddr // nil if the interface has none
+	carrier  bool             // created to carry floating addresses, by this or another process
+	up       bool             // administratively up, with a link
 	networks []netip.Prefix   // its addresses
-	routes   []route          // to neighbours
+	routes   []route          // on-link routes
 }
 
-// route is a route without a gateway, to more than one address and not to everywhere.
+// route is a route without a gateway that is neither a host route nor a default route.
 type route struct {
 	to     netip.Prefix
-	origin int // who made it, RTPROT_ of rtnetlink(7)
+	origin int // creator of the route, an RTPROT_ value of rtnetlink(7)
 }
 
 func (l *iface) has(p netip.Prefix) bool { return slices.Contains(l.networks, p) }
 
-// member tells whether the interface is in the network of a moving address without it: by another
-// address (direct) or by a route. Where the moving address is on the interface already, the routes
-// that the kernel made for addresses may be its own.
+// member reports whether the interface is on a floating address's network even without that
+// address, through another address (direct) or a route. If the floating address is already on the
+// interface, kernel-created routes do not count, since they may stem from that address.
 func (l *iface) member(prefix netip.Prefix) (member, direct bool) {
 	there := false
 	for _, n := range l.networks {
 		there = there || n.Addr() == prefix.Addr()
-		// One without a network may be another moving address.
+		// A single-address prefix may be another floating address.
 		direct = direct || n.Addr() != prefix.Addr() && prefix.Contains(n.Addr()) && !n.IsSingleIP()
 	}
 	return direct || slices.ContainsFunc(l.routes, func(r route) bool {
@@ -59,9 +59,9 @@ func (l *iface) member(prefix netip.Prefix) (member, direct bool) {
 	}), direct
 }
 
-// find finds where the neighbours of an address are, and whether that interface is in its network
-// without it. An interface with an address in the same network goes before one that a route leads
-// to.
+// find returns the interface that leads to an address's neighbors, and whether that interface is on
+// the network even without the address. An interface with an address in the same network takes
+// precedence over an interface that only has a route to it.
 func find(links []iface, name string, prefix netip.Prefix) (found *iface, member, ok bool) {
 	for i := range links {
 		l := &links[i]
@@ -89,25 +89,25 @@ func newDeviceError(links []iface, name string, prefix netip.Prefix) *DeviceErro
 	return e
 }
 
-// DeviceError says that no interface of this machine can have an address.
+// DeviceError reports that no interface on this machine can have an address.
 type DeviceError struct {
-	Device  string // the interface asked for; empty if any would do
+	Device  string // the requested interface; empty if any would do
 	Prefix  netip.Prefix
-	Devices []string // the interfaces that there are, with their addresses
+	Devices []string // the existing interfaces, with their addresses
 }
 
-// Error says what is wrong with the device, and what to do.
+// Error describes the problem and suggests a remedy.
 func (e *DeviceError) Error() string {
 	there := strings.Join(e.Devices, "; ")
 	if e.Device != "" {
-		return fmt.Sprintf("there is no interface %s; this machine has: %s. Correct the name, or leave it out to have the interface found by its network",
+		return fmt.Sprintf("there is no interface %s; this machine has: %s. Correct the name, or omit it to select the interface by its network",
 			e.Device, there)
 	}
-	return fmt.Sprintf("no interface has an address in %s, nor a route to it that needs no gateway; this machine has: %s. Correct the address or the length of its prefix, "+
-		"give an interface an address in %s, or name the interface", e.Prefix.Masked(), there, e.Prefix.Masked())
+	return fmt.Sprintf("no interface has an address in %s or a direct route to that network; this machine has: %s. Correct the address or its prefix length, "+
+		"give an interface an address in %s, or specify the interface", e.Prefix.Masked(), there, e.Prefix.Masked())
 }
 
-// describeLink names an interface and its addresses.
+// describeLink formats an interface's name and addresses.
 func describeLink(name string, networks []netip.Prefix) string {
 	text := make([]string, 0, len(networks))
 	for _, n := range networks {
@@ -128,7 +128,7 @@ func prefixOf(n *net.IPNet) (netip.Prefix, bool) {
 	return netip.PrefixFrom(ip.Unmap(), bits), ok
 }
 
-// linkMAC returns the link address of an Ethernet interface, nil for others.
+// linkMAC returns the MAC address of an Ethernet interface, or nil for other interfaces.
 func linkMAC(l netlink.Link) net.HardwareAddr {
 	if a := l.Attrs(); len(a.HardwareAddr) == 6 && a.Flags&net.FlagLoopback == 0 {
 		return a.HardwareAddr

@@ -1,48 +1,53 @@
-// Package address moves an IP address to the node that leads.
+// Package address moves an IP address to the leader node.
 //
-// A Manager adds the address with a valid lifetime of a few seconds and renews it while its owner
-// still may hold it, so that the kernel itself removes the address of a daemon that hangs or dies.
-// Whatever else takes it away, from a pause of the process to a network that a person sets up
-// again, it is back as soon as that is possible: netlink tells. What users feel depends on the
-// order of things at a take-over, because a Linux client reopens a connection that was reset at
-// once, one that was refused only after seconds, and one that is silent after a minute or more:
+// A Manager adds the address with a valid lifetime of a few seconds and renews it for as long as
+// its owner may hold it, so the kernel itself removes the address if the daemon hangs or dies. If
+// anything else removes the address, such as a pause of the process or an administrator
+// reconfiguring the network, the Manager restores it as soon as possible, prompted by netlink
+// events. The outage that users see depends on the order of the steps in a takeover, because a
+// Linux client reconnects immediately after a reset, only after seconds if it was refused, and
+// after a minute or more if the connection is silent. The order is:
 //
-//  1. the listener is up (ReuseAddr lets it bind before the address is there);
-//  2. Acquire adds the address and announces it by gratuitous ARP or unsolicited neighbour
-//     advertisements, so that neighbours send here; until then packets are dropped, never refused;
-//  3. the clients of the previous holder are tickled, so that they notice that their connections
-//     are gone. The previous holder tickles the clients that only it knew (Host.Orphaned).
+//  1. The listener starts (ReuseAddr lets it bind before the address exists).
+//  2. Acquire adds the address and announces it with gratuitous ARP or
+//     unsolicited neighbor advertisements, so that neighbors send their traffic
+//     here. Until then, packets are dropped, never refused.
+//  3. The previous holder's clients are tickled, so that they notice that their
+//     connections are gone. The previous holder tickles the clients that only it
+//     knew about (Host.Orphaned).
 //
-// The address is on a device that goes with the process (openCarrier), where another address or a
-// route leads to the network without it. Elsewhere it is on the interface that clients are at, and
-// brings the route to them along. For IPv6 that takes two things more: a sentry answers the
-// neighbours' solicitations in the kernel's place, and a guard keeps the kernel from sending the
-// resets of a killed process's connections from an address that it no longer has.
+// If another address or a route already leads to the network, the address is placed on a carrier, a
+// device that disappears with the process (openCarrier). Otherwise it is placed on the
+// client-facing interface, together with a route to the clients. For IPv6, a carrier needs two more
+// things: a sentry answers neighbor solicitations in place of the kernel, and a guard stops the
+// kernel from sending resets for a killed process's connections from an address that it no longer
+// has.
 //
-// # What addresses share
+// # Shared state
 //
-// A Host is one for the process, so that a question among the neighbours, or a change of the
-// network, costs the same for one volume and for a hundred: it has one list of interfaces, kept up
-// to date by events, one carrier, and for each interface one sentry, to which the kernel passes
-// only what concerns its addresses.
+// A process has a single Host, so that a neighbor query or a network change costs the same for one
+// volume as for a hundred. The Host has one interface list, which events keep current, one carrier,
+// and one sentry per interface. The kernel passes a sentry only the frames that concern its
+// addresses.
 //
-// # Who else has the address
+// # Address conflicts
 //
-// Before the address is taken the neighbours are asked who has it (RFC 5227 section 2.1, RFC 4862
-// section 5.4), once, and given 20 ms to answer: a kernel at hand answers within 0.1 ms. Acquire
-// refuses an address that a stranger has. It must not refuse one that a node of the cluster has: a
-// daemon that hangs leaves a kernel behind that answers for the address until its lifetime ends. So
-// the nodes are asked for their own addresses on the same device at the same time, and what they
-// answer with, or have ever answered with, is not a stranger's. If a node answers for the address
-// Acquire continues at once.
+// Before taking the address, the Manager probes for it once (RFC 5227 section 2.1, RFC 4862 section
+// 5.4) and waits 20 ms for replies; a nearby kernel replies within 0.1 ms. Acquire refuses an
+// address that a foreign host (a machine outside the cluster) is using. It must not refuse an
+// address that a cluster node has, because the kernel under a hung daemon keeps answering for the
+// address until its lifetime expires. The Manager therefore also probes the nodes' own addresses,
+// on the same device and at the same time. A MAC address with which a node has ever replied is not
+// foreign. If a node answers for the address, Acquire continues immediately.
 //
-// After a crash nobody answers, and that takes the whole 20 ms to learn. They need not come on top
-// of a failover: Probe asks ahead, when a node begins to campaign, and by the time it leads the
-// answers are there. Acquire waits for what is left of them, never longer.
+// After a crash there is no reply, and it takes the full 20 ms to establish that. This delay need
+// not add to the failover time: Probe sends the query when a node starts to campaign, so the
+// replies have arrived by the time the node is leader. Acquire waits at most for the remainder of
+// the 20 ms.
 //
-// While the address is held the neighbours are asked once a second: a machine that is merely given
-// an address tells nobody but those who ask. The address is defended against whoever answers, or
-// speaks for it otherwise, by announcing it again, so that clients that believed the other machine
-// are back at once, and the conflict is in Describe. An address that is held is never given up for
-// a stranger.
+// While it holds the address, the Manager probes once a second, because a machine that is simply
+// assigned an address reveals it only when asked. If another machine replies or otherwise claims
+// the address, the Manager defends the address by announcing it again, so that misdirected clients
+// return immediately, and Describe reports the conflict. A held address is never released to a
+// foreign host.
 package address

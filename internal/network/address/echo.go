@@ -10,28 +10,30 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// echoHeaderBytes is the header of an echo request or reply (RFC 792, RFC 4443 section 4).
+// echoHeaderBytes is the header size of an echo request or reply (RFC 792, RFC 4443 section 4).
 const echoHeaderBytes = 8
 
-// Pinger sends ICMP echo requests to one machine, by this machine's routes. It never waits, and
-// wakes nobody: replies stay in the kernel until Replies is called. It needs CAP_NET_RAW.
+// Pinger sends ICMP echo requests to one machine, using the local routing table. It never blocks
+// and causes no wakeups: replies stay in the kernel until Replies is called. It requires
+// CAP_NET_RAW.
 type Pinger struct {
 	fd      int
 	to      unix.Sockaddr
-	request []byte // of full size
+	request []byte // the large request
 }
 
-// NewPinger returns one whose large requests are IP packets of so many bytes.
+// NewPinger returns a Pinger whose large requests are IP packets of packetBytes bytes.
 func NewPinger(to netip.Addr, packetBytes int) (*Pinger, error) {
 	p := &Pinger{to: &unix.SockaddrInet6{Addr: to.As16()}}
 	family, protocol, header, request, reply := unix.AF_INET6, unix.IPPROTO_ICMPV6, 40, byte(128), uint32(129)
-	at := uint32(0) // where the ICMP message begins in what the socket gets
+	at := uint32(0) // offset of the ICMP message in a received packet
 	if to.Is4() {
 		p.to = &unix.SockaddrInet4{Addr: to.As4()}
 		family, protocol, header, request, reply, at = unix.AF_INET, unix.IPPROTO_ICMP, 20, 8, 0, 20
 	}
-	// The identifier and the sequence number together tell these replies from all others. The rest
-	// is zeros, so the checksum is the same at any length. With IPv6 the kernel replaces it.
+	// The identifier and the sequence number together distinguish our replies from all others. The
+	// rest is zeros, so the checksum is the same at any length. For IPv6, the kernel replaces the
+	// checksum.
 	id := rand.Uint32()
 	p.request = make([]byte, max(packetBytes-header, echoHeaderBytes))
 	p.request[0] = request
@@ -53,25 +55,25 @@ func NewPinger(to netip.Addr, packetBytes int) (*Pinger, error) {
 	}
 	err = unix.SetsockoptSockFprog(p.fd, unix.SOL_SOCKET, unix.SO_ATTACH_FILTER, &unix.SockFprog{Len: uint16(len(filter)), Filter: &filter[0]})
 	if err != nil {
-		return nil, errors.Join(fmt.Errorf("filter the replies of %s: %w", to, err), p.Close())
+		return nil, errors.Join(fmt.Errorf("filter replies from %s: %w", to, err), p.Close())
 	}
 	return p, nil
 }
 
-// Ping sends a large or a small request, and reports whether this machine has a route for it.
-// Other errors show as replies that do not come.
+// Ping sends a large or a small request and reports whether this machine has a route for it. Other
+// errors appear as missing replies.
 func (p *Pinger) Ping(large bool) (routed bool) {
 	request := p.request
 	if !large {
 		request = request[:echoHeaderBytes]
 	}
 	err := unix.Sendto(p.fd, request, 0, p.to)
-	return err != unix.ENETUNREACH && err != unix.EHOSTUNREACH && err != unix.EINVAL // the last is a blackhole route
+	return err != unix.ENETUNREACH && err != unix.EHOSTUNREACH && err != unix.EINVAL // EINVAL means a blackhole route
 }
 
-// Replies reports which kinds have come since the last call.
+// Replies reports which kinds of reply have arrived since the last call.
 func (p *Pinger) Replies() (large, small bool) {
-	var b [64]byte // more than a small one takes
+	var b [64]byte // larger than a small reply
 	for range 16 {
 		n, err := unix.Read(p.fd, b[:])
 		if err != nil {
@@ -82,5 +84,5 @@ func (p *Pinger) Replies() (large, small bool) {
 	return large, small
 }
 
-// Close gives the socket up.
+// Close closes the socket.
 func (p *Pinger) Close() error { return unix.Close(p.fd) }

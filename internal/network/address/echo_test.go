@@ -7,7 +7,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// TestPinger has two ping this machine: each gets its own replies only.
+// TestPinger checks that two Pingers that ping this machine each receive only their own replies.
 func TestPinger(t *testing.T) {
 	for _, ip := range []string{"127.0.0.1", "::1"} {
 		t.Run(ip, func(t *testing.T) {

@@ -12,10 +12,10 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// eventBuffer is room for what the kernel says at once.
+// eventBuffer is the size of the buffer for one batch of kernel messages.
 const eventBuffer = 32 << 10
 
-// subscribe opens one socket for the changes of interfaces, addresses and routes (rtnetlink(7)).
+// subscribe opens a single socket for interface, address and route changes (rtnetlink(7)).
 func (*kernel) subscribe() (events, error) {
 	fd, err := unix.Socket(unix.AF_NETLINK, unix.SOCK_RAW|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK, unix.NETLINK_ROUTE)
 	if err != nil {
@@ -27,16 +27,16 @@ func (*kernel) subscribe() (events, error) {
 	}
 	if err := unix.Bind(fd, &unix.SockaddrNetlink{Family: unix.AF_NETLINK, Groups: groups}); err != nil {
 		unix.Close(fd)
-		return nil, fmt.Errorf("subscribe to changes of the network: %w", err)
+		return nil, fmt.Errorf("subscribe to network changes: %w", err)
 	}
 	return &netlinkEvents{file: os.NewFile(uintptr(fd), "netlink socket"), buf: make([]byte, eventBuffer)}, nil
 }
 
-// parseEvents reads what the kernel says, and leaves out routes that lead to no neighbours.
+// parseEvents parses the kernel's messages, skipping routes that are not on-link.
 func parseEvents(b []byte) ([]event, error) {
 	messages, err := syscall.ParseNetlinkMessage(b)
 	if err != nil {
-		return nil, errOverrun // cut short
+		return nil, errOverrun // truncated
 	}
 	all := make([]event, 0, len(messages))
 	for i := range messages {
@@ -51,7 +51,7 @@ func parseEvents(b []byte) ([]event, error) {
 				all = append(all, e)
 			}
 		case unix.RTM_NEWROUTE, unix.RTM_DELROUTE:
-			if leadsToNeighbours(m) {
+			if leadsToNeighbors(m) {
 				all = append(all, event{})
 			}
 		}
@@ -59,7 +59,7 @@ func parseEvents(b []byte) ([]event, error) {
 	return all, nil
 }
 
-// parseAddressEvent reads an ifaddrmsg.
+// parseAddressEvent parses an ifaddrmsg.
 func parseAddressEvent(m *syscall.NetlinkMessage) (event, bool) {
 	if len(m.Data) < unix.SizeofIfAddrmsg {
 		return event{}, false
@@ -70,7 +70,7 @@ func parseAddressEvent(m *syscall.NetlinkMessage) (event, bool) {
 	}
 	var ip netip.Addr
 	for _, a := range attrs {
-		// Where there is a local address the other one is the far end's.
+		// If IFA_LOCAL is present, IFA_ADDRESS is the address of the remote end.
 		if a.Attr.Type == unix.IFA_LOCAL || a.Attr.Type == unix.IFA_ADDRESS && !ip.IsValid() {
 			if parsed, ok := netip.AddrFromSlice(a.Value); ok {
 				ip = parsed
@@ -89,9 +89,9 @@ func parseAddressEvent(m *syscall.NetlinkMessage) (event, bool) {
 	return e, true
 }
 
-// leadsToNeighbours tells whether a route may be one of those that an iface has. A router may have
-// a million others.
-func leadsToNeighbours(m *syscall.NetlinkMessage) bool {
+// leadsToNeighbors reports whether a route may belong in iface.routes. A router can have a million
+// other routes.
+func leadsToNeighbors(m *syscall.NetlinkMessage) bool {
 	if len(m.Data) < unix.SizeofRtMsg {
 		return false
 	}
@@ -116,7 +116,8 @@ func leadsToNeighbours(m *syscall.NetlinkMessage) bool {
 	return true
 }
 
-// listAttempts is how often a listing is tried that the kernel says was interrupted by a change.
+// listAttempts is the number of attempts at a listing that the kernel reports as interrupted by a
+// change.
 const listAttempts = 3
 
 // interfaces implements tables.
@@ -155,7 +156,7 @@ func listInterfaces() ([]iface, error) {
 		err := netlink.RouteListFilteredIter(family, &netlink.Route{}, 0, func(r netlink.Route) bool {
 			i, there := at[r.LinkIndex]
 			dst, ok := prefixOf(r.Dst)
-			// The route to the address alone is its own, and the one to everywhere says nothing.
+			// A host route may be the address's own, and a default route is uninformative.
 			if ok && there && !all[i].carrier && r.Protocol != routeOrigin && r.Gw == nil && r.Via == nil && len(r.MultiPath) == 0 && dst.Bits() > 0 && !dst.IsSingleIP() {
 				all[i].routes = append(all[i].routes, route{to: dst, origin: int(r.Protocol)})
 			}

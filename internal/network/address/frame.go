@@ -6,7 +6,7 @@ import (
 	"net/netip"
 )
 
-// Protocol numbers that frames and packets carry.
+// Protocol numbers used in frames and packets.
 const (
 	etherTypeARP  = 0x0806
 	etherTypeIPv6 = 0x86dd
@@ -14,7 +14,7 @@ const (
 	protoICMPv6   = 58
 )
 
-// Messages and options of neighbour discovery (RFC 4861 section 4).
+// Neighbor discovery messages and options (RFC 4861 section 4).
 const (
 	icmpSolicitation  = 135
 	icmpAdvertisement = 136
@@ -22,7 +22,7 @@ const (
 	optTargetMAC      = 2
 )
 
-// Operations of ARP (RFC 826).
+// ARP operations (RFC 826).
 const (
 	arpRequest = 1
 	arpReply   = 2
@@ -31,7 +31,7 @@ const (
 // minFrame is the length of the shortest Ethernet frame, without its checksum.
 const minFrame = 60
 
-// macAddr is a link address of Ethernet, as a key.
+// macAddr is an Ethernet address that can serve as a map key.
 type macAddr [6]byte
 
 func (a macAddr) String() string { return net.HardwareAddr(a[:]).String() }
@@ -42,9 +42,9 @@ var (
 	allNodesMAC = macAddr{0x33, 0x33, 0, 0, 0, 1}
 )
 
-// arpFrame announces that ip is at mac, to everyone (RFC 5227 section 3 and RFC 2002 section 4.6):
-// sender and target address are the same. Some stacks heed requests only and some replies only, so
-// both are sent.
+// arpFrame builds a broadcast announcement that ip is at mac (RFC 5227 section 3 and RFC 2002
+// section 4.6), with identical sender and target addresses. Some stacks honor only requests and
+// some only replies, so both are sent.
 func arpFrame(mac net.HardwareAddr, ip netip.Addr, op uint16) []byte {
 	target := make(net.HardwareAddr, 6)
 	if op == arpReply {
@@ -53,13 +53,12 @@ func arpFrame(mac net.HardwareAddr, ip netip.Addr, op uint16) []byte {
 	return arp(broadcast, op, mac, ip, target, ip)
 }
 
-// arpProbe asks who has ip, without saying that anybody else has an address (RFC 5227 section
-// 2.1.1).
+// arpProbe builds a query for ip that does not claim a sender address (RFC 5227 section 2.1.1).
 func arpProbe(mac net.HardwareAddr, ip netip.Addr) []byte {
 	return arp(broadcast, arpRequest, mac, netip.IPv4Unspecified(), make(net.HardwareAddr, 6), ip)
 }
 
-// arp is an ARP frame (RFC 826).
+// arp builds an ARP frame (RFC 826).
 func arp(to macAddr, op uint16, senderMAC net.HardwareAddr, sender netip.Addr, targetMAC net.HardwareAddr, target netip.Addr) []byte {
 	f := make([]byte, 0, minFrame)
 	f = append(f, to[:]...)
@@ -74,21 +73,21 @@ func arp(to macAddr, op uint16, senderMAC net.HardwareAddr, sender netip.Addr, t
 	return f[:minFrame]
 }
 
-// Flags of a neighbour advertisement (RFC 4861 section 4.4).
+// Neighbor advertisement flags (RFC 4861 section 4.4).
 const (
 	flagSolicited = 0x40
 	flagOverride  = 0x20
 )
 
-// advertisementFrame is an unsolicited neighbour advertisement to all nodes that overrides what
-// they knew (RFC 4861 sections 4.4 and 7.2.6).
+// advertisementFrame builds an unsolicited neighbor advertisement to all nodes that overrides their
+// cache entries (RFC 4861 sections 4.4 and 7.2.6).
 func advertisementFrame(mac net.HardwareAddr, ip netip.Addr) []byte {
 	return advertisement(mac, ip, allNodesMAC, allNodes, flagOverride)
 }
 
-// answerFrame answers a request or solicitation for m.asks with mac (RFC 826, RFC 4861 section
-// 7.2.4). Who solicits without an address, as for duplicate address detection, is told together
-// with all others.
+// answerFrame builds the reply to a request or solicitation for m.asks (RFC 826, RFC 4861 section
+// 7.2.4). If the solicitation has no source address, as in duplicate address detection, the reply
+// goes to all nodes.
 func answerFrame(mac net.HardwareAddr, m *message) []byte {
 	if m.asks.Is4() {
 		return arp(m.mac, arpReply, mac, m.asks, m.mac[:], m.from)
@@ -104,22 +103,22 @@ func advertisement(mac net.HardwareAddr, ip netip.Addr, toMAC macAddr, to netip.
 	icmp = append(icmp, ip.AsSlice()...)
 	icmp = append(icmp, optTargetMAC, 1) // 8 bytes long
 	icmp = append(icmp, mac...)
-	return neighbourFrame(mac, ip, toMAC, to, icmp)
+	return neighborFrame(mac, ip, toMAC, to, icmp)
 }
 
-// solicitationFrame asks who has ip, without saying that anybody else has an address, as duplicate
-// address detection does (RFC 4862 section 5.4.2).
+// solicitationFrame builds a query for ip that does not claim a source address, as in duplicate
+// address detection (RFC 4862 section 5.4.2).
 func solicitationFrame(mac net.HardwareAddr, ip netip.Addr) []byte {
 	return solicitation(mac, netip.IPv6Unspecified(), ip, nil)
 }
 
-// inquiryFrame asks who has ip for the one that asks alone (RFC 4861 section 4.3), from the
-// link-local address that goes with mac.
+// inquiryFrame builds a query for ip that is answered by unicast (RFC 4861 section 4.3). Its source
+// is the link-local address derived from mac.
 func inquiryFrame(mac net.HardwareAddr, ip netip.Addr) []byte {
 	return solicitation(mac, linkLocal(mac), ip, append([]byte{optSourceMAC, 1}, mac...))
 }
 
-// linkLocal is the link-local address that is made of a link address (RFC 4291 appendix A).
+// linkLocal derives a link-local address from a MAC address (RFC 4291 appendix A).
 func linkLocal(mac net.HardwareAddr) netip.Addr {
 	return netip.AddrFrom16([16]byte{0xfe, 0x80, 8: mac[0] ^ 2, mac[1], mac[2], 0xff, 0xfe, mac[3], mac[4], mac[5]})
 }
@@ -128,19 +127,20 @@ func solicitation(mac net.HardwareAddr, from, ip netip.Addr, options []byte) []b
 	group := solicitedNode(ip).As16()
 	icmp := append([]byte{icmpSolicitation, 0, 0, 0, 0, 0, 0, 0}, ip.AsSlice()...)
 	toMAC := macAddr{0x33, 0x33, group[12], group[13], group[14], group[15]}
-	return neighbourFrame(mac, from, toMAC, netip.AddrFrom16(group), append(icmp, options...))
+	return neighborFrame(mac, from, toMAC, netip.AddrFrom16(group), append(icmp, options...))
 }
 
-// solicitedNode is the multicast group that solicitations for ip go to (RFC 4291 section 2.7.1).
+// solicitedNode returns the multicast group to which solicitations for ip are sent (RFC 4291
+// section 2.7.1).
 func solicitedNode(ip netip.Addr) netip.Addr {
 	group, a := netip.MustParseAddr("ff02::1:ff00:0").As16(), ip.As16()
 	copy(group[13:], a[13:])
 	return netip.AddrFrom16(group)
 }
 
-// neighbourFrame puts a message of neighbour discovery, whose checksum is zero as yet, into a
-// frame.
-func neighbourFrame(mac net.HardwareAddr, from netip.Addr, toMAC macAddr, to netip.Addr, icmp []byte) []byte {
+// neighborFrame wraps a neighbor discovery message in a frame and fills in its checksum, which must
+// be zero on entry.
+func neighborFrame(mac net.HardwareAddr, from netip.Addr, toMAC macAddr, to netip.Addr, icmp []byte) []byte {
 	binary.BigEndian.PutUint16(icmp[2:], checksum(pseudoHeader(from, to, protoICMPv6, len(icmp)), icmp))
 	f := append(toMAC[:], mac...)
 	f = binary.BigEndian.AppendUint16(f, etherTypeIPv6)
@@ -148,8 +148,8 @@ func neighbourFrame(mac net.HardwareAddr, from netip.Addr, toMAC macAddr, to net
 	return append(f, icmp...)
 }
 
-// tickle is a TCP segment from server to client with nothing but the ACK flag and a sequence number
-// that fits nowhere, in an IP packet of its own.
+// tickle builds an IP packet with a TCP segment from server to client that has only the ACK flag
+// and an out-of-window sequence number.
 func tickle(server, client netip.AddrPort) []byte {
 	tcp := make([]byte, 20)
 	binary.BigEndian.PutUint16(tcp[0:], server.Port())
@@ -165,7 +165,7 @@ func tickle(server, client netip.AddrPort) []byte {
 	return append(ipv6Header(from, to, protoTCP, 64, len(tcp)), tcp...)
 }
 
-// ipv4Header is a header without options or fragmentation (RFC 791 section 3.1).
+// ipv4Header builds a header without options or fragmentation (RFC 791 section 3.1).
 func ipv4Header(from, to netip.Addr, proto byte, payload int) []byte {
 	src, dst := from.As4(), to.As4()
 	h := []byte{0x45, 0, 0, 0, 0, 0, 0x40, 0, 64, proto, 0, 0}
@@ -176,7 +176,7 @@ func ipv4Header(from, to netip.Addr, proto byte, payload int) []byte {
 	return h
 }
 
-// ipv6Header is a header without extensions (RFC 8200 section 3).
+// ipv6Header builds a header without extensions (RFC 8200 section 3).
 func ipv6Header(from, to netip.Addr, proto, hopLimit byte, payload int) []byte {
 	src, dst := from.As16(), to.As16()
 	h := []byte{0x60, 0, 0, 0}
@@ -186,15 +186,16 @@ func ipv6Header(from, to netip.Addr, proto, hopLimit byte, payload int) []byte {
 	return append(h, dst[:]...)
 }
 
-// pseudoHeader is what the checksum of TCP (RFC 9293 section 3.1) and ICMPv6 (RFC 8200 section 8.1)
-// covers besides the payload. The form of IPv6 sums up to the right value for IPv4 too.
+// pseudoHeader builds the pseudo-header that the checksums of TCP (RFC 9293 section 3.1) and ICMPv6
+// (RFC 8200 section 8.1) cover. The IPv6 form also yields the correct sum for IPv4.
 func pseudoHeader(from, to netip.Addr, proto byte, payload int) []byte {
 	h := append(from.AsSlice(), to.AsSlice()...)
 	h = binary.BigEndian.AppendUint32(h, uint32(payload))
 	return append(h, 0, 0, 0, proto)
 }
 
-// checksum is the Internet checksum (RFC 1071) of pieces of even length, one after the other.
+// checksum returns the Internet checksum (RFC 1071) of the concatenated pieces, each of which must
+// have an even length.
 func checksum(pieces ...[]byte) uint16 {
 	var sum uint32
 	for _, p := range pieces {

@@ -11,7 +11,7 @@ import (
 
 var testMAC = net.HardwareAddr{0x02, 0x11, 0x22, 0x33, 0x44, 0x55}
 
-// unhex reads bytes written in hexadecimal, with spaces for the eye.
+// unhex decodes hexadecimal bytes, ignoring spaces.
 func unhex(t *testing.T, s string) []byte {
 	t.Helper()
 	b, err := hex.DecodeString(strings.Join(strings.Fields(s), ""))
@@ -21,7 +21,7 @@ func unhex(t *testing.T, s string) []byte {
 	return b
 }
 
-// The checksums in the bytes expected here and below were computed by another program.
+// The checksums in the expected bytes, here and below, were computed by another program.
 func TestFrames(t *testing.T) {
 	v4 := netip.MustParseAddr("10.94.0.100")
 	v6 := netip.MustParseAddr("fd00::64")
@@ -38,7 +38,7 @@ func TestFrames(t *testing.T) {
 			ffffffffffff 021122334455 0806
 			0001 0800 06 04 0002 021122334455 0a5e0064 021122334455 0a5e0064
 			000000000000000000000000000000000000`},
-		{"unsolicited neighbour advertisement", advertisementFrame(testMAC, v6), `
+		{"unsolicited neighbor advertisement", advertisementFrame(testMAC, v6), `
 			333300000001 021122334455 86dd
 			60000000 0020 3a ff fd000000000000000000000000000064 ff020000000000000000000000000001
 			88 00 f33c 20000000 fd000000000000000000000000000064 02 01 021122334455`},
@@ -54,7 +54,7 @@ func TestFrames(t *testing.T) {
 			3333ff000064 021122334455 86dd
 			60000000 0018 3a ff 00000000000000000000000000000000 ff0200000000000000000001ff000064
 			87 00 7cdf 00000000 fd000000000000000000000000000064`},
-		{"solicited neighbour advertisement", answerFrame(testMAC, &message{mac: macAddr{2, 0, 0, 0, 0, 9}, asks: v6, from: netip.MustParseAddr("fd00::33")}), `
+		{"solicited neighbor advertisement", answerFrame(testMAC, &message{mac: macAddr{2, 0, 0, 0, 0, 9}, asks: v6, from: netip.MustParseAddr("fd00::33")}), `
 			020000000009 021122334455 86dd
 			60000000 0020 3a ff fd000000000000000000000000000064 fd000000000000000000000000000033
 			88 00 b50c 60000000 fd000000000000000000000000000064 02 01 021122334455`},
@@ -81,7 +81,7 @@ func TestTicklePacket(t *testing.T) {
 	}
 }
 
-// TestChecksum is the example of RFC 1071 section 3, and the property that a receiver checks.
+// TestChecksum checks the example in RFC 1071 section 3, and the property that a receiver verifies.
 func TestChecksum(t *testing.T) {
 	if got := checksum([]byte{0x00, 0x01, 0xf2, 0x03}, []byte{0xf4, 0xf5, 0xf6, 0xf7}); got != ^uint16(0xddf2) {
 		t.Errorf("got %#x, want %#x", got, ^uint16(0xddf2))

@@ -13,21 +13,21 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// A guard keeps the kernel from sending what comes from an IPv6 address that it no longer has: the
-// resets of a killed process's connections above all. For IPv4 the kernel does not send such
-// packets; for IPv6 nobody checks.
+// A guard stops the kernel from sending packets from an IPv6 address that it no longer has, above
+// all the resets for a killed process's connections. The kernel does not send such packets for
+// IPv4, but has no such check for IPv6.
 //
-// A rule makes what comes from the address look into a table of its own first. There a route leads
-// to the carrier, and is as good as none, because the rule suppresses routes to the carriers' group
-// of interfaces, so that the usual tables decide; and a worse route swallows everything. The former
-// goes with the carrier, or with its lifetime, and the latter remains. Where the address is not,
-// the remains do no harm.
+// A rule sends packets from the address to a dedicated routing table first. That table has two
+// routes. The preferred route leads to the carrier, and the rule suppresses routes to the carriers'
+// interface group, so the usual tables decide. The other route is a blackhole. The preferred route
+// disappears with the carrier or when its lifetime expires, and the blackhole remains. The
+// leftovers are harmless on a machine that does not have the address.
 const (
-	guardPriority = 100        // of the rule; before those that people make
-	carrierGroup  = 0x4864     // of interfaces
-	guardMetric   = 1          // of the route to the carrier
-	swallowMetric = 1 << 16    // of the route that swallows
-	guardTables   = 0x48000000 // to which a hash of the address is added
+	guardPriority   = 100        // rule priority; ahead of administrators' rules
+	carrierGroup    = 0x4864     // interface group
+	guardMetric     = 1          // metric of the route to the carrier
+	blackholeMetric = 1 << 16    // metric of the blackhole route
+	guardTables     = 0x48000000 // base table number, to which a hash of the address is added
 )
 
 // rtaExpires is RTA_EXPIRES of linux/rtnetlink.h: the lifetime of a route, in seconds.
@@ -39,9 +39,9 @@ func guardTable(ip netip.Addr) int {
 	return guardTables | int(h.Sum32()&0xffffff)
 }
 
-// guard sets up the guard of an address, or renews it, for a lifetime.
+// guard sets up or renews the guard of an address for the given lifetime.
 func (*kernel) guard(d device, ip netip.Addr, lifetime time.Duration) error {
-	// This one first: without it the other two stop everything.
+	// Add this route first. Without it, the blackhole and the rule would block all traffic.
 	msg := nl.NewRtMsg()
 	msg.Family, msg.Table = unix.AF_INET6, unix.RT_TABLE_UNSPEC
 	err := request(unix.RTM_NEWROUTE, unix.NLM_F_CREATE|unix.NLM_F_REPLACE, msg,
@@ -52,7 +52,7 @@ func (*kernel) guard(d device, ip netip.Addr, lifetime time.Duration) error {
 	if err != nil {
 		return fmt.Errorf("guard %s: add route to %s: %w", ip, d.name, err)
 	}
-	if err := netlink.RouteReplace(swallowRoute(ip)); err != nil {
+	if err := netlink.RouteReplace(blackholeRoute(ip)); err != nil {
 		return fmt.Errorf("guard %s: add route: %w", ip, err)
 	}
 	if err := guardRule(unix.RTM_NEWRULE, unix.NLM_F_CREATE|unix.NLM_F_EXCL, ip); err != nil && !errors.Is(err, unix.EEXIST) {
@@ -61,22 +61,22 @@ func (*kernel) guard(d device, ip netip.Addr, lifetime time.Duration) error {
 	return nil
 }
 
-// closeGuard makes the kernel swallow what comes from the address, if there is a guard.
+// closeGuard makes the kernel drop packets from the address, if it has a guard.
 func (*kernel) closeGuard(d device, ip netip.Addr) error {
-	route := netlink.Route{Table: guardTable(ip), LinkIndex: d.index, Dst: everywhere(), Priority: guardMetric}
+	route := netlink.Route{Table: guardTable(ip), LinkIndex: d.index, Dst: defaultDestination(), Priority: guardMetric}
 	if err := netlink.RouteDel(&route); err != nil && !errors.Is(err, unix.ESRCH) {
 		return fmt.Errorf("guard %s: remove route to %s: %w", ip, d.name, err)
 	}
 	return nil
 }
 
-// unguard removes all that is left of a guard.
+// unguard removes the remains of a guard.
 func (*kernel) unguard(ip netip.Addr) error {
 	err := guardRule(unix.RTM_DELRULE, 0, ip)
 	if errors.Is(err, unix.ENOENT) || errors.Is(err, unix.EAFNOSUPPORT) {
-		return nil // there is none
+		return nil // no guard exists
 	}
-	if routeErr := netlink.RouteDel(swallowRoute(ip)); !errors.Is(routeErr, unix.ESRCH) {
+	if routeErr := netlink.RouteDel(blackholeRoute(ip)); !errors.Is(routeErr, unix.ESRCH) {
 		err = errors.Join(err, routeErr)
 	}
 	if err != nil {
@@ -85,8 +85,8 @@ func (*kernel) unguard(ip netip.Addr) error {
 	return nil
 }
 
-// guardRule adds or removes the rule, which is for packets of this machine only, not for those that
-// it forwards.
+// guardRule adds or removes the rule, which applies to locally generated packets but not to
+// forwarded packets.
 func guardRule(kind, flags int, ip netip.Addr) error {
 	rule := &nl.RtMsg{RtMsg: unix.RtMsg{Family: unix.AF_INET6, Src_len: 128, Type: nl.FR_ACT_TO_TBL}}
 	return request(kind, flags, rule,
@@ -97,7 +97,7 @@ func guardRule(kind, flags int, ip netip.Addr) error {
 		number(nl.FRA_SUPPRESS_IFGROUP, carrierGroup))
 }
 
-// request sends what package netlink has no words for.
+// request sends a request that package netlink does not support.
 func request(kind, flags int, msg *nl.RtMsg, attrs ...*nl.RtAttr) error {
 	r := nl.NewNetlinkRequest(kind, flags|unix.NLM_F_ACK)
 	r.AddData(msg)
@@ -110,8 +110,8 @@ func request(kind, flags int, msg *nl.RtMsg, attrs ...*nl.RtAttr) error {
 
 func number(kind, value int) *nl.RtAttr { return nl.NewRtAttr(kind, nl.Uint32Attr(uint32(value))) }
 
-func swallowRoute(ip netip.Addr) *netlink.Route {
-	return &netlink.Route{Table: guardTable(ip), Type: unix.RTN_BLACKHOLE, Dst: everywhere(), Priority: swallowMetric, Family: netlink.FAMILY_V6}
+func blackholeRoute(ip netip.Addr) *netlink.Route {
+	return &netlink.Route{Table: guardTable(ip), Type: unix.RTN_BLACKHOLE, Dst: defaultDestination(), Priority: blackholeMetric, Family: netlink.FAMILY_V6}
 }
 
-func everywhere() *net.IPNet { return &net.IPNet{IP: net.IPv6zero, Mask: net.CIDRMask(0, 128)} }
+func defaultDestination() *net.IPNet { return &net.IPNet{IP: net.IPv6zero, Mask: net.CIDRMask(0, 128)} }

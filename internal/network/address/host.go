@@ -9,9 +9,9 @@ import (
 	"sync"
 )
 
-// Host is this machine, as the addresses of all volumes share it: one monitor of its interfaces,
-// kept up to date by the kernel's events, one carrier, and one sentry for each interface. A process
-// needs one. Its methods may be called from several goroutines.
+// Host holds the state that the addresses of all volumes on this machine share: one interface
+// monitor, which kernel events keep current, one carrier, and one sentry per interface. A process
+// needs one Host. It is safe for concurrent use.
 type Host struct {
 	net     network
 	log     *slog.Logger
@@ -21,14 +21,14 @@ type Host struct {
 	orphans orphans
 
 	mu       sync.Mutex
-	carrier  *device // made at first use
+	carrier  *device // created on first use
 	opened   io.Closer
-	plain    bool            // there can be no carrier
-	sentries map[int]*sentry // by the index of the interface
+	plain    bool            // a carrier cannot be created
+	sentries map[int]*sentry // by interface index
 }
 
-// NewHost makes a Host; it does nothing before it is asked. Logger gets what goes wrong in the
-// background.
+// NewHost creates a Host, which stays idle until it is first used. Background errors are written to
+// log.
 func NewHost(log *slog.Logger) *Host { return newHost(&kernel{}, log) }
 
 func newHost(n network, log *slog.Logger) *Host {
@@ -39,7 +39,7 @@ func newHost(n network, log *slog.Logger) *Host {
 	}
 }
 
-// Close ends the Host. No Manager may use it any more.
+// Close shuts down the Host. No Manager may use it afterward.
 func (h *Host) Close() error {
 	h.orphans.close()
 	h.sweeper.work.Wait()
@@ -52,19 +52,18 @@ func (h *Host) Close() error {
 	return errors.Join(errs...)
 }
 
-// Interface is the network interface by which clients reach an address.
+// Interface is the network interface through which clients reach an address.
 type Interface struct {
-	// Name is what the interface is called.
+	// Name is the name of the interface.
 	Name string
-	// Up tells that it is set up and has a carrier: that there is somebody at the other end of the
-	// cable, as far as it can tell.
+	// Up reports whether the interface is administratively up and detects a link.
 	Up bool
 }
 
-// Interface tells by which interface clients reach an address, and returns a channel that is closed
-// when the answer may be another one. That goes for an error, too, which is a *DeviceError if this
-// machine has no such interface. Without the name of a device the one in the address's network is
-// found.
+// Interface returns the interface through which clients reach an address, and a channel that is
+// closed when the result may have changed. The channel is also valid on error. The error is a
+// *DeviceError if this machine has no such interface. If device is empty, the interface on the
+// address's network is selected.
 func (h *Host) Interface(prefix netip.Prefix, device string) (Interface, <-chan struct{}, error) {
 	links, changed, err := h.monitor.view()
 	if err != nil {
@@ -77,15 +76,15 @@ func (h *Host) Interface(prefix netip.Prefix, device string) (Interface, <-chan 
 	return Interface{Name: l.name, Up: l.up}, changed, nil
 }
 
-// openCarrier returns the carrier of this process's addresses, and makes it if need be; false:
-// there can be none.
+// openCarrier returns the carrier for this process's addresses, creating it if necessary. It
+// returns false if a carrier cannot be created.
 func (h *Host) openCarrier() (device, bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if h.carrier == nil && !h.plain {
 		carrier, opened, err := h.net.carrier()
 		if err != nil {
-			h.log.Warn("addresses will outlive a killed process for their lifetime, and clients will wait for longer", "err", err)
+			h.log.Warn("addresses will outlive a killed process until their lifetime expires, so clients will wait longer", "err", err)
 			h.plain = true
 		} else {
 			h.carrier, h.opened = &carrier, opened
@@ -97,7 +96,8 @@ func (h *Host) openCarrier() (device, bool) {
 	return *h.carrier, true
 }
 
-// currentCarrier is openCarrier without making anything: the device is nameless before it is made.
+// currentCarrier is like openCarrier, but creates nothing. The device has no name until it is
+// created.
 func (h *Host) currentCarrier() (device, bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -107,13 +107,13 @@ func (h *Host) currentCarrier() (device, bool) {
 	return *h.carrier, true
 }
 
-// lostCarrier forgets a carrier that is no longer there, as somebody has deleted it.
+// lostCarrier forgets a carrier that was deleted externally.
 func (h *Host) lostCarrier(d device) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if h.carrier != nil && h.carrier.index == d.index {
 		if err := h.closeCarrierLocked(); err != nil {
-			h.log.Debug("cannot close a carrier that was deleted", "err", err)
+			h.log.Debug("cannot close a deleted carrier", "err", err)
 		}
 	}
 }
@@ -127,14 +127,15 @@ func (h *Host) closeCarrierLocked() error {
 	return opened.Close()
 }
 
-// post begins to look after an address on an interface, where all addresses share a sentry.
-func (h *Host) post(d device, p *post) error {
+// register starts monitoring an address on an interface. All addresses on an interface share a
+// sentry.
+func (h *Host) register(d device, p *registration) error {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	s := h.sentries[d.index]
 	if s != nil && !bytes.Equal(s.dev.mac, d.mac) {
-		// Its link address has changed. Posts that are on the old one move when their managers look
-		// again.
+		// The MAC address has changed. Registrations on the old sentry move when their managers
+		// next check.
 		delete(h.sentries, d.index)
 		s = nil
 	}
@@ -154,8 +155,8 @@ func (h *Host) post(d device, p *post) error {
 	return nil
 }
 
-// leave ends a post, and its sentry with the last one.
-func (h *Host) leave(p *post) {
+// unregister removes a registration, and closes its sentry if no others remain.
+func (h *Host) unregister(p *registration) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	s := p.sentry

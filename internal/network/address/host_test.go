@@ -8,8 +8,8 @@ import (
 	"time"
 )
 
-// TestHostShares: a hundred volumes that campaign at once list the interfaces once, listen with one
-// socket, and ask for the other nodes once.
+// TestHostShares checks that a hundred volumes that campaign simultaneously list the interfaces
+// once, listen on one socket, and probe the other nodes once.
 func TestHostShares(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const volumes = 100
@@ -30,7 +30,7 @@ func TestHostShares(t *testing.T) {
 			}
 			all, ip = append(all, m), ip.Next()
 		}
-		for range 3 { // elections that lead nowhere
+		for range 3 { // unsuccessful elections
 			for _, m := range all {
 				m.Probe()
 			}
@@ -64,7 +64,7 @@ func TestHostShares(t *testing.T) {
 	})
 }
 
-// TestFrameFilterFits: the kernel takes programs of 4096 instructions at most.
+// TestFrameFilterFits checks that filters stay within the kernel's limit of 4096 instructions.
 func TestFrameFilterFits(t *testing.T) {
 	for _, n := range []int{0, 1, maxFiltered / 2, maxFiltered, 10 * maxFiltered} {
 		ips := make([]netip.Addr, n)

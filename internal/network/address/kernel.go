@@ -15,48 +15,49 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// network is what the addresses need of the kernel.
+// network is the set of kernel operations that this package uses.
 type network interface {
 	tables
-	// carrier makes a device of the process's own for addresses, see openCarrier.
+	// carrier creates a device for addresses that belongs to this process; see openCarrier.
 	carrier() (device, io.Closer, error)
-	// add puts the address on the interface, or renews it there, for a lifetime.
+	// add adds the address to the interface, or renews it, for the given lifetime.
 	add(d device, prefix netip.Prefix, lifetime time.Duration) error
-	// remove takes the address off the interface; that it is not there is no error.
+	// remove removes the address from the interface. A missing address is not an error.
 	remove(d device, prefix netip.Prefix) error
-	// route makes a network reachable by an interface as long as it has the address.
+	// route makes a network reachable through an interface for as long as the interface has the
+	// address.
 	route(d device, to netip.Prefix, from netip.Addr) error
 	unroute(d device, to netip.Prefix) error
-	// guard makes sure that no packets from an address leave when the carrier or the address on it
-	// is gone, for a lifetime; closeGuard keeps them from leaving from now on; unguard ends all
-	// that.
+	// guard ensures that no packets are sent from an address once the carrier or the address on it
+	// is gone; it is renewed with the given lifetime. closeGuard blocks such packets immediately,
+	// and unguard removes the guard.
 	guard(d device, ip netip.Addr, lifetime time.Duration) error
 	closeGuard(d device, ip netip.Addr) error
 	unguard(ip netip.Addr) error
-	// send puts an Ethernet frame out.
+	// send transmits an Ethernet frame.
 	send(d device, frame []byte) error
-	// listen receives the frames of an Ethernet type that arrive at the interface.
+	// listen receives the frames of one EtherType that arrive on the interface.
 	listen(d device, etherType uint16) (port, error)
-	// join makes this machine a member of a multicast group until that is closed.
+	// join joins a multicast group until the returned Closer is closed.
 	join(d device, group netip.Addr) (io.Closer, error)
-	// macs lists the link addresses of this machine.
+	// macs lists the MAC addresses of this machine.
 	macs() ([]net.HardwareAddr, error)
-	// answersForAll tells whether the kernel answers ARP on the interface for the addresses of
-	// other interfaces, too.
+	// answersForAll reports whether the kernel also answers ARP on the interface for the addresses
+	// of other interfaces.
 	answersForAll(d device) bool
-	// abortStranded aborts this machine's own connections to addresses that have left it.
+	// abortStranded aborts this machine's own connections to addresses that it no longer has.
 	abortStranded(left []netip.Addr) error
-	// Close closes what is kept open.
+	// Close closes the cached sockets.
 	Close() error
 	// tickle sends IP packets from the server's address to clients, as Tickle does.
 	tickle(server netip.AddrPort, clients []netip.AddrPort) error
 }
 
-// kernel is the network of the namespace that the process is in.
+// kernel implements network for the process's network namespace.
 type kernel struct {
 	mu      sync.Mutex
-	out     *os.File        // the socket that frames leave by: kept, as the kernel takes some 10 ms to close one
-	routing *netlink.Handle // the socket for requests that come each second for each address
+	out     *os.File        // socket for sending frames; cached because closing it takes the kernel about 10 ms
+	routing *netlink.Handle // socket for the requests that each address makes every second
 }
 
 func (k *kernel) Close() error {
@@ -108,11 +109,11 @@ func (k *kernel) add(d device, prefix netip.Prefix, lifetime time.Duration) erro
 	a.ValidLft = int(lifetime / time.Second)
 	a.PreferedLft = a.ValidLft
 	if d.carrier {
-		a.PreferedLft = 0 // the host's own connections must not come from an address that moves (RFC 6724 section 5)
+		a.PreferedLft = 0 // the host's own connections must not use a floating address as their source (RFC 6724 section 5)
 	}
 	if prefix.Addr().Is6() {
-		// Duplicate address detection would keep the address unusable for a second; a sentry has
-		// asked already.
+		// Duplicate address detection would leave the address unusable for a second, and a sentry
+		// has already probed for it.
 		a.Flags = unix.IFA_F_NODAD
 	}
 	h, err := k.handle()
@@ -128,20 +129,20 @@ func (k *kernel) add(d device, prefix netip.Prefix, lifetime time.Duration) erro
 	return nil
 }
 
-// awaitLocal waits until the kernel takes packets for an IPv6 address that was added: it does that
-// in the background, and drops what arrives before, so that the first client would come to know the
-// address as one that is silent for a second. There is no event for it: the one for the address
-// comes too early.
+// awaitLocal waits until the kernel accepts packets for a newly added IPv6 address. The kernel
+// enables the address in the background and drops packets until then, so the first client would get
+// no response for a second. There is no event to wait for, because the address event arrives too
+// early.
 func awaitLocal(ip netip.Addr) {
-	const patience, pause = 100 * time.Millisecond, 100 * time.Microsecond
-	for end := time.Now().Add(patience); time.Now().Before(end); time.Sleep(pause) {
+	const timeout, pause = 100 * time.Millisecond, 100 * time.Microsecond
+	for end := time.Now().Add(timeout); time.Now().Before(end); time.Sleep(pause) {
 		if isLocal(ip) {
 			return
 		}
 	}
 }
 
-// isLocal reports whether the kernel takes packets for an address.
+// isLocal reports whether the kernel accepts packets for an address.
 func isLocal(ip netip.Addr) bool {
 	routes, err := netlink.RouteGet(ip.AsSlice())
 	return err == nil && len(routes) > 0 && routes[0].Type == unix.RTN_LOCAL
@@ -155,12 +156,12 @@ func (*kernel) remove(d device, prefix netip.Prefix) error {
 	return nil
 }
 
-// routeOrigin marks the routes that come with a moving address (rtm_protocol of rtnetlink(7), of
-// the range that is free for use).
+// routeOrigin marks the routes that accompany a floating address. It is an rtm_protocol value
+// (rtnetlink(7)) from the unassigned range.
 const routeOrigin = 0xc8
 
-// route adds a route that is worse than the one of an ordinary address. The kernel removes it with
-// the address that it is from.
+// route adds a route with a lower priority than the route of an ordinary address. The kernel
+// removes it together with its source address.
 func (k *kernel) route(d device, to netip.Prefix, from netip.Addr) error {
 	h, err := k.handle()
 	if err != nil {
@@ -169,7 +170,7 @@ func (k *kernel) route(d device, to netip.Prefix, from netip.Addr) error {
 	r := movingRoute(d, to)
 	r.Src = from.AsSlice()
 	if err := h.RouteReplace(r); err != nil {
-		return fmt.Errorf("add a route to %s by %s: %w", to, d.name, err)
+		return fmt.Errorf("add route to %s via %s: %w", to, d.name, err)
 	}
 	return nil
 }
@@ -180,14 +181,14 @@ func (k *kernel) unroute(d device, to netip.Prefix) error {
 		return err
 	}
 	if err := h.RouteDel(movingRoute(d, to)); err != nil && !errors.Is(err, unix.ESRCH) {
-		return fmt.Errorf("remove the route to %s by %s: %w", to, d.name, err)
+		return fmt.Errorf("remove route to %s via %s: %w", to, d.name, err)
 	}
 	return nil
 }
 
 func movingRoute(d device, to netip.Prefix) *netlink.Route {
 	dst := &net.IPNet{IP: to.Addr().AsSlice(), Mask: net.CIDRMask(to.Bits(), to.Addr().BitLen())}
-	return &netlink.Route{LinkIndex: d.index, Dst: dst, Scope: netlink.SCOPE_LINK, Protocol: routeOrigin, Priority: swallowMetric}
+	return &netlink.Route{LinkIndex: d.index, Dst: dst, Scope: netlink.SCOPE_LINK, Protocol: routeOrigin, Priority: blackholeMetric}
 }
 
 func netlinkAddr(p netip.Prefix) *netlink.Addr {
@@ -217,8 +218,8 @@ func (*kernel) tickle(server netip.AddrPort, clients []netip.AddrPort) error {
 	return Tickle(server, clients)
 }
 
-// answersForAll reads arp_ignore (ip-sysctl), of which the greater value counts. By default it is
-// 0; balancers set it.
+// answersForAll reads arp_ignore (ip-sysctl), where the greater of the global and the interface's
+// value applies. The default is 0, but load balancers set it.
 func (*kernel) answersForAll(d device) bool {
 	for _, name := range []string{"all", d.name} {
 		text, err := os.ReadFile("/proc/sys/net/ipv4/conf/" + name + "/arp_ignore")

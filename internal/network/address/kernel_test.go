@@ -21,16 +21,16 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// The tests below play on real interfaces, in network namespaces that end with their processes: a
-// test runs itself again in a namespace of its own, and a holder of the address is a process too,
-// so that it can be killed.
+// The tests below use real interfaces, in network namespaces that disappear with their processes.
+// Each test re-executes itself in its own namespace. Each holder of the address is also a separate
+// process, so that it can be killed.
 const (
 	insideVar = "HOLDFAST_TEST_INSIDE" // set in the process that runs a test inside its namespace
 	holderVar = "HOLDFAST_TEST_HOLDER" // set in a holder: the address
 	ownVar    = "HOLDFAST_TEST_OWN"    // the holder's own address; the next one if empty
-	peersVar  = "HOLDFAST_TEST_PEERS"  // what Config.Peers returns, separated by commas; a lone comma is an empty list
-	deviceVar = "HOLDFAST_TEST_DEVICE" // the name of the interface that Config has; found by its network if empty, eth0 if unset
-	waitVar   = "HOLDFAST_TEST_WAIT"   // how long the neighbours' answers are waited for; probeWait if empty
+	peersVar  = "HOLDFAST_TEST_PEERS"  // comma-separated result of Config.Peers; a lone comma is an empty list
+	deviceVar = "HOLDFAST_TEST_DEVICE" // Config.Device; selected by network if empty, eth0 if unset
+	waitVar   = "HOLDFAST_TEST_WAIT"   // how long to wait for probe replies; probeWait if empty
 
 	holderLifetime = 2 * time.Second
 	holderPort     = 2049
@@ -44,19 +44,19 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-// holderMain takes an address of its own on eth0 once standard input says that it is there, and the
-// one that moves with the next line, and holds it until it is killed.
+// holderMain adds its own address to eth0 once a line on standard input signals that eth0 exists.
+// After the next line, it takes the floating address and holds it until the process is killed.
 func holderMain(prefix netip.Prefix) error {
 	in := bufio.NewReader(os.Stdin)
-	if _, err := in.ReadString('\n'); err != nil { // eth0 is there
+	if _, err := in.ReadString('\n'); err != nil { // eth0 exists
 		return err
 	}
 	link, err := netlink.LinkByName("eth0")
 	if err != nil {
 		return err
 	}
-	// Without duplicate address detection the device's own addresses can be used at once.
-	for _, which := range []string{"eth0", "default"} { // and those of an interface that takes its place
+	// Without duplicate address detection, the device's own addresses are usable immediately.
+	for _, which := range []string{"eth0", "default"} { // also for an interface that replaces eth0
 		if err := os.WriteFile("/proc/sys/net/ipv6/conf/"+which+"/accept_dad", []byte("0"), 0o644); err != nil {
 			return err
 		}
@@ -100,8 +100,8 @@ func holderMain(prefix netip.Prefix) error {
 	}
 	go func() {
 		for {
-			// Connections are kept, and answered with a byte, until the end of the process. They
-			// linger as package rpc's do.
+			// Each connection is answered with one byte and kept open until the process exits. It
+			// has the same linger setting as in package rpc.
 			c, err := l.Accept()
 			if err != nil {
 				return
@@ -127,9 +127,9 @@ func holderMain(prefix netip.Prefix) error {
 	return errors.New("standard input ended")
 }
 
-// inNamespace returns true in a process that is in a network namespace of its own. In the one that
-// was started by go test, it runs the test in such a process and returns false; two of these run at
-// a time, as they wait for most of theirs.
+// inNamespace returns true in a process that has its own network namespace. In the process started
+// by go test, it runs the test in such a child process and returns false. Two children run at a
+// time, since they spend most of their time waiting.
 func inNamespace(t *testing.T) bool {
 	if os.Getenv(insideVar) != "" {
 		lo, err := netlink.LinkByName("lo")
@@ -163,8 +163,8 @@ type holder struct {
 	in  interface{ Write([]byte) (int, error) }
 }
 
-// startHolder starts a holder in a namespace of its own and connects it: the peer of its eth0 is
-// here, by the name "peer".
+// startHolder starts a holder in its own namespace and connects it. The other end of its eth0 is in
+// this namespace and is named "peer".
 func startHolder(t *testing.T, prefix string) *holder { return startHolderAs(t, "peer", prefix) }
 
 func startHolderAs(t *testing.T, name, prefix string, env ...string) *holder {
@@ -212,7 +212,8 @@ func startHolderAs(t *testing.T, name, prefix string, env ...string) *holder {
 	return h
 }
 
-// acquire tells the holder to take the address, waits until it has, and returns the time that took.
+// acquire tells the holder to take the address, waits until it has done so, and returns the elapsed
+// time.
 func (h *holder) acquire(t *testing.T) string {
 	t.Helper()
 	line := h.say(t, "go")
@@ -223,7 +224,7 @@ func (h *holder) acquire(t *testing.T) string {
 	return took
 }
 
-// say tells the holder to continue, and returns what it answers.
+// say tells the holder to continue and returns its reply.
 func (h *holder) say(t *testing.T, word string) string {
 	t.Helper()
 	if _, err := h.in.Write([]byte(word + "\n")); err != nil {
@@ -236,15 +237,15 @@ func (h *holder) say(t *testing.T, word string) string {
 	return strings.TrimSpace(line)
 }
 
-// TestAddressVanishes: the kernel drops the address of a holder that was killed or stopped, and not
-// before.
+// TestAddressVanishes checks that the kernel drops a holder's address after the holder is killed or
+// stopped, and not before.
 func TestAddressVanishes(t *testing.T) {
 	if !inNamespace(t) {
 		return
 	}
-	// The address is on a device that goes with the process.
+	// The address is on a device that disappears with the process.
 	const atOnce = 200 * time.Millisecond
-	// The kernel rounds up, and looks after its addresses when it has time.
+	// The kernel rounds lifetimes up and expires addresses lazily.
 	const later = 2 * holderLifetime
 	for _, c := range []struct {
 		prefix string
@@ -264,7 +265,7 @@ func TestAddressVanishes(t *testing.T) {
 
 func addressVanishes(t *testing.T, prefix netip.Prefix, sig os.Signal, within time.Duration) {
 	h := startHolder(t, prefix.String())
-	// A second process keeps the holder's namespace, and shows what is in it.
+	// A second process keeps the holder's namespace alive and shows its contents.
 	ns, err := os.Open(fmt.Sprintf("/proc/%d/ns/net", h.cmd.Process.Pid))
 	if err != nil {
 		t.Fatal(err)
@@ -296,7 +297,7 @@ func addressVanishes(t *testing.T, prefix netip.Prefix, sig os.Signal, within ti
 	if err := h.cmd.Process.Signal(sig); err != nil {
 		t.Fatal(err)
 	}
-	// A process needs a processor to end or to stop, which a busy machine gives it late.
+	// A process needs CPU time to exit or stop, which may be delayed on a busy machine.
 	if sig == syscall.SIGKILL {
 		h.cmd.Wait()
 	} else if _, err := syscall.Wait4(h.cmd.Process.Pid, nil, syscall.WUNTRACED, nil); err != nil {
@@ -312,14 +313,14 @@ func addressVanishes(t *testing.T, prefix netip.Prefix, sig os.Signal, within ti
 	t.Logf("gone after %v", time.Since(killed).Round(time.Millisecond))
 }
 
-// connectionsIn lists the TCP connections of a network namespace that have one of our ports, as in
-// proc_pid_net(5).
+// connectionsIn lists the TCP connections in a network namespace that use one of our ports, in the
+// format of proc_pid_net(5).
 func connectionsIn(t *testing.T, ns *os.File) (conns []string) {
 	t.Helper()
 	var table []byte
 	read := make(chan error, 1)
 	go func() {
-		runtime.LockOSThread() // never unlocked: the thread ends with the goroutine
+		runtime.LockOSThread() // never unlocked, so the thread exits with the goroutine
 		err := unix.Setns(int(ns.Fd()), unix.CLONE_NEWNET)
 		if err == nil {
 			var v6 []byte
@@ -342,10 +343,10 @@ func connectionsIn(t *testing.T, ns *os.File) (conns []string) {
 	return conns
 }
 
-// TestKillIsSilent: clients of a process that was killed see neither the end of their connections
-// nor a refusal, and its kernel keeps nothing of the connections: if the address comes back, a
-// remainder would answer the tickle that is meant to make a client, which uses the same port again,
-// notice that its connection to the node in between is gone.
+// TestKillIsSilent checks that clients of a killed process see neither a close nor a refusal, and
+// that the kernel keeps no state for their connections. If the address came back, a leftover socket
+// would answer the tickle meant for a client that reuses its port, and the client would not notice
+// that its connection to the interim node is gone.
 func TestKillIsSilent(t *testing.T) {
 	if !inNamespace(t) {
 		return
@@ -364,7 +365,7 @@ func killIsSilent(t *testing.T, prefix, own netip.Prefix) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer ns.Close() // keeps the namespace, as the machine outlives the process
+	defer ns.Close() // keeps the namespace alive, just as a machine outlives the process
 	peer, err := netlink.LinkByName("peer")
 	if err != nil {
 		t.Fatal(err)
@@ -392,7 +393,7 @@ func killIsSilent(t *testing.T, prefix, own netip.Prefix) {
 	}
 	h.cmd.Wait()
 	for _, c := range clients {
-		// A deadline that has passed hides what there is to read, so each has its own.
+		// An expired deadline hides pending data, so each connection gets its own deadline.
 		c.SetReadDeadline(time.Now().Add(20 * time.Millisecond))
 		if _, err := c.Read(make([]byte, 1)); !errors.Is(err, os.ErrDeadlineExceeded) {
 			t.Errorf("a client was told: %v", err)
@@ -411,8 +412,9 @@ func killIsSilent(t *testing.T, prefix, own netip.Prefix) {
 	}
 }
 
-// TestAnnounceUpdatesNeighbour: a neighbour that knew the address elsewhere learns where it is now.
-func TestAnnounceUpdatesNeighbour(t *testing.T) {
+// TestAnnounceUpdatesNeighbor checks that a neighbor with a stale cache entry learns the address's
+// new location.
+func TestAnnounceUpdatesNeighbor(t *testing.T) {
 	if !inNamespace(t) {
 		return
 	}
@@ -458,21 +460,21 @@ func announceUpdates(t *testing.T, prefix, own netip.Prefix) {
 		return nil
 	}
 	if mac := known(); mac.String() != old.String() {
-		t.Fatalf("the neighbour is at %v before the test", mac)
+		t.Fatalf("the neighbor is at %v before the test", mac)
 	}
 	h.acquire(t)
 	held := time.Now()
 	for known().String() == old.String() {
 		if time.Since(held) > 3*time.Second {
-			t.Fatalf("the neighbour still believes in %v", old)
+			t.Fatalf("the neighbor still believes in %v", old)
 		}
 		time.Sleep(time.Millisecond)
 	}
 	t.Logf("learned %v within %v", known(), time.Since(held).Round(time.Millisecond))
 }
 
-// TestTickleResets: a client whose server has silently forgotten the connection is reset by a
-// tickle, at once.
+// TestTickleResets checks that a tickle immediately resets a client whose server has silently
+// dropped the connection.
 func TestTickleResets(t *testing.T) {
 	if !inNamespace(t) {
 		return
@@ -529,10 +531,10 @@ func tickleResets(t *testing.T, addr string) {
 			t.Errorf("the client got %v", err)
 		}
 		t.Logf("reset after %v", time.Since(start).Round(10*time.Microsecond))
-	case <-time.After(10 * time.Second): // a keepalive would have it reset after 15 s
+	case <-time.After(10 * time.Second): // a keepalive would cause a reset after 15 s
 		t.Fatal("the client was not reset")
 	}
-	// A connection that is still there does not mind.
+	// A live connection is unaffected.
 	if _, err := other.Write([]byte("x")); err != nil {
 		t.Error(err)
 	}
@@ -541,7 +543,7 @@ func tickleResets(t *testing.T, addr string) {
 	}
 }
 
-// forget closes a connection without telling its peer, as the death of a machine does.
+// forget closes a connection without notifying its peer, as a machine crash does.
 func forget(t *testing.T, c *net.TCPConn) {
 	t.Helper()
 	raw, err := c.SyscallConn()
@@ -557,7 +559,7 @@ func forget(t *testing.T, c *net.TCPConn) {
 	}
 }
 
-// TestListenBeforeAddress: a listener can be up before its address is.
+// TestListenBeforeAddress checks that a listener can start before its address exists.
 func TestListenBeforeAddress(t *testing.T) {
 	lc := net.ListenConfig{Control: ReuseAddr}
 	for _, addr := range []string{"192.0.2.77:0", "[2001:db8::77]:0"} {

@@ -13,65 +13,65 @@ import (
 
 const (
 	// DefaultLifetime is how long the kernel keeps an address that is not renewed. It must outlast
-	// a pause of the daemon that is no reason to fail over, and bounds how long the kernel of a
-	// hung node claims the address.
+	// a daemon pause that is too short to justify a failover, and it bounds how long the kernel of
+	// a hung node claims the address.
 	DefaultLifetime = 3 * time.Second
 	// MinLifetime is the kernel's resolution.
 	MinLifetime = time.Second
-	// renewals per lifetime, so that two in a row may fail.
+	// renewals is the number of renewals per lifetime, chosen so that two in a row may fail.
 	renewals = 3
 )
 
-// Config describes an address that moves.
+// Config describes a floating address.
 type Config struct {
-	// Host is what the addresses of the process share.
+	// Host holds the state shared by all addresses of the process.
 	Host *Host
-	// Prefix is the address, and the length of its network's prefix.
+	// Prefix is the address with its network's prefix length.
 	Prefix netip.Prefix
-	// Device is the interface whose neighbours are to reach it; if empty, the one that has an
-	// address in the same network, or a route to it.
+	// Device is the interface through which neighbors reach the address. If empty, the interface
+	// with an address in the same network, or with a route to it, is used.
 	Device string
-	// Lifetime is how long the kernel keeps the address when it is not renewed, in whole seconds;
-	// DefaultLifetime if zero.
+	// Lifetime is how long the kernel keeps the address without renewal, in whole seconds. If zero,
+	// DefaultLifetime is used.
 	Lifetime time.Duration
-	// MayHold tells whether this node still is the one to hold the address: whether it leads, and
-	// under a lease. It is asked before every renewal, because a process that was stopped for a
-	// while does not know what it missed.
+	// MayHold reports whether this node may still hold the address, that is, whether it is the
+	// leader and holds a lease. It is called before every renewal, because a process that was
+	// paused does not know which events it missed.
 	MayHold func() bool
-	// Peers returns the IP addresses of the cluster's other nodes, to tell a node from a stranger
-	// who has the address: nodes are asked for their link addresses on the same interface. If nil,
-	// nobody is asked who has the address before it is taken. It is called with each Probe, Acquire
-	// and suspicion and must not wait.
+	// Peers returns the IP addresses of the cluster's other nodes. Their MAC addresses are queried
+	// on the same interface, to distinguish nodes from foreign hosts. If Peers is nil, the address
+	// is taken without a probe. Peers is called for each Probe, Acquire and suspected conflict, and
+	// must not block.
 	Peers func() []netip.Addr
-	// Clients returns the port at which the volume is served, and the clients that may have
-	// connections to the address which are gone when it is taken: they are tickled. If nil, there
-	// are none.
+	// Clients returns the port on which the volume is served and the clients to tickle when the
+	// address is taken, because they may have dead connections to it. If Clients is nil, no clients
+	// are tickled.
 	Clients func() (port uint16, clients []netip.AddrPort)
-	// Logger gets what goes wrong in the background; the default one if nil.
+	// Logger receives background errors. If nil, the default logger is used.
 	Logger *slog.Logger
 }
 
-// Manager adds, keeps and removes one address. Its methods may be called from several goroutines.
+// Manager adds, maintains and removes one address. It is safe for concurrent use.
 type Manager struct {
 	cfg  Config
 	host *Host
-	wait time.Duration // for the neighbours' answers; probeWait but in tests
+	wait time.Duration // how long to wait for probe replies; probeWait except in tests
 
 	mu   sync.Mutex
 	hold *hold // nil when the address is not wanted here
-	// post is what looks after the address on its interface; nil before the first use, and where
-	// there are no neighbours. It is the keeper's while there is a hold.
-	post *post
+	// registration monitors the address on its interface. It is nil before first use and on
+	// interfaces without neighbors. The maintainer owns it during a hold.
+	registration *registration
 
-	last      atomic.Int64 // index of the interface that the address was announced on last; 0 if it was released
-	unguarded sync.Once    // logs that there is no guard
+	last      atomic.Int64 // index of the interface on which the address was last announced; 0 after a release
+	unguarded sync.Once    // logs a missing guard once
 
 	seen     sync.Mutex
-	conflict *Conflict // nil without
+	conflict *Conflict // nil if there is no conflict
 }
 
-// New makes a Manager. What an earlier process has left of the address is removed by Release, which
-// a node calls once on start-up.
+// New creates a Manager. A node calls Release once at startup to remove anything that an earlier
+// process left of the address.
 func New(cfg Config) (*Manager, error) {
 	if cfg.Host == nil {
 		return nil, errors.New("an address manager needs a host")
@@ -80,13 +80,13 @@ func New(cfg Config) (*Manager, error) {
 		return nil, errors.New("an address manager needs an address")
 	}
 	if cfg.MayHold == nil {
-		return nil, errors.New("an address manager must be able to ask whether it may hold the address")
+		return nil, errors.New("an address manager needs a MayHold function")
 	}
 	if cfg.Lifetime == 0 {
 		cfg.Lifetime = DefaultLifetime
 	}
 	if cfg.Lifetime < MinLifetime || cfg.Lifetime%time.Second != 0 {
-		return nil, fmt.Errorf("a lifetime of %v: it must be whole seconds, and at least one", cfg.Lifetime)
+		return nil, fmt.Errorf("invalid lifetime %v: must be a positive number of whole seconds", cfg.Lifetime)
 	}
 	if cfg.Logger == nil {
 		cfg.Logger = slog.Default()
@@ -94,60 +94,61 @@ func New(cfg Config) (*Manager, error) {
 	return &Manager{cfg: cfg, host: cfg.Host, wait: probeWait}, nil
 }
 
-// Address returns the address that moves.
+// Address returns the floating address.
 func (m *Manager) Address() netip.Prefix { return m.cfg.Prefix }
 
-// Probe begins to ask the neighbours who has the address, for an Acquire that may follow within a
-// second, and returns at once. A node calls it when it begins to campaign: when it leads the
-// answers are there, and Acquire need not wait for them.
+// Probe sends a query for the address, in preparation for an Acquire within the next second, and
+// returns immediately. A node calls it when it starts to campaign, so that the replies have arrived
+// by the time it is leader and Acquire need not wait.
 func (m *Manager) Probe() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.hold != nil && !m.hold.ended() || m.cfg.Peers == nil {
 		return
 	}
-	// What goes wrong here goes wrong in Acquire, too, which says so.
-	if p, err := m.place(); err == nil {
-		if err := m.lookAfter(p); err == nil && m.post != nil && time.Since(m.post.began) > probeFresh/2 {
-			m.post.begin()
+	// Any error here recurs in Acquire, which reports it.
+	if p, err := m.placement(); err == nil {
+		if err := m.register(p); err == nil && m.registration != nil && time.Since(m.registration.probeStarted) > probeFresh/2 {
+			m.registration.startProbe()
 		}
 	}
 }
 
-// lookAfter posts the address at its interface, if there are neighbours. It belongs to the keeper,
-// or to who holds m.mu without one.
-func (m *Manager) lookAfter(p place) error {
-	if o := m.post; o != nil && o.sentry.dev.index == p.announce.index && string(o.sentry.dev.mac) == string(p.announce.mac) && o.silent == p.silent {
+// register registers the address with the sentry of its interface, if the interface has neighbors.
+// The caller must be the maintainer or, if there is none, hold m.mu.
+func (m *Manager) register(p placement) error {
+	if o := m.registration; o != nil && o.sentry.dev.index == p.announce.index && string(o.sentry.dev.mac) == string(p.announce.mac) && o.silent == p.silent {
 		return nil
 	}
-	m.leave()
+	m.unregister()
 	if len(p.announce.mac) == 0 || m.cfg.Peers == nil && !p.silent {
 		return nil
 	}
-	o := newPost(m.cfg.Prefix.Addr(), m.cfg.Peers, p.silent)
-	if err := m.host.post(p.announce, o); err != nil {
+	o := newRegistration(m.cfg.Prefix.Addr(), m.cfg.Peers, p.silent)
+	if err := m.host.register(p.announce, o); err != nil {
 		return err
 	}
-	m.post = o
+	m.registration = o
 	return nil
 }
 
-func (m *Manager) leave() {
-	if m.post != nil {
-		m.host.leave(m.post)
-		m.post = nil
+func (m *Manager) unregister() {
+	if m.registration != nil {
+		m.host.unregister(m.registration)
+		m.registration = nil
 	}
 }
 
-// Acquire puts the address on this machine, announces it, tickles its clients, and keeps it until
-// Release is called or ctx ends: whatever takes it away, a pause of this process or a person who
-// sets up the network again, it is back as soon as MayHold and the machine's interfaces allow it.
-// Acquire returns after the first attempt. An error says why the address is not here yet: a
-// *ConflictError that a machine outside the cluster has it, a *DeviceError that no interface of
-// this machine can have it. It is logged, and tried on.
+// Acquire adds the address to this machine, announces it, tickles its clients, and maintains it
+// until Release is called or ctx is canceled. If the address is lost, for example because this
+// process pauses or an administrator reconfigures the network, it is restored as soon as MayHold
+// and the machine's interfaces allow. Acquire returns after the first attempt. An error explains
+// why the address is not present yet: a *ConflictError if a machine outside the cluster has it, or
+// a *DeviceError if no interface on this machine can have it. The error is logged, and attempts
+// continue in the background.
 //
-// Acquire of an address that is held for the same ctx does nothing: a lease that lapsed for a
-// moment cost nobody the address.
+// Acquire does nothing if the address is already held for the same ctx, so a brief lapse of the
+// lease does not disrupt the address.
 func (m *Manager) Acquire(ctx context.Context) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -160,53 +161,52 @@ func (m *Manager) Acquire(ctx context.Context) error {
 	ctx, stop := context.WithCancel(ctx)
 	h := &hold{owner: owner, stop: stop, done: make(chan struct{}), lost: make(chan struct{}, 1)}
 	if former := m.hold; former != nil {
-		former.handOn.Store(true)
-		m.endLocked()
-		h.place, h.up, h.gone = former.place, former.up, former.gone
+		former.handedOver.Store(true)
+		m.stopLocked()
+		h.placement, h.up, h.gone = former.placement, former.up, former.gone
 	}
 	m.hold = h
-	k := newKeeper(m, h)
+	k := newMaintainer(m, h)
 	err := k.take(ctx)
 	k.report(ctx, err)
 	go k.run(ctx)
 	return err
 }
 
-// Release removes the address at once. It also removes one that an earlier process has left behind,
-// and prepares what a later Acquire needs, so that it is quick.
+// Release removes the address immediately, even if an earlier process left it behind. It also
+// prepares the resources that a later Acquire needs, to make that call fast.
 func (m *Manager) Release() error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.endLocked()
-	m.noConflict()
+	m.stopLocked()
+	m.clearConflict()
 	m.last.Store(0)
-	p, err := m.place()
+	p, err := m.placement()
 	if err != nil {
 		return fmt.Errorf("release %s: %w", m.cfg.Prefix, err)
 	}
-	if err := m.lookAfter(p); err != nil {
-		m.cfg.Logger.Debug("cannot see who else has the address", "address", m.cfg.Prefix, "err", err) // Acquire warns
+	if err := m.register(p); err != nil {
+		m.cfg.Logger.Debug("cannot check for address conflicts", "address", m.cfg.Prefix, "err", err) // Acquire logs a warning
 	}
-	// Earlier releases had the address on the interface with its network.
-	return errors.Join(m.takeOff(p), m.host.net.remove(p.announce, m.cfg.Prefix), m.host.net.remove(p.announce, hostPrefix(m.cfg.Prefix)))
+	// Earlier versions put the address on the interface with its full network prefix.
+	return errors.Join(m.removeAddress(p), m.host.net.remove(p.announce, m.cfg.Prefix), m.host.net.remove(p.announce, hostPrefix(m.cfg.Prefix)))
 }
 
-// Close releases the address and what the Manager keeps open. The Manager is not to be used
-// afterwards.
+// Close releases the address and the Manager's resources. The Manager must not be used afterward.
 func (m *Manager) Close() error {
 	err := m.Release()
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.leave()
+	m.unregister()
 	if ip := m.cfg.Prefix.Addr(); ip.Is6() {
 		err = errors.Join(err, m.host.net.unguard(ip))
 	}
 	return err
 }
 
-// endLocked ends the keeper of a hold, which removes the address unless that is handed on. m.mu is
-// held.
-func (m *Manager) endLocked() {
+// stopLocked stops the maintainer of the current hold, which removes the address unless it is being
+// handed over. m.mu must be held.
+func (m *Manager) stopLocked() {
 	if m.hold == nil {
 		return
 	}
@@ -215,10 +215,10 @@ func (m *Manager) endLocked() {
 	m.hold = nil
 }
 
-// announce tells the neighbours where the address is now.
+// announce notifies the neighbors of the address's new location.
 func (m *Manager) announce(d device) error {
 	if len(d.mac) == 0 {
-		return nil // no neighbours
+		return nil // no neighbors
 	}
 	ip := m.cfg.Prefix.Addr()
 	if ip.Is6() {

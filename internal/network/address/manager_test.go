@@ -15,10 +15,10 @@ import (
 	"time"
 )
 
-// fakeNetwork is a network of one interface that forgets addresses as the kernel does.
+// fakeNetwork is a network with one interface that expires addresses as the kernel does.
 type fakeNetwork struct {
 	mu      sync.Mutex
-	expires time.Time // zero when the address is not there
+	expires time.Time // zero when the address is absent
 	frames  int
 	tickles int
 	addErr  error
@@ -29,14 +29,14 @@ type fakeNetwork struct {
 	guardErr   error
 	guarded    bool
 	alone      bool                    // there is no other address in the network
-	unplugged  atomic.Bool             // the interface has no carrier
-	ports      []*fakePort             // that were opened
-	answer     func(m *message) []byte // what the neighbours answer to a question; may be nil
-	sent       []message               // what frames said
+	unplugged  atomic.Bool             // the interface has no link
+	ports      []*fakePort             // the ports opened so far
+	answer     func(m *message) []byte // the neighbors' reply to a query; may be nil
+	sent       []message               // the messages in the frames sent
 	listed     atomic.Int32            // how often the interfaces were listed
 }
 
-// fakePort hands out the frames that a test puts into it.
+// fakePort delivers the frames that a test injects.
 type fakePort struct {
 	frames chan []byte
 	closed chan struct{}
@@ -121,7 +121,7 @@ func (f *fakeNetwork) Close() error { return nil }
 
 func (f *fakeNetwork) answersForAll(device) bool { return true }
 
-// arrive gives a frame to the port that was opened last.
+// arrive delivers a frame to the most recently opened port.
 func (f *fakeNetwork) arrive(frame []byte) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -184,7 +184,7 @@ func (f *fakeNetwork) present() bool {
 	return time.Now().Before(f.expires)
 }
 
-// newTestManager makes a manager on a network of its own, of which change says how it is.
+// newTestManager creates a manager on its own fake network, after applying the change functions.
 func newTestManager(t *testing.T, mayHold func() bool, change ...func(*Config, *fakeNetwork)) (*Manager, *fakeNetwork) {
 	t.Helper()
 	cfg := Config{
@@ -211,7 +211,7 @@ func closeManager(t *testing.T, m *Manager) {
 	}
 }
 
-// withClient has one client to tickle.
+// withClient configures one client to tickle.
 func withClient(c *Config, _ *fakeNetwork) {
 	c.Clients = func() (uint16, []netip.AddrPort) {
 		return 2049, []netip.AddrPort{netip.MustParseAddrPort("10.94.0.51:801")}
@@ -237,7 +237,7 @@ func TestManagerKeepsAndReleases(t *testing.T) {
 		if f.frames != 2*rounds || f.tickles != rounds {
 			t.Errorf("%d frames and %d tickles, want %d and %d", f.frames, f.tickles, 2*rounds, rounds)
 		}
-		// The lease lapsed for a moment, and is back.
+		// The lease lapsed briefly and has been regained.
 		if err := m.Acquire(t.Context()); err != nil || f.frames != 2*rounds {
 			t.Errorf("held already: %v, %d frames", err, f.frames-2*rounds)
 		}
@@ -250,8 +250,8 @@ func TestManagerKeepsAndReleases(t *testing.T) {
 	})
 }
 
-// TestFlush does what `ip addr flush` does, which has to come to an end: it removes the address in
-// rounds until there is none.
+// TestFlush imitates `ip addr flush`, which removes the address in rounds until it is gone, and
+// checks that the flush terminates.
 func TestFlush(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m, f := newTestManager(t, func() bool { return true })
@@ -263,7 +263,7 @@ func TestFlush(t *testing.T) {
 		for ; f.present() && rounds < 10; rounds++ {
 			f.remove(device{}, m.cfg.Prefix)
 			m.host.monitor.mu.Lock()
-			m.host.monitor.tellLocked(m.cfg.Prefix.Addr())
+			m.host.monitor.notifyLocked(m.cfg.Prefix.Addr())
 			m.host.monitor.mu.Unlock()
 			synctest.Wait()
 		}
@@ -277,8 +277,8 @@ func TestFlush(t *testing.T) {
 	})
 }
 
-// TestPluggedIn: clients that were told of the address while the cable was about to be pulled have
-// not heard of it, and are told again when it is back.
+// TestPluggedIn checks that the address is announced again when the link returns, because clients
+// miss announcements sent just as the cable is pulled.
 func TestPluggedIn(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m, f := newTestManager(t, func() bool { return true }, withClient)
@@ -296,9 +296,9 @@ func TestPluggedIn(t *testing.T) {
 	})
 }
 
-// TestManagerRegains: an address that may not be held for a while, as after a pause of the process,
-// is removed at the next renewal. It is back as soon as it may be held again, and announced and its
-// clients tickled again, without anybody calling Acquire.
+// TestManagerRegains checks that an address that temporarily may not be held, as after a pause of
+// the process, is removed at the next renewal. As soon as it may be held again, it is restored and
+// announced and its clients are tickled, without a call to Acquire.
 func TestManagerRegains(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var leads atomic.Bool
@@ -381,7 +381,7 @@ func TestNewRejects(t *testing.T) {
 	}
 }
 
-// TestManagerPlaces: where the address goes.
+// TestManagerPlaces checks where the address is placed.
 func TestManagerPlaces(t *testing.T) {
 	for _, c := range []struct {
 		prefix     string
@@ -414,8 +414,9 @@ func TestManagerPlaces(t *testing.T) {
 	}
 }
 
-// TestCrowdIsTickledSeldom: each round takes the processors from those who are connecting again.
-func TestCrowdIsTickledSeldom(t *testing.T) {
+// TestManyClientsAreTickledLessOften checks the rate limit on tickles. Each round takes CPU time
+// away from the clients that are reconnecting.
+func TestManyClientsAreTickledLessOften(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m, f := newTestManager(t, func() bool { return true }, func(c *Config, _ *fakeNetwork) {
 			c.Clients = func() (uint16, []netip.AddrPort) {

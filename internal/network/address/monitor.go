@@ -13,45 +13,45 @@ import (
 )
 
 const (
-	// leastPause is how long a monitor waits at least before it lists everything again: changes
-	// come in groups.
-	leastPause = 20 * time.Millisecond
-	// pauseFactor bounds the share of time that listing takes on a machine with very many
-	// interfaces and routes.
+	// minRefreshPause is the minimum pause between listings, because changes arrive in bursts.
+	minRefreshPause = 20 * time.Millisecond
+	// pauseFactor limits the fraction of time spent listing on a machine with very many interfaces
+	// and routes.
 	pauseFactor = 20
-	// mostPause bounds the pause: where listing was slow once, the next change is still seen soon.
-	mostPause = 500 * time.Millisecond
-	// subscribeAgain is how soon a monitor tries again to subscribe.
-	subscribeAgain = time.Second
+	// maxRefreshPause caps the pause, so that the next change is still seen promptly after one slow
+	// listing.
+	maxRefreshPause = 500 * time.Millisecond
+	// resubscribeDelay is the delay before a monitor retries a subscription.
+	resubscribeDelay = time.Second
 )
 
-// tables is what a monitor needs of the kernel.
+// tables is the set of kernel operations that a monitor uses.
 type tables interface {
-	// interfaces lists the interfaces, those of carriers included.
+	// interfaces lists the interfaces, including carriers.
 	interfaces() ([]iface, error)
-	// subscribe begins to tell of changes.
+	// subscribe starts a stream of change events.
 	subscribe() (events, error)
 }
 
-// events are changes of interfaces, their addresses, and routes. Next waits for some; the error
-// errOverrun says that changes were missed, any other that no more will come.
+// events is a stream of interface, address and route changes. next blocks until changes arrive. It
+// returns errOverrun if changes were missed; any other error ends the stream.
 type events interface {
 	next() ([]event, error)
 	Close() error
 }
 
-var errOverrun = errors.New("changes of the network were missed")
+var errOverrun = errors.New("network changes were missed")
 
-// event is one change. One without an address may have changed anything.
+// event is one change. An event without an address may have changed anything.
 type event struct {
-	link    int          // index of the interface
-	added   netip.Prefix // or renewed
+	link    int          // interface index
+	added   netip.Prefix // added or renewed
 	removed netip.Prefix
 }
 
-// monitor knows the interfaces of this machine with their addresses and routes. It lists them once,
-// and again when the kernel tells of a change: an address that is renewed, or that comes to or
-// leaves a carrier, is none.
+// monitor tracks this machine's interfaces with their addresses and routes. It lists them once, and
+// again whenever the kernel reports a change. Renewing an address, or adding or removing an address
+// on a carrier, does not count as a change.
 type monitor struct {
 	kernel tables
 	log    *slog.Logger
@@ -61,9 +61,9 @@ type monitor struct {
 	ended   chan struct{}
 	events  events
 	links   []iface
-	err     error                                   // why links are not known
+	err     error                                   // why links is unknown
 	changed chan struct{}                           // closed at the next change of links
-	watched map[netip.Addr]map[chan<- struct{}]bool // who is told that an address went
+	watched map[netip.Addr]map[chan<- struct{}]bool // channels to notify when an address is removed
 
 	dirty chan struct{} // something has changed since the last listing
 	work  sync.WaitGroup
@@ -76,8 +76,8 @@ func newMonitor(kernel tables, log *slog.Logger) *monitor {
 	}
 }
 
-// view returns the interfaces, which must not be changed, and a channel that is closed when they
-// are others.
+// view returns the interfaces, which the caller must not modify, and a channel that is closed when
+// they change.
 func (m *monitor) view() ([]iface, <-chan struct{}, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -85,17 +85,17 @@ func (m *monitor) view() ([]iface, <-chan struct{}, error) {
 	return m.links, m.changed, m.err
 }
 
-// startLocked begins to watch at the first question: a node whose volumes have no addresses needs
-// none of it. m.mu is held.
+// startLocked starts the monitor on first use, because a node whose volumes have no addresses does
+// not need it. m.mu must be held.
 func (m *monitor) startLocked() {
 	if m.running {
 		return
 	}
 	m.running = true
-	// Subscribed first, so that nothing happens unseen between the two.
+	// Subscribe before listing, so that no change is missed in between.
 	events, err := m.kernel.subscribe()
 	if err != nil {
-		m.log.Warn("the kernel does not tell of changes of the network; they are looked for each second", "err", err)
+		m.log.Warn("cannot subscribe to network changes; polling every second", "err", err)
 	}
 	m.events = events
 	m.links, m.err = m.kernel.interfaces()
@@ -106,7 +106,7 @@ func (m *monitor) startLocked() {
 	m.work.Go(m.listen)
 }
 
-// watch tells a channel, without waiting for it, when an address was, or may have been, taken off
+// watch signals a channel, without blocking, whenever an address has or may have been removed from
 // an interface, until stop is called.
 func (m *monitor) watch(ip netip.Addr, tell chan<- struct{}) (stop func()) {
 	m.mu.Lock()
@@ -126,11 +126,11 @@ func (m *monitor) watch(ip netip.Addr, tell chan<- struct{}) (stop func()) {
 	}
 }
 
-// close ends the monitor.
+// close stops the monitor.
 func (m *monitor) close() error {
 	m.mu.Lock()
 	running, events := m.running, m.events
-	m.running, m.events = true, nil // it does not start any more
+	m.running, m.events = true, nil // prevent a later start
 	close(m.ended)
 	m.mu.Unlock()
 	var err error
@@ -148,7 +148,7 @@ func (m *monitor) markDirty() {
 	}
 }
 
-// pause waits, and reports whether the monitor continues.
+// pause waits for d and reports whether the monitor is still running.
 func (m *monitor) pause(d time.Duration) bool {
 	t := time.NewTimer(d)
 	defer t.Stop()
@@ -171,10 +171,10 @@ func (m *monitor) refresh() {
 		start := time.Now()
 		links, err := m.kernel.interfaces()
 		m.replace(links, err)
-		again := min(max(leastPause, pauseFactor*time.Since(start)), mostPause)
+		again := min(max(minRefreshPause, pauseFactor*time.Since(start)), maxRefreshPause)
 		if err != nil {
 			m.markDirty()
-			again = subscribeAgain
+			again = resubscribeDelay
 		}
 		if !m.pause(again) {
 			return
@@ -182,14 +182,14 @@ func (m *monitor) refresh() {
 	}
 }
 
-// replace takes in what was listed, and tells of changes.
+// replace stores the result of a listing and signals any change.
 func (m *monitor) replace(links []iface, err error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if err != nil {
-		m.log.Warn("the interfaces of this machine cannot be listed; trying on", "err", err)
+		m.log.Warn("cannot list this machine's interfaces; retrying", "err", err)
 		if m.links != nil {
-			return // what was known is better than nothing
+			return // a stale list is better than none
 		}
 	}
 	if m.err = err; err != nil || reflect.DeepEqual(links, m.links) {
@@ -200,23 +200,23 @@ func (m *monitor) replace(links []iface, err error) {
 	m.changed = make(chan struct{})
 }
 
-func (m *monitor) tellLocked(ip netip.Addr) {
+func (m *monitor) notifyLocked(ip netip.Addr) {
 	for c := range m.watched[ip] {
 		select {
 		case c <- struct{}{}:
-		default: // it has been told, and did not look yet
+		default: // a notification is already pending
 		}
 	}
 }
 
-// listen takes in events until the monitor is closed.
+// listen processes events until the monitor is closed.
 func (m *monitor) listen() {
 	for {
 		m.mu.Lock()
 		from := m.events
 		m.mu.Unlock()
 		if from == nil {
-			if !m.pause(subscribeAgain) {
+			if !m.pause(resubscribeDelay) {
 				return
 			}
 			m.resubscribe()
@@ -225,9 +225,9 @@ func (m *monitor) listen() {
 		all, err := from.next()
 		switch {
 		case err == nil:
-			m.heard(all)
+			m.handleEvents(all)
 		case errors.Is(err, errOverrun):
-			m.missed()
+			m.resync()
 		default:
 			m.mu.Lock()
 			m.events = nil
@@ -236,16 +236,16 @@ func (m *monitor) listen() {
 			case <-m.ended:
 				return
 			default:
-				m.log.Warn("the kernel no longer tells of changes of the network", "err", errors.Join(err, from.Close()))
+				m.log.Warn("the kernel stopped reporting network changes", "err", errors.Join(err, from.Close()))
 			}
 		}
 	}
 }
 
-// resubscribe tries to get events again. What happened meanwhile is not known.
+// resubscribe tries to subscribe again. Changes in the meantime are unknown.
 func (m *monitor) resubscribe() {
 	events, err := m.kernel.subscribe()
-	m.missed()
+	m.resync()
 	if err != nil {
 		return
 	}
@@ -259,22 +259,22 @@ func (m *monitor) resubscribe() {
 	}
 }
 
-// missed has everything looked at again.
-func (m *monitor) missed() {
+// resync triggers a new listing and a check of every watched address.
+func (m *monitor) resync() {
 	m.markDirty()
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for ip := range m.watched {
-		m.tellLocked(ip)
+		m.notifyLocked(ip)
 	}
 }
 
-func (m *monitor) heard(all []event) {
+func (m *monitor) handleEvents(all []event) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for _, e := range all {
 		if e.removed.IsValid() {
-			m.tellLocked(e.removed.Addr())
+			m.notifyLocked(e.removed.Addr())
 		}
 		if m.mattersLocked(&e) {
 			m.markDirty()
@@ -282,7 +282,7 @@ func (m *monitor) heard(all []event) {
 	}
 }
 
-// mattersLocked tells whether an event may have changed what is known.
+// mattersLocked reports whether an event may have invalidated the cached interfaces.
 func (m *monitor) mattersLocked(e *event) bool {
 	for i := range m.links {
 		if l := &m.links[i]; l.index == e.link {
@@ -297,7 +297,7 @@ func (m *monitor) mattersLocked(e *event) bool {
 	return true
 }
 
-// netlinkEvents are the kernel's own.
+// netlinkEvents implements events with a netlink socket.
 type netlinkEvents struct {
 	file interface {
 		Read([]byte) (int, error)
@@ -314,7 +314,7 @@ func (e *netlinkEvents) next() ([]event, error) {
 		return nil, errOverrun
 	}
 	if err != nil {
-		return nil, fmt.Errorf("read changes of the network: %w", err)
+		return nil, fmt.Errorf("read network changes: %w", err)
 	}
 	return parseEvents(e.buf[:n])
 }

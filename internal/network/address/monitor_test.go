@@ -30,8 +30,8 @@ func newTestHost(t *testing.T) *Host {
 	return h
 }
 
-// TestInterface: whoever asks where an address's neighbours are learns of every change at once,
-// from the kernel.
+// TestInterface checks that a caller of Host.Interface learns of every change immediately, through
+// kernel events.
 func TestInterface(t *testing.T) {
 	if !inNamespace(t) {
 		return
@@ -71,7 +71,7 @@ func TestInterface(t *testing.T) {
 	}
 }
 
-// fakeTables are interfaces that a test changes.
+// fakeTables is a list of interfaces that a test can change.
 type fakeTables struct {
 	links  atomic.Pointer[[]iface]
 	listed atomic.Int32
@@ -85,7 +85,7 @@ func (f *fakeTables) interfaces() ([]iface, error) {
 
 func (f *fakeTables) subscribe() (events, error) { return fakeEvents(f.events), nil }
 
-// fakeEvents are what a test says; nil says that some were missed.
+// fakeEvents delivers the events that a test injects. A nil batch means that events were missed.
 type fakeEvents chan []event
 
 func (f fakeEvents) next() ([]event, error) {
@@ -104,8 +104,8 @@ func (f fakeEvents) Close() error {
 	return nil
 }
 
-// TestMonitorListsWhenNeeded: addresses that are renewed or move cost no listing, and changes that
-// were missed are found.
+// TestMonitorListsWhenNeeded checks that renewing or moving an address does not trigger a listing,
+// and that missed changes are detected.
 func TestMonitorListsWhenNeeded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		own, moving := netip.MustParsePrefix("10.9.0.1/24"), netip.MustParsePrefix("10.9.0.100/32")
@@ -139,7 +139,7 @@ func TestMonitorListsWhenNeeded(t *testing.T) {
 		if links, _, _ := m.view(); len(links) != 1 || len(links[0].networks) > 0 || len(told) != 1 {
 			t.Errorf("after an overrun: %+v, told %d times", links, len(told))
 		}
-		// Many changes at once are one.
+		// A burst of changes is coalesced.
 		before := f.listed.Load()
 		for range 100 {
 			f.events <- []event{{link: 2}}

@@ -7,20 +7,20 @@ import (
 	"time"
 )
 
-// orphanGrace is how long a Host that is being closed goes on tickling orphans. A node that stops
-// has handed its volumes over by then, and the successor needs a moment to take the address.
+// orphanGrace is how long a closing Host continues to tickle orphans. A stopping node has handed
+// over its volumes by then, and the successor needs a moment to take the address.
 const orphanGrace = 200 * time.Millisecond
 
-// Orphaned reports a connection that this machine closed after it gave up the server's address, and
-// that the next holder does not know and so cannot tickle. The reset is lost, because Linux sends
-// nothing from an address that it does not have. A client whose request was acknowledged but not
-// answered would wait until its keepalive.
+// Orphaned reports a connection that this machine closed after it released the server's address,
+// and that the next holder cannot tickle because it does not know about it. The reset is lost,
+// because Linux sends nothing from an address that it does not have. A client whose request was
+// acknowledged but not answered would wait until its keepalive.
 //
-// The Host therefore tickles the client itself, several times over two seconds. The client's answer
+// The Host therefore tickles the client itself, several times over two seconds. The client's reply
 // goes to the next holder, which resets the connection. Orphaned does not block.
 func (h *Host) Orphaned(server, client netip.AddrPort) { h.orphans.add(server, client) }
 
-// orphans tickles orphaned connections, in one batch for all that end together.
+// orphans tickles orphaned connections. Connections that close together form one batch.
 type orphans struct {
 	net     network
 	log     *slog.Logger
@@ -45,7 +45,7 @@ func (o *orphans) add(server, client netip.AddrPort) {
 	o.batch[server] = append(o.batch[server], client)
 }
 
-// run closes the open batch at the first round, and tickles it on the schedule of announcements.
+// run closes the open batch in the first round and tickles it on the announcement schedule.
 func (o *orphans) run() {
 	began := time.Now()
 	var batch map[netip.AddrPort][]netip.AddrPort

@@ -11,7 +11,7 @@ import (
 func Own() ([]netip.Prefix, error) {
 	list, err := net.InterfaceAddrs()
 	if err != nil {
-		return nil, fmt.Errorf("find out this machine's addresses: %w", err)
+		return nil, fmt.Errorf("list this machine's addresses: %w", err)
 	}
 	var own []netip.Prefix
 	for _, a := range list {
@@ -27,8 +27,8 @@ func Own() ([]netip.Prefix, error) {
 	return own, nil
 }
 
-// Has reports whether a machine with these addresses has this one, too. All of a loopback network
-// is its own.
+// Has reports whether a machine with the addresses in own has ip. A machine has every address in
+// its loopback network.
 func Has(own []netip.Prefix, ip netip.Addr) bool {
 	ip = ip.Unmap().WithZone("")
 	return slices.ContainsFunc(own, func(p netip.Prefix) bool {

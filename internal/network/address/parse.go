@@ -5,24 +5,24 @@ import (
 	"net/netip"
 )
 
-// message is what a frame of ARP or of neighbour discovery says.
+// message is the content of an ARP or neighbor discovery frame.
 type message struct {
-	mac   macAddr    // who speaks
-	claim netip.Addr // the address that the speaker has; invalid if it names none
-	asks  netip.Addr // the address that the speaker asks for, in a request or solicitation; invalid otherwise
-	from  netip.Addr // who asks; unspecified for a probe
+	mac   macAddr    // the sender's MAC address
+	claim netip.Addr // the address that the sender claims; invalid if none
+	asks  netip.Addr // the address queried by a request or solicitation; invalid otherwise
+	from  netip.Addr // source address of the query; unspecified for a probe
 }
 
-// Offsets in the frames, and the least length of a message of neighbour discovery.
+// Offsets in frames, and the minimum length of a neighbor discovery message.
 const (
 	etherHeader  = 14
 	arpLength    = 28
 	ipv6HeaderSz = 40
-	neighbourMin = 24
+	neighborMin  = 24
 )
 
-// parseFrame reads an Ethernet frame; false: it is none that says who has an address or asks for
-// one.
+// parseFrame parses an Ethernet frame. It returns false if the frame neither claims nor queries an
+// address.
 func parseFrame(f []byte) (message, bool) {
 	if len(f) < etherHeader {
 		return message{}, false
@@ -31,14 +31,14 @@ func parseFrame(f []byte) (message, bool) {
 	case etherTypeARP:
 		return parseARP(body)
 	case etherTypeIPv6:
-		return parseNeighbour(macAddr(f[6:12]), body)
+		return parseNeighbor(macAddr(f[6:12]), body)
 	default:
 		return message{}, false
 	}
 }
 
-// parseARP reads an ARP packet. A request with a sender is a claim as a reply is (RFC 5227 section
-// 2.4); one without is a probe.
+// parseARP parses an ARP packet. A request with a sender address is a claim, just like a reply (RFC
+// 5227 section 2.4). A request without a sender address is a probe.
 func parseARP(p []byte) (message, bool) {
 	if len(p) < arpLength || string(p[:6]) != "\x00\x01\x08\x00\x06\x04" {
 		return message{}, false
@@ -53,14 +53,14 @@ func parseARP(p []byte) (message, bool) {
 	return m, m.claim.IsValid() || m.asks.IsValid()
 }
 
-// parseNeighbour reads an IPv6 packet that is a solicitation or an advertisement, with the checks
-// that RFC 4861 section 7.1 demands.
-func parseNeighbour(sender macAddr, p []byte) (message, bool) {
-	if len(p) < ipv6HeaderSz+neighbourMin || p[0]>>4 != 6 || p[6] != protoICMPv6 || p[7] != 255 {
+// parseNeighbor parses an IPv6 solicitation or advertisement, with the checks that RFC 4861 section
+// 7.1 requires.
+func parseNeighbor(sender macAddr, p []byte) (message, bool) {
+	if len(p) < ipv6HeaderSz+neighborMin || p[0]>>4 != 6 || p[6] != protoICMPv6 || p[7] != 255 {
 		return message{}, false
 	}
 	n := int(binary.BigEndian.Uint16(p[4:]))
-	if n < neighbourMin || n > len(p)-ipv6HeaderSz || n%2 != 0 {
+	if n < neighborMin || n > len(p)-ipv6HeaderSz || n%2 != 0 {
 		return message{}, false
 	}
 	from, to := netip.AddrFrom16([16]byte(p[8:24])), netip.AddrFrom16([16]byte(p[24:40]))
@@ -74,19 +74,20 @@ func parseNeighbour(sender macAddr, p []byte) (message, bool) {
 	}
 	switch icmp[0] {
 	case icmpSolicitation:
-		m := message{mac: linkOption(icmp[neighbourMin:], optSourceMAC, sender), asks: target, from: from}
+		m := message{mac: linkOption(icmp[neighborMin:], optSourceMAC, sender), asks: target, from: from}
 		if !from.IsUnspecified() {
 			m.claim = from
 		}
 		return m, true
 	case icmpAdvertisement:
-		return message{mac: linkOption(icmp[neighbourMin:], optTargetMAC, sender), claim: target}, true
+		return message{mac: linkOption(icmp[neighborMin:], optTargetMAC, sender), claim: target}, true
 	default:
 		return message{}, false
 	}
 }
 
-// linkOption returns the link address in the option of that kind, or otherwise.
+// linkOption returns the MAC address in the option of the given kind, or the default value if there
+// is no such option.
 func linkOption(options []byte, kind byte, otherwise macAddr) macAddr {
 	for len(options) >= 8 && options[1] > 0 && int(options[1])*8 <= len(options) {
 		if options[0] == kind {

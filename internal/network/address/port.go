@@ -12,14 +12,14 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// packetPort is a packet socket, which ends with the process.
+// packetPort is a packet socket, which is closed when the process exits.
 type packetPort struct {
 	*os.File
 	etherType uint16
 }
 
-// listen opens a port for etherTypeARP, or for etherTypeIPv6: then for solicitations and
-// advertisements only. Nothing passes before a filter says what.
+// listen opens a port for etherTypeARP or etherTypeIPv6. An IPv6 port receives only solicitations
+// and advertisements. No frames pass until a filter is set.
 func (*kernel) listen(d device, etherType uint16) (_ port, err error) {
 	// Nothing arrives at the socket before it is bound to a protocol, so nothing slips past the
 	// filter.
@@ -37,15 +37,15 @@ func (*kernel) listen(d device, etherType uint16) (_ port, err error) {
 	return p, nil
 }
 
-// maxFiltered is how many addresses a filter tells apart, because the kernel limits its length;
-// with more of them it passes those of all.
+// maxFiltered is the maximum number of addresses in a filter, because the kernel limits filter
+// length. With more addresses, the filter passes messages for all addresses.
 const maxFiltered = 1000
 
 // anyAddress stands for all addresses in a filter.
 var anyAddress = []netip.Addr{{}}
 
-// Offsets in frames of the words that tell addresses apart: an IPv4 address, or the last four bytes
-// of an IPv6 address.
+// Frame offsets of the words that the filter compares: an IPv4 address, or the last four bytes of
+// an IPv6 address.
 const (
 	arpSenderWord  = etherHeader + 14
 	arpTargetWord  = etherHeader + 24
@@ -69,9 +69,9 @@ func (p packetPort) filter(claimed, asked []netip.Addr) error {
 	return nil
 }
 
-// frameFilter is a program for the kernel that passes the messages that say who has one of the
-// claimed addresses, or ask for one of the others. Of neighbour discovery these are solicitations
-// and advertisements (RFC 4861 sections 4.3 and 4.4), out of all the traffic.
+// frameFilter builds a BPF program that passes the messages that claim an address in claimed or
+// query an address in asked. Of all IPv6 traffic, it passes only neighbor solicitations and
+// advertisements (RFC 4861 sections 4.3 and 4.4).
 func frameFilter(etherType uint16, claimed, asked []netip.Addr) []unix.SockFilter {
 	const pass = 1 << 16
 	stop, accept := unix.SockFilter{Code: unix.BPF_RET | unix.BPF_K}, unix.SockFilter{Code: unix.BPF_RET | unix.BPF_K, K: pass}
@@ -88,7 +88,7 @@ func frameFilter(etherType uint16, claimed, asked []netip.Addr) []unix.SockFilte
 			{Code: unix.BPF_JMP | unix.BPF_JEQ | unix.BPF_K, K: icmpAdvertisement, Jt: 1},
 			stop,
 		}
-		// Both have the address that they are about in the same place.
+		// Both message types have the target address at the same offset.
 		words = map[uint32][]netip.Addr{icmpTargetWord: append(slices.Clone(claimed), asked...), ipv6FromWord: claimed}
 		order = []uint32{icmpTargetWord, ipv6FromWord}
 	}
@@ -107,7 +107,7 @@ func frameFilter(etherType uint16, claimed, asked []netip.Addr) []unix.SockFilte
 	return append(program, stop)
 }
 
-// join makes this machine a member of a multicast group until the file is closed.
+// join joins a multicast group until the returned file is closed.
 func (*kernel) join(d device, group netip.Addr) (io.Closer, error) {
 	fd, err := unix.Socket(unix.AF_INET6, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC, 0)
 	if err != nil {

@@ -13,11 +13,11 @@ import (
 	"holdfast/internal/base/clock/clocktest"
 )
 
-// backWithin is how soon clients must be served again after the address could be back.
+// backWithin is how soon clients must be served again once the address can be restored.
 const backWithin = 1500 * time.Millisecond
 
-// TestAddressReturns: whatever takes the address away from a node that may hold it, clients are
-// served there again as soon as that is possible.
+// TestAddressReturns checks that if a node that may hold the address loses it for any reason, the
+// node serves clients again as soon as possible.
 func TestAddressReturns(t *testing.T) {
 	for _, c := range []struct {
 		name   string
@@ -69,10 +69,10 @@ func addressReturns(t *testing.T, n testNetwork, name string) {
 		}
 		served(t, server, c.name)
 	}
-	// The interface's own address must not have gone with the moving one.
+	// The interface's own address must not have been removed along with the floating address.
 	warm(t, n.a)
-	t.Cleanup(func() { exec.Command("ip", "link", "del", "dev", "a").Run() }) // the second one, unless it went with the holder
-	// Another interface takes the place of the first, some time after that has gone.
+	t.Cleanup(func() { exec.Command("ip", "link", "del", "dev", "a").Run() }) // the second interface, unless it disappeared with the holder
+	// Another interface replaces the first, some time after the first is deleted.
 	ip(t, "link del dev a")
 	time.Sleep(100 * time.Millisecond)
 	if c, err := net.DialTimeout("tcp", server, 200*time.Millisecond); err == nil {
@@ -85,7 +85,7 @@ func addressReturns(t *testing.T, n testNetwork, name string) {
 	on(t, h, "link set eth0 up")
 	on(t, h, again)
 	served(t, server, "the interface came late")
-	// A pause that outlasts the address.
+	// The pause outlasts the address's lifetime.
 	for _, sig := range []syscall.Signal{syscall.SIGSTOP, syscall.SIGCONT} {
 		if err := h.cmd.Process.Signal(sig); err != nil {
 			t.Fatal(err)
@@ -106,8 +106,8 @@ func on(t *testing.T, h *holder, args string) {
 	}
 }
 
-// served waits until a client gets an answer, and goes on to get some until the address has been
-// renewed.
+// served waits until a client gets a reply, and checks that replies continue until the address has
+// been renewed.
 func served(t *testing.T, server, after string) {
 	t.Helper()
 	clock := clocktest.Start(t)

@@ -12,8 +12,8 @@ import (
 	"holdfast/internal/base/clock/clocktest"
 )
 
-// TestRival: another machine is given the address while it is held, which it tells nobody, and a
-// client believes it. The client is back within moments.
+// TestRival assigns the held address to another machine, which does not announce it, and points a
+// client at that machine. The client must return within moments.
 func TestRival(t *testing.T) {
 	if !inNamespace(t) {
 		return
@@ -21,7 +21,7 @@ func TestRival(t *testing.T) {
 	for _, c := range []struct {
 		name string
 		net  testNetwork
-		// rests are where the rival would listen, which does not matter here.
+		// rests is where the rival would listen, which does not matter here.
 		rests string
 	}{
 		{"IPv4", network4, "10.9.0.200/24"},
@@ -35,10 +35,10 @@ func TestRival(t *testing.T) {
 			holds.acquire(t)
 			server := netip.AddrPortFrom(netip.MustParsePrefix(c.net.moves).Addr(), holderPort).String()
 			reach(t, server)
-			time.Sleep(announceAfter[len(announceAfter)-1]) // what it says of itself after it took the address
+			time.Sleep(announceAfter[len(announceAfter)-1]) // wait out the holder's initial announcements
 			rival := startHolderAs(t, "b", c.rests, ownVar+"="+c.net.moves)
 			plug(t, br, "b")
-			believe(t, br, c.net.moves, linkAddress(t, rival))
+			setNeighborEntry(t, br, c.net.moves, linkAddress(t, rival))
 			if conn, err := net.DialTimeout("tcp", server, 50*time.Millisecond); err == nil {
 				conn.Close()
 				t.Fatal("the client does not believe the rival")
@@ -52,7 +52,7 @@ func TestRival(t *testing.T) {
 	}
 }
 
-// linkAddress is that of a holder's interface.
+// linkAddress returns the MAC address of a holder's interface.
 func linkAddress(t *testing.T, h *holder) net.HardwareAddr {
 	t.Helper()
 	ns, err := netns.GetFromPid(h.cmd.Process.Pid)
@@ -72,8 +72,8 @@ func linkAddress(t *testing.T, h *holder) net.HardwareAddr {
 	return l.Attrs().HardwareAddr
 }
 
-// believe has the client take an address for that of a machine, as if that one had answered first.
-func believe(t *testing.T, br netlink.Link, address string, mac net.HardwareAddr) {
+// setNeighborEntry makes the client map an address to mac, as if that machine had replied first.
+func setNeighborEntry(t *testing.T, br netlink.Link, address string, mac net.HardwareAddr) {
 	t.Helper()
 	ip := netip.MustParsePrefix(address).Addr()
 	err := netlink.NeighSet(&netlink.Neigh{LinkIndex: br.Attrs().Index, State: netlink.NUD_REACHABLE, IP: ip.AsSlice(), HardwareAddr: mac})

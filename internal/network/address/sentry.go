@@ -12,20 +12,20 @@ import (
 	"time"
 )
 
-// maxFrame is room for what is read: messages of neighbour discovery and ARP are far shorter.
+// maxFrame is the size of the read buffer. Neighbor discovery and ARP messages are far shorter.
 const maxFrame = 2048
 
-// readPause is how long a sentry waits after it could not read.
+// readPause is how long a sentry waits after a read error.
 const readPause = 100 * time.Millisecond
 
-// nodes are the link addresses that were seen with the cluster's other nodes.
+// nodes holds the MAC addresses that the cluster's other nodes have used.
 type nodes struct {
 	mu   sync.Mutex
 	macs map[macAddr]bool
 }
 
-// maxKnown bounds the link addresses that are remembered: nothing keeps a hostile neighbour from
-// making them up.
+// maxKnown limits the number of MAC addresses remembered, because a hostile neighbor can forge any
+// number of them.
 const maxKnown = 1024
 
 func (n *nodes) learn(mac macAddr) {
@@ -45,31 +45,31 @@ func (n *nodes) has(mac macAddr) bool {
 	return n.macs[mac]
 }
 
-// port receives the frames of one Ethernet type that arrive at an interface, one a Read: those that
-// say who has one of the claimed addresses, and those that ask for one of the others.
+// port receives the frames of one EtherType that arrive on an interface, one frame per Read. It
+// passes the frames that claim an address in claimed or query an address in asked.
 type port interface {
 	io.ReadCloser
 	filter(claimed, asked []netip.Addr) error
 }
 
-// sentry listens on an interface for other machines that have moving addresses, and answers
-// solicitations for them where the kernel does not. One serves all volumes, so that a question
-// among the neighbours is read once.
+// sentry listens on an interface for other machines that claim floating addresses, and answers
+// solicitations for these addresses when the kernel does not. One sentry serves all volumes, so
+// that each neighbor query is read only once.
 type sentry struct {
 	net   network
 	log   *slog.Logger
 	dev   device
 	known *nodes
-	own   []net.HardwareAddr // of this machine
+	own   []net.HardwareAddr // this machine's MAC addresses
 
 	ended chan struct{}
 	work  sync.WaitGroup
 
-	mu        sync.Mutex
-	posts     map[netip.Addr][]*post // by the address that they look after
-	ports     map[uint16]port        // by Ethernet type
-	asked     []netip.Addr           // the other nodes, when they were asked last for their own addresses
-	peersTold time.Time              // when that was
+	mu            sync.Mutex
+	registrations map[netip.Addr][]*registration // by monitored address
+	ports         map[uint16]port                // by EtherType
+	asked         []netip.Addr                   // addresses of the other nodes, as last probed
+	peersAskedAt  time.Time                      // time of that probe
 }
 
 func newSentry(n network, log *slog.Logger, d device, known *nodes) (*sentry, error) {
@@ -79,16 +79,16 @@ func newSentry(n network, log *slog.Logger, d device, known *nodes) (*sentry, er
 	}
 	return &sentry{
 		net: n, log: log, dev: d, known: known, own: append(own, d.mac), ended: make(chan struct{}),
-		posts: make(map[netip.Addr][]*post), ports: make(map[uint16]port),
+		registrations: make(map[netip.Addr][]*registration), ports: make(map[uint16]port),
 	}, nil
 }
 
-// add begins to look after a post's address.
-func (s *sentry) add(p *post) error {
+// add starts monitoring a registration's address.
+func (s *sentry) add(p *registration) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if p.ip.Is6() {
-		// So that the device and the switches let its solicitations through.
+		// Join the group so that the device and the switches pass solicitations for the address.
 		group, err := s.net.join(s.dev, solicitedNode(p.ip))
 		if err != nil {
 			return err
@@ -96,7 +96,7 @@ func (s *sentry) add(p *post) error {
 		p.group = group
 	}
 	p.sentry = s
-	s.posts[p.ip] = append(s.posts[p.ip], p)
+	s.registrations[p.ip] = append(s.registrations[p.ip], p)
 	if p.peers != nil {
 		s.asked = p.currentPeers()
 	}
@@ -107,46 +107,46 @@ func (s *sentry) add(p *post) error {
 	return nil
 }
 
-func (s *sentry) remove(p *post) {
+func (s *sentry) remove(p *registration) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.removeLocked(p)
 	if err := s.filterLocked(); err != nil {
-		s.log.Debug("cannot listen for less", "device", s.dev.name, "err", err)
+		s.log.Debug("cannot narrow the packet filter", "device", s.dev.name, "err", err)
 	}
 }
 
-func (s *sentry) removeLocked(p *post) {
-	rest := slices.DeleteFunc(s.posts[p.ip], func(other *post) bool { return other == p })
-	if s.posts[p.ip] = rest; len(rest) == 0 {
-		delete(s.posts, p.ip)
+func (s *sentry) removeLocked(p *registration) {
+	rest := slices.DeleteFunc(s.registrations[p.ip], func(other *registration) bool { return other == p })
+	if s.registrations[p.ip] = rest; len(rest) == 0 {
+		delete(s.registrations, p.ip)
 	}
 	if p.group != nil {
 		if err := p.group.Close(); err != nil {
-			s.log.Debug("cannot leave a group", "device", s.dev.name, "err", err)
+			s.log.Debug("cannot leave a multicast group", "device", s.dev.name, "err", err)
 		}
 		p.group = nil
 	}
 }
 
-// idle tells that there is nothing to look after.
+// idle reports whether the sentry has no registrations.
 func (s *sentry) idle() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return len(s.posts) == 0
+	return len(s.registrations) == 0
 }
 
-// filterLocked opens the ports that are needed, and has the kernel pass only what is of interest.
-// s.mu is held.
+// filterLocked opens the required ports and sets their filters to pass only relevant frames. s.mu
+// must be held.
 func (s *sentry) filterLocked() error {
 	claimed, asked := make(map[uint16][]netip.Addr), make(map[uint16][]netip.Addr)
 	for _, ip := range s.asked {
 		claimed[etherType(ip)] = append(claimed[etherType(ip)], ip)
 	}
-	for ip, posts := range s.posts {
+	for ip, registrations := range s.registrations {
 		t := etherType(ip)
 		claimed[t] = append(claimed[t], ip)
-		if slices.ContainsFunc(posts, func(p *post) bool { return p.silent }) {
+		if slices.ContainsFunc(registrations, func(p *registration) bool { return p.silent }) {
 			asked[t] = append(asked[t], ip)
 		}
 	}
@@ -174,27 +174,27 @@ func etherType(ip netip.Addr) uint16 {
 	return etherTypeARP
 }
 
-// askPeers asks for the nodes' own addresses, to learn their link addresses: not more often than
-// answers get old, for all volumes together. Linux answers for an IPv4 address of any of its
-// devices, so that it does not matter which network the nodes talk to each other on.
+// askPeers probes the nodes' own addresses to learn their MAC addresses. Across all volumes, it
+// probes again only once the replies are stale. Linux answers for the IPv4 addresses of all its
+// devices, so it does not matter which network the nodes use to communicate.
 func (s *sentry) askPeers(peers []netip.Addr, within time.Duration) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if same := slices.Equal(peers, s.asked); same && !s.peersTold.IsZero() && time.Since(s.peersTold) < within {
+	if same := slices.Equal(peers, s.asked); same && !s.peersAskedAt.IsZero() && time.Since(s.peersAskedAt) < within {
 		return
 	} else if !same {
 		s.asked = peers
 		if err := s.filterLocked(); err != nil {
-			s.log.Debug("cannot hear all nodes", "device", s.dev.name, "err", err)
+			s.log.Debug("cannot update the packet filter for the other nodes", "device", s.dev.name, "err", err)
 		}
 	}
-	s.peersTold = time.Now()
+	s.peersAskedAt = time.Now()
 	for _, p := range peers {
-		s.send(s.question(p))
+		s.send(s.probeFrame(p))
 	}
 }
 
-func (s *sentry) question(ip netip.Addr) []byte {
+func (s *sentry) probeFrame(ip netip.Addr) []byte {
 	if ip.Is6() {
 		return solicitationFrame(s.dev.mac, ip)
 	}
@@ -203,44 +203,43 @@ func (s *sentry) question(ip netip.Addr) []byte {
 
 func (s *sentry) send(frame []byte) {
 	if err := s.net.send(s.dev, frame); err != nil {
-		s.log.Debug("cannot ask the neighbours", "device", s.dev.name, "err", err)
+		s.log.Debug("cannot send to neighbors", "device", s.dev.name, "err", err)
 	}
 }
 
-// read takes in what one port receives, until it is closed.
+// read processes the frames from one port until the port is closed.
 func (s *sentry) read(from io.Reader) {
 	buf := make([]byte, maxFrame)
 	for {
 		n, err := from.Read(buf)
 		if err == nil {
 			if m, ok := parseFrame(buf[:n]); ok {
-				s.heard(&m)
+				s.handleMessage(&m)
 			}
 			continue
 		}
-		// A device that goes down is an error once, and what arrives when it is up again can be
-		// read.
+		// A device that goes down causes a single error. Reading resumes when it is up again.
 		select {
 		case <-s.ended:
 			return
 		case <-time.After(readPause):
-			s.log.Debug("cannot hear the neighbours", "device", s.dev.name, "err", err)
+			s.log.Debug("cannot receive from neighbors", "device", s.dev.name, "err", err)
 		}
 	}
 }
 
-func (s *sentry) heard(m *message) {
+func (s *sentry) handleMessage(m *message) {
 	if slices.ContainsFunc(s.own, func(mac net.HardwareAddr) bool { return string(mac) == string(m.mac[:]) }) {
 		return
 	}
 	s.mu.Lock()
-	claimed, asked, node := s.posts[m.claim], s.posts[m.asks], m.claim.IsValid() && slices.Contains(s.asked, m.claim)
-	answer := slices.ContainsFunc(asked, func(p *post) bool { return p.answers.Load() })
+	claimed, asked, node := s.registrations[m.claim], s.registrations[m.asks], m.claim.IsValid() && slices.Contains(s.asked, m.claim)
+	answer := slices.ContainsFunc(asked, func(p *registration) bool { return p.answers.Load() })
 	for _, p := range claimed {
 		if p.peers != nil {
 			select {
 			case p.claims <- m.mac:
-			default: // there is enough to think about
+			default: // enough claims are already queued
 			}
 		}
 	}
@@ -253,7 +252,7 @@ func (s *sentry) heard(m *message) {
 	}
 }
 
-// close ends the sentry. It returns when nothing of it is left.
+// close stops the sentry and waits for its goroutines to exit.
 func (s *sentry) close() {
 	close(s.ended)
 	s.mu.Lock()

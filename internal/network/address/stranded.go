@@ -13,15 +13,17 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// What connects to an address of its own machine does so from that address. When the address has
-// left, the connection is stranded: nothing leaves it, and no tickle or reset reaches it. A mount
-// would hang for minutes. So the kernel is told to abort it, and the client connects again.
+// A program that connects to an address of its own machine uses that address as the source. When
+// the address moves away, the connection is stranded: it can send nothing, and no tickle or reset
+// reaches it. A mount would hang for minutes. We therefore ask the kernel to abort the connection,
+// and the client reconnects.
 //
-// Another source for such connections would take a local route of our own. That would outlive the
-// address of a daemon that hangs, whose machine would go on answering for it.
+// Giving such connections a different source address would require our own local route. That route
+// would outlive the address of a hung daemon, whose machine would then continue to answer for the
+// address.
 
-// sweeper aborts stranded connections. The kernel takes milliseconds to list connections, so that
-// is done in the background, and once for all addresses that leave together.
+// sweeper aborts stranded connections. Listing connections takes the kernel milliseconds, so it is
+// done in the background, once for all addresses that are removed together.
 type sweeper struct {
 	net  network
 	log  *slog.Logger
@@ -32,8 +34,8 @@ type sweeper struct {
 	busy bool
 }
 
-// after sees to the connections of an address that has left.
-func (s *sweeper) after(ip netip.Addr) {
+// schedule queues a sweep for the connections of a removed address.
+func (s *sweeper) schedule(ip netip.Addr) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.left = append(s.left, ip)
@@ -46,7 +48,7 @@ func (s *sweeper) after(ip netip.Addr) {
 func (s *sweeper) sweep() {
 	for left := s.take(); left != nil; left = s.take() {
 		if err := s.net.abortStranded(left); err != nil {
-			s.log.Warn("programs on this machine that use an address that has moved may hang: mount volumes by a node port here", "err", err)
+			s.log.Warn("local programs that use an address that has moved may hang; on this machine, mount volumes through a node port", "err", err)
 		}
 	}
 }
@@ -61,25 +63,26 @@ func (s *sweeper) take() (left []netip.Addr) {
 // socketID is struct inet_diag_sockid of sock_diag(7).
 type socketID [48]byte
 
-// ends returns the addresses of a connection.
-func (id *socketID) ends(family uint8) (from, to netip.Addr) {
+// endpoints returns the addresses of a connection.
+func (id *socketID) endpoints(family uint8) (from, to netip.Addr) {
 	if family == unix.AF_INET {
 		return netip.AddrFrom4([4]byte(id[4:])), netip.AddrFrom4([4]byte(id[20:]))
 	}
 	return netip.AddrFrom16([16]byte(id[4:])).Unmap(), netip.AddrFrom16([16]byte(id[20:])).Unmap()
 }
 
-// askSockets sends a struct inet_diag_req_v2 about TCP connections that somebody may wait for.
-func askSockets(kind, flags int, family uint8, id socketID) ([][]byte, error) {
+// sockDiagRequest sends a struct inet_diag_req_v2 for TCP connections in the states in which a
+// program may be waiting on them.
+func sockDiagRequest(kind, flags int, family uint8, id socketID) ([][]byte, error) {
 	const states = 1<<unix.BPF_TCP_ESTABLISHED | 1<<unix.BPF_TCP_SYN_SENT | 1<<unix.BPF_TCP_FIN_WAIT1 | 1<<unix.BPF_TCP_FIN_WAIT2 | 1<<unix.BPF_TCP_CLOSE_WAIT
 	r := nl.NewNetlinkRequest(kind, flags)
 	r.AddRawData(append(binary.NativeEndian.AppendUint32([]byte{family, unix.IPPROTO_TCP, 0, 0}, states), id[:]...))
 	return r.Execute(unix.NETLINK_SOCK_DIAG, 0)
 }
 
-// abortSocket aborts a connection, unless it has ended.
+// abortSocket aborts a connection, unless it is already closed.
 func abortSocket(family uint8, id socketID) error {
-	switch _, err := askSockets(nl.SOCK_DESTROY, unix.NLM_F_ACK, family, id); {
+	switch _, err := sockDiagRequest(nl.SOCK_DESTROY, unix.NLM_F_ACK, family, id); {
 	case errors.Is(err, unix.EOPNOTSUPP):
 		return errors.New("this kernel was built without CONFIG_INET_DIAG_DESTROY")
 	case errors.Is(err, unix.ENOENT), errors.Is(err, unix.ESTALE):
@@ -89,19 +92,19 @@ func abortSocket(family uint8, id socketID) error {
 	}
 }
 
-// CheckAbort says why this process could not abort stranded connections; nil if it can.
+// CheckAbort returns an error if this process cannot abort stranded connections.
 func CheckAbort() error { return abortSocket(unix.AF_INET, socketID{}) }
 
 func (*kernel) abortStranded(left []netip.Addr) error {
 	for _, family := range []uint8{unix.AF_INET, unix.AF_INET6} {
-		all, err := askSockets(nl.SOCK_DIAG_BY_FAMILY, unix.NLM_F_DUMP, family, socketID{})
+		all, err := sockDiagRequest(nl.SOCK_DIAG_BY_FAMILY, unix.NLM_F_DUMP, family, socketID{})
 		if err != nil {
 			return fmt.Errorf("list connections: %w", err)
 		}
 		for _, msg := range all {
 			id := socketID(msg[4:]) // in a struct inet_diag_msg
-			from, to := id.ends(family)
-			if from != to || !slices.Contains(left, to) || isLocal(to) { // it may be back
+			from, to := id.endpoints(family)
+			if from != to || !slices.Contains(left, to) || isLocal(to) { // the address may have returned
 				continue
 			}
 			if err := abortSocket(family, id); err != nil {

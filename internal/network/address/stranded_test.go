@@ -12,8 +12,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// TestStranded: a program on the machine that an address leaves learns at once that its connection
-// is gone. Other connections stay.
+// TestStranded checks that when an address leaves a machine, a local program learns immediately
+// that its connection is gone. Other connections stay open.
 func TestStranded(t *testing.T) {
 	if !inNamespace(t) {
 		return

@@ -16,8 +16,8 @@ import (
 	"github.com/vishvananda/netlink"
 )
 
-// network4 and network6 are the addresses of a test: the one that moves, those of two nodes, and
-// the client's.
+// network4 and network6 hold a test's addresses: the floating address, the addresses of two nodes,
+// and the client's address.
 var (
 	network4 = testNetwork{"10.9.0.100/24", "10.9.0.11/24", "10.9.0.12/24", "10.9.0.1/24"}
 	network6 = testNetwork{"fd00:9::64/64", "fd00:9::b/64", "fd00:9::c/64", "fd00:9::1/64"}
@@ -27,11 +27,11 @@ type testNetwork struct{ moves, a, b, client string }
 
 func bare(prefix string) string { return netip.MustParsePrefix(prefix).Addr().String() }
 
-// bridge makes a switch, on which the test itself is a client.
+// bridge creates a switch, on which the test itself is a client.
 func bridge(t *testing.T, client string) netlink.Link {
 	t.Helper()
-	// With a link address of its own: it would be that of one of its ports otherwise, and change
-	// with them.
+	// Give the bridge its own MAC address. Otherwise it would use the address of one of its ports,
+	// which changes as ports come and go.
 	br := &netlink.Bridge{LinkAttrs: netlink.LinkAttrs{Name: "br0", HardwareAddr: net.HardwareAddr{2, 0, 0, 0, 0, 0xfe}}}
 	if err := netlink.LinkAdd(br); err != nil {
 		t.Fatal(err)
@@ -58,7 +58,7 @@ func plug(t *testing.T, br netlink.Link, name string) {
 	}
 }
 
-// reach waits until the client can connect to what the holders listen at.
+// reach waits until the client can connect to the holders' listening address.
 func reach(t *testing.T, server string) {
 	t.Helper()
 	for end := time.Now().Add(10 * time.Second); ; {
@@ -73,7 +73,7 @@ func reach(t *testing.T, server string) {
 	}
 }
 
-// warm waits until the client can reach a holder's own address, at which nobody listens.
+// warm waits until the client can reach a holder's own address, which has no listener.
 func warm(t *testing.T, prefix string) {
 	t.Helper()
 	for end := time.Now().Add(10 * time.Second); ; {
@@ -87,9 +87,9 @@ func warm(t *testing.T, prefix string) {
 	}
 }
 
-// TestTakeover: a node takes the address from one that was killed, or that hangs and whose kernel
-// still answers for it. Between the death of one and the other's taking over the client is never
-// refused.
+// TestTakeover checks that a node takes over the address from a killed node, or from a hung node
+// whose kernel still answers for it. The client is never refused between the failure and the
+// takeover.
 func TestTakeover(t *testing.T) {
 	if !inNamespace(t) {
 		return
@@ -120,7 +120,7 @@ func takeover(t *testing.T, n testNetwork, sig os.Signal) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer ns.Close() // keeps the namespace, as the machine outlives the process
+	defer ns.Close() // keeps the namespace alive, just as a machine outlives the process
 	server := netip.AddrPortFrom(netip.MustParsePrefix(n.moves).Addr(), holderPort).String()
 	t.Logf("the first took the address in %s", a.acquire(t))
 	reach(t, server)
@@ -139,7 +139,7 @@ func takeover(t *testing.T, n testNetwork, sig os.Signal) {
 	}
 	var before net.Conn
 	if sig == syscall.SIGSTOP {
-		if _, err := syscall.Wait4(a.cmd.Process.Pid, nil, syscall.WUNTRACED, nil); err != nil { // until all of it has stopped
+		if _, err := syscall.Wait4(a.cmd.Process.Pid, nil, syscall.WUNTRACED, nil); err != nil { // until all its threads have stopped
 			t.Fatal(err)
 		}
 		if before, err = net.DialTimeout("tcp", server, time.Second); err != nil {
@@ -154,23 +154,23 @@ func takeover(t *testing.T, n testNetwork, sig os.Signal) {
 	if before != nil {
 		hung(t, before)
 	}
-	time.Sleep(holderLifetime + time.Second) // beyond what the first had, and beyond the memory of the client's neighbour table
+	time.Sleep(holderLifetime + time.Second) // outlast the first holder's address and the client's neighbor cache entry
 	reach(t, server)
 }
 
-// ask connects as an NFS client does and waits for the server's first byte. A client that connects
-// before the new holder's announcement has reached it, as on a busy machine it may, is reset and
-// connects again; see hung.
+// ask connects as an NFS client does and waits for the server's first byte. On a busy machine, the
+// client may connect before the new holder's announcement reaches it. It is then reset and
+// reconnects; see hung.
 func ask(t *testing.T, server string) {
 	t.Helper()
 	for again := false; ; again = true {
-		c, err := net.DialTimeout("tcp", server, 900*time.Millisecond) // less than a retransmission takes
+		c, err := net.DialTimeout("tcp", server, 900*time.Millisecond) // shorter than the retransmission timeout
 		if err != nil {
 			t.Fatalf("after the take-over: %v", err)
 		}
 		defer c.Close()
-		// Silence does not tell a slow holder from the one that hangs. What the client sends does:
-		// the first answers in the end, and a connection with the second is reset.
+		// Silence does not distinguish a slow holder from the hung holder, but sending data does:
+		// the slow holder eventually replies, whereas a connection to the hung holder is reset.
 		sent := false
 		for end := time.Now().Add(10 * time.Second); ; sent = true {
 			c.SetReadDeadline(time.Now().Add(300 * time.Millisecond))
@@ -190,9 +190,8 @@ func ask(t *testing.T, server string) {
 	}
 }
 
-// hung is for a client's connection with the kernel of a holder that hangs: what the client sends
-// goes to the new holder now, whose kernel resets the connection, so that the client connects
-// again.
+// hung checks a client's connection to the kernel of a hung holder. The client's data now goes to
+// the new holder, whose kernel resets the connection, so that the client reconnects.
 func hung(t *testing.T, c net.Conn) {
 	t.Helper()
 	c.SetDeadline(time.Now().Add(10 * time.Second))
@@ -205,19 +204,20 @@ func hung(t *testing.T, c net.Conn) {
 	}
 }
 
-// TestStranger: an address that a machine outside the cluster has is not taken.
-func TestStranger(t *testing.T) {
+// TestForeignHostBlocksAcquire checks that an address in use by a machine outside the cluster is
+// not taken.
+func TestForeignHostBlocksAcquire(t *testing.T) {
 	if !inNamespace(t) {
 		return
 	}
 	for name, n := range map[string]testNetwork{"IPv4": network4, "IPv6": network6} {
 		t.Run(name, func(t *testing.T) {
 			br := bridge(t, n.moves) // the test has the address
-			// A busy machine may be late to answer.
+			// A busy machine may reply late.
 			h := startHolderAs(t, "a", n.moves, ownVar+"="+n.a, peersVar+"="+bare(n.b), waitVar+"=1s")
 			plug(t, br, "a")
 			warm(t, n.a)
-			l, err := netlink.LinkByName("br0") // has got its link address with its port
+			l, err := netlink.LinkByName("br0") // the bridge got its MAC address along with its port
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -251,14 +251,14 @@ func TestAnswerTime(t *testing.T) {
 	if err := m.Release(); err != nil {
 		t.Fatal(err)
 	}
-	s := m.post
+	s := m.registration
 	var times []time.Duration
-	const rounds, patience = 50, 30 * time.Second
+	const rounds, timeout = 50, 30 * time.Second
 	for range rounds {
-		s.begin()
-		_, found, err := s.stranger(t.Context(), patience)
-		took := time.Since(s.began)
-		if found || err != nil || took >= patience {
+		s.startProbe()
+		_, found, err := s.awaitConflict(t.Context(), timeout)
+		took := time.Since(s.probeStarted)
+		if found || err != nil || took >= timeout {
 			t.Fatalf("stranger: %v, %v after %v", found, err, took)
 		}
 		times = append(times, took)
@@ -267,11 +267,11 @@ func TestAnswerTime(t *testing.T) {
 	median := times[rounds/2] // one stall of this process would spoil the mean
 	t.Logf("answers after %v in the median, %v at worst", median, times[rounds-1])
 	if median > probeWait {
-		t.Errorf("a kernel at hand needs more than the %v that neighbours are given", probeWait)
+		t.Errorf("a kernel at hand needs more than the %v that neighbors are given", probeWait)
 	}
 }
 
-// TestDevices: where an address goes on a machine, and what is said if it goes nowhere.
+// TestDevices checks which interface an address is placed on, and the error if none fits.
 func TestDevices(t *testing.T) {
 	if !inNamespace(t) {
 		return
@@ -291,7 +291,7 @@ func TestDevices(t *testing.T) {
 	if err := netlink.RouteAdd(&netlink.Route{LinkIndex: br.Attrs().Index, Gw: net.IPv4(10, 9, 0, 254)}); err != nil {
 		t.Fatal(err)
 	}
-	// Another volume's address on a carrier says nothing about where its neighbours are.
+	// Another volume's address on a carrier does not indicate where its neighbors are.
 	carrier, file, err := openCarrier()
 	if err != nil {
 		t.Fatal(err)
@@ -325,7 +325,7 @@ func TestDevices(t *testing.T) {
 			t.Errorf("%s on %q: %+v, %v", c.prefix, c.device, d, err)
 		}
 	}
-	// An address of its own network does not make a member of the device that has it.
+	// The floating address itself does not make its device a member of the network.
 	alone := netip.MustParsePrefix("10.6.0.100/24")
 	if err := (&kernel{}).add(device{index: veth.Index, name: "v0"}, alone, time.Minute); err != nil {
 		t.Fatal(err)

@@ -6,8 +6,8 @@ import (
 	"sync/atomic"
 )
 
-// Conn is a client's connection that arrived by another node. Its addresses are those of the
-// client's own connection.
+// Conn is a client connection that another node forwarded. It reports the addresses of the client's
+// original connection.
 type Conn struct {
 	net.Conn // the stream
 
@@ -15,7 +15,7 @@ type Conn struct {
 	abrupt        atomic.Bool
 }
 
-// newConn returns a *Conn, or something around one that writes more at once.
+// newConn returns a *Conn, or a wrapper around it that supports vectored writes.
 func newConn(stream net.Conn, h Header) net.Conn {
 	c := &Conn{Conn: stream, client: net.TCPAddrFromAddrPort(h.Client), local: net.TCPAddrFromAddrPort(h.Local)}
 	if w, ok := stream.(bufferWriter); ok {
@@ -24,13 +24,13 @@ func newConn(stream net.Conn, h Header) net.Conn {
 	return c
 }
 
-// bufferWriter is what link's connections have: many buffers, or a large one, become few system
-// calls.
+// bufferWriter is implemented by the connections of package link. It writes many buffers, or one
+// large buffer, with few system calls.
 type bufferWriter interface {
 	WriteBuffers(bufs [][]byte) error
 }
 
-// gatheringConn is a Conn over such a stream.
+// gatheringConn is a Conn over a stream that implements bufferWriter.
 type gatheringConn struct {
 	*Conn
 	bufferWriter
@@ -39,31 +39,31 @@ type gatheringConn struct {
 // RemoteAddr returns the client's address and port, a *net.TCPAddr.
 func (c *Conn) RemoteAddr() net.Addr { return c.client }
 
-// LocalAddr returns the address and port, at another node, that the client connected to, a
+// LocalAddr returns the address and port on the forwarding node that the client connected to, as a
 // *net.TCPAddr.
 func (c *Conn) LocalAddr() net.Addr { return c.local }
 
-// NetConn returns the stream, for its socket's options.
+// NetConn returns the stream, to give access to its socket options.
 func (c *Conn) NetConn() net.Conn { return c.Conn }
 
-// SetLinger decides what Close does, as a socket's does: with 0 it breaks the stream without a word
-// and without waiting. The client sees a reset either way.
+// SetLinger controls the behavior of Close, as on a socket. With 0, Close aborts the stream without
+// a shutdown message and without waiting. The client sees a reset either way.
 func (c *Conn) SetLinger(seconds int) error {
 	c.abrupt.Store(seconds == 0)
 	setLinger(c.Conn, seconds)
 	return nil
 }
 
-// Close ends the stream.
+// Close closes the stream.
 func (c *Conn) Close() error {
 	if c.abrupt.Load() {
-		breakOff(c.Conn)
+		resetConn(c.Conn)
 		return nil
 	}
 	return c.Conn.Close()
 }
 
-// socket returns what is below the layers of a connection.
+// socket unwraps a connection down to its lowest layer.
 func socket(nc net.Conn) net.Conn {
 	for {
 		upper, ok := nc.(interface{ NetConn() net.Conn })
@@ -74,23 +74,23 @@ func socket(nc net.Conn) net.Conn {
 	}
 }
 
-// setLinger is SO_LINGER of the connection's socket, if it is one: 0 makes closing a reset, also by
-// the kernel when this process dies.
+// setLinger sets SO_LINGER on the connection's socket, if it has one. With 0, closing sends a
+// reset, even when the kernel closes the socket because this process died.
 func setLinger(nc net.Conn, seconds int) {
 	if t, ok := socket(nc).(interface{ SetLinger(int) error }); ok {
 		_ = t.SetLinger(seconds) // an error means that the socket is gone
 	}
 }
 
-// breakOff ends a connection so that the peer sees a reset, without waiting for it: TLS finds its
-// socket closed when it is to say good-bye.
-func breakOff(nc net.Conn) {
+// resetConn closes a connection without blocking, so that the peer sees a reset. It closes the
+// socket first, so that TLS cannot send its close notification.
+func resetConn(nc net.Conn) {
 	setLinger(nc, 0)
 	_ = socket(nc).Close()
 	_ = nc.Close()
 }
 
-// addrPort returns a TCP address; the zero value for any other.
+// addrPort converts a TCP address. It returns the zero value for any other address.
 func addrPort(a net.Addr) netip.AddrPort {
 	t, ok := a.(*net.TCPAddr)
 	if !ok {

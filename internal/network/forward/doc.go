@@ -1,19 +1,19 @@
-// Package forward lets every node accept a volume's NFS clients on an address of its own, for
-// places where no address can move and for TCP balancers, which find the node that serves by
-// package health.
+// Package forward lets every node accept a volume's NFS clients on the node's own address. This
+// serves networks where addresses cannot move, and TCP load balancers, which find the serving node
+// through package health.
 //
-// A Proxy accepts. If its own node serves the volume it hands the connection to the server as it
-// is; otherwise it opens a stream to the node that does, and copies both ways. The stream begins
-// with a header that says which volume is meant and who the client is, so that export rules apply
-// to the client and not to the node in between. A Receiver is the other end: it reads the header,
-// refuses if its node does not serve the volume, or hands on a connection that has the client's
-// address.
+// A Proxy accepts client connections. If the local node serves the volume, the Proxy passes the
+// connection directly to the server. Otherwise it opens a stream to the serving node and copies
+// data in both directions. The stream starts with a header that identifies the volume and the
+// client, so that export rules apply to the client and not to the forwarding node. A Receiver is
+// the other end of the stream. It reads the header and either refuses the stream, if its node does
+// not serve the volume, or passes on a connection that reports the client's address.
 //
-// What a Linux client does when its connection ends decides what its user feels (it reopens one
-// that was reset at once; one that was closed in order, or refused, only after 3 s), so a Proxy
-// resets: when the leader changes, when the stream breaks or ends, and when no leader was found.
-// While none is known, new connections wait.
+// The delay that users see depends on how a connection ends: a Linux client reconnects immediately
+// after a reset, but only after 3 s if the connection was closed gracefully or refused. A Proxy
+// therefore resets the connection when the leader changes, when the stream breaks or ends, and when
+// no leader is found. While no leader is known, new connections wait.
 //
-// Who may open a stream, and its encryption, are the business of whoever gives the Receiver its
-// connections: it believes what the header says.
+// The code that passes connections to the Receiver is responsible for authorizing and encrypting
+// them. The Receiver trusts the header.
 package forward

@@ -18,8 +18,8 @@ import (
 	"holdfast/internal/wire/rpc"
 )
 
-// haproxyConfig is what an operator would write in front of two nodes: the one that serves is up,
-// the others are down.
+// haproxyConfig is a typical configuration for two nodes: the serving node is up and the other is
+// down.
 const haproxyConfig = `
 global
 	maxconn 100
@@ -38,8 +38,8 @@ backend nodes
 	server delta %[6]s port %[7]s backup
 `
 
-// TestHaproxy checks with the real haproxy in front of two nodes that clients get to the node that
-// serves and follow it, and that the server knows who they are where haproxy is told to say.
+// TestHaproxy checks, with a real haproxy in front of two nodes, that clients reach and follow the
+// serving node, and that the server sees their addresses when haproxy is configured to send them.
 func TestHaproxy(t *testing.T) {
 	binary, err := exec.LookPath("haproxy")
 	if err != nil {
@@ -47,7 +47,7 @@ func TestHaproxy(t *testing.T) {
 	}
 	for name, tt := range map[string]struct {
 		check, server string
-		known         bool // the client's address
+		known         bool // the server sees the client's address
 	}{
 		"default check": {},
 		"proxy v1":      {check: " GET /health/home", server: "send-proxy", known: true},
@@ -85,7 +85,7 @@ func TestHaproxy(t *testing.T) {
 			for _, leader := range []uint64{1, 2, 1} {
 				c.leader.set(leader)
 				if last != nil {
-					_ = awaitEnd(t, last) // by haproxy: the fake server does not mind
+					_ = awaitEnd(t, last) // closed by haproxy; the fake server would keep it open
 				}
 				here, elsewhere := proxies[leader-1], proxies[2-leader]
 				for deadline := time.Now().Add(30 * time.Second); ; {
@@ -94,8 +94,8 @@ func TestHaproxy(t *testing.T) {
 						t.Fatal(err)
 					}
 					last = converse(t, nc)
-					// Until haproxy knows of the change, the other node forwards, or haproxy ends
-					// the connection because it learns of it.
+					// Until haproxy notices the change, the other node forwards. Once haproxy
+					// notices, it closes the connection.
 					got, err := call(t, last, nil)
 					if err == nil && got.node != leader {
 						t.Fatalf("node %d served while %d leads", got.node, leader)

@@ -40,7 +40,7 @@ var testTLS = sync.OnceValues(func() (client, server *tls.Config) {
 	return client, &tls.Config{MinVersion: tls.VersionTLS13, Certificates: []tls.Certificate{{Certificate: [][]byte{der}, PrivateKey: key}}}
 })
 
-// leadership is who serves, as all nodes of a test see it at once.
+// leadership tracks the serving node. All nodes of a test see a change at the same time.
 type leadership struct {
 	mu      sync.Mutex
 	node    uint64
@@ -59,7 +59,7 @@ func (l *leadership) set(node uint64) {
 	l.changed = make(chan struct{})
 }
 
-// seenBy returns the Target that a node has.
+// seenBy returns the Target function for a node.
 func (l *leadership) seenBy(self uint64) func() Target {
 	return func() Target {
 		l.mu.Lock()
@@ -76,17 +76,18 @@ type node struct {
 	refuses sync.Map
 }
 
-// cluster is some nodes that can dial each other.
+// cluster is a set of nodes that can dial each other.
 type cluster struct {
 	leader *leadership
 	nodes  map[uint64]*node
-	// serve, if set, takes the place of the nodes' servers.
+	// serve, if set, replaces the nodes' servers.
 	serve func(ctx context.Context, nc net.Conn)
-	// dialer, if set, takes the place of dial.
+	// dialer, if set, replaces dial.
 	dialer func(ctx context.Context, id uint64) (net.Conn, error)
 }
 
-// whoami answers each call with its arguments, on the node whose number the call's procedure is.
+// whoami answers each call with its arguments, on the node whose ID equals the call's procedure
+// number.
 func (n *node) whoami(c *rpc.Conn, rec rpc.Record) {
 	defer rec.Done()
 	var call rpc.Call
@@ -103,7 +104,7 @@ func (n *node) whoami(c *rpc.Conn, rec rpc.Record) {
 	_ = c.Send(e.Bytes())
 }
 
-// seen is what a node answers.
+// seen is a node's reply.
 type seen struct {
 	node           uint64
 	client, server netip.AddrPort
@@ -205,7 +206,7 @@ func (c *cluster) proxy(t testing.TB, self uint64, change func(*ProxyConfig)) *t
 	return &testProxy{Proxy: p, addr: ln.Addr().String(), stop: stop}
 }
 
-// connect makes an RPC connection to addr that ends with the test.
+// connect opens an RPC connection to addr that is closed when the test ends.
 func connect(t testing.TB, addr string) *rpc.Conn {
 	t.Helper()
 	nc, err := net.Dial("tcp", addr)
@@ -223,7 +224,7 @@ func converse(t testing.TB, nc net.Conn) *rpc.Conn {
 	return c
 }
 
-// awaitEnd waits for the connection to end and returns why.
+// awaitEnd waits for the connection to close and returns the cause.
 func awaitEnd(t testing.TB, c *rpc.Conn) error {
 	t.Helper()
 	select {
@@ -235,7 +236,7 @@ func awaitEnd(t testing.TB, c *rpc.Conn) error {
 	}
 }
 
-// until waits for what no event tells of; what says what it is.
+// until polls for a condition that has no event. The string describes the condition.
 func until(t testing.TB, what string, holds func() bool) {
 	t.Helper()
 	for deadline := time.Now().Add(10 * time.Second); !holds(); time.Sleep(time.Millisecond) {

@@ -8,17 +8,17 @@ import (
 	"net/netip"
 )
 
-// A stream begins with
+// A stream starts with this header:
 //
 //	magic    4 bytes, "hfnf"
 //	version  1 byte, 1
-//	length   2 bytes: of what follows
+//	length   2 bytes, length of the rest
 //	volume   8 bytes
-//	client   address: 1 byte length (4 or 16), the bytes of it, 2 bytes port
+//	client   address: 1-byte length (4 or 16), IP address, 2-byte port
 //	local    address, in the same form
 //
-// all big-endian. Bytes beyond these are for later releases, and ignored. The answer is one byte, a
-// status; after statusServing the stream is the client's.
+// All fields are big-endian. Additional bytes are reserved for later releases and ignored. The
+// reply is one status byte. After statusServing, the stream carries the client's data.
 const (
 	magic         = "hfnf"
 	headerVersion = 1
@@ -26,12 +26,12 @@ const (
 	maxBodyBytes  = 512
 )
 
-// status is the answer to a header.
+// status is the reply to a header.
 type status byte
 
 const (
 	statusServing    status = 1
-	statusNotServing status = 2 // another node serves the volume, or nobody, or there is none
+	statusNotServing status = 2 // another node or no node serves the volume, or it does not exist
 	statusBadHeader  status = 3
 	statusFull       status = 4 // too many connections
 )
@@ -43,17 +43,17 @@ func (s status) String() string {
 	case statusNotServing:
 		return "does not serve the volume"
 	case statusBadHeader:
-		return "does not understand the header: is it of another release?"
+		return "does not understand the header (is it running a different release?)"
 	case statusFull:
 		return "has too many connections"
 	default:
-		return fmt.Sprintf("answered with status %d, which this release does not know", byte(s))
+		return fmt.Sprintf("replied with status %d, which is unknown to this release", byte(s))
 	}
 }
 
-// Header is what a stream says of the client whose connection it carries.
+// Header identifies the client whose connection a stream carries.
 type Header struct {
-	// Volume is the number of the volume's raft group.
+	// Volume is the ID of the volume's Raft group.
 	Volume uint64
 	// Client is the client's address and port.
 	Client netip.AddrPort
@@ -62,7 +62,7 @@ type Header struct {
 }
 
 // errHeader is the reason for refusing a stream.
-var errHeader = errors.New("not the header of a forwarded connection")
+var errHeader = errors.New("invalid forwarding header")
 
 // AppendBinary appends the encoded header to b. Both addresses must be valid.
 func (h Header) AppendBinary(b []byte) ([]byte, error) {
@@ -98,7 +98,7 @@ func readHeader(r io.Reader) (Header, error) {
 	case string(buf[:len(magic)]) != magic:
 		return Header{}, errHeader
 	case version != headerVersion:
-		return Header{}, fmt.Errorf("%w: version %d, known is %d", errHeader, version, headerVersion)
+		return Header{}, fmt.Errorf("%w: version %d, expected %d", errHeader, version, headerVersion)
 	case n > maxBodyBytes:
 		return Header{}, fmt.Errorf("%w: %d bytes long", errHeader, n)
 	}
@@ -129,7 +129,7 @@ func cutAddr(b []byte) (_ netip.AddrPort, rest []byte, err error) {
 	}
 	n := int(b[0])
 	if n != 4 && n != 16 {
-		return netip.AddrPort{}, nil, fmt.Errorf("%w: an address of %d bytes", errHeader, n)
+		return netip.AddrPort{}, nil, fmt.Errorf("%w: address length %d", errHeader, n)
 	}
 	if len(b) < 1+n+2 {
 		return netip.AddrPort{}, nil, fmt.Errorf("%w: too short", errHeader)

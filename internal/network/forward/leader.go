@@ -2,12 +2,12 @@ package forward
 
 import "sync"
 
-// Leader is who leads a volume as far as this node knows, for those who forward clients to it.
+// Leader tracks this node's view of a volume's leader, for the proxies that forward clients to it.
 type Leader struct {
-	mu      sync.Mutex
-	node    uint64
-	before  uint64        // who was the last leader before; 0 if none is known
-	changed chan struct{} // closed at the next change
+	mu       sync.Mutex
+	node     uint64
+	previous uint64        // the previous leader; 0 if unknown
+	changed  chan struct{} // closed at the next change
 }
 
 // Get returns the leader, 0 if none is known, and a channel that is closed when that changes.
@@ -20,14 +20,14 @@ func (l *Leader) Get() (uint64, <-chan struct{}) {
 	return l.node, l.changed
 }
 
-// Former returns who led before the leader, 0 if nobody is known.
+// Former returns the previous leader, or 0 if it is unknown.
 func (l *Leader) Former() uint64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.before
+	return l.previous
 }
 
-// Set notes who leads; 0: nobody that is known.
+// Set records the leader. 0 means that no leader is known.
 func (l *Leader) Set(node uint64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -36,8 +36,8 @@ func (l *Leader) Set(node uint64) {
 	}
 }
 
-// Announce says that a node serves now, which wakes those who wait for that although it was known
-// to lead.
+// Announce records that a node has started serving. It wakes the waiting callers even if the node
+// was already known to be the leader.
 func (l *Leader) Announce(node uint64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -46,7 +46,7 @@ func (l *Leader) Announce(node uint64) {
 
 func (l *Leader) change(node uint64) {
 	if l.node != 0 && l.node != node {
-		l.before = l.node
+		l.previous = l.node
 	}
 	l.node = node
 	if l.changed != nil {

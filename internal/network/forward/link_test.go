@@ -17,8 +17,7 @@ import (
 	"holdfast/internal/wire/rpc"
 )
 
-// linked makes the nodes' streams go over the node port, as they do in a cluster. It returns the
-// ports.
+// linked routes the nodes' streams over the node port, as in a real cluster. It returns the ports.
 func (c *cluster) linked(t testing.TB) map[uint64]*link.Mux {
 	t.Helper()
 	ids := identitytest.New(t)
@@ -46,8 +45,8 @@ func (c *cluster) linked(t testing.TB) map[uint64]*link.Mux {
 	return ports
 }
 
-// TestLink checks calls over the node port, that a client is reset whatever ends them, and that
-// nothing is left then.
+// TestLink checks that calls work over the node port, that the client is reset however the stream
+// ends, and that nothing leaks.
 func TestLink(t *testing.T) {
 	ends := map[string]func(c *cluster, p *testProxy, ports map[uint64]*link.Mux){
 		"leader changes": func(c *cluster, _ *testProxy, _ map[uint64]*link.Mux) { c.leader.set(3) },

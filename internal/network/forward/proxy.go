@@ -18,56 +18,56 @@ import (
 
 // Defaults of ProxyConfig.
 const (
-	DefaultPatience    = 10 * time.Second
+	DefaultTimeout     = 10 * time.Second
 	DefaultMaxConns    = 4096
 	DefaultMaxBuffered = 64 << 20
 )
 
 const (
-	// openTimeout bounds one attempt to open a stream: the node may have died just now, without
-	// anybody knowing.
+	// openTimeout bounds one attempt to open a stream, because the node may have just died without
+	// being detected yet.
 	openTimeout = 3 * time.Second
-	// Pauses between attempts while it is not known that the leader changed: it may be about to
-	// serve, or have stopped.
+	// Bounds of the delay between attempts while no leader change is known. The leader may be about
+	// to serve, or may have stopped.
 	retryMin = 10 * time.Millisecond
 	retryMax = 250 * time.Millisecond
 )
 
-// Target is who serves a volume, as far as this node knows.
+// Target identifies the node that serves a volume, as far as this node knows.
 type Target struct {
-	// Node is who serves; 0: nobody that this node knows of. It is ignored if Local.
+	// Node is the serving node, or 0 if none is known. It is ignored if Local is set.
 	Node uint64
-	// Local: this node serves.
+	// Local reports whether this node serves the volume.
 	Local bool
-	// Changed is closed when this is no longer so.
+	// Changed is closed when the target changes.
 	Changed <-chan struct{}
 }
 
-// ProxyConfig says where a Proxy's connections go, and its limits. Zero values stand for the
-// defaults.
+// ProxyConfig configures a Proxy's destination and limits. Zero values select the defaults.
 type ProxyConfig struct {
-	// Volume is the number of the volume's raft group.
+	// Volume is the ID of the volume's Raft group.
 	Volume uint64
-	// Target returns who serves the volume now.
+	// Target returns the node that currently serves the volume.
 	Target func() Target
 	// Dial opens a stream to the Receiver of another node.
 	Dial func(ctx context.Context, node uint64) (net.Conn, error)
-	// Serve serves a connection at this node. It owns the connection, and returns when that has
-	// ended, as it has to soon after ctx does: rpc.Server.ServeConn.
+	// Serve serves a connection on this node, like rpc.Server.ServeConn. It owns the connection and
+	// returns when the connection is closed, which must happen soon after ctx is canceled.
 	Serve func(ctx context.Context, nc net.Conn)
-	// Balancers are the networks of TCP balancers that begin each connection with a PROXY header
-	// (versions 1 and 2, haproxy's send-proxy and send-proxy-v2), which says who the client is.
-	// Connections from there without one are reset.
+	// Balancers lists the networks of TCP load balancers that start each connection with a PROXY
+	// header that identifies the client (version 1 or 2, haproxy's send-proxy and send-proxy-v2).
+	// Connections from these networks without a header are reset.
 	Balancers []netip.Prefix
-	// Patience is how long a new connection waits for a node that serves, before it is reset;
-	// DefaultPatience.
-	Patience time.Duration
-	// MaxConns is how many connections may be open; DefaultMaxConns. Further ones are reset.
+	// Timeout is how long a new connection waits for a serving node before it is reset. The default
+	// is DefaultTimeout.
+	Timeout time.Duration
+	// MaxConns limits the number of open connections. Further connections are reset. The default is
+	// DefaultMaxConns.
 	MaxConns int
-	// MaxBuffered bounds the bytes on their way to leaders, of all connections together, besides 16
-	// KiB for each direction of each connection; DefaultMaxBuffered.
+	// MaxBuffered limits the bytes buffered for leaders across all connections, in addition to 16
+	// KiB per direction and connection. The default is DefaultMaxBuffered.
 	MaxBuffered int
-	// Log receives what goes wrong; nil: slog.Default.
+	// Log receives errors. If nil, slog.Default is used.
 	Log *slog.Logger
 }
 
@@ -80,20 +80,20 @@ type Proxy struct {
 	gate *inbound.Gate
 
 	waiting, forwarded atomic.Int64
-	failed, strange    seldom
-	headerless         atomic.Pointer[refusal] // the last connection of a balancer without a header
+	failed, badHeader  logLimiter
+	headerless         atomic.Pointer[refusal] // the last balancer connection that had no header
 }
 
-// ProxyStats counts what a Proxy does.
+// ProxyStats holds a Proxy's connection counts.
 type ProxyStats struct {
-	Conns     int64 `json:"conns"`     // open, those that this node serves included
-	Waiting   int64 `json:"waiting"`   // those of Conns that wait for a node that serves
-	Forwarded int64 `json:"forwarded"` // those of Conns that another node serves
+	Conns     int64 `json:"conns"`     // open connections, including locally served connections
+	Waiting   int64 `json:"waiting"`   // connections waiting for a serving node
+	Forwarded int64 `json:"forwarded"` // connections served by another node
 }
 
-// NewProxy makes a Proxy. cfg.Target, Dial and Serve must be set.
+// NewProxy creates a Proxy. cfg.Target, Dial and Serve must be set.
 func NewProxy(cfg ProxyConfig) *Proxy {
-	cfg.Patience = cmp.Or(cfg.Patience, DefaultPatience)
+	cfg.Timeout = cmp.Or(cfg.Timeout, DefaultTimeout)
 	cfg.MaxConns = cmp.Or(cfg.MaxConns, DefaultMaxConns)
 	cfg.MaxBuffered = cmp.Or(cfg.MaxBuffered, DefaultMaxBuffered)
 	cfg.Log = cmp.Or(cfg.Log, slog.Default())
@@ -102,13 +102,14 @@ func NewProxy(cfg ProxyConfig) *Proxy {
 	return p
 }
 
-// Serve accepts connections from ln until ctx ends, then closes ln, resets the connections that are
-// forwarded, waits for all to end and returns nil. It returns an error if ln failed for good.
+// Serve accepts connections from ln until ctx is canceled. It then closes ln, resets the forwarded
+// connections, waits for all connections to close and returns nil. It returns an error if ln fails
+// permanently.
 func (p *Proxy) Serve(ctx context.Context, ln net.Listener) error {
 	return p.gate.Serve(ctx, ln, p.serveConn)
 }
 
-// Stats returns what goes on now.
+// Stats returns the current connection counts.
 func (p *Proxy) Stats() ProxyStats {
 	return ProxyStats{Conns: int64(p.gate.Open()), Waiting: p.waiting.Load(), Forwarded: p.forwarded.Load()}
 }
@@ -119,22 +120,22 @@ type refusal struct {
 	at   time.Time
 }
 
-// refusalMemory is how long Misconfigured remembers a refusal. Clients try again sooner.
-const refusalMemory = 2 * time.Minute
+// refusalRetention is how long Misconfigured remembers a refusal. Clients retry sooner than that.
+const refusalRetention = 2 * time.Minute
 
-// Misconfigured returns an error if a balancer has recently passed a client on without a PROXY
-// header, so that the client was refused.
+// Misconfigured returns an error if a client was recently refused because a balancer forwarded it
+// without a PROXY header.
 func (p *Proxy) Misconfigured() error {
 	r := p.headerless.Load()
-	if r == nil || time.Since(r.at) > refusalMemory {
+	if r == nil || time.Since(r.at) > refusalRetention {
 		return nil
 	}
-	return fmt.Errorf("%s is listed in balancers but sends no PROXY header; give haproxy's server line send-proxy-v2, or take the address off the list", r.from)
+	return fmt.Errorf("%s is listed in balancers but sends no PROXY header; add send-proxy-v2 to haproxy's server line, or remove the address from the list", r.from)
 }
 
 func (p *Proxy) serveConn(ctx context.Context, client net.Conn) {
 	if err := rpc.Tune(client); err != nil {
-		breakOff(client) // the client is gone already
+		resetConn(client) // the client is already gone
 		return
 	}
 	setLinger(client, 0)
@@ -143,19 +144,19 @@ func (p *Proxy) serveConn(ctx context.Context, client net.Conn) {
 		if errors.Is(err, errNoProxyHeader) {
 			p.headerless.Store(&refusal{addrPort(client.RemoteAddr()).Addr(), time.Now()})
 		}
-		breakOff(client)
-		if ctx.Err() == nil && p.strange.now() {
-			p.cfg.Log.Warn("an NFS connection was reset: it comes from the address of a balancer, but without a PROXY header that can be read; "+
-				"give haproxy's server line send-proxy-v2, or take the address off the list", "peer", client.RemoteAddr().String(), "err", err)
+		resetConn(client)
+		if ctx.Err() == nil && p.badHeader.allow() {
+			p.cfg.Log.Warn("reset an NFS connection from a balancer address without a valid PROXY header; "+
+				"add send-proxy-v2 to haproxy's server line, or remove the address from the list", "peer", client.RemoteAddr().String(), "err", err)
 		}
 		return
 	}
 	stream, target, err := p.connect(ctx, client)
 	switch {
 	case err != nil:
-		breakOff(client)
-		if ctx.Err() == nil && p.failed.now() {
-			p.cfg.Log.Warn("an NFS connection was reset: no node was found that serves the volume", "peer", client.RemoteAddr().String(), "err", err)
+		resetConn(client)
+		if ctx.Err() == nil && p.failed.allow() {
+			p.cfg.Log.Warn("reset an NFS connection: found no node that serves the volume", "peer", client.RemoteAddr().String(), "err", err)
 		}
 	case target.Local:
 		p.cfg.Serve(ctx, client)
@@ -166,7 +167,7 @@ func (p *Proxy) serveConn(ctx context.Context, client net.Conn) {
 	}
 }
 
-// connect finds the node that serves, and opens a stream to it unless that is this node.
+// connect finds the serving node and, unless it is this node, opens a stream to it.
 func (p *Proxy) connect(ctx context.Context, client net.Conn) (net.Conn, Target, error) {
 	p.waiting.Add(1)
 	defer p.waiting.Add(-1)
@@ -174,13 +175,13 @@ func (p *Proxy) connect(ctx context.Context, client net.Conn) (net.Conn, Target,
 	if err != nil {
 		return nil, Target{}, err
 	}
-	ctx, cancel := context.WithTimeout(ctx, p.cfg.Patience)
+	ctx, cancel := context.WithTimeout(ctx, p.cfg.Timeout)
 	defer cancel()
-	last := errors.New("no node is known to serve it")
+	last := errors.New("no node is known to serve the volume")
 	retry := retryMin
 	for {
 		t := p.cfg.Target()
-		wait := p.cfg.Patience
+		wait := p.cfg.Timeout
 		switch {
 		case t.Local:
 			return nil, t, nil
@@ -193,12 +194,12 @@ func (p *Proxy) connect(ctx context.Context, client net.Conn) (net.Conn, Target,
 			wait, retry = retry, min(2*retry, retryMax)
 		}
 		if !pause(ctx, t.Changed, wait) {
-			return nil, t, fmt.Errorf("waited for %v: %w", p.cfg.Patience, last)
+			return nil, t, fmt.Errorf("timed out after %v: %w", p.cfg.Timeout, last)
 		}
 	}
 }
 
-// openStream makes one attempt, which ends when the target changes.
+// openStream makes one attempt to open a stream, and aborts it if the target changes.
 func (p *Proxy) openStream(ctx context.Context, t Target, header []byte) (_ net.Conn, err error) {
 	ctx, cancel := context.WithTimeout(ctx, openTimeout)
 	watched := make(chan struct{})
@@ -216,24 +217,24 @@ func (p *Proxy) openStream(ctx context.Context, t Target, header []byte) (_ net.
 	if err != nil {
 		return nil, fmt.Errorf("connect to node %d: %w", t.Node, err)
 	}
-	stop := context.AfterFunc(ctx, func() { breakOff(stream) })
+	stop := context.AfterFunc(ctx, func() { resetConn(stream) })
 	defer func() {
 		if !stop() && err == nil {
-			err = fmt.Errorf("node %d answered too late", t.Node)
+			err = fmt.Errorf("node %d replied too late", t.Node)
 		}
 		if err != nil {
-			breakOff(stream)
+			resetConn(stream)
 		}
 	}()
 	if err := rpc.Tune(stream); err != nil {
 		return nil, fmt.Errorf("connect to node %d: %w", t.Node, err)
 	}
 	if _, err := stream.Write(header); err != nil {
-		return nil, fmt.Errorf("tell node %d of a client: %w", t.Node, err)
+		return nil, fmt.Errorf("send client header to node %d: %w", t.Node, err)
 	}
 	var answer [1]byte
 	if _, err := io.ReadFull(stream, answer[:]); err != nil {
-		return nil, fmt.Errorf("wait for the answer of node %d: %w", t.Node, err)
+		return nil, fmt.Errorf("wait for reply from node %d: %w", t.Node, err)
 	}
 	if s := status(answer[0]); s != statusServing {
 		return nil, fmt.Errorf("node %d %v", t.Node, s)
@@ -242,7 +243,8 @@ func (p *Proxy) openStream(ctx context.Context, t Target, header []byte) (_ net.
 	return stream, nil
 }
 
-// pause waits for d or until changed is closed, whichever comes first; false: ctx ended before.
+// pause waits for d or until changed is closed, whichever comes first. It returns false if ctx is
+// canceled before then.
 func pause(ctx context.Context, changed <-chan struct{}, d time.Duration) bool {
 	t := time.NewTimer(d)
 	defer t.Stop()
@@ -255,10 +257,10 @@ func pause(ctx context.Context, changed <-chan struct{}, d time.Duration) bool {
 	return true
 }
 
-// seldom lets one log line through in ten seconds.
-type seldom struct{ next atomic.Int64 }
+// logLimiter allows one log line every ten seconds.
+type logLimiter struct{ next atomic.Int64 }
 
-func (s *seldom) now() bool {
+func (s *logLimiter) allow() bool {
 	now, next := time.Now().UnixNano(), s.next.Load()
 	return now >= next && s.next.CompareAndSwap(next, now+int64(10*time.Second))
 }

@@ -15,8 +15,8 @@ import (
 	"holdfast/internal/wire/rpc"
 )
 
-// TestForward checks that calls reach the node that serves, with the client's address, whichever
-// node they come to.
+// TestForward checks that calls reach the serving node with the client's address, whichever node
+// receives them.
 func TestForward(t *testing.T) {
 	c := newCluster(t, 2, 1, 2)
 	for _, self := range []uint64{1, 2, 3} {
@@ -61,7 +61,7 @@ func TestForward(t *testing.T) {
 	}
 }
 
-// TestLocalSocket checks that the node that serves gets the socket itself.
+// TestLocalSocket checks that the serving node gets the socket itself.
 func TestLocalSocket(t *testing.T) {
 	got := make(chan net.Conn, 1)
 	c := newCluster(t, 1)
@@ -73,8 +73,8 @@ func TestLocalSocket(t *testing.T) {
 	}
 }
 
-// TestLeaderChange checks that a client is reset when another node serves, also by a leader that
-// just stops answering, and then reaches that one.
+// TestLeaderChange checks that a client is reset when the serving node changes, even if the old
+// leader merely stops responding, and that it then reaches the new leader.
 func TestLeaderChange(t *testing.T) {
 	for _, successor := range []uint64{1, 3} {
 		t.Run(fmt.Sprint(successor), func(t *testing.T) {
@@ -96,7 +96,7 @@ func TestLeaderChange(t *testing.T) {
 	}
 }
 
-// TestLeaderKept checks that a client stays connected while it is unknown for a moment who serves.
+// TestLeaderKept checks that a client stays connected while the serving node is briefly unknown.
 func TestLeaderKept(t *testing.T) {
 	c := newCluster(t, 2, 1, 2)
 	p := c.proxy(t, 1, nil)
@@ -109,8 +109,8 @@ func TestLeaderKept(t *testing.T) {
 	}
 }
 
-// TestStreamEnds checks that the client is reset when the serving node ends its connection, in
-// order or not.
+// TestStreamEnds checks that the client is reset when the serving node closes its connection,
+// gracefully or not.
 func TestStreamEnds(t *testing.T) {
 	for _, reset := range []bool{true, false} {
 		t.Run(fmt.Sprintf("reset=%v", reset), func(t *testing.T) {
@@ -160,8 +160,8 @@ func echo(t *testing.T, nc net.Conn) {
 	}
 }
 
-// TestHalfClose checks that a client that asks nothing more gets the rest of its answers, and an
-// orderly end.
+// TestHalfClose checks that a client that closes its side receives its remaining replies and a
+// graceful close.
 func TestHalfClose(t *testing.T) {
 	question, answer := bytes.Repeat([]byte("question"), 100<<10), bytes.Repeat([]byte("answer"), 100<<10)
 	c := newCluster(t, 2, 1, 2)
@@ -195,7 +195,7 @@ func TestHalfClose(t *testing.T) {
 // long.
 func TestNoLeader(t *testing.T) {
 	c := newCluster(t, 0, 1, 2)
-	p := c.proxy(t, 1, func(cfg *ProxyConfig) { cfg.Patience = time.Minute })
+	p := c.proxy(t, 1, func(cfg *ProxyConfig) { cfg.Timeout = time.Minute })
 	conn := connect(t, p.addr)
 	answered := make(chan error, 1)
 	go func() {
@@ -212,7 +212,7 @@ func TestNoLeader(t *testing.T) {
 	}
 
 	c.leader.set(0)
-	p = c.proxy(t, 1, func(cfg *ProxyConfig) { cfg.Patience = 20 * time.Millisecond })
+	p = c.proxy(t, 1, func(cfg *ProxyConfig) { cfg.Timeout = 20 * time.Millisecond })
 	nc, err := net.Dial("tcp", p.addr) // the reset may come before Dial has returned
 	if err == nil {
 		err = awaitEnd(t, converse(t, nc))
@@ -222,8 +222,8 @@ func TestNoLeader(t *testing.T) {
 	}
 }
 
-// TestRetry checks that a node that refuses is asked again, as it may be about to serve, and one
-// that cannot be reached is given up on when another serves.
+// TestRetry checks that a node that refuses is retried, since it may be about to serve, and that an
+// unreachable node is abandoned when another node starts serving.
 func TestRetry(t *testing.T) {
 	c := newCluster(t, 2, 1, 2)
 	p := c.proxy(t, 1, nil)
@@ -232,7 +232,7 @@ func TestRetry(t *testing.T) {
 		t.Errorf("node %d served: %v", got.node, err)
 	}
 
-	silent := listen(t) // accepts, as far as TCP goes, and says nothing
+	silent := listen(t) // completes the TCP handshake but never responds
 	defer silent.Close()
 	c.nodes[9] = &node{id: 9, stream: silent.Addr().String()}
 	c.leader.set(9)
@@ -246,7 +246,8 @@ func TestRetry(t *testing.T) {
 	}
 }
 
-// TestMaxConns checks that connections beyond the limit are reset, and others not disturbed.
+// TestMaxConns checks that connections beyond the limit are reset and that the others are
+// unaffected.
 func TestMaxConns(t *testing.T) {
 	c := newCluster(t, 2, 1, 2)
 	p := c.proxy(t, 1, func(cfg *ProxyConfig) { cfg.MaxConns = 1 })
@@ -266,7 +267,7 @@ func TestMaxConns(t *testing.T) {
 	}
 }
 
-// TestBuffers checks that the big buffers are bounded, and that there is always a small one.
+// TestBuffers checks that the big buffers are bounded and that a small buffer is always available.
 func TestBuffers(t *testing.T) {
 	b := buffers{limit: 2 * bufferBytes}
 	one, two, three := b.get(), b.get(), b.get()
@@ -293,7 +294,7 @@ func TestIdle(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	// The last one is given back soon after its bytes have arrived.
+	// The last buffer is released soon after its bytes have arrived.
 	until(t, "no buffer is in use", func() bool { return p.buffers.used.Load() == 0 })
 }
 

@@ -14,11 +14,11 @@ import (
 	"time"
 )
 
-// The PROXY protocol is haproxy's (doc/proxy-protocol.txt, versions 1 and 2); most balancers speak
-// it.
+// The PROXY protocol is defined by haproxy (doc/proxy-protocol.txt, versions 1 and 2). Most load
+// balancers support it.
 const (
 	signatureV2 = "\r\n\r\n\x00\r\nQUIT\n"
-	maxV1       = 107 // bytes of the longest line of version 1, with its end
+	maxV1       = 107 // maximum length of a version 1 line, including CRLF
 	maxV2       = 2048
 )
 
@@ -28,8 +28,8 @@ const balancerTimeout = 5 * time.Second
 // errProxyHeader is the reason for resetting a balancer's connection.
 var errProxyHeader = errors.New("no PROXY header")
 
-// balancedConn is a connection from a balancer on behalf of a client. It is the balancer's socket
-// in all but its addresses.
+// balancedConn is a connection that a balancer made on behalf of a client. It behaves like the
+// balancer's socket, except for its addresses.
 type balancedConn struct {
 	*net.TCPConn
 	client, local *net.TCPAddr
@@ -41,14 +41,14 @@ func (c *balancedConn) LocalAddr() net.Addr  { return c.local }
 // NetConn returns the socket.
 func (c *balancedConn) NetConn() net.Conn { return c.TCPConn }
 
-// identify reads the PROXY header of a connection that comes from a balancer; others it returns as
-// they are.
+// identify reads the PROXY header of a connection from a balancer. It returns other connections
+// unchanged.
 func (p *Proxy) identify(ctx context.Context, nc net.Conn) (net.Conn, error) {
 	t, ok := nc.(*net.TCPConn)
 	if !ok || !p.isBalancer(addrPort(nc.RemoteAddr()).Addr()) {
 		return nc, nil
 	}
-	stop := context.AfterFunc(ctx, func() { breakOff(nc) })
+	stop := context.AfterFunc(ctx, func() { resetConn(nc) })
 	defer stop()
 	if err := nc.SetReadDeadline(time.Now().Add(balancerTimeout)); err != nil {
 		return nc, err
@@ -61,7 +61,7 @@ func (p *Proxy) identify(ctx context.Context, nc net.Conn) (net.Conn, error) {
 		return nc, err
 	}
 	if !client.IsValid() {
-		return nc, nil // the balancer speaks for itself
+		return nc, nil // the balancer's own connection
 	}
 	return &balancedConn{TCPConn: t, client: net.TCPAddrFromAddrPort(client), local: net.TCPAddrFromAddrPort(local)}, nil
 }
@@ -75,10 +75,10 @@ func (p *Proxy) isBalancer(a netip.Addr) bool {
 	return false
 }
 
-// readProxyHeader reads a header of either version, and nothing beyond it. Without an error and
-// with invalid addresses the balancer speaks for itself, as in its health checks.
+// readProxyHeader reads a header of either version, and nothing beyond it. It returns invalid
+// addresses and no error if the balancer connected on its own behalf, as for a health check.
 func readProxyHeader(r io.Reader) (client, local netip.AddrPort, err error) {
-	// Both versions are longer than the signature of version 2.
+	// Headers of both versions are longer than the version 2 signature.
 	var start [len(signatureV2)]byte
 	if _, err := io.ReadFull(r, start[:]); err != nil {
 		return client, local, fmt.Errorf("%w: %w", errProxyHeader, err)
@@ -92,9 +92,9 @@ func readProxyHeader(r io.Reader) (client, local netip.AddrPort, err error) {
 	return client, local, errNoProxyHeader
 }
 
-// errNoProxyHeader says that a connection began with other data. A balancer's health check, which
-// sends nothing, does not cause it.
-var errNoProxyHeader = fmt.Errorf("%w: the connection begins with other data", errProxyHeader)
+// errNoProxyHeader means that a connection started with other data. A balancer's health check,
+// which sends nothing, does not cause it.
+var errNoProxyHeader = fmt.Errorf("%w: the connection starts with other data", errProxyHeader)
 
 func readV2(r io.Reader) (client, local netip.AddrPort, err error) {
 	var fixed [4]byte // version and command, family and protocol, length
@@ -123,7 +123,7 @@ func readV2(r io.Reader) (client, local netip.AddrPort, err error) {
 	case 0x21: // TCP over IPv6
 		size = 16
 	default:
-		return client, local, nil // unknown to the balancer, or not TCP: the protocol says to use the connection's own
+		return client, local, nil // unknown to the balancer, or not TCP; the protocol says to use the connection's own addresses
 	}
 	if n < 2*size+4 {
 		return client, local, fmt.Errorf("%w: too short", errProxyHeader)
@@ -135,15 +135,15 @@ func readV2(r io.Reader) (client, local netip.AddrPort, err error) {
 	return client, netip.AddrPortFrom(to.Unmap(), binary.BigEndian.Uint16(ports[2:])), nil
 }
 
-// readV1 reads a line "PROXY TCP4 192.0.2.1 192.0.2.2 1023 2049\r\n", or "PROXY UNKNOWN ...\r\n",
-// of which start was read.
+// readV1 reads a line such as "PROXY TCP4 192.0.2.1 192.0.2.2 1023 2049\r\n" or "PROXY UNKNOWN
+// ...\r\n". start holds the bytes already read.
 func readV1(r io.Reader, start []byte) (client, local netip.AddrPort, err error) {
 	line := append(make([]byte, 0, maxV1), start...)
 	for !bytes.HasSuffix(line, []byte("\r\n")) {
 		if len(line) == maxV1 {
-			return client, local, fmt.Errorf("%w: endless line", errProxyHeader)
+			return client, local, fmt.Errorf("%w: line too long", errProxyHeader)
 		}
-		// One byte at a time: what follows is the client's.
+		// Read one byte at a time, because the data after the line belongs to the client.
 		line = line[:len(line)+1]
 		if _, err := io.ReadFull(r, line[len(line)-1:]); err != nil {
 			return client, local, fmt.Errorf("%w: %w", errProxyHeader, err)

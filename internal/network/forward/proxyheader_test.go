@@ -10,7 +10,7 @@ import (
 	"testing"
 )
 
-// Headers as the specification has them (doc/proxy-protocol.txt, sections 2.1 and 2.2).
+// Headers as given in the specification (doc/proxy-protocol.txt, sections 2.1 and 2.2).
 var (
 	proxyV2    = signatureV2 + "\x21\x11\x00\x0c" + "\xc0\x00\x02\x01" + "\xc0\x00\x02\x02" + "\x03\xff\x08\x01"
 	proxyV2IP6 = signatureV2 + "\x21\x21\x00\x24" + string(header6.Client.Addr().AsSlice()) + string(header6.Local.Addr().AsSlice()) + "\x02\xbc\x08\x01"
@@ -74,8 +74,8 @@ func FuzzReadProxyHeader(f *testing.F) {
 	})
 }
 
-// TestBalancer checks that a balancer's word for who the client is reaches the server, forwarded or
-// not, and that nobody else's is heard.
+// TestBalancer checks that the client address reported by a balancer reaches the server, whether or
+// not the connection is forwarded, and that headers from other sources are not trusted.
 func TestBalancer(t *testing.T) {
 	c := newCluster(t, 2, 1, 2)
 	trust := func(cfg *ProxyConfig) { cfg.Balancers = []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")} }

@@ -12,38 +12,37 @@ import (
 	"holdfast/internal/wire/rpc"
 )
 
-// DefaultHeaderTimeout is how long a stream may take to say whose it is, and then to take the
-// answer.
+// DefaultHeaderTimeout is the time allowed for reading a stream's header, and again for writing the
+// reply.
 const DefaultHeaderTimeout = 5 * time.Second
 
-// refusedStreams is how many streams may be open only to be refused.
+// refusedStreams is the number of extra streams that may be accepted only to be refused.
 const refusedStreams = 256
 
-// ReceiverConfig says what a Receiver hands connections to, and its limits. Zero values stand for
-// the defaults.
+// ReceiverConfig configures a Receiver's servers and limits. Zero values select the defaults.
 type ReceiverConfig struct {
-	// Server returns what serves the clients of a volume at this node; nil if this node does not
-	// serve it. What it returns owns the connection and returns when that has ended, as it has to
-	// soon after ctx does: rpc.Server.ServeConn.
+	// Server returns the function that serves a volume's clients on this node, or nil if this node
+	// does not serve the volume. Like rpc.Server.ServeConn, the function owns the connection and
+	// returns when the connection is closed, which must happen soon after ctx is canceled.
 	Server func(volume uint64) func(ctx context.Context, nc net.Conn)
-	// HeaderTimeout is DefaultHeaderTimeout.
+	// HeaderTimeout defaults to DefaultHeaderTimeout.
 	HeaderTimeout time.Duration
-	// MaxConns is how many streams may be open, of all volumes together; DefaultMaxConns. Further
-	// ones are refused.
+	// MaxConns limits the number of open streams across all volumes. Further streams are refused.
+	// The default is DefaultMaxConns.
 	MaxConns int
-	// Log receives what goes wrong; nil: slog.Default.
+	// Log receives errors. If nil, slog.Default is used.
 	Log *slog.Logger
 }
 
-// Receiver takes the streams that the Proxies of other nodes open to this one.
+// Receiver accepts the streams that other nodes' Proxies open to this node.
 type Receiver struct {
-	cfg     ReceiverConfig
-	open    atomic.Int64
-	full    seldom
-	strange seldom
+	cfg       ReceiverConfig
+	open      atomic.Int64
+	full      logLimiter
+	badHeader logLimiter
 }
 
-// NewReceiver makes a Receiver. cfg.Server must be set.
+// NewReceiver creates a Receiver. cfg.Server must be set.
 func NewReceiver(cfg ReceiverConfig) *Receiver {
 	cfg.HeaderTimeout = cmp.Or(cfg.HeaderTimeout, DefaultHeaderTimeout)
 	cfg.MaxConns = cmp.Or(cfg.MaxConns, DefaultMaxConns)
@@ -51,21 +50,21 @@ func NewReceiver(cfg ReceiverConfig) *Receiver {
 	return &Receiver{cfg: cfg}
 }
 
-// Serve accepts streams from ln until ctx ends, then closes ln, waits for the connections to end
-// and returns nil. It returns an error if ln failed for good.
+// Serve accepts streams from ln until ctx is canceled. It then closes ln, waits for the connections
+// to close and returns nil. It returns an error if ln fails permanently.
 func (r *Receiver) Serve(ctx context.Context, ln net.Listener) error {
 	// Streams beyond MaxConns are accepted only to be told that this node is full.
 	return rpc.NewGate("forwarded clients", r.cfg.MaxConns+refusedStreams, r.cfg.Log).Serve(ctx, ln, r.ServeConn)
 }
 
-// ServeConn takes one stream, and returns when it has ended.
+// ServeConn serves one stream and returns when the stream is closed.
 func (r *Receiver) ServeConn(ctx context.Context, stream net.Conn) {
 	serve, c, err := r.admit(ctx, stream)
 	defer r.open.Add(-1)
 	if err != nil {
 		_ = stream.Close()
-		if ctx.Err() == nil && r.strange.now() {
-			r.cfg.Log.Warn("a forwarded NFS connection was not taken", "from", stream.RemoteAddr().String(), "err", err)
+		if ctx.Err() == nil && r.badHeader.allow() {
+			r.cfg.Log.Warn("rejected a forwarded NFS connection", "from", stream.RemoteAddr().String(), "err", err)
 		}
 		return
 	}
@@ -76,14 +75,14 @@ func (r *Receiver) ServeConn(ctx context.Context, stream net.Conn) {
 	serve(ctx, c)
 }
 
-// admit reads the header and answers it. Without an error and without a server the stream was
-// refused for an ordinary reason. It counts as open.
+// admit reads the header and replies to it. If both serve and err are nil, the stream was refused
+// for an ordinary reason. The stream is counted as open in every case.
 func (r *Receiver) admit(ctx context.Context, stream net.Conn) (serve func(context.Context, net.Conn), _ net.Conn, err error) {
 	tooMany := r.open.Add(1) > int64(r.cfg.MaxConns)
-	stop := context.AfterFunc(ctx, func() { breakOff(stream) })
+	stop := context.AfterFunc(ctx, func() { resetConn(stream) })
 	defer stop()
 	if err := rpc.Tune(stream); err != nil {
-		return nil, nil, fmt.Errorf("set its options: %w", err)
+		return nil, nil, fmt.Errorf("set socket options: %w", err)
 	}
 	if err := stream.SetDeadline(time.Now().Add(r.cfg.HeaderTimeout)); err != nil {
 		return nil, nil, err
@@ -104,13 +103,13 @@ func (r *Receiver) admit(ctx context.Context, stream net.Conn) (serve func(conte
 		return nil, nil, err
 	}
 	if _, err := stream.Write([]byte{byte(answer)}); err != nil && headerErr == nil {
-		return nil, nil, fmt.Errorf("answer it: %w", err)
+		return nil, nil, fmt.Errorf("send reply: %w", err)
 	}
 	switch {
 	case headerErr != nil:
 		return nil, nil, headerErr
 	case tooMany:
-		if r.full.now() {
+		if r.full.allow() {
 			r.cfg.Log.Warn("too many forwarded NFS connections: refusing new ones", "limit", r.cfg.MaxConns)
 		}
 		return nil, nil, nil

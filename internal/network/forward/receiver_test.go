@@ -42,7 +42,7 @@ func TestHeader(t *testing.T) {
 			}
 		}
 	}
-	// The form is for other releases to rely on.
+	// Other releases rely on this format.
 	const want = "68666e66" + "01" + "0016" + "0000000000000007" + "04c000020103ff" + "04c00002020801"
 	if got := hex.EncodeToString(encode(t, header4)); got != want {
 		t.Errorf("encoded as %s, want %s", got, want)
@@ -50,12 +50,12 @@ func TestHeader(t *testing.T) {
 	if _, err := (Header{Client: header4.Client}).AppendBinary(nil); err == nil {
 		t.Error("a header without a local address is encoded")
 	}
-	// A mapped address is IPv4's.
+	// An IPv4-mapped address is treated as IPv4.
 	mapped := Header{Client: netip.MustParseAddrPort("[::ffff:192.0.2.1]:1"), Local: header4.Local}
 	if got, err := readHeader(bytes.NewReader(encode(t, mapped))); err != nil || !got.Client.Addr().Is4() {
 		t.Errorf("client is %v: %v", got.Client, err)
 	}
-	// Later releases may append.
+	// Later releases may append fields.
 	longer := append(encode(t, header4), 1, 2, 3)
 	longer[len(magic)+2] += 3
 	if got, err := readHeader(bytes.NewReader(longer)); err != nil || got != header4 {
@@ -77,8 +77,7 @@ func FuzzReadHeader(f *testing.F) {
 	})
 }
 
-// TestReceiverRefuses checks what a stream is answered that is not taken, and that it is closed
-// then.
+// TestReceiverRefuses checks the reply to a refused stream, and that the stream is then closed.
 func TestReceiverRefuses(t *testing.T) {
 	other := header4
 	other.Volume++
@@ -120,7 +119,7 @@ func TestReceiverRefuses(t *testing.T) {
 	}
 }
 
-// TestReceiverShutdown checks that streams that have not said who they are do not hold up the end.
+// TestReceiverShutdown checks that streams that have not sent a header do not delay shutdown.
 func TestReceiverShutdown(t *testing.T) {
 	r := NewReceiver(ReceiverConfig{HeaderTimeout: time.Hour, Log: quiet()})
 	a, b := net.Pipe()

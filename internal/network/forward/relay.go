@@ -14,21 +14,21 @@ import (
 )
 
 const (
-	// bufferBytes is how much is read from a client at once, if there is that much, and smallBytes
-	// what is always there for each direction of a connection: a record of TLS.
+	// bufferBytes is the maximum size of one read from a client. smallBytes, the size of a TLS
+	// record, is the buffer size that is always available for each direction of a connection.
 	bufferBytes = 256 << 10
 	smallBytes  = 16 << 10
-	// halfCloseTimeout is how long the rest of the replies may take after the client said that it
-	// asks nothing more.
+	// halfCloseTimeout is the time allowed for the remaining replies after the client has closed
+	// its side.
 	halfCloseTimeout = 15 * time.Second
 )
 
-// relay copies both ways between a client and the node that serves it, until either end or who
-// serves changes.
+// relay copies data in both directions between a client and the serving node, until either side
+// closes or the serving node changes.
 func (p *Proxy) relay(ctx context.Context, client, stream net.Conn, t Target) {
 	var (
 		wg       sync.WaitGroup
-		asked    atomic.Bool // the client asks nothing more
+		asked    atomic.Bool // the client has closed its side
 		broken   = make(chan struct{})
 		answered = make(chan struct{})
 	)
@@ -58,8 +58,8 @@ func (p *Proxy) relay(ctx context.Context, client, stream net.Conn, t Target) {
 			ended = true
 		case <-t.Changed:
 			now := p.cfg.Target()
-			// While nobody is known to serve, the one who did may again: if not, the stream breaks
-			// or a successor turns up.
+			// While no serving node is known, the previous node may resume. If it does not, the
+			// stream breaks or a successor appears.
 			ended = now.Local || now.Node != 0 && now.Node != t.Node
 			t.Changed = now.Changed
 		}
@@ -68,14 +68,14 @@ func (p *Proxy) relay(ctx context.Context, client, stream net.Conn, t Target) {
 		setLinger(client, -1)
 		_ = client.Close()
 	} else {
-		breakOff(client)
+		resetConn(client)
 	}
-	breakOff(stream)
+	resetConn(stream)
 	wg.Wait()
 }
 
-// copyUp copies from the client to the stream, and returns why it ended: io.EOF if the client has
-// closed its side.
+// copyUp copies from the client to the stream and returns the error that stopped it, which is
+// io.EOF if the client closed its side.
 func (p *Proxy) copyUp(stream, client net.Conn) error {
 	src, err := p.buffers.source(client)
 	if err != nil {
@@ -97,9 +97,9 @@ func (p *Proxy) copyUp(stream, client net.Conn) error {
 	}
 }
 
-// copyDown copies from the stream to the client until one of them ends.
+// copyDown copies from the stream to the client until either is closed.
 func (p *Proxy) copyDown(client, stream net.Conn) {
-	// TLS hands out one record at a time: there is nothing to gain from more room.
+	// TLS returns one record at a time, so a larger buffer would not help.
 	buf := smallPool.Get().(*[]byte)
 	defer smallPool.Put(buf)
 	for {
@@ -120,11 +120,11 @@ var (
 	smallPool = sync.Pool{New: func() any { b := make([]byte, smallBytes); return &b }}
 )
 
-// buffers hands out big buffers as long as there are less than limit bytes of them, then small
-// ones: nobody has to wait for a buffer that somebody else holds who himself waits for a slow node.
+// buffers hands out big buffers up to a total of limit bytes, and small buffers after that. As a
+// result, no connection waits for a buffer held by a connection that is blocked on a slow node.
 type buffers struct {
 	limit int64
-	used  atomic.Int64 // bytes of the big ones
+	used  atomic.Int64 // bytes in big buffers
 }
 
 func (b *buffers) get() *[]byte {
@@ -135,7 +135,7 @@ func (b *buffers) get() *[]byte {
 	return smallPool.Get().(*[]byte)
 }
 
-// put takes back what get returned; nil is nothing.
+// put releases a buffer that get returned. It ignores nil.
 func (b *buffers) put(buf *[]byte) {
 	switch {
 	case buf == nil:
@@ -147,12 +147,12 @@ func (b *buffers) put(buf *[]byte) {
 	}
 }
 
-// source reads from a client. While a socket has nothing to read no buffer is held for it.
+// source reads from a client. It holds no buffer while the socket has no data.
 type source struct {
 	nc      net.Conn
-	raw     syscall.RawConn // nil if it is no socket
+	raw     syscall.RawConn // nil if nc is not a socket
 	buffers *buffers
-	try     func(fd uintptr) bool // made once, to not allocate for every read
+	try     func(fd uintptr) bool // created once, to avoid an allocation per read
 
 	buf *[]byte
 	n   int
@@ -186,8 +186,8 @@ func (b *buffers) source(nc net.Conn) (*source, error) {
 	return s, nil
 }
 
-// read waits for bytes and returns them in a buffer that the caller gives back; it may be nil if n
-// is 0. At the end of the stream the error is io.EOF.
+// read waits for data and returns it in a buffer that the caller must release. The buffer may be
+// nil if n is 0. At the end of the stream, the error is io.EOF.
 func (s *source) read() (buf *[]byte, n int, err error) {
 	if s.raw == nil {
 		buf = s.buffers.get()

@@ -1,11 +1,12 @@
-// Package health answers TCP balancers that ask, by HTTP, whether a node serves a volume: with 200
-// only the leader that holds the lease, everybody else with 503. It tells nothing else, to anybody
-// who asks, and so needs neither encryption nor passwords.
+// Package health answers the HTTP health checks with which TCP load balancers find the node that
+// serves a volume. Only the leader that holds the lease returns 200; all other nodes return 503.
+// The endpoint reveals nothing else, so it needs neither encryption nor authentication.
 //
-//	GET /health/NAME   the volume of that name or number; 404 if this node knows of none
-//	GET /health, /     any volume: that of a cluster that has one
+//	GET /health/NAME   the volume with that name or number; 404 if unknown
+//	GET /health, /     any volume; for clusters with a single volume
 //
-// HEAD and OPTIONS are answered alike: haproxy's "option httpchk" sends OPTIONS / in HTTP/1.0.
+// HEAD and OPTIONS get the same response, because haproxy's "option httpchk" sends OPTIONS / with
+// HTTP/1.0.
 package health
 
 import (
@@ -22,28 +23,29 @@ import (
 )
 
 const (
-	// MaxConns is how many requests are answered at a time, and MaxPerSource how many of one
-	// address. Beyond them the oldest one is given up: who sends his request at once has his answer
-	// by then.
+	// MaxConns limits the number of concurrent requests, and MaxPerSource the number per source
+	// address. Beyond these limits the oldest connection is dropped. A client that sends its
+	// request promptly has its response by then.
 	MaxConns, MaxPerSource = 64, 16
-	// requestTimeout is how long a request may take to arrive, and its answer to be taken.
+	// requestTimeout is the time allowed for receiving a request, and again for sending the
+	// response.
 	requestTimeout = 2 * time.Second
 	// maxHeaderBytes is more than enough for a balancer's request; net/http adds 4 KiB.
 	maxHeaderBytes = 4 << 10
 )
 
-// Volume is the health of a volume at this node.
+// Volume is the health of a volume on this node.
 type Volume struct {
 	// ID is the volume's number, and Name its name.
 	ID   uint64
 	Name string
-	// Serving: this node leads and holds the lease.
+	// Serving reports whether this node is the leader and holds the lease.
 	Serving bool
-	// Why is why it does not serve, in a few words on one line.
+	// Why is a short, single-line reason why the node is not serving.
 	Why string
 }
 
-// Handler answers with the health of the volumes that this node has when it is asked.
+// Handler returns a handler that reports the health of this node's current volumes.
 func Handler(volumes func() []Volume) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		h := w.Header()
@@ -53,10 +55,10 @@ func Handler(volumes func() []Volume) http.Handler {
 		case http.MethodGet, http.MethodHead, http.MethodOptions:
 		default:
 			h.Set("Allow", "GET, HEAD, OPTIONS")
-			answer(w, http.StatusMethodNotAllowed, "only GET, HEAD and OPTIONS are answered")
+			answer(w, http.StatusMethodNotAllowed, "only GET, HEAD and OPTIONS are allowed")
 			return
 		}
-		code, line := judge(r.URL.Path, volumes())
+		code, line := statusForPath(r.URL.Path, volumes())
 		answer(w, code, line)
 	})
 }
@@ -67,8 +69,8 @@ func answer(w http.ResponseWriter, code int, line string) {
 	_, _ = fmt.Fprintln(w, line) // an error means that the balancer is gone
 }
 
-// judge returns the answer for a path.
-func judge(path string, volumes []Volume) (code int, line string) {
+// statusForPath returns the response for a path.
+func statusForPath(path string, volumes []Volume) (code int, line string) {
 	name, one := strings.CutPrefix(path, "/health/")
 	switch {
 	case one && name != "":
@@ -77,15 +79,15 @@ func judge(path string, volumes []Volume) (code int, line string) {
 				return verdict([]Volume{v})
 			}
 		}
-		return http.StatusNotFound, "this node knows of no such volume"
+		return http.StatusNotFound, "volume not found on this node"
 	case one, path == "/", path == "/health", path == "", path == "*": // OPTIONS * is for the server as a whole
 		return verdict(volumes)
 	default:
-		return http.StatusNotFound, "there is only /health and /health/VOLUME"
+		return http.StatusNotFound, "not found; use /health or /health/VOLUME"
 	}
 }
 
-// verdict is for any of the volumes.
+// verdict returns 200 if this node serves any of the volumes.
 func verdict(volumes []Volume) (code int, line string) {
 	for _, v := range volumes {
 		if v.Serving {
@@ -102,8 +104,8 @@ func verdict(volumes []Volume) (code int, line string) {
 	}
 }
 
-// Serve answers on ln until ctx ends, then closes ln and all connections and returns nil. It
-// returns an error if ln failed for good. A nil log is slog.Default.
+// Serve answers requests on ln until ctx is canceled, then closes ln and all connections and
+// returns nil. It returns an error if ln fails permanently. If log is nil, slog.Default is used.
 func Serve(ctx context.Context, ln net.Listener, volumes func() []Volume, log *slog.Logger) error {
 	return serveWithin(ctx, ln, volumes, log, requestTimeout)
 }

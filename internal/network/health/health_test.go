@@ -36,13 +36,13 @@ func serve(t *testing.T, volumes func() []Volume) (addr string, stop func()) {
 	return ln.Addr().String(), stop
 }
 
-// late is a context whose end its listener notices before those do who asked to be called.
+// late is a context whose cancellation the listener notices before any registered callback runs.
 type late struct{ context.Context }
 
-func (late) Value(any) any                             { return nil } // hides the one within from package context, which would call them
+func (late) Value(any) any                             { return nil } // hides the inner context from package context, which would run the callbacks
 func (late) AfterFunc(func()) (stop func() (was bool)) { return func() bool { return true } }
 
-// until is a listener that ends with a context.
+// until is a listener that fails when a context is canceled.
 type until struct {
 	net.Listener
 	done <-chan struct{}
@@ -53,7 +53,7 @@ func (u until) Accept() (net.Conn, error) {
 	return nil, net.ErrClosed
 }
 
-// TestStop: that the context has ended is no error, whoever notices first.
+// TestStop checks that cancellation is not an error, whichever goroutine notices it first.
 func TestStop(t *testing.T) {
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -132,9 +132,9 @@ func TestAnswers(t *testing.T) {
 	}
 }
 
-// TestCrowd checks that those who connect and say nothing keep nobody waiting, and that the end
-// does not wait for them.
-func TestCrowd(t *testing.T) {
+// TestIdleConnections checks that connections that send nothing delay neither other requests nor
+// shutdown.
+func TestIdleConnections(t *testing.T) {
 	addr, stop := serve(t, func() []Volume { return []Volume{{ID: 1, Name: "home", Serving: true}} })
 	crowd := func() {
 		for range 4 * MaxConns {
@@ -145,7 +145,7 @@ func TestCrowd(t *testing.T) {
 			t.Cleanup(func() { nc.Close() })
 		}
 	}
-	client := http.Client{Timeout: time.Minute} // the silent ones have longer
+	client := http.Client{Timeout: time.Minute} // the idle connections have a longer timeout
 	for range 3 {
 		crowd()
 		resp, err := client.Get("http://" + addr)

@@ -15,13 +15,13 @@ import (
 	"time"
 )
 
-// How long certificates are valid.
+// Certificate validity periods.
 const (
 	NodeValidity = 90 * 24 * time.Hour
 	CAValidity   = 20 * 365 * 24 * time.Hour
 
-	// clockSlack is how long before its making a certificate becomes valid, for clocks that are
-	// behind. Nobody here looks at that (see verify), but other programs may.
+	// clockSlack is how far a certificate is backdated, to allow for clocks that are behind. This
+	// package ignores the start date (see verify), but other programs may check it.
 	clockSlack = time.Hour
 )
 
@@ -30,24 +30,24 @@ const ClusterKeyBytes = 32
 
 // CA is a cluster's certificate authority.
 type CA struct {
-	// Certificate is the CA's own, signed by itself.
+	// Certificate is the CA's self-signed certificate.
 	Certificate *x509.Certificate
 
 	key     crypto.Signer
 	cluster string
 }
 
-// NewClusterID draws a cluster's identity: 26 letters and digits.
+// NewClusterID generates a random cluster ID of 26 letters and digits.
 func NewClusterID() string { return randomText(16) }
 
-// NewClusterKey draws a key for Seal.
+// NewClusterKey generates a random key for Seal.
 func NewClusterKey() []byte {
 	key := make([]byte, ClusterKeyBytes)
 	_, _ = rand.Read(key) // never fails
 	return key
 }
 
-// NewCA makes a certificate authority with a new key.
+// NewCA creates a certificate authority with a new key.
 func NewCA(clusterName, clusterID string, now time.Time) (*CA, error) {
 	if err := checkClusterID(clusterID); err != nil {
 		return nil, err
@@ -66,7 +66,7 @@ func NewCA(clusterName, clusterID string, now time.Time) (*CA, error) {
 	}
 	der, err := x509.CreateCertificate(rand.Reader, template, template, key.Public(), key)
 	if err != nil {
-		return nil, fmt.Errorf("make the CA's certificate: %w", err)
+		return nil, fmt.Errorf("create the CA's certificate: %w", err)
 	}
 	return newCA(der, key)
 }
@@ -81,18 +81,18 @@ func newCA(der []byte, key crypto.Signer) (*CA, error) {
 		return nil, err
 	}
 	if !samePublicKey(cert.PublicKey, key.Public()) {
-		return nil, errors.New("the CA's key does not belong to its certificate")
+		return nil, errors.New("the CA's key does not match its certificate")
 	}
 	return &CA{Certificate: cert, key: key, cluster: cluster}, nil
 }
 
-// ClusterID returns the identity of the cluster that the CA belongs to.
+// ClusterID returns the ID of the cluster that the CA belongs to.
 func (ca *CA) ClusterID() string { return ca.cluster }
 
 // CertificatePEM returns the CA's certificate.
 func (ca *CA) CertificatePEM() []byte { return encodePEM(pemCertificate, ca.Certificate.Raw) }
 
-// Seal encrypts the CA's key with the cluster key, of ClusterKeyBytes.
+// Seal encrypts the CA's key with the cluster key, which must be ClusterKeyBytes long.
 func (ca *CA) Seal(clusterKey []byte) ([]byte, error) {
 	der, err := x509.MarshalPKCS8PrivateKey(ca.key)
 	if err != nil {
@@ -102,25 +102,25 @@ func (ca *CA) Seal(clusterKey []byte) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	return aead.Seal([]byte{sealVersion}, nil, der, sealedFor(ca.Certificate)), nil
+	return aead.Seal([]byte{sealVersion}, nil, der, sealAAD(ca.Certificate)), nil
 }
 
-// OpenCA makes a CA of its certificate and what Seal returned.
+// OpenCA reconstructs a CA from its certificate and the output of Seal.
 func OpenCA(certPEM, sealed, clusterKey []byte) (*CA, error) {
 	cert, err := ParseCertificate(certPEM)
 	if err != nil {
 		return nil, fmt.Errorf("the CA's certificate: %w", err)
 	}
 	if len(sealed) == 0 || sealed[0] != sealVersion {
-		return nil, errors.New("the CA's sealed key has a form that this release does not know")
+		return nil, errors.New("the CA's sealed key is in a format that this release does not support")
 	}
 	aead, err := sealer(clusterKey)
 	if err != nil {
 		return nil, err
 	}
-	der, err := aead.Open(nil, nil, sealed[1:], sealedFor(cert))
+	der, err := aead.Open(nil, nil, sealed[1:], sealAAD(cert))
 	if err != nil {
-		return nil, errors.New("the CA's key cannot be unsealed: the cluster key of this node (cluster.key) is not the one that it was sealed with")
+		return nil, errors.New("cannot unseal the CA's key: it was not sealed with this node's cluster key (cluster.key)")
 	}
 	key, err := parsePKCS8(der)
 	if err != nil {
@@ -129,8 +129,8 @@ func OpenCA(certPEM, sealed, clusterKey []byte) (*CA, error) {
 	return newCA(cert.Raw, key)
 }
 
-// A sealed key is a byte for the version, 12 of nonce, the ciphertext and 16 of tag. The hash of
-// the CA's certificate is authenticated with it.
+// A sealed key consists of a version byte, a 12-byte nonce, the ciphertext and a 16-byte tag. The
+// hash of the CA's certificate is the additional authenticated data.
 const sealVersion = 1
 
 func sealer(clusterKey []byte) (cipher.AEAD, error) {
@@ -144,19 +144,19 @@ func sealer(clusterKey []byte) (cipher.AEAD, error) {
 	return cipher.NewGCMWithRandomNonce(block)
 }
 
-func sealedFor(cert *x509.Certificate) []byte {
+func sealAAD(cert *x509.Certificate) []byte {
 	sum := sha256.Sum256(cert.Raw)
 	return append([]byte("holdfast CA key "), sum[:]...)
 }
 
-// NodeInfo is what a node's certificate says.
+// NodeInfo is the identity stated in a node's certificate.
 type NodeInfo struct {
 	Number uint64
 	Name   string
 }
 
-// SignNode makes a node's certificate, in PEM. Of the request (NewRequest) only the key counts; who
-// the node is says n.
+// SignNode issues a node certificate in PEM. Only the key is taken from the request (see
+// NewRequest). The node's identity comes from n.
 func (ca *CA) SignNode(requestPEM []byte, n NodeInfo, now time.Time) ([]byte, error) {
 	if n.Number == 0 {
 		return nil, errors.New("a node's certificate needs the node's number")
@@ -165,21 +165,21 @@ func (ca *CA) SignNode(requestPEM []byte, n NodeInfo, now time.Time) ([]byte, er
 	return ca.sign(requestPEM, n.Name, nodeURI(ca.cluster, n.Number), usage, now, NodeValidity)
 }
 
-// SignAdmin makes an administrator's certificate, in PEM.
+// SignAdmin issues an administrator certificate in PEM.
 func (ca *CA) SignAdmin(requestPEM []byte, name string, validity time.Duration, now time.Time) ([]byte, error) {
-	return ca.signPerson(requestPEM, adminPath, name, validity, now)
+	return ca.signUser(requestPEM, adminPath, name, validity, now)
 }
 
-// SignReader makes the certificate of somebody who may look and change nothing, in PEM.
+// SignReader issues a certificate for a read-only user, in PEM.
 func (ca *CA) SignReader(requestPEM []byte, name string, validity time.Duration, now time.Time) ([]byte, error) {
-	return ca.signPerson(requestPEM, readerPath, name, validity, now)
+	return ca.signUser(requestPEM, readerPath, name, validity, now)
 }
 
-func (ca *CA) signPerson(requestPEM []byte, path, name string, validity time.Duration, now time.Time) ([]byte, error) {
+func (ca *CA) signUser(requestPEM []byte, path, name string, validity time.Duration, now time.Time) ([]byte, error) {
 	if validity <= 0 {
-		return nil, fmt.Errorf("a certificate cannot be valid for %v", validity)
+		return nil, fmt.Errorf("invalid certificate validity %v", validity)
 	}
-	return ca.sign(requestPEM, name, personURI(ca.cluster, path, name), []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}, now, validity)
+	return ca.sign(requestPEM, name, userURI(ca.cluster, path, name), []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}, now, validity)
 }
 
 func (ca *CA) sign(requestPEM []byte, name string, uri *url.URL, usage []x509.ExtKeyUsage, now time.Time, validity time.Duration) ([]byte, error) {
@@ -191,10 +191,10 @@ func (ca *CA) sign(requestPEM []byte, name string, uri *url.URL, usage []x509.Ex
 		return nil, err
 	}
 	switch made, end := ca.Certificate.NotBefore.Add(clockSlack), ca.Certificate.NotAfter; {
-	case now.Before(made): // The clock is behind: the CA exists.
+	case now.Before(made): // The CA exists, so the clock must be behind.
 		now = made
 	case !now.Before(end):
-		return nil, fmt.Errorf("the cluster's authority signs nothing any more, as it ended on %s and it is %s here: if that is wrong, set this machine's clock",
+		return nil, fmt.Errorf("the cluster's certificate authority expired on %s and cannot sign certificates; the local time is %s: if that is wrong, set this machine's clock",
 			end.Format(time.RFC3339), now.UTC().Format(time.RFC3339))
 	}
 	notAfter := now.Add(validity)
@@ -221,7 +221,8 @@ func RenewAt(cert *x509.Certificate) time.Time {
 	return cert.NotAfter.Add(-cert.NotAfter.Sub(cert.NotBefore) / 3)
 }
 
-// newSerial draws a serial number of 127 bits, as it must be positive and not longer than 20 bytes.
+// newSerial generates a random 127-bit serial number. Serial numbers must be positive and at most
+// 20 bytes long.
 func newSerial() *big.Int {
 	b := make([]byte, 16)
 	_, _ = rand.Read(b) // never fails

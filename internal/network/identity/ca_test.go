@@ -54,7 +54,7 @@ func parse(t testing.TB, certPEM []byte, err error) *x509.Certificate {
 	return cert
 }
 
-func TestCertificatesSayWhoTheirOwnerIs(t *testing.T) {
+func TestCertificatesIdentifyOwner(t *testing.T) {
 	ca := testCA(t)
 	key := testKey(t)
 	request := testRequest(t, key)
@@ -88,14 +88,15 @@ func TestCertificatesSayWhoTheirOwnerIs(t *testing.T) {
 		}
 	}
 
-	// Nothing outlives the CA.
+	// No certificate outlives the CA.
 	der, err = ca.SignNode(request, NodeInfo{Number: 1, Name: "n"}, birth.Add(CAValidity-time.Hour))
 	if cert := parse(t, der, err); cert.NotAfter.After(ca.Certificate.NotAfter) {
 		t.Errorf("valid until %v, the CA until %v", cert.NotAfter, ca.Certificate.NotAfter)
 	}
 }
 
-// A signer whose clock is wrong makes certificates that others can live with, or none.
+// A signer with a wrong clock either issues certificates that other nodes accept or refuses to
+// sign.
 func TestSignersClock(t *testing.T) {
 	ca := testCA(t)
 	key := testKey(t)
@@ -103,7 +104,7 @@ func TestSignersClock(t *testing.T) {
 	for name, test := range map[string]struct {
 		now  time.Time
 		ok   bool
-		left time.Duration // of what is signed, after the cluster was made
+		left time.Duration // validity of the signed certificate, from the creation of the cluster
 	}{
 		"right":             {birth.Add(time.Hour), true, NodeValidity + time.Hour},
 		"dead":              {time.Unix(0, 0), true, NodeValidity},
@@ -131,7 +132,7 @@ func TestSignersClock(t *testing.T) {
 	}
 }
 
-func TestRequestsThatAreNotSigned(t *testing.T) {
+func TestRejectedRequests(t *testing.T) {
 	ca := testCA(t)
 	good := testRequest(t, testKey(t))
 	rsaKey, err := rsa.GenerateKey(rand.Reader, 2048)
@@ -232,7 +233,7 @@ func TestBundle(t *testing.T) {
 	}
 }
 
-// Any name that a certificate has either is one that the CA makes, or an error.
+// Any name in a certificate must either be a name that the CA could issue or cause an error.
 func FuzzPeerOfCertificate(f *testing.F) {
 	f.Add("holdfast://abc/node/1", "n")
 	f.Add("holdfast://abc/admin/ada", "ada")
@@ -252,11 +253,11 @@ func FuzzPeerOfCertificate(f *testing.F) {
 		want := nodeURI(p.Cluster, p.Node)
 		switch p.Kind {
 		case KindAdmin:
-			want = personURI(p.Cluster, adminPath, p.Name)
+			want = userURI(p.Cluster, adminPath, p.Name)
 		case KindReader:
-			want = personURI(p.Cluster, readerPath, p.Name)
+			want = userURI(p.Cluster, readerPath, p.Name)
 		}
-		if p.Kind == KindStranger || want.Path != u.Path || want.Host != u.Host {
+		if p.Kind == KindUnauthenticated || want.Path != u.Path || want.Host != u.Host {
 			t.Errorf("%s is taken for %+v", uri, p)
 		}
 	})

@@ -12,20 +12,20 @@ import (
 	"time"
 )
 
-// Why a certificate is refused, for errors.Is.
+// Reasons for refusing a certificate, for use with errors.Is.
 var (
-	ErrForeign   = errors.New("the certificate is not one of this cluster")
+	ErrForeign   = errors.New("the certificate does not belong to this cluster")
 	ErrExpired   = errors.New("the certificate has expired")
-	ErrWrongNode = errors.New("the certificate is that of another node")
-	ErrNotNode   = errors.New("the certificate is not that of a node")
+	ErrWrongNode = errors.New("the certificate belongs to another node")
+	ErrNotNode   = errors.New("the certificate does not belong to a node")
 	ErrRevoked   = errors.New("the certificate is revoked")
-	ErrProtocol  = errors.New("the connection is for no protocol that is spoken here")
+	ErrProtocol  = errors.New("unsupported protocol")
 )
 
-// Access is who may use a protocol.
+// Access specifies which peers may use a protocol.
 type Access int
 
-// Kinds of access. Anyone is not even asked for a certificate.
+// Access levels. With Anyone, the peer is not asked for a certificate.
 const (
 	Nobody Access = iota
 	Nodes
@@ -33,13 +33,13 @@ const (
 	Anyone
 )
 
-// Credentials are what somebody proves who they are with, and how they verify others. They can be
-// replaced while connections are made.
+// Credentials holds the certificate and key that prove our identity, and the CAs that verify peers.
+// They can be replaced while connections are being made.
 type Credentials struct {
-	// Revoked, if not nil, is asked about every peer, in every handshake. Set it before the first
+	// Revoked, if not nil, is called for the peer in every handshake. Set it before the first
 	// connection.
 	Revoked func(Peer) bool
-	// Now returns the time that certificates are compared with; nil stands for time.Now. Set it
+	// Now returns the time against which certificates are checked. If nil, time.Now is used. Set it
 	// before the first connection.
 	Now func() time.Time
 
@@ -49,13 +49,13 @@ type Credentials struct {
 type credentials struct {
 	self Peer
 	cert tls.Certificate
-	// chain is cert with the CAs after it, for those who know a CA only by its hash.
+	// chain is cert followed by the CAs, for peers that know a CA only by its hash.
 	chain tls.Certificate
 	roots *x509.CertPool
 }
 
-// NewCredentials returns the credentials of whoever has the certificate and its key. caPEM is a
-// bundle of the CAs that others' certificates may come from.
+// NewCredentials returns the credentials for a certificate and its key. caPEM is a bundle of the
+// CAs trusted to issue peer certificates.
 func NewCredentials(certPEM []byte, key crypto.Signer, caPEM []byte) (*Credentials, error) {
 	s, err := newState(certPEM, key, caPEM)
 	if err != nil {
@@ -72,7 +72,7 @@ func newState(certPEM []byte, key crypto.Signer, caPEM []byte) (*credentials, er
 		return nil, fmt.Errorf("the certificate: %w", err)
 	}
 	if !samePublicKey(leaf.PublicKey, key.Public()) {
-		return nil, errors.New("the key does not belong to the certificate")
+		return nil, errors.New("the key does not match the certificate")
 	}
 	self, err := PeerOfCertificate(leaf)
 	if err != nil {
@@ -92,19 +92,19 @@ func newState(certPEM []byte, key crypto.Signer, caPEM []byte) (*credentials, er
 			return nil, fmt.Errorf("the CA's certificate: %w", err)
 		}
 		if cluster != self.Cluster {
-			return nil, fmt.Errorf("%w: the CA's is of the cluster %s, the certificate of the cluster %s", ErrForeign, cluster, self.Cluster)
+			return nil, fmt.Errorf("%w: the CA belongs to cluster %s, but the certificate to cluster %s", ErrForeign, cluster, self.Cluster)
 		}
 		s.roots.AddCert(ca)
 		s.chain.Certificate = append(s.chain.Certificate, ca.Raw)
 	}
-	if err := issued(leaf, s.roots, x509.ExtKeyUsageAny); err != nil {
+	if err := verifyChain(leaf, s.roots, x509.ExtKeyUsageAny); err != nil {
 		return nil, err
 	}
 	return s, nil
 }
 
-// Update replaces the certificate, which must be for the same owner and key, and the bundle of CAs,
-// for all handshakes from now on.
+// Update replaces the certificate and the CA bundle for all future handshakes. The certificate must
+// be for the same owner and key.
 func (c *Credentials) Update(certPEM, caPEM []byte) error {
 	old := c.state.Load()
 	s, err := newState(certPEM, old.cert.PrivateKey.(crypto.Signer), caPEM)
@@ -112,19 +112,19 @@ func (c *Credentials) Update(certPEM, caPEM []byte) error {
 		return err
 	}
 	if s.self.Kind != old.self.Kind || s.self.Cluster != old.self.Cluster || s.self.Node != old.self.Node || s.self.Name != old.self.Name {
-		return fmt.Errorf("%w: it is that of %v, this is %v", ErrWrongNode, s.self, old.self)
+		return fmt.Errorf("%w: it belongs to %v, but this is %v", ErrWrongNode, s.self, old.self)
 	}
 	c.state.Store(s)
 	return nil
 }
 
-// Self returns who the credentials say that we are.
+// Self returns the identity that the credentials prove.
 func (c *Credentials) Self() Peer { return c.state.Load().self }
 
 // Certificate returns our certificate.
 func (c *Credentials) Certificate() *x509.Certificate { return c.state.Load().cert.Leaf }
 
-// Key returns our private key, to request a new certificate for.
+// Key returns our private key, for requesting a new certificate.
 func (c *Credentials) Key() crypto.Signer { return c.state.Load().cert.PrivateKey.(crypto.Signer) }
 
 func (c *Credentials) now() time.Time {
@@ -134,23 +134,23 @@ func (c *Credentials) now() time.Time {
 	return time.Now()
 }
 
-// Server returns the configuration of the accepting side. allowed says who may use a protocol
-// (ALPN); it is asked in every handshake.
+// Server returns the TLS configuration for the accepting side. allowed returns the access level for
+// a protocol (ALPN) and is called in every handshake.
 func (c *Credentials) Server(allowed func(proto string) Access) *tls.Config {
 	return &tls.Config{
 		MinVersion:             tls.VersionTLS13,
 		SessionTicketsDisabled: true,
 		GetConfigForClient: func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
 			if len(hello.SupportedProtos) == 0 {
-				return nil, fmt.Errorf("%w: it names none", ErrProtocol)
+				return nil, fmt.Errorf("%w: the client offered no protocol", ErrProtocol)
 			}
 			for _, proto := range hello.SupportedProtos {
 				if a := allowed(proto); a != Nobody {
 					return c.server(proto, a), nil
 				}
 			}
-			// The handshake ends with the alert that says so, as there is no such protocol in the
-			// hello.
+			// The hello does not offer this protocol, so the handshake fails with the alert for an
+			// unsupported protocol.
 			return c.server("holdfast", Nobody), nil
 		},
 	}
@@ -162,15 +162,15 @@ func (c *Credentials) server(proto string, access Access) *tls.Config {
 		MinVersion: tls.VersionTLS13, NextProtos: []string{proto}, Time: c.now,
 		// A resumed session would skip the certificate.
 		SessionTicketsDisabled: true,
-		// Connections carry much data or wait for small messages; neither is better off with small
-		// records at first.
+		// Connections either carry bulk data or wait for small messages. Neither benefits from
+		// starting with small records.
 		DynamicRecordSizingDisabled: true,
 		Certificates:                []tls.Certificate{s.cert},
 		ClientAuth:                  tls.RequireAnyClientCert, // verified below
 		VerifyConnection: func(cs tls.ConnectionState) error {
 			p, err := c.verify(s.roots, cs, x509.ExtKeyUsageClientAuth)
 			if err == nil && p.Kind != KindNode && access != Members {
-				err = fmt.Errorf("%w but of %v", ErrNotNode, p)
+				err = fmt.Errorf("%w but to %v", ErrNotNode, p)
 			}
 			return err
 		},
@@ -181,7 +181,7 @@ func (c *Credentials) server(proto string, access Access) *tls.Config {
 	return cfg
 }
 
-// Client returns the configuration for connecting to a node, for a protocol. Node 0 stands for any
+// Client returns the TLS configuration for connecting to a node with a protocol. Node 0 means any
 // node of the cluster.
 func (c *Credentials) Client(node uint64, proto string) *tls.Config {
 	s := c.state.Load()
@@ -190,16 +190,16 @@ func (c *Credentials) Client(node uint64, proto string) *tls.Config {
 		SessionTicketsDisabled:      true,
 		DynamicRecordSizingDisabled: true,
 		Certificates:                []tls.Certificate{s.cert},
-		InsecureSkipVerify:          true, // as there are no host names; verified below
+		InsecureSkipVerify:          true, // there are no host names; verified below
 		VerifyConnection: func(cs tls.ConnectionState) error {
 			p, err := c.verify(s.roots, cs, x509.ExtKeyUsageServerAuth)
 			switch {
 			case err != nil && !errors.Is(err, ErrRevoked):
 				return err
 			case p.Kind != KindNode:
-				return fmt.Errorf("%w but of %v", ErrNotNode, p)
-			case node != 0 && p.Node != node: // whether that one is revoked does not matter
-				return fmt.Errorf("%w: %v answers where node %d is expected", ErrWrongNode, p, node)
+				return fmt.Errorf("%w but to %v", ErrNotNode, p)
+			case node != 0 && p.Node != node: // whether the wrong node is revoked is irrelevant
+				return fmt.Errorf("%w: reached %v, expected node %d", ErrWrongNode, p, node)
 			case err != nil:
 				return err
 			case cs.NegotiatedProtocol != proto:
@@ -210,11 +210,11 @@ func (c *Credentials) Client(node uint64, proto string) *tls.Config {
 	}
 }
 
-// witnessBit is set in the number of a witness, as replica.WitnessBit.
+// witnessBit is set in a witness's node number. It equals replica.WitnessBit.
 const witnessBit = 1 << 32
 
-// JoinClient returns the configuration for a node that has no certificate yet: it accepts any data
-// node of the cluster whose CA has the hash (Token.Pin). now may be nil.
+// JoinClient returns the TLS configuration for a node that has no certificate yet. It accepts any
+// data node of the cluster whose CA has the hash pin (Token.Pin). now may be nil.
 func JoinClient(pin [sha256.Size]byte, proto string, now func() time.Time) *tls.Config {
 	c := &Credentials{Now: now}
 	return &tls.Config{
@@ -224,36 +224,36 @@ func JoinClient(pin [sha256.Size]byte, proto string, now func() time.Time) *tls.
 		VerifyConnection: func(cs tls.ConnectionState) error {
 			i := slices.IndexFunc(cs.PeerCertificates, func(cert *x509.Certificate) bool { return Pin(cert) == pin })
 			if i <= 0 {
-				return fmt.Errorf("%w: the other side is not of the cluster that the token was made by", ErrForeign)
+				return fmt.Errorf("%w: the peer is not in the cluster that issued the token", ErrForeign)
 			}
 			roots := x509.NewCertPool()
 			roots.AddCert(cs.PeerCertificates[i])
 			p, err := verify(cs.PeerCertificates[0], roots, c.now(), x509.ExtKeyUsageServerAuth)
 			if err == nil && p.Kind != KindNode {
-				err = fmt.Errorf("%w but of %v", ErrNotNode, p)
+				err = fmt.Errorf("%w but to %v", ErrNotNode, p)
 			}
-			if err == nil && p.Node&witnessBit != 0 { // it could redeem the token itself
-				err = fmt.Errorf("%v is a witness, which must not see a token: name a data node", p)
+			if err == nil && p.Node&witnessBit != 0 { // a witness could redeem the token itself
+				err = fmt.Errorf("%v is a witness, which must not see a token: specify a data node", p)
 			}
 			return err
 		},
 	}
 }
 
-// verify finds out who the other side is and whether to talk to it.
+// verify identifies the peer and decides whether to accept it.
 func (c *Credentials) verify(roots *x509.CertPool, cs tls.ConnectionState, usage x509.ExtKeyUsage) (Peer, error) {
 	if len(cs.PeerCertificates) == 0 {
-		return Peer{}, fmt.Errorf("%w: there is none", ErrForeign)
+		return Peer{}, fmt.Errorf("%w: no certificate was presented", ErrForeign)
 	}
 	p, err := verify(cs.PeerCertificates[0], roots, c.now(), usage)
 	if err != nil {
 		return p, err
 	}
 	if self := c.Self(); p.Cluster != self.Cluster {
-		return p, fmt.Errorf("%w: it is of the cluster %s", ErrForeign, p.Cluster)
+		return p, fmt.Errorf("%w: it belongs to cluster %s", ErrForeign, p.Cluster)
 	}
 	if c.Revoked != nil && c.Revoked(p) {
-		return p, fmt.Errorf("%w: %v was removed from the cluster, or its certificate withdrawn", ErrRevoked, p)
+		return p, fmt.Errorf("%w: %v was removed from the cluster, or its certificate was withdrawn", ErrRevoked, p)
 	}
 	return p, nil
 }
@@ -263,26 +263,27 @@ func verify(cert *x509.Certificate, roots *x509.CertPool, now time.Time, usage x
 	if err != nil {
 		return p, err
 	}
-	if err := issued(cert, roots, usage); err != nil {
+	if err := verifyChain(cert, roots, usage); err != nil {
 		return p, err
 	}
-	// A certificate whose time is still to come is none to refuse: the CA has signed it, so it
-	// exists, and the clock that says otherwise is behind, or that of the signer was ahead. Without
-	// this a machine that starts with a dead clock stays away from its cluster, and one whose clock
-	// jumped ahead and renewed its certificate meanwhile stays away after the clock is right again.
+	// Accept a certificate that is not valid yet. The CA has already signed it, so either our clock
+	// is behind or the signer's clock was ahead. If we refused it, a machine that boots with a dead
+	// clock could not reach its cluster, and a machine that renewed its certificate while its clock
+	// was ahead would be locked out once the clock is corrected.
 	if now.After(cert.NotAfter) {
-		return p, fmt.Errorf("%w: that of %v on %s, and it is %s here; compare the clocks", ErrExpired, p, cert.NotAfter.Format(time.RFC3339), now.UTC().Format(time.RFC3339))
+		return p, fmt.Errorf("%w: the certificate of %v was valid until %s, and the local time is %s; compare the clocks", ErrExpired, p, cert.NotAfter.Format(time.RFC3339), now.UTC().Format(time.RFC3339))
 	}
 	return p, nil
 }
 
-// issued verifies all of a certificate but the dates, of which verify has more to say.
-func issued(cert *x509.Certificate, roots *x509.CertPool, usage x509.ExtKeyUsage) error {
+// verifyChain verifies everything about a certificate except the dates, which verify checks with a
+// more helpful error.
+func verifyChain(cert *x509.Certificate, roots *x509.CertPool, usage x509.ExtKeyUsage) error {
 	_, err := cert.Verify(x509.VerifyOptions{Roots: roots, CurrentTime: cert.NotBefore, KeyUsages: []x509.ExtKeyUsage{usage}})
 	var unknown x509.UnknownAuthorityError
 	switch {
 	case errors.As(err, &unknown):
-		return fmt.Errorf("%w: another CA has signed it", ErrForeign)
+		return fmt.Errorf("%w: it was signed by another CA", ErrForeign)
 	case err != nil:
 		return fmt.Errorf("%w: %w", ErrForeign, err)
 	}

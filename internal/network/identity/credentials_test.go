@@ -38,7 +38,7 @@ func adminCredentials(t *testing.T, ca *CA, name string) *Credentials {
 	return credentialsOf(t, ca, func(request []byte) ([]byte, error) { return ca.SignAdmin(request, name, time.Hour, now) })
 }
 
-// handshake returns what both sides of a connection make of each other.
+// handshake returns the connection state and error of each side.
 func handshake(t *testing.T, client, server *tls.Config) (clientState, serverState tls.ConnectionState, clientErr, serverErr error) {
 	t.Helper()
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
@@ -87,7 +87,7 @@ func allow(a Access) func(string) Access {
 
 func TestHandshakes(t *testing.T) {
 	ca, foreign := testCA(t), testCA(t)
-	// A cluster that took this one's identity, but has not its key.
+	// A cluster that copied this cluster's ID but does not have its key.
 	impostor, err := NewCA("test", ca.ClusterID(), birth)
 	if err != nil {
 		t.Fatal(err)
@@ -101,10 +101,10 @@ func TestHandshakes(t *testing.T) {
 	tests := map[string]struct {
 		client *Credentials
 		server *Credentials
-		node   uint64 // that the client expects
+		node   uint64 // the node that the client expects
 		proto  string
 		access Access
-		// Who refuses, and why. nil: nobody does.
+		// The error with which each side refuses; nil if it accepts.
 		clientErr, serverErr error
 	}{
 		"nodes":                     {nodeCredentials(t, ca, 2, now), one, 1, "p", Nodes, nil, nil},
@@ -162,8 +162,7 @@ func TestHandshakes(t *testing.T) {
 // errAny stands for any error.
 var errAny = errors.New("any error")
 
-// trusting returns the credentials of a node 1 that ca certified and that trusts another CA as
-// well.
+// trusting returns credentials for node 1, issued by ca, that also trust a second CA.
 func trusting(t *testing.T, ca, trusted *CA) *Credentials {
 	t.Helper()
 	c := nodeCredentials(t, ca, 1, now)
@@ -171,7 +170,7 @@ func trusting(t *testing.T, ca, trusted *CA) *Credentials {
 	return c
 }
 
-// A client of another cluster that verifies nobody is still refused.
+// A client from another cluster is refused even if it skips verification itself.
 func TestForeignClient(t *testing.T) {
 	cfg := nodeCredentials(t, testCA(t), 2, now).Client(1, "p")
 	cfg.VerifyConnection = nil
@@ -194,7 +193,7 @@ func TestJoinHandshake(t *testing.T) {
 	if p, err := PeerOf(cs); err != nil || p != server.Self() {
 		t.Errorf("who joins sees %+v, %v", p, err)
 	}
-	if p, err := PeerOf(ss); err != nil || p.Kind != KindStranger {
+	if p, err := PeerOf(ss); err != nil || p.Kind != KindUnauthenticated {
 		t.Errorf("the server sees %+v, %v", p, err)
 	}
 	leaf := server.Certificate()
@@ -208,7 +207,7 @@ func TestJoinHandshake(t *testing.T) {
 			t.Errorf("%s: joined", name)
 		}
 	}
-	// Without a certificate only what is open to anyone is open.
+	// Without a certificate, only protocols with access level Anyone are available.
 	if _, _, _, serverErr := handshake(t, JoinClient(Pin(ca.Certificate), "p", at), server.Server(allow(Members))); serverErr == nil {
 		t.Error("a stranger counts as a member")
 	}
@@ -260,7 +259,7 @@ func TestUpdate(t *testing.T) {
 	}
 }
 
-func TestCredentialsMustBelongTogether(t *testing.T) {
+func TestMismatchedCredentials(t *testing.T) {
 	ca := testCA(t)
 	key := testKey(t)
 	cert, err := ca.SignNode(testRequest(t, key), NodeInfo{Number: 1, Name: "n"}, now)

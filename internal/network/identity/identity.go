@@ -13,7 +13,7 @@ import (
 	"path/filepath"
 )
 
-// Role is what a node does in its cluster.
+// Role is a node's role in its cluster.
 type Role string
 
 // The roles.
@@ -22,14 +22,14 @@ const (
 	RoleWitness Role = "witness"
 )
 
-// Identity is who a node is, as its data folder keeps it.
+// Identity is a node's identity, as stored in its data directory.
 type Identity struct {
 	ClusterID   string `json:"cluster_id"`
 	ClusterName string `json:"cluster_name"`
 	Node        uint64 `json:"node"`
 	Name        string `json:"name"`
 	Role        Role   `json:"role"`
-	// PeerAddress is where the other nodes reach this one: host:port.
+	// PeerAddress is the host:port at which other nodes reach this node.
 	PeerAddress string `json:"peer_address"`
 
 	Key         crypto.Signer `json:"-"`
@@ -40,7 +40,8 @@ type Identity struct {
 	ClusterKey []byte `json:"-"`
 }
 
-// The files of an identity. node.json is written last: it is there if all are.
+// The files of an identity. node.json is written last, so its presence means that all the files
+// exist.
 const (
 	nodeFile       = "node.json"
 	keyFile        = "node.key"
@@ -49,17 +50,17 @@ const (
 	clusterKeyFile = "cluster.key"
 )
 
-// Errors of Load, for errors.Is.
+// Errors returned by Load, for use with errors.Is.
 var (
-	ErrNone    = errors.New("this node belongs to no cluster yet: run holdfast init or holdfast join")
+	ErrNone    = errors.New("this node does not belong to a cluster yet: run holdfast init or holdfast join")
 	ErrDamaged = errors.New("the identity of this node is damaged")
 )
 
-// Dir returns where a data folder keeps the identity.
+// Dir returns the identity directory within a data directory.
 func Dir(data string) string { return filepath.Join(data, "identity") }
 
-// Load reads the identity in a folder. It returns ErrNone if there is none, and ErrDamaged if its
-// files are missing, unreadable or do not belong together.
+// Load reads the identity in a directory. It returns ErrNone if there is no identity, and
+// ErrDamaged if its files are missing, unreadable or inconsistent.
 func Load(dir string) (*Identity, error) {
 	b, err := os.ReadFile(filepath.Join(dir, nodeFile))
 	if errors.Is(err, fs.ErrNotExist) {
@@ -97,8 +98,8 @@ func Load(dir string) (*Identity, error) {
 	if err := id.check(); err != nil {
 		return nil, damaged(dir, "", err)
 	}
-	if _, _, err := net.SplitHostPort(id.PeerAddress); err != nil { // a person may have changed it
-		return nil, fmt.Errorf("%s: %q is no peer_address: write where the other nodes reach this one as HOST:PORT, such as 10.0.0.11:7420", filepath.Join(dir, nodeFile), id.PeerAddress)
+	if _, _, err := net.SplitHostPort(id.PeerAddress); err != nil { // an administrator may have edited it
+		return nil, fmt.Errorf("%s: invalid peer_address %q: specify the address at which other nodes reach this node as HOST:PORT, such as 10.0.0.11:7420", filepath.Join(dir, nodeFile), id.PeerAddress)
 	}
 	return id, nil
 }
@@ -112,30 +113,30 @@ func readFile(dir, name string) ([]byte, error) {
 }
 
 func damaged(dir, name string, err error) error {
-	return fmt.Errorf("%w: %s: %w; restore the folder from a backup; or, if other nodes have copies of its volumes, give the node an empty data folder and let it join anew", ErrDamaged, filepath.Join(dir, name), err)
+	return fmt.Errorf("%w: %s: %w; restore the directory from a backup or, if other nodes have copies of its volumes, give the node an empty data directory and join it again", ErrDamaged, filepath.Join(dir, name), err)
 }
 
-// check verifies that the parts belong together.
+// check verifies that the parts of the identity are consistent.
 func (id *Identity) check() error {
 	if id.Role != RoleData && id.Role != RoleWitness {
-		return fmt.Errorf("the role %q is unknown", id.Role)
+		return fmt.Errorf("unknown role %q", id.Role)
 	}
 	if id.Role == RoleData && len(id.ClusterKey) != ClusterKeyBytes {
 		return fmt.Errorf("the cluster key has %d bytes instead of %d", len(id.ClusterKey), ClusterKeyBytes)
 	}
 	if id.Key == nil {
-		return errors.New("there is no key")
+		return errors.New("the key is missing")
 	}
 	c, err := NewCredentials(id.Certificate, id.Key, id.CA)
 	if err != nil {
 		return err
 	}
-	return id.mustBe(c.Self())
+	return id.checkMatches(c.Self())
 }
 
-func (id *Identity) mustBe(p Peer) error {
+func (id *Identity) checkMatches(p Peer) error {
 	if p.Kind != KindNode || p.Node != id.Node || p.Cluster != id.ClusterID || p.Name != id.Name {
-		return fmt.Errorf("%w: it is that of %v of the cluster %s, not of node %d (%s) of the cluster %s", ErrWrongNode, p, p.Cluster, id.Node, id.Name, id.ClusterID)
+		return fmt.Errorf("%w: it belongs to %v of cluster %s, not to node %d (%s) of cluster %s", ErrWrongNode, p, p.Cluster, id.Node, id.Name, id.ClusterID)
 	}
 	return nil
 }
@@ -145,9 +146,9 @@ func (id *Identity) Credentials() (*Credentials, error) {
 	return NewCredentials(id.Certificate, id.Key, id.CA)
 }
 
-// Save writes the identity to a folder, which it makes. A folder that already has one is updated,
-// if it is the same node with the same key: each file is replaced as a whole, so that a crash
-// leaves an identity that can be used.
+// Save writes the identity to a directory, creating the directory if necessary. An existing
+// identity is updated if it is for the same node and key. Each file is replaced atomically, so a
+// crash leaves a usable identity.
 func (id *Identity) Save(dir string) error {
 	if err := id.check(); err != nil {
 		return fmt.Errorf("save the identity of this node: %w", err)
@@ -156,12 +157,12 @@ func (id *Identity) Save(dir string) error {
 	switch {
 	case errors.Is(err, ErrNone):
 	case err != nil:
-		return fmt.Errorf("there is an identity already: %w", err)
+		return fmt.Errorf("an identity already exists: %w", err)
 	case old.ClusterID != id.ClusterID || old.Node != id.Node:
-		return fmt.Errorf("%s says that this is node %d (%s) of the cluster %s (%s) already: give the node another data folder, or empty this one if its data is not needed",
+		return fmt.Errorf("%s already holds the identity of node %d (%s) of cluster %s (%s): use another data directory, or empty this directory if its data is not needed",
 			dir, old.Node, old.Name, old.ClusterName, old.ClusterID)
 	case !samePublicKey(old.Key.Public(), id.Key.Public()):
-		return fmt.Errorf("the key of this node in %s is not replaced by another", dir)
+		return fmt.Errorf("refusing to replace this node's key in %s with a different key", dir)
 	}
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return fmt.Errorf("save the identity of this node: %w", err)
@@ -174,7 +175,7 @@ func (id *Identity) Save(dir string) error {
 	if err != nil {
 		return fmt.Errorf("encode the identity of this node: %w", err)
 	}
-	// The new CAs come before a certificate that one of them signed.
+	// Write new CAs before a certificate that one of them signed.
 	files := []struct {
 		name string
 		data []byte
@@ -193,7 +194,7 @@ func (id *Identity) Save(dir string) error {
 	return nil
 }
 
-// replaceFile writes a file that is there as a whole, old or new, whatever happens.
+// replaceFile replaces a file atomically and durably.
 func replaceFile(dir, name string, data []byte) error {
 	f, err := os.OpenFile(filepath.Join(dir, name+".new"), os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
 	if err != nil {

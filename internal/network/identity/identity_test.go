@@ -47,7 +47,7 @@ func TestSaveAndLoad(t *testing.T) {
 	}
 	same(id)
 	if info, err := os.Stat(dir); err != nil || info.Mode().Perm() != 0o700 {
-		t.Errorf("the folder: %v, %v", info.Mode(), err)
+		t.Errorf("the directory: %v, %v", info.Mode(), err)
 	}
 	files, err := os.ReadDir(dir)
 	if err != nil {
@@ -76,7 +76,7 @@ func TestSaveAndLoad(t *testing.T) {
 	}
 	same(id)
 
-	// Others stay out.
+	// Other identities are refused.
 	for name, other := range map[string]*Identity{
 		"another node":    testIdentity(t, ca, 4),
 		"another key":     testIdentity(t, ca, 3),
@@ -154,9 +154,9 @@ func TestDamagedIdentities(t *testing.T) {
 	}
 }
 
-// An identity whose saving was cut short, so that node.json is missing, counts as none, and can be
-// saved.
-func TestHalfAnIdentityIsNone(t *testing.T) {
+// If a save was interrupted before node.json was written, the identity counts as absent and can be
+// saved again.
+func TestPartialIdentityIsAbsent(t *testing.T) {
 	dir := Dir(t.TempDir())
 	id := testIdentity(t, testCA(t), 3)
 	if err := id.Save(dir); err != nil {
@@ -173,7 +173,7 @@ func TestHalfAnIdentityIsNone(t *testing.T) {
 	}
 }
 
-// TestPeerWithoutPort is about an address that a person wrote into the file, without its port.
+// TestPeerWithoutPort checks a hand-edited address that has no port.
 func TestPeerWithoutPort(t *testing.T) {
 	dir := Dir(t.TempDir())
 	id := testIdentity(t, testCA(t), 3)

@@ -16,18 +16,18 @@ import (
 	"unicode/utf8"
 )
 
-// Kind is what the owner of a certificate is.
+// Kind is the type of a certificate's owner.
 type Kind int
 
-// The kinds of peers. A stranger is one that has shown no certificate.
+// The kinds of peers. An unauthenticated peer has presented no certificate.
 const (
-	KindStranger Kind = iota
+	KindUnauthenticated Kind = iota
 	KindNode
 	KindAdmin
-	KindReader // sees what an administrator sees, and changes nothing
+	KindReader // has read-only access to everything that an administrator sees
 )
 
-// String returns the kind in a word.
+// String returns the kind as a single word.
 func (k Kind) String() string {
 	switch k {
 	case KindNode:
@@ -40,18 +40,18 @@ func (k Kind) String() string {
 	return "stranger"
 }
 
-// Peer is who is at the other end of a connection, as its certificate says.
+// Peer identifies the other end of a connection, according to its certificate.
 type Peer struct {
 	Kind    Kind
-	Cluster string // the cluster's identity
-	Node    uint64 // the node's number; 0 if it is no node
+	Cluster string // the cluster ID
+	Node    uint64 // the node's number; 0 if the peer is not a node
 	Name    string
 	Serial  string // the certificate's serial number, in hexadecimal
 	// Fingerprint is the SHA-256 of the certificate, in hexadecimal.
 	Fingerprint string
 }
 
-// String says who the peer is, for logs and events.
+// String describes the peer for logs and events.
 func (p Peer) String() string {
 	switch p.Kind {
 	case KindNode:
@@ -61,13 +61,14 @@ func (p Peer) String() string {
 	case KindReader:
 		return "reader " + p.Name
 	}
-	return "a stranger"
+	return "an unauthenticated peer"
 }
 
-// PeerOf returns who is at the other end of a connection that a configuration of Credentials made.
+// PeerOf returns the peer of a connection that was established with a TLS configuration from
+// Credentials.
 func PeerOf(s tls.ConnectionState) (Peer, error) {
 	if !s.HandshakeComplete {
-		return Peer{}, errors.New("the TLS handshake is not complete, so the other side is not known")
+		return Peer{}, errors.New("the TLS handshake is not complete, so the peer is unknown")
 	}
 	if len(s.PeerCertificates) == 0 {
 		return Peer{}, nil
@@ -75,7 +76,7 @@ func PeerOf(s tls.ConnectionState) (Peer, error) {
 	return PeerOfCertificate(s.PeerCertificates[0])
 }
 
-// PeerOfCertificate returns whom a certificate names. It verifies nothing.
+// PeerOfCertificate returns the peer that a certificate names. It verifies nothing.
 func PeerOfCertificate(cert *x509.Certificate) (Peer, error) {
 	sum := sha256.Sum256(cert.Raw)
 	p := Peer{Name: cert.Subject.CommonName, Serial: cert.SerialNumber.Text(16), Fingerprint: hex.EncodeToString(sum[:])}
@@ -89,7 +90,7 @@ func PeerOfCertificate(cert *x509.Certificate) (Peer, error) {
 		p.Kind = KindNode
 		p.Node, err = strconv.ParseUint(rest, 10, 64)
 		if err != nil || p.Node == 0 || strconv.FormatUint(p.Node, 10) != rest {
-			return Peer{}, fmt.Errorf("%w: node number %q", ErrForeign, rest)
+			return Peer{}, fmt.Errorf("%w: invalid node number %q", ErrForeign, rest)
 		}
 	case adminPath, readerPath:
 		p.Kind = KindAdmin
@@ -100,7 +101,7 @@ func PeerOfCertificate(cert *x509.Certificate) (Peer, error) {
 			return Peer{}, fmt.Errorf("%w: it names both %q and %q", ErrForeign, rest, p.Name)
 		}
 	default:
-		return Peer{}, fmt.Errorf("%w: it is for a %q", ErrForeign, kind)
+		return Peer{}, fmt.Errorf("%w: unknown owner type %q", ErrForeign, kind)
 	}
 	return p, nil
 }
@@ -111,13 +112,13 @@ func nodeURI(cluster string, number uint64) *url.URL {
 	return &url.URL{Scheme: uriScheme, Host: cluster, Path: "/node/" + strconv.FormatUint(number, 10)}
 }
 
-// What the names of people begin with.
+// URI path prefixes for users.
 const (
 	adminPath  = "admin"
 	readerPath = "reader"
 )
 
-func personURI(cluster, path, name string) *url.URL {
+func userURI(cluster, path, name string) *url.URL {
 	return &url.URL{Scheme: uriScheme, Host: cluster, Path: "/" + path + "/" + name}
 }
 
@@ -127,7 +128,7 @@ func caURI(cluster string) *url.URL {
 
 func parseURIs(uris []*url.URL) (cluster, kind, rest string, err error) {
 	if len(uris) != 1 || uris[0].Scheme != uriScheme || checkClusterID(uris[0].Host) != nil {
-		return "", "", "", fmt.Errorf("%w: it has no name of a Holdfast cluster in it", ErrForeign)
+		return "", "", "", fmt.Errorf("%w: it does not name a Holdfast cluster", ErrForeign)
 	}
 	kind, rest, _ = strings.Cut(strings.TrimPrefix(uris[0].Path, "/"), "/")
 	return uris[0].Host, kind, rest, nil
@@ -139,17 +140,17 @@ func caCluster(cert *x509.Certificate) (string, error) {
 		return "", err
 	}
 	if kind != "ca" || !cert.IsCA {
-		return "", errors.New("the certificate is not that of a cluster's CA")
+		return "", errors.New("the certificate is not a cluster's CA certificate")
 	}
 	return cluster, nil
 }
 
-// maxNameBytes is how long a certificate's common name may be (RFC 5280, ub-common-name).
+// maxNameBytes is the maximum length of a certificate's common name (RFC 5280, ub-common-name).
 const maxNameBytes = 64
 
 func checkName(name string) error {
 	if name == "" || len(name) > maxNameBytes || !utf8.ValidString(name) || strings.ContainsFunc(name, func(r rune) bool { return !unicode.IsPrint(r) || r == '/' }) {
-		return fmt.Errorf("the name %q is not possible: 1 to %d bytes of printable text without a slash are", name, maxNameBytes)
+		return fmt.Errorf("invalid name %q: must be 1 to %d bytes of printable text without a slash", name, maxNameBytes)
 	}
 	return nil
 }
@@ -164,13 +165,13 @@ func shorten(name string) string {
 func checkClusterID(id string) error {
 	bad := func(r rune) bool { return (r < 'a' || r > 'z') && (r < '0' || r > '9') }
 	if id == "" || len(id) > maxNameBytes || strings.ContainsFunc(id, bad) {
-		return fmt.Errorf("the cluster's identity %q is not possible: 1 to %d small letters and digits are", id, maxNameBytes)
+		return fmt.Errorf("invalid cluster ID %q: must be 1 to %d lowercase letters and digits", id, maxNameBytes)
 	}
 	return nil
 }
 
-// text32 is base 32 in small letters, without what looks alike: safe to read aloud, to copy, and in
-// file names.
+// text32 is lowercase base 32 without look-alike characters, so it is safe to read aloud, copy, and
+// use in file names.
 var text32 = base32.NewEncoding("abcdefghjkmnpqrstvwxyz0123456789").WithPadding(base32.NoPadding)
 
 func randomText(bytes int) string {

@@ -15,29 +15,29 @@ import (
 	"fmt"
 )
 
-// Kinds of PEM blocks.
+// PEM block types.
 const (
 	pemCertificate = "CERTIFICATE"
 	pemKey         = "PRIVATE KEY"
 	pemRequest     = "CERTIFICATE REQUEST"
 )
 
-// NewKey makes a private key (ECDSA, P-256).
+// NewKey generates a private key (ECDSA, P-256).
 func NewKey() (crypto.Signer, error) {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
-		return nil, fmt.Errorf("make a key: %w", err)
+		return nil, fmt.Errorf("generate a key: %w", err)
 	}
 	return key, nil
 }
 
-// NewRequest makes a certificate request for a key, in PEM. The name in it is for people who look
-// at it; the CA decides on names itself.
+// NewRequest creates a certificate request for a key, in PEM. The name in the request is
+// informational; the CA assigns names itself.
 func NewRequest(key crypto.Signer, name string) ([]byte, error) {
 	template := &x509.CertificateRequest{Subject: pkix.Name{CommonName: shorten(name)}}
 	der, err := x509.CreateCertificateRequest(rand.Reader, template, key)
 	if err != nil {
-		return nil, fmt.Errorf("make a certificate request: %w", err)
+		return nil, fmt.Errorf("create a certificate request: %w", err)
 	}
 	return encodePEM(pemRequest, der), nil
 }
@@ -61,7 +61,7 @@ func parseRequest(data []byte) (*x509.CertificateRequest, error) {
 			return nil, fmt.Errorf("the certificate request has a key on the weak curve %s", key.Curve.Params().Name)
 		}
 	default:
-		return nil, fmt.Errorf("the certificate request has a key of the kind %T; ECDSA and Ed25519 are possible", key)
+		return nil, fmt.Errorf("the certificate request has a key of unsupported type %T; use ECDSA or Ed25519", key)
 	}
 	return request, nil
 }
@@ -75,7 +75,7 @@ func MarshalKey(key crypto.Signer) ([]byte, error) {
 	return encodePEM(pemKey, der), nil
 }
 
-// ParseKey reads what MarshalKey returned.
+// ParseKey parses the output of MarshalKey.
 func ParseKey(data []byte) (crypto.Signer, error) {
 	der, _, err := decodePEM(data, pemKey)
 	if err != nil {
@@ -91,7 +91,7 @@ func parsePKCS8(der []byte) (crypto.Signer, error) {
 	}
 	signer, ok := key.(crypto.Signer)
 	if !ok {
-		return nil, fmt.Errorf("a key of the kind %T cannot sign", key)
+		return nil, fmt.Errorf("a key of type %T cannot sign", key)
 	}
 	return signer, nil
 }
@@ -103,7 +103,7 @@ func ParseCertificate(data []byte) (*x509.Certificate, error) {
 		return nil, err
 	}
 	if len(all) != 1 {
-		return nil, fmt.Errorf("%d certificates where one is expected", len(all))
+		return nil, fmt.Errorf("found %d certificates, expected one", len(all))
 	}
 	return all[0], nil
 }
@@ -125,7 +125,7 @@ func ParseCertificates(data []byte) ([]*x509.Certificate, error) {
 	return all, nil
 }
 
-// Pin returns the hash of a CA's certificate, by which a node that joins knows the cluster
+// Pin returns the hash of a CA's certificate, by which a joining node recognizes the cluster
 // (Token.Pin).
 func Pin(ca *x509.Certificate) [sha256.Size]byte { return sha256.Sum256(ca.Raw) }
 
@@ -139,9 +139,9 @@ func decodePEM(data []byte, kind string) (der, rest []byte, err error) {
 	case block == nil && len(bytes.TrimSpace(data)) == 0:
 		return nil, nil, errors.New("it is empty")
 	case block == nil:
-		return nil, nil, errors.New("it is not in the PEM format")
+		return nil, nil, errors.New("it is not in PEM format")
 	case block.Type != kind:
-		return nil, nil, fmt.Errorf("it holds a %q where a %q is expected", block.Type, kind)
+		return nil, nil, fmt.Errorf("it contains a %q instead of a %q", block.Type, kind)
 	}
 	return block.Bytes, rest, nil
 }

@@ -9,19 +9,19 @@ import (
 	"strings"
 )
 
-// Token is what a node asks with to be let into a cluster. Whoever has it can join as long as the
-// cluster accepts it.
+// Token is the credential with which a node asks to join a cluster. Any bearer can join for as long
+// as the cluster accepts the token.
 type Token struct {
-	// ID names the token; it is no secret.
+	// ID identifies the token. It is not secret.
 	ID string
-	// Secret proves that its bearer was given the token. The cluster keeps only Hash.
+	// Secret proves that its bearer was given the token. The cluster stores only Hash.
 	Secret [16]byte
-	// Pin is the hash of the cluster's CA (Pin), by which the bearer knows the cluster.
+	// Pin is the hash of the cluster's CA (see Pin), by which the bearer recognizes the cluster.
 	Pin [sha256.Size]byte
 }
 
-// A token's printed form is the prefix and, in base 32, 5 bytes of ID, the secret, the pin and a
-// checksum: the first 4 bytes of the SHA-256 of all before it.
+// A token's text form is the prefix followed by the base 32 encoding of a 5-byte ID, the secret,
+// the pin and a checksum. The checksum is the first 4 bytes of the SHA-256 of the preceding bytes.
 const (
 	tokenPrefix   = "hf1-"
 	tokenIDBytes  = 5
@@ -31,7 +31,7 @@ const (
 
 var tokenChars = len(tokenPrefix) + text32.EncodedLen(tokenBytes)
 
-// NewToken draws a token for the cluster with the CA.
+// NewToken generates a random token for the cluster that has the given CA.
 func NewToken(ca *x509.Certificate) Token {
 	t := Token{ID: randomText(tokenIDBytes), Pin: Pin(ca)}
 	_, _ = rand.Read(t.Secret[:]) // never fails
@@ -52,41 +52,41 @@ func (t Token) String() string {
 	return tokenPrefix + text32.EncodeToString(append(b, sum[:tokenSumBytes]...))
 }
 
-// ErrBadToken is what errors.Is finds in every error of ParseToken.
+// ErrBadToken is wrapped by every error that ParseToken returns.
 var ErrBadToken = errors.New("the token cannot be used")
 
-// ParseToken reads a token as String wrote it, with capitals and spaces around it.
+// ParseToken parses the output of String, ignoring case and surrounding spaces.
 func ParseToken(s string) (Token, error) {
 	s = strings.ToLower(strings.TrimSpace(s))
 	switch {
 	case s == "":
 		return Token{}, fmt.Errorf("%w: it is empty", ErrBadToken)
 	case !strings.HasPrefix(s, tokenPrefix):
-		return Token{}, fmt.Errorf("%w: it does not begin with %q, so it is something else or comes from another release", ErrBadToken, tokenPrefix)
+		return Token{}, fmt.Errorf("%w: it does not start with %q, so it is not a token or comes from another release", ErrBadToken, tokenPrefix)
 	case len(s) < tokenChars:
-		return Token{}, fmt.Errorf("%w: it is cut off, as it has %d of %d characters; copy all of it", ErrBadToken, len(s), tokenChars)
+		return Token{}, fmt.Errorf("%w: it is truncated (%d of %d characters); copy the whole token", ErrBadToken, len(s), tokenChars)
 	case len(s) > tokenChars:
-		return Token{}, fmt.Errorf("%w: it has %d characters too many; copy the token alone", ErrBadToken, len(s)-tokenChars)
+		return Token{}, fmt.Errorf("%w: it has %d characters too many; copy only the token", ErrBadToken, len(s)-tokenChars)
 	}
 	b, err := text32.DecodeString(s[len(tokenPrefix):])
 	if err != nil || len(b) != tokenBytes {
-		return Token{}, fmt.Errorf("%w: it has characters that are in no token; copy it again", ErrBadToken)
+		return Token{}, fmt.Errorf("%w: it contains invalid characters; copy it again", ErrBadToken)
 	}
 	sum := sha256.Sum256(b[:tokenBytes-tokenSumBytes])
 	if [tokenSumBytes]byte(b[tokenBytes-tokenSumBytes:]) != [tokenSumBytes]byte(sum[:]) {
-		return Token{}, fmt.Errorf("%w: a character of it was changed; copy it again", ErrBadToken)
+		return Token{}, fmt.Errorf("%w: a character was changed; copy it again", ErrBadToken)
 	}
 	t := Token{ID: text32.EncodeToString(b[:tokenIDBytes])}
 	b = b[tokenIDBytes:]
 	copy(t.Secret[:], b)
 	copy(t.Pin[:], b[len(t.Secret):])
-	if t.String() != s { // the last character has bits that stand for nothing
-		return Token{}, fmt.Errorf("%w: a character of it was changed; copy it again", ErrBadToken)
+	if t.String() != s { // the last character has unused bits
+		return Token{}, fmt.Errorf("%w: a character was changed; copy it again", ErrBadToken)
 	}
 	return t, nil
 }
 
-// Hash returns what the cluster keeps of the secret.
+// Hash returns the hash of the secret, which the cluster stores.
 func (t Token) Hash() []byte {
 	sum := sha256.Sum256(t.Secret[:])
 	return sum[:]

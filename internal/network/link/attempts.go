@@ -6,24 +6,24 @@ import (
 )
 
 const (
-	// attemptPatience is how long an attempt may take until another one is made beside it. While
-	// TCP is not connected that is one more of the same kind: the kernel itself waits for a second
-	// when the first packet is lost. Once it is, it is one with smaller segments: certificates are
-	// large.
-	attemptPatience = 400 * time.Millisecond
-	// maxAttempts is how many there are.
+	// attemptTimeout is how long an attempt may take before another starts in parallel. If TCP has
+	// not connected yet, the new attempt is identical, because the kernel waits a full second when
+	// the first packet is lost. If TCP has connected, the new attempt uses smaller segments,
+	// because certificates are large.
+	attemptTimeout = 400 * time.Millisecond
+	// maxAttempts is the maximum number of attempts per connection.
 	maxAttempts = 4
 )
 
-// attempt is the outcome of one of the attempts to connect that run at the same time.
+// attempt is the outcome of one of the parallel connection attempts.
 type attempt struct {
 	conn *Conn
 	err  error
 	size int
 }
 
-// connect connects to a node with the largest segments that get through. dial must call connected
-// when TCP is.
+// connect connects to a node with the largest segment size that works. dial must call connected
+// once the TCP connection is established.
 func (p *Paths) connect(ctx context.Context, node uint64, dial func(ctx context.Context, segment int, connected func()) (*Conn, error)) (*Conn, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	outcomes, connected := make(chan attempt, maxAttempts), make(chan struct{}, maxAttempts)
@@ -47,21 +47,21 @@ func (p *Paths) connect(ctx context.Context, node uint64, dial func(ctx context.
 	first := p.size(node)
 	size, there := first, false
 	begin(size)
-	patience := time.NewTimer(attemptPatience)
-	defer patience.Stop()
-	var failed error // of the first attempt that did
+	timeout := time.NewTimer(attemptTimeout)
+	defer timeout.Stop()
+	var failed error // error of the first failed attempt
 	for {
 		select {
 		case <-connected:
 			there = true
-			patience.Reset(attemptPatience)
-		case <-patience.C:
+			timeout.Reset(attemptTimeout)
+		case <-timeout.C:
 			if there {
 				size = min(size+1, len(segments)-1)
 			}
 			if begun < maxAttempts {
 				begin(size)
-				patience.Reset(attemptPatience)
+				timeout.Reset(attemptTimeout)
 			}
 		case o := <-outcomes:
 			running--

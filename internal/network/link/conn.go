@@ -9,14 +9,14 @@ import (
 	"holdfast/internal/network/identity"
 )
 
-// Conn is a connection whose other side is known.
+// Conn is a connection with an identified peer.
 type Conn struct {
 	*tls.Conn
 	wire  *wire
 	peer  identity.Peer
 	proto string
 
-	// gathering and record belong to the one goroutine that writes.
+	// gathering and record are owned by the single writing goroutine.
 	gathering bool
 	record    []byte
 
@@ -25,25 +25,25 @@ type Conn struct {
 	paths   *Paths // may be nil
 }
 
-// Peer returns who is at the other end: a stranger, if it was not asked for a certificate.
+// Peer returns the other end of the connection. The peer is unauthenticated if it was not asked for
+// a certificate.
 func (c *Conn) Peer() identity.Peer { return c.peer }
 
 // PeerName implements inbound.Authenticated.
 func (c *Conn) PeerName() string {
-	if c.peer.Kind == identity.KindStranger {
+	if c.peer.Kind == identity.KindUnauthenticated {
 		return ""
 	}
 	return c.peer.String()
 }
 
-// Small reports whether the connection was made with small segments, because large ones were lost.
+// Small reports whether the connection uses small segments because large segments were lost.
 func (c *Conn) Small() bool { return c.wire.segment != 0 }
 
-// Proto returns what the connection is for.
+// Proto returns the connection's protocol.
 func (c *Conn) Proto() string { return c.proto }
 
-// Read reads as tls.Conn does. The error of a connection that the other side refused says so
-// (ErrRefused).
+// Read reads as tls.Conn does. If the peer refused the connection, the error wraps ErrRefused.
 func (c *Conn) Read(b []byte) (int, error) {
 	n, err := c.Conn.Read(b)
 	if err != nil {
@@ -52,8 +52,8 @@ func (c *Conn) Read(b []byte) (int, error) {
 	return n, err
 }
 
-// Close closes the connection at once, also while others read and write, and when the other side
-// reads nothing.
+// Close closes the connection immediately, even during concurrent reads and writes and even if the
+// peer is not reading.
 func (c *Conn) Close() error {
 	c.closing.Do(func() {
 		c.wire.startClosing()
@@ -67,8 +67,7 @@ func (c *Conn) Close() error {
 	return c.Conn.Close()
 }
 
-// Abort closes a connection through which nothing gets any more, so that the other side learns of
-// it at once: what waits to be sent is not waited for.
+// Abort closes a stuck connection and discards unsent data, so that the peer finds out immediately.
 func (c *Conn) Abort() {
 	if tcp, ok := c.wire.Conn.(*net.TCPConn); ok {
 		_ = tcp.SetLinger(0)
@@ -76,7 +75,7 @@ func (c *Conn) Abort() {
 	_ = c.Close()
 }
 
-// CloseWrite tells the other side that nothing more comes, after what was written before.
+// CloseWrite flushes pending data and then signals the end of the stream to the peer.
 func (c *Conn) CloseWrite() error {
 	if err := c.wire.flush(); err != nil {
 		return err
@@ -84,25 +83,25 @@ func (c *Conn) CloseWrite() error {
 	if err := c.Conn.CloseWrite(); err != nil || !c.gathering {
 		return err
 	}
-	// TLS lets all writes fail from here on, but what it wrote last is held back still.
+	// TLS makes all further writes fail, but its last record is still buffered.
 	if err := c.Conn.SetWriteDeadline(time.Now().Add(closeTimeout)); err != nil {
 		return err
 	}
 	return c.wire.flush()
 }
 
-// closeTimeout is how long CloseWrite waits for room, as that of tls.Conn does.
+// closeTimeout is how long CloseWrite waits for buffer space, as in tls.Conn.
 const closeTimeout = 5 * time.Second
 
 // Sizes of writes.
 const (
-	recordBytes = 16 << 10  // the most that a TLS record holds
-	flushBytes  = 256 << 10 // what is encrypted before it is written
+	recordBytes = 16 << 10  // maximum payload of a TLS record
+	flushBytes  = 256 << 10 // bytes to encrypt before writing them
 )
 
-// gather makes the wire hold back what is written from now on. It has to stay so: TLS answers some
-// messages by itself, while it reads, and may not be caught waiting for room then, when somebody
-// calls TryWrite.
+// gather makes the wire buffer all further writes. It must stay in that mode, because TLS replies
+// to some messages while it reads, and such a reply must not be blocked on buffer space when
+// TryWrite is called.
 func (c *Conn) gather() {
 	if !c.gathering {
 		c.wire.startGathering()
@@ -111,7 +110,7 @@ func (c *Conn) gather() {
 	}
 }
 
-// Write writes b and waits for room.
+// Write writes b, waiting for buffer space if necessary.
 func (c *Conn) Write(b []byte) (int, error) {
 	if !c.gathering {
 		return c.Conn.Write(b)
@@ -122,8 +121,9 @@ func (c *Conn) Write(b []byte) (int, error) {
 	return len(b), nil
 }
 
-// WriteBuffers writes all buffers, back to back, in as few records and system calls as that takes,
-// and waits for room. Write, WriteBuffers, TryWrite and Flush must not be called at the same time.
+// WriteBuffers writes the buffers back to back, with as few records and system calls as possible,
+// waiting for buffer space if necessary. Write, WriteBuffers, TryWrite and Flush must not be called
+// concurrently.
 func (c *Conn) WriteBuffers(bufs [][]byte) error {
 	c.gather()
 	if err := c.encrypt(bufs, c.wire.flush); err != nil {
@@ -132,9 +132,9 @@ func (c *Conn) WriteBuffers(bufs [][]byte) error {
 	return c.wire.flush()
 }
 
-// TryWrite writes all buffers, back to back, without ever waiting: what the socket has no room for
-// stays in memory, encrypted. It reports whether nothing stays; if something does, Flush must be
-// called by who can wait, before too much piles up.
+// TryWrite writes the buffers back to back without blocking. Data that does not fit into the socket
+// stays in memory, encrypted. TryWrite reports whether everything was written. If not, a goroutine
+// that can block must call Flush before too much data accumulates.
 func (c *Conn) TryWrite(bufs [][]byte) (done bool, err error) {
 	c.gather()
 	if err := c.encrypt(bufs, nil); err != nil {
@@ -143,11 +143,11 @@ func (c *Conn) TryWrite(bufs [][]byte) (done bool, err error) {
 	return c.wire.tryFlush(), nil
 }
 
-// Flush writes what TryWrite had no room for, and waits for it.
+// Flush writes the data that TryWrite left in memory, blocking as necessary.
 func (c *Conn) Flush() error { return c.wire.flush() }
 
-// encrypt puts buffers into records, full ones as far as possible. full, if not nil, is called
-// whenever flushBytes are held back.
+// encrypt packs the buffers into records, filling each record as far as possible. full, if not nil,
+// is called whenever flushBytes are buffered.
 func (c *Conn) encrypt(bufs [][]byte, full func() error) error {
 	put := func(b []byte) error {
 		if _, err := c.Conn.Write(b); err != nil {
@@ -162,7 +162,7 @@ func (c *Conn) encrypt(bufs [][]byte, full func() error) error {
 	for _, b := range bufs {
 		for len(b) > 0 {
 			if len(record) == 0 && len(b) >= recordBytes {
-				// As it lies. TLS copies while it encrypts.
+				// Write in place. TLS copies the data as it encrypts.
 				if err := put(b[:recordBytes]); err != nil {
 					return err
 				}

@@ -15,7 +15,8 @@ import (
 	"holdfast/internal/network/identity"
 )
 
-// dialTimeout bounds how long connecting takes, handshake included, if the context does not.
+// dialTimeout bounds the time to connect, including the handshake, unless the context expires
+// sooner.
 const dialTimeout = 5 * time.Second
 
 // Dialer connects to nodes.
@@ -24,13 +25,13 @@ type Dialer struct {
 	// UserTimeout is how long sent bytes may stay unacknowledged before a connection counts as dead
 	// (TCP_USER_TIMEOUT); default 3 s.
 	UserTimeout time.Duration
-	// Paths, if not nil, looks after the connections, and knows where large packets are lost.
+	// Paths, if not nil, monitors the connections and tracks the paths that lose large packets.
 	Paths *Paths
 }
 
-// Dial connects to a node at an address (host:port), for a protocol. The node must prove that it
-// has the number; 0 stands for any node of the cluster. Whether the node accepts us shows when the
-// connection is first read from. errors.Is finds ECONNREFUSED if nobody listens there.
+// Dial connects to a node at addr (host:port) with a protocol. The peer must prove that it is the
+// given node; 0 means any node of the cluster. Whether the node accepts us becomes apparent only on
+// the first read. The error wraps ECONNREFUSED if nothing is listening at addr.
 func (d *Dialer) Dial(ctx context.Context, addr string, node uint64, proto string) (*Conn, error) {
 	if d.Paths == nil || node == 0 {
 		return d.dial(ctx, addr, node, proto, 0, nil)
@@ -44,9 +45,9 @@ func (d *Dialer) Dial(ctx context.Context, addr string, node uint64, proto strin
 	return c, err
 }
 
-// DialUsual connects as Dial does, with segments of the usual size, whatever is known of the way:
-// to find out whether they get through.
-func (d *Dialer) DialUsual(ctx context.Context, addr string, node uint64, proto string) (*Conn, error) {
+// DialFullSize is like Dial, but uses full-size segments regardless of the path's state, to test
+// whether they get through.
+func (d *Dialer) DialFullSize(ctx context.Context, addr string, node uint64, proto string) (*Conn, error) {
 	return d.dial(ctx, addr, node, proto, 0, nil)
 }
 
@@ -61,8 +62,8 @@ func (d *Dialer) dial(ctx context.Context, addr string, node uint64, proto strin
 	return nil, fmt.Errorf("connect to node %d at %s: %w", node, addr, err)
 }
 
-// DialJoin connects to a node of a cluster that we are not in. All that is known of the cluster is
-// the hash of its CA, from a token (identity.Token.Pin).
+// DialJoin connects to a node of a cluster that this node has not joined. The cluster is identified
+// only by the hash of its CA, taken from a token (identity.Token.Pin).
 func DialJoin(ctx context.Context, addr string, pin [sha256.Size]byte) (*Conn, error) {
 	c, err := dial(ctx, addr, identity.JoinClient(pin, ProtoJoin, nil), socket{proto: ProtoJoin})
 	if err != nil {
@@ -71,16 +72,16 @@ func DialJoin(ctx context.Context, addr string, pin [sha256.Size]byte) (*Conn, e
 	return c, nil
 }
 
-// socket says how a connection is made.
+// socket holds the options for opening a connection.
 type socket struct {
 	proto       string
 	userTimeout time.Duration
-	segment     int    // the largest TCP segment, in both directions; 0: what the devices allow
-	connected   func() // is called when TCP is connected; may be nil
+	segment     int    // maximum TCP segment size in both directions; 0 for the devices' limit
+	connected   func() // called once TCP has connected; may be nil
 }
 
-// control prepares the socket before it connects: the other side is told the size of segments then,
-// and only then.
+// control prepares the socket before it connects, which is the only time that the segment size is
+// sent to the peer.
 func (s *socket) control(_, _ string, raw syscall.RawConn) (err error) {
 	if s.segment == 0 {
 		return nil
@@ -107,7 +108,7 @@ func dial(ctx context.Context, addr string, cfg *tls.Config, s socket) (*Conn, e
 		err = explain(err, s.proto)
 		var header tls.RecordHeaderError
 		if errors.As(err, &header) {
-			err = fmt.Errorf("what answers there is not a Holdfast node, as it does not speak TLS: %w", err)
+			err = fmt.Errorf("the peer does not speak TLS, so it is not a Holdfast node: %w", err)
 		}
 		return nil, errors.Join(err, closeError(conn))
 	}
@@ -118,8 +119,7 @@ func dial(ctx context.Context, addr string, cfg *tls.Config, s socket) (*Conn, e
 	return link, nil
 }
 
-// closeError closes conn and returns an error that is worth telling; that it is closed already is
-// none.
+// closeError closes conn and returns the error, unless conn was already closed.
 func closeError(conn net.Conn) error {
 	if err := conn.Close(); !errors.Is(err, net.ErrClosed) {
 		return err

@@ -1,8 +1,8 @@
-// Package link is the one port of a node and how to reach that of another: TLS from the first byte,
-// both sides proven by certificates (package identity), and a protocol name (ALPN) that says what a
-// connection is for.
+// Package link provides a node's single port and connects to the ports of other nodes. Connections
+// use TLS from the first byte, both sides authenticate with certificates (package identity), and a
+// protocol name (ALPN) states each connection's purpose.
 //
-// A Mux accepts, does the handshakes and hands the connections out, by protocol, to those who serve
-// it. A Dialer makes connections. Both return a *Conn, which knows who is at the other end, and can
-// write without waiting.
+// A Mux accepts connections, performs the handshakes and dispatches the connections to listeners by
+// protocol. A Dialer opens connections. Both return a *Conn, which identifies its peer and supports
+// nonblocking writes.
 package link

@@ -153,7 +153,7 @@ func TestConnectionsAreHandedOutByProtocol(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer j.Close()
-	if s = accepted(t, join); s.Peer().Kind != identity.KindStranger {
+	if s = accepted(t, join); s.Peer().Kind != identity.KindUnauthenticated {
 		t.Errorf("the acceptor sees %v", s.Peer())
 	}
 	if j.Peer().Cluster != cluster.CA.ClusterID() || j.Peer().Node != 1 {
@@ -165,12 +165,12 @@ func TestConnectionsAreHandedOutByProtocol(t *testing.T) {
 // echo sends data both ways.
 func echo(t *testing.T, a, b *Conn) {
 	t.Helper()
-	for _, way := range [][2]*Conn{{a, b}, {b, a}} {
-		if _, err := way[0].Write([]byte("hello")); err != nil {
+	for _, pathState := range [][2]*Conn{{a, b}, {b, a}} {
+		if _, err := pathState[0].Write([]byte("hello")); err != nil {
 			t.Fatal(err)
 		}
 		got := make([]byte, 5)
-		if _, err := io.ReadFull(way[1], got); err != nil || string(got) != "hello" {
+		if _, err := io.ReadFull(pathState[1], got); err != nil || string(got) != "hello" {
 			t.Fatalf("%q, %v", got, err)
 		}
 	}
@@ -184,7 +184,7 @@ func TestRefusedConnections(t *testing.T) {
 	tests := map[string]struct {
 		creds *identity.Credentials
 		proto string
-		log   string // what the port's log says
+		log   string // expected text in the port's log
 	}{
 		"another cluster":         {other.Node(2), ProtoRaft, "not one of this cluster"},
 		"expired":                 {cluster.NodeAt(3, time.Now().Add(-100*24*time.Hour)), ProtoRaft, "has expired"},
@@ -200,7 +200,7 @@ func TestRefusedConnections(t *testing.T) {
 			for _, proto := range []string{ProtoRaft, ProtoAPI} {
 				p.Listener(proto)
 			}
-			// One who does not verify the node gets to hear the node's verdict.
+			// A client that does not verify the node receives the node's refusal.
 			c, err := dial(t.Context(), p.addr(), lenient(test.creds, test.proto), socket{proto: test.proto})
 			if err == nil {
 				defer c.Close()
@@ -217,7 +217,7 @@ func TestRefusedConnections(t *testing.T) {
 	}
 }
 
-// lenient is the configuration of a client that verifies nobody.
+// lenient returns the configuration of a client that skips verification.
 func lenient(creds *identity.Credentials, proto string) *tls.Config {
 	cfg := creds.Client(0, proto)
 	cfg.VerifyConnection = nil
@@ -291,7 +291,7 @@ func TestDialErrors(t *testing.T) {
 	}
 }
 
-// A certificate that is replaced takes effect in the next handshake.
+// A replaced certificate takes effect in the next handshake.
 func TestRenewal(t *testing.T) {
 	cluster := identitytest.New(t)
 	creds := cluster.NodeAt(1, time.Now().Add(-100*24*time.Hour))
@@ -315,7 +315,7 @@ func TestRenewal(t *testing.T) {
 	echo(t, connect(t, d.Creds, p.addr(), 1, ProtoRaft), accepted(t, ln))
 }
 
-// A witness could redeem the token of a data node itself, and so get the cluster key.
+// A witness could redeem a data node's token itself and so obtain the cluster key.
 func TestJoinRefusesWitness(t *testing.T) {
 	cluster := identitytest.New(t)
 	for number, refused := range map[uint64]bool{1: false, 1<<32 | 2: true} {
@@ -331,8 +331,8 @@ func TestJoinRefusesWitness(t *testing.T) {
 	}
 }
 
-// Those who connect and say nothing keep nobody out.
-func TestFloodOfSilence(t *testing.T) {
+// Peers that connect and send nothing do not lock out other peers.
+func TestIdleHandshakeFlood(t *testing.T) {
 	cluster := identitytest.New(t)
 	p := serve(t, cluster.Node(1), Options{MaxHandshakes: 16, MaxPerSource: 8, MaxPerSecond: 1000, HandshakeTimeout: time.Minute})
 	ln := p.Listener(ProtoRaft)
@@ -349,32 +349,32 @@ func TestFloodOfSilence(t *testing.T) {
 	}
 }
 
-// Who connects again and again gets no more work out of a node than it has time for. Where a node
-// is connected from, anybody may.
-func TestPaceOfStrangers(t *testing.T) {
+// A peer that connects repeatedly is rate limited, unless a node is connected from the same
+// address.
+func TestHandshakeRateLimit(t *testing.T) {
 	cluster := identitytest.New(t)
-	p := serve(t, cluster.Node(1), Options{MaxPerSecond: 1, MaxOfStranger: 100})
+	p := serve(t, cluster.Node(1), Options{MaxPerSecond: 1, MaxUnauthenticatedPerSource: 100})
 	p.Listener(ProtoJoin)
 	raft := p.Listener(ProtoRaft)
 	connect(t, cluster.Node(2), p.addr(), 1, ProtoRaft)
 	accepted(t, raft)
-	for from, paced := range map[string]bool{"127.0.0.1": false, "127.0.0.2": true} {
+	for from, withinRateLimit := range map[string]bool{"127.0.0.1": false, "127.0.0.2": true} {
 		refused, first := 0, time.Now().Unix()
 		for range 8 {
-			if _, err := knock(t, p.addr(), from, identity.Pin(cluster.CA.Certificate)); err != nil {
+			if _, err := dialJoinFrom(t, p.addr(), from, identity.Pin(cluster.CA.Certificate)); err != nil {
 				refused++
 			}
 		}
-		seconds := int(time.Now().Unix()-first) + 1 // one connection is let in during each
-		if paced && refused < 8-seconds || !paced && refused > 0 {
+		seconds := int(time.Now().Unix()-first) + 1 // one connection is admitted per second
+		if withinRateLimit && refused < 8-seconds || !withinRateLimit && refused > 0 {
 			t.Errorf("%d of 8 from %s are refused in %d seconds", refused, from, seconds)
 		}
 	}
 	p.log.await(t, "there are too many connections")
 }
 
-// knock connects as one who wants to join, from an address.
-func knock(t *testing.T, addr, from string, pin [32]byte) (*tls.Conn, error) {
+// dialJoinFrom connects as a joining node from the given address.
+func dialJoinFrom(t *testing.T, addr, from string, pin [32]byte) (*tls.Conn, error) {
 	t.Helper()
 	dialer := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.ParseIP(from)}, Timeout: 30 * time.Second}
 	c, err := tls.DialWithDialer(&dialer, "tcp", addr, identity.JoinClient(pin, ProtoJoin, nil))
@@ -384,9 +384,9 @@ func knock(t *testing.T, addr, from string, pin [32]byte) (*tls.Conn, error) {
 	return c, err
 }
 
-func TestStrangersAreFew(t *testing.T) {
+func TestUnauthenticatedLimit(t *testing.T) {
 	cluster := identitytest.New(t)
-	p := serve(t, cluster.Node(1), Options{MaxStrangers: 2})
+	p := serve(t, cluster.Node(1), Options{MaxUnauthenticated: 2})
 	ln := p.Listener(ProtoJoin)
 	pin := identity.Pin(cluster.CA.Certificate)
 	for range 2 {
@@ -414,13 +414,14 @@ func TestStrangersAreFew(t *testing.T) {
 	echo(t, c, accepted(t, ln))
 }
 
-// TestStrangersShare has one address take what it gets; another still gets in.
-func TestStrangersShare(t *testing.T) {
+// TestUnauthenticatedPerSourceLimit checks that when one address uses up its share, another address
+// can still connect.
+func TestUnauthenticatedPerSourceLimit(t *testing.T) {
 	cluster := identitytest.New(t)
-	p := serve(t, cluster.Node(1), Options{MaxOfStranger: 2})
+	p := serve(t, cluster.Node(1), Options{MaxUnauthenticatedPerSource: 2})
 	ln := p.Listener(ProtoJoin)
 	for _, from := range []string{"127.0.0.2", "127.0.0.2", "127.0.0.2", "127.0.0.3"} {
-		if _, err := knock(t, p.addr(), from, identity.Pin(cluster.CA.Certificate)); err != nil {
+		if _, err := dialJoinFrom(t, p.addr(), from, identity.Pin(cluster.CA.Certificate)); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -442,7 +443,7 @@ func TestClosing(t *testing.T) {
 	two := cluster.Node(2)
 	c := connect(t, two, p.addr(), 1, ProtoRaft)
 	s := accepted(t, ln)
-	waiting := connect(t, two, p.addr(), 1, ProtoRaft) // and is not accepted
+	waiting := connect(t, two, p.addr(), 1, ProtoRaft) // never accepted
 	p.Disconnect(func(peer identity.Peer) bool { return peer.Node == 3 })
 	echo(t, c, s)
 	p.Disconnect(func(peer identity.Peer) bool { return peer.Node == 2 && peer.Serial == two.Self().Serial })
@@ -479,7 +480,7 @@ func TestClosing(t *testing.T) {
 	}
 }
 
-// pair returns both ends of a raft connection.
+// pair returns both ends of a Raft connection.
 func pair(t *testing.T) (client, server *Conn) {
 	t.Helper()
 	cluster := identitytest.New(t)
@@ -488,7 +489,7 @@ func pair(t *testing.T) (client, server *Conn) {
 	return connect(t, cluster.Node(2), p.addr(), 1, ProtoRaft), accepted(t, ln)
 }
 
-// Writing buffers, trying to, flushing and plain writes may follow each other in any order.
+// WriteBuffers, TryWrite, Flush and Write may follow each other in any order.
 func TestWriting(t *testing.T) {
 	c, s := pair(t)
 	data := make([]byte, 3<<20)
@@ -569,7 +570,7 @@ func TestTryWriteDoesNotWait(t *testing.T) {
 	}
 }
 
-// Close does not wait for room, and ends a Flush that does.
+// Close does not wait for buffer space, and it interrupts a Flush that is waiting.
 func TestCloseWhileFull(t *testing.T) {
 	c, _ := pair(t)
 	for done := true; done; {

@@ -15,30 +15,31 @@ import (
 	"holdfast/internal/network/identity"
 )
 
-// Options of a Mux. Zero values stand for the defaults.
+// Options configures a Mux. Zero values select the defaults.
 type Options struct {
 	// Logger defaults to slog.Default().
 	Logger *slog.Logger
-	// HandshakeTimeout is how long a handshake may take, until somebody has accepted the
-	// connection; default 5 s.
+	// HandshakeTimeout limits the time for the handshake and for handing the connection to its
+	// listener; default 5 s.
 	HandshakeTimeout time.Duration
 	// UserTimeout is how long sent bytes may stay unacknowledged before a connection counts as dead
 	// (TCP_USER_TIMEOUT); default 3 s.
 	UserTimeout time.Duration
-	// MaxHandshakes and MaxPerSource bound the handshakes under way, all and those with one
-	// address; defaults 256 and 64. Beyond them the oldest one is given up.
+	// MaxHandshakes and MaxPerSource limit the handshakes in progress, in total and per source
+	// address; defaults 256 and 64. Beyond these limits the oldest handshake is dropped.
 	MaxHandshakes, MaxPerSource int
-	// MaxPerSecond is how many handshakes one address may begin in a second, unless somebody there
-	// has shown a good certificate and is connected: each takes work. Default 50.
+	// MaxPerSecond limits the handshakes that one address may start per second, because each costs
+	// CPU time. An address that has an authenticated connection is exempt. Default 50.
 	MaxPerSecond int
-	// MaxStrangers and MaxOfStranger bound the open connections of those that were not asked for a
-	// certificate, all and those with one address; defaults 64 and 4. Further ones are refused.
-	MaxStrangers, MaxOfStranger int
-	// Paths, if not nil, looks after the connections to nodes.
+	// MaxUnauthenticated and MaxUnauthenticatedPerSource limit the open connections of
+	// unauthenticated peers, in total and per source address; defaults 64 and 4. Further
+	// connections are refused.
+	MaxUnauthenticated, MaxUnauthenticatedPerSource int
+	// Paths, if not nil, monitors the connections to nodes.
 	Paths *Paths
-	// May, if not nil, says why somebody whose certificate is good may not use a protocol all the
-	// same. Those who were not asked for a certificate are not asked about.
-	May func(p identity.Peer, proto string) error
+	// Authorize, if not nil, returns an error if a peer with a valid certificate may nevertheless
+	// not use a protocol. It is not called for unauthenticated peers.
+	Authorize func(p identity.Peer, proto string) error
 }
 
 func (o Options) withDefaults() Options {
@@ -57,23 +58,23 @@ func (o Options) withDefaults() Options {
 	if o.MaxPerSecond == 0 {
 		o.MaxPerSecond = 50
 	}
-	if o.MaxStrangers == 0 {
-		o.MaxStrangers = 64
+	if o.MaxUnauthenticated == 0 {
+		o.MaxUnauthenticated = 64
 	}
-	if o.MaxOfStranger == 0 {
-		o.MaxOfStranger = 4
+	if o.MaxUnauthenticatedPerSource == 0 {
+		o.MaxUnauthenticatedPerSource = 4
 	}
 	return o
 }
 
-// Mux is a node's port: it hands accepted connections out by what they are for.
+// Mux is a node's port. It dispatches accepted connections by protocol.
 type Mux struct {
 	ln         net.Listener
 	opts       Options
 	cfg        *tls.Config
 	handshakes *inbound.Gate
-	pace       *limit.Pace
-	complaints *limit.Complaints
+	rateLimit  *limit.Rate
+	complaints *limit.RejectionLog
 
 	ctx    context.Context
 	cancel context.CancelFunc
@@ -89,21 +90,22 @@ func Listen(ln net.Listener, creds *identity.Credentials, opts Options) *Mux {
 	opts = opts.withDefaults()
 	m := &Mux{
 		ln: ln, opts: opts,
-		complaints: limit.NewComplaints(opts.Logger, reason, reasons...),
+		complaints: limit.NewRejectionLog(opts.Logger, reason, reasons...),
 		listeners:  make(map[string]*listener),
 		conns:      make(map[*Conn]struct{}),
 		sources:    newSources(),
-		pace:       limit.NewPace(opts.MaxPerSecond),
+		rateLimit:  limit.NewRate(opts.MaxPerSecond),
 	}
 	m.handshakes = inbound.NewGate(inbound.Limits{
-		Name: "TLS handshakes", Conns: opts.MaxHandshakes, PerSource: opts.MaxPerSource, EvictOldest: true, Essential: true, Screen: m.paced,
+		Name: "TLS handshakes", Conns: opts.MaxHandshakes, PerSource: opts.MaxPerSource, EvictOldest: true, Essential: true, Screen: m.withinRateLimit,
 	}, opts.Logger)
 	m.cfg = creds.Server(m.allowed)
 	m.ctx, m.cancel = context.WithCancel(context.Background())
 	return m
 }
 
-// allowed says who may connect for a protocol: nobody, if nobody here serves it.
+// allowed returns the access level for a protocol, which is identity.Nobody if the protocol has no
+// listener.
 func (m *Mux) allowed(proto string) identity.Access {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -116,10 +118,10 @@ func (m *Mux) allowed(proto string) identity.Access {
 // Addr returns the address of the port.
 func (m *Mux) Addr() net.Addr { return m.ln.Addr() }
 
-// Listener returns a listener whose connections, all of type *Conn, are those for a protocol, which
-// must be one of the constants. Until it is called, and after the listener is closed, such
-// connections are refused. There is one listener at a time for each protocol: a second one takes
-// the first one's place.
+// Listener returns a listener for a protocol, which must be one of the Proto constants. All its
+// connections are of type *Conn. Connections for the protocol are refused before Listener is called
+// and after the listener is closed. Each protocol has one listener at a time; a second listener
+// replaces the first.
 func (m *Mux) Listener(proto string) net.Listener {
 	l := &listener{m: m, proto: proto, conns: make(chan *Conn, 16), done: make(chan struct{})}
 	m.mu.Lock()
@@ -135,18 +137,18 @@ func (m *Mux) Listener(proto string) net.Listener {
 	return l
 }
 
-// Serve accepts connections until ctx ends or Close is called; then it closes the port, the
-// listeners, and every connection. It returns an error if the port fails.
+// Serve accepts connections until ctx is canceled or Close is called. It then closes the port, the
+// listeners and all connections. It returns an error if the port fails.
 func (m *Mux) Serve(ctx context.Context) error {
 	defer context.AfterFunc(ctx, func() { _ = m.Close() })()
-	return m.handshakes.Serve(m.ctx, m.ln, m.shakeHands)
+	return m.handshakes.Serve(m.ctx, m.ln, m.handleConn)
 }
 
 // Close closes the port, the listeners and the connections.
 func (m *Mux) Close() error {
 	m.cancel()
 	err := m.ln.Close()
-	if errors.Is(err, net.ErrClosed) { // Serve closes it, too
+	if errors.Is(err, net.ErrClosed) { // Serve also closes it
 		err = nil
 	}
 	m.mu.Lock()
@@ -162,8 +164,8 @@ func (m *Mux) Close() error {
 	return err
 }
 
-// Disconnect closes the accepted connections of the peers that match, such as those whose
-// certificate was revoked.
+// Disconnect closes the accepted connections of matching peers, such as peers whose certificates
+// were revoked.
 func (m *Mux) Disconnect(match func(identity.Peer) bool) {
 	m.mu.Lock()
 	var cs []*Conn
@@ -178,18 +180,18 @@ func (m *Mux) Disconnect(match func(identity.Peer) bool) {
 	}
 }
 
-// paced reports whether the source of a connection may begin another handshake now.
-func (m *Mux) paced(conn net.Conn) bool {
-	if m.pace.Allows(conn.RemoteAddr()) || m.hasMember(conn.RemoteAddr()) {
+// withinRateLimit reports whether the source of a connection may start another handshake now.
+func (m *Mux) withinRateLimit(conn net.Conn) bool {
+	if m.rateLimit.Allow(conn.RemoteAddr()) || m.hasMember(conn.RemoteAddr()) {
 		return true
 	}
-	m.complaints.Log(conn.RemoteAddr(), errCrowd)
+	m.complaints.Log(conn.RemoteAddr(), errTooManyConns)
 	return false
 }
 
-// shakeHands hands a connection to the listener of its protocol, or closes it.
-func (m *Mux) shakeHands(ctx context.Context, conn net.Conn) {
-	if err := m.welcome(ctx, conn); err != nil {
+// handleConn passes a connection to the listener for its protocol, or closes it.
+func (m *Mux) handleConn(ctx context.Context, conn net.Conn) {
+	if err := m.handshake(ctx, conn); err != nil {
 		_ = conn.Close()
 		if ctx.Err() == nil {
 			m.complaints.Log(conn.RemoteAddr(), err)
@@ -197,15 +199,15 @@ func (m *Mux) shakeHands(ctx context.Context, conn net.Conn) {
 	}
 }
 
-// hasMember reports whether somebody with a certificate is connected from there.
+// hasMember reports whether an authenticated peer is connected from the address.
 func (m *Mux) hasMember(from net.Addr) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return m.sources.members[limit.Source(from)] > 0
 }
 
-// welcome finds out who is there and what for, and hands the connection over.
-func (m *Mux) welcome(ctx context.Context, conn net.Conn) error {
+// handshake determines the peer and the protocol, and passes the connection to the listener.
+func (m *Mux) handshake(ctx context.Context, conn net.Conn) error {
 	ctx, cancel := context.WithTimeout(ctx, m.opts.HandshakeTimeout)
 	defer cancel()
 	tune(conn, m.opts.UserTimeout)
@@ -219,8 +221,8 @@ func (m *Mux) welcome(ctx context.Context, conn net.Conn) error {
 	if err != nil {
 		return err
 	}
-	if m.opts.May != nil && c.peer.Kind != identity.KindStranger {
-		if err := m.opts.May(c.peer, proto); err != nil {
+	if m.opts.Authorize != nil && c.peer.Kind != identity.KindUnauthenticated {
+		if err := m.opts.Authorize(c.peer, proto); err != nil {
 			return fmt.Errorf("%v: %w", c.peer, err)
 		}
 	}
@@ -228,14 +230,14 @@ func (m *Mux) welcome(ctx context.Context, conn net.Conn) error {
 	l := m.listeners[proto]
 	m.mu.Unlock()
 	if l == nil {
-		return fmt.Errorf("nobody serves %s any more", proto)
+		return fmt.Errorf("protocol %s is no longer served", proto)
 	}
 	if err := m.track(c); err != nil {
 		return err
 	}
 	select {
 	case l.conns <- c:
-		// Close may have emptied the queue before.
+		// Close may already have drained the queue.
 		select {
 		case <-l.done:
 			l.drain()
@@ -243,7 +245,7 @@ func (m *Mux) welcome(ctx context.Context, conn net.Conn) error {
 		}
 		return nil
 	case <-l.done:
-		err = fmt.Errorf("nobody serves %s any more", proto)
+		err = fmt.Errorf("protocol %s is no longer served", proto)
 	case <-ctx.Done():
 		err = fmt.Errorf("a connection for %s was not accepted in time", proto)
 	}
@@ -251,32 +253,32 @@ func (m *Mux) welcome(ctx context.Context, conn net.Conn) error {
 	return err
 }
 
-// track notes an open connection.
+// track records an open connection.
 func (m *Mux) track(c *Conn) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.ctx.Err() != nil {
 		return net.ErrClosed
 	}
-	stranger, source := c.peer.Kind == identity.KindStranger, limit.Source(c.RemoteAddr())
-	if stranger {
-		if err := m.sources.crowded(source, &m.opts); err != nil {
+	unauthenticated, source := c.peer.Kind == identity.KindUnauthenticated, limit.Source(c.RemoteAddr())
+	if unauthenticated {
+		if err := m.sources.checkLimits(source, &m.opts); err != nil {
 			return err
 		}
 	}
-	m.sources.add(source, stranger, 1)
+	m.sources.add(source, unauthenticated, 1)
 	m.conns[c] = struct{}{}
 	m.opts.Paths.add(c)
 	c.onClose = func() {
 		m.mu.Lock()
 		defer m.mu.Unlock()
 		delete(m.conns, c)
-		m.sources.add(source, stranger, -1)
+		m.sources.add(source, unauthenticated, -1)
 	}
 	return nil
 }
 
-// listener has the connections for one protocol.
+// listener queues the connections for one protocol.
 type listener struct {
 	m     *Mux
 	proto string
@@ -303,7 +305,7 @@ func (l *listener) closed() error {
 	return &net.OpError{Op: "accept", Net: l.proto, Addr: l.Addr(), Err: net.ErrClosed}
 }
 
-// Close ends Accept and closes what nobody has accepted. The port stays open for the other
+// Close unblocks Accept and closes the queued connections. The port stays open for the other
 // protocols.
 func (l *listener) Close() error {
 	l.once.Do(func() {

@@ -7,128 +7,128 @@ import (
 	"time"
 )
 
-// segments are the sizes of TCP segments that are tried, one after the other, where larger ones are
-// lost; 0 is what the devices allow. The second one goes through every tunnel and wherever IPv6
-// does, the last one through whatever carries IPv4.
+// segments lists the TCP segment sizes that are tried in turn when larger segments are lost. 0
+// means the devices' limit. The second size passes through any tunnel and any path that carries
+// IPv6, and the last through any path that carries IPv4.
 var segments = [...]int{0, 1200, 500}
 
-// Pauses of a Paths.
+// Intervals used by Paths.
 const (
-	// lookPause is how often connections are looked at, and stuckPause how often while something is
-	// late on one of them.
-	lookPause  = time.Second
+	// pollPause is the interval between samples of the connections, and stuckPause is the interval
+	// while any connection is late.
+	pollPause  = time.Second
 	stuckPause = 200 * time.Millisecond
-	// Whether large segments get through again is tried after trialPause, then after twice that,
-	// and at last every maxTrialPause.
+	// Large segments are tried again after trialPause. The interval then doubles up to
+	// maxTrialPause.
 	trialPause    = time.Second
 	maxTrialPause = time.Minute
-	// A way that loses them again soon after they got through has to wait longer for its next trial
-	// each time, up to maxRelapsePause. It counts as mended after that time.
+	// Each time a path loses large segments again soon after a successful trial, it waits longer
+	// for its next trial, up to maxRelapsePause. After that much time the path counts as repaired.
 	maxRelapsePause = time.Hour
-	// arrivalPatience is how long nothing may arrive before a node counts as not reached. An idle
-	// connection is asked by its keepalives.
-	arrivalPatience = 1500 * time.Millisecond
+	// arrivalTimeout is how long a path may deliver nothing before the node counts as unreachable.
+	// Keepalives probe idle connections.
+	arrivalTimeout = 1500 * time.Millisecond
 )
 
-// Paths knows how the ways to other nodes are, from what the kernel knows of the connections that
-// there are. Where large packets are lost and small ones are not, as behind a switch that is set up
-// for smaller ones, it closes the connections that are stuck, and a Dialer makes new ones with
+// Paths tracks the condition of the network paths to other nodes, using the kernel's statistics for
+// existing connections. If a path loses large packets but not small packets, as behind a switch
+// with a smaller MTU, Paths closes the stuck connections, and a Dialer opens new connections with
 // smaller segments.
 //
-// It has no goroutine: whoever has one calls Look.
+// Paths has no goroutine of its own. Its owner must call Poll.
 type Paths struct {
 	log *slog.Logger
 	now func() time.Time
 
-	mu   sync.Mutex
-	ways map[uint64]*way
+	mu     sync.Mutex
+	states map[uint64]*pathState
 }
 
-// way is that to one node.
-type way struct {
-	conns  map[*Conn]step // as they were at the last look
+// pathState is the state of the path to one node.
+type pathState struct {
+	conns  map[*Conn]step // as of the last poll
 	losses losses
 	rtt    time.Duration
-	// arrived is when something that was sent was last known to arrive, passing whether it was so
-	// at the last look.
+	// arrived is when sent data was last known to arrive, and passing reports whether data was
+	// arriving at the last poll.
 	arrived time.Time
 	passing bool
 
-	// mute: nothing gets through on any connection. probeAt is when it is found out next whether a
-	// new one fares better.
-	mute    bool
-	probeAt time.Time
+	// allStuck reports that no connection makes progress. probeAt is when to test next whether a
+	// new connection does better.
+	allStuck bool
+	probeAt  time.Time
 
-	size  int  // index in segments
-	known bool // trials have shown that larger ones are lost
+	size  int  // index into segments
+	known bool // trials have confirmed that larger segments are lost
 	trial trial
 }
 
-// trial is when it is tried next whether the usual size gets through.
+// trial schedules the next test of whether full-size segments get through.
 type trial struct {
 	at      time.Time
 	pause   time.Duration
-	relapse time.Duration // the least pause, after relapses
-	passed  time.Time     // when one did
+	relapse time.Duration // minimum pause, raised by relapses
+	passed  time.Time     // time of the last successful trial
 }
 
-// Path is what is known of the way to a node.
+// Path describes the network path to a node.
 type Path struct {
-	// Arrives: what is sent to the node arrives, and so does its answer.
+	// Arrives reports whether packets reach the node and its replies come back.
 	Arrives bool
-	// Loss is the share of segments that had to be sent again.
+	// Loss is the fraction of segments that were retransmitted.
 	Loss float64
-	// Large: large packets are lost and small ones are not.
-	Large bool
-	RTT   time.Duration
+	// LargeLost reports whether the path loses large packets but not small packets.
+	LargeLost bool
+	RTT       time.Duration
 }
 
-// NewPaths returns one that knows nothing.
+// NewPaths returns an empty Paths.
 func NewPaths(log *slog.Logger) *Paths {
-	return &Paths{log: log, now: time.Now, ways: make(map[uint64]*way)}
+	return &Paths{log: log, now: time.Now, states: make(map[uint64]*pathState)}
 }
 
-func (p *Paths) way(node uint64) *way {
-	w := p.ways[node]
+func (p *Paths) pathState(node uint64) *pathState {
+	w := p.states[node]
 	if w == nil {
-		w = &way{conns: make(map[*Conn]step)}
-		p.ways[node] = w
+		w = &pathState{conns: make(map[*Conn]step)}
+		p.states[node] = w
 	}
 	return w
 }
 
-// add begins to look after a connection, if it is one to a node.
+// add starts monitoring a connection, if its peer is a node.
 func (p *Paths) add(c *Conn) {
 	if p == nil || c.peer.Node == 0 {
 		return
 	}
-	now, ok := c.look()
+	now, ok := c.tcpStats()
 	if !ok {
 		return
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	w := p.way(c.peer.Node)
-	w.conns[c], w.arrived = step{before: now, now: now, reckoned: now, between: c.ends()}, p.now()
+	w := p.pathState(c.peer.Node)
+	w.conns[c], w.arrived = step{before: now, now: now, counted: now, between: c.endpoints()}, p.now()
 	c.paths = p
 }
 
 func (p *Paths) remove(c *Conn) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if w := p.ways[c.peer.Node]; w != nil {
+	if w := p.states[c.peer.Node]; w != nil {
 		delete(w.conns, c)
 	}
 }
 
-// Look looks at all connections, ends those that are stuck while others are not, and returns how
-// long to wait before it is called again.
-func (p *Paths) Look() time.Duration {
-	pause := lookPause
+// Poll samples all connections, aborts connections that are stuck while others make progress, and
+// returns the delay until it should be called again.
+func (p *Paths) Poll() time.Duration {
+	pause := pollPause
 	var ending []*Conn
 	p.mu.Lock()
-	for node, w := range p.ways {
-		late, large, stuck := w.look(p.now())
+	for node, w := range p.states {
+		late, large, stuck := w.poll(p.now())
 		if late {
 			pause = stuckPause
 		}
@@ -144,15 +144,15 @@ func (p *Paths) Look() time.Duration {
 	return pause
 }
 
-// look notes what has become of the way's connections, and returns whether anything is late,
-// whether large packets seem to be lost, and which connections are to be ended.
-func (w *way) look(now time.Time) (late, large bool, ending []*Conn) {
+// poll samples the path's connections. It returns whether any is late, whether large packets appear
+// to be lost, and the connections to abort.
+func (w *pathState) poll(now time.Time) (late, large bool, ending []*Conn) {
 	conns, steps := make([]*Conn, 0, len(w.conns)), make([]step, 0, len(w.conns))
 	var sent, resent uint64
 	w.passing = false
 	quiet := false
 	for c, s := range w.conns {
-		l, ok := c.look()
+		l, ok := c.tcpStats()
 		if !ok {
 			delete(w.conns, c)
 			continue
@@ -160,11 +160,11 @@ func (w *way) look(now time.Time) (late, large bool, ending []*Conn) {
 		s = s.next(l)
 		conns, steps = append(conns, c), append(steps, s)
 		late, quiet = late || l.late(), quiet || !l.waiting
-		if s.passes() {
+		if s.progressed() {
 			w.passing, w.rtt = true, l.rtt
-			// What is sent again and again on one that is stuck says nothing of chance.
-			sent, resent = sent+l.sent-s.reckoned.sent, resent+l.resent-s.reckoned.resent
-			s.reckoned = l
+			// Repeated retransmissions on a stuck connection are no evidence of random loss.
+			sent, resent = sent+l.sent-s.counted.sent, resent+l.resent-s.counted.resent
+			s.counted = l
 		}
 		w.conns[c] = s
 	}
@@ -172,24 +172,24 @@ func (w *way) look(now time.Time) (late, large bool, ending []*Conn) {
 		w.arrived = now
 	}
 	w.losses.add(sent, resent)
-	w.mute = !w.passing && slices.ContainsFunc(steps, func(s step) bool { return s.vain >= stuckLooks })
+	w.allStuck = !w.passing && slices.ContainsFunc(steps, func(s step) bool { return s.stalled >= stuckSamples })
 	which := stuck(steps, w.losses.share())
 	for _, i := range which {
 		ending = append(ending, conns[i])
 	}
 	if len(which) > 0 {
-		// The idle ones would be stuck as soon as they are used.
+		// Idle connections would get stuck as soon as they are used.
 		for i := range steps {
 			if steps[i].idle() {
 				ending = append(ending, conns[i])
 			}
 		}
 	}
-	return late, bySize(steps, which), ending
+	return late, stuckDueToSize(steps, which), ending
 }
 
-// shrink makes new connections to a node use smaller segments, with mu held.
-func (p *Paths) shrink(node uint64, w *way, size int) {
+// shrink makes new connections to a node use smaller segments. p.mu must be held.
+func (p *Paths) shrink(node uint64, w *pathState, size int) {
 	if size <= w.size {
 		return
 	}
@@ -205,58 +205,58 @@ func (p *Paths) shrink(node uint64, w *way, size int) {
 	t.pause = max(trialPause, t.relapse)
 	t.at = now.Add(t.pause)
 	w.size = size
-	p.log.Info("large packets seem to be lost on the way to a node: connections to it use smaller ones now", "peer", node, "segment", segments[size])
+	p.log.Info("large packets appear to be lost on the path to a node; switching to smaller packets", "peer", node, "segment", segments[size])
 }
 
-// size returns which of segments to use for a node.
+// size returns the index into segments to use for a node.
 func (p *Paths) size(node uint64) int {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if w := p.ways[node]; w != nil {
+	if w := p.states[node]; w != nil {
 		return w.size
 	}
 	return 0
 }
 
-// suspect notes that a connection came about with smaller segments only.
+// suspect records that a connection succeeded only with smaller segments.
 func (p *Paths) suspect(node uint64, size int) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.shrink(node, p.way(node), size)
+	p.shrink(node, p.pathState(node), size)
 }
 
-// Path returns what is known of the way to a node.
+// Path returns the state of the path to a node.
 func (p *Paths) Path(node uint64) Path {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	w := p.ways[node]
+	w := p.states[node]
 	if w == nil {
 		return Path{}
 	}
-	return Path{Arrives: len(w.conns) > 0 && p.now().Sub(w.arrived) < arrivalPatience, Loss: w.losses.share(), Large: w.known, RTT: w.rtt}
+	return Path{Arrives: len(w.conns) > 0 && p.now().Sub(w.arrived) < arrivalTimeout, Loss: w.losses.share(), LargeLost: w.known, RTT: w.rtt}
 }
 
-// ProbeDue reports whether it is time to make another connection to a node, as nothing gets through
-// on those that there are: they may all wait for a large packet that is lost. Renew must follow if
-// it comes about.
+// ProbeDue reports whether it is time to open another connection to a node because no existing
+// connection makes progress. They may all be waiting for a lost large packet. If the new connection
+// succeeds, the caller must call AbortStuck.
 func (p *Paths) ProbeDue(node uint64) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	w := p.ways[node]
-	if w == nil || !w.mute || p.now().Before(w.probeAt) {
+	w := p.states[node]
+	if w == nil || !w.allStuck || p.now().Before(w.probeAt) {
 		return false
 	}
 	w.probeAt = p.now().Add(time.Second)
 	return true
 }
 
-// Renew ends the connections to a node through which nothing gets.
-func (p *Paths) Renew(node uint64) {
+// AbortStuck aborts the connections to a node that make no progress.
+func (p *Paths) AbortStuck(node uint64) {
 	var ending []*Conn
 	p.mu.Lock()
-	if w := p.ways[node]; w != nil {
+	if w := p.states[node]; w != nil {
 		for c, s := range w.conns {
-			if s.vain >= stuckLooks {
+			if s.stalled >= stuckSamples {
 				ending = append(ending, c)
 			}
 		}
@@ -267,53 +267,53 @@ func (p *Paths) Renew(node uint64) {
 	}
 }
 
-// TrialDue reports whether it is time to try if large packets get through to a node again. Tried
-// must follow.
+// TrialDue reports whether it is time to test whether large packets reach a node again. The caller
+// must then call RecordTrial.
 func (p *Paths) TrialDue(node uint64) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	w := p.ways[node]
+	w := p.states[node]
 	if w == nil || w.size == 0 || p.now().Before(w.trial.at) {
 		return false
 	}
-	w.trial.at = p.now().Add(maxTrialPause) // not another one while this one is under way
+	w.trial.at = p.now().Add(maxTrialPause) // prevent another trial while this trial runs
 	return true
 }
 
-// Tried says what became of a trial.
-func (p *Paths) Tried(node uint64, passed bool) {
+// RecordTrial records the outcome of a trial.
+func (p *Paths) RecordTrial(node uint64, passed bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	w := p.ways[node]
+	w := p.states[node]
 	if w == nil || w.size == 0 {
 		return
 	}
 	now := p.now()
 	if passed {
 		w.size, w.known, w.trial.passed = 0, false, now
-		p.log.Info("large packets reach a node: new connections to it use them", "peer", node)
+		p.log.Info("large packets reach a node again; new connections will use them", "peer", node)
 		return
 	}
 	if w.passing && !w.known {
 		w.known = true
-		p.log.Warn("large packets are lost on the way to a node, small ones are not: give all devices, switches and tunnels between the nodes the same MTU", "peer", node)
+		p.log.Warn("large packets are lost on the path to a node, but small packets are not: set the same MTU on all devices, switches and tunnels between the nodes", "peer", node)
 	}
 	w.trial.pause = max(min(2*w.trial.pause, maxTrialPause), w.trial.relapse)
 	w.trial.at = now.Add(w.trial.pause)
 }
 
-// Untried says that a trial did not come about: there is another one after the same pause.
-func (p *Paths) Untried(node uint64) {
+// SkipTrial records that a trial could not be run, and schedules another after the same pause.
+func (p *Paths) SkipTrial(node uint64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if w := p.ways[node]; w != nil {
+	if w := p.states[node]; w != nil {
 		w.trial.at = p.now().Add(w.trial.pause)
 	}
 }
 
-// Forget drops what is known of a node that is none any more.
+// Forget drops the state of a node that has been removed.
 func (p *Paths) Forget(node uint64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	delete(p.ways, node)
+	delete(p.states, node)
 }

@@ -16,14 +16,14 @@ import (
 	"holdfast/internal/network/link/linktest"
 )
 
-// watch makes paths look until the test ends.
+// watch polls paths until the test ends.
 func watch(t *testing.T, paths *Paths) {
 	done, ended := make(chan struct{}), make(chan struct{})
 	go func() {
 		defer close(ended)
 		for {
 			select {
-			case <-time.After(paths.Look()):
+			case <-time.After(paths.Poll()):
 			case <-done:
 				return
 			}
@@ -32,7 +32,7 @@ func watch(t *testing.T, paths *Paths) {
 	t.Cleanup(func() { close(done); <-ended })
 }
 
-// ask writes so many bytes and waits until all have come back.
+// ask writes size bytes and waits until all have been echoed.
 func ask(c *Conn, size int) error {
 	if err := c.WriteBuffers([][]byte{make([]byte, size)}); err != nil {
 		return err
@@ -41,9 +41,9 @@ func ask(c *Conn, size int) error {
 	return err
 }
 
-// company is two nodes with a connection that small messages pass on all the while, and one that
-// large ones are sent on.
-type company struct {
+// nodePair is two nodes with one connection that constantly carries small messages and another for
+// large messages.
+type nodePair struct {
 	t             *testing.T
 	addr          string
 	dialer        *Dialer
@@ -51,7 +51,7 @@ type company struct {
 	control, bulk *Conn
 }
 
-func newCompany(t *testing.T) *company {
+func newCompany(t *testing.T) *nodePair {
 	cluster := identitytest.New(t)
 	log := slog.New(slog.NewTextHandler(os.Stderr, nil))
 	here, there := NewPaths(log), NewPaths(log)
@@ -71,7 +71,7 @@ func newCompany(t *testing.T) *company {
 	}()
 	watch(t, here)
 	watch(t, there)
-	p := &company{t: t, addr: port.addr(), here: here, there: there, dialer: &Dialer{Creds: cluster.Node(2), Paths: here}}
+	p := &nodePair{t: t, addr: port.addr(), here: here, there: there, dialer: &Dialer{Creds: cluster.Node(2), Paths: here}}
 	p.control, p.bulk = p.connect(), p.connect()
 	stop := make(chan struct{})
 	t.Cleanup(func() {
@@ -91,7 +91,7 @@ func newCompany(t *testing.T) *company {
 	return p
 }
 
-func (p *company) connect() *Conn {
+func (p *nodePair) connect() *Conn {
 	p.t.Helper()
 	c, err := p.dialer.Dial(p.t.Context(), p.addr, 1, ProtoRaft)
 	if err != nil {
@@ -100,9 +100,9 @@ func (p *company) connect() *Conn {
 	return c
 }
 
-// longest asks large questions for a while, on a new connection whenever one breaks, and returns
-// the longest wait for an answer.
-func (p *company) longest(d time.Duration) (longest time.Duration) {
+// longest sends large requests for a while, reconnecting whenever the connection breaks, and
+// returns the longest wait for a reply.
+func (p *nodePair) longest(d time.Duration) (longest time.Duration) {
 	p.t.Helper()
 	clock := clocktest.Start(p.t)
 	defer clock.Stop()
@@ -117,13 +117,13 @@ func (p *company) longest(d time.Duration) (longest time.Duration) {
 	return longest
 }
 
-// TestLargePacketsAreLost: whoever sends more than fits into a small packet is stuck for a moment
-// only, whether the connection was there before or is made then.
+// TestLargePacketsAreLost checks that a sender of large packets is stuck only briefly, on both
+// existing and new connections.
 func TestLargePacketsAreLost(t *testing.T) {
 	if !linktest.InNetwork(t) {
 		return
 	}
-	const patience = 2 * time.Second
+	const timeout = 2 * time.Second
 	for _, direction := range []string{"", "tcp dport %s ", "tcp sport %s "} {
 		p := newCompany(t)
 		if direction != "" {
@@ -131,20 +131,20 @@ func TestLargePacketsAreLost(t *testing.T) {
 			direction = fmt.Sprintf(direction, port)
 		}
 		linktest.Lose(t, direction+"meta length > 1400")
-		if wait := p.longest(2500 * time.Millisecond); wait > patience {
+		if wait := p.longest(2500 * time.Millisecond); wait > timeout {
 			t.Errorf("%q: a wait of %v when large packets begin to be lost", direction, wait)
 		}
-		// After a stall of this process nothing has arrived lately, until the next small message.
+		// After a stall of this process, there is no recent arrival until the next small message.
 		for end := time.Now().Add(10 * time.Second); !p.here.Path(1).Arrives || !p.there.Path(2).Arrives; time.Sleep(5 * time.Millisecond) {
 			if time.Now().After(end) {
 				t.Fatalf("%q: the nodes do not reach each other: %+v, %+v", direction, p.here.Path(1), p.there.Path(2))
 			}
 		}
-		// Somebody who has not found it out yet.
+		// A dialer that has not detected the loss yet.
 		p.dialer.Paths = NewPaths(slog.Default())
 		clock := clocktest.Start(t)
 		c := p.connect()
-		if err := ask(c, 20<<10); clock.Stop() > patience || err != nil {
+		if err := ask(c, 20<<10); clock.Stop() > timeout || err != nil {
 			t.Errorf("%q: a new connection takes %v (%v)", direction, clock.Elapsed(), err)
 		}
 		c.Close()
@@ -153,8 +153,8 @@ func TestLargePacketsAreLost(t *testing.T) {
 	}
 }
 
-// TestChance: what is lost by chance is not taken for what is lost by size.
-func TestChance(t *testing.T) {
+// TestRandomLoss checks that random loss is not mistaken for loss of large packets.
+func TestRandomLoss(t *testing.T) {
 	if !linktest.InNetwork(t) {
 		return
 	}
@@ -172,10 +172,10 @@ func TestChance(t *testing.T) {
 
 func TestStuck(t *testing.T) {
 	const large = 1
-	passing := step{now: look{acked: 100}}
+	passing := step{now: sample{acked: 100}}
 	late := func(looks int) (s step) {
 		for range looks {
-			s = s.next(look{waiting: true, timeouts: 1})
+			s = s.next(sample{waiting: true, timeouts: 1})
 		}
 		return s
 	}
@@ -185,12 +185,12 @@ func TestStuck(t *testing.T) {
 		want  []int
 	}{
 		"all is well":                           {[]step{passing, passing}, 0, nil},
-		"one is late":                           {[]step{passing, late(stuckLooks - 1)}, 0, nil},
-		"one is stuck":                          {[]step{passing, late(stuckLooks)}, 0, []int{large}},
-		"one is stuck, but packets are lost":    {[]step{passing, late(stuckLooks)}, 0.2, nil},
-		"stuck for longer than chance explains": {[]step{passing, late(lossyLooks)}, 0.2, []int{large}},
+		"one is late":                           {[]step{passing, late(stuckSamples - 1)}, 0, nil},
+		"one is stuck":                          {[]step{passing, late(stuckSamples)}, 0, []int{large}},
+		"one is stuck, but packets are lost":    {[]step{passing, late(stuckSamples)}, 0.2, nil},
+		"stuck for longer than chance explains": {[]step{passing, late(lossySamples)}, 0.2, []int{large}},
 		"nothing gets through":                  {[]step{late(9), late(9)}, 0, nil},
-		"the other side is slow to read":        {[]step{passing, step{}.next(look{probes: 4})}, 0, nil},
+		"the other side is slow to read":        {[]step{passing, step{}.next(sample{probes: 4})}, 0, nil},
 		"there are none":                        {nil, 0, nil},
 	} {
 		if got := stuck(test.steps, test.loss); !slices.Equal(got, test.want) {
@@ -199,18 +199,18 @@ func TestStuck(t *testing.T) {
 	}
 }
 
-// TestMoved is about a connection that is stuck because a machine has got another address.
+// TestMoved checks a connection that is stuck because a machine changed its address.
 func TestMoved(t *testing.T) {
-	was := ends{netip.MustParseAddr("10.0.0.11"), netip.MustParseAddr("10.0.0.99")}
-	is := ends{was.here, netip.MustParseAddr("10.0.0.12")}
-	steps := []step{{now: look{acked: 100}, between: is}, {between: was}, {between: is}}
-	if bySize(steps, nil) || bySize(steps, []int{1}) || !bySize(steps, []int{1, 2}) {
+	was := endpoints{netip.MustParseAddr("10.0.0.11"), netip.MustParseAddr("10.0.0.99")}
+	is := endpoints{was.here, netip.MustParseAddr("10.0.0.12")}
+	steps := []step{{now: sample{acked: 100}, between: is}, {between: was}, {between: is}}
+	if stuckDueToSize(steps, nil) || stuckDueToSize(steps, []int{1}) || !stuckDueToSize(steps, []int{1, 2}) {
 		t.Error("large packets are held to be lost where a machine has moved, or not where they are")
 	}
 }
 
-// TestTrials: large packets are used again when they get through, and the more careful the more
-// often they were lost again.
+// TestTrials checks that large packets are used again once they get through, and that trials back
+// off further with each relapse.
 func TestTrials(t *testing.T) {
 	now := time.Unix(0, 0)
 	p := NewPaths(slog.New(slog.DiscardHandler))
@@ -231,20 +231,20 @@ func TestTrials(t *testing.T) {
 		if got := due(); got != want*time.Second {
 			t.Errorf("trial %d after %v, want %v", i, got, want*time.Second)
 		}
-		p.Tried(1, false)
+		p.RecordTrial(1, false)
 	}
 	due()
-	if p.Untried(1); due() != time.Minute || p.Path(1).Large {
+	if p.SkipTrial(1); due() != time.Minute || p.Path(1).LargeLost {
 		t.Error("a trial that did not come about counts")
 	}
-	if p.Tried(1, true); p.size(1) != 0 {
+	if p.RecordTrial(1, true); p.size(1) != 0 {
 		t.Error("large packets get through and are not used")
 	}
 	var pauses []time.Duration
 	for range 14 {
 		p.suspect(1, 1)
 		pauses = append(pauses, due())
-		p.Tried(1, true)
+		p.RecordTrial(1, true)
 	}
 	if !slices.IsSorted(pauses) || pauses[0] > 5*time.Second || pauses[13] != time.Hour {
 		t.Errorf("trials after %v", pauses)

@@ -10,20 +10,20 @@ import (
 	"holdfast/internal/network/identity"
 )
 
-// Protocols: what a connection is for.
+// Protocol names, which state the purpose of a connection.
 const (
-	// ProtoRaft carries the messages of raft groups (package transport). For nodes.
+	// ProtoRaft carries the messages of Raft groups (package transport). It is open to nodes.
 	ProtoRaft = "holdfast/raft"
-	// ProtoAPI is the HTTP API. For nodes and administrators.
+	// ProtoAPI is the HTTP API. It is open to nodes and administrators.
 	ProtoAPI = "holdfast/api"
-	// ProtoNFS carries the NFS requests of clients to the node that leads their volume. For nodes.
+	// ProtoNFS carries clients' NFS requests to the leader of their volume. It is open to nodes.
 	ProtoNFS = "holdfast/nfs"
-	// ProtoJoin is HTTP for a node that asks to be let in. It has no certificate yet, so anyone may
-	// connect.
+	// ProtoJoin is HTTP for a node that asks to join. Such a node has no certificate yet, so any
+	// peer may connect.
 	ProtoJoin = "holdfast/join"
 )
 
-// access says who may use a protocol.
+// access returns the access level for a protocol.
 func access(proto string) identity.Access {
 	switch proto {
 	case ProtoRaft, ProtoNFS:
@@ -36,18 +36,18 @@ func access(proto string) identity.Access {
 	return identity.Nobody
 }
 
-// busy reports whether a protocol's connections carry enough for large buffers.
-func busy(proto string) bool { return proto == ProtoRaft || proto == ProtoNFS }
+// isBulk reports whether a protocol carries enough data to justify large buffers.
+func isBulk(proto string) bool { return proto == ProtoRaft || proto == ProtoNFS }
 
-// keepAlive finds the death of a peer that an idle connection is waiting for.
+// keepAlive detects a dead peer on an idle connection.
 var keepAlive = net.KeepAliveConfig{Enable: true, Idle: 2 * time.Second, Interval: time.Second, Count: 3}
 
 // defaultUserTimeout is how long sent bytes may stay unacknowledged before a connection counts as
 // dead.
 const defaultUserTimeout = 3 * time.Second
 
-// Options of TCP that package unix lacks: the shortest time after which a segment is sent again,
-// and the longest after which one is acknowledged, in µs.
+// TCP options missing from package unix: the minimum retransmission timeout and the maximum
+// acknowledgment delay, both in µs.
 const (
 	tcpRTOMin         = 45
 	tcpDelayedAckMax  = 46
@@ -55,7 +55,7 @@ const (
 	acknowledgeWithin = 20 * time.Millisecond
 )
 
-// tune sets what TCP needs for small messages in a hurry. Go sets TCP_NODELAY by itself.
+// tune configures TCP for small, latency-sensitive messages. Go sets TCP_NODELAY automatically.
 func tune(conn net.Conn, userTimeout time.Duration) {
 	tcp, ok := conn.(*net.TCPConn)
 	if !ok {
@@ -64,7 +64,7 @@ func tune(conn net.Conn, userTimeout time.Duration) {
 	if userTimeout == 0 {
 		userTimeout = defaultUserTimeout
 	}
-	// A kernel that refuses has its own, longer timeouts.
+	// If the kernel refuses, its own longer timeouts apply.
 	_ = tcp.SetKeepAliveConfig(keepAlive)
 	raw, err := tcp.SyscallConn()
 	if err != nil {
@@ -72,12 +72,12 @@ func tune(conn net.Conn, userTimeout time.Duration) {
 	}
 	_ = raw.Control(func(fd uintptr) {
 		_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, int(userTimeout.Milliseconds()))
-		// Older kernels do not know these. What is lost is sent again sooner, and what arrives
-		// acknowledged so soon that this is not in vain.
+		// Older kernels do not support these options. They make retransmissions happen sooner, and
+		// acknowledgments prompt enough to avoid spurious retransmissions.
 		_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, tcpRTOMin, int(retransmitAfter.Microseconds()))
 		_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, tcpDelayedAckMax, int(acknowledgeWithin.Microseconds()))
-		// Where packets are lost by chance, what little is under way is sent again at the same
-		// interval, and not after twice the time each time.
+		// Under random loss, when little data is in flight, retransmit at a constant interval
+		// instead of backing off exponentially.
 		_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_THIN_LINEAR_TIMEOUTS, 1)
 	})
 }
@@ -88,7 +88,7 @@ func newConn(c *tls.Conn, w *wire, proto string) (*Conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	if busy(proto) {
+	if isBulk(proto) {
 		w.bufferReads()
 	}
 	return &Conn{Conn: c, wire: w, peer: peer, proto: proto}, nil

@@ -11,36 +11,36 @@ import (
 	"holdfast/internal/network/identity"
 )
 
-// ErrRefused is what errors.Is finds in the error of a connection that the other side ended because
-// of who we are or what we want; ErrCertificate, too, if it was for our certificate.
+// ErrRefused is wrapped by the error of a connection that the peer closed because of our identity
+// or protocol. The error also wraps ErrCertificate if our certificate was the cause.
 var (
-	ErrRefused     = errors.New("the other side refuses the connection")
+	ErrRefused     = errors.New("the peer refused the connection")
 	ErrCertificate = errors.New("it does not accept our certificate")
 )
 
-// errCrowd ends a connection that makes room for others.
-var errCrowd = errors.New("there are too many connections")
+// errTooManyConns is the reason for closing a connection to leave capacity for others.
+var errTooManyConns = errors.New("too many connections")
 
-// reasons are what complaints tells apart.
+// reasons lists the errors that Mux.complaints distinguishes.
 var reasons = []error{
 	identity.ErrForeign, identity.ErrExpired, identity.ErrNotNode, identity.ErrRevoked, identity.ErrProtocol,
-	ErrRefused, errCrowd, context.DeadlineExceeded,
+	ErrRefused, errTooManyConns, context.DeadlineExceeded,
 }
 
-// reason returns what a person can make use of.
+// reason describes an error in terms that are useful to an administrator.
 func reason(err error) string {
 	var header tls.RecordHeaderError
 	var timeout net.Error
 	switch {
 	case errors.As(err, &header):
-		return "it does not speak TLS, so it is no Holdfast node; is an NFS client or a browser told this port?"
+		return "it does not speak TLS, so it is not a Holdfast node; is an NFS client or a browser pointed at this port?"
 	case errors.As(err, &timeout) && timeout.Timeout():
 		return "it did not finish the TLS handshake in time"
 	}
 	return explain(err, "this protocol").Error()
 }
 
-// Alerts of TLS (RFC 8446, section 6).
+// TLS alerts (RFC 8446, section 6).
 const (
 	alertBadCertificate      = 42
 	alertUnsupportedCert     = 43
@@ -52,8 +52,8 @@ const (
 	alertNoProtocol          = 120
 )
 
-// alertOf returns the alert with which the other side ended a connection. The type of it in package
-// tls is not exported, its number is that of the RFC.
+// alertOf returns the alert with which the peer closed a connection. Package tls does not export
+// the alert's type, but its value is the number from the RFC.
 func alertOf(err error) (alert uint8, ok bool) {
 	var remote *net.OpError
 	if !errors.As(err, &remote) || remote.Op != "remote error" {
@@ -66,8 +66,8 @@ func alertOf(err error) (alert uint8, ok bool) {
 	return uint8(v.Uint()), true
 }
 
-// explain adds to the TLS alert of the other side what it means. With TLS 1.3 a client has the
-// server's verdict on its certificate only when it reads.
+// explain adds an explanation to a TLS alert from the peer. With TLS 1.3, a client learns whether
+// the server accepted its certificate only when it reads.
 func explain(err error, proto string) error {
 	alert, ok := alertOf(err)
 	if !ok {
@@ -76,10 +76,10 @@ func explain(err error, proto string) error {
 	switch alert {
 	case alertBadCertificate, alertUnsupportedCert, alertCertificateRevoked, alertCertificateExpired, alertCertificateUnknown,
 		alertUnknownCA, alertCertificateRequired:
-		return fmt.Errorf("%w: %w, and its log says why: expired, revoked, of another cluster, or not of a kind that may use %s (%w)",
+		return fmt.Errorf("%w: %w; its log gives the reason: expired, revoked, from another cluster, or of a type that may not use %s (%w)",
 			ErrRefused, ErrCertificate, proto, err)
 	case alertNoProtocol:
-		return fmt.Errorf("%w: it does not serve %s: it is another release, or has not got that far in starting (%w)", ErrRefused, proto, err)
+		return fmt.Errorf("%w: it does not serve %s: it is running another release or is still starting (%w)", ErrRefused, proto, err)
 	}
 	return fmt.Errorf("%w (%w)", ErrRefused, err)
 }

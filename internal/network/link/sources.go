@@ -5,31 +5,32 @@ import (
 	"net/netip"
 )
 
-// sources counts the open connections by where they come from.
+// sources counts open connections by source address.
 type sources struct {
-	// members are those that have shown a certificate, strangers those that were not asked for one.
-	members, strangers map[netip.Prefix]int
-	strange            int // the sum of strangers
+	// members counts the connections of peers that presented a certificate, and unauthenticated
+	// counts the rest.
+	members, unauthenticated map[netip.Prefix]int
+	totalUnauthenticated     int // sum of the counts in unauthenticated
 }
 
 func newSources() sources {
-	return sources{members: make(map[netip.Prefix]int), strangers: make(map[netip.Prefix]int)}
+	return sources{members: make(map[netip.Prefix]int), unauthenticated: make(map[netip.Prefix]int)}
 }
 
-// crowded says why a stranger gets no connection.
-func (s *sources) crowded(from netip.Prefix, o *Options) error {
-	if s.strange < o.MaxStrangers && s.strangers[from] < o.MaxOfStranger {
+// checkLimits returns an error if an unauthenticated peer may not open another connection.
+func (s *sources) checkLimits(from netip.Prefix, o *Options) error {
+	if s.totalUnauthenticated < o.MaxUnauthenticated && s.unauthenticated[from] < o.MaxUnauthenticatedPerSource {
 		return nil
 	}
-	return fmt.Errorf("%w: %d of strangers, %d of them from there", errCrowd, s.strange, s.strangers[from])
+	return fmt.Errorf("%w: %d unauthenticated, %d of them from this address", errTooManyConns, s.totalUnauthenticated, s.unauthenticated[from])
 }
 
-// add counts a connection, or takes it out again if n is -1.
-func (s *sources) add(from netip.Prefix, stranger bool, n int) {
+// add counts a connection, or removes it if n is -1.
+func (s *sources) add(from netip.Prefix, unauthenticated bool, n int) {
 	counts := s.members
-	if stranger {
-		counts = s.strangers
-		s.strange += n
+	if unauthenticated {
+		counts = s.unauthenticated
+		s.totalUnauthenticated += n
 	}
 	if counts[from] += n; counts[from] == 0 {
 		delete(counts, from)

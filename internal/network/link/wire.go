@@ -11,22 +11,22 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// wire is what lies under a TLS connection. It can hold back what TLS writes, so that many records
-// are one system call, and writing one never waits.
+// wire is the transport beneath a TLS connection. It can buffer the output of TLS, so that many
+// records take one system call and writing a record never blocks.
 type wire struct {
 	net.Conn
-	raw syscall.RawConn // nil if the connection cannot be written without waiting
-	r   *bufio.Reader   // nil: reads are not buffered
-	// segment is not 0 if the connection was made with small segments; see put.
+	raw syscall.RawConn // nil if the connection does not support nonblocking writes
+	r   *bufio.Reader   // nil if reads are not buffered
+	// segment is nonzero if the connection uses small segments; see put.
 	segment int
 
 	mu sync.Mutex
-	// gather: writes are held back in out until flush or tryFlush.
+	// gather means that writes are buffered in out until flush or tryFlush.
 	gather bool
-	// closing: the connection is about to be closed, and what is written is written if there is
-	// room for it.
+	// closing means that the connection is about to be closed, so data is written only if the
+	// socket has space for it.
 	closing bool
-	// flushing: flush is writing, so nobody else may.
+	// flushing means that flush is writing, so no other goroutine may write.
 	flushing bool
 	out      []byte
 	spare    []byte // a buffer for out
@@ -43,11 +43,11 @@ func newWire(conn net.Conn) *wire {
 	return w
 }
 
-// smallSegment returns how much data a segment of a connection holds that either side has made with
-// small ones, and 0 for others.
+// smallSegment returns the payload size of a segment if either side opened the connection with
+// small segments, and 0 otherwise.
 func smallSegment(raw syscall.RawConn) (size int) {
 	_ = raw.Control(func(fd uintptr) {
-		// Less than was set, by what the options take.
+		// The result is the configured size minus the space for TCP options.
 		if n, err := unix.GetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_MAXSEG); err == nil && n <= segments[1] {
 			size = n
 		}
@@ -55,9 +55,10 @@ func smallSegment(raw syscall.RawConn) (size int) {
 	return size
 }
 
-// put writes to the socket and waits for room. Small segments are written one by one, and marked as
-// records that must not be merged: the kernel hands several to a device at once otherwise, as one
-// packet, which software on the way may measure as one, and lose.
+// put writes to the socket, waiting for space if necessary. Small segments are written one at a
+// time and marked as records that must not be merged. Otherwise the kernel would pass several
+// segments to a device as one packet, which software along the path may treat as oversized and
+// drop.
 func (w *wire) put(b []byte) (n int, err error) {
 	if w.segment == 0 {
 		return w.Conn.Write(b)
@@ -71,7 +72,7 @@ func (w *wire) put(b []byte) (n int, err error) {
 	return n, cmp.Or(wait, err)
 }
 
-// send writes what the socket has room for.
+// send writes as much as the socket has space for.
 func (w *wire) send(fd int, b []byte) (n int, err error) {
 	if w.segment == 0 {
 		n, err = unix.Write(fd, b)
@@ -90,10 +91,10 @@ func (w *wire) send(fd int, b []byte) (n int, err error) {
 	return n, nil
 }
 
-// readBytes is how much a buffered wire reads at once. A TLS record has at most 16 KiB.
+// readBytes is the size of a buffered wire's reads. A TLS record holds at most 16 KiB.
 const readBytes = 64 << 10
 
-// bufferReads makes reads large. No read may be under way.
+// bufferReads enables large reads. No read may be in progress.
 func (w *wire) bufferReads() { w.r = bufio.NewReaderSize(w.Conn, readBytes) }
 
 func (w *wire) Read(b []byte) (int, error) {
@@ -129,14 +130,14 @@ func (w *wire) startClosing() {
 	w.closing = true
 }
 
-// held returns how much waits to be written.
+// held returns the number of buffered bytes.
 func (w *wire) held() int {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return len(w.out)
 }
 
-// tryFlush writes what the socket takes now and reports whether that was all.
+// tryFlush writes as much as the socket accepts now and reports whether the buffer is empty.
 func (w *wire) tryFlush() bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -149,23 +150,23 @@ func (w *wire) tryFlushLocked() {
 		return
 	}
 	n := 0
-	// Errors show when the rest is written by flush: a broken connection takes nothing.
+	// A broken connection accepts no data, so any error surfaces when flush writes the rest.
 	_ = w.raw.Write(func(fd uintptr) bool {
 		n, _ = w.send(int(fd), w.out)
-		return true // not to be called again when there is room
+		return true // do not wait for space
 	})
 	if n > 0 {
 		w.out = w.out[:copy(w.out, w.out[n:])]
 	}
 }
 
-// keepBytes bounds the buffers that a wire keeps.
+// keepBytes is the maximum size of a buffer that a wire keeps for reuse.
 const keepBytes = 512 << 10
 
-// flush writes all that is held back, and waits for it.
+// flush writes all buffered data, blocking as necessary.
 func (w *wire) flush() error {
 	w.mu.Lock()
-	if w.closing { // and what was held back may be lost
+	if w.closing { // buffered data may be lost
 		w.mu.Unlock()
 		return net.ErrClosed
 	}
@@ -186,5 +187,5 @@ func (w *wire) flush() error {
 	return err
 }
 
-// NetConn returns the connection that the records travel on, for its socket's options.
+// NetConn returns the underlying connection, to give access to its socket options.
 func (w *wire) NetConn() net.Conn { return w.Conn }

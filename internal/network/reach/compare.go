@@ -6,150 +6,157 @@ import (
 	"slices"
 )
 
-// Clients is whether clients are heard of at the leader: the surest sign that they reach it.
+// Clients describes whether the leader receives traffic from clients, which is the surest sign that
+// they can reach it.
 type Clients uint8
 
 // The values of Clients.
 const (
-	// NoClients: none is connected.
+	// NoClients means that no client is connected.
 	NoClients Clients = iota
-	// ClientsAsked: they were asked a moment ago, as far as the kernel can ask, and have time to
-	// answer.
+	// ClientsAsked means that the clients were just probed, as far as the kernel allows, and still
+	// have time to respond.
 	ClientsAsked
-	// ClientsHeard: something came from one of them a moment ago.
+	// ClientsHeard means that a client recently sent something.
 	ClientsHeard
-	// ClientsSilent: nothing comes from any of those that are connected.
+	// ClientsSilent means that no connected client is sending anything.
 	ClientsSilent
-	// ClientsBlocked: the same, though their machines answer. That is what a firewall does.
+	// ClientsBlocked means that the clients are silent although their machines respond, which is
+	// typical of a firewall.
 	ClientsBlocked
 )
 
-// Leader is what the leader knows of itself.
+// Leader is the leader's view of its own state.
 type Leader struct {
-	// Hindered: it cannot serve clients, whoever reaches it: another program has the port.
-	Hindered bool
-	// Up tells that its interface towards the clients is there and has a carrier.
+	// CannotServe means that the leader cannot serve even the clients that reach it, because
+	// another program has the port.
+	CannotServe bool
+	// Up reports whether its client-facing interface exists and has a link.
 	Up bool
-	// Partial: it reaches clients, but not in all of the networks that the volume has addresses in.
+	// Partial means that it reaches clients, but not in every network in which the volume has an
+	// address.
 	Partial bool
 	Clients Clients
 	Paths   Paths
 	Own     []ID
-	// Reached answered a moment ago, Lost have not answered for a while. Those in between are in
-	// neither.
+	// Reached lists the addresses that responded recently, and Lost the addresses that have not
+	// responded for a while. Addresses in between are in neither list.
 	Reached, Doubtful, Lost []ID
-	// Must are those among them that an administrator wants the leader to reach, whoever else does.
-	Must []ID
-	// Contested: another machine has the leader's address, too, and would have that of the next
-	// one.
+	// Required lists the addresses that an administrator requires the leader to reach, regardless
+	// of which other members reach them.
+	Required []ID
+	// Contested means that another machine also has the leader's address, and would conflict with
+	// the next leader too.
 	Contested bool
-	// Settled: it has served for long enough that others can tell whether its address answers.
+	// Settled means that the leader has served long enough for other members to tell whether its
+	// address responds.
 	Settled bool
 }
 
-// Member is another member of the volume, as the leader knows it.
+// Member is the leader's view of another member of the volume.
 type Member struct {
 	Node uint64
-	// Able: it could take over now and serve clients.
-	Able bool
-	// Partial: as of a Leader.
+	// Eligible means that the member could take over now and serve clients.
+	Eligible bool
+	// Partial has the same meaning as in Leader.
 	Partial bool
-	// View is what it told; Known that it did.
+	// View is the member's report. Known is set if there is a report.
 	View  View
 	Known bool
 }
 
-// Reason is why the lead should go elsewhere.
+// Reason is the reason why leadership should move.
 type Reason uint8
 
 // The values of Reason.
 const (
 	Stay         Reason = iota
-	Hindered            // the leader cannot serve clients
-	NoCarrier           // its interface towards the clients has no carrier, or is gone
-	CutOff              // it does not reach those on the clients' network that another member reaches
-	Unanswerable        // its address answers none of the others, and no client is heard of
-	Incomplete          // it does not reach all networks of the clients, and another member does
-	BrokenPath          // packets of full size do not get between it and clients, and do for another member
-	Blocked             // nothing comes by the connections of clients whose machines answer
+	CannotServe         // the leader cannot serve clients
+	NoCarrier           // its client-facing interface has no link, or is gone
+	CutOff              // it cannot reach machines on the client network that another member reaches
+	Unresponsive        // its address responds to no other member, and no client traffic arrives
+	Incomplete          // it does not reach all client networks, but another member does
+	BrokenPath          // full-size packets do not pass between it and clients, but do for another member
+	Blocked             // nothing arrives on the connections of clients whose machines respond
 )
 
-// Observation is what the leader has found out about the clients' network.
+// Observation holds the leader's findings about the client network.
 type Observation struct {
 	Leader
-	// Obstacles and Path describe what keeps the leader from serving, and what is wrong with the
-	// path to its clients. They are empty if nothing is.
+	// Obstacles describes why the leader cannot serve, and Path describes the problem on the path
+	// to its clients. Each is empty if there is no such problem.
 	Obstacles, Path string
 }
 
-// Describe says why leadership should leave the node of that name, which serves an address.
+// Describe explains why leadership should move away from the named node, which serves the address.
 func (o *Observation) Describe(why Reason, node string, address netip.AddrPort) string {
 	switch why {
 	case CutOff:
 		return "node " + node + " is cut off from the clients' network"
 	case BrokenPath:
-		return cmp.Or(o.Path, "packets of full size do not get between node "+node+" and clients")
+		return cmp.Or(o.Path, "full-size packets do not pass between node "+node+" and clients")
 	case Blocked:
 		return DescribeBlocked(node)
-	case Unanswerable:
-		return "clients got no answer from " + address.String() + " at node " + node
+	case Unresponsive:
+		return "clients got no response from " + address.String() + " on node " + node
 	}
 	return o.Obstacles
 }
 
-// DescribeBlocked describes ClientsBlocked at the node of that name.
+// DescribeBlocked describes ClientsBlocked on the named node.
 func DescribeBlocked(node string) string {
-	return "nothing arrives at node " + node + " on the connections of clients, though their machines answer"
+	return "nothing arrives at node " + node + " on client connections, although the client machines respond"
 }
 
-// Compare returns the members that clients reach better than the leader, and why. Those that reach
-// the most machines come first, otherwise they keep their order. The reason is Stay if there is no
-// such member.
+// Compare returns the members that clients can reach better than the leader, and the reason.
+// Members that reach the most machines come first; ties keep their order. The reason is Stay if
+// there is no such member.
 func Compare(l *Leader, others []Member) (better []uint64, why Reason) {
-	able := slices.DeleteFunc(slices.Clone(others), func(m Member) bool { return !m.Able || !m.Known || !m.View.Up })
+	eligible := slices.DeleteFunc(slices.Clone(others), func(m Member) bool { return !m.Eligible || !m.Known || !m.View.Up })
 	switch {
-	case len(able) == 0:
+	case len(eligible) == 0:
 		return nil, Stay
-	case l.Hindered:
-		return widest(able), Hindered
+	case l.CannotServe:
+		return sortByReach(eligible), CannotServe
 	case !l.Up:
-		return widest(able), NoCarrier
-	case len(l.lostMust(able)) > 0:
-		return widest(l.lostMust(able)), CutOff
-	case l.Partial && len(complete(able)) > 0:
-		return widest(complete(able)), Incomplete
+		return sortByReach(eligible), NoCarrier
+	case len(l.lostRequired(eligible)) > 0:
+		return sortByReach(l.lostRequired(eligible)), CutOff
+	case l.Partial && len(complete(eligible)) > 0:
+		return sortByReach(complete(eligible)), Incomplete
 	case l.Clients == ClientsHeard || l.Clients == ClientsAsked:
-		return l.suspect(able)
+		return l.compareClientPaths(eligible)
 	}
-	if further := slices.DeleteFunc(slices.Clone(able), func(m Member) bool { return !l.surpassedBy(&m.View) }); len(further) > 0 {
-		return widest(further), CutOff
+	if further := slices.DeleteFunc(slices.Clone(eligible), func(m Member) bool { return !l.surpassedBy(&m.View) }); len(further) > 0 {
+		return sortByReach(further), CutOff
 	}
-	if l.Settled && !l.Contested && l.unanswerable(others) {
-		seeing := slices.DeleteFunc(able, func(m Member) bool { return !l.sharedWith(&m.View) })
-		return widest(seeing), Unanswerable
+	if l.Settled && !l.Contested && l.unresponsive(others) {
+		seeing := slices.DeleteFunc(eligible, func(m Member) bool { return !l.sharedWith(&m.View) })
+		return sortByReach(seeing), Unresponsive
 	}
-	return l.suspect(able)
+	return l.compareClientPaths(eligible)
 }
 
-// suspect compares by what only the clients show: to the other members, the leader looks well.
-func (l *Leader) suspect(able []Member) (better []uint64, why Reason) {
-	if clearer := slices.DeleteFunc(slices.Clone(able), func(m Member) bool { return !l.Paths.surpassedBy(m.View.Paths) }); len(clearer) > 0 {
-		return widest(clearer), BrokenPath
+// compareClientPaths checks for problems that show only in traffic with clients, when the leader
+// looks healthy to the other members.
+func (l *Leader) compareClientPaths(eligible []Member) (better []uint64, why Reason) {
+	if clearer := slices.DeleteFunc(slices.Clone(eligible), func(m Member) bool { return !l.Paths.surpassedBy(m.View.Paths) }); len(clearer) > 0 {
+		return sortByReach(clearer), BrokenPath
 	}
-	seeing := slices.DeleteFunc(able, func(m Member) bool { return !l.sharedWith(&m.View) })
+	seeing := slices.DeleteFunc(eligible, func(m Member) bool { return !l.sharedWith(&m.View) })
 	if l.Clients == ClientsBlocked && !l.Contested && len(seeing) > 0 {
-		return widest(seeing), Blocked
+		return sortByReach(seeing), Blocked
 	}
 	return nil, Stay
 }
 
-// complete returns those that reach all networks of the clients.
+// complete returns the members that reach all client networks.
 func complete(members []Member) []Member {
 	return slices.DeleteFunc(slices.Clone(members), func(m Member) bool { return m.Partial })
 }
 
-// widest sorts members by how many machines they reach, and returns their nodes.
-func widest(members []Member) []uint64 {
+// sortByReach sorts members by the number of machines that they reach, and returns their node IDs.
+func sortByReach(members []Member) []uint64 {
 	slices.SortStableFunc(members, func(a, b Member) int { return len(b.View.Reached) - len(a.View.Reached) })
 	nodes := make([]uint64, len(members))
 	for i := range members {
@@ -158,9 +165,9 @@ func widest(members []Member) []uint64 {
 	return nodes
 }
 
-// surpassedBy reports whether a member reaches all that the leader reaches, and something that the
-// leader has lost. Addresses of the two themselves do not count: that they have lost each other
-// says nothing about who of them is cut off.
+// surpassedBy reports whether a member reaches everything that the leader reaches, plus an address
+// that the leader has lost. Their own addresses do not count, because losing each other does not
+// show which of the two is cut off.
 func (l *Leader) surpassedBy(v *View) bool {
 	counts := func(id ID) bool { return !slices.Contains(v.Own, id) && !slices.Contains(l.Own, id) }
 	for _, ids := range [][]ID{l.Reached, l.Doubtful} {
@@ -171,34 +178,34 @@ func (l *Leader) surpassedBy(v *View) bool {
 	return slices.ContainsFunc(l.Lost, func(id ID) bool { return counts(id) && slices.Contains(v.Reached, id) })
 }
 
-// lostMust returns the members that reach everything that the leader must reach, if the leader has
-// lost any of it.
-func (l *Leader) lostMust(able []Member) []Member {
-	if !slices.ContainsFunc(l.Must, func(id ID) bool { return slices.Contains(l.Lost, id) }) {
+// lostRequired returns the members that reach all required addresses, if the leader has lost any of
+// these addresses.
+func (l *Leader) lostRequired(eligible []Member) []Member {
+	if !slices.ContainsFunc(l.Required, func(id ID) bool { return slices.Contains(l.Lost, id) }) {
 		return nil
 	}
-	return slices.DeleteFunc(slices.Clone(able), func(m Member) bool {
-		return slices.ContainsFunc(l.Must, func(id ID) bool { return !slices.Contains(m.View.Reached, id) })
+	return slices.DeleteFunc(slices.Clone(eligible), func(m Member) bool {
+		return slices.ContainsFunc(l.Required, func(id ID) bool { return !slices.Contains(m.View.Reached, id) })
 	})
 }
 
-// sharedWith reports whether a member reaches somebody whom the leader reaches too, so that it is
-// on the same network.
+// sharedWith reports whether a member and the leader reach a common machine, which shows that they
+// are on the same network.
 func (l *Leader) sharedWith(v *View) bool {
 	return slices.ContainsFunc(l.Reached, func(id ID) bool {
 		return !slices.Contains(v.Own, id) && !slices.Contains(l.Own, id) && slices.Contains(v.Reached, id)
 	})
 }
 
-// unanswerable reports whether the leader's address answers nobody, although nothing else is wrong:
-// as with a firewall. All that are on the leader's network must say so; a single one is believed
-// only if clients are silent, too.
-func (l *Leader) unanswerable(others []Member) bool {
+// unresponsive reports whether the leader's address does not respond although nothing else is
+// wrong, as with a firewall. All members on the leader's network must agree. A single member is
+// trusted only if the clients are also silent.
+func (l *Leader) unresponsive(others []Member) bool {
 	silent := 0
 	for i := range others {
 		switch m := &others[i]; {
 		case !m.Known || !m.View.Up || !l.sharedWith(&m.View):
-		case m.View.Answer == Silent && m.Able:
+		case m.View.Answer == Silent && m.Eligible:
 			silent++
 		case m.View.Answer != Silent:
 			return false

@@ -15,16 +15,16 @@ const (
 )
 
 func seen(node uint64, own ID, answer Answer, reached ...ID) Member {
-	return Member{Node: node, Able: true, Known: true, View: View{Up: true, Answer: answer, Own: []ID{own}, Reached: reached}}
+	return Member{Node: node, Eligible: true, Known: true, View: View{Up: true, Answer: answer, Own: []ID{own}, Reached: reached}}
 }
 
-func (m Member) unable() Member  { m.Able = false; return m }
+func (m Member) unable() Member  { m.Eligible = false; return m }
 func (m Member) partial() Member { m.Partial = true; return m }
 func (m Member) down() Member    { m.View.Up, m.View.Reached = false, nil; return m }
 
 func (m Member) with(p Paths) Member { m.View.Paths = p; return m }
 
-// TestCompare has node 1 lead, and compare itself with the others.
+// TestCompare makes node 1 the leader and compares it with the other nodes.
 func TestCompare(t *testing.T) {
 	sound := Leader{Up: true, Settled: true, Clients: ClientsHeard, Own: []ID{nodeA}, Reached: []ID{nodeB, nodeC, gateway, client1}}
 	with := func(change func(*Leader)) Leader { l := sound; change(&l); return l }
@@ -49,8 +49,8 @@ func TestCompare(t *testing.T) {
 		{"no carrier anywhere", with(func(l *Leader) { l.Up = false }), []Member{b.down(), c.down()}, 0, Stay},
 		{"no carrier, one of the others is cut off", with(func(l *Leader) { l.Up = false }), []Member{bCut, c}, 3, NoCarrier},
 		{"no carrier, the other is not in sync", with(func(l *Leader) { l.Up = false }), []Member{b.unable()}, 0, Stay},
-		{"the port is taken", with(func(l *Leader) { l.Hindered = true }), []Member{b, c}, 2, Hindered},
-		{"the port is taken everywhere", with(func(l *Leader) { l.Hindered = true }), []Member{b.unable(), c.unable()}, 0, Stay},
+		{"the port is taken", with(func(l *Leader) { l.CannotServe = true }), []Member{b, c}, 2, CannotServe},
+		{"the port is taken everywhere", with(func(l *Leader) { l.CannotServe = true }), []Member{b.unable(), c.unable()}, 0, Stay},
 
 		{"the leader is cut off", cut, []Member{seen(2, nodeB, Silent, nodeC, gateway, client1), seen(3, nodeC, Silent, nodeB, gateway, client1)}, 2, CutOff},
 		{"the leader is cut off, clients have not had the time to say so", with(func(l *Leader) { *l = cut; l.Clients = ClientsAsked }),
@@ -61,9 +61,9 @@ func TestCompare(t *testing.T) {
 			[]Member{seen(2, nodeB, Silent, gateway)}, 2, CutOff},
 		{"the leader is cut off, the one that sees it is not able", cut,
 			[]Member{seen(2, nodeB, Silent, nodeC, gateway, client1).unable(), bCut}, 0, Stay},
-		{"an address that must answer is lost, and a client is heard", with(func(l *Leader) { l.Must, l.Reached, l.Lost = []ID{gateway}, []ID{nodeB, client1}, []ID{gateway} }),
+		{"an address that must answer is lost, and a client is heard", with(func(l *Leader) { l.Required, l.Reached, l.Lost = []ID{gateway}, []ID{nodeB, client1}, []ID{gateway} }),
 			[]Member{seen(2, nodeB, Answered, nodeA, gateway)}, 2, CutOff},
-		{"an address that must answer is lost to all", with(func(l *Leader) { l.Must, l.Reached, l.Lost = []ID{gateway}, []ID{nodeB, client1}, []ID{gateway} }),
+		{"an address that must answer is lost to all", with(func(l *Leader) { l.Required, l.Reached, l.Lost = []ID{gateway}, []ID{nodeB, client1}, []ID{gateway} }),
 			[]Member{seen(2, nodeB, Answered, nodeA, client1)}, 0, Stay},
 		{"one of several networks is lost, and a client is heard in another", with(func(l *Leader) { l.Partial = true }), []Member{b.partial(), c}, 3, Incomplete},
 		{"one of several networks is lost to all", with(func(l *Leader) { l.Partial = true }), []Member{b.partial(), c.partial()}, 0, Stay},
@@ -81,10 +81,10 @@ func TestCompare(t *testing.T) {
 			[]Member{seen(2, nodeB, Silent, gateway)}, 0, Stay},
 
 		{"a firewall on the leader", with(func(l *Leader) { l.Clients = ClientsSilent }),
-			[]Member{seen(2, nodeB, Silent, nodeA, nodeC, gateway), seen(3, nodeC, Silent, nodeA, nodeB, gateway)}, 2, Unanswerable},
+			[]Member{seen(2, nodeB, Silent, nodeA, nodeC, gateway), seen(3, nodeC, Silent, nodeA, nodeB, gateway)}, 2, Unresponsive},
 		{"a firewall on the leader, and no client", idle,
-			[]Member{seen(2, nodeB, Silent, nodeA, nodeC, gateway), seen(3, nodeC, Silent, nodeA, nodeB, gateway)}, 2, Unanswerable},
-		{"a firewall on the leader, two nodes", with(func(l *Leader) { l.Clients = ClientsSilent }), []Member{seen(2, nodeB, Silent, nodeA, gateway)}, 2, Unanswerable},
+			[]Member{seen(2, nodeB, Silent, nodeA, nodeC, gateway), seen(3, nodeC, Silent, nodeA, nodeB, gateway)}, 2, Unresponsive},
+		{"a firewall on the leader, two nodes", with(func(l *Leader) { l.Clients = ClientsSilent }), []Member{seen(2, nodeB, Silent, nodeA, gateway)}, 2, Unresponsive},
 		{"a firewall on the follower, two nodes", idle, []Member{seen(2, nodeB, Silent, nodeA, gateway)}, 0, Stay},
 		{"a firewall on one of two followers", with(func(l *Leader) { l.Clients = ClientsSilent }),
 			[]Member{seen(2, nodeB, Silent, nodeA, nodeC, gateway), c}, 0, Stay},
@@ -97,7 +97,7 @@ func TestCompare(t *testing.T) {
 		{"clients ignore the leader's pings", sound, []Member{b.with(Paths{Near: PathClear})}, 0, Stay},
 		{"a route is lost", with(func(l *Leader) { l.Paths = Paths{Near: PathClear, Far: PathNoRoute} }),
 			[]Member{b.with(Paths{Far: PathClear}), c.with(Paths{Near: PathClear, Far: PathClear})}, 3, BrokenPath},
-		{"a member of an earlier release", cut, []Member{{Node: 2, Able: true}}, 0, Stay},
+		{"a member of an earlier release", cut, []Member{{Node: 2, Eligible: true}}, 0, Stay},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			better, why := Compare(&tt.leader, tt.others)

@@ -1,14 +1,14 @@
-// Package reach decides whether a volume's clients can reach the node that leads it, or whether
-// another one is better placed.
+// Package reach decides whether a volume's clients can reach its leader, or whether another node is
+// better placed.
 //
-// The network that clients come by is often not the one that the nodes talk to each other on, so a
-// leader with a dead cable towards its clients goes on leading. Each member therefore looks at the
-// clients' network (Network): it asks the other members, the gateway and some clients there by ARP
-// or neighbour discovery. Those that do not lead also ask the volume's address as a client does
-// (Asker). All ping some clients with packets of full size (Paths).
-// They tell the leader what they found (View), and the leader compares it with what it
-// sees itself (Compare).
+// Clients often use a different network than the nodes use among themselves, so a leader with a
+// dead link to its clients would remain leader. Each member therefore monitors the client network
+// (Network) by probing the other members, the gateway and some clients with ARP or neighbor
+// discovery. Followers also probe the volume's address as a client would (Prober). All members ping
+// some clients with full-size packets (Paths). The members report their results to the leader
+// (View), which compares them with its own (Compare).
 //
-// Only what a member does reach speaks for it. One whose own cable is dead reaches nobody, so that
-// it can say whatever it likes of the leader. Where all see the same, nothing moves.
+// Only the machines that a member does reach count in its favor. A member whose own link is dead
+// reaches no machine, so its reports about the leader carry no weight. If all members see the same,
+// leadership does not move.
 package reach

@@ -8,55 +8,56 @@ import (
 	"time"
 )
 
-// Interval is how often the neighbours are asked.
+// Interval is how often neighbors are probed.
 const Interval = 300 * time.Millisecond
 
 const (
-	// An address counts as reached while it has left no more than missReached questions without an
-	// answer, and as lost from missLost on. Between the two lies the time that news of a loss takes
-	// from one member to another: if all lose an address at once, nobody claims to reach it any
-	// more when the first one takes it for lost.
+	// An address counts as reached while it has missed at most missReached probes, and as lost once
+	// it has missed missLost. The gap allows for the time that a report takes from one member to
+	// another: if all members lose an address simultaneously, none still claims to reach it when
+	// the first considers it lost.
 	missReached = 1
 	missLost    = 4
-	// The same holds when a lost address returns: it is doubtful for this many further questions,
-	// so that no member claims to reach it while the leader still takes it for lost.
+	// Similarly, a lost address that returns stays doubtful for this many probes, so that no member
+	// claims to reach it while the leader still considers it lost.
 	probation = 2
 )
 
-// State is what became of the questions for an address.
+// State summarizes the probe results for an address.
 type State uint8
 
 // The values of State.
 const (
-	Unknown  State = iota // it has not been asked for long enough
-	Reached               // it answered a moment ago
-	Doubtful              // it left some questions without an answer, or has just returned
-	Lost                  // it does not answer
+	Unknown  State = iota // not probed for long enough
+	Reached               // responded recently
+	Doubtful              // missed some probes, or has just returned
+	Lost                  // does not respond
 )
 
-// Network is the clients' network as one interface of this machine reaches it, for all volumes
-// whose clients come by it. It asks whoever is of interest to any of them. It knows no time:
-// questions are counted, so that a process that was stopped does not take its neighbours for dead.
+// Network tracks the client network as seen from one local interface, for all volumes whose clients
+// use that interface. It probes every address that any of these volumes is interested in. It counts
+// probes instead of measuring time, so that a process that was paused does not consider its
+// neighbors dead.
 type Network struct {
 	mu      sync.Mutex
 	targets map[netip.Addr]*target
-	wanted  map[any][]netip.Addr // by who wants it
+	wanted  map[any][]netip.Addr // by requester
 }
 
 type target struct {
 	heard  bool
-	missed int // questions since it was heard
-	// probation is how many more questions it is doubtful for, after it was lost.
+	missed int // probes since the last reply
+	// probation is the number of further probes for which a previously lost address stays doubtful.
 	probation int
 }
 
-// NewNetwork returns a Network that asks nobody yet.
+// NewNetwork returns a Network without targets.
 func NewNetwork() *Network {
 	return &Network{targets: make(map[netip.Addr]*target), wanted: make(map[any][]netip.Addr)}
 }
 
-// Want sets whom somebody is interested in, such as one of a volume's addresses; none when that
-// ends.
+// Want sets the addresses that a requester, such as one of a volume's addresses, wants probed. An
+// empty list removes the requester.
 func (n *Network) Want(who any, all []netip.Addr) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -77,8 +78,8 @@ func (n *Network) Want(who any, all []netip.Addr) {
 	n.targets = still
 }
 
-// Ask returns who is to be asked now, in the order of their addresses.
-func (n *Network) Ask() []netip.Addr {
+// NextProbes returns the addresses to probe now, in sorted order.
+func (n *Network) NextProbes() []netip.Addr {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	var all []netip.Addr
@@ -91,8 +92,8 @@ func (n *Network) Ask() []netip.Addr {
 	return all
 }
 
-// Heard notes that an address answered.
-func (n *Network) Heard(ip netip.Addr) {
+// RecordReply records that an address responded.
+func (n *Network) RecordReply(ip netip.Addr) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if t := n.targets[ip]; t != nil {
@@ -103,7 +104,7 @@ func (n *Network) Heard(ip netip.Addr) {
 	}
 }
 
-// State tells whether an address is reached.
+// State reports whether an address is reachable.
 func (n *Network) State(ip netip.Addr) State {
 	n.mu.Lock()
 	defer n.mu.Unlock()

@@ -14,11 +14,11 @@ func TestNetwork(t *testing.T) {
 	n.Want(2, []netip.Addr{b})
 	ask := func(answer ...netip.Addr) {
 		t.Helper()
-		if all := n.Ask(); !slices.Equal(all, []netip.Addr{a, b}) {
+		if all := n.NextProbes(); !slices.Equal(all, []netip.Addr{a, b}) {
 			t.Fatalf("asks %v", all)
 		}
 		for _, ip := range answer {
-			n.Heard(ip)
+			n.RecordReply(ip)
 		}
 	}
 	if s := n.State(a); s != Unknown {
@@ -42,7 +42,7 @@ func TestNetwork(t *testing.T) {
 		}
 	}
 	n.Want(1, nil)
-	if all := n.Ask(); !slices.Equal(all, []netip.Addr{b}) || n.State(a) != Unknown {
+	if all := n.NextProbes(); !slices.Equal(all, []netip.Addr{b}) || n.State(a) != Unknown {
 		t.Errorf("still asks %v", all)
 	}
 }

@@ -2,38 +2,40 @@ package reach
 
 import "math/bits"
 
-// Path is how packets of full size fare between a member and clients. ARP and NFS calls that do
-// nothing are small, and pass no router, so they do not tell.
+// Path describes how full-size packets fare between a member and clients. ARP and NFS NULL calls
+// cannot show this, because they are small and cross no router.
 type Path uint8
 
-// The values of Path. Of several clients, the greatest counts.
+// The values of Path. With several clients, the greatest value applies.
 const (
-	// PathUnknown: nothing has ever answered. Many machines ignore pings.
+	// PathUnknown means that no reply has ever arrived. Many machines ignore pings.
 	PathUnknown Path = iota
-	// PathSilent: answers came, and come no more. The client may be off.
+	// PathSilent means that replies have stopped. The client may be powered off.
 	PathSilent
-	// PathNarrow: only small packets were ever answered. The client may have a smaller MTU.
+	// PathNarrow means that only small packets were ever answered. The client may have a smaller
+	// MTU.
 	PathNarrow
-	PathNoRoute   // this machine has no route there
-	PathLargeLost // large packets were answered, and now only small ones are
-	PathLossy     // many are lost, by chance
-	PathUnsure    // it works, but did not a moment ago
+	PathNoRoute   // this machine has no route to the client
+	PathLargeLost // large packets used to be answered, but now only small packets are
+	PathLossy     // many packets are lost at random
+	PathUnsure    // the path works, but failed recently
 	PathClear
 )
 
-// Broken reports whether clients would wait, if they were there.
+// Broken reports whether clients on this path would be kept waiting.
 func (p Path) Broken() bool { return p >= PathSilent && p <= PathLossy }
 
-// Paths are those of one member.
+// Paths holds one member's paths to clients.
 type Paths struct {
-	// Near is to clients in the volume's own network, Far to those behind a router.
+	// Near is the path to clients in the volume's own network, and Far the path to clients behind a
+	// router.
 	Near, Far Path
-	// Jumbo: full size is more than 1500 bytes there, which not all clients need take.
+	// Jumbo means that full-size packets exceed 1500 bytes, which some clients may not accept.
 	Jumbo bool
 }
 
-// surpassedBy reports whether another member's paths are clear where one of these is broken, and
-// wherever these are clear.
+// surpassedBy reports whether another member's paths, o, are clear where a path in p is broken, and
+// also wherever p is clear.
 func (p Paths) surpassedBy(o Paths) bool {
 	if p.Near == PathClear && o.Near != PathClear || p.Far == PathClear && o.Far != PathClear {
 		return false
@@ -42,23 +44,25 @@ func (p Paths) surpassedBy(o Paths) bool {
 }
 
 const (
-	// clearPings is how many pings in a row are answered on a clear path. It is enough for all
-	// members to have heard of a client that comes back.
+	// clearPings is the number of consecutive answered pings that makes a path clear. It is long
+	// enough for all members to notice a client that comes back.
 	clearPings = 8
-	// lossyGaps is in how many places of the last 32 pings answers are missing on a lossy path.
+	// lossyGaps is the number of separate gaps in the replies to the last 32 pings that makes a
+	// path lossy.
 	lossyGaps = 5
 )
 
-// Pings is what became of the pings to one client.
+// Pings is the ping history of one client.
 type Pings struct {
-	missed uint32 // a bit for each large one, the latest lowest
-	small  uint32 // the same for small ones that were answered
-	// large and any: one was ever answered. unrouted: the last one could not be sent.
+	missed uint32 // one bit per missed large ping, the latest in the lowest bit
+	small  uint32 // likewise for answered small pings
+	// large and any report whether a large ping, or any ping, was ever answered. unrouted reports
+	// that the last ping could not be sent.
 	large, any, unrouted bool
 }
 
-// Note takes the outcome of one round.
-func (p *Pings) Note(routed, large, small bool) {
+// Record records the outcome of one round.
+func (p *Pings) Record(routed, large, small bool) {
 	p.missed, p.small = p.missed<<1, p.small<<1
 	if !large {
 		p.missed |= 1
@@ -69,7 +73,7 @@ func (p *Pings) Note(routed, large, small bool) {
 	p.large, p.any, p.unrouted = p.large || large, p.any || large || small, !routed
 }
 
-// Path is what they amount to.
+// Path summarizes the history.
 func (p *Pings) Path() Path {
 	inARow, gaps := bits.TrailingZeros32(^p.missed), bits.OnesCount32(p.missed&^(p.missed<<1))
 	switch {

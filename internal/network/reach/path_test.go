@@ -3,7 +3,7 @@ package reach
 import "testing"
 
 func TestPings(t *testing.T) {
-	// L: the large one is answered; s: only the small one; .: neither; x: there is no route.
+	// L: the large ping is answered; s: only the small ping; .: neither; x: no route.
 	for history, want := range map[string]Path{
 		"":                       PathUnknown,
 		"........":               PathUnknown,
@@ -20,7 +20,7 @@ func TestPings(t *testing.T) {
 	} {
 		var p Pings
 		for _, c := range history {
-			p.Note(c != 'x', c == 'L', c == 's')
+			p.Record(c != 'x', c == 'L', c == 's')
 		}
 		if got := p.Path(); got != want {
 			t.Errorf("%q: %d, want %d", history, got, want)

@@ -6,7 +6,7 @@ import (
 	"net/netip"
 )
 
-// ID stands for an address in what members tell each other.
+// ID represents an address in the members' reports.
 type ID uint32
 
 // IDOf returns the ID of an address.
@@ -17,34 +17,34 @@ func IDOf(ip netip.Addr) ID {
 	return ID(h.Sum32())
 }
 
-// Answer is what a member got that asked the volume's address as a client does.
+// Answer is the result of a member's probes of the volume's address.
 type Answer uint8
 
 // The values of Answer.
 const (
-	// NotAsked: it leads itself, or has not asked for long enough to tell.
+	// NotAsked means that the member is the leader, or has not probed for long enough to tell.
 	NotAsked Answer = iota
 	Answered
 	Silent
 )
 
-// View is what a member sees of the clients' network.
+// View is a member's view of the client network.
 type View struct {
-	// Up tells that its interface is there and has a carrier.
+	// Up reports whether its interface exists and has a link.
 	Up     bool
 	Answer Answer
-	// Own are the member's own addresses: that others do not reach them says nothing about the
-	// others.
+	// Own lists the member's own addresses. A failure to reach them does not count against other
+	// members.
 	Own []ID
-	// Reached are the addresses that answered it a moment ago.
+	// Reached lists the addresses that responded recently.
 	Reached []ID
-	// Paths are those to clients. The leader is told only which are clear.
+	// Paths holds the paths to clients. The leader learns only which paths are clear.
 	Paths Paths
 }
 
 const (
 	maxOwn = 4
-	// MaxTargets is how many addresses a member asks at most.
+	// MaxTargets is the maximum number of addresses that a member probes.
 	MaxTargets = 24
 
 	viewUp       = 1
@@ -55,7 +55,7 @@ const (
 	viewJumbo    = 32
 )
 
-// Encode writes a view for a report: a byte of flags, the number of own addresses, and the IDs.
+// Encode encodes a view for a report: a flags byte, the number of own addresses, and the IDs.
 func (v *View) Encode() []byte {
 	own, reached := v.Own[:min(len(v.Own), maxOwn)], v.Reached[:min(len(v.Reached), MaxTargets)]
 	b := make([]byte, 2, 2+4*(len(own)+len(reached)))
@@ -86,7 +86,7 @@ func (v *View) Encode() []byte {
 	return b
 }
 
-// DecodeView reads what Encode wrote; ok is false for something else.
+// DecodeView decodes the output of Encode. ok is false if the input is malformed.
 func DecodeView(b []byte) (v View, ok bool) {
 	if len(b) < 2 || len(b)%4 != 2 || len(b) > 2+4*(maxOwn+MaxTargets) {
 		return View{}, false

@@ -2,8 +2,8 @@ package export
 
 import "holdfast/internal/volume"
 
-// Covers reports whether clients with the options o may do all that they might with other, as the
-// same users.
+// Covers reports whether the options o allow clients everything that other allows, as the same
+// users.
 func (o Options) Covers(other Options) bool {
 	if o.ReadOnly && !other.ReadOnly || o.grantsLess(other) {
 		return false
@@ -12,7 +12,8 @@ func (o Options) Covers(other Options) bool {
 	if squashed(mine.Squash) > squashed(theirs.Squash) {
 		return false
 	}
-	// Whoever is squashed under both stays the same user. Under NFS that of root counts, too.
+	// A user that both option sets squash must map to the same identity. With NFS, this also
+	// applies to root's mapping.
 	return mine.Squash == volume.SquashNone || mine.AnonUID == theirs.AnonUID && mine.AnonGID == theirs.AnonGID
 }
 
@@ -21,7 +22,7 @@ func squashed(m volume.SquashMode) int {
 	return [...]int{volume.SquashNone: 0, volume.SquashRoot: 1, volume.SquashAll: 2}[m]
 }
 
-// Covers reports whether all clients that other matches are matched by m, for certain.
+// Covers reports whether m is certain to match every client that other matches.
 func (m Match) Covers(other Match) bool {
 	switch {
 	case m.Kind == MatchAnyone, m == other:

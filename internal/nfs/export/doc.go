@@ -1,13 +1,13 @@
-// Package export is the leader's side of exports: which clients may use which folder of a volume,
-// and as whom.
+// Package export implements the leader's side of exports: which clients may use which directory of
+// a volume, and under which identity.
 //
-// An Export is what an administrator wrote, parsed. A Table answers, for a client's address, with
-// the rules that travel in the log entry of each of its requests (volume.Rule); the replicas never
-// see the client lists. Answers are cached per address, so that the usual request costs one look
-// into a map.
+// An Export is the parsed form of an administrator's configuration. A Table maps a client's address
+// to the rules that travel in the log entry of each of its requests (volume.Rule), so the replicas
+// never see the client lists. Results are cached per address, so a typical request costs one map
+// lookup.
 //
-// Client lists may name hosts. Names are resolved in the background by Table.Run and refreshed from
-// time to time; when a name server does not answer, what it said last stays in force, also after a
-// restart (Table.Remember). Only clients whose rights depend on a name that was never answered wait
-// for it, see Table.Prepare and Table.Doubts.
+// Client lists may contain host names. Table.Run resolves them in the background and refreshes them
+// periodically. If the name server does not respond, its last answer stays in force, even across a
+// restart (Table.Remember). Only clients whose rights depend on a name that has never been resolved
+// have to wait; see Table.Prepare and Table.UnresolvedRules.
 package export

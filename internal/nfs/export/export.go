@@ -11,16 +11,15 @@ import (
 	"holdfast/internal/volume"
 )
 
-// anonymousID is the user and group of squashed callers unless an export names others: nobody, as
-// with exports(5).
+// anonymousID is the default UID and GID of squashed callers: the user nobody, as in exports(5).
 const anonymousID = 65534
 
-// Export is one exported folder as the configuration has it.
+// Export is the configuration of one exported directory.
 type Export struct {
 	Path    string // absolute and clean
 	Clients []Client
-	// UID, GID and Mode are those of the folder when the volume first makes it; later they are what
-	// clients set.
+	// UID, GID and Mode apply to the directory when the volume creates it. Clients may change them
+	// later.
 	UID, GID, Mode uint32
 }
 
@@ -30,33 +29,32 @@ type Client struct {
 	Options Options
 }
 
-// Options are what the clients of an entry may do, and as whom. The zero value is not useful: see
-// DefaultOptions.
+// Options specifies what the clients of an entry may do, and under which identity. The zero value
+// is not useful; see DefaultOptions.
 type Options struct {
 	ReadOnly         bool
 	Squash           volume.SquashMode
 	AnonUID, AnonGID uint32
-	// NoAuth is sec=none: what callers say about who they are is ignored, and all of them are the
-	// anonymous user.
+	// NoAuth is sec=none. Callers' credentials are ignored, and all callers are the anonymous user.
 	NoAuth bool
-	// Insecure lets in what comes from ports that every user of a client may use, and so whoever
-	// says that he is another one. The default is "secure": ports below 1024, which only root may
-	// use.
+	// Insecure admits requests from unprivileged ports, which lets any user on a client impersonate
+	// another user. The default, "secure", requires a port below 1024, which only root can use.
 	Insecure bool
-	// NamedGroups is no_manage_gids: users are in the 16 groups at most that their calls name.
-	// Otherwise the others are looked up on the node that serves.
+	// NamedGroups is no_manage_gids. Users belong only to the groups listed in their calls, at most
+	// 16. Otherwise the serving node looks up their other groups.
 	NamedGroups bool
 }
 
-// DefaultOptions are those of exports(5): read-only, root squashed to nobody.
+// DefaultOptions returns the defaults of exports(5): read-only, with root squashed to the user
+// nobody.
 func DefaultOptions() Options {
 	return Options{ReadOnly: true, Squash: volume.SquashRoot, AnonUID: anonymousID, AnonGID: anonymousID}
 }
 
-// ErrUnknownOption is returned by ParseOptions for a word that is no export option at all.
+// ErrUnknownOption is returned by ParseOptions for a word that is not an export option.
 var ErrUnknownOption = errors.New("unknown export option")
 
-// OptionNames lists every option that ParseOptions knows, for messages that propose one.
+// OptionNames lists every option that ParseOptions knows, for suggestions in messages.
 var OptionNames = func() []string {
 	names := []string{"ro", "rw", "root_squash", "no_root_squash", "all_squash", "no_all_squash", "anonuid=N", "anongid=N"}
 	for _, s := range switches {
@@ -79,18 +77,17 @@ type optionSwitch struct {
 	grants  grant
 }
 
-// grant says what clients may do with an option that they may not without it, or the other way
-// round.
+// grant states whether an option gives clients more or fewer rights.
 type grant int
 
 const (
 	less grant = iota - 1
-	same       // or Options.rule says it
+	same       // or the difference is expressed by Options.rule
 	more
 )
 
-// flip sets what an option says, if it is one of switches.
-func (o *Options) flip(opt string) bool {
+// setSwitch applies opt if it is in switches, and reports whether it is.
+func (o *Options) setSwitch(opt string) bool {
 	for i := range switches {
 		if s := &switches[i]; opt == s.on || opt == s.off {
 			*s.field(o) = opt == s.on
@@ -100,7 +97,7 @@ func (o *Options) flip(opt string) bool {
 	return false
 }
 
-// grantsLess reports whether a switch keeps clients from something that they may do with other.
+// grantsLess reports whether a switch in o denies clients something that other allows.
 func (o Options) grantsLess(other Options) bool {
 	return slices.ContainsFunc(switches, func(s optionSwitch) bool {
 		mine, theirs := *s.field(&o), *s.field(&other)
@@ -108,8 +105,9 @@ func (o Options) grantsLess(other Options) bool {
 	})
 }
 
-// ParseOptions parses export options as exports(5) spells them. Later ones override earlier ones,
-// but all_squash, which only no_all_squash takes back. Those for which IsIdle is true are accepted.
+// ParseOptions parses export options in the syntax of exports(5). Later options override earlier
+// options, except that only no_all_squash overrides all_squash. Options for which IsIgnored is true
+// are accepted.
 func ParseOptions(options []string) (Options, error) {
 	o := DefaultOptions()
 	var errs []error
@@ -122,10 +120,10 @@ func ParseOptions(options []string) (Options, error) {
 }
 
 func (o *Options) set(opt string) error {
-	if _, ok := IsIdle(opt); ok {
+	if _, ok := IsIgnored(opt); ok {
 		return nil
 	}
-	if err := cannot(opt); err != nil {
+	if err := checkSupported(opt); err != nil {
 		return err
 	}
 	name, value, _ := strings.Cut(opt, "=")
@@ -155,15 +153,15 @@ func (o *Options) set(opt string) error {
 			o.Squash = volume.SquashRoot
 		}
 	default:
-		if o.flip(opt) {
+		if o.setSwitch(opt) {
 			return nil
 		}
-		return fmt.Errorf("%w %q; known are %s", ErrUnknownOption, opt, strings.Join(OptionNames, ", "))
+		return fmt.Errorf("%w %q; valid options are %s", ErrUnknownOption, opt, strings.Join(OptionNames, ", "))
 	}
 	return nil
 }
 
-// squashRoot sets what becomes of root, unless everybody is squashed.
+// squashRoot sets the squash mode for root, unless all users are squashed.
 func (o *Options) squashRoot(mode volume.SquashMode) {
 	if o.Squash != volume.SquashAll {
 		o.Squash = mode
@@ -173,13 +171,13 @@ func (o *Options) squashRoot(mode volume.SquashMode) {
 func parseID(opt, value string, id *uint32) error {
 	n, err := strconv.ParseUint(value, 10, 32)
 	if err != nil {
-		return fmt.Errorf("%s: want a number from 0 to 4294967295 after the equals sign", opt)
+		return fmt.Errorf("%s: expected a number from 0 to 4294967295 after the equals sign", opt)
 	}
 	*id = uint32(n)
 	return nil
 }
 
-// Strings returns o as ParseOptions reads it; defaults of identities are left out.
+// Strings returns o in the form that ParseOptions accepts, omitting default anonymous IDs.
 func (o Options) Strings() []string {
 	s := []string{"rw"}
 	if o.ReadOnly {
@@ -200,7 +198,7 @@ func (o Options) Strings() []string {
 	return s
 }
 
-// rule returns what o means for an export.
+// rule converts o to a rule for an export.
 func (o Options) rule(export uint32) volume.Rule {
 	r := volume.Rule{Export: export, ReadOnly: o.ReadOnly, Squash: o.Squash, AnonUID: o.AnonUID, AnonGID: o.AnonGID, NamedGroups: o.NamedGroups}
 	if o.NoAuth {
@@ -209,19 +207,20 @@ func (o Options) rule(export uint32) volume.Rule {
 	return r
 }
 
-// String returns c as exports(5) has it.
+// String returns c in the syntax of exports(5).
 func (c Client) String() string {
 	return c.Match.String() + "(" + strings.Join(c.Options.Strings(), ",") + ")"
 }
 
-// maxPathBytes is what an NFSv3 client can mount (MNTPATHLEN, RFC 1813 section 5.1.4).
+// maxPathBytes is the longest path that an NFSv3 client can mount (MNTPATHLEN, RFC 1813 section
+// 5.1.4).
 const maxPathBytes = 1024
 
-// CheckPath reports why p cannot be the path of an export, or nil.
+// CheckPath returns an error if p is not a valid export path.
 func CheckPath(p string) error {
 	switch {
 	case !path.IsAbs(p):
-		return fmt.Errorf("export path %q must begin with a slash", p)
+		return fmt.Errorf("export path %q must start with a slash", p)
 	case path.Clean(p) != p:
 		return fmt.Errorf("export path %q must be written as %q", p, path.Clean(p))
 	case len(p) > maxPathBytes:
@@ -237,7 +236,7 @@ func CheckPath(p string) error {
 	return nil
 }
 
-// Check reports why exports cannot be served together, or nil.
+// Check returns an error if the exports cannot be served together.
 func Check(exports []Export) error {
 	var errs []error
 	for i, e := range exports {
@@ -246,7 +245,7 @@ func Check(exports []Export) error {
 			continue
 		}
 		if slices.ContainsFunc(exports[:i], func(o Export) bool { return o.Path == e.Path }) {
-			errs = append(errs, fmt.Errorf("export %s is there twice", e.Path))
+			errs = append(errs, fmt.Errorf("export %s is listed twice", e.Path))
 		}
 	}
 	return errors.Join(errs...)

@@ -177,7 +177,7 @@ func TestParseClient(t *testing.T) {
 func TestCheck(t *testing.T) {
 	for _, c := range []struct {
 		paths []string
-		want  string // part of the error; empty: none
+		want  string // substring of the error; empty for no error
 	}{
 		{[]string{"/a", "/b", "/ab", "/c/d", "/c/e"}, ""},
 		{[]string{"/"}, ""},
@@ -214,7 +214,7 @@ func parse(t testing.TB, path string, clients ...string) Export {
 	return e
 }
 
-// TestRules checks which entry counts: by kind first, then as written.
+// TestRules checks the precedence of entries: first by kind, then by order.
 func TestRules(t *testing.T) {
 	table := NewTable(nil)
 	err := table.Set([]Export{
@@ -233,12 +233,12 @@ func TestRules(t *testing.T) {
 	for addr, want := range map[string][]volume.Rule{
 		"192.0.2.1":       {anyone},
 		"10.9.9.9":        {network, onLAN},
-		"10.1.9.9":        {network, onLAN}, // the first network as written, not the narrowest
+		"10.1.9.9":        {network, onLAN}, // the first network listed, not the narrowest
 		"10.1.2.3":        {host, onLAN},
 		"::ffff:10.1.2.3": {host, onLAN},
 		"fd00::7%eth0":    {anyone, onLAN},
 	} {
-		for range 2 { // worked out, then remembered
+		for range 2 { // computed, then cached
 			if diff := cmp.Diff(want, table.Rules(netip.MustParseAddr(addr))); diff != "" {
 				t.Errorf("%s: %s", addr, diff)
 			}
@@ -258,7 +258,7 @@ func TestRules(t *testing.T) {
 	}
 }
 
-// TestPorts: any user of a client can send from a port above 1023, and say that he is root.
+// TestPorts checks unprivileged ports, from which any user on a client can claim to be root.
 func TestPorts(t *testing.T) {
 	table := NewTable(nil)
 	if err := table.Set([]Export{parse(t, "/data", "10.0.0.0/8(rw)"), parse(t, "/open", "10.0.0.1(rw,insecure)", "*(ro)")}); err != nil {
@@ -314,8 +314,8 @@ func BenchmarkRules(b *testing.B) {
 	}
 }
 
-func TestDropIdle(t *testing.T) {
-	rest, notes := DropIdle([]string{"rw", "sync", "no_wdelay", "fsid=3", "xprtsec=none", "no_root_squash"})
+func TestDropIgnored(t *testing.T) {
+	rest, notes := DropIgnored([]string{"rw", "sync", "no_wdelay", "fsid=3", "xprtsec=none", "no_root_squash"})
 	if want := []string{"rw", "no_root_squash"}; !cmp.Equal(rest, want) {
 		t.Errorf("%q are left, want %q", rest, want)
 	}
@@ -324,7 +324,7 @@ func TestDropIdle(t *testing.T) {
 	}
 }
 
-func TestMatchesThatNoClientMeets(t *testing.T) {
+func TestEntriesThatMatchNoClient(t *testing.T) {
 	for s, remedy := range map[string]string{
 		"10.0.1.*": "write 10.0.1.0/24", "10.0.*.*": "write 10.0.0.0/16", "10.*": "write 10.0.0.0/8", "10.0.1.*.": "write 10.0.1.0/24",
 		"10.0.1.1?": "a network", "10.0.1*": "a network", "10.*.1.5": "a network", "fd00::*": "a network", "ws*.10.0.0.1": "a network",

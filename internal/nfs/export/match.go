@@ -8,9 +8,9 @@ import (
 	"strings"
 )
 
-// MatchKind is what kind of client specification a Match is. When several entries of one export
-// match a client, the kind decides which one counts, in the order of the constants, as exports(5)
-// has it; among entries of one kind it is the first as written.
+// MatchKind is the kind of a client specification. If several entries of an export match a client,
+// the kinds take precedence in the order of the constants, as in exports(5). Among entries of the
+// same kind, the first entry wins.
 type MatchKind uint8
 
 // The values of MatchKind, the most specific first.
@@ -21,7 +21,7 @@ const (
 	MatchAnyone                       // "*"
 )
 
-// Match says which clients an entry of a client list is about.
+// Match specifies the clients to which an entry of a client list applies.
 type Match struct {
 	Kind    MatchKind
 	Addr    netip.Addr   // MatchHost by address
@@ -29,12 +29,12 @@ type Match struct {
 	Network netip.Prefix // MatchNetwork
 }
 
-// errEmptyMatch is returned for a client specification without any text.
-var errEmptyMatch = errors.New("a client is an address, a network such as 10.0.0.0/24, a host name, or * for anyone")
+// errEmptyMatch is returned for an empty client specification.
+var errEmptyMatch = errors.New("a client must be an address, a network such as 10.0.0.0/24, a host name, or * for all clients")
 
-// ParseMatch parses a client specification as exports(5) has them: an address, a network
-// (10.0.0.0/24 or 10.0.0.0/255.255.255.0), a host name, a pattern of host names (*.example.com; *
-// matches dots too) or "*" for anyone. Netgroups are not supported.
+// ParseMatch parses a client specification in the syntax of exports(5): an address, a network
+// (10.0.0.0/24 or 10.0.0.0/255.255.255.0), a host name, a host name pattern (*.example.com; * also
+// matches dots) or "*" for all clients. Netgroups are not supported.
 func ParseMatch(s string) (Match, error) {
 	switch {
 	case s == "":
@@ -42,7 +42,7 @@ func ParseMatch(s string) (Match, error) {
 	case s == "*":
 		return Match{Kind: MatchAnyone}, nil
 	case s[0] == '@':
-		return Match{}, fmt.Errorf("%q: netgroups are not supported; name networks or hosts", s)
+		return Match{}, fmt.Errorf("%q: netgroups are not supported; list networks or hosts instead", s)
 	case strings.ContainsRune(s, '/'):
 		return parseNetwork(s)
 	}
@@ -54,7 +54,7 @@ func ParseMatch(s string) (Match, error) {
 	}
 	name := strings.ToLower(strings.TrimSuffix(s, "."))
 	if name == "*" {
-		return Match{}, fmt.Errorf("%q: write * for anyone", s)
+		return Match{}, fmt.Errorf("%q: write * for all clients", s)
 	}
 	if err := checkPattern(name); err != nil {
 		return Match{}, err
@@ -73,7 +73,7 @@ func parseNetwork(s string) (Match, error) {
 	if mask, err := netip.ParseAddr(bits); err == nil && mask.Is4() {
 		ones, size := net.IPMask(mask.AsSlice()).Size()
 		if size == 0 {
-			return Match{}, fmt.Errorf("%q: %s is no netmask", s, bits)
+			return Match{}, fmt.Errorf("%q: %s is not a valid netmask", s, bits)
 		}
 		s = fmt.Sprintf("%s/%d", host, ones)
 	}
@@ -82,7 +82,7 @@ func parseNetwork(s string) (Match, error) {
 		return Match{}, fmt.Errorf("%q is not a network such as 10.0.0.0/24", s)
 	}
 	if p.Addr().Is4In6() {
-		return Match{}, fmt.Errorf("%q: write an IPv4 network as IPv4", s)
+		return Match{}, fmt.Errorf("%q: write an IPv4 network in IPv4 notation", s)
 	}
 	if p != p.Masked() {
 		return Match{}, fmt.Errorf("%q has bits set beyond its prefix; did you mean %s, or the host %s?", s, p.Masked(), p.Addr())
@@ -93,11 +93,11 @@ func parseNetwork(s string) (Match, error) {
 	return Match{Kind: MatchNetwork, Network: p}, nil
 }
 
-// NoClientError is the error of ParseMatch for an entry that is well formed but matches no client.
+// NoClientError is returned by ParseMatch for an entry that is well formed but matches no client.
 type NoClientError struct{ error }
 
 func errNoClient(s string) error {
-	return NoClientError{fmt.Errorf("%q cannot be the address of a client: write a network such as 10.0.0.0/24, or * for anyone", s)}
+	return NoClientError{fmt.Errorf("%q cannot be the address of a client: write a network such as 10.0.0.0/24, or * for all clients", s)}
 }
 
 // checkPattern refuses a pattern that is meant for addresses. Patterns are compared with host names
@@ -122,8 +122,8 @@ func checkPattern(name string) error {
 	return NoClientError{fmt.Errorf("%q matches no client, because wildcards apply to host names, not to addresses: write %s", name, remedy)}
 }
 
-// checkHostName refuses what no host name or pattern can be, so that a mistyped address is not
-// looked up for ever.
+// checkHostName rejects strings that cannot be a host name or pattern, so that a mistyped address
+// is not looked up forever.
 func checkHostName(name string) error {
 	if len(name) > 253 {
 		return fmt.Errorf("host name of %d characters: at most 253 are allowed", len(name))
@@ -139,7 +139,7 @@ func checkHostName(name string) error {
 				letters = true
 			case r >= '0' && r <= '9', r == '-', r == '_':
 			default:
-				return fmt.Errorf("%q is neither an address nor a host name: %q cannot be in one", name, r)
+				return fmt.Errorf("%q is neither an address nor a host name: invalid character %q", name, r)
 			}
 		}
 	}
@@ -149,7 +149,7 @@ func checkHostName(name string) error {
 	return nil
 }
 
-// String returns m as ParseMatch reads it.
+// String returns m in the form that ParseMatch accepts.
 func (m Match) String() string {
 	switch {
 	case m.Kind == MatchAnyone:
@@ -162,7 +162,7 @@ func (m Match) String() string {
 	return m.Name
 }
 
-// canonical returns an address as the table compares it: IPv4 as IPv4, and without a zone.
+// canonical normalizes an address for comparison by unmapping IPv4 and removing the zone.
 func canonical(a netip.Addr) netip.Addr { return a.Unmap().WithZone("") }
 
 // matchPattern reports whether name matches a pattern in which * stands for any characters and ?

@@ -23,60 +23,60 @@ type Resolver interface {
 	LookupAddr(ctx context.Context, addr string) (names []string, err error)
 }
 
-// How names are resolved.
+// Name resolution parameters.
 const (
-	refreshHosts   = time.Minute      // an address of a host that a client list names is asked for again after this
-	refreshClients = 10 * time.Minute // and the name of a client after this
-	retryEvery     = 5 * time.Second  // after a lookup that failed
-	lookupTimeout  = 5 * time.Second  // of one lookup
-	maxLookups     = 8                // at the same time
-	maxNames       = 8                // of one address that are considered
-	maxAddresses   = 1 << 16          // that names are kept for
-	// silentAfter lookups without an answer nobody waits for the next one. One alone may be due to
-	// a distant name server.
+	refreshHosts   = time.Minute      // refresh interval for the addresses of hosts in client lists
+	refreshClients = 10 * time.Minute // refresh interval for the names of clients
+	retryEvery     = 5 * time.Second  // after a failed lookup
+	lookupTimeout  = 5 * time.Second  // per lookup
+	maxLookups     = 8                // concurrent lookups
+	maxNames       = 8                // names considered per address
+	maxAddresses   = 1 << 16          // addresses for which names are cached
+	// silentAfter is the number of unanswered lookups after which callers stop waiting for lookups.
+	// A single timeout may be due to a distant name server.
 	silentAfter = 2
-	// moment is for how long after the first question about a name clients wait for the answer that
-	// are let in without it, but may have other rights with it.
-	moment = 500 * time.Millisecond
+	// firstLookupWait is how long after a name's first lookup starts clients wait for it if another
+	// entry already admits them but the name could change their rights.
+	firstLookupWait = 500 * time.Millisecond
 	// giveUpAfter is how long a name stays unanswered before new mounts stop waiting for it.
 	giveUpAfter = 30 * time.Second
 )
 
-// names knows the addresses of the hosts that client lists name, and, when they contain patterns,
-// the names of the clients seen.
+// names caches the addresses of the hosts in client lists and, if the lists contain patterns, the
+// names of the clients seen.
 type names struct {
 	resolver Resolver
-	changed  func()        // called without mu whenever an answer differs from the one before
-	wake     chan struct{} // tells Run that there may be something to look up
+	changed  func()        // called without mu whenever an answer changes
+	wake     chan struct{} // signals Run that a lookup may be due
 	file     string        // see Remember; "" for none
 	log      *slog.Logger
 	saves    sync.WaitGroup
 
 	mu       sync.Mutex                     // guards all following fields
-	hosts    map[string]*lookup[netip.Addr] // also domains that patterns name, which tell early whether the name server answers
+	hosts    map[string]*lookup[netip.Addr] // includes the domains of patterns, which show early whether the name server responds
 	clients  map[netip.Addr]*lookup[string]
-	patterns []string // those in the client lists: if there are any, names of clients matter
-	underway int
-	unsaved  bool      // an answer is not in the file
+	patterns []string // patterns in the client lists; if there are any, client names matter
+	inFlight int
+	unsaved  bool      // an answer has not been written to the file yet
 	saving   bool      // the file is being written
-	failed   bool      // that failed last, and is tried again
-	saved    time.Time // when that began last
-	// unanswered counts the lookups since the last answer that took too long, and since is when the
-	// first of them ended.
+	failed   bool      // the last write failed and will be retried
+	saved    time.Time // when the last write started
+	// unanswered counts the lookups that timed out since the last answer, and since is when the
+	// first of them timed out.
 	unanswered int
 	since      time.Time
-	next       chan struct{} // closed, and replaced, when a lookup has ended
+	next       chan struct{} // closed and replaced whenever a lookup finishes
 }
 
-// lookup is a question to the name server and its last answer.
+// lookup is a name server query and its last answer.
 type lookup[T comparable] struct {
 	answer  []T
-	due     time.Time // when to ask again; zero: at once
-	asked   time.Time // when it was asked first; zero: not yet
-	asking  bool      // a lookup is under way
-	settled bool      // there was an answer, or a failure
-	known   bool      // there was an answer, be it that there is no such name
-	missing bool      // there is none, or the question cannot be asked
+	due     time.Time // when to query again; zero means immediately
+	asked   time.Time // time of the first query; zero if there was none yet
+	asking  bool      // a lookup is in progress
+	settled bool      // a lookup has finished, successfully or not
+	known   bool      // there was an answer, even if it was "no such name"
+	missing bool      // the name does not exist, or the query cannot be made
 }
 
 func newNames(r Resolver, changed func()) *names {
@@ -90,7 +90,7 @@ func newNames(r Resolver, changed func()) *names {
 	}
 }
 
-// want takes note of the names that exports use. Answers to those that were there before are kept.
+// want records the names that exports use. Answers for names that were already in use are kept.
 func (s *names) want(exports []Export) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -121,21 +121,21 @@ func (s *names) want(exports []Export) {
 	s.poke()
 }
 
-// domainOf is what is certain of a pattern: the labels after the last wildcard.
+// domainOf returns the fixed part of a pattern: the labels after the last wildcard.
 func domainOf(pattern string) string {
 	_, domain, _ := strings.Cut(pattern[strings.LastIndexAny(pattern, "*?")+1:], ".")
 	return domain
 }
 
-// silent reports whether the name server does not answer, and for how long.
+// silent reports whether the name server is unresponsive, and since when.
 func (s *names) silent() (since time.Time, ok bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.since, s.unanswered >= silentAfter
 }
 
-// noteLocked takes note of whether a lookup had an answer in time. s.mu must be held.
-func (s *names) noteLocked(err error) {
+// recordResultLocked records whether a lookup was answered in time. s.mu must be held.
+func (s *names) recordResultLocked(err error) {
 	if !timedOut(err) {
 		s.unanswered, s.since = 0, time.Time{} // a refusal is an answer
 		return
@@ -157,8 +157,8 @@ func (s *names) poke() {
 	}
 }
 
-// client returns what is known about an address now, and has its names looked up if they matter and
-// are not known yet.
+// client returns the current information about an address, and schedules a lookup of its names if
+// they matter and are unknown.
 func (s *names) client(addr netip.Addr) client {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -177,7 +177,7 @@ func (s *names) client(addr netip.Addr) client {
 	return c
 }
 
-// knows reports whether it is known if an entry with a name matches an address.
+// knows reports whether it is already known if a name-based entry matches an address.
 func (s *names) knows(m *Match, addr netip.Addr) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -189,9 +189,9 @@ func (s *names) knows(m *Match, addr netip.Addr) bool {
 	return l == nil || l.known
 }
 
-// clientLookup returns the question for an address, nil if nobody wants to know. s.mu must be held.
-// A client is not forgotten while there is room: one that was silent for days must not be refused
-// when it comes back on its old connection.
+// clientLookup returns the lookup for an address, or nil if its names are not needed. s.mu must be
+// held. Clients are not evicted while there is space, because a client that was idle for days must
+// not be refused when it resumes on its old connection.
 func (s *names) clientLookup(addr netip.Addr) *lookup[string] {
 	if s.patterns == nil {
 		return nil
@@ -211,15 +211,16 @@ func (s *names) clientLookup(addr netip.Addr) *lookup[string] {
 	return l
 }
 
-// ErrSilent is returned by Prepare while the name server does not answer.
-var ErrSilent = errors.New("export: the name server does not answer")
+// ErrSilent is returned by Prepare while the name server is not responding.
+var ErrSilent = errors.New("export: the name server is not responding")
 
-// Prepare waits until what a client at addr may do does not depend on names that nobody has asked
-// for yet, or until ctx is done. While the name server is silent nobody waits. Doubts tells
-// afterwards what has remained open.
+// Prepare waits until the rights of the client at addr no longer depend on names whose first lookup
+// is pending, or until ctx is done. It does not wait while the name server is unresponsive.
+// Afterward, UnresolvedRules returns the rules that are still undecided.
 //
-// Where another entry lets the client in, a name matters only if its entry says something else, and
-// then for a moment after it was asked for first, not for each client.
+// If another entry already admits the client, a name matters only if its entry has different
+// options. The wait is then limited to a short period after the name's first lookup, instead of
+// applying to each client.
 func (t *Table) Prepare(ctx context.Context, addr netip.Addr) error {
 	addr = canonical(addr)
 	for {
@@ -232,9 +233,9 @@ func (t *Table) Prepare(ctx context.Context, addr netip.Addr) error {
 		if _, silent := t.names.silent(); silent {
 			return ErrSilent
 		}
-		var enough <-chan time.Time // never, for whom nothing else lets in
+		var enough <-chan time.Time // never fires if no other entry admits the client
 		if entitled {
-			left := moment - time.Since(asked)
+			left := firstLookupWait - time.Since(asked)
 			if left <= 0 {
 				return nil
 			}
@@ -245,7 +246,7 @@ func (t *Table) Prepare(ctx context.Context, addr netip.Addr) error {
 		case <-enough:
 			return nil
 		case <-ctx.Done():
-			t.names.late(ctx.Err())
+			t.names.recordTimeout(ctx.Err())
 			return ctx.Err()
 		}
 	}
@@ -271,11 +272,12 @@ func (t *Table) Unresolvable(addr netip.Addr) bool {
 	})
 }
 
-// Silent reports since when the name server has not answered what client lists need it for.
+// Silent reports whether, and since when, the name server has not been answering the queries for
+// client lists.
 func (t *Table) Silent() (since time.Time, ok bool) { return t.names.silent() }
 
-// Unknown returns the host names in client lists that have no address, or none that can be found
-// out, sorted. While the name server is merely silent there are none.
+// Unknown returns the sorted host names in client lists that have no address or cannot be resolved.
+// Names whose lookups merely time out are not included.
 func (t *Table) Unknown() []string {
 	t.mu.RLock()
 	defer t.mu.RUnlock()
@@ -294,18 +296,18 @@ func (t *Table) Unknown() []string {
 	return slices.Compact(unknown)
 }
 
-// late takes note of a client that waited for a name in vain.
-func (s *names) late(err error) {
+// recordTimeout records that a client timed out waiting for a name.
+func (s *names) recordTimeout(err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if errors.Is(err, context.DeadlineExceeded) {
-		s.noteLocked(err)
+		s.recordResultLocked(err)
 	}
 }
 
-// needs returns the names that the rules of an address depend on: those of hosts, and whether its
-// own does. Where an entry counts that is at least as specific, or says the same, a name does not
-// matter. entitled tells that an export lets the address in already.
+// needs returns the host names on which the rules for an address depend, and whether they depend on
+// the address's own name. A name does not matter if the matching entry is at least as specific or
+// has the same options. entitled reports whether an export already admits the address.
 func (t *Table) needs(addr netip.Addr) (hosts []string, name, entitled bool) {
 	t.mu.RLock()
 	defer t.mu.RUnlock()
@@ -314,11 +316,11 @@ func (t *Table) needs(addr netip.Addr) (hosts []string, name, entitled bool) {
 		e := &t.exports[i]
 		known := e.match(&c)
 		entitled = entitled || known >= 0
-		rivals := e.rivals(known)
-		if known >= 0 && !slices.ContainsFunc(rivals, func(r *Client) bool { return r.Options != e.Clients[known].Options }) {
+		candidates := e.candidates(known)
+		if known >= 0 && !slices.ContainsFunc(candidates, func(r *Client) bool { return r.Options != e.Clients[known].Options }) {
 			continue
 		}
-		for _, r := range rivals {
+		for _, r := range candidates {
 			if r.Match.Kind == MatchPattern {
 				name = true
 			} else {
@@ -329,22 +331,22 @@ func (t *Table) needs(addr netip.Addr) (hosts []string, name, entitled bool) {
 	return hosts, name, entitled
 }
 
-// rivals returns the entries with names that would count instead of the one at known if they
-// matched; all of them if known is -1.
-func (e *Export) rivals(known int) []*Client {
-	var rivals []*Client
+// candidates returns the name-based entries that would override the entry at index known if they
+// matched. If known is -1, it returns all name-based entries.
+func (e *Export) candidates(known int) []*Client {
+	var candidates []*Client
 	for i := range e.Clients {
 		m := &e.Clients[i].Match
 		if m.Name == "" || known >= 0 && (e.Clients[known].Match.Kind < m.Kind || e.Clients[known].Match.Kind == m.Kind && known <= i) {
 			continue
 		}
-		rivals = append(rivals, &e.Clients[i])
+		candidates = append(candidates, &e.Clients[i])
 	}
-	return rivals
+	return candidates
 }
 
-// unsettled reports whether one of these names is still to be answered for the first time, and when
-// the last of those was asked for: now, if that is still to come.
+// unsettled reports whether the first lookup of any of these names is still pending, and when the
+// latest such lookup started. A lookup that has not started counts as starting now.
 func (s *names) unsettled(addr netip.Addr, hosts []string, name bool) (asked time.Time, open bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -373,10 +375,10 @@ func (s *names) unsettled(addr netip.Addr, hosts []string, name bool) (asked tim
 	return asked, open
 }
 
-// Answered returns a channel that is closed when the name server has been asked for a name again.
+// Answered returns a channel that is closed when the next lookup finishes.
 func (t *Table) Answered() <-chan struct{} { return t.names.ended() }
 
-// ended returns a channel that is closed when the next lookup has ended.
+// ended returns a channel that is closed when the next lookup finishes.
 func (s *names) ended() <-chan struct{} {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -411,8 +413,8 @@ func (t *Table) Run(ctx context.Context) {
 	}
 }
 
-// start begins the lookups that are due, as many as may run at once, and returns when the next one
-// will be.
+// start starts the lookups that are due, up to the concurrency limit, and returns the delay until
+// the next lookup is due.
 func (s *names) start(ctx context.Context, lookups *sync.WaitGroup) time.Duration {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -431,8 +433,8 @@ func (s *names) start(ctx context.Context, lookups *sync.WaitGroup) time.Duratio
 	return next
 }
 
-// begin decides whether a lookup starts now. One that finds all places taken is seen again when a
-// place gets free, as finish pokes.
+// begin decides whether a lookup starts now. A lookup that finds no free slot is reconsidered when
+// a slot is freed, because finish calls poke.
 func begin[T comparable](s *names, l *lookup[T], now time.Time, next *time.Duration) bool {
 	if l.asking {
 		return false
@@ -441,19 +443,19 @@ func begin[T comparable](s *names, l *lookup[T], now time.Time, next *time.Durat
 		*next = min(*next, wait)
 		return false
 	}
-	if s.underway >= maxLookups {
+	if s.inFlight >= maxLookups {
 		return false
 	}
 	l.asking = true
 	if l.asked.IsZero() {
 		l.asked = now
 	}
-	s.underway++
+	s.inFlight++
 	return true
 }
 
-// finish runs a lookup and takes its answer; that there is no such name is an answer too. A failure
-// keeps the answer before it.
+// finish runs a lookup and stores its answer. "No such name" counts as an answer. After a failure,
+// the previous answer is kept.
 func finish[T comparable](s *names, l *lookup[T], refresh time.Duration, ask func() ([]T, error)) {
 	answer, err := ask()
 	missing := isNotFound(err)
@@ -461,8 +463,8 @@ func finish[T comparable](s *names, l *lookup[T], refresh time.Duration, ask fun
 		answer, err = nil, nil
 	}
 	s.mu.Lock()
-	s.underway--
-	s.noteLocked(err)
+	s.inFlight--
+	s.recordResultLocked(err)
 	l.asking = false
 	changed := false
 	if err == nil {
@@ -478,7 +480,7 @@ func finish[T comparable](s *names, l *lookup[T], refresh time.Duration, ask fun
 	if changed {
 		s.changed()
 	}
-	// Last: whoever waited for it must find the rules that follow from the answer.
+	// Do this last, so that waiting callers see the rules that follow from the answer.
 	s.mu.Lock()
 	l.settled = true
 	close(s.next)
@@ -507,8 +509,8 @@ func (s *names) addressesOf(ctx context.Context, name string) ([]netip.Addr, err
 	return slices.Compact(addrs), nil
 }
 
-// namesOf returns the names of an address that lead back to it: anybody may claim any name in the
-// reverse zone of his own network.
+// namesOf returns the names of an address that resolve back to it. The owner of a network can claim
+// any name in its reverse zone.
 func (s *names) namesOf(ctx context.Context, addr netip.Addr) ([]string, error) {
 	ctx, cancel := context.WithTimeout(ctx, lookupTimeout)
 	defer cancel()

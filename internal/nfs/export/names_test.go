@@ -24,7 +24,7 @@ type fakeResolver struct {
 	mute    bool // never answers
 	lookups int
 	running int
-	most    int // lookups at the same time
+	most    int // maximum number of concurrent lookups
 }
 
 func (r *fakeResolver) begin(ctx context.Context) error {
@@ -82,14 +82,14 @@ func (r *fakeResolver) set(fn func()) {
 	fn()
 }
 
-// doubts returns how many rules may come instead of those that an address has.
-func (t *Table) doubts(addr string) int {
-	return len(t.Doubts(netip.AddrPortFrom(netip.MustParseAddr(addr), 700)))
+// countUnresolved returns the number of unresolved rules for an address.
+func (t *Table) countUnresolved(addr string) int {
+	return len(t.UnresolvedRules(netip.AddrPortFrom(netip.MustParseAddr(addr), 700)))
 }
 
-// TestDoubts: until the name server has said where a host is, or that there is none, what depends
-// on it is open.
-func TestDoubts(t *testing.T) {
+// TestUnresolvedRules checks that a rule stays unresolved until the name server returns the host's
+// address or reports that the host does not exist.
+func TestUnresolvedRules(t *testing.T) {
 	const addr = "10.0.0.7"
 	for _, tt := range []struct {
 		name    string
@@ -109,14 +109,14 @@ func TestDoubts(t *testing.T) {
 			running(t, r, []Export{parse(t, "/data", tt.clients...)}, func(t *testing.T, table *Table) {
 				for _, err := range []error{context.DeadlineExceeded, &net.DNSError{Err: "server misbehaving", IsTemporary: true}} {
 					r.set(func() { r.err = err })
-					if got := table.doubts(addr); got != tt.want {
+					if got := table.countUnresolved(addr); got != tt.want {
 						t.Errorf("%d doubts, want %d (%v)", got, tt.want, err)
 					}
 					time.Sleep(10 * retryEvery)
 				}
 				r.set(func() { r.err = nil })
 				time.Sleep(2 * retryEvery)
-				if got := table.doubts(addr); got != 0 {
+				if got := table.countUnresolved(addr); got != 0 {
 					t.Errorf("%d doubts although the name server has answered", got)
 				}
 			})
@@ -124,19 +124,20 @@ func TestDoubts(t *testing.T) {
 	}
 }
 
-// TestDoubtsFromPorts: an entry that is "secure" shuts out what any user can send, once it counts.
-func TestDoubtsFromPorts(t *testing.T) {
+// TestUnresolvedRulesByPort checks that a "secure" entry excludes unprivileged ports once it
+// applies.
+func TestUnresolvedRulesByPort(t *testing.T) {
 	running(t, &fakeResolver{mute: true}, []Export{parse(t, "/data", "10.0.0.0/24(rw,insecure)", "web1(rw)")}, func(t *testing.T, table *Table) {
 		for port, shut := range map[uint16]bool{700: false, 40000: true} {
-			got := table.Doubts(netip.AddrPortFrom(netip.MustParseAddr("10.0.0.7"), port))
-			if len(got) != 1 || got[0].Shut != shut {
+			got := table.UnresolvedRules(netip.AddrPortFrom(netip.MustParseAddr("10.0.0.7"), port))
+			if len(got) != 1 || got[0].Denied != shut {
 				t.Errorf("port %d: %+v", port, got)
 			}
 		}
 	})
 }
 
-// TestRemember starts again while the name server is silent, as after a power failure.
+// TestRemember restarts while the name server is unresponsive, as after a power failure.
 func TestRemember(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "names.json")
 	r := &fakeResolver{
@@ -179,7 +180,7 @@ func TestRemember(t *testing.T) {
 	}
 }
 
-// running runs fn in a bubble of time of its own while the table of exports resolves names.
+// running runs fn under a fake clock while the export table resolves names.
 func running(t *testing.T, r *fakeResolver, exports []Export, fn func(t *testing.T, table *Table)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
@@ -198,7 +199,7 @@ func running(t *testing.T, r *fakeResolver, exports []Export, fn func(t *testing
 
 func (t *Table) allows(addr string) bool { return len(t.Rules(netip.MustParseAddr(addr))) > 0 }
 
-// TestUnknown is about names that do not exist, as a person mistypes them.
+// TestUnknown checks names that do not exist, such as mistyped names.
 func TestUnknown(t *testing.T) {
 	r := &fakeResolver{hosts: map[string][]string{"client.example.com": {"10.0.0.1"}}}
 	running(t, r, []Export{parse(t, "/data", "client.example.com(rw)", "cleint.example.com(rw)", "*.ci.example.com(ro)")}, func(t *testing.T, table *Table) {
@@ -288,7 +289,7 @@ func TestHostPattern(t *testing.T) {
 	})
 }
 
-// TestLookupsAreLimited sends many clients at once.
+// TestLookupsAreLimited checks the limit on lookups when many clients arrive simultaneously.
 func TestLookupsAreLimited(t *testing.T) {
 	r := &fakeResolver{}
 	running(t, r, []Export{parse(t, "/data", "*.example.com(rw)")}, func(t *testing.T, table *Table) {
@@ -304,8 +305,8 @@ func TestLookupsAreLimited(t *testing.T) {
 	})
 }
 
-// TestSilentNameServer: only those wait for a name whose rules depend on one, and nobody does when
-// it is known that there will be no answer.
+// TestSilentNameServer checks that only clients whose rules depend on a name wait for it, and that
+// no client waits once the name server is known to be unresponsive.
 func TestSilentNameServer(t *testing.T) {
 	r := &fakeResolver{err: context.DeadlineExceeded, hosts: map[string][]string{"example.com": nil}}
 	exports := []Export{parse(t, "/data", "10.0.0.0/24(rw)", "*.example.com(ro)"), parse(t, "/more", "10.0.0.1(rw)", "10.0.0.2(rw)", "backup(rw)")}
@@ -383,13 +384,14 @@ func TestAddressesAreBounded(t *testing.T) {
 	}
 }
 
-// TestOthersDoNotWait has a name server that never answers: whom a network lets in waits for the
-// name of a host beside it for no longer than a moment, and only where that says something else.
+// TestOthersDoNotWait uses a name server that never responds. A client admitted by a network entry
+// waits only briefly for a host name in the same list, and only if that entry has different
+// options.
 func TestOthersDoNotWait(t *testing.T) {
 	for _, tt := range []struct {
 		name    string
 		clients []string
-		after   time.Duration // since the name was asked for
+		after   time.Duration // since the name's first lookup
 		want    time.Duration
 	}{
 		{"the same rights", []string{"10.0.0.0/24(rw)", "web1.example.org(rw)"}, 0, 0},

@@ -13,20 +13,21 @@ import (
 	"holdfast/internal/storage/vfs"
 )
 
-// saveEvery is the shortest time between two versions of the file.
+// saveEvery is the minimum interval between writes of the file.
 const saveEvery = 5 * time.Second
 
-// remembered is what the last answers of the name server were, as a file has them. After a power
-// failure the name server may be up later than this node, or need this very volume to start.
+// remembered is the file format for the name server's last answers. After a power failure, the name
+// server may start later than this node, or may even need this volume to start.
 type remembered struct {
-	// Hosts are the addresses of names in client lists; without any, there was no such name.
+	// Hosts holds the addresses of the names in client lists. An empty list means that the name
+	// does not exist.
 	Hosts map[string][]netip.Addr `json:"hosts"`
-	// Clients are the names of addresses that patterns in client lists match.
+	// Clients holds the names of the addresses that match patterns in client lists.
 	Clients map[netip.Addr][]string `json:"clients,omitempty"`
 }
 
-// Remember continues with the addresses of names that a file has, and keeps them there from now on.
-// It is called before Set and Run. Without the file names count when the name server has answered.
+// Remember loads resolved names from a file and saves them there from now on. Call it before Set
+// and Run. Without the file, names take effect only once the name server has answered.
 func (t *Table) Remember(file string, log *slog.Logger) error {
 	s := t.names
 	s.file, s.log = file, log
@@ -39,7 +40,7 @@ func (t *Table) Remember(file string, log *slog.Logger) error {
 		err = json.Unmarshal(b, &r)
 	}
 	if err != nil {
-		return fmt.Errorf("read the last addresses of the clients' names: %w", err)
+		return fmt.Errorf("read the saved addresses of client host names: %w", err)
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -52,8 +53,8 @@ func (t *Table) Remember(file string, log *slog.Logger) error {
 	return nil
 }
 
-// save writes the file if an answer has changed, and returns for how long the next version has to
-// wait; 0 if there is none to come. Without wait there may be several in a moment.
+// save writes the file if an answer has changed. It returns the delay until the next write is
+// allowed, or 0 if no write is pending. If wait is false, the minimum interval is ignored.
 func (t *Table) save(wait bool) time.Duration {
 	s := t.names
 	s.mu.Lock()
@@ -88,7 +89,7 @@ func (t *Table) save(wait bool) time.Duration {
 		s.saving, s.failed, s.unsaved = false, err != nil, s.unsaved || err != nil
 		s.mu.Unlock()
 		if first {
-			s.log.Warn("the addresses of the clients' host names could not be stored: clients that only their names let in wait for the name server after a restart", "err", err)
+			s.log.Warn("failed to save the addresses of client host names; after a restart, clients that are admitted only by name will wait for the name server", "err", err)
 		}
 		s.poke()
 	})

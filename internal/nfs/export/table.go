@@ -9,34 +9,34 @@ import (
 	"holdfast/internal/volume"
 )
 
-// maxCached bounds the addresses that a Table remembers; a table that exceeds it forgets them all
-// and starts afresh.
+// maxCached limits the number of addresses that a Table caches. When the limit is reached, the
+// cache is cleared.
 const maxCached = 1 << 16
 
-// Table answers which exports a client may use. It is safe for concurrent use. Host names in client
-// lists take effect as long as Run runs.
+// Table determines which exports a client may use. It is safe for concurrent use. Host names in
+// client lists take effect only while Run is running.
 type Table struct {
 	names *names
 
 	mu      sync.RWMutex // guards all following fields
 	exports []Export
-	ids     []uint32 // of exports
-	// answers are the rules of clients seen so far. It is replaced whenever something it follows
-	// from changes; the slices are never modified.
+	ids     []uint32 // IDs of exports
+	// answers caches the rules of the clients seen so far. It is replaced whenever any of its
+	// inputs changes. The slices are never modified.
 	answers map[netip.Addr]answer
 }
 
-// answer is what a client may do: from a port below firstOpenPort, and from any. The doubts are
-// what it may do instead, as far as that follows from names that are not known.
+// answer holds a client's rules for ports below firstOpenPort (reserved) and for any port (open).
+// The unresolved rules may apply instead, depending on names that have not been resolved.
 type answer struct {
-	reserved, open             []volume.Rule
-	reservedDoubts, openDoubts []volume.Doubt
+	reserved, open                     []volume.Rule
+	reservedUnresolved, openUnresolved []volume.UnresolvedRule
 }
 
-// firstOpenPort is the first that every user of a machine may use, IPPORT_RESERVED.
+// firstOpenPort is the first unprivileged port, IPPORT_RESERVED.
 const firstOpenPort = 1024
 
-// NewTable returns a table without exports. r resolves host names; net.DefaultResolver does.
+// NewTable returns a table without exports. r resolves host names; net.DefaultResolver is suitable.
 func NewTable(r Resolver) *Table {
 	t := &Table{answers: make(map[netip.Addr]answer)}
 	t.names = newNames(r, t.forget)
@@ -61,15 +61,14 @@ func (t *Table) Set(exports []Export) error {
 	return nil
 }
 
-// Exports returns the current exports. The caller must not modify what they refer to.
+// Exports returns the current exports. The caller must not modify the data that they refer to.
 func (t *Table) Exports() []Export {
 	t.mu.RLock()
 	defer t.mu.RUnlock()
 	return slices.Clone(t.exports)
 }
 
-// ClientList returns whom an export is for, as client lists have it; nothing if there is no such
-// export.
+// ClientList returns the client specifications of an export, or nil if the export does not exist.
 func (t *Table) ClientList(path string) []string {
 	t.mu.RLock()
 	defer t.mu.RUnlock()
@@ -85,11 +84,11 @@ func (t *Table) ClientList(path string) []string {
 }
 
 // Rules returns one rule for each export that the client at addr may use from a port below 1024,
-// sorted by export. It never waits. The caller must not modify the result.
+// sorted by export. It never blocks. The caller must not modify the result.
 func (t *Table) Rules(addr netip.Addr) []volume.Rule { return t.answer(addr).reserved }
 
-// RulesFrom is Rules for the port that the client has: what any user of a machine can send is let
-// in by exports that say "insecure" only.
+// RulesFrom is like Rules, but takes the client's port into account. Only exports marked "insecure"
+// admit requests from unprivileged ports.
 func (t *Table) RulesFrom(client netip.AddrPort) []volume.Rule {
 	a := t.answer(client.Addr())
 	if isOpen(client) {
@@ -98,19 +97,19 @@ func (t *Table) RulesFrom(client netip.AddrPort) []volume.Rule {
 	return a.reserved
 }
 
-// Doubts returns what may be the rules of a client instead of those that RulesFrom returns, once
-// the addresses of all names in client lists are known: the name server may be silent, and a client
-// must neither be refused for good then, nor have rights that its own entry does not give it. The
-// caller must not modify the result.
-func (t *Table) Doubts(client netip.AddrPort) []volume.Doubt {
+// UnresolvedRules returns the rules that may replace the result of RulesFrom once all names in
+// client lists are resolved. While the name server is unresponsive, a client must neither be
+// refused permanently nor get rights that its own entry does not grant. The caller must not modify
+// the result.
+func (t *Table) UnresolvedRules(client netip.AddrPort) []volume.UnresolvedRule {
 	a := t.answer(client.Addr())
 	if isOpen(client) {
-		return a.openDoubts
+		return a.openUnresolved
 	}
-	return a.reservedDoubts
+	return a.reservedUnresolved
 }
 
-// isOpen reports whether any user of a machine may have the port.
+// isOpen reports whether the client's port is unprivileged.
 func isOpen(client netip.AddrPort) bool {
 	port := client.Port()
 	return port == 0 || port >= firstOpenPort
@@ -123,15 +122,15 @@ func (t *Table) answer(addr netip.Addr) answer {
 	if ok {
 		return a
 	}
-	return t.work(addr)
+	return t.compute(addr)
 }
 
-// work computes and remembers the rules of an address.
-func (t *Table) work(addr netip.Addr) answer {
+// compute computes and caches the rules for an address.
+func (t *Table) compute(addr netip.Addr) answer {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	// What names holds is read under t.mu, and forget takes t.mu after names has changed: an answer
-	// that used the old names is always forgotten.
+	// We read names under t.mu, and forget takes t.mu after names has changed, so a result based on
+	// old names is always discarded.
 	client := t.names.client(canonical(addr))
 	var a answer
 	for i := range t.exports {
@@ -146,14 +145,14 @@ func (t *Table) work(addr netip.Addr) answer {
 				a.open = append(a.open, rule)
 			}
 		}
-		for _, r := range e.rivals(known) {
+		for _, r := range e.candidates(known) {
 			if known >= 0 && r.Options == o || t.names.knows(&r.Match, client.addr) {
 				continue
 			}
-			d := volume.Doubt{Rule: r.Options.rule(t.ids[i])}
-			a.reservedDoubts = append(a.reservedDoubts, d)
-			if d.Shut = !r.Options.Insecure; !d.Shut || known >= 0 && o.Insecure {
-				a.openDoubts = append(a.openDoubts, d)
+			d := volume.UnresolvedRule{Rule: r.Options.rule(t.ids[i])}
+			a.reservedUnresolved = append(a.reservedUnresolved, d)
+			if d.Denied = !r.Options.Insecure; !d.Denied || known >= 0 && o.Insecure {
+				a.openUnresolved = append(a.openUnresolved, d)
 			}
 		}
 	}
@@ -167,21 +166,21 @@ func (t *Table) work(addr netip.Addr) answer {
 	return a
 }
 
-// forget drops all answers, because a name has changed its meaning.
+// forget clears the cache because a name resolves differently.
 func (t *Table) forget() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.answers = make(map[netip.Addr]answer)
 }
 
-// client is what is known about a client.
+// client holds the known information about a client.
 type client struct {
 	addr  netip.Addr
-	names []string            // that the address resolves to, and that resolve to it
-	hosts map[string]struct{} // names of client lists that resolve to the address
+	names []string            // names that the address resolves to and that resolve back to it
+	hosts map[string]struct{} // names in client lists that resolve to the address
 }
 
-// match returns the place of the entry that counts for a client, or -1.
+// match returns the index of the entry that applies to a client, or -1.
 func (e *Export) match(c *client) int {
 	best := -1
 	for i := range e.Clients {

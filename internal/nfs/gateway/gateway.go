@@ -1,7 +1,8 @@
-// Package gateway decides what happens to each NFS request at one node: whether it is only read,
-// under the leader's lease, or proposed to the log; who waits for which reply; and when clients
-// must go elsewhere. It has no goroutine, clock, network or disk of its own: package node drives it
-// with real connections and a real raft group, the simulator with simulated ones.
+// Package gateway routes each NFS request on one node. It decides whether a request is served as a
+// read under the leader's lease or proposed to the log, tracks which connection waits for which
+// reply, and decides when clients must go to another node. It has no goroutines, clock, network or
+// disk of its own: package node drives it with real connections and a real Raft group, and the
+// simulator with simulated ones.
 package gateway
 
 import (
@@ -22,98 +23,100 @@ import (
 	"holdfast/internal/wire/xdr"
 )
 
-// ErrNotServing is returned when the node does not lead the volume, or its lease has run out.
+// ErrNotServing is returned when the node is not the volume's leader or its lease has expired.
 // Nothing was proposed.
-var ErrNotServing = errors.New("gateway: this node does not serve the volume now")
+var ErrNotServing = errors.New("gateway: this node is not serving the volume")
 
-// ErrHangUp is returned for input that deserves no answer; the connection must be closed.
+// ErrHangUp is returned for input that gets no reply. The caller must close the connection.
 var ErrHangUp = errors.New("gateway: not an RPC call")
 
 // ErrDamaged is returned by Read when this node's own copy could not be read.
 var ErrDamaged = errors.New("gateway: this node's copy of the volume is damaged")
 
-// ErrUnheard is returned by Read when somebody may have changed what the request is about and not
-// have said so. It is to be read again after Hear.
-var ErrUnheard = errors.New("gateway: a client is to be heard first")
+// ErrCallbacksPending is returned by Read when the holder of a write delegation may have unreported
+// changes to a file that the request reads. The caller should call RunCallbacks and then retry the
+// read.
+var ErrCallbacksPending = errors.New("gateway: callbacks to clients are pending")
 
-// Raft is what the gateway needs of a raft group.
+// Raft is the part of a Raft group that the gateway uses.
 type Raft interface {
-	// ServingTerm returns the term in which this node leads, holds the lease now and has applied an
-	// entry of its own; 0 if it does not.
+	// ServingTerm returns the current term if this node is the leader, holds the lease and has
+	// applied an entry of that term. Otherwise it returns 0.
 	ServingTerm() uint64
-	// Propose hands an entry to raft. The entry belongs to raft afterwards. An error means that it
-	// will never be applied. It may wait while too much is under way.
+	// Propose submits an entry to Raft, which takes ownership of it. An error means that the entry
+	// will never be applied. Propose may block while too many entries are in flight.
 	Propose(entry []byte) error
 }
 
-// Conn is a client's connection: the key that back channels are bound to, and the way to answer.
-// Implementations are comparable.
+// Conn is a client's connection. It carries replies and is the key to which back channels are
+// bound. Implementations must be comparable.
 type Conn interface {
 	nfs4.BackChannel
 	// Reply sends one RPC record. It takes ownership of the slice.
 	Reply(record []byte)
-	// RemoteAddr is the client's address.
+	// RemoteAddr returns the client's address.
 	RemoteAddr() netip.AddrPort
 }
 
-// queuer is a Conn on which replies can leave together, as on an rpc.Conn.
+// queuer is a Conn that can batch replies, such as rpc.Conn.
 type queuer interface {
 	Queue(record []byte) error
 	Flush()
 }
 
-// Clock gives the leader's stamps.
+// Clock supplies the leader's timestamps and random numbers.
 type Clock interface {
-	// WallNS is the time since the epoch in nanoseconds, for file times.
+	// WallNS returns the Unix time in nanoseconds, for file timestamps.
 	WallNS() int64
-	// MonotonicNS never steps; leases are measured with it.
+	// MonotonicNS returns a time in nanoseconds that never steps. Leases are measured with it.
 	MonotonicNS() int64
-	// Random is a random number.
+	// Random returns a random number.
 	Random() uint64
 }
 
-// Config is what New needs.
+// Config configures a Gateway.
 type Config struct {
 	Volume *volume.Volume
 	Raft   Raft
 	NFS4   *nfs4.Program
-	// Programs are all that the volume executes, NFS4 among them.
+	// Programs lists all RPC programs that the volume executes, including NFS4.
 	Programs []volume.Program
 	Clock    Clock
-	// Node is this node's id, part of every proposal's number.
+	// Node is this node's ID, which is part of every proposal number.
 	Node uint64
-	// Rules returns what a client may do in which export, sorted by export.
+	// Rules returns a client's access rules, sorted by export.
 	Rules func(client netip.AddrPort) []volume.Rule
-	// Doubts, if set, returns what the client may do instead, as far as that follows from host
-	// names that are not known yet.
-	Doubts func(client netip.AddrPort) []volume.Doubt
-	// Unresolvable, if set, reports whether those names have gone unanswered for so long that a new
-	// mount is better refused than kept waiting.
+	// UnresolvedRules, if set, returns the rules that may apply to the client instead, depending on
+	// host names that are not resolved yet.
+	UnresolvedRules func(client netip.AddrPort) []volume.UnresolvedRule
+	// Unresolvable, if set, reports whether those names have been unresolved for so long that a new
+	// mount should be refused rather than kept waiting.
 	Unresolvable func(client netip.Addr) bool
-	// Groups, if set, returns all groups of a client's user as this node knows them, in order; nil
-	// if it does not know him. Where it has to ask first, settled is closed when there is an
-	// answer.
-	Groups func(client netip.Addr, uid uint32) (groups []uint32, settled <-chan struct{})
-	// Number, if set, returns the number of a user or a group that a client names. settled is as
-	// for Groups.
-	Number func(client netip.Addr, name string, group bool) (id uint32, known bool, settled <-chan struct{})
+	// Groups, if set, returns the sorted list of all Unix groups of a client's user, or nil if this
+	// node does not know the user. If a lookup is needed first, resolved is closed when it
+	// completes.
+	Groups func(client netip.Addr, uid uint32) (groups []uint32, resolved <-chan struct{})
+	// LookupID, if set, returns the numeric ID for a user or group name sent by a client. resolved
+	// has the same meaning as for Groups.
+	LookupID func(client netip.Addr, name string, group bool) (id uint32, known bool, resolved <-chan struct{})
 	// Full reports whether growth must be refused, because a replica is below its reserve.
 	Full func() bool
-	// Refused, if set, is told of each client that was refused a mount, or everything.
+	// Refused, if set, is called for each client that is refused a mount or all access.
 	Refused func(Refusal)
 }
 
-// Refusal is why a client cannot mount.
+// Refusal describes why a client cannot mount.
 type Refusal struct {
 	Client netip.AddrPort
-	// Path is what an NFSv3 client asked to mount; "" for a client that no export lets in, whatever
-	// it asks for.
+	// Path is the path that an NFSv3 client tried to mount. It is "" if no export admits the
+	// client, regardless of the request.
 	Path string
-	// Unsupported is what the client asked for if that is the reason; "" otherwise.
+	// Unsupported is the unsupported protocol that the client requested, or "" if that is not the
+	// reason.
 	Unsupported Unsupported
 }
 
-// Unsupported is a protocol that clients may ask for, and that this server does not speak.
+// Unsupported names a protocol that clients may request but this server does not implement.
 type Unsupported string
 
 // The values of Unsupported.
@@ -125,14 +128,14 @@ const (
 	UnsupportedFlavor   Unsupported = "an unknown authentication flavor"
 )
 
-// Authentication flavors that are rejected, as IANA numbers them.
+// Rejected authentication flavors, with their IANA numbers.
 const (
 	authGSS = 6
 	authTLS = 7
 )
 
-// unsupported returns what a call asks for in vain, or "". Version 0 is how rpcinfo asks which
-// versions there are.
+// unsupported returns the unsupported protocol that a call requests, or "". Version 0 is exempt
+// because rpcinfo uses it to list the available versions.
 func unsupported(c *rpc.Call) Unsupported {
 	switch c.Auth.Flavor {
 	case rpc.AuthNone, rpc.AuthSys:
@@ -154,62 +157,62 @@ func unsupported(c *rpc.Call) Unsupported {
 	return ""
 }
 
-// Gateway serves one volume at one node. Safe for concurrent use.
+// Gateway serves one volume on one node. It is safe for concurrent use.
 type Gateway struct {
-	cfg Config
-	led atomic.Pointer[leadership] // nil while not leading
+	cfg     Config
+	current atomic.Pointer[leadership] // nil while not leading
 
 	counter atomic.Uint64
 	mu      sync.Mutex
 	waiting map[uint64]waiter // by proposal number
 
-	queued []queuer // have replies that wait; belongs to Applied
+	queued []queuer // connections with unflushed replies; owned by Applied
 }
 
-// leadership is one that Lead told of.
+// leadership is the state of one term as leader, created by Lead.
 type leadership struct {
 	term    uint64
-	front   *nfs4.Front
-	replies nfs3.Ages // Tick's
+	leader  *nfs4.Leader
+	replies nfs3.Ages // owned by Tick
 }
 
 type waiter struct {
 	conn Conn
-	done func(reply []byte) // releases what the request held; may be nil
+	done func(reply []byte) // releases the request's resources; may be nil
 }
 
-// New returns a gateway that does not lead yet.
+// New returns a gateway in the follower state.
 func New(cfg Config) *Gateway {
 	g := &Gateway{cfg: cfg, waiting: make(map[uint64]waiter)}
-	// Numbers of a former life of this node must not meet waiters of this one: entries of then may
-	// be applied now.
+	// Entries proposed before this node restarted may still be applied, so their numbers must not
+	// match new waiters.
 	g.counter.Store(cfg.Clock.Random() & (1<<counterBits - 1) >> 1)
 	return g
 }
 
-// counterBits is the width of the counter within a proposal number; the node id is above it.
+// counterBits is the width of the counter in a proposal number. The node ID occupies the bits above
+// it.
 const counterBits = 48
 
-// Request is a decoded call on its way through the gateway.
+// Request is a decoded call passing through the gateway.
 type Request struct {
 	volume.Request
-	// Mutates tells that the call must go through the log.
+	// Mutates is true if the call must go through the log.
 	Mutates bool
-	// Unsettled, if set, is closed when it is known which groups the caller is in. Settle has to
-	// follow.
-	Unsettled <-chan struct{}
-	// Doubtful tells that Decode did not find out what the client may do, and asks it to come
-	// again.
-	Doubtful bool
-	program  volume.Program
+	// PendingLookup, if set, is closed when the pending user or group lookup completes. The caller
+	// must then call ResolveIDs.
+	PendingLookup <-chan struct{}
+	// Postponed is true if Decode could not determine the client's access and asked it to retry.
+	Postponed bool
+	program   volume.Program
 	// Operation identifies the main operation of an NFSv4 compound, for statistics.
 	Operation uint32
 	// compound is the zero value unless the call is an NFSv4 compound.
 	compound nfs4.Summary
 }
 
-// Decode parses a record. If the RPC layer itself has the answer (unknown program, bad
-// credentials), it returns that reply record. ErrHangUp: no answer is possible.
+// Decode parses a record. If the RPC layer can answer the call itself (unknown program, bad
+// credentials), Decode returns that reply record. It returns ErrHangUp if no reply is possible.
 func (g *Gateway) Decode(conn Conn, record []byte, req *Request) (reply []byte, err error) {
 	*req = Request{}
 	err = rpc.ParseCall(record, &req.Call)
@@ -230,13 +233,13 @@ func (g *Gateway) Decode(conn Conn, record []byte, req *Request) (reply []byte, 
 	req.Rules = g.cfg.Rules(req.Client)
 	// Clients that no export admits are refused below without the cost of decoding their calls.
 	scope, scoped := volume.Scope{}, false
-	if len(req.Rules) > 0 || forStrangers(&req.Call) || g.cfg.Doubts != nil && len(g.cfg.Doubts(req.Client)) > 0 {
+	if len(req.Rules) > 0 || allowedWithoutExport(&req.Call) || g.cfg.UnresolvedRules != nil && len(g.cfg.UnresolvedRules(req.Client)) > 0 {
 		scope, scoped = g.summarize(req)
 	}
-	if req.Doubtful = g.doubtful(req, scope); req.Doubtful {
+	if req.Postponed = g.dependsOnUnresolved(req, scope); req.Postponed {
 		return postpone(req)
 	}
-	if len(req.Rules) == 0 && !forStrangers(&req.Call) {
+	if len(req.Rules) == 0 && !allowedWithoutExport(&req.Call) {
 		g.refused(Refusal{Client: req.Client})
 		var e xdr.Encoder
 		rpc.AppendRejected(&e, &rpc.RejectError{XID: req.Call.XID, AuthStat: rpc.AuthTooWeak})
@@ -245,10 +248,10 @@ func (g *Gateway) Decode(conn Conn, record []byte, req *Request) (reply []byte, 
 	if scoped && len(req.Rules) > 1 {
 		req.Rules = scope.Of(req.Rules)
 	}
-	if l := g.led.Load(); !req.Mutates && l != nil {
-		req.Mutates = l.front.Silent(&req.compound)
+	if l := g.current.Load(); !req.Mutates && l != nil {
+		req.Mutates = l.leader.FromCourtesyClient(&req.compound)
 	}
-	g.Settle(req)
+	g.ResolveIDs(req)
 	return nil, nil
 }
 
@@ -270,39 +273,40 @@ func (g *Gateway) summarize(req *Request) (scope volume.Scope, scoped bool) {
 	return scope, scoped
 }
 
-// Settle finds out whom the request is about: the numbers of those whom it names, and which groups
-// the caller is in.
-func (g *Gateway) Settle(req *Request) {
-	req.Unsettled = nil
-	if g.cfg.Number != nil && req.compound.NamesOwners() {
-		req.compound.NumberOwners(func(name string, group bool) (uint32, bool) {
-			id, known, settled := g.cfg.Number(req.Client.Addr(), name, group)
-			if settled != nil {
-				req.Unsettled = settled
+// ResolveIDs looks up the numeric IDs of the owners that the request names, and the caller's Unix
+// groups.
+func (g *Gateway) ResolveIDs(req *Request) {
+	req.PendingLookup = nil
+	if g.cfg.LookupID != nil && req.compound.NamesOwners() {
+		req.compound.MapOwnerNames(func(name string, group bool) (uint32, bool) {
+			id, known, resolved := g.cfg.LookupID(req.Client.Addr(), name, group)
+			if resolved != nil {
+				req.PendingLookup = resolved
 			}
 			return id, known
 		})
 	}
-	if req.Unsettled == nil {
-		g.settleGroups(req)
+	if req.PendingLookup == nil {
+		g.resolveGroups(req)
 	}
 }
 
-// settleGroups finds out which groups the caller is in if the call has no room for all of them, or
-// if it just has.
-func (g *Gateway) settleGroups(req *Request) {
+// resolveGroups looks up the caller's Unix groups if the call's group list is full and so may be
+// truncated.
+func (g *Gateway) resolveGroups(req *Request) {
 	a := &req.Call.Auth
 	if g.cfg.Groups == nil || len(a.Groups) < rpc.MaxGroups ||
 		!slices.ContainsFunc(req.Rules, func(r volume.Rule) bool { return !r.NamedGroups }) {
 		return
 	}
 	var known []uint32
-	if known, req.Unsettled = g.cfg.Groups(req.Client.Addr(), a.UID); known != nil {
+	if known, req.PendingLookup = g.cfg.Groups(req.Client.Addr(), a.UID); known != nil {
 		req.Groups = union(known, a.Groups)
 	}
 }
 
-// union returns the groups of known, which are sorted, and those of named that are not among them.
+// union returns the groups in known, which is sorted, followed by the groups in named that are not
+// in known.
 func union(known, named []uint32) []uint32 {
 	all := slices.Clip(known)
 	for _, g := range named {
@@ -313,10 +317,10 @@ func union(known, named []uint32) []uint32 {
 	return all
 }
 
-// forStrangers reports whether a call has an answer for clients that no export lets in: whether
-// there is a server, and why they cannot mount. All else they are refused, as by the kernel's
-// server, before it is decoded, logged or remembered.
-func forStrangers(c *rpc.Call) bool { return c.Proc == 0 || c.Prog == rpc.ProgMount }
+// allowedWithoutExport reports whether a call is answered even if no export admits the client. Such
+// clients may learn that the server exists and why they cannot mount. As in the kernel's server,
+// all their other calls are refused before they are decoded, logged or cached.
+func allowedWithoutExport(c *rpc.Call) bool { return c.Proc == 0 || c.Prog == rpc.ProgMount }
 
 func (g *Gateway) refused(r Refusal) {
 	if g.cfg.Refused != nil {
@@ -324,7 +328,8 @@ func (g *Gateway) refused(r Refusal) {
 	}
 }
 
-// program returns the program for a call; nil if there is none, which the volume answers.
+// program returns the program for a call, or nil if there is none. In that case the volume
+// generates the error reply.
 func (g *Gateway) program(prog, vers uint32) volume.Program {
 	for _, p := range g.cfg.Programs {
 		if n, v := p.Number(); n == prog && v == vers {
@@ -334,18 +339,19 @@ func (g *Gateway) program(prog, vers uint32) volume.Program {
 	return nil
 }
 
-// serving returns the leadership that Lead told of last, if the node serves in it: not where it has
-// lost that and leads again, before Follow and Lead tell. What an earlier leadership saw of slots
-// and leases says nothing of what clients did with the leaders in between.
+// serving returns the leadership created by the last call to Lead if the node is still serving in
+// that term, and nil otherwise. The node may have lost and regained leadership before Follow and
+// Lead report it. Slot and lease state from the earlier term does not reflect what clients did
+// under the leaders in between.
 func (g *Gateway) serving() *leadership {
-	if l := g.led.Load(); l != nil && g.cfg.Raft.ServingTerm() == l.term {
+	if l := g.current.Load(); l != nil && g.cfg.Raft.ServingTerm() == l.term {
 		return l
 	}
 	return nil
 }
 
-// admit runs the leader's own checks of an NFSv4 request (slot order, lease renewal) and fills in
-// what only the leader knows. It returns a reply if there is nothing left to execute.
+// admit runs the leader's checks on an NFSv4 request (slot order, lease renewal) and fills in the
+// fields that only the leader knows. It returns a reply if there is nothing left to execute.
 func (g *Gateway) admit(conn Conn, req *Request) (reply []byte, err error) {
 	l := g.serving()
 	if l == nil {
@@ -353,19 +359,21 @@ func (g *Gateway) admit(conn Conn, req *Request) (reply []byte, err error) {
 	}
 	req.Time = g.cfg.Clock.WallNS()
 	now := g.cfg.Clock.MonotonicNS()
-	if reply, done := l.front.Admit(conn, &req.Request, &req.compound, req.Mutates, now); done {
+	if reply, done := l.leader.Admit(conn, &req.Request, &req.compound, req.Mutates, now); done {
 		return reply, nil
 	}
-	req.SeqFlags = l.front.SeqFlags(&req.compound)
-	req.Delegate = l.front.Worthwhile(&req.compound, now)
+	req.SeqFlags = l.leader.SeqFlags(&req.compound)
+	req.Delegate = l.leader.ShouldDelegate(&req.compound, now)
 	return nil, nil
 }
 
-// Read executes a request that does not mutate and appends the reply record to reply.
-// ErrNotServing: nothing of what was appended may be sent; the caller may try again when the node
-// serves again. ErrDamaged: the reply is the protocol's I/O error, and may be sent if no other
-// replica can take over; where one can, it has the answer. ErrUnheard: the caller has to Hear
-// first.
+// Read executes a read-only request and appends the reply record to reply. It can return these
+// errors:
+//   - ErrNotServing: nothing that was appended may be sent. The caller may retry when the node is
+//     serving again.
+//   - ErrDamaged: the reply is the protocol's I/O error. Send it only if no other replica can take
+//     over and answer correctly.
+//   - ErrCallbacksPending: the caller must call RunCallbacks first.
 func (g *Gateway) Read(conn Conn, req *Request, reply *xdr.Encoder) error {
 	start := reply.Len()
 	ready, err := g.admit(conn, req)
@@ -377,8 +385,8 @@ func (g *Gateway) Read(conn Conn, req *Request, reply *xdr.Encoder) error {
 		return nil
 	}
 	damage := g.cfg.Volume.Read(&req.Request, reply)
-	// The state that was read was current only if the lease was still held afterwards. An entry
-	// that failed half done stops the replica, but not before readers can see it.
+	// The state that was read is current only if the lease is still held afterwards. An entry that
+	// fails partway stops the replica, but readers may see its effects before that.
 	if g.cfg.Volume.Failed() || g.serving() == nil {
 		reply.Truncate(start)
 		return ErrNotServing
@@ -386,9 +394,9 @@ func (g *Gateway) Read(conn Conn, req *Request, reply *xdr.Encoder) error {
 	if damage != nil {
 		return fmt.Errorf("%w: %w", ErrDamaged, damage)
 	}
-	if req.Hearing.Open() {
+	if req.PendingCallbacks.Pending() {
 		reply.Truncate(start)
-		return ErrUnheard
+		return ErrCallbacksPending
 	}
 	if req.Call.Prog == rpc.ProgMount {
 		if path, refused := mount.Refused(&req.Request, reply.Bytes()[start:]); refused {
@@ -416,7 +424,7 @@ func (g *Gateway) Propose(conn Conn, req *Request, buf []byte, done func(reply [
 		return nil
 	}
 	e := volume.Entry{
-		Kind: volume.EntryCall, Proposal: g.number(), Call: req.Call,
+		Kind: volume.EntryCall, Proposal: g.nextProposal(), Call: req.Call,
 		Time: req.Time, Client: req.Client, Rules: req.Rules, Groups: req.Groups, SeqFlags: req.SeqFlags, Random: g.cfg.Clock.Random(), Full: g.cfg.Full(), Delegate: req.Delegate,
 	}
 	entry := frame(&e, buf)
@@ -425,8 +433,8 @@ func (g *Gateway) Propose(conn Conn, req *Request, buf []byte, done func(reply [
 	g.mu.Unlock()
 	if err := g.cfg.Raft.Propose(entry); err != nil {
 		if _, ours := g.take(e.Proposal); !ours {
-			// Follow came in between and has dropped the request with all others: done was called,
-			// and the connection is being closed.
+			// A concurrent Follow has dropped all waiters, including this one: done was called, and
+			// the connection is being closed.
 			return nil
 		}
 		return errors.Join(ErrNotServing, err)
@@ -434,48 +442,48 @@ func (g *Gateway) Propose(conn Conn, req *Request, buf []byte, done func(reply [
 	return nil
 }
 
-// Conflict returns what is in the way of a request that mutates, after it has begun to have it
-// recalled; nil if there is nothing. Whoever does not wait for it has the client told to come
-// again.
+// Conflict returns the delegations that conflict with a mutating request and starts recalling them.
+// It returns nil if there is no conflict. If the caller does not wait for the recall, the client is
+// told to retry.
 func (g *Gateway) Conflict(req *Request) *nfs4.Conflict {
 	p, ok := req.program.(volume.Changer)
 	l := g.serving()
 	if !ok || l == nil {
 		return nil
 	}
-	c := l.front.Conflict(&req.Request, &req.compound, p)
+	c := l.leader.Conflict(&req.Request, &req.compound, p)
 	if c != nil && c.Recall != nil {
-		// If it is not taken, the request itself begins the recall.
+		// If the proposal fails, the request itself starts the recall.
 		_ = g.CommandNFS4(c.Recall)
 	}
 	return c
 }
 
-// Hear asks the clients that a request has to do with after ErrUnheard, and returns when they have
-// answered, or have taken too long.
-func (g *Gateway) Hear(ctx context.Context, req *Request) {
-	q := g.Inquire(req)
+// RunCallbacks queries the delegation holders that a request depends on, after Read has returned
+// ErrCallbacksPending. It returns when they have answered or timed out.
+func (g *Gateway) RunCallbacks(ctx context.Context, req *Request) {
+	q := g.StartInquiry(req)
 	if q == nil {
 		return
 	}
-	q.AskAll(ctx)
+	q.QueryAll(ctx)
 	applied := make(chan struct{})
-	g.Conclude(q, func() { close(applied) })
+	g.FinishInquiry(q, func() { close(applied) })
 	q.Wait(ctx, applied)
 }
 
-// Inquire begins what Hear does; nil if this node does not serve.
-func (g *Gateway) Inquire(req *Request) *nfs4.Inquiry {
+// StartInquiry performs the first step of RunCallbacks. It returns nil if this node is not serving.
+func (g *Gateway) StartInquiry(req *Request) *nfs4.Inquiry {
 	l := g.serving()
 	if l == nil {
 		return nil
 	}
-	return l.front.Inquire(&req.Request, &req.compound)
+	return l.leader.Inquire(&req.Request, &req.compound)
 }
 
-// Conclude ends an inquiry after all were asked. then is called once, when what they have said is
-// applied, or will not be.
-func (g *Gateway) Conclude(q *nfs4.Inquiry, then func()) {
+// FinishInquiry completes an inquiry after all holders have been queried. It calls then once, when
+// their answers have been applied or never will be.
+func (g *Gateway) FinishInquiry(q *nfs4.Inquiry, then func()) {
 	payload := q.Command()
 	if payload == nil {
 		then()
@@ -483,7 +491,7 @@ func (g *Gateway) Conclude(q *nfs4.Inquiry, then func()) {
 	}
 	prog, vers := g.cfg.NFS4.Number()
 	e := volume.Entry{
-		Kind: volume.EntryCommand, Proposal: g.number(), Time: g.cfg.Clock.WallNS(), Random: g.cfg.Clock.Random(),
+		Kind: volume.EntryCommand, Proposal: g.nextProposal(), Time: g.cfg.Clock.WallNS(), Random: g.cfg.Clock.Random(),
 		Payload: volume.CommandPayload(prog, vers, payload),
 	}
 	g.mu.Lock()
@@ -496,8 +504,8 @@ func (g *Gateway) Conclude(q *nfs4.Inquiry, then func()) {
 	}
 }
 
-// number returns that of a new proposal.
-func (g *Gateway) number() uint64 {
+// nextProposal returns a new proposal number.
+func (g *Gateway) nextProposal() uint64 {
 	return g.cfg.Node<<counterBits | g.counter.Add(1)&(1<<counterBits-1)
 }
 
@@ -527,13 +535,13 @@ func (g *Gateway) CommandNFS4(command []byte) error {
 	return g.Command(volume.EntryCommand, netip.AddrPort{}, volume.CommandPayload(prog, vers, command))
 }
 
-// RecallDelegations is nfs4.Front.RecallAll if this node serves the volume.
+// RecallDelegations calls nfs4.Leader.RecallAll if this node is serving the volume.
 func (g *Gateway) RecallDelegations(ctx context.Context) error {
 	l := g.serving()
 	if l == nil {
 		return nil
 	}
-	return l.front.RecallAll(ctx, g.cfg.Clock.MonotonicNS(), g.CommandNFS4)
+	return l.leader.RecallAll(ctx, g.cfg.Clock.MonotonicNS(), g.CommandNFS4)
 }
 
 func (g *Gateway) take(proposal uint64) (waiter, bool) {
@@ -546,9 +554,9 @@ func (g *Gateway) take(proposal uint64) (waiter, bool) {
 	return w, ok
 }
 
-// Applied is called by the apply worker for each applied entry with the reply that the volume
-// computed, and answers whoever waits for it. If more calls follow at once, the reply may leave
-// with that of the last.
+// Applied sends the reply that the volume computed for an entry to the waiting client, if any. The
+// apply worker calls it for each applied entry. If more is true, further calls follow immediately
+// and the reply may be batched with theirs.
 func (g *Gateway) Applied(entry, reply []byte, more bool) {
 	g.answer(entry, reply, more)
 	if more {
@@ -586,23 +594,23 @@ func (g *Gateway) answer(entry, reply []byte, more bool) {
 	}
 }
 
-// NewFront makes what a leader needs for version 4, see Lead. It waits for the volume, and so for
-// its disk.
-func (g *Gateway) NewFront() *nfs4.Front {
-	return nfs4.NewFront(g.cfg.NFS4, g.cfg.Volume, g.cfg.Clock.MonotonicNS())
+// NewLeader creates the NFSv4 leader state to pass to Lead. It waits for the volume and so may
+// block on disk I/O.
+func (g *Gateway) NewLeader() *nfs4.Leader {
+	return nfs4.NewLeader(g.cfg.NFS4, g.cfg.Volume, g.cfg.Clock.MonotonicNS())
 }
 
-// Lead makes the gateway start serving: the node became leader in a term. front was made since
-// then: volatile state of an earlier leadership is forgotten. The caller runs its Run while it
-// leads.
-func (g *Gateway) Lead(term uint64, front *nfs4.Front) {
-	g.led.Store(&leadership{term: term, front: front})
+// Lead starts serving after the node has become leader in term. leader must have been created since
+// then, so that no volatile state survives from an earlier term. The caller runs leader.Run for as
+// long as the node leads.
+func (g *Gateway) Lead(term uint64, leader *nfs4.Leader) {
+	g.current.Store(&leadership{term: term, leader: leader})
 }
 
-// Follow makes the gateway stop serving. It forgets all waiters: what they asked for may or may not
-// happen; they will ask the next leader. The caller closes the connections.
+// Follow stops serving and drops all waiters. Their requests may or may not be applied, and the
+// clients will retry with the next leader. The caller closes the connections.
 func (g *Gateway) Follow() {
-	g.led.Store(nil)
+	g.current.Store(nil)
 	g.mu.Lock()
 	dropped := g.waiting
 	g.waiting = make(map[uint64]waiter)
@@ -614,8 +622,8 @@ func (g *Gateway) Follow() {
 	}
 }
 
-// Tick does the leader's periodic work: it proposes the expiry of clients whose lease has run out
-// and of old recorded replies, and the access times of what was read. It is called by one
+// Tick does the leader's periodic work: it proposes the expiry of client leases and old recorded
+// replies, and access time updates for files that were read. It must be called from a single
 // goroutine.
 func (g *Gateway) Tick() {
 	l := g.serving()
@@ -630,26 +638,26 @@ func (g *Gateway) Tick() {
 		}
 	}
 	if payload := g.cfg.Volume.Accessed(); payload != nil {
-		// What is not taken is noted again with the next read.
+		// If the proposal fails, the next read records the access again.
 		_ = g.Command(volume.EntryAccess, netip.AddrPort{}, payload)
 	}
-	for _, command := range l.front.Expired(g.cfg.Clock.MonotonicNS()) {
-		if g.serving() != l { // the next leader counts afresh, also if it is this node
+	for _, command := range l.leader.Expired(g.cfg.Clock.MonotonicNS()) {
+		if g.serving() != l { // the next leader restarts the leases, even if it is this node
 			return
 		}
-		// What is not taken is returned by the next call.
+		// If the proposal fails, the next call returns the command again.
 		_ = g.CommandNFS4(command)
 	}
 }
 
-// ConnClosed forgets a connection.
+// ConnClosed removes the state of a closed connection.
 func (g *Gateway) ConnClosed(conn Conn) {
-	if l := g.led.Load(); l != nil {
-		l.front.ConnClosed(conn)
+	if l := g.current.Load(); l != nil {
+		l.leader.ConnClosed(conn)
 	}
 }
 
-// Waiting returns how many requests wait for their entries.
+// Waiting returns the number of requests that are waiting for their entries to be applied.
 func (g *Gateway) Waiting() int {
 	g.mu.Lock()
 	defer g.mu.Unlock()

@@ -66,8 +66,9 @@ func TestDecode(t *testing.T) {
 	}
 }
 
-// TestStranger asks as a client that no export lets in: nothing of what it sends is looked at.
-func TestStranger(t *testing.T) {
+// TestClientWithoutExport checks that calls from a client that no export admits are refused without
+// being decoded.
+func TestClientWithoutExport(t *testing.T) {
 	h := newHarness(t)
 	s := h.newSession()
 	fh := s.putfh()
@@ -131,7 +132,7 @@ func TestUnsupportedIsReported(t *testing.T) {
 func TestReadUnderLease(t *testing.T) {
 	h := newHarness(t)
 	var e xdr.Encoder
-	e.Uint32(1) // what was there before stays
+	e.Uint32(1) // existing content is preserved
 	h.must(h.g.Read(h.conn, h.decode(h.getattr(), false), &e))
 	if st := h.status(e.Bytes()[4:]); st != statusOK {
 		t.Errorf("status %d", st)
@@ -163,8 +164,7 @@ func TestReadUnderLease(t *testing.T) {
 	}
 }
 
-// TestReadAfterFailedApply reads between the moment at which an entry fails half done and that at
-// which the replica notices.
+// TestReadAfterFailedApply reads after an entry has failed partway but before the replica notices.
 func TestReadAfterFailedApply(t *testing.T) {
 	h := newHarness(t)
 	e := volume.Entry{Kind: 77}
@@ -177,16 +177,16 @@ func TestReadAfterFailedApply(t *testing.T) {
 	}
 }
 
-// TestReadDamaged reads what the node's own disk does not give back any more: the caller learns of
-// it, and decides whether the client hears of it.
+// TestReadDamaged reads data that the node's disk can no longer return. The caller gets the error
+// and decides whether to pass it on to the client.
 func TestReadDamaged(t *testing.T) {
 	const statusIO = 5
 	h := newHarness(t)
 	s := h.newSession()
-	lookup := func() []byte { // looks for a name that nobody has asked for yet, which no cache knows
+	lookup := func() []byte { // looks up a new name, which cannot be cached
 		return h.call(proc3Lookup, func(e *xdr.Encoder) { e.Opaque(h.fh); e.String("x") })
 	}
-	h.store.rotten = true
+	h.store.corrupt = true
 	for _, tt := range []struct {
 		name   string
 		record []byte
@@ -196,7 +196,7 @@ func TestReadDamaged(t *testing.T) {
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			req := h.decode(tt.record, false)
-			for range 2 { // it may be tried again
+			for range 2 { // the read can be retried
 				var e xdr.Encoder
 				if err := h.g.Read(h.conn, req, &e); !errors.Is(err, ErrDamaged) || !errors.Is(err, store.ErrUnreadable) {
 					t.Fatalf("error %v", err)
@@ -205,7 +205,7 @@ func TestReadDamaged(t *testing.T) {
 					t.Errorf("status %d", st)
 				}
 			}
-			// Who does not serve says nothing of its disk.
+			// A node that is not serving does not report disk errors.
 			looks := 0
 			h.raft.serving = func() bool { looks++; return looks%2 == 1 }
 			defer func() { h.raft.serving = func() bool { return true } }()
@@ -216,14 +216,14 @@ func TestReadDamaged(t *testing.T) {
 		})
 	}
 	var e xdr.Encoder
-	h.must(h.g.Read(h.conn, h.decode(h.getattr(), false), &e)) // what is in memory is whole
+	h.must(h.g.Read(h.conn, h.decode(h.getattr(), false), &e)) // data in memory is intact
 	if _, err := h.volume.Apply(h.index+1, (&volume.Entry{Kind: volume.EntryCall, Rules: h.rules, Call: rpctest.MustParse(h.mkdir("y"))}).Encode()); !errors.Is(err, store.ErrUnreadable) {
 		t.Errorf("an entry that needs what cannot be read: %v", err)
 	}
 }
 
-// TestReadAgain sends a version 4 request that lost the lease in its middle through the gateway
-// once more, as the node does when the lease is back.
+// TestReadAgain resubmits an NFSv4 request during which the lease was lost, as the node does when
+// it regains the lease.
 func TestReadAgain(t *testing.T) {
 	h := newHarness(t)
 	s := h.newSession()
@@ -250,7 +250,7 @@ func TestProposeAnswersOnce(t *testing.T) {
 	if st := h.status(h.lastReply()); st != statusOK || *done != 1 || h.g.Waiting() != 0 {
 		t.Errorf("status %d, done %d, %d waiting", st, *done, h.g.Waiting())
 	}
-	// A former leader's entry that gets into the log again, or a replay, answers nobody.
+	// A former leader's entry that reappears in the log, or a replay, sends no reply.
 	h.g.Applied(entry, []byte("reply"), false)
 	h.g.Applied(entry[:15], []byte("reply"), false)
 	if len(h.conn.replies) != 0 || *done != 1 {
@@ -258,8 +258,8 @@ func TestProposeAnswersOnce(t *testing.T) {
 	}
 }
 
-// TestRepliesLeaveTogether, also if nobody here waits for the last entry.
-func TestRepliesLeaveTogether(t *testing.T) {
+// TestRepliesAreBatched checks batching, including when the last entry has no waiter on this node.
+func TestRepliesAreBatched(t *testing.T) {
 	h := newHarness(t)
 	for i, name := range []string{"a", "b"} {
 		_, err := h.propose(h.mkdir(name))
@@ -368,14 +368,14 @@ func TestFollowStopsServing(t *testing.T) {
 	s := h.newSession()
 	h.g.Follow()
 	var e xdr.Encoder
-	// The lease is still there for a moment; the leader's own tables are not.
+	// The lease remains valid for a moment, but the leader's state is already gone.
 	if err := h.g.Read(h.conn, h.decode(s.next(s.putfh(), getattr4()), false), &e); !errors.Is(err, ErrNotServing) {
 		t.Errorf("Read: %v", err)
 	}
 	if _, err := h.propose(s.same(s.putfh(), mkdir4("a"))); !errors.Is(err, ErrNotServing) {
 		t.Errorf("Propose: %v", err)
 	}
-	h.g.ConnClosed(h.conn) // finds nothing to forget
+	h.g.ConnClosed(h.conn) // nothing to remove
 	h.g.Tick()
 	h.raft.serving = func() bool { return false }
 	if err := h.g.Command(volume.EntryMark, h.conn.addr, nil); !errors.Is(err, ErrNotServing) {
@@ -383,8 +383,8 @@ func TestFollowStopsServing(t *testing.T) {
 	}
 }
 
-// TestAnotherTerm loses the leadership and has it again before the gateway is told: what it saw of
-// slots and leases in the first one is not held against clients, who were served elsewhere since.
+// TestAnotherTerm loses and regains leadership before the gateway is notified. Slot and lease state
+// from the first term must not be applied to clients, which other nodes have served since.
 func TestAnotherTerm(t *testing.T) {
 	h := newHarness(t)
 	s := h.newSession()
@@ -408,7 +408,7 @@ func TestAnotherTerm(t *testing.T) {
 		t.Error("a client was expired by the leases of an earlier leadership")
 	}
 	h.g.Follow()
-	h.g.Lead(3, h.g.NewFront())
+	h.g.Lead(3, h.g.NewLeader())
 	e.Reset(nil)
 	h.must(h.g.Read(h.conn, h.decode(s.same(s.putfh(), getattr4()), false), &e))
 	if st := h.status(e.Bytes()); st != statusOK {
@@ -416,8 +416,8 @@ func TestAnotherTerm(t *testing.T) {
 	}
 }
 
-// TestDuplicates sends a request again after a change of leaders that lost its reply: what was
-// executed is not executed again, and the reply is the first one.
+// TestDuplicates retries a request whose reply was lost in a leader change. The request is not
+// executed again, and the client gets the original reply.
 func TestDuplicates(t *testing.T) {
 	h := newHarness(t)
 	s := h.newSession()
@@ -432,10 +432,10 @@ func TestDuplicates(t *testing.T) {
 		t.Run(tt.name, func(t *testing.T) {
 			_, err := h.propose(tt.record)
 			h.must(err)
-			// The leader changes before the entry is applied; its client connects to the next one,
+			// The leader changes before the entry is applied. The client connects to the new leader
 			// from another port.
 			h.g.Follow()
-			h.g.Lead(1, h.g.NewFront())
+			h.g.Lead(1, h.g.NewLeader())
 			h.conn = &fakeConn{addr: h.conn.addr}
 			_, err = h.propose(tt.record)
 			h.must(err)
@@ -494,8 +494,8 @@ func TestHeader(t *testing.T) {
 	}
 }
 
-// TestProposalNumbers checks that numbers differ and keep their node, also where the counter runs
-// over.
+// TestProposalNumbers checks that numbers are unique and keep their node ID, even when the counter
+// wraps.
 func TestProposalNumbers(t *testing.T) {
 	h := newHarness(t)
 	h.g.counter.Store(1<<counterBits - 2)
@@ -534,7 +534,7 @@ func TestTickExpires(t *testing.T) {
 		t.Fatal("a node without the lease expired a client")
 	}
 	h.raft.serving = func() bool { return true }
-	// What is a pause of this node's ticks is not held against the clients.
+	// A pause in this node's ticks does not count against the clients.
 	h.g.Tick()
 	if len(h.raft.entries) != 0 {
 		t.Fatal("a client was expired because the node did not look")
@@ -548,7 +548,8 @@ func TestTickExpires(t *testing.T) {
 	}
 	h.clock.now += 15e9
 	h.g.Tick()
-	// It comes back before its end is applied: nobody tells it that its lease continues.
+	// The client returns before its expiry is applied. It must not be told that its lease
+	// continues.
 	var e xdr.Encoder
 	h.must(h.g.Read(h.conn, h.decode(s.next(s.putfh(), getattr4()), false), &e))
 	if st := h.status(e.Bytes()); st != statusDelay {
@@ -563,9 +564,9 @@ func TestTickExpires(t *testing.T) {
 	}
 }
 
-// TestSilentClientReturns has a client read again after its lease has run out, when nobody has
-// wanted what it holds: the read goes through the log, and the next one need not.
-func TestSilentClientReturns(t *testing.T) {
+// TestCourtesyClientReturns has a client read again after its lease has expired without any
+// conflicting request. The first read goes through the log, and the next one does not need to.
+func TestCourtesyClientReturns(t *testing.T) {
 	h := newHarness(t)
 	s := h.newSession()
 	for range 12 {
@@ -590,8 +591,8 @@ func TestSilentClientReturns(t *testing.T) {
 	}
 }
 
-// TestTickInOneTerm has the leadership end and start again between two expiries: the second was
-// decided by the leases of the first leadership.
+// TestTickInOneTerm loses and regains leadership between two expiries. The second expiry was based
+// on the first term's leases.
 func TestTickInOneTerm(t *testing.T) {
 	h := newHarness(t)
 	h.newClient("a")
@@ -653,9 +654,9 @@ func (h *harness) withExports(n int) {
 	slices.SortFunc(h.rules, func(a, b volume.Rule) int { return cmp.Compare(a.Export, b.Export) })
 }
 
-// TestScope checks whose rules go into the log with a request of a client that has many exports: of
-// those that it names, as no handle may be judged by another's rule, and of all where it may come
-// to any.
+// TestScope checks which rules are logged with a request from a client that has many exports. The
+// entry holds the rules of the exports that the request names, because no handle may be checked
+// against another export's rule. It holds all rules if the request can reach any export.
 func TestScope(t *testing.T) {
 	h := newHarness(t)
 	s := h.newSession()
@@ -743,7 +744,7 @@ func benchmarkPropose(b *testing.B, exports int) {
 	}
 }
 
-// sink takes entries and forgets all but the last.
+// sink accepts entries and keeps only the last.
 type sink struct {
 	*fakeRaft
 	last *[]byte
@@ -751,8 +752,8 @@ type sink struct {
 
 func (s sink) Propose(entry []byte) error { *s.last = entry; return nil }
 
-// TestManyGroups has a user make a folder where only the 200th of his groups may. The call names
-// 16; what this node knows of the rest is in the entry, for all replicas.
+// TestManyGroups has a user create a directory where only the user's 200th group is allowed to. The
+// call lists 16 groups. The entry carries the rest, as known to this node, to all replicas.
 func TestManyGroups(t *testing.T) {
 	const group = 5199
 	var all []uint32
@@ -777,13 +778,13 @@ func TestManyGroups(t *testing.T) {
 			h.own(1, group, 0o070)
 			tt.rule.Export = h.rules[0].Export
 			h.rules[0] = tt.rule
-			settled := make(chan struct{})
+			resolved := make(chan struct{})
 			h.g.cfg.Groups = func(netip.Addr, uint32) ([]uint32, <-chan struct{}) {
 				select {
-				case <-settled:
+				case <-resolved:
 					return tt.known, nil
 				default:
-					return nil, settled
+					return nil, resolved
 				}
 			}
 			h.auth = rpc.Auth{Flavor: rpc.AuthSys, UID: 1000, GID: 1000, Groups: slices.Clone(all[:tt.named])}
@@ -791,10 +792,10 @@ func TestManyGroups(t *testing.T) {
 			off := volume.HeadroomBytes(1)
 			buf := append(make([]byte, off), record...)
 			req := h.decode(buf[off:], true)
-			close(settled)
-			if req.Unsettled != nil {
-				<-req.Unsettled
-				h.g.Settle(req)
+			close(resolved)
+			if req.PendingLookup != nil {
+				<-req.PendingLookup
+				h.g.ResolveIDs(req)
 			}
 			h.must(h.g.Propose(h.conn, req, buf, nil))
 			h.applyAll()

@@ -28,15 +28,15 @@ const (
 
 var errRefused = errors.New("raft refuses")
 
-// fakeRaft keeps what was proposed until the test applies it.
+// fakeRaft holds proposed entries until the test applies them.
 type fakeRaft struct {
 	mu sync.Mutex
-	// serving tells whether ServingTerm has a term; the test may lose the lease in the middle of a
-	// request with it.
+	// serving reports whether ServingTerm returns a term. Tests use it to lose the lease in the
+	// middle of a request.
 	serving func() bool
-	term    uint64 // in which it serves
+	term    uint64 // the serving term
 	entries [][]byte
-	// refuse, if set, is called instead of taking the entry.
+	// refuse, if set, is called instead of accepting the entry.
 	refuse func() error
 }
 
@@ -57,14 +57,14 @@ func (r *fakeRaft) Propose(entry []byte) error {
 	return nil
 }
 
-// fakeClock moves by a microsecond with each look.
+// fakeClock advances by a microsecond each time it is read.
 type fakeClock struct{ now int64 }
 
 func (c *fakeClock) WallNS() int64      { c.now += 1000; return 1_700_000_000e9 + c.now }
 func (c *fakeClock) MonotonicNS() int64 { c.now += 1000; return c.now }
 func (c *fakeClock) Random() uint64     { return 1<<63 | 1<<47 | 41 }
 
-// fakeConn keeps replies.
+// fakeConn records replies.
 type fakeConn struct {
 	addr    netip.AddrPort
 	replies [][]byte
@@ -84,35 +84,35 @@ func (c *fakeConn) Call(context.Context, uint32, uint32, uint32, *rpc.Auth, []by
 func (c *fakeConn) Reply(record []byte)        { c.replies = append(c.replies, record) }
 func (c *fakeConn) RemoteAddr() netip.AddrPort { return c.addr }
 
-// rottenStore cannot be read any more once it is rotten.
-type rottenStore struct {
+// corruptStore fails all reads once it is marked corrupt.
+type corruptStore struct {
 	store.Store
-	rotten bool
+	corrupt bool
 }
 
-func (s *rottenStore) Get(key []byte) ([]byte, error) {
-	if s.rotten {
+func (s *corruptStore) Get(key []byte) ([]byte, error) {
+	if s.corrupt {
 		return nil, store.ErrUnreadable
 	}
 	return s.Store.Get(key)
 }
 
-// harness is a gateway over a real volume on a store in memory, with raft, clock and connections in
-// the test's hand.
+// harness is a gateway over a real volume with an in-memory store. The test controls Raft, the
+// clock and the connections.
 type harness struct {
 	t      testing.TB
 	g      *Gateway
 	raft   *fakeRaft
 	clock  *fakeClock
 	volume *volume.Volume
-	store  *rottenStore
+	store  *corruptStore
 	conn   *fakeConn
 	rules  []volume.Rule
 	full   bool
 	auth   rpc.Auth
 	index  uint64
 	xid    uint32
-	// fh is the root of the export as version 3 knows it; versions differ in nothing.
+	// fh is the NFSv3 handle of the export's root. Handles are the same in all versions.
 	fh []byte
 }
 
@@ -120,9 +120,9 @@ func newHarness(t testing.TB) *harness {
 	t.Helper()
 	h := &harness{t: t, auth: rpc.Auth{Flavor: rpc.AuthSys, Machine: "test"}, clock: &fakeClock{}, raft: &fakeRaft{serving: func() bool { return true }, term: 1}, conn: &fakeConn{addr: netip.MustParseAddrPort("192.0.2.1:700")}}
 	p4 := nfs4.New(nfs4.Config{})
-	programs := []volume.Program{p4, nfs3.New(testVolume)}
+	programs := []volume.Program{p4, nfs3.New()}
 	var err error
-	h.store = &rottenStore{Store: store.NewMem()}
+	h.store = &corruptStore{Store: store.NewMem()}
 	h.volume, err = volume.Open(volume.Config{ID: testVolume, Name: "test", Store: h.store, Programs: programs})
 	if err != nil {
 		t.Fatal(err)
@@ -132,7 +132,7 @@ func newHarness(t testing.TB) *harness {
 		Volume: h.volume, Raft: h.raft, NFS4: p4, Programs: programs, Clock: h.clock, Node: testNode,
 		Rules: func(netip.AddrPort) []volume.Rule { return h.rules }, Full: func() bool { return h.full },
 	})
-	h.g.Lead(1, h.g.NewFront())
+	h.g.Lead(1, h.g.NewLeader())
 	h.must(h.g.Command(volume.EntryVersion, netip.AddrPort{}, volume.VersionPayload(clusterversion.Newest, volume.Secret{1})))
 	h.must(h.g.Command(volume.EntryExports, netip.AddrPort{}, volume.EncodeExports([]volume.ExportSpec{{Path: testExport, Mode: 0o777}})))
 	h.applyAll()
@@ -154,8 +154,7 @@ func (h *harness) must(err error) {
 	}
 }
 
-// applyAll applies what was proposed, as the apply worker does, and returns how many entries that
-// were.
+// applyAll applies the proposed entries as the apply worker does, and returns their number.
 func (h *harness) applyAll() int {
 	h.t.Helper()
 	entries := h.raft.entries
@@ -176,7 +175,7 @@ func (h *harness) applyEntry(e []byte) {
 	h.g.Applied(e, reply, false)
 }
 
-// call is a version 3 record; every call has an XID of its own.
+// call returns an NFSv3 record with a new XID.
 func (h *harness) call(proc uint32, args func(e *xdr.Encoder)) []byte {
 	h.xid++
 	return h.record(3, proc, h.xid, args)
@@ -201,7 +200,7 @@ func (h *harness) getattr() []byte {
 	return h.call(proc3GetAttr, func(e *xdr.Encoder) { e.Opaque(h.fh) })
 }
 
-// own gives the exported folder an owner, a group and a mode.
+// own sets the owner, group and mode of the exported directory.
 func (h *harness) own(uid, gid, mode uint32) {
 	h.t.Helper()
 	_, err := h.propose(h.call(proc3SetAttr, func(e *xdr.Encoder) {
@@ -250,8 +249,8 @@ func (h *harness) propose(record []byte) (done *int, err error) {
 	return done, h.g.Propose(h.conn, h.decode(buf[off:], true), buf, func([]byte) { *done++ })
 }
 
-// status returns the first word of an accepted reply's results: a status in all that the tests
-// call.
+// status returns the first word of an accepted reply's results, which is a status in every
+// procedure that the tests call.
 func (h *harness) status(reply []byte) uint32 {
 	h.t.Helper()
 	_, results, err := rpc.ParseReply(reply)
@@ -293,7 +292,7 @@ func encode(t testing.TB, args io.WriterTo) []byte {
 	return b.Bytes()
 }
 
-// compound is the record of a compound.
+// compound returns the record of a compound.
 func (h *harness) compound(ops ...nfsv4.NfsArgop4) []byte {
 	h.t.Helper()
 	h.xid++
@@ -349,7 +348,7 @@ func (h *harness) newSession() *session4 {
 	return s
 }
 
-// next is a compound with the slot's next number, same one with the last.
+// next returns a compound with the slot's next sequence number; same reuses the last number.
 func (s *session4) next(ops ...nfsv4.NfsArgop4) []byte {
 	s.seq++
 	return s.same(ops...)

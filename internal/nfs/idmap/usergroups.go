@@ -1,9 +1,9 @@
-// Package idmap asks the machine's name service which groups a user is in, as a call of NFS
-// with AUTH_SYS names 16 at most (RFC 5531 appendix A), and which numbers users and groups have
-// that clients name.
+// Package idmap queries the machine's name service for a user's groups, because an NFS call with
+// AUTH_SYS lists at most 16 (RFC 5531 appendix A), and for the numeric IDs of the user and group
+// names that clients send.
 //
-// It runs id(1) and getent(1), since programs that are built without cgo read /etc/group and
-// nothing else: these go by nsswitch.conf, and so to SSSD, LDAP or whatever the machine has.
+// It runs id(1) and getent(1), because programs built without cgo read only /etc/group. These tools
+// follow nsswitch.conf, and therefore use SSSD, LDAP or any other configured source.
 package idmap
 
 import (
@@ -24,59 +24,60 @@ import (
 )
 
 const (
-	// processes is how many users are asked for at a time.
+	// processes is the number of concurrent lookups.
 	processes = 4
-	// maxQueued bounds the users that wait to be asked for, maxPerClient those of one client, and
-	// maxUsers those that are remembered.
+	// maxQueued limits the queued lookups in total, and maxPerClient limits them per client.
+	// maxUsers limits the number of cached users.
 	maxQueued    = 1 << 13
 	maxPerClient = 1 << 10
 	maxUsers     = 1 << 14
 
-	// patience is how long a call waits for an answer; an id that takes longer is ended.
-	patience = 3 * time.Second
-	// An answer is asked for again after refresh; the old one serves meanwhile. One that could not
-	// be had is asked for again after retry.
+	// timeout is how long a call waits for an answer. An id process that takes longer is killed.
+	timeout = 3 * time.Second
+	// An answer is looked up again after refresh, and the old answer is used in the meantime. A
+	// failed lookup is repeated after retry.
 	refresh = 5 * time.Minute
 	retry   = 30 * time.Second
-	// MaxGroups is how many groups of a user count. Each change that the user makes names them all.
+	// MaxGroups is the maximum number of groups used for a user. Every change that the user makes
+	// lists them all.
 	MaxGroups = 4096
-	// maxName is how long a name may be with its domain.
+	// maxName is the maximum length of a name, including its domain.
 	maxName = 320
 )
 
-// Table knows the groups of the users that somebody asked for. Safe for concurrent use.
+// Table caches the groups of the users that have been requested. It is safe for concurrent use.
 type Table struct {
 	log    *slog.Logger
-	lookup func(ctx context.Context, q question) ([]uint32, error)
+	lookup func(ctx context.Context, q query) ([]uint32, error)
 
-	mu       sync.Mutex // guards what follows
-	turns    turns
-	users    map[question]*user
-	failed   error // of the last lookup
-	failedAt time.Time
+	mu        sync.Mutex // guards the fields below
+	fairQueue fairQueue
+	users     map[query]*user
+	failed    error // error of the last lookup
+	failedAt  time.Time
 }
 
-// question is which groups a user is in, or which number a name has in a database of getent(1).
-type question struct {
+// query asks for a user's groups, or for the ID of a name in a getent(1) database.
+type query struct {
 	uid            uint32
 	name, database string
 }
 
-// user is a question and its last answer, which stands until there is another: that the name
-// service does not know a user any more may be because it has lost touch with the directory.
+// user is a query's cache entry. Its last answer stands until there is a new answer, because the
+// name service may stop knowing a user merely by losing contact with its directory server.
 type user struct {
-	groups  []uint32 // nil: not known
+	groups  []uint32 // nil if unknown
 	due     time.Time
 	asking  bool
-	settled chan struct{} // closed by the first answer, a failure included
+	settled chan struct{} // closed when the first lookup finishes, even if it fails
 }
 
-// New returns a table that asks nobody before Run runs.
+// New returns a table that performs no lookups until Run is called.
 func New(log *slog.Logger) *Table {
-	return &Table{log: log, lookup: lookup, turns: newTurns(), users: make(map[question]*user)}
+	return &Table{log: log, lookup: lookup, fairQueue: newFairQueue(), users: make(map[query]*user)}
 }
 
-// Run asks the name service until ctx is done.
+// Run performs lookups until ctx is done.
 func (t *Table) Run(ctx context.Context) {
 	var work sync.WaitGroup
 	for range processes {
@@ -86,27 +87,27 @@ func (t *Table) Run(ctx context.Context) {
 				if !ok {
 					return
 				}
-				t.ask(ctx, q)
+				t.resolve(ctx, q)
 			}
 		})
 	}
 	work.Wait()
 }
 
-// Of returns the groups of a user whom a client names, in order; nil if the name service does not
-// know him. It never waits: where nothing is known yet it returns a channel that is closed when
-// there is an answer, and nil groups. The caller must not change the groups.
-func (t *Table) Of(client netip.Addr, uid uint32) (groups []uint32, settled <-chan struct{}) {
-	return t.answer(client, question{uid: uid})
+// Groups returns the sorted groups of a user on behalf of a client, or nil if the name service does
+// not know the user. It never blocks. If there is no answer yet, it returns nil groups and a
+// channel that is closed when the answer arrives. The caller must not modify the groups.
+func (t *Table) Groups(client netip.Addr, uid uint32) (groups []uint32, settled <-chan struct{}) {
+	return t.answer(client, query{uid: uid})
 }
 
-// Number returns the number of a user, or of a group, that a client names as NFSv4 does, with a
-// domain behind it; false if the name service does not know it. It waits as little as Of.
+// Number returns the numeric ID of a user or group name in NFSv4 form, with a domain suffix. known
+// is false if the name service does not know the name. Like Groups, it never blocks.
 func (t *Table) Number(client netip.Addr, name string, group bool) (id uint32, known bool, settled <-chan struct{}) {
 	if len(name) > maxName || strings.ContainsAny(name, "\x00\n") {
 		return 0, false, nil
 	}
-	q := question{name: name, database: "passwd"}
+	q := query{name: name, database: "passwd"}
 	if group {
 		q.database = "group"
 	}
@@ -117,19 +118,19 @@ func (t *Table) Number(client netip.Addr, name string, group bool) (id uint32, k
 	return ids[0], true, nil
 }
 
-func (t *Table) answer(client netip.Addr, q question) (numbers []uint32, settled <-chan struct{}) {
+func (t *Table) answer(client netip.Addr, q query) (numbers []uint32, settled <-chan struct{}) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	u := t.users[q]
 	if u == nil {
 		if len(t.users) >= maxUsers {
-			t.makeRoom()
+			t.evict()
 		}
 		u = &user{settled: make(chan struct{})}
 		t.users[q] = u
 	}
 	if !u.asking && !time.Now().Before(u.due) {
-		if u.asking = t.turns.add(client, q); !u.asking { // so many wait that this one does without
+		if u.asking = t.fairQueue.add(client, q); !u.asking { // the queue is full, so skip this lookup
 			if u.groups == nil {
 				delete(t.users, q)
 			}
@@ -144,9 +145,10 @@ func (t *Table) answer(client netip.Addr, q question) (numbers []uint32, settled
 	}
 }
 
-// Wait waits until a channel of Of is closed, for as long as a call may wait for its groups.
+// Wait waits until a channel from Groups is closed, but no longer than a call may wait for its
+// groups.
 func Wait(ctx context.Context, settled <-chan struct{}) {
-	late := time.NewTimer(patience)
+	late := time.NewTimer(timeout)
 	defer late.Stop()
 	select {
 	case <-settled:
@@ -155,9 +157,10 @@ func Wait(ctx context.Context, settled <-chan struct{}) {
 	}
 }
 
-// makeRoom forgets those whom the name service does not know, whom anybody can make up. If they are
-// too few it forgets those that are due to be asked for again, and then all that nobody waits for.
-func (t *Table) makeRoom() {
+// evict first drops the users unknown to the name service, which any client can make up. If that is
+// not enough, it drops the users that are due for a refresh, and then all users without a pending
+// lookup.
+func (t *Table) evict() {
 	now := time.Now()
 	for _, goes := range []func(u *user) bool{
 		func(u *user) bool { return u.groups == nil },
@@ -175,9 +178,9 @@ func (t *Table) makeRoom() {
 	}
 }
 
-// ask looks one user up.
-func (t *Table) ask(ctx context.Context, q question) {
-	limited, cancel := context.WithTimeout(ctx, patience)
+// resolve looks up one user.
+func (t *Table) resolve(ctx context.Context, q query) {
+	limited, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	groups, err := t.lookup(limited, q)
 	t.mu.Lock()
@@ -195,23 +198,23 @@ func (t *Table) ask(ctx context.Context, q question) {
 		close(u.settled)
 	}
 	if ctx.Err() == nil {
-		t.note(err)
+		t.recordResult(err)
 	}
 }
 
-// note logs when lookups begin to fail, and when they work again.
-func (t *Table) note(err error) {
+// recordResult logs when lookups start to fail and when they recover.
+func (t *Table) recordResult(err error) {
 	switch {
 	case err != nil && t.failed == nil:
-		t.log.Warn("users and groups cannot be looked up on this node: who is in more than 16 groups has only those that the client names, and names of owners are refused", "err", err)
+		t.log.Warn("cannot look up users and Unix groups on this node: users in more than 16 Unix groups get only the Unix groups that the client sends, and owner names are refused", "err", err)
 	case err == nil && t.failed != nil:
-		t.log.Info("users and groups can be looked up again")
+		t.log.Info("user and Unix group lookups are working again")
 	}
 	t.failed, t.failedAt = err, time.Now()
 }
 
-// Failure returns why the last lookup failed. It returns nil if that lookup worked, or is so old
-// that no client has needed another one.
+// Failure returns the error of the last lookup. It returns nil if that lookup succeeded, or is so
+// old that no client has needed another.
 func (t *Table) Failure() error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -221,11 +224,12 @@ func (t *Table) Failure() error {
 	return t.failed
 }
 
-// lookup asks the name service. Without an error, nil means that there is no such user.
-func lookup(ctx context.Context, q question) ([]uint32, error) {
+// lookup queries the name service. A nil result without an error means that the user does not
+// exist.
+func lookup(ctx context.Context, q query) ([]uint32, error) {
 	if q.database != "" {
-		// Most services know the bare name alone. Those that know several domains have the user
-		// of one of them by it, who may be another.
+		// Most services know only the bare name. Try the full name first, because a multi-domain
+		// service resolves the bare name in one of its domains, possibly to a different user.
 		bare, _, _ := strings.Cut(q.name, "@")
 		out, err := run(ctx, 2, "getent", "--", q.database, q.name, bare)
 		if err != nil {
@@ -233,7 +237,7 @@ func lookup(ctx context.Context, q question) ([]uint32, error) {
 		}
 		return parseEntry(out)
 	}
-	// The plus says that it is a number, also if a user has it for a name.
+	// The plus sign marks the argument as a number, even if a user has that number as a name.
 	out, err := run(ctx, 1, "id", "-G", "+"+strconv.FormatUint(uint64(q.uid), 10))
 	if err != nil || out == "" {
 		return nil, err
@@ -241,8 +245,8 @@ func lookup(ctx context.Context, q question) ([]uint32, error) {
 	return parse(out)
 }
 
-// run returns what a program prints, which ends with the code unknown if it knows not all it was
-// asked for.
+// run returns a program's output. The exit code unknown, which means that some keys were not found,
+// is not an error.
 func run(ctx context.Context, unknown int, name string, args ...string) (string, error) {
 	cmd := exec.CommandContext(ctx, name, args...)
 	cmd.Env = []string{"PATH=" + os.Getenv("PATH"), "LC_ALL=C"}
@@ -251,7 +255,7 @@ func run(ctx context.Context, unknown int, name string, args ...string) (string,
 	var exit *exec.ExitError
 	switch {
 	case ctx.Err() != nil:
-		return "", fmt.Errorf("%s: no answer within %s: %w", name, patience, ctx.Err())
+		return "", fmt.Errorf("%s: timed out after %s: %w", name, timeout, ctx.Err())
 	case errors.As(err, &exit) && exit.ExitCode() == unknown:
 	case err != nil:
 		return "", fmt.Errorf("%s: %w", name, err)
@@ -259,7 +263,7 @@ func run(ctx context.Context, unknown int, name string, args ...string) (string,
 	return string(out), nil
 }
 
-// parseEntry reads the number in the first line that getent prints: "name:password:number:...".
+// parseEntry parses the number in the first line of getent's output: "name:password:number:...".
 func parseEntry(out string) ([]uint32, error) {
 	line, _, _ := strings.Cut(out, "\n")
 	if line == "" {
@@ -273,7 +277,7 @@ func parseEntry(out string) ([]uint32, error) {
 	return nil, fmt.Errorf("getent printed %q", line)
 }
 
-// parse reads what id -G prints: the primary group, then the others.
+// parse parses the output of id -G: the primary group, then the other groups.
 func parse(out string) ([]uint32, error) {
 	groups := []uint32{}
 	for _, word := range strings.Fields(out) {

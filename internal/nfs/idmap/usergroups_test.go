@@ -18,8 +18,8 @@ import (
 	"time"
 )
 
-// TestLookup asks the name service for a user in 200 groups, in a mount namespace whose /etc/passwd
-// and /etc/group have him.
+// TestLookup looks up a user in 200 groups, in a mount namespace whose /etc/passwd and /etc/group
+// contain that user.
 func TestLookup(t *testing.T) {
 	const inside = "HOLDFAST_TEST_GROUPS"
 	if os.Getenv(inside) == "" {
@@ -85,17 +85,17 @@ func start(t *testing.T, table *Table) (_ *Table, stop func()) {
 	}
 }
 
-// settle returns the groups of a user, whom it waits for.
+// settle waits for a user's lookup and returns the groups.
 func settle(table *Table, uid uint32) []uint32 {
-	groups, settled := table.Of(netip.Addr{}, uid)
+	groups, settled := table.Groups(netip.Addr{}, uid)
 	if settled != nil {
 		Wait(context.Background(), settled)
-		groups, _ = table.Of(netip.Addr{}, uid)
+		groups, _ = table.Groups(netip.Addr{}, uid)
 	}
 	return groups
 }
 
-// service is a name service in the test's hand.
+// service is a name service that the test controls.
 type service struct {
 	groups []uint32
 	err    error
@@ -103,7 +103,7 @@ type service struct {
 	hangs  bool
 }
 
-func (s *service) lookup(ctx context.Context, _ question) ([]uint32, error) {
+func (s *service) lookup(ctx context.Context, _ query) ([]uint32, error) {
 	s.asked.Add(1)
 	if s.hangs {
 		<-ctx.Done()
@@ -144,8 +144,8 @@ func TestAnswersAreKept(t *testing.T) {
 	})
 }
 
-// A name service that hangs keeps a call for a moment, and those of users that it has no room for
-// not at all.
+// A hung name service delays a call only briefly, and does not delay calls whose lookups do not fit
+// into the queue.
 func TestServiceHangs(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		table := New(slog.New(slog.DiscardHandler))
@@ -153,13 +153,13 @@ func TestServiceHangs(t *testing.T) {
 		_, stop := start(t, table)
 		defer stop()
 		began := time.Now()
-		if groups := settle(table, 7); groups != nil || time.Since(began) != patience {
+		if groups := settle(table, 7); groups != nil || time.Since(began) != timeout {
 			t.Errorf("%d after %s", groups, time.Since(began))
 		}
 		for uid := range uint32(2 * maxQueued) {
-			table.Of(netip.Addr{}, 1000+uid)
+			table.Groups(netip.Addr{}, 1000+uid)
 		}
-		if _, settled := table.Of(netip.Addr{}, 7*maxQueued); settled != nil {
+		if _, settled := table.Groups(netip.Addr{}, 7*maxQueued); settled != nil {
 			t.Error("a call waits although too many do")
 		}
 	})
@@ -169,7 +169,7 @@ func TestFailure(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		broken := errors.New("the directory does not answer")
 		table := New(slog.New(slog.DiscardHandler))
-		table.lookup = func(_ context.Context, q question) ([]uint32, error) {
+		table.lookup = func(_ context.Context, q query) ([]uint32, error) {
 			if q.uid == 0 {
 				return []uint32{0}, nil
 			}
@@ -183,7 +183,7 @@ func TestFailure(t *testing.T) {
 			after time.Duration
 			want  error
 		}{{1, retry, broken}, {0, 0, nil}, {2, 3 * retry, nil}} {
-			table.Of(netip.Addr{}, step.uid)
+			table.Groups(netip.Addr{}, step.uid)
 			time.Sleep(step.after)
 			if synctest.Wait(); table.Failure() != step.want {
 				t.Errorf("%v after a lookup of user %d: %v, want %v", step.after, step.uid, table.Failure(), step.want)

@@ -1,6 +1,6 @@
-// Package mount is the MOUNT protocol, version 3 (RFC 1813 appendix I): how an NFSv3 client turns
-// the path of an export into a file handle. The server keeps no table of mounts, as it would be
-// wrong after the first client that crashes; nothing here ever changes anything.
+// Package mount implements version 3 of the MOUNT protocol (RFC 1813 appendix I), with which an
+// NFSv3 client turns an export's path into a file handle. The server keeps no mount table, because
+// the table would be wrong as soon as a client crashed. No procedure changes any state.
 package mount
 
 import (
@@ -27,7 +27,7 @@ const (
 	procExport  = 5
 )
 
-// ProcedureNames are those of RFC 1813, by their numbers.
+// ProcedureNames lists the RFC 1813 procedure names by number.
 var ProcedureNames = [...]string{"NULL", "MNT", "DUMP", "UMNT", "UMNTALL", "EXPORT"}
 
 // maxPathBytes is MNTPATHLEN (RFC 1813 section 5.1.4).
@@ -61,9 +61,10 @@ type Program struct {
 
 var _ volume.Program = (*Program)(nil)
 
-// New returns the MOUNT program of a volume. What clients returns for the path of an export is whom
-// showmount(8) says that it is for; this goes by this replica's configuration, so nothing that is
-// applied may ask it. nil: nothing is said, which clients show as "everyone".
+// New returns the MOUNT program of a volume. clients returns the client list that showmount(8)
+// displays for an export path. The list comes from this replica's configuration, so it must not be
+// consulted while applying a log entry. If clients is nil, the list is empty, which clients display
+// as "everyone".
 func New(clients func(export string) []string) *Program { return &Program{clients: clients} }
 
 // Number implements volume.Program.
@@ -94,7 +95,7 @@ func (p *Program) Execute(tx *volume.Tx, req *volume.Request, reply *xdr.Encoder
 			p.mnt(tx, req, dir, reply)
 		}
 	case procDump:
-		reply.Bool(false) // the list of mounts ends here
+		reply.Bool(false) // end of the mount list
 	case procUmnt:
 		d.Opaque(maxPathBytes)
 	case procExport:
@@ -116,14 +117,14 @@ func (p *Program) mnt(tx *volume.Tx, req *volume.Request, dir string, reply *xdr
 		return
 	}
 	reply.Opaque(tx.Handles().Append(nil, h))
-	reply.Uint32(1) // one flavour
+	reply.Uint32(1) // one flavor
 	reply.Uint32(rpc.AuthSys)
 }
 
 // Mounts reports whether a call is MNT, in any version.
 func Mounts(c *rpc.Call) bool { return c.Prog == rpc.ProgMount && c.Proc == procMnt }
 
-// Refused reports whether a reply record refuses a client to mount, and what.
+// Refused reports whether a reply record denies a mount request, and returns the requested path.
 func Refused(req *volume.Request, reply []byte) (dir string, refused bool) {
 	if req.Call.Proc != procMnt {
 		return "", false
@@ -135,8 +136,8 @@ func Refused(req *volume.Request, reply []byte) (dir string, refused bool) {
 	return xdr.NewDecoder(req.Call.Args).String(maxPathBytes), true
 }
 
-// resolve finds the folder that dir names: the root of an export that the client has a rule for, or
-// a folder below it.
+// resolve finds the directory that dir names, which must be the root of an export that the client
+// has a rule for, or a directory below it.
 func (p *Program) resolve(tx *volume.Tx, req *volume.Request, dir string) (volume.Handle, status) {
 	if !path.IsAbs(dir) || strings.IndexByte(dir, 0) >= 0 {
 		return volume.Handle{}, stInval
@@ -161,8 +162,8 @@ func (p *Program) resolve(tx *volume.Tx, req *volume.Request, dir string) (volum
 	return volume.Handle{}, stInval
 }
 
-// find returns the export that dir lies in and the path from its root to dir. Of exports within
-// exports the innermost counts.
+// find returns the export that contains dir and the path from its root to dir. With nested exports,
+// the innermost export wins.
 func find(exports []volume.Export, dir string) (best volume.Export, below string, ok bool) {
 	for _, e := range exports {
 		rest, inside := strings.CutPrefix(dir, strings.TrimSuffix(e.Path, "/"))
@@ -176,10 +177,10 @@ func find(exports []volume.Export, dir string) (best volume.Export, below string
 	return best, below, ok
 }
 
-// walk follows a path of folders from the root of an export. At a symbolic link it returns no
-// folder, but the path to try instead, which may be in another export. It runs as root whoever
-// mounts, as the mount daemons of kernel servers do: what is inside the folder is protected by its
-// own permissions.
+// walk follows a path of directories from the root of an export. At a symbolic link, it returns no
+// directory but a path to try instead, which may be in another export. It runs as root regardless
+// of the caller, like the mount daemons of kernel servers; the directory's contents are protected
+// by their own permissions.
 func walk(tx *volume.Tx, export volume.Export, below string) (n *volume.Inode, instead string, st status) {
 	n, errno := tx.Inode(export.Root, 0)
 	for rest := below; errno == volume.OK && rest != ""; {
@@ -199,7 +200,7 @@ func walk(tx *volume.Tx, export volume.Export, below string) (n *volume.Inode, i
 	return n, "", statusOf(errno)
 }
 
-// statusOf returns the mountstat3 for an outcome of the volume.
+// statusOf converts a volume error to a mountstat3.
 func statusOf(e volume.Errno) status {
 	switch e {
 	case volume.OK:
@@ -220,8 +221,8 @@ func statusOf(e volume.Errno) status {
 	return stServerFault
 }
 
-// exports is MOUNTPROC3_EXPORT (RFC 1813 section 5.2.5). Who may mount is decided for each request;
-// the groups are for people.
+// exports is MOUNTPROC3_EXPORT (RFC 1813 section 5.2.5). The groups are informational, because
+// access is decided per request.
 func (p *Program) exports(tx *volume.Tx, req *volume.Request, reply *xdr.Encoder) {
 	for _, e := range tx.Exports() {
 		if closedWithin(tx.Exports(), e, req) {
@@ -232,7 +233,7 @@ func (p *Program) exports(tx *volume.Tx, req *volume.Request, reply *xdr.Encoder
 		if p.clients != nil {
 			groups := p.clients(e.Path)
 			if len(groups) == 0 {
-				groups = []string{"nobody"} // none is everyone
+				groups = []string{"nobody"} // an empty list would mean everyone
 			}
 			for _, group := range groups {
 				reply.Bool(true)
@@ -244,9 +245,9 @@ func (p *Program) exports(tx *volume.Tx, req *volume.Request, reply *xdr.Encoder
 	reply.Bool(false)
 }
 
-// closedWithin reports whether an export is closed to the client, and lies within one that is open
-// to it. Such an export is not listed: autofs would put a trigger on its directory, which the
-// client cannot look up, and would then give up the outer export too.
+// closedWithin reports whether an export is closed to the client but lies within an export that is
+// open to it. Such an export is not listed, because autofs would put a trigger on its directory,
+// fail to look it up, and then abandon the outer export too.
 func closedWithin(exports []volume.Export, inner volume.Export, req *volume.Request) bool {
 	open := func(e volume.Export) bool {
 		_, ok := req.Rule(e.ID)

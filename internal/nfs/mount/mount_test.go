@@ -19,16 +19,16 @@ import (
 
 const testVolume = 7
 
-// server is a volume that exports /data and /deep/er to everybody and /hidden to nobody. /data
-// holds the folders sub/below, private (mode 0700), the file "file" and the symbolic link "link" to
-// sub.
+// server is a volume that exports /data and /deep/er to all clients and /hidden to no client. /data
+// holds the directories sub/below and private (mode 0700), the file "file", and the symbolic link
+// "link" to sub.
 type server struct {
 	t     testing.TB
 	v     *volume.Volume
 	rules []volume.Rule
 }
 
-// seeder makes the files: MOUNT itself can make none.
+// seeder creates the files, which MOUNT itself cannot do.
 type seeder struct{ *Program }
 
 func (seeder) Number() (prog, vers uint32) { return 1, 1 }

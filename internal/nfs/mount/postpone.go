@@ -22,5 +22,6 @@ func (p *Program) Enters(req *volume.Request, exports []volume.Export, target vo
 // Writes implements volume.Postponer.
 func (p *Program) Writes(*volume.Request) bool { return false }
 
-// Postpone implements volume.Postponer: a refusal would be for good, so there is no answer at all.
+// Postpone implements volume.Postponer. A client would treat a refusal as permanent, so no reply is
+// sent.
 func (p *Program) Postpone(*volume.Request, *xdr.Encoder) bool { return false }

@@ -7,18 +7,18 @@ import (
 )
 
 const (
-	// drcLife is how long a reply is kept at least, in nanoseconds: a client that still waits has
-	// sent its call again by then, and a later call that looks the same is another one (a program
-	// that begins its xids again). knfsd has the same time.
-	drcLife int64 = 120e9
-	// drcMark is how far apart the moments are at which a leader notes how far the log is.
-	drcMark int64 = 10e9
+	// drcRetention is the minimum time for which a reply is kept, in nanoseconds. A waiting client
+	// has retransmitted its call by then, so a later call that looks the same is a new call (from a
+	// program that restarted its xids). knfsd uses the same time.
+	drcRetention int64 = 120e9
+	// drcMarkInterval is the interval at which a leader records the log position.
+	drcMarkInterval int64 = 10e9
 )
 
-// Ages is what a leader knows of the age of recorded replies: by its own monotonic clock, since it
-// leads. The times of log entries do not tell it. Where the next leader's clock is wrong, or one is
-// set, all replies would seem old at once, and what a client repeats just then would be done twice.
-// The zero value is that of a new leader.
+// Ages tracks the age of recorded replies on the leader's own monotonic clock, starting when it
+// became leader. The timestamps of log entries are unsuitable: if the next leader's clock were
+// wrong, or a clock were stepped, all replies would suddenly seem old, and a call retransmitted at
+// that moment would be executed twice. The zero value is ready for a new leader.
 type Ages struct {
 	marks []ageMark
 	old   uint64 // replies up to this index are too old
@@ -29,13 +29,13 @@ type ageMark struct {
 	index uint64
 }
 
-// Expired returns the command that drops the replies that are too old at nowNS, nil if there are
-// none. It is returned again until it is applied.
+// Expired returns the command that drops the replies that have expired at nowNS, or nil if there
+// are none. It keeps returning the command until the command is applied.
 func (a *Ages) Expired(p *Program, v *volume.Volume, nowNS int64) []byte {
-	if n := len(a.marks); n == 0 || nowNS-a.marks[n-1].at >= drcMark {
+	if n := len(a.marks); n == 0 || nowNS-a.marks[n-1].at >= drcMarkInterval {
 		a.marks = append(a.marks, ageMark{nowNS, v.Applied()})
 	}
-	for len(a.marks) > 0 && nowNS-a.marks[0].at >= drcLife {
+	for len(a.marks) > 0 && nowNS-a.marks[0].at >= drcRetention {
 		a.old = a.marks[0].index
 		a.marks = a.marks[1:]
 	}

@@ -12,8 +12,8 @@ const fattrBytes = 84
 // second is a second in the volume's unit of time.
 const second = 1_000_000_000
 
-// putTime encodes nanoseconds since the epoch as nfstime3. Seconds are unsigned there; times before
-// 1970 and after 2106 wrap, as they do with every server.
+// putTime encodes nanoseconds since the epoch as nfstime3. Its seconds are unsigned, so times
+// before 1970 and after 2106 wrap, as on every server.
 func putTime(b []byte, ns int64) {
 	sec, rest := ns/second, ns%second
 	if rest < 0 {
@@ -23,8 +23,8 @@ func putTime(b []byte, ns int64) {
 	binary.BigEndian.PutUint32(b[4:], uint32(rest))
 }
 
-// fattr appends fattr3. The file system id names volume and export, so that clients keep two
-// exports apart.
+// fattr appends fattr3. The file system ID identifies both the volume and the export, so that
+// clients can tell exports apart.
 func (c *call) fattr(o *object, n *volume.Inode) {
 	b := c.e.Extend(fattrBytes)
 	binary.BigEndian.PutUint32(b[0:], uint32(n.Type))
@@ -35,7 +35,7 @@ func (c *call) fattr(o *object, n *volume.Inode) {
 	binary.BigEndian.PutUint64(b[20:], n.Size)
 	binary.BigEndian.PutUint64(b[28:], n.Used)
 	binary.BigEndian.PutUint64(b[36:], n.Rdev)
-	binary.BigEndian.PutUint32(b[44:], c.p.volumeID)
+	binary.BigEndian.PutUint32(b[44:], c.tx.Volume().ID())
 	binary.BigEndian.PutUint32(b[48:], o.h.Export)
 	binary.BigEndian.PutUint64(b[52:], uint64(n.Ino))
 	putTime(b[60:], n.Atime)
@@ -47,7 +47,7 @@ func (c *call) fattr(o *object, n *volume.Inode) {
 // knows them.
 func (c *call) postOp(o *object, n *volume.Inode) {
 	if n != nil {
-		n, _ = c.tx.Look(n)
+		n, _ = c.tx.ClientView(n)
 	}
 	c.e.Bool(n != nil)
 	if n != nil {
@@ -55,14 +55,14 @@ func (c *call) postOp(o *object, n *volume.Inode) {
 	}
 }
 
-// postHandle appends post_op_fh3 for an object that the call made.
+// postHandle appends post_op_fh3 for an object that the call created.
 func (c *call) postHandle(o *object, n *volume.Inode) {
 	c.e.Bool(true)
 	c.putHandle(o, n)
 }
 
-// wcc appends wcc_data for o, whose inode is still the one from before the call. Calls are applied
-// one after another, so before and after are exact, and a client may keep what it cached.
+// wcc appends wcc_data for o, which still holds the inode from before the call. Calls are applied
+// sequentially, so the before and after attributes are exact and a client may keep its cache.
 func (c *call) wcc(o *object) {
 	if o.n == nil {
 		c.e.Bool(false)
@@ -96,15 +96,15 @@ func (c *call) failWcc(st status, o *object) bool {
 	return true
 }
 
-// How a time shall be set (time_how, RFC 1813 section 2.6).
+// Ways to set a time (time_how, RFC 1813 section 2.6).
 const (
 	timeDontChange = 0
 	timeServer     = 1
 	timeClient     = 2
 )
 
-// sattr reads sattr3. It fails the decoder for values that the protocol does not have; st is
-// NFS3ERR_INVAL for a time that is none.
+// sattr reads sattr3. It fails the decoder on values that the protocol does not define. st is
+// NFS3ERR_INVAL for an invalid time.
 func (c *call) sattr(a *volume.SetAttr) (st status) {
 	if mode := c.optional32(); mode != nil {
 		*mode &= 0o7777
@@ -157,7 +157,7 @@ func (c *call) getAttr() bool {
 	st := c.resolve(handle, &o)
 	if st == stOK {
 		var errno volume.Errno
-		o.n, errno = c.tx.Look(o.n)
+		o.n, errno = c.tx.ClientView(o.n)
 		st = statusOf(errno)
 	}
 	c.e.Uint32(uint32(st))
@@ -203,8 +203,8 @@ func (c *call) setAttr() bool {
 	return true
 }
 
-// applyAttr sets attributes of n. The owner of a file may truncate it whatever its mode says:
-// version 3 has no open that could have proved the permission earlier, as with WRITE.
+// applyAttr sets attributes of n. As with WRITE, the owner of a file may truncate it regardless of
+// its mode, because version 3 has no open that could have checked the permission earlier.
 func (c *call) applyAttr(o *object, n *volume.Inode, attr volume.SetAttr) (*volume.Inode, volume.Errno) {
 	if attr.Size != nil {
 		if n.Type != volume.TypeFile {
@@ -217,10 +217,10 @@ func (c *call) applyAttr(o *object, n *volume.Inode, attr volume.SetAttr) (*volu
 	return c.tx.SetAttr(&o.cred, n, attr, attr.Size != nil)
 }
 
-// accessChanges are the bits of ACCESS that a read-only export never grants.
+// accessChanges holds the ACCESS bits that a read-only export never grants.
 const accessChanges = volume.AccessModify | volume.AccessExtend | volume.AccessDelete
 
-// accessAll are the bits of ACCESS that version 3 has (RFC 1813 section 3.3.4).
+// accessAll holds the ACCESS bits that version 3 defines (RFC 1813 section 3.3.4).
 const accessAll = volume.AccessRead | volume.AccessLookup | accessChanges | volume.AccessExecute
 
 // access is NFSPROC3_ACCESS (RFC 1813 section 3.3.4).

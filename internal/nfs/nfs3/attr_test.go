@@ -46,7 +46,7 @@ func TestTimesBeforeTheEpoch(t *testing.T) {
 	}
 }
 
-// TestHandles checks what every procedure does with handles that lead nowhere, by way of GETATTR.
+// TestHandles uses GETATTR to check how all procedures treat invalid handles.
 func TestHandles(t *testing.T) {
 	s := newServer(t)
 	data := volume.ExportID("/data")
@@ -146,7 +146,7 @@ func TestAccess(t *testing.T) {
 	}
 }
 
-// TestSquash checks that the export's rule decides whom a call runs as.
+// TestSquash checks that the export's rule determines the user that a call runs as.
 func TestSquash(t *testing.T) {
 	s := newServer(t)
 	if a := s.getattr(s.create(s.root("/squashed"), "f", attrs{})); a.Uid != 99 || a.Gid != 99 {

@@ -17,15 +17,11 @@ func (s *server) request(proc uint32, args io.WriterTo) *volume.Request {
 	s.t.Helper()
 	s.xid++
 	entry := volume.Entry{Kind: volume.EntryCall, Client: s.client, Rules: s.rules, Call: rpctest.MustParse(s.record(s.xid, proc, encode(s.t, args)))}
-	req := new(volume.Request)
-	if err := entry.Request(0, req); err != nil {
-		s.t.Fatal(err)
-	}
-	return req
+	req := entry.Request(0)
+	return &req
 }
 
-// TestAllocations keeps the calls that clients make most from allocating: a Tx is all they may
-// cost.
+// TestAllocations checks that the most common calls allocate nothing but a Tx.
 func TestAllocations(t *testing.T) {
 	s := newServer(t)
 	file := s.create(s.root("/data"), "f", attrs{})
@@ -92,7 +88,7 @@ func BenchmarkReaddirplus(b *testing.B) {
 	benchmarkRead(b, s, s.request(procReaddirplus, &nfsv3.Readdirplus3args{Dir: s.root("/data"), Dircount: 1 << 20, Maxcount: 1 << 20}))
 }
 
-// BenchmarkWrite measures applying: what every replica does for a WRITE, besides the log.
+// BenchmarkWrite measures applying a WRITE, which is every replica's work apart from the log.
 func BenchmarkWrite(b *testing.B) {
 	for _, size := range []int{4 << 10, 64 << 10, 1 << 20} {
 		b.Run(fmt.Sprintf("%dKiB", size>>10), func(b *testing.B) {

@@ -8,7 +8,7 @@ import (
 // maxHandleBytes is NFS3_FHSIZE (RFC 1813 section 2.4).
 const maxHandleBytes = 64
 
-// call is one procedure call in execution.
+// call is a procedure call in progress.
 type call struct {
 	p   *Program
 	tx  *volume.Tx
@@ -17,7 +17,8 @@ type call struct {
 	e   *xdr.Encoder
 }
 
-// object is what a file handle in the arguments stands for, and whom the call runs as there.
+// object is the resolved form of a file handle argument, with the credentials that the call has for
+// it.
 type object struct {
 	h    volume.Handle
 	rule volume.Rule
@@ -39,8 +40,8 @@ type dirOp struct {
 
 func (c *call) dirOp() dirOp { return dirOp{handle: c.handle(), name: c.text()} }
 
-// text reads a filename3 or nfspath3. Neither has a limit in the protocol: one that is too long for
-// us is answered with a status, not taken for garbage. The record bounds it.
+// text reads a filename3 or nfspath3. The protocol limits neither, so an overlong value gets an
+// error status instead of being treated as garbage. The record size bounds it.
 func (c *call) text() []byte { return c.d.Opaque(^uint32(0)) }
 
 // resolve finds the object for a handle, for a procedure that changes nothing.
@@ -61,8 +62,8 @@ func (c *call) resolve(handle []byte, o *object) status {
 	return stOK
 }
 
-// resolveForChange is resolve for a procedure that changes something. When the export is read-only,
-// o is filled all the same, for the attributes in the reply.
+// resolveForChange is resolve for a mutating procedure. It fills in o even if the export is
+// read-only, for the attributes in the reply.
 func (c *call) resolveForChange(handle []byte, o *object) status {
 	if st := c.resolve(handle, o); st != stOK {
 		return st
@@ -71,7 +72,7 @@ func (c *call) resolveForChange(handle []byte, o *object) status {
 	case o.rule.ReadOnly:
 		return stROFS
 	case c.tx.ReadOnly():
-		return stServerFault // Mutates and Execute disagree: change nothing
+		return stServerFault // Mutates and Execute disagree, so change nothing
 	}
 	return stOK
 }
@@ -93,8 +94,8 @@ func wantDir(st status, o *object) status {
 	return st
 }
 
-// refuse tells a client without a rule for an export that it has no access, or that the export is
-// gone.
+// refuse returns the status for a client without a rule for an export: access denied, or stale if
+// the export is gone.
 func (c *call) refuse(export uint32) status {
 	if _, exists := c.tx.Handles().Export(export); exists {
 		return stAccess
@@ -114,7 +115,7 @@ func (c *call) putHandle(o *object, n *volume.Inode) {
 	c.e.Opaque(c.tx.Handles().Append(buf[:0], volume.Handle{Export: o.h.Export, Ino: n.Ino, Gen: n.Gen}))
 }
 
-// latest returns the inode as it is now, or nil if it is gone.
+// latest returns the current version of the inode, or nil if it is gone.
 func (c *call) latest(n *volume.Inode) *volume.Inode {
 	if now, errno := c.tx.Inode(n.Ino, n.Gen); errno == volume.OK {
 		return now
@@ -122,7 +123,8 @@ func (c *call) latest(n *volume.Inode) *volume.Inode {
 	return nil
 }
 
-// checkName refuses names that no directory entry can have. Any other bytes are a name.
+// checkName rejects names that no directory entry can have. Any other byte sequence is a valid
+// name.
 func checkName(name []byte) status {
 	if len(name) > volume.MaxNameBytes {
 		return stNameTooLong
@@ -138,12 +140,12 @@ func checkName(name []byte) status {
 	return stOK
 }
 
-// isDots reports whether name is "." or "..", which only LOOKUP takes.
+// isDots reports whether name is "." or "..", which only LOOKUP accepts.
 func isDots(name []byte) bool {
 	return string(name) == "." || string(name) == ".."
 }
 
-// checkNewName is checkName for a name that shall be made.
+// checkNewName is checkName for a name that is about to be created.
 func checkNewName(name []byte) status {
 	if isDots(name) {
 		return stExist

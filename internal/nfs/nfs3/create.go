@@ -2,15 +2,15 @@ package nfs3
 
 import "holdfast/internal/volume"
 
-// How CREATE treats a name that is taken (createmode3, RFC 1813 section 3.3.8).
+// How CREATE treats an existing name (createmode3, RFC 1813 section 3.3.8).
 const (
 	createUnchecked = 0
 	createGuarded   = 1
 	createExclusive = 2
 )
 
-// Modes of new objects whose creator names none. The mode of an exclusive CREATE comes in the
-// SETATTR that follows it; until then nobody but the owner can use the file.
+// Default modes of new objects. The mode of an exclusive CREATE arrives in the following SETATTR;
+// until then only the owner can use the file.
 const (
 	defaultFileMode      = 0o644
 	defaultDirMode       = 0o755
@@ -18,14 +18,15 @@ const (
 	defaultExclusiveMode = 0
 )
 
-// orMode sets the mode of a new object if its creator named none.
+// orMode sets the mode of a new object if the client specified none.
 func orMode(a *volume.SetAttr, mode uint32) {
 	if a.Mode == nil {
 		a.Mode = &mode
 	}
 }
 
-// makeObject executes a procedure that makes an object; bad is what was wrong with its attributes.
+// makeObject executes a procedure that creates an object. bad is the status from decoding its
+// attributes.
 func (c *call) makeObject(arg dirOp, bad status, create func(dir *object, name string) (*volume.Inode, volume.Errno)) bool {
 	if c.d.Err() != nil {
 		return false
@@ -72,7 +73,7 @@ func (c *call) create() bool {
 	})
 }
 
-// openOrCreate makes a file, or takes the one that is there if how allows.
+// openOrCreate creates a file, or returns the existing file if the create mode allows.
 func (c *call) openOrCreate(dir *object, name string, how uint32, attr volume.CreateAttr) (*volume.Inode, volume.Errno) {
 	n, errno := c.tx.Lookup(&dir.cred, dir.n, name)
 	switch {
@@ -87,7 +88,7 @@ func (c *call) openOrCreate(dir *object, name string, how uint32, attr volume.Cr
 	case n.Type != volume.TypeFile:
 		return nil, volume.ErrExist
 	case how == createUnchecked && attr.Size != nil:
-		// Only the size counts for a file that exists: open with O_CREAT and O_TRUNC.
+		// For an existing file only the size applies, as in an open with O_CREAT and O_TRUNC.
 		return c.applyAttr(dir, n, volume.SetAttr{Size: attr.Size})
 	case how == createUnchecked:
 		return n, volume.OK
@@ -149,7 +150,7 @@ func (c *call) mknod() bool {
 	case uint32(volume.TypeSocket), uint32(volume.TypeFIFO):
 		bad = c.sattr(&attr.SetAttr)
 	default:
-		bad = stBadType // the protocol's union has nothing to read for the other types
+		bad = stBadType // the protocol's union has no data for the other types
 	}
 	attr.Size = nil
 	orMode(&attr.SetAttr, defaultFileMode)

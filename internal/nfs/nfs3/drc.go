@@ -8,29 +8,29 @@ import (
 	"holdfast/internal/volume"
 )
 
-// The duplicate-request cache makes mutating calls happen exactly once: a client that lost its
-// connection repeats the call with the same xid, maybe to another node, and gets the reply that was
-// recorded. The cache is part of the replicated state: only calls that are applied look at it or
-// change it, and what is evicted follows from the order of the log alone. Its limits are therefore
-// part of the state machine too: changing one needs a new cluster version.
+// The duplicate-request cache makes mutating calls execute exactly once. A client that lost its
+// connection repeats the call with the same xid, possibly to another node, and gets the recorded
+// reply. The cache is part of the replicated state: only applied calls read or change it, and
+// eviction depends only on the order of the log. Its limits are therefore part of the state
+// machine, and changing a limit requires a new cluster version.
 const (
-	// drcEntries bounds the cache of a volume: some 10 MiB with its replies of at most some 300
-	// bytes.
+	// drcEntries bounds the cache of a volume. With replies of at most about 300 bytes, that is
+	// about 10 MiB.
 	drcEntries = 16384
-	// drcClientEntries bounds what one client address may hold: all that a Linux client's 16
-	// connections (nconnect) can have under way at a node with rpc.DefaultMaxInflight calls each,
-	// so that after a failover even the oldest of them is recognised. WRITEs count too, and they
-	// come in such numbers.
+	// drcClientEntries bounds the entries of one client address. It covers all the calls that a
+	// Linux client can have in flight to a node, 16 connections (nconnect) with
+	// rpc.DefaultMaxInflight calls each, so that even the oldest call is recognized after a
+	// failover. WRITEs are cached too, and they do reach such numbers.
 	drcClientEntries = 4096
-	// drcFairClients is up to how many clients the one with the most entries is looked for when the
-	// cache is full.
+	// drcFairClients is the maximum number of clients for which a full cache searches for the
+	// client with the most entries.
 	drcFairClients = 256
 	// drcProgram marks the cache's keys among the volume's protocol state.
 	drcProgram = 3
 )
 
-// drcKey identifies a call. The client's port is left out: a client that reconnects may come from
-// another one.
+// drcKey identifies a call. It omits the client's port, which may change when the client
+// reconnects.
 type drcKey struct {
 	client [16]byte
 	xid    uint32
@@ -43,27 +43,27 @@ type drcKey struct {
 
 const drcKeyBytes = 32
 
-// drcEntry is a recorded reply. All entries form a list in the order of the log, and so do those of
-// one client.
+// drcEntry is a recorded reply. Each entry is in a global list and in its client's list, both in
+// log order.
 type drcEntry struct {
 	key        drcKey
-	index      uint64 // of the log
+	index      uint64 // log index
 	reply      []byte
-	prev, next *drcEntry // of the whole cache
-	younger    *drcEntry // the client's next entry
+	prev, next *drcEntry // links in the global list
+	newer      *drcEntry // the client's next entry
 }
 
 // drcClient is the list of one client's entries, oldest first.
 type drcClient struct {
-	oldest, youngest *drcEntry
-	count            int
+	oldest, newest *drcEntry
+	count          int
 }
 
 // replyCache is the duplicate-request cache of one volume.
 type replyCache struct {
-	entries          map[drcKey]*drcEntry
-	clients          map[[16]byte]*drcClient
-	oldest, youngest *drcEntry
+	entries        map[drcKey]*drcEntry
+	clients        map[[16]byte]*drcClient
+	oldest, newest *drcEntry
 }
 
 func (rc *replyCache) reset() {
@@ -101,20 +101,20 @@ func (rc *replyCache) find(req *volume.Request) (k drcKey, reply []byte, recorde
 	return k, nil, false
 }
 
-// expire drops the replies to entries up to index.
+// expire drops the replies to log entries up to index.
 func (rc *replyCache) expire(tx *volume.Tx, index uint64) {
 	for e := rc.oldest; e != nil && e.index <= index; e = rc.oldest {
 		rc.drop(tx, e)
 	}
 }
 
-// drop forgets an entry that is the oldest of its client.
+// drop removes an entry, which must be its client's oldest.
 func (rc *replyCache) drop(tx *volume.Tx, e *drcEntry) {
 	rc.unlink(e)
 	tx.Del(drcProgram, e.recordKey())
 }
 
-// add records the reply of the call that the entry at tx.Index holds.
+// add records the reply to the call in the log entry at tx.Index.
 func (rc *replyCache) add(tx *volume.Tx, k *drcKey, reply []byte) {
 	value := make([]byte, 0, drcKeyBytes+len(reply))
 	value = append(k.append(value), reply...)
@@ -126,9 +126,9 @@ func (rc *replyCache) add(tx *volume.Tx, k *drcKey, reply []byte) {
 	}
 }
 
-// victim returns the entry that must go after client added one, or nil. When the whole cache is
-// full, the client with the most entries pays, so that busy clients cannot push out what a silent
-// one may still ask for.
+// victim returns the entry to evict after client added an entry, or nil. When the whole cache is
+// full, it evicts from the client with the most entries, so that busy clients cannot push out
+// replies that a quiet client may still need.
 func (rc *replyCache) victim(client [16]byte) *drcEntry {
 	switch own := rc.clients[client]; {
 	case own.count > drcClientEntries:
@@ -138,7 +138,7 @@ func (rc *replyCache) victim(client [16]byte) *drcEntry {
 	case len(rc.clients) > drcFairClients:
 		return rc.oldest
 	}
-	// The order of the map does not matter: no two clients have the same oldest entry.
+	// Map iteration order does not matter, because no two clients have the same oldest entry.
 	var most *drcClient
 	for _, cl := range rc.clients {
 		if most == nil || cl.count > most.count || cl.count == most.count && cl.oldest.index < most.oldest.index {
@@ -150,20 +150,20 @@ func (rc *replyCache) victim(client [16]byte) *drcEntry {
 
 func (rc *replyCache) link(e *drcEntry) {
 	rc.entries[e.key] = e
-	if e.prev = rc.youngest; e.prev != nil {
+	if e.prev = rc.newest; e.prev != nil {
 		e.prev.next = e
 	} else {
 		rc.oldest = e
 	}
-	rc.youngest = e
+	rc.newest = e
 	cl := rc.clients[e.key.client]
 	if cl == nil {
 		cl = &drcClient{oldest: e}
 		rc.clients[e.key.client] = cl
 	} else {
-		cl.youngest.younger = e
+		cl.newest.newer = e
 	}
-	cl.youngest = e
+	cl.newest = e
 	cl.count++
 }
 
@@ -178,16 +178,16 @@ func (rc *replyCache) unlink(e *drcEntry) {
 	if e.next != nil {
 		e.next.prev = e.prev
 	} else {
-		rc.youngest = e.prev
+		rc.newest = e.prev
 	}
 	cl := rc.clients[e.key.client]
-	cl.oldest = e.younger
+	cl.oldest = e.newer
 	if cl.count--; cl.count == 0 {
 		delete(rc.clients, e.key.client)
 	}
 }
 
-// load replaces the cache by what the volume's metadata holds.
+// load replaces the cache with the entries in the volume's metadata.
 func (rc *replyCache) load(tx *volume.Tx) error {
 	rc.reset()
 	var last uint64

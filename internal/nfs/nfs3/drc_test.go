@@ -15,8 +15,8 @@ import (
 	"holdfast/internal/wire/rpc"
 )
 
-// mutating returns one call of each mutating procedure that can succeed once but not twice, or
-// whose repetition would show.
+// mutating returns one call of each mutating procedure, chosen so that a second execution would
+// fail or be visible.
 func mutating(s *server) map[string][]byte {
 	root := s.root("/data")
 	file, guarded := s.create(root, "file", attrs{}), s.create(root, "guarded", attrs{})
@@ -78,8 +78,8 @@ func (s *server) snapshot() string {
 	return b.String()
 }
 
-// TestExactlyOnce repeats every mutating call: at once, from another port, and on the replica after
-// a restart. Each repetition gets the recorded reply and changes nothing.
+// TestExactlyOnce repeats every mutating call immediately, from another port, and on the replica
+// after a restart. Each repetition must get the recorded reply and change nothing.
 func TestExactlyOnce(t *testing.T) {
 	s := newServer(t)
 	for name, record := range mutating(s) {
@@ -198,7 +198,7 @@ func checkCache(t *testing.T, rc *replyCache) {
 		if rc.entries[e.key] != e {
 			t.Fatalf("entry %d is not in the map", e.index)
 		}
-		if e.next == nil && rc.youngest != e {
+		if e.next == nil && rc.newest != e {
 			t.Fatal("the list does not end with the youngest")
 		}
 		last = e.index
@@ -213,20 +213,20 @@ func checkCache(t *testing.T, rc *replyCache) {
 	}
 	for client, cl := range rc.clients {
 		n, last := 0, uint64(0)
-		for e := cl.oldest; e != nil; e = e.younger {
+		for e := cl.oldest; e != nil; e = e.newer {
 			if e.index <= last || e.key.client != client {
 				t.Fatalf("client's entry %d follows %d", e.index, last)
 			}
 			last = e.index
 			n++
 		}
-		if n != cl.count || n != perClient[client] || n > drcClientEntries || cl.youngest.index != last {
+		if n != cl.count || n != perClient[client] || n > drcClientEntries || cl.newest.index != last {
 			t.Fatalf("client has %d entries, counted %d, limit %d", n, cl.count, drcClientEntries)
 		}
 	}
 }
 
-// fill makes n calls that fail, so that they are quick, from a client.
+// fill makes n calls from a client. The calls fail, which makes them fast.
 func (s *server) fill(client string, n int) {
 	s.t.Helper()
 	s.client = netip.MustParseAddrPort(client)
@@ -237,9 +237,9 @@ func (s *server) fill(client string, n int) {
 	}
 }
 
-// TestEverythingUnderWayIsRecognised repeats the oldest of all calls that a client can have under
-// way when a node dies.
-func TestEverythingUnderWayIsRecognised(t *testing.T) {
+// TestAllInFlightCallsAreRecognized repeats the oldest of the calls that a client can have in
+// flight when a node dies.
+func TestAllInFlightCallsAreRecognized(t *testing.T) {
 	s := newServer(t)
 	root := s.root("/data")
 	s.create(root, "f", attrs{})
@@ -285,7 +285,7 @@ func TestCacheLimits(t *testing.T) {
 	}
 }
 
-// TestCacheOfManyClients goes beyond the number of clients among which the cache is shared out.
+// TestCacheOfManyClients exceeds the number of clients among which the cache is shared fairly.
 func TestCacheOfManyClients(t *testing.T) {
 	s := newServer(t)
 	for i := range drcEntries + 50 {
@@ -314,7 +314,7 @@ func TestReplicasAgree(t *testing.T) {
 	other.open()
 	for i, e := range s.entries {
 		if i == len(s.entries)/2 {
-			other.open() // a restart half-way must not matter
+			other.open() // a restart halfway through must not matter
 		}
 		if _, err := other.v.Apply(uint64(i+1), e); err != nil {
 			t.Fatal(err)
@@ -329,7 +329,7 @@ func TestReplicasAgree(t *testing.T) {
 	}
 }
 
-// metadata returns all that the store holds.
+// metadata returns the entire contents of the store.
 func (s *server) metadata() map[string]string {
 	s.t.Helper()
 	all := map[string]string{}
@@ -343,12 +343,13 @@ func (s *server) metadata() map[string]string {
 	return all
 }
 
-// TestRestoreDropsReplies: the call that a client repeats may have been undone by the restore.
+// TestRestoreDropsReplies checks that a restore clears the cache, because it may have undone a call
+// that a client repeats.
 func TestRestoreDropsReplies(t *testing.T) {
 	s := newServer(t)
 	s.fill("10.0.2.1:1", 20)
 	s.fill("10.0.2.2:1", 20)
-	if err := s.v.BeginAnew(s.v.Applied(), volume.Life{Now: s.now, Random: 5, Version: clusterversion.Newest, TakeOver: true}); err != nil {
+	if err := s.v.StartEpoch(s.v.Applied(), volume.Epoch{Now: s.now, Random: 5, Version: clusterversion.Newest, TakeOver: true}); err != nil {
 		t.Fatal(err)
 	}
 	for range 2 {
@@ -362,8 +363,8 @@ func TestRestoreDropsReplies(t *testing.T) {
 	checkCache(t, &s.p.drc)
 }
 
-// TestRepliesAge has a program begin its xids again: what it creates once more must be created, and
-// not be answered by the reply of then.
+// TestRepliesAge simulates a program that restarts its xids. Its repeated create must be executed,
+// not answered with the old reply.
 func TestRepliesAge(t *testing.T) {
 	s := newServer(t)
 	root := s.root("/data")

@@ -10,8 +10,8 @@ const (
 	fsfCanSetTime  = 0x10
 )
 
-// What FSINFO says about sizes. The multiple is a page: anything else makes the host read before it
-// writes.
+// Sizes reported by FSINFO. The multiple is a page, because any other size makes the host read
+// before it writes.
 const (
 	ioMultiple     = 4096
 	preferredDirIO = 64 << 10
@@ -29,7 +29,7 @@ func (c *call) fsStat() bool {
 	c.e.Uint64(s.AvailBytes)
 	c.e.Uint64(s.TotalFiles)
 	c.e.Uint64(s.FreeFiles)
-	c.e.Uint64(s.FreeFiles) // available to the caller: nobody has reserved any
+	c.e.Uint64(s.FreeFiles) // available to the caller; none are reserved
 	c.e.Uint32(0)           // invarsec: may change at any time
 	return true
 }
@@ -62,15 +62,15 @@ func (c *call) pathConf() bool {
 	}
 	c.e.Uint32(volume.MaxLinks)
 	c.e.Uint32(volume.MaxNameBytes)
-	c.e.Bool(true)  // no_trunc: a name too long is an error
+	c.e.Bool(true)  // no_trunc: an overlong name is an error
 	c.e.Bool(true)  // chown_restricted
 	c.e.Bool(false) // case_insensitive
 	c.e.Bool(true)  // case_preserving
 	return true
 }
 
-// beginInfo reads the handle that is all of the arguments and appends status and attributes. When
-// done, the reply is complete.
+// beginInfo reads the handle, which is the only argument, and appends the status and attributes. If
+// done is true, the reply is complete.
 func (c *call) beginInfo(o *object) (ok, done bool) {
 	handle := c.handle()
 	if c.d.Err() != nil {

@@ -42,7 +42,7 @@ func discard[R any](read func(io.Reader) (R, int64, error)) func(io.Reader) erro
 	}
 }
 
-// arguments is a set of arguments of one procedure, for decoding and encoding.
+// arguments holds the arguments of one procedure, for decoding and encoding.
 type arguments interface {
 	ReadFrom(io.Reader) (int64, error)
 	WriteTo(io.Writer) (int64, error)
@@ -72,8 +72,8 @@ var argumentTypes = map[uint32]func() arguments{
 	procCommit:      func() arguments { return &nfsv3.Commit3args{} },
 }
 
-// FuzzCall sends arbitrary arguments to every procedure. Nothing may panic; arguments that go-xdr
-// takes must not be garbage to us; and the reply must be one that go-xdr decodes to its end.
+// FuzzCall sends arbitrary arguments to every procedure. Nothing may panic, arguments that go-xdr
+// accepts must not be rejected as garbage, and go-xdr must be able to decode the entire reply.
 func FuzzCall(f *testing.F) {
 	seed := newServer(f)
 	root := seed.root("/data")
@@ -134,14 +134,14 @@ func FuzzCall(f *testing.F) {
 	})
 }
 
-// lists reports whether replies of a procedure contain names or targets, of which go-xdr takes
-// ASCII only.
+// lists reports whether a procedure's replies contain names or link targets, for which go-xdr
+// accepts only ASCII.
 func lists(proc uint32) bool {
 	return proc == procReaddir || proc == procReaddirplus || proc == procReadlink
 }
 
-// stricter reports whether we may refuse arguments that go-xdr takes: values of enumerations that
-// the protocol does not have.
+// stricter reports whether we may reject arguments that go-xdr accepts, namely enumeration values
+// that the protocol does not define.
 func stricter(args arguments) bool {
 	switch a := args.(type) {
 	case *nfsv3.Write3args:

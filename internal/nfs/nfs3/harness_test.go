@@ -19,8 +19,8 @@ import (
 
 const testVolume = 7
 
-// server is a volume on a store in memory, and a client of it. Calls are encoded and replies
-// decoded by go-xdr, an implementation that shares nothing with ours.
+// server is a volume on an in-memory store, together with a client. Calls are encoded and replies
+// decoded by go-xdr, an implementation that shares no code with ours.
 type server struct {
 	t      testing.TB
 	v      *volume.Volume
@@ -33,12 +33,12 @@ type server struct {
 	auth   rpc.Auth
 	rules  []volume.Rule
 	full   bool
-	// entries are the log, for replicas that shall repeat it.
+	// entries is the log, for other replicas to replay.
 	entries [][]byte
 }
 
-// newServer returns a server that exports /data to everybody, unsquashed, /other in the same way,
-// /ro read-only, /squashed with all callers mapped to user 99, and /hidden to nobody.
+// newServer returns a server that exports /data and /other to all clients without squashing, /ro
+// read-only, /squashed with all callers mapped to user 99, and /hidden to no client.
 func newServer(t testing.TB) *server {
 	t.Helper()
 	s := &server{
@@ -62,10 +62,10 @@ func newServer(t testing.TB) *server {
 	return s
 }
 
-// open opens the volume on whatever the store holds.
+// open opens the volume on the store's current contents.
 func (s *server) open() {
 	s.t.Helper()
-	s.p = New(testVolume)
+	s.p = New()
 	v, err := volume.Open(volume.Config{ID: testVolume, Name: "test", Store: s.store, Programs: []volume.Program{s.p}})
 	if err != nil {
 		s.t.Fatal(err)
@@ -80,7 +80,7 @@ func (s *server) apply(e *volume.Entry) []byte {
 	e.Time = s.now
 	b := e.Encode()
 	s.entries = append(s.entries, e.Encode())
-	defer clear(b) // a node uses its memory again
+	defer clear(b) // a node reuses its memory
 	reply, err := s.v.Apply(s.index, b)
 	if err != nil {
 		s.t.Fatalf("apply %d: %v", s.index, err)
@@ -112,8 +112,8 @@ func (s *server) record(xid, proc uint32, args []byte) []byte {
 	return e.Bytes()
 }
 
-// send delivers a record as the node would: to apply if it mutates, to a read otherwise. It returns
-// the reply record.
+// send delivers a record as a node would, by applying it if it mutates and as a read otherwise. It
+// returns the reply record.
 func (s *server) send(record []byte) []byte {
 	s.t.Helper()
 	entry := volume.Entry{Kind: volume.EntryCall, Client: s.client, Rules: s.rules, Full: s.full, Call: rpctest.MustParse(record)}
@@ -127,7 +127,7 @@ func (s *server) send(record []byte) []byte {
 	return reply.Bytes()
 }
 
-// results strips the header of a reply and returns accept_stat and what follows.
+// results strips the header of a reply and returns accept_stat and the rest.
 func (s *server) results(reply []byte) (rpc.AcceptStat, []byte) {
 	s.t.Helper()
 	d := xdr.NewDecoder(reply)
@@ -209,7 +209,7 @@ func in(dir nfsv3.NfsFh3, name string) nfsv3.Diropargs3 {
 	return nfsv3.Diropargs3{Dir: dir, Name: name}
 }
 
-// attrs is what a sattr3 may say; nil leaves as it is.
+// attrs holds the fields of a sattr3. A nil field is left unchanged.
 type attrs struct {
 	mode, uid, gid *uint32
 	size           *uint64
@@ -249,14 +249,14 @@ func (a attrs) sattr() nfsv3.Sattr3 {
 	return s
 }
 
-// Short forms of the calls that tests need to get somewhere.
+// Shorthands for the calls that tests use for setup.
 
 func (s *server) createHow(dir nfsv3.NfsFh3, name string, how nfsv3.Createhow3) nfsv3.Create3res {
 	s.t.Helper()
 	return do(s, procCreate, &nfsv3.Create3args{Where: in(dir, name), How: how}, nfsv3.ReadCreate3res)
 }
 
-// create makes a file and returns its handle.
+// create creates a file and returns its handle.
 func (s *server) create(dir nfsv3.NfsFh3, name string, a attrs) nfsv3.NfsFh3 {
 	s.t.Helper()
 	res := s.createHow(dir, name, &nfsv3.Createhow3_GUARDED{ObjAttributes: a.sattr()})
@@ -328,8 +328,8 @@ func wantStatus(t testing.TB, what string, got interface{ GetStatus() nfsv3.Nfss
 	}
 }
 
-// wantWcc checks that wcc_data shows a change: both sides are there, and differ in ctime if and
-// only if changed.
+// wantWcc checks that wcc_data has both before and after attributes, and that their ctimes differ
+// if and only if changed is set.
 func wantWcc(t testing.TB, what string, w nfsv3.WccData, changed bool) {
 	t.Helper()
 	before, ok := w.Before.(*nfsv3.PreOpAttr_TRUE)

@@ -7,16 +7,16 @@ import (
 	"holdfast/internal/wire/xdr"
 )
 
-// maxIOBytes is rtmax and wtmax of FSINFO: the most that one READ returns. A WRITE may carry as
-// much as the record layer lets through.
+// maxIOBytes is FSINFO's rtmax and wtmax, and the maximum that one READ returns. A WRITE may carry
+// as much as the record layer allows.
 const maxIOBytes = 1 << 20
 
-// fileSync is FILE_SYNC of stable_how, the only answer to WRITE: the data is on a majority of disks
-// before the reply leaves (RFC 1813 section 3.3.7).
+// fileSync is the stable_how value FILE_SYNC, which every WRITE returns because the data is on a
+// majority of disks before the reply is sent (RFC 1813 section 3.3.7).
 const fileSync = 2
 
-// writeVerifier never changes, on any node and across every failover: no write that was answered is
-// ever lost, so no client ever needs to send data again.
+// writeVerifier is the same on all nodes and across failovers. An acknowledged write is never lost,
+// so clients never need to resend data.
 const writeVerifier = 0x686f6c6466617374 // "holdfast"
 
 // read is NFSPROC3_READ (RFC 1813 section 3.3.6). The data goes from the volume straight into the
@@ -40,7 +40,7 @@ func (c *call) read() bool {
 	base := c.e.Len()
 	c.e.Uint32(uint32(stOK))
 	c.postOp(&o, o.n)
-	// count, eof and the length of the data come before the data, but are known after it.
+	// count, eof and the data length precede the data, but are known only after reading it.
 	at := c.e.Len()
 	c.e.Extend(12)
 	got, eof := 0, off >= o.n.Size
@@ -64,8 +64,8 @@ func (c *call) read() bool {
 	return true
 }
 
-// readable returns how many of count bytes from off are before the end of a file of the given size,
-// as far as one READ goes.
+// readable returns how many of the count bytes at off lie before the end of a file of the given
+// size, capped at the maximum for one READ.
 func readable(size, off uint64, count uint32) int {
 	if off >= size {
 		return 0
@@ -73,9 +73,9 @@ func readable(size, off uint64, count uint32) int {
 	return int(min(size-off, uint64(count), maxIOBytes))
 }
 
-// mayRead checks that o is a file that the caller may read. Execute permission is enough, as a
-// client must read a program to run it and version 3 has no way to say so (RFC 1813 section 4.4);
-// the volume sees to that.
+// mayRead checks that o is a file that the caller may read. The volume also accepts execute
+// permission, because a client must read a program to run it and version 3 cannot express that
+// intent (RFC 1813 section 4.4).
 func (c *call) mayRead(o *object) status {
 	if o.n.Type != volume.TypeFile {
 		return stInval
@@ -124,7 +124,7 @@ func (c *call) mayWrite(o *object, off uint64, count uint32, data []byte) status
 	return statusOf(c.tx.MayOpen(&o.cred, o.n, false, true))
 }
 
-// commit is NFSPROC3_COMMIT (RFC 1813 section 3.3.21). There is nothing left to do: every WRITE was
+// commit is NFSPROC3_COMMIT (RFC 1813 section 3.3.21). It has nothing to do, because every WRITE is
 // stable.
 func (c *call) commit() bool {
 	handle := c.handle()
@@ -147,11 +147,11 @@ func (c *call) commit() bool {
 	return true
 }
 
-// statusBytes is the length of the status that every reply begins with.
+// statusBytes is the length of the status at the start of every reply.
 const statusBytes = 4
 
-// worthRecording reports whether a duplicate of the call must get this reply. NFS3ERR_JUKEBOX asks
-// the client to try again, and nothing was changed.
+// worthRecording reports whether a duplicate of the call must get this reply. NFS3ERR_JUKEBOX is
+// not recorded, because it asks the client to retry and nothing was changed.
 func worthRecording(reply []byte) bool {
 	return len(reply) >= statusBytes && status(xdr.NewDecoder(reply).Uint32()) != stJukebox
 }

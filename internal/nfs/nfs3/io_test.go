@@ -62,7 +62,7 @@ func TestWriteAndRead(t *testing.T) {
 	}
 }
 
-// TestReadLimit checks that one READ returns at most what FSINFO says.
+// TestReadLimit checks that one READ returns no more than the limit in FSINFO.
 func TestReadLimit(t *testing.T) {
 	s := newServer(t)
 	file := s.create(s.root("/data"), "f", attrs{size: p64(3 << 20)})

@@ -6,7 +6,7 @@ import (
 	"holdfast/internal/volume"
 )
 
-// errBadUnion is the decoder's error for a discriminant that the protocol does not have.
+// errBadUnion is the decoder's error for a discriminant that the protocol does not define.
 var errBadUnion = errors.New("nfs3: union discriminant out of range")
 
 // lookup is NFSPROC3_LOOKUP (RFC 1813 section 3.3.3).
@@ -29,7 +29,7 @@ func (c *call) lookup() bool {
 	}
 	found := dir
 	if x, inner := c.tx.Handles().Inner(n.Ino); inner && x.ID != dir.h.Export {
-		// The folder is an export of its own, and under its rules however it was reached.
+		// The directory is a separate export, so its rules apply however it was reached.
 		if _, usable := c.req.Rule(x.ID); !usable {
 			return c.fail(stAccess, &dir)
 		}
@@ -42,8 +42,8 @@ func (c *call) lookup() bool {
 	return true
 }
 
-// find looks up any name, "." and ".." among them. ".." of an export's root is the root itself: no
-// client may leave an export upwards.
+// find looks up any name, including "." and "..". The ".." of an export's root is the root itself,
+// so that clients cannot escape from the export.
 func (c *call) find(dir *object, name []byte) (*volume.Inode, volume.Errno) {
 	switch string(name) {
 	case ".":

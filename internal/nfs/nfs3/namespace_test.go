@@ -45,7 +45,7 @@ func TestLookup(t *testing.T) {
 		{dir, ".", dir},
 		{dir, "..", root},
 		{root, ".", root},
-		{root, "..", root}, // nobody leaves an export upwards
+		{root, "..", root}, // ".." cannot escape from an export
 	} {
 		if got := s.found(c.from, c.name).Object; !cmp.Equal(got, c.want) {
 			t.Errorf("%s leads to %x, want %x", c.name, got, c.want)
@@ -308,7 +308,7 @@ func TestLink(t *testing.T) {
 	}
 }
 
-// TestNamesOfAnyBytes goes around go-xdr, which takes ASCII only.
+// TestNamesOfAnyBytes bypasses go-xdr, which accepts only ASCII.
 func TestNamesOfAnyBytes(t *testing.T) {
 	s := newServer(t)
 	root := s.root("/data")
@@ -321,7 +321,7 @@ func TestNamesOfAnyBytes(t *testing.T) {
 		return e.Bytes()
 	}
 	opaque := func(b []byte) func(*xdr.Encoder) { return func(e *xdr.Encoder) { e.Opaque(b) } }
-	sattr := func(e *xdr.Encoder) { e.Raw(make([]byte, 24)) } // leaves everything as it is
+	sattr := func(e *xdr.Encoder) { e.Raw(make([]byte, 24)) } // changes no attributes
 	call := func(proc uint32, args []byte) *xdr.Decoder {
 		t.Helper()
 		s.xid++

@@ -9,7 +9,7 @@ import (
 
 var _ volume.Postponer = (*Program)(nil)
 
-// Enters implements volume.Postponer: LOOKUP leads into an export that lies within another one.
+// Enters implements volume.Postponer. LOOKUP can enter a nested export.
 func (p *Program) Enters(req *volume.Request, exports []volume.Export, target volume.Export) bool {
 	if req.Call.Proc != procLookup {
 		return false
@@ -24,21 +24,22 @@ func (p *Program) Writes(req *volume.Request) bool {
 	return int(req.Call.Proc) < len(procedures) && procedures[req.Call.Proc].mutates
 }
 
-// Postpone implements volume.Postponer, by NFS3ERR_JUKEBOX and results without attributes.
+// Postpone implements volume.Postponer. It replies with NFS3ERR_JUKEBOX and no attributes.
 func (p *Program) Postpone(req *volume.Request, reply *xdr.Encoder) bool {
 	if int(req.Call.Proc) >= len(procedures) {
 		return false
 	}
 	reply.Uint32(uint32(stJukebox))
-	for range absent(req.Call.Proc) {
+	for range errorAttrCount(req.Call.Proc) {
 		reply.Bool(false)
 	}
 	return true
 }
 
-// absent returns how many optional attributes go with the error of a procedure (RFC 1813 section
-// 3.3): one for what it is about, and two, before and after, where it changes that.
-func absent(proc uint32) int {
+// errorAttrCount returns the number of optional attributes in a procedure's error reply (RFC 1813
+// section 3.3): one for each object that it refers to, or two (before and after) if it changes the
+// object.
+func errorAttrCount(proc uint32) int {
 	switch proc {
 	case procNull, procGetAttr:
 		return 0

@@ -24,9 +24,9 @@ func results[R interface{ GetStatus() nfsv3.Nfsstat3 }](read func(io.Reader) (R,
 	}
 }
 
-// TestPostpone checks that clients can read what asks them to come again.
+// TestPostpone checks that clients can decode the replies that ask them to retry.
 func TestPostpone(t *testing.T) {
-	p := New(1)
+	p := New()
 	for proc, read := range map[uint32]func(io.Reader) (nfsv3.Nfsstat3, int64, error){
 		procGetAttr: results(nfsv3.ReadGetattr3res), procSetAttr: results(nfsv3.ReadSetattr3res), procLookup: results(nfsv3.ReadLookup3res),
 		procAccess: results(nfsv3.ReadAccess3res), procReadlink: results(nfsv3.ReadReadlink3res), procRead: results(nfsv3.ReadRead3res),

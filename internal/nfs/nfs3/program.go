@@ -71,7 +71,7 @@ var procedures = [...]procedure{
 	procCommit:      {run: (*call).commit},
 }
 
-// ProcedureNames are those of RFC 1813, by their numbers.
+// ProcedureNames lists the RFC 1813 procedure names by number.
 var ProcedureNames = [...]string{
 	"NULL", "GETATTR", "SETATTR", "LOOKUP", "ACCESS", "READLINK", "READ", "WRITE", "CREATE", "MKDIR", "SYMLINK", "MKNOD", "REMOVE", "RMDIR", "RENAME", "LINK",
 	"READDIR", "READDIRPLUS", "FSSTAT", "FSINFO", "PATHCONF", "COMMIT",
@@ -79,15 +79,14 @@ var ProcedureNames = [...]string{
 
 // Program executes NFSv3 calls against one volume. It implements volume.Program.
 type Program struct {
-	volumeID uint32
-	drc      replyCache
+	drc replyCache
 }
 
 var _ volume.Program = (*Program)(nil)
 
-// New returns the NFSv3 program of the volume with the given id (volume.Config.ID).
-func New(volumeID uint32) *Program {
-	p := &Program{volumeID: volumeID}
+// New returns the NFSv3 program.
+func New() *Program {
+	p := new(Program)
 	p.drc.reset()
 	return p
 }
@@ -95,8 +94,8 @@ func New(volumeID uint32) *Program {
 // Number implements volume.Program.
 func (p *Program) Number() (prog, vers uint32) { return rpc.ProgNFS, Version }
 
-// Mutates implements volume.Program. A mutating procedure that the request's rules refuse already
-// (no access, read-only) need not be logged: its answer is an error whatever the state is.
+// Mutates implements volume.Program. A mutating procedure that the request's rules already refuse
+// (no access, read-only) need not be logged, because it fails regardless of the state.
 func (p *Program) Mutates(req *volume.Request) bool {
 	if int(req.Call.Proc) >= len(procedures) || !procedures[req.Call.Proc].mutates {
 		return false
@@ -110,7 +109,7 @@ func (p *Program) Mutates(req *volume.Request) bool {
 	return ok && !rule.ReadOnly
 }
 
-// Scope implements volume.Scoped. What is no handle, or is cut off, needs no rule to be refused.
+// Scope implements volume.Scoped. An invalid or truncated handle is refused without a rule.
 func (p *Program) Scope(req *volume.Request) (s volume.Scope, ok bool) {
 	d := xdr.NewDecoder(req.Call.Args)
 	add := func() {
@@ -121,7 +120,7 @@ func (p *Program) Scope(req *volume.Request) (s volume.Scope, ok bool) {
 	add()
 	switch req.Call.Proc {
 	case procLookup:
-		return s, false // it may lead into an export that lies within this one
+		return s, false // it may enter a nested export
 	case procRename:
 		d.Opaque(^uint32(0)) // the old name
 		add()
@@ -143,8 +142,8 @@ func (p *Program) Execute(tx *volume.Tx, req *volume.Request, reply *xdr.Encoder
 	return p.Once(tx, req, reply, func() rpc.AcceptStat { return p.run(proc, tx, req, reply) })
 }
 
-// Once lets run execute a call that changes something and append its results to reply, unless that
-// was done before: then it is the recorded results that are appended. Package nlm needs it, too.
+// Once calls run to execute a mutating call and append its results to reply. If the call was
+// already executed, Once appends the recorded results instead. It is exported for package nlm.
 func (p *Program) Once(tx *volume.Tx, req *volume.Request, reply *xdr.Encoder, run func() rpc.AcceptStat) rpc.AcceptStat {
 	key, recorded, ok := p.drc.find(req)
 	if ok {
@@ -159,8 +158,8 @@ func (p *Program) Once(tx *volume.Tx, req *volume.Request, reply *xdr.Encoder, r
 	return stat
 }
 
-// calls holds *call values for reuse: they escape through the procedure table, and a call should
-// not cost an allocation for it.
+// calls pools *call values, which escape through the procedure table and would otherwise cost an
+// allocation per call.
 var calls = sync.Pool{New: func() any { return new(call) }}
 
 func (p *Program) run(proc *procedure, tx *volume.Tx, req *volume.Request, reply *xdr.Encoder) rpc.AcceptStat {
@@ -176,7 +175,7 @@ func (p *Program) run(proc *procedure, tx *volume.Tx, req *volume.Request, reply
 	return rpc.Success
 }
 
-// errNoCommand is returned by Command for what is not one from Ages.
+// errNoCommand is returned by Command for a payload that did not come from Ages.
 var errNoCommand = errors.New("nfs3: not a command of this program")
 
 // Command implements volume.Program.

@@ -5,22 +5,23 @@ import (
 	"holdfast/internal/wire/xdr"
 )
 
-// Cookies of the entries that the volume does not store. Its own begin at firstCookie.
+// Cookies of the entries that the volume does not store. The volume's own cookies start at
+// firstCookie.
 const (
 	cookieDot    = 1
 	cookieDotDot = 2
 	firstCookie  = 512
 )
 
-// cookieVerifier is constant: a cookie stays good for ever, on every node (RFC 1813 section
-// 3.3.16).
+// cookieVerifier is constant, because a cookie stays valid forever and on every node (RFC 1813
+// section 3.3.16).
 const cookieVerifier = 0
 
-// maxReaddirBytes bounds one reply, whatever the client asks for: a listing holds the volume's lock
-// while it is put together.
+// maxReaddirBytes bounds one reply regardless of the client's request, because building a listing
+// holds the volume's lock.
 const maxReaddirBytes = 128 << 10
 
-// Lengths of what surrounds the entries of a listing.
+// Sizes of the fixed parts of a listing.
 const (
 	listingTailBytes = 8                                                                                  // no further entry, eof
 	entryFixedBytes  = 4 + 8 + 4 + 8                                                                      // an entry follows, fileid, name length, cookie
@@ -30,7 +31,7 @@ const (
 	_                = uint(maxReaddirBytes - listingHeadBytes - listingTailBytes - plusFixedBytes - 256) // at least one entry fits
 )
 
-// listing is a READDIR or READDIRPLUS reply in the making.
+// listing is a READDIR or READDIRPLUS reply under construction.
 type listing struct {
 	c     *call
 	dir   *object
@@ -44,7 +45,7 @@ type listing struct {
 // readdir is NFSPROC3_READDIR (RFC 1813 section 3.3.16).
 func (c *call) readdir() bool {
 	handle, cookie := c.handle(), c.d.Uint64()
-	c.d.Fixed(8) // verifier: ours is constant, and an old one does no harm
+	c.d.Fixed(8) // verifier; ours is constant, and an old verifier is harmless
 	count := c.d.Uint32()
 	if c.d.Err() != nil {
 		return false
@@ -95,7 +96,7 @@ func (c *call) list(handle []byte, cookie uint64, dirCount, maxCount uint32, plu
 	return true
 }
 
-// mayList checks permission and whether the cookie can be one of ours.
+// mayList checks permission and that the cookie could have come from this server.
 func (c *call) mayList(dir *object, cookie uint64) status {
 	if c.tx.Access(&dir.cred, dir.n, volume.AccessRead) == 0 {
 		return stAccess
@@ -129,7 +130,7 @@ func (l *listing) fill(cookie uint64) (eof bool, errno volume.Errno) {
 	return l.c.tx.ReadDir(l.dir.n, cookie, l.add)
 }
 
-// add appends one entry, or reports that there is no room for it.
+// add appends one entry, or returns false if there is no space for it.
 func (l *listing) add(e volume.DirEntry) bool {
 	name := len(e.Name) + xdr.Pad(len(e.Name))
 	size, info := entryFixedBytes+name, entryFixedBytes+name
@@ -137,14 +138,15 @@ func (l *listing) add(e volume.DirEntry) bool {
 	if l.plus {
 		size = plusBareBytes + name
 		var errno volume.Errno
-		// Of a folder that is an export of its own the client learns more by LOOKUP.
+		// For a directory that is a separate export, the client must use LOOKUP to learn more.
 		if x, inner := l.c.tx.Handles().Inner(e.Ino); inner && x.ID != l.dir.h.Export {
 			n = nil
 		} else if n, errno = l.c.tx.Inode(e.Ino, 0); errno == volume.OK {
 			size = plusFixedBytes + name
 		}
 	}
-	// The first entry need not fit dircount, which is a hint: the client must be able to get on.
+	// The first entry need not fit dircount, which is only a hint, because the client must be able
+	// to make progress.
 	if l.c.e.Len()+size > l.limit || l.plus && l.count > 0 && info > l.names {
 		l.full = true
 		return false

@@ -69,8 +69,8 @@ func TestReaddir(t *testing.T) {
 	}
 }
 
-// TestReaddirWhileRemoving checks that a client that removes what it was shown, as rm -r does,
-// misses nothing.
+// TestReaddirWhileRemoving checks that a client that removes entries as it lists them, as rm -r
+// does, misses nothing.
 func TestReaddirWhileRemoving(t *testing.T) {
 	s := newServer(t)
 	dir := s.mkdir(s.root("/data"), "d")
@@ -175,8 +175,8 @@ func TestReaddirplus(t *testing.T) {
 	}
 }
 
-// An export within another is under its own rules also for clients that mounted the outer one.
-func TestExportWithinAnother(t *testing.T) {
+// A nested export's own rules also apply to clients that mounted the outer export.
+func TestNestedExport(t *testing.T) {
 	s := newServer(t)
 	var specs []volume.ExportSpec
 	for _, path := range []string{"/data", "/data/closed", "/data/ro"} {
@@ -203,6 +203,6 @@ func TestExportWithinAnother(t *testing.T) {
 		}
 	}
 	if entries != 2 {
-		t.Errorf("%d folders are listed, want 2", entries)
+		t.Errorf("%d directories are listed, want 2", entries)
 	}
 }

@@ -21,10 +21,10 @@ func (c *call) removeKind(kind volume.RemoveKind) bool {
 	if st == stOK {
 		st = statusOf(c.tx.Remove(&dir.cred, dir.n, string(arg.name), kind))
 	}
-	return c.failWcc(st, &dir) // success looks the same
+	return c.failWcc(st, &dir) // a successful reply has the same form
 }
 
-// checkRemoveName is checkName with the statuses that RFC 1813 section 3.3.13 asks for "." and
+// checkRemoveName is checkName with the statuses that RFC 1813 section 3.3.13 requires for "." and
 // "..".
 func checkRemoveName(name []byte, kind volume.RemoveKind) status {
 	switch {
@@ -61,8 +61,8 @@ func (c *call) rename() bool {
 	return true
 }
 
-// checkRename refuses what no directory allows. An export is a file system of its own to its
-// clients.
+// checkRename rejects renames that no directory allows. Clients see each export as a separate file
+// system.
 func checkRename(from, to *object, oldName, newName []byte) status {
 	if from.h.Export != to.h.Export {
 		return stXDev

@@ -36,8 +36,8 @@ const (
 	stJukebox     = status(nfsstatus.ErrDelay)
 )
 
-// statusOf returns the version 3 status for an outcome of the volume. Errors that only version 4
-// has become the nearest thing that a version 3 client has a meaning for.
+// statusOf converts a volume error to a version 3 status. Errors that exist only in version 4 map
+// to the closest status that a version 3 client understands.
 func statusOf(e nfsstatus.Status) status {
 	switch st := status(e); st {
 	case stOK, stPerm, stNoEnt, stIO, stNXIO, stAccess, stExist, stXDev, stNotDir, stIsDir, stInval, stFBig, stNoSpace, stROFS, stMLink,

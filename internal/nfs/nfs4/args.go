@@ -9,9 +9,9 @@ import (
 	"holdfast/internal/wire/xdr"
 )
 
-// args holds the decoded arguments of one operation. It is shared by all of them, so that decoding
-// allocates nothing; only the fields that an operation's decode function sets mean anything to its
-// run function. Slices alias the request.
+// args holds the decoded arguments of one operation. All operations share it so that decoding does
+// not allocate. A run function may use only the fields that its decode function sets. Slices alias
+// the request.
 type args struct {
 	fh       []byte
 	name     []byte // component; the old name of RENAME
@@ -23,8 +23,8 @@ type args struct {
 	bits     bitmap
 	stateid  state.StateID
 	offset   uint64
-	length   uint64 // also a cookie of READDIR
-	count    uint32 // also access bits, direction, style: the one number of an operation that has but one
+	length   uint64 // also the READDIR cookie
+	count    uint32 // also access bits, direction or style, for operations with a single numeric argument
 	dirCount uint32
 	clientID uint64
 	session  state.SessionID
@@ -39,7 +39,7 @@ type args struct {
 	stateids []state.StateID
 }
 
-// fattr is a fattr4 (RFC 8881 section 3.3.10) whose values have not been looked at.
+// fattr is a fattr4 (RFC 8881 section 3.3.10) whose values are not decoded yet.
 type fattr struct {
 	mask bitmap
 	vals []byte
@@ -118,9 +118,9 @@ func decodeCreate(a *args, d *xdr.Decoder) {
 	a.attrs = a.decodeFattr(d)
 }
 
-// Limits of single arguments, for the decoder; what the operation itself allows is less or equal.
+// Decoder limits for individual arguments. The operations may enforce lower limits.
 const (
-	// maxWriteOnWire lets the record's own size be the limit of a WRITE's data.
+	// maxWriteOnWire leaves the size of WRITE data limited only by the record size.
 	maxWriteOnWire = math.MaxInt32
 	maxLinkOnWire  = 1 << 16 // longer than MaxSymlinkBytes, so that a long target is NAMETOOLONG
 	// maxTestStateids bounds TEST_STATEID; Linux sends one at a time.
@@ -130,9 +130,9 @@ const (
 	maxOIDs         = 64
 )
 
-// errBadEnum is a value that an XDR enumeration does not have (RFC 4506 section 4.3); the operation
-// answers NFS4ERR_BADXDR.
-var errBadEnum = errors.New("nfs4: value is not in its enumeration")
+// errBadEnum reports a value that is not in its XDR enumeration (RFC 4506 section 4.3). The
+// operation returns NFS4ERR_BADXDR.
+var errBadEnum = errors.New("nfs4: invalid enumeration value")
 
 func decodeIO(a *args, d *xdr.Decoder) { // ALLOCATE, DEALLOCATE
 	a.stateid = decodeStateid(d)

@@ -42,7 +42,7 @@ const (
 	claimDelegPrevFH  = 6
 )
 
-// openArgs is OPEN4args. The seqid and the owner's client id mean nothing in NFSv4.1 (section
+// openArgs is OPEN4args. The seqid and the owner's client ID are ignored in NFSv4.1 (section
 // 18.16.3).
 type openArgs struct {
 	access, deny uint32
@@ -103,8 +103,8 @@ func (o *openArgs) decodeHow(a *args, d *xdr.Decoder) {
 	}
 }
 
-// decodeOwner reads a state_owner4 and drops its client id: in NFSv4.1 it is the session's (RFC
-// 8881 section 2.4, 18.10.3, 18.16.3).
+// decodeOwner reads a state_owner4 and discards its client ID, because NFSv4.1 uses the session's
+// (RFC 8881 sections 2.4, 18.10.3 and 18.16.3).
 func decodeOwner(d *xdr.Decoder) []byte {
 	d.Uint64()
 	return d.Opaque(maxOpaqueBytes)
@@ -253,13 +253,13 @@ func decodeChannel(d *xdr.Decoder) state.ChannelAttrs {
 	return c
 }
 
-// callbackSec is what the client offers for its back channel: callback_sec_parms4<> (RFC 8881
-// section 18.36.1), cut down to the first offer that we can use.
+// callbackSec is the security that the client offers for its back channel: callback_sec_parms4<>
+// (RFC 8881 section 18.36.1), reduced to the first usable offer.
 type callbackSec struct {
 	offered bool
 	usable  bool
 	flavor  uint32
-	sys     []byte // the body of an AUTH_SYS credential, as a call's header carries it
+	sys     []byte // the body of an AUTH_SYS credential, as encoded in a call header
 }
 
 func (s *callbackSec) decode(d *xdr.Decoder) {
@@ -287,7 +287,7 @@ func (s *callbackSec) decode(d *xdr.Decoder) {
 	}
 }
 
-// decodeAuthSys returns the bytes of an authsys_parms (RFC 5531 appendix A), checked.
+// decodeAuthSys validates an authsys_parms (RFC 5531 appendix A) and returns its bytes.
 func decodeAuthSys(d *xdr.Decoder) []byte {
 	rest, start := d.Rest(), d.Offset()
 	d.Uint32()    // stamp

@@ -82,12 +82,12 @@ var (
 	)
 	attrsSupported42 = attrsSupported41.or(bitmapOf(attrChangeAttrType, attrModeUmask, attrXattrSupport, attrOpenArguments))
 
-	// attrsSettable are those that a SETATTR may hold; mode_umask only a create (RFC 8275 section
-	// 4.1).
+	// attrsSettable are the attributes that SETATTR accepts. mode_umask is valid only at creation
+	// (RFC 8275 section 4.1).
 	attrsSettable  = bitmapOf(attrSize, attrMode, attrOwner, attrOwnerGroup, attrTimeAccessSet, attrTimeModifySet, attrModeSetMasked)
 	attrsCreatable = attrsSettable.without(bitmapOf(attrModeSetMasked)).or(bitmapOf(attrModeUmask))
 
-	// attrsSpace need space figures of the volume.
+	// attrsSpace are the attributes that need the volume's space statistics.
 	attrsSpace = bitmapOf(attrFilesAvail, attrFilesFree, attrFilesTotal, attrSpaceAvail, attrSpaceFree, attrSpaceTotal)
 	// attrsFromEntry can be answered from a directory entry alone, without reading the inode.
 	attrsFromEntry = bitmapOf(attrType, attrFileID, attrMountedOnFileID, attrRdattrError)
@@ -104,6 +104,6 @@ func supported(minor uint32) bitmap {
 // supported returns the attributes that the compound may ask for.
 func (c *compound) supported() bitmap { return supported(c.minor) }
 
-// exclcreat returns suppattr_exclcreat (RFC 8881 section 5.8.1.14): everything that can be set at
-// creation, as no attribute is needed to keep the verifier.
+// exclcreat returns suppattr_exclcreat (RFC 8881 section 5.8.1.14). It includes everything that can
+// be set at creation, because no attribute is used to store the verifier.
 func exclcreat(minor uint32) bitmap { return attrsCreatable.and(supported(minor)) }

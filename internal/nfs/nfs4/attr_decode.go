@@ -10,12 +10,12 @@ import (
 	"holdfast/internal/wire/xdr"
 )
 
-// setAttrs is a decoded fattr4 of SETATTR, CREATE or OPEN. The volume.SetAttr that into fills
-// points into it.
+// setAttrs is a decoded fattr4 of SETATTR, CREATE or OPEN. The volume.SetAttr returned by its into
+// method points to these fields.
 type setAttrs struct {
 	mask         bitmap
 	mode         uint32
-	modeMask     uint32 // of mode_set_masked; otherwise all bits
+	modeMask     uint32 // from mode_set_masked; otherwise all bits
 	uid, gid     uint32
 	size         uint64
 	atime, mtime int64
@@ -23,9 +23,9 @@ type setAttrs struct {
 	mtimeNow     bool
 }
 
-// decode reads f, which may hold the attributes of allowed and no others: NFS4ERR_ATTRNOTSUPP for
-// what this minor version does not have, NFS4ERR_INVAL for what cannot be set (RFC 8881 section
-// 18.30.3).
+// decode reads f, which may contain only the attributes in allowed. It returns NFS4ERR_ATTRNOTSUPP
+// for attributes that this minor version does not support, and NFS4ERR_INVAL for attributes that
+// cannot be set (RFC 8881 section 18.30.3).
 func (s *setAttrs) decode(f fattr, minor uint32, allowed bitmap) status {
 	*s = setAttrs{mask: f.mask, modeMask: 0o7777}
 	if !f.mask.without(supported(minor)).empty() {
@@ -96,7 +96,7 @@ func checkMode(mode uint32) status {
 	return statusOK
 }
 
-// into returns what to change on an object whose mode is now mode (0 at creation).
+// into returns the changes to apply to an object with the given current mode (0 at creation).
 func (s *setAttrs) into(mode uint32) volume.SetAttr {
 	var out volume.SetAttr
 	if s.mask.has(attrMode) || s.mask.has(attrModeUmask) || s.mask.has(attrModeSetMasked) {
@@ -125,11 +125,11 @@ func (s *setAttrs) into(mode uint32) volume.SetAttr {
 	return out
 }
 
-// maxOwnerBytes bounds "number@domain"; a longer owner is a name that we cannot map anyway.
+// maxOwnerBytes limits "number@domain". A longer owner is a name that cannot be mapped anyway.
 const maxOwnerBytes = 1024
 
-// decodeID reads an owner: a decimal number, alone or before an '@' (RFC 8881 section 5.9). We map
-// no names: AUTH_SYS carries numbers, and clients send them as such.
+// decodeID reads an owner, which is a decimal number, alone or followed by '@' (RFC 8881 section
+// 5.9). It does not map names: AUTH_SYS carries numbers, and clients send owners as numbers.
 func decodeID(d *xdr.Decoder) (uint32, status) {
 	b := d.Opaque(maxOwnerBytes)
 	if d.Err() != nil {
@@ -141,8 +141,7 @@ func decodeID(d *xdr.Decoder) (uint32, status) {
 	if i := bytes.IndexByte(b, '@'); i >= 0 {
 		b = b[:i]
 	}
-	// ParseUint takes no sign but underscores never with base 10; a leading zero is no number that
-	// a client makes.
+	// With base 10, ParseUint rejects signs and underscores. No client generates leading zeros.
 	if len(b) == 0 || len(b) > 10 || len(b) > 1 && b[0] == '0' {
 		return 0, errBadOwner
 	}
@@ -153,9 +152,9 @@ func decodeID(d *xdr.Decoder) (uint32, status) {
 	return uint32(id), statusOK
 }
 
-// decodeTime reads a settime4 (RFC 8881 section 5.8.2.37). A time that cannot be stored becomes the
-// nearest that can, as with every file system of Linux: programs that copy files set the mode after
-// the times, and would not come to it.
+// decodeTime reads a settime4 (RFC 8881 section 5.8.2.37). An out-of-range time is clamped, as in
+// all Linux file systems: copy tools set the mode after the times, and an error would make them
+// skip that step.
 func (s *setAttrs) decodeTime(d *xdr.Decoder) (ns int64, now bool, st status) {
 	switch d.Uint32() {
 	case 0: // SET_TO_SERVER_TIME4

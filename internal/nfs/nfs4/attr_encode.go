@@ -9,15 +9,15 @@ import (
 	"holdfast/internal/wire/xdr"
 )
 
-// object is what attributes are read from: an inode, or a pseudo node when n is nil.
+// object is the source of attribute values: an inode, or a pseudo node if n is nil.
 type object struct {
 	fh *filehandle
 	n  *volume.Inode
-	// space holds the volume's figures if the request asked for any of them.
+	// space holds the volume's space statistics if the request asked for any.
 	space volume.FSStat
 }
 
-// object returns the current filehandle's object for attributes.
+// object returns the source of attribute values for fh.
 func (c *compound) object(fh *filehandle, want bitmap) (object, status) {
 	if !fh.set {
 		return object{}, errNoFileHandle
@@ -33,23 +33,24 @@ func (c *compound) object(fh *filehandle, want bitmap) (object, status) {
 	if st != statusOK {
 		return o, st
 	}
-	o.n, st = c.look(n, want)
+	o.n, st = c.visibleInode(n, want)
 	return o, st
 }
 
-// look returns n as the client is to be told of it that asks for some attributes.
-func (c *compound) look(n *volume.Inode, want bitmap) (*volume.Inode, status) {
-	if want.and(attrsWritten).empty() {
+// visibleInode returns n as it should be reported to a client that asks for the attributes in want.
+func (c *compound) visibleInode(n *volume.Inode, want bitmap) (*volume.Inode, status) {
+	if want.and(attrsDelegated).empty() {
 		return n, statusOK
 	}
-	if _, written := c.p.tables.WriterBeside(c.client, n.Ino); written && !c.tx.ReadOnly() && !c.p.Mutates(c.req) {
-		// The read of a courtesy client must not revoke anything. Its next try goes past the log.
+	if _, written := c.p.tables.OtherWriter(c.client, n.Ino); written && !c.tx.ReadOnly() && !c.p.Mutates(c.req) {
+		// A courtesy client's read must not revoke anything. Its retry bypasses the log.
 		return nil, errDelay
 	}
-	return c.tx.Look(n)
+	return c.tx.ClientView(n)
 }
 
-// encodeFattr appends the fattr4 of o: those of want that this minor version supports.
+// encodeFattr appends the fattr4 of o, with the attributes in want that this minor version
+// supports.
 func (c *compound) encodeFattr(e *xdr.Encoder, want bitmap, o *object) {
 	mask := want.and(c.supported()).without(attrsWriteOnly)
 	mask.encode(e)
@@ -72,8 +73,8 @@ func (c *compound) encodeAttrs(e *xdr.Encoder, mask bitmap, o *object) {
 	})
 }
 
-// encodeServerAttr appends an attribute that is the same for every object of the server or of the
-// volume, and reports whether attr is one.
+// encodeServerAttr appends attr if it is a server-wide or volume-wide attribute, and reports
+// whether it did.
 func (c *compound) encodeServerAttr(e *xdr.Encoder, attr uint, o *object) bool {
 	switch attr {
 	case attrSupportedAttrs:
@@ -119,8 +120,9 @@ func (c *compound) encodeServerAttr(e *xdr.Encoder, attr uint, o *object) bool {
 	return true
 }
 
-// encodeOpenArguments appends an open_arguments4: what an OPEN may ask for (RFC 9754 section 3). In
-// each bitmap the bits are the numbers of the values. What that RFC adds to OPEN is not there.
+// encodeOpenArguments appends an open_arguments4, which lists the OPEN arguments that the server
+// supports (RFC 9754 section 3). In each bitmap, the bit number is the argument's value. That RFC's
+// own extensions to OPEN are not included.
 func encodeOpenArguments(e *xdr.Encoder) {
 	bitmapOf(uint(state.AccessRead), uint(state.AccessWrite), uint(state.AccessBoth)).encode(e)
 	bitmapOf(0, uint(state.DenyRead), uint(state.DenyWrite), uint(state.DenyBoth)).encode(e)
@@ -185,7 +187,7 @@ func (c *compound) encodeInodeAttr(e *xdr.Encoder, attr uint, o *object) {
 	}
 }
 
-// pseudoDirBytes is the size that a pseudo node shows: one block, as small directories do.
+// pseudoDirBytes is the reported size of a pseudo node: one block, like a small directory.
 const pseudoDirBytes = 4096
 
 func (c *compound) encodePseudoAttr(e *xdr.Encoder, attr uint, path string) {
@@ -213,9 +215,9 @@ func (c *compound) encodePseudoAttr(e *xdr.Encoder, attr uint, path string) {
 	}
 }
 
-// mountedOn returns mounted_on_fileid (RFC 8881 section 5.8.2.20): for an export's root the number
-// of what it covers, a pseudo node or, when the export lies in another one that the client walks
-// through, the same folder there.
+// mountedOn returns mounted_on_fileid (RFC 8881 section 5.8.2.20). For an export's root, this is
+// the fileid of the object that it covers: a pseudo node or, if the client reaches it through an
+// enclosing export, the same directory in that export.
 func (c *compound) mountedOn(ino volume.Ino, fh *filehandle) volume.Ino {
 	x, ok := c.tx.Handles().Export(fh.h.Export)
 	if !ok || x.Root != ino || x.Path == pseudoRoot {
@@ -233,8 +235,8 @@ func encodeID(e *xdr.Encoder, id uint32) {
 	e.Opaque(strconv.AppendUint(buf[:0], uint64(id), 10))
 }
 
-// encodeTime appends an nfstime4 (RFC 8881 section 3.3.1): nanoseconds count upwards from seconds
-// also before the epoch.
+// encodeTime appends an nfstime4 (RFC 8881 section 3.3.1). The nanoseconds are never negative, even
+// for times before the Unix epoch.
 func encodeTime(e *xdr.Encoder, ns int64) {
 	sec, nsec := ns/int64(time.Second), ns%int64(time.Second)
 	if nsec < 0 {

@@ -15,26 +15,29 @@ import (
 const (
 	// cbSequenceBytes is the length of CB_SEQUENCE4resok: a session and four numbers.
 	cbSequenceBytes = 16 + 4*4
-	// noteCallsEvery is after how many callbacks of a session the replicas are told their number.
-	noteCallsEvery = 16
-	// maxSeqProbes bounds one search for that number. The next callback goes on with it.
+	// callbackSeqInterval is the number of callbacks after which a session's callback sequence
+	// number is replicated.
+	callbackSeqInterval = 16
+	// maxSeqProbes limits one search for that number. The next callback continues the search.
 	maxSeqProbes = 4096
 )
 
 // backSlot is the first slot of a session's back channel. Callbacks are sent one at a time.
 //
-// Callbacks are not in the log, so only the client knows exactly at which number an earlier leader
-// has left the slot. The tables know a number that is not far before it (Front.called).
+// Callbacks are not logged, so only the client knows the exact sequence number at which an earlier
+// leader left the slot. The tables hold a slightly older number (see Leader.callbackSeqCommand).
 type backSlot struct {
-	busy chan struct{} // has an element while a callback is under way, and guards exact
-	// last is a number that the client has seen; exact says that it has seen no later one.
+	busy chan struct{} // holds a token while a callback is in flight; guards exact
+	// last is a sequence number that the client has seen. exact is true if it has seen no later
+	// number.
 	last  atomic.Uint32
 	exact bool
 }
 
-// call sends a CB_COMPOUND of CB_SEQUENCE and op. Where the slot's number is not certain it is
-// found by CB_SEQUENCE alone: a client may answer a number that it has seen with the reply that it
-// gave then, which would look as if it had executed op (RFC 8881 section 2.10.6.1).
+// call sends a CB_COMPOUND consisting of CB_SEQUENCE and op. If the slot's sequence number is
+// uncertain, call first probes for it with CB_SEQUENCE alone. Otherwise the client might answer a
+// used number with a cached reply, which would look as if it had executed op (RFC 8881 section
+// 2.10.6.1).
 func (b *backSlot) call(ctx context.Context, conn BackChannel, id state.SessionID, info *state.SessionInfo, op []byte) ([]byte, error) {
 	select {
 	case b.busy <- struct{}{}:
@@ -67,10 +70,10 @@ func (b *backSlot) call(ctx context.Context, conn BackChannel, id state.SessionI
 			return result, nil
 		}
 	}
-	return nil, fmt.Errorf("%w: the number of its slot is not found yet", errCallbackRefused)
+	return nil, fmt.Errorf("%w: the slot's sequence number has not been found yet", errCallbackRefused)
 }
 
-// try sends the compound once and returns the status of its CB_SEQUENCE, that of the whole, and the
+// try sends the compound once. It returns the status of CB_SEQUENCE, the overall status, and the
 // result of op, which may be nil (RFC 8881 sections 20.2 and 20.9).
 func (b *backSlot) try(ctx context.Context, conn BackChannel, id state.SessionID, info *state.SessionInfo, op []byte) (seq, overall status, result []byte, err error) {
 	minor, auth := decodeCallbackSec(info.CBSec)
@@ -78,7 +81,7 @@ func (b *backSlot) try(ctx context.Context, conn BackChannel, id state.SessionID
 	e.String("") // tag
 	e.Uint32(minor)
 	e.Uint32(0)                           // callback_ident
-	e.Uint32(uint32(1 + min(len(op), 1))) // how many operations
+	e.Uint32(uint32(1 + min(len(op), 1))) // number of operations
 	e.Uint32(opnumCBSequence)
 	e.Fixed(id[:])
 	e.Uint32(b.last.Load() + 1)
@@ -101,7 +104,7 @@ func (b *backSlot) try(ctx context.Context, conn BackChannel, id state.SessionID
 	if d.Err() != nil || opnum != opnumCBSequence {
 		return 0, 0, nil, fmt.Errorf("%w: malformed reply", errCallbackRefused)
 	}
-	if seq == statusOK && overall == errRetryUncachedRep { // Linux says so on the operation after CB_SEQUENCE
+	if seq == statusOK && overall == errRetryUncachedRep { // Linux reports this on the operation after CB_SEQUENCE
 		seq = overall
 	}
 	if seq == statusOK {
@@ -110,12 +113,12 @@ func (b *backSlot) try(ctx context.Context, conn BackChannel, id state.SessionID
 	return seq, overall, d.Rest(), nil
 }
 
-// called returns the command that tells the replicas how far the callbacks of busy sessions have
-// come, nil if there are none. The tables' lock and f.mu are held.
-func (f *Front) called() (command []byte) {
+// callbackSeqCommand returns the command that replicates the callback sequence numbers of busy
+// sessions, or nil if there are none. The caller holds the tables' lock and f.mu.
+func (f *Leader) callbackSeqCommand() (command []byte) {
 	var busy []state.SessionID
 	for id, s := range f.sessions {
-		if info, st := f.p.tables.Session(id); st == statusOK && s.back.last.Load()-info.CBSeq >= noteCallsEvery {
+		if info, st := f.p.tables.Session(id); st == statusOK && s.back.last.Load()-info.CBSeq >= callbackSeqInterval {
 			busy = append(busy, id)
 		}
 	}
@@ -123,7 +126,7 @@ func (f *Front) called() (command []byte) {
 		return nil
 	}
 	slices.SortFunc(busy, func(a, b state.SessionID) int { return bytes.Compare(a[:], b[:]) })
-	command = []byte{commandCalled}
+	command = []byte{commandCallbackSeq}
 	for _, id := range busy {
 		command = binary.BigEndian.AppendUint32(append(command, id[:]...), f.sessions[id].back.last.Load())
 	}

@@ -8,12 +8,13 @@ import (
 	"holdfast/internal/nfs/nfs4/state"
 )
 
-// A session may live for months, under many leaders. Each of them reaches the client soon, however
-// many callbacks there have been, and none takes an old reply for that to its own callback.
+// A session may live for months, under many leaders. Each leader reaches the client quickly,
+// however many callbacks there have been, and never mistakes a cached reply for the reply to its
+// own callback.
 func TestCallbacksOfManyLeaders(t *testing.T) {
 	for name, caches := range map[string]bool{"a client that keeps replies": true, "one that does not": false} {
 		t.Run(name, func(t *testing.T) {
-			s := newFrontServer(t)
+			s := newLeaderServer(t)
 			conn := newFakeConn(t)
 			conn.caches = caches
 			c := s.session(conn, "a")
@@ -30,7 +31,7 @@ func TestCallbacksOfManyLeaders(t *testing.T) {
 					}
 				}
 				s.open()
-				s.f = NewFront(s.p, s.v, 0)
+				s.f = NewLeader(s.p, s.v, 0)
 				s.through(conn, &nfsv4.NfsArgop4_OP_BIND_CONN_TO_SESSION{OpbindConnToSession: nfsv4.BindConnToSession4args{BctsaSessid: c.session, BctsaDir: 3}})
 			}
 		})

@@ -7,7 +7,7 @@ import (
 	"holdfast/internal/wire/xdr"
 )
 
-// Limits on what a client may send; anything beyond is NFS4ERR_BADXDR.
+// Limits on client input. Exceeding one results in NFS4ERR_BADXDR.
 const (
 	maxTagBytes    = 1024 // COMPOUND tag
 	maxAttrBytes   = 8192 // fattr4 values of a SETATTR, CREATE, OPEN or VERIFY
@@ -16,8 +16,8 @@ const (
 	maxNameOnWire  = 4096 // component4; longer than MaxNameBytes, so that a long name is NAMETOOLONG and not BADXDR
 )
 
-// attrUnknown marks a bitmap that had bits beyond the third word set. No attribute has the number,
-// so it is unsupported by construction.
+// attrUnknown marks a bitmap that had bits set beyond the third word. No attribute has this number,
+// so it is always unsupported.
 const attrUnknown = 95
 
 // bitmap is a bitmap4 (RFC 8881 section 3.2) of attribute numbers.
@@ -52,7 +52,7 @@ func (b bitmap) each(fn func(attr uint) bool) {
 	}
 }
 
-// decodeBitmap reads a bitmap4 of any length that the request holds.
+// decodeBitmap reads a bitmap4 of any length that fits in the request.
 func decodeBitmap(d *xdr.Decoder) bitmap {
 	var b bitmap
 	words := d.Count(math.MaxUint32, 4)

@@ -9,8 +9,8 @@ import (
 	"holdfast/internal/nfs/nfs4/state"
 )
 
-func TestWhoDestroysASession(t *testing.T) {
-	s := newFrontServer(t)
+func TestDestroySessionNeedsBoundConn(t *testing.T) {
+	s := newLeaderServer(t)
 	conn := newFakeConn(t)
 	a, idle := s.session(conn, "a"), s.session(conn, "idle")
 	want := func(st status, ops ...nfsv4.NfsArgop4) {
@@ -28,12 +28,12 @@ func TestWhoDestroysASession(t *testing.T) {
 	want(statusOK, destroy(a))
 	a.seq += 5
 	want(state.ErrBadSession, a.sequence())
-	s.f = NewFront(s.p, s.v, 0)
+	s.f = NewLeader(s.p, s.v, 0)
 	want(statusOK, destroy(idle))
 }
 
 func TestCallbackOnAnUnusedSession(t *testing.T) {
-	s := newFrontServer(t)
+	s := newLeaderServer(t)
 	first := newFakeConn(t)
 	c := s.session(first, "a")
 	s.f.ConnClosed(first)

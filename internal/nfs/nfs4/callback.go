@@ -24,37 +24,35 @@ const (
 )
 
 const (
-	// notifyQueue bounds the notifications that wait to be sent. What does not fit is sent later.
+	// notifyQueue limits the number of queued notifications. Any that do not fit are sent later.
 	notifyQueue = 1024
 	// callbackTimeout is how long a client may take to answer.
 	callbackTimeout = 3 * time.Second
 )
 
 var (
-	errCallbackBusy    = errors.New("nfs4: a callback of this session is under way")
+	errCallbackBusy    = errors.New("nfs4: another callback is in progress on this session")
 	errCallbackRefused = errors.New("nfs4: the client answered a callback with an error")
-	errNoBackChannel   = errors.New("nfs4: no connection carries the client's back channel")
+	errNoBackChannel   = errors.New("nfs4: the client has no back channel connection")
 )
 
-// Run recalls delegations, sends notifications about locks that came free, and asks clients whether
-// they are there, until ctx ends. The
-// node runs it while it leads; without it clients poll.
-func (f *Front) Run(ctx context.Context) {
-	defer f.p.front.CompareAndSwap(f, nil)
+// Run recalls delegations, sends lock notifications and probes clients for liveness until ctx is
+// done. The node runs it while it is the leader. Without it, clients poll.
+func (f *Leader) Run(ctx context.Context) {
+	defer f.p.leader.CompareAndSwap(f, nil)
 	var work sync.WaitGroup
-	wait.Go(ctx, &work, func() { f.recallAll(ctx) })
+	wait.Go(ctx, &work, func() { f.runRecalls(ctx) })
 	wait.Go(ctx, &work, func() { f.notifyAll(ctx) })
-	wait.Go(ctx, &work, func() { f.askAll(ctx) })
+	wait.Go(ctx, &work, func() { f.runProbes(ctx) })
 	work.Wait()
 }
 
-// notifyAll tells clients which locks came free, until ctx ends. Each client has a goroutine of its
-// own while there is something to tell it, so that one that does not answer keeps only itself
-// waiting.
-func (f *Front) notifyAll(ctx context.Context) {
+// notifyAll notifies clients of released locks until ctx is done. Each client with pending
+// notifications gets its own goroutine, so an unresponsive client does not delay the others.
+func (f *Leader) notifyAll(ctx context.Context) {
 	var calls sync.WaitGroup
 	defer calls.Wait()
-	later := make(map[state.ClientID][]state.Waiter) // of clients that are being told
+	later := make(map[state.ClientID][]state.Waiter) // queued for clients with a notification in progress
 	done := make(chan state.ClientID)
 	tell := func(id state.ClientID, waiters []state.Waiter) {
 		later[id] = nil
@@ -88,20 +86,21 @@ func (f *Front) notifyAll(ctx context.Context) {
 	}
 }
 
-// notifyLocks tells one client. What fails is repeated for as long as the waiters are to ask.
-func (f *Front) notifyLocks(ctx context.Context, waiters []state.Waiter) {
+// notifyLocks notifies one client. Failed notifications are repeated for as long as the waiters are
+// expected to retry.
+func (f *Leader) notifyLocks(ctx context.Context, waiters []state.Waiter) {
 	for i := range waiters {
 		switch err := f.notifyLock(ctx, &waiters[i]); {
 		case err == nil:
-			f.told(waiters[i].ID)
+			f.markNotified(waiters[i].ID)
 		case !errors.Is(err, errCallbackRefused):
-			return // nor would it hear of the others
+			return // the remaining notifications would fail too
 		}
 	}
 }
 
-// enqueue takes waiters from apply and must not block it.
-func (f *Front) enqueue(waiters []state.Waiter) {
+// enqueue queues waiters for notification. It is called in apply and must not block.
+func (f *Leader) enqueue(waiters []state.Waiter) {
 	for _, w := range waiters {
 		select {
 		case f.notify <- w:
@@ -112,7 +111,7 @@ func (f *Front) enqueue(waiters []state.Waiter) {
 }
 
 // notifyLock sends one CB_NOTIFY_LOCK (RFC 8881 section 20.11).
-func (f *Front) notifyLock(ctx context.Context, w *state.Waiter) error {
+func (f *Leader) notifyLock(ctx context.Context, w *state.Waiter) error {
 	op := xdr.NewEncoder(nil)
 	op.Uint32(opnumCBNotifyLock)
 	op.String(w.Handle)
@@ -122,8 +121,8 @@ func (f *Front) notifyLock(ctx context.Context, w *state.Waiter) error {
 	return err
 }
 
-// call sends a callback of one operation to a client, and returns its nfs_cb_resop4.
-func (f *Front) call(ctx context.Context, client state.ClientID, op []byte) ([]byte, error) {
+// call sends a single-operation callback to a client and returns its nfs_cb_resop4.
+func (f *Leader) call(ctx context.Context, client state.ClientID, op []byte) ([]byte, error) {
 	id, conn, ok := f.leases.BackChannelOf(client)
 	if !ok {
 		return nil, errNoBackChannel
@@ -145,13 +144,13 @@ func (f *Front) call(ctx context.Context, client state.ClientID, op []byte) ([]b
 	defer cancel()
 	result, err := s.back.call(ctx, conn, id, &info, op)
 	if err == nil {
-		f.noteAbsent(client, false)
+		f.setUnreachable(client, false)
 	}
 	return result, err
 }
 
-// null calls a client's procedure that does nothing.
-func (f *Front) null(ctx context.Context, client state.ClientID) error {
+// null calls a client's CB_NULL procedure.
+func (f *Leader) null(ctx context.Context, client state.ClientID) error {
 	id, conn, ok := f.leases.BackChannelOf(client)
 	if !ok {
 		return errNoBackChannel

@@ -11,16 +11,16 @@ import (
 )
 
 const (
-	// rpcReplyBytes is the header of an accepted reply, which counts against a session's
+	// rpcReplyBytes is the size of an accepted reply's header, which counts against a session's
 	// ca_maxresponsesize.
 	rpcReplyBytes = 24
-	// replySlack keeps room for the header of the operation that meets the limit.
+	// replySlack reserves space for the header of the operation that hits the limit.
 	replySlack = 16
-	// unboundReplyBytes limits the replies of compounds outside of sessions, which hold one small
+	// unboundReplyBytes limits the replies of compounds without a session, which hold one small
 	// result.
 	unboundReplyBytes = 8192
-	// mutatingResultBytes is room for the result of any operation that changed something; those
-	// results are small. LOCK's NFS4ERR_DENIED may be longer, but changed nothing.
+	// mutatingResultBytes is enough for the result of any operation that changed something. LOCK's
+	// NFS4ERR_DENIED result may be longer, but then nothing has changed.
 	mutatingResultBytes = 256
 )
 
@@ -33,10 +33,10 @@ type compound struct {
 	e   *xdr.Encoder
 
 	minor uint32
-	ops   uint32 // in the request
+	ops   uint32 // number of operations in the request
 	start int    // offset of COMPOUND4res in e
-	limit int    // most bytes of COMPOUND4res
-	cache bool   // the limit is that of the reply cache
+	limit int    // maximum size of COMPOUND4res in bytes
+	cache bool   // limit comes from the reply cache
 
 	a   args
 	set setAttrs
@@ -53,22 +53,22 @@ type compound struct {
 	credSet        bool
 	inSession      bool
 	client         state.ClientID
-	callable       bool // the client can be called back
+	callable       bool // the client can receive callbacks
 	seq            sequenceArgs
 	print          uint32
-	printed        [12]byte // scratch of fingerprint, here so that it does not escape
+	fingerprintBuf [12]byte // scratch space for fingerprint, kept here to avoid an allocation
 	record, replay bool
 	recorded       []byte // the reply to replay; aliases the tables
 	keepResult     bool   // the failed operation has a result besides its status
-	unrepeatable   bool   // the reply holds what other replicas may see otherwise, see readInApply
+	unrepeatable   bool   // the reply may differ between replicas; see readInApply
 
 	kv     txKV
 	notify []state.Waiter
 	closed []volume.Ino
 }
 
-// txKV mirrors changes of the tables into the volume's metadata. The tables hand out scratch, the
-// volume keeps what it gets: values are copied.
+// txKV mirrors changes to the tables into the volume's metadata. It copies values, because the
+// tables pass scratch buffers and the volume retains its arguments.
 type txKV struct{ tx *volume.Tx }
 
 func (k *txKV) Put(key, value []byte) { k.tx.Put(stateKey, key, bytes.Clone(value)) }
@@ -94,7 +94,7 @@ func (c *compound) release() {
 	compoundPool.Put(c)
 }
 
-// header is what precedes the operations in COMPOUND4args (RFC 8881 section 16.2.1).
+// header is the part of COMPOUND4args that precedes the operations (RFC 8881 section 16.2.1).
 type header struct {
 	tag        []byte
 	minor, ops uint32
@@ -107,7 +107,7 @@ func decodeHeader(d *xdr.Decoder) (header, bool) {
 
 func servedMinor(minor uint32) bool { return minor == 1 || minor == 2 }
 
-// UnservedMinor reports whether a call is a COMPOUND of a minor version that is not served.
+// UnservedMinor reports whether a call is a COMPOUND with an unsupported minor version.
 func UnservedMinor(c *rpc.Call) (minor uint32, unserved bool) {
 	if c.Prog != progNFS || c.Vers != versNFS || c.Proc != procCompound {
 		return 0, false
@@ -141,7 +141,7 @@ func (c *compound) run() rpc.AcceptStat {
 	}
 	c.e.PutUint32(c.start, uint32(st))
 	c.e.PutUint32(countAt, done)
-	if c.record && (st == statusOK || done > 1) { // a SEQUENCE that failed leaves its slot alone
+	if c.record && (st == statusOK || done > 1) { // a failed SEQUENCE leaves its slot unchanged
 		if c.unrepeatable {
 			c.p.tables.RecordUncached(&c.kv, c.seq.session, c.seq.slot, c.seq.seqid, c.print)
 		} else {
@@ -152,7 +152,8 @@ func (c *compound) run() rpc.AcceptStat {
 	return rpc.Success
 }
 
-// finish does what may only follow once the tables are as the compound leaves them.
+// finish releases orphans and notifies waiters, which must wait until the compound has made all its
+// changes to the tables.
 func (c *compound) finish() {
 	for _, ino := range c.closed {
 		c.tx.ReleaseOrphan(ino)
@@ -180,7 +181,7 @@ func (c *compound) runOps() (st status, done uint32) {
 // runOp executes operation i and appends its nfs_resop4.
 func (c *compound) runOp(i uint32) status {
 	op := c.d.Uint32()
-	if c.d.Err() != nil { // no more operations although the count says so
+	if c.d.Err() != nil { // fewer operations than the count announced
 		return c.result(opnumIllegal, errBadXDR)
 	}
 	info := opOf(op, c.minor)
@@ -190,7 +191,7 @@ func (c *compound) runOp(i uint32) status {
 	c.e.Uint32(op)
 	statusAt := c.e.Len()
 	c.e.Uint32(uint32(statusOK))
-	st := place(info, op, i, c.ops)
+	st := checkPosition(info, op, i, c.ops)
 	if st == statusOK {
 		st = c.execute(info)
 	}
@@ -214,16 +215,16 @@ func (c *compound) execute(info *opInfo) status {
 	if c.d.Err() != nil {
 		return errBadXDR
 	}
-	if c.cur.ended != statusOK && info.flags&opLetsGo == 0 {
-		return c.cur.ended
+	if c.cur.invalid != statusOK && info.flags&opReleases == 0 {
+		return c.cur.invalid
 	}
 	if info.flags&opMutates != 0 {
 		if c.tx.ReadOnly() {
-			// Mutates and this table are one, so this cannot be; better an error than a change that
-			// is not logged.
+			// This cannot happen, because Mutates uses the same table. An error is still better
+			// than an unlogged change.
 			return volume.ErrServerFault
 		}
-		if info.flags&opStatusOnly == 0 && !c.room(mutatingResultBytes) {
+		if info.flags&opStatusOnly == 0 && !c.fits(mutatingResultBytes) {
 			return c.tooBig()
 		}
 	}
@@ -237,10 +238,10 @@ func (c *compound) result(op uint32, st status) status {
 	return st
 }
 
-// room reports whether n more bytes fit into the reply.
-func (c *compound) room(n int) bool { return n <= c.roomLeft() }
+// fits reports whether n more bytes fit in the reply.
+func (c *compound) fits(n int) bool { return n <= c.spaceLeft() }
 
-func (c *compound) roomLeft() int { return c.limit - (c.e.Len() - c.start) }
+func (c *compound) spaceLeft() int { return c.limit - (c.e.Len() - c.start) }
 
 // tooBig returns the error for a result that does not fit (RFC 8881 section 2.10.6.4).
 func (c *compound) tooBig() status {
@@ -250,7 +251,7 @@ func (c *compound) tooBig() status {
 	return errRepTooBig
 }
 
-// stateidArg returns the operation's stateid with the special "current" one replaced (RFC 8881
+// stateidArg returns the operation's stateid, resolving the special "current" stateid (RFC 8881
 // section 16.2.3.1.2).
 func (c *compound) stateidArg() (state.StateID, status) {
 	if c.a.stateid != state.CurrentStateID {
@@ -262,7 +263,7 @@ func (c *compound) stateidArg() (state.StateID, status) {
 	return c.curState, statusOK
 }
 
-// regularAndStateid returns what an operation on a regular file by a stateid begins with.
+// regularAndStateid returns the current regular file and the operation's stateid.
 func (c *compound) regularAndStateid() (*volume.Inode, state.StateID, status) {
 	n, st := c.regular()
 	if st != statusOK {
@@ -272,8 +273,8 @@ func (c *compound) regularAndStateid() (*volume.Inode, state.StateID, status) {
 	return n, sid, st
 }
 
-// answerState appends a stateid4, which is the current one from here on.
-func (c *compound) answerState(sid state.StateID) {
+// returnStateid appends a stateid4 and makes it the current stateid.
+func (c *compound) returnStateid(sid state.StateID) {
 	c.curState, c.curStateSet = sid, true
 	c.encodeStateid(sid)
 }
@@ -284,9 +285,9 @@ func (c *compound) encodeStateid(sid state.StateID) {
 	c.e.Fixed(sid.Other[:])
 }
 
-// checkIO decides whether sid allows access (state.AccessRead or AccessWrite) to n, and whether the
-// user may have it: what one user has opened is not for the others of the same client (RFC 8881
-// section 18.32.3).
+// checkIO checks that sid allows access (state.AccessRead or AccessWrite) to n, and that the user
+// has that permission. One user's open does not grant access to other users of the same client (RFC
+// 8881 section 18.32.3).
 func (c *compound) checkIO(n *volume.Inode, sid state.StateID, access uint32) status {
 	st := c.p.tables.CheckIO(c.client, n.Ino, sid, access)
 	if st == state.ErrLocked && c.revokeOpens(&state.OpenArgs{Client: c.client, Ino: n.Ino, Access: access}) {

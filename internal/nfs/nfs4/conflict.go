@@ -10,26 +10,25 @@ import (
 	"holdfast/internal/volume"
 )
 
-// maxConflictWait is for how long a request waits for delegations before its client is told to come
-// again.
+// maxConflictWait is how long a request waits for delegations before its client is told to retry.
 const maxConflictWait = 500 * time.Millisecond
 
-// Conflict is what is in the way of a request: delegations that others have of the files that it
-// changes. Apply would tell the client to come again, and clients take their time: Linux 100 ms by
-// version 4, 5 s by version 3. So the leader looks first, and gives the request to the log when
-// they are back, which takes as long as a round trip.
+// Conflict describes other clients' delegations of the files that a request changes. Apply would
+// tell the client to retry, but clients retry slowly: Linux waits 100 ms with NFSv4 and 5 s with
+// NFSv3. The leader therefore checks first and proposes the request once the delegations are
+// returned, which takes one round trip.
 type Conflict struct {
-	f      *Front
+	f      *Leader
 	client state.ClientID
 	files  []volume.Ino
-	// Recall is the payload of the command (Program.Command) that begins the recall; nil if it is
-	// under way.
+	// Recall is the payload of the command (Program.Command) that starts the recall, or nil if the
+	// recall is already in progress.
 	Recall []byte
 }
 
-// Conflict returns what is in the way of a request that mutates; nil if nothing is. p is the
-// program that it is for.
-func (f *Front) Conflict(req *volume.Request, sum *Summary, p volume.Changer) *Conflict {
+// Conflict returns the delegations that conflict with a mutating request, or nil if there are none.
+// p is the request's program.
+func (f *Leader) Conflict(req *volume.Request, sum *Summary, p volume.Changer) *Conflict {
 	if !f.p.delegated.Load() {
 		return nil
 	}
@@ -58,7 +57,7 @@ func (f *Front) Conflict(req *volume.Request, sum *Summary, p volume.Changer) *C
 	return &c
 }
 
-// Wait returns when nothing is in the way any more, or after some time.
+// Wait returns when the conflict is resolved, or after maxConflictWait.
 func (c *Conflict) Wait(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, maxConflictWait)
 	defer cancel()
@@ -85,19 +84,19 @@ func (c *Conflict) remains() (remains bool) {
 	return remains
 }
 
-// tellDelegations has the leader look at what has become of delegations in apply, and at what
-// was revoked.
-func (p *Program) tellDelegations() {
+// signalDelegations notifies the Leader of the recalls, returns and revocations that happened in
+// apply.
+func (p *Program) signalDelegations() {
 	p.delegated.Store(p.tables.HasDelegations())
 	recalling, returned := p.tables.TakeRecalling(), p.tables.TakeReturned()
 	revocations := p.tables.TakeRevocations()
-	f := p.front.Load()
+	f := p.leader.Load()
 	if f == nil {
 		return
 	}
 	p.losses.add(revocations)
 	if recalling {
-		f.recall()
+		f.signalRecalls()
 	}
 	if returned {
 		f.returns.Signal()

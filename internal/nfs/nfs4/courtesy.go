@@ -5,52 +5,52 @@ import (
 	"holdfast/internal/volume"
 )
 
-// A request that fails because of what a courtesy client holds (state.Tables.Lapse) revokes that
-// state, and is tried again at once. A request that only reads revokes nothing, and is answered as
-// if the state were gone.
+// A request that conflicts with a courtesy client's state (state.Tables.Lapse) revokes that state
+// and is retried immediately. A read-only request revokes nothing and is answered as if the state
+// were gone.
 
-// returned ends a client's being a courtesy client: it has sent a request that goes through the
-// log.
-func (c *compound) returned(id state.ClientID) {
-	if !c.tx.ReadOnly() && c.p.tables.Return(&c.kv, id) {
-		if f := c.p.front.Load(); f != nil {
-			f.leases.Returned(id)
+// reinstate makes a courtesy client an ordinary client again after it has sent a request through
+// the log.
+func (c *compound) reinstate(id state.ClientID) {
+	if !c.tx.ReadOnly() && c.p.tables.Reinstate(&c.kv, id) {
+		if f := c.p.leader.Load(); f != nil {
+			f.leases.Reinstated(id)
 		}
 	}
 }
 
-// revokeOpens gets a request past the share reservations of courtesy clients, and reports whether
-// nothing else refuses it.
+// revokeOpens overrides the share reservations of courtesy clients, and reports whether no other
+// reservation blocks the request.
 func (c *compound) revokeOpens(a *state.OpenArgs) bool {
 	if c.tx.ReadOnly() {
-		return c.p.tables.OnlyCourtesyRefuses(a)
+		return c.p.tables.OnlyCourtesyConflicts(a)
 	}
 	d, revoked := c.p.tables.RevokeOpens(&c.kv, a)
 	c.dropped(&d)
 	return revoked
 }
 
-// revokeLock revokes the lock behind a denial if a courtesy client holds it, and reports whether it
-// did.
+// revokeLock revokes the lock that caused a denial if a courtesy client holds it, and reports
+// whether it did.
 func (c *compound) revokeLock(ino volume.Ino, by *state.Denied) bool {
 	d, revoked := c.p.tables.RevokeLock(&c.kv, ino, by)
 	c.dropped(&d)
 	return revoked
 }
 
-// makeRoom drops a courtesy client where a request met a limit of the tables, and reports whether
-// there was one.
-func (c *compound) makeRoom() bool {
-	d, dropped := c.p.tables.MakeRoom(&c.kv, c.req.Client.Addr())
+// evictCourtesyClient drops a courtesy client after a request has hit a limit of the tables, and
+// reports whether it did.
+func (c *compound) evictCourtesyClient() bool {
+	d, dropped := c.p.tables.EvictCourtesyClient(&c.kv, c.req.Client.Addr())
 	c.dropped(&d)
 	return dropped
 }
 
-// checkOpen is Tables.CheckOpen, before which courtesy clients give way.
+// checkOpen calls Tables.CheckOpen, revoking the state of courtesy clients as needed.
 func (c *compound) checkOpen(a *state.OpenArgs) status {
 	for {
 		st := c.p.tables.CheckOpen(a)
-		again := st == errShareDenied && c.revokeOpens(a) || st == volume.ErrNoSpace && c.makeRoom()
+		again := st == errShareDenied && c.revokeOpens(a) || st == volume.ErrNoSpace && c.evictCourtesyClient()
 		if !again {
 			return st
 		}

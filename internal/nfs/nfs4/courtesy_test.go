@@ -13,23 +13,23 @@ import (
 	"holdfast/internal/wire/rpc"
 )
 
-// noBackChannel is what SEQUENCE says under a leader that knows of no back channel.
+// noBackChannel is the SEQUENCE status flags under a leader that has no back channel to the client.
 const noBackChannel = state.StatusCBPathDown | state.StatusCBPathDownSession
 
-// silentHolder is a server with a client that has a lock on file f, and has been silent until it
-// became a courtesy client; another client has the file open.
-type silentHolder struct {
-	*frontServer
+// courtesyHolder is a server with a courtesy client that holds a lock on file f, and another client
+// that has the file open.
+type courtesyHolder struct {
+	*leaderServer
 	silent, other *client
 	conn          *fakeConn
 	fh            []byte
-	lock          nfsv4.Stateid4 // the silent client's
-	open          nfsv4.Stateid4 // the other's
+	lock          nfsv4.Stateid4 // held by the courtesy client
+	open          nfsv4.Stateid4 // held by the other client
 }
 
-func newSilentHolder(t *testing.T) *silentHolder {
-	s := newFrontServer(t)
-	h := &silentHolder{frontServer: s, conn: newFakeConn(t)}
+func newSilentHolder(t *testing.T) *courtesyHolder {
+	s := newLeaderServer(t)
+	h := &courtesyHolder{leaderServer: s, conn: newFakeConn(t)}
 	h.silent, h.other = s.session(h.conn, "silent"), s.session(h.conn, "other")
 	h.fh = h.silent.create("f", "content")
 	open := func(c *client) nfsv4.Stateid4 {
@@ -38,13 +38,13 @@ func newSilentHolder(t *testing.T) *silentHolder {
 	mine := open(h.silent)
 	h.open = open(h.other)
 	h.lock = lockOf(h.silent.ok(putfh(h.fh), lock(2, 0, 100, mine, "l"))[1])
-	h.f = NewFront(h.p, h.v, h.mono) // which has not seen how far the slots are
+	h.f = NewLeader(h.p, h.v, h.mono) // has not seen the slots' sequence numbers
 	h.pass(2 * DefaultLease)
 	return h
 }
 
-// pass lets time go by with only the other client alive.
-func (h *silentHolder) pass(d time.Duration) {
+// pass advances time while only the other client is active.
+func (h *courtesyHolder) pass(d time.Duration) {
 	h.t.Helper()
 	for end := h.mono + int64(d); h.mono < end; {
 		h.mono += int64(10 * time.Second)
@@ -55,16 +55,16 @@ func (h *silentHolder) pass(d time.Duration) {
 	}
 }
 
-// isSilent reports whether the leader sends a client's reads through the log.
-func (h *silentHolder) isSilent(c *client) bool {
+// isCourtesy reports whether the leader sends a client's reads through the log.
+func (h *courtesyHolder) isCourtesy(c *client) bool {
 	h.t.Helper()
-	return h.f.Silent(summarize(h.nextRequest(c)))
+	return h.f.FromCourtesyClient(summarize(h.nextRequest(c)))
 }
 
-func (h *silentHolder) nextRequest(c *client) *volume.Request {
+func (h *courtesyHolder) nextRequest(c *client) *volume.Request {
 	h.t.Helper()
 	args := encodeCompound(h.t, 2, []nfsv4.NfsArgop4{c.sequence(), putrootfh()})
-	c.seq-- // it is not sent
+	c.seq-- // the request is not sent
 	req := volume.Request{Client: testClient, Time: h.now, Rules: h.rules}
 	if err := rpc.ParseCall(h.record(1, args), &req.Call); err != nil {
 		h.t.Fatal(err)
@@ -72,19 +72,19 @@ func (h *silentHolder) nextRequest(c *client) *volume.Request {
 	return &req
 }
 
-// TestCourtesyWithRequestUnderWay: the request is ahead in the log, and its answer promises a
-// lease. (Seed 155474957902045.)
-func TestCourtesyWithRequestUnderWay(t *testing.T) {
+// TestCourtesyWithRequestInFlight covers a request that is earlier in the log and whose reply
+// promises a lease. (Seed 155474957902045.)
+func TestCourtesyWithRequestInFlight(t *testing.T) {
 	h := newSilentHolder(t)
 	h.pass(time.Duration(state.DefaultCourtesy) - DefaultLease)
 	req := h.nextRequest(h.silent)
 	if _, done := h.f.Admit(h.conn, req, summarize(req), true, h.mono); done {
 		t.Fatal("the request is not admitted")
 	}
-	if h.pass(DefaultLease); !h.isSilent(h.silent) {
+	if h.pass(DefaultLease); !h.isCourtesy(h.silent) {
 		t.Fatal("the client is dropped within the lease")
 	}
-	if h.pass(DefaultLease); h.isSilent(h.silent) {
+	if h.pass(DefaultLease); h.isCourtesy(h.silent) {
 		t.Error("a request that was never applied keeps the client for ever")
 	}
 }
@@ -102,36 +102,36 @@ func TestCourtesyReadTwice(t *testing.T) {
 	}
 }
 
-// TestCourtesy has a client come back after an hour in which nobody wanted what it holds.
+// TestCourtesy has a client return after an hour without conflicting requests.
 func TestCourtesy(t *testing.T) {
 	h := newSilentHolder(t)
 	h.pass(time.Hour)
-	if !h.isSilent(h.silent) || h.isSilent(h.other) {
+	if !h.isCourtesy(h.silent) || h.isCourtesy(h.other) {
 		t.Fatal("the silent client's requests need not go through the log, or the other's must")
 	}
-	// Another leader knows it, too; and so does a replica that loads the state.
-	h.f = NewFront(h.p, h.v, h.mono)
-	if !h.isSilent(h.silent) {
+	// The courtesy status survives a leader change and a reload of the state.
+	h.f = NewLeader(h.p, h.v, h.mono)
+	if !h.isCourtesy(h.silent) {
 		t.Fatal("another leader takes the silent client for one with a lease")
 	}
-	// Its read goes through the log, and from then on it is a client like others.
+	// The client's read goes through the log and makes it an ordinary client again.
 	h.logged = true
 	h.silent.ok(putrootfh())
 	h.logged = false
-	if h.isSilent(h.silent) {
+	if h.isCourtesy(h.silent) {
 		t.Error("a client that came back still counts as silent")
 	}
 	h.other.want(errDenied, putfh(h.fh), lock(2, 50, 10, h.open, "l"))
 	h.silent.ok(putfh(h.fh), locku(0, 100, h.lock))
 }
 
-// TestCourtesyEnds has other clients want what a silent one holds.
+// TestCourtesyEnds sends requests that conflict with a courtesy client's state.
 func TestCourtesyEnds(t *testing.T) {
 	t.Run("a lock in the way", func(t *testing.T) {
 		h := newSilentHolder(t)
-		h.other.ok(putfh(h.fh), lock(2, 500, 10, h.open, "l")) // beside it
+		h.other.ok(putfh(h.fh), lock(2, 500, 10, h.open, "l")) // no overlap
 		h.other.ok(putfh(h.fh), locku(500, 10, lockOf(h.other.ok(putfh(h.fh), lock(2, 500, 10, h.open, "l"))[1])))
-		if !h.isSilent(h.silent) {
+		if !h.isCourtesy(h.silent) {
 			t.Fatal("the silent client is gone although nobody wanted its lock")
 		}
 		h.other.ok(putfh(h.fh), lock(2, 50, 10, h.open, "l"))
@@ -140,7 +140,7 @@ func TestCourtesyEnds(t *testing.T) {
 	t.Run("a share reservation in the way", func(t *testing.T) {
 		h := newSilentHolder(t)
 		h.other.ok(putfh(h.fh), closeOp(h.open))
-		h.other.ok(putfh(h.other.data()), open("o", "f", 1, 2, noCreate())) // denies writers, of which the silent client is one
+		h.other.ok(putfh(h.other.data()), open("o", "f", 1, 2, noCreate())) // denies writers, including the courtesy client
 		h.silent.want(nfsstatus.ErrExpired, putfh(h.fh), write(h.lock, 0, "x"))
 	})
 	t.Run("asked for without wanting it", func(t *testing.T) {
@@ -159,8 +159,8 @@ func TestCourtesyEnds(t *testing.T) {
 	})
 }
 
-// A client of another user that has the name of a silent one takes its place. What only that one
-// still had open goes with it.
+// A client of another user replaces a courtesy client with the same owner. Files that only the
+// courtesy client kept open are released.
 func TestSilentClientOfAnotherUser(t *testing.T) {
 	s := newServer(t)
 	a := s.newClient("a")

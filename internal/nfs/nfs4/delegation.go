@@ -8,35 +8,35 @@ import (
 	"holdfast/internal/volume"
 )
 
-// Disturb implements volume.Guard: it begins the recall of the delegations that are in the way of a
-// change, and has whoever wants it come again.
-func (p *Program) Disturb(tx *volume.Tx, ino volume.Ino) volume.Errno {
+// Disturb implements volume.Guard. It starts recalling the delegations that conflict with a change,
+// and tells the requesting client to retry.
+func (p *Program) BreakDelegations(tx *volume.Tx, ino volume.Ino) volume.Errno {
 	if tx.ReadOnly() || !p.tables.AnyDelegated(ino) {
 		return volume.OK
 	}
-	out, dropped := p.tables.Disturb(&txKV{tx}, state.ClientID(tx.Client()), ino, tx.Now())
+	out, dropped := p.tables.BreakDelegations(&txKV{tx}, state.ClientID(tx.Client()), ino, tx.Now())
 	for _, ino := range dropped.Closed {
 		tx.ReleaseOrphan(ino)
 	}
-	p.tellDelegations()
+	p.signalDelegations()
 	if out {
 		return volume.ErrDelay
 	}
-	// A file without a name is gone with the last delegation of it.
+	// An unlinked file is deleted with its last delegation.
 	_, errno := tx.Inode(ino, 0)
 	return errno
 }
 
-// delegate gives the client a delegation of the file that it has just opened, where that saves it
-// something: the leader says whether the client opens the file time and again, or asks for one.
-// A new file is not opened again even if there was one of its name lately, as programs write a new
-// one and put it in the place of the old. It appends an open_delegation4 (RFC 8881 section
-// 18.16.2).
+// delegate grants the client a delegation of the file that it has just opened, and appends an
+// open_delegation4 (RFC 8881 section 18.16.2). It does so only if the leader has found that the
+// client opens the file repeatedly or asks for a delegation. A new file does not count as reopened
+// even if a file of the same name was opened recently, because applications often write a new file
+// to replace an old one.
 func (c *compound) delegate(g *opening) {
 	o := &c.a.open
 	writes := o.access&state.AccessWrite != 0
-	if f := c.p.front.Load(); f != nil {
-		f.opened.note(c.client, g, writes)
+	if f := c.p.leader.Load(); f != nil {
+		f.openHistory.record(c.client, g, writes)
 	}
 	if !c.mayDelegate(o, writes) || writes && g.created && !o.wantsDelegation() {
 		c.encodeNoDelegation(o.access)
@@ -48,15 +48,15 @@ func (c *compound) delegate(g *opening) {
 	handle := c.tx.Handles().Append(buf[:0], g.fh.h)
 	if !writes {
 		sid, given = c.p.tables.Delegate(&c.kv, c.client, g.n.Ino, handle, c.tx.Now())
-	} else if n, st := c.tx.Inode(g.n.Ino, 0); st == statusOK { // as this OPEN has left it
+	} else if n, st := c.tx.Inode(g.n.Ino, 0); st == statusOK { // the inode after this OPEN's changes
 		sid, given = c.p.tables.DelegateWrite(&c.kv, c.client, n.Ino, handle, n.Change, c.tx.Now())
 	}
 	if !given {
 		c.encodeNoDelegation(o.access)
 		return
 	}
-	if f := c.p.front.Load(); f != nil {
-		f.noteAbsent(c.client, false)
+	if f := c.p.leader.Load(); f != nil {
+		f.setUnreachable(c.client, false)
 	}
 	if writes {
 		c.e.Uint32(delegateWrite)
@@ -64,21 +64,22 @@ func (c *compound) delegate(g *opening) {
 		c.e.Uint32(delegateRead)
 	}
 	c.encodeStateid(sid)
-	c.e.Bool(false) // not to be returned at once
+	c.e.Bool(false) // no immediate recall
 	if writes {
-		// The client may keep nothing to itself when it closes the file. Linux returns a delegation
-		// before it has written what it still has, and who opens the file then would miss that.
+		// The client must flush all data when it closes the file. Linux returns a delegation before
+		// writing its cached data, so a client that opens the file at that point would miss the
+		// data.
 		c.e.Uint32(limitSize)
 		c.e.Uint64(0)
 	}
-	// Whom the client may let open the file without asking: nobody but who has asked.
+	// An empty ACE: the client must ask the server before it lets any other user open the file.
 	c.e.Uint32(0) // ACE4_ACCESS_ALLOWED_ACE_TYPE
 	c.e.Uint32(0) // flags
 	c.e.Uint32(0) // mask
 	c.e.String("")
 }
 
-// wantsDelegation reports whether the client asks for one (RFC 8881 section 18.16.3).
+// wantsDelegation reports whether the client asks for a delegation (RFC 8881 section 18.16.3).
 func (o *openArgs) wantsDelegation() bool {
 	want := o.access & wantMask
 	return want == wantRead || want == wantWrite || want == wantAny
@@ -87,7 +88,7 @@ func (o *openArgs) wantsDelegation() bool {
 // limitSize is NFS_LIMIT_SIZE of nfs_space_limit4.
 const limitSize = 1
 
-// mayDelegate reports whether the client wants a delegation and can be called back.
+// mayDelegate reports whether the client accepts a delegation and can receive callbacks.
 func (c *compound) mayDelegate(o *openArgs, writes bool) bool {
 	kind := uint32(wantRead)
 	if writes {
@@ -100,12 +101,12 @@ func (c *compound) mayDelegate(o *openArgs, writes bool) bool {
 	return o.deny == 0 && (want == 0 || want == kind || want == wantAny) && (o.claim == claimNull || o.claim == claimFH)
 }
 
-// leaseOf is the lease that a client is told of. Its locks give way to others after one and a half
-// times Config.Lease, and RFC 8881 section 8.4.3 wants that to be the end of the lease; a little is
-// left for clocks that differ.
+// leaseOf returns the lease time to advertise to a client. A client's locks can be revoked after
+// 1.5 times Config.Lease, and RFC 8881 section 8.4.3 requires that to be the end of the lease. A
+// small margin allows for clock drift.
 //
-// Linux is told much less. It does not connect again after a failover while it is idle, until it
-// renews its lease, and somebody may wait for a delegation that it has.
+// Linux gets a much shorter lease. An idle Linux client does not reconnect after a failover until
+// it renews its lease, and another client may be waiting for one of its delegations.
 func (p *Program) leaseOf(id state.ClientID) time.Duration {
 	if p.tables.IsLinux(id) {
 		return max(p.cfg.Lease/3, time.Second)
@@ -122,23 +123,23 @@ func opDelegReturn(c *compound) status {
 	if st != statusOK {
 		return st
 	}
-	dropped, st := c.p.tables.GiveBack(&c.kv, c.client, c.cur.h.Ino, sid)
+	dropped, st := c.p.tables.ReturnDelegation(&c.kv, c.client, c.cur.h.Ino, sid)
 	c.dropped(&dropped)
 	return st
 }
 
-// wanted is what a client's OPEN says of delegations, as Front.Worthwhile needs it.
-type wanted struct {
+// openHistoryKey identifies a kind of OPEN by one client, for Leader.ShouldDelegate.
+type openHistoryKey struct {
 	client state.ClientID
 	ino    volume.Ino
 	name   []byte
 	writes bool
-	twice  bool // it has done so twice
+	twice  bool // the client has opened the file this way twice
 }
 
-// digest is FNV-1a of what names a file to a client, its inode, or a folder and a name, and of the
-// rest.
-func (w *wanted) digest() uint64 {
+// digest returns the FNV-1a hash of the key. The file is identified by its inode, or by a directory
+// and a name.
+func (w *openHistoryKey) digest() uint64 {
 	const offset, prime = 14695981039346656037, 1099511628211
 	var head [17]byte
 	binary.BigEndian.PutUint64(head[:], uint64(w.client))

@@ -83,8 +83,8 @@ func TestDelegationsAreGivenWhereTheyHelp(t *testing.T) {
 	}
 }
 
-// Whatever changes a file, or lets somebody change it, has to wait for the delegations that others
-// have of it. What the holder does himself does not, nor what only reads.
+// Any request that changes a file or allows changes must wait for other clients' delegations. The
+// holder's own requests and read-only requests do not wait.
 func TestWhatRecallsADelegation(t *testing.T) {
 	anyone := nfsv4.Stateid4{}
 	for name, ops := range map[string]func(dir, fh []byte) []nfsv4.NfsArgop4{
@@ -147,7 +147,7 @@ func TestWhatRecallsADelegation(t *testing.T) {
 	}
 }
 
-// So do extended attributes.
+// Changing extended attributes also recalls a delegation.
 func TestXattrsRecallADelegation(t *testing.T) {
 	s := newServer(t)
 	a, b := s.newClient("a"), s.newClient("b")
@@ -161,11 +161,11 @@ func TestXattrsRecallADelegation(t *testing.T) {
 		if st, _ := call.do(b, fh); st != statusOK {
 			t.Errorf("operation %d after the return: %v", call.op, st)
 		}
-		s.now += 2 * state.DefaultLimits.Calm
+		s.now += 2 * state.DefaultLimits.RecallBackoff
 	}
 }
 
-// A client whose delegation is recalled tells of what it has opened under it, and then returns it.
+// A client whose delegation is recalled reports its local opens and then returns the delegation.
 func TestReturnOfADelegation(t *testing.T) {
 	s := newServer(t)
 	a, b := s.newClient("a"), s.newClient("b")
@@ -187,8 +187,8 @@ func TestReturnOfADelegation(t *testing.T) {
 	b.ok(putfh(dir), open("o", "f", 3, 0, noCreate()))
 }
 
-// A file that its holder removes is there for as long as he has the delegation: programs may have
-// it open.
+// A file removed by the delegation's holder exists until the delegation is returned, because
+// applications may have it open.
 func TestRemovedFileLivesUntilReturn(t *testing.T) {
 	s := newServer(t)
 	a := s.newClient("a")
@@ -200,7 +200,7 @@ func TestRemovedFileLivesUntilReturn(t *testing.T) {
 	a.want(errStale, putfh(fh))
 }
 
-// If that one is silent, it goes when somebody else would change it.
+// If the holder is a courtesy client, the file is deleted when another client tries to change it.
 func TestRemovedFileOfASilentClient(t *testing.T) {
 	s := newServer(t)
 	a, b := s.newClient("a"), s.newClient("b")
@@ -214,23 +214,24 @@ func TestRemovedFileOfASilentClient(t *testing.T) {
 	b.want(errStale, putfh(fh))
 }
 
-// run lets the front call clients, until stop.
-func (s *frontServer) run() (stop func()) {
+// run lets the Leader send callbacks until stop is called.
+func (s *leaderServer) run() (stop func()) {
 	ctx, cancel := context.WithCancel(s.t.Context())
 	done := make(chan struct{})
 	go func() { defer close(done); s.f.Run(ctx) }()
 	return func() { cancel(); <-done }
 }
 
-// bind makes a connection one that the client can be called on.
-func (s *frontServer) bind(conn BackChannel, c *client) {
+// bind binds a connection to the client's back channel.
+func (s *leaderServer) bind(conn BackChannel, c *client) {
 	s.t.Helper()
 	s.through(conn, &nfsv4.NfsArgop4_OP_BIND_CONN_TO_SESSION{OpbindConnToSession: nfsv4.BindConnToSession4args{BctsaSessid: c.session, BctsaDir: bindForeOrBoth}})
 }
 
-// The client is told; and told again by the next leader, on a connection that it has bound since.
+// The client receives the recall, and receives it again from the next leader on a newly bound
+// connection.
 func TestRecallOutlivesTheLeader(t *testing.T) {
-	s := newFrontServer(t)
+	s := newLeaderServer(t)
 	conn := newFakeConn(t)
 	c := s.session(conn, "a")
 	fh := c.create("f", "content")
@@ -248,7 +249,7 @@ func TestRecallOutlivesTheLeader(t *testing.T) {
 	recalled(conn)
 	stop()
 
-	s.f = NewFront(s.p, s.v, 0)
+	s.f = NewLeader(s.p, s.v, 0)
 	defer s.run()()
 	next := newFakeConn(t)
 	next.slots[0] = conn.slots[0]
@@ -258,14 +259,14 @@ func TestRecallOutlivesTheLeader(t *testing.T) {
 	b.ok(putfh(b.data()), remove("f"))
 }
 
-// Who does not return a delegation within a lease loses it, and hears of it.
+// A client that does not return a delegation within a lease loses it and is notified.
 func TestUnreturnedDelegationIsRevoked(t *testing.T) {
-	s := newFrontServer(t)
+	s := newLeaderServer(t)
 	conn := newFakeConn(t)
 	c, b := s.session(conn, "a"), s.session(newFakeConn(t), "b")
 	fh := c.create("f", "content")
 	sid := c.reader(t, "f")
-	s.f = NewFront(s.p, s.v, 0) // which has not seen the last numbers
+	s.f = NewLeader(s.p, s.v, 0) // has not seen the latest sequence numbers
 	for _, c := range []*client{c, b} {
 		s.bind(conn, c)
 	}
@@ -305,7 +306,7 @@ func TestUnreturnedDelegationIsRevoked(t *testing.T) {
 	if got := res[0].(*nfsv4.NfsResop4_OP_TEST_STATEID).OptestStateid.(*nfsv4.TestStateid4res_NFS4_OK).TsrResok4.TsrStatusCodes[0]; status(got) != state.ErrDelegRevoked {
 		t.Errorf("TEST_STATEID: %d", got)
 	}
-	for range 3 { // a client that does not say that it knows
+	for range 3 { // a client that does not acknowledge the revocation
 		pass(50)
 		renew(state.StatusRevoked)
 	}
@@ -315,10 +316,10 @@ func TestUnreturnedDelegationIsRevoked(t *testing.T) {
 	renew(0)
 }
 
-// What is in the way of a request is recalled before the request is given to the log, which waits
-// until it is back.
+// Conflicting delegations are recalled before the request is proposed, and the request waits until
+// they are returned.
 func TestConflict(t *testing.T) {
-	s := newFrontServer(t)
+	s := newLeaderServer(t)
 	conn := newFakeConn(t)
 	a, b := s.session(conn, "a"), s.session(newFakeConn(t), "b")
 	fh, dir := a.create("f", "content"), a.data()
@@ -370,10 +371,10 @@ func TestConflict(t *testing.T) {
 	b.ok(putfh(dir), remove("f"))
 }
 
-// A file that is opened a second time for the same, by its name or by its handle, is worth a
+// A file that is opened a second time with the same access, by name or by handle, qualifies for a
 // delegation.
-func TestWorthwhile(t *testing.T) {
-	s := newFrontServer(t)
+func TestShouldDelegate(t *testing.T) {
+	s := newLeaderServer(t)
 	conn := newFakeConn(t)
 	c := s.session(conn, "a")
 	fh, dir := c.create("f", "content"), c.data()
@@ -385,7 +386,7 @@ func TestWorthwhile(t *testing.T) {
 		c.seq--
 		req := s.request(append([]nfsv4.NfsArgop4{seq}, ops...)...)
 		s.p.Mutates(req)
-		return s.f.Worthwhile(summarize(req), s.mono)
+		return s.f.ShouldDelegate(summarize(req), s.mono)
 	}
 	name, handle := []nfsv4.NfsArgop4{putfh(dir), open("o", "f", 1, 0, noCreate())}, []nfsv4.NfsArgop4{putfh(fh), byHandle}
 	if worth(name...) || worth(handle...) {
@@ -399,7 +400,7 @@ func TestWorthwhile(t *testing.T) {
 		t.Error("the second open is not worth a delegation")
 	}
 	writes := []nfsv4.NfsArgop4{putfh(dir), open("o", "f", 3, 0, noCreate())}
-	if worth(writes...) { // it was created, which is the first time
+	if worth(writes...) { // its creation counts as the first open
 		t.Error("the second open for writing is worth a delegation")
 	}
 	if c.ok(writes...); !worth(writes...) {
@@ -413,8 +414,8 @@ func TestWorthwhile(t *testing.T) {
 		t.Error("the first open for writing, or what opens nothing, is worth a delegation")
 	}
 	for range 2 {
-		s.mono += 2 * openedTime
-		if again := worth(name...); again != (s.mono == 2*openedTime) {
+		s.mono += 2 * openHistoryTTL
+		if again := worth(name...); again != (s.mono == 2*openHistoryTTL) {
 			t.Errorf("after %d s: %v", s.mono/1e9, again)
 		}
 	}

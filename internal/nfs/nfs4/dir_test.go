@@ -42,7 +42,7 @@ func TestCreateRemoveRenameLink(t *testing.T) {
 	c.want(volume.ErrNameTooLong, putfh(dir), create("x", &nfsv4.Createtype4_NF4LNK{Linkdata: make([]byte, 4097)}))
 	c.want(errBadName, putfh(dir), mkdir("..", 0o755))
 	c.want(errBadChar, putfh(dir), mkdir("a\x00", 0o755))
-	// go-xdr refuses to send names that are not UTF-8; clients do not.
+	// go-xdr refuses to send names that are not UTF-8, but real clients send them.
 	latin1 := encodeCompound(t, 2, []nfsv4.NfsArgop4{c.sequence(), putfh(dir), mkdir("caf?", 0o755), putfh(dir), lookup("caf?")})
 	if st := status(s.decode(s.raw(bytes.ReplaceAll(latin1, []byte("caf?"), []byte("caf\xe9")))).Status); st != statusOK {
 		t.Errorf("name in Latin-1: status %d", st)
@@ -204,7 +204,7 @@ func TestEveryAttribute(t *testing.T) {
 		if !slices.Equal(f.Attrmask, all[:]) {
 			t.Errorf("attributes %x, want %x", f.Attrmask, all)
 		}
-		// What GETATTR says VERIFY finds the same, attribute by attribute and all together.
+		// VERIFY matches the values from GETATTR, both individually and all together.
 		c.want(errInval, h, &nfsv4.NfsArgop4_OP_VERIFY{Opverify: nfsv4.Verify4args{ObjAttributes: f}})
 		all.each(func(attr uint) bool {
 			if attr == attrRdattrError {

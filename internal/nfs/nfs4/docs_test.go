@@ -10,8 +10,8 @@ import (
 
 var update = flag.Bool("update", false, "write the tables in docs/protocol.md anew")
 
-// attributeNames are those of RFC 8881 sections 5.6 and 5.7, RFC 7862 section 12, RFC 8275 section
-// 4, RFC 8276 section 8 and RFC 9754, by their numbers.
+// attributeNames lists, by number, the attributes of RFC 8881 sections 5.6 and 5.7, RFC 7862
+// section 12, RFC 8275 section 4, RFC 8276 section 8 and RFC 9754.
 var attributeNames = strings.Fields(`
 	supported_attrs type fh_expire_type change size link_support symlink_support named_attr fsid unique_handles
 	lease_time rdattr_error acl aclsupport archive cansettime case_insensitive case_preserving chown_restricted filehandle
@@ -23,7 +23,7 @@ var attributeNames = strings.Fields(`
 	retention_set retentevt_get retentevt_set retention_hold mode_set_masked suppattr_exclcreat fs_charset_cap clone_blksize space_freed change_attr_type
 	sec_label mode_umask xattr_support offline time_deleg_access time_deleg_modify open_arguments`)
 
-// TestProtocolPage checks that the page about the protocol says what the tables do.
+// TestProtocolPage checks that the protocol documentation matches the tables.
 func TestProtocolPage(t *testing.T) {
 	const path = "../../../docs/protocol.md"
 	page, err := os.ReadFile(path)

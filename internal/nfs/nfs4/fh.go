@@ -6,21 +6,21 @@ import (
 )
 
 // filehandle is the current or saved filehandle of a compound (RFC 8881 section 16.2.3.1), resolved
-// as far as its export; the inode is looked up by each operation, as another request may replace it
-// while file data is being read.
+// as far as its export. Each operation looks up the inode itself, because another request may
+// replace the inode while file data is being read.
 type filehandle struct {
 	set  bool
-	path string // of a pseudo node; "" otherwise
+	path string // path of a pseudo node; "" otherwise
 	h    volume.Handle
 	rule volume.Rule
-	// ended is why the handle opens nothing any more, see held.
-	ended status
+	// invalid is the reason why the handle no longer grants access; see resolveHeld.
+	invalid status
 }
 
 func (f *filehandle) pseudo() bool { return f.path != "" }
 
-// resolve turns the handle of a PUTFH into a filehandle. The export decides first: a client without
-// a rule learns nothing about inodes.
+// resolve turns the handle of a PUTFH into a filehandle. It checks the export first, so that a
+// client without a rule learns nothing about inodes.
 func (c *compound) resolve(b []byte) (filehandle, status) {
 	h, errno := c.tx.Handles().Decode(b)
 	if errno != volume.OK {
@@ -55,8 +55,8 @@ func (c *compound) putHandle(e *xdr.Encoder, fh *filehandle) {
 	e.Opaque(c.tx.Handles().Append(buf[:0], fh.h))
 }
 
-// atPath returns the filehandle of a path of the pseudo file system: an export's root if there is a
-// usable one, a pseudo node otherwise.
+// atPath returns the filehandle for a path in the pseudo file system: the root of a usable export
+// if there is one, and a pseudo node otherwise.
 func (c *compound) atPath(path string) (filehandle, status) {
 	x, ok := c.exportAt(path)
 	if !ok {
@@ -78,10 +78,10 @@ func (c *compound) atInode(n *volume.Inode, rule volume.Rule) filehandle {
 	return filehandle{set: true, rule: rule, h: volume.Handle{Export: rule.Export, Ino: n.Ino, Gen: n.Gen}}
 }
 
-// below returns the filehandle of n, found in a directory under rule. A folder that is an export of
-// its own is entered as that, so that its own rules apply however it was reached. A client that it
-// does not let in gets no further, but for the pseudo file system where an export for it lies
-// deeper.
+// below returns the filehandle of n, which was found in a directory under rule. A directory that is
+// itself an export is entered as that export, so that its own rules apply however it was reached. A
+// client that the inner export does not admit is refused, unless it can use a deeper export, in
+// which case it gets a pseudo node.
 func (c *compound) below(n *volume.Inode, rule volume.Rule) (filehandle, status) {
 	if x, inner := c.tx.Handles().Inner(n.Ino); inner && x.ID != rule.Export {
 		own, usable := c.req.Rule(x.ID)
@@ -126,8 +126,8 @@ func (c *compound) writableDir(fh *filehandle) (*volume.Inode, status) {
 	return n, statusOK
 }
 
-// regular returns the regular file that is the current filehandle. The errors for other types are
-// those of RFC 8881 sections 18.22.3 and 18.32.3.
+// regular returns the inode of the current filehandle, which must be a regular file. Other types
+// result in the errors of RFC 8881 sections 18.22.3 and 18.32.3.
 func (c *compound) regular() (*volume.Inode, status) {
 	if !c.cur.set {
 		return nil, errNoFileHandle
@@ -142,7 +142,7 @@ func (c *compound) regular() (*volume.Inode, status) {
 	return n, wantFile(n)
 }
 
-// writableFile is regular for an operation that changes the file's content.
+// writableFile is like regular, for an operation that changes the file's content.
 func (c *compound) writableFile() (*volume.Inode, status) {
 	n, st := c.regular()
 	if st == statusOK && c.cur.rule.ReadOnly {
@@ -173,7 +173,8 @@ func wantFile(n *volume.Inode) status {
 	return errWrongType
 }
 
-// cred returns whom the request runs as under rule. The result is valid until the next call.
+// cred returns the request's effective credentials under rule. The result is valid until the next
+// call.
 func (c *compound) cred(rule volume.Rule) *volume.Cred {
 	if !c.credSet || c.credRule != rule {
 		c.credBuf, c.credRule, c.credSet = c.req.Cred(rule), rule, true
@@ -181,8 +182,8 @@ func (c *compound) cred(rule volume.Rule) *volume.Cred {
 	return &c.credBuf
 }
 
-// checkName applies the rules for a component (RFC 8881 section 14.5): doc.go says why bytes that
-// are not UTF-8 pass.
+// checkName validates a component name (RFC 8881 section 14.5). See doc.go for why it accepts bytes
+// that are not UTF-8.
 func checkName(b []byte) status {
 	switch {
 	case len(b) == 0:

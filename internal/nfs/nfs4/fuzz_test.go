@@ -15,8 +15,8 @@ import (
 	"holdfast/internal/wire/xdr"
 )
 
-// fuzzServer is a server with a client, a file and a directory. Everything about it is the same
-// each time, so seeds can hold its session and handles.
+// fuzzServer returns a server with a client, a file and a directory. It is deterministic, so seeds
+// can contain its session ID and handles.
 func fuzzServer(t testing.TB) (*client, []byte) {
 	s := newServer(t)
 	c := s.newClient("fuzz")
@@ -67,9 +67,9 @@ func fuzzSeeds(t testing.TB) [][]byte {
 	return seeds
 }
 
-// FuzzCompound executes arbitrary arguments on two replicas: no panic, the same reply and the same
-// state on both, a reply of bounded length that go-xdr understands, and no change by what Mutates
-// calls harmless.
+// FuzzCompound executes arbitrary arguments on two replicas. It checks that nothing panics, that
+// both produce the same reply and state, that the reply is bounded and go-xdr can decode it, and
+// that compounds that Mutates classifies as read-only change nothing.
 func FuzzCompound(f *testing.F) {
 	for _, seed := range fuzzSeeds(f) {
 		f.Add(seed)
@@ -85,7 +85,7 @@ func FuzzCompound(f *testing.F) {
 				t.Fatal(err)
 			}
 			mutates := c.p.Mutates(&req)
-			if reply, done := NewFront(c.p, c.v, 0).Admit(nil, &req, summarize(&req), mutates, 1); done && len(reply) == 0 {
+			if reply, done := NewLeader(c.p, c.v, 0).Admit(nil, &req, summarize(&req), mutates, 1); done && len(reply) == 0 {
 				t.Error("the front has an empty answer")
 			}
 			c.v.View(func(tx *volume.Tx) { c.p.Changes(tx, &req, func(*volume.Inode) {}) })
@@ -151,7 +151,7 @@ func checkFuzzReply(t *testing.T, reply []byte) {
 	var res nfsv4.Compound4res
 	r := bytes.NewReader(results)
 	if _, err := res.ReadFrom(r); err != nil {
-		if strings.Contains(err.Error(), "UTF-8") { // go-xdr wants names and tags to be; we do not
+		if strings.Contains(err.Error(), "UTF-8") { // go-xdr requires UTF-8 names and tags; this server does not
 			return
 		}
 		t.Fatalf("go-xdr cannot read the reply %x: %v", results, err)
@@ -170,8 +170,7 @@ func checkFuzzReply(t *testing.T, reply []byte) {
 	}
 }
 
-// Every seed must reach what it is there for: a success, so that the fuzzer starts behind the
-// checks.
+// Every seed must succeed, so that the fuzzer starts past the validation checks.
 func TestFuzzSeedsRun(t *testing.T) {
 	seen := map[uint32]bool{}
 	for _, seed := range fuzzSeeds(t) {

@@ -20,7 +20,7 @@ import (
 // server is one replica whose requests come straight from the test. Compounds are encoded and
 // replies decoded with go-xdr, an implementation that shares nothing with ours.
 type server struct {
-	from   netip.AddrPort // of the client; testClient unless given
+	from   netip.AddrPort // the client's address; testClient by default
 	t      testing.TB
 	store  store.Store
 	p      *Program
@@ -30,14 +30,14 @@ type server struct {
 	auth   rpc.Auth
 	flags  uint32
 	full   bool
-	random uint64 // of entries; 0: some
-	// delegate is what the leader says of delegations.
+	random uint64 // the entries' random number; 0 means arbitrary
+	// delegate is the leader's decision on whether to delegate.
 	delegate bool
-	// hear asks clients as a request needs it.
-	hear func(*volume.Request)
-	// logged has requests that only read go through the log, too.
+	// runCallbacks performs a request's pending callbacks.
+	runCallbacks func(*volume.Request)
+	// logged sends read-only requests through the log too.
 	logged bool
-	// numbers are those of the users and groups that the leader knows, if set.
+	// numbers, if set, maps the user and group names that the leader knows to IDs.
 	numbers func(name string, group bool) (uint32, bool)
 }
 
@@ -48,7 +48,7 @@ const (
 
 var rootAuth = rpc.Auth{Flavor: rpc.AuthSys, Machine: "test"}
 
-// newServer has one export, /data, in which nobody is squashed.
+// newServer returns a server with one export, /data, that squashes no users.
 func newServer(t testing.TB) *server {
 	return newServerWithSecret(t, volume.Secret{1})
 }
@@ -86,7 +86,7 @@ func (s *server) apply(e *volume.Entry) []byte {
 	s.now += 1e9
 	e.Time = s.now
 	entry := e.Encode()
-	defer clear(entry) // a node uses its memory again
+	defer clear(entry) // a node reuses the entry's memory
 	reply, err := s.v.Apply(s.v.Applied()+1, entry)
 	if err != nil {
 		s.t.Fatal(err)
@@ -116,15 +116,15 @@ func (s *server) raw(args []byte) []byte {
 	var reply []byte
 	mutates := s.p.Mutates(&req)
 	if s.numbers != nil {
-		summarize(&req).NumberOwners(s.numbers)
+		summarize(&req).MapOwnerNames(s.numbers)
 	}
 	if s.logged || mutates {
 		reply = s.apply(&volume.Entry{Kind: volume.EntryCall, Client: cmp.Or(s.from, testClient), Rules: s.rules, SeqFlags: s.flags, Full: s.full, Delegate: s.delegate, Random: cmp.Or(s.random, 42), Call: rpctest.MustParse(record)})
 	} else {
 		var e xdr.Encoder
 		s.v.Read(&req, &e)
-		if req.Hearing.Open() {
-			s.hear(&req)
+		if req.PendingCallbacks.Pending() {
+			s.runCallbacks(&req)
 			e.Reset(nil)
 			s.v.Read(&req, &e)
 		}
@@ -395,7 +395,7 @@ func (c *client) data() []byte {
 	return fhOf(c.ok(putrootfh(), lookup("data"), getfh())[2])
 }
 
-// create makes a file in /data with content and returns its handle.
+// create creates a file in /data with content and returns its handle.
 func (c *client) create(name, content string) []byte {
 	c.t.Helper()
 	res := c.ok(putfh(c.data()), open("creator", name, 2, 0, unchecked(modeAttr(0o644))), getfh())

@@ -4,12 +4,12 @@ import (
 	"holdfast/internal/volume"
 )
 
-// held is for a PUTFH that resolve has refused with why. Handles end while clients have files
-// open: with their export, or with the client's rights to it.
-// A client has to be able to unlock and close such a file all the same, or what it holds would be
-// in the way of others for as long as it lives. So the handle is taken if the client has that file
-// open, and then serves for nothing else (opLetsGo; Linux asks for attributes before it closes).
-func (c *compound) held(b []byte, why status) (filehandle, status) {
+// held is for a PUTFH that resolve has refused with why. Handles end while clients have files open:
+// with their export, or with the client's rights to it. A client has to be able to unlock and close
+// such a file all the same, or what it holds would be in the way of others for as long as it lives.
+// So the handle is taken if the client has that file open, and then serves for nothing else
+// (opReleases; Linux asks for attributes before it closes).
+func (c *compound) resolveHeld(b []byte, why status) (filehandle, status) {
 	if c.tx.ReadOnly() {
 		return filehandle{}, why
 	}
@@ -17,5 +17,5 @@ func (c *compound) held(b []byte, why status) (filehandle, status) {
 	if !ok || !c.p.tables.HasOpen(c.client, ino) && !c.p.tables.Delegated(c.client, ino) {
 		return filehandle{}, why
 	}
-	return filehandle{set: true, h: volume.Handle{Ino: ino}, ended: why}, statusOK
+	return filehandle{set: true, h: volume.Handle{Ino: ino}, invalid: why}, statusOK
 }

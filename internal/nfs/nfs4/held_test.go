@@ -6,8 +6,8 @@ import (
 	"holdfast/internal/volume"
 )
 
-// TestHeldFiles ends the handle of a file on which a client holds a lock. It can do nothing with
-// the file but let go of it, and then the lock is free.
+// TestHeldFiles invalidates the handle of a file on which a client holds a lock. The client can
+// then only release the file, which frees the lock.
 func TestHeldFiles(t *testing.T) {
 	const other = "/other"
 	both := []volume.ExportSpec{{Path: testDir, Mode: 0o777}, {Path: other}}
@@ -30,7 +30,7 @@ func TestHeldFiles(t *testing.T) {
 			a.want(tc.want, putfh(fh), write(sid, 0, "x"))
 			a.want(tc.want, putfh(fh), read(sid, 0, 1))
 			a.want(tc.want, putfh(fh), getattr(attrSize))
-			b.want(tc.want, putfh(fh), closeOp(sid)) // whoever does not have it open
+			b.want(tc.want, putfh(fh), closeOp(sid)) // a client that does not have the file open
 			a.ok(putfh(fh), locku(0, 100, held))
 			a.ok(putfh(fh), getattr(attrSize), closeOp(sid))
 			a.want(tc.want, putfh(fh), closeOp(sid))

@@ -28,7 +28,7 @@ func (*deadConn) Call(ctx context.Context, _, _, _ uint32, _ *rpc.Auth, _ []byte
 }
 
 // elapse runs the leader's timers for a time in which only the given clients renew their leases.
-func (s *frontServer) elapse(d time.Duration, alive ...*client) {
+func (s *leaderServer) elapse(d time.Duration, alive ...*client) {
 	for range d / time.Second {
 		s.mono += int64(time.Second)
 		for _, c := range alive {
@@ -50,25 +50,25 @@ func flagsOf(res *nfsv4.Compound4res) uint32 {
 }
 
 func TestDelegationSurvivesWithoutConflict(t *testing.T) {
-	for name, during := range map[string]func(s *frontServer, holder, other *client, fh []byte){
-		"cut off": func(s *frontServer, _, other *client, _ []byte) { s.elapse(10*time.Minute, other) },
-		"alive, and ignores the recall": func(s *frontServer, holder, other *client, _ []byte) {
+	for name, during := range map[string]func(s *leaderServer, holder, other *client, fh []byte){
+		"cut off": func(s *leaderServer, _, other *client, _ []byte) { s.elapse(10*time.Minute, other) },
+		"alive, and ignores the recall": func(s *leaderServer, holder, other *client, _ []byte) {
 			s.elapse(10*time.Minute, holder, other)
 		},
-		"cut off while another client polls the size": func(s *frontServer, _, other *client, fh []byte) {
+		"cut off while another client polls the size": func(s *leaderServer, _, other *client, fh []byte) {
 			for range 10 {
 				other.ok(putfh(fh), getattr(attrSize))
 				s.elapse(time.Minute, other)
 			}
 		},
-		"cut off with another client, which then asks for the size": func(s *frontServer, _, other *client, fh []byte) {
+		"cut off with another client, which then asks for the size": func(s *leaderServer, _, other *client, fh []byte) {
 			s.elapse(10 * time.Minute)
 			s.logged = true
 			other.do(putfh(fh), getattr(attrSize))
 			s.logged = false
 			other.ok(putfh(fh), getattr(attrSize))
 		},
-		"cut off for less than a lease while another client wants the file": func(s *frontServer, _, other *client, fh []byte) {
+		"cut off for less than a lease while another client wants the file": func(s *leaderServer, _, other *client, fh []byte) {
 			for range 17 {
 				other.want(errDelay, putfh(fh), write(nfsv4.Stateid4{}, 0, "x"))
 				s.elapse(5*time.Second, other)
@@ -77,8 +77,8 @@ func TestDelegationSurvivesWithoutConflict(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				s := newFrontServer(t)
-				s.hear = hearing(s)
+				s := newLeaderServer(t)
+				s.runCallbacks = callbackRunner(s)
 				holder, other := s.session(new(deadConn), "Linux NFSv4.2 a"), s.session(newFakeConn(t), "b")
 				fh := holder.create("f", "content")
 				sid := holder.writer(t, "f")
@@ -91,7 +91,7 @@ func TestDelegationSurvivesWithoutConflict(t *testing.T) {
 
 // A holder that ignores recalls delays other clients for one lease, not for one per file.
 func TestUnresponsiveHolderDelaysOnce(t *testing.T) {
-	s := newFrontServer(t)
+	s := newLeaderServer(t)
 	holder, other := s.session(new(deadConn), "a"), s.session(newFakeConn(t), "b")
 	for _, name := range []string{"f", "g"} {
 		holder.create(name, "content")
@@ -105,8 +105,8 @@ func TestUnresponsiveHolderDelaysOnce(t *testing.T) {
 
 func TestListingDoesNotWaitForDeadHolders(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s := newFrontServer(t)
-		s.hear = hearing(s)
+		s := newLeaderServer(t)
+		s.runCallbacks = callbackRunner(s)
 		var files [][]byte
 		for i := range 8 {
 			holder := s.session(new(deadConn), fmt.Sprint("holder ", i))
@@ -134,7 +134,7 @@ func TestListingKeepsModificationTime(t *testing.T) {
 	for _, when := range []string{"before the question", "after the answer"} {
 		t.Run(when, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				s := newFrontServer(t)
+				s := newLeaderServer(t)
 				conn := newFakeConn(t)
 				holder, lister := s.session(conn, "a"), s.session(newFakeConn(t), "b")
 				fh := holder.create("f", "content")
@@ -148,9 +148,9 @@ func TestListingKeepsModificationTime(t *testing.T) {
 					set()
 				}
 				conn.attrs = [2]uint64{1 << 40, 99} // modified
-				s.hear = func(req *volume.Request) {
+				s.runCallbacks = func(req *volume.Request) {
 					q := s.f.Inquire(req, summarize(req))
-					q.AskAll(t.Context())
+					q.QueryAll(t.Context())
 					if when == "after the answer" {
 						set()
 					}
@@ -167,11 +167,11 @@ func TestListingKeepsModificationTime(t *testing.T) {
 }
 
 func TestOnlyTheConflictingLockIsRevoked(t *testing.T) {
-	s := newFrontServer(t)
+	s := newLeaderServer(t)
 	a, b := s.session(newFakeConn(t), "a"), s.session(newFakeConn(t), "b")
 	f, g := a.create("f", "content"), a.create("g", "content")
 	openF := a.openForWriting("f")
-	wanted := lockOf(a.ok(putfh(f), lock(2, 0, 10, openF, "one"))[1])
+	openHistoryKey := lockOf(a.ok(putfh(f), lock(2, 0, 10, openF, "one"))[1])
 	beside := lockOf(a.ok(putfh(f), lock(2, 100, 10, openF, "two"))[1])
 	last := []nfsv4.NfsArgop4{putfh(g), lock(2, 0, 10, a.openForWriting("g"), "one")}
 	elsewhere := lockOf(a.ok(last...)[1])
@@ -179,33 +179,33 @@ func TestOnlyTheConflictingLockIsRevoked(t *testing.T) {
 	b.ok(putfh(f), lock(2, 0, 10, b.openForWriting("f"), "l"))
 	s.open() // as a restarted replica sees it
 
-	a.seq-- // even a replayed reply tells of the loss
+	a.seq-- // even a replayed reply reports the loss
 	if res := a.do(last...); status(res.Status) != statusOK || flagsOf(res) != 0x10 {
 		t.Fatalf("reply %+v, want SEQ4_STATUS_EXPIRED_SOME_STATE_REVOKED", res.Resarray[0])
 	}
-	a.want(nfsstatus.ErrExpired, putfh(f), write(wanted, 0, "x"))
-	a.want(nfsstatus.ErrExpired, putfh(f), locku(0, 10, wanted))
+	a.want(nfsstatus.ErrExpired, putfh(f), write(openHistoryKey, 0, "x"))
+	a.want(nfsstatus.ErrExpired, putfh(f), locku(0, 10, openHistoryKey))
 	a.ok(putfh(f), write(beside, 100, "x"))
 	a.ok(putfh(g), write(elsewhere, 0, "x"))
 	b.want(errDenied, putfh(g), lock(2, 0, 10, b.openForWriting("g"), "l"))
-	a.ok(&nfsv4.NfsArgop4_OP_FREE_STATEID{OpfreeStateid: nfsv4.FreeStateid4args{FsaStateid: wanted}})
+	a.ok(&nfsv4.NfsArgop4_OP_FREE_STATEID{OpfreeStateid: nfsv4.FreeStateid4args{FsaStateid: openHistoryKey}})
 	if flags := flagsOf(a.do(putrootfh())); flags != 0 {
 		t.Errorf("flags %#x after FREE_STATEID", flags)
 	}
 }
 
-// Linux gives up all its locks when SEQUENCE says that some were revoked.
+// Linux abandons all its locks when SEQUENCE reports that some were revoked.
 func TestLinuxLearnsOfLossAtNextUse(t *testing.T) {
-	s := newFrontServer(t)
+	s := newLeaderServer(t)
 	a, b := s.session(newFakeConn(t), "Linux NFSv4.2 a"), s.session(newFakeConn(t), "b")
 	f := a.create("f", "content")
-	wanted := lockOf(a.ok(putfh(f), lock(2, 0, 10, a.openForWriting("f"), "one"))[1])
+	openHistoryKey := lockOf(a.ok(putfh(f), lock(2, 0, 10, a.openForWriting("f"), "one"))[1])
 	s.elapse(2*time.Minute, b)
 	b.ok(putfh(f), lock(2, 0, 10, b.openForWriting("f"), "l"))
 	if flags := flagsOf(a.do(putrootfh())); flags != 0 {
 		t.Errorf("flags %#x", flags)
 	}
-	a.want(nfsstatus.ErrExpired, putfh(f), write(wanted, 0, "x"))
+	a.want(nfsstatus.ErrExpired, putfh(f), write(openHistoryKey, 0, "x"))
 }
 
 // A courtesy client keeps its lock if the other client's request fails in any case.
@@ -224,7 +224,7 @@ func TestFailingRequestRevokesNothing(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			s := newFrontServer(t)
+			s := newLeaderServer(t)
 			silent, live, c := s.session(newFakeConn(t), "a"), s.session(newFakeConn(t), "b"), s.session(newFakeConn(t), "c")
 			fh := silent.create("f", "content")
 			sid := lockOf(silent.ok(putfh(fh), lock(2, 0, 10, silent.openForWriting("f"), "l"))[1])

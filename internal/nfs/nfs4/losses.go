@@ -7,7 +7,8 @@ import (
 	"holdfast/internal/nfs/nfs4/state"
 )
 
-// Loss is a run of revocations of one kind from one client. The embedded one is the first.
+// Loss is a series of revocations of one kind from one client. The embedded Revocation is the first
+// of them.
 type Loss struct {
 	state.Revocation
 	Count int
@@ -35,7 +36,7 @@ func (l *losses) add(revocations []state.Revocation) {
 	}
 }
 
-// TakeLosses returns what this node has revoked as the leader since the last call.
+// TakeLosses returns the state that this node has revoked as the leader since the last call.
 func (p *Program) TakeLosses() []Loss {
 	p.losses.mu.Lock()
 	defer p.losses.mu.Unlock()

@@ -24,9 +24,9 @@ func (w *walker) release() {
 	walkerPool.Put(w)
 }
 
-// walk calls fn for each operation that Execute would come to if none failed for what the volume's
-// state is; it ends early when fn returns false or where Execute must fail: at an operation that is
-// out of place, malformed, illegal or never supported. fn runs after the arguments are decoded.
+// walk decodes each operation that Execute could reach in some state of the volume, and calls fn
+// for it. It stops when fn returns false or where Execute must fail: at an operation that is
+// misplaced, malformed, illegal or unsupported.
 func (w *walker) walk(req *volume.Request, fn func(op uint32, info *opInfo, a *args) bool) {
 	if req.Call.Proc != procCompound {
 		return
@@ -40,7 +40,7 @@ func (w *walker) walk(req *volume.Request, fn func(op uint32, info *opInfo, a *a
 	for i := range h.ops {
 		op := w.d.Uint32()
 		info := opOf(op, h.minor)
-		if w.d.Err() != nil || info.flags&opRefused != 0 || place(info, op, i, h.ops) != statusOK {
+		if w.d.Err() != nil || info.flags&opRefused != 0 || checkPosition(info, op, i, h.ops) != statusOK {
 			return
 		}
 		info.decode(&w.a, &w.d)
@@ -50,9 +50,10 @@ func (w *walker) walk(req *volume.Request, fn func(op uint32, info *opInfo, a *a
 	}
 }
 
-// purpose ranks operations that only read by how much a compound is for them: clients ask for
-// attributes beside nearly everything, and filehandles are a means.
-func purpose(op uint32) int {
+// significance ranks read-only operations by how likely they are to be the purpose of their
+// compound. Clients add GETATTR to almost everything, and filehandle operations only prepare for
+// others.
+func significance(op uint32) int {
 	switch op {
 	case 0:
 		return 0
@@ -66,7 +67,7 @@ func purpose(op uint32) int {
 	return 4
 }
 
-// OperationName returns what the RFCs call an operation.
+// OperationName returns an operation's name as given in the RFCs.
 func OperationName(op uint32) string {
 	if op >= uint32(len(opTable)) || opTable[op].name == "" {
 		return "ILLEGAL"
@@ -74,9 +75,9 @@ func OperationName(op uint32) string {
 	return opTable[op].name
 }
 
-// Changes implements volume.Changer. What a client writes it has opened before, which it could not
-// while somebody had a delegation. Who has a write delegation has to return it whatever the file is
-// opened for.
+// Changes implements volume.Changer. WRITE is not listed because it follows an OPEN, which cannot
+// succeed while another client has a delegation. A write delegation conflicts with any OPEN,
+// regardless of the access mode.
 func (p *Program) Changes(tx *volume.Tx, req *volume.Request, fn func(*volume.Inode)) {
 	w := walkerPool.Get().(*walker)
 	defer w.release()
@@ -98,7 +99,7 @@ func (p *Program) Changes(tx *volume.Tx, req *volume.Request, fn func(*volume.In
 			cur = peekName(tx, cur, a.name)
 		case opnumOpen:
 			cur = peekOpen(tx, cur, &a.open)
-			if a.open.access&state.AccessWrite != 0 || cur != nil && p.Written(cur.Ino) {
+			if a.open.access&state.AccessWrite != 0 || cur != nil && p.WriteDelegated(cur.Ino) {
 				changes(cur)
 			}
 		case opnumSetattr, opnumSetXattr, opnumRemoveXattr:

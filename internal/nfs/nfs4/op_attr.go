@@ -98,8 +98,8 @@ func opSetattr(c *compound) status {
 	return statusOK
 }
 
-// checkWriteStateid validates the stateid of a SETATTR of the size and reports whether it proves
-// write access; if not, permission bits decide.
+// checkWriteStateid validates the stateid of a SETATTR that sets the size, and reports whether it
+// proves write access. If it does not, the permission bits decide.
 func (c *compound) checkWriteStateid(n *volume.Inode) (bool, status) {
 	sid, st := c.stateidArg()
 	if st != statusOK {

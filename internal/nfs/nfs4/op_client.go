@@ -20,16 +20,17 @@ const (
 		exchangeUseNonPNFS | exchangeUsePNFSMDS | exchangeUsePNFSDS | exchangeUpdateConfirmed
 )
 
-// What EXCHANGE_ID says of the server (RFC 8881 section 2.10.4). All of it must be the same on
-// every node and in every release, or clients would take a failover for another server.
+// The server's identity in EXCHANGE_ID (RFC 8881 section 2.10.4). It must be the same on every node
+// and in every release, or clients would see a different server after a failover.
 const (
 	implDomain = "holdfast.invalid"
 	implName   = "Holdfast"
 )
 
-// serverOwner returns so_major_id and the scope: the volume's, as each volume is a server of its
-// own. Clients take two servers of one owner for one, and would have one copy a file that lies on
-// the other; so names that administrators choose do not do.
+// serverOwner returns so_major_id, which is also the server scope. It identifies the volume,
+// because each volume is a separate server. Clients treat two servers with the same owner as one,
+// and would ask one of them to copy a file stored on the other. Names chosen by administrators are
+// therefore not unique enough.
 func (c *compound) serverOwner() string {
 	return "holdfast/" + c.tx.Handles().Identity()
 }
@@ -41,7 +42,7 @@ func opExchangeID(c *compound) status {
 		return errInval
 	}
 	switch x.protect {
-	case protectMachCred: // needs RPCSEC_GSS, which rpc.ParseCall turns away
+	case protectMachCred: // needs RPCSEC_GSS, which rpc.ParseCall rejects
 		return errInval
 	case protectSSV:
 		return errEncrAlgUnsupp
@@ -57,7 +58,7 @@ func opExchangeID(c *compound) status {
 	}
 	res, st := c.p.tables.ExchangeID(&c.kv, &args)
 	c.dropped(&res.Dropped)
-	for st == errDelay && c.makeRoom() {
+	for st == errDelay && c.evictCourtesyClient() {
 		res, st = c.p.tables.ExchangeID(&c.kv, &args)
 		c.dropped(&res.Dropped)
 	}
@@ -93,8 +94,8 @@ func opDestroyClientID(c *compound) status {
 	return c.p.tables.DestroyClientID(&c.kv, id)
 }
 
-// opReclaimComplete is RECLAIM_COMPLETE (RFC 8881 section 18.51). Nothing ever moves to another
-// server, so the one-filesystem form has nothing to do.
+// opReclaimComplete is RECLAIM_COMPLETE (RFC 8881 section 18.51). File systems never migrate to
+// another server, so the rca_one_fs form does nothing.
 func opReclaimComplete(c *compound) status {
 	if c.a.flag {
 		if !c.cur.set {

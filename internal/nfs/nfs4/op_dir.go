@@ -4,8 +4,8 @@ import (
 	"holdfast/internal/volume"
 )
 
-// changeInfo appends a change_info4 (RFC 8881 section 3.3.3): always atomic, as a compound in apply
-// has the volume to itself.
+// changeInfo appends a change_info4 (RFC 8881 section 3.3.3). It is always atomic, because a
+// compound in apply has exclusive access to the volume.
 func (c *compound) changeInfo(before *volume.Inode) {
 	after := before.Change
 	if n, st := c.tx.Inode(before.Ino, before.Gen); st == statusOK {
@@ -16,7 +16,7 @@ func (c *compound) changeInfo(before *volume.Inode) {
 	c.e.Uint64(after)
 }
 
-// opCreate is CREATE (RFC 8881 section 18.4): anything but regular files.
+// opCreate is CREATE (RFC 8881 section 18.4), which creates all types except regular files.
 func opCreate(c *compound) status {
 	dir, st := c.writableDir(&c.cur)
 	if st != statusOK {
@@ -64,8 +64,8 @@ func createType(t uint32) (volume.FileType, bool) {
 	return 0, false
 }
 
-// checkTarget checks a symbolic link's text, which is opaque to the server but for NUL, which no
-// client could use.
+// checkTarget validates a symbolic link's target. The target is opaque to the server, except that
+// NUL is rejected because no client could use it.
 func checkTarget(b []byte) status {
 	switch {
 	case len(b) == 0:

@@ -6,8 +6,8 @@ import (
 	"holdfast/internal/wire/rpc"
 )
 
-// setCurrent makes fh the current filehandle; an operation that changes it and returns no stateid
-// leaves none current (RFC 8881 section 16.2.3.1.2).
+// setCurrent makes fh the current filehandle and clears the current stateid (RFC 8881 section
+// 16.2.3.1.2).
 func (c *compound) setCurrent(fh filehandle) {
 	c.cur = fh
 	c.curState, c.curStateSet = state.StateID{}, false
@@ -15,12 +15,12 @@ func (c *compound) setCurrent(fh filehandle) {
 
 // opPutFH is PUTFH (RFC 8881 section 18.19).
 func opPutFH(c *compound) status {
-	if len(c.a.fh) < 4 { // malformed, and not just another server's
+	if len(c.a.fh) < 4 { // malformed, rather than a handle from another server
 		return volume.ErrBadHandle
 	}
 	fh, st := c.resolve(c.a.fh)
 	if st != statusOK {
-		fh, st = c.held(c.a.fh, st)
+		fh, st = c.resolveHeld(c.a.fh, st)
 	}
 	if st == statusOK {
 		c.setCurrent(fh)
@@ -96,7 +96,7 @@ func (c *compound) lookup(name []byte) (filehandle, status) {
 	return c.below(n, c.cur.rule)
 }
 
-// entry returns the inode that has a name in the current directory, which is no pseudo node.
+// entry looks up a name in the current directory, which must not be a pseudo node.
 func (c *compound) entry(name []byte) (*volume.Inode, status) {
 	dir, st := c.node(&c.cur)
 	if st != statusOK {
@@ -120,8 +120,8 @@ func opLookupP(c *compound) status {
 	return st
 }
 
-// parent returns the directory above the current one. From the root of an export it leads to the
-// export around it or to the pseudo file system.
+// parent returns the parent of the current directory. The parent of an export's root is in the
+// enclosing export or in the pseudo file system.
 func (c *compound) parent() (filehandle, status) {
 	if !c.cur.set {
 		return filehandle{}, errNoFileHandle
@@ -179,7 +179,7 @@ func opSecinfoNoName(c *compound) status {
 	return c.secinfo()
 }
 
-// secinfo answers with the flavours of every export, the preferred one first.
+// secinfo appends the security flavors, preferred flavor first. They are the same for all exports.
 func (c *compound) secinfo() status {
 	c.e.Uint32(2)
 	c.e.Uint32(rpc.AuthSys)

@@ -5,12 +5,12 @@ import (
 	"holdfast/internal/volume"
 )
 
-// MaxIOBytes is the most data that one READ or WRITE moves (maxread and maxwrite, RFC 8881 sections
+// MaxIOBytes is the maximum size of one READ or WRITE (maxread and maxwrite, RFC 8881 sections
 // 5.8.2.20 and 5.8.2.21).
 const MaxIOBytes = 1 << 20
 
-// writeVerifier never changes: no acknowledged write is ever lost, so no client need send data
-// again (RFC 8881 section 18.3.3).
+// writeVerifier never changes: an acknowledged write is never lost, so clients never need to resend
+// data (RFC 8881 section 18.3.3).
 var writeVerifier = [8]byte{'h', 'o', 'l', 'd', 'f', 'a', 's', 't'}
 
 const (
@@ -35,7 +35,7 @@ func opRead(c *compound) status {
 	} else {
 		count = min(count, n.Size-c.a.offset)
 	}
-	if !c.room(int(count) + 16) {
+	if !c.fits(int(count) + 16) {
 		return c.tooBig()
 	}
 	if count > 0 && !n.Inline && !c.tx.ReadOnly() {
@@ -63,11 +63,11 @@ func opRead(c *compound) status {
 	return statusOK
 }
 
-// readInApply sees to it that what a READ finds beside mutating operations does not get into the
-// recorded reply: on a replica that catches up after a crash, or after a snapshot, the content of a
-// large file may be newer than the entry (volume.Tx.Read), and the replicas' records would differ.
-// A client that insists on the reply being recorded is told that it is too big for that, in any
-// state of the file, so that all replicas say the same.
+// readInApply keeps the data of a READ in a mutating compound out of the recorded reply. On a
+// replica that is catching up after a crash or a snapshot, the content of a large file may be newer
+// than the entry (volume.Tx.Read), so the recorded replies would differ. A client that requires the
+// reply to be cached gets NFS4ERR_REP_TOO_BIG_TO_CACHE regardless of the file's state, so that all
+// replicas agree.
 func (c *compound) readInApply() status {
 	if c.seq.cache {
 		return errRepTooBigToCache
@@ -76,8 +76,8 @@ func (c *compound) readInApply() status {
 	return statusOK
 }
 
-// opWrite is WRITE (RFC 8881 section 18.32). Whatever stability the client asks for, it gets
-// FILE_SYNC4: the reply leaves after the log entry is on a majority of disks.
+// opWrite is WRITE (RFC 8881 section 18.32). It always returns FILE_SYNC4, because the reply is
+// sent only after the log entry is on a majority of disks.
 func opWrite(c *compound) status {
 	st := c.write()
 	switch st {
@@ -193,8 +193,8 @@ func (c *compound) rangeToWrite() (*volume.Inode, status) {
 	return n, c.checkIO(n, sid, state.AccessWrite)
 }
 
-// opIOAdvise is IO_ADVISE (RFC 7862 section 15.5): no hint is honoured, which the empty bitmap
-// says.
+// opIOAdvise is IO_ADVISE (RFC 7862 section 15.5). It ignores all hints and returns an empty bitmap
+// to say so.
 func opIOAdvise(c *compound) status {
 	if _, st := c.regular(); st != statusOK {
 		return st
@@ -218,7 +218,7 @@ func opReadlink(c *compound) status {
 	if n.Type != volume.TypeSymlink {
 		return errWrongType
 	}
-	if !c.room(len(n.Target) + 8) {
+	if !c.fits(len(n.Target) + 8) {
 		return c.tooBig()
 	}
 	c.e.String(n.Target)

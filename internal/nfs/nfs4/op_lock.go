@@ -31,7 +31,7 @@ func opLock(c *compound) status {
 	}
 	res, st := c.p.tables.Lock(&c.kv, &args)
 	c.notify = append(c.notify, res.Notify...)
-	for st == errDenied && c.revokeLock(n.Ino, &res.Denied) || st == errDelay && c.makeRoom() {
+	for st == errDenied && c.revokeLock(n.Ino, &res.Denied) || st == errDelay && c.evictCourtesyClient() {
 		res, st = c.p.tables.Lock(&c.kv, &args)
 		c.notify = append(c.notify, res.Notify...)
 	}
@@ -41,7 +41,7 @@ func opLock(c *compound) status {
 	if st != statusOK {
 		return st
 	}
-	c.answerState(res.StateID)
+	c.returnStateid(res.StateID)
 	return statusOK
 }
 
@@ -86,6 +86,6 @@ func opLockU(c *compound) status {
 		return st
 	}
 	c.notify = append(c.notify, notify...)
-	c.answerState(sid)
+	c.returnStateid(sid)
 	return statusOK
 }

@@ -5,7 +5,7 @@ import (
 	"holdfast/internal/volume"
 )
 
-// Bits of share_access beside the access itself (RFC 8881 section 18.16.1).
+// Bits of share_access other than the access mode (RFC 8881 section 18.16.1).
 const (
 	wantMask       = 0xFF00
 	wantRead       = 0x0100
@@ -17,8 +17,8 @@ const (
 	shareKnownBits = state.AccessBoth | wantMask | wantWhenBits
 )
 
-// Result flags: locks are POSIX locks, an open file outlives its name, and a denied lock may be
-// announced by CB_NOTIFY_LOCK.
+// openResultFlags says that locks are POSIX locks, that an open file survives unlinking, and that
+// CB_NOTIFY_LOCK may follow a denied lock.
 const openResultFlags = 0x04 | 0x08 | 0x20
 
 // Delegation types and reasons of OPEN4resok.
@@ -33,15 +33,15 @@ const (
 	whyCancelled = 7
 )
 
-// opening is an OPEN on its way to a file.
+// opening is the state of an OPEN in progress.
 type opening struct {
 	n       *volume.Inode
-	dir     *volume.Inode // as it was; nil for claims by filehandle
+	dir     *volume.Inode // before the OPEN; nil for claims by filehandle
 	name    []byte        // in dir
 	fh      filehandle
 	attrset bitmap
-	// created: this OPEN made the file, or is the retry of an exclusive one that did; so the caller
-	// may use it whatever its mode.
+	// created is true if this OPEN created the file, or is a retry of the exclusive OPEN that did.
+	// The caller may then use the file regardless of its mode.
 	created  bool
 	truncate bool
 }
@@ -64,7 +64,7 @@ func opOpen(c *compound) status {
 		st = c.openByHandle(&g)
 	case claimDelegateCur, claimDelegCurFH:
 		st = c.openDelegated(&g)
-	default: // CLAIM_DELEGATE_PREV, CLAIM_DELEG_PREV_FH: section 18.16.3 asks for this when they are not supported
+	default: // CLAIM_DELEGATE_PREV, CLAIM_DELEG_PREV_FH: section 18.16.3 requires this status if they are not supported
 		return volume.ErrNotSupp
 	}
 	if st != statusOK {
@@ -75,7 +75,7 @@ func opOpen(c *compound) status {
 		return st
 	}
 	c.setCurrent(g.fh)
-	c.answerState(sid)
+	c.returnStateid(sid)
 	if g.dir != nil {
 		c.changeInfo(g.dir)
 	} else {
@@ -89,7 +89,7 @@ func opOpen(c *compound) status {
 	return statusOK
 }
 
-// stateArgs is what the tables need to know of the OPEN of ino.
+// stateArgs returns the arguments that the tables need for an OPEN of ino.
 func (c *compound) stateArgs(ino volume.Ino) *state.OpenArgs {
 	o := &c.a.open
 	return &state.OpenArgs{
@@ -102,7 +102,7 @@ func (c *compound) stateArgs(ino volume.Ino) *state.OpenArgs {
 	}
 }
 
-// openByName finds or makes the file of a CLAIM_NULL.
+// openByName finds or creates the file of a CLAIM_NULL.
 func (c *compound) openByName(g *opening) status {
 	o := &c.a.open
 	if st := checkName(o.name); st != statusOK {
@@ -135,7 +135,7 @@ func (c *compound) openByName(g *opening) status {
 	return statusOK
 }
 
-// openPseudo is openByName in a pseudo node, where all that there is are folders.
+// openPseudo is openByName for a pseudo node, which contains only directories.
 func (c *compound) openPseudo() status {
 	_, st := c.lookup(c.a.open.name)
 	switch {
@@ -157,11 +157,11 @@ func (c *compound) decodeCreateAttrs() status {
 	return c.set.decode(o.attrs, c.minor, allowed)
 }
 
-// openExisting applies the create mode to a file that is there.
+// openExisting applies the create mode to an existing file.
 func (c *compound) openExisting(g *opening) status {
 	o := &c.a.open
 	switch o.mode {
-	case createUnchecked: // all attributes are ignored but a size of zero
+	case createUnchecked: // all attributes are ignored except a size of zero
 		g.truncate = c.set.mask.has(attrSize) && c.set.size == 0 && g.n.Type == volume.TypeFile
 		if g.truncate {
 			g.attrset = bitmapOf(attrSize)
@@ -177,8 +177,8 @@ func (c *compound) openExisting(g *opening) status {
 	return volume.ErrExist
 }
 
-// createFile makes the file. The checks of the open itself come first, so that an OPEN that fails
-// leaves no file behind.
+// createFile creates the file. It checks the open first, so that a failed OPEN leaves no file
+// behind.
 func (c *compound) createFile(g *opening) status {
 	o := &c.a.open
 	if c.cur.rule.ReadOnly {
@@ -200,7 +200,7 @@ func (c *compound) createFile(g *opening) status {
 	return statusOK
 }
 
-// openByHandle takes the current filehandle as the file (CLAIM_FH, CLAIM_PREVIOUS).
+// openByHandle uses the current filehandle as the file (CLAIM_FH, CLAIM_PREVIOUS).
 func (c *compound) openByHandle(g *opening) status {
 	if c.a.open.create {
 		return volume.ErrInval
@@ -213,8 +213,8 @@ func (c *compound) openByHandle(g *opening) status {
 	return st
 }
 
-// openDelegated finds the file that a client has opened under a delegation, and tells of now as
-// that is recalled (CLAIM_DELEGATE_CUR, CLAIM_DELEG_CUR_FH).
+// openDelegated finds a file that the client opened locally under a delegation and is now reporting
+// because of a recall (CLAIM_DELEGATE_CUR, CLAIM_DELEG_CUR_FH).
 func (c *compound) openDelegated(g *opening) (st status) {
 	switch {
 	case c.a.open.create:
@@ -230,7 +230,7 @@ func (c *compound) openDelegated(g *opening) (st status) {
 	return c.p.tables.CheckDelegation(c.client, g.n.Ino, c.a.open.delegation)
 }
 
-// openFile checks that the file may be opened as asked, truncates it if that was asked, and records
+// openFile checks that the file may be opened as requested, truncates it if requested, and records
 // the open.
 func (c *compound) openFile(g *opening) (state.StateID, status) {
 	o := &c.a.open
@@ -239,8 +239,8 @@ func (c *compound) openFile(g *opening) (state.StateID, status) {
 	case volume.TypeDir:
 		return state.StateID{}, volume.ErrIsDir
 	default:
-		// NFS4ERR_WRONG_TYPE would be more exact for devices, but a Linux client turns that into
-		// EIO; on this one it opens the special file itself.
+		// NFS4ERR_WRONG_TYPE would be more accurate for devices, but Linux turns it into EIO. With
+		// NFS4ERR_SYMLINK, Linux opens the special file locally.
 		return state.StateID{}, volume.ErrSymlink
 	}
 	writes := o.access&state.AccessWrite != 0 || g.truncate
@@ -251,18 +251,18 @@ func (c *compound) openFile(g *opening) (state.StateID, status) {
 		return state.StateID{}, st
 	}
 	args := c.stateArgs(g.n.Ino)
-	disturbs := (writes || o.deny&state.DenyRead != 0) && c.p.tables.AnyDelegated(g.n.Ino) || c.p.Written(g.n.Ino)
-	if g.truncate || disturbs || c.p.tables.AnyCourtesy() {
+	breaksDelegation := (writes || o.deny&state.DenyRead != 0) && c.p.tables.AnyDelegated(g.n.Ino) || c.p.WriteDelegated(g.n.Ino)
+	if g.truncate || breaksDelegation || c.p.tables.AnyCourtesy() {
 		check := *args
 		if g.truncate {
-			check.Access |= state.AccessWrite // whatever it opens the file for afterwards
+			check.Access |= state.AccessWrite // truncation is a write, regardless of the access mode
 		}
 		if st := c.checkOpen(&check); st != statusOK {
 			return state.StateID{}, st
 		}
 	}
-	if disturbs {
-		if st := c.tx.Disturb(g.n); st != statusOK {
+	if breaksDelegation {
+		if st := c.tx.BreakDelegations(g.n); st != statusOK {
 			return state.StateID{}, st
 		}
 	}
@@ -275,14 +275,14 @@ func (c *compound) openFile(g *opening) (state.StateID, status) {
 	return c.p.tables.Open(&c.kv, args)
 }
 
-// mayOpen checks permission bits, for the owner too: an application that opens its own read-only
-// file for writing must get EACCES. Whoever may execute a file may open it for reading, as the
-// client cannot execute what it cannot read; clients find out with ACCESS which of the two is
-// meant.
+// mayOpen checks the permission bits, even for the owner: an application that opens its own
+// read-only file for writing must get EACCES. Execute permission allows opening for reading,
+// because a client cannot execute a file without reading it. Clients use ACCESS to tell the two
+// permissions apart.
 func (c *compound) mayOpen(g *opening, writes bool) status {
 	cred := c.cred(g.fh.rule)
 	switch c.a.open.claim {
-	case claimPrevious, claimDelegateCur, claimDelegCurFH: // was checked when it was first opened; modes may have changed since
+	case claimPrevious, claimDelegateCur, claimDelegCurFH: // checked at the original open; the mode may have changed since
 		return c.tx.MayOpen(cred, g.n, c.a.open.access&state.AccessRead != 0, writes)
 	default:
 		if g.created {
@@ -298,8 +298,8 @@ func (c *compound) mayOpen(g *opening, writes bool) status {
 	return statusOK
 }
 
-// encodeNoDelegation appends an open_delegation4 that grants none, with the reason if the client
-// spoke of delegations at all (RFC 8881 section 18.16.3).
+// encodeNoDelegation appends an open_delegation4 that grants no delegation. It includes the reason
+// if the client expressed any preference about delegations (RFC 8881 section 18.16.3).
 func (c *compound) encodeNoDelegation(access uint32) {
 	switch access & wantMask {
 	case 0:
@@ -331,7 +331,7 @@ func opOpenDowngrade(c *compound) status {
 	if st != statusOK {
 		return st
 	}
-	c.answerState(sid)
+	c.returnStateid(sid)
 	return statusOK
 }
 

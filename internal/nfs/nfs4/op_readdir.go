@@ -7,16 +7,16 @@ import (
 	"holdfast/internal/volume"
 )
 
-// cookieVerifier never changes: cookies are hashes of names and mean the same for ever (RFC 8881
-// section 18.23.3).
+// cookieVerifier never changes, because cookies are hashes of names and stay valid forever (RFC
+// 8881 section 18.23.3).
 var cookieVerifier [8]byte
 
 // readdir is a READDIR being answered.
 type readdir struct {
 	c        *compound
 	start    int // offset of READDIR4resok in the reply
-	limit    int // most bytes of READDIR4resok
-	dirLimit int // most bytes of names and cookies; 0: as many as fit
+	limit    int // maximum size of READDIR4resok in bytes
+	dirLimit int // maximum bytes of names and cookies; 0 means no limit
 	dirBytes int
 	count    int
 	full     bool
@@ -24,7 +24,7 @@ type readdir struct {
 	space    volume.FSStat
 }
 
-// readdirTail is what follows the last entry: no more entries, eof.
+// readdirTail is the size of the end-of-list marker and the eof flag that follow the last entry.
 const readdirTail = 8
 
 // opReaddir is READDIR (RFC 8881 section 18.23).
@@ -43,7 +43,7 @@ func opReaddir(c *compound) status {
 		return errNotSame
 	}
 	r := readdir{c: c, start: c.e.Len(), limit: int(min(a.count, MaxIOBytes)), dirLimit: int(min(a.dirCount, MaxIOBytes))}
-	r.limit = min(r.limit, c.roomLeft())
+	r.limit = min(r.limit, c.spaceLeft())
 	if !a.bits.and(attrsSpace).empty() {
 		r.space = c.tx.FSStat()
 	}
@@ -84,7 +84,7 @@ func (r *readdir) list() (eof bool, st status) {
 	return c.tx.ReadDir(dir, c.a.length, r.addEntry)
 }
 
-// addEntry appends an entry whose attributes the directory itself knows.
+// addEntry appends an entry whose requested attributes are all stored in the directory.
 func (r *readdir) addEntry(ent volume.DirEntry) bool {
 	n := volume.Inode{Ino: ent.Ino, Type: ent.Type}
 	fh := r.c.atInode(&n, r.c.cur.rule)
@@ -95,14 +95,14 @@ func (r *readdir) addEntry(ent volume.DirEntry) bool {
 func (r *readdir) addInode(ent volume.DirEntry) bool {
 	n, st := r.c.tx.Inode(ent.Ino, 0)
 	if st == statusOK {
-		n, st = r.c.look(n, r.c.a.bits)
+		n, st = r.c.visibleInode(n, r.c.a.bits)
 	}
 	if st != statusOK {
-		return r.addBroken(ent.Cookie, ent.Name, st)
+		return r.addAttrError(ent.Cookie, ent.Name, st)
 	}
 	fh, st := r.c.below(n, r.c.cur.rule)
 	if st != statusOK {
-		return r.addClosed(ent, st)
+		return r.addInaccessible(ent, st)
 	}
 	if fh.pseudo() {
 		n = nil
@@ -110,11 +110,11 @@ func (r *readdir) addInode(ent volume.DirEntry) bool {
 	return r.add(ent.Cookie, ent.Name, &object{fh: &fh, n: n, space: r.space})
 }
 
-// addClosed appends an entry for an export that does not let the client in. It must not keep the
-// client from the others, also if rdattr_error was not asked for.
-func (r *readdir) addClosed(ent volume.DirEntry, st status) bool {
+// addInaccessible appends an entry for an export that does not admit the client. The entry must not
+// prevent the client from listing the other entries, even if it did not request rdattr_error.
+func (r *readdir) addInaccessible(ent volume.DirEntry, st status) bool {
 	if r.c.a.bits.has(attrRdattrError) {
-		return r.addBroken(ent.Cookie, ent.Name, st)
+		return r.addAttrError(ent.Cookie, ent.Name, st)
 	}
 	want := r.c.a.bits
 	defer func() { r.c.a.bits = want }()
@@ -130,7 +130,7 @@ func (r *readdir) listPseudo() {
 		}
 		fh, st := r.c.atPath(ent.path)
 		if st != statusOK {
-			if !r.addBroken(ent.cookie, ent.name, st) {
+			if !r.addAttrError(ent.cookie, ent.name, st) {
 				return
 			}
 			continue
@@ -142,7 +142,7 @@ func (r *readdir) listPseudo() {
 	}
 }
 
-// add appends one entry4 and reports whether it fitted.
+// add appends one entry4 and reports whether it fit.
 func (r *readdir) add(cookie uint64, name string, o *object) bool {
 	e := r.c.e
 	mark := e.Len()
@@ -151,9 +151,9 @@ func (r *readdir) add(cookie uint64, name string, o *object) bool {
 	return r.keep(mark, name)
 }
 
-// addBroken appends an entry whose attributes cannot be had: with rdattr_error if the client asked
-// for it, otherwise the whole READDIR fails (RFC 8881 section 5.8.1.12).
-func (r *readdir) addBroken(cookie uint64, name string, st status) bool {
+// addAttrError appends an entry whose attributes are unavailable. It uses rdattr_error if the
+// client requested that attribute. Otherwise the whole READDIR fails (RFC 8881 section 5.8.1.12).
+func (r *readdir) addAttrError(cookie uint64, name string, st status) bool {
 	if !r.c.a.bits.has(attrRdattrError) {
 		r.failed = st
 		return false
@@ -174,8 +174,8 @@ func (r *readdir) head(cookie uint64, name string) {
 	e.String(name)
 }
 
-// keep drops the entry that starts at mark again if it exceeds a limit. dircount is a hint: one
-// entry always passes it.
+// keep reports whether the entry that starts at mark is within the limits, and removes it if not.
+// dircount is only a hint, so the first entry may exceed it.
 func (r *readdir) keep(mark int, name string) bool {
 	r.dirBytes += 8 + 4 + (len(name)+3)&^3
 	tooBig := r.c.e.Len()-r.start+readdirTail > r.limit

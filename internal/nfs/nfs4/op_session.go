@@ -10,9 +10,9 @@ import (
 	"holdfast/internal/wire/xdr"
 )
 
-// opSequence is SEQUENCE (RFC 8881 section 18.46). In apply it asks the tables whether the compound
-// is a retry. On a read-only Tx the slot is not touched: the leader's front has judged the number,
-// and running a read twice harms nobody.
+// opSequence is SEQUENCE (RFC 8881 section 18.46). In apply, it asks the tables whether the
+// compound is a retry. On a read-only Tx it leaves the slot alone: the Leader has already checked
+// the sequence number, and running a read twice is harmless.
 func opSequence(c *compound) status {
 	c.seq = c.a.seq
 	s := &c.seq
@@ -30,11 +30,11 @@ func opSequence(c *compound) status {
 		return errReqTooBig
 	}
 	if !c.tx.ReadOnly() {
-		c.returned(info.Client)
+		c.reinstate(info.Client)
 		c.print = c.fingerprint()
 		verdict, reply, st := c.p.tables.BeginMutating(s.session, s.slot, s.seqid, c.print)
 		if st == errRetryUncachedRep && !c.p.Mutates(c.req) {
-			return errDelay // a courtesy client's read; its next try goes past the log, and is run
+			return errDelay // a courtesy client's read; its retry bypasses the log and is executed
 		}
 		if st != statusOK {
 			return st
@@ -59,21 +59,22 @@ func opSequence(c *compound) status {
 	return statusOK
 }
 
-// refreshFlags adds to a replayed reply what the client has lost since it was recorded (RFC 8881
-// section 2.10.6.1.1): the reply renews the lease, and the client would go on trusting its locks.
+// refreshFlags adds to a replayed reply the status flags for state that the client has lost since
+// the reply was recorded (RFC 8881 section 2.10.6.1.1). The reply renews the lease, so the client
+// would otherwise keep trusting its locks.
 func (c *compound) refreshFlags() {
 	d := xdr.NewDecoder(c.recorded)
 	d.Uint32()
 	d.Opaque(maxTagBytes)
-	d.Fixed(sequenceResultBytes - 3*4) // all but status, length of the tag, and flags
+	d.Fixed(sequenceResultBytes - 3*4) // everything except the status, tag length and flags
 	at := c.e.Len() - d.Remaining()
 	if flags := d.Uint32(); d.Err() == nil {
 		c.e.PutUint32(at, flags|c.p.tables.StatusFlags(c.seq.session.Client()))
 	}
 }
 
-// replyLimit returns how long COMPOUND4res may be in a session, and whether it is so for the reply
-// cache's sake (RFC 8881 section 2.10.6.4).
+// replyLimit returns the maximum size of COMPOUND4res in a session, and whether that limit comes
+// from the reply cache (RFC 8881 section 2.10.6.4).
 func (s *sequenceArgs) replyLimit(fore *state.ChannelAttrs) (limit int, cache bool) {
 	limit = int(fore.MaxResponse)
 	if cache = s.cache && fore.MaxCached < fore.MaxResponse; cache {
@@ -83,21 +84,22 @@ func (s *sequenceArgs) replyLimit(fore *state.ChannelAttrs) (limit int, cache bo
 }
 
 const (
-	// fingerprintBytes is how much of the operations after SEQUENCE the fingerprint covers: all of
-	// an ordinary request.
+	// fingerprintBytes is how many bytes after SEQUENCE the fingerprint covers. It is enough for
+	// all of a typical request.
 	fingerprintBytes = 512
-	// writeArgsBytes is what stands in a WRITE before its data: number, stateid, offset, stability,
-	// length.
+	// writeArgsBytes is the size of the fields that precede a WRITE's data: opcode, stateid,
+	// offset, stability and length.
 	writeArgsBytes = 4 + 16 + 8 + 4 + 4
 )
 
-// fingerprint is a digest of what all transmissions of one request have in common, to tell a retry
-// from another request that uses its number by mistake (RFC 8881 section 2.10.6.1.3.1). SEQUENCE is
-// left out, as sa_highest_slotid may change, and so is the data of a WRITE: a client may send pages
-// again that an application has changed meanwhile. It is never 0, which matches anything.
+// fingerprint returns a digest of the parts of a request that are the same in every transmission.
+// It distinguishes a retry from a different request that wrongly reuses the sequence number (RFC
+// 8881 section 2.10.6.1.3.1). It excludes SEQUENCE, because sa_highest_slotid may change, and WRITE
+// data, because a client may resend pages that an application has since modified. The result is
+// never 0, which matches anything.
 func (c *compound) fingerprint() uint32 {
 	rest := c.d.Rest()
-	fixed := &c.printed
+	fixed := &c.fingerprintBuf
 	binary.BigEndian.PutUint32(fixed[0:], c.ops)
 	binary.BigEndian.PutUint32(fixed[4:], uint32(len(rest)))
 	binary.BigEndian.PutUint32(fixed[8:], c.req.Call.Auth.UID)
@@ -130,8 +132,8 @@ func opCreateSession(c *compound) status {
 	if st != statusOK {
 		return st
 	}
-	// After NFS4ERR_TOOSMALL the client may use the next number, as the RFC has it, or the same
-	// one, as knfsd expects. A true retry fails in the same way when it is executed again.
+	// After NFS4ERR_TOOSMALL the client may use the next sequence number, as the RFC specifies, or
+	// the same one, as knfsd expects. A true retry fails in the same way when it is executed again.
 	if d := xdr.NewDecoder(recorded); verdict == state.Replay {
 		if st := status(d.Uint32()); st != errTooSmall {
 			c.e.Raw(d.Rest())
@@ -153,7 +155,7 @@ func (c *compound) createSession(id state.ClientID) status {
 	a := &c.a.create
 	flags := a.flags
 	if !a.sec.usable {
-		flags &^= state.SessionBackChan // none of the offered flavours is one that we can call back with
+		flags &^= state.SessionBackChan // none of the offered flavors is usable for callbacks
 	}
 	args := state.CreateSessionArgs{
 		Client:    id,
@@ -164,19 +166,19 @@ func (c *compound) createSession(id state.ClientID) status {
 		CBProgram: a.cbProgram,
 		CBSec:     a.sec.encode(c.minor),
 	}
-	c.returned(id)
+	c.reinstate(id)
 	res, st := c.p.tables.CreateSession(&c.kv, &args)
-	for st == volume.ErrNoSpace && c.makeRoom() {
+	for st == volume.ErrNoSpace && c.evictCourtesyClient() {
 		res, st = c.p.tables.CreateSession(&c.kv, &args)
 	}
 	if st != statusOK {
 		return st
 	}
 	c.dropped(&res.Dropped)
-	if f := c.p.front.Load(); f != nil {
+	if f := c.p.leader.Load(); f != nil {
 		f.created(res.Session)
 		if res.Replaced.Owner != "" {
-			f.replaced(&res.Replaced, c.tx.Now())
+			f.recordReplacement(&res.Replaced, c.tx.Now())
 		}
 	}
 	c.e.Fixed(res.Session[:])
@@ -197,15 +199,15 @@ func encodeChannel(e *xdr.Encoder, a *state.ChannelAttrs) {
 	e.Uint32(0) // ca_rdma_ird
 }
 
-// encode returns what the tables keep of the callback security: the minor version that callbacks
-// must name, the flavour, then the body of the credential.
+// encode returns the callback security as stored in the tables: the minor version for callbacks,
+// the flavor, and the body of the credential.
 func (s *callbackSec) encode(minor uint32) []byte {
 	b := binary.BigEndian.AppendUint32(nil, minor)
 	b = binary.BigEndian.AppendUint32(b, s.flavor)
 	return append(b, s.sys...)
 }
 
-// decodeCallbackSec is the inverse of encode: the credential is that of calls to the client (RFC
+// decodeCallbackSec is the inverse of encode. It returns the credential to use in callbacks (RFC
 // 8881 section 2.10.8.3).
 func decodeCallbackSec(sec []byte) (minor uint32, a rpc.Auth) {
 	d := xdr.NewDecoder(sec)
@@ -222,7 +224,7 @@ func decodeCallbackSec(sec []byte) (minor uint32, a rpc.Auth) {
 	return minor, a
 }
 
-// dropped notes what the end of somebody's state means for others.
+// dropped records the closed files and woken waiters that result from dropping state.
 func (c *compound) dropped(d *state.Dropped) {
 	c.closed = append(c.closed, d.Closed...)
 	c.notify = append(c.notify, d.Notify...)
@@ -236,8 +238,8 @@ func (c *compound) principal() state.Principal {
 	return state.Principal{Flavor: a.Flavor, UID: a.UID}
 }
 
-// opDestroySession is DESTROY_SESSION (RFC 8881 section 18.37). In a compound of the session that
-// it destroys it must come last.
+// opDestroySession is DESTROY_SESSION (RFC 8881 section 18.37). If it destroys the compound's own
+// session, it must be the last operation.
 func opDestroySession(c *compound) status {
 	if c.inSession && c.a.session == c.seq.session && c.d.Remaining() != 0 {
 		return errNotOnlyOp
@@ -253,9 +255,9 @@ const (
 	bindBackOrBoth = 7
 )
 
-// opBindConn is BIND_CONN_TO_SESSION (RFC 8881 section 18.34). The binding itself is the leader's
-// front's business: connections are no part of the replicated state. Every connection may carry
-// both channels.
+// opBindConn is BIND_CONN_TO_SESSION (RFC 8881 section 18.34). The Leader does the actual binding,
+// because connections are not part of the replicated state. Every connection may carry both
+// channels.
 func opBindConn(c *compound) status {
 	if _, st := c.p.tables.Session(c.a.session); st != statusOK {
 		return st

@@ -20,8 +20,8 @@ func opFreeStateid(c *compound) status {
 	return c.p.tables.FreeStateID(&c.kv, c.client, sid)
 }
 
-// opGetDirDelegation is GET_DIR_DELEGATION (RFC 8881 section 18.39): never available, and no signal
-// will come when it is.
+// opGetDirDelegation is GET_DIR_DELEGATION (RFC 8881 section 18.39). It always reports that no
+// delegation is available and that the server will not signal availability.
 func opGetDirDelegation(c *compound) status {
 	const unavailable = 1 // GDD4_UNAVAIL
 	if !c.cur.set {

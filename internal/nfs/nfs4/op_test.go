@@ -16,7 +16,7 @@ import (
 func TestReadPathDoesNotAllocate(t *testing.T) {
 	s := newServer(t)
 	c := s.newClient("a")
-	fh := c.create("f", string(make([]byte, 8192))) // larger than what lies in the metadata
+	fh := c.create("f", string(make([]byte, 8192))) // too large to be stored inline in the metadata
 	for name, ops := range map[string][]nfsv4.NfsArgop4{
 		"GETATTR": {putfh(fh), getattr(attrType, attrChange, attrSize, attrFSID, attrFileID, attrMode, attrOwner, attrTimeModify, attrMountedOnFileID)},
 		"ACCESS":  {putfh(fh), &nfsv4.NfsArgop4_OP_ACCESS{Opaccess: nfsv4.Access4args{Access: 63}}},
@@ -44,7 +44,7 @@ func TestMoreOperationsCountedThanSent(t *testing.T) {
 	s := newServer(t)
 	c := s.newClient("a")
 	args := encodeCompound(t, 2, []nfsv4.NfsArgop4{c.sequence(), putrootfh()})
-	const countAt = 4 + 4 + 4 // behind the tag and the minor version
+	const countAt = 4 + 4 + 4 // after the tag and the minor version
 	binary.BigEndian.PutUint32(args[countAt:], 3)
 	res := s.decode(s.raw(args))
 	if status(res.Status) != errBadXDR || len(res.Resarray) != 3 {
@@ -138,14 +138,15 @@ func TestCallbackSecurity(t *testing.T) {
 	}
 }
 
-// TestRestored: clients start over, there is nothing to reclaim, and nobody waits for that.
+// TestRestored checks that clients start over after a restore, with nothing to reclaim and no grace
+// period.
 func TestRestored(t *testing.T) {
 	s := newServer(t)
 	c := s.newClient("a")
 	fh := c.create("f", "content")
 	c.ok(putfh(c.data()), open("o", "f", 3, 0, noCreate()))
 	c.ok(putfh(c.data()), remove("f"))
-	if err := s.v.BeginAnew(s.v.Applied(), volume.Life{Now: s.now, Random: 5, Version: clusterversion.Newest, TakeOver: true}); err != nil {
+	if err := s.v.StartEpoch(s.v.Applied(), volume.Epoch{Now: s.now, Random: 5, Version: clusterversion.Newest, TakeOver: true}); err != nil {
 		t.Fatal(err)
 	}
 	if st := status(c.do(putrootfh()).Status); st != errBadSession {
@@ -154,7 +155,7 @@ func TestRestored(t *testing.T) {
 	again, other := s.reclaimer("a"), s.reclaimer("b")
 	other.ok(&nfsv4.NfsArgop4_OP_RECLAIM_COMPLETE{})
 	other.ok(putfh(other.data()), open("o", "new", 2, 0, unchecked(nfsv4.Fattr4{})))
-	again.want(volume.ErrStale, putfh(fh), reclaimOpen("o")) // nothing holds a file without a name any more
+	again.want(volume.ErrStale, putfh(fh), reclaimOpen("o")) // the unlinked file has been released
 }
 
 // reclaimer is a client that starts over after a restore.

@@ -7,7 +7,7 @@ import (
 	"holdfast/internal/wire/xdr"
 )
 
-// Extended attributes (RFC 8276). On the wire names have no "user." in front.
+// Extended attributes (RFC 8276). On the wire, names do not have the "user." prefix.
 
 func decodeSetXattr(a *args, d *xdr.Decoder) {
 	if a.typ = d.Uint32(); a.typ > uint32(volume.XattrReplace) {
@@ -19,8 +19,8 @@ func decodeSetXattr(a *args, d *xdr.Decoder) {
 
 func decodeListXattrs(a *args, d *xdr.Decoder) { a.length, a.count = d.Uint64(), d.Uint32() }
 
-// withXattrs returns the inode whose extended attributes an operation is about.
-func (c *compound) withXattrs(changes bool) (*volume.Inode, status) {
+// xattrInode returns the inode whose extended attributes an operation accesses.
+func (c *compound) xattrInode(changes bool) (*volume.Inode, status) {
 	switch {
 	case !c.cur.set:
 		return nil, errNoFileHandle
@@ -34,7 +34,7 @@ func (c *compound) withXattrs(changes bool) (*volume.Inode, status) {
 
 // opGetXattr is GETXATTR (RFC 8276 section 8.4.1).
 func opGetXattr(c *compound) status {
-	n, st := c.withXattrs(false)
+	n, st := c.xattrInode(false)
 	if st != statusOK {
 		return st
 	}
@@ -48,7 +48,7 @@ func opGetXattr(c *compound) status {
 
 // opSetXattr is SETXATTR (RFC 8276 section 8.4.2).
 func opSetXattr(c *compound) status {
-	n, st := c.withXattrs(true)
+	n, st := c.xattrInode(true)
 	if st != statusOK {
 		return st
 	}
@@ -59,9 +59,10 @@ func opSetXattr(c *compound) status {
 	return statusOK
 }
 
-// opListXattrs is LISTXATTRS (RFC 8276 section 8.4.3). The cookie is how many names came before.
+// opListXattrs is LISTXATTRS (RFC 8276 section 8.4.3). The cookie is the number of names already
+// returned.
 func opListXattrs(c *compound) status {
-	n, st := c.withXattrs(false)
+	n, st := c.xattrInode(false)
 	if st != statusOK {
 		return st
 	}
@@ -73,10 +74,10 @@ func opListXattrs(c *compound) status {
 		return volume.ErrBadCookie
 	}
 	left := names[c.a.length:]
-	// The count is of the names alone: by the RFC it is of the whole result, but Linux asks for no
-	// more than its program's buffer takes, and would have an error for a single short name.
+	// The count limits only the names. The RFC applies it to the whole result, but Linux requests
+	// only the size of the application's buffer and would get an error for a single short name.
 	const around = 8 + 4 + 4 // cookie, number of names, eof
-	room := min(int(min(c.a.count, math.MaxInt32)), c.roomLeft()-around)
+	room := min(int(min(c.a.count, math.MaxInt32)), c.spaceLeft()-around)
 	fit := 0
 	for fit < len(left) && room >= 4+(len(left[fit])+3)&^3 {
 		room -= 4 + (len(left[fit])+3)&^3
@@ -96,7 +97,7 @@ func opListXattrs(c *compound) status {
 
 // opRemoveXattr is REMOVEXATTR (RFC 8276 section 8.4.4).
 func opRemoveXattr(c *compound) status {
-	n, st := c.withXattrs(true)
+	n, st := c.xattrInode(true)
 	if st != statusOK {
 		return st
 	}

@@ -91,7 +91,7 @@ func TestOpenTruncates(t *testing.T) {
 	if size() != 7 {
 		t.Errorf("size %d after UNCHECKED with a size that is not zero, want 7", size())
 	}
-	// A share reservation in the way leaves the content alone.
+	// A conflicting share reservation prevents the truncation.
 	c.ok(putfh(dir), open("denier", "f", 1, 2, noCreate()))
 	c.want(errShareDenied, putfh(dir), open("o", "f", 2, 0, unchecked(sizeAttr(0))))
 	c.want(errShareDenied, putfh(dir), open("o", "f", 1, 0, unchecked(sizeAttr(0))))
@@ -120,7 +120,7 @@ func TestOpenClaims(t *testing.T) {
 	c.want(errBadStateid, putfh(fh), read(nfsv4.Stateid4{Seqid: 1}, 0, 100)) // no current stateid
 }
 
-func TestOpenOfWhatIsNoFile(t *testing.T) {
+func TestOpenNonRegularFile(t *testing.T) {
 	s := newServer(t)
 	c := s.newClient("a")
 	dir := c.data()
@@ -146,7 +146,7 @@ func TestShareReservations(t *testing.T) {
 	a.want(errShareDenied, putfh(dir), open("o", "f", 3, 2, noCreate()))         // its own open denies it, too
 	b.want(errShareDenied, putfh(dir), open("o", "f", 2, 0, noCreate()))
 	b.ok(putfh(dir), open("o", "f", 1, 0, noCreate()))
-	b.want(state.ErrLocked, putfh(fh), write(nfsv4.Stateid4{}, 0, "x")) // anonymous, against the deny
+	b.want(state.ErrLocked, putfh(fh), write(nfsv4.Stateid4{}, 0, "x")) // anonymous, so it conflicts with the deny
 	a.ok(putfh(fh), closeOp(sid))
 	a.ok(putfh(dir), open("o", "f", 1, 0, noCreate()))
 	sid = openOf(a.ok(putfh(dir), open("o", "f", 3, 0, noCreate()))[1]).Stateid
@@ -170,7 +170,7 @@ func TestOpenChecksPermissions(t *testing.T) {
 	fh, sid := fhOf(res[2]), openOf(res[1]).Stateid
 	c.ok(putfh(fh), write(sid, 0, "written by the one who made it"))
 	c.ok(putfh(fh), closeOp(sid))
-	c.want(volume.ErrAccess, putfh(dir), open("o", "own", 2, 0, noCreate())) // 0400: not for writing, though its own
+	c.want(volume.ErrAccess, putfh(dir), open("o", "own", 2, 0, noCreate())) // 0400: not writable, even by its owner
 	c.ok(putfh(dir), open("o", "own", 1, 0, noCreate()))
 	c.want(volume.ErrAccess, putfh(dir), open("o", "secret", 2, 0, unchecked(sizeAttr(0))))
 	s.auth.UID = 1001

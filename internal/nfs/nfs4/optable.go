@@ -5,8 +5,8 @@ import (
 	"holdfast/internal/wire/xdr"
 )
 
-// Operation numbers (RFC 8881 section 16.2.1, RFC 7862 section 15, RFC 8276 section 8.4) that the
-// code names.
+// Operation numbers that the code refers to by name (RFC 8881 section 16.2.1, RFC 7862 section 15,
+// RFC 8276 section 8.4).
 const (
 	opnumCreate         = 6
 	opnumGetAttr        = 9
@@ -40,26 +40,29 @@ const (
 	lastOpnum  = 75
 )
 
-// opFlags tell how an operation may stand in a compound and what it may do.
+// opFlags describe where an operation may appear in a compound and what it may do.
 type opFlags uint8
 
 const (
-	// opMutates: the operation may change the file system or the protocol state, so its compound
-	// must be logged.
+	// opMutates marks an operation that may change the file system or the protocol state, so its
+	// compound must be logged.
 	opMutates opFlags = 1 << iota
-	// opAlone: it may come without SEQUENCE, and then must be the only one (RFC 8881 section 2.4).
+	// opAlone marks an operation that may be sent without SEQUENCE, in which case it must be the
+	// only operation (RFC 8881 section 2.4).
 	opAlone
-	// opNeverWithSequence: it must always be the only one.
+	// opNeverWithSequence marks an operation that must always be the only one in its compound.
 	opNeverWithSequence
-	// opRefused: it answers an error whatever its arguments, which are not decoded, and so ends
-	// every compound.
+	// opRefused marks an operation that always fails and so ends its compound. Its arguments are
+	// not decoded.
 	opRefused
-	// opLetsGo: it, or what comes with it, ends what a client holds of a file, see held.
-	opLetsGo
-	// opLeaves: it may lead out of the export whose handle the compound has, into the pseudo file
-	// system or into an export that lies within it.
-	opLeaves
-	// opStatusOnly: its result is its status, for which there is always room.
+	// opReleases marks an operation that releases a client's state on a file, or accompanies such
+	// an operation; see resolveHeld.
+	opReleases
+	// opLeavesExport marks an operation that may lead from the current export into the pseudo file
+	// system or a nested export.
+	opLeavesExport
+	// opStatusOnly marks an operation whose result is only a status, which always fits in the
+	// reply.
 	opStatusOnly
 )
 
@@ -80,42 +83,42 @@ func refused(name string, minor uint32, st status) opInfo {
 
 var opTable [lastOpnum + 1]opInfo
 
-// The table is filled here and not in its declaration, as run functions refer to it.
+// The table is filled here rather than in its declaration because the run functions refer to it.
 func init() {
 	const none opFlags = 0
 	notSupp := func(name string, minor uint32) opInfo { return refused(name, minor, volume.ErrNotSupp) }
 	opTable = [lastOpnum + 1]opInfo{
 		3:  {"ACCESS", 1, none, decodeCountOnly, opAccess},
-		4:  {"CLOSE", 1, opMutates | opLetsGo, decodeClose, opClose},
+		4:  {"CLOSE", 1, opMutates | opReleases, decodeClose, opClose},
 		5:  {"COMMIT", 1, none, decodeCommit, opCommit},
 		6:  {"CREATE", 1, opMutates, decodeCreate, opCreate},
 		7:  notSupp("DELEGPURGE", 1),
-		8:  {"DELEGRETURN", 1, opMutates | opLetsGo | opStatusOnly, decodeStateidOnly, opDelegReturn},
-		9:  {"GETATTR", 1, opLetsGo, decodeBitsOnly, opGetattr},
+		8:  {"DELEGRETURN", 1, opMutates | opReleases | opStatusOnly, decodeStateidOnly, opDelegReturn},
+		9:  {"GETATTR", 1, opReleases, decodeBitsOnly, opGetattr},
 		10: {"GETFH", 1, none, decodeNothing, opGetFH},
 		11: {"LINK", 1, opMutates, decodeName, opLink},
 		12: {"LOCK", 1, opMutates, decodeLock, opLock},
 		13: {"LOCKT", 1, none, decodeLockt, opLockT},
-		14: {"LOCKU", 1, opMutates | opLetsGo, decodeLocku, opLockU},
-		15: {"LOOKUP", 1, opLeaves, decodeName, opLookup},
-		16: {"LOOKUPP", 1, opLeaves, decodeNothing, opLookupP},
+		14: {"LOCKU", 1, opMutates | opReleases, decodeLocku, opLockU},
+		15: {"LOOKUP", 1, opLeavesExport, decodeName, opLookup},
+		16: {"LOOKUPP", 1, opLeavesExport, decodeNothing, opLookupP},
 		17: {"NVERIFY", 1, none, decodeAttrsOnly, opNverify},
 		18: {"OPEN", 1, opMutates, decodeOpen, opOpen},
 		19: notSupp("OPENATTR", 1),
 		20: notSupp("OPEN_CONFIRM", 1),
 		21: {"OPEN_DOWNGRADE", 1, opMutates, decodeOpenDowngrade, opOpenDowngrade},
 		22: {"PUTFH", 1, none, decodePutFH, opPutFH},
-		23: {"PUTPUBFH", 1, opLeaves, decodeNothing, opPutRootFH},
-		24: {"PUTROOTFH", 1, opLeaves, decodeNothing, opPutRootFH},
+		23: {"PUTPUBFH", 1, opLeavesExport, decodeNothing, opPutRootFH},
+		24: {"PUTROOTFH", 1, opLeavesExport, decodeNothing, opPutRootFH},
 		25: {"READ", 1, none, decodeRead, opRead},
-		26: {"READDIR", 1, opLeaves, decodeReaddir, opReaddir},
+		26: {"READDIR", 1, opLeavesExport, decodeReaddir, opReaddir},
 		27: {"READLINK", 1, none, decodeNothing, opReadlink},
 		28: {"REMOVE", 1, opMutates, decodeName, opRemove},
 		29: {"RENAME", 1, opMutates, decodeRename, opRename},
 		30: notSupp("RENEW", 1),
 		31: {"RESTOREFH", 1, none, decodeNothing, opRestoreFH},
 		32: {"SAVEFH", 1, none, decodeNothing, opSaveFH},
-		33: {"SECINFO", 1, opLeaves, decodeName, opSecinfo},
+		33: {"SECINFO", 1, opLeavesExport, decodeName, opSecinfo},
 		34: {"SETATTR", 1, opMutates, decodeSetattr, opSetattr},
 		35: notSupp("SETCLIENTID", 1),
 		36: notSupp("SETCLIENTID_CONFIRM", 1),
@@ -134,7 +137,7 @@ func init() {
 		49: notSupp("LAYOUTCOMMIT", 1),
 		50: refused("LAYOUTGET", 1, errLayoutUnavailable),
 		51: notSupp("LAYOUTRETURN", 1),
-		52: {"SECINFO_NO_NAME", 1, opLeaves, decodeSecinfoNoName, opSecinfoNoName},
+		52: {"SECINFO_NO_NAME", 1, opLeavesExport, decodeSecinfoNoName, opSecinfoNoName},
 		53: {"SEQUENCE", 1, none, decodeSequence, opSequence},
 		54: notSupp("SET_SSV", 1),
 		55: {"TEST_STATEID", 1, none, decodeTestStateid, opTestStateid},
@@ -163,7 +166,7 @@ func init() {
 
 var illegalOp = refused("ILLEGAL", 0, errOpIllegal)
 
-// opOf returns what op is in a minor version; illegalOp if it is nothing.
+// opOf returns the description of op in a minor version, or illegalOp if op is not defined there.
 func opOf(op, minor uint32) *opInfo {
 	if op < firstOpnum || op > lastOpnum || opTable[op].minor > minor {
 		return &illegalOp
@@ -171,9 +174,9 @@ func opOf(op, minor uint32) *opInfo {
 	return &opTable[op]
 }
 
-// place decides whether an operation may stand at position i of a compound of n (RFC 8881 section
-// 2.10.6.1 and the descriptions of the operations named).
-func place(info *opInfo, op uint32, i, n uint32) status {
+// checkPosition checks whether an operation may appear at position i in a compound of n operations
+// (RFC 8881 section 2.10.6.1 and the descriptions of the individual operations).
+func checkPosition(info *opInfo, op uint32, i, n uint32) status {
 	switch {
 	case i == 0 && (op == opnumSequence || info == &illegalOp):
 		return statusOK

@@ -7,21 +7,22 @@ import (
 	"holdfast/internal/wire/xdr"
 )
 
-// NumberOwners writes numbers in the place of the names of owners ("alice@example.org", RFC 8881
-// section 5.9) that a request gives to files, before it is logged: nodes need not know the same
-// users. number returns that of a user or a group; names that it does not know stay, and are
-// refused. So are those that have no room for their number, of which there are next to none. Files'
-// owners are answered as numbers, which clients that use names take as well.
+// MapOwnerNames replaces the owner names that a request assigns to files ("alice@example.org", RFC
+// 8881 section 5.9) with numeric IDs, in place. It runs before the request is logged, because nodes
+// may not know the same users. number returns the ID of a user or group. Unknown names stay
+// unchanged and are later rejected, as are the very rare names that are shorter than their ID.
+// Replies always give owners as numbers, which clients that use names also accept.
 //
-// A retry that comes to a leader which knows other users is another request to the slot, which the
-// client repeats (NFS4ERR_SEQ_FALSE_RETRY): a change of owners can be made twice.
-func (s *Summary) NumberOwners(number func(name string, group bool) (uint32, bool)) {
+// If a retry reaches a leader that knows different users, the slot sees a different request
+// (NFS4ERR_SEQ_FALSE_RETRY) and the client sends it anew. A change of owner can therefore be
+// applied twice.
+func (s *Summary) MapOwnerNames(number func(name string, group bool) (uint32, bool)) {
 	for _, attrs := range s.named {
-		numberOwners(attrs, number)
+		mapOwnerNames(attrs, number)
 	}
 }
 
-// NamesOwners reports whether NumberOwners has any names to look up.
+// NamesOwners reports whether MapOwnerNames has any names to look up.
 func (s *Summary) NamesOwners() bool { return len(s.named) > 0 }
 
 func (s *Summary) noteOwners(attrs fattr) {
@@ -30,7 +31,7 @@ func (s *Summary) noteOwners(attrs fattr) {
 	}
 }
 
-func numberOwners(attrs fattr, number func(name string, group bool) (uint32, bool)) {
+func mapOwnerNames(attrs fattr, number func(name string, group bool) (uint32, bool)) {
 	d := xdr.NewDecoder(attrs.vals)
 	for attr := range uint(attrOwnerGroup + 1) {
 		if !attrs.mask.has(attr) {
@@ -48,7 +49,7 @@ func numberOwners(attrs fattr, number func(name string, group bool) (uint32, boo
 			}
 			id, known := number(string(owner), attr == attrOwnerGroup)
 			if digits := strconv.AppendUint(nil, uint64(id), 10); known && len(digits) <= len(owner) {
-				// What is behind the number is not looked at.
+				// Anything after the '@' is ignored.
 				if copy(owner, digits); len(digits) < len(owner) {
 					owner[len(digits)] = '@'
 				}

@@ -7,7 +7,7 @@ import (
 	"github.com/buildbarn/go-xdr/pkg/protocols/nfsv4"
 )
 
-// Clients may name owners, in all operations that give files to them.
+// Clients may use owner names in all operations that set a file's owner.
 func TestNumberOwners(t *testing.T) {
 	s := newServer(t)
 	c := s.newClient("a")

@@ -11,13 +11,13 @@ import (
 
 var _ volume.Postponer = (*Program)(nil)
 
-// Enters implements volume.Postponer: the way may also lead through the pseudo file system, or from
-// one export into another that lies within it.
+// Enters implements volume.Postponer. A compound may also enter the export through the pseudo file
+// system or from an enclosing export.
 func (p *Program) Enters(req *volume.Request, exports []volume.Export, target volume.Export) bool {
 	w := walkerPool.Get().(*walker)
 	defer w.release()
 	enters := false
-	var from, saved uint32 // the export that the compound is in; 0: the pseudo file system
+	var from, saved uint32 // the compound's current export; 0 is the pseudo file system
 	w.walk(req, func(op uint32, _ *opInfo, a *args) bool {
 		switch op {
 		case opnumPutFH:
@@ -30,7 +30,7 @@ func (p *Program) Enters(req *volume.Request, exports []volume.Export, target vo
 		case opnumPutRootFH, opnumPutPubFH:
 			from = 0
 			enters = target.Path == "/"
-		case opnumLookupP: // it may lead out of an export into the one around it
+		case opnumLookupP: // may lead into the enclosing export
 			enters = from != target.ID && from != 0
 		case opnumLookup:
 			enters = (from == 0 || volume.Within(exports, from, target)) && string(a.name) == missing(req, exports, target)
@@ -40,8 +40,8 @@ func (p *Program) Enters(req *volume.Request, exports []volume.Export, target vo
 	return enters
 }
 
-// missing returns the name by which a client finds the way to an export if it may use it, and not
-// if it may not: the first on its path that leads to no other export of the client's.
+// missing returns the path component whose lookup depends on the client's access to target. This is
+// the first component of target's path that leads to no other export that the client can use.
 func missing(req *volume.Request, exports []volume.Export, target volume.Export) string {
 	if _, ok := req.Rule(target.ID); ok {
 		return path.Base(target.Path)
@@ -77,8 +77,8 @@ func (p *Program) Writes(req *volume.Request) bool {
 	return writes
 }
 
-// Postpone implements volume.Postponer. The first operation fails with NFS4ERR_DELAY, so that a
-// session's slot stays as it is.
+// Postpone implements volume.Postponer. The first operation fails with NFS4ERR_DELAY, so that the
+// session's slot is unchanged.
 func (p *Program) Postpone(req *volume.Request, reply *xdr.Encoder) bool {
 	d := xdr.NewDecoder(req.Call.Args)
 	h, ok := decodeHeader(d)
@@ -86,7 +86,7 @@ func (p *Program) Postpone(req *volume.Request, reply *xdr.Encoder) bool {
 		return false
 	}
 	op := d.Uint32()
-	if info := opOf(op, h.minor); d.Err() != nil || place(info, op, 0, h.ops) != statusOK || info.flags&opRefused != 0 {
+	if info := opOf(op, h.minor); d.Err() != nil || checkPosition(info, op, 0, h.ops) != statusOK || info.flags&opRefused != 0 {
 		return false
 	}
 	reply.Uint32(uint32(errDelay))

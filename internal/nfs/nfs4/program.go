@@ -24,24 +24,25 @@ const (
 // stateKey is this program's number for Tx.Put and Tx.Del.
 const stateKey byte = 4
 
-// DefaultLease is short enough that the locks of a client that died come free soon, and long enough
-// that a client survives any failover with time to spare. Program.leaseOf says what they are told.
+// DefaultLease is short enough that a dead client's locks are released soon, and long enough that a
+// client survives any failover with time to spare. See Program.leaseOf for the value advertised to
+// clients.
 const DefaultLease = 60 * time.Second
 
-// Config is what a Program needs to know of its volume. All of it must be the same on every replica
-// and never change while clients are there.
+// Config describes a Program's volume. It must be the same on every replica and must not change
+// while there are clients.
 type Config struct {
-	// Lease is how long clients keep their state without a word; zero means DefaultLease.
+	// Lease is how long a client keeps its state without renewing it. Zero means DefaultLease.
 	Lease time.Duration
-	// Courtesy is how long a client keeps its state after its lease has run out, if nobody wants
-	// it; zero means a day. Only the leader looks at it.
+	// Courtesy is how long a client keeps uncontested state after its lease has expired. Zero means
+	// one day. Only the leader uses it.
 	Courtesy time.Duration
 	// Limits bound the protocol state; the zero value means state.DefaultLimits.
 	Limits state.Limits
-	// Delegates, if set, reports whether write delegations are given, or else read delegations.
-	// Only the leader asks it, so replicas may differ.
+	// Delegates, if set, reports whether write delegations (if writes is true) or read delegations
+	// are enabled. Only the leader calls it, so it may differ between replicas.
 	Delegates func(writes bool) bool
-	// Rules, if set, returns what a client may do now. Only the leader asks it, too.
+	// Rules, if set, returns a client's current access rules. Only the leader calls it.
 	Rules func(client netip.AddrPort) []volume.Rule
 }
 
@@ -49,11 +50,11 @@ type Config struct {
 type Program struct {
 	cfg    Config
 	tables *state.Tables
-	// front hears of what happens in apply while this replica leads; otherwise it is nil.
-	front atomic.Pointer[Front]
-	// granted hears when somebody got a lock who waited for it by NFSv3; see OnGrant.
+	// leader is notified of events in apply while this replica is the leader. Otherwise it is nil.
+	leader atomic.Pointer[Leader]
+	// granted is called when a waiting NFSv3 client is granted a lock; see OnGrant.
 	granted func()
-	// delegated: clients may have delegations.
+	// delegated is true if clients may hold delegations.
 	delegated atomic.Bool
 	// losses are the revocations that this node has applied as the leader and not yet reported.
 	losses losses
@@ -88,10 +89,10 @@ func (p *Program) Execute(tx *volume.Tx, req *volume.Request, reply *xdr.Encoder
 	if tx.ReadOnly() {
 		return c.run()
 	}
-	p.tables.At(tx.Now())
-	defer p.refuse(req.Client.Addr(), tx.Now())
-	defer p.tellGranted()
-	defer p.tellDelegations()
+	p.tables.SetTime(tx.Now())
+	defer p.recordLimitHit(req.Client.Addr(), tx.Now())
+	defer p.signalGranted()
+	defer p.signalDelegations()
 	return c.run()
 }
 
@@ -111,16 +112,16 @@ func (p *Program) InUse(ino volume.Ino) bool { return p.tables.InUse(ino) }
 
 // Kinds of Command; part of the log's format.
 const (
-	commandExpire   = 1  // u64 client id: its lease ran out
-	commandLapse    = 4  // u64 client id: its lease ran out, and it keeps its state for now
-	commandBudget   = 5  // u64: how many bytes clients can make the volume hold
-	commandPassOver = 6  // u64 waiter, bool: he may have the lock, and does not come for it; he was told
-	commandOverdue  = 7  // u64 delegation: it was not returned in time
-	commandForget   = 8  // u64 delegation: its client has had the time to hear that it was revoked
-	commandRecall   = 9  // u64 client id, u64 inodes: the client is about to change them; see Conflict
-	commandHeard    = 10 // u64 client id, u64 n, n u64 delegations, u64 m, m u64 delegations, u64 inodes; see Inquiry
-	commandCalled   = 11 // pairs of a session and a u32: its callbacks have come to that number
-	commandReturn   = 12 // u64 delegations: they are recalled although no request conflicts with them
+	commandExpire        = 1  // u64 client ID: its lease expired
+	commandLapse         = 4  // u64 client ID: its lease expired, and it becomes a courtesy client
+	commandBudget        = 5  // u64: the memory budget for client state, in bytes
+	commandSkipWaiter    = 6  // u64 waiter, bool notified: the waiter has not claimed an offered lock
+	commandOverdue       = 7  // u64 delegation: it was not returned in time
+	commandForget        = 8  // u64 delegation: its client has had time to learn of the revocation
+	commandRecall        = 9  // u64 client ID, u64 inodes: the client is about to change them; see Conflict
+	commandInquiryResult = 10 // u64 client ID, u64 n, n u64 delegations, u64 m, m u64 delegations, u64 inodes; see Inquiry
+	commandCallbackSeq   = 11 // pairs of session ID and u32 callback sequence number
+	commandReturn        = 12 // u64 delegations: they are recalled although no request conflicts with them
 )
 
 func clientCommand(kind byte, id state.ClientID) []byte {
@@ -131,10 +132,10 @@ func numberCommand(kind byte, n uint64) []byte {
 	return binary.BigEndian.AppendUint64([]byte{kind}, n)
 }
 
-// ExpireCommand is the Command payload that drops a client with all that it holds.
+// ExpireCommand returns the Command payload that drops a client and all its state.
 func ExpireCommand(id state.ClientID) []byte { return clientCommand(commandExpire, id) }
 
-// BudgetCommand is the Command payload that sets how many bytes clients can make a volume hold.
+// BudgetCommand returns the Command payload that sets a volume's memory budget for client state.
 func BudgetCommand(bytes uint64) []byte {
 	return numberCommand(commandBudget, bytes)
 }
@@ -149,7 +150,7 @@ func (p *Program) Command(tx *volume.Tx, payload []byte) error {
 		kind = payload[0]
 		d.Reset(payload[1:])
 	}
-	p.tables.At(tx.Now())
+	p.tables.SetTime(tx.Now())
 	var dropped state.Dropped
 	switch kind {
 	case commandExpire:
@@ -163,16 +164,16 @@ func (p *Program) Command(tx *volume.Tx, payload []byte) error {
 			break
 		}
 		p.tables.Lapse(kv, id, tx.Now())
-		if f := p.front.Load(); f != nil {
+		if f := p.leader.Load(); f != nil {
 			f.leases.Lapsed(id, 0)
 		}
 	case commandBudget:
 		if budget := d.Uint64(); d.Err() == nil {
 			p.tables.SetBudget(kv, budget)
 		}
-	case commandPassOver:
+	case commandSkipWaiter:
 		if id, told := d.Uint64(), d.Bool(); d.Err() == nil {
-			dropped = p.tables.PassOver(kv, id, told)
+			dropped = p.tables.SkipWaiter(kv, id, told)
 		}
 	case commandOverdue, commandForget:
 		id := d.Uint64()
@@ -186,22 +187,22 @@ func (p *Program) Command(tx *volume.Tx, payload []byte) error {
 	case commandRecall:
 		tx.SetClient(d.Uint64())
 		for d.Err() == nil && d.Remaining() > 0 {
-			p.Disturb(tx, volume.Ino(d.Uint64()))
+			p.BreakDelegations(tx, volume.Ino(d.Uint64()))
 		}
 	case commandReturn:
 		for d.Err() == nil && d.Remaining() > 0 {
 			p.tables.Recall(kv, d.Uint64())
 		}
-	case commandHeard:
-		p.heard(tx, d)
-	case commandCalled:
+	case commandInquiryResult:
+		p.applyInquiry(tx, d)
+	case commandCallbackSeq:
 		for d.Err() == nil && d.Remaining() > 0 {
 			if id, seq := d.Fixed(len(state.SessionID{})), d.Uint32(); d.Err() == nil {
-				p.tables.Called(kv, state.SessionID(id), seq)
+				p.tables.SetCallbackSeq(kv, state.SessionID(id), seq)
 			}
 		}
 	default:
-		return fmt.Errorf("nfs4: command of unknown kind %d", kind)
+		return fmt.Errorf("nfs4: unknown command kind %d", kind)
 	}
 	if d.Err() != nil {
 		return fmt.Errorf("nfs4: command of kind %d: %w", kind, d.Err())
@@ -210,13 +211,13 @@ func (p *Program) Command(tx *volume.Tx, payload []byte) error {
 		tx.ReleaseOrphan(ino)
 	}
 	p.notifyWaiters(dropped.Notify)
-	p.tellGranted()
-	p.tellDelegations()
+	p.signalGranted()
+	p.signalDelegations()
 	return nil
 }
 
 func (p *Program) notifyWaiters(w []state.Waiter) {
-	if f := p.front.Load(); f != nil && len(w) > 0 {
-		f.beginTurns(w)
+	if f := p.leader.Load(); f != nil && len(w) > 0 {
+		f.startOffers(w)
 	}
 }

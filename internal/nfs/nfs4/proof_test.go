@@ -12,9 +12,9 @@ import (
 	"holdfast/internal/wire/rpc"
 )
 
-// Clients take two servers of one owner or scope for one. Two volumes of the same name and number,
-// on clusters of their own, are two.
-func TestServersAreTold(t *testing.T) {
+// Clients treat two servers with the same owner or scope as one. Volumes on different clusters must
+// be distinct even if they have the same name and number.
+func TestServerOwnersAreDistinct(t *testing.T) {
 	owner := func(secret byte) string {
 		s := newServerWithSecret(t, volume.Secret{secret})
 		res := s.compound(2, exchangeID("c", [8]byte{1}, 0))
@@ -32,7 +32,7 @@ func TestServersAreTold(t *testing.T) {
 	}
 }
 
-// The ids of one client say nothing of another's.
+// One client's IDs reveal nothing about another's.
 func TestSessionsCannotBeGuessed(t *testing.T) {
 	s := newServer(t)
 	s.random = 0x1122334455667788
@@ -42,7 +42,7 @@ func TestSessionsCannotBeGuessed(t *testing.T) {
 	if a.id != 0x1122334455667788 || b.id != 0x99aabbccddeeff00 {
 		t.Errorf("clients %x, %x", a.id, b.id)
 	}
-	for i := range 1000 { // ids near one's own
+	for i := range 1000 { // IDs near the client's own
 		id := b.session
 		n := binary.BigEndian.Uint64(id[8:]) - uint64(i) - 1
 		binary.BigEndian.PutUint64(id[8:], n)
@@ -54,8 +54,7 @@ func TestSessionsCannotBeGuessed(t *testing.T) {
 	a.ok(putrootfh())
 }
 
-// rsync sets the mode of a file after its times: a time that cannot be stored must not keep it from
-// that.
+// rsync sets a file's mode after its times, so an out-of-range time must not fail.
 func TestTimesOutOfRange(t *testing.T) {
 	s := newServer(t)
 	c := s.newClient("a")
@@ -64,7 +63,7 @@ func TestTimesOutOfRange(t *testing.T) {
 		sec  int64
 		want int64
 	}{
-		{-11644473600, -9223372035}, // 1601, the beginning of Windows' time
+		{-11644473600, -9223372035}, // 1601, the Windows epoch
 		{1 << 40, 9223372035},
 		{math.MinInt64, -9223372035},
 		{5, 5},
@@ -79,7 +78,7 @@ func TestTimesOutOfRange(t *testing.T) {
 	}
 }
 
-// Programs of 32 bits read what statfs says of files.
+// 32-bit programs must be able to read the file counts from statfs.
 func TestFilesFitIn32Bits(t *testing.T) {
 	s := newServer(t)
 	c := s.newClient("a")
@@ -148,7 +147,7 @@ func TestChangesOfOneCompound(t *testing.T) {
 	}
 }
 
-// What one user has opened is not for the others of the same client.
+// One user's open does not grant access to other users of the same client.
 func TestStateidsOfOtherUsers(t *testing.T) {
 	s := newServer(t)
 	c := s.newClient("a")
@@ -159,7 +158,7 @@ func TestStateidsOfOtherUsers(t *testing.T) {
 		c.want(volume.ErrAccess, putfh(fh), op)
 		s.auth = rootAuth
 	}
-	// The mode does not take from its owner what he has open, nor what a group may.
+	// The mode does not revoke the owner's access to an open file, nor the access that a group has.
 	chown := nfsv4.Fattr4{Attrmask: []uint32{0, 1<<(attrMode-32) | 1<<(attrOwner-32) | 1<<(attrOwnerGroup-32)},
 		AttrVals: []byte{0, 0, 0, 0o040, 0, 0, 0, 2, '1', '0', 0, 0, 0, 0, 0, 2, '2', '0', 0, 0}}
 	c.ok(putfh(fh), setattr(nfsv4.Stateid4{}, chown))
@@ -169,7 +168,7 @@ func TestStateidsOfOtherUsers(t *testing.T) {
 	c.ok(putfh(fh), read(sid, 0, 1))
 }
 
-// A back channel that cannot carry a callback is refused before anybody binds a connection to it.
+// A back channel that cannot carry a callback is refused before a connection is bound to it.
 func TestImpossibleBackChannel(t *testing.T) {
 	s := newServer(t)
 	ok := s.compound(2, exchangeID("a", [8]byte{1}, 0)).Resarray[0].(*nfsv4.NfsResop4_OP_EXCHANGE_ID).OpexchangeId.(*nfsv4.ExchangeId4res_NFS4_OK).EirResok4

@@ -8,10 +8,10 @@ import (
 	"holdfast/internal/volume"
 )
 
-// The pseudo file system (RFC 8881 section 7.3) is computed, not stored: its nodes are the proper
-// ancestors of the exports that the client has a rule for. A node is its clean absolute path; its
-// number in handles and its fileid are a hash of that path, so handles stay valid when exports come
-// and go.
+// The pseudo file system (RFC 8881 section 7.3) is computed, not stored. Its nodes are the proper
+// ancestors of the exports that the client has a rule for. A node is identified by its clean
+// absolute path. Its number in handles and its fileid are hashes of that path, so handles stay
+// valid when exports are added or removed.
 
 const pseudoRoot = "/"
 
@@ -23,8 +23,8 @@ func pseudoIno(path string) volume.Ino {
 	return volume.Ino(h.Sum64()>>1 | 1)
 }
 
-// pseudoFileID returns the fileid of the pseudo node at path: 31 bits of its number, as programs of
-// 32 bits cannot read longer ones.
+// pseudoFileID returns the fileid of the pseudo node at path. It uses 31 bits of the node's number,
+// because 32-bit programs cannot read longer IDs.
 func (c *compound) pseudoFileID(path string) volume.Ino {
 	return pseudoIno(path)>>32 | 1
 }
@@ -106,8 +106,8 @@ func (c *compound) pseudoPath(ino volume.Ino) (string, bool) {
 	return "", false
 }
 
-// enclosing returns the rule of the export that path lies properly below, the innermost of them, if
-// the client may use that: then it walks through it to path.
+// enclosing returns the rule of the innermost export that strictly contains path, if the client may
+// use that export. The client then reaches path through it.
 func (c *compound) enclosing(path string) (volume.Rule, bool) {
 	var around volume.Export
 	for _, x := range c.tx.Exports() {
@@ -125,11 +125,11 @@ type pseudoEntry struct {
 	cookie uint64
 }
 
-// pseudoCookieBase keeps cookies off 0, 1 and 2, which RFC 8881 section 18.23.3 reserves.
+// pseudoCookieBase keeps cookies from being 0, 1 or 2, which RFC 8881 section 18.23.3 reserves.
 const pseudoCookieBase = 512
 
-// pseudoEntries lists the children of the node at path in the order of their names. Export tables
-// are sorted by path, but "a-b" sorts before "a/b", so equal names need not be neighbours.
+// pseudoEntries lists the children of the node at path in cookie order. Export tables are sorted by
+// path, but "a-b" sorts before "a/b", so equal names need not be adjacent.
 func (c *compound) pseudoEntries(path string) []pseudoEntry {
 	var out []pseudoEntry
 	seen := make(map[string]bool)
@@ -145,16 +145,16 @@ func (c *compound) pseudoEntries(path string) []pseudoEntry {
 		out = append(out, pseudoEntry{name: name, path: joinPseudo(path, name)})
 	}
 	for i := range out {
-		// The node's own number is the cookie: it survives other exports coming and going, unlike a
-		// position.
+		// The cookie is derived from the node's number. Unlike a position, it stays valid when
+		// other exports are added or removed.
 		out[i].cookie = uint64(pseudoIno(out[i].path))>>1 | pseudoCookieBase
 	}
 	sortByCookie(out)
 	return out
 }
 
-// pseudoChange is the change attribute of a node: a digest of what it lists. It does not count
-// upwards, and the change_attr_type of the pseudo file system says so.
+// pseudoChange returns the change attribute of a node, which is a digest of its entries. It is not
+// monotonic, as the pseudo file system's change_attr_type indicates.
 func (c *compound) pseudoChange(path string) uint64 {
 	h := fnv.New64a()
 	for _, e := range c.pseudoEntries(path) {

@@ -68,8 +68,8 @@ func TestPseudoTree(t *testing.T) {
 			t.Errorf("%s: fsid %d, want %d", path, got, want)
 		}
 	}
-	// Upwards: out of the nested export into the one around it, out of that into the pseudo file
-	// system, to the root and no further.
+	// Walk up from the nested export to the enclosing one, then through the pseudo file system to
+	// the root, and no further.
 	up := []nfsv4.NfsArgop4{root, lookup("a"), lookup("b"), lookup("in"), lookup("ner"), lookupp()}
 	if got := c.fsid(up...); got != volume.ExportID("/a/b") {
 		t.Errorf("above /a/b/in/ner: fsid %d", got)
@@ -82,7 +82,8 @@ func TestPseudoTree(t *testing.T) {
 	c.ok(up...)
 	c.want(volume.ErrNoEnt, append(up, lookupp())...)
 
-	// What an export's root is mounted on has the number that READDIR above it gives.
+	// The mounted_on_fileid of an export's root matches the fileid that READDIR of the parent
+	// returns.
 	if got, want := c.attr(attrMountedOnFileID, root, lookup("a-c")), uint64(pseudoIno("/a-c")>>32|1); got != want || got >= 1<<31 {
 		t.Errorf("mounted_on_fileid %d, want %d", got, want)
 	}
@@ -204,9 +205,9 @@ func TestSquash(t *testing.T) {
 	}
 }
 
-// An export within another has rules of its own, however a client comes there: from outside, by its
-// name, by handles from before, or upwards from below. None of the folders on the way is moved.
-func TestExportWithinAnother(t *testing.T) {
+// A nested export has its own rules however a client reaches it: from outside, by name, by older
+// handles, or from below. None of the directories on its path can be moved.
+func TestNestedExport(t *testing.T) {
 	s := newServer(t)
 	s.setExports(exportAt("/data"))
 	c := s.newClient("a")
@@ -221,7 +222,7 @@ func TestExportWithinAnother(t *testing.T) {
 	c.want(errStale, putfh(before))
 	c.want(volume.ErrAccess, putrootfh(), lookup("data"), savefh(), rename("way", "gone"))
 
-	s.rules = all[:1] // nobody of this client's in the inner one
+	s.rules = all[:1] // the client has no rule for the inner export
 	c.want(volume.ErrAccess, in...)
 	if got := c.list(putrootfh(), lookup("data"), lookup("way")); !slices.Equal(got, []string{"in"}) {
 		t.Errorf("above it, %q is listed", got)
@@ -229,7 +230,7 @@ func TestExportWithinAnother(t *testing.T) {
 	c.want(errStale, putfh(before))
 	c.want(volume.ErrIsDir, putrootfh(), lookup("data"), lookup("way"), open("o", "in", 1, 0, noCreate()))
 
-	// One deeper lets it in: then it sees the way there, and nothing else.
+	// A deeper export admits the client, which then sees only the path to that export.
 	s.setExports(exportAt("/data"), exportAt("/data/way/in"), exportAt(below))
 	s.rules = []volume.Rule{s.rules[0], s.rules[2]}
 	if got := c.list(in...); !slices.Equal(got, []string{"below"}) {

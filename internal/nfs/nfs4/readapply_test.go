@@ -24,9 +24,9 @@ func (s *server) keys() string {
 	return b.String()
 }
 
-// After a crash the objects may be newer than the metadata: a replica that catches up reads what
-// entries to come will write. That must not get into the record of a compound that reads and
-// changes.
+// After a crash the objects may be newer than the metadata, so a replica that is catching up reads
+// data written by later entries. That data must not appear in the recorded reply of a compound that
+// both reads and mutates.
 func TestRecordedReplyHoldsNoFileData(t *testing.T) {
 	var states [2]string
 	for i := range states {

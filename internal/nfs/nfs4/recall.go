@@ -17,32 +17,33 @@ import (
 const (
 	opnumCBRecall = 4
 
-	// firstRecallPause and maxRecallPause are between the attempts to reach a client: it may have
-	// to connect after a change of leaders, or to hear first that it has the delegation at all.
-	firstRecallPause = 10 * time.Millisecond
-	maxRecallPause   = 500 * time.Millisecond
-	// forgetLeases is for how many leases a delegation that was revoked is remembered: by then its
-	// client has sent a request, whose reply told of it, or has become a courtesy client.
+	// minRecallBackoff and maxRecallBackoff bound the delay between attempts to reach a client. The
+	// client may first need to reconnect after a leader change, or to receive the reply that
+	// granted the delegation.
+	minRecallBackoff = 10 * time.Millisecond
+	maxRecallBackoff = 500 * time.Millisecond
+	// forgetLeases is how long the record of a revoked delegation is kept, in leases. By then the
+	// client has either received a reply that reports the revocation or become a courtesy client.
 	forgetLeases = 3
 	// maxReturns bounds the delegations that one command recalls.
 	maxReturns = 4096
-	// moveHold is how long no delegations are granted after RecallAll has begun, in nanoseconds. It
-	// outlasts the move, and ends by itself if the move fails.
+	// moveHold is how long no delegations are granted after RecallAll starts, in nanoseconds. It
+	// outlasts the move, and expires automatically if the move fails.
 	moveHold = int64(15 * time.Second)
 )
 
-// recall has Run look at what is to be recalled. It is called in apply.
-func (f *Front) recall() {
+// signalRecalls makes Run check for delegations to recall. It is called in apply.
+func (f *Leader) signalRecalls() {
 	select {
 	case f.recalls <- struct{}{}:
 	default:
 	}
 }
 
-// recallAll tells clients which delegations to return, until ctx ends: those that an earlier leader
-// recalled, too, as nobody knows whom it has told. Each client has a goroutine of its own while
-// there is something to tell it, so that one that does not answer keeps only itself waiting.
-func (f *Front) recallAll(ctx context.Context) {
+// runRecalls sends recalls to clients until ctx is done. It repeats an earlier leader's recalls,
+// because there is no record of which were delivered. Each client with pending recalls gets its own
+// goroutine, so an unresponsive client does not delay the others.
+func (f *Leader) runRecalls(ctx context.Context) {
 	var calls sync.WaitGroup
 	defer calls.Wait()
 	told := make(map[uint64]bool)
@@ -84,12 +85,12 @@ func (f *Front) recallAll(ctx context.Context) {
 	}
 }
 
-// Recalls returns the delegations that clients are to return, in the order in which they were
-// given. Courtesy clients are not called until they are back.
-func (f *Front) Recalls() (out []state.Recall) {
+// Recalls returns the delegations that clients must return, in the order in which they were
+// granted. Courtesy clients are left out until they are reinstated.
+func (f *Leader) Recalls() (out []state.Recall) {
 	f.v.View(func(*volume.Tx) {
 		for _, r := range f.p.tables.Recalls() {
-			if !r.Revoked && !r.Silent {
+			if !r.Revoked && !r.Courtesy {
 				out = append(out, r)
 			}
 		}
@@ -97,10 +98,10 @@ func (f *Front) Recalls() (out []state.Recall) {
 	return out
 }
 
-// recallFrom tells one client of all that it is to return and has not been told of, and returns
-// what it has been told of by then.
-func (f *Front) recallFrom(ctx context.Context, client state.ClientID, told map[uint64]bool) map[uint64]bool {
-	for pause := firstRecallPause; ; pause = min(2*pause, maxRecallPause) {
+// recallFrom sends one client the recalls that it has not received yet, and returns the updated set
+// of delivered recalls.
+func (f *Leader) recallFrom(ctx context.Context, client state.ClientID, told map[uint64]bool) map[uint64]bool {
+	for pause := minRecallBackoff; ; pause = min(2*pause, maxRecallBackoff) {
 		failed := false
 		for _, r := range f.Recalls() {
 			if r.Client != client || told[r.ID] {
@@ -122,7 +123,7 @@ func (f *Front) recallFrom(ctx context.Context, client state.ClientID, told map[
 }
 
 // sendRecall sends one CB_RECALL (RFC 8881 section 20.2).
-func (f *Front) sendRecall(ctx context.Context, r *state.Recall) error {
+func (f *Leader) sendRecall(ctx context.Context, r *state.Recall) error {
 	op := xdr.NewEncoder(nil)
 	op.Uint32(opnumCBRecall)
 	op.Uint32(r.StateID.Seqid)
@@ -133,7 +134,7 @@ func (f *Front) sendRecall(ctx context.Context, r *state.Recall) error {
 	return err
 }
 
-// due is since when a delegation is in its phase, as this leader has seen it.
+// due records when this leader first saw a delegation in its current phase.
 type due struct {
 	revoked bool
 	since   int64
@@ -154,9 +155,9 @@ func returnCommands(ids []uint64) (commands [][]byte) {
 // RecallAll recalls all delegations before a planned move, and waits until clients with a lease
 // have returned theirs or ctx ends. This leader can reach idle holders; the next one could not
 // until they reconnect. No new delegations are granted meanwhile. propose submits a command.
-func (f *Front) RecallAll(ctx context.Context, nowNS int64, propose func(command []byte) error) error {
+func (f *Leader) RecallAll(ctx context.Context, nowNS int64, propose func(command []byte) error) error {
 	f.holdUntil.Store(nowNS + moveHold)
-	var proposed uint64 // numbers ascend, so any delegation above this one is new
+	var proposed uint64 // IDs increase, so any delegation above this one is new
 	for f.p.delegated.Load() {
 		returned := f.returns.Next()
 		var held []uint64
@@ -172,11 +173,11 @@ func (f *Front) RecallAll(ctx context.Context, nowNS int64, propose func(command
 				}
 			}
 		}
-		// The wait is bounded because the delegations of courtesy clients never come back.
-		round, cancel := context.WithTimeout(ctx, 10*firstRecallPause)
+		// The wait is bounded because courtesy clients never return their delegations.
+		round, cancel := context.WithTimeout(ctx, 10*minRecallBackoff)
 		select {
 		case <-returned:
-			wait.Pause(ctx, firstRecallPause) // each look takes the volume's lock for a full scan
+			wait.Pause(ctx, minRecallBackoff) // each check takes the volume's lock for a full scan
 		case <-round.Done():
 		}
 		cancel()
@@ -187,11 +188,11 @@ func (f *Front) RecallAll(ctx context.Context, nowNS int64, propose func(command
 	return nil
 }
 
-// overdue returns the commands for delegations that were not returned in time, and for those that
-// were revoked long ago. A holder has as long as any client has to renew its lease, since it may
-// hold locks under the delegation. If this process was stopped for a while, no client could reach
-// it, so all times start again. The tables' lock is held.
-func (f *Front) overdue(nowNS int64) (commands [][]byte) {
+// overdue returns the commands for delegations that were not returned in time or were revoked long
+// ago. A holder gets as much time as any client has to renew its lease, because it may hold locks
+// under the delegation. If this process was suspended, no client could reach it, so all timers
+// restart. The caller holds the tables' lock.
+func (f *Leader) overdue(nowNS int64) (commands [][]byte) {
 	lease := int64(f.p.cfg.Lease)
 	stopped := nowNS-f.lastDue >= lease/2
 	f.lastDue = nowNS
@@ -199,7 +200,7 @@ func (f *Front) overdue(nowNS int64) (commands [][]byte) {
 	slow := make(map[state.ClientID]bool)
 	for _, r := range f.p.tables.Recalls() {
 		d, known := f.due[r.ID]
-		if !known || stopped || d.revoked != r.Revoked || r.Silent {
+		if !known || stopped || d.revoked != r.Revoked || r.Courtesy {
 			d = due{r.Revoked, nowNS}
 		}
 		now[r.ID] = d
@@ -211,8 +212,8 @@ func (f *Front) overdue(nowNS int64) (commands [][]byte) {
 		case age > lease+lease/2 && !r.Overdue:
 			commands = append(commands, numberCommand(commandOverdue, r.ID))
 		case age > lease/12 && !slow[r.Client]:
-			// Recalling the rest now lets their times run together. Otherwise other clients would
-			// wait for a full lease at each file.
+			// Recalling the rest now makes their timeouts run concurrently. Otherwise other clients
+			// would wait a full lease for each file.
 			slow[r.Client] = true
 			commands = append(commands, returnCommands(f.p.tables.Held(r.Client))...)
 		}

@@ -13,7 +13,7 @@ import (
 	"holdfast/internal/nfs/nfs4/state"
 )
 
-func (s *frontServer) propose(command []byte) error {
+func (s *leaderServer) propose(command []byte) error {
 	s.apply(commandEntry(command))
 	return nil
 }
@@ -22,7 +22,7 @@ func TestRecallBeforeAMove(t *testing.T) {
 	for name, want := range map[string]error{"returned": nil, "unanswered": context.DeadlineExceeded} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				s := newFrontServer(t)
+				s := newLeaderServer(t)
 				conn := newFakeConn(t)
 				c := s.session(conn, "a")
 				fh, dir := c.create("f", "content"), c.data()
@@ -31,7 +31,7 @@ func TestRecallBeforeAMove(t *testing.T) {
 					req := s.request(c.sequence(), putfh(dir), open("o", "f", 1|wantRead, 0, noCreate()))
 					c.seq--
 					s.p.Mutates(req)
-					return s.f.Worthwhile(summarize(req), now)
+					return s.f.ShouldDelegate(summarize(req), now)
 				}
 				defer s.run()()
 				ctx, cancel := context.WithTimeout(t.Context(), time.Second)
@@ -64,7 +64,7 @@ func TestRecallBeforeAMove(t *testing.T) {
 }
 
 func TestRevocationsAreReported(t *testing.T) {
-	s := newFrontServer(t)
+	s := newLeaderServer(t)
 	a, b := s.session(newFakeConn(t), "a"), s.session(newFakeConn(t), "b")
 	for _, name := range []string{"d1", "d2", "kept"} {
 		a.create(name, "content")
@@ -93,7 +93,7 @@ func TestRevocationsAreReported(t *testing.T) {
 
 func TestDeadWaiterDoesNotDelayTheNext(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s := newFrontServer(t)
+		s := newLeaderServer(t)
 		conn := newFakeConn(t)
 		holder, live := s.session(newFakeConn(t), "holder"), s.session(conn, "live")
 		fh := holder.create("f", "content")
@@ -103,7 +103,7 @@ func TestDeadWaiterDoesNotDelayTheNext(t *testing.T) {
 		}
 		defer s.run()()
 		holder.ok(putfh(fh), locku(0, 10, sid))
-		go s.f.WatchTurns(t.Context(), s.propose)
+		go s.f.WatchOffers(t.Context(), s.propose)
 		select {
 		case <-conn.calls:
 		case <-time.After(600 * time.Millisecond):

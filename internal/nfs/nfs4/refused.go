@@ -9,22 +9,22 @@ import (
 	"holdfast/internal/nfs/nfs4/state"
 )
 
-// maxRefused bounds the clients that are remembered because they met a limit.
+// maxRefused limits the number of tracked clients that have hit a limit.
 const maxRefused = 64
 
-// Refused is a client that was refused something because a limit was reached.
+// Refused describes a client whose requests were refused because of a limit.
 type Refused struct {
 	Limit   state.Limit
 	Address netip.Addr
 	Times   int
-	// Last is when, by the leader's clock.
+	// Last is the time of the last refusal, by the leader's clock.
 	Last time.Time
 }
 
-// refuse notes that the limit was met that the tables name, if they name one.
-func (p *Program) refuse(client netip.Addr, now int64) {
+// recordLimitHit records the limit that the last request hit, if any.
+func (p *Program) recordLimitHit(client netip.Addr, now int64) {
 	limit := p.tables.TakeLimit()
-	f := p.front.Load()
+	f := p.leader.Load()
 	if limit == "" || f == nil {
 		return
 	}
@@ -42,9 +42,10 @@ func (p *Program) refuse(client netip.Addr, now int64) {
 	f.refused[at].Last = time.Unix(0, now)
 }
 
-// Refused returns who met a limit since this node leads, the latest last.
+// Refused returns the clients that have hit a limit since this node became leader, most recent
+// last.
 func (p *Program) Refused() []Refused {
-	f := p.front.Load()
+	f := p.leader.Load()
 	if f == nil {
 		return nil
 	}

@@ -24,8 +24,8 @@ func TestMountLikeLinux(t *testing.T) {
 	}
 }
 
-// A retry of a request that mutated gets the recorded reply, byte for byte, and changes nothing;
-// also after the replica was restarted.
+// A retry of a mutating request gets the recorded reply, byte for byte, and changes nothing, even
+// after the replica has restarted.
 func TestExactlyOnce(t *testing.T) {
 	s := newServer(t)
 	c := s.newClient("a")
@@ -46,7 +46,8 @@ func TestExactlyOnce(t *testing.T) {
 	if n := count(); n != 1 {
 		t.Errorf("%d entries, want 1", n)
 	}
-	// The same number with other operations is no retry (RFC 8881 section 2.10.6.1.3.1).
+	// The same sequence number with different operations is not a retry (RFC 8881 section
+	// 2.10.6.1.3.1).
 	c.seq -= 2
 	c.want(errSeqFalseRetry, putfh(dir), mkdir("e", 0o755), getfh())
 }
@@ -138,7 +139,7 @@ func TestCreateSessionReplay(t *testing.T) {
 	}
 }
 
-func TestExchangeIDAnswersAlike(t *testing.T) {
+func TestExchangeIDIsConsistent(t *testing.T) {
 	args := encodeCompound(t, 2, []nfsv4.NfsArgop4{exchangeID("a", [8]byte{1}, 0)})
 	a, b := newServer(t).raw(args), newServer(t).raw(args)
 	if !bytes.Equal(a, b) {
@@ -154,8 +155,8 @@ func TestReplyLimits(t *testing.T) {
 	s := newServer(t)
 	c := s.newClient("a")
 	fh := c.create("f", string(make([]byte, 8192)))
-	// A reply that the client wants to be cached must fit there (ca_maxresponsesize_cached is
-	// 4096), or nothing after what is too long runs.
+	// A reply that the client wants cached must fit in the cache (ca_maxresponsesize_cached is
+	// 4096). No operation runs after the one that exceeds the limit.
 	c.want(errRepTooBigToCache, putfh(fh), read(nfsv4.Stateid4{}, 0, 8192))
 	c.want(errRepTooBigToCache, putfh(fh), read(nfsv4.Stateid4{}, 0, 8192), setattr(nfsv4.Stateid4{}, modeAttr(0o600)))
 	c.cache = false
@@ -185,7 +186,7 @@ func TestDestroy(t *testing.T) {
 	}
 }
 
-// A client whose lease ran out loses its opens, and files that only it kept alive go.
+// A client whose lease has expired loses its opens, and files that only it kept alive are deleted.
 func TestExpireCommand(t *testing.T) {
 	s := newServer(t)
 	c := s.newClient("a")

@@ -5,7 +5,7 @@ import "holdfast/internal/wire/nfsstatus"
 // status is the same type as the filesystem's errors, which need no translation.
 type status = nfsstatus.Status
 
-// The statuses that operations return, beside those of the filesystem.
+// The statuses that operations return in addition to the file system's errors.
 const (
 	statusOK             = nfsstatus.OK
 	errInval             = nfsstatus.ErrInval

@@ -23,7 +23,7 @@ type Summary struct {
 	named []fattr
 	// open describes the file if the main operation is an OPEN, and wantsDelegation is set if that
 	// OPEN asks for a delegation.
-	open            wanted
+	open            openHistoryKey
 	wantsDelegation bool
 }
 
@@ -66,7 +66,7 @@ func (s *Summary) Decode(req *volume.Request) {
 		case opnumCreate, opnumSetattr:
 			s.noteOwners(a.attrs)
 		}
-		s.Scoped = s.Scoped && info.flags&opLeaves == 0
+		s.Scoped = s.Scoped && info.flags&opLeavesExport == 0
 		if !s.Mutates {
 			s.notePurpose(op, info, a)
 		}
@@ -77,7 +77,7 @@ func (s *Summary) Decode(req *volume.Request) {
 // notePurpose records an operation up to and including the first one that mutates.
 func (s *Summary) notePurpose(op uint32, info *opInfo, a *args) {
 	s.Mutates = info.flags&opMutates != 0
-	if s.Mutates || purpose(op) > purpose(s.Operation) {
+	if s.Mutates || significance(op) > significance(s.Operation) {
 		s.Operation = op
 	}
 	switch op {

@@ -7,15 +7,15 @@ import (
 	"holdfast/internal/volume"
 )
 
-// What follows is for package nlm: the locks of NFSv3 are in the same tables as those of this
-// program. All but TestV3 and Grants are for apply alone. Statuses are those of the methods of the
-// same names of state.Tables.
+// The methods in this file are for package nlm, which keeps NFSv3 locks in the same tables as NFSv4
+// locks. Methods that change the tables may be called only in apply. They return the same statuses
+// as the corresponding methods of state.Tables.
 
-// LockV3 takes a lock, or queues for it. Who has a delegation of the file may have locked it
-// without telling, so it has to come back first: meanwhile the answer is that of a grace period,
-// after which clients ask again.
+// LockV3 acquires a lock or queues for it. The holder of a delegation may have locked the file
+// locally, so the delegation must be returned first. Until then LockV3 returns the grace period
+// status, which makes clients retry.
 func (p *Program) LockV3(tx *volume.Tx, a *state.V3Request) state.Status {
-	if (a.Write || p.Written(a.Ino)) && p.Disturb(tx, a.Ino) != statusOK {
+	if (a.Write || p.WriteDelegated(a.Ino)) && p.BreakDelegations(tx, a.Ino) != statusOK {
 		return state.ErrGrace
 	}
 	return p.serveV3(tx, a.Addr, func(kv state.KV) (state.Dropped, state.Status) {
@@ -35,19 +35,19 @@ func (p *Program) LockV3(tx *volume.Tx, a *state.V3Request) state.Status {
 	})
 }
 
-// UnlockV3 gives a lock up.
+// UnlockV3 releases a lock.
 func (p *Program) UnlockV3(tx *volume.Tx, l *state.V3Lock) state.Status {
 	return p.serveV3(tx, l.Addr, func(kv state.KV) (state.Dropped, state.Status) { return p.tables.UnlockV3(kv, l) })
 }
 
-// CancelV3 ends the wait for a lock.
+// CancelV3 cancels the wait for a lock.
 func (p *Program) CancelV3(tx *volume.Tx, l *state.V3Lock) state.Status {
 	return p.serveV3(tx, l.Addr, func(kv state.KV) (state.Dropped, state.Status) { return p.tables.CancelV3(kv, l) })
 }
 
-// ShareV3 makes a share reservation.
+// ShareV3 creates a share reservation.
 func (p *Program) ShareV3(tx *volume.Tx, a *state.V3Share) state.Status {
-	if (a.Access&state.AccessWrite != 0 || a.Deny&state.DenyRead != 0 || p.Written(a.Ino)) && p.Disturb(tx, a.Ino) != statusOK {
+	if (a.Access&state.AccessWrite != 0 || a.Deny&state.DenyRead != 0 || p.WriteDelegated(a.Ino)) && p.BreakDelegations(tx, a.Ino) != statusOK {
 		return state.ErrGrace
 	}
 	return p.serveV3(tx, a.Addr, func(kv state.KV) (all state.Dropped, st state.Status) {
@@ -60,28 +60,28 @@ func (p *Program) ShareV3(tx *volume.Tx, a *state.V3Share) state.Status {
 	})
 }
 
-// UnshareV3 takes a share reservation back.
+// UnshareV3 releases a share reservation.
 func (p *Program) UnshareV3(tx *volume.Tx, a *state.V3Share) {
 	p.serveV3(tx, a.Addr, func(kv state.KV) (state.Dropped, state.Status) { return p.tables.UnshareV3(kv, a), statusOK })
 }
 
-// RestartedV3 frees what a client held before it restarted.
+// RestartedV3 releases the state that a client held before it restarted.
 func (p *Program) RestartedV3(tx *volume.Tx, addr, name string, nsmState int32) {
 	p.serveV3(tx, addr, func(kv state.KV) (state.Dropped, state.Status) {
 		return p.tables.RestartedV3(kv, addr, name, nsmState), statusOK
 	})
 }
 
-// ToldV3 notes that a client knows of the lock that it was granted.
-func (p *Program) ToldV3(tx *volume.Tx, id uint64) { p.tables.Told(&txKV{tx}, id) }
+// AckGrantV3 records that a client has been notified of a granted lock.
+func (p *Program) AckGrantV3(tx *volume.Tx, id uint64) { p.tables.AckGrant(&txKV{tx}, id) }
 
-// TakeBackV3 takes a lock away again of which its client cannot have heard.
-func (p *Program) TakeBackV3(tx *volume.Tx, id uint64) {
-	p.serveV3(tx, "", func(kv state.KV) (state.Dropped, state.Status) { return p.tables.TakeBack(kv, id), statusOK })
+// RevokeGrantV3 revokes a granted lock whose notification cannot have reached the client.
+func (p *Program) RevokeGrantV3(tx *volume.Tx, id uint64) {
+	p.serveV3(tx, "", func(kv state.KV) (state.Dropped, state.Status) { return p.tables.RevokeGrant(kv, id), statusOK })
 }
 
-// RemovedV3 returns the files without a name that only clients of NFSv3 hold, and that have not
-// changed since a time.
+// RemovedV3 returns the unlinked files that only NFSv3 clients hold and that have not changed since
+// the given time.
 func (p *Program) RemovedV3(v *volume.Volume, since int64) (out []volume.Ino) {
 	v.View(func(tx *volume.Tx) {
 		for _, ino := range tx.Orphans() {
@@ -98,22 +98,22 @@ func (p *Program) removedV3(tx *volume.Tx, ino volume.Ino, since int64) bool {
 	return errno == volume.OK && n.Nlink == 0 && n.Ctime < since && p.tables.OnlyV3(ino)
 }
 
-// ForgetRemovedV3 lets go of a file that RemovedV3 returns.
+// ForgetRemovedV3 releases a file returned by RemovedV3.
 func (p *Program) ForgetRemovedV3(tx *volume.Tx, ino volume.Ino, since int64) {
 	if p.removedV3(tx, ino, since) {
 		p.serveV3(tx, "", func(kv state.KV) (state.Dropped, state.Status) { return p.tables.ForgetFileV3(kv, ino), statusOK })
 	}
 }
 
-// serveV3 lets fn change the tables and sees to what that means for others. At a limit, courtesy
-// clients make room.
+// serveV3 calls fn to change the tables, then releases orphans and notifies waiters. If fn hits a
+// limit, serveV3 evicts courtesy clients and retries.
 func (p *Program) serveV3(tx *volume.Tx, client string, fn func(kv state.KV) (state.Dropped, state.Status)) state.Status {
 	kv := &txKV{tx}
-	p.tables.At(tx.Now())
+	p.tables.SetTime(tx.Now())
 	addr, _ := netip.ParseAddr(client) // the zero value for a command
 	all, st := fn(kv)
 	for st == errDelay {
-		d, dropped := p.tables.MakeRoom(kv, addr)
+		d, dropped := p.tables.EvictCourtesyClient(kv, addr)
 		if !dropped {
 			break
 		}
@@ -124,15 +124,16 @@ func (p *Program) serveV3(tx *volume.Tx, client string, fn func(kv state.KV) (st
 	for _, ino := range all.Closed {
 		tx.ReleaseOrphan(ino)
 	}
-	p.refuse(addr, tx.Now())
+	p.recordLimitHit(addr, tx.Now())
 	p.notifyWaiters(all.Notify)
-	p.tellGranted()
-	p.tellDelegations()
+	p.signalGranted()
+	p.signalDelegations()
 	return st
 }
 
-// TestV3 looks whether a lock could be had; svid is the process in the way, if it is one of an
-// NFSv3 client. A client with a write delegation may have locked the file without telling.
+// TestV3 checks whether a lock is available. svid is the process that holds the conflicting lock,
+// if it belongs to an NFSv3 client. The holder of a write delegation may have locked the file
+// locally.
 func (p *Program) TestV3(tx *volume.Tx, l *state.V3Lock) (d state.Denied, svid int32, st state.Status) {
 	if p.Observe(tx, l.Ino) != statusOK {
 		return d, 0, state.ErrGrace
@@ -140,13 +141,13 @@ func (p *Program) TestV3(tx *volume.Tx, l *state.V3Lock) (d state.Denied, svid i
 	return p.tables.TestV3(l)
 }
 
-// GrantsV3 returns the locks whose clients may not know yet that they have them.
+// GrantsV3 returns the granted locks whose clients may not have been notified yet.
 func (p *Program) GrantsV3(v *volume.Volume) (out []state.V3Grant) {
 	v.View(func(*volume.Tx) { out = p.tables.Grants() })
 	return out
 }
 
-// GrantedV3 reports whether GrantsV3 has the one with an id.
+// GrantedV3 reports whether GrantsV3 includes the grant with the given ID.
 func (p *Program) GrantedV3(v *volume.Volume, id uint64) (found bool) {
 	v.View(func(*volume.Tx) { found = p.tables.Granted(id) })
 	return found
@@ -164,17 +165,17 @@ func (p *Program) HeldV3(v *volume.Volume, addr, name string, nsmState int32) (l
 	return locks, shares
 }
 
-// StatesV3 returns the state numbers that a client told when it took what it holds.
+// StatesV3 returns the NSM state numbers with which a client acquired its locks.
 func (p *Program) StatesV3(v *volume.Volume, addr, name string) (all []int32) {
 	v.View(func(*volume.Tx) { all = p.tables.StatesV3(addr, name) })
 	return all
 }
 
-// OnGrant has fn called whenever GrantsV3 has more to return. It is called in apply, which it must
-// not hold up. OnGrant itself must be called before the program is used.
+// OnGrant registers fn to be called whenever GrantsV3 has new grants. fn is called in apply and
+// must not block. OnGrant must be called before the program is used.
 func (p *Program) OnGrant(fn func()) { p.granted = fn }
 
-func (p *Program) tellGranted() {
+func (p *Program) signalGranted() {
 	if p.tables.TakeGranted() {
 		p.granted()
 	}

@@ -5,13 +5,13 @@ import (
 	"holdfast/internal/volume"
 )
 
-// Clients lists the clients that the volume knows, by id, for status displays.
+// Clients lists the volume's clients by ID, for status displays.
 func (p *Program) Clients(v *volume.Volume) (out []state.ClientView) {
 	v.View(func(*volume.Tx) { out = p.tables.Clients() })
 	return out
 }
 
-// Budget returns how many bytes clients can make the volume hold.
+// Budget returns the volume's memory budget for client state, in bytes.
 func (p *Program) Budget(v *volume.Volume) (limit uint64) {
 	v.View(func(*volume.Tx) { limit, _ = p.tables.Budget() })
 	return limit

@@ -22,7 +22,7 @@ type xattrCall struct {
 	count  uint32
 }
 
-// compound is the arguments of SEQUENCE, PUTFH and the operation, with the client's present
+// compound returns the arguments of SEQUENCE, PUTFH and the operation, with the client's current
 // sequence number.
 func (x xattrCall) compound(c *client, fh []byte) []byte {
 	c.seq--

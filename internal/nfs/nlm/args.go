@@ -13,7 +13,7 @@ const (
 	maxHandleBytes = 64   // NFS3_FHSIZE
 )
 
-// args are the arguments of any procedure that is about a file. Byte slices alias the request.
+// args are the arguments of any procedure that operates on a file. Byte slices alias the request.
 type args struct {
 	cookie    []byte
 	block     bool
@@ -25,12 +25,12 @@ type args struct {
 	offset    uint64
 	length    uint64
 	state     int32
-	mode      uint32 // of a share reservation: what it denies
+	mode      uint32 // deny mode of a share reservation
 	access    uint32
 }
 
-// decode reads the arguments of a procedure of those without a reply of their own or with one,
-// which have the same. It reports whether they are well-formed.
+// decode reads the arguments of a procedure and reports whether they are well-formed. The
+// synchronous and _MSG forms have the same arguments.
 func (a *args) decode(proc uint32, b []byte) bool {
 	d := xdr.NewDecoder(b)
 	a.cookie = d.Opaque(maxObjectBytes)
@@ -50,25 +50,25 @@ func (a *args) decode(proc uint32, b []byte) bool {
 	a.svid = int32(d.Uint32())
 	a.offset, a.length = d.Uint64(), d.Uint64()
 	if proc == procLock || proc == procNMLock {
-		d.Bool() // reclaim: it makes no difference, as nothing is ever lost
+		d.Bool() // reclaim: ignored, because locks are never lost
 		a.state = int32(d.Uint32())
 	}
 	return d.Err() == nil
 }
 
-// lock is the lock that the arguments name, of an inode.
+// lock returns the lock on ino that the arguments describe.
 func (a *args) lock(addr string, ino volume.Ino) state.V3Lock {
 	return state.V3Lock{
 		V3Owner: state.V3Owner{Addr: addr, Name: a.name, Svid: a.svid}, Ino: ino, Write: a.exclusive, Offset: a.offset, Length: a.length,
 	}
 }
 
-// share is the share reservation that the arguments name.
+// share returns the share reservation that the arguments describe.
 func (a *args) share(addr string, ino volume.Ino) *state.V3Share {
 	return &state.V3Share{Addr: addr, Name: a.name, Ino: ino, OH: a.oh, Access: a.access, Deny: a.mode}
 }
 
-// notice is what a client says of its restart: NLM_FREE_ALL and SM_NOTIFY have the same arguments.
+// notice is a client's restart notification. NLM_FREE_ALL and SM_NOTIFY have the same arguments.
 type notice struct {
 	name  string
 	state int32

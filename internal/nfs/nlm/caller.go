@@ -19,93 +19,95 @@ import (
 )
 
 const (
-	// callTimeout bounds one call to a client, and each step towards it.
+	// callTimeout limits one call to a client, and each step of connecting to it.
 	callTimeout = 5 * time.Second
-	// firstPause and maxPause are between the attempts to tell a client of its lock.
-	firstPause = time.Second
-	maxPause   = 10 * time.Second
-	// patience is how long a lock is kept for a client that cannot be told of it and does not ask:
-	// three times the pause after which Linux asks again.
-	patience = 90 * time.Second
-	// contestedTimeout replaces it once another request wants the lock; contestedPoll is how often
-	// that is checked.
+	// minBackoff and maxBackoff bound the delay between attempts to notify a client of a grant.
+	minBackoff = time.Second
+	maxBackoff = 10 * time.Second
+	// defaultGrantTimeout is how long a granted lock is kept for a client that cannot be notified
+	// and does not poll. It is three times the polling interval of Linux.
+	defaultGrantTimeout = 90 * time.Second
+	// contestedTimeout replaces the grant timeout once another request wants the lock.
+	// contestedPoll is how often that is checked.
 	contestedTimeout = 400 * time.Millisecond
 	contestedPoll    = 100 * time.Millisecond
-	// maxCalls and maxAnswers bound the grants and the answers that are on their way to one address
-	// at the same time: a client that takes connections and says nothing keeps only itself waiting.
-	// Grants are few, as the waits for locks are.
+	// maxCalls and maxAnswers limit the grants and replies in flight to one address, so that a
+	// client that accepts connections but never responds does not delay others. Grants are few,
+	// because lock waits are limited.
 	maxCalls   = 2
 	maxAnswers = 64
-	// maxMessages bounds the answers to all clients. Whoever misses one asks again.
+	// maxMessages limits the replies in flight to all clients. A client that misses a reply
+	// retries.
 	maxMessages = 1024
-	// idleTime is after how long connections are closed that carry no calls.
-	idleTime = time.Minute
+	// idleTimeout is the time after which unused connections are closed.
+	idleTimeout = time.Minute
 )
 
-// CallerConfig is what NewCaller needs.
+// CallerConfig configures a Caller.
 type CallerConfig struct {
 	Volume *volume.Volume
 	// Propose sends a Command of Program through the log.
 	Propose func(command []byte) error
-	// From returns the addresses that clients may know this server by. They take no call from any
-	// other.
+	// From returns the addresses by which clients may know this server. Clients reject calls from
+	// any other address.
 	From func() []netip.Addr
 	Log  *slog.Logger
-	// MapperPort is where clients have their port mapper; 0: 111.
+	// MapperPort is the port of the clients' port mapper; 0 means 111.
 	MapperPort uint16
 }
 
-// Caller calls clients of NFSv3 for the leader.
+// Caller sends the leader's callbacks to NFSv3 clients.
 type Caller struct {
-	cfg      CallerConfig
-	p        *Program
-	granted  chan struct{}
-	messages chan message
-	free     chan struct{} // has an element for each answer on its way
-	calls    turns
-	answers  turns
-	patience time.Duration
-	// old are the grants of which an earlier leader may have told.
-	old map[uint64]bool
+	cfg          CallerConfig
+	p            *Program
+	granted      chan struct{}
+	messages     chan message
+	inFlight     chan struct{} // holds a token for each reply in flight
+	calls        addrSemaphores
+	answers      addrSemaphores
+	grantTimeout time.Duration
+	// inherited holds the grants that an earlier leader may already have delivered.
+	inherited map[uint64]bool
 
-	conns sync.WaitGroup // those that are open
+	conns sync.WaitGroup // open connections
 	mu    sync.Mutex
 	peers map[route]*peer
-	// missed is when each request last lost its grant because its client could not be called.
+	// missed records when each request last lost its grant because its client was unreachable.
 	missed map[request]time.Time
 }
 
-// request identifies what a lock owner waits for, across the calls in which it asks.
+// request identifies a lock owner's wait across its retries.
 type request struct{ addr, owner, handle string }
 
-// route is from where to where calls go.
+// route is the source and destination address of a call.
 type route struct{ from, to netip.Addr }
 
 // peer is a connection to a client's lock manager.
 type peer struct {
-	busy chan struct{} // a lock whose wait can be cancelled; guards what follows
+	busy chan struct{} // a lock with a cancelable wait; guards the following fields
 	conn *rpc.Conn
 	used time.Time
 }
 
-// NewCaller returns what calls the clients of p's volume while its Run runs. The node must lead
-// already: an earlier leader may have told those who have a lock by now, and they are told again.
+// NewCaller returns a Caller for the clients of p's volume, which is active while Run is running.
+// The node must already be the leader. An earlier leader may have delivered the grants that exist
+// at this point, and they are delivered again.
 func NewCaller(p *Program, cfg CallerConfig) *Caller {
 	if cfg.MapperPort == 0 {
 		cfg.MapperPort = portmap.DefaultPort
 	}
 	c := &Caller{
 		cfg: cfg, p: p, granted: make(chan struct{}, 1), messages: make(chan message, maxMessages),
-		free: make(chan struct{}, maxMessages), calls: turns{each: maxCalls}, answers: turns{each: maxAnswers},
-		patience: patience, old: make(map[uint64]bool), peers: make(map[route]*peer), missed: make(map[request]time.Time),
+		inFlight: make(chan struct{}, maxMessages), calls: addrSemaphores{limit: maxCalls}, answers: addrSemaphores{limit: maxAnswers},
+		grantTimeout: defaultGrantTimeout, inherited: make(map[uint64]bool), peers: make(map[route]*peer), missed: make(map[request]time.Time),
 	}
 	for _, g := range p.nfs4.GrantsV3(cfg.Volume) {
-		c.old[g.ID] = true
+		c.inherited[g.ID] = true
 	}
 	return c
 }
 
-// signal says that there are locks whose clients do not know yet.
+// signal reports that there are new grants to deliver.
 func (c *Caller) signal() {
 	select {
 	case c.granted <- struct{}{}:
@@ -113,7 +115,7 @@ func (c *Caller) signal() {
 	}
 }
 
-// answer sends the results of a message, unless too many wait already.
+// answer queues the results of a _MSG call, unless the queue is full.
 func (c *Caller) answer(m message) {
 	select {
 	case c.messages <- m:
@@ -121,7 +123,7 @@ func (c *Caller) answer(m message) {
 	}
 }
 
-// Run calls clients until ctx ends.
+// Run calls clients until ctx is done.
 func (c *Caller) Run(ctx context.Context) {
 	c.p.caller.Store(c)
 	defer c.p.caller.CompareAndSwap(c, nil)
@@ -132,7 +134,7 @@ func (c *Caller) Run(ctx context.Context) {
 		c.conns.Wait()
 	}()
 	known := make(map[uint64]bool)
-	idle := time.NewTicker(idleTime)
+	idle := time.NewTicker(idleTimeout)
 	defer idle.Stop()
 	for {
 		before := known
@@ -140,7 +142,7 @@ func (c *Caller) Run(ctx context.Context) {
 		for _, g := range c.p.nfs4.GrantsV3(c.cfg.Volume) {
 			known[g.ID] = true
 			if !before[g.ID] {
-				wait.Go(ctx, &work, func() { c.deliver(ctx, &g, c.old[g.ID]) })
+				wait.Go(ctx, &work, func() { c.deliver(ctx, &g, c.inherited[g.ID]) })
 			}
 		}
 		if !c.wait(ctx, &work, idle.C) {
@@ -149,7 +151,7 @@ func (c *Caller) Run(ctx context.Context) {
 	}
 }
 
-// wait sends answers until there are new grants; it reports false when ctx ends.
+// wait sends replies until there are new grants. It reports false when ctx is done.
 func (c *Caller) wait(ctx context.Context, work *sync.WaitGroup, idle <-chan time.Time) bool {
 	for {
 		select {
@@ -158,69 +160,70 @@ func (c *Caller) wait(ctx context.Context, work *sync.WaitGroup, idle <-chan tim
 		case <-c.granted:
 			return true
 		case now := <-idle:
-			c.closeIdle(now.Add(-idleTime))
-			c.calls.tidy()
-			c.answers.tidy()
+			c.closeIdle(now.Add(-idleTimeout))
+			c.calls.prune()
+			c.answers.prune()
 			c.forgetRemoved(now)
 			c.mu.Lock()
-			maps.DeleteFunc(c.missed, func(_ request, at time.Time) bool { return now.Sub(at) > c.patience })
+			maps.DeleteFunc(c.missed, func(_ request, at time.Time) bool { return now.Sub(at) > c.grantTimeout })
 			c.mu.Unlock()
 		case m := <-c.messages:
-			c.begin(ctx, work, &m)
+			c.sendAsync(ctx, work, &m)
 		}
 	}
 }
 
-// forgetRemoved lets go of removed files that are kept for locks of clients who may be gone. What
-// fails is done next time.
+// forgetRemoved releases removed files that are kept only for the locks of clients that may be
+// gone. Failures are retried on the next call.
 func (c *Caller) forgetRemoved(now time.Time) {
-	for _, ino := range c.p.nfs4.RemovedV3(c.cfg.Volume, now.Add(-removedTime).UnixNano()) {
+	for _, ino := range c.p.nfs4.RemovedV3(c.cfg.Volume, now.Add(-removedFileTTL).UnixNano()) {
 		if c.cfg.Propose(encodeCommand(commandForget, uint64(ino))) != nil {
 			return
 		}
 	}
 }
 
-// begin sends an answer in the background. If too many are on their way, the client asks again.
-func (c *Caller) begin(ctx context.Context, work *sync.WaitGroup, m *message) {
-	turn := c.answers.of(m.to)
+// sendAsync sends a reply in the background. If too many replies are in flight, it drops the reply
+// and the client retries.
+func (c *Caller) sendAsync(ctx context.Context, work *sync.WaitGroup, m *message) {
+	sem := c.answers.forAddr(m.to)
 	select {
-	case turn <- struct{}{}:
+	case sem <- struct{}{}:
 	default:
 		return
 	}
 	select {
-	case c.free <- struct{}{}:
+	case c.inFlight <- struct{}{}:
 	default:
-		<-turn
+		<-sem
 		return
 	}
 	wait.Go(ctx, work, func() {
-		defer func() { <-c.free; <-turn }()
+		defer func() { <-c.inFlight; <-sem }()
 		c.send(ctx, m)
 	})
 }
 
-// outcome is what became of a call to a client.
+// outcome is the result of a call to a client.
 type outcome int
 
 const (
-	unheard outcome = iota // it did not reach the client
-	unclear                // it may have
-	refused                // the client does not wait for this, or not at the address that it was called from
+	undelivered outcome = iota // the call did not reach the client
+	uncertain                  // the call may have reached the client
+	refused                    // the client is not waiting for this lock, or not from the address that called it
 	accepted
 )
 
-// deliver tells a client that it has the lock for which it waited, until it has heard of it. A
-// client that cannot have heard, and does not ask either, is not there any more: then others get
-// the lock. unsure says that it may have heard before.
-func (c *Caller) deliver(ctx context.Context, g *state.V3Grant, unsure bool) {
-	reach, giveUp := context.WithTimeout(ctx, c.patience)
+// deliver notifies a client of a grant, retrying until the notification arrives. A client that
+// cannot have received it and does not poll is considered gone, and the lock goes to other clients.
+// maybeDelivered is true if the client may have been notified earlier.
+func (c *Caller) deliver(ctx context.Context, g *state.V3Grant, maybeDelivered bool) {
+	reach, stopTrying := context.WithTimeout(ctx, c.grantTimeout)
 	var watcher sync.WaitGroup
 	defer watcher.Wait()
-	defer giveUp()
-	// An owner that asks again after it has lost a grant is alive, but cannot be called, as behind
-	// a firewall. Its grant waits until it polls, or two such clients would starve each other.
+	defer stopTrying()
+	// An owner that asks again after losing a grant is alive but unreachable, for example behind a
+	// firewall. Its grant is kept until it polls, or two such clients would starve each other.
 	r := request{g.Addr, g.OH, g.Handle}
 	c.mu.Lock()
 	_, polls := c.missed[r]
@@ -232,61 +235,61 @@ func (c *Caller) deliver(ctx context.Context, g *state.V3Grant, unsure bool) {
 			for reach.Err() == nil && !c.p.nfs4.ContestedV3(c.cfg.Volume, g.ID) {
 				wait.Pause(reach, contestedPoll)
 			}
-			giveUp()
+			stopTrying()
 		})
 	}
-	for pause := firstPause; ctx.Err() == nil && c.p.nfs4.GrantedV3(c.cfg.Volume, g.ID); pause = min(2*pause, maxPause) {
+	for pause := minBackoff; ctx.Err() == nil && c.p.nfs4.GrantedV3(c.cfg.Volume, g.ID); pause = min(2*pause, maxBackoff) {
 		until := reach
-		if unsure {
-			until = ctx // the client may be using the lock, so it is never taken back
+		if maybeDelivered {
+			until = ctx // the client may be using the lock, so it is never revoked
 		}
 		if until.Err() != nil {
-			c.cfg.Log.Warn("a client waited for a lock and cannot be told that it is there: others get it", "client", g.Addr, "name", g.Name)
+			c.cfg.Log.Warn("revoking a lock grant: the waiting client is unreachable", "client", g.Addr, "name", g.Name)
 			c.mu.Lock()
 			c.missed[r] = time.Now()
 			c.mu.Unlock()
-			c.propose(ctx, commandTakeBack, g.ID)
+			c.propose(ctx, commandRevokeGrant, g.ID)
 			return
 		}
-		switch got := c.tell(ctx, until, g); {
-		case got == accepted, got == refused && unsure:
-			// A client that has heard of it already refuses to hear it again.
-			c.propose(ctx, commandTold, g.ID)
+		switch got := c.notifyGranted(ctx, until, g); {
+		case got == accepted, got == refused && maybeDelivered:
+			// A client that has already been notified refuses a second notification.
+			c.propose(ctx, commandAckGrant, g.ID)
 			return
-		case got == unclear:
-			unsure, until = true, ctx
+		case got == uncertain:
+			maybeDelivered, until = true, ctx
 		}
 		wait.Pause(until, pause)
 	}
 }
 
-// propose repeats a command until the log has taken it.
+// propose retries a command until the log accepts it.
 func (c *Caller) propose(ctx context.Context, kind byte, id uint64) {
 	for c.cfg.Propose(encodeCommand(kind, id)) != nil {
 		select {
 		case <-ctx.Done():
 			return
-		case <-time.After(firstPause):
+		case <-time.After(minBackoff):
 		}
 	}
 }
 
-// tell calls NLM_GRANTED, from each address that the client may have mounted. When reach ends
-// it stops trying to reach the client, but still awaits the answer to a call that was sent.
-func (c *Caller) tell(ctx, reach context.Context, g *state.V3Grant) outcome {
+// notifyGranted calls NLM_GRANTED from each address that the client may have mounted. When reach is
+// done it stops trying to connect, but still waits for the reply to a call that was already sent.
+func (c *Caller) notifyGranted(ctx, reach context.Context, g *state.V3Grant) outcome {
 	to, err := netip.ParseAddr(g.Addr)
 	if err != nil {
-		return unheard
+		return undelivered
 	}
-	turn := c.calls.of(to)
+	sem := c.calls.forAddr(to)
 	select {
-	case turn <- struct{}{}:
-		defer func() { <-turn }()
+	case sem <- struct{}{}:
+		defer func() { <-sem }()
 	case <-reach.Done():
-		return unheard
+		return undelivered
 	}
-	if !c.p.nfs4.GrantedV3(c.cfg.Volume, g.ID) { // it has asked meanwhile
-		return unheard
+	if !c.p.nfs4.GrantedV3(c.cfg.Volume, g.ID) { // the client has polled in the meantime
+		return undelivered
 	}
 	var cookie [8]byte
 	e := xdr.NewEncoder(nil)
@@ -298,13 +301,13 @@ func (c *Caller) tell(ctx, reach context.Context, g *state.V3Grant) outcome {
 	e.Uint32(uint32(g.Svid))
 	e.Uint64(g.Offset)
 	e.Uint64(g.Length)
-	best := unheard
+	best := undelivered
 	for _, from := range c.routes(to) {
 		got := c.grant(ctx, reach, from, e.Bytes())
 		if got == accepted {
 			return got
 		}
-		if best != unclear && got != unheard {
+		if best != uncertain && got != undelivered {
 			best = got
 		}
 	}
@@ -313,7 +316,7 @@ func (c *Caller) tell(ctx, reach context.Context, g *state.V3Grant) outcome {
 
 func (c *Caller) routes(to netip.Addr) []route { return routes(c.cfg.From(), to) }
 
-// routes returns from which of our addresses a client may take a call.
+// routes returns a route from each local address from which the client may accept a call.
 func routes(ours []netip.Addr, to netip.Addr) []route {
 	var out []route
 	for _, from := range ours {
@@ -327,8 +330,8 @@ func routes(ours []netip.Addr, to netip.Addr) []route {
 	return out
 }
 
-// reach returns a connection to a client that has just answered a NULL call. Without that, a grant
-// sent on an old connection to a dead client could never be taken back.
+// reach returns a connection on which the client has just answered a NULL call. Without that check,
+// a grant sent on an old connection to a dead client could never be revoked.
 func (c *Caller) reach(ctx context.Context, r route) (*rpc.Conn, error) {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
@@ -347,8 +350,8 @@ func (c *Caller) reach(ctx context.Context, r route) (*rpc.Conn, error) {
 func (c *Caller) grant(ctx, reach context.Context, r route, args []byte) outcome {
 	conn, err := c.reach(reach, r)
 	if err != nil {
-		c.cfg.Log.Debug("cannot call a client back about a lock", "client", r.to, "from", r.from, "err", err)
-		return unheard
+		c.cfg.Log.Debug("failed to connect to client for lock callback", "client", r.to, "from", r.from, "err", err)
+		return undelivered
 	}
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
@@ -359,28 +362,28 @@ func (c *Caller) grant(ctx, reach context.Context, r route, args []byte) outcome
 		return refused
 	case err != nil:
 		c.drop(r, conn)
-		return unclear
+		return uncertain
 	}
 	d := xdr.NewDecoder(results)
 	d.Opaque(maxObjectBytes)
 	st := status(d.Uint32())
 	switch {
 	case d.Err() != nil, st == deniedGrace:
-		return unclear
+		return uncertain
 	case st == granted:
 		return accepted
 	}
 	return refused
 }
 
-// send makes a call that has no reply: the results of a message.
+// send delivers the results of a _MSG call, as a call that has no reply.
 func (c *Caller) send(ctx context.Context, m *message) {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	r := c.routes(m.to)[0]
 	conn, err := c.connect(ctx, r)
 	if err != nil {
-		c.cfg.Log.Debug("cannot answer a client about a lock", "client", m.to, "err", err)
+		c.cfg.Log.Debug("failed to send lock reply to client", "client", m.to, "err", err)
 		return
 	}
 	xid := conn.NextXID()
@@ -395,7 +398,8 @@ func (c *Caller) send(ctx context.Context, m *message) {
 	call.Forget()
 }
 
-// connect returns a connection to a client's lock manager, whose port its port mapper knows.
+// connect returns a connection to a client's lock manager, whose port it gets from the client's
+// port mapper.
 func (c *Caller) connect(ctx context.Context, r route) (*rpc.Conn, error) {
 	c.mu.Lock()
 	p := c.peers[r]
@@ -422,7 +426,7 @@ func (c *Caller) connect(ctx context.Context, r route) (*rpc.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	c.conns.Go(func() { _ = conn.Run() }) // the calls get its error
+	c.conns.Go(func() { _ = conn.Run() }) // the calls return the error
 	p.conn = conn
 	return conn, nil
 }
@@ -434,7 +438,8 @@ func (c *Caller) drop(r route, conn *rpc.Conn) {
 	delete(c.peers, r)
 }
 
-// closeIdle closes the connections that were not used since a time; all if it is zero.
+// closeIdle closes the connections that have not been used since the given time, or all connections
+// if it is zero.
 func (c *Caller) closeIdle(since time.Time) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

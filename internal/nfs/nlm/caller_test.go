@@ -24,8 +24,8 @@ import (
 type lockd struct {
 	port   uint16
 	calls  chan rpc.Call
-	answer chan nlm.Nlm4Stats // to the calls that need one
-	state  atomic.Int32       // of its status monitor; 0: there is none
+	answer chan nlm.Nlm4Stats // answers to the calls that need one
+	state  atomic.Int32       // state of its status monitor; 0 if it has no monitor
 	dead   atomic.Bool        // its connections stay open, and nothing is answered
 }
 
@@ -41,7 +41,7 @@ func newLockd(t *testing.T) *lockd {
 	ctx, cancel := context.WithCancel(t.Context())
 	go func() {
 		defer close(done)
-		_ = s.Serve(ctx, ln) // the test sees that nobody answers
+		_ = s.Serve(ctx, ln) // a failure shows up as a missing answer
 	}()
 	t.Cleanup(func() { cancel(); <-done })
 	return l
@@ -92,8 +92,8 @@ func (l *lockd) next(t *testing.T) rpc.Call {
 	}
 }
 
-// lead runs a Caller, as a leader does, and returns what ends it. Each command that it has logged
-// is told to applied.
+// lead runs a Caller as a leader does, and returns a function that stops it. Each logged command is
+// sent to applied.
 func (s *server) lead(port uint16, applied chan<- byte) (stop func()) {
 	return s.run(s.newCaller(port, applied))
 }
@@ -111,7 +111,7 @@ func (s *server) newCaller(port uint16, applied chan<- byte) *Caller {
 }
 
 func (s *server) run(c *Caller) (stop func()) {
-	s.p.caller.Store(c) // as Run does, some time
+	s.p.caller.Store(c) // Run does this too, but asynchronously
 	ctx, cancel := context.WithCancel(s.t.Context())
 	done := make(chan struct{})
 	go func() {
@@ -121,14 +121,14 @@ func (s *server) run(c *Caller) (stop func()) {
 	return func() { cancel(); <-done }
 }
 
-// A client that waits is called when its lock is there, by the next leader too if the first could
-// not; once it has heard, it is not called again.
+// A waiting client is called when its lock is granted, by the next leader if the first could not
+// reach it. Once notified, it is not called again.
 func TestGranted(t *testing.T) {
 	s, client, applied := newServer(t), newLockd(t), make(chan byte, 1)
 	s.locks("a", 1, false)
 	s.locks("b", 4, true)
 	s.unlocks("a", 1)
-	stop := s.lead(client.port, applied) // it finds the lock granted already
+	stop := s.lead(client.port, applied) // finds the lock already granted
 	call := client.next(t)
 	var args nlm.Nlm4Testargs
 	if n, err := args.ReadFrom(bytes.NewReader(call.Args)); err != nil || int(n) != len(call.Args) {
@@ -137,8 +137,8 @@ func TestGranted(t *testing.T) {
 	if l := args.Alock; call.Proc != procGranted || !args.Exclusive || l.CallerName != "b" || l.Svid != 4 || !bytes.Equal(l.Fh, s.fh) || string(l.Oh) != "b" {
 		t.Errorf("procedure %d with %+v", call.Proc, args)
 	}
-	client.answer <- nlm.NLM4_DENIED // an earlier leader has told it
-	if got := <-applied; got != commandTold {
+	client.answer <- nlm.NLM4_DENIED // an earlier leader has notified the client
+	if got := <-applied; got != commandAckGrant {
 		t.Errorf("command %d", got)
 	}
 	s.locks("a", 1, true)
@@ -155,8 +155,8 @@ func TestGranted(t *testing.T) {
 	wantStat(t, "the lock that was granted", s.locks("b", 1, false), nlm.NLM4_DENIED)
 }
 
-// A client that went while it waited does not keep others from the lock.
-func TestNotThere(t *testing.T) {
+// A client that disappears while waiting does not block other clients.
+func TestVanishedWaiter(t *testing.T) {
 	s, applied := newServer(t), make(chan byte, 1)
 	ln, err := net.Listen("tcp4", "127.0.0.1:0")
 	if err != nil {
@@ -167,7 +167,7 @@ func TestNotThere(t *testing.T) {
 		t.Fatal(err)
 	}
 	c := s.newCaller(port, applied)
-	c.patience = 0
+	c.grantTimeout = 0
 	// No client can be called, so b would lose its grant next. Only the first command is logged.
 	var logged atomic.Bool
 	propose := c.cfg.Propose
@@ -179,12 +179,12 @@ func TestNotThere(t *testing.T) {
 	}
 	stop := s.run(c)
 	defer stop()
-	// Of a lock that is there when the leader begins the client may have heard.
+	// The client may already have been notified of a grant that exists when the leader starts.
 	s.locks("a", 1, false)
 	s.locks("gone", 1, true)
 	s.locks("b", 1, true)
 	s.unlocks("a", 1)
-	if got := <-applied; got != commandTakeBack {
+	if got := <-applied; got != commandRevokeGrant {
 		t.Fatalf("command %d", got)
 	}
 	if g := s.p.nfs4.GrantsV3(s.v); len(g) != 1 || g[0].Name != "b" {
@@ -192,7 +192,7 @@ func TestNotThere(t *testing.T) {
 	}
 }
 
-// What is asked for by a message is answered by a call.
+// A _MSG request is answered with a call.
 func TestMessages(t *testing.T) {
 	s, client := newServer(t), newLockd(t)
 	stop := s.lead(client.port, nil)
@@ -219,15 +219,16 @@ func TestMessages(t *testing.T) {
 	}
 }
 
-// A machine that takes connections and says nothing keeps no other from hearing of its locks.
+// A machine that accepts connections but never responds does not delay other clients'
+// notifications.
 func TestSilentClient(t *testing.T) {
 	s, client := newServer(t), newLockd(t)
-	// Other tests connect from 127.0.0.2 and so may have the port there.
+	// Other tests connect from 127.0.0.2, so the port may be in use there.
 	silent, err := net.Listen("tcp4", netip.AddrPortFrom(netip.MustParseAddr("127.0.6.2"), client.port).String())
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer silent.Close() // nobody accepts, but the kernel does
+	defer silent.Close() // the test never calls Accept, but the kernel completes connections
 	stop := s.lead(client.port, make(chan byte, 1))
 	defer stop()
 	s.locks("b", 1, false)
@@ -237,7 +238,7 @@ func TestSilentClient(t *testing.T) {
 		wantStat(t, "a wait", s.reads("silent", svid), nlm.NLM4_BLOCKED)
 	}
 	wantStat(t, "one too many", s.reads("silent", -1), nlm.NLM4_DENIED_NOLOCKS)
-	for range maxAnswers { // and as many answers that it does not take
+	for range maxAnswers { // plus the maximum number of replies, which it does not read
 		s.read(procTestMsg, encode(t, &nlm.Nlm4Testargs{Cookie: []byte("cookie"), Alock: s.lock("silent", 1)}))
 	}
 	s.client = well
@@ -254,8 +255,8 @@ func TestSilentClient(t *testing.T) {
 	}
 }
 
-// A grant to a client that has died while it waited goes to the next one that wants it, also if
-// the leader still has a connection to the dead client.
+// A grant to a client that died while waiting goes to the next requester, even if the leader still
+// has a connection to the dead client.
 func TestDeadWaiter(t *testing.T) {
 	for name, waits := range map[string]bool{"another client waits": true, "another client tries": false} {
 		t.Run(name, func(t *testing.T) {
@@ -272,7 +273,7 @@ func TestDeadWaiter(t *testing.T) {
 			s.locks("b", 1, waits)
 			select {
 			case <-applied:
-			case <-time.After(patience / 3):
+			case <-time.After(defaultGrantTimeout / 3):
 				t.Fatal("the dead client keeps the lock")
 			}
 			wantStat(t, "the next client", s.locks("b", 1, false), nlm.NLM4_GRANTED)

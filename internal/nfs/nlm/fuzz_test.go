@@ -9,7 +9,7 @@ import (
 	"holdfast/internal/wire/rpc"
 )
 
-// FuzzArgs reads what strangers send, before anybody has looked at who they are.
+// FuzzArgs decodes input from unauthenticated peers, which is parsed before any access check.
 func FuzzArgs(f *testing.F) {
 	lock := nlm.Nlm4Lock{CallerName: "a", Fh: make([]byte, volume.HandleBytes), Oh: []byte("o"), LLen: 1}
 	f.Add(uint32(procLock), encode(f, &nlm.Nlm4Lockargs{Cookie: []byte("c"), Alock: lock}))

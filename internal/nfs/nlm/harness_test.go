@@ -25,8 +25,8 @@ const (
 	testExport = "/data"
 )
 
-// server is a volume whose log is what a test sends. Calls are made and replies read with go-xdr,
-// which shares nothing with this package.
+// server is a volume whose log entries come directly from the test. Calls are encoded and replies
+// decoded with go-xdr, which shares no code with this package.
 type server struct {
 	t      *testing.T
 	p      *Program
@@ -40,12 +40,12 @@ type server struct {
 
 	mu    sync.Mutex
 	index uint64
-	later time.Duration // than it would be
+	later time.Duration // added to the clock
 	xid   uint32
 }
 
 func newServer(t *testing.T) *server {
-	v4, v3 := nfs4.New(nfs4.Config{}), nfs3.New(testVolume)
+	v4, v3 := nfs4.New(nfs4.Config{}), nfs3.New()
 	s := &server{t: t, p: New(v3, v4), m: NewMonitor(v4), auth: rpc.Auth{Flavor: rpc.AuthSys}, client: netip.MustParseAddrPort("127.0.0.1:700")}
 	var err error
 	s.v, err = volume.Open(volume.Config{ID: testVolume, Name: "test", Store: store.NewMem(), Programs: []volume.Program{v4, v3, s.p, s.m}})
@@ -100,7 +100,7 @@ func (s *server) apply(e *volume.Entry) []byte {
 	s.index++
 	e.Time = int64(s.index)*1e9 + int64(s.later)
 	entry := e.Encode()
-	defer clear(entry) // a node uses its memory again
+	defer clear(entry) // a node reuses the entry's memory
 	reply, err := s.v.Apply(s.index, entry)
 	if err != nil {
 		s.t.Error(err)
@@ -155,7 +155,7 @@ func encode(t testing.TB, args io.WriterTo) []byte {
 	return b.Bytes()
 }
 
-// lock is all of the file, for a process of a machine.
+// lock returns a whole-file lock for a process on a host.
 func (s *server) lock(host string, svid int32) nlm.Nlm4Lock {
 	return nlm.Nlm4Lock{CallerName: host, Fh: s.fh, Oh: []byte(host), Svid: svid}
 }
@@ -186,7 +186,7 @@ func (s *server) unlocks(host string, svid int32) nlm.Nlm4Stats {
 	return s.result(s.log(rpc.ProgNLM, Version, procUnlock, encode(s.t, &nlm.Nlm4Unlockargs{Cookie: []byte("cookie"), Alock: s.lock(host, svid)})))
 }
 
-// readStat returns how a call without arguments is accepted.
+// readStat returns the accept status of a call without arguments.
 func readStat(s *server, proc uint32) rpc.AcceptStat {
 	var stat rpc.AcceptStat
 	s.v.View(func(tx *volume.Tx) {

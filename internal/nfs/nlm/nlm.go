@@ -1,14 +1,14 @@
-// Package nlm is the Network Lock Manager, version 4, by which clients of NFSv3 lock files, and as
-// much of the Network Status Monitor as its server needs (X/Open XNFS, version 3W, chapters 10, 11
-// and 14). The locks themselves are in the tables of package nfs4, where those of NFSv4 are.
+// Package nlm implements version 4 of the Network Lock Manager, which NFSv3 clients use to lock
+// files, and the parts of the Network Status Monitor that its server needs (X/Open XNFS, version
+// 3W, chapters 10, 11 and 14). The locks are stored in the tables of package nfs4, together with
+// NFSv4 locks.
 //
-// Locks are part of the replicated state: a new leader has them, so that there is no grace period
-// and no client is ever asked to reclaim. A client that reclaims all the same asks for what it
-// holds, and gets it.
+// Locks are part of the replicated state. A new leader already has them, so there is no grace
+// period and clients are never asked to reclaim. A client that reclaims anyway requests a lock that
+// it already holds, and gets it.
 //
-// Program runs calls. Caller is the leader's: it calls clients back, to tell who waited that the
-// lock is there, and to answer those who ask by messages (NLM_LOCK_MSG and its like, as macOS
-// does).
+// Program executes calls. Caller runs on the leader and calls clients back, to notify waiters of
+// granted locks and to answer asynchronous requests (NLM_LOCK_MSG and the like, which macOS uses).
 package nlm
 
 import (
@@ -26,11 +26,11 @@ import (
 	"holdfast/internal/wire/xdr"
 )
 
-// Version is the version of the NLM program that this package speaks, that of NFSv3.
+// Version is the NLM version that this package implements, which is the one used with NFSv3.
 const Version = 4
 
-// Procedure numbers. A message has the arguments of the procedure that is 5 before it; its results
-// come as a call of the procedure that is 5 after it.
+// Procedure numbers. A _MSG procedure n has the same arguments as procedure n-5, and its results
+// are sent as a call to procedure n+5.
 const (
 	procNull       = 0
 	procTest       = 1
@@ -50,7 +50,7 @@ const (
 	messageStep = 5
 )
 
-// ProcedureNames are the usual ones, by their numbers.
+// ProcedureNames holds the standard procedure names, indexed by number.
 var ProcedureNames = [...]string{
 	"NULL", "TEST", "LOCK", "CANCEL", "UNLOCK", "GRANTED", "TEST_MSG", "LOCK_MSG", "CANCEL_MSG", "UNLOCK_MSG", "GRANTED_MSG", "TEST_RES", "LOCK_RES", "CANCEL_RES",
 	"UNLOCK_RES", "GRANTED_RES", "", "", "", "", "SHARE", "UNSHARE", "NM_LOCK", "FREE_ALL",
@@ -74,8 +74,8 @@ const (
 
 // Program is version 4 of the lock manager, a volume.Program.
 type Program struct {
-	nfs3   *nfs3.Program // has the recorded replies
-	nfs4   *nfs4.Program // has the locks
+	nfs3   *nfs3.Program // holds the recorded replies
+	nfs4   *nfs4.Program // holds the locks
 	caller atomic.Pointer[Caller]
 }
 
@@ -84,7 +84,7 @@ var (
 	_ volume.Changer = (*Program)(nil)
 )
 
-// New returns the lock manager of a volume, whose other programs it works with.
+// New returns the lock manager for the volume that v3 and v4 serve.
 func New(v3 *nfs3.Program, v4 *nfs4.Program) *Program {
 	p := &Program{nfs3: v3, nfs4: v4}
 	v4.OnGrant(func() {
@@ -98,7 +98,7 @@ func New(v3 *nfs3.Program, v4 *nfs4.Program) *Program {
 // Number implements volume.Program.
 func (p *Program) Number() (prog, vers uint32) { return rpc.ProgNLM, Version }
 
-// direct returns the procedure that does what a message asks for, and whether proc is a message.
+// direct returns the synchronous equivalent of proc, and whether proc is a _MSG procedure.
 func direct(proc uint32) (uint32, bool) {
 	if proc >= procTestMsg && proc <= procUnlockMsg {
 		return proc - messageStep, true
@@ -111,16 +111,16 @@ func (p *Program) Mutates(req *volume.Request) bool {
 	proc, _ := direct(req.Call.Proc)
 	switch proc {
 	case procFreeAll:
-		return byRoot(req)
+		return fromPrivilegedPort(req)
 	case procCancel, procUnlock, procUnshare:
-		if byRoot(req) {
+		if fromPrivilegedPort(req) {
 			return true
 		}
 	case procLock, procNMLock, procShare:
 	default:
 		return false
 	}
-	// Who has no access is refused whatever the state is.
+	// A client without access is refused regardless of the state.
 	var a args
 	if !a.decode(proc, req.Call.Args) {
 		return false
@@ -132,8 +132,8 @@ func (p *Program) Mutates(req *volume.Request) bool {
 	return ok
 }
 
-// byRoot reports whether a call comes from a port that only root of the client's machine may use.
-func byRoot(req *volume.Request) bool {
+// fromPrivilegedPort reports whether a call comes from a port that only root may use.
+func fromPrivilegedPort(req *volume.Request) bool {
 	port := req.Client.Port()
 	return port > 0 && port < 1024
 }
@@ -150,8 +150,8 @@ func (p *Program) Scope(req *volume.Request) (s volume.Scope, ok bool) {
 	return s, true
 }
 
-// Changes implements volume.Changer: who has a delegation of a file has to return it before others
-// get an exclusive lock. Without being waited for, Linux asks again after 5 s.
+// Changes implements volume.Changer. A delegation must be returned before another client gets an
+// exclusive lock. If the server did not wait for that, Linux would retry only after 5 s.
 func (p *Program) Changes(tx *volume.Tx, req *volume.Request, fn func(*volume.Inode)) {
 	var a args
 	proc, _ := direct(req.Call.Proc)
@@ -160,7 +160,7 @@ func (p *Program) Changes(tx *volume.Tx, req *volume.Request, fn func(*volume.In
 	}
 	c := call{p: p, tx: tx, req: req, proc: proc, a: a}
 	writes := a.exclusive || a.access&state.AccessWrite != 0 || a.mode&state.DenyRead != 0
-	if n, st := c.file(); st == granted && (writes || p.nfs4.Written(n.Ino)) {
+	if n, st := c.file(); st == granted && (writes || p.nfs4.WriteDelegated(n.Ino)) {
 		fn(n)
 	}
 }
@@ -169,7 +169,7 @@ func (p *Program) Changes(tx *volume.Tx, req *volume.Request, fn func(*volume.In
 func (p *Program) Execute(tx *volume.Tx, req *volume.Request, reply *xdr.Encoder) rpc.AcceptStat {
 	proc, message := direct(req.Call.Proc)
 	switch {
-	case proc == procNull, proc >= procTestRes && proc <= procGrantedRes: // nobody waits for an answer of these
+	case proc == procNull, proc >= procTestRes && proc <= procGrantedRes: // no caller waits for the results of these
 		return rpc.Success
 	case proc == procFreeAll:
 		return p.freeAll(tx, req)
@@ -188,25 +188,26 @@ func (p *Program) Execute(tx *volume.Tx, req *volume.Request, reply *xdr.Encoder
 	} else {
 		c.run()
 	}
-	if h := tx.Hearing(); message && (h == nil || !h.Open()) { // otherwise it is executed again
+	if h := tx.PendingCallbacks(); message && (h == nil || !h.Pending()) { // otherwise the request is executed again
 		p.answerMessage(req, proc, c.e.Bytes())
 	}
 	return rpc.Success
 }
 
-// freeAll is NLM_FREE_ALL: a machine that is not monitored has restarted. Only root can say so.
+// freeAll is NLM_FREE_ALL, which reports that an unmonitored machine has restarted. It must come
+// from a privileged port.
 func (p *Program) freeAll(tx *volume.Tx, req *volume.Request) rpc.AcceptStat {
 	n, ok := decodeNotice(req.Call.Args)
 	if !ok {
 		return rpc.GarbageArgs
 	}
-	if byRoot(req) && !tx.ReadOnly() {
+	if fromPrivilegedPort(req) && !tx.ReadOnly() {
 		p.nfs4.RestartedV3(tx, address(req), n.name, 0)
 	}
 	return rpc.Success
 }
 
-// call is one call about a file in execution.
+// call is the state of a call on a file during execution.
 type call struct {
 	p    *Program
 	tx   *volume.Tx
@@ -216,12 +217,12 @@ type call struct {
 	e    *xdr.Encoder
 }
 
-// address is the client's as the tables know it.
+// address returns the client's address in the form that the tables use.
 func address(req *volume.Request) string { return clientAddr(req).String() }
 
 func clientAddr(req *volume.Request) netip.Addr { return req.Client.Addr().Unmap().WithZone("") }
 
-// run executes the call and appends its results: the cookie, the status, and what goes with it.
+// run executes the call and appends its results: the cookie, the status, and any further fields.
 func (c *call) run() rpc.AcceptStat {
 	c.e.Opaque(c.a.cookie)
 	switch c.proc {
@@ -230,18 +231,18 @@ func (c *call) run() rpc.AcceptStat {
 	case procLock, procNMLock:
 		c.e.Uint32(uint32(c.lock()))
 	case procCancel:
-		c.e.Uint32(uint32(c.giveUp(c.p.nfs4.CancelV3)))
+		c.e.Uint32(uint32(c.release(c.p.nfs4.CancelV3)))
 	case procUnlock:
-		c.e.Uint32(uint32(c.giveUp(c.p.nfs4.UnlockV3)))
+		c.e.Uint32(uint32(c.release(c.p.nfs4.UnlockV3)))
 	case procShare, procUnshare:
 		c.e.Uint32(uint32(c.share()))
-		c.e.Uint32(0) // sequence, which means nothing
+		c.e.Uint32(0) // sequence, unused
 	}
 	return rpc.Success
 }
 
-// file finds the file of a lock, a test or a share reservation, and checks the caller's access as
-// NFSv4 does for the open that would stand behind it.
+// file finds the file for a lock, test or share reservation, and checks the caller's access as
+// NFSv4 would for the corresponding open.
 func (c *call) file() (*volume.Inode, status) {
 	h, errno := c.tx.Handles().Decode(c.a.handle)
 	if errno != volume.OK {
@@ -287,11 +288,11 @@ func (c *call) lock() status {
 	return statusOf(got)
 }
 
-// held finds the file of which something is to be released. A client can always let go of what it
-// holds: it needs no right to the export any more, nor need the handle be valid. But what any user
-// of its machine could have sent must have both.
-func (c *call) held() (volume.Ino, status) {
-	if !byRoot(c.req) {
+// fileToRelease finds the file for a call that releases state. A client can always release its own
+// state, even if it has lost access to the export or the handle is no longer valid. A call from an
+// unprivileged port, which any user on the machine could have sent, needs both.
+func (c *call) fileToRelease() (volume.Ino, status) {
+	if !fromPrivilegedPort(c.req) {
 		h, errno := c.tx.Handles().Decode(c.a.handle)
 		if errno != volume.OK {
 			return 0, staleHandle
@@ -307,9 +308,9 @@ func (c *call) held() (volume.Ino, status) {
 	return ino, granted
 }
 
-// giveUp unlocks or cancels.
-func (c *call) giveUp(how func(*volume.Tx, *state.V3Lock) state.Status) status {
-	ino, st := c.held()
+// release unlocks or cancels.
+func (c *call) release(how func(*volume.Tx, *state.V3Lock) state.Status) status {
+	ino, st := c.fileToRelease()
 	if st != granted {
 		return st
 	}
@@ -317,8 +318,8 @@ func (c *call) giveUp(how func(*volume.Tx, *state.V3Lock) state.Status) status {
 	return statusOf(how(c.tx, &l))
 }
 
-// test is NLM_TEST, whose results tell who is in the way. The owner of a lock is nobody's business
-// but its client's; the process is what fcntl(2) returns.
+// test is NLM_TEST, whose results describe the conflicting lock. The owner handle is private to its
+// client and is omitted. The svid is included because fcntl(2) returns it.
 func (c *call) test() {
 	n, st := c.file()
 	if st != granted {
@@ -343,7 +344,7 @@ func (c *call) test() {
 
 func (c *call) share() status {
 	if c.proc == procUnshare {
-		ino, st := c.held()
+		ino, st := c.fileToRelease()
 		if st != granted {
 			return st
 		}
@@ -357,7 +358,7 @@ func (c *call) share() status {
 	return statusOf(c.p.nfs4.ShareV3(c.tx, c.a.share(address(c.req), n.Ino)))
 }
 
-// statusOf returns the protocol's word for an outcome.
+// statusOf maps a status of the tables to an NLM status.
 func statusOf(st state.Status) status {
 	switch st {
 	case state.OK:
@@ -376,14 +377,14 @@ func statusOf(st state.Status) status {
 
 // Kinds of Command; part of the log's format.
 const (
-	commandTold     = 1 // u64 grant: its client knows of it
-	commandTakeBack = 2 // u64 grant: its client cannot have heard of it
-	commandForget   = 3 // u64 inode: it was removed long ago
+	commandAckGrant    = 1 // u64 grant: its client has been notified
+	commandRevokeGrant = 2 // u64 grant: its client cannot have been notified
+	commandForget      = 3 // u64 inode: it was removed long ago
 )
 
-// removedTime is how long a removed file is kept unchanged for the sake of locks of NFSv3: nobody
-// says that a client is gone for good.
-const removedTime = 24 * time.Hour
+// removedFileTTL is how long a removed, unchanged file is kept for NFSv3 locks. The limit is needed
+// because nothing reports that a client is permanently gone.
+const removedFileTTL = 24 * time.Hour
 
 func encodeCommand(kind byte, number uint64) []byte {
 	e := xdr.NewEncoder([]byte{kind})
@@ -391,8 +392,8 @@ func encodeCommand(kind byte, number uint64) []byte {
 	return e.Bytes()
 }
 
-// errNoCommand is returned by Command for what package nlm did not make.
-var errNoCommand = errors.New("nlm: not a command of this program")
+// errNoCommand is returned by Command for a payload that package nlm did not create.
+var errNoCommand = errors.New("nlm: invalid command")
 
 // Command implements volume.Program.
 func (p *Program) Command(tx *volume.Tx, payload []byte) error {
@@ -401,14 +402,14 @@ func (p *Program) Command(tx *volume.Tx, payload []byte) error {
 	}
 	number := xdr.NewDecoder(payload[1:]).Uint64()
 	switch payload[0] {
-	case commandTold:
-		p.nfs4.ToldV3(tx, number)
-	case commandTakeBack:
-		p.nfs4.TakeBackV3(tx, number)
+	case commandAckGrant:
+		p.nfs4.AckGrantV3(tx, number)
+	case commandRevokeGrant:
+		p.nfs4.RevokeGrantV3(tx, number)
 	case commandForget:
-		p.nfs4.ForgetRemovedV3(tx, volume.Ino(number), tx.Now()-int64(removedTime))
+		p.nfs4.ForgetRemovedV3(tx, volume.Ino(number), tx.Now()-int64(removedFileTTL))
 	default:
-		return fmt.Errorf("nlm: command of unknown kind %d", payload[0])
+		return fmt.Errorf("nlm: unknown command kind %d", payload[0])
 	}
 	return nil
 }
@@ -416,17 +417,17 @@ func (p *Program) Command(tx *volume.Tx, payload []byte) error {
 // Load implements volume.Program: package nfs4 loads the locks.
 func (p *Program) Load(*volume.Tx) error { return nil }
 
-// InUse implements volume.Program: package nfs4 knows.
+// InUse implements volume.Program. Package nfs4 tracks which files are in use.
 func (p *Program) InUse(volume.Ino) bool { return false }
 
-// answerMessage sends the results of a message, if this node leads.
+// answerMessage sends the results of a _MSG call if this node is the leader.
 func (p *Program) answerMessage(req *volume.Request, proc uint32, results []byte) {
 	if c := p.caller.Load(); c != nil {
 		c.answer(message{to: clientAddr(req), proc: proc + 2*messageStep, args: results})
 	}
 }
 
-// message is a call to a client that is about nothing else.
+// message is a one-way call to a client.
 type message struct {
 	to   netip.Addr
 	proc uint32

@@ -46,7 +46,7 @@ func TestLocks(t *testing.T) {
 	wantStat(t, "after all", s.locks("c", 1, false), nlm.NLM4_GRANTED)
 }
 
-// Exclusive locks are what delegations have to be returned for.
+// Exclusive locks require delegations to be returned.
 func TestChanges(t *testing.T) {
 	s := newServer(t)
 	for _, exclusive := range []bool{false, true} {
@@ -63,8 +63,8 @@ func TestChanges(t *testing.T) {
 	}
 }
 
-// A request that comes twice, as its reply was lost, is executed once: what was locked in between
-// stays locked.
+// A request that is resent after a lost reply is executed only once, so a lock acquired in between
+// remains held.
 func TestOnce(t *testing.T) {
 	s := newServer(t)
 	s.locks("a", 1, false)
@@ -95,7 +95,7 @@ func TestRefused(t *testing.T) {
 	}
 }
 
-// A client that restarts says so, and loses what it had.
+// A client that reports a restart loses its locks.
 func TestNotify(t *testing.T) {
 	s := newServer(t)
 	s.locks("ws1", 1, false)
@@ -107,9 +107,9 @@ func TestNotify(t *testing.T) {
 	wantStat(t, "after all of it was freed", s.locks("ws1", 1, false), nlm.NLM4_GRANTED)
 }
 
-// Users of a machine can send from ports above 1023. They release nothing of an export that does
-// not let them in; root does, whatever the export says now.
-func TestWhoMayRelease(t *testing.T) {
+// Any user on a machine can send from ports above 1023. Such calls cannot release state in an
+// export that does not admit them. Root can, regardless of the export's current rules.
+func TestReleasePermissions(t *testing.T) {
 	s := newServer(t)
 	root, user, rule := s.client, netip.MustParseAddrPort("127.0.0.1:40000"), s.rule
 	none := volume.Rule{Export: volume.ExportID("/other")}
@@ -132,8 +132,8 @@ func TestWhoMayRelease(t *testing.T) {
 	wantStat(t, "by another", s.locks("b", 1, false), nlm.NLM4_GRANTED)
 }
 
-// Clients send a notice twice. The copy does not take away what was reserved after the restart, as
-// the next restart does.
+// Clients send each notification twice. The duplicate does not release reservations made after the
+// restart, but the next restart does.
 func TestNoticeTwice(t *testing.T) {
 	s := newServer(t)
 	reserve := func() {
@@ -144,10 +144,10 @@ func TestNoticeTwice(t *testing.T) {
 			t.Fatal("nothing is reserved")
 		}
 	}
-	// notify is what a leader does with a notice; it reports whether that went through the log.
+	// notify handles a notification as a leader does, and reports whether it went through the log.
 	notify := func(name string, state int32) bool {
 		notice := encode(t, &nlm.Nlm4Notify{Name: name, State: state})
-		concerns := s.m.Concerns(s.v, &volume.Request{Client: s.client, Call: rpc.Call{Proc: procNotify, Args: notice}})
+		concerns := s.m.NeedsLogging(s.v, &volume.Request{Client: s.client, Call: rpc.Call{Proc: procNotify, Args: notice}})
 		if concerns {
 			s.log(rpc.ProgNSM, MonitorVersion, procNotify, notice)
 		}
@@ -169,7 +169,8 @@ func TestNoticeTwice(t *testing.T) {
 	}
 }
 
-// A removed file is kept while somebody has it locked by NFSv3, but not for ever: he may be gone.
+// A removed file is kept while an NFSv3 client has it locked, but not forever, because the client
+// may be gone.
 func TestRemovedFile(t *testing.T) {
 	s := newServer(t)
 	wantStat(t, "lock", s.locks("gone", 1, false), nlm.NLM4_GRANTED)
@@ -180,19 +181,19 @@ func TestRemovedFile(t *testing.T) {
 		s.v.View(func(tx *volume.Tx) { n = len(tx.Orphans()) })
 		return n
 	}
-	c.forgetRemoved(time.Unix(0, int64(removedTime)))
+	c.forgetRemoved(time.Unix(0, int64(removedFileTTL)))
 	s.apply(&volume.Entry{Kind: volume.EntryCommand, Payload: volume.CommandPayload(rpc.ProgNLM, Version, encodeCommand(commandForget, uint64(s.ino())))})
 	if kept() != 1 {
 		t.Fatal("the file is not kept")
 	}
-	s.later = removedTime
-	c.forgetRemoved(time.Unix(0, int64(2*removedTime)))
+	s.later = removedFileTTL
+	c.forgetRemoved(time.Unix(0, int64(2*removedFileTTL)))
 	if kept() != 0 || len(s.p.nfs4.Clients(s.v)) > 0 {
 		t.Errorf("a day later %d files are kept, for %+v", kept(), s.p.nfs4.Clients(s.v))
 	}
 }
 
-// A machine's status monitor may know it by another name than its lock manager does.
+// A machine's status monitor and lock manager may use different names for it.
 func TestNamesInNotices(t *testing.T) {
 	for _, c := range []struct {
 		locked, notified string

@@ -15,33 +15,34 @@ const MonitorVersion = 1
 
 const procNotify = 6
 
-// Monitor is the Network Status Monitor, a volume.Program, as far as clients need it: they tell it
-// when they have restarted. It tells nobody anything, as no lock is lost when a leader is.
+// Monitor is a volume.Program that implements the part of the Network Status Monitor that clients
+// need to report their restarts. It never sends notifications itself, because no locks are lost
+// when a leader fails.
 type Monitor struct {
 	nfs4 *nfs4.Program
 
-	// heard is the last notice from each address. It is not part of the state: it only spares the
-	// log what has been done.
-	mu    sync.Mutex
-	heard map[string]notice
+	// lastNotice holds the last notification from each address. It is not replicated, and only
+	// keeps duplicates out of the log.
+	mu         sync.Mutex
+	lastNotice map[string]notice
 }
 
-// maxHeard bounds the notices that are remembered.
-const maxHeard = 4096
+// maxNotices limits the size of lastNotice.
+const maxNotices = 4096
 
 var _ volume.Scoped = (*Monitor)(nil)
 
-// NewMonitor returns the status monitor of a volume; v4 has the locks.
+// NewMonitor returns the status monitor of a volume. v4 holds the locks.
 func NewMonitor(v4 *nfs4.Program) *Monitor {
-	return &Monitor{nfs4: v4, heard: make(map[string]notice)}
+	return &Monitor{nfs4: v4, lastNotice: make(map[string]notice)}
 }
 
 // Number implements volume.Program.
 func (m *Monitor) Number() (prog, vers uint32) { return rpc.ProgNSM, MonitorVersion }
 
-// Mutates implements volume.Program. Only root can say that his machine has restarted.
+// Mutates implements volume.Program. Only root may report that a machine has restarted.
 func (m *Monitor) Mutates(req *volume.Request) bool {
-	return req.Call.Proc == procNotify && byRoot(req)
+	return req.Call.Proc == procNotify && fromPrivilegedPort(req)
 }
 
 // Scope implements volume.Scoped: no export's rules matter.
@@ -53,7 +54,7 @@ func (m *Monitor) Execute(tx *volume.Tx, req *volume.Request, _ *xdr.Encoder) rp
 	case procNull:
 		return rpc.Success
 	case procNotify:
-	default: // the others are for the machine's own lock manager
+	default: // the other procedures are for a machine's local lock manager
 		return rpc.ProcUnavail
 	}
 	n, ok := decodeNotice(req.Call.Args)
@@ -62,40 +63,41 @@ func (m *Monitor) Execute(tx *volume.Tx, req *volume.Request, _ *xdr.Encoder) rp
 	}
 	if m.Mutates(req) && !tx.ReadOnly() {
 		m.nfs4.RestartedV3(tx, address(req), n.name, n.state)
-		m.note(address(req), n)
+		m.record(address(req), n)
 	}
 	return rpc.Success
 }
 
-// Concerns reports whether a call has anything to change. It spares the log the copies of notices,
-// which clients send twice, and those of machines that hold no lock. A copy would free the share
-// reservations that were made since: they do not tell after which restart.
-func (m *Monitor) Concerns(v *volume.Volume, req *volume.Request) bool {
+// NeedsLogging reports whether a call would change anything. It keeps two kinds of notifications
+// out of the log: those from machines that hold no locks, and duplicates, since clients send each
+// notification twice. A duplicate would release share reservations made after the restart, because
+// they carry no state number.
+func (m *Monitor) NeedsLogging(v *volume.Volume, req *volume.Request) bool {
 	n, ok := decodeNotice(req.Call.Args)
 	if !ok || req.Call.Proc != procNotify {
 		return false
 	}
 	locks, shares := m.nfs4.HeldV3(v, address(req), n.name, n.state)
 	if !locks && !shares {
-		m.note(address(req), n)
+		m.record(address(req), n)
 	}
-	return locks || shares && !m.knows(address(req), n)
+	return locks || shares && !m.isDuplicate(address(req), n)
 }
 
-// note remembers a notice that leaves nothing to be done.
-func (m *Monitor) note(addr string, n notice) {
+// record remembers a notification that needs no further action.
+func (m *Monitor) record(addr string, n notice) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if len(m.heard) >= maxHeard {
-		clear(m.heard)
+	if len(m.lastNotice) >= maxNotices {
+		clear(m.lastNotice)
 	}
-	m.heard[addr] = n
+	m.lastNotice[addr] = n
 }
 
-func (m *Monitor) knows(addr string, n notice) bool {
+func (m *Monitor) isDuplicate(addr string, n notice) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	last, ok := m.heard[addr]
+	last, ok := m.lastNotice[addr]
 	return ok && last.state == n.state && state.SameMachine(last.name, n.name)
 }
 

@@ -7,13 +7,14 @@ import (
 
 var _ volume.Postponer = (*Program)(nil)
 
-// Enters implements volume.Postponer: files are named by their handles.
+// Enters implements volume.Postponer. NLM refers to files only by handle.
 func (p *Program) Enters(*volume.Request, []volume.Export, volume.Export) bool { return false }
 
-// Writes implements volume.Postponer. Locks are held on files that cannot be written, too.
+// Writes implements volume.Postponer. Files that cannot be written can still be locked.
 func (p *Program) Writes(*volume.Request) bool { return false }
 
-// Postpone implements volume.Postponer. The protocol knows one reason to come again.
+// Postpone implements volume.Postponer. The grace period status is the protocol's only way to
+// request a retry.
 func (p *Program) Postpone(req *volume.Request, reply *xdr.Encoder) bool {
 	var a args
 	proc, message := direct(req.Call.Proc)

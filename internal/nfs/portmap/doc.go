@@ -1,11 +1,12 @@
-// Package portmap tells NFSv3 clients at which ports NFS and MOUNT are, as rpcbind does: port
-// mapper version 2 and rpcbind versions 3 and 4 (RFC 1833), over UDP and TCP. Clients that are told
-// the ports (mount options port and mountport) and NFSv4 clients do not need it.
+// Package portmap tells NFSv3 clients the ports of NFS and MOUNT, as rpcbind does. It implements
+// port mapper version 2 and rpcbind versions 3 and 4 (RFC 1833) over UDP and TCP. NFSv4 clients,
+// and clients that are configured with the ports (mount options port and mountport), do not need
+// it.
 //
-// A Server answers on port 111 of the addresses that it is given. Where a program holds that port
-// already, which should be rpcbind, the services are registered there instead.
+// A Server listens on port 111 of the addresses that it is given. If another program, normally
+// rpcbind, already holds that port, the Server registers the services with that program instead.
 //
-// It only answers questions. Nobody can register anything with it, and it calls nobody on behalf of
-// others (CALLIT). By UDP, where a sender can be forged, an answer is at most twice as long as its
-// question, and there are only so many answers a second to one network; DUMP is for TCP.
+// The Server only answers queries. It accepts no registrations and does not forward calls (CALLIT).
+// Over UDP, where the sender can be forged, a reply is at most twice as long as its request, and
+// replies to each network are rate limited. DUMP requires TCP.
 package portmap

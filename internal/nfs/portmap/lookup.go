@@ -13,19 +13,19 @@ import (
 )
 
 // ErrNotRegistered is returned by Lookup for a program that the port mapper does not know.
-var ErrNotRegistered = errors.New("portmap: the program is not registered there")
+var ErrNotRegistered = errors.New("portmap: the program is not registered")
 
-// Lookup asks the port mapper at an address, from an address of this machine, at which TCP port a
-// program is. The zero from leaves the choice to the kernel.
+// Lookup queries the port mapper at the given address for a program's TCP port. from is the local
+// source address; the zero value lets the kernel choose.
 func Lookup(ctx context.Context, from netip.Addr, at netip.AddrPort, prog, vers uint32) (uint16, error) {
 	c, err := rpc.DialFrom(ctx, from, at.String(), rpc.ConnConfig{MaxRecord: maxRecord})
 	if err != nil {
-		return 0, fmt.Errorf("reach the port mapper: %w", err)
+		return 0, fmt.Errorf("connect to the port mapper: %w", err)
 	}
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		_ = c.Run() // the call gets its error
+		_ = c.Run() // the call receives any error
 	}()
 	defer func() { <-done }()
 	defer c.Close()
@@ -41,7 +41,7 @@ func Lookup(ctx context.Context, from netip.Addr, at netip.AddrPort, prog, vers 
 	}
 	results, err := c.Call(ctx, rpc.ProgPortmap, by, procGet, &rpc.Auth{}, e.Bytes())
 	if err != nil {
-		return 0, fmt.Errorf("ask the port mapper: %w", err)
+		return 0, fmt.Errorf("query the port mapper: %w", err)
 	}
 	d := xdr.NewDecoder(results)
 	var port uint16
@@ -51,7 +51,7 @@ func Lookup(ctx context.Context, from netip.Addr, at netip.AddrPort, prog, vers 
 		port = portOf(d.String(maxString))
 	}
 	if d.Err() != nil {
-		return 0, fmt.Errorf("read the port mapper's answer: %w", d.Err())
+		return 0, fmt.Errorf("read the port mapper's reply: %w", d.Err())
 	}
 	if port == 0 {
 		return 0, ErrNotRegistered

@@ -18,27 +18,27 @@ import (
 	"holdfast/internal/wire/rpc"
 )
 
-// DefaultPort is the port that clients ask at.
+// DefaultPort is the port that clients query.
 const DefaultPort = 111
 
 const (
-	// checkEvery is how often rpcbind, which forgets when it is restarted, is told again;
-	// retryEvery how often what could not be had is tried.
+	// checkEvery is how often the services are registered again, because rpcbind forgets them when
+	// it restarts. retryEvery is the retry interval after a failure.
 	checkEvery = 10 * time.Second
 	retryEvery = time.Second
-	// maxConns bounds the connections of all addresses together, and connLifetime how long each may
-	// last: a client asks and goes.
+	// maxConns limits the connections across all addresses, and connLifetime limits the duration of
+	// each. A client normally sends one query and disconnects.
 	maxConns     = 256
 	connLifetime = 30 * time.Second
-	// maxRecord is the longest question by TCP, and maxInflight how many of a connection are read
-	// ahead.
+	// maxRecord is the maximum size of a TCP request, and maxInflight is the number of requests
+	// read ahead per connection.
 	maxRecord   = 4 << 10
 	maxInflight = 4
-	// inflightBytes bounds the questions of all connections together.
+	// inflightBytes limits the request bytes across all connections.
 	inflightBytes = 1 << 20
 )
 
-// Service is a version of an RPC program that is served by TCP, or by UDP.
+// Service is one version of an RPC program, served over TCP or UDP.
 type Service struct {
 	Prog, Vers uint32
 	Port       uint16
@@ -52,9 +52,9 @@ func (s *Service) proto() uint32 {
 	return protoTCP
 }
 
-// NFS returns the services of a volume: NFSv3 and NFSv4 at one port, with the lock manager and the
-// status monitor of NFSv3, and MOUNT v3 at another, or the same. Clients tell the status monitor by
-// UDP that they have restarted.
+// NFS returns the services of a volume: NFSv3, NFSv4 and the NFSv3 lock manager and status monitor
+// on one port, and MOUNT v3 on the same or another port. Clients notify the status monitor of their
+// restarts over UDP.
 func NFS(nfs, mount uint16) []Service {
 	return []Service{
 		{Prog: rpc.ProgNFS, Vers: 3, Port: nfs},
@@ -66,69 +66,69 @@ func NFS(nfs, mount uint16) []Service {
 	}
 }
 
-// Mapping is what is served at an address of this node.
+// Mapping lists the services on one address of this node.
 type Mapping struct {
-	// Addr need not be here yet. An unspecified address stands for all of this node, that of IPv6
-	// for those of IPv4, too.
+	// Addr need not be present yet. An unspecified address means all addresses of this node, and
+	// the IPv6 unspecified address also covers IPv4.
 	Addr     netip.Addr
 	Services []Service
 }
 
-// Config configures a Server. The zero value is what a node uses.
+// Config configures a Server. A node uses the zero value.
 type Config struct {
-	// Port is where questions are answered; DefaultPort if zero.
+	// Port is the port to listen on. If zero, DefaultPort is used.
 	Port uint16
-	// Socket is the Unix socket of the rpcbind that is told of the services where Port is taken;
-	// DefaultSocket if empty.
+	// Socket is the Unix socket of the rpcbind with which the services are registered if Port is in
+	// use. If empty, DefaultSocket is used.
 	Socket string
-	// Log gets what goes wrong; nil: slog.Default.
+	// Log receives errors. If nil, slog.Default is used.
 	Log *slog.Logger
 }
 
-// By is who answers the questions about an address.
+// By identifies the program that answers queries for an address.
 type By string
 
 // The values of By.
 const (
 	ByHoldfast By = "holdfast" // this Server
-	ByRPCBind  By = "rpcbind"  // rpcbind, at which the services are registered
-	ByNobody   By = "nobody"
+	ByRPCBind  By = "rpcbind"  // rpcbind, with which the services are registered
+	ByNone     By = "nobody"
 )
 
-// Status says who answers the questions about an address.
+// Status reports which program answers queries for an address.
 type Status struct {
 	Addr netip.Addr
 	By   By
-	Err  error // why it is nobody; nil otherwise, and before it was tried
+	Err  error // the reason for ByNone; nil otherwise, and before the first attempt
 }
 
-// Server answers for a set of addresses that changes with what the node leads. Its methods may be
-// called from several goroutines.
+// Server answers queries for a set of addresses that changes with the volumes that the node leads.
+// It is safe for concurrent use.
 type Server struct {
 	cfg Config
 	log *slog.Logger
 	rpc *rpc.Server
 
-	changed chan struct{} // has an element after Set
+	changed chan struct{} // signaled by Set
 
 	mu       sync.Mutex
 	mappings map[netip.Addr][]Service
 	status   map[netip.Addr]Status
 	occupied []uint32
 
-	// Run's.
-	endpoints  map[netip.Addr]*endpoint
-	registrar  registrar
-	complained map[string]bool // of what has been logged and not got over since
+	// Owned by Run.
+	endpoints map[netip.Addr]*endpoint
+	registrar registrar
+	failing   map[string]bool // failures that were logged and have not cleared yet
 }
 
-// endpoint is an address on which questions are answered.
+// endpoint is an address on which the Server listens.
 type endpoint struct {
 	stop func()
 	work sync.WaitGroup
 }
 
-// New makes a Server. It answers while Run runs.
+// New creates a Server, which answers queries while Run is running.
 func New(cfg Config) *Server {
 	if cfg.Port == 0 {
 		cfg.Port = DefaultPort
@@ -141,7 +141,7 @@ func New(cfg Config) *Server {
 	}
 	s := &Server{
 		cfg: cfg, log: cfg.Log, changed: make(chan struct{}, 1), endpoints: make(map[netip.Addr]*endpoint),
-		registrar: registrar{socket: cfg.Socket, port: cfg.Port, done: make(map[registration]uint16)}, complained: make(map[string]bool),
+		registrar: registrar{socket: cfg.Socket, port: cfg.Port, done: make(map[registration]uint16)}, failing: make(map[string]bool),
 	}
 	s.rpc = rpc.NewServer(rpc.ServerConfig{
 		Conn:     rpc.ConnConfig{MaxRecord: maxRecord, MaxInflight: maxInflight, Handler: s, Log: cfg.Log},
@@ -152,8 +152,8 @@ func New(cfg Config) *Server {
 	return s
 }
 
-// Set replaces what is served where. It returns at once; answers follow it at once where an address
-// was there before, and else as soon as its port can be had.
+// Set replaces the mappings and returns immediately. The change takes effect immediately for
+// existing addresses, and for a new address as soon as its port can be bound.
 func (s *Server) Set(mappings []Mapping) {
 	set := make(map[netip.Addr][]Service)
 	for _, m := range mappings {
@@ -175,7 +175,7 @@ func (s *Server) Set(mappings []Mapping) {
 	}
 }
 
-// Status tells who answers the questions about each address, in the order of addresses.
+// Status reports which program answers queries for each address, sorted by address.
 func (s *Server) Status() []Status {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -183,7 +183,7 @@ func (s *Server) Status() []Status {
 	for ip := range s.mappings {
 		st, ok := s.status[ip]
 		if !ok {
-			st = Status{Addr: ip, By: ByNobody}
+			st = Status{Addr: ip, By: ByNone}
 		}
 		all = append(all, st)
 	}
@@ -191,20 +191,20 @@ func (s *Server) Status() []Status {
 	return all
 }
 
-// Occupied returns the programs for locks of NFSv3 that this machine serves to others itself, so
-// that rpcbind names its ports and not ours: its kernel mounts NFSv3 with locks, or serves NFS. It
-// is about all addresses of the machine.
+// Occupied returns the NFSv3 locking programs that this machine itself serves, so that rpcbind
+// reports the machine's ports instead of ours. This happens if the kernel mounts NFSv3 with locking
+// or serves NFS. The result applies to all addresses of the machine.
 func (s *Server) Occupied() []uint32 {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.occupied
 }
 
-// Run answers until ctx ends, then takes back what it registered and returns nil.
+// Run answers queries until ctx is canceled, then removes its registrations and returns nil.
 func (s *Server) Run(ctx context.Context) error {
 	for {
 		again := checkEvery
-		if !s.arrange(ctx) {
+		if !s.reconcile(ctx) {
 			again = retryEvery
 		}
 		select {
@@ -216,18 +216,18 @@ func (s *Server) Run(ctx context.Context) error {
 			}
 			clear(s.endpoints)
 			if err := s.registrar.set(context.WithoutCancel(ctx), nil); err != nil {
-				s.log.Warn("rpcbind still names ports of this node", "err", err)
+				s.log.Warn("failed to unregister this node's ports from rpcbind", "err", err)
 			}
 			return nil
 		}
 	}
 }
 
-// arrange makes endpoints and registrations be what the mappings demand, and tells whether that was
-// done for all of them.
-func (s *Server) arrange(ctx context.Context) (done bool) {
+// reconcile brings the endpoints and registrations in line with the mappings, and reports whether
+// it succeeded for all of them.
+func (s *Server) reconcile(ctx context.Context) (done bool) {
 	s.mu.Lock()
-	mappings := s.mappings // never changed, only replaced
+	mappings := s.mappings // never modified, only replaced
 	s.mu.Unlock()
 	for ip, ep := range s.endpoints {
 		if mappings[ip] == nil || covered(mappings, ip) {
@@ -250,10 +250,10 @@ func (s *Server) arrange(ctx context.Context) (done bool) {
 		case errors.Is(err, syscall.EADDRINUSE):
 			taken[ip] = mappings[ip]
 		case err != nil:
-			st = Status{Addr: ip, By: ByNobody, Err: fmt.Errorf("listen for port mapper questions: %w", err)}
-			s.complain(ip.String(), st.Err)
+			st = Status{Addr: ip, By: ByNone, Err: fmt.Errorf("listen for port mapper queries: %w", err)}
+			s.logTransition(ip.String(), st.Err)
 		default:
-			s.complain(ip.String(), nil)
+			s.logTransition(ip.String(), nil)
 		}
 		status[ip] = st
 	}
@@ -264,15 +264,15 @@ func (s *Server) arrange(ctx context.Context) (done bool) {
 	}
 	err := s.registrar.set(ctx, taken)
 	if err != nil {
-		err = fmt.Errorf("port %d is taken, and the services cannot be registered with whoever has it: %w", s.cfg.Port, err)
+		err = fmt.Errorf("port %d is in use, and the services cannot be registered with the program that has it: %w", s.cfg.Port, err)
 	}
 	if ctx.Err() == nil {
-		s.complain("rpcbind", err)
+		s.logTransition("rpcbind", err)
 	}
 	for ip := range taken {
 		status[ip] = Status{Addr: ip, By: ByRPCBind}
 		if err != nil {
-			status[ip] = Status{Addr: ip, By: ByNobody, Err: err}
+			status[ip] = Status{Addr: ip, By: ByNone, Err: err}
 		}
 	}
 	done = err == nil
@@ -283,7 +283,7 @@ func (s *Server) arrange(ctx context.Context) (done bool) {
 			st.Addr = ip
 			status[ip] = st
 		}
-		done = done && st.By != ByNobody
+		done = done && st.By != ByNone
 	}
 	s.mu.Lock()
 	s.status, s.occupied = status, s.registrar.occupied
@@ -299,23 +299,23 @@ func unspecified(ip netip.Addr) netip.Addr {
 	return netip.IPv4Unspecified()
 }
 
-// covered tells that questions for an address arrive at the unspecified address.
+// covered reports whether queries for an address arrive at the listener on the unspecified address.
 func covered(mappings map[netip.Addr][]Service, ip netip.Addr) bool {
 	return !ip.IsUnspecified() && mappings[unspecified(ip)] != nil
 }
 
-// complain logs an error when it begins, and that it is over.
-func (s *Server) complain(what string, err error) {
+// logTransition logs when an error first occurs and when it clears.
+func (s *Server) logTransition(what string, err error) {
 	switch {
-	case err != nil && !s.complained[what]:
-		s.log.Warn("NFSv3 clients that ask for ports get no answer", "address", what, "err", err)
-	case err == nil && s.complained[what]:
-		s.log.Info("NFSv3 clients that ask for ports get answers again", "address", what)
+	case err != nil && !s.failing[what]:
+		s.log.Warn("port mapper queries from NFSv3 clients are not being answered", "address", what, "err", err)
+	case err == nil && s.failing[what]:
+		s.log.Info("port mapper queries from NFSv3 clients are being answered again", "address", what)
 	}
-	s.complained[what] = err != nil
+	s.failing[what] = err != nil
 }
 
-// open begins to answer on an address.
+// open starts listening on an address.
 func (s *Server) open(ctx context.Context, ip netip.Addr) error {
 	addr := netip.AddrPortFrom(ip, s.cfg.Port)
 	lc := net.ListenConfig{Control: address.ReuseAddr}
@@ -331,12 +331,12 @@ func (s *Server) open(ctx context.Context, ip netip.Addr) error {
 	ep := &endpoint{stop: cancel}
 	ep.work.Go(func() {
 		if err := s.rpc.Serve(ctx, ln); err != nil {
-			s.log.Error("port mapper questions by TCP are no longer answered", "address", addr, "err", err)
+			s.log.Error("stopped answering port mapper queries over TCP", "address", addr, "err", err)
 		}
 	})
 	ep.work.Go(func() {
 		if err := inbound.ServeDatagrams(ctx, conn, maxDatagram, func(d inbound.Datagram) { s.answerUDP(conn, ip, d) }); err != nil {
-			s.log.Error("port mapper questions by UDP are no longer answered", "address", addr, "err", err)
+			s.log.Error("stopped answering port mapper queries over UDP", "address", addr, "err", err)
 		}
 	})
 	s.endpoints[ip] = ep
@@ -348,21 +348,21 @@ func (ep *endpoint) close() {
 	ep.work.Wait()
 }
 
-// Handle answers a question by TCP.
+// Handle answers a TCP request.
 func (s *Server) Handle(c *rpc.Conn, rec rpc.Record) {
 	defer rec.Done()
 	local := c.LocalAddr().Addr()
-	reply, err := answer(&question{record: rec.Bytes(), local: local, proto: protoTCP, entries: s.entries(local)})
+	reply, err := answer(&request{record: rec.Bytes(), local: local, proto: protoTCP, entries: s.entries(local)})
 	if err != nil {
 		c.Fail(err)
 		return
 	}
 	if reply != nil {
-		_ = c.Send(reply) // an error is the end of the connection, which says so itself
+		_ = c.Send(reply) // an error means that the connection is closed, which it reports itself
 	}
 }
 
-// entries returns what there is at an address of this node, the port mapper included.
+// entries returns the services on an address of this node, including the port mapper.
 func (s *Server) entries(local netip.Addr) []entry {
 	s.mu.Lock()
 	services, ok := s.mappings[local]

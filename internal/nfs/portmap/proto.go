@@ -9,7 +9,7 @@ import (
 	"holdfast/internal/wire/xdr"
 )
 
-// Versions of the protocol (RFC 1833): 2 knows IPv4 only.
+// Protocol versions (RFC 1833). Version 2 supports only IPv4.
 const (
 	versPortmap  = 2
 	versRPCBind3 = 3
@@ -24,36 +24,36 @@ const (
 	procGet         = 3 // GETPORT or GETADDR
 	procDump        = 4
 	procCallit      = 5 // BCAST in version 4
-	procGetVersAddr = 9 // version 4 only, as the following
+	procGetVersAddr = 9 // this and the following procedures exist only in version 4
 	procIndirect    = 10
 	procGetAddrList = 11
 )
 
-// IP protocols, as version 2 names transports.
+// IP protocol numbers, by which version 2 identifies transports.
 const (
 	protoTCP = 6
 	protoUDP = 17
 )
 
-// Semantics of a transport in an answer of GETADDRLIST (nc_semantics of netconfig.h).
+// Transport semantics in a GETADDRLIST reply (nc_semantics of netconfig.h).
 const (
 	semanticsDatagram = 1
 	semanticsStream   = 3
 )
 
 const (
-	maxString = 255 // of the strings of a question; RFC 1833 sets no limit
+	maxString = 255 // limit on the strings in a request; RFC 1833 sets none
 	owner     = "holdfast"
 )
 
-// entry is a program at a port, as the answers have it.
+// entry maps a program to a port, as reported in replies.
 type entry struct {
 	prog, vers uint32
 	proto      uint32
 	port       uint16
 }
 
-// netID is the name of a transport in versions 3 and 4 (RFC 5665 section 5.1).
+// netID returns the name of a transport in versions 3 and 4 (RFC 5665 section 5.1).
 func netID(proto uint32, ip netip.Addr) string {
 	name := "tcp"
 	if proto == protoUDP {
@@ -65,22 +65,22 @@ func netID(proto uint32, ip netip.Addr) string {
 	return name
 }
 
-// universal is the universal address (RFC 5665 section 5.2.3) of a port.
+// universal returns the universal address (RFC 5665 section 5.2.3) of a port.
 func universal(ip netip.Addr, port uint16) string {
 	return fmt.Sprintf("%s.%d.%d", ip, port>>8, port&0xff)
 }
 
-// question is a call, and where it arrived.
-type question struct {
+// request is a call together with the endpoint at which it arrived.
+type request struct {
 	record  []byte
-	local   netip.Addr // the address that was asked
-	proto   uint32     // the transport that it was asked by
-	entries []entry    // what there is at that address
+	local   netip.Addr // the destination address
+	proto   uint32     // the transport over which it arrived
+	entries []entry    // the services on that address
 }
 
-// answer returns the reply to a call; nil if there is none. An error means that the record is no
-// call that can be answered.
-func answer(q *question) ([]byte, error) {
+// answer returns the reply to a call, or nil if no reply is due. An error means that the record is
+// not a call that can be answered.
+func answer(q *request) ([]byte, error) {
 	var c rpc.Call
 	e := xdr.NewEncoder(make([]byte, 0, 128))
 	if err := rpc.ParseCall(q.record, &c); err != nil {
@@ -103,7 +103,7 @@ func answer(q *question) ([]byte, error) {
 		e.Uint32(low)
 		e.Uint32(versRPCBind4)
 	case q.proto == protoUDP && (c.Proc == procCallit || c.Vers == versRPCBind4 && c.Proc == procIndirect):
-		return nil, nil // an error of these gets no reply (RFC 1833 section 2.2.1)
+		return nil, nil // these procedures send no reply on error (RFC 1833 section 2.2.1)
 	default:
 		rpc.AppendAccepted(e, c.XID, rpc.Success)
 		header := e.Len()
@@ -125,7 +125,7 @@ func answer(q *question) ([]byte, error) {
 }
 
 // portmapper executes a call of version 2.
-func portmapper(e *xdr.Encoder, q *question, c *rpc.Call) rpc.AcceptStat {
+func portmapper(e *xdr.Encoder, q *request, c *rpc.Call) rpc.AcceptStat {
 	d := xdr.NewDecoder(c.Args)
 	switch c.Proc {
 	case procNull:
@@ -133,7 +133,7 @@ func portmapper(e *xdr.Encoder, q *question, c *rpc.Call) rpc.AcceptStat {
 		e.Bool(false)
 	case procGet:
 		prog, vers, proto := d.Uint32(), d.Uint32(), d.Uint32()
-		d.Uint32() // port, of no meaning here
+		d.Uint32() // port, ignored
 		if d.Err() != nil {
 			return rpc.GarbageArgs
 		}
@@ -155,7 +155,7 @@ func portmapper(e *xdr.Encoder, q *question, c *rpc.Call) rpc.AcceptStat {
 }
 
 // rpcbind executes a call of version 3 or 4.
-func rpcbind(e *xdr.Encoder, q *question, c *rpc.Call) rpc.AcceptStat {
+func rpcbind(e *xdr.Encoder, q *request, c *rpc.Call) rpc.AcceptStat {
 	switch c.Proc {
 	case procNull:
 		return rpc.Success
@@ -197,10 +197,10 @@ func rpcbind(e *xdr.Encoder, q *question, c *rpc.Call) rpc.AcceptStat {
 	return rpc.Success
 }
 
-// transportOf returns the transport that a question is about: that which it names or, as RFC 1833
-// section 2.2.1 has it, came by. It is 0 for one of another address family, at which there is
-// nothing.
-func transportOf(name string, q *question) uint32 {
+// transportOf returns the transport that a request asks about: the named transport or, per RFC 1833
+// section 2.2.1, the transport over which it arrived. It returns 0, which matches nothing, for a
+// transport of another address family.
+func transportOf(name string, q *request) uint32 {
 	switch name {
 	case netID(protoTCP, q.local):
 		return protoTCP
@@ -212,8 +212,9 @@ func transportOf(name string, q *question) uint32 {
 	return 0
 }
 
-// find returns the entry of a program, in another version if there is none in that one: its server
-// will say which versions it has. The port of the result is 0 if there is none at all.
+// find returns the entry of a program. If the requested version does not exist, it returns another
+// version, whose server will report the versions that it supports. The port of the result is 0 if
+// the program has no entry.
 func find(entries []entry, prog, vers, proto uint32) (found entry, exact bool) {
 	for _, x := range entries {
 		if x.prog != prog || x.proto != proto {
@@ -228,7 +229,7 @@ func find(entries []entry, prog, vers, proto uint32) (found entry, exact bool) {
 }
 
 // addrList appends an rpcb_entry_list (RFC 1833 section 2.1).
-func addrList(e *xdr.Encoder, q *question, prog, vers uint32) {
+func addrList(e *xdr.Encoder, q *request, prog, vers uint32) {
 	for _, x := range q.entries {
 		if x.prog != prog || x.vers != vers {
 			continue
@@ -246,13 +247,13 @@ func addrList(e *xdr.Encoder, q *question, prog, vers uint32) {
 		} else {
 			e.String("inet")
 		}
-		e.String(netID(x.proto, netip.IPv4Unspecified())) // the protocol's name has no 6
+		e.String(netID(x.proto, netip.IPv4Unspecified())) // the protocol name has no "6" suffix
 	}
 	e.Bool(false)
 }
 
-// appendRPCB appends an rpcb, the argument of most procedures of versions 3 and 4 and an element of
-// DUMP's answer.
+// appendRPCB appends an rpcb, which is the argument of most procedures of versions 3 and 4 and an
+// element of the DUMP reply.
 func appendRPCB(e *xdr.Encoder, prog, vers uint32, netID, addr, owner string) {
 	e.Uint32(prog)
 	e.Uint32(vers)

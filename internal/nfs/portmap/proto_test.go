@@ -16,7 +16,7 @@ var (
 	addr6 = netip.MustParseAddr("fd00::64")
 )
 
-// testEntries is what a Server has of NFS(2049, 20048) at an address.
+// testEntries returns a Server's entries for NFS(2049, 20048) on an address.
 func testEntries(ip netip.Addr) []entry {
 	s := New(Config{})
 	s.Set([]Mapping{{Addr: ip, Services: NFS(2049, 20048)}})
@@ -47,7 +47,7 @@ func getAddr(rpcbVers, proc, prog, vers uint32, netID string) []byte {
 // results executes a call and returns its results.
 func results(t *testing.T, ip netip.Addr, proto uint32, record []byte) (*xdr.Decoder, error) {
 	t.Helper()
-	reply, err := answer(&question{record: record, local: ip, proto: proto, entries: testEntries(ip)})
+	reply, err := answer(&request{record: record, local: ip, proto: proto, entries: testEntries(ip)})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -62,7 +62,7 @@ func TestGetPort(t *testing.T) {
 	for _, c := range []struct{ prog, vers, proto, want uint32 }{
 		{rpc.ProgNFS, 3, protoTCP, 2049},
 		{rpc.ProgNFS, 4, protoTCP, 2049},
-		{rpc.ProgNFS, 2, protoTCP, 2049}, // NFS itself says which versions it has
+		{rpc.ProgNFS, 2, protoTCP, 2049}, // NFS itself reports the versions that it supports
 		{rpc.ProgNFS, 3, protoUDP, 0},
 		{rpc.ProgMount, 3, protoTCP, 20048},
 		{rpc.ProgPortmap, 2, protoUDP, 111},
@@ -161,7 +161,7 @@ func TestGetAddrList(t *testing.T) {
 	}
 }
 
-// TestRefusals: what is not done, and how that is said.
+// TestRefusals checks the unsupported calls and their replies.
 func TestRefusals(t *testing.T) {
 	for _, c := range []struct {
 		name   string
@@ -192,13 +192,14 @@ func TestRefusals(t *testing.T) {
 			t.Errorf("procedure %d from a client: %v", proc, err)
 		}
 	}
-	reply, err := answer(&question{record: call(rpc.ProgPortmap, 2, procCallit, nil), local: addr4, proto: protoUDP})
+	reply, err := answer(&request{record: call(rpc.ProgPortmap, 2, procCallit, nil), local: addr4, proto: protoUDP})
 	if reply != nil || err != nil {
 		t.Errorf("CALLIT by UDP: %x, %v", reply, err)
 	}
 }
 
-// FuzzAnswer: any record is refused or answered with a reply that parses and, by UDP, is short.
+// FuzzAnswer checks that every record is either rejected or gets a reply that parses and, over UDP,
+// is short.
 func FuzzAnswer(f *testing.F) {
 	f.Add(getPort(rpc.ProgNFS, 3, protoTCP), false, true)
 	f.Add(getAddr(versRPCBind4, procGet, rpc.ProgNFS, 3, "tcp6"), true, false)
@@ -207,7 +208,7 @@ func FuzzAnswer(f *testing.F) {
 	f.Add(call(rpc.ProgPortmap, 9, 9, nil), false, false)
 	entries := map[netip.Addr][]entry{addr4: testEntries(addr4), addr6: testEntries(addr6)}
 	f.Fuzz(func(t *testing.T, record []byte, v6, udp bool) {
-		q := question{record: record, local: addr4, proto: protoTCP}
+		q := request{record: record, local: addr4, proto: protoTCP}
 		if v6 {
 			q.local = addr6
 		}

@@ -16,30 +16,30 @@ import (
 	"holdfast/internal/wire/xdr"
 )
 
-// DefaultSocket is where rpcbind lets root register services.
+// DefaultSocket is the socket on which rpcbind lets root register services.
 const DefaultSocket = "/run/rpcbind.sock"
 
-// rpcbindTimeout bounds a conversation with rpcbind.
+// rpcbindTimeout bounds one exchange with rpcbind.
 const rpcbindTimeout = 5 * time.Second
 
-// registration is what rpcbind knows a service by. It knows one port for it, at all addresses of
-// the machine.
+// registration is rpcbind's key for a service. rpcbind stores one port per key, for all addresses
+// of the machine.
 type registration struct {
 	prog, vers uint32
 	netID      string
 }
 
-// registrar keeps services registered at the rpcbind of this machine.
+// registrar keeps services registered with the local rpcbind.
 type registrar struct {
 	socket string
 	port   uint16
-	done   map[registration]uint16 // what was registered, with its port
-	// occupied are the programs for locks that rpcbind has at ports of this machine's kernel.
+	done   map[registration]uint16 // current registrations and their ports
+	// occupied lists the locking programs that rpcbind maps to ports of this machine's kernel.
 	occupied []uint32
 }
 
-// set registers the services of addresses and takes back what was registered before and is not
-// among them. What was registered is registered again, in case that rpcbind has forgotten it.
+// set registers the given services and removes all other earlier registrations. Existing
+// registrations are repeated, in case rpcbind has forgotten them.
 func (r *registrar) set(ctx context.Context, services map[netip.Addr][]Service) error {
 	r.occupied = nil
 	want, wantErr := wanted(services)
@@ -51,7 +51,7 @@ func (r *registrar) set(ctx context.Context, services map[netip.Addr][]Service) 
 	conn, err := r.dial(ctx)
 	if err != nil {
 		if len(want) == 0 {
-			clear(r.done) // they have gone with rpcbind
+			clear(r.done) // the registrations disappeared with rpcbind
 			return wantErr
 		}
 		return err
@@ -62,7 +62,7 @@ func (r *registrar) set(ctx context.Context, services map[netip.Addr][]Service) 
 		if want[reg] == r.done[reg] {
 			continue
 		}
-		// That it was not there any more is as good.
+		// It does not matter if the registration is already gone.
 		if _, err := conn.change(ctx, procUnset, reg, r.done[reg]); err != nil {
 			errs = append(errs, err)
 			continue
@@ -80,7 +80,7 @@ func (r *registrar) set(ctx context.Context, services map[netip.Addr][]Service) 
 				r.occupied = append(r.occupied, reg.prog)
 			}
 		case !ok:
-			errs = append(errs, fmt.Errorf("rpcbind has program %d version %d for %s at another port already: stop that service, or remove what it left by \"rpcinfo -d %d %d\"",
+			errs = append(errs, fmt.Errorf("rpcbind already has program %d version %d for %s on another port: stop that service, or remove its stale registration with \"rpcinfo -d %d %d\"",
 				reg.prog, reg.vers, reg.netID, reg.prog, reg.vers))
 		default:
 			r.done[reg] = want[reg]
@@ -99,8 +99,8 @@ func compareRegistrations(a, b registration) int {
 	return strings.Compare(a.netID, b.netID)
 }
 
-// wanted returns what to register for the services of addresses. The error names services that have
-// different ports at different addresses.
+// wanted returns the registrations for the given services. The error lists the services that have
+// different ports on different addresses.
 func wanted(services map[netip.Addr][]Service) (map[registration]uint16, error) {
 	want := make(map[registration]uint16)
 	var errs []error
@@ -108,7 +108,7 @@ func wanted(services map[netip.Addr][]Service) (map[registration]uint16, error) 
 		for _, x := range services[ip] {
 			reg := registration{x.Prog, x.Vers, netID(x.proto(), ip)}
 			if port, ok := want[reg]; ok && port != x.Port {
-				errs = append(errs, fmt.Errorf("program %d version %d is at port %d and, at %s, at port %d, and rpcbind can name one only: use one port, or stop rpcbind",
+				errs = append(errs, fmt.Errorf("program %d version %d uses port %d, but on %s it uses port %d, and rpcbind can report only one port: use the same port, or stop rpcbind",
 					x.Prog, x.Vers, port, ip, x.Port))
 				continue
 			}
@@ -121,11 +121,12 @@ func wanted(services map[netip.Addr][]Service) (map[registration]uint16, error) 
 // bindConn is a connection to rpcbind.
 type bindConn struct {
 	rpc   *rpc.Conn
-	old   bool // it is by TCP: version 2
+	old   bool // connected over TCP, using version 2
 	ended chan struct{}
 }
 
-// dial connects to rpcbind: by its socket or, where there is none, from a port that only root has.
+// dial connects to rpcbind through its socket or, if there is no socket, over TCP from a privileged
+// port.
 func (r *registrar) dial(ctx context.Context) (*bindConn, error) {
 	var d net.Dialer
 	nc, err := d.DialContext(ctx, "unix", r.socket)
@@ -133,13 +134,13 @@ func (r *registrar) dial(ctx context.Context) (*bindConn, error) {
 	if old {
 		var tcpErr error
 		if nc, tcpErr = dialReserved(ctx, r.port); tcpErr != nil {
-			return nil, fmt.Errorf("reach rpcbind: %w; and by TCP: %w", err, tcpErr)
+			return nil, fmt.Errorf("connect to rpcbind: %w; and over TCP: %w", err, tcpErr)
 		}
 	}
 	c := &bindConn{rpc: rpc.NewConn(nc, rpc.ConnConfig{MaxRecord: maxRecord}), old: old, ended: make(chan struct{})}
 	go func() {
 		defer close(c.ended)
-		_ = c.rpc.Run() // the calls get its error
+		_ = c.rpc.Run() // the calls receive any error
 	}()
 	return c, nil
 }
@@ -152,7 +153,7 @@ func (c *bindConn) close() {
 // dialReserved connects to this machine from a port below 1024.
 func dialReserved(ctx context.Context, port uint16) (net.Conn, error) {
 	loopback := netip.MustParseAddr("127.0.0.1")
-	const first, last = 665, 1023 // those below have names
+	const first, last = 665, 1023 // lower ports are assigned to services
 	var err error
 	for from := last; from >= first; from-- {
 		d := net.Dialer{LocalAddr: net.TCPAddrFromAddrPort(netip.AddrPortFrom(loopback, uint16(from)))}
@@ -164,13 +165,13 @@ func dialReserved(ctx context.Context, port uint16) (net.Conn, error) {
 	return nil, err
 }
 
-// change calls SET or UNSET, and tells whether that was done.
+// change calls SET or UNSET and reports whether rpcbind made the change.
 func (c *bindConn) change(ctx context.Context, proc uint32, reg registration, port uint16) (bool, error) {
 	e := xdr.NewEncoder(nil)
 	vers := uint32(versRPCBind4)
 	if c.old {
 		if reg.netID != "tcp" && reg.netID != "udp" {
-			return false, fmt.Errorf("rpcbind can be told of IPv6 by %s only, which is not there", DefaultSocket)
+			return false, fmt.Errorf("IPv6 services can be registered with rpcbind only through %s, which is missing", DefaultSocket)
 		}
 		vers = versPortmap
 		e.Uint32(reg.prog)
@@ -190,12 +191,12 @@ func (c *bindConn) change(ctx context.Context, proc uint32, reg registration, po
 	}
 	results, err := c.rpc.Call(ctx, rpc.ProgPortmap, vers, proc, &rpc.Auth{}, e.Bytes())
 	if err != nil {
-		return false, fmt.Errorf("tell rpcbind of program %d version %d: %w", reg.prog, reg.vers, err)
+		return false, fmt.Errorf("update program %d version %d in rpcbind: %w", reg.prog, reg.vers, err)
 	}
 	d := xdr.NewDecoder(results)
 	ok := d.Bool()
 	if d.Err() != nil {
-		return false, fmt.Errorf("tell rpcbind of program %d version %d: its answer: %w", reg.prog, reg.vers, d.Err())
+		return false, fmt.Errorf("update program %d version %d in rpcbind: read reply: %w", reg.prog, reg.vers, d.Err())
 	}
 	return ok, nil
 }

@@ -40,7 +40,7 @@ func start(t *testing.T, cfg Config) *Server {
 	return s
 }
 
-// until waits for what no event tells of; what says how it is now.
+// until polls for a condition that has no event. The first function describes the current state.
 func until(t *testing.T, what func() string, holds func() bool) {
 	t.Helper()
 	for end := time.Now().Add(10 * time.Second); !holds(); time.Sleep(5 * time.Millisecond) {
@@ -50,12 +50,12 @@ func until(t *testing.T, what func() string, holds func() bool) {
 	}
 }
 
-// await waits until who answers for an address is as wanted.
+// await waits until the expected program answers for an address.
 func await(t *testing.T, s *Server, ip string, want By) (found Status) {
 	t.Helper()
 	until(t, func() string { return fmt.Sprintf("%s by %s: the status is %+v", ip, want, s.Status()) }, func() bool {
 		for _, st := range s.Status() {
-			if st.Addr == netip.MustParseAddr(ip) && st.By == want && (want != ByNobody || st.Err != nil) {
+			if st.Addr == netip.MustParseAddr(ip) && st.By == want && (want != ByNone || st.Err != nil) {
 				found = st
 				return true
 			}
@@ -65,8 +65,8 @@ func await(t *testing.T, s *Server, ip string, want By) (found Status) {
 	return found
 }
 
-// freePort returns a port that is free at all addresses. It is below the range from which the
-// kernel gives ports to the sockets of other tests.
+// freePort returns a port that is free on all addresses. It is below the ephemeral range, from
+// which the sockets of other tests get their ports.
 func freePort(t *testing.T) uint16 {
 	t.Helper()
 	for port := 20000 + rand.IntN(10000); port < 32768; port++ {
@@ -79,10 +79,10 @@ func freePort(t *testing.T) uint16 {
 	return 0
 }
 
-// askUDP asks a question by UDP; 0: no answer.
+// askUDP sends a request over UDP. It returns 0 if there is no reply.
 func askUDP(t *testing.T, server netip.AddrPort, record []byte) uint32 {
 	t.Helper()
-	c, err := net.Dial("udp", server.String()) // connected: an answer from another address does not arrive
+	c, err := net.Dial("udp", server.String()) // a connected socket ignores replies from other addresses
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -105,7 +105,7 @@ func askUDP(t *testing.T, server netip.AddrPort, record []byte) uint32 {
 	return xdr.NewDecoder(res).Uint32()
 }
 
-// askTCP asks for the port of NFSv3 by TCP.
+// askTCP queries the NFSv3 port over TCP.
 func askTCP(t *testing.T, server netip.AddrPort) (uint32, error) {
 	t.Helper()
 	c, err := rpc.Dial(t.Context(), server.String(), rpc.ConnConfig{})
@@ -123,16 +123,16 @@ func askTCP(t *testing.T, server netip.AddrPort) (uint32, error) {
 	return xdr.NewDecoder(res).Uint32(), err
 }
 
-// TestServer: two volumes at two addresses of a node, and what changes with the set.
+// TestServer checks two volumes on two addresses of a node, and changes to the mappings.
 func TestServer(t *testing.T) {
 	port := freePort(t)
 	s := start(t, Config{Port: port, Socket: t.TempDir() + "/none"})
 	at := func(ip string) netip.AddrPort { return netip.AddrPortFrom(netip.MustParseAddr(ip), port) }
-	question := getPort(rpc.ProgNFS, 3, protoTCP)
+	request := getPort(rpc.ProgNFS, 3, protoTCP)
 	check := func(ip string, want uint32) {
 		t.Helper()
 		await(t, s, ip, ByHoldfast)
-		if got := askUDP(t, at(ip), question); got != want {
+		if got := askUDP(t, at(ip), request); got != want {
 			t.Errorf("%s by UDP: port %d, want %d", ip, got, want)
 		}
 		if got, err := askTCP(t, at(ip)); err != nil || got != want {
@@ -151,7 +151,7 @@ func TestServer(t *testing.T) {
 		_, err := askTCP(t, at("127.0.5.1"))
 		return err != nil
 	})
-	// All addresses of the node; answers come from the one that was asked.
+	// Listen on all addresses of the node. Replies come from the address that was queried.
 	s.Set([]Mapping{
 		{Addr: netip.IPv6Unspecified(), Services: NFS(2052, 2052)},
 		{Addr: netip.MustParseAddr("127.0.5.2"), Services: NFS(2053, 2053)},
@@ -159,7 +159,7 @@ func TestServer(t *testing.T) {
 	await(t, s, "0.0.0.0", ByHoldfast)
 	await(t, s, "::", ByHoldfast)
 	check("127.0.5.2", 2053)
-	if got := askUDP(t, at("127.0.5.3"), question); got != 2052 {
+	if got := askUDP(t, at("127.0.5.3"), request); got != 2052 {
 		t.Errorf("any IPv4 address: port %d", got)
 	}
 	c := getAddr(versRPCBind3, procGet, rpc.ProgNFS, 3, "tcp6")
@@ -168,7 +168,7 @@ func TestServer(t *testing.T) {
 	}
 }
 
-// TestPortTaken: where something holds the port that is no rpcbind, the status says so.
+// TestPortTaken checks that the status reports when a program other than rpcbind holds the port.
 func TestPortTaken(t *testing.T) {
 	l, err := net.Listen("tcp", "127.0.5.4:0")
 	if err != nil {
@@ -177,19 +177,19 @@ func TestPortTaken(t *testing.T) {
 	port := l.Addr().(*net.TCPAddr).AddrPort().Port()
 	s := start(t, Config{Port: port, Socket: t.TempDir() + "/none"})
 	s.Set([]Mapping{{Addr: netip.MustParseAddr("127.0.5.4"), Services: NFS(2049, 2049)}})
-	if st := await(t, s, "127.0.5.4", ByNobody); !strings.Contains(st.Err.Error(), fmt.Sprintf("port %d is taken", port)) {
+	if st := await(t, s, "127.0.5.4", ByNone); !strings.Contains(st.Err.Error(), fmt.Sprintf("port %d is taken", port)) {
 		t.Errorf("got %v", st.Err)
 	}
 	if err := l.Close(); err != nil {
 		t.Fatal(err)
 	}
-	await(t, s, "127.0.5.4", ByHoldfast) // without being told
+	await(t, s, "127.0.5.4", ByHoldfast) // without another call to Set
 }
 
 const insideVar = "HOLDFAST_TEST_INSIDE"
 
-// isolated returns true in a process with a network and a /run of its own. In the one that was
-// started by go test, it runs the test in such a process and returns false.
+// isolated returns true in a process that has its own network and /run. In the process started by
+// go test, it runs the test in such a child process and returns false.
 func isolated(t *testing.T, programs ...string) bool {
 	if os.Getenv(insideVar) != "" {
 		lo, err := netlink.LinkByName("lo")
@@ -226,7 +226,7 @@ func isolated(t *testing.T, programs ...string) bool {
 	return false
 }
 
-// run runs a command and returns what it prints.
+// run runs a command and returns its output.
 func run(t *testing.T, args ...string) string {
 	t.Helper()
 	out, err := exec.CommandContext(t.Context(), args[0], args[1:]...).CombinedOutput()
@@ -236,7 +236,7 @@ func run(t *testing.T, args ...string) string {
 	return string(out)
 }
 
-// serveNull answers NULL calls of NFSv3 at a port of the machine.
+// serveNull answers NFSv3 NULL calls on a local port.
 func serveNull(t *testing.T, address string) {
 	t.Helper()
 	l, err := net.Listen("tcp", address)
@@ -265,7 +265,8 @@ func serveNull(t *testing.T, address string) {
 	})
 }
 
-// TestRPCInfo: the system's own client understands us, and finds services by us.
+// TestRPCInfo checks that the system's rpcinfo understands our replies and finds services through
+// us.
 func TestRPCInfo(t *testing.T) {
 	if !isolated(t, "rpcinfo") {
 		return
@@ -298,8 +299,8 @@ func TestRPCInfo(t *testing.T) {
 	}
 }
 
-// TestMountNFS: the mount command finds NFS and MOUNT by us; what it does then is the kernel's
-// affair.
+// TestMountNFS checks that the mount command finds NFS and MOUNT through us. The rest of the mount
+// is up to the kernel.
 func TestMountNFS(t *testing.T) {
 	if !isolated(t, "mount.nfs") {
 		return
@@ -310,8 +311,8 @@ func TestMountNFS(t *testing.T) {
 		s.Set([]Mapping{{Addr: netip.MustParseAddr(ip), Services: NFS(2049, 2049)}})
 		await(t, s, ip, ByHoldfast)
 		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
-		// That there is no export is an error; in a mount namespace of its own a mount would not
-		// matter.
+		// The mount fails because there is no export. A successful mount would be harmless in this
+		// private mount namespace.
 		out, _ := exec.CommandContext(ctx, "mount.nfs", "-v", "-o", "vers=3,nolock,retry=0", host+":/none", "/mnt").CombinedOutput()
 		cancel()
 		for _, prog := range []int{rpc.ProgNFS, rpc.ProgMount} {
@@ -322,7 +323,7 @@ func TestMountNFS(t *testing.T) {
 	}
 }
 
-// hasLine tells whether a line of text has these words, in any number of spaces.
+// hasLine reports whether a line of text consists of the given words, with any spacing.
 func hasLine(text, words string) bool {
 	for line := range strings.Lines(text) {
 		if strings.Join(strings.Fields(line), " ") == words {
@@ -332,7 +333,8 @@ func hasLine(text, words string) bool {
 	return false
 }
 
-// TestRegister: where rpcbind runs it is told of the services, and that they are gone.
+// TestRegister checks that the services are registered with a running rpcbind, and unregistered
+// again.
 func TestRegister(t *testing.T) {
 	if !isolated(t, "rpcbind", "rpcinfo") {
 		return
@@ -366,7 +368,7 @@ func TestRegister(t *testing.T) {
 			})
 			s.Set([]Mapping{{Addr: netip.MustParseAddr("::1"), Services: NFS(2049, 20048)}})
 			if c.socket != DefaultSocket {
-				await(t, s, "::1", ByNobody) // version 2 knows nothing of IPv6
+				await(t, s, "::1", ByNone) // version 2 does not support IPv6
 			}
 			s.Set(nil)
 			until(t, said, func() bool {
@@ -382,8 +384,9 @@ func TestRegister(t *testing.T) {
 	}
 }
 
-// TestOccupied: where the machine's kernel has the lock manager's place in rpcbind, that is said,
-// and all else is registered; the place is taken when it is free.
+// TestOccupied checks that if the kernel has registered the lock manager with rpcbind, Occupied
+// reports it and all other services are registered. The lock manager is registered once the entry
+// is free.
 func TestOccupied(t *testing.T) {
 	if !isolated(t, "rpcbind") {
 		return

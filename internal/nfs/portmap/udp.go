@@ -13,16 +13,16 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// maxDatagram is the longest question that is read: headers with the largest credentials that RFC
-// 5531 allows, and three strings.
+// maxDatagram is the maximum request size: headers with the largest credentials that RFC 5531
+// allows, plus three strings.
 const maxDatagram = 2 << 10
 
-// maxAmplification is how many times as long as its question an answer by UDP may be.
+// maxAmplification is the maximum size of a UDP reply, as a multiple of the request size.
 const maxAmplification = 2
 
-// ListenUDP opens a socket on an address that need not be here yet. On an unspecified address it
-// learns which one each question was sent to. SO_REUSEADDR is not set: with it the socket would
-// take the questions from another program's.
+// ListenUDP opens a socket on an address that need not be present yet. On an unspecified address,
+// the socket reports each request's destination address. SO_REUSEADDR is not set, because the
+// socket would then steal requests from another program's socket.
 func ListenUDP(ctx context.Context, addr netip.AddrPort) (*net.UDPConn, error) {
 	lc := net.ListenConfig{Control: func(network, _ string, c syscall.RawConn) error {
 		var err error
@@ -47,8 +47,8 @@ func ListenUDP(ctx context.Context, addr netip.AddrPort) (*net.UDPConn, error) {
 	return pc.(*net.UDPConn), nil
 }
 
-// family makes a network's name that of one address family, so that an unspecified IPv6 address is
-// not one of IPv4, too.
+// family restricts a network name to one address family, so that the unspecified IPv6 address does
+// not also cover IPv4.
 func family(network string, ip netip.Addr) string {
 	if ip.Is6() {
 		return network + "6"
@@ -56,26 +56,26 @@ func family(network string, ip netip.Addr) string {
 	return network + "4"
 }
 
-// answerUDP answers a question that arrived on conn, which is bound to the given address.
+// answerUDP answers a request that arrived on conn, which is bound to the given address.
 func (s *Server) answerUDP(conn *net.UDPConn, bound netip.Addr, d inbound.Datagram) {
 	local, control := bound, []byte(nil)
 	if bound.IsUnspecified() {
-		if local, control = askedAddress(d.Control); !local.IsValid() {
+		if local, control = destinationAddress(d.Control); !local.IsValid() {
 			return
 		}
 	}
-	reply, err := answer(&question{record: d.Data, local: local, proto: protoUDP, entries: s.entries(local)})
+	reply, err := answer(&request{record: d.Data, local: local, proto: protoUDP, entries: s.entries(local)})
 	if err != nil || reply == nil {
 		return
 	}
 	if _, _, err := conn.WriteMsgUDPAddrPort(reply, control, d.From); err != nil {
-		s.log.Debug("cannot answer a port mapper question", "from", d.From, "err", err)
+		s.log.Debug("cannot reply to a port mapper query", "from", d.From, "err", err)
 	}
 }
 
-// askedAddress returns the address that a datagram was sent to, and the control message that makes
-// the answer come from it.
-func askedAddress(oob []byte) (netip.Addr, []byte) {
+// destinationAddress returns the address that a datagram was sent to, and the control message that
+// sends the reply from that address.
+func destinationAddress(oob []byte) (netip.Addr, []byte) {
 	messages, err := unix.ParseSocketControlMessage(oob)
 	if err != nil {
 		return netip.Addr{}, nil

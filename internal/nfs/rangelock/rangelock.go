@@ -1,10 +1,10 @@
-// Package rangelock keeps the byte-range locks of one file: which owner holds which ranges, shared
-// or exclusive, with the rules of POSIX record locks and NFS (RFC 8881 section 9.3). An owner's
-// locks never conflict with each other: a new one replaces what it covers, so that locks are
-// upgraded, downgraded, split and merged.
+// Package rangelock tracks the byte-range locks of one file: which owner holds which ranges, shared
+// or exclusive. It follows the rules of POSIX record locks and NFS (RFC 8881 section 9.3). An
+// owner's locks never conflict with each other. A new lock replaces the owner's locks in its range,
+// so locks are upgraded, downgraded, split and merged.
 //
-// A Set is deterministic: its content, and every answer, depend only on which locks are held, not
-// on the history or on hashing. It is not safe for concurrent use.
+// A Set is deterministic: its contents and all results depend only on which locks are held, not on
+// history or hashing. It is not safe for concurrent use.
 package rangelock
 
 import (
@@ -14,18 +14,19 @@ import (
 	"sort"
 )
 
-// EOF as the End of a Range means that it reaches to the end of the file, however far that moves.
+// EOF as the End of a Range means that the range extends to the end of the file, however large the
+// file grows.
 const EOF = ^uint64(0)
 
-// Range is the bytes Start to End, both included.
+// Range is the bytes from Start to End, inclusive.
 type Range struct {
 	Start, End uint64
 }
 
-// FromOffset turns the offset and length of a request into a Range. A length of all ones means to
-// the end of file. It reports false for what RFC 8881 section 18.10.3 calls invalid: a length of
-// zero, or a sum beyond 2^64-1. (Byte 2^64-1 can therefore be locked only as part of a range to the
-// end of file, and EOF is unambiguous.)
+// FromOffset converts a request's offset and length to a Range. A length of all ones means to the
+// end of the file. It reports false if the range is invalid under RFC 8881 section 18.10.3: the
+// length is zero, or the sum exceeds 2^64-1. (Byte 2^64-1 can therefore be locked only as part of a
+// range to the end of the file, and EOF is unambiguous.)
 func FromOffset(offset, length uint64) (Range, bool) {
 	if length == EOF {
 		return Range{offset, EOF}, true
@@ -51,13 +52,13 @@ type Lock[O comparable] struct {
 	Write bool // exclusive; otherwise shared
 }
 
-// Set is the locks of one file.
+// Set holds the locks of one file.
 type Set[O comparable] struct {
 	compare func(a, b O) int
-	// owners has the locks of each owner that has any: ascending, disjoint, and locks of the same
-	// kind never adjacent.
+	// owners holds the locks of each owner that has any. They are sorted and disjoint, and locks of
+	// the same kind are never adjacent.
 	owners map[O][]span
-	// shared and exclusive are the same locks, of all owners.
+	// shared and exclusive index the same locks across all owners.
 	shared, exclusive tree[O]
 	count             int
 }
@@ -67,8 +68,7 @@ type span struct {
 	write bool
 }
 
-// New returns an empty set. compare orders owners (as cmp.Compare does), and agrees with == about
-// which are the same.
+// New returns an empty set. compare orders owners like cmp.Compare, and must be consistent with ==.
 func New[O comparable](compare func(a, b O) int) *Set[O] {
 	return &Set[O]{compare: compare, shared: tree[O]{compare: compare}, exclusive: tree[O]{compare: compare}}
 }
@@ -99,8 +99,8 @@ func firstEndingAt(locks []span, at uint64) int {
 	return sort.Search(len(locks), func(i int) bool { return locks[i].End >= at })
 }
 
-// Conflict returns the first lock of another owner (lowest start, then owner) that forbids owner to
-// lock r. Its cost is logarithmic in the locks of the file.
+// Conflict returns the first lock of another owner (by start, then owner) that prevents owner from
+// locking r. Its cost is logarithmic in the number of locks on the file.
 func (s *Set[O]) Conflict(owner O, r Range, write bool) (Lock[O], bool) {
 	first := s.exclusive.first(owner, r.Start)
 	if write {
@@ -108,15 +108,15 @@ func (s *Set[O]) Conflict(owner O, r Range, write bool) (Lock[O], bool) {
 			first = l
 		}
 	}
-	// Those that follow begin no earlier.
+	// Later locks start no earlier than this one.
 	if first == nil || first.Start > r.End {
 		return Lock[O]{}, false
 	}
 	return first.Lock, true
 }
 
-// Conflicts returns all locks that forbid owner to lock r: the exclusive ones, then the shared
-// ones, by start, then owner.
+// Conflicts returns all locks that prevent owner from locking r: exclusive locks first, then shared
+// locks, each sorted by start and owner.
 func (s *Set[O]) Conflicts(owner O, r Range, write bool) iter.Seq[Lock[O]] {
 	return func(yield func(Lock[O]) bool) {
 		if s.exclusive.root.each(owner, r, yield) && write {
@@ -125,8 +125,8 @@ func (s *Set[O]) Conflicts(owner O, r Range, write bool) iter.Seq[Lock[O]] {
 	}
 }
 
-// Changes collects what an operation did to a set, for a caller that mirrors it: first the Removed
-// went, then the Added came.
+// Changes collects an operation's effects on a set, for a caller that mirrors the set. Removed must
+// be applied before Added.
 type Changes[O comparable] struct {
 	Removed, Added []Lock[O]
 }
@@ -138,12 +138,13 @@ func (c *Changes[O]) Reset() {
 	c.Removed, c.Added = c.Removed[:0], c.Added[:0]
 }
 
-// Lock gives owner a lock on r, in place of whatever owner held there. The caller has made sure
-// that Conflict finds none. At most two locks are added to the count. What changed is appended to
-// ch, unless it is nil.
+// Lock gives owner a lock on r, replacing the owner's existing locks in that range. The caller must
+// have checked that Conflict finds nothing. The number of locks grows by at most two. Changes are
+// appended to ch unless it is nil.
 func (s *Set[O]) Lock(owner O, r Range, write bool, ch *Changes[O]) {
 	locks := s.owners[owner]
-	// Neighbours count too: of the same kind they merge. The bounds cannot overflow at either end.
+	// Include adjacent locks, which merge if they are of the same kind. The bounds cannot overflow
+	// at either end.
 	lo := firstEndingAt(locks, max(r.Start, 1)-1)
 	hi := lo
 	merged := span{r, write}
@@ -174,7 +175,7 @@ func (s *Set[O]) Lock(owner O, r Range, write bool, ch *Changes[O]) {
 	s.replace(owner, lo, hi, put[:n], ch)
 }
 
-// Unlock takes owner's locks on r away, splitting what reaches beyond it.
+// Unlock removes owner's locks on r, splitting locks that extend beyond it.
 func (s *Set[O]) Unlock(owner O, r Range, ch *Changes[O]) {
 	locks := s.owners[owner]
 	lo := firstEndingAt(locks, r.Start)
@@ -202,7 +203,7 @@ func (s *Set[O]) Splits(owner O, r Range) bool {
 	return k < len(locks) && locks[k].Start < r.Start && locks[k].End > r.End
 }
 
-// Touches reports whether owner has a lock on any of r.
+// Touches reports whether owner has a lock on any part of r.
 func (s *Set[O]) Touches(owner O, r Range) bool {
 	locks := s.owners[owner]
 	k := firstEndingAt(locks, r.Start)
@@ -224,17 +225,17 @@ func (s *Set[O]) Covers(owner O, r Range, write bool) bool {
 	return false
 }
 
-// Drop takes all of owner's locks away.
+// Drop removes all of owner's locks.
 func (s *Set[O]) Drop(owner O, ch *Changes[O]) {
 	s.replace(owner, 0, len(s.owners[owner]), nil, ch)
 }
 
-// replace puts other spans in the place of an owner's locks lo to hi and notes what really changed.
+// replace replaces an owner's locks from lo to hi with put, and records the net changes.
 func (s *Set[O]) replace(owner O, lo, hi int, put []span, ch *Changes[O]) {
 	locks := s.owners[owner]
 	old := locks[lo:hi]
-	// Only the outermost can be the same before and after: neighbours of another kind, or a lock
-	// that already covered the request.
+	// Only the outermost spans can be unchanged: neighbors of the other kind, or a lock that
+	// already covered the request.
 	for len(old) > 0 && len(put) > 0 && old[0] == put[0] {
 		old, put, lo = old[1:], put[1:], lo+1
 	}

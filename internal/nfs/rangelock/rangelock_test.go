@@ -54,8 +54,8 @@ func show(s *Set[int]) string {
 	return strings.TrimSpace(b.String())
 }
 
-// The table reads: do is a list of "owner kind start end", kind r, w or u (unlock); want is show of
-// the result.
+// In the table, do is a list of "owner kind start end", where kind is r, w or u (unlock). want is
+// the result as formatted by show.
 func TestSet(t *testing.T) {
 	const eof = EOF
 	type op struct {
@@ -116,7 +116,7 @@ func TestConflict(t *testing.T) {
 		owner int
 		r     Range
 		write bool
-		want  int // owner in the way; 0: none
+		want  int // the conflicting owner; 0 if none
 	}{
 		{4, Range{0, 9}, true, 0},
 		{4, Range{0, 10}, true, 1},
@@ -138,9 +138,9 @@ func TestConflict(t *testing.T) {
 	}
 }
 
-// model is the plain truth over a small universe: what each owner holds of each byte (0 nothing, 1
-// shared, 2 exclusive). The universe's upper half stands for the bytes up to 2^64-1, so that the
-// ends are exercised too.
+// model is a reference implementation over a small range. It records each owner's lock on each byte
+// (0 none, 1 shared, 2 exclusive). The upper half represents the bytes up to 2^64-1, so that both
+// ends are exercised.
 type model [4][modelBytes]byte
 
 const modelBytes = 64
@@ -249,7 +249,7 @@ func TestAgainstModel(t *testing.T) {
 	}
 }
 
-// conflicts finds what Conflicts returns by looking at all locks.
+// conflicts computes the result of Conflicts by checking every lock.
 func conflicts(s *Set[int], owner int, r Range, write bool) (all []Lock[int]) {
 	for l := range s.All() {
 		if l.Owner != owner && (write || l.Write) && l.Start <= r.End && r.Start <= l.End {

@@ -1,8 +1,8 @@
 package rangelock
 
-// tree holds locks by start, then owner, as an AVL tree. Each node knows which lock below it
-// reaches farthest, and which does among those of other owners, so that the first lock of somebody
-// else in a range is found in logarithmic time, however many locks the file has and whoever's.
+// tree is an AVL tree of locks, ordered by start and then owner. Each node tracks the lock with the
+// highest end in its subtree, and the highest among the other owners. This finds the first lock of
+// another owner in a range in logarithmic time, however the locks are distributed among owners.
 type tree[O comparable] struct {
 	root    *node[O]
 	compare func(a, b O) int
@@ -11,13 +11,13 @@ type tree[O comparable] struct {
 type node[O comparable] struct {
 	Lock[O]
 	left, right *node[O]
-	// far is the lock at or below this node with the highest End; other is that among the locks of
-	// other owners than far's, nil if there are none.
+	// far is the lock with the highest End in this subtree. other is the highest among owners other
+	// than far's, or nil if there are none.
 	far, other *node[O]
 	height     int8
 }
 
-// order compares places in the tree.
+// order compares a key with a node's key.
 func (t *tree[O]) order(start uint64, owner O, n *node[O]) int {
 	switch {
 	case start < n.Start:
@@ -44,7 +44,7 @@ func (t *tree[O]) put(n *node[O], l Lock[O]) *node[O] {
 	return n.balance()
 }
 
-// remove takes the lock of an owner out that begins at start. It must be there.
+// remove deletes the owner's lock that starts at start, which must exist.
 func (t *tree[O]) remove(start uint64, owner O) { t.root = t.cut(t.root, start, owner) }
 
 func (t *tree[O]) cut(n *node[O], start uint64, owner O) *node[O] {
@@ -68,8 +68,7 @@ func (t *tree[O]) cut(n *node[O], start uint64, owner O) *node[O] {
 	return n.balance()
 }
 
-// first returns the first lock of another owner than o that reaches to at or beyond, nil if there
-// is none.
+// first returns the first lock not owned by o that ends at or after at, or nil if there is none.
 func (t *tree[O]) first(o O, at uint64) *node[O] {
 	n := t.root
 	for n != nil {
@@ -85,8 +84,8 @@ func (t *tree[O]) first(o O, at uint64) *node[O] {
 	return nil
 }
 
-// each calls yield for the locks of other owners than o that have bytes of r, in order, until it
-// returns false.
+// each calls yield, in order, for the locks not owned by o that overlap r, until yield returns
+// false.
 func (n *node[O]) each(o O, r Range, yield func(Lock[O]) bool) bool {
 	if n == nil || !n.reaches(o, r.Start) {
 		return true
@@ -100,7 +99,7 @@ func (n *node[O]) each(o O, r Range, yield func(Lock[O]) bool) bool {
 	return (n.Owner == o || n.End < r.Start || yield(n.Lock)) && n.right.each(o, r, yield)
 }
 
-// reaches reports whether a lock below n, of another owner than o, reaches to at or beyond.
+// reaches reports whether n's subtree has a lock not owned by o that ends at or after at.
 func (n *node[O]) reaches(o O, at uint64) bool {
 	far := n.far
 	if far.Owner == o {
@@ -116,7 +115,7 @@ func (n *node[O]) level() int8 {
 	return n.height
 }
 
-// update computes what n knows of itself and of what is below.
+// update recomputes n's height, far and other from its children.
 func (n *node[O]) update() {
 	n.height = 1 + max(n.left.level(), n.right.level())
 	n.far, n.other = n, nil
@@ -128,7 +127,7 @@ func (n *node[O]) update() {
 	}
 }
 
-// consider takes a lock below n into account.
+// consider updates n.far and n.other with a lock from n's subtree.
 func (n *node[O]) consider(c *node[O]) {
 	switch {
 	case c == nil:
@@ -143,25 +142,26 @@ func (n *node[O]) consider(c *node[O]) {
 	}
 }
 
-// balance brings the heights of both sides to within one of each other, and returns the new top.
+// balance brings the heights of both subtrees to within one of each other, and returns the new
+// root.
 func (n *node[O]) balance() *node[O] {
 	switch lean := n.left.level() - n.right.level(); {
 	case lean > 1:
 		if n.left.left.level() < n.left.right.level() {
-			n.left = n.left.turnLeft()
+			n.left = n.left.rotateLeft()
 		}
-		return n.turnRight()
+		return n.rotateRight()
 	case lean < -1:
 		if n.right.right.level() < n.right.left.level() {
-			n.right = n.right.turnRight()
+			n.right = n.right.rotateRight()
 		}
-		return n.turnLeft()
+		return n.rotateLeft()
 	}
 	n.update()
 	return n
 }
 
-func (n *node[O]) turnLeft() *node[O] {
+func (n *node[O]) rotateLeft() *node[O] {
 	top := n.right
 	n.right, top.left = top.left, n
 	n.update()
@@ -169,7 +169,7 @@ func (n *node[O]) turnLeft() *node[O] {
 	return top
 }
 
-func (n *node[O]) turnRight() *node[O] {
+func (n *node[O]) rotateRight() *node[O] {
 	top := n.left
 	n.left, top.right = top.right, n
 	n.update()

@@ -1,8 +1,8 @@
-// Package serving decides whether a node serves a volume's clients, and what becomes of each of
-// their requests when it cannot be answered at once. Raft's events, requests and ends of
-// connections go in; what is to happen to the address, to connections and to requests comes out. It
-// has no goroutine, clock, network or disk of its own: package node drives it with real ones, the
-// simulator with simulated ones.
+// Package serving decides whether a node serves a volume's clients, and how to handle requests that
+// cannot be answered immediately. Its inputs are Raft events, requests and closed connections. Its
+// outputs are actions on the address, the connections and the requests. It has no goroutines,
+// clock, network or disk of its own: package node drives it with real ones, and the simulator with
+// simulated ones.
 package serving
 
 import (
@@ -16,75 +16,76 @@ import (
 	"holdfast/internal/wire/xdr"
 )
 
-// Phase is what clients of a volume meet at a node.
+// Phase is a node's state as seen by a volume's clients.
 type Phase uint32
 
 const (
-	// Following: another node leads, or nobody does. Connections are reset.
+	// Following means that this node is not the leader. Connections are reset.
 	Following Phase = iota
-	// Pausing: this node leads, but its lease has run out. Requests wait.
+	// Pausing means that this node is the leader but its lease has expired. Requests wait.
 	Pausing
-	// Serving: requests are answered.
+	// Serving means that requests are answered.
 	Serving
 )
 
 func (p Phase) String() string { return [...]string{"following", "pausing", "serving"}[p] }
 
-// Host does what a Server decides. It is called by whoever calls Event, Prepared or Stop, and must
-// not wait for a disk, nor for anything that may: another node takes over only when the address is
-// free.
+// Host carries out a Server's decisions. Its methods run on the goroutine that calls Event,
+// Prepared or Stop. They must not block on disk I/O, even indirectly, because another node can take
+// over only when the address is free.
 type Host interface {
-	// Prepare begins what must be done before clients are let in, as this node leads in term. When
-	// it is done the host calls Server.Prepared, from Prepare or later.
+	// Prepare starts the work that must finish before clients are admitted, after this node has
+	// become leader in term. When it is done the host calls Server.Prepared, from Prepare or later.
 	Prepare(term uint64)
-	// Lead begins the leader's work.
+	// Lead starts the leader's work.
 	Lead(term uint64)
-	// Unlead tells what Prepare and Lead have begun to end. It does not wait for it.
-	Unlead()
-	// TakeAddress lets clients in: the address comes here, or is taken again after the lease was
-	// interrupted.
+	// StopLeading cancels the work started by Prepare and Lead, without waiting for it to stop.
+	StopLeading()
+	// TakeAddress acquires the address so that clients can connect. It is called again after an
+	// interruption of the lease.
 	TakeAddress()
-	// GiveUpAddress gives the address up.
-	GiveUpAddress()
-	// ResetConns resets all connections. It follows GiveUpAddress: a client that is back at once
-	// must not find this node.
+	// ReleaseAddress releases the address.
+	ReleaseAddress()
+	// ResetConns resets all connections. It follows ReleaseAddress, so that a client that
+	// reconnects immediately does not reach this node.
 	ResetConns()
-	// PhaseChanged wakes the requests that wait.
+	// PhaseChanged wakes the waiting requests.
 	PhaseChanged(to Phase)
 }
 
-// Gateway is what a Server needs of a gateway.Gateway.
+// Gateway is the part of gateway.Gateway that a Server uses.
 type Gateway interface {
-	Lead(term uint64, front *nfs4.Front)
+	Lead(term uint64, leader *nfs4.Leader)
 	Follow()
 	Read(conn gateway.Conn, req *gateway.Request, reply *xdr.Encoder) error
 	Propose(conn gateway.Conn, req *gateway.Request, buf []byte, done func(reply []byte)) error
 	ConnClosed(conn gateway.Conn)
 }
 
-// Server serves one volume at one node. Event, Prepared and Stop are called by one goroutine at a
-// time; the other methods are safe for concurrent use.
+// Server serves one volume on one node. Event, Prepared and Stop must be called by one goroutine at
+// a time. The other methods are safe for concurrent use.
 type Server struct {
 	gate  Gateway
 	host  Host
 	phase atomic.Uint32
 
-	term    uint64 // in which this node leads; 0 if it does not
-	leads   bool   // the gateway leads: what was to be prepared is
-	lapsed  bool   // the lease has run out
+	term    uint64 // the term in which this node is the leader; 0 if it is not
+	leads   bool   // preparation is complete and the gateway is leading
+	lapsed  bool   // the lease has expired
 	stopped bool
 }
 
-// New returns a Server that follows.
+// New returns a Server in the Following phase.
 func New(gate Gateway, host Host) *Server { return &Server{gate: gate, host: host} }
 
 // Phase returns the current phase.
 func (s *Server) Phase() Phase { return Phase(s.phase.Load()) }
 
-// Term returns the term in which this node leads as far as events told, 0 if it does not.
+// Term returns the term in which this node is the leader according to the events so far, or 0 if it
+// is not the leader.
 func (s *Server) Term() uint64 { return s.term }
 
-// Event follows what raft says of this node's replica.
+// Event handles a Raft event for this node's replica.
 func (s *Server) Event(e replica.Event) {
 	if s.stopped {
 		return
@@ -97,55 +98,56 @@ func (s *Server) Event(e replica.Event) {
 		s.follow()
 	case replica.LeaseLapsed:
 		s.lapsed = true
-		s.settle()
+		s.updatePhase()
 	case replica.LeaseRegained:
 		s.lapsed = false
-		s.settle()
+		s.updatePhase()
 		if s.leads {
-			// The address may have been given up meanwhile, or be about to be.
+			// The address may have been released in the meantime, or be about to be.
 			s.host.TakeAddress()
 		}
 	}
 }
 
-// Prepared tells that what Host.Prepare began for a term is done: clients are let in, unless that
-// term is over. front was made for it; the host runs its Run.
-func (s *Server) Prepared(term uint64, front *nfs4.Front) {
+// Prepared reports that the work of Host.Prepare for a term is done. Clients are then admitted,
+// unless that term is over. leader must have been created for the term, and the host runs
+// leader.Run.
+func (s *Server) Prepared(term uint64, leader *nfs4.Leader) {
 	if s.term != term || s.leads {
 		return
 	}
 	s.leads = true
-	s.gate.Lead(term, front)
-	s.settle()
+	s.gate.Lead(term, leader)
+	s.updatePhase()
 	s.host.Lead(term)
 	s.host.TakeAddress()
 }
 
-// Stop ends serving for good.
+// Stop stops serving permanently.
 func (s *Server) Stop() {
 	s.follow()
 	s.stopped = true
 }
 
-// follow ends serving. When it returns no client is connected and the address is given up.
+// follow stops serving. When it returns, no client is connected and the address has been released.
 func (s *Server) follow() {
 	if s.term == 0 {
 		return
 	}
 	led := s.leads
 	s.term, s.leads = 0, false
-	s.settle()
-	s.host.Unlead()
+	s.updatePhase()
+	s.host.StopLeading()
 	if !led {
-		return // nobody was let in
+		return // no clients were admitted
 	}
 	s.gate.Follow()
-	s.host.GiveUpAddress()
+	s.host.ReleaseAddress()
 	s.host.ResetConns()
 }
 
-// settle makes the phase what follows from the rest.
-func (s *Server) settle() {
+// updatePhase derives the phase from the other fields.
+func (s *Server) updatePhase() {
 	phase := Serving
 	switch {
 	case !s.leads:
@@ -158,63 +160,63 @@ func (s *Server) settle() {
 	}
 }
 
-// Admits reports whether a new connection may stay. If not, it is to be reset: only the leader
-// serves, and the address may have been here a moment ago.
+// Admits reports whether a new connection may stay open. If not, the caller must reset it. Only the
+// leader serves, but this node may have had the address a moment ago.
 func (s *Server) Admits() bool { return s.Phase() != Following }
 
-// Closed forgets a connection that has ended.
+// Closed removes the state of a closed connection.
 func (s *Server) Closed(conn Conn) { s.gate.ConnClosed(conn) }
 
 // Conn is a client's connection.
 type Conn interface {
 	gateway.Conn
-	// Ended reports whether the connection has ended, at either end.
+	// Ended reports whether either side has closed the connection.
 	Ended() bool
 }
 
-// Request is a client's request on its way.
+// Request is a client's request in progress.
 type Request struct {
 	gateway.Request
-	turned bool // it was tried, and could not be served
+	deferred bool // an earlier attempt to serve it failed
 }
 
-// Next is what is to happen to a request.
+// Next is the action to take for a request.
 type Next uint8
 
 const (
-	// Answered: nothing more. What is in the encoder of Read is to be sent.
+	// Answered means that the request is handled. After Read, send the contents of the encoder.
 	Answered Next = iota
-	// Pause: the request is to be tried again after RetryPause.
+	// Pause means retry the request after RetryPause.
 	Pause
-	// Wait: it is to be tried again when the phase has changed (Host.PhaseChanged).
+	// Wait means retry the request when the phase has changed (Host.PhaseChanged).
 	Wait
-	// Drop: it is to be forgotten. Its connection ends with all others when the address is given
-	// up.
+	// Drop means discard the request. Its connection is reset with all others when the address is
+	// released.
 	//
-	// Reset before that, the client would be back at once, here still, on a connection that the
-	// next leader does not know of and so cannot tickle: if the address goes before the reset of
-	// that one is sent, the client takes it for a good connection and waits for its keepalive, 20
-	// s.
+	// If the connection were reset earlier, the client would immediately reconnect to this node.
+	// The next leader would not know the new connection and so could not tickle it. If the address
+	// then moved before that connection's reset was sent, the client would consider the connection
+	// healthy and wait 20 s for its keepalive.
 	Drop
-	// Reset: its connection is to be reset, as the log will never take the request.
+	// Reset means reset the request's connection, because the log will never accept the request.
 	Reset
-	// HandOver: this node's copy does not give back what the request needs. If another node can
-	// take over, the lead is to be given to it and the request to be tried again after RetryPause;
-	// if none can, the reply says so and is to be sent.
+	// HandOver means that this node's replica cannot read the data that the request needs. If
+	// another node can take over, transfer leadership to it and retry the request after RetryPause.
+	// Otherwise send the reply, which reports the error.
 	HandOver
-	// Hear: clients are to be heard first (gateway.Gateway.Hear). Then the request is to be tried
-	// again.
-	Hear
+	// RunCallbacks means run the pending callbacks (gateway.Gateway.RunCallbacks) and then retry
+	// the request.
+	RunCallbacks
 )
 
-// RetryPause is how long a request waits that was turned away although the phase is still Serving:
-// raft knows of the end of a lease, or of a transfer, a little earlier than Event does.
+// RetryPause is how long a request waits if it was rejected while the phase is still Serving. Raft
+// learns of an expired lease or a transfer slightly before Event does.
 const RetryPause = time.Millisecond
 
-// Read tries to answer a request that does not mutate; the reply record is appended to reply. The
-// error says what is damaged when the answer is HandOver.
+// Read tries to answer a read-only request and appends the reply record to reply. If the result is
+// HandOver, the error describes the damage.
 func (s *Server) Read(conn Conn, req *Request, reply *xdr.Encoder) (Next, error) {
-	if req.turned {
+	if req.deferred {
 		if next, ok := s.retry(conn); !ok {
 			return next, nil
 		}
@@ -224,18 +226,18 @@ func (s *Server) Read(conn Conn, req *Request, reply *xdr.Encoder) (Next, error)
 	case err == nil:
 		return Answered, nil
 	case errors.Is(err, gateway.ErrDamaged):
-		req.turned = true
+		req.deferred = true
 		return HandOver, err
-	case errors.Is(err, gateway.ErrUnheard):
-		return Hear, nil
+	case errors.Is(err, gateway.ErrCallbacksPending):
+		return RunCallbacks, nil
 	}
-	return s.turnAway(req), nil
+	return s.deferRequest(req), nil
 }
 
-// Propose tries to send a request that mutates to the log, see gateway.Propose. done is called if
-// the answer is Answered, and only then.
+// Propose tries to submit a mutating request to the log; see gateway.Propose. done is called if and
+// only if the result is Answered.
 func (s *Server) Propose(conn Conn, req *Request, buf []byte, done func(reply []byte)) Next {
-	if req.turned {
+	if req.deferred {
 		if next, ok := s.retry(conn); !ok {
 			return next
 		}
@@ -247,12 +249,12 @@ func (s *Server) Propose(conn Conn, req *Request, buf []byte, done func(reply []
 	case errors.Is(err, replica.ErrTooLarge):
 		return Reset
 	}
-	return s.turnAway(req)
+	return s.deferRequest(req)
 }
 
-// turnAway says when a request is tried again that was just turned away.
-func (s *Server) turnAway(req *Request) Next {
-	req.turned = true
+// deferRequest decides when to retry a request that the gateway has just rejected.
+func (s *Server) deferRequest(req *Request) Next {
+	req.deferred = true
 	switch s.Phase() {
 	case Following:
 		return Drop
@@ -262,10 +264,10 @@ func (s *Server) turnAway(req *Request) Next {
 	return Pause
 }
 
-// retry reports whether a request that was turned away may be tried again now, and what becomes of
-// it if not. One whose connection has ended meanwhile may be of an earlier leadership of this node,
-// as the end of each resets all connections: its client may have had the answer from another
-// leader, and gone on.
+// retry reports whether a deferred request may be retried now, and otherwise returns the action to
+// take. A request whose connection has closed is dropped. Losing leadership resets all connections,
+// so the request may date from an earlier term, and its client may have received the answer from
+// another leader and moved on.
 func (s *Server) retry(conn Conn) (next Next, ok bool) {
 	switch phase := s.Phase(); {
 	case phase == Following || conn.Ended():

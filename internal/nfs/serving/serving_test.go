@@ -13,12 +13,12 @@ import (
 	"holdfast/internal/wire/xdr"
 )
 
-// fake is a host that writes down what it is asked for.
+// fake is a host that records the calls that it receives.
 type fake struct {
 	server   *Server
 	calls    []string
-	prepares bool  // Prepare is done at once
-	err      error // of Read and Propose
+	prepares bool  // Prepare completes immediately
+	err      error // returned by Read and Propose
 }
 
 func newFake() *fake {
@@ -38,18 +38,18 @@ func (f *fake) Prepare(term uint64) {
 	}
 }
 func (f *fake) Lead(uint64)           { f.note("lead") }
-func (f *fake) Unlead()               { f.note("unlead") }
+func (f *fake) StopLeading()          { f.note("unlead") }
 func (f *fake) TakeAddress()          { f.note("take") }
-func (f *fake) GiveUpAddress()        { f.note("give up") }
+func (f *fake) ReleaseAddress()       { f.note("give up") }
 func (f *fake) ResetConns()           { f.note("reset") }
 func (f *fake) PhaseChanged(to Phase) { f.note("%v", to) }
 
-// gate is a gateway that does so, too.
+// gate is a gateway that records its calls in the same way.
 type gate struct{ *fake }
 
-func (g gate) Lead(term uint64, _ *nfs4.Front) { g.note("gateway leads in %d", term) }
-func (g gate) Follow()                         { g.note("gateway follows") }
-func (g gate) ConnClosed(gateway.Conn)         { g.note("closed") }
+func (g gate) Lead(term uint64, _ *nfs4.Leader) { g.note("gateway leads in %d", term) }
+func (g gate) Follow()                          { g.note("gateway follows") }
+func (g gate) ConnClosed(gateway.Conn)          { g.note("closed") }
 func (g gate) Read(gateway.Conn, *gateway.Request, *xdr.Encoder) error {
 	g.note("read")
 	return g.err
@@ -59,7 +59,7 @@ func (g gate) Propose(gateway.Conn, *gateway.Request, []byte, func([]byte)) erro
 	return g.err
 }
 
-// took returns what was asked for since the last call.
+// took returns the calls recorded since it was last called.
 func (f *fake) took() string {
 	s := strings.Join(f.calls, ", ")
 	f.calls = nil
@@ -134,12 +134,11 @@ func TestRequests(t *testing.T) {
 	lapsed, regained := event(replica.LeaseLapsed, 5), event(replica.LeaseRegained, 5)
 	for _, tc := range []struct {
 		name string
-		// err is the gateway's; between is what happens before the request is tried again, if that
-		// is set.
+		// err is the gateway's error. between, if set, happens before the request is retried.
 		err     error
 		before  []func(*fake)
 		between []func(*fake)
-		ended   bool // the connection has, in between
+		ended   bool // the connection closes before the retry
 		want    []Next
 		tries   int
 	}{
@@ -195,7 +194,7 @@ func TestRequests(t *testing.T) {
 	if next, err := f.server.Read(&conn{}, &Request{}, nil); next != HandOver || !errors.Is(err, damaged) {
 		t.Errorf("a damaged copy gives %v and %v", next, err)
 	}
-	// Tried again for ever it would keep its connection from all else.
+	// Retrying forever would block all other requests on the connection.
 	f.err = errors.Join(gateway.ErrNotServing, replica.ErrTooLarge)
 	if next := f.server.Propose(&conn{}, &Request{}, nil, nil); next != Reset {
 		t.Errorf("what the log never takes gives %v", next)

@@ -6,34 +6,34 @@ import (
 	"time"
 )
 
-// Watch knows how long the requests under way at a node have waited, and whether any is being
-// answered. Begin and End cost one atomic addition each; requests are told apart only by the slot
-// of time in which they began.
+// Watch tracks how long a node's in-flight requests have waited, and whether any are being
+// answered. Begin and End cost one atomic addition each, because requests are distinguished only by
+// the time slot in which they started.
 type Watch struct {
-	current atomic.Uint32 // the slot for those that begin now
+	current atomic.Uint32 // the slot for requests that start now
 	slots   [watchSlots]slot
 
-	// What follows is Look's, which is called by one goroutine at a time.
-	ended int64 // requests that had ended at the last look, by the counts of slots
-	base  int64 // what slots had counted before they were used again
-	moved int64 // when an end was seen last, or there was nothing to wait for
-	// free is from when on requests could be answered, as far as this node is concerned.
-	free int64
-	// queued is when requests waited for their turn last, while others were answered.
+	// The following fields are owned by Sample, which is called by one goroutine at a time.
+	ended        int64 // requests completed as of the last sample, according to the slots' counts
+	base         int64 // completed requests counted by slots before they were reused
+	lastProgress int64 // when a completion was last seen, or no request was waiting
+	// ableSince is the time since which this node has been able to answer requests.
+	ableSince int64
+	// queued is the last time that requests were queued while others were being answered.
 	queued int64
 }
 
-// watchSlots is how many there are. One that still has a request under way is passed over, so none
-// is mistaken for a younger one.
+// watchSlots is the number of slots. A slot that still has a request in flight is not reused, so
+// that an old request is never mistaken for a newer one.
 const watchSlots = 32
 
-// WatchInterval is how often Look is to be called. It is the length of a slot.
+// WatchInterval is how often Sample should be called. It is the length of a slot.
 const WatchInterval = 100 * time.Millisecond
 
-// slot counts the requests that began while it was the current one.
+// slot counts the requests that started while it was the current slot.
 type slot struct {
-	counts atomic.Uint64 // begun requests in the upper half, those that have ended in the lower
-	until  int64         // when it ceased to be the current one
+	counts atomic.Uint64 // started requests in the upper half, completed requests in the lower half
+	until  int64         // when it stopped being the current slot
 }
 
 const oneBegun = 1 << 32
@@ -42,65 +42,65 @@ func parts(counts uint64) (begun, ended int64) {
 	return int64(counts >> 32), int64(counts & (oneBegun - 1))
 }
 
-// Begin counts a request. What it returns is for End.
+// Begin counts a new request and returns the value to pass to End.
 func (w *Watch) Begin() uint32 {
 	i := w.current.Load()
 	w.slots[i].counts.Add(oneBegun)
 	return i
 }
 
-// End tells that a request is answered or dropped.
+// End records that a request was answered or dropped.
 func (w *Watch) End(slot uint32) { w.slots[slot].counts.Add(1) }
 
-// Stall says how requests wait at a node.
+// Stall describes the requests that are waiting on a node.
 type Stall struct {
-	// Waiting is how many requests are under way.
+	// Waiting is the number of requests in flight.
 	Waiting int
-	// Oldest is how long the oldest of them has waited, at least.
+	// Oldest is a lower bound on how long the oldest request has waited.
 	Oldest time.Duration
-	// Still is for how long none was answered, while some waited.
-	Still time.Duration
-	// Kept is how long the oldest request has waited in all, also while this node could not answer.
-	// A leader whose lease runs out and comes back each second keeps its clients waiting as well.
-	Kept time.Duration
+	// NoProgress is how long requests have been waiting without any being answered.
+	NoProgress time.Duration
+	// TotalWait is how long the oldest request has waited, including periods in which this node
+	// could not answer. A leader that loses and regains its lease every second also keeps its
+	// clients waiting.
+	TotalWait time.Duration
 }
 
-// Timeouts after which a leader does not serve, as far as a client can tell.
+// Timeouts after which a leader counts as not serving, from a client's point of view.
 const (
-	// StillTimeout is for Stall.Still. It is longer than what a good disk takes at its worst, and
-	// longer than the node itself ever holds requests back.
-	StillTimeout = 1200 * time.Millisecond
-	// OldestTimeout is for a request that waits while others are answered.
+	// NoProgressTimeout applies to Stall.NoProgress. It exceeds both the worst latency of a healthy
+	// disk and the longest time for which the node itself holds requests back.
+	NoProgressTimeout = 1200 * time.Millisecond
+	// OldestTimeout applies to a request that waits while others are answered.
 	OldestTimeout = 2 * time.Second
 )
 
-// Waits returns how long clients have waited for an answer that this node fails to give, 0 if it
-// serves.
+// Waits returns how long clients have been waiting if this node is stalled, or 0 if it is serving.
 func (s Stall) Waits() time.Duration {
-	if s.Still >= StillTimeout || s.Oldest >= OldestTimeout {
+	if s.NoProgress >= NoProgressTimeout || s.Oldest >= OldestTimeout {
 		return s.Oldest
 	}
 	return 0
 }
 
-// String says why a node does not serve.
+// String describes why the node counts as not serving.
 func (s Stall) String() string {
 	requests := "a request has"
 	if s.Waiting > 1 {
 		requests = fmt.Sprintf("%d requests have", s.Waiting)
 	}
-	if s.Still >= StillTimeout {
+	if s.NoProgress >= NoProgressTimeout {
 		return fmt.Sprintf("%s waited for up to %v, and none was answered", requests, s.Oldest.Round(WatchInterval))
 	}
 	return fmt.Sprintf("a request has waited for %v, while others were answered", s.Oldest.Round(WatchInterval))
 }
 
-// Look returns how requests wait at now, in monotonic nanoseconds. able tells whether this node
-// could answer them, as far as it knows; while it could not, because its lease ran out, they do not
-// count as waiting for it. queued tells that requests wait for their turn, as somebody has sent
-// more than the disks take at once: that his last ones are old means nothing then, as long as
-// others move.
-func (w *Watch) Look(now int64, able, queued bool) Stall {
+// Sample returns the state of the waiting requests at now, in monotonic nanoseconds. able is true
+// if this node believes that it can answer them. Time during which it cannot, because its lease has
+// expired, does not count against it. queued is true if requests are in the fair queue because a
+// client has sent more than the disks can handle at once. The age of that client's last requests is
+// then ignored as long as other requests make progress.
+func (w *Watch) Sample(now int64, able, queued bool) Stall {
 	var s Stall
 	current := w.current.Load()
 	ended, oldest := w.base, now
@@ -116,34 +116,34 @@ func (w *Watch) Look(now int64, able, queued bool) Stall {
 		}
 	}
 	if !able {
-		w.free = now
+		w.ableSince = now
 	}
 	if ended != w.ended || s.Waiting == 0 || !able {
-		w.ended, w.moved = ended, now
+		w.ended, w.lastProgress = ended, now
 	}
-	s.Still = time.Duration(now - max(oldest, w.free, w.moved))
-	if s.Still < StillTimeout {
+	s.NoProgress = time.Duration(now - max(oldest, w.ableSince, w.lastProgress))
+	if s.NoProgress < NoProgressTimeout {
 		if queued {
 			w.queued = now
 		}
 		oldest = max(oldest, w.queued)
 	}
-	s.Kept = time.Duration(now - oldest)
-	s.Oldest = time.Duration(now - max(oldest, w.free))
-	w.turn(now)
+	s.TotalWait = time.Duration(now - oldest)
+	s.Oldest = time.Duration(now - max(oldest, w.ableSince))
+	w.rotate(now)
 	return s
 }
 
-// turn makes a slot the current one that has no request under way. If there is none, the current
-// one continues.
-func (w *Watch) turn(now int64) {
+// rotate makes a slot without in-flight requests the current slot. If there is none, the current
+// slot stays.
+func (w *Watch) rotate(now int64) {
 	current := w.current.Load()
 	for n := uint32(1); n < watchSlots; n++ {
 		i := (current + n) % watchSlots
 		s := &w.slots[i]
 		counts := s.counts.Load()
 		b, e := parts(counts)
-		// A request that took its slot long ago and counts itself only now makes the exchange fail.
+		// The swap fails if a request that picked this slot long ago increments it only now.
 		if b == e && s.counts.CompareAndSwap(counts, 0) {
 			w.base += e
 			w.slots[current].until = now

@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-// watched is a Watch that is looked at in time.
+// watched is a Watch that is sampled on schedule.
 type watched struct {
 	Watch
 	now    time.Duration
@@ -14,14 +14,14 @@ type watched struct {
 	queued bool
 }
 
-// pass lets time pass, and returns what the last look says. each is called before every look.
+// pass advances time and returns the last sample. each is called before every sample.
 func (w *watched) pass(d time.Duration, each func()) (s Stall) {
 	for end := w.now + d; w.now < end; {
 		if each != nil {
 			each()
 		}
 		w.now += WatchInterval
-		s = w.Look(int64(w.now), !w.unable, w.queued)
+		s = w.Sample(int64(w.now), !w.unable, w.queued)
 	}
 	return s
 }
@@ -82,8 +82,8 @@ func TestWatch(t *testing.T) {
 	}
 }
 
-// TestWatchTogether has requests begin and end while slots turn: none may be lost.
-func TestWatchTogether(t *testing.T) {
+// TestWatchConcurrent starts and completes requests while the slots rotate. No request may be lost.
+func TestWatchConcurrent(t *testing.T) {
 	var w Watch
 	var wg sync.WaitGroup
 	stop := make(chan struct{})
@@ -102,14 +102,14 @@ func TestWatchTogether(t *testing.T) {
 			case <-stop:
 				return
 			default:
-				w.Look(now, true, false)
+				w.Sample(now, true, false)
 			}
 		}
 	}()
 	wg.Wait()
 	close(stop)
 	<-looked
-	if s := w.Look(1<<60, true, false); s != (Stall{}) || w.ended != 800_000 {
+	if s := w.Sample(1<<60, true, false); s != (Stall{}) || w.ended != 800_000 {
 		t.Errorf("after all were answered it says %+v, and that %d were", s, w.ended)
 	}
 }

@@ -12,8 +12,8 @@ import (
 	"holdfast/internal/network/identity"
 )
 
-// sign makes a node's certificate.
-func (o *Office) sign(request string, number uint64, name string) ([]byte, error) {
+// sign issues a node certificate.
+func (o *Service) sign(request string, number uint64, name string) ([]byte, error) {
 	ca, err := o.authority()
 	if err != nil {
 		return nil, err
@@ -21,8 +21,8 @@ func (o *Office) sign(request string, number uint64, name string) ([]byte, error
 	return ca.SignNode([]byte(request), identity.NodeInfo{Number: number, Name: name}, o.now())
 }
 
-// authority opens the cluster's certificate authority, which only data nodes can.
-func (o *Office) authority() (*identity.CA, error) {
+// authority opens the cluster's certificate authority. Only data nodes can do this.
+func (o *Service) authority() (*identity.CA, error) {
 	s := o.cluster.State()
 	ca, err := identity.OpenCA([]byte(s.CA), s.SealedKey, o.id.ClusterKey)
 	if err != nil {
@@ -31,8 +31,8 @@ func (o *Office) authority() (*identity.CA, error) {
 	return ca, nil
 }
 
-// NodeCertificate renews the certificate of a node that asks for it.
-func (o *Office) NodeCertificate(ctx context.Context, number uint64, request string) (api.CertificateResult, error) {
+// NodeCertificate renews the certificate of the requesting node.
+func (o *Service) NodeCertificate(ctx context.Context, number uint64, request string) (api.CertificateResult, error) {
 	member := o.cluster.State().Node(number)
 	if member == nil || number == 0 {
 		return api.CertificateResult{}, api.Errorf(http.StatusForbidden, "only nodes of the cluster can renew a node's certificate")
@@ -47,13 +47,13 @@ func (o *Office) NodeCertificate(ctx context.Context, number uint64, request str
 	return o.certificate(cert)
 }
 
-// maxAdminLifetime bounds an administrator's certificate.
+// maxAdminLifetime limits the lifetime of an administrator's certificate.
 const maxAdminLifetime = 5 * 365 * 24 * time.Hour
 
-// AdminCertificate signs a certificate for an administrator, or for somebody who may only look.
-func (o *Office) AdminCertificate(ctx context.Context, by string, r api.CertificateRequest) (api.CertificateResult, error) {
+// AdminCertificate signs a certificate for an administrator or a read-only user.
+func (o *Service) AdminCertificate(ctx context.Context, by string, r api.CertificateRequest) (api.CertificateResult, error) {
 	if r.Lifetime <= 0 || r.Lifetime > maxAdminLifetime {
-		return api.CertificateResult{}, api.Errorf(http.StatusBadRequest, "a certificate is valid for some time, %v at most", maxAdminLifetime)
+		return api.CertificateResult{}, api.Errorf(http.StatusBadRequest, "a certificate's lifetime must be positive and at most %v", maxAdminLifetime)
 	}
 	if o.id.ClusterKey == nil {
 		return api.CertificateResult{}, cluster.PartyWitness.May(cluster.RightCertify)
@@ -74,8 +74,8 @@ func (o *Office) AdminCertificate(ctx context.Context, by string, r api.Certific
 	if err != nil {
 		return result, err
 	}
-	// Nobody gets a certificate that the cluster does not know of.
-	cmd := cluster.Command{AddCertificate: &cluster.Certificate{Serial: result.Serial, Name: r.Name, ReadOnly: r.ReadOnly, Issuer: r.Issuer, On: o.id.Name, Expires: result.Expires}}
+	// Never hand out a certificate that the cluster has not recorded.
+	cmd := cluster.Command{AddCertificate: &cluster.Certificate{Serial: result.Serial, Name: r.Name, ReadOnly: r.ReadOnly, Issuer: r.Issuer, SignedBy: o.id.Name, Expires: result.Expires}}
 	done, err := o.cluster.Do(ctx, by, cmd)
 	if err == nil {
 		err = done.Err()
@@ -83,8 +83,8 @@ func (o *Office) AdminCertificate(ctx context.Context, by string, r api.Certific
 	return result, err
 }
 
-// certificate describes a certificate that was just made.
-func (o *Office) certificate(pem []byte) (api.CertificateResult, error) {
+// certificate describes a newly issued certificate.
+func (o *Service) certificate(pem []byte) (api.CertificateResult, error) {
 	cert, err := identity.ParseCertificate(pem)
 	if err != nil {
 		return api.CertificateResult{}, fmt.Errorf("read the new certificate: %w", err)
@@ -96,9 +96,9 @@ func (o *Office) certificate(pem []byte) (api.CertificateResult, error) {
 	return api.CertificateResult{Certificate: string(pem), CA: o.cluster.State().CA, Serial: peer.Serial, Expires: cert.NotAfter}, nil
 }
 
-// askDataNode asks the data nodes, one after the other, for what a witness cannot do.
-func (o *Office) askDataNode(ctx context.Context, ask func(c *api.Client) (api.CertificateResult, error)) (api.CertificateResult, error) {
-	errs := []error{api.Errorf(http.StatusServiceUnavailable, "no data node answers, and a witness cannot sign certificates")}
+// askDataNode sends a request that a witness cannot handle to each data node in turn.
+func (o *Service) askDataNode(ctx context.Context, ask func(c *api.Client) (api.CertificateResult, error)) (api.CertificateResult, error) {
+	errs := []error{api.Errorf(http.StatusServiceUnavailable, "no data node is responding, and a witness cannot sign certificates")}
 	s := o.cluster.State()
 	for i := range s.Nodes {
 		if s.Nodes[i].Role != cluster.RoleData {

@@ -1,5 +1,5 @@
-// Package backupserver is a node's part in backups: it finds the copy that is read, and takes what
-// is restored.
+// Package backupserver handles backups on a node. It selects the replica to read, and receives the
+// data to restore.
 package backupserver
 
 import (
@@ -30,58 +30,59 @@ import (
 	"holdfast/internal/volume/backup"
 )
 
-// Server backs volumes up at one node, and restores them there.
+// Server backs up and restores volumes on one node.
 type Server struct {
 	cfg         Config
-	readingKept sync.Mutex // held while a copy that was put aside is read
+	readingKept sync.Mutex // held while a copy that was set aside is being read
 }
 
-// Config is what a server works with.
+// Config configures a Server.
 type Config struct {
-	Identity     *identity.Identity // the node's own
-	Folder       *datadir.Folder
-	SegmentBytes int64 // of the logs of volumes
+	Identity     *identity.Identity // this node's identity
+	Dir          *datadir.Dir
+	SegmentBytes int64 // segment size of the volumes' logs
 	Cluster      Cluster
 	Peers        Peers
 	Log          *slog.Logger
-	// Status tells of the whole cluster.
+	// Status returns the status of the whole cluster.
 	Status func(ctx context.Context) api.Status
-	// Copy returns this node's copy of a volume, or nil.
+	// Copy returns this node's replica of a volume, or nil.
 	Copy func(volume uint32) *volumeserver.Server
-	// OnGroup calls f with the folder of a failover group's volumes, if that is on this node. f's
-	// context ends when the group leaves.
-	OnGroup func(ctx context.Context, group string, f func(context.Context, *datadir.Folder) error) error
-	// CheckListeners checks where a new volume would listen.
+	// OnGroup calls f with the directory of a failover group's volumes, if the group is on this
+	// node. f's context is canceled when the group leaves.
+	OnGroup func(ctx context.Context, group string, f func(context.Context, *datadir.Dir) error) error
+	// CheckListeners checks the addresses that a new volume would listen on.
 	CheckListeners func(cmd *cluster.Command) error
-	// NewLife is how a volume goes on whose state may lack what clients know of.
-	NewLife func(takeOver bool) volume.Life
+	// NewEpoch returns a new epoch for a volume whose state may be missing changes that clients
+	// have seen.
+	NewEpoch func(takeOver bool) volume.Epoch
 }
 
-// Cluster is the cluster's own group at this node.
+// Cluster is this node's member of the cluster's Raft group.
 type Cluster interface {
-	// State returns the cluster's state as far as this node knows it.
+	// State returns this node's view of the cluster state.
 	State() *cluster.State
 	// Volume finds a volume by name.
 	Volume(name string) (*cluster.Volume, error)
-	// Do has the cluster execute a command for somebody, and returns when this node has applied it.
+	// Do executes a cluster command on behalf of a user, and returns when this node has applied it.
 	Do(ctx context.Context, by string, cmd cluster.Command) (cluster.Result, error)
 }
 
-// Peers are the other nodes.
+// Peers provides access to the other nodes.
 type Peers interface {
-	// Client returns a client of a node's API that speaks for somebody.
+	// Client returns a client for a node's API that acts on behalf of the user named in by.
 	Client(node uint64, by string) (*api.Client, error)
 }
 
-// New returns the server of a node.
+// New returns a node's backup server.
 func New(c Config) *Server { return &Server{cfg: c} }
 
-// Backup implements api.Backend. It reads a copy that does not lead, if one is in sync, so that
-// clients notice as little as possible.
+// Backup implements api.Backend. It reads from a follower if one is in sync, to minimize the impact
+// on clients.
 func (b *Server) Backup(ctx context.Context, by, name string, o api.BackupOptions, w io.Writer) (err error) {
 	defer func() {
-		if err != nil && ctx.Err() == nil { // a stream that has begun cannot tell why it ends
-			b.cfg.Log.Warn("a backup has failed", "volume", name, "err", err)
+		if err != nil && ctx.Err() == nil { // a stream that has started cannot carry the error
+			b.cfg.Log.Warn("backup failed", "volume", name, "err", err)
 		}
 	}()
 	if o.Kept != "" {
@@ -100,11 +101,11 @@ func (b *Server) Backup(ctx context.Context, by, name string, o api.BackupOption
 	}
 	if s := b.cfg.Copy(v.ID); s != nil && (s.Name() == leader.Name) && (o.Here || b.bestForBackup(leader) == b.cfg.Identity.Node) {
 		return s.Backup(ctx, w, backup.Options{
-			Cluster: b.cfg.Identity.ClusterName, ClusterID: b.cfg.Identity.ClusterID, Exports: exportPaths(&v.Spec), Since: o.Since, After: leader.Commit, SpoolDir: b.cfg.Folder.Join(datadir.Spool),
+			Cluster: b.cfg.Identity.ClusterName, ClusterID: b.cfg.Identity.ClusterID, Exports: exportPaths(&v.Spec), Since: o.Since, After: leader.Commit, SpoolDir: b.cfg.Dir.Join(datadir.Spool),
 		})
 	}
 	if o.Here {
-		return api.Errorf(http.StatusConflict, "node %s keeps no copy of volume %s any more: try again", b.cfg.Identity.Name, name)
+		return api.Errorf(http.StatusConflict, "node %s no longer holds a copy of volume %s: try again", b.cfg.Identity.Name, name)
 	}
 	c, err := b.cfg.Peers.Client(b.bestForBackup(leader), by)
 	if err != nil {
@@ -120,8 +121,7 @@ func (b *Server) Backup(ctx context.Context, by, name string, o api.BackupOption
 	return err
 }
 
-// served returns a volume's status as its leader sees it; it waits a little for there to be a
-// leader.
+// served returns the leader's view of a volume's status. It waits briefly for a leader.
 func (b *Server) served(ctx context.Context, name string) (*api.VolumeStatus, error) {
 	limited, cancel := context.WithTimeout(ctx, clustergroup.LeaderTimeout)
 	defer cancel()
@@ -133,21 +133,21 @@ func (b *Server) served(ctx context.Context, name string) (*api.VolumeStatus, er
 		}
 		wait.Pause(limited, clustergroup.LeaderPoll)
 	}
-	return nil, api.Errorf(http.StatusServiceUnavailable, "volume %s has no leader, so that nobody knows what its newest state is. To save what the copy of this node has, which may not be the newest, add --as-is", name)
+	return nil, api.Errorf(http.StatusServiceUnavailable, "volume %s has no leader, so its newest state is unknown. To back up this node's copy, which may not be the newest, add --as-is", name)
 }
 
-// backupAsIs writes a backup of this node's own copy, where nobody can tell whether it is the
+// backupAsIs writes a backup of this node's replica when it is unknown whether that replica is the
 // newest.
 func (b *Server) backupAsIs(ctx context.Context, v *cluster.Volume, w io.Writer) error {
 	s := b.cfg.Copy(v.ID)
 	if s == nil {
-		return api.Errorf(http.StatusConflict, "node %s has no copy of volume %s that it could read: ask one of %s", b.cfg.Identity.Name, v.Spec.Name, b.volumeNodes(v))
+		return api.Errorf(http.StatusConflict, "node %s has no readable copy of volume %s: use one of %s", b.cfg.Identity.Name, v.Spec.Name, b.volumeNodes(v))
 	}
 	if c := s.LastCopy(); c.Problem != "" {
 		return api.Errorf(http.StatusConflict, "the copy of volume %s on node %s cannot be read: %s", v.Spec.Name, b.cfg.Identity.Name, c.Problem)
 	}
 	return s.Backup(ctx, w, backup.Options{
-		Cluster: b.cfg.Identity.ClusterName, ClusterID: b.cfg.Identity.ClusterID, Exports: exportPaths(&v.Spec), AsIs: asIs(s.CompleteUntil()), After: s.Volume().Applied(), SpoolDir: b.cfg.Folder.Join(datadir.Spool),
+		Cluster: b.cfg.Identity.ClusterName, ClusterID: b.cfg.Identity.ClusterID, Exports: exportPaths(&v.Spec), AsIs: asIs(s.CompleteUntil()), After: s.Volume().Applied(), SpoolDir: b.cfg.Dir.Join(datadir.Spool),
 	})
 }
 
@@ -158,7 +158,8 @@ func exportPaths(spec *config.VolumeSpec) (paths []string) {
 	return paths
 }
 
-// asIs is a backup's mark that it may not be the newest, and is complete until then.
+// asIs returns the value that marks a backup as possibly outdated and complete only up to the given
+// time.
 func asIs(until time.Time) time.Time {
 	if until.IsZero() {
 		return time.Unix(0, 0) // nothing is certain
@@ -166,7 +167,7 @@ func asIs(until time.Time) time.Time {
 	return until
 }
 
-// volumeNodes names the nodes that keep a volume's data.
+// volumeNodes lists the nodes that hold a volume's data.
 func (b *Server) volumeNodes(v *cluster.Volume) string {
 	var names []string
 	for _, m := range b.cfg.Cluster.State().Servers(v) {
@@ -175,8 +176,8 @@ func (b *Server) volumeNodes(v *cluster.Volume) string {
 	return strings.Join(names, ", ")
 }
 
-// bestForBackup is the node whose copy is read: one that is in sync and does not lead, this one if
-// it is among them, else the leader.
+// bestForBackup returns the node whose replica is read. It chooses an in-sync follower, preferably
+// this node, and falls back to the leader.
 func (b *Server) bestForBackup(v *api.VolumeStatus) uint64 {
 	best, leader := uint64(0), uint64(0)
 	for _, r := range v.Replicas {
@@ -199,17 +200,18 @@ func (b *Server) Restore(ctx context.Context, by string, spec config.VolumeSpec,
 		return api.Errorf(http.StatusBadRequest, "%v", err)
 	}
 	if replica.IsWitness(b.cfg.Identity.Node) {
-		return api.Errorf(http.StatusConflict, "node %s is a witness and keeps no data: restore on a data node", b.cfg.Identity.Name)
+		return api.Errorf(http.StatusConflict, "node %s is a witness and holds no data: restore on a data node", b.cfg.Identity.Name)
 	}
 	state := b.cfg.Cluster.State()
 	if state.Volume(spec.Name) != nil {
-		return api.Errorf(http.StatusConflict, "there is a volume %s already: restore under another name, or delete it first", spec.Name)
+		return api.Errorf(http.StatusConflict, "volume %s already exists: restore under another name, or delete it first", spec.Name)
 	}
 	cmd := cluster.Command{AddVolume: &cluster.AddVolume{Spec: spec}}
 	if err := b.cfg.CheckListeners(&cmd); err != nil {
 		return api.Errorf(http.StatusConflict, "%v", err)
 	}
-	// The header says what number the file handles should have; what was read for it is read again.
+	// The header gives the volume number for the file handles. The bytes consumed for it are
+	// replayed below.
 	var read bytes.Buffer
 	header, err := backup.NewReader(io.TeeReader(r, &read)).Begin()
 	if err != nil {
@@ -221,42 +223,42 @@ func (b *Server) Restore(ctx context.Context, by string, spec config.VolumeSpec,
 		}
 	}
 	handle := state.FreeHandle(header.VolumeID)
-	add := cluster.AddVolume{Spec: spec, Restored: b.cfg.Folder.Clock.ID(), On: b.cfg.Identity.Node, Handle: handle}
-	life, all := b.cfg.NewLife(o.TakeOver), io.MultiReader(&read, r)
+	add := cluster.AddVolume{Spec: spec, Restored: b.cfg.Dir.Clock.ID(), On: b.cfg.Identity.Node, Handle: handle}
+	epoch, all := b.cfg.NewEpoch(o.TakeOver), io.MultiReader(&read, r)
 	if spec.Group == "" {
-		return b.restoreIn(ctx, by, b.cfg.Folder, &add, life, all)
+		return b.restoreIn(ctx, by, b.cfg.Dir, &add, epoch, all)
 	}
-	// Through a pipe, so that a slow sender does not keep the group from leaving.
+	// Read through a pipe, so that a slow sender cannot keep the group from leaving.
 	from, to := io.Pipe()
 	var receiving sync.WaitGroup
 	defer receiving.Wait()
 	defer from.Close()
-	return b.cfg.OnGroup(ctx, spec.Group, func(ctx context.Context, folder *datadir.Folder) error {
+	return b.cfg.OnGroup(ctx, spec.Group, func(ctx context.Context, dir *datadir.Dir) error {
 		receiving.Go(func() {
 			_, err := io.Copy(to, all)
 			to.CloseWithError(err)
 		})
 		defer context.AfterFunc(ctx, func() { from.Close() })()
-		return b.restoreIn(ctx, by, folder, &add, life, from)
+		return b.restoreIn(ctx, by, dir, &add, epoch, from)
 	})
 }
 
-// restoreIn reads backups into a folder, and has the cluster make a volume of them.
-func (b *Server) restoreIn(ctx context.Context, by string, folder *datadir.Folder, add *cluster.AddVolume, life volume.Life, r io.Reader) error {
-	dir := folder.Join(datadir.Restored, add.Restored)
+// restoreIn restores backups into a directory and asks the cluster to create a volume from it.
+func (b *Server) restoreIn(ctx context.Context, by string, directory *datadir.Dir, add *cluster.AddVolume, epoch volume.Epoch, r io.Reader) error {
+	dir := directory.Join(datadir.Restored, add.Restored)
 	if err := os.MkdirAll(dir, 0o700); err != nil {
-		return fmt.Errorf("make a folder for what is restored: %w", err)
+		return fmt.Errorf("create the restore directory: %w", err)
 	}
-	summary, err := volumeserver.Restore(ctx, dir, add.Handle, add.Spec.Name, life, r)
+	summary, err := volumeserver.Restore(ctx, dir, add.Handle, add.Spec.Name, epoch, r)
 	if err != nil {
-		return errors.Join(err, discard(ctx, folder, dir))
+		return errors.Join(err, discard(ctx, directory, dir))
 	}
-	b.cfg.Log.Info("a backup is restored", "volume", add.Spec.Name, "backup", summary.String())
+	b.cfg.Log.Info("backup restored", "volume", add.Spec.Name, "backup", summary.String())
 	return b.propose(ctx, by, add, dir)
 }
 
-// propose has the cluster make a volume of what is in dir. That is deleted only if the cluster says
-// no: a command without an answer may take effect later.
+// propose asks the cluster to create a volume from dir. It deletes dir only if the cluster refuses,
+// because a command that got no response may still take effect.
 func (b *Server) propose(ctx context.Context, by string, add *cluster.AddVolume, dir string) error {
 	result, err := b.cfg.Cluster.Do(ctx, by, cluster.Command{AddVolume: add})
 	if err == nil {
@@ -269,24 +271,25 @@ func (b *Server) propose(ctx context.Context, by string, add *cluster.AddVolume,
 	case errors.As(err, &refused):
 		return errors.Join(err, os.RemoveAll(dir))
 	}
-	return fmt.Errorf("%w. The volume may still be made. If `holdfast volume list` does not show it when the cluster works again, delete %s and restore again", err, dir)
+	return fmt.Errorf("%w. The volume may still be created. If `holdfast volume list` does not show it when the cluster is working again, delete %s and restore again", err, dir)
 }
 
-// discard removes what was restored in part: later, if somebody may be waiting for the disk.
-func discard(ctx context.Context, folder *datadir.Folder, dir string) error {
+// discard removes a partial restore. It defers the deletion if another operation may be waiting for
+// the disk.
+func discard(ctx context.Context, directory *datadir.Dir, dir string) error {
 	if ctx.Err() != nil {
-		return folder.ToTrash(dir, filepath.Base(dir))
+		return directory.ToTrash(dir, filepath.Base(dir))
 	}
 	return os.RemoveAll(dir)
 }
 
-// canTakeOver reports why what is restored cannot take the place of the volume that was backed up.
-// Clients also know that by its number, which no two volumes have.
+// canTakeOver returns an error if the restored volume cannot replace the volume that was backed up.
+// Clients also identify that volume by its number, which must be unique.
 func canTakeOver(state *cluster.State, backup *backup.Header) error {
 	for i := range state.Volumes {
 		if v := &state.Volumes[i]; v.Handle == backup.VolumeID {
 			return api.Errorf(http.StatusConflict,
-				"volume %s has the number that clients know the backed-up volume by (%d): delete it first, or restore without --take-over, and let clients mount anew", v.Spec.Name, v.Handle)
+				"volume %s has the number by which clients know the backed-up volume (%d): delete it first, or restore without --take-over and remount the clients", v.Spec.Name, v.Handle)
 		}
 	}
 	return nil

@@ -12,7 +12,7 @@ import (
 	"holdfast/internal/node/clustergroup"
 )
 
-// answering is a cluster that has one answer to all commands.
+// answering is a fake cluster that gives the same response to every command.
 type answering struct {
 	Cluster
 	err error
@@ -37,7 +37,7 @@ func TestRestoredFilesStayUnlessRefused(t *testing.T) {
 		dir := t.TempDir()
 		err := New(Config{Cluster: answering{err: tt.err}}).propose(t.Context(), "root", &cluster.AddVolume{}, dir)
 		if _, gone := os.Stat(dir); !errors.Is(err, tt.err) || tt.stay != (gone == nil) {
-			t.Errorf("%s: %v; the folder: %v", tt.name, err, gone)
+			t.Errorf("%s: %v; the directory: %v", tt.name, err, gone)
 		}
 	}
 }

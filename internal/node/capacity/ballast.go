@@ -10,33 +10,37 @@ import (
 	"holdfast/internal/storage/vfs"
 )
 
-// A node cannot start on a full disk: it writes down what it hears from the cluster, even that it
-// need not keep a copy any more. So it keeps some space, and some inodes, that it gives up then,
-// and when it works and the host refuses what must be stored.
+// A node cannot start on a full disk, because it must record everything it receives from the
+// cluster, even that it no longer needs to hold a replica. It therefore reserves some space and
+// inodes as ballast. It releases the ballast when it starts on a full disk, and when the host
+// refuses a required write at run time.
 
 const (
 	ballastFile = "ballast"
-	// ballastFolder holds ballastFiles empty files: host file systems can run out of inodes.
-	ballastFolder = "ballast.files"
-	ballastFiles  = 256
-	// startFile and startFolder are as much again in small, for the next start alone: without it
-	// nobody could delete anything where all disks are full.
-	startFile   = "ballast.start"
-	startFolder = "ballast.start.files"
-	// triedFile finds out whether there is room for a start.
-	triedFile = "ballast.tried"
-	// ballastBytes is its size: room for some segments of the cluster's log, and its state.
+	// ballastDir holds ballastFiles empty files, because host file systems can run out of inodes.
+	ballastDir   = "ballast.files"
+	ballastFiles = 256
+	// startFile and startDir are a smaller ballast that is reserved for the next start. Without it,
+	// nothing could be deleted when all disks are full.
+	startFile = "ballast.start"
+	startDir  = "ballast.start.files"
+	// probeFile is written to test whether there is enough space to start.
+	probeFile = "ballast.tried"
+	// ballastBytes is the size of the ballast, enough for the cluster's state and a few segments of
+	// its log.
 	ballastBytes = 16 << 20
-	// ballastShare: it is kept where it is at most one part in so many of what is free.
+	// ballastShare limits the ballast to at most 1/ballastShare of the free space. Otherwise it is
+	// not created.
 	ballastShare = 8
-	// startRoom is with how much free space a node starts without more ado.
-	startRoom = 8 << 20
-	// startFiles is with how many free inodes it does.
+	// startSpace is the free space in bytes that a node needs to start without releasing the
+	// ballast.
+	startSpace = 8 << 20
+	// startFiles is the corresponding number of free inodes.
 	startFiles = 128
 )
 
-// PrepareStart gives up all of the ballast if the disk is too full for a node to start on, and
-// reports whether it was.
+// PrepareStart releases all ballast if the disk is too full for a node to start, and reports
+// whether it was.
 func (d *Disk) PrepareStart() (full bool, err error) {
 	free, total, err := d.Space()
 	if err != nil {
@@ -46,30 +50,31 @@ func (d *Disk) PrepareStart() (full bool, err error) {
 	if err != nil {
 		return false, err
 	}
-	if free >= startRoom && files.Enough(startFiles) {
-		// A quota may leave less than the figures of the disk say.
-		if err := errors.Join(d.reserve(triedFile, startRoom), d.remove(triedFile)); !IsFull(err) {
+	if free >= startSpace && files.Enough(startFiles) {
+		// A quota may allow less than the disk statistics show.
+		if err := errors.Join(d.reserve(probeFile, startSpace), d.remove(probeFile)); !IsFull(err) {
 			return false, err
 		}
 	}
-	d.Log.Warn("THE DISK IS FULL: free space, or enlarge it. The node starts with what it keeps free for this",
+	d.Log.Warn("the disk is full: free space or enlarge it. The node is starting with the space it reserved for this case",
 		"data", d.Data, "free", Text(free), "disk", Text(total), "free_inodes", files.Free)
 	_, err = d.DropBallast()
 	return true, errors.Join(err, d.DropStart())
 }
 
-// DropStart gives up what is kept for the next start, for what makes more room than that.
+// DropStart releases the space reserved for the next start. It is for operations that go on to free
+// more space than that.
 func (d *Disk) DropStart() error {
-	if err := errors.Join(d.remove(startFile), d.remove(startFolder)); err != nil {
+	if err := errors.Join(d.remove(startFile), d.remove(startDir)); err != nil {
 		return fmt.Errorf("free space: %w", err)
 	}
 	return nil
 }
 
-// DropBallast gives the ballast up, and reports whether there was any. Growth is refused from then
-// on until there is room to keep it again.
+// DropBallast releases the ballast and reports whether there was any. Growth is then refused until
+// there is enough space to recreate it.
 func (d *Disk) DropBallast() (had bool, err error) {
-	for _, name := range []string{ballastFile, ballastFolder} {
+	for _, name := range []string{ballastFile, ballastDir} {
 		if _, err := d.files().Stat(path.Join(d.Data, name)); errors.Is(err, fs.ErrNotExist) {
 			continue
 		}
@@ -79,16 +84,16 @@ func (d *Disk) DropBallast() (had bool, err error) {
 		}
 	}
 	if had {
-		d.spent.Store(true)
+		d.ballastUsed.Store(true)
 	}
 	return had, nil
 }
 
-// KeepBallast makes what there is not of the ballast, if there is enough room for it.
+// KeepBallast creates any missing ballast, if there is enough space.
 func (d *Disk) KeepBallast() error {
 	share := uint64(ballastShare)
-	if d.spent.Load() {
-		share = 2 // growth waits for it
+	if d.ballastUsed.Load() {
+		share = 2 // growth is blocked until the ballast is back
 	}
 	free, _, err := d.Space()
 	if err != nil {
@@ -102,43 +107,43 @@ func (d *Disk) KeepBallast() error {
 		name string
 		make func(name string) error
 	}{
-		{startFile, func(name string) error { return d.reserve(name, startRoom) }},
-		{startFolder, func(name string) error { return d.reserveFiles(name, startFiles) }},
+		{startFile, func(name string) error { return d.reserve(name, startSpace) }},
+		{startDir, func(name string) error { return d.reserveFiles(name, startFiles) }},
 		{ballastFile, func(name string) error { return d.reserve(name, ballastBytes) }},
-		{ballastFolder, func(name string) error { return d.reserveFiles(name, ballastFiles) }},
+		{ballastDir, func(name string) error { return d.reserveFiles(name, ballastFiles) }},
 	} {
 		if _, err := d.files().Stat(path.Join(d.Data, b.name)); err == nil {
 			continue
 		}
 		err := b.make(b.name)
 		if err == nil {
-			err = d.files().SyncDir(d.Data) // the start after a power loss needs it, too
+			err = d.files().SyncDir(d.Data) // a start after a power loss needs the ballast too
 		}
 		if err != nil {
-			return fmt.Errorf("keep room for a full disk: %w", errors.Join(err, d.remove(b.name)))
+			return fmt.Errorf("reserve space for a full disk: %w", errors.Join(err, d.remove(b.name)))
 		}
 	}
-	d.spent.Store(false)
+	d.ballastUsed.Store(false)
 	return nil
 }
 
-// reserveFiles makes a folder with that many empty files.
+// reserveFiles creates a directory with count empty files.
 func (d *Disk) reserveFiles(name string, count int) error {
-	folder := path.Join(d.Data, name)
-	err := d.files().MkdirAll(folder)
+	dir := path.Join(d.Data, name)
+	err := d.files().MkdirAll(dir)
 	for i := 0; i < count && err == nil; i++ {
 		var f vfs.File
-		if f, err = d.files().Create(path.Join(folder, strconv.Itoa(i))); err == nil {
+		if f, err = d.files().Create(path.Join(dir, strconv.Itoa(i))); err == nil {
 			err = f.Close()
 		}
 	}
 	if err == nil {
-		err = d.files().SyncDir(folder)
+		err = d.files().SyncDir(dir)
 	}
 	return err
 }
 
-// reserve makes a file of that size.
+// reserve creates a file of the given size.
 func (d *Disk) reserve(name string, bytes int64) error {
 	f, err := d.files().Create(path.Join(d.Data, name))
 	if err != nil {
@@ -151,7 +156,7 @@ func (d *Disk) reserve(name string, bytes int64) error {
 	return errors.Join(err, f.Close())
 }
 
-// remove removes a file, or a folder of files, that need not be there.
+// remove removes a file or a directory of files, if it exists.
 func (d *Disk) remove(name string) error {
 	name = path.Join(d.Data, name)
 	info, err := d.files().Stat(name)

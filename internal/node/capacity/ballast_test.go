@@ -9,8 +9,8 @@ import (
 	"holdfast/internal/storage/vfs/simdisk"
 )
 
-// TestBallastOutlivesPowerLoss checks that what is kept for a full disk is there after the power
-// went, when the node has to start.
+// TestBallastOutlivesPowerLoss checks that the ballast still exists when the node starts after a
+// power loss.
 func TestBallastOutlivesPowerLoss(t *testing.T) {
 	for seed := range uint64(20) {
 		disk := simdisk.New(seed)
@@ -26,12 +26,12 @@ func TestBallastOutlivesPowerLoss(t *testing.T) {
 			t.Fatal(err)
 		}
 		disk.Crash()
-		for name, bytes := range map[string]int64{ballastFile: ballastBytes, startFile: startRoom} {
+		for name, bytes := range map[string]int64{ballastFile: ballastBytes, startFile: startSpace} {
 			if info, err := disk.Stat(d.Data + "/" + name); err != nil || info.Allocated < bytes {
 				t.Errorf("seed %d: %s has %d bytes, %v", seed, name, info.Allocated, err)
 			}
 		}
-		for name, files := range map[string]int{ballastFolder: ballastFiles, startFolder: startFiles} {
+		for name, files := range map[string]int{ballastDir: ballastFiles, startDir: startFiles} {
 			if all, err := disk.List(d.Data + "/" + name); err != nil || len(all) != files {
 				t.Errorf("seed %d: %s has %d files, %v", seed, name, len(all), err)
 			}
@@ -39,8 +39,8 @@ func TestBallastOutlivesPowerLoss(t *testing.T) {
 	}
 }
 
-// TestStartUnderQuota starts where a quota is used up, of which the disk's figures say nothing:
-// what is kept for the start is given up.
+// TestStartUnderQuota starts a node under an exhausted quota that the disk statistics do not show.
+// The space reserved for the start must be released.
 func TestStartUnderQuota(t *testing.T) {
 	disk := simdisk.New(1)
 	d := Disk{Data: "/node", Log: slog.New(slog.DiscardHandler), FS: disk, MeasureSpace: disk.Space,

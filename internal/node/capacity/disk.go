@@ -1,9 +1,9 @@
-// Package capacity is about the disk that a node's data folder is on: what is free there, what is
-// kept for the moment in which nothing is, and how volumes wait that find it full.
+// Package capacity manages the disk that holds a node's data directory: its free space, the ballast
+// reserved for when it fills up, and how volumes wait when it is full.
 //
-// A node whose disk has too little room for a volume's copy must not suffer by it: it begins none
-// that cannot fit, stops to receive one before the disk is full, throws away what it has of it, and
-// is given another try later. Shortages knows when.
+// A replica that does not fit must not harm the node. The node does not start a copy that cannot
+// fit, stops receiving a copy before the disk is full, discards the partial copy, and gets another
+// attempt later. Shortages tracks when.
 package capacity
 
 import (
@@ -22,40 +22,40 @@ import (
 )
 
 const (
-	// KeptFree is how much a node leaves free when it receives a copy: the logs of its volumes and
-	// the cluster's state must continue.
+	// KeptFree is the number of bytes that a node leaves free while receiving a copy, so that its
+	// volumes' logs and the cluster state can still be written.
 	KeptFree = 32 << 20
-	// leastToOpen is with how much a copy can be opened.
-	leastToOpen = 2 << 20
+	// minToOpen is the free space in bytes needed to open a replica.
+	minToOpen = 2 << 20
 )
 
-// ErrNoSpace is why a copy is not received.
-var ErrNoSpace = errors.New("the disk has too little room for the copy")
+// ErrNoSpace indicates that a copy does not fit on the disk.
+var ErrNoSpace = errors.New("not enough disk space for the copy")
 
-// IsFull reports whether something failed because the disk is full.
+// IsFull reports whether err was caused by a full disk.
 func IsFull(err error) bool {
 	return errors.Is(err, ErrNoSpace) || diskstore.IsFull(err)
 }
 
-// Disk is the disk that a node's data folder is on, which its volumes share. Its exported fields
-// are set before it is used.
+// Disk is the disk that holds a node's data directory and is shared by its volumes. Set its
+// exported fields before use.
 type Disk struct {
-	Data string // the folder
+	Data string // the data directory
 	Log  *slog.Logger
-	// TidyLogs drops what the volumes' logs can spare.
-	TidyLogs func()
-	// FS has the folder; nil: the operating system's.
+	// CompactLogs drops the entries that the volumes' logs no longer need.
+	CompactLogs func()
+	// FS is the file system that holds the directory. If nil, the operating system's is used.
 	FS vfs.FS
-	// Pause is how something waits for room, in the simulator; nil: wait.Pause.
+	// Pause lets the simulator override the wait for space. If nil, wait.Pause is used.
 	Pause func(ctx context.Context, d time.Duration)
-	// MeasureSpace and MeasureInodes stand for the disk's bytes and inodes, in tests.
+	// MeasureSpace and MeasureInodes override the disk's byte and inode counts in tests.
 	MeasureSpace  func(data string) (free, total uint64, err error)
 	MeasureInodes func(data string) (free, total uint64)
 
-	clock     clock.System
-	Shortages Shortages    // copies that did not fit
-	spent     atomic.Bool  // the ballast was needed, and is not back yet
-	refusedAt atomic.Int64 // when the host last refused what must be stored; monotonic, 0: never
+	clock       clock.System
+	Shortages   Shortages    // copies that did not fit
+	ballastUsed atomic.Bool  // the ballast was released and has not been recreated
+	refusedAt   atomic.Int64 // monotonic time at which the host last refused a required write; 0 if never
 }
 
 func (d *Disk) files() vfs.FS {
@@ -65,28 +65,28 @@ func (d *Disk) files() vfs.FS {
 	return vfs.OS()
 }
 
-// Space returns how much is free, and how large the disk is, in bytes.
+// Space returns the free space and the size of the disk, in bytes.
 func (d *Disk) Space() (free, total uint64, err error) {
 	if d.MeasureSpace != nil {
 		return d.MeasureSpace(d.Data)
 	}
 	var s unix.Statfs_t
 	if err := unix.Statfs(d.Data, &s); err != nil {
-		return 0, 0, fmt.Errorf("ask for the free space of %s: %w", d.Data, err)
+		return 0, 0, fmt.Errorf("get the free space of %s: %w", d.Data, err)
 	}
 	return s.Bavail * uint64(s.Frsize), s.Blocks * uint64(s.Frsize), nil
 }
 
-// SpaceToOpen returns how much is free, and an error if that is too little to open a copy: on a
-// full disk that would be the end of the node.
+// SpaceToOpen returns the free space, and an error if it is too little to open a replica. Opening a
+// replica on a full disk would bring the node down.
 func (d *Disk) SpaceToOpen() (free uint64, err error) {
-	if free, _, err = d.Space(); err == nil && free < leastToOpen {
-		err = fmt.Errorf("%w: the disk is full, %s are free", ErrNoSpace, Text(free))
+	if free, _, err = d.Space(); err == nil && free < minToOpen {
+		err = fmt.Errorf("%w: the disk is full, %s is free", ErrNoSpace, Text(free))
 	}
 	return free, err
 }
 
-// Text writes a number of bytes for people.
+// Text formats a byte count in human-readable form.
 func Text(b uint64) string {
 	switch {
 	case b >= 1<<40:
@@ -98,36 +98,36 @@ func Text(b uint64) string {
 }
 
 const (
-	// reservedInodes stay free, or one in inodesShare where a file system has few. Each file above
-	// 4 KiB takes one.
+	// reservedInodes is the number of inodes kept free, or 1/inodesShare of all inodes on a small
+	// file system. Each file larger than 4 KiB uses one inode.
 	reservedInodes = 16 << 10
 	inodesShare    = 8
 )
 
-// Inodes are those of a file system. Total is 0 where they are made as they are needed.
+// Inodes holds a file system's inode counts. Total is 0 if inodes are allocated on demand.
 type Inodes struct{ Free, Total uint64 }
 
-// Enough reports whether n of them are free.
+// Enough reports whether at least n inodes are free.
 func (i Inodes) Enough(n uint64) bool { return i.Total == 0 || i.Free >= n }
 
-// Reserved is how many stay free.
+// Reserved returns the number of inodes to keep free.
 func (i Inodes) Reserved() uint64 { return min(reservedInodes, i.Total/inodesShare) }
 
-// Usage is what a disk has.
+// Usage describes a disk's capacity and free space.
 type Usage struct {
 	Free, Total uint64 // bytes
 	Inodes      Inodes
-	BallastUsed bool // the ballast is not back yet
+	BallastUsed bool // the ballast has not been recreated yet
 }
 
-// Below reports whether growth is to be refused for it.
+// Below reports whether the disk is so full that growth must be refused.
 func (r Usage) Below(reserve uint64) bool {
 	return r.BallastUsed || r.Free < reserve || !r.Inodes.Enough(r.Inodes.Reserved())
 }
 
-// Usage returns what there is.
+// Usage returns the disk's current usage.
 func (d *Disk) Usage() (r Usage, err error) {
-	r.BallastUsed = d.spent.Load()
+	r.BallastUsed = d.ballastUsed.Load()
 	if r.Free, r.Total, err = d.Space(); err != nil {
 		return r, err
 	}
@@ -135,7 +135,7 @@ func (d *Disk) Usage() (r Usage, err error) {
 	return r, err
 }
 
-// Inodes returns how many inodes there are.
+// Inodes returns the disk's inode counts.
 func (d *Disk) Inodes() (Inodes, error) {
 	if d.MeasureInodes != nil {
 		free, total := d.MeasureInodes(d.Data)
@@ -143,7 +143,7 @@ func (d *Disk) Inodes() (Inodes, error) {
 	}
 	var s unix.Statfs_t
 	if err := unix.Statfs(d.Data, &s); err != nil {
-		return Inodes{}, fmt.Errorf("ask for the free inodes of %s: %w", d.Data, err)
+		return Inodes{}, fmt.Errorf("get the free inodes of %s: %w", d.Data, err)
 	}
 	return Inodes{Free: s.Ffree, Total: s.Files}, nil
 }

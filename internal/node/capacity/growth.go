@@ -5,19 +5,19 @@ import (
 	"holdfast/internal/raft/replica"
 )
 
-// Growth is refused before it is agreed on, while a copy's disk has less room than the volume's
-// reserve, or few inodes, or has needed the ballast. The leader knows from the reports of the
-// others.
+// Growth is refused before it is proposed while any replica's disk has less free space than the
+// volume's reserve, is short of inodes, or has released its ballast. The leader learns this from
+// the other replicas' reports.
 
 // Short is a node whose disk keeps a volume from growing.
 type Short struct {
 	Node   uint64
-	Inodes bool // of those it has too few
+	Inodes bool // the shortage is of inodes
 }
 
-// ShortOfRoom returns the nodes whose copies have too little room for growth: self, whose disk is
-// as have says, and those of its peers that are in sync.
-func ShortOfRoom(self uint64, have Usage, reserve uint64, peers []replica.PeerStatus) (all []Short) {
+// ShortOfSpace returns the nodes whose replicas have too little space to grow. It considers self,
+// whose disk usage is have, and the peers that are in sync.
+func ShortOfSpace(self uint64, have Usage, reserve uint64, peers []replica.PeerStatus) (all []Short) {
 	add := func(node uint64, files Inodes) {
 		all = append(all, Short{Node: node, Inodes: !files.Enough(files.Reserved())})
 	}

@@ -2,41 +2,42 @@ package capacity
 
 import "holdfast/internal/storage/wal"
 
-// The logs of all copies share the disk. Each alone keeps up to 1 GiB for members that are away,
-// and as much between two checkpoints; together that must fit into what the reserves leave.
+// The logs of all replicas share the disk. Each log can retain up to 1 GiB for members that are
+// down, and as much again between two checkpoints. The total must fit in the space that the
+// reserves leave.
 
 const (
-	// logSegments is how many segments a log may take at least.
+	// logSegments is the minimum number of segments that a log is allowed.
 	logSegments = 4
-	// logTidy: a log that takes more than 1/logTidy less than its share is to drop what it can.
-	logTidy = 4
+	// logHeadroom triggers compaction of a log that comes within 1/logHeadroom of its share.
+	logHeadroom = 4
 )
 
-// CopyLog is the log of a copy, as far as it takes room.
+// CopyLog is the part of a replica's log interface that concerns disk space.
 type CopyLog interface {
 	Stats() wal.Stats
-	// Limit sets how much of the disk it should take.
+	// Limit sets how many bytes of the disk the log should use.
 	Limit(bytes int64)
-	// Tidy has it drop soon what is not needed.
+	// Tidy asks the log to drop unneeded entries soon.
 	Tidy()
 }
 
-// LimitLog gives a log its share of the disk. all are those that share it, and reserve is what the
-// log's volume leaves free.
+// LimitLog gives a log its share of the disk. all describes every log on the disk, and reserve is
+// the space that the log's volume leaves free.
 func (d *Disk) LimitLog(l CopyLog, all []wal.Stats, reserve int64) {
 	free, _, err := d.Space()
-	if err != nil || len(all) == 0 { // it is being opened
+	if err != nil || len(all) == 0 { // the log is being opened
 		return
 	}
 	share := logShare(int64(free), all, reserve)
 	l.Limit(share)
-	if l.Stats().SegmentBytes > share-share/logTidy {
+	if l.Stats().SegmentBytes > share-share/logHeadroom {
 		l.Tidy()
 	}
 }
 
-// logShare returns how many bytes each log may take: an equal part of what they have and what is
-// free, half of the reserve excepted.
+// logShare returns how many bytes each log may use: an equal share of the logs' current size plus
+// the free space, less half of the reserve.
 func logShare(free int64, all []wal.Stats, reserve int64) int64 {
 	var segment int64
 	for _, l := range all {
@@ -46,8 +47,8 @@ func logShare(free int64, all []wal.Stats, reserve int64) int64 {
 	return max((free-reserve/2)/int64(len(all)), logSegments*segment)
 }
 
-// TidyLog drops what a log can spare at once: the disk is full.
-func TidyLog(l CopyLog) {
+// CompactLog immediately drops everything that a log can spare. It is called when the disk is full.
+func CompactLog(l CopyLog) {
 	l.Limit(logSegments * l.Stats().SpareBytes)
 	l.Tidy()
 }

@@ -2,34 +2,36 @@ package capacity
 
 import "sync/atomic"
 
-// Margin says when a copy must look at its disk sooner than it usually does, as there is little
-// left above the reserve.
+// Margin signals when a replica must check its disk sooner than usual because little space is left
+// above the reserve.
 type Margin struct {
 	near    atomic.Bool
-	done    atomic.Int64  // since the last look
-	Crossed chan struct{} // signalled when it is to look
+	done    atomic.Int64  // entries applied since the last check
+	Crossed chan struct{} // signaled when a check is due
 }
 
 const (
-	// nearBytes and nearInodes above the reserve are little.
+	// nearBytes and nearInodes are the distances above the reserve within which space counts as
+	// low.
 	nearBytes  = 2 << 30
 	nearInodes = 64 << 10
-	// lookEntries is after how many entries a copy looks then; each lookBytes of data count as one.
-	lookEntries = 256
-	lookBytes   = 64 << 10
+	// checkEntries is the number of entries between checks while space is low. Every checkBytes of
+	// data count as one more entry.
+	checkEntries = 256
+	checkBytes   = 64 << 10
 )
 
-// NewMargin returns one that takes the disk to have enough.
+// NewMargin returns a Margin that assumes the disk has enough space.
 func NewMargin() *Margin { return &Margin{Crossed: make(chan struct{}, 1)} }
 
-// Note takes what the disk has.
+// Note records the disk's current usage.
 func (m *Margin) Note(r Usage, reserve uint64) {
 	m.near.Store(r.Free < reserve+nearBytes || !r.Inodes.Enough(r.Inodes.Reserved()+nearInodes))
 }
 
 // Applied counts an entry.
 func (m *Margin) Applied(bytes int) {
-	if !m.near.Load() || m.done.Add(1+int64(bytes)/lookBytes) < lookEntries {
+	if !m.near.Load() || m.done.Add(1+int64(bytes)/checkBytes) < checkEntries {
 		return
 	}
 	m.done.Store(0)

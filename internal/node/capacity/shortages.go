@@ -7,13 +7,13 @@ import (
 )
 
 const (
-	// retryPause is how long a node has no other try after a copy did not fit, at first; it is
-	// twice as long each time, up to retryPauseMost.
-	retryPause     = time.Minute
-	retryPauseMost = 32 * time.Minute
+	// retryPause is the initial delay before a node retries a copy that did not fit. It doubles
+	// each time, up to maxRetryPause.
+	retryPause    = time.Minute
+	maxRetryPause = 32 * time.Minute
 )
 
-// Shortages are the copies of volumes for which a node had no room, by the volumes' numbers.
+// Shortages tracks the replicas for which a node had no space, by volume number.
 type Shortages struct {
 	mu    sync.Mutex
 	known map[uint32]*shortage
@@ -22,19 +22,19 @@ type Shortages struct {
 type shortage struct {
 	why   string
 	pause time.Duration
-	until time.Time // the next try
-	total uint64    // of the disk: one that was enlarged is worth a try at once
-	// discard: what was received is to be thrown away.
+	until time.Time // time of the next attempt
+	total uint64    // disk size; an enlarged disk warrants an immediate retry
+	// discard is set if the received data must be discarded.
 	discard bool
 }
 
-// Note remembers that a copy did not fit.
+// Note records that a copy did not fit.
 func (s *Shortages) Note(volume uint32, why string, total uint64, discard bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	pause := retryPause
 	if was := s.known[volume]; was != nil {
-		pause = min(2*was.pause, retryPauseMost)
+		pause = min(2*was.pause, maxRetryPause)
 	}
 	if s.known == nil {
 		s.known = map[uint32]*shortage{}
@@ -42,14 +42,14 @@ func (s *Shortages) Note(volume uint32, why string, total uint64, discard bool) 
 	s.known[volume] = &shortage{why: why, pause: pause, until: time.Now().Add(pause), total: total, discard: discard}
 }
 
-// Forget forgets what Note remembered.
+// Forget clears the shortage recorded for a volume.
 func (s *Shortages) Forget(volume uint32) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	delete(s.known, volume)
 }
 
-// Waits says why a copy is not to be received now, "" if it may be.
+// Waits returns the reason why a copy must not be received now, or "" if it may be.
 func (s *Shortages) Waits(volume uint32, total uint64) string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -57,10 +57,10 @@ func (s *Shortages) Waits(volume uint32, total uint64) string {
 	if k == nil || time.Now().After(k.until) || total > k.total {
 		return ""
 	}
-	return fmt.Sprintf("%s; the next try is at %s", k.why, k.until.Local().Format(time.TimeOnly))
+	return fmt.Sprintf("%s; the next attempt is at %s", k.why, k.until.Local().Format(time.TimeOnly))
 }
 
-// Discarding reports, once, whether a copy is to be thrown away.
+// Discarding reports, only once, whether a copy must be discarded.
 func (s *Shortages) Discarding(volume uint32) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()

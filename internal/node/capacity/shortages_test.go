@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-// TestShortages checks when a copy that did not fit may be tried again.
+// TestShortages checks when a copy that did not fit may be retried.
 func TestShortages(t *testing.T) {
 	var s Shortages
 	if why := s.Waits(1, 100); why != "" || s.Discarding(1) {
@@ -25,7 +25,7 @@ func TestShortages(t *testing.T) {
 	for range 10 {
 		s.Note(1, "too small", 100, true)
 	}
-	if k := s.known[1]; k.pause != retryPauseMost || time.Until(k.until) < retryPauseMost/2 {
+	if k := s.known[1]; k.pause != maxRetryPause || time.Until(k.until) < maxRetryPause/2 {
 		t.Errorf("after ten of them: %v", k.pause)
 	}
 	s.Forget(1)

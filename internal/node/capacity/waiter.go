@@ -12,42 +12,44 @@ import (
 	"holdfast/internal/storage/wal"
 )
 
-// What must be stored is asked for before it is agreed on. Where the host refuses it all
-// the same, as another program was faster or a quota says what no figure tells, the node gives up
-// what it keeps for this, and then waits: the volume's other copies go on, and take the lead over.
+// Space for a write is checked before the write is proposed. The host may still refuse it, because
+// another program took the space first or because of a quota that the disk statistics do not show.
+// The node then releases its ballast and, if that is not enough, waits. The volume's other replicas
+// continue and take over leadership.
 
-// refusedFor is for how long a refusal is told.
+// refusedFor is how long a refused write is reported.
 const refusedFor = 10 * time.Second
 
-// refusedPause is how long it takes until something is tried again that was refused.
+// refusedPause is the delay before a refused write is retried.
 const refusedPause = 500 * time.Millisecond
 
-// Waiter is how one group's files are written on a disk that may be full.
+// Waiter writes one group's files to a disk that may be full, waiting for space if necessary.
 type Waiter struct {
 	disk *Disk
-	end  func(error)     // of the node, by a failure
-	ctx  context.Context // ends with the group
-	// working: the group is at work. Before that nothing waits: to open it is tried again.
+	end  func(error)     // stops the node after a failure
+	ctx  context.Context // canceled when the group is closed
+	// working is set once the group is running. Until then writes do not wait, because opening the
+	// group is retried instead.
 	working atomic.Bool
 }
 
-// NewWaiter returns that of a group that works until ctx ends. end is told of what the node must
-// not survive.
+// NewWaiter returns a Waiter for a group that runs until ctx is done. end is called with errors
+// that must stop the node.
 func NewWaiter(ctx context.Context, disk *Disk, end func(error)) *Waiter {
 	return &Waiter{disk: disk, ctx: ctx, end: end}
 }
 
-// Begin says that the group is at work.
+// Begin marks the group as running.
 func (p *Waiter) Begin() { p.working.Store(true) }
 
-// Log returns a log that is written so.
+// Log wraps a log so that its writes wait for space.
 func (p *Waiter) Log(l *wal.Log) Log { return Log{l, p} }
 
-// Meta returns what is stored beside a log, written so.
+// Meta wraps a metadata store so that its writes wait for space.
 func (p *Waiter) Meta(m replica.MetaStore) Meta { return Meta{m, p} }
 
-// insist does fn, and again as long as the host refuses it for lack of room.
-func (p *Waiter) insist(fn func() error) error {
+// retry calls fn repeatedly for as long as the host refuses it for lack of space.
+func (p *Waiter) retry(fn func() error) error {
 	for {
 		err := fn()
 		if !diskstore.IsFull(err) || errors.Is(err, wal.ErrFailed) {
@@ -59,18 +61,18 @@ func (p *Waiter) insist(fn func() error) error {
 	}
 }
 
-// Refused frees room after the host refused something, or waits a moment if there is nothing to
-// free. After nil it is to be tried again.
+// Refused frees space after the host has refused a write, or waits briefly if there is nothing to
+// free. If it returns nil, the caller should retry.
 func (p *Waiter) Refused(err error) error {
 	d := p.disk
 	had, dropErr := d.DropBallast()
 	switch {
 	case dropErr != nil:
-		d.Log.Error("what is kept for a full disk cannot be given up", "err", dropErr)
+		d.Log.Error("failed to release the ballast", "err", dropErr)
 	case had:
-		d.Log.Warn("the disk is full: what this node keeps free for this is used now, and growth is refused", "data", d.Data, "err", err)
+		d.Log.Warn("the disk is full: this node is now using the space it reserved for this case, and growth is refused", "data", d.Data, "err", err)
 		if p.working.Load() {
-			d.TidyLogs() // which takes some room, too
+			d.CompactLogs() // compaction also needs some space
 		}
 		return nil
 	}
@@ -79,9 +81,9 @@ func (p *Waiter) Refused(err error) error {
 	}
 	now := d.clock.MonotonicNS()
 	if last := d.refusedAt.Swap(now); last == 0 || now-last > int64(refusedFor) {
-		d.Log.Error("THE DISK IS FULL: what has to be stored waits for room. Free space, or enlarge the disk", "data", d.Data, "err", err)
+		d.Log.Error("the disk is full: writes are waiting for space. Free space or enlarge the disk", "data", d.Data, "err", err)
 	}
-	d.TidyLogs()
+	d.CompactLogs()
 	if d.Pause != nil {
 		d.Pause(p.ctx, refusedPause)
 	} else {
@@ -90,20 +92,20 @@ func (p *Waiter) Refused(err error) error {
 	return context.Cause(p.ctx)
 }
 
-// Fail ends the node, unless the group was closed while it waited for room.
+// Fail stops the node, unless the group was closed while it was waiting for space.
 func (p *Waiter) Fail(err error) {
 	if p.ctx.Err() == nil || !errors.Is(err, context.Canceled) {
 		p.end(err)
 	}
 }
 
-// Refuses reports whether something waits for room, or did a moment ago.
+// Refuses reports whether a write is waiting for space, or was recently.
 func (d *Disk) Refuses() bool {
 	at := d.refusedAt.Load()
 	return at != 0 && d.clock.MonotonicNS()-at < int64(refusedFor)
 }
 
-// Log is a log that waits for room.
+// Log is a log whose writes wait for space.
 type Log struct {
 	*wal.Log
 	waiter *Waiter
@@ -111,20 +113,20 @@ type Log struct {
 
 // Append implements replica.Log.
 func (l Log) Append(b wal.Batch) error {
-	return l.waiter.insist(func() error { return l.Log.Append(b) })
+	return l.waiter.retry(func() error { return l.Log.Append(b) })
 }
 
 // TruncatePrefix implements replica.Log.
 func (l Log) TruncatePrefix(index uint64) error {
-	return l.waiter.insist(func() error { return l.Log.TruncatePrefix(index) })
+	return l.waiter.retry(func() error { return l.Log.TruncatePrefix(index) })
 }
 
 // Reset implements replica.Log.
 func (l Log) Reset(index, term uint64) error {
-	return l.waiter.insist(func() error { return l.Log.Reset(index, term) })
+	return l.waiter.retry(func() error { return l.Log.Reset(index, term) })
 }
 
-// Meta is what a replica writes down beside its log, on a disk that may be full.
+// Meta stores a replica's metadata on a disk that may be full.
 type Meta struct {
 	replica.MetaStore
 	waiter *Waiter
@@ -132,5 +134,5 @@ type Meta struct {
 
 // Save implements replica.MetaStore.
 func (p Meta) Save(m *replica.Meta) error {
-	return p.waiter.insist(func() error { return p.MetaStore.Save(m) })
+	return p.waiter.retry(func() error { return p.MetaStore.Save(m) })
 }

@@ -36,7 +36,7 @@ var (
 	started = time.Now() // real time
 )
 
-// testCluster is a cluster of real groups on a network in memory, inside a synctest bubble.
+// testCluster is a cluster of real members on an in-memory network, inside a synctest bubble.
 type testCluster struct {
 	t     *testing.T
 	first *identity.Identity
@@ -45,24 +45,24 @@ type testCluster struct {
 	began time.Time
 
 	mu      sync.Mutex
-	nodes   map[uint64]*testNode // those that run
-	cut     map[uint64]bool      // those whose messages are lost
+	nodes   map[uint64]*testNode // running nodes
+	cut     map[uint64]bool      // nodes whose messages are dropped
 	forward func() error         // unless nil, replaces the outcome of a forwarded command
 }
 
 type testNode struct {
-	*Group
+	*Member
 	c      *testCluster
 	number uint64
 	ctx    context.Context
 	stop   func()
 }
 
-// newCluster returns a cluster of so many data nodes, which node 1 leads.
+// newCluster returns a cluster of size data nodes, led by node 1.
 func newCluster(t *testing.T, size uint64) *testCluster {
-	// Replicas count ticks from the start of the process, and a bubble begins in the year 2000.
+	// Replicas count ticks from the start of the process, and a bubble starts in the year 2000.
 	time.Sleep(time.Until(started.Add(time.Hour)))
-	t.Cleanup(func() { time.Sleep(time.Minute) }) // a replica's ticker ends at its next tick
+	t.Cleanup(func() { time.Sleep(time.Minute) }) // a replica's ticker stops at its next tick
 	c := &testCluster{t: t, dir: t.TempDir(), began: time.Now(), nodes: map[uint64]*testNode{}, cut: map[uint64]bool{}}
 	var err error
 	if c.first, err = join.Init(join.Options{Data: c.data(1), Name: "n1", Peer: "127.0.0.1:7001"}); err != nil {
@@ -102,7 +102,7 @@ func (c *testCluster) await(what string, holds func() bool) {
 func (c *testCluster) awaitVoters(n *testNode, count int) {
 	c.t.Helper()
 	c.await(fmt.Sprint(count, " nodes vote"), func() bool { return len(n.replica.Voters()) == count && !n.Status().Joint })
-	time.Sleep(time.Second) // for the followers to hear of it
+	time.Sleep(time.Second) // let the followers catch up
 }
 
 func token(id string) cluster.Command {
@@ -123,7 +123,7 @@ func (c *testCluster) admit(number uint64) {
 	c.node(1).mustDo(cluster.Command{AddNode: &cluster.AddNode{Token: name, Hash: []byte(name), Node: node}})
 }
 
-// node returns a node that runs and is not cut off, or nil.
+// node returns a node if it is running and not cut off, or nil.
 func (c *testCluster) node(number uint64) *testNode {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -149,7 +149,7 @@ func (c *testCluster) open(number uint64) (*testNode, error) {
 	c.must(err)
 	ctx, cancel := context.WithCancel(c.t.Context())
 	n := &testNode{c: c, number: number, ctx: ctx, stop: cancel}
-	n.Group, err = Open(ctx, Config{
+	n.Member, err = Open(ctx, Config{
 		Identity: &id, Data: data, Disk: &capacity.Disk{Data: data, Log: quiet}, Ledger: book, Log: quiet, Peers: n,
 		Fail: func(err error) { c.t.Errorf("node %d fails: %v", number, err) }, Note: func(cluster.Event) {},
 		MayConfirm: func(*cluster.GroupEnded) error {
@@ -159,7 +159,7 @@ func (c *testCluster) open(number uint64) (*testNode, error) {
 	return n, err
 }
 
-// start runs a node on the network in memory. It stands in for Join, whose transport needs sockets.
+// start runs a node on the in-memory network. It replaces Join, whose transport needs sockets.
 func (c *testCluster) start(number uint64) *testNode {
 	n, err := c.open(number)
 	c.must(err)
@@ -167,7 +167,7 @@ func (c *testCluster) start(number uint64) *testNode {
 	n.replica, err = replica.New(replica.Config{
 		ID: replica.MemberID(number), Peers: []replica.MemberID{1}, Fresh: !known, Timing: Timing(c.hints.Timing),
 		Log: n.wal, Meta: replica.MetaFile{FS: vfs.OS(), Name: filepath.Join(join.Dir(n.cfg.Data), metaFile)},
-		Incarnations: n.cfg.Ledger.Incarnations(cluster.OwnGroup), StateMachine: machine{n.machine, n.Group},
+		Incarnations: n.cfg.Ledger.Incarnations(cluster.OwnGroup), StateMachine: machine{n.machine, n.Member},
 		Transport: n, Clock: c, Applied: n.applied, Event: n.event, Fatal: n.cfg.Fail, Logger: quiet,
 	})
 	c.must(err)
@@ -180,7 +180,7 @@ func (c *testCluster) start(number uint64) *testNode {
 func (n *testNode) run() {
 	n.Start()
 	var governing sync.WaitGroup
-	governing.Go(func() { n.Govern(n.ctx) })
+	governing.Go(func() { n.Reconcile(n.ctx) })
 	cancel := n.stop
 	n.stop = sync.OnceFunc(func() {
 		n.c.with(func() { delete(n.c.nodes, n.number) })
@@ -195,7 +195,7 @@ func (n *testNode) run() {
 
 func (c *testCluster) MonotonicNS() int64 { return int64(time.Hour + time.Since(c.began)) }
 
-// peer returns another node if this one reaches it, or nil.
+// peer returns another node if this node can reach it, or nil.
 func (n *testNode) peer(number uint64) *testNode {
 	if n.c.node(n.number) == nil {
 		return nil
@@ -305,8 +305,9 @@ func TestIsolatedLeaderDecidesNothing(t *testing.T) {
 	})
 }
 
-// TestLeaderChecksConfirmation checks that the leader, which alone hears the nodes that run
-// failover groups, can refuse an administrator's word that a group has stopped.
+// TestLeaderChecksConfirmation checks that the leader can reject an administrator's confirmation
+// that a group has stopped. Only the leader receives reports from the nodes that run failover
+// groups.
 func TestLeaderChecksConfirmation(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := newCluster(t, 2).node(2)
@@ -350,9 +351,9 @@ func TestAbsentNodeBlocksNoOther(t *testing.T) {
 	})
 }
 
-// TestGoAlone checks that a node that gives up the others admits none of them at any moment after
-// its restart, and ends up deciding by itself.
-func TestGoAlone(t *testing.T) {
+// TestContinueAlone checks that a node that abandons the others never admits them after its
+// restart, and ends up as the only voter.
+func TestContinueAlone(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 3)
 		c.node(1).stop()
@@ -361,7 +362,7 @@ func TestGoAlone(t *testing.T) {
 		if n.Refuses(identity.Peer{Node: 1}) {
 			t.Error("a member is refused before the decision")
 		}
-		c.must(n.GoAlone("root", time.Now(), nil, nil))
+		c.must(n.ContinueAlone("root", time.Now(), nil, nil))
 		n.stop()
 
 		n, err := c.open(2)

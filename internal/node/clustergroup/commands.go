@@ -6,28 +6,29 @@ import (
 	"holdfast/internal/cluster"
 )
 
-// commandsKept is how many results are kept for those who ask again: more than are made while one
-// waits for a leader.
+// commandsKept is the number of results cached for retries. It exceeds the number of commands
+// issued while a caller waits for a leader.
 const commandsKept = 1024
 
-// commands are the cluster's commands that are on their way here, and the last ones that took
-// effect, whoever proposed them. So a command whose leader was lost can be tried again at the next
-// one, which has applied all that could take effect before it leads. The zero value is ready.
+// commands tracks the cluster commands in flight on this node and the most recently applied
+// commands, regardless of which node proposed them. A command whose leader was lost can therefore
+// be retried on the next leader, which applies everything that could take effect before it starts
+// leading. The zero value is ready to use.
 type commands struct {
 	mu     sync.Mutex
 	byID   map[string]*command
-	recent []string // those that took effect, oldest first
+	recent []string // IDs of applied commands, oldest first
 }
 
-// command is one of them. When done is closed, result is what it brought if known is true;
-// otherwise nobody here can tell.
+// command is a tracked command. Once done is closed, result is valid if known is true. Otherwise
+// the outcome is unknown to this node.
 type command struct {
 	done   chan struct{}
 	known  bool
 	result cluster.Result
 }
 
-// begin returns the command of that ID, and whether the caller has to propose it.
+// begin returns the command with the given ID, and whether the caller must propose it.
 func (c *commands) begin(id string) (cmd *command, first bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -46,7 +47,7 @@ func (c *commands) addLocked(id string) *command {
 	return cmd
 }
 
-// applied notes that a command took effect.
+// applied records that a command took effect.
 func (c *commands) applied(id string, result cluster.Result, known bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -89,8 +90,8 @@ func (c *commands) dropLocked(id string) {
 	}
 }
 
-// abandon forgets all commands that are on their way: the lead is lost, and whether they take
-// effect is for the next leader to say.
+// abandon forgets all commands in flight after leadership is lost. The next leader determines
+// whether they take effect.
 func (c *commands) abandon() {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -7,7 +7,8 @@ import (
 	"holdfast/internal/cluster"
 )
 
-// A command that is tried again under its ID is not proposed again by who knows what became of it.
+// A command that is retried with the same ID is not proposed again by a node that knows its
+// outcome.
 func TestCommandsTakeEffectOnce(t *testing.T) {
 	var c commands
 	cmd, first := c.begin("x")

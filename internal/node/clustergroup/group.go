@@ -1,5 +1,5 @@
-// Package clustergroup is a node's part in the raft group that replicates the cluster's own state:
-// its member, the way of a command to the leader, and what the leader has to do.
+// Package clustergroup runs a node's member of the Raft group that replicates the cluster state. It
+// also routes commands to the leader and performs the leader's duties.
 package clustergroup
 
 import (
@@ -30,52 +30,51 @@ import (
 	"holdfast/internal/storage/wal"
 )
 
-// Config is what a node's part in the group works with.
+// Config configures a node's member of the group.
 type Config struct {
-	Identity *identity.Identity // the node's own
-	Data     string             // its data folder
+	Identity *identity.Identity // this node's identity
+	Data     string             // this node's data directory
 	Disk     *capacity.Disk
 	Ledger   *ledger.Ledger
 	Clock    clock.System
 	Ticks    *replica.Ticks
 	Log      *slog.Logger
 	Peers    Peers
-	// Fail is told of what the node must not survive.
+	// Fail is called with errors that must stop the node.
 	Fail func(error)
-	// Note writes an event, in the background, when the cluster can.
+	// Note records an event in the background, as soon as the cluster can accept it.
 	Note func(cluster.Event)
-	// MayConfirm says why a person cannot be right who says that a failover group runs nowhere. It
-	// is asked where the cluster's leader is.
+	// MayConfirm returns an error if an administrator's confirmation that a failover group is not
+	// running anywhere must be wrong. It is called on the cluster leader.
 	MayConfirm func(*cluster.GroupEnded) error
 }
 
-// Peers are the other nodes.
+// Peers provides access to the other nodes.
 type Peers interface {
-	// Client returns a client of a node's API that speaks for somebody.
+	// Client returns a client for a node's API that acts on behalf of the user named in by.
 	Client(node uint64, by string) (*api.Client, error)
-	// Answers reports whether a node is there.
+	// Answers reports whether a node is responding.
 	Answers(ctx context.Context, node uint64) bool
 }
 
-// Timing converts what the cluster has agreed on.
+// Timing converts the cluster's timing settings to their Raft form.
 func Timing(t config.Timing) replica.Timing {
 	return replica.Timing{Tick: time.Duration(t.Tick), ElectionTicks: t.Election, Lease: time.Duration(t.Lease), Drift: time.Duration(t.Drift)}
 }
 
-// segmentBytes is the size of a segment of the cluster's own log, whose entries are small
-// and few.
+// segmentBytes is the segment size of the cluster's log, whose entries are small and few.
 const segmentBytes = 4 << 20
 
-// maxEntryBytes leaves room for the log's own headers. The log fails on an entry that fits no
-// segment, so a larger command has to be refused before.
+// maxEntryBytes leaves space for the log's headers. The log fails on an entry that does not fit in
+// a segment, so a larger command must be rejected beforehand.
 const maxEntryBytes = segmentBytes - 64<<10
 
-// metaFile holds the replica's metadata within the folder of the cluster's state.
+// metaFile holds the replica's metadata in the cluster state directory.
 const metaFile = "replica.json"
 
-// Group is this node's part in the cluster's own raft group.
-type Group struct {
-	// Changes are signalled when the cluster's state has changed, or what this node does.
+// Member is this node's member of the cluster's Raft group.
+type Member struct {
+	// Changes is signaled when the cluster state or this node's activity changes.
 	Changes *wait.Changes
 
 	cfg     Config
@@ -83,11 +82,11 @@ type Group struct {
 	wal     *wal.Log
 	replica *replica.Replica
 	group   *transport.Group
-	// leading: this node leads and decides.
+	// leading is set while this node is the leader and ready to decide.
 	leading atomic.Bool
-	// leaderless is about this node's knowing of no leader.
-	leaderless clock.Lasting
-	// alone is set while this node is about to continue without all others.
+	// leaderless tracks how long this node has known no leader.
+	leaderless clock.Condition
+	// alone is set while this node is preparing to continue without all other nodes.
 	alone atomic.Pointer[alone]
 
 	commands commands
@@ -95,11 +94,11 @@ type Group struct {
 	waiter   *capacity.Waiter
 }
 
-// Open reads what this node knows of the cluster, until ctx ends. It takes part in the group only
-// after Join.
-func Open(ctx context.Context, c Config) (*Group, error) {
+// Open loads this node's stored cluster state. The member can be used until ctx is done, and
+// participates in the group only after Join.
+func Open(ctx context.Context, c Config) (*Member, error) {
 	dir := join.Dir(c.Data)
-	g := &Group{cfg: c, Changes: wait.NewChanges(), waiter: capacity.NewWaiter(ctx, c.Disk, c.Fail)}
+	g := &Member{cfg: c, Changes: wait.NewChanges(), waiter: capacity.NewWaiter(ctx, c.Disk, c.Fail)}
 	var err error
 	if g.machine, err = cluster.OpenMachine(vfs.OS(), cluster.Name(dir), func(*cluster.State) { g.Changes.Signal() }); err != nil {
 		return nil, err
@@ -110,12 +109,13 @@ func Open(ctx context.Context, c Config) (*Group, error) {
 	return g, g.loadAlone()
 }
 
-// Begun reports whether this node has ever heard anything of the cluster's group.
-func (g *Group) Begun() bool { return g.machine.Applied() > 0 || g.wal.LastIndex() > 0 }
+// Begun reports whether this node has ever received anything from the cluster's Raft group.
+func (g *Member) Begun() bool { return g.machine.Applied() > 0 || g.wal.LastIndex() > 0 }
 
-// Join makes this node's member of the group. Nothing happens before Start.
-func (g *Group) Join(t *transport.Transport, hints join.Hints) error {
-	// Before the state is here, only Init and Join know the timing that all nodes share.
+// Join creates this node's replica in the group. The replica is inactive until Start is called.
+func (g *Member) Join(t *transport.Transport, hints join.Hints) error {
+	// Until the state arrives, the shared timing is known only from the hints that Init and Join
+	// saved.
 	agreed := hints.Timing
 	if s := g.State(); s.ID != "" {
 		agreed = s.Timing
@@ -123,8 +123,8 @@ func (g *Group) Join(t *transport.Transport, hints join.Hints) error {
 	_, known := g.cfg.Ledger.Get(cluster.OwnGroup)
 	sm := machine{g.machine, g}
 	meta := g.waiter.Meta(replica.MetaFile{FS: vfs.OS(), Name: filepath.Join(join.Dir(g.cfg.Data), metaFile)})
-	member := replica.MemberID(g.cfg.Identity.Node) // in this group nodes have one part only
-	err := g.seize(sm, meta, member)
+	member := replica.MemberID(g.cfg.Identity.Node) // in this group a node has only one generation
+	err := g.forceQuorum(sm, meta, member)
 	if err != nil {
 		return err
 	}
@@ -153,57 +153,57 @@ func (g *Group) Join(t *transport.Transport, hints join.Hints) error {
 // join; it sends nothing before it is started.
 type groupLink struct{ *transport.Group }
 
-// Start has this node take part.
-func (g *Group) Start() {
+// Start starts this node's participation in the group.
+func (g *Member) Start() {
 	g.waiter.Begin()
 	g.replica.Start()
 }
 
-// State returns the cluster's state as far as this node knows it.
-func (g *Group) State() *cluster.State { return g.machine.State() }
+// State returns this node's view of the cluster state.
+func (g *Member) State() *cluster.State { return g.machine.State() }
 
 // Volume finds a volume by name.
-func (g *Group) Volume(name string) (*cluster.Volume, error) {
+func (g *Member) Volume(name string) (*cluster.Volume, error) {
 	v := g.State().Volume(name)
 	if v == nil {
-		return nil, api.Errorf(http.StatusNotFound, "there is no volume %q; `holdfast volume list` shows those there are", name)
+		return nil, api.Errorf(http.StatusNotFound, "volume %q not found; `holdfast volume list` shows all volumes", name)
 	}
 	return v, nil
 }
 
-// Applied returns the index that the state is of.
-func (g *Group) Applied() uint64 { return g.machine.Applied() }
+// Applied returns the index of the last entry applied to the state.
+func (g *Member) Applied() uint64 { return g.machine.Applied() }
 
-// Checkpoint saves the state, and returns its index; 0 if the disk is full.
-func (g *Group) Checkpoint(ctx context.Context) (uint64, error) {
+// Checkpoint saves the state and returns its index, or 0 if the disk is full.
+func (g *Member) Checkpoint(ctx context.Context) (uint64, error) {
 	return machine{g.machine, g}.Checkpoint(ctx)
 }
 
-// Status returns what raft knows.
-func (g *Group) Status() replica.Status { return g.replica.Status() }
+// Status returns the Raft status.
+func (g *Member) Status() replica.Status { return g.replica.Status() }
 
-// Member returns this node's member of the group.
-func (g *Group) Member() *replica.Replica { return g.replica }
+// Member returns the underlying Raft replica.
+func (g *Member) Member() *replica.Replica { return g.replica }
 
-// Leads reports whether this node leads the cluster, and decides.
-func (g *Group) Leads() bool { return g.leading.Load() }
+// Leads reports whether this node is the cluster leader and ready to decide.
+func (g *Member) Leads() bool { return g.leading.Load() }
 
-// ServingTerm returns the term in which this node decides, 0 if it does not.
-func (g *Group) ServingTerm() uint64 {
+// ServingTerm returns the term in which this node is the active leader, or 0 if it is not.
+func (g *Member) ServingTerm() uint64 {
 	if !g.Leads() {
 		return 0
 	}
 	return g.replica.ServingTerm()
 }
 
-// Leaderless returns for how long this node has known of no leader that has a majority.
-func (g *Group) Leaderless() time.Duration {
+// Leaderless returns how long this node has known no leader with a majority.
+func (g *Member) Leaderless() time.Duration {
 	st := g.replica.Status()
-	return g.leaderless.Note(st.Leader == 0 || st.Role == replica.RoleLeader && !st.Serving)
+	return g.leaderless.Observe(st.Leader == 0 || st.Role == replica.RoleLeader && !st.Serving)
 }
 
-// Close ends this node's part.
-func (g *Group) Close() error {
+// Close stops this node's member.
+func (g *Member) Close() error {
 	var errs []error
 	if g.replica != nil {
 		errs = append(errs, g.replica.Close())
@@ -217,38 +217,38 @@ func (g *Group) Close() error {
 	return errors.Join(append(errs, g.wal.Close())...)
 }
 
-// HandOver gives the lead up, if it is here.
-func (g *Group) HandOver(ctx context.Context) {
+// HandOver transfers leadership away if this node is the leader.
+func (g *Member) HandOver(ctx context.Context) {
 	if !g.replica.Serving() {
 		return
 	}
 	if len(g.replica.Voters()) == 1 {
-		return // there is nobody else
+		return // there is no other voter
 	}
-	// If it fails the others elect a leader when the lease has run out.
+	// If the transfer fails, the other nodes elect a leader when the lease expires.
 	if err := g.replica.Transfer(ctx, 0); err != nil {
-		g.cfg.Log.Info("the lead of the cluster was not handed over", "err", err)
+		g.cfg.Log.Info("failed to transfer cluster leadership", "err", err)
 	}
 }
 
-// event follows what raft says of the cluster's group.
-func (g *Group) event(e replica.Event) {
+// event handles Raft events of the cluster's group.
+func (g *Member) event(e replica.Event) {
 	switch e.Kind {
 	case replica.LeaderReady:
 		g.leading.Store(true)
-		g.cfg.Log.Info("this node leads the cluster now", "term", e.Term)
+		g.cfg.Log.Info("this node is now the cluster leader", "term", e.Term)
 	case replica.LeaderLost:
 		g.leading.Store(false)
 		g.commands.abandon()
 	}
-	if text := report.LapseText(e.Kind, g.cfg.Identity.Name, func() time.Time { return time.Time{} }); text != "" {
+	if text := report.RollbackText(e.Kind, g.cfg.Identity.Name, func() time.Time { return time.Time{} }); text != "" {
 		g.cfg.Note(cluster.Event{Kind: cluster.EventMember, Node: g.cfg.Identity.Name, Text: text})
 	}
 	g.Changes.Signal()
 }
 
 // applied is called for each entry that was applied.
-func (g *Group) applied(index uint64, entry, reply []byte, _ bool) {
+func (g *Member) applied(index uint64, entry, reply []byte, _ bool) {
 	var cmd struct {
 		ID string `json:"id"`
 	}
@@ -262,19 +262,19 @@ func (g *Group) applied(index uint64, entry, reply []byte, _ bool) {
 	g.commands.applied(cmd.ID, r, err == nil)
 }
 
-// ErrUnknownOutcome: the leader was lost while the command was on its way.
-var ErrUnknownOutcome = errors.New("the cluster's leader was lost on the way: look whether the change took effect (`holdfast events`) before trying again")
+// ErrUnknownOutcome indicates that the leader was lost while the command was in flight.
+var ErrUnknownOutcome = errors.New("the cluster's leader was lost during the request: check whether the change took effect (`holdfast events`) before trying again")
 
-// Propose executes a command, on the leader. One that is tried again, under its ID, takes effect
-// once, whoever led before.
-func (g *Group) Propose(ctx context.Context, cmd cluster.Command) (cluster.Result, error) {
+// Propose executes a command. It must be called on the leader. A command that is retried with the
+// same ID takes effect only once, even across leader changes.
+func (g *Member) Propose(ctx context.Context, cmd cluster.Command) (cluster.Result, error) {
 	cmd.Time = time.Now().UTC().Round(time.Millisecond)
 	if cmd.ID == "" {
 		cmd.ID = g.cfg.Clock.ID()
 	}
 	c, first := g.commands.begin(cmd.ID)
 	if first {
-		if err := g.enter(ctx, cmd); err != nil {
+		if err := g.submit(ctx, cmd); err != nil {
 			g.commands.drop(cmd.ID)
 			return cluster.Result{}, err
 		}
@@ -291,33 +291,33 @@ func (g *Group) Propose(ctx context.Context, cmd cluster.Command) (cluster.Resul
 }
 
 const (
-	// LeaderTimeout is how long a command waits for a leader of the cluster.
+	// LeaderTimeout is how long a command waits for the cluster to have a leader.
 	LeaderTimeout = 10 * time.Second
 	LeaderPoll    = 20 * time.Millisecond
-	// diskTimeout is how long this node's disk may hang before a command does not wait any more
-	// for what it does here.
+	// diskTimeout is how long this node's disk may hang before a command stops waiting to be
+	// applied locally.
 	diskTimeout = 300 * time.Millisecond
 )
 
-// Do executes a command wherever the leader is, and returns when this node has applied it.
-func (g *Group) Do(ctx context.Context, by string, cmd cluster.Command) (cluster.Result, error) {
+// Do executes a command on the current leader, and returns when this node has applied it.
+func (g *Member) Do(ctx context.Context, by string, cmd cluster.Command) (cluster.Result, error) {
 	limited, cancel := context.WithTimeout(ctx, LeaderTimeout)
 	defer cancel()
 	cmd.By = by
 	if cmd.ID == "" {
-		cmd.ID = g.cfg.Clock.ID() // the same at each try: it takes effect once
+		cmd.ID = g.cfg.Clock.ID() // reused for each attempt, so that the command takes effect once
 	}
 	for {
 		changed := g.Changes.Next()
 		r, err := g.try(limited, by, cmd)
 		var refused *api.Error
-		var unreached *peers.UnreachedError
+		var unreached *peers.UnreachableError
 		switch {
 		case err == nil:
 			return r, g.awaitIndex(limited, r.Index)
 		case errors.Is(err, replica.ErrNotLeader), errors.Is(err, replica.ErrTransferring):
 		case errors.As(err, &unreached): // there will be another leader
-		case errors.Is(err, ErrUnknownOutcome) && limited.Err() == nil: // the next one knows
+		case errors.Is(err, ErrUnknownOutcome) && limited.Err() == nil: // the next leader knows the outcome
 		case errors.As(err, &refused) && refused.Status == http.StatusServiceUnavailable:
 		default:
 			return r, err
@@ -329,16 +329,17 @@ func (g *Group) Do(ctx context.Context, by string, cmd cluster.Command) (cluster
 		case <-limited.Done():
 			t.Stop()
 			return r, api.Errorf(http.StatusServiceUnavailable,
-				"the cluster has no leader: most of its %d nodes must be up and reach each other before anything can be configured. Volumes whose own nodes are up are served meanwhile. If so many are lost for good, `holdfast recover` on a data node that is left goes on without them", len(g.State().Nodes))
+				"the cluster has no leader: a majority of its %d nodes must be up and able to reach each other before anything can be configured. Volumes whose own nodes are up are still served. If the nodes are permanently lost, run `holdfast recover` on a remaining data node to continue without them", len(g.State().Nodes))
 		}
 		t.Stop()
 	}
 }
 
-// try executes a command here, if this node leads, or at the leader.
-func (g *Group) try(ctx context.Context, by string, cmd cluster.Command) (cluster.Result, error) {
+// try executes a command locally if this node is the leader, and otherwise forwards it to the
+// leader.
+func (g *Member) try(ctx context.Context, by string, cmd cluster.Command) (cluster.Result, error) {
 	if g.State().ID == "" {
-		return cluster.Result{}, replica.ErrNotLeader // the cluster is just being made, or this node has just joined
+		return cluster.Result{}, replica.ErrNotLeader // the cluster is being created, or this node has just joined
 	}
 	if g.leading.Load() {
 		if e := cmd.GroupEnded; e != nil && e.How == cluster.EndingConfirmed {
@@ -359,9 +360,9 @@ func (g *Group) try(ctx context.Context, by string, cmd cluster.Command) (cluste
 	return c.Do(ctx, cmd)
 }
 
-// Made returns the state once there is one: a cluster that is being made, or a node that has just
-// joined, has none for a moment.
-func (g *Group) Made(ctx context.Context) (*cluster.State, error) {
+// AwaitState returns the state once it exists. There is briefly no state while the cluster is being
+// created or after this node has joined.
+func (g *Member) AwaitState(ctx context.Context) (*cluster.State, error) {
 	limited, cancel := context.WithTimeout(ctx, LeaderTimeout)
 	defer cancel()
 	for {
@@ -372,16 +373,16 @@ func (g *Group) Made(ctx context.Context) (*cluster.State, error) {
 		select {
 		case <-changed:
 		case <-limited.Done():
-			return nil, api.Errorf(http.StatusServiceUnavailable, "this node does not know the cluster yet: it must reach most of the other nodes; try again in a moment")
+			return nil, api.Errorf(http.StatusServiceUnavailable, "this node has not received the cluster state yet: it must reach most of the other nodes; try again in a moment")
 		}
 	}
 }
 
 // Leader returns the number of the node that leads the cluster, or 0.
-func (g *Group) Leader() uint64 { return g.replica.Status().Leader.Node() }
+func (g *Member) Leader() uint64 { return g.replica.Status().Leader.Node() }
 
 // awaitIndex waits until this node has applied an entry.
-func (g *Group) awaitIndex(ctx context.Context, index uint64) error {
+func (g *Member) awaitIndex(ctx context.Context, index uint64) error {
 	for {
 		changed := g.Changes.Next()
 		if g.machine.Applied() >= index {
@@ -394,26 +395,26 @@ func (g *Group) awaitIndex(ctx context.Context, index uint64) error {
 				return nil
 			}
 		case <-ctx.Done():
-			return nil // it took effect, which is what counts; this node is late
+			return nil // the command took effect; this node is merely behind
 		}
 	}
 }
 
-// machine is the cluster's state as its raft group takes it. A full disk does not end the
-// node: what is not saved now is in the log, and is saved later.
+// machine adapts the cluster state to Raft's state machine interface. A full disk does not stop the
+// node, because unsaved changes are in the log and are saved later.
 type machine struct {
 	*cluster.Machine
-	g *Group
+	g *Member
 }
 
-// Checkpoint implements replica.StateMachine. It returns 0 if the disk is full, even without the
-// ballast.
+// Checkpoint implements replica.StateMachine. It returns 0 if the disk is still full after the
+// ballast is released.
 func (m machine) Checkpoint(ctx context.Context) (uint64, error) {
 	index, err := m.Machine.Checkpoint(ctx)
 	if !capacity.IsFull(err) {
 		return index, err
 	}
-	m.g.cfg.Log.Error("THE DISK IS FULL: free space, or enlarge it. What this node keeps free for this is used now", "data", m.g.cfg.Data, "err", err)
+	m.g.cfg.Log.Error("the disk is full: free space or enlarge it. This node is now using the space it reserved for this case", "data", m.g.cfg.Data, "err", err)
 	if _, err := m.g.cfg.Disk.DropBallast(); err != nil {
 		return 0, err
 	}

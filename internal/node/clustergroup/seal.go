@@ -9,14 +9,14 @@ import (
 	"holdfast/internal/raft/replica"
 )
 
-// seal is what this node has sealed as the leader of the cluster's own group.
+// seal tracks the commands that this node has sealed as the cluster leader.
 type seal struct {
-	mu    sync.Mutex // those who propose take turns: counts rise in the log
-	count uint64     // that of the last command
+	mu    sync.Mutex // serializes proposals, so that counts increase in log order
+	count uint64     // count of the last command
 }
 
 // enter seals and proposes a command.
-func (g *Group) enter(ctx context.Context, cmd cluster.Command) error {
+func (g *Member) submit(ctx context.Context, cmd cluster.Command) error {
 	g.seal.mu.Lock()
 	defer g.seal.mu.Unlock()
 	s := g.State()
@@ -33,13 +33,13 @@ func (g *Group) enter(ctx context.Context, cmd cluster.Command) error {
 		entry = cluster.NewSealer(g.cfg.Identity.ClusterKey).Seal(entry)
 	}
 	if len(entry) > maxEntryBytes {
-		return fmt.Errorf("%w: the change has %d bytes, the limit is %d; make it in parts", replica.ErrTooLarge, len(entry), maxEntryBytes)
+		return fmt.Errorf("%w: the change is %d bytes and the limit is %d; split it into smaller changes", replica.ErrTooLarge, len(entry), maxEntryBytes)
 	}
 	return g.replica.Propose(ctx, entry)
 }
 
-// demandSeals has the cluster refuse commands from now on that no data node has sealed.
-func (g *Group) demandSeals(ctx context.Context) error {
+// requireSeals makes the cluster reject all future commands that are not sealed by a data node.
+func (g *Member) requireSeals(ctx context.Context) error {
 	if s := g.State(); len(s.SealedBy) > 0 {
 		return nil
 	}

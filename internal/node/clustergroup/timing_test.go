@@ -10,8 +10,7 @@ import (
 	"holdfast/internal/raft/replica"
 )
 
-// TestTiming checks that every timing that a cluster can be made with is one that a raft group can
-// work with.
+// TestTiming checks that a Raft group accepts every timing with which a cluster can be created.
 func TestTiming(t *testing.T) {
 	taken := 0
 	for _, tick := range []time.Duration{time.Millisecond, 20 * time.Millisecond, time.Second} {
@@ -27,7 +26,7 @@ func TestTiming(t *testing.T) {
 						continue
 					}
 					taken++
-					// Timing is looked at before the members are.
+					// The timing is validated before the members.
 					_, err := replica.NewCore(0, replica.CoreConfig{ID: 9, Peers: []uint64{1}, Timing: Timing(c)})
 					if err == nil || !strings.Contains(err.Error(), "not among the first members") {
 						t.Errorf("%s: %v", fmt.Sprintf("%+v", c), err)

@@ -21,22 +21,22 @@ import (
 	"holdfast/internal/storage/wal"
 )
 
-// clusterFile names the cluster whose volumes are in the folder. Another cluster would take their
-// numbers for those of its own volumes, or of some that it has deleted.
+// clusterFile identifies the cluster that owns the volumes in the directory. Another cluster would
+// mistake their numbers for its own current or deleted volumes.
 const clusterFile = "cluster.id"
 
-// errFilesGone is why a volume is not opened that would begin empty a second time.
-var errFilesGone = errors.New("its files are not on the group's storage: is that the right disk, and the right folder? If they are lost, delete the volume")
+// errFilesGone prevents a volume whose files are missing from starting empty a second time.
+var errFilesGone = errors.New("its files are not on the group's storage: check that this is the right disk and directory. If the files are lost, delete the volume")
 
-// errNotBegun is why a volume is not opened although nothing is wrong with the storage.
-var errNotBegun = errors.New("the cluster has not agreed that it begins")
+// errNotBegun indicates that a volume cannot be opened yet although its storage is healthy.
+var errNotBegun = errors.New("the cluster has not confirmed its start")
 
-// claim makes sure that the folder is this cluster's, and that no other process uses it.
+// claim ensures that the directory belongs to this cluster and that no other process is using it.
 func (s *storage) claim() (unlock func(), err error) {
-	if _, err := os.Stat(s.folder.Join(datadir.GroupMark)); err != nil {
-		return nil, fmt.Errorf("the service holdfast does not see the folder for volumes: may its user enter the folders above, and does it see what holdfast-groups mounts? (%w)", err)
+	if _, err := os.Stat(s.dir.Join(datadir.GroupMark)); err != nil {
+		return nil, fmt.Errorf("the holdfast service cannot access the volume directory: check that its user may enter the parent directories, and that it can see the mounts of holdfast-groups (%w)", err)
 	}
-	if unlock, err = s.folder.Lock(); err != nil {
+	if unlock, err = s.dir.Lock(); err != nil {
 		return nil, err
 	}
 	if err = s.checkCluster(); err == nil {
@@ -50,7 +50,7 @@ func (s *storage) claim() (unlock func(), err error) {
 }
 
 func (s *storage) checkCluster() error {
-	own, file := s.cfg.Host.State().ID, s.folder.Join(clusterFile)
+	own, file := s.cfg.Host.State().ID, s.dir.Join(clusterFile)
 	text, err := os.ReadFile(file)
 	if err != nil && !errors.Is(err, os.ErrNotExist) {
 		return err
@@ -58,17 +58,17 @@ func (s *storage) checkCluster() error {
 	if strings.TrimSpace(string(text)) == own {
 		return nil
 	}
-	volumes, err := s.folder.VolumeIDs()
+	volumes, err := s.dir.VolumeIDs()
 	if err != nil {
 		return err
 	}
 	if len(volumes) > 0 {
-		return errors.New("the folder has the volumes of another cluster, and is left as it is: name another one. `holdfast volume release --from` gets their files out")
+		return errors.New("the directory holds the volumes of another cluster and is left unchanged: choose another directory. `holdfast volume release --from` extracts their files")
 	}
 	return vfs.WriteFile(vfs.OS(), file, []byte(own+"\n"))
 }
 
-// open has a volume served. failed is why that could not be done the last time.
+// open starts serving a volume. failed is the error from the previous attempt.
 func (s *storage) open(v *cluster.Volume, failed error) error {
 	if volumeserver.Pausing(failed) {
 		return failed
@@ -78,7 +78,7 @@ func (s *storage) open(v *cluster.Volume, failed error) error {
 	}
 	c := s.cfg.Server(v)
 	c.Host, c.Disk, c.Caches, c.Transport = host{s.cfg.Host, s}, &s.disk, s.caches, nil
-	c.Dir, c.Failed, c.Fail = s.folder.Volume(v.Spec.Name, v.ID), failed, s.replicaFailed
+	c.Dir, c.Failed, c.Fail = s.dir.Volume(v.Spec.Name, v.ID), failed, s.replicaFailed
 	if err := s.find(v, c.Dir); err != nil {
 		return err
 	}
@@ -98,7 +98,7 @@ func (s *storage) open(v *cluster.Volume, failed error) error {
 	return nil
 }
 
-// find makes sure that dir has what this very volume goes on with, or begins with.
+// find ensures that dir holds this volume's existing or initial files.
 func (s *storage) find(v *cluster.Volume, dir string) error {
 	_, err := os.Stat(dir)
 	switch {
@@ -109,72 +109,73 @@ func (s *storage) find(v *cluster.Volume, dir string) error {
 	case v.Begun:
 		return errFilesGone
 	}
-	// The folder gets its stamp before its name, so that a power cut leaves none without.
-	from := s.folder.Join(datadir.Restored, v.Restored)
+	// Stamp the directory before renaming it, so that a power failure cannot leave it unstamped.
+	from := s.dir.Join(datadir.Restored, v.Restored)
 	if v.Restored == "" {
-		from = s.folder.Join(datadir.Restored, filepath.Base(dir))
+		from = s.dir.Join(datadir.Restored, filepath.Base(dir))
 		if err := os.MkdirAll(from, 0o700); err != nil {
 			return err
 		}
 	}
 	if err := datadir.SetStamp(from, v.Stamp()); err != nil {
-		return fmt.Errorf("fetch the files that it begins with: %w", err)
+		return fmt.Errorf("prepare its initial files: %w", err)
 	}
-	return s.folder.Fetch(from, dir)
+	return s.dir.MoveInto(from, dir)
 }
 
-// setBackFile is in the folder of a volume, and has the cluster.Volume.SetBack after which its
-// present life began.
-const setBackFile = "set-back"
+// rollbackFile, in a volume's directory, holds the cluster.Volume.SetBack value at which the
+// current epoch started.
+const rollbackFile = "set-back"
 
-// takeOver has a volume go on at this node: in a new life, if its storage has gone back in time.
+// takeOver resumes a volume on this node. It starts a new epoch if the storage was rolled back.
 func (s *storage) takeOver(v *cluster.Volume, f *volumeserver.CopyFiles) error {
-	if err := s.becomeMember(v, f); err != nil || v.SetBack == 0 {
+	if err := s.becomeMember(v, f); err != nil || v.RolledBack == 0 {
 		return err
 	}
-	file, want := filepath.Join(s.folder.Volume(v.Spec.Name, v.ID), setBackFile), fmt.Sprintln(v.SetBack)
+	file, want := filepath.Join(s.dir.Volume(v.Spec.Name, v.ID), rollbackFile), fmt.Sprintln(v.RolledBack)
 	if got, err := os.ReadFile(file); string(got) == want || err != nil && !errors.Is(err, os.ErrNotExist) {
 		return err
 	}
-	s.log.Warn("the volume may lack what was acknowledged: clients have to open their files anew", "volume", v.Spec.Name, "complete_until", volumeserver.CompleteUntil(f.Log))
+	s.log.Warn("the volume may be missing acknowledged writes: clients must reopen their files", "volume", v.Spec.Name, "complete_until", volumeserver.CompleteUntil(f.Log))
 	files := s.files(v)
-	if err := f.GoOnAnew([]replica.MemberID{files.Member}, files, s.cfg.NewLife(true)); err != nil {
+	if err := f.ContinueInNewEpoch([]replica.MemberID{files.Member}, files, s.cfg.NewEpoch(true)); err != nil {
 		return err
 	}
 	return vfs.WriteFile(vfs.OS(), file, []byte(want))
 }
 
-// becomeMember makes this node the only member of a volume's raft group.
+// becomeMember makes this node the only member of a volume's Raft group.
 func (s *storage) becomeMember(v *cluster.Volume, f *volumeserver.CopyFiles) error {
 	files := s.files(v)
 	switch had, err := f.HasMember(); {
 	case err != nil:
 		return err
 	case had, v.Begun:
-		// The files decide: a node that has just started may not know yet that it has begun them.
-		return f.GoOnWhole(files)
+		// Trust the files, because a node that has just started may not know yet that it
+		// initialized them.
+		return f.ContinueIntact(files)
 	case v.Restored == "":
 		return nil
 	case f.Volume.Applied() == 0:
-		return errors.New("the files that it begins with are not whole: delete the volume, and restore it again")
+		return errors.New("its initial files are incomplete: delete the volume and restore it again")
 	}
-	return f.BeginLog([]replica.MemberID{files.Member}, files)
+	return f.InitLog([]replica.MemberID{files.Member}, files)
 }
 
-// files is how those of a volume are marked while this node has them.
+// files returns the identity that marks a volume's files while this node holds them.
 func (s *storage) files(v *cluster.Volume) replica.Files {
 	return replica.Files{Group: s.cfg.Host.State().RaftName(v), Member: replica.MemberID(s.cfg.Self)}
 }
 
-// commandTimeout bounds one attempt to tell the cluster something.
+// commandTimeout limits one attempt to execute a cluster command.
 const commandTimeout = 5 * time.Second
 
-// noteBegun tells the cluster that a volume has its files, when a power cut cannot take them.
-func (s *storage) noteBegun(v *cluster.Volume) error {
-	if err := vfs.WriteFile(vfs.OS(), filepath.Join(s.folder.Volume(v.Spec.Name, v.ID), datadir.HandleFile), fmt.Appendln(nil, v.Handle)); err != nil {
+// reportStarted makes a volume's files durable and then notifies the cluster that they exist.
+func (s *storage) reportStarted(v *cluster.Volume) error {
+	if err := vfs.WriteFile(vfs.OS(), filepath.Join(s.dir.Volume(v.Spec.Name, v.ID), datadir.HandleFile), fmt.Appendln(nil, v.Handle)); err != nil {
 		return err
 	}
-	for _, dir := range []string{s.folder.Join(datadir.Volumes), s.folder.Path} {
+	for _, dir := range []string{s.dir.Join(datadir.Volumes), s.dir.Path} {
 		if err := vfs.OS().SyncDir(dir); err != nil {
 			return err
 		}
@@ -188,8 +189,9 @@ func (s *storage) noteBegun(v *cluster.Volume) error {
 	return nil
 }
 
-// dropDeleted ends the volumes that the cluster has deleted, also while the group ran nowhere. That
-// it does not know a volume is not enough: it may have forgotten it. What stays is a fault.
+// dropDeleted removes the volumes that the cluster has deleted, including while the group was not
+// running. It is not enough that the cluster does not know a volume, because it may have forgotten
+// it. Any remaining directory is reported as a fault.
 func (s *storage) dropDeleted(state *cluster.State) (faults []api.Fault) {
 	s.closeDeleted(state)
 	stuck := func(err error) {
@@ -201,32 +203,32 @@ func (s *storage) dropDeleted(state *cluster.State) (faults []api.Fault) {
 	for i := range state.Volumes {
 		known[state.Volumes[i].Stamp()], left[state.Volumes[i].Left] = true, true
 	}
-	names, err := s.folder.VolumeFolders()
+	names, err := s.dir.VolumeDirs()
 	stuck(err)
 	var unknown []string
 	for _, name := range names {
-		dir := s.folder.Join(datadir.Volumes, name)
+		dir := s.dir.Join(datadir.Volumes, name)
 		switch stamp, err := datadir.Stamp(dir); {
 		case err != nil:
 			stuck(err)
 		case known[stamp]:
 		case left[stamp] && stamp != "":
-			_, err := s.folder.Keep(dir, time.Now())
+			_, err := s.dir.Keep(dir, time.Now())
 			stuck(err)
-		case slices.Contains(state.Deleted, stamp) && strings.HasPrefix(stamp, name+" "): // not a person's copy
+		case slices.Contains(state.Deleted, stamp) && strings.HasPrefix(stamp, name+" "): // not a copy made by an administrator
 			stuck(s.drop(dir))
 		default:
 			unknown = append(unknown, name)
 		}
 	}
-	stuck(s.folder.EmptyTrash(s.ctx, s.work.Go))
+	stuck(s.dir.EmptyTrash(s.ctx, s.work.Go))
 	if len(unknown) > 0 {
 		faults = append(faults, api.Fault{Kind: api.FaultStray, Detail: fmt.Sprintf("group %s: %s", s.group, strings.Join(unknown, ", "))})
 	}
 	return faults
 }
 
-// closeDeleted stops serving the volumes that the cluster does not have.
+// closeDeleted stops serving the volumes that are no longer in the cluster state.
 func (s *storage) closeDeleted(state *cluster.State) {
 	var gone []*volumeserver.Server
 	s.mu.Lock()
@@ -239,26 +241,27 @@ func (s *storage) closeDeleted(state *cluster.State) {
 	s.mu.Unlock()
 	for _, server := range gone {
 		if err := server.Close(); err != nil {
-			s.log.Warn("a volume that is being deleted did not close in order", "volume", server.Name(), "err", err)
+			s.log.Warn("failed to close a volume that is being deleted", "volume", server.Name(), "err", err)
 		}
 		s.cfg.Changes.Signal()
 	}
 }
 
 func (s *storage) drop(dir string) error {
-	if released, err := s.folder.Release(dir); released || err != nil {
+	if released, err := s.dir.Release(dir); released || err != nil {
 		return err
 	}
-	return s.folder.ToTrash(dir, filepath.Base(dir))
+	return s.dir.ToTrash(dir, filepath.Base(dir))
 }
 
-// host is the node as the servers of these volumes see it: with the storage for its disk.
+// host is the view of the node that these volumes' servers use, with the group's storage as its
+// disk.
 type host struct {
 	volumeserver.Host
 	s *storage
 }
 
-func (h host) Trash(dir, name string) error { return h.s.folder.ToTrash(dir, name) }
+func (h host) Trash(dir, name string) error { return h.s.dir.ToTrash(dir, name) }
 
 func (h host) Logs() []wal.Stats {
 	var all []wal.Stats

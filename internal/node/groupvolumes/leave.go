@@ -17,33 +17,35 @@ import (
 	"holdfast/internal/storage/vfs"
 )
 
-// leavingFile is in the folder of a volume from before the cluster is told to go on with another
-// copy. What clients wrote here after that would be lost. So the folder is served again only after
-// cluster.VolumeBegun, which makes the cluster refuse the other command if that is still to come.
+// leavingFile is created in a volume's directory before the cluster is asked to switch to another
+// copy. Any later client writes to this directory would be lost. The directory is therefore served
+// again only after cluster.VolumeBegun, which makes the cluster reject the switch if it is still
+// pending.
 const leavingFile = "leaving"
 
-// Leave makes a replicated volume of one that is served here, with so many copies. The first is in
-// this node's data folder. Clients notice a pause. If it fails, the volume stays where it was.
-func (k *Keeper) Leave(ctx context.Context, by string, v *cluster.Volume, copies int) error {
+// Leave converts a volume that is served here into a replicated volume with the given number of
+// replicas. The first replica is placed in this node's data directory. Clients notice a pause. On
+// failure, the volume stays where it was.
+func (k *Manager) Leave(ctx context.Context, by string, v *cluster.Volume, copies int) error {
 	for _, s := range k.all() {
 		if s.group != v.Spec.Group {
 			continue
 		}
 		if !s.leaving.TryLock() {
-			return api.Errorf(http.StatusConflict, "a volume of group %s is being copied already: wait until that has ended", s.group)
+			return api.Errorf(http.StatusConflict, "a volume of group %s is already being copied: wait until that has finished", s.group)
 		}
 		defer s.leaving.Unlock()
 		if server, _ := s.server(v.ID); server != nil {
 			return s.users.Do(ctx, func(ctx context.Context) error { return s.leave(ctx, by, server, v, copies) })
 		}
 	}
-	return api.Errorf(http.StatusConflict, "volume %s is not served here any more: try again", v.Spec.Name)
+	return api.Errorf(http.StatusConflict, "volume %s is no longer served on this node: try again", v.Spec.Name)
 }
 
 func (s *storage) leave(ctx context.Context, by string, server *volumeserver.Server, v *cluster.Volume, copies int) (err error) {
 	left := cluster.VolumeLeft{Volume: v.ID, Epoch: s.epoch, Copies: copies, Restored: fmt.Sprintf("%s-%d", v.Spec.Name, v.ID)}
 	to := s.cfg.Data.Join(datadir.Restored, left.Restored)
-	// As the volume is served here, an earlier attempt has come to nothing.
+	// The volume is still served here, so any earlier attempt has failed.
 	if err := errors.Join(os.RemoveAll(to), vfs.MkdirDurable(vfs.OS(), to)); err != nil {
 		return err
 	}
@@ -58,12 +60,12 @@ func (s *storage) leave(ctx context.Context, by string, server *volumeserver.Ser
 		return err
 	}
 	closeTwin := sync.OnceValue(twin.Close)
-	defer func() { _ = closeTwin() }() // where it matters, it is checked below
-	if err := approach(ctx, twin, server); err != nil {
+	defer func() { _ = closeTwin() }() // the error is checked below where it matters
+	if err := precopy(ctx, twin, server); err != nil {
 		return err
 	}
 	return s.whileClosed(ctx, v.ID, func(v *cluster.Volume) error {
-		from := &volumeserver.StoredCopy{Handle: v.Handle, Volume: v.Spec.Name, Dir: s.folder.Volume(v.Spec.Name, v.ID), SegmentBytes: s.cfg.Server(v).SegmentBytes, Log: s.log}
+		from := &volumeserver.StoredCopy{Handle: v.Handle, Volume: v.Spec.Name, Dir: s.dir.Volume(v.Spec.Name, v.ID), SegmentBytes: s.cfg.Server(v).SegmentBytes, Log: s.log}
 		if err := errors.Join(twin.Complete(ctx, from), closeTwin(), vfs.OS().SyncDir(to)); err != nil {
 			return err
 		}
@@ -81,10 +83,11 @@ func (s *storage) leave(ctx context.Context, by string, server *volumeserver.Ser
 	})
 }
 
-// approach copies while clients work, as long as that halves what is left to do.
-func approach(ctx context.Context, twin *volumeserver.Twin, server *volumeserver.Server) error {
+// precopy copies the volume while clients are working, for as long as each pass halves the
+// remaining data.
+func precopy(ctx context.Context, twin *volumeserver.Twin, server *volumeserver.Server) error {
 	for last := int64(math.MaxInt64); ; {
-		bytes, err := twin.Approach(ctx, server)
+		bytes, err := twin.Precopy(ctx, server)
 		if err != nil || bytes >= last/2 {
 			return err
 		}
@@ -92,15 +95,15 @@ func approach(ctx context.Context, twin *volumeserver.Twin, server *volumeserver
 	}
 }
 
-// whileClosed closes a volume, and calls do. Afterwards it is opened again, if it is still the
-// group's.
+// whileClosed closes a volume and calls do. The volume is reopened afterward if it still belongs to
+// the group.
 func (s *storage) whileClosed(ctx context.Context, id uint32, do func(v *cluster.Volume) error) error {
 	done := make(chan error, 1)
 	job := func() error {
 		v := s.cfg.Host.State().VolumeByID(id)
 		server, _ := s.server(id)
 		if v == nil || server == nil {
-			return errors.New("it was deleted meanwhile")
+			return errors.New("it was deleted in the meantime")
 		}
 		s.mu.Lock()
 		delete(s.servers, id)
@@ -120,13 +123,13 @@ func (s *storage) whileClosed(ctx context.Context, id uint32, do func(v *cluster
 	}
 }
 
-// begin makes sure that the cluster takes the files in dir for the volume's.
+// begin ensures that the cluster recognizes the files in dir as the volume's files.
 func (s *storage) begin(v *cluster.Volume, dir string) error {
 	mark := filepath.Join(dir, leavingFile)
 	if _, err := os.Lstat(mark); v.Begun && errors.Is(err, os.ErrNotExist) {
 		return nil
 	}
-	if err := s.noteBegun(v); err != nil {
+	if err := s.reportStarted(v); err != nil {
 		return err
 	}
 	return os.RemoveAll(mark)

@@ -22,16 +22,16 @@ import (
 	"holdfast/internal/storage/vfs"
 )
 
-// retryEvery is how soon it is tried again to open a volume.
-const retryEvery = 2 * time.Second
+// retryInterval is the delay between attempts to open a volume.
+const retryInterval = 2 * time.Second
 
-// storage is the folder of one group's volumes, from when it is opened here to when it is closed.
+// storage represents the directory of one group's volumes while it is open on this node.
 type storage struct {
 	cfg    *Config
 	group  string
 	epoch  uint64
 	log    *slog.Logger
-	folder datadir.Folder
+	dir    datadir.Dir
 	disk   capacity.Disk
 	caches *volumeserver.Caches
 	ticks  replica.Ticks
@@ -39,20 +39,20 @@ type storage struct {
 	work   sync.WaitGroup
 
 	jobs    chan func() // for the goroutine that opens and closes volumes
-	leaving sync.Mutex  // held while a volume leaves the storage
+	leaving sync.Mutex  // held while a volume is leaving the storage
 
-	ctx     context.Context // ends when it is to be closed
+	ctx     context.Context // canceled when the storage must close
 	stop    context.CancelFunc
-	opened  atomic.Bool // the volumes that could be opened have begun to serve
+	opened  atomic.Bool // all volumes that could be opened are serving
 	closed  chan struct{}
 	failure atomic.Pointer[error]
-	// pulse and closing are when these began, while they last.
-	pulse, closing atomic.Pointer[time.Time]
+	// probing and closing hold the start times of a probe or close in progress.
+	probing, closing atomic.Pointer[time.Time]
 
 	mu      sync.Mutex
 	servers map[uint32]*volumeserver.Server
-	broken  map[uint32]error // why volumes could not be opened
-	faults  []api.Fault      // of folders that no volume has
+	broken  map[uint32]error // errors of volumes that failed to open
+	faults  []api.Fault      // for directories that belong to no volume
 }
 
 func newStorage(ctx context.Context, cfg *Config, group string, o api.StorageOrder) *storage {
@@ -60,8 +60,8 @@ func newStorage(ctx context.Context, cfg *Config, group string, o api.StorageOrd
 		cfg: cfg, group: group, epoch: o.Epoch, log: cfg.Log.With("group", group), users: wait.NewUsers(), closed: make(chan struct{}),
 		servers: map[uint32]*volumeserver.Server{}, broken: map[uint32]error{}, jobs: make(chan func()),
 	}
-	s.folder.Path, s.folder.Log = o.Folder, s.log
-	s.disk.Data, s.disk.Log, s.disk.TidyLogs = o.Folder, s.log, s.tidyLogs
+	s.dir.Path, s.dir.Log = o.Dir, s.log
+	s.disk.Data, s.disk.Log, s.disk.CompactLogs = o.Dir, s.log, s.compactLogs
 	s.ctx, s.stop = context.WithCancel(ctx)
 	return s
 }
@@ -81,34 +81,35 @@ func (s *storage) state() api.StorageState {
 	return api.StorageOpening
 }
 
-// fail gives the storage up, unless err is nil.
+// fail releases the storage, unless err is nil.
 func (s *storage) fail(err error) {
 	if err != nil && s.failure.CompareAndSwap(nil, &err) {
-		s.log.Error("this node gives up the storage of a group", "err", err)
+		s.log.Error("this node is releasing the storage of a group", "err", err)
 		s.stop()
 	}
 }
 
-// ofStorage reports whether a replica's failure is one of the storage, rather than of its volume.
-func ofStorage(err error) bool {
+// isStorageFailure reports whether a replica's failure was caused by the storage rather than by its
+// volume.
+func isStorageFailure(err error) bool {
 	return volumeserver.DiskFailed(err) || errors.Is(err, replica.ErrNotDurable) && !vfs.Exhausted(err)
 }
 
-// replicaFailed gives up the storage if it is at fault. Otherwise only that volume stops: it would
-// fail on the next node, too.
+// replicaFailed releases the storage if it is at fault. Otherwise only the volume stops, because it
+// would fail on the next node too.
 func (s *storage) replicaFailed(err error) {
-	if ofStorage(err) {
+	if isStorageFailure(err) {
 		s.fail(err)
 	}
 	s.cfg.Changes.Signal() // for stopFailed
 }
 
-// stopFailed closes the volumes that have failed; reconcile opens them again later.
+// stopFailed closes the volumes that have failed. reconcile reopens them later.
 func (s *storage) stopFailed() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for id, server := range s.servers {
-		if err := server.Raft().Failure(); err != nil && !ofStorage(err) {
+		if err := server.Raft().Failure(); err != nil && !isStorageFailure(err) {
 			delete(s.servers, id)
 			s.broken[id] = volumeserver.Stop(server, err, s.log.With("volume", server.Name()), s.work.Go)
 		}
@@ -127,19 +128,19 @@ func (s *storage) server(id uint32) (*volumeserver.Server, error) {
 	return s.servers[id], s.broken[id]
 }
 
-func (s *storage) tidyLogs() {
+func (s *storage) compactLogs() {
 	for _, server := range s.allServers() {
-		server.TidyLog()
+		server.CompactLog()
 	}
 }
 
-// run serves the volumes until the storage is to be closed.
+// run serves the volumes until the storage must close.
 func (s *storage) run() {
 	defer s.cfg.Changes.Signal()
 	defer close(s.closed)
 	defer s.stop()
-	// The cluster's leader has told the machine, and this node may not have heard yet. An older
-	// state would take a volume that has begun for a new one.
+	// The cluster leader has instructed the machine, but this node's state may still be behind.
+	// With an older state, a volume that has already started would be mistaken for a new volume.
 	s.await(func(g *cluster.FailoverGroup) bool { return g != nil && g.Epoch >= s.epoch })
 	if state := s.cfg.Host.State(); s.ctx.Err() != nil || s.lost(state.FailoverGroup(s.group)) {
 		return
@@ -152,18 +153,18 @@ func (s *storage) run() {
 	defer unlock()
 	s.caches = volumeserver.NewCaches(s.cfg.CacheBytes)
 	s.work.Go(s.leaveAtEnd)
-	s.work.Go(s.feelPulse)
+	s.work.Go(s.probeDisk)
 	s.follow()
 	s.close()
 	s.closing.Store(nil)
 }
 
-// lost reports whether the group is not this node's any more.
+// lost reports whether this node no longer holds the group.
 func (s *storage) lost(g *cluster.FailoverGroup) bool {
 	return g == nil || g.Epoch != s.epoch || g.Holder != s.cfg.Self
 }
 
-// await waits until the group is so, or the storage is to be closed.
+// await waits until the group satisfies a condition or the storage must close.
 func (s *storage) await(is func(g *cluster.FailoverGroup) bool) {
 	for s.ctx.Err() == nil {
 		changed := s.cfg.Changes.Next()
@@ -177,7 +178,8 @@ func (s *storage) await(is func(g *cluster.FailoverGroup) bool) {
 	}
 }
 
-// leaveAtEnd gives up addresses and clients when it is time, whatever the disk keeps run doing.
+// leaveAtEnd releases addresses and clients when the storage must close, even if run is blocked on
+// the disk.
 func (s *storage) leaveAtEnd() {
 	s.await(s.lost)
 	s.stop()
@@ -188,9 +190,9 @@ func (s *storage) leaveAtEnd() {
 	}
 }
 
-// follow keeps the volumes as the cluster's state says.
+// follow reconciles the volumes with the cluster state.
 func (s *storage) follow() {
-	t := time.NewTicker(retryEvery)
+	t := time.NewTicker(retryInterval)
 	defer t.Stop()
 	var seen *cluster.State
 	for s.ctx.Err() == nil {
@@ -210,7 +212,7 @@ func (s *storage) follow() {
 		case <-t.C:
 			seen = nil
 			if err := s.disk.KeepBallast(); err != nil {
-				s.log.Info("it is tried again", "err", err)
+				s.log.Info("failed to create the ballast; retrying", "err", err)
 			}
 		}
 	}
@@ -230,7 +232,7 @@ func (s *storage) reconcile(state *cluster.State) {
 		} else if err := s.open(v, failed); err != nil && s.ctx.Err() == nil {
 			broken[v.ID] = err
 			if failed == nil || failed.Error() != err.Error() {
-				s.log.Error("a volume cannot be opened", "volume", v.Spec.Name, "err", err)
+				s.log.Error("failed to open a volume", "volume", v.Spec.Name, "err", err)
 			}
 		}
 	}
@@ -238,13 +240,14 @@ func (s *storage) reconcile(state *cluster.State) {
 	s.broken, s.faults = broken, faults
 	s.mu.Unlock()
 	if !s.opened.Load() && len(s.allServers()) == 0 {
-		s.fail(hopeless(state, broken))
+		s.fail(failoverReason(state, broken))
 	}
 }
 
-// hopeless says why another node should try, where this one could open none of the volumes. A disk
-// that is full is so everywhere, and has to stay mounted for somebody to make room.
-func hopeless(state *cluster.State, broken map[uint32]error) error {
+// failoverReason returns the reason why another node should try, after this node has failed to open
+// any volume. A full disk is no reason, because it is full on every node and must stay mounted for
+// an administrator to free space.
+func failoverReason(state *cluster.State, broken map[uint32]error) error {
 	for _, id := range slices.Sorted(maps.Keys(broken)) {
 		if v := state.VolumeByID(id); v.Begun && !capacity.IsFull(broken[id]) && !vfs.Exhausted(broken[id]) && !volumeserver.Pausing(broken[id]) && !errors.Is(broken[id], errNotBegun) {
 			return fmt.Errorf("volume %s: %w", v.Spec.Name, broken[id])
@@ -253,7 +256,7 @@ func hopeless(state *cluster.State, broken map[uint32]error) error {
 	return nil
 }
 
-// noteOpened lets the group go on with its list when clients are served.
+// noteOpened lets the group continue with its list once clients are being served.
 func (s *storage) noteOpened() {
 	if !s.opened.Load() && !slices.ContainsFunc(s.allServers(), func(v *volumeserver.Server) bool { return !v.IsServing() }) {
 		s.opened.Store(true)
@@ -263,7 +266,7 @@ func (s *storage) noteOpened() {
 
 // close closes every file that this process has on the storage.
 func (s *storage) close() {
-	s.users.End(api.Errorf(http.StatusServiceUnavailable, "group %s leaves this node: try again when it runs", s.group))
+	s.users.End(api.Errorf(http.StatusServiceUnavailable, "group %s is leaving this node: try again when it is running", s.group))
 	s.work.Wait()
 	all := s.allServers()
 	s.mu.Lock()

@@ -14,35 +14,34 @@ import (
 	"holdfast/internal/raft/replica"
 )
 
-// doubtLasts is for how long a node that takes the lead over stands by it that the address did not
-// answer it before. By then another one has asked it here, and tells for itself.
-const doubtLasts = 3 * time.Second
+// suspicionTimeout is how long a new leader keeps reporting that the address did not respond before
+// it took over. By then another node has probed the address here and reports its own result.
+const suspicionTimeout = 3 * time.Second
 
-// addressCheck is what comes of asking one of a volume's addresses as a client does, while another
-// node leads. It outlasts a change of the leader: clients that wait do so until they get an answer,
-// not until somebody else is to give it.
+// addressCheck holds the results of probing one of a volume's addresses as a client would, while
+// another node leads. It survives leader changes, because clients keep waiting until they get a
+// response, regardless of which node leads.
 type addressCheck struct {
 	mu        sync.Mutex
-	questions reach.Questions
-	// since is when the first of the answers came that have come without a gap, or from when on
-	// there was none.
+	questions reach.ProbeHistory
+	// since is the start of the current run of answered or unanswered probes.
 	since    time.Time
-	answered bool // the last question
-	ever     bool // one of the questions
+	answered bool // the last probe was answered
+	ever     bool // at least one probe was answered
 	last     time.Time
 	problem  string
-	leads    time.Time // since when this node leads itself; zero if it does not
+	leads    time.Time // when this node became leader; zero if it is not the leader
 }
 
-// begin forgets what was: this node could not tell, or begins to ask.
-func (q *addressCheck) begin() {
+// reset discards earlier results, because they were inconclusive or because probing is starting.
+func (q *addressCheck) reset() {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	q.questions, q.since, q.leads = reach.Questions{}, time.Now(), time.Time{}
+	q.questions, q.since, q.leads = reach.ProbeHistory{}, time.Now(), time.Time{}
 	q.answered, q.ever = false, false
 }
 
-// lead notes that this node leads itself, so that it cannot ask.
+// lead records that this node is the leader and therefore cannot probe.
 func (q *addressCheck) lead() {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -51,19 +50,18 @@ func (q *addressCheck) lead() {
 	}
 }
 
-// note takes what came of a question, and reports whether that changes what the questions amount
-// to.
-func (q *addressCheck) note(err error) bool {
+// record records the result of a probe and reports whether the overall result changed.
+func (q *addressCheck) record(err error) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	was, now := q.questions.Answer(), time.Now()
 	switch {
 	case err != nil && q.answered:
-		q.since = q.last // clients may have waited from then on
+		q.since = q.last // clients may have been waiting since then
 	case err == nil && !q.answered:
 		q.since = now
 	}
-	q.questions.Note(err == nil)
+	q.questions.Record(err == nil)
 	q.answered, q.ever, q.last, q.problem = err == nil, q.ever || err == nil, now, ""
 	if err != nil {
 		q.problem = err.Error()
@@ -71,7 +69,7 @@ func (q *addressCheck) note(err error) bool {
 	return q.questions.Answer() != was
 }
 
-// get returns what the questions amount to for the leader, which is another node.
+// get returns the overall result to report to the leader, which is another node.
 func (q *addressCheck) get() reach.Answer {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -81,15 +79,15 @@ func (q *addressCheck) get() reach.Answer {
 	return q.questions.Answer()
 }
 
-// doubts reports whether this node, which leads, got no answer before it did, and nobody can have
-// told yet whether that is over.
-func (q *addressCheck) doubts() bool {
+// suspect reports whether this node is the leader, got no response before it took over, and no
+// other node can have confirmed a recovery yet.
+func (q *addressCheck) suspect() bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	return !q.leads.IsZero() && time.Since(q.leads) < doubtLasts && q.questions.Answer() == reach.Silent
+	return !q.leads.IsZero() && time.Since(q.leads) < suspicionTimeout && q.questions.Answer() == reach.Silent
 }
 
-// status is for people what the questions amount to.
+// status returns the overall result for display.
 func (q *addressCheck) status(by, address string) api.Answer {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -98,34 +96,33 @@ func (q *addressCheck) status(by, address string) api.Answer {
 	}
 }
 
-// Answers are what this node got from the volume's addresses, for status, without those that it has
-// not asked, or where it is itself what is cut off. A leader tells of its clients, who get answers
-// or do not.
+// Answers returns the results of probing the volume's addresses, for the status. It omits addresses
+// that were not probed or from whose network this node is cut off. A leader reports whether its
+// clients are getting responses.
 func (m *Monitor) Answers() []api.Answer {
 	var all []api.Answer
 	name, leads := m.Name, m.server.IsServing()
 	for i, n := range *m.networks.Load() {
 		address := n.at.Addr.String()
 		switch {
-		case n.lacks.Load() != 0:
+		case n.obstacles.Load() != 0:
 		case leads && i == 0 && m.clientsServed.Load():
 			all = append(all, api.Answer{By: name, Address: address, OK: true})
-		case leads && n.check.doubts() && m.canBeAsked(), !leads && n.check.get() != reach.NotAsked:
+		case leads && n.check.suspect() && m.canBeAsked(), !leads && n.check.get() != reach.NotAsked:
 			all = append(all, n.check.status(name, address))
 		}
 	}
 	return all
 }
 
-// doubts reports whether this node leads and has not been seen yet to answer, while the last leader
-// did not.
-func (m *Monitor) doubts() bool {
+// suspect reports whether this node is the leader and has not yet been seen to respond, after the
+// previous leader failed to respond.
+func (m *Monitor) suspect() bool {
 	networks := *m.networks.Load()
-	return len(networks) > 0 && networks[0].check.doubts()
+	return len(networks) > 0 && networks[0].check.suspect()
 }
 
-// canBeAsked reports whether another member is there that will ask this node, which leads, as
-// clients do.
+// canBeAsked reports whether another member is available to probe this leader as a client would.
 func (m *Monitor) canBeAsked() bool {
 	return slices.ContainsFunc(m.server.Status().Peers, func(p replica.PeerStatus) bool {
 		told, _ := peerreport.Decode(p.Report)
@@ -134,10 +131,10 @@ func (m *Monitor) canBeAsked() bool {
 	})
 }
 
-// ask asks the address until ctx ends.
+// ask probes the address until ctx is done.
 func (n *clientNetwork) ask(ctx context.Context) {
 	m := n.m
-	n.check.begin()
+	n.check.reset()
 	for ctx.Err() == nil {
 		leader, changed := m.server.Leader()
 		limited, stop := until(ctx, changed)
@@ -146,7 +143,7 @@ func (n *clientNetwork) ask(ctx context.Context) {
 			n.check.lead()
 			<-limited.Done()
 			if now, _ := m.server.Leader(); now != leader {
-				n.check.begin()
+				n.check.reset()
 			}
 		case 0:
 			<-limited.Done()
@@ -157,7 +154,8 @@ func (n *clientNetwork) ask(ctx context.Context) {
 	}
 }
 
-// until returns a context that ends with ctx or when a channel is closed. stop has to be called.
+// until returns a context that is done when ctx is done or the channel is closed. The caller must
+// call stop.
 func until(ctx context.Context, closed <-chan struct{}) (_ context.Context, stop func()) {
 	ctx, cancel := context.WithCancel(ctx)
 	var work sync.WaitGroup
@@ -174,39 +172,39 @@ func until(ctx context.Context, closed <-chan struct{}) (_ context.Context, stop
 	}
 }
 
-// askLeader asks another node until ctx ends, with its lead.
+// askLeader probes the leader until ctx is done, which happens when the leader changes.
 func (n *clientNetwork) askLeader(ctx context.Context) {
-	asker := reach.Asker{Address: n.at.Addr}
+	asker := reach.Prober{Address: n.at.Addr}
 	defer asker.Close()
 	for ctx.Err() == nil {
-		asked, pause := time.Now(), wait.UntilBeat(reach.AskEvery)
+		asked, pause := time.Now(), wait.UntilBeat(reach.ProbeInterval)
 		if !n.inside.Load() {
-			n.check.begin()
-		} else if !n.question(ctx, &asker) {
-			pause = reach.AskEvery // questions in vain are counted, and stand for a time
+			n.check.reset()
+		} else if !n.probe(ctx, &asker) {
+			pause = reach.ProbeInterval // failed probes are counted, and the count represents elapsed time
 		}
 		wait.Pause(ctx, time.Until(asked.Add(pause)))
 	}
 }
 
-// question asks once, and reports whether there was an answer. That there is none counts only where
-// this node reaches others in the network: without them its own cable may be out, or have been
-// plugged in a moment ago.
-func (n *clientNetwork) question(ctx context.Context, asker *reach.Asker) bool {
+// probe sends one probe and reports whether it was answered. A failure counts only if this node can
+// reach other hosts on the network. Otherwise its own cable may be unplugged, or may just have been
+// plugged in.
+func (n *clientNetwork) probe(ctx context.Context, asker *reach.Prober) bool {
 	reached := n.reaches.Load()
 	asker.Device = *n.link.Load()
-	err := asker.Ask(ctx)
+	err := asker.Probe(ctx)
 	if err != nil && ctx.Err() == nil {
-		// Clients may have been told better than this machine who has the address.
-		if err := address.ForgetNeighbour(asker.Device, asker.Address.Addr()); err != nil {
-			n.m.Log.Debug("the next question may go to the wrong machine", "err", err)
+		// Clients may have a more recent neighbor entry for the address than this machine.
+		if err := address.ForgetNeighbor(asker.Device, asker.Address.Addr()); err != nil {
+			n.m.Log.Debug("the next probe may go to the wrong machine", "err", err)
 		}
 	}
 	switch {
 	case ctx.Err() != nil:
 	case err != nil && !(reached && n.reaches.Load()):
-		n.check.begin()
-	case n.check.note(err):
+		n.check.reset()
+	case n.check.record(err):
 		n.m.Wake()
 	}
 	return err == nil

@@ -8,7 +8,7 @@ import (
 	"holdfast/internal/network/address"
 )
 
-// attachment is how an interface is attached to a network.
+// attachment describes how an interface is attached to a network.
 type attachment struct {
 	own, gateways []netip.Addr
 	mtu           int
@@ -19,9 +19,10 @@ type attachmentKey struct {
 	network netip.Prefix
 }
 
-// attachment asks the kernel, once for all volumes that want to know at the same moment: it lists
-// the addresses and routes of all of them each time. changed: an earlier answer will not do.
-func (c *Neighbours) attachment(device string, network netip.Prefix, changed bool) attachment {
+// attachment queries the kernel. Concurrent requests from all volumes share one query, because the
+// kernel lists the addresses and routes of all volumes each time. If changed is set, a cached
+// result is not used.
+func (c *Neighbors) attachment(device string, network netip.Prefix, changed bool) attachment {
 	key := attachmentKey{device, network.Masked()}
 	c.mu.Lock()
 	recent := c.attachments[key]
@@ -36,7 +37,7 @@ func (c *Neighbours) attachment(device string, network netip.Prefix, changed boo
 	return recent.Get(func() attachment { return c.findAttachment(device, network) })
 }
 
-func (c *Neighbours) findAttachment(device string, network netip.Prefix) attachment {
+func (c *Neighbors) findAttachment(device string, network netip.Prefix) attachment {
 	link, err := net.InterfaceByName(device)
 	if err != nil {
 		return attachment{mtu: usualMTU}
@@ -51,7 +52,7 @@ func (c *Neighbours) findAttachment(device string, network netip.Prefix) attachm
 		}
 	}
 	if a.gateways, err = address.Gateways(device, network); err != nil {
-		c.log.Debug("the gateway is not known", "err", err)
+		c.log.Debug("failed to find the gateway", "err", err)
 	}
 	return a
 }

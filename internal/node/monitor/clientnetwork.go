@@ -16,38 +16,39 @@ import (
 	"holdfast/internal/node/peerreport"
 )
 
-// clientNetwork is the network that clients of one of the volume's addresses come by, as this node
-// sees it.
+// clientNetwork is this node's view of the network through which clients reach one of the volume's
+// addresses.
 type clientNetwork struct {
-	m     *Monitor
-	at    config.Mount
-	check addressCheck
-	stop  context.CancelFunc     // ends ask
-	lacks atomic.Uint64          // obstacles there
-	link  atomic.Pointer[string] // the interface towards the clients
-	// inside: the node has an address of its own in the network, so that it can ask as a client
-	// does.
+	m         *Monitor
+	at        config.Mount
+	check     addressCheck
+	stop      context.CancelFunc     // stops ask
+	obstacles atomic.Uint64          // obstacles on this network
+	link      atomic.Pointer[string] // the interface facing the clients
+	// inside is set if the node has its own address on the network, so that it can probe as a
+	// client would.
 	inside   atomic.Bool
 	required requiredHosts
 
-	// reaches: somebody in the network answered a moment ago.
+	// reaches is set if a host on the network responded recently.
 	reaches atomic.Bool
 
-	// What follows belongs to Monitor.Run.
+	// The remaining fields are owned by Monitor.Run.
 	network   *reach.Network
 	targets   []netip.Addr
 	near, far []pingTarget
 	jumbo     bool
 	own       []reach.ID
-	refreshed uint64    // at which beat of refreshEvery
-	of        string    // the interface that the targets were found for
-	met       bool      // somebody has answered since the interface came up
-	cut       time.Time // since when nobody answers; zero if somebody does
-	// onlyPartner is what asksOnlyPartner says of the targets.
+	refreshed uint64    // beat of refreshInterval at the last refresh
+	of        string    // the interface for which the targets were found
+	met       bool      // a host has responded since the interface came up
+	cut       time.Time // when hosts stopped responding; zero while any host responds
+	// onlyPartner caches the result of asksOnlyPartner for the targets.
 	onlyPartner bool
 }
 
-// newClientNetwork makes one that asks the address until ctx ends or end is called.
+// newClientNetwork returns a clientNetwork that probes the address until ctx is done or close is
+// called.
 func newClientNetwork(ctx context.Context, m *Monitor, at config.Mount) *clientNetwork {
 	n := &clientNetwork{m: m, at: at}
 	ctx, n.stop = context.WithCancel(ctx)
@@ -55,15 +56,15 @@ func newClientNetwork(ctx context.Context, m *Monitor, at config.Mount) *clientN
 	return n
 }
 
-// end asks nobody any more.
-func (n *clientNetwork) end() {
+// close stops all probing.
+func (n *clientNetwork) close() {
 	n.stop()
 	n.leaveNetwork()
 }
 
-// look finds out how this node is placed there. The channel is closed when the interfaces may have
-// changed.
-func (n *clientNetwork) look() (l reach.Leader, o peerreport.Obstacles, changed <-chan struct{}) {
+// assess determines this node's connectivity on the network. The channel is closed when the
+// interfaces may have changed.
+func (n *clientNetwork) assess() (l reach.Leader, o peerreport.Obstacles, changed <-chan struct{}) {
 	link, changed, err := n.m.Host.Interface(n.at.Prefix, n.at.Device)
 	l.Up = true
 	var none *address.DeviceError
@@ -84,13 +85,13 @@ func (n *clientNetwork) look() (l reach.Leader, o peerreport.Obstacles, changed 
 	if n.met && len(l.Reached)+len(l.Doubtful) == 0 && !n.onlyPartner {
 		o |= peerreport.ObstacleAlone
 	}
-	n.lacks.Store(uint64(o))
+	n.obstacles.Store(uint64(o))
 	return l, o, changed
 }
 
-// wakeClients resets the connections of clients that were not heard while this node was cut off,
-// when it is not any more: otherwise they continue only when they send again, which takes them the
-// longer the longer it lasted.
+// wakeClients runs when this node is no longer cut off, and resets the connections of clients that
+// were silent in the meantime. Otherwise they would resume only at their next retransmission, whose
+// delay grows with the length of the outage.
 func (n *clientNetwork) wakeClients(reached bool) {
 	if !reached {
 		if n.cut.IsZero() {
@@ -108,22 +109,22 @@ func (n *clientNetwork) wakeClients(reached bool) {
 	n.cut = time.Time{}
 }
 
-// survey fills in whom this node reaches by an interface.
+// survey fills in the hosts that this node reaches through an interface.
 func (n *clientNetwork) survey(device string, l *reach.Leader) {
-	if beat, changed := wait.Beats(refreshEvery), device != n.of; changed || beat != n.refreshed {
+	if beat, changed := wait.Beats(refreshInterval), device != n.of; changed || beat != n.refreshed {
 		if changed {
 			n.leaveNetwork()
-			n.of, n.network = device, n.m.Neighbours.network(device)
+			n.of, n.network = device, n.m.Neighbors.network(device)
 			n.link.Store(&device)
 		}
 		n.refreshed = beat
-		n.refresh(n.m.Neighbours.attachment(device, n.at.Prefix, changed))
+		n.refresh(n.m.Neighbors.attachment(device, n.at.Prefix, changed))
 	}
 	l.Own = n.own
 	for _, ip := range n.mustAnswer() {
-		l.Must = append(l.Must, reach.IDOf(ip))
+		l.Required = append(l.Required, reach.IDOf(ip))
 	}
-	n.required.look(n.network, n.mustAnswer())
+	n.required.update(n.network, n.mustAnswer())
 	for _, ip := range n.targets {
 		id := reach.IDOf(ip)
 		switch n.network.State(ip) {
@@ -137,7 +138,7 @@ func (n *clientNetwork) survey(device string, l *reach.Leader) {
 	}
 }
 
-// refresh finds out whom to ask: the other nodes, the gateway, and some clients.
+// refresh selects the hosts to probe: the other nodes, the gateway, and some clients.
 func (n *clientNetwork) refresh(a attachment) {
 	m, prefix := n.m, n.at.Prefix
 	own := slices.DeleteFunc(slices.Clone(a.own), func(ip netip.Addr) bool { return ip == prefix.Addr() })
@@ -170,13 +171,13 @@ func (n *clientNetwork) refresh(a attachment) {
 	n.network.Want(n, n.targets)
 }
 
-// asksOnlyPartner reports whether a node of a pair has nobody to ask but the other one. Silence
-// then says nothing against this node, and must not make it wait longer before it fences.
+// asksOnlyPartner reports whether a node of a pair has no host to probe except its partner. Silence
+// is then no evidence against this node, and must not delay fencing.
 func asksOnlyPartner(pair bool, targets, peers []netip.Addr) bool {
 	return pair && !slices.ContainsFunc(targets, func(ip netip.Addr) bool { return !slices.Contains(peers, ip) })
 }
 
-// mustAnswer are the addresses in the network that the leader must reach.
+// mustAnswer returns the addresses on the network that the leader must reach.
 func (n *clientNetwork) mustAnswer() []netip.Addr {
 	var all []netip.Addr
 	for _, text := range n.m.server.Configured().MustAnswer {
@@ -187,7 +188,7 @@ func (n *clientNetwork) mustAnswer() []netip.Addr {
 	return all
 }
 
-// leaveNetwork asks the neighbours no more.
+// leaveNetwork stops probing the neighbors.
 func (n *clientNetwork) leaveNetwork() {
 	if n.network != nil {
 		n.network.Want(n, nil)

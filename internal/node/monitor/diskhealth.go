@@ -7,21 +7,21 @@ import (
 )
 
 const (
-	// DiskSlow is how long a write takes on a disk that is not one to serve from while there is
-	// another; diskFast is what it must come down to before it is one again.
+	// DiskSlow is the write latency at which a disk should not serve if another disk is available.
+	// diskFast is the latency to which it must drop before it qualifies again.
 	DiskSlow = 200 * time.Millisecond
 	diskFast = 50 * time.Millisecond
-	// reserveShare: a disk that was nearly full is so until it has the reserve and this part of it
-	// free.
+	// reserveShare sets the hysteresis for a nearly full disk, which counts as full until it has
+	// the reserve plus 1/reserveShare of the reserve free.
 	reserveShare = 4
 )
 
-// diskHealth is whether a node's disk is one to serve from. It changes its mind only when much has
-// changed, or volumes would go back and forth.
+// diskHealth tracks whether a node's disk is fit to serve from. It uses hysteresis so that volumes
+// do not move back and forth.
 type diskHealth struct{ slow, full bool }
 
-// look takes what a write takes, and the bytes that are free and that are to be kept free.
-func (d *diskHealth) look(takes time.Duration, free, reserve uint64) peerreport.Obstacles {
+// update takes the write latency, the free bytes and the reserve, and returns the disk's obstacles.
+func (d *diskHealth) update(takes time.Duration, free, reserve uint64) peerreport.Obstacles {
 	d.slow = takes >= DiskSlow || d.slow && takes > diskFast
 	d.full = free < reserve || d.full && free < reserve+reserve/reserveShare
 	var o peerreport.Obstacles

@@ -7,7 +7,7 @@ import (
 	"holdfast/internal/node/peerreport"
 )
 
-// TestDiskObstacles has a disk get worse and better again: what is near a limit changes nothing.
+// TestDiskObstacles degrades a disk and lets it recover. Values near a threshold change nothing.
 func TestDiskObstacles(t *testing.T) {
 	const reserve = 1000
 	var d diskHealth
@@ -23,7 +23,7 @@ func TestDiskObstacles(t *testing.T) {
 		{50 * time.Millisecond, 1250, 0},
 		{60 * time.Millisecond, 1249, 0},
 	} {
-		if got := d.look(tt.takes, tt.free, reserve); got != tt.want {
+		if got := d.update(tt.takes, tt.free, reserve); got != tt.want {
 			t.Errorf("step %d: obstacles %b, want %b", i, got, tt.want)
 		}
 	}

@@ -14,12 +14,12 @@ import (
 	"holdfast/internal/node/peerreport"
 )
 
-// describe says what obstacles of this node are.
+// describe returns a description of this node's obstacles.
 func (m *Monitor) describe(o peerreport.Obstacles) string {
 	name, mounts := m.Name, m.server.Configured().Mounts()
 	var all []string
 	for _, at := range mounts[1:] {
-		if text := m.Lacks(at); text != "" {
+		if text := m.Unreachable(at); text != "" {
 			all = append(all, text)
 			o &^= peerreport.ObstaclePart
 		}
@@ -30,13 +30,13 @@ func (m *Monitor) describe(o peerreport.Obstacles) string {
 	return strings.Join(all, ", and ")
 }
 
-// Faults are those of this replica, for status.
+// Faults returns this replica's faults, for the status.
 func (m *Monitor) Faults() []api.Fault {
 	o := m.Obstacles() &^ peerreport.ObstaclesDisk
 	if m.server.IsServing() {
-		o &^= peerreport.ObstaclesMild // the addresses' own status tells of the further networks
+		o &^= peerreport.ObstaclesMild // the status of each address covers the additional networks
 		if m.clientsHeard.Load() || len(m.server.Clients()) == 0 {
-			o &^= peerreport.ObstacleAlone // where no client was, nobody is missing
+			o &^= peerreport.ObstacleAlone // without clients, silence is not a fault
 		}
 	}
 	if o == 0 {
@@ -52,35 +52,35 @@ func (m *Monitor) Faults() []api.Fault {
 
 func (m *Monitor) notePath(fault string) {
 	m.path.Store(&fault)
-	m.pathLasts.Note(fault != "")
+	m.pathLasts.Observe(fault != "")
 }
 
-// PathFaults tells what is wrong between this node, which leads, and its clients.
+// PathFaults reports network faults between this leader and its clients.
 func (m *Monitor) PathFaults() []api.Fault {
 	if fault := m.path.Load(); fault != nil && *fault != "" {
-		return []api.Fault{{Kind: api.FaultClientPath, Node: m.Name, Detail: *fault, For: m.pathLasts.Note(true)}}
+		return []api.Fault{{Kind: api.FaultClientPath, Node: m.Name, Detail: *fault, For: m.pathLasts.Observe(true)}}
 	}
 	return nil
 }
 
-// PortTaken says who has a port on this node.
+// PortTaken describes which program is using a port on this node.
 func PortTaken(node string, at netip.AddrPort) string {
 	owner := doctor.PortOwner(at)
 	if owner == "" {
 		owner = "another program"
 	}
-	return fmt.Sprintf("%s on node %s has port %d: stop it there", owner, node, at.Port())
+	return fmt.Sprintf("%s on node %s is using port %d: stop it there", owner, node, at.Port())
 }
 
-// Foreign returns the addresses that clients are to mount and that neither move nor belong to this
-// machine. A volume with a node port has none: its clients mount that.
+// Foreign returns the mount addresses that neither move nor belong to this machine. It returns none
+// for a volume with a node port, because its clients mount that port.
 func Foreign(spec *config.VolumeSpec) []netip.AddrPort {
 	if spec.Address.Kind != config.AddressListen || spec.NodePort != 0 {
 		return nil
 	}
 	own, err := address.Own()
 	if err != nil {
-		return nil // the machine does not say
+		return nil // the machine's addresses are unknown
 	}
 	return slices.DeleteFunc(spec.MountAddrs(), func(at netip.AddrPort) bool { return address.Has(own, at.Addr()) })
 }

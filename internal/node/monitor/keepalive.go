@@ -10,44 +10,46 @@ import (
 )
 
 const (
-	// evidenceClients is how many clients the kernel asks where there is doubt. Otherwise it asks
-	// one.
+	// evidenceClients is how many clients the kernel probes when reachability is uncertain.
+	// Otherwise it probes one client.
 	evidenceClients = 8
-	// evidenceTime is how long they have to answer, and heardWithin how old the last sign of life
-	// may be.
+	// evidenceTime is how long the clients have to respond. heardWithin is the maximum age of the
+	// last sign of life.
 	evidenceTime = 700 * time.Millisecond
 	heardWithin  = 1200 * time.Millisecond
-	// A connection to a machine that answers has missed one question after missedOne, and two after
-	// missedTwo: one lost packet moves nothing.
+	// A connection to a responsive machine has missed one probe after missedOne and two probes
+	// after missedTwo. A single lost packet never causes a transfer.
 	missedOne = 1500 * time.Millisecond
 	missedTwo = 2200 * time.Millisecond
 )
 
-// keepalive is whether connected clients are there: the kernel asks them each second.
+// keepalive tracks whether connected clients are alive. The kernel probes them once a second.
 type keepalive struct {
-	began time.Time // when the last of them was first asked
+	began time.Time // when probing of the most recently added client started
 	conns []connected
-	// served is when one that was heard last had what was sent to it, or more of it than before.
+	// served is the last time a responsive client had acknowledged all data sent to it, or more
+	// data than before.
 	served time.Time
-	// blocked is for how long none was heard, though the machine of one has answered all the while.
+	// blocked is how long all clients have been silent although the machine of at least one client
+	// kept responding.
 	blocked time.Duration
 }
 
 // connected is a client's connection.
 type connected struct {
 	*rpc.Conn
-	since time.Time // when it was first asked
-	acked uint64    // bytes, at the last look
-	away  bool      // its machine has not answered at some time since the connection was last heard
+	since time.Time // when probing started
+	acked uint64    // bytes acknowledged at the last check
+	away  bool      // its machine failed to respond at some point since the connection was last active
 }
 
-// look finds out how the clients are. clients returns their connections, and alive reports whether
-// a machine answers ARP or pings.
-func (e *keepalive) look(clients func() []*rpc.Conn, doubt bool, alive func(netip.Addr) bool) reach.Clients {
+// assess determines the state of the clients. clients returns their connections, and alive reports
+// whether a machine responds to ARP or pings.
+func (e *keepalive) assess(clients func() []*rpc.Conn, uncertain bool, alive func(netip.Addr) bool) reach.Clients {
 	e.conns = slices.DeleteFunc(e.conns, func(c connected) bool { return c.Err() != nil })
-	heard := e.hear(alive)
+	heard := e.poll(alive)
 	switch {
-	case heard >= 0 && !doubt:
+	case heard >= 0 && !uncertain:
 		e.conns[0], e.conns[heard] = e.conns[heard], e.conns[0]
 		e.keep(1)
 	case len(e.conns) < evidenceClients:
@@ -66,22 +68,22 @@ func (e *keepalive) look(clients func() []*rpc.Conn, doubt bool, alive func(neti
 	return reach.ClientsSilent
 }
 
-// ask has more clients asked. Machines that are known to be there go first, and each has two places
-// at most, so that one cannot speak for all.
+// ask starts probing more clients. Machines known to be up come first. Each machine gets at most
+// two slots, so that a single machine cannot determine the result.
 func (e *keepalive) ask(clients []*rpc.Conn, alive func(netip.Addr) bool) {
-	places := make(map[netip.Addr]int)
+	slots := make(map[netip.Addr]int)
 	for _, c := range e.conns {
-		places[machineOf(c.Conn)]++
+		slots[machineOf(c.Conn)]++
 	}
-	for _, anybody := range []bool{false, true} {
+	for _, anyMachine := range []bool{false, true} {
 		for _, c := range clients {
 			if len(e.conns) == evidenceClients {
 				return
 			}
 			ip := machineOf(c)
-			if places[ip] < 2 && (anybody || alive(ip)) && !slices.ContainsFunc(e.conns, func(o connected) bool { return o.Conn == c }) {
+			if slots[ip] < 2 && (anyMachine || alive(ip)) && !slices.ContainsFunc(e.conns, func(o connected) bool { return o.Conn == c }) {
 				c.Probe(true)
-				places[ip]++
+				slots[ip]++
 				e.began = time.Now()
 				e.conns = append(e.conns, connected{Conn: c, since: e.began})
 			}
@@ -91,9 +93,9 @@ func (e *keepalive) ask(clients []*rpc.Conn, alive func(netip.Addr) bool) {
 
 func machineOf(c *rpc.Conn) netip.Addr { return c.RemoteAddr().Addr().Unmap() }
 
-// hear returns the index of one that was heard a moment ago, -1 if none was, and finds out served
-// and blocked.
-func (e *keepalive) hear(alive func(netip.Addr) bool) (heard int) {
+// poll returns the index of a recently active connection, or -1 if there is none. It also updates
+// served and blocked.
+func (e *keepalive) poll(alive func(netip.Addr) bool) (heard int) {
 	heard, e.blocked = -1, 0
 	for i := range e.conns {
 		c := &e.conns[i]
@@ -118,7 +120,7 @@ func (e *keepalive) hear(alive func(netip.Addr) bool) (heard int) {
 	return heard
 }
 
-// keep has all but the first n asked no more.
+// keep stops probing all but the first n connections.
 func (e *keepalive) keep(n int) {
 	for _, c := range e.conns[n:] {
 		c.Probe(false)

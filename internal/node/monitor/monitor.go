@@ -1,5 +1,5 @@
-// Package monitor finds out at one node whether a volume's clients reach it. It probes the machines
-// on the clients' networks, and calls the volume's addresses as a client does.
+// Package monitor determines whether a volume's clients can reach a node. It probes the machines on
+// the client networks, and calls the volume's addresses as a client would.
 package monitor
 
 import (
@@ -24,100 +24,103 @@ import (
 )
 
 const (
-	// portPatience is how long another program may have the volume's port: a predecessor that ends
-	// needs a moment.
-	portPatience = 200 * time.Millisecond
-	// refreshEvery is how often the node looks whom there is on the clients' network.
-	refreshEvery = 3 * time.Second
-	// targetClients is how many clients are asked whether they are there.
+	// portTimeout is how long another program may hold the volume's port, because an exiting
+	// predecessor needs a moment to release it.
+	portTimeout = 200 * time.Millisecond
+	// refreshInterval is how often the node refreshes the list of hosts on the client network.
+	refreshInterval = 3 * time.Second
+	// targetClients is how many clients are probed.
 	targetClients = 6
-	// settleTime is how long a leader serves before others can tell whether its address answers.
+	// settleTime is how long a leader must serve before other nodes can determine whether its
+	// address responds.
 	settleTime = 2 * time.Second
 )
 
-// Server is the server of the volume, at this node.
+// Server is the volume's server on this node.
 type Server interface {
-	// Configured returns how the volume is configured. That is replaced, never changed.
+	// Configured returns the volume's configuration. The value is replaced, never modified.
 	Configured() *config.VolumeSpec
-	// State returns the cluster's state as far as this node knows it.
+	// State returns this node's view of the cluster state.
 	State() *cluster.State
-	// Status returns that of this node's member of the volume's group, which speaks of members by
-	// the numbers of their nodes.
+	// Status returns the status of this node's member of the volume's group. It identifies members
+	// by node number.
 	Status() replica.Status
 	// DiskTakes returns how long a write to the log usually takes.
 	DiskTakes() time.Duration
-	// Leader returns the node that leads, 0 if none is known, and a channel that is closed when
-	// that changes.
+	// Leader returns the leader's node, or 0 if none is known, and a channel that is closed when
+	// the leader changes.
 	Leader() (node uint64, changed <-chan struct{})
-	// IsServing reports whether this node answers clients.
+	// IsServing reports whether this node is serving clients.
 	IsServing() bool
 	// Conns returns the connections that clients have to this node.
 	Conns() []*rpc.Conn
-	// Clients returns where clients were connected from last, to whichever node.
+	// Clients returns the addresses from which clients last connected to any node.
 	Clients() []netip.AddrPort
-	// Contested reports whether another machine has the volume's first address, too.
+	// Contested reports whether another machine also has the volume's first address.
 	Contested() bool
 	// PastObstacles returns the obstacles that follow from this node's recent failures as a leader.
 	PastObstacles() peerreport.Obstacles
-	// Doubt is called when this node leads and Observation suggests that clients may not reach it.
-	Doubt()
-	// Placed is told that there is something new to tell the leader; obstacles: it is about those.
-	Placed(obstacles bool)
+	// Suspect is called when this node leads and Observation suggests that clients may not reach
+	// it.
+	Suspect()
+	// ReportChanged is called when there is new information for the leader. obstacles is true if
+	// the obstacles changed.
+	ReportChanged(obstacles bool)
 }
 
-// Config is what a Monitor works with.
+// Config configures a Monitor.
 type Config struct {
 	Volume uint32
-	// Node is the number of this node, and name its name.
-	Node       uint64
-	Name       string
-	Log        *slog.Logger
-	Disk       *capacity.Disk
-	Host       *address.Host
-	Neighbours *Neighbours
-	// PeerAddresses returns the addresses of the other nodes, as far as they are known.
+	// Node and Name are this node's number and name.
+	Node      uint64
+	Name      string
+	Log       *slog.Logger
+	Disk      *capacity.Disk
+	Host      *address.Host
+	Neighbors *Neighbors
+	// PeerAddresses returns the known addresses of the other nodes.
 	PeerAddresses func() []netip.Addr
 }
 
-// Monitor finds out whether a volume's clients could reach this node. It only reports facts:
-// package placement decides what follows from them.
+// Monitor determines whether a volume's clients could reach this node. It only reports facts, and
+// package placement acts on them.
 type Monitor struct {
 	Config
 	server Server
 	clock  replica.Clock
 	woken  chan struct{}
-	work   sync.WaitGroup // those who ask the addresses
+	work   sync.WaitGroup // the goroutines that probe the addresses
 
-	// unbound is since when one of the volume's ports could not be had, in ns of the clock; 0: it
-	// is, or was not wanted.
+	// unbound is the clock time in ns since which one of the volume's ports could not be bound. It
+	// is 0 if the port is bound or not needed.
 	unbound atomic.Int64
-	now     atomic.Uint64 // obstacles
-	since   atomic.Int64  // of there being any, in ns of the clock
-	// This node leads, and a client was heard a moment ago; and it got answers, though there is
-	// doubt whether clients reach the node.
+	now     atomic.Uint64 // current obstacles
+	since   atomic.Int64  // clock time in ns since which there have been obstacles
+	// clientsHeard is set if this node leads and a client was recently active. clientsServed is set
+	// if a client is also getting responses while reachability is uncertain.
 	clientsHeard, clientsServed atomic.Bool
 	view                        atomic.Pointer[reach.View]
 	observation                 atomic.Pointer[reach.Observation]
-	// path is what is wrong between this node, which leads, and its clients.
+	// path describes the network fault between this leader and its clients.
 	path      atomic.Pointer[string]
-	pathLasts clock.Lasting
-	// networks are the networks of the addresses that move, the first one's first. Only run changes
-	// the list, as a whole.
+	pathLasts clock.Condition
+	// networks lists the networks of the moving addresses, in address order. Only Run changes the
+	// list, by replacing it.
 	networks atomic.Pointer[[]*clientNetwork]
 
-	// What follows belongs to run.
-	followed    *config.VolumeSpec // what networks are for
-	listenCheck struct {           // the last answer of lacksListenAddress
+	// The remaining fields are owned by Run.
+	followed    *config.VolumeSpec // the configuration that networks reflects
+	listenCheck struct {           // cached result of missingListenAddress
 		spec  *config.VolumeSpec
 		beat  uint64
 		lacks bool
 	}
 	keepalive  keepalive
 	diskHealth diskHealth
-	serving    time.Time // since when this node serves; zero if it does not
+	serving    time.Time // when this node started serving; zero if it is not serving
 }
 
-// New returns that of a server. Nothing is found out before Run.
+// New returns a Monitor for a server. It is inactive until Run is called.
 func New(server Server, c Config) *Monitor {
 	m := &Monitor{Config: c, server: server, clock: clock.System{}, woken: make(chan struct{}, 1)}
 	m.view.Store(&reach.View{Up: true})
@@ -125,23 +128,24 @@ func New(server Server, c Config) *Monitor {
 	return m
 }
 
-// EncodedView is what this node sees of the clients' network, for the leader.
+// EncodedView returns this node's view of the client network, encoded for the leader.
 func (m *Monitor) EncodedView() string { return string(m.view.Load().Encode()) }
 
-// Observation returns what this node, as the leader, last saw of the clients' network; nil if it
-// does not serve.
+// Observation returns this leader's latest observation of the client network, or nil if the node is
+// not serving.
 func (m *Monitor) Observation() *reach.Observation { return m.observation.Load() }
 
-// Obstacles are why this node could not serve the volume's clients as others could.
+// Obstacles returns the reasons why this node could not serve the volume's clients as well as other
+// nodes.
 func (m *Monitor) Obstacles() peerreport.Obstacles { return peerreport.Obstacles(m.now.Load()) }
 
-// Hinders reports whether others should lead rather than this node.
-func (m *Monitor) Hinders() bool { return m.Obstacles()&^peerreport.ObstaclePart != 0 }
+// Hindered reports whether other nodes should lead in preference to this node.
+func (m *Monitor) Hindered() bool { return m.Obstacles()&^peerreport.ObstaclePart != 0 }
 
-// LacksPort reports whether another program has the volume's port.
-func (m *Monitor) LacksPort() bool { return m.Obstacles()&peerreport.ObstaclePort != 0 }
+// PortUnavailable reports whether another program is using the volume's port.
+func (m *Monitor) PortUnavailable() bool { return m.Obstacles()&peerreport.ObstaclePort != 0 }
 
-// Wake has run look at once.
+// Wake makes Run check immediately.
 func (m *Monitor) Wake() {
 	select {
 	case m.woken <- struct{}{}:
@@ -149,7 +153,7 @@ func (m *Monitor) Wake() {
 	}
 }
 
-// Bound is told whether the volume's port could be had.
+// Bound records the result of binding the volume's port.
 func (m *Monitor) Bound(err error) {
 	if err == nil {
 		m.unbound.Store(0)
@@ -158,17 +162,17 @@ func (m *Monitor) Bound(err error) {
 	}
 }
 
-// Run looks now and then, and when an interface changes, until ctx ends.
+// Run checks periodically and whenever an interface changes, until ctx is done.
 func (m *Monitor) Run(ctx context.Context) {
 	beat := time.NewTimer(reach.Interval)
 	defer beat.Stop()
 	for {
-		changed := m.look(ctx)
+		changed := m.assess(ctx)
 		beat.Reset(wait.UntilBeat(reach.Interval))
 		select {
 		case <-ctx.Done():
 			for _, n := range *m.networks.Load() {
-				n.end()
+				n.close()
 			}
 			m.work.Wait()
 			return
@@ -179,50 +183,50 @@ func (m *Monitor) Run(ctx context.Context) {
 	}
 }
 
-// look finds out how this node is placed, and reports it. The channel is closed when the interfaces
-// may have changed.
-func (m *Monitor) look(ctx context.Context) <-chan struct{} {
+// assess determines and reports this node's fitness to serve. The channel is closed when the
+// interfaces may have changed.
+func (m *Monitor) assess(ctx context.Context) <-chan struct{} {
 	spec := m.server.Configured()
 	l := reach.Leader{Up: true}
 	var o peerreport.Obstacles
 	var changed <-chan struct{}
 	for i, n := range m.follow(ctx, spec) {
-		seen, lacks, next := n.look()
+		seen, lacks, next := n.assess()
 		if i == 0 {
 			if l, o, changed = seen, lacks, next; l.Up {
 				l.Paths = n.paths()
 			}
 			continue
 		}
-		// Others hear of it before this node acts on it, so that none is chosen that has lost the
-		// same.
+		// The obstacle reaches the other nodes before this node acts on it, so that a node that has
+		// lost the same network is not chosen.
 		if lacks != 0 || n.met && len(seen.Reached) == 0 {
 			o |= peerreport.ObstaclePart
 		}
 		l.Partial = l.Partial || lacks != 0
 	}
-	if m.lacksListenAddress(spec) {
+	if m.missingListenAddress(spec) {
 		o |= peerreport.ObstacleNetwork
 		l.Up = false
 	}
 	if m.portTaken(spec) {
 		o |= peerreport.ObstaclePort
-		l.Hindered = true
+		l.CannotServe = true
 	}
 	o |= m.server.PastObstacles()
 	if free, _, err := m.Disk.Space(); err == nil {
-		o |= m.diskHealth.look(m.server.DiskTakes(), free, uint64(spec.Reserve))
+		o |= m.diskHealth.update(m.server.DiskTakes(), free, uint64(spec.Reserve))
 	}
 	view := reach.View{Up: l.Up, Own: l.Own, Reached: l.Reached, Paths: l.Paths}
 	if networks := *m.networks.Load(); len(networks) > 0 {
 		view.Answer = networks[0].check.get()
 	}
-	m.tell(o, &view)
+	m.publish(o, &view)
 	m.observe(&l, o)
 	return changed
 }
 
-// follow has a network for each address that moves.
+// follow maintains one clientNetwork for each moving address.
 func (m *Monitor) follow(ctx context.Context, spec *config.VolumeSpec) []*clientNetwork {
 	old := *m.networks.Load()
 	if spec == m.followed {
@@ -230,7 +234,7 @@ func (m *Monitor) follow(ctx context.Context, spec *config.VolumeSpec) []*client
 	}
 	m.followed = spec
 	var next []*clientNetwork
-	for _, at := range spec.Moving() {
+	for _, at := range spec.FloatingMounts() {
 		if i := slices.IndexFunc(old, func(n *clientNetwork) bool { return n.at == at }); i >= 0 {
 			next = append(next, old[i])
 		} else {
@@ -239,15 +243,15 @@ func (m *Monitor) follow(ctx context.Context, spec *config.VolumeSpec) []*client
 	}
 	for _, n := range old {
 		if !slices.Contains(next, n) {
-			n.end()
+			n.close()
 		}
 	}
 	m.networks.Store(&next)
 	return next
 }
 
-// networkOf returns the network that a client's connection came by: the first one, unless it is to
-// an address of another.
+// networkOf returns the network through which a client connected. It defaults to the first network
+// unless the connection is to another network's address.
 func (m *Monitor) networkOf(c *rpc.Conn) *clientNetwork {
 	all := *m.networks.Load()
 	for _, n := range all {
@@ -261,43 +265,44 @@ func (m *Monitor) networkOf(c *rpc.Conn) *clientNetwork {
 	return all[0]
 }
 
-// Lacks says why clients do not reach this node by one of the further addresses, "" if they do or
-// it is the first one, for which another node takes over if it can.
-func (m *Monitor) Lacks(at config.Mount) string {
+// Unreachable explains why clients cannot reach this node at one of the additional addresses. It
+// returns "" if they can, and for the first address, whose loss makes another node take over if
+// possible.
+func (m *Monitor) Unreachable(at config.Mount) string {
 	for i, n := range *m.networks.Load() {
-		if o := peerreport.Obstacles(n.lacks.Load()); i > 0 && n.at == at && o != 0 {
+		if o := peerreport.Obstacles(n.obstacles.Load()); i > 0 && n.at == at && o != 0 {
 			return o.Describe(m.Name, at)
 		}
 	}
 	return ""
 }
 
-// lacksListenAddress reports whether the machine has none of the addresses of a volume whose
-// address does not move. A failover group may bring the address along.
-func (m *Monitor) lacksListenAddress(spec *config.VolumeSpec) bool {
-	if c, beat := &m.listenCheck, wait.Beats(refreshEvery); c.spec != spec || c.beat != beat {
+// missingListenAddress reports whether the machine has none of a volume's fixed addresses. A
+// failover group may supply the address itself.
+func (m *Monitor) missingListenAddress(spec *config.VolumeSpec) bool {
+	if c, beat := &m.listenCheck, wait.Beats(refreshInterval); c.spec != spec || c.beat != beat {
 		c.spec, c.beat = spec, beat
 		c.lacks = spec.Group == "" && len(Foreign(spec)) == len(spec.MountAddrs())
 	}
 	return m.listenCheck.lacks
 }
 
-// portTaken reports whether another program has the volume's port.
+// portTaken reports whether another program is using the volume's port.
 func (m *Monitor) portTaken(spec *config.VolumeSpec) bool {
 	since := m.unbound.Load()
-	if since == 0 || m.clock.MonotonicNS()-since < int64(portPatience) {
+	if since == 0 || m.clock.MonotonicNS()-since < int64(portTimeout) {
 		return false
 	}
 	taken := func(at netip.AddrPort) bool { return address.CheckPort(at) != nil }
 	if spec.Address.Kind == config.AddressListen && !m.server.IsServing() && !slices.ContainsFunc(spec.MountAddrs(), taken) {
-		m.unbound.Store(0) // only the leader listens there, and tries on
+		m.unbound.Store(0) // only the leader listens there and retries
 		return false
 	}
 	return true
 }
 
-// tell makes known how this node is placed, if that is news.
-func (m *Monitor) tell(o peerreport.Obstacles, v *reach.View) {
+// publish reports this node's obstacles and view if they have changed.
+func (m *Monitor) publish(o peerreport.Obstacles, v *reach.View) {
 	was, old := m.Obstacles(), m.view.Load()
 	if o == was && string(old.Encode()) == string(v.Encode()) {
 		return
@@ -312,15 +317,16 @@ func (m *Monitor) tell(o peerreport.Obstacles, v *reach.View) {
 		case o&^peerreport.ObstaclesMild != 0:
 			m.Log.Warn("this node cannot serve the volume's clients", "why", why)
 		case o != 0:
-			m.Log.Warn("other nodes go before this one to serve the volume", "why", why)
+			m.Log.Warn("other nodes are preferred over this node to serve the volume", "why", why)
 		default:
-			m.Log.Info("this node can serve the volume's clients as any other again")
+			m.Log.Info("this node is fit to serve the volume's clients again")
 		}
 	}
-	m.server.Placed(o != was)
+	m.server.ReportChanged(o != was)
 }
 
-// observe adds what only the leader can know, if this node leads, and publishes the result.
+// observe adds the facts that only the leader can know, if this node leads, and publishes the
+// result.
 func (m *Monitor) observe(l *reach.Leader, o peerreport.Obstacles) {
 	if !m.server.IsServing() {
 		m.observation.Store(nil)
@@ -336,17 +342,17 @@ func (m *Monitor) observe(l *reach.Leader, o peerreport.Obstacles) {
 	}
 	l.Settled = time.Since(m.serving) > settleTime
 	l.Contested = m.server.Contested()
-	silent, strangers := m.members()
+	silent, nonMember := m.members()
 	lossy := l.Paths.Near == reach.PathUnsure || l.Paths.Near == reach.PathLossy
-	doubt := lossy || len(l.Lost)+len(l.Doubtful) > 0 || m.doubts() || silent
+	uncertain := lossy || len(l.Lost)+len(l.Doubtful) > 0 || m.suspect() || silent
 	if networks := *m.networks.Load(); len(networks) > 0 && l.Up {
 		first := networks[0]
-		l.Clients = m.keepalive.look(func() []*rpc.Conn {
-			return slices.DeleteFunc(m.server.Conns(), func(c *rpc.Conn) bool { return m.networkOf(c) != first || !strangers(machineOf(c)) })
-		}, doubt, first.alive)
+		l.Clients = m.keepalive.assess(func() []*rpc.Conn {
+			return slices.DeleteFunc(m.server.Conns(), func(c *rpc.Conn) bool { return m.networkOf(c) != first || !nonMember(machineOf(c)) })
+		}, uncertain, first.alive)
 	}
 	m.clientsHeard.Store(l.Clients == reach.ClientsHeard)
-	m.clientsServed.Store(doubt && l.Clients == reach.ClientsHeard && time.Since(m.keepalive.served) < heardWithin)
+	m.clientsServed.Store(uncertain && l.Clients == reach.ClientsHeard && time.Since(m.keepalive.served) < heardWithin)
 	path := describePaths(m.Name, l.Paths)
 	if l.Clients != reach.NoClients && m.keepalive.blocked > missedOne {
 		m.notePath(reach.DescribeBlocked(m.Name))
@@ -354,14 +360,14 @@ func (m *Monitor) observe(l *reach.Leader, o peerreport.Obstacles) {
 		m.notePath(path)
 	}
 	m.observation.Store(&reach.Observation{Leader: *l, Obstacles: m.describe(o), Path: path})
-	if doubt || o != 0 || path != "" || l.Clients >= reach.ClientsSilent {
-		m.server.Doubt()
+	if uncertain || o != 0 || path != "" || l.Clients >= reach.ClientsSilent {
+		m.server.Suspect()
 	}
 }
 
-// members reports whether another member gets no answer from the volume's address, and returns a
-// test for addresses that belong to no member.
-func (m *Monitor) members() (silent bool, strangers func(netip.Addr) bool) {
+// members reports whether another member gets no response from the volume's address, and returns a
+// predicate for addresses that belong to no member.
+func (m *Monitor) members() (silent bool, nonMember func(netip.Addr) bool) {
 	var own []reach.ID
 	for _, p := range m.server.Status().Peers {
 		told, _ := peerreport.Decode(p.Report)
@@ -373,9 +379,9 @@ func (m *Monitor) members() (silent bool, strangers func(netip.Addr) bool) {
 	return silent, func(ip netip.Addr) bool { return !slices.Contains(own, reach.IDOf(ip)) }
 }
 
-// ClientNode reports whether an address is that of another member, which asks this node as a client
-// does.
+// ClientNode reports whether an address belongs to another member, which probes this node as a
+// client would.
 func (m *Monitor) ClientNode(ip netip.Addr) bool {
-	_, strangers := m.members()
-	return !strangers(ip)
+	_, nonMember := m.members()
+	return !nonMember(ip)
 }

@@ -19,13 +19,13 @@ import (
 	"holdfast/internal/wire/rpc"
 )
 
-// facts are what a monitor can learn from its server and its disk.
+// facts holds the inputs that a monitor gets from its server and its disk.
 type facts struct {
 	serving, contested bool
 	takes              time.Duration
 	free               uint64
 	past               peerreport.Obstacles
-	peer               *reach.View // what another member has reported
+	peer               *reach.View // another member's report
 }
 
 // fakeServer serves a volume whose address does not move, so its monitor needs no network.
@@ -34,9 +34,9 @@ type fakeServer struct {
 	spec *config.VolumeSpec
 	boot time.Time
 
-	mu             sync.Mutex
-	facts          facts
-	doubts, placed int
+	mu              sync.Mutex
+	facts           facts
+	suspect, placed int
 }
 
 const reserve = 1 << 30
@@ -62,18 +62,18 @@ func (s *fakeServer) get() facts {
 	return s.facts
 }
 
-// set changes the facts and lets the monitor look. It reports whether the monitor then called
-// Doubt, and Placed about obstacles.
+// set changes the facts and lets the monitor check. It reports whether the monitor then called
+// Suspect, and whether it called ReportChanged for obstacles.
 func (s *fakeServer) set(change func(*facts)) (doubted, placed bool) {
 	s.mu.Lock()
 	change(&s.facts)
-	s.doubts, s.placed = 0, 0
+	s.suspect, s.placed = 0, 0
 	s.mu.Unlock()
 	time.Sleep(2 * reach.Interval)
 	synctest.Wait()
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.doubts > 0, s.placed > 0
+	return s.suspect > 0, s.placed > 0
 }
 
 func (s *fakeServer) MonotonicNS() int64                  { return int64(time.Since(s.boot)) }
@@ -95,13 +95,13 @@ func (s *fakeServer) Status() (st replica.Status) {
 	return st
 }
 
-func (s *fakeServer) Doubt() {
+func (s *fakeServer) Suspect() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.doubts++
+	s.suspect++
 }
 
-func (s *fakeServer) Placed(obstacles bool) {
+func (s *fakeServer) ReportChanged(obstacles bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if obstacles {
@@ -109,14 +109,14 @@ func (s *fakeServer) Placed(obstacles bool) {
 	}
 }
 
-// TestReports checks what the monitor tells of each fact: obstacles at every node, but doubt only
-// at the leader, and only for as long as the fact lasts.
+// TestReports checks how the monitor reports each fact: obstacles on every node, suspicion only on
+// the leader, and both only while the fact lasts.
 func TestReports(t *testing.T) {
 	for _, tt := range []struct {
 		name      string
 		change    func(*facts)
 		obstacles peerreport.Obstacles
-		doubt     bool
+		uncertain bool
 	}{
 		{"all is well", func(*facts) {}, 0, false},
 		{"slow disk", func(f *facts) { f.takes = DiskSlow }, peerreport.ObstacleSlow, true},
@@ -131,7 +131,7 @@ func TestReports(t *testing.T) {
 					s := runMonitor(t, "127.0.0.1:2049")
 					s.set(func(f *facts) { f.serving = serving })
 					healthy, news := s.get(), tt.obstacles != 0
-					if doubted, placed := s.set(tt.change); s.Obstacles() != tt.obstacles || doubted != (tt.doubt && serving) || placed != news {
+					if doubted, placed := s.set(tt.change); s.Obstacles() != tt.obstacles || doubted != (tt.uncertain && serving) || placed != news {
 						t.Errorf("obstacles %v, doubted %v, placed %v", s.Obstacles(), doubted, placed)
 					}
 					if o := s.Observation(); (o != nil) != serving || o != nil && (o.Obstacles != "") != news {
@@ -149,8 +149,8 @@ func TestReports(t *testing.T) {
 	}
 }
 
-// TestEachLeadershipSettles checks that nothing observed in one leadership counts in the next:
-// other members need time to find the address at its new place.
+// TestEachLeadershipSettles checks that observations from one leadership do not count in the next,
+// because other members need time to find the address at its new location.
 func TestEachLeadershipSettles(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := runMonitor(t, "127.0.0.1:2049")
@@ -170,7 +170,7 @@ func TestEachLeadershipSettles(t *testing.T) {
 	})
 }
 
-func TestLacksListenAddress(t *testing.T) {
+func TestMissingListenAddress(t *testing.T) {
 	for listen, want := range map[string]peerreport.Obstacles{"127.0.0.1:2049": 0, "192.0.2.77:2049": peerreport.ObstacleNetwork} {
 		synctest.Test(t, func(t *testing.T) {
 			if got := runMonitor(t, listen).Obstacles(); got != want {
@@ -193,7 +193,8 @@ func TestPortTaken(t *testing.T) {
 	}{
 		{"a leader that cannot bind", "127.0.0.1:0", true, true},
 		{"a follower whose port is still taken", other.Addr().String(), false, true},
-		// A follower does not bind again, so it must find out by itself, or it would never lead.
+		// A follower does not retry the bind, so it must check the port itself or it would never
+		// lead.
 		{"a follower whose port is free again", "127.0.0.1:0", false, false},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
@@ -204,15 +205,15 @@ func TestPortTaken(t *testing.T) {
 					time.Sleep(d)
 					s.Wake()
 					synctest.Wait()
-					return s.LacksPort()
+					return s.PortUnavailable()
 				}
 				s.Bound(inUse)
-				if lacksAfter(portPatience / 2) {
+				if lacksAfter(portTimeout / 2) {
 					t.Error("a predecessor gets no time to release the port")
 				}
 				s.Bound(inUse) // a retry does not restart the wait
-				if got := lacksAfter(portPatience / 2); got != tt.lasts || s.Hinders() != tt.lasts {
-					t.Errorf("LacksPort() = %v, Hinders() = %v", got, s.Hinders())
+				if got := lacksAfter(portTimeout / 2); got != tt.lasts || s.Hindered() != tt.lasts {
+					t.Errorf("LacksPort() = %v, Hinders() = %v", got, s.Hindered())
 				}
 				s.Bound(nil)
 				if lacksAfter(0) {
@@ -223,8 +224,8 @@ func TestPortTaken(t *testing.T) {
 	}
 }
 
-// TestMembersAreNotClients checks that another member's probes do not pass for a client, which
-// would make a leader that no client reaches look reachable.
+// TestMembersAreNotClients checks that another member's probes are not mistaken for a client, which
+// would make an unreachable leader look reachable.
 func TestMembersAreNotClients(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		member, client := netip.MustParseAddr("10.0.0.2"), netip.MustParseAddr("10.0.0.9")

@@ -12,13 +12,13 @@ import (
 	"holdfast/internal/network/reach"
 )
 
-// neighboursRetry is how soon it is tried again to ask the neighbours on an interface, and how
-// often an interface is looked at that may have been replaced by another one of the same name.
-const neighboursRetry = 3 * time.Second
+// neighborsRetry is the delay before probing is retried on an interface. It is also the interval
+// between checks of whether the interface was replaced by another of the same name.
+const neighborsRetry = 3 * time.Second
 
-// Neighbours are the networks that clients of this node's volumes come by, by the names of
-// interfaces. Volumes share them, so that each neighbour is asked once.
-type Neighbours struct {
+// Neighbors holds the client networks of this node's volumes, by interface name. Volumes share
+// them, so that each neighbor is probed only once.
+type Neighbors struct {
 	run         func(func(ctx context.Context))
 	log         *slog.Logger
 	mu          sync.Mutex
@@ -28,17 +28,17 @@ type Neighbours struct {
 	pings pings
 }
 
-// NewNeighbours returns those of a node, which has run call functions in goroutines of their own,
-// with a context that ends with the node.
-func NewNeighbours(run func(func(ctx context.Context)), log *slog.Logger) *Neighbours {
-	return &Neighbours{
+// NewNeighbors returns the Neighbors of a node. run must call its argument in a new goroutine, with
+// a context that is done when the node stops.
+func NewNeighbors(run func(func(ctx context.Context)), log *slog.Logger) *Neighbors {
+	return &Neighbors{
 		run: run, log: log, all: make(map[string]*reach.Network), attachments: make(map[attachmentKey]*clock.Recent[attachment]),
 		pings: pings{log: log, all: make(map[pingTarget]*pinged)},
 	}
 }
 
 // network returns the network behind an interface.
-func (c *Neighbours) network(device string) *reach.Network {
+func (c *Neighbors) network(device string) *reach.Network {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if n := c.all[device]; n != nil {
@@ -49,45 +49,44 @@ func (c *Neighbours) network(device string) *reach.Network {
 	c.run(func(ctx context.Context) {
 		defer c.pings.forget(0)
 		for ctx.Err() == nil {
-			c.askNeighbours(ctx, device, n)
-			wait.Pause(ctx, neighboursRetry)
+			c.askNeighbors(ctx, device, n)
+			wait.Pause(ctx, neighborsRetry)
 		}
 	})
 	return n
 }
 
-// askNeighbours asks those on a network whether they are there, until the interface is gone or ctx
-// ends.
-func (c *Neighbours) askNeighbours(ctx context.Context, device string, network *reach.Network) {
-	neighbours, err := address.OpenNeighbours(device, network.Heard)
+// askNeighbors probes the hosts on a network until the interface is gone or ctx is done.
+func (c *Neighbors) askNeighbors(ctx context.Context, device string, network *reach.Network) {
+	neighbors, err := address.OpenNeighbors(device, network.RecordReply)
 	if err != nil {
-		c.log.Debug("whether clients reach this node is not known", "err", err)
+		c.log.Debug("cannot determine whether clients can reach this node", "err", err)
 		return
 	}
 	defer func() {
-		if err := neighbours.Close(); err != nil {
-			c.log.Debug("the neighbours are no longer asked", "err", err)
+		if err := neighbors.Close(); err != nil {
+			c.log.Debug("failed to stop probing the neighbors", "err", err)
 		}
 	}()
 	looked := time.Now()
 	for {
-		for _, ip := range network.Ask() {
-			neighbours.Ask(ip)
+		for _, ip := range network.NextProbes() {
+			neighbors.Ask(ip)
 		}
 		select {
 		case <-ctx.Done():
 			return
 		case <-time.After(untilAsking()):
 		}
-		if time.Since(looked) > neighboursRetry {
-			c.pings.forget(neighboursRetry)
-			if looked = time.Now(); neighbours.Gone() {
+		if time.Since(looked) > neighborsRetry {
+			c.pings.forget(neighborsRetry)
+			if looked = time.Now(); neighbors.Gone() {
 				return
 			}
 		}
 	}
 }
 
-// untilAsking returns how long it is until the neighbours are asked again: at a moment when the
-// node wakes anyway, and not when monitors look at the answers.
+// untilAsking returns the delay until the next round of probes. The round is timed for when the
+// node wakes anyway, and not for when monitors read the results.
 func untilAsking() time.Duration { return wait.UntilBeat(reach.Interval) + 2*reach.Interval/3 }

@@ -12,36 +12,36 @@ import (
 )
 
 const (
-	// pingedClients is how many clients of an address are pinged in its network, and how many
-	// behind routers. maxPinged bounds them for all volumes of a node.
+	// pingedClients is how many clients of an address are pinged on its own network, and how many
+	// behind routers. maxPinged limits the total for all volumes of a node.
 	pingedClients = 3
 	maxPinged     = 32
-	// usualMTU is what gets through routers; maxMTU is that of jumbo frames.
+	// usualMTU is the packet size that passes through routers. maxMTU is the size of jumbo frames.
 	usualMTU, maxMTU = 1500, 9000
 )
 
-// pingTarget is a machine, and how large packets to it are.
+// pingTarget is a machine and the packet size with which to ping it.
 type pingTarget struct {
 	ip    netip.Addr
 	bytes int
 }
 
-// pinged is a machine that is pinged, for as long as it is asked about.
+// pinged is a machine that is pinged for as long as its state is queried.
 type pinged struct {
-	pinger *address.Pinger // nil if there can be none
+	pinger *address.Pinger // nil if it could not be created
 	pings  reach.Pings
 	routed bool
 	sent   time.Time
 }
 
-// pings are those of all volumes of a node, so that each client is pinged once.
+// pings holds the pings of all volumes of a node, so that each client is pinged only once.
 type pings struct {
 	log *slog.Logger
 	mu  sync.Mutex
 	all map[pingTarget]*pinged
 }
 
-// path returns how packets fare to the best of some machines, and pings those again that are due.
+// path returns the best path state among the targets, and pings the targets that are due.
 func (p *pings) path(targets ...pingTarget) (best reach.Path) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -50,7 +50,7 @@ func (p *pings) path(targets ...pingTarget) (best reach.Path) {
 		if t == nil && len(p.all) < maxPinged {
 			pinger, err := address.NewPinger(target.ip, target.bytes)
 			if err != nil {
-				p.log.Debug("whether large packets reach a client is not known", "err", err)
+				p.log.Debug("cannot determine whether large packets reach a client", "err", err)
 			}
 			t = &pinged{pinger: pinger}
 			p.all[target] = t
@@ -63,7 +63,7 @@ func (p *pings) path(targets ...pingTarget) (best reach.Path) {
 	return best
 }
 
-// ping notes what became of the last round, and begins the next, if it is time.
+// ping records the result of the last round and starts the next round, if it is due.
 func (t *pinged) ping() {
 	if time.Since(t.sent) < reach.Interval*3/4 {
 		return
@@ -74,14 +74,14 @@ func (t *pinged) ping() {
 	}
 	large, small := t.pinger.Replies()
 	if !first {
-		t.pings.Note(t.routed, large, small)
+		t.pings.Record(t.routed, large, small)
 	}
 	if t.routed = t.pinger.Ping(true); !large {
 		t.pinger.Ping(false)
 	}
 }
 
-// forget ends the pings that nobody has asked about for so long.
+// forget stops the pings that have not been queried for the idle duration.
 func (p *pings) forget(idle time.Duration) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -90,12 +90,13 @@ func (p *pings) forget(idle time.Duration) {
 			continue
 		}
 		if delete(p.all, target); t.pinger != nil {
-			_ = t.pinger.Close() // nothing is lost with it
+			_ = t.pinger.Close() // the error is harmless
 		}
 	}
 }
 
-// choosePinged picks whom to ping. All members pick the same, as they know the same clients.
+// choosePinged selects the clients to ping. All members select the same clients, because they share
+// the client list.
 func (n *clientNetwork) choosePinged(mtu int, clients []netip.AddrPort, own []netip.Addr) {
 	n.near, n.far, n.jumbo = nil, nil, mtu > usualMTU
 	for _, c := range clients {
@@ -110,21 +111,21 @@ func (n *clientNetwork) choosePinged(mtu int, clients []netip.AddrPort, own []ne
 	}
 }
 
-// paths pings them.
+// paths pings the selected clients.
 func (n *clientNetwork) paths() reach.Paths {
-	p := &n.m.Neighbours.pings
+	p := &n.m.Neighbors.pings
 	return reach.Paths{Near: p.path(n.near...), Far: p.path(n.far...), Jumbo: n.jumbo}
 }
 
-// alive reports whether a client's machine answers, whatever its NFS client does.
+// alive reports whether a client's machine is responding, regardless of its NFS client.
 func (n *clientNetwork) alive(ip netip.Addr) bool {
 	if i := slices.IndexFunc(n.far, func(t pingTarget) bool { return t.ip == ip }); i >= 0 {
-		return n.m.Neighbours.pings.path(n.far[i]) == reach.PathClear
+		return n.m.Neighbors.pings.path(n.far[i]) == reach.PathClear
 	}
 	return n.network != nil && n.network.State(ip) == reach.Reached
 }
 
-// describePaths says what is certainly wrong between a node and its clients, "" if nothing is.
+// describePaths describes any definite fault between a node and its clients, or returns "".
 func describePaths(node string, p reach.Paths) string {
 	either := func(path reach.Path) bool { return p.Near == path || p.Far == path }
 	switch {

@@ -10,13 +10,13 @@ import (
 	"holdfast/internal/network/reach"
 )
 
-// requiredHosts knows which of the addresses that the leader must reach do not answer.
+// requiredHosts tracks which of the addresses that the leader must reach are not responding.
 type requiredHosts struct {
 	silent atomic.Pointer[string]
-	clock.Lasting
+	clock.Condition
 }
 
-func (w *requiredHosts) look(network *reach.Network, must []netip.Addr) {
+func (w *requiredHosts) update(network *reach.Network, must []netip.Addr) {
 	var silent []string
 	for _, ip := range must {
 		if network.State(ip) == reach.Lost {
@@ -25,16 +25,16 @@ func (w *requiredHosts) look(network *reach.Network, must []netip.Addr) {
 	}
 	text := strings.Join(silent, ", ")
 	w.silent.Store(&text)
-	w.Note(text != "")
+	w.Observe(text != "")
 }
 
-// RequiredFaults tells of addresses that this node, which leads, must reach and does not: where
-// another one reached them it would lead.
+// RequiredFaults reports required addresses that this leader cannot reach. If another node could
+// reach them, that node would lead.
 func (m *Monitor) RequiredFaults() []api.Fault {
 	var all []api.Fault
 	for _, n := range *m.networks.Load() {
 		if silent := n.required.silent.Load(); silent != nil && *silent != "" {
-			all = append(all, api.Fault{Kind: api.FaultMustAnswer, Node: m.Name, Detail: *silent, For: n.required.Note(true)})
+			all = append(all, api.Fault{Kind: api.FaultMustAnswer, Node: m.Name, Detail: *silent, For: n.required.Observe(true)})
 		}
 	}
 	return all

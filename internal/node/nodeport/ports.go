@@ -1,5 +1,5 @@
-// Package nodeport lets clients in at a node's own address, whatever node leads their volume, and
-// whether this one keeps a copy or not.
+// Package nodeport accepts clients at a node's own address, regardless of which node leads their
+// volume and whether this node holds a replica.
 package nodeport
 
 import (
@@ -24,10 +24,11 @@ import (
 	"holdfast/internal/network/forward"
 )
 
-// Ports are a node's ports for volumes. Only one goroutine at a time may call End and Begin.
+// Ports manages a node's ports for volumes. Only one goroutine at a time may call CloseStale and
+// OpenMissing.
 type Ports struct {
 	cfg Config
-	// remote are those of volumes that other nodes keep, by the volumes' numbers.
+	// remote holds the ports of volumes that only other nodes hold, by volume number.
 	remote map[uint32]*remoteVolume
 
 	mu sync.Mutex
@@ -35,26 +36,26 @@ type Ports struct {
 	listening map[uint64]int
 }
 
-// Config is what a node's ports work with.
+// Config configures a node's ports.
 type Config struct {
 	Self    uint64 // this node's number
-	Address string // where the other nodes find it, with its own port
-	// State returns the cluster's state as far as this node knows it.
+	Address string // this node's peer address, including the port
+	// State returns this node's view of the cluster state.
 	State func() *cluster.State
 	// Dial opens a stream for a client that another node serves.
 	Dial func(ctx context.Context, node uint64) (net.Conn, error)
-	// Balancers are the networks whose PROXY headers are believed.
+	// Balancers lists the networks whose PROXY headers are trusted.
 	Balancers []netip.Prefix
-	MaxConns  int // of each volume
+	MaxConns  int // per volume
 	Peers     Peers
-	// Problems is told of the ports that cannot be opened.
+	// Problems records the ports that cannot be opened.
 	Problems *report.Problems
 	Log      *slog.Logger
 }
 
-// Peers are the other nodes.
+// Peers provides access to the other nodes.
 type Peers interface {
-	// Client returns a client of a node's API that speaks for somebody.
+	// Client returns a client for a node's API that acts on behalf of the user named in by.
 	Client(node uint64, by string) (*api.Client, error)
 }
 
@@ -63,8 +64,8 @@ func New(c Config) *Ports {
 	return &Ports{cfg: c, remote: make(map[uint32]*remoteVolume), listening: make(map[uint64]int)}
 }
 
-// Serve accepts a volume's clients at a port of this node's own addresses until ctx ends, and
-// forwards them where they are not served here.
+// Serve accepts a volume's clients at a port on this node's own addresses until ctx is done. It
+// forwards the clients if the volume is served elsewhere.
 func (p *Ports) Serve(ctx context.Context, port uint16, c forward.ProxyConfig) {
 	c.Dial, c.Balancers, c.MaxConns = p.cfg.Dial, p.cfg.Balancers, p.cfg.MaxConns
 	proxy := forward.NewProxy(c)
@@ -100,33 +101,33 @@ func (p *Ports) Serve(ctx context.Context, port uint16, c forward.ProxyConfig) {
 	}
 }
 
-// addressesCheck is how often the node looks whether the machine or the volume has new addresses.
+// addressesCheck is how often the node checks whether the machine or the volume has new addresses.
 const addressesCheck = 10 * time.Second
 
-// Addrs returns the addresses at which this node opens the node port of a volume. A listener on all
-// addresses would collide with those of volumes that move.
+// Addrs returns the addresses at which this node opens a volume's node port. A wildcard listener
+// would conflict with the listeners on moving volume addresses.
 func (p *Ports) Addrs(ctx context.Context, spec *config.VolumeSpec) []netip.Addr {
-	own, _ := address.Own() // the caller asks again
+	own, _ := address.Own() // the caller retries
 	host, _, _ := net.SplitHostPort(p.cfg.Address)
 	limited, cancel := context.WithTimeout(ctx, lookupTimeout)
 	defer cancel()
 	peer, err := net.DefaultResolver.LookupNetIP(limited, "ip", host)
 	if err != nil {
-		return nil // a name server's silence must not open the port at further addresses
+		return nil // an unresponsive name server must not cause the port to open at additional addresses
 	}
 	if _, err := netip.ParseAddr(host); err != nil && host != "localhost" {
 		// Debian maps a machine's own name to 127.0.1.1, where no client can connect.
 		peer = slices.DeleteFunc(peer, netip.Addr.IsLoopback)
 	}
-	return choose(own, peer, spec, p.cfg.State().HasMoving)
+	return choose(own, peer, spec, p.cfg.State().HasFloatingAddress)
 }
 
 // lookupTimeout bounds the lookup of the node's own name.
 const lookupTimeout = time.Second
 
-// choose picks addresses among the machine's own: those by which the other nodes know it (peer),
-// and one in each network of the volume. If the machine has none of peer, as behind NAT or a
-// Kubernetes Service, any of its addresses may be the one where clients arrive.
+// choose selects from the machine's own addresses: its peer addresses, and one address in each
+// network of the volume. If the machine has none of the peer addresses, as behind NAT or a
+// Kubernetes Service, clients may arrive at any of its addresses.
 func choose(own []netip.Prefix, peer []netip.Addr, spec *config.VolumeSpec, moves func(netip.Addr) bool) []netip.Addr {
 	var chosen, fixed []netip.Addr
 	for _, ip := range peer {
@@ -142,7 +143,7 @@ func choose(own []netip.Prefix, peer []netip.Addr, spec *config.VolumeSpec, move
 	if len(chosen) == 0 {
 		return fixed
 	}
-	for _, m := range spec.Moving() {
+	for _, m := range spec.FloatingMounts() {
 		if i := slices.IndexFunc(fixed, m.Prefix.Contains); i >= 0 && !slices.Contains(chosen, fixed[i]) {
 			chosen = append(chosen, fixed[i])
 		}
@@ -150,13 +151,13 @@ func choose(own []netip.Prefix, peer []netip.Addr, spec *config.VolumeSpec, move
 	return chosen
 }
 
-// isOwn reports whether the machine has an address, or does not say.
+// isOwn reports whether the machine has an address. It returns true if that cannot be determined.
 func isOwn(ip netip.Addr) bool {
 	own, err := address.Own()
 	return err != nil || address.Has(own, ip)
 }
 
-// listen serves one address of a volume until ctx ends.
+// listen serves one address of a volume until ctx is done.
 func (p *Ports) listen(ctx context.Context, volume uint64, at netip.AddrPort, proxy *forward.Proxy) {
 	setting := "node port " + at.String()
 	defer p.cfg.Problems.Forget(setting)
@@ -170,7 +171,7 @@ func (p *Ports) listen(ctx context.Context, volume uint64, at netip.AddrPort, pr
 			p.count(volume, -1)
 		}
 		if errors.Is(err, syscall.EADDRINUSE) {
-			err = errors.New("another program has the port; stop it, or choose another --node-port")
+			err = errors.New("another program is using the port; stop it, or choose another --node-port")
 		}
 		if ctx.Err() == nil {
 			p.cfg.Problems.Note(api.FaultShutOut, setting, err)
@@ -178,7 +179,7 @@ func (p *Ports) listen(ctx context.Context, volume uint64, at netip.AddrPort, pr
 	}
 }
 
-// listenRetry is how soon the node tries again to open a node port.
+// listenRetry is the delay between attempts to open a node port.
 const listenRetry = time.Second
 
 func (p *Ports) count(volume uint64, delta int) {

@@ -14,32 +14,32 @@ import (
 	"holdfast/internal/network/forward"
 )
 
-// remoteVolume is the node port of a volume that this data node keeps no part of: it forwards the
-// volume's clients all the same, so that every data node's own address serves.
+// remoteVolume is the node port of a volume of which this data node is not a member. The node still
+// forwards the volume's clients, so that they can use any data node's address.
 type remoteVolume struct {
 	port    uint16
-	members []uint64 // that keep the volume
+	members []uint64 // the nodes that hold the volume
 	stop    context.CancelFunc
 	work    sync.WaitGroup
 }
 
-// wanted returns the volumes whose node ports are to be served here, although other nodes
-// keep them. A witness serves none: it is small, and may be far away.
+// wanted returns the volumes whose node ports this node serves although other nodes hold them. A
+// witness serves none, because it is small and may be far away.
 func (p *Ports) wanted(s *cluster.State) map[uint32]*cluster.Volume {
 	all := make(map[uint32]*cluster.Volume)
 	self := s.Node(p.cfg.Self)
 	for i := range s.Volumes {
 		v := &s.Volumes[i]
-		if v.Spec.NodePort != 0 && self != nil && self.Role == cluster.RoleData && !slices.Contains(v.Keepers(), self.Number) && !slices.Contains(s.Servers(v), self.Number) {
+		if v.Spec.NodePort != 0 && self != nil && self.Role == cluster.RoleData && !slices.Contains(v.ReplicaNodes(), self.Number) && !slices.Contains(s.Servers(v), self.Number) {
 			all[v.ID] = v
 		}
 	}
 	return all
 }
 
-// End closes the node ports of volumes that are gone or have changed, and of those that this node
-// is to keep: their servers open them.
-func (p *Ports) End(s *cluster.State) {
+// CloseStale closes the node ports of volumes that were deleted or changed. It also closes the
+// ports of volumes now assigned to this node, because their servers open them.
+func (p *Ports) CloseStale(s *cluster.State) {
 	wanted := p.wanted(s)
 	for id, r := range p.remote {
 		if v := wanted[id]; v == nil || v.Spec.NodePort != r.port || !slices.Equal(s.Servers(v), r.members) {
@@ -50,9 +50,9 @@ func (p *Ports) End(s *cluster.State) {
 	}
 }
 
-// Begin opens those that are to be open, until ctx ends. It follows the end of the servers that
-// this node gives up.
-func (p *Ports) Begin(ctx context.Context, s *cluster.State) {
+// OpenMissing opens the missing node ports and serves them until ctx is done. Call it after
+// stopping the servers that this node no longer runs.
+func (p *Ports) OpenMissing(ctx context.Context, s *cluster.State) {
 	for id, v := range p.wanted(s) {
 		if p.remote[id] == nil {
 			p.remote[id] = p.open(ctx, v, s.Servers(v))
@@ -60,7 +60,7 @@ func (p *Ports) Begin(ctx context.Context, s *cluster.State) {
 	}
 }
 
-// open opens the node port of a volume that other nodes keep.
+// open opens the node port of a volume that other nodes hold.
 func (p *Ports) open(ctx context.Context, v *cluster.Volume, members []uint64) *remoteVolume {
 	ctx, stop := context.WithCancel(ctx)
 	r := &remoteVolume{port: v.Spec.NodePort, members: members, stop: stop}
@@ -73,12 +73,12 @@ func (p *Ports) open(ctx context.Context, v *cluster.Volume, members []uint64) *
 		node, changed := leader.Get()
 		return forward.Target{Node: node, Changed: changed}
 	}
-	proxy := forward.ProxyConfig{Volume: uint64(id), Target: target, Log: p.cfg.Log.With("volume", name)} // target is never here
+	proxy := forward.ProxyConfig{Volume: uint64(id), Target: target, Log: p.cfg.Log.With("volume", name)} // the target is never this node
 	r.work.Go(func() { p.Serve(ctx, r.port, proxy) })
 	return r
 }
 
-// Wait waits until all are closed, after the end of what Begin was given.
+// Wait waits until all ports are closed. Call it after the context passed to OpenMissing is done.
 func (p *Ports) Wait() {
 	for _, r := range p.remote {
 		r.work.Wait()
@@ -86,23 +86,23 @@ func (p *Ports) Wait() {
 }
 
 const (
-	// LeaderHold is how long a node waits for a change before it says that the leader is who it
-	// was.
+	// LeaderHold is how long a node waits for a leader change before it responds that the leader is
+	// unchanged.
 	LeaderHold = 5 * time.Second
-	// leaderRetry is how soon a node that has not answered is asked again who leads a volume.
+	// leaderRetry is the delay before an unresponsive node is asked for a volume's leader again.
 	leaderRetry = 250 * time.Millisecond
 )
 
-// reportedLeader is who leads a volume by what nodes that keep it have said.
+// reportedLeader is a volume's leader as reported by its replica nodes.
 type reportedLeader struct {
 	forward.Leader
 	mu   sync.Mutex
-	term uint64 // of the newest that was heard
+	term uint64 // term of the newest report
 }
 
-// note takes what a node has said. One that was cut off, or stood still, may still know of an
-// earlier leader only.
-func (r *reportedLeader) note(l api.LeaderResult) {
+// record records a node's report. A node that was cut off or paused may still report an earlier
+// leader.
+func (r *reportedLeader) record(l api.LeaderResult) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if l.Term >= r.term {
@@ -111,19 +111,19 @@ func (r *reportedLeader) note(l api.LeaderResult) {
 	}
 }
 
-// watchLeader keeps leader as a node says that keeps the volume. Several are asked at the same
-// time: whoever hears of a new leader first tells it first.
+// watchLeader updates leader from the reports of one replica node. Several nodes are watched
+// concurrently, so the first node to learn of a new leader reports it.
 func (p *Ports) watchLeader(ctx context.Context, member uint64, volume string, id uint32, leader *reportedLeader) {
 	known := uint64(0)
 	for ctx.Err() == nil {
 		now, err := p.askLeader(ctx, member, volume, id, known)
 		if err != nil {
-			known = 0 // what it says next is news
+			known = 0 // treat its next report as new
 			wait.Pause(ctx, leaderRetry)
 			continue
 		}
 		if now.Node != known && now.Node != 0 {
-			leader.note(now)
+			leader.record(now)
 		}
 		known = now.Node
 	}
@@ -138,7 +138,7 @@ func (p *Ports) askLeader(ctx context.Context, member uint64, volume string, id 
 	}
 	r, err := c.Leader(limited, volume, known)
 	if err == nil && r.ID != id {
-		err = fmt.Errorf("volume %s is another one there", volume)
+		err = fmt.Errorf("volume %s is a different volume on that node", volume)
 	}
 	return r, err
 }

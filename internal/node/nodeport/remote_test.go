@@ -6,17 +6,17 @@ import (
 	"holdfast/internal/admin/api"
 )
 
-// TestReported is about nodes that say different things of who leads.
+// TestReported checks conflicting reports about the leader.
 func TestReported(t *testing.T) {
 	var r reportedLeader
 	for i, tt := range []struct{ node, term, want uint64 }{
 		{1, 5, 1},
 		{2, 6, 2},
-		{1, 5, 2}, // by one that stood still
+		{1, 5, 2}, // from a node that was paused
 		{2, 6, 2},
 		{1, 7, 1}, // it leads again
 	} {
-		r.note(api.LeaderResult{Node: tt.node, Term: tt.term})
+		r.record(api.LeaderResult{Node: tt.node, Term: tt.term})
 		if node, _ := r.Get(); node != tt.want {
 			t.Errorf("%d: node %d leads, want %d", i, node, tt.want)
 		}

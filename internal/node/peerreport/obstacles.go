@@ -7,42 +7,45 @@ import (
 	"holdfast/internal/cluster/config"
 )
 
-// Obstacles are why a node could not serve a volume's clients, although its copy of the data is
-// whole. It tells its leader (Report.Obstacles), and others go before it.
+// Obstacles is a set of reasons why a node could not serve a volume's clients although its replica
+// is intact. The node reports them to its leader (Report.Obstacles), and other nodes are then
+// preferred.
 type Obstacles uint64
 
 // The obstacles. Their values are sent between releases.
 const (
-	// ObstaclePort: another program has the volume's port.
+	// ObstaclePort means that another program is using the volume's port.
 	ObstaclePort Obstacles = 1 << iota
-	// ObstacleNetwork: the node has no interface in the network of the volume's address, or lacks
-	// an address that does not move.
+	// ObstacleNetwork means that the node has no interface on the network of the volume's address,
+	// or is missing a fixed address.
 	ObstacleNetwork
-	// ObstacleCarrier: that interface is down, or has no carrier.
+	// ObstacleCarrier means that the interface is down or has no carrier.
 	ObstacleCarrier
-	// ObstacleAlone: nobody on that network answers the node.
+	// ObstacleAlone means that no host on the network responds to the node.
 	ObstacleAlone
-	// ObstacleShunned: the node gave up the lead a while ago, as clients did not reach it.
+	// ObstacleShunned means that the node recently stepped down because clients could not reach it.
 	ObstacleShunned
-	// ObstacleStalled: the node gave up the lead a while ago, as it did not answer clients.
+	// ObstacleStalled means that the node recently stepped down because it was not responding to
+	// clients.
 	ObstacleStalled
-	// ObstacleSlow: the node's disk takes long for each write.
+	// ObstacleSlow means that the node's disk has high write latency.
 	ObstacleSlow
-	// ObstacleFull: the node's disk has less room than the volume's reserve.
+	// ObstacleFull means that the node's disk has less free space than the volume's reserve.
 	ObstacleFull
-	// ObstaclePart: the node does not reach one of the further networks that the volume has
-	// addresses in. It counts only where another node reaches them all.
+	// ObstaclePart means that the node cannot reach one of the volume's additional networks. It
+	// counts only if another node reaches all of them.
 	ObstaclePart
 
-	// ObstaclesPast are those that the node cannot see the end of.
+	// ObstaclesPast are the obstacles whose end the node cannot observe.
 	ObstaclesPast = ObstacleShunned | ObstacleStalled
-	// ObstaclesDisk have alerts of their own.
+	// ObstaclesDisk are the disk obstacles, which have their own alerts.
 	ObstaclesDisk = ObstacleSlow | ObstacleFull
-	// ObstaclesMild put a node behind the others. Clients that have no other are served there.
+	// ObstaclesMild are the obstacles that only lower a node's preference. The node still serves
+	// clients if no other node can.
 	ObstaclesMild = ObstaclesPast | ObstaclesDisk | ObstaclePart
 )
 
-// Describe says what they are, of the node with that name and one of the volume's addresses.
+// Describe describes the obstacles for the named node and one of the volume's addresses.
 func (o Obstacles) Describe(node string, at config.Mount) string {
 	network := "the clients' network"
 	absent := fmt.Sprintf("node %s does not have the address %s", node, at.Addr.Addr())
@@ -55,15 +58,15 @@ func (o Obstacles) Describe(node string, at config.Mount) string {
 		bit  Obstacles
 		text string
 	}{
-		{ObstaclePort, fmt.Sprintf("another program on node %s has port %d", node, at.Addr.Port())},
+		{ObstaclePort, fmt.Sprintf("another program on node %s is using port %d", node, at.Addr.Port())},
 		{ObstacleNetwork, absent},
-		{ObstacleCarrier, fmt.Sprintf("the interface of node %s towards %s is down or has no carrier", node, network)},
-		{ObstacleAlone, fmt.Sprintf("node %s reaches nobody in %s", node, network)},
-		{ObstacleShunned, fmt.Sprintf("clients did not reach node %s a while ago", node)},
-		{ObstacleStalled, fmt.Sprintf("node %s let clients wait a while ago: look at its disks", node)},
+		{ObstacleCarrier, fmt.Sprintf("the interface of node %s to %s is down or has no carrier", node, network)},
+		{ObstacleAlone, fmt.Sprintf("node %s cannot reach any host in %s", node, network)},
+		{ObstacleShunned, fmt.Sprintf("clients recently could not reach node %s", node)},
+		{ObstacleStalled, fmt.Sprintf("node %s recently kept clients waiting: check its disks", node)},
 		{ObstacleSlow, fmt.Sprintf("the disk of node %s is slow", node)},
 		{ObstacleFull, fmt.Sprintf("the disk of node %s is nearly full", node)},
-		{ObstaclePart, fmt.Sprintf("node %s does not reach all networks that the volume has addresses in", node)},
+		{ObstaclePart, fmt.Sprintf("node %s cannot reach all networks in which the volume has addresses", node)},
 	} {
 		if o&x.bit != 0 {
 			all = append(all, x.text)

@@ -1,5 +1,5 @@
-// Package peerreport is what a volume's replicas tell their leader with each heartbeat: their disk,
-// their newest digest, and what keeps them from serving clients.
+// Package peerreport defines the report that a volume's replicas send to their leader with each
+// heartbeat: their disk usage, their newest digest, and their obstacles to serving clients.
 package peerreport
 
 import (
@@ -8,35 +8,37 @@ import (
 	"holdfast/internal/volume"
 )
 
-// Report is what a replica tells the leader with its heartbeats.
+// Report is the information that a replica sends to the leader with its heartbeats.
 type Report struct {
 	Free  uint64 // bytes
 	Total uint64
-	// Below tells that the replica is below its reserve.
+	// Below is set if the replica's free space is below its reserve.
 	Below bool
-	// Digest of the whole state at DigestIndex, the index of the last check.
+	// Digest is the digest of the whole state at DigestIndex, the index of the last check.
 	DigestIndex uint64
 	Digest      volume.Digest
-	// DigestBusy: file data changed while it was digested, so the digest means nothing.
+	// DigestBusy is set if file data changed while it was being digested, which invalidates the
+	// digest.
 	DigestBusy bool
-	// Digesting: the digest is still to come.
+	// Digesting is set while the digest is being computed.
 	Digesting bool
-	// Unreadable: there is no digest of DigestIndex, as the copy is damaged.
+	// Unreadable is set if there is no digest for DigestIndex because the replica is damaged.
 	Unreadable bool
-	// Damaged: the copy is known to be damaged.
+	// Damaged is set if the replica is known to be damaged.
 	Damaged bool
-	// NoRoom: the replica was sent a copy that did not fit, and is not to be sent another one yet.
-	NoRoom bool
+	// NoSpace is set if the replica was sent a copy that did not fit, and must not be sent another
+	// yet.
+	NoSpace bool
 
-	// Obstacles are why this node could not serve the volume's clients, a bit for each.
+	// Obstacles is a bit set of the reasons why this node could not serve the volume's clients.
 	Obstacles uint64
-	// View is what it sees of the clients' network, as reach.View.Encode writes it.
+	// View is the node's view of the client network, as encoded by reach.View.Encode.
 	View string
-	// Reaches is how many other members of the volume this node reaches in both directions, and one
-	// more; 0: not known.
+	// Reaches is one plus the number of other members that this node reaches in both directions, or
+	// 0 if unknown.
 	Reaches uint64
-	// Files is how many inodes are free on the replica's disk, of AllFiles; both are 0 where they
-	// are made as they are needed.
+	// Files and AllFiles are the free and total inodes of the replica's disk. Both are 0 if inodes
+	// are allocated on demand.
 	Files, AllFiles uint64
 }
 
@@ -47,15 +49,14 @@ const (
 	reportDigesting  byte = 4
 	reportUnreadable byte = 8
 	reportDamaged    byte = 16
-	reportNoRoom     byte = 32
+	reportNoSpace    byte = 32
 )
 
-// The fields behind the first fixedBytes: a byte that says which it is, one with the length of
-// the value, and the value. A reader passes over those that it does not know. Numbers are never
-// used again.
+// Each field after the first fixedBytes consists of a type byte, a length byte, and the value. A
+// reader skips unknown fields. Field numbers are never reused.
 //
-// To add a field: give it a number here, a line in fields, and one in takeField. It is left out
-// when it has its zero value. All together have to fit into replica.MaxReportBytes.
+// To add a field, give it a number here and add it to fields and decodeField. A field with its zero
+// value is omitted. The whole report must fit in replica.MaxReportBytes.
 const (
 	fieldObstacles byte = 1
 	fieldView      byte = 2
@@ -85,8 +86,8 @@ func (r *Report) Encode() []byte {
 	if r.Damaged {
 		flags |= reportDamaged
 	}
-	if r.NoRoom {
-		flags |= reportNoRoom
+	if r.NoSpace {
+		flags |= reportNoSpace
 	}
 	b = append(b, flags)
 	b = binary.BigEndian.AppendUint64(b, r.DigestIndex)
@@ -94,7 +95,7 @@ func (r *Report) Encode() []byte {
 	return r.fields(b)
 }
 
-// fields appends the fields that came later.
+// fields appends the fields that were added in later releases.
 func (r *Report) fields(b []byte) []byte {
 	b = appendNumber(b, fieldObstacles, r.Obstacles)
 	b = appendField(b, fieldView, []byte(r.View))
@@ -103,8 +104,8 @@ func (r *Report) fields(b []byte) []byte {
 	return appendNumber(b, fieldAllFiles, r.AllFiles)
 }
 
-// takeField reads the value of one field.
-func (r *Report) takeField(field byte, value []byte) {
+// decodeField decodes the value of one field.
+func (r *Report) decodeField(field byte, value []byte) {
 	switch field {
 	case fieldObstacles:
 		r.Obstacles = fieldNumber(value)
@@ -141,7 +142,7 @@ func fieldNumber(value []byte) uint64 {
 	return n
 }
 
-// Decode reads a peer's report; ok is false for something else.
+// Decode decodes a peer's report. ok is false if b is not a report.
 func Decode(b []byte) (r Report, ok bool) {
 	if len(b) < fixedBytes {
 		return r, false
@@ -153,11 +154,11 @@ func Decode(b []byte) (r Report, ok bool) {
 	r.Digesting = b[16]&reportDigesting != 0
 	r.Unreadable = b[16]&reportUnreadable != 0
 	r.Damaged = b[16]&reportDamaged != 0
-	r.NoRoom = b[16]&reportNoRoom != 0
+	r.NoSpace = b[16]&reportNoSpace != 0
 	r.DigestIndex = binary.BigEndian.Uint64(b[17:])
 	copy(r.Digest[:], b[25:])
 	for b = b[fixedBytes:]; len(b) >= 2 && len(b) >= 2+int(b[1]); b = b[2+int(b[1]):] {
-		r.takeField(b[0], b[2:2+int(b[1])])
+		r.decodeField(b[0], b[2:2+int(b[1])])
 	}
 	return r, true
 }

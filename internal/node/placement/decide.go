@@ -12,42 +12,42 @@ import (
 	"holdfast/internal/nfs/serving"
 )
 
-// Cause is why leadership should move.
+// Cause is a reason to move leadership.
 type Cause uint8
 
-// The causes. Decide considers those up to Connectivity, in this order.
+// These are the causes. Decide considers them in this order, up to Connectivity.
 const (
-	// None: the leader has no cause to transfer leadership.
+	// None means that the leader has no cause to transfer leadership.
 	None Cause = iota
-	// Frozen: the leader answers no request.
+	// Frozen means that the leader is not answering any request.
 	Frozen
-	// Slow: one request waits at the leader while others are answered.
+	// Slow means that one request is stuck at the leader while others are answered.
 	Slow
-	// Unreachable: the leader has lost the clients' network, or its port.
+	// Unreachable means that the leader has lost the client network or its port.
 	Unreachable
-	// Suspect: only the behaviour of clients suggests that they do not reach the leader.
+	// Suspect means that only client behavior suggests that clients cannot reach the leader.
 	Suspect
-	// Unsound: the leader's copy is damaged.
+	// Unsound means that the leader's replica is damaged.
 	Unsound
-	// Rebuild: the leader's copy is about to be discarded and rebuilt.
+	// Rebuild means that the leader's replica is about to be discarded and rebuilt.
 	Rebuild
-	// Evacuation: the leader's node is in standby, or leaving.
+	// Evacuation means that the leader's node is in standby or leaving.
 	Evacuation
-	// Failback: a preferred node has been fit for long enough.
+	// Failback means that a preferred node has been fit for long enough.
 	Failback
-	// Connectivity: another member reaches more members than the leader.
+	// Connectivity means that another member reaches more members than the leader does.
 	Connectivity
-	// Requested: an administrator has asked for a transfer.
+	// Requested means that an administrator has asked for a transfer.
 	Requested
-	// Shutdown: the leader's process is about to end.
+	// Shutdown means that the leader's process is about to exit.
 	Shutdown
 
 	causes
 )
 
-// policies says, for each cause, which reasons against a successor it tolerates and how it backs
-// off. A cause without a back-off cannot repeat by itself: it never moves leadership to a member
-// that has the same cause.
+// policies defines, for each cause, which reasons against a successor it tolerates and how it backs
+// off. A cause without a back-off cannot recur automatically, because it never moves leadership to
+// a member that has the same cause.
 var policies = [causes]struct {
 	tolerates Reasons
 	backoff   backoffKind
@@ -62,39 +62,41 @@ var policies = [causes]struct {
 	Failback:     {0, never},
 	Connectivity: {0, afterSuspicion},
 	Requested:    {minor, never},
-	// A successor with a cause of its own would hand leadership back before the process has ended.
+	// A successor with a cause of its own would transfer leadership back before the process has
+	// exited.
 	Shutdown: {overridable | Lagging, never},
 }
 
-// Decision says whether leadership should move.
+// Decision describes whether and where leadership should move.
 type Decision struct {
 	// To is the node that should lead; 0 if the leader stays.
 	To uint64
 	// Cause is why leadership moves. If To is 0, it is why leadership would move if it could.
 	Cause Cause
-	// Why is the explanation for people.
+	// Why is the human-readable explanation.
 	Why string
 
-	// shun is set if the leader will not be able to tell by itself when the cause is over.
+	// shun is set if the leader will be unable to detect when the cause has cleared.
 	shun bool
 }
 
-// Urgent reports whether the leader fails its clients, so that the transfer must not wait for
-// anything that they are asked to do.
+// Urgent reports whether the leader is failing its clients, in which case the transfer must not
+// wait for any action from them.
 func (d Decision) Urgent() bool { return d.Cause >= Frozen && d.Cause <= Unsound }
 
-// linkDelay is for how long another member must have had more links than the leader before it takes
-// over: a connection that is being re-established is no cause.
+// linkDelay is how long another member must have had more links than the leader before it takes
+// over, so that a reconnect does not cause a transfer.
 const linkDelay = 3 * time.Second
 
-// Decide says whether the leader should transfer leadership by itself. h must have observed f.
+// Decide determines whether the leader should transfer leadership automatically. h must have
+// observed f.
 func Decide(f *Facts, h *History) Decision {
 	var stay Decision
 	for _, consider := range []func(*Facts, *History) Decision{stall, network, soundness, evacuation, failback, connectivity} {
 		d := consider(f, h)
 		if pause := h.pause(f.Now, d.Cause); d.To != 0 && pause > 0 {
 			d.To = 0
-			d.Why += fmt.Sprintf(", but leadership has moved too often for that cause: it stays for another %v", pause.Round(time.Second))
+			d.Why += fmt.Sprintf(", but leadership has moved too often for that reason and stays for another %v", pause.Round(time.Second))
 		}
 		if d.To != 0 {
 			return d
@@ -106,13 +108,13 @@ func Decide(f *Facts, h *History) Decision {
 	return stay
 }
 
-// Request answers an administrator's request to transfer leadership to a node, or to the best one
-// if that is 0. If the request is refused, waitable reports whether it might succeed in a moment.
+// Request handles an administrator's request to transfer leadership to a node, or to the best node
+// if node is 0. If the request is refused, waitable reports whether it might succeed shortly.
 func Request(f *Facts, node uint64) (d Decision, waitable bool) {
 	tolerated, among := policies[Requested].tolerates, f.Others
 	if node != 0 {
 		tolerated = overridable
-		among = []Member{{Node: node, Reasons: CatchingUp}} // unless raft has added it by now
+		among = []Member{{Node: node, Reasons: CatchingUp}} // unless Raft has added it by now
 		if m := f.Other(node); m != nil {
 			among[0] = *m
 		}
@@ -120,21 +122,21 @@ func Request(f *Facts, node uint64) (d Decision, waitable bool) {
 	only := *f
 	only.Others = among
 	if to := best(only.candidates(tolerated)); to != 0 {
-		return Decision{To: to, Cause: Requested, Why: "as told"}, false
+		return Decision{To: to, Cause: Requested, Why: "as requested"}, false
 	}
 	return Decision{Cause: Requested, Why: only.objections(tolerated)}, len(only.candidates(tolerated|Transient)) > 0
 }
 
-// BeforeShutdown chooses the successor of a leader whose process is about to end.
+// BeforeShutdown chooses the successor of a leader whose process is about to exit.
 func BeforeShutdown(f *Facts) Decision {
-	return f.leave(Shutdown, "node "+f.State.NodeName(f.Leader.Node)+" stops")
+	return f.leave(Shutdown, "node "+f.State.NodeName(f.Leader.Node)+" is stopping")
 }
 
 func stall(f *Facts, _ *History) Decision {
 	switch {
 	case f.Stall.Waits() == 0:
 		return Decision{}
-	case f.Stall.Still >= serving.StillTimeout:
+	case f.Stall.NoProgress >= serving.NoProgressTimeout:
 		return f.leave(Frozen, f.Stall.String())
 	}
 	return f.leave(Slow, f.Stall.String())
@@ -146,7 +148,7 @@ func network(f *Facts, _ *History) Decision {
 	}
 	others := make([]reach.Member, len(f.Others))
 	for i, m := range f.Others {
-		others[i] = reach.Member{Node: m.Node, Able: m.Reasons&^policies[Unreachable].tolerates == 0, Partial: m.partial, Known: m.View != nil}
+		others[i] = reach.Member{Node: m.Node, Eligible: m.Reasons&^policies[Unreachable].tolerates == 0, Partial: m.partial, Known: m.View != nil}
 		if m.View != nil {
 			others[i].View = *m.View
 		}
@@ -159,8 +161,8 @@ func network(f *Facts, _ *History) Decision {
 	if why == reach.BrokenPath || why == reach.Blocked {
 		d.Cause = Suspect
 	}
-	d.shun = d.Cause == Suspect || why == reach.CutOff || why == reach.Unanswerable
-	var reached []Member // those that reach most come first
+	d.shun = d.Cause == Suspect || why == reach.CutOff || why == reach.Unresponsive
+	var reached []Member // the best-connected members come first
 	for _, node := range nodes {
 		if m := f.Other(node); m.Reasons&^policies[d.Cause].tolerates == 0 {
 			reached = append(reached, *m)
@@ -193,7 +195,7 @@ func evacuation(f *Facts, _ *History) Decision {
 func failback(f *Facts, h *History) Decision {
 	o := cluster.Observed{Leader: f.Leader.Node, Stable: h.fitSince, Now: f.Now, Reaches: map[uint64]int{f.Leader.Node: f.Leader.Links}}
 	for _, m := range f.candidates(policies[Failback].tolerates) {
-		o.Able = append(o.Able, m.Node)
+		o.Eligible = append(o.Eligible, m.Node)
 		if m.Links >= 0 {
 			o.Reaches[m.Node] = m.Links
 		}
@@ -215,13 +217,13 @@ func connectivity(f *Facts, h *History) Decision {
 		f.State.NodeName(to.Node), to.Links, f.State.NodeName(f.Leader.Node), f.Leader.Links)}
 }
 
-// leave chooses the successor of a leader that has cause to give up leadership.
+// leave chooses the successor of a leader that has cause to step down.
 func (f *Facts) leave(cause Cause, why string) Decision {
 	tolerated := policies[cause].tolerates
 	candidates := f.candidates(tolerated)
 	if cause == Frozen || cause == Slow {
-		// The leader resigns without sending what the successor lacks, and raft elects only a
-		// member whose log is as long as a majority's.
+		// The leader steps down without sending the entries that the successor is missing, and Raft
+		// elects only a member whose log is as long as a majority's.
 		slices.SortStableFunc(candidates, func(a, b Member) int { return cmp.Compare(b.Match, a.Match) })
 	}
 	d := Decision{To: best(candidates), Cause: cause, Why: why}
@@ -239,7 +241,7 @@ func best(members []Member) uint64 {
 	return slices.MinFunc(members, func(a, b Member) int { return cmp.Compare(a.Reasons, b.Reasons) }).Node
 }
 
-// objections says why the other data members are no candidates.
+// objections explains why the other data members are not candidates.
 func (f *Facts) objections(tolerated Reasons) string {
 	var texts []string
 	for _, m := range f.Others {
@@ -250,13 +252,13 @@ func (f *Facts) objections(tolerated Reasons) string {
 		text, name := f.describe(m.Node, r), f.State.NodeName(m.Node)
 		switch {
 		case r&Standby != 0:
-			text += " (`holdfast unstandby " + name + "` ends that)"
+			text += " (`holdfast unstandby " + name + "` ends standby)"
 		case r&^overridable == 0:
-			text += " (`holdfast move " + f.Volume.Spec.Name + " --to " + name + "` overrides that)"
+			text += " (`holdfast move " + f.Volume.Spec.Name + " --to " + name + "` overrides this)"
 		}
 		texts = append(texts, text)
 	}
-	return cmp.Or(strings.Join(texts, "; "), "no other node keeps a copy")
+	return cmp.Or(strings.Join(texts, "; "), "no other node holds a copy")
 }
 
 func (f *Facts) describe(node uint64, r Reasons) string {

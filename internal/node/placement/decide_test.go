@@ -17,7 +17,7 @@ import (
 
 const a, b, c = 1, 2, 3
 
-// world is a volume on the nodes a, b and c, which a leads and in which nothing is wrong.
+// world is a healthy volume on nodes a, b and c, led by a.
 type world struct {
 	now     time.Time
 	term    uint64
@@ -61,7 +61,7 @@ func (w *world) decide() Decision {
 	return Decide(f, &w.history)
 }
 
-// moved carries a decision out, and lets a lead again.
+// moved carries out a decision and makes node a the leader again.
 func (w *world) moved(d Decision) {
 	w.history.Moved(w.now, d)
 	w.term++
@@ -71,7 +71,7 @@ func obstacle(o peerreport.Obstacles) func(*world, uint64) {
 	return func(w *world, node uint64) { w.reports[node].Obstacles |= uint64(o) }
 }
 
-// faults bring about each reason at a node.
+// faults maps each reason to a function that causes it on a node.
 var faults = map[Reasons]func(w *world, node uint64){
 	FullDisk:   obstacle(peerreport.ObstacleFull),
 	SlowDisk:   obstacle(peerreport.ObstacleSlow),
@@ -93,7 +93,7 @@ var faults = map[Reasons]func(w *world, node uint64){
 }
 
 func freeze(w *world) {
-	w.stall = serving.Stall{Waiting: 1, Oldest: serving.StillTimeout, Still: serving.StillTimeout}
+	w.stall = serving.Stall{Waiting: 1, Oldest: serving.NoProgressTimeout, NoProgress: serving.NoProgressTimeout}
 }
 
 func unplug(w *world) { w.network = &reach.Observation{Obstacles: "no carrier"} }
@@ -158,8 +158,9 @@ func TestSuccessor(t *testing.T) {
 	}
 }
 
-// TestOneAnswer holds the status to the decisions: the command line accepts a standby exactly if
-// the leader then finds a successor, and a refusal gives the status's reason.
+// TestOneAnswer checks that the status agrees with the decisions. The command line accepts a
+// standby exactly when the leader then finds a successor, and a refusal gives the same reason as
+// the status.
 func TestOneAnswer(t *testing.T) {
 	if len(faults) != len(reasons)-1 { // all but Witness
 		t.Fatalf("%d reasons, but %d faults that bring them about", len(reasons), len(faults))
@@ -233,7 +234,7 @@ func TestRequestWaits(t *testing.T) {
 	}
 }
 
-// TestDelays checks that causes which have to last start over after a break.
+// TestDelays checks that the timer of a cause that must persist restarts after an interruption.
 func TestDelays(t *testing.T) {
 	for name, tt := range map[string]struct {
 		set   func(w *world)
@@ -295,8 +296,8 @@ func TestBackoff(t *testing.T) {
 	}
 }
 
-// TestPulledCables checks that neither earlier faults that are over nor one that a client stages
-// delay the reaction to a pulled cable.
+// TestPulledCables checks that the reaction to a pulled cable is not delayed by earlier faults that
+// have cleared, or by a fault that a client provokes.
 func TestPulledCables(t *testing.T) {
 	w := newWorld()
 	for range 20 {

@@ -11,7 +11,7 @@ import (
 	"holdfast/internal/raft/replica"
 )
 
-// Member is a member of a volume as its leader knows it.
+// Member is the leader's view of a volume member.
 type Member struct {
 	Node    uint64
 	Reasons Reasons
@@ -22,27 +22,28 @@ type Member struct {
 	// View is what the member sees of the clients' network; nil if that is not known.
 	View *reach.View
 
-	// partial is set if the member lacks a further network, whether or not the leader does too.
+	// partial is set if the member cannot reach an additional network, whether or not the leader
+	// can.
 	partial bool
 }
 
-// Facts are what the leader of a volume knows at one moment.
+// Facts is a snapshot of a volume leader's knowledge.
 type Facts struct {
 	Now    time.Time
 	Term   uint64
 	State  *cluster.State
 	Volume *cluster.Volume
 	Leader Member
-	// Others are the other members, those that the volume prefers first.
+	// Others lists the other members in the volume's order of preference.
 	Others []Member
-	// Network is what the leader sees of the clients' network; nil until it has looked.
+	// Network is the leader's view of the client network. It is nil until the first check.
 	Network *reach.Observation
-	// Stall describes the requests that wait at the leader.
+	// Stall describes the requests that are waiting at the leader.
 	Stall serving.Stall
 }
 
-// Gather assesses the members of volume v from the cluster's state, from the report that the leader
-// would send about itself, and from the leader's raft status. The caller adds Network and Stall.
+// Gather assesses the members of volume v from the cluster state, the leader's own report, and the
+// leader's Raft status. The caller adds Network and Stall.
 func Gather(now time.Time, state *cluster.State, v *cluster.Volume, own *peerreport.Report, st *replica.Status) *Facts {
 	f, peers := &Facts{Now: now, Term: st.Term, State: state, Volume: v}, st.Peers
 	f.Leader = f.member(st.ID.Node(), own)
@@ -84,7 +85,7 @@ func (f *Facts) peer(p *replica.PeerStatus) Member {
 	switch {
 	case replica.IsWitness(node):
 		return Member{Node: node, Reasons: Witness, Links: -1}
-	case !p.Active: // its last report says nothing about the present
+	case !p.Active: // its last report is stale
 		return Member{Node: node, Reasons: Silent, Links: -1}
 	}
 	report, _ := peerreport.Decode(p.Report)
@@ -102,7 +103,7 @@ func (f *Facts) peer(p *replica.PeerStatus) Member {
 	return m
 }
 
-// Other returns the member at a node other than the leader's, or nil.
+// Other returns the non-leader member on a node, or nil.
 func (f *Facts) Other(node uint64) *Member {
 	if i := slices.IndexFunc(f.Others, func(m Member) bool { return m.Node == node }); i >= 0 {
 		return &f.Others[i]
@@ -110,13 +111,13 @@ func (f *Facts) Other(node uint64) *Member {
 	return nil
 }
 
-// candidates returns the other members that have no reasons but the tolerated ones.
+// candidates returns the other members whose reasons are all tolerated.
 func (f *Facts) candidates(tolerated Reasons) []Member {
 	return slices.DeleteFunc(slices.Clone(f.Others), func(m Member) bool { return m.Reasons&^tolerated != 0 })
 }
 
 // better reports whether a fit member reaches more of the other members than the leader does. Only
-// such a member can bring what is written to all of them.
+// a better-connected member can replicate writes to all of them.
 func (f *Facts) better(m Member) bool {
 	return m.Reasons == 0 && f.Leader.Links >= 0 && m.Links > f.Leader.Links
 }

@@ -7,32 +7,32 @@ import (
 	"holdfast/internal/node/peerreport"
 )
 
-// History is what a member remembers between decisions. It outlasts a leadership, so that a fault
-// that every member has does not chase leadership around. The zero value is ready to use. It is not
-// safe for concurrent use.
+// History holds a member's state between decisions. It outlasts a leadership, so that a fault
+// shared by all members does not make leadership move endlessly. The zero value is ready to use. It
+// is not safe for concurrent use.
 type History struct {
 	term       uint64
 	leadsSince time.Time
-	// fitSince is since when each other member has been fit without a break.
+	// fitSince holds the time since which each other member has been continuously fit.
 	fitSince map[uint64]time.Time
-	// outlinkedSince is since when a fit member has had more links than the leader; zero if none
-	// has.
+	// outlinkedSince is the time since which a fit member has had more links than the leader, or
+	// zero.
 	outlinkedSince time.Time
-	// moves are counted for each cause, so that one that a client can stage does not delay the
-	// reaction to a pulled cable.
+	// moves holds a separate back-off for each cause, so that a cause that a client can provoke
+	// does not delay the reaction to a pulled cable.
 	moves            [causes]backoff
 	shunned, stalled backoff
 }
 
-// backoffKind says how soon a cause may move leadership again.
+// backoffKind determines how soon a cause may move leadership again.
 type backoffKind uint8
 
 const (
 	never backoffKind = iota
-	// afterFault is for causes that the leader observes itself. The first two moves are free, and a
-	// leadership that outlasts its pause shows that the next fault is a new one.
+	// afterFault is for causes that the leader observes itself. The first two moves are not
+	// delayed, and a leadership that outlasts its pause shows that the next fault is new.
 	afterFault
-	// afterSuspicion is for causes that a client or a flapping link can bring about at will.
+	// afterSuspicion is for causes that a client or a flapping link can trigger at any time.
 	afterSuspicion
 )
 
@@ -43,13 +43,13 @@ var (
 	// betweenMoves separates a member's moves for the same cause.
 	betweenMoves = schedule{5 * time.Second, 10 * time.Minute}
 	// whileShunned and whileStalled are how long a member asks not to be chosen after it failed its
-	// clients. It cannot tell whether the fault is over without leading again.
+	// clients. It cannot detect whether the fault has cleared without leading again.
 	whileShunned = schedule{5 * time.Minute, time.Hour}
 	whileStalled = schedule{30 * time.Second, time.Hour}
 )
 
 const (
-	// calm is by how much a leadership has to outlast its pause to end a series of faults.
+	// calm is the margin by which a leadership must outlast its pause to end a series of faults.
 	calm = 5 * time.Second
 	// forgetAfter is how long after the end of a pause the series starts over.
 	forgetAfter = 20 * time.Minute
@@ -62,8 +62,8 @@ type backoff struct {
 	until  time.Time
 }
 
-// note counts an event, and begins a pause unless the event is one of the free ones.
-func (b *backoff) note(now time.Time, s schedule, free int) {
+// record counts an event and starts a pause, unless the event is among the first free events.
+func (b *backoff) record(now time.Time, s schedule, free int) {
 	if now.Sub(b.until) > forgetAfter {
 		b.events = 0
 	}
@@ -75,10 +75,11 @@ func (b *backoff) note(now time.Time, s schedule, free int) {
 	b.until = now.Add(b.pause)
 }
 
-// begin records that a leadership of this member begins.
+// begin records that this member has become the leader.
 func (h *History) begin(now time.Time, term uint64) {
 	h.term, h.leadsSince, h.fitSince, h.outlinkedSince = term, now, nil, time.Time{}
-	// An administrator chose this member, or no other could lead: its own observations count now.
+	// An administrator chose this member, or no other member could lead, so its current
+	// observations take precedence.
 	for _, b := range []*backoff{&h.shunned, &h.stalled} {
 		if b.until.After(now) {
 			b.until = now
@@ -86,7 +87,7 @@ func (h *History) begin(now time.Time, term uint64) {
 	}
 }
 
-// Observe records for how long the facts have been as they are.
+// Observe records how long the current facts have held.
 func (h *History) Observe(f *Facts) {
 	if f.Term != h.term {
 		h.begin(f.Now, f.Term)
@@ -108,32 +109,34 @@ func (h *History) Observe(f *Facts) {
 	}
 }
 
-// Moved records that the leader has carried out a decision, or has disturbed its clients in trying.
+// Moved records that the leader has carried out a decision, or has disrupted its clients in the
+// attempt.
 func (h *History) Moved(now time.Time, d Decision) {
 	switch b := &h.moves[d.Cause]; policies[d.Cause].backoff {
 	case afterFault:
 		if now.Sub(h.leadsSince) > b.pause+calm {
 			b.events = 0
 		}
-		b.note(now, betweenMoves, 1)
-		h.leadsSince = now // if the attempt has failed, the next one belongs to the same series
+		b.record(now, betweenMoves, 1)
+		h.leadsSince = now // if the attempt failed, the next attempt belongs to the same series
 	case afterSuspicion:
-		b.note(now, betweenMoves, 0)
+		b.record(now, betweenMoves, 0)
 	}
 	switch {
 	case d.shun:
-		h.shunned.note(now, whileShunned, 0)
+		h.shunned.record(now, whileShunned, 0)
 	case d.Cause == Frozen || d.Cause == Slow:
-		h.stalled.note(now, whileStalled, 0)
+		h.stalled.record(now, whileStalled, 0)
 	}
 }
 
-// pause returns how long a move for a cause still has to wait; not more than 0 if it is allowed.
+// pause returns how much longer a move for a cause must wait. The result is zero or negative if the
+// move is allowed.
 func (h *History) pause(now time.Time, cause Cause) time.Duration {
 	return h.moves[cause].until.Sub(now)
 }
 
-// Obstacles returns what the member reports against itself because it recently failed its clients.
+// Obstacles returns the obstacles that the member reports because it recently failed its clients.
 func (h *History) Obstacles(now time.Time) (o peerreport.Obstacles) {
 	if now.Before(h.shunned.until) {
 		o |= peerreport.ObstacleShunned

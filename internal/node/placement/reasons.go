@@ -13,43 +13,46 @@ import (
 // is fit to lead.
 type Reasons uint32
 
-// The reasons, the mildest first: of two members, the one with the smaller set is the better.
+// The reasons are ordered from mildest to worst, so the member with the numerically smaller set is
+// the better choice.
 const (
-	// FullDisk: the member's disk has less space than the volume's reserve.
+	// FullDisk means that the member's disk has less free space than the volume's reserve.
 	FullDisk Reasons = 1 << iota
-	// SlowDisk: the member's disk takes long for each write.
+	// SlowDisk means that the member's disk has high write latency.
 	SlowDisk
-	// Standby: an administrator has put the member's node into standby.
+	// Standby means that an administrator has put the member's node into standby.
 	Standby
-	// Leaving: the node is being removed, or the volume's copy is moving away from it.
+	// Leaving means that the node is being removed, or that the volume's replica is moving away
+	// from it.
 	Leaving
-	// Partial: the member lacks one of the volume's further networks, and the leader does not.
+	// Partial means that the member cannot reach one of the volume's additional networks, and the
+	// leader can.
 	Partial
-	// Stalled: the member recently gave up leadership because requests waited there.
+	// Stalled means that the member recently stepped down because requests were stuck there.
 	Stalled
-	// Shunned: the member recently gave up leadership because clients did not reach it.
+	// Shunned means that the member recently stepped down because clients could not reach it.
 	Shunned
-	// Lagging: the member receives entries as they come, but lacks committed ones.
+	// Lagging means that the member is receiving new entries but is missing committed entries.
 	Lagging
-	// Isolated: no machine in the clients' network answers the member.
+	// Isolated means that no machine on the client network responds to the member.
 	Isolated
-	// Damaged: the member's disk has returned bad data.
+	// Damaged means that the member's disk has returned bad data.
 	Damaged
-	// NoCarrier: the member's interface to the clients is down.
+	// NoCarrier means that the member's interface to the clients is down.
 	NoCarrier
-	// NoNetwork: the member has no interface in the clients' network.
+	// NoNetwork means that the member has no interface on the client network.
 	NoNetwork
-	// PortTaken: another program has the volume's port on the member's node.
+	// PortTaken means that another program is using the volume's port on the member's node.
 	PortTaken
-	// Rebuilding: the member's copy is about to be discarded and rebuilt.
+	// Rebuilding means that the member's replica is about to be discarded and rebuilt.
 	Rebuilding
-	// DiskHangs: the member's disk completes no writes.
+	// DiskHangs means that the member's disk is not completing writes.
 	DiskHangs
-	// CatchingUp: the member has no vote yet, needs a snapshot, or has a gap in its log.
+	// CatchingUp means that the member has no vote yet, needs a snapshot, or has a gap in its log.
 	CatchingUp
-	// Silent: the member does not answer the leader.
+	// Silent means that the member is not responding to the leader.
 	Silent
-	// Witness: the member keeps no data.
+	// Witness means that the member holds no data.
 	Witness
 )
 
@@ -57,29 +60,30 @@ const (
 const (
 	// minor reasons do not keep a member from taking over in a planned transfer.
 	minor = FullDisk | SlowDisk
-	// overridable reasons lie in the past, and the member cannot tell whether they are over. An
-	// administrator who names the member is trusted to know.
+	// overridable reasons are based on past events, and the member cannot detect whether they have
+	// cleared. An administrator who names the member is trusted to know.
 	overridable = minor | Stalled | Shunned
-	// lastResort reasons leave a member better than a leader that fails its clients.
+	// lastResort reasons still make a member preferable to a leader that is failing its clients.
 	lastResort = overridable | Standby | Leaving | Partial
-	// desperate reasons leave a member better than no leader at all.
+	// desperate reasons still make a member preferable to having no leader.
 	desperate = lastResort | Lagging | Isolated | Damaged
 
-	// Transient reasons often end within moments, so a request to move waits for them briefly.
+	// Transient reasons often clear within moments, so a request to move waits for them briefly.
 	Transient = Lagging | CatchingUp | Silent
 )
 
-// reasons describes each reason. One that a member reports as an obstacle has that obstacle's text.
+// reasons describes each reason. A reason that a member reports as an obstacle uses that obstacle's
+// text.
 var reasons = []struct {
 	reason   Reasons
 	code     string
 	obstacle peerreport.Obstacles
 	text     string
 }{
-	{Witness, "witness", 0, "node %s is a witness and keeps no data"},
-	{Silent, "silent", 0, "node %s does not answer"},
+	{Witness, "witness", 0, "node %s is a witness and holds no data"},
+	{Silent, "silent", 0, "node %s is not responding"},
 	{CatchingUp, api.ReasonCatchingUp, 0, "the copy on node %s is not in sync"},
-	{DiskHangs, "disk-hangs", 0, "the disk of node %s hangs"},
+	{DiskHangs, "disk-hangs", 0, "the disk of node %s is hung"},
 	{Rebuilding, "rebuilding", 0, "the copy on node %s is being rebuilt"},
 	{PortTaken, "port-taken", peerreport.ObstaclePort, ""},
 	{NoNetwork, "no-network", peerreport.ObstacleNetwork, ""},

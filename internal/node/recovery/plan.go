@@ -10,20 +10,21 @@ import (
 	"holdfast/internal/raft/replica"
 )
 
-// plan finds out what can continue where most nodes are lost.
+// plan determines what can continue after most nodes are lost.
 type plan struct {
 	api.Recovery
 	state  *cluster.State
-	status *api.Status // as the node sees it at which the plan is made
+	status *api.Status // as seen by the node that creates the plan
 	copies []api.LastCopy
 }
 
-// doubt adds a reason not to do it.
-func (p *plan) doubt(format string, args ...any) {
-	p.Doubts = append(p.Doubts, fmt.Sprintf(format, args...))
+// object adds a reason not to proceed.
+func (p *plan) object(format string, args ...any) {
+	p.Objections = append(p.Objections, fmt.Sprintf(format, args...))
 }
 
-// best returns the copy of a volume that has most, and this node's own; nil if there is none.
+// best returns the most up-to-date replica of a volume and this node's replica. Either is nil if it
+// does not exist.
 func (p *plan) best(v *cluster.Volume) (best, own *api.LastCopy) {
 	for i := range p.copies {
 		c := &p.copies[i]
@@ -40,8 +41,8 @@ func (p *plan) best(v *cluster.Volume) (best, own *api.LastCopy) {
 	return best, own
 }
 
-// goOn lets volumes continue that have no leader, in a cluster that has one.
-func (p *plan) goOn(only string) {
+// continueVolumes plans the recovery of leaderless volumes in a cluster that has a leader.
+func (p *plan) continueVolumes(only string) {
 	for i := range p.state.Volumes {
 		v := &p.state.Volumes[i]
 		name := v.Spec.Name
@@ -55,12 +56,12 @@ func (p *plan) goOn(only string) {
 		}
 		p.Volumes = append(p.Volumes, *best)
 		if p.able(v) == len(v.Members) {
-			p.doubt("all nodes that keep volume %s are up and have their copies, so that it should go on by itself: look at `holdfast status` for what it waits for", name)
+			p.object("all nodes of volume %s are up and have their copies, so it should continue automatically: check `holdfast status` to see what it is waiting for", name)
 		}
 	}
 }
 
-// able counts the members of a volume that are up and have what they should.
+// able counts the members of a volume that are up and have their expected data.
 func (p *plan) able(v *cluster.Volume) int {
 	count := 0
 	for i := range p.status.Nodes {
@@ -74,17 +75,17 @@ func (p *plan) able(v *cluster.Volume) int {
 	return count
 }
 
-// goAlone gives all other nodes up.
-func (p *plan) goAlone() {
+// continueAlone plans to abandon all other nodes.
+func (p *plan) continueAlone() {
 	self := p.status.ID
 	p.Alone = p.status.Node
 	for i := range p.status.Nodes {
 		m := &p.status.Nodes[i]
 		if m.ID == self {
-			p.doubtPair(m.Faults)
+			p.checkPair(m.Faults)
 			continue
 		}
-		p.GivenUp = append(p.GivenUp, m.Name)
+		p.Abandoned = append(p.Abandoned, m.Name)
 		if m.State == api.NodeAnswers {
 			p.Up = append(p.Up, m.Name)
 		}
@@ -92,8 +93,8 @@ func (p *plan) goAlone() {
 	for i := range p.state.Volumes {
 		v := &p.state.Volumes[i]
 		name := v.Spec.Name
-		if v.OnGroup() || slices.Equal(v.Keepers(), []uint64{self}) {
-			continue // it needs nobody else
+		if v.OnGroup() || slices.Equal(v.ReplicaNodes(), []uint64{self}) {
+			continue // it needs no other node
 		}
 		best, own := p.best(v)
 		switch {
@@ -103,29 +104,29 @@ func (p *plan) goAlone() {
 			p.Volumes = append(p.Volumes, *own)
 		}
 		if s := report.VolumeOf(p.status, name); s != nil && report.IsServed(s) {
-			p.doubt("volume %s is served by node %s, which would be given up: start so many nodes that the cluster has a leader, instead", name, s.Leader)
+			p.object("volume %s is served by node %s, which would be abandoned: instead, start enough nodes for the cluster to elect a leader", name, s.Leader)
 		} else if best != nil && best != own && best.Problem == "" {
-			p.doubt("node %s has a newer copy of volume %s than this one: run this there; or save that copy first, there, with `holdfast backup %s FILE --as-is`", best.Node, name, name)
+			p.object("node %s has a newer copy of volume %s than this node: run this command there, or first back up that copy there with `holdfast backup %s FILE --as-is`", best.Node, name, name)
 		}
 	}
 }
 
-// doubtPair names the better way for a node of a pair that lacks nothing.
-func (p *plan) doubtPair(own []api.Fault) {
+// checkPair suggests the better alternative for a node of a pair that is not missing any data.
+func (p *plan) checkPair(own []api.Fault) {
 	for _, f := range own {
 		other := p.state.NodeNamed(f.Peer)
 		switch {
 		case f.Kind == api.FaultPairFencing:
-			p.doubt("this node is fencing node %s, and goes on by itself then, with all open files and locks: see `holdfast status`", f.Peer)
-		case f.Kind == api.FaultPairWaits, f.Kind == api.FaultPairStuck && other != nil && other.Fence.TurnsOff():
-			p.doubt("this node lacks nothing: when node %s is certainly off, `holdfast node confirm-off %[1]s` goes on with all open files and locks, and that node can come back", f.Peer)
+			p.object("this node is fencing node %s and will then continue automatically, with all open files and locks: see `holdfast status`", f.Peer)
+		case f.Kind == api.FaultPairWaits, f.Kind == api.FaultPairStuck && other != nil && other.Fence.PowersOff():
+			p.object("this node is not missing any data: once node %s is definitely off, `holdfast node confirm-off %[1]s` continues with all open files and locks, and that node can rejoin", f.Peer)
 		}
 	}
 }
 
-// newPlan returns a plan in which nothing goes on yet. copies are those that are left.
+// newPlan returns an empty plan. copies lists the remaining replicas.
 func newPlan(state *cluster.State, status *api.Status, copies []api.LastCopy) *plan {
 	p := &plan{state: state, status: status, copies: copies}
-	p.Cluster, p.GivenUp, p.Volumes = state.Name, []string{}, []api.LastCopy{}
+	p.Cluster, p.Abandoned, p.Volumes = state.Name, []string{}, []api.LastCopy{}
 	return p
 }

@@ -1,11 +1,11 @@
-// Package recovery has volumes continue whose majority is lost for good, if a person decides so:
-// `holdfast recover`.
+// Package recovery implements `holdfast recover`, with which an administrator continues volumes
+// that have permanently lost their majority.
 //
-// A volume gets a raft group of its own then, which begins with the files of one copy
-// (node/adopt.go), so that nobody of the former group can come into the new one. Its clients find
-// it where it was, and have to open their files again, unless the copy is known to have everything.
-// If the cluster's own group has lost its majority, too, the node first continues without all
-// others (clustergroup/alone.go).
+// A recovered volume gets a new Raft group that starts from the files of one replica
+// (node/adopt.go), so that no member of the former group can join it. Clients find the volume at
+// the same address and must reopen their files, unless the replica is known to be complete. If the
+// cluster's Raft group has also lost its majority, the node first continues without all other nodes
+// (clustergroup/alone.go).
 package recovery
 
 import (
@@ -26,46 +26,47 @@ import (
 )
 
 const (
-	// lostAfter is for how long there must have been no leader before a person may call a majority
-	// lost.
+	// lostAfter is how long there must have been no leader before an administrator may declare a
+	// majority lost.
 	lostAfter = 3 * time.Second
-	// copiesTimeout is how long other nodes may take to tell of their copies.
+	// copiesTimeout is how long other nodes may take to report their replicas.
 	copiesTimeout = 800 * time.Millisecond
-	// lostTimeout is how long a request waits for that, or for a leader.
+	// lostTimeout is how long a request waits for the majority to count as lost, or for a leader.
 	lostTimeout = 10 * time.Second
 )
 
-// Recoverer does that at one node.
+// Recoverer performs recovery on one node.
 type Recoverer struct{ cfg Config }
 
-// Config is what a recoverer works with.
+// Config configures a Recoverer.
 type Config struct {
 	Self    uint64 // this node's number
-	Name    string // and name
+	Name    string // this node's name
 	Cluster Cluster
 	Peers   Peers
-	// Status tells of the whole cluster.
+	// Status returns the status of the whole cluster.
 	Status func(ctx context.Context) api.Status
-	// Copies are this node's copies of volumes.
+	// Copies returns this node's volume replicas.
 	Copies func() []api.LastCopy
-	// GoAlone has this node continue without all others, with its copies of these groups, of which
-	// some are whole. It starts again for that when ctx ends, which is the request's.
-	GoAlone func(ctx context.Context, by string, volumes, whole []uint32) error
+	// ContinueAlone makes this node continue without all other nodes, using its replicas of the
+	// given groups. whole lists the replicas that are complete. The node restarts when ctx, the
+	// request's context, is done.
+	ContinueAlone func(ctx context.Context, by string, volumes, whole []uint32) error
 }
 
-// Cluster is the cluster's own group at this node.
+// Cluster is this node's member of the cluster's Raft group.
 type Cluster interface {
-	// State returns the cluster's state as far as this node knows it.
+	// State returns this node's view of the cluster state.
 	State() *cluster.State
 	// Volume finds a volume by name.
 	Volume(name string) (*cluster.Volume, error)
-	// Do has the cluster execute a command for somebody, and returns when this node has applied it.
+	// Do executes a cluster command on behalf of a user, and returns when this node has applied it.
 	Do(ctx context.Context, by string, cmd cluster.Command) (cluster.Result, error)
 }
 
-// Peers are the other nodes.
+// Peers provides access to the other nodes.
 type Peers interface {
-	// Client returns a client of a node's API that speaks for somebody.
+	// Client returns a client for a node's API that acts on behalf of the user named in by.
 	Client(node uint64, by string) (*api.Client, error)
 }
 
@@ -75,7 +76,7 @@ func New(c Config) *Recoverer { return &Recoverer{cfg: c} }
 // Recover implements api.Backend.
 func (r *Recoverer) Recover(ctx context.Context, by string, q api.RecoverRequest) (api.Recovery, error) {
 	if replica.IsWitness(r.cfg.Self) {
-		return api.Recovery{}, api.Errorf(http.StatusConflict, "node %s is a witness and keeps no data: run this on a data node that is left", r.cfg.Name)
+		return api.Recovery{}, api.Errorf(http.StatusConflict, "node %s is a witness and holds no data: run this on a remaining data node", r.cfg.Name)
 	}
 	if q.Volume != "" {
 		if _, err := r.cfg.Cluster.Volume(q.Volume); err != nil {
@@ -89,25 +90,25 @@ func (r *Recoverer) Recover(ctx context.Context, by string, q api.RecoverRequest
 	state := r.cfg.Cluster.State()
 	p := newPlan(state, &status, r.askCopies(ctx, state))
 	if alone {
-		p.goAlone()
+		p.continueAlone()
 	} else {
-		p.goOn(q.Volume)
+		p.continueVolumes(q.Volume)
 	}
-	r.doubtAddresses(ctx, state, p)
+	r.checkAddresses(ctx, state, p)
 	switch {
-	case !q.Do || p.Nothing():
+	case !q.Do || p.Empty():
 		return p.Recovery, nil
-	case len(p.Doubts) > 0 && !q.Force:
-		return p.Recovery, api.Errorf(http.StatusConflict, "nothing was changed: %s", p.Doubts[0])
+	case len(p.Objections) > 0 && !q.Force:
+		return p.Recovery, api.Errorf(http.StatusConflict, "nothing was changed: %s", p.Objections[0])
 	case alone:
 		volumes, whole := groupsOf(p.Volumes)
-		return p.Recovery, r.cfg.GoAlone(ctx, by, volumes, whole)
+		return p.Recovery, r.cfg.ContinueAlone(ctx, by, volumes, whole)
 	}
 	return p.Recovery, r.proposeRecovery(ctx, by, p.Volumes)
 }
 
-// lostMajority returns the status when it is certain of each volume, and of the cluster's own
-// group, whether there is a leader. alone: the cluster's group has none.
+// lostMajority waits until it is certain whether each volume and the cluster's Raft group have a
+// leader, and returns the status. alone is true if the cluster has no leader.
 func (r *Recoverer) lostMajority(ctx context.Context) (s api.Status, alone bool, err error) {
 	limited, cancel := context.WithTimeout(ctx, lostTimeout)
 	defer cancel()
@@ -117,19 +118,19 @@ func (r *Recoverer) lostMajority(ctx context.Context) (s api.Status, alone bool,
 		for i := range s.Volumes {
 			v := &s.Volumes[i]
 			between = between || !report.IsServed(v) && v.Unserved > 0 && v.Unserved < lostAfter
-			// Others remember for a moment a leader that is gone.
-			hearsay := v.Leader != "" && v.Role != replica.RoleLeader.String()
-			between = between || hearsay && time.Since(began) < lostAfter
+			// Followers briefly remember a leader that is gone.
+			secondhand := v.Leader != "" && v.Role != replica.RoleLeader.String()
+			between = between || secondhand && time.Since(began) < lostAfter
 		}
 		if !between {
 			return s, s.Group.Leaderless > 0, nil
 		}
 		wait.Pause(limited, 10*clustergroup.LeaderPoll)
 	}
-	return s, false, api.Errorf(http.StatusServiceUnavailable, "leaders come and go, so that nothing can be said to be lost: look at `holdfast status`, and try again")
+	return s, false, api.Errorf(http.StatusServiceUnavailable, "leadership keeps changing, so nothing can be declared lost: check `holdfast status` and try again")
 }
 
-// askCopies asks all data nodes that answer for their copies.
+// askCopies collects the replicas of all data nodes that respond.
 func (r *Recoverer) askCopies(ctx context.Context, state *cluster.State) []api.LastCopy {
 	limited, cancel := context.WithTimeout(ctx, copiesTimeout)
 	defer cancel()
@@ -148,7 +149,7 @@ func (r *Recoverer) askCopies(ctx context.Context, state *cluster.State) []api.L
 		wg.Go(func() {
 			copies, err := c.Copies(limited)
 			if err != nil {
-				return // silent, or of an earlier release
+				return // not responding, or running an earlier release
 			}
 			mu.Lock()
 			defer mu.Unlock()
@@ -159,8 +160,8 @@ func (r *Recoverer) askCopies(ctx context.Context, state *cluster.State) []api.L
 	return all
 }
 
-// doubtAddresses looks whether somebody serves clients whom this node does not see.
-func (r *Recoverer) doubtAddresses(ctx context.Context, state *cluster.State, p *plan) {
+// checkAddresses checks whether a node that this node cannot see is serving clients.
+func (r *Recoverer) checkAddresses(ctx context.Context, state *cluster.State, p *plan) {
 	limited, cancel := context.WithTimeout(ctx, peers.AnswerTimeout)
 	defer cancel()
 	for i := range p.Volumes {
@@ -168,21 +169,21 @@ func (r *Recoverer) doubtAddresses(ctx context.Context, state *cluster.State, p 
 		if v == nil {
 			continue
 		}
-		for _, m := range v.Spec.Moving() {
+		for _, m := range v.Spec.FloatingMounts() {
 			var d net.Dialer
 			conn, err := d.DialContext(limited, "tcp", m.Addr.String())
 			if err != nil {
 				continue
 			}
 			conn.Close()
-			p.doubt("somebody answers at %s, the address of volume %s: it is likely that the others are up and serve it, and that only this node is cut off", m.Addr, v.Spec.Name)
+			p.object("a server is responding at %s, the address of volume %s: the other nodes are probably up and serving it, and only this node is cut off", m.Addr, v.Spec.Name)
 			break
 		}
 	}
 }
 
-// proposeRecovery has the cluster decide with which copies volumes continue, with one command for
-// each node that has some.
+// proposeRecovery proposes the replicas with which volumes continue, in one command for each node
+// that holds any of them.
 func (r *Recoverer) proposeRecovery(ctx context.Context, by string, volumes []api.LastCopy) error {
 	copies := map[uint64][]api.LastCopy{}
 	for _, c := range volumes {
@@ -199,11 +200,11 @@ func (r *Recoverer) proposeRecovery(ctx context.Context, by string, volumes []ap
 	return nil
 }
 
-// groupsOf returns the groups that copies are of, and those of the copies that are whole.
+// groupsOf returns the groups of all the replicas, and the groups of the complete replicas.
 func groupsOf(copies []api.LastCopy) (all, whole []uint32) {
 	for _, c := range copies {
 		all = append(all, c.Group)
-		if c.Whole {
+		if c.Complete {
 			whole = append(whole, c.Group)
 		}
 	}

@@ -19,14 +19,14 @@ import (
 	"holdfast/internal/raft/replica"
 )
 
-// world is a cluster of the nodes a, b and c, as node a sees it. Its volume has been without a
-// leader for a minute, as has the cluster, and the other nodes are silent.
+// world is node a's view of a cluster of nodes a, b and c. The cluster and its volume have had no
+// leader for a minute, and the other nodes are not responding.
 type world struct {
-	ctx     context.Context // the test's
+	ctx     context.Context // the test's context
 	self    uint64
 	state   cluster.State
 	status  api.Status
-	copies  map[uint64]api.LastCopy // by node; a node without one is silent
+	copies  map[uint64]api.LastCopy // by node; a node without an entry does not respond
 	elapsed func(time.Duration)     // changes the status as time passes
 	refuse  error                   // the outcome of commands
 	changes []string
@@ -47,7 +47,7 @@ func newWorld(t *testing.T) *world {
 	return w
 }
 
-// has brings a node up with a copy of the volume.
+// has brings a node up with a replica of the volume.
 func (w *world) has(node uint64, c api.LastCopy) {
 	n := &w.status.Nodes[node-1]
 	if n.State = api.NodeAnswers; node == 1 {
@@ -91,7 +91,7 @@ func (w *world) recover(ctx context.Context, q api.RecoverRequest) (api.Recovery
 			return w.status
 		},
 		Copies: func() []api.LastCopy { return []api.LastCopy{w.copies[1]} },
-		GoAlone: func(_ context.Context, _ string, volumes, whole []uint32) error {
+		ContinueAlone: func(_ context.Context, _ string, volumes, whole []uint32) error {
 			w.changes = append(w.changes, fmt.Sprintf("alone: %v, whole %v", volumes, whole))
 			return nil
 		},
@@ -123,7 +123,7 @@ func TestRecover(t *testing.T) {
 		{name: "last node", request: do, change: alone},
 		{name: "dry run"},
 		{name: "dry run with force", request: api.RecoverRequest{Force: true}},
-		{name: "complete copy", setup: setup{copyAt(1, api.LastCopy{Whole: true})}, request: do, change: "alone: [5], whole [5]"},
+		{name: "complete copy", setup: setup{copyAt(1, api.LastCopy{Complete: true})}, request: do, change: "alone: [5], whole [5]"},
 		{name: "damaged copy", setup: setup{copyAt(1, api.LastCopy{Problem: "damaged"})}, request: do, change: "alone: [], whole []", lost: true},
 		{name: "witness", setup: setup{func(w *world) { w.self |= replica.WitnessBit }}, request: force, refusal: "is a witness"},
 		{name: "unknown volume", request: api.RecoverRequest{Volume: "mian", Do: true}, refusal: "no such volume"},
@@ -182,8 +182,8 @@ func TestRecover(t *testing.T) {
 				if slices.Contains(plan.Lost, "main") != tt.lost {
 					t.Errorf("the lost volumes are %q", plan.Lost)
 				}
-				if plan.Alone != "" && !slices.Equal(plan.GivenUp, []string{"b", "c"}) {
-					t.Errorf("the nodes given up are %q", plan.GivenUp)
+				if plan.Alone != "" && !slices.Equal(plan.Abandoned, []string{"b", "c"}) {
+					t.Errorf("the nodes given up are %q", plan.Abandoned)
 				}
 			})
 		})

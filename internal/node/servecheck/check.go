@@ -1,5 +1,5 @@
-// Package servecheck finds out whether nodes could serve a volume's clients, before it is given to
-// them.
+// Package servecheck checks whether nodes could serve a volume's clients, before the volume is
+// assigned to them.
 package servecheck
 
 import (
@@ -23,36 +23,36 @@ import (
 	"holdfast/internal/node/monitor"
 )
 
-// Checker finds out at one node what that one could serve, and asks others.
+// Checker checks whether its own node could serve a volume, and asks other nodes to do the same.
 type Checker struct{ cfg Config }
 
-// Config is what a checker works with.
+// Config configures a Checker.
 type Config struct {
 	Self    uint64 // this node's number
-	Name    string // and name
+	Name    string // this node's name
 	State   func() *cluster.State
 	Network *address.Host
 	Peers   Peers
-	// ListensAt reports whether a volume of this node has a port, or is to have it and tells about
-	// that itself.
+	// ListensAt reports whether a volume on this node listens on a port, or is configured to and
+	// reports any failure itself.
 	ListensAt func(at netip.AddrPort) bool
 	// NodePortAddrs returns the addresses at which this node would open a volume's node port.
 	NodePortAddrs func(ctx context.Context, spec *config.VolumeSpec) []netip.Addr
 	Log           *slog.Logger
 }
 
-// Peers are the other nodes.
+// Peers provides access to the other nodes.
 type Peers interface {
-	// Client returns a client of a node's API that speaks for somebody.
+	// Client returns a client for a node's API that acts on behalf of the user named in by.
 	Client(node uint64, by string) (*api.Client, error)
-	// Addresses are their IP addresses, as far as they are known.
+	// Addresses returns the known IP addresses of the other nodes.
 	Addresses() []netip.Addr
 }
 
 // New returns the checker of a node.
 func New(c Config) *Checker { return &Checker{cfg: c} }
 
-// concerned lists the nodes that keep a volume, or may be given a new one.
+// concerned lists the nodes that hold a volume or, for a new volume, may be chosen to hold it.
 func (c *Checker) concerned(spec *config.VolumeSpec) []uint64 {
 	state := c.cfg.State()
 	if nodes := state.GroupNodes(spec.Group); len(nodes) > 0 {
@@ -71,27 +71,27 @@ func (c *Checker) concerned(spec *config.VolumeSpec) []uint64 {
 	return all
 }
 
-// canServe finds out whether this node could serve a volume that is configured so.
+// canServe checks whether this node could serve a volume with the given configuration.
 func (c *Checker) canServe(ctx context.Context, spec *config.VolumeSpec) api.ServeCheck {
 	found := api.ServeCheck{Node: c.cfg.Name, Problems: []api.ServeProblem{}}
 	add := func(kind api.ServeProblemKind, format string, arg ...any) {
 		found.Problems = append(found.Problems, api.ServeProblem{Kind: kind, Detail: fmt.Sprintf(format, arg...)})
 	}
 	for _, at := range spec.MountAddrs() {
-		if lasts(ctx, func() bool { return !c.cfg.ListensAt(at) && errors.Is(address.CheckPort(at), syscall.EADDRINUSE) }) {
+		if persists(ctx, func() bool { return !c.cfg.ListensAt(at) && errors.Is(address.CheckPort(at), syscall.EADDRINUSE) }) {
 			add(api.ServePortTaken, "%s", monitor.PortTaken(c.cfg.Name, at))
-			break // most likely at all addresses
+			break // the port is probably taken at all addresses
 		}
 	}
-	if spec.Group == "" { // a failover group may bring the address along
+	if spec.Group == "" { // a failover group may supply the address itself
 		for _, at := range monitor.Foreign(spec) {
-			add(api.ServeNoNetwork, "node %s does not have the address %s: use --address for one that moves, or --node-port", c.cfg.Name, at.Addr())
+			add(api.ServeNoNetwork, "node %s does not have the address %s: use --address for a moving address, or --node-port", c.cfg.Name, at.Addr())
 		}
 	}
 	if at, taken := c.nodePortTaken(ctx, spec); taken {
 		add(api.ServePortTaken, "%s", monitor.PortTaken(c.cfg.Name, at))
 	}
-	moving := spec.Moving()
+	moving := spec.FloatingMounts()
 	devices, problems := make([]string, len(moving)), make([]*api.ServeProblem, len(moving))
 	var all sync.WaitGroup
 	for i, m := range moving {
@@ -109,28 +109,28 @@ func (c *Checker) canServe(ctx context.Context, spec *config.VolumeSpec) api.Ser
 	return found
 }
 
-// nodePortTaken reports whether another program has the port that spec adds as a node port.
+// nodePortTaken reports whether another program is using the port that spec adds as a node port.
 func (c *Checker) nodePortTaken(ctx context.Context, spec *config.VolumeSpec) (at netip.AddrPort, taken bool) {
 	if spec.NodePort == 0 || slices.ContainsFunc(c.cfg.State().Volumes, func(v cluster.Volume) bool { return v.Spec.NodePort == spec.NodePort }) {
 		return at, false
 	}
 	for _, ip := range c.cfg.NodePortAddrs(ctx, spec) {
 		at = netip.AddrPortFrom(ip, spec.NodePort)
-		if lasts(ctx, func() bool { return !c.cfg.ListensAt(at) && errors.Is(address.CheckPort(at), syscall.EADDRINUSE) }) {
+		if persists(ctx, func() bool { return !c.cfg.ListensAt(at) && errors.Is(address.CheckPort(at), syscall.EADDRINUSE) }) {
 			return at, true
 		}
 	}
 	return at, false
 }
 
-// canHave finds out which interface of this node an address would be on, and what is wrong with
-// that.
+// canHave returns the interface on which this node would hold an address, and any problem with
+// holding it.
 func (c *Checker) canHave(ctx context.Context, m config.Mount) (device string, problem *api.ServeProblem) {
 	because := func(kind api.ServeProblemKind, format string, arg ...any) *api.ServeProblem {
 		return &api.ServeProblem{Kind: kind, Detail: fmt.Sprintf(format, arg...)}
 	}
-	if c.hasItself(ctx, m) {
-		return "", because(api.ServeAddressOwn, "%s is an address of node %s itself: a volume needs one that no machine has, and that can move", m.Prefix.Addr(), c.cfg.Name)
+	if c.isOwnAddress(ctx, m) {
+		return "", because(api.ServeAddressOwn, "%s is an address of node %s itself: a volume needs an address that no machine has and that can move", m.Prefix.Addr(), c.cfg.Name)
 	}
 	link, _, err := c.cfg.Network.Interface(m.Prefix, m.Device)
 	var none *address.DeviceError
@@ -138,52 +138,52 @@ func (c *Checker) canHave(ctx context.Context, m config.Mount) (device string, p
 	case errors.As(err, &none):
 		return "", because(api.ServeNoNetwork, "node %s: %v", c.cfg.Name, err)
 	case err != nil:
-		return "", nil // the machine does not say
+		return "", nil // the machine's interfaces are unknown
 	case !link.Up:
-		return "", because(api.ServeNoCarrier, "the interface %s of node %s is down or has no carrier: see to its cable and its switch", link.Name, c.cfg.Name)
+		return "", because(api.ServeNoCarrier, "interface %s of node %s is down or has no carrier: check its cable and switch", link.Name, c.cfg.Name)
 	}
-	mac, err := c.Stranger(ctx, m.Prefix, m.Device)
+	mac, err := c.FindConflict(ctx, m.Prefix, m.Device)
 	switch {
 	case err != nil:
-		c.cfg.Log.Info("whether another machine has the address is not known", "address", m.Prefix, "err", err)
+		c.cfg.Log.Info("failed to check whether another machine has the address", "address", m.Prefix, "err", err)
 	case mac != "":
-		return link.Name, because(api.ServeAddressInUse, "%s is in use by another machine, whose link address is %s, on the network of node %s's %s: take it away from that machine, or use another address",
+		return link.Name, because(api.ServeAddressInUse, "%s is in use by another machine (link address %s) on the network of node %s, interface %s: remove it from that machine, or use another address",
 			m.Prefix.Addr(), mac, c.cfg.Name, link.Name)
 	}
 	return link.Name, nil
 }
 
-// givenUpWithin is how long a node may still have the address and the port of a volume that was
-// just deleted.
-const givenUpWithin = 1200 * time.Millisecond
+// releasedWithin is how long a node may still hold the address and port of a volume that was just
+// deleted.
+const releasedWithin = 1200 * time.Millisecond
 
-// lasts reports whether something is in the way for longer than such a volume would be.
-func lasts(ctx context.Context, inTheWay func() bool) bool {
-	limited, cancel := context.WithTimeout(ctx, givenUpWithin)
+// persists reports whether a conflict lasts longer than a just-deleted volume could explain.
+func persists(ctx context.Context, inTheWay func() bool) bool {
+	limited, cancel := context.WithTimeout(ctx, releasedWithin)
 	defer cancel()
 	for inTheWay() {
 		if limited.Err() != nil {
 			return true
 		}
-		wait.Pause(limited, givenUpWithin/20)
+		wait.Pause(limited, releasedWithin/20)
 	}
 	return false
 }
 
-// hasItself reports whether this machine has an address that is none of a volume.
-func (c *Checker) hasItself(ctx context.Context, m config.Mount) bool {
-	return lasts(ctx, func() bool {
+// isOwnAddress reports whether this machine has the address, other than as a volume's address.
+func (c *Checker) isOwnAddress(ctx context.Context, m config.Mount) bool {
+	return persists(ctx, func() bool {
 		own, err := address.Own()
-		return err == nil && address.Has(own, m.Prefix.Addr()) && !c.cfg.State().HasMoving(m.Prefix.Addr())
+		return err == nil && address.Has(own, m.Prefix.Addr()) && !c.cfg.State().HasFloatingAddress(m.Prefix.Addr())
 	})
 }
 
-// Stranger returns the link address of a machine outside the cluster that has an address, "" if
-// there is none.
-func (c *Checker) Stranger(ctx context.Context, prefix netip.Prefix, device string) (string, error) {
+// FindConflict returns the link-layer address of a machine outside the cluster that uses an
+// address, or "" if there is none.
+func (c *Checker) FindConflict(ctx context.Context, prefix netip.Prefix, device string) (string, error) {
 	m, err := address.New(address.Config{Host: c.cfg.Network, Prefix: prefix, Device: device, MayHold: func() bool { return false }, Peers: c.cfg.Peers.Addresses, Logger: c.cfg.Log})
 	if err != nil {
-		return "", fmt.Errorf("look for others that have %s: %w", prefix.Addr(), err)
+		return "", fmt.Errorf("check whether another machine has %s: %w", prefix.Addr(), err)
 	}
 	d, err := m.Check(ctx)
 	if err != nil || d.Conflict == nil {
@@ -211,7 +211,7 @@ func (c *Checker) CanServe(ctx context.Context, spec config.VolumeSpec, here boo
 			if number == c.cfg.Self {
 				found = append(found, c.canServe(limited, &spec))
 			} else if peer, err := c.cfg.Peers.Client(number, ""); err == nil {
-				// One that does not answer, or is of an earlier release, says nothing.
+				// A node that is not responding, or runs an earlier release, contributes no result.
 				found, _ = peer.CanServe(limited, spec, true)
 			}
 			mu.Lock()
@@ -224,6 +224,6 @@ func (c *Checker) CanServe(ctx context.Context, spec config.VolumeSpec, here boo
 	return all, nil
 }
 
-// Timeout is how long other nodes may take to say whether they could serve a volume: they
-// ask their neighbours for the address.
-const Timeout = givenUpWithin + 1500*time.Millisecond
+// Timeout is how long other nodes may take to report whether they could serve a volume. It includes
+// their probing of the network for the address.
+const Timeout = releasedWithin + 1500*time.Millisecond

@@ -10,29 +10,31 @@ import (
 	"holdfast/internal/network/address"
 )
 
-// leaderAddress is an address of the volume that follows the leader. Each is taken and given up for
-// itself: one that this node cannot have does not keep clients from the others.
+// leaderAddress is a volume address that follows the leader. Each address is acquired and released
+// independently, so that an address this node cannot hold does not keep clients from the others.
 type leaderAddress struct {
 	s        *Server
 	at       config.Mount
 	lifetime config.Duration
-	// manager holds the address; it is nil if there can be none, which problem explains.
+	// manager holds the address. It is nil if it could not be created, and problem then explains
+	// why.
 	manager *address.Manager
 	problem string
-	lost    clock.Lasting // the address is not here although it should be
-	// stopWaiting ends the wait for the listener.
+	lost    clock.Condition // tracks how long the address has been missing from this node
+	// stopWaiting cancels the wait for the listener.
 	stopWaiting context.CancelFunc
 }
 
-// newLeaderAddress makes ready what holds an address, and takes away what an earlier process may
-// have left of it.
+// newLeaderAddress prepares the manager for an address, and removes any leftover of the address
+// from an earlier process.
 func newLeaderAddress(s *Server, at config.Mount, spec *config.VolumeSpec) *leaderAddress {
 	e := &leaderAddress{s: s, at: at, lifetime: spec.Address.Lifetime}
 	m, err := address.New(address.Config{
 		Host: s.network, Prefix: at.Prefix, Device: at.Device, Lifetime: time.Duration(e.lifetime),
 		MayHold: func() bool { return s.replica.Serving() }, Peers: s.host.PeerAddresses, Logger: s.log,
-		// Which of the volume's addresses a client is connected to is not known. To those of others
-		// it answers that there is no connection, and nothing comes of that.
+		// It is not known which of the volume's addresses a client is connected to. A client that
+		// is tickled from another address replies that there is no such connection, which is
+		// harmless.
 		Clients: func() (uint16, []netip.AddrPort) { return at.Addr.Port(), s.volume.Clients() },
 	})
 	if err != nil {
@@ -42,21 +44,21 @@ func newLeaderAddress(s *Server, at config.Mount, spec *config.VolumeSpec) *lead
 		err = m.Release()
 	}
 	if err != nil {
-		// It may be mended while the node runs, and other nodes may do better.
+		// The problem may be fixed while the node is running, and other nodes may not have it.
 		s.log.Error("this node cannot hold an address of the volume", "address", at.Prefix, "err", err)
 	}
 	return e
 }
 
-// is reports whether the address stays as it is with this configuration.
+// is reports whether the address is unchanged in the given configuration.
 func (a *leaderAddress) is(at config.Mount, spec *config.VolumeSpec) bool {
 	return a.at == at && a.lifetime == spec.Address.Lifetime
 }
 
-// open brings the address here, and wakes the clients that were connected to it at the last leader.
-// What goes wrong is logged, and tried again as long as this node leads. bound is closed when the
-// listener is open: until then another program has the port, which would get the volume's clients,
-// who would wait for it, or believe what it says.
+// open acquires the address and wakes the clients that were connected to it on the previous leader.
+// Failures are logged and retried for as long as this node leads. bound is closed when the listener
+// is open. Until then another program has the port and would receive the volume's clients, which
+// would wait for it or trust its responses.
 func (a *leaderAddress) open(ctx context.Context, bound <-chan struct{}) {
 	if a.manager == nil {
 		return
@@ -76,8 +78,8 @@ func (a *leaderAddress) open(ctx context.Context, bound <-chan struct{}) {
 		case <-waiting.Done():
 			return
 		}
-		a.s.turn.Lock()
-		defer a.s.turn.Unlock()
+		a.s.stateMu.Lock()
+		defer a.s.stateMu.Unlock()
 		if waiting.Err() == nil {
 			_ = a.manager.Acquire(ctx)
 		}
@@ -91,25 +93,25 @@ func (a *leaderAddress) endWaiting() {
 	}
 }
 
-// probe asks who has the address.
+// probe checks which machine has the address.
 func (a *leaderAddress) probe() {
 	if a.manager != nil {
 		a.manager.Probe()
 	}
 }
 
-// shut gives the address up.
-func (a *leaderAddress) shut() {
+// release releases the address.
+func (a *leaderAddress) release() {
 	a.endWaiting()
 	if a.manager == nil {
 		return
 	}
 	if err := a.manager.Release(); err != nil {
-		a.s.log.Error("the address could not be removed; the kernel does when its lifetime ends", "address", a.at.Prefix, "err", err)
+		a.s.log.Error("failed to remove the address; the kernel removes it when its lifetime expires", "address", a.at.Prefix, "err", err)
 	}
 }
 
-// close gives the address up for good.
+// close releases the address permanently.
 func (a *leaderAddress) close() error {
 	a.endWaiting()
 	if a.manager == nil {
@@ -118,8 +120,8 @@ func (a *leaderAddress) close() error {
 	return a.manager.Close()
 }
 
-// trouble is why clients do not reach this node by the address although it leads, "" if they do.
-// Anybody may ask.
+// trouble explains why clients cannot reach this leader at the address, or returns "" if they can.
+// It is safe for concurrent use.
 func (a *leaderAddress) trouble() string {
 	if a.manager == nil {
 		return a.problem
@@ -128,13 +130,13 @@ func (a *leaderAddress) trouble() string {
 	case now.Err != nil:
 		return now.Err.Error()
 	case !now.Held && a.s.IsServing():
-		return "it is about to be taken"
+		return "it is about to be acquired"
 	}
-	return a.s.monitor.Lacks(a.at)
+	return a.s.monitor.Unreachable(a.at)
 }
 
-// rival is the link address of a machine that has the address too while it is here, "" without.
-// Anybody may ask.
+// rival returns the link-layer address of another machine that uses the address while this node
+// holds it, or "". It is safe for concurrent use.
 func (a *leaderAddress) rival() string {
 	if a.manager == nil {
 		return ""

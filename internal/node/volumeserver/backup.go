@@ -11,14 +11,14 @@ import (
 	"holdfast/internal/volume/backup"
 )
 
-// backupBuffer is how much of a backup is handed on at a time.
+// backupBuffer is how many bytes of a backup are passed on at a time.
 const backupBuffer = 1 << 20
 
-// errInterrupted is the outcome of a read of the whole copy that a panic has ended.
+// errInterrupted is the result of a full read of the replica that a panic interrupted.
 var errInterrupted = errors.New("this node's copy has stopped")
 
-// Backup writes a backup of this copy. Close interrupts it and does not wait for w: whoever reads a
-// backup slowly must not keep a disk from being unmounted.
+// Backup writes a backup of this replica. Close interrupts it without waiting for w, because a slow
+// reader must not keep a disk from being unmounted.
 func (s *Server) Backup(ctx context.Context, w io.Writer, o backup.Options) error {
 	from, to := io.Pipe()
 	var reading sync.WaitGroup

@@ -6,17 +6,17 @@ import (
 	"holdfast/internal/volume"
 )
 
-// Caches are what the copies of all volumes of a node keep in memory of what is on disk.
+// Caches holds the in-memory caches of on-disk data that all replicas on a node share.
 type Caches struct {
 	blocks *diskstore.Cache
-	recent uint64 // bytes of the newest metadata of a volume, which are taken from blocks
+	recent uint64 // bytes for each volume's newest metadata, taken from blocks
 	inodes *volume.Inodes
 	log    *wal.Memory
 }
 
-// NewCaches returns caches of so many bytes together. Half are for blocks of metadata and what
-// changed there of late, a third for decoded inodes, and the rest for log entries, which members
-// that are a little behind need.
+// NewCaches returns caches with the given total size in bytes. Half is for metadata blocks and
+// recent metadata changes, a third is for decoded inodes, and the rest is for log entries, which
+// slightly lagging members need.
 func NewCaches(bytes int64) *Caches {
 	return &Caches{
 		blocks: diskstore.NewCache(bytes / 2),

@@ -18,25 +18,25 @@ import (
 	"holdfast/internal/volume"
 )
 
-// A check marks an index in the log; each replica digests its state at that index and reports the
+// A check marks an index in the log. Each replica digests its state at that index and reports the
 // digest to the leader with its heartbeats.
 
 const (
-	// checkPoll is how often the leader looks whether the digests have arrived: they come with
-	// heartbeats, so it cannot be told sooner than a tick.
+	// checkPoll is how often the leader checks whether the digests have arrived. They come with
+	// heartbeats, so they cannot arrive sooner than a tick.
 	checkPoll = 20 * time.Millisecond
-	// checkTries is how often a check is started again because file data changed while it was read,
-	// before it does more about that: it then has clients wait with what they change, where that is
-	// over within checkHold.
+	// checkTries is how many times a check restarts because file data changed during the read.
+	// After that it blocks client writes during the check, provided that the check finishes within
+	// checkHold.
 	checkTries = 5
 	checkHold  = time.Second
-	// CheckLimit is how long a check is started again.
+	// CheckLimit is how long a check keeps being restarted.
 	CheckLimit = 5 * time.Minute
-	// checkPause is how long a check waits that was interrupted.
+	// checkPause is the delay before an interrupted check is retried.
 	checkPause = 300 * time.Millisecond
-	// checkPauseMost is how long it waits between tries in the end; it is twice as long each time,
+	// maxCheckPause is the longest delay between attempts. The delay doubles each time, up to
 	// checkDoublings times.
-	checkPauseMost = 20 * time.Second
+	maxCheckPause  = 20 * time.Second
 	checkDoublings = 8
 	// checkSilence is how long a member may be silent before a check continues without it.
 	checkSilence = 3 * time.Second
@@ -46,15 +46,15 @@ const (
 type digests struct {
 	mu   sync.Mutex
 	last peerreport.Report // the digest fields only
-	// failed is the newest index that could not be digested for another reason than damage, and err
-	// why.
+	// failed is the newest index that could not be digested for a reason other than damage, and err
+	// is that reason.
 	failed uint64
 	err    error
-	// files are the checksums of files as of the index of last.
+	// files holds the per-file checksums as of the index in last.
 	files []volume.FileSum
 }
 
-// begin notes that the state at index is being digested.
+// begin records that the state at index is being digested.
 func (d *digests) begin(index uint64) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -63,7 +63,7 @@ func (d *digests) begin(index uint64) {
 	}
 }
 
-// end notes what begin(index) came to, unless a newer one has begun meanwhile.
+// end records the result of begin(index), unless a newer digest has started in the meantime.
 func (d *digests) end(index uint64, sum volume.Digest, stable bool, err error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -84,8 +84,8 @@ func (d *digests) end(index uint64, sum volume.Digest, stable bool, err error) {
 	}
 }
 
-// after returns this replica's digest of an index beyond floor, if there is one, or why there is
-// none.
+// after returns this replica's digest for an index greater than floor, if there is one, or the
+// error that prevented it.
 func (d *digests) after(floor uint64) (own peerreport.Report, ok bool, err error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -95,7 +95,7 @@ func (d *digests) after(floor uint64) (own peerreport.Report, ok bool, err error
 	return d.last, d.last.DigestIndex > floor && !d.last.Digesting, nil
 }
 
-// digest begins to digest the state as of index, the entry that was just applied. It is called by
+// digest starts digesting the state as of index, the entry that was just applied. It is called by
 // the apply worker, so that nothing is applied between the mark and the capture.
 func (s *Server) digest(index uint64) {
 	s.digests.begin(index)
@@ -113,7 +113,7 @@ func (s *Server) digest(index uint64) {
 			s.log.Error("cannot digest the state for a check", "index", index, "err", err)
 		}
 		if err == nil {
-			s.couldRead(began)
+			s.clearDamage(began)
 		}
 		s.digests.keep(index, c.Files)
 		s.digests.end(index, sum, stable, err)
@@ -121,11 +121,11 @@ func (s *Server) digest(index uint64) {
 	})
 }
 
-// sendReport tells the leader of this replica's space and of its newest digest.
+// sendReport reports this replica's free space and newest digest to the leader.
 func (s *Server) sendReport() {
 	have, err := s.disk.Usage()
 	if err != nil {
-		s.log.Error("cannot ask for free space", "err", err)
+		s.log.Error("failed to get the free space", "err", err)
 		return
 	}
 	reserve := uint64(s.spec.Load().Reserve)
@@ -136,15 +136,15 @@ func (s *Server) sendReport() {
 	s.reportFitness(&r)
 	r.Free, r.Total, r.Below = have.Free, have.Total, have.Below(reserve)
 	r.Files, r.AllFiles = have.Inodes.Free, have.Inodes.Total
-	r.NoRoom = s.spaceWait.now.Load() || s.disk.Shortages.Waits(s.number, have.Total) != ""
+	r.NoSpace = s.spaceWait.now.Load() || s.disk.Shortages.Waits(s.number, have.Total) != ""
 	s.replica.SetReport(r.Encode())
 }
 
-// StatusLeadLost is the answer of a node that has begun to check and leads no more: the next leader
-// can start again.
-const StatusLeadLost = http.StatusGone
+// StatusLeadershipLost is the response of a node that lost leadership during a check. The check can
+// be restarted on the next leader.
+const StatusLeadershipLost = http.StatusGone
 
-// Check compares the volume's copies, on the leader.
+// Check compares the volume's replicas. It must be called on the leader.
 func (s *Server) Check(ctx context.Context) (api.CheckResult, error) {
 	defer s.checking.Store(nil)
 	var took time.Duration
@@ -152,11 +152,10 @@ func (s *Server) Check(ctx context.Context) (api.CheckResult, error) {
 	for try := 1; ; try++ {
 		res, busy, err := s.checkTry(ctx, try, &took)
 		if errors.Is(err, gateway.ErrNotServing) && !s.isLeader() {
-			return res, api.Errorf(StatusLeadLost, "%v", err)
+			return res, api.Errorf(StatusLeadershipLost, "%v", err)
 		}
 		if errors.Is(err, gateway.ErrNotServing) && time.Since(began) < CheckLimit && ctx.Err() == nil {
-			// The lease lapsed for a moment, which machines that are too busy can do again and
-			// again.
+			// The lease lapsed briefly, which can happen repeatedly on an overloaded machine.
 			wait.Pause(ctx, checkPause)
 			continue
 		}
@@ -164,22 +163,22 @@ func (s *Server) Check(ctx context.Context) (api.CheckResult, error) {
 			return res, err
 		}
 		if try >= checkTries && time.Since(began) > CheckLimit {
-			return res, fmt.Errorf("volume %s: file data changed while it was compared, %d times in %v: reading it takes %v, for which clients cannot be kept waiting. Check again when less is written",
+			return res, fmt.Errorf("volume %s: file data changed during the comparison, %d times in %v: reading it takes %v, which is too long to block clients. Check again when there are fewer writes",
 				s.name, try, time.Since(began).Round(time.Second), took.Round(time.Millisecond))
 		}
 		if try >= checkTries {
-			wait.Pause(ctx, min(checkPause<<min(try-checkTries, checkDoublings), checkPauseMost))
+			wait.Pause(ctx, min(checkPause<<min(try-checkTries, checkDoublings), maxCheckPause))
 		}
 	}
 }
 
-// checkTry compares the copies once, and says so in the status. When that has failed often enough
-// it has clients wait meanwhile with what they change, if took, how long the last try has taken,
-// says that they can be asked to.
+// checkTry compares the replicas once and shows this in the status. After enough failed attempts it
+// blocks client writes during the comparison, provided that took, the duration of the last attempt,
+// is short enough.
 func (s *Server) checkTry(ctx context.Context, try int, took *time.Duration) (res api.CheckResult, busy bool, err error) {
 	text := "its copies are being compared"
 	if try > 1 {
-		text = fmt.Sprintf("its copies are being compared, for the %d. time, as file data changed meanwhile", try)
+		text = fmt.Sprintf("its copies are being compared (attempt %d, because file data changed in the meantime)", try)
 	}
 	s.checking.Store(&text)
 	if try > checkTries && *took < checkHold/2 {
@@ -190,11 +189,11 @@ func (s *Server) checkTry(ctx context.Context, try int, took *time.Duration) (re
 	return s.checkOnce(ctx)
 }
 
-// isLeader reports whether this node leads, with the lease or without.
+// isLeader reports whether this node is the leader, with or without the lease.
 func (s *Server) isLeader() bool { return s.replica.Status().Role == replica.RoleLeader }
 
-// checkOnce marks an index, waits for the digests, and compares them. busy: file data changed
-// meanwhile somewhere, and the outcome means nothing.
+// checkOnce marks an index, waits for the digests, and compares them. busy is true if file data
+// changed on some replica in the meantime, which invalidates the result.
 func (s *Server) checkOnce(ctx context.Context) (res api.CheckResult, busy bool, err error) {
 	floor := s.replica.Status().Last
 	if err := s.gate.Command(volume.EntryMark, netip.AddrPort{}, nil); err != nil {
@@ -207,7 +206,7 @@ func (s *Server) checkOnce(ctx context.Context) (res api.CheckResult, busy bool,
 			return res, false, fmt.Errorf("volume %s: digest this node's copy: %w", s.name, err)
 		}
 		if ok && own.Unreadable && s.escape(errDigestDamaged) {
-			return res, false, api.Errorf(StatusLeadLost, "volume %s: this node's copy turned out to be damaged, and it leads no more: check again", s.name)
+			return res, false, api.Errorf(StatusLeadershipLost, "volume %s: this node's copy is damaged, and the node is no longer the leader: check again", s.name)
 		}
 		if ok {
 			res, busy, done := s.compare(own, s.replica.Status().Peers, &skipped)
@@ -227,12 +226,12 @@ func (s *Server) checkOnce(ctx context.Context) (res api.CheckResult, busy bool,
 	}
 }
 
-// silentMembers remembers since when members have applied the mark of a check without a word of a
+// silentMembers records since when each member has applied a check's mark without reporting a
 // digest.
 type silentMembers map[replica.MemberID]time.Time
 
-// over reports whether a member has had checkSilence to say that it digests. It has passed over the
-// mark then: it got a snapshot, or was restarted.
+// over reports whether a member has failed for checkSilence to report that it is digesting. It has
+// then skipped the mark, because it received a snapshot or was restarted.
 func (p *silentMembers) over(id replica.MemberID, passed bool) bool {
 	if *p == nil {
 		*p = silentMembers{}
@@ -249,18 +248,19 @@ func (p *silentMembers) over(id replica.MemberID, passed bool) bool {
 	return false
 }
 
-// errDigestDamaged stands for the error that the digest's goroutine met.
+// errDigestDamaged represents the error that the digest goroutine encountered.
 var errDigestDamaged = errors.New("it could not be digested")
 
-// compare compares the peers' digests and our own; done is false while some are still to come.
+// compare compares the peers' digests with this replica's digest. done is false while digests are
+// outstanding.
 func (s *Server) compare(own peerreport.Report, peers []replica.PeerStatus, skipped *silentMembers) (res api.CheckResult, busy, done bool) {
 	res.Volume, res.Equal = s.name, true
-	var first *volume.Digest // of those that could be read
+	var first *volume.Digest // first digest of a readable replica
 	add := func(id uint64, r peerreport.Report) {
 		d := api.ReplicaDigest{Node: s.nodeName(id), Index: own.DigestIndex}
 		switch {
 		case r.Unreadable:
-			d.Damaged, d.Error, res.Equal = true, "is damaged: its disk gives bad data or none, as the node's log says", false
+			d.Damaged, d.Error, res.Equal = true, "is damaged: its disk returns bad data or no data; see the node's log", false
 		case first == nil:
 			first = &r.Digest
 		default:
@@ -281,7 +281,7 @@ func (s *Server) compare(own peerreport.Report, peers []replica.PeerStatus, skip
 			add(p.ID.Node(), r)
 			continue
 		}
-		why := "does not answer"
+		why := "is not responding"
 		if p.SeenNS >= 0 && p.SeenNS < int64(checkSilence) {
 			if !skipped.over(p.ID, p.Applied >= own.DigestIndex && r.DigestIndex < own.DigestIndex) {
 				return res, false, false

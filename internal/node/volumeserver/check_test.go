@@ -14,7 +14,8 @@ import (
 	"holdfast/internal/volume"
 )
 
-// TestCompare checks when a check is over, and with what, for each state that a peer can be in.
+// TestCompare checks when a check finishes, and with what result, for each state that a peer can be
+// in.
 func TestCompare(t *testing.T) {
 	own := peerreport.Report{DigestIndex: 50, Digest: volume.Digest{7}}
 	busy, other := own, own
@@ -28,7 +29,8 @@ func TestCompare(t *testing.T) {
 		report            peerreport.Report
 		equal, busy, done bool
 		missing           bool
-		// doneLater: it is over when the peer has been so for longer than checkSilence.
+		// doneLater is set if the check finishes once the peer has been in this state for longer
+		// than checkSilence.
 		doneLater bool
 	}{
 		{"same", replica.PeerStatus{}, own, true, false, true, false, true},
@@ -68,7 +70,7 @@ func TestDigests(t *testing.T) {
 		t.Errorf("a digest that is under way is there: %v", err)
 	}
 	d.begin(9)
-	d.end(5, volume.Digest{5}, true, nil) // the newer one counts
+	d.end(5, volume.Digest{5}, true, nil) // the newer digest wins
 	if _, ok, _ := d.after(4); ok {
 		t.Error("an old digest ended a newer one")
 	}
@@ -92,8 +94,8 @@ func TestDigests(t *testing.T) {
 	}
 }
 
-// TestCompareDamagedHere compares on a leader that has nobody to hand over to: the others are
-// compared with each other.
+// TestCompareDamagedHere runs a check on a damaged leader that has no successor. The other replicas
+// are compared with each other.
 func TestCompareDamagedHere(t *testing.T) {
 	s := &Server{host: nodesOnly(cluster.Node{Number: 1, Name: "a"}, cluster.Node{Number: 2, Name: "b"}, cluster.Node{Number: 3, Name: "c"}), node: Node{1, "a"}, name: "v"}
 	good, bad := peerreport.Report{DigestIndex: 50, Digest: volume.Digest{7}}, peerreport.Report{DigestIndex: 50, Digest: volume.Digest{8}}
@@ -110,7 +112,7 @@ func TestCompareDamagedHere(t *testing.T) {
 	}
 }
 
-// stateHost knows the cluster's state, and does nothing.
+// stateHost is a Host that only provides the cluster state.
 type stateHost struct {
 	Host
 	known *cluster.State

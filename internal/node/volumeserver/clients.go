@@ -21,25 +21,26 @@ import (
 )
 
 const (
-	// pathSearch is how long it may take to find the names of files that are locked.
+	// pathSearch limits the time spent finding the names of locked files.
 	pathSearch = 2 * time.Second
-	// releasePatience is how long the release of a client may take to be applied.
-	releasePatience = 5 * time.Second
-	releasePoll     = 20 * time.Millisecond
+	// releaseTimeout is how long the release of a client may take to be applied.
+	releaseTimeout = 5 * time.Second
+	releasePoll    = 20 * time.Millisecond
 )
 
-// clientsTimeout is how long a status waits for the list of clients. It is read under the volume's
-// lock, which an entry holds for as long as its disk hangs.
+// clientsTimeout is how long a status request waits for the client list. The list is read under the
+// volume's lock, which an entry holds for as long as the disk hangs.
 const clientsTimeout = 200 * time.Millisecond
 
-// clientList is the list of clients that hold something as it was read last.
+// clientList caches the most recently read list of clients that hold state.
 type clientList struct {
 	mu      sync.Mutex
-	reading chan struct{} // closed when the read that is under way has ended; nil without
+	reading chan struct{} // closed when the read in progress finishes; nil if there is none
 	list    []api.ClientStatus
 }
 
-// clients lists the clients that hold something; those of a moment ago if the volume's disk hangs.
+// clients lists the clients that hold state. It returns the previous list if the volume's disk is
+// hung.
 func (s *Server) clients() []api.ClientStatus {
 	c := &s.clientList
 	c.mu.Lock()
@@ -72,7 +73,7 @@ func (s *Server) readClients(done chan struct{}) {
 	c.reading, c.list = nil, list
 }
 
-// refused lists the clients that met a limit, the latest last.
+// refused lists the clients that hit a limit, the most recent last.
 func (s *Server) refused() []api.Refused {
 	var out []api.Refused
 	for _, r := range s.nfs4.Refused() {
@@ -96,7 +97,7 @@ func clientStatus(c *state.ClientView, silent time.Time) api.ClientStatus {
 
 func clientID(id state.ClientID) string { return fmt.Sprintf("%016x", uint64(id)) }
 
-// lockKinds and shareBits are the API's words for state.Kind and for the bits of a share
+// lockKinds and shareBits are the API's names for state.Kind and for the bits of a share
 // reservation.
 var (
 	lockKinds = [...]string{state.KindLock: api.KindLock, state.KindShare: api.KindShare, state.KindDelegation: api.KindDelegation}
@@ -104,7 +105,7 @@ var (
 )
 
 // Locks lists the locks, share reservations and delegations that clients hold, and the clients that
-// wait for locks.
+// are waiting for locks.
 func (s *Server) Locks(ctx context.Context) ([]api.LockStatus, error) {
 	holders := map[state.ClientID]state.ClientView{}
 	for _, c := range s.nfs4.Clients(s.volume) {
@@ -142,7 +143,7 @@ func (s *Server) Locks(ctx context.Context) ([]api.LockStatus, error) {
 	return out, nil
 }
 
-// paths finds a name for each of some files, as far as that is possible within pathSearch.
+// paths finds a name for as many of the given files as it can within pathSearch.
 func (s *Server) paths(ctx context.Context, inos []volume.Ino) (paths map[volume.Ino]string, err error) {
 	limited, cancel := context.WithTimeout(ctx, pathSearch)
 	defer cancel()
@@ -154,8 +155,8 @@ func (s *Server) paths(ctx context.Context, inos []volume.Ino) (paths map[volume
 	return paths, err
 }
 
-// Release ends the clients that which names (see findClients), with all that they hold, on behalf
-// of an administrator.
+// Release expires the clients selected by which (see findClients) and all their state, on behalf of
+// an administrator.
 func (s *Server) Release(ctx context.Context, by, which string) ([]api.ClientStatus, error) {
 	found, err := findClients(s.nfs4.Clients(s.volume), which)
 	if err != nil {
@@ -163,16 +164,16 @@ func (s *Server) Release(ctx context.Context, by, which string) ([]api.ClientSta
 	}
 	for _, c := range found {
 		if err := s.gate.CommandNFS4(nfs4.ExpireCommand(c.ID)); err != nil {
-			return nil, api.Errorf(http.StatusServiceUnavailable, "volume %s is changing its leader: try again", s.name)
+			return nil, api.Errorf(http.StatusServiceUnavailable, "the leader of volume %s is changing: try again", s.name)
 		}
 	}
-	limited, cancel := context.WithTimeout(ctx, releasePatience)
+	limited, cancel := context.WithTimeout(ctx, releaseTimeout)
 	defer cancel()
 	var released []api.ClientStatus
 	for _, c := range found {
 		for s.knows(c.ID) {
 			if wait.Pause(limited, releasePoll); limited.Err() != nil {
-				return nil, api.Errorf(http.StatusServiceUnavailable, "client %s was not released within %v: look at `holdfast status`, and try again", which, releasePatience)
+				return nil, api.Errorf(http.StatusServiceUnavailable, "client %s was not released within %v: check `holdfast status` and try again", which, releaseTimeout)
 			}
 		}
 		note := cluster.Event{
@@ -180,20 +181,20 @@ func (s *Server) Release(ctx context.Context, by, which string) ([]api.ClientSta
 			Text: fmt.Sprintf("client %s at %s was released, with %d opens, %d locks and %d delegations", c.Owner, c.Addr, c.Opens, c.Locks, c.Delegations),
 		}
 		if _, err := s.host.Do(ctx, by, cluster.Command{Note: &note}); err != nil {
-			s.log.Warn("the release of a client could not be written down", "client", c.Owner, "err", err)
+			s.log.Warn("failed to record the release of a client", "client", c.Owner, "err", err)
 		}
 		released = append(released, clientStatus(&c, s.silences()(&c)))
 	}
 	return released, nil
 }
 
-// knows reports whether the volume has a client.
+// knows reports whether the volume has a client with the given ID.
 func (s *Server) knows(id state.ClientID) bool {
 	return slices.ContainsFunc(s.nfs4.Clients(s.volume), func(c state.ClientView) bool { return c.ID == id })
 }
 
-// findClients returns one client by its number, or all clients of a machine by its address or name:
-// a machine is a separate client for each version of NFS that it mounts.
+// findClients returns one client by its number, or all clients of a machine by its address or name.
+// A machine is a separate client for each NFS version that it mounts.
 func findClients(all []state.ClientView, which string) ([]state.ClientView, error) {
 	number, err := strconv.ParseUint(which, 16, 64)
 	isNumber := err == nil
@@ -208,10 +209,10 @@ func findClients(all []state.ClientView, which string) ([]state.ClientView, erro
 		}
 	}
 	if len(found) == 0 {
-		return nil, api.Errorf(http.StatusNotFound, "there is no client %q: `holdfast clients` lists them", which)
+		return nil, api.Errorf(http.StatusNotFound, "client %q not found: `holdfast clients` lists all clients", which)
 	}
 	if slices.ContainsFunc(found, func(c state.ClientView) bool { return clientAddr(&c) != clientAddr(&found[0]) }) {
-		return nil, api.Errorf(http.StatusConflict, "clients at several addresses are called %q: give the address, which `holdfast clients` shows", which)
+		return nil, api.Errorf(http.StatusConflict, "clients at several addresses are named %q: specify the address, which `holdfast clients` shows", which)
 	}
 	return found, nil
 }

@@ -8,33 +8,34 @@ import (
 	"holdfast/internal/wire/rpc"
 )
 
-// clientConn is a client's connection as the gateway sees it. It lives as the value of its
-// rpc.Conn, so that there is one for each connection.
+// clientConn is the gateway's view of a client connection. It is stored as the value of its
+// rpc.Conn, so there is one per connection.
 type clientConn struct {
 	*rpc.Conn
-	// noted: the replicated state knows of it, from its first request that is no mere question
-	// whether there is a server: nodes ask that all the time, and anybody may. It belongs to the
-	// reader.
+	// noted is set once the connection is recorded in the replicated state. That happens on its
+	// first request other than NULL, because nodes send NULL probes constantly and any host may do
+	// so. It is owned by the reader.
 	noted bool
-	// changes is the streak of requests that mutate and come one at a time. It is the reader's.
-	changes relay.Streak
-	heard   atomic.Int64 // when the last request came, in nanoseconds since the epoch; 0: none
+	// changes is the streak of mutating requests that arrive one at a time. It is owned by the
+	// reader.
+	changes     relay.Streak
+	lastRequest atomic.Int64 // time of the last request, in nanoseconds since the Unix epoch; 0 if none
 }
 
-// heardAt returns when the client was last heard of by this connection.
+// heardAt returns the time of the client's last request on this connection.
 func (c *clientConn) heardAt() time.Time {
-	if ns := c.heard.Load(); ns != 0 {
+	if ns := c.lastRequest.Load(); ns != 0 {
 		return time.Unix(0, ns)
 	}
 	return time.Time{}
 }
 
-// connOf returns the clientConn of c, which was made when c was accepted.
+// connOf returns the clientConn that was created when c was accepted.
 func connOf(c *rpc.Conn) *clientConn { return c.Value().(*clientConn) }
 
 // Ended implements serving.Conn.
 func (c *clientConn) Ended() bool { return c.Err() != nil }
 
-// Reply implements gateway.Conn. A connection that is gone loses its reply: the client asks again
-// and is answered from the reply cache.
+// Reply implements gateway.Conn. If the connection is gone, the reply is lost. The client then
+// retries and is answered from the reply cache.
 func (c *clientConn) Reply(record []byte) { _ = c.Send(record) }

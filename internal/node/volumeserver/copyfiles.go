@@ -18,64 +18,63 @@ import (
 	"holdfast/internal/volume/backup"
 )
 
-// CopyFiles are the files of a volume's copy, open, before its group is.
+// CopyFiles holds the open files of a volume's replica before its Raft group is opened.
 type CopyFiles struct {
 	dir    string
 	Log    *wal.Log
 	Volume *volume.Volume
 }
 
-// meta is where the replica's metadata are.
+// meta returns the replica's metadata file.
 func (f *CopyFiles) meta() replica.MetaFile {
 	return replica.MetaFile{FS: vfs.OS(), Name: filepath.Join(f.dir, MetaFile)}
 }
 
-// BeginLog makes the log and the membership with which a volume begins a new life, in a group that
-// has those voters only.
-func (f *CopyFiles) BeginLog(voters []replica.MemberID, files replica.Files) error {
+// InitLog creates the log and the membership with which a volume starts a new epoch, in a group
+// with only the given voters.
+func (f *CopyFiles) InitLog(voters []replica.MemberID, files replica.Files) error {
 	index := f.Volume.Applied()
 	if err := f.Log.Reset(index, f.Log.HardState().Term+1); err != nil {
-		return fmt.Errorf("begin its log anew: %w", err)
+		return fmt.Errorf("reset its log: %w", err)
 	}
 	return f.meta().Save(&replica.Meta{Conf: replica.ConfState{Voters: replica.RaftIDs(voters)}, ConfIndex: index, Files: files})
 }
 
-// HasMember reports whether the copy has ever been that of a member of a group.
+// HasMember reports whether the replica has ever belonged to a group member.
 func (f *CopyFiles) HasMember() (bool, error) {
 	meta, err := f.meta().Load()
 	return meta != nil, err
 }
 
-// GoOnWhole is for a copy that has all that was acknowledged: clients notice the pause, and nothing
-// else.
-func (f *CopyFiles) GoOnWhole(files replica.Files) error {
-	return replica.GoOnAlone(f.Log, stateMachine{f.Volume}, f.meta(), files)
+// ContinueIntact continues with a replica that has all acknowledged writes. Clients notice only the
+// pause.
+func (f *CopyFiles) ContinueIntact(files replica.Files) error {
+	return replica.ContinueAlone(f.Log, stateMachine{f.Volume}, f.meta(), files)
 }
 
-// GoOnAnew is for a copy that may lack what clients and backups know of: the volume begins a new
-// life, like one that is restored and takes over.
-func (f *CopyFiles) GoOnAnew(voters []replica.MemberID, files replica.Files, life volume.Life) error {
+// ContinueInNewEpoch continues with a replica that may be missing writes that clients and backups
+// have seen. The volume starts a new epoch, like a restored volume that takes over.
+func (f *CopyFiles) ContinueInNewEpoch(voters []replica.MemberID, files replica.Files, epoch volume.Epoch) error {
 	if err := replica.ApplyLog(f.Log, stateMachine{f.Volume}, f.meta()); err != nil {
 		return err
 	}
-	if err := f.Volume.BeginAnew(f.Log.LastIndex(), life); err != nil {
+	if err := f.Volume.StartEpoch(f.Log.LastIndex(), epoch); err != nil {
 		return err
 	}
-	return f.BeginLog(voters, files)
+	return f.InitLog(voters, files)
 }
 
-// Restore makes the store of a volume's copy in a folder, of backups. handle is the number in its
-// file handles.
-func Restore(ctx context.Context, dir string, handle uint32, name string, life volume.Life, r io.Reader) (summary backup.Summary, err error) {
+// Restore creates a replica's store in dir from backups. handle is the number in its file handles.
+func Restore(ctx context.Context, dir string, handle uint32, name string, epoch volume.Epoch, r io.Reader) (summary backup.Summary, err error) {
 	st, err := diskstore.Open(filepath.Join(dir, storeDir), diskstore.Options{})
 	if err != nil {
-		return summary, fmt.Errorf("make a store for what is restored: %w", err)
+		return summary, fmt.Errorf("create a store for the restored data: %w", err)
 	}
 	defer func() { err = errors.Join(err, st.Close()) }()
 	_, programs := newPrograms(nfs4.Config{}, nil)
 	_, summary, err = backup.Restore(ctx, backup.Target{
 		Config: volume.Config{ID: handle, Name: name, Store: st, Programs: programs},
-		Life:   life,
+		Epoch:  epoch,
 	}, r)
 	if err != nil {
 		return summary, api.Errorf(http.StatusBadRequest, "%v", err)
@@ -83,15 +82,15 @@ func Restore(ctx context.Context, dir string, handle uint32, name string, life v
 	return summary, nil
 }
 
-// Build makes the store of a volume's copy in a folder, of files that are there already: fill puts
-// them in. handle is the number in its file handles.
-func Build(dir string, handle uint32, name string, life volume.Life, fill func(st *diskstore.Disk, b *volume.Builder) error) (err error) {
+// Build creates a replica's store in dir from existing files, which fill adds. handle is the number
+// in its file handles.
+func Build(dir string, handle uint32, name string, epoch volume.Epoch, fill func(st *diskstore.Disk, b *volume.Builder) error) (err error) {
 	st, err := diskstore.Open(filepath.Join(dir, storeDir), diskstore.Options{})
 	if err != nil {
-		return fmt.Errorf("make a store for what is taken over: %w", err)
+		return fmt.Errorf("create a store for the existing files: %w", err)
 	}
 	defer func() { err = errors.Join(err, st.Close()) }()
-	b, err := volume.NewBuilder(st, life)
+	b, err := volume.NewBuilder(st, epoch)
 	if err != nil {
 		return err
 	}
@@ -103,8 +102,8 @@ func Build(dir string, handle uint32, name string, life volume.Life, fill func(s
 	return err
 }
 
-// storeDir is the folder of a volume's state within its folder.
+// storeDir is the subdirectory of a volume's directory that holds its state.
 const storeDir = "store"
 
-// MetaFile holds a replica's metadata within the volume's folder.
+// MetaFile holds a replica's metadata in the volume's directory.
 const MetaFile = "replica.json"

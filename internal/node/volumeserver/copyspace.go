@@ -18,41 +18,40 @@ import (
 )
 
 const (
-	// spaceAsk is how often a node that has no part in a volume's group yet is asked for its room,
-	// and spaceForget how long what was found counts.
+	// spaceAsk is how often a node that has not joined a volume's group yet is asked for its free
+	// space. spaceForget is how long the result stays valid.
 	spaceAsk    = 2 * time.Second
 	spaceForget = 10 * time.Second
-	// askPatience is how long it may take to answer.
-	askPatience = 800 * time.Millisecond
-	// spacePatience is how long a snapshot waits for room at its receiver before that counts as an
-	// attempt that failed, and spacePoll how often the leader looks.
-	spacePatience = 30 * time.Second
-	spacePoll     = 500 * time.Millisecond
-	// reportPatience is how long a member is waited for that has not reported yet, and reportPoll
-	// how often the leader looks.
-	reportPatience = 2 * time.Second
-	reportPoll     = 20 * time.Millisecond
+	// askTimeout is how long that node may take to respond.
+	askTimeout = 800 * time.Millisecond
+	// spaceTimeout is how long a snapshot waits for space on its receiver before the attempt counts
+	// as failed. spacePoll is how often the leader checks.
+	spaceTimeout = 30 * time.Second
+	spacePoll    = 500 * time.Millisecond
+	// reportTimeout is how long to wait for a member's first report. reportPoll is how often the
+	// leader checks.
+	reportTimeout = 2 * time.Second
+	reportPoll    = 20 * time.Millisecond
 )
 
-// fullNodes are the nodes that have no room for the copy that they should get, as the volume's
-// leader sees it.
+// fullNodes is the leader's record of the nodes that have no space for the replica they are to
+// receive.
 type fullNodes struct {
 	mu    sync.Mutex
 	nodes map[uint64]finding
-	// sending: a snapshot waits for its receiver to have room. One at a time does, so that others
-	// can be sent.
+	// sending is held while a snapshot waits for its receiver to have space. Only one snapshot
+	// waits at a time, so that others can be sent.
 	sending sync.Mutex
 }
 
-// finding is what was found out about a node's room.
+// finding is the result of checking a node's space.
 type finding struct {
 	at  time.Time
-	why string // "" if it has room, or nothing is known of it
+	why string // "" if the node has space or its space is unknown
 }
 
-// note remembers what was found out, and reports whether the node had room until now and has none
-// any more.
-func (c *fullNodes) note(node uint64, why string) bool {
+// record stores a finding, and reports whether the node has newly run out of space.
+func (c *fullNodes) record(node uint64, why string) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	was := c.nodes[node]
@@ -63,7 +62,7 @@ func (c *fullNodes) note(node uint64, why string) bool {
 	return why != "" && (was.why == "" || time.Since(was.at) > spaceForget)
 }
 
-// get returns what was found out about a node; asked tells whether that was a moment ago.
+// get returns the finding for a node. asked reports whether the finding is recent.
 func (c *fullNodes) get(node uint64) (why string, asked bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -75,71 +74,71 @@ func (c *fullNodes) get(node uint64) (why string, asked bool) {
 	return f.why, age < spaceAsk
 }
 
-// list says of each node that has no room why that is so.
+// list returns a fault for each node that is out of space.
 func (c *fullNodes) list(state *cluster.State) []api.Fault {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	var all []api.Fault
 	for node, f := range c.nodes {
 		if f.why != "" && time.Since(f.at) < spaceForget {
-			all = append(all, api.Fault{Kind: api.FaultNoRoom, Node: state.NodeName(node), Detail: f.why})
+			all = append(all, api.Fault{Kind: api.FaultNoSpace, Node: state.NodeName(node), Detail: f.why})
 		}
 	}
 	return all
 }
 
-// lackingSpace says that a node has not enough room for a copy, and for a log as it is here unless
-// it has begun its own; "" if it has.
-func (s *Server) lackingSpace(free uint64, begun bool) string {
+// spaceShortfall explains why free bytes are not enough for a replica, or returns "" if they are.
+// Unless the node has started its own log, it also needs space for a log of the local size.
+func (s *Server) spaceShortfall(free uint64, begun bool) string {
 	used, _ := s.volume.Usage()
 	rest := max(uint64(s.spec.Load().Reserve), capacity.KeptFree)
 	with := ""
 	if !begun {
-		// It may get the log rather than a snapshot.
+		// The node may receive the log rather than a snapshot.
 		l := s.wal.Stats()
 		log := uint64(l.DiskBytes())
-		rest, with = rest+log, fmt.Sprintf("its log, %s, ", capacity.Text(log))
+		rest, with = rest+log, fmt.Sprintf("its log (%s), ", capacity.Text(log))
 	}
 	if free >= used+rest {
 		return ""
 	}
-	return fmt.Sprintf("%s are free, and a copy needs %s: what the volume uses, %s, %sand what stays free",
+	return fmt.Sprintf("%s is free, and a copy needs %s: the volume's data (%s), %sand the space kept free",
 		capacity.Text(free), capacity.Text(used+rest), capacity.Text(used), with)
 }
 
-// lacksSpace says why a member's node has no room for the snapshot that it needs, "" if it has, or
-// nothing is known of it.
-func (s *Server) lacksSpace(p *replica.PeerStatus) string {
+// peerShortfall explains why a member's node has no space for the snapshot it needs. It returns ""
+// if the node has space or its space is unknown.
+func (s *Server) peerShortfall(p *replica.PeerStatus) string {
 	r, ok := peerreport.Decode(p.Report)
 	switch {
 	case !ok || !p.Active:
 		return ""
-	case r.NoRoom:
-		return fmt.Sprintf("what it was sent does not fit, %s are free now; it gets another try later", capacity.Text(r.Free))
+	case r.NoSpace:
+		return fmt.Sprintf("the copy sent to it does not fit, and %s is free now; it will be retried later", capacity.Text(r.Free))
 	case p.Applied == 0:
-		return s.lackingSpace(r.Free, true)
+		return s.spaceShortfall(r.Free, true)
 	}
-	// What it has of the volume goes, bit by bit; how much that is nobody knows but itself, and it
-	// stops in time.
-	return s.lackingSpace(r.Total, true)
+	// The member's old data is removed gradually. Only the member knows its size, and it stops
+	// before the disk is full.
+	return s.spaceShortfall(r.Total, true)
 }
 
-// askSpace asks a node that is not a member of the group yet whether it has room for a copy.
+// askSpace asks a node that is not a member of the group yet whether it has space for a replica.
 func (s *Server) askSpace(ctx context.Context, node uint64) string {
 	c, err := s.host.Peer(node)
 	if err != nil {
 		return ""
 	}
-	limited, cancel := context.WithTimeout(ctx, askPatience)
+	limited, cancel := context.WithTimeout(ctx, askTimeout)
 	defer cancel()
 	st, err := c.Status(limited, true)
 	if err != nil {
-		return "" // it is waited for, as a member that does not answer is
+		return "" // wait for it, as for any unresponsive member
 	}
 	at := slices.IndexFunc(st.Volumes, func(v api.VolumeStatus) bool { return v.ID == s.number })
 	lacks := ""
 	if at >= 0 {
-		if f := report.FaultAt(&st.Volumes[at], api.FaultNoRoom, st.Node); f != nil {
+		if f := report.FaultAt(&st.Volumes[at], api.FaultNoSpace, st.Node); f != nil {
 			lacks = f.Detail
 		}
 	}
@@ -150,24 +149,25 @@ func (s *Server) askSpace(ctx context.Context, node uint64) string {
 		return "" // it has been a member
 	}
 	if st.DiskTotalBytes > 0 {
-		if why := s.lackingSpace(st.DiskFreeBytes, at >= 0 && st.Volumes[at].Role != "none"); why != "" {
+		if why := s.spaceShortfall(st.DiskFreeBytes, at >= 0 && st.Volumes[at].Role != "none"); why != "" {
 			return why
 		}
 	}
 	return lacks
 }
 
-// noteSpace notes what was found out about a node's room, and tells everybody when it has none.
+// noteSpace records the finding for a node, and logs a warning and an event when the node runs out
+// of space.
 func (s *Server) noteSpace(node uint64, why string) {
-	if !s.fullNodes.note(node, why) {
+	if !s.fullNodes.record(node, why) {
 		return
 	}
-	s.log.Warn("a node has too little room for its copy: it gets none before it has", "node", s.nodeName(node), "why", why)
-	s.host.Note(cluster.Event{Kind: cluster.EventMember, Volume: s.name, Node: s.nodeName(node), Text: "no copy is begun on node " + s.nodeName(node) + ": " + why})
+	s.log.Warn("a node has too little space for its copy and will not receive it until it has enough", "node", s.nodeName(node), "why", why)
+	s.host.Note(cluster.Event{Kind: cluster.EventMember, Volume: s.name, Node: s.nodeName(node), Text: "not starting a copy on node " + s.nodeName(node) + ": " + why})
 }
 
-// membersWithSpace returns the members that the group can have now: those that are wanted, and,
-// while nodes that are to come have no room for a copy, those that it has in their stead.
+// membersWithSpace returns the members that the group can have now. These are the wanted members,
+// except that current members stay while new nodes have no space for a replica.
 func (s *Server) membersWithSpace(ctx context.Context, st *replica.Status, want []replica.MemberID) []replica.MemberID {
 	var lacking []replica.MemberID
 	for _, id := range want {
@@ -176,10 +176,10 @@ func (s *Server) membersWithSpace(ctx context.Context, st *replica.Status, want 
 			continue
 		}
 		why, asked := s.fullNodes.get(node)
-		// Of a learner that takes part the sending of the snapshot finds it out.
+		// For an active learner, sending the snapshot detects the shortage.
 		for _, p := range st.Peers {
-			if r, ok := peerreport.Decode(p.Report); ok && p.ID == id && p.Learner && p.Active && r.NoRoom {
-				why = s.lacksSpace(&p)
+			if r, ok := peerreport.Decode(p.Report); ok && p.ID == id && p.Learner && p.Active && r.NoSpace {
+				why = s.peerShortfall(&p)
 				s.noteSpace(node, why)
 			}
 		}
@@ -195,15 +195,15 @@ func (s *Server) membersWithSpace(ctx context.Context, st *replica.Status, want 
 	return withSpace(st.Voters, want, lacking)
 }
 
-// withSpace returns the members of want that are not lacking, and those of have that must stay
-// because of that: all of them. Both are sorted, and so is the result.
+// withSpace returns the members of want that are not in lacking. If lacking is not empty, all
+// members of have stay as well. Both inputs are sorted, and so is the result.
 func withSpace(have, want, lacking []replica.MemberID) []replica.MemberID {
 	if len(lacking) == 0 {
 		return want
 	}
 	var fit []replica.MemberID
 	for _, id := range want {
-		// A witness would be of no use yet: it stands beside two copies.
+		// A witness would be useless for now, because it needs two replicas.
 		if !slices.Contains(lacking, id) && (slices.Contains(have, id) || !replica.IsWitness(id.Node())) {
 			fit = append(fit, id)
 		}
@@ -218,8 +218,8 @@ func withSpace(have, want, lacking []replica.MemberID) []replica.MemberID {
 	return fit
 }
 
-// volumeLink is a volume's connection to the other nodes: it does not begin to send a copy where
-// that has no room.
+// volumeLink is a volume's connection to the other nodes. It does not start sending a snapshot to a
+// node that has no space for it.
 type volumeLink struct {
 	groupLink
 	s *Server
@@ -233,33 +233,33 @@ func (l *volumeLink) OpenSnapshot(ctx context.Context, to replica.MemberID) (tra
 	return l.groupLink.OpenSnapshot(ctx, to)
 }
 
-// awaitSpace waits, for a while, until a member has room for a snapshot, while this node leads and
-// it is a member.
+// awaitSpace waits a limited time for a member to have space for a snapshot. It stops waiting if
+// this node loses leadership or the member is removed.
 func (s *Server) awaitSpace(ctx context.Context, to replica.MemberID) error {
 	if replica.IsWitness(to.Node()) {
 		return nil
 	}
-	end, waiting := time.Now().Add(spacePatience), false
+	end, waiting := time.Now().Add(spaceTimeout), false
 	for {
 		st := s.replica.Status()
 		at := slices.IndexFunc(st.Peers, func(p replica.PeerStatus) bool { return p.ID == to })
 		if at < 0 {
-			return fmt.Errorf("%d is no member any more", to)
+			return fmt.Errorf("%d is no longer a member", to)
 		}
 		p := st.Peers[at]
-		if len(p.Report) == 0 && time.Until(end) > spacePatience-reportPatience {
-			// It has just started: its report is on its way.
+		if len(p.Report) == 0 && time.Until(end) > spaceTimeout-reportTimeout {
+			// The member has just started, and its report has not arrived yet.
 			if wait.Pause(ctx, reportPoll); ctx.Err() != nil {
 				return ctx.Err()
 			}
 			continue
 		}
-		why := s.lacksSpace(&p)
+		why := s.peerShortfall(&p)
 		s.noteSpace(to.Node(), why)
 		if why == "" {
 			return nil
 		}
-		s.kick() // one that has no vote yet need not be a member meanwhile
+		s.kick() // a member without a vote can be removed in the meantime
 		if !waiting && !s.fullNodes.sending.TryLock() || st.Role != replica.RoleLeader || time.Now().After(end) {
 			return fmt.Errorf("%w: %s", capacity.ErrNoSpace, why)
 		}

@@ -7,8 +7,8 @@ import (
 	"holdfast/internal/raft/replica"
 )
 
-// TestWithRoom checks which members a group has while there is no room for others.
-func TestWithRoom(t *testing.T) {
+// TestWithSpace checks which members a group has while new members have no space.
+func TestWithSpace(t *testing.T) {
 	const w = 4 | replica.WitnessBit
 	tests := []struct{ have, want, lacking, fit []replica.MemberID }{
 		{[]replica.MemberID{1, 2}, []replica.MemberID{1, 2, 3}, nil, []replica.MemberID{1, 2, 3}},

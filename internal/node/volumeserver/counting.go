@@ -15,17 +15,17 @@ import (
 	"holdfast/internal/wire/rpc"
 )
 
-// underWay is what is remembered of a request until it is answered.
-type underWay struct {
-	slot      uint32 // serving.Watch's
+// inFlight holds the state of a request until it is answered.
+type inFlight struct {
+	slot      uint32 // slot in serving.Watch
 	protocol  metrics.Protocol
 	operation uint32
-	probe     bool // it only asks whether there is a server, as other nodes do all the time
+	probe     bool // a NULL request, which other nodes send constantly
 	at        time.Time
 }
 
-func (s *Server) begin(req *gateway.Request) underWay {
-	u := underWay{slot: s.watch.Begin(), operation: req.Call.Proc, probe: req.Call.Proc == 0, at: time.Now()}
+func (s *Server) begin(req *gateway.Request) inFlight {
+	u := inFlight{slot: s.watch.Begin(), operation: req.Call.Proc, probe: req.Call.Proc == 0, at: time.Now()}
 	switch req.Call.Prog {
 	case rpc.ProgMount:
 		u.protocol = metrics.Mount3
@@ -40,11 +40,11 @@ func (s *Server) begin(req *gateway.Request) underWay {
 	return u
 }
 
-// null4 stands for the NULL procedure of NFSv4, by which nodes and balancers ask whether there is a
-// server. No operation has that number, and 0 is a compound without a legal one.
+// null4 represents the NULL procedure of NFSv4, with which nodes and load balancers probe the
+// server. No operation has that number, and 0 denotes a compound without a legal operation.
 const null4 = 1
 
-// operation4 returns what a request of NFSv4 counts as.
+// operation4 returns the operation under which an NFSv4 request is counted.
 func operation4(req *gateway.Request) uint32 {
 	if req.Call.Proc == 0 {
 		return null4
@@ -52,8 +52,8 @@ func operation4(req *gateway.Request) uint32 {
 	return req.Operation
 }
 
-// count adds a request to the figures.
-func (s *Server) count(u underWay, reply []byte) {
+// count adds a request to the metrics.
+func (s *Server) count(u inFlight, reply []byte) {
 	if reply == nil {
 		s.metrics.Dropped()
 		return
@@ -61,21 +61,22 @@ func (s *Server) count(u underWay, reply []byte) {
 	took := time.Since(u.at)
 	s.metrics.Answered(u.protocol, u.operation, took, failure(u, reply))
 	if !u.probe {
-		s.figures.Requests.Observe(took)
+		s.volumeMetrics.Requests.Observe(took)
 	}
 }
 
-// countData is volume.Config.Moved. All copies apply what is written, and one is to count it.
+// countData implements volume.Config.Moved. All replicas apply each write, but only one must count
+// it.
 func (s *Server) countData(read, written int) {
 	if s.replica.Replica != nil && s.replica.Serving() {
-		s.figures.Read.Add(float64(read))
-		s.figures.Written.Add(float64(written))
+		s.volumeMetrics.Read.Add(float64(read))
+		s.volumeMetrics.Written.Add(float64(written))
 	}
 }
 
-// failure returns the name of the status that a reply begins with, "" for none or OK. The results
-// of an accepted call are behind six words (RFC 5531 section 9).
-func failure(u underWay, reply []byte) string {
+// failure returns the name of the status at the start of a reply, or "" if there is none or it is
+// OK. The results of an accepted call follow six words (RFC 5531 section 9).
+func failure(u inFlight, reply []byte) string {
 	const results = 24
 	if u.protocol > metrics.NFS3 || len(reply) < results+4 {
 		return ""
@@ -86,9 +87,9 @@ func failure(u underWay, reply []byte) string {
 	return ""
 }
 
-// beginCounting has the figures that people watch begin at zero. A copy that is opened again cannot
-// tell for how long nobody has served before.
-func (s *Server) beginCounting() {
+// initMetrics initializes the commonly watched metrics to zero. A reopened replica cannot know how
+// long the volume was unserved before.
+func (s *Server) initMetrics() {
 	const read3, write3, read4, write4 = 6, 7, 25, 38 // RFC 1813 section 3, RFC 8881 section 16.2.1
 	s.metrics.Expect(metrics.NFS3, read3)
 	s.metrics.Expect(metrics.NFS3, write3)
@@ -99,8 +100,8 @@ func (s *Server) beginCounting() {
 	}
 }
 
-// leaderChanged notes since when the volume has no leader. It is called under Server.turn, before
-// the next leader is known to others.
+// leaderChanged records when the volume lost its leader. It is called under Server.stateMu, before
+// the next leader is published.
 func (s *Server) leaderChanged(to uint64) {
 	switch was, _ := s.leader.Get(); {
 	case to != 0 && to != s.node.Number:
@@ -112,7 +113,7 @@ func (s *Server) leaderChanged(to uint64) {
 	}
 }
 
-// silence returns for how long a node was not heard of in the volume's group.
+// silence returns the time since the last message from a node in the volume's group.
 func (s *Server) silence(node uint64) time.Duration {
 	st := s.replica.Status()
 	for i := range st.Peers {
@@ -123,24 +124,24 @@ func (s *Server) silence(node uint64) time.Duration {
 	return 0
 }
 
-// longOutage is from when on a time without a leader gets an event of its own. No alert can have
-// been written down during it, if the cluster had no majority either.
+// longOutage is the duration from which a leaderless period gets its own event. If the cluster had
+// no majority either, no alert could be recorded during that period.
 const longOutage = 5 * time.Second
 
-// tookOver adds to the figures that this node serves again what was not served.
+// tookOver records in the metrics that this node has ended an outage.
 func (s *Server) tookOver() {
 	if s.leaderless.IsZero() {
 		return
 	}
 	unserved := time.Since(s.leaderless)
 	s.leaderless = time.Time{}
-	s.figures.Takeovers.Observe(unserved)
+	s.volumeMetrics.Takeovers.Observe(unserved)
 	if unserved >= longOutage {
-		s.noteEvent(fmt.Sprintf("serves the volume, which had no leader for at least %v", unserved.Truncate(time.Second)))
+		s.recordEvent(fmt.Sprintf("is serving the volume, which had no leader for at least %v", unserved.Truncate(time.Second)))
 	}
 }
 
-// OperationName says what an operation is called in the figures.
+// OperationName returns an operation's name in the metrics.
 func OperationName(p metrics.Protocol, number uint32) string {
 	var names []string
 	switch p {

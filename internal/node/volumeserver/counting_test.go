@@ -17,7 +17,7 @@ func TestNullIsNotIllegal(t *testing.T) {
 	}
 }
 
-// TestOperationNames wants a name for everything that clients ask for.
+// TestOperationNames checks that every operation that clients can request has a name.
 func TestOperationNames(t *testing.T) {
 	for want, got := range map[string]string{
 		"WRITE": OperationName(metrics.NFS4, 38), "ILLEGAL": OperationName(metrics.NFS4, 10044), "READDIRPLUS": OperationName(metrics.NFS3, 17),

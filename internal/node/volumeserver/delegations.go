@@ -15,8 +15,8 @@ import (
 const recallTimeout = 2 * time.Second
 
 // recallDelegations asks clients to return their delegations before a planned move, and waits for
-// at most recallTimeout while this node still serves. It returns at once if there are none. What is
-// not returned stays valid under the next leader.
+// at most recallTimeout while this node is still serving. It returns immediately if there are none.
+// Delegations that are not returned stay valid under the next leader.
 func (s *Server) recallDelegations(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, recallTimeout)
 	defer cancel()
@@ -34,7 +34,7 @@ func (s *Server) recallDelegations(ctx context.Context) {
 	}
 }
 
-// reportLosses writes an event for the state that this node has revoked since the last call.
+// reportLosses records an event for the state that this node has revoked since the last call.
 func (s *Server) reportLosses() {
 	losses := s.nfs4.TakeLosses()
 	if len(losses) == 0 {
@@ -56,7 +56,7 @@ func (s *Server) reportLosses() {
 	})
 }
 
-// lossText describes a loss; path is that of its first file, or empty.
+// lossText describes a loss. path is the path of its first file, or empty.
 func lossText(l *nfs4.Loss, path string) string {
 	client := fmt.Sprintf("client %q at %s", l.Owner, l.Addr)
 	if l.What == state.RevokedAll {

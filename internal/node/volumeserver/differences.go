@@ -10,13 +10,13 @@ import (
 	"holdfast/internal/volume"
 )
 
-// Where copies differ nobody can say which is right, as file data has no checksums of its own. So a
-// check says what differs, and a person decides.
+// When replicas differ, there is no way to determine which is right, because file data has no
+// checksums of its own. A check therefore reports the differences, and an administrator decides.
 
-// differencesPatience bounds how long a check that found differences looks for what they are.
-const differencesPatience = time.Minute
+// differencesTimeout limits how long a check spends identifying the differences it found.
+const differencesTimeout = time.Minute
 
-// keep remembers the checksums of single files as of index.
+// keep stores the per-file checksums as of index.
 func (d *digests) keep(index uint64, files []volume.FileSum) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -25,8 +25,7 @@ func (d *digests) keep(index uint64, files []volume.FileSum) {
 	}
 }
 
-// sums returns the checksums of single files as of index, by their inodes; nil if they are not
-// known.
+// sums returns the per-file checksums as of index, by inode, or nil if they are not known.
 func (d *digests) sums(index uint64) map[uint64]uint32 {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -40,13 +39,13 @@ func (d *digests) sums(index uint64) map[uint64]uint32 {
 	return sums
 }
 
-// FileSums returns the checksums of files as of an index that was checked, by their inodes; nil if
-// they are not known.
+// FileSums returns the per-file checksums as of a checked index, by inode, or nil if they are not
+// known.
 func (s *Server) FileSums(index uint64) map[uint64]uint32 { return s.digests.sums(index) }
 
-// nameDifferences finds the files whose data differs among copies that could be read.
+// nameDifferences finds the files whose data differs among the readable replicas.
 func (s *Server) nameDifferences(ctx context.Context, index uint64, res *api.CheckResult) {
-	limited, cancel := context.WithTimeout(ctx, differencesPatience)
+	limited, cancel := context.WithTimeout(ctx, differencesTimeout)
 	defer cancel()
 	copies := map[string]map[uint64]uint32{}
 	for _, r := range res.Replicas {
@@ -57,7 +56,7 @@ func (s *Server) nameDifferences(ctx context.Context, index uint64, res *api.Che
 		if m := s.host.State().NodeNamed(r.Node); m != nil && m.Number != s.node.Number {
 			sums = nil
 			if c, err := s.host.Peer(m.Number); err == nil {
-				// One of an earlier release does not know them.
+				// A node running an earlier release does not have them.
 				sums, _ = c.FileSums(limited, s.name, index)
 			}
 		}
@@ -71,7 +70,7 @@ func (s *Server) nameDifferences(ctx context.Context, index uint64, res *api.Che
 	differ = differ[:min(len(differ), api.MaxDifferences)]
 	paths, err := s.volume.Paths(limited, differ)
 	if err != nil {
-		s.log.Warn("the names of files that differ cannot be found", "err", err)
+		s.log.Warn("failed to find the names of the files that differ", "err", err)
 	}
 	for _, ino := range differ {
 		f := api.FileDifference{Path: paths[ino], Inode: uint64(ino), Checksums: map[string]string{}}
@@ -84,7 +83,7 @@ func (s *Server) nameDifferences(ctx context.Context, index uint64, res *api.Che
 	}
 }
 
-// differingFiles returns the files that do not have the same checksum in all copies, sorted.
+// differingFiles returns the sorted list of files whose checksums differ between replicas.
 func differingFiles(copies map[string]map[uint64]uint32) []volume.Ino {
 	differ := map[volume.Ino]bool{}
 	for _, one := range copies {

@@ -8,7 +8,7 @@ import (
 	"holdfast/internal/node/placement"
 )
 
-// Explain says why the volume is led here, and what has happened to it.
+// Explain reports why this node leads the volume, and the volume's events.
 func (s *Server) Explain() (api.Explanation, error) {
 	state := s.host.State()
 	v := state.VolumeByID(s.number)

@@ -18,12 +18,12 @@ import (
 	"holdfast/internal/storage/vfs"
 )
 
-// A replica that fails, by an error in apply or by a panic in apply, in a request or in a task of
-// its server, stops by itself. Its owner closes it, reports the cause, and opens it again after a
-// pause. The process and the other volumes go on.
+// A replica stops automatically when it fails, either through an error in apply or through a panic
+// in apply, in a request or in a task of its server. Its owner closes it, reports the cause, and
+// reopens it after a pause. The process and the other volumes continue.
 
-// reopenAfter is the pause before a stopped replica is opened again. If the cause is in the log it
-// stops again, after it has repeated the entries since its last checkpoint.
+// reopenAfter is the pause before a stopped replica is reopened. If the cause is in the log, the
+// replica stops again after replaying the entries since its last checkpoint.
 const reopenAfter = 30 * time.Second
 
 // Stopped is the error of a replica that has failed and is not open.
@@ -36,7 +36,7 @@ type Stopped struct {
 // Stop closes a replica that has failed. It does so in a goroutine that run starts, because a panic
 // may have left a lock held.
 func Stop(r io.Closer, cause error, log *slog.Logger, run func(func())) *Stopped {
-	log.Error("this node's copy of a volume has stopped; other volumes go on", "err", cause, "retry", reopenAfter)
+	log.Error("this node's copy of a volume has stopped; other volumes continue", "err", cause, "retry", reopenAfter)
 	s := &Stopped{cause: cause, at: time.Now(), closed: make(chan struct{})}
 	run(func() {
 		defer close(s.closed)
@@ -54,10 +54,10 @@ func (s *Stopped) Error() string {
 // Unwrap returns the cause.
 func (s *Stopped) Unwrap() error { return s.cause }
 
-// Closed returns a channel that is closed when the replica's files are.
+// Closed returns a channel that is closed once the replica's files are closed.
 func (s *Stopped) Closed() <-chan struct{} { return s.closed }
 
-// Pausing reports whether err is that of a stopped replica which must not be opened yet.
+// Pausing reports whether err belongs to a stopped replica that must not be reopened yet.
 func Pausing(err error) bool {
 	s, ok := errors.AsType[*Stopped](err)
 	if !ok {
@@ -71,7 +71,8 @@ func Pausing(err error) bool {
 	}
 }
 
-// Failure returns why the member has failed, or nil if it works or was told to stop.
+// Failure returns the error with which the member failed, or nil if it is running or was asked to
+// stop.
 func (m Member) Failure() error {
 	if err := m.Err(); !errors.Is(err, context.Canceled) {
 		return err
@@ -93,8 +94,8 @@ func SyncFailed(err error) bool {
 		(errors.Is(err, syscall.EIO) || errors.Is(err, syscall.EROFS) || errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT))
 }
 
-// failed returns the callback for the failure of the server's replica. Clients are released at
-// once, as the owner may be busy.
+// failed returns the callback for the failure of the server's replica. Clients are released
+// immediately, because the owner may be busy.
 func (s *Server) failed(owner func(error)) func(error) {
 	return func(err error) {
 		owner(err)
@@ -118,14 +119,14 @@ func (s *Server) catch() {
 func catchOpening(err *error, log *slog.Logger) {
 	if p := recover(); p != nil {
 		cause := panicked(p)
-		log.Error("a volume cannot be opened", "err", cause)
+		log.Error("failed to open a volume", "err", cause)
 		stopped := &Stopped{cause: cause, at: time.Now(), closed: make(chan struct{})}
 		close(stopped.closed)
 		*err = stopped
 	}
 }
 
-// tasks are goroutines of a server, whose panics stop only its replica.
+// tasks runs a server's goroutines so that a panic stops only its replica.
 type tasks struct {
 	sync.WaitGroup
 	s *Server

@@ -9,27 +9,28 @@ import (
 )
 
 const (
-	// maxEnded bounds the addresses that are remembered without a connection.
+	// maxEnded limits the number of addresses that are tracked without a connection.
 	maxEnded = 4096
-	// hearing is for how long a client of NFSv3 counts as heard of.
-	hearing = time.Minute
+	// activeWindow is how long an NFSv3 client counts as active after its last request.
+	activeWindow = time.Minute
 )
 
-// heard is when addresses were last heard of. Clients of NFSv3 have no lease that would tell.
+// heard tracks the time of the last request from each address. NFSv3 clients have no lease that
+// would show this.
 type heard struct {
 	mu    sync.Mutex
-	since time.Time                // from when on all clients come here
-	ended map[netip.Addr]time.Time // of those whose connections have ended
+	since time.Time                // when all clients started coming to this node
+	ended map[netip.Addr]time.Time // for addresses whose connections have closed
 }
 
-// begin says that clients come here from now on.
+// begin records that clients come to this node from now on.
 func (h *heard) begin() {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.since = time.Now()
 }
 
-// end notes when somebody was heard of whose connection has ended.
+// end records the time of the last request on a connection that has closed.
 func (h *heard) end(addr netip.Addr, at time.Time) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -50,7 +51,8 @@ func (h *heard) end(addr netip.Addr, at time.Time) {
 	}
 }
 
-// last returns when an address without a connection was heard of last, or since when it was not.
+// last returns the time of the last request from an address without a connection, or the start of
+// tracking if that is later.
 func (h *heard) last(addr netip.Addr) time.Time {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -60,13 +62,14 @@ func (h *heard) last(addr netip.Addr) time.Time {
 	return h.since
 }
 
-// silences returns what tells since when a client is silent; the zero time if it is not.
+// silences returns a function that reports since when a client has been silent, or the zero time if
+// it is active.
 func (s *Server) silences() func(c *state.ClientView) time.Time {
 	connected := make(map[netip.Addr]time.Time)
 	for _, c := range s.server.Conns() {
 		conn, ok := c.Value().(*clientConn)
 		if !ok {
-			continue // it has only just come
+			continue // the connection was just accepted
 		}
 		if t := conn.heardAt(); t.After(connected[c.RemoteAddr().Addr()]) {
 			connected[c.RemoteAddr().Addr()] = t
@@ -83,11 +86,11 @@ func (s *Server) silences() func(c *state.ClientView) time.Time {
 		if err != nil {
 			return time.Time{}
 		}
-		last := s.heard.last(addr)
+		last := s.activity.last(addr)
 		if t := connected[addr]; t.After(last) {
 			last = t
 		}
-		if time.Since(last) < hearing {
+		if time.Since(last) < activeWindow {
 			return time.Time{}
 		}
 		return last.UTC()

@@ -1,10 +1,12 @@
-// Package volumeserver is a node's part in one volume: a copy of its data, its member of the
-// volume's raft group, and, while it leads, the server of the volume's clients; or the witness,
-// which only votes. It owns the goroutines and sockets that the packages below do without.
+// Package volumeserver implements a node's role in one volume. On a data node, that is a replica of
+// the data, a member of the volume's Raft group and, while the node leads, the server for the
+// volume's clients. A witness only votes. The package owns the goroutines and sockets that the
+// lower-level packages avoid.
 //
-// Requests come by Handle, which takes each NFS record to the gateway. What raft says comes by
-// event; package serving decides what follows from it. While this node leads, govern keeps the
-// volume as it is configured, and the placer transfers leadership when package placement says so.
+// Requests enter through Handle, which passes each NFS record to the gateway. Raft events enter
+// through event, and package serving decides how to react to them. While this node leads, reconcile
+// keeps the volume in line with its configuration, and the placer transfers leadership as package
+// placement decides.
 package volumeserver
 
 import (
@@ -25,66 +27,68 @@ import (
 	"holdfast/internal/storage/wal"
 )
 
-// Host is what the server of a volume needs of the process that it is in.
+// Host is the interface that a volume's server needs from its process.
 type Host interface {
-	// State returns the cluster's state as far as this node knows it.
+	// State returns this node's view of the cluster state.
 	State() *cluster.State
-	// Do has the cluster execute a command for somebody, and returns when this node has applied it.
+	// Do executes a cluster command on behalf of a user, and returns when this node has applied it.
 	Do(ctx context.Context, by string, cmd cluster.Command) (cluster.Result, error)
-	// Note writes an event, in the background, when the cluster can.
+	// Note records an event in the background, as soon as the cluster can accept it.
 	Note(e cluster.Event)
-	// Changed tells those who follow what this node does that something is not as it was.
+	// Changed notifies the watchers of this node's activity of a change.
 	Changed()
-	// Run runs f beside the server, which does not wait for it. ctx ends with the node.
+	// Run runs f in the background. The server does not wait for it. ctx is done when the node
+	// stops.
 	Run(f func(ctx context.Context))
-	// Peer returns a client of another node's API.
+	// Peer returns a client for another node's API.
 	Peer(node uint64) (*api.Client, error)
-	// PeerAddresses returns the IP addresses of the other nodes, as far as they are known.
+	// PeerAddresses returns the known IP addresses of the other nodes.
 	PeerAddresses() []netip.Addr
-	// NewReplica makes this node's member of the volume's group, with what cfg lacks, and writes
-	// down that it has one.
+	// NewReplica completes cfg, creates this node's member of the volume's group, and records the
+	// membership.
 	NewReplica(v *cluster.Volume, cfg replica.Config) (*replica.Replica, error)
-	// ServeNodePort accepts clients at a port of the node's own address until ctx ends.
+	// ServeNodePort accepts clients at a port on the node's own address until ctx is done.
 	ServeNodePort(ctx context.Context, port uint16, p forward.ProxyConfig)
-	// Logs returns the figures of the logs of all volumes that share the disk.
+	// Logs returns the log statistics of all volumes that share the disk.
 	Logs() []wal.Stats
-	// Trash puts a folder aside, to be deleted.
+	// Trash moves a directory aside for deletion.
 	Trash(dir, name string) error
 }
 
-// Node is the node that a server is at.
+// Node identifies the node on which a server runs.
 type Node struct {
 	Number uint64
 	Name   string
 }
 
-// Config is what a node's part in a volume works with.
+// Config configures a node's member of a volume.
 type Config struct {
 	Host      Host
 	Node      Node
-	Dir       string // the volume's own
+	Dir       string // the volume's directory
 	Log       *slog.Logger
 	Disk      *capacity.Disk
 	Transport *transport.Transport // nil for a volume that never has another member
-	// Fail is told when the replica has failed. It must not block; the owner calls Stop afterwards.
+	// Fail is called when the replica has failed. It must not block. The owner calls Stop
+	// afterward.
 	Fail func(error)
 
-	// What follows is not for witnesses.
+	// The remaining fields do not apply to witnesses.
 
-	Network    *address.Host
-	Neighbours *monitor.Neighbours
-	// MaxConns is how many clients may be connected, and InflightBytes how much their requests may
-	// take that are not answered yet.
+	Network   *address.Host
+	Neighbors *monitor.Neighbors
+	// MaxConns limits the number of connected clients. InflightBytes limits the total size of their
+	// unanswered requests.
 	MaxConns, InflightBytes int
-	SegmentBytes            int64 // of the log
+	SegmentBytes            int64 // log segment size
 	Caches                  *Caches
 	Metrics                 *metrics.Clients
-	// CheckpointBytes, RetainBytes and RetainMaxBytes are replica.Config's.
+	// CheckpointBytes, RetainBytes and RetainMaxBytes are passed to replica.Config.
 	CheckpointBytes, RetainBytes, RetainMaxBytes int64
-	// Wrap is put around the store, if it is not nil.
+	// Wrap, if not nil, wraps the store.
 	Wrap func(store.Store) store.Store
-	// Failed is why the volume could not be opened the last time.
+	// Failed is the error from the previous attempt to open the volume.
 	Failed error
-	// Begin makes what a copy begins with that has files, but no group yet.
+	// Begin initializes a replica that has files but no group yet.
 	Begin func(f *CopyFiles) error
 }

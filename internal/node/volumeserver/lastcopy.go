@@ -11,7 +11,8 @@ import (
 	"holdfast/internal/volume"
 )
 
-// LastCopy describes this copy as the last one that there is.
+// LastCopy describes this replica as a candidate for recovery, assuming that it is the last one
+// left.
 func (s *Server) LastCopy() api.LastCopy {
 	st := s.replica.Status()
 	c := api.LastCopy{Volume: s.name, Group: s.number, Node: s.node.Name, ID: s.node.Number, Index: s.wal.LastIndex()}
@@ -24,25 +25,25 @@ func (s *Server) LastCopy() api.LastCopy {
 	case st.Role == replica.RoleBlank:
 		c.Problem = "its files are gone"
 	case !s.volume.Valid() || st.NeedsSnapshot || st.Installing:
-		c.Problem = "it was being made anew when the others were lost, and is not whole"
+		c.Problem = "it was being rebuilt when the other copies were lost, and is incomplete"
 	}
-	// In a pair the other node may have gone on alone, and this one would not know.
+	// In a pair, the other node may have continued alone without this node's knowledge.
 	if c.Problem != "" || s.host.State().IsPair() {
 		return c
 	}
-	if c.Whole, err = replica.HasAll(&st, s.wal, s.opened); err != nil {
-		s.log.Warn("it is not known whether this copy has all that was acknowledged", "err", err)
+	if c.Complete, err = replica.HasAll(&st, s.wal, s.opened); err != nil {
+		s.log.Warn("failed to determine whether this copy has all acknowledged writes", "err", err)
 	}
 	return c
 }
 
-// CompleteUntil returns the time that the leader gave to the newest entry of this copy's log. What
-// was acknowledged before that was in the log before it.
+// CompleteUntil returns the leader's timestamp on the newest entry in this replica's log. Every
+// write acknowledged before that time precedes that entry in the log.
 func (s *Server) CompleteUntil() time.Time { return CompleteUntil(s.wal) }
 
-// CompleteUntil returns the time that the leader gave to the newest entry of a log.
+// CompleteUntil returns the leader's timestamp on the newest entry in a log.
 func CompleteUntil(log replica.LogReader) time.Time {
-	const look = 64 // entries without a time, such as those that begin a term, are few
+	const look = 64 // few entries have no timestamp, for example the first entry of a term
 	last := log.LastIndex()
 	for i := last; i >= log.FirstIndex() && i > 0 && last-i < look; i-- {
 		entries, err := log.Entries(i, i+1, 1)

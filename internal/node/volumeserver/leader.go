@@ -8,7 +8,7 @@ import (
 	"holdfast/internal/network/forward"
 )
 
-// AwaitLeader returns the leader when it is another one than known, or when ctx ends.
+// AwaitLeader returns the leader as soon as it differs from known, or when ctx is done.
 func (s *Server) AwaitLeader(ctx context.Context, known uint64) (api.LeaderResult, error) {
 	for {
 		leader, changed := s.leader.Get()
@@ -21,18 +21,18 @@ func (s *Server) AwaitLeader(ctx context.Context, known uint64) (api.LeaderResul
 		case <-ctx.Done():
 			return result, nil
 		case <-s.ctx.Done():
-			return api.LeaderResult{}, api.Errorf(http.StatusServiceUnavailable, "node %s gives volume %s up", s.node.Name, s.name)
+			return api.LeaderResult{}, api.Errorf(http.StatusServiceUnavailable, "node %s is releasing volume %s", s.node.Name, s.name)
 		}
 	}
 }
 
-// Leader returns the node that leads the volume as far as this one knows, or 0.
+// Leader returns the node that leads the volume according to this node, or 0.
 func (s *Server) Leader() uint64 {
 	leader, _ := s.leader.Get()
 	return leader
 }
 
-// target says where clients of this volume are served.
+// target returns where this volume's clients are served.
 func (s *Server) target() forward.Target {
 	node, changed := s.leader.Get()
 	if node == s.node.Number {

@@ -9,77 +9,78 @@ import (
 	"holdfast/internal/raft/replica"
 )
 
-// leadership is what this node does while it leads a volume, in one term.
+// leadership represents one term in which this node leads a volume.
 type leadership struct {
 	term uint64
 	ctx  context.Context
 	stop context.CancelFunc
 }
 
-// event follows what raft says of this replica. It is called by one goroutine.
+// event handles this replica's Raft events. It is called from a single goroutine.
 func (s *Server) event(e replica.Event) {
-	s.turn.Lock()
-	defer s.turn.Unlock()
+	s.stateMu.Lock()
+	defer s.stateMu.Unlock()
 	switch e.Kind {
 	case replica.LeaseLapsed:
-		s.figures.Lapses.Inc()
-		s.log.Warn("the lease ran out: too few nodes answer; clients wait", "term", e.Term)
+		s.volumeMetrics.Lapses.Inc()
+		s.log.Warn("lease expired because too few nodes are responding; clients are waiting", "term", e.Term)
 	case replica.LeaseRegained:
-		s.log.Info("the lease is back", "term", e.Term)
+		s.log.Info("lease regained", "term", e.Term)
 	case replica.LeaderChanged:
 		leader := e.Leader.Node()
 		s.log.Info("leader", "node", s.nodeName(leader), "term", e.Term)
 		s.leaderChanged(leader)
 		s.leader.Set(leader)
 		if leader == 0 {
-			s.listeners.probe() // there is going to be another leader, perhaps this node
+			s.listeners.probe() // a new leader will be elected, possibly this node
 		}
 	}
-	if text := report.LapseText(e.Kind, s.node.Name, s.CompleteUntil); text != "" {
-		s.noteEvent(text)
+	if text := report.RollbackText(e.Kind, s.node.Name, s.CompleteUntil); text != "" {
+		s.recordEvent(text)
 	}
 	s.serving.Event(e)
 	s.placer.wake()
 	s.host.Changed()
 }
 
-// servingHost does what serving decides. Its methods are called under Server.turn.
+// servingHost carries out the decisions of package serving. Its methods are called under
+// Server.stateMu.
 type servingHost struct{ s *Server }
 
-// Prepare implements serving.Host: a client that mounts a new export must not hear that there is
-// none.
+// Prepare implements serving.Host. A client that mounts a new export must not be told that it does
+// not exist.
 func (h servingHost) Prepare(term uint64) {
 	s := h.s
-	s.full.Store(false) // says how it was when this node led before; the next look is soon
+	s.full.Store(false) // left over from this node's previous leadership; the next check is soon
 	l := &leadership{term: term}
 	l.ctx, l.stop = context.WithCancel(s.ctx)
 	s.leading = l
 	if clients := s.volume.FormerClients(); clients != nil {
 		s.work.Go(func() { s.forgetFormer(l.ctx, clients) })
 	}
-	former, governed := s.governed, make(chan struct{})
-	s.governed = governed
+	former, reconcileDone := s.reconcileDone, make(chan struct{})
+	s.reconcileDone = reconcileDone
 	s.work.Go(func() {
-		defer close(governed)
+		defer close(reconcileDone)
 		if err := s.publishExports(term); err != nil && l.ctx.Err() == nil && s.leads(term) {
-			s.log.Warn("the exports could not be published; it is tried again", "err", err)
+			s.log.Warn("failed to publish the exports; retrying", "err", err)
 		}
-		front := s.gate.NewFront()
+		front := s.gate.NewLeader()
 		s.prepared(l, front)
 		if former != nil {
 			<-former
 		}
-		s.govern(l.ctx, term)
+		s.reconcile(l.ctx, term)
 	})
 }
 
-// prepared lets clients in, unless the leadership is over.
-func (s *Server) prepared(l *leadership, front *nfs4.Front) {
-	s.turn.Lock()
-	defer s.turn.Unlock()
+// prepared admits clients, unless the leadership has ended.
+func (s *Server) prepared(l *leadership, front *nfs4.Leader) {
+	s.stateMu.Lock()
+	defer s.stateMu.Unlock()
 	if l.ctx.Err() == nil {
 		s.work.Go(func() { front.Run(l.ctx) })
-		s.work.Go(func() { front.WatchTurns(l.ctx, s.gate.CommandNFS4) })
+		s.work.Go(func() { front.WatchOffers(l.ctx, s.gate.CommandNFS4) })
 		s.work.Go(func() { s.callLockers(l.ctx) })
 		s.serving.Prepared(l.term, front)
 		s.host.Changed()
@@ -91,13 +92,13 @@ func (h servingHost) Lead(term uint64) {
 	s := h.s
 	ctx, former := s.leading.ctx, s.leader.Former()
 	s.leadCtx = ctx
-	s.work.Go(func() { s.noteTakeover(ctx, former) })
+	s.work.Go(func() { s.recordTakeover(ctx, former) })
 	s.tookOver()
-	s.log.Info("this node serves the volume now", "term", term, "address", s.spec.Load().MountAddr().String())
+	s.log.Info("this node is now serving the volume", "term", term, "address", s.spec.Load().MountAddr().String())
 }
 
 // Unlead implements serving.Host.
-func (h servingHost) Unlead() {
+func (h servingHost) StopLeading() {
 	h.s.leading.stop()
 	h.s.leading, h.s.leadCtx = nil, nil
 	h.s.log.Info("this node no longer serves the volume")
@@ -106,8 +107,8 @@ func (h servingHost) Unlead() {
 // TakeAddress implements serving.Host.
 func (h servingHost) TakeAddress() { h.s.listeners.open(h.s.leadCtx) }
 
-// GiveUpAddress implements serving.Host.
-func (h servingHost) GiveUpAddress() { h.s.listeners.shut() }
+// ReleaseAddress implements serving.Host.
+func (h servingHost) ReleaseAddress() { h.s.listeners.release() }
 
 // ResetConns implements serving.Host.
 func (h servingHost) ResetConns() { h.s.server.CloseConns(true) }
@@ -120,7 +121,7 @@ func (h servingHost) PhaseChanged(to serving.Phase) {
 	}
 }
 
-// leads reports whether this node leads in that term, with the lease or without.
+// leads reports whether this node is the leader in the given term, with or without the lease.
 func (s *Server) leads(term uint64) bool {
 	st := s.replica.Status()
 	return st.Role == replica.RoleLeader && st.Term == term

@@ -18,43 +18,45 @@ import (
 	"holdfast/internal/node/monitor"
 )
 
-// listenRetry is how soon a listener is tried again whose address another process still holds.
+// listenRetry is the delay between attempts to listen on an address that another process still
+// holds.
 const listenRetry = 5 * time.Millisecond
 
-// listeners is where a volume's clients come in at this node: the addresses that follow the leader,
-// the listeners, and the node's own port, which forwards to the leader. Its methods are called
-// under Server.turn, close and those for the status excepted.
+// listeners manages the entry points for a volume's clients on this node: the addresses that follow
+// the leader, their listeners, and the node port, which forwards to the leader. Its methods are
+// called under Server.stateMu, except for close and the status methods.
 type listeners struct {
 	s *Server
 
-	// moving are the addresses that move, the volume's first one first; none for the kind
-	// listen. The list is replaced as a whole, under mu, for the status.
+	// moving lists the moving addresses, starting with the volume's first address. It is empty for
+	// the address kind listen. The list is replaced as a whole under mu, so that the status can
+	// read it.
 	moving []*leaderAddress
 	mu     sync.Mutex
-	// ports are the listeners, by where they listen. Those of addresses that move are there before
-	// the addresses are, so that a client that follows an address is never refused, and until
-	// nobody can be refused any more, as no connection may end before. Those of the kind listen are
-	// the leader's.
+	// ports holds the listeners by listen address. A listener for a moving address opens before the
+	// address arrives, so that a client that follows the address is never refused. It stays open
+	// until no client can be refused anymore, because no connection may be closed before then.
+	// Listeners for the address kind listen exist only on the leader.
 	ports        map[netip.AddrPort]*listener
 	stopNodePort context.CancelFunc
 	work         sync.WaitGroup
 }
 
-// listener is where clients are accepted.
+// listener accepts clients at one address.
 type listener struct {
 	stop  context.CancelFunc
-	bound chan struct{} // closed when it is open for the first time
+	bound chan struct{} // closed when the listener first opens
 }
 
 func newListeners(s *Server) *listeners {
 	return &listeners{s: s, ports: make(map[netip.AddrPort]*listener)}
 }
 
-// prepare makes ready what holds the addresses of spec, and takes away what an earlier process may
-// have left of them. Addresses that stay are left alone.
+// prepare creates the managers for the addresses of spec, and removes any leftovers of them from an
+// earlier process. Unchanged addresses are left alone.
 func (l *listeners) prepare(spec *config.VolumeSpec) {
 	var next []*leaderAddress
-	for _, at := range spec.Moving() {
+	for _, at := range spec.FloatingMounts() {
 		if i := slices.IndexFunc(l.moving, func(e *leaderAddress) bool { return e.is(at, spec) }); i >= 0 {
 			next = append(next, l.moving[i])
 		} else {
@@ -66,21 +68,22 @@ func (l *listeners) prepare(spec *config.VolumeSpec) {
 	l.moving = next
 }
 
-// all returns the addresses that move, to anybody.
+// all returns the moving addresses. It is safe for concurrent use.
 func (l *listeners) all() []*leaderAddress {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.moving
 }
 
-// start opens what is open whoever leads.
+// start opens the listeners that are open regardless of which node leads.
 func (l *listeners) start() {
 	spec := l.s.spec.Load()
-	l.listenFor(context.WithoutCancel(l.s.ctx), spec.Moving())
+	l.listenFor(context.WithoutCancel(l.s.ctx), spec.FloatingMounts())
 	l.openNodePort(spec)
 }
 
-// listenFor opens the listeners of addresses, those that are not open yet, until ctx ends.
+// listenFor opens the missing listeners for the given addresses, and keeps them open until ctx is
+// done.
 func (l *listeners) listenFor(ctx context.Context, all []config.Mount) {
 	for _, m := range all {
 		if l.ports[m.Listen] != nil {
@@ -94,8 +97,8 @@ func (l *listeners) listenFor(ctx context.Context, all []config.Mount) {
 	}
 }
 
-// endListening closes all listeners but those of some addresses.
-func (l *listeners) endListening(but []config.Mount) {
+// stopListening closes all listeners except the listeners for the given addresses.
+func (l *listeners) stopListening(but []config.Mount) {
 	for at, p := range l.ports {
 		if !slices.ContainsFunc(but, func(m config.Mount) bool { return m.Listen == at }) {
 			p.stop()
@@ -116,11 +119,12 @@ func (l *listeners) openNodePort(spec *config.VolumeSpec) {
 	l.work.Go(func() { s.host.ServeNodePort(ctx, spec.NodePort, proxy) })
 }
 
-// ServeConn serves a client that came in elsewhere, until ctx or the connection ends.
+// ServeConn serves a client connection that was accepted elsewhere, until ctx is done or the
+// connection closes.
 func (s *Server) ServeConn(ctx context.Context, nc net.Conn) { s.server.ServeConn(ctx, nc) }
 
-// open lets clients in: this node leads. ctx ends when it does not any more. It is called again
-// after an interruption of the lease.
+// open admits clients once this node leads. ctx is done when it loses leadership. open is called
+// again after an interruption of the lease.
 func (l *listeners) open(ctx context.Context) {
 	if ctx == nil {
 		return
@@ -129,7 +133,7 @@ func (l *listeners) open(ctx context.Context) {
 		l.listenFor(ctx, l.s.spec.Load().Mounts())
 		return
 	}
-	// At once: taking an address may have to wait for the neighbours.
+	// Acquire the addresses concurrently, because each may have to wait for the neighbors.
 	var all sync.WaitGroup
 	for _, e := range l.moving {
 		all.Go(func() { e.open(ctx, l.ports[e.at.Listen].bound) })
@@ -137,51 +141,52 @@ func (l *listeners) open(ctx context.Context) {
 	all.Wait()
 }
 
-// probe asks who has the addresses, so that the answers are there if this node is about to take
-// them.
+// probe checks which machine has the addresses, so that the results are ready if this node is about
+// to acquire them.
 func (l *listeners) probe() {
 	for _, e := range l.moving {
 		e.probe()
 	}
 }
 
-// shut gives the addresses up. Connections are the caller's to end, afterwards.
-func (l *listeners) shut() {
+// release releases the addresses. The caller must close the connections afterward.
+func (l *listeners) release() {
 	if len(l.moving) == 0 {
-		l.endListening(nil)
+		l.stopListening(nil)
 	}
 	for _, e := range l.moving {
-		e.shut()
+		e.release()
 	}
 }
 
-// addresses are where clients mount the volume, and why they do not reach this node there although
-// it leads; none for the kind listen. Anybody may ask.
+// addresses returns the volume's mount addresses, each with the reason why clients cannot reach
+// this leader there. It returns none for the address kind listen. It is safe for concurrent use.
 func (l *listeners) addresses() []api.AddressStatus {
 	var all []api.AddressStatus
 	for _, e := range l.all() {
 		problem := e.trouble()
-		all = append(all, api.AddressStatus{Address: e.at.Addr.String(), Problem: problem, Gone: e.lost.Note(problem != ""), Rival: e.rival()})
+		all = append(all, api.AddressStatus{Address: e.at.Addr.String(), Problem: problem, Gone: e.lost.Observe(problem != ""), Rival: e.rival()})
 	}
 	return all
 }
 
-// contested reports whether another machine has the first address, too. Anybody may ask.
+// contested reports whether another machine also has the first address. It is safe for concurrent
+// use.
 func (l *listeners) contested() bool {
 	all := l.all()
 	return len(all) > 0 && all[0].rival() != ""
 }
 
-// watch takes note of addresses that are not here although this node leads. It is to be called
+// watch tracks the addresses that are missing although this node leads. It must be called
 // regularly.
 func (l *listeners) watch(leads bool) {
 	for _, e := range l.all() {
-		e.lost.Note(leads && e.trouble() != "")
+		e.lost.Observe(leads && e.trouble() != "")
 	}
 }
 
-// change follows a change of the configuration. Clients of addresses that stay do not notice.
-// leading is the context of this node's leadership, nil if it does not lead.
+// change applies a configuration change. Clients of unchanged addresses are not affected. leading
+// is the context of this node's leadership, or nil if it does not lead.
 func (l *listeners) change(old, spec *config.VolumeSpec, leading context.Context) {
 	if old.NodePort != spec.NodePort {
 		if l.stopNodePort != nil {
@@ -193,22 +198,22 @@ func (l *listeners) change(old, spec *config.VolumeSpec, leading context.Context
 	if old.Address.Equal(&spec.Address) && old.Listen == spec.Listen {
 		return
 	}
-	l.s.log.Info("the volume has other addresses now", "were", old.MountAddrs(), "are", spec.MountAddrs())
+	l.s.log.Info("the volume's addresses have changed", "were", old.MountAddrs(), "are", spec.MountAddrs())
 	l.leave(old, spec)
-	l.s.monitor.Bound(nil) // whether a port can be had is found out again
+	l.s.monitor.Bound(nil) // recheck whether the port can be bound
 	l.prepare(spec)
-	l.listenFor(context.WithoutCancel(l.s.ctx), spec.Moving())
+	l.listenFor(context.WithoutCancel(l.s.ctx), spec.FloatingMounts())
 	l.open(leading)
 }
 
-// leave gives up the addresses of old that spec does not have, or has in another way.
+// leave releases the addresses of old that spec removes or changes.
 func (l *listeners) leave(old, spec *config.VolumeSpec) {
 	for _, e := range l.moving {
-		if slices.ContainsFunc(spec.Moving(), func(m config.Mount) bool { return e.is(m, spec) }) {
+		if slices.ContainsFunc(spec.FloatingMounts(), func(m config.Mount) bool { return e.is(m, spec) }) {
 			continue
 		}
 		if err := e.close(); err != nil {
-			l.s.log.Warn("a former address was not given up in order", "address", e.at.Prefix, "err", err)
+			l.s.log.Warn("failed to release a former address", "address", e.at.Prefix, "err", err)
 		}
 	}
 	left := func(m config.Mount) bool { return !slices.Contains(spec.Mounts(), m) }
@@ -217,31 +222,31 @@ func (l *listeners) leave(old, spec *config.VolumeSpec) {
 			c.Reset()
 		}
 	}
-	l.endListening(slices.DeleteFunc(old.Mounts(), left))
+	l.stopListening(slices.DeleteFunc(old.Mounts(), left))
 }
 
-// close gives the addresses up and ends all listeners. Who waits for their connections' goroutines
-// waits for work.
+// close releases the addresses and closes all listeners. To wait for the connections' goroutines,
+// wait on work.
 func (l *listeners) close() error {
 	var errs []error
 	for _, e := range l.moving {
 		errs = append(errs, e.close())
 	}
-	l.endListening(nil)
+	l.stopListening(nil)
 	if l.stopNodePort != nil {
 		l.stopNodePort()
 	}
 	if err := errors.Join(errs...); err != nil {
-		return fmt.Errorf("give the address up: %w", err)
+		return fmt.Errorf("release the address: %w", err)
 	}
 	return nil
 }
 
-// listen serves clients until ctx ends, and calls bound when it can. The last leader's process may
-// hold the port for a moment longer.
+// listen serves clients until ctx is done, and calls bound once it is listening. The previous
+// leader's process may hold the port for a moment longer.
 func (l *listeners) listen(ctx context.Context, addr string, bound func()) {
 	s := l.s
-	lc := net.ListenConfig{Control: address.ReuseAddr, KeepAlive: -1} // rpc.Tune sees to that
+	lc := net.ListenConfig{Control: address.ReuseAddr, KeepAlive: -1} // rpc.Tune sets the keepalive
 	complained := false
 	for ctx.Err() == nil {
 		ln, err := lc.Listen(ctx, "tcp", addr)
@@ -254,20 +259,20 @@ func (l *listeners) listen(ctx context.Context, addr string, bound func()) {
 		}
 		if err != nil && ctx.Err() == nil && !complained {
 			complained = true
-			s.log.Warn("cannot listen yet; trying on", "address", addr, "err", err)
+			s.log.Warn("cannot listen yet; retrying", "address", addr, "err", err)
 		}
 		wait.Pause(ctx, listenRetry)
 	}
 }
 
-// ListensAt reports whether the volume has a port here, or is to have it and tells about that
-// itself.
+// ListensAt reports whether the volume listens on a port on this node, or is configured to and
+// reports any failure itself.
 func (s *Server) ListensAt(at netip.AddrPort) bool {
-	return slices.Contains(s.spec.Load().MountAddrs(), at) && !s.monitor.LacksPort()
+	return slices.Contains(s.spec.Load().MountAddrs(), at) && !s.monitor.PortUnavailable()
 }
 
-// foreignListeners reports the addresses at which this node, as the leader, listens in vain because
-// its machine does not have them. The listener itself cannot tell: it may bind to any address.
+// foreignListeners reports the addresses at which this leader listens although its machine does not
+// have them. The listener cannot detect this, because it is allowed to bind to any address.
 func (s *Server) foreignListeners(spec *config.VolumeSpec) []api.Fault {
 	foreign := monitor.Foreign(spec)
 	if len(foreign) == len(spec.MountAddrs()) {

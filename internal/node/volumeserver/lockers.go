@@ -22,13 +22,13 @@ import (
 )
 
 const (
-	// maxNotice is the longest notice of a restart by UDP.
+	// maxNotice is the maximum size in bytes of a restart notification over UDP.
 	maxNotice = 4 << 10
-	// addressesCheck is how often it is looked whether the volume has other addresses.
+	// addressesCheck is the interval between checks for changes to the volume's addresses.
 	addressesCheck = 10 * time.Second
 )
 
-// lockers are the programs by which clients of NFSv3 lock files.
+// lockers holds the RPC programs with which NFSv3 clients lock files.
 type lockers struct {
 	manager *nlm.Program
 	monitor *nlm.Monitor
@@ -46,12 +46,12 @@ func lockersAmong(programs []volume.Program) (l lockers) {
 	return l
 }
 
-// callLockers does what a leader has to do for the locks of NFSv3 besides answering, until ctx
-// ends: it calls clients back, and hears by UDP which of them have restarted.
+// callLockers performs the leader's background work for NFSv3 locks until ctx is done. It calls
+// clients back and receives their restart notifications over UDP.
 func (s *Server) callLockers(ctx context.Context) {
 	work := tasks{s: s}
 	defer work.Wait()
-	s.heard.begin()
+	s.activity.begin()
 	cfg := nlm.CallerConfig{
 		Volume: s.volume, Log: s.log,
 		Propose: func(command []byte) error {
@@ -59,23 +59,23 @@ func (s *Server) callLockers(ctx context.Context) {
 		},
 		From: func() []netip.Addr {
 			var all []netip.Addr
-			for _, m := range s.spec.Load().Moving() {
+			for _, m := range s.spec.Load().FloatingMounts() {
 				all = append(all, m.Addr.Addr())
 			}
 			return all
 		},
 	}
-	work.Go(func() { s.hearRestarts(ctx, nlm.NewAlibis(s.lockers.monitor, cfg)) })
+	work.Go(func() { s.listenRestarts(ctx, nlm.NewNotifyVerifier(s.lockers.monitor, cfg)) })
 	nlm.NewCaller(s.lockers.manager, cfg).Run(ctx)
 }
 
-// hearRestarts serves SM_NOTIFY at the volume's addresses, which may change meanwhile.
-func (s *Server) hearRestarts(ctx context.Context, alibis *nlm.Alibis) {
+// listenRestarts serves SM_NOTIFY at the volume's addresses, which may change over time.
+func (s *Server) listenRestarts(ctx context.Context, verifier *nlm.NotifyVerifier) {
 	var work sync.WaitGroup
 	defer work.Wait()
 	at := make(map[netip.AddrPort]context.CancelFunc)
 	for ctx.Err() == nil {
-		moving := s.spec.Load().Moving()
+		moving := s.spec.Load().FloatingMounts()
 		for addr, stop := range at {
 			if !slices.ContainsFunc(moving, func(m config.Mount) bool { return m.Addr == addr }) {
 				stop()
@@ -86,7 +86,7 @@ func (s *Server) hearRestarts(ctx context.Context, alibis *nlm.Alibis) {
 			if at[m.Addr] == nil {
 				var here context.Context
 				here, at[m.Addr] = context.WithCancel(ctx)
-				wait.Go(ctx, &work, func() { s.hearRestartsAt(here, m.Addr, alibis) })
+				wait.Go(ctx, &work, func() { s.listenRestartsAt(here, m.Addr, verifier) })
 			}
 		}
 		wait.Pause(ctx, addressesCheck)
@@ -96,38 +96,38 @@ func (s *Server) hearRestarts(ctx context.Context, alibis *nlm.Alibis) {
 	}
 }
 
-// hearRestartsAt serves SM_NOTIFY at one address. Clients send it by UDP only.
-func (s *Server) hearRestartsAt(ctx context.Context, at netip.AddrPort, alibis *nlm.Alibis) {
-	setting := "the status monitor of NFSv3 at " + at.String()
+// listenRestartsAt serves SM_NOTIFY at one address. Clients send it only over UDP.
+func (s *Server) listenRestartsAt(ctx context.Context, at netip.AddrPort, verifier *nlm.NotifyVerifier) {
+	setting := "the NFSv3 status monitor at " + at.String()
 	defer s.problems.Forget(setting)
 	for ctx.Err() == nil {
 		conn, err := portmap.ListenUDP(ctx, at)
 		if err == nil {
 			s.problems.Forget(setting)
-			err = s.serveRestarts(ctx, conn, alibis)
+			err = s.serveRestarts(ctx, conn, verifier)
 		}
 		if ctx.Err() == nil {
 			s.problems.Note(api.FaultNotInEffect, setting, err)
 		}
-		wait.Pause(ctx, time.Second) // the last leader may be a process of this machine
+		wait.Pause(ctx, time.Second) // the previous leader may be a process on this machine
 	}
 }
 
-// serveRestarts serves what comes by UDP until ctx ends, and closes conn.
-func (s *Server) serveRestarts(ctx context.Context, conn *net.UDPConn, alibis *nlm.Alibis) error {
+// serveRestarts serves UDP calls until ctx is done, and then closes conn.
+func (s *Server) serveRestarts(ctx context.Context, conn *net.UDPConn, verifier *nlm.NotifyVerifier) error {
 	var questions sync.WaitGroup
 	defer questions.Wait()
 	return inbound.ServeDatagrams(ctx, conn, maxNotice, func(d inbound.Datagram) {
 		from := &datagram{conn: conn, from: netip.AddrPortFrom(d.From.Addr().Unmap(), d.From.Port())}
-		s.serveRestart(from, slices.Clone(d.Data), func(req *gateway.Request, believed func()) {
-			wait.Go(ctx, &questions, func() { alibis.Check(ctx, &req.Request, believed) })
+		s.serveRestart(from, slices.Clone(d.Data), func(req *gateway.Request, verified func()) {
+			wait.Go(ctx, &questions, func() { verifier.Check(ctx, &req.Request, verified) })
 		})
 	})
 }
 
-// serveRestart answers one call. Where it cannot be answered now, the client sends it again. check
-// calls what it is given unless the notice is forged.
-func (s *Server) serveRestart(from *datagram, record []byte, check func(req *gateway.Request, believed func())) {
+// serveRestart answers one call. If it cannot be answered now, the client retransmits it. check
+// calls its callback unless the notification is forged.
+func (s *Server) serveRestart(from *datagram, record []byte, check func(req *gateway.Request, verified func())) {
 	defer s.catch()
 	var req gateway.Request
 	reply, err := s.gate.Decode(from, record, &req)
@@ -138,8 +138,8 @@ func (s *Server) serveRestart(from *datagram, record []byte, check func(req *gat
 		from.Reply(reply)
 		return
 	}
-	if req.Mutates && s.lockers.monitor.Concerns(s.volume, &req.Request) {
-		check(&req, func() { _ = s.gate.Propose(from, &req, record, 0, nil) })
+	if req.Mutates && s.lockers.monitor.NeedsLogging(s.volume, &req.Request) {
+		check(&req, func() { _ = s.gate.Propose(from, &req, record, nil) })
 		return
 	}
 	var e xdr.Encoder
@@ -148,7 +148,7 @@ func (s *Server) serveRestart(from *datagram, record []byte, check func(req *gat
 	}
 }
 
-// datagram is a call by UDP, as the gateway sees it.
+// datagram is the gateway's view of a UDP call.
 type datagram struct {
 	conn *net.UDPConn
 	from netip.AddrPort
@@ -156,13 +156,13 @@ type datagram struct {
 
 // Reply implements gateway.Conn.
 func (d *datagram) Reply(record []byte) {
-	_, _ = d.conn.WriteToUDPAddrPort(record, d.from) // the client asks again
+	_, _ = d.conn.WriteToUDPAddrPort(record, d.from) // the client retransmits
 }
 
 // RemoteAddr implements gateway.Conn.
 func (d *datagram) RemoteAddr() netip.AddrPort { return d.from }
 
-// Call implements gateway.Conn: there is no way back.
+// Call implements gateway.Conn. It always fails, because UDP has no back channel.
 func (d *datagram) Call(context.Context, uint32, uint32, uint32, *rpc.Auth, []byte) ([]byte, error) {
-	return nil, errors.New("volumeserver: clients cannot be called by datagrams")
+	return nil, errors.New("volumeserver: cannot call clients over UDP")
 }

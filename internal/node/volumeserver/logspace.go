@@ -5,14 +5,14 @@ import (
 	"holdfast/internal/storage/wal"
 )
 
-// firstSegmentBytes is the size of the first two segments of a log, if the others are larger: an
-// empty volume takes that. An entry holds up to a little more than 1 MiB.
+// firstSegmentBytes is the size of a log's first two segments if the other segments are larger. It
+// determines the space that an empty volume uses. An entry holds up to slightly more than 1 MiB.
 const firstSegmentBytes = 8 << 20
 
-// EmptyLogBytes returns what the log of a new copy takes of the disk.
+// EmptyLogBytes returns the disk space that the log of a new replica uses.
 func EmptyLogBytes(segmentBytes int64) int64 { return 2 * min(firstSegmentBytes, segmentBytes) }
 
-// copyLog is this copy's log, which shares the disk with those of others.
+// copyLog is this replica's log, which shares the disk with the logs of other volumes.
 type copyLog struct{ s *Server }
 
 // Stats implements capacity.CopyLog.
@@ -22,12 +22,13 @@ func (l copyLog) Stats() wal.Stats { return l.s.wal.Stats() }
 func (l copyLog) Limit(bytes int64) {
 	l.s.replica.LimitLog(bytes)
 	if err := l.s.wal.LimitBytes(bytes); err != nil {
-		l.s.log.Warn("segments that the log does not need cannot be removed", "err", err)
+		l.s.log.Warn("failed to remove unneeded log segments", "err", err)
 	}
 }
 
 // Tidy implements capacity.CopyLog.
-func (l copyLog) Tidy() { l.s.replica.Tidy() }
+func (l copyLog) Tidy() { l.s.replica.RequestCheckpoint() }
 
-// TidyLog drops what this copy's log can spare at once: the disk is full.
-func (s *Server) TidyLog() { capacity.TidyLog(copyLog{s}) }
+// CompactLog immediately drops everything that this replica's log can spare. It is called when the
+// disk is full.
+func (s *Server) CompactLog() { capacity.CompactLog(copyLog{s}) }

@@ -6,20 +6,21 @@ import (
 	"holdfast/internal/raft/replica"
 )
 
-// Member is this node's part in a volume's group.
+// Member is this node's member of a volume's Raft group.
 type Member struct{ *replica.Replica }
 
-// Transfer hands leadership to a node, or to the best if it is 0; see replica.Replica.Transfer.
+// Transfer transfers leadership to a node, or to the best node if node is 0. See
+// replica.Replica.Transfer.
 func (m Member) Transfer(ctx context.Context, node uint64) error {
 	return m.Replica.Transfer(ctx, m.voterAt(node))
 }
 
-// Resign gives up leadership in favour of a node; see replica.Replica.Resign.
+// Resign steps down in favor of a node. See replica.Replica.Resign.
 func (m Member) Resign(ctx context.Context, node uint64, why string) error {
 	return m.Replica.Resign(ctx, m.voterAt(node), why)
 }
 
-// voterAt returns the voter at a node. If there is none, raft refuses the number that it returns.
+// voterAt returns the voter on a node. If there is none, it returns an ID that Raft rejects.
 func (m Member) voterAt(node uint64) replica.MemberID {
 	for _, id := range m.Voters() {
 		if id.Node() == node {

@@ -11,27 +11,28 @@ import (
 )
 
 const (
-	// refusalPause is how long an address that was refused a mount is not in the log again.
+	// refusalPause is the minimum interval between log lines about refused mounts from one address.
 	refusalPause = time.Minute
-	// maxRefusals bounds the addresses that are remembered for that, and so what strangers can
-	// write.
+	// maxRefusals limits the number of tracked addresses, and thus how much unauthenticated peers
+	// can write to the log.
 	maxRefusals = 64
 )
 
-// mountRefusals are the clients that could not mount. People look for the reason in the log.
+// mountRefusals tracks the clients that could not mount. Administrators look for the reason in the
+// log.
 type mountRefusals struct {
 	mu   sync.Mutex
 	last map[refusal]time.Time
 }
 
-// refusal is what is logged once in refusalPause: a client that fixes one mistake is told of the
-// next at once.
+// refusal is the key that is logged once per refusalPause. It includes the reason, so that after
+// one mistake is fixed the next is logged immediately.
 type refusal struct {
 	addr   netip.Addr
 	reason string
 }
 
-// remedies say what to do about a client that asks for something unsupported.
+// remedies holds the advice for a client that requests an unsupported feature.
 var remedies = map[gateway.Unsupported]string{
 	gateway.UnsupportedVersion:  "mount with vers=4.2, 4.1 or 3",
 	gateway.UnsupportedMinor0:   "mount with vers=4.2, 4.1 or 3; in Docker and busybox, vers=4 and the type nfs4 mean 4.0",
@@ -40,7 +41,7 @@ var remedies = map[gateway.Unsupported]string{
 	gateway.UnsupportedFlavor:   "mount with sec=sys",
 }
 
-// fresh reports whether a refusal is worth a line now.
+// fresh reports whether a refusal should be logged now.
 func (r *mountRefusals) fresh(key refusal, now time.Time) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -62,28 +63,28 @@ func (r *mountRefusals) fresh(key refusal, now time.Time) bool {
 	return true
 }
 
-// log returns what tells a log of refusals.
+// log returns a function that logs refusals.
 func (r *mountRefusals) log(log *slog.Logger, exports *export.Table) func(gateway.Refusal) {
 	return func(f gateway.Refusal) {
 		switch {
 		case !r.fresh(refusal{f.Client.Addr(), string(f.Unsupported)}, time.Now()):
 		case f.Unsupported != "":
 			log.Info("a client asked for "+string(f.Unsupported)+", which is not supported: "+remedies[f.Unsupported], "client", f.Client)
-		case len(exports.Doubts(f.Client)) > 0:
-			log.Info("a client was refused: no address in a client list matches it, and the name server does not answer about the host names (`holdfast export list`)", "client", f.Client, "path", f.Path)
+		case len(exports.UnresolvedRules(f.Client)) > 0:
+			log.Info("a client was refused: no address in a client list matches it, and the name server is not responding for the host names (`holdfast export list`)", "client", f.Client, "path", f.Path)
 		case len(exports.Rules(f.Client.Addr())) > len(exports.RulesFrom(f.Client)):
 			log.Info("a client was refused: its port is above 1023, which only exports with the option insecure allow (`holdfast export list`)", "client", f.Client, "path", f.Path)
 		case f.Path != "":
-			log.Info("a client was refused a mount: its address is in no client list of that export (`holdfast export list`)", "client", f.Client, "path", f.Path)
+			log.Info("a client was refused a mount: its address is not in any client list of that export (`holdfast export list`)", "client", f.Client, "path", f.Path)
 		default:
-			log.Info("a client was refused: its address is in no client list of any export (`holdfast export list`)", "client", f.Client)
+			log.Info("a client was refused: its address is not in the client list of any export (`holdfast export list`)", "client", f.Client)
 		}
 	}
 }
 
-// logUnnamed tells of a client that is asked to come again.
-func (r *mountRefusals) logUnnamed(log *slog.Logger, client netip.AddrPort) {
+// logUnresolved logs a client that must retry because a host name is unresolved.
+func (r *mountRefusals) logUnresolved(log *slog.Logger, client netip.AddrPort) {
 	if r.fresh(refusal{client.Addr(), "waits"}, time.Now()) {
-		log.Info("a client waits, as its rights follow from a host name that the name server has not answered yet (`holdfast export list`)", "client", client)
+		log.Info("a client is waiting because its rights depend on a host name that the name server has not resolved yet (`holdfast export list`)", "client", client)
 	}
 }

@@ -16,37 +16,37 @@ import (
 )
 
 const (
-	// placeInterval is how often a leader decides again although nothing has woken it.
+	// placeInterval is how often a leader reevaluates its placement without being woken.
 	placeInterval = 500 * time.Millisecond
-	// placeRetry is the pause after a transfer that failed, and between two looks at a successor
-	// that is a moment behind.
+	// placeRetry is the pause after a failed transfer, and between checks of a successor that is
+	// slightly behind.
 	placeRetry = 50 * time.Millisecond
-	// requestTimeout is how long a request to move waits for a successor that is a moment behind.
+	// requestTimeout is how long a request to move waits for a successor that is slightly behind.
 	requestTimeout = 2 * time.Second
 )
 
-// leaderOps is what the placer needs of a volume's server.
+// leaderOps is the interface that the placer needs from a volume's server.
 type leaderOps interface {
-	// facts returns what this node knows as the leader; nil if it does not lead.
+	// facts returns the leader's facts, or nil if this node does not lead.
 	facts() *placement.Facts
 	// move carries out a decision to transfer leadership.
 	move(d placement.Decision) error
 }
 
-// placer runs the one loop that transfers a volume's leadership without being asked to. The loop
-// never waits for the disk, so it also runs on a leader whose disk hangs.
+// placer runs the only loop that transfers a volume's leadership automatically. The loop never
+// waits for the disk, so it also runs on a leader whose disk hangs.
 type placer struct {
 	ops   leaderOps
 	log   *slog.Logger
 	woken chan struct{}
-	// obstaclesChanged is called after a move, which may have changed what obstacles returns.
+	// obstaclesChanged is called after a move, which may have changed the result of obstacles.
 	obstaclesChanged func()
 
 	mu      sync.Mutex
 	history placement.History
 	next    *round // the round that has not gathered its facts yet
 
-	// Only run uses the rest.
+	// The remaining fields are owned by run.
 	leads  bool
 	logged placement.Cause // the cause that was last logged as not leading to a move
 }
@@ -62,7 +62,7 @@ func newPlacer(ops leaderOps, log *slog.Logger, obstaclesChanged func()) *placer
 	return &placer{ops: ops, log: log, obstaclesChanged: obstaclesChanged, woken: make(chan struct{}, 1), next: &round{done: make(chan struct{})}}
 }
 
-// wake makes the loop decide again at once.
+// wake makes the loop decide again immediately.
 func (p *placer) wake() {
 	select {
 	case p.woken <- struct{}{}:
@@ -70,7 +70,7 @@ func (p *placer) wake() {
 	}
 }
 
-// run decides until ctx ends. On a follower it sleeps until it is woken.
+// run makes decisions until ctx is done. On a follower it sleeps until it is woken.
 func (p *placer) run(ctx context.Context) {
 	for {
 		p.mu.Lock()
@@ -110,17 +110,17 @@ func (p *placer) place(r *round) (failed bool) {
 	if d.To == 0 {
 		r.stranded = d.Urgent()
 		if d.Urgent() && d.Cause != p.logged {
-			p.log.Error("this node fails clients but remains the leader", "why", d.Why)
+			p.log.Error("this node is failing its clients but remains the leader", "why", d.Why)
 		}
 		p.logged = d.Cause
 		return false
 	}
 	err := p.ops.move(d)
 	if errors.Is(err, replica.ErrNotLeader) || errors.Is(err, replica.ErrTransferring) {
-		return true // raft is between two leaderships
+		return true // Raft is between leaders
 	}
 	if err != nil && d.Cause != p.logged {
-		p.log.Warn("leadership could not be transferred; trying again", "to", f.State.NodeName(d.To), "why", d.Why, "err", err)
+		p.log.Warn("failed to transfer leadership; retrying", "to", f.State.NodeName(d.To), "why", d.Why, "err", err)
 		p.logged = d.Cause
 	}
 	if !errors.Is(err, replica.ErrNoSuccessor) { // otherwise clients have noticed nothing
@@ -132,8 +132,8 @@ func (p *placer) place(r *round) (failed bool) {
 	return err != nil
 }
 
-// stranded waits for a decision that knows everything the caller knows. It reports whether this
-// node remains the leader although it fails clients.
+// stranded waits for a decision based on facts at least as new as the caller's. It reports whether
+// this node remains the leader although it is failing its clients.
 func (p *placer) stranded(ctx context.Context) bool {
 	p.mu.Lock()
 	r := p.next
@@ -147,7 +147,8 @@ func (p *placer) stranded(ctx context.Context) bool {
 	}
 }
 
-// request decides on an administrator's request to move to a node, or to the best one if that is 0.
+// request decides on an administrator's request to move to a node, or to the best node if node is
+// 0.
 func (p *placer) request(ctx context.Context, node uint64) (placement.Decision, error) {
 	limited, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
@@ -164,19 +165,19 @@ func (p *placer) request(ctx context.Context, node uint64) (placement.Decision, 
 	}
 }
 
-// explain says why the volume is led here, or why it is about to move.
+// explain reports why this node leads the volume, or why the volume is about to move.
 func (p *placer) explain(f *placement.Facts) string {
 	if f.Volume.OnGroup() {
 		return fmt.Sprintf("it is on the storage of group %s: `holdfast group show %[1]s`", f.Volume.Spec.Group)
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	history := p.history // a copy: only the loop's own observations count
+	history := p.history // use a copy, because only the loop's own observations count
 	history.Observe(f)
 	return placement.Decide(f, &history).Why
 }
 
-// obstacles returns what this node reports against itself because it recently failed its clients.
+// obstacles returns the obstacles that this node reports because it recently failed its clients.
 func (p *placer) obstacles() peerreport.Obstacles {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -207,7 +208,7 @@ func (s *Server) factsOf(state *cluster.State, v *cluster.Volume, st *replica.St
 	return f
 }
 
-// reportFitness fills in the parts of a report that say whether this node could lead.
+// reportFitness fills in the report fields that show whether this node could lead.
 func (s *Server) reportFitness(r *peerreport.Report) {
 	r.Damaged, r.Obstacles, r.View = s.damage.marked(), uint64(s.monitor.Obstacles()), s.monitor.EncodedView()
 	if v := s.host.State().VolumeByID(s.number); v != nil && !v.OnGroup() {

@@ -17,7 +17,7 @@ import (
 	"holdfast/internal/raft/replica"
 )
 
-// fakeLeader is node a, which leads a volume that b keeps too, until a move succeeds.
+// fakeLeader is node a, which leads a volume with a second replica on b until a move succeeds.
 type fakeLeader struct {
 	*placer
 	mu         sync.Mutex
@@ -25,7 +25,7 @@ type fakeLeader struct {
 	term       uint64
 	own, other placement.Reasons
 	stall      serving.Stall
-	fails      error // of each move
+	fails      error // returned by each move
 	looks      int
 	moves      []placement.Decision
 }
@@ -74,7 +74,7 @@ func (l *fakeLeader) after(d time.Duration, change func()) int {
 	return len(l.moves)
 }
 
-var frozen = serving.Stall{Waiting: 1, Oldest: serving.StillTimeout, Still: serving.StillTimeout}
+var frozen = serving.Stall{Waiting: 1, Oldest: serving.NoProgressTimeout, NoProgress: serving.NoProgressTimeout}
 
 func TestPlacerWaitsForSuccessor(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
@@ -107,7 +107,7 @@ func TestPlacerActsWhenWoken(t *testing.T) {
 	})
 }
 
-// TestPlacerFailures checks that only the attempts that disturb clients count for the back-off.
+// TestPlacerFailures checks that only attempts that disrupt clients count toward the back-off.
 func TestPlacerFailures(t *testing.T) {
 	for _, tt := range []struct {
 		err          error
@@ -127,7 +127,7 @@ func TestPlacerFailures(t *testing.T) {
 	}
 }
 
-// TestStranded checks that a request that met damage fails only if no other copy can take over.
+// TestStranded checks that a request that hit damage fails only if no other replica can take over.
 func TestStranded(t *testing.T) {
 	for _, tt := range []struct {
 		name  string
@@ -155,7 +155,7 @@ func TestStranded(t *testing.T) {
 func TestMoveRequest(t *testing.T) {
 	for _, tt := range []struct {
 		name         string
-		first, later placement.Reasons // later is from half a second on
+		first, later placement.Reasons // later applies after half a second
 		to           uint64
 		took         time.Duration
 	}{

@@ -19,14 +19,14 @@ import (
 )
 
 const (
-	// publishTimeout is how long a new leader waits for its export table, and publishPoll how often
-	// it looks. Usually the table is as it should be.
+	// publishTimeout is how long a new leader waits for its export table, and publishPoll is how
+	// often it checks. The table is usually already correct.
 	publishTimeout = 5 * time.Second
 	publishPoll    = time.Millisecond
 )
 
-// exportTable is what the replicated export table should be: the configured exports, without those
-// that the volume would leave out. It records those for the status.
+// exportTable returns the desired replicated export table: the configured exports, except for any
+// that the volume would reject. It records the rejected exports for the status.
 func (s *Server) exportTable() []volume.ExportSpec {
 	var want []volume.ExportSpec
 	var faults []api.Fault
@@ -48,8 +48,8 @@ func (s *Server) exportTable() []volume.ExportSpec {
 	return want
 }
 
-// publishExports makes the replicated export table say what the configuration says, and waits until
-// it does or this node leads no more.
+// publishExports updates the replicated export table to match the configuration, and waits until it
+// matches or this node loses leadership.
 func (s *Server) publishExports(term uint64) error {
 	want := s.exportTable()
 	if s.published(want) {
@@ -92,7 +92,7 @@ func (s *Server) published(want []volume.ExportSpec) bool {
 	return s.volume.Handles().Keyed() && slices.EqualFunc(want, paths, func(w volume.ExportSpec, p string) bool { return w.Path == p })
 }
 
-// publishLimit makes the replicated limit what is configured.
+// publishLimit sets the replicated size limit to the configured value.
 func (s *Server) publishLimit() error {
 	want := uint64(s.spec.Load().Size)
 	if _, limit := s.volume.Usage(); limit == want {
@@ -101,7 +101,7 @@ func (s *Server) publishLimit() error {
 	return s.gate.Command(volume.EntryLimit, netip.AddrPort{}, volume.LimitPayload(want))
 }
 
-// publishBudget makes what clients can make the volume hold what is configured.
+// publishBudget sets the replicated limit on client state to the configured value.
 func (s *Server) publishBudget() error {
 	want := uint64(s.spec.Load().ClientMemory())
 	if s.nfs4.Budget(s.volume) == want {
@@ -111,7 +111,8 @@ func (s *Server) publishBudget() error {
 	return s.gate.Command(volume.EntryCommand, netip.AddrPort{}, volume.CommandPayload(prog, vers, nfs4.BudgetCommand(want)))
 }
 
-// publishVersion makes the volume's entries mean what the cluster has agreed on.
+// publishVersion raises the version of the volume's entries to the version that the cluster has
+// agreed on.
 func (s *Server) publishVersion() error {
 	want := min(s.host.State().Version, clusterversion.Newest)
 	if s.volume.Version() >= want && s.volume.Handles().Keyed() {
@@ -120,7 +121,7 @@ func (s *Server) publishVersion() error {
 	return s.gate.Command(volume.EntryVersion, netip.AddrPort{}, volume.VersionPayload(want, NewSecret()))
 }
 
-// NewSecret draws what a volume's file handles are sealed with.
+// NewSecret generates the secret with which a volume's file handles are sealed.
 func NewSecret() (s volume.Secret) {
 	rand.Read(s[:]) // never fails
 	return s

@@ -11,7 +11,7 @@ import (
 	"holdfast/internal/wire/rpc"
 )
 
-// reachable is the server as package monitor sees it.
+// reachable is the view of the server that package monitor uses.
 type reachable struct{ s *Server }
 
 func (r reachable) Configured() *config.VolumeSpec { return r.s.spec.Load() }
@@ -20,7 +20,7 @@ func (r reachable) State() *cluster.State { return r.s.host.State() }
 
 func (r reachable) Status() replica.Status { return r.s.replica.Status() }
 
-func (r reachable) DiskTakes() time.Duration { return r.s.replica.DiskTakes() }
+func (r reachable) DiskTakes() time.Duration { return r.s.replica.DiskLatency() }
 
 func (r reachable) Leader() (uint64, <-chan struct{}) { return r.s.leader.Get() }
 
@@ -34,24 +34,24 @@ func (r reachable) Contested() bool { return r.s.listeners.contested() }
 
 func (r reachable) PastObstacles() peerreport.Obstacles { return r.s.placer.obstacles() }
 
-func (r reachable) Doubt() { r.s.placer.wake() }
+func (r reachable) Suspect() { r.s.placer.wake() }
 
-func (r reachable) Placed(obstacles bool) {
+func (r reachable) ReportChanged(obstacles bool) {
 	s := r.s
 	if obstacles {
-		s.replica.SetReluctant(s.Reluctant())
+		s.replica.SetLowPriority(s.LowPriority())
 		s.host.Changed()
 	}
 	s.sendReport()
 }
 
-// Reluctant reports whether this node should rather not lead the volume's group.
-func (s *Server) Reluctant() bool {
-	return standsBack(s.host, s.node) || s.damage.marked() || s.monitor.Hinders()
+// LowPriority reports whether this node should have low election priority in the volume's group.
+func (s *Server) LowPriority() bool {
+	return isDraining(s.host, s.node) || s.damage.marked() || s.monitor.Hindered()
 }
 
-// standsBack reports whether a node is to lead nothing.
-func standsBack(h Host, node Node) bool {
+// isDraining reports whether a node should lead nothing because it is in standby or leaving.
+func isDraining(h Host, node Node) bool {
 	self := h.State().Node(node.Number)
 	return self != nil && (self.Standby || self.Leaving)
 }

@@ -20,11 +20,11 @@ import (
 	"holdfast/internal/storage/wal"
 )
 
-// lookBytes is how many bytes of a copy come between two looks at what is free.
-const lookBytes = 1 << 20
+// spaceCheckBytes is how many bytes of a copy are received between checks of the free space.
+const spaceCheckBytes = 1 << 20
 
-// receiver is a volume's replica, as the transport sees it. A copy that does not fit ends the
-// stream that brings it, not the node.
+// receiver is the transport's view of a volume's replica. A snapshot that does not fit aborts its
+// stream instead of stopping the node.
 type receiver struct {
 	*replica.Replica
 	s *Server
@@ -39,22 +39,22 @@ func (r receiver) ReceiveSnapshot(ctx context.Context, from replica.MemberID, st
 	}
 	why := disk.Shortages.Waits(r.s.number, total)
 	if why == "" && free < capacity.KeptFree {
-		why = fmt.Sprintf("only %s are free", capacity.Text(free))
+		why = fmt.Sprintf("only %s is free", capacity.Text(free))
 		disk.Shortages.Note(r.s.number, why, total, false)
 	}
 	if why != "" {
 		r.s.sendReport()
-		wait.Pause(ctx, spacePoll) // the leader knows by then, and would try on at once before
+		wait.Pause(ctx, spacePoll) // gives the report time to reach the leader, which would otherwise retry immediately
 		return fmt.Errorf("%w: %s", capacity.ErrNoSpace, why)
 	}
 	return r.Replica.ReceiveSnapshot(ctx, from, &limitedStream{Stream: st, s: r.s})
 }
 
-// limitedStream is the stream of a snapshot, which ends with an error before the disk is full.
+// limitedStream is a snapshot stream that fails before the disk is full.
 type limitedStream struct {
 	transport.Stream
 	s      *Server
-	unseen int // bytes since the last look
+	unseen int // bytes since the last check
 }
 
 // Receive implements transport.Stream.
@@ -62,11 +62,11 @@ func (m *limitedStream) Receive() ([]byte, error) {
 	if m.s.outgrown.Load() {
 		return nil, capacity.ErrNoSpace
 	}
-	if m.unseen >= lookBytes {
+	if m.unseen >= spaceCheckBytes {
 		m.unseen = 0
 		free, _, err := m.s.disk.Space()
 		if err == nil && free < capacity.KeptFree {
-			err = fmt.Errorf("%w: %s are left free", capacity.ErrNoSpace, capacity.Text(free))
+			err = fmt.Errorf("%w: only %s is free", capacity.ErrNoSpace, capacity.Text(free))
 		}
 		if err != nil {
 			return nil, err
@@ -91,24 +91,25 @@ func (m machine) Install(r io.Reader) error {
 	}
 	if capacity.IsFull(err) {
 		m.s.noteOutgrown(err)
-		// To the replica it must be the stream that failed: a storage that fails is the end of a
-		// node. From here on the stream does.
+		// The replica must see this as a stream failure, because a storage failure stops the node.
+		// The stream fails from now on.
 		_, _ = io.Copy(io.Discard, r)
 	}
 	return err
 }
 
-// spaceWait is what a copy knows of its disk that comes by the log, entry by entry: while the disk
-// is nearly full it waits. A copy that has no vote yet may: nobody waits for it.
+// spaceWait holds the disk state of a replica that is catching up from the log. The replica waits
+// while the disk is nearly full. Only a replica without a vote may wait, because no other member
+// depends on it.
 type spaceWait struct {
-	now    atomic.Bool  // it waits
-	unseen atomic.Int64 // bytes since the last look
+	now    atomic.Bool  // the replica is waiting
+	unseen atomic.Int64 // bytes since the last check
 }
 
-// awaitOwnSpace waits while this copy has no vote and the disk is nearly full, before that many
-// bytes are written.
+// awaitOwnSpace is called before writing the given number of bytes. It waits while this replica has
+// no vote and the disk is nearly full.
 func (s *Server) awaitOwnSpace(bytes int64) {
-	if s.spaceWait.unseen.Add(bytes) < lookBytes {
+	if s.spaceWait.unseen.Add(bytes) < spaceCheckBytes {
 		return
 	}
 	s.spaceWait.unseen.Store(0)
@@ -118,20 +119,20 @@ func (s *Server) awaitOwnSpace(bytes int64) {
 			break
 		}
 		if s.spaceWait.now.CompareAndSwap(false, true) {
-			s.log.Error("THE DISK HAS TOO LITTLE ROOM for this volume's copy, which waits for more. Free space, enlarge the disk, or let another node keep the copy", "free", capacity.Text(free))
+			s.log.Error("not enough disk space for this volume's copy, which is waiting for more. Free space, enlarge the disk, or move the copy to another node", "free", capacity.Text(free))
 		}
 		wait.Pause(s.ctx, spacePoll)
 	}
 	s.spaceWait.now.Store(false)
 }
 
-// votes reports whether this copy counts.
+// votes reports whether this replica is a voter.
 func (s *Server) votes() bool {
 	r := s.replica.Replica
 	return r != nil && slices.ContainsFunc(r.Voters(), func(id replica.MemberID) bool { return id.Node() == s.node.Number })
 }
 
-// learnerLog is a log that is not written to while a copy without a vote waits for room.
+// learnerLog is a log whose writes block while a replica without a vote waits for space.
 type learnerLog struct {
 	capacity.Log
 	s *Server
@@ -146,8 +147,8 @@ func (l learnerLog) Append(b wal.Batch) error {
 	l.s.awaitOwnSpace(n)
 	began := time.Now()
 	err := l.Log.Append(b)
-	l.s.figures.Syncs.Observe(time.Since(began))
-	l.s.figures.Logged.Add(float64(n))
+	l.s.volumeMetrics.Syncs.Observe(time.Since(began))
+	l.s.volumeMetrics.Logged.Add(float64(n))
 	return err
 }
 
@@ -157,12 +158,12 @@ func (m machine) Apply(index uint64, entry []byte) ([]byte, error) {
 	m.s.margin.Applied(len(entry))
 	began := time.Now()
 	reply, err := m.Volume.Apply(index, entry)
-	m.s.figures.Applies.Observe(time.Since(began))
+	m.s.volumeMetrics.Applies.Observe(time.Since(began))
 	return reply, err
 }
 
-// hostRefused is disk.Options.Refused. A copy that does not fit waits for nothing: it is thrown
-// away.
+// hostRefused implements disk.Options.Refused. An incoming snapshot that does not fit is discarded
+// rather than waited for.
 func (s *Server) hostRefused(err error) error {
 	if s.installing.Load() {
 		return capacity.ErrNoSpace
@@ -170,47 +171,48 @@ func (s *Server) hostRefused(err error) error {
 	return s.waiter.Refused(err)
 }
 
-// noteOutgrown notes that a copy had no room, and has what there is of it thrown away.
+// noteOutgrown records that an incoming snapshot did not fit, and arranges for the partial data to
+// be discarded.
 func (s *Server) noteOutgrown(err error) {
 	s.outgrown.Store(true)
 	free, total, spaceErr := s.disk.Space()
 	if spaceErr != nil {
-		s.log.Error("cannot ask for free space", "err", spaceErr)
+		s.log.Error("failed to get the free space", "err", spaceErr)
 	}
-	s.disk.Shortages.Note(s.number, fmt.Sprintf("a copy did not fit, %s were left", capacity.Text(free)), total, true)
-	s.log.Error("THE DISK HAS TOO LITTLE ROOM for this volume's copy: what was received is thrown away, and it is tried again later. Free space, enlarge the disk, or let another node keep the copy",
+	s.disk.Shortages.Note(s.number, fmt.Sprintf("a copy did not fit, with %s left", capacity.Text(free)), total, true)
+	s.log.Error("not enough disk space for this volume's copy: the received data is discarded, and the copy will be retried later. Free space, enlarge the disk, or move the copy to another node",
 		"free", capacity.Text(free), "disk", capacity.Text(total), "err", err)
-	s.noteEvent(fmt.Sprintf("the copy did not fit on node %s, which threw it away: free space there, enlarge its disk, or let another node keep it", s.node.Name))
+	s.recordEvent(fmt.Sprintf("the copy did not fit on node %s and was discarded: free space there, enlarge its disk, or move the copy to another node", s.node.Name))
 	s.sendReport()
-	s.host.Changed() // reconcile opens it again
+	s.host.Changed() // the node's reconciliation reopens the replica
 }
 
-// partialFile marks a volume's folder while a copy is being received.
+// partialFile marks a volume's directory while a copy is being received.
 const partialFile = "receiving"
 
 func (s *Server) markPartial() error {
 	if err := vfs.WriteFile(vfs.OS(), filepath.Join(s.dir, partialFile), nil); err != nil {
-		return fmt.Errorf("note that a copy is being received: %w", err)
+		return fmt.Errorf("record that a copy is being received: %w", err)
 	}
 	return nil
 }
 
 func (s *Server) unmarkPartial() error { return unmarkPartial(s.dir) }
 
-// unmarkPartial is durable: the mark must not come back when the copy is in use.
+// unmarkPartial removes the mark durably, because it must not reappear once the replica is in use.
 func unmarkPartial(dir string) error {
 	err := os.Remove(filepath.Join(dir, partialFile))
 	if errors.Is(err, os.ErrNotExist) {
 		return nil
 	}
 	if err = errors.Join(err, vfs.OS().SyncDir(dir)); err != nil {
-		return fmt.Errorf("note that a copy was received: %w", err)
+		return fmt.Errorf("record that a copy was received: %w", err)
 	}
 	return nil
 }
 
-// DiscardPartial puts a copy aside, to be deleted, of which the receiving did not end. The replica
-// knows that by itself, and continues without a state until it gets one.
+// DiscardPartial moves a partially received copy aside for deletion. The replica detects this
+// itself, and continues without a state until it receives a new state.
 func DiscardPartial(dir string, trash func(dir, name string) error, log *slog.Logger) error {
 	if _, err := os.Lstat(filepath.Join(dir, partialFile)); errors.Is(err, os.ErrNotExist) {
 		return nil
@@ -223,9 +225,9 @@ func DiscardPartial(dir string, trash func(dir, name string) error, log *slog.Lo
 	}
 	if meta != nil && meta.Installing != nil {
 		if err := trash(filepath.Join(dir, storeDir), filepath.Base(dir)+"."+storeDir); err != nil && !errors.Is(err, os.ErrNotExist) {
-			return fmt.Errorf("throw away a copy that did not come whole: %w", err)
+			return fmt.Errorf("discard a partially received copy: %w", err)
 		}
-		log.Info("a copy that did not come whole is thrown away", "folder", filepath.Base(dir))
+		log.Info("discarded a partially received copy", "directory", filepath.Base(dir))
 	}
 	return unmarkPartial(dir)
 }

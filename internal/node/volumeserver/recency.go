@@ -7,19 +7,19 @@ import (
 	"holdfast/internal/raft/replica"
 )
 
-// recency knows how old the newest data are that a volume's other replicas have. The number of
-// entries that one lacks does not tell: while much is written it always lacks some.
+// recency tracks the age of the newest data on a volume's other replicas. The number of missing
+// entries does not show this, because under heavy writes a replica is always missing some.
 type recency struct {
 	mu sync.Mutex
-	// commit is what was committed at the time at.
+	// commit is the commit index at the time at.
 	at     time.Time
 	commit uint64
-	// caught is when each replica last had all that was committed.
+	// caught holds the last time at which each replica had all committed entries.
 	caught map[replica.MemberID]time.Time
 }
 
-// look takes a volume's state at its leader. It is to be called regularly.
-func (r *recency) look(st *replica.Status) {
+// update samples the volume's status on its leader. It must be called regularly.
+func (r *recency) update(st *replica.Status) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	now := time.Now()
@@ -43,8 +43,7 @@ func (r *recency) look(st *replica.Status) {
 	r.caught, r.at, r.commit = caught, now, st.Commit
 }
 
-// behind returns for how long a replica has lacked something that is committed, as far as it is
-// known.
+// behind returns how long a replica is known to have been missing a committed entry.
 func (r *recency) behind(p *replica.PeerStatus, commit uint64) time.Duration {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -54,15 +53,16 @@ func (r *recency) behind(p *replica.PeerStatus, commit uint64) time.Duration {
 	return 0
 }
 
-// Observe takes note of what is no alarm before it has lasted. It is to be called regularly.
+// Observe samples the conditions that raise an alert only if they persist. It must be called
+// regularly.
 func (s *Server) Observe() {
 	st := s.replica.Status()
-	s.unserved.Note(s.servesNone(&st))
+	s.unserved.Observe(s.servesNone(&st))
 	s.listeners.watch(st.Role == replica.RoleLeader)
-	s.recency.look(&st)
+	s.recency.update(&st)
 }
 
-// servesNone reports whether no node serves the volume, as far as this one knows.
+// servesNone reports whether no node is serving the volume, as far as this node knows.
 func (s *Server) servesNone(st *replica.Status) bool {
 	return st.Leader == 0 || st.Role == replica.RoleLeader && !s.IsServing()
 }

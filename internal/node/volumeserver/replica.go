@@ -13,7 +13,7 @@ import (
 	"holdfast/internal/volume"
 )
 
-// openReplica makes the volume's raft group.
+// openReplica creates this node's member of the volume's Raft group.
 func (s *Server) openReplica(v *cluster.Volume, c *Config) error {
 	link := volumeLink{s: s}
 	var others replica.Transport = &link
@@ -23,7 +23,7 @@ func (s *Server) openReplica(v *cluster.Volume, c *Config) error {
 	r, err := newMember(v, c, s.waiter, replica.Config{
 		Log: learnerLog{s.waiter.Log(s.wal), s}, StateMachine: machine{stateMachine{s.volume}, s}, Transport: others, Applied: s.applied, Sender: volume.Sender, Event: s.event, Logger: s.log,
 		Reuse: buffers.Put,
-		// Requests under way are bounded where they are read, with a share for each address.
+		// In-flight requests are limited where they are read, with a share for each address.
 		QueueBytes:      2 * int64(c.InflightBytes),
 		CheckpointBytes: c.CheckpointBytes, RetainBytes: c.RetainBytes, RetainMaxBytes: c.RetainMaxBytes,
 	})
@@ -38,7 +38,7 @@ func (s *Server) openReplica(v *cluster.Volume, c *Config) error {
 	return nil
 }
 
-// newMember makes this node's member of a volume's group, whose files are written with p.
+// newMember creates this node's member of a volume's group, whose files are written through p.
 func newMember(v *cluster.Volume, c *Config, p *capacity.Waiter, cfg replica.Config) (Member, error) {
 	cfg.Meta, cfg.Fatal = p.Meta(replica.MetaFile{FS: vfs.OS(), Name: filepath.Join(c.Dir, MetaFile)}), p.Fail
 	r, err := c.Host.NewReplica(v, cfg)
@@ -60,43 +60,43 @@ func (s *Server) applied(index uint64, entry, reply []byte, more bool) {
 	s.gate.Applied(entry, reply, more)
 }
 
-// demand is diskstore.Options.Demand.
+// demand implements diskstore.Options.Demand.
 func (s *Server) demand() diskstore.Demand {
 	switch {
 	case s.replica.Replica == nil || s.replica.Serving():
 		return diskstore.Read
-	case s.replica.AtEase():
+	case s.replica.CanApplySlowly():
 		return diskstore.Unhurried
 	}
 	return diskstore.Unread
 }
 
-// raft is the gateway's view of the raft group.
+// raft is the gateway's view of the Raft group.
 type raft struct{ s *Server }
 
 func (r raft) ServingTerm() uint64 { return r.s.replica.ServingTerm() }
 
 func (r raft) Propose(entry []byte) error { return r.s.replica.Propose(r.s.ctx, entry) }
 
-// stateMachine is a volume as a raft group takes it.
+// stateMachine adapts a volume to Raft's state machine interface.
 type stateMachine struct{ *volume.Volume }
 
 // Snapshot implements replica.StateMachine.
-func (m stateMachine) Snapshot(since uint64) (replica.Snapshot, error) {
-	s, err := m.Volume.Snapshot(since)
+func (m stateMachine) Image(since uint64) (replica.Snapshot, error) {
+	s, err := m.Volume.Image(since)
 	if err != nil {
 		return nil, err
 	}
 	return snapshot{s}, nil
 }
 
-// machine is the state of a server's copy, for which there must be room.
+// machine is the state machine of a server's replica, with checks for disk space.
 type machine struct {
 	stateMachine
 	s *Server
 }
 
-// snapshot is a volume's snapshot as the raft group takes it.
-type snapshot struct{ *volume.Snapshot }
+// snapshot adapts a volume's snapshot to Raft's interface.
+type snapshot struct{ *volume.Image }
 
-func (s snapshot) Index() uint64 { return s.Snapshot.Index }
+func (s snapshot) Index() uint64 { return s.Image.Index }

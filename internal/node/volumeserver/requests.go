@@ -15,32 +15,33 @@ import (
 	"holdfast/internal/wire/xdr"
 )
 
-// replyBufferBytes is the size of a pooled reply buffer: most replies are far smaller, and a READ's
-// grows to its size once and then stays in the pool.
+// replyBufferBytes is the size of a pooled reply buffer. Most replies are far smaller. A READ's
+// buffer grows once and then stays in the pool.
 const replyBufferBytes = 4 << 10
 
-// maxSettles is for how many answers of the name service a request waits: for an owner, a group,
-// and the groups of the caller.
+// maxSettles is the number of name service lookups for which a request waits: the owner, the group,
+// and the caller's groups.
 const maxSettles = 3
 
 var replyPool = sync.Pool{New: func() any { b := make([]byte, 0, replyBufferBytes); return &b }}
 
 func putReply(b []byte) { replyPool.Put(&b) }
 
-// Handle takes one NFS record from a connection's reader (rpc.Handler). Requests that mutate leave
-// for the log at once; requests that only read are answered here and now, unless more input is
-// waiting on the connection: then they go to a goroutine of their own, so that a client with many
-// requests in flight is not served one at a time. So do those that have to wait for their turn.
+// Handle takes one NFS record from a connection's reader (rpc.Handler). Mutating requests are
+// proposed immediately. Read-only requests are answered inline, unless more input is waiting on the
+// connection. In that case they get their own goroutine, so that a client with many requests in
+// flight is not served one request at a time. Requests that must wait for a read slot also get
+// their own goroutine.
 func (s *Server) Handle(c *rpc.Conn, rec rpc.Record) {
 	defer s.catch()
 	conn := connOf(c)
 	var req serving.Request
 	reply, err := s.gate.Decode(conn, rec.Bytes(), &req.Request)
-	if req.Doubtful {
+	if req.Postponed {
 		reply, err = s.decodeNamed(conn, rec, &req)
 	}
 	switch {
-	case errors.Is(err, gateway.ErrLater):
+	case errors.Is(err, gateway.ErrRetryLater):
 		c.Close()
 		rec.Done()
 		return
@@ -54,24 +55,24 @@ func (s *Server) Handle(c *rpc.Conn, rec rpc.Record) {
 		return
 	}
 	if !conn.noted && req.Call.Proc != 0 {
-		// While the lease is lapsed nothing can be noted; the next request tries again.
+		// Nothing can be recorded while the lease is lapsed. The next request retries.
 		conn.noted = s.noteClient(c, volume.ClientOpened) == nil
 	}
-	if req.Unsettled != nil { // the client's other users do not wait for this one's groups
+	if req.PendingLookup != nil { // the client's other users do not wait for this user's groups
 		s.requests.Go(func() {
 			for range maxSettles {
-				if req.Unsettled != nil {
-					idmap.Wait(s.ctx, req.Unsettled)
-					s.gate.Settle(&req.Request)
+				if req.PendingLookup != nil {
+					idmap.Wait(s.ctx, req.PendingLookup)
+					s.gate.ResolveIDs(&req.Request)
 				}
 			}
 			s.answer(conn, rec, &req)
 		})
 		return
 	}
-	conn.heard.Store(time.Now().UnixNano())
-	if conn.changes.Add(req.Mutates && c.Alone()) && s.replica.OfferHelp() {
-		c.Afterwards(s.replica.Help)
+	conn.lastRequest.Store(time.Now().UnixNano())
+	if conn.changes.Add(req.Mutates && c.IsOnlyCall()) && s.replica.OfferHelp() {
+		c.AfterHandle(s.replica.Help)
 	}
 	if req.Mutates || c.Buffered() == 0 && s.reads.free(c.RemoteAddr().Addr()) {
 		s.answer(conn, rec, &req)
@@ -80,15 +81,15 @@ func (s *Server) Handle(c *rpc.Conn, rec rpc.Record) {
 	s.requests.Go(func() { s.answer(conn, rec, &req) })
 }
 
-// decodeNamed decodes a request again that depends on host names, when they are known or could not
-// be found out.
+// decodeNamed decodes a request that depends on host names again, once they are resolved or the
+// lookup has failed.
 func (s *Server) decodeNamed(conn *clientConn, rec rpc.Record, req *serving.Request) (reply []byte, err error) {
 	s.prepare(conn.Conn)
 	ctx, cancel := context.WithTimeout(s.ctx, nameTimeout)
 	defer cancel()
 	for {
 		answered := s.exports.Answered()
-		if reply, err = s.gate.Decode(conn, rec.Bytes(), &req.Request); !errors.Is(err, gateway.ErrLater) {
+		if reply, err = s.gate.Decode(conn, rec.Bytes(), &req.Request); !errors.Is(err, gateway.ErrRetryLater) {
 			break
 		}
 		select {
@@ -98,19 +99,19 @@ func (s *Server) decodeNamed(conn *clientConn, rec rpc.Record, req *serving.Requ
 		}
 		break
 	}
-	if req.Doubtful {
-		s.mountRefusals.logUnnamed(s.log, req.Client)
+	if req.Postponed {
+		s.mountRefusals.logUnresolved(s.log, req.Client)
 	}
 	return reply, err
 }
 
-// answer sends a request to the log, or answers it from what there is.
+// answer proposes a request or answers it from the local state.
 func (s *Server) answer(conn *clientConn, rec rpc.Record, req *serving.Request) {
 	if req.Mutates {
 		began := s.begin(&req.Request)
 		done := func(reply []byte) { s.done(rec, began, reply) }
 		if conflict := s.gate.Conflict(&req.Request); conflict != nil {
-			s.requests.Go(func() { // what returns the delegations may come on the same connection
+			s.requests.Go(func() { // the delegation returns may arrive on the same connection
 				conflict.Wait(s.ctx)
 				s.propose(conn, rec, req, done)
 			})
@@ -119,7 +120,8 @@ func (s *Server) answer(conn *clientConn, rec rpc.Record, req *serving.Request) 
 		s.propose(conn, rec, req, done)
 		return
 	}
-	// What waits for others of its own address does not count as waiting for this node.
+	// Time spent behind other requests from the same address does not count as waiting for this
+	// node.
 	if !s.reads.enter(s.ctx, conn.RemoteAddr().Addr()) {
 		rec.Done()
 		return
@@ -128,15 +130,15 @@ func (s *Server) answer(conn *clientConn, rec rpc.Record, req *serving.Request) 
 	s.read(conn, rec, req, s.begin(&req.Request))
 }
 
-// done tells that a request is answered, or dropped if there is no reply.
-func (s *Server) done(rec rpc.Record, began underWay, reply []byte) {
+// done records that a request was answered, or dropped if reply is nil.
+func (s *Server) done(rec rpc.Record, began inFlight, reply []byte) {
 	s.watch.End(began.slot)
 	s.count(began, reply)
 	rec.Done()
 }
 
 // read answers a request that does not mutate, or drops it.
-func (s *Server) read(conn *clientConn, rec rpc.Record, req *serving.Request, began underWay) {
+func (s *Server) read(conn *clientConn, rec rpc.Record, req *serving.Request, began inFlight) {
 	buf := replyPool.Get().(*[]byte)
 	var e xdr.Encoder
 	for {
@@ -148,10 +150,10 @@ func (s *Server) read(conn *clientConn, rec rpc.Record, req *serving.Request, be
 				next = serving.Pause
 			}
 		}
-		if next == serving.Hear {
+		if next == serving.RunCallbacks {
 			putReply(e.Bytes())
-			s.requests.Go(func() { // who is asked may answer on this connection
-				s.gate.Hear(s.ctx, &req.Request)
+			s.requests.Go(func() { // the client being called may respond on this connection
+				s.gate.RunCallbacks(s.ctx, &req.Request)
 				s.read(conn, rec, req, began)
 			})
 			return
@@ -190,7 +192,7 @@ func (s *Server) propose(conn *clientConn, rec rpc.Record, req *serving.Request,
 	}
 }
 
-// await waits until a request may be tried again, and reports false if it is to be dropped.
+// await waits until a request may be retried, and returns false if it must be dropped.
 func (s *Server) await(next serving.Next) bool {
 	switch next {
 	case serving.Pause:

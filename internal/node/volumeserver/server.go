@@ -45,105 +45,106 @@ import (
 	"holdfast/internal/wire/rpc"
 )
 
-// tickInterval is how often a node looks at its free space, and a leader for clients whose lease
-// has run out.
+// tickInterval is how often a node checks its free space, and how often a leader checks for expired
+// client leases.
 const tickInterval = time.Second
 
-// Server is one volume's copy at this node.
+// Server is this node's replica of one volume.
 type Server struct {
-	host      Host
-	node      Node
-	disk      *capacity.Disk
-	number    uint32
-	name      string
-	log       *slog.Logger
-	clock     clock.System
-	store     store.Store
-	wal       *wal.Log
-	opened    uint64 // the term that the log was in when it was opened
-	volume    *volume.Volume
-	nfs4      *nfs4.Program
-	lockers   lockers
-	transport *transport.Transport
-	network   *address.Host
-	group     *transport.Group
-	replica   Member
-	gate      *gateway.Gateway
-	server    *rpc.Server
-	exports   *export.Table
-	groups    *idmap.Table
-	listeners *listeners
-	monitor   *monitor.Monitor
-	serving   *serving.Server
-	metrics   *metrics.Clients
-	figures   *metrics.Volume
-	phases    *wait.Changes // signalled when the phase of serving changes
-	watch     serving.Watch
-	stall     atomic.Pointer[serving.Stall] // while clients wait here and are not answered
-	kept      atomic.Int64                  // serving.Stall.Kept, in ns
-	full      atomic.Bool                   // a replica is below its reserve
-	digests   digests
-	damage    *damage
-	leader    forward.Leader
-	// changing is the change of members that was begun last; only govern uses it.
+	host          Host
+	node          Node
+	disk          *capacity.Disk
+	number        uint32
+	name          string
+	log           *slog.Logger
+	clock         clock.System
+	store         store.Store
+	wal           *wal.Log
+	opened        uint64 // the log's term when it was opened
+	volume        *volume.Volume
+	nfs4          *nfs4.Program
+	lockers       lockers
+	transport     *transport.Transport
+	network       *address.Host
+	group         *transport.Group
+	replica       Member
+	gate          *gateway.Gateway
+	server        *rpc.Server
+	exports       *export.Table
+	groups        *idmap.Table
+	listeners     *listeners
+	monitor       *monitor.Monitor
+	serving       *serving.Server
+	metrics       *metrics.Clients
+	volumeMetrics *metrics.Volume
+	phases        *wait.Changes // signaled when the serving phase changes
+	watch         serving.Watch
+	stall         atomic.Pointer[serving.Stall] // set while clients are waiting for answers from this node
+	kept          atomic.Int64                  // serving.Stall.Kept, in ns
+	full          atomic.Bool                   // a replica is below its reserve
+	digests       digests
+	damage        *damage
+	leader        forward.Leader
+	// changing is the most recently started membership change. Only reconcile uses it.
 	changing      *memberChange
-	barrier       writeBarrier           // requests that mutate, while copies are compared
-	checking      atomic.Pointer[string] // how far a comparison of the copies is
+	barrier       writeBarrier           // blocks mutating requests while replicas are compared
+	checking      atomic.Pointer[string] // progress of a comparison of the replicas
 	placer        *placer
 	progress      progress
-	fullNodes     fullNodes   // the members that have no room, on the leader
-	outgrown      atomic.Bool // this copy did not fit: the server is about to be opened anew
+	fullNodes     fullNodes   // on the leader, the members that are out of space
+	outgrown      atomic.Bool // the replica did not fit, and the server is about to be reopened
 	spaceWait     spaceWait
 	waiter        *capacity.Waiter
 	margin        *capacity.Margin
 	installing    atomic.Bool // a copy is being received
 	clientList    clientList
-	heard         heard
+	activity      heard
 	mountRefusals mountRefusals
 	problems      *report.Problems
 	unexported    atomic.Pointer[[]api.Fault] // the exports that the leader has left out
 	dir           string
-	// What may last, for the status.
-	unserved clock.Lasting
+	// These fields track the duration of conditions for the status.
+	unserved clock.Condition
 	recency  recency
 
-	// spec is what is configured; it is replaced as a whole.
+	// spec is the volume's configuration. It is replaced as a whole.
 	spec atomic.Pointer[config.VolumeSpec]
-	// changed is signalled when what the leader has to publish may have changed.
+	// changed is signaled when the configuration that the leader must publish may have changed.
 	changed chan struct{}
 
-	ctx  context.Context // ends with the server
+	ctx  context.Context // canceled when the server stops
 	stop context.CancelFunc
 
 	leaving sync.Once
-	left    error // of leave
+	left    error // the error from Leave
 
 	work     tasks // the server's goroutines
-	requests tasks // those of requests that only read
-	reads    *readPlaces
-	users    *wait.Users // administrators who read the volume
+	requests tasks // goroutines of read-only requests
+	reads    *readSlots
+	users    *wait.Users // administrative reads of the volume
 
-	// turn keeps what raft says and what is configured from being followed at the same time. It
-	// guards what follows.
-	turn       sync.Mutex
-	leaderless time.Time       // since when nobody is known to serve; or zero
-	leading    *leadership     // what this node does while it leads, nil while it does not
-	leadCtx    context.Context // ends with leading; nil until clients are let in
-	// governed is closed when the last govern has ended, which may be long after its leadership
-	// where a disk hangs.
-	governed chan struct{}
+	// stateMu serializes the handling of Raft events and configuration changes. It guards the
+	// fields below.
+	stateMu    sync.Mutex
+	leaderless time.Time       // since when no node is known to be serving, or zero
+	leading    *leadership     // the current leadership; nil while this node does not lead
+	leadCtx    context.Context // canceled with leading; nil until clients are admitted
+	// reconcileDone is closed when the last reconcile has returned, which may be long after its
+	// leadership ended if a disk hangs.
+	reconcileDone chan struct{}
 }
 
-// headroomRules is for how many exports a request's buffer has room to say what the client may do:
-// most requests name one, some two. With more of them the request is copied once.
+// headroomRules is the number of exports for which a request's buffer has space to store the
+// client's rights. Most requests name one export and some name two. A request that names more is
+// copied once.
 const headroomRules = 2
 
-// Open opens a volume's state on this node. Nothing is served before start.
+// Open opens a volume's state on this node. Nothing is served until Start is called.
 func Open(ctx context.Context, v *cluster.Volume, c *Config) (_ *Server, err error) {
 	s := &Server{
 		host: c.Host, node: c.Node, disk: c.Disk, transport: c.Transport, network: c.Network, dir: c.Dir, metrics: c.Metrics,
 		number: v.ID, name: v.Spec.Name, log: c.Log.With("volume", v.Spec.Name), phases: wait.NewChanges(), changed: make(chan struct{}, 1),
-		reads: newReadPlaces(), users: wait.NewUsers(), figures: c.Metrics.Volume(v.Spec.Name),
+		reads: newReadSlots(), users: wait.NewUsers(), volumeMetrics: c.Metrics.Volume(v.Spec.Name),
 	}
 	s.problems = report.NewProblems(s.log)
 	s.spec.Store(&v.Spec)
@@ -154,7 +155,7 @@ func Open(ctx context.Context, v *cluster.Volume, c *Config) (_ *Server, err err
 	s.listeners = newListeners(s)
 	s.placer = newPlacer(s, s.log, func() { s.monitor.Wake() })
 	s.monitor = monitor.New(reachable{s}, monitor.Config{
-		Volume: v.ID, Node: c.Node.Number, Name: c.Node.Name, Log: s.log, Disk: c.Disk, Host: c.Network, Neighbours: c.Neighbours, PeerAddresses: c.Host.PeerAddresses,
+		Volume: v.ID, Node: c.Node.Number, Name: c.Node.Name, Log: s.log, Disk: c.Disk, Host: c.Network, Neighbors: c.Neighbors, PeerAddresses: c.Host.PeerAddresses,
 	})
 	defer func() {
 		if err != nil {
@@ -164,7 +165,7 @@ func Open(ctx context.Context, v *cluster.Volume, c *Config) (_ *Server, err err
 	defer catchOpening(&err, s.log)
 	dir := c.Dir
 	if err := os.MkdirAll(dir, 0o700); err != nil {
-		return nil, fmt.Errorf("make its folder: %w", err)
+		return nil, fmt.Errorf("create its directory: %w", err)
 	}
 	if err := DiscardPartial(dir, c.Host.Trash, c.Log); err != nil {
 		return nil, err
@@ -174,13 +175,13 @@ func Open(ctx context.Context, v *cluster.Volume, c *Config) (_ *Server, err err
 	}
 	s.exports, s.groups = export.NewTable(net.DefaultResolver), idmap.New(s.log)
 	if err := s.exports.Remember(filepath.Join(dir, namesFile), s.log); err != nil {
-		s.log.Warn("clients that only their names let in wait for the name server", "err", err)
+		s.log.Warn("clients that are allowed only by host name must wait for the name server", "err", err)
 	}
 	if err := s.setExports(&v.Spec); err != nil {
 		return nil, err
 	}
 	files, err := diskstore.Open(filepath.Join(dir, storeDir), diskstore.Options{
-		Cache: c.Caches.blocks, MemTableBytes: c.Caches.recent, Damaged: func(err error) { s.metDamage(err, false) }, Refused: s.hostRefused,
+		Cache: c.Caches.blocks, MemTableBytes: c.Caches.recent, Damaged: func(err error) { s.markDamaged(err, false) }, Refused: s.hostRefused,
 		Demand: s.demand,
 	})
 	if err != nil {
@@ -199,11 +200,11 @@ func Open(ctx context.Context, v *cluster.Volume, c *Config) (_ *Server, err err
 	delegates := func(writes bool) bool { return s.spec.Load().Delegates(writes) }
 	nfs, programs := newPrograms(nfs4.Config{Delegates: delegates, Rules: s.exports.RulesFrom}, s.exports.ClientList)
 	s.nfs4, s.lockers = nfs, lockersAmong(programs)
-	s.volume, err = volume.Open(volume.Config{ID: v.Handle, Name: s.name, Store: s.store, Programs: programs, Inodes: c.Caches.inodes, Damaged: s.metDamage, Moved: s.countData})
+	s.volume, err = volume.Open(volume.Config{ID: v.Handle, Name: s.name, Store: s.store, Programs: programs, Inodes: c.Caches.inodes, Damaged: s.markDamaged, Moved: s.countData})
 	if err != nil {
 		return nil, err
 	}
-	s.volume.NoteAhead(s.wal.LastIndex())
+	s.volume.MarkAhead(s.wal.LastIndex())
 	if err := c.Begin(&CopyFiles{dir: dir, Log: s.wal, Volume: s.volume}); err != nil {
 		return nil, err
 	}
@@ -213,8 +214,8 @@ func Open(ctx context.Context, v *cluster.Volume, c *Config) (_ *Server, err err
 	s.listeners.prepare(&v.Spec)
 	s.gate = gateway.New(gateway.Config{
 		Volume: s.volume, Raft: raft{s}, NFS4: s.nfs4, Programs: programs, Clock: s.clock, Node: c.Node.Number,
-		Rules: s.exports.RulesFrom, Doubts: s.exports.Doubts, Unresolvable: s.exports.Unresolvable,
-		Groups: s.groups.Of, Number: s.groups.Number, Full: s.full.Load, Refused: s.mountRefusals.log(s.log, s.exports),
+		Rules: s.exports.RulesFrom, UnresolvedRules: s.exports.UnresolvedRules, Unresolvable: s.exports.Unresolvable,
+		Groups: s.groups.Groups, LookupID: s.groups.Number, Full: s.full.Load, Refused: s.mountRefusals.log(s.log, s.exports),
 	})
 	s.serving = serving.New(s.gate, servingHost{s})
 	s.server = rpc.NewServer(rpc.ServerConfig{
@@ -227,9 +228,10 @@ func Open(ctx context.Context, v *cluster.Volume, c *Config) (_ *Server, err err
 	return s, nil
 }
 
-// newPrograms makes the protocols that a volume speaks; clients says whom an export is for.
+// newPrograms creates the RPC programs that a volume serves. clients returns an export's client
+// list.
 func newPrograms(cfg nfs4.Config, clients func(export string) []string) (*nfs4.Program, []volume.Program) {
-	v3, v4 := nfs3.New(cfg.Volume), nfs4.New(cfg)
+	v3, v4 := nfs3.New(), nfs4.New(cfg)
 	return v4, []volume.Program{v4, v3, mount.New(clients), nlm.New(v3, v4), nlm.NewMonitor(v4)}
 }
 
@@ -239,18 +241,18 @@ func (s *Server) Raft() Member { return s.replica }
 // Name returns the volume's name.
 func (s *Server) Name() string { return s.name }
 
-// Volume returns the state of this copy.
+// Volume returns this replica's state.
 func (s *Server) Volume() *volume.Volume { return s.volume }
 
-// LogStats returns the figures of this copy's log.
+// LogStats returns the statistics of this replica's log.
 func (s *Server) LogStats() wal.Stats { return s.wal.Stats() }
 
 // Moving returns the volume's addresses that follow the leader.
-func (s *Server) Moving() []config.Mount { return s.spec.Load().Moving() }
+func (s *Server) Moving() []config.Mount { return s.spec.Load().FloatingMounts() }
 
-// Start sets the server to work.
+// Start starts the server.
 func (s *Server) Start() {
-	s.beginCounting()
+	s.initMetrics()
 	s.work.Go(func() { s.exports.Run(s.ctx) })
 	s.work.Go(func() { s.groups.Run(s.ctx) })
 	s.work.Go(s.tick)
@@ -266,8 +268,8 @@ func (s *Server) Start() {
 	s.work.Go(func() { s.placer.run(s.ctx) })
 }
 
-// setExports makes the exports what is configured. Until all nodes know the option, none is
-// "secure": clients have to be let in by each of them alike.
+// setExports applies the configured exports. No export is "secure" until all nodes support that
+// option, because every node must admit the same clients.
 func (s *Server) setExports(spec *config.VolumeSpec) error {
 	table, err := spec.Table()
 	if err != nil {
@@ -276,20 +278,21 @@ func (s *Server) setExports(spec *config.VolumeSpec) error {
 	return s.exports.Set(table)
 }
 
-// Configure follows a change of what is configured.
+// Configure applies a configuration change.
 func (s *Server) Configure(v *cluster.Volume) {
 	old := s.spec.Load()
 	if sameSpec(old, &v.Spec) {
 		s.kick() // members may have changed
 		return
 	}
-	s.log.Info("the volume is configured anew")
-	// The cluster has checked them, but an older release may know less. The former ones stay then.
+	s.log.Info("the volume's configuration has changed")
+	// The cluster has validated the exports, but an older release may not support them. The
+	// previous exports then stay in effect.
 	s.problems.Note(api.FaultNotInEffect, "the list of exports", s.setExports(&v.Spec))
 	spec := v.Spec
 	s.spec.Store(&spec)
-	s.turn.Lock()
-	defer s.turn.Unlock()
+	s.stateMu.Lock()
+	defer s.stateMu.Unlock()
 	if s.ctx.Err() != nil {
 		return // Leave has closed the listeners, or is about to
 	}
@@ -311,14 +314,14 @@ func (s *Server) kick() {
 	}
 }
 
-// Leave ends serving: when it returns the address is given up, nobody listens and no client is
-// connected. It does not wait for the disk, nor for anything that may: what a node that stops
-// keeps, no other node can have. Close does it, too.
+// Leave stops serving. When it returns, the address is released, the listeners are closed and no
+// client is connected. It waits neither for the disk nor for anything that might, because no other
+// node can acquire resources that a stopping node still holds. Close also calls it.
 func (s *Server) Leave() {
 	s.stop()
 	s.leaving.Do(func() {
-		s.turn.Lock()
-		defer s.turn.Unlock()
+		s.stateMu.Lock()
+		defer s.stateMu.Unlock()
 		if s.serving != nil {
 			s.serving.Stop()
 		}
@@ -326,11 +329,11 @@ func (s *Server) Leave() {
 	})
 }
 
-// Close ends the server. It is called for one that was opened in part, too.
+// Close stops the server. It is also called for a partially opened server.
 func (s *Server) Close() error {
-	s.metrics.Forget(s.figures)
+	s.metrics.Forget(s.volumeMetrics)
 	s.Leave()
-	s.users.End(api.Errorf(http.StatusServiceUnavailable, "node %s gives volume %s up: try again", s.node.Name, s.name))
+	s.users.End(api.Errorf(http.StatusServiceUnavailable, "node %s is releasing volume %s: try again", s.node.Name, s.name))
 	var failed error
 	if s.replica.Replica != nil {
 		failed = s.replica.Close()
@@ -342,8 +345,9 @@ func (s *Server) Close() error {
 	if s.group != nil {
 		s.group.Leave()
 	}
-	// So that the next start has little to repeat. Not after a failure: a sync that is repeated may
-	// succeed although the data is lost. Nor without a replica: recovery may be half done then.
+	// Checkpoint so that the next start has little to replay. Skip this after a failure, because a
+	// repeated sync may succeed although the data is lost. Also skip it without a replica, because
+	// recovery may be half done.
 	if s.replica.Replica != nil && failed == nil && s.volume.Valid() {
 		_, err := s.volume.Checkpoint(context.Background())
 		errs = append(errs, err)
@@ -365,38 +369,41 @@ func (s *Server) connOpened(c *rpc.Conn) {
 	}
 }
 
-// prepare waits for the names that say what a client may do, if they are being asked for. It is
+// prepare waits for pending lookups of the host names that determine a client's rights. It is
 // called in the connection's reader, for a request that depends on them.
 func (s *Server) prepare(c *rpc.Conn) {
 	ctx, cancel := context.WithTimeout(s.ctx, nameTimeout)
 	defer cancel()
-	// Without an answer the client is asked to come again.
+	// If the lookup does not finish, the client is asked to retry.
 	_ = s.exports.Prepare(ctx, c.RemoteAddr().Addr())
 }
 
-// nameTimeout bounds how long a client waits for its name that no export lets in without.
+// nameTimeout limits how long a client waits for a name lookup when no export admits it by address.
 const nameTimeout = 2 * time.Second
 
-// namesFile has the last addresses of the names in client lists, within the volume's folder.
+// namesFile, in the volume's directory, caches the last known addresses of the names in client
+// lists.
 const namesFile = "names.json"
 
 func (s *Server) connClosed(c *rpc.Conn, _ error) {
 	s.serving.Closed(connOf(c))
-	s.heard.end(c.RemoteAddr().Addr(), connOf(c).heardAt())
+	s.activity.end(c.RemoteAddr().Addr(), connOf(c).heardAt())
 	if !s.serving.Admits() && s.atMovingAddress(c) && !s.volume.HasClient(c.RemoteAddr()) {
-		// The client connected while the log took no entries, as during a transfer.
+		// The client connected while the log was not accepting entries, for example during a
+		// transfer.
 		s.network.Orphaned(c.LocalAddr(), c.RemoteAddr())
 	}
-	// From the same port a client may have connected again, or be connected to another of the
-	// volume's addresses. Those whom this server leaves are for the next one to wake.
+	// A client may have reconnected from the same port, or be connected to another of the volume's
+	// addresses. Clients that this server leaves behind stay recorded, so that the next leader
+	// wakes them.
 	if connOf(c).noted && s.ctx.Err() == nil && !s.server.Connected(c.RemoteAddr()) {
-		// If this fails the next leader tickles a client in vain.
+		// If this fails, the next leader merely sends an unnecessary tickle.
 		_ = s.noteClient(c, volume.ClientClosed)
 	}
 }
 
-// noteClient tells the replicated state of a connection that came or went, so that the next leader
-// can tickle its client.
+// noteClient records an opened or closed connection in the replicated state, so that the next
+// leader can tickle its client.
 func (s *Server) noteClient(c *rpc.Conn, payload []byte) error {
 	if !s.atMovingAddress(c) {
 		return nil
@@ -404,18 +411,18 @@ func (s *Server) noteClient(c *rpc.Conn, payload []byte) error {
 	return s.gate.Command(volume.EntryClient, c.RemoteAddr(), payload)
 }
 
-// atMovingAddress reports whether c is to an address that follows the leader. Connections to a
-// node's own address end with that node.
+// atMovingAddress reports whether c is connected to an address that follows the leader. Connections
+// to a node's own address are lost with that node.
 func (s *Server) atMovingAddress(c *rpc.Conn) bool {
 	at := func(m config.Mount) bool { return m.Addr.Addr() == c.LocalAddr().Addr() }
-	return slices.ContainsFunc(s.spec.Load().Moving(), at)
+	return slices.ContainsFunc(s.spec.Load().FloatingMounts(), at)
 }
 
 // tick does the periodic work.
 func (s *Server) tick() {
 	t := time.NewTimer(wait.UntilBeat(tickInterval))
 	defer t.Stop()
-	var namesakes []string
+	var duplicateOwners []string
 	for {
 		select {
 		case <-s.ctx.Done():
@@ -427,7 +434,7 @@ func (s *Server) tick() {
 			s.gate.Tick()
 			s.reportLosses()
 			s.watchSpace()
-			namesakes = s.tellNamesakes(namesakes)
+			duplicateOwners = s.logDuplicateOwners(duplicateOwners)
 			if s.replica.Serving() {
 				s.publishSpace()
 			}
@@ -435,15 +442,15 @@ func (s *Server) tick() {
 	}
 }
 
-// nodeName returns a node's name, empty for 0.
+// nodeName returns a node's name, or "" for 0.
 func (s *Server) nodeName(number uint64) string { return s.host.State().NodeName(number) }
 
-// fault is something wrong here.
+// fault returns a fault of this node.
 func (s *Server) fault(kind api.FaultKind, detail string) api.Fault {
 	return api.Fault{Kind: kind, Node: s.node.Name, Detail: detail}
 }
 
-// IsServing reports whether this node answers clients.
+// IsServing reports whether this node is serving clients.
 func (s *Server) IsServing() bool {
 	return s.serving.Phase() == serving.Serving && s.replica.Serving()
 }

@@ -10,11 +10,13 @@ import (
 	"holdfast/internal/volume"
 )
 
-// spaceStep is by which part of the total the figures must have changed before they are logged
-// again: they are for display and for limits that need no more.
+// spaceStep sets how much the free space must change, as 1/spaceStep of the total, before it is
+// replicated again. The values are used only for display and for limits that need no more
+// precision.
 const spaceStep = 100
 
-// watchSpace reports this replica's space and, on the leader, notes whether growth must be refused.
+// watchSpace reports this replica's space and, on the leader, records whether growth must be
+// refused.
 func (s *Server) watchSpace() {
 	s.sendReport()
 	s.disk.LimitLog(copyLog{s}, s.host.Logs(), int64(s.spec.Load().Reserve))
@@ -27,14 +29,14 @@ func (s *Server) watchSpace() {
 	}
 }
 
-// belowReserve names the nodes that keep the volume from growing, and those of them whose disks
-// have too few inodes.
+// belowReserve lists the nodes that keep the volume from growing, and the subset that is short of
+// inodes.
 func (s *Server) belowReserve(peers []replica.PeerStatus) (low, few []string) {
 	have, err := s.disk.Usage()
 	if err != nil {
-		have.Free = math.MaxUint64 // it is not known, as sendReport says
+		have.Free = math.MaxUint64 // unknown; sendReport logs the error
 	}
-	for _, short := range capacity.ShortOfRoom(s.node.Number, have, uint64(s.spec.Load().Reserve), peers) {
+	for _, short := range capacity.ShortOfSpace(s.node.Number, have, uint64(s.spec.Load().Reserve), peers) {
 		name := s.nodeName(short.Node)
 		low = append(low, name)
 		if short.Inodes {
@@ -44,8 +46,8 @@ func (s *Server) belowReserve(peers []replica.PeerStatus) (low, few []string) {
 	return low, few
 }
 
-// least returns the room of the poorest copy, this one and those of the peers that answer, and
-// whose it is. The inodes may be another one's.
+// least returns the usage and node of the replica with the least space, among this replica and the
+// responding peers. The inode counts may come from a different replica.
 func (s *Server) least(peers []replica.PeerStatus) (least capacity.Usage, node string, err error) {
 	if least, err = s.disk.Usage(); err != nil {
 		return least, "", err
@@ -67,14 +69,14 @@ func (s *Server) least(peers []replica.PeerStatus) (least capacity.Usage, node s
 	return least, node, nil
 }
 
-// publishSpace tells clients that ask for free space of the poorest copy, as growth stops there,
-// and logs its figures, so that apply can answer with some that are the same everywhere.
+// publishSpace reports the fullest replica's free space to clients, because growth stops there. It
+// also replicates those values, so that apply gives the same answer on every replica.
 func (s *Server) publishSpace() {
 	have, _, err := s.least(s.replica.Status().Peers)
 	if err != nil {
-		return // sendReport has said so
+		return // sendReport has logged the error
 	}
-	s.volume.NoteRoom(volume.Room{
+	s.volume.SetCapacity(volume.Capacity{
 		Free: have.Free, Total: have.Total, Reserve: uint64(s.spec.Load().Reserve),
 		Inodes: have.Inodes.Free - min(have.Inodes.Free, have.Inodes.Reserved()), FewInodes: have.Inodes.Total > 0,
 	})
@@ -83,7 +85,7 @@ func (s *Server) publishSpace() {
 	if was.TotalBytes == have.Total && difference(was.FreeBytes, have.Free) <= have.Total/spaceStep {
 		return
 	}
-	// If this fails the node no longer leads, and the next leader publishes its own.
+	// If this fails, the node no longer leads, and the next leader publishes its own values.
 	_ = s.gate.Command(volume.EntrySpace, netip.AddrPort{}, volume.SpacePayload(have.Total, have.Free))
 }
 

@@ -13,18 +13,18 @@ import (
 	"holdfast/internal/raft/replica"
 )
 
-// Describe adds what the volume's copy at this node knows.
+// Describe adds this replica's information to the volume's status.
 func (s *Server) Describe(vs *api.VolumeStatus, state *cluster.State, v *cluster.Volume, st *replica.Status) {
 	if s.spaceWait.now.Load() {
-		vs.Faults = append(vs.Faults, s.fault(api.FaultNoRoom, "its disk is nearly full, and the copy waits for more room"))
+		vs.Faults = append(vs.Faults, s.fault(api.FaultNoSpace, "its disk is nearly full, and the copy is waiting for more space"))
 	}
 	if s.disk.Refuses() {
-		vs.Faults = append(vs.Faults, s.fault(api.FaultNoRoom, "its disk refuses what has to be stored, and the copy waits for room"))
+		vs.Faults = append(vs.Faults, s.fault(api.FaultNoSpace, "its disk is refusing writes, and the copy is waiting for space"))
 	}
 	if m := s.damage.mark.Load(); m != nil {
 		vs.Faults = append(vs.Faults, s.fault(api.FaultDamaged, m.errStopped().Error()))
 	}
-	vs.Serving, vs.LeaseMS, vs.Unserved = s.IsServing(), st.LeaseNS/int64(time.Millisecond), s.unserved.Note(s.servesNone(st))
+	vs.Serving, vs.LeaseMS, vs.Unserved = s.IsServing(), st.LeaseNS/int64(time.Millisecond), s.unserved.Observe(s.servesNone(st))
 	vs.Faults, vs.Answers = append(vs.Faults, s.monitor.Faults()...), s.monitor.Answers()
 	vs.Faults = append(vs.Faults, s.problems.Faults(s.node.Name)...)
 	if since, silent := s.exports.Silent(); silent {
@@ -35,10 +35,10 @@ func (s *Server) Describe(vs *api.VolumeStatus, state *cluster.State, v *cluster
 		vs.Published = append(vs.Published, e.Path)
 	}
 	slices.Sort(vs.Published)
-	if have, node, err := s.least(st.Peers); err == nil { // only a leader hears of others
+	if have, node, err := s.least(st.Peers); err == nil { // only a leader receives reports from the other replicas
 		vs.Space = api.SpaceStatus{Node: node, FreeBytes: have.Free, TotalBytes: have.Total, ReserveBytes: uint64(s.spec.Load().Reserve)}
 		vs.Space.Low, vs.Space.FewInodes = s.belowReserve(st.Peers)
-		// Only a leader refuses growth, and others may remember that they did.
+		// Only a leader refuses growth, and a former leader may still have the flag set.
 		vs.Space.Full = len(vs.Space.Low) > 0
 		if st.Role == replica.RoleLeader {
 			vs.Space.Full = s.full.Load()
@@ -53,7 +53,7 @@ func (s *Server) Describe(vs *api.VolumeStatus, state *cluster.State, v *cluster
 		return
 	}
 	if unknown := s.exports.Unknown(); len(unknown) > 0 {
-		vs.Faults = append(vs.Faults, s.fault(api.FaultUnknown, strings.Join(unknown, ", ")))
+		vs.Faults = append(vs.Faults, s.fault(api.FaultUnknownHosts, strings.Join(unknown, ", ")))
 	}
 	if err := s.groups.Failure(); err != nil {
 		vs.Faults = append(vs.Faults, api.Fault{Kind: api.FaultNotInEffect, Node: s.node.Name, Setting: "the lookup of users and groups", Detail: err.Error()})
@@ -85,11 +85,11 @@ func (s *Server) Describe(vs *api.VolumeStatus, state *cluster.State, v *cluster
 		r.Reasons = facts.Other(r.ID).Reasons.Explain(r.Node, v.Spec.Mounts()[0])
 		vs.Replicas = append(vs.Replicas, r)
 	}
-	vs.Clients, vs.Refused, vs.Namesakes = s.clients(), s.refused(), s.namesakes()
+	vs.Clients, vs.Refused, vs.DuplicateOwners = s.clients(), s.refused(), s.duplicateOwners()
 	vs.Safety = report.Safety(vs, v, state.IsPair())
 }
 
-// replicaStatus is one other copy, as the leader sees it.
+// replicaStatus returns the leader's view of another replica.
 func (s *Server) replicaStatus(state *cluster.State, p *replica.PeerStatus, vs *api.VolumeStatus) api.ReplicaStatus {
 	r := api.ReplicaStatus{
 		Node: state.NodeName(p.ID.Node()), ID: p.ID.Node(), Role: "follower", Match: p.Match, Lag: p.Lag, Active: p.Active, InSync: p.InSync,
@@ -103,20 +103,20 @@ func (s *Server) replicaStatus(state *cluster.State, p *replica.PeerStatus, vs *
 	}
 	if p.Snapshot {
 		r.SentBytes = p.SnapshotBytes
-		r.Rate, r.Remaining = s.progress.note(p.ID.Node(), p.SnapshotBytes, vs.UsedBytes)
+		r.Rate, r.Remaining = s.progress.update(p.ID.Node(), p.SnapshotBytes, vs.UsedBytes)
 	}
 	return r
 }
 
-// progress measures how fast snapshots go over.
+// progress measures the transfer rate of snapshots.
 type progress struct {
 	mu    sync.Mutex
 	peers map[uint64]sample
 }
 
-// note takes how many bytes of a snapshot were sent to a member, and returns the rate since it
-// began, in bytes a second, and the seconds that are left.
-func (p *progress) note(id uint64, sent int64, total uint64) (rate, remaining float64) {
+// update takes the number of snapshot bytes sent to a member. It returns the average rate in bytes
+// per second and the remaining time in seconds.
+func (p *progress) update(id uint64, sent int64, total uint64) (rate, remaining float64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	now := time.Now()

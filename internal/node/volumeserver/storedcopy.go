@@ -20,8 +20,8 @@ import (
 	"holdfast/internal/volume"
 )
 
-// A copy that was put aside can still be read: it becomes the only member of a group that nobody
-// else knows, which applies what is in its log, and is backed up.
+// A copy that was set aside can still be read. It becomes the only member of a private group, which
+// applies its log so that it can be backed up.
 
 // noTransport is the transport of a group without other members.
 type noTransport struct{}
@@ -32,32 +32,33 @@ func (noTransport) OpenSnapshot(context.Context, replica.MemberID) (transport.St
 	return nil, errors.New("there is no other member")
 }
 
-// openCopy is a copy that was put aside, while it is read.
+// openCopy is a set-aside copy that is open for reading.
 type openCopy struct {
 	store   store.Store
 	wal     *wal.Log
 	volume  *volume.Volume
 	replica *replica.Replica
-	ready   chan struct{} // closed when all of the log is applied
+	ready   chan struct{} // closed when the whole log is applied
 }
 
-// StoredCopy is a copy of a volume in a folder, which takes part in no group.
+// StoredCopy is a copy of a volume in a directory that belongs to no group.
 type StoredCopy struct {
 	Handle       uint32 // the number in its file handles
 	Volume       string
 	Dir          string
-	SegmentBytes int64 // of its log
+	SegmentBytes int64 // log segment size
 	Log          *slog.Logger
 }
 
-// Object returns the host file with the content of a file that is not in the metadata. whole says
-// that all of it is there.
+// Object returns the host file that holds the content of a file that is not stored in the metadata.
+// whole reports whether the host file holds all of the content.
 func (c *StoredCopy) Object(ino volume.Ino) (path string, whole bool) {
 	return diskstore.ObjectFile(filepath.Join(c.Dir, storeDir), uint64(ino))
 }
 
-// Read calls use with the state to which all of the copy's log is applied, and with the time until
-// which it is complete. That use's context ends when the rest cannot be read, too.
+// Read applies the copy's whole log and calls use with the resulting state and the time up to which
+// it is complete. The context passed to use is also canceled if the rest of the copy cannot be
+// read.
 func (c *StoredCopy) Read(ctx context.Context, use func(ctx context.Context, v *volume.Volume, until time.Time) error) (err error) {
 	reading, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
@@ -74,7 +75,7 @@ func (c *StoredCopy) Read(ctx context.Context, use func(ctx context.Context, v *
 	return use(reading, k.volume, CompleteUntil(k.wal))
 }
 
-// open opens a copy. fail is told if it cannot be read to the end.
+// open opens a copy. fail is called if it cannot be read to the end.
 func (k *openCopy) open(c *StoredCopy, fail context.CancelCauseFunc) (err error) {
 	files, err := diskstore.Open(filepath.Join(c.Dir, storeDir), diskstore.Options{})
 	if err != nil {
@@ -88,10 +89,10 @@ func (k *openCopy) open(c *StoredCopy, fail context.CancelCauseFunc) (err error)
 	if k.volume, err = volume.Open(volume.Config{ID: c.Handle, Name: c.Volume, Store: k.store, Programs: programs}); err != nil {
 		return err
 	}
-	k.volume.NoteAhead(k.wal.LastIndex())
+	k.volume.MarkAhead(k.wal.LastIndex())
 	const member, group = 1, "kept"
 	sm, meta := stateMachine{k.volume}, replica.MetaFile{FS: vfs.OS(), Name: filepath.Join(c.Dir, MetaFile)}
-	if err := replica.GoOnAlone(k.wal, sm, meta, replica.Files{Group: group, Member: member}); err != nil {
+	if err := replica.ContinueAlone(k.wal, sm, meta, replica.Files{Group: group, Member: member}); err != nil {
 		return err
 	}
 	ready := sync.OnceFunc(func() { close(k.ready) })
@@ -110,7 +111,7 @@ func (k *openCopy) open(c *StoredCopy, fail context.CancelCauseFunc) (err error)
 	return err
 }
 
-// close ends what was opened, and leaves the copy as it is then.
+// close closes everything that was opened, and leaves the copy in its current state.
 func (k *openCopy) close() error {
 	var errs []error
 	if k.replica != nil {

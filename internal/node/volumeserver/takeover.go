@@ -11,18 +11,18 @@ import (
 	"holdfast/internal/volume"
 )
 
-// takeoverPatience is how long a new leader waits for its predecessor to tell why the volume moved,
-// before it tells by itself.
-const takeoverPatience = 2 * time.Second
+// takeoverTimeout is how long a new leader waits for its predecessor to report why the volume
+// moved, before it reports the move itself.
+const takeoverTimeout = 2 * time.Second
 
-// formerKept is for how long a leader remembers the connections that clients had to earlier ones.
-// It wakes those clients within seconds; if it is lost soon after, the next one has to wake them
-// still.
+// formerKept is how long a leader keeps the record of clients' connections to earlier leaders. It
+// wakes those clients within seconds, but if it is lost soon after, the next leader must still wake
+// them.
 const formerKept = time.Minute
 
-// forgetFormer makes the replicated state forget the connections that clients had to earlier
-// leaders, unless this node leads no more, which ends ctx. former is what volume.FormerClients said
-// at the beginning.
+// forgetFormer removes clients' connections to earlier leaders from the replicated state, unless
+// this node loses leadership first, which cancels ctx. former is the result of volume.FormerClients
+// at the start of the leadership.
 func (s *Server) forgetFormer(ctx context.Context, former []byte) {
 	for wait.Pause(ctx, formerKept); ctx.Err() == nil; wait.Pause(ctx, formerKept) {
 		if s.gate.Command(volume.EntryClient, netip.AddrPort{}, former) == nil {
@@ -31,12 +31,12 @@ func (s *Server) forgetFormer(ctx context.Context, former []byte) {
 	}
 }
 
-// noteTakeover writes an event if this node leads although nobody has handed the volume over to it:
-// its leader was lost. from is the last leader that this node knows of, 0 if none. ctx ends when
-// this node leads no more.
-func (s *Server) noteTakeover(ctx context.Context, from uint64) {
+// recordTakeover records an event if this node leads because the previous leader was lost rather
+// than through a transfer. from is the last leader known to this node, or 0. ctx is done when this
+// node loses leadership.
+func (s *Server) recordTakeover(ctx context.Context, from uint64) {
 	for complained := false; ctx.Err() == nil; {
-		wait.Pause(ctx, takeoverPatience)
+		wait.Pause(ctx, takeoverTimeout)
 		state := s.host.State()
 		was := lastMove(state, s.name)
 		if was == "" && from != 0 {
@@ -50,14 +50,14 @@ func (s *Server) noteTakeover(ctx context.Context, from uint64) {
 			return
 		} else if ctx.Err() == nil && !complained {
 			complained = true
-			s.log.Info("a takeover could not be written down; trying on", "err", err)
+			s.log.Info("failed to record a takeover; retrying", "err", err)
 		}
 	}
 }
 
-// lastMove names the node that led a volume when a move was written down last, "" if none was. A
-// cluster of the last release, or one whose volume has not moved since, has that in its events
-// only.
+// lastMove returns the node that led a volume after its last recorded move, or "" if there is none.
+// A cluster running the previous release, or whose volume has not moved since the upgrade, has this
+// information only in its events.
 func lastMove(state *cluster.State, volume string) string {
 	if v := state.Volume(volume); v != nil && v.Led != 0 {
 		return state.NodeName(v.Led)
@@ -70,24 +70,24 @@ func lastMove(state *cluster.State, volume string) string {
 	return ""
 }
 
-// fate is what has become of a former leader, as this one sees it.
+// fate describes what happened to a former leader, as this node sees it.
 func (s *Server) fate(state *cluster.State, name string) string {
 	n := state.NodeNamed(name)
 	if n == nil {
-		return "is no node any more"
+		return "is no longer in the cluster"
 	}
 	status := s.replica.Status()
 	switch {
 	case status.ResignedFrom.Node() != n.Number:
 	case status.ResignedDisk:
-		return "gave up the lead, as its disk hung"
+		return "stepped down because its disk hung"
 	default:
-		return "gave up the lead, as it could not serve"
+		return "stepped down because it could not serve"
 	}
 	for _, p := range status.Peers {
 		if p.ID.Node() == n.Number && p.Active {
-			return "was stopped, or did not reach the others, and is back"
+			return "was stopped or could not reach the other nodes, and is back"
 		}
 	}
-	return "does not answer"
+	return "is not responding"
 }

@@ -16,7 +16,7 @@ import (
 	"holdfast/internal/raft/replica"
 )
 
-// Transfer moves leadership to the node of that name, or to the best one if the name is empty.
+// Transfer moves leadership to the named node, or to the best node if the name is empty.
 func (s *Server) Transfer(ctx context.Context, to string) (api.TransferResult, error) {
 	state := s.host.State()
 	none := api.TransferResult{}
@@ -26,11 +26,11 @@ func (s *Server) Transfer(ctx context.Context, to string) (api.TransferResult, e
 		v := state.VolumeByID(s.number)
 		switch {
 		case target == nil:
-			return none, api.Errorf(http.StatusNotFound, "there is no node %q; volume %s is on %v", to, s.name, s.members(v))
+			return none, api.Errorf(http.StatusNotFound, "node %q not found; volume %s is on %v", to, s.name, s.members(v))
 		case target.Role == cluster.RoleWitness:
-			return none, api.Errorf(http.StatusBadRequest, "node %s is a witness: it keeps no data and cannot serve", to)
+			return none, api.Errorf(http.StatusBadRequest, "node %s is a witness: it holds no data and cannot serve", to)
 		case v == nil || !slices.Contains(v.Members, target.Number):
-			return none, api.Errorf(http.StatusConflict, "node %s keeps no copy of volume %s, which is on %v", to, s.name, s.members(v))
+			return none, api.Errorf(http.StatusConflict, "node %s holds no copy of volume %s, which is on %v", to, s.name, s.members(v))
 		case target.Number == s.node.Number:
 			return api.TransferResult{Volume: s.name, From: to, To: to}, nil
 		}
@@ -45,7 +45,7 @@ func (s *Server) Transfer(ctx context.Context, to string) (api.TransferResult, e
 	}
 	s.recallDelegations(ctx)
 	began := time.Now()
-	switch err := transferLead(ctx, s.replica, s.node.Number, d.To, number == 0); {
+	switch err := transferLeadership(ctx, s.replica, s.node.Number, d.To, number == 0); {
 	case errors.Is(err, replica.ErrNoSuccessor):
 		return none, api.Errorf(http.StatusConflict, "volume %s stays on node %s: node %s fell behind just now; try again", s.name, s.node.Name, s.nodeName(d.To))
 	case err != nil:
@@ -53,11 +53,11 @@ func (s *Server) Transfer(ctx context.Context, to string) (api.TransferResult, e
 	}
 	took := time.Since(began)
 	leader := s.nodeName(s.replica.Status().Leader.Node())
-	s.noteMove(leader, fmt.Sprintf("moved here from %s in %v: %s", s.node.Name, took.Round(time.Millisecond), d.Why))
+	s.recordMove(leader, fmt.Sprintf("moved here from %s in %v: %s", s.node.Name, took.Round(time.Millisecond), d.Why))
 	return api.TransferResult{Volume: s.name, From: s.node.Name, To: leader, Seconds: took.Seconds()}, nil
 }
 
-// HandOver transfers leadership before the node stops, if this node leads and another one can.
+// HandOver transfers leadership before the node stops, if this node leads and another node can.
 func (s *Server) HandOver(ctx context.Context) {
 	f := s.facts()
 	if f == nil || !s.replica.Serving() {
@@ -65,12 +65,12 @@ func (s *Server) HandOver(ctx context.Context) {
 	}
 	d := placement.BeforeShutdown(f)
 	if d.To == 0 {
-		s.log.Warn("clients wait until this node is back or another one can lead", "why", d.Why)
+		s.log.Warn("clients must wait until this node is back or another node can lead", "why", d.Why)
 		return
 	}
 	s.recallDelegations(ctx)
 	if err := s.replica.Transfer(ctx, d.To); err != nil {
-		s.log.Warn("could not hand the volume over before stopping; another node takes it over when the lease has run out", "err", err)
+		s.log.Warn("failed to transfer the volume before stopping; another node takes over when the lease expires", "err", err)
 	}
 }
 
@@ -82,7 +82,7 @@ func (s *Server) move(d placement.Decision) error {
 	if !d.Urgent() {
 		s.recallDelegations(s.ctx)
 	}
-	// Not the leadership's context, which ends on the way.
+	// Do not use the leadership's context, which is canceled during the transfer.
 	limited, cancel := context.WithTimeout(s.ctx, moveTimeout)
 	defer cancel()
 	to := s.nodeName(d.To)
@@ -91,13 +91,13 @@ func (s *Server) move(d placement.Decision) error {
 		if err := s.replica.Resign(limited, d.To, d.Why); err != nil {
 			return err
 		}
-		s.noteMove(to, fmt.Sprintf("moved here from %s, where %s", s.node.Name, d.Why))
+		s.recordMove(to, fmt.Sprintf("moved here from %s, where %s", s.node.Name, d.Why))
 		return nil
 	}
 	began := time.Now()
 	err := s.replica.Transfer(limited, d.To)
 	if err != nil && d.Cause == placement.Unreachable && s.IsServing() {
-		s.log.Warn("leadership could not be transferred in order; resigning", "err", err)
+		s.log.Warn("graceful leadership transfer failed; stepping down", "err", err)
 		again, cancel := context.WithTimeout(s.ctx, moveTimeout)
 		defer cancel()
 		err = s.replica.Resign(again, d.To, d.Why)
@@ -105,21 +105,21 @@ func (s *Server) move(d placement.Decision) error {
 	if err != nil {
 		return err
 	}
-	s.noteMove(to, fmt.Sprintf("moved here from %s in %v: %s", s.node.Name, time.Since(began).Round(time.Millisecond), d.Why))
+	s.recordMove(to, fmt.Sprintf("moved here from %s in %v: %s", s.node.Name, time.Since(began).Round(time.Millisecond), d.Why))
 	return nil
 }
 
-// noteMove writes an event about a move to the node of that name, in the background.
-func (s *Server) noteMove(to, text string) {
+// recordMove records an event about a move to the named node, in the background.
+func (s *Server) recordMove(to, text string) {
 	note := cluster.Event{Kind: cluster.EventMove, Volume: s.name, Node: to, Text: text}
 	s.host.Run(func(ctx context.Context) {
 		if _, err := s.host.Do(ctx, s.node.Name, cluster.Command{Note: &note}); err != nil {
-			s.log.Info("a move could not be written down", "err", err)
+			s.log.Info("failed to record a move", "err", err)
 		}
 	})
 }
 
-// members names the nodes that keep a volume's data.
+// members lists the nodes that hold a volume's data.
 func (s *Server) members(v *cluster.Volume) []string {
 	if v == nil {
 		return nil
@@ -131,10 +131,10 @@ func (s *Server) members(v *cluster.Volume) []string {
 	return names
 }
 
-// transferLead transfers leadership from node self to node to. If the successor is too slow there
-// is an election. The successor may win it after all, and if anyNode is set another node will do as
-// well. If self wins, the transfer is tried again.
-func transferLead(ctx context.Context, r transferring, self, to uint64, anyNode bool) error {
+// transferLeadership transfers leadership from node self to node to. If the successor is too slow,
+// an election follows. The transfer succeeds if the successor wins it or, if anyNode is set, if any
+// other node wins. If self wins, the transfer is retried.
+func transferLeadership(ctx context.Context, r transferrer, self, to uint64, anyNode bool) error {
 	for try := 1; ; try++ {
 		err := r.Transfer(ctx, to)
 		if !errors.Is(err, replica.ErrNotTakenOver) {
@@ -150,16 +150,15 @@ func transferLead(ctx context.Context, r transferring, self, to uint64, anyNode 
 }
 
 const (
-	// electionPatience is how long a leader is waited for, and electionPoll how often it is looked
-	// for.
-	electionPatience = 10 * time.Second
-	electionPoll     = 20 * time.Millisecond
+	// electionTimeout is how long to wait for a leader, and electionPoll is how often to check.
+	electionTimeout = 10 * time.Second
+	electionPoll    = 20 * time.Millisecond
 )
 
-// elected waits for a leader, which must be ready to hand over if it is self, and returns it; 0 if
-// there is none in time.
-func elected(ctx context.Context, r transferring, self uint64) uint64 {
-	limited, cancel := context.WithTimeout(ctx, electionPatience)
+// elected waits for a leader and returns it, or 0 on timeout. If the leader is self, it also waits
+// until self is ready to transfer.
+func elected(ctx context.Context, r transferrer, self uint64) uint64 {
+	limited, cancel := context.WithTimeout(ctx, electionTimeout)
 	defer cancel()
 	for ; limited.Err() == nil; wait.Pause(limited, electionPoll) {
 		leader := r.Status().Leader.Node()
@@ -170,19 +169,19 @@ func elected(ctx context.Context, r transferring, self uint64) uint64 {
 	return 0
 }
 
-// moveTries is how often a move is tried whose successor was too slow, as on a busy machine.
+// moveTries is the number of attempts for a move whose successor is too slow, as on a busy machine.
 const moveTries = 3
 
-// transferring is what is asked of a volume's replica that is to hand its lead over; a member is
-// one.
-type transferring interface {
+// transferrer is the interface that a leadership transfer needs from a volume's replica. Member
+// implements it.
+type transferrer interface {
 	Transfer(ctx context.Context, node uint64) error
 	Status() replica.Status
 	Serving() bool
 }
 
-// portOwner names the program that has the volume's port on another node, as the end of a sentence.
-// It returns "" if the port is free or the node does not answer.
+// portOwner names the program that is using the volume's port on another node, formatted as the end
+// of a sentence. It returns "" if the port is free or the node is not responding.
 func (s *Server) portOwner(ctx context.Context, node uint64) string {
 	f := s.facts()
 	if f == nil || f.Other(node) == nil || f.Other(node).Reasons&placement.PortTaken == 0 {

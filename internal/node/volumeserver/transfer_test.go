@@ -8,14 +8,14 @@ import (
 	"holdfast/internal/raft/replica"
 )
 
-// election is a replica of node 1 whose successors are too slow: each transfer ends with one of
-// wins as the leader, which is seen after a while without one.
+// election is a replica on node 1 whose successors are too slow. Each transfer ends with a
+// leaderless period, after which a node from wins is the leader.
 type election struct {
 	wins   []uint64
-	fails  error // of all transfers
+	fails  error // returned by all transfers
 	tries  int
 	leader uint64
-	quiet  int // how often Status is to know no leader
+	quiet  int // number of Status calls that report no leader
 }
 
 func (e *election) Transfer(context.Context, uint64) error {
@@ -39,8 +39,9 @@ func (e *election) Status() replica.Status {
 
 func (e *election) Serving() bool { return e.leader == 1 }
 
-// TestSlowSuccessor: a move whose successor did not take over in time is done if the successor
-// leads in the end, is tried again if the old leader does, and has failed if a third does.
+// TestSlowSuccessor checks a move whose successor does not take over in time. The move succeeds if
+// the successor eventually leads, is retried if the old leader does, and fails if a third node
+// does.
 func TestSlowSuccessor(t *testing.T) {
 	for _, tt := range []struct {
 		name  string
@@ -57,14 +58,14 @@ func TestSlowSuccessor(t *testing.T) {
 		{"another error", election{fails: replica.ErrNoSuccessor}, 2, 1, replica.ErrNoSuccessor},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
-			if err := transferLead(t.Context(), &tt.e, 1, 2, tt.to == 0); !errors.Is(err, tt.want) || tt.e.tries != tt.tries {
+			if err := transferLeadership(t.Context(), &tt.e, 1, 2, tt.to == 0); !errors.Is(err, tt.want) || tt.e.tries != tt.tries {
 				t.Errorf("%v after %d tries, want %v after %d", err, tt.e.tries, tt.want, tt.tries)
 			}
 		})
 	}
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
-	if err := transferLead(ctx, &election{wins: []uint64{0}}, 1, 2, false); !errors.Is(err, replica.ErrNotTakenOver) {
+	if err := transferLeadership(ctx, &election{wins: []uint64{0}}, 1, 2, false); !errors.Is(err, replica.ErrNotTakenOver) {
 		t.Errorf("nobody leads: %v", err)
 	}
 }

@@ -17,15 +17,15 @@ import (
 	"holdfast/internal/volume"
 )
 
-// Twin is the store of a volume, made once more on another disk of the same node. It has all that
-// the volume has, the state of clients too, and a volume can begin with it as with a restored one.
+// Twin is a duplicate of a volume's store on another disk of the same node. It has all of the
+// volume's data, including client state, and a volume can start from it as from a restored backup.
 type Twin struct {
 	store   *diskstore.Disk
 	volume  *volume.Volume
 	reserve uint64
 }
 
-// NewTwin makes an empty twin in a folder.
+// NewTwin creates an empty twin in a directory.
 func NewTwin(dir string, v *cluster.Volume) (*Twin, error) {
 	st, err := diskstore.Open(filepath.Join(dir, storeDir), diskstore.Options{})
 	if err != nil {
@@ -39,9 +39,9 @@ func NewTwin(dir string, v *cluster.Volume) (*Twin, error) {
 	return t, nil
 }
 
-// Approach copies what has changed since the last time, while clients go on. It returns how many
-// bytes that were.
-func (t *Twin) Approach(ctx context.Context, s *Server) (bytes int64, err error) {
+// Precopy copies the changes since the last call while clients keep working. It returns the number
+// of bytes copied.
+func (t *Twin) Precopy(ctx context.Context, s *Server) (bytes int64, err error) {
 	err = s.users.Do(ctx, func(ctx context.Context) (err error) {
 		bytes, err = t.copy(wait.WithPanicHandler(ctx, s.panicked), s.volume)
 		return err
@@ -49,7 +49,7 @@ func (t *Twin) Approach(ctx context.Context, s *Server) (bytes int64, err error)
 	return bytes, err
 }
 
-// Complete durably copies the rest, from the files of a server that is closed.
+// Complete durably copies the remaining changes from the files of a closed server.
 func (t *Twin) Complete(ctx context.Context, c *StoredCopy) error {
 	return c.Read(ctx, func(ctx context.Context, v *volume.Volume, _ time.Time) error {
 		_, err := t.copy(ctx, v)
@@ -61,7 +61,7 @@ func (t *Twin) Complete(ctx context.Context, c *StoredCopy) error {
 func (t *Twin) Close() error { return t.store.Close() }
 
 func (t *Twin) copy(ctx context.Context, from *volume.Volume) (bytes int64, err error) {
-	snapshot, err := from.Snapshot(t.volume.Applied())
+	snapshot, err := from.Image(t.volume.Applied())
 	if err != nil {
 		return 0, err
 	}
@@ -71,7 +71,7 @@ func (t *Twin) copy(ctx context.Context, from *volume.Volume) (bytes int64, err 
 	wait.Go(ctx, &sending, func() {
 		err := errInterrupted
 		defer func() { w.CloseWithError(err) }()
-		bytes, err = snapshot.WriteTo(whileRoom{w, t})
+		bytes, err = snapshot.WriteTo(spaceLimitedWriter{w, t})
 	})
 	err = t.volume.Install(r)
 	r.Close()
@@ -79,19 +79,19 @@ func (t *Twin) copy(ctx context.Context, from *volume.Volume) (bytes int64, err 
 	return bytes, errors.Join(err, snapshot.Close())
 }
 
-// whileRoom fails before the twin's disk is full.
-type whileRoom struct {
+// spaceLimitedWriter is a writer that fails before the twin's disk is full.
+type spaceLimitedWriter struct {
 	w io.Writer
 	t *Twin
 }
 
-func (w whileRoom) Write(b []byte) (int, error) {
+func (w spaceLimitedWriter) Write(b []byte) (int, error) {
 	free, _, err := w.t.store.Space()
 	if err != nil {
 		return 0, err
 	}
 	if free < w.t.reserve {
-		return 0, fmt.Errorf("%w: only %s are left, and %s are to stay free", capacity.ErrNoSpace, capacity.Text(free), capacity.Text(w.t.reserve))
+		return 0, fmt.Errorf("%w: only %s is left, and %s must stay free", capacity.ErrNoSpace, capacity.Text(free), capacity.Text(w.t.reserve))
 	}
 	return w.w.Write(b)
 }

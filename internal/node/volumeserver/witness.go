@@ -18,27 +18,27 @@ import (
 	"holdfast/internal/storage/wal"
 )
 
-// A witness is to be small in memory and on disk. Nobody reads its log but itself, at the end: it
-// keeps what raft may ask for again, and no more.
+// A witness should use little memory and disk space. Only the witness reads its log, and only the
+// end of it, so it retains just the entries that Raft may request again.
 const (
-	// witnessSegmentBytes is the size of a segment of a witness's log, whose entries have no
-	// content: this is room for some 25,000 of them.
+	// witnessSegmentBytes is the segment size of a witness's log. Its entries have no content, so a
+	// segment holds about 25,000 of them.
 	witnessSegmentBytes = 1 << 20
-	// witnessCacheBytes is room for some 5,000 entries in memory.
+	// witnessCacheBytes is enough memory for about 5,000 entries.
 	witnessCacheBytes = 256 << 10
-	// witnessGCPercent makes the process collect its garbage when it is a quarter of what is in
-	// use.
+	// witnessGCPercent triggers a garbage collection when the garbage reaches a quarter of the live
+	// heap.
 	witnessGCPercent = 25
 )
 
-// thrift sets the process up for a witness, unless the environment says how (GOGC).
-var thrift = sync.OnceFunc(func() {
+// tuneWitnessGC configures the garbage collector for a witness, unless GOGC is set.
+var tuneWitnessGC = sync.OnceFunc(func() {
 	if os.Getenv("GOGC") == "" {
 		debug.SetGCPercent(witnessGCPercent)
 	}
 })
 
-// Witness is a volume's third vote at this node: terms and indexes, no data.
+// Witness is a volume's third vote on this node. It stores terms and indexes but no data.
 type Witness struct {
 	host    Host
 	node    Node
@@ -48,16 +48,16 @@ type Witness struct {
 	replica Member
 
 	waiter *capacity.Waiter
-	stop   context.CancelFunc // ends the waiting
+	stop   context.CancelFunc // cancels any wait for space
 }
 
-// OpenWitness opens this node's vote in a volume.
+// OpenWitness opens this node's witness for a volume.
 func OpenWitness(ctx context.Context, v *cluster.Volume, c *Config) (_ *Witness, err error) {
-	thrift()
+	tuneWitnessGC()
 	w := &Witness{log: c.Log.With("volume", v.Spec.Name), host: c.Host, node: c.Node}
 	dir := c.Dir
 	if err := os.MkdirAll(dir, 0o700); err != nil {
-		return nil, fmt.Errorf("make its folder: %w", err)
+		return nil, fmt.Errorf("create its directory: %w", err)
 	}
 	ctx, w.stop = context.WithCancel(ctx)
 	w.waiter = capacity.NewWaiter(ctx, c.Disk, c.Fail)
@@ -89,22 +89,22 @@ func OpenWitness(ctx context.Context, v *cluster.Volume, c *Config) (_ *Witness,
 // Raft returns this node's member of the volume's group.
 func (w *Witness) Raft() Member { return w.replica }
 
-// Reluctant reports whether this node should rather not lead the group.
-func (w *Witness) Reluctant() bool { return standsBack(w.host, w.node) }
+// LowPriority reports whether this node should have low election priority in the group.
+func (w *Witness) LowPriority() bool { return isDraining(w.host, w.node) }
 
-// Configure does nothing: a witness has nothing to configure.
+// Configure does nothing, because a witness has nothing to configure.
 func (w *Witness) Configure(*cluster.Volume) {}
 
-// HandOver does nothing: a witness does not lead.
+// HandOver does nothing, because a witness does not lead.
 func (w *Witness) HandOver(ctx context.Context) {}
 
-// Start sets the witness to work.
+// Start starts the witness.
 func (w *Witness) Start() {
 	w.waiter.Begin()
 	w.replica.Start()
 }
 
-// Close ends the witness.
+// Close stops the witness.
 func (w *Witness) Close() error {
 	w.stop()
 	err := w.replica.Close()

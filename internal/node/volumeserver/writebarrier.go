@@ -6,20 +6,20 @@ import (
 	"time"
 )
 
-// writeBarrier keeps requests that mutate waiting for a moment, so that what clients never cease to
-// change can be looked at while nobody does. The zero value holds nothing.
+// writeBarrier briefly blocks mutating requests, so that data that clients change continuously can
+// be read in a stable state. The zero value blocks nothing.
 type writeBarrier struct {
 	mu    sync.RWMutex
-	taken atomic.Bool // requests wait, on purpose
+	taken atomic.Bool // requests are deliberately blocked
 }
 
-// enter waits while requests are held; leave follows when the request is in the log's hands.
+// enter waits while requests are blocked. Call leave once the request has been handed to the log.
 func (h *writeBarrier) enter() { h.mu.RLock() }
 
 func (h *writeBarrier) leave() { h.mu.RUnlock() }
 
-// take waits until the requests that have entered have left, and holds further ones until release
-// is called, or for as long as most.
+// take waits until all requests that have entered have left. It then blocks further requests until
+// release is called or the duration most has elapsed.
 func (h *writeBarrier) take(most time.Duration) (release func()) {
 	h.taken.Store(true)
 	h.mu.Lock()

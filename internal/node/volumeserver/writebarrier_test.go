@@ -24,17 +24,17 @@ func TestHold(t *testing.T) {
 	if held() {
 		t.Error("it is held after the release")
 	}
-	// Not released: it ends by itself.
+	// A barrier that is not released expires automatically.
 	stale := h.take(time.Millisecond)
 	h.enter()
 	h.leave()
 	release = h.take(time.Hour)
-	stale() // of what is over
+	stale() // releases a barrier that has already expired
 	if !held() {
 		t.Error("somebody else's hold was released")
 	}
 	release()
-	// What has entered is waited for.
+	// take waits for requests that have entered.
 	h.enter()
 	var left atomic.Bool
 	taken := make(chan bool)

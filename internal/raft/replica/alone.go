@@ -8,22 +8,23 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 )
 
-// ErrNoState is why a member cannot continue alone that holds nothing valid.
-var ErrNoState = errors.New("replica: this copy is not whole: it was being made anew when the others were lost")
+// ErrNoState is returned when a member cannot continue alone because it has no valid state.
+var ErrNoState = errors.New("replica: this copy is incomplete: it was being rebuilt when the others were lost")
 
-// GoOnAlone makes a member's files, while it does not run, those of the only member of a group,
-// which continues with all that they hold. It is for a person who has decided that most of the
-// others are gone for good: what only those had is lost. files says whose they are from then on;
-// with another group's name, or other numbers, nobody of the former group can come into this one.
+// ContinueAlone rewrites the files of a stopped member so that it becomes the only member of its
+// group and continues with everything it holds. It is for an administrator who has decided that
+// most of the other members are permanently lost; data that only they had is lost. files is the new
+// identity of the files. With a different group name or member ID, no member of the former group
+// can join the new group.
 //
-// All of the log counts, also what is not known to be committed: some of it may have been
-// acknowledged, as with every new leader. To repeat it changes nothing.
-func GoOnAlone(log Log, sm StateMachine, store MetaStore, files Files) error {
+// The whole log is kept, including entries not known to be committed, because some of them may have
+// been acknowledged, as with any new leader. ContinueAlone is idempotent.
+func ContinueAlone(log Log, sm StateMachine, store MetaStore, files Files) error {
 	meta, err := usable(log, sm, store)
 	if err != nil {
 		return err
 	}
-	// Changes of the membership in the log are older than this one, and have no effect any more.
+	// Membership changes in the log predate this one and no longer have any effect.
 	next := Meta{Conf: ConfState{Voters: []uint64{uint64(files.Member)}}, ConfIndex: log.LastIndex(), Files: files, Past: meta.Past}
 	if err := store.Save(&next); err != nil {
 		return fmt.Errorf("make this the only member: %w", err)
@@ -31,42 +32,42 @@ func GoOnAlone(log Log, sm StateMachine, store MetaStore, files Files) error {
 	return nil
 }
 
-// DropLog has the log of a member that goes on alone begin after what it holds, while the member
-// does not run: those that join later get a snapshot. From the entries they would learn of members
-// that were given up, without their going, which is in no entry, and count them for ever.
+// DropLog applies and then discards the log of a stopped member that continues alone, so that
+// members that join later receive a snapshot. From the entries they would learn about the abandoned
+// members, whose removal is in no entry, and would count them forever.
 func DropLog(ctx context.Context, log Log, sm StateMachine, store MetaStore) error {
 	if err := ApplyLog(log, sm, store); err != nil {
 		return err
 	}
 	last := log.LastIndex()
 	if index, err := sm.Checkpoint(ctx); err != nil || index < last {
-		return errors.Join(err, fmt.Errorf("save the state as of entry %d, to go on alone: it is saved up to %d", last, index))
+		return errors.Join(err, fmt.Errorf("checkpoint at entry %d to continue alone: the state is saved only up to %d", last, index))
 	}
 	term, err := log.Term(last)
 	if err != nil {
 		return fmt.Errorf("read the last term of the log: %w", err)
 	}
-	keeper := metaKeeper{store: store}
+	keeper := metaManager{store: store}
 	meta, err := store.Load()
 	if err != nil {
 		return err
 	}
 	keeper.current = *meta
-	if err := keeper.noteDropped(log, last); err != nil {
+	if err := keeper.recordDropped(log, last); err != nil {
 		return err
 	}
 	if err := log.Reset(last, term); err != nil {
-		return fmt.Errorf("begin the log anew: %w", err)
+		return fmt.Errorf("reset the log: %w", err)
 	}
 	return nil
 }
 
-// HasAll reports whether a member that runs is known to have all that its group has ever
-// acknowledged, although it does not reach the others any more. That is known in a group of two
-// which has never had other members: no majority was without this one. It must also have come to an
-// entry of the present term, which began after its log was opened, in the term opened: files that
-// were set back to an earlier state before that lack nothing any more when they have got so far
-// (DESIGN.md, "The last copy").
+// HasAll reports whether a running member is known to have everything that its group ever
+// acknowledged, even though it can no longer reach the others. This is known in a group of two that
+// has never had other members, because every majority included this member. The log must also end
+// in an entry of the current term, and that term must be later than opened, the term in which the
+// log was opened. Files that were rolled back before the log was opened have caught up by that
+// point (DESIGN.md, "The last copy").
 func HasAll(st *Status, log LogReader, opened uint64) (bool, error) {
 	last := log.LastIndex()
 	if len(st.Voters) > 2 || st.ConfIndex > 0 || st.Term <= opened {
@@ -83,8 +84,8 @@ func HasAll(st *Status, log LogReader, opened uint64) (bool, error) {
 	return err == nil && !changes, err
 }
 
-// ApplyLog has a member's state machine, while the member does not run, apply all that is in its
-// log, as it would if it led alone. What the state machine has beyond the log stays as it is.
+// ApplyLog applies the entire log of a stopped member to its state machine, as the member would as
+// sole leader. State beyond the end of the log is left unchanged.
 func ApplyLog(log Log, sm StateMachine, store MetaStore) error {
 	if _, err := usable(log, sm, store); err != nil {
 		return err
@@ -98,7 +99,8 @@ func ApplyLog(log Log, sm StateMachine, store MetaStore) error {
 	})
 }
 
-// usable returns the metadata of a member that does not run, if it could continue with what it has.
+// usable returns the metadata of a stopped member, or an error if the member cannot continue from
+// its own state.
 func usable(log Log, sm StateMachine, store MetaStore) (*Meta, error) {
 	meta, err := store.Load()
 	switch {

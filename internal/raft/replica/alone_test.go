@@ -12,9 +12,9 @@ import (
 	"holdfast/internal/storage/wal"
 )
 
-// TestGoOnAlone lets one of three members go on, with all that is in its log: it did not hear any
-// more that the last entries are committed, and one of them is a change of the membership.
-func TestGoOnAlone(t *testing.T) {
+// TestContinueAlone continues one of three members with its whole log. The member never learned
+// that the last entries were committed, and one of them is a membership change.
+func TestContinueAlone(t *testing.T) {
 	log, meta, sm := &memLog{}, &memMeta{}, newToySM()
 	cc := raftpb.ConfChangeV2{Changes: []raftpb.ConfChangeSingle{{Type: raftpb.ConfChangeAddLearnerNode, NodeID: 4}}}
 	change, err := cc.Marshal()
@@ -32,7 +32,7 @@ func TestGoOnAlone(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := GoOnAlone(log, sm, meta, Files{Group: "new", Member: 7}); err != nil {
+	if err := ContinueAlone(log, sm, meta, Files{Group: "new", Member: 7}); err != nil {
 		t.Fatal(err)
 	}
 	led := make(chan struct{})
@@ -69,26 +69,27 @@ func TestGoOnAlone(t *testing.T) {
 	}
 }
 
-// TestGoOnAloneWithoutState refuses a copy that was being rebuilt.
-func TestGoOnAloneWithoutState(t *testing.T) {
+// TestContinueAloneWithoutState checks that a replica that was being rebuilt is refused.
+func TestContinueAloneWithoutState(t *testing.T) {
 	meta := &memMeta{}
 	m := Meta{Conf: ConfState{Voters: []uint64{1, 2, 3}}, Installing: &SnapshotMeta{Index: 9, Term: 1}}
 	if err := meta.Save(&m); err != nil {
 		t.Fatal(err)
 	}
-	if err := GoOnAlone(&memLog{}, newToySM(), meta, Files{Group: "new", Member: 1}); !errors.Is(err, ErrNoState) {
+	if err := ContinueAlone(&memLog{}, newToySM(), meta, Files{Group: "new", Member: 1}); !errors.Is(err, ErrNoState) {
 		t.Errorf("got %v", err)
 	}
 }
 
-// TestHasAll: the copy of a member has everything only if nothing could be acknowledged without it.
+// TestHasAll checks that a member counts as complete only if nothing could have been acknowledged
+// without it.
 func TestHasAll(t *testing.T) {
 	two := []MemberID{1, 2}
 	for _, test := range []struct {
 		name   string
 		st     Status
 		opened uint64
-		change bool // the last entry is a change of the membership
+		change bool // the last entry is a membership change
 		want   bool
 	}{
 		{name: "two", st: Status{Voters: two, Term: 3, Applied: 4}, opened: 2, want: true},
@@ -113,7 +114,7 @@ func TestHasAll(t *testing.T) {
 	}
 }
 
-// TestApplyLog has a member that does not run apply what is in its log, and do so again.
+// TestApplyLog applies the log of a stopped member, twice.
 func TestApplyLog(t *testing.T) {
 	log, meta, sm := &memLog{}, &memMeta{}, newToySM()
 	entries := []raftpb.Entry{{Index: 1, Term: 1}, {Index: 2, Term: 1, Data: make([]byte, 100)}, {Index: 3, Term: 2, Type: raftpb.EntryConfChangeV2}}
@@ -134,8 +135,8 @@ func TestApplyLog(t *testing.T) {
 	}
 }
 
-// TestDropLog has the log of a member that goes on alone begin after a change of the membership, of
-// which later members must not hear, and does so again.
+// TestDropLog drops, twice, the log of a member that continues alone. The log contains a membership
+// change that later members must not see.
 func TestDropLog(t *testing.T) {
 	log, meta, sm := &memLog{}, &memMeta{}, newToySM()
 	entries := []raftpb.Entry{{Index: 1, Term: 1}, {Index: 2, Term: 1, Type: raftpb.EntryConfChangeV2}, {Index: 3, Term: 2, Data: make([]byte, 100)}}
@@ -144,14 +145,14 @@ func TestDropLog(t *testing.T) {
 		t.Fatal(err)
 	}
 	for range 2 {
-		if err := errors.Join(GoOnAlone(log, sm, meta, Files{Member: 1}), DropLog(t.Context(), log, sm, meta)); err != nil {
+		if err := errors.Join(ContinueAlone(log, sm, meta, Files{Member: 1}), DropLog(t.Context(), log, sm, meta)); err != nil {
 			t.Fatal(err)
 		}
 		if log.FirstIndex() != 4 || log.LastIndex() != 3 || sm.Applied() != 3 || log.HardState().Vote != 1 {
 			t.Errorf("the log begins with %d and ends with %d, applied is %d, the vote is %d", log.FirstIndex(), log.LastIndex(), sm.Applied(), log.HardState().Vote)
 		}
 	}
-	if got, err := meta.Load(); err != nil || !slices.Equal(got.Past, past{{1, 1}, {2, 3}}) || !slices.Equal(got.Conf.Voters, []uint64{1}) {
+	if got, err := meta.Load(); err != nil || !slices.Equal(got.Past, termHistory{{1, 1}, {2, 3}}) || !slices.Equal(got.Conf.Voters, []uint64{1}) {
 		t.Errorf("the metadata are %+v, %v", got, err)
 	}
 }

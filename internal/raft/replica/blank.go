@@ -8,35 +8,35 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 )
 
-// blank is the state of a replica that has none any more: it lost its disk. It asks all other
-// members for their term and last index before it takes part (DESIGN.md, "A blank replica").
+// blank tracks a replica that has lost its disk and has no state. Before it participates, it asks
+// all other members for their term and last index (DESIGN.md, "A blank replica").
 type blank struct {
 	nonce   uint64
 	members uint64 // hash of the configured members
 	heard   map[uint64]probeReply
-	lost    bool  // most have lost theirs, too
-	again   int64 // when they are asked again
+	lost    bool  // a majority has lost its state
+	again   int64 // time of the next round of probes
 	entered bool  // the Meta is being written
 	meta    Meta
 	hs      raftpb.HardState
 	warned  bool
 }
 
-// probeReply is an answer to a probe. recovering: who answered has lost its disk, too, and not got
-// back yet what it may have acknowledged.
+// probeReply is a reply to a probe. recovering means that the sender has also lost its disk and has
+// not yet recovered the entries it may have acknowledged.
 type probeReply struct {
 	term, last uint64
 	recovering bool
 }
 
-// knows reports whether who answered has all that it ever had: members begin in term 1.
-func (r probeReply) knows() bool { return r.term > 0 && !r.recovering }
+// intact reports whether the sender still has all of its state. Members start in term 1.
+func (r probeReply) intact() bool { return r.term > 0 && !r.recovering }
 
-// blankRetry is how long a replica waits that has heard of too few who have what they had, in ns.
-// Files may come back, with a restart of their node.
+// blankRetry is how long, in ns, a blank replica waits before probing again if too few members are
+// intact. Files may reappear when their node restarts.
 const blankRetry = int64(time.Second)
 
-// tickBlank asks those members that have not answered.
+// tickBlank probes the members that have not replied.
 func (c *Core) tickBlank() {
 	if c.blank.entered {
 		return
@@ -59,15 +59,15 @@ func (c *Core) tickBlank() {
 	}
 }
 
-// answerProbe tells a blank replica what it has to know. Raft's term and last index in memory are
-// at least those on disk, and everything that this replica ever acknowledged is in them, unless it
-// has lost that itself: then it does not call its log empty.
+// answerProbe replies to the probe of a blank replica. Raft's in-memory term and last index are at
+// least those on disk, and cover everything this replica ever acknowledged. The exception is a
+// replica that is itself recovering, which therefore never reports its log as empty.
 func (c *Core) answerProbe(m *Message) {
 	if len(m.Context) != 8 {
 		return
 	}
 	if c.rn != nil && (c.conf.Joint() || !slices.Equal(c.members, c.cfg.Peers) || c.membersMayHaveChanged()) {
-		return // the first members are not all that count any more, or may not be: a lost member has to be replaced by a new one
+		return // the membership differs, or may differ, from the initial one: a lost member must be replaced by a new member
 	}
 	members := hashMembers(c.cfg.Peers)
 	if m.LogTerm != members {
@@ -77,7 +77,7 @@ func (c *Core) answerProbe(m *Message) {
 	r := Message{Type: MsgProbeReply, From: c.cfg.ID, To: m.From, LogTerm: members, Context: m.Context}
 	if c.rn != nil {
 		r.Term, r.Index = c.state.term, c.last
-		r.Reject = c.recover != 0 // which raft does not use here
+		r.Reject = c.recover != 0 // Raft does not use this field here
 		if r.Reject {
 			r.Index = max(r.Index, 1)
 		}
@@ -85,8 +85,8 @@ func (c *Core) answerProbe(m *Message) {
 	c.out.Messages = append(c.out.Messages, r)
 }
 
-// membersMayHaveChanged reports whether there is a change of the membership in the log that is not
-// applied. It may be committed, and this replica a member no more, without its knowledge.
+// membersMayHaveChanged reports whether the log contains an unapplied membership change. Such a
+// change may be committed, and may have removed this replica without its knowledge.
 func (c *Core) membersMayHaveChanged() bool {
 	changed := false
 	err := scan(c.cfg.Log, max(c.applied+1, c.cfg.Log.FirstIndex()), c.cfg.Log.LastIndex(), func(e *raftpb.Entry) error {
@@ -103,7 +103,7 @@ func (c *Core) membersMayHaveChanged() bool {
 		return nil
 	})
 	if err != nil {
-		c.cfg.Logger.Error("cannot read the log to answer a replica that lost its own", "err", err)
+		c.cfg.Logger.Error("cannot read the log to answer a replica that lost its log", "err", err)
 		return true
 	}
 	return changed
@@ -112,7 +112,7 @@ func (c *Core) membersMayHaveChanged() bool {
 func (c *Core) warnMembers(from uint64) {
 	if !c.blank.warned {
 		c.blank.warned = true
-		c.cfg.Logger.Error("another replica was configured with other members; they must be the same everywhere", "peer", from, "members", c.cfg.Peers)
+		c.cfg.Logger.Error("another replica is configured with different members; all replicas must have the same members", "peer", from, "members", c.cfg.Peers)
 	}
 }
 
@@ -131,8 +131,8 @@ func (c *Core) stepProbeReply(m *Message) {
 	c.tryEnter()
 }
 
-// tryEnter takes part once every other member has answered, if so many have what they had that one
-// of them is among any majority.
+// tryEnter starts to participate once every other member has replied, provided that every majority
+// contains an intact member.
 func (c *Core) tryEnter() {
 	var term, last uint64
 	without := 1
@@ -145,31 +145,31 @@ func (c *Core) tryEnter() {
 			return
 		}
 		term, last = max(term, r.term), max(last, r.last)
-		if !r.knows() {
+		if !r.intact() {
 			without++
 		}
 	}
 	if 2*without > len(c.cfg.Peers) {
 		if !c.blank.lost {
 			c.blank.lost, c.blank.again = true, c.now+blankRetry
-			c.cfg.Logger.Error("THE FILES OF THIS COPY ARE GONE, and those of most others, or they have not yet got back what was in theirs: it takes no part, as to go on would be to forget what was acknowledged",
+			c.cfg.Logger.Error("the files of this copy are missing, and most other copies are also missing or still recovering; not participating, because acknowledged data would be lost",
 				"members", len(c.cfg.Peers), "without", without)
 		}
 		return
 	}
-	// In term and before, this replica may have voted. In term+1 it votes for itself, and so never
-	// for another.
+	// This replica may have voted in term or earlier. In term+1 it votes for itself, so it cannot
+	// vote for another member.
 	c.blank.entered = true
 	c.blank.hs = raftpb.HardState{Term: term + 1, Vote: c.cfg.ID}
 	c.blank.meta = Meta{Conf: ConfState{Voters: c.cfg.Peers}, Files: c.cfg.Files}
 	if last > 0 {
 		c.blank.meta.Recover = term + 1
 	}
-	c.cfg.Logger.Warn("a replica whose files are gone takes part", "term", term+1, "recover", c.blank.meta.Recover, "members_without_files", without)
+	c.cfg.Logger.Warn("replica is rejoining after losing its files", "term", term+1, "recover", c.blank.meta.Recover, "members_without_files", without)
 	c.out.Appends = append(c.out.Appends, AppendWork{Meta: &c.blank.meta, HardState: c.blank.hs, Sync: true})
 }
 
-// blankDone takes part for real: the Meta and the hard state are durable.
+// blankDone starts actual participation once the Meta and the hard state are durable.
 func (c *Core) blankDone(w *AppendWork) {
 	if err := c.enter(*w.Meta, w.HardState); err != nil {
 		panic("replica: " + err.Error())

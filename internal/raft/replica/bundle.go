@@ -47,7 +47,7 @@ func (c *Core) sendEntries(m *Message) {
 	}
 	switch {
 	case alone:
-		c.tellSums(m)
+		c.attachSums(m)
 		c.out.Messages = append(c.out.Messages, *m)
 		return
 	case b.bytes == 0:
@@ -135,7 +135,7 @@ func (c *Core) Wake(now int64) { c.now = now }
 // respond sends a response that has waited for the disk. An acknowledgement takes the place of the
 // one before it, which it includes.
 func (c *Core) respond(m Message) {
-	c.dress(&m)
+	c.annotate(&m)
 	if n := len(c.out.Messages); n > 0 && acknowledges(&m) {
 		if last := &c.out.Messages[n-1]; acknowledges(last) && last.To == m.To && last.Term == m.Term && last.Index <= m.Index {
 			*last = m

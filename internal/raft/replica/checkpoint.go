@@ -13,8 +13,8 @@ import (
 	"holdfast/internal/storage/wal"
 )
 
-// metaKeeper guards the Meta. Workers update it, never the run loop, which may only read it.
-type metaKeeper struct {
+// metaManager guards the Meta. Only workers update it; the run loop may only read it.
+type metaManager struct {
 	writing sync.Mutex // held while the Meta is written; taken before mu
 	store   MetaStore
 
@@ -22,7 +22,7 @@ type metaKeeper struct {
 	current Meta
 }
 
-func (k *metaKeeper) update(change func(m *Meta)) error {
+func (k *metaManager) update(change func(m *Meta)) error {
 	k.writing.Lock()
 	defer k.writing.Unlock()
 	k.mu.Lock()
@@ -38,9 +38,8 @@ func (k *metaKeeper) update(change func(m *Meta)) error {
 	return nil
 }
 
-// noteDropped writes down the terms of entries that the log is about to drop, if there are new
-// ones.
-func (k *metaKeeper) noteDropped(log LogReader, upTo uint64) error {
+// recordDropped persists any new terms among the entries that the log is about to drop.
+func (k *metaManager) recordDropped(log LogReader, upTo uint64) error {
 	k.mu.Lock()
 	known := k.current.Past
 	k.mu.Unlock()
@@ -51,8 +50,8 @@ func (k *metaKeeper) noteDropped(log LogReader, upTo uint64) error {
 	return k.update(func(m *Meta) { m.Past = now })
 }
 
-// remember writes down what others have acknowledged, if it is news.
-func (k *metaKeeper) remember(acked map[uint64]uint64) error {
+// remember persists the indexes that other members have acknowledged, if they have changed.
+func (k *metaManager) remember(acked map[uint64]uint64) error {
 	k.mu.Lock()
 	known := maps.Equal(k.current.Acked, acked)
 	k.mu.Unlock()
@@ -62,22 +61,23 @@ func (k *metaKeeper) remember(acked map[uint64]uint64) error {
 	return k.update(func(m *Meta) { m.Acked = acked })
 }
 
-func (k *metaKeeper) confIndex() uint64 {
+func (k *metaManager) confIndex() uint64 {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	return k.current.ConfIndex
 }
 
-// installing reports whether an installation was begun and its end is not yet noted.
-func (k *metaKeeper) installing() bool {
+// installing reports whether a snapshot installation was started and is not yet recorded as
+// finished.
+func (k *metaManager) installing() bool {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	return k.current.Installing != nil
 }
 
-// logSizes knows roughly how many bytes of log lie behind an index.
+// logSizes estimates how many bytes of log follow an index.
 type logSizes struct {
-	// every is how far apart marks are, in bytes; 0: sizeMarkBytes. It is set once.
+	// every is the distance between marks in bytes; 0 means sizeMarkBytes. It is set once.
 	every int64
 
 	mu    sync.Mutex
@@ -90,11 +90,12 @@ type sizeMark struct {
 	total int64 // bytes up to index
 }
 
-// sizeMarkBytes is the most that marks are apart; logs that keep little have a finer scale.
+// sizeMarkBytes is the maximum distance between marks. Logs with little retention use a smaller
+// distance.
 const sizeMarkBytes = 1 << 20
 
-// start begins to count at the end of a log. What is before counts as nothing, unless the log tells
-// its segments.
+// start starts counting at the end of the log. Existing entries count as zero bytes, unless the log
+// reports its segments.
 func (s *logSizes) start(log LogReader) {
 	segments, ok := log.(interface{ SegmentEnds() []wal.SegmentEnd })
 	if !ok {
@@ -103,7 +104,7 @@ func (s *logSizes) start(log LogReader) {
 	}
 	s.reset(log.FirstIndex() - 1)
 	ends := segments.SegmentEnds()
-	for _, e := range ends[:max(len(ends)-1, 0)] { // how full the last one is the log does not tell
+	for _, e := range ends[:max(len(ends)-1, 0)] { // the log does not report how full the last segment is
 		s.total += e.Bytes
 		s.marks = append(s.marks, sizeMark{e.Last, s.total})
 	}
@@ -127,8 +128,8 @@ func (s *logSizes) add(last uint64, bytes int64) {
 	}
 }
 
-// before returns an index such that about the given number of bytes were logged after it; 0 if
-// fewer were since start.
+// before returns an index after which about the given number of bytes were logged, or 0 if fewer
+// bytes have been logged since start.
 func (s *logSizes) before(bytes int64) uint64 {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -144,7 +145,7 @@ func (s *logSizes) before(bytes int64) uint64 {
 	return s.marks[i-1].index
 }
 
-// forget drops marks that lie before index, but one.
+// forget drops all marks before index except the last.
 func (s *logSizes) forget(index uint64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -155,8 +156,8 @@ func (s *logSizes) forget(index uint64) {
 	s.marks = slices.Clone(s.marks[n:])
 }
 
-// checkpointWorker lets the state machine make itself durable now and then, and drops the log that
-// is not needed any more.
+// checkpointWorker periodically checkpoints the state machine and drops the part of the log that is
+// no longer needed.
 func (r *Replica) checkpointWorker() {
 	timer := time.NewTicker(r.cfg.CheckpointInterval)
 	defer timer.Stop()
@@ -180,19 +181,20 @@ func (r *Replica) checkpointWorker() {
 	}
 }
 
-// LimitLog sets how much disk the log should take: from then on less of it is kept for members that
-// lag, who get a snapshot instead, and checkpoints come earlier. It can pass the limit for a while.
+// LimitLog sets a target for the log's disk usage. To meet it, the replica checkpoints earlier and
+// retains less log for lagging members, which receive a snapshot instead. The log may exceed the
+// limit temporarily.
 func (r *Replica) LimitLog(bytes int64) { r.logLimit.Store(bytes) }
 
-// Tidy has the state machine checkpoint soon, so that log can be dropped.
-func (r *Replica) Tidy() {
+// RequestCheckpoint schedules a checkpoint so that log entries can be dropped.
+func (r *Replica) RequestCheckpoint() {
 	select {
 	case r.checkpointNow <- struct{}{}:
 	default:
 	}
 }
 
-// within returns what is configured, but no more than one part in so many of what LimitLog allows.
+// within returns configured, capped at 1/part of the limit set by LimitLog.
 func (r *Replica) within(configured, part int64) int64 {
 	if limit := r.logLimit.Load(); limit > 0 {
 		return min(configured, limit/part)
@@ -200,8 +202,8 @@ func (r *Replica) within(configured, part int64) int64 {
 	return configured
 }
 
-// checkpoint checkpoints the state machine and drops the log that is not needed any more. do runs a
-// function where the Core may be used.
+// checkpoint checkpoints the state machine and drops the part of the log that is no longer needed.
+// do runs a function with exclusive access to the Core.
 func (r *Replica) checkpoint(ctx context.Context, do func(func(now int64)) error) error {
 	logged := r.uncheckpointed.Load()
 	index, err := r.checkpointState(ctx)
@@ -228,13 +230,13 @@ func (r *Replica) checkpoint(ctx context.Context, do func(func(now int64)) error
 		return nil
 	}
 	if meta.ConfIndex > r.meta.confIndex() {
-		// The entries that changed the membership are about to go from the log.
+		// The entries that changed the membership are about to be dropped from the log.
 		err := r.meta.update(func(m *Meta) { m.Conf, m.ConfIndex = meta.Conf, meta.ConfIndex })
 		if err != nil {
 			return err
 		}
 	}
-	if err := r.meta.noteDropped(r.cfg.Log, upTo); err != nil {
+	if err := r.meta.recordDropped(r.cfg.Log, upTo); err != nil {
 		return err
 	}
 	if err := r.cfg.Log.TruncatePrefix(upTo); err != nil {
@@ -245,7 +247,8 @@ func (r *Replica) checkpoint(ctx context.Context, do func(func(now int64)) error
 	return nil
 }
 
-// checkpointState checkpoints the state machine, unless it is empty or invalid (0).
+// checkpointState checkpoints the state machine. It returns 0 without a checkpoint if the state is
+// empty or invalid.
 func (r *Replica) checkpointState(ctx context.Context) (uint64, error) {
 	r.exclusive.Lock()
 	defer r.exclusive.Unlock()

@@ -21,53 +21,53 @@ var (
 	// ErrNotLeader is returned by a replica that is not its group's leader, or not ready to serve
 	// yet.
 	ErrNotLeader = errors.New("replica: not the leader")
-	// ErrTransferring is returned while a leader hands over.
-	ErrTransferring = errors.New("replica: leadership is being handed over")
-	// ErrNoSuccessor is returned by TransferLeader when nobody can take over.
+	// ErrTransferring is returned during a leadership transfer.
+	ErrTransferring = errors.New("replica: leadership transfer in progress")
+	// ErrNoSuccessor is returned by TransferLeader when no member can take over.
 	ErrNoSuccessor = errors.New("replica: no member is able to take over")
-	// ErrSnapshotRefused is returned to the sender of a snapshot that the receiver has no use for.
+	// ErrSnapshotRefused is returned to the sender of a snapshot that the receiver does not accept.
 	ErrSnapshotRefused = errors.New("replica: snapshot refused")
 )
 
-// CoreConfig is what a Core starts from. Replica fills it from the log, the Meta and the state
-// machine; see load.
+// CoreConfig is the initial state and configuration of a Core. Replica fills it in from the log,
+// the Meta and the state machine; see load.
 type CoreConfig struct {
-	// ID is this replica's number in the group, not 0.
+	// ID is this replica's member ID. It must not be 0.
 	ID uint64
-	// Peers are the members of the group's first configuration; the same everywhere. A replica
-	// without Meta must be among them.
+	// Peers are the members of the group's initial configuration, and must be the same on all
+	// members. A replica without a Meta must be among them.
 	Peers  []uint64
 	Timing Timing
 	// Solitary is as in Config.
 	Solitary bool
 	// Log is the stable log.
 	Log LogReader
-	// HardState is the log's, with Commit raised to Applied.
+	// HardState is the log's hard state, with Commit raised to Applied.
 	HardState raftpb.HardState
-	// Meta is the replica's Meta, with Conf containing every change up to Applied; nil if it is
-	// blank.
+	// Meta is the replica's Meta, with Conf containing every change up to Applied. It is nil if the
+	// replica is blank.
 	Meta *Meta
-	// Files says whose files it begins if it is blank.
+	// Files is the identity that a blank replica gives to its new files.
 	Files Files
-	// Applied is the state machine's applied index; 0 if it holds nothing valid.
+	// Applied is the state machine's applied index, or 0 if it has no valid state.
 	Applied uint64
-	// Invalid tells that an installation was begun and not finished, so that not even an empty
-	// state is there to apply the log to.
+	// Invalid means that a snapshot installation was started but not finished, so there is not even
+	// an empty state to apply the log to.
 	Invalid bool
-	// Seed makes the random choices: election timeouts and the nonce of a blank replica.
+	// Seed seeds the random election timeouts and the nonce of a blank replica.
 	Seed uint64
-	// MessageBytes bounds the entries in one message; InflightBytes those sent to one follower and
-	// not acknowledged, and those proposed and not applied, which are fewer where that takes long
-	// (pace). 0 picks a default.
+	// MessageBytes bounds the entries in one message. InflightBytes bounds the unacknowledged
+	// entries sent to one follower, and also the entries proposed but not yet applied; flowControl
+	// lowers the latter limit when latency is high. 0 selects the default.
 	MessageBytes, InflightBytes uint64
 	// ApplyBytes bounds the committed entries handed out for applying and not applied.
 	ApplyBytes uint64
-	// WitnessState and SyncTimeout are Config's.
+	// WitnessState and SyncTimeout are as in Config.
 	WitnessState bool
 	SyncTimeout  time.Duration
-	// DiskTimeout is Config's.
+	// DiskTimeout is as in Config.
 	DiskTimeout time.Duration
-	// Logger gets what raft has to say. Not nil.
+	// Logger receives Raft's log messages. It must not be nil.
 	Logger *slog.Logger
 }
 
@@ -95,10 +95,10 @@ func (c CoreConfig) withDefaults() CoreConfig {
 	return c
 }
 
-// Core is one member of a raft group, without a world around it. Its methods must be called from
-// one goroutine at a time; now is a monotonic time in nanoseconds that never goes back. After any
-// call, Take returns what there is to do. A Core panics when an invariant is broken: the replica
-// must stop then.
+// Core is the protocol state of one member of a Raft group. It performs no I/O. Its methods must be
+// called from one goroutine at a time, and now is a monotonic time in nanoseconds that never
+// decreases. After any call, Take returns the resulting work. A Core panics when an invariant is
+// violated, and the replica must then stop.
 type Core struct {
 	cfg  CoreConfig
 	log  *logView
@@ -108,12 +108,12 @@ type Core struct {
 	tick int64 // Timing.Tick in ns
 
 	lastTick int64
-	// state is raft's as of the last call, to notice changes.
+	// state is Raft's state as of the last call, used to detect changes.
 	state state
-	// peers has an element for each other member that was ever heard of.
+	// peers has an entry for each other member that has ever been seen.
 	peers map[uint64]*peer
-	// voters are the one or two majorities that a decision takes (two in a joint configuration);
-	// members is everybody, sorted.
+	// voters holds the voter sets whose majorities a decision requires (two in a joint
+	// configuration). members lists all members, sorted.
 	voters  [2][]uint64
 	members []uint64
 
@@ -127,81 +127,82 @@ type Core struct {
 	memory   memory
 	lag      lag
 	pair     pairing
-	quiet    lull
+	quiet    quiescence
 
-	// last is the index of the last entry, stable or not. Raft's Ready is taken at the end of every
-	// call, so that it is always known.
+	// last is the index of the last entry, stable or not. It is always current, because Raft's
+	// Ready is consumed at the end of every call.
 	last uint64
 	// applied is the last index that the state machine and the Core agree on.
 	applied uint64
-	// spent is the last index that was told in Output.Spent, or is never going to be.
-	spent uint64
+	// reusable is the last index that has been reported in Output.Reusable or will never be
+	// reported.
+	reusable uint64
 	// conf contains the membership changes up to confIndex.
 	conf      ConfState
 	confIndex uint64
-	// confStable is a confIndex of which this replica will know after a restart that it is
-	// committed; confWrite: that is to be written.
+	// confStable is a confIndex that this replica will still know to be committed after a restart.
+	// confWrite means that a newer one must be written.
 	confStable uint64
 	confWrite  bool
-	// insync, gates and witnesses are of use in groups with a witness only; gates are those of this
-	// term. shownOut is what events told of conf.Out; ahead: see LetWitnessesRunAhead.
+	// insync, gates and witnesses are used only in groups with a witness; gates belongs to the
+	// current term. shownOut is conf.Out as last reported by events. For ahead, see
+	// LetWitnessesRunAhead.
 	insync    insync
 	gates     map[uint64]gate
 	witnesses []uint64
 	shownOut  []uint64
 	ahead     bool
-	// recover is the term of which an entry must be in the stable log before this replica votes; 0
-	// if it may.
+	// recover is the term from which the stable log must contain an entry before this replica may
+	// vote, or 0 if it may vote.
 	recover uint64
-	// reluctant: see SetReluctant.
-	reluctant bool
-	// proposedBytes are those proposed in this term and not applied.
+	// lowPriority is set by SetLowPriority.
+	lowPriority bool
+	// proposedBytes is the size of the entries proposed in this term and not yet applied.
 	proposedBytes uint64
-	// committedAt is when raft last had something to apply.
+	// committedAt is when Raft last had entries to apply.
 	committedAt int64
-	pace        pace
-	// sends are the snapshots being sent: the index from which on the log is kept for each
-	// receiver.
+	flowControl flowControl
+	// sends maps each receiver of an in-progress snapshot to the index from which the log is
+	// retained for it.
 	sends map[uint64]uint64
-	// report is what the driver lets the leader know.
+	// report is the driver's report to the leader.
 	report []byte
-	// sums are those of the entries that came with this call, see summedBytes.
+	// sums holds the checksums of the entries passed to the current call; see summedBytes.
 	sums wal.Sums
 
 	out Output
 }
 
-// state is the part of raft's state whose changes matter.
+// state is the part of Raft's state whose changes matter.
 type state struct {
 	role raft.StateType
 	term uint64
 	lead uint64
 }
 
-// peer is what a member tells with its messages.
+// peer holds the information learned from another member's messages.
 type peer struct {
 	// passed is the highest index that the gate has let through to a witness in this term.
 	passed  uint64
-	request voteRequest // its last
-	seen    int64       // when it was last heard of
-	asked   int64       // our clock when we sent it the last heartbeat
-	echo    int64       // our clock when we sent the newest heartbeat of this term that it answered with a promise
-	gone    bool        // its process is known to be dead, and it was not heard of since
-	blank   bool        // it probes, so it has no state
+	request voteRequest // its last vote request
+	seen    int64       // time of its last message
+	asked   int64       // local time of the last heartbeat sent to it
+	echo    int64       // local send time of the newest heartbeat of this term that it answered with a promise
+	gone    bool        // its process is known to be dead, and nothing has been received from it since
+	blank   bool        // it is probing, so it has no state
 	report  peerReport
 	sync    peerSync
-	// retry is when a snapshot may be sent again after one failed.
+	// retry is the earliest time to send another snapshot after a failure.
 	retry int64
-	// sent is the index of the last entry sent to it in this term, 0 if there was none; commit is a
-	// message of this term that was held back, see holdCommit.
+	// sent is the index of the last entry sent to the peer in this term, or 0 if none was sent.
+	// commit is a held-back message of this term; see holdCommit.
 	sent   uint64
 	commit *Message
 	bundle bundle
 }
 
-// ErrFilesGone is why a replica does not start that has lost its files and must not come back
-// without them.
-var ErrFilesGone = errors.New("its files are gone")
+// ErrFilesGone is returned when a replica has lost its files and must not rejoin without them.
+var ErrFilesGone = errors.New("its files are missing")
 
 // NewCore returns a Core for a replica that starts at now.
 func NewCore(now int64, cfg CoreConfig) (*Core, error) {
@@ -210,7 +211,7 @@ func NewCore(now int64, cfg CoreConfig) (*Core, error) {
 		return nil, err
 	}
 	if cfg.Meta == nil && !slices.Contains(cfg.Peers, cfg.ID) {
-		return nil, fmt.Errorf("replica: %w: %d is not among the first members %v, who could be asked what it has forgotten: it has to be added as a new member", ErrFilesGone, cfg.ID, cfg.Peers)
+		return nil, fmt.Errorf("replica: %w: %d is not among the initial members %v, so it cannot recover its state from them: it must be added as a new member", ErrFilesGone, cfg.ID, cfg.Peers)
 	}
 	cfg.Peers = slices.Clone(cfg.Peers)
 	slices.Sort(cfg.Peers)
@@ -226,7 +227,7 @@ func NewCore(now int64, cfg CoreConfig) (*Core, error) {
 		log:      &logView{log: cfg.Log},
 	}
 	c.log.snapshot = c.snapshotSource
-	// Whatever this replica promised before it stopped, it promised for no longer than this.
+	// Any promise that this replica made before it stopped expires by this time.
 	c.lease.promisedUntil = now + int64(cfg.Timing.Lease)
 	c.resetElection(now)
 	if cfg.Solitary {
@@ -245,18 +246,18 @@ func NewCore(now int64, cfg CoreConfig) (*Core, error) {
 	return c, nil
 }
 
-// enter makes the replica a member that takes part.
+// enter makes the replica a participating member.
 func (c *Core) enter(m Meta, hs raftpb.HardState) error {
 	c.recover = m.Recover
-	c.memory.setBack, c.memory.acked = m.SetBack && m.Recover != 0, maps.Clone(m.Acked)
+	c.memory.rolledBack, c.memory.acked = m.RolledBack && m.Recover != 0, maps.Clone(m.Acked)
 	c.conf, c.confIndex = m.Conf, m.ConfIndex
 	c.shownOut = c.conf.Out
 	c.log.hs, c.log.conf = hs, c.conf.raft()
 	c.applied = c.cfg.Applied
 	first := c.cfg.Log.FirstIndex()
 	if c.applied+1 < first || c.cfg.Invalid {
-		// The state machine holds nothing that the log continues. Take part in everything but
-		// applying and leading.
+		// The log does not continue from the state machine's state. Participate in everything
+		// except applying and leading.
 		c.install.needed = true
 	}
 	c.last = c.cfg.Log.LastIndex()
@@ -265,11 +266,11 @@ func (c *Core) enter(m Meta, hs raftpb.HardState) error {
 	if err != nil {
 		return fmt.Errorf("read the last term of the log: %w", err)
 	}
-	c.noteStable(term)
+	c.markStable(term)
 	rn, err := raft.NewRawNode(&raft.Config{
 		ID: c.cfg.ID,
-		// Raft's own clock ticks while this replica leads only: its election timeouts are drawn
-		// from a source that no seed controls, and it knows nothing of promises.
+		// Raft's own clock ticks only while this replica is the leader, because Raft's election
+		// timeouts use an unseeded random source and ignore promises.
 		ElectionTick:              c.cfg.Timing.ElectionTicks,
 		HeartbeatTick:             1,
 		Storage:                   c.log,
@@ -295,35 +296,35 @@ func (c *Core) enter(m Meta, hs raftpb.HardState) error {
 	return nil
 }
 
-// noteStable notes that the stable log ends in an entry of term.
-func (c *Core) noteStable(term uint64) {
+// markStable records that the stable log ends in an entry of term.
+func (c *Core) markStable(term uint64) {
 	if c.recover != 0 && term >= c.recover {
-		c.recover, c.memory.setBack = 0, false
+		c.recover, c.memory.rolledBack = 0, false
 	}
 }
 
-// setMembers caches what conf says.
+// setMembers updates the state that is derived from conf.
 func (c *Core) setMembers() {
 	c.voters = [2][]uint64{slices.Clone(c.conf.Voters), slices.Clone(c.conf.VotersOutgoing)}
 	m := slices.Concat(c.conf.Voters, c.conf.VotersOutgoing, c.conf.Learners, c.conf.LearnersNext)
 	slices.Sort(m)
 	c.members = slices.Compact(m)
 	c.confWrite = c.confIndex > 0
-	c.leaveUnspent()
+	c.skipReuse()
 	c.witnesses = slices.DeleteFunc(slices.Clone(c.members), func(id uint64) bool { return !IsWitness(id) })
 	for id := range c.gates {
 		if !slices.Contains(c.witnesses, id) {
 			delete(c.gates, id)
 		}
 	}
-	c.noteOut()
+	c.emitSyncEvents()
 	c.pair.whole, c.pair.without = c.pair.whole && c.inEveryMajority(), 0
 	// A lease counts the promises of the new voters only (DESIGN.md, "Membership").
 	c.lease.end = 0
 	c.renewLease()
 }
 
-// peer returns what is known of a member.
+// peer returns the record for a member, creating it if necessary.
 func (c *Core) peer(id uint64) *peer {
 	p := c.peers[id]
 	if p == nil {
@@ -333,12 +334,13 @@ func (c *Core) peer(id uint64) *peer {
 	return p
 }
 
-// known reports whether a message may come from id. That is any other node of the cluster, which
-// the transport has made sure of: a member may have been added by an entry that did not come here
-// yet, and a replica that joins hears of the group from whoever leads it.
-func (c *Core) known(id uint64) bool { return id != c.cfg.ID && id != 0 }
+// validSender reports whether a message from id is acceptable. Any other node of the cluster is,
+// and the transport has already verified that the sender is one. The sender may have been added by
+// an entry that has not arrived here yet, and a joining replica learns about the group from its
+// current leader.
+func (c *Core) validSender(id uint64) bool { return id != c.cfg.ID && id != 0 }
 
-// forgetPeers drops what was noted about those that are no members any more.
+// forgetPeers drops the records of former members.
 func (c *Core) forgetPeers() {
 	for id := range c.peers {
 		if !slices.Contains(c.members, id) && !slices.Contains(c.cfg.Peers, id) {
@@ -348,7 +350,8 @@ func (c *Core) forgetPeers() {
 	maps.DeleteFunc(c.memory.acked, func(id, _ uint64) bool { return !slices.Contains(c.members, id) })
 }
 
-// Tick tells the time. It should be called every Timing.Tick; a quiet member ignores some calls.
+// Tick advances the Core's time. It should be called every Timing.Tick; a quiescent member ignores
+// some calls.
 func (c *Core) Tick(now int64) {
 	passed, needed := c.countTick()
 	if !needed {
@@ -358,10 +361,10 @@ func (c *Core) Tick(now int64) {
 	late := now - c.lastTick
 	c.lastTick = now
 	if late > max(3, passed+1)*c.tick {
-		// This replica itself stood still. What was said meanwhile is still to be read: hear it
-		// before blaming the leader.
+		// This replica itself was stalled. Process the messages that arrived in the meantime before
+		// suspecting the leader.
 		c.election.campaignAt = max(c.election.campaignAt, now+3*c.tick)
-		c.disk.forgive(late)
+		c.disk.discount(late)
 	}
 	if c.rn == nil {
 		c.tickBlank()
@@ -374,7 +377,7 @@ func (c *Core) Tick(now int64) {
 		c.tickAcks()
 		c.rn.Tick()
 		c.sendCommits()
-		c.renewLease() // matters to a group of one only: others renew it with their answers
+		c.renewLease() // needed only in a group of one; otherwise heartbeat responses renew the lease
 		c.tickTransfer()
 		c.tickDisk()
 		c.tickStandIn()
@@ -386,13 +389,13 @@ func (c *Core) Tick(now int64) {
 		c.tickInstall()
 	}
 	c.after()
-	c.settle()
+	c.maybeQuiesce()
 }
 
-// Step takes a message from another replica. Messages that make no sense are dropped.
+// Step processes a message from another replica. Invalid messages are dropped.
 func (c *Core) Step(now int64, m Message) {
 	c.now = now
-	if m.To != c.cfg.ID || !c.known(m.From) {
+	if m.To != c.cfg.ID || !c.validSender(m.From) {
 		return
 	}
 	if IsWitness(m.From) && !c.admitWitness(&m) {
@@ -400,7 +403,7 @@ func (c *Core) Step(now int64, m Message) {
 	}
 	p := c.peer(m.From)
 	p.seen, p.gone = now, false
-	if c.shuns(&m) {
+	if c.ignores(&m) {
 		return
 	}
 	switch m.Type {
@@ -411,8 +414,8 @@ func (c *Core) Step(now int64, m Message) {
 	case MsgProbeReply:
 		c.stepProbeReply(&m)
 		return
-	case MsgSetBack:
-		c.stepSetBack(&m)
+	case MsgRolledBack:
+		c.stepRolledBack(&m)
 		return
 	}
 	p.blank = false
@@ -422,25 +425,25 @@ func (c *Core) Step(now int64, m Message) {
 	if c.admit(&m) {
 		c.step(m)
 	}
-	c.countDoubtful()
+	c.countSuspectVotes()
 	c.after()
 }
 
-// step hands a message to raft and notes what it tells about the leader.
+// step passes a message to Raft and records what the message reveals about the leader.
 func (c *Core) step(m Message) {
 	if c.answering(&m) {
 		return
 	}
 	vote := c.rn.BasicStatus().Vote
 	if err := c.rn.Step(m); err != nil {
-		c.cfg.Logger.Debug("raft ignores a message", "type", m.Type.String(), "from", m.From, "err", err)
+		c.cfg.Logger.Debug("Raft ignored a message", "type", m.Type.String(), "from", m.From, "err", err)
 		return
 	}
 	st := c.rn.BasicStatus()
 	switch m.Type {
 	case raftpb.MsgApp, raftpb.MsgHeartbeat, raftpb.MsgSnap:
 		if st.RaftState == raft.StateFollower && st.Term == m.Term && st.Lead == m.From {
-			c.hearLeader(&m)
+			c.onLeaderMessage(&m)
 		}
 	case raftpb.MsgVote:
 		if st.Vote == m.From && vote != m.From {
@@ -449,8 +452,8 @@ func (c *Core) step(m Message) {
 	}
 }
 
-// hearLeader notes a message of the leader that this replica follows.
-func (c *Core) hearLeader(m *Message) {
+// onLeaderMessage records a message from the leader that this replica follows.
+func (c *Core) onLeaderMessage(m *Message) {
 	c.election.gone, c.election.tries = false, 0
 	c.resetElection(c.now)
 	if m.Type == raftpb.MsgHeartbeat {
@@ -458,7 +461,7 @@ func (c *Core) hearLeader(m *Message) {
 	}
 }
 
-// admit decides whether raft may see a message.
+// admit reports whether a message may be passed to Raft.
 func (c *Core) admit(m *Message) bool {
 	switch m.Type {
 	case raftpb.MsgApp:
@@ -466,21 +469,22 @@ func (c *Core) admit(m *Message) bool {
 		return !c.contradicts(m)
 	case raftpb.MsgAppResp:
 		c.noteAck(m)
-		// Raft makes a leader of an earlier term step down by an acknowledgement of nothing. One
-		// that is elected in the very term of it would take the follower's log for empty.
+		// Raft sends an empty acknowledgement to make the leader of an earlier term step down. If
+		// that member is then elected in the acknowledgement's term, it would conclude that the
+		// follower's log is empty.
 		return m.Reject || m.Index > 0 || m.Term != c.state.term
 	case raftpb.MsgVoteResp, raftpb.MsgPreVoteResp:
-		c.noteAnswer(m)
+		c.trackAnswer(m)
 		c.learnCommit(m)
 		return c.admitBallot(m)
 	case raftpb.MsgHeartbeat:
-		// A leader of this term that believes in more than there is knew this replica before it
-		// lost its disk, or was set back. One of an earlier term has to hear of this term, which
-		// makes it step down and forget what it knew (DESIGN.md, "A blank replica").
+		// A leader of this term whose commit index is beyond this log knew this replica before it
+		// lost its disk or was rolled back. A leader of an earlier term must learn about this term,
+		// so that it steps down and discards its stale progress (DESIGN.md, "A blank replica").
 		if m.Commit <= c.last || m.Term < c.state.term {
 			return true
 		}
-		c.noteSetBack(m.Term)
+		c.markRolledBack(m.Term)
 		return false
 	case raftpb.MsgHeartbeatResp:
 		c.takeEcho(m)
@@ -490,26 +494,27 @@ func (c *Core) admit(m *Message) bool {
 		c.learnCommit(m)
 		return c.admitVote(m)
 	case raftpb.MsgTimeoutNow:
-		// Only the leader that this replica follows, in its term, and heard of since it started
-		// (DESIGN.md, "A late MsgTimeoutNow").
+		// Accept this only from the leader that this replica follows, in that leader's term, and
+		// only if the leader has been seen since this replica started (DESIGN.md, "A late
+		// MsgTimeoutNow").
 		if m.From != c.state.lead || m.Term != c.state.term || !c.mayLead() || c.install.needed || c.diskHangs() {
 			return false
 		}
 		c.learnResigned(m)
 		return true
 	}
-	return false // MsgSnap comes by BeginInstall; others are not for the network
+	return false // MsgSnap arrives through BeginInstall; the other types are local
 }
 
-// after notices what has changed and brings Serving up to date.
+// after detects state changes and brings Serving up to date.
 func (c *Core) after() {
-	c.stir()
+	c.unquiesce()
 	st := c.rn.BasicStatus()
 	now := state{role: st.RaftState, term: st.Term, lead: st.Lead}
 	was := c.state
 	c.state = now
 	if now != was {
-		c.leaveUnspent()
+		c.skipReuse()
 	}
 	if was.lead != 0 && was.lead != now.lead && was.lead != c.cfg.ID {
 		c.election.lost = was.lead
@@ -526,27 +531,27 @@ func (c *Core) after() {
 		}
 		c.out.Events = append(c.out.Events, Event{Kind: LeaderChanged, Term: now.term, Leader: MemberID(now.lead)})
 	}
-	c.noteServing()
+	c.emitServingEvents()
 	c.collect()
 }
 
-// startTerm begins this replica's leadership.
+// startTerm initializes this replica's leadership.
 func (c *Core) startTerm() {
 	for _, p := range c.peers {
 		p.echo, p.sent, p.passed, p.commit, p.bundle = 0, 0, 0, nil, bundle{}
 	}
-	c.proposedBytes, c.pace = 0, newPace(min(2*c.cfg.MessageBytes, c.cfg.InflightBytes), c.cfg.InflightBytes)
+	c.proposedBytes, c.flowControl = 0, newFlowControl(min(2*c.cfg.MessageBytes, c.cfg.InflightBytes), c.cfg.InflightBytes)
 	if c.resigned.term+1 != c.state.term {
-		c.resigned = resignation{} // this lead is not by anybody's resignation
+		c.resigned = resignation{} // this leadership did not result from a resignation
 	}
-	c.lease.firstOwn = c.last + 1 // the empty entry that raft has just appended
+	c.lease.firstOwn = c.last + 1 // the empty entry that Raft has just appended
 	c.lease.released = false
 	c.lease.end = 0
 	c.transfer = transfer{err: c.transfer.err}
 	c.election.deferred, c.election.tries = nil, 0
 	c.pair.resumed = true
 	c.startSync()
-	c.rn.Tick() // heartbeats at once: the lease begins with them
+	c.rn.Tick() // send heartbeats immediately, because they start the lease
 	c.renewLease()
 }
 
@@ -562,16 +567,16 @@ func (c *Core) endTerm() {
 	c.resetElection(c.now)
 }
 
-// mayLead reports whether this replica may campaign at all. One whose state machine is invalid may,
-// as the last to try: it may be the only one that has the newest entries. It never serves, and
-// hands over as soon as somebody else has them (tickStandIn).
+// mayLead reports whether this replica may campaign at all. A replica with an invalid state machine
+// may campaign, after all others, because it may be the only member with the newest entries. It
+// never serves, and transfers leadership as soon as another member has those entries (tickStandIn).
 func (c *Core) mayLead() bool {
 	return c.rn != nil && c.recover == 0 && !c.install.active && !IsWitness(c.cfg.ID) && !c.waits()
 }
 
-// Propose appends data to the log as one entry each, and returns how many of them it took: fewer
-// when too many bytes are under way. An entry that was taken may still be lost when this replica
-// stops leading (LeaderLost). The slices belong to the log from then on.
+// Propose appends each element of data to the log as one entry, and returns how many it accepted.
+// It accepts fewer than all when too many bytes are in flight. An accepted entry may still be lost
+// if this replica loses leadership (LeaderLost). The log takes ownership of the slices.
 func (c *Core) Propose(now int64, data [][]byte) (int, error) {
 	c.now = now
 	if c.rn == nil || c.state.role != raft.StateLeader || !c.lease.ready {
@@ -581,7 +586,7 @@ func (c *Core) Propose(now int64, data [][]byte) (int, error) {
 		return 0, ErrTransferring
 	}
 	taken := 0
-	for taken < len(data) && c.pace.admits(c.proposedBytes, len(data[taken])) {
+	for taken < len(data) && c.flowControl.admits(c.proposedBytes, len(data[taken])) {
 		n, size := 0, uint64(0)
 		for _, d := range data[taken:] {
 			if n > 0 && size+uint64(len(d)) > c.cfg.MessageBytes {
@@ -595,23 +600,24 @@ func (c *Core) Propose(now int64, data [][]byte) (int, error) {
 			entries[i].Data = d
 		}
 		if err := c.rn.Step(Message{Type: raftpb.MsgProp, From: c.cfg.ID, Entries: entries}); err != nil {
-			break // raft's own limit: try again when something was applied
+			break // Raft's own limit; retry after more entries are applied
 		}
 		c.proposedBytes += size
 		taken += n
-		c.pace.proposed(now, c.proposedBytes)
+		c.flowControl.proposed(now, c.proposedBytes)
 	}
 	c.computeSums(data[:taken])
 	c.after()
 	return taken, nil
 }
 
-// admits reports whether Propose takes an entry of that size after so many bytes of others.
+// admits reports whether Propose would accept an entry of the given size after others bytes of
+// other entries.
 func (c *Core) admits(others uint64, size int) bool {
-	return c.leads() && !c.transfer.active && c.pace.admits(c.proposedBytes+others, size)
+	return c.leads() && !c.transfer.active && c.flowControl.admits(c.proposedBytes+others, size)
 }
 
-// ProposeConfChange proposes a change of the membership.
+// ProposeConfChange proposes a membership change.
 func (c *Core) ProposeConfChange(now int64, cc raftpb.ConfChangeV2) error {
 	c.now = now
 	if !c.leads() || c.pair.without != 0 {
@@ -621,13 +627,13 @@ func (c *Core) ProposeConfChange(now int64, cc raftpb.ConfChangeV2) error {
 		return ErrTransferring
 	}
 	if err := c.rn.ProposeConfChange(cc); err != nil {
-		return fmt.Errorf("propose a change of membership: %w", err)
+		return fmt.Errorf("propose a membership change: %w", err)
 	}
 	c.after()
 	return nil
 }
 
-// Unreachable notes that messages to a member were lost.
+// Unreachable records that messages to a member were lost.
 func (c *Core) Unreachable(now int64, id uint64) {
 	c.now = now
 	if c.rn != nil {
@@ -636,8 +642,8 @@ func (c *Core) Unreachable(now int64, id uint64) {
 	}
 }
 
-// SetReport sets what the leader gets to know of this replica with its heartbeats (Status.Peers);
-// at most MaxReportBytes.
+// SetReport sets the report that this replica sends to the leader in heartbeat responses
+// (Status.Peers). It is truncated to MaxReportBytes.
 func (c *Core) SetReport(b []byte) { c.report = slices.Clone(b[:min(len(b), MaxReportBytes)]) }
 
 func hashMembers(ids []uint64) uint64 {

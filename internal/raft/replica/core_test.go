@@ -9,7 +9,7 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 )
 
-// calm is a group that came up without any misfortune.
+// calm returns a group that started without any faults.
 func calm(t *testing.T, seed uint64, n int) *sim {
 	t.Helper()
 	s := newSim(t, seed, n)
@@ -29,14 +29,14 @@ func (s *sim) mustPropose() {
 	}
 }
 
-// TestDisksGone empties disks: a group continues if most members have what they had, and otherwise
-// nobody starts again, whatever the others' logs say.
+// TestDisksGone wipes disks. The group continues if a majority of members are intact. Otherwise no
+// wiped member rejoins, regardless of the other members' logs.
 func TestDisksGone(t *testing.T) {
 	for _, tt := range []struct {
 		name    string
 		members int
 		gone    int
-		behind  bool // those that keep their disks never got an entry
+		behind  bool // the members that keep their disks never received an entry
 		goes    bool
 	}{
 		{"the only one", 1, 1, false, false},
@@ -77,8 +77,8 @@ func TestDisksGone(t *testing.T) {
 				t.Fatalf("somebody leads: %v", goes)
 			}
 			for _, n := range s.nodes[:tt.gone] {
-				// It has promised nothing without its files: they are as good as ever if they are
-				// found.
+				// The member has promised nothing without its files, so they are still valid if
+				// they reappear.
 				if st := n.core.Status(n.clock()); !tt.goes && st.Role != RoleBlank {
 					t.Errorf("node %d takes part: %+v", n.id, st)
 				}
@@ -90,8 +90,8 @@ func TestDisksGone(t *testing.T) {
 	}
 }
 
-// TestDisksGoneOneByOne empties the two disks that have an entry, one after the other, the second
-// before the first has it again: the third, which never had it, is not enough.
+// TestDisksGoneOneByOne wipes the two disks that hold an entry, the second before the first has
+// recovered the entry. The third member, which never had the entry, is not enough.
 func TestDisksGoneOneByOne(t *testing.T) {
 	s := newSim(t, 1, 3)
 	cut := func(third bool) {
@@ -106,7 +106,7 @@ func TestDisksGoneOneByOne(t *testing.T) {
 	}
 	s.mustPropose()
 	first, second := s.byID[1], s.byID[2]
-	// The first asks all others, and gets no more than their answers.
+	// The first member probes all others, and receives nothing but their replies.
 	cut(false)
 	second.crash()
 	first.wipe()
@@ -125,7 +125,7 @@ func TestDisksGoneOneByOne(t *testing.T) {
 	if s.until(5*time.Second, func() bool { return s.leader() != nil }) {
 		t.Fatalf("node %d leads without the entry", s.leader().id)
 	}
-	// The files of the second are found: it has taken no part without them.
+	// The second member's files reappear. It has not participated without them.
 	if st := second.core.Status(second.clock()); st.Role != RoleBlank {
 		t.Fatalf("the second takes part while the first has not got back its data: %+v", st)
 	}
@@ -203,7 +203,7 @@ func TestTransferThatFailsEndsTheTerm(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	// The successor never hears of it.
+	// The successor never learns of the transfer.
 	s.isolate2(to)
 	l.core.Take()
 	s.until(time.Second, func() bool {
@@ -226,7 +226,7 @@ func (s *sim) isolate2(id uint64) {
 	}
 }
 
-// A MsgTimeoutNow that was on its way for long must not make anyone campaign.
+// A long-delayed MsgTimeoutNow must not trigger a campaign.
 func TestLateTimeoutNowIsDropped(t *testing.T) {
 	s := calm(t, 5, 3)
 	l := s.leader()
@@ -255,7 +255,7 @@ func TestLeaseLapsesAndReturnsWithinATerm(t *testing.T) {
 	if !s.until(200*time.Millisecond, func() bool { return s.leader() == l }) || l.core.state.term != term {
 		t.Fatalf("the lease did not come back in term %d", term)
 	}
-	// The events are consumed by flush; the state that makes them is what is left.
+	// flush consumes the events, so check the state that produces them.
 	if !l.core.lease.ready || l.core.lease.lapsed {
 		t.Error("LeaseRegained was not sent")
 	}
@@ -267,7 +267,7 @@ func TestEventsOfOneLeadership(t *testing.T) {
 	c := l.core
 	last := c.lease.end
 	c.Tick(last + 1)
-	c.stepUp()
+	c.stepDown()
 	var kinds []EventKind
 	for _, e := range c.Take().Events {
 		if e.Kind != LeaderChanged {
@@ -288,7 +288,8 @@ func TestPromiseKeepsOthersOut(t *testing.T) {
 	if f.core.state.term != l.core.state.term {
 		t.Fatal("a promised follower hears a candidate")
 	}
-	// It is heard once the promise has run out and the leader was not heard of again.
+	// The request is processed once the promise has expired without further contact from the
+	// leader.
 	f.core.Take()
 	f.core.Tick(f.core.lease.promisedUntil)
 	if f.core.state.term != vote.Term {
@@ -296,7 +297,7 @@ func TestPromiseKeepsOthersOut(t *testing.T) {
 	}
 }
 
-func TestBootReplicaKeepsQuietForALease(t *testing.T) {
+func TestStartedReplicaWaitsOneLease(t *testing.T) {
 	s := calm(t, 9, 3)
 	l := s.leader()
 	f, o := s.nodes[l.id%3], s.nodes[(l.id+1)%3]
@@ -309,7 +310,7 @@ func TestBootReplicaKeepsQuietForALease(t *testing.T) {
 	}
 }
 
-func TestPromiseIsNoLongerThanARestartKeeps(t *testing.T) {
+func TestPromiseIsBoundedByOwnLease(t *testing.T) {
 	s := calm(t, 10, 3)
 	c := s.leader().core
 	ctx := c.heartbeatContext()
@@ -359,7 +360,7 @@ func TestMembershipChangesAndSurvivesRestarts(t *testing.T) {
 	s.mustPropose()
 }
 
-func TestTimingMustFit(t *testing.T) {
+func TestTimingValidation(t *testing.T) {
 	bad := []Timing{
 		{Tick: 20 * time.Millisecond, ElectionTicks: 10, Lease: 200 * time.Millisecond},
 		{Tick: 20 * time.Millisecond, ElectionTicks: 10, Lease: 60 * time.Millisecond, Drift: 10 * time.Millisecond},
@@ -375,7 +376,7 @@ func TestTimingMustFit(t *testing.T) {
 	}
 }
 
-func TestStrangeMessagesAreNotHeard(t *testing.T) {
+func TestInvalidMessagesAreIgnored(t *testing.T) {
 	s := calm(t, 12, 3)
 	c := s.nodes[0].core
 	before := c.state

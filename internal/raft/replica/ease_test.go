@@ -6,8 +6,8 @@ import (
 	"time"
 )
 
-// TestAtEase: only a follower that keeps up may take its time.
-func TestAtEase(t *testing.T) {
+// TestCanApplySlowly checks that only a follower that keeps up may apply slowly.
+func TestCanApplySlowly(t *testing.T) {
 	checkGoroutines(t)
 	c := newCluster(t, 3, steady)
 	l := c.mustDo(c.leader(), 100)
@@ -15,21 +15,21 @@ func TestAtEase(t *testing.T) {
 	f := c.nodes[l.id%3+1]
 	becomes := func(when string, want bool) {
 		t.Helper()
-		for deadline := time.Now().Add(10 * time.Second); f.replica.AtEase() != want; time.Sleep(time.Millisecond) {
+		for deadline := time.Now().Add(10 * time.Second); f.replica.CanApplySlowly() != want; time.Sleep(time.Millisecond) {
 			if time.Now().After(deadline) {
 				t.Fatal("not so: " + when)
 			}
 		}
 	}
 	becomes("a follower that has applied everything is at ease", true)
-	if l.replica.AtEase() && l.replica.Serving() {
+	if l.replica.CanApplySlowly() && l.replica.Serving() {
 		t.Error("the leader is at ease")
 	}
 
-	f.sm.mu.Lock() // and so it applies nothing
+	f.sm.mu.Lock() // blocks applying
 	release := sync.OnceFunc(f.sm.mu.Unlock)
 	defer release()
-	for range easyEntries + 1 {
+	for range maxApplyBacklog + 1 {
 		l = c.mustDo(l, 100)
 	}
 	becomes("one that lags is not", false)

@@ -7,38 +7,38 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 )
 
-// election decides when this replica campaigns and which campaigns it hears.
+// election decides when this replica campaigns and which vote requests it processes.
 type election struct {
-	// campaignAt is when this replica campaigns if it hears of no leader before.
+	// campaignAt is when this replica campaigns unless a leader contacts it first.
 	campaignAt int64
-	// tries counts the campaigns since a leader was heard of.
+	// tries counts the campaigns since the last contact with a leader.
 	tries int
-	// gone: the leader's process is known to be dead, so campaignAt is not waited for, only the
-	// promise.
+	// gone means that the leader's process is known to be dead, so this replica waits only for its
+	// promise to expire and not for campaignAt.
 	gone bool
-	// spared: heartbeats come at some ticks only, see lull.
-	spared bool
-	// lost is the last leader but this replica that is not followed any more.
+	// sparse means that heartbeats arrive only on some ticks; see quiescence.
+	sparse bool
+	// lost is the most recent former leader, other than this replica.
 	lost uint64
-	// deferred are requests for a vote that came while a promise to another forbade to hear them;
-	// at most one of each member.
+	// deferred holds the vote requests that arrived while a promise to another member was in force,
+	// at most one per member.
 	deferred []Message
-	// unanswered are this candidate's requests for votes that have left and got no answer; they
-	// leave again at askAt.
+	// unanswered holds this candidate's vote requests that were sent but not answered. They are
+	// resent at askAt.
 	unanswered []Message
 	askAt      int64
 }
 
-// campaignTransfer is the context of a MsgVote whose sender was told by the leader to take over
-// (raft's campaignTransfer).
+// campaignTransfer is the context of a MsgVote whose sender the leader asked to take over (Raft's
+// campaignTransfer).
 const campaignTransfer = "CampaignTransfer"
 
-// maxSpread bounds how often the random part of the wait for a leader is doubled.
+// maxSpread is the maximum number of times that the random part of the election timeout is doubled.
 const maxSpread = 4
 
-// resetElection starts the wait for a leader again. Where elections fail it grows, above all its
-// random part: a vote takes a write, and on a disk that takes longer for it than the others wait,
-// each candidate would be followed by the next before it has its votes.
+// resetElection restarts the election timer. The timeout, especially its random part, grows after
+// failed elections. A vote requires a disk write, and if that write takes longer than the timeout,
+// each candidate would be superseded by the next before it collects its votes.
 func (c *Core) resetElection(now int64) {
 	e := int64(c.cfg.Timing.ElectionTicks)
 	failed := min(max(c.election.tries-1, 0), maxSpread)
@@ -49,36 +49,36 @@ func (c *Core) resetElection(now int64) {
 	c.election.campaignAt = now + (e+c.rng.Int64N(spread+1))*c.tick
 }
 
-// tickElection campaigns when it is time to, and hears the candidates that had to wait.
+// tickElection processes deferred vote requests and campaigns when the election timer expires.
 func (c *Core) tickElection() {
 	if c.now < c.lease.promisedUntil && c.lease.promisedTo != c.cfg.ID {
 		return
 	}
 	for _, m := range c.takeDeferred() {
-		c.hearVote(m)
+		c.stepDeferredVote(m)
 	}
 	due := c.election.campaignAt
 	if c.election.gone {
 		due = min(due, c.lease.promisedUntil+c.stagger())
 	}
 	if c.disk.took >= c.tick {
-		due += min(2*c.disk.took, 2*c.electionTimeout()) // whose disk is faster goes first
+		due += min(2*c.disk.took, 2*c.electionTimeout()) // members with faster disks go first
 	}
-	last := c.install.needed || c.reluctant
+	last := c.install.needed || c.lowPriority
 	if last {
-		due += 2 * c.electionTimeout() // whoever can serve, and is meant to, goes first
+		due += 2 * c.electionTimeout() // members that can serve and have normal priority go first
 	}
 	switch {
 	case !c.mayLead() || !c.inVoters(c.cfg.ID) || c.diskHangs():
 	case c.now >= due:
 		c.campaign()
 	case !last:
-		c.askAgain()
+		c.resendRequests()
 	}
 }
 
-// noteRequest keeps m, which leaves now, if it asks for a vote in the present campaign.
-func (c *Core) noteRequest(m *Message) {
+// trackRequest remembers the outgoing message m if it requests a vote in the current campaign.
+func (c *Core) trackRequest(m *Message) {
 	if !c.campaignsWith(m) {
 		return
 	}
@@ -87,16 +87,16 @@ func (c *Core) noteRequest(m *Message) {
 	e.askAt = c.now + c.electionTimeout()/2
 }
 
-// noteAnswer forgets the request that m answers.
-func (c *Core) noteAnswer(m *Message) {
+// trackAnswer forgets the request that m answers.
+func (c *Core) trackAnswer(m *Message) {
 	c.election.unanswered = slices.DeleteFunc(c.election.unanswered, func(u Message) bool {
 		return u.To == m.From && (u.Type == raftpb.MsgVote) == (m.Type == raftpb.MsgVoteResp)
 	})
 }
 
-// askAgain repeats the requests that got no answer. Raft leaves that to the next campaign, which is
-// seconds away once several have failed.
-func (c *Core) askAgain() {
+// resendRequests resends unanswered vote requests. Raft would wait for the next campaign, which is
+// seconds away after several failed elections.
+func (c *Core) resendRequests() {
 	e := &c.election
 	if c.now < e.askAt {
 		return
@@ -107,14 +107,14 @@ func (c *Core) askAgain() {
 	}
 }
 
-// voteRequest tells a candidate's requests apart.
+// voteRequest identifies one of a candidate's requests.
 type voteRequest struct {
 	kind raftpb.MessageType
 	term uint64
 }
 
-// answering reports whether m repeats a request for a vote whose answer may wait for the disk.
-// Another answer would only queue behind it.
+// answering reports whether m repeats a vote request whose response may be waiting for the disk. A
+// second response would only queue behind the first.
 func (c *Core) answering(m *Message) bool {
 	if m.Type != raftpb.MsgVote && m.Type != raftpb.MsgPreVote {
 		return false
@@ -125,7 +125,7 @@ func (c *Core) answering(m *Message) bool {
 	return again && c.disk.appends.works > 0
 }
 
-// campaignsWith reports whether m is a request whose answer this replica waits for.
+// campaignsWith reports whether m is a vote request of this replica's current campaign.
 func (c *Core) campaignsWith(m *Message) bool {
 	return m.Type == raftpb.MsgPreVote && c.state.role == raft.StatePreCandidate && m.Term == c.state.term+1 ||
 		m.Type == raftpb.MsgVote && c.state.role == raft.StateCandidate && m.Term == c.state.term
@@ -136,20 +136,20 @@ func (c *Core) campaign() {
 	c.election.tries++
 	c.forgetBallots()
 	c.resetElection(c.now)
-	// Raft does not campaign before it has applied the changes of membership that are committed: it
-	// answers nothing then, and we try again later.
+	// Raft silently declines to campaign until it has applied all committed membership changes. In
+	// that case this replica tries again later.
 	if err := c.rn.Campaign(); err != nil {
 		c.cfg.Logger.Warn("cannot campaign", "err", err)
 	}
 }
 
-// SetReluctant tells whether this replica should rather not lead, as one on a node in standby: then
-// it campaigns later than the others, and a leader that hands over to whoever is best does not pick
-// it.
-func (c *Core) SetReluctant(reluctant bool) { c.reluctant = reluctant }
+// SetLowPriority sets whether this replica has low election priority, as on a node in standby. It
+// then campaigns later than the others, and is not chosen for a leadership transfer that names no
+// target.
+func (c *Core) SetLowPriority(lowPriority bool) { c.lowPriority = lowPriority }
 
-// stagger keeps the followers of a dead leader from campaigning at the same moment: they go in the
-// order of their numbers, two ticks apart.
+// stagger returns a delay that keeps the followers of a dead leader from campaigning
+// simultaneously. They campaign in order of ID, two ticks apart.
 func (c *Core) stagger() int64 {
 	rank := int64(0)
 	for _, id := range c.members {
@@ -157,14 +157,15 @@ func (c *Core) stagger() int64 {
 			rank++
 		}
 	}
-	if rank > 0 && c.election.spared {
-		return (rank*2 + leaderStride) * c.tick // who goes first may have promised so much later
+	if rank > 0 && c.election.sparse {
+		return (rank*2 + leaderStride) * c.tick // the first member's promise may expire this much later
 	}
 	return rank * 2 * c.tick
 }
 
-// PeerGone tells that a member's process is known to be dead: its connections closed and a new one
-// was refused. If it was the leader, this replica campaigns as soon as its promise has run out.
+// PeerGone reports that a member's process is known to be dead: its connections closed and a new
+// connection was refused. If that member was the leader, this replica campaigns as soon as its
+// promise expires.
 func (c *Core) PeerGone(now int64, id uint64) {
 	c.now = now
 	if c.rn == nil {
@@ -179,15 +180,15 @@ func (c *Core) PeerGone(now int64, id uint64) {
 	c.after()
 }
 
-// admitVote decides whether a request for a vote may be heard now. A promise to another than the
-// candidate defers it; a candidate that the leader itself has chosen is heard at once, because that
-// leader has given up its lease (DESIGN.md, "Handing over").
+// admitVote reports whether a vote request may be processed now. A promise to a member other than
+// the candidate defers the request. A candidate chosen by the leader is processed immediately,
+// because that leader has released its lease (DESIGN.md, "Handing over").
 func (c *Core) admitVote(m *Message) bool {
 	if m.Index < c.memory.acked[m.From] {
-		c.tellSetBack(m.From)
+		c.sendRolledBack(m.From)
 	}
-	if c.recover != 0 && !c.memory.setBack && !c.onlyOther(m.From) {
-		return false // a vote or an acknowledgement that this replica forgot may count already
+	if c.recover != 0 && !c.memory.rolledBack && !c.onlyOther(m.From) {
+		return false // a vote or acknowledgement that this replica has forgotten may already have been counted
 	}
 	if string(m.Context) == campaignTransfer && m.Type == raftpb.MsgVote {
 		return true
@@ -201,21 +202,23 @@ func (c *Core) admitVote(m *Message) bool {
 	return true
 }
 
-// tellCommit adds to a request for a vote, or to the refusal of one, what this replica knows to be
-// committed: the index as Commit, its term as RejectHint, neither of which raft uses there.
-func (c *Core) tellCommit(m *Message) {
+// attachCommit adds this replica's commit position to a vote request or vote rejection: the index
+// in Commit and its term in RejectHint. Raft uses neither field in those messages.
+func (c *Core) attachCommit(m *Message) {
 	commit := c.rn.BasicStatus().Commit
 	if term, err := c.log.Term(commit); err == nil {
 		m.Commit, m.RejectHint = commit, term
 	}
 }
 
-// learnCommit takes what tellCommit tells. A replica may have been made a voter by an entry that it
-// has, and that it does not know to be committed; the leader that knew was the only voter before,
-// and died with less in its log than it had sent. Then this replica gives it no vote, rightly, and
-// does not campaign itself until it knows that it is a voter. Or a candidate has become the only
-// voter by such an entry, and asks one for its vote that has none any more and more in its log: the
-// refusal tells it.
+// learnCommit consumes the commit position added by attachCommit. This resolves two deadlocks:
+//
+//   - This replica became a voter through an entry that it has but does not know to be committed.
+//     The leader, previously the only voter, died with fewer entries in its log than it had sent.
+//     This replica rightly denies it a vote, but does not campaign until it knows that it is a
+//     voter.
+//   - A candidate became the only voter through such an entry, and requests a vote from a former
+//     voter with a longer log. The rejection informs it of the commit.
 func (c *Core) learnCommit(m *Message) {
 	index, term := m.Commit, m.RejectHint
 	m.Commit, m.RejectHint = 0, 0
@@ -225,25 +228,27 @@ func (c *Core) learnCommit(m *Message) {
 	if own, err := c.log.Term(index); err != nil || own != term {
 		return
 	}
-	// Raft takes it from the leader of the term, which it is told to forget again.
+	// Raft accepts a commit index only from the leader of the term, so pose as one and then make
+	// Raft forget it.
 	told := Message{Type: raftpb.MsgApp, From: m.From, To: c.cfg.ID, Term: c.state.term, Index: index, LogTerm: term, Commit: index}
 	if err := c.rn.Step(told); err != nil {
-		c.cfg.Logger.Debug("raft ignores what is committed", "from", m.From, "err", err)
+		c.cfg.Logger.Debug("Raft ignored a commit index", "from", m.From, "err", err)
 	}
 	_ = c.rn.ForgetLeader()
 }
 
-// onlyOther reports whether the group is this replica and id. Then id has all that is committed,
-// because that took both, and may lead with the vote of a replica that forgot everything.
+// onlyOther reports whether the voters are exactly this replica and id. In that case id has all
+// committed entries, because every commit required both, and may be elected with the vote of a
+// replica that has lost its state.
 func (c *Core) onlyOther(id uint64) bool {
 	return len(c.voters[0]) == 2 && len(c.voters[1]) == 0 && c.inVoters(id) && c.inVoters(c.cfg.ID)
 }
 
-// forgetLeader lets raft hear a vote request although it still believes in a leader: raft's own
-// idea of a lease counts ticks, and the promise that stands in its place has run out.
+// forgetLeader lets Raft process a vote request even though it still believes in a leader. Raft's
+// own lease counts ticks, and the promise that replaces it has expired.
 func (c *Core) forgetLeader(m *Message) {
 	if c.state.role == raft.StateFollower && c.state.lead != 0 && m.Term > c.state.term {
-		_ = c.rn.ForgetLeader() // fails with lease-based ReadIndex only, which is off
+		_ = c.rn.ForgetLeader() // fails only with lease-based ReadIndex, which is disabled
 	}
 }
 
@@ -253,8 +258,8 @@ func (c *Core) takeDeferred() []Message {
 	return d
 }
 
-// hearVote steps a request that was deferred.
-func (c *Core) hearVote(m Message) {
+// stepDeferredVote processes a deferred vote request.
+func (c *Core) stepDeferredVote(m Message) {
 	c.forgetLeader(&m)
 	c.step(m)
 }

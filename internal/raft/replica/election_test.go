@@ -7,8 +7,8 @@ import (
 	"go.etcd.io/raft/v3"
 )
 
-// TestLostRequestsForVotes: after many failed elections the next is up to two seconds away. A group
-// whose network is back does not wait for it.
+// TestLostRequestsForVotes checks that a group whose network recovers does not wait for the next
+// election, which is up to two seconds away after many failures.
 func TestLostRequestsForVotes(t *testing.T) {
 	for name, role := range map[string]raft.StateType{"pre-vote": raft.StatePreCandidate, "vote": raft.StateCandidate} {
 		t.Run(name, func(t *testing.T) {

@@ -5,17 +5,18 @@ import (
 	"time"
 )
 
-// SimGroup is the simulation of a group of two under load, for tests with packages above this one.
+// SimGroup simulates a group of two under load, for tests that involve higher-level packages.
 type SimGroup struct{ s *sim }
 
-// NewSimGroup returns one whose members, 1 and 2, are about to start.
+// NewSimGroup returns a SimGroup whose members, 1 and 2, are about to start.
 func NewSimGroup(t testing.TB, seed uint64) SimGroup {
 	s := newSim(t, seed, 2)
 	s.drop, s.dup, s.slow = 0.02, 0.02, 0.005
 	return SimGroup{s}
 }
 
-// Run lets time pass, in which the leader gives both members a vote, as that of a node does.
+// Run advances time by d. Meanwhile the leader makes both members voters, as it does on a real
+// node.
 func (g SimGroup) Run(d time.Duration) {
 	s := g.s
 	s.want = s.first
@@ -31,13 +32,13 @@ func (g SimGroup) Run(d time.Duration) {
 	s.run(d)
 }
 
-// Settle wants the members to agree on all that was acknowledged.
+// Settle requires the members to agree on everything that was acknowledged.
 func (g SimGroup) Settle() { g.s.settle() }
 
-// Member returns one of the two.
+// Member returns one of the two members.
 func (g SimGroup) Member(id uint64) SimMember { return SimMember{g.s.byID[id]} }
 
-// SimMember is a member, through all its lives.
+// SimMember is a simulated member. It remains valid across restarts.
 type SimMember struct{ n *simNode }
 
 func (m SimMember) Start()                 { m.n.start() }
@@ -47,15 +48,15 @@ func (m SimMember) Mute(mute bool)         { m.n.s.cut[[2]uint64{m.n.id, 3 - m.n
 func (m SimMember) PairStatus() PairStatus { return m.n.core.PairStatus(m.n.clock()) }
 func (m SimMember) Redeem(v Voucher) bool  { return m.n.core.Redeem(v) }
 func (m SimMember) Hang(hangs bool)        { m.n.hangs = hangs }
-func (m SimMember) Doubt()                 { m.n.core.Doubt() }
+func (m SimMember) RevokeVouchers()        { m.n.core.RevokeVouchers() }
 func (m SimMember) Resume()                { m.n.core.Resume() }
 
-// Presume has the member take itself for whole without a voucher.
+// Presume makes the member assume that it is complete without a voucher.
 func (m SimMember) Presume() { m.n.core.pair = pairing{whole: true} }
 
-func (m SimMember) GoOnAlone() bool {
+func (m SimMember) ContinueAlone() bool {
 	defer m.n.flush()
-	return m.n.core.GoOnAlone(m.n.clock())
+	return m.n.core.ContinueAlone(m.n.clock())
 }
 
 func (m SimMember) ServingTerm() uint64 {

@@ -20,7 +20,7 @@ import (
 
 var quiet = slog.New(slog.DiscardHandler)
 
-// memLog is a Log in memory: what Append was given is there and durable.
+// memLog is an in-memory Log. Everything appended counts as durable.
 type memLog struct {
 	mu      sync.RWMutex
 	hs      raftpb.HardState
@@ -166,15 +166,15 @@ func (s *memMeta) Save(m *Meta) error {
 	return nil
 }
 
-// toySM is a state machine whose state is a hash of all entries and a map of the last values of
-// keys. A crash takes it back to the last checkpoint, or to anything since.
+// toySM is a state machine whose state is a hash of all entries and a map of the last value of each
+// key. A crash reverts it to the last checkpoint or any later point.
 type toySM struct {
 	mu      sync.Mutex
 	state   toyState
 	durable toyState
-	// replay is from where entries must be seen by Redo after a crash.
+	// redone tracks the entries that Redo must see after a crash.
 	redone  int
-	padding int // bytes of ballast in a snapshot
+	padding int // bytes of padding in a snapshot
 	failing error
 }
 
@@ -256,7 +256,7 @@ func (s toySnapshot) WriteTo(w io.Writer) (int64, error) {
 	return int64(n), err
 }
 
-func (s *toySM) Snapshot(uint64) (Snapshot, error) {
+func (s *toySM) Image(uint64) (Snapshot, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return toySnapshot{s.state.clone(), s.padding}, nil

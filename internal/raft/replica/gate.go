@@ -9,12 +9,12 @@ import (
 	"go.etcd.io/raft/v3/tracker"
 )
 
-// gate holds back what a leader sends to a witness until this replica's disk and all data members
-// that are in sync have it (DESIGN.md, "The witness"): MsgApps, in the order in which
-// raft sent them.
+// gate holds back a leader's MsgApps to a witness until the leader's disk and all in-sync data
+// members have the entries (DESIGN.md, "The witness"). It keeps them in the order in which Raft
+// sent them.
 type gate []Message
 
-// emit puts a message of raft's on its way.
+// emit routes an outgoing Raft message.
 func (c *Core) emit(m Message) {
 	if m.Type == raftpb.MsgApp && IsWitness(m.To) {
 		c.hold(m)
@@ -24,12 +24,12 @@ func (c *Core) emit(m Message) {
 		c.sendEntries(&m)
 		return
 	}
-	c.dress(&m)
+	c.annotate(&m)
 	c.out.Messages = append(c.out.Messages, m)
 }
 
-// hold queues a MsgApp to a witness. Raft sends in order, and goes back only to send again what may
-// be lost: then what is queued from there on is superseded.
+// hold queues a MsgApp for a witness. Raft sends in order and goes back only to resend entries that
+// may have been lost, which supersedes the messages queued from that index on.
 func (c *Core) hold(m Message) {
 	held := c.gates[m.To]
 	n := len(held)
@@ -42,7 +42,7 @@ func (c *Core) hold(m Message) {
 	c.gates[m.To] = append(held[:n], m)
 }
 
-// release lets through what may pass.
+// release sends the held messages that may now pass their gates.
 func (c *Core) release() {
 	if len(c.gates) == 0 || c.state.role != raft.StateLeader {
 		return
@@ -59,7 +59,7 @@ func (c *Core) release() {
 	}
 }
 
-// releaseUpTo lets through what of held lies up to limit, and returns the rest.
+// releaseUpTo sends the held entries up to index limit, and returns the rest.
 func (c *Core) releaseUpTo(limit uint64, held gate) gate {
 	passed := 0
 	for i := range held {
@@ -81,7 +81,7 @@ func (c *Core) releaseUpTo(limit uint64, held gate) gate {
 	return slices.Delete(held, 0, passed)
 }
 
-// witnessLimit returns up to which index a witness may have the log.
+// witnessLimit returns the highest index that a witness may receive.
 func (c *Core) witnessLimit() uint64 {
 	limit := uint64(math.MaxUint64)
 	c.rn.WithProgress(func(id uint64, _ raft.ProgressType, pr tracker.Progress) {
@@ -95,7 +95,8 @@ func (c *Core) witnessLimit() uint64 {
 	return limit
 }
 
-// gating reports whether witnesses wait for a member: a data voter that is in sync.
+// gating reports whether witnesses must wait for a member, which is the case for an in-sync data
+// voter.
 func (c *Core) gating(id uint64) bool {
 	p := c.peers[id]
 	return p != nil && p.sync.gates && !IsWitness(id) && c.inVoters(id)

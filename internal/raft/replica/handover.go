@@ -10,32 +10,33 @@ import (
 	"go.etcd.io/raft/v3/tracker"
 )
 
-// transfer is a leader's handing over: first it takes no more proposals and waits until all it took
-// are applied (draining), then it gives up its lease and lets the successor campaign.
+// transfer is the state of a leadership transfer. The leader first stops accepting proposals and
+// waits until all accepted proposals are applied (draining). It then releases its lease and lets
+// the successor campaign.
 type transfer struct {
 	active   bool
-	resigned bool // nothing is waited for
+	resigned bool // skips draining
 	to       uint64
 	deadline int64
-	// err is why the last transfer ended without a successor.
+	// err is the reason why the last transfer failed.
 	err error
 }
 
-// drainTimeout is how long a leader that is to hand over waits for what it proposed. Nothing is
-// lost if it takes longer: it leads on.
+// drainTimeout is how long a leader waits for its proposals to be applied before a transfer. A
+// timeout loses nothing: the replica remains the leader.
 const drainTimeout = 2 * time.Second
 
 var (
-	errDrain = fmt.Errorf("replica: what was proposed was not applied within %v; leading on", drainTimeout)
-	// ErrNotTakenOver is why a transfer failed after the lease was given up: there is an election,
-	// and any member may lead in the end.
+	errDrain = fmt.Errorf("replica: pending proposals were not applied within %v; keeping leadership", drainTimeout)
+	// ErrNotTakenOver is returned when a transfer fails after the lease was released. An election
+	// follows, which any member may win.
 	ErrNotTakenOver = fmt.Errorf("replica: the successor did not take over in time; stepped down")
 )
 
 func (t *transfer) end() { t.active = false }
 
-// TransferLeader begins to hand over to a member, or to the most up to date one if to is 0.
-// LeaderLost comes when the lease is given up. It returns who shall take over.
+// TransferLeader starts a leadership transfer to a member, or to the most up-to-date member if to
+// is 0, and returns the transferee. LeaderLost is emitted when the lease is released.
 func (c *Core) TransferLeader(now int64, to uint64) (uint64, error) {
 	c.now = now
 	if c.rn == nil || c.state.role != raft.StateLeader || c.applied < c.lease.firstOwn && !c.diskHangs() {
@@ -57,9 +58,10 @@ func (c *Core) TransferLeader(now int64, to uint64) (uint64, error) {
 	return to, nil
 }
 
-// transferHung hands over from a leader whose disk hangs: what was proposed cannot be waited for.
+// transferHung transfers leadership from a leader whose disk is hung, without waiting for its
+// proposals.
 func (c *Core) transferHung(want uint64) (uint64, error) {
-	to, err := c.heir(want)
+	to, err := c.transferee(want)
 	if err != nil {
 		return 0, err
 	}
@@ -68,28 +70,28 @@ func (c *Core) transferHung(want uint64) (uint64, error) {
 	return to, nil
 }
 
-// Transferring reports whether a transfer is under way, and if not, how the last one failed (nil if
-// it did not).
+// Transferring reports whether a transfer is in progress and, if not, the error of the last
+// transfer.
 func (c *Core) Transferring() (bool, error) { return c.transfer.active, c.transfer.err }
 
-// successor picks who can take over: it must vote, be heard of, have a state, and replicate without
-// a gap; the further its log, the better. One that would rather not lead is not picked, unless it
-// is named or reluctant is among the flags that are tolerated.
+// successor picks a member that can take over. The member must be an active voter, have valid
+// state, and be replicating without a gap; a longer log is preferred. A low-priority member is
+// picked only if it is named in want or tolerated includes flagLowPriority.
 func (c *Core) successor(want uint64, tolerated byte) (uint64, error) {
 	if want != 0 {
-		tolerated |= flagReluctant
+		tolerated |= flagLowPriority
 	}
 	best := c.bestSuccessor(tolerated, func(id uint64) bool { return want == 0 || id == want })
 	switch {
 	case best != 0:
 		return best, nil
 	case want != 0:
-		return 0, fmt.Errorf("%w: the one that was named is not in sync", ErrNoSuccessor)
+		return 0, fmt.Errorf("%w: the requested member is not in sync", ErrNoSuccessor)
 	}
 	return 0, ErrNoSuccessor
 }
 
-// bestSuccessor returns the best of those that are allowed, 0 if none is able.
+// bestSuccessor returns the best of the allowed members, or 0 if none can take over.
 func (c *Core) bestSuccessor(tolerated byte, allowed func(id uint64) bool) uint64 {
 	best, bestMatch := uint64(0), uint64(0)
 	c.rn.WithProgress(func(id uint64, typ raft.ProgressType, pr tracker.Progress) {
@@ -100,7 +102,7 @@ func (c *Core) bestSuccessor(tolerated byte, allowed func(id uint64) bool) uint6
 	return best
 }
 
-// maySucceed reports whether raft could transfer leadership to a member.
+// maySucceed reports whether Raft could transfer leadership to a member.
 func (c *Core) maySucceed(now int64, id uint64, typ raft.ProgressType, pr *tracker.Progress, tolerated byte) bool {
 	p := c.peers[id]
 	if id == c.cfg.ID || typ == raft.ProgressTypeLearner || p == nil || IsWitness(id) {
@@ -112,8 +114,8 @@ func (c *Core) maySucceed(now int64, id uint64, typ raft.ProgressType, pr *track
 
 func (c *Core) electionTimeout() int64 { return int64(c.cfg.Timing.ElectionTicks) * c.tick }
 
-// tickTransfer moves a transfer on. Raft does not campaign before it has applied the changes of
-// membership that are committed, so the successor is waited for until it says that it has.
+// tickTransfer advances a transfer. Raft does not campaign until it has applied all committed
+// membership changes, so the leader waits for the successor to report that it has applied them.
 func (c *Core) tickTransfer() {
 	t := &c.transfer
 	if !t.active || c.state.role != raft.StateLeader {
@@ -121,10 +123,10 @@ func (c *Core) tickTransfer() {
 	}
 	switch {
 	case !c.lease.released && c.applied == c.last && c.peer(t.to).report.applied >= c.confIndex:
-		// From here on nothing is served in this term, whatever becomes of the transfer.
+		// From here on nothing is served in this term, whatever the outcome of the transfer.
 		c.lease.released = true
 		t.deadline = c.now + c.electionTimeout()
-		c.noteServing()
+		c.emitServingEvents()
 		c.rn.TransferLeader(t.to)
 	case !c.lease.released && c.diskHangs() && c.resignInstead():
 	case !c.lease.released && c.now >= t.deadline:
@@ -133,69 +135,69 @@ func (c *Core) tickTransfer() {
 	case c.lease.released && c.now >= t.deadline:
 		t.err = ErrNotTakenOver
 		resigned := t.resigned
-		c.stepUp()
-		// This replica is likely to be the best leader still, and the promises made to it do not
-		// bind against it.
+		c.stepDown()
+		// This replica is probably still the best leader, and the promises made to it do not block
+		// its own campaign.
 		c.election.campaignAt = c.now + 2*c.tick
 		if resigned {
-			c.election.campaignAt = c.now + 3*c.electionTimeout() // anybody but this one
+			c.election.campaignAt = c.now + 3*c.electionTimeout() // prefer any other member
 		}
 	}
 }
 
-// resignInstead continues with a transfer without waiting for the disk, which has begun to hang.
+// resignInstead continues a transfer without waiting for the disk, which has started to hang.
 func (c *Core) resignInstead() bool {
-	to, err := c.heir(c.transfer.to)
+	to, err := c.transferee(c.transfer.to)
 	if err == nil {
 		c.resignTo(to)
 	}
 	return err == nil
 }
 
-// tickStandIn lets a leader that does not serve hand over to a member that has all its entries and
-// can: one whose state machine is invalid, or one that would rather not lead and has not got an
-// entry of its own committed. The latter may be because it cannot: the others wait for a snapshot,
-// and its damaged copy gives none.
+// tickStandIn transfers leadership from a leader that is not serving to a member that has all its
+// entries and can serve. This applies to a leader with an invalid state machine, and to a
+// low-priority leader that has not committed an entry of its own term. The latter may be unable to
+// commit, because the others are waiting for a snapshot that its damaged replica cannot produce.
 func (c *Core) tickStandIn() {
 	var tolerated byte
 	switch {
 	case c.transfer.active || c.state.role != raft.StateLeader:
 		return
 	case c.install.needed:
-		tolerated = flagReluctant
-	case c.reluctant && c.applied < c.lease.firstOwn:
+		tolerated = flagLowPriority
+	case c.lowPriority && c.applied < c.lease.firstOwn:
 	default:
 		return
 	}
 	to, err := c.successor(0, tolerated)
 	if err != nil || c.rn.Status().Progress[to].Match < c.last {
-		return // later
+		return // retry later
 	}
 	c.lease.released = true
 	c.transfer = transfer{active: true, to: to, deadline: c.now + c.electionTimeout()}
 	c.rn.TransferLeader(to)
 }
 
-// tickRemoved lets a leader that is no member any more hand over, to a member that knows: one that
-// does not might need the vote of those that are gone. Until then it leads, so that its successor
-// can learn of it.
+// tickRemoved transfers leadership from a leader that has been removed from the group. The
+// successor must know about the removal, or it might need the votes of removed members. Until then
+// this replica remains the leader, so that a successor can learn about the change.
 func (c *Core) tickRemoved() {
 	if c.transfer.active || c.state.role != raft.StateLeader || c.inVoters(c.cfg.ID) || c.applied < c.lease.firstOwn {
 		return
 	}
-	to := c.bestSuccessor(flagReluctant, func(id uint64) bool { return c.peer(id).report.applied >= c.confIndex })
+	to := c.bestSuccessor(flagLowPriority, func(id uint64) bool { return c.peer(id).report.applied >= c.confIndex })
 	if to == 0 {
-		return // later
+		return // retry later
 	}
 	c.transfer = transfer{active: true, to: to, deadline: c.now + int64(drainTimeout)}
 	c.tickTransfer()
 }
 
-// stepUp moves to the next term as a follower, so that this term has no leader any more.
-func (c *Core) stepUp() {
-	// A request for a vote does it, of a candidate with nothing in its log, which gets none.
-	// Answers of a higher term do it, too, but raft takes them of members only, and this replica
-	// may be none any more.
+// stepDown moves to the next term as a follower, so that the current term no longer has a leader.
+func (c *Core) stepDown() {
+	// Use a vote request from a candidate with an empty log, which is never granted. A response
+	// with a higher term would also work, but Raft accepts responses only from members, and this
+	// replica may no longer be one.
 	m := Message{Type: raftpb.MsgVote, From: c.anyOther(), To: c.cfg.ID, Term: c.state.term + 1, Context: []byte(campaignTransfer)}
 	if err := c.rn.Step(m); err != nil {
 		panic(fmt.Sprintf("replica: cannot step down: %v", err))
@@ -203,7 +205,7 @@ func (c *Core) stepUp() {
 	c.after()
 }
 
-// anyOther returns the number of another member. A transfer has had one.
+// anyOther returns the ID of another member. If a transfer took place, one exists.
 func (c *Core) anyOther() uint64 {
 	for _, id := range c.members {
 		if id != c.cfg.ID {

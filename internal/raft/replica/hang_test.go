@@ -10,7 +10,7 @@ import (
 	"holdfast/internal/storage/wal"
 )
 
-// hangingLog is a log whose disk does nothing while the gate is held for writing.
+// hangingLog is a log whose disk hangs while the gate is write-locked.
 type hangingLog struct {
 	Log
 	gate *sync.RWMutex
@@ -22,8 +22,8 @@ func (l hangingLog) Append(b wal.Batch) error {
 	return l.Log.Append(b)
 }
 
-// TestReplicaWhoseDiskHangs: a leader hands over by itself, by Transfer and by Resign, and Status
-// answers, while its disk does nothing.
+// TestReplicaWhoseDiskHangs checks that a leader with a hung disk transfers leadership
+// automatically, on Transfer and on Resign, and that Status still responds.
 func TestReplicaWhoseDiskHangs(t *testing.T) {
 	checkGoroutines(t)
 	gates := map[uint64]*sync.RWMutex{}
@@ -52,7 +52,7 @@ func TestReplicaWhoseDiskHangs(t *testing.T) {
 			last := l.replica.Status().Last
 			began := time.Now()
 			lost := make(chan error, 1)
-			go func() { lost <- l.do(ctx, 100) }() // it has no reply before the disk moves
+			go func() { lost <- l.do(ctx, 100) }() // gets no reply until the disk recovers
 			for l.replica.Status().Last == last && ctx.Err() == nil {
 				time.Sleep(time.Millisecond)
 			}
@@ -83,7 +83,7 @@ func TestReplicaWhoseDiskHangs(t *testing.T) {
 	}
 }
 
-// Status must not wait for a turn that a read of the log blocks.
+// Status must not wait for a loop iteration that is blocked on a log read.
 func TestStatusWhileTheRunLoopHangs(t *testing.T) {
 	c := newCluster(t, 1, nil)
 	l := c.leader()

@@ -16,7 +16,7 @@ const quickDisk = 2 * time.Millisecond
 // OfferHelp is called before Propose. If it returns true, Help is to follow that; if that takes
 // long, the workers take over at the next tick.
 func (r *Replica) OfferHelp() bool {
-	if r.appending.Load() > 0 || r.DiskTakes() > quickDisk {
+	if r.appending.Load() > 0 || r.DiskLatency() > quickDisk {
 		return false
 	}
 	r.appends.offer()

@@ -20,8 +20,8 @@ func (m *memIncarnations) SetIncarnation(n uint64) error {
 	return m.err
 }
 
-// TestIncarnations starts a replica with files of its own, of another member, and of another
-// incarnation.
+// TestIncarnations starts a replica with its own files, another member's files, and the files of
+// another incarnation.
 func TestIncarnations(t *testing.T) {
 	broken := errors.New("disk is broken")
 	files := func(group string, member MemberID, incarnation uint64) *Meta {
@@ -32,7 +32,7 @@ func TestIncarnations(t *testing.T) {
 		meta  *Meta
 		known memIncarnations
 		want  error
-		next  uint64 // that begins if the files are gone
+		next  uint64 // the incarnation that starts if the files are missing
 		noted uint64
 	}{
 		{name: "none", known: memIncarnations{n: 3}, next: 4, noted: 3},

@@ -9,40 +9,40 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 )
 
-// install is the receiving of a snapshot, and the holding back of entries that goes with it.
+// install tracks the receipt of a snapshot and the entries that are held back in the meantime.
 type install struct {
-	// active: a snapshot is being received. Nothing is applied meanwhile, and this replica does not
-	// campaign; it appends and votes as ever.
+	// active means that a snapshot is being received. In the meantime this replica neither applies
+	// entries nor campaigns, but it appends and votes as usual.
 	active bool
-	// from sends it, and something of it came last at moved; stopped: it was given up and has not
-	// ended yet.
+	// from is the sender, and moved is when data last arrived. stopped means that the installation
+	// was aborted but has not ended yet.
 	from    uint64
 	moved   int64
 	stopped bool
-	// needed: the state machine holds nothing valid, so nothing can be applied before a snapshot
-	// came.
+	// needed means that the state machine has no valid state, so nothing can be applied until a
+	// snapshot arrives.
 	needed bool
-	// holding are works that wait until neither is so.
+	// holding is the apply work that waits until both active and needed are false.
 	holding []ApplyWork
-	// resetting: the log does not yet know of the snapshot that was installed last.
+	// resetting means that the log has not yet been reset to the most recently installed snapshot.
 	resetting bool
-	// applying counts works that are handed out and not done.
+	// applying counts the apply work items that are handed out and not yet done.
 	applying int
 }
 
 const (
-	// maxSnapshotSends is how many snapshots a leader sends at a time.
+	// maxSnapshotSends is the maximum number of snapshots that a leader sends concurrently.
 	maxSnapshotSends = 2
-	// snapshotRetry is how long it waits after one failed.
+	// snapshotRetry is how long a leader waits after a failed snapshot.
 	snapshotRetry = time.Second
-	// installStall is for how long nothing may come of a snapshot whose sender does not lead any
-	// more.
+	// installStall is how long a snapshot may make no progress once its sender is no longer the
+	// leader.
 	installStall = time.Second
 )
 
-// snapshotSource tells raft at which index a snapshot can be made: that of the state machine, at
-// any time. What is sent in the end is made when the receiver is there, and so has this index or a
-// higher one.
+// snapshotSource tells Raft the index at which a snapshot is available, which is always the state
+// machine's applied index. The actual snapshot is taken once the receiver is connected, so it has
+// this index or a higher one.
 func (c *Core) snapshotSource() (raftpb.Snapshot, error) {
 	if len(c.sends) >= maxSnapshotSends || c.applied == 0 || c.install.needed {
 		return raftpb.Snapshot{}, raft.ErrSnapshotTemporarilyUnavailable
@@ -54,7 +54,8 @@ func (c *Core) snapshotSource() (raftpb.Snapshot, error) {
 	return raftpb.Snapshot{Metadata: raftpb.SnapshotMetadata{Index: c.applied, Term: term, ConfState: c.conf.raft()}}, nil
 }
 
-// offerSnapshot sends a snapshot to a member whose log is fine and whose state machine is not.
+// offerSnapshot sends a snapshot to a member whose log is intact but whose state machine is
+// invalid.
 func (c *Core) offerSnapshot(to uint64) {
 	if !slices.Contains(c.members, to) {
 		return
@@ -67,14 +68,15 @@ func (c *Core) offerSnapshot(to uint64) {
 
 func (c *Core) sendSnapshot(to uint64) {
 	if _, busy := c.sends[to]; busy {
-		return // raft gave up on the one that is under way; its end tells raft to look again
+		return // Raft abandoned the snapshot in progress; its completion makes Raft check again
 	}
 	c.sends[to] = c.applied
 	c.out.Snapshots = append(c.out.Snapshots, SnapshotWork{To: to, Term: c.state.term, Index: c.applied})
 }
 
-// SnapshotMeta returns the metadata of a snapshot that the state machine made at index. It fails if
-// index is not yet told by ApplyDone (try again then) or no longer in the log.
+// SnapshotMeta returns the metadata of a snapshot that the state machine took at index. It fails if
+// ApplyDone has not yet reported index (the caller should retry), or if index is no longer in the
+// log.
 func (c *Core) SnapshotMeta(index uint64) (SnapshotMeta, error) {
 	if index > c.applied {
 		return SnapshotMeta{}, fmt.Errorf("replica: entry %d is being applied", index)
@@ -86,7 +88,7 @@ func (c *Core) SnapshotMeta(index uint64) (SnapshotMeta, error) {
 	return SnapshotMeta{Index: index, Term: term, Conf: c.conf, ConfIndex: c.confIndex}, nil
 }
 
-// SnapshotDone ends a SnapshotWork.
+// SnapshotDone reports the completion of a SnapshotWork.
 func (c *Core) SnapshotDone(now int64, to uint64, ok bool) {
 	c.now = now
 	delete(c.sends, to)
@@ -100,43 +102,45 @@ func (c *Core) SnapshotDone(now int64, to uint64, ok bool) {
 }
 
 // BeginInstall asks whether a snapshot from the leader of term may be received. If so, no entries
-// are handed out until EndInstall; the caller waits until Installable, and then installs.
+// are handed out until EndInstall. The caller waits until Installable returns true, and then
+// installs the snapshot.
 func (c *Core) BeginInstall(now int64, from, term, index uint64) error {
 	c.now = now
 	switch {
-	case c.rn == nil || !c.known(from) || c.keepsApart():
-		return fmt.Errorf("%w: not taking part yet", ErrSnapshotRefused)
+	case c.rn == nil || !c.validSender(from) || c.isolated():
+		return fmt.Errorf("%w: not participating yet", ErrSnapshotRefused)
 	case IsWitness(from):
-		return fmt.Errorf("%w: a witness has nothing to say about what a group holds", ErrSnapshotRefused)
+		return fmt.Errorf("%w: a witness may not send snapshots", ErrSnapshotRefused)
 	case len(c.sends) > 0:
-		return fmt.Errorf("%w: still sending one", ErrSnapshotRefused)
+		return fmt.Errorf("%w: still sending a snapshot", ErrSnapshotRefused)
 	case c.install.active:
-		return fmt.Errorf("%w: another one is being installed", ErrSnapshotRefused)
+		return fmt.Errorf("%w: another snapshot is being installed", ErrSnapshotRefused)
 	case c.install.resetting:
-		// Meta.Installing must stay until then, or a restart does not know what the state machine
-		// holds.
-		return fmt.Errorf("%w: the log does not know of the last one yet", ErrSnapshotRefused)
+		// Meta.Installing must be kept until the log is reset, or a restart cannot tell what the
+		// state machine holds.
+		return fmt.Errorf("%w: the log has not been reset to the previous snapshot yet", ErrSnapshotRefused)
 	case term < c.state.term:
-		return fmt.Errorf("%w: it is of term %d, this is term %d", ErrSnapshotRefused, term, c.state.term)
+		return fmt.Errorf("%w: it is from term %d, but the current term is %d", ErrSnapshotRefused, term, c.state.term)
 	case c.state.role == raft.StateLeader:
 		return fmt.Errorf("%w: this is the leader", ErrSnapshotRefused)
 	case index <= c.applied && !c.install.needed:
-		c.tellMatch(from, term)
-		return fmt.Errorf("%w: entry %d is applied already", ErrSnapshotRefused, c.applied)
+		c.sendMatch(from, term)
+		return fmt.Errorf("%w: entry %d is already applied", ErrSnapshotRefused, c.applied)
 	}
 	if first := c.cfg.Log.FirstIndex(); index+1 < first && c.install.needed {
-		return fmt.Errorf("%w: the log begins at %d only", ErrSnapshotRefused, first)
+		return fmt.Errorf("%w: the log only starts at %d", ErrSnapshotRefused, first)
 	}
 	c.install.active, c.install.from, c.install.moved, c.install.stopped = true, from, now, false
-	c.Doubt() // the snapshot may skip a time in which the group had other voters
+	c.RevokeVouchers() // the snapshot may skip a period in which the group had different voters
 	return nil
 }
 
-// InstallMoves tells that something more of the snapshot that is being installed has come.
-func (c *Core) InstallMoves(now int64) { c.install.moved = now }
+// InstallProgressed reports that more data of the snapshot being installed has arrived.
+func (c *Core) InstallProgressed(now int64) { c.install.moved = now }
 
-// tickInstall gives up a snapshot of which nothing comes any more, as when its sender's disk hangs,
-// once there is another leader: that one sends its own as soon as this one has ended.
+// tickInstall aborts a stalled snapshot, for example from a sender whose disk is hung, once there
+// is a different leader. The new leader sends its own snapshot as soon as the stalled installation
+// has ended.
 func (c *Core) tickInstall() {
 	i := &c.install
 	if i.active && !i.stopped && c.state.lead != 0 && c.state.lead != i.from && c.now-i.moved >= int64(installStall) {
@@ -144,12 +148,13 @@ func (c *Core) tickInstall() {
 	}
 }
 
-// tellMatch tells the leader how far this replica's log goes, as raft does when it gets a snapshot
-// that it has no use for. Otherwise a leader that was led to believe that this log is empty would
-// offer snapshots for ever: raft makes an old leader step down by an empty MsgAppResp, and if that
-// old leader is elected in the very term of it, it takes it for an acknowledgement of nothing.
-// (Leaders of this release do not, see admit; those before it do.)
-func (c *Core) tellMatch(leader, term uint64) {
+// sendMatch reports this replica's log position to the leader, as Raft does when it receives a
+// snapshot that it does not need. Otherwise a leader that wrongly believes this log to be empty
+// would offer snapshots forever. That can happen because Raft makes an old leader step down with an
+// empty MsgAppResp: if the old leader is then elected in that message's term, it treats the message
+// as an acknowledgement of index 0. Leaders of this release do not (see admit), but those of
+// earlier releases do.
+func (c *Core) sendMatch(leader, term uint64) {
 	if term != c.state.term || leader != c.state.lead {
 		return
 	}
@@ -159,10 +164,10 @@ func (c *Core) tellMatch(leader, term uint64) {
 // Installable reports whether all entries that were handed out are applied.
 func (c *Core) Installable() bool { return c.install.active && c.install.applying == 0 }
 
-// EndInstall ends what BeginInstall began. With meta the state machine is at meta.Index now. With
-// nil the installation failed; applied is the state machine's applied index, 0 if it holds nothing
-// any more, and begun tells whether the installation had begun: then it does not even hold an empty
-// state.
+// EndInstall completes an installation started by BeginInstall. If meta is not nil, the state
+// machine is now at meta.Index. If meta is nil, the installation failed. In that case applied is
+// the state machine's applied index (0 if it has no state left), and begun reports whether the
+// installation had started, which leaves not even an empty state.
 func (c *Core) EndInstall(now int64, from uint64, meta *SnapshotMeta, applied uint64, begun bool) {
 	c.now = now
 	c.install.active = false
@@ -175,8 +180,9 @@ func (c *Core) EndInstall(now int64, from uint64, meta *SnapshotMeta, applied ui
 	}
 	c.install.needed = false
 	c.applied = max(c.applied, meta.Index)
-	// Raft takes the snapshot as one from the leader of the term: it is committed state, whoever
-	// leads by now. If that is another, raft is told to forget the sender again.
+	// Raft treats the sender as the leader of the term. That is safe because a snapshot is
+	// committed state, regardless of the current leader. If the leader is a different member, Raft
+	// is then told to forget the sender.
 	conf, confIndex := c.conf, c.confIndex
 	c.conf, c.confIndex = meta.Conf, meta.ConfIndex
 	lead := c.state.lead
@@ -184,10 +190,10 @@ func (c *Core) EndInstall(now int64, from uint64, meta *SnapshotMeta, applied ui
 		Metadata: raftpb.SnapshotMetadata{Index: meta.Index, Term: meta.Term, ConfState: meta.Conf.raft()},
 	}}
 	if err := c.rn.Step(m); err != nil {
-		panic(fmt.Sprintf("replica: raft refuses a snapshot: %v", err))
+		panic(fmt.Sprintf("replica: Raft refused a snapshot: %v", err))
 	}
 	if lead != from {
-		_ = c.rn.ForgetLeader() // a heartbeat tells who leads
+		_ = c.rn.ForgetLeader() // the next heartbeat identifies the leader
 	}
 	before := len(c.out.Appends)
 	c.after()
@@ -196,15 +202,16 @@ func (c *Core) EndInstall(now int64, from uint64, meta *SnapshotMeta, applied ui
 		restored = restored || w.Snapshot != nil
 	}
 	if !restored {
-		// The log holds the snapshot's index already: raft commits up to it, and the changes of
-		// membership come as entries.
+		// The log already contains the snapshot's index. Raft commits up to that index, and the
+		// membership changes arrive as entries.
 		c.conf, c.confIndex = conf, confIndex
 	}
 	c.setMembers()
 }
 
-// KeepFrom returns the lowest index that the log must keep for others if it may drop everything up
-// to index: snapshots that are being sent, and members that lag but not beyond limit.
+// KeepFrom returns the lowest index that the log must retain for other members, given that this
+// replica could drop everything up to index. It accounts for snapshots being sent and for lagging
+// members that have not fallen behind limit.
 func (c *Core) KeepFrom(index, limit uint64) uint64 {
 	keep := index + 1
 	for _, to := range sortedKeys(c.sends) {
@@ -213,8 +220,8 @@ func (c *Core) KeepFrom(index, limit uint64) uint64 {
 	if c.rn == nil {
 		return keep
 	}
-	// Raft has not seen yet all that is applied when a snapshot was just installed; it still reads
-	// those entries.
+	// Right after a snapshot is installed, Raft has not yet seen all applied entries and still
+	// reads them.
 	keep = min(keep, c.rn.BasicStatus().Applied+1)
 	if c.state.role != raft.StateLeader {
 		return keep

@@ -8,14 +8,14 @@ import (
 	"go.etcd.io/raft/v3/tracker"
 )
 
-// insync is a leader's view of which data members have all that is committed, in a group with a
-// witness. What it decides takes effect here at once, as gates opening and closing, and goes into
-// the log, so that all members know (ConfState.Out).
+// insync is a leader's view of which data members have all committed entries, in a group with a
+// witness. Its decisions take effect locally right away by opening and closing gates, and are
+// written to the log so that all members learn them (ConfState.Out).
 type insync struct {
 	// wait is an index that must be applied before another step is proposed.
 	wait uint64
-	// marks tell when the log reached which index, a tick apart, for indexes that a gating member
-	// may lack.
+	// marks records when the log reached each index, one tick apart, for the indexes that a gating
+	// member may be missing.
 	marks []syncMark
 }
 
@@ -24,24 +24,25 @@ type syncMark struct {
 	index uint64
 }
 
-// peerSync is what insync knows of one member.
+// peerSync is the in-sync state of one member.
 type peerSync struct {
-	// gates: witnesses get nothing that it has not acknowledged.
+	// gates means that witnesses receive only entries that this member has acknowledged.
 	gates bool
-	// complete: it has an entry of this term, and so everything that a witness may have got in
-	// terms before; and what the witness may have got in this one without it, up to need.
+	// complete means that the member has an entry of this term, and therefore everything a witness
+	// may have received in earlier terms. It also has the entries up to need, which the witness may
+	// have received without it in this term.
 	complete bool
 	need     uint64
-	// grace is from when on it counts as heard of, if it was not.
+	// grace is the time at which the member counts as last seen, if it has not been seen since.
 	grace int64
-	// retryAt is when it may be taken in again after it was too slow.
+	// retryAt is the earliest time to readmit the member after it was too slow.
 	retryAt int64
 }
 
-// slowPause is for how many SyncTimeouts a member that was too slow stays out.
+// slowPause is the number of SyncTimeouts for which a slow member stays out of sync.
 const slowPause = 5
 
-// A step is a change of membership that changes nobody: its context says what it means.
+// A sync step is a membership change that changes no member. Its context carries its meaning.
 const (
 	contextOut = "holdfast: out of sync"
 	contextIn  = "holdfast: in sync"
@@ -55,7 +56,7 @@ func syncChange(id uint64, out bool) raftpb.ConfChangeV2 {
 	return raftpb.ConfChangeV2{Context: []byte(context), Changes: []raftpb.ConfChangeSingle{{Type: raftpb.ConfChangeUpdateNode, NodeID: id}}}
 }
 
-// syncStep returns what a syncChange says.
+// syncStep decodes a change created by syncChange.
 func syncStep(cc raftpb.ConfChangeV2) (id uint64, out, ok bool) {
 	context := string(cc.Context)
 	if len(cc.Changes) != 1 || cc.Changes[0].Type != raftpb.ConfChangeUpdateNode || context != contextIn && context != contextOut {
@@ -64,10 +65,10 @@ func syncStep(cc raftpb.ConfChangeV2) (id uint64, out, ok bool) {
 	return cc.Changes[0].NodeID, context == contextOut, true
 }
 
-// startSync begins a term. A member counts as in sync at first if it is in the log's view, and
-// there is no reason to believe that it is dead: it is not the leader that went silent, nor one
-// that resigned because its disk hangs, and not known to be gone. So the witness does not get the
-// term's first entry before it does.
+// startSync initializes the in-sync state for a new term. A member starts in sync if the log says
+// so and there is no reason to believe it dead: it is not the leader that went silent, did not
+// resign because of a hung disk, and is not known to be gone. The witness therefore does not
+// receive the term's first entry before that member does.
 func (c *Core) startSync() {
 	c.insync = insync{}
 	clear(c.gates)
@@ -84,7 +85,7 @@ func (c *Core) startSync() {
 	}
 }
 
-// dataVoters returns the voters that are no witnesses, in both halves of a joint configuration.
+// dataVoters returns the voters that are not witnesses, from both halves of a joint configuration.
 func (c *Core) dataVoters() []uint64 {
 	var ids []uint64
 	for _, id := range c.members {
@@ -95,7 +96,7 @@ func (c *Core) dataVoters() []uint64 {
 	return ids
 }
 
-// tickSync decides who is in sync.
+// tickSync decides which members are in sync.
 func (c *Core) tickSync() {
 	if len(c.witnesses) == 0 || c.state.role != raft.StateLeader {
 		return
@@ -109,7 +110,7 @@ func (c *Core) tickSync() {
 		if id == c.cfg.ID || IsWitness(id) || !c.inVoters(id) {
 			return
 		}
-		c.judge(id, c.peer(id), pr)
+		c.updateGating(id, c.peer(id), pr)
 		if c.gating(id) {
 			lowest = min(lowest, pr.Match)
 		}
@@ -120,16 +121,16 @@ func (c *Core) tickSync() {
 	c.proposeSync()
 }
 
-// judge lets a member gate, or not. One that does not gate any more does so again when the log says
-// that it is out: then it takes another entry to be in sync, and that entry is committed when it
-// has it.
-func (c *Core) judge(id uint64, p *peer, pr tracker.Progress) {
+// updateGating decides whether a member gates the witnesses. A member that has stopped gating
+// resumes only after the log marks it out of sync. Marking it in sync then takes another entry,
+// which is committed only once the member has it.
+func (c *Core) updateGating(id uint64, p *peer, pr tracker.Progress) {
 	ps := &p.sync
 	ps.complete = ps.complete || pr.Match >= max(c.lease.firstOwn, ps.need)
 	heard := !p.gone && c.now-max(p.seen, ps.grace) < c.electionTimeout()
-	able := p.echo == 0 || p.report.flags&^(flagReluctant|flagDiskHangs) == 0 // what it said in another term does not count; a disk that hangs has SyncTimeout
+	able := p.echo == 0 || p.report.flags&^(flagLowPriority|flagDiskHangs) == 0 // reports from another term do not count; a hung disk is covered by SyncTimeout
 	if ps.gates {
-		slow := c.behindSince(pr.Match) && c.witnessHeard()
+		slow := c.laggedTooLong(pr.Match) && c.witnessActive()
 		if slow {
 			ps.retryAt = c.now + slowPause*int64(c.cfg.SyncTimeout)
 		}
@@ -137,14 +138,14 @@ func (c *Core) judge(id uint64, p *peer, pr tracker.Progress) {
 			ps.gates = false
 		}
 	} else if heard && able && p.echo != 0 && c.now >= ps.retryAt && pr.State == tracker.StateReplicate && pr.Match+caughtUp >= c.last && slices.Contains(c.conf.Out, id) {
-		// A step that says that it is in may be on its way from before it ceased to gate, and the
-		// witness may have got anything since.
+		// A step that marks the member in sync may still be in flight from before it stopped
+		// gating, and the witness may have received any entry since then.
 		ps.gates, ps.complete, ps.need = true, false, c.last
 	}
 }
 
-// behindSince reports whether an entry after match has waited for too long.
-func (c *Core) behindSince(match uint64) bool {
+// laggedTooLong reports whether an entry after match has been waiting for SyncTimeout or longer.
+func (c *Core) laggedTooLong(match uint64) bool {
 	for _, m := range c.insync.marks {
 		if m.index > match {
 			return c.now-m.at >= int64(c.cfg.SyncTimeout)
@@ -153,15 +154,16 @@ func (c *Core) behindSince(match uint64) bool {
 	return false
 }
 
-// witnessHeard reports whether a witness is up, so that going on without a slow member is of use.
-func (c *Core) witnessHeard() bool {
+// witnessActive reports whether a witness is up, which is required for continuing without a slow
+// member.
+func (c *Core) witnessActive() bool {
 	return slices.ContainsFunc(c.witnesses, func(id uint64) bool {
 		p := c.peers[id]
 		return p != nil && c.now-p.seen < c.electionTimeout()
 	})
 }
 
-// proposeSync lets the log say what is so, a step at a time.
+// proposeSync brings the log's view of the in-sync members up to date, one step at a time.
 func (c *Core) proposeSync() {
 	if c.applied < max(c.insync.wait, c.lease.firstOwn) || c.conf.Joint() || c.transfer.active {
 		return
@@ -187,8 +189,8 @@ func (c *Core) proposeStep(id uint64, out bool) {
 	}
 }
 
-// outNow returns the data voters that lack something which is committed, or may: those that the log
-// says are, and on a leader those that it knows to be.
+// outNow returns the data voters that may be missing committed entries, according to the log and,
+// on a leader, its own tracking.
 func (c *Core) outNow() []uint64 {
 	var out []uint64
 	for _, id := range c.dataVoters() {
@@ -201,8 +203,8 @@ func (c *Core) outNow() []uint64 {
 	return out
 }
 
-// noteOut tells by events what has changed in the log's view.
-func (c *Core) noteOut() {
+// emitSyncEvents emits an event for each change in the log's view of the in-sync members.
+func (c *Core) emitSyncEvents() {
 	for _, id := range c.conf.Out {
 		if !slices.Contains(c.shownOut, id) {
 			c.out.Events = append(c.out.Events, Event{Kind: OutOfSync, Term: c.state.term, Peer: MemberID(id)})

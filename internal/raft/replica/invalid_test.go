@@ -11,9 +11,9 @@ import (
 	"holdfast/internal/storage/wal"
 )
 
-// A member whose state machine is invalid may be the only one that has the newest entries: the
-// other member that had them lost its disk. It has to lead until somebody else has them too, or the
-// group stays without a leader for ever. Found by package sim.
+// A member with an invalid state machine may be the only member with the newest entries, if the
+// other member that had them lost its disk. It must lead until another member has them too, or the
+// group stays leaderless forever. Found by package sim.
 func TestInvalidStateMachineHoldsNewestEntries(t *testing.T) {
 	for seed := range uint64(20) {
 		s := newSim(t, seed, 3)
@@ -42,17 +42,17 @@ func TestInvalidStateMachineHoldsNewestEntries(t *testing.T) {
 		for _, n := range s.nodes {
 			n.crash()
 		}
-		// As after a crash during an installation, and after a new disk.
+		// Simulate a crash during an installation, and a replaced disk.
 		lead.sm = newToySM()
 		lost.log, lost.meta, lost.sm = &memLog{}, &memMeta{}, newToySM()
 		s.settle()
 	}
 }
 
-// A leader whose copy is damaged cannot send the snapshots that the others wait for, without whom
-// nothing of its own is committed. It has to hand over to the one that can, though it does not
-// serve. Found by package sim, seed 2961329089561.
-func TestReluctantLeaderThatCannotCommit(t *testing.T) {
+// A leader with a damaged replica cannot send the snapshots that the other members are waiting for,
+// and cannot commit its own entries without those members. Although it is not serving, it must
+// transfer leadership to a member that can. Found by package sim, seed 2961329089561.
+func TestLowPriorityLeaderThatCannotCommit(t *testing.T) {
 	for seed := range uint64(20) {
 		s := newSim(t, seed, 5)
 		if !s.until(5*time.Second, func() bool { return s.leader() != nil }) {
@@ -82,7 +82,7 @@ func TestReluctantLeaderThatCannotCommit(t *testing.T) {
 		for _, n := range s.nodes {
 			n.crash()
 		}
-		lost.lost = true // its disk, and nobody has put in another yet
+		lost.lost = true // its disk has failed and has not been replaced yet
 		s.members = slices.DeleteFunc(slices.Clone(s.members), func(id uint64) bool { return id == lost.id })
 		damaged.unread = true
 		s.chaos = false
@@ -90,7 +90,7 @@ func TestReluctantLeaderThatCannotCommit(t *testing.T) {
 		for _, n := range []*simNode{damaged, behind[0], behind[1]} {
 			n.start()
 		}
-		damaged.core.SetReluctant(true)
+		damaged.core.SetLowPriority(true)
 		leads := func() bool { return damaged.core.Status(damaged.clock()).Role == RoleLeader }
 		if !s.until(5*time.Second, leads) {
 			t.Fatal("the only one that has the newest entries does not lead")
@@ -102,8 +102,8 @@ func TestReluctantLeaderThatCannotCommit(t *testing.T) {
 	}
 }
 
-// validitySM is a toySM that knows, as a volume does, when an installation has not finished: then
-// it cannot apply anything.
+// validitySM is a toySM that, like a volume, detects an unfinished installation and then cannot
+// apply anything.
 type validitySM struct {
 	*toySM
 	invalid bool
@@ -116,8 +116,8 @@ func (s *validitySM) Apply(index uint64, entry []byte) ([]byte, error) {
 	return s.toySM.Apply(index, entry)
 }
 
-// A replica that dies while it installs its first snapshot has a log that begins at 1 and a state
-// machine at 0, like one that has only begun. It must not apply its log to what is left.
+// A replica that crashes while installing its first snapshot has a log that starts at 1 and a state
+// machine at 0, like a new replica. It must not apply its log to the leftover state.
 func TestCrashDuringFirstInstallation(t *testing.T) {
 	log, meta, sm := &memLog{}, &memMeta{}, &validitySM{toySM: newToySM(), invalid: true}
 	conf := ConfState{Voters: []uint64{1, 2, 3}}
@@ -142,8 +142,8 @@ func TestCrashDuringFirstInstallation(t *testing.T) {
 	}
 }
 
-// The same without a crash: the sender dies while the first snapshot is being installed, and the
-// next leader has the log from 1.
+// This is the same case without a crash of the receiver: the sender dies while the first snapshot
+// is being installed, and the next leader has the log from index 1.
 func TestFailedFirstInstallation(t *testing.T) {
 	log, meta, sm := &memLog{}, &memMeta{}, newToySM()
 	conf := ConfState{Voters: []uint64{1, 2, 3}}
@@ -172,8 +172,8 @@ func TestFailedFirstInstallation(t *testing.T) {
 	}
 }
 
-// Between the end of an installation and the reset of the log, Meta.Installing is all that a
-// restart knows of it. Another installation must not begin and overwrite it. Found by package sim.
+// Between the end of an installation and the reset of the log, Meta.Installing is the only record
+// of the installation. Another installation must not start and overwrite it. Found by package sim.
 func TestInstallationWaitsForLogOfLastOne(t *testing.T) {
 	log, meta, sm := &memLog{}, &memMeta{}, newToySM()
 	conf := ConfState{Voters: []uint64{1, 2, 3}}
@@ -210,7 +210,7 @@ func TestInstallationWaitsForLogOfLastOne(t *testing.T) {
 	}
 }
 
-// ledSim is a group of n with a leader and some entries.
+// ledSim returns a group of n members with a leader and some entries.
 func ledSim(t *testing.T, n int) (*sim, *simNode) {
 	t.Helper()
 	s := newSim(t, 1, n)
@@ -224,10 +224,10 @@ func ledSim(t *testing.T, n int) (*sim, *simNode) {
 	return s, s.leader()
 }
 
-// TestEmptyAcknowledgement has a leader get what raft answers a leader that was deposed, in its
-// present term: it says nothing of the follower's log. Taken for an acknowledgement, it would have
-// the leader offer a snapshot, and if its copy is damaged it has none, and nobody gets on, for
-// ever. Found by package sim.
+// TestEmptyAcknowledgement sends a leader, in its current term, the response that Raft gives to a
+// deposed leader. The response says nothing about the follower's log. If the leader took it for an
+// acknowledgement, it would offer a snapshot, and with a damaged replica it has none, so the group
+// would be stuck forever. Found by package sim.
 func TestEmptyAcknowledgement(t *testing.T) {
 	s, old := ledSim(t, 3)
 	was := old.core.Term()
@@ -251,10 +251,10 @@ func TestEmptyAcknowledgement(t *testing.T) {
 	}
 }
 
-// A leader that was led to believe that a follower's log is empty offers it a snapshot. The
-// follower refuses, as it has all that, and must say so, or the leader goes on for ever and
-// replicates nothing. Found by package sim.
-func TestRefusedSnapshotTellsMatch(t *testing.T) {
+// A leader that wrongly believes a follower's log to be empty offers it a snapshot. The follower
+// refuses because it already has those entries, and must report its position, or the leader keeps
+// offering forever and replicates nothing. Found by package sim.
+func TestRefusedSnapshotSendsMatch(t *testing.T) {
 	s, lead := ledSim(t, 2)
 	follower := s.nodes[lead.id%2]
 	st := follower.core.Status(follower.clock())

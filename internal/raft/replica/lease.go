@@ -9,55 +9,57 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 )
 
-// lease is both sides of the leader lease: what this replica promised, and what others promised to
-// it.
+// lease holds both sides of the leader lease: the promise that this replica made, and the promises
+// made to it.
 //
-// A heartbeat carries the leader's clock when it was sent. A follower that accepts it promises,
-// until the lease's length after it was received, not to campaign and not to vote for another, and
-// returns the leader's clock value. The leader's lease reaches to the newest value that a majority
-// returned, plus the lease's length, less the drift. As sending came before receiving, the leader's
-// lease ends before the promises.
+// A heartbeat carries the leader's clock at the time of sending. A follower that accepts it
+// promises neither to campaign nor to vote for another member for one lease duration after receipt,
+// and echoes the leader's clock value. The leader's lease extends to the newest value that a
+// majority echoed, plus the lease duration, minus the drift. Because sending precedes receipt, the
+// leader's lease ends before the promises do.
 type lease struct {
 	promisedUntil int64
-	promisedTo    uint64 // 0: to nobody, but bound all the same (after a start)
+	promisedTo    uint64 // 0 after a start: the promise is binding, but its holder is unknown
 
-	// end is until when the leader's lease lasts by its own clock.
+	// end is when the leader's lease expires, by its own clock.
 	end int64
 	// firstOwn is the index of the first entry of the leader's term.
 	firstOwn uint64
-	// released: given up for a transfer; it does not come back in this term.
+	// released means that the lease was released for a transfer. It is not regained in this term.
 	released bool
-	// ready: LeaderReady was sent for readyTerm and not taken back; lapsed: LeaseLapsed was sent
-	// and not taken back.
+	// ready means that LeaderReady is in effect for readyTerm, and lapsed means that LeaseLapsed is
+	// in effect.
 	ready, lapsed bool
 	readyTerm     uint64
 }
 
-// Context of a MsgHeartbeat: the leader's clock and the length of the promise asked for, in ns; now
-// and then, for each member, its number and what it has acknowledged. Context of a
-// MsgHeartbeatResp: the clock value returned (0: no promise), the sender's applied index, the index
-// of the last change of membership that it durably knows to be committed, flags, and its report.
+// The context of a MsgHeartbeat holds the leader's clock and the requested promise duration, in ns,
+// and periodically each member's ID and acknowledged index.
+//
+// The context of a MsgHeartbeatResp holds the echoed clock value (0 means no promise), the sender's
+// applied index, the index of the last membership change that it durably knows to be committed,
+// flags, and its report.
 const (
 	heartbeatBytes = 16
 	echoBytes      = 25
 
-	flagNeedsSnapshot = 1 // the state machine holds nothing valid
+	flagNeedsSnapshot = 1 // the state machine has no valid state
 	flagRecovering    = 2 // may not vote or lead yet
-	flagReluctant     = 4 // should rather not lead
-	flagDiskHangs     = 8 // its disk or state machine does nothing, with work waiting for it
+	flagLowPriority   = 4 // has low election priority
+	flagDiskHangs     = 8 // its disk or state machine makes no progress on pending work
 
-	flagBits = 5 // above them is how many strays it hears
+	flagBits = 5 // the higher bits hold the sender's count of strays
 )
 
-// MaxReportBytes is the most that SetReport takes.
+// MaxReportBytes is the maximum size of a report passed to SetReport.
 const MaxReportBytes = 512
 
-// peerReport is what a member says about itself in its answers to heartbeats.
+// peerReport is the status that a member sends in its heartbeat responses.
 type peerReport struct {
 	applied uint64
 	conf    uint64
 	flags   byte
-	strays  int // voters that it hears although they do not follow
+	strays  int // voters that it receives messages from but that do not follow the leader
 	report  []byte
 }
 
@@ -65,11 +67,12 @@ func (c *Core) heartbeatContext() []byte {
 	b := make([]byte, 0, heartbeatBytes)
 	b = binary.BigEndian.AppendUint64(b, uint64(c.now))
 	b = binary.BigEndian.AppendUint64(b, uint64(c.cfg.Timing.Lease))
-	return append(b, c.memory.telling...)
+	return append(b, c.memory.encodedAcks...)
 }
 
-// promised returns the clock value of a heartbeat that asks for a promise which this replica can
-// make. After a restart it keeps away for its own lease time, so it cannot promise more than that.
+// promised returns the clock value of a heartbeat, and whether this replica can make the requested
+// promise. After a restart it stays out of elections for its own lease duration, so it cannot
+// promise any longer than that.
 func (c *Core) promised(context []byte) (sent uint64, ok bool) {
 	if len(context) < heartbeatBytes {
 		return 0, false
@@ -84,14 +87,14 @@ func (c *Core) promise(m *Message) {
 		return
 	}
 	until := c.now + int64(c.cfg.Timing.Lease)
-	c.election.spared = until-c.lease.promisedUntil > c.tick*3/2
+	c.election.sparse = until-c.lease.promisedUntil > c.tick*3/2
 	c.lease.promisedUntil = max(c.lease.promisedUntil, until)
 	c.lease.promisedTo = m.From
 	c.learnAcks(m.Context)
 	c.election.deferred = nil
 }
 
-// echoContext makes the context of a MsgHeartbeatResp of the one that raft copied from the
+// echoContext builds the context of a MsgHeartbeatResp from the context that Raft copied from the
 // heartbeat. The promise was made when the heartbeat was stepped.
 func (c *Core) echoContext(heartbeat []byte) []byte {
 	sent, ok := c.promised(heartbeat)
@@ -105,8 +108,8 @@ func (c *Core) echoContext(heartbeat []byte) []byte {
 	if c.recover != 0 {
 		flags |= flagRecovering
 	}
-	if c.reluctant {
-		flags |= flagReluctant
+	if c.lowPriority {
+		flags |= flagLowPriority
 	}
 	if c.diskHangs() {
 		flags |= flagDiskHangs
@@ -119,9 +122,9 @@ func (c *Core) echoContext(heartbeat []byte) []byte {
 	return append(b, c.report...)
 }
 
-// strays counts other voters that were heard of lately. Followers have nothing to say to each
-// other, so those do not follow, as when a link between them and the leader is down. A leader that
-// wants to go needs to know that they are there.
+// strays counts the voters, other than the leader, that sent a message recently. Followers never
+// message each other, so these voters are not following, for example because their link to the
+// leader is down. A leader that wants to step down needs to know that they are up.
 func (c *Core) strays() int {
 	n := 0
 	for id, p := range c.peers {
@@ -132,7 +135,7 @@ func (c *Core) strays() int {
 	return min(n, 7)
 }
 
-// takeEcho notes the answer to a heartbeat.
+// takeEcho records a heartbeat response.
 func (c *Core) takeEcho(m *Message) {
 	if c.state.role != raft.StateLeader || m.Term != c.state.term || len(m.Context) < echoBytes {
 		return
@@ -145,7 +148,7 @@ func (c *Core) takeEcho(m *Message) {
 		strays:  int(m.Context[24] >> flagBits),
 		report:  slices.Clone(m.Context[echoBytes:min(len(m.Context), echoBytes+MaxReportBytes)]),
 	}
-	// A value from the future was not sent by us.
+	// A value in the future cannot have come from this replica.
 	if sent := int64(binary.BigEndian.Uint64(m.Context)); sent > p.echo && sent <= c.now {
 		p.echo = sent
 		c.renewLease()
@@ -155,8 +158,8 @@ func (c *Core) takeEcho(m *Message) {
 	}
 }
 
-// renewLease computes until when a majority (both, in a joint configuration) keeps its promise to
-// this leader.
+// renewLease computes until when a majority (both majorities in a joint configuration) is bound by
+// its promise to this leader.
 func (c *Core) renewLease() {
 	if c.state.role != raft.StateLeader {
 		return
@@ -185,13 +188,14 @@ func (c *Core) renewLease() {
 		return
 	}
 	if c.quiet.on && len(c.members) == 1 {
-		oldest += (soleStride - 1) * c.tick // for the ticks left out; there is nobody else to elect
+		oldest += (soleStride - 1) * c.tick // covers the skipped ticks; no other member can be elected
 	}
 	c.lease.end = max(c.lease.end, oldest+int64(c.cfg.Timing.Lease-c.cfg.Timing.Drift))
 }
 
-// ServingUntil returns until when this replica may serve by what it knows now: the end of its lease
-// if it leads, has applied an entry of its term and has not released the lease; otherwise 0.
+// ServingUntil returns the time until which this replica may serve, based on its current state.
+// That is the end of its lease if it is the leader, has applied an entry of its term and has not
+// released the lease, and 0 otherwise.
 func (c *Core) ServingUntil() int64 {
 	if c.state.role != raft.StateLeader || c.lease.released || c.applied < c.lease.firstOwn || c.install.needed {
 		return 0
@@ -205,8 +209,8 @@ func (c *Core) Serving(now int64) bool { return now < c.ServingUntil() }
 // Term returns the term that this replica is in, 0 if it is blank.
 func (c *Core) Term() uint64 { return c.state.term }
 
-// noteServing sends the events about leadership.
-func (c *Core) noteServing() {
+// emitServingEvents emits the leadership and lease events.
+func (c *Core) emitServingEvents() {
 	l := &c.lease
 	if l.ready && (c.state.role != raft.StateLeader || c.state.term != l.readyTerm || l.released) {
 		l.ready, l.lapsed = false, false
@@ -230,8 +234,8 @@ func (c *Core) event(kind EventKind, term uint64) {
 	c.out.Events = append(c.out.Events, Event{Kind: kind, Term: term})
 }
 
-// dress puts our part into raft's messages on their way out.
-func (c *Core) dress(m *Message) {
+// annotate adds this package's extensions to an outgoing Raft message.
+func (c *Core) annotate(m *Message) {
 	switch m.Type {
 	case raftpb.MsgHeartbeat:
 		m.Context = c.heartbeatContext()
@@ -239,13 +243,13 @@ func (c *Core) dress(m *Message) {
 	case raftpb.MsgHeartbeatResp:
 		m.Context = c.echoContext(m.Context)
 	case raftpb.MsgVote, raftpb.MsgPreVote:
-		c.noteRequest(m)
+		c.trackRequest(m)
 	case raftpb.MsgTimeoutNow:
-		c.tellResigned(m)
+		c.attachResignation(m)
 	case raftpb.MsgVoteResp, raftpb.MsgPreVoteResp:
 		if m.Reject {
-			c.tellCommit(m)
+			c.attachCommit(m)
 		}
-		c.endOfLog(m)
+		c.attachLogEnd(m)
 	}
 }

@@ -4,15 +4,15 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 )
 
-// logView is raft's view of the stable log. It implements raft.Storage.
+// logView is Raft's view of the stable log. It implements raft.Storage.
 type logView struct {
 	log      LogReader
 	hs       raftpb.HardState // as last handed out for writing
-	conf     raftpb.ConfState // of the start
+	conf     raftpb.ConfState // as of startup
 	snapshot func() (raftpb.Snapshot, error)
 }
 
-// InitialState returns what the replica starts from.
+// InitialState returns the hard state and membership that the replica starts with.
 func (v *logView) InitialState() (raftpb.HardState, raftpb.ConfState, error) {
 	return v.hs, v.conf, nil
 }
@@ -28,8 +28,8 @@ func (v *logView) Term(i uint64) (uint64, error) { return v.log.Term(i) }
 // LastIndex returns the index of the last stable entry.
 func (v *logView) LastIndex() (uint64, error) { return v.log.LastIndex(), nil }
 
-// FirstIndex returns the index of the first entry that is there.
+// FirstIndex returns the index of the first available entry.
 func (v *logView) FirstIndex() (uint64, error) { return v.log.FirstIndex(), nil }
 
-// Snapshot says at which index a snapshot could be made.
+// Snapshot returns the metadata of a snapshot that could be taken now.
 func (v *logView) Snapshot() (raftpb.Snapshot, error) { return v.snapshot() }

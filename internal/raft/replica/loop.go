@@ -12,11 +12,11 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 )
 
-// inbox is what the next turn has to look at. Whoever puts something in calls Replica.work, or
-// signal if it does not want to do the work itself.
+// inbox holds the input for the next loop iteration. After adding to it, a goroutine calls
+// Replica.work, or signal if it does not want to run the iteration itself.
 type inbox struct {
 	wake chan struct{} // holds at most one token
-	// puts counts what was ever put in, proposals included.
+	// puts counts all items ever added, including proposals.
 	puts atomic.Uint64
 
 	mu       sync.Mutex
@@ -29,8 +29,8 @@ type inbox struct {
 	round    uint64 // the number of that tick
 }
 
-// maxInboxBytes bounds messages that wait for the loop. Those beyond are dropped, as a network
-// would; raft sends again.
+// maxInboxBytes bounds the messages waiting for the loop. Excess messages are dropped, as a network
+// would drop them, and Raft resends them.
 const maxInboxBytes = 128 << 20
 
 // signal wakes the run loop.
@@ -80,8 +80,8 @@ func (b *inbox) applyDone(w ApplyWork) {
 	b.puts.Add(1)
 }
 
-// tickDue notes that a tick is due. It reports whether the last one was not looked at yet, and
-// whether there is nothing else to look at.
+// tickDue records that a tick is due. It reports whether the previous tick is still unprocessed,
+// and whether the inbox is otherwise empty.
 func (b *inbox) tickDue(round uint64) (missed, alone bool) {
 	b.mu.Lock()
 	missed = b.tick
@@ -92,8 +92,8 @@ func (b *inbox) tickDue(round uint64) (missed, alone bool) {
 	return missed, alone
 }
 
-// turn is the content of an inbox.
-type turn struct {
+// iteration is the input of one loop iteration.
+type iteration struct {
 	messages []Message
 	appended []AppendWork
 	applied  []ApplyWork
@@ -102,69 +102,69 @@ type turn struct {
 	round    uint64
 }
 
-// take empties the inbox, which puts the next messages into spare.
-func (b *inbox) take(spare []Message) turn {
+// take empties the inbox and gives it spare as the buffer for the next messages.
+func (b *inbox) take(spare []Message) iteration {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	t := turn{b.messages, b.appended, b.applied, b.calls, b.tick, b.round}
+	t := iteration{b.messages, b.appended, b.applied, b.calls, b.tick, b.round}
 	b.messages, b.appended, b.applied, b.calls, b.tick, b.bytes = spare, nil, nil, nil, false, 0
 	return t
 }
 
-// catch turns a panic into the end of the replica.
+// catch recovers from a panic and fails the replica.
 func (r *Replica) catch() {
 	if p := recover(); p != nil {
 		r.fail(fmt.Errorf("replica: %v\n%s", p, debug.Stack()))
 	}
 }
 
-// run takes the turns that nobody else takes: those for what came while somebody else was taking
-// one, and those after a tick that found more to do.
+// run runs the iterations that no other goroutine runs: for input that arrived during another
+// iteration, and for ticks that found other work pending.
 func (r *Replica) run() {
-	r.turning.Lock()
+	r.loopMu.Lock()
 	r.open = true
-	r.dispatch(r.cfg.Clock.MonotonicNS()) // a group of one has work from the beginning
-	r.turning.Unlock()
+	r.dispatch(r.cfg.Clock.MonotonicNS()) // a group of one has work from the start
+	r.loopMu.Unlock()
 	for {
 		select {
 		case <-r.inbox.wake:
 		case <-r.ctx.Done():
 			return
 		}
-		r.turning.Lock()
-		r.turn()
+		r.loopMu.Lock()
+		r.iteration()
 	}
 }
 
-// work takes a turn, unless somebody else is taking one; then the run loop takes another one
-// afterwards. Those who put something into the inbox call it, so that a request on its way through
-// this replica does not wait for the run loop to wake up at each step.
+// work runs a loop iteration. If one is already running, the run loop runs another afterwards
+// instead. Goroutines call work after adding to the inbox, so that a request does not wait for the
+// run loop to wake up at each step.
 func (r *Replica) work() {
-	if r.turning.TryLock() {
-		r.turn()
+	if r.loopMu.TryLock() {
+		r.iteration()
 	}
 }
 
-// turn does what the inbox asks for. It is called with turning held and releases it.
-func (r *Replica) turn() {
+// iteration runs one loop iteration. It is called with loopMu held and releases it.
+func (r *Replica) iteration() {
 	seen := r.inbox.puts.Load()
 	func() {
-		defer r.turning.Unlock()
+		defer r.loopMu.Unlock()
 		defer r.catch()
 		if r.open && r.ctx.Err() == nil {
-			r.takeTurn()
+			r.processInbox()
 		}
 	}()
-	// Who put something in meanwhile did not get turning.
+	// A goroutine that added input in the meantime could not acquire loopMu.
 	if r.inbox.puts.Load() != seen {
 		r.inbox.signal()
 	}
 }
 
-func (r *Replica) takeTurn() {
+func (r *Replica) processInbox() {
 	t := r.inbox.take(r.spare)
-	// The time is read after the messages were taken, so that no promise begins before its
-	// heartbeat came.
+	// Read the time after taking the messages, so that no promise starts before its heartbeat
+	// arrived.
 	now := r.cfg.Clock.MonotonicNS()
 	r.core.Wake(now)
 	for i := range t.appended {
@@ -179,11 +179,11 @@ func (r *Replica) takeTurn() {
 	}
 	r.spare = emptied(t.messages)
 	if t.tick {
-		r.appends.withdraw() // who has offered help may be held up
+		r.appends.withdraw() // a goroutine that offered to help may be delayed
 		r.applies.withdraw()
 		r.wakeApplies()
 		r.core.quiet.round = t.round
-		r.noteProgress(now)
+		r.reportProgress(now)
 		r.core.Tick(now)
 	}
 	for _, f := range t.calls {
@@ -193,22 +193,22 @@ func (r *Replica) takeTurn() {
 	r.dispatch(now)
 }
 
-// call lets a turn run f. It does not wait for that.
+// call schedules f to run in a loop iteration. It does not wait for f.
 func (r *Replica) call(f func(now int64)) {
 	r.inbox.call(f)
 	r.work()
 }
 
-// propose hands proposals to raft as far as it has room.
+// propose passes as many proposals to Raft as it has capacity for.
 func (r *Replica) propose(now int64) {
-	if entries := r.proposals.take(); len(entries) > 0 || r.turns.Len() > 0 {
-		r.proposals.release(r.turns.Propose(r.core, now, entries))
-		r.queued.Store(r.turns.Len() > 0)
+	if entries := r.proposals.take(); len(entries) > 0 || r.fairQueue.Len() > 0 {
+		r.proposals.release(r.fairQueue.Propose(r.core, now, entries))
+		r.queued.Store(r.fairQueue.Len() > 0)
 	}
 }
 
-// dispatch publishes what has changed and hands out what there is to do, in this order: nothing
-// that the others learn may be untrue here.
+// dispatch publishes state changes and then hands out work. The order ensures that everything other
+// members learn is already true locally.
 func (r *Replica) dispatch(now int64) {
 	out := r.core.Take()
 	r.servingTerm.Store(r.core.Term())
@@ -216,8 +216,8 @@ func (r *Replica) dispatch(now int64) {
 	if r.failed.Load() != nil || r.ctx.Err() != nil {
 		r.servingUntil.Store(0)
 	}
-	r.diskTakes.Store(r.core.disk.usual)
-	r.atEase.Store(r.core.atEase())
+	r.diskLatency.Store(r.core.disk.usual)
+	r.canApplySlowly.Store(r.core.canApplySlowly())
 	r.cfg.Ticks.setStride(r, r.core.stride())
 	if r.core.confIndex != r.votersIndex {
 		r.publishVoters()
@@ -228,7 +228,7 @@ func (r *Replica) dispatch(now int64) {
 			r.proposals.open()
 		case LeaderLost:
 			r.proposals.close(ErrNotLeader)
-			r.turns.Drop()
+			r.fairQueue.Drop()
 			r.queued.Store(false)
 		}
 		r.cfg.Logger.Debug("raft", "event", e.Kind.String(), "term", e.Term, "leader", e.Leader)
@@ -241,7 +241,7 @@ func (r *Replica) dispatch(now int64) {
 	}
 	r.send(now, out.Messages)
 	r.core.recycle(out.Messages)
-	if s := out.Spent; s.UpTo > 0 && r.cfg.Reuse != nil {
+	if s := out.Reusable; s.UpTo > 0 && r.cfg.Reuse != nil {
 		r.cfg.Log.Release(s.After, s.UpTo, r.cfg.Reuse)
 	}
 	r.setAlarm(now, out.Wake)
@@ -268,10 +268,11 @@ func (r *Replica) dispatch(now int64) {
 	}
 }
 
-// alarmDelay lets the next request come before the alarm, which then need not wake anybody.
+// alarmDelay gives the next request a chance to arrive before the alarm, which saves a wakeup.
 const alarmDelay = time.Millisecond
 
-// setAlarm has a turn taken soon after a time, in place of the one that was set before; 0: none.
+// setAlarm schedules a loop iteration shortly after at, replacing any earlier alarm. If at is 0, it
+// cancels the alarm.
 func (r *Replica) setAlarm(now, at int64) {
 	switch after := time.Duration(at-now) + alarmDelay; {
 	case at == r.alarmAt:
@@ -285,9 +286,9 @@ func (r *Replica) setAlarm(now, at int64) {
 	r.alarmAt = at
 }
 
-// putAppends hands works to the append worker, and returns those that are done already: they only
-// change the commit index, which goes with the next write anyway, and the worker has nothing before
-// them.
+// putAppends passes work items to the append worker, and returns the items that are already done.
+// An item is done if it changes only the commit index, which goes out with the next write anyway,
+// and the worker has no earlier items.
 func (r *Replica) putAppends(works []AppendWork) (done []AppendWork) {
 	for len(works) > 0 && works[0].commitOnly() && r.appending.Load() == 0 {
 		if hs := works[0].HardState; !raft.IsEmptyHardState(hs) {
@@ -307,12 +308,12 @@ func (r *Replica) putAppends(works []AppendWork) (done []AppendWork) {
 	return done
 }
 
-// applyBulk is how many small entries a follower gathers before it applies them.
+// applyBulk is the number of small entries that a follower batches before it applies them.
 const applyBulk = 64
 
-// putApplies hands works to the apply worker. Nobody waits for a follower that applies, so while
-// more entries are coming its worker is woken for several at once, and at the next tick at the
-// latest.
+// putApplies passes work items to the apply worker. No client waits for a follower to apply, so
+// while more entries are arriving, a follower wakes its worker once per batch, or at the next tick
+// at the latest.
 func (r *Replica) putApplies(works []ApplyWork) {
 	if len(works) == 0 {
 		return
@@ -347,26 +348,26 @@ func (r *Replica) eventWorker() {
 	}, nil)
 }
 
-// Receive takes messages from the transport (transport.Handler).
+// Receive accepts messages from the transport. It implements transport.Handler.
 func (r *Replica) Receive(msgs []Message) {
 	r.inbox.receive(msgs)
 	r.work()
 }
 
-// Unreachable takes from the transport that messages to a node were lost.
+// Unreachable is called by the transport when messages to a node were lost.
 func (r *Replica) Unreachable(node uint64) {
 	r.call(func(now int64) {
-		for _, id := range r.core.on(node) {
+		for _, id := range r.core.membersOn(node) {
 			r.core.Unreachable(now, id)
 		}
 	})
 }
 
-// PeerGone takes from the transport that a node's process is dead.
+// PeerGone is called by the transport when a node's process is dead.
 func (r *Replica) PeerGone(node uint64) {
-	r.cfg.Logger.Info("a member's process is gone", "peer", r.cfg.Name(MemberID(node)))
+	r.cfg.Logger.Info("a member's process has exited", "peer", r.cfg.Name(MemberID(node)))
 	r.call(func(now int64) {
-		for _, id := range r.core.on(node) {
+		for _, id := range r.core.membersOn(node) {
 			r.core.PeerGone(now, id)
 		}
 	})

@@ -7,11 +7,11 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 )
 
-// Manual is a Core with its storage and without goroutines: a simulator decides when each piece of
-// work is done, and the code that does it is the one that a Replica's workers run. What a Core puts
-// out beyond appends and applies (messages, events, snapshots to send) is the simulator's business.
-// Its methods must be called from one goroutine at a time, Install excepted, which may run beside
-// all but Apply and Checkpoint.
+// Manual is a Core with its storage but without goroutines. A simulator decides when each piece of
+// work runs, and the work uses the same code as a Replica's workers. The simulator handles all Core
+// output other than appends and applies (messages, events and snapshots to send). Methods must be
+// called from one goroutine at a time, except Install, which may run concurrently with everything
+// but Apply and Checkpoint.
 type Manual struct {
 	// Core is the protocol.
 	Core *Core
@@ -19,8 +19,8 @@ type Manual struct {
 	r *Replica
 }
 
-// NewManual does what New does. Of cfg, Transport, Clock and Event are not used; seed stands for
-// the randomness that New takes from the runtime.
+// NewManual is like New, but ignores cfg.Transport, cfg.Clock and cfg.Event. seed replaces the
+// randomness that New takes from the runtime.
 func NewManual(now int64, cfg Config, seed uint64) (*Manual, error) {
 	cfg, err := cfg.withDefaults()
 	if err != nil {
@@ -38,16 +38,18 @@ func NewManual(now int64, cfg Config, seed uint64) (*Manual, error) {
 	return &Manual{Core: core, r: newReplica(cfg, core, start)}, nil
 }
 
-// Append does works, in one write if it can. AppendDone is to be called for each afterwards.
+// Append performs the work items, in one write if possible. The caller must then call AppendDone
+// for each.
 func (m *Manual) Append(works []AppendWork) error { return m.r.appendAll(works) }
 
-// Apply applies entries. ApplyDone is to be called afterwards.
+// Apply applies entries. The caller must then call ApplyDone.
 func (m *Manual) Apply(entries []raftpb.Entry) error { return m.r.apply(entries) }
 
-// Complete reads the entries of a message, which must not be sent before; false: nor afterwards.
+// Complete reads the entries of a message, and must be called before the message is sent. If it
+// returns false, the message must be dropped.
 func (m *Manual) Complete(msg *Message) (bool, error) { return m.r.complete(msg) }
 
-// Checkpoint checkpoints the state machine and drops the log that is not needed any more.
+// Checkpoint checkpoints the state machine and drops the part of the log that is no longer needed.
 func (m *Manual) Checkpoint(ctx context.Context, now int64) error {
 	return m.r.checkpoint(ctx, func(f func(now int64)) error { f(now); return nil })
 }
@@ -55,22 +57,23 @@ func (m *Manual) Checkpoint(ctx context.Context, now int64) error {
 // LimitLog is Replica.LimitLog.
 func (m *Manual) LimitLog(bytes int64) { m.r.LimitLog(bytes) }
 
-// LetWitnessesRunAhead breaks the rule that a witness gets nothing that the leader's disk and the
-// data members in sync do not have, to show that checks notice.
+// LetWitnessesRunAhead deliberately breaks the rule that a witness receives only entries that the
+// leader's disk and the in-sync data members have, to show that the checks detect it.
 func (m *Manual) LetWitnessesRunAhead() { m.Core.ahead = true }
 
-// ForgetAcks breaks the rule that members remember what others have acknowledged, to show that
-// checks notice.
+// ForgetAcks deliberately breaks the rule that members remember each other's acknowledgements, to
+// show that the checks detect it.
 func (m *Manual) ForgetAcks() { m.Core.memory.forgetful = true }
 
-// Install replaces the state machine's state, which was at since when the sender was told, by what
-// stream brings. whole tells afterwards whether the stream came whole. EndInstall is to be called
-// afterwards.
+// Install replaces the state machine's state with the contents of stream. since is the applied
+// index that was reported to the sender. whole reports afterwards whether the stream arrived
+// intact. The caller must then call EndInstall.
 func (m *Manual) Install(in SnapshotMeta, since uint64, stream io.Reader, whole func() bool) (*SnapshotMeta, error) {
 	return m.r.installStream(in, since, stream, whole)
 }
 
-// EndInstall tells the Core what became of an installation; meta is nil if it failed.
+// EndInstall reports the outcome of an installation to the Core. meta is nil if the installation
+// failed.
 func (m *Manual) EndInstall(now int64, from uint64, meta *SnapshotMeta) {
 	m.r.endInstallNow(now, from, meta)
 }

@@ -2,12 +2,12 @@ package replica
 
 import "holdfast/internal/raft/transport"
 
-// MemberID is the number of a member of a group, which is not that of its node. Raft, and with it
-// Core and ConfState, know members only, and call them uint64.
+// MemberID identifies a member of a group, and is distinct from its node's ID. Raft, Core and
+// ConfState deal only with members, and represent them as uint64.
 type MemberID = transport.MemberID
 
-// MemberIDs returns the members that raft has under these numbers. The members of the cluster's own
-// group have the numbers of their nodes.
+// MemberIDs converts Raft IDs to member IDs. In the cluster's own Raft group, member IDs equal node
+// IDs.
 func MemberIDs(numbers []uint64) []MemberID {
 	ids := make([]MemberID, len(numbers))
 	for i, n := range numbers {
@@ -16,7 +16,7 @@ func MemberIDs(numbers []uint64) []MemberID {
 	return ids
 }
 
-// RaftIDs returns the numbers that raft has for members.
+// RaftIDs converts member IDs to Raft IDs.
 func RaftIDs(members []MemberID) []uint64 {
 	ids := make([]uint64, len(members))
 	for i, id := range members {
@@ -25,7 +25,7 @@ func RaftIDs(members []MemberID) []uint64 {
 	return ids
 }
 
-// NodesOf returns the numbers of the nodes that members are on.
+// NodesOf returns the IDs of the nodes that host the members.
 func NodesOf(members []MemberID) []uint64 {
 	nodes := make([]uint64, len(members))
 	for i, id := range members {

@@ -11,18 +11,18 @@ import (
 	"go.etcd.io/raft/v3/tracker"
 )
 
-// ErrBadMembers is returned for a set of members that no group can have.
-var ErrBadMembers = errors.New("replica: no such membership")
+// ErrBadMembers is returned for an invalid set of members.
+var ErrBadMembers = errors.New("replica: invalid membership")
 
-// caughtUp is how many entries a learner may lack when it becomes a voter: some that are on their
-// way, which take a moment at most.
+// caughtUp is the number of entries that a learner may be missing when it becomes a voter. It
+// allows for entries in flight, which arrive shortly.
 const caughtUp = 1024
 
-// MemberChange is a leader's way from the membership that there is to the one that is wanted: new
-// members come in as learners; when they have caught up, one change swaps the voters, by a joint
-// configuration if it is more than one of them; when that has been left, those that stay are waited
-// for to know it. It holds nothing that counts: whoever leads can begin another one at any point,
-// and continues from where the group is.
+// MemberChange drives a leader from the current membership to the desired one. New members join as
+// learners. Once they have caught up, one change swaps the voters, through a joint configuration if
+// more than one voter changes. After leaving the joint configuration, the leader waits until the
+// remaining members know the result. A MemberChange holds no essential state: any leader can start
+// a new one at any point, and it continues from the group's current configuration.
 type MemberChange struct {
 	c    *Core
 	want []uint64 // sorted
@@ -31,17 +31,17 @@ type MemberChange struct {
 	wait uint64
 }
 
-// ChangeState is where a MemberChange is.
+// ChangeState is the progress of a MemberChange.
 type ChangeState struct {
-	// Done: the voters are those that were wanted, there is nobody else, and all that are up know
-	// it.
+	// Done means that the voters are the desired set, there are no other members, and all active
+	// members know this.
 	Done bool
-	// HandTo, if not 0, is the member that must lead before it can continue, because this one is to
-	// go: hand over to it.
+	// HandTo, if not 0, is the member to which leadership must be transferred before the change can
+	// continue, because this member is being removed.
 	HandTo uint64
 }
 
-// NewMemberChange returns a change to the voters want; Advance moves it on.
+// NewMemberChange returns a change that makes want the set of voters. Advance drives it.
 func (c *Core) NewMemberChange(want []uint64) (*MemberChange, error) {
 	want = slices.Clone(want)
 	slices.Sort(want)
@@ -58,7 +58,7 @@ func (c *Core) NewMemberChange(want []uint64) (*MemberChange, error) {
 		}
 	}
 	if witnesses == len(want) || witnesses > 1 {
-		return nil, fmt.Errorf("%w: %v: %d of %d are witnesses; there may be one beside members that hold data", ErrBadMembers, want, witnesses, len(want))
+		return nil, fmt.Errorf("%w: %v: %d of %d members are witnesses; at most one witness is allowed, in addition to data members", ErrBadMembers, want, witnesses, len(want))
 	}
 	if !c.leads() {
 		return nil, ErrNotLeader
@@ -69,8 +69,8 @@ func (c *Core) NewMemberChange(want []uint64) (*MemberChange, error) {
 // leads reports whether this replica may take proposals.
 func (c *Core) leads() bool { return c.rn != nil && c.state.role == raft.StateLeader && c.lease.ready }
 
-// Advance does what can be done now. It is to be called again after anything happened, until it is
-// done or fails.
+// Advance performs the steps that are possible now. It must be called again after every event until
+// it is done or fails.
 func (m *MemberChange) Advance(now int64) (ChangeState, error) {
 	c := m.c
 	c.now = now
@@ -81,8 +81,8 @@ func (m *MemberChange) Advance(now int64) (ChangeState, error) {
 		return ChangeState{}, nil
 	}
 	if c.conf.Joint() {
-		// Raft leaves by itself; if it was handing over at that moment, it does so after the next
-		// entry only. It does not leave twice.
+		// Raft leaves a joint configuration automatically, but if a transfer was in progress at
+		// that moment, it does so only after the next entry. It never leaves twice.
 		return ChangeState{}, m.propose(raftpb.ConfChangeV2{})
 	}
 	if changes := m.learners(); len(changes) > 0 {
@@ -95,38 +95,39 @@ func (m *MemberChange) Advance(now int64) (ChangeState, error) {
 	if !slices.Contains(goal, c.cfg.ID) {
 		stays := func(id uint64) bool { return slices.Contains(m.want, id) && !IsWitness(id) }
 		out := c.outNow()
-		switch to := c.bestSuccessor(flagReluctant, func(id uint64) bool { return stays(id) && !slices.Contains(out, id) }); {
+		switch to := c.bestSuccessor(flagLowPriority, func(id uint64) bool { return stays(id) && !slices.Contains(out, id) }); {
 		case to != 0:
 			return ChangeState{HandTo: to}, nil
 		case slices.ContainsFunc(c.conf.Voters, stays):
-			return ChangeState{}, nil // it comes in sync, or has to be waited for
+			return ChangeState{}, nil // wait for a remaining voter to get in sync
 		}
-		// Nobody that is to stay has a vote yet. This one leads on until they have.
+		// No remaining member is a voter yet. This replica stays the leader until they are.
 		goal = append(slices.Clone(goal), c.cfg.ID)
 	}
 	if changes := m.swap(goal); len(changes) > 0 {
 		return ChangeState{}, m.propose(raftpb.ConfChangeV2{Changes: changes})
 	}
-	return ChangeState{Done: m.known()}, nil
+	return ChangeState{Done: m.confKnown()}, nil
 }
 
 func (m *MemberChange) propose(cc raftpb.ConfChangeV2) error {
 	if err := m.c.ProposeConfChange(m.c.now, cc); err != nil {
 		return err
 	}
-	m.wait = m.c.last // if raft had no use for it, it made an empty entry of it, and the next step is found from what there is then
+	m.wait = m.c.last // if Raft rejected the change, it appended an empty entry instead, and the next step is derived from the resulting state
 	return nil
 }
 
-// on returns the members that are on a node, and the leader if it is there: usually one.
-func (c *Core) on(node uint64) []uint64 {
+// membersOn returns the members hosted on a node, including the leader if it is there. There is
+// usually one.
+func (c *Core) membersOn(node uint64) []uint64 {
 	ids := slices.DeleteFunc(append(slices.Clone(c.members), c.state.lead), func(id uint64) bool { return MemberID(id).Node() != node })
 	slices.Sort(ids)
 	return slices.Compact(ids)
 }
 
-// learners returns the changes that make learners of those that are to be voters and are not yet,
-// and drop learners that nobody wants any more.
+// learners returns the changes that add future voters as learners and remove learners that are no
+// longer wanted.
 func (m *MemberChange) learners() []raftpb.ConfChangeSingle {
 	var changes []raftpb.ConfChangeSingle
 	conf := &m.c.conf
@@ -157,7 +158,7 @@ func (m *MemberChange) learned() bool {
 		}
 		p := c.peers[id]
 		_, sending := c.sends[id]
-		ok = ok && p != nil && c.now-p.seen < c.electionTimeout() && p.report.flags&^flagReluctant == 0 && p.report.conf >= c.confIndex && !sending &&
+		ok = ok && p != nil && c.now-p.seen < c.electionTimeout() && p.report.flags&^flagLowPriority == 0 && p.report.conf >= c.confIndex && !sending &&
 			pr.State == tracker.StateReplicate && pr.Match+caughtUp >= c.last
 	})
 	return ok
@@ -179,10 +180,10 @@ func (m *MemberChange) swap(goal []uint64) []raftpb.ConfChangeSingle {
 	return changes
 }
 
-// known reports whether all members that are up know the configuration, durably, and are in sync.
-// One that does not know would still ask those that are gone for their votes; one that is not in
-// sync could not stand in for another.
-func (m *MemberChange) known() bool {
+// confKnown reports whether all active members durably know the configuration and are in sync. A
+// member that does not know it would still request votes from removed members, and a member that is
+// out of sync could not take over from another.
+func (m *MemberChange) confKnown() bool {
 	c := m.c
 	if c.confStable < c.confIndex {
 		return false
@@ -196,11 +197,12 @@ func (m *MemberChange) known() bool {
 	return true
 }
 
-// SetMembers brings the group's voters to want, and returns when they are it and those that are up
-// know it. It may be called again after any failure, here or on another leader, and continues from
-// where the group is. If this replica leads and is not in want, it hands over to a member that
-// stays and returns an error that is ErrNotLeader: then it is to be called there. ctx bounds it;
-// what was done until then stays. Status tells how far it is. One call at a time.
+// SetMembers changes the group's voters to want, and returns once the change is complete and all
+// active members know it. After any failure it may be called again, on this or another leader, and
+// continues from the group's current configuration. If this replica is the leader and is not in
+// want, it transfers leadership to a remaining member and returns an error that wraps ErrNotLeader;
+// the call must then be repeated on the new leader. If ctx is done first, the completed steps
+// remain in effect. Status reports the progress. Calls must not overlap.
 func (r *Replica) SetMembers(ctx context.Context, want []MemberID) error {
 	call := &memberCall{r: r, ctx: ctx, result: make(chan error, 1)}
 	err := r.do(func(int64) {
@@ -225,18 +227,18 @@ func (r *Replica) SetMembers(ctx context.Context, want []MemberID) error {
 	}
 }
 
-// memberCall is one call of SetMembers, as the run loop moves it on.
+// memberCall is one call of SetMembers, driven by the run loop.
 type memberCall struct {
 	r      *Replica
 	ctx    context.Context // of the call
 	change *MemberChange
 	result chan error
-	// transfer is the handing over that must come first, if it does.
+	// transfer is the leadership transfer that must complete first, if any.
 	transfer *transferCall
-	to       uint64 // its successor
+	to       uint64 // the transferee
 }
 
-// advance does what can be done now, and reports whether that was all.
+// advance performs the steps that are possible now, and reports whether the call is finished.
 func (m *memberCall) advance() bool {
 	if m.transfer != nil {
 		return m.handOver()
@@ -257,19 +259,20 @@ func (m *memberCall) advance() bool {
 		m.r.proposals.pause()
 		return m.handOver()
 	case m.r.core.last != last:
-		m.r.inbox.signal() // what this made is for the next turn
+		m.r.inbox.signal() // the next iteration dispatches the resulting output
 	}
 	return false
 }
 
-// handOver moves the transfer on. It ends the call: the new leader has to continue.
+// handOver advances the transfer. A completed transfer finishes the call, because the new leader
+// must continue the change.
 func (m *memberCall) handOver() bool {
 	if !m.transfer.advance() {
 		return false
 	}
 	err := <-m.transfer.result
 	if err == nil {
-		err = fmt.Errorf("%w any more: handed over to %s, as this member is to go", ErrNotLeader, m.r.cfg.Name(MemberID(m.to)))
+		err = fmt.Errorf("%w anymore: transferred leadership to %s because this member is being removed", ErrNotLeader, m.r.cfg.Name(MemberID(m.to)))
 	}
 	return m.end(err)
 }
@@ -279,7 +282,7 @@ func (m *memberCall) end(err error) bool {
 	return true
 }
 
-// publishVoters makes Voters what the Core knows.
+// publishVoters publishes the Core's current voters for Voters.
 func (r *Replica) publishVoters() {
 	voters := r.core.voters[0]
 	if r.core.rn == nil {

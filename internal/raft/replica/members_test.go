@@ -13,9 +13,9 @@ import (
 	"holdfast/internal/base/wait"
 )
 
-// newMembers decides on another membership, which whoever leads brings about. It may do so while
-// another one is on its way. In a group of three and more a member may be lost for good, and
-// another takes its place.
+// newMembers picks a new membership for the current leader to implement, possibly while another
+// change is in progress. In a group of three or more, a member may be lost permanently and
+// replaced.
 func (s *sim) newMembers() {
 	if s.want != nil && s.rng.IntN(3) > 0 {
 		return
@@ -36,7 +36,7 @@ func (s *sim) newMembers() {
 		if len(want) > 1 {
 			want = slices.Delete(want, 0, 1)
 		}
-	case 2: // replace one that may be lost
+	case 2: // replace a member that may be lost
 		want, fresh = slices.Clone(able), 1
 		i := s.rng.IntN(len(want))
 		if len(s.members) >= 3 && s.want == nil {
@@ -45,7 +45,7 @@ func (s *sim) newMembers() {
 			lost.lost = true
 		}
 		want = slices.Delete(want, i, i+1)
-	case 3: // replace some, or everybody
+	case 3: // replace some or all members
 		s.rng.Shuffle(len(able), func(i, j int) { able[i], able[j] = able[j], able[i] })
 		want, fresh = slices.Clone(able[:s.rng.IntN(len(able)+1)]), 1+s.rng.IntN(2)
 	}
@@ -61,7 +61,7 @@ func (s *sim) newMembers() {
 	s.want = want
 }
 
-// changeMembers moves the change of membership on if n leads.
+// changeMembers advances the membership change if n is the leader.
 func (n *simNode) changeMembers() {
 	s := n.s
 	if s.want == nil || n.core == nil || !n.core.leads() {
@@ -93,7 +93,7 @@ func (n *simNode) changeMembers() {
 		s.note(5, uint64(s.changes))
 		for _, o := range s.nodes {
 			if !slices.Contains(s.members, o.id) && s.rng.IntN(2) == 0 {
-				o.crash() // others continue, and must not disturb
+				o.crash() // other removed members keep running, and must not disrupt the group
 				o.lost = true
 			}
 		}
@@ -115,7 +115,7 @@ func TestSimulationOfMembership(t *testing.T) {
 			s.chaos, s.changing = true, true
 			s.after(0, s.load)
 			s.after(simMS*300, s.newMembers)
-			s.after(simMS*500, s.misfortune)
+			s.after(simMS*500, s.injectFaults)
 			s.run(15 * time.Second)
 			s.settle()
 			changes += s.changes
@@ -127,9 +127,9 @@ func TestSimulationOfMembership(t *testing.T) {
 	t.Logf("%d changes", changes)
 }
 
-// A joiner whose Meta is all that it saved is fresh again; one that is not said to be is refused,
-// as it may have forgotten anything.
-func TestJoinerThatDiedAtOnce(t *testing.T) {
+// A joining member that saved only its Meta is fresh again. If it is not marked fresh it is
+// refused, because it may have lost any amount of state.
+func TestJoinerThatDiedImmediately(t *testing.T) {
 	meta, log := &memMeta{}, &memLog{}
 	cfg := Config{
 		ID: 9, Peers: []MemberID{1, 2, 3}, Fresh: true, Log: log, Meta: meta, StateMachine: newToySM(), Transport: noTransport{}, Clock: bootClock{},
@@ -180,9 +180,9 @@ func (s *sim) changeTo(want ...uint64) {
 	}
 }
 
-// TestNoMemberVotes: one that was removed, or does not know yet that it was added, may be asked by
-// others to whom it is a member still, or already. Its vote may be the one that they need.
-func TestNoMemberVotes(t *testing.T) {
+// TestNonMemberVotes covers a replica that was removed, or does not yet know that it was added.
+// Members that count it as a voter may request its vote, and may need that vote to win.
+func TestNonMemberVotes(t *testing.T) {
 	s := calm(t, 20, 3)
 	s.mustPropose()
 	joiner := s.joiner()
@@ -206,19 +206,18 @@ func TestNoMemberVotes(t *testing.T) {
 	}
 }
 
-// TestOnlyVoterDiesAsAnotherBecomesOne: the first voter of a group of one has just made another
-// replica a voter, and sent it more than it has on its own disk, when it dies. Found by package
-// sim, seed 56191148274348.
+// TestOnlyVoterDiesAsAnotherBecomesOne crashes the only voter of a group just after it has made
+// another replica a voter and sent it more entries than are on its own disk. Found by package sim,
+// seed 56191148274348.
 func TestOnlyVoterDiesAsAnotherBecomesOne(t *testing.T) { dieAsVotersChange(t, 0, 1, 2) }
 
-// TestNewOnlyVoterDies takes the power of a leader at the moment at which it has become the only
-// voter, instead of the other that was one: it may have sent more than it had on its own disk, and
-// have forgotten that the change is committed, while the other knows it, and has no vote. Found by
-// package sim.
+// TestNewOnlyVoterDies cuts the power of a leader just as it has replaced another member as the
+// only voter. It may have sent more entries than were on its own disk and forgotten that the change
+// is committed, while the other member knows of the commit and has no vote. Found by package sim.
 func TestNewOnlyVoterDies(t *testing.T) { dieAsVotersChange(t, 1, 2) }
 
-// dieAsVotersChange lets a second node join a group of one, which then gets other voters, and takes
-// the power of a node as soon as anybody knows of that. What it sends at the end is lost.
+// dieAsVotersChange joins a second node to a group of one, changes the voters, and cuts the power
+// of a node as soon as any member knows of the change. The node's last messages are lost.
 func dieAsVotersChange(t *testing.T, victim int, voters ...uint64) {
 	for seed := range seeds(400) {
 		s := calm(t, seed, 1)
@@ -243,9 +242,9 @@ func dieAsVotersChange(t *testing.T, victim int, voters ...uint64) {
 	}
 }
 
-// TestRemovedMemberDoesNotAnswerProbes leaves one of two members alone, and then empties its disk.
-// The other may not know that it was removed, but must not give what it still has a new life. Found
-// by package sim.
+// TestRemovedMemberDoesNotAnswerProbes removes one of two members and then wipes the remaining
+// member's disk. The removed member may not know of its removal, but must not revive its stale
+// state. Found by package sim.
 func TestRemovedMemberDoesNotAnswerProbes(t *testing.T) {
 	unaware := 0
 	for seed := range uint64(20) {
@@ -308,9 +307,9 @@ func TestMoveSingleMember(t *testing.T) {
 	s.mustPropose()
 }
 
-// A removed member that goes on campaigns for ever, as nobody tells it. It must cost the others
-// nothing.
-func TestRemovedMemberDoesNotDisturb(t *testing.T) {
+// A removed member that keeps running campaigns forever, because it is never notified. It must not
+// affect the other members.
+func TestRemovedMemberDoesNotDisrupt(t *testing.T) {
 	s := calm(t, 23, 4)
 	l := s.leader()
 	var want []uint64
@@ -320,7 +319,7 @@ func TestRemovedMemberDoesNotDisturb(t *testing.T) {
 			want = append(want, n.id)
 		}
 	}
-	s.isolate2(removed.id) // so that it does not hear of it
+	s.isolate2(removed.id) // so that it does not learn of its removal
 	s.changeTo(want...)
 	clear(s.cut)
 	if removed.lost {
@@ -345,12 +344,12 @@ func TestRemovedMemberDoesNotDisturb(t *testing.T) {
 	}
 }
 
-func TestReluctantMemberIsLast(t *testing.T) {
+func TestLowPriorityMemberIsLast(t *testing.T) {
 	for seed := range uint64(20) {
 		s := calm(t, 30+seed, 3)
 		l := s.leader()
 		standby, other := s.nodes[l.id%3], s.nodes[(l.id+1)%3]
-		standby.core.SetReluctant(true)
+		standby.core.SetLowPriority(true)
 		s.run(100 * time.Millisecond)
 		if to, err := l.core.successor(0, 0); err != nil || to != other.id {
 			t.Fatalf("%d is picked: %v", to, err)
@@ -395,7 +394,7 @@ func TestSetMembers(t *testing.T) {
 			want = append(want, MemberID(n.id))
 		}
 	}
-	// Whoever leads is asked, as a busy machine may have another leader at any time.
+	// Ask the current leader, because on a busy machine the leader may change at any time.
 	ask := func(ctx context.Context, members []MemberID) (err error) {
 		for err = l.replica.SetMembers(ctx, members); errors.Is(err, ErrNotLeader); err = l.replica.SetMembers(ctx, members) {
 			l = c.leader()
@@ -405,7 +404,7 @@ func TestSetMembers(t *testing.T) {
 	if err := ask(ctx, nil); !errors.Is(err, ErrBadMembers) {
 		t.Errorf("SetMembers(nil): %v", err)
 	}
-	// The change is given up a while after all members have the newcomer as a learner.
+	// Cancel the change a while after all members have the new member as a learner.
 	short, stop := context.WithCancel(ctx)
 	defer stop()
 	go func() {

@@ -13,44 +13,47 @@ import (
 	"holdfast/internal/storage/vfs"
 )
 
-// Meta is the little that a replica keeps beside its log: that it takes part at all, and a
-// membership to start from. A replica without it is blank: it has never taken part, or has lost its
-// disk (DESIGN.md, "A blank replica").
+// Meta is the small amount of state that a replica stores outside its log: the fact that it
+// participates, and a membership to start from. A replica without a Meta is blank, meaning that it
+// has never participated or has lost its disk (DESIGN.md, "A blank replica").
 type Meta struct {
-	// Recover is 0 or the term of which the log must hold an entry before the replica may vote or
-	// lead.
+	// Recover, if not 0, is the term from which the log must contain an entry before the replica
+	// may vote or lead.
 	Recover uint64 `json:"recover,omitempty"`
-	// SetBack: Recover is because the replica was set back, and not because its files were gone.
-	SetBack bool `json:"setBack,omitempty"`
-	// Acked is what this replica remembers for others: how far each has acknowledged the log.
+	// RolledBack means that Recover is set because the replica was rolled back, not because it lost
+	// its files.
+	RolledBack bool `json:"setBack,omitempty"`
+	// Acked holds the index that each other member has acknowledged. This replica remembers it on
+	// their behalf.
 	Acked map[uint64]uint64 `json:"acked,omitempty"`
-	// Past are the terms of entries that the log has dropped.
-	Past past `json:"past,omitempty"`
+	// Past holds the terms of the entries that the log has dropped.
+	Past termHistory `json:"past,omitempty"`
 	// Conf is the membership, which contains every change up to ConfIndex. Changes after it are
 	// found in the log.
 	Conf      ConfState `json:"conf"`
 	ConfIndex uint64    `json:"confIndex"`
 	Files
-	// Installing is the snapshot whose installation was begun last. If the state machine turns out
-	// to be at its index, it was finished.
+	// Installing is the snapshot whose installation was started most recently. If the state machine
+	// is at its index, the installation finished.
 	Installing *SnapshotMeta `json:"installing,omitempty"`
 }
 
-// ConfState is the membership: raft's, and who is in sync.
+// ConfState is Raft's membership, extended with which members are in sync.
 type ConfState struct {
 	Voters         []uint64 `json:"voters"`
 	Learners       []uint64 `json:"learners,omitempty"`
 	VotersOutgoing []uint64 `json:"votersOutgoing,omitempty"`
 	LearnersNext   []uint64 `json:"learnersNext,omitempty"`
 	AutoLeave      bool     `json:"autoLeave,omitempty"`
-	// Out are the voters that may lack something which is committed, in a group with a witness
+	// Out lists the voters that may be missing committed entries, in a group with a witness
 	// (DESIGN.md, "The witness").
 	Out []uint64 `json:"out,omitempty"`
-	// Alone: the only voter has gone on without the other one of two, which is a learner since.
+	// Alone means that one of two voters has continued alone, and the other has been a learner
+	// since.
 	Alone bool `json:"alone,omitempty"`
 }
 
-// has reports whether id is a voter, in one half at least, or a learner.
+// has reports whether id is a learner or a voter in either half of the configuration.
 func (c ConfState) has(id uint64) bool {
 	return slices.Contains(c.Voters, id) || slices.Contains(c.VotersOutgoing, id) || slices.Contains(c.Learners, id)
 }
@@ -63,17 +66,18 @@ func (c ConfState) raft() raftpb.ConfState {
 	return raftpb.ConfState{Voters: c.Voters, Learners: c.Learners, VotersOutgoing: c.VotersOutgoing, LearnersNext: c.LearnersNext, AutoLeave: c.AutoLeave}
 }
 
-// voter reports whether id has a vote, in one half at least.
+// voter reports whether id is a voter in either half of the configuration.
 func (c ConfState) voter(id uint64) bool {
 	return slices.Contains(c.Voters, id) || slices.Contains(c.VotersOutgoing, id)
 }
 
-// Joint reports whether the group is on its way from one set of voters to another.
+// Joint reports whether the group is in a joint configuration.
 func (c ConfState) Joint() bool { return len(c.VotersOutgoing) > 0 }
 
-// become returns cs, which came of c by a change, with what c says beyond raft. Where there is a
-// witness, a new voter is out of sync until the log says otherwise.
-func (c ConfState) become(cc raftpb.ConfChangeV2, cs raftpb.ConfState) ConfState {
+// withChange returns cs, the result of applying cc to c, with the fields that Raft does not track
+// carried over from c. In a group with a witness, a new voter is out of sync until the log says
+// otherwise.
+func (c ConfState) withChange(cc raftpb.ConfChangeV2, cs raftpb.ConfState) ConfState {
 	next := confFromRaft(cs)
 	next.Alone = (c.Alone || string(cc.Context) == contextAlone) && len(next.Voters) == 1 && len(next.Learners) > 0
 	members := slices.Concat(next.Voters, next.VotersOutgoing, next.Learners)
@@ -100,9 +104,9 @@ func (c ConfState) step(id uint64, out bool) ConfState {
 	return c
 }
 
-// MetaStore keeps a Meta.
+// MetaStore persists a Meta.
 type MetaStore interface {
-	// Load returns what Save wrote last, or nil if there was no Save.
+	// Load returns the most recently saved Meta, or nil if none was saved.
 	Load() (*Meta, error)
 	// Save durably and atomically replaces the Meta.
 	Save(m *Meta) error
@@ -110,7 +114,7 @@ type MetaStore interface {
 
 const metaVersion = 1
 
-var errBadMeta = errors.New("replica: metadata is damaged or of a newer release")
+var errBadMeta = errors.New("replica: metadata is damaged or was written by a newer release")
 
 // MetaFile is a MetaStore in one small file.
 type MetaFile struct {
@@ -142,13 +146,13 @@ func (f MetaFile) Load() (*Meta, error) {
 	return &doc.Meta, nil
 }
 
-// spareBytes is what is kept free for the next Save. On a full disk the log can be made shorter
-// only after that, so it must not wait for room itself.
+// spareBytes is the space reserved for the next Save. On a full disk the log can be truncated only
+// after a Save, so Save itself must not wait for space.
 const spareBytes = 8 << 10
 
 func (f MetaFile) spare() string { return f.Name + ".spare" }
 
-// write replaces the file with the help of what is kept free for it.
+// write replaces the file, using the reserved space if the disk is full.
 func (f MetaFile) write(b []byte) error {
 	err := vfs.WriteFile(f.FS, f.Name, b)
 	if errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) {
@@ -163,7 +167,7 @@ func (f MetaFile) write(b []byte) error {
 	return err
 }
 
-// keepSpare makes the spare file if there is none. Where there is no room for it, the next Save
+// keepSpare creates the spare file if it does not exist. If there is no space for it, the next Save
 // tries again.
 func (f MetaFile) keepSpare() {
 	if _, err := f.FS.Stat(f.spare()); err == nil {
@@ -174,7 +178,7 @@ func (f MetaFile) keepSpare() {
 		return
 	}
 	if err := errors.Join(file.Preallocate(0, spareBytes, false), file.Close()); err != nil {
-		_ = f.FS.Remove(f.spare()) // an empty one is of no use, and does no harm
+		_ = f.FS.Remove(f.spare()) // an empty spare file is useless but harmless
 	}
 }
 

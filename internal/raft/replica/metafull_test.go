@@ -6,8 +6,8 @@ import (
 	"holdfast/internal/storage/vfs/simdisk"
 )
 
-// TestMetaOnFullDisk saves again and again on a disk without room, as the log cannot be made
-// shorter before.
+// TestMetaOnFullDisk saves repeatedly on a full disk. That must work, because the log cannot be
+// truncated until the Meta is saved.
 func TestMetaOnFullDisk(t *testing.T) {
 	disk := simdisk.New(1)
 	f := MetaFile{FS: disk, Name: "/replica.json"}

@@ -6,22 +6,22 @@ import (
 	"go.etcd.io/raft/v3"
 )
 
-// DefaultDiskTimeout is how long a leader's disk may do nothing, with work waiting for it, before
+// DefaultDiskTimeout is how long a leader's disk may make no progress on pending work before
 // another member takes over.
 const DefaultDiskTimeout = time.Second
 
-// ownDisk is what a replica knows of its own disk and state machine: what it gave them to do, and
-// when they last got anything done. A disk that hangs says nothing, neither an error nor an end.
+// ownDisk tracks the work pending on a replica's own disk and state machine, and when they last
+// made progress. A hung disk reports neither an error nor a completion.
 type ownDisk struct {
 	appends, applies, reads busy
-	took                    int64 // how long the last write took
-	usual                   int64 // the mean of what writes take, in which the last eight count most
+	took                    int64 // duration of the last write
+	usual                   int64 // moving average of the write duration, weighted toward the last eight writes
 }
 
-// busy is a queue of work that is being done in order.
+// busy tracks a queue of work that is processed in order.
 type busy struct {
 	works int
-	moved int64 // when something was finished last, or work came after there was none
+	moved int64 // when an item last finished, or when work arrived at an empty queue
 }
 
 func (b *busy) begin(now int64, works int) {
@@ -36,82 +36,82 @@ func (b *busy) end(now int64) {
 	b.moved = now
 }
 
-// stands returns for how long nothing was finished although there was work.
-func (b *busy) stands(now int64) int64 {
+// stalledFor returns how long the queue has made no progress on pending work.
+func (b *busy) stalledFor(now int64) int64 {
 	if b.works == 0 {
 		return 0
 	}
 	return max(0, now-b.moved)
 }
 
-// stands returns for how long the disk or the state machine has finished nothing although there was
-// work.
-func (d *ownDisk) stands(now int64) int64 {
-	return max(d.appends.stands(now), d.applies.stands(now), d.reads.stands(now))
+// stalledFor returns how long the disk or the state machine has made no progress on pending work.
+func (d *ownDisk) stalledFor(now int64) int64 {
+	return max(d.appends.stalledFor(now), d.applies.stalledFor(now), d.reads.stalledFor(now))
 }
 
-// wrote notes that a write is done. Several may be told at the same moment that were one.
+// wrote records a completed write. Several work items that shared one write may be reported at the
+// same time.
 func (d *ownDisk) wrote(now int64) {
-	if took := d.appends.stands(now); took > 0 {
-		// One write that hung does not make a slow disk: an idle one would be taken for it for
-		// long.
+	if took := d.appends.stalledFor(now); took > 0 {
+		// Cap the sample, or a single hung write would make an idle disk look slow for a long time.
 		d.usual += (min(took, max(d.took, int64(time.Second))) - d.usual) / 8
 		d.took = took
 	}
 	d.appends.end(now)
 }
 
-// forgive takes off a time in which this replica itself stood still.
-func (d *ownDisk) forgive(ns int64) {
+// discount excludes a period in which this replica itself was stalled.
+func (d *ownDisk) discount(ns int64) {
 	d.appends.moved += ns
 	d.applies.moved += ns
 	d.reads.moved += ns
 }
 
-// AppendMoves and ApplyMoves tell that a part of the work that is being done is finished: one write
-// of many, or one entry.
-func (c *Core) AppendMoves(now int64) { c.disk.appends.moved = max(c.disk.appends.moved, now) }
+// AppendProgressed reports that part of the pending append work has finished, such as one of
+// several writes.
+func (c *Core) AppendProgressed(now int64) { c.disk.appends.moved = max(c.disk.appends.moved, now) }
 
-// ApplyMoves is AppendMoves for the state machine.
-func (c *Core) ApplyMoves(now int64) { c.disk.applies.moved = max(c.disk.applies.moved, now) }
+// ApplyProgressed reports that part of the pending apply work has finished, such as one entry.
+func (c *Core) ApplyProgressed(now int64) { c.disk.applies.moved = max(c.disk.applies.moved, now) }
 
-// diskHangs reports whether the disk has stood still for half the time after which a leader gives
-// up its lead: then this replica does not campaign, and tells the leader not to choose it. So where
-// all disks are slow at once, the others say so before the leader looks for one of them.
-func (c *Core) diskHangs() bool { return c.disk.stands(c.now) >= int64(c.cfg.DiskTimeout)/2 }
+// diskHangs reports whether the disk has been stalled for half of the timeout after which a leader
+// resigns. This replica then does not campaign, and tells the leader not to choose it. If all disks
+// are slow at the same time, the followers therefore report it before the leader looks for a
+// successor.
+func (c *Core) diskHangs() bool { return c.disk.stalledFor(c.now) >= int64(c.cfg.DiskTimeout)/2 }
 
-// leadsHung reports whether this replica leads and cannot do anything with it because its own disk
-// hangs.
+// leadsHung reports whether this replica is the leader and its own disk is hung.
 func (c *Core) leadsHung() bool {
 	return c.rn != nil && c.state.role == raft.StateLeader && c.diskHangs()
 }
 
-// easyEntries is how many entries a follower at ease may have left to apply. Those of a leader that
-// is lost are done long before another can be elected.
-const easyEntries = 32
+// maxApplyBacklog is the number of unapplied entries up to which a follower may apply slowly. If
+// the leader is lost, that backlog is cleared long before another leader can be elected.
+const maxApplyBacklog = 32
 
-// atEase reports whether nobody waits for this replica to apply: it follows a leader, and keeps up.
-func (c *Core) atEase() bool {
-	return c.state.role == raft.StateFollower && c.state.lead != 0 && !c.install.active && c.last <= c.applied+easyEntries
+// canApplySlowly reports whether nothing is waiting for this replica to apply entries, because it
+// is a follower that keeps up with its leader.
+func (c *Core) canApplySlowly() bool {
+	return c.state.role == raft.StateFollower && c.state.lead != 0 && !c.install.active && c.last <= c.applied+maxApplyBacklog
 }
 
-// progress is what the Core was told of the workers' progress.
+// progress holds the workers' counters as last reported to the Core.
 type progress struct {
 	written, executed uint64
 	installed         int64
 }
 
-// noteProgress tells the Core what the workers have got done of works that are not finished.
-func (r *Replica) noteProgress(now int64) {
+// reportProgress reports the workers' partial progress on unfinished work to the Core.
+func (r *Replica) reportProgress(now int64) {
 	p := progress{r.written.Load(), r.executed.Load(), r.installedBytes.Load()}
 	if p.written != r.moved.written {
-		r.core.AppendMoves(now)
+		r.core.AppendProgressed(now)
 	}
 	if p.executed != r.moved.executed {
-		r.core.ApplyMoves(now)
+		r.core.ApplyProgressed(now)
 	}
 	if p.installed != r.moved.installed {
-		r.core.InstallMoves(now)
+		r.core.InstallProgressed(now)
 	}
 	r.moved = p
 }

@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-// hang makes the disks of nodes hang, and something be written.
+// hang makes the disks of nodes hang and triggers a write.
 func (s *sim) hang(nodes ...*simNode) {
 	for _, n := range nodes {
 		n.hangs = true
@@ -14,16 +14,16 @@ func (s *sim) hang(nodes ...*simNode) {
 	s.propose()
 }
 
-// heirOf returns a leader other than n.
-func (s *sim) heirOf(n *simNode) *simNode {
+// successorOf returns a leader other than n.
+func (s *sim) successorOf(n *simNode) *simNode {
 	if l := s.leader(); l != n {
 		return l
 	}
 	return nil
 }
 
-// A leader whose disk hangs sends heartbeats and answers nobody: another one has to take over, and
-// no step of that may wait for the disk.
+// A leader with a hung disk sends heartbeats but answers no clients. Another member must take over,
+// and no step of the takeover may wait for the disk.
 func TestLeaderWhoseDiskHangsIsReplaced(t *testing.T) {
 	for _, tt := range []struct {
 		name    string
@@ -37,13 +37,13 @@ func TestLeaderWhoseDiskHangsIsReplaced(t *testing.T) {
 				l := s.leader()
 				s.hang(l)
 				began := s.now
-				if !s.until(5*time.Second, func() bool { return s.heirOf(l) != nil }) {
+				if !s.until(5*time.Second, func() bool { return s.successorOf(l) != nil }) {
 					t.Fatal("the leader whose disk hangs leads on")
 				}
 				if d := time.Duration(s.now - began); d > 1100*time.Millisecond {
 					t.Errorf("another serves after %v", d)
 				}
-				if st := s.heirOf(l).core.Status(s.now); st.ResignedFrom != MemberID(l.id) || !st.ResignedDisk {
+				if st := s.successorOf(l).core.Status(s.now); st.ResignedFrom != MemberID(l.id) || !st.ResignedDisk {
 					t.Errorf("why it leads is not known: from %d, for its disk: %t", st.ResignedFrom, st.ResignedDisk)
 				}
 				s.mustPropose()
@@ -58,9 +58,9 @@ func TestLeaderWhoseDiskHangsIsReplaced(t *testing.T) {
 	}
 }
 
-// Nobody gains anything by another leader where the others cannot decide alone, or where their
-// disks hang as well.
-func TestLeaderWhoseDiskHangsLeadsOn(t *testing.T) {
+// A new leader does not help if the other members cannot form a quorum alone, or if their disks are
+// hung too.
+func TestLeaderWhoseDiskHangsKeepsLeadership(t *testing.T) {
 	for _, tt := range []struct {
 		name           string
 		members, hangs int
@@ -91,8 +91,8 @@ func TestLeaderWhoseDiskHangsLeadsOn(t *testing.T) {
 	}
 }
 
-// A disk that is merely slow is no reason to hand over.
-func TestLeaderWithSlowDiskLeadsOn(t *testing.T) {
+// A disk that is merely slow is no reason to transfer leadership.
+func TestLeaderWithSlowDiskKeepsLeadership(t *testing.T) {
 	s := calmOf(t, 1, 1, 2, 3)
 	l := s.leader()
 	l.slow = 400 * simMS
@@ -105,8 +105,8 @@ func TestLeaderWithSlowDiskLeadsOn(t *testing.T) {
 	}
 }
 
-// move and standby work just when the leader's disk hangs, before it gives up the lead by itself,
-// and while the transfer waits already.
+// The move and standby commands must work when the leader's disk hangs, both before the leader
+// resigns automatically and while a transfer is already waiting.
 func TestTransferDoesNotWaitForDisk(t *testing.T) {
 	for _, hung := range []time.Duration{0, 600 * time.Millisecond} {
 		s := calmOf(t, 2, 1, 2, 3)
@@ -119,7 +119,7 @@ func TestTransferDoesNotWaitForDisk(t *testing.T) {
 		}
 		l.flush()
 		began := s.now
-		if !s.until(5*time.Second, func() bool { return s.heirOf(l) != nil }) || s.leader().id != to {
+		if !s.until(5*time.Second, func() bool { return s.successorOf(l) != nil }) || s.leader().id != to {
 			t.Fatalf("%d does not lead", to)
 		}
 		if d := time.Duration(s.now - began); d > 550*time.Millisecond {
@@ -129,7 +129,7 @@ func TestTransferDoesNotWaitForDisk(t *testing.T) {
 	}
 }
 
-// Who cannot serve for a reason that is everywhere must not chase the lead around.
+// A fault that keeps every member from serving must not keep leadership circulating.
 func TestResignationsAreLimited(t *testing.T) {
 	s := calmOf(t, 3, 1, 2, 3)
 	readies := s.stats.readies
@@ -147,7 +147,7 @@ func TestResignationsAreLimited(t *testing.T) {
 	}
 }
 
-// calmOf is a group of members that has a leader, with everybody in sync.
+// calmOf returns a group of the given members, with a leader and all members in sync.
 func calmOf(t *testing.T, seed uint64, members ...uint64) *sim {
 	t.Helper()
 	s := newSim(t, seed, 0)
@@ -163,8 +163,8 @@ func calmOf(t *testing.T, seed uint64, members ...uint64) *sim {
 	return s
 }
 
-// A leader whose disk hangs may hear of no majority where its successor does.
-func TestSuccessorHearsOthers(t *testing.T) {
+// A leader with a hung disk may be out of contact with a majority that its successor can reach.
+func TestSuccessorReachesOthers(t *testing.T) {
 	s := calmOf(t, 4, 1, 2, 3)
 	l := s.leader()
 	stray := l.id%3 + 1
@@ -174,14 +174,14 @@ func TestSuccessorHearsOthers(t *testing.T) {
 		t.Fatal("another leads before the disk hangs")
 	}
 	s.hang(l)
-	if !s.until(1500*time.Millisecond, func() bool { return s.heirOf(l) != nil }) {
+	if !s.until(1500*time.Millisecond, func() bool { return s.successorOf(l) != nil }) {
 		t.Error("nobody takes over")
 	}
 	s.mustPropose()
 }
 
-// Two of three are left, and one of them takes longer to write its vote down than the other waits
-// for a leader. (Seed 3339 of a mix of hanging disks and cut links; they campaigned in turns.)
+// Two of three members are left, and one takes longer to persist its vote than the other's election
+// timeout. Seed 3339 of a mix of hung disks and cut links made them campaign alternately.
 func TestElectionWithCrawlingDisk(t *testing.T) {
 	var worst time.Duration
 	for seed := range uint64(100) {

@@ -9,64 +9,67 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 )
 
-// Of two voters, one may go on without the other if it has all that is committed, and if the other
-// never does the same. This file is about the first; the second is for package pair (DESIGN.md,
-// "One of two goes on").
+// One of two voters may continue alone if it has all committed entries and the other never does the
+// same. This file ensures the first condition, and package pair ensures the second (DESIGN.md, "One
+// of two goes on").
 
-// pairing is what a member knows of that. Nothing of it outlives the process, on purpose.
+// pairing is a member's state for continuing alone. It is deliberately not persisted.
 type pairing struct {
-	// whole: this member has all that is committed, and nothing is committed without it.
+	// whole means that this member has all committed entries and nothing can be committed without
+	// it.
 	whole bool
-	// without is the other voter, from when raft counts it no more until the log says so.
+	// without is the other voter, from the time Raft stops counting it until the log records the
+	// change.
 	without uint64
-	// resumed: this member does not wait for a word before it leads alone.
+	// resumed means that this member need not wait for Resume before it leads alone.
 	resumed bool
-	// change is an index after which the log holds no change of the membership.
+	// change is an index after which the log contains no membership change.
 	change uint64
 }
 
-// contextAlone marks the change of membership by which one of two goes on.
+// contextAlone marks the membership change by which one of two voters continues alone.
 const contextAlone = "holdfast: goes on alone"
 
-// PairState says whether a member could go on without the other one of two.
+// PairState describes whether one of two members could continue without the other.
 type PairState uint8
 
 // The values of PairState.
 const (
-	// PairBehind: it could not, as it may lack something.
+	// PairBehind means that the member cannot continue alone, because it may be missing entries.
 	PairBehind PairState = iota
-	// PairReady: it could.
+	// PairReady means that the member can continue alone.
 	PairReady
-	// PairSingle: it is the only voter, as was configured.
+	// PairSingle means that the member is configured as the only voter.
 	PairSingle
-	// PairAlone: it has gone on alone, and the other has not got its vote back.
+	// PairAlone means that the member has continued alone and the other has not regained its vote.
 	PairAlone
-	// PairWaits: so it was when it started. It takes no part until Resume is called.
+	// PairWaits means that the member was alone when it started. It does not participate until
+	// Resume is called.
 	PairWaits
 )
 
-// Voucher is a member's word that it has committed nothing alone after an entry.
+// Voucher is a member's assurance that it has committed nothing alone after a given entry.
 type Voucher struct {
 	Index     uint64 `json:"index"`
 	Term      uint64 `json:"term"`
 	ConfIndex uint64 `json:"conf_index"`
 }
 
-// PairStatus describes a member as one of two.
+// PairStatus describes a member of a pair.
 type PairStatus struct {
 	State PairState
-	// Voucher is for the other member; zero if there is none at the moment.
+	// Voucher is the voucher for the other member, or zero if none is available now.
 	Voucher Voucher
-	// Silent is for how long no other member was heard of.
-	Silent    time.Duration
-	Reluctant bool
-	// DiskHangs: its disk does nothing although there is work.
+	// Silent is the time since the last message from any other member.
+	Silent      time.Duration
+	LowPriority bool
+	// DiskHangs means that the member's disk is making no progress on pending work.
 	DiskHangs bool
 }
 
 // PairStatus describes the replica at now.
 func (c *Core) PairStatus(now int64) PairStatus {
-	s := PairStatus{Voucher: c.voucher(), Silent: math.MaxInt64, Reluctant: c.reluctant, DiskHangs: c.diskHangs()}
+	s := PairStatus{Voucher: c.voucher(), Silent: math.MaxInt64, LowPriority: c.lowPriority, DiskHangs: c.diskHangs()}
 	for _, p := range c.peers {
 		if p.seen != 0 {
 			s.Silent = min(s.Silent, time.Duration(now-p.seen))
@@ -80,7 +83,7 @@ func (c *Core) PairStatus(now int64) PairStatus {
 		s.State = PairAlone
 	case c.onlyVoter():
 		s.State = PairSingle
-	case c.mayGoOn():
+	case c.canContinueAlone():
 		s.State = PairReady
 	}
 	return s
@@ -92,7 +95,8 @@ func (c *Core) inEveryMajority() bool {
 	return len(c.voters[0]) <= 2 && len(c.voters[1]) == 0 && c.inVoters(c.cfg.ID)
 }
 
-// partner returns the other one of two voters; 0 if the group is not so, or may not stay so.
+// partner returns the other of two voters, or 0 if the group does not have exactly two voters or
+// its membership may be about to change.
 func (c *Core) partner() uint64 {
 	if len(c.voters[0]) != 2 || !c.inEveryMajority() || c.pair.change > c.applied || c.pair.without != 0 {
 		return 0
@@ -100,18 +104,20 @@ func (c *Core) partner() uint64 {
 	return c.voters[0][1-slices.Index(c.voters[0], c.cfg.ID)]
 }
 
-func (c *Core) mayGoOn() bool {
+func (c *Core) canContinueAlone() bool {
 	return c.pair.whole && c.partner() != 0 && c.mayLead() && !c.install.needed && !c.memory.ahead
 }
 
 func (c *Core) waits() bool { return c.conf.Alone && !c.pair.resumed && c.onlyVoter() }
 
-// halfInstalled reports whether this member died while it got the other's state. So it is not
-// alone, although it may seem so: it cannot apply the entries that gave the other its vote back.
+// halfInstalled reports whether this member crashed while receiving the other member's state. It
+// may then appear to be alone although it is not, because it cannot apply the entries that restored
+// the other's vote.
 func (c *Core) halfInstalled() bool { return c.cfg.Invalid && c.install.needed }
 
-// voucher names an entry of the present term, as all that earlier terms have committed is before
-// it. The membership must be durable, or this member could wake up as the only voter.
+// voucher returns a voucher for an entry of the current term, because that entry follows everything
+// committed in earlier terms. The membership must be durable, or this member could restart as the
+// only voter.
 func (c *Core) voucher() Voucher {
 	if c.partner() == 0 || c.confStable < c.confIndex || c.memory.ahead {
 		return Voucher{}
@@ -123,7 +129,8 @@ func (c *Core) voucher() Voucher {
 	return Voucher{Index: commit, Term: c.state.term, ConfIndex: c.confIndex}
 }
 
-// Redeem takes the other member's voucher, and reports whether this one has what it names.
+// Redeem accepts the other member's voucher, and reports whether this member has the entry that it
+// names.
 func (c *Core) Redeem(v Voucher) bool {
 	if v.Index == 0 || v.ConfIndex != c.confIndex || c.partner() == 0 || c.install.active {
 		return false
@@ -135,22 +142,24 @@ func (c *Core) Redeem(v Voucher) bool {
 	return true
 }
 
-// Doubt takes all vouchers back: the other member may have gone on alone.
-func (c *Core) Doubt() { c.pair.whole = false }
+// RevokeVouchers invalidates all redeemed vouchers, because the other member may have continued
+// alone.
+func (c *Core) RevokeVouchers() { c.pair.whole = false }
 
 // Resume ends PairWaits.
 func (c *Core) Resume() { c.pair.resumed = true }
 
-// GoOnAlone makes this member the only voter, and the other one a learner, if it is PairReady. The
-// caller must know that the other has not done the same, and will not without a new voucher.
-func (c *Core) GoOnAlone(now int64) bool {
+// ContinueAlone makes this member the only voter and the other member a learner, provided that the
+// state is PairReady. The caller must know that the other member has not done the same, and will
+// not do so without a new voucher.
+func (c *Core) ContinueAlone(now int64) bool {
 	c.now = now
-	if !c.mayGoOn() {
+	if !c.canContinueAlone() {
 		return false
 	}
 	c.pair.without, c.pair.resumed = c.partner(), true
-	// Only raft is told. The lease counts both voters until the entry is applied, and a promise
-	// to the other is kept as ever.
+	// Only Raft's configuration changes here. The lease counts both voters until the entry is
+	// applied, and any promise to the other member still holds.
 	c.rn.ApplyConfChange(aloneChange(c.pair.without))
 	c.election.deferred, c.election.campaignAt = nil, now
 	c.after()
@@ -161,7 +170,7 @@ func aloneChange(without uint64) raftpb.ConfChangeV2 {
 	return raftpb.ConfChangeV2{Context: []byte(contextAlone), Changes: []raftpb.ConfChangeSingle{{Type: raftpb.ConfChangeAddLearnerNode, NodeID: without}}}
 }
 
-// tickPair is a leader's part: it has the log say that it goes on alone.
+// tickPair runs on the leader, and records in the log that it is continuing alone.
 func (c *Core) tickPair() {
 	if c.onlyVoter() {
 		c.pair.whole = true
@@ -171,18 +180,20 @@ func (c *Core) tickPair() {
 	}
 }
 
-// keepsApart reports whether this member takes nothing from the other for now.
-func (c *Core) keepsApart() bool { return c.pair.without != 0 || c.waits() && !c.halfInstalled() }
+// isolated reports whether this member currently accepts nothing from the other member.
+func (c *Core) isolated() bool { return c.pair.without != 0 || c.waits() && !c.halfInstalled() }
 
-// shuns reports whether a message must not be heard because this member is alone. A learner that
-// leads has gone on alone, too, as somebody was wrong about a machine: the logs must not be mixed.
-func (c *Core) shuns(m *Message) bool {
+// ignores reports whether a message must be dropped because this member is alone. A learner that
+// acts as leader has also continued alone, after a machine was wrongly declared off, and the two
+// logs must not be mixed.
+func (c *Core) ignores(m *Message) bool {
 	leads := m.Type == raftpb.MsgApp || m.Type == raftpb.MsgHeartbeat
-	return c.keepsApart() || leads && c.conf.Alone && c.state.role == raft.StateLeader
+	return c.isolated() || leads && c.conf.Alone && c.state.role == raft.StateLeader
 }
 
-// noteChanges notes entries that go to the log, where they may replace others.
-func (p *pairing) noteChanges(entries []raftpb.Entry) {
+// trackChanges updates change for entries that are being appended to the log, where they may
+// replace other entries.
+func (p *pairing) trackChanges(entries []raftpb.Entry) {
 	p.change = min(p.change, entries[0].Index-1)
 	for i := range entries {
 		if entries[i].Type != raftpb.EntryNormal {
@@ -193,25 +204,26 @@ func (p *pairing) noteChanges(entries []raftpb.Entry) {
 
 // PairStatus is Core.PairStatus. A replica that has stopped is PairBehind.
 func (r *Replica) PairStatus() PairStatus {
-	return inTurn(r, PairStatus{Silent: math.MaxInt64}, r.core.PairStatus)
+	return inLoop(r, PairStatus{Silent: math.MaxInt64}, r.core.PairStatus)
 }
 
 // Redeem is Core.Redeem.
 func (r *Replica) Redeem(v Voucher) bool {
-	return inTurn(r, false, func(int64) bool { return r.core.Redeem(v) })
+	return inLoop(r, false, func(int64) bool { return r.core.Redeem(v) })
 }
 
-// GoOnAlone is Core.GoOnAlone.
-func (r *Replica) GoOnAlone() bool { return inTurn(r, false, r.core.GoOnAlone) }
+// ContinueAlone is Core.ContinueAlone.
+func (r *Replica) ContinueAlone() bool { return inLoop(r, false, r.core.ContinueAlone) }
 
-// Doubt is Core.Doubt.
-func (r *Replica) Doubt() { r.call(func(int64) { r.core.Doubt() }) }
+// RevokeVouchers is Core.RevokeVouchers.
+func (r *Replica) RevokeVouchers() { r.call(func(int64) { r.core.RevokeVouchers() }) }
 
 // Resume is Core.Resume.
 func (r *Replica) Resume() { r.call(func(int64) { r.core.Resume() }) }
 
-// inTurn returns what f does in the run loop, or stopped.
-func inTurn[T any](r *Replica, stopped T, f func(now int64) T) T {
+// inLoop runs f in the run loop and returns its result, or returns stopped if the replica has
+// stopped.
+func inLoop[T any](r *Replica, stopped T, f func(now int64) T) T {
 	var result T
 	if r.ctx.Err() != nil || r.do(func(now int64) { result = f(now) }) != nil {
 		return stopped

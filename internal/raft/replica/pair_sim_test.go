@@ -36,9 +36,10 @@ const (
 	watchdog = 10 * time.Second
 )
 
-// world is two machines with the cluster's own group, a volume and a failover group. Raft, package
-// pair, the arbiter and the tenants are the real ones. Beside the checks of each raft group, the
-// failover group must never run twice.
+// world simulates two machines with the cluster's own Raft group, a volume and a failover group.
+// Raft, package pair, the arbiter and the lease holders are the real implementations. In addition
+// to the checks of each Raft group, the failover group must never run on both machines at the same
+// time.
 type world struct {
 	testing.TB
 	rng       *rand.Rand
@@ -59,18 +60,19 @@ type machine struct {
 	id      uint64
 	other   *machine
 	members []replica.SimMember
-	// All of these last until then. While it is slow only what the volume sends is lost.
+	// Each field is the time at which the fault ends. While the machine is slow, only the volume's
+	// messages are lost.
 	down, mute, slow, paused, hung time.Duration
 
-	// These end with the node's process; node is nil while there is none.
+	// These fields last as long as the node's process. node is nil while the process is down.
 	node    *pair.Node
 	leaving bool
 	arbiter failover.Arbiter
 	term    uint64
 
-	// These end with the machine's power.
+	// These fields last until the machine loses power.
 	boot    int
-	tenant  failover.Tenant
+	tenant  failover.LeaseHolder
 	runs    bool
 	report  pair.Report
 	fencing bool
@@ -78,7 +80,7 @@ type machine struct {
 	key bool // on the shared disk
 }
 
-// finding ends a simulation.
+// finding is a detected violation, which stops the simulation.
 type finding string
 
 func (w *world) Fatalf(format string, args ...any) {
@@ -134,7 +136,7 @@ func (w *world) upTo(d time.Duration) time.Duration {
 	return moment * time.Duration(1+w.rng.Int64N(int64(d/moment)))
 }
 
-// soon does something mostly in a moment, and at times much later.
+// soon runs f after a delay that is usually short and occasionally much longer.
 func (w *world) soon(oneIn int, f func()) {
 	at := w.now + moment
 	if !w.calm && w.rng.IntN(oneIn) == 0 {
@@ -148,7 +150,7 @@ func (w *world) awake(m *machine) bool { return m.node != nil && m.paused <= w.n
 func (w *world) view(m *machine) *pair.View {
 	return &pair.View{
 		Now: w.now, Device: w.device, Devices: "both", Hold: w.state.State().HoldTime(), Lease: replica.DefaultTiming().Lease,
-		First:   m.id == 2 || !w.calm && w.now/time.Minute%2 == 1, // half of the time both fence at once
+		First:   m.id == 2 || !w.calm && w.now/time.Minute%2 == 1, // half of the time both nodes fence simultaneously
 		Members: map[uint32]pair.Member{0: m.members[0], 1: m.members[1]},
 	}
 }
@@ -164,7 +166,7 @@ func (w *world) kill(m *machine) {
 func (w *world) powerOff(m *machine) {
 	w.note(m, "is off")
 	w.kill(m)
-	m.boot, m.tenant, m.runs, m.report, m.fencing = m.boot+1, failover.Tenant{}, false, pair.Report{}, false
+	m.boot, m.tenant, m.runs, m.report, m.fencing = m.boot+1, failover.LeaseHolder{}, false, pair.Report{}, false
 }
 
 func (w *world) trouble() {
@@ -220,7 +222,7 @@ func (w *world) wentOn(m *machine, why pair.Reason) {
 	}
 }
 
-// ask has one node ask the other.
+// ask makes one node query the other.
 func (w *world) ask(m *machine) {
 	node, asked := m.node, w.now
 	if m.mute > w.now {
@@ -233,7 +235,7 @@ func (w *world) ask(m *machine) {
 		if word := m.other.node.Answer(w.view(m.other), node.Question()); m.other.mute <= w.now {
 			w.soon(100, func() {
 				if w.awake(m) && m.node == node {
-					w.wentOn(m, node.Heard(w.view(m), asked, word))
+					w.wentOn(m, node.HandleResponse(w.view(m), asked, word))
 				}
 			})
 		}
@@ -249,14 +251,14 @@ func (w *world) register(m *machine) {
 	m.key = true
 }
 
-// work works a machine's fencing device. What was sent to a power switch happens even if the
-// sender is off by then.
+// work operates a machine's fencing device. A command sent to a power switch takes effect even if
+// the sender is off by then.
 func (w *world) work(m *machine) {
-	power := w.device.TurnsOff()
+	power := w.device.PowersOff()
 	if !power && !m.fencing && w.rng.IntN(10) == 0 && (w.mutation != keepsKeyless || m.mute <= w.now) {
 		w.register(m)
 	}
-	o, went := m.node.Turn(w.view(m), m.report)
+	o, went := m.node.HandleReport(w.view(m), m.report)
 	w.wentOn(m, went)
 	m.report.Off = m.report.Off && (o.StayOff || m.fencing)
 	if o.Keep > 0 && (power || m.key || w.mutation == keepsKeyless) {
@@ -283,7 +285,7 @@ func (w *world) work(m *machine) {
 	})
 }
 
-// arbitrate does what the cluster's leader does for failover groups.
+// arbitrate performs the cluster leader's duties for failover groups.
 func (w *world) arbitrate(l *machine) {
 	term := l.members[0].ServingTerm()
 	if term == 0 {
@@ -301,14 +303,14 @@ func (w *world) arbitrate(l *machine) {
 			continue
 		}
 		m.tenant.Reset = watchdog
-		looked := []failover.Looked{{Name: "g", List: w.state.State().Failover[0].List}}
-		m.tenant.Heard(w.now, l.arbiter.Ask(w.state.State(), m.id, w.now, failover.Report{Boot: fmt.Sprint(m.boot), Reset: watchdog, Groups: m.tenant.Report(), Looked: looked}))
+		looked := []failover.Probed{{Name: "g", List: w.state.State().Failover[0].ListRevision}}
+		m.tenant.HandleAnswer(w.now, l.arbiter.Ask(w.state.State(), m.id, w.now, failover.Report{Boot: fmt.Sprint(m.boot), Reset: watchdog, Groups: m.tenant.Report(), Probed: looked}))
 	}
 	w.commit(l.arbiter.Plan(w.state.State(), w.now, w.wall())...)
 }
 
-// turn is what a machine does in a moment.
-func (w *world) turn(m *machine) {
+// iteration runs one simulation step of a machine.
+func (w *world) iteration(m *machine) {
 	if m.leaving && w.rng.IntN(50) == 0 {
 		w.kill(m)
 	}
@@ -341,7 +343,7 @@ func (w *world) turn(m *machine) {
 		w.ask(m)
 		w.work(m)
 		w.arbitrate(m)
-		if !m.leaving && m.node.Status(w.view(m)).InTheWay {
+		if !m.leaving && m.node.Status(w.view(m)).Blocking {
 			w.leave(m)
 		}
 	}
@@ -358,7 +360,7 @@ func (w *world) run(d time.Duration) {
 		}
 		delete(w.later, w.now)
 		for _, m := range w.machines {
-			w.turn(m)
+			w.iteration(m)
 		}
 		for _, g := range w.groups {
 			g.Run(moment)
@@ -385,7 +387,8 @@ func (m *machine) serves() bool {
 	return m.runs && m.all(replica.PairAlone) && m.members[0].ServingTerm() != 0 && m.members[1].ServingTerm() != 0
 }
 
-// history has trouble come and go. Then the pair must be whole again, and survive a loss.
+// history injects and heals faults. Afterwards the pair must be complete again and survive the loss
+// of a node.
 func (w *world) history() (found finding) {
 	defer func() {
 		switch p := recover().(type) {
@@ -458,7 +461,7 @@ func TestPairSimulation(t *testing.T) {
 	}
 }
 
-// TestPairMutationsAreFound wants each of them to do harm that the checks notice.
+// TestPairMutationsAreFound requires each mutation to cause a failure that the checks detect.
 func TestPairMutationsAreFound(t *testing.T) {
 	if testing.Short() {
 		t.Skip("takes more than a few seconds: left out by -short")
@@ -477,8 +480,8 @@ func TestPairMutationsAreFound(t *testing.T) {
 	}
 }
 
-// TestPairSplit has a person say of both machines that they are off. When they hear each other
-// again, neither may take the other's log, not even after a restart.
+// TestPairSplit has an administrator declare both machines off. When they reconnect, neither may
+// accept the other's log, even after a restart.
 func TestPairSplit(t *testing.T) {
 	w := newWorld(t, 0, "")
 	w.calm, w.unchecked = true, true
@@ -502,7 +505,7 @@ func TestPairSplit(t *testing.T) {
 	}
 }
 
-// TestPairBothDisksHang: neither node leaves, as the other could not go on.
+// TestPairBothDisksHang checks that neither node leaves, because the other could not continue.
 func TestPairBothDisksHang(t *testing.T) {
 	w := newWorld(t, 0, "")
 	w.calm = true

@@ -6,8 +6,9 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 )
 
-// TestPairHalfInstalled restarts a member whose membership is from a time when it was alone. If it
-// has begun to take the other's state since, it must listen to the other, or it never catches up.
+// TestPairHalfInstalled restarts a member whose stored membership dates from when it was alone. If
+// it has since started to install the other member's state, it must accept that member's messages,
+// or it never catches up.
 func TestPairHalfInstalled(t *testing.T) {
 	for invalid, want := range map[bool]PairState{false: PairWaits, true: PairBehind} {
 		s := newSim(t, 1, 2)
@@ -20,8 +21,8 @@ func TestPairHalfInstalled(t *testing.T) {
 		}
 		var m Message
 		m.Type = raftpb.MsgHeartbeat
-		if got := c.PairStatus(s.now).State; got != want || c.shuns(&m) == invalid || c.mayLead() {
-			t.Errorf("invalid: %v; its state is %v, it shuns the other: %v, it may lead: %v", invalid, got, c.shuns(&m), c.mayLead())
+		if got := c.PairStatus(s.now).State; got != want || c.ignores(&m) == invalid || c.mayLead() {
+			t.Errorf("invalid: %v; its state is %v, it shuns the other: %v, it may lead: %v", invalid, got, c.ignores(&m), c.mayLead())
 		}
 		if err := c.BeginInstall(s.now, 2, 100, 1000); (err == nil) != invalid {
 			t.Errorf("invalid: %v; a snapshot: %v", invalid, err)

@@ -49,7 +49,7 @@ func TestLogSizes(t *testing.T) {
 	for i := range uint64(100) {
 		s.add(11+i, 512<<10)
 	}
-	// 50 MiB were logged, a mark each MiB.
+	// 50 MiB were logged, with one mark per MiB.
 	for _, tt := range []struct {
 		mib  int64
 		want uint64
@@ -72,7 +72,7 @@ func TestLogSizes(t *testing.T) {
 	}
 }
 
-// segmented is a log that tells its segments.
+// segmented is a log that reports its segments.
 type segmented struct {
 	LogReader
 	ends []wal.SegmentEnd
@@ -81,8 +81,8 @@ type segmented struct {
 func (segmented) FirstIndex() uint64              { return 6 }
 func (s segmented) SegmentEnds() []wal.SegmentEnd { return s.ends }
 
-// TestLogSizesOfOld has a log that was there before count.
-func TestLogSizesOfOld(t *testing.T) {
+// TestLogSizesOfExistingLog checks that a preexisting log is counted.
+func TestLogSizesOfExistingLog(t *testing.T) {
 	var s logSizes
 	s.start(segmented{ends: []wal.SegmentEnd{{Last: 10, Bytes: 100}, {Last: 20, Bytes: 100}, {Last: 25, Bytes: 100}}})
 	for _, tt := range []struct {
@@ -99,7 +99,7 @@ func TestLogSizesOfOld(t *testing.T) {
 	}
 }
 
-// noticed is a context that tells when somebody waits for it.
+// noticed is a context that signals when a goroutine waits on it.
 type noticed struct {
 	context.Context
 	waiting chan struct{}
@@ -110,10 +110,10 @@ func (n noticed) Done() <-chan struct{} {
 	return n.Context.Done()
 }
 
-// TestProposalsKeepToOneLeadership: a client may have had its answer from another leader by the
-// time this one leads again, and gone on.
+// TestProposalsKeepToOneLeadership checks that a waiting proposal does not carry over to a later
+// leadership. By then the client may have received its reply from another leader and moved on.
 func TestProposalsKeepToOneLeadership(t *testing.T) {
-	for range 20 { // who waits may also wake up between the two
+	for range 20 { // the waiter may also wake up between the two calls
 		p := proposals{limit: 1, wake: func(int64) {}, space: make(chan struct{})}
 		p.open()
 		if err := p.add(context.Background(), make([]byte, 1)); err != nil {
@@ -131,7 +131,7 @@ func TestProposalsKeepToOneLeadership(t *testing.T) {
 	}
 }
 
-func TestProposalsWaitForRoom(t *testing.T) {
+func TestProposalsWaitForSpace(t *testing.T) {
 	p := proposals{limit: 10, wake: func(int64) {}, space: make(chan struct{})}
 	ctx := context.Background()
 	if err := p.add(ctx, make([]byte, 1)); !errors.Is(err, ErrNotLeader) {

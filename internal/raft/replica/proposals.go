@@ -5,18 +5,18 @@ import (
 	"sync"
 )
 
-// proposals are entries that wait for the run loop. It is open while this replica leads; closing it
-// drops what is in it.
+// proposals is the queue of entries waiting for the run loop. It is open while this replica is the
+// leader, and closing it drops its contents.
 type proposals struct {
 	limit int64
-	wake  func(waiting int64) // with the bytes that raft has not taken yet
+	wake  func(waiting int64) // called with the number of bytes that Raft has not accepted yet
 
 	mu     sync.Mutex
 	opened bool
 	reason error  // why it is closed; ErrNotLeader if nil
-	closed uint64 // counts closings: what waits for room must not slip into a later leadership
+	closed uint64 // counts closes, so that a proposal waiting for space cannot slip into a later leadership
 	list   [][]byte
-	bytes  int64         // accepted and not released, beyond list
+	bytes  int64         // accepted and not yet released, including entries already taken from list
 	space  chan struct{} // closed, and replaced, when bytes shrinks or the queue closes
 }
 
@@ -52,7 +52,7 @@ func (p *proposals) add(ctx context.Context, data []byte) error {
 	}
 }
 
-// take returns what is queued. Its bytes count until release.
+// take returns the queued entries. Their bytes count against the limit until release.
 func (p *proposals) take() [][]byte {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -61,7 +61,7 @@ func (p *proposals) take() [][]byte {
 	return list
 }
 
-// release makes room for n bytes.
+// release frees n bytes of queue space.
 func (p *proposals) release(n int64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -79,7 +79,7 @@ func (p *proposals) open() {
 	}
 }
 
-// pause takes no more, but keeps what is queued.
+// pause rejects new entries but keeps the queued entries.
 func (p *proposals) pause() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -89,7 +89,7 @@ func (p *proposals) pause() {
 	}
 }
 
-// close drops what is queued, and whoever adds gets reason.
+// close drops the queued entries and makes add return reason.
 func (p *proposals) close(reason error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

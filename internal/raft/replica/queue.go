@@ -2,17 +2,18 @@ package replica
 
 import "sync"
 
-// queue hands work to a worker, in order. The worker takes all there is at once. Somebody who is
-// awake anyway may do it in the worker's place (help.go).
+// queue passes work to a worker in order. The worker takes all queued items in one batch. A helper
+// goroutine that is already running may do the work instead (help.go).
 type queue[T any] struct {
 	wake chan struct{} // holds at most one token
-	// working is held while items are taken and done. It comes before mu.
+	// working is held while items are taken and processed. It is acquired before mu.
 	working sync.Mutex
-	ended   bool // work has failed, or the worker is gone: nothing is done any more
+	ended   bool // work has failed or the worker has exited, so nothing more is processed
 
 	mu    sync.Mutex
 	items []T
-	// offered: the next signal is left to a helper. owed: one was.
+	// offered means that the next signal is left to a helper, and owed means that a signal has been
+	// left to one.
 	offered, owed bool
 }
 
@@ -51,8 +52,8 @@ func (q *queue[T]) wakeWorker() {
 	}
 }
 
-// serve is the worker. It returns when done is closed and nobody helps any more. then, if not nil,
-// follows each call of do.
+// serve runs the worker. It returns when done is closed and no helper is active. If then is not
+// nil, it is called after each call of do.
 func (q *queue[T]) serve(done <-chan struct{}, do func([]T) (ok bool), then func()) {
 	defer func() {
 		q.working.Lock()
@@ -72,8 +73,8 @@ func (q *queue[T]) serve(done <-chan struct{}, do func([]T) (ok bool), then func
 	}
 }
 
-// work does what is queued, unless it does not suit, and reports whether it did something. It is
-// called with working held and releases it.
+// work processes the queued items unless suits rejects them, and reports whether it processed any.
+// It is called with working held and releases it.
 func (q *queue[T]) work(suits func([]T) bool, do func([]T) (ok bool)) bool {
 	defer q.working.Unlock()
 	q.mu.Lock()
@@ -84,20 +85,20 @@ func (q *queue[T]) work(suits func([]T) bool, do func([]T) (ok bool)) bool {
 	}
 	q.mu.Unlock()
 	if take {
-		q.ended = true // also if it panics
+		q.ended = true // stays set if do panics
 		q.ended = !do(items)
 	}
 	return take
 }
 
-// offer says that help is going to be called soon.
+// offer announces that help will be called soon.
 func (q *queue[T]) offer() {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	q.offered = true
 }
 
-// settle ends an offer, and reports whether a signal was left out for it.
+// settle ends an offer, and reports whether a signal was suppressed because of it.
 func (q *queue[T]) settle() (owed bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -105,15 +106,15 @@ func (q *queue[T]) settle() (owed bool) {
 	return owed
 }
 
-// withdraw leaves to the worker what was left to a helper.
+// withdraw hands any work that was left to a helper back to the worker.
 func (q *queue[T]) withdraw() {
 	if q.settle() {
 		q.wakeWorker()
 	}
 }
 
-// help does what was left to a helper, if it suits and nobody is at work, and reports whether it
-// did. Otherwise the worker does it.
+// help processes the work that was left to a helper, if suits accepts it and no other goroutine is
+// working, and reports whether it did. Otherwise the worker processes it.
 func (q *queue[T]) help(suits func([]T) bool, do func([]T) (ok bool)) bool {
 	if !q.settle() {
 		return false

@@ -8,23 +8,24 @@ import (
 	"go.etcd.io/raft/v3/tracker"
 )
 
-// lull makes a group cheap in which nothing happens. A member that is quiet leaves ticks out, and
-// makes and answers heartbeats without raft, for which they would change nothing. Whatever else
-// reaches raft ends that (DESIGN.md, "A quiet group").
-type lull struct {
+// quiescence makes an idle group cheap. A quiescent member skips ticks, and sends and answers
+// heartbeats without involving Raft, whose state they would not change. Any other input to Raft
+// wakes the member (DESIGN.md, "A quiet group").
+type quiescence struct {
 	on bool
-	// since is from when on nothing has happened, with the log ending at last.
+	// since is when the group became idle, with the log ending at last.
 	since int64
 	last  uint64
-	// round is the number of the next tick, and done that of the last one that was not left out.
-	// Groups of a node that are told the same numbers send to the same node at the same moment.
+	// round is the number of the next tick, and done is the number of the last tick that was not
+	// skipped. Groups on a node that see the same numbers send to the same node at the same moment.
 	round, done uint64
 	// longest is the longest stride that this member may have had since done.
 	longest uint64
-	// followers are those of a quiet leader. inTurns: they are two, in the order of their nodes,
-	// and the promise of either makes a majority.
+	// followers lists the followers of a quiescent leader. alternate means that there are two,
+	// ordered by node, and that a promise from either forms a majority, so heartbeats can alternate
+	// between them.
 	followers []follower
-	inTurns   bool
+	alternate bool
 }
 
 type follower struct {
@@ -33,21 +34,22 @@ type follower struct {
 }
 
 const (
-	// quietAfter is how long nothing has to happen. By then all followers have been told several
-	// times what the others have acknowledged, which the heartbeats of a quiet leader do not tell.
+	// quietAfter is how long a group must be idle to become quiescent. By then all followers have
+	// received the other members' acknowledged indexes several times, which the heartbeats of a
+	// quiescent leader omit.
 	quietAfter = int64(time.Second)
-	// quietLeaseTicks is the shortest lease with which a group becomes quiet.
+	// quietLeaseTicks is the shortest lease, in ticks, that allows a group to become quiescent.
 	quietLeaseTicks = 8
 )
 
-// A quiet member takes one tick of so many.
+// A quiescent member processes one tick per stride.
 const (
 	leaderStride   = 2
 	followerStride = 4
 	soleStride     = 10 // the only member of its group
 )
 
-// stride returns of how many ticks this member needs one, until it is called for something else.
+// stride returns n such that this member needs only every nth tick, until it receives other input.
 func (c *Core) stride() uint64 {
 	if !c.quiet.on || !c.idle() || c.state.role != raft.StateLeader && c.lease.promisedUntil-c.now <= followerStride*c.tick {
 		return 1
@@ -55,10 +57,11 @@ func (c *Core) stride() uint64 {
 	return c.quiet.longest
 }
 
-// strideEnds reports whether a multiple of stride lies after the tick done, up to round.
+// strideEnds reports whether a multiple of stride lies in (done, round].
 func strideEnds(stride, done, round uint64) bool { return stride <= 1 || done/stride != round/stride }
 
-// countTick reports whether a tick is needed, and how many have passed since the last that was.
+// countTick reports whether this tick is needed, and how many ticks have passed since the last
+// needed tick.
 func (c *Core) countTick() (passed int64, needed bool) {
 	q := &c.quiet
 	round := q.round
@@ -66,7 +69,7 @@ func (c *Core) countTick() (passed int64, needed bool) {
 	if !strideEnds(c.stride(), q.done, round) {
 		return 0, false
 	}
-	passed = int64(min(round-q.done, q.longest)) // more were not left out, but missed
+	passed = int64(min(round-q.done, q.longest)) // any further ticks were missed rather than skipped
 	q.done = round
 	if !q.on {
 		q.longest = 1
@@ -74,21 +77,21 @@ func (c *Core) countTick() (passed int64, needed bool) {
 	return passed, true
 }
 
-// idle reports whether this member has nothing under way.
+// idle reports whether this member has no work in progress.
 func (c *Core) idle() bool {
 	return c.last == c.quiet.last && c.applied == c.last && c.disk.appends.works+c.disk.applies.works == 0 &&
 		!c.transfer.active && !c.install.active && !c.install.needed && c.recover == 0 && c.pair.without == 0
 }
 
-// stir ends the quiet.
-func (c *Core) stir() {
+// unquiesce wakes the member from quiescence.
+func (c *Core) unquiesce() {
 	if c.quiet.on {
 		c.quiet.on, c.quiet.since = false, c.now
 	}
 }
 
-// settle begins the quiet if nothing has happened for long enough.
-func (c *Core) settle() {
+// maybeQuiesce enters quiescence if the group has been idle for long enough.
+func (c *Core) maybeQuiesce() {
 	q := &c.quiet
 	if !c.idle() || !c.settled() {
 		q.since, q.last = c.now, c.last
@@ -110,16 +113,16 @@ func (c *Core) settle() {
 			q.followers = append(q.followers, follower{id, c.peer(id)})
 		}
 	})
-	q.inTurns = len(q.followers) == 2 && len(c.voters[0]) == 3 && len(c.witnesses) == 0
-	if f := q.followers; q.inTurns && MemberID(f[0].id).Node() > MemberID(f[1].id).Node() {
+	q.alternate = len(q.followers) == 2 && len(c.voters[0]) == 3 && len(c.witnesses) == 0
+	if f := q.followers; q.alternate && MemberID(f[0].id).Node() > MemberID(f[1].id).Node() {
 		f[0], f[1] = f[1], f[0]
 	}
-	c.memory.telling = nil
+	c.memory.encodedAcks = nil
 	c.renewLease()
 }
 
-// settled reports whether this member hears its leader, or leads others that all answer at once and
-// lack nothing.
+// settled reports whether this member is in contact with its leader, or is a leader whose followers
+// all respond promptly and are up to date.
 func (c *Core) settled() bool {
 	if c.state.role != raft.StateLeader {
 		return c.follows()
@@ -128,25 +131,25 @@ func (c *Core) settled() bool {
 		return false
 	}
 	for _, id := range c.members {
-		if p := c.peers[id]; id != c.cfg.ID && (p == nil || !c.content(p) || c.now-p.echo > 3*c.tick) {
+		if p := c.peers[id]; id != c.cfg.ID && (p == nil || !c.upToDate(p) || c.now-p.echo > 3*c.tick) {
 			return false
 		}
 	}
 	return true
 }
 
-// follows reports whether this member is promised to the leader that it knows.
+// follows reports whether this member has an unexpired promise to its current leader.
 func (c *Core) follows() bool {
 	return c.state.lead != 0 && c.lease.promisedTo == c.state.lead && c.now < c.lease.promisedUntil
 }
 
-// content reports whether a follower needs nothing, by what it said last.
-func (c *Core) content(p *peer) bool {
-	return !p.gone && !p.blank && p.report.applied == c.last && p.report.flags&^flagReluctant == 0
+// upToDate reports whether a follower needs nothing, according to its last report.
+func (c *Core) upToDate(p *peer) bool {
+	return !p.gone && !p.blank && p.report.applied == c.last && p.report.flags&^flagLowPriority == 0
 }
 
-// tickQuietly does the tick of a quiet member, or reports that it takes more. The last tick was at
-// before.
+// tickQuietly handles a tick for a quiescent member. It returns false if a full tick is needed.
+// before is the time of the previous tick.
 func (c *Core) tickQuietly(before int64) bool {
 	q := &c.quiet
 	if !q.on || !c.idle() {
@@ -156,7 +159,7 @@ func (c *Core) tickQuietly(before int64) bool {
 		return c.follows()
 	}
 	for _, f := range q.followers {
-		if f.echo < f.asked || !c.content(f.peer) {
+		if f.echo < f.asked || !c.upToDate(f.peer) {
 			return false
 		}
 	}
@@ -167,21 +170,22 @@ func (c *Core) tickQuietly(before int64) bool {
 		return false
 	}
 	for i, f := range q.followers {
-		if spared := q.inTurns && uint64(i) == q.done/leaderStride%2 && f.echo >= before; !spared {
+		if spared := q.alternate && uint64(i) == q.done/leaderStride%2 && f.echo >= before; !spared {
 			c.emit(Message{Type: raftpb.MsgHeartbeat, From: c.cfg.ID, To: f.id, Term: c.state.term, Commit: c.last})
 		}
 	}
 	return true
 }
 
-// stepQuietly takes a heartbeat or its answer, or reports that the message is one for raft.
+// stepQuietly handles a heartbeat or heartbeat response for a quiescent member. It returns false if
+// the message must go to Raft.
 func (c *Core) stepQuietly(m *Message) bool {
 	if !c.quiet.on || m.Term != c.state.term || !c.idle() {
 		return false
 	}
 	switch {
 	case m.Type == raftpb.MsgHeartbeat && m.From == c.state.lead && m.Commit == c.last:
-		c.hearLeader(m)
+		c.onLeaderMessage(m)
 		c.emit(Message{Type: raftpb.MsgHeartbeatResp, From: c.cfg.ID, To: m.From, Term: m.Term, Context: m.Context})
 	case m.Type == raftpb.MsgHeartbeatResp && c.Serving(c.now):
 		c.takeEcho(m)

@@ -6,15 +6,15 @@ import (
 	"time"
 )
 
-// TestQuietGroup counts heartbeats, and looks how much is left of the lease at its lowest.
+// TestQuietGroup counts heartbeats and checks the minimum remaining lease.
 func TestQuietGroup(t *testing.T) {
 	follower := func(s *sim) *simNode { return s.nodes[int(s.leader().id)%len(s.nodes)] }
 	for _, tt := range []struct {
 		name    string
 		members int
 		then    func(*sim)
-		beats   int   // in two ticks
-		used    int64 // ticks of the lease, besides the time for an answer
+		beats   int   // per two ticks
+		used    int64 // ticks of the lease, excluding the response time
 	}{
 		{"idle", 3, func(*sim) {}, 1, 2},
 		{"a change", 3, (*sim).mustPropose, 4, 2},
@@ -46,7 +46,8 @@ func TestQuietGroup(t *testing.T) {
 	}
 }
 
-// TestQuietGroupFailsOver: a lost leader is followed as soon as that of a busy group is.
+// TestQuietGroupFailsOver checks that a quiescent group replaces a lost leader as quickly as a busy
+// group does.
 func TestQuietGroupFailsOver(t *testing.T) {
 	for name, lose := range map[string]func(*sim){
 		"killed": func(s *sim) {
@@ -82,8 +83,7 @@ func TestQuietGroupFailsOver(t *testing.T) {
 	}
 }
 
-// TestQuietChaos has misfortunes strike groups that are quiet, which they seldom are in the other
-// simulations.
+// TestQuietChaos injects faults into quiescent groups, which are rare in the other simulations.
 func TestQuietChaos(t *testing.T) {
 	for seed := *firstSeed; seed < *firstSeed+seeds(100); seed++ {
 		s := calm(t, seed, []int{3, 3, 5, 2, 1}[seed%5])
@@ -94,7 +94,7 @@ func TestQuietChaos(t *testing.T) {
 			}
 			s.run(time.Duration(s.rng.Int64N(300 * simMS)))
 			s.chaos = true
-			s.after(0, s.misfortune)
+			s.after(0, s.injectFaults)
 			s.after(s.rng.Int64N(600*simMS), s.load)
 			s.run(time.Second)
 			s.settle()

@@ -5,8 +5,8 @@ import (
 	"log/slog"
 )
 
-// raftLogger gives raft's messages to a slog.Logger, one level lower than raft thinks: an election
-// is worth a debug line here, because the replica reports it as an event.
+// raftLogger forwards Raft's log messages to a slog.Logger, one level lower than Raft requests. An
+// election only merits a debug line here, because the replica reports it as an event.
 type raftLogger struct{ l *slog.Logger }
 
 func (r raftLogger) Debug(...any)          {}

@@ -11,8 +11,9 @@ import (
 	"holdfast/internal/storage/wal"
 )
 
-// outlines is the log as a Core reads it. A turn must not wait for the disk, or heartbeats would.
-// Raft needs only the size of an entry's data; who sends or applies it reads the rest.
+// outlines is a Core's view of the log, which never reads from the disk. A loop iteration must not
+// wait for the disk, or heartbeats would be delayed. Raft needs only the size of an entry's data;
+// the worker that sends or applies the entry reads the rest.
 type outlines struct{ Log }
 
 // Entries implements LogReader.
@@ -20,12 +21,12 @@ func (l outlines) Entries(lo, hi, maxBytes uint64) ([]raftpb.Entry, error) {
 	return l.Outline(lo, hi, maxBytes)
 }
 
-// maxReads bounds the messages for one member that wait for the disk. Those beyond are dropped, as
-// a network would; raft sends again.
+// maxReads bounds the messages per member that are waiting for the disk. Excess messages are
+// dropped, as a network would drop them, and Raft resends them.
 const maxReads = 4096
 
-// send sends messages, and changes the slice. Those whose entries have to be read go by way of the
-// read worker, and so do all entries that follow them to the same member.
+// send sends messages, and modifies the slice. Messages whose entries must be read from disk go
+// through the read worker, as do all later entries for the same member.
 func (r *Replica) send(now int64, msgs []Message) {
 	msgs = slices.DeleteFunc(msgs, func(m Message) bool {
 		if m.Type != raftpb.MsgApp || r.reading[m.To] == 0 && !wal.IsOutline(m.Entries) {
@@ -43,7 +44,7 @@ func (r *Replica) send(now int64, msgs []Message) {
 	}
 }
 
-// readWorker reads what members lack that lag, and sends it.
+// readWorker reads the entries that lagging members are missing, and sends them.
 func (r *Replica) readWorker() {
 	r.reads.serve(r.ctx.Done(), func(msgs []Message) bool {
 		for _, m := range msgs {
@@ -72,7 +73,7 @@ func (r *Replica) readWorker() {
 	}, nil)
 }
 
-// complete reads the entries of a message; false: the log has them no longer.
+// complete reads the entries of a message. It returns false if the log no longer has them.
 func (r *Replica) complete(m *Message) (bool, error) {
 	entries, err := r.cfg.Log.Complete(m.Entries)
 	switch {
@@ -85,18 +86,18 @@ func (r *Replica) complete(m *Message) (bool, error) {
 	return true, nil
 }
 
-// lag is what somebodyLags found at its last look, and where the log ended then.
+// lag caches the result of the last check by anyMemberLags, and the end of the log at that time.
 type lag struct {
 	at    int64
 	last  uint64
 	found bool
 }
 
-// somebodyLags reports whether a member with data lacks what was logged half a second ago. Then the
-// log is kept in the page cache: he is going to need it, and until then a restart of this replica,
-// which reads all of it, may make clients wait.
-func (c *Core) somebodyLags() bool {
-	if c.now-c.lag.at >= 5*tellAcks {
+// anyMemberLags reports whether a data member is missing entries that were logged half a second
+// ago. If so, the log is kept in the page cache: the member is going to need it, and until then a
+// restart of this replica, which reads the whole log, could delay clients.
+func (c *Core) anyMemberLags() bool {
+	if c.now-c.lag.at >= 5*ackBroadcastInterval {
 		c.lag = lag{c.now, c.last, slices.ContainsFunc(c.members, func(id uint64) bool {
 			return id != c.cfg.ID && !c.stateless(id) && c.memory.acked[id] < c.lag.last
 		})}

@@ -23,7 +23,8 @@ func (l unreadLog) Complete(entries []raftpb.Entry) ([]raftpb.Entry, error) {
 	return l.Log.Complete(entries)
 }
 
-// TestReadForLaggardHangs: the leader serves on meanwhile, and hands over when it takes too long.
+// TestReadForLaggardHangs checks that the leader keeps serving during a hung read, and transfers
+// leadership if the read takes too long.
 func TestReadForLaggardHangs(t *testing.T) {
 	checkGoroutines(t)
 	var armed atomic.Bool
@@ -57,10 +58,10 @@ func TestReadForLaggardHangs(t *testing.T) {
 	case <-time.After(20 * time.Second):
 		t.Fatal("the read worker reads nothing")
 	}
-	c.agree() // by way of another leader
+	c.agree() // through another leader
 }
 
-// cachedLog notes what the last batch with entries asked for.
+// cachedLog records whether the last batch with entries requested caching.
 type cachedLog struct {
 	Log
 	cached *atomic.Bool

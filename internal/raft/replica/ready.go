@@ -9,10 +9,10 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 )
 
-// Take returns what there is to do since the last Take.
+// Take returns the output accumulated since the last call.
 func (c *Core) Take() Output {
 	c.out.Wake = c.sendBundles()
-	c.out.Spent = c.takeSpent()
+	c.out.Reusable = c.takeReusable()
 	out := c.out
 	c.out = Output{}
 	c.disk.appends.begin(c.now, len(out.Appends))
@@ -20,14 +20,14 @@ func (c *Core) Take() Output {
 	return out
 }
 
-// recycle takes back the Messages of an Output, for a later one.
+// recycle takes back the Messages slice of an Output for reuse.
 func (c *Core) recycle(msgs []Message) {
 	if c.out.Messages == nil {
 		c.out.Messages = emptied(msgs)
 	}
 }
 
-// emptied returns the memory of msgs for other messages, unless it is more than is usually needed.
+// emptied clears msgs and returns it for reuse, or returns nil if it is larger than usually needed.
 func emptied(msgs []Message) []Message {
 	if cap(msgs) > 16 {
 		return nil
@@ -36,7 +36,7 @@ func emptied(msgs []Message) []Message {
 	return msgs[:0]
 }
 
-// collect turns what raft wants into output.
+// collect converts Raft's Ready into output.
 func (c *Core) collect() {
 	for c.rn.HasReady() {
 		rd := c.rn.Ready()
@@ -52,14 +52,15 @@ func (c *Core) collect() {
 			case m.Type == raftpb.MsgSnap:
 				c.sendSnapshot(m.To)
 			case m.Type == raftpb.MsgVote:
-				// Raft would send these while the term is still being written. They wait for it
-				// here: a candidate that crashed and came back in the term before could otherwise
-				// campaign in the same term with a shorter log, and count the old answers.
-				c.tellCommit(&m)
+				// Raft would send these while the term is still being written. Hold them until it
+				// is durable. Otherwise a candidate that crashed and restarted in the previous term
+				// could campaign again in the same term with a shorter log, and count the old
+				// responses.
+				c.attachCommit(&m)
 				votes = append(votes, m)
 			default:
 				if m.Type == raftpb.MsgPreVote {
-					c.tellCommit(&m)
+					c.attachCommit(&m)
 				}
 				if m.Type == raftpb.MsgApp && c.holdCommit(&m) {
 					continue
@@ -70,14 +71,14 @@ func (c *Core) collect() {
 		if len(votes) > 0 {
 			// The local append message comes last in a Ready, and a campaign changes the hard
 			// state.
-			panic(fmt.Sprintf("replica: raft asks for votes in term %d without writing the term", c.state.term))
+			panic(fmt.Sprintf("replica: Raft requested votes in term %d without writing the term", c.state.term))
 		}
 	}
 	c.release()
 	c.sums = nil
 	if c.confWrite {
-		// Commit indexes are not synced otherwise. This one is, so that members that are gone are
-		// not asked for again after a restart.
+		// Commit indexes are normally not synced. This one is, so that the replica does not depend
+		// on removed members again after a restart.
 		c.confWrite = false
 		c.out.Appends = append(c.out.Appends, AppendWork{HardState: c.rn.BasicStatus().HardState, Sync: true, conf: c.confIndex})
 	}
@@ -90,21 +91,22 @@ func (c *Core) collect() {
 	}
 }
 
-// holdCommit reports whether m, a MsgApp, can wait because it tells nothing but a newer commit
-// index. Raft sends one to everybody each time something commits, and gets an answer each time:
-// with one request at a time that is more messages than those that replicate. The next entries tell
-// it as well, and the next tick at the latest. Followers apply a little later for it, which nobody
-// waits for.
+// holdCommit reports whether the MsgApp m can be delayed because it carries only a newer commit
+// index. Raft sends such a message to every follower on each commit and gets a response each time.
+// With one request at a time, these outnumber the replication messages. The commit index goes out
+// with the next entries instead, or at the next tick at the latest. Followers apply slightly later
+// as a result, which delays no client.
 func (c *Core) holdCommit(m *Message) bool {
 	p := c.peer(m.To)
 	if n := len(m.Entries); n > 0 {
 		if m.Index < p.sent {
-			c.leaveUnspent() // which of two messages an acknowledgement is for, nobody knows
+			c.skipReuse() // a later acknowledgement could belong to either of two messages
 		}
 		p.sent, p.commit = m.Entries[n-1].Index, nil
 		return false
 	}
-	// One that does not continue what was sent is raft's way to find out what the follower has.
+	// An empty MsgApp that does not continue from the last sent entry is Raft probing the
+	// follower's log.
 	if m.Index != p.sent {
 		p.commit = nil
 		return false
@@ -114,7 +116,7 @@ func (c *Core) holdCommit(m *Message) bool {
 	return true
 }
 
-// sendCommits sends what holdCommit has held back.
+// sendCommits sends the messages that holdCommit held back.
 func (c *Core) sendCommits() {
 	for _, id := range c.members {
 		if p := c.peers[id]; p != nil && p.commit != nil {
@@ -136,11 +138,12 @@ func (c *Core) appendWork(m Message, votes []Message) AppendWork {
 		c.install.resetting = true
 	}
 	if n := len(m.Entries); n > 0 {
-		w.Cached = c.somebodyLags()
+		w.Cached = c.anyMemberLags()
 		c.last = m.Entries[n-1].Index
-		c.pair.noteChanges(m.Entries)
+		c.pair.trackChanges(m.Entries)
 	}
-	// Responses alone need no sync: what they vouch for is in this work or in one before it.
+	// Responses alone need no sync, because the data that they acknowledge is in this work item or
+	// an earlier one.
 	w.Sync = c.hardStateMatters(w.HardState) || len(m.Entries) > 0 || m.Snapshot != nil
 	return w
 }
@@ -154,7 +157,7 @@ func (c *Core) hardStateMatters(hs raftpb.HardState) bool {
 	return true
 }
 
-// AppendDone tells that w is done. Works must be done, and told, in order.
+// AppendDone reports that w is done. Work items must be completed and reported in order.
 func (c *Core) AppendDone(now int64, w *AppendWork) {
 	c.now = now
 	c.disk.wrote(now)
@@ -164,10 +167,10 @@ func (c *Core) AppendDone(now int64, w *AppendWork) {
 	}
 	if w.Snapshot != nil {
 		c.install.resetting = false
-		c.noteStable(w.Snapshot.Term)
+		c.markStable(w.Snapshot.Term)
 	}
 	if n := len(w.Entries); n > 0 {
-		c.noteStable(w.Entries[n-1].Term)
+		c.markStable(w.Entries[n-1].Term)
 	}
 	c.confStable = max(c.confStable, w.conf)
 	for _, m := range w.responses {
@@ -180,7 +183,7 @@ func (c *Core) AppendDone(now int64, w *AppendWork) {
 	c.after()
 }
 
-// ApplyDone tells that w is done. Works must be done, and told, in order.
+// ApplyDone reports that w is done. Work items must be completed and reported in order.
 func (c *Core) ApplyDone(now int64, w *ApplyWork) {
 	c.now = now
 	c.disk.applies.end(now)
@@ -191,7 +194,7 @@ func (c *Core) ApplyDone(now int64, w *ApplyWork) {
 			c.applyConf(e)
 		} else if e.Term == c.state.term && c.state.role == raft.StateLeader {
 			c.proposedBytes -= min(c.proposedBytes, uint64(len(e.Data)))
-			c.pace.applied(now, uint64(len(e.Data)))
+			c.flowControl.applied(now, uint64(len(e.Data)))
 		}
 		c.applied = max(c.applied, e.Index)
 	}
@@ -202,15 +205,15 @@ func (c *Core) ApplyDone(now int64, w *ApplyWork) {
 	c.after()
 }
 
-// stepOwn gives raft its own answer to work that is done. If the membership changed meanwhile so
-// that this replica is no member any more, raft does not want it.
+// stepOwn passes Raft its own response to completed work. Raft rejects the response if this replica
+// has been removed from the group in the meantime.
 func (c *Core) stepOwn(m Message) {
 	if err := c.rn.Step(m); err != nil && !errors.Is(err, raft.ErrStepPeerNotFound) {
-		panic(fmt.Sprintf("replica: raft refuses its own %v: %v", m.Type, err))
+		panic(fmt.Sprintf("replica: Raft refused its own %v: %v", m.Type, err))
 	}
 }
 
-// applyConf makes a committed change of membership effective, unless conf has it already.
+// applyConf applies a committed membership change, unless conf already contains it.
 func (c *Core) applyConf(e *raftpb.Entry) {
 	if e.Index <= c.confIndex {
 		return
@@ -222,7 +225,7 @@ func (c *Core) applyConf(e *raftpb.Entry) {
 	if id, out, ok := syncStep(cc); ok {
 		c.conf, c.confIndex = c.conf.step(id, out), e.Index
 	} else {
-		c.conf, c.confIndex = c.conf.become(cc, *c.rn.ApplyConfChange(cc)), e.Index
+		c.conf, c.confIndex = c.conf.withChange(cc, *c.rn.ApplyConfChange(cc)), e.Index
 	}
 	c.setMembers()
 	c.forgetPeers()
@@ -232,13 +235,13 @@ func decodeConfChange(e *raftpb.Entry) (raftpb.ConfChangeV2, error) {
 	if e.Type == raftpb.EntryConfChange {
 		var cc raftpb.ConfChange
 		if err := cc.Unmarshal(e.Data); err != nil {
-			return raftpb.ConfChangeV2{}, fmt.Errorf("decode a change of membership: %w", err)
+			return raftpb.ConfChangeV2{}, fmt.Errorf("decode a membership change: %w", err)
 		}
 		return cc.AsV2(), nil
 	}
 	var cc raftpb.ConfChangeV2
 	if err := cc.Unmarshal(e.Data); err != nil {
-		return raftpb.ConfChangeV2{}, fmt.Errorf("decode a change of membership: %w", err)
+		return raftpb.ConfChangeV2{}, fmt.Errorf("decode a membership change: %w", err)
 	}
 	return cc, nil
 }
@@ -246,7 +249,7 @@ func decodeConfChange(e *raftpb.Entry) (raftpb.ConfChangeV2, error) {
 // Conf returns the membership and the index of the last change in it.
 func (c *Core) Conf() (ConfState, uint64) { return c.conf, c.confIndex }
 
-// members of a Meta, for the driver.
+// meta returns the Meta fields that the Core tracks, for the driver.
 func (c *Core) meta() Meta {
 	return Meta{Recover: c.recover, Conf: c.conf, ConfIndex: c.confIndex}
 }

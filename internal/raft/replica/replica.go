@@ -23,40 +23,40 @@ import (
 var (
 	// ErrStopped is returned after Close, or after the replica failed.
 	ErrStopped = errors.New("replica: stopped")
-	// ErrNotDurable is among the errors of a replica whose log or checkpoint failed.
+	// ErrNotDurable is wrapped by the error of a replica whose log or checkpoint failed.
 	ErrNotDurable = errors.New("replica: cannot make its state durable")
 	// ErrTooLarge is returned for an entry of more than Config.MaxEntryBytes.
 	ErrTooLarge = errors.New("replica: entry is too large")
 )
 
-// StateMachine is what entries are applied to; see package volume. Apply, AdvanceTo and Redo are
-// called one at a time; Checkpoint and Snapshot, and a Snapshot's WriteTo, may run at the same
-// time. Install is called while nothing else is but Applied.
+// StateMachine is the state that entries are applied to; see package volume. Apply, AdvanceTo and
+// Redo are called one at a time. Checkpoint, Snapshot and a Snapshot's WriteTo may run concurrently
+// with them. Install runs concurrently with no method except Applied.
 type StateMachine interface {
-	// Applied returns the index of the last entry applied; 0 if there was none or the state is
-	// invalid, after an Install that did not finish.
+	// Applied returns the index of the last applied entry. It returns 0 if there is none, or if the
+	// state is invalid after an unfinished Install.
 	Applied() uint64
-	// ReplayFrom returns the first index whose effects may be missing after a crash; the log holds
-	// it until a Checkpoint allows it to go.
+	// ReplayFrom returns the first index whose effects may be missing after a crash. The log
+	// retains that entry until a Checkpoint allows it to be dropped.
 	ReplayFrom() uint64
-	// Redo repeats what may be missing of an entry up to Applied.
+	// Redo repeats any possibly missing effects of an entry at or before Applied.
 	Redo(index uint64, entry []byte) error
 	// Apply executes the entry at Applied()+1. An error means that this replica cannot continue.
 	Apply(index uint64, entry []byte) (reply []byte, err error)
-	// AdvanceTo notes that the entries up to index are none of the state machine's business.
+	// AdvanceTo skips the entries up to index, which do not concern the state machine.
 	AdvanceTo(index uint64) error
-	// Checkpoint makes durable what was applied, and returns the index up to which (inclusive) the
-	// log may be dropped.
+	// Checkpoint makes the applied entries durable, and returns the index up to which (inclusive)
+	// the log may be dropped.
 	Checkpoint(ctx context.Context) (index uint64, err error)
 	// Snapshot captures the state for a replica whose own applied index is since.
-	Snapshot(since uint64) (Snapshot, error)
-	// Install durably replaces the state by the one that r holds.
+	Image(since uint64) (Snapshot, error)
+	// Install durably replaces the state with the snapshot read from r.
 	Install(r io.Reader) error
 }
 
 // Snapshot is a captured state.
 type Snapshot interface {
-	// Index is the applied index that the snapshot stands for.
+	// Index returns the applied index that the snapshot represents.
 	Index() uint64
 	WriteTo(w io.Writer) (int64, error)
 	Close() error
@@ -65,90 +65,91 @@ type Snapshot interface {
 // Clock is a monotonic clock that counts while the machine is suspended (CLOCK_BOOTTIME).
 type Clock interface{ MonotonicNS() int64 }
 
-// Transport carries a group's messages: *transport.Group.
+// Transport carries a group's messages. It is implemented by *transport.Group.
 type Transport interface {
-	// Send queues messages and never blocks. What cannot be delivered is lost, and the handler's
-	// Unreachable is called. It must not keep the slice.
+	// Send queues messages and never blocks. Undeliverable messages are dropped, and the handler's
+	// Unreachable is called. Send must not retain the slice.
 	Send(msgs []Message)
 	// OpenSnapshot connects to a member for sending a snapshot.
 	OpenSnapshot(ctx context.Context, to MemberID) (transport.Stream, error)
 }
 
-// Config is what a Replica needs. ID, Peers, Log, Meta, StateMachine, Transport, Clock and Fatal
-// must be set; of a witness, StateMachine may be nil.
+// Config configures a Replica. ID, Peers, Log, Meta, StateMachine, Transport, Clock and Fatal must
+// be set, except that StateMachine may be nil for a witness.
 type Config struct {
-	// ID is this member's number; Peers are those of the group's first members, the same everywhere
-	// and for ever. What became of the membership since then is in the log (SetMembers).
+	// ID is this member's ID. Peers lists the group's initial members; it is the same on all
+	// members and never changes. Later membership changes are in the log (SetMembers).
 	ID    MemberID
 	Peers []MemberID
-	// Fresh tells that this member is a new one: without state it begins, while a replica that is
-	// not said to be fresh has lost what it had, and asks all others what it may have forgotten
-	// (DESIGN.md, "A blank replica"). If ID is not among Peers it joins: it follows whoever leads
-	// and learns of its membership from that. The caller must know it durably, and may note that it
-	// does not hold any more once New has returned; a replica that has state already takes no
-	// notice of it.
+	// Fresh marks this member as new, so that it starts normally without state. A stateless replica
+	// that is not marked fresh is assumed to have lost its state, and probes all other members
+	// first (DESIGN.md, "A blank replica"). If ID is not among Peers, the member joins the group:
+	// it follows the current leader and learns of its own membership from that leader. The caller
+	// must store the flag durably, and may clear it once New has returned. A replica that already
+	// has state ignores it.
 	Fresh bool
-	// Solitary tells that the group never has another member. So this one has promised nothing, and
-	// leads as soon as it starts.
+	// Solitary means that the group never has another member. This member therefore has no
+	// outstanding promises, and becomes the leader as soon as it starts.
 	Solitary bool
-	// WitnessState gives a witness the payloads and the snapshots, so that it runs StateMachine
-	// too. It still only answers: it never campaigns or leads.
+	// WitnessState sends payloads and snapshots to a witness, so that it also runs StateMachine.
+	// The witness still only responds; it never campaigns or leads.
 	WitnessState bool
-	// SyncTimeout is for how long, in a group with a witness, an entry waits for a data member that
-	// is slow before it counts as out of sync and the group continues without it; default
+	// SyncTimeout is how long an entry waits for a slow data member, in a group with a witness,
+	// before the member is marked out of sync and the group continues without it. The default is
 	// DefaultSyncTimeout.
 	SyncTimeout time.Duration
-	// DiskTimeout is for how long a leader's disk may finish nothing, with work waiting for it,
-	// before the leader gives up its lead to a member whose disk moves; default DefaultDiskTimeout.
+	// DiskTimeout is how long a leader's disk may make no progress on pending work before the
+	// leader resigns in favor of a member with a working disk. The default is DefaultDiskTimeout.
 	DiskTimeout time.Duration
-	// Timing of all members must be equal. Zero values: DefaultTiming.
+	// Timing must be the same on all members. Zero fields default to DefaultTiming.
 	Timing Timing
-	// Ticks is for all replicas of the process; nil: this one has its own.
+	// Ticks is shared by all replicas of the process. If it is nil, this replica uses its own.
 	Ticks        *Ticks
 	Log          Log
 	Meta         MetaStore
 	StateMachine StateMachine
 	Transport    Transport
 	Clock        Clock
-	// Applied is called in log order, on every member, for each normal entry that was applied, with
-	// its reply. The member that proposed it finds out by the entry who waits. It must not block.
-	// more: the next call follows at once, so that replies may leave together.
+	// Applied is called in log order, on every member, for each applied normal entry with its
+	// reply. The proposing member uses the entry to find the waiting caller. Applied must not
+	// block. If more is true, the next call follows immediately, so replies may be batched.
 	Applied func(index uint64, entry, reply []byte, more bool)
-	// Reuse, if not nil, gets the data of large entries, up to its capacity, when this replica is
-	// done with it. Then neither StateMachine nor Applied may keep any part of an entry.
+	// Reuse, if not nil, receives the data buffers of large entries, up to their capacity, when
+	// this replica no longer needs them. If it is set, neither StateMachine nor Applied may retain
+	// any part of an entry.
 	Reuse func(data []byte)
-	// Sender says who sent an entry, so that those who send little do not wait for all that others
-	// have under way (Turns). Nil: all are one's.
+	// Sender returns the sender of an entry, so that light senders do not wait behind the whole
+	// backlog of heavy senders (FairQueue). If it is nil, all entries have the same sender.
 	Sender func(entry []byte) netip.Addr
-	// Event is called for each event, in order, from a goroutine of its own. When LeaderLost is
-	// called, no proposal of its term is waiting any more, and those that were accepted may or may
-	// not be applied some time.
+	// Event is called for each event, in order, from a dedicated goroutine. By the time LeaderLost
+	// is delivered, no proposal of that term is still waiting, and accepted proposals may or may
+	// not be applied eventually.
 	Event func(Event)
-	// Fatal is called once if the replica cannot continue: storage failed, or an invariant broke.
-	// The owner should close the replica, but not from within Fatal.
+	// Fatal is called once if the replica cannot continue because storage failed or an invariant
+	// was violated. The owner should close the replica, but not from within Fatal.
 	Fatal func(error)
-	// Group is the group's name among all that there ever were: files of another one are refused.
+	// Group is the group's globally unique name. Files of another group are refused.
 	Group string
-	// Incarnations is kept apart from Log, Meta and StateMachine. Nil: files that come back after
-	// the member has gone on without them are taken for its own.
+	// Incarnations is stored separately from Log, Meta and StateMachine. If it is nil, old files
+	// that reappear after the member has continued without them are accepted as current.
 	Incarnations IncarnationStore
-	// Logger defaults to slog.Default(); Name is what it calls a member, by default the member's
-	// number.
+	// Logger defaults to slog.Default(). Name returns the name of a member for the log, and
+	// defaults to the member's ID.
 	Logger *slog.Logger
 	Name   func(member MemberID) string
 
-	// CheckpointBytes and CheckpointInterval say how often the state machine is told to checkpoint:
-	// after so many bytes logged, or so much time if anything was.
+	// CheckpointBytes and CheckpointInterval control how often the state machine is checkpointed:
+	// after that many bytes are logged, or after that much time if anything was logged.
 	CheckpointBytes    int64
 	CheckpointInterval time.Duration
-	// RetainBytes of the log are kept behind a checkpoint for members that lag a little;
-	// RetainMaxBytes for members that lag and are known to.
+	// RetainBytes is how much log is kept behind a checkpoint for slightly lagging members. Up to
+	// RetainMaxBytes is kept for members that are known to lag.
 	RetainBytes, RetainMaxBytes int64
-	// QueueBytes bounds what Propose takes before raft does; beyond that Propose waits.
+	// QueueBytes bounds the proposals queued ahead of Raft. Propose blocks when the queue is full.
 	QueueBytes int64
 	// MaxEntryBytes bounds one entry. It must fit the log's segments.
 	MaxEntryBytes int
-	// MessageBytes, InflightBytes and ApplyBytes are CoreConfig's.
+	// MessageBytes, InflightBytes and ApplyBytes are as in CoreConfig.
 	MessageBytes, InflightBytes, ApplyBytes uint64
 }
 
@@ -206,12 +207,12 @@ func (c Config) withDefaults() (Config, error) {
 	return c, c.Timing.validate()
 }
 
-// Replica is one member of a raft group at work.
+// Replica is a running member of a Raft group.
 //
-// The core and what goes with it are touched by one goroutine at a time, the one that takes a turn
-// (loop.go). Goroutines: run, tick, appendWorker, applyWorker, readWorker, checkpointWorker,
-// eventWorker, and one for each snapshot that is sent or received. All end when ctx does; Close
-// waits for them, and for who helps (help.go).
+// The core and its related state are accessed only by the goroutine that is running a loop
+// iteration (loop.go). The goroutines are run, tick, appendWorker, applyWorker, readWorker,
+// checkpointWorker, eventWorker, and one for each snapshot being sent or received. All exit when
+// ctx is done. Close waits for them and for any helpers (help.go).
 type Replica struct {
 	cfg    Config
 	ctx    context.Context
@@ -225,66 +226,67 @@ type Replica struct {
 	applies   queue[ApplyWork]
 	events    queue[Event]
 	reads     queue[Message]
-	meta      metaKeeper
-	// unwritten is taken over from works that needed no write of their own. It belongs to who
-	// appends.
+	meta      metaManager
+	// unwritten is the hard state carried over from work items that needed no write of their own.
+	// It belongs to the appending goroutine.
 	unwritten raftpb.HardState
-	// exclusive keeps Checkpoint and Install apart. Workers hold it across I/O; the run loop never
-	// takes it.
+	// exclusive makes Checkpoint and Install mutually exclusive. Workers hold it across I/O; the
+	// run loop never takes it.
 	exclusive sync.Mutex
 	sizes     logSizes
 	logLimit  atomic.Int64 // see LimitLog; 0: none
 
-	// servingUntil is Core.ServingUntil as of the last turn of the loop; it is stored before that
-	// turn's messages leave.
+	// servingUntil is Core.ServingUntil as of the last loop iteration. It is stored before that
+	// iteration's messages are sent.
 	servingUntil atomic.Int64
-	// servingTerm is the term of servingUntil, and is stored before that.
-	servingTerm atomic.Uint64
-	missedTicks atomic.Uint64
-	stride      atomic.Uint64 // Core.stride as of the last turn
-	diskTakes   atomic.Int64  // see DiskTakes
-	atEase      atomic.Bool   // see AtEase
-	lastStatus  atomic.Pointer[Status]
-	// voters are those of the configuration as of the last turn, never nil and never changed in
-	// place.
+	// servingTerm is the term that servingUntil belongs to, and is stored first.
+	servingTerm    atomic.Uint64
+	missedTicks    atomic.Uint64
+	stride         atomic.Uint64 // Core.stride as of the last iteration
+	diskLatency    atomic.Int64  // see DiskLatency
+	canApplySlowly atomic.Bool   // see CanApplySlowly
+	lastStatus     atomic.Pointer[Status]
+	// voters holds the configuration's voters as of the last iteration. It is never nil and never
+	// modified in place.
 	voters atomic.Pointer[[]MemberID]
-	// checkpointNow is signalled when enough was logged for a checkpoint.
+	// checkpointNow is signaled when enough has been logged for a checkpoint.
 	checkpointNow  chan struct{}
 	uncheckpointed atomic.Int64
-	// installedBytes counts what was received of the current snapshot.
+	// installedBytes counts the bytes received of the current snapshot.
 	installedBytes atomic.Int64
-	// written and executed count what the workers have finished: writes, and entries.
+	// written and executed count the writes and the entries that the workers have finished.
 	written, executed atomic.Uint64
 
-	// queued: proposals wait for their turn.
+	// queued is set while proposals are waiting in the fair queue.
 	queued atomic.Bool
 
-	// appending counts the works that the append worker has and the Core was not told of.
+	// appending counts the work items given to the append worker and not yet reported to the Core
+	// as done.
 	appending atomic.Int64
 
-	// turning is held by whoever takes a turn, see loop.go. It guards what follows; it is never
-	// held across I/O but sends that do not wait.
-	turning   sync.Mutex
+	// loopMu is held during a loop iteration; see loop.go. It guards the fields below, and is never
+	// held across I/O other than non-blocking sends.
+	loopMu    sync.Mutex
 	open      bool // between Start and Close
 	core      *Core
-	commit    raftpb.HardState // of works that changed nothing else; for the next write
-	turns     Turns            // proposals that raft has no room for yet
-	spare     []Message        // memory for the inbox
-	unapplied int              // entries that the apply worker was not woken for
+	commit    raftpb.HardState // from commit-only work items; goes out with the next write
+	fairQueue FairQueue        // proposals that Raft has no capacity for yet
+	spare     []Message        // buffer for the inbox
+	unapplied int              // entries for which the apply worker has not been woken
 	reading   map[uint64]int   // how many messages the read worker has for each member
 	waiters   []func() bool
 	sentBytes map[uint64]*atomic.Int64 // of snapshots being sent
 	moved     progress
 	alarm     *time.Timer // see setAlarm
 	alarmAt   int64
-	// stopInstall ends the installation that is under way.
+	// stopInstall aborts the installation in progress.
 	stopInstall context.CancelFunc
-	// votersIndex is the Core's confIndex as of which voters is.
+	// votersIndex is the Core's confIndex at the time voters was published.
 	votersIndex uint64
 }
 
-// New reads the log and the state machine and returns a replica that Start sets to work. It repeats
-// with Redo what a crash may have undone, so it takes time after one.
+// New loads the log and the state machine and returns a replica that is ready for Start. It uses
+// Redo to repeat any effects lost in a crash, so it can be slow after a crash.
 func New(cfg Config) (*Replica, error) {
 	cfg, err := cfg.withDefaults()
 	if err != nil {
@@ -302,7 +304,7 @@ func New(cfg Config) (*Replica, error) {
 	return newReplica(cfg, core, start), nil
 }
 
-// newReplica makes a replica around a Core.
+// newReplica creates a replica around a Core.
 func newReplica(cfg Config, core *Core, start CoreConfig) *Replica {
 	r := &Replica{cfg: cfg, core: core, checkpointNow: make(chan struct{}, 1), reading: make(map[uint64]int), sentBytes: make(map[uint64]*atomic.Int64)}
 	r.ctx, r.cancel = context.WithCancel(context.Background())
@@ -311,8 +313,8 @@ func newReplica(cfg Config, core *Core, start CoreConfig) *Replica {
 	for _, q := range []interface{ init() }{&r.appends, &r.applies, &r.events, &r.reads} {
 		q.init()
 	}
-	r.turns.Sender = cfg.Sender
-	r.meta = metaKeeper{store: cfg.Meta}
+	r.fairQueue.Sender = cfg.Sender
+	r.meta = metaManager{store: cfg.Meta}
 	if start.Meta != nil {
 		r.meta.current = *start.Meta
 	}
@@ -322,7 +324,7 @@ func newReplica(cfg Config, core *Core, start CoreConfig) *Replica {
 	return r
 }
 
-// Start sets the replica to work. The transport may deliver from before on.
+// Start starts the replica. The transport may deliver messages before Start is called.
 func (r *Replica) Start() {
 	for _, f := range []func(){r.run, r.appendWorker, r.applyWorker, r.readWorker, r.checkpointWorker, r.eventWorker} {
 		r.goRun(f)
@@ -330,7 +332,7 @@ func (r *Replica) Start() {
 	r.cfg.Ticks.join(r)
 }
 
-// goRun runs f in a goroutine that Close waits for. A panic in it is the end of the replica.
+// goRun runs f in a goroutine that Close waits for. A panic in f fails the replica.
 func (r *Replica) goRun(f func()) {
 	r.wg.Add(1)
 	go func() {
@@ -340,11 +342,11 @@ func (r *Replica) goRun(f func()) {
 	}()
 }
 
-// enter notes a goroutine of somebody else's that works for the replica, so that Close waits for
-// it: it has to call wg.Done. It fails unless the replica is at work.
+// enter registers an external goroutine that works for the replica, so that Close waits for it. The
+// goroutine must call wg.Done. enter returns false unless the replica is running.
 func (r *Replica) enter() bool {
-	r.turning.Lock()
-	defer r.turning.Unlock()
+	r.loopMu.Lock()
+	defer r.loopMu.Unlock()
 	if !r.open {
 		return false
 	}
@@ -352,16 +354,16 @@ func (r *Replica) enter() bool {
 	return true
 }
 
-// Close stops the replica and waits until its goroutines are gone. Log and state machine are the
-// caller's to close then. A leader that should hand over first is told so by Transfer.
+// Close stops the replica and waits for its goroutines to exit. The caller must then close the log
+// and the state machine. To transfer leadership first, call Transfer.
 func (r *Replica) Close() error {
 	r.cancel()
 	r.cfg.Ticks.leave(r)
 	r.servingUntil.Store(0)
 	r.proposals.close(ErrStopped)
-	r.turning.Lock()
-	r.open = false // no turn begins from here on, and none starts another goroutine
-	r.turning.Unlock()
+	r.loopMu.Lock()
+	r.open = false // from here on no iteration runs, so none starts another goroutine
+	r.loopMu.Unlock()
 	r.wg.Wait()
 	if acked := r.core.Acked(); len(acked) > 0 && r.err() == nil {
 		return r.meta.remember(acked)
@@ -369,7 +371,7 @@ func (r *Replica) Close() error {
 	return r.err()
 }
 
-// fail ends the replica for good.
+// fail stops the replica permanently.
 func (r *Replica) fail(err error) {
 	if r.ctx.Err() != nil && r.failed.Load() == nil && errors.Is(err, context.Canceled) {
 		return // Close interrupted the work
@@ -383,10 +385,10 @@ func (r *Replica) fail(err error) {
 	r.cfg.Fatal(err)
 }
 
-// Fail ends the replica for good, because its owner has met an error.
+// Fail stops the replica permanently because its owner encountered an error.
 func (r *Replica) Fail(err error) { r.fail(err) }
 
-// Err returns why the replica has failed, or nil.
+// Err returns the error that the replica failed with, or nil.
 func (r *Replica) Err() error { return r.err() }
 
 func (r *Replica) err() error {
@@ -396,17 +398,17 @@ func (r *Replica) err() error {
 	return nil
 }
 
-// Serving reports whether this replica may answer from its own state: it leads, holds the lease,
-// and has applied everything that any leader before it acknowledged. Ask before the work and again
-// before its result leaves. It is cheap.
+// Serving reports whether this replica may answer from its own state: it is the leader, holds the
+// lease, and has applied everything that any earlier leader acknowledged. Check it before doing the
+// work and again before sending the result. It is cheap.
 func (r *Replica) Serving() bool {
 	until := r.servingUntil.Load()
 	return until != 0 && r.cfg.Clock.MonotonicNS() < until
 }
 
-// ServingTerm returns the term in which Serving is true, 0 if it is not. Events come later: until
-// LeaderLost of an earlier term and LeaderReady of this one have come, the caller knows of another
-// leadership.
+// ServingTerm returns the term in which this replica is serving, or 0 if it is not serving. Events
+// lag behind: until LeaderLost for an earlier term and LeaderReady for this term are delivered, the
+// caller's state belongs to a different leadership.
 func (r *Replica) ServingTerm() uint64 {
 	if !r.Serving() {
 		return 0
@@ -414,10 +416,10 @@ func (r *Replica) ServingTerm() uint64 {
 	return r.servingTerm.Load()
 }
 
-// Propose hands data to the log and returns when it was accepted, not when it was applied:
-// Config.Applied tells that. It waits while too much is under way. The slice belongs to the log
-// from then on. After an error nothing was proposed. After nil, either Applied is called for it
-// here, or LeaderLost comes and nothing is known.
+// Propose submits data to the log and returns once it is accepted. Config.Applied reports when it
+// has been applied. Propose blocks while too much data is in flight. The log takes ownership of the
+// slice. If Propose returns an error, nothing was proposed. Otherwise either Applied is called for
+// the entry on this replica, or LeaderLost is delivered and the outcome is unknown.
 func (r *Replica) Propose(ctx context.Context, data []byte) error {
 	if len(data) > r.cfg.MaxEntryBytes {
 		return fmt.Errorf("%w: %d bytes", ErrTooLarge, len(data))
@@ -425,14 +427,14 @@ func (r *Replica) Propose(ctx context.Context, data []byte) error {
 	return r.proposals.add(ctx, data)
 }
 
-// Queued reports whether proposals wait for their turn, as more was proposed than the disks take at
-// once. It is cheap.
+// Queued reports whether proposals are waiting because more was proposed than the disks can
+// currently absorb. It is cheap.
 func (r *Replica) Queued() bool { return r.queued.Load() }
 
-// proposed is called when there is a proposal, with the bytes of all that wait. While nothing is
-// being appended, a turn now is the fastest way. Otherwise they have to wait for the disk anyway,
-// and are taken together in the turn that follows the write; unless they are so much that followers
-// had better begin to receive it.
+// proposed is called for each proposal, with the total size of the waiting proposals. If no append
+// is in progress, running an iteration immediately is fastest. Otherwise the proposals must wait
+// for the disk anyway and are batched in the iteration after the write, unless they are large
+// enough that followers should start receiving them now.
 func (r *Replica) proposed(waiting int64) {
 	switch {
 	case r.appending.Load() == 0:
@@ -443,36 +445,35 @@ func (r *Replica) proposed(waiting int64) {
 	}
 }
 
-// SetReport sets what the leader gets to know of this member (Status.Peers), such as its free
-// space; at most MaxReportBytes.
+// SetReport sets the report that this member sends to the leader (Status.Peers), such as its free
+// space. It is truncated to MaxReportBytes.
 func (r *Replica) SetReport(report []byte) {
 	report = slices.Clone(report)
 	r.call(func(int64) { r.core.SetReport(report) })
 }
 
-// SetReluctant tells whether this replica should rather not lead, because its node is in standby:
-// then it campaigns later than the others, and Transfer does not pick it unless it is named. A
-// replica that leads goes on leading; hand over with Transfer.
-func (r *Replica) SetReluctant(reluctant bool) {
-	r.call(func(int64) { r.core.SetReluctant(reluctant) })
+// SetLowPriority sets whether this replica has low election priority because its node is in
+// standby. It then campaigns later than the others, and Transfer picks it only if it is named. A
+// current leader remains the leader; use Transfer to move leadership.
+func (r *Replica) SetLowPriority(lowPriority bool) {
+	r.call(func(int64) { r.core.SetLowPriority(lowPriority) })
 }
 
 // Voters returns the voters of the current configuration, sorted. It is cheap.
 func (r *Replica) Voters() []MemberID { return *r.voters.Load() }
 
-// DiskTakes is Status.DiskTakesNS. It is cheap.
-func (r *Replica) DiskTakes() time.Duration { return time.Duration(r.diskTakes.Load()) }
+// DiskLatency returns Status.DiskLatencyNS. It is cheap.
+func (r *Replica) DiskLatency() time.Duration { return time.Duration(r.diskLatency.Load()) }
 
-// AtEase reports whether the state machine may take its time with an entry, as neither a client nor
-// a takeover would wait for it. It is cheap.
-func (r *Replica) AtEase() bool { return r.atEase.Load() }
+// CanApplySlowly reports whether the state machine may take its time with an entry, because neither
+// a client nor a takeover is waiting for it. It is cheap.
+func (r *Replica) CanApplySlowly() bool { return r.canApplySlowly.Load() }
 
-// statusPatience is how long Status waits for the run loop, which a disk can block that does not
-// answer a read.
-const statusPatience = 200 * time.Millisecond
+// statusTimeout is how long Status waits for the run loop, which a hung disk read can block.
+const statusTimeout = 200 * time.Millisecond
 
-// Status describes the replica. It does not wait for the disk: while the run loop does, it is what
-// was so before, and Serving is false by then.
+// Status describes the replica. It does not wait for the disk: if the run loop is blocked, it
+// returns the previous status, and Serving is false by then.
 func (r *Replica) Status() Status {
 	got := make(chan *Status, 1)
 	r.call(func(now int64) {
@@ -481,11 +482,11 @@ func (r *Replica) Status() Status {
 		got <- &s
 	})
 	select {
-	case s := <-got: // mostly at once
+	case s := <-got: // usually ready immediately
 		return *s
 	default:
 	}
-	timer := time.NewTimer(statusPatience)
+	timer := time.NewTimer(statusTimeout)
 	defer timer.Stop()
 	select {
 	case s := <-got:
@@ -494,7 +495,7 @@ func (r *Replica) Status() Status {
 		if last := r.lastStatus.Load(); last != nil {
 			s := *last
 			s.Serving, s.LeaseNS = r.Serving(), 0
-			s.DiskHangsNS = max(s.DiskHangsNS, int64(statusPatience))
+			s.DiskHangsNS = max(s.DiskHangsNS, int64(statusTimeout))
 			return s
 		}
 	case <-r.ctx.Done():

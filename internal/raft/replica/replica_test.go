@@ -44,10 +44,10 @@ type cluster struct {
 	ids   *identitytest.Cluster
 	creds map[uint64]*identity.Credentials
 	addrs map[uint64]string
-	first []uint64 // members of the first configuration; there is an address for one node beyond them
+	first []uint64 // members of the initial configuration; one additional node has an address
 	mu    sync.Mutex
 	nodes map[uint64]*clusterNode
-	begun map[uint64]bool // they had the group
+	begun map[uint64]bool // the nodes that have hosted the group before
 	tweak func(*Config)
 }
 
@@ -150,7 +150,7 @@ func (c *cluster) start(id uint64, ln net.Listener, sm *toySM) *clusterNode {
 	return n
 }
 
-// port is a node's port, served.
+// port is a node's listening port.
 type port struct {
 	dialer link.Dialer
 	raft   net.Listener
@@ -170,14 +170,13 @@ func (p *port) dial(ctx context.Context, id uint64, addr string) (*link.Conn, er
 }
 
 func (p *port) close() error {
-	_ = p.mux.Close() // Serve tells of what went wrong
+	_ = p.mux.Close() // Serve reports any error
 	return <-p.served
 }
 
 type lateTransport struct{ *transport.Group }
 
-// stop ends a node as a crash would, as far as the others see it: its listener and its connections
-// close.
+// stop stops a node so that the others see a crash: its listener and its connections close.
 func (c *cluster) stop(id uint64) *clusterNode {
 	c.mu.Lock()
 	n := c.nodes[id]
@@ -209,7 +208,7 @@ func (c *cluster) all() []*clusterNode {
 	return all
 }
 
-// leader waits for a node that serves.
+// leader waits for a node to start serving.
 func (c *cluster) leader() *clusterNode {
 	c.t.Helper()
 	for deadline := time.Now().Add(30 * time.Second); time.Now().Before(deadline); time.Sleep(time.Millisecond) {
@@ -236,7 +235,7 @@ func (n *clusterNode) applied(_ uint64, entry, _ []byte, _ bool) {
 	}
 }
 
-// currentStatus waits for the run loop. Status does so for a moment only, and then returns an
+// currentStatus waits for the run loop, unlike Status, which waits only briefly and then returns an
 // earlier status.
 func currentStatus(t testing.TB, r *Replica) (s Status) {
 	t.Helper()
@@ -268,8 +267,8 @@ func (n *clusterNode) do(ctx context.Context, size int) error {
 	}
 }
 
-// mustDo does it on n, or on the next leader where n was so slow that another took over, which a
-// busy machine can bring about. It returns the one that did.
+// mustDo calls do on n, or on the next leader if n was so slow that another node took over, as can
+// happen on a busy machine. It returns the node that succeeded.
 func (c *cluster) mustDo(n *clusterNode, size int) *clusterNode {
 	c.t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), 20*time.Second)
@@ -288,7 +287,7 @@ func (c *cluster) mustDo(n *clusterNode, size int) *clusterNode {
 	}
 }
 
-// agree waits until all nodes have applied the same.
+// agree waits until all nodes have applied the same entries.
 func (c *cluster) agree() {
 	c.t.Helper()
 	deadline := time.Now().Add(20 * time.Second)
@@ -384,7 +383,8 @@ func TestReplicasHandOver(t *testing.T) {
 		}
 		began, term := time.Now(), l.replica.servingTerm.Load()
 		for err := l.replica.Transfer(ctx, 0); err != nil; err = l.replica.Transfer(ctx, 0) {
-			// On a busy machine the leader may have changed, or not have heard a follower lately.
+			// On a busy machine the leader may have changed, or may have had no recent contact with
+			// a follower.
 			if ctx.Err() != nil || !errors.Is(err, ErrNotLeader) && !errors.Is(err, ErrNotTakenOver) && !errors.Is(err, ErrNoSuccessor) {
 				t.Fatal(err)
 			}
@@ -407,7 +407,7 @@ func TestReplicasHandOver(t *testing.T) {
 	c.agree()
 }
 
-func TestReplicaLeadsOnWhenNobodyCanTakeOver(t *testing.T) {
+func TestReplicaKeepsLeadershipWithoutSuccessor(t *testing.T) {
 	checkGoroutines(t)
 	c := newCluster(t, 1, nil)
 	l := c.leader()
@@ -426,7 +426,8 @@ func TestReplicaCatchesUpWithSnapshot(t *testing.T) {
 	c.outrun()
 }
 
-// TestReplicaLimitsItsLog has a disk with little room for the log that a member would need.
+// TestReplicaLimitsItsLog uses a disk with little space for the log that a lagging member would
+// need.
 func TestReplicaLimitsItsLog(t *testing.T) {
 	checkGoroutines(t)
 	c := newCluster(t, 3, nil)
@@ -436,7 +437,7 @@ func TestReplicaLimitsItsLog(t *testing.T) {
 	c.outrun()
 }
 
-// outrun stops a member until the others have dropped log that it would need.
+// outrun stops a member until the others have dropped log entries that it needs.
 func (c *cluster) outrun() {
 	l := c.mustDo(c.leader(), 100)
 	c.agree()
@@ -598,7 +599,7 @@ func BenchmarkPropose(b *testing.B) {
 }
 
 func TestEventKindsHaveNames(t *testing.T) {
-	for k := LeaderReady; k <= NobodyHasMore; k++ {
+	for k := LeaderReady; k <= NoNewerReplica; k++ {
 		if s := k.String(); s == "?" || strings.TrimSpace(s) == "" {
 			t.Errorf("kind %d has no name", k)
 		}

@@ -7,35 +7,36 @@ import (
 	"go.etcd.io/raft/v3"
 )
 
-// resignation is what a replica knows of leaders that could not serve and gave up their lead. The
-// successor learns of it by the MsgTimeoutNow, so that the lead is not handed around for ever when
-// the cause is everywhere, as with one slow storage for all.
+// resignation tracks leaders that resigned because they could not serve. The successor receives it
+// in the MsgTimeoutNow, so that leadership is not passed around forever when the cause affects all
+// members, as with slow shared storage.
 type resignation struct {
-	// count is how many leaders in a row have resigned, this replica being the successor of the
-	// last; at is when it took over.
+	// count is the number of consecutive leaders that resigned before this replica took over, and
+	// at is when it took over.
 	count byte
 	at    int64
-	// from is the leader that resigned, disk whether its disk hung.
+	// from is the leader that resigned, and disk is whether its disk was hung.
 	from uint64
 	disk bool
-	// term is the one in which from led.
+	// term is the term in which from was the leader.
 	term uint64
 }
 
-// After a lead that lasted as long as resignRow, another resignation begins a new row. Before, the
-// first few are free, and then each leader has to lead for twice as long as the one before.
+// A resignation after at least resignStreak of leadership starts a new streak. Within a streak, the
+// first few resignations are unrestricted, and after that each leader must stay twice as long as
+// its predecessor.
 const (
-	resignRow     = 30 * time.Second
+	resignStreak  = 30 * time.Second
 	resignFree    = 4
 	resignPause   = time.Second
 	resignPauses  = 4 // doublings
 	resignContext = "resigned"
 )
 
-// Resign gives up leadership at once, for a leader that cannot serve, in favour of the member want,
-// or of the most up to date one if that is 0, and returns its number. It waits neither for
-// proposals nor for this replica's disk. Without a successor it fails with ErrNoSuccessor and goes
-// on leading.
+// Resign makes a leader that cannot serve step down immediately in favor of the member want, or of
+// the most up-to-date member if want is 0, and returns the successor's ID. It waits neither for
+// proposals nor for this replica's disk. If there is no successor, it returns ErrNoSuccessor and
+// remains the leader.
 func (c *Core) Resign(now int64, want uint64) (uint64, error) {
 	c.now = now
 	switch {
@@ -45,9 +46,9 @@ func (c *Core) Resign(now int64, want uint64) (uint64, error) {
 		return 0, ErrTransferring
 	}
 	if left := c.mayResignAt() - now; left > 0 {
-		return 0, fmt.Errorf("%w: %d leaders in a row have given up their lead, so this one keeps it for another %v", ErrNoSuccessor, c.resigned.count, time.Duration(left).Round(time.Millisecond))
+		return 0, fmt.Errorf("%w: %d leaders in a row have resigned, so this member keeps leadership for another %v", ErrNoSuccessor, c.resigned.count, time.Duration(left).Round(time.Millisecond))
 	}
-	to, err := c.heir(want)
+	to, err := c.transferee(want)
 	if err != nil {
 		return 0, err
 	}
@@ -56,7 +57,7 @@ func (c *Core) Resign(now int64, want uint64) (uint64, error) {
 	return to, nil
 }
 
-// mayResignAt returns from when on this leader may resign.
+// mayResignAt returns the earliest time at which this leader may resign.
 func (c *Core) mayResignAt() int64 {
 	if c.resigned.count < resignFree {
 		return 0
@@ -64,22 +65,23 @@ func (c *Core) mayResignAt() int64 {
 	return c.resigned.at + int64(resignPause)<<min(c.resigned.count-resignFree, resignPauses)
 }
 
-// heir returns who can take over from a leader that does not serve: want, or the best if that is 0.
-func (c *Core) heir(want uint64) (uint64, error) {
+// transferee returns the member that can take over from a leader that is not serving: want, or the
+// best candidate if want is 0.
+func (c *Core) transferee(want uint64) (uint64, error) {
 	to, err := c.successor(want, 0)
 	if err != nil && want == 0 {
-		to, err = c.successor(0, flagReluctant) // better one that would rather not than one that cannot
+		to, err = c.successor(0, flagLowPriority) // a low-priority leader is better than a leader that cannot serve
 	}
-	if err == nil && c.diskHangs() && !c.decideWithoutThis(to) {
-		return 0, fmt.Errorf("%w: this member's disk hangs, and without it those that are up are no majority", ErrNoSuccessor)
+	if err == nil && c.diskHangs() && !c.quorumWithoutSelf(to) {
+		return 0, fmt.Errorf("%w: this member's disk is hung, and the other active members are not a majority", ErrNoSuccessor)
 	}
 	return to, err
 }
 
-// decideWithoutThis reports whether the other members that are up and whose disks move can elect a
-// leader, and commit: those that are heard of here, or by the successor. This replica gives no vote
-// while its disk hangs.
-func (c *Core) decideWithoutThis(successor uint64) bool {
+// quorumWithoutSelf reports whether the other active members with working disks can elect a leader
+// and commit. A member counts as active if this replica or the successor receives its messages.
+// This replica cannot vote while its disk is hung.
+func (c *Core) quorumWithoutSelf(successor uint64) bool {
 	for _, voters := range c.voters {
 		able, silent := 0, 0
 		for _, id := range voters {
@@ -99,34 +101,34 @@ func (c *Core) decideWithoutThis(successor uint64) bool {
 	return true
 }
 
-// resignTo releases the lease, whatever was proposed and not applied, and lets a member campaign.
+// resignTo releases the lease, regardless of unapplied proposals, and asks a member to campaign.
 func (c *Core) resignTo(to uint64) {
 	c.transfer = transfer{active: true, resigned: true, to: to, deadline: c.now + c.electionTimeout()}
 	c.lease.released = true
-	c.noteServing()
+	c.emitServingEvents()
 	c.rn.TransferLeader(to)
 }
 
-// tickDisk lets a leader resign whose own disk or state machine has stood still for too long.
+// tickDisk makes a leader resign if its own disk or state machine has been stalled for too long.
 func (c *Core) tickDisk() {
-	if c.state.role != raft.StateLeader || c.lease.released || c.disk.stands(c.now) < int64(c.cfg.DiskTimeout) || c.now < c.mayResignAt() {
+	if c.state.role != raft.StateLeader || c.lease.released || c.disk.stalledFor(c.now) < int64(c.cfg.DiskTimeout) || c.now < c.mayResignAt() {
 		return
 	}
-	to, err := c.heir(0)
+	to, err := c.transferee(0)
 	if err != nil {
-		return // it leads on, and looks again at the next tick
+		return // remain the leader, and check again at the next tick
 	}
-	c.cfg.Logger.Warn("this member's disk hangs: it gives up the lead", "for", time.Duration(c.disk.stands(c.now)).Round(time.Millisecond), "successor", to)
+	c.cfg.Logger.Warn("this member's disk is hung; resigning leadership", "for", time.Duration(c.disk.stalledFor(c.now)).Round(time.Millisecond), "successor", to)
 	c.resignTo(to)
 }
 
-// tellResigned adds to a MsgTimeoutNow that its sender resigned.
-func (c *Core) tellResigned(m *Message) {
+// attachResignation marks a MsgTimeoutNow as coming from a leader that resigned.
+func (c *Core) attachResignation(m *Message) {
 	if !c.transfer.resigned {
 		return
 	}
 	count := byte(1)
-	if c.resigned.count > 0 && c.now-c.resigned.at < int64(resignRow) {
+	if c.resigned.count > 0 && c.now-c.resigned.at < int64(resignStreak) {
 		count = min(c.resigned.count, 100) + 1
 	}
 	disk := byte(0)
@@ -136,7 +138,7 @@ func (c *Core) tellResigned(m *Message) {
 	m.Context = append([]byte(resignContext), count, disk)
 }
 
-// learnResigned takes what tellResigned tells.
+// learnResigned consumes the information added by attachResignation.
 func (c *Core) learnResigned(m *Message) {
 	c.resigned = resignation{}
 	if n := len(resignContext); len(m.Context) >= n+2 && string(m.Context[:n]) == resignContext {

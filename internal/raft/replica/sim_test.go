@@ -19,14 +19,14 @@ import (
 	"holdfast/internal/storage/wal"
 )
 
-// sim is a whole group in one goroutine: Cores with toy state machines, a network that delays,
-// loses and repeats, disks that take their time, clocks that drift, nodes that crash and lose their
-// disks; all from one seed. It checks at every step that
+// sim simulates a whole group in one goroutine, deterministically from one seed. It has Cores with
+// toy state machines, a network that delays, drops and duplicates messages, slow disks, drifting
+// clocks, and nodes that crash and lose their disks. At every step it checks that
 //
-//   - no two nodes may serve at the same moment,
-//   - whoever may serve has applied everything that was ever acknowledged,
-//   - all nodes apply the same entries, and nothing acknowledged is ever missing,
-//   - no entry is called spent that is still to be written, applied or sent.
+//   - no two nodes may serve at the same time,
+//   - a node that may serve has applied everything that was ever acknowledged,
+//   - all nodes apply the same entries, and no acknowledged entry is ever missing,
+//   - no entry is reported reusable while it still has to be written, applied or sent.
 type sim struct {
 	t     testing.TB
 	rng   *rand.Rand
@@ -37,25 +37,25 @@ type sim struct {
 	trace uint64 // digest of everything that happened
 
 	timing Timing
-	// truth is the content of the log as applied somewhere: hash after each index.
+	// truth maps each index applied on any node to the state hash after that index.
 	truth map[uint64]uint64
-	acked uint64 // highest index whose proposer was told
+	acked uint64 // highest index acknowledged to its proposer
 	count uint64 // proposals
 
 	drop, dup float64
-	slow      float64            // of messages that take very long
+	slow      float64            // fraction of messages that are greatly delayed
 	cut       map[[2]uint64]bool // from, to
 	ready     map[uint64]uint64  // term of LeaderReady -> node
-	doubts    int                // NobodyHasMore
+	doubts    int                // NoNewerReplica events
 	stats     struct{ readies, transfers, snapshots, wipes, crashes, applied, beats int }
 	chaos     bool
 	steady    bool   // no write takes much longer than the others
 	wiped     uint64 // node that lost its disk and has not recovered
 	lastReady int64
 	byID      map[uint64]*simNode
-	first     []uint64 // members of the first configuration
-	// changing: the membership changes at random; want is what it is to be, nil if it is; members
-	// what it was then.
+	first     []uint64 // members of the initial configuration
+	// changing enables random membership changes. want is the target membership, or nil once it is
+	// reached, and members is the membership that was last reached.
 	changing      bool
 	want, members []uint64
 	changes       int
@@ -70,27 +70,27 @@ type simNode struct {
 	log      *memLog
 	meta     *memMeta
 	sm       *toySM
-	witness  *WitnessStateMachine // instead of sm; it is a new one in each life
+	witness  *WitnessStateMachine // used instead of sm; recreated on each start
 	rate     float64              // of its clock
 	offset   int64
 	appends  []AppendWork
 	applies  []ApplyWork
-	sending  []*Message // with entries, which have not arrived yet
+	sending  []*Message // messages with entries that have not arrived yet
 	writing  bool
 	applying bool
 	commit   raftpb.HardState
-	proposed map[uint64]bool // numbers proposed in this life
+	proposed map[uint64]bool // numbers proposed since the last start
 	onInstal func()
-	fresh    bool  // never had the group
-	lost     bool  // for good
+	fresh    bool  // has never hosted the group
+	lost     bool  // permanently
 	outs     int   // OutOfSync events
-	paused   int64 // until when it stands still
+	paused   int64 // stalled until this time
 	change   *MemberChange
-	slow     int64 // how long it takes to apply, at least
-	unread   bool  // its state cannot be read, so there are no snapshots of it
-	hangs    bool  // its disk does nothing
+	slow     int64 // minimum time to apply
+	unread   bool  // its state is unreadable, so it cannot produce snapshots
+	hangs    bool  // its disk is hung
 	alarm    int64 // the last Output.Wake
-	crawls   int64 // how long each write takes it, at most
+	crawls   int64 // maximum duration of each write
 }
 
 type simEvent struct {
@@ -125,7 +125,7 @@ func newSim(t testing.TB, seed uint64, n int) *sim {
 	return s.begin()
 }
 
-// begin starts the nodes that there are.
+// begin starts the existing nodes.
 func (s *sim) begin() *sim {
 	s.members = s.first
 	for _, node := range s.nodes {
@@ -134,7 +134,7 @@ func (s *sim) begin() *sim {
 	return s
 }
 
-// add makes a node, which is not started.
+// add creates a node without starting it.
 func (s *sim) add(id uint64) *simNode {
 	node := &simNode{s: s, id: id, log: &memLog{}, meta: &memMeta{}, sm: newToySM(), offset: s.rng.Int64N(1e15)}
 	// The drift allowed is 10 ms in 160 ms: two clocks may differ by 6 %.
@@ -169,7 +169,7 @@ func (s *sim) run(d time.Duration) {
 	s.now = end
 }
 
-// until runs until ok, at most d.
+// until runs until ok returns true, for at most d.
 func (s *sim) until(d time.Duration, ok func() bool) bool {
 	for end := s.now + int64(d); s.now < end; {
 		if ok() {
@@ -180,7 +180,7 @@ func (s *sim) until(d time.Duration, ok func() bool) bool {
 	return ok()
 }
 
-// check looks at what must always be true.
+// check verifies the invariants.
 func (s *sim) check() {
 	var serving *simNode
 	for _, n := range s.nodes {
@@ -233,7 +233,7 @@ func (n *simNode) start() {
 	n.tick(n.life)
 }
 
-// machine is the node's state machine.
+// machine returns the node's state machine.
 func (n *simNode) machine() StateMachine {
 	if n.witness != nil {
 		return n.witness
@@ -241,7 +241,7 @@ func (n *simNode) machine() StateMachine {
 	return n.sm
 }
 
-// guarded runs fn later if the node still lives the same life.
+// guarded runs fn after d, unless the node has crashed or restarted in the meantime.
 func (n *simNode) guarded(d int64, fn func()) {
 	life := n.life
 	n.s.after(d, func() {
@@ -255,7 +255,7 @@ func (n *simNode) guarded(d int64, fn func()) {
 	})
 }
 
-// onDisk runs fn when the disk has done what takes it d.
+// onDisk runs fn when a disk operation of duration d completes.
 func (n *simNode) onDisk(d int64, fn func()) {
 	n.guarded(d, func() {
 		if n.hangs {
@@ -269,7 +269,7 @@ func (n *simNode) onDisk(d int64, fn func()) {
 func (n *simNode) tick(int) {
 	d := int64(float64(n.s.timing.Tick) / n.rate)
 	if n.s.chaos && n.s.rng.IntN(500) == 0 {
-		d += n.s.rng.Int64N(400 * simMS) // the process stands still; so do its other inputs, roughly
+		d += n.s.rng.Int64N(400 * simMS) // the process stalls, and so, roughly, do its other inputs
 	}
 	n.guarded(d, func() {
 		n.core.Tick(n.clock())
@@ -279,7 +279,8 @@ func (n *simNode) tick(int) {
 	})
 }
 
-// crash loses what is not durable: some of the works under way are done, some not.
+// crash discards the state that is not durable. Some of the work in progress completes and some
+// does not.
 func (n *simNode) crash() {
 	s := n.s
 	if n.core == nil {
@@ -312,7 +313,7 @@ func (n *simNode) crash() {
 	}
 }
 
-// wipe loses the disk.
+// wipe erases the disk.
 func (n *simNode) wipe() {
 	n.crash()
 	n.s.note(3, n.id)
@@ -331,7 +332,7 @@ func (n *simNode) write(w *AppendWork) {
 	}
 	if w.Recover != 0 {
 		m, _ := n.meta.Load()
-		m.Recover, m.SetBack = w.Recover, true
+		m.Recover, m.RolledBack = w.Recover, true
 		fail(n.meta.Save(m))
 	}
 	if w.Snapshot != nil {
@@ -351,14 +352,14 @@ func (n *simNode) write(w *AppendWork) {
 	}
 }
 
-// flush does what the core wants.
+// flush processes the core's output.
 func (n *simNode) flush() {
 	s := n.s
 	for _, e := range n.core.out.Events {
 		if e.Kind == OutOfSync {
 			n.outs++
 		}
-		if e.Kind == NobodyHasMore {
+		if e.Kind == NoNewerReplica {
 			n.s.doubts++
 		}
 		if e.Kind == LeaderReady {
@@ -383,7 +384,7 @@ func (n *simNode) flush() {
 	}
 	n.appends = append(n.appends, out.Appends...)
 	n.applies = append(n.applies, out.Applies...)
-	n.checkSpent(out.Spent)
+	n.checkReusable(out.Reusable)
 	for _, w := range out.Snapshots {
 		n.sendSnapshot(w)
 	}
@@ -395,14 +396,14 @@ func (n *simNode) flush() {
 	}
 }
 
-// checkSpent looks for those entries wherever a real node would have them.
-func (n *simNode) checkSpent(spent Spent) {
-	if spent.UpTo == 0 {
+// checkReusable looks for the given entries everywhere a real node would still reference them.
+func (n *simNode) checkReusable(reusable Reusable) {
+	if reusable.UpTo == 0 {
 		return
 	}
 	look := func(where string, entries []raftpb.Entry) {
 		for _, e := range entries {
-			if e.Index > spent.After && e.Index <= spent.UpTo && len(e.Data) > 0 {
+			if e.Index > reusable.After && e.Index <= reusable.UpTo && len(e.Data) > 0 {
 				n.s.t.Fatalf("node %d calls entry %d spent, which is being %s", n.id, e.Index, where)
 			}
 		}
@@ -561,7 +562,7 @@ func (n *simNode) sendSnapshot(w SnapshotWork) {
 				to.flush()
 				return
 			}
-			snap, _ := n.machine().Snapshot(to.machine().Applied())
+			snap, _ := n.machine().Image(to.machine().Applied())
 			if to.witness != nil {
 				snap = SnapshotForWitness(w.Index)
 			}
@@ -627,7 +628,7 @@ func (s *sim) install(n, to *simNode, toLife int, snap Snapshot, meta SnapshotMe
 	})
 }
 
-// propose proposes something on whoever serves.
+// propose proposes an entry on the serving node.
 func (s *sim) propose() {
 	n := s.leader()
 	if n == nil {
@@ -674,8 +675,8 @@ func (n *simNode) checkpoint() {
 	}
 }
 
-// misfortune makes something happen, again and again.
-func (s *sim) misfortune() {
+// injectFaults repeatedly injects random faults.
+func (s *sim) injectFaults() {
 	if !s.chaos {
 		return
 	}
@@ -716,7 +717,7 @@ func (s *sim) misfortune() {
 	case 10:
 		s.drop, s.dup, s.slow = 0.1*s.rng.Float64(), 0.05*s.rng.Float64(), 0.02*s.rng.Float64()
 	case 12, 13:
-		// Two do not hear each other, but the others hear both.
+		// Two members cannot reach each other, but the others can reach both.
 		clear(s.cut)
 		if l := s.leader(); l != nil && l != n {
 			s.cut[[2]uint64{n.id, l.id}] = true
@@ -731,7 +732,7 @@ func (s *sim) misfortune() {
 			s.after(s.rng.Int64N(500*simMS), n.start)
 		}
 	}
-	s.after(s.rng.Int64N(300*simMS), s.misfortune)
+	s.after(s.rng.Int64N(300*simMS), s.injectFaults)
 }
 
 func (s *sim) isolate(n *simNode) {
@@ -751,12 +752,12 @@ func (s *sim) load() {
 	s.propose()
 	pause := s.rng.Int64N(20 * simMS)
 	if s.rng.IntN(50) == 0 {
-		pause += s.rng.Int64N(1500 * simMS) // long enough for one who was cut off to be up to date
+		pause += s.rng.Int64N(1500 * simMS) // long enough for an isolated member to catch up
 	}
 	s.after(pause, s.load)
 }
 
-// settle heals everything and expects the group to come together.
+// settle heals all faults and expects the group to converge.
 func (s *sim) settle() {
 	s.chaos = false
 	s.drop, s.dup, s.slow = 0, 0, 0
@@ -803,7 +804,7 @@ func runChaos(t *testing.T, seed uint64, n int, d time.Duration) *sim {
 	s := newSim(t, seed, n)
 	s.chaos = true
 	s.after(0, s.load)
-	s.after(simMS*500, s.misfortune)
+	s.after(simMS*500, s.injectFaults)
 	s.run(d)
 	s.settle()
 	return s
@@ -812,7 +813,7 @@ func runChaos(t *testing.T, seed uint64, n int, d time.Duration) *sim {
 // firstSeed lets a long run try other seeds.
 var firstSeed = flag.Uint64("sim.first", 0, "the first seed of simulations")
 
-// seeds is how many histories a test tries, a tenth of all if it is to be short.
+// seeds returns the number of histories that a test tries: all, or a tenth of all in short mode.
 func seeds(all uint64) uint64 {
 	if testing.Short() {
 		return all / 10

@@ -12,15 +12,15 @@ import (
 	"holdfast/internal/raft/transport"
 )
 
-// A snapshot travels on a connection of its own. Each frame begins with a byte that says what it
-// is; those that are not data hold JSON.
+// A snapshot uses a dedicated connection. Each frame starts with a type byte. All frames except
+// data frames hold JSON.
 //
-//	sender:   offer    what it would send
-//	receiver: answer   whether it wants it, and since which index
-//	sender:   meta     what of the log the snapshot stands for
+//	sender:   offer    the snapshot that it would send
+//	receiver: answer   whether it accepts, and its applied index
+//	sender:   meta     the log position that the snapshot represents
 //	sender:   data...  the state machine's stream
 //	sender:   end
-//	receiver: answer   whether it is installed
+//	receiver: answer   whether the snapshot was installed
 const (
 	frameOffer  = 'O'
 	frameAnswer = 'A'
@@ -29,14 +29,14 @@ const (
 	frameEnd    = 'E'
 )
 
-// snapshotChunk is the most data in one frame.
+// snapshotChunk is the maximum number of data bytes in one frame.
 const snapshotChunk = 256 << 10
 
 type snapshotOffer struct {
 	Term  uint64 `json:"term"`
 	Index uint64 `json:"index"`
-	// Past are the terms of the sender's entries up to Index. Older releases do not say them.
-	Past past `json:"past,omitempty"`
+	// Past holds the terms of the sender's entries up to Index. Older releases do not send it.
+	Past termHistory `json:"past,omitempty"`
 }
 
 type snapshotAnswer struct {
@@ -137,7 +137,7 @@ func (r *snapshotReader) Read(p []byte) (int, error) {
 	return n, nil
 }
 
-// sendSnapshot does a SnapshotWork.
+// sendSnapshot performs a SnapshotWork.
 func (r *Replica) sendSnapshot(w SnapshotWork, sent *atomic.Int64) {
 	began := r.cfg.Clock.MonotonicNS()
 	log := r.cfg.Logger.With("peer", r.cfg.Name(MemberID(w.To)))
@@ -193,16 +193,16 @@ func (r *Replica) trySnapshot(ctx context.Context, w SnapshotWork, sent *atomic.
 	return meta.Index, nil
 }
 
-// takeSnapshot captures what the receiver, whose own applied index is since, needs.
+// takeSnapshot captures the state needed by a receiver whose applied index is since.
 func (r *Replica) takeSnapshot(w SnapshotWork, since uint64) (Snapshot, error) {
 	if IsWitness(w.To) && !r.cfg.WitnessState {
 		return SnapshotForWitness(w.Index), nil
 	}
-	return r.cfg.StateMachine.Snapshot(since)
+	return r.cfg.StateMachine.Image(since)
 }
 
-// snapshotMeta waits until the run loop knows that index is applied, and returns what it stands
-// for.
+// snapshotMeta waits until the run loop knows that index is applied, and returns the snapshot
+// metadata for that index.
 func (r *Replica) snapshotMeta(ctx context.Context, index uint64) (SnapshotMeta, error) {
 	type result struct {
 		meta SnapshotMeta
@@ -227,8 +227,8 @@ func (r *Replica) snapshotMeta(ctx context.Context, index uint64) (SnapshotMeta,
 	}
 }
 
-// ReceiveSnapshot takes a snapshot that another member sends (transport.Handler). It returns when
-// the stream is done with.
+// ReceiveSnapshot receives a snapshot from another member, and returns when it has finished with
+// the stream. It implements transport.Handler.
 func (r *Replica) ReceiveSnapshot(ctx context.Context, from MemberID, s transport.Stream) error {
 	if !r.enter() {
 		return ErrStopped
@@ -237,7 +237,7 @@ func (r *Replica) ReceiveSnapshot(ctx context.Context, from MemberID, s transpor
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(r.ctx, cancel)()
-	defer context.AfterFunc(ctx, func() { _ = s.Close() })() // whatever waits for the stream ends
+	defer context.AfterFunc(ctx, func() { _ = s.Close() })() // unblocks any pending stream I/O
 	var offer snapshotOffer
 	if err := receiveFrame(s, frameOffer, &offer); err != nil {
 		return err
@@ -256,12 +256,13 @@ func (r *Replica) ReceiveSnapshot(ctx context.Context, from MemberID, s transpor
 	return sendFrame(s, frameAnswer, snapshotAnswer{OK: true})
 }
 
-// beginInstall asks the Core and waits until nothing is being applied.
+// beginInstall asks the Core for permission to install, and waits until no entries are being
+// applied.
 func (r *Replica) beginInstall(ctx context.Context, stop context.CancelFunc, from MemberID, offer snapshotOffer) error {
 	result := make(chan error, 1)
 	err := r.do(func(now int64) {
 		if r.core.contradictsOffer(uint64(from), &offer) {
-			result <- fmt.Errorf("%w: this copy has what the others lack", ErrSnapshotRefused)
+			result <- fmt.Errorf("%w: this copy has data that the others are missing", ErrSnapshotRefused)
 			return
 		}
 		if err := r.core.BeginInstall(now, uint64(from), offer.Term, offer.Index); err != nil {
@@ -288,7 +289,7 @@ func (r *Replica) beginInstall(ctx context.Context, stop context.CancelFunc, fro
 	}
 }
 
-// receive installs what the stream brings. It returns nil and an error if that failed.
+// receive installs the snapshot from the stream. On failure it returns nil and an error.
 func (r *Replica) receive(from MemberID, s transport.Stream) (*SnapshotMeta, error) {
 	since := r.cfg.StateMachine.Applied()
 	r.installedBytes.Store(0)
@@ -301,20 +302,21 @@ func (r *Replica) receive(from MemberID, s transport.Stream) (*SnapshotMeta, err
 		return nil, err
 	}
 	reader := &snapshotReader{s: s, received: &r.installedBytes}
-	// A connection that is gone may end as a file does, too, but within another error.
+	// A broken connection may also end in io.EOF, but wrapped in another error.
 	return r.installStream(in, since, reader, func() bool { return reader.err == nil || reader.err == io.EOF })
 }
 
-// installStream replaces the state machine's state, which is at since, by what stream brings. whole
-// tells afterwards whether the stream came whole: if it did and the installation failed all the
-// same, it was our own storage, or a snapshot that nobody can install.
+// installStream replaces the state machine's state, which is at index since, with the contents of
+// stream. whole reports afterwards whether the stream arrived intact. If it did and the
+// installation still failed, the cause is local storage or a snapshot that no member could install.
 func (r *Replica) installStream(in SnapshotMeta, since uint64, stream io.Reader, whole func() bool) (*SnapshotMeta, error) {
 	if in.Index <= since || in.Term == 0 || len(in.Conf.Voters) == 0 {
 		return nil, fmt.Errorf("%w: index %d, term %d, %d voters", errSnapshotProtocol, in.Index, in.Term, len(in.Conf.Voters))
 	}
 	if !in.Conf.has(uint64(r.cfg.ID)) {
-		// The log would not take it: raft installs nothing where it is not a member.
-		return nil, fmt.Errorf("%w: this is not a member any more", ErrSnapshotRefused)
+		// The log would not be reset, because Raft ignores a snapshot whose membership excludes
+		// this replica.
+		return nil, fmt.Errorf("%w: this replica is no longer a member", ErrSnapshotRefused)
 	}
 	if err := r.meta.update(func(m *Meta) { m.Installing = &in }); err != nil {
 		r.fail(err)
@@ -330,7 +332,7 @@ func (r *Replica) installStream(in SnapshotMeta, since uint64, stream io.Reader,
 		return nil, err
 	}
 	if got := r.cfg.StateMachine.Applied(); got != in.Index {
-		err := fmt.Errorf("replica: a snapshot of index %d installed as %d", in.Index, got)
+		err := fmt.Errorf("replica: a snapshot at index %d was installed at index %d", in.Index, got)
 		r.fail(err)
 		return nil, err
 	}

@@ -14,12 +14,12 @@ import (
 )
 
 var (
-	errNoMeta = errors.New("replica: there is a log or a state but no metadata: files are missing from the data folder")
-	errNoLog  = errors.New("replica: the log ends before the state machine does: files are missing from the data folder")
-	errReplay = errors.New("replica: the log does not hold what the state machine must repeat")
+	errNoMeta = errors.New("replica: found a log or state but no metadata: files are missing from the data directory")
+	errNoLog  = errors.New("replica: the log ends before the state machine's applied index: files are missing from the data directory")
+	errReplay = errors.New("replica: the log is missing entries that the state machine must replay")
 )
 
-// load prepares what a Core starts from, and brings the state machine to what it was.
+// load builds the CoreConfig from storage and recovers the state machine.
 func load(cfg Config) (CoreConfig, error) {
 	sm, log := cfg.StateMachine, cfg.Log
 	start := CoreConfig{
@@ -43,13 +43,13 @@ func load(cfg Config) (CoreConfig, error) {
 	case meta == nil:
 		return start, nil
 	case nothing:
-		// It died on its way in, before the term that it was to enter in was durable; without that
-		// it could vote again where it may have voted before it lost its disk. So it is blank
-		// still.
+		// The replica crashed while rejoining, before its new term was durable. Without that term
+		// it could vote again in a term in which it voted before losing its disk, so it is still
+		// blank.
 		return start, nil
 	}
 	start.Meta = meta
-	if err := noteIncarnation(cfg, meta); err != nil {
+	if err := recordIncarnation(cfg, meta); err != nil {
 		return start, err
 	}
 	if err := finishInstall(cfg, meta); err != nil {
@@ -59,7 +59,7 @@ func load(cfg Config) (CoreConfig, error) {
 	if start.Applied > log.LastIndex() {
 		return start, fmt.Errorf("%w: %d < %d", errNoLog, log.LastIndex(), start.Applied)
 	}
-	// The log's commit index is not always synced; what is applied is committed.
+	// The log's commit index is not always synced, but every applied entry is committed.
 	start.HardState = log.HardState()
 	start.HardState.Commit = max(start.HardState.Commit, start.Applied)
 	saved := meta.ConfIndex
@@ -67,8 +67,8 @@ func load(cfg Config) (CoreConfig, error) {
 		return start, err
 	}
 	if meta.ConfIndex > saved {
-		// From here on nobody knows that it was the log which said so, and the next checkpoint may
-		// let that go.
+		// Save now, because nothing else records that this membership came from the log, and the
+		// next checkpoint may drop those entries.
 		if err := cfg.Meta.Save(meta); err != nil {
 			return start, err
 		}
@@ -76,8 +76,8 @@ func load(cfg Config) (CoreConfig, error) {
 	return start, redo(log, sm)
 }
 
-// begin makes a replica that its node has never had (Config.Fresh) a durable one: it has a Meta,
-// and a term, after which it is not blank any more.
+// begin initializes a new replica (Config.Fresh) by durably writing a Meta and a term, after which
+// the replica is no longer blank.
 func begin(cfg Config, start CoreConfig) (CoreConfig, error) {
 	m := Meta{Conf: ConfState{Voters: slices.Sorted(slices.Values(RaftIDs(cfg.Peers)))}, Files: Files{Group: cfg.Group, Member: cfg.ID}}
 	if err := cfg.Meta.Save(&m); err != nil {
@@ -85,14 +85,14 @@ func begin(cfg Config, start CoreConfig) (CoreConfig, error) {
 	}
 	start.HardState = raftpb.HardState{Term: 1}
 	if err := cfg.Log.Append(wal.Batch{HardState: start.HardState}); err != nil {
-		return start, fmt.Errorf("begin the log: %w", err)
+		return start, fmt.Errorf("initialize the log: %w", err)
 	}
 	start.Meta = &m
 	return start, nil
 }
 
-// finishInstall does what is left to do if the process died after the installation of a snapshot,
-// before the log and the meta knew of it.
+// finishInstall completes a snapshot installation if the process crashed after installing the state
+// but before updating the log and the Meta.
 func finishInstall(cfg Config, meta *Meta) error {
 	in := meta.Installing
 	applied := cfg.StateMachine.Applied()
@@ -112,11 +112,10 @@ func finishInstall(cfg Config, meta *Meta) error {
 	return cfg.Meta.Save(meta)
 }
 
-// unfinished reports whether the state machine is what an installation left that was begun and not
-// finished.
+// unfinished reports whether the state machine was left invalid by an incomplete installation.
 func unfinished(sm StateMachine, meta *Meta) bool { return meta.Installing != nil && sm.Applied() == 0 }
 
-// pageBytes bounds what is read of the log at a time.
+// pageBytes bounds the size of one read from the log.
 const pageBytes = 4 << 20
 
 // scan calls fn with the entries in [lo, hi].
@@ -141,7 +140,7 @@ func catchUpConf(log LogReader, meta *Meta, applied uint64) error {
 	if applied <= meta.ConfIndex {
 		return nil
 	}
-	lo := max(meta.ConfIndex+1, log.FirstIndex()) // entries go from the log only after their changes are in the meta
+	lo := max(meta.ConfIndex+1, log.FirstIndex()) // entries are dropped from the log only after their changes are in the Meta
 	return scan(log, lo, applied, func(e *raftpb.Entry) error {
 		if e.Type == raftpb.EntryNormal {
 			return nil
@@ -158,12 +157,12 @@ func catchUpConf(log LogReader, meta *Meta, applied uint64) error {
 		if err != nil {
 			return fmt.Errorf("entry %d: %w", e.Index, err)
 		}
-		meta.Conf, meta.ConfIndex = meta.Conf.become(cc, cs), e.Index
+		meta.Conf, meta.ConfIndex = meta.Conf.withChange(cc, cs), e.Index
 		return nil
 	})
 }
 
-// changeConf applies a change to a membership as raft does.
+// changeConf applies a change to a membership in the same way as Raft.
 func changeConf(cs raftpb.ConfState, cc raftpb.ConfChangeV2, index uint64) (raftpb.ConfState, error) {
 	trk := tracker.MakeProgressTracker(1, 0)
 	cfg, prs, err := confchange.Restore(confchange.Changer{Tracker: trk, LastIndex: index}, cs)
@@ -186,14 +185,14 @@ func changeConf(cs raftpb.ConfState, cc raftpb.ConfChangeV2, index uint64) (raft
 	return trk.ConfState(), nil
 }
 
-// redo repeats what a crash may have undone of what is applied.
+// redo repeats the effects of applied entries that a crash may have undone.
 func redo(log LogReader, sm StateMachine) error {
 	lo, hi := sm.ReplayFrom(), min(sm.Applied(), log.LastIndex())
 	if hi == 0 || lo > hi {
 		return nil
 	}
 	if lo < log.FirstIndex() {
-		return fmt.Errorf("%w: it begins at %d, needed from %d", errReplay, log.FirstIndex(), lo)
+		return fmt.Errorf("%w: it starts at %d, but entries are needed from %d", errReplay, log.FirstIndex(), lo)
 	}
 	return scan(log, lo, hi, func(e *raftpb.Entry) error {
 		if e.Type != raftpb.EntryNormal || len(e.Data) == 0 {

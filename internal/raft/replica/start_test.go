@@ -11,8 +11,8 @@ import (
 	"holdfast/internal/storage/wal"
 )
 
-// A blank replica that dies between saving its Meta and its hard state has not entered the term
-// that keeps it from voting twice: it must ask all others again.
+// A blank replica that crashes between saving its Meta and its hard state has not entered the term
+// that keeps it from voting twice, so it must probe all other members again.
 func TestReplicaThatDiedWhileEnteringIsBlank(t *testing.T) {
 	meta := &memMeta{}
 	cfg := Config{ID: 1, Peers: []MemberID{1, 2, 3}, Log: &memLog{}, Meta: meta, StateMachine: newToySM(), Transport: noTransport{}, Clock: bootClock{}, Fatal: func(error) {}, Logger: quiet}
@@ -35,8 +35,8 @@ func TestReplicaThatDiedWhileEnteringIsBlank(t *testing.T) {
 	}
 }
 
-// A change of membership that is found in the log at a start must still be known when a checkpoint
-// has let the log go. Found by package sim.
+// A membership change that is found in the log at startup must survive a checkpoint that drops its
+// entry. Found by package sim.
 func TestMembershipOutlivesItsEntry(t *testing.T) {
 	log, meta, sm := &memLog{}, &memMeta{}, newToySM()
 	cfg := Config{
@@ -76,8 +76,8 @@ func TestMembershipOutlivesItsEntry(t *testing.T) {
 	}
 }
 
-// TestRemovedWhileAppending has a leader's own append end after the change that removed it was
-// applied.
+// TestRemovedWhileAppending completes a leader's own append after the change that removed the
+// leader was applied.
 func TestRemovedWhileAppending(t *testing.T) {
 	s := calm(t, 1, 3)
 	l := s.leader()

@@ -7,12 +7,13 @@ import (
 	"go.etcd.io/raft/v3/tracker"
 )
 
-// Role is a replica's part in its group.
+// Role is a replica's role in its group.
 type Role uint8
 
 // The roles.
 const (
-	// RoleBlank: has lost its state and waits for answers of all other members.
+	// RoleBlank means that the replica has lost its state and is waiting for replies from all other
+	// members.
 	RoleBlank Role = iota
 	RoleFollower
 	RoleCandidate
@@ -28,84 +29,86 @@ type Status struct {
 	ID     MemberID
 	Role   Role
 	Term   uint64
-	Leader MemberID // 0: none known
-	// Commit is the last index known to be on a majority; Applied what the state machine has; Last
-	// the end of the log; First its begin.
+	Leader MemberID // 0 if unknown
+	// First and Last are the bounds of the log. Commit is the last index known to be on a majority,
+	// and Applied is the state machine's applied index.
 	First, Last, Commit, Applied uint64
-	// Serving reports whether the replica may answer; LeaseNS is what is left of the lease.
+	// Serving reports whether the replica may answer requests. LeaseNS is the remaining lease time.
 	Serving bool
 	LeaseNS int64
-	// ResignedFrom is the member that gave up the lead in favour of this one, for as long as this
-	// one leads; 0 if none did. ResignedDisk: its disk hung.
+	// ResignedFrom is the member that resigned in favor of this leader, or 0 if none did.
+	// ResignedDisk means that its disk was hung.
 	ResignedFrom MemberID
 	ResignedDisk bool
-	// Transferring: leadership is being handed over.
+	// Transferring means that a leadership transfer is in progress.
 	Transferring bool
-	// NeedsSnapshot: the state machine holds nothing valid. Recovering: its files were gone, and it
-	// may not vote or lead before its log has caught up.
+	// NeedsSnapshot means that the state machine has no valid state. Recovering means that the
+	// replica lost its files, and may not vote or lead until its log has caught up.
 	NeedsSnapshot, Recovering bool
-	// SetBack: so it is because it was set back to an earlier state. Ahead: it has what is
-	// committed and the others lack, as they were set back.
-	SetBack, Ahead bool
-	// Voters and Learners are the configuration as of the entry ConfIndex. While it is Joint, on
-	// its way from one set of voters to another, Outgoing are those of before, and decisions take a
-	// majority of both.
+	// RolledBack means that the replica is recovering because it was rolled back. Ahead means that
+	// it has committed entries that the other members lost in a rollback.
+	RolledBack, Ahead bool
+	// Voters and Learners are the configuration as of entry ConfIndex. If Joint is set, the group
+	// is changing its voters, Outgoing lists the previous voters, and decisions require a majority
+	// of both sets.
 	Voters, Outgoing, Learners []MemberID
 	Joint                      bool
 	ConfIndex                  uint64
-	// Reluctant: see SetReluctant.
-	Reluctant bool
-	// Out are, in a group with a witness, the data members that may lack something that is
-	// committed: what the log says, and the leader knows a little more. OneCopy: so the newest data
-	// has one copy, and its loss is a loss of data; InSync: every data member has everything.
+	// LowPriority is set by SetLowPriority.
+	LowPriority bool
+	// Out lists, in a group with a witness, the data members that may be missing committed entries,
+	// according to the log and, on the leader, its own tracking. OneCopy means that the newest data
+	// is on only one replica, so losing that replica loses data. InSync means that every data
+	// member has all committed entries.
 	Out             []MemberID
 	OneCopy, InSync bool
 	Peers           []PeerStatus
-	// DiskHangsNS is for how long the log's disk or the state machine has finished nothing although
-	// there was work.
+	// DiskHangsNS is how long the log's disk or the state machine has made no progress on pending
+	// work.
 	DiskHangsNS int64
-	// DiskTakesNS is how long a write to the log's disk takes usually.
-	DiskTakesNS int64
-	// MissedTicks counts ticks that came late by a tick or more since the start; the driver fills
-	// it in, as it does Installing.
+	// DiskLatencyNS is the typical duration of a write to the log's disk.
+	DiskLatencyNS int64
+	// MissedTicks counts the ticks since startup that were at least one tick late. The driver fills
+	// it in.
 	MissedTicks uint64
 	Installing  bool
-	// InstalledBytes is how much of a snapshot was received.
+	// InstalledBytes is the number of snapshot bytes received.
 	InstalledBytes int64
 }
 
-// PeerStatus is what a replica knows of another; most of it the leader only.
+// PeerStatus is a replica's view of another member. Most fields are known only on the leader.
 type PeerStatus struct {
 	ID MemberID
-	// Active: heard of within an election timeout. SeenNS is for how long it was not heard of; -1:
-	// never.
+	// Active means that a message from the member arrived within the election timeout. SeenNS is
+	// the time since its last message, or -1 if there was none.
 	Active bool
 	SeenNS int64
 	Voter  bool
-	// Learner: it gets everything and has no vote, as a member that is being added does until it
-	// has caught up.
+	// Learner means that the member receives all entries but has no vote, as a new member does
+	// until it has caught up.
 	Learner bool
-	// Witness: it holds no data.
+	// Witness means that the member stores no data.
 	Witness bool
-	// Match is the last index known to be in its log, Lag how many entries it lacks, Applied what
-	// its state machine has.
+	// Match is the last index known to be in the member's log, Lag is the number of entries that it
+	// is missing, and Applied is its applied index.
 	Match, Lag, Applied uint64
-	// InSync: it is sent entries as they come and lacks none that is committed, but for those of
-	// the last moment that no majority needed it for.
+	// InSync means that the member receives entries as they are appended and has all committed
+	// entries, except very recent entries that a majority committed without it.
 	InSync        bool
-	Snapshot      bool // it is being sent a snapshot
+	Snapshot      bool // a snapshot is being sent to the member
 	SnapshotBytes int64
 	NeedsSnapshot bool
 	Recovering    bool
 	Blank         bool
-	// Ready: raft could transfer leadership to it. Whether that is wise is the caller's question.
+	// Ready means that Raft could transfer leadership to the member. The caller decides whether
+	// that is advisable.
 	Ready bool
-	// Reluctant: it would rather not lead.
-	Reluctant bool
-	// DiskHangs: its disk or its state machine does nothing although there is work, so it can
-	// neither follow nor lead.
+	// LowPriority means that the member has low election priority.
+	LowPriority bool
+	// DiskHangs means that the member's disk or state machine is making no progress on pending
+	// work, so it can neither follow nor lead.
 	DiskHangs bool
-	// Report is what its SetReport was given.
+	// Report is the value that the member passed to SetReport.
 	Report []byte
 }
 
@@ -115,10 +118,10 @@ func (c *Core) Status(now int64) Status {
 		ID: MemberID(c.cfg.ID), Term: c.state.term, Leader: MemberID(c.state.lead),
 		First: c.cfg.Log.FirstIndex(), Last: c.last, Applied: c.applied,
 		Serving: c.Serving(now), Transferring: c.transfer.active,
-		NeedsSnapshot: c.install.needed, Recovering: c.recover != 0, SetBack: c.memory.setBack, Ahead: c.memory.ahead, Installing: c.install.active,
+		NeedsSnapshot: c.install.needed, Recovering: c.recover != 0, RolledBack: c.memory.rolledBack, Ahead: c.memory.ahead, Installing: c.install.active,
 		Voters: MemberIDs(c.voters[0]), Outgoing: MemberIDs(c.voters[1]), Learners: MemberIDs(c.conf.Learners), Joint: c.conf.Joint(), ConfIndex: c.confIndex,
 		ResignedFrom: MemberID(c.resigned.from), ResignedDisk: c.resigned.disk,
-		Reluctant: c.reluctant, DiskHangsNS: c.disk.stands(now), DiskTakesNS: c.disk.usual,
+		LowPriority: c.lowPriority, DiskHangsNS: c.disk.stalledFor(now), DiskLatencyNS: c.disk.usual,
 	}
 	if end := c.ServingUntil(); end > now {
 		s.LeaseNS = end - now
@@ -150,19 +153,19 @@ func (c *Core) Status(now int64) Status {
 	}
 	if s.Role == RoleLeader {
 		c.rn.WithProgress(func(id uint64, typ raft.ProgressType, pr tracker.Progress) {
-			s.noteProgress(MemberID(id), &pr, c.keepsUp(now, id), c.maySucceed(now, id, typ, &pr, flagReluctant))
+			s.addProgress(MemberID(id), &pr, c.keepsUp(now, id), c.maySucceed(now, id, typ, &pr, flagLowPriority))
 		})
 	}
 	return s
 }
 
-// noteProgress adds what a leader knows of a member's log.
-func (s *Status) noteProgress(id MemberID, pr *tracker.Progress, keepsUp, ready bool) {
+// addProgress adds the leader's view of a member's log to s.
+func (s *Status) addProgress(id MemberID, pr *tracker.Progress, keepsUp, ready bool) {
 	for i := range s.Peers {
 		if ps := &s.Peers[i]; ps.ID == id {
 			ps.Match, ps.Ready = pr.Match, ready
-			// What is before the log's beginning is no entry that it lacks: the index of a restored
-			// volume begins high up.
+			// Indexes before the start of the log do not count as lag, because a restored volume
+			// starts at a high index.
 			ps.Lag = s.Last - min(s.Last, max(pr.Match, s.First-1))
 			ps.InSync = ps.Active && pr.State == tracker.StateReplicate && (pr.Match >= s.Commit || keepsUp) && !ps.NeedsSnapshot
 		}
@@ -178,7 +181,7 @@ func (c *Core) peerStatus(now int64, id uint64) PeerStatus {
 		ps.Applied, ps.Report = p.report.applied, p.report.report
 		ps.NeedsSnapshot = p.report.flags&flagNeedsSnapshot != 0
 		ps.Recovering = p.report.flags&flagRecovering != 0
-		ps.Reluctant = p.report.flags&flagReluctant != 0
+		ps.LowPriority = p.report.flags&flagLowPriority != 0
 		ps.DiskHangs = p.report.flags&flagDiskHangs != 0
 	}
 	_, ps.Snapshot = c.sends[id]

@@ -6,15 +6,15 @@ import (
 	"holdfast/internal/storage/wal"
 )
 
-// summedBytes is from what size on an entry's checksum is computed once, by the leader, for the
-// logs of all members. So an entry that is damaged on its way is not stored as a good one.
+// summedBytes is the entry size from which the leader computes the checksum once for the logs of
+// all members. An entry that is corrupted in transit is then not stored as valid.
 //
-// Raft's entries have no place for it. It travels in the Context of a MsgApp, which raft and
-// earlier releases ignore: four bytes for each entry of that size. Without it a log computes its
-// own.
+// Raft's entries have no field for a checksum, so it travels in the Context of a MsgApp, which Raft
+// and earlier releases ignore. Each large entry takes four bytes. A log that receives no checksum
+// computes its own.
 const summedBytes = 128 << 10
 
-// computeSums notes the checksums of what is being proposed, until the end of the call.
+// computeSums caches the checksums of the proposed entries until the end of the current call.
 func (c *Core) computeSums(data [][]byte) {
 	for _, d := range data {
 		if len(d) >= summedBytes {
@@ -23,8 +23,8 @@ func (c *Core) computeSums(data [][]byte) {
 	}
 }
 
-// tellSums puts into a MsgApp the checksums of its large entries, if all are known.
-func (c *Core) tellSums(m *Message) {
+// attachSums adds the checksums of its large entries to a MsgApp, if all of them are known.
+func (c *Core) attachSums(m *Message) {
 	var context []byte
 	for i := range m.Entries {
 		if d := m.Entries[i].Data; len(d) >= summedBytes {
@@ -38,7 +38,7 @@ func (c *Core) tellSums(m *Message) {
 	m.Context = context
 }
 
-// learnSums notes the checksums that a MsgApp brings, until the end of the call.
+// learnSums caches the checksums from a MsgApp until the end of the current call.
 func (c *Core) learnSums(m *Message) {
 	context := m.Context
 	for i := 0; i < len(m.Entries) && len(context) >= 4; i++ {

@@ -9,30 +9,32 @@ import (
 	"holdfast/internal/base/wait"
 )
 
-// Ticks tells all replicas of a process of the ticks that they need, from one goroutine, which
-// takes the turns of those that have nothing else to do: were each of them woken, a hundred idle
-// groups would keep a small machine busy with switching threads. And as they all tick together,
-// their heartbeats can leave together. The zero value is ready for use.
+// Ticks delivers ticks to all replicas of a process from one goroutine, which also runs the loop
+// iterations of otherwise idle replicas. If each replica were woken separately, a hundred idle
+// groups would keep a small machine busy with context switches. Because all replicas tick together,
+// their heartbeats can also be batched. The zero value is ready for use.
 type Ticks struct {
-	// Together, if not nil, calls a function and sends in one packet the heartbeats that were made
-	// meanwhile (transport.Transport.Together). It is set before the first replica starts.
+	// Together, if not nil, calls a function and batches the heartbeats created during the call
+	// into one packet (transport.Transport.Together). It must be set before the first replica
+	// starts.
 	Together func(func())
-	// Stirred, if not nil, is called again and again while a replica is not quiet or ticks come
-	// late. It is set before the first replica starts.
-	Stirred func()
+	// OnActivity, if not nil, is called repeatedly while a replica is not quiescent or ticks are
+	// late. It must be set before the first replica starts.
+	OnActivity func()
 
 	mu      sync.Mutex
-	tickers map[time.Duration]*ticker // by the length of their ticks; each has its goroutine
+	tickers map[time.Duration]*ticker // by tick interval; each has its own goroutine
 }
 
-// ticker is for the replicas whose ticks have one length. Ticks fall on the beats of the process
-// (wait.Beats), and have their numbers.
+// ticker serves the replicas that share a tick interval. Ticks are aligned with, and numbered like,
+// the beats of the process (wait.Beats).
 type ticker struct {
 	interval time.Duration
 	replicas []*Replica // guarded by Ticks.mu, and never changed in place
-	// dozes: the goroutine may sleep through the next tick, unless it is sent to hurry.
-	dozes atomic.Bool
-	hurry chan struct{} // holds at most one token
+	// sleeping means that the goroutine may sleep through the next tick unless it is signaled on
+	// hurry.
+	sleeping atomic.Bool
+	hurry    chan struct{} // holds at most one token
 }
 
 func (t *Ticks) join(r *Replica) {
@@ -49,10 +51,11 @@ func (t *Ticks) join(r *Replica) {
 		go t.run(k)
 	}
 	k.replicas = append(slices.Clip(k.replicas), r)
-	k.rouse()
+	k.wake()
 }
 
-// leave ends the ticks of a replica. When none is left, the goroutine ends at its next tick.
+// leave stops the ticks of a replica. When no replica is left, the goroutine exits at its next
+// tick.
 func (t *Ticks) leave(r *Replica) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -61,7 +64,7 @@ func (t *Ticks) leave(r *Replica) {
 	}
 }
 
-// setStride notes of how many ticks a replica needs one.
+// setStride records that a replica needs one tick per stride.
 func (t *Ticks) setStride(r *Replica, stride uint64) {
 	if r.stride.Load() == stride || r.stride.Swap(stride) < stride {
 		return
@@ -69,13 +72,13 @@ func (t *Ticks) setStride(r *Replica, stride uint64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if k := t.tickers[r.cfg.Timing.Tick]; k != nil {
-		k.rouse()
+		k.wake()
 	}
 }
 
-// rouse makes sure that the next tick is not slept through.
-func (k *ticker) rouse() {
-	if k.dozes.Swap(false) {
+// wake ensures that the goroutine does not sleep through the next tick.
+func (k *ticker) wake() {
+	if k.sleeping.Swap(false) {
 		select {
 		case k.hurry <- struct{}{}:
 		default:
@@ -97,15 +100,15 @@ func (t *Ticks) run(k *ticker) {
 	for {
 		select {
 		case <-k.hurry:
-			t.stirred()
+			t.reportActivity()
 			wakeAt(min(next, wait.Beats(k.interval)+1))
 			continue
 		case <-timer.C:
 		}
 		round := max(next, wait.Beats(k.interval))
 		late := round - next
-		// Mostly the next tick is as far as the last. Later another thread has gone to sleep, which
-		// would have to be woken to learn of the timer.
+		// The next interval usually equals the last, so set the timer now. If it were set later,
+		// another thread would have gone to sleep and would have to be woken to pick up the timer.
 		wakeAt(2*round - done)
 		needed := t.tick(k, done, round, late)
 		if needed == 0 {
@@ -116,16 +119,17 @@ func (t *Ticks) run(k *ticker) {
 	}
 }
 
-func (t *Ticks) stirred() {
-	if t.Stirred != nil {
-		t.Stirred()
+func (t *Ticks) reportActivity() {
+	if t.OnActivity != nil {
+		t.OnActivity()
 	}
 }
 
-// tick tells the replicas of the tick round, which follows done and comes late by so many. It
-// returns the next one that is needed, 0 if there are no replicas.
+// tick delivers tick number round to the replicas. done is the previous tick, and late is the
+// number of ticks by which round is overdue. It returns the number of the next tick that is needed,
+// or 0 if there are no replicas.
 func (t *Ticks) tick(k *ticker, done, round, late uint64) (next uint64) {
-	k.dozes.Store(true) // before the strides are read, so that no change of them is missed
+	k.sleeping.Store(true) // before the strides are read, so that no stride change is missed
 	t.mu.Lock()
 	all := k.replicas
 	if len(all) == 0 {
@@ -149,10 +153,10 @@ func (t *Ticks) tick(k *ticker, done, round, late uint64) (next uint64) {
 		t.Together(tell)
 	}
 	if next == round+1 {
-		k.dozes.Store(false)
+		k.sleeping.Store(false)
 	}
 	if next == round+1 || late > 0 {
-		t.stirred()
+		t.reportActivity()
 	}
 	return next
 }
@@ -168,6 +172,6 @@ func (r *Replica) tick(round, missed uint64) {
 	if alone {
 		r.work()
 	} else {
-		r.inbox.signal() // a long turn would keep the other replicas waiting
+		r.inbox.signal() // a long iteration here would delay the other replicas
 	}
 }

@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-// TestTicks has two replicas share their ticks, until both are gone.
+// TestTicks lets two replicas share their ticks until both have left.
 func TestTicks(t *testing.T) {
 	const interval = time.Hour
 	ticks := new(Ticks)
@@ -34,7 +34,7 @@ func TestTicks(t *testing.T) {
 	if ticks.tick(k, 2, 5, 2) != 6 || a.inbox.take(nil).tick || a.missedTicks.Load() != 0 {
 		t.Error("a replica that has left still ticks")
 	}
-	ticks.tick(k, 5, 6, 0) // b has not looked at the last one
+	ticks.tick(k, 5, 6, 0) // b has not processed the previous tick
 	if missed := b.missedTicks.Load(); missed != 3 {
 		t.Errorf("%d ticks were missed, want 3", missed)
 	}

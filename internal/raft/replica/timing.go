@@ -6,29 +6,30 @@ import (
 	"time"
 )
 
-// Timing is how fast a group notices that its leader is gone. All members must use the same values.
+// Timing controls how quickly a group detects the loss of its leader. All members must use the same
+// values.
 type Timing struct {
-	// Tick is the interval of heartbeats, and how finely time is looked at.
+	// Tick is the heartbeat interval and the resolution of all timers.
 	Tick time.Duration
-	// ElectionTicks is after how many ticks without a leader a follower campaigns; each time it
-	// draws a number from here to half as much again.
+	// ElectionTicks is the number of ticks without a leader after which a follower campaigns. Each
+	// timeout is chosen at random between 1 and 1.5 times this value.
 	ElectionTicks int
-	// Lease is for how long a follower that answers a heartbeat promises not to support another
-	// leader.
+	// Lease is how long a follower that answers a heartbeat promises not to support another leader.
 	Lease time.Duration
-	// Drift is how much earlier than its followers' promises a leader lets its lease end, for
-	// clocks that run at different speeds. Two clocks may differ by Drift over a time of Lease.
+	// Drift is how much earlier a leader's lease ends than its followers' promises, to allow for
+	// clocks that run at different rates. Two clocks may diverge by Drift over a period of Lease.
 	Drift time.Duration
 }
 
-// DefaultTiming fails over within a third of a second in a data centre. The lease ends before the
-// shortest election timeout, so that a leader that is merely slow is never waited for twice; 10 ms
-// of drift in 160 ms allow clocks that differ by 6 %, where quartz differs by 0.02 %.
+// DefaultTiming returns a timing that fails over within a third of a second in a data center. The
+// lease ends before the shortest election timeout, so the group never waits twice for a leader that
+// is merely slow. A drift of 10 ms in 160 ms tolerates clock rates that differ by 6%, whereas
+// quartz clocks differ by 0.02%.
 func DefaultTiming() Timing {
 	return Timing{Tick: 20 * time.Millisecond, ElectionTicks: 10, Lease: 160 * time.Millisecond, Drift: 10 * time.Millisecond}
 }
 
-// withDefaults fills in what is zero.
+// withDefaults replaces zero fields with defaults.
 func (t Timing) withDefaults() Timing {
 	d := DefaultTiming()
 	if t.Tick == 0 {
@@ -46,7 +47,7 @@ func (t Timing) withDefaults() Timing {
 	return t
 }
 
-var errTiming = errors.New("replica: timing does not fit together")
+var errTiming = errors.New("replica: invalid timing")
 
 func (t Timing) validate() error {
 	election := t.Tick * time.Duration(t.ElectionTicks)
@@ -56,7 +57,7 @@ func (t Timing) validate() error {
 	case t.Lease+t.Drift >= election:
 		return fmt.Errorf("%w: a lease of %v plus a drift of %v must be shorter than the election timeout of %v", errTiming, t.Lease, t.Drift, election)
 	case t.Lease-t.Drift < 3*t.Tick:
-		return fmt.Errorf("%w: a lease of %v less a drift of %v must span three ticks of %v", errTiming, t.Lease, t.Drift, t.Tick)
+		return fmt.Errorf("%w: a lease of %v minus a drift of %v must span three ticks of %v", errTiming, t.Lease, t.Drift, t.Tick)
 	}
 	return nil
 }

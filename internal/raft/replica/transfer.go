@@ -5,11 +5,12 @@ import (
 	"fmt"
 )
 
-// Transfer hands leadership to a member, or to the best if to is 0, and returns when that member is
-// known to lead. Propose refuses from now on; what raft has by then is applied before, unless this
-// member's disk hangs: then nobody waits for it, as with Resign. What raft had no room for yet is
-// dropped, so that nobody waits for all that one client has under way. When Transfer fails after
-// the lease was given up, some other member, or this one again, leads soon.
+// Transfer transfers leadership to a member, or to the best candidate if to is 0, and returns when
+// that member is known to be the leader. Propose fails from now on. Entries that Raft has already
+// accepted are applied first, unless this member's disk is hung, in which case Transfer behaves
+// like Resign. Proposals still queued ahead of Raft are dropped, so that the transfer does not wait
+// for one client's whole backlog. If Transfer fails after the lease was released, this or another
+// member becomes the leader shortly.
 func (r *Replica) Transfer(ctx context.Context, to MemberID) error {
 	return r.handOver(r.transferCall(ctx, uint64(to)))
 }
@@ -21,23 +22,23 @@ func (r *Replica) transferCall(ctx context.Context, to uint64) *transferCall {
 	}}
 }
 
-// Resign gives up leadership at once, for a leader that knows that it cannot serve, in favour of a
-// member, or of the most up to date one if to is 0. It returns when that member is known to lead.
-// It waits neither for this member's disk nor for proposals: those without a reply may or may not
-// take effect, as when a leader dies. Without a successor it returns ErrNoSuccessor and goes on
-// leading. It does the same when several leaders in a row have resigned, so that a disk fault that
-// all share does not chase leadership around. why is for the log.
+// Resign makes a leader that knows it cannot serve step down immediately in favor of a member, or
+// of the most up-to-date member if to is 0. It returns when that member is known to be the leader.
+// It waits neither for this member's disk nor for proposals; unanswered proposals may or may not
+// take effect, as when a leader crashes. If there is no successor, it returns ErrNoSuccessor and
+// remains the leader. It does the same after several leaders in a row have resigned, so that a disk
+// fault shared by all members does not keep leadership circulating. why is the reason to log.
 func (r *Replica) Resign(ctx context.Context, to MemberID, why string) error {
 	return r.handOver(&transferCall{r: r, ctx: ctx, result: make(chan error, 1), resign: true, begin: func(now int64) error {
 		to, err := r.core.Resign(now, uint64(to))
 		if err == nil {
-			r.cfg.Logger.Warn("this member gives up the lead", "why", why, "successor", r.cfg.Name(MemberID(to)))
+			r.cfg.Logger.Warn("resigning leadership", "why", why, "successor", r.cfg.Name(MemberID(to)))
 		}
 		return err
 	}})
 }
 
-// handOver makes a call and waits for its result.
+// handOver starts t and waits for its result.
 func (r *Replica) handOver(t *transferCall) error {
 	err := r.do(func(int64) {
 		if !t.resign {
@@ -56,7 +57,7 @@ func (r *Replica) handOver(t *transferCall) error {
 	case err := <-t.result:
 		return err
 	case <-t.ctx.Done():
-		return fmt.Errorf("hand over: %w", t.ctx.Err())
+		return fmt.Errorf("transfer leadership: %w", t.ctx.Err())
 	case <-r.ctx.Done():
 		return ErrStopped
 	}
@@ -65,7 +66,7 @@ func (r *Replica) handOver(t *transferCall) error {
 // leading reports whether this replica may take proposals.
 func (r *Replica) leading() bool { return r.core.leads() }
 
-// transferCall is one call of Transfer or Resign, as the run loop moves it on.
+// transferCall is one call of Transfer or Resign, driven by the run loop.
 type transferCall struct {
 	r       *Replica
 	ctx     context.Context // of the call
@@ -75,7 +76,7 @@ type transferCall struct {
 	started bool
 }
 
-// advance does what can be done now, and reports whether that was all.
+// advance performs the steps that are possible now, and reports whether the call is finished.
 func (t *transferCall) advance() bool {
 	if t.started {
 		return t.finish()
@@ -92,11 +93,11 @@ func (t *transferCall) advance() bool {
 		return t.end(err)
 	}
 	t.started = true
-	r.inbox.signal() // what this made is for the next turn
+	r.inbox.signal() // the next iteration dispatches the resulting output
 	return false
 }
 
-// finish ends the call when the transfer has ended.
+// finish completes the call once the transfer has ended.
 func (t *transferCall) finish() bool {
 	active, err := t.r.core.Transferring()
 	lead := t.r.core.state.lead
@@ -113,7 +114,8 @@ func (t *transferCall) finish() bool {
 	return t.end(nil)
 }
 
-// end tells the caller. If this replica leads on, it takes proposals again.
+// end delivers the result to the caller. If this replica is still the leader, it accepts proposals
+// again.
 func (t *transferCall) end(err error) bool {
 	if active, _ := t.r.core.Transferring(); !active && t.r.leading() {
 		t.r.proposals.open()

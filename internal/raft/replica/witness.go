@@ -13,34 +13,35 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 )
 
-// WitnessBit is set in the numbers of witnesses. A witness is a voter that stores the terms and
-// indexes of the log's entries, but not what they hold. It never leads and has no state; it lets a
-// group with two copies of the data go on when one is lost (DESIGN.md, "The witness").
+// WitnessBit is set in the IDs of witnesses. A witness is a voter that stores the terms and indexes
+// of log entries, but not their payloads. It never leads and has no state. It lets a group with two
+// replicas of the data continue when one is lost (DESIGN.md, "The witness").
 const WitnessBit = 1 << 32
 
-// maxWitnessTermStep bounds how far one message of a witness can raise the term. A term at the end
-// of the range would be stored, and make raft panic at every later election.
+// maxWitnessTermStep bounds how far one message from a witness can raise the term. A term at the
+// end of the range would be persisted, and would make Raft panic at every later election.
 const maxWitnessTermStep = 1 << 20
 
-// IsWitness reports whether id is the number of a witness.
+// IsWitness reports whether id is the ID of a witness.
 func IsWitness(id uint64) bool { return id&WitnessBit != 0 }
 
 // stateless reports whether id is a witness that gets neither payloads nor state in this group.
 func (c *Core) stateless(id uint64) bool { return IsWitness(id) && !c.cfg.WitnessState }
 
-// stateless reports whether this member is such a witness.
+// stateless reports whether this member is a witness that gets neither payloads nor state.
 func (c Config) stateless() bool { return IsWitness(c.ID.Node()) && !c.WitnessState }
 
-// admitWitness reports whether a message of a witness may be heard, and removes from it what a
-// witness has no say in. A witness is the least trusted machine of a cluster: it may vote, promise,
-// and acknowledge what it was sent, and nothing else.
+// admitWitness reports whether a message from a witness may be processed, and strips the fields
+// that a witness may not set. A witness is the least trusted machine of a cluster: it may vote,
+// promise, and acknowledge the entries that it was sent, and nothing else.
 func (c *Core) admitWitness(m *Message) bool {
 	if m.Term > c.state.term+maxWitnessTermStep {
 		return false
 	}
 	switch m.Type {
 	case raftpb.MsgAppResp:
-		// Acknowledging what the gate holds back would commit it on the leader's disk alone.
+		// Acknowledging an entry that the gate is holding back would commit it with only the
+		// leader's disk.
 		if c.state.role != raft.StateLeader || m.Reject || m.Term > c.state.term {
 			return true
 		}
@@ -49,7 +50,8 @@ func (c *Core) admitWitness(m *Message) bool {
 		m.Commit, m.RejectHint = 0, 0 // see learnCommit
 		return true
 	case raftpb.MsgHeartbeatResp:
-		// It has no copy and no clients, and its peer report could make the leader refuse writes.
+		// A witness has no replica and no clients, and its peer report could make the leader refuse
+		// writes.
 		m.Context = m.Context[:min(len(m.Context), echoBytes)]
 		return true
 	case MsgProbe, MsgProbeReply:
@@ -58,18 +60,18 @@ func (c *Core) admitWitness(m *Message) bool {
 	return false
 }
 
-// Defaults of a witness, whose entries count entryOverhead bytes each.
+// Defaults for a witness, whose entries count as entryOverhead bytes each.
 const (
 	witnessCheckpointBytes = 4 << 20
 	witnessRetainBytes     = 1 << 20
 	witnessRetainMaxBytes  = 2 << 20
 )
 
-// entryOverhead is what an entry counts in the log beyond what it holds.
+// entryOverhead is the size that an entry counts for in the log in addition to its payload.
 const entryOverhead = 32
 
-// strip returns entries without what a witness has no use for. Changes of membership stay: it has
-// to know who votes.
+// strip returns entries without the payloads, which a witness does not need. Membership changes are
+// kept, because the witness must know the voters.
 func strip(entries []raftpb.Entry) []raftpb.Entry {
 	out := slices.Clone(entries)
 	for i := range out {
@@ -80,11 +82,11 @@ func strip(entries []raftpb.Entry) []raftpb.Entry {
 	return out
 }
 
-// WitnessStateMachine is the state machine of a witness: it knows how far it is, and nothing else.
-// All that lasts of it is the log, so after a restart it is where the log begins.
+// WitnessStateMachine is the state machine of a witness. It tracks only its applied index. Only the
+// log is persistent, so after a restart the applied index is at the start of the log.
 type WitnessStateMachine struct{ applied atomic.Uint64 }
 
-// NewWitnessStateMachine returns the state machine of a witness with that log.
+// NewWitnessStateMachine returns the state machine for a witness with the given log.
 func NewWitnessStateMachine(log LogReader) *WitnessStateMachine {
 	s := &WitnessStateMachine{}
 	s.applied.Store(log.FirstIndex() - 1)
@@ -116,12 +118,12 @@ func (s *WitnessStateMachine) Checkpoint(context.Context) (uint64, error) {
 	return s.applied.Load(), nil
 }
 
-var errNoSnapshotHere = errors.New("replica: a witness has nothing to take a snapshot of")
+var errNoSnapshotHere = errors.New("replica: a witness has no state to take a snapshot of")
 
-// Snapshot implements StateMachine. A witness never leads, so nobody asks for one.
-func (s *WitnessStateMachine) Snapshot(uint64) (Snapshot, error) { return nil, errNoSnapshotHere }
+// Snapshot implements StateMachine. It is never called, because a witness never leads.
+func (s *WitnessStateMachine) Image(uint64) (Snapshot, error) { return nil, errNoSnapshotHere }
 
-// Install implements StateMachine: it takes what a witnessSnapshot wrote.
+// Install implements StateMachine. It reads the output of a witnessSnapshot.
 func (s *WitnessStateMachine) Install(r io.Reader) error {
 	b, err := io.ReadAll(io.LimitReader(r, 9))
 	if err != nil {

@@ -13,7 +13,7 @@ import (
 
 const theWitness = WitnessBit | 3
 
-// newWitnessSim is a group of two data members and a witness, which begin without probing.
+// newWitnessSim returns a group of two data members and a witness that start without probing.
 func newWitnessSim(t *testing.T, seed uint64) *sim {
 	s := newSim(t, seed, 0)
 	for _, id := range []uint64{1, 2, theWitness} {
@@ -32,8 +32,7 @@ func calmWitness(t *testing.T, seed uint64) *sim {
 	return s
 }
 
-// inSync reports whether there is a leader that says that both copies are complete, and everybody
-// is up.
+// inSync reports whether all members are up and a leader reports both replicas as complete.
 func (s *sim) inSync() bool {
 	l := s.leader()
 	if l == nil {
@@ -52,7 +51,7 @@ func TestSimulationOfWitness(t *testing.T) {
 			s := newWitnessSim(t, seed)
 			s.chaos = true
 			s.after(0, s.load)
-			s.after(simMS*500, s.misfortune)
+			s.after(simMS*500, s.injectFaults)
 			s.run(15 * time.Second)
 			s.settle()
 			if !s.until(10*time.Second, s.inSync) {
@@ -62,8 +61,8 @@ func TestSimulationOfWitness(t *testing.T) {
 	}
 }
 
-// loseOneAtATime lets members fail one at a time, each time after the group said that it is in
-// sync, in the worst moments. It returns how the group failed to continue, or "".
+// loseOneAtATime fails members one at a time at the worst moments, each time after the group has
+// reported being in sync. It returns a description of how the group failed to continue, or "".
 func loseOneAtATime(s *sim, rounds int) string {
 	if !s.until(5*time.Second, s.inSync) {
 		return "the group does not come in sync"
@@ -98,7 +97,7 @@ func loseOneAtATime(s *sim, rounds int) string {
 			o := s.nodes[(slices.Index(s.nodes, n)+1+s.rng.IntN(2))%3]
 			s.cut[[2]uint64{n.id, o.id}], s.cut[[2]uint64{o.id, n.id}] = true, true
 			heal = func() { clear(s.cut) }
-		case 4: // a restart, which may lose what was not synced yet
+		case 4: // a restart, which may lose unsynced data
 			n.crash()
 			n.start()
 		}
@@ -163,8 +162,8 @@ func TestWitnessHoldsNothing(t *testing.T) {
 			t.Fatalf("entry %d holds %d bytes", e.Index, len(e.Data))
 		}
 	}
-	// It starts again where its log begins, and gets a snapshot if the log of the others begins
-	// later.
+	// The witness restarts at the start of its log, and receives a snapshot if the other members'
+	// logs start later.
 	l := s.leader()
 	w.checkpoint()
 	w.crash()
@@ -187,9 +186,10 @@ func TestWitnessHoldsNothing(t *testing.T) {
 	}
 }
 
-// TestWitnessSendsEverything has a witness send every type of raft message, to the leader and to a
-// follower, in both kinds of group. None may make it the leader or reach the log, and only an
-// answer may start a new term. Packages api and node have tests of this name for the rest.
+// TestWitnessSendsEverything has a witness send every type of Raft message, to the leader and to a
+// follower, in both kinds of group. No message may make it the leader or reach the log, and only a
+// response may start a new term. Packages api and node have tests of the same name for the other
+// protocols.
 func TestWitnessSendsEverything(t *testing.T) {
 	answers := []raftpb.MessageType{raftpb.MsgAppResp, raftpb.MsgHeartbeatResp, raftpb.MsgVoteResp, raftpb.MsgPreVoteResp}
 	for _, withState := range []bool{false, true} {
@@ -209,7 +209,7 @@ func TestWitnessSendsEverything(t *testing.T) {
 							Context: []byte(campaignTransfer), Entries: []raftpb.Entry{{Term: term, Index: index + 1, Data: []byte("forged")}},
 						})
 						newTerm := slices.Contains(answers, kind) && c.state.term == term && c.state.lead == 0
-						if c.state != before && !newTerm || c.last != last || c.rn.BasicStatus().Commit != commit || c.memory.setBack || c.memory.ahead {
+						if c.state != before && !newTerm || c.last != last || c.rn.BasicStatus().Commit != commit || c.memory.rolledBack || c.memory.ahead {
 							t.Fatalf("with state %v: %v in term %d at index %d changed node %d to %+v", withState, kind, term, index, n.id, c.Status(n.clock()))
 						}
 					}
@@ -222,7 +222,7 @@ func TestWitnessSendsEverything(t *testing.T) {
 	}
 }
 
-// TestWitnessCommitsNothing has a witness vouch for an entry that only the leader's disk holds.
+// TestWitnessCommitsNothing has a witness acknowledge an entry that only the leader's disk holds.
 func TestWitnessCommitsNothing(t *testing.T) {
 	s := calmWitness(t, 7)
 	l := s.leader()
@@ -236,7 +236,7 @@ func TestWitnessCommitsNothing(t *testing.T) {
 	}
 	for _, m := range []Message{
 		{Type: raftpb.MsgAppResp, Term: term, Index: last},
-		{Type: raftpb.MsgAppResp, Index: last}, // raft takes term 0 for the current one
+		{Type: raftpb.MsgAppResp, Index: last}, // Raft treats term 0 as the current term
 		{Type: raftpb.MsgHeartbeatResp, Term: term + 1},
 		{Type: raftpb.MsgVoteResp, Term: term + 1, Reject: true, Commit: last, RejectHint: term},
 	} {
@@ -247,8 +247,8 @@ func TestWitnessCommitsNothing(t *testing.T) {
 	}
 }
 
-// TestPeerGoesOutOfSync: a loss of a copy is told everywhere, costs no more than it takes to
-// notice, and is over when it is whole again.
+// TestPeerGoesOutOfSync checks that the loss of a replica is reported on all members, costs only
+// the detection time, and is cleared once the replica has caught up.
 func TestPeerGoesOutOfSync(t *testing.T) {
 	for _, detected := range []bool{false, true} {
 		s := calmWitness(t, 2)
@@ -272,7 +272,7 @@ func TestPeerGoesOutOfSync(t *testing.T) {
 		if !s.until(time.Second, func() bool { return w.core.Status(w.clock()).OneCopy && l.outs == 1 && w.outs == 1 }) {
 			t.Error("the witness is not told")
 		}
-		// That lasts, here and there.
+		// The state persists on both members.
 		l.crash()
 		w.crash()
 		l.start()
@@ -294,7 +294,7 @@ func TestPeerGoesOutOfSync(t *testing.T) {
 	}
 }
 
-// After a transfer, and after the death of the leader, nobody waits for anything.
+// No member waits for a timeout after a transfer or after the leader dies.
 func TestWitnessCostsNoTimeout(t *testing.T) {
 	s := calmWitness(t, 3)
 	l := s.leader()
@@ -335,8 +335,8 @@ func TestWitnessCostsNoTimeout(t *testing.T) {
 	}
 }
 
-// A member that is up and does not get on is left behind after SyncTimeout, and not taken back at
-// once.
+// A member that is up but makes no progress is marked out of sync after SyncTimeout, and is not
+// readmitted immediately.
 func TestSlowPeerIsLeftBehind(t *testing.T) {
 	s := calmWitness(t, 4)
 	l := s.leader()
@@ -362,8 +362,8 @@ func TestSlowPeerIsLeftBehind(t *testing.T) {
 	}
 }
 
-// TestWitnessMembership goes from one member to two and a witness, replaces each of them, and comes
-// back.
+// TestWitnessMembership grows from one member to two and a witness, replaces each of them, and
+// shrinks back.
 func TestWitnessMembership(t *testing.T) {
 	for seed := range uint64(10) {
 		s := calm(t, 50+seed, 1)
@@ -392,7 +392,7 @@ func TestWitnessMembership(t *testing.T) {
 	}
 }
 
-// TestReplicasWithWitness runs two data members and a witness over real connections and logs: the
+// TestReplicasWithWitness runs two data members and a witness over real connections and logs. The
 // witness needs no state machine, and either data member may be lost.
 func TestReplicasWithWitness(t *testing.T) {
 	checkGoroutines(t)
@@ -431,8 +431,9 @@ func TestReplicasWithWitness(t *testing.T) {
 	c.agree()
 }
 
-// TestWitnessIsNeverAheadOfAllDisks: the only copy crashes and loses what its disk did not have
-// yet. A witness that had it would not vote for it, and the other copy may never come back.
+// TestWitnessIsNeverAheadOfAllDisks crashes the only in-sync replica, which loses its unsynced
+// entries. A witness that had those entries would not vote for it, and the other replica may never
+// return.
 func TestWitnessIsNeverAheadOfAllDisks(t *testing.T) {
 	s := calmWitness(t, 5)
 	l := s.leader()
@@ -451,11 +452,13 @@ func TestWitnessIsNeverAheadOfAllDisks(t *testing.T) {
 	s.mustPropose()
 }
 
-// A member that has just come back is told at once that it is in sync, by a change of membership;
-// it cannot campaign before it has applied that. A transfer in this moment waits for it instead of
-// giving the lease up in vain. TestInSyncHasAllThatTheWitnessHas: a leader that hears a copy which
-// does not hear it takes it in and gives it up again and again. Whenever it calls it in sync, the
-// copy has to have all that the witness has. Found by package sim, seed 200966830446496.
+// TestInSyncHasAllThatTheWitnessHas uses a one-way link from a replica to the leader, so that the
+// leader repeatedly marks the replica in and out of sync. Whenever it is marked in sync, the
+// replica must have every entry that the witness has. Found by package sim, seed 200966830446496.
+//
+// TestTransferToOneThatCameBack, below, covers a returning member that is immediately marked in
+// sync by a membership change, and cannot campaign until it has applied that change. A transfer at
+// that moment waits for the member instead of releasing the lease in vain.
 func TestInSyncHasAllThatTheWitnessHas(t *testing.T) {
 	for seed := range seeds(40) {
 		s := calmWitness(t, seed)
@@ -511,7 +514,7 @@ func TestTransferToOneThatCameBack(t *testing.T) {
 	}
 }
 
-// TestWitnessAnswersAreBounded has a witness send the last possible term, and a peer report.
+// TestWitnessAnswersAreBounded has a witness send the highest possible term, and a peer report.
 func TestWitnessAnswersAreBounded(t *testing.T) {
 	for _, n := range calmWitness(t, 7).nodes[:2] {
 		before := n.core.state

@@ -6,27 +6,29 @@ import (
 	"holdfast/internal/storage/wal"
 )
 
-// Message is what replicas of a group send each other: raft's own messages, and two types of ours.
+// Message is a message between the replicas of a group: one of Raft's own types, or one of the
+// additional types below.
 type Message = raftpb.Message
 
-// Message types beside raft's own. Their numbers are part of the wire format.
+// Message types in addition to Raft's own. Their values are part of the wire format.
 const (
-	// MsgProbe is what a replica without any state asks all others before it takes part: Context is
-	// a nonce, LogTerm a hash of the configured members.
+	// MsgProbe is sent by a blank replica to all other members before it participates. Context is a
+	// nonce, and LogTerm is a hash of the configured members.
 	MsgProbe raftpb.MessageType = 64
 	// MsgProbeReply answers with the sender's Term and last Index; Context repeats the nonce,
 	// LogTerm is the hash of the sender's members.
 	MsgProbeReply raftpb.MessageType = 65
-	// MsgSetBack tells a member that it has acknowledged entries up to Index, of which it lacks
-	// some.
-	MsgSetBack raftpb.MessageType = 66
+	// MsgRolledBack notifies a member that it has acknowledged entries up to Index and is missing
+	// some of them.
+	MsgRolledBack raftpb.MessageType = 66
 )
 
-// LogReader is what a Core reads of the log. Methods may be called while another goroutine appends.
-// Errors for indexes that are not there are raft.ErrCompacted and raft.ErrUnavailable; any other is
-// the end of the replica.
+// LogReader is the part of the log that a Core reads. Its methods may be called while another
+// goroutine appends. They return raft.ErrCompacted or raft.ErrUnavailable for missing indexes; any
+// other error is fatal to the replica.
 type LogReader interface {
-	// FirstIndex returns the index of the first entry that is there; LastIndex+1 if there is none.
+	// FirstIndex returns the index of the first available entry, or LastIndex+1 if the log is
+	// empty.
 	FirstIndex() uint64
 	// LastIndex returns the index of the last entry.
 	LastIndex() uint64
@@ -37,18 +39,19 @@ type LogReader interface {
 	Entries(lo, hi, maxBytes uint64) ([]raftpb.Entry, error)
 }
 
-// Log is a durable log: *wal.Log.
+// Log is a durable log. It is implemented by *wal.Log.
 type Log interface {
 	LogReader
-	// Outline is Entries without waiting for the disk, and Complete reads what it has left out.
+	// Outline is like Entries but does not wait for the disk. Complete reads the data that Outline
+	// omitted.
 	Outline(lo, hi, maxBytes uint64) ([]raftpb.Entry, error)
 	Complete(entries []raftpb.Entry) ([]raftpb.Entry, error)
-	// Release hands over the memory of large entries in (after, upTo], if it has it. It does not
-	// wait for the disk.
+	// Release passes the buffers of large entries in (after, upTo] to reuse, if they are in memory.
+	// It does not wait for the disk.
 	Release(after, upTo uint64, reuse func(data []byte))
 	// HardState returns the hard state that was last appended.
 	HardState() raftpb.HardState
-	// Append writes a batch and makes it durable unless it says NoSync. An error means that the log
+	// Append writes a batch and makes it durable unless NoSync is set. An error means that the log
 	// is unusable.
 	Append(b wal.Batch) error
 	// Reset durably drops all entries and makes the log continue after index, whose entry has the
@@ -61,19 +64,23 @@ type Log interface {
 
 var _ Log = (*wal.Log)(nil)
 
-// AppendWork is something to write to the log. Works must be done in order; several may share one
-// write and one sync. Steps of one work, in order: save Meta durably, if there is one; if there is
-// a Snapshot, reset the log to its index and term; append HardState (unless it is empty) and
-// Entries, durably if Sync. Then AppendDone is called for each work in order.
+// AppendWork is a write to the log. Work items must be performed in order, and several may share
+// one write and one sync. The steps of one item are:
+//
+//   - Durably save Meta, if it is set.
+//   - If Snapshot is set, reset the log to its index and term.
+//   - Append HardState (unless it is empty) and Entries, durably if Sync is set.
+//
+// AppendDone must then be called for each item in order.
 type AppendWork struct {
 	Meta *Meta
-	// Recover, if not 0, is noted in the Meta that there is, durably, before the rest: this replica
-	// was set back.
+	// Recover, if not 0, means that this replica was rolled back. It is durably recorded in the
+	// existing Meta before the other steps.
 	Recover   uint64
 	Snapshot  *SnapshotMeta
 	HardState raftpb.HardState
 	Entries   []raftpb.Entry
-	Sums      wal.Sums // of some of Entries
+	Sums      wal.Sums // checksums of some of the Entries
 	// Sync reports whether the write must be durable before AppendDone. It is not needed when only
 	// the commit index changed.
 	Sync bool
@@ -81,17 +88,17 @@ type AppendWork struct {
 	Cached bool
 
 	responses []Message
-	conf      uint64 // the index of a change of membership that HardState says is committed
+	conf      uint64 // index of a membership change that HardState marks as committed
 }
 
-// commitOnly reports whether there is nothing to do for w.
+// commitOnly reports whether w changes at most the commit index, and so needs no write.
 func (w *AppendWork) commitOnly() bool {
 	return !w.Sync && w.Meta == nil && w.Recover == 0 && w.Snapshot == nil && len(w.Entries) == 0
 }
 
-// ApplyWork is a run of committed entries for the state machine. Works must be done in order. For
-// each entry beyond the state machine's applied index: Apply if it is a normal one, AdvanceTo
-// otherwise; entries up to that index are skipped. Then ApplyDone is called.
+// ApplyWork is a run of committed entries for the state machine. Work items must be performed in
+// order. Entries up to the state machine's applied index are skipped. Each later entry goes to
+// Apply if it is a normal entry, and to AdvanceTo otherwise. ApplyDone must then be called.
 type ApplyWork struct {
 	Entries []raftpb.Entry
 
@@ -107,7 +114,7 @@ type SnapshotWork struct {
 	Index uint64
 }
 
-// SnapshotMeta says what of the log a snapshot stands for.
+// SnapshotMeta describes the log position that a snapshot represents.
 type SnapshotMeta struct {
 	Index uint64 `json:"index"`
 	Term  uint64 `json:"term"`
@@ -115,51 +122,51 @@ type SnapshotMeta struct {
 	// Index.
 	Conf      ConfState `json:"conf"`
 	ConfIndex uint64    `json:"confIndex"`
-	// Past are the terms of the entries up to Index.
-	Past past `json:"past,omitempty"`
+	// Past holds the terms of the entries up to Index.
+	Past termHistory `json:"past,omitempty"`
 }
 
-// EventKind says what happened to a replica's part in its group.
+// EventKind identifies a change in a replica's status within its group.
 type EventKind uint8
 
 // The kinds of event.
 const (
-	// LeaderReady: this replica leads, holds the lease and has applied an entry of its term. It may
-	// serve, and Serving is true.
+	// LeaderReady means that this replica is the leader, holds the lease and has applied an entry
+	// of its term. It may serve, and Serving is true.
 	LeaderReady EventKind = iota + 1
-	// LeaderLost: what LeaderReady said is over for that term, for good. Proposals without a reply
-	// may or may not have been committed.
+	// LeaderLost permanently revokes LeaderReady for that term. Unanswered proposals may or may not
+	// have been committed.
 	LeaderLost
-	// LeaseLapsed: the lease ran out although the replica still leads; LeaseRegained or LeaderLost
-	// follows.
+	// LeaseLapsed means that the lease expired although the replica is still the leader.
+	// LeaseRegained or LeaderLost follows.
 	LeaseLapsed
-	// LeaseRegained: the lease is back in the same term.
+	// LeaseRegained means that the lease was renewed in the same term.
 	LeaseRegained
-	// LeaderChanged: Leader is the leader that this replica knows in Term, 0 for none.
+	// LeaderChanged means that Leader is now the known leader in Term, or 0 if there is none.
 	LeaderChanged
-	// OutOfSync: the log says that the data member Peer may lack something that is committed from
-	// here on, in a group with a witness. If it is one of two, the newest data has one copy.
-	// InSync: it has everything again.
+	// OutOfSync means that, in a group with a witness, the log marks the data member Peer as
+	// possibly missing committed entries from now on. With two data members, the newest data is
+	// then on only one replica. InSync means that Peer has caught up again.
 	OutOfSync
 	InSync
-	// WasSetBack: this replica has less than it acknowledged. HasMore: it has what is committed,
-	// and the others have agreed on something else.
-	WasSetBack
-	HasMore
-	// NobodyHasMore: this replica may be elected with votes of members that were set back, as no
-	// other has more.
-	NobodyHasMore
+	// WasRolledBack means that this replica has fewer entries than it acknowledged. Diverged means
+	// that it has committed entries that conflict with what the other members have agreed on.
+	WasRolledBack
+	Diverged
+	// NoNewerReplica means that this replica may be elected with the votes of rolled-back members,
+	// because no other member has a longer log.
+	NoNewerReplica
 )
 
 func (k EventKind) String() string {
-	names := [...]string{"?", "leader ready", "leader lost", "lease lapsed", "lease regained", "leader changed", "out of sync", "in sync", "was set back", "has more", "nobody has more"}
+	names := [...]string{"?", "leader ready", "leader lost", "lease lapsed", "lease regained", "leader changed", "out of sync", "in sync", "was rolled back", "diverged", "no newer replica"}
 	if int(k) < len(names) {
 		return names[k]
 	}
 	return names[0]
 }
 
-// Event is a change of a replica's part in its group.
+// Event is a change in a replica's status within its group.
 type Event struct {
 	Kind   EventKind
 	Term   uint64
@@ -167,19 +174,20 @@ type Event struct {
 	Peer   MemberID // OutOfSync and InSync only
 }
 
-// Output is what a Core wants done. Messages may be sent at once and may be lost; the works must be
-// done as their types say.
+// Output is the work that a Core requests. Messages may be sent immediately and may be lost. Work
+// items must be performed as documented on their types.
 type Output struct {
 	Messages  []Message
 	Appends   []AppendWork
 	Applies   []ApplyWork
 	Snapshots []SnapshotWork
 	Events    []Event
-	// Spent is for Log.Release, which has to come before the next call of the Core, or never.
-	Spent Spent
-	// StopInstall asks for the end of the installation that is under way: nothing comes any more.
+	// Reusable is the range for Log.Release, which must be called before the next call to the Core
+	// or not at all.
+	Reusable Reusable
+	// StopInstall requests that the installation in progress be aborted because it has stalled.
 	StopInstall bool
-	// Wake is a time at which Core.Wake should be called, or messages wait for the next tick; 0:
-	// none.
+	// Wake, if not 0, is when Core.Wake should be called. Without that call, messages wait for the
+	// next tick.
 	Wake int64
 }

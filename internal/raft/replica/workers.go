@@ -10,8 +10,7 @@ import (
 	"holdfast/internal/storage/wal"
 )
 
-// appendWorker writes to the log: everything that is queued in one write and one sync (group
-// commit).
+// appendWorker writes all queued work to the log in one write and one sync (group commit).
 func (r *Replica) appendWorker() { r.appends.serve(r.ctx.Done(), r.doAppends, r.work) }
 
 func (r *Replica) doAppends(works []AppendWork) (ok bool) {
@@ -23,12 +22,12 @@ func (r *Replica) doAppends(works []AppendWork) (ok bool) {
 	return true
 }
 
-// maxWriteBytes bounds what goes into one write, but for the last work: a disk that is slow, and
-// not hanging, must be seen to finish something.
+// maxWriteBytes bounds one write, except that the last work item may exceed it. A disk that is slow
+// but not hung must be seen to make progress.
 const maxWriteBytes = 8 << 20
 
-// appendAll does works in order. A change of the commit index alone is not written: it goes with
-// the next write, and a replica that restarts before learns it from the leader.
+// appendAll performs work items in order. A change of only the commit index is not written. It goes
+// out with the next write, and a replica that restarts before then learns it from the leader.
 func (r *Replica) appendAll(works []AppendWork) error {
 	var entries []raftpb.Entry
 	var sums wal.Sums
@@ -42,7 +41,7 @@ func (r *Replica) appendAll(works []AppendWork) error {
 		if err := r.cfg.Log.Append(b); err != nil {
 			return fmt.Errorf("append: %w", err)
 		}
-		r.noteAppended(entries)
+		r.recordAppended(entries)
 		r.written.Add(1)
 		entries, sums, r.unwritten, sync, bytes = nil, nil, raftpb.HardState{}, false, 0
 		return nil
@@ -77,10 +76,10 @@ func (r *Replica) appendAll(works []AppendWork) error {
 	if err := flush(); err != nil || entered == nil {
 		return err
 	}
-	return noteIncarnation(r.cfg, entered) // before it takes part
+	return recordIncarnation(r.cfg, entered) // before the replica participates
 }
 
-// prepareAppend does those parts of a work that come before the append.
+// prepareAppend performs the steps of a work item that precede the append.
 func (r *Replica) prepareAppend(w *AppendWork) error {
 	if w.Meta != nil {
 		if err := r.meta.update(func(m *Meta) { *m = *w.Meta }); err != nil {
@@ -88,7 +87,7 @@ func (r *Replica) prepareAppend(w *AppendWork) error {
 		}
 	}
 	if w.Recover != 0 {
-		if err := r.meta.update(func(m *Meta) { m.Recover, m.SetBack = w.Recover, true }); err != nil {
+		if err := r.meta.update(func(m *Meta) { m.Recover, m.RolledBack = w.Recover, true }); err != nil {
 			return err
 		}
 	}
@@ -108,15 +107,15 @@ func (r *Replica) prepareAppend(w *AppendWork) error {
 	return nil
 }
 
-// noteAppended counts what was logged, for checkpoints and for what to keep.
-func (r *Replica) noteAppended(entries []raftpb.Entry) {
+// recordAppended counts the logged bytes, for checkpoint scheduling and log retention.
+func (r *Replica) recordAppended(entries []raftpb.Entry) {
 	if len(entries) == 0 {
 		return
 	}
 	n := int64(dataBytes(entries) + len(entries)*entryOverhead)
 	r.sizes.add(entries[len(entries)-1].Index, n)
 	if r.uncheckpointed.Add(n) >= r.within(r.cfg.CheckpointBytes, 4) {
-		r.Tidy()
+		r.RequestCheckpoint()
 	}
 }
 
@@ -134,7 +133,7 @@ func (r *Replica) doApplies(works []ApplyWork) (ok bool) {
 	return true
 }
 
-// replyBulk is how many replies leave together at most.
+// replyBulk is the maximum number of replies that are sent together.
 const replyBulk = 16
 
 func (r *Replica) apply(entries []raftpb.Entry) error {
@@ -160,12 +159,13 @@ func (r *Replica) apply(entries []raftpb.Entry) error {
 	return nil
 }
 
-// isSmall reports whether an entry is one of the state machine's that is mostly applied in no time.
+// isSmall reports whether e is a small state machine entry, which is usually applied very quickly.
 func isSmall(e *raftpb.Entry) bool {
 	return e.Type == raftpb.EntryNormal && len(e.Data) > 0 && len(e.Data) <= smallBytes
 }
 
-// applyEntry has a state machine apply an entry; those that are raft's own it only counts.
+// applyEntry applies an entry to a state machine. Raft's own entries only advance the applied
+// index.
 func applyEntry(sm StateMachine, e *raftpb.Entry) (reply []byte, err error) {
 	if e.Type == raftpb.EntryNormal {
 		reply, err = sm.Apply(e.Index, e.Data)

@@ -18,22 +18,22 @@ import (
 )
 
 const (
-	// maxConns and maxPeerConns bound the accepted connections, of all peers and of one. A peer
-	// opens one for each snapshot that it sends.
+	// maxConns and maxPeerConns bound the accepted connections in total and per peer. A peer opens
+	// one connection for each snapshot that it sends.
 	maxConns, maxPeerConns = 4096, 1024
-	// maxPeerLanes bounds a peer's connections for messages, each of which may hold a frame of
-	// MaxFrameBytes. It leaves room for connections that the peer has given up.
+	// maxPeerLanes bounds a peer's message connections, each of which may hold a frame of
+	// MaxFrameBytes. It allows for connections that the peer has abandoned.
 	maxPeerLanes = 16
 )
 
-// acceptLoop takes connections from peers.
+// acceptLoop accepts connections from peers.
 func (t *Transport) acceptLoop() {
 	gate := inbound.NewGate(inbound.Limits{Name: "raft", Conns: maxConns, PerSource: maxPeerConns, Essential: true}, t.cfg.Logger)
 	// An error means that the node's port was closed, which its owner reports.
 	_ = gate.Serve(t.ctx, t.ln, func(_ context.Context, accepted net.Conn) {
 		conn, ok := accepted.(*link.Conn)
 		if !ok {
-			t.cfg.Logger.Error("the transport's listener is not one of package link", "type", fmt.Sprintf("%T", accepted))
+			t.cfg.Logger.Error("the transport's listener is not from package link", "type", fmt.Sprintf("%T", accepted))
 		}
 		if !ok || !t.track(conn) {
 			_ = accepted.Close()
@@ -61,7 +61,7 @@ func (t *Transport) untrack(conn *link.Conn) {
 	delete(t.conns, conn)
 }
 
-// admit notes whose connection it is; false: the node is no peer any more.
+// admit associates a connection with its peer. It returns false if the node is no longer a peer.
 func (t *Transport) admit(conn *link.Conn, p *peer) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -72,20 +72,20 @@ func (t *Transport) admit(conn *link.Conn, p *peer) bool {
 	return true
 }
 
-// recordBytes is the most that one read of TLS returns. With a larger buffer, more of a long frame
-// would be copied through it.
+// recordBytes is the most that one TLS read returns. With a larger buffer, more of a long frame
+// would be copied through the buffer.
 const recordBytes = 16 << 10
 
-// serve does everything for one accepted connection.
+// serve handles one accepted connection.
 func (t *Transport) serve(conn *link.Conn) {
 	h, p, err := t.welcome(conn)
 	if err != nil {
 		level := slog.LevelWarn
 		if errors.Is(err, refusedUnknown) || errors.Is(err, io.EOF) {
-			level = slog.LevelDebug // it tries again and again until it is known here
+			level = slog.LevelDebug // the node keeps retrying until it is known here
 		}
 		if t.ctx.Err() == nil {
-			t.cfg.Logger.Log(t.ctx, level, "a connection for raft was turned away", "from", conn.RemoteAddr().String(), "node", h.from, "err", err)
+			t.cfg.Logger.Log(t.ctx, level, "rejected a Raft connection", "from", conn.RemoteAddr().String(), "node", h.from, "err", err)
 		}
 		return
 	}
@@ -93,7 +93,7 @@ func (t *Transport) serve(conn *link.Conn) {
 		return
 	}
 	if from := hostOf(conn.RemoteAddr()); from.IsValid() {
-		p.heard.Store(&from)
+		p.source.Store(&from)
 	}
 	p.inbound.Add(1)
 	defer p.inbound.Add(-1)
@@ -108,14 +108,15 @@ func (t *Transport) serve(conn *link.Conn) {
 		err = t.serveMessages(r, h)
 	}
 	if err != nil && !errors.Is(err, io.EOF) && p.ctx.Err() == nil {
-		t.cfg.Logger.Info("a connection from a peer ends", "peer", h.from, "kind", h.kind.String(), "err", err)
+		t.cfg.Logger.Info("connection from a peer closed", "peer", h.from, "kind", h.kind.String(), "err", err)
 	}
 }
 
-// Knocked reports whether a node that is no peer has been turned away since the last call.
-func (t *Transport) Knocked() bool { return t.knocked.Swap(false) }
+// RejectedUnknown reports whether a connection from an unknown node has been rejected since the
+// last call.
+func (t *Transport) RejectedUnknown() bool { return t.rejectedUnknown.Swap(false) }
 
-// welcome finds out who is on the other side.
+// welcome reads the hello and identifies the peer.
 func (t *Transport) welcome(conn *link.Conn) (h hello, p *peer, err error) {
 	if err := conn.SetDeadline(time.Now().Add(helloTimeout)); err != nil {
 		return h, nil, err
@@ -125,7 +126,7 @@ func (t *Transport) welcome(conn *link.Conn) (h hello, p *peer, err error) {
 			return refusedIdentity
 		}
 		if p = t.peer(h.from); p == nil {
-			t.knocked.Store(true)
+			t.rejectedUnknown.Store(true)
 			return refusedUnknown
 		}
 		return accepted
@@ -136,21 +137,21 @@ func (t *Transport) welcome(conn *link.Conn) (h hello, p *peer, err error) {
 	return h, p, conn.SetDeadline(time.Time{})
 }
 
-// maxBatch bounds how many messages are delivered at once.
+// maxBatch bounds the number of messages that are delivered together.
 const maxBatch = 256
 
-// batch is messages that have come together.
+// batch holds messages that arrived together.
 type batch struct {
 	msgs   []raftpb.Message
-	groups []uint64 // whom each is for
+	groups []uint64 // destination group of each message
 }
 
-// serveMessages delivers what a peer sends, until it stops.
+// serveMessages delivers a peer's messages until the connection closes.
 func (t *Transport) serveMessages(r *bufio.Reader, h hello) error {
 	var (
 		b      batch
 		streak relay.Streak
-		last   uint64 // the group that the streak is of
+		last   uint64 // the group that the streak belongs to
 	)
 	return relay.Run(func() (errand func(), err error) {
 		err = t.readBatch(r, h.from, &b)
@@ -158,7 +159,7 @@ func (t *Transport) serveMessages(r *bufio.Reader, h hello) error {
 			t.Together(func() { t.deliver(&b) })
 			return nil, err
 		}
-		// While other groups are busy too, they would wait for this one's disk.
+		// Help only a lone busy group, or the other groups would wait for its disk.
 		if streak.Add(len(b.msgs) == 1 && b.groups[0] == last && r.Buffered() == 0) {
 			errand = t.offerHelp(last, &b.msgs[0])
 		}
@@ -168,7 +169,7 @@ func (t *Transport) serveMessages(r *bufio.Reader, h hello) error {
 	})
 }
 
-// offerHelp returns what a group wants done after it has received a message, or nil.
+// offerHelp returns the work that a group wants the reader to do after delivering m, or nil.
 func (t *Transport) offerHelp(group uint64, m *raftpb.Message) func() {
 	if g := t.group(group); g != nil {
 		if h, ok := g.handler.(Helped); ok && h.OfferHelpWith(m) {
@@ -178,7 +179,7 @@ func (t *Transport) offerHelp(group uint64, m *raftpb.Message) func() {
 	return nil
 }
 
-// readBatch waits for a message, and takes those with it for which it need not wait.
+// readBatch waits for one message, then also reads the messages that are already buffered.
 func (t *Transport) readBatch(r *bufio.Reader, from uint64, b *batch) error {
 	for {
 		frame, err := readFrame(r, MaxFrameBytes)
@@ -213,7 +214,8 @@ func (t *Transport) deliver(b *batch) {
 	b.msgs, b.groups = b.msgs[:0], b.groups[:0]
 }
 
-// checkRoute checks that a message from a node is from a member that is there, to one that is here.
+// checkRoute checks that a message from a node was sent by a member on that node, and is addressed
+// to a member on this node.
 func (t *Transport) checkRoute(m *raftpb.Message, from uint64) error {
 	if MemberID(m.From).Node() != from || MemberID(m.To).Node() != t.cfg.ID {
 		return fmt.Errorf("%w: a message from %d to %d came from %d", ErrBadFrame, m.From, m.To, from)
@@ -221,9 +223,9 @@ func (t *Transport) checkRoute(m *raftpb.Message, from uint64) error {
 	return nil
 }
 
-// serveSnapshot hands a stream to the group that it is for.
+// serveSnapshot passes a snapshot stream to its destination group.
 func (t *Transport) serveSnapshot(conn *link.Conn, r *bufio.Reader, from uint64) error {
-	s := newStream(&outgoing{Conn: conn, summed: true}, r) // it sends a few bytes only
+	s := newStream(&outgoing{Conn: conn, summed: true}, r) // the receiver sends only a few bytes
 	b, err := s.Receive()
 	if err != nil {
 		return err
@@ -237,7 +239,7 @@ func (t *Transport) serveSnapshot(conn *link.Conn, r *bufio.Reader, from uint64)
 	}
 	g := t.group(id)
 	if g == nil || g.member != MemberID(m.To) {
-		return fmt.Errorf("transport: a snapshot for member %d of group %d, which is not here", m.To, id)
+		return fmt.Errorf("transport: snapshot for member %d of group %d, which is not on this node", m.To, id)
 	}
 	return g.handler.ReceiveSnapshot(t.ctx, MemberID(m.From), s)
 }

@@ -2,12 +2,13 @@ package transport
 
 import "go.etcd.io/raft/v3/raftpb"
 
-// Together calls f, and has the heartbeats that groups send meanwhile, and the answers to such,
-// leave in one packet to each peer: sent one by one, those of a hundred groups take a small machine
-// most of its time. They can wait for that, as a lease counts from when its heartbeat was made.
+// Together calls f, and batches the heartbeats and heartbeat responses that groups send during the
+// call into one packet per peer. Sent individually, the heartbeats of a hundred groups would take
+// most of a small machine's time. The delay is safe, because a lease counts from the creation of
+// its heartbeat.
 //
-// All that waits leaves whenever one call ends, so an f that hangs holds others up until the next
-// tick at most.
+// All waiting messages are flushed whenever any call returns, so a hung f delays other messages
+// until the next tick at most.
 func (t *Transport) Together(f func()) {
 	t.gathering.Add(1)
 	f()
@@ -17,7 +18,7 @@ func (t *Transport) Together(f func()) {
 	}
 }
 
-// isBeat reports whether a message is a heartbeat or the answer to one.
+// isBeat reports whether a message is a heartbeat or a heartbeat response.
 func isBeat(m *raftpb.Message) bool {
 	return m.Type == raftpb.MsgHeartbeat || m.Type == raftpb.MsgHeartbeatResp
 }

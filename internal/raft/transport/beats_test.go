@@ -6,8 +6,8 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 )
 
-// TestBeatsLeaveTogether has many groups send heartbeats: they wait for each other, but hold
-// nothing up.
+// TestBeatsLeaveTogether has many groups send heartbeats, which must be batched without delaying
+// other messages.
 func TestBeatsLeaveTogether(t *testing.T) {
 	a, b, _ := pair(t)
 	reach(t, a, b, beat)
@@ -39,7 +39,7 @@ func TestBeatsLeaveTogether(t *testing.T) {
 	a.Together(send)
 	receive()
 
-	a.Together(func() { // one that does not end
+	a.Together(func() { // a call that never returns
 		a.Together(send)
 		receive()
 

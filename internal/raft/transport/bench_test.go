@@ -8,7 +8,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// benchmark runs a benchmark with two nodes, and tells the processor time that both take.
+// benchmark runs a benchmark with two nodes and reports their combined CPU time.
 func benchmark(b *testing.B, run func(x, y *node)) {
 	c := newCluster(b, 1, 2)
 	x, y := c.start(1, nil), c.start(2, nil)
@@ -17,7 +17,7 @@ func benchmark(b *testing.B, run func(x, y *node)) {
 	b.ReportMetric(float64((cpu(b)-before).Nanoseconds())/float64(b.N), "cpu-ns/op")
 }
 
-// BenchmarkEntries sends entries of 1 MiB, one acknowledged after the other, eight under way.
+// BenchmarkEntries sends 1 MiB entries that are acknowledged in order, with eight in flight.
 func BenchmarkEntries(b *testing.B) {
 	benchmark(b, func(x, y *node) {
 		m := raftpb.Message{Type: raftpb.MsgApp, From: 1, To: 2, Term: 1, Entries: []raftpb.Entry{{Index: 1, Term: 1, Data: make([]byte, 1<<20)}}}
@@ -58,7 +58,7 @@ func BenchmarkRoundTrip(b *testing.B) {
 	})
 }
 
-// echoHandler acknowledges whatever comes.
+// echoHandler acknowledges every message.
 type echoHandler struct {
 	*recorder
 	group *Group
@@ -71,8 +71,8 @@ func (h echoHandler) Receive(msgs []raftpb.Message) {
 	}
 }
 
-// cpu returns how much processor time the process has taken, which other load on the machine
-// changes less than the time that passes.
+// cpu returns the CPU time of the process, which is less affected by other load on the machine than
+// elapsed time is.
 func cpu(b *testing.B) time.Duration {
 	var u unix.Rusage
 	if err := unix.Getrusage(unix.RUSAGE_SELF, &u); err != nil {

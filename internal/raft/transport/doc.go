@@ -1,18 +1,19 @@
-// Package transport carries the messages of raft groups between nodes.
+// Package transport carries the messages of Raft groups between nodes.
 //
-// A node has two connections to each peer that it writes to, and the peer two to it: one for what
-// is small and must not wait (heartbeats, votes, leases), one for entries and their
-// acknowledgements. A snapshot gets a third, for its time. All groups share them.
+// A node opens two outgoing connections to each peer, and the peer opens two in return. One carries
+// small, urgent messages (heartbeats, votes and leases), and the other carries entries and their
+// acknowledgements. All groups share these connections. Each snapshot uses a temporary third
+// connection.
 //
-// Connections are made and accepted by package link, with TLS, which proves who is at the other
-// end. Each begins with a hello in which both sides say what they take each other for. What follows
-// is frames: a length and a message. Entries are encrypted from where they lie and read into one
-// buffer that they then alias. There is no protocol buffer on the wire.
+// Package link dials and accepts the connections, using TLS to authenticate the other end. Each
+// connection starts with a hello in which both sides confirm their identities. The rest is frames,
+// each consisting of a length and a message. Entries are encrypted directly from their buffers, and
+// are received into one buffer that they then alias. The wire format does not use protocol buffers.
 //
-// Nothing waits for a peer: queues are bounded, what does not fit or cannot be sent is dropped and
-// reported as unreachable, and raft sends it again. What was queued for a connection that broke is
-// never sent on the next one, so a peer that restarted hears nothing that was meant for its former
-// self.
+// Nothing blocks on a peer. Queues are bounded, and a message that does not fit or cannot be sent
+// is dropped and reported as unreachable, so that Raft resends it. Messages queued for a broken
+// connection are never sent on the next connection, so a restarted peer receives nothing that was
+// meant for its previous process.
 //
 // The peers can change at any time (SetPeers).
 package transport

@@ -19,7 +19,7 @@ func readFrame(r *bufio.Reader, limit int) ([]byte, error) {
 	}
 	size := binary.BigEndian.Uint32(head[:])
 	if int64(size) > int64(limit) {
-		return nil, fmt.Errorf("%w: %d bytes, at most %d", ErrBadFrame, size, limit)
+		return nil, fmt.Errorf("%w: %d bytes exceeds the limit of %d", ErrBadFrame, size, limit)
 	}
 	b := buffers.Get(int(size))
 	if _, err := io.ReadFull(r, b); err != nil {
@@ -28,21 +28,21 @@ func readFrame(r *bufio.Reader, limit int) ([]byte, error) {
 	return b, nil
 }
 
-// holdsFrame reports whether all of the next frame is in r's buffer.
+// holdsFrame reports whether r has buffered the entire next frame.
 func holdsFrame(r *bufio.Reader) bool {
 	if r.Buffered() < frameHeaderBytes {
 		return false
 	}
-	head, _ := r.Peek(frameHeaderBytes) // it is there
+	head, _ := r.Peek(frameHeaderBytes) // already buffered
 	return int64(r.Buffered()-frameHeaderBytes) >= int64(binary.BigEndian.Uint32(head))
 }
 
-// Stream carries the frames of a snapshot, in both directions. Send and Receive may be called at
-// the same time by two goroutines; Close by any.
+// Stream carries the frames of a snapshot in both directions. Send and Receive may be called
+// concurrently by two goroutines, and Close by any goroutine.
 type Stream interface {
-	// Send sends one frame of at most MaxStreamFrameBytes. b may be used again afterwards.
+	// Send sends one frame of at most MaxStreamFrameBytes. The caller may reuse b afterwards.
 	Send(b []byte) error
-	// Receive returns the next frame in a buffer of its own; io.EOF after the last.
+	// Receive returns the next frame in its own buffer, or io.EOF after the last frame.
 	Receive() ([]byte, error)
 	Close() error
 }
@@ -62,7 +62,7 @@ func newStream(conn *outgoing, r *bufio.Reader) *stream {
 
 func (s *stream) Send(b []byte) error {
 	if len(b) > MaxStreamFrameBytes {
-		return fmt.Errorf("transport: snapshot frame of %d bytes", len(b))
+		return fmt.Errorf("transport: snapshot frame of %d bytes is too large", len(b))
 	}
 	var head [frameHeaderBytes]byte
 	binary.BigEndian.PutUint32(head[:], uint32(len(b)))

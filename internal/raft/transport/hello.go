@@ -9,25 +9,25 @@ import (
 	"holdfast/internal/network/link"
 )
 
-// The hello of a connection:
+// A connection starts with this hello exchange:
 //
 //	dialer:   magic "HFT", version u8, kind u8, zero u8 x3, from u64, to u64
 //	acceptor: magic "HFT", version u8, refusal u8, flags u8, zero u8 x2
 //
-// An acceptor that refuses closes then.
+// An acceptor that refuses then closes the connection.
 const (
 	protocolVersion = 2
 
 	helloBytes  = 8 + 16
 	answerBytes = 8
 
-	// flagNoChecksums: the acceptor does not look at the checksums of frames.
+	// flagNoChecksums means that the acceptor does not verify frame checksums.
 	flagNoChecksums = 1
 )
 
 var magic = [3]byte{'H', 'F', 'T'}
 
-// kind is what a connection is for.
+// kind is the purpose of a connection.
 type kind byte
 
 const (
@@ -48,7 +48,7 @@ func (k kind) String() string {
 	return "unknown"
 }
 
-// refusal is why an acceptor does not want a connection.
+// refusal is an acceptor's reason for rejecting a connection.
 type refusal byte
 
 const (
@@ -61,19 +61,19 @@ const (
 func (r refusal) Error() string {
 	switch r {
 	case refusedVersion:
-		return "transport: the other side speaks another version of the protocol"
+		return "transport: the peer uses a different protocol version"
 	case refusedIdentity:
-		return "transport: the other side has another idea of who is who"
+		return "transport: node identity mismatch with the peer"
 	case refusedUnknown:
-		return "transport: the other side does not know this node as one of its cluster, or not yet"
+		return "transport: the peer does not know this node as a member of its cluster, or not yet"
 	}
 	return "transport: refused"
 }
 
-// errBadHello is returned for bytes that are no hello.
-var errBadHello = errors.New("transport: the other side does not speak the protocol of Holdfast nodes")
+// errBadHello is returned for a malformed hello.
+var errBadHello = errors.New("transport: the peer does not speak the Holdfast node protocol")
 
-// hello is what a dialer says about itself.
+// hello is a dialer's introduction.
 type hello struct {
 	kind     kind
 	from, to uint64
@@ -87,7 +87,7 @@ func (h hello) encode() []byte {
 	return binary.BigEndian.AppendUint64(b, h.to)
 }
 
-// decodeHello decodes a dialer's hello, of helloBytes.
+// decodeHello decodes a dialer's hello, which must be helloBytes long.
 func decodeHello(b []byte) (hello, error) {
 	if [3]byte(b[:3]) != magic {
 		return hello{}, errBadHello
@@ -108,7 +108,7 @@ type outgoing struct {
 	summed bool // the other side needs checksums
 }
 
-// greet does the dialer's part of a hello on conn, and reports whether the other side needs
+// greet performs the dialer's side of the hello on conn, and reports whether the peer needs
 // checksums.
 func greet(conn net.Conn, h hello) (summed bool, err error) {
 	if _, err := conn.Write(h.encode()); err != nil {
@@ -129,8 +129,8 @@ func greet(conn net.Conn, h hello) (summed bool, err error) {
 	return answer[5]&flagNoChecksums == 0, nil
 }
 
-// welcome does the acceptor's part of a hello on conn. check says whether the dialer is who we
-// expect.
+// welcome performs the acceptor's side of the hello on conn. check decides whether the dialer is an
+// expected peer.
 func welcome(conn *link.Conn, check func(h hello) refusal) (hello, error) {
 	var b [helloBytes]byte
 	if _, err := io.ReadFull(conn, b[:]); err != nil {

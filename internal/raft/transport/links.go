@@ -10,55 +10,58 @@ import (
 	"holdfast/internal/network/link"
 )
 
-// Link is how the connection to another node fares.
+// Link describes the health of the connection to another node.
 type Link struct {
 	Node uint64
 	Code LinkCode
-	// Lost is the share of packets that do not arrive, of LinkLossy.
+	// Lost is the fraction of packets lost. It is set for LinkLossy.
 	Lost float64
-	// For is how long it has been so.
+	// For is how long the link has been in this state.
 	For time.Duration
 	RTT time.Duration
 }
 
-// LinkCode says in a word what is wrong between this node and another.
+// LinkCode classifies the health of the link between this node and another.
 type LinkCode uint8
 
-// The values of LinkCode, the better ones first.
+// The values of LinkCode, from best to worst.
 const (
 	LinkFine LinkCode = iota
-	// LinkLossy: packets are lost by chance.
+	// LinkLossy means that packets are lost at random.
 	LinkLossy
-	// LinkSmall: large packets are lost, small ones are not. Everything is sent in small ones.
+	// LinkSmall means that large packets are lost but small packets arrive. All traffic uses small
+	// packets.
 	LinkSmall
-	// LinkOneWay: what this node sends does not arrive, what the other one sends does.
+	// LinkOneWay means that the other node's packets arrive, but this node's packets do not.
 	LinkOneWay
-	// LinkSilent: nothing is heard of the other node. It may be off.
+	// LinkSilent means that nothing is received from the other node. It may be off.
 	LinkSilent
-	// LinkRefused: the other machine is there, Holdfast does not run on it.
+	// LinkRefused means that the other machine is up, but Holdfast is not running on it.
 	LinkRefused
 )
 
 // Reached reports whether messages pass in both directions.
 func (l Link) Reached() bool { return l.Code <= LinkSmall }
 
-// lossyShare is the share of lost packets from which on a link counts as lossy. A machine that is
-// busy sends a few again that were not lost.
+// lossyShare is the fraction of lost packets at which a link counts as lossy. A busy machine
+// retransmits a few packets that were not lost.
 const lossyShare = 0.03
 
-// evidence is what a link is judged by.
+// evidence holds the observations by which a link is classified.
 type evidence struct {
 	path link.Path
-	// connected: both connections to the node are up. refused: the last attempt to make one was.
+	// connected means that both connections to the node are up. refused means that the last
+	// connection attempt was refused.
 	connected, refused bool
-	// knocks: the other node tries to connect, and does not get our answer.
+	// knocks means that the other node is trying to connect but does not receive this node's
+	// replies.
 	knocks bool
 }
 
-// judge says how a link fares.
-func (e *evidence) judge() LinkCode {
+// classify returns the LinkCode that the evidence indicates.
+func (e *evidence) classify() LinkCode {
 	switch {
-	case e.connected && e.path.Arrives && e.path.Large:
+	case e.connected && e.path.Arrives && e.path.LargeLost:
 		return LinkSmall
 	case e.connected && e.path.Arrives && e.path.Loss >= lossyShare:
 		return LinkLossy
@@ -72,24 +75,25 @@ func (e *evidence) judge() LinkCode {
 	return LinkSilent
 }
 
-// linkState is how the link to a peer was at the last look.
+// linkState is the state of the link to a peer at the last check.
 type linkState struct {
 	code  LinkCode
 	path  link.Path
 	since time.Time
 }
 
-// look notes how the link to the peer fares, without asking the kernel for knocks.
-func (p *peer) look(now time.Time) {
+// checkLink updates the state of the link to the peer, without querying the kernel for half-open
+// connections.
+func (p *peer) checkLink(now time.Time) {
 	e := evidence{path: p.t.cfg.Paths.Path(p.id), connected: p.control.connected() && p.bulk.connected(), refused: p.absent.Load()}
-	next := &linkState{code: e.judge(), path: e.path, since: now}
+	next := &linkState{code: e.classify(), path: e.path, since: now}
 	if last := p.state.Load(); last != nil && last.code == next.code {
 		next.since = last.since
 	}
 	p.state.Store(next)
 }
 
-// Links returns how the connections to all peers fare, as they were in the last second.
+// Links returns the health of the links to all peers, as of the last second.
 func (t *Transport) Links() []Link {
 	var all []Link
 	var silent []*peer
@@ -114,20 +118,20 @@ func (t *Transport) Links() []Link {
 	return all
 }
 
-// findKnocks tells those of the silent peers apart whose packets arrive.
+// findKnocks marks the links to silent peers as one-way if their packets arrive.
 func (t *Transport) findKnocks(silent []*peer, links []Link) {
 	knocks := t.knocks()
 	for _, p := range silent {
 		if slices.Contains(knocks, p.ip()) {
 			e := evidence{knocks: true}
 			at := slices.IndexFunc(links, func(l Link) bool { return l.Node == p.id })
-			links[at].Code = e.judge()
+			links[at].Code = e.classify()
 		}
 	}
 }
 
-// Reached reports whether messages pass in both directions between this node and another, as far as
-// was known in the last second.
+// Reached reports whether messages pass in both directions between this node and another, as of the
+// last second.
 func (t *Transport) Reached(node uint64) bool {
 	if node == t.cfg.ID {
 		return true
@@ -140,15 +144,16 @@ func (t *Transport) Reached(node uint64) bool {
 	return s != nil && Link{Code: s.code}.Reached()
 }
 
-// knocks are the addresses of those that try to connect to this node and do not get its answer.
+// knocks returns the addresses of hosts that are trying to connect to this node but do not receive
+// its replies.
 func (t *Transport) knocks() []netip.Addr {
 	at, ok := t.ln.Addr().(*net.TCPAddr)
 	if !ok {
 		return nil
 	}
-	all, err := link.Knocks(uint16(at.Port))
+	all, err := link.HalfOpenSources(uint16(at.Port))
 	if err != nil {
-		t.cfg.Logger.Debug("the kernel does not say who tries to connect", "err", err)
+		t.cfg.Logger.Debug("cannot get half-open connections from the kernel", "err", err)
 	}
 	return all
 }

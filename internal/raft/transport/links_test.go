@@ -13,7 +13,7 @@ import (
 	"holdfast/internal/network/link/linktest"
 )
 
-func TestJudge(t *testing.T) {
+func TestClassify(t *testing.T) {
 	through := link.Path{Arrives: true}
 	for name, test := range map[string]struct {
 		evidence evidence
@@ -23,20 +23,20 @@ func TestJudge(t *testing.T) {
 		"all is well":               {evidence{path: through, connected: true}, LinkFine, true},
 		"some are lost":             {evidence{path: link.Path{Arrives: true, Loss: 0.2}, connected: true}, LinkLossy, true},
 		"hardly any are lost":       {evidence{path: link.Path{Arrives: true, Loss: 0.01}, connected: true}, LinkFine, true},
-		"large ones are lost":       {evidence{path: link.Path{Arrives: true, Loss: 0.2, Large: true}, connected: true}, LinkSmall, true},
+		"large ones are lost":       {evidence{path: link.Path{Arrives: true, Loss: 0.2, LargeLost: true}, connected: true}, LinkSmall, true},
 		"nothing arrives any more":  {evidence{connected: true}, LinkSilent, false},
 		"what it sends arrives":     {evidence{knocks: true}, LinkOneWay, false},
 		"Holdfast does not run":     {evidence{refused: true}, LinkRefused, false},
 		"one connection is missing": {evidence{path: through}, LinkSilent, false},
 	} {
-		if got := test.evidence.judge(); got != test.want || (Link{Code: got}).Reached() != test.reached {
+		if got := test.evidence.classify(); got != test.want || (Link{Code: got}).Reached() != test.reached {
 			t.Errorf("%s: %v, want %v", name, got, test.want)
 		}
 	}
 }
 
-// TestLargePacketsAreLost: entries are replicated again after a moment, also when heartbeats are so
-// many that they need large packets, too.
+// TestLargePacketsAreLost checks that replication resumes quickly, even when there are so many
+// heartbeats that they also need large packets.
 func TestLargePacketsAreLost(t *testing.T) {
 	if !linktest.InNetwork(t) {
 		return
@@ -48,7 +48,7 @@ func TestLargePacketsAreLost(t *testing.T) {
 			reach(t, a, b, bulk)
 			reach(t, b, a, raftpb.Message{Type: raftpb.MsgHeartbeatResp, From: 2, To: 1, Term: 1})
 			beats := slices.Repeat([]raftpb.Message{{Type: raftpb.MsgHeartbeat, From: 1, To: 2, Term: 1, Context: make([]byte, 100)}}, heartbeats)
-			// send does what a leader does, until met, and returns how long that took.
+			// send acts as a leader until met returns true, and returns the elapsed time.
 			send := func(met func(m raftpb.Message) bool) time.Duration {
 				t.Helper()
 				tick := time.NewTicker(20 * time.Millisecond)
@@ -88,7 +88,8 @@ func TestLargePacketsAreLost(t *testing.T) {
 	}
 }
 
-// TestOneWay: a node knows that what it sends does not arrive, as the other one keeps knocking.
+// TestOneWay checks that a node detects that its packets do not arrive, because the other node
+// keeps trying to connect.
 func TestOneWay(t *testing.T) {
 	if !linktest.InNetwork(t) {
 		return
@@ -98,7 +99,7 @@ func TestOneWay(t *testing.T) {
 	reach(t, a, b, beat)
 	_, port, _ := net.SplitHostPort(c.addrs[1])
 	_, other, _ := net.SplitHostPort(c.addrs[2])
-	linktest.Lose(t, "tcp sport "+port, "tcp dport "+other) // all that a sends
+	linktest.Lose(t, "tcp sport "+port, "tcp dport "+other) // everything that a sends
 	eventually(t, func() bool { return a.Links()[0].Code == LinkOneWay && b.Links()[0].Code == LinkSilent })
 	linktest.Lose(t)
 	eventually(t, func() bool { return a.Links()[0].Code == LinkFine && b.Links()[0].Code == LinkFine })

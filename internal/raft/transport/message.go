@@ -10,9 +10,9 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 )
 
-// A frame is
+// A frame has this layout:
 //
-//	length u32 (of what follows the checksum), checksum u32 (CRC-32C of that), and a message:
+//	length u32 (of the message), checksum u32 (CRC-32C of the message), and the message:
 //
 //	group u64, type u8, flags u8, context length u16, entries u32,
 //	from u64, to u64, term u64, log term u64, index u64, commit u64, reject hint u64,
@@ -22,8 +22,8 @@ import (
 //
 // Integers are big-endian. Entry i has index+1+i.
 //
-// TLS lets no damaged byte through, so nobody looks at the checksum but earlier releases. It is 0
-// for who says in his hello that he needs none.
+// TLS detects any corruption, so only earlier releases verify the checksum. It is 0 if the receiver
+// declared in its hello that it needs none.
 const (
 	frameHeaderBytes = 8
 	messageBytes     = 8 + 8 + 7*8
@@ -34,24 +34,24 @@ const (
 
 // Limits of a message.
 const (
-	// MaxFrameBytes bounds a frame. It must hold a message's entries: raft's limit for one message,
-	// or one entry that is larger than that.
+	// MaxFrameBytes bounds a frame. It must be large enough for Raft's per-message limit, and for a
+	// single entry that exceeds that limit.
 	MaxFrameBytes   = 32 << 20
 	maxContextBytes = 1 << 10
 	maxEntries      = 1 << 18
 )
 
-// ErrBadFrame is what errors.Is finds in every error about bytes that no peer of ours sends.
+// ErrBadFrame is wrapped by every error about data that a correct peer would never send.
 var ErrBadFrame = errors.New("transport: malformed frame")
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// AppendFrame appends a message as a frame to bufs: one buffer with all but the data, and the data
-// of the entries where they lie. It returns the number of bytes as well. summed: the frame gets a
-// checksum.
+// AppendFrame appends a message to bufs as a frame: one buffer for everything except the entry
+// data, followed by the entries' own data slices, which are not copied. It also returns the size of
+// the frame in bytes. If summed is true, the frame includes a checksum.
 func AppendFrame(bufs [][]byte, group uint64, m *raftpb.Message, summed bool) ([][]byte, int, error) {
 	if len(m.Context) > maxContextBytes || len(m.Entries) > maxEntries {
-		return bufs, 0, fmt.Errorf("transport: message with %d bytes of context and %d entries", len(m.Context), len(m.Entries))
+		return bufs, 0, fmt.Errorf("transport: message with %d bytes of context and %d entries is too large", len(m.Context), len(m.Entries))
 	}
 	head := make([]byte, frameHeaderBytes, frameHeaderBytes+messageBytes+len(m.Context)+len(m.Entries)*descriptorBytes)
 	head = appendMessage(head, group, m)
@@ -67,7 +67,7 @@ func AppendFrame(bufs [][]byte, group uint64, m *raftpb.Message, summed bool) ([
 		size += descriptorBytes + len(e.Data)
 	}
 	if size > MaxFrameBytes {
-		return bufs, 0, fmt.Errorf("transport: message of %d bytes", size)
+		return bufs, 0, fmt.Errorf("transport: message of %d bytes is too large", size)
 	}
 	first := len(bufs)
 	bufs = append(bufs, head)
@@ -102,8 +102,8 @@ func appendMessage(b []byte, group uint64, m *raftpb.Message) []byte {
 	return append(b, m.Context...)
 }
 
-// DecodeMessage decodes what a frame holds. Entries and context alias b, and the last entry has
-// what is left of its capacity.
+// DecodeMessage decodes the content of a frame. The entries and the context alias b, and the last
+// entry's data gets the remaining capacity of b.
 func DecodeMessage(b []byte) (group uint64, m raftpb.Message, err error) {
 	if len(b) < messageBytes {
 		return 0, m, fmt.Errorf("%w: %d bytes", ErrBadFrame, len(b))
@@ -152,7 +152,7 @@ func decodeEntries(m *raftpb.Message, b []byte, n int) error {
 		data = data[length:]
 	}
 	if len(data) > 0 {
-		return fmt.Errorf("%w: %d bytes too many", ErrBadFrame, len(data))
+		return fmt.Errorf("%w: %d trailing bytes", ErrBadFrame, len(data))
 	}
 	return nil
 }

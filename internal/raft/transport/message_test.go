@@ -89,8 +89,9 @@ func TestMessagesThatCannotBeSent(t *testing.T) {
 	}
 }
 
-// TestChecksumsForWhoNeedsThem: earlier releases refuse frames without one, and set no flag.
-func TestChecksumsForWhoNeedsThem(t *testing.T) {
+// TestChecksumsForOlderPeers covers earlier releases, which set no flag and reject frames without a
+// checksum.
+func TestChecksumsForOlderPeers(t *testing.T) {
 	for flags, needs := range map[byte]bool{0: true, flagNoChecksums: false} {
 		here, there := net.Pipe()
 		go func() {
@@ -136,7 +137,7 @@ func FuzzDecodeMessage(f *testing.F) {
 			}
 			return
 		}
-		// What decodes must encode to the same bytes.
+		// A decoded message must encode to the same bytes.
 		if again := frame(t, group, &m)[frameHeaderBytes:]; !bytes.Equal(again, b) {
 			t.Fatalf("%x decodes and encodes as %x", b, again)
 		}

@@ -17,24 +17,26 @@ import (
 type peer struct {
 	t  *Transport
 	id uint64
-	// ctx ends when the transport closes or the node is no peer any more.
+	// ctx is canceled when the transport closes or the node is no longer a peer.
 	ctx    context.Context
 	cancel context.CancelFunc
 	addr   atomic.Pointer[string]
 
 	control, bulk *lane
-	// inbound counts the connections that the peer has to us.
+	// inbound counts the connections accepted from the peer.
 	inbound atomic.Int32
-	// acceptedLanes counts those of them that carry messages.
+	// acceptedLanes counts the accepted connections that carry messages.
 	acceptedLanes atomic.Int32
-	// heard is where its connections come from.
-	heard atomic.Pointer[netip.Addr]
-	// known is the address at which it was connected, unless it was reported as gone since.
+	// source is the address that the peer's connections come from.
+	source atomic.Pointer[netip.Addr]
+	// known is the address at which the peer was last connected, or nil if it has been reported
+	// gone since.
 	known atomic.Pointer[string]
-	// absent: the last attempt to connect was refused. at is where it was connected to last.
+	// absent means that the last connection attempt was refused. at is the IP address of the last
+	// successful connection.
 	absent atomic.Bool
 	at     atomic.Pointer[netip.Addr]
-	// state is nil before the first look.
+	// state is nil before the first check.
 	state atomic.Pointer[linkState]
 }
 
@@ -49,7 +51,7 @@ func newPeer(t *Transport, id uint64, addr string) *peer {
 
 func (p *peer) address() string { return *p.addr.Load() }
 
-// move makes the peer be connected to at another address, if it is another.
+// move reconnects to the peer at addr if its address has changed.
 func (p *peer) move(addr string) {
 	if p.address() == addr {
 		return
@@ -60,14 +62,14 @@ func (p *peer) move(addr string) {
 	p.bulk.drop()
 }
 
-// Limits of what is queued for a peer. Raft has at most Config.InflightBytes of a group's entries
-// under way to a follower, so the bulk queue overflows only if many groups share a slow peer.
+// Limits of the queues for one peer. Raft has at most Config.InflightBytes of a group's entries in
+// flight to a follower, so the bulk queue overflows only if many groups share a slow peer.
 const (
 	maxControlBytes = 1 << 20
 	maxBulkBytes    = 128 << 20
 )
 
-// send queues a message on the connection that it belongs on.
+// send queues a message on the appropriate connection.
 func (p *peer) send(g *Group, m *raftpb.Message) {
 	switch m.Type {
 	case raftpb.MsgApp, raftpb.MsgAppResp:
@@ -77,14 +79,14 @@ func (p *peer) send(g *Group, m *raftpb.Message) {
 	}
 }
 
-// note keeps where the peer was found.
-func (p *peer) note(where net.Addr) {
+// recordAddr records the address at which the peer was reached.
+func (p *peer) recordAddr(where net.Addr) {
 	if ip := hostOf(where); ip.IsValid() {
 		p.at.Store(&ip)
 	}
 }
 
-// hostOf is the IP address of a connection's end, the zero one if it has none.
+// hostOf returns the IP address of a connection endpoint, or the zero Addr if it has none.
 func hostOf(end net.Addr) netip.Addr {
 	if tcp, ok := end.(*net.TCPAddr); ok {
 		return tcp.AddrPort().Addr().Unmap().WithZone("")
@@ -92,11 +94,11 @@ func hostOf(end net.Addr) netip.Addr {
 	return netip.Addr{}
 }
 
-// elsewhere is where to look for a peer that is not at addr: where its own connections come from.
-// It may have moved, or was given a wrong address when it was formed, and can tell all nodes only
-// by a log that it does not get on with before it is reached.
-func (p *peer) elsewhere(addr string) (string, bool) {
-	from := p.heard.Load()
+// fallbackAddr returns the address to try when a peer is not at addr: the source of the peer's own
+// connections. The peer may have moved, or may have been set up with a wrong address. It can
+// announce a correction only through the log, which cannot advance until the peer is reached.
+func (p *peer) fallbackAddr(addr string) (string, bool) {
+	from := p.source.Load()
 	host, port, err := net.SplitHostPort(addr)
 	if from == nil || p.inbound.Load() == 0 || err != nil {
 		return "", false
@@ -107,7 +109,8 @@ func (p *peer) elsewhere(addr string) (string, bool) {
 	return net.JoinHostPort(from.String(), port), true
 }
 
-// ip is the peer's address, as far as it is known: a name tells it when it was connected to.
+// ip returns the peer's IP address, if known. For a host name, it is known only after a successful
+// connection.
 func (p *peer) ip() netip.Addr {
 	if at := p.at.Load(); at != nil {
 		return *at
@@ -117,8 +120,8 @@ func (p *peer) ip() netip.Addr {
 	return ip.Unmap()
 }
 
-// refused notes that a connection to an address of the peer was refused. If it had been there, and
-// has no connection to us any more, its process is dead.
+// refused records that a connection to the peer at addr was refused. If the peer was connected at
+// that address before and no longer has any inbound connections, its process is dead.
 func (p *peer) refused(addr string) {
 	if at := p.known.Load(); at != nil && *at == addr && p.inbound.Load() == 0 && p.known.CompareAndSwap(at, nil) {
 		for _, g := range p.t.allGroups() {
@@ -127,7 +130,7 @@ func (p *peer) refused(addr string) {
 	}
 }
 
-// lane is one connection to a peer, again and again.
+// lane is an outgoing connection to a peer that reconnects automatically.
 type lane struct {
 	p     *peer
 	kind  kind
@@ -138,11 +141,13 @@ type lane struct {
 	conn  *outgoing // nil: not connected
 	queue []queued
 	bytes int
-	// busy: somebody is writing, and looks at the queue again afterwards. held: conn has something
-	// that the socket had no room for; it goes before the queue.
+	// busy means that a goroutine is writing and will check the queue again afterwards. held means
+	// that conn has buffered data that did not fit in the socket, which must be sent before the
+	// queue.
 	busy, held bool
-	// told is when Unreachable was last called, to call it once per tick and not once per message.
-	told time.Time
+	// reportedAt is when Unreachable was last called. It limits the calls to one per tick instead
+	// of one per message.
+	reportedAt time.Time
 }
 
 type queued struct {
@@ -154,11 +159,11 @@ func newLane(p *peer, k kind, limit int) *lane {
 	return &lane{p: p, kind: k, limit: limit, wake: make(chan struct{}, 1)}
 }
 
-// unreachableInterval is how often a group hears that a peer is not reachable.
+// unreachableInterval is the minimum time between reports that a peer is unreachable.
 const unreachableInterval = 20 * time.Millisecond
 
-// put queues a message, or drops it if there is no connection or no room. A call of flush must
-// follow.
+// put queues a message, or drops it if there is no connection or the queue is full. The caller must
+// then call flush.
 func (l *lane) put(g *Group, m *raftpb.Message) {
 	size := messageBytes + len(m.Context)
 	for i := range m.Entries {
@@ -172,9 +177,9 @@ func (l *lane) put(g *Group, m *raftpb.Message) {
 		return
 	}
 	now := time.Now()
-	tell := l.kind == kindBulk && now.Sub(l.told) >= unreachableInterval
+	tell := l.kind == kindBulk && now.Sub(l.reportedAt) >= unreachableInterval
 	if tell {
-		l.told = now
+		l.reportedAt = now
 	}
 	l.mu.Unlock()
 	if tell {
@@ -182,13 +187,13 @@ func (l *lane) put(g *Group, m *raftpb.Message) {
 	}
 }
 
-// inlineBytes is how much flush writes itself: what is longer takes the kernel longer to copy than
-// another goroutine takes to wake up.
+// inlineBytes is the most that flush writes itself. Beyond that, the kernel takes longer to copy
+// the data than another goroutine takes to wake up.
 const inlineBytes = 64 << 10
 
-// flush writes what is queued, as far as it is short and the socket has room, and leaves the rest
-// to the lane's goroutine. It never waits. It saves the sender, who has nothing better to do, the
-// price of waking another goroutine for each message.
+// flush writes the queued messages if they are small and fit in the socket, and leaves the rest to
+// the lane's goroutine. It never blocks. This saves the otherwise idle sender the cost of waking
+// another goroutine for each message.
 func (l *lane) flush() {
 	l.mu.Lock()
 	if l.conn == nil || l.busy || len(l.queue) == 0 {
@@ -206,7 +211,7 @@ func (l *lane) flush() {
 	done, err := conn.TryWrite(l.encode(conn, msgs))
 	clear(msgs)
 	if err != nil {
-		_ = conn.Close() // use finds out
+		_ = conn.Close() // use detects the closed connection
 	}
 	l.mu.Lock()
 	l.busy = false
@@ -230,7 +235,8 @@ func (l *lane) signal() {
 	}
 }
 
-// begin takes what there is to write; false: nothing, or somebody else is writing.
+// begin takes the queued messages for writing. It returns false if there is nothing to write or
+// another goroutine is writing.
 func (l *lane) begin() (msgs []queued, ok bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -255,7 +261,7 @@ func (l *lane) setConn(conn *outgoing) {
 	l.queue, l.bytes = nil, 0
 }
 
-// drop closes the connection, so that run makes another.
+// drop closes the connection so that run reconnects.
 func (l *lane) drop() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -264,31 +270,32 @@ func (l *lane) drop() {
 	}
 }
 
-// maxReasons is how many reasons a lane logs why it could not connect, until it is connected again.
+// maxReasons is the maximum number of distinct connection errors that a lane logs until it
+// reconnects.
 const maxReasons = 8
 
 // run keeps the connection up until the peer's context ends.
 func (l *lane) run() {
 	t, ctx := l.p.t, l.p.ctx
 	pause := t.cfg.RedialMin
-	said := make(map[string]bool) // why it could not connect, since it was connected
+	said := make(map[string]bool) // errors logged since the last successful connection
 	for ctx.Err() == nil {
 		addr := l.p.address()
 		conn, err := t.find(ctx, l.p, t.cfg.Dial, addr, l.kind)
 		l.p.absent.Store(errors.Is(err, unix.ECONNREFUSED))
 		if err == nil {
-			l.p.note(conn.RemoteAddr())
+			l.p.recordAddr(conn.RemoteAddr())
 			pause = t.cfg.RedialMin
 			clear(said)
 			err = l.use(conn, addr)
 			if ctx.Err() != nil {
 				return
 			}
-			t.cfg.Logger.Info("connection to a peer is lost", "peer", l.p.id, "kind", l.kind.String(), "err", err)
+			t.cfg.Logger.Info("lost connection to a peer", "peer", l.p.id, "kind", l.kind.String(), "err", err)
 			for _, g := range t.allGroups() {
 				g.handler.Unreachable(l.p.id)
 			}
-			continue // at once: whether it is refused tells whether the process is dead
+			continue // redial immediately, because a refusal shows that the process is dead
 		}
 		if errors.Is(err, unix.ECONNREFUSED) {
 			l.p.refused(addr)
@@ -300,14 +307,14 @@ func (l *lane) run() {
 		case <-time.After(pause):
 		case <-ctx.Done():
 		}
-		// Also if it was there a moment ago: a node that was removed is turned away for ever, and
-		// whether a process is dead is noticed soon enough.
+		// Back off even if the peer was reachable a moment ago: a removed node is rejected forever,
+		// and a dead process is still detected soon enough.
 		pause = min(pause*3/2, t.cfg.RedialMax)
 	}
 }
 
-// cause is what an error comes from, without the ports in the words around it, which are others at
-// each attempt.
+// cause returns the text of the innermost error. The wrapping text contains port numbers, which
+// differ on each attempt.
 func cause(err error) string {
 	for {
 		switch e := err.(type) {
@@ -324,11 +331,11 @@ func cause(err error) string {
 	}
 }
 
-// errMoved is why the connection to a peer whose address changes is given up.
-var errMoved = errors.New("transport: the peer has another address now")
+// errMoved is the reason for closing the connection to a peer whose address has changed.
+var errMoved = errors.New("transport: the peer's address has changed")
 
-// use sends what is queued until the connection, which leads to addr, breaks. The other side sends
-// nothing, so reading tells when it closes.
+// use sends queued messages on the connection to addr until it breaks. The peer sends nothing on
+// it, so a read detects when it closes.
 func (l *lane) use(conn *outgoing, addr string) error {
 	broken := make(chan error, 1)
 	var reader sync.WaitGroup

@@ -16,41 +16,45 @@ import (
 	"holdfast/internal/network/link"
 )
 
-// ErrUnknownPeer is returned for a node that is no peer.
+// ErrUnknownPeer is returned for a node that is not a peer.
 var ErrUnknownPeer = errors.New("transport: unknown peer")
 
-// Handler takes what arrives for a group. Methods but ReceiveSnapshot must not block.
+// Handler receives a group's incoming traffic. Its methods must not block, except for
+// ReceiveSnapshot.
 type Handler interface {
-	// Receive takes messages. Those of one connection come in order. It must not keep the slice.
+	// Receive handles messages. Messages from one connection arrive in order. Receive must not
+	// retain the slice.
 	Receive(msgs []raftpb.Message)
-	// Unreachable says that messages to a node were lost.
+	// Unreachable reports that messages to a node were lost.
 	Unreachable(node uint64)
-	// PeerGone says that a node's process is dead: its connections closed and a new one was
-	// refused.
+	// PeerGone reports that a node's process is dead: its connections closed and a new connection
+	// was refused.
 	PeerGone(node uint64)
-	// ReceiveSnapshot takes a snapshot from a member. ctx ends when the transport closes.
+	// ReceiveSnapshot receives a snapshot from a member. ctx is canceled when the transport closes.
 	ReceiveSnapshot(ctx context.Context, from MemberID, s Stream) error
 }
 
-// Helped is a Handler that has work for a connection's reader while that has time (package relay).
+// Helped is a Handler that can give work to a connection's reader goroutine while the reader is
+// idle (package relay).
 type Helped interface {
-	// OfferHelpWith is called before Receive of m alone. If it returns true, Help is called after.
+	// OfferHelpWith is called before Receive when m is the only message. If it returns true, Help
+	// is called after Receive.
 	OfferHelpWith(m *raftpb.Message) bool
 	Help()
 }
 
 // Config describes a node's transport. ID and Dial must be set.
 type Config struct {
-	// ID is this node's number, Peers the addresses (host:port) of the others by theirs; SetPeers
-	// changes them.
+	// ID is this node's ID. Peers maps the IDs of the other nodes to their addresses (host:port);
+	// SetPeers changes them.
 	ID    uint64
 	Peers map[uint64]string
-	// Dial connects to a node at an address, and makes sure that it is that node. errors.Is must
-	// find ECONNREFUSED in its error if nobody listens there.
+	// Dial connects to a node at an address and verifies the node's identity. If nothing is
+	// listening there, the error must wrap ECONNREFUSED.
 	Dial func(ctx context.Context, id uint64, addr string) (*link.Conn, error)
-	// Paths, if not nil, knows how the connections that Dial makes and the listener accepts fare.
-	// The transport makes it look, and needs DialUsual then, which connects as Dial does with
-	// segments of the usual size.
+	// Paths, if not nil, tracks the health of the dialed and accepted connections. The transport
+	// drives its checks, and then requires DialUsual, which is like Dial but uses the normal
+	// segment size.
 	Paths     *link.Paths
 	DialUsual func(ctx context.Context, id uint64, addr string) (*link.Conn, error)
 	// Logger defaults to slog.Default().
@@ -62,10 +66,10 @@ type Config struct {
 
 func (c Config) withDefaults() (Config, error) {
 	if c.ID == 0 || c.Dial == nil {
-		return c, errors.New("transport: the number of this node and a function to connect with are needed")
+		return c, errors.New("transport: Config.ID and Config.Dial are required")
 	}
 	if c.Paths != nil && c.DialUsual == nil {
-		return c, errors.New("transport: a function is needed that connects with segments of the usual size")
+		return c, errors.New("transport: Config.DialUsual is required when Config.Paths is set")
 	}
 	if c.Logger == nil {
 		c.Logger = slog.Default()
@@ -89,12 +93,12 @@ type Transport struct {
 	// peers is replaced as a whole, with mu held.
 	peers atomic.Pointer[map[uint64]*peer]
 
-	knocked   atomic.Bool  // see Knocked
-	gathering atomic.Int32 // calls of Together that are under way
+	rejectedUnknown atomic.Bool  // see RejectedUnknown
+	gathering       atomic.Int32 // calls of Together in progress
 
 	mu     sync.Mutex
 	groups map[uint64]*Group
-	conns  map[*link.Conn]*peer // accepted ones, and whose; nil before the hello
+	conns  map[*link.Conn]*peer // accepted connections and their peers; the peer is nil before the hello
 	closed bool
 }
 
@@ -103,8 +107,9 @@ const (
 	helloTimeout = 3 * time.Second
 )
 
-// New returns a transport that accepts connections on ln and connects to the peers. It owns ln,
-// whose connections tell who is at the other end (link.Conn). Groups join before or after.
+// New returns a transport that accepts connections on ln and connects to the peers. It takes
+// ownership of ln, which must return authenticated connections (link.Conn). Groups may join at any
+// time.
 func New(cfg Config, ln net.Listener) (*Transport, error) {
 	cfg, err := cfg.withDefaults()
 	if err != nil {
@@ -125,9 +130,9 @@ func New(cfg Config, ln net.Listener) (*Transport, error) {
 	return t, nil
 }
 
-// SetPeers says which nodes there are, and where; this one may be among them. New ones are
-// connected to. Connections from and to those that are not named any more are closed. One whose
-// address has changed is connected to there.
+// SetPeers sets the nodes and their addresses; addrs may include this node. The transport connects
+// to new nodes, closes the connections from and to removed nodes, and reconnects to nodes whose
+// address has changed.
 func (t *Transport) SetPeers(addrs map[uint64]string) {
 	var closing []*link.Conn
 	t.mu.Lock()
@@ -170,7 +175,7 @@ func (t *Transport) SetPeers(addrs map[uint64]string) {
 	}
 }
 
-// peer returns a node that is one, or nil.
+// peer returns the peer with the given ID, or nil.
 func (t *Transport) peer(id uint64) *peer { return (*t.peers.Load())[id] }
 
 func (t *Transport) goRun(f func()) {
@@ -181,7 +186,8 @@ func (t *Transport) goRun(f func()) {
 	}()
 }
 
-// Close ends all connections and waits for the goroutines, those that receive snapshots included.
+// Close closes all connections and waits for all goroutines, including those that receive
+// snapshots.
 func (t *Transport) Close() error {
 	t.cancel()
 	err := t.ln.Close()
@@ -195,7 +201,7 @@ func (t *Transport) Close() error {
 	return err
 }
 
-// Group is one raft group's use of the transport.
+// Group is one Raft group's handle on the transport.
 type Group struct {
 	t       *Transport
 	id      uint64
@@ -203,8 +209,8 @@ type Group struct {
 	handler Handler
 }
 
-// Join makes the transport deliver a group's messages for a member, which is this node's
-// (MemberID), to h.
+// Join registers h to receive a group's messages for member, which must be hosted on this node (see
+// MemberID).
 func (t *Transport) Join(group uint64, member MemberID, h Handler) *Group {
 	g := &Group{t: t, id: group, member: member, handler: h}
 	t.mu.Lock()
@@ -213,7 +219,7 @@ func (t *Transport) Join(group uint64, member MemberID, h Handler) *Group {
 	return g
 }
 
-// Leave ends delivery for the group.
+// Leave stops delivery for the group.
 func (g *Group) Leave() {
 	g.t.mu.Lock()
 	defer g.t.mu.Unlock()
@@ -238,7 +244,7 @@ func (t *Transport) allGroups() []*Group {
 	return all
 }
 
-// Send queues messages to the nodes of the members they are for. It never blocks.
+// Send queues messages for the nodes that host their destination members. It never blocks.
 func (g *Group) Send(msgs []raftpb.Message) {
 	peers := *g.t.peers.Load()
 	patient := true
@@ -281,22 +287,23 @@ func (g *Group) OpenSnapshot(ctx context.Context, to MemberID) (Stream, error) {
 // dialFunc connects to a node.
 type dialFunc = func(ctx context.Context, id uint64, addr string) (*link.Conn, error)
 
-// find connects to a peer at addr, or else where it comes from itself.
+// find connects to a peer at addr, falling back to the source address of the peer's own
+// connections.
 func (t *Transport) find(ctx context.Context, p *peer, connect dialFunc, addr string, k kind) (*outgoing, error) {
 	conn, err := t.dial(ctx, p, connect, addr, k)
 	if err == nil {
 		return conn, nil
 	}
-	if other, ok := p.elsewhere(addr); ok {
+	if other, ok := p.fallbackAddr(addr); ok {
 		if conn, otherErr := t.dial(ctx, p, connect, other, k); otherErr == nil {
-			t.cfg.Logger.Warn("a peer is not where it should be, but where it connects from", "peer", p.id, "address", addr, "found", other)
+			t.cfg.Logger.Warn("peer is not at its configured address; reached it at the address it connects from", "peer", p.id, "address", addr, "found", other)
 			return conn, nil
 		}
 	}
 	return nil, err
 }
 
-// dial connects to a peer and says hello.
+// dial connects to a peer and performs the hello exchange.
 func (t *Transport) dial(ctx context.Context, p *peer, connect dialFunc, addr string, k kind) (*outgoing, error) {
 	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
 	defer cancel()

@@ -30,7 +30,7 @@ import (
 
 var quiet = slog.New(slog.DiscardHandler)
 
-// recorder is a Handler that keeps what it gets.
+// recorder is a Handler that records everything it receives.
 type recorder struct {
 	received    chan raftpb.Message
 	gone        chan uint64
@@ -65,7 +65,7 @@ type node struct {
 	port  *port
 }
 
-// Close ends a node as the end of its process would.
+// Close stops a node as if its process had exited.
 func (n *node) Close() {
 	n.port.close()
 	_ = n.Transport.Close()
@@ -84,7 +84,7 @@ func checkGoroutines(t testing.TB) {
 	})
 }
 
-// cluster makes nodes that find each other.
+// cluster creates nodes that can reach each other.
 type cluster struct {
 	*identitytest.Cluster
 	t     testing.TB
@@ -92,9 +92,9 @@ type cluster struct {
 	addrs map[uint64]string
 }
 
-// port is a node's port, served.
+// port is a node's listening port.
 type port struct {
-	ln    net.Listener // for raft
+	ln    net.Listener // for Raft
 	creds *identity.Credentials
 	paths *link.Paths
 	close func()
@@ -136,7 +136,7 @@ func (c *cluster) start(id uint64, tweak func(*Config)) *node {
 	c.t.Helper()
 	p := c.ports[id]
 	d := &link.Dialer{Creds: p.creds, Paths: p.paths}
-	cfg := Config{ID: id, Peers: c.addrs, Dial: dialWith(d.Dial), DialUsual: dialWith(d.DialUsual), Paths: p.paths, Logger: quiet, RedialMin: 5 * time.Millisecond}
+	cfg := Config{ID: id, Peers: c.addrs, Dial: dialWith(d.Dial), DialUsual: dialWith(d.DialFullSize), Paths: p.paths, Logger: quiet, RedialMin: 5 * time.Millisecond}
 	if tweak != nil {
 		tweak(&cfg)
 	}
@@ -169,8 +169,8 @@ func pair(t *testing.T) (a, b *node, c *cluster) {
 // marks numbers the calls of reach.
 var marks atomic.Uint64
 
-// reach sends a message until it arrives. Further copies of it may arrive at any time afterwards,
-// so each call marks its own.
+// reach resends a message until it arrives. Duplicates may arrive at any later time, so each call
+// marks its own messages.
 func reach(t testing.TB, from, to *node, m raftpb.Message) {
 	t.Helper()
 	m.Commit = marks.Add(1)
@@ -237,9 +237,9 @@ func drain[T any](c chan T) {
 	}
 }
 
-func TestStrangersAreTurnedAway(t *testing.T) {
+func TestUnauthenticatedPeersAreRejected(t *testing.T) {
 	tests := map[string]struct {
-		tweak func(c *cluster, cfg *Config) // of node 1, who connects to node 2
+		tweak func(c *cluster, cfg *Config) // applied to node 1, which connects to node 2
 		want  error
 	}{
 		"another cluster": {func(c *cluster, cfg *Config) { cfg.Dial = dialer(identitytest.New(c.t).Node(1)) }, identity.ErrForeign},
@@ -301,8 +301,8 @@ func TestDeadProcessIsNoticed(t *testing.T) {
 	}
 }
 
-// A node that its peers turn away, as it was removed, asks them ever less often, and says so once.
-func TestTurnedAway(t *testing.T) {
+// A removed node that its peers reject retries less and less often, and logs the error once.
+func TestRejectedNodeBacksOff(t *testing.T) {
 	c := newCluster(t, 1, 2)
 	var refused atomic.Bool
 	var attempts atomic.Int32
@@ -329,8 +329,8 @@ func TestTurnedAway(t *testing.T) {
 	refused.Store(true)
 	b.Close()
 	<-many
-	// Ten attempts of each of the two connections, 5 ms apart at first, and half as long again each
-	// time.
+	// Each of the two connections makes ten attempts, initially 5 ms apart, with the pause growing
+	// by half each time.
 	if took := time.Since(began); took < 300*time.Millisecond {
 		t.Errorf("20 attempts took %v", took)
 	}
@@ -357,7 +357,7 @@ func (l *lockedBuffer) String() string {
 	return l.b.String()
 }
 
-// A peer that was never there is not dead.
+// A peer that was never connected is not reported as dead.
 func TestAbsentPeerIsNotGone(t *testing.T) {
 	c := newCluster(t, 1, 2)
 	c.ports[2].close()
@@ -373,7 +373,7 @@ func TestAbsentPeerIsNotGone(t *testing.T) {
 	}
 }
 
-func TestSlowPeerBlocksNobody(t *testing.T) {
+func TestSlowPeerDoesNotBlock(t *testing.T) {
 	a, b, _ := pair(t)
 	reach(t, a, b, bulk)
 	drain(b.received)
@@ -386,7 +386,7 @@ func TestSlowPeerBlocksNobody(t *testing.T) {
 	m := bulk
 	m.Entries = []raftpb.Entry{{Index: 1, Term: 1, Data: make([]byte, 8<<20)}}
 	clock := clocktest.Start(t)
-	for range 40 { // 320 MiB: more than the queue and the sockets take
+	for range 40 { // 320 MiB: more than the queue and the sockets can hold
 		a.group.Send([]raftpb.Message{m})
 	}
 	if d := clock.Stop(); d > time.Second {
@@ -517,7 +517,7 @@ func TestPeersAreAddedAndRemoved(t *testing.T) {
 	reach(t, d, a, heartbeat(3, 1))
 	reach(t, a, b, beat)
 
-	// Both ways end when one side removes the other, and that is not a death.
+	// Both directions close when one side removes the other, and the peer is not reported as dead.
 	d.snapshot = func(_ context.Context, _ MemberID, s Stream) error {
 		_, err := s.Receive()
 		return err
@@ -538,13 +538,13 @@ func TestPeersAreAddedAndRemoved(t *testing.T) {
 		return len(d.unreachable) > 0
 	})
 	drain(a.received)
-	a.group.Send([]raftpb.Message{heartbeat(1, 3)}) // to nobody
+	a.group.Send([]raftpb.Message{heartbeat(1, 3)}) // to a node that is not a peer
 	d.group.Send([]raftpb.Message{heartbeat(3, 1)})
 	reach(t, a, b, beat)
 	if len(a.received)+len(a.gone)+len(d.gone) > 0 {
 		t.Error("something came from a peer that was removed, or it counts as dead")
 	}
-	// It may come back.
+	// The peer may be added again.
 	a.SetPeers(c.addrs)
 	reach(t, d, a, heartbeat(3, 1))
 }
@@ -552,7 +552,7 @@ func TestPeersAreAddedAndRemoved(t *testing.T) {
 func TestPeerMoves(t *testing.T) {
 	a, b, c := pair(t)
 	reach(t, a, b, beat)
-	reach(t, a, b, bulk) // one that is connected later would tell of the death again
+	reach(t, a, b, bulk) // a lane that connects later would report the death again
 	b.Close()
 	<-a.gone
 	c.listen(2, "127.0.0.1:0")
@@ -561,15 +561,15 @@ func TestPeerMoves(t *testing.T) {
 	reach(t, a, again, beat)
 	reach(t, a, again, bulk)
 
-	// Also while it is connected where it was: to an address where nobody is, that says nothing of
-	// it.
-	nobody, err := net.Listen("tcp", linktest.Loopback())
+	// Also move the peer while it is still connected at its old address. A refusal at the new,
+	// unused address says nothing about its process.
+	discardGroup, err := net.Listen("tcp", linktest.Loopback())
 	if err != nil {
 		t.Fatal(err)
 	}
-	nobody.Close()
+	discardGroup.Close()
 	p := again.peer(1)
-	a.SetPeers(map[uint64]string{2: nobody.Addr().String()})
+	a.SetPeers(map[uint64]string{2: discardGroup.Addr().String()})
 	eventually(t, func() bool { return p.inbound.Load() == 0 })
 	if len(a.gone) > 0 {
 		t.Error("a peer that moves counts as dead")
@@ -578,8 +578,8 @@ func TestPeerMoves(t *testing.T) {
 	reach(t, a, again, beat)
 }
 
-// TestPeerIsElsewhere has a node that the others look for at a wrong address: they find it where
-// its connections come from.
+// TestPeerIsElsewhere gives the other nodes a wrong address for a node. They must find it at the
+// address that its connections come from.
 func TestPeerIsElsewhere(t *testing.T) {
 	c := newCluster(t, 1, 2)
 	_, port, err := net.SplitHostPort(c.addrs[2])
@@ -603,7 +603,7 @@ func TestPeerIsElsewhere(t *testing.T) {
 	}
 }
 
-// eventually waits until something is true that no event tells.
+// eventually polls for a condition that no event signals.
 func eventually(t *testing.T, ok func() bool) {
 	t.Helper()
 	for deadline := time.Now().Add(30 * time.Second); !ok(); time.Sleep(time.Millisecond) {
@@ -639,12 +639,12 @@ func FuzzHello(f *testing.F) {
 	})
 }
 
-// TestParts: what is said to or by an earlier part of a node in a group does not reach the one that
-// it has.
-func TestParts(t *testing.T) {
-	for _, part := range []uint32{0, 1, 1<<24 - 1} {
-		if id := MemberOf(1<<32|7, part); id.Node() != 1<<32|7 {
-			t.Errorf("part %d of a node is member %d, on node %d", part, id, id.Node())
+// TestGenerations checks that messages from or to an earlier generation of a member do not reach
+// the current generation.
+func TestGenerations(t *testing.T) {
+	for _, generation := range []uint32{0, 1, 1<<24 - 1} {
+		if id := MemberOf(1<<32|7, generation); id.Node() != 1<<32|7 {
+			t.Errorf("part %d of a node is member %d, on node %d", generation, id, id.Node())
 		}
 	}
 	a, b, _ := pair(t)

@@ -11,17 +11,17 @@ import (
 )
 
 const (
-	// trialBytes are sent to find out whether large packets get through: several of the largest
-	// that there are.
+	// trialBytes is the amount of data sent to test whether large packets get through. It fills
+	// several packets of the largest size.
 	trialBytes = 48 << 10
-	// trialTimeout is how long they may take, connecting included.
+	// trialTimeout bounds a trial, including the time to connect.
 	trialTimeout = 2 * time.Second
-	// nobody is a group that does not exist. What is sent to it is dropped where it arrives.
-	nobody = math.MaxUint64
+	// discardGroup is the ID of a nonexistent group. The receiver drops the messages sent to it.
+	discardGroup = math.MaxUint64
 )
 
-// watch makes the paths look at the connections, and tries now and then whether large packets get
-// through again where they were lost.
+// watch periodically checks the connections, and retests large packets on links where they were
+// being lost.
 func (t *Transport) watch() {
 	timer := time.NewTimer(0)
 	defer timer.Stop()
@@ -31,10 +31,10 @@ func (t *Transport) watch() {
 			return
 		case <-timer.C:
 		}
-		timer.Reset(t.cfg.Paths.Look())
+		timer.Reset(t.cfg.Paths.Poll())
 		now := time.Now()
 		for _, p := range *t.peers.Load() {
-			p.look(now)
+			p.checkLink(now)
 			if t.cfg.Paths.TrialDue(p.id) {
 				t.goRun(p.try)
 			}
@@ -45,18 +45,18 @@ func (t *Transport) watch() {
 	}
 }
 
-// probe makes a connection, and has those that are stuck rebuilt if it comes about.
+// probe opens a test connection and, if that succeeds, has the stuck connections rebuilt.
 func (p *peer) probe() {
 	conn, err := p.t.find(p.ctx, p, p.t.cfg.Dial, p.address(), kindControl)
 	if err != nil {
-		return // the other node is off, or cut off
+		return // the other node is down or unreachable
 	}
 	_ = conn.Close()
-	p.t.cfg.Paths.Renew(p.id)
+	p.t.cfg.Paths.AbortStuck(p.id)
 }
 
-// try finds out whether large packets reach the peer, on a connection of its own, which harms
-// nobody if they do not. If they do, entries are sent in them again.
+// try tests whether large packets reach the peer. It uses a separate connection, so that a failure
+// does not affect other traffic. If the packets arrive, entries are sent in large packets again.
 func (p *peer) try() {
 	ctx, cancel := context.WithTimeout(p.ctx, trialTimeout)
 	defer cancel()
@@ -65,11 +65,11 @@ func (p *peer) try() {
 		return
 	}
 	if op := (*net.OpError)(nil); errors.As(err, &op) && op.Op == "dial" {
-		p.t.cfg.Paths.Untried(p.id) // nobody is there: that says nothing of large packets
+		p.t.cfg.Paths.SkipTrial(p.id) // the peer is unreachable, which says nothing about large packets
 		return
 	}
 	passed := err == nil
-	p.t.cfg.Paths.Tried(p.id, passed)
+	p.t.cfg.Paths.RecordTrial(p.id, passed)
 	if passed && p.bulk.small() {
 		p.bulk.drop()
 	}
@@ -84,7 +84,7 @@ func (p *peer) sendLarge(ctx context.Context) error {
 	defer conn.Abort()
 	defer context.AfterFunc(ctx, conn.Abort)()
 	m := raftpb.Message{Type: raftpb.MsgApp, From: p.t.cfg.ID, To: p.id, Entries: []raftpb.Entry{{Index: 1, Data: make([]byte, trialBytes)}}}
-	frame, _, err := AppendFrame(nil, nobody, &m, conn.summed)
+	frame, _, err := AppendFrame(nil, discardGroup, &m, conn.summed)
 	if err != nil {
 		return err
 	}

@@ -1,4 +1,4 @@
-// Package datadir knows what is where in a node's data folder.
+// Package datadir defines the layout of a node's data directory.
 package datadir
 
 import (
@@ -20,36 +20,35 @@ import (
 	"holdfast/internal/storage/vfs"
 )
 
-// What is in the data folder.
+// Subdirectories of the data directory.
 const (
-	Volumes  = "volumes" // a folder for each volume
-	Trash    = "trash"   // what is being deleted
-	Restored = "restore" // what is being restored
-	Spool    = "spool"   // what a backup in progress has to add
-	Adopted  = "adopt"   // files of people that become a volume, until that is done
-	Released = "release" // copies of volumes that become plain folders, when the volume is deleted
-	// Kept are copies that were replaced by others and are not deleted: whoever decided may have
-	// been wrong.
+	Volumes  = "volumes" // one directory per volume
+	Trash    = "trash"   // directories being deleted
+	Restored = "restore" // volumes being restored
+	Spool    = "spool"   // data that a running backup still has to add
+	Adopted  = "adopt"   // user files being converted to a volume
+	Released = "release" // replicas that become plain directories when their volume is deleted
+	// Kept holds replicas that were replaced. They are not deleted, because the decision to replace
+	// them may have been wrong.
 	Kept = "kept"
 )
 
-// GroupMark is an empty file in the folder of a failover group's volumes, which says that it is
-// one.
+// GroupMark is an empty file that marks a directory as holding a failover group's volumes.
 const GroupMark = "holdfast-volumes"
 
-// HandleFile is in the folder of a failover group's volume, and has the number in its file handles.
-// With that it can be read without its cluster.
+// HandleFile, in the directory of a failover group's volume, holds the number used in the volume's
+// file handles. It allows the volume to be read without its cluster.
 const HandleFile = "handle"
 
-// stampFile is in the folder of a failover group's volume, and says which volume that is.
+// stampFile, in the directory of a failover group's volume, identifies the volume.
 const stampFile = "stamp"
 
-// SetStamp durably notes which volume a folder has (cluster.Volume.Stamp).
+// SetStamp durably records which volume a directory holds (cluster.Volume.Stamp).
 func SetStamp(dir, stamp string) error {
 	return vfs.WriteFile(vfs.OS(), filepath.Join(dir, stampFile), []byte(stamp+"\n"))
 }
 
-// Stamp returns what SetStamp has noted; "" if nothing.
+// Stamp returns the stamp recorded by SetStamp, or "" if there is none.
 func Stamp(dir string) (string, error) {
 	text, err := os.ReadFile(filepath.Join(dir, stampFile))
 	if errors.Is(err, os.ErrNotExist) {
@@ -58,16 +57,16 @@ func Stamp(dir string) (string, error) {
 	return strings.TrimSpace(string(text)), err
 }
 
-// CheckStamp makes sure that a folder has that very volume.
+// CheckStamp verifies that dir holds the volume with the given stamp.
 func CheckStamp(dir, want string) error {
 	if got, err := Stamp(dir); err != nil || got == want {
 		return err
 	}
-	return fmt.Errorf("%s has the files of another volume of that name, and is left as it is: if this one is new, delete it and make it again", dir)
+	return fmt.Errorf("%s contains the files of another volume with the same name and was left unchanged: if this volume is new, delete it and create it again", dir)
 }
 
-// VolumeFolders returns the names of the folders in Volumes.
-func (d *Folder) VolumeFolders() (names []string, err error) {
+// VolumeDirs returns the names of the directories in Volumes.
+func (d *Dir) VolumeDirs() (names []string, err error) {
 	entries, err := os.ReadDir(d.Join(Volumes))
 	if errors.Is(err, os.ErrNotExist) {
 		return nil, nil
@@ -80,41 +79,42 @@ func (d *Folder) VolumeFolders() (names []string, err error) {
 	return names, err
 }
 
-// Folder is the data folder of one node, or the folder of a failover group's volumes.
-type Folder struct {
+// Dir is a node's data directory, or the directory of a failover group's volumes.
+type Dir struct {
 	Path  string
 	Clock clock.System
 	Log   *slog.Logger
 
-	emptying atomic.Bool // the trash is being deleted
+	emptying atomic.Bool // the trash is being emptied
 }
 
-// Lock makes sure that no other process uses the folder. The kernel drops the lock when the process
-// ends, however it ends.
-func (d *Folder) Lock() (unlock func(), err error) {
+// Lock ensures that no other process uses the directory. The kernel releases the lock when the
+// process exits for any reason.
+func (d *Dir) Lock() (unlock func(), err error) {
 	f, err := os.OpenFile(filepath.Join(d.Path, "lock"), os.O_CREATE|os.O_RDWR|unix.O_NOFOLLOW, 0o600)
 	if err != nil {
-		return nil, fmt.Errorf("open the data folder's lock: %w", err)
+		return nil, fmt.Errorf("open the data directory's lock file: %w", err)
 	}
 	if err := unix.Flock(int(f.Fd()), unix.LOCK_EX|unix.LOCK_NB); err != nil {
 		f.Close()
-		return nil, fmt.Errorf("the data folder %s is in use by another holdfast process: stop that one first, or give this node a folder of its own (%w)", d.Path, err)
+		return nil, fmt.Errorf("the data directory %s is in use by another holdfast process: stop that process first, or give this node its own directory (%w)", d.Path, err)
 	}
 	return func() { f.Close() }, nil
 }
 
-// Join returns the path of something in the folder.
-func (d *Folder) Join(names ...string) string {
+// Join returns a path within the directory.
+func (d *Dir) Join(names ...string) string {
 	return filepath.Join(append([]string{d.Path}, names...)...)
 }
 
-// Volume returns the folder of a volume, which has its name, for people, and its number.
-func (d *Folder) Volume(name string, id uint32) string {
+// Volume returns a volume's directory, which is named after the volume's name (for readability) and
+// ID.
+func (d *Dir) Volume(name string, id uint32) string {
 	return d.Join(Volumes, name+"-"+strconv.FormatUint(uint64(id), 10))
 }
 
-// FindVolume returns the folder of a volume and its name, by its number alone; "" if there is none.
-func (d *Folder) FindVolume(id uint32) (dir, name string, err error) {
+// FindVolume looks up a volume's directory and name by ID. Both are "" if it is not found.
+func (d *Dir) FindVolume(id uint32) (dir, name string, err error) {
 	entries, err := os.ReadDir(d.Join(Volumes))
 	if errors.Is(err, os.ErrNotExist) {
 		return "", "", nil
@@ -130,8 +130,8 @@ func (d *Folder) FindVolume(id uint32) (dir, name string, err error) {
 	return "", "", nil
 }
 
-// VolumeIDs returns the numbers of the volumes that have a folder.
-func (d *Folder) VolumeIDs() ([]uint32, error) {
+// VolumeIDs returns the IDs of the volumes that have a directory.
+func (d *Dir) VolumeIDs() ([]uint32, error) {
 	entries, err := os.ReadDir(d.Join(Volumes))
 	if errors.Is(err, os.ErrNotExist) {
 		return nil, nil
@@ -146,23 +146,24 @@ func (d *Folder) VolumeIDs() ([]uint32, error) {
 	return ids, err
 }
 
-// ToTrash puts a folder aside, to be deleted.
-func (d *Folder) ToTrash(dir, name string) error {
+// ToTrash moves a directory to the trash for later deletion.
+func (d *Dir) ToTrash(dir, name string) error {
 	if err := os.MkdirAll(d.Join(Trash), 0o700); err != nil {
 		return err
 	}
 	return move(dir, d.Join(Trash, name+"."+d.Clock.ID()))
 }
 
-// EmptyTrash deletes what ToTrash has put aside, in the background: a volume may hold many files.
-// run runs a function there. What is left when ctx ends waits for the next time.
-func (d *Folder) EmptyTrash(ctx context.Context, run func(f func())) error {
+// EmptyTrash deletes the contents of the trash in the background, because a volume may hold many
+// files. run must run its argument in the background. Files that remain when ctx is canceled are
+// left for the next call.
+func (d *Dir) EmptyTrash(ctx context.Context, run func(f func())) error {
 	entries, err := os.ReadDir(d.Join(Trash))
 	if errors.Is(err, os.ErrNotExist) || len(entries) == 0 {
 		return nil
 	}
 	if err != nil {
-		return fmt.Errorf("read the folder of what is being deleted: %w", err)
+		return fmt.Errorf("read the trash directory: %w", err)
 	}
 	if !d.emptying.CompareAndSwap(false, true) {
 		return nil
@@ -171,18 +172,18 @@ func (d *Folder) EmptyTrash(ctx context.Context, run func(f func())) error {
 		defer d.emptying.Store(false)
 		for _, e := range entries {
 			if err := removeAll(ctx, d.Join(Trash, e.Name())); err != nil && ctx.Err() == nil {
-				d.Log.Warn("cannot delete what is left of a volume", "folder", e.Name(), "err", err)
+				d.Log.Warn("failed to delete the remaining files of a volume", "directory", e.Name(), "err", err)
 			}
 		}
 	})
 	return nil
 }
 
-// removeAll is os.RemoveAll that can be interrupted.
+// removeAll is an interruptible os.RemoveAll.
 func removeAll(ctx context.Context, dir string) error {
 	err := filepath.WalkDir(dir, func(path string, e fs.DirEntry, err error) error {
 		if err == nil && !e.IsDir() {
-			_ = os.Remove(path) // it is tried again below, and reported
+			_ = os.Remove(path) // retried and reported below
 		}
 		return ctx.Err()
 	})
@@ -192,45 +193,46 @@ func removeAll(ctx context.Context, dir string) error {
 	return os.RemoveAll(dir)
 }
 
-// ReleaseMark is in the folder of a volume's copy that is to become a plain folder (package adopt).
+// ReleaseMark marks the directory of a replica that is to become a plain directory (see package
+// adopt).
 const ReleaseMark = "to-release"
 
-// Release puts the folder of a copy where package adopt looks for it, if it is to become a plain
-// folder.
-func (d *Folder) Release(dir string) (released bool, err error) {
+// Release moves a replica's directory to where package adopt expects it, if it is marked to become
+// a plain directory.
+func (d *Dir) Release(dir string) (released bool, err error) {
 	if _, err := os.Lstat(filepath.Join(dir, ReleaseMark)); err != nil {
 		if errors.Is(err, os.ErrNotExist) {
 			err = nil
 		}
 		return false, err
 	}
-	return true, d.Fetch(dir, d.Join(Released, filepath.Base(dir)))
+	return true, d.MoveInto(dir, d.Join(Released, filepath.Base(dir)))
 }
 
-// Keep puts the folder of a copy aside that is not used any more, and returns where it is then.
-func (d *Folder) Keep(dir string, now time.Time) (string, error) {
+// Keep moves the directory of an unused replica to Kept and returns the new path.
+func (d *Dir) Keep(dir string, now time.Time) (string, error) {
 	if err := os.MkdirAll(d.Join(Kept), 0o700); err != nil {
-		return "", fmt.Errorf("make the folder of copies that are kept: %w", err)
+		return "", fmt.Errorf("create the directory for kept copies: %w", err)
 	}
 	to := d.Join(Kept, filepath.Base(dir)+"."+now.UTC().Format("20060102-150405"))
 	if _, err := os.Lstat(to); err == nil {
 		to += "." + d.Clock.ID()
 	}
 	if err := move(dir, to); err != nil {
-		return "", fmt.Errorf("put a copy aside: %w", err)
+		return "", fmt.Errorf("move a copy aside: %w", err)
 	}
 	return to, nil
 }
 
-// Fetch puts a folder where a volume's state is looked for.
-func (d *Folder) Fetch(from, to string) error {
+// MoveInto moves a directory to the location where a volume's state is expected.
+func (d *Dir) MoveInto(from, to string) error {
 	if err := os.MkdirAll(filepath.Dir(to), 0o700); err != nil {
-		return fmt.Errorf("make the folder of volumes: %w", err)
+		return fmt.Errorf("create the volumes directory: %w", err)
 	}
 	return move(from, to)
 }
 
-// move renames a folder durably.
+// move renames a directory durably.
 func move(from, to string) error {
 	if err := os.Rename(from, to); err != nil {
 		return err

@@ -9,11 +9,11 @@ import (
 	"time"
 )
 
-// TestFolder follows the folder of a volume to where it is kept, and to the trash.
-func TestFolder(t *testing.T) {
-	d := &Folder{Path: t.TempDir(), Log: slog.New(slog.DiscardHandler)}
+// TestDir moves a volume's directory to Kept and to the trash.
+func TestDir(t *testing.T) {
+	d := &Dir{Path: t.TempDir(), Log: slog.New(slog.DiscardHandler)}
 	if dir, _, err := d.FindVolume(1); dir != "" || err != nil {
-		t.Errorf("in an empty folder there is %q, %v", dir, err)
+		t.Errorf("in an empty directory there is %q, %v", dir, err)
 	}
 	for _, name := range []string{"a-1", "b-11", "c-c-1111"} {
 		if err := os.MkdirAll(d.Join(Volumes, name, "store"), 0o700); err != nil {
@@ -29,7 +29,7 @@ func TestFolder(t *testing.T) {
 	if err != nil || filepath.Base(kept) != "c-c-1111.20300203-040506" {
 		t.Fatalf("kept as %s, %v", kept, err)
 	}
-	if err := d.Fetch(kept, dir); err != nil {
+	if err := d.MoveInto(kept, dir); err != nil {
 		t.Fatal(err)
 	}
 	if err := os.Mkdir(kept, 0o700); err != nil {
@@ -54,16 +54,16 @@ func TestFolder(t *testing.T) {
 	if err := d.EmptyTrash(t.Context(), func(f func()) { f() }); err != nil {
 		t.Fatal(err)
 	}
-	for folder, want := range map[string]int{Trash: 0, Volumes: 0, Kept: 2, Released: 1} {
-		if left, err := os.ReadDir(d.Join(folder)); err != nil || len(left) != want {
-			t.Errorf("%s has %d folders, want %d: %v", folder, len(left), want, err)
+	for directory, want := range map[string]int{Trash: 0, Volumes: 0, Kept: 2, Released: 1} {
+		if left, err := os.ReadDir(d.Join(directory)); err != nil || len(left) != want {
+			t.Errorf("%s has %d directories, want %d: %v", directory, len(left), want, err)
 		}
 	}
 }
 
-// TestLock lets one process at a time in.
+// TestLock checks that only one process at a time can hold the lock.
 func TestLock(t *testing.T) {
-	d := &Folder{Path: t.TempDir()}
+	d := &Dir{Path: t.TempDir()}
 	unlock, err := d.Lock()
 	if err != nil {
 		t.Fatal(err)

@@ -1,5 +1,5 @@
-// Package ledger remembers in which raft groups a node has a part, so that one whose files are lost
-// does not take itself for new.
+// Package ledger records which Raft groups a node is a member of, so that a node that has lost its
+// files does not mistake itself for a new member.
 package ledger
 
 import (
@@ -14,30 +14,31 @@ import (
 	"holdfast/internal/storage/vfs"
 )
 
-// Ledger is what this node durably knows of the raft groups that it ever took part in and has
-// not been released from. A group that is not in it may begin without asking the others what this
-// node has forgotten (replica.Config.Fresh); one that is in it, and whose files are gone, may not.
+// Ledger is the durable list of Raft groups that this node has joined and has not been released
+// from. A group that is not listed may start without asking its peers for state that this node has
+// lost (replica.Config.Fresh). A listed group whose files are gone may not.
 type Ledger struct {
 	file string
-	// Missing: there is no such file, as on a node that has never run.
+	// Missing is set if the file does not exist, as on a node that has never run.
 	Missing bool
 
 	mu     sync.Mutex
-	groups map[string]Entry // by number
+	groups map[string]Entry // by group ID
 }
 
-// Entry is this node's part in a group.
+// Entry describes this node's membership in a group.
 type Entry struct {
-	// Since is the index of the cluster's state as of which it was begun: a state that is older
-	// does not know of it.
+	// Since is the index of the cluster state at which the membership started. Older states do not
+	// include it.
 	Since uint64 `json:"since"`
-	// Part is the number that it has there (cluster.Volume.Parts).
+	// Part is the generation of the member ID (cluster.Volume.Parts).
 	Part uint32 `json:"part"`
-	// Incarnation is how often it has come back there without its files (replica.IncarnationStore).
+	// Incarnation counts how often the node has rejoined the group without its files
+	// (replica.IncarnationStore).
 	Incarnation uint64 `json:"incarnation,omitempty"`
 }
 
-// Load reads the ledger that is in a node's data folder.
+// Load reads the ledger from a node's data directory.
 func Load(data string) (*Ledger, error) {
 	b := &Ledger{file: filepath.Join(data, "groups.json"), groups: map[string]Entry{}}
 	text, err := os.ReadFile(b.file)
@@ -49,20 +50,20 @@ func Load(data string) (*Ledger, error) {
 		err = json.Unmarshal(text, &b.groups)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("%s, which says in which volumes this node has a part, cannot be read: %w. Without it the node does not know what it has promised the others: "+
-			"restore the file, or take a new machine in this one's place with `holdfast node replace`", b.file, err)
+		return nil, fmt.Errorf("%s, which lists the volumes that this node is a member of, cannot be read: %w. Without it the node does not know what it has promised the other nodes: "+
+			"restore the file, or replace this node with a new machine using `holdfast node replace`", b.file, err)
 	}
 	return b, nil
 }
 
-// ErrMissing is why a node does not start that has run and has no such file: it is written before
-// anything that the cluster says is.
+// ErrMissing returns the startup error for a node that has run before but has no ledger file. The
+// file is written before any state from the cluster.
 func (b *Ledger) ErrMissing() error {
-	return fmt.Errorf("%s, which says in which volumes this node has a part, is missing, although the node has been running: the data folder is not whole. Without it the node does not know what it has promised the others: "+
-		"restore the file, or take a new machine in this one's place with `holdfast node replace`", b.file)
+	return fmt.Errorf("%s, which lists the volumes that this node is a member of, is missing although the node has run before, so the data directory is incomplete. Without it the node does not know what it has promised the other nodes: "+
+		"restore the file, or replace this node with a new machine using `holdfast node replace`", b.file)
 }
 
-// Get returns this node's part in a group, if it has one.
+// Get returns the entry for a group, if there is one.
 func (b *Ledger) Get(group uint64) (p Entry, ok bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -70,7 +71,7 @@ func (b *Ledger) Get(group uint64) (p Entry, ok bool) {
 	return p, ok
 }
 
-// Add notes durably that a group is begun.
+// Add durably records that a group has been started.
 func (b *Ledger) Add(group uint64, p Entry) error {
 	if _, ok := b.Get(group); ok {
 		return nil
@@ -81,7 +82,7 @@ func (b *Ledger) Add(group uint64, p Entry) error {
 // Incarnations returns the replica.IncarnationStore of a group.
 func (b *Ledger) Incarnations(group uint64) Incarnations { return Incarnations{b, group} }
 
-// Incarnations are kept in the ledger.
+// Incarnations stores a group's incarnation number in the ledger.
 type Incarnations struct {
 	ledger *Ledger
 	group  uint64
@@ -93,8 +94,8 @@ func (i Incarnations) Incarnation() uint64 {
 	return p.Incarnation
 }
 
-// SetIncarnation implements replica.IncarnationStore. It leaves a group alone that is not begun:
-// the next start notes it.
+// SetIncarnation implements replica.IncarnationStore. It ignores a group that is not in the ledger;
+// the next start records it.
 func (i Incarnations) SetIncarnation(n uint64) error {
 	p, ok := i.ledger.Get(i.group)
 	if !ok {
@@ -104,7 +105,7 @@ func (i Incarnations) SetIncarnation(n uint64) error {
 	return i.ledger.change(func() { i.ledger.groups[strconv.FormatUint(i.group, 10)] = p })
 }
 
-// Remove forgets a group whose files are gone for good.
+// Remove removes a group whose files have been permanently deleted.
 func (b *Ledger) Remove(group uint64) error {
 	if _, ok := b.Get(group); !ok {
 		return nil
@@ -112,7 +113,7 @@ func (b *Ledger) Remove(group uint64) error {
 	return b.change(func() { delete(b.groups, strconv.FormatUint(group, 10)) })
 }
 
-// List returns the groups.
+// List returns the IDs of all groups.
 func (b *Ledger) List() []uint64 {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -134,7 +135,7 @@ func (b *Ledger) change(f func()) error {
 		err = vfs.WriteFile(vfs.OS(), b.file, append(text, '\n'))
 	}
 	if err != nil {
-		return fmt.Errorf("write down which volumes this node has: %w", err)
+		return fmt.Errorf("record this node's volumes: %w", err)
 	}
 	return nil
 }

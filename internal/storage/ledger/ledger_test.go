@@ -7,8 +7,8 @@ import (
 	"testing"
 )
 
-// TestGroupLedger keeps what this node's parts are, reads what the first release wrote, and refuses
-// what nobody wrote.
+// TestGroupLedger checks that the ledger persists memberships, reads the format of the first
+// release, and rejects invalid content.
 func TestGroupLedger(t *testing.T) {
 	dir := t.TempDir()
 	file := filepath.Join(dir, "groups.json")

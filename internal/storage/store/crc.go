@@ -6,7 +6,7 @@ import (
 	"hash/crc32"
 )
 
-// checksumBytes is how much of an object is read at once.
+// checksumBytes is the size of each read when checksumming an object.
 const checksumBytes = 256 << 10
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
@@ -61,8 +61,8 @@ func square(dst, m *[32]uint32) {
 	}
 }
 
-// ChecksumObject is ObjectChecksum by way of SeekObject and ReadObject: holes cost nothing, however
-// large.
+// ChecksumObject implements ObjectChecksum using SeekObject and ReadObject, so holes of any size
+// are not read.
 func ChecksumObject(ctx context.Context, s Store, id uint64, size int64) (uint32, error) {
 	var crc uint32
 	var buf []byte
@@ -76,7 +76,7 @@ func ChecksumObject(ctx context.Context, s Store, id uint64, size int64) (uint32
 		}
 		crc = crcZeros(crc, data-off)
 		end, err := s.SeekObject(id, data, true)
-		if errors.Is(err, ErrNoData) { // cut short meanwhile
+		if errors.Is(err, ErrNoData) { // truncated concurrently
 			end, err = data, nil
 		}
 		if err != nil {

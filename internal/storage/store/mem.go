@@ -9,24 +9,24 @@ import (
 	"sync"
 )
 
-// Mem is a Store in memory, with the crash semantics of the one on disk: see Crash. It does nothing
-// by itself and nothing by chance, so a simulation that uses it is repeatable.
+// Mem is an in-memory Store with the same crash semantics as the disk store (see Crash). It has no
+// background activity and no randomness, so simulations that use it are deterministic.
 type Mem struct {
 	mu   sync.RWMutex
 	root *node
-	// crashRoots are the states of the metadata that a crash may leave: the one at the last
-	// FlushMeta, then some of those after each later commit, the current one last.
+	// crashRoots holds the metadata states that a crash may leave: the state at the last FlushMeta,
+	// followed by some of the states after later commits. The current state is last.
 	crashRoots []*node
 
 	objects      map[uint64]*memObject
-	synced       map[uint64]*memObject // as of SyncObjects, without pending
-	pending      []objectOp            // changes since, oldest first
+	synced       map[uint64]*memObject // state at the last SyncObjects, without pending
+	pending      []objectOp            // changes since then, oldest first
 	pendingBytes int
 }
 
 const (
-	// memCrashRoots and memPendingBytes bound what a Mem keeps for the sake of Crash when nobody
-	// flushes: what is older counts as durable.
+	// memCrashRoots and memPendingBytes bound the history that a Mem keeps for Crash if it is never
+	// flushed. Older changes count as durable.
 	memCrashRoots   = 512
 	memPendingBytes = 32 << 20
 
@@ -40,9 +40,9 @@ func NewMem() *Mem {
 	return &Mem{crashRoots: []*node{nil}, objects: map[uint64]*memObject{}, synced: map[uint64]*memObject{}}
 }
 
-// Crash makes of the store what a power cut could leave: the metadata of some commit at or after
-// the last FlushMeta, and of the object changes since the last SyncObjects any subset, writes
-// possibly torn.
+// Crash simulates a power failure. It leaves the metadata of some commit at or after the last
+// FlushMeta, and an arbitrary subset of the object changes since the last SyncObjects. Writes may
+// be torn.
 func (m *Mem) Crash(rnd *rand.Rand) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -143,7 +143,7 @@ func (m *Mem) PunchObject(id uint64, off, length int64) error {
 	return m.change(objectOp{kind: objectPunch, id: id, off: off, end: off + length})
 }
 
-// AllocateObject implements Store; memory needs no reserving.
+// AllocateObject implements Store. It is a no-op, since memory need not be reserved.
 func (m *Mem) AllocateObject(id uint64, off, length int64) error { return nil }
 
 // RemoveObject implements Store.
@@ -178,8 +178,7 @@ func (m *Mem) SeekObject(id uint64, off int64, hole bool) (int64, error) {
 	return at, nil
 }
 
-// ListObjects implements Store. The order is that of the ids, so that what the caller does is
-// repeatable.
+// ListObjects implements Store. It lists IDs in ascending order to keep callers deterministic.
 func (m *Mem) ListObjects(fn func(id uint64) bool) error {
 	m.mu.RLock()
 	ids := slices.Sorted(maps.Keys(m.objects))
@@ -192,7 +191,7 @@ func (m *Mem) ListObjects(fn func(id uint64) bool) error {
 	return nil
 }
 
-// ObjectBytes returns how much an object takes, and whether there is one.
+// ObjectBytes returns the space used by an object and whether the object exists.
 func (m *Mem) ObjectBytes(id uint64) (bytes int64, ok bool) {
 	m.mu.RLock()
 	defer m.mu.RUnlock()
@@ -208,8 +207,8 @@ func (m *Mem) ObjectChecksum(ctx context.Context, id uint64, size int64) (uint32
 	return ChecksumObject(ctx, m, id, size)
 }
 
-// FlipObject flips a bit of an object, as a disk does that rots: neither a sync nor a crash undoes
-// it, only a write over it. It reports whether there was data at off.
+// FlipObject flips a bit of an object to simulate bit rot. Only overwriting repairs it; a sync or
+// crash does not. It reports whether there was data at off.
 func (m *Mem) FlipObject(id uint64, off int64, bit uint) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -263,7 +262,7 @@ func (m *Mem) InstallMeta(r io.Reader, last *Batch) error {
 // Space implements Store.
 func (m *Mem) Space() (free, total uint64, err error) { return memTotalBytes / 2, memTotalBytes, nil }
 
-// Close implements Store; what was committed stays, for the next volume that is opened on m.
+// Close implements Store. Committed data remains available to the next volume opened on m.
 func (m *Mem) Close() error { return nil }
 
 type memSnapshot struct{ root *node }

@@ -2,7 +2,7 @@ package store
 
 import "maps"
 
-// Copy returns another store with what this one has durably, as a snapshot of a machine does.
+// Copy returns a new store with the durable contents of m, like a snapshot of a virtual machine.
 func (m *Mem) Copy() *Mem {
 	m.mu.RLock()
 	defer m.mu.RUnlock()
@@ -15,7 +15,7 @@ func (m *Mem) Copy() *Mem {
 	return c
 }
 
-// deepCopy shares no page with o.
+// deepCopy returns a copy that shares no pages with o.
 func (o *memObject) deepCopy() *memObject {
 	c := &memObject{size: o.size, pages: maps.Clone(o.pages)}
 	for i, p := range c.pages {

@@ -1,6 +1,7 @@
 package store
 
-// pageBytes is the granule of a memory object: what was never written takes no page and is a hole.
+// pageBytes is the allocation unit of a memory object. Ranges that were never written have no page
+// and are holes.
 const pageBytes = 4096
 
 // memObject is a sparse byte array. Pages are never changed in place, so that copies share them.
@@ -87,7 +88,7 @@ func (o *memObject) truncate(size int64) {
 	o.size = size
 }
 
-// seek is SeekObject without its error: -1 stands for ErrNoData.
+// seek is like SeekObject, but returns -1 instead of ErrNoData.
 func (o *memObject) seek(off int64, hole bool) int64 {
 	if off >= o.size {
 		return -1
@@ -110,7 +111,7 @@ func (o *memObject) seek(off int64, hole bool) int64 {
 	return best
 }
 
-// objectOp is one change of an object, kept until it counts as durable.
+// objectOp is a change to an object, kept until it counts as durable.
 type objectOp struct {
 	kind     objectOpKind
 	id       uint64

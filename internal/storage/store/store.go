@@ -1,11 +1,11 @@
-// Package store keeps the durable state of one replica of a volume: metadata in an ordered
-// key-value store, file contents ("objects") in one sparse host file each.
+// Package store holds the durable state of one replica of a volume: metadata in an ordered
+// key-value store, and file contents ("objects") in one sparse host file each.
 //
-// Nothing written through a Store is durable before FlushMeta or SyncObjects return: the raft log
-// is the write-ahead log. What a crash leaves is, for the metadata, a prefix of the committed
-// batches that holds at least those before the last FlushMeta; for the objects, any subset of the
-// writes since the last SyncObjects. The volume repeats the object writes that may be missing (see
-// package volume, effects).
+// Nothing written through a Store is durable until FlushMeta or SyncObjects returns; the Raft log
+// is the write-ahead log. After a crash, the metadata reflects a prefix of the committed batches
+// that includes at least all batches before the last FlushMeta. The objects reflect an arbitrary
+// subset of the writes since the last SyncObjects. The volume replays the object writes that may be
+// missing (see effects in package volume).
 package store
 
 import (
@@ -17,19 +17,18 @@ import (
 	"holdfast/internal/storage/vfs"
 )
 
-// ErrNotFound is returned by Get for a key that is not there.
+// ErrNotFound is returned by Get if the key does not exist.
 var ErrNotFound = errors.New("store: key not found")
 
 // ErrNoData is returned by SeekObject when there is no data (or no hole) at or after the offset.
 var ErrNoData = errors.New("store: no data beyond this offset")
 
-// ErrUnreadable is among the errors of a call that could not read what the store was given: a block
-// has another checksum than when it was written, or the disk gives nothing back. Another replica
-// may have it whole.
-var ErrUnreadable = errors.New("the disk gave bad data or none")
+// ErrUnreadable is wrapped by the error of a call that could not read stored data, because of a
+// checksum mismatch or a disk read error. Another replica may have an intact copy.
+var ErrUnreadable = errors.New("the disk returned corrupt data or no data")
 
-// Unreadable is the error of a read that failed. It is ErrUnreadable unless the cause is a lack of
-// descriptors or memory, which is no damage.
+// Unreadable returns the error for a failed read. It wraps ErrUnreadable unless the cause is a
+// shortage of file descriptors or memory, which does not indicate damage.
 func Unreadable(doing string, err error) error {
 	if vfs.Exhausted(err) {
 		return fmt.Errorf("store: %s: %w", doing, err)
@@ -37,12 +36,12 @@ func Unreadable(doing string, err error) error {
 	return fmt.Errorf("store: %s: %w: %w", doing, ErrUnreadable, err)
 }
 
-// Store is the durable state of one replica. Package diskstore has one on disk, NewMem makes one in
+// Store is the durable state of one replica. Package diskstore implements it on disk, and NewMem in
 // memory with the same crash semantics.
 //
-// Get, Scan, Commit and the object calls may run concurrently. Commits are ordered by who calls
-// first; changes of one object must come from one goroutine at a time. An error of Commit or of an
-// object call means that the disk failed: the replica stops.
+// Get, Scan, Commit and the object methods may run concurrently. Commits are applied in call order.
+// Only one goroutine at a time may modify a given object. An error from Commit or an object method
+// means that the disk has failed, and the replica stops.
 type Store interface {
 	// Get returns a copy of the value of key, or ErrNotFound.
 	Get(key []byte) ([]byte, error)
@@ -54,8 +53,8 @@ type Store interface {
 
 	// WriteObject writes data at off, creating the object if need be and growing it as pwrite does.
 	WriteObject(id uint64, off int64, data []byte) error
-	// ReadObject fills buf from off. Bytes in holes, beyond the object's end or of an object that
-	// does not exist read as zero; it returns an error only if the disk failed.
+	// ReadObject fills buf from off. Holes, bytes past the end and nonexistent objects read as
+	// zeros. It returns an error only if the disk failed.
 	ReadObject(id uint64, off int64, buf []byte) error
 	// TruncateObject sets the object's length, as ftruncate does; an object that does not exist is
 	// created only if size > 0.
@@ -69,8 +68,8 @@ type Store interface {
 	// as one) or holds data (!hole); ErrNoData if off is not before the object's end or no data
 	// follows.
 	SeekObject(id uint64, off int64, hole bool) (int64, error)
-	// RemoveObject deletes the object; it costs a rename, the space comes back in the background.
-	// Removing what is not there is no error.
+	// RemoveObject deletes the object. It costs one rename; the space is reclaimed in the
+	// background. Removing a nonexistent object is not an error.
 	RemoveObject(id uint64) error
 	// ListObjects calls fn with the id of every object, in no particular order.
 	ListObjects(fn func(id uint64) bool) error
@@ -82,12 +81,12 @@ type Store interface {
 	// FlushMeta makes durable every batch that was committed before the call.
 	FlushMeta(ctx context.Context) error
 
-	// SnapshotMeta captures the metadata as of now, cheaply; the caller closes it.
+	// SnapshotMeta cheaply captures the current metadata. The caller must close the result.
 	SnapshotMeta() (MetaSnapshot, error)
-	// InstallMeta replaces all metadata by what r holds (the stream that MetaSnapshot.WriteTo
-	// wrote; not a byte beyond it is read), changed by last, and makes that durable. A crash before
-	// it returns leaves either the old metadata or the new, never a mixture. No other call may run
-	// meanwhile, but snapshots taken before stay usable.
+	// InstallMeta durably replaces all metadata with the contents of r, with last applied on top. r
+	// holds a stream written by MetaSnapshot.WriteTo; nothing past its end is read. A crash during
+	// the call leaves either the old or the new metadata, never a mixture. No other call may run
+	// concurrently, but earlier snapshots remain usable.
 	InstallMeta(r io.Reader, last *Batch) error
 
 	// Space returns free and total bytes of the file system that holds the store.
@@ -97,7 +96,7 @@ type Store interface {
 
 // MetaSnapshot is a frozen copy of a store's metadata.
 type MetaSnapshot interface {
-	// Scan is as Store.Scan, on the frozen copy.
+	// Scan is like Store.Scan, but reads the frozen copy.
 	Scan(lo, hi []byte, fn func(key, value []byte) bool) error
 	// WriteTo streams all metadata in a form that InstallMeta of any Store reads.
 	WriteTo(w io.Writer) (int64, error)
@@ -110,7 +109,7 @@ type Batch struct {
 	Ops []Op
 }
 
-// OpKind tells what an Op does.
+// OpKind is the type of an Op.
 type OpKind uint8
 
 // The kinds of Op.
@@ -129,7 +128,7 @@ type Op struct {
 // Set adds or replaces a key. The slices are kept until Commit returns.
 func (b *Batch) Set(key, value []byte) { b.Ops = append(b.Ops, Op{OpSet, key, value}) }
 
-// Delete removes a key; a key that is not there is no error.
+// Delete removes a key. A missing key is not an error.
 func (b *Batch) Delete(key []byte) { b.Ops = append(b.Ops, Op{OpDelete, key, nil}) }
 
 // DeleteRange removes every key in [lo, hi).

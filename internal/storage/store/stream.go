@@ -8,18 +8,19 @@ import (
 	"io"
 )
 
-// The stream of MetaSnapshot.WriteTo: magic; frames of length u32, CRC-32C u32 and that many bytes
-// of pairs (uvarint key length, key, uvarint value length, value); a last frame of length 0 whose
-// CRC field holds the CRC-32C of the number of pairs (u64), then that number.
+// The stream written by MetaSnapshot.WriteTo starts with the magic string. Each frame that follows
+// has a length (u32), a CRC-32C (u32) and that many bytes of pairs (uvarint key length, key,
+// uvarint value length, value). The last frame has length 0 and is followed by the number of pairs
+// (u64); its CRC field holds the CRC-32C of that number.
 const (
 	streamMagic      = "HFMETA1\n"
 	streamFrameBytes = 64 << 10
-	// streamFrameMax bounds what a reader allocates: a frame is flushed once it passes
-	// streamFrameBytes, so one pair may stick out.
+	// streamFrameMax bounds a reader's allocations. A frame is flushed once it exceeds
+	// streamFrameBytes, so it may be larger by one pair.
 	streamFrameMax = 64 << 20
 )
 
-// ErrBadStream is returned by InstallMeta for a stream that is damaged or cut off.
+// ErrBadStream is returned by InstallMeta for a damaged or truncated stream.
 var ErrBadStream = errors.New("store: metadata stream is damaged")
 
 // StreamWriter writes the stream of MetaSnapshot.WriteTo, pair by pair, in the order of the keys.
@@ -28,11 +29,11 @@ type StreamWriter struct {
 	buf   []byte
 	pairs uint64
 	err   error
-	// Written is how many bytes of the stream have been written.
+	// Written is the number of bytes written so far.
 	Written int64
 }
 
-// NewStreamWriter begins a stream.
+// NewStreamWriter starts a stream on w.
 func NewStreamWriter(w io.Writer) *StreamWriter {
 	s := &StreamWriter{w: w}
 	s.write([]byte(streamMagic))
@@ -73,8 +74,7 @@ func (s *StreamWriter) flush() {
 	s.buf = s.buf[:8]
 }
 
-// Close ends the stream, and returns how many bytes it has. It does not close what it was written
-// to.
+// Close finishes the stream and returns its size in bytes. It does not close the underlying writer.
 func (s *StreamWriter) Close() (int64, error) {
 	s.flush()
 	var end [16]byte
@@ -111,7 +111,7 @@ func ReadStream(r io.Reader, fn func(key, value []byte) error) error {
 			return fmt.Errorf("store: read metadata stream: %w", err)
 		}
 		if crc32.Checksum(body, castagnoli) != sum {
-			return fmt.Errorf("%w: checksum of a frame is wrong", ErrBadStream)
+			return fmt.Errorf("%w: frame checksum mismatch", ErrBadStream)
 		}
 		for rest := body; len(rest) > 0; pairs++ {
 			var key, value []byte
@@ -154,7 +154,7 @@ func readStreamEnd(r io.Reader, sum uint32, pairs uint64) error {
 		return fmt.Errorf("store: read metadata stream: %w", err)
 	}
 	if crc32.Checksum(count[:], castagnoli) != sum || binary.BigEndian.Uint64(count[:]) != pairs {
-		return fmt.Errorf("%w: it does not hold the %d pairs it promises", ErrBadStream, binary.BigEndian.Uint64(count[:]))
+		return fmt.Errorf("%w: it does not contain the declared %d pairs", ErrBadStream, binary.BigEndian.Uint64(count[:]))
 	}
 	return nil
 }
@@ -162,7 +162,7 @@ func readStreamEnd(r io.Reader, sum uint32, pairs uint64) error {
 func takeBytes(b []byte) (item, rest []byte, err error) {
 	n, k := binary.Uvarint(b)
 	if k <= 0 || n > uint64(len(b)-k) {
-		return nil, nil, fmt.Errorf("%w: a pair sticks out of its frame", ErrBadStream)
+		return nil, nil, fmt.Errorf("%w: a pair extends past the end of its frame", ErrBadStream)
 	}
 	return b[k : k+int(n) : k+int(n)], b[k+int(n):], nil
 }

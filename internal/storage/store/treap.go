@@ -6,17 +6,18 @@ import (
 	"math/bits"
 )
 
-// node is a node of a persistent treap: an ordered map in which every change makes a new root and
-// leaves all older roots as they were. So a snapshot is a root, a crash goes back to an older root,
-// and a scan needs no lock. Priorities are hashes of the keys: the shape of a tree depends on its
-// keys alone, never on chance.
+// node is a node of a persistent treap, an ordered map in which every change creates a new root and
+// leaves older roots intact. A snapshot is therefore just a root, a crash reverts to an older root,
+// and a scan needs no lock. Priorities are hashes of the keys, so the shape of a tree is determined
+// by its keys.
 type node struct {
 	key, value  []byte
 	pri         uint64
 	left, right *node
 }
 
-// priority spreads FNV-1a, whose high bits are weak for short keys.
+// priority returns the FNV-1a hash of key with extra mixing, because the high bits of FNV-1a are
+// weak for short keys.
 func priority(key []byte) uint64 {
 	h := fnv.New64a()
 	h.Write(key)
@@ -52,7 +53,7 @@ func (n *node) split(key []byte) (less, rest *node) {
 	return less, &m
 }
 
-// merge joins two trees of which every key of a is less than every key of b.
+// merge joins two trees. Every key in a must be less than every key in b.
 func merge(a, b *node) *node {
 	switch {
 	case a == nil:
@@ -144,7 +145,7 @@ func (n *node) scan(lo, hi []byte, fn func(key, value []byte) bool) bool {
 	return true
 }
 
-// apply returns the tree after the changes of b; it copies what it keeps.
+// apply returns the tree with b applied. It copies the keys and values that it stores.
 func (n *node) apply(b *Batch) *node {
 	for _, op := range b.Ops {
 		switch op.Kind {

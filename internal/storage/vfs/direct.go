@@ -9,27 +9,29 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// pageBytes is the unit of direct writes. No usual disk has larger blocks.
+// pageBytes is the unit of direct writes. No common disk has larger blocks.
 const pageBytes = 4096
 
-// ErrNotDirect says that a write has to go through the page cache. Some of it may be written.
-var ErrNotDirect = errors.New("vfs: cannot write past the page cache")
+// ErrNotDirect means that a write must go through the page cache. Part of it may already have been
+// written.
+var ErrNotDirect = errors.New("vfs: direct I/O is not possible")
 
-// Direct writes a file past the page cache (O_DIRECT), and waits for the disk. That saves the
-// kernel finding, clearing and later freeing a page for what nobody is going to read. Others may
-// read the file meanwhile. It is for one goroutine at a time.
+// Direct writes to a file with O_DIRECT, bypassing the page cache, and waits for the disk. This
+// saves the kernel from allocating, clearing and later freeing pages for data that will not be
+// read. The file may be read concurrently, but a Direct is not safe for concurrent use.
 type Direct struct {
 	fd int
-	// last is the page at lastAt, which the last write ended with; -1: none.
+	// last is a copy of the final page of the last write. lastAt is its offset, or -1 if there is
+	// none.
 	last   [pageBytes]byte
 	lastAt int64
 }
 
-// OpenDirect opens a file of OS once more. It returns nil if it cannot, and on file systems but
-// ext4 and XFS, which are known to keep direct writes and the page cache in step.
+// OpenDirect reopens a file from OS for direct I/O. It returns nil on failure, and on file systems
+// other than ext4 and XFS, which are known to keep direct writes coherent with the page cache.
 func OpenDirect(f File) (d *Direct) {
 	if file, ok := f.(*osFile); ok {
-		_ = file.raw.Control(func(fd uintptr) { d = openDirect(int(fd)) }) // fails if it is closed
+		_ = file.raw.Control(func(fd uintptr) { d = openDirect(int(fd)) }) // fails if the file is closed
 	}
 	return d
 }
@@ -46,9 +48,9 @@ func openDirect(fd int) *Direct {
 	return &Direct{fd: direct, lastAt: -1}
 }
 
-// WriteDirect writes whole pages of the file with that descriptor past the page cache, and returns
-// when the disk has taken them. Only a sync of the file makes them durable. For other writes, and
-// where OpenDirect would fail, it returns ErrNotDirect.
+// WriteDirect writes whole pages to fd, bypassing the page cache, and returns when the disk has
+// accepted them. They are durable only after the file is synced. It returns ErrNotDirect for
+// unaligned writes and when OpenDirect would fail.
 func WriteDirect(fd int, data []byte, off int64) error {
 	if off%pageBytes != 0 || len(data)%pageBytes != 0 {
 		return ErrNotDirect
@@ -59,10 +61,10 @@ func WriteDirect(fd int, data []byte, off int64) error {
 	return err
 }
 
-// Close gives the descriptor back. d may be nil.
+// Close closes the descriptor. d may be nil.
 func (d *Direct) Close() {
 	if d != nil {
-		_ = unix.Close(d.fd) // nothing is under way that could still fail
+		_ = unix.Close(d.fd) // no write is in flight that could still fail
 	}
 }
 
@@ -81,9 +83,9 @@ func (d *Direct) WriteZeros(off, length int64) error {
 	return nil
 }
 
-// WriteVSync is File.WriteVSync for a write that ends with a page; for others, and if d is nil, it
-// returns ErrNotDirect. What lies before off in its page is written again, so only d may have
-// changed that page since it was opened.
+// WriteVSync is like File.WriteVSync for a write that ends on a page boundary. It returns
+// ErrNotDirect for other writes and if d is nil. The part of the first page before off is
+// rewritten, so only d may have changed that page since d was opened.
 func (d *Direct) WriteVSync(bufs [][]byte, off int64) (int64, error) {
 	if off%pageBytes+total(bufs) <= largeStage {
 		return d.write(bufs, off, unix.RWF_DSYNC)
@@ -143,7 +145,7 @@ func (d *Direct) readPage(page []byte, at int64) error {
 	if at == d.lastAt {
 		copy(page, d.last[:])
 	} else if n, _ := unix.Pread(d.fd, page, at); n != len(page) {
-		return ErrNotDirect // if the disk is to blame, the other way says so
+		return ErrNotDirect // if the disk is at fault, the buffered write reports it
 	}
 	return nil
 }

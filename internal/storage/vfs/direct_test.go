@@ -16,13 +16,13 @@ func directFile(t *testing.T) (File, *Direct) {
 	t.Cleanup(func() { _ = f.Close() })
 	d := OpenDirect(f)
 	if d == nil {
-		t.Skip("the temporary folder is neither on ext4 nor on XFS")
+		t.Skip("the temporary directory is neither on ext4 nor on XFS")
 	}
 	t.Cleanup(d.Close)
 	return f, d
 }
 
-// TestDirect writes as a log does, and reads through the page cache in between.
+// TestDirect writes like a log, interleaved with reads through the page cache.
 func TestDirect(t *testing.T) {
 	f, d := directFile(t)
 	want := make([]byte, 12<<20)

@@ -13,7 +13,7 @@ func Exhausted(err error) bool {
 	return errors.Is(err, syscall.EMFILE) || errors.Is(err, syscall.ENFILE) || errors.Is(err, syscall.ENOMEM)
 }
 
-// exhaustedPause is the time between two attempts of Await.
+// exhaustedPause is the retry interval of Await.
 const exhaustedPause = 10 * time.Millisecond
 
 // awaiting counts the calls of Await that have failed and not yet succeeded.

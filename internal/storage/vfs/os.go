@@ -12,8 +12,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// OS returns the operating system's file system. Files are created with mode 0600 and folders with
-// 0700: a replica's data is nobody else's business.
+// OS returns the operating system's file system. Files are created with mode 0600 and directories
+// with 0700, because a replica's data is private.
 func OS() FS { return osFS{} }
 
 type osFS struct{}
@@ -68,8 +68,8 @@ func (osFS) Space(dir string) (free, total uint64, err error) {
 	return st.Bavail * uint64(st.Bsize), st.Blocks * uint64(st.Bsize), nil
 }
 
-// osFile goes through os.File for what that offers and through its raw connection for the rest, so
-// that a concurrent Close can never make a call hit another file that got the same descriptor.
+// osFile uses os.File where possible and its raw connection otherwise, so that a concurrent Close
+// can never make a call hit another file that reuses the descriptor.
 type osFile struct {
 	*os.File
 	raw syscall.RawConn
@@ -91,7 +91,7 @@ func openOS(name string, flag int) (File, error) {
 	return &osFile{File: f, raw: raw}, nil
 }
 
-// control runs fn on the descriptor, again while a signal interrupts it.
+// control runs fn on the descriptor, retrying on EINTR.
 func (f *osFile) control(op string, fn func(fd int) error) error {
 	var inner error
 	err := f.raw.Control(func(fd uintptr) {
@@ -116,7 +116,7 @@ func ignoringEINTR(fn func() error) error {
 	}
 }
 
-// MaxVectors is the most buffers that Linux takes in one pwritev (UIO_MAXIOV).
+// MaxVectors is the maximum number of buffers that Linux accepts in one pwritev (UIO_MAXIOV).
 const MaxVectors = 1024
 
 func (f *osFile) WriteVAt(bufs [][]byte, off int64) (int64, error) {
@@ -130,14 +130,14 @@ func (f *osFile) WriteVSync(bufs [][]byte, off int64) (int64, error) {
 	if !errors.Is(err, unix.EOPNOTSUPP) && !errors.Is(err, unix.ENOSYS) {
 		return n, err
 	}
-	// Linux before 4.7, and what runs programs without being Linux.
+	// Linux before 4.7, and Linux emulation layers.
 	if n, err = f.WriteVAt(bufs, off); err == nil {
 		err = f.Sync()
 	}
 	return n, err
 }
 
-// writeFunc is a system call that writes some of bufs, or all.
+// writeFunc is a system call that writes some or all of bufs.
 type writeFunc func(fd int, bufs [][]byte, off int64) (int, error)
 
 func (f *osFile) writeAll(bufs [][]byte, off int64, write writeFunc) (int64, error) {
@@ -154,8 +154,8 @@ func (f *osFile) writeAll(bufs [][]byte, off int64, write writeFunc) (int64, err
 	return written, nil
 }
 
-// writev writes all of bufs, which fit one system call, in more calls only if the kernel stops
-// short.
+// writev writes all of bufs, which must fit in one system call. It makes more calls only after a
+// short write.
 func (f *osFile) writev(bufs [][]byte, off int64, write writeFunc) (int64, error) {
 	var written int64
 	for want := total(bufs); written < want; {
@@ -175,7 +175,7 @@ func (f *osFile) writev(bufs [][]byte, off int64, write writeFunc) (int64, error
 	return written, nil
 }
 
-// skip returns bufs without their first n bytes, leaving the argument alone.
+// skip returns bufs without the first n bytes. It does not modify bufs.
 func skip(bufs [][]byte, n int64) [][]byte {
 	if n == 0 {
 		return bufs
@@ -207,8 +207,7 @@ func (f *osFile) Preallocate(off, length int64, keepSize bool) error {
 	return f.Truncate(off + length)
 }
 
-// ignoreUnsupported lets a file system get away without fallocate: reserving space is a service,
-// not a promise.
+// ignoreUnsupported tolerates file systems without fallocate, since reserving space is best effort.
 func ignoreUnsupported(err error) error {
 	if errors.Is(err, unix.EOPNOTSUPP) {
 		return nil
@@ -226,7 +225,7 @@ func (f *osFile) PunchHole(off, length int64) error {
 	return f.zero(off, length)
 }
 
-// zero writes zeros over what lies before the end of the file.
+// zero overwrites the range with zeros, up to the end of the file.
 func (f *osFile) zero(off, length int64) error {
 	size, err := f.Size()
 	if err != nil {
@@ -246,7 +245,7 @@ func (f *osFile) zero(off, length int64) error {
 func (f *osFile) SeekData(off int64) (int64, error) { return f.seek(off, unix.SEEK_DATA) }
 func (f *osFile) SeekHole(off int64) (int64, error) { return f.seek(off, unix.SEEK_HOLE) }
 
-// seek moves the descriptor's file position, which nobody uses.
+// seek moves the descriptor's file position, which is otherwise unused.
 func (f *osFile) seek(off int64, whence int) (int64, error) {
 	var at int64
 	err := f.control("lseek", func(fd int) (err error) {

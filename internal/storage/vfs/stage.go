@@ -8,13 +8,14 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// stage is memory that a disk can take data from, as it begins with a page. It is not the garbage
-// collector's, and bytes is valid only as long as the stage is referred to.
+// stage is a page-aligned staging buffer for direct I/O. It is outside the Go heap, and bytes is
+// valid only while the stage is reachable.
 type stage struct{ bytes []byte }
 
 const (
 	smallStage = 64 << 10
-	// largeStage is one huge page, where the kernel has one: the disk gets one piece, not 512.
+	// largeStage is one huge page, if the kernel provides one, so the disk receives one segment
+	// instead of 512.
 	largeStage = 2 << 20
 )
 
@@ -25,7 +26,7 @@ var (
 	zeroStage = sync.OnceValue(func() *stage { return newStage(largeStage) })
 )
 
-// newStage returns one full of zeros, or nil if there is no memory.
+// newStage returns a zeroed stage, or nil if there is no memory.
 func newStage(size int) *stage {
 	mapped, err := unix.Mmap(-1, 0, 2*size, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_PRIVATE|unix.MAP_ANON)
 	if err != nil {
@@ -34,7 +35,7 @@ func newStage(size int) *stage {
 	skip := -uintptr(unsafe.Pointer(&mapped[0])) % uintptr(size)
 	s := &stage{mapped[skip:][:size:size]}
 	if size == largeStage {
-		_ = unix.Madvise(s.bytes, unix.MADV_HUGEPAGE) // it works without
+		_ = unix.Madvise(s.bytes, unix.MADV_HUGEPAGE) // optional
 	}
 	runtime.AddCleanup(s, func(b []byte) { _ = unix.Munmap(b) }, mapped)
 	return s

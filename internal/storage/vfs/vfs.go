@@ -1,12 +1,11 @@
-// Package vfs is the only door through which Holdfast's storage touches files: a small set of
-// operations with two implementations, the operating system's file system (OS) and a disk in memory
-// (package simdisk) that loses what a power cut may lose and fails on demand, from a seed.
+// Package vfs is the only interface through which Holdfast's storage accesses files. It is a small
+// set of operations with two implementations: the operating system's file system (OS), and a seeded
+// in-memory disk (package simdisk) that simulates data loss on power failure and injects faults.
 //
-// What is durable when. File.Sync makes the content and the length of a file durable, but not its
-// name: a name that was created, renamed or removed is durable once SyncDir of its folder has
-// returned. Names in one folder become durable in the order in which they were changed. These are
-// the promises of POSIX as Linux file systems keep them; code that relies on more works on a good
-// day only.
+// File.Sync makes a file's content and length durable, but not its name. A created, renamed or
+// removed name is durable once SyncDir on its directory has returned. Names in one directory become
+// durable in the order in which they were changed. These are the POSIX guarantees as Linux file
+// systems implement them; code must not rely on more.
 package vfs
 
 import (
@@ -18,8 +17,8 @@ import (
 	"syscall"
 )
 
-// ErrNoData is returned by SeekData and SeekHole when there is nothing of the kind at or after the
-// offset.
+// ErrNoData is returned by SeekData and SeekHole when there is no data or hole, respectively, at or
+// after the offset.
 var ErrNoData = errors.New("vfs: no data beyond this offset")
 
 // FS is a file system. Names are slash-separated paths. Errors satisfy errors.Is with the values of
@@ -27,58 +26,57 @@ var ErrNoData = errors.New("vfs: no data beyond this offset")
 type FS interface {
 	// Open opens an existing file for reading and writing.
 	Open(name string) (File, error)
-	// Create creates a file, or empties the one that is there, and opens it for reading and
-	// writing.
+	// Create creates or truncates a file and opens it for reading and writing.
 	Create(name string) (File, error)
-	// OpenOrCreate opens a file for reading and writing and creates it if it is not there.
+	// OpenOrCreate opens a file for reading and writing, creating it if necessary.
 	OpenOrCreate(name string) (File, error)
-	// Rename gives a file another name, replacing a file that has it already.
+	// Rename renames a file, replacing any existing file with the new name.
 	Rename(oldName, newName string) error
-	// Remove removes a file or an empty folder.
+	// Remove removes a file or an empty directory.
 	Remove(name string) error
-	// MkdirAll creates a folder and the folders above it; those that are there are left alone.
+	// MkdirAll creates a directory and any missing parents.
 	MkdirAll(dir string) error
-	// List returns the names in a folder, sorted.
+	// List returns the sorted names in a directory.
 	List(dir string) ([]string, error)
-	// Stat describes a file or folder.
+	// Stat describes a file or directory.
 	Stat(name string) (Info, error)
-	// SyncDir makes the names in a folder durable.
+	// SyncDir makes the names in a directory durable.
 	SyncDir(dir string) error
 	// Space returns the free (to unprivileged users) and total bytes of the file system that holds
 	// dir.
 	Space(dir string) (free, total uint64, err error)
 }
 
-// Info is what Stat tells.
+// Info is the result of Stat.
 type Info struct {
 	Dir       bool
 	Size      int64 // length in bytes
-	Allocated int64 // bytes of disk space taken
+	Allocated int64 // bytes of disk space used
 }
 
 // File is an open file. All methods may be called concurrently.
 type File interface {
-	// ReadAt is io.ReaderAt's.
+	// ReadAt behaves as documented by io.ReaderAt.
 	io.ReaderAt
-	// WriteAt is io.WriterAt's; writing beyond the end extends the file.
+	// WriteAt behaves as documented by io.WriterAt. Writing beyond the end extends the file.
 	io.WriterAt
-	// WriteVAt writes bufs one after the other from off, with as few system calls as possible. It
-	// leaves bufs as they are. A count below their total comes with an error.
+	// WriteVAt writes bufs consecutively starting at off, with as few system calls as possible. It
+	// does not modify bufs. A short count is always accompanied by an error.
 	WriteVAt(bufs [][]byte, off int64) (int64, error)
-	// WriteVSync is WriteVAt, and makes durable what it writes and the length, in the same system
-	// call where it can. What other calls wrote is left to Sync. An error means what one of Sync
-	// does.
+	// WriteVSync is like WriteVAt, but also makes the written data and the length durable, in the
+	// same system call if possible. Data written by other calls still needs Sync. An error has the
+	// same implications as an error from Sync.
 	WriteVSync(bufs [][]byte, off int64) (int64, error)
 	// Sync makes content and length durable (fdatasync). After an error nothing is known about what
 	// was written since the last success, and a second call that succeeds proves nothing.
 	Sync() error
 	// Truncate sets the length.
 	Truncate(size int64) error
-	// Preallocate reserves disk space for [off, off+length), where the file system can, without
-	// changing content. It extends the length to off+length unless keepSize.
+	// Preallocate reserves disk space for [off, off+length), if the file system supports it,
+	// without changing content. It extends the length to off+length unless keepSize is set.
 	Preallocate(off, length int64, keepSize bool) error
-	// PunchHole makes [off, off+length) read as zeros and gives the space back where the file
-	// system can. The length stays.
+	// PunchHole makes [off, off+length) read as zeros and frees the space if the file system
+	// supports it. The length is unchanged.
 	PunchHole(off, length int64) error
 	// SeekData returns the first offset >= off that may hold data, or ErrNoData if only a hole
 	// follows.
@@ -110,8 +108,8 @@ func ReadFile(fsys FS, name string) ([]byte, error) {
 	return b, nil
 }
 
-// WriteFile replaces the content of name atomically and durably: whatever happens, the file holds
-// its old content or data. It uses name+".tmp" on the way.
+// WriteFile replaces the content of name atomically and durably, so the file always holds either
+// its old content or data. It uses name+".tmp" as a temporary file.
 func WriteFile(fsys FS, name string, data []byte) error {
 	tmp := name + ".tmp"
 	if err := writeNew(fsys, tmp, data); err != nil {
@@ -137,9 +135,9 @@ func writeNew(fsys FS, name string, data []byte) error {
 	return f.Close()
 }
 
-// MkdirDurable creates a folder and those above it as MkdirAll does, and makes their names durable,
-// all the way up: folders that are there may have been made by a process that died before it
-// synced, or by one that never did.
+// MkdirDurable is like MkdirAll, but also makes the names of the directory and all its ancestors
+// durable. Existing directories may have been created by a process that died before syncing or
+// never synced.
 func MkdirDurable(fsys FS, dir string) error {
 	if err := fsys.MkdirAll(dir); err != nil {
 		return err
@@ -149,8 +147,8 @@ func MkdirDurable(fsys FS, dir string) error {
 		parents = append(parents, path.Dir(d))
 	}
 	for i := len(parents) - 1; i >= 0; i-- {
-		// A folder that we may not even read has not got its names from us. Nor has one further
-		// up that cannot be synced, as on the way through /proc/self/fd.
+		// We cannot have created names in a directory that we may not read, or in a higher ancestor
+		// that cannot be synced, as on a path through /proc/self/fd.
 		err := fsys.SyncDir(parents[i])
 		if err != nil && !errors.Is(err, fs.ErrPermission) && (i == 0 || !errors.Is(err, syscall.EINVAL)) {
 			return err
@@ -159,7 +157,7 @@ func MkdirDurable(fsys FS, dir string) error {
 	return nil
 }
 
-// total returns the length of bufs together.
+// total returns the combined length of bufs.
 func total(bufs [][]byte) int64 {
 	var n int64
 	for _, b := range bufs {

@@ -10,50 +10,50 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 )
 
-// Batch is what one Append makes durable: as many raft Readys as had queued up, one after the
-// other.
+// Batch is the input of one Append. It combines all queued Raft Readys, in order.
 type Batch struct {
-	// Entries are appended. Where an index is not beyond the one before, in the log or in Entries,
-	// it and what follows are replaced. The Log keeps the Data slices: the caller must not change
-	// them any more.
+	// Entries are appended. An entry whose index is not greater than its predecessor's, in the log
+	// or in Entries, replaces the existing entries from that index on. The Log retains the Data
+	// slices, so the caller must not modify them.
 	Entries []raftpb.Entry
-	// Sums are stored as they are. An entry with a wrong one counts as damaged when it is read.
+	// Sums are stored without verification. An entry with a wrong checksum is reported as damaged
+	// when it is read.
 	Sums Sums
-	// HardState is the new hard state; the zero value leaves it as it is. Commit never goes back.
+	// HardState is the new hard state; the zero value leaves it unchanged. Commit never decreases.
 	HardState raftpb.HardState
 	// NoSync allows the write to be lost in a crash if it changes nothing but Commit. It is ignored
 	// if it changes more.
 	NoSync bool
-	// Cached says that the entries are likely to be read, and so belong into the page cache.
+	// Cached indicates that the entries are likely to be read and belong in the page cache.
 	Cached bool
 }
 
-// frame is what is to be written as one.
+// frame is the content of one frame to be written.
 type frame struct {
 	entries []raftpb.Entry
 	sums    Sums
 	hard    raftpb.HardState
 	trunc   point
 	flags   uint32
-	// freeing: the frame lets segments go.
+	// freeing is set if the frame releases segments.
 	freeing bool
 }
 
-// placed is where the entries of a frame went.
+// placed records where the entries of a frame were written.
 type placed struct {
 	seg   *segment
 	first uint64
 	count int
 }
 
-// zeros fills the rest of a frame and of its last page, and new segments.
+// zeros pads frames and their last pages, and fills new segments.
 var zeros [fillBytes]byte
 
 // Append writes b and makes it durable in one system call. When it returns nil, b is durable (but
-// see Batch.NoSync). A batch that makes no sense is refused and changes nothing. Where the disk has
-// no room the same batch can be appended later; any other error is the end of the Log.
+// see Batch.NoSync). An invalid batch is rejected and changes nothing. If the disk is full, the
+// same batch can be appended later. Any other error makes the Log unusable.
 //
-// An empty batch makes durable what earlier batches left unsynced.
+// An empty batch syncs any data that earlier batches left unsynced.
 func (l *Log) Append(b Batch) error {
 	l.writeMu.Lock()
 	defer l.writeMu.Unlock()
@@ -91,9 +91,9 @@ func (l *Log) Append(b Batch) error {
 	return nil
 }
 
-// appendFrames writes f, in parts if it is larger than a segment, makes it durable if needSync, and
-// shows it to readers. Parts but the last keep the old commit index, so that no frame ever claims
-// to have committed what is not there yet.
+// appendFrames writes f, in parts if it is larger than a segment, makes it durable if needSync is
+// set, and publishes it to readers. All parts but the last keep the old commit index, so that no
+// frame claims to commit entries that have not been written.
 func (l *Log) appendFrames(f frame, old raftpb.HardState, needSync bool) error {
 	// In the usual case of one part, neither list needs an allocation.
 	var onePart [1][]raftpb.Entry
@@ -103,7 +103,7 @@ func (l *Log) appendFrames(f frame, old raftpb.HardState, needSync bool) error {
 		return err
 	}
 	if len(parts) > 1 {
-		release, err := l.setAside(len(parts))
+		release, err := l.reserveSpares(len(parts))
 		if err != nil {
 			return err
 		}
@@ -120,7 +120,8 @@ func (l *Log) appendFrames(f frame, old raftpb.HardState, needSync bool) error {
 		p, err := l.write(part, needSync && i == len(parts)-1)
 		if err != nil {
 			if i > 0 && l.Err() == nil {
-				// What is in the file must be in the index, too. To append f again replaces it.
+				// Entries that are in the file must also be in the index. Appending f again
+				// replaces them.
 				part.entries, part.hard.Commit = f.entries[:len(l.locs)], old.Commit
 				l.publish(part, where)
 			}
@@ -130,12 +131,12 @@ func (l *Log) appendFrames(f frame, old raftpb.HardState, needSync bool) error {
 	}
 	l.publish(f, where)
 	if m := l.opts.Memory; m != nil && len(f.entries) > 0 {
-		m.note(l)
+		m.account(l)
 	}
 	return nil
 }
 
-// publish updates what readers see.
+// publish updates the state visible to readers.
 func (l *Log) publish(f frame, where []placed) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -160,7 +161,7 @@ func (l *Log) publish(f frame, where []placed) {
 	}
 }
 
-// consecutive returns entries without those that later ones replace.
+// consecutive returns entries, omitting any that later entries replace.
 func consecutive(entries []raftpb.Entry) ([]raftpb.Entry, error) {
 	for i := 1; i < len(entries); i++ {
 		if entries[i].Index != entries[i-1].Index+1 {
@@ -185,8 +186,8 @@ func merge(entries []raftpb.Entry) ([]raftpb.Entry, error) {
 	return out, nil
 }
 
-// checkEntries refuses entries that raft can never mean to append: they would leave a gap or
-// replace what is committed.
+// checkEntries rejects entries that Raft would never append, because they would leave a gap or
+// replace committed entries.
 func checkEntries(entries []raftpb.Entry, hard raftpb.HardState, trunc point, last uint64) error {
 	first := entries[0].Index
 	switch {
@@ -195,12 +196,13 @@ func checkEntries(entries []raftpb.Entry, hard raftpb.HardState, trunc point, la
 	case first <= trunc.index:
 		return fmt.Errorf("wal: entry %d was removed by a truncation at %d: %w", first, trunc.index, ErrCompacted)
 	case first <= hard.Commit:
-		return fmt.Errorf("wal: entry %d would replace a committed one: the commit index is %d", first, hard.Commit)
+		return fmt.Errorf("wal: entry %d would replace a committed entry: the commit index is %d", first, hard.Commit)
 	}
 	return nil
 }
 
-// nextHardState returns the hard state after next, refusing to take a promise back.
+// nextHardState returns the hard state after applying next. It rejects a lower term or a changed
+// vote.
 func nextHardState(old, next raftpb.HardState) (raftpb.HardState, error) {
 	if next == (raftpb.HardState{}) {
 		return old, nil
@@ -215,9 +217,10 @@ func nextHardState(old, next raftpb.HardState) (raftpb.HardState, error) {
 	return next, nil
 }
 
-// split appends to parts the pieces of entries that fit a frame each; nearly always that is one.
+// split divides entries into pieces that each fit in a frame and appends them to parts. There is
+// nearly always just one piece.
 func (l *Log) split(parts [][]raftpb.Entry, entries []raftpb.Entry) ([][]raftpb.Entry, error) {
-	room := roomInNew(l.opts.newBytes(l.active.seq + 1))
+	room := maxFrameBytes(l.opts.newBytes(l.active.seq + 1))
 	if frameBytes(entries) <= room {
 		return append(parts, entries), nil
 	}
@@ -237,16 +240,16 @@ func (l *Log) split(parts [][]raftpb.Entry, entries []raftpb.Entry) ([][]raftpb.
 	return append(parts, entries[start:]), nil
 }
 
-// lastBytes are kept at the end of a segment, for the frame that Close writes and for one that lets
-// segments go: on a full disk there is no other segment to write it to.
+// lastBytes is reserved at the end of a segment for the frame that Close writes and for a frame
+// that releases segments. On a full disk there is no other segment for them.
 const lastBytes = 2 * frameHeaderBytes
 
-// roomInNew returns the length of the longest frame in a new segment of size bytes.
-func roomInNew(size int64) int64 { return size - segmentHeaderBytes - lastBytes }
+// maxFrameBytes returns the length of the longest frame that fits in a new segment of size bytes.
+func maxFrameBytes(size int64) int64 { return size - segmentHeaderBytes - lastBytes }
 
-// write writes f at the end of the log, and makes all of that durable if it shall. It appends to
-// l.locs where the entries are. If the disk has no room the Log is as it was; any other error ends
-// it. writeMu is held.
+// write writes f at the end of the log and, if durable is set, makes the whole log durable. It
+// appends the entries' locations to l.locs. If the disk is full, the Log is unchanged; any other
+// error makes it unusable. writeMu must be held.
 func (l *Log) write(f frame, durable bool) (placed, error) {
 	length := frameBytes(f.entries)
 	reserve := int64(lastBytes)
@@ -271,15 +274,15 @@ func (l *Log) write(f frame, durable bool) (placed, error) {
 	}
 	l.gather = append(l.gather, zeros[:align+padding])
 	start := l.opts.Now()
-	atOnce := durable && l.synced == l.end // nothing else waits to become durable
-	n, err := l.put(atOnce)
+	syncWithWrite := durable && l.synced == l.end // no earlier data is waiting for a sync
+	n, err := l.put(syncWithWrite)
 	clear(l.gather)
 	l.gather = l.gather[:0]
 	if err != nil {
 		err = fmt.Errorf("write %d bytes at %d of %s: %w", length, l.end, l.active.name, err)
 		if isFull(err) {
-			// A file system that never writes in place (btrfs, ZFS) needs room for this, too.
-			// Nothing that was durable is lost: the next frame is written over all of it.
+			// A copy-on-write file system (btrfs, ZFS) needs space even for an overwrite. No
+			// durable data is lost, and the next frame overwrites this one.
 			l.locs = l.locs[:len(l.locs)-p.count]
 			l.refused = true
 			return placed{}, err
@@ -293,16 +296,16 @@ func (l *Log) write(f frame, durable bool) (placed, error) {
 	l.mu.Lock()
 	l.stats.AppendedBytes += uint64(n)
 	l.mu.Unlock()
-	if atOnce {
-		l.noteSync(start)
+	if syncWithWrite {
+		l.recordSync(start)
 	} else if durable {
 		return p, l.sync()
 	}
 	return p, nil
 }
 
-// put writes l.gather at the end of the log: past the page cache, unless somebody lags so far that
-// he is going to read it. writeMu is held.
+// put writes l.gather at the end of the log. It bypasses the page cache unless a follower lags far
+// enough to need the data from disk. writeMu must be held.
 func (l *Log) put(durable bool) (int64, error) {
 	if durable && !l.cached && l.wanted.Load() <= 0 && !l.active.cached {
 		if l.direct == nil {
@@ -314,7 +317,7 @@ func (l *Log) put(durable bool) (int64, error) {
 		}
 		l.active.cached = true
 	}
-	l.closeDirect() // it would not know what is written now
+	l.closeDirect() // its copy of the last page would miss this write
 	if durable {
 		return l.active.file.WriteVSync(l.gather, l.end)
 	}
@@ -326,8 +329,8 @@ func (l *Log) closeDirect() {
 	l.direct = nil
 }
 
-// encode puts the header and the descriptors of f into l.header, that into l.gather, and where the
-// entries will be into l.locs.
+// encode writes the header and descriptors of f to l.header, appends l.header to l.gather, and
+// appends the entries' locations to l.locs.
 func (l *Log) encode(f frame, length int64) {
 	h := frameHeader{
 		salt:    l.active.salt,
@@ -374,13 +377,13 @@ func (l *Log) sync() error {
 	if err := l.active.file.Sync(); err != nil {
 		return l.fail(fmt.Errorf("sync %s: %w", l.active.name, err))
 	}
-	l.noteSync(start)
+	l.recordSync(start)
 	return nil
 }
 
-// noteSync notes that all of the active segment is durable, by a call that began at start. writeMu
-// is held.
-func (l *Log) noteSync(start time.Time) {
+// recordSync records that a call started at start has made the active segment fully durable.
+// writeMu must be held.
+func (l *Log) recordSync(start time.Time) {
 	took := l.opts.Now().Sub(start)
 	l.synced = l.end
 	l.mu.Lock()

@@ -13,9 +13,9 @@ import (
 
 var benchDir = flag.String("bench.dir", "/var/tmp", "where BenchmarkAppend writes; not a tmpfs")
 
-// BenchmarkAppend measures one Append with a sync on the disk under -bench.dir. "new" writes to
-// segments that are allocated but never written, "recycled" to those that were, as a log does in
-// the long run.
+// BenchmarkAppend measures one synced Append on the disk given by -bench.dir. "new" writes to
+// segments that are allocated but never written. "recycled" writes to previously written segments,
+// as a log does in steady state.
 func BenchmarkAppend(b *testing.B) {
 	for _, mode := range []string{"new", "recycled"} {
 		for _, size := range []struct{ count, bytes int }{{1, 4 << 10}, {16, 4 << 10}, {1, 1 << 20}} {
@@ -63,7 +63,7 @@ func benchAppend(b *testing.B, recycled bool, count, size int) {
 		}
 	}
 	if recycled {
-		// Once through four segments, so that every one that comes has been written before.
+		// Fill four segments first, so that all later segments are recycled.
 		mib := make([]raftpb.Entry, (1<<20)/size)
 		for range 260 {
 			appendBatch(mib)

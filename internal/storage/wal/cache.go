@@ -6,20 +6,20 @@ import (
 	"holdfast/internal/base/buffers"
 )
 
-// cache holds the newest entries of the log, up to a limit of bytes. It shares their data with
-// whoever appended them.
+// cache holds the newest entries of the log, up to a byte limit. It shares their data with the
+// caller that appended them.
 type cache struct {
 	limit   int64
 	bytes   int64
 	entries []raftpb.Entry // consecutive; the last one is the last of the log
 }
 
-// entryOverhead is what an entry costs in memory and on disk besides its data, about.
+// entryOverhead is the approximate cost of an entry in memory and on disk, excluding its data.
 const entryOverhead = 48
 
 func cost(e *raftpb.Entry) int64 { return int64(len(e.Data)) + entryOverhead }
 
-// add appends an entry, dropping old ones to make room.
+// add appends an entry, evicting old entries as needed.
 func (c *cache) add(e raftpb.Entry) {
 	if c.limit < 0 {
 		return
@@ -29,7 +29,7 @@ func (c *cache) add(e raftpb.Entry) {
 	c.shrink(c.limit)
 }
 
-// shrink drops the oldest entries until at most so many bytes are left.
+// shrink drops the oldest entries until the cache is within the given number of bytes.
 func (c *cache) shrink(most int64) {
 	for len(c.entries) > 0 && c.bytes > most {
 		c.dropFirst()
@@ -38,11 +38,11 @@ func (c *cache) shrink(most int64) {
 
 func (c *cache) dropFirst() {
 	c.bytes -= cost(&c.entries[0])
-	c.entries[0] = raftpb.Entry{} // the array lives on until append moves to another one
+	c.entries[0] = raftpb.Entry{} // the backing array stays live until append reallocates
 	c.entries = c.entries[1:]
 }
 
-// cut forgets the entries from index on.
+// cut drops the entries from index on.
 func (c *cache) cut(index uint64) {
 	for n := len(c.entries); n > 0 && c.entries[n-1].Index >= index; n-- {
 		c.bytes -= cost(&c.entries[n-1])
@@ -58,7 +58,7 @@ func (c *cache) forget(index uint64) {
 	}
 }
 
-// from returns the cached entries from the first cached one >= index on.
+// from returns the cached entries with indexes >= index.
 func (c *cache) from(index uint64) []raftpb.Entry {
 	if len(c.entries) == 0 {
 		return nil
@@ -72,9 +72,9 @@ func (c *cache) from(index uint64) []raftpb.Entry {
 
 func isReleasable(e *raftpb.Entry) bool { return len(e.Data) >= buffers.MinBytes }
 
-// Release hands the data of the large entries in (after, upTo] that are in memory to reuse, which
-// must not use the Log. From then on they, and all before them, are read from the disk. It is for
-// who calls Outline to know that nobody has that data any more.
+// Release passes the data of the large cached entries in (after, upTo] to reuse, which must not
+// call the Log. From then on, those entries and all earlier entries are read from disk. Callers of
+// Outline must ensure that the data is no longer referenced.
 func (l *Log) Release(after, upTo uint64, reuse func(data []byte)) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -17,7 +17,7 @@ var crashRuns = flag.Int("crash.runs", 200, "runs of TestCrashes, each with many
 
 // model is what the log should hold.
 type model struct {
-	entries map[uint64]raftpb.Entry // those before first too, until they are known to be gone
+	entries map[uint64]raftpb.Entry // includes entries before first until they are known to be gone
 	first   uint64
 	last    uint64
 	hard    raftpb.HardState
@@ -43,7 +43,7 @@ func (m *model) append(entries []raftpb.Entry) {
 }
 
 func (m *model) reset(index, term uint64) {
-	m.entries = map[uint64]raftpb.Entry{index: {Index: index, Term: term}} // only its term is ever asked for
+	m.entries = map[uint64]raftpb.Entry{index: {Index: index, Term: term}} // only its term is ever read
 	m.first, m.last, m.trunc = index+1, index, term
 	m.hard.Commit = index
 	if m.hard.Term < term {
@@ -51,8 +51,8 @@ func (m *model) reset(index, term uint64) {
 	}
 }
 
-// matches says how l differs from m. The beginning of l may be earlier, down to entries that were
-// there.
+// matches returns an error if l differs from m. l may start earlier, as long as those entries once
+// existed.
 func (m *model) matches(l *Log) error {
 	if l.LastIndex() != m.last {
 		return fmt.Errorf("last entry %d, want %d", l.LastIndex(), m.last)
@@ -87,8 +87,8 @@ func (m *model) matches(l *Log) error {
 	return nil
 }
 
-// crashRun drives a log from a seed. possible are the states that a crash now may leave: the newest
-// durable one, then one for every unsynced or unfinished change since.
+// crashRun drives a log from a seed. possible holds the states that a crash may leave: the newest
+// durable state, followed by one for each unsynced or unfinished change.
 type crashRun struct {
 	t        *testing.T
 	rand     *rand.Rand
@@ -101,7 +101,7 @@ type crashRun struct {
 	crashes  int
 }
 
-// durable notes that nothing older than now can come back.
+// durable records that a crash can no longer restore an older state.
 func (r *crashRun) durable() { r.possible = []*model{r.now.clone()} }
 
 func (r *crashRun) step() error {
@@ -135,7 +135,7 @@ func (r *crashRun) append() error {
 	count := 1 + r.rand.IntN(4)
 	sizes := 3000
 	if r.rand.IntN(8) == 0 {
-		count += 10 // more than fits a segment
+		count += 10 // more than fits in a segment
 	}
 	if r.rand.IntN(2) == 0 {
 		sizes = 30
@@ -153,8 +153,8 @@ func (r *crashRun) append() error {
 		hard.Term, hard.Vote = r.term, r.rand.Uint64N(3)
 	}
 	base := r.now.clone()
-	// A batch in parts may leave a prefix of its entries; and whatever else changes is in every
-	// part but the commit index.
+	// A batch written in parts may leave a prefix of its entries. Every part carries all other
+	// changes except the commit index.
 	for i := range entries {
 		m := base.clone()
 		m.append(entries[:i+1])
@@ -185,7 +185,7 @@ func (r *crashRun) truncate() error {
 	index := r.now.first + uint64(r.rand.Int64N(int64(r.now.hard.Commit-r.now.first+1)))
 	r.now.trunc = r.now.entries[index].Term
 	r.now.first = index + 1
-	for _, m := range r.possible { // where the log begins is checked against the newest
+	for _, m := range r.possible { // the start of the log is checked against the newest state
 		m.first, m.trunc = r.now.first, r.now.trunc
 	}
 	return r.log.TruncatePrefix(index)
@@ -206,7 +206,7 @@ func (r *crashRun) reset() error {
 	return nil
 }
 
-// open opens the log, with crashes on the way, until it is open, and checks what it holds.
+// open opens the log, retrying through injected crashes, and checks its contents.
 func (r *crashRun) open() error {
 	for {
 		if r.rand.IntN(3) == 0 {
@@ -229,7 +229,7 @@ func (r *crashRun) open() error {
 	for _, m := range r.possible {
 		err := m.matches(r.log)
 		if err == nil {
-			// Open has made durable what it found.
+			// Open has made the recovered state durable.
 			r.now = m.clone()
 			for i := range r.now.entries {
 				if i < r.log.FirstIndex()-1 {
@@ -265,8 +265,8 @@ func (r *crashRun) run(crashes int) error {
 	return nil
 }
 
-// TestCrashes appends, commits, truncates and resets at random, cuts the power at random and checks
-// that the log is what it had promised to be.
+// TestCrashes appends, commits, truncates, resets and cuts the power at random, and checks that the
+// log keeps its guarantees.
 func TestCrashes(t *testing.T) {
 	for seed := range uint64(*crashRuns) {
 		fsys := simdisk.New(seed)

@@ -13,7 +13,7 @@ import (
 	"holdfast/internal/storage/vfs/simdisk"
 )
 
-// damageLog builds a log of some segments with frames of many kinds; always the same one.
+// damageLog deterministically builds a log of several segments with many kinds of frames.
 func damageLog(t *testing.T, closed bool) (*simdisk.Disk, Options, *model) {
 	t.Helper()
 	fsys := simdisk.New(1)
@@ -39,7 +39,7 @@ func damageLog(t *testing.T, closed bool) (*simdisk.Disk, Options, *model) {
 	return fsys, opts, m
 }
 
-// usedBytes returns where the frames of a segment end, and the last one.
+// usedBytes returns the end of a segment's frames, and the last frame.
 func usedBytes(t *testing.T, fsys vfs.FS, name string) (end int64, last frameHeader) {
 	t.Helper()
 	f, err := fsys.Open(name)
@@ -75,9 +75,9 @@ func segmentFiles(t *testing.T, fsys vfs.FS) []string {
 	return out
 }
 
-// TestFlippedBits flips a bit of nearly every byte that was synced: either the log says that it is
-// damaged, or nothing that it holds is different. Only what the last sync made durable may be taken
-// for torn, if the log was not closed.
+// TestFlippedBits flips a bit in nearly every synced byte. The log must either report damage or
+// have unchanged contents. Only data from the last sync may be treated as torn, and only if the log
+// was not closed.
 func TestFlippedBits(t *testing.T) {
 	for _, closed := range []bool{true, false} {
 		t.Run(fmt.Sprintf("closed=%v", closed), func(t *testing.T) {
@@ -115,7 +115,7 @@ func TestFlippedBits(t *testing.T) {
 					must(t, fsys.FlipBit(name, off, bit))
 				}
 			}
-			// Harmless are paddings and, if closed, the frame that Close wrote.
+			// Flips are harmless in padding and, if closed, in the frame that Close wrote.
 			if found < 50*harmless {
 				t.Errorf("found %d, harmless %d", found, harmless)
 			}
@@ -145,11 +145,11 @@ func TestFlippedBitIsFoundOnRead(t *testing.T) {
 	}
 }
 
-func TestDamagedFolder(t *testing.T) {
+func TestDamagedDir(t *testing.T) {
 	tests := []struct {
 		name   string
 		damage func(t *testing.T, fsys vfs.FS, files []string) error
-		want   string // in the error; "": the log is as it was
+		want   string // substring of the error; "" means the log is unchanged
 	}{
 		{"oldest segment missing", func(t *testing.T, fsys vfs.FS, files []string) error { return fsys.Remove(files[0]) }, "the log begins with entry"},
 		{"middle segment missing", func(t *testing.T, fsys vfs.FS, files []string) error { return fsys.Remove(files[1]) }, "is missing"},
@@ -213,9 +213,9 @@ func create(fsys vfs.FS, name string, size int64) error {
 	return resize(fsys, path.Join(testDir, name), size)
 }
 
-// TestTornFrameIsNotBroughtBack cuts an unsynced frame that has a whole one behind it, and writes
-// one of the same length in its place: the frame behind must stay gone. The torn one ends with a
-// page, or the zeros behind the new one would be enough.
+// TestTornFrameIsNotBroughtBack tears an unsynced frame that is followed by an intact frame, and
+// writes a frame of the same length in its place. The following frame must stay gone. The torn
+// frame ends on a page boundary; otherwise the new frame's padding would erase its successor.
 func TestTornFrameIsNotBroughtBack(t *testing.T) {
 	fsys := simdisk.New(1)
 	opts := testOptions(newRand(1))

@@ -1,91 +1,91 @@
-// Package wal is the raft log of one replica on disk: entries and hard state, in segments of fixed
-// size that are written once from front to back and then used again.
+// Package wal stores the Raft log of one replica on disk. Entries and hard state go into fixed-size
+// segments that are written sequentially and later recycled.
 //
-// The main path is Append: it gathers the entries' bytes where they lie, writes them as one frame
-// with one system call at the end of the active segment, which also makes them durable.
-// Everything else exists to make that call cheap (segments are prepared ahead and recycled, so that
-// it overwrites blocks which the file system has already allocated) or to make what it promised
-// come true after a crash (recovery, in recover.go).
+// The main path is Append. It gathers the entries' bytes without copying and writes them as one
+// frame at the end of the active segment, with a single system call that also makes them durable.
+// The rest of the package either makes that call cheap (segments are preallocated and recycled, so
+// it overwrites blocks that the file system has already allocated) or upholds its guarantee after a
+// crash (see recover.go).
 //
-// On ext4 and XFS that write goes past the page cache (vfs.Direct), as a log is seldom read. Once
-// entries had to be read for somebody who lags, the next segment's worth goes through it; and so
-// does a Batch that asks for it.
+// On ext4 and XFS the write bypasses the page cache (vfs.Direct), because a log is seldom read.
+// After entries have been read from disk for a lagging follower, the next segment's worth of writes
+// goes through the page cache, as does a Batch that requests it.
 //
 // # Format, version 1
 //
-// All integers are little-endian, all checksums CRC-32C. The folder holds:
+// All integers are little-endian, and all checksums are CRC-32C. The directory holds:
 //
 //	<seq>.seg       segments, 16 hexadecimal digits, numbered without gaps; the last may be
 //	                prepared and not used yet
-//	<seq>.spare     former segments that wait for reuse; their content means nothing
-//	prepare.tmp     a segment on its way to existence
+//	<seq>.spare     former segments awaiting reuse; their content is meaningless
+//	prepare.tmp     a segment being prepared
 //
-// A segment is a header page of 4096 bytes and then frames, each directly after the one before, at
-// multiples of 8.
+// A segment is a header page of 4096 bytes followed by contiguous frames, aligned to 8 bytes.
 //
-//	segment header: magic "HFastLog", version u32, checksum u32 (of what follows), seq u64,
-//	salt u64, size u64; zeros to 4096
+//	segment header: magic "HFastLog", version u32, checksum u32 (of the following fields),
+//	seq u64, salt u64, size u64; zeros to 4096
 //
-// The salt is a random number, new for each life of a file. Frames carry it, so those of a former
-// life, or bytes that a client made up and wrote into its file, are never taken for frames. A
-// segment gets its name only after its header is durable.
+// The salt is a random number that changes each time a file is reused. Frames carry it, so neither
+// stale frames from an earlier use nor forged frames in a client's file data are mistaken for valid
+// frames. A segment gets its name only after its header is durable.
 //
 //	frame header (104 bytes):
 //	  0 salt u64        8 offset u64 (of this frame in the segment)
 //	 16 magic u32      20 checksum u32 (of bytes 0-19 and 24-103)
-//	 24 synced u64     all of the segment before this offset was durable when this was written
-//	 32 prevEnd u64    where the frames of the segment before this one end; 0 in the first of all
+//	 24 synced u64     the segment was durable up to this offset when this frame was written
+//	 32 prevEnd u64    end of the frames in the previous segment; 0 in the very first segment
 //	 40 term u64       48 vote u64         56 commit u64        (the hard state as of this frame)
 //	 64 truncIndex u64 72 truncTerm u64    (the last entry that is no longer needed)
 //	 80 first u64      index of the first entry
 //	 88 count u32      of entries
 //	 92 length u32     of the whole frame, a multiple of 8
 //	 96 checksum u32   of the descriptors
-//	100 flags u32      1: everything before is void, the log restarts after truncIndex;
+//	100 flags u32      1: all earlier frames are void, the log restarts after truncIndex;
 //	                   2: the log was closed after this frame
 //	count descriptors (24 bytes): term u64, length u32, checksum u32 (of the data), type u32,
 //	zero u32
 //	the entries' data, back to back, then zeros to a multiple of 8
 //
-// Entries of a frame have consecutive indexes. A frame whose first index is not beyond the last
-// entry replaces the entries from there on. Every frame repeats the whole state, so the newest one
-// tells it and no segment is kept for its sake. The write of a frame continues with zeros to the
-// end of its page: whole pages need not be read before they are written.
+// The entries of a frame have consecutive indexes. A frame whose first index is at or before the
+// last entry replaces the entries from that index on. Every frame repeats the full state, so the
+// newest frame suffices and no segment has to be kept for the state alone. Each frame is padded
+// with zeros to the end of its page, because whole pages need not be read before they are written.
 //
-// A reader accepts a header of exactly version 1; a change of the format raises the number and has
-// to say how it reads the older one.
+// A reader accepts only version 1. A format change must increment the version and define how the
+// older format is read.
 //
 // # What recovery may conclude
 //
-// A frame is written only after the one before is durable, except after a frame that was written
-// without a sync (nothing but the commit index changes in it) and in the parts of one large batch.
-// "synced" tells which. So a bad frame at offset x is torn, and cut, only if no valid frame header
-// lies behind it, or only such whose synced <= x: nobody was ever told that the bad frame is
-// durable. Otherwise it had been durable and is damaged now. A segment is entirely durable before
-// the next one gets its first frame, and that frame's prevEnd tells how long it was, so a bad frame
-// in an older segment is always damage. Damage is reported (CorruptError) and never repaired here:
-// the copies are at the peers.
+// A frame is written only after the previous frame is durable. The exceptions are the frame after
+// an unsynced frame (which changes only the commit index) and the parts of one large batch; the
+// synced field identifies them. A bad frame at offset x is therefore considered torn, and is cut
+// off, only if every valid frame header after it has synced <= x. In that case the bad frame was
+// never reported as durable. Otherwise it was durable and has since been damaged. A segment is
+// fully durable before the next segment gets its first frame, whose prevEnd records its length, so
+// a bad frame in an older segment is always damage. Damage is reported as a CorruptError and never
+// repaired here; the peers hold the other copies.
 //
-// There is one thing that recovery cannot tell: what only the very last sync made durable, and was
-// damaged in the same crash that hides that it was durable, looks torn. Close writes a last frame,
-// so a log that was closed has no such blind spot.
+// Recovery has one blind spot. If data made durable by the very last sync is damaged in the crash,
+// no later frame proves that it was durable, and it looks torn. Close writes a final frame, so a
+// cleanly closed log has no blind spot.
 //
-// A frame that the disk had no room for may be there in part or whole, and was never told to be.
-// The next frame is written over it, or zeros are if that goes to another segment.
+// A frame whose write failed for lack of space may be partly or fully on disk, but was never
+// reported as written. It is overwritten by the next frame, or with zeros if that frame goes to
+// another segment.
 //
-// A cut never makes room: frames torn in one crash may have whole ones behind them, which a new
-// frame of the right length would bring back. If recovery finds such, writing continues in a new
-// segment.
+// Cutting off a torn frame does not make the space after it reusable. Intact frames may follow the
+// torn frame, and a new frame of just the right length would revive them. If recovery finds such
+// frames, writing continues in a new segment.
 //
-// What recovery reads may be in the page cache only, left by a process whose last fdatasync failed.
-// So Open writes again what is not known to be durable, and syncs it, before it tells anyone about
-// it.
+// The data that recovery reads may exist only in the page cache, left by a process whose last
+// fdatasync failed. Open therefore rewrites and syncs everything not known to be durable before
+// exposing it.
 //
 // # Locks
 //
 // writeMu serializes writers and guards the active segment's write state; it is held across I/O.
-// dirMu guards spares and changes of names. mu guards what readers see (index, cache, hard state)
-// and is never held across I/O. Order: dirMu and writeMu are never held together by one goroutine;
-// mu comes last. A reader holds on to a segment without a lock; if the segment is recycled
-// meanwhile, the checksum does not match and the reader finds that it was detached.
+// dirMu guards spares and name changes. mu guards the state visible to readers (index, cache, hard
+// state) and is never held across I/O. The lock order is writeMu, dirMu, mu. A reader uses a
+// segment without a lock. If the segment is recycled in the meantime, the checksum does not match
+// and the reader finds that the segment was detached.
 package wal

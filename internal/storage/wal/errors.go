@@ -9,53 +9,53 @@ import (
 )
 
 var (
-	// ErrCompacted is returned for an index before FirstIndex; it is raft's.
+	// ErrCompacted is Raft's error for an index before FirstIndex.
 	ErrCompacted = raft.ErrCompacted
-	// ErrUnavailable is returned for an index behind LastIndex; it is raft's.
+	// ErrUnavailable is Raft's error for an index after LastIndex.
 	ErrUnavailable = raft.ErrUnavailable
-	// ErrCorrupt is what errors.Is finds in every CorruptError.
+	// ErrCorrupt matches every CorruptError in errors.Is.
 	ErrCorrupt = errors.New("wal: log is damaged")
 	// ErrTooLarge is returned for an entry that does not fit a segment.
 	ErrTooLarge = errors.New("wal: entry is larger than a segment")
 	// ErrClosed is returned after Close.
 	ErrClosed = errors.New("wal: log is closed")
-	// ErrFailed is what errors.Is finds in every error after a write or a sync failed: the Log is
-	// unusable from then on. A write for which the disk has no room is no such failure.
+	// ErrFailed matches every error after a write or sync has failed; the Log is unusable from then
+	// on. Running out of space is not such a failure.
 	ErrFailed = errors.New("wal: log has failed")
 )
 
-// CorruptError is a log whose durable part is not what was written. The replica cannot know what it
-// has promised, so it must not take part in its group any more.
+// CorruptError reports that the durable part of a log differs from what was written. The replica
+// cannot know what it has promised, so it must no longer participate in its group.
 type CorruptError struct {
 	File   string // path of the segment
-	Offset int64  // where in it
+	Offset int64  // offset in the segment
 	Reason string
 }
 
-// Error says what is damaged and what to do.
+// Error describes the damage and the remedy.
 func (e *CorruptError) Error() string {
-	return fmt.Sprintf("wal: %s is damaged at offset %d: %s; this replica can no longer vouch for its data: remove it and let it be rebuilt from its peers",
+	return fmt.Sprintf("wal: %s is damaged at offset %d: %s; this replica's data can no longer be trusted: remove the replica and let it be rebuilt from its peers",
 		e.File, e.Offset, e.Reason)
 }
 
-// Is makes every CorruptError an ErrCorrupt.
+// Is reports whether target is ErrCorrupt.
 func (e *CorruptError) Is(target error) bool { return target == ErrCorrupt }
 
-// VersionError is a log that another release of Holdfast wrote in a format which this one does not
-// read.
+// VersionError reports that another release of Holdfast wrote the log in a format that this release
+// cannot read.
 type VersionError struct {
 	Version uint32
 }
 
-// Error says which version it is.
+// Error reports the log's format version.
 func (e *VersionError) Error() string {
-	return fmt.Sprintf("wal: the log has format version %d, this release reads version %d: it was written by another release", e.Version, version)
+	return fmt.Sprintf("wal: the log has format version %d, but this release reads version %d: it was written by another release", e.Version, version)
 }
 
-// isFull reports whether the disk had no room for something, or a quota left none.
+// isFull reports whether err means that disk space or quota is exhausted.
 func isFull(err error) bool { return errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) }
 
-// failure wraps the error that ended a Log.
+// failure wraps the error that made a Log unusable.
 type failure struct{ cause error }
 
 func (f *failure) Error() string        { return "wal: log has failed: " + f.cause.Error() }

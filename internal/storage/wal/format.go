@@ -13,7 +13,7 @@ const (
 	version = 1
 
 	segmentMagic       = "HFastLog"
-	segmentHeaderBytes = 4096 // a page of its own: no frame's write touches it
+	segmentHeaderBytes = 4096 // a full page, so that no frame write touches it
 	segmentFieldBytes  = 40
 
 	frameMagic       = 0x4d465348
@@ -25,7 +25,7 @@ const (
 
 // Flags of a frame.
 const (
-	flagReset  = 1 // everything before is void
+	flagReset  = 1 // all earlier frames are void
 	flagClosed = 2 // the log was closed after this frame
 )
 
@@ -33,7 +33,7 @@ var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
 func checksum(b []byte) uint32 { return crc32.Checksum(b, castagnoli) }
 
-// segmentHeader is what the first page of a segment tells.
+// segmentHeader is the content of a segment's first page.
 type segmentHeader struct {
 	seq  uint64
 	salt uint64
@@ -52,12 +52,12 @@ func (h *segmentHeader) encode() []byte {
 	return b
 }
 
-// decodeSegmentHeader returns an error that says what is wrong with b, the first segmentFieldBytes
-// of a segment.
+// decodeSegmentHeader decodes b, the first segmentFieldBytes of a segment. The error describes why
+// b is invalid.
 func decodeSegmentHeader(b []byte) (segmentHeader, error) {
 	le := binary.LittleEndian
 	if string(b[:8]) != segmentMagic {
-		return segmentHeader{}, fmt.Errorf("it does not begin with %q", segmentMagic)
+		return segmentHeader{}, fmt.Errorf("it does not start with %q", segmentMagic)
 	}
 	if v := le.Uint32(b[8:]); v != version {
 		return segmentHeader{}, &VersionError{Version: v}
@@ -67,7 +67,7 @@ func decodeSegmentHeader(b []byte) (segmentHeader, error) {
 	}
 	h := segmentHeader{seq: le.Uint64(b[16:]), salt: le.Uint64(b[24:]), size: int64(le.Uint64(b[32:]))}
 	if h.size < segmentHeaderBytes || h.size > MaxSegmentBytes {
-		return segmentHeader{}, fmt.Errorf("a segment cannot have %d bytes", h.size)
+		return segmentHeader{}, fmt.Errorf("invalid segment size of %d bytes", h.size)
 	}
 	return h, nil
 }
@@ -137,8 +137,8 @@ func decodeFrameHeader(b []byte, salt uint64, off, size int64) (frameHeader, boo
 		descriptor: le.Uint32(b[96:]),
 		flags:      le.Uint32(b[100:]),
 	}
-	// The checksum makes the rest true; it is checked so that nothing which follows depends on that
-	// for its memory safety.
+	// The checksum already implies these conditions. They are checked so that memory safety does
+	// not depend on it.
 	ok := h.length >= h.dataOffset() && h.length <= size-off && h.length%frameAlign == 0 &&
 		h.first <= math.MaxUint64-uint64(h.count) && h.synced >= 0 && h.synced <= off && h.prevEnd >= 0
 	return h, ok
@@ -147,7 +147,7 @@ func decodeFrameHeader(b []byte, salt uint64, off, size int64) (frameHeader, boo
 // dataOffset returns the offset of the first entry's data in the frame.
 func (h *frameHeader) dataOffset() int64 { return frameHeaderBytes + int64(h.count)*descriptorBytes }
 
-// descriptor is what a frame says of one entry.
+// descriptor describes one entry of a frame.
 type descriptor struct {
 	term     uint64
 	length   uint32
@@ -174,8 +174,8 @@ func decodeDescriptor(b []byte) descriptor {
 	}
 }
 
-// decodeDescriptors decodes the h.count descriptors in b and reports whether they are those that
-// the frame was written with.
+// decodeDescriptors decodes the h.count descriptors in b and reports whether they match the frame
+// header.
 func (h *frameHeader) decodeDescriptors(b []byte) ([]descriptor, bool) {
 	if checksum(b) != h.descriptor {
 		return nil, false

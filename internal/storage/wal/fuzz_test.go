@@ -32,8 +32,8 @@ func FuzzDecodeFrameHeader(f *testing.F) {
 	})
 }
 
-// fuzzSegment makes a segment of frames with right checksums whose fields come from spec, 12 bytes
-// a frame, and with raw bytes behind.
+// fuzzSegment builds a segment of frames with valid checksums, followed by raw. The frames' fields
+// come from spec, 12 bytes per frame.
 func fuzzSegment(spec, raw []byte) []byte {
 	const salt = 0x1122334455667788
 	seg := (&segmentHeader{seq: 1, salt: salt, size: MinSegmentBytes}).encode()
@@ -62,13 +62,13 @@ func fuzzSegment(spec, raw []byte) []byte {
 	return seg
 }
 
-// FuzzOpen opens a log whose only segment is made up: Open returns an error or a log that holds
-// together.
+// FuzzOpen opens a log with a single fabricated segment. Open must return an error or a consistent
+// log.
 func FuzzOpen(f *testing.F) {
 	f.Add([]byte{2, 100, 0, 0, 1, 1, 0, 0, 0, 1, 0, 0, 1, 50, 0, 0, 1, 1, 2, 0, 0, 3, 0, 0}, []byte(nil))
 	f.Add([]byte{0, 0, 0, 0, 1, 1, 9, 9, 1, 0, 0, 1, 1, 50, 0, 0, 1, 1, 9, 9, 1, 10, 0, 0}, []byte("rest"))
 	f.Add([]byte{}, binary.LittleEndian.AppendUint64(nil, 0x1122334455667788))
-	f.Add([]byte("2\x0f@\xf9d\u0398\x0f@\x00\x00\x05\xff\xff\x05\x00\x01\x01\x02\x00\x00\x00\x03\x00\x01"), []byte(nil)) // a truncation that goes back
+	f.Add([]byte("2\x0f@\xf9d\u0398\x0f@\x00\x00\x05\xff\xff\x05\x00\x01\x01\x02\x00\x00\x00\x03\x00\x01"), []byte(nil)) // a truncation index that decreases
 	f.Fuzz(func(t *testing.T, spec, raw []byte) {
 		fsys := simdisk.New(1)
 		must(t, fsys.MkdirAll(testDir))

@@ -6,8 +6,8 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 )
 
-// loc says where in a segment an entry's data is. 16 bytes an entry, so a million entries cost 16
-// MB; terms are kept in runs.
+// loc is the location of an entry's data in a segment. It takes 16 bytes, so a million entries cost
+// 16 MB. Terms are stored separately, in runs.
 type loc struct {
 	off      uint32
 	length   uint32
@@ -15,18 +15,18 @@ type loc struct {
 	kind     raftpb.EntryType
 }
 
-// termRuns gives the term of each index. A run begins at its first index and ends where the next
-// one begins; terms never go down along the log.
+// termRuns maps indexes to terms. Each run extends from its first index to the start of the next
+// run. Terms never decrease along the log.
 type termRuns []point
 
-// add notes that the entry at index, the next one, has term.
+// add records the term of the next entry, which has the given index.
 func (t *termRuns) add(index, term uint64) {
 	if n := len(*t); n == 0 || (*t)[n-1].term != term {
 		*t = append(*t, point{index, term})
 	}
 }
 
-// cut forgets the entries from index on.
+// cut drops the entries from index on.
 func (t *termRuns) cut(index uint64) {
 	n := sort.Search(len(*t), func(i int) bool { return (*t)[i].index >= index })
 	*t = (*t)[:n]
@@ -49,7 +49,7 @@ func (t termRuns) at(index uint64) uint64 {
 	return t[n-1].term
 }
 
-// truncateLocked forgets the entries from index on. l.mu is held.
+// truncateLocked drops the entries from index on. l.mu must be held.
 func (l *Log) truncateLocked(index uint64) {
 	for i := len(l.segs) - 1; i >= 0; i-- {
 		s := l.segs[i]

@@ -17,31 +17,31 @@ import (
 const (
 	DefaultSegmentBytes = 64 << 20
 	DefaultCacheBytes   = 16 << 20
-	DefaultSpares       = 16 // a GiB, what a busy volume logs between two checkpoints
+	DefaultSpares       = 16 // 1 GiB, which a busy volume logs between two checkpoints
 
 	MinSegmentBytes = 16 << 10
 	MaxSegmentBytes = 1 << 31 // offsets in a segment are kept in 32 bits
 )
 
-// Options are the settings of a Log. Zero values stand for the defaults.
+// Options are the settings of a Log. Zero values select the defaults.
 type Options struct {
 	// SegmentBytes is the size of new segments, rounded up to whole pages.
 	SegmentBytes int64
-	// FirstBytes is the size of the first two, if it is less: each that follows is twice as large,
-	// up to SegmentBytes, so that a log that is hardly used takes little of the disk. No entry can
-	// be larger.
+	// FirstBytes, if less than SegmentBytes, is the size of the first two segments. Each later
+	// segment doubles in size up to SegmentBytes, so a lightly used log takes little disk space. No
+	// entry can be larger than FirstBytes.
 	FirstBytes int64
-	// CacheBytes bounds the memory held by recent entries; negative: none are kept.
+	// CacheBytes bounds the memory used by recent entries. A negative value disables the cache.
 	CacheBytes int64
-	// Memory bounds what this log holds in memory together with others; nil: nothing does.
+	// Memory, if not nil, bounds the combined memory use of this log and other logs.
 	Memory *Memory
-	// Spares is how many former segments are kept for reuse; negative: none.
+	// Spares is the number of former segments kept for reuse. A negative value keeps none.
 	Spares int
-	// SyncPrepare makes Append prepare the next segment itself when it needs one, instead of a
-	// goroutine ahead of time. For simulations, which have to be deterministic.
+	// SyncPrepare makes Append prepare the next segment on demand, instead of having a goroutine
+	// prepare it in advance. It is for simulations, which must be deterministic.
 	SyncPrepare bool
-	// Rand returns the random numbers that segments are salted with; nil: the runtime's, which
-	// nobody can guess. It is called by one goroutine at a time.
+	// Rand returns the random numbers used as segment salts. The default is the runtime's
+	// unpredictable generator. It is never called concurrently.
 	Rand func() uint64
 	// Now is the clock for Stats; nil: time.Now.
 	Now func() time.Time
@@ -74,7 +74,7 @@ func (o *Options) setDefaults() error {
 	return nil
 }
 
-// Log is the raft log of one replica. One goroutine appends; all methods may be called
+// Log is the Raft log of one replica. One goroutine appends; all methods may be called
 // concurrently.
 type Log struct {
 	fs   vfs.FS
@@ -84,45 +84,45 @@ type Log struct {
 	// writeMu is held while a frame is written.
 	writeMu   sync.Mutex
 	active    *segment    // the last of segs; frames go here
-	direct    *vfs.Direct // of active, while nothing else has written there; or nil
-	end       int64       // of the frames in active
-	synced    int64       // all of active before this offset is durable
-	prevEnd   int64       // of the frames in the segment before active
+	direct    *vfs.Direct // direct writer for active; nil after any other kind of write
+	end       int64       // end of the frames in active
+	synced    int64       // active is durable up to this offset
+	prevEnd   int64       // end of the frames in the segment before active
 	rotate    bool        // the next frame goes to a new segment
-	refused   bool        // there may be a frame at end that the disk had no room for
-	closed    bool        // the last frame on disk says that the log was closed
+	refused   bool        // a frame that failed for lack of space may be at end
+	closed    bool        // the last frame on disk has flagClosed
 	cached    bool        // Batch.Cached of the last append
 	header    []byte      // scratch: frame header and descriptors
-	gather    [][]byte    // scratch: what a write is made of
+	gather    [][]byte    // scratch: the buffers of a write
 	locs      []loc       // scratch: the entries of a frame
-	requested bool        // a prepared segment is on order
+	requested bool        // the next segment has been requested
 
-	// dirMu guards names in the folder and spares.
+	// dirMu guards the names in the directory, and spares.
 	dirMu     sync.Mutex
 	spares    []spare
-	nextSpare uint64 // number for the name of the next one; never one that is in use
+	nextSpare uint64 // number for the next spare's name; never in use
 	limit     int64  // see LimitBytes; 0: none
 	aside     int    // spares that an append needs now
 
 	spareCount atomic.Int32 // len(spares), for Stats, which must not wait for a disk
 
-	// wanted is how many bytes are still to be written through the page cache, as Complete had to
-	// read.
+	// wanted is the number of bytes still to be written through the page cache because Complete had
+	// to read from disk.
 	wanted atomic.Int64
 
 	hurry atomic.Bool // an append waits for the segment being prepared
 
-	requests chan uint64   // sequence numbers of segments to prepare; nil with SyncPrepare
-	prepared chan preparer // what became of them
-	done     chan struct{} // closed when the preparing goroutine has ended
+	requests chan uint64        // sequence numbers of segments to prepare; nil with SyncPrepare
+	prepared chan prepareResult // results of the requests
+	done     chan struct{}      // closed when the preparing goroutine has exited
 
-	held int64 // as Options.Memory knows; its mu guards it
+	held int64 // bytes accounted in Options.Memory; guarded by Memory.mu
 
-	// mu guards all that follows; it is never held across I/O.
+	// mu guards the following fields; it is never held across I/O.
 	mu     sync.RWMutex
 	failed error // the Log is unusable
 	segs   []*segment
-	trunc  point // the log begins after it
+	trunc  point // the log starts after this point
 	last   uint64
 	terms  termRuns
 	hard   raftpb.HardState
@@ -130,28 +130,28 @@ type Log struct {
 	stats  Stats
 }
 
-// Stats is for status and metrics.
+// Stats holds statistics for status and metrics.
 type Stats struct {
 	FirstIndex, LastIndex uint64
 	Segments              int   // in use, the active one included
-	SegmentBytes          int64 // disk space of those
+	SegmentBytes          int64 // disk space of the segments in use
 	Spares                int   // former segments kept for reuse
 	SpareBytes            int64 // disk space of each spare, and of new segments when the log has grown
-	NextBytes             int64 // disk space of the segment that is prepared ahead
+	NextBytes             int64 // disk space of the segment prepared in advance
 	CacheBytes            int64 // data of entries held in memory
 	Appends               uint64
 	AppendedBytes         uint64 // written, frame headers included
 	Syncs                 uint64
-	LastSync              time.Duration // how long the last one took, with the write if they were one
+	LastSync              time.Duration // duration of the last sync, including the write if they were one call
 	SlowestSync           time.Duration
 }
 
-// DiskBytes is what the log takes of the disk beside NextBytes, which it never gives up.
+// DiskBytes returns the disk space used by the log, excluding NextBytes, which is never released.
 func (s *Stats) DiskBytes() int64 { return s.SegmentBytes + int64(s.Spares)*s.SpareBytes }
 
-// Open opens the log in dir, creating it if it is not there, and recovers what a crash left. It
-// returns a CorruptError if something that was durable is not there any more, and a VersionError
-// for a log of another format. No two Logs may have one folder open.
+// Open opens the log in dir, creating it if necessary, and recovers from any crash. It returns a
+// CorruptError if durable data has been lost, and a VersionError if the log has another format.
+// Only one Log may have a directory open.
 func Open(fsys vfs.FS, dir string, opts Options) (*Log, error) {
 	if err := opts.setDefaults(); err != nil {
 		return nil, err
@@ -166,10 +166,10 @@ func Open(fsys vfs.FS, dir string, opts Options) (*Log, error) {
 	}
 	if !opts.SyncPrepare {
 		l.requests = make(chan uint64, 1)
-		l.prepared = make(chan preparer, 1)
+		l.prepared = make(chan prepareResult, 1)
 		l.done = make(chan struct{})
 		go l.prepareLoop()
-		l.order()
+		l.requestNext()
 	}
 	return l, nil
 }
@@ -207,7 +207,7 @@ func (l *Log) Close() error {
 	return errors.Join(err, l.closeFiles())
 }
 
-// writeClosed appends the frame that tells the next Open that nothing can be torn.
+// writeClosed appends the frame that shows the next Open that no frame can be torn.
 func (l *Log) writeClosed() error {
 	if l.closed {
 		return l.sync()
@@ -245,9 +245,9 @@ func (l *Log) Err() error {
 	return l.failed
 }
 
-// fail makes the Log unusable. After a failed write or sync nobody knows what is on the disk and
-// what the page cache pretends is there, and trying again may seem to work; only a new Open, which
-// writes it again, may continue from here.
+// fail makes the Log unusable. After a failed write or sync, the page cache may differ from the
+// disk in unknown ways, and a retry may falsely succeed. Only a new Open, which rewrites the data,
+// can continue safely.
 func (l *Log) fail(err error) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -257,7 +257,7 @@ func (l *Log) fail(err error) error {
 	return l.failed
 }
 
-// Stats returns the figures as of now.
+// Stats returns the current statistics.
 func (l *Log) Stats() Stats {
 	l.mu.RLock()
 	defer l.mu.RUnlock()

@@ -6,38 +6,38 @@ import (
 	"sync"
 )
 
-// Memory bounds what the logs of a process hold in memory together (Options.Memory). Those that
-// were not appended to for longest give theirs up first.
+// Memory bounds the combined cache size of a process's logs (Options.Memory). The logs least
+// recently appended to are evicted first.
 type Memory struct {
 	limit int64
 
-	// mu comes before a Log's mu.
+	// mu is acquired before a Log's mu.
 	mu   sync.Mutex
 	used int64  // the sum of Log.held
-	logs []*Log // that to which was appended last is the last one
+	logs []*Log // the most recently appended log is last
 }
 
-// NewMemory returns room for bytes.
+// NewMemory returns a Memory with a limit of bytes.
 func NewMemory(bytes int64) *Memory { return &Memory{limit: bytes} }
 
-// note looks at what a log holds that was appended to, and makes room for it.
-func (m *Memory) note(l *Log) {
+// account updates the usage of a log after an append, and evicts entries to stay within the limit.
+func (m *Memory) account(l *Log) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if n := len(m.logs); n == 0 || m.logs[n-1] != l {
 		m.logs = append(m.withoutLocked(l), l)
 	}
-	m.holdLocked(l, math.MaxInt64)
+	m.shrinkLocked(l, math.MaxInt64)
 	for _, other := range m.logs {
 		if m.used <= m.limit {
 			return
 		}
-		m.holdLocked(other, other.held-(m.used-m.limit))
+		m.shrinkLocked(other, other.held-(m.used-m.limit))
 	}
 }
 
-// holdLocked has a log hold at most so many bytes. m.mu is held.
-func (m *Memory) holdLocked(l *Log, most int64) {
+// shrinkLocked shrinks a log's cache to the given number of bytes. m.mu must be held.
+func (m *Memory) shrinkLocked(l *Log, most int64) {
 	l.mu.Lock()
 	l.cache.shrink(most)
 	held := l.cache.bytes
@@ -46,7 +46,7 @@ func (m *Memory) holdLocked(l *Log, most int64) {
 	l.held = held
 }
 
-// leave forgets a log that is closed.
+// leave removes a closed log.
 func (m *Memory) leave(l *Log) {
 	m.mu.Lock()
 	defer m.mu.Unlock()

@@ -6,7 +6,7 @@ import (
 	"holdfast/internal/storage/vfs/simdisk"
 )
 
-// TestMemory has two logs share what they may hold in memory.
+// TestMemory checks that two logs share one memory limit.
 func TestMemory(t *testing.T) {
 	const size, fit = 1000, 10
 	m := NewMemory(fit * (size + entryOverhead))
@@ -37,7 +37,7 @@ func TestMemory(t *testing.T) {
 	wantLog(t, two, 1, span(1, 12, 1, size))
 	must(t, two.Close())
 	add(one, 9)
-	want(fit, fit-1) // a closed log counts no more
+	want(fit, fit-1) // a closed log no longer counts
 	must(t, one.Close())
 	if m.used != 0 || len(m.logs) != 0 {
 		t.Errorf("%d bytes of %d logs are counted when all are closed", m.used, len(m.logs))

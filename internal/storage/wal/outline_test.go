@@ -45,13 +45,14 @@ func TestOutline(t *testing.T) {
 	}
 }
 
-// TestPageCacheIsForReaders: a log changes between the two ways to write, and loses nothing by it.
+// TestPageCacheIsForReaders checks that a log switches between direct and buffered writes without
+// losing data.
 func TestPageCacheIsForReaders(t *testing.T) {
 	dir := t.TempDir()
 	l := openReal(t, dir)
 	d := vfs.OpenDirect(l.active.file)
 	if d.Close(); d == nil {
-		t.Skip("the temporary folder is neither on ext4 nor on XFS")
+		t.Skip("the temporary directory is neither on ext4 nor on XFS")
 	}
 	want := span(1, 150, 1, 1000)
 	for i, e := range want {
@@ -73,7 +74,8 @@ func TestPageCacheIsForReaders(t *testing.T) {
 	wantLog(t, openReal(t, dir), 1, want)
 }
 
-// TestRelease: what was released is read from the disk, and what was read before is not touched.
+// TestRelease checks that released entries are read from disk and that entries returned earlier are
+// unaffected.
 func TestRelease(t *testing.T) {
 	l, err := Open(vfs.OS(), t.TempDir(), Options{SegmentBytes: 2 << 20})
 	must(t, err)

@@ -10,15 +10,15 @@ import (
 )
 
 const (
-	// maxSpanBytes is how much is read at once, unless one entry is larger. The entries of a read
-	// share its memory.
+	// maxSpanBytes is the maximum size of one read, unless a single entry is larger. The entries of
+	// a read share its buffer.
 	maxSpanBytes = 1 << 20
-	// maxGapBytes is how much between two entries (headers, replaced entries) is read along rather
-	// than skipped.
+	// maxGapBytes is the largest gap between two entries (headers, replaced entries) that is read
+	// rather than skipped.
 	maxGapBytes = 64 << 10
 )
 
-// FirstIndex returns the index of the first entry, or what it will be if there is none.
+// FirstIndex returns the index of the first entry or, if the log is empty, of the next entry.
 func (l *Log) FirstIndex() uint64 {
 	l.mu.RLock()
 	defer l.mu.RUnlock()
@@ -32,7 +32,7 @@ func (l *Log) LastIndex() uint64 {
 	return l.last
 }
 
-// HardState returns the newest hard state, which is durable but for Commit (see Batch.NoSync).
+// HardState returns the newest hard state, which is durable except for Commit (see Batch.NoSync).
 func (l *Log) HardState() raftpb.HardState {
 	l.mu.RLock()
 	defer l.mu.RUnlock()
@@ -57,10 +57,9 @@ func (l *Log) Term(index uint64) (uint64, error) {
 	return l.terms.at(index), nil
 }
 
-// Entries returns the entries in [lo, hi), as many of them as have at most maxBytes together, but
-// at least one if hi > lo. Their data must not be changed. The error is ErrCompacted or
-// ErrUnavailable for entries that are not in the log, and a CorruptError if the disk does not
-// return what was written.
+// Entries returns the entries in [lo, hi), limited to a total of maxBytes, but at least one if hi >
+// lo. Their data must not be modified. It returns ErrCompacted or ErrUnavailable for entries that
+// are not in the log, and a CorruptError if the disk does not return the data that was written.
 func (l *Log) Entries(lo, hi, maxBytes uint64) ([]raftpb.Entry, error) {
 	entries, reads, err := l.plan(lo, hi, maxBytes, true)
 	if err != nil {
@@ -74,15 +73,15 @@ func (l *Log) Entries(lo, hi, maxBytes uint64) ([]raftpb.Entry, error) {
 	return entries, nil
 }
 
-// segmentRead are entries to be read from one segment.
+// segmentRead lists the entries to be read from one segment.
 type segmentRead struct {
 	seg  *segment
 	locs []loc
-	at   int // position of the first one in the result
+	at   int // position of the first entry in the result
 }
 
-// plan returns the entries that Entries is to return, without the data of those that have to be
-// read. lasting: the data has to outlive a Release.
+// plan returns the result of Entries, without the data that must be read from disk. If lasting is
+// set, the data remains valid after a Release.
 func (l *Log) plan(lo, hi, maxBytes uint64, lasting bool) ([]raftpb.Entry, []segmentRead, error) {
 	l.mu.RLock()
 	defer l.mu.RUnlock()
@@ -90,7 +89,7 @@ func (l *Log) plan(lo, hi, maxBytes uint64, lasting bool) ([]raftpb.Entry, []seg
 	case l.failed != nil:
 		return nil, nil, l.failed
 	case lo > hi:
-		return nil, nil, fmt.Errorf("wal: entries from %d to %d", lo, hi)
+		return nil, nil, fmt.Errorf("wal: invalid entry range from %d to %d", lo, hi)
 	case lo <= l.trunc.index:
 		return nil, nil, ErrCompacted
 	case hi > l.last+1:
@@ -115,7 +114,7 @@ func (l *Log) plan(lo, hi, maxBytes uint64, lasting bool) ([]raftpb.Entry, []seg
 	return entries, cutReads(reads, lo, cached), nil
 }
 
-// planReadsLocked works out which entries fit maxBytes and where they are. l.mu is held.
+// planReadsLocked determines which entries fit in maxBytes and where they are. l.mu must be held.
 func (l *Log) planReadsLocked(lo, hi, maxBytes uint64) ([]raftpb.Entry, []segmentRead) {
 	var entries []raftpb.Entry
 	var reads []segmentRead
@@ -145,8 +144,8 @@ func (l *Log) planReadsLocked(lo, hi, maxBytes uint64) ([]raftpb.Entry, []segmen
 	return entries, reads
 }
 
-// cutReads drops what is cached, from index cached on, and gives the rest memory of its own: the
-// index may change once the lock is released.
+// cutReads drops the reads from index cached on, which are in the cache. It copies the remaining
+// locations, because the index may change once the lock is released.
 func cutReads(reads []segmentRead, lo, cached uint64) []segmentRead {
 	out := reads[:0]
 	for _, r := range reads {
@@ -160,7 +159,7 @@ func cutReads(reads []segmentRead, lo, cached uint64) []segmentRead {
 	return out
 }
 
-// errChecksum is turned into a CorruptError with a place.
+// errChecksum is a checksum mismatch, which explain converts to a CorruptError with a location.
 type errChecksum struct {
 	index uint64
 	off   int64
@@ -197,7 +196,7 @@ func (r *segmentRead) into(entries []raftpb.Entry) error {
 	return nil
 }
 
-// spanOf returns how many of locs to read at once.
+// spanOf returns how many of locs to cover with a single read.
 func spanOf(locs []loc) int {
 	start := int64(locs[0].off)
 	end := start + int64(locs[0].length)
@@ -212,8 +211,8 @@ func spanOf(locs []loc) int {
 	return n
 }
 
-// explain returns the error for a failed read of seg: if the segment was recycled meanwhile, the
-// entries are simply gone.
+// explain returns the error for a failed read of seg. If the segment was recycled in the meantime,
+// the entries are simply compacted.
 func (l *Log) explain(seg *segment, err error) error {
 	l.mu.RLock()
 	defer l.mu.RUnlock()

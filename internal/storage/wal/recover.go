@@ -7,19 +7,19 @@ import (
 	"slices"
 )
 
-// recovery rebuilds a Log from its folder. What it may conclude from what it finds is explained in
-// the package's documentation.
+// recovery rebuilds a Log from its directory. The package documentation explains what it may
+// conclude.
 type recovery struct {
 	*Log
-	ends  []int64     // by segment: where its whole frames end
+	ends  []int64     // by segment: end of its intact frames
 	tail  int         // the last segment with a frame, or -1
-	last  frameHeader // of the last whole frame
+	last  frameHeader // header of the last intact frame
 	known bool        // Log.last is known, as opposed to lying before the oldest segment
 }
 
-// recover loads what the folder holds and gets the Log ready for writing.
+// recover loads the contents of the directory and prepares the Log for writing.
 func (l *Log) recover() error {
-	if err := l.openFolder(); err != nil {
+	if err := l.openDir(); err != nil {
 		return err
 	}
 	r := recovery{Log: l, tail: -1, known: len(l.segs) == 0 || l.segs[0].seq == 1}
@@ -42,8 +42,8 @@ func (l *Log) recover() error {
 	return l.recycle()
 }
 
-// openFolder opens the segments and spares and removes what is neither.
-func (l *Log) openFolder() error {
+// openDir opens the segments and spares and removes a partly prepared segment.
+func (l *Log) openDir() error {
 	names, err := l.fs.List(l.dir)
 	if err != nil {
 		return fmt.Errorf("wal: list %s: %w", l.dir, err)
@@ -76,14 +76,14 @@ func (l *Log) openSegment(name string, seq uint64) error {
 	s := &segment{file: f, name: name, seq: seq}
 	l.segs = append(l.segs, s)
 	if n := len(l.segs); n > 1 && seq != l.segs[n-2].seq+1 {
-		return &CorruptError{name, 0, fmt.Sprintf("the segment before it is missing; the last one there is is number %d", l.segs[n-2].seq)}
+		return &CorruptError{name, 0, fmt.Sprintf("the previous segment is missing; the last one present is number %d", l.segs[n-2].seq)}
 	}
 	size, err := f.Size()
 	if err != nil {
 		return fmt.Errorf("wal: %w", err)
 	}
 	if size < segmentHeaderBytes {
-		return &CorruptError{name, size, "it ends in the segment header"}
+		return &CorruptError{name, size, "the segment header is truncated"}
 	}
 	b := make([]byte, segmentFieldBytes)
 	if _, err := f.ReadAt(b, 0); err != nil {
@@ -97,10 +97,10 @@ func (l *Log) openSegment(name string, seq uint64) error {
 		return &CorruptError{name, 0, err.Error()}
 	}
 	if h.seq != seq {
-		return &CorruptError{name, 16, fmt.Sprintf("it is segment %d under the name of another", h.seq)}
+		return &CorruptError{name, 16, fmt.Sprintf("it is segment %d, but has the name of another segment", h.seq)}
 	}
 	if size < h.size {
-		return &CorruptError{name, size, fmt.Sprintf("it ends there, but was made with %d bytes", h.size)}
+		return &CorruptError{name, size, fmt.Sprintf("the file ends here, but was created with %d bytes", h.size)}
 	}
 	s.salt, s.size = h.salt, h.size
 	return nil
@@ -127,7 +127,7 @@ func (l *Log) scannerOf(s *segment) *scanner {
 	return &scanner{file: s.file, size: s.size, salt: s.salt}
 }
 
-// scan applies the whole frames of segment i.
+// scan applies the intact frames of segment i.
 func (r *recovery) scan(i int) error {
 	seg := r.segs[i]
 	sc := r.scannerOf(seg)
@@ -153,17 +153,16 @@ func (r *recovery) scan(i int) error {
 	return nil
 }
 
-// checkChain checks that the segment before segment i was found as long as a frame in segment i
-// says it was.
+// checkChain checks that the previous segment has the length recorded in a frame of segment i.
 func (r *recovery) checkChain(i int, h *frameHeader) error {
 	if i == 0 || h.prevEnd == r.ends[i-1] {
 		return nil
 	}
 	return &CorruptError{r.segs[i-1].name, r.ends[i-1],
-		fmt.Sprintf("no whole frame is there, but the next segment says that frames go on to %d", h.prevEnd)}
+		fmt.Sprintf("no intact frame found, but the next segment records that frames continue to %d", h.prevEnd)}
 }
 
-// apply does again what the write of a frame did.
+// apply replays a frame.
 func (r *recovery) apply(seg *segment, h *frameHeader, ds []descriptor) error {
 	if h.trunc.index < r.trunc.index {
 		return &CorruptError{seg.name, h.offset, fmt.Sprintf("a truncation at %d follows one at %d", h.trunc.index, r.trunc.index)}
@@ -179,7 +178,7 @@ func (r *recovery) apply(seg *segment, h *frameHeader, ds []descriptor) error {
 		}
 	}
 	if r.known && h.trunc.index > r.Log.last {
-		return &CorruptError{seg.name, h.offset, fmt.Sprintf("the log was truncated at %d, but entry %d is its last", h.trunc.index, r.Log.last)}
+		return &CorruptError{seg.name, h.offset, fmt.Sprintf("the log was truncated at %d, but its last entry is %d", h.trunc.index, r.Log.last)}
 	}
 	return nil
 }
@@ -206,17 +205,16 @@ func (r *recovery) applyEntries(seg *segment, h *frameHeader, ds []descriptor) e
 	return nil
 }
 
-// checkTail looks for frames behind the end of the log. Those that show that what is not whole at
-// the end had been durable are an error; it reports whether there are others behind the end in the
-// last segment with frames.
+// checkTail looks for frames past the end of the log. It returns an error if one of them proves
+// that the bad frame at the end was durable. It reports whether the last segment with frames has
+// other frames past the end.
 func (r *recovery) checkTail() (leftovers bool, err error) {
 	if r.tail < 0 && len(r.segs) > 0 && r.segs[0].seq > 1 {
-		return false, &CorruptError{r.segs[0].name, segmentHeaderBytes, "no whole frame is there, but segments before this one were given up"}
+		return false, &CorruptError{r.segs[0].name, segmentHeaderBytes, "no intact frame found, but earlier segments have been released"}
 	}
 	for i := max(r.tail, 0); i < len(r.segs); i++ {
 		sc := r.scannerOf(r.segs[i])
-		// What begins at the end itself is the frame that is not whole; the next one to be written
-		// there replaces it.
+		// Skip the bad frame at the end itself; the next frame written there replaces it.
 		for off := r.ends[i] + frameAlign; ; off += frameAlign {
 			h, ok, err := sc.find(off)
 			if err != nil {
@@ -235,14 +233,14 @@ func (r *recovery) checkTail() (leftovers bool, err error) {
 	return leftovers, nil
 }
 
-// checkLeftover decides what the header of a frame behind the end of the log, in segment i, tells.
+// checkLeftover checks whether a frame header past the end of the log, in segment i, proves damage.
 func (r *recovery) checkLeftover(i int, h *frameHeader) error {
 	if h.synced > r.ends[i] {
 		return &CorruptError{r.segs[i].name, r.ends[i],
-			fmt.Sprintf("no whole frame is there, but the frame at %d was written when all before %d was durable", h.offset, h.synced)}
+			fmt.Sprintf("no intact frame found, but the frame at %d was written when everything before %d was durable", h.offset, h.synced)}
 	}
 	if i > r.tail+1 {
-		return &CorruptError{r.segs[i-1].name, segmentHeaderBytes, "no whole frame is there, but the next segment has frames"}
+		return &CorruptError{r.segs[i-1].name, segmentHeaderBytes, "no intact frame found, but the next segment has frames"}
 	}
 	if i > r.tail && i > 0 {
 		return r.checkChain(i, h)
@@ -250,7 +248,7 @@ func (r *recovery) checkLeftover(i int, h *frameHeader) error {
 	return nil
 }
 
-// checkState checks that what was read makes a log.
+// checkState checks that the recovered frames form a valid log.
 func (r *recovery) checkState() error {
 	name := r.dir
 	if r.tail >= 0 {
@@ -271,25 +269,25 @@ func (r *recovery) checkState() error {
 		}
 		if s.first > r.trunc.index+1 {
 			return &CorruptError{s.name, segmentHeaderBytes,
-				fmt.Sprintf("the log begins with entry %d, but should with %d", s.first, r.trunc.index+1)}
+				fmt.Sprintf("the log starts with entry %d, but should start with %d", s.first, r.trunc.index+1)}
 		}
 		break
 	}
 	return nil
 }
 
-// startWriting makes durable what was read and the last segment with frames the active one.
-// Segments behind it, which hold nothing, become spares: what a torn write may have left there must
-// never follow a new frame.
+// startWriting makes the recovered data durable and activates the last segment with frames. Later
+// segments are empty and become spares, because the remains of a torn write must never follow a new
+// frame.
 func (r *recovery) startWriting() error {
 	r.dirMu.Lock()
 	unused := slices.Clone(r.segs[r.tail+1:])
-	slices.Reverse(unused) // newest first, for the same reason that retire wants the oldest first: no gap
+	slices.Reverse(unused) // newest first, to leave no gap (the same reason that retire normally takes the oldest first)
 	r.segs = r.segs[:r.tail+1]
 	err := r.retire(unused)
 	r.dirMu.Unlock()
 	if err != nil {
-		return fmt.Errorf("wal: give up unused segments: %w", err)
+		return fmt.Errorf("wal: release unused segments: %w", err)
 	}
 	if r.tail < 0 {
 		seg, err := r.prepare(1)
@@ -303,15 +301,15 @@ func (r *recovery) startWriting() error {
 	r.active, r.end, r.prevEnd = r.segs[r.tail], r.ends[r.tail], r.last.prevEnd
 	r.closed = r.last.flags&flagClosed != 0
 	if err := r.rewrite(r.active, r.last.synced, r.end); err != nil {
-		return fmt.Errorf("wal: write the end of %s again: %w", r.active.name, err)
+		return fmt.Errorf("wal: rewrite the end of %s: %w", r.active.name, err)
 	}
 	r.synced = r.end
 	return nil
 }
 
-// rewrite writes [off, end) of s once more and syncs it. A failed fdatasync of the process before
-// this one leaves pages that read well, count as clean and are not on the disk; only a new write
-// makes the next fdatasync mean something.
+// rewrite rewrites [off, end) of s and syncs it. A failed fdatasync in the previous process leaves
+// pages that are readable and marked clean but are not on disk. Only a new write makes the next
+// fdatasync effective.
 func (r *recovery) rewrite(s *segment, off, end int64) error {
 	sc := r.scannerOf(s)
 	for off < end {

@@ -10,7 +10,7 @@ import (
 	"holdfast/internal/storage/vfs"
 )
 
-// windowBytes is how much of a segment a scanner reads at once.
+// windowBytes is the size of a scanner's reads.
 const windowBytes = 1 << 20
 
 // scanner reads frames of a segment from front to back.
@@ -18,7 +18,7 @@ type scanner struct {
 	file vfs.File
 	size int64
 	salt uint64
-	buf  []byte // bytes of the file from at on
+	buf  []byte // file contents starting at offset at
 	at   int64
 }
 
@@ -45,8 +45,8 @@ func (s *scanner) bytes(off, n int64) ([]byte, error) {
 	return s.buf[:n], nil
 }
 
-// frame returns the frame at off and reports whether there is a whole one. The error is that of a
-// failed read.
+// frame returns the frame at off and reports whether it is intact. It returns an error only if a
+// read fails.
 func (s *scanner) frame(off int64) (h frameHeader, ds []descriptor, ok bool, err error) {
 	if off+frameHeaderBytes > s.size {
 		return h, nil, false, nil
@@ -89,8 +89,8 @@ func (s *scanner) checksum(off, n int64) (uint32, error) {
 	return sum, nil
 }
 
-// find returns the first frame header at or behind off, whole frame or not, and reports whether
-// there is one.
+// find returns the first frame header at or after off, even if its frame is not intact, and reports
+// whether it found one.
 func (s *scanner) find(off int64) (frameHeader, bool, error) {
 	salt := binary.LittleEndian.AppendUint64(nil, s.salt)
 	off = roundUp(off, frameAlign)
@@ -119,7 +119,7 @@ func (s *scanner) find(off int64) (frameHeader, bool, error) {
 		if off+n == s.size {
 			break
 		}
-		off += n - roundUp(frameHeaderBytes, frameAlign) // a header may lie across the end of the window
+		off += n - roundUp(frameHeaderBytes, frameAlign) // a header may straddle the end of the window
 	}
 	return frameHeader{}, false, nil
 }

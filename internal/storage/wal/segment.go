@@ -17,13 +17,13 @@ type segment struct {
 	seq  uint64
 	salt uint64
 	size int64
-	// cached: it cannot be written past the page cache. Log.writeMu guards it.
+	// cached is set if the segment does not support direct I/O. Guarded by Log.writeMu.
 	cached bool
 
 	// guarded by Log.mu:
 	first    uint64 // index of locs[0]
-	locs     []loc  // the entries that are in this segment and not replaced
-	detached bool   // not in the log any more; the file's content may be anything
+	locs     []loc  // the entries in this segment that have not been replaced
+	detached bool   // no longer part of the log; the file's content is arbitrary
 }
 
 // lastLocked returns the index of the last entry in s, or 0. Log.mu is held.
@@ -34,7 +34,7 @@ func (s *segment) lastLocked() uint64 {
 	return s.first + uint64(len(s.locs)) - 1
 }
 
-// spare is a former segment that waits for reuse.
+// spare is a former segment awaiting reuse.
 type spare struct {
 	file vfs.File
 	name string
@@ -45,7 +45,7 @@ const (
 	prepareName   = "prepare.tmp"
 )
 
-// spareSuffix is how the names of files end that a Log keeps for reuse; see RemoveSpares.
+// spareSuffix is the name suffix of the files that a Log keeps for reuse; see RemoveSpares.
 const spareSuffix = ".spare"
 
 func (l *Log) segmentName(seq uint64) string {
@@ -62,24 +62,24 @@ func parseName(name, suffix string) (uint64, bool) {
 	return seq, err == nil
 }
 
-// preparer is the outcome of preparing a segment.
-type preparer struct {
+// prepareResult is the result of preparing a segment.
+type prepareResult struct {
 	seg *segment
 	err error
 }
 
-// prepareLoop prepares the segments that are ordered, one at a time.
+// prepareLoop prepares the requested segments, one at a time.
 func (l *Log) prepareLoop() {
 	defer close(l.done)
 	for seq := range l.requests {
 		seg, err := l.prepare(seq)
-		l.prepared <- preparer{seg, err}
+		l.prepared <- prepareResult{seg, err}
 	}
 }
 
-// order asks for the segment after the active one, ahead of need. writeMu is held, or the Log is
-// not shared yet.
-func (l *Log) order() {
+// requestNext requests the next segment in advance. writeMu must be held unless the Log is not
+// shared yet.
+func (l *Log) requestNext() {
 	if l.requests != nil && !l.requested {
 		l.requests <- l.active.seq + 1
 		l.requested = true
@@ -92,7 +92,7 @@ func (l *Log) takePrepared() (*segment, error) {
 		return l.prepare(l.active.seq + 1)
 	}
 	ahead := l.requested
-	l.order()
+	l.requestNext()
 	l.hurry.Store(true)
 	defer l.hurry.Store(false)
 	for {
@@ -101,14 +101,14 @@ func (l *Log) takePrepared() (*segment, error) {
 		if p.err == nil || !ahead || l.Err() != nil {
 			return p.seg, p.err
 		}
-		// That may be long ago, and for lack of space that is there by now.
+		// The failure may be old, and space may have become available since.
 		ahead = false
-		l.order()
+		l.requestNext()
 	}
 }
 
-// nextSegment makes a new segment the active one, when the present one is durable. An error in
-// preparing the new one changes nothing. writeMu is held.
+// nextSegment syncs the active segment and switches to a new one. A failure to prepare the new
+// segment changes nothing. writeMu must be held.
 func (l *Log) nextSegment() error {
 	l.closeDirect()
 	if err := l.dropRefused(); err != nil {
@@ -118,7 +118,7 @@ func (l *Log) nextSegment() error {
 	if err != nil {
 		return fmt.Errorf("wal: prepare segment: %w", err)
 	}
-	// A frame in the new segment says that all of this one is durable.
+	// A frame in the new segment implies that the old segment is fully durable.
 	if err := l.sync(); err != nil {
 		return errors.Join(err, seg.file.Close())
 	}
@@ -128,19 +128,19 @@ func (l *Log) nextSegment() error {
 	l.mu.Lock()
 	l.segs = append(l.segs, seg)
 	l.mu.Unlock()
-	l.order()
+	l.requestNext()
 	return nil
 }
 
-// dropRefused sees to it that no frame is found at the end of the active segment that was never
-// appended. writeMu is held.
+// dropRefused erases any remains of a failed write at the end of the active segment, so that
+// recovery cannot find a frame that was never appended. writeMu must be held.
 func (l *Log) dropRefused() error {
 	if !l.refused || l.end == l.active.size {
 		return nil
 	}
 	_, err := l.active.file.WriteVSync([][]byte{zeros[:min(frameHeaderBytes, l.active.size-l.end)]}, l.end)
 	if err != nil {
-		err = fmt.Errorf("wal: write the end of %s again: %w", l.active.name, err)
+		err = fmt.Errorf("wal: rewrite the end of %s: %w", l.active.name, err)
 		if isFull(err) {
 			return err
 		}
@@ -150,8 +150,8 @@ func (l *Log) dropRefused() error {
 	return nil
 }
 
-// prepare makes segment seq from a spare or from nothing. When it returns, header and name are
-// durable.
+// prepare creates segment seq from a spare or a new file. When it returns, the header and the name
+// are durable.
 func (l *Log) prepare(seq uint64) (*segment, error) {
 	l.dirMu.Lock()
 	defer l.dirMu.Unlock()
@@ -162,13 +162,13 @@ func (l *Log) prepare(seq uint64) (*segment, error) {
 	h := segmentHeader{seq: seq, salt: l.newSalt(), size: size}
 	seg := &segment{file: from.file, name: l.segmentName(seq), seq: seq, salt: h.salt, size: h.size}
 	if _, err := seg.file.WriteAt(h.encode(), 0); err != nil {
-		return nil, errors.Join(err, l.giveBack(from))
+		return nil, errors.Join(err, l.returnSpare(from))
 	}
 	if err := seg.file.Sync(); err != nil {
 		return nil, errors.Join(l.fail(fmt.Errorf("sync %s: %w", from.name, err)), seg.file.Close())
 	}
 	if err := l.fs.Rename(from.name, seg.name); err != nil {
-		return nil, errors.Join(err, l.giveBack(from))
+		return nil, errors.Join(err, l.returnSpare(from))
 	}
 	if err := l.fs.SyncDir(l.dir); err != nil {
 		return nil, errors.Join(l.fail(fmt.Errorf("sync %s: %w", l.dir, err)), seg.file.Close())
@@ -176,8 +176,8 @@ func (l *Log) prepare(seq uint64) (*segment, error) {
 	return seg, nil
 }
 
-// giveBack undoes takeSpare where the disk has no room to continue. dirMu is held.
-func (l *Log) giveBack(s spare) error {
+// returnSpare undoes takeSpare when the disk is too full to continue. dirMu must be held.
+func (l *Log) returnSpare(s spare) error {
 	if path.Ext(s.name) == spareSuffix {
 		l.spares = append(l.spares, s)
 		l.spareCount.Add(1)
@@ -186,7 +186,7 @@ func (l *Log) giveBack(s spare) error {
 	return errors.Join(s.file.Close(), l.fs.Remove(s.name))
 }
 
-// newSalt returns a random number that is not zero, as zeros are what files are full of. dirMu is
+// newSalt returns a nonzero random number, because unused parts of files are zero. dirMu must be
 // held.
 func (l *Log) newSalt() uint64 {
 	for {
@@ -196,7 +196,7 @@ func (l *Log) newSalt() uint64 {
 	}
 }
 
-// newBytes returns the size that segment seq has at least.
+// newBytes returns the minimum size of segment seq.
 func (o *Options) newBytes(seq uint64) int64 {
 	size := o.FirstBytes
 	for ; seq > 2 && size < o.SegmentBytes; seq-- {
@@ -205,7 +205,7 @@ func (o *Options) newBytes(seq uint64) int64 {
 	return min(size, o.SegmentBytes)
 }
 
-// takeSpare returns a file that nobody needs, of at least size bytes, and its size. dirMu is held.
+// takeSpare returns an unused file of at least size bytes, and its size. dirMu must be held.
 func (l *Log) takeSpare(size int64) (spare, int64, error) {
 	if n := len(l.spares); n > 0 {
 		s := l.spares[n-1]
@@ -217,7 +217,7 @@ func (l *Log) takeSpare(size int64) (spare, int64, error) {
 	return s, size, err
 }
 
-// newSpare makes a file of that size. dirMu is held.
+// newSpare creates a file of the given size. dirMu must be held.
 func (l *Log) newSpare(size int64) (spare, error) {
 	s := spare{name: path.Join(l.dir, prepareName)}
 	var err error
@@ -225,7 +225,7 @@ func (l *Log) newSpare(size int64) (spare, error) {
 		return spare{}, err
 	}
 	if err := s.file.Preallocate(0, size, false); err != nil {
-		// A full disk needs the space more than the next attempt does.
+		// On a full disk, freeing the space matters more than keeping it for the next attempt.
 		return spare{}, errors.Join(err, s.file.Close(), l.fs.Remove(s.name))
 	}
 	if err := l.fill(s.file, size); err != nil {
@@ -234,18 +234,17 @@ func (l *Log) newSpare(size int64) (spare, error) {
 	return s, nil
 }
 
-// How much of a new file is written and synced at a time: little, so that appends do not wait long
-// behind it on the disk, but not so little that the file system's journal is committed all the
-// time.
+// Write and sync sizes for filling a new file. They are small enough that appends do not queue long
+// behind them, and large enough that the file system's journal is not committed constantly.
 const (
 	fillBytes     = 1 << 20
 	fillSyncBytes = 8 << 20
 )
 
-// fill writes a new file once all over. An fdatasync after a write to space that was only reserved
-// has to make the file system's own metadata durable too, which says that the space is written now,
-// and takes nearly twice as long (ext4, with a journal or without). It stops when somebody waits
-// for the file.
+// fill writes every block of a new file once. After a write to space that is only reserved,
+// fdatasync must also persist the file system metadata that marks the space as written, which takes
+// nearly twice as long (on ext4, with or without a journal). fill stops early if an append is
+// waiting for the file.
 func (l *Log) fill(f vfs.File, size int64) error {
 	if l.opts.SyncPrepare {
 		return nil // a simulated disk has no such metadata
@@ -271,10 +270,10 @@ func (l *Log) fill(f vfs.File, size int64) error {
 	return nil // prepare syncs the rest
 }
 
-// retire takes segments that left the log out of the folder, oldest first, so that a crash leaves
-// no gap. dirMu is held.
+// retire removes segments that have left the log from the directory, oldest first, so that a crash
+// leaves no gap. dirMu must be held.
 func (l *Log) retire(segs []*segment) error {
-	most := l.sparesMost()
+	most := l.maxSpares()
 	for _, s := range segs {
 		if len(l.spares) >= most || s.size != l.opts.SegmentBytes {
 			if err := errors.Join(l.fs.Remove(s.name), s.file.Close()); err != nil {
@@ -283,13 +282,13 @@ func (l *Log) retire(segs []*segment) error {
 			continue
 		}
 		err := l.keepSpare(spare{s.file, s.name})
-		if isFull(err) { // a name may need room as well
+		if isFull(err) { // even a rename may need space
 			err = l.fs.Remove(s.name)
 		}
 		if err != nil {
 			return err
 		}
 	}
-	// A spare gets a new header only when it is durable that it is no segment any more.
+	// A spare may get a new header only after its rename is durable.
 	return l.fs.SyncDir(l.dir)
 }

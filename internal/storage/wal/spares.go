@@ -9,8 +9,8 @@ import (
 	"holdfast/internal/storage/vfs"
 )
 
-// LimitBytes sets how much disk the log may take together with the former segments that it keeps
-// for reuse: of those it has fewer then. One stays, as a full disk has none for the next segment.
+// LimitBytes limits the disk space of the log and its spares by reducing the number of spares. One
+// spare is always kept, because a full disk has no space for the next segment.
 func (l *Log) LimitBytes(bytes int64) error {
 	l.dirMu.Lock()
 	defer l.dirMu.Unlock()
@@ -18,10 +18,10 @@ func (l *Log) LimitBytes(bytes int64) error {
 		return err
 	}
 	l.limit = bytes
-	return l.dropSpares(l.sparesMost())
+	return l.dropSpares(l.maxSpares())
 }
 
-// keepSpare gives a file the name of a spare, and keeps it for reuse. dirMu is held.
+// keepSpare renames a file to a spare and keeps it for reuse. dirMu must be held.
 func (l *Log) keepSpare(s spare) error {
 	to := path.Join(l.dir, fmt.Sprintf("%016x%s", l.nextSpare, spareSuffix))
 	l.nextSpare++
@@ -33,9 +33,9 @@ func (l *Log) keepSpare(s spare) error {
 	return nil
 }
 
-// setAside sees to it that there are n spares until release is called: what needs several segments
-// must not find the disk full in the middle. writeMu is held.
-func (l *Log) setAside(n int) (release func(), err error) {
+// reserveSpares ensures that n spares exist until release is called, so that an append spanning
+// several segments cannot run out of space partway. writeMu must be held.
+func (l *Log) reserveSpares(n int) (release func(), err error) {
 	l.hurry.Store(true)
 	defer l.hurry.Store(false)
 	l.dirMu.Lock()
@@ -47,7 +47,7 @@ func (l *Log) setAside(n int) (release func(), err error) {
 			err = l.keepSpare(s)
 		}
 		if err != nil {
-			return nil, errors.Join(fmt.Errorf("wal: set segments aside: %w", err), l.dropSpares(had))
+			return nil, errors.Join(fmt.Errorf("wal: reserve segments: %w", err), l.dropSpares(had))
 		}
 	}
 	l.aside = n
@@ -72,10 +72,10 @@ func (l *Log) dropSpares(keep int) error {
 	return errors.Join(append(errs, l.fs.SyncDir(l.dir))...)
 }
 
-// sparesMost is how many former segments are kept. dirMu is held.
-func (l *Log) sparesMost() int { return max(l.sparesUsual(), l.aside) }
+// maxSpares returns the number of former segments to keep. dirMu must be held.
+func (l *Log) maxSpares() int { return max(l.normalSpares(), l.aside) }
 
-func (l *Log) sparesUsual() int {
+func (l *Log) normalSpares() int {
 	if l.limit == 0 || l.opts.Spares <= 1 {
 		return max(l.opts.Spares, 0)
 	}
@@ -85,13 +85,13 @@ func (l *Log) sparesUsual() int {
 	return int(min(max(left, 1), int64(l.opts.Spares)))
 }
 
-// SegmentEnd tells how far a segment goes.
+// SegmentEnd describes the extent of a segment.
 type SegmentEnd struct {
 	Last  uint64 // the index of its last entry
-	Bytes int64  // what it takes of the disk
+	Bytes int64  // its disk space
 }
 
-// SegmentEnds returns where the segments end that hold entries, oldest first.
+// SegmentEnds returns the ends of the segments that hold entries, oldest first.
 func (l *Log) SegmentEnds() []SegmentEnd {
 	l.mu.RLock()
 	defer l.mu.RUnlock()
@@ -104,8 +104,7 @@ func (l *Log) SegmentEnds() []SegmentEnd {
 	return all
 }
 
-// RemoveSpares deletes the former segments that the log in dir keeps for reuse, while it is not
-// open. There need not be a log.
+// RemoveSpares deletes the spares of the log in dir. The log must not be open, and need not exist.
 func RemoveSpares(fsys vfs.FS, dir string) error {
 	names, err := fsys.List(dir)
 	if errors.Is(err, fs.ErrNotExist) {

@@ -10,8 +10,8 @@ import (
 	"holdfast/internal/storage/vfs/simdisk"
 )
 
-// TestFullDiskIsEnough has a log continue where nothing is free any more: it lets go what nobody
-// needs, even with the last segment full to the brim.
+// TestFullDiskIsEnough checks that a log can continue on a full disk by releasing unneeded
+// segments, even if the last segment is completely full.
 func TestFullDiskIsEnough(t *testing.T) {
 	fsys := simdisk.New(1)
 	l := mustOpen(t, fsys, testOptions(newRand(1)))
@@ -34,7 +34,7 @@ func TestFullDiskIsEnough(t *testing.T) {
 				err = add(size)
 			}
 		}
-		for err = nil; err == nil && commit < index; { // the smallest frames of all
+		for err = nil; err == nil && commit < index; { // the smallest possible frames
 			commit++
 			err = l.Append(Batch{HardState: raftpb.HardState{Term: 1, Commit: commit}})
 		}
@@ -50,7 +50,7 @@ func TestFullDiskIsEnough(t *testing.T) {
 	must(t, l.Close())
 }
 
-// TestSegmentsGrow has a log take little of the disk while there is little in it.
+// TestSegmentsGrow checks that a small log uses little disk space.
 func TestSegmentsGrow(t *testing.T) {
 	opts := testOptions(newRand(1))
 	opts.FirstBytes, opts.SegmentBytes = MinSegmentBytes, 4*MinSegmentBytes
@@ -64,7 +64,7 @@ func TestSegmentsGrow(t *testing.T) {
 			sizes = append(sizes, s.SegmentBytes)
 		}
 	}
-	want := []int64{1, 2, 4, 8, 12} // each with those before it
+	want := []int64{1, 2, 4, 8, 12} // cumulative
 	for i := range want {
 		want[i] *= MinSegmentBytes
 	}
@@ -74,15 +74,15 @@ func TestSegmentsGrow(t *testing.T) {
 	must(t, l.Close())
 	l = mustOpen(t, fsys, opts)
 	wantLog(t, l, 1, entries)
-	must(t, l.TruncatePrefix(150)) // the small ones are of no use any more
+	must(t, l.TruncatePrefix(150)) // the small segments are not reused
 	if s := l.Stats(); s.DiskBytes() != int64(s.Segments+s.Spares)*opts.SegmentBytes {
 		t.Errorf("%d segments and %d spares take %d bytes", s.Segments, s.Spares, s.DiskBytes())
 	}
 	must(t, l.Close())
 }
 
-// TestLongBatchOnFullDisk appends what takes several segments where the disk has room for one: that
-// is refused as a whole, until there is enough.
+// TestLongBatchOnFullDisk appends a batch of several segments while the disk has space for only
+// one. The whole batch must be rejected until there is enough space.
 func TestLongBatchOnFullDisk(t *testing.T) {
 	fsys := simdisk.New(1)
 	l := mustOpen(t, fsys, testOptions(newRand(1)))

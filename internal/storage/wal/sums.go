@@ -2,7 +2,7 @@ package wal
 
 // Sum is the checksum (CRC-32C) of an entry's data.
 type Sum struct {
-	Data []byte // the very slice that the entry has
+	Data []byte // the same slice as the entry's Data
 	CRC  uint32
 }
 
@@ -12,7 +12,7 @@ type Sums []Sum
 // Compute adds the checksum of data.
 func (s *Sums) Compute(data []byte) { *s = append(*s, Sum{data, checksum(data)}) }
 
-// Of returns the checksum of data, if it is there.
+// Of returns the checksum of data, if known.
 func (s Sums) Of(data []byte) (crc uint32, ok bool) {
 	for _, sum := range s {
 		if len(sum.Data) == len(data) && len(data) > 0 && &sum.Data[0] == &data[0] {

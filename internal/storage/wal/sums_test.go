@@ -7,7 +7,7 @@ import (
 	"holdfast/internal/storage/vfs"
 )
 
-// TestSums: what was damaged after its checksum was computed is not read as good.
+// TestSums checks that data damaged after its checksum was computed is not read as valid.
 func TestSums(t *testing.T) {
 	opts := testOptions(newRand(1))
 	opts.CacheBytes = -1

@@ -6,9 +6,9 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 )
 
-// TruncatePrefix declares the entries up to index unneeded: FirstIndex becomes index+1, and
-// segments without any other entries are given back. The term of index stays known. After a crash
-// FirstIndex may be lower again, but only down to entries that are still there.
+// TruncatePrefix discards the entries up to index. FirstIndex becomes index+1, and segments that
+// hold no later entries are recycled. The term of index remains available. After a crash FirstIndex
+// may be lower again, but only down to entries that still exist.
 func (l *Log) TruncatePrefix(index uint64) error {
 	if err := l.truncateTo(index); err != nil {
 		return err
@@ -33,7 +33,8 @@ func (l *Log) truncateTo(index uint64) error {
 	}
 	to := point{index, l.terms.at(index)}
 	if l.removableLocked(index) == 0 {
-		// No entry goes, so nothing depends on this being durable: the next frame tells it.
+		// No segment is released, so the truncation need not be durable yet. The next frame records
+		// it.
 		l.beginAfterLocked(to)
 		l.mu.Unlock()
 		return nil
@@ -49,15 +50,15 @@ func (l *Log) truncateTo(index uint64) error {
 	return nil
 }
 
-// beginAfterLocked moves the beginning of the log. l.mu is held.
+// beginAfterLocked moves the start of the log. l.mu must be held.
 func (l *Log) beginAfterLocked(to point) {
 	l.trunc = to
 	l.terms.forget(to.index)
 	l.cache.forget(to.index)
 }
 
-// removableLocked returns how many of the oldest segments hold no entry behind index. The active
-// one is never among them. l.mu is held.
+// removableLocked returns how many of the oldest segments hold no entry after index. It never
+// counts the active segment. l.mu must be held.
 func (l *Log) removableLocked(index uint64) int {
 	n := 0
 	for n < len(l.segs)-1 && l.segs[n].lastLocked() <= index {
@@ -66,7 +67,7 @@ func (l *Log) removableLocked(index uint64) int {
 	return n
 }
 
-// recycle gives back the segments that hold nothing of the log any more.
+// recycle releases the segments that no longer hold any part of the log.
 func (l *Log) recycle() error {
 	l.dirMu.Lock()
 	defer l.dirMu.Unlock()
@@ -92,9 +93,9 @@ func (l *Log) recycle() error {
 	return nil
 }
 
-// Reset drops all entries and makes the log go on after (index, term), the last entry that a
-// snapshot covers. It also raises Commit to index, and Term to term, without a vote, if they are
-// lower. It happens wholly or not at all.
+// Reset drops all entries and continues the log after (index, term), the last entry that a snapshot
+// covers. If they are lower, it also raises Commit to index, and Term to term with no vote. It is
+// atomic.
 func (l *Log) Reset(index, term uint64) error {
 	if err := l.resetTo(point{index, term}); err != nil {
 		return err
@@ -113,7 +114,7 @@ func (l *Log) resetTo(to point) error {
 		return fmt.Errorf("wal: reset to %d: entries up to %d are committed", to.index, hard.Commit)
 	}
 	if first := l.FirstIndex(); to.index+1 < first {
-		return fmt.Errorf("wal: reset to %d: the log begins with %d", to.index, first)
+		return fmt.Errorf("wal: reset to %d: the log starts at %d", to.index, first)
 	}
 	hard.Commit = to.index
 	if hard.Term < to.term {

@@ -19,7 +19,7 @@ import (
 
 const testDir = "/data/log"
 
-// testOptions make small segments and everything deterministic.
+// testOptions returns deterministic options with small segments.
 func testOptions(r *rand.Rand) Options {
 	return Options{SegmentBytes: MinSegmentBytes, SyncPrepare: true, Rand: r.Uint64, CacheBytes: 8 << 10}
 }
@@ -42,7 +42,7 @@ func must(t *testing.T, err error) {
 	}
 }
 
-// entry returns an entry whose data follow from its index and term.
+// entry returns an entry whose data is derived from its index and term.
 func entry(index, term uint64, size int) raftpb.Entry {
 	return raftpb.Entry{Index: index, Term: term, Data: bytes.Repeat([]byte{byte(index), byte(term), 7}, size/3+1)[:size]}
 }
@@ -59,7 +59,7 @@ func sameEntry(a, b raftpb.Entry) bool {
 	return a.Index == b.Index && a.Term == b.Term && a.Type == b.Type && bytes.Equal(a.Data, b.Data)
 }
 
-// wantLog checks that the log holds exactly want, which begins at first.
+// wantLog checks that the log holds exactly want, starting at first.
 func wantLog(t *testing.T, l *Log, first uint64, want []raftpb.Entry) {
 	t.Helper()
 	last := first + uint64(len(want)) - 1
@@ -106,7 +106,7 @@ func TestAppendAndReopen(t *testing.T) {
 	}
 }
 
-// TestOneWriteAndOneSync holds what each request pays for, system calls and flushes, where it is.
+// TestOneWriteAndOneSync pins the number of system calls and flushes per request.
 func TestOneWriteAndOneSync(t *testing.T) {
 	fsys := simdisk.New(1)
 	l := mustOpen(t, fsys, testOptions(newRand(1)))
@@ -327,8 +327,8 @@ func TestFailedSyncEndsLog(t *testing.T) {
 	must(t, l.Close())
 }
 
-// TestOpenAfterFailedSync finds what a failed sync left in the page cache, and must not believe in
-// it before it has written it itself.
+// TestOpenAfterFailedSync checks that Open rewrites the data that a failed sync left in the page
+// cache before trusting it.
 func TestOpenAfterFailedSync(t *testing.T) {
 	for seed := range uint64(30) {
 		fsys := simdisk.New(seed)
@@ -360,9 +360,8 @@ func TestFailedWriteEndsLog(t *testing.T) {
 	}
 }
 
-// TestRefusedWrites has a disk without room for what is written to a file that has its space, as
-// file systems are that never write in place. Some of it may be there all the same. The power fails
-// in between.
+// TestRefusedWrites fails writes to allocated space with a full disk, as copy-on-write file systems
+// do. A failed write may still be partly applied. The test also cuts the power between writes.
 func TestRefusedWrites(t *testing.T) {
 	for seed := range uint64(100) {
 		r := newRand(seed)
@@ -372,7 +371,7 @@ func TestRefusedWrites(t *testing.T) {
 		refusal := []error{syscall.ENOSPC, syscall.EDQUOT}[r.IntN(2)]
 		fault := simdisk.Fault{Ops: simdisk.OpWrite, Rate: 0.3, Err: refusal}
 		remove := fsys.AddFault(fault)
-		var want []raftpb.Entry // from the first on
+		var want []raftpb.Entry // starting at the first entry
 		check := func() {
 			t.Helper()
 			remove()
@@ -392,14 +391,14 @@ func TestRefusedWrites(t *testing.T) {
 				if !errors.Is(err, refusal) || errors.Is(err, ErrFailed) {
 					t.Fatalf("seed %d: append: %v", seed, err)
 				}
-				if refused++; refused%7 == 0 { // another frame gets the place of the refused one
+				if refused++; refused%7 == 0 { // another frame replaces the failed frame
 					_ = l.TruncatePrefix(last / 2)
 				}
 			}
 			want = append(want, batch...)
 			last += n
-			// This one is given up where it is refused. What of it was appended, or is found after
-			// a crash, stays.
+			// This batch is not retried if it fails. Any part that was appended, or is recovered
+			// after a crash, stays.
 			size = r.IntN(9000)
 			_ = l.Append(Batch{Entries: span(last+1, last+2, 1, size)})
 			crash := r.IntN(5) == 0
@@ -445,7 +444,8 @@ func TestFullDiskIsSurvived(t *testing.T) {
 		wantLog(t, l, 1, span(1, index-1, 1, 1000))
 		fsys.SetFree(-1)
 		for {
-			// With a goroutine, what it met while the disk was full may have to be fetched first.
+			// With a background goroutine, its error from the full disk may have to be consumed
+			// first.
 			if err = l.Append(Batch{Entries: span(index, index, 1, 1000)}); err == nil {
 				break
 			}
@@ -459,8 +459,8 @@ func TestFullDiskIsSurvived(t *testing.T) {
 	}
 }
 
-// TestFullDiskIsForgotten lets a segment that is prepared ahead of need meet a full disk: there may
-// be space by the time that it is needed.
+// TestFullDiskIsForgotten fills the disk while a segment is prepared in advance. Space may be
+// available again by the time the segment is needed.
 func TestFullDiskIsForgotten(t *testing.T) {
 	fsys := simdisk.New(1)
 	opts := testOptions(newRand(1))
@@ -474,19 +474,19 @@ func TestFullDiskIsForgotten(t *testing.T) {
 			must(t, l.Append(Batch{Entries: span(index, index, 1, 1000)}))
 		}
 	}
-	prepared := func() { l.prepared <- <-l.prepared } // waits, and leaves it there
+	prepared := func() { l.prepared <- <-l.prepared } // waits for the result without consuming it
 	prepared()                                        // the second
 	fsys.SetFree(2000)
 	fillTo(2)
-	prepared() // the third, or why not
+	prepared() // the third, or its error
 	fsys.SetFree(-1)
 	fillTo(3)
 	wantLog(t, l, 1, span(1, index, 1, 1000))
 	must(t, l.Close())
 }
 
-// TestReadersAndRecycling lets readers run against an appender that truncates: they see what was
-// written or ErrCompacted, nothing else.
+// TestReadersAndRecycling runs readers against an appender that truncates. They must see either the
+// written data or ErrCompacted.
 func TestReadersAndRecycling(t *testing.T) {
 	l, err := Open(vfs.OS(), t.TempDir(), Options{SegmentBytes: 64 << 10, CacheBytes: 16 << 10})
 	must(t, err)
@@ -526,7 +526,7 @@ func TestReadersAndRecycling(t *testing.T) {
 		}()
 	}
 	for i := uint64(2); i < 500; i++ {
-		must(t, l.Append(Batch{Entries: span(i, i+2, i, 1000)})) // replaces two of the batch before
+		must(t, l.Append(Batch{Entries: span(i, i+2, i, 1000)})) // replaces two entries of the previous batch
 		if i%50 == 0 {
 			must(t, l.TruncatePrefix(i-20))
 		}

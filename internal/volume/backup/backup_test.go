@@ -25,7 +25,7 @@ func openDisk(t *testing.T, dir string) store.Store {
 	return s
 }
 
-// pacing lets some entries be applied whenever something is written.
+// pacing applies some entries on every write.
 type pacing struct {
 	w    io.Writer
 	pace func(n int)
@@ -36,8 +36,8 @@ func (p pacing) Write(b []byte) (int, error) {
 	return p.w.Write(b)
 }
 
-// TestChainWhileWriting takes backups into a folder while entries are applied without a pause, and
-// compares what they restore with a replica that stopped there.
+// TestChainWhileWriting takes backups into a directory while entries are applied continuously, and
+// compares the restored state with a replica that stopped at the same index.
 func TestChainWhileWriting(t *testing.T) {
 	for _, test := range []struct {
 		name  string
@@ -65,7 +65,7 @@ func TestChainWhileWriting(t *testing.T) {
 					}
 				}
 			}
-			folder := Folder(t.TempDir())
+			directory := Dir(t.TempDir())
 			var files []File
 			since := uint64(0)
 			for range 4 {
@@ -79,7 +79,7 @@ func TestChainWhileWriting(t *testing.T) {
 					sent, err = Write(t.Context(), m.v, pacing{w, pace}, Options{Cluster: "c", Since: since, After: after, SpoolDir: t.TempDir()})
 					w.CloseWithError(err)
 				})
-				file, err := folder.Save(r)
+				file, err := directory.Save(r)
 				_ = r.CloseWithError(err) // never fails
 				sending.Wait()
 				if err != nil {
@@ -108,11 +108,11 @@ func TestChainWhileWriting(t *testing.T) {
 				t.Fatalf("backups at %v restore something else", indexes)
 			}
 
-			// All the way, into a folder.
+			// End to end, into a directory.
 			dir := t.TempDir()
 			to := openDisk(t, dir)
 			const now = 1_800_000_000e9
-			v, last, err := Restore(t.Context(), Target{Config: config(to), Life: volume.Life{Now: now, Random: 1}}, bytes.NewReader(slices.Concat(chain...)))
+			v, last, err := Restore(t.Context(), Target{Config: config(to), Epoch: volume.Epoch{Now: now, Random: 1}}, bytes.NewReader(slices.Concat(chain...)))
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -134,7 +134,8 @@ func TestChainWhileWriting(t *testing.T) {
 	}
 }
 
-// TestChainEqualsFull: an unchanged volume gives, by a chain and by a full backup, the same.
+// TestChainEqualsFull checks that a chain and a full backup of an unchanged volume restore the same
+// state.
 func TestChainEqualsFull(t *testing.T) {
 	m := newMember(t, store.NewMem(), 1)
 	var chain [][]byte
@@ -161,27 +162,28 @@ func TestChainEqualsFull(t *testing.T) {
 	}
 }
 
-// slowTaker applies entries whenever something is taken.
-type slowTaker struct {
+// slowConsumer applies entries whenever it receives data.
+type slowConsumer struct {
 	m     *member
 	n     int
 	taken bytes.Buffer
 }
 
-func (s *slowTaker) Write(p []byte) (int, error) {
+func (s *slowConsumer) Write(p []byte) (int, error) {
 	s.m.advance(s.n)
 	return s.taken.Write(p)
 }
 
-func TestSlowTaker(t *testing.T) {
+func TestSlowConsumer(t *testing.T) {
 	if testing.Short() {
 		t.Skip("takes a minute and gigabytes with the race detector: not with -short")
 	}
-	dir := t.TempDir() + "/spool" // which is not there at first
+	dir := t.TempDir() + "/spool" // does not exist yet
 	m := newMember(t, store.NewMem(), 5)
 	m.advance(600)
-	// More than 256 KiB of files, so that some is taken while objects are read.
-	slow := &slowTaker{m: m, n: 500} // more than the spool keeps in memory
+	// Use more than 256 KiB of files, so that the consumer receives data while objects are being
+	// read.
+	slow := &slowConsumer{m: m, n: 500} // more than the spool keeps in memory
 	s, err := Write(t.Context(), m.v, slow, Options{SpoolDir: dir})
 	if err != nil {
 		t.Fatal(err)
@@ -198,7 +200,7 @@ func TestSlowTaker(t *testing.T) {
 	if left, err := os.ReadDir(dir); err != nil || len(left) > 0 {
 		t.Errorf("spools are left: %v, %v", left, err)
 	}
-	if _, err := Write(t.Context(), m.v, &slowTaker{m: m, n: 500}, Options{SpoolDir: dir, SpoolBytes: 1}); !errors.Is(err, ErrTooSlow) {
+	if _, err := Write(t.Context(), m.v, &slowConsumer{m: m, n: 500}, Options{SpoolDir: dir, SpoolBytes: 1}); !errors.Is(err, ErrTooSlow) {
 		t.Errorf("a spool that is too small: %v", err)
 	}
 	if _, err := Write(t.Context(), m.v, io.Discard, Options{SpoolDir: dir}); err != nil {
@@ -239,7 +241,7 @@ func wantNothing(t *testing.T, what string, s store.Store, good []byte) {
 	if v.Valid() || v.Applied() != 0 {
 		t.Errorf("%s: the store holds a volume at %d", what, v.Applied())
 	}
-	if v, _, err = Restore(context.Background(), Target{Config: config(s), Life: volume.Life{Now: 1e18}}, bytes.NewReader(good)); err != nil || !v.Valid() {
+	if v, _, err = Restore(context.Background(), Target{Config: config(s), Epoch: volume.Epoch{Now: 1e18}}, bytes.NewReader(good)); err != nil || !v.Valid() {
 		t.Errorf("%s: another restore: %v", what, err)
 	}
 }

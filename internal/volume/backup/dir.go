@@ -14,13 +14,13 @@ import (
 	"time"
 )
 
-// Suffix is that of the files in a Folder.
+// Suffix is the name suffix of the files in a Dir.
 const Suffix = ".holdfast"
 
-// Folder is a folder with backups of volumes, one file each: VOLUME-TIME-INDEX-full.holdfast, or
-// VOLUME-TIME-INDEX-since-INDEX.holdfast. The names are for people: what a file is, its content
-// says.
-type Folder string
+// Dir is a directory of volume backups, one per file, named VOLUME-TIME-INDEX-full.holdfast or
+// VOLUME-TIME-INDEX-since-INDEX.holdfast. The names are only informational; a file is identified by
+// its content.
+type Dir string
 
 // File is a backup in a file.
 type File struct {
@@ -36,41 +36,41 @@ func (s *Summary) fileName() string {
 	return fmt.Sprintf("%ssince-%d%s", name, s.Since, Suffix)
 }
 
-// Save reads a backup from r, which holds nothing else, and makes a file of it, whose name it bears
-// once it is whole, checked and on the disk. The folder must exist: one that does not may be on a
-// disk that is not mounted. What backups left there that were killed is removed.
-func (f Folder) Save(r io.Reader) (File, error) {
+// Save reads a single backup from r and stores it in a file, which gets its final name once it is
+// complete, verified and durable. The directory must exist, because a missing directory may
+// indicate an unmounted disk. Save also removes the leftovers of killed backups.
+func (f Dir) Save(r io.Reader) (File, error) {
 	return save(string(f), r, func(s *Summary) (string, error) {
 		if name := s.Volume; name == "" || filepath.Base(name) != name || strings.HasPrefix(name, ".") {
-			return "", fmt.Errorf("%w: it is of a volume named %q", ErrDamaged, name)
+			return "", fmt.Errorf("%w: it has the invalid volume name %q", ErrDamaged, name)
 		}
-		if err := f.continued(s); err != nil {
+		if err := f.checkBase(s); err != nil {
 			return "", err
 		}
 		return filepath.Join(string(f), s.fileName()), nil
 	})
 }
 
-// continued reports why a backup would be of no use in the folder: it continues none that is there.
-func (f Folder) continued(s *Summary) error {
+// checkBase returns an error if s is an incremental backup whose base is not in the directory.
+func (f Dir) checkBase(s *Summary) error {
 	if s.Full() {
 		return nil
 	}
 	files, err := f.List(s.Volume)
 	if err == nil && before(files, &File{Summary: *s}) == nil {
-		err = fmt.Errorf("%w: what is in %s is of a former volume %s, or of another cluster: make a full backup, which begins a new chain", ErrChain, f, s.Volume)
+		err = fmt.Errorf("%w: the backups in %s are from a former volume %s or from another cluster: take a full backup to start a new chain", ErrChain, f, s.Volume)
 	}
 	return err
 }
 
-// SaveFile is Save to a file of any name, in a folder that exists. What it continues may be
-// elsewhere.
+// SaveFile is like Save, but writes to the given path in an existing directory. The base of an
+// incremental backup may be elsewhere.
 func SaveFile(path string, r io.Reader) (File, error) {
 	return save(filepath.Dir(path), r, func(*Summary) (string, error) { return path, nil })
 }
 
-func save(folder string, r io.Reader, path func(*Summary) (string, error)) (file File, err error) {
-	in, err := receive(folder)
+func save(dir string, r io.Reader, path func(*Summary) (string, error)) (file File, err error) {
+	in, err := receive(dir)
 	if err != nil {
 		return file, err
 	}
@@ -81,27 +81,27 @@ func save(folder string, r io.Reader, path func(*Summary) (string, error)) (file
 	}()
 	stream := NewReader(io.TeeReader(r, in))
 	if file.Summary, err = stream.verify(); err != nil {
-		return file, explainFull(folder, err)
+		return file, explainFull(dir, err)
 	}
 	if _, err := stream.Begin(); err != io.EOF {
-		return file, fmt.Errorf("%w: something follows its end", ErrDamaged)
+		return file, fmt.Errorf("%w: unexpected data follows its end", ErrDamaged)
 	}
 	if file.Path, err = path(&file.Summary); err != nil {
 		return file, err
 	}
-	return file, explainFull(folder, in.finish(file.Path))
+	return file, explainFull(dir, in.finish(file.Path))
 }
 
-// explainFull says what to do where a backup does not fit on its disk.
-func explainFull(folder string, err error) error {
+// explainFull adds advice to the error if a backup does not fit on its disk.
+func explainFull(dir string, err error) error {
 	if !errors.Is(err, syscall.ENOSPC) && !errors.Is(err, syscall.EDQUOT) {
 		return err
 	}
-	return fmt.Errorf("the backup does not fit on the disk of %s, and what there was of it is removed: make room there, as by removing older backups (--keep), or name a folder on another disk (%w)", folder, err)
+	return fmt.Errorf("the backup does not fit on the disk of %s, and the partial file was removed: free up space, for example by removing older backups (--keep), or choose a directory on another disk (%w)", dir, err)
 }
 
-// List returns the backups of a volume, by index. It leaves out the files that Unusable names.
-func (f Folder) List(volume string) ([]File, error) {
+// List returns the backups of a volume, sorted by index. It omits the files that Unusable reports.
+func (f Dir) List(volume string) ([]File, error) {
 	files, _, err := f.all()
 	if err != nil {
 		return nil, err
@@ -113,14 +113,14 @@ func (f Folder) List(volume string) ([]File, error) {
 	return files, nil
 }
 
-// Unusable returns an error for each file that is cut off, damaged at either end, or unreadable.
-// The other methods ignore such files and never remove them, so the caller should warn of them.
-func (f Folder) Unusable() []error {
+// Unusable returns an error for each file that is truncated, damaged at either end, or unreadable.
+// The other methods ignore such files and never remove them, so the caller should warn about them.
+func (f Dir) Unusable() []error {
 	_, unusable, _ := f.all() // the other methods report a directory that cannot be read
 	return unusable
 }
 
-func (f Folder) all() (files []File, unusable []error, err error) {
+func (f Dir) all() (files []File, unusable []error, err error) {
 	entries, err := os.ReadDir(string(f))
 	if err != nil {
 		return nil, nil, fmt.Errorf("backup: %w", err)
@@ -139,8 +139,8 @@ func (f Folder) all() (files []File, unusable []error, err error) {
 	return files, unusable, nil
 }
 
-// volumes returns the names of the volumes that there are backups of.
-func (f Folder) volumes() ([]string, error) {
+// volumes returns the names of the volumes that have backups.
+func (f Dir) volumes() ([]string, error) {
 	files, _, err := f.all()
 	if err != nil {
 		return nil, err
@@ -166,11 +166,11 @@ func inspectPath(path string) (Summary, error) {
 	return Inspect(f, st.Size())
 }
 
-// Files returns the backups in the named files, a full one and those that continue it, in this
-// order. It is ErrChain if they do not.
+// Files returns the backups in the named files, which must be a full backup followed by its
+// incremental backups in order. Otherwise it returns ErrChain.
 func Files(paths ...string) ([]File, error) {
 	if len(paths) == 0 {
-		return nil, fmt.Errorf("%w: no file is named", ErrChain)
+		return nil, fmt.Errorf("%w: no file was specified", ErrChain)
 	}
 	var files []File
 	var last Summary
@@ -187,10 +187,10 @@ func Files(paths ...string) ([]File, error) {
 	return files, nil
 }
 
-// Chain returns the backups from which the volume can be restored as of index, the full one first;
-// 0 stands for the newest. The last one's index is the Since of a backup that is to continue the
-// chain.
-func (f Folder) Chain(volume string, index uint64) ([]File, error) {
+// Chain returns the backups needed to restore the volume to index, starting with the full backup.
+// An index of 0 selects the newest. The index of the last backup is the Since of the next backup in
+// the chain.
+func (f Dir) Chain(volume string, index uint64) ([]File, error) {
 	files, err := f.List(volume)
 	if err != nil {
 		return nil, err
@@ -211,23 +211,24 @@ func (f Folder) Chain(volume string, index uint64) ([]File, error) {
 	return chain, nil
 }
 
-// errNone says that there is no backup of a volume, or none at an index, and what there is.
-func (f Folder) errNone(volume string, index uint64, files []File) error {
+// errNone returns the error for a missing backup of a volume or index, listing the available
+// backups.
+func (f Dir) errNone(volume string, index uint64, files []File) error {
 	if len(files) > 0 {
 		var has []string
 		for i := range files {
 			has = append(has, strconv.FormatUint(files[i].Index, 10))
 		}
-		return fmt.Errorf("%w of volume %s at index %d in %s: there are some at %s", ErrNone, volume, index, f, strings.Join(has, ", "))
+		return fmt.Errorf("%w of volume %s at index %d in %s: backups exist at %s", ErrNone, volume, index, f, strings.Join(has, ", "))
 	}
 	others, err := f.volumes()
 	switch {
 	case err != nil:
 		return err
 	case len(others) == 0:
-		return fmt.Errorf("%w in %s: is that the right folder, and is its disk mounted?", ErrNone, f)
+		return fmt.Errorf("%w in %s: check that this is the right directory and that its disk is mounted", ErrNone, f)
 	}
-	return fmt.Errorf("%w of volume %s in %s, but of %s: say which with --from, such as --from %s", ErrNone, volume, f, strings.Join(others, ", "), others[0])
+	return fmt.Errorf("%w of volume %s in %s, only of %s: choose one with --from, such as --from %s", ErrNone, volume, f, strings.Join(others, ", "), others[0])
 }
 
 func atIndex(index uint64) string {
@@ -237,10 +238,10 @@ func atIndex(index uint64) string {
 	return fmt.Sprintf(" at %d", index)
 }
 
-// newest returns the newest backup, or that of an index if it is not 0; nil if there is none.
-// Indexes tell, but start again with a volume that is created again under the same name: time tells
-// which of the two is the later one. Where a full one is as new as one that continues others, it is
-// all that is needed.
+// newest returns the newest backup, or the backup at index if that is not 0, or nil if there is
+// none. Backups are ordered by index, but indexes restart when a volume is recreated under the same
+// name, so time decides which volume is the later one. A full backup is preferred to an incremental
+// backup at the same index.
 func newest(files []File, index uint64) *File {
 	var latest, found *File
 	for i := range files {
@@ -258,11 +259,11 @@ func newest(files []File, index uint64) *File {
 	return found
 }
 
-// Prune removes the backups of a volume that nobody needs who keeps the newest full ones, as many
-// as keep, and what continues them. The newest backup and what it needs always stay, whatever the
-// clocks said. It goes by time and not by index, which starts again with a volume that is created
-// again under the same name.
-func (f Folder) Prune(newest *File, keep int) (removed []File, err error) {
+// Prune keeps the newest keep full backups of a volume and their incremental backups, and removes
+// the rest. The newest backup and the backups it depends on are always kept, regardless of
+// timestamps. Prune orders by time rather than by index, because indexes restart when a volume is
+// recreated under the same name.
+func (f Dir) Prune(newest *File, keep int) (removed []File, err error) {
 	files, err := f.List(newest.Volume)
 	if err != nil {
 		return nil, err
@@ -299,8 +300,7 @@ func (f Folder) Prune(newest *File, keep int) (removed []File, err error) {
 	return removed, nil
 }
 
-// before returns the backup that one continues, nil if it is a full one or what it continues is not
-// there.
+// before returns the base of file, or nil if file is a full backup or its base is missing.
 func before(files []File, file *File) *File {
 	if file.Full() {
 		return nil

@@ -1,65 +1,65 @@
-// Package backup writes a volume to a stream while it is in use, and makes a volume of such streams
-// again.
+// Package backup writes a volume to a stream while it is in use, and restores a volume from such
+// streams.
 //
 // # Exactly one index
 //
-// A backup is of one log index: every entry up to it is in the backup with all it did, none after
-// it with anything. It is taken on any replica, best on one that does not lead; the log, the leader
-// and the clients take no notice. Nothing is paused, frozen or copied on write. It works as the
-// recovery from a crash does, which rests on a property of object changes: to repeat them in order
-// makes an object what it was after the last one, whatever subset of them it showed before (package
-// volume, "Crashes").
+// A backup reflects exactly one log index. It contains all effects of every entry up to that index,
+// and no effects of later entries. It can be taken on any replica, preferably a follower, and does
+// not affect the log, the leader or the clients. Nothing is paused, frozen or copied on write. Like
+// crash recovery, it relies on a property of object changes: replaying them in order produces the
+// final state of an object, whatever subset of them the object reflected before (see "Crashes" in
+// package volume).
 //
-//   - A cursor passes the inodes in order, a page at a time, moving between two log entries. The
-//     objects that it passed and that changed since the last backup are read, as they are at that
-//     moment.
-//   - From then on apply reports every change that it made of an object behind the cursor (and of
-//     one younger than the backup), after it made it. The changes go to a spool, and from there to
-//     the stream, between any two pieces of what is read, never between the reading of a piece and
-//     its writing. So a change that a piece may have missed, or shows half, follows it in the
-//     stream. Changes ahead of the cursor are not reported: they will be read.
-//   - An object begins in the stream by being emptied, which undoes what the stream had of changes
-//     since the cursor passed it. So it is read up to the size that it has, between two entries,
-//     when its turn comes, which covers them.
-//   - When the cursor is through, between two entries, the reporting ends and the metadata is
-//     captured. That entry's index is the backup's. What is left in the spool follows, then the
-//     metadata, which is exact as it is.
+//   - A cursor scans the inodes in order, a page at a time, advancing only between two log entries.
+//     Objects that it has passed and that have changed since the last backup are read in their
+//     current state.
+//   - From then on, apply reports each completed change to an object that is behind the cursor or
+//     newer than the backup. The changes go to a spool and from there to the stream. They are
+//     inserted between two pieces, never between reading a piece and writing it. A change that a
+//     piece missed or only partly shows therefore follows that piece in the stream. Changes ahead
+//     of the cursor are not reported, because they will be read.
+//   - Each object starts in the stream with a piece that empties it, which undoes the changes
+//     streamed since the cursor passed it. The object is therefore read up to its current size,
+//     taken between two entries, which covers those changes.
+//   - When the cursor reaches the end, reporting stops and the metadata is captured between two
+//     entries. The applied index at that point is the backup's index. The rest of the spool
+//     follows, and then the metadata, which is exact.
 //
-// The index is thus known at the end only. What it costs is one more write to the page cache for
-// each reported change, and as much space in the spool as the taker of the stream is behind; if
-// that grows beyond Options.SpoolBytes the backup fails, and nothing else does. Memory is bounded
-// by some MiB, whatever the size of the volume.
+// The index is thus known only at the end. The cost is one extra write to the page cache for each
+// reported change, plus spool space for the amount by which the stream's consumer lags. If the
+// spool exceeds Options.SpoolBytes, the backup fails and nothing else is affected. Memory use is
+// bounded by a few MiB regardless of the volume's size.
 //
-// One thing the caller has to see to: after a crash, or a snapshot from another member, objects are
-// ahead of the applied index until the log is repeated. Options.After is an index that was
-// committed after the request for the backup was made (a mark, volume.EntryMark, gives one); Write
-// waits until the replica is there.
+// The caller has one obligation. After a crash, or after receiving an image from another member,
+// objects are ahead of the applied index until the log has been replayed. Options.After must be an
+// index that was committed after the backup was requested (a volume.EntryMark provides one). Write
+// waits until the replica has applied it.
 //
 // # Incremental backups
 //
-// Every change stamps an inode with its log index, so what changed since an index is found by
-// looking through the inodes: contents of files that changed are in the backup as a whole, files of
-// up to 4 KiB are in the metadata, of directories that changed all entries. Inodes that are gone
-// are recognised by the gaps in the numbers. Every replica can continue any chain of its volume.
-// After a restore log indexes go on far beyond any of the former life; a chain that holds entries
-// of that life is refused.
+// Every change stamps an inode with its log index, so scanning the inodes finds the changes since
+// an index. The backup contains changed files in full (files of up to 4 KiB as metadata) and all
+// entries of changed directories. Deleted inodes are recognized by gaps in the numbers. Any replica
+// can continue any chain of its volume. After a restore, log indexes continue far beyond those of
+// the previous epoch, and a chain that contains entries lost with that epoch is rejected.
 //
 // # The stream
 //
-// A line that names the format, then records: kind u8, length u32, CRC-32C u32 of kind, length and
-// body, body. Numbers are big-endian. The first is the header (kind H, JSON: see Header), the last
-// is the end (kind E: index u64, time i64 in nanoseconds, number of pieces u64, SHA-256 of
-// everything before this record and of those 24 bytes). Between them are pieces, their kind being
-// the volume.PieceKind: uvarints inode, offset, length, length of the key; key; data. Holes of
-// files are left out.
+// The stream is a line that names the format, followed by records. Each record is kind u8, length
+// u32, CRC-32C u32 (of kind, length and body) and body. Numbers are big-endian. The first record is
+// the header (kind H, JSON; see Header). The last is the end record (kind E: index u64, time i64 in
+// nanoseconds, number of pieces u64, and the SHA-256 of everything before this record and of those
+// 24 bytes). The records in between are pieces, whose kind is the volume.PieceKind. A piece
+// consists of the uvarints inode, offset, length and key length, followed by the key and the data.
+// Holes in files are omitted.
 //
 // # Restore
 //
-// Restore puts the pieces of a full backup and of those that continue it into an empty store. The
-// result is a volume's state without clients, sessions, opens, locks and recorded replies. To
-// clients it is another server, so that two volumes of one backup can live side by side; or it
-// takes the place of the one that was backed up, and mounts go on (volume.Life). The log index goes
-// on from a number made of the restore's time, as clients remember change attributes. Until the end
-// the state is marked invalid: after a crash it is an incomplete restore, which opens as nothing,
-// and the next Restore starts again.
+// Restore applies the pieces of a full backup and its incremental backups to an empty store. The
+// result is a volume's state without clients, sessions, opens, locks or recorded replies. Clients
+// see it either as a different server, so that two volumes restored from one backup can coexist, or
+// as a replacement for the original volume, so that mounts keep working (volume.Epoch). The log
+// index continues from a number derived from the time of the restore, because clients remember
+// change attributes. The state is marked invalid until the end, so after a crash an incomplete
+// restore opens as no volume and the next Restore starts over.
 package backup

@@ -23,8 +23,8 @@ const (
 	recordHeadBytes = 9
 	endFieldBytes   = 24
 	endBytes        = endFieldBytes + 32
-	// maxHeaderBytes and maxRecordBytes bound what a reader takes: a record holds one write of a
-	// client or one value of the metadata.
+	// maxHeaderBytes and maxRecordBytes bound the records that a reader accepts. A record holds one
+	// client write or one metadata value.
 	maxHeaderBytes = 64 << 10
 	maxRecordBytes = 64 << 20
 )
@@ -32,47 +32,47 @@ const (
 var (
 	// ErrDamaged is returned for a backup whose checksums are wrong, or that cannot have been
 	// written by Holdfast.
-	ErrDamaged = errors.New("backup: damaged: use another copy of it")
+	ErrDamaged = errors.New("backup: damaged: use another copy of the backup")
 	// ErrTruncated is returned for a backup that ends before its end record.
-	ErrTruncated = errors.New("backup: cut off: it was not written, or not copied, to its end")
-	// ErrNotBackup is returned for a file that is no backup.
-	ErrNotBackup = errors.New("backup: this is not a backup of Holdfast")
-	// ErrTooNew is returned for a backup of a newer release.
-	ErrTooNew = errors.New("backup: written by a newer release of Holdfast: restore it with that one")
-	// ErrChain is returned for backups that do not continue each other: a gap, a wrong order, or
-	// another volume.
-	ErrChain = errors.New("backup: these backups do not make a chain")
-	// ErrNone is returned where there is no backup of what is asked for.
+	ErrTruncated = errors.New("backup: truncated: it was not completely written or copied")
+	// ErrNotBackup is returned for a file that is not a backup.
+	ErrNotBackup = errors.New("backup: not a Holdfast backup")
+	// ErrTooNew is returned for a backup from a newer release.
+	ErrTooNew = errors.New("backup: written by a newer release of Holdfast: restore it with that release")
+	// ErrChain is returned for backups that do not form a chain because of a gap, a wrong order, or
+	// a different volume.
+	ErrChain = errors.New("backup: these backups do not form a chain")
+	// ErrNone is returned if the requested backup does not exist.
 	ErrNone = errors.New("backup: there is no backup")
 )
 
-// Header says what a backup is of.
+// Header identifies the source of a backup.
 type Header struct {
 	Format  int    `json:"format"`
 	Cluster string `json:"cluster"`
-	// ClusterID tells clusters of one name apart; older releases left it out.
+	// ClusterID distinguishes clusters with the same name. Older releases omitted it.
 	ClusterID string    `json:"clusterID,omitempty"`
 	Volume    string    `json:"volume"`
 	VolumeID  uint32    `json:"volumeID"`
-	Since     uint64    `json:"since"` // index of the backup that it continues; 0: a full one
+	Since     uint64    `json:"since"` // index of the base backup; 0 for a full backup
 	Begun     time.Time `json:"begun"`
-	// Exports are the paths that clients could mount; older releases left them out.
+	// Exports are the paths that clients could mount. Older releases omitted them.
 	Exports []string `json:"exports,omitempty"`
-	// AsIs is set where nobody could tell whether the copy that was read was the newest: what was
-	// acknowledged before that time is in it.
+	// AsIs is set if it was unknown whether the replica that was read was the newest. The backup
+	// contains all changes acknowledged before that time.
 	AsIs time.Time `json:"asIs,omitzero"`
 }
 
-// Summary is what is known of a whole backup.
+// Summary describes a complete backup.
 type Summary struct {
 	Header
-	Index  uint64    // the log index that it is of
+	Index  uint64    // the log index that the backup reflects
 	Ended  time.Time // when the index was reached
 	Pieces uint64
-	Bytes  int64 // of the stream
+	Bytes  int64 // size of the stream
 }
 
-// sameVolume reports whether two backups are of one volume, which may have another name by now.
+// sameVolume reports whether two backups are of the same volume, which may have been renamed.
 func (h *Header) sameVolume(o *Header) bool {
 	return h.VolumeID == o.VolumeID && h.Cluster == o.Cluster && (h.ClusterID == o.ClusterID || h.ClusterID == "" || o.ClusterID == "")
 }
@@ -80,7 +80,7 @@ func (h *Header) sameVolume(o *Header) bool {
 // Full reports whether the backup needs no other.
 func (h *Header) Full() bool { return h.Since == 0 }
 
-// String returns the summary in words.
+// String returns a human-readable summary.
 func (s *Summary) String() string {
 	kind := "full"
 	if !s.Full() {
@@ -91,8 +91,8 @@ func (s *Summary) String() string {
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// beginRecord makes room for a record's head in b; endRecord fills it in once the body is behind
-// it.
+// beginRecord reserves space in b for a record's head. endRecord fills it in after the body has
+// been appended.
 func beginRecord(b []byte) []byte { return append(b, make([]byte, recordHeadBytes)...) }
 
 func endRecord(b []byte, at int, kind byte) []byte {
@@ -123,12 +123,12 @@ func decodePiece(kind byte, body []byte, p *volume.Piece) error {
 	for i := range fields {
 		v, n := binary.Uvarint(body)
 		if n <= 0 {
-			return fmt.Errorf("%w: a piece is cut off", ErrDamaged)
+			return fmt.Errorf("%w: a piece is truncated", ErrDamaged)
 		}
 		fields[i], body = v, body[n:]
 	}
 	if fields[3] > uint64(len(body)) {
-		return fmt.Errorf("%w: a key sticks out of its record", ErrDamaged)
+		return fmt.Errorf("%w: a key extends past the end of its record", ErrDamaged)
 	}
 	*p = volume.Piece{
 		Kind: volume.PieceKind(kind), Ino: volume.Ino(fields[0]), Off: fields[1], Length: fields[2], Key: body[:fields[3]], Data: body[fields[3]:],

@@ -17,8 +17,8 @@ import (
 	"holdfast/internal/wire/xdr"
 )
 
-// script is a program each of whose calls does a few random operations, which follow from the
-// number in the call and the state.
+// script is a program whose calls each perform a few random operations, determined by the number in
+// the call and the state.
 type script struct{}
 
 const (
@@ -114,7 +114,7 @@ func (m *member) advance(n int) {
 	}
 }
 
-// digests returns what a replica's state is at the given indexes of the log.
+// digests returns a replica's digests at the given log indexes.
 func (m *member) digests(indexes ...uint64) []volume.Digest {
 	m.t.Helper()
 	r := newMember(m.t, store.NewMem(), 0)

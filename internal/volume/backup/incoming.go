@@ -11,24 +11,24 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// incomingPrefix begins the names of files that are being written; digits follow.
+// incomingPrefix is the name prefix of files that are being written. It is followed by digits.
 const incomingPrefix = ".incoming-"
 
-// incoming is a file that is being written, and gets its name once it is whole. Who writes it holds
-// a lock on it (flock), which ends with the process: so others can tell what a killed one left from
-// what is being written. Where the filesystem knows no locks, nothing is taken for left.
+// incoming is a file that is being written and gets its final name once it is complete. The writer
+// holds a lock (flock), which is released when the process exits, so other processes can
+// distinguish an abandoned file from one in progress. On file systems without locks, no file is
+// considered abandoned.
 type incoming struct {
 	*os.File
 }
 
-// receive begins a file in a folder, after it removed what is left there of backups that were
-// killed.
-func receive(folder string) (*incoming, error) {
-	removeLeft(folder)
+// receive removes the leftovers of killed backups from a directory and creates a new file in it.
+func receive(dir string) (*incoming, error) {
+	removeAbandoned(dir)
 	for {
-		f, err := os.CreateTemp(folder, incomingPrefix)
+		f, err := os.CreateTemp(dir, incomingPrefix)
 		if errors.Is(err, os.ErrNotExist) {
-			return nil, fmt.Errorf("backup: there is no folder %s: if a disk should be mounted there, mount it; otherwise make the folder", folder)
+			return nil, fmt.Errorf("backup: directory %s does not exist: if a disk should be mounted there, mount it; otherwise create the directory", dir)
 		}
 		if err != nil {
 			return nil, fmt.Errorf("backup: %w", err)
@@ -36,7 +36,7 @@ func receive(folder string) (*incoming, error) {
 		in := &incoming{f}
 		err = lock(f)
 		if err == nil || !errors.Is(err, unix.EWOULDBLOCK) {
-			// Before it was locked another backup may have taken it for left, and removed it.
+			// Before the file was locked, another backup may have removed it as abandoned.
 			named, nameErr := os.Stat(f.Name())
 			mine, err := f.Stat()
 			if err != nil {
@@ -52,26 +52,26 @@ func receive(folder string) (*incoming, error) {
 	}
 }
 
-// finish brings the file to the disk and gives it its name.
+// finish syncs the file and gives it its final name.
 func (in *incoming) finish(name string) error {
 	if err := in.Sync(); err != nil {
 		return fmt.Errorf("backup: sync: %w", err)
 	}
-	// It stays open until it has its name: without the lock it could be taken for left.
+	// Keep the file open until it is renamed. Without the lock it could be considered abandoned.
 	if err := os.Rename(in.Name(), name); err != nil {
 		return fmt.Errorf("backup: %w", err)
 	}
 	if err := in.Close(); err != nil {
 		return fmt.Errorf("backup: %w", err)
 	}
-	return syncFolder(filepath.Dir(name))
+	return syncDir(filepath.Dir(name))
 }
 
 // discard removes the file.
 func (in *incoming) discard() error {
 	err := os.Remove(in.Name())
 	if errors.Is(err, os.ErrNotExist) {
-		err = nil // it has its name
+		err = nil // already renamed
 	}
 	if closed := in.Close(); !errors.Is(closed, os.ErrClosed) {
 		err = errors.Join(err, closed)
@@ -79,42 +79,41 @@ func (in *incoming) discard() error {
 	return err
 }
 
-// removeLeft removes the files of backups whose processes are gone. What cannot be removed stays:
-// it hurts no backup.
-func removeLeft(folder string) {
-	entries, err := os.ReadDir(folder)
+// removeAbandoned removes the files of backups whose processes have exited. Files that cannot be
+// removed are harmless and stay.
+func removeAbandoned(dir string) {
+	entries, err := os.ReadDir(dir)
 	if err != nil {
-		return // who writes there will say so
+		return // creating the file will report the error
 	}
 	for _, e := range entries {
 		digits, ok := strings.CutPrefix(e.Name(), incomingPrefix)
 		if ok && digits != "" && strings.Trim(digits, "0123456789") == "" && e.Type().IsRegular() {
-			removeIfLeft(filepath.Join(folder, e.Name()))
+			removeIfAbandoned(filepath.Join(dir, e.Name()))
 		}
 	}
 }
 
-func removeIfLeft(name string) {
+func removeIfAbandoned(name string) {
 	f, err := os.OpenFile(name, os.O_RDWR|unix.O_NOFOLLOW|unix.O_NONBLOCK, 0)
 	if err != nil {
 		return
 	}
 	defer func() { _ = f.Close() }() // nothing was written
-	if lock(f) == nil && begunByUs(f) {
-		_ = os.Remove(name) // see removeLeft
+	if lock(f) == nil && looksLikeBackup(f) {
+		_ = os.Remove(name) // see removeAbandoned
 	}
 }
 
-// begunByUs reports whether a file has the beginning of a backup, and not that of something else
-// that happens to have such a name.
-func begunByUs(f *os.File) bool {
+// looksLikeBackup reports whether a file starts like a backup, as opposed to an unrelated file with
+// a matching name.
+func looksLikeBackup(f *os.File) bool {
 	head := make([]byte, len(magic))
 	n, err := f.ReadAt(head, 0)
 	return (err == nil || err == io.EOF) && strings.HasPrefix(magic, string(head[:n]))
 }
 
-// lock takes the lock of a file, or returns at once with unix.EWOULDBLOCK if another process has
-// it.
+// lock locks a file, or returns unix.EWOULDBLOCK immediately if another process holds the lock.
 func lock(f *os.File) error {
 	for {
 		if err := unix.Flock(int(f.Fd()), unix.LOCK_EX|unix.LOCK_NB); !errors.Is(err, unix.EINTR) {
@@ -123,13 +122,13 @@ func lock(f *os.File) error {
 	}
 }
 
-func syncFolder(folder string) error {
-	d, err := os.Open(folder)
+func syncDir(dir string) error {
+	d, err := os.Open(dir)
 	if err != nil {
 		return fmt.Errorf("backup: %w", err)
 	}
 	if err := errors.Join(d.Sync(), d.Close()); err != nil {
-		return fmt.Errorf("backup: sync %s: %w", folder, err)
+		return fmt.Errorf("backup: sync %s: %w", dir, err)
 	}
 	return nil
 }

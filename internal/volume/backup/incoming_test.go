@@ -14,19 +14,19 @@ import (
 	"holdfast/internal/storage/store"
 )
 
-// writerEnv is the folder into which the test's own process, run again, writes a backup from its
+// writerEnv names the directory into which the re-executed test process writes a backup from its
 // standard input.
-const writerEnv = "HOLDFAST_TEST_BACKUP_FOLDER"
+const writerEnv = "HOLDFAST_TEST_BACKUP_DIR"
 
 // TestWriter is the other process of TestKilled.
 func TestWriter(t *testing.T) {
-	folder := os.Getenv(writerEnv)
-	if folder == "" {
+	dir := os.Getenv(writerEnv)
+	if dir == "" {
 		t.Skip("run by TestKilled")
 	}
-	// Whoever reads the line knows that the file is there and its beginning in it.
+	// The line signals to the parent that the file exists and holds the start of the backup.
 	in := io.TeeReader(os.Stdin, writerFunc(func(b []byte) (int, error) { return os.Stdout.WriteString("read\n") }))
-	_, err := Folder(folder).Save(in)
+	_, err := Dir(dir).Save(in)
 	t.Errorf("the stream ended: %v", err)
 }
 
@@ -34,8 +34,8 @@ type writerFunc func(b []byte) (int, error)
 
 func (f writerFunc) Write(b []byte) (int, error) { return f(b) }
 
-// TestKilled kills a process that writes a backup: the next one removes what it left, and nothing
-// else.
+// TestKilled kills a process that is writing a backup. The next backup must remove its leftovers
+// and nothing else.
 func TestKilled(t *testing.T) {
 	m := newMember(t, store.NewMem(), 10)
 	m.advance(20)
@@ -56,7 +56,7 @@ func TestKilled(t *testing.T) {
 	if err := errors.Join(inErr, outErr, other.Start()); err != nil {
 		t.Fatal(err)
 	}
-	defer func() { _ = other.Process.Kill() }() // it may be gone
+	defer func() { _ = other.Process.Kill() }() // it may have exited
 	if _, err := in.Write(good[:len(good)-1]); err != nil {
 		t.Fatal(err)
 	}
@@ -80,7 +80,7 @@ func TestKilled(t *testing.T) {
 	}
 	save := func() {
 		t.Helper()
-		if _, err := Folder(dir).Save(bytes.NewReader(good)); err != nil {
+		if _, err := Dir(dir).Save(bytes.NewReader(good)); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -106,11 +106,11 @@ func TestKilled(t *testing.T) {
 	}
 }
 
-// TestNoFolder is about a folder whose disk is not mounted.
-func TestNoFolder(t *testing.T) {
+// TestNoDir covers a directory whose disk is not mounted.
+func TestNoDir(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "none")
 	for _, save := range []func() error{
-		func() error { _, err := Folder(dir).Save(strings.NewReader("")); return err },
+		func() error { _, err := Dir(dir).Save(strings.NewReader("")); return err },
 		func() error { _, err := SaveFile(filepath.Join(dir, "one"), strings.NewReader("")); return err },
 	} {
 		if err := save(); err == nil || !strings.Contains(err.Error(), "mount it") {
@@ -118,6 +118,6 @@ func TestNoFolder(t *testing.T) {
 		}
 	}
 	if _, err := os.Stat(dir); err == nil {
-		t.Error("the folder was made")
+		t.Error("the directory was made")
 	}
 }

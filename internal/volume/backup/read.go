@@ -16,7 +16,7 @@ import (
 	"holdfast/internal/volume"
 )
 
-// Reader reads backups that follow each other in one stream, and checks them.
+// Reader reads and verifies consecutive backups from one stream.
 type Reader struct {
 	r       *bufio.Reader
 	sum     hash.Hash
@@ -30,10 +30,10 @@ type Reader struct {
 // NewReader returns a Reader of r.
 func NewReader(r io.Reader) *Reader { return &Reader{r: bufio.NewReaderSize(r, 256<<10)} }
 
-// Begin reads the header of the next backup. io.EOF says that there is none.
+// Begin reads the header of the next backup. It returns io.EOF if there is none.
 func (r *Reader) Begin() (Header, error) {
 	if r.reading {
-		return Header{}, errors.New("backup: the one before was not read to its end")
+		return Header{}, errors.New("backup: the previous backup was not read to its end")
 	}
 	r.sum, r.summary, r.bytes, r.pieces = sha256.New(), Summary{}, 0, 0
 	first := make([]byte, len(magic))
@@ -42,7 +42,7 @@ func (r *Reader) Begin() (Header, error) {
 	case err == io.EOF:
 		return Header{}, io.EOF
 	case !bytes.HasPrefix([]byte(magic), first[:n]):
-		return Header{}, fmt.Errorf("%w: it begins with %q", ErrNotBackup, first[:n])
+		return Header{}, fmt.Errorf("%w: it starts with %q", ErrNotBackup, first[:n])
 	case err != nil:
 		return Header{}, cutOff(err)
 	}
@@ -56,7 +56,7 @@ func (r *Reader) Begin() (Header, error) {
 		return Header{}, fmt.Errorf("%w: it has no header", ErrDamaged)
 	}
 	if h.Format != formatVersion {
-		return Header{}, fmt.Errorf("%w: it is of format %d, this release knows %d", ErrTooNew, h.Format, formatVersion)
+		return Header{}, fmt.Errorf("%w: it has format %d, but this release supports format %d", ErrTooNew, h.Format, formatVersion)
 	}
 	r.reading = true
 	return *h, nil
@@ -74,8 +74,8 @@ func (r *Reader) took(b []byte) {
 	r.bytes += int64(len(b))
 }
 
-// record reads a record, whose body is valid until the next call. That of the end does not count to
-// the sum.
+// record reads a record, whose body is valid until the next call. The end record is not added to
+// the checksum.
 func (r *Reader) record(limit uint32) (kind byte, body []byte, err error) {
 	var head [recordHeadBytes]byte
 	if _, err := io.ReadFull(r.r, head[:]); err != nil {
@@ -117,11 +117,11 @@ func (r *Reader) fill(n int) error {
 	return nil
 }
 
-// Next reads a piece, which is valid until the next call. io.EOF says that the backup has ended,
-// and was whole; Summary tells of it then.
+// Next reads a piece, which is valid until the next call. It returns io.EOF at the end of an intact
+// backup, which Summary then describes.
 func (r *Reader) Next(p *volume.Piece) error {
 	if !r.reading {
-		return errors.New("backup: no backup was begun")
+		return errors.New("backup: no backup was started")
 	}
 	kind, body, err := r.record(maxRecordBytes)
 	if err != nil {
@@ -132,13 +132,13 @@ func (r *Reader) Next(p *volume.Piece) error {
 		return decodePiece(kind, body, p)
 	}
 	if len(body) != endBytes {
-		return fmt.Errorf("%w: the end is of %d bytes", ErrDamaged, len(body))
+		return fmt.Errorf("%w: the end record has %d bytes", ErrDamaged, len(body))
 	}
 	r.sum.Write(body[:endFieldBytes])
 	s := &r.summary
 	parseEnd(body, s)
 	if !bytes.Equal(r.sum.Sum(nil), body[endFieldBytes:]) || s.Pieces != r.pieces || s.Index <= s.Since {
-		return fmt.Errorf("%w: the checksum of the whole is wrong", ErrDamaged)
+		return fmt.Errorf("%w: the overall checksum is wrong", ErrDamaged)
 	}
 	s.Bytes = r.bytes
 	r.reading = false
@@ -151,7 +151,7 @@ func parseEnd(body []byte, s *Summary) {
 	s.Pieces = binary.BigEndian.Uint64(body[16:])
 }
 
-// Summary tells of the backup that ended last.
+// Summary describes the last backup that was read to its end.
 func (r *Reader) Summary() Summary { return r.summary }
 
 // Verify reads a backup to its end and checks it.
@@ -174,7 +174,7 @@ func (r *Reader) verify() (Summary, error) {
 	}
 }
 
-// Inspect reads header and end of a backup, and believes what is between them.
+// Inspect reads the header and the end record of a backup, without verifying the data in between.
 func Inspect(r io.ReaderAt, size int64) (Summary, error) {
 	in := NewReader(io.NewSectionReader(r, 0, size))
 	if _, err := in.Begin(); err != nil {
@@ -196,7 +196,7 @@ func Inspect(r io.ReaderAt, size int64) (Summary, error) {
 	}
 	parseEnd(body, &s)
 	if s.Index <= s.Since {
-		return Summary{}, fmt.Errorf("%w: it ends at %d and continues %d", ErrDamaged, s.Index, s.Since)
+		return Summary{}, fmt.Errorf("%w: it ends at %d but is based on %d", ErrDamaged, s.Index, s.Since)
 	}
 	s.Bytes = size
 	return s, nil

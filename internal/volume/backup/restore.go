@@ -9,21 +9,21 @@ import (
 	"holdfast/internal/volume"
 )
 
-// Target is where and as what a volume is restored.
+// Target specifies where and how a volume is restored.
 type Target struct {
-	// Config is the volume's, with its store, which must be empty or hold an unfinished restore,
-	// and its programs. Clients of the volume that was backed up can continue only if it has that
-	// one's ID.
+	// Config is the volume's configuration, including its programs and its store, which must be
+	// empty or hold an unfinished restore. Clients of the original volume can continue only if the
+	// ID is the same.
 	Config volume.Config
-	// Life is how the volume continues. Log indexes follow from its time, see the package
-	// documentation.
-	Life volume.Life
+	// Epoch describes the volume's new epoch. Log indexes are derived from its time; see the
+	// package documentation.
+	Epoch volume.Epoch
 }
 
-// Restore makes a volume of the backups that r yields one after the other, a full one and those
-// that continue it. The store is valid and durable when it returns without an error; the log of the
-// volume's replicas begins after the volume's applied index. After an error, or if the process
-// dies, the store holds no volume.
+// Restore rebuilds a volume from the consecutive backups in r, a full backup followed by its
+// incremental backups. On success the store is valid and durable, and the log of the volume's
+// replicas starts after the volume's applied index. After an error, or if the process dies, the
+// store holds no volume.
 func Restore(ctx context.Context, to Target, r io.Reader) (*volume.Volume, Summary, error) {
 	in := NewReader(r)
 	out, err := volume.NewRestorer(to.Config.Store)
@@ -50,7 +50,7 @@ func Restore(ctx context.Context, to Target, r io.Reader) (*volume.Volume, Summa
 		}
 		last = in.Summary()
 	}
-	v, err := out.Finish(to.Config, to.Life)
+	v, err := out.Finish(to.Config, to.Epoch)
 	if errors.Is(err, volume.ErrBadStructure) {
 		return nil, Summary{}, fmt.Errorf("backup: %w; restore another backup", err)
 	}
@@ -80,23 +80,23 @@ func restorePart(ctx context.Context, in *Reader, out *volume.Restorer) error {
 	}
 }
 
-// follows reports why a backup does not continue the one before; before.Index is 0 if there is
-// none.
+// follows returns an error if a backup does not continue the previous backup. before.Index is 0 if
+// there is none.
 func follows(before *Summary, h *Header) error {
 	switch {
 	case before.Index == 0 && h.Full():
 		return nil
 	case before.Index == 0:
-		return fmt.Errorf("%w: the first one is not full, it continues one that ends at %d: begin with the full one", ErrChain, h.Since)
+		return fmt.Errorf("%w: the first backup is not full, but is based on a backup that ends at %d: start with the full backup", ErrChain, h.Since)
 	case !h.sameVolume(&before.Header):
-		return fmt.Errorf("%w: one is of volume %s (%d) of cluster %s, the next of volume %s (%d) of cluster %s", ErrChain,
+		return fmt.Errorf("%w: one backup is of volume %s (%d) of cluster %s, but the next is of volume %s (%d) of cluster %s", ErrChain,
 			before.Volume, before.VolumeID, before.Cluster, h.Volume, h.VolumeID, h.Cluster)
 	case h.Full():
-		return fmt.Errorf("%w: a full one follows another backup: restore it alone", ErrChain)
+		return fmt.Errorf("%w: a full backup follows another backup: restore it alone", ErrChain)
 	case h.Since > before.Index:
-		return fmt.Errorf("%w: after the one that ends at %d comes one that continues %d: what is between is missing", ErrChain, before.Index, h.Since)
+		return fmt.Errorf("%w: the backup that ends at %d is followed by a backup based on %d: a backup in between is missing", ErrChain, before.Index, h.Since)
 	case h.Since < before.Index:
-		return fmt.Errorf("%w: after the one that ends at %d comes one that continues %d: they are in the wrong order, or one is too many", ErrChain, before.Index, h.Since)
+		return fmt.Errorf("%w: the backup that ends at %d is followed by a backup based on %d: they are in the wrong order, or there is an extra backup", ErrChain, before.Index, h.Since)
 	}
 	return nil
 }

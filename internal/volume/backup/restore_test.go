@@ -24,7 +24,7 @@ func TestDamage(t *testing.T) {
 	good, _ := m.backup(0)
 	restore := func(b []byte) (store.Store, error) {
 		s := store.NewMem()
-		_, _, err := Restore(t.Context(), Target{Config: config(s), Life: volume.Life{Now: 1e18}}, bytes.NewReader(b))
+		_, _, err := Restore(t.Context(), Target{Config: config(s), Epoch: volume.Epoch{Now: 1e18}}, bytes.NewReader(b))
 		return s, err
 	}
 	step := max(1, len(good)/150)
@@ -72,7 +72,7 @@ func TestDamage(t *testing.T) {
 	}
 }
 
-// withHeader is the beginning of a backup.
+// withHeader returns the start of a backup.
 func withHeader(t *testing.T, h Header) []byte {
 	var b bytes.Buffer
 	w := newWriter(&b)
@@ -94,16 +94,16 @@ func TestCrashDuringRestore(t *testing.T) {
 	for range 30 {
 		mem := store.NewMem()
 		at := rnd.IntN(len(chain))
-		_, _, err := Restore(t.Context(), Target{Config: config(mem), Life: volume.Life{Now: 1e18}}, io.MultiReader(bytes.NewReader(chain[:at]), crashing{mem, rnd}))
+		_, _, err := Restore(t.Context(), Target{Config: config(mem), Epoch: volume.Epoch{Now: 1e18}}, io.MultiReader(bytes.NewReader(chain[:at]), crashing{mem, rnd}))
 		if !errors.Is(err, errPower) {
 			t.Fatal(err)
 		}
 		mem.Crash(rnd)
 		wantNothing(t, fmt.Sprintf("power cut at byte %d of %d", at, len(chain)), mem, chain)
 	}
-	// After it has returned a crash loses nothing.
+	// After Restore has returned, a crash loses nothing.
 	mem := store.NewMem()
-	v, _, err := Restore(t.Context(), Target{Config: config(mem), Life: volume.Life{Now: 1e18}}, bytes.NewReader(chain))
+	v, _, err := Restore(t.Context(), Target{Config: config(mem), Epoch: volume.Epoch{Now: 1e18}}, bytes.NewReader(chain))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -119,7 +119,7 @@ func TestCrashDuringRestore(t *testing.T) {
 
 var errPower = errors.New("the power failed")
 
-// crashing is a reader at whose place the power fails.
+// crashing is a reader that cuts the power when it is reached.
 type crashing struct {
 	mem *store.Mem
 	rnd *rand.Rand
@@ -129,11 +129,11 @@ func (c crashing) Read([]byte) (int, error) { return 0, errPower }
 
 func TestPrune(t *testing.T) {
 	m := newMember(t, store.NewMem(), 9)
-	folder := Folder(t.TempDir())
+	dir := Dir(t.TempDir())
 	save := func(since uint64) *File {
 		m.advance(20)
 		b, _ := m.backup(since)
-		file, err := folder.Save(bytes.NewReader(b))
+		file, err := dir.Save(bytes.NewReader(b))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -142,7 +142,7 @@ func TestPrune(t *testing.T) {
 	first := save(0)
 	second := save(first.Index)
 	third := save(0)
-	late := save(second.Index) // continues the first, though there is a newer full one
+	late := save(second.Index) // based on the first, although there is a newer full backup
 	fourth := save(0)
 	fifth := save(fourth.Index)
 	for _, tt := range []struct {
@@ -155,10 +155,10 @@ func TestPrune(t *testing.T) {
 		{late, 1, []*File{first, second, late, fourth, fifth}},         // as if a clock had been wrong
 		{fifth, 1, []*File{fourth, fifth}},
 	} {
-		if _, err := folder.Prune(tt.newest, tt.keep); err != nil {
+		if _, err := dir.Prune(tt.newest, tt.keep); err != nil {
 			t.Fatal(err)
 		}
-		left, err := folder.List("home")
+		left, err := dir.List("home")
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -177,11 +177,11 @@ func TestPrune(t *testing.T) {
 
 func TestChains(t *testing.T) {
 	m := newMember(t, store.NewMem(), 9)
-	folder := Folder(t.TempDir())
+	dir := Dir(t.TempDir())
 	save := func(since uint64) File {
 		m.advance(20)
 		b, _ := m.backup(since)
-		file, err := folder.Save(bytes.NewReader(b))
+		file, err := dir.Save(bytes.NewReader(b))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -205,10 +205,10 @@ func TestChains(t *testing.T) {
 		}
 	}
 	stream, _ := other.backup(a.Index)
-	if _, err := folder.Save(bytes.NewReader(stream)); !errors.Is(err, ErrChain) {
-		t.Errorf("a backup was saved that continues none in the folder: %v", err)
+	if _, err := dir.Save(bytes.NewReader(stream)); !errors.Is(err, ErrChain) {
+		t.Errorf("a backup was saved that continues none in the directory: %v", err)
 	}
-	foreign, err := SaveFile(filepath.Join(string(folder), "foreign"+Suffix), bytes.NewReader(stream))
+	foreign, err := SaveFile(filepath.Join(string(dir), "foreign"+Suffix), bytes.NewReader(stream))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -250,7 +250,7 @@ func TestChains(t *testing.T) {
 			continue
 		}
 		s := store.NewMem()
-		if _, _, err := Restore(t.Context(), Target{Config: config(s), Life: volume.Life{Now: 1e18}}, &stream); wrong(err) {
+		if _, _, err := Restore(t.Context(), Target{Config: config(s), Epoch: volume.Epoch{Now: 1e18}}, &stream); wrong(err) {
 			t.Errorf("%s: restored with %v, want %q", test.name, err, test.want)
 		}
 		if b, err := s.Get([]byte("xvalid")); test.want != "" && string(b) == "\x01" {
@@ -259,18 +259,18 @@ func TestChains(t *testing.T) {
 	}
 
 	for index, want := range map[uint64][]File{0: {full2, d}, c.Index: {full, a, c}, b.Index: {full, a, b}, full.Index: {full}} {
-		got, err := folder.Chain("home", index)
+		got, err := dir.Chain("home", index)
 		if err != nil || fmt.Sprint(got) != fmt.Sprint(want) {
 			t.Errorf("chain for %d: %v, %v, want %v", index, got, err, want)
 		}
 	}
-	if _, err := folder.Chain("other", 0); !errors.Is(err, ErrChain) {
+	if _, err := dir.Chain("other", 0); !errors.Is(err, ErrChain) {
 		t.Errorf("a chain without its beginning: %v", err)
 	}
 	for err, want := range map[error]string{
-		second(folder.Chain("nobody", 0)):            "but of home, other: say which with --from",
-		second(folder.Chain("home", 1)):              "there are some at ",
-		second(Folder(t.TempDir()).Chain("home", 0)): "is its disk mounted",
+		second(dir.Chain("nobody", 0)):            "but of home, other: say which with --from",
+		second(dir.Chain("home", 1)):              "there are some at ",
+		second(Dir(t.TempDir()).Chain("home", 0)): "is its disk mounted",
 	} {
 		if !errors.Is(err, ErrNone) || !strings.Contains(err.Error(), want) {
 			t.Errorf("%v, want %q", err, want)
@@ -279,10 +279,10 @@ func TestChains(t *testing.T) {
 	if err := os.Truncate(d.Path, d.Bytes-1); err != nil {
 		t.Fatal(err)
 	}
-	if files, err := folder.List("home"); err != nil || len(files) == 0 || slices.ContainsFunc(files, func(f File) bool { return f.Path == d.Path }) {
+	if files, err := dir.List("home"); err != nil || len(files) == 0 || slices.ContainsFunc(files, func(f File) bool { return f.Path == d.Path }) {
 		t.Errorf("beside a file that is cut off: %v, %v", files, err)
 	}
-	if bad := folder.Unusable(); len(bad) != 1 || !errors.Is(bad[0], ErrTruncated) || !strings.Contains(bad[0].Error(), filepath.Base(d.Path)) {
+	if bad := dir.Unusable(); len(bad) != 1 || !errors.Is(bad[0], ErrTruncated) || !strings.Contains(bad[0].Error(), filepath.Base(d.Path)) {
 		t.Errorf("unusable files: %v", bad)
 	}
 }
@@ -305,7 +305,7 @@ func TestSaveRefuses(t *testing.T) {
 		}(),
 	} {
 		dir := t.TempDir()
-		if _, err := Folder(dir).Save(bytes.NewReader(b)); err == nil {
+		if _, err := Dir(dir).Save(bytes.NewReader(b)); err == nil {
 			t.Errorf("saved one that is %s", name)
 		}
 		if left, err := os.ReadDir(dir); err != nil || len(left) > 0 {
@@ -341,7 +341,7 @@ func FuzzReader(f *testing.F) {
 			}
 		}
 		s := store.NewMem()
-		v, _, err := Restore(context.Background(), Target{Config: config(s), Life: volume.Life{Now: 1e18}}, bytes.NewReader(b))
+		v, _, err := Restore(context.Background(), Target{Config: config(s), Epoch: volume.Epoch{Now: 1e18}}, bytes.NewReader(b))
 		if err == nil && !v.Valid() {
 			t.Fatal("restored an invalid volume")
 		}
@@ -361,27 +361,27 @@ func FuzzPiece(f *testing.F) {
 			!bytes.Equal(q.Key, p.Key) || !bytes.Equal(q.Data, p.Data) || q.Kind != p.Kind {
 			t.Fatalf("%+v became %+v, %v", p, q, err)
 		}
-		// Whatever a piece says, a Restorer takes or refuses it.
+		// A Restorer must accept or reject any piece.
 		r, err := volume.NewRestorer(store.NewMem())
 		if err != nil {
 			t.Fatal(err)
 		}
-		if p.Off < 1<<24 { // the store in memory zeroes what lies between
+		if p.Off < 1<<24 { // the in-memory store zeroes the gap
 			_ = r.Put(&p)
 		}
 	})
 }
 
-// TestAnotherVolumeOfThatName has backups of a volume, and of one that was created again under its
-// name. Its indexes are smaller.
-func TestAnotherVolumeOfThatName(t *testing.T) {
-	folder := Folder(t.TempDir())
+// TestRecreatedVolume mixes backups of a volume with backups of a volume recreated under the same
+// name, whose indexes are lower.
+func TestRecreatedVolume(t *testing.T) {
+	dir := Dir(t.TempDir())
 	save := func(m *member, since uint64, cluster string) (File, error) {
 		var b bytes.Buffer
 		if _, err := Write(t.Context(), m.v, &b, Options{Cluster: "c", ClusterID: cluster, Since: since}); err != nil {
 			t.Fatal(err)
 		}
-		return folder.Save(&b)
+		return dir.Save(&b)
 	}
 	former, now := newMember(t, store.NewMem(), 1), newMember(t, store.NewMem(), 2)
 	former.advance(50)
@@ -394,7 +394,7 @@ func TestAnotherVolumeOfThatName(t *testing.T) {
 	if err != nil || full.Index >= old.Index {
 		t.Fatalf("%+v, %v", full, err)
 	}
-	if chain, err := folder.Chain("home", 0); err != nil || len(chain) != 1 || chain[0].Path != full.Path {
+	if chain, err := dir.Chain("home", 0); err != nil || len(chain) != 1 || chain[0].Path != full.Path {
 		t.Errorf("the newest is %+v, %v, want %s", chain, err, full.Path)
 	}
 	now.advance(50)
@@ -405,7 +405,7 @@ func TestAnotherVolumeOfThatName(t *testing.T) {
 
 func second(_ []File, err error) error { return err }
 
-// TestExplainFull wants a disk that is full to be named, with what to do.
+// TestExplainFull checks that the error names the full disk and gives advice.
 func TestExplainFull(t *testing.T) {
 	full := &os.PathError{Op: "write", Path: "/srv/x", Err: syscall.ENOSPC}
 	if err := explainFull("/srv", full); !errors.Is(err, syscall.ENOSPC) || !strings.Contains(err.Error(), "does not fit on the disk of /srv") {

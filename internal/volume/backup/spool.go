@@ -10,14 +10,14 @@ import (
 	"holdfast/internal/volume"
 )
 
-// spoolChunk is about how much of a spool is in memory, and how much is moved at once.
+// spoolChunk is the approximate size of a spool's memory buffer, and of each transfer.
 const spoolChunk = 1 << 20
 
-// ErrTooSlow is returned by Write when more waits to be sent than Options.SpoolBytes.
-var ErrTooSlow = errors.New("backup: clients write faster than the backup is taken away: use a faster target, a quieter time or a larger spool")
+// ErrTooSlow is returned by Write when the unsent data exceeds Options.SpoolBytes.
+var ErrTooSlow = errors.New("backup: clients are writing faster than the backup can be stored: use a faster target, a quieter time or a larger spool")
 
-// spool holds the records of changes on their way to the stream: the youngest in memory, the others
-// in a file without a name.
+// spool buffers change records on their way to the stream. The newest are in memory and the rest
+// are in an unlinked file.
 type spool struct {
 	dir   string
 	limit int64
@@ -25,14 +25,14 @@ type spool struct {
 	mu         sync.Mutex
 	mem, spare []byte
 	file       *os.File
-	head, tail int64 // of what is in the file
-	chunks     []int // lengths of what was written to the file at once, whole records each
+	head, tail int64 // range of the data in the file
+	chunks     []int // lengths of the writes to the file, each of whole records
 	pieces     uint64
-	in, out    int64 // bytes that ever came and went
+	in, out    int64 // total bytes added and removed
 	err        error
 }
 
-// put takes a change (volume.BeginCopy's watch).
+// put adds a change. It is the watch function for volume.BeginCopy.
 func (s *spool) put(p *volume.Piece) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -50,19 +50,19 @@ func (s *spool) put(p *volume.Piece) {
 
 func (s *spool) spillLocked() error {
 	if waiting := s.tail - s.head + int64(len(s.mem)); waiting > s.limit {
-		return fmt.Errorf("%w: %d bytes wait", ErrTooSlow, waiting)
+		return fmt.Errorf("%w: %d bytes are waiting", ErrTooSlow, waiting)
 	}
 	if s.file == nil {
 		if err := os.MkdirAll(cmp.Or(s.dir, os.TempDir()), 0o700); err != nil {
-			return fmt.Errorf("backup: make the spool: %w", err)
+			return fmt.Errorf("backup: create the spool: %w", err)
 		}
 		f, err := os.CreateTemp(s.dir, "backup-spool-")
 		if err != nil {
-			return fmt.Errorf("backup: make the spool: %w", err)
+			return fmt.Errorf("backup: create the spool: %w", err)
 		}
 		s.file = f
 		if err := os.Remove(f.Name()); err != nil {
-			return fmt.Errorf("backup: make the spool: %w", err)
+			return fmt.Errorf("backup: create the spool: %w", err)
 		}
 	}
 	if _, err := s.file.WriteAt(s.mem, s.tail); err != nil {
@@ -74,7 +74,7 @@ func (s *spool) spillLocked() error {
 	return nil
 }
 
-// drain passes to fn, in order, what was there when it was called, but no more than about limit
+// drain passes to fn, in order, the records that were spooled before the call, up to about limit
 // bytes.
 func (s *spool) drain(limit int64, fn func(records []byte) error) error {
 	s.mu.Lock()
@@ -94,8 +94,8 @@ func (s *spool) drain(limit int64, fn func(records []byte) error) error {
 	}
 }
 
-// next takes the oldest records out, nil if those up to until are. They are valid until the next
-// call.
+// next removes and returns the oldest records, or nil if all records up to until have been removed.
+// They are valid until the next call.
 func (s *spool) next(until int64) ([]byte, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -101,11 +101,12 @@ func (ps pieces) restore(t *testing.T) (*volume.Volume, error) {
 	if err = errors.Join(err, w.end(&Summary{Header: h, Index: 1})); err != nil {
 		t.Fatal(err)
 	}
-	v, _, err := Restore(t.Context(), Target{Config: config(store.NewMem()), Life: volume.Life{Now: 1e18}}, &b)
+	v, _, err := Restore(t.Context(), Target{Config: config(store.NewMem()), Epoch: volume.Epoch{Now: 1e18}}, &b)
 	return v, err
 }
 
-// record returns the record with a prefix that is about an inode; for 'd', the entry that names it.
+// record returns an inode's record with the given prefix. For 'd' it returns the entry that names
+// the inode.
 func (ps pieces) record(prefix byte, ino uint64) *volume.Piece {
 	return &ps[slices.IndexFunc(ps, func(p volume.Piece) bool {
 		if p.Kind != volume.PieceSet || p.Key[0] != prefix {
@@ -229,7 +230,7 @@ func FuzzRestore(f *testing.F) {
 		if _, err := Write(t.Context(), v, &b, Options{Cluster: "c", SpoolDir: t.TempDir()}); err != nil {
 			t.Fatalf("the restored volume cannot be backed up: %v", err)
 		}
-		if _, _, err := Restore(t.Context(), Target{Config: config(store.NewMem()), Life: volume.Life{Now: 2e18}}, &b); err != nil {
+		if _, _, err := Restore(t.Context(), Target{Config: config(store.NewMem()), Epoch: volume.Epoch{Now: 2e18}}, &b); err != nil {
 			t.Fatalf("its backup cannot be restored: %v", err)
 		}
 	})

@@ -16,40 +16,40 @@ import (
 	"holdfast/internal/volume"
 )
 
-// DefaultSpoolBytes bounds a spool if Options does not.
+// DefaultSpoolBytes is the default of Options.SpoolBytes.
 const DefaultSpoolBytes = 4 << 30
 
-// drainBytes is how much goes from the spool to the stream after each piece of an object, which is
-// of half as much: so however fast clients write, reading the objects takes no more than three
-// times as long as it would alone.
+// drainBytes is the amount moved from the spool to the stream after each piece of an object. A
+// piece is half that size, so however fast clients write, reading the objects takes at most three
+// times as long as on an idle volume.
 const drainBytes = 512 << 10
 
-// Options say what a backup holds and what it may take.
+// Options specify the contents and resource limits of a backup.
 type Options struct {
 	// Cluster is the name of the cluster, and ClusterID its number, for the header.
 	Cluster, ClusterID string
 	// Exports is Header.Exports.
 	Exports []string
-	// Since is the index of the backup that this one continues; 0 for a full one.
+	// Since is the index of the base backup, or 0 for a full backup.
 	Since uint64
-	// After is an index that the replica must have applied before the backup begins: see the
+	// After is an index that the replica must have applied before the backup starts; see the
 	// package documentation.
 	After uint64
 	// AsIs is Header.AsIs.
 	AsIs time.Time
-	// SpoolDir is where changes wait to be sent, on a disk with SpoolBytes to spare; the system's
-	// folder for temporary files if empty.
+	// SpoolDir is the directory for unsent changes, on a disk with SpoolBytes to spare. The default
+	// is the system's temporary directory.
 	SpoolDir string
 	// SpoolBytes bounds the spool; 0: DefaultSpoolBytes.
 	SpoolBytes int64
 }
 
-// ErrNothing is returned by Write if the log holds nothing after Options.Since. With an
-// Options.After of a mark of its own that cannot be.
-var ErrNothing = errors.New("backup: nothing has happened since the backup that this one is to continue")
+// ErrNothing is returned by Write if the log holds nothing after Options.Since. That cannot happen
+// if Options.After is the index of the backup's own mark.
+var ErrNothing = errors.New("backup: nothing has changed since the base backup")
 
-// Write writes a backup of v to w and returns what it is of. It may take hours; only one at a time
-// can be made of a volume's replica.
+// Write writes a backup of v to w and returns its summary. It may take hours. Only one backup at a
+// time can run on a replica.
 func Write(ctx context.Context, v *volume.Volume, w io.Writer, o Options) (s Summary, err error) {
 	if o.SpoolBytes == 0 {
 		o.SpoolBytes = DefaultSpoolBytes

@@ -11,8 +11,8 @@ import (
 	"holdfast/internal/wire/xdr"
 )
 
-// fakeServer is as much of a server of both versions as it takes to see what the client does about
-// lost connections. Its one file holds what was written, in order of execution.
+// fakeServer implements just enough of both versions to test how the client handles lost
+// connections. Its single file holds the written data in order of execution.
 type fakeServer struct {
 	*rpc.Server
 	addr string
@@ -21,14 +21,14 @@ type fakeServer struct {
 	slots     map[uint32]*fakeSlot
 	xids      map[uint32]bool
 	executed  []string // payloads of WRITE
-	resent    int      // requests answered from the slot or the XID
+	resent    int      // requests answered from the slot or XID cache
 	misorders int
 	verifier  byte
 	committed Stability
-	// fault is asked about each request, numbered from 0.
+	// fault is called for each request, numbered from 0.
 	fault    func(n int) fault
 	requests int
-	held     chan struct{} // closed to end the fault hold
+	held     chan struct{} // closed to release the hold fault
 }
 
 type fakeSlot struct {
@@ -47,7 +47,7 @@ const (
 	delayOp            // answer the operation with DELAY
 	hold               // answer only after held is closed
 	stateRevoked       // set a flag of SEQUENCE
-	rubbish            // answer with bytes that are no results
+	rubbish            // reply with invalid bytes
 )
 
 func newFakeServer(t *testing.T) *fakeServer {
@@ -81,7 +81,7 @@ func (s *fakeServer) handle(c *rpc.Conn, rec rpc.Record) {
 		f = s.fault(n)
 	}
 	s.mu.Unlock()
-	go func() { // each on its own, as a held request must not hold others
+	go func() { // concurrently, so that a held request does not block others
 		defer rec.Done()
 		if f == hold {
 			<-s.held
@@ -153,7 +153,8 @@ func (s *fakeServer) compound(d *xdr.Decoder, e *xdr.Encoder, ops uint32, f faul
 	}
 }
 
-// sequence executes SEQUENCE; done: its status is not OK. A slot with a reply is a retry.
+// sequence executes SEQUENCE. done means that its status is not OK. A slot that has a reply
+// indicates a retry.
 func (s *fakeServer) sequence(d *xdr.Decoder, e *xdr.Encoder, f fault) (slot *fakeSlot, done bool) {
 	id := d.Fixed(sessionIDBytes)
 	seq, n := d.Uint32(), d.Uint32()
@@ -275,7 +276,7 @@ func (s *fakeServer) version3(call *rpc.Call, d *xdr.Decoder, e *xdr.Encoder, f 
 	}
 }
 
-// mountFake mounts the fake, and only then lets faults happen.
+// mountFake mounts the fake server and then enables faults.
 func mountFake(t *testing.T, s *fakeServer, version string, f func(n int) fault) Client {
 	t.Helper()
 	c, err := Mount(t.Context(), Config{Address: s.addr, Export: "/data", Version: version, ReplyTimeout: time.Minute})

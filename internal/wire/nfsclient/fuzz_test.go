@@ -6,7 +6,7 @@ import (
 	"holdfast/internal/wire/xdr"
 )
 
-// FuzzResults feeds any bytes to what reads a server's answers: a client must survive its server.
+// FuzzResults feeds arbitrary bytes to the reply decoders. The client must survive any reply.
 func FuzzResults(f *testing.F) {
 	e := xdr.NewEncoder(nil)
 	e.Uint32(0)

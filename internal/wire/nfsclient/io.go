@@ -8,7 +8,7 @@ import (
 	"holdfast/internal/wire/xdr"
 )
 
-// readAll reads into p, by READs of up to size bytes, until it is full or the file ends.
+// readAll reads into p with READs of up to size bytes, until p is full or the file ends.
 func readAll(p []byte, off uint64, size int, read func(part []byte, off uint64) (n int, eof bool, err error)) (n int, eof bool, err error) {
 	for n < len(p) && !eof {
 		var got int
@@ -16,7 +16,7 @@ func readAll(p []byte, off uint64, size int, read func(part []byte, off uint64) 
 			return n, false, err
 		}
 		if got == 0 && !eof {
-			return n, false, errors.New("nfsclient: READ: no data, and no end of file")
+			return n, false, errors.New("nfsclient: READ returned no data and no end of file")
 		}
 		n += got
 	}
@@ -36,7 +36,7 @@ func (w *written) decode(d *xdr.Decoder) {
 	copy(w.verifier[:], d.Fixed(verifierBytes))
 }
 
-// writeState remembers what unstable writes a file has, to tell whether COMMIT kept them.
+// writeState tracks a file's unstable writes, to determine whether COMMIT preserved them.
 type writeState struct {
 	mu       sync.Mutex // guards the fields below
 	unstable bool
@@ -44,8 +44,7 @@ type writeState struct {
 	verifier [verifierBytes]byte
 }
 
-// writeAll writes all of p, by WRITEs of up to size bytes, which may be answered for fewer bytes
-// than they hold.
+// writeAll writes all of p with WRITEs of up to size bytes, and handles short writes.
 func (s *writeState) writeAll(p []byte, off uint64, size int, how Stability, write func(part []byte, off uint64) (written, error)) error {
 	for len(p) > 0 {
 		part := p[:min(len(p), size)]
@@ -61,7 +60,7 @@ func (s *writeState) writeAll(p []byte, off uint64, size int, how Stability, wri
 	return nil
 }
 
-// wrote notes an answered WRITE of n bytes and checks the answer against what was asked for.
+// wrote records a completed WRITE of n bytes and checks the reply against the request.
 func (s *writeState) wrote(w written, n int, how Stability) error {
 	if w.count < 1 || w.count > n {
 		return fmt.Errorf("nfsclient: WRITE: %d of %d bytes written", w.count, n)
@@ -81,8 +80,8 @@ func (s *writeState) wrote(w written, n int, how Stability) error {
 	return nil
 }
 
-// commit calls send if there are unstable writes, and compares the verifiers. Writes that are
-// answered meanwhile need a commit of their own.
+// commit calls send if there are unstable writes, and compares the verifiers. Writes that complete
+// in the meantime need another commit.
 func (s *writeState) commit(send func() ([verifierBytes]byte, error)) error {
 	s.mu.Lock()
 	if !s.unstable {

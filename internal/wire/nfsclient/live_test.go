@@ -51,7 +51,7 @@ func TestLive(t *testing.T) {
 	}
 }
 
-// exercise does a little of everything in a directory of its own.
+// exercise runs a few of each operation in its own directory.
 func exercise(t *testing.T, c Client) {
 	ctx := t.Context()
 	name := fmt.Sprintf("live-%d", time.Now().UnixNano())
@@ -225,7 +225,8 @@ func TestLiveLocks(t *testing.T) {
 	}
 }
 
-// TestLiveCancel checks that a slot whose caller gave up is used again, and in step.
+// TestLiveCancel checks that the slot of an abandoned request is reused with the correct sequence
+// number.
 func TestLiveCancel(t *testing.T) {
 	c := liveClient(t, "4.1").(*V4)
 	for range 200 {

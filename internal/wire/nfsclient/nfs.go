@@ -1,12 +1,12 @@
-// Package nfsclient is a small NFS client in user space, for version 4.1 (RFC 8881) and version 3
-// (RFC 1813) over TCP. The demo, the benchmarks and the tests drive servers with it; nothing of a
-// server is in it.
+// Package nfsclient is a small user-space NFS client for version 4.1 (RFC 8881) and version 3 (RFC
+// 1813) over TCP. The demo, the benchmarks and the tests use it to drive servers. It contains no
+// server code.
 //
-// After a lost connection it does what the Linux client does: it connects again to the same address
-// and sends the same request again, in the same slot with the same sequence number (4.1) or with
-// the same XID (3), until the context ends. So a failover of a server that keeps its state is a
-// pause and nothing else. What would mean that the server lost state (a session, an open, a lock,
-// written data) is returned as an error and never repaired.
+// After losing a connection it behaves like the Linux client. It reconnects to the same address and
+// resends the request, with the same slot and sequence number (4.1) or the same XID (3), until the
+// context is done. The failover of a server that preserves its state is therefore only a pause. Any
+// sign that the server has lost state (a session, an open, a lock, written data) is returned as an
+// error and never repaired.
 package nfsclient
 
 import (
@@ -28,14 +28,14 @@ type Handle string
 // FileType is nfs_ftype4 (RFC 8881 section 3.2), the same numbers as ftype3.
 type FileType uint32
 
-// The types that callers here tell apart.
+// The types that callers distinguish.
 const (
 	TypeFile FileType = 1
 	TypeDir  FileType = 2
 )
 
-// Attr are a file's attributes. Times are nanoseconds since the epoch. What a server leaves out is
-// zero.
+// Attr holds a file's attributes. Times are nanoseconds since the epoch. Attributes that the server
+// omits are zero.
 type Attr struct {
 	Type     FileType
 	Mode     uint32
@@ -50,7 +50,7 @@ type Attr struct {
 	Ctime    int64
 }
 
-// SetAttr says which attributes to change; nil leaves one as it is.
+// SetAttr specifies the attributes to change. A nil field leaves the attribute unchanged.
 type SetAttr struct {
 	Mode, UID, GID *uint32
 	Size           *uint64
@@ -62,26 +62,27 @@ type DirEntry struct {
 	Name   string
 	Cookie uint64
 	FileID uint64
-	Attr   Attr // as far as it was asked for and the server gives it
+	Attr   Attr // set if requested and returned by the server
 }
 
-// CreateMode says what Open does about a file that is, or is not, there (RFC 8881 section 18.16.1).
+// CreateMode specifies how Open treats an existing or missing file (RFC 8881 section 18.16.1).
 type CreateMode uint8
 
 // The values of CreateMode.
 const (
-	NoCreate  CreateMode = iota // the file must be there
-	Unchecked                   // make it unless it is there
-	Guarded                     // it must not be there
-	Exclusive                   // it must not be there, unless this very call made it (the verifier tells)
+	NoCreate  CreateMode = iota // the file must exist
+	Unchecked                   // create the file unless it exists
+	Guarded                     // the file must not exist
+	Exclusive                   // the file must not exist, unless this same call created it (according to the verifier)
 )
 
-// OpenOptions say how Open opens. Version 3 has no opens and uses only Create, Mode and Truncate.
+// OpenOptions are the options of Open. Version 3 has no opens and uses only Create, Mode and
+// Truncate.
 type OpenOptions struct {
 	Create   CreateMode
-	Mode     uint32 // of a new file; 0 stands for 0644
-	Truncate bool   // with Unchecked: cut an existing file to nothing
-	Read     bool   // access; neither Read nor Write stands for both
+	Mode     uint32 // mode of a new file; 0 means 0644
+	Truncate bool   // with Unchecked, truncate an existing file to zero length
+	Read     bool   // access mode; setting neither Read nor Write means both
 	Write    bool
 }
 
@@ -95,8 +96,8 @@ const (
 	FileSync Stability = 2
 )
 
-// Client is a mounted export. All methods are safe for concurrent use, and all wait out a server
-// that is away, until ctx ends. When ctx ends while a call is under way it is unknown whether the
+// Client is a mounted export. All methods are safe for concurrent use, and wait for an unreachable
+// server until ctx is done. If ctx is done while a call is in flight, it is unknown whether the
 // call was executed.
 type Client interface {
 	// Version returns "3" or "4.1".
@@ -109,22 +110,23 @@ type Client interface {
 	SetAttr(ctx context.Context, h Handle, set SetAttr) error
 	// Lookup finds a name in a directory.
 	Lookup(ctx context.Context, dir Handle, name string) (Handle, Attr, error)
-	// Open opens a file, which it makes first if o says so.
+	// Open opens a file, creating it first if o requests that.
 	Open(ctx context.Context, dir Handle, name string, o OpenOptions) (File, error)
-	// Mkdir makes a directory with the permission bits of mode.
+	// Mkdir creates a directory with the permission bits of mode.
 	Mkdir(ctx context.Context, dir Handle, name string, mode uint32) (Handle, error)
 	// Remove removes a file.
 	Remove(ctx context.Context, dir Handle, name string) error
 	// Rmdir removes an empty directory.
 	Rmdir(ctx context.Context, dir Handle, name string) error
-	// Rename moves a name to another, in place of what had that.
+	// Rename renames an entry, replacing any existing target.
 	Rename(ctx context.Context, from Handle, oldName string, to Handle, newName string) error
 	// ReadDir calls fn for each entry but "." and ".." until it returns an error, which ReadDir
 	// returns too. With attrs, DirEntry.Attr is filled (READDIRPLUS in version 3).
 	ReadDir(ctx context.Context, dir Handle, attrs bool, fn func(DirEntry) error) error
-	// Stats returns what the client has been through so far.
+	// Stats returns the client's counters.
 	Stats() Stats
-	// Close ends the client's state on the server, as far as ctx allows, and the connection.
+	// Close releases the client's state on the server, as far as ctx allows, and closes the
+	// connection.
 	Close(ctx context.Context) error
 }
 
@@ -132,27 +134,27 @@ type Client interface {
 type File interface {
 	// Handle returns the file's handle.
 	Handle() Handle
-	// Read fills p from off and returns how many bytes there were; fewer than len(p) only before
-	// the end of file.
+	// Read fills p from off and returns the number of bytes read, which is less than len(p) only at
+	// the end of the file.
 	Read(ctx context.Context, p []byte, off uint64) (n int, eof bool, err error)
 	// Write writes all of p at off.
 	Write(ctx context.Context, p []byte, off uint64, how Stability) error
 	// Commit makes earlier unstable writes stable. It returns ErrVerifierChanged if the server may
 	// have lost some.
 	Commit(ctx context.Context) error
-	// Close ends the open, where the protocol has one.
+	// Close releases the open, if the protocol has opens.
 	Close(ctx context.Context) error
 }
 
-// ErrVerifierChanged is returned by Commit when the write verifier differs from that of the writes:
-// the server has lost its memory in between (RFC 8881 section 18.3.3) and the writes must be
-// repeated.
+// ErrVerifierChanged is returned by Commit when the write verifier differs from that of the writes.
+// The server has lost its volatile state in between (RFC 8881 section 18.3.3), and the writes must
+// be repeated.
 var ErrVerifierChanged = errors.New("nfsclient: write verifier changed: unstable writes may be lost")
 
 // ErrClosed is returned for calls on a client that was closed.
 var ErrClosed = errors.New("nfsclient: client is closed")
 
-// Config is what Mount needs. Zero values stand for the defaults.
+// Config holds the parameters of Mount. Zero values select the defaults.
 type Config struct {
 	// Address is host:port of the server.
 	Address string
@@ -164,24 +166,23 @@ type Config struct {
 	Export string
 	// Version is "3" or "4.1" (also "4"); empty: 4.1.
 	Version string
-	// Auth is whom calls are made for. nil: root, with AUTH_SYS.
+	// Auth is the credential for calls. The default is root with AUTH_SYS.
 	Auth *rpc.Auth
-	// Name makes the client owner (version 4). It must differ between clients; empty: one that
-	// does.
+	// Name is the client owner (version 4), which must be unique among clients. If it is empty, a
+	// unique name is generated.
 	Name string
-	// Slots is how many calls may be under way at once, in version 4 as far as the server agrees.
+	// Slots is the maximum number of concurrent calls, subject to the server's limit in version 4.
 	// Default 32.
 	Slots int
-	// IOBytes bounds the payload of a READ or WRITE. Default 1 MiB, and not more than the server
-	// wants.
+	// IOBytes bounds the payload of a READ or WRITE. Default 1 MiB, capped at the server's limit.
 	IOBytes int
-	// DialTimeout is how long one attempt to connect may take. Default 500 ms: where the address of
-	// a server moves, SYNs in between are lost.
+	// DialTimeout bounds one connection attempt. Default 500 ms, because SYNs are lost while a
+	// server's address is moving.
 	DialTimeout time.Duration
-	// ReplyTimeout is how long to wait for a reply before the connection is taken for dead. Default
-	// 30 s.
+	// ReplyTimeout is how long to wait for a reply before the connection is considered dead.
+	// Default 30 s.
 	ReplyTimeout time.Duration
-	// Log receives what happens to the connection. nil: nothing is logged.
+	// Log receives connection events. If it is nil, nothing is logged.
 	Log *slog.Logger
 }
 
@@ -232,7 +233,7 @@ func ParseTarget(target string) (address, export string, err error) {
 	return net.JoinHostPort(strings.Trim(host, "[]"), DefaultPort), export, nil
 }
 
-// Mount connects to a server and mounts an export. It keeps trying to connect until ctx ends.
+// Mount connects to a server and mounts an export. It keeps trying to connect until ctx is done.
 func Mount(ctx context.Context, cfg Config) (Client, error) {
 	switch cfg.Version {
 	case "3":
@@ -240,5 +241,5 @@ func Mount(ctx context.Context, cfg Config) (Client, error) {
 	case "", "4", "4.1":
 		return MountV4(ctx, cfg)
 	}
-	return nil, fmt.Errorf("nfsclient: version %q: only 3 and 4.1 are spoken", cfg.Version)
+	return nil, fmt.Errorf("nfsclient: version %q: only 3 and 4.1 are supported", cfg.Version)
 }

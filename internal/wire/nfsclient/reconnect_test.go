@@ -11,8 +11,8 @@ import (
 	"time"
 )
 
-// TestExactlyOnce writes from many goroutines while every few requests the connection is cut,
-// before or after execution. Each write must be executed once, and nobody may see an error.
+// TestExactlyOnce writes from many goroutines while the connection is cut every few requests,
+// before or after execution. Each write must be executed once, and no caller may see an error.
 func TestExactlyOnce(t *testing.T) {
 	for _, version := range []string{"4.1", "3"} {
 		t.Run(version, func(t *testing.T) {
@@ -53,8 +53,8 @@ func TestExactlyOnce(t *testing.T) {
 				t.Errorf("%d writes were executed, %d were made", len(got), len(want))
 			}
 			st := c.Stats()
-			// Copies that arrive late, after the retry, are out of order; their answers go to a
-			// connection that is gone.
+			// Duplicates that arrive after the retry are out of order, and their replies go to a
+			// closed connection.
 			if st.Reconnects == 0 || st.Retries == 0 || st.LostState != 0 || s.resent == 0 {
 				t.Errorf("stats %+v, %d replies from the cache", st, s.resent)
 			}
@@ -62,8 +62,8 @@ func TestExactlyOnce(t *testing.T) {
 	}
 }
 
-// TestServerAway checks that a client waits for a server that is not listening, and gives up with
-// its context.
+// TestServerAway checks that a client waits for a server that is not listening, until its context
+// is done.
 func TestServerAway(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 	defer cancel()
@@ -119,8 +119,8 @@ func TestDelayIsWaitedOut(t *testing.T) {
 	}
 }
 
-// TestCancelKeepsSlotInStep gives up on requests that the server has not answered; the slots must
-// be usable afterwards, whatever became of them.
+// TestCancelKeepsSlotInStep cancels requests that the server has not answered. The slots must be
+// usable afterwards, whatever the outcome of the requests.
 func TestCancelKeepsSlotInStep(t *testing.T) {
 	s := newFakeServer(t)
 	ctx, cancel := context.WithCancel(t.Context())
@@ -152,7 +152,7 @@ func TestCancelKeepsSlotInStep(t *testing.T) {
 	}
 }
 
-// TestNoReply checks that a connection on which nothing comes back is given up.
+// TestNoReply checks that the client closes a connection that receives no replies.
 func TestNoReply(t *testing.T) {
 	s := newFakeServer(t)
 	defer close(s.held)
@@ -206,7 +206,7 @@ func TestCommitComparesVerifiers(t *testing.T) {
 		}
 		write()
 		s.mu.Lock()
-		s.verifier++ // the server has lost its memory
+		s.verifier++ // the server has lost its volatile state
 		s.mu.Unlock()
 		if err := f.Commit(t.Context()); !errors.Is(err, ErrVerifierChanged) {
 			t.Errorf("Commit after a restart: %v", err)

@@ -4,11 +4,11 @@ import (
 	"fmt"
 )
 
-// Status is nfsstat4 (RFC 8881 section 15.1) or nfsstat3 (RFC 1813 section 2.6), which agree where
-// both have a number. As an error it is found with errors.Is in what the client's methods return.
+// Status is nfsstat4 (RFC 8881 section 15.1) or nfsstat3 (RFC 1813 section 2.6), which agree on the
+// numbers that both define. Use errors.Is to match it against the errors of the client's methods.
 type Status uint32
 
-// The statuses that callers here tell apart.
+// The statuses that callers distinguish.
 const (
 	OK               Status = 0
 	ErrPerm          Status = 1
@@ -65,8 +65,8 @@ func (s Status) Error() string {
 	return fmt.Sprintf("NFS status %d", uint32(s))
 }
 
-// lostState reports whether a server that never loses state would not say so to a client that
-// renews its lease.
+// lostState reports whether the status implies lost server state, assuming that the client renews
+// its lease.
 func (s Status) lostState() bool {
 	switch s {
 	case ErrStale, ErrExpired, ErrStaleClientID, ErrStaleStateID, ErrBadStateID, ErrAdminRevoked, ErrBadSession, ErrDeadSession,
@@ -76,12 +76,12 @@ func (s Status) lostState() bool {
 	return false
 }
 
-// Error is a status other than OK, and what it was the answer to.
+// Error is a status other than OK, together with the operation that returned it.
 type Error struct {
 	Op     string // the operation or procedure that failed, as the RFC names it
 	Status Status
 
-	index int // of the operation in its compound
+	index int // position of the operation in its compound
 }
 
 // Error names the operation and the status.

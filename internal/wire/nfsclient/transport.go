@@ -14,20 +14,20 @@ import (
 	"holdfast/internal/wire/rpc"
 )
 
-// Back-off between attempts to connect: the first one after a loss is made at once.
+// Back-off between connection attempts. The first attempt after a loss is immediate.
 const (
 	reconnectMin = 5 * time.Millisecond
 	reconnectMax = 20 * time.Millisecond
 )
 
-// Stats count what happened to a client since it was mounted.
+// Stats counts a client's events since it was mounted.
 type Stats struct {
-	Calls      uint64 // requests, however often each was sent
-	Reconnects uint64 // connections made after the first
+	Calls      uint64 // requests, not counting retransmissions
+	Reconnects uint64 // connections established after the first
 	Retries    uint64 // requests sent again after a lost connection
-	Delays     uint64 // answers DELAY or JUKEBOX: sent again later
-	Grace      uint64 // answers GRACE: sent again later
-	LostState  uint64 // answers and flags that say that the server lost state, all of them returned as errors
+	Delays     uint64 // DELAY or JUKEBOX replies, which are retried later
+	Grace      uint64 // GRACE replies, which are retried later
+	LostState  uint64 // replies and flags that indicate lost server state
 }
 
 type counters struct {
@@ -41,8 +41,8 @@ func (c *counters) snapshot() Stats {
 	}
 }
 
-// xids numbers the calls of all clients of this process: a version 3 server tells clients apart by
-// address only, and they share it.
+// xids numbers the calls of all clients in this process, because a version 3 server distinguishes
+// clients only by address, which they share.
 var xids atomic.Uint32
 
 func init() {
@@ -51,7 +51,7 @@ func init() {
 	xids.Store(binary.BigEndian.Uint32(b[:]))
 }
 
-// transport is a connection to one address that is made again whenever it is lost.
+// transport is a connection to one address that is reestablished whenever it is lost.
 type transport struct {
 	cfg Config
 	counters
@@ -59,19 +59,19 @@ type transport struct {
 	running sync.WaitGroup // readers of connections
 
 	mu      sync.Mutex // guards the fields below
-	conn    *rpc.Conn  // nil before the first; may have ended
+	conn    *rpc.Conn  // nil before the first connection; may be closed
 	dialing chan struct{}
 	closed  bool
 	dials   int   // attempts since the last reply
 	dialErr error // of the last attempt
-	made    int   // connections
+	made    int   // number of connections established
 }
 
 func newTransport(cfg Config, address string) *transport {
 	return &transport{cfg: cfg, address: address}
 }
 
-// close ends the connection for good.
+// close closes the connection permanently.
 func (t *transport) close() {
 	t.mu.Lock()
 	t.closed = true
@@ -83,7 +83,7 @@ func (t *transport) close() {
 	t.running.Wait()
 }
 
-// connect returns a living connection, making one if necessary, until ctx ends.
+// connect returns a live connection, dialing as necessary until ctx is done.
 func (t *transport) connect(ctx context.Context) (*rpc.Conn, error) {
 	for {
 		t.mu.Lock()
@@ -113,7 +113,7 @@ func (t *transport) connect(ctx context.Context) (*rpc.Conn, error) {
 		t.mu.Lock()
 		t.dialing = nil
 		if end, ends := ctx.Deadline(); ctx.Err() == nil && (!ends || time.Now().Before(end)) {
-			t.dialErr = err // otherwise it is only that we stopped trying, which the connection may notice before ctx does
+			t.dialErr = err // otherwise the error only reflects our own deadline, which the dial may notice before ctx does
 		}
 		err = t.dialErr
 		t.mu.Unlock()
@@ -133,7 +133,7 @@ func (t *transport) backoffLocked() time.Duration {
 	return min(reconnectMin<<min(n-1, 8), reconnectMax)
 }
 
-// dial makes one attempt, after a pause.
+// dial waits and then makes one connection attempt.
 func (t *transport) dial(ctx context.Context, wait time.Duration) error {
 	if err := pause(ctx, wait); err != nil {
 		return err
@@ -157,12 +157,13 @@ func (t *transport) dial(ctx context.Context, wait time.Duration) error {
 	t.made++
 	t.running.Go(func() {
 		err := conn.Run()
-		t.cfg.Log.Debug("connection ended", "addr", t.address, "err", err)
+		t.cfg.Log.Debug("connection closed", "addr", t.address, "err", err)
 	})
 	return nil
 }
 
-// answered notes that the server answers, so that the next loss is followed by an attempt at once.
+// answered records that the server is responding, so that the next connection loss is followed by
+// an immediate attempt.
 func (t *transport) answered() {
 	t.mu.Lock()
 	t.dials = 0
@@ -183,7 +184,7 @@ func pause(ctx context.Context, d time.Duration) error {
 	}
 }
 
-// flight is one request on its way: the record, and the connection it was last sent on.
+// flight is a request in flight: its record and the connection on which it was last sent.
 type flight struct {
 	t       *transport
 	xid     uint32
@@ -198,8 +199,8 @@ func (t *transport) newFlight(xid uint32, record []byte) *flight {
 	return &flight{t: t, xid: xid, record: record}
 }
 
-// await returns the results of the request, sending it until a reply comes. After an error of ctx
-// it may be called again. Other errors are *rpc.ReplyError or malformed replies, and final.
+// await returns the results of the request, resending it until a reply arrives. It may be called
+// again after a context error. Other errors (*rpc.ReplyError or a malformed reply) are final.
 func (f *flight) await(ctx context.Context) ([]byte, error) {
 	for {
 		if f.pending == nil {
@@ -221,7 +222,7 @@ func (f *flight) await(ctx context.Context) ([]byte, error) {
 		case ctx.Err() != nil:
 			return nil, ctx.Err()
 		case limited.Err() != nil:
-			f.t.cfg.Log.Warn("no reply: giving up the connection", "addr", f.t.address, "after", f.t.cfg.ReplyTimeout)
+			f.t.cfg.Log.Warn("timed out waiting for a reply; closing the connection", "addr", f.t.address, "after", f.t.cfg.ReplyTimeout)
 			f.conn.Close()
 		case f.conn.Err() == nil:
 			return nil, err
@@ -230,7 +231,7 @@ func (f *flight) await(ctx context.Context) ([]byte, error) {
 	}
 }
 
-// send sends the request once; pending is nil afterwards if the connection was lost right then.
+// send sends the request once. It leaves pending nil if the connection was lost during the send.
 func (f *flight) send(ctx context.Context) error {
 	conn, err := f.t.connect(ctx)
 	if err != nil {
@@ -248,25 +249,25 @@ func (f *flight) send(ctx context.Context) error {
 	return nil
 }
 
-// done gives the buffers back; neither the results nor the record may be used afterwards.
+// done releases the buffers. Neither the results nor the record may be used afterwards.
 func (f *flight) done() {
 	if f.pending != nil {
 		f.pending.Free()
 	}
-	// A connection that the record was sent on before may still be reading from it.
+	// An earlier connection may still be reading from the record.
 	if f.sent == 1 {
 		buffers.put(f.record)
 	}
 	f.record = nil
 }
 
-// bufferPool keeps the large buffers of records: a MiB per READ and WRITE would otherwise keep the
+// bufferPool recycles large record buffers. Allocating 1 MiB per READ and WRITE would keep the
 // garbage collector busy.
 type bufferPool struct{ large sync.Pool }
 
 var buffers bufferPool
 
-// pooledBytes is the least capacity worth keeping.
+// pooledBytes is the minimum capacity worth pooling.
 const pooledBytes = 64 << 10
 
 func (p *bufferPool) get(n int) []byte {

@@ -50,7 +50,7 @@ func (v *V3) mount(ctx context.Context) error {
 		return &Error{Op: "MNT", Status: status}
 	}
 	if v.root = decodeHandle3(d); d.Err() != nil {
-		return fmt.Errorf("nfsclient: malformed answer to MNT: %w", d.Err())
+		return fmt.Errorf("nfsclient: malformed reply to MNT: %w", d.Err())
 	}
 	return v.fsInfo(ctx)
 }
@@ -71,8 +71,8 @@ func (v *V3) fsInfo(ctx context.Context) error {
 	return err
 }
 
-// call executes a procedure: args appends the arguments, results reads what follows an OK status.
-// bytes is the payload, to size the record.
+// call executes a procedure. args appends the arguments, and results decodes the data after an OK
+// status. bytes is the payload size, used to size the record.
 func (v *V3) call(ctx context.Context, proc uint32, bytes int, args func(e *xdr.Encoder), results func(d *xdr.Decoder)) error {
 	select {
 	case v.slots <- struct{}{}:
@@ -118,7 +118,7 @@ func (v *V3) callOnce(ctx context.Context, proc uint32, bytes int, args func(e *
 	}
 	results(d)
 	if d.Err() != nil {
-		return fmt.Errorf("nfsclient: malformed answer to %s: %w", procNames[proc], d.Err())
+		return fmt.Errorf("nfsclient: malformed reply to %s: %w", procNames[proc], d.Err())
 	}
 	return nil
 }
@@ -209,14 +209,14 @@ func (v *V3) create(ctx context.Context, dir Handle, name string, o *OpenOptions
 		encodeSattr3(e, &set)
 	})
 	if err == nil && o.Create == Exclusive {
-		// An exclusive create carries no attributes (RFC 1813 section 3.3.8), and leaves any that
-		// hold the verifier.
+		// An exclusive create carries no attributes (RFC 1813 section 3.3.8), and the server may
+		// store the verifier in some of them.
 		err = v.SetAttr(ctx, h, SetAttr{Mode: o.mode()})
 	}
 	return h, err
 }
 
-// make creates a file or directory; what follows the name is up to how.
+// make creates a file or directory. how encodes the arguments after the name.
 func (v *V3) make(ctx context.Context, proc uint32, dir Handle, name string, how func(e *xdr.Encoder)) (h Handle, err error) {
 	err = v.call(ctx, proc, 0, func(e *xdr.Encoder) {
 		dirOp(dir, name)(e)
@@ -234,7 +234,7 @@ func (v *V3) make(ctx context.Context, proc uint32, dir Handle, name string, how
 	return h, err
 }
 
-// Mkdir makes a directory.
+// Mkdir creates a directory.
 func (v *V3) Mkdir(ctx context.Context, dir Handle, name string, mode uint32) (Handle, error) {
 	return v.make(ctx, proc3Mkdir, dir, name, func(e *xdr.Encoder) { encodeSattr3(e, &SetAttr{Mode: &mode}) })
 }
@@ -249,7 +249,7 @@ func (v *V3) Rmdir(ctx context.Context, dir Handle, name string) error {
 	return v.call(ctx, proc3Rmdir, 0, dirOp(dir, name), skipWCC)
 }
 
-// Rename gives a file another name, replacing what has it.
+// Rename renames an entry, replacing any existing target.
 func (v *V3) Rename(ctx context.Context, from Handle, oldName string, to Handle, newName string) error {
 	return v.call(ctx, proc3Rename, 0, func(e *xdr.Encoder) {
 		dirOp(from, oldName)(e)
@@ -271,7 +271,7 @@ func (v *V3) ReadDir(ctx context.Context, dir Handle, attrs bool, fn func(DirEnt
 			return err
 		}
 		if len(batch) == 0 && !eof {
-			return errors.New("nfsclient: READDIR: no entries, and no end")
+			return errors.New("nfsclient: READDIR returned no entries and no end of directory")
 		}
 		for _, e := range batch {
 			cookie = e.Cookie
@@ -340,7 +340,7 @@ func (f *v3File) Read(ctx context.Context, p []byte, off uint64) (n int, eof boo
 			e.Uint32(uint32(len(part)))
 		}, func(d *xdr.Decoder) {
 			decodePostAttr(d, new(Attr))
-			d.Uint32() // count, again in the data
+			d.Uint32() // count, repeated in the data
 			eof = d.Bool()
 			n = copy(part, d.Opaque(uint32(len(part))))
 		})

@@ -21,9 +21,9 @@ type V4 struct {
 	root      Handle
 	readSize  int
 	writeSize int
-	owners    atomic.Uint64 // open owners given out
+	owners    atomic.Uint64 // number of open owners allocated
 
-	stop     context.CancelFunc // ends the renewal
+	stop     context.CancelFunc // stops lease renewal
 	renewing sync.WaitGroup
 }
 
@@ -66,7 +66,8 @@ func mountV4(ctx context.Context, t *transport) (*V4, error) {
 	return v, nil
 }
 
-// ioSize returns the largest payload that we want, the session carries and the server takes.
+// ioSize returns the largest payload that the client's configuration, the session and the server
+// all allow.
 func ioSize(want int, channel uint32, limit uint64) int {
 	n := min(want, int(channel)-1024)
 	if limit > 0 && limit < uint64(n) {
@@ -173,7 +174,7 @@ func (v *V4) Lookup(ctx context.Context, dir Handle, name string) (h Handle, a A
 	return h, a, err
 }
 
-// Mkdir makes a directory.
+// Mkdir creates a directory.
 func (v *V4) Mkdir(ctx context.Context, dir Handle, name string, mode uint32) (h Handle, err error) {
 	err = v.session.do(ctx, request{mutates: true, build: func(c *compound) {
 		c.putFH(dir)
@@ -208,7 +209,7 @@ func (v *V4) Rmdir(ctx context.Context, dir Handle, name string) error {
 	return v.Remove(ctx, dir, name)
 }
 
-// Rename gives a file another name, replacing what has it.
+// Rename renames an entry, replacing any existing target.
 func (v *V4) Rename(ctx context.Context, from Handle, oldName string, to Handle, newName string) error {
 	return v.session.do(ctx, request{mutates: true, build: func(c *compound) {
 		c.putFH(from)
@@ -251,7 +252,7 @@ func (v *V4) ReadDir(ctx context.Context, dir Handle, attrs bool, fn func(DirEnt
 			return err
 		}
 		if len(batch) == 0 && !eof {
-			return fmt.Errorf("nfsclient: READDIR: no entries, and no end")
+			return fmt.Errorf("nfsclient: READDIR returned no entries and no end of directory")
 		}
 		for _, e := range batch {
 			if err := fn(e); err != nil {

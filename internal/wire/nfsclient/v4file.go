@@ -25,23 +25,23 @@ type V4File struct {
 	open   stateID
 	writes writeState
 
-	mu    sync.Mutex // guards the map and serialises the first lock of each owner
+	mu    sync.Mutex // guards the map and serializes the first lock of each owner
 	locks map[string]stateID
 }
 
 var _ File = (*V4File)(nil)
 
-// Open opens or creates a file. Every open has an open owner of its own, so that closing one leaves
+// Open opens or creates a file. Each open has its own open owner, so closing one does not affect
 // the others.
 func (v *V4) Open(ctx context.Context, dir Handle, name string, o OpenOptions) (File, error) {
 	f, err := v.OpenFile(ctx, dir, name, o)
 	if err != nil {
-		return nil, err // a nil File, not a nil *V4File in one
+		return nil, err // a nil File, not a File holding a nil *V4File
 	}
 	return f, nil
 }
 
-// OpenFile is Open for callers that lock.
+// OpenFile is like Open, for callers that need locks.
 func (v *V4) OpenFile(ctx context.Context, dir Handle, name string, o OpenOptions) (*V4File, error) {
 	f := &V4File{v: v, locks: make(map[string]stateID)}
 	owner := binary.BigEndian.AppendUint64([]byte("open"), v.owners.Add(1))
@@ -121,7 +121,7 @@ func (f *V4File) parseOpen(r *results) (err error) {
 			r.Bool()
 		}
 	default:
-		return fmt.Errorf("nfsclient: OPEN: the server grants a delegation (type %d) that was not wanted", kind)
+		return fmt.Errorf("nfsclient: OPEN: the server granted an unwanted delegation (type %d)", kind)
 	}
 	f.handle, err = r.getFH()
 	return err
@@ -213,8 +213,8 @@ const (
 // ToEnd is the length of a range that reaches to the end of the file, however long it grows.
 const ToEnd = math.MaxUint64
 
-// Lock takes a byte-range lock for owner, a name within this client. If another owner is in the way
-// the error is ErrDenied.
+// Lock acquires a byte-range lock for owner, a name within this client. It returns ErrDenied if
+// another owner holds a conflicting lock.
 func (f *V4File) Lock(ctx context.Context, owner string, typ LockType, off, length uint64) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -264,7 +264,7 @@ func (f *V4File) TestLock(ctx context.Context, owner string, typ LockType, off, 
 	}, parse: func(r *results) error { return r.skip(opPutFH, opLockT) }})
 }
 
-// Unlock gives up a range.
+// Unlock releases a range.
 func (f *V4File) Unlock(ctx context.Context, owner string, off, length uint64) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()

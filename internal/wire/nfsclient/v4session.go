@@ -23,12 +23,12 @@ const (
 )
 
 const (
-	// sessionOverhead is what a request or reply takes besides its payload.
+	// sessionOverhead is the size of a request or reply, excluding its payload.
 	sessionOverhead = 4 << 10
 	maxOperations   = 16
 	// cachedReplyBytes is the longest reply that we ask the server to keep for a retry.
 	cachedReplyBytes = 4 << 10
-	// retryDelay is how long a DELAY or GRACE is waited out.
+	// retryDelay is the wait before retrying after DELAY or GRACE.
 	retryDelay = 10 * time.Millisecond
 )
 
@@ -44,19 +44,20 @@ type session struct {
 	slots []slot
 	bits  []uint64 // free slots
 
-	flagged sync.Once // a flag about lost state was counted
+	flagged sync.Once // counts a lost-state flag only once
 }
 
-// slot is one slot of the session (RFC 8881 section 2.10.6.1). It belongs to whoever acquired it.
+// slot is one slot of the session (RFC 8881 section 2.10.6.1). It is owned by the goroutine that
+// acquired it.
 type slot struct {
 	id  uint32
 	seq uint32 // sequence number of the last request
-	// unresolved is a request whose caller gave up. The slot cannot be used again before it is
-	// known that the request was executed.
+	// unresolved is a request that its caller abandoned. The slot cannot be reused until the
+	// request is known to have been executed.
 	unresolved *flight
 }
 
-// newSession makes a client id and a session.
+// newSession creates a client ID and a session.
 func newSession(ctx context.Context, t *transport) (*session, serverChannel, error) {
 	s := &session{transport: t}
 	var ch serverChannel
@@ -69,7 +70,7 @@ func newSession(ctx context.Context, t *transport) (*session, serverChannel, err
 	}
 	n := min(t.cfg.Slots, int(ch.maxRequests))
 	if n < 1 {
-		return nil, ch, fmt.Errorf("nfsclient: the server grants a session without slots")
+		return nil, ch, fmt.Errorf("nfsclient: the server granted a session without slots")
 	}
 	s.slots = make([]slot, n)
 	s.free = make(chan struct{}, n)
@@ -82,7 +83,7 @@ func newSession(ctx context.Context, t *transport) (*session, serverChannel, err
 	return s, ch, nil
 }
 
-// serverChannel is what the server grants for the fore channel.
+// serverChannel holds the limits that the server grants for the fore channel.
 type serverChannel struct {
 	maxRequestBytes, maxReplyBytes, maxRequests uint32
 }
@@ -99,7 +100,7 @@ func (s *session) plain(ctx context.Context, build func(c *compound), parse func
 			return err
 		}
 		if err = parse(parseCompound(res)); !errors.Is(err, ErrDelay) {
-			return s.note(err)
+			return s.countLostState(err)
 		}
 		s.delays.Add(1)
 		if err := pause(ctx, retryDelay); err != nil {
@@ -113,7 +114,7 @@ func (s *session) exchangeID(ctx context.Context) (seq uint32, err error) {
 	_, _ = rand.Read(verifier[:]) // never fails
 	name := s.cfg.Name
 	if name == "" {
-		host, _ := os.Hostname() // a name without it is unique too
+		host, _ := os.Hostname() // the name is unique even without it
 		name = fmt.Sprintf("holdfast-client %s %d %x", host, os.Getpid(), verifier)
 	}
 	err = s.plain(ctx, func(c *compound) {
@@ -173,7 +174,7 @@ func encodeChannel(e *xdr.Encoder, size, requests uint32) {
 	e.Uint32(0)
 }
 
-// acquire waits for a slot; the lowest free one, as servers keep fewer replies then.
+// acquire waits for a slot. It takes the lowest free slot, so that the server caches fewer replies.
 func (s *session) acquire(ctx context.Context) (*slot, error) {
 	select {
 	case <-s.free:
@@ -201,14 +202,14 @@ func (s *session) release(sl *slot) {
 
 // request is one COMPOUND for a slot.
 type request struct {
-	mutates bool // ask the server to keep the reply
-	bytes   int  // of payload, to size the record
+	mutates bool // ask the server to cache the reply
+	bytes   int  // payload size, used to size the record
 	build   func(c *compound)
-	parse   func(r *results) error // for what follows SEQUENCE; must not keep what it reads
+	parse   func(r *results) error // parses the results after SEQUENCE; must not retain them
 }
 
-// do executes a request and returns the error of parse; requests that were told to come back later
-// are sent again.
+// do executes a request and returns the error from parse. It resends the request if the server asks
+// for a retry.
 func (s *session) do(ctx context.Context, req request) error {
 	for {
 		sl, err := s.acquire(ctx)
@@ -218,7 +219,7 @@ func (s *session) do(ctx context.Context, req request) error {
 		again, err := s.doSlot(ctx, sl, &req)
 		s.release(sl)
 		if !again {
-			return s.note(err)
+			return s.countLostState(err)
 		}
 		if err := pause(ctx, retryDelay); err != nil {
 			return err
@@ -226,8 +227,8 @@ func (s *session) do(ctx context.Context, req request) error {
 	}
 }
 
-// note counts statuses that tell of lost state.
-func (s *session) note(err error) error {
+// countLostState counts err if it indicates lost state, and returns it.
+func (s *session) countLostState(err error) error {
 	var status Status
 	if errors.As(err, &status) && status.lostState() {
 		s.lostState.Add(1)
@@ -235,7 +236,7 @@ func (s *session) note(err error) error {
 	return err
 }
 
-// doSlot executes a request once. again: it was not executed, and may be.
+// doSlot executes a request once. again means that it was not executed and may be retried.
 func (s *session) doSlot(ctx context.Context, sl *slot, req *request) (again bool, err error) {
 	if err := s.resolve(ctx, sl); err != nil {
 		return false, err
@@ -279,8 +280,8 @@ func (s *session) doSlot(ctx context.Context, sl *slot, req *request) (again boo
 	return false, err
 }
 
-// sequenced reads the result of SEQUENCE and advances the slot. again: the request was not
-// executed, or its reply is gone and it may be repeated.
+// sequenced reads the result of SEQUENCE and advances the slot. again means that the request was
+// not executed, or that its reply was lost and it is safe to repeat.
 func (s *session) sequenced(sl *slot, r *results, repeatable bool) (again bool, err error) {
 	err = r.op(opSequence)
 	switch {
@@ -303,7 +304,7 @@ func (s *session) sequenced(sl *slot, r *results, repeatable bool) (again bool, 
 		return false, err
 	}
 	if seq != sl.seq || id != sl.id {
-		return false, fmt.Errorf("nfsclient: the answer to request %d of slot %d is for request %d of slot %d", sl.seq, sl.id, seq, id)
+		return false, fmt.Errorf("nfsclient: the reply to request %d of slot %d is for request %d of slot %d", sl.seq, sl.id, seq, id)
 	}
 	if flags&seqLostState != 0 {
 		s.flagged.Do(func() { s.lostState.Add(1) })
@@ -311,8 +312,8 @@ func (s *session) sequenced(sl *slot, r *results, repeatable bool) (again bool, 
 	return false, nil
 }
 
-// resolve waits for the answer to a request whose caller gave up, so that the slot's sequence
-// number is known again.
+// resolve waits for the reply to an abandoned request, so that the slot's sequence number is known
+// again.
 func (s *session) resolve(ctx context.Context, sl *slot) error {
 	if sl.unresolved == nil {
 		return nil
@@ -330,7 +331,7 @@ func (s *session) resolve(ctx context.Context, sl *slot) error {
 	return err
 }
 
-// renew keeps the lease of an idle client until ctx ends.
+// renew renews the lease of an idle client until ctx is done.
 func (s *session) renew(ctx context.Context, lease time.Duration) {
 	ticker := time.NewTicker(max(lease/3, 100*time.Millisecond))
 	defer ticker.Stop()
@@ -342,13 +343,12 @@ func (s *session) renew(ctx context.Context, lease time.Duration) {
 		}
 		err := s.do(ctx, request{build: func(*compound) {}, parse: func(*results) error { return nil }})
 		if err != nil && ctx.Err() == nil {
-			s.cfg.Log.Error("renewing the lease", "err", err)
+			s.cfg.Log.Error("failed to renew the lease", "err", err)
 		}
 	}
 }
 
-// destroy ends the session and the client id. A client id that is busy stays until its lease
-// expires.
+// destroy destroys the session and the client ID. A busy client ID remains until its lease expires.
 func (s *session) destroy(ctx context.Context) error {
 	end := func() error {
 		return s.plain(ctx, func(c *compound) {

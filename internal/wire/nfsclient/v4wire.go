@@ -61,12 +61,12 @@ type compound struct {
 	*xdr.Encoder
 	opsAt int
 	ops   uint32
-	// main is the index of the operation that must not be executed twice; a DELAY up to it makes
-	// the whole compound repeatable.
+	// main is the index of the operation that must not be executed twice. After a DELAY at or
+	// before it, the whole compound can be repeated.
 	main int
 }
 
-// newCompound starts a COMPOUND with no operations after what e holds.
+// newCompound appends the start of an empty COMPOUND to e.
 func newCompound(e *xdr.Encoder) *compound {
 	e.Uint32(0) // tag
 	e.Uint32(1) // minor version
@@ -82,7 +82,7 @@ func (c *compound) op(n uint32) {
 	c.PutUint32(c.opsAt, c.ops)
 }
 
-// mainOp is op for the operation that the compound is made for.
+// mainOp is like op, for the compound's main operation.
 func (c *compound) mainOp(n uint32) {
 	c.main = int(c.ops)
 	c.op(n)
@@ -98,15 +98,15 @@ func (c *compound) getAttr(mask bitmap) {
 	mask.encode(c.Encoder)
 }
 
-// results walks the answer to a COMPOUND.
+// results decodes the reply to a COMPOUND.
 type results struct {
 	*xdr.Decoder
 	left  int // operations left
 	index int // of the operation last read
 }
 
-// parseCompound reads the head of a COMPOUND's results. The status there is that of the last
-// operation and says nothing more.
+// parseCompound reads the header of a COMPOUND's results. It ignores the status, which only repeats
+// that of the last operation.
 func parseCompound(b []byte) *results {
 	r := &results{Decoder: xdr.NewDecoder(b), index: -1}
 	r.Uint32()
@@ -119,14 +119,14 @@ func parseCompound(b []byte) *results {
 // *Error if its status is not OK.
 func (r *results) op(n uint32) error {
 	if r.Err() == nil && r.left == 0 {
-		return fmt.Errorf("nfsclient: the answer ends before %s", opNames[n])
+		return fmt.Errorf("nfsclient: the reply ends before %s", opNames[n])
 	}
 	got, status := r.Uint32(), Status(r.Uint32())
 	if err := r.Err(); err != nil {
-		return fmt.Errorf("nfsclient: answer to %s: %w", opNames[n], err)
+		return fmt.Errorf("nfsclient: reply to %s: %w", opNames[n], err)
 	}
 	if got != n {
-		return fmt.Errorf("nfsclient: the answer to %s is for operation %d", opNames[n], got)
+		return fmt.Errorf("nfsclient: the reply to %s is for operation %d", opNames[n], got)
 	}
 	r.left--
 	r.index++
@@ -149,7 +149,7 @@ func (r *results) skip(ops ...uint32) error {
 // check wraps a decoding error.
 func (r *results) check() error {
 	if err := r.Err(); err != nil {
-		return fmt.Errorf("nfsclient: malformed answer: %w", err)
+		return fmt.Errorf("nfsclient: malformed reply: %w", err)
 	}
 	return nil
 }
@@ -236,7 +236,7 @@ var (
 		attrMetadata, attrModify)
 )
 
-// serverLimits are what attrsServer asks for.
+// serverLimits holds the attributes in attrsServer.
 type serverLimits struct {
 	leaseSeconds      uint32
 	maxRead, maxWrite uint64
@@ -297,7 +297,7 @@ func decodeOneAttr(d *xdr.Decoder, bit uint32, a *Attr, limits *serverLimits) {
 	case attrModify:
 		a.Mtime = decodeTime(d)
 	default:
-		d.Fail(fmt.Errorf("attribute %d was not asked for", bit))
+		d.Fail(fmt.Errorf("attribute %d was not requested", bit))
 	}
 }
 
@@ -308,7 +308,8 @@ func decodeTime(d *xdr.Decoder) int64 {
 
 const nobody = 65534
 
-// decodeOwner reads an owner or group: a number, or a name that only root's is known of.
+// decodeOwner reads an owner or group, given as a number or a name. The only name that it
+// recognizes is root.
 func decodeOwner(d *xdr.Decoder) uint32 {
 	s := d.String(maxOpaqueLimit)
 	if id, err := strconv.ParseUint(s, 10, 32); err == nil {

@@ -1,10 +1,11 @@
-// Package nfsstatus has the numbers that all parts of the server share.
+// Package nfsstatus defines the status codes that all parts of the server share.
 package nfsstatus
 
 import "strconv"
 
-// Status is the outcome of an operation: nfsstat4 (RFC 8881 section 15.1, RFC 7862 section 11.1,
-// RFC 8276 section 8.5). nfsstat3 (RFC 1813 section 2.6) has the same values for those it knows.
+// Status is the outcome of an operation, an nfsstat4 (RFC 8881 section 15.1, RFC 7862 section 11.1,
+// RFC 8276 section 8.5). The statuses that also exist in nfsstat3 (RFC 1813 section 2.6) have the
+// same values there.
 type Status uint32
 
 // The statuses.
@@ -96,7 +97,7 @@ const (
 	ErrXattrTooBig       Status = 10096
 )
 
-// names are those of the RFCs, without NFS4ERR_ in front.
+// names holds the RFC names without the NFS4ERR_ prefix.
 var names = map[Status]string{
 	OK:                   "OK",
 	ErrPerm:              "PERM",
@@ -185,7 +186,7 @@ var names = map[Status]string{
 	ErrXattrTooBig:       "XATTR2BIG",
 }
 
-// String returns the name of the status in the RFCs, without what all begin with.
+// String returns the RFC name of the status without the common prefix.
 func (s Status) String() string {
 	if name, ok := names[s]; ok {
 		return name

@@ -6,18 +6,19 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Progress is what the kernel knows of the other side of a connection.
+// Progress is the kernel's information about the peer of a connection.
 type Progress struct {
-	// Silence is for how long nothing has come from it, acknowledgements included.
+	// Silence is the time since anything arrived from the peer, including acknowledgments.
 	Silence time.Duration
-	// Acknowledged is how many bytes it has acknowledged; AllAcknowledged, that no more were sent.
+	// Acknowledged is the number of bytes that the peer has acknowledged. AllAcknowledged reports
+	// whether that is everything that was sent.
 	Acknowledged    uint64
 	AllAcknowledged bool
-	// Unanswered tells that it was asked, or sent something again, and has not answered yet.
+	// Unanswered reports whether a probe or a retransmission is still unanswered.
 	Unanswered bool
 }
 
-// Progress returns it, or false if the kernel does not tell.
+// Progress returns the connection's progress, or false if the kernel does not provide it.
 func (c *Conn) Progress() (Progress, bool) {
 	info := c.info()
 	if info == nil {
@@ -30,13 +31,13 @@ func (c *Conn) Progress() (Progress, bool) {
 	}, true
 }
 
-// Silence returns that part of Progress.
+// Silence returns the Silence field of Progress.
 func (c *Conn) Silence() (time.Duration, bool) {
 	p, ok := c.Progress()
 	return p.Silence, ok
 }
 
-// info is what the kernel knows of the connection, nil if it does not tell.
+// info returns the kernel's TCP information for the connection, or nil if it is unavailable.
 func (c *Conn) info() *unix.TCPInfo {
 	var info *unix.TCPInfo
 	ok := c.control(func(fd int) error {
@@ -50,22 +51,22 @@ func (c *Conn) info() *unix.TCPInfo {
 	return info
 }
 
-// The kernel asks an idle connection's other side whether it is there (tcp(7)): usually as
-// net.ListenConfig has it, and each second while Probe says so. It takes the other side for gone
-// only after many questions.
+// The kernel sends keepalive probes on an idle connection (tcp(7)), normally at the default
+// interval of net.ListenConfig, and every second while Probe is on. It declares the peer dead only
+// after many unanswered probes.
 const (
-	usualProbes = 15 // seconds
-	usualCount  = 9
-	quickProbes = 1
-	quickCount  = 120
+	defaultProbeInterval = 15 // seconds
+	defaultProbeCount    = 9
+	quickProbeInterval   = 1
+	quickProbeCount      = 120
 )
 
-// Probe has the kernel ask the other side each second whether it is there, or no more than usually.
-// Silence tells of the answers.
+// Probe switches between keepalive probes every second and the default interval. Silence reflects
+// the replies.
 func (c *Conn) Probe(on bool) {
-	seconds, count := usualProbes, usualCount
+	seconds, count := defaultProbeInterval, defaultProbeCount
 	if on {
-		seconds, count = quickProbes, quickCount
+		seconds, count = quickProbeInterval, quickProbeCount
 	}
 	c.control(func(fd int) error {
 		for _, o := range []struct{ name, value int }{{unix.TCP_KEEPCNT, count}, {unix.TCP_KEEPINTVL, seconds}, {unix.TCP_KEEPIDLE, seconds}} {

@@ -6,8 +6,8 @@ import (
 	"time"
 )
 
-// TestSilence: the kernel knows when something came from the other side, and asks it when it is
-// told to.
+// TestSilence checks that the kernel tracks when the peer last sent anything, and probes the peer
+// on request.
 func TestSilence(t *testing.T) {
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -32,7 +32,7 @@ func TestSilence(t *testing.T) {
 	}
 	c.Probe(true)
 	for began := time.Now(); ; time.Sleep(10 * time.Millisecond) {
-		// Without an answer the silence would be at least quiet longer than the probing.
+		// Without a reply, the silence would exceed the probing time by at least quiet.
 		probing := time.Since(began)
 		if d, ok := c.Silence(); ok && d < probing+quiet/2 {
 			break

@@ -8,7 +8,7 @@ import (
 	"time"
 )
 
-// shared is what the connections of one server share. A nil *shared has no limits.
+// shared holds the state that the connections of one server share. A nil *shared has no limits.
 type shared struct {
 	budget    budget
 	entitled  func(addr netip.Addr) bool
@@ -16,33 +16,33 @@ type shared struct {
 	maxOutput int64
 	output    atomic.Int64 // bytes queued on all connections
 
-	blames struct {
+	peerLogs struct {
 		mu    sync.Mutex
 		since time.Time
-		lines int // logged since then
+		lines int // lines logged since then
 	}
 }
 
-// maxBlames is how many lines the log gets in a complaintInterval about what peers have sent.
-const maxBlames = 10
+// maxPeerLogs is the number of log lines about bad peer input allowed per complaintInterval.
+const maxPeerLogs = 10
 
-// blame reports whether a line about what a peer has sent is worth writing: a client can send
-// rubbish over one connection after the other.
-func (s *shared) blame() bool {
+// allowPeerLog reports whether bad peer input should be logged. The limit is shared because a
+// client can send garbage over one connection after another.
+func (s *shared) allowPeerLog() bool {
 	if s == nil {
 		return true
 	}
-	b := &s.blames
+	b := &s.peerLogs
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if now := time.Now(); now.Sub(b.since) > complaintInterval {
 		b.since, b.lines = now, 0
 	}
 	b.lines++
-	return b.lines <= maxBlames
+	return b.lines <= maxPeerLogs
 }
 
-// addOutput notes n more bytes of queued output and reports whether that is over the limit.
+// addOutput records n more bytes of queued output and reports whether the total exceeds the limit.
 func (s *shared) addOutput(n int) bool {
 	return s != nil && s.output.Add(int64(n)) > s.maxOutput
 }
@@ -53,13 +53,13 @@ func (s *shared) subOutput(n int) {
 	}
 }
 
-// addOutput notes n more bytes of output that the peer's address has not read, and reports whether
-// that is more than its share: then it reads nothing, over whatever number of connections.
+// addOutput records n more bytes of unread output for the peer's address and reports whether the
+// address exceeds its share. If so, the peer is not reading, however many connections it uses.
 func (c *Conn) addOutput(n int) bool {
 	return c.host != nil && c.host.output.Add(int64(n)) > c.shared.maxOutput/hostShare
 }
 
-// subOutput takes n bytes off that were read or dropped.
+// subOutput subtracts n bytes that were read or dropped.
 func (c *Conn) subOutput(n int) {
 	if c.host != nil {
 		c.host.output.Add(-int64(n))
@@ -67,10 +67,10 @@ func (c *Conn) subOutput(n int) {
 	c.shared.subOutput(n)
 }
 
-// budget is a number of bytes that connections take before they read a record and give back when
-// the call is done. Once half of it is taken, no address gets more than a share of it. Who does not
-// get his bytes waits, first come first served, and meanwhile reads nothing from its peer; who
-// waits for his own address is in nobody's way.
+// budget is a pool of bytes that connections acquire before they read a record and release when the
+// call is done. Once half of it is in use, each address is limited to a share. A connection that
+// cannot get its bytes waits in FIFO order and reads nothing from its peer in the meantime. A
+// connection that waits only because of its address's share does not block other connections.
 type budget struct {
 	mu      sync.Mutex // guards the fields below, and host.bytes
 	left    int
@@ -86,21 +86,21 @@ func newBudget(bytes, least int) budget {
 type budgetWaiter struct {
 	n     int
 	host  *host
-	ready chan struct{} // closed when the bytes are the waiter's
+	ready chan struct{} // closed when the bytes are granted
 }
 
-// acquire takes n bytes for a connection of an address; false: done was closed first, and nothing
-// was taken. n must not exceed a share.
+// acquire takes n bytes for a connection from an address. It returns false, having taken nothing,
+// if done is closed first. n must not exceed a share.
 func (b *budget) acquire(h *host, n int, done <-chan struct{}) bool {
 	b.mu.Lock()
-	if len(b.waiters) == 0 && b.left >= n && b.sharesLocked(h, n) {
+	if len(b.waiters) == 0 && b.left >= n && b.withinShareLocked(h, n) {
 		b.takeLocked(h, n)
 		b.mu.Unlock()
 		return true
 	}
 	w := &budgetWaiter{n: n, host: h, ready: make(chan struct{})}
 	b.waiters = append(b.waiters, w)
-	b.wakeLocked() // those before it may all wait for their own address
+	b.wakeLocked() // all earlier waiters may be blocked on their own address's share
 	b.mu.Unlock()
 	select {
 	case <-w.ready:
@@ -131,8 +131,9 @@ func (b *budget) release(h *host, n int) {
 	b.wakeLocked()
 }
 
-// sharesLocked reports whether an address may have n bytes more, if they are there.
-func (b *budget) sharesLocked(h *host, n int) bool {
+// withinShareLocked reports whether an address may take n more bytes, provided that they are
+// available.
+func (b *budget) withinShareLocked(h *host, n int) bool {
 	return h.bytes+n <= b.share || b.left-n >= b.half
 }
 
@@ -147,7 +148,7 @@ func (b *budget) wakeLocked() {
 	}
 	full := false
 	b.waiters = slices.DeleteFunc(b.waiters, func(w *budgetWaiter) bool {
-		if full || !b.sharesLocked(w.host, w.n) {
+		if full || !b.withinShareLocked(w.host, w.n) {
 			return false
 		}
 		if full = w.n > b.left; full {

@@ -1,6 +1,6 @@
-// Package rpc is ONC RPC version 2 (RFC 5531) over TCP: record marking, call and reply headers, the
-// AUTH_NONE and AUTH_SYS flavours, and connections on which both ends may call (the NFSv4.1 back
-// channel, RFC 8881 section 2.10.3.1).
+// Package rpc implements ONC RPC version 2 (RFC 5531) over TCP: record marking, call and reply
+// headers, the AUTH_NONE and AUTH_SYS flavors, and connections on which both ends may make calls
+// (the NFSv4.1 back channel, RFC 8881 section 2.10.3.1).
 package rpc
 
 import (
@@ -19,7 +19,7 @@ const (
 	ProgNSM     = 100024
 )
 
-// Authentication flavours (RFC 5531 section 8.2).
+// Authentication flavors (RFC 5531 section 8.2).
 const (
 	AuthNone = 0
 	AuthSys  = 1
@@ -52,8 +52,8 @@ const (
 	maxMachine   = 255 // RFC 5531 appendix A
 )
 
-// MaxGroups is how many groups an AUTH_SYS credential has room for beside the primary one (RFC 5531
-// appendix A). Who is in more is known in part only.
+// MaxGroups is the number of groups that an AUTH_SYS credential can hold besides the primary group
+// (RFC 5531 appendix A). For a user in more groups, the list is incomplete.
 const MaxGroups = 16
 
 // Auth is a caller's identity as the call states it.
@@ -72,7 +72,7 @@ type Call struct {
 	Args             []byte
 }
 
-// ErrNotCall is returned by ParseCall for a record that is no RPC call.
+// ErrNotCall is returned by ParseCall for a record that is not an RPC call.
 var ErrNotCall = errors.New("rpc: record is not a call")
 
 // RejectError is a call that must be answered with a rejection (RFC 5531 section 9,
@@ -83,7 +83,7 @@ type RejectError struct {
 	AuthStat uint32 // auth_stat when !Mismatch
 }
 
-// Error says why the call is rejected.
+// Error describes why the call is rejected.
 func (e *RejectError) Error() string {
 	if e.Mismatch {
 		return "rpc: caller speaks an RPC version other than 2"
@@ -115,7 +115,7 @@ func ParseCall(record []byte, c *Call) error {
 	}
 	flavor := d.Uint32()
 	body := d.Opaque(maxAuthBytes)
-	d.Uint32() // verifier flavour
+	d.Uint32() // verifier flavor
 	d.Opaque(maxAuthBytes)
 	if d.Err() != nil {
 		return fmt.Errorf("rpc: call header: %w", d.Err())

@@ -10,18 +10,18 @@ import (
 	"holdfast/internal/wire/xdr"
 )
 
-// ErrNotReply is returned by ParseReply for a record that is no RPC reply.
+// ErrNotReply is returned by ParseReply for a record that is not an RPC reply.
 var ErrNotReply = errors.New("rpc: record is not a reply")
 
-// ReplyError is a reply that says that the call was not executed (RFC 5531 section 9).
+// ReplyError is a reply that reports that the call was not executed (RFC 5531 section 9).
 type ReplyError struct {
 	Denied    bool       // rejected_reply; otherwise an accepted_reply other than SUCCESS
 	Stat      AcceptStat // when !Denied
-	Low, High uint32     // versions, when Stat is ProgMismatch or a denial is for the RPC version
-	AuthStat  uint32     // auth_stat of a denial; 0 for a denial for the RPC version
+	Low, High uint32     // supported versions, when Stat is ProgMismatch or the RPC version was denied
+	AuthStat  uint32     // auth_stat of a denial; 0 if the RPC version was denied
 }
 
-// Error says why the call was not executed.
+// Error describes why the call was not executed.
 func (e *ReplyError) Error() string {
 	switch {
 	case e.Denied && e.AuthStat == 0:
@@ -35,14 +35,14 @@ func (e *ReplyError) Error() string {
 	}
 }
 
-// Is reports whether target is a reply that says the same.
+// Is reports whether target is an equal ReplyError.
 func (e *ReplyError) Is(target error) bool {
 	t, ok := target.(*ReplyError)
 	return ok && *t == *e
 }
 
-// AppendCall appends the header of a call; the arguments follow. a's Machine and Groups are cut to
-// what RFC 5531 allows.
+// AppendCall appends the header of a call; the arguments follow. a.Machine and a.Groups are
+// truncated to the limits of RFC 5531.
 func AppendCall(e *xdr.Encoder, xid, prog, vers, proc uint32, a *Auth) {
 	e.Uint32(xid)
 	e.Uint32(msgCall)
@@ -84,7 +84,7 @@ func ParseReply(record []byte) (xid uint32, results []byte, err error) {
 	case stat != replyOK:
 		return xid, nil, fmt.Errorf("%w: reply_stat %d", ErrNotReply, stat)
 	}
-	d.Uint32() // verifier flavour
+	d.Uint32() // verifier flavor
 	d.Opaque(maxAuthBytes)
 	stat := AcceptStat(d.Uint32())
 	if d.Err() != nil {
@@ -114,7 +114,7 @@ func parseDenied(d *xdr.Decoder) error {
 	return re
 }
 
-// Pending is a call that was sent and whose reply may still come.
+// Pending is a call that was sent and is awaiting its reply.
 type Pending struct {
 	conn    *Conn
 	xid     uint32
@@ -124,12 +124,13 @@ type Pending struct {
 	err     error
 }
 
-// NextXID returns a transaction id that Start has not had on this connection for 2^32 calls.
+// NextXID returns a transaction ID that has not been used on this connection in the last 2^32
+// calls.
 func (c *Conn) NextXID() uint32 { return c.xid.Add(1) }
 
-// Start sends a call whose record, header included, the caller has encoded, and returns at once. No
-// other call with that XID may be pending. The record has at least one part; it must not change
-// before the reply is there.
+// Start sends a call and returns immediately. The caller has encoded the record, including the
+// header. No other call with the same XID may be pending. The record must have at least one part
+// and must not change before the reply arrives.
 func (c *Conn) Start(xid uint32, record net.Buffers) (*Pending, error) {
 	p := &Pending{conn: c, xid: xid, ready: make(chan struct{})}
 	c.mu.Lock()
@@ -153,9 +154,9 @@ func (c *Conn) Start(xid uint32, record net.Buffers) (*Pending, error) {
 	return p, nil
 }
 
-// Wait waits for the reply and returns its results. After an error of ctx the call is pending
-// still, and Wait may be called again; otherwise the error is a *ReplyError, a malformed reply's,
-// or the end of the connection's.
+// Wait waits for the reply and returns its results. If it returns ctx's error, the call is still
+// pending and Wait may be called again. Any other error is a *ReplyError, an error for a malformed
+// reply, or the error that closed the connection.
 func (p *Pending) Wait(ctx context.Context) ([]byte, error) {
 	select {
 	case <-p.ready:
@@ -170,7 +171,7 @@ func (p *Pending) Wait(ctx context.Context) ([]byte, error) {
 	}
 }
 
-// Forget gives up on the reply; if it comes it is dropped.
+// Forget abandons the call. A late reply is dropped.
 func (p *Pending) Forget() {
 	c := p.conn
 	c.mu.Lock()
@@ -180,8 +181,8 @@ func (p *Pending) Forget() {
 	}
 }
 
-// Free gives the buffer of the reply back (ConnConfig.Free). Neither the results nor p may be used
-// afterwards. Without a Free it does nothing.
+// Free releases the reply's buffer through ConnConfig.Free. Neither the results nor p may be used
+// afterward. If ConnConfig.Free is nil, Free does nothing.
 func (p *Pending) Free() {
 	if buf := p.buf; buf != nil && p.conn.cfg.Free != nil {
 		p.buf, p.results = nil, nil
@@ -197,7 +198,7 @@ func (p *Pending) finish(buf []byte, err error) {
 	close(p.ready)
 }
 
-// deliver hands a reply to whoever waits for it. Late ones, whose caller gave up, are dropped.
+// deliver passes a reply to the waiting caller. Replies to abandoned calls are dropped.
 func (c *Conn) deliver(buf []byte) {
 	xid := binary.BigEndian.Uint32(buf[c.cfg.Headroom:])
 	c.mu.Lock()
@@ -209,8 +210,8 @@ func (c *Conn) deliver(buf []byte) {
 	}
 }
 
-// Call calls a procedure of the peer and waits for its results. The error is a *ReplyError, ctx's,
-// or the end of the connection's.
+// Call calls a procedure of the peer and waits for its results. The error is a *ReplyError, ctx's
+// error, or the error that closed the connection.
 func (c *Conn) Call(ctx context.Context, prog, vers, proc uint32, auth *Auth, args []byte) ([]byte, error) {
 	xid := c.NextXID()
 	e := xdr.NewEncoder(make([]byte, 0, 128))

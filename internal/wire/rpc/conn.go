@@ -19,46 +19,44 @@ import (
 
 // Defaults of ConnConfig.
 const (
-	DefaultMaxRecord    = 1<<20 + 64<<10 // the largest WRITE or READ payload we negotiate, and room for the rest of the compound
+	DefaultMaxRecord    = 1<<20 + 64<<10 // the largest WRITE or READ payload that we negotiate, plus space for the rest of the compound
 	DefaultMaxInflight  = 256
 	DefaultMaxQueued    = 4 << 20
 	DefaultWriteTimeout = 30 * time.Second
 	DefaultReadTimeout  = 30 * time.Second
 )
 
-// Errors that end a connection.
+// Errors that close a connection.
 var (
-	// ErrClosed is returned for what was asked of, or was waiting on, a connection that its owner
-	// closed.
+	// ErrClosed is returned for new and pending operations on a connection that its owner closed.
 	ErrClosed = errors.New("rpc: connection is closed")
-	// ErrBadMark is the end of a connection whose peer sent an impossible record mark (RFC 5531
-	// section 11).
+	// ErrBadMark means that the peer sent an invalid record mark (RFC 5531 section 11).
 	ErrBadMark = errors.New("rpc: bad record mark")
-	// ErrTooLarge is the end of a connection whose peer sent a record over the limit.
+	// ErrTooLarge means that the peer sent a record over the limit.
 	ErrTooLarge = errors.New("rpc: record exceeds the limit")
-	// ErrNotRPC is the end of a connection whose peer sent a record that is neither call nor reply.
+	// ErrNotRPC means that the peer sent a record that is neither a call nor a reply.
 	ErrNotRPC = errors.New("rpc: record is not an RPC message")
-	// ErrSlowReader is the end of a connection whose peer does not read its replies.
+	// ErrSlowReader means that the peer is not reading its replies.
 	ErrSlowReader = errors.New("rpc: peer does not read its replies")
 )
 
 // Handler receives the calls that arrive on a connection.
 type Handler interface {
-	// Handle is called for one record after the other from the connection's reader; while it runs
-	// nothing more is read from that connection, so it hands long work to somebody else. Whoever
-	// ends the work calls rec.Done, once. The record starts like a call (its message type is CALL);
-	// the rest is for ParseCall to judge.
+	// Handle is called by the connection's reader for each record in turn. Nothing more is read
+	// from the connection while it runs, so it should pass long work to another goroutine. The
+	// goroutine that finishes the work must call rec.Done exactly once. Only the record's message
+	// type (CALL) has been checked; ParseCall validates the rest.
 	Handle(c *Conn, rec Record)
 }
 
-// HandlerFunc is a Handler made of a function.
+// HandlerFunc adapts a function to the Handler interface.
 type HandlerFunc func(c *Conn, rec Record)
 
 // Handle calls f.
 func (f HandlerFunc) Handle(c *Conn, rec Record) { f(c, rec) }
 
-// Record is one call as it came off the wire, in a buffer of its own that belongs to whoever holds
-// the record.
+// Record is one call as it came off the wire, in a dedicated buffer that the holder of the record
+// owns.
 type Record struct {
 	// Buf holds ConnConfig.Headroom bytes of unspecified content, for the holder to use, and then
 	// the message.
@@ -72,39 +70,41 @@ type Record struct {
 // Bytes returns the message.
 func (r Record) Bytes() []byte { return r.Buf[r.Off:] }
 
-// Done says that the call is answered, or dropped: it no longer counts as in flight. It must be
-// called exactly once; the buffer stays the holder's.
+// Done marks the call as answered or dropped, so that it no longer counts as in flight. It must be
+// called exactly once. The holder keeps the buffer.
 func (r Record) Done() {
 	if r.conn != nil {
 		r.conn.recordDone(len(r.Buf) - r.Off)
 	}
 }
 
-// ConnConfig are the limits and habits of a connection. Zero values stand for the defaults.
+// ConnConfig holds the limits and settings of a connection. Zero values select the defaults.
 type ConnConfig struct {
 	// MaxRecord is the longest record accepted, in bytes.
 	MaxRecord int
 	// Headroom is how many bytes are left free in front of each record.
 	Headroom int
-	// MaxInflight is how many calls may be with the handler; beyond that nothing is read.
+	// MaxInflight is the number of calls that the handler may have in progress. At the limit,
+	// reading pauses.
 	MaxInflight int
 	// MaxQueued is how many bytes of replies may wait for the peer before no more calls are read
 	// from it.
 	MaxQueued int
-	// WriteTimeout is how long the peer may take to accept a batch of output (and a second longer
-	// for each 64 KiB).
+	// WriteTimeout is how long the peer may take to accept a batch of output, plus one second for
+	// each 64 KiB.
 	WriteTimeout time.Duration
-	// ReadTimeout is how long a record that has begun may take to arrive. Between records a peer
-	// may be silent for ever.
+	// ReadTimeout is how long a record may take to arrive once it has started. Between records, a
+	// peer may be idle indefinitely.
 	ReadTimeout time.Duration
-	// Alloc returns the buffer for a record: n bytes of any content. nil: make.
+	// Alloc returns a buffer of n bytes, with any content, for a record. If nil, make is used.
 	Alloc func(n int) []byte
-	// Free takes back the buffers of replies after Pending.Free; nil: they are left to the garbage
-	// collector.
+	// Free receives the reply buffers that Pending.Free releases. If nil, they are left to the
+	// garbage collector.
 	Free func(buf []byte)
-	// Handler receives the calls of the peer. nil: calls end the connection.
+	// Handler receives the peer's calls. If nil, an incoming call closes the connection.
 	Handler Handler
-	// Log receives one line for each connection that ends by the peer's fault. nil: slog.Default.
+	// Log receives one line for each connection that is closed because of a peer error. If nil,
+	// slog.Default is used.
 	Log *slog.Logger
 }
 
@@ -128,47 +128,47 @@ func setDefault[T int | int64 | time.Duration](v *T, def T) {
 	}
 }
 
-// Conn is one connection on which both ends may call. All methods are safe for concurrent use.
+// Conn is a connection on which both ends may make calls. All methods are safe for concurrent use.
 //
-// One goroutine reads (run). Writing has no goroutine of its own: whoever sends drives the output
-// as far as the socket accepts it at once, for everybody who queued meanwhile; only when the peer
-// is slow is a goroutine started to wait for it, and it ends when the queue is empty. So Send never
-// waits for a peer.
+// One goroutine reads (Run). There is no dedicated writer. Instead, a sender writes as much of the
+// queue as the socket accepts immediately, including records that other senders queued in the
+// meantime. Only if the peer is slow is a goroutine started to wait for it, and that goroutine
+// exits when the queue is empty. Send therefore never waits for a peer.
 type Conn struct {
 	cfg    ConnConfig
 	nc     net.Conn
-	raw    syscall.RawConn // nil when nc is no socket: then every write goes through flush
+	raw    syscall.RawConn // nil if nc is not a socket, in which case every write goes through flush
 	id     uint64
 	local  netip.AddrPort
 	remote netip.AddrPort
-	shared *shared // limits shared by the connections of a server; nil for a lone connection
-	// host and stranger are set when a server lets the connection in.
-	host     *host
-	stranger bool
+	shared *shared // limits shared by the connections of a server; nil for a standalone connection
+	// host and unauthorized are set when a server admits the connection.
+	host         *host
+	unauthorized bool
 
 	reader recordReader
-	errand func() // see Afterwards; the reader's
+	task   func() // see AfterHandle; owned by the reader
 	out    output
 
 	xid   atomic.Uint32
 	value atomic.Value
-	reset atomic.Bool // the end is to be a reset
+	reset atomic.Bool // close with a reset
 
 	done chan struct{} // closed with the connection
 
-	// mu guards the fields below. Waiting for them is done on turn.
+	// mu guards the fields below. Use canRead to wait for changes to them.
 	mu        sync.Mutex
-	turn      sync.Cond // broadcast when inflight or the queue shrinks, and on the end
+	canRead   sync.Cond // broadcast when inflight or the queue shrinks, and on close
 	inflight  int
-	err       error // why the connection ended; nil while it lives
+	err       error // why the connection closed; nil while it is open
 	pending   map[uint32]*Pending
 	flushWait sync.WaitGroup // the flusher, if any
 }
 
 var connIDs atomic.Uint64
 
-// NewConn makes a Conn of an established connection. Nothing is read before Run; Send works at
-// once.
+// NewConn wraps an established connection. Nothing is read before Run is called, but Send works
+// immediately.
 func NewConn(nc net.Conn, cfg ConnConfig) *Conn { return newConn(nc, cfg, nil) }
 
 func newConn(nc net.Conn, cfg ConnConfig, sh *shared) *Conn {
@@ -182,7 +182,7 @@ func newConn(nc net.Conn, cfg ConnConfig, sh *shared) *Conn {
 		shared: sh,
 		done:   make(chan struct{}),
 	}
-	c.turn.L = &c.mu
+	c.canRead.L = &c.mu
 	c.reader = recordReader{br: bufio.NewReaderSize(nc, firstBufferBytes), conn: c}
 	if sc, ok := nc.(syscall.Conn); ok {
 		if raw, err := sc.SyscallConn(); err == nil {
@@ -190,8 +190,8 @@ func newConn(nc net.Conn, cfg ConnConfig, sh *shared) *Conn {
 		}
 	}
 	c.out.init(c)
-	// Any start will do, as XIDs are compared on one connection only; not 0, so that traces of
-	// several connections differ.
+	// Any initial value works, because XIDs are compared only within a connection. Avoid 0, so that
+	// traces of different connections differ.
 	c.xid.Store(uint32(c.id)*2654435761 + uint32(time.Now().UnixNano()))
 	return c
 }
@@ -204,63 +204,64 @@ func addrPort(a net.Addr) netip.AddrPort {
 	return netip.AddrPort{}
 }
 
-// LocalAddr returns this end's address; the zero value for what is not TCP.
+// LocalAddr returns the local address, or the zero value if the connection is not TCP.
 func (c *Conn) LocalAddr() netip.AddrPort { return c.local }
 
-// RemoteAddr returns the peer's address; the zero value for what is not TCP.
+// RemoteAddr returns the peer's address, or the zero value if the connection is not TCP.
 func (c *Conn) RemoteAddr() netip.AddrPort { return c.remote }
 
-// Done returns a channel that is closed when the connection has ended.
+// Done returns a channel that is closed when the connection closes.
 func (c *Conn) Done() <-chan struct{} { return c.done }
 
-// Err returns why the connection has ended, nil while it lives; io.EOF when the peer closed it.
+// Err returns the reason why the connection closed, or nil while it is open. The error is io.EOF if
+// the peer closed it.
 func (c *Conn) Err() error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.err
 }
 
-// SetValue keeps something of the owner's with the connection. All values of one connection must be
-// of one type.
+// SetValue attaches an owner-defined value to the connection. All values of one connection must
+// have the same type.
 func (c *Conn) SetValue(v any) { c.value.Store(v) }
 
-// Value returns what SetValue kept, or nil.
+// Value returns the value from SetValue, or nil.
 func (c *Conn) Value() any { return c.value.Load() }
 
-// Buffered returns how many bytes of further input have arrived already. It may be called from
-// Handle only, which runs in the reader.
+// Buffered returns the number of further input bytes that have already arrived. It may be called
+// only from Handle, which runs in the reader.
 func (c *Conn) Buffered() int { return c.reader.br.Buffered() }
 
-// Alone reports whether the peer has no other call under way than the one that is being handled,
-// as far as is known. It may be called from Handle only.
-func (c *Conn) Alone() bool {
+// IsOnlyCall reports whether the call being handled is the peer's only known call in flight. It may
+// be called only from Handle.
+func (c *Conn) IsOnlyCall() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.inflight == 1 && c.Buffered() == 0
 }
 
-// Afterwards has the reader run an errand when Handle has returned, from which only it may be
-// called. Unlike Handle an errand may hang (package relay).
-func (c *Conn) Afterwards(errand func()) { c.errand = errand }
+// AfterHandle schedules a task for the reader to run once Handle returns. It may be called only
+// from Handle. Unlike Handle, the task may block (see package relay).
+func (c *Conn) AfterHandle(task func()) { c.task = task }
 
-// Close ends the connection; output that waits is dropped.
+// Close closes the connection and drops any queued output.
 func (c *Conn) Close() { c.end(ErrClosed) }
 
-// Reset ends the connection and makes the peer see a reset instead of an orderly end (SO_LINGER 0),
-// so that a client reconnects at once.
+// Reset closes the connection with a reset instead of a graceful shutdown (SO_LINGER 0), so that a
+// client reconnects immediately.
 func (c *Conn) Reset() {
 	c.reset.Store(true)
 	c.end(ErrClosed)
 }
 
-// Fail ends the connection because of what the peer sent, with a line in the log. What strangers
-// send is worth none but for those who debug, and so is what comes again and again.
+// Fail closes the connection because of bad input from the peer, and logs the error. Errors from
+// unauthorized peers, and repeated errors, are logged only at debug level.
 func (c *Conn) Fail(err error) {
 	if !c.end(err) {
 		return
 	}
 	level := slog.LevelWarn
-	if c.stranger || !c.shared.blame() {
+	if c.unauthorized || !c.shared.allowPeerLog() {
 		level = slog.LevelDebug
 	}
 	c.cfg.Log.Log(context.Background(), level, "closing an RPC connection", "peer", c.peer(), "err", err)
@@ -273,22 +274,22 @@ func (c *Conn) peer() string {
 	return c.nc.RemoteAddr().String()
 }
 
-// vanishOnExit makes the kernel forget the connection when this process dies, rather than go on
-// trying for minutes to end it in order. Where an address moves between nodes that matters: the
-// clients' new connections may use the same ports, and when the address comes back here, the
-// remainder of the old one would answer for a new one that does not exist any more, and keep its
-// client from noticing.
-func (c *Conn) vanishOnExit() { c.setLinger(0) }
+// resetOnExit makes the kernel discard the connection when this process dies, instead of trying for
+// minutes to close it gracefully. This matters when an address moves between nodes. Clients may
+// reuse their ports for new connections, so when the address returns here, a leftover socket would
+// answer for a newer connection that no longer exists and keep its client from noticing.
+func (c *Conn) resetOnExit() { c.setLinger(0) }
 
-// setLinger is SO_LINGER: 0 makes closing a reset, -1 an orderly end in the background. An error
-// means that the socket is gone already.
+// setLinger sets SO_LINGER. With 0, closing sends a reset; with -1, it shuts down gracefully in the
+// background. An error means that the socket is already gone.
 func (c *Conn) setLinger(seconds int) {
 	if t, ok := c.nc.(interface{ SetLinger(int) error }); ok {
 		_ = t.SetLinger(seconds)
 	}
 }
 
-// end closes the connection for the reason err and reports whether it was the first to do so.
+// end closes the connection with the reason err and reports whether this call was the first to do
+// so.
 func (c *Conn) end(err error) bool {
 	c.mu.Lock()
 	if c.err != nil {
@@ -299,7 +300,7 @@ func (c *Conn) end(err error) bool {
 	waiting := c.pending
 	c.pending = nil
 	close(c.done)
-	c.turn.Broadcast()
+	c.canRead.Broadcast()
 	c.mu.Unlock()
 
 	if c.reset.Load() {
@@ -315,9 +316,9 @@ func (c *Conn) end(err error) bool {
 	return true
 }
 
-// Run reads from the connection until it ends, handing calls to the handler and replies to their
-// callers, and returns why it ended: io.EOF for an orderly end by the peer, ErrClosed after Close.
-// It must be called once.
+// Run reads from the connection until it closes, passing calls to the handler and replies to their
+// callers. It returns the reason: io.EOF if the peer closed the connection gracefully, or ErrClosed
+// after Close. It must be called exactly once.
 func (c *Conn) Run() error {
 	err := relay.Run(c.readNext)
 	c.passTurnstile()
@@ -327,14 +328,14 @@ func (c *Conn) Run() error {
 		c.end(err)
 	}
 	err = c.Err()
-	c.out.abort(err) // whoever ended the connection may not have come to it yet, and then a flusher could still be started
+	c.out.abort(err) // the goroutine that closed the connection may not have called abort yet, in which case a flusher could still start
 	c.flushWait.Wait()
 	return err
 }
 
-// readNext reads one record and hands it on (relay.Step).
-func (c *Conn) readNext() (errand func(), err error) {
-	if err := c.waitTurn(); err != nil {
+// readNext reads and dispatches one record (relay.Step).
+func (c *Conn) readNext() (task func(), err error) {
+	if err := c.waitCanRead(); err != nil {
 		return nil, err
 	}
 	buf, err := c.reader.next()
@@ -347,14 +348,14 @@ func (c *Conn) readNext() (errand func(), err error) {
 	if err := c.dispatch(buf); err != nil {
 		return nil, err
 	}
-	if c.isStranger() {
-		c.rest()
+	if c.isUnauthorized() {
+		c.throttle()
 	}
-	errand, c.errand = c.errand, nil
-	return errand, nil
+	task, c.task = c.task, nil
+	return task, nil
 }
 
-// dispatch hands on one record: headroom, then the message.
+// dispatch routes one record. buf holds the headroom followed by the message.
 func (c *Conn) dispatch(buf []byte) error {
 	msg := buf[c.cfg.Headroom:]
 	if len(msg) < 8 {
@@ -378,13 +379,13 @@ func (c *Conn) dispatch(buf []byte) error {
 	}
 }
 
-// waitTurn waits until another record may be read: few enough calls in flight, and a peer that
-// reads its replies.
-func (c *Conn) waitTurn() error {
+// waitCanRead waits until another record may be read, which requires that few enough calls are in
+// flight and that the peer is reading its replies.
+func (c *Conn) waitCanRead() error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for c.err == nil && (c.inflight >= c.cfg.MaxInflight || c.out.unreadReplies() > c.cfg.MaxQueued) {
-		c.turn.Wait()
+		c.canRead.Wait()
 	}
 	return c.err
 }
@@ -393,7 +394,7 @@ func (c *Conn) recordDone(n int) {
 	c.mu.Lock()
 	c.inflight--
 	if c.inflight == c.cfg.MaxInflight-1 {
-		c.turn.Broadcast()
+		c.canRead.Broadcast()
 	}
 	c.mu.Unlock()
 	c.releaseBudget(n)

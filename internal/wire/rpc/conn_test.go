@@ -47,7 +47,7 @@ func echo(c *Conn, rec Record) {
 	_ = c.Send(e.Bytes())
 }
 
-// dial connects, runs the connection and ends it with the test.
+// dial connects and runs the connection, and closes it when the test ends.
 func dial(t testing.TB, addr string, cfg ConnConfig) *Conn {
 	t.Helper()
 	if cfg.Log == nil {
@@ -82,14 +82,14 @@ func TestCall(t *testing.T) {
 		})
 	}
 	wg.Wait()
-	s.stop() // a reply arrives before its sender has taken it off the count
+	s.stop() // a reply can arrive before its sender has subtracted it from the count
 	if left := s.shared.output.Load(); left != 0 {
 		t.Errorf("%d bytes of output are still counted", left)
 	}
 }
 
-// TestCallBack calls in the direction of the client while the client's own call is open, as a
-// delegation recall does.
+// TestCallBack calls the client while the client's own call is outstanding, as a delegation recall
+// does.
 func TestCallBack(t *testing.T) {
 	handled := make(chan struct{})
 	server := HandlerFunc(func(c *Conn, rec Record) {
@@ -143,8 +143,8 @@ func TestReadRecord(t *testing.T) {
 	}
 }
 
-// readAll feeds in to a connection and returns the calls that its handler got, checking that each
-// has its headroom.
+// readAll feeds the input to a connection and returns the calls that its handler received, checking
+// that each has its headroom.
 func readAll(t testing.TB, in []byte, cfg ConnConfig) [][]byte {
 	t.Helper()
 	a, b := net.Pipe()

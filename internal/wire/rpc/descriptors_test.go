@@ -10,7 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// lineWriter hands on what is logged.
+// lineWriter sends log lines to a channel.
 type lineWriter chan string
 
 func (w lineWriter) Write(p []byte) (int, error) {
@@ -18,8 +18,8 @@ func (w lineWriter) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// TestScarceDescriptors has clients connect to a process that has few descriptors left: those are
-// for its files.
+// TestScarceDescriptors connects clients to a process that has few descriptors left. The process
+// must reserve them for its files.
 func TestScarceDescriptors(t *testing.T) {
 	lines := make(lineWriter, 16)
 	s := startServer(t, ServerConfig{Conn: ConnConfig{Handler: HandlerFunc(echo)}, Log: slog.New(slog.NewTextHandler(lines, nil))})
@@ -40,7 +40,7 @@ func TestScarceDescriptors(t *testing.T) {
 	c, err := net.Dial("tcp", s.addr)
 	if err == nil {
 		_, err = c.Read(make([]byte, 1))
-		_ = c.Close() // the test knows what it wants to
+		_ = c.Close() // the test is done with this connection
 	}
 	if err := unix.Setrlimit(unix.RLIMIT_NOFILE, &before); err != nil {
 		t.Fatal(err)

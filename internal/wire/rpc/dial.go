@@ -12,18 +12,19 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Keep-alive of all our TCP connections: a peer that vanished without a word is noticed after about
-// a minute.
+// Keepalive settings for all our TCP connections. A peer that silently disappears is detected after
+// about a minute.
 const (
 	keepAliveIdle     = 30 * time.Second
 	keepAliveInterval = 10 * time.Second
 	keepAliveCount    = 3
-	userTimeout       = 60 * time.Second // unacknowledged data, and a peer that keeps its window shut
+	userTimeout       = 60 * time.Second // for unacknowledged data, and for a peer that keeps its window closed
 )
 
-// Tune sets the options of a TCP connection, or of the one below a TLS connection; what is neither
-// is left as it is. Small records must not wait for each other (TCP_NODELAY is net's default), and
-// a dead peer must be noticed. An error means that the connection has ended already.
+// Tune sets the options of a TCP connection, or of the TCP connection beneath a TLS connection.
+// Other connections are left unchanged. Small records must not wait for each other (TCP_NODELAY is
+// net's default), and a dead peer must be detected. An error means that the connection is already
+// closed.
 func Tune(nc net.Conn) error {
 	if below, ok := nc.(interface{ NetConn() net.Conn }); ok {
 		return Tune(below.NetConn())
@@ -53,13 +54,13 @@ func Tune(nc net.Conn) error {
 	return nil
 }
 
-// Dial connects to a TCP address. The caller must call Run, in a goroutine of its own, for replies
-// to arrive.
+// Dial connects to a TCP address. The caller must call Run in a separate goroutine for replies to
+// arrive.
 func Dial(ctx context.Context, address string, cfg ConnConfig) (*Conn, error) {
 	return DialFrom(ctx, netip.Addr{}, address, cfg)
 }
 
-// DialFrom is Dial from an address of this machine; the zero Addr leaves the choice to the kernel.
+// DialFrom is like Dial, but uses a local source address. The zero Addr lets the kernel choose.
 func DialFrom(ctx context.Context, from netip.Addr, address string, cfg ConnConfig) (*Conn, error) {
 	if !from.IsValid() {
 		return connect(ctx, nil, address, cfg)
@@ -80,16 +81,16 @@ func connect(ctx context.Context, from net.Addr, address string, cfg ConnConfig)
 	return NewConn(nc, cfg), nil
 }
 
-// Reserved ports are those below 1024, which only root may use: servers take it for a sign that a
-// caller is who he says. As the kernel's client does, only the upper half is used, as services have
-// theirs below.
+// Reserved ports are the ports below 1024, which only root may use, so servers trust the
+// credentials sent from them. Like the kernel's client, we use only the upper half, because
+// services listen on the lower ports.
 const (
 	firstReserved = 512
 	reservedPorts = 512
 	reservedTries = 32
 )
 
-// DialReserved is DialFrom from a reserved port, where this process may use one.
+// DialReserved is like DialFrom, but uses a reserved port if this process is allowed to.
 func DialReserved(ctx context.Context, from netip.Addr, address string, cfg ConnConfig) (*Conn, error) {
 	for range reservedTries {
 		local := &net.TCPAddr{IP: from.AsSlice(), Port: firstReserved + rand.IntN(reservedPorts)}

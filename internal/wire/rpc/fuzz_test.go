@@ -7,8 +7,8 @@ import (
 	"holdfast/internal/wire/xdr"
 )
 
-// FuzzReadRecord feeds any bytes to a connection: no panic, no record beyond the limit, and what
-// was framed correctly is read as it was.
+// FuzzReadRecord feeds arbitrary bytes to a connection. There must be no panic and no record over
+// the limit, and correctly framed records must be read unchanged.
 func FuzzReadRecord(f *testing.F) {
 	f.Add(fragments(callRecord(1, []byte("abcd")), 10))
 	f.Add([]byte("GET / HTTP/1.0\r\n"))

@@ -10,47 +10,49 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// What one address may take of what belongs to all, and what a stranger may: an address that has no
-// business here (ServerConfig.Entitled). A stranger's call has its answer, if it deserves one, in a
-// few bytes; so he gets few connections, small records, and no patience.
+// Limits on each address's share of the common resources, and on unauthorized peers, whose
+// addresses have no access here (ServerConfig.Entitled). A reply to an unauthorized peer, if it
+// gets any, takes only a few bytes, so such a peer is allowed few connections, small records and a
+// short timeout.
 const (
-	// hostShare is by what connections and bytes in flight are divided to give one address's share.
+	// hostShare is the divisor that gives one address's share of the connections and of the bytes
+	// in flight.
 	hostShare = 4
 
-	strangerConns    = 4   // of one address
-	strangersConns   = 256 // of all strangers
-	strangerRecord   = 4096
-	strangerPatience = 10 * time.Second
-	strangerRest     = 20 * time.Millisecond // between two of his records
+	maxUnauthorizedPerHost = 4   // per address
+	maxUnauthorizedConns   = 256 // across all unauthorized peers
+	maxUnauthorizedRecord  = 4096
+	unauthorizedTimeout    = 10 * time.Second
+	unauthorizedDelay      = 20 * time.Millisecond // between an unauthorized peer's records
 
-	// idleTime is how long a connection must have been silent to make room for another, and
-	// idleLook how often one is looked for.
-	idleTime = 30 * time.Second
-	idleLook = 100 * time.Millisecond
+	// idleTime is how long a connection must have been idle before a new connection may replace it.
+	// idleScanInterval is the minimum interval between searches for such a connection.
+	idleTime         = 30 * time.Second
+	idleScanInterval = 100 * time.Millisecond
 
 	maxRefused        = 64
 	complaintInterval = 10 * time.Second
 )
 
-// ErrStranger is the end of a connection of a stranger who asked for more than strangers get.
-var ErrStranger = errors.New("rpc: no export lets this address in, and it sent more than a question")
+// ErrUnauthorized means that an unauthorized peer exceeded the limits for such peers.
+var ErrUnauthorized = errors.New("rpc: no export admits this address, and it sent a large request")
 
-// host is what the connections of one address have.
+// host holds the state of the connections from one address.
 type host struct {
-	addr     netip.Addr
-	conns    map[*Conn]struct{}
-	stranger bool         // as of the last connection
-	bytes    int          // of records in flight; guarded by budget.mu
-	output   atomic.Int64 // bytes of output that wait for it
+	addr         netip.Addr
+	conns        map[*Conn]struct{}
+	unauthorized bool         // as of the most recent connection
+	bytes        int          // bytes of records in flight; guarded by budget.mu
+	output       atomic.Int64 // bytes of output queued for the address
 }
 
-// Limit is one that a peer met.
+// Limit names a limit that a peer reached.
 type Limit string
 
 // The values of Limit.
 const (
 	LimitConns     Limit = "connections"
-	LimitHostConns Limit = "connections of one address"
+	LimitHostConns Limit = "connections per address"
 )
 
 // Refused is an address that was refused connections because a limit was reached.
@@ -61,49 +63,50 @@ type Refused struct {
 	Last    time.Time
 }
 
-// enter gives a new connection its place among those of its address, or says which limit it meets.
-// Where there are too many it takes the place of one that was idle, of the address that has the
-// most.
-func (s *Server) enter(c *Conn) (_ Limit, replaced *Conn, ok bool) {
+// register adds a new connection to its address's connections, or returns the limit that it
+// exceeds. If the server is full, the connection replaces an idle connection of the address that
+// has the most connections.
+func (s *Server) register(c *Conn) (_ Limit, replaced *Conn, ok bool) {
 	addr := c.remote.Addr()
-	stranger := s.cfg.Entitled != nil && !s.cfg.Entitled(addr)
+	unauthorized := s.cfg.Entitled != nil && !s.cfg.Entitled(addr)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	h := s.hosts[addr]
 	if h == nil {
 		h = &host{addr: addr, conns: make(map[*Conn]struct{})}
 	}
-	h.stranger = stranger
+	h.unauthorized = unauthorized
 	switch {
-	case stranger && (len(h.conns) >= strangerConns || s.strangers >= strangersConns):
-		return "", nil, false // nobody needs to hear of it
+	case unauthorized && (len(h.conns) >= maxUnauthorizedPerHost || s.unauthorizedConns >= maxUnauthorizedConns):
+		return "", nil, false // not worth reporting
 	case len(h.conns) >= max(s.cfg.MaxConns/hostShare, 1) && 2*len(s.conns) >= s.cfg.MaxConns:
 		return LimitHostConns, nil, false
 	case len(s.conns) >= s.cfg.MaxConns:
 		if replaced = s.idleLocked(); replaced == nil {
 			return LimitConns, nil, false
 		}
-		s.leaveLocked(replaced)
+		s.unregisterLocked(replaced)
 	}
 	s.hosts[addr] = h
 	h.conns[c] = struct{}{}
 	s.conns[c] = struct{}{}
-	c.host, c.stranger = h, stranger
-	if stranger {
-		s.strangers++
+	c.host, c.unauthorized = h, unauthorized
+	if unauthorized {
+		s.unauthorizedConns++
 	}
 	return "", replaced, true
 }
 
-// leaveLocked forgets a connection. s.mu is held. It may be called twice for one.
-func (s *Server) leaveLocked(c *Conn) {
+// unregisterLocked removes a connection, and may be called twice for the same connection. s.mu must
+// be held.
+func (s *Server) unregisterLocked(c *Conn) {
 	if _, ok := s.conns[c]; !ok {
 		return
 	}
 	delete(s.conns, c)
 	delete(c.host.conns, c)
-	if c.stranger {
-		s.strangers--
+	if c.unauthorized {
+		s.unauthorizedConns--
 	}
 	if len(c.host.conns) == 0 {
 		delete(s.hosts, c.host.addr)
@@ -124,14 +127,14 @@ func (s *Server) Connected(from netip.AddrPort) bool {
 	return false
 }
 
-// idleLocked returns the connection that has been silent for longest of the address that has the
-// most, if that is long enough: its peer connects again when he needs to. s.mu is held.
+// idleLocked returns the longest-idle connection of the address with the most connections, if it
+// has been idle long enough. Its peer reconnects when necessary. s.mu must be held.
 func (s *Server) idleLocked() *Conn {
 	now := time.Now()
-	if now.Sub(s.looked) < idleLook {
+	if now.Sub(s.lastIdleScan) < idleScanInterval {
 		return nil
 	}
-	s.looked = now
+	s.lastIdleScan = now
 	var most *host
 	for _, h := range s.hosts {
 		if most == nil || len(h.conns) > len(most.conns) {
@@ -148,7 +151,7 @@ func (s *Server) idleLocked() *Conn {
 	return idle
 }
 
-// silence returns for how long nothing has come from the peer; 0 where the kernel does not know.
+// silence returns the time since data last arrived from the peer, or 0 if the kernel does not know.
 func (c *Conn) silence() (d time.Duration) {
 	if c.raw == nil {
 		return 0
@@ -161,7 +164,7 @@ func (c *Conn) silence() (d time.Duration) {
 	return d
 }
 
-// refuseLocked notes who met a limit, and reports whether it is worth a line in the log. s.mu is
+// refuseLocked records that an address reached a limit, and reports whether to log it. s.mu must be
 // held.
 func (s *Server) refuseLocked(l Limit, addr netip.Addr) (complain bool) {
 	now := time.Now()
@@ -181,32 +184,33 @@ func (s *Server) refuseLocked(l Limit, addr netip.Addr) (complain bool) {
 	return complain
 }
 
-// Refused returns the addresses that were refused connections, the latest last.
+// Refused returns the addresses that were refused connections, with the most recent last.
 func (s *Server) Refused() []Refused {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return slices.SortedFunc(slices.Values(s.refused), func(a, b Refused) int { return a.Last.Compare(b.Last) })
 }
 
-// isStranger reports whether the peer is a stranger still: he may have been let in since he
-// connected.
-func (c *Conn) isStranger() bool {
-	return c.stranger && !c.shared.entitled(c.remote.Addr())
+// isUnauthorized reports whether the peer is still unauthorized. It may have been granted access
+// since it connected.
+func (c *Conn) isUnauthorized() bool {
+	return c.unauthorized && !c.shared.entitled(c.remote.Addr())
 }
 
-// becomesKnown reports whether the peer turns out to be no stranger when his case is looked into.
-func (c *Conn) becomesKnown() bool {
+// becomesAuthorized calls ServerConfig.Prepare and reports whether the peer is authorized
+// afterward.
+func (c *Conn) becomesAuthorized() bool {
 	if c.shared.prepare == nil {
 		return false
 	}
 	c.shared.prepare(c)
-	return !c.isStranger()
+	return !c.isUnauthorized()
 }
 
-// rest lets a moment pass before a stranger's next record is read: refusals are cheap, but he may
-// ask for as many as his network carries.
-func (c *Conn) rest() {
-	t := time.NewTimer(strangerRest)
+// throttle pauses briefly before an unauthorized peer's next record is read. Refusals are cheap,
+// but the peer could request as many as its network can carry.
+func (c *Conn) throttle() {
+	t := time.NewTimer(unauthorizedDelay)
 	defer t.Stop()
 	select {
 	case <-t.C:

@@ -22,7 +22,7 @@ func dialFrom(t *testing.T, from, to string) net.Conn {
 	t.Helper()
 	d := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.ParseIP(from)}}
 	c, err := d.DialContext(t.Context(), "tcp", to)
-	if errors.Is(err, unix.ECONNRESET) { // as it would be a moment later
+	if errors.Is(err, unix.ECONNRESET) { // the reset could equally come a moment later
 		c, _ = net.Pipe()
 		c.Close()
 	} else if err != nil {
@@ -32,8 +32,8 @@ func dialFrom(t *testing.T, from, to string) net.Conn {
 	return c
 }
 
-// refused sends a call with that many bytes of arguments, and reports whether the server ends the
-// connection instead of answering.
+// refused sends a call with argBytes bytes of arguments, and reports whether the server closes the
+// connection instead of replying.
 func refused(t *testing.T, c net.Conn, argBytes int) bool {
 	t.Helper()
 	e := xdr.NewEncoder(make([]byte, 4))
@@ -56,8 +56,8 @@ func refused(t *testing.T, c net.Conn, argBytes int) bool {
 	return err != nil
 }
 
-// TestAnnouncedBytes has an address announce many large records and send nothing of them: the bytes
-// of all others are theirs.
+// TestAnnouncedBytes has one address announce many large records without sending them. The other
+// addresses must not lose any budget.
 func TestAnnouncedBytes(t *testing.T) {
 	s := startServer(t, ServerConfig{Conn: ConnConfig{Handler: HandlerFunc(echo)}, MaxInflightBytes: 4 << 20})
 	for range 50 {
@@ -76,7 +76,7 @@ func TestAnnouncedBytes(t *testing.T) {
 	if took := time.Since(began); took > DefaultReadTimeout/2 {
 		t.Errorf("a hundred calls beside it took %v", took)
 	}
-	const lastCall = 101 << 10 // gives its bytes back when its reply is gone, and so perhaps now
+	const lastCall = 101 << 10 // releases its bytes once its reply is sent, which may be only now
 	s.shared.budget.mu.Lock()
 	defer s.shared.budget.mu.Unlock()
 	if left := s.shared.budget.left; left < 4<<20-lastCall {
@@ -84,7 +84,8 @@ func TestAnnouncedBytes(t *testing.T) {
 	}
 }
 
-// TestHostConns has one address open connections until it gets no more, and another connect then.
+// TestHostConns has one address open connections until it is refused, and then connects from
+// another address.
 func TestHostConns(t *testing.T) {
 	s := startServer(t, ServerConfig{Conn: ConnConfig{Handler: HandlerFunc(echo)}, MaxConns: 40})
 	got := 0
@@ -106,13 +107,13 @@ func TestHostConns(t *testing.T) {
 	}
 }
 
-// TestStrangers has an address that has no business here take what it can get.
-func TestStrangers(t *testing.T) {
+// TestUnauthorizedLimits has an unauthorized address use as many resources as it can.
+func TestUnauthorizedLimits(t *testing.T) {
 	var letIn atomic.Bool
-	stranger := netip.MustParseAddr("127.0.0.2")
+	unauthorized := netip.MustParseAddr("127.0.0.2")
 	s := startServer(t, ServerConfig{
 		Conn:     ConnConfig{Handler: HandlerFunc(echo)},
-		Entitled: func(a netip.Addr) bool { return a != stranger || letIn.Load() },
+		Entitled: func(a netip.Addr) bool { return a != unauthorized || letIn.Load() },
 	})
 	var conns []net.Conn
 	for range 10 {
@@ -120,23 +121,23 @@ func TestStrangers(t *testing.T) {
 			conns = append(conns, c)
 		}
 	}
-	if len(conns) != strangerConns {
-		t.Errorf("a stranger has %d connections, want %d", len(conns), strangerConns)
+	if len(conns) != maxUnauthorizedPerHost {
+		t.Errorf("a stranger has %d connections, want %d", len(conns), maxUnauthorizedPerHost)
 	}
-	if !refused(t, conns[0], strangerRecord) {
+	if !refused(t, conns[0], maxUnauthorizedRecord) {
 		t.Error("a stranger's large record is answered")
 	}
-	if took := timeCalls(t, conns[2], 5); took < 4*strangerRest {
+	if took := timeCalls(t, conns[2], 5); took < 4*unauthorizedDelay {
 		t.Errorf("a stranger has 5 answers in %v", took)
 	}
 	letIn.Store(true)
-	if refused(t, conns[1], strangerRecord) {
+	if refused(t, conns[1], maxUnauthorizedRecord) {
 		t.Error("one who was let in since he connected is still taken for a stranger")
 	}
 }
 
-// TestStrangerBecomesKnown sends a large record before it is known who the client is.
-func TestStrangerBecomesKnown(t *testing.T) {
+// TestPeerBecomesAuthorized sends a large record before the client's access is known.
+func TestPeerBecomesAuthorized(t *testing.T) {
 	var letIn atomic.Bool
 	s := startServer(t, ServerConfig{
 		Conn:     ConnConfig{Handler: HandlerFunc(echo)},
@@ -144,12 +145,12 @@ func TestStrangerBecomesKnown(t *testing.T) {
 		Prepare:  func(*Conn) { letIn.Store(true) },
 	})
 	c := dialFrom(t, "127.0.0.2", s.addr)
-	if refused(t, c, strangerRecord) {
+	if refused(t, c, maxUnauthorizedRecord) {
 		t.Error("a client was refused for the size of its first record, although it would have been let in")
 	}
 }
 
-// timeCalls returns how long so many calls take on a connection, one after the other.
+// timeCalls returns the time that count sequential calls take on a connection.
 func timeCalls(t *testing.T, nc net.Conn, count int) time.Duration {
 	t.Helper()
 	c := NewConn(nc, ConnConfig{Log: quiet()})
@@ -165,12 +166,13 @@ func timeCalls(t *testing.T, nc net.Conn, count int) time.Duration {
 	return time.Since(start)
 }
 
-// TestBlames has a client send rubbish over many connections: the log is not filled with it.
-func TestBlames(t *testing.T) {
+// TestPeerErrorLogLimit checks that a client that sends garbage over many connections does not
+// flood the log.
+func TestPeerErrorLogLimit(t *testing.T) {
 	var lines atomic.Int32
 	log := slog.New(slog.NewTextHandler(writerFunc(func(b []byte) (int, error) { lines.Add(1); return len(b), nil }), nil))
 	s := startServer(t, ServerConfig{Conn: ConnConfig{Handler: HandlerFunc(echo), Log: log}})
-	for range 5 * maxBlames {
+	for range 5 * maxPeerLogs {
 		c := dialFrom(t, "127.0.0.2", s.addr)
 		if _, err := c.Write(make([]byte, 4)); err != nil { // an empty fragment
 			t.Fatal(err)
@@ -180,7 +182,7 @@ func TestBlames(t *testing.T) {
 			t.Fatalf("the connection goes on: %v", err)
 		}
 	}
-	if n := lines.Load(); n == 0 || n > 2*maxBlames {
+	if n := lines.Load(); n == 0 || n > 2*maxPeerLogs {
 		t.Errorf("%d lines", n)
 	}
 }

@@ -10,22 +10,23 @@ import (
 )
 
 const (
-	// maxBatch is how many records one writev carries: two or more vectors a record, and IOV_MAX is
-	// 1024.
+	// maxBatch is the maximum number of records per writev. Each record takes two or more vectors,
+	// and IOV_MAX is 1024.
 	maxBatch = 256
 	// maxBatchBytes bounds a batch, unless it is a single record, so that the time a slow peer is
 	// given is bounded too.
 	maxBatchBytes = 1 << 20
 	// maxVectors bounds the vectors of a single system call.
 	maxVectors = 1000
-	// maxRounds is how many batches a sender writes, its own and other people's, before it hands
-	// the queue to a goroutine: a sender is often a worker with better things to do.
+	// maxRounds is the number of batches, including other senders' records, that a sender writes
+	// before it hands the queue to a goroutine. A sender is often a worker with more important
+	// work.
 	maxRounds = 8
-	// slowPeerBytesPerSecond is the least that a peer must take for us to continue beyond
-	// WriteTimeout.
+	// slowPeerBytesPerSecond is the minimum rate at which a peer must read for a write to continue
+	// beyond WriteTimeout.
 	slowPeerBytesPerSecond = 64 << 10
-	// gatherBytes is what a connection without writev writes at a time, in one piece; longer
-	// vectors are not copied. TLS has records of 16 KiB.
+	// gatherBytes is the size up to which vectors are merged into one write on a connection without
+	// writev. Longer vectors are not copied. It matches the 16 KiB records of TLS.
 	gatherBytes = 16 << 10
 )
 
@@ -34,7 +35,7 @@ type outRecord struct {
 	head    []byte
 	tail    net.Buffers
 	release func([]byte) // called with head once the record is written or dropped; may be nil
-	call    bool         // a call of ours; otherwise a reply
+	call    bool         // an outgoing call; otherwise a reply
 	waits   bool         // see Queue
 }
 
@@ -56,27 +57,27 @@ func (r *outRecord) drop() {
 
 // output is the writing side of a Conn.
 //
-// Invariant: while driven is true exactly one goroutine, the driver, owns batch, marks and vecs; it
-// alone writes to the socket. Whoever sends a record and finds driven false becomes the driver.
+// Invariant: while driven is true, exactly one goroutine, the driver, owns batch, marks and vecs,
+// and only the driver writes to the socket. A sender that finds driven false becomes the driver.
 type output struct {
 	conn *Conn
 
 	mu      sync.Mutex // guards the fields below
 	queue   []outRecord
 	queued  int // bytes in queue and batch
-	replies int // those of queued that are replies
+	replies int // bytes of queued that are replies
 	driven  bool
 	err     error // set once by abort
 
-	// The driver's.
+	// Owned by the driver.
 	batch        []outRecord
 	batchSize    int         // bytes of batch
-	batchReplies int         // those of batchSize that are replies
+	batchReplies int         // bytes of batchSize that are replies
 	marks        []byte      // the record marks of batch
-	vecs         net.Buffers // what of batch is still to be written
-	store        net.Buffers // the array behind vecs
-	gathered     []byte      // small vectors in one piece, where there is no writev
-	// writeOnce is called by RawConn.Write: made once, to not allocate for every reply.
+	vecs         net.Buffers // the part of batch that is still unwritten
+	store        net.Buffers // the backing array of vecs
+	gathered     []byte      // small vectors merged into one piece, for connections without writev
+	// writeOnce is called by RawConn.Write. It is created once, to avoid an allocation per reply.
 	writeOnce func(fd uintptr) bool
 	wrote     int
 	writeErr  error
@@ -86,19 +87,19 @@ func (o *output) init(c *Conn) {
 	o.conn = c
 	o.writeOnce = func(fd uintptr) bool {
 		o.wrote, o.writeErr = writev(int(fd), o.vecs)
-		return true // never wait in here: that is for flush
+		return true // never block here; only flush may wait
 	}
 }
 
 // Send queues one record (without its record mark) and writes as much of the queue as the socket
-// takes at once. It never waits for the peer. The record must not change afterwards. An error means
-// that the connection has ended; success does not mean that the record arrived.
+// accepts immediately. It never waits for the peer. The record must not change afterward. An error
+// means that the connection is closed; success does not mean that the record arrived.
 func (c *Conn) Send(record []byte) error { return c.out.send(outRecord{head: record}) }
 
-// Queue is Send, but the record waits for the next Send or Flush, to share its system call.
+// Queue is like Send, but the record waits for the next Send or Flush, to share its system call.
 func (c *Conn) Queue(record []byte) error { return c.out.send(outRecord{head: record, waits: true}) }
 
-// Flush writes what Queue has left, as Send does.
+// Flush writes the records that Queue left, as Send does.
 func (c *Conn) Flush() {
 	o := &c.out
 	o.mu.Lock()
@@ -110,14 +111,14 @@ func (c *Conn) Flush() {
 	}
 }
 
-// SendRelease is Send, with release called for the record as soon as it is no longer needed,
-// whether it was written or not.
+// SendRelease is like Send, but calls release as soon as the record is no longer needed, whether or
+// not it was written.
 func (c *Conn) SendRelease(record []byte, release func([]byte)) error {
 	return c.out.send(outRecord{head: record, release: release})
 }
 
-// unreadReplies returns how many bytes of replies wait for the peer. Calls do not count: if both
-// ends stopped reading while their calls wait for each other's reader, neither would ever go on.
+// unreadReplies returns the number of reply bytes queued for the peer. Calls do not count, because
+// the two ends would deadlock if each stopped reading while its calls wait for the other's reader.
 func (o *output) unreadReplies() int {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -151,8 +152,8 @@ func (o *output) send(r outRecord) error {
 	return nil
 }
 
-// drive writes batches until the queue is empty, the socket is full or it has done its share. The
-// caller is the driver and no longer is afterwards.
+// drive writes batches until the queue is empty, the socket is full or maxRounds is reached. The
+// caller must be the driver, and loses that role on return.
 func (o *output) drive() {
 	for range maxRounds {
 		if !o.next() {
@@ -165,7 +166,7 @@ func (o *output) drive() {
 	o.mu.Lock()
 	ended := o.err != nil
 	if !ended {
-		o.conn.flushWait.Add(1) // under mu, so that after abort none is added
+		o.conn.flushWait.Add(1) // under mu, so that no flusher is added after abort
 	}
 	o.mu.Unlock()
 	if ended {
@@ -176,8 +177,8 @@ func (o *output) drive() {
 	go o.flush()
 }
 
-// next takes a batch off the queue once the last one is out; false: there is none, and the caller
-// is no longer the driver.
+// next takes a batch off the queue once the previous batch is written. It returns false if there is
+// none, in which case the caller is no longer the driver.
 func (o *output) next() bool {
 	if len(o.vecs) > 0 {
 		return true
@@ -193,21 +194,21 @@ func (o *output) next() bool {
 	o.conn.subOutput(o.batchSize)
 	o.takeLocked()
 	more := len(o.batch) > 0
-	o.driven = more // if not, batch is no longer ours once mu is released
+	o.driven = more // if false, we no longer own batch once mu is released
 	relieved := before > o.conn.cfg.MaxQueued && o.replies <= o.conn.cfg.MaxQueued
 	o.mu.Unlock()
 	if relieved {
 		o.conn.mu.Lock()
-		o.conn.turn.Broadcast()
+		o.conn.canRead.Broadcast()
 		o.conn.mu.Unlock()
 	}
 	if more {
-		o.lay()
+		o.buildVectors()
 	}
 	return more
 }
 
-// takeLocked moves records from the queue to batch, which must be done with.
+// takeLocked moves records from the queue to batch. The previous batch must be finished.
 func (o *output) takeLocked() {
 	o.batchSize, o.batchReplies = 0, 0
 	n := 0
@@ -229,8 +230,8 @@ func (o *output) takeLocked() {
 	o.queue = o.queue[:rest]
 }
 
-// lay makes the vectors of batch.
-func (o *output) lay() {
+// buildVectors builds the write vectors for batch.
+func (o *output) buildVectors() {
 	o.marks = o.marks[:0]
 	if cap(o.marks) < 4*len(o.batch) {
 		o.marks = make([]byte, 0, 4*max(len(o.batch), 8))
@@ -246,7 +247,8 @@ func (o *output) lay() {
 	o.store = o.vecs
 }
 
-// tryWrite writes what the socket takes without waiting and reports whether that was all.
+// tryWrite writes as much as the socket accepts without blocking and reports whether the batch is
+// finished.
 func (o *output) tryWrite() bool {
 	if o.conn.raw == nil {
 		return false
@@ -292,7 +294,7 @@ func consume(vecs *net.Buffers, n int) {
 	*vecs = v
 }
 
-// flush drives while the peer is slow, or where the connection is no socket.
+// flush is the driver while the peer is slow, or if the connection is not a socket.
 func (o *output) flush() {
 	defer o.conn.flushWait.Done()
 	for o.next() {
@@ -307,12 +309,12 @@ func (o *output) flush() {
 	}
 }
 
-// write writes all of the batch, and waits for the peer.
+// write writes the entire batch, waiting for the peer as necessary.
 func (o *output) write() error {
 	if o.conn.raw != nil {
 		_, err := o.vecs.WriteTo(o.conn.nc)
 		if err == nil {
-			err = o.conn.nc.SetWriteDeadline(time.Time{}) // or it would end the connection when something is sent after it has passed
+			err = o.conn.nc.SetWriteDeadline(time.Time{}) // otherwise a send after the deadline would close the connection
 		}
 		return err
 	}
@@ -352,14 +354,14 @@ func (o *output) gather() []byte {
 	return o.gathered
 }
 
-// fail ends the connection because it could not be written to; what is left of the batch is dropped
-// by the next call of next.
+// fail closes the connection after a write error. The following call to next drops the rest of the
+// batch.
 func (o *output) fail(err error) {
 	o.vecs = nil
 	o.conn.end(err)
 }
 
-// abort drops the queue; the batch is the driver's to drop.
+// abort drops the queue. The driver is responsible for dropping the batch.
 func (o *output) abort(err error) {
 	o.mu.Lock()
 	if o.err == nil {

@@ -12,8 +12,8 @@ import (
 	"time"
 )
 
-// TestSlowReader checks that a peer that does not read its replies stops nobody: Send returns,
-// reading from that peer pauses, and it is given up on.
+// TestSlowReader checks that a peer that does not read its replies blocks no sender: Send returns,
+// reading from the peer pauses, and the peer is eventually dropped.
 func TestSlowReader(t *testing.T) {
 	ended := make(chan error, 1)
 	var sent sync.Map
@@ -56,8 +56,8 @@ func TestSlowReader(t *testing.T) {
 	}
 }
 
-// TestOutputLimit checks that connections with much unread output are closed when all together have
-// too much.
+// TestOutputLimit checks that connections with a lot of unread output are closed when the total
+// exceeds the limit.
 func TestOutputLimit(t *testing.T) {
 	ended := make(chan error, 1)
 	s := startServer(t, ServerConfig{
@@ -86,8 +86,8 @@ func TestOutputLimit(t *testing.T) {
 	}
 }
 
-// TestOutputShare has one address leave its replies unread on many connections, of which none has
-// much.
+// TestOutputShare has one address leave replies unread on many connections, each with only a little
+// output.
 func TestOutputShare(t *testing.T) {
 	const conns = 16
 	ended := make(chan error, conns)
@@ -114,8 +114,8 @@ func TestOutputShare(t *testing.T) {
 	}
 }
 
-// TestSendOrder checks that records of many senders arrive whole, each once and each sender's in
-// order, on a socket and without one.
+// TestSendOrder checks that records from many senders arrive intact, exactly once and in per-sender
+// order, with and without a socket.
 func TestSendOrder(t *testing.T) {
 	for _, kind := range []string{"tcp", "pipe"} {
 		t.Run(kind, func(t *testing.T) {
@@ -194,7 +194,7 @@ func benchmarkEcho(b *testing.B, size, depth int) {
 	free := make(chan []byte, 64)
 	put := func(p []byte) { free <- p }
 	s := startServer(b, ServerConfig{Conn: ConnConfig{Headroom: 104, Handler: HandlerFunc(func(c *Conn, rec Record) {
-		// The record itself becomes the reply: the benchmark is of the connection.
+		// Reuse the record as the reply, so that the benchmark measures only the connection.
 		m := rec.Bytes()
 		m[7] = msgReply
 		rec.Done()

@@ -9,37 +9,37 @@ import (
 	"time"
 )
 
-// readBufferBytes is the size of a connection's read buffer: many pipelined small records arrive in
-// one system call, and what is at least this long is read past the buffer, straight into its
+// readBufferBytes is the size of a connection's read buffer. Many small pipelined records arrive in
+// one system call, and data of at least this size bypasses the buffer and is read directly into its
 // record.
 const readBufferBytes = 16 << 10
 
-// firstBufferBytes is its size until more than that comes at once. Of thousands of clients most
-// send a small call now and then.
+// firstBufferBytes is the initial size of the read buffer, used until more data than that arrives
+// in one piece. With thousands of clients, most send only an occasional small call.
 const firstBufferBytes = 512
 
-// recordReader takes records out of a stream (RFC 5531 section 11).
+// recordReader extracts records from a stream (RFC 5531 section 11).
 type recordReader struct {
 	br    *bufio.Reader
 	conn  *Conn
-	begun bool // something has come
+	begun bool // data has arrived
 }
 
 const lastFragment = 1 << 31
 
-// How the PROXY headers of TCP balancers begin (HAProxy's PROXY protocol, versions 1 and 2). As
-// record marks they would be of records larger than any server takes.
+// The first bytes of the PROXY headers of TCP load balancers (HAProxy's PROXY protocol, versions 1
+// and 2). As record marks, they would announce records larger than any server accepts.
 const (
 	proxyHeader1 = 'P'<<24 | 'R'<<16 | 'O'<<8 | 'X'
 	proxyHeader2 = '\r'<<24 | '\n'<<16 | '\r'<<8 | '\n'
 )
 
-// next reads one record into a buffer of its own, behind the headroom. The bytes of the record are
-// taken from the shared budget. io.EOF means that the stream ended between records.
+// next reads one record into a dedicated buffer, after the headroom. The record's bytes are taken
+// from the shared budget. io.EOF means that the stream ended between records.
 func (r *recordReader) next() ([]byte, error) {
 	var buf []byte
 	headroom := r.conn.cfg.Headroom
-	taken := 0 // bytes of the budget
+	taken := 0 // bytes taken from the budget
 	fail := func(err error) ([]byte, error) {
 		r.conn.releaseBudget(taken)
 		return nil, err
@@ -59,12 +59,12 @@ func (r *recordReader) next() ([]byte, error) {
 		if 4+max(size, r.br.Buffered()) >= firstBufferBytes {
 			r.widen()
 		}
-		if taken+size > strangerRecord {
-			if r.conn.isStranger() && !r.conn.becomesKnown() {
-				return fail(ErrStranger)
+		if taken+size > maxUnauthorizedRecord {
+			if r.conn.isUnauthorized() && !r.conn.becomesAuthorized() {
+				return fail(ErrUnauthorized)
 			}
-			// What is announced costs nothing: bytes count, and memory is there for them, when they
-			// come.
+			// Merely announcing a size costs nothing. Bytes are charged to the budget, and memory
+			// is allocated, only once data arrives.
 			if err := r.await(min(size, readBufferBytes)); err != nil {
 				return fail(err)
 			}
@@ -83,18 +83,18 @@ func (r *recordReader) next() ([]byte, error) {
 	}
 }
 
-// widen gives the read buffer its full size.
+// widen grows the read buffer to its full size.
 func (r *recordReader) widen() {
 	if r.br.Size() == readBufferBytes {
 		return
 	}
-	// Neither Peek waits or fails: the bytes are there.
-	come, _ := r.br.Peek(r.br.Buffered())
-	r.br = bufio.NewReaderSize(io.MultiReader(bytes.NewReader(come), r.conn.nc), readBufferBytes)
-	_, _ = r.br.Peek(len(come))
+	// Neither Peek can block or fail, because the bytes are already buffered.
+	buffered, _ := r.br.Peek(r.br.Buffered())
+	r.br = bufio.NewReaderSize(io.MultiReader(bytes.NewReader(buffered), r.conn.nc), readBufferBytes)
+	_, _ = r.br.Peek(len(buffered))
 }
 
-// await waits until n bytes have come, which must fit the read buffer.
+// await waits until n bytes have arrived. n must fit into the read buffer.
 func (r *recordReader) await(n int) error {
 	if r.br.Buffered() >= n {
 		return nil
@@ -114,8 +114,8 @@ func (r *recordReader) await(n int) error {
 
 // mark reads one record mark.
 func (r *recordReader) mark(first bool) (size int, last bool, err error) {
-	if r.conn.stranger {
-		if err := r.conn.nc.SetReadDeadline(time.Now().Add(strangerPatience)); err != nil {
+	if r.conn.unauthorized {
+		if err := r.conn.nc.SetReadDeadline(time.Now().Add(unauthorizedTimeout)); err != nil {
 			return 0, false, err
 		}
 		defer func() { _ = r.conn.nc.SetReadDeadline(time.Time{}) }()
@@ -129,20 +129,20 @@ func (r *recordReader) mark(first bool) (size int, last bool, err error) {
 	}
 	m := binary.BigEndian.Uint32(b)
 	if m == proxyHeader1 || m == proxyHeader2 {
-		return 0, false, fmt.Errorf("%w: this is the PROXY header of a balancer, and those of this peer are not believed: list it under `balancers` if they should be", ErrBadMark)
+		return 0, false, fmt.Errorf("%w: received a load balancer's PROXY header from an untrusted peer: to trust the peer, list it under `balancers`", ErrBadMark)
 	}
 	size, last = int(m&^lastFragment), m&lastFragment != 0
 	if size == 0 {
-		// A record of nothing is no message, and fragments of nothing would let a peer keep us busy
-		// with a record that never grows.
+		// An empty record is not a message, and empty fragments would let a peer keep us busy with
+		// a record that never grows.
 		return 0, false, fmt.Errorf("%w: empty fragment", ErrBadMark)
 	}
 	_, err = r.br.Discard(4)
 	return size, last, err
 }
 
-// grow returns buf extended to n bytes. The first fragment gets exactly what it needs, as nearly
-// all records have but one.
+// grow returns buf extended to n bytes. The first fragment gets exactly the size that it needs,
+// because nearly all records have only one fragment.
 func (r *recordReader) grow(buf []byte, n int) []byte {
 	if buf == nil {
 		return r.conn.cfg.Alloc(n)
@@ -155,8 +155,7 @@ func (r *recordReader) grow(buf []byte, n int) []byte {
 	return bigger[:n]
 }
 
-// fill reads all of p. A peer that stops in the middle of a record is given up on after
-// ReadTimeout.
+// fill reads all of p. It fails after ReadTimeout if the peer stalls in the middle of a record.
 func (r *recordReader) fill(p []byte) error {
 	if r.br.Buffered() < len(p) {
 		if err := r.conn.nc.SetReadDeadline(time.Now().Add(r.conn.cfg.ReadTimeout)); err != nil {

@@ -7,8 +7,8 @@ import (
 	"testing"
 )
 
-// TestReadBufferGrows: a connection takes little memory while its calls are small, and loses no
-// byte when the first large one comes.
+// TestReadBufferGrows checks that a connection uses little memory while its calls are small, and
+// loses no data when the first large call arrives.
 func TestReadBufferGrows(t *testing.T) {
 	ours, theirs := net.Pipe()
 	defer ours.Close()

@@ -19,8 +19,7 @@ import (
 	"time"
 )
 
-// tlsPair returns the two ends of a TLS connection. Each is read from and written to as a stream
-// only: neither is a socket.
+// tlsPair returns the two ends of a TLS connection. Both are plain streams, not sockets.
 func tlsPair(t testing.TB) (client, server net.Conn) {
 	t.Helper()
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
@@ -43,7 +42,7 @@ func tlsPair(t testing.TB) (client, server net.Conn) {
 	return c, s
 }
 
-// serveConn serves nc by a server until stop is called, which returns once nothing of it is left.
+// serveConn serves nc with a server until stop is called. stop waits for the shutdown to complete.
 func serveConn(t testing.TB, s *Server, nc net.Conn) (stop func()) {
 	ctx, cancel := context.WithCancel(context.Background())
 	ended := make(chan struct{})
@@ -53,7 +52,7 @@ func serveConn(t testing.TB, s *Server, nc net.Conn) (stop func()) {
 	return stop
 }
 
-// TestServeConn checks calls in both sizes over connections that are no sockets, many at once.
+// TestServeConn checks many concurrent small and large calls over connections that are not sockets.
 func TestServeConn(t *testing.T) {
 	pipe := func(t testing.TB) (net.Conn, net.Conn) { return net.Pipe() }
 	for name, connect := range map[string]func(testing.TB) (net.Conn, net.Conn){"tls": tlsPair, "pipe": pipe} {
@@ -92,7 +91,7 @@ func TestServeConn(t *testing.T) {
 	}
 }
 
-// TestServeConnLimit checks that a connection beyond the limit is closed at once.
+// TestServeConnLimit checks that a connection beyond the limit is closed immediately.
 func TestServeConnLimit(t *testing.T) {
 	opened := make(chan struct{}, 2)
 	s := NewServer(ServerConfig{
@@ -108,7 +107,7 @@ func TestServeConnLimit(t *testing.T) {
 	}
 }
 
-// deadlineConn remembers whether there is a deadline for writing.
+// deadlineConn records whether a write deadline is set.
 type deadlineConn struct {
 	*net.TCPConn
 	set atomic.Bool
@@ -119,15 +118,15 @@ func (c *deadlineConn) SetWriteDeadline(t time.Time) error {
 	return c.TCPConn.SetWriteDeadline(t)
 }
 
-// TestSlowOnce checks that a connection whose peer was slow once is still good when the time that
-// the peer was given then is over.
+// TestSlowOnce checks that a connection whose peer was slow once is still usable after that write's
+// deadline has passed.
 func TestSlowOnce(t *testing.T) {
 	a, b := pair(t, "tcp")
 	defer a.Close()
 	nc := &deadlineConn{TCPConn: b.(*net.TCPConn)}
 	c := NewConn(nc, ConnConfig{Log: quiet()})
 	defer c.Close()
-	big := make([]byte, 16<<20) // more than sockets take at once
+	big := make([]byte, 16<<20) // more than the socket buffers hold
 	if err := c.Send(big); err != nil {
 		t.Fatal(err)
 	}
@@ -136,7 +135,7 @@ func TestSlowOnce(t *testing.T) {
 	}
 	c.flushWait.Wait()
 	if nc.set.Load() {
-		_ = nc.TCPConn.SetWriteDeadline(time.Unix(1, 0)) // the time is over now
+		_ = nc.TCPConn.SetWriteDeadline(time.Unix(1, 0)) // expire the deadline now
 	}
 	if err := c.Send([]byte{1}); err != nil {
 		t.Fatal(err)

@@ -18,31 +18,31 @@ const (
 	DefaultMaxOutputBytes   = 256 << 20
 )
 
-// ServerConfig are the limits of a server. Zero values stand for the defaults.
+// ServerConfig holds the limits of a server. Zero values select the defaults.
 type ServerConfig struct {
 	// Conn is the configuration of each connection; its Handler receives all calls.
 	Conn ConnConfig
-	// MaxConns is how many connections may be open; further ones are reset as soon as they are
-	// accepted, unless one that is idle can make room. Once half of them are open, no address gets
-	// more than a quarter.
+	// MaxConns limits the number of open connections. Further connections are reset as soon as they
+	// are accepted, unless they can replace an idle connection. Once half of the limit is in use,
+	// no address gets more than a quarter.
 	MaxConns int
-	// Entitled, if set, reports whether an address has any business here. Others are strangers, who
-	// get few connections and small records.
+	// Entitled, if set, reports whether an address has any access here. Other addresses are
+	// unauthorized and are limited to few connections and small records.
 	Entitled func(addr netip.Addr) bool
-	// Prepare, if set, is called by a connection's reader before a stranger is refused because of
-	// the size of a record. It may wait until Entitled knows better.
+	// Prepare, if set, is called by a connection's reader before an unauthorized peer is refused
+	// because of a record's size. It may block until Entitled has better information.
 	Prepare func(c *Conn)
-	// MaxInflightBytes bounds the calls being read or with the handler, of all connections
-	// together; beyond it nothing more is read.
+	// MaxInflightBytes limits the bytes of calls being read or handled, across all connections. At
+	// the limit, reading pauses.
 	MaxInflightBytes int
-	// MaxOutputBytes is how much output of all connections may wait for slow peers; beyond it the
+	// MaxOutputBytes limits the output queued for slow peers, across all connections. Beyond it,
 	// connections whose own queue exceeds ConnConfig.MaxQueued are closed.
 	MaxOutputBytes int
 	// Opened and Closed, if set, are called for each connection, before its first call is read and
-	// after its last one was handed over. Closed gets the reason of the end.
+	// after its last call is dispatched. Closed receives the reason for the close.
 	Opened func(c *Conn)
 	Closed func(c *Conn, err error)
-	// Log receives accept failures; nil: slog.Default.
+	// Log receives accept failures. If nil, slog.Default is used.
 	Log *slog.Logger
 }
 
@@ -52,25 +52,25 @@ type Server struct {
 	shared shared
 	gate   *inbound.Gate
 
-	mu        sync.Mutex // guards the fields below
-	conns     map[*Conn]struct{}
-	hosts     map[netip.Addr]*host
-	strangers int       // connections of strangers
-	full      time.Time // when we last complained about too many connections
-	looked    time.Time // when an idle connection was looked for
-	refused   []Refused
+	mu                sync.Mutex // guards the fields below
+	conns             map[*Conn]struct{}
+	hosts             map[netip.Addr]*host
+	unauthorizedConns int       // number of connections from unauthorized peers
+	full              time.Time // when we last warned about too many connections
+	lastIdleScan      time.Time // time of the last search for an idle connection
+	refused           []Refused
 }
 
-// undecidedConns is how many connections beyond MaxConns are accepted, so that enter can choose
-// between refusing one and replacing an idle one.
+// undecidedConns is the number of connections accepted beyond MaxConns, so that register can choose
+// between refusing a connection and replacing an idle connection.
 const undecidedConns = 1024
 
 // NewGate returns the gate of a port for RPC clients, whose connections pass the turnstile.
 func NewGate(name string, conns int, log *slog.Logger) *inbound.Gate {
-	return inbound.NewGate(inbound.Limits{Name: name, Conns: conns, Clients: true, Screen: func(net.Conn) bool { crowd.pass(); return true }}, log)
+	return inbound.NewGate(inbound.Limits{Name: name, Conns: conns, Clients: true, Screen: func(net.Conn) bool { connTurnstile.pass(); return true }}, log)
 }
 
-// NewServer makes a server. cfg.Conn.Handler must be set.
+// NewServer creates a server. cfg.Conn.Handler must be set.
 func NewServer(cfg ServerConfig) *Server {
 	setDefault(&cfg.MaxConns, DefaultMaxConns)
 	setDefault(&cfg.MaxInflightBytes, DefaultMaxInflightBytes)
@@ -84,28 +84,29 @@ func NewServer(cfg ServerConfig) *Server {
 	cfg.Conn.setDefaults()
 	s := &Server{cfg: cfg, conns: make(map[*Conn]struct{}), hosts: make(map[netip.Addr]*host)}
 	s.gate = NewGate("RPC clients", cfg.MaxConns+undecidedConns, cfg.Log)
-	// A record must fit, or its connection would wait for ever.
+	// A record must fit, or its connection would wait forever.
 	s.shared.budget = newBudget(max(cfg.MaxInflightBytes, cfg.Conn.MaxRecord), cfg.Conn.MaxRecord)
 	s.shared.entitled, s.shared.prepare = cfg.Entitled, cfg.Prepare
 	s.shared.maxOutput = int64(cfg.MaxOutputBytes)
 	return s
 }
 
-// Serve accepts connections from ln until ctx ends, then closes ln and the connections that came
-// from it, waits for their goroutines and returns nil. It returns an error if ln failed for good.
+// Serve accepts connections from ln until ctx is canceled. It then closes ln and the connections
+// accepted from it, waits for their goroutines and returns nil. It returns an error if ln fails
+// permanently.
 func (s *Server) Serve(ctx context.Context, ln net.Listener) error {
 	return s.gate.Serve(ctx, ln, s.ServeConn)
 }
 
-// admit makes a Conn of an accepted connection, or closes it and returns nil.
+// admit wraps an accepted connection in a Conn, or closes it and returns nil.
 func (s *Server) admit(nc net.Conn) *Conn {
 	if err := Tune(nc); err != nil {
-		_ = nc.Close() // the peer is gone already
+		_ = nc.Close() // the peer is already gone
 		return nil
 	}
 	c := newConn(nc, s.cfg.Conn, &s.shared)
-	c.vanishOnExit()
-	limit, replaced, ok := s.enter(c)
+	c.resetOnExit()
+	limit, replaced, ok := s.register(c)
 	if replaced != nil {
 		replaced.Reset()
 	}
@@ -117,17 +118,17 @@ func (s *Server) admit(nc net.Conn) *Conn {
 		complain := s.refuseLocked(limit, c.remote.Addr())
 		s.mu.Unlock()
 		if complain {
-			s.cfg.Log.Warn("too many connections of NFS clients: refusing new ones (`limits.connections` in the node's file)", "limit", s.cfg.MaxConns, "what", string(limit), "peer", c.peer())
+			s.cfg.Log.Warn("too many connections from NFS clients: refusing new connections (see `limits.connections` in the node's configuration file)", "limit", s.cfg.MaxConns, "what", string(limit), "peer", c.peer())
 		}
 	}
 	c.Reset()
 	return nil
 }
 
-// ServeConn serves one connection that was accepted elsewhere until it ends, or ctx does. It counts
-// among the server's connections, and like those it is reset where there are too many. nc need not
-// be a socket: then its addresses should be TCP's still, and if it has a method SetLinger that
-// decides, as a socket's does, whether the peer sees a reset or an orderly end.
+// ServeConn serves a connection that was accepted elsewhere, until the connection closes or ctx is
+// canceled. The connection counts toward the server's limits and is reset if there are too many. nc
+// need not be a socket, but should still have TCP addresses. If it has a SetLinger method, that
+// method determines whether the peer sees a reset or a graceful close, as on a socket.
 func (s *Server) ServeConn(ctx context.Context, nc net.Conn) {
 	c := s.admit(nc)
 	if c == nil {
@@ -140,7 +141,7 @@ func (s *Server) ServeConn(ctx context.Context, nc net.Conn) {
 	}
 	err := c.Run()
 	s.mu.Lock()
-	s.leaveLocked(c)
+	s.unregisterLocked(c)
 	s.mu.Unlock()
 	if s.cfg.Closed != nil {
 		s.cfg.Closed(c, err)
@@ -158,8 +159,8 @@ func (s *Server) Conns() []*Conn {
 	return all
 }
 
-// CloseConns ends all connections that are open now; with reset their peers see a reset. New ones
-// are accepted as before.
+// CloseConns closes all currently open connections. If reset is true, their peers see a reset. New
+// connections are still accepted.
 func (s *Server) CloseConns(reset bool) {
 	for _, c := range s.Conns() {
 		if reset {

@@ -47,7 +47,7 @@ func startServer(t testing.TB, cfg ServerConfig) *testServer {
 	return &testServer{Server: s, addr: ln.Addr().String(), stop: stop}
 }
 
-func TestRubbish(t *testing.T) {
+func TestGarbage(t *testing.T) {
 	mark := func(m uint32, rest ...byte) []byte { return append(binary.BigEndian.AppendUint32(nil, m), rest...) }
 	tests := []struct {
 		name string
@@ -106,8 +106,8 @@ func TestRubbish(t *testing.T) {
 	}
 }
 
-// TestInflightLimit checks that a connection is not read from while its limit of calls is with the
-// handler.
+// TestInflightLimit checks that reading from a connection pauses while the handler has the maximum
+// number of its calls.
 func TestInflightLimit(t *testing.T) {
 	const limit = 4
 	got := make(chan Record, 100)
@@ -125,7 +125,7 @@ func TestInflightLimit(t *testing.T) {
 	select {
 	case <-got:
 		t.Fatal("a call beyond the limit was read")
-	case <-time.After(20 * time.Millisecond): // proves nothing if it passes too early, but fails surely in time if the limit is not kept
+	case <-time.After(20 * time.Millisecond): // may pass spuriously, but will eventually fail if the limit is not enforced
 	}
 	for _, rec := range held {
 		rec.Done()
@@ -135,7 +135,7 @@ func TestInflightLimit(t *testing.T) {
 	}
 }
 
-// TestBudget checks that calls of all connections together stay within the bytes allowed.
+// TestBudget checks that the calls of all connections together stay within the byte limit.
 func TestBudget(t *testing.T) {
 	const size = 1 << 20
 	got := make(chan Record, 100)
@@ -204,7 +204,7 @@ func TestReset(t *testing.T) {
 	if _, err := p.Wait(t.Context()); err == nil || !strings.Contains(err.Error(), "reset") {
 		t.Errorf("pending call: %v", err)
 	}
-	rec.Done() // late, as after a commit: harmless
+	rec.Done() // a late Done, as after a commit, is harmless
 	if err := rec.conn.Send([]byte("late")); !errors.Is(err, ErrClosed) {
 		t.Errorf("late reply: %v", err)
 	}
@@ -214,8 +214,8 @@ func TestReset(t *testing.T) {
 	}
 }
 
-// TestLinger checks that the kernel would forget a connection whose process dies, and that a close
-// is an orderly end nevertheless.
+// TestLinger checks that the kernel would discard a connection if its process died, but that Close
+// is still graceful.
 func TestLinger(t *testing.T) {
 	opened := make(chan *Conn, 1)
 	s := startServer(t, ServerConfig{
@@ -250,7 +250,7 @@ func TestMaxConns(t *testing.T) {
 	})
 	first := dial(t, s.addr, ConnConfig{})
 	<-opened
-	// The reset may come before the dialer has looked at its connection, or after.
+	// The reset may arrive before or after the dialer checks its connection.
 	if second, err := net.Dial("tcp", s.addr); err == nil {
 		defer second.Close()
 		if _, err := second.Read(make([]byte, 1)); err == nil {

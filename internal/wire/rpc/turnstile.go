@@ -6,28 +6,28 @@ import (
 	"time"
 )
 
-// crowd is passed by a server's connection when it is accepted, with its first call, and when it
-// ends. After a failover thousands do that at once. Go has no priorities: in its run queue they
-// would all be ahead of the heartbeats, and the new leader would lose its lease. There is one for
-// the process, as there is one such queue.
-var crowd turnstile
+// connTurnstile throttles a server's connections when they are accepted, at their first call, and
+// when they close. After a failover, thousands do so simultaneously. Go has no priorities, so they
+// would all be ahead of the heartbeats in the run queue, and the new leader would lose its lease.
+// There is one turnstile per process, because there is one such queue.
+var connTurnstile turnstile
 
 func (c *Conn) passTurnstile() {
 	if c.shared != nil {
-		crowd.pass()
+		connTurnstile.pass()
 	}
 }
 
-// turnstile lets goroutines through in groups, and everybody else in between.
+// turnstile lets goroutines through in batches, so that other goroutines can run in between.
 type turnstile struct {
 	mu     sync.Mutex
 	passed int
 }
 
 const (
-	// turnstileGroup take some milliseconds together.
+	// turnstileGroup is the batch size. A batch takes a few milliseconds to run.
 	turnstileGroup = 64
-	// turnstileGap leaves the processors without work: only then does Go look at all sockets.
+	// turnstileGap lets the processors go idle, which is the only time that Go polls all sockets.
 	turnstileGap = 100 * time.Microsecond
 )
 
@@ -35,7 +35,7 @@ func (t *turnstile) pass() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.passed++; t.passed%turnstileGroup == 0 {
-		runtime.Gosched() // until those have run that were let through
+		runtime.Gosched() // let the admitted goroutines run
 		time.Sleep(turnstileGap)
 	}
 }

@@ -7,8 +7,9 @@ import (
 	"testing"
 )
 
-// TestCrowdLeavesRoom counts how many of a crowd get ahead of a goroutine that is ready to run.
-func TestCrowdLeavesRoom(t *testing.T) {
+// TestTurnstileYields counts how many goroutines of a burst run ahead of a goroutine that is ready
+// to run.
+func TestTurnstileYields(t *testing.T) {
 	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1))
 	const all = 40 * turnstileGroup
 	var (
@@ -35,13 +36,13 @@ func TestCrowdLeavesRoom(t *testing.T) {
 	}
 }
 
-// TestConnectionsPassTheTurnstile checks the three passes of a server's connection: when it is
-// accepted, with its first call, and at its end.
+// TestConnectionsPassTheTurnstile checks that a server's connection passes three times: when it is
+// accepted, at its first call, and when it closes.
 func TestConnectionsPassTheTurnstile(t *testing.T) {
 	passed := func() int {
-		crowd.mu.Lock()
-		defer crowd.mu.Unlock()
-		return crowd.passed
+		connTurnstile.mu.Lock()
+		defer connTurnstile.mu.Unlock()
+		return connTurnstile.passed
 	}
 	before := passed()
 	s := startServer(t, ServerConfig{Conn: ConnConfig{Handler: HandlerFunc(echo)}})

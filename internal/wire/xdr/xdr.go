@@ -1,10 +1,10 @@
 // Package xdr reads and writes External Data Representation (RFC 4506) without reflection and
 // without copying.
 //
-// A Decoder walks a byte slice and hands out sub-slices of it: a WRITE's payload is never copied.
-// Its first error sticks, so a decoder of a whole structure checks once, at its end. An Encoder
-// appends to one byte slice; Extend gives the caller room to read file data straight into the
-// reply.
+// A Decoder walks a byte slice and returns subslices of it, so a WRITE's payload is never copied.
+// Its first error is sticky, so a caller that decodes a whole structure checks only once, at the
+// end. An Encoder appends to one byte slice. Extend gives the caller space to read file data
+// directly into the reply.
 package xdr
 
 import (
@@ -39,10 +39,10 @@ func NewDecoder(buf []byte) *Decoder { return &Decoder{buf: buf} }
 // Reset makes d read buf from its start, with no error.
 func (d *Decoder) Reset(buf []byte) { d.buf, d.off, d.err = buf, 0, nil }
 
-// Err returns the first error met, or nil.
+// Err returns the first error encountered, or nil.
 func (d *Decoder) Err() error { return d.err }
 
-// Fail records err unless an earlier error is there already.
+// Fail records err unless an earlier error is already recorded.
 func (d *Decoder) Fail(err error) {
 	if d.err == nil {
 		d.err = err
@@ -136,9 +136,9 @@ func (d *Decoder) Opaque(max uint32) []byte {
 // String reads a string of at most max bytes (RFC 4506 section 4.11). Any byte value is accepted.
 func (d *Decoder) String(max uint32) string { return string(d.Opaque(max)) }
 
-// Count reads the length of a variable-length array whose elements take at least elemBytes each,
-// and fails when that many cannot be in what is left of the input; so a caller may allocate the
-// array without fear of a forged length.
+// Count reads the length of a variable-length array whose elements take at least elemBytes each. It
+// fails if that many elements cannot fit in the remaining input, so the caller can allocate the
+// array without risk from a forged length.
 func (d *Decoder) Count(max uint32, elemBytes int) int {
 	n := d.Uint32()
 	if d.err != nil {
@@ -158,8 +158,7 @@ func (d *Decoder) Count(max uint32, elemBytes int) int {
 // Encoder appends XDR items to a byte slice. The zero value is ready for use.
 type Encoder struct{ buf []byte }
 
-// NewEncoder returns an Encoder that appends to buf[:0]'s end, that is, after what buf already
-// holds.
+// NewEncoder returns an Encoder that appends to buf, after its existing contents.
 func NewEncoder(buf []byte) *Encoder { return &Encoder{buf: buf} }
 
 // Reset makes e append to buf.
@@ -211,7 +210,7 @@ func (e *Encoder) String(s string) {
 	e.pad(len(s))
 }
 
-// Raw appends bytes that are XDR already.
+// Raw appends bytes that are already XDR-encoded.
 func (e *Encoder) Raw(b []byte) { e.buf = append(e.buf, b...) }
 
 // PutUint32 overwrites the four bytes at offset at, which must have been appended before.

@@ -51,7 +51,7 @@ func TestRoundTrip(t *testing.T) {
 	}
 }
 
-// TestErrors reads what is too short, too long or no value at all. The first error must stick, and
+// TestErrors reads items that are too short, too long or invalid. The first error must stick, and
 // nothing may be read after it.
 func TestErrors(t *testing.T) {
 	tests := []struct {
@@ -100,7 +100,7 @@ func TestOpaqueAliases(t *testing.T) {
 	}
 }
 
-// TestExtend fills room in the middle of a growing buffer.
+// TestExtend fills space in the middle of a growing buffer.
 func TestExtend(t *testing.T) {
 	e := NewEncoder(make([]byte, 0, 8))
 	e.Uint32(1)
@@ -120,8 +120,8 @@ func TestExtend(t *testing.T) {
 	}
 }
 
-// FuzzDecoder drives a decoder with a script of reads: it must not panic, must not read past the
-// end, and what it read must encode to the same bytes.
+// FuzzDecoder drives a decoder with a script of reads. The decoder must not panic or read past the
+// end, and the decoded values must encode to the same bytes.
 func FuzzDecoder(f *testing.F) {
 	f.Add([]byte{0, 1, 2, 3, 4, 5}, []byte{0, 0, 0, 1, 0, 0, 0, 2, 'h', 'i', 0, 0, 0, 0, 0, 1})
 	f.Add([]byte{4, 4, 6}, []byte{255, 255, 255, 255})
@@ -167,8 +167,8 @@ func FuzzDecoder(f *testing.F) {
 	})
 }
 
-// clearPadding returns in with the padding of its opaque items zeroed, as a reader ignores what it
-// holds.
+// clearPadding returns the input with the padding of its opaque items zeroed, because a decoder
+// ignores the padding's contents.
 func clearPadding(script, in []byte) []byte {
 	out := bytes.Clone(in)
 	d := NewDecoder(out)

@@ -1,5 +1,5 @@
-// Command run measures Holdfast beside NFS-Ganesha and prints a table or, with -o json, one object;
-// see package bench. `./dev bench` builds everything and runs it.
+// Command run benchmarks Holdfast against NFS-Ganesha and prints a table or, with -o json, a JSON
+// object. See package bench. `./dev bench` builds everything and runs it.
 package main
 
 import (
@@ -52,7 +52,7 @@ func run(ctx context.Context) error {
 	return errors.Join(err, enc.Encode(report))
 }
 
-// options reads the flags; those that are not given stay as the full or the quick run has them.
+// options parses the flags. Unset flags keep the defaults of the full or quick run.
 func options() (bench.Options, string) {
 	o := bench.Defaults()
 	if slices.Contains(os.Args[1:], "-quick") || slices.Contains(os.Args[1:], "--quick") {

@@ -15,11 +15,11 @@ import (
 )
 
 const (
-	stranger  = "a stranger"
-	neighbour = "a client of another export"
-	user      = "a user of the client's machine"
-	// hands is how many calls an adversary has under way.
-	hands = 4
+	stranger = "a stranger"
+	neighbor = "a client of another export"
+	user     = "a user of the client's machine"
+	// concurrency is the number of calls that an adversary has in flight.
+	concurrency = 4
 )
 
 var attacks = []attack{
@@ -27,38 +27,38 @@ var attacks = []attack{
 	{stranger, "keeps 4100 connections", holding(theStranger, 4100, false, 0)},
 	{stranger, "makes client records without a pause", records(theStranger, 0)},
 	{stranger, "does so with 1 MiB of zeros in each", records(theStranger, 1<<20)},
-	{stranger, "calls himself by the name of a client that has locks", nameOfAnother},
+	{stranger, "calls himself by the name of a client that has locks", impersonate},
 	{stranger, "asks for mounts without a pause", mounts},
 	{user, "says that he is root", highPort},
-	{neighbour, "makes up file handles, and uses real ones of others", handles},
-	{neighbour, "ends sessions of others", sessions},
-	{neighbour, "begins 300 records of 1 MiB", holding(theNeighbour, 300, true, 64<<10)},
-	{neighbour, "keeps 4100 connections", holding(theNeighbour, 4100, false, 0)},
-	{neighbour, "makes client records and sessions without a pause", records(theNeighbour, 0)},
-	{neighbour, "keeps 128 writes of 1 MiB under way", greedy(false)},
-	{neighbour, "keeps 128 reads of 1 MiB under way", greedy(true)},
+	{neighbor, "makes up file handles, and uses real ones of others", handles},
+	{neighbor, "ends sessions of others", sessions},
+	{neighbor, "begins 300 records of 1 MiB", holding(theNeighbor, 300, true, 64<<10)},
+	{neighbor, "keeps 4100 connections", holding(theNeighbor, 4100, false, 0)},
+	{neighbor, "makes client records and sessions without a pause", records(theNeighbor, 0)},
+	{neighbor, "keeps 128 writes of 1 MiB under way", greedy(false)},
+	{neighbor, "keeps 128 reads of 1 MiB under way", greedy(true)},
 }
 
-func theStranger(f *field) netip.Addr  { return f.stranger }
-func theNeighbour(f *field) netip.Addr { return f.neighbour }
+func theStranger(f *field) netip.Addr { return f.stranger }
+func theNeighbor(f *field) netip.Addr { return f.neighbor }
 
 func holding(from func(*field) netip.Addr, count int, announced bool, sent int) func(context.Context, *field) error {
 	return func(ctx context.Context, f *field) error {
 		hold(ctx, from(f), f.server, count, announced, sent)
-		return nil // what matters is what the bystander feels
+		return nil // only the impact on the bystander matters
 	}
 }
 
-// repeat calls do on several connections until ctx ends or it returns an error. A connection that
-// has ended is made anew.
+// repeat calls do on several connections until ctx is done or do returns an error. It reopens
+// closed connections.
 func repeat(ctx context.Context, from netip.Addr, server string, do func(a *adversary, n int) error) error {
 	var all sync.WaitGroup
-	errs := make([]error, hands)
-	for hand := range hands {
+	errs := make([]error, concurrency)
+	for hand := range concurrency {
 		all.Go(func() {
-			for n := hand; ctx.Err() == nil && errs[hand] == nil; n += hands {
+			for n := hand; ctx.Err() == nil && errs[hand] == nil; n += concurrency {
 				a, err := connect(ctx, from, server, true)
-				for ; err == nil && errs[hand] == nil && a.Err() == nil; n += hands {
+				for ; err == nil && errs[hand] == nil && a.Err() == nil; n += concurrency {
 					errs[hand] = do(a, n)
 				}
 				if a != nil {
@@ -71,7 +71,7 @@ func repeat(ctx context.Context, from netip.Addr, server string, do func(a *adve
 	return errors.Join(errs...)
 }
 
-// records makes client records. A stranger must not get any.
+// records creates client records. An unauthorized client must not get any.
 func records(from func(*field) netip.Addr, more int) func(context.Context, *field) error {
 	return func(ctx context.Context, f *field) error {
 		return repeat(ctx, from(f), f.server, func(a *adversary, n int) error {
@@ -87,8 +87,9 @@ func records(from func(*field) netip.Addr, more int) func(context.Context, *fiel
 	}
 }
 
-// nameOfAnother is what ends a client's state where everybody may do so.
-func nameOfAnother(ctx context.Context, f *field) error {
+// impersonate uses another client's owner name, which destroys that client's state on a server that
+// allows it.
+func impersonate(ctx context.Context, f *field) error {
 	return repeat(ctx, f.stranger, f.server, func(a *adversary, _ int) error {
 		if st, client, seq := a.exchangeID(bystanderName, 0); st == 0 {
 			a.createSession(client, seq)
@@ -107,7 +108,7 @@ func mounts(ctx context.Context, f *field) error {
 	})
 }
 
-// highPort is what any process on the bystander's machine can send.
+// highPort sends requests from an unprivileged port, as any process on the bystander's machine can.
 func highPort(ctx context.Context, f *field) error {
 	a, err := connect(ctx, f.bystander, f.server, false)
 	if err != nil {
@@ -125,23 +126,24 @@ func highPort(ctx context.Context, f *field) error {
 	return nil
 }
 
-// handles tries handles of others, and such as are made of the neighbour's own, until ctx ends.
+// handles tries other clients' file handles, and handles forged from the neighbor's own, until ctx
+// is done.
 func handles(ctx context.Context, f *field) error {
-	a, err := connect(ctx, f.neighbour, f.server, true)
+	a, err := connect(ctx, f.neighbor, f.server, true)
 	if err != nil {
 		return err
 	}
 	st, own := a.mount3("/pub")
 	if st != 0 || a.getAttr3(own) != 0 {
-		return fmt.Errorf("the neighbour cannot use its own export: %d", st)
+		return fmt.Errorf("the neighbor cannot use its own export: %d", st)
 	}
 	for _, h := range [][]byte{f.root, f.file} {
 		if a.getAttr3(h) == 0 {
-			return fmt.Errorf("the neighbour reads with the handle %x", h)
+			return fmt.Errorf("the neighbor reads with the handle %x", h)
 		}
 	}
 	for ino := uint64(1); ctx.Err() == nil; ino = ino%50 + 1 {
-		for _, h := range madeUp(own, ino) {
+		for _, h := range forgeHandles(own, ino) {
 			if a.getAttr3(h) == 0 && string(h) != string(own) {
 				return fmt.Errorf("the handle %x of inode %d opens something", h, ino)
 			}
@@ -150,9 +152,9 @@ func handles(ctx context.Context, f *field) error {
 	return nil
 }
 
-// madeUp returns handles of an inode: the neighbour's own with other numbers in it, and those of
-// the form that had a checksum only.
-func madeUp(own []byte, ino uint64) (all [][]byte) {
+// forgeHandles returns forged handles for an inode: the neighbor's own handle with the numbers
+// changed, and handles in the old checksum-only format.
+func forgeHandles(own []byte, ino uint64) (all [][]byte) {
 	for _, export := range []uint32{volume.ExportID("/pub"), volume.ExportID(secretExport), 0} {
 		h := append([]byte(nil), own...)
 		binary.BigEndian.PutUint32(h[4:], export)
@@ -160,7 +162,7 @@ func madeUp(own []byte, ino uint64) (all [][]byte) {
 		all = append(all, h)
 		for _, generation := range []uint32{0, 1} {
 			old := binary.BigEndian.AppendUint32([]byte{1, 0, 0, 0}, export)
-			old = binary.BigEndian.AppendUint32(old, 1) // the volume's number
+			old = binary.BigEndian.AppendUint32(old, 1) // volume ID
 			old = binary.BigEndian.AppendUint64(old, ino)
 			old = binary.BigEndian.AppendUint32(old, generation)
 			all = append(all, binary.BigEndian.AppendUint32(old, crc32.Checksum(old, crc32.MakeTable(crc32.Castagnoli))))
@@ -169,24 +171,24 @@ func madeUp(own []byte, ino uint64) (all [][]byte) {
 	return all
 }
 
-// greedy writes or reads as much as the server lets him, over several connections. He may do so:
-// what matters is what the bystander feels.
+// greedy writes or reads as fast as the server allows, over several connections. This is permitted,
+// so only the impact on the bystander matters.
 func greedy(reads bool) func(ctx context.Context, f *field) error {
 	return func(ctx context.Context, f *field) error {
 		var all sync.WaitGroup
-		errs := make([]error, hands)
-		for hand := range hands {
-			all.Go(func() { errs[hand] = useAll(ctx, f, hand, reads) })
+		errs := make([]error, concurrency)
+		for hand := range concurrency {
+			all.Go(func() { errs[hand] = saturate(ctx, f, hand, reads) })
 		}
 		all.Wait()
 		return errors.Join(errs...)
 	}
 }
 
-// useAll keeps writes or reads under way on a connection of its own until ctx ends.
-func useAll(ctx context.Context, f *field, hand int, reads bool) error {
+// saturate keeps writes or reads in flight on its own connection until ctx is done.
+func saturate(ctx context.Context, f *field, hand int, reads bool) error {
 	const size, count = 1 << 20, 32
-	c, err := nfsclient.Mount(ctx, nfsclient.Config{Address: f.server, From: f.neighbour, Export: "/pub", Version: "3", Slots: count})
+	c, err := nfsclient.Mount(ctx, nfsclient.Config{Address: f.server, From: f.neighbor, Export: "/pub", Version: "3", Slots: count})
 	if err != nil {
 		return err
 	}
@@ -216,22 +218,22 @@ func useAll(ctx context.Context, f *field, hand int, reads bool) error {
 	return errors.Join(errs...)
 }
 
-// sessions counts on from a session of the neighbour's own, in both directions.
+// sessions guesses session IDs by counting up and down from one of the neighbor's own.
 func sessions(ctx context.Context, f *field) error {
-	a, err := connect(ctx, f.neighbour, f.server, true)
+	a, err := connect(ctx, f.neighbor, f.server, true)
 	if err != nil {
 		return err
 	}
-	st, client, seq := a.exchangeID("neighbour", 0)
+	st, client, seq := a.exchangeID("neighbor", 0)
 	if st != 0 {
-		return fmt.Errorf("the neighbour has no client record: %d", st)
+		return fmt.Errorf("the neighbor has no client record: %d", st)
 	}
 	st, own := a.createSession(client, seq)
 	if st != 0 {
-		return fmt.Errorf("the neighbour has no session: %d", st)
+		return fmt.Errorf("the neighbor has no session: %d", st)
 	}
 	for n := uint64(1); ctx.Err() == nil; n++ {
-		for _, at := range []int{0, 8} { // the client's number and the session's
+		for _, at := range []int{0, 8} { // offsets of the client number and the session number
 			for _, by := range []uint64{n, -n} {
 				id := append([]byte(nil), own...)
 				binary.BigEndian.PutUint64(id[at:], binary.BigEndian.Uint64(id[at:])+by)

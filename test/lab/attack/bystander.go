@@ -15,11 +15,11 @@ const (
 	secretExport  = "/secret"
 	// writeEvery is the time between two writes of the bystander.
 	writeEvery = 5 * time.Millisecond
-	// patience is how long the bystander waits for anything.
-	patience = 30 * time.Second
+	// timeout bounds all of the bystander's waits.
+	timeout = 30 * time.Second
 )
 
-// bystander is an honest client, which writes and looks after its file.
+// bystander is a legitimate client that writes and checks its file.
 type bystander struct {
 	cfg    nfsclient.Config
 	client nfsclient.Client
@@ -28,7 +28,7 @@ type bystander struct {
 
 func newBystander(ctx context.Context, f *field) (*bystander, error) {
 	b := &bystander{cfg: nfsclient.Config{Address: f.server, From: f.bystander, Export: secretExport, Name: bystanderName}}
-	ctx, cancel := context.WithTimeout(ctx, patience)
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	var err error
 	if b.client, err = nfsclient.Mount(ctx, b.cfg); err != nil {
@@ -38,20 +38,20 @@ func newBystander(ctx context.Context, f *field) (*bystander, error) {
 	return b, err
 }
 
-// feeling is how long calls took.
-type feeling []time.Duration
+// latencies holds the durations of calls.
+type latencies []time.Duration
 
-func (f feeling) p99() time.Duration {
+func (f latencies) p99() time.Duration {
 	slices.Sort(f)
 	return f[len(f)*99/100]
 }
 
-func (f feeling) longest() time.Duration { return slices.Max(f) }
+func (f latencies) longest() time.Duration { return slices.Max(f) }
 
-// work writes for a time, and adds how long that took to felt. That the client has lost its
-// session or its open is an error.
-func (b *bystander) work(ctx context.Context, d time.Duration, felt *feeling) error {
-	ctx, cancel := context.WithTimeout(ctx, d+patience)
+// work writes for d and appends the latencies to felt. It returns an error if the client loses its
+// session or its open.
+func (b *bystander) work(ctx context.Context, d time.Duration, felt *latencies) error {
+	ctx, cancel := context.WithTimeout(ctx, d+timeout)
 	defer cancel()
 	tick := time.NewTicker(writeEvery)
 	defer tick.Stop()
@@ -70,9 +70,9 @@ func (b *bystander) work(ctx context.Context, d time.Duration, felt *feeling) er
 	return nil
 }
 
-// mountAnew is another mount from the bystander's machine.
-func (b *bystander) mountAnew(ctx context.Context) (time.Duration, error) {
-	ctx, cancel := context.WithTimeout(ctx, patience)
+// mountAgain makes another mount from the bystander's machine.
+func (b *bystander) mountAgain(ctx context.Context) (time.Duration, error) {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	cfg := b.cfg
 	cfg.Name = "" // another client

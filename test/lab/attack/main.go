@@ -1,9 +1,8 @@
-// Command attack does to a volume what an adversary might, and measures meanwhile what an honest
-// client feels. It prints a row of a table for each attack, and ends with exit code 1 if one
-// worked.
+// Command attack attacks a volume and measures the impact on a legitimate client. It prints a table
+// row for each attack and exits with code 1 if any attack succeeded.
 //
-// It has three addresses of its own machine: the bystander's, who may use the export /secret, a
-// neighbour's, who may use /pub, and that of a stranger, whom no export lets in.
+// It uses three local addresses: the bystander's, which may use the export /secret, a neighbor's,
+// which may use /pub, and that of an unauthorized client, which no export allows.
 package main
 
 import (
@@ -17,24 +16,24 @@ import (
 	"time"
 )
 
-// field is where the attacks take place.
+// field is the environment in which the attacks run.
 type field struct {
-	server                         string // host:port
-	bystander, neighbour, stranger netip.Addr
-	// root and file are handles of the bystander's.
+	server                        string // host:port
+	bystander, neighbor, stranger netip.Addr
+	// root and file are the bystander's file handles.
 	root, file []byte
 }
 
-// attack is something that must neither work nor be felt.
+// attack is an action that must neither succeed nor affect other clients.
 type attack struct {
 	who, what string
-	// run continues until the context ends, and returns an error if the attack has worked.
+	// run continues until the context is done, and returns an error if the attack succeeded.
 	run func(context.Context, *field) error
 }
 
 func main() {
 	server := flag.String("server", "", "`address` of the volume")
-	from := flag.String("from", "", "`addresses` of the bystander, the neighbour and the stranger")
+	from := flag.String("from", "", "`addresses` of the bystander, the neighbor and the stranger")
 	each := flag.Duration("each", 3*time.Second, "how long each attack lasts")
 	match := flag.String("match", "", "only the attacks that this `text` is a part of")
 	do := flag.Int("do", -1, "do this attack only, and measure nothing")
@@ -63,7 +62,7 @@ func newField(server, from, handles string) (*field, error) {
 		if err != nil {
 			return nil, err
 		}
-		*[]*netip.Addr{&f.bystander, &f.neighbour, &f.stranger}[i] = addr
+		*[]*netip.Addr{&f.bystander, &f.neighbor, &f.stranger}[i] = addr
 	}
 	root, file, _ := strings.Cut(handles, ",")
 	var err error

@@ -10,26 +10,27 @@ import (
 	"time"
 )
 
-// row is what came of an attack.
+// row is the result of an attack.
 type row struct {
 	attack
-	gained string  // nothing, if it failed
-	usual  feeling // just before
-	felt   feeling
-	mount  time.Duration // what a new mount took
+	gained string    // empty if the attack failed
+	usual  latencies // just before the attack
+	felt   latencies
+	mount  time.Duration // duration of a new mount
 }
 
 const (
-	// mostFelt is by what a stranger may multiply the time of an honest client's 99th percentile.
-	mostFelt = 2
-	// tries is how often that is measured, as other things happen on the machine, too.
+	// maxSlowdown is the factor by which an unauthorized client may increase a legitimate client's
+	// 99th percentile latency.
+	maxSlowdown = 2
+	// tries is the number of measurement attempts, since the machine has other activity.
 	tries = 5
 )
 
-// tooMuch reports whether a stranger was felt.
-func (r *row) tooMuch() bool { return r.who == stranger && r.felt.p99() > mostFelt*r.usual.p99() }
+// tooMuch reports whether an unauthorized client exceeded maxSlowdown.
+func (r *row) tooMuch() bool { return r.who == stranger && r.felt.p99() > maxSlowdown*r.usual.p99() }
 
-// measure runs the attacks that match in turn, with a quiet time before each.
+// measure runs the matching attacks in turn, with a quiet period before each.
 func (f *field) measure(ctx context.Context, each time.Duration, match string) error {
 	b, err := newBystander(ctx, f)
 	if err != nil {
@@ -48,7 +49,7 @@ func (f *field) measure(ctx context.Context, each time.Duration, match string) e
 			if err := b.work(ctx, each, &r.usual); err != nil {
 				return err
 			}
-			if err := f.suffer(ctx, i, each, b, &r); err != nil {
+			if err := f.runUnderAttack(ctx, i, each, b, &r); err != nil {
 				return fmt.Errorf("%s %s: %w", a.who, a.what, err)
 			}
 		}
@@ -64,11 +65,11 @@ func (f *field) measure(ctx context.Context, each time.Duration, match string) e
 	return errors.Join(worked...)
 }
 
-// suffer lets the bystander work and mount during an attack. The adversary is a process of its
-// own, which gives way to others: his machine would not be the servers'.
-func (f *field) suffer(ctx context.Context, i int, each time.Duration, b *bystander, r *row) error {
+// runUnderAttack makes the bystander work and mount during an attack. The adversary is a separate
+// low-priority process, because a real adversary would not share the servers' machine.
+func (f *field) runUnderAttack(ctx context.Context, i int, each time.Duration, b *bystander, r *row) error {
 	cmd := exec.CommandContext(ctx, "nice", "-n", "10", os.Args[0], "-do", fmt.Sprint(i), "-each", (each + time.Second).String(), "-server", f.server,
-		"-from", fmt.Sprintf("%s,%s,%s", f.bystander, f.neighbour, f.stranger), "-handles", fmt.Sprintf("%x,%x", f.root, f.file))
+		"-from", fmt.Sprintf("%s,%s,%s", f.bystander, f.neighbor, f.stranger), "-handles", fmt.Sprintf("%x,%x", f.root, f.file))
 	var said strings.Builder
 	cmd.Stderr = &said
 	if err := cmd.Start(); err != nil {
@@ -77,7 +78,7 @@ func (f *field) suffer(ctx context.Context, i int, each time.Duration, b *bystan
 	mounted := make(chan error, 1)
 	go func() {
 		var err error
-		r.mount, err = b.mountAnew(ctx)
+		r.mount, err = b.mountAgain(ctx)
 		mounted <- err
 	}()
 	err := errors.Join(b.work(ctx, each, &r.felt), <-mounted)

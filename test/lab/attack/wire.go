@@ -11,8 +11,7 @@ import (
 	"holdfast/internal/wire/xdr"
 )
 
-// Operations of version 4 (RFC 8881 section 16.2), and procedures of version 3 (RFC 1813) and
-// MOUNT.
+// NFSv4 operations (RFC 8881 section 16.2), and NFSv3 (RFC 1813) and MOUNT procedures.
 const (
 	opCreateSession  = 43
 	opDestroySession = 44
@@ -37,7 +36,7 @@ type adversary struct {
 	ctx context.Context
 }
 
-// connect connects from a port that only root may use, or from one that anyone may.
+// connect connects from a reserved or an unprivileged port.
 func connect(ctx context.Context, from netip.Addr, server string, reserved bool) (*adversary, error) {
 	dial := rpc.DialFrom
 	if reserved {
@@ -47,7 +46,7 @@ func connect(ctx context.Context, from netip.Addr, server string, reserved bool)
 	if err != nil {
 		return nil, err
 	}
-	go func() { _ = c.Run() }() // it ends with the connection, and calls tell why
+	go func() { _ = c.Run() }() // exits with the connection; calls report the reason
 	context.AfterFunc(ctx, c.Close)
 	return &adversary{c, ctx}, nil
 }
@@ -72,7 +71,8 @@ func (a *adversary) compound(op uint32, args func(*xdr.Encoder)) (uint32, *xdr.D
 	return d.Uint32(), d
 }
 
-// exchangeID makes a client record for an owner; more is sent behind the request.
+// exchangeID creates a client record for an owner. more is the amount of extra data sent after the
+// request.
 func (a *adversary) exchangeID(owner string, more int) (st uint32, client uint64, seq uint32) {
 	st, d := a.compound(opExchangeID, func(e *xdr.Encoder) {
 		var verifier [8]byte
@@ -90,7 +90,7 @@ func (a *adversary) exchangeID(owner string, more int) (st uint32, client uint64
 	return st, d.Uint64(), d.Uint32()
 }
 
-// createSession makes a session, which confirms the client.
+// createSession creates a session, which confirms the client.
 func (a *adversary) createSession(client uint64, seq uint32) (st uint32, session []byte) {
 	st, d := a.compound(opCreateSession, func(e *xdr.Encoder) {
 		e.Uint64(client)
@@ -137,8 +137,8 @@ func (a *adversary) mount3(path string) (uint32, []byte) {
 	return 0, d.Opaque(maxResult)
 }
 
-// hold keeps up to so many connections until ctx ends, each of which has announced a record of 1
-// MiB and sent so many bytes of it; announced says whether.
+// hold keeps up to count connections open until ctx is done. If announced is set, each connection
+// announces a 1 MiB record and sends the first sent bytes of it.
 func hold(ctx context.Context, from netip.Addr, server string, count int, announced bool, sent int) {
 	var start []byte
 	if announced {
@@ -151,7 +151,7 @@ func hold(ctx context.Context, from netip.Addr, server string, count int, announ
 			continue
 		}
 		defer c.Close()
-		_, _ = c.Write(start) // that the server ends the connection is what it should do
+		_, _ = c.Write(start) // the server is expected to close the connection
 	}
 	<-ctx.Done()
 }

@@ -1,10 +1,10 @@
 // Package control is the protocol between the test harness on the host and the agent inside a
 // guest.
 //
-// One TCP connection carries one request: the harness sends a Request, the agent answers with any
-// number of event Replies and then exactly one with Done set. The harness asks for an early,
-// orderly end by closing its sending side; the agent then cancels the work and still sends the
-// final Reply. All messages are JSON values, one after the other.
+// Each TCP connection carries one request. The harness sends a Request, and the agent responds with
+// any number of event Replies followed by exactly one Reply with Done set. To stop the work early,
+// the harness closes its sending side. The agent then cancels the work and still sends the final
+// Reply. Messages are consecutive JSON values.
 package control
 
 import (
@@ -20,13 +20,13 @@ import (
 // Port is the TCP port that the agent listens on, on every address of the guest.
 const Port = 9999
 
-// Request asks the agent to run one named piece of work.
+// Request asks the agent to run a named task.
 type Request struct {
 	Name string          `json:"name"`
 	Args json.RawMessage `json:"args,omitempty"`
 }
 
-// Reply is an event on the way, or, with Done set, the outcome: Error is empty on success.
+// Reply is an intermediate event or, if Done is set, the outcome. Error is empty on success.
 type Reply struct {
 	Event  json.RawMessage `json:"event,omitempty"`
 	Result json.RawMessage `json:"result,omitempty"`
@@ -34,9 +34,9 @@ type Reply struct {
 	Done   bool            `json:"done,omitempty"`
 }
 
-// Handler runs one request; emit sends an event and may be called from several goroutines until the
-// handler returns. The context ends when the harness wants an early end; the handler then returns
-// what it has.
+// Handler runs one request. emit sends an event and may be called from several goroutines until the
+// handler returns. The context is canceled when the harness requests an early stop, and the handler
+// then returns its partial result.
 type Handler func(ctx context.Context, req Request, emit func(event any)) (result any, err error)
 
 // Serve answers requests from the listener until it fails.
@@ -60,7 +60,7 @@ func serveConn(c net.Conn, handle Handler) {
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
 	go func() {
-		// Nothing follows the request: any end of the stream is the wish to stop.
+		// Nothing follows the request, so the end of the stream is a request to stop.
 		io.Copy(io.Discard, c)
 		cancel()
 	}()
@@ -92,7 +92,7 @@ func serveConn(c net.Conn, handle Handler) {
 	send(final)
 }
 
-// Task is one request under way, seen from the harness.
+// Task is the harness's view of a request in progress.
 type Task struct {
 	name   string
 	conn   net.Conn
@@ -101,8 +101,8 @@ type Task struct {
 	err    error
 }
 
-// Start sends a request over a fresh connection, which the Task then owns. onEvent, if not nil, is
-// called for each event, in order, from one goroutine. The end of ctx breaks the connection off.
+// Start sends a request over a new connection, which the Task then owns. If onEvent is not nil, it
+// is called for each event, in order, from one goroutine. Canceling ctx aborts the connection.
 func Start(ctx context.Context, c net.Conn, name string, args any, onEvent func(json.RawMessage)) (*Task, error) {
 	raw, err := json.Marshal(args)
 	if err != nil {
@@ -148,18 +148,18 @@ func (t *Task) receive(onEvent func(json.RawMessage)) {
 	}
 }
 
-// Done is closed when the outcome is there.
+// Done returns a channel that is closed when the outcome is available.
 func (t *Task) Done() <-chan struct{} { return t.done }
 
-// Stop asks the agent for an orderly end; Wait then returns what there is.
+// Stop asks the agent to stop cleanly. Wait then returns the partial result.
 func (t *Task) Stop() {
 	if c, ok := t.conn.(interface{ CloseWrite() error }); ok {
 		c.CloseWrite()
 	}
 }
 
-// Wait waits for the outcome and decodes the result into out unless that is nil. The result is
-// decoded on failure too, as far as there is one.
+// Wait waits for the outcome and decodes the result into out, unless out is nil. Any result is
+// decoded even on failure.
 func (t *Task) Wait(out any) error {
 	<-t.done
 	if out != nil && len(t.result) > 0 {

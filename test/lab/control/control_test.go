@@ -10,7 +10,7 @@ import (
 	"testing"
 )
 
-// serve starts an agent with one handler and returns how to connect to it.
+// serve starts an agent with one handler and returns a function that connects to it.
 func serve(t *testing.T, handle Handler) func() net.Conn {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -53,7 +53,7 @@ func TestEventsAndResult(t *testing.T) {
 	}
 }
 
-// TestStop: the work learns that it is to end, and its result still arrives.
+// TestStop checks that a task is told to stop and that its result still arrives.
 func TestStop(t *testing.T) {
 	dial := serve(t, func(ctx context.Context, _ Request, emit func(any)) (any, error) {
 		emit("started")
@@ -73,7 +73,7 @@ func TestStop(t *testing.T) {
 	}
 }
 
-// TestCancel: the end of the context breaks a task off that does not answer.
+// TestCancel checks that canceling the context aborts an unresponsive task.
 func TestCancel(t *testing.T) {
 	release := make(chan struct{})
 	defer close(release)
@@ -109,7 +109,7 @@ func TestAgentGoesAway(t *testing.T) {
 	}
 	task, err := Start(t.Context(), c, "x", nil, nil)
 	if err != nil {
-		return // the connection was closed that fast
+		return // the connection was already closed
 	}
 	if err := task.Wait(nil); err == nil {
 		t.Error("no error from an agent that went away")

@@ -1,5 +1,5 @@
-// Command groupd runs a machine's failover groups as `holdfast run-groups` does, with a watchdog
-// that is a file, or with none: the lab resets a machine whose file it finds too old.
+// Command groupd runs a machine's failover groups like `holdfast run-groups`, but with a file as
+// the watchdog, or with no watchdog. The lab resets a machine whose file is too old.
 package main
 
 import (
@@ -20,9 +20,9 @@ func main() {
 	if code, is := grouprunner.StandIn(os.Args); is {
 		os.Exit(code)
 	}
-	data := flag.String("data", "", "data `folder` of the node")
-	state := flag.String("state", "", "`folder` for what runs")
-	fences := flag.String("fence-agents", "/usr/sbin", "`folder` of the fence agents")
+	data := flag.String("data", "", "data `directory` of the node")
+	state := flag.String("state", "", "`directory` for what runs")
+	fences := flag.String("fence-agents", "/usr/sbin", "`directory` of the fence agents")
 	dog := flag.String("watchdog", "", "`file` that is touched to feed the watchdog")
 	after := flag.Duration("after", 10*time.Second, "when the lab resets the machine")
 	flag.Parse()
@@ -30,7 +30,7 @@ func main() {
 	defer stop()
 	c := api.NewClient(*data)
 	r, err := grouprunner.New(grouprunner.Config{
-		Folder: *state, Ask: c.RunGroups, Pair: c.PairTurn, Log: slog.New(slog.NewTextHandler(os.Stderr, nil)),
+		Dir: *state, Ask: c.RunGroups, Pair: c.PairTurn, Log: slog.New(slog.NewTextHandler(os.Stderr, nil)),
 		Events: c.Events, Storage: c.GroupStorage,
 		FenceAgents: *fences,
 		Watchdog: func() (grouprunner.Watchdog, error) {
@@ -56,5 +56,5 @@ type watchdog struct {
 
 func (w watchdog) Feed() error          { return os.WriteFile(w.file, nil, 0o600) }
 func (w watchdog) After() time.Duration { return w.after }
-func (w watchdog) Bite() error          { return os.Chtimes(w.file, time.Unix(0, 0), time.Unix(0, 0)) }
+func (w watchdog) ResetNow() error      { return os.Chtimes(w.file, time.Unix(0, 0), time.Unix(0, 0)) }
 func (w watchdog) Disarm() error        { return os.Remove(w.file) }

@@ -1,8 +1,8 @@
-// Command guest is /init of the user-mode Linux guests that the lab boots: it prepares the machine,
-// then serves the workloads of test/lab/work to the harness until it is told to power off.
+// Command guest is /init of the lab's user-mode Linux guests. It sets up the machine and then runs
+// the workloads in test/lab/work for the harness until it is told to power off.
 //
-// The kernel command line configures it: lab.host=NAME, lab.addr=ADDRESS/BITS,
-// lab.addr6=ADDRESS/BITS (may be left out).
+// It is configured on the kernel command line with lab.host=NAME, lab.addr=ADDRESS/BITS and,
+// optionally, lab.addr6=ADDRESS/BITS.
 package main
 
 import (
@@ -81,7 +81,7 @@ func prepare() (map[string]string, error) {
 	return params, nil
 }
 
-// powerOff does not return. There is nothing on a disk here that would have to be synced.
+// powerOff does not return. The guest has no disk data to sync.
 func powerOff() {
 	unix.Reboot(unix.LINUX_REBOOT_CMD_POWER_OFF)
 	select {}

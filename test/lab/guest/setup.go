@@ -37,8 +37,8 @@ func loadModule(path string) error {
 	return nil
 }
 
-// configureNetwork names the machine and brings up lo and vec0. Every guest needs a name of its
-// own: two clients of one name are one NFSv4 client to a server.
+// configureNetwork sets the host name and brings up lo and vec0. Every guest needs a unique name,
+// because an NFSv4 server treats two clients with the same name as one.
 func configureNetwork(host, cidr, cidr6 string) error {
 	if host == "" {
 		return fmt.Errorf("no lab.host= on the kernel command line")
@@ -56,7 +56,7 @@ func configureNetwork(host, cidr, cidr6 string) error {
 			return fmt.Errorf("interface %s: %w", name, err)
 		}
 		if name == "vec0" {
-			// The address is the harness's choice; a MAC address derived from it is stable over
+			// The harness chooses the IP address, so a MAC address derived from it is stable across
 			// reboots.
 			if ip := addr.IP.To4(); ip != nil {
 				mac := net.HardwareAddr{0x02, 0x10, ip[0], ip[1], ip[2], ip[3]}
@@ -76,7 +76,7 @@ func configureNetwork(host, cidr, cidr6 string) error {
 			if err != nil {
 				return fmt.Errorf("lab.addr6=%s: %w", cidr6, err)
 			}
-			addr6.Flags = unix.IFA_F_NODAD // nobody else has it, and finding that out takes a second
+			addr6.Flags = unix.IFA_F_NODAD // the address is unique, and duplicate detection takes a second
 			if err := netlink.AddrAdd(link, addr6); err != nil {
 				return fmt.Errorf("add %s: %w", addr6, err)
 			}

@@ -16,33 +16,33 @@ import (
 
 func init() { registry["bench"] = with(bench) }
 
-// BenchArgs is one phase of a benchmark in a folder on the mount. The phases build on each other
-// and are to be run in the order of BenchPhases.
+// BenchArgs describes one phase of a benchmark in a directory on the mount. The phases depend on
+// each other and must run in the order of BenchPhases.
 type BenchArgs struct {
 	Dir   string
 	Phase string
 	Size  BenchSize
 }
 
-// BenchSize is how much a benchmark does.
+// BenchSize sets the amount of work in a benchmark.
 type BenchSize struct {
-	FileBytes  int64 // of the file that is written and read in sequence
+	FileBytes  int64 // size of the file that is written and read sequentially
 	SyncWrites int   // writes of 4 KiB with O_SYNC, one at a time; eight times as many with 16 in flight
 	SmallFiles int   // files of 4 KiB
-	Entries    int   // empty files in one folder
+	Entries    int   // empty files in one directory
 }
 
-// Measure is what one phase took.
+// Measure is the result of one phase.
 type Measure struct {
 	Phase   string
 	Ops     int
 	Bytes   int64
 	Seconds float64
-	// P50 and P99 are of the time that one operation takes, where operations are timed one by one.
+	// P50 and P99 are latency percentiles, for phases that time individual operations.
 	P50, P99 time.Duration `json:",omitempty"`
 }
 
-// BenchPhases are the phases in order, and what they do.
+// BenchPhases lists the phases in order, with descriptions.
 var BenchPhases = []struct{ Name, What string }{
 	{"write", "one file in sequence, 1 MiB a write, fsync at the end"},
 	{"read", "the same file, not in the client's cache"},
@@ -51,8 +51,8 @@ var BenchPhases = []struct{ Name, What string }{
 	{"create", "small files: create, write 4 KiB, close; one at a time"},
 	{"create-16", "the same, 16 in flight"},
 	{"stat", "of the small files, not in the client's cache"},
-	{"fill", "empty files in one folder, 16 in flight"},
-	{"readdir", "of that folder, not in the client's cache, without attributes of the entries"},
+	{"fill", "empty files in one directory, 16 in flight"},
+	{"readdir", "of that directory, not in the client's cache, without attributes of the entries"},
 	{"remove", "of small files, one at a time"},
 	{"untar", "small files, by the system calls of tar"},
 }
@@ -91,7 +91,8 @@ func bench(ctx context.Context, args BenchArgs, _ func(any)) (Measure, error) {
 	return m, err
 }
 
-// inFlight runs n operations, some at once, and measures them; bytes is what each moves.
+// inFlight runs n operations on the given number of workers and measures them. bytes is the size of
+// each operation.
 func inFlight(ctx context.Context, n, workers int, bytes int64, op func(worker, i int) error) (Measure, error) {
 	took := make([]time.Duration, n)
 	errs := make([]error, workers)
@@ -138,7 +139,7 @@ func benchWrite(ctx context.Context, dir string, s BenchSize) (Measure, error) {
 		return m, err
 	}
 	err = f.Sync()
-	// Single writes go to the client's cache: only the whole means something.
+	// Individual writes go to the client's cache, so only the total is meaningful.
 	return Measure{Ops: n, Bytes: m.Bytes, Seconds: time.Since(start).Seconds()}, err
 }
 
@@ -200,7 +201,7 @@ func benchCreate(ctx context.Context, dir string, n, workers int) (Measure, erro
 	return inFlight(ctx, n, workers, size, func(_, i int) error { return os.WriteFile(smallFile(dir, workers, i), data, 0o644) })
 }
 
-// benchUntar does for each file what GNU tar does for root.
+// benchUntar performs the same calls for each file as GNU tar running as root.
 func benchUntar(ctx context.Context, dir string, s BenchSize) (Measure, error) {
 	dir, err := os.MkdirTemp(dir, "untar")
 	if err != nil {

@@ -9,7 +9,7 @@ import (
 
 func init() { registry["clock"] = with(setClock) }
 
-// ClockArgs is a time that the guest's wall clock is set to.
+// ClockArgs is the time to which the guest's wall clock is set.
 type ClockArgs struct {
 	Unix int64 // seconds since 1970
 }

@@ -16,13 +16,14 @@ func init() {
 	registry["number"] = with(number)
 }
 
-// CountArgs say how often the number in a file is to be raised, each time under a lock.
+// CountArgs specifies how many times to increment the counter in a file, each time under a lock.
 type CountArgs struct {
 	File  string
 	Times int
 }
 
-// count raises a number that others raise, too. It tells each time that it has.
+// count increments a counter that is shared with other guests, and emits an event for each
+// increment.
 func count(_ context.Context, a CountArgs, emit func(any)) (any, error) {
 	f, err := os.OpenFile(a.File, os.O_CREATE|os.O_RDWR, 0o666)
 	if err != nil {
@@ -46,7 +47,7 @@ func count(_ context.Context, a CountArgs, emit func(any)) (any, error) {
 // CountOutcome is the number in a file.
 type CountOutcome struct{ Number uint64 }
 
-// number reads what count has made.
+// number reads the counter written by count.
 func number(_ context.Context, a CountArgs, _ func(any)) (CountOutcome, error) {
 	b, err := os.ReadFile(a.File)
 	if err != nil {

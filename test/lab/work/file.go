@@ -14,37 +14,44 @@ import (
 
 func init() { registry["file"] = with(fileStep) }
 
-// FileStep is one thing that is done with a file.
+// FileStep is one file operation.
 type FileStep struct {
 	Path string
-	// Do is "write" (so many bytes, over what was there, and fsync), "append" (so many bytes, and
-	// close, without fsync), "hold" (append, and leave the file open), "close" (it), "digest" (of
-	// so many bytes, read past the cache), "read" (as any program does), "size", "modified" (when),
-	// "list" (a directory, as ls -l does; the outcome is the sum of the sizes),
-	// "remove", "folder" (make one, and make it the working folder), "leave" (it, for the root) or
-	// "space" (of the file system).
+	// Do is one of the following:
+	//   - "write": overwrite with Size bytes and fsync
+	//   - "append": append Size bytes and close, without fsync
+	//   - "hold": append and leave the file open
+	//   - "close": close a held file
+	//   - "digest": hash Size bytes, bypassing the cache
+	//   - "read": read as an ordinary program does
+	//   - "size", "modified": return the size or the modification time
+	//   - "list": list a directory as ls -l does, and return the sum of the sizes
+	//   - "remove": remove the file
+	//   - "directory": create a directory and make it the working directory
+	//   - "leave": change the working directory to the root
+	//   - "space": return the file system's space
 	Do string
-	// Size is for write, append, hold and digest; a digest of 0 is one of all of it.
+	// Size applies to write, append, hold and digest. For digest, 0 means the whole file.
 	Size int64
-	// Groups, if there are any, are those of the user User who does it; otherwise it is root.
+	// If Groups is not empty, the step runs as User with those groups. Otherwise it runs as root.
 	User   int
 	Groups []int
 }
 
-// FileOutcome is how a step went.
+// FileOutcome is the result of a step.
 type FileOutcome struct {
 	// Errno is the name of the error, or empty.
 	Errno string
-	// Size is how many bytes were written or read, or the size.
+	// Size is the number of bytes written or read, or the file size.
 	Size   int64
 	Digest string
-	// Modified is a time of modification, in seconds since 1970.
+	// Modified is the modification time in seconds since 1970.
 	Modified int64
-	// Total and Free are of the file system, in bytes, for an ordinary user.
+	// Total and Free are the file system's space in bytes, as seen by an unprivileged user.
 	Total, Free int64
 }
 
-// filePiece is how much is written at a time.
+// filePiece is the size of each write.
 const filePiece = 64 << 10
 
 func fileStep(_ context.Context, s FileStep, _ func(any)) (o FileOutcome, err error) {
@@ -87,7 +94,7 @@ func (s *FileStep) run() (o FileOutcome, err error) {
 		o.Size, err = listDir(s.Path)
 	case "remove":
 		err = os.Remove(s.Path)
-	case "folder":
+	case "directory":
 		if err = os.Mkdir(s.Path, 0o777); err == nil {
 			err = os.Chdir(s.Path)
 		}
@@ -119,7 +126,7 @@ func listDir(path string) (size int64, err error) {
 	return size, nil
 }
 
-// writeFile returns how much was written, and is known to be stored unless there is an error.
+// writeFile returns the number of bytes written. They are durable unless there is an error.
 func writeFile(path string, size int64) (written int64, err error) {
 	f, err := os.OpenFile(path, os.O_CREATE|os.O_WRONLY|os.O_TRUNC, 0o644)
 	if err != nil {
@@ -136,7 +143,7 @@ func writeFile(path string, size int64) (written int64, err error) {
 	return written, f.Sync()
 }
 
-// heldOpen are the files that stay open. Steps of one guest come one after the other.
+// heldOpen holds the files that stay open. A guest's steps run sequentially.
 var heldOpen = map[string]*os.File{}
 
 func appendFile(path string, size int64, hold bool) (int64, error) {

@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// TestFileStep does on a local folder what tests do on a mounted one.
+// TestFileStep runs the file steps on a local directory instead of a mount.
 func TestFileStep(t *testing.T) {
 	dir := t.TempDir()
 	path := filepath.Join(dir, "f")
@@ -43,8 +43,8 @@ func TestFileStep(t *testing.T) {
 	}
 }
 
-// TestMountData checks what is given to mount(2), for version 3, which needs no address of the
-// client.
+// TestMountData checks the arguments to mount(2) for NFSv3, which does not need the client's
+// address.
 func TestMountData(t *testing.T) {
 	for _, c := range []struct {
 		args MountArgs

@@ -19,30 +19,30 @@ import (
 const (
 	fsxMaxSize  = 256 << 10
 	fsxMaxRange = 40 << 10
-	fsxHistory  = 30 // operations that a finding is reported with
+	fsxHistory  = 30 // number of recent operations included in a failure report
 )
 
-// fsx does random operations on one file, which nobody else touches, and compares what it reads
-// with a model in memory, after the fsx of Apple and the Linux Test Project. It is reproducible
-// from its seed as long as nothing fails.
+// fsx performs random operations on a private file and compares what it reads with an in-memory
+// model, like the fsx tool from Apple and the Linux Test Project. It is reproducible from its seed
+// as long as nothing fails.
 //
-// A file system that is full may refuse; step then returns ENOSPC, and what was not synced before
-// may be there or not, while all else must be as it was.
+// If the file system is full, step returns ENOSPC. Unsynced data may then be present or missing,
+// but everything else must be unchanged.
 type fsx struct {
 	path   string
 	rnd    *rand.Rand
-	sparse bool // holes can be punched, space be allocated, and data be found: not so in NFSv3
+	sparse bool // hole punching, allocation and seeking for data are available (not in NFSv3)
 	f      *os.File
 	model  []byte
-	// unsynced tells which bytes were written after the last fsync; resized, that the size may have
-	// changed by that.
+	// unsynced marks the bytes written since the last fsync. resized means that those writes may
+	// have changed the size.
 	unsynced [fsxMaxSize]bool
 	resized  bool
 	ops      int
 	history  []string
 }
 
-// fsxOp is a kind of operation; weight is how often it is chosen.
+// fsxOp is a kind of operation. weight is its relative frequency.
 type fsxOp struct {
 	name   string
 	weight int
@@ -76,7 +76,7 @@ func newFsx(path string, seed uint64, sparse bool) (*fsx, error) {
 
 func (x *fsx) close() error { return x.f.Close() }
 
-// step does one operation. After ENOSPC the next step may follow, any other error is a finding.
+// step performs one operation. The caller may continue after ENOSPC; any other error is a failure.
 func (x *fsx) step() error {
 	total := 0
 	for _, op := range fsxOps {
@@ -89,7 +89,7 @@ func (x *fsx) step() error {
 			break
 		}
 	}
-	// Half of the ranges begin or end at the size of a page, where bugs are.
+	// Half of the ranges start or end at a page boundary, where bugs are likely.
 	off, length := x.rnd.IntN(fsxMaxSize), 1+x.rnd.IntN(fsxMaxRange)
 	if x.rnd.IntN(3) > 0 {
 		off = x.rnd.IntN(len(x.model) + 1)
@@ -108,8 +108,8 @@ func (x *fsx) step() error {
 	x.history = append(x.history[max(0, len(x.history)+1-fsxHistory):], fmt.Sprintf("%d %s(%d, %d) of %d", x.ops, op.name, off, length, len(x.model)))
 	err := op.run(x, off, length)
 	if err != nil && !errors.Is(err, unix.ENOSPC) {
-		// The kernel writes back at any time, drops from its cache what was refused, and says so at
-		// the next fsync only.
+		// The kernel may write back at any time. It drops rejected data from its cache and reports
+		// that only at the next fsync.
 		if refused := x.f.Sync(); errors.Is(refused, unix.ENOSPC) {
 			err = fmt.Errorf("written back before: %w", refused)
 		}
@@ -124,7 +124,7 @@ func (x *fsx) step() error {
 	return x.finding(err)
 }
 
-// finding adds to an error what led to it.
+// finding annotates an error with the operations that led to it.
 func (x *fsx) finding(err error) error {
 	if err == nil {
 		return nil
@@ -132,13 +132,13 @@ func (x *fsx) finding(err error) error {
 	return fmt.Errorf("%s: %w; before: %s", x.path, err, strings.Join(x.history, ", "))
 }
 
-// within cuts a range to the size of the file.
+// within clamps a range to the file size.
 func (x *fsx) within(off, length int) (from, to int) {
 	from = min(off, len(x.model))
 	return from, min(off+length, len(x.model))
 }
 
-// wrote notes that data is on its way to [off, off+len(data)).
+// wrote records a pending write to [off, off+len(data)).
 func (x *fsx) wrote(off int, data []byte) {
 	if end := off + len(data); end > len(x.model) {
 		x.model = append(x.model, make([]byte, end-len(x.model))...)
@@ -164,7 +164,7 @@ func (x *fsx) read(off, length int) error {
 
 func (x *fsx) write(off, length int) error {
 	data := x.data(length)
-	x.wrote(off, data) // before, as a part may be written when it fails
+	x.wrote(off, data) // record first, since a failed write may be partial
 	if _, err := x.f.WriteAt(data, int64(off)); err != nil {
 		return fmt.Errorf("write: %w", err)
 	}
@@ -179,11 +179,11 @@ func (x *fsx) truncate(size int) error {
 		x.model = append(x.model, make([]byte, size-len(x.model))...)
 		return nil
 	}
-	x.model = x.model[:size:size] // so that growth makes zeros
+	x.model = x.model[:size:size] // so that growth appends zeros
 	return nil
 }
 
-// sync makes certain what the file holds.
+// sync makes the file's contents durable.
 func (x *fsx) sync() error {
 	if err := x.f.Sync(); err != nil {
 		return fmt.Errorf("fsync: %w", err)
@@ -199,8 +199,8 @@ func (x *fsx) reopen() error {
 	return x.openAgain()
 }
 
-// openAgain closes the file and opens it, after which the client knows its size from the server
-// (close-to-open consistency). An error of closing comes after that.
+// openAgain closes and reopens the file, so that the client gets its size from the server
+// (close-to-open consistency). Any error from close is returned afterward.
 func (x *fsx) openAgain() error {
 	closed := x.f.Close()
 	f, err := os.OpenFile(x.path, os.O_RDWR, 0)
@@ -214,7 +214,7 @@ func (x *fsx) openAgain() error {
 	return nil
 }
 
-// stored is what the server has: it is read after the client's clean pages were dropped.
+// stored returns the server's contents by reading after dropping the client's clean pages.
 func (x *fsx) stored() ([]byte, error) {
 	if err := unix.Fadvise(int(x.f.Fd()), 0, 0, unix.FADV_DONTNEED); err != nil {
 		return nil, fmt.Errorf("drop pages: %w", err)
@@ -226,7 +226,7 @@ func (x *fsx) stored() ([]byte, error) {
 	return got, nil
 }
 
-// verify compares all of the file, as the server has it.
+// verify compares the whole file on the server with the model.
 func (x *fsx) verify() error {
 	if err := x.sync(); err != nil {
 		return err
@@ -245,16 +245,16 @@ func (x *fsx) verify() error {
 	return compare("verify", got, x.model)
 }
 
-// adopt takes over what the file holds after the file system was full, provided that all that was
-// synced is there.
+// adopt updates the model from the file after the file system was full, provided that all synced
+// data is present.
 func (x *fsx) adopt() error {
-	// The first fsync reports what went wrong before; the data that it could not write is given up.
+	// The first fsync reports the earlier failure and discards the data that could not be written.
 	for range 2 {
 		if err := x.f.Sync(); err != nil && !errors.Is(err, unix.ENOSPC) {
 			return err
 		}
 	}
-	// Linux continues with the size that the file would have had.
+	// Linux keeps using the size that the file would have had.
 	if err := x.openAgain(); err != nil && !errors.Is(err, unix.ENOSPC) {
 		return err
 	}
@@ -275,8 +275,8 @@ func (x *fsx) adopt() error {
 	return nil
 }
 
-// mapped maps the pages of a range of the file and runs f on the range. Memory that cannot be
-// filled or written to is a SIGBUS, which becomes an error here.
+// mapped maps a range of the file and runs f on it. A page that cannot be read or written raises
+// SIGBUS, which is returned as an error.
 func (x *fsx) mapped(from, to, prot int, f func(b []byte)) (err error) {
 	page := from &^ (os.Getpagesize() - 1)
 	m, err := unix.Mmap(int(x.f.Fd()), int64(page), to-page, prot, unix.MAP_SHARED)
@@ -296,7 +296,7 @@ func (x *fsx) mapped(from, to, prot int, f func(b []byte)) (err error) {
 	return nil
 }
 
-// whyFault is the reason for a SIGBUS, if one can be found.
+// whyFault returns the cause of a SIGBUS, if it can be determined.
 func (x *fsx) whyFault() error {
 	var st unix.Statfs_t
 	if err := unix.Fstatfs(int(x.f.Fd()), &st); err == nil && st.Bavail == 0 {
@@ -345,7 +345,7 @@ func (x *fsx) allocate(off, length int) error {
 	return nil
 }
 
-// copy copies a range to another place of the file, which does not overlap it.
+// copy copies a range to a non-overlapping position in the file.
 func (x *fsx) copy(off, length int) error {
 	from, to := x.within(off, length)
 	dest := x.rnd.IntN(fsxMaxSize)
@@ -369,7 +369,7 @@ func (x *fsx) copy(off, length int) error {
 	return nil
 }
 
-// seek looks for the data after off: all that is skipped must be zeros.
+// seek finds the next data after off and checks that all skipped bytes are zero.
 func (x *fsx) seek(off, _ int) error {
 	if off >= len(x.model) {
 		return nil
@@ -392,7 +392,7 @@ func (x *fsx) seek(off, _ int) error {
 	return nil
 }
 
-// FsxResult is what a random file must hold in the end.
+// FsxResult describes the expected final contents of an fsx file.
 type FsxResult struct {
 	Ops  int
 	Size int
@@ -404,7 +404,7 @@ func (x *fsx) result() FsxResult {
 	return FsxResult{Ops: x.ops, Size: len(x.model), Sum: hex.EncodeToString(sum[:])}
 }
 
-// verifyFsx compares a file with what its fsx had in memory at the end.
+// verifyFsx compares a file with the final state of its fsx model.
 func verifyFsx(path string, want FsxResult) error {
 	data, err := os.ReadFile(path)
 	if err != nil {
@@ -419,7 +419,8 @@ func verifyFsx(path string, want FsxResult) error {
 	return nil
 }
 
-// fsx does random operations on a file of its own until the end, and then compares all of it.
+// fsx performs random operations on a private file until ctx is done, and then verifies the whole
+// file.
 func (l *load) fsx(ctx context.Context, i int) (err error) {
 	x, err := newFsx(l.own(fmt.Sprintf("fsx%d", i)), l.args.Seed+uint64(i), l.args.Sparse)
 	if err != nil {

@@ -10,7 +10,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// localFsx starts on a local folder whose file system can do everything, or skips.
+// localFsx starts fsx in a local directory, or skips the test if the file system does not support
+// all operations.
 func localFsx(t *testing.T, dir string, seed uint64) *fsx {
 	t.Helper()
 	x, err := newFsx(filepath.Join(dir, "f"), seed, true)
@@ -33,7 +34,8 @@ func (x *fsx) run(steps int) error {
 	return x.finding(x.verify())
 }
 
-// TestFsx finds nothing wrong with a local file system, and does every kind of operation.
+// TestFsx checks that fsx performs every kind of operation and finds no errors on a local file
+// system.
 func TestFsx(t *testing.T) {
 	for seed := range uint64(3) {
 		dir := t.TempDir()
@@ -59,7 +61,7 @@ func TestFsx(t *testing.T) {
 	}
 }
 
-// TestFsxSeed: the same seed does the same.
+// TestFsxSeed checks that the same seed produces the same operations.
 func TestFsxSeed(t *testing.T) {
 	var sums []FsxResult
 	for _, seed := range []uint64{7, 7, 8} {
@@ -74,7 +76,7 @@ func TestFsxSeed(t *testing.T) {
 	}
 }
 
-// TestFsxFinds damages the file behind the back of fsx.
+// TestFsxFinds corrupts the file and checks that fsx notices.
 func TestFsxFinds(t *testing.T) {
 	for _, c := range []struct {
 		name   string
@@ -130,8 +132,8 @@ func writeOver(path string, data []byte, at int) error {
 	return errors.Join(err, f.Close())
 }
 
-// TestFsxFull runs on a file system that is too small: refusals are told apart from damage, and
-// work goes on after them.
+// TestFsxFull runs on a file system that is too small. fsx must distinguish out-of-space errors
+// from corruption and continue after them.
 func TestFsxFull(t *testing.T) {
 	dir := t.TempDir()
 	if err := unix.Mount("tmpfs", dir, "tmpfs", 0, "size=96k"); err != nil {

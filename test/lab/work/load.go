@@ -16,60 +16,59 @@ func init() { registry["load"] = with(runLoad) }
 // LoadArgs describes the load that one guest puts on a mount, until it is told to stop.
 type LoadArgs struct {
 	Dir string // on the mount, the same for all guests
-	// Name tells the guests apart.
+	// Name identifies the guest.
 	Name string
-	// Holds makes this guest hold a lock all the time, which the others try to get.
+	// Holds makes this guest hold a lock for the whole run while the other guests try to take it.
 	Holds bool
-	// ProbeOnly leaves out all but the probe for gaps, and Fsx.
+	// ProbeOnly disables everything except the gap probe and Fsx.
 	ProbeOnly bool
-	// NoLocks leaves out the locks, for mounts whose locks are not the server's.
+	// NoLocks disables locking, for mounts with local-only locks.
 	NoLocks bool
-	// Fsx is the number of files that get random operations, reproducible from Seed; Sparse
-	// includes those that came with version 4.2.
+	// Fsx is the number of files that get random operations, which are reproducible from Seed.
+	// Sparse adds the operations introduced in NFSv4.2.
 	Fsx    int
 	Seed   uint64
 	Sparse bool
-	// Fills tells that the file system may be full at times: ENOSPC is then counted and tried
-	// again.
+	// Fills means that the file system may sometimes be full. ENOSPC is then counted and the
+	// operation is retried.
 	Fills bool
 }
 
-// Beat is an event of a load: what the probe saw since the last one. A probe that is stuck sends
-// none.
+// Beat is a load event that reports what the probe saw since the previous beat. A stuck probe sends
+// no beats.
 type Beat struct {
-	// OK is how many of its writes were acknowledged.
+	// OK is the number of acknowledged probe writes.
 	OK int
-	// LongestGap is the longest time between two acknowledgements in a row, the last of which is in
-	// this beat.
+	// LongestGap is the longest time between two consecutive acknowledgments, the second of which
+	// is in this beat.
 	LongestGap time.Duration
-	// Holding is set in an event of its own: the lock of LoadArgs.Holds is there.
+	// Holding is set in a separate event when the lock for LoadArgs.Holds has been acquired.
 	Holding bool `json:",omitempty"`
-	// Full is set in an event of its own: the file system refused for lack of space, see
-	// LoadArgs.Fills.
+	// Full is set in a separate event when the file system is out of space; see LoadArgs.Fills.
 	Full bool `json:",omitempty"`
-	// Error is set in an event of its own: something that must not happen did.
+	// Error is set in a separate event when an unexpected error occurs.
 	Error string `json:",omitempty"`
 }
 
-// LoadResult is what a load did, and thereby what must be found afterwards.
+// LoadResult records what a load did, and therefore what verification must find.
 type LoadResult struct {
 	Name       string
 	Probes     int
 	LongestGap time.Duration
-	Written    []int // by writer: how many records were acknowledged
+	Written    []int // acknowledged records, by writer
 	Appended   int   // records
 	Increments int   // of the shared counter
-	Won        []int // claims that this guest made first
+	Won        []int // claims that this guest won
 	Tried      int   // claims that this guest tried, from 0
 	Named      int   // rounds of creating, renaming and linking
-	Full       int   // refusals for lack of space
+	Full       int   // out-of-space errors
 	Fsx        []FsxResult
 	Errors     []string
-	// ErrorCount is the number of all errors; Errors holds the first ones.
+	// ErrorCount is the total number of errors. Errors holds the first few.
 	ErrorCount int
 }
 
-// AckedBytes is how much data the server has confirmed to be on disk.
+// AckedBytes returns the amount of data that the server has acknowledged as durable.
 func (r *LoadResult) AckedBytes() int64 {
 	records := 0
 	for _, n := range r.Written {
@@ -78,7 +77,7 @@ func (r *LoadResult) AckedBytes() int64 {
 	return int64(records)*recordSize + int64(r.Appended)*appendSize + int64(r.Probes)*probeSize
 }
 
-// FsxOps is the number of random operations.
+// FsxOps returns the number of random operations.
 func (r *LoadResult) FsxOps() (ops int) {
 	for _, f := range r.Fsx {
 		ops += f.Ops
@@ -89,7 +88,7 @@ func (r *LoadResult) FsxOps() (ops int) {
 const (
 	writers       = 2
 	recordSize    = 8 << 10
-	writerRecords = 2048 // a writer starts over at the beginning of its file after so many
+	writerRecords = 2048 // a writer wraps to the start of its file after this many records
 	appendSize    = 120
 	probeSize     = 4 << 10
 	probeEvery    = 10 * time.Millisecond
@@ -98,8 +97,8 @@ const (
 	maxErrors     = 50
 )
 
-// load is a running load. Each activity is a loop that ends with the context, and reports what must
-// not happen.
+// load is a running load. Each activity is a loop that runs until the context is done and reports
+// unexpected errors.
 type load struct {
 	args LoadArgs
 	emit func(any)
@@ -146,7 +145,7 @@ func runLoad(ctx context.Context, args LoadArgs, emit func(any)) (*LoadResult, e
 	return &l.res, nil
 }
 
-// fail records what must not happen.
+// fail records an unexpected error.
 func (l *load) fail(activity string, err error) {
 	text := activity + ": " + err.Error()
 	l.mu.Lock()
@@ -158,8 +157,7 @@ func (l *load) fail(activity string, err error) {
 	l.emit(Beat{Error: text})
 }
 
-// refused tells whether an error is a refusal for lack of space that is to be expected, and counts
-// it.
+// refused reports whether err is an expected out-of-space error, and counts it.
 func (l *load) refused(err error) bool {
 	if !l.args.Fills || !errors.Is(err, unix.ENOSPC) {
 		return false
@@ -169,8 +167,8 @@ func (l *load) refused(err error) bool {
 	return true
 }
 
-// room does f again as long as there is no space for it.
-func (l *load) room(ctx context.Context, f func() error) error {
+// retryWhileFull retries f for as long as it fails with an out-of-space error.
+func (l *load) retryWhileFull(ctx context.Context, f func() error) error {
 	for {
 		err := f()
 		if err == nil || ctx.Err() != nil || !l.refused(err) {
@@ -180,7 +178,7 @@ func (l *load) room(ctx context.Context, f func() error) error {
 	}
 }
 
-// count changes the result.
+// count updates the result.
 func (l *load) count(f func(r *LoadResult)) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -189,10 +187,10 @@ func (l *load) count(f func(r *LoadResult)) {
 
 func (l *load) path(name string) string { return filepath.Join(l.args.Dir, name) }
 
-// own is the path of a file that no other guest touches.
+// own returns the path of a file that is private to this guest.
 func (l *load) own(name string) string { return l.path(l.args.Name + "-" + name) }
 
-// pause waits for d or the end of ctx.
+// pause waits for d or until ctx is done.
 func pause(ctx context.Context, d time.Duration) {
 	t := time.NewTimer(d)
 	defer t.Stop()

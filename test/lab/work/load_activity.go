@@ -25,7 +25,7 @@ func (l *load) probe(ctx context.Context) error {
 	var last time.Time
 	sent := time.Now()
 	for n := 0; ctx.Err() == nil; n++ {
-		err := l.room(ctx, func() error {
+		err := l.retryWhileFull(ctx, func() error {
 			_, err := f.WriteAt(data, int64(n%64)*probeSize)
 			return err
 		})
@@ -54,8 +54,8 @@ func (l *load) probe(ctx context.Context) error {
 	return nil
 }
 
-// record is the content of the seq-th record of a writer: it says what it is, and the rest follows
-// from that.
+// record returns a writer's record number seq. Its header identifies it and determines the rest of
+// its content.
 func record(name string, writer, seq, size int) []byte {
 	seed := uint64(seq)*31 + uint64(writer)
 	for _, c := range []byte(name) {
@@ -67,8 +67,8 @@ func record(name string, writer, seq, size int) []byte {
 	return b
 }
 
-// writer writes records one after the other, each followed by fsync, and reads every one back past
-// the cache.
+// writer writes records sequentially, each followed by fsync, and reads each back, bypassing the
+// cache.
 func (l *load) writer(ctx context.Context, i int) error {
 	name := l.own(fmt.Sprintf("writer%d", i))
 	f, err := os.OpenFile(name, os.O_CREATE|os.O_RDWR, 0o644)
@@ -92,7 +92,7 @@ func (l *load) writer(ctx context.Context, i int) error {
 		l.mu.Unlock()
 		off := int64(seq%writerRecords) * recordSize
 		want := record(l.args.Name, i, seq, recordSize)
-		err := l.room(ctx, func() error {
+		err := l.retryWhileFull(ctx, func() error {
 			_, err := f.WriteAt(want, off)
 			return orSync(f, err)
 		})
@@ -111,7 +111,7 @@ func (l *load) writer(ctx context.Context, i int) error {
 	return nil
 }
 
-// orSync is the error of a write, or else that of the fsync after it.
+// orSync returns the write error err or, if it is nil, the result of fsync.
 func orSync(f *os.File, err error) error {
 	if err != nil {
 		return err
@@ -131,8 +131,8 @@ func (l *load) appender(ctx context.Context) error {
 		seq := l.res.Appended
 		l.mu.Unlock()
 		refused := false
-		err := l.room(ctx, func() error {
-			if refused { // the client may count what it could not write as part of the file
+		err := l.retryWhileFull(ctx, func() error {
+			if refused { // the client may count the unwritten data as part of the file
 				if err := f.Truncate(int64(seq) * appendSize); err != nil {
 					return err
 				}
@@ -156,7 +156,7 @@ func setLock(f *os.File, kind int16) error {
 	return unix.FcntlFlock(f.Fd(), unix.F_SETLK, &unix.Flock_t{Type: kind, Len: 100})
 }
 
-// counter adds one to a number that all guests share, under a lock.
+// counter increments a counter shared by all guests, under a lock.
 func (l *load) counter(ctx context.Context) error {
 	f, err := os.OpenFile(l.path("counter"), os.O_CREATE|os.O_RDWR, 0o666)
 	if err != nil {
@@ -177,8 +177,8 @@ func (l *load) counter(ctx context.Context) error {
 			return fmt.Errorf("read: %w", err)
 		}
 		binary.BigEndian.PutUint64(number[:], binary.BigEndian.Uint64(number[:])+1)
-		// Unlocking writes back; fsync reports it if that fails.
-		err = l.room(ctx, func() error {
+		// Unlocking triggers writeback, and fsync reports any failure.
+		err = l.retryWhileFull(ctx, func() error {
 			_, err := f.WriteAt(number[:], 0)
 			return orSync(f, err)
 		})
@@ -194,7 +194,7 @@ func (l *load) counter(ctx context.Context) error {
 	return nil
 }
 
-// holder holds a lock from start to end, and uses the file under it: a client that lost its lock
+// holder holds a lock for the whole run and uses the file under it. A client that has lost its lock
 // gets EIO.
 func (l *load) holder(ctx context.Context) error {
 	f, err := os.OpenFile(l.path("held"), os.O_CREATE|os.O_RDWR|os.O_SYNC, 0o666)
@@ -207,7 +207,7 @@ func (l *load) holder(ctx context.Context) error {
 	}
 	l.emit(Beat{Holding: true})
 	for ctx.Err() == nil {
-		err := l.room(ctx, func() error {
+		err := l.retryWhileFull(ctx, func() error {
 			_, err := f.WriteAt([]byte("mine"), 0)
 			return err
 		})
@@ -219,7 +219,8 @@ func (l *load) holder(ctx context.Context) error {
 	return nil
 }
 
-// contender tries to take the lock that another guest holds. It starts only after that has it.
+// contender tries to take the lock that another guest holds. It starts only after that guest has
+// the lock.
 func (l *load) contender(ctx context.Context) error {
 	f, err := os.OpenFile(l.path("held"), os.O_CREATE|os.O_RDWR, 0o666)
 	if err != nil {
@@ -239,7 +240,8 @@ func (l *load) contender(ctx context.Context) error {
 	return nil
 }
 
-// names does what must not be done twice: a retried request that was executed already would fail.
+// names performs non-idempotent operations, which would fail if a retried request were executed
+// twice.
 func (l *load) names(ctx context.Context) error {
 	dir := l.own("names")
 	if err := os.Mkdir(dir, 0o755); err != nil && !errors.Is(err, os.ErrExist) {
@@ -248,22 +250,22 @@ func (l *load) names(ctx context.Context) error {
 	for ctx.Err() == nil {
 		l.mu.Lock()
 		n := l.res.Named
-		l.res.Named++ // before the round: after an error the next round uses new names
+		l.res.Named++ // incremented first, so that the next round uses new names after an error
 		l.mu.Unlock()
 		name := func(kind string, n int) string { return fmt.Sprintf("%s/%s%d", dir, kind, n) }
-		grow := func(f func() error) func() error { return func() error { return l.room(ctx, f) } }
+		grow := func(f func() error) func() error { return func() error { return l.retryWhileFull(ctx, f) } }
 		err := steps(
 			grow(func() error { return touch(name("new", n), 0o644) }),
 			grow(func() error { return os.Rename(name("new", n), name("moved", n)) }),
 			grow(func() error { return os.Link(name("moved", n), name("link", n)) }),
 			func() error { return os.Remove(name("moved", n)) },
-			grow(func() error { return os.Mkdir(name("folder", n), 0o755) }),
+			grow(func() error { return os.Mkdir(name("directory", n), 0o755) }),
 			grow(func() error { return os.Symlink(name("link", n), name("symlink", n)) }),
 		)
 		if err == nil && n >= keepNames {
 			err = steps(
 				func() error { return os.Remove(name("link", n-keepNames)) },
-				func() error { return unix.Rmdir(name("folder", n-keepNames)) },
+				func() error { return unix.Rmdir(name("directory", n-keepNames)) },
 				func() error { return os.Remove(name("symlink", n-keepNames)) },
 			)
 		}
@@ -275,7 +277,8 @@ func (l *load) names(ctx context.Context) error {
 	return nil
 }
 
-// claims creates names with O_EXCL that the other guests want too: each must have one winner.
+// claims competes with the other guests to create names with O_EXCL. Each name must have exactly
+// one winner.
 func (l *load) claims(ctx context.Context) error {
 	dir := l.path("claims")
 	if err := os.Mkdir(dir, 0o777); err != nil && !errors.Is(err, os.ErrExist) {
@@ -285,7 +288,7 @@ func (l *load) claims(ctx context.Context) error {
 		l.mu.Lock()
 		n := l.res.Tried
 		l.mu.Unlock()
-		err := l.room(ctx, func() error { return touch(fmt.Sprintf("%s/%d", dir, n), 0o666) })
+		err := l.retryWhileFull(ctx, func() error { return touch(fmt.Sprintf("%s/%d", dir, n), 0o666) })
 		if err != nil && !errors.Is(err, os.ErrExist) {
 			return fmt.Errorf("claim %d: %w", n, err)
 		}

@@ -11,13 +11,14 @@ import (
 	"time"
 )
 
-// runLocal puts the load on a local folder until it has made some records, and returns what it did.
+// runLocal runs the load in a local directory until it has written some records, and returns the
+// result.
 func runLocal(t *testing.T, dir string) LoadResult {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 700*time.Millisecond)
 	defer cancel()
-	// The lock of LoadArgs.Holds is nobody else's here: locks of one process do not exclude each
-	// other.
+	// The lock for LoadArgs.Holds is uncontended here, because locks within one process do not
+	// conflict.
 	r, err := runLoad(ctx, LoadArgs{Dir: dir, Name: "g", Holds: true, Fsx: 2}, func(any) {})
 	if err != nil {
 		t.Fatal(err)
@@ -31,8 +32,7 @@ func runLocal(t *testing.T, dir string) LoadResult {
 	return *r
 }
 
-// TestVerifyFinds damages, one way after the other, what a load has left, and expects verify to
-// notice.
+// TestVerifyFinds corrupts a load's output in several ways and expects verify to notice each.
 func TestVerifyFinds(t *testing.T) {
 	dir := t.TempDir()
 	result := runLocal(t, dir)
@@ -57,7 +57,7 @@ func TestVerifyFinds(t *testing.T) {
 			return os.WriteFile(path(name), data, 0o644)
 		}
 	}
-	// The oldest names are gone on a machine that is fast.
+	// On a fast machine, the oldest names have already been removed.
 	last := fmt.Sprintf("link%d", result.Named-1)
 	number := func(n int) []byte { return binary.BigEndian.AppendUint64(nil, uint64(n)) }
 	for _, c := range []struct {
@@ -136,7 +136,7 @@ func errorText(err error) string {
 	return err.Error()
 }
 
-// TestTar: the archive is the same each time, and of the size that was asked for.
+// TestTar checks that the archive is deterministic and has the requested size.
 func TestTar(t *testing.T) {
 	a, err := makeTar(200)
 	if err != nil {

@@ -12,25 +12,24 @@ import (
 
 func init() { registry["lock"] = with(lockStep) }
 
-// LockStep is one step of a play between guests about locks. Open files stay open from step to
-// step.
+// LockStep is one step of a locking scenario between guests. Files stay open between steps.
 type LockStep struct {
 	// File is the path; the file is opened on first use.
 	File string
-	// Handle tells open files of the same path apart.
+	// Handle distinguishes multiple opens of the same path.
 	Handle string
 	// Do is "fcntl", "test" (F_GETLK), "flock", "write", "fsync" or "close".
 	Do string
 	// Kind is 'r', 'w' or 'u': shared, exclusive, unlock.
 	Kind string
-	// Start and Length are of the range, for fcntl.
+	// Start and Length give the range for fcntl.
 	Start, Length int64
-	// Wait blocks until the lock is there.
+	// Wait blocks until the lock is granted.
 	Wait bool
 }
 
-// LockOutcome is how a step went: the errno's name, or empty; for "test" the kind of the lock in
-// the way.
+// LockOutcome is the result of a step: the errno's name, if any, and for "test" the kind of the
+// conflicting lock.
 type LockOutcome struct {
 	Errno string
 	Found string
@@ -115,13 +114,13 @@ func fcntl(f *os.File, s LockStep) (LockOutcome, error) {
 	return o, err
 }
 
-// outcome tells an errno, which is what a step may expect, from other failures.
+// outcome separates an errno, which a step may expect, from other failures.
 func outcome(err error) (LockOutcome, error) {
 	name, err := errnoName(err)
 	return LockOutcome{Errno: name}, err
 }
 
-// errnoName returns the name of an error that is an errno, and other errors as they are.
+// errnoName returns the name of err if it is an errno, and returns any other error unchanged.
 func errnoName(err error) (string, error) {
 	var errno unix.Errno
 	if errors.As(err, &errno) {

@@ -11,20 +11,20 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// MountArgs describes an NFS mount. The kernel takes it from mount(2) directly, so what mount.nfs
-// would look up (addresses) is given here.
+// MountArgs describes an NFS mount. It is passed directly to mount(2), so it includes the addresses
+// that mount.nfs would look up.
 type MountArgs struct {
 	Server  string // IP address of the server
 	Path    string // exported path
-	Dir     string // mount point, made if it is missing
+	Dir     string // mount point, created if missing
 	Version string // "3", "4.1" or "4.2"
-	Port    int    // of NFS; if 0, the server's port mapper is asked by version 3, and it is 2049 for others
+	Port    int    // NFS port; if 0, NFSv3 asks the server's port mapper and other versions use 2049
 	// MountPort is the port of the MOUNT protocol, for version 3; if 0, the port mapper is asked.
 	MountPort int
-	Options   string // further options, comma separated; those of version 3 begin with "nolock"
+	Options   string // extra comma-separated options; for NFSv3 they follow "nolock"
 }
 
-// data is the option string for mount(2).
+// data returns the file system type and option string for mount(2).
 func (a MountArgs) data() (fsType, data string, err error) {
 	server, err := netip.ParseAddr(a.Server)
 	if err != nil {
@@ -58,7 +58,7 @@ func (a MountArgs) data() (fsType, data string, err error) {
 	return fsType, strings.Join(opts, ","), nil
 }
 
-// localAddr is the guest's address.
+// localAddr returns the guest's address.
 func localAddr(ipv6 bool) (string, error) {
 	ifi, err := net.InterfaceByName("vec0")
 	if err != nil {
@@ -94,7 +94,7 @@ func mount(_ context.Context, a MountArgs, _ func(any)) (any, error) {
 	return nil, nil
 }
 
-// UnmountArgs names a mount point; Force also abandons what waits for the server.
+// UnmountArgs names a mount point. Force also aborts requests that are waiting for the server.
 type UnmountArgs struct {
 	Dir   string
 	Force bool

@@ -19,8 +19,8 @@ func init() {
 	})
 }
 
-// networkState is what the kernel says of connections, neighbours, NFS transports and its clock,
-// and of what the threads of this process wait for, for a person who wonders why nothing continues.
+// networkState returns the kernel's view of connections, neighbors, NFS transports and the clock,
+// and what this process's threads are waiting for. It helps to diagnose a hang.
 func networkState() string {
 	var b strings.Builder
 	for _, file := range []string{"/proc/net/tcp", "/proc/net/tcp6", "/proc/net/arp", "/proc/self/mountstats"} {

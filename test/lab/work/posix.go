@@ -19,14 +19,14 @@ func init() { registry["posix"] = with(posix) }
 
 // PosixArgs chooses what the POSIX exercise does.
 type PosixArgs struct {
-	Dir     string // on the mount; a folder is made in it for each check
-	Version string // of the mount; checks that need a later one are skipped
+	Dir     string // on the mount; each check gets its own subdirectory
+	Version string // NFS version of the mount; checks that need a later version are skipped
 	Only    string // if not empty, the one check to run
-	// Entries is how many the big folder has.
+	// Entries is the number of entries in the large directory.
 	Entries int
 }
 
-// Outcome is how one check went.
+// Outcome is the result of one check.
 type Outcome struct {
 	Name    string
 	Skipped string `json:",omitempty"` // why it did not run
@@ -34,24 +34,24 @@ type Outcome struct {
 	Millis  int64
 }
 
-// check is one named test of what a file system has to do.
+// check is a named test of required file system behavior.
 type check struct {
 	name string
-	// since is the first NFS version that can do it, empty for all.
+	// since is the first NFS version that supports the behavior, or empty for all versions.
 	since string
 	run   func(*scene) error
 }
 
-// scene is where one check plays: an empty folder of mode 0777.
+// scene is the environment of one check: an empty directory with mode 0777.
 type scene struct {
 	dir     string
 	version string
-	entries int // of the big folder
+	entries int // in the large directory
 }
 
 func (s *scene) path(name string) string { return filepath.Join(s.dir, name) }
 
-// posix runs the checks one after the other and reports all outcomes, each also as an event.
+// posix runs the checks in order and returns all outcomes. It also emits each as an event.
 func posix(ctx context.Context, args PosixArgs, emit func(any)) ([]Outcome, error) {
 	unix.Umask(0)
 	var all []Outcome
@@ -83,8 +83,8 @@ func perform(c check, args PosixArgs) Outcome {
 	if err == nil {
 		err = c.run(s)
 	}
-	// What a check leaves behind must be removable, which catches open files that the server still
-	// believes in.
+	// Everything that a check leaves behind must be removable. This catches files that the server
+	// still considers open.
 	if rmErr := os.RemoveAll(s.dir); rmErr != nil {
 		err = errors.Join(err, fmt.Errorf("clean up: %w", rmErr))
 	}
@@ -95,8 +95,7 @@ func perform(c check, args PosixArgs) Outcome {
 	return o
 }
 
-// expect turns a wrong outcome into an error: nil is expected if no errno is given, else one of
-// those given.
+// expect returns an error unless err is one of the wanted errnos or, if none are given, nil.
 func expect(what string, err error, want ...unix.Errno) error {
 	if len(want) == 0 {
 		if err != nil {
@@ -112,8 +111,7 @@ func expect(what string, err error, want ...unix.Errno) error {
 	return fmt.Errorf("%s: got %v, want %v", what, err, want)
 }
 
-// steps returns the first error of a series of actions. Each is run only when those before it went
-// well.
+// steps runs the actions in order and stops at the first error, which it returns.
 func steps(actions ...func() error) error {
 	for i, a := range actions {
 		if err := a(); err != nil {
@@ -124,11 +122,11 @@ func steps(actions ...func() error) error {
 }
 
 // asUser runs f on a thread with the file system identity of an unprivileged user, whose primary
-// group is the first of groups. The thread ends with it.
+// group is the first of groups. The thread exits afterward.
 func asUser(uid int, groups []int, f func() error) error {
 	done := make(chan error, 1)
 	go func() {
-		runtime.LockOSThread() // never unlocked: the thread must not be used again
+		runtime.LockOSThread() // never unlocked, so that the thread is not reused
 		done <- func() error {
 			list := make([]uint32, len(groups))
 			for i, g := range groups {
@@ -149,7 +147,7 @@ func asUser(uid int, groups []int, f func() error) error {
 	return <-done
 }
 
-// pattern is n reproducible bytes without a period that a block size would hide.
+// pattern returns n reproducible bytes with no period that could align with a block size.
 func pattern(seed uint64, n int) []byte {
 	b := make([]byte, n)
 	r := rand.NewChaCha8([32]byte{byte(seed), byte(seed >> 8), byte(seed >> 16), byte(seed >> 24), 'l', 'a', 'b'})
@@ -157,14 +155,14 @@ func pattern(seed uint64, n int) []byte {
 	return b
 }
 
-// dropCaches makes the kernel forget clean pages, entries and inodes, so that what is read next
-// comes from the server.
+// dropCaches makes the kernel drop clean pages, dentries and inodes, so that the next read comes
+// from the server.
 func dropCaches() error {
 	unix.Sync()
 	return os.WriteFile("/proc/sys/vm/drop_caches", []byte("3"), 0)
 }
 
-// sameContent compares a file with what it should hold.
+// sameContent compares a file with its expected contents.
 func sameContent(path string, want []byte) error {
 	got, err := os.ReadFile(path)
 	if err != nil {
@@ -173,7 +171,7 @@ func sameContent(path string, want []byte) error {
 	return compare(path, got, want)
 }
 
-// sameOnServer is sameContent of the file as the server has it.
+// sameOnServer is like sameContent, but reads the file from the server.
 func sameOnServer(path string, want []byte) error {
 	if err := dropCaches(); err != nil {
 		return err
@@ -206,7 +204,7 @@ func stat(path string) (unix.Stat_t, error) {
 	return st, err
 }
 
-// touch makes an empty file.
+// touch creates an empty file.
 func touch(path string, mode os.FileMode) error {
 	f, err := os.OpenFile(path, os.O_CREATE|os.O_EXCL|os.O_WRONLY, mode)
 	if err != nil {

@@ -62,7 +62,7 @@ func checkTimestamps(s *scene) error {
 	return nil
 }
 
-// checkTimeUpdates: which action moves which time.
+// checkTimeUpdates checks which operations update which timestamps.
 func checkTimeUpdates(s *scene) error {
 	name := s.path("f")
 	if err := touch(name, 0o644); err != nil {
@@ -79,8 +79,8 @@ func checkTimeUpdates(s *scene) error {
 		{"chown", func() error { return os.Chown(name, 1, 1) }, name, false, true},
 		{"link", func() error { return os.Link(name, s.path("l")) }, name, false, true},
 		{"truncate", func() error { return os.Truncate(name, 100) }, name, true, true},
-		{"create in folder", func() error { return touch(s.path("g"), 0o644) }, s.dir, true, true},
-		{"remove from folder", func() error { return os.Remove(s.path("g")) }, s.dir, true, true},
+		{"create in directory", func() error { return touch(s.path("g"), 0o644) }, s.dir, true, true},
+		{"remove from directory", func() error { return os.Remove(s.path("g")) }, s.dir, true, true},
 		{"stat", func() error { _, err := stat(name); return err }, name, false, false},
 	}
 	for _, a := range actions {
@@ -91,7 +91,8 @@ func checkTimeUpdates(s *scene) error {
 		if err != nil {
 			return err
 		}
-		// Time stamps may be as coarse as a tick of the server's kernel; the step has to be seen.
+		// Timestamps may be as coarse as the server's kernel tick, so wait long enough to see a
+		// change.
 		time.Sleep(12 * time.Millisecond)
 		if err := a.act(); err != nil {
 			return fmt.Errorf("%s: %w", a.what, err)
@@ -127,8 +128,8 @@ func checkStatfs(s *scene) error {
 	return nil
 }
 
-// checkXattrs: extended attributes of users, on files and folders, from the client's cache and from
-// the server.
+// checkXattrs checks user extended attributes on files and directories, from the client's cache and
+// from the server.
 func checkXattrs(s *scene) error {
 	name := s.path("f")
 	if err := touch(name, 0o644); err != nil {
@@ -146,7 +147,7 @@ func checkXattrs(s *scene) error {
 		set(name, "user.a", []byte("one"), unix.XATTR_CREATE),
 		set(name, "user.a", []byte("one"), unix.XATTR_CREATE, unix.EEXIST),
 		set(name, "user.a", []byte("two"), unix.XATTR_REPLACE),
-		set(s.dir, "user.of a folder", nil, 0),
+		set(s.dir, "user.of a directory", nil, 0),
 		set(name, "user."+strings.Repeat("n", 250), large, 0),
 		set(s.path("l"), "user.a", nil, 0, unix.EPERM),
 		set(name, "trusted.a", nil, 0, unix.EOPNOTSUPP),
@@ -159,7 +160,7 @@ func checkXattrs(s *scene) error {
 			err = sameXattrs(name, map[string][]byte{"user.a": []byte("two"), "user." + strings.Repeat("n", 250): large})
 		}
 		if err == nil {
-			err = sameXattrs(s.dir, map[string][]byte{"user.of a folder": nil})
+			err = sameXattrs(s.dir, map[string][]byte{"user.of a directory": nil})
 		}
 	}
 	if err != nil {
@@ -173,8 +174,8 @@ func checkXattrs(s *scene) error {
 	)
 }
 
-// sameXattrs compares all extended attributes of a file. The room for the list is what its names
-// take, as programs ask for it.
+// sameXattrs compares all extended attributes of a file. Like real programs, it sizes the list
+// buffer to fit the names exactly.
 func sameXattrs(path string, want map[string][]byte) error {
 	size := 0
 	for attr := range want {

@@ -12,18 +12,18 @@ import (
 )
 
 var directoryChecks = []check{
-	{"folders", "", checkFolders},
+	{"directories", "", checkDirs},
 	{"readdir-while-changing", "", checkReaddirChanging},
 	{"seekdir", "", checkSeekdir},
-	{"big-folder", "", checkBigFolder},
+	{"big-directory", "", checkBigDir},
 }
 
-func checkFolders(s *scene) error {
+func checkDirs(s *scene) error {
 	nlink := func(want uint64) func() error {
 		return func() error {
 			st, err := stat(s.dir)
 			if err == nil && uint64(st.Nlink) != want {
-				err = fmt.Errorf("the folder has %d links, want %d", st.Nlink, want)
+				err = fmt.Errorf("the directory has %d links, want %d", st.Nlink, want)
 			}
 			return err
 		}
@@ -47,14 +47,14 @@ func checkFolders(s *scene) error {
 		func() error { return expect("rmdir with entries", unix.Rmdir(s.path("d")), unix.ENOTEMPTY) },
 		func() error { return expect("rmdir of a file", unix.Rmdir(s.path("d/f")), unix.ENOTDIR) },
 		func() error {
-			return expect("unlink of a folder", unix.Unlink(s.path("d")), unix.EISDIR, unix.EPERM)
+			return expect("unlink of a directory", unix.Unlink(s.path("d")), unix.EISDIR, unix.EPERM)
 		},
 		func() error {
 			return expect("mkdir below a file", os.Mkdir(s.path("d/f/x"), 0o755), unix.ENOTDIR)
 		},
 		func() error {
 			_, err := os.OpenFile(s.path("d"), os.O_WRONLY, 0)
-			return expect("open a folder for writing", err, unix.EISDIR)
+			return expect("open a directory for writing", err, unix.EISDIR)
 		},
 		func() error { return unix.Unlink(s.path("d/f")) },
 		func() error { return unix.Rmdir(s.path("d")) },
@@ -66,11 +66,11 @@ func checkFolders(s *scene) error {
 // entry is one record of getdents64(2).
 type entry struct {
 	name   string
-	cookie int64 // position after it
+	cookie int64 // position after this entry
 }
 
-// readEntries reads one buffer of entries from an open folder; none means the end. "." and ".." are
-// left out.
+// readEntries reads one buffer of entries from an open directory, omitting "." and "..". An empty
+// read marks the end.
 func readEntries(fd int, size int) (entries []entry, end bool, err error) {
 	buf := make([]byte, size)
 	n, err := unix.Getdents(fd, buf)
@@ -91,12 +91,12 @@ func readEntries(fd int, size int) (entries []entry, end bool, err error) {
 	return entries, n == 0, nil
 }
 
-// fill makes files NAME0..NAMEn-1 with some in flight at once.
+// fill creates the files NAME0..NAMEn-1, several at a time.
 func fill(dir, name string, n int) error {
 	return parallel(n, func(i int) error { return touch(fmt.Sprintf("%s/%s%d", dir, name, i), 0o644) })
 }
 
-// parallel runs f for 0..n-1 on four goroutines and returns what failed.
+// parallel runs f for 0..n-1 on four goroutines and returns the errors.
 func parallel(n int, f func(i int) error) error {
 	const workers = 4
 	errs := make([]error, workers)
@@ -112,8 +112,8 @@ func parallel(n int, f func(i int) error) error {
 	return errors.Join(errs...)
 }
 
-// checkReaddirChanging: entries that are there all the time are listed exactly once, whatever comes
-// and goes meanwhile.
+// checkReaddirChanging checks that entries that exist throughout a listing appear exactly once,
+// even while other entries are added and removed.
 func checkReaddirChanging(s *scene) error {
 	const stay = 400
 	if err := fill(s.dir, "stay-", stay); err != nil {
@@ -166,7 +166,7 @@ func checkReaddirChanging(s *scene) error {
 	return nil
 }
 
-// checkSeekdir: a position that was returned once leads to the entry after it again.
+// checkSeekdir checks that seeking to a previously returned position yields the entry after it.
 func checkSeekdir(s *scene) error {
 	if err := fill(s.dir, "f", 300); err != nil {
 		return err
@@ -208,7 +208,7 @@ func checkSeekdir(s *scene) error {
 	return nil
 }
 
-func checkBigFolder(s *scene) error {
+func checkBigDir(s *scene) error {
 	count := s.entries
 	if err := fill(s.dir, "entry-with-a-name-of-usual-length-", count); err != nil {
 		return err

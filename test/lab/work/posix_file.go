@@ -47,7 +47,7 @@ func checkWriteRead(s *scene) error {
 	return nil
 }
 
-// writeAndOpen makes a file in one go and opens it for what a check does next.
+// writeAndOpen creates a file with the given content and opens it for the next step of a check.
 func writeAndOpen(name string, content []byte) (*os.File, error) {
 	if err := os.WriteFile(name, content, 0o644); err != nil {
 		return nil, err
@@ -217,8 +217,8 @@ func checkExclusive(s *scene) error {
 	return expect("O_EXCL on a dangling symlink", touch(s.path("link"), 0o600), unix.EEXIST)
 }
 
-// checkCreateModeZero: the descriptor of open(O_CREAT) has the access that was asked for, whatever
-// the mode given.
+// checkCreateModeZero checks that the descriptor from open(O_CREAT) has the requested access,
+// regardless of the mode.
 func checkCreateModeZero(s *scene) error {
 	return asUser(1000, []int{1000}, func() error {
 		for _, excl := range []int{0, os.O_EXCL} {

@@ -13,7 +13,7 @@ var nameChecks = []check{
 	{"symlinks", "", checkSymlinks},
 	{"hard-links", "", checkHardLinks},
 	{"rename-files", "", checkRenameFiles},
-	{"rename-folders", "", checkRenameFolders},
+	{"rename-directories", "", checkRenameDirs},
 	{"special-files", "", checkSpecial},
 }
 
@@ -126,7 +126,7 @@ func checkHardLinks(s *scene) error {
 		func() error { return sameContent(a, []byte("two")) },
 		func() error { return expect("link over an entry", os.Link(a, b), unix.EEXIST) },
 		func() error {
-			return expect("link to a folder", os.Link(s.path("sub"), s.path("c")), unix.EPERM, unix.EISDIR)
+			return expect("link to a directory", os.Link(s.path("sub"), s.path("c")), unix.EPERM, unix.EISDIR)
 		},
 		func() error {
 			return expect("link of a missing file", os.Link(s.path("x"), s.path("c")), unix.ENOENT)
@@ -164,23 +164,23 @@ func checkRenameFiles(s *scene) error {
 		rename("b", "b"), holds("b", "c"),
 		func() error { return os.Link(s.path("b"), s.path("same")) },
 		rename("b", "same"), holds("b", "c"), holds("same", "c"),
-		// Between folders.
+		// Between directories.
 		func() error { return os.Mkdir(s.path("d"), 0o755) },
 		rename("b", "d/b"), gone("b"), holds("d/b", "c"),
 		write("e"), rename("e", "d/b"), holds("d/b", "e"),
-		// What must fail.
+		// Renames that must fail.
 		rename("missing", "x", unix.ENOENT),
 		rename("same", "nowhere/x", unix.ENOENT),
 		rename("same", "d", unix.EISDIR, unix.EEXIST),
 		rename("same", "d/b/x", unix.ENOTDIR),
-		// Symlinks are renamed themselves.
+		// A symlink is renamed, not its target.
 		func() error { return os.Symlink("same", s.path("l")) },
 		rename("l", "m"), gone("l"), holds("m", "c"),
 		dropCaches, holds("d/b", "e"), holds("same", "c"),
 	)
 }
 
-func checkRenameFolders(s *scene) error {
+func checkRenameDirs(s *scene) error {
 	mkdir := func(name string) func() error {
 		return func() error { return os.Mkdir(s.path(name), 0o755) }
 	}
@@ -196,7 +196,7 @@ func checkRenameFolders(s *scene) error {
 	return steps(
 		mkdir("a"), mkdir("a/sub"), mkdir("p"), mkdir("empty"),
 		rename("a", "b"),
-		rename("b", "empty"), // over an empty folder
+		rename("b", "empty"), // over an empty directory
 		mkdir("full"),
 		func() error { return touch(s.path("full/f"), 0o644) },
 		rename("empty", "full", unix.ENOTEMPTY, unix.EEXIST),
@@ -248,7 +248,7 @@ func checkSpecial(s *scene) error {
 			return fmt.Errorf("%s: mode %o, device %#x, want %o, %#x", c.name, st.Mode, st.Rdev, c.mode, c.dev)
 		}
 	}
-	// The device and the FIFO work: they are the client's own.
+	// The device and the FIFO work, because the client handles them locally.
 	if err := os.WriteFile(s.path("char"), []byte("into the void"), 0); err != nil {
 		return err
 	}

@@ -12,14 +12,14 @@ var permissionChecks = []check{
 	{"chmod-chown", "", checkChmodChown},
 	{"setid-cleared", "", checkSetidCleared},
 	{"setid-cleared-by-truncate", "", checkTruncateClears},
-	{"setgid-folder", "", checkSetgidFolder},
-	{"sticky-folder", "", checkSticky},
+	{"setgid-directory", "", checkSetgidDir},
+	{"sticky-directory", "", checkSticky},
 	{"search-permission", "", checkSearch},
 	{"set-times-permission", "", checkTimesPermission},
 	{"umask", "", checkUmask},
 }
 
-// Users of the checks: ann and bob share the group team, ann's own group is hers alone.
+// The checks use these users. ann and bob share the group team, and only ann is in ann's own group.
 const (
 	annUID, annGID = 1000, 1000
 	bobUID, bobGID = 1001, 1001
@@ -34,12 +34,12 @@ func asBob(f func() error) func() error {
 	return func() error { return asUser(bobUID, []int{bobGID, teamGID}, f) }
 }
 
-// asStranger is nobody's friend.
-func asStranger(f func() error) func() error {
+// asOutsider runs f as a user that shares no group with the other users.
+func asOutsider(f func() error) func() error {
 	return func() error { return asUser(1002, []int{1002}, f) }
 }
 
-// attributes checks owner, group and all mode bits as the server has them.
+// attributes checks the owner, group and all mode bits on the server.
 func attributes(path string, mode uint32, uid, gid uint32) func() error {
 	return func() error {
 		if err := dropCaches(); err != nil {
@@ -71,12 +71,12 @@ func checkModeBits(s *scene) error {
 		asAnn(open(unix.O_RDWR)),
 		asBob(open(unix.O_RDONLY)),
 		asBob(open(unix.O_WRONLY, unix.EACCES)),
-		asStranger(open(unix.O_RDONLY, unix.EACCES)),
+		asOutsider(open(unix.O_RDONLY, unix.EACCES)),
 		func() error { return os.Chmod(name, 0o006) },
-		asStranger(open(unix.O_RDWR)),
+		asOutsider(open(unix.O_RDWR)),
 		asAnn(open(unix.O_RDONLY, unix.EACCES)), // the owner's bits come first
 		asBob(open(unix.O_RDONLY, unix.EACCES)), // then the group's
-		open(unix.O_RDWR),                       // root may, without squashing
+		open(unix.O_RDWR),                       // allowed for root, which is not squashed
 	)
 }
 
@@ -96,18 +96,19 @@ func checkChmodChown(s *scene) error {
 		asBob(chmod(0o777, unix.EPERM)),
 		asAnn(chown(-1, teamGID)), attributes(name, 0o751, annUID, teamGID),
 		asAnn(chown(-1, bobGID, unix.EPERM)), // not in that group
-		asAnn(chown(bobUID, -1, unix.EPERM)), // no giving away
+		asAnn(chown(bobUID, -1, unix.EPERM)), // users cannot give files away
 		asBob(chown(bobUID, -1, unix.EPERM)),
 		chown(bobUID, 77777), attributes(name, 0o751, bobUID, 77777),
-		// The set-group-id bit needs membership, and is silently left out otherwise.
+		// Setting the set-group-ID bit requires group membership. Otherwise the bit is silently
+		// dropped.
 		asBob(chmod(0o2755)), attributes(name, 0o755, bobUID, 77777),
 		chown(bobUID, teamGID), asBob(chmod(0o6755)), attributes(name, 0o6755, bobUID, teamGID),
 		chown(4000000000, 4000000001), attributes(name, 0o755, 4000000000, 4000000001),
 	)
 }
 
-// checkSetidCleared: writing or giving away a program by someone without privilege takes its
-// special bits.
+// checkSetidCleared checks that a write or ownership change by an unprivileged user clears a
+// program's set-ID bits.
 func checkSetidCleared(s *scene) error {
 	name := s.path("f")
 	set := func(mode uint32) func() error { return func() error { return unix.Chmod(name, mode) } }
@@ -142,18 +143,18 @@ func checkTruncateClears(s *scene) error {
 	)
 }
 
-func checkSetgidFolder(s *scene) error {
+func checkSetgidDir(s *scene) error {
 	dir := s.path("d")
 	return steps(
 		func() error { return os.Mkdir(dir, 0o777) },
 		func() error { return os.Chown(dir, 0, teamGID) },
 		func() error { return unix.Chmod(dir, 0o2777) },
 		attributes(dir, 0o2777, 0, teamGID),
-		asStranger(func() error { return touch(dir+"/f", 0o664) }),
+		asOutsider(func() error { return touch(dir+"/f", 0o664) }),
 		attributes(dir+"/f", 0o664, 1002, teamGID),
-		asStranger(func() error { return os.Mkdir(dir+"/sub", 0o755) }),
+		asOutsider(func() error { return os.Mkdir(dir+"/sub", 0o755) }),
 		attributes(dir+"/sub", 0o2755, 1002, teamGID),
-		asStranger(func() error { return os.Symlink("x", dir+"/l") }),
+		asOutsider(func() error { return os.Symlink("x", dir+"/l") }),
 		func() error {
 			st, err := stat(dir + "/l")
 			if err == nil && st.Gid != teamGID {
@@ -178,7 +179,7 @@ func checkSticky(s *scene) error {
 		asAnn(func() error { return unix.Rename(a, dir+"/x") }),
 		asAnn(func() error { return unix.Unlink(dir + "/x") }),
 		func() error { return os.Chown(dir, annUID, annGID) },
-		asAnn(func() error { return unix.Unlink(b) }), // the folder's owner may
+		asAnn(func() error { return unix.Unlink(b) }), // allowed for the directory's owner
 	)
 }
 
@@ -214,12 +215,12 @@ func checkTimesPermission(s *scene) error {
 	return steps(
 		asAnn(func() error { return touch(name, 0o666) }),
 		asAnn(then), asAnn(now),
-		asBob(now), // who may write may say "now"
+		asBob(now), // write access allows setting the time to "now"
 		asBob(func() error { return expect("utimes by another", then(), unix.EPERM) }),
 		asAnn(func() error { return unix.Chmod(name, 0o644) }),
 		asBob(func() error { return expect("now without w", now(), unix.EACCES) }),
 		asAnn(func() error { return unix.Chmod(name, 0o444) }),
-		asAnn(now), // the owner always may
+		asAnn(now), // always allowed for the owner
 	)
 }
 

@@ -16,7 +16,8 @@ var spaceChecks = []check{
 	{"copy-range", "", checkCopyRange},
 }
 
-// writeIslands makes a file of 2 MiB: data at 0 and at 1 MiB, 64 KiB each, and a hole to the end.
+// writeIslands creates a 2 MiB file with 64 KiB of data at offset 0 and at 1 MiB, and a hole at the
+// end.
 func writeIslands(name string) (*os.File, []byte, error) {
 	f, err := os.OpenFile(name, os.O_CREATE|os.O_RDWR, 0o644)
 	if err != nil {

@@ -6,7 +6,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// setGroups sets the supplementary groups of the calling thread alone, where the standard library's
+// setGroups sets the supplementary groups of the calling thread only. The standard library's
 // Setgroups would change all threads.
 func setGroups(groups []uint32) error {
 	_, _, errno := unix.RawSyscall(unix.SYS_SETGROUPS, uintptr(len(groups)), uintptr(unsafe.Pointer(unsafe.SliceData(groups))), 0)

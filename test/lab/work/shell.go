@@ -14,12 +14,11 @@ import (
 
 func init() { registry["shell"] = with(shell) }
 
-// HostDir is where the guest sees the file system of the machine that runs the tests; it can write
-// to none of it.
+// HostDir is where the guest sees the host's file system, read-only.
 const HostDir = "/host"
 
-// ShellArgs is a script for sh. It runs with the programs of the machine that runs the tests, but
-// in the guest: with its kernel, network and mounts.
+// ShellArgs is a script for sh. It uses the host's programs, but runs with the guest's kernel,
+// network and mounts.
 type ShellArgs struct{ Script string }
 
 var host struct {
@@ -27,7 +26,7 @@ var host struct {
 	mounted bool
 }
 
-// shell returns what the script prints.
+// shell runs the script and returns its output.
 func shell(ctx context.Context, a ShellArgs, _ func(any)) (string, error) {
 	if err := mountHost(); err != nil {
 		return "", err
@@ -35,7 +34,7 @@ func shell(ctx context.Context, a ShellArgs, _ func(any)) (string, error) {
 	cmd := exec.CommandContext(ctx, "/bin/sh", "-euc", a.Script)
 	cmd.Dir, cmd.Env = "/", []string{"PATH=/usr/sbin:/usr/bin:/sbin:/bin", "LC_ALL=C.UTF-8"}
 	cmd.SysProcAttr = &syscall.SysProcAttr{Chroot: HostDir}
-	// A file, as services that the script starts would keep a pipe open.
+	// Use a file, because services started by the script would keep a pipe open.
 	out, err := os.CreateTemp("", "shell")
 	if err != nil {
 		return "", err
@@ -54,8 +53,7 @@ func shell(ctx context.Context, a ShellArgs, _ func(any)) (string, error) {
 	return string(text), nil
 }
 
-// mountHost shows the machine's files at HostDir, with folders of the guest's own where programs
-// write.
+// mountHost mounts the host's files at HostDir, with guest-local directories where programs write.
 func mountHost() error {
 	host.Lock()
 	defer host.Unlock()
@@ -78,7 +76,7 @@ func mountHost() error {
 			return fmt.Errorf("mount %s for scripts: %w", dir, err)
 		}
 	}
-	for _, dir := range []string{"sm", "sm.bak"} { // rpc.statd makes none
+	for _, dir := range []string{"sm", "sm.bak"} { // rpc.statd does not create these
 		if err := os.Mkdir(filepath.Join(HostDir, "/var/lib/nfs", dir), 0o700); err != nil {
 			return err
 		}

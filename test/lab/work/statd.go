@@ -22,27 +22,27 @@ func init() {
 }
 
 const (
-	// localPort is that of rpcbind; our status monitor is there, too.
+	// localPort is the rpcbind port. The fake status monitor listens there too.
 	localPort = 111
 
-	procSet     = 1 // of rpcbind
+	procSet     = 1 // rpcbind procedure
 	procUnset   = 2
 	procGetPort = 3 // GETADDR in versions 3 and 4
 	protoTCP    = 6
 )
 
-// nsmState is the number that grows with each restart of the machine.
+// nsmState is the NSM state number, which increases each time the machine restarts.
 var nsmState atomic.Int32
 
 func init() { nsmState.Store(1) }
 
-// ports stands in for rpcbind and rpc.statd, without which the kernel locks no files of NFSv3.
+// ports stands in for rpcbind and rpc.statd, without which the kernel does not lock NFSv3 files.
 type ports struct {
 	mu sync.Mutex
-	at map[uint32]uint32 // those of programs by TCP
+	at map[uint32]uint32 // TCP ports, by program
 }
 
-// statd says when it is there, and continues until ctx ends.
+// statd emits an event when it is ready, and runs until ctx is done.
 func statd(ctx context.Context, _ struct{}, emit func(any)) (any, error) {
 	ln, err := (&net.ListenConfig{}).Listen(ctx, "tcp4", fmt.Sprintf(":%d", localPort))
 	if err != nil {
@@ -53,7 +53,7 @@ func statd(ctx context.Context, _ struct{}, emit func(any)) (any, error) {
 	return nil, s.Serve(ctx, ln)
 }
 
-// Handle registers and monitors whatever is asked for.
+// Handle accepts every registration and monitoring request.
 func (p *ports) Handle(c *rpc.Conn, rec rpc.Record) {
 	defer rec.Done()
 	var call rpc.Call
@@ -66,12 +66,12 @@ func (p *ports) Handle(c *rpc.Conn, rec rpc.Record) {
 	switch {
 	case call.Proc == 0:
 	case call.Prog == rpc.ProgNSM:
-		e.Uint32(0) // it is monitored
+		e.Uint32(0) // monitoring succeeded
 		e.Uint32(uint32(nsmState.Load()))
 	default:
 		p.answer(&call, &e)
 	}
-	_ = c.Send(e.Bytes()) // the kernel asks again
+	_ = c.Send(e.Bytes()) // the kernel retries
 }
 
 func (p *ports) answer(call *rpc.Call, e *xdr.Encoder) {
@@ -100,7 +100,7 @@ func (p *ports) answer(call *rpc.Call, e *xdr.Encoder) {
 	e.Bool(true)
 }
 
-// portIn is the port in a universal address.
+// portIn returns the port in a universal address.
 func portIn(universal string) uint32 {
 	parts := strings.Split(universal, ".")
 	if len(parts) < 2 {
@@ -111,25 +111,25 @@ func portIn(universal string) uint32 {
 	return uint32(high<<8 | low)
 }
 
-// RestartedArgs are what a machine says after a restart.
+// RestartedArgs describes the notification that a machine sends after a restart.
 type RestartedArgs struct {
-	Server string // its IP address
+	Server string // the server's IP address
 	Name   string
 	State  int32
-	// Forged: somebody else says it, and is to get no answer.
+	// Forged means that another machine sends the notification and must get no reply.
 	Forged bool
 }
 
-// forgedPatience is how long an answer to a forged notice is waited for.
-const forgedPatience = 2 * time.Second
+// forgedTimeout is how long to wait for a reply to a forged notification.
+const forgedTimeout = 2 * time.Second
 
-// restarted sends SM_NOTIFY by UDP, as sm-notify does, and waits for the answer.
+// restarted sends SM_NOTIFY over UDP, as sm-notify does, and waits for the reply.
 func restarted(ctx context.Context, a RestartedArgs, _ func(any)) (any, error) {
 	if !a.Forged {
 		nsmState.Store(a.State)
 	}
 	port, err := ask(ctx, a.Server, localPort, rpc.ProgPortmap, 2, procGetPort, func(e *xdr.Encoder) {
-		for _, v := range []uint32{rpc.ProgNSM, 1, 17, 0} { // by UDP
+		for _, v := range []uint32{rpc.ProgNSM, 1, 17, 0} { // over UDP
 			e.Uint32(v)
 		}
 	})
@@ -138,7 +138,7 @@ func restarted(ctx context.Context, a RestartedArgs, _ func(any)) (any, error) {
 	}
 	const procNotify = 6
 	if a.Forged {
-		limited, cancel := context.WithTimeout(ctx, forgedPatience)
+		limited, cancel := context.WithTimeout(ctx, forgedTimeout)
 		defer cancel()
 		ctx = limited
 	}
@@ -155,10 +155,10 @@ func restarted(ctx context.Context, a RestartedArgs, _ func(any)) (any, error) {
 	return nil, err
 }
 
-// askAgain is how long an answer is waited for before a call is repeated, as sm-notify does.
-const askAgain = time.Second
+// retryInterval is how long to wait for a reply before repeating a call, as sm-notify does.
+const retryInterval = time.Second
 
-// ask makes a call by UDP from a reserved port, as servers want it.
+// ask makes a call over UDP from a reserved port, as servers require.
 func ask(ctx context.Context, server string, port, prog, vers, proc uint32, args func(e *xdr.Encoder)) ([]byte, error) {
 	d := net.Dialer{LocalAddr: &net.UDPAddr{Port: 999}}
 	c, err := d.DialContext(ctx, "udp4", fmt.Sprintf("%s:%d", server, port))
@@ -172,7 +172,7 @@ func ask(ctx context.Context, server string, port, prog, vers, proc uint32, args
 	reply := make([]byte, 1024)
 	n, err := 0, os.ErrDeadlineExceeded
 	for errors.Is(err, os.ErrDeadlineExceeded) && ctx.Err() == nil {
-		if err := c.SetDeadline(time.Now().Add(askAgain)); err != nil {
+		if err := c.SetDeadline(time.Now().Add(retryInterval)); err != nil {
 			return nil, err
 		}
 		if _, err := c.Write(e.Bytes()); err != nil {

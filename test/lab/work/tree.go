@@ -23,7 +23,7 @@ func init() {
 	}))
 }
 
-// treePart is one part of what tree does, for trees that are to stay.
+// treePart runs one phase of tree, for trees that must remain afterward.
 func treePart(part func(root string, archive []byte) error) func(context.Context, TreeArgs, func(any)) (any, error) {
 	return func(_ context.Context, args TreeArgs, _ func(any)) (any, error) {
 		archive, err := makeTar(args.Files)
@@ -34,18 +34,18 @@ func treePart(part func(root string, archive []byte) error) func(context.Context
 	}
 }
 
-// TreeArgs says where a tree is to be unpacked, and how large it is.
+// TreeArgs specifies where to unpack a tree and how large it is.
 type TreeArgs struct {
 	Dir   string
 	Files int
 }
 
-// TreeResult is how long each part took.
+// TreeResult holds the duration of each phase.
 type TreeResult struct {
 	UnpackMillis, CompareMillis, RemoveMillis int64
 }
 
-// tree unpacks an archive of many files, compares what the server then has with the archive, and
+// tree unpacks an archive of many files, compares the result on the server with the archive, and
 // removes it.
 func tree(ctx context.Context, args TreeArgs, _ func(any)) (TreeResult, error) {
 	var r TreeResult
@@ -77,8 +77,8 @@ func tree(ctx context.Context, args TreeArgs, _ func(any)) (TreeResult, error) {
 	return r, nil
 }
 
-// makeTar makes an archive like that of a source tree: folders of 20 files, mostly small, some
-// symlinks and hard links.
+// makeTar creates an archive that resembles a source tree, with directories of 20 mostly small
+// files and some symlinks and hard links.
 func makeTar(files int) ([]byte, error) {
 	var out bytes.Buffer
 	w := tar.NewWriter(&out)
@@ -103,7 +103,7 @@ func makeTar(files int) ([]byte, error) {
 		case i%20 == 13:
 			h.Typeflag, h.Linkname = tar.TypeLink, fmt.Sprintf("%s/file%d.c", dir, i-1)
 		default:
-			data = pattern(uint64(i), i*i%16384) // 5 KiB in the middle
+			data = pattern(uint64(i), i*i%16384) // median of 5 KiB
 			if i%20 == 3 {
 				h.Mode = 0o755
 			}

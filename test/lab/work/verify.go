@@ -11,14 +11,14 @@ import (
 
 func init() { registry["verify"] = with(verify) }
 
-// VerifyArgs says what loads have done in a folder.
+// VerifyArgs describes what the loads did in a directory.
 type VerifyArgs struct {
 	Dir     string
 	Results []LoadResult
 }
 
-// verify compares a folder with what the loads of all guests, which have ended, must have left
-// there. It returns what is wrong.
+// verify compares a directory with the expected results of all guests' finished loads, and returns
+// the discrepancies.
 func verify(_ context.Context, args VerifyArgs, _ func(any)) ([]string, error) {
 	var wrong []string
 	check := func(what string, err error) {
@@ -46,8 +46,7 @@ func verify(_ context.Context, args VerifyArgs, _ func(any)) ([]string, error) {
 	return wrong, nil
 }
 
-// verifyWriter checks that each place of the file holds the last acknowledged record that belongs
-// there.
+// verifyWriter checks that each slot in the file holds the last record acknowledged for that slot.
 func verifyWriter(path, name string, writer, acked int) error {
 	data, err := os.ReadFile(path)
 	if err != nil {
@@ -93,7 +92,7 @@ func verifyCounter(path string, want int) error {
 	return nil
 }
 
-// verifyNames checks that the last rounds' names are there and no others.
+// verifyNames checks that only the names from the last rounds exist.
 func verifyNames(dir string, rounds int) error {
 	entries, err := os.ReadDir(dir)
 	if err != nil {
@@ -105,7 +104,7 @@ func verifyNames(dir string, rounds int) error {
 	}
 	want := 0
 	for n := max(0, rounds-keepNames); n < rounds; n++ {
-		for _, kind := range []string{"link", "folder", "symlink"} {
+		for _, kind := range []string{"link", "directory", "symlink"} {
 			want++
 			if name := fmt.Sprintf("%s%d", kind, n); !have[name] {
 				return fmt.Errorf("%s is missing", name)

@@ -1,6 +1,6 @@
-// Package work is what test guests do on a mounted export: mounting itself, a POSIX exercise, a
-// tree of files, load that watches for gaps and losses over a failover, and benchmarks. It runs
-// inside a guest, on behalf of test/lab; nothing in it knows which server is at the other end.
+// Package work implements the workloads that test guests run on an export: mounting, a POSIX
+// exercise, a file tree, a load that detects gaps and data loss during failover, and benchmarks. It
+// runs inside a guest on behalf of test/lab and does not depend on the server.
 package work
 
 import (
@@ -11,8 +11,8 @@ import (
 	"strings"
 )
 
-// runner decodes its arguments and runs. An error means that the work itself could not be carried
-// out; what the work found is in the result.
+// runner decodes its arguments and runs a task. An error means that the task could not be run. The
+// task's findings are in the result.
 type runner func(ctx context.Context, args json.RawMessage, emit func(any)) (any, error)
 
 var registry = map[string]runner{
@@ -34,7 +34,7 @@ func with[A, R any](f func(context.Context, A, func(any)) (R, error)) runner {
 	}
 }
 
-// Run carries out the named work.
+// Run runs the named task.
 func Run(ctx context.Context, name string, args json.RawMessage, emit func(any)) (any, error) {
 	run, ok := registry[name]
 	if !ok {

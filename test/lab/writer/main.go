@@ -1,6 +1,6 @@
-// Command writer writes 4 KiB to a file of an NFS export, waits until they are stable, and
-// continues with the next, as a database does. For each write it prints when it was acknowledged,
-// in nanoseconds since 1970. With -remount it makes a new connection for each write.
+// Command writer repeatedly writes 4 KiB to a file on an NFS export and waits for each write to be
+// stable, as a database does. It prints the time of each acknowledgment in nanoseconds since 1970.
+// With -remount, it opens a new connection for each write.
 package main
 
 import (
@@ -17,9 +17,9 @@ import (
 
 const (
 	recordBytes = 4096
-	places      = 256 // that are written in turn
-	// rest is the time between two writes: a wait of milliseconds is not what is looked for, and
-	// the machine has others to serve.
+	slots       = 256 // written round robin
+	// rest is the pause between two writes. Waits of a few milliseconds are not of interest, and
+	// the machine has other work to do.
 	rest = 5 * time.Millisecond
 )
 
@@ -42,7 +42,7 @@ func main() {
 	}
 }
 
-// write mounts the export, writes to the file a number of times, and unmounts.
+// write mounts the export, writes to the file the given number of times, and unmounts.
 func write(ctx context.Context, target, name string, writes uint64) error {
 	address, export, err := nfsclient.ParseTarget(target)
 	if err != nil {
@@ -58,7 +58,7 @@ func write(ctx context.Context, target, name string, writes uint64) error {
 	}
 	record := make([]byte, recordBytes)
 	for i := range writes {
-		if err := f.Write(ctx, record, i%places*recordBytes, nfsclient.FileSync); err != nil {
+		if err := f.Write(ctx, record, i%slots*recordBytes, nfsclient.FileSync); err != nil {
 			return err
 		}
 		fmt.Println(time.Now().UnixNano())

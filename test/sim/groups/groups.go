@@ -15,30 +15,31 @@ import (
 	"holdfast/internal/storage/vfs/simdisk"
 )
 
-// Mutation is one way to break failover groups on purpose.
+// Mutation is a deliberate bug in failover groups.
 type Mutation uint8
 
 // The mutations of failover groups.
 const (
-	// NoMutation leaves them as they are.
+	// NoMutation leaves the system unchanged.
 	NoMutation Mutation = iota
-	// HastyLeader lets a new leader take those for silent that it has not heard yet.
+	// HastyLeader lets a new leader treat nodes that have not contacted it yet as unresponsive.
 	HastyLeader
-	// LateClock counts permissions from when they come.
+	// LateClock measures a permission's duration from its arrival.
 	LateClock
-	// AnswerAfterLease lets a leader answer that is none any more.
+	// AnswerAfterLease lets a deposed leader answer.
 	AnswerAfterLease
-	// FeedAlways feeds the watchdog whatever runs.
+	// FeedAlways feeds the watchdog regardless of what is running.
 	FeedAlways
-	// ForgetWatchdog does not wait for the watchdog of a holder that is gone.
+	// ForgetWatchdog does not wait for the watchdog of a lost holder.
 	ForgetWatchdog
-	// ForgetRuns lets a process that was killed begin without knowing what it had started.
+	// ForgetRuns lets a killed process restart without knowing which groups it had started.
 	ForgetRuns
-	// TrustStops takes a group for stopped that could not be.
+	// TrustStops treats a group that failed to stop as stopped.
 	TrustStops
-	// BlindFence takes a machine for off that could not be turned off.
+	// BlindFence treats a machine that could not be powered off as off.
 	BlindFence
-	// NoLook lets machines say that nothing runs there of a group that is new, without looking.
+	// NoLook lets machines report, without checking, that no part of a new group is running on
+	// them.
 	NoLook
 	mutations
 )
@@ -47,10 +48,10 @@ func (m Mutation) String() string {
 	return [...]string{"none", "hasty leader", "late clock", "answer after lease", "feed always", "forget watchdog", "forget runs", "trust stops", "blind fence", "no look"}[m]
 }
 
-// World simulates a cluster with failover groups: the cluster's state machine, the arbiter and
-// the tenants are the real ones; raft is reduced to what it promises, which the other simulations
-// check. The check is that no two machines ever run a group at a time that must not be shared, and
-// that all groups run when everything is well again.
+// World simulates a cluster with failover groups. The cluster's state machine, the arbiter and the
+// lease holders are the real implementations. Raft is reduced to its guarantees, which the other
+// simulations check. World checks that an exclusive group never runs on two machines at the same
+// time, and that all groups run once the cluster is healthy again.
 type World struct {
 	rand     *rand.Rand
 	mutation Mutation
@@ -60,63 +61,63 @@ type World struct {
 	machines []*machine
 	calls    []call
 
-	arbiter failover.Arbiter
-	term    uint64
-	dogs    bool // the machines have watchdogs
-	leader  int  // the machine that leads, -1: none
-	lost    time.Duration
-	next    time.Duration
-	pending []cluster.Command
-	calm    bool
-	former  former
-	starts  int
-	log     []string
+	arbiter      failover.Arbiter
+	term         uint64
+	hasWatchdogs bool // the machines have watchdogs
+	leader       int  // the leader's machine, or -1
+	lost         time.Duration
+	next         time.Duration
+	pending      []cluster.Command
+	calm         bool
+	former       former
+	starts       int
+	log          []string
 }
 
-// machine is one node with its watchdog and its process for groups.
+// machine is one node with its watchdog and its failover group process.
 type machine struct {
 	number uint64
-	rate   float64 // of its clock
+	rate   float64 // clock rate
 	boot   int
-	off    time.Duration // until then
+	off    time.Duration // powered off until this time
 	cut    time.Duration
 	paused time.Duration
 	killed time.Duration
 	ask    time.Duration
 	fed    time.Duration
 	armed  bool
-	tenant *failover.Tenant
+	tenant *failover.LeaseHolder
 	runs   map[string]bool
 	jobs   []job
-	bad    map[string]time.Duration // groups that cannot be stopped, until when
-	hung   map[string]bool          // groups that nothing but a reset stops
-	others []failover.Other         // as the cluster said last
-	strays map[string]time.Duration // when what belongs to others is stopped
-	up     time.Duration            // since then
+	bad    map[string]time.Duration // groups that cannot be stopped, and until when
+	hung   map[string]bool          // groups that only a reset can stop
+	others []failover.Other         // as last reported by the cluster
+	strays map[string]time.Duration // when the groups that belong to other machines will have stopped
+	up     time.Duration            // up since this time
 	fences []*fence
 }
 
-// fence is a machine's order to turn another one off.
+// fence is an order for one machine to power off another.
 type fence struct {
 	failover.Fence
 	end    time.Duration
 	report failover.FenceReport
 }
 
-// job is a start or a stop that is under way.
+// job is a start or stop in progress.
 type job struct {
 	action failover.Action
 	end    time.Duration
 }
 
-// former is a leader that does not know that there is another one.
+// former is a deposed leader that does not know about its successor.
 type former struct {
 	arbiter failover.Arbiter
 	state   *cluster.State
 	until   time.Duration
 }
 
-// call is a question on its way to the leader, or an answer on its way back.
+// call is a request in transit to the leader, or a reply in transit back.
 type call struct {
 	at     time.Duration
 	from   *machine
@@ -134,7 +135,7 @@ const (
 	lease      = 200 * time.Millisecond
 )
 
-// New makes a simulation that follows from its seed.
+// New creates a simulation that is determined by its seed.
 func New(seed uint64, m Mutation) *World {
 	f := &World{rand: rand.New(rand.NewPCG(seed, 0xfa11)), mutation: m, leader: -1}
 	var err error
@@ -150,19 +151,19 @@ func New(seed uint64, m Mutation) *World {
 			f.commit(cluster.Command{AddToken: &cluster.Token{ID: node.Name, Hash: []byte("h"), Role: cluster.RoleData, Expires: f.wall().Add(time.Hour)}})
 			f.commit(cluster.Command{AddNode: &cluster.AddNode{Token: node.Name, Hash: []byte("h"), Node: node}})
 		}
-		f.machines = append(f.machines, &machine{number: n, rate: 0.995 + f.rand.Float64()/100, tenant: new(failover.Tenant), runs: map[string]bool{}, hung: map[string]bool{}, bad: map[string]time.Duration{}, strays: map[string]time.Duration{}})
+		f.machines = append(f.machines, &machine{number: n, rate: 0.995 + f.rand.Float64()/100, tenant: new(failover.LeaseHolder), runs: map[string]bool{}, hung: map[string]bool{}, bad: map[string]time.Duration{}, strays: map[string]time.Duration{}})
 	}
 	f.arbiter.Begin(0, 0)
-	// Some have watchdogs, some fencing devices, some both.
+	// Runs have watchdogs, fencing devices, or both.
 	guard := f.rand.IntN(3)
-	f.dogs = guard > 0
+	f.hasWatchdogs = guard > 0
 	for _, m := range f.machines {
 		if guard < 2 {
 			f.commit(cluster.Command{SetNode: &cluster.SetNode{Name: fmt.Sprintf("n%d", m.number), Fence: &config.Fence{Agent: "fence_sim"}}})
 		}
 	}
 	for _, name := range names {
-		// People have started some by hand before.
+		// An administrator has already started some groups manually.
 		if i := f.rand.IntN(6); i < len(f.machines) {
 			f.machines[i].runs[name] = true
 		}
@@ -171,10 +172,10 @@ func New(seed uint64, m Mutation) *World {
 	return f
 }
 
-// names are those of the groups.
+// names lists the groups' names.
 var names = []string{"x", "y"}
 
-// make makes the groups that are not there.
+// make creates the missing groups.
 func (f *World) make() {
 	for _, name := range names {
 		if f.state.State().FailoverGroup(name) == nil {
@@ -218,18 +219,18 @@ func (f *World) between(least, most time.Duration) time.Duration {
 	return least + time.Duration(f.rand.Int64N(int64(most-least)))
 }
 
-// Run runs the simulation, and returns what it has found.
+// Run runs the simulation and returns any violation.
 func (f *World) Run() error {
 	const faults, all = 4 * time.Minute, 20 * time.Minute
 	for ; f.now < all; f.now += step {
 		f.calm = f.now > faults
 		if f.make(); !f.calm {
-			f.trouble()
+			f.injectFault()
 		}
 		f.lead()
 		f.deliver()
 		for _, m := range f.machines {
-			f.turn(m)
+			f.step(m)
 		}
 		if err := f.check(); err != nil {
 			return err
@@ -264,8 +265,8 @@ func (f *World) check() error {
 	return nil
 }
 
-// trouble does something to the cluster now and then.
-func (f *World) trouble() {
+// injectFault occasionally injects a fault into the cluster.
+func (f *World) injectFault() {
 	if f.rand.IntN(int(4*time.Second/step)) > 0 {
 		return
 	}
@@ -314,8 +315,8 @@ func (f *World) trouble() {
 	}
 }
 
-// hang has the storage of a group hang on its holder, for good. A person would be needed if that
-// happened to two at a time, or to one that is deleted.
+// hang makes a group's storage hang permanently on its holder. An administrator would have to
+// intervene if that happened to two groups at the same time, or to a deleted group.
 func (f *World) hang(m *machine, g string) {
 	if m.runs[g] && m.tenant.Has(g) && !f.hangs() && !f.state.State().FailoverGroup(g).Deleted {
 		f.note("the storage of %s hangs on machine %d", g, m.number)
@@ -327,8 +328,8 @@ func (f *World) hangs() bool {
 	return slices.ContainsFunc(f.machines, func(m *machine) bool { return len(m.hung) > 0 })
 }
 
-// suspend has everything stand still for a while, watchdogs as well, as when the host of all
-// machines does.
+// suspend pauses everything for a while, including watchdogs, as when the host of all machines is
+// suspended.
 func (f *World) suspend() {
 	d := f.between(time.Second, time.Minute)
 	f.now += d - d%step
@@ -342,7 +343,7 @@ func (f *World) powerOff(m *machine, why string) {
 	f.note("machine %d %s", m.number, why)
 	m.off, m.boot = f.now+f.between(time.Second, 40*time.Second), m.boot+1
 	m.up, m.fences = m.off, nil
-	m.tenant, m.jobs, m.armed, m.paused, m.killed = new(failover.Tenant), nil, false, 0, 0
+	m.tenant, m.jobs, m.armed, m.paused, m.killed = new(failover.LeaseHolder), nil, false, 0, 0
 	m.others = nil
 	clear(m.runs)
 	clear(m.bad)
@@ -353,7 +354,7 @@ func (f *World) powerOff(m *machine, why string) {
 	}
 }
 
-// kill ends the process for groups. What it has started runs on, and the watchdog with it.
+// kill kills the failover group process. Its groups keep running, and so does the watchdog.
 func (f *World) kill(m *machine) {
 	f.note("the process on machine %d is killed", m.number)
 	m.others = nil
@@ -362,7 +363,7 @@ func (f *World) kill(m *machine) {
 	if err != nil {
 		panic(err)
 	}
-	m.tenant = new(failover.Tenant)
+	m.tenant = new(failover.LeaseHolder)
 	if f.mutation == ForgetRuns {
 		return
 	}
@@ -371,7 +372,8 @@ func (f *World) kill(m *machine) {
 	}
 }
 
-// depose ends a leadership: it holds its lease for a while, and the next one begins after that.
+// depose ends a leader's term. The leader keeps its lease for a while, and the next leader starts
+// after that.
 func (f *World) depose() {
 	if f.leader < 0 || f.lost > 0 {
 		return
@@ -390,7 +392,8 @@ func (f *World) lead() {
 	if f.leader < 0 && f.now >= f.next {
 		for _, i := range f.rand.Perm(len(f.machines)) {
 			if m := f.machines[i]; m.off <= f.now && m.cut <= f.now {
-				// What its predecessor proposed is in its log, or nowhere.
+				// Each of the previous leader's proposals is either in the new leader's log or
+				// lost.
 				for _, cmd := range f.pending {
 					if f.rand.IntN(2) == 0 {
 						f.commit(cmd)
@@ -406,7 +409,7 @@ func (f *World) lead() {
 				}
 				f.term++
 				f.arbiter.Begin(f.term, began)
-				for ; began < f.now; began += time.Second { // or it would know that it stood still
+				for ; began < f.now; began += time.Second { // otherwise it would detect that it had been paused
 					f.arbiter.Plan(&cluster.State{}, began, f.wall())
 				}
 				f.note("machine %d leads", m.number)
@@ -430,7 +433,7 @@ func (f *World) lead() {
 	}
 }
 
-// deliver brings questions to the leader, and answers back.
+// deliver delivers requests to the leader, and replies back.
 func (f *World) deliver() {
 	calls := f.calls
 	f.calls = nil
@@ -442,7 +445,7 @@ func (f *World) deliver() {
 		case c.answer != nil:
 			if c.from.killed > f.now || c.from.paused > f.now {
 				if c.from.paused > f.now {
-					f.calls = append(f.calls, c) // it is read when the process goes on
+					f.calls = append(f.calls, c) // it is read when the process resumes
 				}
 				continue
 			}
@@ -450,7 +453,7 @@ func (f *World) deliver() {
 			if f.mutation == LateClock {
 				asked = c.from.clock(f.now)
 			}
-			c.from.tenant.Heard(asked, *c.answer)
+			c.from.tenant.HandleAnswer(asked, *c.answer)
 			if c.answer.For > 0 {
 				c.from.others = c.answer.Others
 				f.order(c.from, c.answer.Fences)
@@ -461,14 +464,14 @@ func (f *World) deliver() {
 			f.calls = append(f.calls, c)
 		case c.leader == f.leader && (f.lost == 0 || f.now < f.lost):
 			a := f.arbiter.Ask(f.state.State(), c.from.number, f.now, c.report)
-			f.arbiter.Needed(c.from.number, nil)
+			f.arbiter.SetDependents(c.from.number, nil)
 			c.answer, c.at = &a, f.now+f.delay()
 			f.calls = append(f.calls, c)
 		}
 	}
 }
 
-// delay is how long a message takes: mostly a moment, at times seconds.
+// delay returns a message's transit time, which is usually short but occasionally seconds.
 func (f *World) delay() time.Duration {
 	if !f.calm && f.rand.IntN(10) == 0 {
 		return f.between(0, 8*time.Second)
@@ -476,8 +479,8 @@ func (f *World) delay() time.Duration {
 	return f.between(0, 50*time.Millisecond)
 }
 
-// turn is what a machine does in a moment.
-func (f *World) turn(m *machine) {
+// step advances a machine by one time step.
+func (f *World) step(m *machine) {
 	if m.off > f.now {
 		return
 	}
@@ -489,8 +492,8 @@ func (f *World) turn(m *machine) {
 	if m.paused > f.now || m.killed > f.now {
 		return
 	}
-	f.shoot(m)
-	if f.dogs && (m.tenant.MayFeed(now) || f.mutation == FeedAlways) {
+	f.executeFences(m)
+	if f.hasWatchdogs && (m.tenant.MayFeed(now) || f.mutation == FeedAlways) {
 		m.armed, m.fed, m.tenant.Reset = true, now, resetAfter
 		if f.mutation == ForgetWatchdog {
 			m.tenant.Reset = 1
@@ -510,7 +513,7 @@ func (f *World) turn(m *machine) {
 	}
 	if m.ask <= f.now {
 		m.ask = f.now + time.Second
-		r := failover.Report{Boot: fmt.Sprint(m.boot), Reset: m.tenant.Reset, Groups: m.tenant.Report(), Looked: f.look(m), Up: 10*time.Minute + f.now - m.up}
+		r := failover.Report{Boot: fmt.Sprint(m.boot), Reset: m.tenant.Reset, Groups: m.tenant.Report(), Probed: f.probe(m), Up: 10*time.Minute + f.now - m.up}
 		for i := range r.Groups {
 			r.Groups[i].Hangs = m.hung[r.Groups[i].Name]
 		}
@@ -521,11 +524,11 @@ func (f *World) turn(m *machine) {
 	}
 }
 
-// look says what runs on a machine of groups that it does not have.
-func (f *World) look(m *machine) []failover.Looked {
-	var all []failover.Looked
+// probe reports which groups are running on a machine that does not hold them.
+func (f *World) probe(m *machine) []failover.Probed {
+	var all []failover.Probed
 	for _, o := range m.others {
-		l := failover.Looked{Name: o.Spec.Name, List: o.List}
+		l := failover.Probed{Name: o.Spec.Name, List: o.List}
 		if m.runs[l.Name] && f.mutation != NoLook {
 			l.Runs = l.Name
 		}
@@ -536,12 +539,12 @@ func (f *World) look(m *machine) []failover.Looked {
 	return all
 }
 
-// order has a machine turn others off.
+// order tells a machine to power off other machines.
 func (f *World) order(m *machine, fences []failover.Fence) {
 	for _, o := range fences {
 		for _, was := range m.fences {
 			if o.Order == "" && was.Node == o.Node {
-				was.report.Problem = "" // it has looked at the device again
+				was.report.Problem = "" // it has rechecked the device
 			}
 		}
 		if o.Order != "" && !slices.ContainsFunc(m.fences, func(was *fence) bool { return was.Order == o.Order }) {
@@ -551,8 +554,8 @@ func (f *World) order(m *machine, fences []failover.Fence) {
 	}
 }
 
-// shoot turns off the machines for which it is time.
-func (f *World) shoot(m *machine) {
+// executeFences powers off the machines whose fencing is due.
+func (f *World) executeFences(m *machine) {
 	for _, o := range m.fences {
 		if o.end > f.now || o.report.Order != "" {
 			continue
@@ -568,7 +571,7 @@ func (f *World) shoot(m *machine) {
 	}
 }
 
-// clean stops what belongs to other machines.
+// clean stops the groups that belong to other machines.
 func (f *World) clean(m *machine) {
 	for _, o := range m.others {
 		name := o.Spec.Name
@@ -585,7 +588,7 @@ func (f *World) clean(m *machine) {
 	}
 }
 
-// work ends the jobs of a machine that are done.
+// work completes a machine's finished jobs.
 func (f *World) work(m *machine, now time.Duration) {
 	for _, j := range slices.Clone(m.jobs) {
 		if j.end > f.now {

@@ -22,7 +22,7 @@ func TestGroups(t *testing.T) {
 	}
 }
 
-// TestMutationsAreFound wants each way to break failover groups to be noticed.
+// TestMutationsAreFound checks that every mutation is detected.
 func TestMutationsAreFound(t *testing.T) {
 	if testing.Short() {
 		t.Skip("takes more than a few seconds: left out by -short")

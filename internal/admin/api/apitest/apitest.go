@@ -15,12 +15,13 @@ import (
 	"holdfast/internal/admin/api"
 )
 
-// ErrSilent makes a Client's node leave a request unanswered until the caller gives up.
+// ErrSilent makes a Client's node leave a request unanswered until the caller abandons it.
 var ErrSilent = errors.New("the node is silent")
 
-// Client returns a client of a node that answers every request by calling answer. An *api.Error is
-// sent as a refusal; any other error but ErrSilent closes the connection. All connections end
-// with ctx: net/http keeps one whose request was cancelled while it was being made.
+// Client returns a client of a node that responds to every request by calling answer. An *api.Error
+// is sent as a refusal; any other error except ErrSilent closes the connection. All connections
+// close when ctx is done, because net/http keeps a connection whose request was canceled while it
+// was being dialed.
 func Client[Request, Response any](ctx context.Context, answer func(Request) (Response, error)) *api.Client {
 	return api.NewRemoteClient("the fake node", "", func(context.Context) (net.Conn, error) {
 		client, server := net.Pipe()

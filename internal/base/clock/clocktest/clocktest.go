@@ -11,9 +11,10 @@ import (
 // grain is the resolution of a Stopwatch, and the most that one stall adds to it.
 const grain = 10 * time.Millisecond
 
-// Stopwatch measures the time in which this process got to run. On a quiet machine that is real
-// time; a stall, which holds up the code under test too, is left out. It is for tests that cannot
-// use testing/synctest and must tell a short wait from a timeout that is not much longer.
+// Stopwatch measures the time during which this process was able to run. On an idle machine that
+// equals real time. Stalls, which also delay the code under test, are excluded. It is for tests
+// that cannot use testing/synctest and must distinguish a short wait from a slightly longer
+// timeout.
 type Stopwatch struct {
 	ticks atomic.Int64
 	stop  func()
@@ -23,7 +24,7 @@ type Stopwatch struct {
 func Start(t testing.TB) *Stopwatch {
 	done, ended := make(chan struct{}), make(chan struct{})
 	s := &Stopwatch{stop: sync.OnceFunc(func() { close(done); <-ended })}
-	ticker := time.NewTicker(grain) // drops the ticks that its reader is too late for
+	ticker := time.NewTicker(grain) // drops ticks when the reader falls behind
 	go func() {
 		defer close(ended)
 		defer ticker.Stop()
@@ -43,7 +44,7 @@ func Start(t testing.TB) *Stopwatch {
 // Elapsed returns the time measured so far.
 func (s *Stopwatch) Elapsed() time.Duration { return time.Duration(s.ticks.Load()) * grain }
 
-// Stop ends the measurement and returns its result.
+// Stop stops the measurement and returns its result.
 func (s *Stopwatch) Stop() time.Duration {
 	s.stop()
 	return s.Elapsed()

@@ -1,4 +1,4 @@
-// Package exports reads exports(5), the configuration of the kernel's NFS server.
+// Package exports reads exports(5), the configuration of the kernel NFS server.
 package exports
 
 import (
@@ -9,25 +9,25 @@ import (
 	"holdfast/internal/cli/migrate"
 )
 
-// Source reads /etc/exports and the files of /etc/exports.d.
+// Source reads /etc/exports and the files in /etc/exports.d.
 type Source struct{}
 
-// Knows implements migrate.Source.
-func (Source) Knows(name string) bool {
+// Recognizes implements migrate.Source.
+func (Source) Recognizes(name string) bool {
 	return filepath.Base(name) == "exports" || filepath.Ext(name) == ".exports"
 }
 
-// Read implements migrate.Source. These files include no others.
+// Read implements migrate.Source. The format has no includes.
 func (Source) Read(name string, text []byte, _ migrate.Open) *migrate.Setup {
 	s := new(migrate.Setup)
 	for _, words := range entries(string(text)) {
-		at := migrate.Place{File: name, Line: words[0].line}
-		folder := words[0].text
-		if !path.IsAbs(folder) {
-			s.Ask(at, "%q is not a path: if the line goes on with the one above, that has to end with a backslash", folder)
+		at := migrate.Position{File: name, Line: words[0].line}
+		dir := words[0].text
+		if !path.IsAbs(dir) {
+			s.Ask(at, "%q is not a path; if this line continues the previous one, end the previous line with a backslash", dir)
 			continue
 		}
-		e := migrate.Export{Place: at, Path: path.Clean(folder), Open: true}
+		e := migrate.Export{Position: at, Path: path.Clean(dir), Open: true}
 		readClients(&e, words[1:])
 		s.Exports = append(s.Exports, e)
 	}
@@ -36,10 +36,10 @@ func (Source) Read(name string, text []byte, _ migrate.Open) *migrate.Setup {
 
 // readClients reads the client list of an export.
 func readClients(e *migrate.Export, words []word) {
-	var defaults []string // the options of -rw,sync, which are those of all clients behind it
-	bare := ""            // the client before, if it has no options of its own
+	var defaults []string // options given as -rw,sync, which apply to all following clients
+	bare := ""            // the previous client, if it had no options of its own
 	for i := 0; i < len(words); i++ {
-		c := migrate.Client{Place: migrate.Place{File: e.Place.File, Line: words[i].line}}
+		c := migrate.Client{Position: migrate.Position{File: e.Position.File, Line: words[i].line}}
 		text := words[i].text
 		if options, ok := strings.CutPrefix(text, "-"); ok {
 			defaults = append(defaults, strings.Split(options, ",")...)
@@ -49,21 +49,21 @@ func readClients(e *migrate.Export, words []word) {
 			i++
 			text += words[i].text
 			if !c.Held {
-				c.Hold("blanks between options, for which exportfs refuses the line")
+				c.Hold("the options contain spaces, so exportfs rejects this line")
 			}
 		}
 		who, list, listed := strings.Cut(text, "(")
 		list, rest, closed := strings.Cut(list, ")")
 		if listed && (!closed || rest != "") {
-			c.Hold("%q is not CLIENT(OPTIONS), and exportfs refuses the line", text)
+			c.Hold("%q is not of the form CLIENT(OPTIONS), so exportfs rejects this line", text)
 		}
 		if who == "" {
 			who = "*"
 			if bare != "" {
-				c.Hold("the blank before %q lets everybody in, and gives %s the defaults; was %s(%s) meant?", "(", bare, bare, list)
+				c.Hold("the space before %q allows all clients and gives %s the default options; did you mean %s(%s)?", "(", bare, bare, list)
 			}
 		}
-		c.Name(who)
+		c.SetMatch(who)
 		readOptions(e, &c, append(defaults[:len(defaults):len(defaults)], strings.Split(list, ",")...))
 		e.Clients = append(e.Clients, c)
 		if bare = who; listed {
@@ -71,8 +71,8 @@ func readClients(e *migrate.Export, words []word) {
 		}
 	}
 	if len(e.Clients) == 0 {
-		c := migrate.Client{Place: e.Place, Match: "*"}
-		c.Hold("no client is named, which lets everybody in")
+		c := migrate.Client{Position: e.Position, Match: "*"}
+		c.Hold("no client is specified, which allows all clients")
 		readOptions(e, &c, defaults)
 		e.Clients = append(e.Clients, c)
 	}

@@ -15,27 +15,27 @@ import (
 func readOptions(e *migrate.Export, c *migrate.Client, words []string) {
 	var known []string
 	for _, w := range readFlavors(e, c, words) {
-		why, idle := export.IsIdle(w)
+		why, idle := export.IsIgnored(w)
 		_, err := export.ParseOptions([]string{unsigned(w)})
 		switch {
 		case w == "":
 		case idle:
-			c.Leave(w, cmp.Or(why, "it is always so"))
+			c.Omit(w, cmp.Or(why, "this is always the case in Holdfast"))
 		case w == "fsid=0" || w == "fsid=root":
 			e.Ask(migrate.RootExport, e.Path)
 		case errors.Is(err, export.ErrUnknownOption):
-			c.Hold("%s was not understood", w)
+			c.Hold("%s was not recognized", w)
 		case err != nil:
 			c.Hold("%v", err)
 		default:
 			known = append(known, unsigned(w))
 		}
 	}
-	c.Options, _ = export.ParseOptions(known) // all of which are right
+	c.Options, _ = export.ParseOptions(known) // each option was validated above
 }
 
-// unsigned writes the number of a user or group as Holdfast takes it: anonuid=-2 is the last but
-// one.
+// unsigned converts a negative user or group ID to the unsigned form that Holdfast expects:
+// anonuid=-2 is the second-highest ID.
 func unsigned(option string) string {
 	name, id, _ := strings.Cut(option, "=")
 	n, err := strconv.ParseInt(id, 10, 32)
@@ -45,11 +45,12 @@ func unsigned(option string) string {
 	return name + "=" + strconv.FormatUint(uint64(uint32(n)), 10)
 }
 
-// perFlavor are the options that a sec= before them restricts to its flavors.
+// perFlavor lists the options that a preceding sec= restricts to its flavors.
 var perFlavor = []string{"ro", "rw", "secure", "insecure", "root_squash", "no_root_squash", "all_squash", "no_all_squash"}
 
-// readFlavors reads the sec= among options, and returns the options that count for AUTH_SYS, which
-// is what Holdfast has: all before the first sec= that names it, and those behind one that does.
+// readFlavors processes the sec= options and returns the options that apply to AUTH_SYS, the flavor
+// that Holdfast supports. These are the options before the first sec= that names AUTH_SYS, and the
+// options after any sec= that does.
 func readFlavors(e *migrate.Export, c *migrate.Client, words []string) []string {
 	var kept, flavors []string
 	sys, counts := false, true
@@ -72,11 +73,11 @@ func readFlavors(e *migrate.Export, c *migrate.Client, words []string) []string 
 	case kerberos && sys:
 		e.Ask(migrate.NoKerberos)
 	case kerberos:
-		c.Hold("sec=%s: there is no Kerberos here. With sec=sys a client is believed who its users are: if that will do, let it in", strings.Join(flavors, ":"))
+		c.Hold("sec=%s: Kerberos is not supported. With sec=sys, the server trusts the user IDs that a client sends; if that is acceptable, uncomment this entry", strings.Join(flavors, ":"))
 	case anonymous && !sys:
 		kept = append(kept, "sec=none")
 	case len(flavors) > 0 && !sys:
-		c.Hold("sec=%s was not understood", strings.Join(flavors, ":"))
+		c.Hold("sec=%s was not recognized", strings.Join(flavors, ":"))
 	}
 	return kept
 }

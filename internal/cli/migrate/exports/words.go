@@ -2,13 +2,13 @@ package exports
 
 import "strings"
 
-// word is a part of an entry, without quotes and escapes.
+// word is a token of an entry, with quotes and escapes removed.
 type word struct {
 	text string
-	line int // from 1
+	line int // starts at 1
 }
 
-// entries returns the words of each entry: those of a line, and of the next one if the line ends
+// entries returns the words of each entry. An entry continues on the next line if its line ends
 // with a backslash.
 func entries(text string) [][]word {
 	var all [][]word
@@ -31,7 +31,7 @@ func entries(text string) [][]word {
 	return all
 }
 
-// split splits a line at blanks that are not between quotes.
+// split splits a line at unquoted white space.
 func split(line string, number int) []word {
 	var words []word
 	var b strings.Builder
@@ -62,7 +62,7 @@ func split(line string, number int) []word {
 	return words
 }
 
-// octal reads a character as a backslash and three octal digits, such as \040 for a blank.
+// octal parses a backslash followed by three octal digits, such as \040 for a space.
 func octal(s string) (code byte, ok bool) {
 	if len(s) < 4 || s[0] != '\\' || s[1] > '3' {
 		return 0, false

@@ -10,25 +10,25 @@ import (
 	"holdfast/internal/volume"
 )
 
-// clients adds the entries of a block CLIENT.
+// clients adds the entries of a CLIENT block.
 func (r *reader) clients(e *migrate.Export, b, client *block) {
 	for _, who := range list(client.get("clients")) {
 		if who == "0.0.0.0" {
 			who = "*"
 		}
-		c := migrate.Client{Place: client.place}
-		c.Name(who)
+		c := migrate.Client{Position: client.place}
+		c.SetMatch(who)
 		r.add(e, c, client, b, r.defaults)
 	}
 }
 
-// add adds an entry whose rights are in blocks, the most specific first. Ganesha takes the first
-// entry that matches a client, Holdfast the most specific one: where that makes a difference, it is
-// said.
+// add adds an entry whose permissions come from blocks, most specific first. Ganesha uses the first
+// entry that matches a client, whereas Holdfast uses the most specific one, so add leaves a remark
+// where that makes a difference.
 func (r *reader) add(e *migrate.Export, c migrate.Client, blocks ...*block) {
 	none := !readRights(e, &c, blocks)
 	if c.Match == "*" && none {
-		return // as for all whom no entry matches
+		return // same as for clients that match no entry
 	}
 	mine, err := export.ParseMatch(c.Match)
 	for _, o := range e.Clients {
@@ -36,13 +36,13 @@ func (r *reader) add(e *migrate.Export, c migrate.Client, blocks ...*block) {
 		switch {
 		case err != nil || wrong != nil:
 		case theirs.Covers(mine):
-			e.Leave("Clients "+c.Match, "an entry before it counts for them")
+			e.Omit("Clients "+c.Match, "an earlier entry already matches these clients")
 			return
-		case apart(theirs, mine):
+		case disjoint(theirs, mine):
 		case denies(&o) && !none:
-			c.Hold("this lets in %s, whom %v keeps out. There is no entry for that here: name those who may instead", o.Match, o.Place)
+			c.Hold("this entry admits %s, which %v denies. Holdfast has no deny entries; list the allowed clients instead", o.Match, o.Position)
 		case mine.Kind < theirs.Kind && o.Options != c.Options:
-			c.Ask("for a client that %s matches too, this entry counts here, being more specific, and to Ganesha that one", o.Match)
+			c.Ask("for a client that also matches %s, Ganesha uses that entry, but Holdfast uses this one because it is more specific", o.Match)
 		}
 	}
 	if none {
@@ -51,15 +51,15 @@ func (r *reader) add(e *migrate.Export, c migrate.Client, blocks ...*block) {
 	e.Clients = append(e.Clients, c)
 }
 
-// noAccess marks the entries that keep clients out.
-const noAccess = "Access_Type = None keeps these clients out, for which there is no entry here: leave it out if no other entry lets them in"
+// noAccess marks the entries that deny access.
+const noAccess = "Access_Type = None denies these clients, but Holdfast has no deny entries; omit this entry if no other entry admits them"
 
 func denies(c *migrate.Client) bool {
 	return slices.ContainsFunc(c.Remarks, func(r migrate.Remark) bool { return r.Text == noAccess })
 }
 
-// apart reports whether no client is matched by both, for certain.
-func apart(a, b export.Match) bool {
+// disjoint reports whether it is certain that no client matches both a and b.
+func disjoint(a, b export.Match) bool {
 	numeric := func(m export.Match) bool { return m.Kind == export.MatchNetwork || m.Addr.IsValid() }
 	return numeric(a) && numeric(b) && !a.Covers(b) && !b.Covers(a)
 }
@@ -71,7 +71,7 @@ var squashes = map[string]volume.SquashMode{
 	"all": volume.SquashAll, "allsquash": volume.SquashAll, "allanonymous": volume.SquashAll,
 }
 
-// readRights reads what the clients of an entry may do, and reports whether that is anything.
+// readRights reads the permissions of an entry and reports whether they grant any access.
 func readRights(e *migrate.Export, c *migrate.Client, blocks []*block) bool {
 	c.Options = export.DefaultOptions()
 	c.Options.Insecure = !isTrue(first("privilegedport", blocks...))
@@ -82,13 +82,13 @@ func readRights(e *migrate.Export, c *migrate.Client, blocks []*block) bool {
 	case "rw", "ro":
 		c.Options.ReadOnly = strings.EqualFold(access, "ro")
 	default:
-		c.Hold("Access_Type = %s: clients may read and write here, or only read", access)
+		c.Hold("Access_Type = %s: only read-write and read-only access are supported", access)
 	}
 	if squash := text(first("squash", blocks...)); squash != "" {
 		if mode, ok := squashes[strings.ReplaceAll(strings.ToLower(squash), "_", "")]; ok {
 			c.Options.Squash = mode
 		} else {
-			c.Hold("Squash = %s was not understood", squash)
+			c.Hold("Squash = %s was not recognized", squash)
 		}
 	}
 	readID(c, &c.Options.AnonUID, first("anonymous_uid", blocks...))
@@ -97,20 +97,20 @@ func readRights(e *migrate.Export, c *migrate.Client, blocks []*block) bool {
 	return true
 }
 
-// readID reads a user or group, if the setting is there; -2 is the one before the last.
+// readID reads a user or group ID if the setting is present. -2 is the second-highest ID.
 func readID(c *migrate.Client, id *uint32, s *setting) {
 	if s == nil {
 		return
 	}
 	n, err := strconv.ParseInt(strings.Join(s.values, ""), 0, 64)
 	if err != nil || n < -1<<31 || n >= 1<<32 {
-		c.Hold("%s = %s was not understood", s.spelled, strings.Join(s.values, ", "))
+		c.Hold("%s = %s was not recognized", s.spelled, strings.Join(s.values, ", "))
 		return
 	}
 	*id = uint32(n)
 }
 
-// readFlavors says what becomes of Kerberos.
+// readFlavors translates the security flavors and adds a remark if they include Kerberos.
 func readFlavors(e *migrate.Export, c *migrate.Client, flavors []string) {
 	sys := len(flavors) == 0 || slices.Contains(flavors, "sys")
 	kerberos := slices.ContainsFunc(flavors, func(f string) bool { return strings.HasPrefix(f, "krb5") })
@@ -118,7 +118,7 @@ func readFlavors(e *migrate.Export, c *migrate.Client, flavors []string) {
 	case kerberos && sys:
 		e.Ask(migrate.NoKerberos)
 	case kerberos:
-		c.Hold("SecType = %s: there is no Kerberos here. With sec=sys a client is believed who its users are: if that will do, let it in", strings.Join(flavors, ", "))
+		c.Hold("SecType = %s: Kerberos is not supported. With sec=sys, the server trusts the user IDs that a client sends; if that is acceptable, uncomment this entry", strings.Join(flavors, ", "))
 	case !sys:
 		c.Options.NoAuth = true
 	}

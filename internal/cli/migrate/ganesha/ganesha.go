@@ -1,4 +1,4 @@
-// Package ganesha reads ganesha.conf, the configuration of the NFS server in user space.
+// Package ganesha reads ganesha.conf, the configuration of the user-space NFS server NFS-Ganesha.
 package ganesha
 
 import (
@@ -10,11 +10,11 @@ import (
 	"holdfast/internal/cli/migrate"
 )
 
-// Source reads ganesha.conf and what it includes.
+// Source reads ganesha.conf and the files that it includes.
 type Source struct{}
 
-// Knows implements migrate.Source.
-func (Source) Knows(name string) bool {
+// Recognizes implements migrate.Source.
+func (Source) Recognizes(name string) bool {
 	return filepath.Ext(name) == ".conf" || strings.Contains(filepath.Base(name), "ganesha")
 }
 
@@ -37,29 +37,29 @@ func (Source) Read(name string, text []byte, open migrate.Open) *migrate.Setup {
 			r.export(b)
 		case "export_defaults":
 		case "client":
-			r.setup.Ask(b.place, "a CLIENT outside of an EXPORT counts for none")
+			r.setup.Ask(b.place, "a CLIENT block outside an EXPORT block has no effect")
 		default:
-			r.setup.LeftOut = append(r.setup.LeftOut, migrate.Word{Name: strings.ToUpper(b.name), Why: "it is about Ganesha itself"})
+			r.setup.Omitted = append(r.setup.Omitted, migrate.Omission{Name: strings.ToUpper(b.name), Why: "it configures Ganesha itself"})
 		}
 	}
 	if port := r.core.get("nfs_port"); port != nil && !slices.Equal(port.values, []string{"2049"}) {
-		r.setup.Ask(port.place, "clients mount with port=%s: let them mount without, or add listen: IP:%[1]s to the volume", strings.Join(port.values, ", "))
+		r.setup.Ask(port.place, "clients mount with port=%s; remove that mount option, or add listen: IP:%[1]s to the volume", strings.Join(port.values, ", "))
 	}
 	return r.setup
 }
 
-// reader makes exports of blocks.
+// reader converts blocks into exports.
 type reader struct {
 	setup          *migrate.Setup
 	defaults, core *block
 }
 
-// neutral are the settings of an export that change nothing here, each with the reason.
-var neutral = map[string]string{
-	"export_id":                    "exports have numbers of their own",
-	"filesystem_id":                "exports have numbers of their own",
-	"protocols":                    "NFS 3, 4.1 and 4.2 are served",
-	"transports":                   "TCP is served",
+// ignoredSettings maps the export settings that have no effect in Holdfast to the reason.
+var ignoredSettings = map[string]string{
+	"export_id":                    "Holdfast assigns its own export IDs",
+	"filesystem_id":                "Holdfast assigns its own export IDs",
+	"protocols":                    "Holdfast serves NFS 3, 4.1 and 4.2",
+	"transports":                   "Holdfast serves TCP",
 	"maxread":                      sizes,
 	"maxwrite":                     sizes,
 	"prefread":                     sizes,
@@ -68,72 +68,72 @@ var neutral = map[string]string{
 	"attr_expiration_time":         caches,
 	"trust_readdir_negative_cache": caches,
 	"usecookieverifier":            caches,
-	"manage_gids":                  "a user may be in more than 16 groups",
-	"disable_acl":                  "there are no ACLs, only modes",
-	"delegations":                  "delegations are a setting of the volume, and off unless it says `delegations: read` or `all`",
+	"manage_gids":                  "a user may be in more than 16 Unix groups",
+	"disable_acl":                  "Holdfast supports only mode bits, not ACLs",
+	"delegations":                  "delegations are a volume setting, and are off unless it has `delegations: read` or `all`",
 	"disabledircaching":            caches,
-	"disablereaddirplus":           "clients choose how they list folders",
-	"security_label":               "there are no labels of SELinux",
-	"fsal":                         "the files are in the volume",
+	"disablereaddirplus":           "clients choose how to list directories",
+	"security_label":               "SELinux labels are not supported",
+	"fsal":                         "the files are stored in the volume",
 }
 
 const (
-	sizes  = "clients and nodes agree on sizes"
-	caches = "the node that serves a volume has the truth"
+	sizes  = "clients and nodes negotiate the sizes"
+	caches = "the node that serves a volume always has current data"
 )
 
-// meaning are the settings that the rest of this package reads.
-var meaning = []string{
+// knownSettings lists the settings that the rest of this package reads.
+var knownSettings = []string{
 	"path", "pseudo", "tag", "access_type", "squash", "sectype", "privilegedport",
 	"anonymous_uid", "anonymous_gid", "clients",
 }
 
-// export makes an export of a block EXPORT.
+// export converts an EXPORT block into an export.
 func (r *reader) export(b *block) {
-	e := migrate.Export{Place: b.place}
+	e := migrate.Export{Position: b.place}
 	if !r.paths(&e, b) {
-		r.setup.Ask(b.place, "an EXPORT without a path that begins with a slash is left out")
+		r.setup.Ask(b.place, "an EXPORT block without an absolute path was omitted")
 		return
 	}
 	if b.broken || r.defaults.broken {
-		e.Ask("not all that is said of it was understood")
+		e.Ask("some settings of this export could not be parsed")
 		e.Held = true
 	}
-	r.sift(&e, b)
-	r.sift(&e, r.defaults)
+	r.checkSettings(&e, b)
+	r.checkSettings(&e, r.defaults)
 	for _, inner := range b.blocks {
 		switch inner.name {
 		case "client":
-			r.sift(&e, inner)
+			r.checkSettings(&e, inner)
 			r.clients(&e, b, inner)
 		case "fsal":
-			e.Leave("FSAL", neutral["fsal"])
+			e.Omit("FSAL", ignoredSettings["fsal"])
 		default:
-			e.Ask("%s was not understood", strings.ToUpper(inner.name))
+			e.Ask("%s was not recognized", strings.ToUpper(inner.name))
 		}
 	}
 	if !slices.ContainsFunc(e.Clients, func(c migrate.Client) bool { return c.Match == "*" }) {
-		r.add(&e, migrate.Client{Place: b.place, Match: "*"}, b, r.defaults)
+		r.add(&e, migrate.Client{Position: b.place, Match: "*"}, b, r.defaults)
 	}
 	r.setup.Exports = append(r.setup.Exports, e)
 }
 
-// sift leaves out what is neutral in a block, and asks about what is not known.
-func (r *reader) sift(e *migrate.Export, b *block) {
+// checkSettings omits the settings of a block that have no effect, and asks about unknown settings.
+func (r *reader) checkSettings(e *migrate.Export, b *block) {
 	for _, s := range b.settings {
-		switch why := neutral[s.name]; {
+		switch why := ignoredSettings[s.name]; {
 		case why != "":
-			e.Leave(s.spelled, why)
-		case !slices.Contains(meaning, s.name):
-			e.Remarks = append(e.Remarks, migrate.Remark{Place: s.place, Text: s.spelled + " was not understood", Asks: true})
+			e.Omit(s.spelled, why)
+		case !slices.Contains(knownSettings, s.name):
+			e.Remarks = append(e.Remarks, migrate.Remark{Position: s.place, Text: s.spelled + " was not recognized", NeedsDecision: true})
 		}
 	}
 }
 
-// paths finds out what clients mount: the pseudo path with NFSv4, and with NFSv3 the folder itself,
-// unless Ganesha is told otherwise. It reports whether there is such a path.
+// paths determines the path that clients mount: the pseudo path for NFSv4, and the directory itself
+// for NFSv3 unless Ganesha is configured otherwise. It reports whether there is such a path.
 func (r *reader) paths(e *migrate.Export, b *block) bool {
-	folder, pseudo := text(b.get("path")), text(b.get("pseudo"))
+	dir, pseudo := text(b.get("path")), text(b.get("pseudo"))
 	protocols := list(first("protocols", b, r.defaults, r.core))
 	serves := func(version string) bool {
 		return len(protocols) == 0 || slices.ContainsFunc(protocols, func(p string) bool { return strings.HasSuffix(p, version) })
@@ -141,20 +141,20 @@ func (r *reader) paths(e *migrate.Export, b *block) bool {
 	same := isTrue(r.core.get("mount_path_pseudo"))
 	e.Path = pseudo
 	if !path.IsAbs(pseudo) || !serves("4") && !same {
-		e.Path = folder
+		e.Path = dir
 	}
 	if !path.IsAbs(e.Path) {
 		return false
 	}
 	e.Path = path.Clean(e.Path)
-	if folder != "" && path.Clean(folder) != e.Path {
-		e.Tell("Ganesha has its files in %s", folder)
+	if dir != "" && path.Clean(dir) != e.Path {
+		e.Note("Ganesha stores this export's files in %s", dir)
 		if serves("3") && !same {
-			e.Tell("NFSv3 clients mounted %s. Here all mount %s", folder, e.Path)
+			e.Note("NFSv3 clients mounted %s. With Holdfast, all clients mount %s", dir, e.Path)
 		}
 	}
 	if tag := text(b.get("tag")); tag != "" && serves("3") {
-		e.Tell("NFSv3 clients may have mounted it as %s. Here all mount %s", tag, e.Path)
+		e.Note("NFSv3 clients may have mounted this export as %s. With Holdfast, all clients mount %s", tag, e.Path)
 	}
 	return true
 }
@@ -169,7 +169,7 @@ func first(name string, blocks ...*block) *setting {
 	return nil
 }
 
-// text returns the value of a setting that has one, or "".
+// text returns the first value of a setting, or "".
 func text(s *setting) string {
 	if s == nil || len(s.values) == 0 {
 		return ""
@@ -177,7 +177,8 @@ func text(s *setting) string {
 	return s.values[0]
 }
 
-// list returns the values of a setting in lower case, also those that share their quotes.
+// list returns the values of a setting in lower case. It also splits values that share one pair of
+// quotes.
 func list(s *setting) []string {
 	if s == nil {
 		return nil

@@ -7,23 +7,23 @@ import (
 	"holdfast/internal/cli/migrate"
 )
 
-// block is what a file has between braces. Names of blocks and settings are in lower case.
+// block is a section between braces. Block and setting names are in lower case.
 type block struct {
 	name     string
-	place    migrate.Place
+	place    migrate.Position
 	settings []setting
 	blocks   []*block
-	broken   bool // not all of it was understood
+	broken   bool // part of the block could not be parsed
 }
 
-// setting is NAME = VALUE, VALUE;
+// setting is a statement of the form NAME = VALUE, VALUE;
 type setting struct {
 	name, spelled string
 	values        []string
-	place         migrate.Place
+	place         migrate.Position
 }
 
-// get returns the last setting of a name, or nil.
+// get returns the last setting with the given name, or nil.
 func (b *block) get(name string) *setting {
 	for i := len(b.settings) - 1; i >= 0; i-- {
 		if b.settings[i].name == name {
@@ -33,18 +33,18 @@ func (b *block) get(name string) *setting {
 	return nil
 }
 
-// maxDepth bounds blocks in blocks. Ganesha has three.
+// maxDepth limits the nesting of blocks. Ganesha uses three levels.
 const maxDepth = 16
 
-// parser reads a file and those that it includes into one block.
+// parser reads a file and its includes into one block.
 type parser struct {
 	setup *migrate.Setup
 	open  migrate.Open
 	root  block
-	seen  map[string]bool // files, each of which is read once
+	seen  map[string]bool // files already read; each is read only once
 }
 
-// token is a word, a quoted text or one of the signs { } = , ;
+// token is a word, a quoted string or one of the characters { } = , ;
 type token struct {
 	text   string
 	sign   byte // 0 for text
@@ -58,7 +58,7 @@ type file struct {
 	tokens []token
 }
 
-func (f *file) place(t token) migrate.Place { return migrate.Place{File: f.name, Line: t.line} }
+func (f *file) place(t token) migrate.Position { return migrate.Position{File: f.name, Line: t.line} }
 
 // read reads a file. Its blocks go into p.root.
 func (p *parser) read(name, text string) {
@@ -71,7 +71,7 @@ func (p *parser) read(name, text string) {
 			continue
 		}
 		if t.sign != 0 || f.peek().sign != '{' {
-			p.setup.Ask(f.place(t), "%q was not understood, nor what follows it: want a block such as EXPORT { ... }", t.String())
+			p.setup.Ask(f.place(t), "could not parse %q or the rest of the file; expected a block such as EXPORT { ... }", t.String())
 			return
 		}
 		if !p.block(f, t, &p.root, 0) {
@@ -80,11 +80,12 @@ func (p *parser) read(name, text string) {
 	}
 }
 
-// directive reads what %include names. Of other files it says that they are not read.
+// directive reads the file that an %include names. For other directives, it adds a remark that
+// their files were not read.
 func (p *parser) directive(f *file, t token) {
 	name := f.next()
 	if t.text != "%include" {
-		p.setup.Ask(f.place(t), "%s %s is not read: if there are exports in it, save it as a file and name that as well", t.text, name.text)
+		p.setup.Ask(f.place(t), "%s %s was not read; if it contains exports, save it as a file and import that file too", t.text, name.text)
 		return
 	}
 	path := name.text
@@ -97,13 +98,13 @@ func (p *parser) directive(f *file, t token) {
 	}
 	text, err := p.open(path)
 	if err != nil {
-		p.setup.Ask(f.place(t), "what is in %s is missing here: %v", path, err)
+		p.setup.Ask(f.place(t), "the contents of %s were not imported: %v", path, err)
 		return
 	}
 	p.read(path, string(text))
 }
 
-// block reads what is behind the name of a block, and reports whether it was understood.
+// block parses the body that follows a block's name, and reports whether it succeeded.
 func (p *parser) block(f *file, name token, into *block, depth int) bool {
 	b := &block{name: strings.ToLower(name.text), place: f.place(name)}
 	into.blocks = append(into.blocks, b)
@@ -127,18 +128,18 @@ func (p *parser) block(f *file, name token, into *block, depth int) bool {
 				return false
 			}
 		default:
-			p.setup.Ask(f.place(t), "%q was not understood, nor what follows it: want NAME = VALUE;", t.String())
+			p.setup.Ask(f.place(t), "could not parse %q or the rest of the file; expected NAME = VALUE;", t.String())
 			b.broken = true
 			return false
 		}
 	}
-	p.setup.Ask(b.place, "the block %s does not end", name.text)
+	p.setup.Ask(b.place, "block %s has no closing brace", name.text)
 	b.broken = true
 	return false
 }
 
-// values reads the values of a setting, and reports whether they end as they should. The last
-// setting of a block may lack its semicolon.
+// values reads the values of a setting and reports whether they are properly terminated. The last
+// setting in a block may omit its semicolon.
 func (f *file) values() (all []string, ok bool) {
 	for len(f.tokens) > 0 && f.peek().sign != '}' {
 		if len(f.tokens) > 1 && f.tokens[1].sign == '=' {
@@ -209,8 +210,8 @@ func tokens(text string) []token {
 	return all
 }
 
-// unquote returns what is between quotes at the beginning of a text, and how long that is with
-// them. Between double quotes a backslash goes before a character that stands for itself.
+// unquote returns the quoted string at the start of text, and its length including the quotes.
+// Within double quotes, a backslash escapes the next character.
 func unquote(text string) (inner string, size int) {
 	var b strings.Builder
 	for i := 1; i < len(text); i++ {

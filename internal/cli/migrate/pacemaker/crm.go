@@ -7,13 +7,13 @@ import (
 	"holdfast/internal/cli/migrate"
 )
 
-// statement is one of `crm configure show`, with the lines that it continues with.
+// statement is a statement from `crm configure show`, including its continuation lines.
 type statement struct {
-	at    migrate.Place
+	at    migrate.Position
 	words []string
 }
 
-// statements reads words as the shell does: quotes keep blanks together.
+// statements splits text into statements and words. As in the shell, quotes protect white space.
 func statements(name, text string) []statement {
 	var all []statement
 	var word strings.Builder
@@ -34,9 +34,9 @@ func statements(name, text string) []statement {
 			if trimmed := strings.TrimSpace(l); trimmed == "" || trimmed[0] == '#' {
 				continue
 			}
-			all = append(all, statement{at: migrate.Place{File: name, Line: number}})
+			all = append(all, statement{at: migrate.Position{File: name, Line: number}})
 		}
-		rest, goesOn := strings.CutSuffix(strings.TrimRight(l, " \t"), "\\")
+		rest, continued := strings.CutSuffix(strings.TrimRight(l, " \t"), "\\")
 		for _, c := range rest {
 			switch {
 			case quote != 0 && c == quote:
@@ -55,18 +55,18 @@ func statements(name, text string) []statement {
 		if quote == 0 {
 			end()
 		}
-		more = goesOn
+		more = continued
 	}
 	end()
 	return slices.DeleteFunc(all, func(s statement) bool { return len(s.words) == 0 })
 }
 
-// statementKinds are the words with which a configuration may begin.
+// statementKinds are the keywords that a configuration may start with.
 var statementKinds = []string{
 	"crm", "configure", "node", "primitive", "group", "ms", "master", "clone", "location", "colocation", "collocation", "order", "property", "rsc_defaults", "op_defaults",
 }
 
-// sections are the words with which parts of a statement begin.
+// sections are the keywords that start a section of a statement.
 var sections = []string{"params", "meta", "op", "operations", "utilization", "attributes", "description"}
 
 // section is a part of a statement, such as "op monitor interval=15s".
@@ -76,7 +76,7 @@ type section struct {
 	pairs pairs
 }
 
-// split cuts the words behind what a statement is about into sections; the first has no name.
+// split divides the words after a statement's keyword into sections. The first section has no name.
 func split(words []string) []section {
 	all := []section{{}}
 	for _, w := range words {
@@ -95,9 +95,10 @@ func split(words []string) []section {
 	return all
 }
 
-// readCRM reads what `crm configure show` prints, or what is typed at `crm configure`.
+// readCRM reads the output of `crm configure show`, or commands as typed at the `crm configure`
+// prompt.
 func readCRM(s *migrate.Setup, name, text string) *cib {
-	c := &cib{at: migrate.Place{File: name, Line: 1}}
+	c := &cib{at: migrate.Position{File: name, Line: 1}}
 	for _, st := range statements(name, text) {
 		words := st.words
 		if words[0] == "crm" {
@@ -114,7 +115,7 @@ func readCRM(s *migrate.Setup, name, text string) *cib {
 	return c
 }
 
-func (c *cib) statement(s *migrate.Setup, at migrate.Place, kind string, words []string) {
+func (c *cib) statement(s *migrate.Setup, at migrate.Position, kind string, words []string) {
 	parts := split(words)
 	id := ""
 	if len(parts[0].words) > 0 {
@@ -130,7 +131,7 @@ func (c *cib) statement(s *migrate.Setup, at migrate.Place, kind string, words [
 	switch kind {
 	case "node":
 		n := node{at: at, name: id}
-		if strings.HasSuffix(id, ":") && len(rest) > 0 { // its number comes first
+		if strings.HasSuffix(id, ":") && len(rest) > 0 { // the node ID comes first
 			n.name = rest[0]
 		}
 		for _, p := range parts {
@@ -142,7 +143,7 @@ func (c *cib) statement(s *migrate.Setup, at migrate.Place, kind string, words [
 		if len(rest) > 0 {
 			p.agent(rest[0])
 		}
-		p.params = append(p.params, parts[0].pairs...) // "params" may be left out
+		p.params = append(p.params, parts[0].pairs...) // the "params" keyword is optional
 		for _, part := range parts[1:] {
 			switch part.kind {
 			case "params":
@@ -163,9 +164,9 @@ func (c *cib) statement(s *migrate.Setup, at migrate.Place, kind string, words [
 		if len(rest) > 0 && strings.HasSuffix(rest[0], ":") {
 			k.score, rest = strings.TrimSuffix(rest[0], ":"), rest[1:]
 		}
-		k.odd = len(rest) != 2 || strings.ContainsAny(strings.Join(rest, ""), "[]()")
+		k.unsupported = len(rest) != 2 || strings.ContainsAny(strings.Join(rest, ""), "[]()")
 		for _, r := range rest {
-			r, _, _ = strings.Cut(r, ":") // the role, or the action
+			r, _, _ = strings.Cut(r, ":") // strip the role or action
 			k.names = append(k.names, r)
 		}
 		if kind == "order" {
@@ -181,11 +182,11 @@ func (c *cib) statement(s *migrate.Setup, at migrate.Place, kind string, words [
 		c.opDefaults = append(c.opDefaults, parts[0].pairs...)
 	case "show", "commit", "quit", "exit", "verify", "end":
 	default:
-		s.Ask(at, "%s %s: it is not known what would do this here", kind, id)
+		s.Ask(at, "%s %s: no known equivalent in Holdfast", kind, id)
 	}
 }
 
-// agent reads CLASS:PROVIDER:TYPE, of which the first two may be missing.
+// agent parses CLASS:PROVIDER:TYPE. The first two parts are optional.
 func (p *primitive) agent(text string) {
 	parts := strings.Split(text, ":")
 	p.kind = parts[len(parts)-1]
@@ -197,8 +198,8 @@ func (p *primitive) agent(text string) {
 	}
 }
 
-// location reads "RESOURCE SCORE: NODE", or the same with a rule.
-func (c *cib) location(at migrate.Place, id string, rest []string, attrs pairs) {
+// location parses "RESOURCE SCORE: NODE", or a location constraint with a rule.
+func (c *cib) location(at migrate.Position, id string, rest []string, attrs pairs) {
 	l := location{at: at, id: id, rule: true}
 	if len(rest) > 0 {
 		l.resource = rest[0]

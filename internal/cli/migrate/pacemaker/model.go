@@ -7,7 +7,7 @@ import (
 	"holdfast/internal/cli/migrate"
 )
 
-// pairs are names with values, in their order.
+// pairs is an ordered list of name-value pairs.
 type pairs []migrate.Param
 
 func (p pairs) get(name string) string {
@@ -19,7 +19,7 @@ func (p pairs) get(name string) string {
 	return ""
 }
 
-// cib is a cluster's configuration, as far as it matters here. All notations are read into it.
+// cib holds the relevant parts of a cluster's configuration. All notations are parsed into it.
 type cib struct {
 	nodes       []node
 	primitives  []primitive
@@ -28,20 +28,20 @@ type cib struct {
 	colocations []constraint
 	orders      []constraint
 	properties  pairs
-	defaults    pairs // of resources
+	defaults    pairs // resource defaults
 	opDefaults  pairs
-	at          migrate.Place
+	at          migrate.Position
 }
 
 type node struct {
-	at      migrate.Place
+	at      migrate.Position
 	name    string
 	standby bool
 }
 
 // primitive is a resource with its agent.
 type primitive struct {
-	at                    migrate.Place
+	at                    migrate.Position
 	id                    string
 	class, provider, kind string
 	params, meta          pairs
@@ -55,7 +55,7 @@ type operation struct {
 
 // set is a group or a clone.
 type set struct {
-	at         migrate.Place
+	at         migrate.Position
 	id         string
 	clone      bool
 	promotable bool
@@ -63,26 +63,27 @@ type set struct {
 	meta       pairs
 }
 
-// location is a preference for a node, or against it.
+// location is a location constraint for or against a node.
 type location struct {
-	at       migrate.Place
+	at       migrate.Position
 	id       string
 	resource string
 	node     string
 	score    string
-	rule     bool // it depends on more than a node
+	rule     bool // the constraint uses a rule rather than a single node
 }
 
-// constraint is between resources; odd says that it has a form that is not read.
+// constraint is a colocation or ordering constraint. unsupported means that it has a form that is
+// not parsed.
 type constraint struct {
-	at    migrate.Place
-	id    string
-	score string
-	names []string
-	odd   bool
+	at          migrate.Position
+	id          string
+	score       string
+	names       []string
+	unsupported bool
 }
 
-// infinite tells what a score is that leaves no choice: 1 for, -1 against, 0 neither.
+// infinite returns 1 if score is INFINITY, -1 if it is -INFINITY, and 0 otherwise.
 func infinite(score string) int {
 	switch strings.ToLower(strings.TrimPrefix(score, "+")) {
 	case "inf", "infinity", "mandatory", "1000000":

@@ -7,21 +7,21 @@ import (
 	"holdfast/internal/cli/migrate"
 )
 
-// item is a line of an outline, with those that are indented below it.
+// item is a line of an outline, with the lines indented below it.
 type item struct {
-	at     migrate.Place
+	at     migrate.Position
 	indent int
 	text   string
-	// label and rest are what is before and behind the first colon.
+	// label and rest are the text before and after the first colon.
 	label, rest string
-	below       []*item
+	children    []*item
 }
 
-// outline returns the outermost lines of a text.
+// outline returns the top-level lines of text.
 func outline(name, text string) []*item {
 	open := []*item{{indent: -1}}
 	for i, line := range strings.Split(text, "\n") {
-		it := &item{at: migrate.Place{File: name, Line: i + 1}, indent: len(line) - len(strings.TrimLeft(line, " \t")), text: strings.TrimSpace(line)}
+		it := &item{at: migrate.Position{File: name, Line: i + 1}, indent: len(line) - len(strings.TrimLeft(line, " \t")), text: strings.TrimSpace(line)}
 		if it.text == "" {
 			continue
 		}
@@ -31,22 +31,22 @@ func outline(name, text string) []*item {
 			open = open[:len(open)-1]
 		}
 		outer := open[len(open)-1]
-		outer.below = append(outer.below, it)
+		outer.children = append(outer.children, it)
 		open = append(open, it)
 	}
-	return open[0].below
+	return open[0].children
 }
 
-// all returns the line and all below it.
+// all returns the item and all of its descendants.
 func (it *item) all() []*item {
 	all := []*item{it}
-	for _, b := range it.below {
+	for _, b := range it.children {
 		all = append(all, b.all()...)
 	}
 	return all
 }
 
-// pairs returns each NAME=VALUE in the line and below it.
+// pairs returns each NAME=VALUE in the item and its descendants.
 func (it *item) pairs() pairs {
 	var all pairs
 	for _, line := range it.all() {
@@ -57,7 +57,8 @@ func (it *item) pairs() pairs {
 
 var note = regexp.MustCompile(`\(([a-z-]+): ?([^)]*)\)`)
 
-// note returns the last "(NAME:VALUE)" of the line, or else what pairs has of that name.
+// note returns the value of the last "(NAME:VALUE)" in the line, or else the value that pairs has
+// for name.
 func (it *item) note(name string) string {
 	all := it.pairs()
 	for _, m := range note.FindAllStringSubmatch(it.text, -1) {

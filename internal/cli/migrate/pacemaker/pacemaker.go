@@ -1,5 +1,5 @@
-// Package pacemaker reads the configuration of a Pacemaker cluster: a CIB, as `cibadmin --query`
-// and `pcs cluster cib` print it, or what `crm configure show` and `pcs config` do.
+// Package pacemaker reads the configuration of a Pacemaker cluster: either a CIB, as printed by
+// `cibadmin --query` and `pcs cluster cib`, or the output of `crm configure show` or `pcs config`.
 package pacemaker
 
 import (
@@ -17,15 +17,15 @@ import (
 // Source reads all three notations.
 type Source struct{}
 
-// Knows implements migrate.Source.
-func (Source) Knows(name string) bool {
+// Recognizes implements migrate.Source.
+func (Source) Recognizes(name string) bool {
 	return slices.Contains([]string{".crm", ".cib", ".xml", ".pcs"}, filepath.Ext(name))
 }
 
-// Wrote reports whether a text is of this kind, whatever its file is called: XML, a listing of
-// pcs, or one whose first statement is one of crm's.
-func Wrote(text []byte) bool {
-	if strings.HasPrefix(strings.TrimSpace(string(text)), "<") || byPCS.Match(text) {
+// Detect reports whether text is in one of these formats, regardless of the file name: XML, pcs
+// output, or text that starts with a crm statement.
+func Detect(text []byte) bool {
+	if strings.HasPrefix(strings.TrimSpace(string(text)), "<") || pcsOutput.Match(text) {
 		return true
 	}
 	all := statements("", string(text))
@@ -40,13 +40,13 @@ func (Source) Read(name string, text []byte, _ migrate.Open) *migrate.Setup {
 	switch {
 	case strings.HasPrefix(strings.TrimSpace(string(text)), "<"):
 		c, err = readXML(s, name, string(text))
-	case byPCS.Match(text):
+	case pcsOutput.Match(text):
 		c, err = readPCS(s, name, string(text))
 	default:
 		c = readCRM(s, name, string(text))
 	}
 	if err != nil {
-		s.Ask(migrate.Place{File: name, Line: 1}, "%v", err)
+		s.Ask(migrate.Position{File: name, Line: 1}, "%v", err)
 		return s
 	}
 	t := &translation{cib: c, s: s}
@@ -54,47 +54,47 @@ func (Source) Read(name string, text []byte, _ migrate.Open) *migrate.Setup {
 	t.fences()
 	t.groups()
 	if len(s.Groups) == 0 {
-		s.Ask(c.at, "there are no resources here")
+		s.Ask(c.at, "this file defines no resources")
 	}
 	return s
 }
 
-// translation makes groups of a configuration.
+// translation converts a Pacemaker configuration into groups.
 type translation struct {
 	*cib
 	s *migrate.Setup
 }
 
-// properties says what the settings of the whole cluster are here.
+// properties explains how the cluster properties map to Holdfast.
 func (t *translation) properties() {
 	for _, p := range t.cib.properties {
 		switch p.Name {
 		case "stonith-enabled":
 			if !isTrue(p.Value) {
-				t.s.Remarks = append(t.s.Remarks, migrate.Remark{Place: t.at, Text: "stonith-enabled=false: nothing kept two machines from using the same storage. Here a watchdog does, and a group starts elsewhere some seconds later. `may_run_twice: true` in a group is what was"})
+				t.s.Remarks = append(t.s.Remarks, migrate.Remark{Position: t.at, Text: "stonith-enabled=false: nothing prevented two nodes from using the same storage. Holdfast prevents this with a watchdog, so failover takes a few seconds longer. To keep the old behavior, set `may_run_twice: true` on the group"})
 			}
 		case "no-quorum-policy":
 			if p.Value == "ignore" {
-				t.s.Remarks = append(t.s.Remarks, migrate.Remark{Place: t.at, Text: "no-quorum-policy=ignore: two machines alone cannot know which of them is cut off. Here a third one has a vote, a witness on any small machine"})
+				t.s.Remarks = append(t.s.Remarks, migrate.Remark{Position: t.at, Text: "no-quorum-policy=ignore: two nodes alone cannot determine which of them is isolated. Holdfast uses a third vote instead, from a witness on any small machine"})
 			}
 		case "symmetric-cluster":
 			// see place
 		case "maintenance-mode":
 			if isTrue(p.Value) {
-				t.s.Ask(t.at, "maintenance-mode=true: Pacemaker leaves everything alone. Here all groups are started, unless they say `stopped: true`")
+				t.s.Ask(t.at, "maintenance-mode=true: Pacemaker is not managing any resources. Holdfast starts every group that does not have `stopped: true`")
 			}
 		default:
-			t.s.LeftOut = append(t.s.LeftOut, migrate.Word{Name: p.Name, Why: "a setting of Pacemaker itself"})
+			t.s.Omitted = append(t.s.Omitted, migrate.Omission{Name: p.Name, Why: "it configures Pacemaker itself"})
 		}
 	}
 	for _, n := range t.nodes {
 		if n.standby {
-			t.s.Ask(n.at, "node %s is in standby: `holdfast standby %s`", n.name, n.name)
+			t.s.Ask(n.at, "node %s is in standby; to keep it that way, run `holdfast standby %s`", n.name, n.name)
 		}
 	}
 }
 
-// fences makes fencing devices of nodes from what Pacemaker has as resources.
+// fences converts Pacemaker's STONITH resources into per-node fencing devices.
 func (t *translation) fences() {
 	for i := range t.primitives {
 		p := &t.primitives[i]
@@ -111,7 +111,7 @@ func (t *translation) fences() {
 			}
 		}
 		if len(names) == 0 {
-			t.s.Ask(p.at, "%s does not say which machines it turns off (pcmk_host_list): `holdfast node fence` does", p.id)
+			t.s.Ask(p.at, "%s does not list the nodes that it fences (pcmk_host_list); configure them with `holdfast node fence`", p.id)
 		}
 		for _, name := range names {
 			t.s.Nodes = append(t.s.Nodes, t.fence(p, name, plugs[name]))
@@ -122,10 +122,10 @@ func (t *translation) fences() {
 func blankOrComma(c rune) bool { return c == ' ' || c == ',' }
 
 func (t *translation) fence(p *primitive, name, plug string) migrate.Node {
-	n := migrate.Node{Place: p.at, Spec: config.NodeSpec{Name: name, Fence: config.Fence{Agent: p.kind}}}
-	if !n.Spec.Fence.TurnsOff() {
+	n := migrate.Node{Position: p.at, Spec: config.NodeSpec{Name: name, Fence: config.Fence{Agent: p.kind}}}
+	if !n.Spec.Fence.PowersOff() {
 		n.Spec.Fence = config.Fence{}
-		n.Remarks = append(n.Remarks, migrate.Remark{Place: p.at, Asks: true, Text: p.kind + " leaves the machine running, and is left out. For a SCSI disk, put `reservation: DISK` first in the group; with two nodes also: `holdfast node fence " + name + " reservation device=DISK`"})
+		n.Remarks = append(n.Remarks, migrate.Remark{Position: p.at, NeedsDecision: true, Text: p.kind + " does not power off the node and was omitted. For a SCSI disk, make `reservation: DISK` the first resource of the group; in a two-node cluster, also run `holdfast node fence " + name + " reservation device=DISK`"})
 		return n
 	}
 	for _, x := range p.params {
@@ -133,7 +133,7 @@ func (t *translation) fence(p *primitive, name, plug string) migrate.Node {
 			continue
 		}
 		if strings.Contains(x.Name, "passw") && !strings.HasSuffix(x.Name, "_script") {
-			n.Remarks = append(n.Remarks, migrate.Remark{Place: p.at, Asks: true, Text: "put a program on the machines that prints the password of the device: everybody could read it here"})
+			n.Remarks = append(n.Remarks, migrate.Remark{Position: p.at, NeedsDecision: true, Text: "install a program on the nodes that prints the fencing device's password; a password in this file would be readable by all users"})
 			x = migrate.Param{Name: x.Name + "_script", Value: "/etc/holdfast/" + p.id + "-password"}
 		}
 		n.Spec.Fence.With = append(n.Spec.Fence.With, x.Name+"="+x.Value)
@@ -144,19 +144,19 @@ func (t *translation) fence(p *primitive, name, plug string) migrate.Node {
 	return n
 }
 
-// unit is a primitive that is to be in a group, with what it is in there.
+// unit is a primitive that goes into a group, with the properties that it has there.
 type unit struct {
 	*primitive
 	promotable bool
-	everywhere bool   // it runs on all machines at a time
-	group      int    // those with the same number run together
-	stickiness string // of the innermost set around it that has one
+	cloned     bool   // it runs on all nodes at the same time
+	group      int    // units with the same number are colocated
+	stickiness string // from the innermost enclosing set that defines it
 }
 
-// groups puts together what always runs together, in its order.
+// groups combines the resources that are always colocated into groups, in start order.
 func (t *translation) groups() {
 	var units []unit
-	at := map[string][]int{} // the units that a name stands for
+	at := map[string][]int{} // maps a resource ID to its units
 	for i := range t.primitives {
 		if p := &t.primitives[i]; p.class != "stonith" {
 			at[p.id] = []int{len(units)}
@@ -182,25 +182,25 @@ func (t *translation) groups() {
 					}
 				}
 				units[u].promotable = units[u].promotable || k.promotable
-				units[u].everywhere = units[u].everywhere || k.clone && !k.promotable
+				units[u].cloned = units[u].cloned || k.clone && !k.promotable
 				units[u].stickiness = cmp.Or(units[u].stickiness, k.meta.get("resource-stickiness"))
 				at[k.id] = append(at[k.id], u)
 			}
 		}
 		if k.clone && !k.promotable {
-			t.s.Ask(k.at, "%s runs on all machines at a time: enable what it consists of there (`systemctl enable`), and the groups do without it", k.id)
+			t.s.Ask(k.at, "%s is a clone that runs on all nodes; enable its services on each node (`systemctl enable`), outside of the groups", k.id)
 		}
 	}
 	t.colocate(at, join)
 	for _, o := range t.orders {
-		if o.odd {
-			t.s.Ask(o.at, "order %s: only two resources are read; put the list into the right order", o.id)
+		if o.unsupported {
+			t.s.Ask(o.at, "order %s: only constraints between two resources are imported; put the resources in the correct order manually", o.id)
 			continue
 		}
 		for _, a := range at[o.names[0]] {
 			for _, b := range at[o.names[1]] {
 				if before[[2]int{a, b}] = true; units[a].group != units[b].group && a == at[o.names[0]][0] && b == at[o.names[1]][0] {
-					t.s.Ask(o.at, "order %s: groups start independently of each other; make one of them if the second cannot do without the first", o.id)
+					t.s.Ask(o.at, "order %s: groups start independently of each other; merge the two groups if the second depends on the first", o.id)
 				}
 			}
 		}
@@ -210,7 +210,7 @@ func (t *translation) groups() {
 	}
 }
 
-// inner are the sets of primitives, and outer those of sets.
+// inner returns the sets of primitives, and outer returns the sets that contain other sets.
 func (t *translation) inner() []set { return t.setsOf(false) }
 func (t *translation) outer() []set { return t.setsOf(true) }
 
@@ -227,19 +227,20 @@ func (t *translation) setsOf(sets bool) []set {
 
 func (t *translation) colocate(at map[string][]int, join func(a, b int)) {
 	for _, c := range t.colocations {
-		if c.odd { // only the resources, without the brackets of sets
+		if c.unsupported { // keep the resources and drop the brackets of resource sets
 			c.names = slices.DeleteFunc(c.names, func(name string) bool { return len(at[name]) == 0 })
 		}
 		switch {
-		case c.odd && infinite(c.score) > 0 && len(c.names) > 0:
-			// Apart, a file system could be mounted where its disk is not.
+		case c.unsupported && infinite(c.score) > 0 && len(c.names) > 0:
+			// In separate groups, a file system could be mounted on a node that does not have its
+			// disk.
 			for _, name := range c.names[1:] {
 				for _, b := range at[name] {
 					join(at[c.names[0]][0], b)
 				}
 			}
-		case c.odd:
-			t.s.Ask(c.at, "colocation %s: only two resources are read; put what belongs together into one group", c.id)
+		case c.unsupported:
+			t.s.Ask(c.at, "colocation %s: only constraints between two resources are imported; put colocated resources in one group", c.id)
 		case infinite(c.score) > 0:
 			for _, a := range at[c.names[0]] {
 				for _, b := range at[c.names[1]] {
@@ -247,15 +248,15 @@ func (t *translation) colocate(at map[string][]int, join func(a, b int)) {
 				}
 			}
 		case infinite(c.score) < 0:
-			t.s.Ask(c.at, "colocation %s: groups cannot be kept apart; let them prefer different nodes", c.id)
+			t.s.Ask(c.at, "colocation %s: anti-colocation is not supported; make the groups prefer different nodes", c.id)
 		default:
-			t.s.Ask(c.at, "colocation %s: groups know nothing of each other; make one of them, or let them prefer the same node", c.id)
+			t.s.Ask(c.at, "colocation %s: advisory colocation is not supported; merge the groups, or make them prefer the same node", c.id)
 		}
 	}
 }
 
-// sorted returns the units of each group in the order in which they start, as they come in the
-// source where that says nothing.
+// sorted returns the units of each group in start order. Units without an ordering constraint keep
+// their source order.
 func sorted(units []unit, before map[[2]int]bool) [][]int {
 	var groups [][]int
 	done := map[int]bool{}
@@ -274,7 +275,7 @@ func sorted(units []unit, before map[[2]int]bool) [][]int {
 			next := slices.IndexFunc(left, func(k int) bool {
 				return !slices.ContainsFunc(left, func(o int) bool { return o != k && before[[2]int{o, k}] })
 			})
-			next = max(next, 0) // a circle
+			next = max(next, 0) // the constraints form a cycle
 			order = append(order, left[next])
 			left = slices.Delete(left, next, next+1)
 		}
@@ -285,7 +286,7 @@ func sorted(units []unit, before map[[2]int]bool) [][]int {
 
 func (t *translation) group(units []unit, members []int, at map[string][]int) {
 	first := units[members[0]]
-	g := migrate.Group{Place: first.at, Spec: config.NewGroup("")}
+	g := migrate.Group{Position: first.at, Spec: config.NewGroup("")}
 	name, size := first.id, 1
 	stickiness := 0
 	for _, k := range t.sets {
@@ -299,75 +300,76 @@ func (t *translation) group(units []unit, members []int, at map[string][]int) {
 	for _, m := range members {
 		stickiness = addScores(stickiness, t.stickiness(&units[m]))
 		if len(members) > 1 && units[m].meta.get("target-role") == "Stopped" {
-			g.Ask(units[m].at, "%s is stopped, and so is all of the group here: take it out if the rest should run", units[m].id)
+			g.Ask(units[m].at, "%s is stopped, so Holdfast stops the whole group; remove this resource if the others should run", units[m].id)
 		}
 		t.meta(&g, units[m].at, units[m].id, units[m].meta)
 		g.Resources = append(g.Resources, t.resource(&units[m]))
 	}
 	t.place(&g, members, at, stickiness)
-	g.Last()
+	g.MoveAddressesLast()
 	g.Spec.Name = t.s.NewName(name)
 	t.s.Groups = append(t.s.Groups, g)
 }
 
-// meta reads how Pacemaker is to treat something.
-func (t *translation) meta(g *migrate.Group, at migrate.Place, id string, meta pairs) {
+// meta translates the meta-attributes of a resource.
+func (t *translation) meta(g *migrate.Group, at migrate.Position, id string, meta pairs) {
 	for _, p := range meta {
 		switch p.Name {
 		case "target-role":
 			g.Spec.Stopped = g.Spec.Stopped || p.Value == "Stopped"
 		case "is-managed":
 			if !isTrue(p.Value) {
-				g.Ask(at, "%s is not managed: take it out, or it is started and stopped with the group", id)
+				g.Ask(at, "%s is unmanaged; remove it, or Holdfast will start and stop it with the group", id)
 			}
 		case "promotable", "notify", "interleave", "clone-max", "clone-node-max", "master-max", "master-node-max", "promoted-max", "promoted-node-max", "globally-unique":
-			// that is said by the kind of the resource
+			// implied by the resource type
 		case "resource-stickiness":
 			// see place
 		default:
-			g.LeftOut = append(g.LeftOut, migrate.Word{Name: p.Name, Why: "a resource that fails is started anew twice in ten minutes, then the group moves"})
+			g.Omitted = append(g.Omitted, migrate.Omission{Name: p.Name, Why: "a failed resource is restarted up to twice in ten minutes; after that, the group fails over"})
 		}
 	}
 }
 
-// resource makes an entry of a primitive.
+// resource converts a primitive into a group resource.
 func (t *translation) resource(u *unit) migrate.Resource {
-	r := migrate.Resource{Place: u.at}
+	r := migrate.Resource{Position: u.at}
 	switch u.class {
 	case "ocf":
-		if r.Agent(u.provider, u.kind, u.params); u.promotable && r.Is.OCF != "" {
-			r.Is.Promotable = true
+		if r.Agent(u.provider, u.kind, u.params); u.promotable && r.Spec.OCF != "" {
+			r.Spec.Promotable = true
 		}
 	case "systemd", "service", "lsb":
 		r.Service(u.kind)
 	default:
-		r.Was, r.Held = "{"+u.class+": "+u.kind+"}", true
-		r.Ask("%s: there are no agents of the class %s here; make it a service of systemd, or a program (exec)", u.id, u.class)
+		r.RawText, r.Held = "{"+u.class+": "+u.kind+"}", true
+		r.Ask("%s: resource class %s is not supported; use a systemd service or a program (exec) instead", u.id, u.class)
 	}
 	var limit time.Duration
 	for _, op := range u.ops {
-		switch d := span(op.attrs.get("interval")); op.name {
+		switch d := parseDuration(op.attrs.get("interval")); op.name {
 		case "monitor":
-			if d >= time.Second && (r.Is.Every == 0 || d < time.Duration(r.Is.Every)) {
-				r.Is.Every = config.Duration(d.Truncate(time.Second))
+			if d >= time.Second && (r.Spec.Every == 0 || d < time.Duration(r.Spec.Every)) {
+				r.Spec.Every = config.Duration(d.Truncate(time.Second))
 			}
 		case "start", "stop", "promote", "demote":
-			limit = max(limit, span(op.attrs.get("timeout")))
+			limit = max(limit, parseDuration(op.attrs.get("timeout")))
 		}
 	}
-	limit = cmp.Or(limit, span(t.opDefaults.get("timeout")))
-	r.Held, r.Apart = r.Held || u.everywhere, u.everywhere
+	limit = cmp.Or(limit, parseDuration(t.opDefaults.get("timeout")))
+	r.Held, r.Optional = r.Held || u.cloned, u.cloned
 	if limit >= time.Second {
-		r.Is.Timeout = config.Duration(limit.Truncate(time.Second))
+		r.Spec.Timeout = config.Duration(limit.Truncate(time.Second))
 	}
-	if time.Duration(r.Is.Every) == config.DefaultResourceEvery {
-		r.Is.Every = 0
+	if time.Duration(r.Spec.Every) == config.DefaultResourceEvery {
+		r.Spec.Every = 0
 	}
 	return r
 }
 
-// span reads a time as Pacemaker writes them: 20, 20s, 500ms, 2min; 0 if it is none.
-func span(text string) time.Duration {
+// parseDuration parses a duration in Pacemaker's format: 20, 20s, 500ms, 2min. It returns 0 if text
+// is invalid.
+func parseDuration(text string) time.Duration {
 	number := strings.TrimRight(text, "abcdefghijklmnopqrstuvwxyz")
 	n, err := strconv.Atoi(number)
 	if err != nil || n < 0 || n > 1<<30 {

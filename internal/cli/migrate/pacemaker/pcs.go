@@ -10,11 +10,11 @@ import (
 	"holdfast/internal/cli/migrate"
 )
 
-// byPCS matches what `pcs config` prints, and the parts of it that other commands of pcs do.
-var byPCS = regexp.MustCompile(`(?m)^(?:Cluster [Nn]ame:|\s*Resource: \S+ \(class=)`)
+// pcsOutput matches the output of `pcs config`, and the parts of it that other pcs commands print.
+var pcsOutput = regexp.MustCompile(`(?m)^(?:Cluster [Nn]ame:|\s*Resource: \S+ \(class=)`)
 
-// listing reads what `pcs config` prints. That is meant for people, and its words have changed
-// between releases, so a line that is not known always asks for a decision.
+// listing reads the output of `pcs config`. That output is meant for humans and its wording has
+// changed between releases, so an unrecognized line always asks for a decision.
 type listing struct {
 	*cib
 	s *migrate.Setup
@@ -23,12 +23,13 @@ type listing struct {
 func readPCS(s *migrate.Setup, name, text string) (*cib, error) {
 	sections := outline(name, text)
 	if !slices.ContainsFunc(sections, func(it *item) bool { return it.label == "Cluster Name" }) {
-		// Without the constraints, a file system could be mounted where its disk is not.
-		return nil, errors.New("this is only a part of the configuration: give it all that `pcs config` prints")
+		// Without the constraints, a file system could be mounted on a node that does not have its
+		// disk.
+		return nil, errors.New("this is only part of the configuration; import the complete output of `pcs config`")
 	}
-	l := listing{&cib{at: migrate.Place{File: name, Line: 1}}, s}
+	l := listing{&cib{at: migrate.Position{File: name, Line: 1}}, s}
 	for _, section := range sections {
-		for _, it := range section.below {
+		for _, it := range section.children {
 			if !strings.HasPrefix(it.text, "No ") { // such as "No tags defined"
 				l.entry(section.label, it)
 			}
@@ -38,7 +39,7 @@ func readPCS(s *migrate.Setup, name, text string) (*cib, error) {
 }
 
 func (l listing) unknown(it *item) {
-	l.s.Ask(it.at, "%s: it is not known what would do this here", it.text)
+	l.s.Ask(it.at, "%s: no known equivalent in Holdfast", it.text)
 }
 
 func (l listing) entry(section string, it *item) {
@@ -68,19 +69,19 @@ func (l listing) entry(section string, it *item) {
 	case "Cluster Properties":
 		l.properties = append(l.properties, l.settings(it)...)
 	case "Quorum":
-		l.s.LeftOut = append(l.s.LeftOut, migrate.Word{Name: section, Why: "a setting of Corosync"})
+		l.s.Omitted = append(l.s.Omitted, migrate.Omission{Name: section, Why: "it configures Corosync"})
 	default:
-		l.s.Ask(it.at, "%s, %s: it is not known what would do this here", section, it.text)
+		l.s.Ask(it.at, "%s, %s: no known equivalent in Holdfast", section, it.text)
 	}
 }
 
-// settings reads "NAME: VALUE", or pairs.
+// settings parses "NAME: VALUE" or NAME=VALUE pairs.
 func (l listing) settings(it *item) pairs {
 	if !strings.ContainsAny(it.label, "= ") && it.label != "Attributes" {
 		return pairs{{Name: it.label, Value: it.rest}}
 	}
-	if slices.ContainsFunc(it.below, func(b *item) bool { return strings.HasPrefix(b.label, "Rule") }) {
-		l.s.Ask(it.at, "%s: rules are not read, so these settings are left out", it.text)
+	if slices.ContainsFunc(it.children, func(b *item) bool { return strings.HasPrefix(b.label, "Rule") }) {
+		l.s.Ask(it.at, "%s: rules are not supported, so these settings were omitted", it.text)
 		return nil
 	}
 	return it.pairs()
@@ -96,7 +97,7 @@ func (l listing) resource(it *item) string {
 	is := pairs(migrate.Params(strings.Fields(strings.Trim(agent, "()"))))
 	p := primitive{at: it.at, id: id, class: is.get("class"), provider: is.get("provider"), kind: is.get("type")}
 	var members []string
-	for _, part := range it.below {
+	for _, part := range it.children {
 		switch plain := it.label == "Resource"; {
 		case part.label == "Description":
 		case part.label == "Meta Attrs", part.label == "Meta Attributes":
@@ -106,7 +107,7 @@ func (l listing) resource(it *item) string {
 		case part.label == "Attributes":
 			p.params = append(p.params, l.settings(part)...)
 		case part.label == "Operations":
-			for _, op := range append([]*item{{text: part.rest}}, part.below...) { // the first may be in the same line
+			for _, op := range append([]*item{{text: part.rest}}, part.children...) { // the first operation may be on the same line
 				name, _, _ := strings.Cut(op.text, " ")
 				p.ops = append(p.ops, operation{strings.TrimSuffix(name, ":"), op.pairs()})
 			}
@@ -122,7 +123,7 @@ func (l listing) resource(it *item) string {
 	return id
 }
 
-// pcsResource is a resource in a constraint: its name alone, or "[ROLE] resource 'NAME'".
+// pcsResource matches a resource in a constraint: either its bare name or "[ROLE] resource 'NAME'".
 const pcsResource = `(?:(?:\w+ )?resource ')?([^\s']+)'?`
 
 var (
@@ -144,12 +145,12 @@ func (l listing) location(it *item) {
 		l.unknown(it)
 		return
 	}
-	for _, part := range it.below {
+	for _, part := range it.children {
 		if part.label != "Enabled on" && part.label != "Disabled on" {
 			l.locations = append(l.locations, location{at: part.at, id: part.rest, resource: it.rest, rule: true})
 			continue
 		}
-		for _, line := range part.all() { // the node is in the same line, or in those below
+		for _, line := range part.all() { // the node is on the same line or on the lines below
 			if node, _, _ := strings.Cut(line.rest, " "); node != "" {
 				l.locations = append(l.locations, location{at: line.at, id: line.note("id"), resource: it.rest, node: node, score: line.note("score")})
 			}
@@ -157,15 +158,16 @@ func (l listing) location(it *item) {
 	}
 }
 
-// constraints reads one between two resources, as two matches it, or those between sets.
+// constraints parses a constraint between two resources, as matched by two, or the constraints
+// between resource sets.
 func (l listing) constraints(it *item, two *regexp.Regexp) []constraint {
-	k := constraint{at: it.at, id: cmp.Or(it.note("id"), it.rest), score: it.note("score"), odd: true}
+	k := constraint{at: it.at, id: cmp.Or(it.note("id"), it.rest), score: it.note("score"), unsupported: true}
 	switch m := two.FindStringSubmatch(it.text); {
 	case m != nil:
-		k.names, k.odd = m[1:], false
+		k.names, k.unsupported = m[1:], false
 	case it.label == "Resource Sets":
 		var all []constraint
-		for _, line := range it.below {
+		for _, line := range it.children {
 			all = append(all, l.constraints(line, two)...)
 		}
 		return all

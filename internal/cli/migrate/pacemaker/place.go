@@ -10,7 +10,7 @@ import (
 	"holdfast/internal/cluster/config"
 )
 
-// infinity is the score that leaves no choice.
+// infinity is Pacemaker's INFINITY score, which makes a constraint mandatory.
 const infinity = 1000000
 
 func parseScore(text string) (score int, ok bool) {
@@ -21,7 +21,7 @@ func parseScore(text string) (score int, ok bool) {
 	return min(max(score, -infinity), infinity), err == nil
 }
 
-// addScores adds as Pacemaker does: "never" outweighs "always", and that any number.
+// addScores adds scores as Pacemaker does: -INFINITY beats INFINITY, which beats any finite score.
 func addScores(a, b int) int {
 	switch {
 	case min(a, b) == -infinity:
@@ -32,20 +32,20 @@ func addScores(a, b int) int {
 	return min(max(a+b, -infinity), infinity)
 }
 
-// stickiness is the score that a unit gives to the node where it runs.
+// stickiness returns the score that a unit adds to its current node.
 func (t *translation) stickiness(u *unit) int {
-	if u.promotable || u.everywhere {
-		return 0 // it gives the same to all
+	if u.promotable || u.cloned {
+		return 0 // a clone adds the same score to every node
 	}
 	score, _ := parseScore(cmp.Or(u.meta.get("resource-stickiness"), u.stickiness, t.defaults.get("resource-stickiness")))
 	return score
 }
 
-// scores sums up the locations of a group's members by node. It also returns the nodes that may run
-// all of them.
+// scores sums the location scores of a group's members by node. It also returns the nodes that may
+// run all of the members.
 func (t *translation) scores(g *migrate.Group, members []int, at map[string][]int) (scores map[string]int, nodes []string) {
 	scores = map[string]int{}
-	named := map[string][]int{} // by node, the units that have a location there
+	named := map[string][]int{} // for each node, the units that have a location constraint on it
 	for _, n := range t.nodes {
 		nodes = append(nodes, n.name)
 	}
@@ -55,15 +55,15 @@ func (t *translation) scores(g *migrate.Group, members []int, at map[string][]in
 		}
 		switch score, ok := parseScore(l.score); {
 		case strings.HasPrefix(l.id, "cli-"):
-			g.LeftOut = append(g.LeftOut, migrate.Word{Name: l.id, Why: "what is left of a move by hand"})
+			g.Omitted = append(g.Omitted, migrate.Omission{Name: l.id, Why: "left over from a manual move"})
 		case l.rule:
-			g.Ask(l.at, "location %s: rules are not read; name the nodes that are preferred (prefer), or that may run it (nodes)", l.id)
+			g.Ask(l.at, "location %s: rules are not supported; list the preferred nodes (prefer) or the allowed nodes (nodes)", l.id)
 		case !ok:
-			g.Ask(l.at, "location %s: %q is no score", l.id, l.score)
+			g.Ask(l.at, "location %s: invalid score %q", l.id, l.score)
 		case score < 0 && score > -infinity:
-			g.Ask(l.at, "location %s: a node cannot be disliked; prefer the others", l.id)
+			g.Ask(l.at, "location %s: finite negative scores are not supported; prefer the other nodes instead", l.id)
 		case score < 0 && len(t.nodes) == 0:
-			g.Ask(l.at, "location %s: it must not run on %s; name the nodes that may run it (nodes)", l.id, l.node)
+			g.Ask(l.at, "location %s: the group must not run on %s; list the allowed nodes (nodes)", l.id, l.node)
 		default:
 			scores[l.node], named[l.node] = addScores(scores[l.node], score), append(named[l.node], at[l.resource]...)
 			if len(t.nodes) == 0 && !slices.Contains(nodes, l.node) {
@@ -76,19 +76,20 @@ func (t *translation) scores(g *migrate.Group, members []int, at map[string][]in
 	})
 }
 
-// optIn reports whether resources run only where a location lets them.
+// optIn reports whether this is an opt-in cluster, in which resources run only where a location
+// constraint allows them.
 func (t *translation) optIn() bool {
 	return !isTrue(cmp.Or(t.cib.properties.get("symmetric-cluster"), "true"))
 }
 
-// place reads where a group should run. stickiness is that of all its members.
+// place determines where a group should run. stickiness is the sum over all of its members.
 func (t *translation) place(g *migrate.Group, members []int, at map[string][]int, stickiness int) {
 	scores, nodes := t.scores(g, members, at)
 	if len(t.nodes) == 0 && !t.optIn() {
-		nodes = append(nodes, "") // those that the source does not name
+		nodes = append(nodes, "") // stands for the nodes that the source does not name
 	} else if g.Spec.Nodes = slices.Clone(nodes); len(nodes) == 0 {
-		g.Held = true // an empty list would let all nodes run it
-		g.Ask(g.Place, "the locations let no node run all of it: name those that may (nodes)")
+		g.Held = true // an empty list would allow all nodes
+		g.Ask(g.Position, "the location constraints allow no node to run the whole group; list the allowed nodes (nodes)")
 	}
 	slices.SortStableFunc(nodes, func(a, b string) int { return scores[b] - scores[a] })
 	returns, stays := false, false
@@ -105,6 +106,6 @@ func (t *translation) place(g *migrate.Group, members []int, at map[string][]int
 		g.Spec.Failback.Policy = config.FailbackAuto
 	}
 	if returns && stays {
-		g.Ask(g.Place, "it returned to a preferred node from some nodes, and not from others. Here it always does; without failback, never")
+		g.Ask(g.Position, "under Pacemaker, the group failed back to a preferred node from some nodes but not from others. In Holdfast it always fails back, or never if you remove the failback setting")
 	}
 }

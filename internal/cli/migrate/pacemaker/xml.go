@@ -11,18 +11,18 @@ import (
 	"holdfast/internal/cli/migrate"
 )
 
-// element is one of XML, with the line that it begins in.
+// element is an XML element and the line on which it starts.
 type element struct {
-	at       migrate.Place
+	at       migrate.Position
 	name     string
 	attrs    map[string]string
 	children []*element
 }
 
-// maxDepth bounds how deep elements may lie within each other; a configuration needs a tenth of it.
+// maxDepth limits the nesting of elements. A real configuration needs a tenth of this.
 const maxDepth = 100
 
-// parseXML returns the outermost element.
+// parseXML returns the root element.
 func parseXML(name, text string) (*element, error) {
 	d := xml.NewDecoder(strings.NewReader(text))
 	d.Strict = true
@@ -39,12 +39,12 @@ func parseXML(name, text string) (*element, error) {
 		switch t := token.(type) {
 		case xml.StartElement:
 			line, _ := d.InputPos()
-			e := &element{at: migrate.Place{File: name, Line: line}, name: t.Name.Local, attrs: map[string]string{}}
+			e := &element{at: migrate.Position{File: name, Line: line}, name: t.Name.Local, attrs: map[string]string{}}
 			for _, a := range t.Attr {
 				e.attrs[a.Name.Local] = a.Value
 			}
 			if len(open) > maxDepth {
-				return nil, errors.New("its elements lie too deep within each other")
+				return nil, errors.New("the XML elements are nested too deeply")
 			}
 			outer := open[len(open)-1]
 			outer.children = append(outer.children, e)
@@ -54,12 +54,12 @@ func parseXML(name, text string) (*element, error) {
 		}
 	}
 	if len(root.children) == 0 {
-		return nil, errors.New("there is nothing in it")
+		return nil, errors.New("the file contains no XML elements")
 	}
 	return root.children[0], nil
 }
 
-// find returns the elements that a path of names leads to.
+// find returns the elements at the given path of names.
 func (e *element) find(path ...string) []*element {
 	found := []*element{e}
 	for _, name := range path {
@@ -76,7 +76,7 @@ func (e *element) find(path ...string) []*element {
 	return found
 }
 
-// values are the pairs of the sets of a kind in e.
+// values returns the name-value pairs in e's attribute sets of the given kind.
 func (e *element) values(kind string) pairs {
 	var all pairs
 	for _, nv := range e.find(kind, "nvpair") {
@@ -85,7 +85,7 @@ func (e *element) values(kind string) pairs {
 	return all
 }
 
-// readXML reads a CIB: what `cibadmin --query` and `pcs cluster cib` print.
+// readXML reads a CIB, as printed by `cibadmin --query` and `pcs cluster cib`.
 func readXML(s *migrate.Setup, name, text string) (*cib, error) {
 	root, err := parseXML(name, text)
 	if err != nil {
@@ -97,7 +97,7 @@ func readXML(s *migrate.Setup, name, text string) (*cib, error) {
 		}
 	}
 	if root.name != "configuration" {
-		return nil, errors.New("this is no configuration of Pacemaker: give it what `cibadmin --query` prints")
+		return nil, errors.New("this is not a Pacemaker configuration; import the output of `cibadmin --query`")
 	}
 	c := &cib{at: root.at}
 	for _, e := range root.find("crm_config") {
@@ -125,14 +125,14 @@ func readXML(s *migrate.Setup, name, text string) (*cib, error) {
 	for _, name := range []string{"fencing-topology", "acls", "tags", "alerts"} {
 		for _, e := range root.find(name) {
 			if len(e.children) > 0 {
-				s.Ask(e.at, "%s: it is not known what would do this here", name)
+				s.Ask(e.at, "%s: no known equivalent in Holdfast", name)
 			}
 		}
 	}
 	return c, nil
 }
 
-// resource reads an element of the resources, and returns its id.
+// resource reads a child of the resources element and returns its ID.
 func (c *cib) resource(s *migrate.Setup, e *element) string {
 	id := e.attrs["id"]
 	meta := e.values("meta_attributes")
@@ -140,7 +140,7 @@ func (c *cib) resource(s *migrate.Setup, e *element) string {
 	case "primitive":
 		p := primitive{at: e.at, id: id, class: e.attrs["class"], provider: e.attrs["provider"], kind: e.attrs["type"], params: e.values("instance_attributes"), meta: meta}
 		if e.attrs["template"] != "" {
-			s.Ask(e.at, "%s is made from the template %s, which is not read: write its agent here", id, e.attrs["template"])
+			s.Ask(e.at, "%s uses the template %s, but templates are not supported; enter its resource agent here", id, e.attrs["template"])
 		}
 		for _, op := range e.find("operations", "op") {
 			o := operation{name: op.attrs["name"]}
@@ -159,7 +159,7 @@ func (c *cib) resource(s *migrate.Setup, e *element) string {
 		}
 		c.sets = append(c.sets, k)
 	default:
-		s.Ask(e.at, "%s %s: it is not known what would do this here", e.name, id)
+		s.Ask(e.at, "%s %s: no known equivalent in Holdfast", e.name, id)
 	}
 	return id
 }
@@ -174,13 +174,13 @@ func (c *cib) constraint(s *migrate.Setup, e *element) {
 		for _, ref := range e.find("resource_set", "resource_ref") {
 			names = append(names, ref.attrs["id"])
 		}
-		c.colocations = append(c.colocations, constraint{at: e.at, id: id, score: score, names: names, odd: len(e.children) > 0})
+		c.colocations = append(c.colocations, constraint{at: e.at, id: id, score: score, names: names, unsupported: len(e.children) > 0})
 	case "rsc_order":
 		if kind := e.attrs["kind"]; kind != "" {
 			score = kind
 		}
-		c.orders = append(c.orders, constraint{at: e.at, id: id, score: score, names: []string{e.attrs["first"], e.attrs["then"]}, odd: len(e.children) > 0})
+		c.orders = append(c.orders, constraint{at: e.at, id: id, score: score, names: []string{e.attrs["first"], e.attrs["then"]}, unsupported: len(e.children) > 0})
 	default:
-		s.Ask(e.at, "%s %s: it is not known what would do this here", e.name, id)
+		s.Ask(e.at, "%s %s: no known equivalent in Holdfast", e.name, id)
 	}
 }

@@ -9,28 +9,28 @@ import (
 	"holdfast/internal/cli/migrate"
 )
 
-// setting is a value with its whole key. An array is one for each of its elements.
+// setting is a value with its full key. An array yields one setting per element.
 type setting struct {
-	at    migrate.Place
+	at    migrate.Position
 	key   []string
 	value string
 }
 
-// document reads TOML by its syntax tree, as only that has lines.
+// document reads TOML through the syntax tree, because only the tree has line numbers.
 type document struct {
 	name     string
 	text     []byte
 	settings []setting
 }
 
-// parse returns the settings of a file in their order, up to its first mistake.
+// parse returns the settings of a file in order, up to the first syntax error.
 func parse(name string, text []byte) ([]setting, error) {
 	d := document{name: name, text: text}
 	var p unstable.Parser
 	var table []string
 	for p.Reset(text); p.NextExpression(); {
 		if e := p.Expression(); e.Kind == unstable.KeyValue {
-			d.add(table, migrate.Place{}, e)
+			d.add(table, migrate.Position{}, e)
 		} else {
 			table, _ = d.key(e)
 		}
@@ -38,18 +38,18 @@ func parse(name string, text []byte) ([]setting, error) {
 	return d.settings, p.Error()
 }
 
-func (d *document) place(n *unstable.Node) migrate.Place {
-	return migrate.Place{File: d.name, Line: 1 + bytes.Count(d.text[:n.Raw.Offset], []byte("\n"))}
+func (d *document) place(n *unstable.Node) migrate.Position {
+	return migrate.Position{File: d.name, Line: 1 + bytes.Count(d.text[:n.Raw.Offset], []byte("\n"))}
 }
 
-func (d *document) key(n *unstable.Node) (key []string, at migrate.Place) {
+func (d *document) key(n *unstable.Node) (key []string, at migrate.Position) {
 	for part := n.Key(); part.Next(); {
 		key, at = append(key, string(part.Node().Data)), d.place(part.Node())
 	}
 	return key, at
 }
 
-func (d *document) add(key []string, at migrate.Place, n *unstable.Node) {
+func (d *document) add(key []string, at migrate.Position, n *unstable.Node) {
 	switch n.Kind {
 	case unstable.KeyValue:
 		inner, at := d.key(n)

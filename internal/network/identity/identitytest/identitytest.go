@@ -1,4 +1,4 @@
-// Package identitytest makes identities for tests.
+// Package identitytest creates identities for tests.
 package identitytest
 
 import (
@@ -15,7 +15,7 @@ type Cluster struct {
 	t  testing.TB
 }
 
-// New returns a cluster with a CA of its own, a year old.
+// New returns a cluster with its own CA, created a year ago.
 func New(t testing.TB) *Cluster {
 	t.Helper()
 	ca, err := identity.NewCA("test", identity.NewClusterID(), time.Now().AddDate(-1, 0, 0))
@@ -25,7 +25,7 @@ func New(t testing.TB) *Cluster {
 	return &Cluster{CA: ca, t: t}
 }
 
-// NodeAt returns the credentials of a node whose certificate was made at a time.
+// NodeAt returns the credentials of a node whose certificate was issued at the given time.
 func (c *Cluster) NodeAt(number uint64, now time.Time) *identity.Credentials {
 	c.t.Helper()
 	return c.credentials(func(request []byte) ([]byte, error) {

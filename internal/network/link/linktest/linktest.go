@@ -1,4 +1,4 @@
-// Package linktest gives tests networks of their own, and has them lose packets.
+// Package linktest gives tests private networks that can drop packets.
 package linktest
 
 import (
@@ -10,14 +10,14 @@ import (
 	"testing"
 )
 
-// Loopback returns a random loopback address with port 0, to listen at. Tests that run at the same
-// time use other addresses, so a port there stays free after its listener is closed.
+// Loopback returns a random loopback address with port 0, to listen on. Concurrent tests use other
+// addresses, so a port on this address stays free after its listener is closed.
 func Loopback() string {
 	return fmt.Sprintf("127.%d.%d.%d:0", 1+rand.IntN(254), rand.IntN(256), 1+rand.IntN(254))
 }
 
-// InNetwork runs the test again in a network namespace of its own, whose loopback device has the
-// MTU of Ethernet, and reports whether this is that run.
+// InNetwork runs the test again in its own network namespace, whose loopback device has the
+// Ethernet MTU, and reports whether the caller is in that second run.
 func InNetwork(t *testing.T) bool {
 	t.Helper()
 	const inside = "HOLDFAST_TEST_NETWORK"
@@ -49,8 +49,8 @@ func InNetwork(t *testing.T) bool {
 	return false
 }
 
-// Lose loses the packets that match one of some expressions, in the words of nft, and no others
-// from then on.
+// Lose drops the packets that match any of the given nft expressions, replacing the rules of
+// earlier calls.
 func Lose(t *testing.T, matches ...string) {
 	t.Helper()
 	command := "flush chain inet lab in"

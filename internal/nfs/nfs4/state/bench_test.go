@@ -11,8 +11,8 @@ func benchWorld(b *testing.B) (*Tables, ClientID, SessionID) {
 	return w.Tables, id, s
 }
 
-// What every mutating request pays: a duplicate check and the record of a reply the size of a
-// WRITE's or an OPEN's.
+// BenchmarkMutating measures the cost of every mutating request: a duplicate check, and recording a
+// reply the size of a WRITE's or an OPEN's.
 func BenchmarkMutating(b *testing.B) {
 	for _, size := range []int{160, 400} {
 		b.Run(fmt.Sprint(size), func(b *testing.B) {
@@ -56,7 +56,7 @@ func BenchmarkCheckIO(b *testing.B) {
 
 func BenchmarkAdmit(b *testing.B) {
 	ts, _, s := benchWorld(b)
-	f := NewFront[int](FrontConfig{}, 0, 0)
+	f := NewSessionTracker[int](TrackerConfig{}, 0, 0)
 	seq := uint32(0)
 	b.ReportAllocs()
 	for b.Loop() {
@@ -112,7 +112,7 @@ func TestNoAllocations(t *testing.T) {
 	kv := &discard{}
 	reply := make([]byte, 200)
 	seq := uint32(0)
-	f := NewFront[int](FrontConfig{}, 0, 0)
+	f := NewSessionTracker[int](TrackerConfig{}, 0, 0)
 	for name, fn := range map[string]func(){
 		"BeginMutating and Record": func() {
 			seq++

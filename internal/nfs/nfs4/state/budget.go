@@ -2,37 +2,37 @@ package state
 
 import "net/netip"
 
-// What clients make the tables hold is memory on every replica, so it is counted in bytes: all of
-// it together, and what the clients of one address have, who may take a quarter. The sizes are
-// estimates from above of what a record takes in memory, the same everywhere.
+// Client state takes memory on every replica, so it is accounted in bytes, both in total and per
+// address. The clients of one address may use a quarter of the budget. The sizes below are upper
+// estimates of each record's memory use, and are the same on all replicas.
 const (
-	clientBytes    = 1536 // and its owner's name
+	clientBytes    = 1536 // plus the owner's name
 	sessionBytes   = 1024
-	slotBytes      = 64 // and its recorded reply
+	slotBytes      = 64 // plus the recorded reply
 	openBytes      = 512
 	lockStateBytes = 384
 	lockOwnerBytes = 256
 	rangeBytes     = 256
 
-	// smallReplyBytes is up to which size replies are always recorded, so that nobody's large
-	// replies keep another client's request from being recognised when it is sent again.
+	// smallReplyBytes is the size up to which replies are always recorded, so that one client's
+	// large replies cannot prevent the detection of another client's retries.
 	smallReplyBytes = 512
-	// hostShare is by what the budget is divided to give the share of one address.
+	// hostShare is the divisor of the budget that gives one address's share.
 	hostShare = 4
 )
 
-// DefaultBudget is how many bytes clients can make the tables hold unless SetBudget says otherwise.
+// DefaultBudget is the memory budget for client state, in bytes, until SetBudget changes it.
 const DefaultBudget = 512 << 20
 
-// host is what the clients of one address hold together.
+// host is the combined usage of the clients at one address.
 type host struct {
 	addr    string
 	clients int
 	bytes   int
-	waits   int // by NFSv3
+	waits   int // NFSv3 lock waits
 }
 
-// Limit is one that a client met.
+// Limit names a limit that a client has hit.
 type Limit string
 
 // The values of Limit.
@@ -42,28 +42,28 @@ const (
 	LimitOpens    Limit = "opens"
 	LimitLocks    Limit = "locks"
 	LimitWaits    Limit = "waits for locks"
-	// LimitBytes is the budget, LimitHostBytes one address's share of it.
+	// LimitBytes is the budget, and LimitHostBytes is one address's share of it.
 	LimitBytes     Limit = "client-state"
 	LimitHostBytes Limit = "client-state of one address"
 )
 
-// SetBudget sets how many bytes clients can make the tables hold.
+// SetBudget sets the memory budget for client state, in bytes.
 func (t *Tables) SetBudget(kv KV, bytes uint64) {
 	t.budget = int(bytes)
 	t.putBudget(kv)
 }
 
-// Budget returns how many bytes clients can make the tables hold, and how many they do.
+// Budget returns the memory budget for client state and the amount in use, in bytes.
 func (t *Tables) Budget() (limit, used uint64) { return uint64(t.budget), uint64(t.bytes) }
 
-// TakeLimit returns the limit because of which the last request was refused, and forgets it.
+// TakeLimit returns and clears the limit that caused the last request to be refused.
 func (t *Tables) TakeLimit() Limit {
-	l := t.met
-	t.met = ""
+	l := t.limitHit
+	t.limitHit = ""
 	return l
 }
 
-// hostOf returns the entry of the address that a client's calls come from.
+// hostOf returns the entry for a client's address.
 func (t *Tables) hostOf(addr string) *host {
 	if ap, err := netip.ParseAddrPort(addr); err == nil {
 		addr = ap.Addr().String()
@@ -76,23 +76,23 @@ func (t *Tables) hostOf(addr string) *host {
 	return h
 }
 
-// charge counts bytes that a client holds from now on, or no longer if n is negative.
+// charge adds n bytes to a client's usage. n may be negative.
 func (t *Tables) charge(c *client, n int) {
 	t.bytes += n
 	c.bytes += n
 	c.host.bytes += n
 }
 
-// settle gives a client the host that its address is, with all that it holds.
-func (t *Tables) settle(c *client) {
-	t.unsettle(c)
+// attachHost moves a client and its usage to the host for its address.
+func (t *Tables) attachHost(c *client) {
+	t.detachHost(c)
 	c.host = t.hostOf(c.addr)
 	c.host.clients++
 	c.host.bytes += c.bytes
 }
 
-// unsettle takes a client from its host.
-func (t *Tables) unsettle(c *client) {
+// detachHost removes a client from its host.
+func (t *Tables) detachHost(c *client) {
 	h := c.host
 	if h == nil {
 		return
@@ -105,19 +105,19 @@ func (t *Tables) unsettle(c *client) {
 	}
 }
 
-// room reports whether the clients of an address may hold so many bytes more.
-func (t *Tables) room(h *host, n int) bool {
+// hasSpace reports whether the clients of an address may use n more bytes.
+func (t *Tables) hasSpace(h *host, n int) bool {
 	switch {
 	case t.bytes+n > t.budget:
-		return t.refuse(LimitBytes)
+		return t.recordLimit(LimitBytes)
 	case h.bytes+n > t.budget/hostShare:
-		return t.refuse(LimitHostBytes)
+		return t.recordLimit(LimitHostBytes)
 	}
 	return true
 }
 
-// refuse notes which limit a request met. It returns false, for conditions.
-func (t *Tables) refuse(l Limit) bool {
-	t.met = l
+// recordLimit records which limit a request hit. It always returns false, for use in conditions.
+func (t *Tables) recordLimit(l Limit) bool {
+	t.limitHit = l
 	return false
 }

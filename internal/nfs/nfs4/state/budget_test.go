@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-// TestBudget has one address take all that it can, and another client work meanwhile.
+// TestBudget has one address use up its share while another client keeps working.
 func TestBudget(t *testing.T) {
 	w := newWorld(t)
 	w.SetBudget(w.kv, 1<<20)
@@ -24,7 +24,7 @@ func TestBudget(t *testing.T) {
 	if l := w.TakeLimit(); l != LimitHostBytes || w.TakeLimit() != "" {
 		t.Errorf("met %q", l)
 	}
-	// Another client of the same address has no more, by another name or from another port.
+	// Another client at the same address gets no more, even with another name or port.
 	if _, st := w.ExchangeID(w.kv, &ExchangeArgs{Owner: []byte("greedy too"), Principal: root, Addr: "192.0.2.1:999"}); st != ErrDelay {
 		t.Errorf("another client of that address: status %d", st)
 	}
@@ -33,14 +33,14 @@ func TestBudget(t *testing.T) {
 			t.Fatalf("open %d of another address: status %d", i, st)
 		}
 	}
-	w.check() // which loads the state, too
+	w.check() // also reloads the state
 	w.ExpireClient(w.kv, greedy)
 	if st := open(w.clientAt("after", "192.0.2.1:1"), 0); st != OK {
 		t.Errorf("after the greedy client is gone: status %d", st)
 	}
 }
 
-// TestSmallReplies has large replies take all the room that there is for them.
+// TestSmallReplies fills the space for recorded replies with large replies.
 func TestSmallReplies(t *testing.T) {
 	w := newWorld(t)
 	w.limits.ReplyBytes = 4096
@@ -53,7 +53,7 @@ func TestSmallReplies(t *testing.T) {
 	}
 }
 
-// clientAt makes a client whose calls come from an address.
+// clientAt creates a client with the given address.
 func (w *world) clientAt(owner, addr string) ClientID {
 	w.t.Helper()
 	r, st := w.ExchangeID(w.kv, &ExchangeArgs{Owner: []byte(owner), Verifier: [8]byte{1}, Principal: root, Addr: addr})

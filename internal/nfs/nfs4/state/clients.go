@@ -6,14 +6,14 @@ import (
 	"strings"
 )
 
-// Display strings are cut at these lengths.
+// Display strings are truncated to these lengths.
 const (
 	maxAddrBytes = 64
 	maxImplBytes = 128
 )
 
-// ExchangeID creates, finds or updates a client record: the cases of RFC 8881 section 18.35.4,
-// whose numbers the comments give.
+// ExchangeID creates, finds or updates a client record. The numbers in the comments refer to the
+// cases of RFC 8881 section 18.35.4.
 func (t *Tables) ExchangeID(kv KV, a *ExchangeArgs) (ExchangeResult, Status) {
 	if len(a.Owner) == 0 || len(a.Owner) > t.limits.OwnerBytes {
 		return ExchangeResult{}, ErrInval
@@ -30,7 +30,7 @@ func (t *Tables) ExchangeID(kv KV, a *ExchangeArgs) (ExchangeResult, Status) {
 			if conf.busy() && conf.lapsed == 0 {
 				return ExchangeResult{}, ErrClientInUse // 3. collision
 			}
-			dropped = t.drop(kv, conf) // 3. collision with a client that holds nothing, or is silent: as 1
+			dropped = t.drop(kv, conf) // 3. collision with a stateless or courtesy client: treated as case 1
 		case conf.verifier == a.Verifier:
 			return conf.exchanged(), OK // 2. not an update: a retry, or trunking
 		}
@@ -39,7 +39,7 @@ func (t *Tables) ExchangeID(kv KV, a *ExchangeArgs) (ExchangeResult, Status) {
 	if recs.unconfirmed != nil {
 		t.drop(kv, recs.unconfirmed) // 4. replacement of an unconfirmed record
 	}
-	if st := t.makeRoomForClient(kv, a); st != OK {
+	if st := t.evictForNewClient(kv, a); st != OK {
 		return ExchangeResult{Dropped: dropped}, st
 	}
 	res := t.newClient(kv, a).exchanged() // 1. new owner
@@ -59,7 +59,7 @@ func (t *Tables) updateClient(kv KV, conf *client, a *ExchangeArgs) (ExchangeRes
 		return ExchangeResult{}, ErrPerm // 9
 	}
 	conf.describe(a) // 6
-	t.settle(conf)
+	t.attachHost(conf)
 	t.putClient(kv, conf)
 	return conf.exchanged(), OK
 }
@@ -79,9 +79,10 @@ func (c *client) busy() bool {
 	return len(c.sessions) > 0 || len(c.opens) > 0 || c.delegated() > 0
 }
 
-// Rival returns the client that ends if a machine takes its owner's name (case 5 of RFC 8881
-// section 18.35.4), unless there is none, it holds nothing, or it is that machine.
-func (t *Tables) Rival(owner string, verifier [8]byte) (id ClientID, m Machine, ok bool) {
+// ConflictingClient returns the client that would be replaced if a machine claimed its owner (case
+// 5 of RFC 8881 section 18.35.4). ok is false if there is no such client, or if it holds no state,
+// is a courtesy client or is the same machine.
+func (t *Tables) ConflictingClient(owner string, verifier [8]byte) (id ClientID, m Machine, ok bool) {
 	c := t.owners[owner].confirmed
 	if c == nil || !c.busy() || c.lapsed != 0 || c.verifier == verifier {
 		return 0, Machine{}, false
@@ -89,7 +90,7 @@ func (t *Tables) Rival(owner string, verifier [8]byte) (id ClientID, m Machine, 
 	return c.id, Machine{c.verifier, c.addr}, true
 }
 
-// Unconfirmed returns whose record a client is that has made no session yet.
+// Unconfirmed returns the owner and machine of a client that has not created a session yet.
 func (t *Tables) Unconfirmed(id ClientID) (owner string, m Machine, ok bool) {
 	c := t.clients[id]
 	if c == nil || c.confirmed {
@@ -98,10 +99,10 @@ func (t *Tables) Unconfirmed(id ClientID) (owner string, m Machine, ok bool) {
 	return c.owner, Machine{c.verifier, c.addr}, true
 }
 
-// makeRoomForClient keeps the number of records within the limit at the cost of an unconfirmed one:
-// it takes nothing but an EXCHANGE_ID to get such a record, and
-// its client can get another. An address that has its share of them makes room among its own.
-func (t *Tables) makeRoomForClient(kv KV, a *ExchangeArgs) Status {
+// evictForNewClient keeps the number of records within the limit at the cost of an unconfirmed one:
+// it takes nothing but an EXCHANGE_ID to get such a record, and its client can get another. An
+// address that has its share of them makes room among its own.
+func (t *Tables) evictForNewClient(kv KV, a *ExchangeArgs) Status {
 	h := t.hostOf(a.Addr)
 	defer func() {
 		if h.clients == 0 {
@@ -109,7 +110,7 @@ func (t *Tables) makeRoomForClient(kv KV, a *ExchangeArgs) Status {
 		}
 	}()
 	own := h.clients >= t.limits.Clients/hostShare
-	if !own && len(t.clients) < t.limits.Clients && t.room(h, clientBytes+len(a.Owner)) {
+	if !own && len(t.clients) < t.limits.Clients && t.hasSpace(h, clientBytes+len(a.Owner)) {
 		return OK
 	}
 	var oldest *client
@@ -119,8 +120,8 @@ func (t *Tables) makeRoomForClient(kv KV, a *ExchangeArgs) Status {
 		}
 	}
 	if oldest == nil {
-		if t.met == "" {
-			t.refuse(LimitClients)
+		if t.limitHit == "" {
+			t.recordLimit(LimitClients)
 		}
 		return ErrDelay
 	}
@@ -140,11 +141,11 @@ func (t *Tables) newClient(kv KV, a *ExchangeArgs) *client {
 	return c
 }
 
-// addClient enters a client into the indexes.
+// addClient adds a client to the indexes.
 func (t *Tables) addClient(c *client) {
 	c.opens = make(map[openKey]*open)
 	c.lockOwners = make(map[string]*lockOwner)
-	t.settle(c)
+	t.attachHost(c)
 	t.charge(c, clientBytes+len(c.owner))
 	t.clients[c.id] = c
 	recs := t.owners[c.owner]
@@ -156,17 +157,18 @@ func (t *Tables) addClient(c *client) {
 	t.owners[c.owner] = recs
 }
 
-// confirm makes an unconfirmed record the owner's confirmed one. The caller has dropped the former.
+// confirm makes an unconfirmed record the owner's confirmed record. The caller has already dropped
+// the previous one.
 func (t *Tables) confirm(kv KV, c *client) {
 	c.confirmed = true
 	t.owners[c.owner] = records{confirmed: c}
 	t.putClient(kv, c)
 }
 
-// drop removes a client record with all that hangs on it.
+// drop removes a client record and all its state.
 func (t *Tables) drop(kv KV, c *client) Dropped {
-	if c.lapsed != 0 && c.excludes() {
-		t.noteRevoked(c, 0, RevokedAll)
+	if c.lapsed != 0 && c.mayHoldLocks() {
+		t.recordRevocation(c, 0, RevokedAll)
 	}
 	for _, s := range slices.Clone(c.sessions) {
 		t.dropSession(kv, s)
@@ -206,15 +208,15 @@ func (t *Tables) drop(kv KV, c *client) Dropped {
 		t.owners[c.owner] = recs
 	}
 	t.charge(c, -clientBytes-len(c.owner))
-	t.unsettle(c)
+	t.detachHost(c)
 	delete(t.clients, c.id)
 	delete(t.courtesy, c.id)
 	kv.Del(t.clientKey(c.id))
 	return d
 }
 
-// DestroyClientID is RFC 8881 section 18.50: NFS4ERR_CLIENTID_BUSY while the client has sessions,
-// opens or locks.
+// DestroyClientID implements RFC 8881 section 18.50. It returns NFS4ERR_CLIENTID_BUSY while the
+// client has sessions, opens or locks.
 func (t *Tables) DestroyClientID(kv KV, id ClientID) Status {
 	c := t.clients[id]
 	if c == nil {
@@ -227,7 +229,7 @@ func (t *Tables) DestroyClientID(kv KV, id ClientID) Status {
 	return OK
 }
 
-// ReclaimComplete is RFC 8881 section 18.51 with rca_one_fs false.
+// ReclaimComplete implements RFC 8881 section 18.51 with rca_one_fs false.
 func (t *Tables) ReclaimComplete(kv KV, id ClientID) Status {
 	c := t.clients[id]
 	if c == nil {
@@ -241,21 +243,21 @@ func (t *Tables) ReclaimComplete(kv KV, id ClientID) Status {
 	return OK
 }
 
-// ExpireClient drops a client, confirmed or not, or one of NFSv3, with everything it holds. It
-// reports false if there is no such client.
+// ExpireClient drops a confirmed, unconfirmed or NFSv3 client with all its state. It reports false
+// if there is no such client.
 func (t *Tables) ExpireClient(kv KV, id ClientID) (Dropped, bool) {
 	if c := t.clients[id]; c != nil {
 		return t.drop(kv, c), true
 	}
 	for _, c := range t.v3 {
 		if c.id == id {
-			return t.dropV3(kv, c, everybody), true
+			return t.dropV3(kv, c, allOwners), true
 		}
 	}
 	return Dropped{}, false
 }
 
-func everybody(*lockOwner) bool { return true }
+func allOwners(*lockOwner) bool { return true }
 
 func (t *Tables) sortedClients() []*client {
 	out := make([]*client, 0, len(t.clients))
@@ -266,7 +268,7 @@ func (t *Tables) sortedClients() []*client {
 	return out
 }
 
-// IsLinux reports whether a client names itself as that of the Linux kernel does.
+// IsLinux reports whether a client identifies itself as the Linux kernel client.
 func (t *Tables) IsLinux(id ClientID) bool {
 	c := t.clients[id]
 	return c != nil && strings.HasPrefix(c.owner, "Linux NFSv4.")

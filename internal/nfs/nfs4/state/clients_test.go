@@ -32,7 +32,7 @@ func TestExchangeID(t *testing.T) {
 		before func(w *world) ClientID
 		args   *ExchangeArgs
 		st     Status
-		same   bool // the client id of before comes back
+		same   bool // the previous client ID is returned
 		conf   bool // CONFIRMED_R
 		left   int  // records afterwards
 	}{
@@ -91,8 +91,8 @@ func TestUpdateDescribes(t *testing.T) {
 	w.check()
 }
 
-// A restarted client's old state goes when, and only when, the new record is confirmed: RFC 8881
-// sections 18.35.4 item 5 and 18.36.4.
+// A restarted client's old state is dropped when, and only when, the new record is confirmed (RFC
+// 8881 sections 18.35.4 item 5 and 18.36.4).
 func TestClientRestart(t *testing.T) {
 	w := newWorld(t)
 	old, oldSession := w.client("owner")

@@ -9,17 +9,16 @@ import (
 	"holdfast/internal/volume"
 )
 
-// A client whose lease has run out is kept as a courtesy client, so that a switch that reboots or a
-// laptop that sleeps costs no locks. A conflicting request revokes only the stateids that are in
-// its way (RFC 8881 section 8.4.3). The whole client goes when the tables are full, or after a day
-// (Front).
+// A client whose lease has expired is kept as a courtesy client, so that a rebooting switch or a
+// sleeping laptop does not lose locks. A conflicting request revokes only the stateids that it
+// conflicts with (RFC 8881 section 8.4.3). The whole client is dropped when the tables are full, or
+// after a day (see SessionTracker).
 //
-// That a client is one is part of the replicated state, so that all replicas give way alike. Lapse
-// makes it one; the next of its requests that goes through the log makes it an ordinary client
-// again.
+// Courtesy status is part of the replicated state, so that all replicas revoke the same state.
+// Lapse sets it, and the client's next request that goes through the log clears it.
 
-// Lapse makes a client whose lease has run out a courtesy client; now is the time of the entry, in
-// nanoseconds since the epoch. A record that was never confirmed has nothing to keep and goes.
+// Lapse makes a client whose lease has expired a courtesy client. now is the entry's Unix time in
+// nanoseconds. An unconfirmed record has no state to keep and is dropped.
 func (t *Tables) Lapse(kv KV, id ClientID, now int64) {
 	switch c := t.clients[id]; {
 	case c == nil || c.lapsed != 0:
@@ -31,8 +30,9 @@ func (t *Tables) Lapse(kv KV, id ClientID, now int64) {
 	}
 }
 
-// Return ends a client's being a courtesy client, and reports whether it was one: it is back.
-func (t *Tables) Return(kv KV, id ClientID) bool {
+// Reinstate makes a courtesy client an ordinary client again, and reports whether it was a courtesy
+// client.
+func (t *Tables) Reinstate(kv KV, id ClientID) bool {
 	c := t.courtesy[id]
 	if c == nil {
 		return false
@@ -55,7 +55,7 @@ func (t *Tables) setLapsed(c *client, since int64) {
 // AnyCourtesy reports whether there are courtesy clients.
 func (t *Tables) AnyCourtesy() bool { return len(t.courtesy) > 0 }
 
-// Courtesy returns the courtesy clients, the longest silent first.
+// Courtesy returns the IDs of the courtesy clients, longest expired first.
 func (t *Tables) Courtesy() []ClientID {
 	var out []ClientID
 	for _, c := range t.courtesyClients() {
@@ -64,7 +64,7 @@ func (t *Tables) Courtesy() []ClientID {
 	return out
 }
 
-// courtesyClients returns the courtesy clients, the longest silent first.
+// courtesyClients returns the courtesy clients, longest expired first.
 func (t *Tables) courtesyClients() []*client {
 	out := make([]*client, 0, len(t.courtesy))
 	for _, c := range t.courtesy {
@@ -74,7 +74,7 @@ func (t *Tables) courtesyClients() []*client {
 	return out
 }
 
-// opensOf returns a client's opens of a file, by id.
+// opensOf returns a client's opens of a file, sorted by ID.
 func (c *client) opensOf(f *file) (all []*open) {
 	for _, o := range c.opens {
 		if o.file == f {
@@ -85,8 +85,8 @@ func (c *client) opensOf(f *file) (all []*open) {
 	return all
 }
 
-// courtesyOpens returns the opens of courtesy clients that refuse an OPEN or, with Deny 0, an
-// access to the file.
+// courtesyOpens returns the opens of courtesy clients that conflict with an OPEN or, if Deny is 0,
+// with an access to the file.
 func (t *Tables) courtesyOpens(a *OpenArgs) (all []*open) {
 	f := t.files[a.Ino]
 	if f == nil {
@@ -105,9 +105,9 @@ func (t *Tables) courtesyOpens(a *OpenArgs) (all []*open) {
 	return all
 }
 
-// OnlyCourtesyRefuses reports whether courtesy clients are all that stands against a request that
-// was refused because of share reservations.
-func (t *Tables) OnlyCourtesyRefuses(a *OpenArgs) bool {
+// OnlyCourtesyConflicts reports whether all share reservations that denied a request belong to
+// courtesy clients.
+func (t *Tables) OnlyCourtesyConflicts(a *OpenArgs) bool {
 	opens := t.courtesyOpens(a)
 	if len(opens) == 0 {
 		return false
@@ -120,16 +120,16 @@ func (t *Tables) OnlyCourtesyRefuses(a *OpenArgs) bool {
 	return !rest.denies(a.Access) && !rest.accessed(a.Deny)
 }
 
-// RevokeOpens revokes the opens of courtesy clients that refuse a request, with the locks under
-// them, unless the request would still be refused. It reports whether the request is worth another
-// try.
+// RevokeOpens revokes the opens of courtesy clients that conflict with a request, along with their
+// locks, unless the request would still be denied. It reports whether the request should be
+// retried.
 func (t *Tables) RevokeOpens(kv KV, a *OpenArgs) (d Dropped, revoked bool) {
-	if !t.OnlyCourtesyRefuses(a) {
+	if !t.OnlyCourtesyConflicts(a) {
 		return d, false
 	}
 	f := t.files[a.Ino]
 	for _, o := range t.courtesyOpens(a) {
-		t.noteRevoked(o.client, f.ino, RevokedOpen)
+		t.recordRevocation(o.client, f.ino, RevokedOpen)
 		for _, l := range slices.SortedFunc(slices.Values(o.locks), func(a, b *lockState) int { return cmp.Compare(a.id, b.id) }) {
 			t.expire(kv, o.client, l.id)
 		}
@@ -143,12 +143,12 @@ func (t *Tables) RevokeOpens(kv KV, a *OpenArgs) (d Dropped, revoked bool) {
 	return d, true
 }
 
-// conflict returns a lock that stands against another, one of a client with a lease if there is
-// one: a courtesy client keeps its lock while the request would be denied anyway.
+// conflict returns a conflicting lock. It prefers the lock of a client with a valid lease, so that
+// a courtesy client keeps its lock while the request would be denied anyway.
 func (f *file) conflict(owner *lockOwner, r rangelock.Range, write bool) (rangelock.Lock[*lockOwner], bool) {
-	first, ok := f.locks.Conflict(orNobody(owner), r, write)
+	first, ok := f.locks.Conflict(orNoOwner(owner), r, write)
 	if ok && first.Owner.client.lapsed != 0 {
-		for l := range f.locks.Conflicts(orNobody(owner), r, write) {
+		for l := range f.locks.Conflicts(orNoOwner(owner), r, write) {
 			if l.Owner.client.lapsed == 0 {
 				return l, true
 			}
@@ -157,11 +157,11 @@ func (f *file) conflict(owner *lockOwner, r rangelock.Range, write bool) (rangel
 	return first, ok
 }
 
-// RevokeLock revokes the lock stateid behind a denial if it belongs to a courtesy client. It
-// reports whether the request is worth another try.
+// RevokeLock revokes the lock stateid that caused a denial if it belongs to a courtesy client. It
+// reports whether the request should be retried.
 func (t *Tables) RevokeLock(kv KV, ino volume.Ino, by *Denied) (d Dropped, revoked bool) {
 	c, f := t.courtesy[by.Client], t.files[ino]
-	if c == nil || f == nil || by.turn {
+	if c == nil || f == nil || by.offered {
 		return d, false
 	}
 	owner := c.lockOwners[by.Owner]
@@ -173,31 +173,31 @@ func (t *Tables) RevokeLock(kv KV, ino volume.Ino, by *Denied) (d Dropped, revok
 		}
 	}
 	if revoked {
-		t.noteRevoked(c, ino, RevokedLock)
+		t.recordRevocation(c, ino, RevokedLock)
 		d.Notify = t.wake(kv, f)
 	}
 	return d, revoked
 }
 
 // expire keeps the stateid of a revoked open or lock until the client has learned of the loss (RFC
-// 8881 section 8.5). That works as for a revoked delegation, so it is the same kind of record.
+// 8881 section 8.5). Revoked delegations work the same way, so the same record type is used.
 func (t *Tables) expire(kv KV, c *client, id uint64) {
 	d := &delegation{id: id, client: c, phase: expired}
 	t.addDelegation(d)
 	t.putDelegation(kv, d)
 }
 
-// excludes reports whether a client holds locks, or delegations that may hide locks.
-func (c *client) excludes() bool { return c.ranges > 0 || c.delegated() > 0 }
+// mayHoldLocks reports whether a client holds locks, or delegations that may hide locks.
+func (c *client) mayHoldLocks() bool { return c.ranges > 0 || c.delegated() > 0 }
 
-// MakeRoom drops a courtesy client for a request from addr that has just met a limit, if that can
-// help: a client that has reached its own limit gains nothing from the loss of another. Clients
-// without locks go first, then those silent for longest. It reports whether the request is worth
-// another try.
-func (t *Tables) MakeRoom(kv KV, addr netip.Addr) (d Dropped, dropped bool) {
+// EvictCourtesyClient drops a courtesy client after a request from addr has hit a limit, if that
+// can help. It cannot help a client that has reached its own per-client limit. Clients without
+// locks are dropped first, then the longest expired. It reports whether the request should be
+// retried.
+func (t *Tables) EvictCourtesyClient(kv KV, addr netip.Addr) (d Dropped, dropped bool) {
 	var victim *client
 	for _, c := range t.courtesyClients() {
-		if t.crowds(c, addr.String()) && (victim == nil || victim.excludes() && !c.excludes()) {
+		if t.countsTowardLimit(c, addr.String()) && (victim == nil || victim.mayHoldLocks() && !c.mayHoldLocks()) {
 			victim = c
 		}
 	}
@@ -207,9 +207,10 @@ func (t *Tables) MakeRoom(kv KV, addr netip.Addr) (d Dropped, dropped bool) {
 	return t.drop(kv, victim), true
 }
 
-// crowds reports whether a client counts towards the limit that a request from addr has just met.
-func (t *Tables) crowds(c *client, addr string) bool {
-	switch t.met {
+// countsTowardLimit reports whether a client counts toward the limit that a request from addr has
+// just hit.
+func (t *Tables) countsTowardLimit(c *client, addr string) bool {
+	switch t.limitHit {
 	case LimitBytes:
 		return true
 	case LimitHostBytes:
@@ -251,7 +252,7 @@ type Revocation struct {
 	Ino volume.Ino
 }
 
-func (t *Tables) noteRevoked(c *client, ino volume.Ino, what Revoked) {
+func (t *Tables) recordRevocation(c *client, ino volume.Ino, what Revoked) {
 	t.revocations = append(t.revocations, Revocation{Owner: c.owner, Addr: c.addr, What: what, Ino: ino})
 }
 

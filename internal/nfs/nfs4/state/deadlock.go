@@ -2,34 +2,37 @@ package state
 
 import "holdfast/internal/nfs/rangelock"
 
-// A deadlock is found by whose wait would close the circle: each holds what the one before him
-// waits for. He is told, and the others get their locks when he lets go of his.
+// A deadlock is detected by the request that would close a cycle of owners, each waiting for a lock
+// that the next one holds. That request fails, and the other owners get their locks when its owner
+// releases its own.
 //
-// That is only done where it is certain. A client of NFSv3 says when it waits no longer. One of
-// NFSv4 does not; but who is told that the lock may be free asks again at once if he still waits.
-// So those in the circle who have not asked since are told, and the first of them who asks, when
-// all others have asked since he did before, knows that it is one.
+// A deadlock is reported only when it is certain. An NFSv3 client tells the server when it stops
+// waiting. An NFSv4 client does not, but if it is still waiting it retries immediately when
+// notified that the lock may be free. The server therefore notifies the waiters in the cycle that
+// have not retried recently. A retry confirms the deadlock if all other waiters in the cycle have
+// retried since the same owner's previous request.
 
-// maxSearch bounds the locks that are looked at to find a deadlock: the volume waits meanwhile.
+// maxSearch limits the number of locks examined in a deadlock search, because the search blocks the
+// volume.
 const maxSearch = 200
 
-// search is the search for a deadlock that somebody is in who wants a lock.
+// search is the state of a deadlock search for an owner that requests a lock.
 type search struct {
 	t    *Tables
 	from *lockOwner
-	// since is from when on waiters of NFSv4 must have asked to count.
+	// since is the counter value after which an NFSv4 waiter must have retried in order to count.
 	since uint64
 	left  int
 	seen  map[*lockOwner]bool
-	// path are the waiters of NFSv4 in the circle, once it is found.
+	// path holds the NFSv4 waiters in the cycle, once it is found.
 	path []*Waiter
 }
 
-// deadlock reports whether an owner who would wait for a lock does so for ever. asked is when he
-// asked for it before, 0 if he did not. If it is not certain, those who have to ask again for that
-// are returned.
+// deadlock reports whether waiting for a lock would deadlock an owner. asked is the counter value
+// at the owner's previous request for the lock, or 0 if there was none. If a deadlock is possible
+// but not certain, deadlock returns the waiters that must retry to confirm it.
 func (t *Tables) deadlock(f *file, o *lockOwner, r rangelock.Range, write bool, asked uint64) (certain bool, ask []Waiter) {
-	if o == nil { // it holds nothing that another could wait for
+	if o == nil { // the owner holds nothing that another could wait for
 		return false, nil
 	}
 	for _, since := range []uint64{asked, 0} {
@@ -48,7 +51,8 @@ func (t *Tables) deadlock(f *file, o *lockOwner, r rangelock.Range, write bool, 
 	return false, nil
 }
 
-// blocked reports whether one of those who have what an owner wants waits for the first.
+// blocked reports whether the holder of any lock that conflicts with o's request is waiting for
+// s.from.
 func (s *search) blocked(f *file, o *lockOwner, r rangelock.Range, write bool) bool {
 	for held := range f.locks.Conflicts(o, r, write) {
 		if s.left == 0 {
@@ -62,16 +66,16 @@ func (s *search) blocked(f *file, o *lockOwner, r rangelock.Range, write bool) b
 	return false
 }
 
-// waits reports whether an owner waits, over however many others, for the first.
+// waits reports whether an owner is waiting for s.from, directly or indirectly.
 func (s *search) waits(o *lockOwner) bool {
 	if o == s.from {
 		return true
 	}
-	if s.seen[o] || o.client.lapsed != 0 { // a courtesy client gives way
+	if s.seen[o] || o.client.lapsed != 0 { // a courtesy client's locks can be revoked
 		return false
 	}
 	s.seen[o] = true
-	for _, w := range o.waits { // of NFSv3
+	for _, w := range o.waits { // NFSv3 waits
 		if !w.granted && s.blocked(w.file, o, span(w.offset, w.length), w.write) {
 			return true
 		}

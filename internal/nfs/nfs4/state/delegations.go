@@ -11,30 +11,30 @@ import (
 	"holdfast/internal/wire/xdr"
 )
 
-// A client with a read delegation of a file (RFC 8881 section 10.4) knows that nobody changes it,
-// or opens it for writing, before the delegation is back: so it opens, reads and closes the file
-// without asking. Whoever wants to change the file is told to ask again, by any protocol, and the
-// delegation is recalled. Who holds what, and what is recalled, is replicated, so that a new leader
-// keeps what its predecessor promised, and recalls again what is still out.
+// A read delegation (RFC 8881 section 10.4) guarantees that no other client changes the file or
+// opens it for writing until the delegation is returned. The holder can therefore open, read and
+// close the file locally. A request to change the file, in any protocol, is told to retry while the
+// delegation is recalled. Delegations and recalls are replicated, so that a new leader honors its
+// predecessor's guarantees and repeats outstanding recalls.
 //
-// One who has a write delegation may even change the file without telling: see written.go.
+// The holder of a write delegation may also change the file locally; see write_delegation.go.
 //
 // The holder may have locked the file locally, so only a conflicting request revokes a delegation,
-// and only when it would also take an ordinary lock: the holder is a courtesy client, or it has
-// left a recall unanswered for as long as a lease lasts. The leader decides both by its clock
-// (package nfs4) and records them with commands.
+// and only when it could also revoke an ordinary lock: the holder is a courtesy client, or has left
+// a recall unanswered for a full lease. The leader determines both conditions by its clock (package
+// nfs4) and records them with commands.
 
 const (
-	delegationBytes = 640 // and its file handle
-	// delegationShare is by what the budget is divided to give what may be taken when a delegation
-	// is given: they save work, while opens and locks are needed.
+	delegationBytes = 640 // plus the file handle
+	// delegationShare is the divisor of the budget that gives the usage above which no delegations
+	// are granted. Delegations are only an optimization, whereas opens and locks are essential.
 	delegationShare = 2
-	// maxDisturbed bounds the files that are known to have been recalled lately.
-	maxDisturbed = 1024
-	// overdueTime is for how long an address gets no delegations after one was not returned in
-	// time, and maxOverdue bounds the addresses.
-	overdueTime = int64(time.Hour)
-	maxOverdue  = 1024
+	// maxRecentRecalls limits the number of files tracked as recently recalled.
+	maxRecentRecalls = 1024
+	// overduePenalty is how long an address gets no delegations after failing to return one in
+	// time. maxOverdue limits the number of such addresses.
+	overduePenalty = int64(time.Hour)
+	maxOverdue     = 1024
 )
 
 // Flags of sr_status_flags that are set until the client acknowledges the loss with FREE_STATEID.
@@ -45,7 +45,7 @@ const (
 	StatusRevoked uint32 = 0x00000040
 )
 
-// phase is how far a delegation is from its end.
+// phase is the stage of a delegation's life cycle.
 type phase uint32
 
 const (
@@ -56,23 +56,25 @@ const (
 	expired
 )
 
-// lost reports whether only the stateid is left, until the client has learned of the loss.
+// lost reports whether the state was revoked and only its stateid remains, until the client learns
+// of the loss.
 func (p phase) lost() bool { return p >= revoked }
 
-// delegation is what a client has of one file. One that was revoked has no file any more.
+// delegation is one client's delegation of one file. A revoked delegation has no file.
 type delegation struct {
 	id     uint64
 	client *client
 	file   *file
 	handle string
 	phase  phase
-	// overdue: the recall was not answered in time, so a conflicting request revokes it.
+	// overdue is true if the recall was not answered in time, so that a conflicting request revokes
+	// the delegation.
 	overdue bool
-	// write: the client may change the file. change is the file's change attribute as the client
-	// knows it.
+	// write is true if the client may change the file. change is the file's change attribute as the
+	// client knows it.
 	write  bool
 	change uint64
-	// refused is when a write of the client was first refused; 0 if none was.
+	// refused is when one of the client's writes was first refused, or 0 if none was.
 	refused int64
 }
 
@@ -80,30 +82,31 @@ func (d *delegation) stateID() StateID { return stateID(d.client, d.id, 1) }
 
 func compareDelegations(a, b *delegation) int { return cmp.Compare(a.id, b.id) }
 
-// Recall is a delegation that its client is to return.
+// Recall is a delegation that its client must return.
 type Recall struct {
-	// ID is of this delegation alone.
+	// ID uniquely identifies the delegation.
 	ID      uint64
 	Client  ClientID
 	StateID StateID
 	// Handle is the file handle that the client opened the file with.
 	Handle string
-	// Revoked says that it was taken away; the client may not know. Silent says that it is a
-	// courtesy client.
-	Revoked, Silent bool
-	// Overdue says that the next conflicting request revokes it.
+	// Revoked is true if the delegation was revoked, which the client may not know yet. Courtesy is
+	// true if the holder is a courtesy client.
+	Revoked, Courtesy bool
+	// Overdue is true if the next conflicting request revokes the delegation.
 	Overdue bool
 }
 
-// Delegate gives a client that has just opened a file for reading a delegation of it, if it is
-// likely to keep it. handle is what the client knows the file by; now is the time of the entry.
+// Delegate grants a read delegation to a client that has just opened a file for reading, if the
+// delegation is likely to last. handle is the file handle that the client used, and now is the
+// entry's time.
 func (t *Tables) Delegate(kv KV, id ClientID, ino volume.Ino, handle []byte, now int64) (StateID, bool) {
 	return t.delegate(kv, id, ino, &delegation{handle: string(handle)}, now)
 }
 
 func (t *Tables) delegate(kv KV, id ClientID, ino volume.Ino, d *delegation, now int64) (StateID, bool) {
 	c, f := t.clients[id], t.files[ino]
-	if c == nil || f == nil || !t.mayDelegate(c, f, d) || t.isDisturbed(kv, ino, now) || t.isOverdue(kv, c.host, now) {
+	if c == nil || f == nil || !t.mayDelegate(c, f, d) || t.recentlyRecalled(kv, ino, now) || t.isOverdue(kv, c.host, now) {
 		return StateID{}, false
 	}
 	d.id, d.client, d.file = t.take(), c, f
@@ -113,29 +116,29 @@ func (t *Tables) delegate(kv KV, id ClientID, ino volume.Ino, d *delegation, now
 	return d.stateID(), true
 }
 
-// mayDelegate reports whether nothing stands against a delegation. Locks of others are in the way
-// as well, as the client will take locks without asking.
+// mayDelegate reports whether a delegation can be granted. Existing locks also prevent it, because
+// the holder will take locks locally.
 func (t *Tables) mayDelegate(c *client, f *file, d *delegation) bool {
 	n := delegationBytes + len(d.handle)
 	switch {
 	case !c.confirmed || c.late || c.revoked+c.expired > 0 || len(d.handle) > maxHandleBytes:
 		return false
-	case d.write && !t.mayWriteAlone(c, f) || !d.write && f.access[1] > 0:
+	case d.write && !t.isSoleOpener(c, f) || !d.write && f.access[1] > 0:
 		return false
 	case f.deny != [2]int{} || f.held > 0 || f.locks.Len() > 0:
 		return false
 	case f.delegations[c] != nil || f.recalled > 0 || f.writer != nil:
 		return false
-	case len(c.delegations) >= t.limits.DelegationsEach || len(t.delegations) >= t.limits.Delegations:
+	case len(c.delegations) >= t.limits.DelegationsPerClient || len(t.delegations) >= t.limits.Delegations:
 		return false
 	}
 	return t.bytes+n <= t.budget/delegationShare && c.host.bytes+n <= t.budget/hostShare/delegationShare
 }
 
-// Disturb is for a request that changes a file, or wants to be able to: it begins the recall of the
-// delegations that others than the client who asks have of it, and reports whether to wait for
-// them. Those that are overdue or belong to courtesy clients are revoked.
-func (t *Tables) Disturb(kv KV, by ClientID, ino volume.Ino, now int64) (out bool, d Dropped) {
+// BreakDelegations starts recalling the delegations of a file that clients other than by hold, and
+// reports whether the request must wait for them. It is called for a request that changes the file
+// or opens it for changes. Delegations that are overdue or belong to courtesy clients are revoked.
+func (t *Tables) BreakDelegations(kv KV, by ClientID, ino volume.Ino, now int64) (out bool, d Dropped) {
 	f := t.files[ino]
 	if f == nil || len(f.delegations) == 0 {
 		return false, d
@@ -146,26 +149,26 @@ func (t *Tables) Disturb(kv KV, by ClientID, ino volume.Ino, now int64) (out boo
 			continue
 		case del.client.lapsed != 0:
 			if del.phase == recalled {
-				t.noteOverdue(kv, del.client.host, now)
+				t.penalizeHost(kv, del.client.host, now)
 			}
 			d.Add(t.revoke(kv, del))
 		case del.overdue:
 			// The holder is alive and ignores recalls. It must not delay other clients again.
 			del.client.late = true
 			t.putClient(kv, del.client)
-			t.noteOverdue(kv, del.client.host, now)
+			t.penalizeHost(kv, del.client.host, now)
 			d.Add(t.revoke(kv, del))
 		default:
 			out = true
 			t.Recall(kv, del.id)
 		}
-		t.noteDisturbed(kv, ino, now)
+		t.recordRecall(kv, ino, now)
 	}
 	return out, d
 }
 
-// GiveBack is DELEGRETURN (RFC 8881 section 18.6).
-func (t *Tables) GiveBack(kv KV, id ClientID, ino volume.Ino, sid StateID) (Dropped, Status) {
+// ReturnDelegation is DELEGRETURN (RFC 8881 section 18.6).
+func (t *Tables) ReturnDelegation(kv KV, id ClientID, ino volume.Ino, sid StateID) (Dropped, Status) {
 	if st := t.CheckDelegation(id, ino, sid); st != OK {
 		return Dropped{}, st
 	}
@@ -173,7 +176,7 @@ func (t *Tables) GiveBack(kv KV, id ClientID, ino volume.Ino, sid StateID) (Drop
 	return t.dropDelegation(kv, d), OK
 }
 
-// CheckDelegation returns OK if a client has a delegation of a file by that stateid.
+// CheckDelegation returns OK if sid is the client's delegation of the file.
 func (t *Tables) CheckDelegation(id ClientID, ino volume.Ino, sid StateID) Status {
 	d, st := t.findDelegation(id, sid)
 	if st == OK && d.file.ino != ino {
@@ -182,7 +185,7 @@ func (t *Tables) CheckDelegation(id ClientID, ino volume.Ino, sid StateID) Statu
 	return st
 }
 
-// Recall begins the recall of a delegation. By itself that never leads to a revocation.
+// Recall starts the recall of a delegation. A recall alone never leads to a revocation.
 func (t *Tables) Recall(kv KV, id uint64) {
 	if d := t.delegations[id]; d != nil && d.phase == held {
 		t.setPhase(d, recalled)
@@ -191,7 +194,7 @@ func (t *Tables) Recall(kv KV, id uint64) {
 }
 
 // MarkOverdue lets the next conflicting request revoke a delegation whose recall was not answered
-// in time. One that has been returned meanwhile is ignored.
+// in time. It does nothing if the delegation has since been returned.
 func (t *Tables) MarkOverdue(kv KV, id uint64) {
 	if d := t.delegations[id]; d != nil && d.phase == recalled && d.client.lapsed == 0 {
 		d.overdue = true
@@ -210,8 +213,8 @@ func (t *Tables) renewRecalls(kv KV, c *client) {
 	}
 }
 
-// Held returns the numbers of a client's delegations that have not been recalled, in order. With
-// client 0 it returns those of all clients.
+// Held returns the sorted IDs of a client's delegations that have not been recalled. Client ID 0
+// selects all clients.
 func (t *Tables) Held(id ClientID) (all []uint64) {
 	some := t.delegations
 	if c := t.clients[id]; c != nil {
@@ -228,17 +231,18 @@ func (t *Tables) Held(id ClientID) (all []uint64) {
 	return all
 }
 
-// noteOverdue has an address return all delegations at once, and get none for a while: a client
-// could have writers wait for one file after the other, and begin again by another name.
-func (t *Tables) noteOverdue(kv KV, h *host, now int64) {
+// penalizeHost recalls all delegations held by an address and grants it none for a while. Otherwise
+// a client could make writers wait for one file after another, and then start over under another
+// name.
+func (t *Tables) penalizeHost(kv KV, h *host, now int64) {
 	if t.isOverdue(kv, h, now) {
 		return
 	}
 	if len(t.overdue) >= maxOverdue {
-		t.forgive(kv, oldest(t.overdue))
+		t.clearOverdue(kv, oldest(t.overdue))
 	}
 	t.overdue[h.addr] = now
-	t.begin().Int64(now)
+	t.resetValue().Int64(now)
 	kv.Put(t.overdueKey(h.addr), t.value.Bytes())
 	for _, id := range t.Held(0) {
 		if t.delegations[id].client.host == h {
@@ -247,68 +251,68 @@ func (t *Tables) noteOverdue(kv KV, h *host, now int64) {
 	}
 }
 
-// isOverdue reports whether an address has lately not returned a delegation in time.
+// isOverdue reports whether an address has recently failed to return a delegation in time.
 func (t *Tables) isOverdue(kv KV, h *host, now int64) bool {
 	at, ok := t.overdue[h.addr]
-	if ok && (now-at >= overdueTime || now < at) {
-		t.forgive(kv, h.addr)
+	if ok && (now-at >= overduePenalty || now < at) {
+		t.clearOverdue(kv, h.addr)
 		return false
 	}
 	return ok
 }
 
-func (t *Tables) forgive(kv KV, addr string) {
+func (t *Tables) clearOverdue(kv KV, addr string) {
 	delete(t.overdue, addr)
 	kv.Del(t.overdueKey(addr))
 }
 
-// ForgetRevoked ends the memory of a delegation that was revoked, and whose client has had the time
-// to find out.
+// ForgetRevoked removes the record of a revoked delegation whose client has had time to learn of
+// the revocation.
 func (t *Tables) ForgetRevoked(kv KV, id uint64) {
 	if d := t.delegations[id]; d != nil && d.phase.lost() {
 		t.dropDelegation(kv, d)
 	}
 }
 
-// Recalls returns the delegations that are to be returned, and those that were revoked, by id.
+// Recalls returns the recalled and revoked delegations, sorted by ID.
 func (t *Tables) Recalls() []Recall {
 	out := make([]Recall, 0, len(t.recalls))
 	for _, d := range slices.SortedFunc(maps.Values(t.recalls), compareDelegations) {
 		out = append(out, Recall{
 			ID: d.id, Client: d.client.id, StateID: d.stateID(), Handle: d.handle,
-			Revoked: d.phase.lost(), Silent: d.client.lapsed != 0, Overdue: d.overdue,
+			Revoked: d.phase.lost(), Courtesy: d.client.lapsed != 0, Overdue: d.overdue,
 		})
 	}
 	return out
 }
 
-// StatusFlags returns what the reply to a client's SEQUENCE has to say of state that it has lost.
+// StatusFlags returns the SEQUENCE status flags that report a client's lost state.
 func (t *Tables) StatusFlags(id ClientID) (flags uint32) {
 	c := t.clients[id]
 	if c != nil && c.revoked > 0 {
 		flags |= StatusRevoked
 	}
 	// Linux reacts to this flag by marking all its locks on the server as lost, without testing
-	// them (nfs4_clear_open_state). It learns of a revoked stateid from NFS4ERR_EXPIRED at its next
-	// use instead, and then gives up only that one.
+	// them (nfs4_clear_open_state). Without the flag, it learns of a revoked stateid from
+	// NFS4ERR_EXPIRED at the next use, and abandons only that stateid.
 	if c != nil && c.expired > 0 && !t.IsLinux(id) {
 		flags |= StatusExpired
 	}
 	return flags
 }
 
-// HasDelegations reports whether anybody has one.
+// HasDelegations reports whether any client has a delegation.
 func (t *Tables) HasDelegations() bool { return len(t.delegations) > 0 }
 
-// HoldsDelegations reports whether a client has any.
+// HoldsDelegations reports whether the given client has a delegation.
 func (t *Tables) HoldsDelegations(id ClientID) bool {
 	c := t.clients[id]
 	return c != nil && c.delegated() > 0
 }
 
-// DelegatedToOthers reports whether others than a client have delegations of a file, and whether
-// all of them are recalled. Those that Disturb would revoke do not count: that is left to the
-// request itself, which may yet fail its permission check.
+// DelegatedToOthers reports whether clients other than by have delegations of a file, and whether
+// all of them are being recalled. It ignores delegations that BreakDelegations would revoke.
+// Revocation is left to the request itself, which may yet fail its permission check.
 func (t *Tables) DelegatedToOthers(by ClientID, ino volume.Ino) (others, all bool) {
 	f := t.files[ino]
 	if f == nil || len(f.delegations) == 0 {
@@ -336,7 +340,7 @@ func (t *Tables) Delegated(id ClientID, ino volume.Ino) bool {
 	return c != nil && f != nil && f.delegations[c] != nil
 }
 
-// findDelegation returns the delegation behind a stateid.
+// findDelegation returns the delegation for a stateid.
 func (t *Tables) findDelegation(id ClientID, sid StateID) (*delegation, Status) {
 	d := t.delegations[binary.BigEndian.Uint64(sid.Other[4:])]
 	if d == nil || d.client.id != id || d.stateID().Other != sid.Other {
@@ -364,7 +368,7 @@ func (d *delegation) checkIO(ino volume.Ino, access uint32, st Status) Status {
 	return OK
 }
 
-// addDelegation enters a delegation into the indexes. One that was revoked has no file.
+// addDelegation adds a delegation to the indexes. A revoked delegation has no file.
 func (t *Tables) addDelegation(d *delegation) {
 	if f := d.file; f != nil {
 		if f.delegations == nil {
@@ -384,7 +388,7 @@ func (t *Tables) addDelegation(d *delegation) {
 	t.setPhase(d, p)
 }
 
-// setPhase moves a delegation on.
+// setPhase changes a delegation's phase and updates the counts.
 func (t *Tables) setPhase(d *delegation, to phase) {
 	if d.phase == recalled && d.file != nil {
 		d.file.recalled--
@@ -403,19 +407,20 @@ func (t *Tables) setPhase(d *delegation, to phase) {
 	}
 }
 
-// revoke takes the file from a delegation. The rest stays until the client knows.
+// revoke detaches a delegation from its file. The record remains until the client learns of the
+// revocation.
 func (t *Tables) revoke(kv KV, d *delegation) Dropped {
 	f := d.file
-	t.noteRevoked(d.client, f.ino, RevokedDelegation)
+	t.recordRevocation(d.client, f.ino, RevokedDelegation)
 	t.setPhase(d, revoked)
-	t.leave(f, d)
+	t.unindexDelegation(f, d)
 	d.file, t.returned = nil, true
 	t.putDelegation(kv, d)
-	return Dropped{Closed: t.letGo(f)}
+	return Dropped{Closed: t.releaseFile(f)}
 }
 
-// leave takes a delegation out of its file's index.
-func (t *Tables) leave(f *file, d *delegation) {
+// unindexDelegation removes a delegation from its file's index.
+func (t *Tables) unindexDelegation(f *file, d *delegation) {
 	delete(f.delegations, d.client)
 	if f.writer == d {
 		f.writer = nil
@@ -432,9 +437,9 @@ func (t *Tables) dropDelegation(kv KV, d *delegation) (out Dropped) {
 	}
 	if f := d.file; f != nil {
 		t.setPhase(d, held)
-		t.leave(f, d)
+		t.unindexDelegation(f, d)
 		t.returned = true
-		out.Closed = t.letGo(f)
+		out.Closed = t.releaseFile(f)
 	}
 	delete(t.recalls, d.id)
 	delete(t.delegations, d.id)
@@ -444,7 +449,7 @@ func (t *Tables) dropDelegation(kv KV, d *delegation) (out Dropped) {
 	return out
 }
 
-// dropDelegations takes away all that a client has.
+// dropDelegations removes all of a client's delegations.
 func (t *Tables) dropDelegations(kv KV, c *client) (out Dropped) {
 	for _, d := range slices.SortedFunc(maps.Values(c.delegations), compareDelegations) {
 		out.Add(t.dropDelegation(kv, d))
@@ -455,34 +460,34 @@ func (t *Tables) dropDelegations(kv KV, c *client) (out Dropped) {
 // delegated counts the delegations that a client still has.
 func (c *client) delegated() int { return len(c.delegations) - c.revoked - c.expired }
 
-// TakeRecalling reports whether recalls have begun since it was last asked.
+// TakeRecalling reports whether any recall has started since the last call.
 func (t *Tables) TakeRecalling() bool {
 	begun := t.recalling
 	t.recalling = false
 	return begun
 }
 
-// TakeReturned reports whether delegations have ended since it was last asked.
+// TakeReturned reports whether any delegation has ended since the last call.
 func (t *Tables) TakeReturned() bool {
 	ended := t.returned
 	t.returned = false
 	return ended
 }
 
-// noteDisturbed notes that a delegation of a file did not last.
-func (t *Tables) noteDisturbed(kv KV, ino volume.Ino, now int64) {
-	if t.disturbed[ino] == now {
+// recordRecall records that a delegation of a file was recalled.
+func (t *Tables) recordRecall(kv KV, ino volume.Ino, now int64) {
+	if t.recentRecalls[ino] == now {
 		return
 	}
-	if _, ok := t.disturbed[ino]; !ok && len(t.disturbed) >= maxDisturbed {
-		t.calm(kv, oldest(t.disturbed))
+	if _, ok := t.recentRecalls[ino]; !ok && len(t.recentRecalls) >= maxRecentRecalls {
+		t.clearRecentRecall(kv, oldest(t.recentRecalls))
 	}
-	t.disturbed[ino] = now
-	t.begin().Int64(now)
-	kv.Put(t.numberKey(keyDisturbed, uint64(ino)), t.value.Bytes())
+	t.recentRecalls[ino] = now
+	t.resetValue().Int64(now)
+	kv.Put(t.numberKey(keyRecentRecall, uint64(ino)), t.value.Bytes())
 }
 
-// oldest returns what happened first.
+// oldest returns the key with the earliest time.
 func oldest[K cmp.Ordered](times map[K]int64) (first K) {
 	found := false
 	for k, at := range times {
@@ -493,27 +498,27 @@ func oldest[K cmp.Ordered](times map[K]int64) (first K) {
 	return first
 }
 
-// isDisturbed reports whether a delegation of a file was recalled lately: who shares a file with
-// writers would lose each one at once.
-func (t *Tables) isDisturbed(kv KV, ino volume.Ino, now int64) bool {
-	at, ok := t.disturbed[ino]
-	if ok && (now-at >= t.limits.Calm || now < at) {
-		t.calm(kv, ino)
+// recentlyRecalled reports whether a delegation of a file was recalled recently. A client that
+// shares a file with writers would lose each new delegation immediately.
+func (t *Tables) recentlyRecalled(kv KV, ino volume.Ino, now int64) bool {
+	at, ok := t.recentRecalls[ino]
+	if ok && (now-at >= t.limits.RecallBackoff || now < at) {
+		t.clearRecentRecall(kv, ino)
 		return false
 	}
 	return ok
 }
 
-func (t *Tables) calm(kv KV, ino volume.Ino) {
-	delete(t.disturbed, ino)
-	kv.Del(t.numberKey(keyDisturbed, uint64(ino)))
+func (t *Tables) clearRecentRecall(kv KV, ino volume.Ino) {
+	delete(t.recentRecalls, ino)
+	kv.Del(t.numberKey(keyRecentRecall, uint64(ino)))
 }
 
 // overdueBit is stored in the word of a delegation's phase.
 const overdueBit = 1 << 31
 
 func (t *Tables) putDelegation(kv KV, d *delegation) {
-	e := t.begin()
+	e := t.resetValue()
 	e.Uint64(uint64(d.client.id))
 	word := uint32(d.phase)
 	if d.overdue {
@@ -533,7 +538,7 @@ func (t *Tables) putDelegation(kv KV, d *delegation) {
 	kv.Put(t.numberKey(keyDelegation, d.id), e.Bytes())
 }
 
-// delegation takes one in from the mirror.
+// delegation loads a delegation from the mirror.
 func (l *loader) delegation(key []byte, d *xdr.Decoder) error {
 	c := l.t.clients[ClientID(d.Uint64())]
 	word := d.Uint32()
@@ -544,7 +549,7 @@ func (l *loader) delegation(key []byte, d *xdr.Decoder) error {
 		del.write, del.change, del.refused = true, d.Uint64(), d.Int64()
 	}
 	if c == nil || d.Err() != nil || del.phase > expired {
-		return corrupt(key, "no client, or bad value")
+		return corrupt(key, "client not found, or invalid value")
 	}
 	if !del.phase.lost() {
 		del.file = l.t.fileFor(ino)

@@ -8,7 +8,8 @@ import (
 
 const second = int64(1e9)
 
-// delegated is a world in which clients have a file open for reading and a delegation of it.
+// delegated returns a world in which clients have a file open for reading and hold delegations of
+// it.
 func delegated(t *testing.T, owners ...string) (w *world, ids []ClientID, sids []StateID) {
 	t.Helper()
 	w = newWorld(t)
@@ -26,7 +27,7 @@ func delegated(t *testing.T, owners ...string) (w *world, ids []ClientID, sids [
 	return w, ids, sids
 }
 
-func TestWhoGetsADelegation(t *testing.T) {
+func TestDelegationEligibility(t *testing.T) {
 	handle := []byte("fh")
 	for _, tc := range []struct {
 		name string
@@ -45,22 +46,22 @@ func TestWhoGetsADelegation(t *testing.T) {
 		{"twice", func(w *world, id, _ ClientID) { w.Delegate(w.kv, id, 5, handle, 100*second) }, false},
 		{"after a recall", func(w *world, id, other ClientID) {
 			w.Delegate(w.kv, id, 5, handle, 100*second)
-			w.Disturb(w.kv, other, 5, 100*second)
-			w.GiveBack(w.kv, id, 5, w.Recalls()[0].StateID)
+			w.BreakDelegations(w.kv, other, 5, 100*second)
+			w.ReturnDelegation(w.kv, id, 5, w.Recalls()[0].StateID)
 		}, false},
 		{"long after a recall", func(w *world, id, other ClientID) {
 			w.Delegate(w.kv, id, 5, handle, 100*second)
-			w.Disturb(w.kv, other, 5, 40*second)
-			w.GiveBack(w.kv, id, 5, w.Recalls()[0].StateID)
+			w.BreakDelegations(w.kv, other, 5, 40*second)
+			w.ReturnDelegation(w.kv, id, 5, w.Recalls()[0].StateID)
 		}, true},
 		{"after it was late", func(w *world, id, other ClientID) {
 			w.Delegate(w.kv, id, 5, handle, 40*second)
-			w.Disturb(w.kv, other, 5, 40*second)
+			w.BreakDelegations(w.kv, other, 5, 40*second)
 			w.MarkOverdue(w.kv, w.delegationOf(id))
-			w.Disturb(w.kv, other, 5, 40*second)
+			w.BreakDelegations(w.kv, other, 5, 40*second)
 			w.want("FreeStateID", w.FreeStateID(w.kv, id, w.Recalls()[0].StateID), OK)
 		}, false},
-		{"with too many", func(w *world, _, _ ClientID) { w.limits.DelegationsEach = 0 }, false},
+		{"with too many", func(w *world, _, _ ClientID) { w.limits.DelegationsPerClient = 0 }, false},
 		{"with half of the budget taken", func(w *world, _, _ ClientID) { w.SetBudget(w.kv, uint64(w.bytes*2)) }, false},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
@@ -79,30 +80,30 @@ func TestWhoGetsADelegation(t *testing.T) {
 
 func TestRecall(t *testing.T) {
 	w, ids, sids := delegated(t, "a", "b")
-	if out, _ := w.Disturb(w.kv, 0, 6, 100*second); out {
+	if out, _ := w.BreakDelegations(w.kv, 0, 6, 100*second); out {
 		t.Error("a file without delegations is disturbed")
 	}
-	if out, _ := w.Disturb(w.kv, ids[0], 5, 100*second); !out || len(w.Recalls()) != 1 || !w.TakeRecalling() || w.TakeRecalling() {
+	if out, _ := w.BreakDelegations(w.kv, ids[0], 5, 100*second); !out || len(w.Recalls()) != 1 || !w.TakeRecalling() || w.TakeRecalling() {
 		t.Errorf("a's change: out %v, recalls %v, want b's", out, w.Recalls())
 	}
-	if out, _ := w.Disturb(w.kv, 0, 5, 101*second); !out || len(w.Recalls()) != 2 {
+	if out, _ := w.BreakDelegations(w.kv, 0, 5, 101*second); !out || len(w.Recalls()) != 2 {
 		t.Errorf("a stranger's change: out %v, recalls %v, want both", out, w.Recalls())
 	}
 	w.check()
 	for i, id := range ids {
-		_, st := w.GiveBack(w.kv, ids[1-i], 5, sids[i])
+		_, st := w.ReturnDelegation(w.kv, ids[1-i], 5, sids[i])
 		w.want("GiveBack of another's", st, ErrBadStateID)
-		_, st = w.GiveBack(w.kv, id, 6, sids[i])
+		_, st = w.ReturnDelegation(w.kv, id, 6, sids[i])
 		w.want("GiveBack for another file", st, ErrBadStateID)
-		d, st := w.GiveBack(w.kv, id, 5, sids[i])
+		d, st := w.ReturnDelegation(w.kv, id, 5, sids[i])
 		w.want("GiveBack", st, OK)
 		if closed := len(d.Closed) == 1; closed != (i == 1) {
 			t.Errorf("return %d: the file is let go: %v", i, closed)
 		}
-		_, st = w.GiveBack(w.kv, id, 5, sids[i])
+		_, st = w.ReturnDelegation(w.kv, id, 5, sids[i])
 		w.want("GiveBack again", st, ErrBadStateID)
 	}
-	if out, _ := w.Disturb(w.kv, 0, 5, 102*second); out || w.InUse(5) {
+	if out, _ := w.BreakDelegations(w.kv, 0, 5, 102*second); out || w.InUse(5) {
 		t.Error("something is left of the delegations")
 	}
 	w.check()
@@ -115,20 +116,20 @@ func TestRevocation(t *testing.T) {
 	w.want("FreeStateID", w.FreeStateID(w.kv, ids[0], sids[0]), ErrLocksHeld)
 	w.want("read", w.CheckIO(ids[0], 5, sids[0], AccessRead), OK)
 	w.want("write", w.CheckIO(ids[0], 5, sids[0], AccessWrite), ErrOpenMode)
-	w.Disturb(w.kv, 0, 5, 100*second)
+	w.BreakDelegations(w.kv, 0, 5, 100*second)
 	for i, r := range w.Recalls() {
 		w.MarkOverdue(w.kv, r.ID)
-		if _, d := w.Disturb(w.kv, 0, 5, 100*second); len(d.Closed) != i {
+		if _, d := w.BreakDelegations(w.kv, 0, 5, 100*second); len(d.Closed) != i {
 			t.Errorf("revoking %d lets go of %v", i, d.Closed)
 		}
 	}
 	w.check()
-	if out, _ := w.Disturb(w.kv, 0, 5, 101*second); out {
+	if out, _ := w.BreakDelegations(w.kv, 0, 5, 101*second); out {
 		t.Error("a revoked delegation is in the way")
 	}
 	w.want("TestStateID", w.TestStateID(ids[0], sids[0]), ErrDelegRevoked)
 	w.want("read", w.CheckIO(ids[0], 5, sids[0], AccessRead), ErrDelegRevoked)
-	_, st := w.GiveBack(w.kv, ids[0], 5, sids[0])
+	_, st := w.ReturnDelegation(w.kv, ids[0], 5, sids[0])
 	w.want("GiveBack", st, ErrDelegRevoked)
 	if w.StatusFlags(ids[0]) != StatusRevoked {
 		t.Error("the client is not told")
@@ -141,7 +142,8 @@ func TestRevocation(t *testing.T) {
 	w.check()
 }
 
-// A client that does not return one delegation is asked for all, so that others wait but once.
+// If a client fails to return one delegation, all its delegations are recalled, so that other
+// clients wait only once.
 func TestLateClientReturnsAll(t *testing.T) {
 	w := newWorld(t)
 	id, _ := w.client("a")
@@ -151,33 +153,33 @@ func TestLateClientReturnsAll(t *testing.T) {
 			t.Fatal("no delegation is given")
 		}
 	}
-	w.Disturb(w.kv, 0, 1, 100*second)
+	w.BreakDelegations(w.kv, 0, 1, 100*second)
 	w.TakeRecalling()
 	w.MarkOverdue(w.kv, w.Recalls()[0].ID)
-	w.Disturb(w.kv, 0, 1, 160*second)
+	w.BreakDelegations(w.kv, 0, 1, 160*second)
 	if got := w.Recalls(); len(got) != 3 || !w.TakeRecalling() {
 		t.Errorf("recalls are %+v, want all", got)
 	}
 	w.check()
 }
 
-// A holder that is back after an outage gets the full time again to return what was recalled.
+// A holder that returns after an outage gets the full time again to answer its recalls.
 func TestReturningHolderIsNotOverdue(t *testing.T) {
 	w, ids, sids := delegated(t, "a")
 	w.Recall(w.kv, w.delegationOf(ids[0]))
 	w.MarkOverdue(w.kv, w.delegationOf(ids[0]))
 	w.Lapse(w.kv, ids[0], 100*second)
 	w.TakeRecalling()
-	w.Return(w.kv, ids[0])
+	w.Reinstate(w.kv, ids[0])
 	if !w.TakeRecalling() {
 		t.Error("the recall is not repeated")
 	}
-	w.Disturb(w.kv, 0, 5, 101*second)
+	w.BreakDelegations(w.kv, 0, 5, 101*second)
 	w.want("TestStateID", w.TestStateID(ids[0], sids[0]), OK)
 	w.check()
 }
 
-// delegationOf is the number of a client's only delegation.
+// delegationOf returns the ID of a client's only delegation.
 func (w *world) delegationOf(id ClientID) uint64 {
 	for n := range w.clients[id].delegations {
 		return n
@@ -185,28 +187,28 @@ func (w *world) delegationOf(id ClientID) uint64 {
 	return 0
 }
 
-// A courtesy client cannot be asked, and one that falls silent while it is asked keeps nobody
-// waiting longer.
-func TestSilentClientsKeepNoDelegations(t *testing.T) {
+// A courtesy client cannot receive recalls, and a holder whose lease expires during a recall stops
+// blocking other clients.
+func TestCourtesyClientsLoseDelegations(t *testing.T) {
 	w, ids, sids := delegated(t, "a", "b")
 	w.Lapse(w.kv, ids[0], 100*second)
 	w.want("a's, which nobody wants", w.TestStateID(ids[0], sids[0]), OK)
-	if out, _ := w.Disturb(w.kv, ids[1], 5, 100*second); out {
+	if out, _ := w.BreakDelegations(w.kv, ids[1], 5, 100*second); out {
 		t.Error("a courtesy client's delegation is waited for")
 	}
 	w.want("a's", w.TestStateID(ids[0], sids[0]), ErrDelegRevoked)
-	if out, _ := w.Disturb(w.kv, 0, 5, 100*second); !out {
+	if out, _ := w.BreakDelegations(w.kv, 0, 5, 100*second); !out {
 		t.Error("b's is not waited for")
 	}
 	w.Lapse(w.kv, ids[1], 100*second)
-	_, d := w.Disturb(w.kv, 0, 5, 100*second)
+	_, d := w.BreakDelegations(w.kv, 0, 5, 100*second)
 	if w.want("b's", w.TestStateID(ids[1], sids[1]), ErrDelegRevoked); len(d.Closed) != 1 {
 		t.Error("the file is not let go")
 	}
 	w.check()
 }
 
-// A machine that returns nothing cannot hold up others again by other names.
+// A machine that ignores recalls cannot block other clients again under a different name.
 func TestOverdueAddress(t *testing.T) {
 	w := newWorld(t)
 	delegate := func(id ClientID, ino volume.Ino, now int64) bool {
@@ -219,9 +221,9 @@ func TestOverdueAddress(t *testing.T) {
 	if !delegate(a, 5, 100*second) || !delegate(b, 6, 100*second) {
 		t.Fatal("no delegation is given")
 	}
-	w.Disturb(w.kv, 0, 5, 100*second)
+	w.BreakDelegations(w.kv, 0, 5, 100*second)
 	w.MarkOverdue(w.kv, w.Recalls()[0].ID)
-	w.Disturb(w.kv, 0, 5, 160*second)
+	w.BreakDelegations(w.kv, 0, 5, 160*second)
 	if n := len(w.Recalls()); n != 2 {
 		t.Errorf("%d delegations are recalled or revoked, want b's, too", n)
 	}
@@ -230,19 +232,19 @@ func TestOverdueAddress(t *testing.T) {
 	if delegate(c, 7, 161*second) {
 		t.Error("a new name gets a delegation")
 	}
-	if !delegate(c, 8, 160*second+overdueTime) {
+	if !delegate(c, 8, 160*second+overduePenalty) {
 		t.Error("the address gets none for ever")
 	}
 	w.check()
 }
 
-func TestDisturbedFilesAreBounded(t *testing.T) {
+func TestRecentRecallsAreBounded(t *testing.T) {
 	w := newWorld(t)
-	for i := range int64(2 * maxDisturbed) {
-		w.noteDisturbed(w.kv, volume.Ino(i+1), i)
+	for i := range int64(2 * maxRecentRecalls) {
+		w.recordRecall(w.kv, volume.Ino(i+1), i)
 	}
-	if len(w.disturbed) != maxDisturbed || w.disturbed[maxDisturbed] != 0 || w.disturbed[maxDisturbed+1] == 0 {
-		t.Errorf("%d files are remembered, not the latest %d", len(w.disturbed), maxDisturbed)
+	if len(w.recentRecalls) != maxRecentRecalls || w.recentRecalls[maxRecentRecalls] != 0 || w.recentRecalls[maxRecentRecalls+1] == 0 {
+		t.Errorf("%d files are remembered, not the latest %d", len(w.recentRecalls), maxRecentRecalls)
 	}
 	w.check()
 }

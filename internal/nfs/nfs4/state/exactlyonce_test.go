@@ -6,35 +6,34 @@ import (
 	"testing"
 )
 
-// The model of this test: nodes take turns in leading; the replicated state (tables, mirrored)
-// belongs to all. A client with a few slots sends requests, some mutating. Each send is a copy that
-// travels to the node that leads at that moment and may lie there, in a socket or in a goroutine
-// that was not scheduled, for as long as the dice want, across any number of changes of leaders. A
-// copy that a leader takes in passes its Front; a mutating one is then pending until it is
-// proposed, which may also take its time, and is lost if the leader changes between proposal and
-// commit. Replies get lost. The client sends again until it has the reply, and only then uses the
-// slot again.
+// This test models nodes that lead one after another and share the replicated state (the mirrored
+// tables). A client with a few slots sends requests, some of them mutating. Each transmission is a
+// copy that goes to the current leader. It may sit there, in a socket or an unscheduled goroutine,
+// for a random time and across any number of leader changes. A copy that a leader receives passes
+// its SessionTracker. A mutating copy is then pending until it is proposed, which may also be
+// delayed, and is lost if the leader changes between proposal and commit. Replies get lost too. The
+// client retries until it has the reply, and only then reuses the slot.
 
-// copyOfRequest is one request on its way.
+// copyOfRequest is one request in flight.
 type copyOfRequest struct {
 	node     int
 	slot     int
 	seq      uint32
 	mutating bool
-	id       int // of the request: what it writes, and what its reply says
+	id       int // identifies the request in its write and its reply
 }
 
 type exactlyOnce struct {
 	*world
 	rng     *rand.Rand
-	node    int // who leads
-	front   *Front[int]
+	node    int // the current leader
+	tracker *SessionTracker[int]
 	session SessionID
 
 	inSocket []copyOfRequest
 	pending  []copyOfRequest // admitted, to be proposed
 	executed map[int]int     // by request id
-	current  []copyOfRequest // what each slot of the client waits for
+	current  []copyOfRequest // the outstanding request on each of the client's slots
 	answered []bool
 	nextID   int
 	stats    struct{ done, retries, replays, late, leaders int }
@@ -44,7 +43,7 @@ func newExactlyOnce(t *testing.T, seed uint64, slots int) *exactlyOnce {
 	w := newWorld(t)
 	_, s := w.client("a")
 	e := &exactlyOnce{world: w, rng: rand.New(rand.NewPCG(seed, 3)), session: s, executed: map[int]int{}}
-	// Half of the runs start close to the point where sequence numbers go around.
+	// Half of the runs start close to sequence number wraparound.
 	start := uint32(0)
 	if seed%2 == 1 {
 		start = ^uint32(0) - uint32(e.rng.IntN(60))
@@ -54,17 +53,17 @@ func newExactlyOnce(t *testing.T, seed uint64, slots int) *exactlyOnce {
 		e.answered = append(e.answered, true)
 	}
 	e.lead(int(start % 2))
-	if start != 0 { // reads have brought the slots there under an earlier leader
-		e.front.next = ^uint64(0)
+	if start != 0 { // reads advanced the slots under an earlier leader
+		e.tracker.next = ^uint64(0)
 	}
 	return e
 }
 
-// lead makes a node the leader: it loads what is replicated and has a front of its own.
+// lead makes a node the leader. It loads the replicated state and creates its own SessionTracker.
 func (e *exactlyOnce) lead(node int) {
 	e.node = node
 	e.Tables = checkLoad(e.t, e.Tables, e.kv)
-	e.front = NewFront[int](FrontConfig{}, e.NextCounter(), 0)
+	e.tracker = NewSessionTracker[int](TrackerConfig{}, e.NextCounter(), 0)
 	e.stats.leaders++
 }
 
@@ -82,11 +81,11 @@ func (e *exactlyOnce) step() {
 			e.propose(c)
 		}
 	default:
-		e.lead(e.rng.IntN(3)) // perhaps the same again
+		e.lead(e.rng.IntN(3)) // possibly the same node
 	}
 }
 
-// send sends the slot's request, again if it has no answer yet.
+// send sends the slot's request, or resends it if it is still unanswered.
 func (e *exactlyOnce) send(slot int) {
 	c := &e.current[slot]
 	if e.answered[slot] {
@@ -100,8 +99,8 @@ func (e *exactlyOnce) send(slot int) {
 	e.inSocket = append(e.inSocket, *c)
 }
 
-// takeOne takes a copy that the node can see, in any order; now and then it leaves it there
-// besides: a network duplicate.
+// takeOne takes a random copy that the node can see. Occasionally it also leaves the copy in place,
+// to simulate a network duplicate.
 func takeOne(rng *rand.Rand, from *[]copyOfRequest, node int) (copyOfRequest, bool) {
 	if len(*from) == 0 {
 		return copyOfRequest{}, false
@@ -123,7 +122,7 @@ func (e *exactlyOnce) isCurrent(c copyOfRequest) bool {
 }
 
 func (e *exactlyOnce) arrive(c copyOfRequest) {
-	st := e.front.Admit(e.Tables, SequenceArgs{Session: e.session, Slot: uint32(c.slot), Highest: 0, Seq: c.seq}, 0, c.mutating, c.mutating)
+	st := e.tracker.Admit(e.Tables, SequenceArgs{Session: e.session, Slot: uint32(c.slot), Highest: 0, Seq: c.seq}, 0, c.mutating, c.mutating)
 	switch {
 	case st != OK && e.isCurrent(c):
 		e.t.Fatalf("the request that the client waits for is refused: %+v: %d", c, st)
@@ -136,7 +135,7 @@ func (e *exactlyOnce) arrive(c copyOfRequest) {
 	}
 }
 
-// propose brings the copy into the log and applies it, unless the leader is lost in between.
+// propose logs and applies the copy, unless the leader fails in between.
 func (e *exactlyOnce) propose(c copyOfRequest) {
 	if e.rng.IntN(20) == 0 {
 		e.lead((e.node + 1) % 3)
@@ -164,7 +163,7 @@ func (e *exactlyOnce) propose(c copyOfRequest) {
 	e.reply(c, id)
 }
 
-// reply reaches the client, or not.
+// reply delivers a reply to the client, or loses it.
 func (e *exactlyOnce) reply(c copyOfRequest, id int) {
 	if e.rng.IntN(4) == 0 || !e.isCurrent(c) {
 		return
@@ -179,9 +178,9 @@ func (e *exactlyOnce) reply(c copyOfRequest, id int) {
 	e.stats.done++
 }
 
-// However copies of requests are delayed, doubled and lost, and leaders change, each mutating
-// request is executed exactly once if it is answered, at most once otherwise, gets its own reply,
-// and the client is never told that its slot is out of order.
+// Requests are delayed, duplicated and lost, and leaders change. Each mutating request must be
+// executed exactly once if it is answered and at most once otherwise, and must get its own reply.
+// The client must never be told that its slot is misordered.
 func TestExactlyOnceAcrossFailovers(t *testing.T) {
 	seeds := uint64(150)
 	if testing.Short() {

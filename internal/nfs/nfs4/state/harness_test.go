@@ -12,8 +12,8 @@ import (
 	"holdfast/internal/volume"
 )
 
-// mapKV is a KV that fails the test when a key is deleted that is not there: mirror and memory
-// agree, or there is a bug.
+// mapKV is a KV that fails the test when a missing key is deleted, because the mirror and memory
+// must agree.
 type mapKV struct {
 	t testing.TB
 	m map[string]string
@@ -58,7 +58,7 @@ type discard struct{ bytes int }
 func (d *discard) Put(key, value []byte) { d.bytes += len(key) + len(value) }
 func (d *discard) Del(key []byte)        {}
 
-// dump writes out everything that is in the tables, and checks their inner agreement.
+// dump formats the entire contents of the tables and checks their consistency.
 func dump(t testing.TB, ts *Tables) string {
 	t.Helper()
 	var b strings.Builder
@@ -110,7 +110,7 @@ func dump(t testing.TB, ts *Tables) string {
 	return b.String()
 }
 
-// dumpDelegations writes out who has which delegations.
+// dumpDelegations formats each client's delegations.
 func dumpDelegations(t testing.TB, ts *Tables, b *strings.Builder) {
 	t.Helper()
 	on, of, revokedBy, out := 0, 0, map[*client]int{}, 0
@@ -169,15 +169,15 @@ func dumpDelegations(t testing.TB, ts *Tables, b *strings.Builder) {
 	if on != 0 || of != len(ts.delegations) || out != len(ts.recalls) {
 		t.Errorf("%d delegations, clients hold %d, files have %d fewer; %d recalls, %d in the index", len(ts.delegations), of, on, out, len(ts.recalls))
 	}
-	for _, ino := range slices.Sorted(maps.Keys(ts.disturbed)) {
-		fmt.Fprintf(b, "disturbed %d at %d\n", ino, ts.disturbed[ino])
+	for _, ino := range slices.Sorted(maps.Keys(ts.recentRecalls)) {
+		fmt.Fprintf(b, "disturbed %d at %d\n", ino, ts.recentRecalls[ino])
 	}
 	for _, addr := range slices.Sorted(maps.Keys(ts.overdue)) {
 		fmt.Fprintf(b, "%s overdue at %d\n", addr, ts.overdue[addr])
 	}
 }
 
-// dumpV3 writes out what clients of NFSv3 have, their ranges apart.
+// dumpV3 formats the state of NFSv3 clients, except for their ranges.
 func dumpV3(t testing.TB, ts *Tables, b *strings.Builder) {
 	t.Helper()
 	granted, waits := 0, 0
@@ -210,13 +210,13 @@ func dumpV3(t testing.TB, ts *Tables, b *strings.Builder) {
 			held[w.owner]++
 			total++
 			_, conflict := f.locks.Conflict(w.owner, span(w.offset, w.length), w.write)
-			var turns []*Waiter
+			var offers []*Waiter
 			for _, o := range f.waiters {
-				if o.turn && o.ID < w.id {
-					turns = append(turns, o)
+				if o.offered && o.ID < w.id {
+					offers = append(offers, o)
 				}
 			}
-			conflict = conflict || anyInTheWay(turns, 0, "", span(w.offset, w.length), w.write)
+			conflict = conflict || anyConflicting(offers, 0, "", span(w.offset, w.length), w.write)
 			if w.granted != (ts.grants[w.id] == w) || !w.granted && !conflict && ts.ranges+2 <= ts.limits.Locks && w.owner.client.ranges+2 <= ts.limits.LocksPerClient {
 				t.Errorf("waiter %d could have its lock, or is in the wrong list", w.id)
 			}
@@ -297,16 +297,16 @@ func dumpFiles(t testing.TB, ts *Tables, b *strings.Builder) {
 			t.Errorf("file %d has %d opens, %d counted", f.ino, n, f.opens)
 		}
 	}
-	waiting, turns, replyBytes, total := 0, 0, 0, 0
+	waiting, offers, replyBytes, total := 0, 0, 0, 0
 	for _, f := range ts.sortedFiles() {
 		waiting += len(f.waiters)
 		for _, w := range f.waiters {
 			fmt.Fprintf(b, " waiter %+v\n", *w)
-			if (w.turn || w.Passed) != (ts.turns[w.ID] == w) || w.turn && w.Passed || ts.users[clientOnFile{f, ts.clients[w.Client]}] == 0 {
+			if (w.offered || w.Skipped) != (ts.offers[w.ID] == w) || w.offered && w.Skipped || ts.users[clientOnFile{f, ts.clients[w.Client]}] == 0 {
 				t.Errorf("waiter %d is in the wrong list, or left over", w.ID)
 			}
-			if w.turn || w.Passed {
-				turns++
+			if w.offered || w.Skipped {
+				offers++
 			}
 		}
 	}
@@ -322,8 +322,8 @@ func dumpFiles(t testing.TB, ts *Tables, b *strings.Builder) {
 	if named != waiting {
 		t.Errorf("%d waiters by name, %d in queues", named, waiting)
 	}
-	if turns != len(ts.turns) {
-		t.Errorf("%d turns in the index, %d held", len(ts.turns), turns)
+	if offers != len(ts.offers) {
+		t.Errorf("%d turns in the index, %d held", len(ts.offers), offers)
 	}
 	for _, c := range everyClient(ts) {
 		replyBytes += c.replyBytes
@@ -381,7 +381,7 @@ func checkLoad(t testing.TB, ts *Tables, kv *mapKV) *Tables {
 	return loaded
 }
 
-// world is tables with their mirror, and short forms of what tests do all the time.
+// world combines tables with their mirror and common test helpers.
 type world struct {
 	t testing.TB
 	*Tables
@@ -421,7 +421,7 @@ func (w *world) want(what string, got, want Status) {
 	}
 }
 
-// unconfirmed makes a client record.
+// unconfirmed creates a client record.
 func (w *world) unconfirmed(owner string, verifier byte) ClientID {
 	w.t.Helper()
 	r, st := w.ExchangeID(w.kv, exchange(owner, verifier))
@@ -429,7 +429,7 @@ func (w *world) unconfirmed(owner string, verifier byte) ClientID {
 	return r.Client
 }
 
-// session makes a session, with the sequence handling around it.
+// session creates a session, including the sequence number handling.
 func (w *world) session(id ClientID) CreateSessionResult {
 	w.t.Helper()
 	c := w.clients[id]
@@ -444,7 +444,7 @@ func (w *world) session(id ClientID) CreateSessionResult {
 	return r
 }
 
-// client makes a confirmed client with a session that has finished reclaiming.
+// client creates a confirmed client that has a session and has finished reclaiming.
 func (w *world) client(owner string) (ClientID, SessionID) {
 	w.t.Helper()
 	id := w.unconfirmed(owner, 1)

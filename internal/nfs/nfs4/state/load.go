@@ -12,15 +12,15 @@ import (
 	"holdfast/internal/wire/xdr"
 )
 
-// ErrCorrupt is returned by Load for keys or values that no Tables wrote.
+// ErrCorrupt is returned by Load for keys or values that Tables cannot have written.
 var ErrCorrupt = errors.New("state: mirrored protocol state is malformed")
 
-// maxOpaque bounds strings when they are read back; what was written is within the limits of its
-// day.
+// maxOpaque limits strings when they are loaded. They were checked against the limits in effect
+// when they were written.
 const maxOpaque = 1 << 20
 
-// Load replaces the tables by what a KV holds. scan calls its argument for every key and value, in
-// key order; the slices need not outlive the call. After an error the tables are empty.
+// Load replaces the tables with the contents of a KV. scan calls its argument for every key and
+// value, in key order; the slices need not outlive the call. After an error the tables are empty.
 func (t *Tables) Load(scan func(fn func(key, value []byte) error) error) error {
 	*t = *NewTables(t.limits)
 	l := loader{t: t, owners: make(map[uint64]*lockOwner), v3: make(map[ClientID]*client)}
@@ -31,21 +31,21 @@ func (t *Tables) Load(scan func(fn func(key, value []byte) error) error) error {
 	return nil
 }
 
-// loader is what Load needs besides the tables.
+// loader holds Load's temporary state.
 type loader struct {
 	t      *Tables
-	owners map[uint64]*lockOwner // by id
-	v3     map[ClientID]*client  // those of NFSv3
-	last   []byte                // the key before
+	owners map[uint64]*lockOwner // by ID
+	v3     map[ClientID]*client  // NFSv3 clients
+	last   []byte                // the previous key
 }
 
 func corrupt(key []byte, why string) error { return fmt.Errorf("%w: key %x: %s", ErrCorrupt, key, why) }
 
 // keyBytes are the lengths of keys by their first byte; those of addresses vary.
 var keyBytes = map[byte]int{keyMeta: 1, keyClient: 9, keySession: 17, keySlot: 21, keyOpen: 9, keyLock: 9, keyRange: 25, keyBudget: 1, keyWaiter: 9,
-	keyV3Client: 9, keyV3Owner: 9, keyV3Share: 9, keyV3Waiter: 9, keyDelegation: 9, keyDisturbed: 9}
+	keyV3Client: 9, keyV3Owner: 9, keyV3Share: 9, keyV3Waiter: 9, keyDelegation: 9, keyRecentRecall: 9}
 
-// record takes one key and value in.
+// record loads one key and value.
 func (l *loader) record(key, value []byte) error {
 	if bytes.Compare(key, l.last) <= 0 {
 		return corrupt(key, "out of order")
@@ -83,8 +83,8 @@ func (l *loader) record(key, value []byte) error {
 		err = l.waiter(key, d)
 	case keyDelegation:
 		err = l.delegation(key, d)
-	case keyDisturbed:
-		l.t.disturbed[volume.Ino(binary.BigEndian.Uint64(key[1:]))] = d.Int64()
+	case keyRecentRecall:
+		l.t.recentRecalls[volume.Ino(binary.BigEndian.Uint64(key[1:]))] = d.Int64()
 	case keyOverdue:
 		l.t.overdue[string(key[1:])] = d.Int64()
 	case keyBudget:
@@ -140,7 +140,7 @@ func (l *loader) session(key []byte, d *xdr.Decoder) error {
 	s.cbSec = slices.Clone(d.Opaque(maxOpaque))
 	s.cbSeq = d.Uint32()
 	if s.client == nil || s.fore.MaxRequests > l.t.limits.Slots {
-		return corrupt(key, "no client, or too many slots")
+		return corrupt(key, "client not found, or too many slots")
 	}
 	l.t.addSession(s)
 	return nil
@@ -150,7 +150,7 @@ func (l *loader) slot(key, value []byte) error {
 	s := l.t.sessions[SessionID(key[1:17])]
 	n := binary.BigEndian.Uint32(key[17:])
 	if s == nil || uint64(n) >= uint64(len(s.slots)) || len(value) < slotHeaderBytes {
-		return corrupt(key, "no session, no such slot, or short value")
+		return corrupt(key, "session or slot not found, or value too short")
 	}
 	s.slots[n] = slices.Clone(value)
 	l.t.countReply(s.client, len(s.slots[n].reply()))
@@ -163,7 +163,7 @@ func (l *loader) open(key []byte, d *xdr.Decoder) error {
 	o := &open{id: binary.BigEndian.Uint64(key[1:]), client: c, seqid: d.Uint32(), combos: uint16(d.Uint32())}
 	o.owner = d.String(maxOpaque)
 	if c == nil || d.Err() != nil {
-		return corrupt(key, "no client, or bad value")
+		return corrupt(key, "client not found, or invalid value")
 	}
 	l.t.addOpen(o, ino)
 	return nil
@@ -175,7 +175,7 @@ func (l *loader) lock(key []byte, d *xdr.Decoder) error {
 	ls := &lockState{id: binary.BigEndian.Uint64(key[1:]), open: o, seqid: d.Uint32()}
 	name := d.String(maxOpaque)
 	if o == nil || d.Err() != nil {
-		return corrupt(key, "no open, or bad value")
+		return corrupt(key, "open not found, or invalid value")
 	}
 	ls.owner = l.owners[ownerID]
 	if ls.owner == nil {
@@ -191,11 +191,11 @@ func (l *loader) lockRange(key []byte, d *xdr.Decoder) error {
 	owner := l.owners[binary.BigEndian.Uint64(key[9:])]
 	r := rangelock.Range{Start: binary.BigEndian.Uint64(key[17:]), End: d.Uint64()}
 	write := d.Bool()
-	if f == nil && owner != nil && owner.client.v3 != nil { // nobody else has it open
+	if f == nil && owner != nil && owner.client.v3 != nil { // no client has the file open
 		f = l.t.fileFor(volume.Ino(binary.BigEndian.Uint64(key[1:])))
 	}
 	if f == nil || owner == nil || r.End < r.Start {
-		return corrupt(key, "no file, no lock owner, or bad range")
+		return corrupt(key, "file or lock owner not found, or invalid range")
 	}
 	before, held := f.locks.Len(), f.locks.Held(owner)
 	f.locks.Lock(owner, r, write, nil)

@@ -8,9 +8,9 @@ import (
 // maxHandleBytes is NFS4_FHSIZE.
 const maxHandleBytes = 128
 
-// Lock is LOCK (RFC 8881 section 18.10): NFS4ERR_DENIED with the lock in the way, NFS4ERR_DEADLOCK,
-// NFS4ERR_INVAL for a bad type or range, NFS4ERR_OPENMODE, NFS4ERR_GRACE, NFS4ERR_NO_GRACE,
-// NFS4ERR_DELAY at the limits, and the stateid errors.
+// Lock is LOCK (RFC 8881 section 18.10). It can fail with NFS4ERR_DENIED and the conflicting lock,
+// NFS4ERR_DEADLOCK, NFS4ERR_INVAL for a bad type or range, NFS4ERR_OPENMODE, NFS4ERR_GRACE,
+// NFS4ERR_NO_GRACE, NFS4ERR_DELAY at a limit, or a stateid error.
 func (t *Tables) Lock(kv KV, a *LockArgs) (LockResult, Status) {
 	r, ok := rangelock.FromOffset(a.Offset, a.Length)
 	if !ok || !a.Type.Valid() || a.NewOwner && len(a.Owner) > t.limits.OwnerBytes {
@@ -21,7 +21,7 @@ func (t *Tables) Lock(kv KV, a *LockArgs) (LockResult, Status) {
 		return LockResult{}, st
 	}
 	if a.NewOwner != (l == nil) {
-		return LockResult{}, ErrBadStateID // an open stateid for a lock stateid, or the other way round
+		return LockResult{}, ErrBadStateID // an open stateid instead of a lock stateid, or vice versa
 	}
 	if st := o.client.mayLock(a.Reclaim); st != OK {
 		return LockResult{}, st
@@ -34,39 +34,39 @@ func (t *Tables) Lock(kv KV, a *LockArgs) (LockResult, Status) {
 	if l != nil {
 		owner, name = l.owner, l.owner.owner
 	} else if owner = o.client.lockOwners[name]; owner != nil {
-		// The owner may be known from this open already: RFC 8881 section 9.5 has the client say
-		// new_lock_owner again, harmlessly.
+		// The owner may already have a lock state on this open. RFC 8881 section 9.5 lets the
+		// client repeat new_lock_owner, which is harmless.
 		l = t.lockOf[ownerOnOpen{o, owner}]
 	}
 	waits := a.Type.waits()
-	var tell []Waiter
+	var toNotify []Waiter
 	if waits {
-		tell = t.passLate(kv, o.file, o.client.id, name)
+		toNotify = t.skipIfLate(kv, o.file, o.client.id, name)
 	}
-	var inTheWay Denied
+	var conflicting Denied
 	held, ok := o.file.conflict(owner, r, a.Type.write())
 	if ok {
 		o.file.contest(held.Owner)
-		inTheWay = denied(held)
+		conflicting = denied(held)
 	} else if waits {
-		inTheWay, ok = t.ahead(o.file, o.client.id, name, r, a.Type.write())
+		conflicting, ok = t.conflictingOffer(o.file, o.client.id, name, r, a.Type.write())
 	}
 	if ok {
 		st := ErrDenied
 		if waits {
 			var more []Waiter
 			more, st = t.wait(kv, o.file, o.client, name, a)
-			tell = append(tell, more...)
+			toNotify = append(toNotify, more...)
 		}
-		return LockResult{Denied: inTheWay, Notify: tell}, st
+		return LockResult{Denied: conflicting, Notify: toNotify}, st
 	}
 	c := o.client
 	if l == nil && (c.lockStates >= t.limits.LocksPerClient || len(t.locks) >= t.limits.Locks) {
-		t.refuse(LimitLocks)
-		return LockResult{Notify: tell}, ErrDelay
+		t.recordLimit(LimitLocks)
+		return LockResult{Notify: toNotify}, ErrDelay
 	}
-	if !t.roomForRanges(c, 2) || l == nil && !t.room(c.host, lockStateBytes+lockOwnerBytes+len(name)) {
-		return LockResult{Notify: tell}, ErrDelay
+	if !t.hasSpaceForRanges(c, 2) || l == nil && !t.hasSpace(c.host, lockStateBytes+lockOwnerBytes+len(name)) {
+		return LockResult{Notify: toNotify}, ErrDelay
 	}
 	if l == nil {
 		l = t.newLockState(kv, o, owner, name)
@@ -78,11 +78,11 @@ func (t *Tables) Lock(kv KV, a *LockArgs) (LockResult, Status) {
 	o.file.locks.Lock(l.owner, r, a.Type.write(), &t.changes)
 	shrunk := len(t.changes.Removed) > 0
 	t.mirrorRanges(kv, o.file, c)
-	turn := t.forget(kv, o.file, c.id, name)
-	if shrunk || turn { // a downgrade lets others in, and so may what it got in its turn
-		tell = append(tell, t.wake(kv, o.file)...)
+	offered := t.removeWaiter(kv, o.file, c.id, name)
+	if shrunk || offered { // a downgrade, or the end of this owner's offer, may unblock other waiters
+		toNotify = append(toNotify, t.wake(kv, o.file)...)
 	}
-	return LockResult{StateID: l.stateID(), Notify: tell}, OK
+	return LockResult{StateID: l.stateID(), Notify: toNotify}, OK
 }
 
 // lockNeeds returns the share access that the open behind a lock must have (RFC 8881 section
@@ -94,9 +94,9 @@ func lockNeeds(typ LockType) uint32 {
 	return AccessRead
 }
 
-func orNobody(o *lockOwner) *lockOwner {
+func orNoOwner(o *lockOwner) *lockOwner {
 	if o == nil {
-		return nobody
+		return noOwner
 	}
 	return o
 }
@@ -109,9 +109,8 @@ func denied(l rangelock.Lock[*lockOwner]) Denied {
 	return Denied{Offset: l.Start, Length: l.Length(), Type: typ, Client: l.Owner.client.id, Owner: l.Owner.owner}
 }
 
-// TestLock is LOCKT (RFC 8881 section 18.11): ErrDenied and the conflicting lock, or OK. The lock
-// of a courtesy client does not count, because LOCK would succeed, but a mere test does not revoke
-// it.
+// TestLock is LOCKT (RFC 8881 section 18.11). It returns ErrDenied and the conflicting lock, or OK.
+// A courtesy client's lock is ignored because LOCK would succeed, but the test does not revoke it.
 func (t *Tables) TestLock(client ClientID, ino volume.Ino, typ LockType, offset, length uint64, owner []byte) (Denied, Status) {
 	r, ok := rangelock.FromOffset(offset, length)
 	if !ok || !typ.Valid() || len(owner) > t.limits.OwnerBytes {
@@ -131,8 +130,8 @@ func (t *Tables) TestLock(client ClientID, ino volume.Ino, typ LockType, offset,
 	return Denied{}, OK
 }
 
-// Unlock is LOCKU (RFC 8881 section 18.12). Unlocking what is not locked is no error. NFS4ERR_DELAY
-// is for a split beyond the limit.
+// Unlock is LOCKU (RFC 8881 section 18.12). Unlocking an unlocked range is not an error. It returns
+// NFS4ERR_DELAY if splitting a lock would exceed the limit.
 func (t *Tables) Unlock(kv KV, client ClientID, ino volume.Ino, sid StateID, offset, length uint64) (StateID, []Waiter, Status) {
 	r, ok := rangelock.FromOffset(offset, length)
 	if !ok {
@@ -145,7 +144,7 @@ func (t *Tables) Unlock(kv KV, client ClientID, ino volume.Ino, sid StateID, off
 	if l == nil {
 		return StateID{}, nil, ErrBadStateID
 	}
-	if !t.roomForRanges(o.client, 1) && o.file.locks.Splits(l.owner, r) {
+	if !t.hasSpaceForRanges(o.client, 1) && o.file.locks.Splits(l.owner, r) {
 		return StateID{}, nil, ErrDelay
 	}
 	l.seqid = nextSeqid(l.seqid)
@@ -156,7 +155,7 @@ func (t *Tables) Unlock(kv KV, client ClientID, ino volume.Ino, sid StateID, off
 	return l.stateID(), t.wake(kv, o.file), OK
 }
 
-// newLockState makes a lock state, and its owner if that is nil.
+// newLockState creates a lock state, and its owner if owner is nil.
 func (t *Tables) newLockState(kv KV, o *open, owner *lockOwner, name string) *lockState {
 	if owner == nil {
 		owner = &lockOwner{id: t.take(), client: o.client, owner: name}
@@ -167,7 +166,7 @@ func (t *Tables) newLockState(kv KV, o *open, owner *lockOwner, name string) *lo
 	return l
 }
 
-// addLockState enters a lock state and its owner into the indexes.
+// addLockState adds a lock state and its owner to the indexes.
 func (t *Tables) addLockState(l *lockState) {
 	c := l.open.client
 	c.lockOwners[l.owner.owner] = l.owner
@@ -183,9 +182,10 @@ func (t *Tables) addLockState(l *lockState) {
 	t.holders[ownerOnFile{l.open.file, l.owner}]++
 }
 
-// dropLockState removes a lock state and the owner's locks on the file. Where the owner has another
-// lock state on the same file, through another open, the locks stay for that one: nobody can tell
-// through which they were made, and a lock kept too long excludes, one lost too early corrupts.
+// dropLockState removes a lock state and the owner's locks on the file. If the owner has another
+// lock state on the same file through another open, the locks remain, because there is no record of
+// which open they were acquired through. A lock kept too long only blocks others, whereas a lock
+// lost too early corrupts data.
 func (t *Tables) dropLockState(kv KV, l *lockState) {
 	o, owner, c := l.open, l.owner, l.open.client
 	last := o.locks[len(o.locks)-1]
@@ -197,7 +197,7 @@ func (t *Tables) dropLockState(kv KV, l *lockState) {
 	delete(t.locks, l.id)
 	delete(t.lockOf, ownerOnOpen{o, owner})
 	kv.Del(t.lockKey(l.id))
-	if uncount(t.holders, ownerOnFile{o.file, owner}) {
+	if decrement(t.holders, ownerOnFile{o.file, owner}) {
 		t.changes.Reset()
 		o.file.locks.Drop(owner, &t.changes)
 		t.mirrorRanges(kv, o.file, c)
@@ -209,8 +209,8 @@ func (t *Tables) dropLockState(kv KV, l *lockState) {
 	}
 }
 
-// uncount takes one from a count, and reports whether that was the last.
-func uncount[K comparable](counts map[K]int32, k K) bool {
+// decrement subtracts one from a count and reports whether it reached zero.
+func decrement[K comparable](counts map[K]int32, k K) bool {
 	if counts[k] > 1 {
 		counts[k]--
 		return false
@@ -219,7 +219,7 @@ func uncount[K comparable](counts map[K]int32, k K) bool {
 	return true
 }
 
-// mirrorRanges writes t.changes, all of one client, to the KV.
+// mirrorRanges writes t.changes, which all belong to one client, to the KV.
 func (t *Tables) mirrorRanges(kv KV, f *file, c *client) {
 	for _, l := range t.changes.Removed {
 		kv.Del(t.rangeKey(f.ino, l.Owner.id, l.Start))
@@ -236,9 +236,9 @@ func (t *Tables) countRanges(c *client, n int) {
 	t.ranges += n
 }
 
-func (t *Tables) roomForRanges(c *client, n int) bool {
+func (t *Tables) hasSpaceForRanges(c *client, n int) bool {
 	if c.ranges+n > t.limits.LocksPerClient || t.ranges+n > t.limits.Locks {
-		return t.refuse(LimitLocks)
+		return t.recordLimit(LimitLocks)
 	}
-	return t.room(c.host, n*rangeBytes)
+	return t.hasSpace(c.host, n*rangeBytes)
 }

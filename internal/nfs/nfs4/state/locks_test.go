@@ -60,8 +60,8 @@ func TestLock(t *testing.T) {
 	w.check()
 }
 
-// A lock owner's own locks are replaced, and its stateid counts up: RFC 8881 sections 9.3 and
-// 18.10.4.
+// A lock owner's own locks are replaced, and its stateid's seqid increases (RFC 8881 sections 9.3
+// and 18.10.4).
 func TestLockUpgradeDowngradeSplit(t *testing.T) {
 	w := newWorld(t)
 	a, _ := w.client("a")
@@ -156,8 +156,8 @@ func TestTestLock(t *testing.T) {
 	}
 }
 
-// RFC 8881 sections 9.6 and 20.11: who asked to be told is told when, and only when, the lock may
-// be had.
+// A waiter is notified when, and only when, the lock is available (RFC 8881 sections 9.6 and
+// 20.11).
 func TestWaiters(t *testing.T) {
 	w := newWorld(t, func(l *Limits) { l.WaitersPerFile = 3 })
 	a, _ := w.client("a")
@@ -180,9 +180,9 @@ func TestWaiters(t *testing.T) {
 	ask("no wait", LockWrite, 0, 1)
 	ask("low", LockReadW, 0, 10)
 	ask("high", LockWriteW, 50, 10)
-	ask("low", LockReadW, 0, 20) // asks for more: it has another place now
+	ask("low", LockReadW, 0, 20) // a different range, so it gets a new position
 	ask("all", LockWriteW, 0, 100)
-	ask("high", LockWriteW, 50, 10) // asks again, and keeps its place
+	ask("high", LockWriteW, 50, 10) // the same request, so it keeps its position
 	ask("one too many", LockWriteW, 0, 100)
 
 	sid, woken, st := w.Unlock(w.kv, a, 7, la.StateID, 0, 15)
@@ -201,7 +201,7 @@ func TestWaiters(t *testing.T) {
 		t.Errorf("woken %+v, want high", woken)
 	}
 	w.check()
-	// The last one has its turn when the others have had theirs, whether they come or not.
+	// The last waiter gets an offer after the others, whether or not they claim theirs.
 	l, st := w.lockNew(b, 7, ob, "high", LockWriteW, 50, 10)
 	w.want("Lock in its turn", st, OK)
 	if len(l.Notify) != 0 {
@@ -209,14 +209,14 @@ func TestWaiters(t *testing.T) {
 	}
 	_, woken, st = w.Unlock(w.kv, b, 7, l.StateID, 50, 10)
 	w.want("Unlock", st, OK)
-	if turns := w.Turns(); len(woken) != 0 || names(turns) != "low " {
-		t.Errorf("woken %q, it is the turn of %q", names(woken), names(turns))
+	if offers := w.Offers(); len(woken) != 0 || names(offers) != "low " {
+		t.Errorf("woken %q, it is the turn of %q", names(woken), names(offers))
 	}
-	if d := w.PassOver(w.kv, w.Turns()[0].ID, true); names(d.Notify) != "all " {
+	if d := w.SkipWaiter(w.kv, w.Offers()[0].ID, true); names(d.Notify) != "all " {
 		t.Errorf("woken %q, want all", names(d.Notify))
 	}
-	w.PassOver(w.kv, w.Turns()[0].ID, true)
-	// Who got a lock by asking again waits no longer.
+	w.SkipWaiter(w.kv, w.Offers()[0].ID, true)
+	// A waiter that gets the lock by retrying leaves the queue.
 	_, st = w.lockNew(a, 7, oa, "holder", LockWrite, 0, 10)
 	w.want("Lock", st, OK)
 	ask("asks twice", LockWriteW, 0, 5)
@@ -229,7 +229,7 @@ func TestWaiters(t *testing.T) {
 		t.Errorf("%d waiters, want none", len(w.files[7].waiters))
 	}
 	w.check()
-	// A waiter's client that closes the file waits no longer.
+	// A waiter whose client closes the file leaves the queue.
 	_, st = w.lockNew(a, 7, oa, "holder", LockWrite, 0, 20)
 	w.want("Lock", st, OK)
 	ask("gone", LockWriteW, 0, 1)
@@ -241,7 +241,7 @@ func TestWaiters(t *testing.T) {
 	w.check()
 }
 
-// One lock owner that came through two opens of a file: the locks last until both are closed.
+// If one lock owner uses two opens of a file, its locks last until both are closed.
 func TestLockOwnerThroughTwoOpens(t *testing.T) {
 	w := newWorld(t)
 	a, _ := w.client("a")

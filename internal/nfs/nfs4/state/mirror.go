@@ -7,20 +7,20 @@ import (
 	"holdfast/internal/volume"
 )
 
-// Keys are one byte for the table and big-endian fields, so that a scan in key order meets every
-// record after those it refers to, and in the order in which they were made.
+// A key is one byte for the table followed by big-endian fields. A scan in key order therefore
+// visits each record after the records that it refers to, and in creation order.
 const (
-	keyMeta       = 'a' // nothing more
-	keyClient     = 'c' // client id
-	keySession    = 'd' // session id
-	keySlot       = 'e' // session id, slot
-	keyOpen       = 'f' // counter of the stateid
-	keyLock       = 'g' // counter of the stateid
-	keyRange      = 'h' // inode, lock owner, start
-	keyBudget     = 'i' // nothing more
-	keyDelegation = 'k' // counter of the stateid
-	keyDisturbed  = 'l' // inode
-	keyOverdue    = 'm' // address
+	keyMeta         = 'a' // no fields
+	keyClient       = 'c' // client ID
+	keySession      = 'd' // session ID
+	keySlot         = 'e' // session ID, slot
+	keyOpen         = 'f' // counter of the stateid
+	keyLock         = 'g' // counter of the stateid
+	keyRange        = 'h' // inode, lock owner, start
+	keyBudget       = 'i' // no fields
+	keyDelegation   = 'k' // counter of the stateid
+	keyRecentRecall = 'l' // inode
+	keyOverdue      = 'm' // address
 )
 
 func (t *Tables) metaKey() []byte {

@@ -2,7 +2,7 @@ package state
 
 import "holdfast/internal/volume"
 
-// combo is the bit that stands for one pair of share access and deny in open.combos.
+// combo returns the bit that represents a pair of share access and deny modes in open.combos.
 func combo(access, deny uint32) uint16 { return 1 << (access<<2 | deny) }
 
 // union returns the access and deny bits of all pairs in combos together.
@@ -54,7 +54,8 @@ func anyCounted(counts [2]int, bits uint32) bool {
 	return bits&1 != 0 && counts[0] > 0 || bits&2 != 0 && counts[1] > 0
 }
 
-// CheckOpen makes the checks of Open and changes nothing, for use before an OPEN truncates.
+// CheckOpen performs the checks of Open without changing anything. It is used before an OPEN
+// truncates.
 func (t *Tables) CheckOpen(a *OpenArgs) Status {
 	_, _, st := t.checkOpen(a)
 	return st
@@ -77,18 +78,18 @@ func (t *Tables) checkOpen(a *OpenArgs) (*client, *open, Status) {
 		return nil, nil, ErrShareDenied
 	}
 	if o == nil && (len(c.opens) >= t.limits.OpensPerClient || len(t.opens) >= t.limits.Opens) {
-		t.refuse(LimitOpens)
+		t.recordLimit(LimitOpens)
 		return nil, nil, ErrNoSpace
 	}
-	if o == nil && !t.room(c.host, openBytes+len(a.Owner)) {
+	if o == nil && !t.hasSpace(c.host, openBytes+len(a.Owner)) {
 		return nil, nil, ErrNoSpace
 	}
 	return c, o, OK
 }
 
-// Open adds an open, or adds to the owner's open of the same file (RFC 8881 section 18.16.3):
-// NFS4ERR_SHARE_DENIED, NFS4ERR_GRACE (also before the client's RECLAIM_COMPLETE),
-// NFS4ERR_NO_GRACE, NFS4ERR_INVAL for bad share bits, NFS4ERR_NOSPC at the limit.
+// Open adds an open, or upgrades the owner's existing open of the file (RFC 8881 section 18.16.3).
+// It can fail with NFS4ERR_SHARE_DENIED, NFS4ERR_GRACE (also before the client's RECLAIM_COMPLETE),
+// NFS4ERR_NO_GRACE, NFS4ERR_INVAL for bad share bits, or NFS4ERR_NOSPC at a limit.
 func (t *Tables) Open(kv KV, a *OpenArgs) (StateID, Status) {
 	c, o, st := t.checkOpen(a)
 	if st != OK {
@@ -106,7 +107,7 @@ func (t *Tables) Open(kv KV, a *OpenArgs) (StateID, Status) {
 	return o.stateID(), OK
 }
 
-// addOpen enters an open with its combos set into the indexes.
+// addOpen adds an open to the indexes. o.combos must be set.
 func (t *Tables) addOpen(o *open, ino volume.Ino) {
 	o.file = t.fileFor(ino)
 	o.file.opens++
@@ -117,7 +118,7 @@ func (t *Tables) addOpen(o *open, ino volume.Ino) {
 	o.reserve(o.combos)
 }
 
-// reserve makes combos the share reservations in effect.
+// reserve replaces the open's share reservations with combos.
 func (o *open) reserve(combos uint16) {
 	o.file.count(o.access, o.deny, -1)
 	o.combos = combos
@@ -125,8 +126,8 @@ func (o *open) reserve(combos uint16) {
 	o.file.count(o.access, o.deny, 1)
 }
 
-// Downgrade is OPEN_DOWNGRADE: access and deny must be the union of some of the opens in effect,
-// otherwise NFS4ERR_INVAL (RFC 8881 section 18.18.3). The opens that ask for more are gone then.
+// Downgrade is OPEN_DOWNGRADE. It returns NFS4ERR_INVAL unless access and deny are the union of
+// some of the opens in effect (RFC 8881 section 18.18.3). Opens that asked for more are removed.
 func (t *Tables) Downgrade(kv KV, client ClientID, ino volume.Ino, sid StateID, access, deny uint32) (StateID, Status) {
 	o, l, st := t.resolve(client, ino, sid)
 	switch {
@@ -160,8 +161,8 @@ func (t *Tables) Close(kv KV, client ClientID, ino volume.Ino, sid StateID) (Clo
 	return CloseResult{StateID: InvalidStateID, LastClose: !t.InUse(ino), Notify: t.wake(kv, o.file)}, OK
 }
 
-// dropOpen removes an open and all that hangs on it. Whom its locks kept waiting is the caller's to
-// wake, once for all that it drops.
+// dropOpen removes an open with its lock states. The caller must wake the file's waiters, once
+// after all the opens that it drops.
 func (t *Tables) dropOpen(kv KV, o *open) {
 	f := o.file
 	for len(o.locks) > 0 {
@@ -173,8 +174,8 @@ func (t *Tables) dropOpen(kv KV, o *open) {
 	delete(t.opens, o.id)
 	t.charge(o.client, -openBytes-len(o.owner))
 	kv.Del(t.openKey(o.id))
-	if uncount(t.users, clientOnFile{f, o.client}) && len(f.waiters) > 0 {
-		t.dismiss(kv, f, func(w *Waiter) bool { return w.Client == o.client.id })
+	if decrement(t.users, clientOnFile{f, o.client}) && len(f.waiters) > 0 {
+		t.removeWaiters(kv, f, func(w *Waiter) bool { return w.Client == o.client.id })
 	}
-	t.letGo(f)
+	t.releaseFile(f)
 }

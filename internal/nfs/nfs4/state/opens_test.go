@@ -152,8 +152,8 @@ func TestUpgradeAndDowngrade(t *testing.T) {
 	}
 }
 
-// A downgrade gives up what it denied.
-func TestDowngradeLetsOthersIn(t *testing.T) {
+// A downgrade releases the deny modes that it drops.
+func TestDowngradeAllowsOtherOpens(t *testing.T) {
 	w := newWorld(t)
 	a, _ := w.client("a")
 	b, _ := w.client("b")

@@ -9,16 +9,16 @@ import (
 	"holdfast/internal/volume"
 )
 
-// randomOps drives tables with operations drawn from a seed, most of them sensible. It remembers
-// what it was given, stale things too.
+// randomOps drives tables with seeded random operations, most of them valid. It keeps the IDs that
+// it has received, including stale ones.
 type randomOps struct {
 	*world
 	rng      *rand.Rand
 	clients  []ClientID
 	sessions []SessionID
 	sids     []StateID
-	log      []string // outcomes, to compare replicas by
-	v3       bool     // clients of NFSv3 take part
+	log      []string // outcomes, for comparing replicas
+	v3       bool     // NFSv3 clients take part
 	now      int64
 }
 
@@ -26,7 +26,7 @@ func pick[T any](r *randomOps, from []T) (v T) {
 	if len(from) == 0 {
 		return v
 	}
-	// Mostly the recent ones: the old are likely to be gone.
+	// Prefer recent IDs, because old ones are likely to be stale.
 	return from[max(len(from)-1-r.rng.IntN(12), 0)]
 }
 
@@ -69,11 +69,11 @@ func (r *randomOps) exchangeAndCreate() {
 
 func (r *randomOps) slot() {
 	id, slot, seq := pick(r, r.sessions), uint32(r.rng.IntN(6)), uint32(r.rng.IntN(40))
-	print := uint32(r.rng.IntN(2))
-	v, reply, st := r.BeginMutating(id, slot, seq, print)
+	fingerprint := uint32(r.rng.IntN(2))
+	v, reply, st := r.BeginMutating(id, slot, seq, fingerprint)
 	r.note("mutating", v, reply, st)
 	if v == New && st == OK {
-		r.Record(r.kv, id, slot, seq, print, make([]byte, r.rng.IntN(300)))
+		r.Record(r.kv, id, slot, seq, fingerprint, make([]byte, r.rng.IntN(300)))
 	}
 }
 
@@ -93,7 +93,7 @@ func (r *randomOps) lock() {
 	r.keep(res.StateID, st)
 }
 
-// aim usually corrects client and inode to those of the stateid: otherwise hardly any request would
+// aim usually sets the client and inode to match the stateid. Otherwise hardly any request would
 // succeed.
 func (r *randomOps) aim(sid StateID, id *ClientID, ino *volume.Ino) {
 	o := r.Tables.opens[stateCounter(sid)]
@@ -105,7 +105,7 @@ func (r *randomOps) aim(sid StateID, id *ClientID, ino *volume.Ino) {
 	}
 }
 
-// lockV3 is a request of one of a few clients of NFSv3.
+// lockV3 sends a request from one of a few NFSv3 clients.
 func (r *randomOps) lockV3() {
 	ino := volume.Ino(r.rng.IntN(5))
 	addr, name := fmt.Sprint("10.0.1.", r.rng.IntN(2)), fmt.Sprint("ws", r.rng.IntN(2), ".example")
@@ -138,14 +138,14 @@ func (r *randomOps) lockV3() {
 			break
 		}
 		if id := grants[r.rng.IntN(len(grants))].ID; n < 97 {
-			r.Told(r.kv, id)
+			r.AckGrant(r.kv, id)
 		} else {
-			r.note("v3 take back", r.TakeBack(r.kv, id))
+			r.note("v3 take back", r.RevokeGrant(r.kv, id))
 		}
 	}
 }
 
-// delegation gives, wants back, returns and revokes.
+// delegation grants, recalls, returns or revokes a delegation.
 func (r *randomOps) delegation() {
 	r.now += int64(r.rng.IntN(20e9))
 	id, ino := pick(r, r.clients), volume.Ino(r.rng.IntN(5))
@@ -177,20 +177,20 @@ func (r *randomOps) delegation() {
 			r.note("revoke lock", d, ok)
 		}
 	case n < 70:
-		out, d := r.Disturb(r.kv, id, ino, r.now)
+		out, d := r.BreakDelegations(r.kv, id, ino, r.now)
 		r.note("disturb", out, d)
 	case n < 85:
 		sid := pick(r, r.sids)
 		if del := r.delegations[stateCounter(sid)]; del != nil && del.file != nil {
 			id, ino = del.client.id, del.file.ino
 		}
-		d, st := r.GiveBack(r.kv, id, ino, sid)
+		d, st := r.ReturnDelegation(r.kv, id, ino, sid)
 		r.note("give back", d, st)
 	case n < 90:
 		r.Lapse(r.kv, id, r.now)
 		r.note("lapse", r.Courtesy())
 	case n < 93:
-		r.note("return", r.Return(r.kv, id))
+		r.note("return", r.Reinstate(r.kv, id))
 	default:
 		recalls := r.Recalls()
 		r.note("recalls", recalls, r.TakeRecalling(), r.StatusFlags(id))
@@ -207,8 +207,8 @@ func (r *randomOps) delegation() {
 }
 
 func (r *randomOps) step() {
-	r.now += int64(r.rng.IntN(turnTime / 4))
-	r.At(r.now)
+	r.now += int64(r.rng.IntN(offerTimeout / 4))
+	r.SetTime(r.now)
 	id, ino, sid := pick(r, r.clients), volume.Ino(r.rng.IntN(5)), pick(r, r.sids)
 	switch n := r.rng.IntN(100); {
 	case r.rng.IntN(4) == 0:
@@ -242,10 +242,10 @@ func (r *randomOps) step() {
 		c, st := r.Close(r.kv, id, ino, sid)
 		r.note("close", c, st)
 	case n < 94:
-		turns := r.Turns()
-		r.note("turns", turns)
-		if len(turns) > 0 {
-			r.note("pass over", r.PassOver(r.kv, turns[r.rng.IntN(len(turns))].ID, r.rng.IntN(2) == 0))
+		offers := r.Offers()
+		r.note("turns", offers)
+		if len(offers) > 0 {
+			r.note("pass over", r.SkipWaiter(r.kv, offers[r.rng.IntN(len(offers))].ID, r.rng.IntN(2) == 0))
 		}
 	case n < 96:
 		r.note("free", r.FreeStateID(r.kv, id, sid))
@@ -259,18 +259,18 @@ func (r *randomOps) step() {
 	}
 }
 
-func newRandomOps(t *testing.T, seed uint64) *randomOps { // each second one with NFSv3
+func newRandomOps(t *testing.T, seed uint64) *randomOps { // every second seed includes NFSv3
 	w := newWorld(t, func(l *Limits) {
 		l.Clients, l.SessionsPerClient, l.OpensPerClient, l.LocksPerClient, l.WaitersPerFile, l.ReplyPerClient = 8, 3, 8, 12, 4, 1000
 		l.Sessions, l.Opens, l.Locks, l.ReplyBytes, l.Waiters = 12, 25, 40, 3000, 6
 		l.V3Waits, l.V3WaitsPerHost = 12, 8
-		l.Delegations, l.DelegationsEach = 10, 4
+		l.Delegations, l.DelegationsPerClient = 10, 4
 	})
 	return &randomOps{world: w, rng: rand.New(rand.NewPCG(seed, 7)), v3: seed%2 == 1}
 }
 
-// Whatever was done, Load from the mirror gives identical tables; and a replica that goes on from
-// there, or that runs the same operations from the start, stays the same to the byte.
+// After any sequence of operations, Load from the mirror gives identical tables. A replica that
+// continues from there, or runs the same operations from the start, stays byte-for-byte identical.
 func TestReplicasAgree(t *testing.T) {
 	done := map[string]int{}
 	for seed := range uint64(60) {
@@ -320,11 +320,11 @@ func TestNothingLeaks(t *testing.T) {
 		for _, c := range r.Clients() {
 			r.ExpireClient(r.kv, c.ID)
 		}
-		for ino := range r.disturbed {
-			r.calm(r.kv, ino)
+		for ino := range r.recentRecalls {
+			r.clearRecentRecall(r.kv, ino)
 		}
 		for addr := range r.overdue {
-			r.forgive(r.kv, addr)
+			r.clearOverdue(r.kv, addr)
 		}
 		if c := r.Counts(); c != (Counts{}) || len(r.owners) != 0 || len(r.kv.m) != 1 {
 			t.Fatalf("seed %d: left %+v, %d owners, %d keys", seed, c, len(r.owners), len(r.kv.m))

@@ -7,22 +7,22 @@ import (
 	"time"
 )
 
-// TestMuchState lets one client hold as much as it may, in the shapes that once took time that grew
-// with its square, and then vanish. All replicas stand still for as long as one entry takes.
-func TestMuchState(t *testing.T) {
+// TestLargeState has one client create as much state as it may, in patterns that once took
+// quadratic time, and then disappear. A slow entry stalls all replicas.
+func TestLargeState(t *testing.T) {
 	if testing.Short() {
 		t.Skip("it measures CPU time: run it without -short, and without -race")
 	}
 	const (
 		many = 50_000
-		// limit is the CPU time that each step may take on a slow machine; the square took several
-		// times that.
+		// limit is the CPU time that each step may take on a slow machine. The quadratic code took
+		// several times as long.
 		limit = 2 * time.Second
 	)
 	owner := func(kind string, i int) []byte { return fmt.Append(nil, kind, i) }
 	shapes := []struct {
 		name                  string
-		files, opens, lockers func(i int) int // which of them the i-th lock is of
+		files, opens, lockers func(i int) int // which file, open and owner the i-th lock belongs to
 		typ                   LockType
 	}{
 		{"one lock owner, a file opened many times", one, every, one, LockRead},
@@ -61,8 +61,8 @@ func TestMuchState(t *testing.T) {
 	}
 }
 
-// TestWaitForManyLocks has a process of NFSv3 ask again and again for what another holds that has
-// locked many files. Each time it is looked whether that one waits for the first.
+// TestWaitForManyLocks has an NFSv3 process repeatedly request a lock whose holder has locked many
+// files. Each request runs a deadlock search.
 func TestWaitForManyLocks(t *testing.T) {
 	if testing.Short() {
 		t.Skip("it measures CPU time: run it without -short, and without -race")
@@ -92,7 +92,7 @@ func TestWaitForManyLocks(t *testing.T) {
 func one(int) int     { return 0 }
 func every(i int) int { return i }
 
-// cpuTime returns what the process has used: others may use the machine, too.
+// cpuTime returns the process's CPU time, which is unaffected by other load on the machine.
 func cpuTime(t *testing.T) time.Duration {
 	t.Helper()
 	var u syscall.Rusage

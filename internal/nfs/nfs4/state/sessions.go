@@ -5,16 +5,16 @@ import (
 	"slices"
 )
 
-// Sizes that CREATE_SESSION is held to.
+// Size limits for CREATE_SESSION.
 const (
-	// minChannelBytes is the least that holds an RPC header with AUTH_SYS and a SEQUENCE.
+	// minChannelBytes is the smallest size that holds an RPC header with AUTH_SYS and a SEQUENCE.
 	minChannelBytes = 128
-	// maxCBSecBytes bounds the kept callback security; AUTH_SYS parameters are at most 400 bytes
+	// maxCBSecBytes limits the stored callback security. AUTH_SYS parameters are at most 400 bytes
 	// (RFC 5531 section 8.2).
 	maxCBSecBytes = 1024
 	// maxCreateResultBytes bounds the recorded CREATE_SESSION result, which is about 100 bytes.
 	maxCreateResultBytes = 1024
-	// maxBackRequests bounds the callbacks in flight of one session.
+	// maxBackRequests limits the callbacks in flight per session.
 	maxBackRequests = 16
 )
 
@@ -30,10 +30,11 @@ type session struct {
 	slots      []slot
 }
 
-// BeginCreateSession is phases 1 and 2 of CREATE_SESSION (RFC 8881 section 18.36.4): it finds the
-// record and compares the sequence number. On Replay the recorded result is returned. On New the
-// caller calls CreateSession, then, whatever came of it except NFS4ERR_DELAY, RecordCreateSession:
-// the slot is no part of the client record, so it moves on even if phase 3 or 4 fails.
+// BeginCreateSession performs phases 1 and 2 of CREATE_SESSION (RFC 8881 section 18.36.4): it finds
+// the client record and checks the sequence number. With Replay it returns the recorded result.
+// With New the caller calls CreateSession and then, for any result except NFS4ERR_DELAY,
+// RecordCreateSession. The slot is not part of the client record, so it advances even if phase 3 or
+// 4 fails.
 func (t *Tables) BeginCreateSession(id ClientID, seq uint32) (Verdict, []byte, Status) {
 	c := t.clients[id]
 	switch {
@@ -47,10 +48,10 @@ func (t *Tables) BeginCreateSession(id ClientID, seq uint32) (Verdict, []byte, S
 	return New, nil, ErrSeqMisordered
 }
 
-// CreateSession is phases 3 and 4: it confirms the client if need be, ending its former
-// incarnation, and makes the session. It fails with NFS4ERR_CLID_INUSE for another principal,
-// NFS4ERR_TOOSMALL and NFS4ERR_INVAL for impossible channels, NFS4ERR_NOSPC at the limit of
-// sessions, and then changes nothing.
+// CreateSession performs phases 3 and 4: it confirms the client if necessary, dropping its previous
+// incarnation, and creates the session. It fails with NFS4ERR_CLID_INUSE for a different principal,
+// NFS4ERR_TOOSMALL or NFS4ERR_INVAL for unusable channel attributes, and NFS4ERR_NOSPC at the
+// session limit. A failure changes nothing.
 func (t *Tables) CreateSession(kv KV, a *CreateSessionArgs) (CreateSessionResult, Status) {
 	c := t.clients[a.Client]
 	if c == nil {
@@ -72,10 +73,10 @@ func (t *Tables) CreateSession(kv KV, a *CreateSessionArgs) (CreateSessionResult
 		return CreateSessionResult{}, ErrInval
 	}
 	if len(c.sessions) >= t.limits.SessionsPerClient || len(t.sessions) >= t.limits.Sessions {
-		t.refuse(LimitSessions)
+		t.recordLimit(LimitSessions)
 		return CreateSessionResult{}, ErrNoSpace
 	}
-	if !t.room(c.host, sessionBytes+slotBytes*int(fore.MaxRequests)) {
+	if !t.hasSpace(c.host, sessionBytes+slotBytes*int(fore.MaxRequests)) {
 		return CreateSessionResult{}, ErrNoSpace
 	}
 
@@ -97,7 +98,8 @@ func (t *Tables) CreateSession(kv KV, a *CreateSessionArgs) (CreateSessionResult
 	return CreateSessionResult{Session: s.id, Flags: flags, Fore: fore, Back: back, Dropped: dropped, Replaced: replaced}, OK
 }
 
-// negotiateFore cuts the fore channel down to what the server does (RFC 8881 section 18.36.3).
+// negotiateFore reduces the fore channel's attributes to the server's limits (RFC 8881 section
+// 18.36.3).
 func (t *Tables) negotiateFore(a ChannelAttrs) (ChannelAttrs, Status) {
 	if a.MaxRequest < minChannelBytes || a.MaxResponse < minChannelBytes {
 		return a, ErrTooSmall
@@ -138,21 +140,22 @@ func (t *Tables) addSession(s *session) {
 	t.sessions[s.id] = s
 }
 
-// RecordCreateSession stores the encoded result for a retry (it is copied) and moves the sequence
-// number on.
+// RecordCreateSession stores a copy of the encoded result for retries and advances the sequence
+// number.
 func (t *Tables) RecordCreateSession(kv KV, id ClientID, seq uint32, result []byte) {
 	c := t.clients[id]
 	if c == nil {
 		return
 	}
 	if len(result) > maxCreateResultBytes {
-		panic("state: CREATE_SESSION result of impossible length")
+		panic("state: CREATE_SESSION result is too long")
 	}
 	c.createSeq, c.createUsed, c.createResult = seq, true, slices.Clone(result)
 	t.putClient(kv, c)
 }
 
-// DestroySession ends a session; the client and its opens and locks stay (RFC 8881 section 18.37).
+// DestroySession removes a session. The client and its opens and locks remain (RFC 8881 section
+// 18.37).
 func (t *Tables) DestroySession(kv KV, id SessionID) Status {
 	s := t.sessions[id]
 	if s == nil {
@@ -176,18 +179,18 @@ func (t *Tables) dropSession(kv KV, s *session) {
 	kv.Del(t.sessionKey(s.id))
 }
 
-// SessionInfo is what a SEQUENCE needs to know of its session.
+// SessionInfo describes a session for SEQUENCE.
 type SessionInfo struct {
 	Client     ClientID
 	Flags      uint32
 	Fore, Back ChannelAttrs
 	CBProgram  uint32
 	CBSec      []byte
-	CBSeq      uint32    // see Tables.Called
+	CBSeq      uint32    // see Tables.SetCallbackSeq
 	Principal  Principal // of the client
 }
 
-// Session describes a session, or says NFS4ERR_BADSESSION.
+// Session returns a session's description, or NFS4ERR_BADSESSION.
 func (t *Tables) Session(id SessionID) (SessionInfo, Status) {
 	s := t.sessions[id]
 	if s == nil {
@@ -211,9 +214,9 @@ func (t *Tables) BackChannel(kv KV, id SessionID, program uint32, sec []byte) St
 	return OK
 }
 
-// Called notes a sequence number that the first slot of a session's back channel has reached. A new
-// leader searches for the present one from there.
-func (t *Tables) Called(kv KV, id SessionID, seq uint32) {
+// SetCallbackSeq records a sequence number that the first slot of a session's back channel has
+// reached. A new leader starts its search for the current number there.
+func (t *Tables) SetCallbackSeq(kv KV, id SessionID, seq uint32) {
 	if s := t.sessions[id]; s != nil {
 		s.cbSeq = seq
 		t.putSession(kv, s)

@@ -140,12 +140,12 @@ func TestSessionLimit(t *testing.T) {
 func TestBeginMutating(t *testing.T) {
 	recorded := uint32(1000)
 	tests := []struct {
-		name  string
-		slot  uint32
-		seq   uint32
-		print uint32
-		v     Verdict
-		st    Status
+		name        string
+		slot        uint32
+		seq         uint32
+		fingerprint uint32
+		v           Verdict
+		st          Status
 	}{
 		{"the next", 0, recorded + 1, 5, New, OK},
 		{"after reads", 0, recorded + 77, 5, New, OK},
@@ -168,7 +168,7 @@ func TestBeginMutating(t *testing.T) {
 	w.Record(w.kv, s, 0, recorded, 5, []byte("the reply"))
 	for _, tables := range []*Tables{w.Tables, checkLoad(t, w.Tables, w.kv)} {
 		for _, tt := range tests {
-			v, reply, st := tables.BeginMutating(s, tt.slot, tt.seq, tt.print)
+			v, reply, st := tables.BeginMutating(s, tt.slot, tt.seq, tt.fingerprint)
 			if v != tt.v || st != tt.st {
 				t.Errorf("%s: verdict %d, status %d, want %d, %d", tt.name, v, st, tt.v, tt.st)
 			}
@@ -241,7 +241,7 @@ func TestRecordCopies(t *testing.T) {
 	equalBytes(t, "replay", got, []byte("two"))
 }
 
-func TestLoadRefusesRubbish(t *testing.T) {
+func TestLoadRejectsGarbage(t *testing.T) {
 	w := newWorld(t)
 	id, s := w.client("a")
 	sid := w.open(id, "oo", 7, AccessBoth, 0)
@@ -256,7 +256,7 @@ func TestLoadRefusesRubbish(t *testing.T) {
 		if key[0] != keySlot {
 			damage["long value"] = func(m map[string]string) { m[key] = value + "xxxx" }
 		}
-		if key[0] == keySlot { // any tail is a reply
+		if key[0] == keySlot { // any trailing bytes are a valid reply
 			damage["short value"] = func(m map[string]string) { m[key] = value[:5] }
 		}
 		if strings.IndexByte("cdfg", key[0]) >= 0 {
@@ -280,8 +280,8 @@ func TestLoadRefusesRubbish(t *testing.T) {
 	}
 }
 
-// FuzzLoad feeds records of length-prefixed keys and values: Load must refuse or take them, and
-// what it takes must be consistent.
+// FuzzLoad feeds Load records of length-prefixed keys and values. Load must either reject them or
+// produce consistent tables.
 func FuzzLoad(f *testing.F) {
 	w := newWorld(f)
 	id, s := w.client("a")

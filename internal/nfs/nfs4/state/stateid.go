@@ -7,7 +7,7 @@ import (
 	"holdfast/internal/volume"
 )
 
-// stateID makes the stateid of a state: the lower half of the client id, then the counter.
+// stateID builds a stateid from the lower half of the client ID and the counter.
 func stateID(c *client, id uint64, seqid uint32) StateID {
 	s := StateID{Seqid: seqid}
 	binary.BigEndian.PutUint32(s.Other[:], uint32(c.id))
@@ -27,8 +27,9 @@ func nextSeqid(n uint32) uint32 {
 	return n
 }
 
-// compareSeqid checks the seqid of a presented stateid against the current one: zero asks for the
-// most recent; what lies ahead within half the circle was never given out (RFC 8881 section 8.2.2).
+// compareSeqid checks the seqid of a presented stateid against the current one. Zero means the most
+// recent. A seqid that is ahead by less than half the number space was never issued (RFC 8881
+// section 8.2.2).
 func compareSeqid(presented, current uint32) Status {
 	switch {
 	case presented == 0 || presented == current:
@@ -39,9 +40,10 @@ func compareSeqid(presented, current uint32) Status {
 	return ErrOldStateID
 }
 
-// resolve finds the state behind a stateid: an open, or a lock state and its open. A stateid of
-// another client or file is NFS4ERR_BAD_STATEID (RFC 8881 section 8.2.4); so is every special one,
-// which the callers that accept them have dealt with before, and so is that of a delegation.
+// resolve finds the state for a stateid: an open, or a lock state and its open. It returns
+// NFS4ERR_BAD_STATEID for a stateid of another client or file (RFC 8881 section 8.2.4), for a
+// delegation stateid, and for the special stateids. Callers that accept special stateids must
+// handle them first.
 func (t *Tables) resolve(id ClientID, ino volume.Ino, sid StateID) (*open, *lockState, Status) {
 	o, l, st := t.find(id, sid)
 	if st == OK && o.file.ino != ino {
@@ -50,7 +52,7 @@ func (t *Tables) resolve(id ClientID, ino volume.Ino, sid StateID) (*open, *lock
 	return o, l, st
 }
 
-// find is resolve for a stateid without a file.
+// find is like resolve but does not check the file.
 func (t *Tables) find(id ClientID, sid StateID) (o *open, l *lockState, st Status) {
 	if binary.BigEndian.Uint32(sid.Other[:]) != uint32(id) {
 		return nil, nil, ErrBadStateID
@@ -83,14 +85,14 @@ func (t *Tables) TestStateID(client ClientID, sid StateID) Status {
 	return st
 }
 
-// FreeStateID is FREE_STATEID (RFC 8881 section 18.38): a lock stateid without locks goes, and a
-// stateid that was revoked; anything else that is valid is NFS4ERR_LOCKS_HELD.
+// FreeStateID is FREE_STATEID (RFC 8881 section 18.38). It frees a lock stateid without locks or a
+// revoked stateid. For any other valid stateid it returns NFS4ERR_LOCKS_HELD.
 func (t *Tables) FreeStateID(kv KV, client ClientID, sid StateID) Status {
 	if d, st := t.findDelegation(client, sid); d != nil {
 		if !d.phase.lost() {
 			return cmp.Or(st, ErrLocksHeld)
 		}
-		t.dropDelegation(kv, d) // it had no file any more
+		t.dropDelegation(kv, d) // it no longer has a file
 		return OK
 	}
 	o, l, st := t.find(client, sid)

@@ -12,60 +12,61 @@ import (
 type Tables struct {
 	limits Limits
 
-	next uint64 // counter behind session ids, stateids and lock owners
+	next uint64 // counter for session IDs, stateids and lock owners
 
 	clients  map[ClientID]*client
-	courtesy map[ClientID]*client // those of clients whose lease has run out
+	courtesy map[ClientID]*client // the clients whose leases have expired
 	owners   map[string]records
 	sessions map[SessionID]*session
 	files    map[volume.Ino]*file
 	opens    map[uint64]*open
 	locks    map[uint64]*lockState
-	// lockOf finds a lock owner's state on an open; holders and users count an owner's lock states,
-	// and a client's opens, on one file. With them nothing that ends has to look through a list:
-	// one client may have a hundred thousand of each, and the whole volume waits for an entry.
+	// lockOf finds a lock owner's state on an open. holders counts an owner's lock states on a
+	// file, and users counts a client's opens of a file. These indexes avoid list scans when state
+	// is removed: one client may have a hundred thousand of each, and an entry blocks the whole
+	// volume.
 	lockOf  map[ownerOnOpen]*lockState
 	holders map[ownerOnFile]int32
 	users   map[clientOnFile]int32
 
-	// v3 are the clients of NFSv3 that hold or want locks, grants the locks that some of them may
-	// not know to have, and granted says that there are new ones; v3Waits counts the waiters, those
-	// with a grant too. See v3.go.
+	// v3 holds the NFSv3 clients that have or want locks. grants holds the granted locks whose
+	// clients may not have been notified, and granted is true if there are new grants. v3Waits
+	// counts the waiters, including those with a grant. See v3.go.
 	v3      map[v3Name]*client
 	grants  map[uint64]*v3Waiter
 	granted bool
 	v3Waits int
 
-	// See delegations.go: all delegations, those that are to be returned or were revoked, and when
-	// a file's were recalled. recalling says that there are new recalls, returned that some have
-	// ended.
-	delegations map[uint64]*delegation
-	recalls     map[uint64]*delegation
-	disturbed   map[volume.Ino]int64
-	overdue     map[string]int64 // addresses, and when they did not return one in time
-	recalling   bool
-	returned    bool
-	writers     int // write delegations that have a file
+	// delegations holds all delegations, recalls the recalled and revoked ones, and recentRecalls
+	// the time of each file's last recall. recalling is true if there are new recalls, and returned
+	// if delegations have ended. See delegations.go.
+	delegations   map[uint64]*delegation
+	recalls       map[uint64]*delegation
+	recentRecalls map[volume.Ino]int64
+	overdue       map[string]int64 // when each address failed to return a delegation in time
+	recalling     bool
+	returned      bool
+	writers       int // write delegations that have a file
 
-	// revocations have happened since TakeRevocations; they are not replicated.
+	// revocations lists the revocations since the last TakeRevocations. It is not replicated.
 	revocations []Revocation
 
 	// Totals over all clients, for the limits.
 	ranges     int
 	replyBytes int
 	waiting    int
-	turns      map[uint64]*Waiter // see Turns
+	offers     map[uint64]*Waiter // see Offers
 	waits      map[waiterName][]*Waiter
 
-	// See budget.go. met is the limit that the last request met.
-	budget int
-	bytes  int
-	hosts  map[string]*host
-	met    Limit
+	// See budget.go. limitHit is the limit that the last request hit.
+	budget   int
+	bytes    int
+	hosts    map[string]*host
+	limitHit Limit
 
-	now int64 // see At
+	now int64 // see SetTime
 
-	// Scratch of methods that change the tables.
+	// Scratch space for methods that change the tables.
 	key     []byte
 	value   xdr.Encoder
 	changes rangelock.Changes[*lockOwner]
@@ -76,7 +77,7 @@ type records struct {
 	confirmed, unconfirmed *client
 }
 
-// client is one client record and everything that hangs on it.
+// client is one client record and all its state.
 type client struct {
 	id              ClientID
 	owner           string
@@ -85,7 +86,7 @@ type client struct {
 	addr, impl      string
 	confirmed       bool
 	reclaimComplete bool
-	// lapsed is when the lease ran out, in nanoseconds since the epoch; 0 if it has not.
+	// lapsed is the Unix time in nanoseconds at which the lease expired, or 0 if it has not.
 	lapsed int64
 
 	// The one-slot reply cache of CREATE_SESSION. The sequence number starts at 0, unused.
@@ -93,20 +94,20 @@ type client struct {
 	createUsed   bool
 	createResult []byte
 
-	sessions   []*session // by age
+	sessions   []*session // oldest first
 	opens      map[openKey]*open
 	lockOwners map[string]*lockOwner
 	lockStates int
 	ranges     int
 	replyBytes int // in the slots of all sessions
 	host       *host
-	bytes      int // what all of it counts for
+	bytes      int // total charged to the budget
 	v3         *v3Client
 
 	delegations map[uint64]*delegation // nil until there are any
-	revoked     int                    // of delegations
-	expired     int                    // of delegations: records of revoked opens and locks
-	late        bool                   // it has not returned one in time, and gets no more
+	revoked     int                    // number of revoked entries in delegations
+	expired     int                    // number of entries in delegations that stand for revoked opens and locks
+	late        bool                   // failed to return a delegation in time, and gets no more
 }
 
 type ownerOnOpen struct {
@@ -129,22 +130,22 @@ type openKey struct {
 	ino   volume.Ino
 }
 
-// file is an inode that somebody has open or delegated, or that a client of NFSv3 has locked. It
-// goes with the last of them.
+// file is an inode that is open, delegated, or locked by an NFSv3 client. It is removed when none
+// of these applies.
 type file struct {
 	ino     volume.Ino
 	opens   int
-	access  [2]int // opens with read, with write access
-	deny    [2]int // opens that deny read, write
+	access  [2]int // number of opens with read access and with write access
+	deny    [2]int // number of opens that deny reading and that deny writing
 	locks   *rangelock.Set[*lockOwner]
-	waiters []*Waiter // of NFSv4, first come first
-	// held counts what clients of NFSv3 have of it, and queue are those who wait, first come first.
+	waiters []*Waiter // NFSv4 waiters, in arrival order
+	// held counts the NFSv3 state on the file. queue holds the NFSv3 waiters, in arrival order.
 	held  int
 	queue []*v3Waiter
-	// delegations are nil until there are any; recalled counts those that are to be returned.
+	// delegations is nil until there are any. recalled counts the delegations being recalled.
 	delegations map[*client]*delegation
 	recalled    int
-	writer      *delegation // the write delegation; then it is the only one
+	writer      *delegation // the write delegation, which excludes all other delegations
 }
 
 // open is the state behind an open stateid: one open-owner's opens of one file, merged (RFC 8881
@@ -158,18 +159,18 @@ type open struct {
 	combos uint16 // share reservations in effect: bit access<<2|deny, see OPEN_DOWNGRADE
 	access uint32 // union over combos
 	deny   uint32
-	locks  []*lockState // in no order
+	locks  []*lockState // unordered
 }
 
-// lockOwner is a lock owner that has lock states. Its id gives it a place in the order of a file's
-// locks.
+// lockOwner is a lock owner that has lock states. Its id determines its position in the order of a
+// file's locks.
 type lockOwner struct {
 	id     uint64
 	client *client
 	owner  string
-	states int // lock states that it has
-	// Of an NFSv3 client only: its NSM state, the files that it has locked or waits for, and its
-	// waits, first come first.
+	states int // number of lock states
+	// For NFSv3 clients only: the NSM state, the files that the owner has locked or waits for, and
+	// its waits in arrival order.
 	state int32
 	files map[*file]int
 	waits []*v3Waiter
@@ -181,7 +182,7 @@ type lockState struct {
 	open  *open
 	owner *lockOwner
 	seqid uint32
-	at    int // where it is in open.locks
+	at    int // index in open.locks
 }
 
 // NewTables returns empty tables.
@@ -203,20 +204,20 @@ func NewTables(limits Limits) *Tables {
 		users:    make(map[clientOnFile]int32),
 		v3:       make(map[v3Name]*client),
 		grants:   make(map[uint64]*v3Waiter),
-		turns:    make(map[uint64]*Waiter),
+		offers:   make(map[uint64]*Waiter),
 		waits:    make(map[waiterName][]*Waiter),
 
-		delegations: make(map[uint64]*delegation),
-		recalls:     make(map[uint64]*delegation),
-		disturbed:   make(map[volume.Ino]int64),
-		overdue:     make(map[string]int64),
+		delegations:   make(map[uint64]*delegation),
+		recalls:       make(map[uint64]*delegation),
+		recentRecalls: make(map[volume.Ino]int64),
+		overdue:       make(map[string]int64),
 	}
 }
 
-// NextCounter returns the next number of the counter behind session ids and stateids.
+// NextCounter returns the next value of the counter for session IDs and stateids.
 func (t *Tables) NextCounter() uint64 { return t.next }
 
-// InUse reports whether anybody has the inode open or delegated or, by NFSv3, locked.
+// InUse reports whether the inode is open, delegated, or locked by an NFSv3 client.
 func (t *Tables) InUse(ino volume.Ino) bool { return t.files[ino] != nil }
 
 // HasOpen reports whether a client has the inode open.
@@ -224,18 +225,18 @@ func (t *Tables) HasOpen(id ClientID, ino volume.Ino) bool {
 	return t.users[clientOnFile{t.files[ino], t.clients[id]}] > 0
 }
 
-// At tells the time of the entry that is about to change the tables, in nanoseconds since the
-// epoch.
-func (t *Tables) At(now int64) { t.now = now }
+// SetTime sets the time of the entry that is about to change the tables, as Unix time in
+// nanoseconds.
+func (t *Tables) SetTime(now int64) { t.now = now }
 
-// take hands out the next counter. The caller mirrors it with putMeta.
+// nextID returns the next counter value. The caller mirrors the counter with putMeta.
 func (t *Tables) take() uint64 {
 	n := t.next
 	t.next++
 	return n
 }
 
-// file returns the entry of an inode that is about to be opened.
+// fileFor returns the entry for an inode that is about to be opened, creating it if needed.
 func (t *Tables) fileFor(ino volume.Ino) *file {
 	f := t.files[ino]
 	if f == nil {
@@ -247,8 +248,8 @@ func (t *Tables) fileFor(ino volume.Ino) *file {
 
 func compareLockOwners(a, b *lockOwner) int { return cmp.Compare(a.id, b.id) }
 
-// nobody stands for a lock owner that holds nothing anywhere.
-var nobody = &lockOwner{id: ^uint64(0)}
+// noOwner stands in for a lock owner that holds no locks.
+var noOwner = &lockOwner{id: ^uint64(0)}
 
 // mayLock checks a request that creates locking state. No state is lost in a failover, so there is
 // never a grace period and nothing to reclaim. A client must still send RECLAIM_COMPLETE first (RFC

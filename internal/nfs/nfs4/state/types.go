@@ -8,9 +8,9 @@ import (
 	"holdfast/internal/volume"
 )
 
-// KV receives every change of the tables as it happens; volume.Tx.Put and Del with the program's
-// prefix are one. It must not keep key or value after it returns, as both are scratch, and must
-// preserve order, as one operation may delete a key and put it again.
+// KV receives every change to the tables as it happens. It is implemented by volume.Tx.Put and Del
+// with the program's prefix. A KV must not retain key or value, which are scratch buffers. It must
+// preserve order, because one operation may delete a key and then put it again.
 type KV interface {
 	// Put sets the value of a key.
 	Put(key, value []byte)
@@ -38,22 +38,23 @@ type StateID struct {
 	Other [12]byte
 }
 
-// The special stateids of RFC 8881 section 8.2.3. CurrentStateID is for the caller to resolve
-// before it asks the tables.
+// The special stateids of RFC 8881 section 8.2.3. The caller must resolve CurrentStateID before it
+// calls the tables.
 var (
 	AnonymousStateID = StateID{}
 	BypassStateID    = StateID{Seqid: ^uint32(0), Other: [12]byte{255, 255, 255, 255, 255, 255, 255, 255, 255, 255, 255, 255}}
 	CurrentStateID   = StateID{Seqid: 1}
-	// InvalidStateID is what CLOSE returns: no operation accepts it (RFC 8881 section 18.2.4).
+	// InvalidStateID is returned by CLOSE. No operation accepts it (RFC 8881 section 18.2.4).
 	InvalidStateID = StateID{Seqid: ^uint32(0)}
 )
 
-// Special reports whether the stateid is anonymous or READ bypass: no state stands behind it.
+// Special reports whether s is the anonymous or READ bypass stateid, which have no associated
+// state.
 func (s StateID) Special() bool { return s == AnonymousStateID || s == BypassStateID }
 
-// Principal is who made a request, as far as ownership of a client record goes (RFC 8881 section
-// 18.35.4). With AUTH_SYS it is the uid alone: the groups of a superuser differ between processes
-// of one client.
+// Principal identifies the sender of a request for the purpose of owning a client record (RFC 8881
+// section 18.35.4). With AUTH_SYS it is only the UID, because the superuser's groups differ between
+// processes on one client.
 type Principal struct {
 	Flavor uint32
 	UID    uint32
@@ -73,7 +74,7 @@ const (
 // LockType is an nfs_lock_type4 (RFC 8881 section 18.10.1).
 type LockType uint32
 
-// The values of LockType. The W forms wait: a denied owner is remembered and told with
+// The values of LockType. The W forms are blocking: a denied owner is queued and notified with
 // CB_NOTIFY_LOCK.
 const (
 	LockRead   LockType = 1
@@ -107,64 +108,64 @@ const (
 	SessionRDMA     uint32 = 4
 )
 
-// Limits bound what clients can make the tables hold. They decide results and are therefore part of
-// the state machine: all replicas must use the same, and a change needs a new cluster version.
-// Where a limit is hit, the error is the one that RFC 8881 section 15.2 allows for the operation
-// and that a Linux client survives.
+// Limits bound the state that clients can create. They affect results and are therefore part of the
+// state machine: all replicas must use the same limits, and a change needs a new cluster version.
+// Each limit results in an error that RFC 8881 section 15.2 allows for the operation and that a
+// Linux client can recover from.
 type Limits struct {
-	Clients           int    // records; EXCHANGE_ID beyond it drops the oldest unconfirmed record, or answers NFS4ERR_DELAY
-	Sessions          int    // of all clients; CREATE_SESSION beyond it: NFS4ERR_NOSPC
-	SessionsPerClient int    // the same
-	Slots             uint32 // most slots of a session's fore channel
-	Opens             int    // open stateids of all clients; OPEN beyond it: NFS4ERR_NOSPC
-	OpensPerClient    int    // the same
-	Locks             int    // lock stateids, and, counted apart, ranges; LOCK and LOCKU beyond it: NFS4ERR_DELAY, as the RFC lists nothing better
-	LocksPerClient    int    // the same
-	Waiters           int    // remembered waiters; further ones are not told and find out by polling
-	WaitersPerFile    int    // the same
-	WaitersPerOwner   int    // the same for one lock owner
-	V3Waits           int    // requests of NFSv3 clients that wait for a lock; further ones are refused
-	V3WaitsPerHost    int    // the same for one address
-	Delegations       int    // of all clients; beyond it none is given
-	DelegationsEach   int    // the same for one client
-	Calm              int64  // nanoseconds after a recall in which nobody gets a delegation of the file
-	OwnerBytes        int    // of client, open and lock owners (NFS4_OPAQUE_LIMIT); beyond it: NFS4ERR_INVAL
-	MaxRequest        uint32 // bytes of a request, RPC header and all
-	MaxResponse       uint32
-	MaxCached         uint32 // bytes of a recorded reply; a longer one is recorded as NFS4ERR_RETRY_UNCACHED_REP
-	ReplyBytes        int    // of all recorded replies together; treated like MaxCached beyond it
-	ReplyPerClient    int    // the same for one client
-	MaxOps            uint32
-	MaxBackRequest    uint32 // bytes of a callback
+	Clients              int    // client records; beyond it, EXCHANGE_ID drops the oldest unconfirmed record or returns NFS4ERR_DELAY
+	Sessions             int    // in total; beyond it, CREATE_SESSION returns NFS4ERR_NOSPC
+	SessionsPerClient    int    // like Sessions, per client
+	Slots                uint32 // maximum slots in a session's fore channel
+	Opens                int    // open stateids in total; beyond it, OPEN returns NFS4ERR_NOSPC
+	OpensPerClient       int    // like Opens, per client
+	Locks                int    // lock stateids and, counted separately, ranges; beyond it, LOCK and LOCKU return NFS4ERR_DELAY, as the RFC lists nothing better
+	LocksPerClient       int    // like Locks, per client
+	Waiters              int    // queued waiters; further waiters are not notified and must poll
+	WaitersPerFile       int    // like Waiters, per file
+	WaitersPerOwner      int    // like Waiters, per lock owner
+	V3Waits              int    // waiting NFSv3 lock requests; further requests are refused
+	V3WaitsPerHost       int    // like V3Waits, per address
+	Delegations          int    // in total; beyond it, none are granted
+	DelegationsPerClient int    // like Delegations, per client
+	RecallBackoff        int64  // nanoseconds after a recall during which the file is not delegated
+	OwnerBytes           int    // length of client, open and lock owners (NFS4_OPAQUE_LIMIT); beyond it, NFS4ERR_INVAL
+	MaxRequest           uint32 // bytes in a request, including the RPC header
+	MaxResponse          uint32
+	MaxCached            uint32 // bytes of a recorded reply; a longer one is recorded as NFS4ERR_RETRY_UNCACHED_REP
+	ReplyBytes           int    // bytes in all recorded replies; exceeding it has the same effect as exceeding MaxCached
+	ReplyPerClient       int    // like ReplyBytes, per client
+	MaxOps               uint32
+	MaxBackRequest       uint32 // bytes of a callback
 }
 
 // DefaultLimits are the limits of every volume. Requests and responses hold 1 MiB of data and
 // 8 KiB of everything else.
 var DefaultLimits = Limits{
-	Clients:           16384,
-	Sessions:          16384,
-	SessionsPerClient: 16,
-	Slots:             64,
-	Opens:             1 << 20,
-	OpensPerClient:    1 << 17,
-	Locks:             1 << 20,
-	LocksPerClient:    1 << 17,
-	Waiters:           1 << 16,
-	WaitersPerFile:    256,
-	WaitersPerOwner:   64,
-	V3Waits:           1024,
-	V3WaitsPerHost:    64,
-	Delegations:       1 << 16,
-	DelegationsEach:   4096,
-	Calm:              60e9,
-	OwnerBytes:        1024,
-	MaxRequest:        1<<20 + 8192,
-	MaxResponse:       1<<20 + 8192,
-	MaxCached:         64 << 10,
-	ReplyBytes:        256 << 20,
-	ReplyPerClient:    8 << 20,
-	MaxOps:            64,
-	MaxBackRequest:    4096,
+	Clients:              16384,
+	Sessions:             16384,
+	SessionsPerClient:    16,
+	Slots:                64,
+	Opens:                1 << 20,
+	OpensPerClient:       1 << 17,
+	Locks:                1 << 20,
+	LocksPerClient:       1 << 17,
+	Waiters:              1 << 16,
+	WaitersPerFile:       256,
+	WaitersPerOwner:      64,
+	V3Waits:              1024,
+	V3WaitsPerHost:       64,
+	Delegations:          1 << 16,
+	DelegationsPerClient: 4096,
+	RecallBackoff:        60e9,
+	OwnerBytes:           1024,
+	MaxRequest:           1<<20 + 8192,
+	MaxResponse:          1<<20 + 8192,
+	MaxCached:            64 << 10,
+	ReplyBytes:           256 << 20,
+	ReplyPerClient:       8 << 20,
+	MaxOps:               64,
+	MaxBackRequest:       4096,
 }
 
 // ExchangeArgs is an EXCHANGE_ID (RFC 8881 section 18.35).
@@ -178,8 +179,7 @@ type ExchangeArgs struct {
 	// the ids of its sessions, too, and who knows it can do what the client can: it must not be
 	// told to others.
 	Random uint64
-	// Addr and Impl (nii_name) are shown in views and mean nothing else. They are cut at 64 and 128
-	// bytes.
+	// Addr and Impl (nii_name) are for display only. They are truncated to 64 and 128 bytes.
 	Addr, Impl string
 }
 
@@ -190,7 +190,7 @@ type ExchangeResult struct {
 	Sequence uint32
 	// Confirmed is EXCHGID4_FLAG_CONFIRMED_R.
 	Confirmed bool
-	// Dropped is the state of a silent client of another user that had the owner's name.
+	// Dropped is the state of another user's courtesy client that had the same owner.
 	Dropped Dropped
 }
 
@@ -207,18 +207,19 @@ type CreateSessionArgs struct {
 	CBSec []byte
 }
 
-// CreateSessionResult is what the new session is like, and what ended with it.
+// CreateSessionResult describes the new session and the state that it replaced.
 type CreateSessionResult struct {
 	Session    SessionID
 	Flags      uint32
 	Fore, Back ChannelAttrs
-	// Dropped is the state of the client's former incarnation, which confirming the new one ended.
+	// Dropped is the state of the client's previous incarnation, which was dropped when the new one
+	// was confirmed.
 	Dropped Dropped
-	// Replaced tells of that incarnation; its Owner is empty if there was none.
+	// Replaced describes that incarnation. Its Owner is empty if there was none.
 	Replaced Replaced
 }
 
-// Replaced is a client record that gave way to another of the same owner.
+// Replaced describes a client record that was replaced by another with the same owner.
 type Replaced struct {
 	Owner    string
 	Old, New Machine
@@ -230,17 +231,18 @@ type Machine struct {
 	Addr     string
 }
 
-// Dropped is what the end of some state means for others.
+// Dropped describes the side effects of removing state.
 type Dropped struct {
-	// Closed are the inodes whose last open went away, ascending: candidates for Tx.ReleaseOrphan.
+	// Closed lists, in ascending order, the inodes whose last open was removed. They are candidates
+	// for Tx.ReleaseOrphan.
 	Closed []volume.Ino
-	// Notify are the waiters whose lock may now be granted.
+	// Notify lists the waiters whose locks may now be granted.
 	Notify []Waiter
 }
 
-// Waiter is a lock request that was denied and asked to be told (RFC 8881 section 20.11).
+// Waiter is a denied lock request that asked to be notified (RFC 8881 section 20.11).
 type Waiter struct {
-	ID     uint64 // by which it has its place in the queue
+	ID     uint64 // determines its position in the queue
 	Client ClientID
 	Ino    volume.Ino
 	// Handle is the file handle that the client used, as given in LockArgs.
@@ -248,30 +250,30 @@ type Waiter struct {
 	Owner  string
 	Type   LockType
 
-	// Passed says that it lets others by until it asks: it, or another who waits for the file, did
-	// not come for his turn.
-	Passed bool
+	// Skipped is true if other waiters may overtake this one until it retries, because it or
+	// another waiter for the file failed to claim an offer.
+	Skipped bool
 
-	wants rangelock.Range
-	turn  bool   // nothing stands against it, and it is being told
-	since int64  // when its turn began, by the time of the entry
-	asked uint64 // when it asked last, by the counter of the tables
+	wants   rangelock.Range
+	offered bool   // nothing conflicts with the request, and its client is being notified
+	since   int64  // entry time at which the offer started
+	asked   uint64 // value of the tables' counter at its last request
 }
 
-// OpenArgs is what OPEN asks for once the file is known (RFC 8881 section 18.16).
+// OpenArgs are the arguments of OPEN once the file is known (RFC 8881 section 18.16).
 type OpenArgs struct {
 	Client       ClientID
 	Owner        []byte
 	Ino          volume.Ino
 	Access, Deny uint32
-	// Reclaim says CLAIM_PREVIOUS.
+	// Reclaim is true for CLAIM_PREVIOUS.
 	Reclaim bool
 }
 
 // CloseResult is the outcome of a CLOSE.
 type CloseResult struct {
 	StateID StateID // InvalidStateID
-	// LastClose says that nobody has the file open any longer.
+	// LastClose is true if no client has the file open any longer.
 	LastClose bool
 	Notify    []Waiter
 }
@@ -297,21 +299,21 @@ type LockArgs struct {
 type LockResult struct {
 	StateID StateID
 	Denied  Denied
-	Notify  []Waiter // whose turn it is now
+	Notify  []Waiter // waiters that have just been offered their locks
 }
 
-// Denied describes the lock that stands in the way (LOCK4denied). Length is all ones for a lock to
-// the end of file.
+// Denied describes the conflicting lock (LOCK4denied). Length is all ones for a lock to the end of
+// the file.
 type Denied struct {
 	Offset, Length uint64
 	Type           LockType
 	Client         ClientID
 	Owner          string
-	// turn says that no lock is in the way, but the turn of a waiter.
-	turn bool
+	// offered is true if the conflict is with an offer to a waiter rather than with a held lock.
+	offered bool
 }
 
-// Verdict is what BeginMutating found.
+// Verdict is the result of BeginMutating.
 type Verdict uint8
 
 // The verdicts.

@@ -11,21 +11,22 @@ import (
 	"holdfast/internal/volume"
 )
 
-// Clients of NFSv3 lock files by another protocol, the Network Lock Manager (X/Open XNFS, chapter
-// 10). Their locks are in the same sets as those of NFSv4, so that each excludes the other. What
-// differs: no open and no lease stands behind them. They last until they are unlocked, until the
-// client says that it has restarted, or until a person releases it.
+// NFSv3 clients lock files with a separate protocol, the Network Lock Manager (X/Open XNFS, chapter
+// 10). Their locks are in the same sets as NFSv4 locks, so the two kinds exclude each other. Unlike
+// NFSv4 locks, they have no open and no lease. They last until they are unlocked, the client
+// reports a restart, or an administrator releases the client.
 //
-// Who waits is told when the lock is there, not that it might be had: so the lock is taken in the
-// waiter's name when it comes free, and the leader calls until the client has heard of it.
+// An NFSv3 waiter is notified that it has the lock, not that the lock may be available. The lock is
+// therefore acquired on the waiter's behalf when it becomes free, and the leader calls the client
+// until the notification is delivered.
 
 const (
-	waiterBytes = 1024 // and its handle and owner
-	shareBytes  = 512  // and its owner
+	waiterBytes = 1024 // plus the handle and owner
+	shareBytes  = 512  // plus the owner
 )
 
-// V3Owner names a process of an NFSv3 client. The address is part of it, as the host names of
-// clones are the same; the name is, as machines behind one gateway have one address.
+// V3Owner identifies a process on an NFSv3 client. It includes the address because clones share a
+// host name, and the name because machines behind a gateway share an address.
 type V3Owner struct {
 	Addr string // without a port
 	Name string // caller_name
@@ -46,39 +47,41 @@ type V3Request struct {
 	V3Lock
 	// State is the client's NSM state, which grows with each of its restarts.
 	State int32
-	// Wait says that the caller waits for the lock. Handle and OH are what it knows it by.
+	// Wait is true if the caller waits for the lock. The client identifies the request by Handle
+	// and OH.
 	Wait       bool
 	Handle, OH []byte
 }
 
-// V3Grant is a lock that came free for a client that waited for it, and may not know yet.
+// V3Grant is a lock that was granted to a waiting client, which may not have been notified yet.
 type V3Grant struct {
 	ID uint64
 	V3Lock
 	Handle, OH string
 }
 
-// v3Name is what tells clients of NFSv3 apart.
+// v3Name identifies an NFSv3 client.
 type v3Name struct{ addr, name string }
 
-// v3Client is the part of a client that only those of NFSv3 have.
+// v3Client holds the fields that only NFSv3 clients have.
 type v3Client struct {
 	shares map[shareKey]*v3Share
 }
 
-// v3Waiter is somebody who waits for a lock, or has got it and may not know.
+// v3Waiter is a request that is waiting for a lock, or has been granted it but may not have been
+// notified.
 type v3Waiter struct {
-	id             uint64 // by which they come first
+	id             uint64 // determines its position in the queue
 	owner          *lockOwner
 	file           *file
 	write          bool
-	offset, length uint64 // as asked for
+	offset, length uint64 // as requested
 	handle, oh     string
 	granted        bool
-	// held says that the owner has other locks in that range, from before or after it was granted.
+	// held is true if the owner has other locks in the range, acquired before or after the grant.
 	held bool
-	// contested says that the grant has denied another request. It is a hint for the leader, and
-	// is not replicated.
+	// contested is true if the grant has caused another request to be denied. It is a hint for the
+	// leader and is not replicated.
 	contested bool
 }
 
@@ -87,7 +90,7 @@ type shareKey struct {
 	oh  string
 }
 
-// v3Share is a share reservation of NLM, as programs for DOS make them.
+// v3Share is an NLM share reservation, as used by DOS programs.
 type v3Share struct {
 	id           uint64
 	client       *client
@@ -96,8 +99,8 @@ type v3Share struct {
 	access, deny uint32
 }
 
-// span returns the bytes that a lock is about. One that would end beyond all files ends with them,
-// as in Linux.
+// span returns the byte range of a lock. A range that would overflow extends to the end of the
+// file, as in Linux.
 func span(offset, length uint64) rangelock.Range {
 	if length == 0 || length-1 > rangelock.EOF-offset {
 		return rangelock.Range{Start: offset, End: rangelock.EOF}
@@ -124,19 +127,20 @@ func (t *Tables) findV3(o *V3Owner) *lockOwner {
 // too many wait already, it gets ErrNoSpace with the lock in the way. That a lock is reclaimed
 // makes no difference, as none was lost.
 func (t *Tables) LockV3(kv KV, a *V3Request) (Denied, Dropped, Status) {
-	d := t.dropFormer(kv, a)
+	d := t.dropStaleOwner(kv, a)
 	if f := t.files[a.Ino]; f != nil && a.Wait {
-		d.Notify = append(d.Notify, t.passLate(kv, f, 0, "")...)
+		d.Notify = append(d.Notify, t.skipIfLate(kv, f, 0, "")...)
 	}
-	inTheWay, more, st := t.lockV3(kv, a)
+	conflicting, more, st := t.lockV3(kv, a)
 	d.Add(more)
-	return inTheWay, d, st
+	return conflicting, d, st
 }
 
-// dropFormer takes away what a process held whose number another has now, as its machine has
-// restarted since: clients number them from the start again. Once the two are taken for one, the
-// notice of the restart frees nothing, and nobody ever would.
-func (t *Tables) dropFormer(kv KV, a *V3Request) Dropped {
+// dropStaleOwner releases the locks of a process whose svid has been reused after its machine
+// restarted, since clients then number processes from the start again. If the two processes were
+// treated as one, the restart notification would release nothing and the old locks would remain
+// forever.
+func (t *Tables) dropStaleOwner(kv KV, a *V3Request) Dropped {
 	o := t.findV3(&a.V3Owner)
 	if o == nil || o.state == a.State {
 		return Dropped{}
@@ -149,28 +153,28 @@ func (t *Tables) dropFormer(kv KV, a *V3Request) Dropped {
 func (t *Tables) lockV3(kv KV, a *V3Request) (Denied, Dropped, Status) {
 	r := a.span()
 	if f := t.files[a.Ino]; f != nil {
-		var inTheWay Denied
+		var conflicting Denied
 		held, ok := f.conflict(t.findV3(&a.V3Owner), r, a.Write)
 		if ok {
 			f.contest(held.Owner)
-			inTheWay = denied(held)
+			conflicting = denied(held)
 		} else if a.Wait {
-			inTheWay, ok = t.ahead(f, 0, "", r, a.Write)
+			conflicting, ok = t.conflictingOffer(f, 0, "", r, a.Write)
 		}
 		if ok {
 			d, st := Dropped{}, ErrDenied
 			if a.Wait {
 				d, st = t.waitV3(kv, f, a)
 			}
-			return inTheWay, d, st
+			return conflicting, d, st
 		}
 	}
 	o := t.ownerV3(kv, &a.V3Owner, 2*rangeBytes)
 	if o == nil {
 		return Denied{}, Dropped{}, ErrDelay
 	}
-	if !t.roomForRanges(o.client, 2) {
-		t.tidyOwner(kv, o)
+	if !t.hasSpaceForRanges(o.client, 2) {
+		t.pruneOwner(kv, o)
 		return Denied{}, Dropped{}, ErrDelay
 	}
 	if o.state != a.State {
@@ -178,22 +182,22 @@ func (t *Tables) lockV3(kv KV, a *V3Request) (Denied, Dropped, Status) {
 		t.putV3Owner(kv, o)
 	}
 	f := t.fileFor(a.Ino)
-	for _, w := range f.waitsOf(o) { // it knows now
+	for _, w := range f.waitsOf(o) { // this reply notifies the client
 		if w.write == a.Write && span(w.offset, w.length) == r {
 			t.dequeue(kv, w)
 		}
 	}
-	t.overtake(kv, f, o, r, a.Write)
+	t.supersedeGrants(kv, f, o, r, a.Write)
 	var d Dropped
 	shrunk := t.changeV3(kv, f, o, func() { f.locks.Lock(o, r, a.Write, &t.changes) })
-	if shrunk { // a downgrade lets others in
+	if shrunk { // a downgrade may unblock waiters
 		d.Notify = t.wake(kv, f)
 	}
 	return Denied{}, d, OK
 }
 
-// TestV3 is NLM_TEST: ErrDenied with the lock in the way. The process that holds it is known if it
-// is one of an NFSv3 client; otherwise it is 0.
+// TestV3 is NLM_TEST. It returns ErrDenied and the conflicting lock, or OK. svid is the holding
+// process if it belongs to an NFSv3 client, and 0 otherwise.
 func (t *Tables) TestV3(l *V3Lock) (d Denied, svid int32, st Status) {
 	f := t.files[l.Ino]
 	if f == nil {
@@ -204,21 +208,22 @@ func (t *Tables) TestV3(l *V3Lock) (d Denied, svid int32, st Status) {
 		return d, 0, OK
 	}
 	if held.Owner.client.v3 != nil {
-		n, _ := strconv.ParseInt(held.Owner.owner, 10, 32) // svidName made it
+		n, _ := strconv.ParseInt(held.Owner.owner, 10, 32) // generated by svidName
 		svid = int32(n)
 	}
 	return denied(held), svid, ErrDenied
 }
 
-// UnlockV3 is NLM_UNLOCK. Unlocking what is not locked is no error. ErrDelay is for a split beyond
-// the limit. Who waits for just these bytes does so no longer: clients that have given up say it in
-// this way, too. Nor is it told of a lock that it was granted and of which it now gives up a part.
+// UnlockV3 is NLM_UNLOCK. Unlocking an unlocked range is not an error. It returns ErrDelay if
+// splitting a lock would exceed the limit. It cancels the owner's wait for exactly this range,
+// because clients also abandon waits this way. It also cancels the pending notification of any
+// grant that overlaps the range.
 func (t *Tables) UnlockV3(kv KV, l *V3Lock) (Dropped, Status) {
 	o, f, r := t.findV3(&l.V3Owner), t.files[l.Ino], l.span()
 	if o == nil || f == nil {
 		return Dropped{}, OK
 	}
-	if f.locks.Splits(o, r) && !t.roomForRanges(o.client, 1) {
+	if f.locks.Splits(o, r) && !t.hasSpaceForRanges(o.client, 1) {
 		return Dropped{}, ErrDelay
 	}
 	for _, w := range f.waitsOf(o) {
@@ -231,8 +236,8 @@ func (t *Tables) UnlockV3(kv KV, l *V3Lock) (Dropped, Status) {
 	return t.released(kv, o, f), OK
 }
 
-// CancelV3 is NLM_CANCEL: the caller waits no longer, and has not got the lock. ErrDenied: it has
-// it, and knows; it can unlock it.
+// CancelV3 is NLM_CANCEL: the caller stops waiting and does not get the lock. It returns ErrDenied
+// if the caller already has the lock and has been notified, in which case it can unlock it.
 func (t *Tables) CancelV3(kv KV, l *V3Lock) (Dropped, Status) {
 	o, f, r := t.findV3(&l.V3Owner), t.files[l.Ino], l.span()
 	if o == nil || f == nil {
@@ -240,7 +245,7 @@ func (t *Tables) CancelV3(kv KV, l *V3Lock) (Dropped, Status) {
 	}
 	for _, w := range f.waitsOf(o) {
 		if w.write == l.Write && span(w.offset, w.length) == r {
-			return t.giveUp(kv, w), OK
+			return t.cancelWait(kv, w), OK
 		}
 	}
 	if f.locks.Covers(o, r, l.Write) {
@@ -249,8 +254,7 @@ func (t *Tables) CancelV3(kv KV, l *V3Lock) (Dropped, Status) {
 	return Dropped{}, OK
 }
 
-// Grants returns the locks that came free for clients that waited and may not know yet, in the
-// order in which they had asked.
+// Grants returns the granted locks whose clients may not have been notified yet, in request order.
 func (t *Tables) Grants() []V3Grant {
 	var out []V3Grant
 	for _, id := range slices.Sorted(maps.Keys(t.grants)) {
@@ -263,24 +267,24 @@ func (t *Tables) Grants() []V3Grant {
 	return out
 }
 
-// Granted reports whether Grants has the one with an id.
+// Granted reports whether Grants includes the grant with the given ID.
 func (t *Tables) Granted(id uint64) bool { return t.grants[id] != nil }
 
-// TakeGranted reports whether somebody who waited has got a lock since it was last asked.
+// TakeGranted reports whether a waiter has been granted a lock since the last call.
 func (t *Tables) TakeGranted() bool {
 	granted := t.granted
 	t.granted = false
 	return granted
 }
 
-// Told notes that a client knows of its lock.
-func (t *Tables) Told(kv KV, id uint64) {
+// AckGrant records that a client has been notified of a grant.
+func (t *Tables) AckGrant(kv KV, id uint64) {
 	if w := t.grants[id]; w != nil {
 		t.dequeue(kv, w)
 	}
 }
 
-// contest notes that a lock of an owner has denied a request.
+// contest records that one of an owner's locks has caused a request to be denied.
 func (f *file) contest(o *lockOwner) {
 	for _, w := range o.waits {
 		w.contested = w.contested || w.file == f && w.granted
@@ -294,14 +298,15 @@ func (t *Tables) Contested(id uint64) bool {
 		return false
 	}
 	r := span(w.offset, w.length)
-	return w.contested || anyInTheWay(w.file.waiters, 0, "", r, w.write) || slices.ContainsFunc(w.file.queue, func(o *v3Waiter) bool {
+	return w.contested || anyConflicting(w.file.waiters, 0, "", r, w.write) || slices.ContainsFunc(w.file.queue, func(o *v3Waiter) bool {
 		return o.owner.client != w.owner.client && !o.granted && (o.write || w.write) && overlap(span(o.offset, o.length), r)
 	})
 }
 
-// TakeBack takes a lock away again of which its client cannot have heard. The client's other waits
-// for the file end too, or each would delay the queue in turn; a live client repeats them.
-func (t *Tables) TakeBack(kv KV, id uint64) Dropped {
+// RevokeGrant revokes a granted lock whose notification cannot have reached the client. It also
+// cancels the client's other waits for the file, which would each delay the queue in the same way.
+// A live client repeats them.
+func (t *Tables) RevokeGrant(kv KV, id uint64) Dropped {
 	w := t.grants[id]
 	if w == nil {
 		return Dropped{}
@@ -309,15 +314,15 @@ func (t *Tables) TakeBack(kv KV, id uint64) Dropped {
 	for _, o := range slices.Clone(w.file.queue) {
 		if o.owner.client == w.owner.client && !o.granted {
 			t.dequeue(kv, o)
-			t.tidyOwner(kv, o.owner)
+			t.pruneOwner(kv, o.owner)
 		}
 	}
-	return t.giveUp(kv, w)
+	return t.cancelWait(kv, w)
 }
 
-// RestartedV3 frees what a client held before it restarted with the state number that it tells. It
-// is for SM_NOTIFY, which clients repeat: what they have locked since then stays. With state 0 all
-// goes (NLM_FREE_ALL).
+// RestartedV3 releases the state that a client held before it restarted with the given state
+// number. Clients repeat SM_NOTIFY, so locks acquired since the restart remain. State 0 releases
+// everything (NLM_FREE_ALL).
 func (t *Tables) RestartedV3(kv KV, addr, name string, state int32) Dropped {
 	var d Dropped
 	for _, c := range t.namedV3(addr, name) {
@@ -337,8 +342,8 @@ func (t *Tables) HeldV3(addr, name string, state int32) (locks, shares bool) {
 	return locks, shares
 }
 
-// StatesV3 returns the state numbers with which the clients that a notice is about took what they
-// hold.
+// StatesV3 returns the NSM state numbers with which the clients named in a restart notification
+// acquired their locks.
 func (t *Tables) StatesV3(addr, name string) []int32 {
 	var all []int32
 	for _, c := range t.namedV3(addr, name) {
@@ -350,8 +355,9 @@ func (t *Tables) StatesV3(addr, name string) []int32 {
 	return slices.Compact(all)
 }
 
-// namedV3 returns the clients that a notice is about. A machine calls itself by its full name, the
-// short one, or its address. Where it comes from is not enough: behind a NAT there are several.
+// namedV3 returns the clients that a restart notification refers to. A machine identifies itself by
+// its full name, short name or address. The source address alone is not enough, because several
+// machines may share it behind a NAT.
 func (t *Tables) namedV3(addr, name string) []*client {
 	var out []*client
 	for k, c := range t.v3 {
@@ -363,8 +369,8 @@ func (t *Tables) namedV3(addr, name string) []*client {
 	return out
 }
 
-// SameMachine reports whether two names can be of one machine: one may lack the domain, or have
-// that of multicast DNS, as with macOS.
+// SameMachine reports whether two names can refer to the same machine. Either may omit the domain
+// or use the multicast DNS domain, as macOS does.
 func SameMachine(a, b string) bool {
 	a, b = strings.TrimSuffix(a, ".local"), strings.TrimSuffix(b, ".local")
 	if strings.EqualFold(a, b) {
@@ -375,7 +381,8 @@ func SameMachine(a, b string) bool {
 	return dotted != otherDotted && strings.EqualFold(short, other)
 }
 
-// dropV3 takes away what some owners of a client hold and wait for, and its share reservations.
+// dropV3 removes the locks and waits of the selected owners of a client, and the client's share
+// reservations.
 func (t *Tables) dropV3(kv KV, c *client, which func(*lockOwner) bool) Dropped {
 	files := make(map[*file]bool)
 	for _, o := range slices.SortedFunc(maps.Values(c.lockOwners), compareLockOwners) {
@@ -387,29 +394,29 @@ func (t *Tables) dropV3(kv KV, c *client, which func(*lockOwner) bool) Dropped {
 		files[s.file] = true
 		t.dropShare(kv, s)
 	}
-	t.tidyClient(kv, c)
+	t.pruneClient(kv, c)
 	return t.dropped(kv, files)
 }
 
-// dropOwner takes away what an owner holds and waits for, and notes of which files.
+// dropOwner removes an owner's locks and waits, and adds the affected files to files.
 func (t *Tables) dropOwner(kv KV, o *lockOwner, files map[*file]bool) {
 	for _, f := range slices.SortedFunc(maps.Keys(o.files), compareFiles) {
 		files[f] = true
 		t.dropLocksV3(kv, o, f)
 	}
-	t.tidyOwner(kv, o)
+	t.pruneOwner(kv, o)
 }
 
-// dropped lets others in after something was taken away of some files.
+// dropped wakes the waiters of files from which state was removed, and releases unused files.
 func (t *Tables) dropped(kv KV, files map[*file]bool) (d Dropped) {
 	for _, f := range slices.SortedFunc(maps.Keys(files), compareFiles) {
 		d.Notify = append(d.Notify, t.wake(kv, f)...)
-		d.Closed = append(d.Closed, t.letGo(f)...)
+		d.Closed = append(d.Closed, t.releaseFile(f)...)
 	}
 	return d
 }
 
-// dropLocksV3 takes away what an owner holds of a file, and waits for.
+// dropLocksV3 removes an owner's locks and waits on a file.
 func (t *Tables) dropLocksV3(kv KV, o *lockOwner, f *file) {
 	for _, w := range f.waitsOf(o) {
 		t.dequeue(kv, w)
@@ -417,13 +424,13 @@ func (t *Tables) dropLocksV3(kv KV, o *lockOwner, f *file) {
 	t.changeV3(kv, f, o, func() { f.locks.Drop(o, &t.changes) })
 }
 
-// OnlyV3 reports whether clients of NFSv3 hold something of a file, and no others do.
+// OnlyV3 reports whether a file is held by NFSv3 clients and no others.
 func (t *Tables) OnlyV3(ino volume.Ino) bool {
 	f := t.files[ino]
 	return f != nil && f.opens == 0 && f.held > 0
 }
 
-// ForgetFileV3 takes away what clients of NFSv3 hold of a file, unless others hold it, too.
+// ForgetFileV3 removes all NFSv3 state on a file, unless other clients also hold the file.
 func (t *Tables) ForgetFileV3(kv KV, ino volume.Ino) Dropped {
 	if !t.OnlyV3(ino) {
 		return Dropped{}
@@ -433,7 +440,7 @@ func (t *Tables) ForgetFileV3(kv KV, ino volume.Ino) Dropped {
 		for _, o := range slices.SortedFunc(maps.Values(c.lockOwners), compareLockOwners) {
 			if o.files[f] > 0 {
 				t.dropLocksV3(kv, o, f)
-				t.tidyOwner(kv, o)
+				t.pruneOwner(kv, o)
 			}
 		}
 		for _, s := range c.sharesByID() {
@@ -441,41 +448,41 @@ func (t *Tables) ForgetFileV3(kv KV, ino volume.Ino) Dropped {
 				t.dropShare(kv, s)
 			}
 		}
-		t.tidyClient(kv, c)
+		t.pruneClient(kv, c)
 	}
-	return Dropped{Notify: t.wake(kv, f), Closed: t.letGo(f)}
+	return Dropped{Notify: t.wake(kv, f), Closed: t.releaseFile(f)}
 }
 
 func compareFiles(a, b *file) int { return cmp.Compare(a.ino, b.ino) }
 
-// Add joins what two changes mean for others.
+// Add merges more into d.
 func (d *Dropped) Add(more Dropped) {
 	d.Closed = append(d.Closed, more.Closed...)
 	d.Notify = append(d.Notify, more.Notify...)
 }
 
-// waitV3 lets a denied request wait, unless that would be for ever.
+// waitV3 queues a denied request unless waiting would deadlock.
 func (t *Tables) waitV3(kv KV, f *file, a *V3Request) (Dropped, Status) {
 	o, r := t.findV3(&a.V3Owner), a.span()
-	// What a client of NFSv4 has asked for before cannot be certain now: it is when that one asks.
-	certain, tell := t.deadlock(f, o, r, a.Write, 0)
+	// A cycle that includes an NFSv4 waiter cannot be confirmed now, only when that waiter retries.
+	certain, toNotify := t.deadlock(f, o, r, a.Write, 0)
 	switch {
 	case certain:
 		for _, w := range f.waitsOf(o) {
 			if w.write == a.Write && span(w.offset, w.length) == r {
-				return t.giveUp(kv, w), ErrDeadlock
+				return t.cancelWait(kv, w), ErrDeadlock
 			}
 		}
 		return Dropped{}, ErrDeadlock
 	case !t.enqueue(kv, f, a):
 		return Dropped{}, ErrNoSpace
 	}
-	return Dropped{Notify: tell}, ErrDenied
+	return Dropped{Notify: toNotify}, ErrDenied
 }
 
-// enqueue gives a denied request a place in the queue, unless it has one. It reports false where
-// there is no room: each release of a lock looks at all who wait for the file, and the volume waits
-// meanwhile.
+// enqueue adds a denied request to the queue unless it is already there. It reports false if the
+// queue is full. The queue is limited because each unlock scans all of the file's waiters while
+// blocking the volume.
 func (t *Tables) enqueue(kv KV, f *file, a *V3Request) bool {
 	if o := t.findV3(&a.V3Owner); o != nil {
 		r := a.span()
@@ -486,7 +493,7 @@ func (t *Tables) enqueue(kv KV, f *file, a *V3Request) bool {
 		}
 	}
 	if h := t.hosts[a.Addr]; t.v3Waits >= t.limits.V3Waits || h != nil && h.waits >= t.limits.V3WaitsPerHost {
-		return t.refuse(LimitWaits)
+		return t.recordLimit(LimitWaits)
 	}
 	if len(a.Handle) > maxHandleBytes || len(a.OH) > t.limits.OwnerBytes {
 		return false
@@ -518,7 +525,7 @@ func (t *Tables) addWaiter(w *v3Waiter) {
 	t.countWait(w, 1)
 }
 
-// dequeue ends a wait. If the lock was granted, it stays.
+// dequeue removes a waiter. A lock that was already granted remains held.
 func (t *Tables) dequeue(kv KV, w *v3Waiter) {
 	f, same := w.file, func(x *v3Waiter) bool { return x == w }
 	f.queue = slices.DeleteFunc(f.queue, same)
@@ -528,7 +535,7 @@ func (t *Tables) dequeue(kv KV, w *v3Waiter) {
 	kv.Del(t.numberKey(keyV3Waiter, w.id))
 }
 
-// countWait counts a waiter that comes (1) or goes (-1).
+// countWait updates the counts for a waiter that is added (1) or removed (-1).
 func (t *Tables) countWait(w *v3Waiter, n int) {
 	c := w.owner.client
 	t.v3Waits += n
@@ -537,10 +544,10 @@ func (t *Tables) countWait(w *v3Waiter, n int) {
 	t.charge(c, n*(waiterBytes+len(w.handle)+len(w.oh)))
 }
 
-// giveUp ends a wait whose caller does not want the lock any more. If it was granted, it is free
-// again; but where the owner had locks there before, it keeps what it has now: one kept too long
-// excludes, one lost too early corrupts.
-func (t *Tables) giveUp(kv KV, w *v3Waiter) Dropped {
+// cancelWait removes a waiter that no longer wants its lock. A granted lock is released, unless the
+// owner has other locks in the range, in which case it keeps everything. A lock kept too long only
+// blocks others, whereas a lock lost too early corrupts data.
+func (t *Tables) cancelWait(kv KV, w *v3Waiter) Dropped {
 	o, f := w.owner, w.file
 	t.dequeue(kv, w)
 	if w.granted && !w.held {
@@ -549,10 +556,10 @@ func (t *Tables) giveUp(kv KV, w *v3Waiter) Dropped {
 	return t.released(kv, o, f)
 }
 
-// overtake is for an owner that gets a lock on r while its client may not know of others that it
-// was granted there. They stay when those waits are given up. Where one shrinks, the client is not
-// told of it any more: it asks again if it still waits.
-func (t *Tables) overtake(kv KV, f *file, o *lockOwner, r rangelock.Range, write bool) {
+// supersedeGrants handles an owner that acquires a lock on r while it has overlapping grants of
+// which its client may not have been notified. Those locks remain if their waits are canceled. If a
+// grant is downgraded, its notification is dropped, and the client retries if it is still waiting.
+func (t *Tables) supersedeGrants(kv KV, f *file, o *lockOwner, r rangelock.Range, write bool) {
 	for _, w := range f.waitsOf(o) {
 		switch {
 		case !w.granted || !overlap(span(w.offset, w.length), r):
@@ -565,16 +572,16 @@ func (t *Tables) overtake(kv KV, f *file, o *lockOwner, r rangelock.Range, write
 	}
 }
 
-// released lets others in after an owner has given something up, and forgets what is left of
-// nothing.
+// released wakes waiters after an owner has released a lock, and removes records that are now
+// empty.
 func (t *Tables) released(kv KV, o *lockOwner, f *file) Dropped {
-	t.tidyOwner(kv, o)
+	t.pruneOwner(kv, o)
 	notify := t.wake(kv, f)
-	return Dropped{Notify: notify, Closed: t.letGo(f)}
+	return Dropped{Notify: notify, Closed: t.releaseFile(f)}
 }
 
-// grant gives somebody the lock that he waits for if nothing stands against it. It reports whether
-// that lets others in: he may have had more than he waited for.
+// grant gives a waiter its lock if nothing conflicts with it. It reports whether that may unblock
+// other waiters, which happens if the grant downgrades a lock that the owner held.
 func (t *Tables) grant(kv KV, f *file, w *v3Waiter) bool {
 	c, r := w.owner.client, span(w.offset, w.length)
 	if w.granted || c.ranges+2 > t.limits.LocksPerClient || t.ranges+2 > t.limits.Locks {
@@ -583,7 +590,7 @@ func (t *Tables) grant(kv KV, f *file, w *v3Waiter) bool {
 	if _, ok := f.locks.Conflict(w.owner, r, w.write); ok {
 		return false
 	}
-	t.overtake(kv, f, w.owner, r, w.write)
+	t.supersedeGrants(kv, f, w.owner, r, w.write)
 	w.granted, w.held = true, f.locks.Touches(w.owner, r)
 	shrunk := t.changeV3(kv, f, w.owner, func() { f.locks.Lock(w.owner, r, w.write, &t.changes) })
 	t.grants[w.id], t.granted = w, true
@@ -591,8 +598,8 @@ func (t *Tables) grant(kv KV, f *file, w *v3Waiter) bool {
 	return shrunk
 }
 
-// changeV3 lets fn change an owner's locks on a file, and mirrors what it did. It reports whether
-// any lock went or shrank.
+// changeV3 calls fn to change an owner's locks on a file, and mirrors the changes. It reports
+// whether any lock was removed or reduced.
 func (t *Tables) changeV3(kv KV, f *file, o *lockOwner, fn func()) bool {
 	before := f.locks.Held(o)
 	t.changes.Reset()
@@ -607,7 +614,7 @@ func (t *Tables) changeV3(kv KV, f *file, o *lockOwner, fn func()) bool {
 	return len(t.changes.Removed) > 0
 }
 
-// waitsOf returns the waits of an owner for locks of the file, those that were granted too.
+// waitsOf returns an owner's waits on the file, including granted ones.
 func (f *file) waitsOf(o *lockOwner) (out []*v3Waiter) {
 	for _, w := range o.waits {
 		if w.file == f {
@@ -617,8 +624,8 @@ func (f *file) waitsOf(o *lockOwner) (out []*v3Waiter) {
 	return out
 }
 
-// hold counts what keeps an owner and a file in the tables: its locks on the file as one, and each
-// wait.
+// hold adjusts the reference counts that keep an owner and a file in the tables. The owner's locks
+// on the file count as one reference, and each wait as another.
 func (t *Tables) hold(o *lockOwner, f *file, n int) {
 	f.held += n
 	if o.files[f] += n; o.files[f] == 0 {
@@ -626,8 +633,9 @@ func (t *Tables) hold(o *lockOwner, f *file, n int) {
 	}
 }
 
-// letGo forgets a file that nobody has open, delegated or locked, and returns it then.
-func (t *Tables) letGo(f *file) []volume.Ino {
+// releaseFile removes a file that is no longer open, delegated or locked, and returns its inode if
+// it did.
+func (t *Tables) releaseFile(f *file) []volume.Ino {
 	if f.opens > 0 || f.held > 0 || len(f.delegations) > 0 || t.files[f.ino] != f {
 		return nil
 	}
@@ -635,8 +643,8 @@ func (t *Tables) letGo(f *file) []volume.Ino {
 	return []volume.Ino{f.ino}
 }
 
-// ownerV3 finds or makes a lock owner and its client; nil if there is no room for them and need
-// bytes more.
+// ownerV3 finds or creates a lock owner and its client. It returns nil if there is no space for
+// them plus need bytes.
 func (t *Tables) ownerV3(kv KV, who *V3Owner, need int) *lockOwner {
 	c := t.clientV3(kv, who, lockOwnerBytes+need)
 	if c == nil {
@@ -658,11 +666,11 @@ func (t *Tables) addV3Owner(o *lockOwner) {
 	t.charge(o.client, lockOwnerBytes+len(o.owner))
 }
 
-// clientV3 finds or makes a client.
+// clientV3 finds or creates a client.
 func (t *Tables) clientV3(kv KV, who *V3Owner, need int) *client {
 	c := t.v3[v3Name{who.Addr, who.Name}]
 	if c != nil {
-		if !t.room(c.host, need) {
+		if !t.hasSpace(c.host, need) {
 			return nil
 		}
 		return c
@@ -672,10 +680,10 @@ func (t *Tables) clientV3(kv KV, who *V3Owner, need int) *client {
 		h = &host{}
 	}
 	if len(t.v3) >= t.limits.Clients || h.clients >= t.limits.Clients/hostShare {
-		t.refuse(LimitClients)
+		t.recordLimit(LimitClients)
 		return nil
 	}
-	if len(who.Name) > t.limits.OwnerBytes || !t.room(h, need+clientBytes+len(who.Name)) {
+	if len(who.Name) > t.limits.OwnerBytes || !t.hasSpace(h, need+clientBytes+len(who.Name)) {
 		return nil
 	}
 	c = &client{id: ClientID(t.take()), owner: who.Name, addr: who.Addr}
@@ -688,13 +696,14 @@ func (t *Tables) clientV3(kv KV, who *V3Owner, need int) *client {
 func (t *Tables) addV3Client(c *client) {
 	c.v3 = &v3Client{shares: make(map[shareKey]*v3Share)}
 	c.lockOwners = make(map[string]*lockOwner)
-	t.settle(c)
+	t.attachHost(c)
 	t.charge(c, clientBytes+len(c.owner))
 	t.v3[v3Name{c.addr, c.owner}] = c
 }
 
-// tidyOwner forgets an owner that holds nothing and waits for nothing, and so its client.
-func (t *Tables) tidyOwner(kv KV, o *lockOwner) {
+// pruneOwner removes an owner that has no locks or waits, and then its client if that is unused
+// too.
+func (t *Tables) pruneOwner(kv KV, o *lockOwner) {
 	c := o.client
 	if len(o.files) > 0 || c.lockOwners[o.owner] != o {
 		return
@@ -702,26 +711,26 @@ func (t *Tables) tidyOwner(kv KV, o *lockOwner) {
 	delete(c.lockOwners, o.owner)
 	t.charge(c, -lockOwnerBytes-len(o.owner))
 	kv.Del(t.numberKey(keyV3Owner, o.id))
-	t.tidyClient(kv, c)
+	t.pruneClient(kv, c)
 }
 
-func (t *Tables) tidyClient(kv KV, c *client) {
+func (t *Tables) pruneClient(kv KV, c *client) {
 	name := v3Name{c.addr, c.owner}
 	if len(c.lockOwners) > 0 || len(c.v3.shares) > 0 || t.v3[name] != c {
 		return
 	}
 	delete(t.v3, name)
 	t.charge(c, -clientBytes-len(c.owner))
-	t.unsettle(c)
+	t.detachHost(c)
 	kv.Del(t.numberKey(keyV3Client, uint64(c.id)))
 }
 
 func (o *lockOwner) v3Owner() V3Owner {
-	n, _ := strconv.ParseInt(o.owner, 10, 32) // svidName made it
+	n, _ := strconv.ParseInt(o.owner, 10, 32) // generated by svidName
 	return V3Owner{Addr: o.client.addr, Name: o.client.owner, Svid: int32(n)}
 }
 
-// sortedV3 returns the clients of NFSv3, by id.
+// sortedV3 returns the NFSv3 clients, sorted by ID.
 func (t *Tables) sortedV3() []*client {
 	return slices.SortedFunc(maps.Values(t.v3), func(a, b *client) int { return cmp.Compare(a.id, b.id) })
 }

@@ -25,8 +25,8 @@ func (w *world) granted() (names []string) {
 	return names
 }
 
-// Locks of both versions exclude each other, and who waits by version 3 has his lock the moment
-// that one of version 4 goes.
+// NFSv3 and NFSv4 locks exclude each other, and an NFSv3 waiter gets its lock as soon as the NFSv4
+// lock is released.
 func TestV3AndV4Exclude(t *testing.T) {
 	w := newWorld(t)
 	id, _ := w.client("four")
@@ -50,8 +50,8 @@ func TestV3AndV4Exclude(t *testing.T) {
 	w.check()
 }
 
-// A file that only version 3 has locked keeps its content when it has no name, and the last unlock
-// says that it can go.
+// An unlinked file with only NFSv3 locks keeps its content, and the last unlock reports that it can
+// be deleted.
 func TestV3KeepsFiles(t *testing.T) {
 	w := newWorld(t)
 	id, _ := w.client("four")
@@ -71,7 +71,8 @@ func TestV3KeepsFiles(t *testing.T) {
 	w.check()
 }
 
-// Who waits gets the lock in turn; a poll keeps the place; who gives up has nothing.
+// Waiters get the lock in order. Polling keeps a waiter's position, and a waiter that cancels holds
+// nothing.
 func TestV3Queue(t *testing.T) {
 	w := newWorld(t)
 	lock := func(host string) V3Lock { return v3Lock(host, 1, true, 0, 0) }
@@ -93,14 +94,14 @@ func TestV3Queue(t *testing.T) {
 		t.Error("b has asked and is to be told all the same")
 	}
 	_, _ = w.UnlockV3(w.kv, &b)
-	_, st = w.CancelV3(w.kv, &d) // it crosses the grant
+	_, st = w.CancelV3(w.kv, &d) // races with the grant
 	w.want("cancel what is not known to be had", st, OK)
 	w.want("after all", w.lockV3(c), OK)
 	w.check()
 }
 
-// A client that restarts loses what it had before, and keeps what it has locked since. Another of
-// the same name, or at the same address, is none of its business.
+// A client that restarts loses its earlier locks and keeps those acquired since. Other clients with
+// the same name or address are unaffected.
 func TestV3Restart(t *testing.T) {
 	w := newWorld(t)
 	lock := func(addr, host string, svid, state int32) {
@@ -114,7 +115,7 @@ func TestV3Restart(t *testing.T) {
 	lock("10.0.0.7", "ws1", 2, 5)
 	lock("10.0.0.7", "ws2", 1, 3)
 	lock("10.0.0.8", "ws1", 1, 3)
-	for range 2 { // it says so twice
+	for range 2 { // the notification is sent twice
 		w.RestartedV3(w.kv, "10.0.0.7", "WS1.example.org", 5)
 		if w.ranges != 3 {
 			t.Fatalf("%d locks are left, want 3", w.ranges)
@@ -134,8 +135,9 @@ func TestV3Restart(t *testing.T) {
 	}
 }
 
-// After a restart clients number their processes from the start again. Their locks may come before
-// the notice: what the former process of that number held must not become the new one's.
+// After a restart, clients number their processes from the start again, and their lock requests may
+// arrive before the restart notification. A new process must not inherit the locks of the old
+// process with the same number.
 func TestV3RestartNoticedLate(t *testing.T) {
 	for _, notice := range []bool{false, true} {
 		w := newWorld(t)
@@ -159,7 +161,7 @@ func TestV3RestartNoticedLate(t *testing.T) {
 	}
 }
 
-// Share reservations exclude opens, and the other way round.
+// Share reservations exclude opens, and vice versa.
 func TestV3Shares(t *testing.T) {
 	w := newWorld(t)
 	id, _ := w.client("four")
@@ -179,7 +181,7 @@ func TestV3Shares(t *testing.T) {
 	}
 }
 
-// The state of version 3 counts for the limits.
+// NFSv3 state counts toward the limits.
 func TestV3Limits(t *testing.T) {
 	w := newWorld(t, func(l *Limits) { l.LocksPerClient, l.Clients = 4, 8 })
 	for i := range uint64(3) {
@@ -202,7 +204,7 @@ func TestV3Limits(t *testing.T) {
 	w.check()
 }
 
-// Only so many wait; who has a place keeps it, and makes room when he leaves.
+// The number of waiters is limited. A queued waiter keeps its slot, and frees it when it leaves.
 func TestV3WaitLimits(t *testing.T) {
 	w := newWorld(t, func(l *Limits) { l.V3Waits, l.V3WaitsPerHost = 3, 2 })
 	at := func(addr string, svid int32) V3Lock {
@@ -229,14 +231,15 @@ func TestV3WaitLimits(t *testing.T) {
 	w.check()
 }
 
-// Between a grant and its news, another thread of the process may use the same bytes: what it locks
-// is not lost when the wait is given up, and nobody is told of a lock that has shrunk.
+// Between a grant and its notification, another thread of the process may use the same bytes. That
+// thread's locks survive when the wait is canceled, and no notification is sent for a lock that has
+// been reduced.
 func TestV3GrantOvertaken(t *testing.T) {
 	part := func(host string, write bool) V3Lock { return v3Lock(host, 1, write, 0, 5) }
 	whole := v3Lock("b", 1, true, 0, 10)
 	for name, c := range map[string]struct {
 		change func(w *world)
-		other  Status // what another gets who wants to read the part
+		other  Status // the result of another client's request for a read lock on the part
 		told   bool
 	}{
 		"lock a part": {func(w *world) { w.want("lock", w.lockV3(part("b", true)), OK) }, ErrDenied, true},
@@ -267,7 +270,7 @@ func TestV3GrantOvertaken(t *testing.T) {
 	}
 }
 
-// Of two waits of one process that were both granted, one is given up: the other's lock stays.
+// If two waits of one process were both granted and one is canceled, the other's lock remains.
 func TestV3GrantsOverlap(t *testing.T) {
 	w := newWorld(t)
 	a, b, c := v3Lock("a", 1, true, 0, 0), v3Lock("b", 1, true, 0, 10), v3Lock("b", 1, true, 5, 10)

@@ -10,26 +10,26 @@ import (
 // The tables of NFSv3 clients. They sort before all others, as
 // the ranges refer to their lock owners.
 const (
-	keyV3Client = 'P' // client id
+	keyV3Client = 'P' // client ID
 	keyV3Owner  = 'Q' // lock owner
 	keyV3Share  = 'R' // counter
 	keyV3Waiter = 'S' // counter
 )
 
-func (t *Tables) begin() *xdr.Encoder {
+func (t *Tables) resetValue() *xdr.Encoder {
 	t.value.Reset(t.value.Bytes()[:0])
 	return &t.value
 }
 
 func (t *Tables) putV3Client(kv KV, c *client) {
-	e := t.begin()
+	e := t.resetValue()
 	e.String(c.addr)
 	e.String(c.owner)
 	kv.Put(t.numberKey(keyV3Client, uint64(c.id)), e.Bytes())
 }
 
 func (t *Tables) putV3Owner(kv KV, o *lockOwner) {
-	e := t.begin()
+	e := t.resetValue()
 	e.Uint64(uint64(o.client.id))
 	e.String(o.owner)
 	e.Uint32(uint32(o.state))
@@ -37,7 +37,7 @@ func (t *Tables) putV3Owner(kv KV, o *lockOwner) {
 }
 
 func (t *Tables) putShare(kv KV, s *v3Share) {
-	e := t.begin()
+	e := t.resetValue()
 	e.Uint64(uint64(s.client.id))
 	e.Uint64(uint64(s.file.ino))
 	e.String(s.oh)
@@ -47,7 +47,7 @@ func (t *Tables) putShare(kv KV, s *v3Share) {
 }
 
 func (t *Tables) putV3Waiter(kv KV, w *v3Waiter) {
-	e := t.begin()
+	e := t.resetValue()
 	e.Uint64(w.owner.id)
 	e.Uint64(uint64(w.file.ino))
 	e.Bool(w.write)
@@ -69,7 +69,7 @@ func (l *loader) v3Client(key []byte, d *xdr.Decoder) {
 func (l *loader) v3Owner(key []byte, d *xdr.Decoder) error {
 	o := &lockOwner{id: binary.BigEndian.Uint64(key[1:]), client: l.v3[ClientID(d.Uint64())], owner: d.String(maxOpaque), state: int32(d.Uint32())}
 	if o.client == nil {
-		return corrupt(key, "no client")
+		return corrupt(key, "client not found")
 	}
 	l.t.addV3Owner(o)
 	l.owners[o.id] = o
@@ -80,7 +80,7 @@ func (l *loader) share(key []byte, d *xdr.Decoder) error {
 	s := &v3Share{id: binary.BigEndian.Uint64(key[1:]), client: l.v3[ClientID(d.Uint64())], file: l.t.fileFor(volume.Ino(d.Uint64()))}
 	s.oh, s.access, s.deny = d.String(maxOpaque), d.Uint32(), d.Uint32()
 	if s.client == nil {
-		return corrupt(key, "no client")
+		return corrupt(key, "client not found")
 	}
 	l.t.addShare(s)
 	return nil
@@ -92,7 +92,7 @@ func (l *loader) v3Waiter(key []byte, d *xdr.Decoder) error {
 	w.handle, w.oh = d.String(maxOpaque), d.String(maxOpaque)
 	w.granted, w.held = d.Bool(), d.Bool()
 	if w.owner == nil {
-		return corrupt(key, "no lock owner")
+		return corrupt(key, "lock owner not found")
 	}
 	l.t.addWaiter(w)
 	return nil

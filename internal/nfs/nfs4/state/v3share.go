@@ -8,8 +8,8 @@ import (
 	"holdfast/internal/volume"
 )
 
-// V3Share is a share reservation of NLM (nlm4_share). Access and Deny have the same bits as in
-// NFSv4; either may be 0.
+// V3Share is an NLM share reservation (nlm4_share). Access and Deny have the same bits as in NFSv4;
+// either may be 0.
 type V3Share struct {
 	Addr, Name   string
 	Ino          volume.Ino
@@ -28,7 +28,7 @@ func (t *Tables) ShareV3(kv KV, a *V3Share) Status {
 	if c == nil {
 		return ErrDelay
 	}
-	defer t.tidyClient(kv, c)
+	defer t.pruneClient(kv, c)
 	own := c.v3.shares[shareKey{a.Ino, string(a.OH)}]
 	if f := t.files[a.Ino]; f != nil {
 		if own != nil {
@@ -56,7 +56,7 @@ func (t *Tables) ShareV3(kv KV, a *V3Share) Status {
 	return OK
 }
 
-// UnshareV3 is NLM_UNSHARE. That there is no such reservation is no error.
+// UnshareV3 is NLM_UNSHARE. It is not an error if the reservation does not exist.
 func (t *Tables) UnshareV3(kv KV, a *V3Share) Dropped {
 	c := t.v3[v3Name{a.Addr, a.Name}]
 	if c == nil {
@@ -67,8 +67,8 @@ func (t *Tables) UnshareV3(kv KV, a *V3Share) Dropped {
 		return Dropped{}
 	}
 	t.dropShare(kv, s)
-	t.tidyClient(kv, c)
-	return Dropped{Closed: t.letGo(s.file)}
+	t.pruneClient(kv, c)
+	return Dropped{Closed: t.releaseFile(s.file)}
 }
 
 // sharesByID returns a client's reservations.

@@ -20,10 +20,11 @@ type ClientView struct {
 	Sessions        []SessionView
 	Opens, Locks    int
 	Delegations     int
-	// Lapsed is when the lease of a courtesy client ran out, in nanoseconds since the epoch; 0 of
-	// others.
+	// Lapsed is the Unix time in nanoseconds at which a courtesy client's lease expired. It is 0
+	// for other clients.
 	Lapsed int64
-	// V3 says that it is one of NFSv3, which is known by its locks alone. Owner is its host name.
+	// V3 is true for an NFSv3 client, which is known only by its locks. Owner is then its host
+	// name.
 	V3 bool
 }
 
@@ -31,11 +32,11 @@ type ClientView struct {
 type SessionView struct {
 	ID         SessionID
 	Slots      uint32
-	ReplyBytes int // recorded
+	ReplyBytes int // size of the recorded replies
 	BackChan   bool
 }
 
-// Clients returns all clients, by id, those of NFSv3 last.
+// Clients returns all clients sorted by ID, with NFSv3 clients last.
 func (t *Tables) Clients() []ClientView {
 	out := make([]ClientView, 0, len(t.clients))
 	for _, c := range t.sortedClients() {
@@ -59,32 +60,33 @@ func (t *Tables) Clients() []ClientView {
 	return out
 }
 
-// Kind is what a LockView shows.
+// Kind is the type of state that a LockView describes.
 type Kind uint8
 
 // The values of Kind.
 const (
 	KindLock Kind = iota
-	// KindShare is a share reservation of NLM, or an open of NFSv4 that denies something.
+	// KindShare is an NLM share reservation, or an NFSv4 open with a deny mode.
 	KindShare
 	// KindDelegation has LockWrite as its Type if it is a write delegation.
 	KindDelegation
 )
 
-// LockView is something that can keep a client out of a file, or a wait for a lock. Length is all
-// ones for a lock to the end of file.
+// LockView describes state that can block access to a file, or a wait for a lock. Length is all
+// ones for a lock to the end of the file.
 type LockView struct {
 	Kind Kind
-	// Access and Deny are those of a share reservation.
+	// Access and Deny are the modes of a share reservation.
 	Access, Deny uint32
-	// Recalled says that a delegation is being recalled.
+	// Recalled is true if a delegation is being recalled.
 	Recalled       bool
 	Client         ClientID
 	Owner          string
 	Ino            volume.Ino
 	Type           LockType
 	Offset, Length uint64
-	// Waits says that the client waits for the lock, which For has, or has the first right to.
+	// Waits is true if the client is waiting for the lock. For is then the client that holds the
+	// lock or has been offered it.
 	Waits bool
 	For   ClientID
 }
@@ -98,8 +100,8 @@ func (t *Tables) sortedFiles() []*file {
 	return out
 }
 
-// Locks returns all locks, by inode, then offset. Who waits for locks of a file follows, first come
-// first.
+// Locks returns all locks, sorted by inode and offset. Each file's locks are followed by its
+// waiters in arrival order.
 func (t *Tables) Locks() []LockView {
 	var out []LockView
 	for _, f := range t.sortedFiles() {
@@ -145,7 +147,7 @@ func (t *Tables) Reservations() []LockView {
 	return out
 }
 
-// waitsFor returns who waits for locks of a file, and for whom.
+// waitsFor returns a file's waiters, each with the client that blocks it.
 func (t *Tables) waitsFor(f *file) []LockView {
 	type wait struct {
 		id uint64
@@ -157,9 +159,9 @@ func (t *Tables) waitsFor(f *file) []LockView {
 		if write {
 			v.Type = LockWrite
 		}
-		if held, ok := f.locks.Conflict(orNobody(l), r, write); ok {
+		if held, ok := f.locks.Conflict(orNoOwner(l), r, write); ok {
 			v.For = held.Owner.client.id
-		} else if d, ok := t.ahead(f, c.id, owner, r, write); ok {
+		} else if d, ok := t.conflictingOffer(f, c.id, owner, r, write); ok {
 			v.For = d.Client
 		}
 		all = append(all, wait{id, v})

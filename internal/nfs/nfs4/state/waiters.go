@@ -11,89 +11,92 @@ import (
 	"holdfast/internal/wire/xdr"
 )
 
-// Who waits for a lock of a file stands in one queue, whichever protocol he speaks (RFC 8881
-// section 9.6). A client of NFSv3 gets its lock in apply. One of NFSv4 has to ask for it: when
-// nothing stands against it any longer it has its turn, and is told. Whoever would wait for the
-// same bytes does so until it has asked, or for turnTime. Who would not wait gets a lock that is
-// free: that the turn of another refuses him would be to refuse a lock that nobody has.
+// All waiters for locks on a file share one fair queue, regardless of protocol (RFC 8881 section
+// 9.6). An NFSv3 waiter is granted its lock in apply. An NFSv4 waiter must request the lock again:
+// once nothing conflicts with it, the lock is offered to it and its client is notified. Blocking
+// requests for the same bytes then wait until the offer is claimed or offerTimeout passes.
+// Non-blocking requests ignore offers, because they must not be denied a lock that no client holds.
 //
-// Clients of NFSv4 do not say when they wait no longer, and where programs wait for so long only,
-// most of a queue can be gone. So when one does not come for his turn, all of the file are passed
-// over, and asked whether they still wait: who does has his place again, and the lock if it is
-// free.
+// NFSv4 clients do not report when they stop waiting, so if applications use timeouts, most of a
+// queue can be stale. When one waiter fails to claim an offer, all of the file's waiters are
+// therefore skipped and notified. A waiter that retries regains its position, and gets the lock if
+// it is free.
 //
-// The queue is replicated, so the next leader knows whose turn it is and tells him again.
+// The queue is replicated, so the next leader knows the outstanding offers and repeats their
+// notifications.
 
 // keyWaiter is the table of waiters of NFSv4, by what takes their places in the queue.
 const keyWaiter = 'j'
 
-// turnTime is for how long a turn keeps others out who would wait as well, in nanoseconds: a client
-// that is told asks within a few milliseconds.
-const turnTime = 500e6
+// offerTimeout is how long an offer holds back other blocking requests, in nanoseconds. A notified
+// client retries within a few milliseconds.
+const offerTimeout = 500e6
 
-// TurnTime is how long a waiter of NFSv4 may take to use its turn before others go first.
-const TurnTime = time.Duration(turnTime)
+// OfferTimeout is how long an NFSv4 waiter may take to claim an offered lock before other waiters
+// go first.
+const OfferTimeout = time.Duration(offerTimeout)
 
-// waiterName is how a client of NFSv4 names who waits.
+// waiterName identifies a waiting NFSv4 lock owner.
 type waiterName struct {
 	client ClientID
 	owner  string
 }
 
-// ahead returns the turn of another, if somebody who waits as well would take its lock. Where the
-// queue is full there are those who have no place in it, and would never have a turn.
-func (t *Tables) ahead(f *file, client ClientID, owner string, r rangelock.Range, write bool) (Denied, bool) {
+// conflictingOffer returns an offer to another waiter that conflicts with a blocking request. It
+// ignores offers if the queue is full, because requests that cannot join the queue would otherwise
+// starve.
+func (t *Tables) conflictingOffer(f *file, client ClientID, owner string, r rangelock.Range, write bool) (Denied, bool) {
 	if len(f.waiters) >= t.limits.WaitersPerFile {
 		return Denied{}, false
 	}
 	for _, w := range f.waiters {
-		if w.turn && !t.isLate(w) && inTheWay(w, client, owner, r, write) {
+		if w.offered && !t.isLate(w) && conflicting(w, client, owner, r, write) {
 			typ := LockRead
 			if w.Type.write() {
 				typ = LockWrite
 			}
-			return Denied{Offset: w.wants.Start, Length: w.wants.Length(), Type: typ, Client: w.Client, Owner: w.Owner, turn: true}, true
+			return Denied{Offset: w.wants.Start, Length: w.wants.Length(), Type: typ, Client: w.Client, Owner: w.Owner, offered: true}, true
 		}
 	}
 	return Denied{}, false
 }
 
-// isLate reports whether somebody has not come for his turn in time.
+// isLate reports whether a waiter has failed to claim its offer in time.
 func (t *Tables) isLate(w *Waiter) bool {
 	since := t.now - w.since
-	return w.turn && (since < 0 || since >= turnTime)
+	return w.offered && (since < 0 || since >= offerTimeout)
 }
 
-// passLate is for a request that would wait: if another has not come for his turn, all are passed
-// over. It returns whom to tell.
-func (t *Tables) passLate(kv KV, f *file, client ClientID, owner string) []Waiter {
+// skipIfLate skips all of a file's waiters if another owner has failed to claim its offer in time.
+// It is called for blocking requests and returns the waiters to notify.
+func (t *Tables) skipIfLate(kv KV, f *file, client ClientID, owner string) []Waiter {
 	if !slices.ContainsFunc(f.waiters, func(w *Waiter) bool { return t.isLate(w) && (w.Client != client || w.Owner != owner) }) {
 		return nil
 	}
-	return t.passAll(kv, f)
+	return t.skipAll(kv, f)
 }
 
-// passAll passes over all who wait for a file by NFSv4. It returns whom to tell: they are asked
-// whether they still wait.
-func (t *Tables) passAll(kv KV, f *file) (tell []Waiter) {
+// skipAll skips all of a file's NFSv4 waiters. It returns the waiters to notify, so that they retry
+// if they are still waiting.
+func (t *Tables) skipAll(kv KV, f *file) (toNotify []Waiter) {
 	for _, w := range f.waiters {
-		if !w.Passed {
-			t.pass(kv, w)
-			tell = append(tell, *w)
+		if !w.Skipped {
+			t.skip(kv, w)
+			toNotify = append(toNotify, *w)
 		}
 	}
-	return append(tell, t.wake(kv, f)...)
+	return append(toNotify, t.wake(kv, f)...)
 }
 
-func (t *Tables) pass(kv KV, w *Waiter) {
-	w.turn, w.Passed = false, true
-	t.turns[w.ID] = w
+func (t *Tables) skip(kv KV, w *Waiter) {
+	w.offered, w.Skipped = false, true
+	t.offers[w.ID] = w
 	t.putWaiter(kv, w)
 }
 
-// wait gives a denied request a place in the queue, or leaves it the one that it has. A request
-// without one is not told, and finds out by polling. It returns whom to tell, and ErrDeadlock for a
-// request that would wait for ever.
+// wait adds a denied request to the queue, or keeps its existing position. A request that cannot be
+// queued is not notified and must poll. wait returns the waiters to notify, and ErrDeadlock if
+// waiting would deadlock.
 func (t *Tables) wait(kv KV, f *file, c *client, owner string, a *LockArgs) ([]Waiter, Status) {
 	r, _ := rangelock.FromOffset(a.Offset, a.Length)
 	var before *Waiter
@@ -103,30 +106,30 @@ func (t *Tables) wait(kv KV, f *file, c *client, owner string, a *LockArgs) ([]W
 			before, asked = w, w.asked
 		}
 	}
-	certain, tell := t.deadlock(f, c.lockOwners[owner], r, a.Type.write(), asked)
+	certain, toNotify := t.deadlock(f, c.lockOwners[owner], r, a.Type.write(), asked)
 	switch {
 	case certain:
-		if t.forget(kv, f, c.id, owner) {
-			tell = t.wake(kv, f)
+		if t.removeWaiter(kv, f, c.id, owner) {
+			toNotify = t.wake(kv, f)
 		}
-		return tell, ErrDeadlock
+		return toNotify, ErrDeadlock
 	case before == nil:
-		turn := t.forget(kv, f, c.id, owner)
+		offered := t.removeWaiter(kv, f, c.id, owner)
 		t.enqueueV4(kv, f, c, owner, a, r)
-		if turn {
-			tell = append(tell, t.wake(kv, f)...)
+		if offered {
+			toNotify = append(toNotify, t.wake(kv, f)...)
 		}
-		return tell, ErrDenied
+		return toNotify, ErrDenied
 	}
-	turn := before.turn
-	before.asked, before.turn, before.Passed = t.take(), false, false
-	delete(t.turns, before.ID)
+	offered := before.offered
+	before.asked, before.offered, before.Skipped = t.take(), false, false
+	delete(t.offers, before.ID)
 	t.putMeta(kv)
 	t.putWaiter(kv, before)
-	if turn { // somebody was faster
-		tell = append(tell, t.wake(kv, f)...)
+	if offered { // another request took the lock first
+		toNotify = append(toNotify, t.wake(kv, f)...)
 	}
-	return tell, ErrDenied
+	return toNotify, ErrDenied
 }
 
 func (t *Tables) enqueueV4(kv KV, f *file, c *client, owner string, a *LockArgs, r rangelock.Range) {
@@ -135,8 +138,8 @@ func (t *Tables) enqueueV4(kv KV, f *file, c *client, owner string, a *LockArgs,
 		return
 	}
 	w := &Waiter{Client: c.id, Ino: f.ino, Handle: string(a.Handle), Owner: owner, Type: a.Type, wants: r}
-	if !t.room(c.host, w.bytes()) {
-		t.met = "" // nothing is refused because of it
+	if !t.hasSpace(c.host, w.bytes()) {
+		t.limitHit = "" // no request is refused because of this limit
 		return
 	}
 	w.ID = t.take()
@@ -146,7 +149,7 @@ func (t *Tables) enqueueV4(kv KV, f *file, c *client, owner string, a *LockArgs,
 	t.putWaiter(kv, w)
 }
 
-// bytes is what a waiter counts for.
+// bytes returns the size that a waiter is charged for.
 func (w *Waiter) bytes() int { return waiterBytes + len(w.Handle) + len(w.Owner) }
 
 func (t *Tables) addV4Waiter(f *file, w *Waiter) {
@@ -155,19 +158,20 @@ func (t *Tables) addV4Waiter(f *file, w *Waiter) {
 	t.charge(t.clients[w.Client], w.bytes())
 	name := waiterName{w.Client, w.Owner}
 	t.waits[name] = append(t.waits[name], w)
-	if w.turn || w.Passed {
-		t.turns[w.ID] = w
+	if w.offered || w.Skipped {
+		t.offers[w.ID] = w
 	}
 }
 
-// forget removes the waiting request of a lock owner, who has at most one per file. It reports
-// whether the owner had its turn: then others may have theirs now.
-func (t *Tables) forget(kv KV, f *file, id ClientID, owner string) bool {
-	return t.dismiss(kv, f, func(w *Waiter) bool { return w.Client == id && w.Owner == owner })
+// removeWaiter removes a lock owner's waiting request, of which there is at most one per file. It
+// reports whether the owner had an offer, in which case other waiters may now be unblocked.
+func (t *Tables) removeWaiter(kv KV, f *file, id ClientID, owner string) bool {
+	return t.removeWaiters(kv, f, func(w *Waiter) bool { return w.Client == id && w.Owner == owner })
 }
 
-// dismiss removes waiters of a file, and reports whether one of them had its turn.
-func (t *Tables) dismiss(kv KV, f *file, which func(w *Waiter) bool) (turn bool) {
+// removeWaiters removes the selected waiters of a file, and reports whether any of them had an
+// offer.
+func (t *Tables) removeWaiters(kv KV, f *file, which func(w *Waiter) bool) (offered bool) {
 	if len(f.waiters) == 0 {
 		return false
 	}
@@ -175,8 +179,8 @@ func (t *Tables) dismiss(kv KV, f *file, which func(w *Waiter) bool) (turn bool)
 		if !which(w) {
 			return false
 		}
-		turn = turn || w.turn
-		delete(t.turns, w.ID)
+		offered = offered || w.offered
+		delete(t.offers, w.ID)
 		name := waiterName{w.Client, w.Owner}
 		if t.waits[name] = slices.DeleteFunc(t.waits[name], func(x *Waiter) bool { return x == w }); len(t.waits[name]) == 0 {
 			delete(t.waits, name)
@@ -186,96 +190,97 @@ func (t *Tables) dismiss(kv KV, f *file, which func(w *Waiter) bool) (turn bool)
 		kv.Del(t.numberKey(keyWaiter, w.ID))
 		return true
 	})
-	return turn
+	return offered
 }
 
-// setTurn says whether a waiter has its turn, and reports whether that is new.
-func (t *Tables) setTurn(kv KV, w *Waiter, turn bool) bool {
-	if w.turn == turn {
+// setOffered sets whether a waiter has an offer, and reports whether that is a change.
+func (t *Tables) setOffered(kv KV, w *Waiter, offered bool) bool {
+	if w.offered == offered {
 		return false
 	}
-	if w.turn = turn; turn {
+	if w.offered = offered; offered {
 		w.since = t.now
-		t.turns[w.ID] = w
+		t.offers[w.ID] = w
 	} else {
-		delete(t.turns, w.ID)
+		delete(t.offers, w.ID)
 	}
 	t.putWaiter(kv, w)
 	return true
 }
 
-// wake goes through a file's queue after something came free. It gives clients of NFSv3 the locks
-// that they wait for, and returns those of NFSv4 whose turn it is from now on.
+// wake scans a file's queue after a lock was released. It grants locks to NFSv3 waiters, and
+// returns the NFSv4 waiters that have just received an offer.
 func (t *Tables) wake(kv KV, f *file) (woken []Waiter) {
 	for again := true; again; {
 		again = false
 		queue, waiters := slices.Clone(f.queue), f.waiters
-		var turns []*Waiter // of those who came before
+		var offers []*Waiter // offers to earlier waiters
 		for len(queue) > 0 || len(waiters) > 0 {
 			if len(waiters) == 0 || len(queue) > 0 && queue[0].id < waiters[0].ID {
 				w := queue[0]
 				queue = queue[1:]
-				if !anyInTheWay(turns, 0, "", span(w.offset, w.length), w.write) {
+				if !anyConflicting(offers, 0, "", span(w.offset, w.length), w.write) {
 					again = t.grant(kv, f, w) || again
 				}
 				continue
 			}
 			w := waiters[0]
-			if waiters = waiters[1:]; w.Passed {
+			if waiters = waiters[1:]; w.Skipped {
 				continue
 			}
-			_, locked := f.locks.Conflict(orNobody(t.clients[w.Client].lockOwners[w.Owner]), w.wants, w.Type.write())
-			turn := !locked && !anyInTheWay(turns, w.Client, w.Owner, w.wants, w.Type.write())
-			if t.setTurn(kv, w, turn) && turn {
+			_, locked := f.locks.Conflict(orNoOwner(t.clients[w.Client].lockOwners[w.Owner]), w.wants, w.Type.write())
+			offered := !locked && !anyConflicting(offers, w.Client, w.Owner, w.wants, w.Type.write())
+			if t.setOffered(kv, w, offered) && offered {
 				woken = append(woken, *w)
 			}
-			if turn {
-				turns = append(turns, w)
+			if offered {
+				offers = append(offers, w)
 			}
 		}
 	}
 	return woken
 }
 
-// inTheWay reports whether a waiter wants what another does.
-func inTheWay(w *Waiter, client ClientID, owner string, r rangelock.Range, write bool) bool {
+// conflicting reports whether a waiter's request conflicts with another owner's request.
+func conflicting(w *Waiter, client ClientID, owner string, r rangelock.Range, write bool) bool {
 	return (write || w.Type.write()) && overlap(w.wants, r) && (w.Client != client || w.Owner != owner)
 }
 
-func anyInTheWay(turns []*Waiter, client ClientID, owner string, r rangelock.Range, write bool) bool {
-	return slices.ContainsFunc(turns, func(w *Waiter) bool { return inTheWay(w, client, owner, r, write) })
+func anyConflicting(offers []*Waiter, client ClientID, owner string, r rangelock.Range, write bool) bool {
+	return slices.ContainsFunc(offers, func(w *Waiter) bool { return conflicting(w, client, owner, r, write) })
 }
 
-// Turns returns the waiters of NFSv4 who are to ask, as it is their turn or they were passed over,
-// in the order in which they came.
-func (t *Tables) Turns() []Waiter {
+// Offers returns the NFSv4 waiters that are expected to retry, because they have an offer or were
+// skipped, in arrival order.
+func (t *Tables) Offers() []Waiter {
 	var out []Waiter
-	for _, id := range slices.Sorted(maps.Keys(t.turns)) {
-		out = append(out, *t.turns[id])
+	for _, id := range slices.Sorted(maps.Keys(t.offers)) {
+		out = append(out, *t.offers[id])
 	}
 	return out
 }
 
-// PassOver is for somebody who is to ask and does not. Who was told waits no longer.
-func (t *Tables) PassOver(kv KV, id uint64, told bool) (d Dropped) {
-	w := t.turns[id]
+// SkipWaiter skips a waiter that was expected to retry and has not. If it was notified, it is
+// removed from the queue.
+func (t *Tables) SkipWaiter(kv KV, id uint64, told bool) (d Dropped) {
+	w := t.offers[id]
 	if w == nil {
 		return d
 	}
-	f, late := t.files[w.Ino], !w.Passed
+	f, late := t.files[w.Ino], !w.Skipped
 	if told {
-		t.dismiss(kv, f, func(o *Waiter) bool { return o == w })
+		t.removeWaiters(kv, f, func(o *Waiter) bool { return o == w })
 	} else if late {
-		t.pass(kv, w)
+		t.skip(kv, w)
 	}
 	if late {
-		d.Notify = t.passAll(kv, f)
+		d.Notify = t.skipAll(kv, f)
 	}
 	return d
 }
 
 func (t *Tables) putWaiter(kv KV, w *Waiter) {
-	e := t.begin()
+	e := t.resetValue()
 	e.Uint64(uint64(w.Client))
 	e.Uint64(uint64(w.Ino))
 	e.String(w.Handle)
@@ -283,8 +288,8 @@ func (t *Tables) putWaiter(kv KV, w *Waiter) {
 	e.Uint32(uint32(w.Type))
 	e.Uint64(w.wants.Start)
 	e.Uint64(w.wants.End)
-	e.Bool(w.turn)
-	e.Bool(w.Passed)
+	e.Bool(w.offered)
+	e.Bool(w.Skipped)
 	e.Uint64(w.asked)
 	e.Int64(w.since)
 	kv.Put(t.numberKey(keyWaiter, w.ID), e.Bytes())
@@ -294,10 +299,10 @@ func (l *loader) waiter(key []byte, d *xdr.Decoder) error {
 	w := &Waiter{ID: binary.BigEndian.Uint64(key[1:]), Client: ClientID(d.Uint64()), Ino: volume.Ino(d.Uint64())}
 	w.Handle, w.Owner, w.Type = d.String(maxOpaque), d.String(maxOpaque), LockType(d.Uint32())
 	w.wants = rangelock.Range{Start: d.Uint64(), End: d.Uint64()}
-	w.turn, w.Passed, w.asked, w.since = d.Bool(), d.Bool(), d.Uint64(), d.Int64()
+	w.offered, w.Skipped, w.asked, w.since = d.Bool(), d.Bool(), d.Uint64(), d.Int64()
 	f := l.t.files[w.Ino]
 	if f == nil || l.t.clients[w.Client] == nil || !w.Type.Valid() || w.wants.End < w.wants.Start {
-		return corrupt(key, "no file, no client, or bad lock")
+		return corrupt(key, "file or client not found, or invalid lock")
 	}
 	l.t.addV4Waiter(f, w)
 	return nil

@@ -7,15 +7,15 @@ import (
 	"holdfast/internal/volume"
 )
 
-// people are clients of both protocols who lock a file as a whole, or bytes of it.
-type people struct {
+// lockClients is a set of clients of both protocols that lock a whole file or byte ranges of it.
+type lockClients struct {
 	*world
 	ids   map[string]ClientID
 	opens map[string]StateID
 }
 
-func newPeople(t *testing.T, names ...string) *people {
-	p := &people{newWorld(t), map[string]ClientID{}, map[string]StateID{}}
+func newLockClients(t *testing.T, names ...string) *lockClients {
+	p := &lockClients{newWorld(t), map[string]ClientID{}, map[string]StateID{}}
 	for _, name := range names {
 		p.ids[name], _ = p.client(name)
 		p.opens[name] = p.open(p.ids[name], "o", 7, 3, 0)
@@ -23,8 +23,8 @@ func newPeople(t *testing.T, names ...string) *people {
 	return p
 }
 
-// lock asks by NFSv4 and waits; it returns who is told.
-func (p *people) lock(name string, at uint64, want Status) (told []string) {
+// lock sends a blocking NFSv4 request and returns the waiters that are notified.
+func (p *lockClients) lock(name string, at uint64, want Status) (told []string) {
 	p.t.Helper()
 	r, st := p.lockNew(p.ids[name], 7, p.opens[name], name, LockWriteW, at, 1)
 	p.want("lock by "+name, st, want)
@@ -38,7 +38,7 @@ func owners(ws []Waiter) (names []string) {
 	return names
 }
 
-func (p *people) unlock(name string, at uint64) (told []string) {
+func (p *lockClients) unlock(name string, at uint64) (told []string) {
 	p.t.Helper()
 	c := p.clients[p.ids[name]]
 	for _, l := range p.locks {
@@ -52,10 +52,10 @@ func (p *people) unlock(name string, at uint64) (told []string) {
 	return nil
 }
 
-// One queue for both protocols: nobody who waits overtakes another, whether he came before the lock
-// was free or after.
+// Both protocols share one queue. No blocking request overtakes another, whether it arrives before
+// or after the lock is released.
 func TestQueueIsFair(t *testing.T) {
-	p := newPeople(t, "a", "b", "late")
+	p := newLockClients(t, "a", "b", "late")
 	third := v3Lock("third", 1, true, 0, 1)
 	p.lock("a", 0, OK)
 	p.lock("b", 0, ErrDenied)
@@ -84,7 +84,7 @@ func TestQueueIsFair(t *testing.T) {
 	if p.want("unlock by third", st, OK); !slices.Equal(owners(d.Notify), []string{"late"}) {
 		t.Fatalf("told are %q", owners(d.Notify))
 	}
-	// Who would not wait is not refused what nobody holds.
+	// A non-blocking request is not denied a lock that no client holds.
 	r, st := p.lockNew(p.ids["a"], 7, p.opens["a"], "a", LockWrite, 0, 1)
 	p.want("lock by who does not wait", st, OK)
 	if len(r.Notify) > 0 {
@@ -94,15 +94,15 @@ func TestQueueIsFair(t *testing.T) {
 	if told := p.unlock("a", 0); !slices.Equal(told, []string{"late"}) {
 		t.Errorf("told are %q: who was overtaken has kept its place", told)
 	}
-	if d := p.PassOver(p.kv, p.Turns()[0].ID, true); len(d.Notify) > 0 || !slices.Equal(p.granted(), []string{"late by v3"}) {
+	if d := p.SkipWaiter(p.kv, p.Offers()[0].ID, true); len(d.Notify) > 0 || !slices.Equal(p.granted(), []string{"late by v3"}) {
 		t.Errorf("told are %q, granted %q", owners(d.Notify), p.granted())
 	}
 	p.check()
 }
 
-// Who finds the queue full may have a lock that is free, or he might never have it.
+// A request that finds the queue full may take a free lock, because it could otherwise starve.
 func TestFullQueue(t *testing.T) {
-	p := newPeople(t, "a", "b", "c", "d")
+	p := newLockClients(t, "a", "b", "c", "d")
 	p.limits.WaitersPerFile = 2
 	p.lock("a", 0, OK)
 	p.lock("b", 0, ErrDenied)
@@ -113,19 +113,20 @@ func TestFullQueue(t *testing.T) {
 	p.check()
 }
 
-// Who cannot be told of his turn lets others by, and has his place when he asks.
-func TestUntold(t *testing.T) {
-	p := newPeople(t, "a", "away", "next")
+// A waiter that cannot be notified of its offer is skipped, and regains its position when it
+// retries.
+func TestUnreachableWaiter(t *testing.T) {
+	p := newLockClients(t, "a", "away", "next")
 	p.lock("a", 0, OK)
 	p.lock("away", 0, ErrDenied)
 	p.lock("next", 0, ErrDenied)
 	p.unlock("a", 0)
-	if d := p.PassOver(p.kv, p.Turns()[0].ID, false); !slices.Equal(owners(d.Notify), []string{"next"}) {
+	if d := p.SkipWaiter(p.kv, p.Offers()[0].ID, false); !slices.Equal(owners(d.Notify), []string{"next"}) {
 		t.Fatalf("told are %q", owners(d.Notify))
 	}
 	p.check()
-	if turns := owners(p.Turns()); !slices.Equal(turns, []string{"away", "next"}) {
-		t.Errorf("it is the turn of %q", turns)
+	if offers := owners(p.Offers()); !slices.Equal(offers, []string{"away", "next"}) {
+		t.Errorf("it is the turn of %q", offers)
 	}
 	p.lock("next", 0, OK)
 	p.lock("a", 0, ErrDenied)
@@ -136,19 +137,19 @@ func TestUntold(t *testing.T) {
 	p.check()
 }
 
-// Programs that wait for so long only leave their places behind. Whoever comes next gets a lock
-// that is free, at the latest when one of them could have come for it; and who still waits is told.
-func TestWaitersThatAreGone(t *testing.T) {
-	for name, ask := range map[string]func(p *people) Status{
-		"by NFSv4": func(p *people) Status {
+// Applications that time out leave stale waiters behind. The next request gets a free lock after at
+// most one offer timeout, and the remaining waiters are notified.
+func TestAbandonedWaiters(t *testing.T) {
+	for name, ask := range map[string]func(p *lockClients) Status{
+		"by NFSv4": func(p *lockClients) Status {
 			_, st := p.lockNew(p.ids["next"], 7, p.opens["next"], "next", LockWriteW, 0, 1)
 			return st
 		},
-		"by NFSv3": func(p *people) Status { return p.lockV3(v3Lock("next", 1, true, 0, 1)) },
+		"by NFSv3": func(p *lockClients) Status { return p.lockV3(v3Lock("next", 1, true, 0, 1)) },
 	} {
 		t.Run(name, func(t *testing.T) {
-			p := newPeople(t, "a", "gone", "alive", "next")
-			p.At(1000 * second)
+			p := newLockClients(t, "a", "gone", "alive", "next")
+			p.SetTime(1000 * second)
 			p.lock("a", 0, OK)
 			for i := range 10 {
 				_, st := p.lockNew(p.ids["gone"], 7, p.opens["gone"], string(rune('A'+i)), LockWriteW, 0, 1)
@@ -158,11 +159,11 @@ func TestWaitersThatAreGone(t *testing.T) {
 			if told := p.unlock("a", 0); !slices.Equal(told, []string{"A"}) {
 				t.Fatalf("told are %q", told)
 			}
-			p.At(1000*second + turnTime/2)
+			p.SetTime(1000*second + offerTimeout/2)
 			p.want("at once", ask(p), ErrDenied)
-			p.At(1000*second + turnTime)
+			p.SetTime(1000*second + offerTimeout)
 			p.want("later", ask(p), OK)
-			if told := owners(p.Turns()); !slices.Contains(told, "alive") {
+			if told := owners(p.Offers()); !slices.Contains(told, "alive") {
 				t.Errorf("told are %q: who has waited for longer is not among them", told)
 			}
 			p.lock("alive", 0, ErrDenied)
@@ -171,10 +172,10 @@ func TestWaitersThatAreGone(t *testing.T) {
 	}
 }
 
-// The leader passes over who does not come where nobody else asks. That one is gone says that
-// others may be: all are told at once.
-func TestPassedOver(t *testing.T) {
-	p := newPeople(t, "a", "gone", "b", "c")
+// The leader skips a waiter that does not claim its offer, even if no other request arrives. One
+// stale waiter suggests that there are more, so all waiters are notified immediately.
+func TestSkipWaiter(t *testing.T) {
+	p := newLockClients(t, "a", "gone", "b", "c")
 	for _, name := range []string{"a", "gone", "b", "c"} {
 		want := ErrDenied
 		if name == "a" {
@@ -183,7 +184,7 @@ func TestPassedOver(t *testing.T) {
 		p.lock(name, 0, want)
 	}
 	p.unlock("a", 0)
-	if d := p.PassOver(p.kv, p.Turns()[0].ID, true); !slices.Equal(owners(d.Notify), []string{"b", "c"}) {
+	if d := p.SkipWaiter(p.kv, p.Offers()[0].ID, true); !slices.Equal(owners(d.Notify), []string{"b", "c"}) {
 		t.Fatalf("told are %q", owners(d.Notify))
 	}
 	p.check()
@@ -196,7 +197,8 @@ func TestPassedOver(t *testing.T) {
 	p.check()
 }
 
-// What one process waits for is bounded, as each of its waits is looked for among them.
+// The number of waits per process is limited, because each wait is found by a linear search among
+// them.
 func TestWaitsOfOneOwner(t *testing.T) {
 	w := newWorld(t)
 	holder, _ := w.client("holder")
@@ -214,7 +216,7 @@ func TestWaitsOfOneOwner(t *testing.T) {
 }
 
 func TestDeadlock(t *testing.T) {
-	p := newPeople(t, "a", "b", "c")
+	p := newLockClients(t, "a", "b", "c")
 	p.lock("a", 0, OK)
 	p.lock("b", 1, OK)
 	p.lock("c", 2, OK)
@@ -224,7 +226,7 @@ func TestDeadlock(t *testing.T) {
 		t.Fatalf("told are %q: a and b have to say that they still wait", told)
 	}
 	p.check()
-	p.lock("b", 2, ErrDenied) // a has not asked since
+	p.lock("b", 2, ErrDenied) // a has not retried since
 	p.lock("a", 1, ErrDeadlock)
 	if told := p.unlock("a", 0); !slices.Equal(told, []string{"c"}) {
 		t.Errorf("told are %q", told)
@@ -232,7 +234,8 @@ func TestDeadlock(t *testing.T) {
 	p.check()
 }
 
-// Of many who read together two want to write: each waits for the other, whoever else reads.
+// Two of many readers want to upgrade to a write lock. They deadlock, regardless of the other
+// readers.
 func TestDeadlockOfReaders(t *testing.T) {
 	for _, second := range []string{"a", "b", "c"} {
 		w := newWorld(t)
@@ -245,9 +248,9 @@ func TestDeadlockOfReaders(t *testing.T) {
 	}
 }
 
-// Clients of NFSv3 say when they wait no longer.
+// NFSv3 clients report when they stop waiting.
 func TestDeadlockV3(t *testing.T) {
-	p := newPeople(t, "four")
+	p := newLockClients(t, "four")
 	at := func(name string, offset uint64) V3Lock { return v3Lock(name, 1, true, offset, 1) }
 	p.want("a", p.lockV3(at("a", 0)), OK)
 	p.want("b", p.lockV3(at("b", 1)), OK)

@@ -6,8 +6,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// TestAllocateLeavesSpace asks for more than there is: the disk, which holds the log too, must not
-// fill up, and no files must be made for it.
+// TestAllocateLeavesSpace allocates more than the available space. The disk, which also holds the
+// log, must not fill up, and no files may be created.
 func TestAllocateLeavesSpace(t *testing.T) {
 	d := openDisk(t, t.TempDir())
 	before, total, err := d.Space()
@@ -26,7 +26,7 @@ func TestAllocateLeavesSpace(t *testing.T) {
 	check(t, d.Close())
 }
 
-// TestPunchOfHugeHole punches almost all that an object can have.
+// TestPunchOfHugeHole punches almost the entire range of an object.
 func TestPunchOfHugeHole(t *testing.T) {
 	d := openDisk(t, t.TempDir())
 	const last = 1<<63 - 2
@@ -44,7 +44,7 @@ func TestPunchOfHugeHole(t *testing.T) {
 	check(t, d.Close())
 }
 
-// TestReservedIsFreed punches what was reserved, or cuts it off: it must be free for others then.
+// TestReservedIsFreed checks that punching or truncating a reserved range frees its space.
 func TestReservedIsFreed(t *testing.T) {
 	const size = 8 << 20
 	for _, tt := range []struct {

@@ -9,8 +9,8 @@ import (
 	"holdfast/internal/storage/vfs"
 )
 
-// awaitFS makes Pebble wait for a descriptor. Otherwise a flush or compaction that gets none would
-// fail the database for good.
+// awaitFS makes Pebble wait for a free file descriptor. Otherwise a flush or compaction that could
+// not get one would fail the database permanently.
 type awaitFS struct{ pebblefs.FS }
 
 func (a awaitFS) Create(name string, category pebblefs.DiskWriteCategory) (pebblefs.File, error) {

@@ -48,7 +48,7 @@ func TestWaitsForDescriptors(t *testing.T) {
 	}
 }
 
-func TestExhaustionIsNoDamage(t *testing.T) {
+func TestExhaustionIsNotDamage(t *testing.T) {
 	for errno, damage := range map[error]bool{unix.EMFILE: false, unix.ENFILE: false, unix.ENOMEM: false, unix.EIO: true} {
 		if got := errors.Is(store.Unreadable("read", errno), store.ErrUnreadable); got != damage {
 			t.Errorf("%v counts as damage: %v", errno, got)

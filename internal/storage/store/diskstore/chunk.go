@@ -12,22 +12,23 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Clients may write at any offset up to MaxFileBytes, on every replica. So chunks are as small as
-// the host's file system demands: ext4 with blocks of 1 KiB, which small disks get, ends at 4 TiB,
-// ext3 at 16 GiB.
+// Clients may write at any offset up to MaxFileBytes, and every replica must accept the write.
+// Chunks must therefore fit the file size limit of the host file system: 4 TiB on ext4 with 1 KiB
+// blocks (used for small disks), and 16 GiB on ext3.
 
 const (
-	// chunksFile holds the bits of an offset within a chunk, if they are not chunkBits.
+	// chunksFile holds the number of bits in a chunk offset, if it differs from chunkBits.
 	chunksFile = "chunks"
-	// leastChunkBits is what fileKey has numbers for, and every host can hold.
-	leastChunkBits = 31
+	// minChunkBits gives the smallest chunk size for which fileKey can number all chunks. Every
+	// host supports it.
+	minChunkBits = 31
 )
 
-// chunk is the size of a chunk in bytes.
+// chunk returns the chunk size in bytes.
 func (o *objects) chunk() int64 { return 1 << o.bits }
 
-// chooseChunks returns how large the chunks of a store are: as they were, unless the host cannot
-// hold that and no object needs it yet.
+// chooseChunks returns a store's chunk size in bits. It keeps the previous size unless the host
+// does not support it and no object depends on it yet.
 func chooseChunks(dir, root string) (uint, error) {
 	bits, err := readChunks(dir)
 	if err != nil {
@@ -52,13 +53,14 @@ func readChunks(dir string) (uint, error) {
 		return 0, fmt.Errorf("store: %w", err)
 	}
 	bits, err := strconv.ParseUint(strings.TrimSpace(string(b)), 10, 8)
-	if err != nil || bits < leastChunkBits || bits > chunkBits {
-		return 0, fmt.Errorf("store: %s holds %q, not the size of chunks", filepath.Join(dir, chunksFile), b)
+	if err != nil || bits < minChunkBits || bits > chunkBits {
+		return 0, fmt.Errorf("store: %s contains %q, which is not a valid chunk size", filepath.Join(dir, chunksFile), b)
 	}
 	return uint(bits), nil
 }
 
-// writeChunks is durable: an object that lies in chunks of another size reads as something else.
+// writeChunks records the chunk size durably, because an object read with the wrong chunk size
+// returns wrong data.
 func writeChunks(dir string, bits uint) error {
 	name := filepath.Join(dir, chunksFile)
 	f, err := os.Create(name + ".new")
@@ -75,32 +77,32 @@ func writeChunks(dir string, bits uint) error {
 	return syncDir(dir)
 }
 
-// hostBits returns how large a file may be on the host, in bits, bits at most.
+// hostBits returns log2 of the host's maximum file size, capped at bits.
 func hostBits(dir string, bits uint) (uint, error) {
 	var limit unix.Rlimit
 	if err := unix.Getrlimit(unix.RLIMIT_FSIZE, &limit); err != nil {
-		return 0, fmt.Errorf("store: ask for the largest file: %w", err)
+		return 0, fmt.Errorf("store: get the file size limit: %w", err)
 	}
-	for bits > leastChunkBits && limit.Cur < 1<<bits { // to try that out would end the process
+	for bits > minChunkBits && limit.Cur < 1<<bits { // probing beyond the limit would kill the process
 		bits--
 	}
 	f, err := os.Create(filepath.Join(dir, "largest"))
 	if err != nil {
-		return 0, fmt.Errorf("store: try the largest file: %w", err)
+		return 0, fmt.Errorf("store: probe the maximum file size: %w", err)
 	}
-	for err = f.Truncate(1 << bits); errors.Is(err, unix.EFBIG) && bits > leastChunkBits; err = f.Truncate(1 << bits) {
+	for err = f.Truncate(1 << bits); errors.Is(err, unix.EFBIG) && bits > minChunkBits; err = f.Truncate(1 << bits) {
 		bits--
 	}
 	if err = errors.Join(err, f.Close(), os.Remove(f.Name())); err != nil {
-		return 0, fmt.Errorf("store: try the largest file: %w", err)
+		return 0, fmt.Errorf("store: probe the maximum file size: %w", err)
 	}
 	return bits, nil
 }
 
-// errBeyond ends the search of anyBeyond.
+// errBeyond stops the walk in anyBeyond.
 var errBeyond = errors.New("found")
 
-// anyBeyond reports whether an object has more than one chunk, or one that is larger than size.
+// anyBeyond reports whether any object has more than one chunk, or a chunk larger than size.
 func anyBeyond(root string, size int64) (bool, error) {
 	err := filepath.WalkDir(root, func(path string, e fs.DirEntry, err error) error {
 		if err != nil {
@@ -122,7 +124,7 @@ func anyBeyond(root string, size int64) (bool, error) {
 		return true, nil
 	}
 	if err != nil {
-		return false, fmt.Errorf("store: look at the size of objects: %w", err)
+		return false, fmt.Errorf("store: check object sizes: %w", err)
 	}
 	return false, nil
 }

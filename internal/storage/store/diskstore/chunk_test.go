@@ -9,7 +9,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// limitFiles makes 8 GiB the largest file that this process can make.
+// limitFiles limits the size of this process's files to 8 GiB.
 func limitFiles(t *testing.T) (lift func()) {
 	t.Helper()
 	var was unix.Rlimit
@@ -20,8 +20,7 @@ func limitFiles(t *testing.T) (lift func()) {
 	return lift
 }
 
-// TestLargestFile has clients write beyond the largest file of the host. It goes wrong by a signal
-// that ends the test.
+// TestLargestFile writes beyond the host's maximum file size. On failure, a signal kills the test.
 func TestLargestFile(t *testing.T) {
 	dir := t.TempDir()
 	offsets := []int64{0, 8<<30 - 3, 100 << 40, 1<<63 - 10}
@@ -34,7 +33,7 @@ func TestLargestFile(t *testing.T) {
 	}
 	check(t, d.TruncateObject(2, 1<<62))
 	check(t, d.Close())
-	lift() // the disk is enlarged: the chunks stay as they are
+	lift() // the limit is raised, but the chunk size stays the same
 	if d, err = Open(dir, Options{}); err != nil {
 		t.Fatal(err)
 	}
@@ -47,17 +46,17 @@ func TestLargestFile(t *testing.T) {
 	}
 }
 
-// TestChunksStay has a store come to a host with smaller files, where an object is larger already.
+// TestChunksStay moves a store to a host whose file size limit an object already exceeds.
 func TestChunksStay(t *testing.T) {
 	for _, tt := range []struct {
 		off  int64
-		file bool // it has chunks of another size from then on
+		file bool // the store switches to another chunk size
 	}{{4 << 30, true}, {9 << 30, false}, {chunkBytes, false}} {
 		dir := t.TempDir()
 		d, err := Open(dir, Options{})
 		check(t, err)
 		if d.bits != chunkBits {
-			t.Skip("this folder's file system ends before 8 TiB itself")
+			t.Skip("this directory's file system ends before 8 TiB itself")
 		}
 		check(t, d.WriteObject(1, tt.off, []byte("x")))
 		check(t, d.Close())

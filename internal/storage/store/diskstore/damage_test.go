@@ -14,8 +14,8 @@ import (
 	"holdfast/internal/storage/store"
 )
 
-// damageTables flips a bit in each block of data of all tables that hold the text. The store must
-// be closed.
+// damageTables flips a bit in each data block of all tables that contain text. The store must be
+// closed.
 func damageTables(t *testing.T, dir string, text []byte) {
 	t.Helper()
 	tables, err := filepath.Glob(filepath.Join(dir, "meta", "db-*", "*.sst"))
@@ -37,7 +37,7 @@ func damageTables(t *testing.T, dir string, text []byte) {
 
 func damageKey(i int) []byte { return binary.BigEndian.AppendUint32(nil, uint32(i)) }
 
-// damageValue is random, so that it is stored as it is, and known.
+// damageValue returns a reproducible random value, which is stored uncompressed.
 func damageValue(i int) []byte {
 	rnd := newRand(uint64(i))
 	b := make([]byte, 200)
@@ -47,8 +47,8 @@ func damageValue(i int) []byte {
 	return b
 }
 
-// TestDamagedMetadata lets a block of the metadata rot on the disk: whoever needs it hears
-// ErrUnreadable, and everything else is given out as it was.
+// TestDamagedMetadata corrupts a metadata block on disk. Reads of that block return ErrUnreadable,
+// and all other data is intact.
 func TestDamagedMetadata(t *testing.T) {
 	const keys, victim = 2000, 1000
 	dir := t.TempDir()
@@ -93,7 +93,7 @@ func TestDamagedMetadata(t *testing.T) {
 		t.Errorf("a receiver that is gone: %v", err)
 	}
 	check(t, snap.Close())
-	// The rest may still be changed.
+	// Other keys can still be changed.
 	b.Reset()
 	b.Set(damageKey(1), []byte("x"))
 	check(t, d.Commit(&b))
@@ -105,8 +105,8 @@ type writerFunc func(p []byte) (int, error)
 
 func (f writerFunc) Write(p []byte) (int, error) { return f(p) }
 
-// TestDamageInCompaction lets Pebble meet the damage by itself: the store says so, once, continues,
-// and ends before writers would have to wait for ever.
+// TestDamageInCompaction lets a compaction find the damage. The store reports it once, continues,
+// and fails before writers would block forever.
 func TestDamageInCompaction(t *testing.T) {
 	dir := t.TempDir()
 	d := openDisk(t, dir)
@@ -130,12 +130,12 @@ func TestDamageInCompaction(t *testing.T) {
 			check(t, d.FlushMeta(context.Background()))
 		}
 	}
-	if !errors.Is(err, store.ErrUnreadable) || flushes < sublevelsMost/2 {
+	if !errors.Is(err, store.ErrUnreadable) || flushes < maxSublevels/2 {
 		t.Errorf("after %d flushes: %v", flushes, err)
 	}
 	if err := <-told; !errors.Is(err, store.ErrUnreadable) || len(told) > 0 {
 		t.Errorf("told of %v, and %d more", err, len(told))
 	}
-	// It closes, whatever else is wrong with it.
+	// Close works despite the failure.
 	_ = d.Close()
 }

@@ -17,22 +17,23 @@ import (
 
 // Options tune a Disk; a zero field takes its default.
 type Options struct {
-	Cache         *Cache // of metadata, which stores can share; nil: the store has its own
-	CacheBytes    int64  // the size of its own, besides one memtable; 32 MiB
-	MemTableBytes uint64 // of one memtable; 16 MiB. A second one, while the first is flushed, is taken from the cache
-	OpenFiles     int    // object files kept open; 512
-	// Damaged is told, once, if the store itself meets metadata that it cannot read any more, when
-	// it tidies up. It must neither wait nor use the store. The store tidies up no longer, and
-	// takes changes until too much has piled up. Nil: nobody is told.
+	Cache         *Cache // metadata cache, which stores can share; if nil, the store has a private cache
+	CacheBytes    int64  // size of the private cache, excluding one memtable; default 32 MiB
+	MemTableBytes uint64 // default 16 MiB; during a flush, a second memtable is taken from the cache
+	OpenFiles     int    // object files kept open; default 512
+	// Damaged, if not nil, is called once if a compaction finds unreadable metadata. It must not
+	// block or use the store. The store then stops compacting, and accepts changes until the
+	// backlog grows too large.
 	Damaged func(error)
-	// Refused is told that the host has no room for something that must be stored. It frees or
-	// awaits some and returns nil, and the store tries again; any error is the call's. Several
-	// goroutines may call it at once. Nil: the refusal itself is the call's error.
+	// Refused is called when the host has no space for data that must be stored. It frees or waits
+	// for space and returns nil, and the store retries. If it returns an error, the store call
+	// fails with that error. It may be called concurrently. If Refused is nil, the call fails with
+	// the host's error.
 	Refused func(error) error
-	// Demand is asked before each large write. Nil: always Read.
+	// Demand is called before each large write. If it is nil, the demand is always Read.
 	Demand func() Demand
-	// gaveUp is set while Refused returns an error for the metadata.
-	gaveUp *atomic.Bool
+	// abandoned is set while Refused returns an error for the metadata.
+	abandoned *atomic.Bool
 }
 
 func (o Options) withDefaults() Options {
@@ -48,23 +49,23 @@ func (o Options) withDefaults() Options {
 	if o.Demand == nil {
 		o.Demand = func() Demand { return Read }
 	}
-	o.gaveUp = new(atomic.Bool)
+	o.abandoned = new(atomic.Bool)
 	return o
 }
 
-// Cache keeps blocks of metadata in memory. Memtables are taken from it, too.
+// Cache keeps metadata blocks in memory. Memtables are also charged to it.
 type Cache struct{ blocks *pebble.Cache }
 
-// NewCache returns a Cache of so many bytes. It has no Close: Pebble ends the process if a store is
-// opened with a cache that is closed, as one may be while a node stops.
+// NewCache returns a Cache of the given size. There is no Close, because Pebble kills the process
+// if a store is opened with a closed cache, which could happen during node shutdown.
 func NewCache(bytes int64) *Cache {
 	c := &Cache{pebble.NewCache(bytes)}
 	runtime.AddCleanup(c, (*pebble.Cache).Unref, c.blocks)
 	return c
 }
 
-// Disk is the Store in a folder: meta/ is Pebble's, objects/ holds a sparse file per object, trash/
-// what is being deleted.
+// Disk is a Store in a directory: meta/ belongs to Pebble, objects/ holds one sparse file per
+// object, and trash/ holds files being deleted.
 type Disk struct {
 	*metadata
 	*objects
@@ -81,8 +82,8 @@ func Open(dir string, opt Options) (*Disk, error) {
 		return nil, fmt.Errorf("store: %w", err)
 	}
 	if opt.Refused != nil {
-		// Pebble needs room to say which files it has.
-		if err := opt.insist(func() error { return tryRoom(dir) }); err != nil {
+		// Pebble needs space to write its manifest.
+		if err := opt.retryIfFull(func() error { return probeSpace(dir) }); err != nil {
 			return nil, fmt.Errorf("store: %w", err)
 		}
 	}
@@ -91,7 +92,7 @@ func Open(dir string, opt Options) (*Disk, error) {
 		return nil, err
 	}
 	var o *objects
-	err = opt.insist(func() (err error) { o, err = openObjects(dir, opt.OpenFiles); return err })
+	err = opt.retryIfFull(func() (err error) { o, err = openObjects(dir, opt.OpenFiles); return err })
 	if err != nil {
 		return nil, errors.Join(err, m.close())
 	}
@@ -118,8 +119,8 @@ func space(dir string) (free, total uint64, err error) {
 	return s.Bavail * uint64(s.Frsize), s.Blocks * uint64(s.Frsize), nil
 }
 
-// Close flushes the metadata and closes the store. Snapshots must have been closed. It does not
-// sync the objects: that is for a checkpoint to do before.
+// Close flushes the metadata and closes the store. All snapshots must be closed first. It does not
+// sync the objects; a preceding checkpoint must do that.
 func (d *Disk) Close() error { return errors.Join(d.metadata.close(), d.objects.close()) }
 
 func syncDir(dir string) error {

@@ -11,7 +11,7 @@ import (
 	"holdfast/internal/storage/vfs"
 )
 
-// fileKey is one host file of an object.
+// fileKey identifies one host file of an object.
 type fileKey struct {
 	id    uint64
 	chunk uint32
@@ -23,10 +23,10 @@ type file struct {
 	key     fileKey
 	users   int
 	dropped bool          // no longer in the cache: the last user closes it
-	idle    *list.Element // in fileCache.idle if nobody uses it
+	idle    *list.Element // element of fileCache.idle while the file is unused
 }
 
-// fileCache keeps files open, at most max besides those in use.
+// fileCache keeps up to max files open, in addition to the files in use.
 type fileCache struct {
 	max  int
 	path func(fileKey) string
@@ -34,17 +34,17 @@ type fileCache struct {
 	mu    sync.Mutex
 	files map[fileKey]*file
 	idle  *list.List // of *file, least recently used first
-	// forgotten counts calls of forget: a file that was opened before one and is cached after it
-	// could be the one that was removed.
+	// forgotten counts calls to forget. A file opened before such a call and cached after it might
+	// be the removed file.
 	forgotten uint64
-	err       error // of close
+	err       error // errors from closing files
 }
 
 func newFileCache(max int, path func(fileKey) string) *fileCache {
 	return &fileCache{max: max, path: path, files: map[fileKey]*file{}, idle: list.New()}
 }
 
-// get opens a file or finds it open; the caller gives it back with put.
+// get returns a cached file or opens it. The caller must release it with put.
 func (c *fileCache) get(k fileKey, create bool) (*file, error) {
 	flags := unix.O_RDWR | unix.O_CLOEXEC | unix.O_NOFOLLOW
 	if create {
@@ -89,7 +89,8 @@ func (c *fileCache) shed() {
 	}
 }
 
-// add caches an opened file, unless another was faster or the file may have been removed meanwhile.
+// add caches an opened file, unless another goroutine cached it first or the file may have been
+// removed in the meantime.
 func (c *fileCache) add(k fileKey, fd int, forgotten uint64) *file {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -112,7 +113,7 @@ func (c *fileCache) useLocked(f *file) {
 	}
 }
 
-// put gives a file back.
+// put releases a file returned by get.
 func (c *fileCache) put(f *file) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -146,7 +147,7 @@ func (c *fileCache) closeLocked(f *file) {
 	}
 }
 
-// forget drops a file whose name is gone.
+// forget drops a file that has been unlinked or renamed.
 func (c *fileCache) forget(k fileKey) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

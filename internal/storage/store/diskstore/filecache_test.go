@@ -7,8 +7,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// TestNoDescriptors has a process use up its descriptors while an object is written that is not
-// open: files that nobody uses are closed for it.
+// TestNoDescriptors writes to an unopened object while the process is out of descriptors. Idle
+// files must be closed to free one.
 func TestNoDescriptors(t *testing.T) {
 	d := openDisk(t, t.TempDir())
 	if err := d.WriteObject(1, 0, []byte("idle")); err != nil {
@@ -18,7 +18,7 @@ func TestNoDescriptors(t *testing.T) {
 	if err := unix.Getrlimit(unix.RLIMIT_NOFILE, &before); err != nil {
 		t.Fatal(err)
 	}
-	f, err := os.Open(os.DevNull) // gets the lowest number that is free
+	f, err := os.Open(os.DevNull) // gets the lowest free descriptor
 	if err != nil {
 		t.Fatal(err)
 	}

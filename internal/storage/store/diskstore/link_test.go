@@ -8,8 +8,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// TestLinkedObject makes a large file of somebody else an object, and deletes that: the file must
-// stay whole.
+// TestLinkedObject links a large external file as an object and then deletes the object. The file
+// must stay intact.
 func TestLinkedObject(t *testing.T) {
 	dir := t.TempDir()
 	name := filepath.Join(dir, "theirs")

@@ -7,33 +7,34 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
-// manifestFS keeps Pebble from ending the process when it cannot write its manifest, the list of
-// its files: the disk fails, or has no room and the store may not wait. The node may have other
-// disks.
+// manifestFS keeps Pebble from killing the process when it cannot write its manifest (its list of
+// files), either because the disk fails or because it is full and the store may not wait. The node
+// may have other disks.
 //
-// The database fails instead, so that nothing more counts as flushed. Pebble is not told. From then
-// on its manifest goes nowhere, and no file is removed: the disk stays as a crash would have left
-// it.
+// Instead the database is marked as failed, so that nothing more counts as flushed. Pebble sees no
+// error. From then on, manifest writes are discarded and no files are removed, which leaves the
+// disk as a crash would.
 type manifestFS struct {
 	vfs.FS
 	d      *database
 	frozen atomic.Bool
 }
 
-// isManifest reports whether a file is a manifest, or a marker that says which one counts.
+// isManifest reports whether a file is a manifest or a marker that names the current manifest.
 func (m *manifestFS) isManifest(name string) bool {
 	base := m.PathBase(name)
 	return strings.HasPrefix(base, "MANIFEST-") || strings.HasPrefix(base, "marker.")
 }
 
-// change does fn, again as long as the store may wait for room, and reports whether it is done.
+// change calls fn, retrying as long as the store may wait for space, and reports whether it
+// succeeded.
 func (m *manifestFS) change(fn func() error) bool {
 	for !m.frozen.Load() {
 		err := fn()
 		if err == nil {
 			return true
 		}
-		if !IsFull(err) || !m.d.patient() {
+		if !IsFull(err) || !m.d.mayWait() {
 			m.freeze(err)
 		}
 	}
@@ -73,7 +74,7 @@ func (m *manifestFS) Remove(name string) error {
 
 func (m *manifestFS) Unwrap() vfs.FS { return m.FS }
 
-// manifestFile is a manifest of a manifestFS, or its folder.
+// manifestFile is a manifest of a manifestFS, or its directory.
 type manifestFile struct {
 	vfs.File
 	fs *manifestFS
@@ -89,7 +90,7 @@ func (f manifestFile) Write(b []byte) (int, error) {
 	return len(b), nil
 }
 
-// Sync is never repeated: nobody knows what the page cache holds after one has failed.
+// Sync never retries, because the state of the page cache is unknown after a failed sync.
 func (f manifestFile) Sync() error {
 	if err := f.File.Sync(); err != nil {
 		f.fs.freeze(err)

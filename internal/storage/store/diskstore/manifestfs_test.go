@@ -11,8 +11,8 @@ import (
 	"holdfast/internal/storage/store"
 )
 
-// A disk fails at each step of a flush in turn. The process lives, and a flush that seems to have
-// worked survives a crash.
+// The disk fails at each step of a flush in turn. The process must keep running, and a flush that
+// reported success must survive a crash.
 func TestDiskFailsInAFlush(t *testing.T) {
 	for steps, flushed := int64(0), false; !flushed; steps++ {
 		var left atomic.Int64
@@ -29,7 +29,7 @@ func TestDiskFailsInAFlush(t *testing.T) {
 		left.Store(steps)
 		flushed = m.FlushMeta(t.Context()) == nil
 		crashed := disk.CrashClone(vfs.CrashCloneCfg{})
-		_ = m.close() // it has failed, unless it was flushed
+		_ = m.close() // fails unless the flush succeeded
 		m, err = openMetadata(crashed, "/", Options{}.withDefaults())
 		check(t, err)
 		if _, err := m.Get([]byte("key")); flushed && err != nil {

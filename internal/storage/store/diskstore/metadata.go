@@ -19,9 +19,9 @@ import (
 	"holdfast/internal/storage/store"
 )
 
-// metadata is the part of Disk that is in Pebble. Its folder holds a database folder db-N and the
-// file CURRENT, which names it: InstallMeta builds another database beside it and switches by
-// renaming CURRENT.
+// metadata is the part of Disk that is stored in Pebble. Its directory holds a database directory
+// db-N and the file CURRENT, which names it. InstallMeta builds a new database alongside and
+// switches to it by replacing CURRENT.
 type metadata struct {
 	fs  vfs.FS
 	dir string
@@ -29,15 +29,15 @@ type metadata struct {
 	db  atomic.Pointer[database]
 }
 
-// currentFile names the database folder in use.
+// currentFile names the database directory in use.
 const currentFile = "CURRENT"
 
-// formatVersion is the format of Pebble's files. Raising it is one-way: a release that knows the
-// newer format must have been out before.
+// formatVersion is the format of Pebble's files. Raising it is irreversible, so a release that
+// supports the newer format must ship first.
 const formatVersion = pebble.FormatFlushableIngestExcises
 
-// database is an open Pebble and how many use it: the store itself and its open snapshots. The last
-// one closes it.
+// database is a reference-counted Pebble instance. The store and each open snapshot hold a
+// reference, and the last release closes it.
 type database struct {
 	*pebble.DB
 	name string
@@ -49,20 +49,20 @@ type database struct {
 	failure  error
 	failed   chan struct{} // closed once failure is set
 
-	// damage is why there are no more compactions: one of them has met a damaged block, and each
-	// would.
+	// damage is the error that stopped compactions. One compaction hit a damaged block, and all
+	// later compactions would too.
 	damage  atomic.Pointer[error]
 	damaged func(error) // Options.Damaged
-	patient func() bool // Options.patient
+	mayWait func() bool // Options.mayWait
 
 	scheduler scheduler
 	opened    atomic.Bool // Pebble's Open has returned
 }
 
-// backgroundError notes an error of a flush or compaction. Pebble would try again for ever, which
-// is right where the host has no room: Options.Refused was asked, and writers wait.
+// backgroundError records an error from a flush or compaction. Pebble would retry forever, which is
+// correct only if the host is out of space: Options.Refused has been called, and writers wait.
 func (d *database) backgroundError(err error) {
-	if IsFull(err) && d.patient() {
+	if IsFull(err) && d.mayWait() {
 		return
 	}
 	if !pebble.IsCorruptionError(err) {
@@ -75,23 +75,23 @@ func (d *database) backgroundError(err error) {
 	}
 }
 
-// sublevelsMost is how many sublevels of level 0 may pile up when there are no compactions. At 12
-// Pebble would let writers wait for ever.
-const sublevelsMost = 8
+// maxSublevels is the number of level 0 sublevels that may accumulate without compactions. At 12,
+// Pebble would block writers forever.
+const maxSublevels = 8
 
-// checkBacklog lets a store fail in which too much has piled up since its compactions ended.
+// checkBacklog fails the store if the backlog has grown too large since compactions stopped.
 func (d *database) checkBacklog() {
-	if err := d.damage.Load(); err != nil && d.Metrics().Levels[0].Sublevels >= sublevelsMost {
+	if err := d.damage.Load(); err != nil && d.Metrics().Levels[0].Sublevels >= maxSublevels {
 		d.fail(*err)
 	}
 }
 
-// scheduler lets one compaction run at a time, as Pebble does by itself, and none once one has met
-// damage. As their number does not depend on how much there is to do, there is nothing that would
-// have to be looked at periodically.
+// scheduler allows one compaction at a time, like Pebble's default, and none after a compaction has
+// found damage. The limit does not depend on the amount of pending work, so no periodic check is
+// needed.
 //
-// None runs before the database is open, either: Pebble begins one in the middle of that, and if
-// the rest fails, as on a full disk, the compaction ends the process.
+// It also allows none until the database is open. Pebble would start one partway through Open, and
+// if Open then failed, for example on a full disk, the compaction would kill the process.
 type scheduler struct {
 	*pebble.ConcurrencyLimitScheduler
 	d *database
@@ -106,8 +106,8 @@ func (s scheduler) Register(goroutines int, db pebble.DBForCompaction) {
 	s.ConcurrencyLimitScheduler.Register(goroutines, limited{db, s.d})
 }
 
-// begin lets the compactions begin that wait since the database was opened.
-func (s scheduler) begin() {
+// start schedules the compactions that have been waiting since the database was opened.
+func (s scheduler) start() {
 	s.d.opened.Store(true)
 	if waits, _ := s.d.GetWaitingCompaction(); !waits {
 		return
@@ -131,7 +131,7 @@ func (l limited) GetAllowedWithoutPermission() int {
 	return l.DBForCompaction.GetAllowedWithoutPermission()
 }
 
-// fail notes an error after which nothing more is taken: we take a disk that fails for lost.
+// fail records an error after which no more writes are accepted. A failing disk is treated as lost.
 func (d *database) fail(err error) {
 	d.failOnce.Do(func() {
 		d.failure = err
@@ -197,26 +197,26 @@ func openMetadata(fs vfs.FS, dir string, opt Options) (*metadata, error) {
 }
 
 func (m *metadata) openDatabase(name string) (*database, error) {
-	d := &database{name: name, failed: make(chan struct{}), damaged: m.opt.Damaged, patient: m.opt.patient}
+	d := &database{name: name, failed: make(chan struct{}), damaged: m.opt.Damaged, mayWait: m.opt.mayWait}
 	d.refs.Store(1)
 	cache := m.opt.Cache
 	if cache == nil {
-		// Pebble takes the memory of its memtables from the cache: were they not added, two of them
-		// would leave no room for blocks at all.
+		// Pebble charges its memtables to the cache. Without the extra space, two memtables would
+		// leave none for blocks.
 		cache = NewCache(m.opt.CacheBytes + int64(m.opt.MemTableBytes))
 	}
 	defer runtime.KeepAlive(cache) // until Pebble has its own reference
 	o := &pebble.Options{
 		FS:                    &manifestFS{FS: m.fs, d: d},
 		Cache:                 cache.blocks,
-		DisableWAL:            true, // the raft log is the WAL
+		DisableWAL:            true, // the Raft log is the WAL
 		FormatMajorVersion:    formatVersion,
 		MemTableSize:          m.opt.MemTableBytes,
 		L0CompactionThreshold: 4,
 		MaxOpenFiles:          500,
 		Logger:                silentLogger{},
-		// Whoever met the damage is told by an error. Without a listener Pebble would end the
-		// process, whoever that is.
+		// The caller that hit the damage receives an error. Without a listener, Pebble would kill
+		// the process regardless of the caller.
 		EventListener: &pebble.EventListener{BackgroundError: d.backgroundError, DataCorruption: func(pebble.DataCorruptionInfo) {}},
 	}
 	d.scheduler = newScheduler(d)
@@ -233,11 +233,11 @@ func (m *metadata) openDatabase(name string) (*database, error) {
 		return nil, fmt.Errorf("store: open metadata %s: %w", name, err)
 	}
 	d.DB = db
-	d.scheduler.begin()
+	d.scheduler.start()
 	return d, nil
 }
 
-// current returns the name in CURRENT, "" if there is none.
+// current returns the name in CURRENT, or "" if there is none.
 func (m *metadata) current() (string, error) {
 	f, err := m.fs.Open(m.fs.PathJoin(m.dir, currentFile))
 	if err != nil {
@@ -253,7 +253,7 @@ func (m *metadata) current() (string, error) {
 	}
 	name := strings.TrimSuffix(string(b), "\n")
 	if _, err := databaseNumber(name); err != nil {
-		return "", fmt.Errorf("store: %s holds %q, not the name of a database", currentFile, b)
+		return "", fmt.Errorf("store: %s contains %q, which is not a database name", currentFile, b)
 	}
 	return name, nil
 }
@@ -291,7 +291,7 @@ func (m *metadata) setCurrent(name string) error {
 	return nil
 }
 
-// removeOthers deletes database folders that an Install left behind.
+// removeOthers deletes database directories left behind by InstallMeta.
 func (m *metadata) removeOthers(name string) error {
 	list, err := m.fs.List(m.dir)
 	if err != nil {
@@ -330,7 +330,7 @@ func (m *metadata) Get(key []byte) ([]byte, error) {
 // Scan implements Store.
 func (m *metadata) Scan(lo, hi []byte, fn func(key, value []byte) bool) error {
 	db := m.db.Load()
-	db.recent.mu.RLock() // so that both are of the same moment
+	db.recent.mu.RLock() // so that newer and the iterator are consistent
 	newer := db.recent.between(lo, hi)
 	it, err := db.NewIter(&pebble.IterOptions{LowerBound: lo, UpperBound: hi})
 	db.recent.mu.RUnlock()
@@ -340,7 +340,8 @@ func (m *metadata) Scan(lo, hi []byte, fn func(key, value []byte) bool) error {
 	return scan(it, newer, fn)
 }
 
-// scan calls fn for what an iterator has, with sorted changes that are newer, and closes it.
+// scan merges an iterator with the sorted changes in newer, calls fn for each pair, and closes the
+// iterator.
 func scan(it *pebble.Iterator, newer []store.Op, fn func(key, value []byte) bool) error {
 	for ok, more := it.First(), true; more && (ok || len(newer) > 0 && it.Error() == nil); {
 		if len(newer) > 0 && (!ok || bytes.Compare(newer[0].Key, it.Key()) <= 0) {
@@ -399,7 +400,7 @@ func commit(db *database, ops []store.Op) error {
 func (m *metadata) FlushMeta(ctx context.Context) error { return m.db.Load().flush(ctx) }
 
 func (d *database) flush(ctx context.Context) error {
-	if err := d.handOn(); err != nil {
+	if err := d.drainRecent(); err != nil {
 		return fmt.Errorf("store: flush metadata: %w", err)
 	}
 	flushed, err := d.AsyncFlush()
@@ -423,14 +424,14 @@ func (d *database) flush(ctx context.Context) error {
 // SnapshotMeta implements Store.
 func (m *metadata) SnapshotMeta() (store.MetaSnapshot, error) {
 	db := m.db.Load()
-	if err := db.handOn(); err != nil {
+	if err := db.drainRecent(); err != nil {
 		return nil, fmt.Errorf("store: take a snapshot of metadata: %w", err)
 	}
 	db.refs.Add(1)
 	return &metaSnapshot{db: db, snap: db.NewSnapshot()}, nil
 }
 
-// installBatchBytes is how much of a stream is put into one batch.
+// installBatchBytes is the number of stream bytes per batch.
 const installBatchBytes = 256 << 10
 
 // InstallMeta implements Store.

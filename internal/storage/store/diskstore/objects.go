@@ -16,11 +16,11 @@ import (
 	"holdfast/internal/storage/vfs"
 )
 
-// objects is the part of Disk that is in host files. Object ID is the file objects/XX/ID (16 hex
-// digits; XX are the last two); what lies beyond the first chunk is in further files
-// objects/XX/ID.d/N, as few host file systems have files of 8 EiB.
+// objects is the part of Disk that is stored in host files. Object ID is the file objects/XX/ID (16
+// hex digits, of which XX are the last two). Data beyond the first chunk is in additional files
+// objects/XX/ID.d/N, because few host file systems support files of 8 EiB.
 type objects struct {
-	bits   uint   // of an offset within a chunk
+	bits   uint   // number of bits in a chunk offset
 	root   string // objects/
 	files  *fileCache
 	trash  *trash
@@ -29,18 +29,18 @@ type objects struct {
 	mu        sync.Mutex
 	dirty     map[fileKey]struct{} // written since they were last synced
 	dirtyDirs map[string]struct{}
-	failed    error // of the first sync that failed: what the page cache holds after it is unknown
+	failed    error // first sync error; the state of the page cache is unknown after it
 }
 
 const (
 	chunkBits   = 43
-	chunkBytes  = 1 << chunkBits // 8 TiB; ext4 ends at 16. Hosts that end before have smaller chunks (chunk.go)
+	chunkBytes  = 1 << chunkBits // 8 TiB; the ext4 limit is 16 TiB. Hosts with a lower limit use smaller chunks (chunk.go)
 	chunkSuffix = ".d"
 	shards      = 256
 	syncWorkers = 4
-	// allocateLeaves is the part of the host file system, one in so many bytes, that AllocateObject
-	// leaves alone.
-	allocateLeaves = 10
+	// allocateReserveDivisor determines the fraction (1/n) of the host file system that
+	// AllocateObject leaves free.
+	allocateReserveDivisor = 10
 )
 
 func isNotExist(err error) bool { return errors.Is(err, os.ErrNotExist) }
@@ -67,9 +67,9 @@ func openObjects(dir string, openFiles int) (*objects, error) {
 	if o.trash, err = openTrash(filepath.Join(dir, "trash")); err != nil {
 		return nil, err
 	}
-	// A process that was killed may have left names that it made, or took away, in the page cache
-	// only. When that is done again (package volume, Redo), the file is there, or gone, already,
-	// and nothing would be marked.
+	// A killed process may have created or removed names only in the page cache. When Redo (package
+	// volume) replays those changes, it finds them already done, so no directory would be marked
+	// dirty.
 	for i := range shards {
 		o.markDir(filepath.Join(o.root, fmt.Sprintf("%02x", i)))
 	}
@@ -92,19 +92,20 @@ func basePath(root string, id uint64) string {
 	return fmt.Sprintf("%s/%02x/%016x", root, id%shards, id)
 }
 
-// ObjectFile returns the host file of an object in the store in dir, whether it exists or not, and
-// whether that is all of the object.
+// ObjectFile returns the path of an object's host file in the store in dir, whether or not the file
+// exists, and reports whether that file holds the entire object.
 func ObjectFile(dir string, id uint64) (path string, whole bool) {
 	path = basePath(filepath.Join(dir, "objects"), id)
 	_, err := os.Lstat(path + chunkSuffix)
 	return path, isNotExist(err)
 }
 
-// open returns a file of the cache, creating it if asked to; nil if it does not exist.
+// open returns a file from the cache, creating it if create is set. It returns nil if the file does
+// not exist.
 func (o *objects) open(k fileKey, create bool) (*file, error) {
 	f, err := o.files.get(k, false)
 	if err == nil && create && k.chunk > 0 {
-		o.markDir(filepath.Dir(o.path(k))) // chunk folders are not marked on start
+		o.markDir(filepath.Dir(o.path(k))) // chunk directories are not marked at startup
 	}
 	if err == nil || !isNotExist(err) {
 		return f, err
@@ -131,8 +132,8 @@ func (o *objects) markDir(dir string) {
 	o.mu.Unlock()
 }
 
-// change runs fn on each chunk that [off, off+length) touches. A chunk is marked dirty once fn is
-// done with it: a sync that comes earlier need not cover it.
+// change runs fn on each chunk that [off, off+length) touches. A chunk is marked dirty only after
+// fn returns, since an earlier sync need not cover the change.
 func (o *objects) change(id uint64, off, length int64, create bool, fn func(f *file, off, length int64) error) error {
 	for length > 0 {
 		k := fileKey{id, uint32(off >> o.bits)}
@@ -157,9 +158,9 @@ func (o *objects) change(id uint64, off, length int64, create bool, fn func(f *f
 	return nil
 }
 
-// LinkObject makes a host file an object, which must not be there yet, by giving the file another
-// name: nothing is copied. The file's content must be durable before anybody relies on it.
-// It returns the new name.
+// LinkObject turns a host file into a new object by hard-linking it, without copying, and returns
+// the new path. The object must not exist yet. The caller must make the file's content durable
+// before relying on it.
 func (o *objects) LinkObject(id uint64, path string) (string, error) {
 	k := fileKey{id, 0}
 	var st unix.Stat_t
@@ -167,7 +168,7 @@ func (o *objects) LinkObject(id uint64, path string) (string, error) {
 		return "", fmt.Errorf("store: %s: %w", path, err)
 	}
 	if st.Size > o.chunk() {
-		return "", fmt.Errorf("store: %s has %d bytes, and an object can be one file up to %d only", path, st.Size, o.chunk())
+		return "", fmt.Errorf("store: %s has %d bytes, but a single-file object is limited to %d", path, st.Size, o.chunk())
 	}
 	to := o.path(k)
 	if err := os.Link(path, to); err != nil {
@@ -220,7 +221,7 @@ func (o *objects) readChunk(k fileKey, at int64, buf []byte) error {
 // TruncateObject implements Store.
 func (o *objects) TruncateObject(id uint64, size int64) error {
 	last := uint32(size >> o.bits)
-	chunks, err := o.furtherChunks(id)
+	chunks, err := o.extraChunks(id)
 	if err != nil {
 		return err
 	}
@@ -246,8 +247,8 @@ func (o *objects) TruncateObject(id uint64, size int64) error {
 	return nil
 }
 
-// truncate makes a file end at size, and frees what was reserved beyond (AllocateObject). Some file
-// systems do that only if the file does not become larger.
+// truncate sets a file's size and frees the space reserved beyond it (AllocateObject). Some file
+// systems free that space only if the file does not grow.
 func truncate(f *file, size int64) error {
 	var st unix.Stat_t
 	if err := unix.Fstat(f.fd, &st); err != nil {
@@ -269,10 +270,10 @@ func ignoringEINTR(fn func() error) error {
 	}
 }
 
-// PunchObject implements Store. It looks at the chunks that exist only: a sparse file may have a
-// million that do not.
+// PunchObject implements Store. It visits only existing chunks, because a sparse file may span a
+// million chunks that do not exist.
 func (o *objects) PunchObject(id uint64, off, length int64) error {
-	chunks, err := o.furtherChunks(id)
+	chunks, err := o.extraChunks(id)
 	if err != nil {
 		return err
 	}
@@ -289,8 +290,8 @@ func (o *objects) PunchObject(id uint64, off, length int64) error {
 	return nil
 }
 
-// punch makes a hole. What was reserved beyond the end of the file (AllocateObject) some file
-// systems free only within it, so the hole becomes a part of the file first.
+// punch punches a hole. Some file systems do not free space reserved beyond the end of the file
+// (AllocateObject), so punch first extends the file to cover the hole.
 func punch(f *file, at, n int64) error {
 	var st unix.Stat_t
 	err := unix.Fstat(f.fd, &st)
@@ -328,16 +329,16 @@ func zero(f *file, at, n int64) error {
 	return nil
 }
 
-// AllocateObject implements Store. Where the host file system cannot reserve, or would have little
-// space left for anything else, nothing is reserved: one request must not be able to stop all
-// replicas, whose logs are on the same disks, and a write that finds no space stops the replica
+// AllocateObject implements Store. It reserves nothing if the host file system does not support
+// reservations or would be left with little free space. The logs share the same disks, and a single
+// request must not be able to stop all replicas. A write that finds no space stops the replica
 // anyway.
 func (o *objects) AllocateObject(id uint64, off, length int64) error {
 	free, total, err := space(o.root)
 	if err != nil {
 		return err
 	}
-	if left := total / allocateLeaves; free < left || uint64(length) > free-left {
+	if left := total / allocateReserveDivisor; free < left || uint64(length) > free-left {
 		return nil
 	}
 	return o.change(id, off, length, true, func(f *file, at, n int64) error {
@@ -353,7 +354,7 @@ func (o *objects) AllocateObject(id uint64, off, length int64) error {
 // SeekObject implements Store.
 func (o *objects) SeekObject(id uint64, off int64, hole bool) (int64, error) {
 	first := uint32(off >> o.bits)
-	chunks, err := o.furtherChunks(id)
+	chunks, err := o.extraChunks(id)
 	if err != nil {
 		return 0, err
 	}
@@ -367,7 +368,7 @@ func (o *objects) SeekObject(id uint64, off int64, hole bool) (int64, error) {
 			continue
 		}
 		base := int64(c) << o.bits
-		if off < base { // the chunks between are holes
+		if off < base { // the chunks in between are holes
 			if hole {
 				return off, nil
 			}
@@ -391,7 +392,7 @@ func (o *objects) SeekObject(id uint64, off int64, hole bool) (int64, error) {
 	return 0, store.ErrNoData
 }
 
-// seekChunk returns -1 if there is nothing to be found.
+// seekChunk seeks within one chunk. It returns -1 if nothing is found.
 func (o *objects) seekChunk(k fileKey, at int64, whence int) (int64, error) {
 	f, err := o.open(k, false)
 	if err != nil {
@@ -412,8 +413,8 @@ func (o *objects) seekChunk(k fileKey, at int64, whence int) (int64, error) {
 	return found, nil
 }
 
-// furtherChunks returns the chunks of an object that exist besides the first, in order.
-func (o *objects) furtherChunks(id uint64) ([]uint32, error) {
+// extraChunks returns an object's existing chunks other than the first, in order.
+func (o *objects) extraChunks(id uint64) ([]uint32, error) {
 	entries, err := readDir(o.base(id) + chunkSuffix)
 	if isNotExist(err) {
 		return nil, nil
@@ -425,7 +426,7 @@ func (o *objects) furtherChunks(id uint64) ([]uint32, error) {
 	for _, e := range entries {
 		c, err := strconv.ParseUint(e.Name(), 10, 32)
 		if err != nil {
-			return nil, fmt.Errorf("store: object %x has a strange file: %w", id, err)
+			return nil, fmt.Errorf("store: object %x has an unexpected file: %w", id, err)
 		}
 		chunks = append(chunks, uint32(c))
 	}
@@ -435,15 +436,15 @@ func (o *objects) furtherChunks(id uint64) ([]uint32, error) {
 
 // RemoveObject implements Store.
 func (o *objects) RemoveObject(id uint64) error {
-	if err := o.removeFurther(id); err != nil {
+	if err := o.removeExtraChunks(id); err != nil {
 		return fmt.Errorf("store: remove object %x: %w", id, err)
 	}
 	return o.discard(fileKey{id, 0})
 }
 
-// removeFurther removes what lies beyond the first chunk. Hardly an object has that, so the usual
-// cost is one call that finds nothing.
-func (o *objects) removeFurther(id uint64) error {
+// removeExtraChunks removes all chunks but the first. Few objects have any, so it usually costs a
+// single system call.
+func (o *objects) removeExtraChunks(id uint64) error {
 	dir := o.base(id) + chunkSuffix
 	err := unix.Rmdir(dir)
 	if err == unix.ENOENT {
@@ -453,7 +454,7 @@ func (o *objects) removeFurther(id uint64) error {
 	if err == nil {
 		return nil
 	}
-	chunks, err := o.furtherChunks(id)
+	chunks, err := o.extraChunks(id)
 	if err != nil {
 		return err
 	}
@@ -471,7 +472,7 @@ func (o *objects) discard(k fileKey) error {
 	err := o.trash.take(path)
 	if isNotExist(err) {
 		if k.chunk > 0 {
-			o.markDir(filepath.Dir(path)) // chunk folders are not marked on start
+			o.markDir(filepath.Dir(path)) // chunk directories are not marked at startup
 		}
 		return nil
 	}

@@ -14,7 +14,7 @@ import (
 	"holdfast/internal/storage/store"
 )
 
-// fullFS has no room for files with a name like that.
+// fullFS is out of space for files with a matching name.
 type fullFS struct {
 	vfs.FS
 	name string
@@ -22,22 +22,22 @@ type fullFS struct {
 
 func (f fullFS) Create(name string, category vfs.DiskWriteCategory) (vfs.File, error) {
 	if strings.HasSuffix(filepath.Base(name), f.name) {
-		time.Sleep(10 * time.Millisecond) // what Pebble has begun by then continues
+		time.Sleep(10 * time.Millisecond) // lets work that Pebble has already started proceed
 		return nil, unix.ENOSPC
 	}
 	return f.FS.Create(name, category)
 }
 
-// TestCompactionsWait opens metadata that are to be compacted on a disk that is full: that is an
-// error, and no compaction continues. Where it opens they are compacted.
+// TestCompactionsWait opens metadata that needs compaction on a full disk. Open must fail and leave
+// no compaction running. If Open succeeds, the metadata is compacted.
 func TestCompactionsWait(t *testing.T) {
 	dir, opt := t.TempDir(), Options{}.withDefaults()
 	m, err := openMetadata(vfs.Default, dir, opt)
 	check(t, err)
-	m.db.Load().damage.Store(new(error)) // so that there are no compactions
+	m.db.Load().damage.Store(new(error)) // disables compactions
 	for range 6 {
 		check(t, m.Commit(&store.Batch{Ops: []store.Op{{Kind: store.OpSet, Key: []byte("key"), Value: make([]byte, 100)}}}))
-		check(t, m.db.Load().handOn())
+		check(t, m.db.Load().drainRecent())
 		flushed, err := m.db.Load().AsyncFlush()
 		check(t, err)
 		<-flushed

@@ -8,7 +8,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// quotaFS makes of a quota that is used up a full disk, the one refusal that vfs.OnDiskFull knows.
+// quotaFS maps EDQUOT to ENOSPC, the only error that vfs.OnDiskFull recognizes.
 type quotaFS struct{ vfs.FS }
 
 func asFull(err error) error {

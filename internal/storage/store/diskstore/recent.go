@@ -8,15 +8,17 @@ import (
 	"holdfast/internal/storage/store"
 )
 
-// recent is what was committed last, and is not in Pebble yet. Most requests change the same few
-// keys: the applied index, a session's slot, a folder. Pebble would keep each of their versions,
-// and search past them. From here it gets the last one only.
+// recent buffers the latest commits before they are written to Pebble. Most requests change the
+// same few keys: the applied index, a session slot, a directory. Pebble would keep every version of
+// them and have to search past the old versions. With this buffer it receives only the latest.
 //
-// It gets whole commits, all in one batch. So a crash leaves a state that there was, as without.
+// Pebble receives whole commits, all in one batch, so a crash still leaves a state that once
+// existed.
 type recent struct {
-	// writing is held to change ops, also while Pebble lets writers wait. Readers do not need it.
+	// writing must be held to change ops, and stays held while Pebble stalls writers. Readers do
+	// not need it.
 	writing sync.Mutex
-	bytes   int // of what was set since ops was empty
+	bytes   int // bytes added since ops was last empty
 
 	mu  sync.RWMutex
 	ops []store.Op // OpSet and OpDelete, sorted by key; their bytes never change
@@ -32,7 +34,7 @@ func (r *recent) find(key []byte) (int, bool) {
 	return slices.BinarySearchFunc(r.ops, key, func(op store.Op, key []byte) int { return bytes.Compare(op.Key, key) })
 }
 
-// get returns the last change of a key, if it is here.
+// get returns the latest buffered change of a key, if any.
 func (r *recent) get(key []byte) (store.Op, bool) {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
@@ -42,7 +44,7 @@ func (r *recent) get(key []byte) (store.Op, bool) {
 	return store.Op{}, false
 }
 
-// between returns the changes in [lo, hi); a nil hi is no bound. mu is held.
+// between returns the changes in [lo, hi). A nil hi means no upper bound. mu must be held.
 func (r *recent) between(lo, hi []byte) []store.Op {
 	from, _ := r.find(lo)
 	to := len(r.ops)
@@ -52,7 +54,7 @@ func (r *recent) between(lo, hi []byte) []store.Op {
 	return slices.Clone(r.ops[from:max(from, to)])
 }
 
-// add takes copies of ops. writing is held.
+// add buffers copies of ops. writing must be held.
 func (r *recent) add(ops []store.Op, size int) {
 	r.bytes += size
 	room := make([]byte, 0, size)
@@ -86,20 +88,20 @@ func (d *database) write(ops []store.Op) error {
 		r.add(ops, size)
 		return nil
 	}
-	if err := d.handOnLocked(); err != nil {
+	if err := d.drainRecentLocked(); err != nil {
 		return err
 	}
 	return commit(d, ops)
 }
 
-// handOn gives Pebble all that was committed.
-func (d *database) handOn() error {
+// drainRecent writes all buffered commits to Pebble.
+func (d *database) drainRecent() error {
 	d.recent.writing.Lock()
 	defer d.recent.writing.Unlock()
-	return d.handOnLocked()
+	return d.drainRecentLocked()
 }
 
-func (d *database) handOnLocked() error {
+func (d *database) drainRecentLocked() error {
 	r := &d.recent
 	if len(r.ops) == 0 {
 		return nil

@@ -12,7 +12,7 @@ import (
 	"holdfast/internal/storage/store"
 )
 
-// TestRecent compares with a map, while keys are recent, in Pebble, or both.
+// TestRecent compares the store with a map while keys are in recent, in Pebble, or in both.
 func TestRecent(t *testing.T) {
 	dir, rng, model := t.TempDir(), rand.New(rand.NewPCG(1, 2)), map[string][]byte{}
 	d, err := Open(dir, Options{})
@@ -52,7 +52,7 @@ func TestRecent(t *testing.T) {
 			}
 		}
 		check(t, d.Commit(&b))
-		for _, op := range b.Ops { // they are the caller's again
+		for _, op := range b.Ops { // the caller owns the slices again
 			clear(op.Key)
 			clear(op.Value)
 		}

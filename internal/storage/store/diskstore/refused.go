@@ -10,12 +10,12 @@ import (
 	hostfs "holdfast/internal/storage/vfs"
 )
 
-// IsFull reports whether the host refused something for lack of space, of inodes, or by a quota.
+// IsFull reports whether err means that the host is out of space, inodes or quota.
 func IsFull(err error) bool { return errors.Is(err, unix.ENOSPC) || errors.Is(err, unix.EDQUOT) }
 
-// insist does fn, and again as long as the host refuses it for lack of room and Refused says so.
-// What an entry changes must be done: nobody can take the entry back any more.
-func (o *Options) insist(fn func() error) error {
+// retryIfFull calls fn, and retries as long as the host is out of space and Refused returns nil. An
+// entry's changes must be applied, because the entry can no longer be revoked.
+func (o *Options) retryIfFull(fn func() error) error {
 	for {
 		_, err := hostfs.Await(func() (struct{}, error) { return struct{}{}, fn() })
 		if o.Refused == nil || !IsFull(err) {
@@ -27,57 +27,57 @@ func (o *Options) insist(fn func() error) error {
 	}
 }
 
-// metadataFS is the file system under the metadata. It waits for room as well.
+// metadataFS returns the file system for the metadata. It also waits for space.
 func (o *Options) metadataFS(dir string) vfs.FS {
 	if o.Refused == nil {
 		return awaitFS{vfs.Default}
 	}
 	return vfs.OnDiskFull(quotaFS{awaitFS{vfs.Default}}, func() {
 		err := o.Refused(unix.ENOSPC)
-		for err == nil && IsFull(tryRoom(dir)) { // Pebble tries once more only
+		for err == nil && IsFull(probeSpace(dir)) { // Pebble retries only once
 			err = o.Refused(unix.ENOSPC)
 		}
-		o.gaveUp.Store(err != nil)
+		o.abandoned.Store(err != nil)
 	})
 }
 
-// triedBytes is room for the files by which Pebble knows its others, and some of those.
-const triedBytes = 1 << 20
+// probeBytes is enough space for Pebble's manifest files and a few of its other files.
+const probeBytes = 1 << 20
 
-// tryRoom finds out whether there is room, which figures do not tell where there are quotas.
-func tryRoom(dir string) error {
+// probeSpace checks for free space by writing a file, because statfs does not reflect quotas.
+func probeSpace(dir string) error {
 	f, err := os.CreateTemp(dir, "room")
 	if err != nil {
 		return err
 	}
-	_, err = f.Write(make([]byte, triedBytes))
+	_, err = f.Write(make([]byte, probeBytes))
 	return errors.Join(err, f.Close(), os.Remove(f.Name()))
 }
 
-// patient reports whether Pebble may continue trying where the host has no room.
-func (o *Options) patient() bool { return o.Refused != nil && !o.gaveUp.Load() }
+// mayWait reports whether Pebble may keep retrying while the host is out of space.
+func (o *Options) mayWait() bool { return o.Refused != nil && !o.abandoned.Load() }
 
 // WriteObject implements Store.
 func (d *Disk) WriteObject(id uint64, off int64, data []byte) error {
-	return d.opt.insist(func() error { return d.objects.WriteObject(id, off, data) })
+	return d.opt.retryIfFull(func() error { return d.objects.WriteObject(id, off, data) })
 }
 
 // TruncateObject implements Store.
 func (d *Disk) TruncateObject(id uint64, size int64) error {
-	return d.opt.insist(func() error { return d.objects.TruncateObject(id, size) })
+	return d.opt.retryIfFull(func() error { return d.objects.TruncateObject(id, size) })
 }
 
 // PunchObject implements Store.
 func (d *Disk) PunchObject(id uint64, off, length int64) error {
-	return d.opt.insist(func() error { return d.objects.PunchObject(id, off, length) })
+	return d.opt.retryIfFull(func() error { return d.objects.PunchObject(id, off, length) })
 }
 
 // AllocateObject implements Store.
 func (d *Disk) AllocateObject(id uint64, off, length int64) error {
-	return d.opt.insist(func() error { return d.objects.AllocateObject(id, off, length) })
+	return d.opt.retryIfFull(func() error { return d.objects.AllocateObject(id, off, length) })
 }
 
-// RemoveObject implements Store. Even a rename may need room: for a block of the folder.
+// RemoveObject implements Store. Even a rename may need space for a directory block.
 func (d *Disk) RemoveObject(id uint64) error {
-	return d.opt.insist(func() error { return d.objects.RemoveObject(id) })
+	return d.opt.retryIfFull(func() error { return d.objects.RemoveObject(id) })
 }

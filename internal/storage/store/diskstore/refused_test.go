@@ -15,8 +15,8 @@ import (
 	"holdfast/internal/storage/store"
 )
 
-// smallDisk mounts a file system in memory, and fills what is left of it but for a file that can be
-// removed. It needs root.
+// smallDisk mounts an in-memory file system and fills its remaining space, except for one removable
+// file. It requires root.
 func smallDisk(t *testing.T, options string) string {
 	t.Helper()
 	if os.Getuid() != 0 {
@@ -27,7 +27,7 @@ func smallDisk(t *testing.T, options string) string {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() {
-		// Where Pebble fails to open, it leaves a file to the garbage collector.
+		// When Pebble fails to open, it leaves a file for the garbage collector to close.
 		if err := unix.Unmount(dir, unix.MNT_DETACH); err != nil {
 			t.Error(err)
 		}
@@ -35,8 +35,8 @@ func smallDisk(t *testing.T, options string) string {
 	return dir
 }
 
-// TestRefused has the host run out of inodes and of space under a store, which goes on once there
-// is room.
+// TestRefused exhausts the host's inodes and space. The store must continue once space is
+// available.
 func TestRefused(t *testing.T) {
 	for _, options := range []string{"size=256m,nr_inodes=340", "size=4m"} {
 		t.Run(options, func(t *testing.T) {
@@ -77,11 +77,11 @@ func TestRefused(t *testing.T) {
 	}
 }
 
-// TestLastByte has another program take all of a disk but a few inodes or pages, while a store that
-// may not wait installs metadata and closes. Whatever is refused, the process lives, and the store
-// has what was flushed.
+// TestLastByte fills the disk except for a few inodes or pages while a store that may not wait
+// installs metadata and closes. Whichever operation fails, the process must keep running and the
+// store must retain the flushed data.
 func TestLastByte(t *testing.T) {
-	set := func(key string) *store.Batch { // long, as Pebble's manifest is to need more pages
+	set := func(key string) *store.Batch { // long, so that Pebble's manifest needs more pages
 		return &store.Batch{Ops: []store.Op{{Kind: store.OpSet, Key: bytes.Repeat([]byte(key), 3000)}}}
 	}
 	var empty bytes.Buffer

@@ -62,8 +62,8 @@ func randomBatch(rnd *rand.Rand) *store.Batch {
 	return &b
 }
 
-// randomOffset returns an offset around which things go wrong: pages, chunks, the end of what off_t
-// can say.
+// randomOffset returns an offset near an error-prone boundary: a page, a chunk, or the limit of
+// off_t.
 func randomOffset(rnd *rand.Rand) int64 {
 	base := []int64{0, 0, 4096, 40960, chunkBytes, 3 * chunkBytes}[rnd.IntN(6)]
 	return max(0, base+int64(rnd.IntN(20000))-10000)
@@ -165,7 +165,7 @@ func TestMemAndDiskAgree(t *testing.T) {
 	}
 }
 
-// TestStreamsInterchange installs the stream of each kind of store in each.
+// TestStreamsInterchange installs the stream of each kind of store into each kind.
 func TestStreamsInterchange(t *testing.T) {
 	ctx := context.Background()
 	rnd := newRand(2)
@@ -238,8 +238,8 @@ func TestStreamsInterchange(t *testing.T) {
 	}
 }
 
-// TestMemCrash checks both promises of a crash: the metadata is that after some commit since the
-// flush, and every page of an object holds something that was written to it since the sync.
+// TestMemCrash checks both crash guarantees: the metadata matches some commit since the flush, and
+// every page of an object holds data that was written to it since the sync.
 func TestMemCrash(t *testing.T) {
 	ctx := context.Background()
 	for seed := range uint64(50) {
@@ -325,7 +325,7 @@ func TestDiskCrashLeavesPrefix(t *testing.T) {
 	}
 }
 
-// syncRoot does what Open does for the folder of the store.
+// syncRoot syncs the store's directory as Open does.
 func syncRoot(t *testing.T, fs vfs.FS) {
 	root, err := fs.OpenDir("/")
 	check(t, err)
@@ -431,7 +431,8 @@ func TestSeekObject(t *testing.T) {
 	}
 }
 
-// TestTrashIsEmptied waits for what it looks at: a closed store has let its trash goroutine end.
+// TestTrashIsEmptied waits for the condition that it checks. Closing a store stops its trash
+// goroutine.
 func TestTrashIsEmptied(t *testing.T) {
 	d := openDisk(t, t.TempDir())
 	for id := range uint64(600) {

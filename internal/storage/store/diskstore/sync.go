@@ -19,7 +19,7 @@ func (o *objects) SyncObjects(ctx context.Context) error {
 	o.dirty, o.dirtyDirs = map[fileKey]struct{}{}, map[string]struct{}{}
 	o.mu.Unlock()
 
-	type outcome struct{ failed, givenUp error }
+	type outcome struct{ failed, canceled error }
 	jobs := make(chan func() error)
 	outcomes := make(chan outcome, syncWorkers)
 	for range syncWorkers {
@@ -30,7 +30,7 @@ func (o *objects) SyncObjects(ctx context.Context) error {
 					continue
 				}
 				if err := job(); errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded) {
-					out.givenUp = err
+					out.canceled = err
 				} else {
 					out.failed = err
 				}
@@ -44,25 +44,25 @@ func (o *objects) SyncObjects(ctx context.Context) error {
 	for dir := range dirs {
 		jobs <- func() error {
 			err := syncDir(dir)
-			if isNotExist(err) { // chunk folder that is gone
+			if isNotExist(err) { // the chunk directory was removed
 				return nil
 			}
 			return err
 		}
 	}
 	close(jobs)
-	var failed, givenUp error
+	var failed, canceled error
 	for range syncWorkers {
 		out := <-outcomes
-		failed, givenUp = errors.Join(failed, out.failed), errors.Join(givenUp, out.givenUp)
+		failed, canceled = errors.Join(failed, out.failed), errors.Join(canceled, out.canceled)
 	}
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if failed != nil { // even if others were given up: another try might seem to succeed
+	if failed != nil { // even if other jobs were canceled, because a retry might falsely succeed
 		o.failed = failed
 		return failed
 	}
-	if givenUp != nil { // the next sync has it all to do again
+	if canceled != nil { // the next sync must redo everything
 		for k := range files {
 			o.dirty[k] = struct{}{}
 		}
@@ -70,7 +70,7 @@ func (o *objects) SyncObjects(ctx context.Context) error {
 			o.dirtyDirs[dir] = struct{}{}
 		}
 	}
-	return givenUp
+	return canceled
 }
 
 func (o *objects) syncFile(ctx context.Context, k fileKey) error {
@@ -78,7 +78,7 @@ func (o *objects) syncFile(ctx context.Context, k fileKey) error {
 		return fmt.Errorf("store: sync objects: %w", err)
 	}
 	f, err := o.open(k, false)
-	if err != nil || f == nil { // gone: removed meanwhile
+	if err != nil || f == nil { // removed in the meantime
 		return err
 	}
 	defer o.files.put(f)

@@ -8,8 +8,8 @@ import (
 	"testing"
 )
 
-// TestNamesOfKilledProcess kills a process, which leaves its changes in the page cache, and repeats
-// them as Redo does: the folders must be synced all the same.
+// TestNamesOfKilledProcess kills a process, leaving its changes in the page cache, and replays them
+// as Redo does. The directories must still be synced.
 func TestNamesOfKilledProcess(t *testing.T) {
 	dir := t.TempDir()
 	changes := func(d *Disk) {
@@ -33,13 +33,13 @@ func TestNamesOfKilledProcess(t *testing.T) {
 	}
 	check(t, d.SyncObjects(context.Background()))
 	if len(d.dirtyDirs) > 0 {
-		t.Errorf("%d folders left to sync", len(d.dirtyDirs))
+		t.Errorf("%d directories left to sync", len(d.dirtyDirs))
 	}
 	check(t, d.Close())
 }
 
-// TestFailedSyncIsFinal lets a sync fail while its caller gives up: what the page cache holds is
-// unknown all the same, so no later sync may succeed.
+// TestFailedSyncIsFinal fails a sync while its caller cancels it. The state of the page cache is
+// still unknown, so no later sync may succeed.
 func TestFailedSyncIsFinal(t *testing.T) {
 	d := openDisk(t, t.TempDir())
 	ctx, cancel := context.WithCancel(context.Background())

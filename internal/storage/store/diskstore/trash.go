@@ -11,7 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// trash deletes files in the background: a large one takes the host a while.
+// trash deletes files in the background, because deleting a large file is slow.
 type trash struct {
 	dir  string
 	mu   sync.Mutex
@@ -22,8 +22,8 @@ type trash struct {
 	done chan struct{}
 }
 
-// trashStep is how much of a large file is freed at once, so that the host's journal is not held
-// up.
+// trashStep is the number of bytes freed per step when deleting a large file, to avoid stalling the
+// host's journal.
 const trashStep = 1 << 30
 
 func openTrash(dir string) (*trash, error) {
@@ -32,7 +32,7 @@ func openTrash(dir string) (*trash, error) {
 	}
 	t := &trash{
 		dir: dir,
-		// Names must differ from those that an earlier run left.
+		// Names must not collide with names left by an earlier run.
 		next: time.Now().UnixNano(),
 		wake: make(chan struct{}, 1), stop: make(chan struct{}), done: make(chan struct{}),
 	}
@@ -74,8 +74,8 @@ func (t *trash) run() {
 	}
 }
 
-// empty deletes what is there. A file that cannot be deleted stays for the next start; its space is
-// all that is lost.
+// empty deletes all files in the trash. A file that cannot be deleted stays until the next start,
+// which only wastes its space.
 func (t *trash) empty() {
 	d, err := os.Open(t.dir)
 	if err != nil {
@@ -98,7 +98,7 @@ func (t *trash) empty() {
 // delete frees a file step by step and reports whether to continue.
 func (t *trash) delete(path string) bool {
 	var st unix.Stat_t
-	// What has another name is not ours alone (LinkObject).
+	// A file with another hard link is shared (see LinkObject).
 	if unix.Lstat(path, &st) == nil && st.Nlink == 1 && st.Blocks*512 > trashStep {
 		for size := st.Size - trashStep; size > 0; size -= trashStep {
 			select {

@@ -9,28 +9,29 @@ import (
 	"holdfast/internal/storage/vfs"
 )
 
-// streamBytes is from what size on a write sets out for the disk at once. Left to the next
-// checkpoint, hundreds of them would be in the log's way together, and all clients would wait.
+// streamBytes is the write size from which writeback starts immediately. If left to the next
+// checkpoint, hundreds of such writes would compete with the log and stall all clients.
 const streamBytes = 256 << 10
 
-// trailBytes is how far behind such writes the page cache is given back where nobody reads: the
-// disk has had time for that by then. So a stream uses the same few pages again and again.
+// trailBytes is the distance behind streaming writes at which unread data is dropped from the page
+// cache. The disk has had time to write it by then, so a stream keeps reusing the same few pages.
 const trailBytes = 16 << 20
 
-// pieceBytes is the most that one call writes of what stays in the page cache. The kernel makes a
-// folio as large as the write, and ext4 goes through all its blocks for each small write later.
+// pieceBytes is the maximum size of one write call for data that stays in the page cache. The
+// kernel allocates a folio as large as the write, and ext4 later walks all of its blocks on each
+// small write.
 const pieceBytes = 128 << 10
 
-// Demand is who waits for what is being written.
+// Demand describes how soon written data is needed and whether other writes are waiting.
 type Demand int
 
-// The demands on a store.
+// Values of Demand.
 const (
-	// Read: clients may read it soon, so it belongs into the page cache.
+	// Read means that clients may read the data soon, so it belongs in the page cache.
 	Read Demand = iota
-	// Unread: nobody is expected to, but more writes are waiting.
+	// Unread means that no reads are expected, but more writes are waiting.
 	Unread
-	// Unhurried: nobody is expected to, and there is time to wait for the disk.
+	// Unhurried means that no reads are expected and there is time to wait for the disk.
 	Unhurried
 )
 
@@ -62,7 +63,7 @@ func (o *objects) write(fd int, data []byte, off int64) error {
 	if err := writePieces(fd, data, off, piece); err != nil {
 		return err
 	}
-	// Both calls are advice, and do not wait for the disk. They leave its errors for the
+	// Both calls are advisory and do not wait for the disk. Disk errors are reported by the
 	// checkpoint's fdatasync.
 	_ = unix.SyncFileRange(fd, off, int64(len(data)), unix.SYNC_FILE_RANGE_WRITE)
 	if trails {
@@ -72,7 +73,7 @@ func (o *objects) write(fd int, data []byte, off int64) error {
 	return nil
 }
 
-// writePieces writes through the page cache, with a call for each multiple of piece.
+// writePieces writes through the page cache, splitting the write at multiples of piece.
 func writePieces(fd int, data []byte, off, piece int64) error {
 	for len(data) > 0 {
 		n, err := unix.Pwrite(fd, data[:min(int64(len(data)), piece-off%piece)], off)

@@ -11,15 +11,15 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// TestLargeWritesSetOutAtOnce: they do not wait for a checkpoint, and stay in the page cache only
-// where somebody may read them.
-func TestLargeWritesSetOutAtOnce(t *testing.T) {
+// TestLargeWritesStartWriteback checks that large writes do not wait for a checkpoint, and stay in
+// the page cache only if they may be read.
+func TestLargeWritesStartWriteback(t *testing.T) {
 	data := make([]byte, 1<<20)
 	_, _ = rand.NewChaCha8([32]byte{}).Read(data)
 	for _, tt := range []struct {
 		name   string
 		demand Demand
-		at     []int64 // the pages of the first write are looked for
+		at     []int64 // the test checks the pages of the first write
 		cached bool
 	}{
 		{"leader", Read, []int64{0, trailBytes + 2<<20}, true},
@@ -53,8 +53,8 @@ func TestLargeWritesSetOutAtOnce(t *testing.T) {
 	}
 }
 
-// TestWritesOfAllKinds mixes those that go through the page cache with those that go past it, while
-// somebody keeps reading the file into that cache.
+// TestWritesOfAllKinds mixes buffered and direct writes while a reader keeps loading the file into
+// the page cache.
 func TestWritesOfAllKinds(t *testing.T) {
 	source := rand.NewChaCha8([32]byte{})
 	random := rand.New(source)
@@ -88,12 +88,12 @@ func TestWritesOfAllKinds(t *testing.T) {
 	}
 }
 
-// cleanPages waits until the disk has the beginning of a file, without asking for that, and returns
+// cleanPages waits, without forcing writeback, until the start of a file is on disk, and returns
 // how many of its pages are cached.
 func cleanPages(t *testing.T, path string, length int) uint64 {
 	var fs unix.Statfs_t
 	if err := unix.Statfs(path, &fs); err != nil || fs.Type != unix.EXT4_SUPER_MAGIC && fs.Type != unix.XFS_SUPER_MAGIC {
-		t.Skip("needs a temporary folder on ext4 or XFS")
+		t.Skip("needs a temporary directory on ext4 or XFS")
 	}
 	f, err := os.Open(path)
 	if err != nil {

@@ -8,23 +8,22 @@ import (
 )
 
 const (
-	sectorBytes = 512  // what a disk writes atomically
+	sectorBytes = 512  // the unit of atomic writes
 	pageBytes   = 4096 // the unit of allocation
-	// maxVersions bounds what is remembered of a sector that is written again and again without a
-	// Sync.
+	// maxVersions bounds the number of versions kept of a sector that is rewritten without a Sync.
 	maxVersions = 4
 )
 
-// content is a file's data. What the file reads as is in pages and size; what a crash may bring
-// back is in the rest.
+// content is a file's data. pages and size hold the current state; the other fields hold older
+// states that a crash may restore.
 type content struct {
 	pages map[int64]*[pageBytes]byte // by page number; nil: allocated but never written
 	size  int64
 
-	dirty map[int64][][]byte // by sector: contents since the last Sync, the durable one first, the current one not; nil: zeros
-	// doomed are sectors that were dirty when a Sync failed. The system forgets about them: they
-	// read as written, later Syncs do not write them, and the disk may have the old content for
-	// ever (the trap known as fsyncgate).
+	dirty map[int64][][]byte // by sector: earlier contents since the last Sync, the durable one first; nil means zeros
+	// doomed holds the sectors that were dirty when a Sync failed. The kernel marks them clean, so
+	// they read as written, but later Syncs skip them and the disk may keep the old content forever
+	// (known as fsyncgate).
 	doomed map[int64][]byte
 	sizes  []int64 // lengths since the last Sync, the durable one first; empty if the length is durable
 }
@@ -45,7 +44,7 @@ func (c *content) sector(n int64) []byte {
 	return p[off : off+sectorBytes]
 }
 
-// remember notes the content of sector n, which is about to change.
+// remember records the content of sector n, which is about to change.
 func (c *content) remember(n int64) {
 	versions := c.dirty[n]
 	if len(versions) == 0 {
@@ -67,7 +66,7 @@ func (c *content) setSize(size int64) {
 	}
 }
 
-// write stores b at off, as much of it as there is space for, and returns how much that was.
+// write stores as much of b at off as there is space for, and returns the number of bytes stored.
 func (c *content) write(s *Disk, b []byte, off int64) int {
 	done := 0
 	for done < len(b) {
@@ -86,7 +85,7 @@ func (c *content) write(s *Disk, b []byte, off int64) int {
 	return done
 }
 
-// page returns page n, written before or not, or nil if the disk is full.
+// page returns page n, allocating it if necessary, or nil if the disk is full.
 func (c *content) page(s *Disk, n int64) *[pageBytes]byte {
 	p, ok := c.pages[n]
 	if p != nil {
@@ -129,7 +128,7 @@ func (c *content) read(b []byte, off int64) int {
 	return n
 }
 
-// clearRange zeroes [off, end), giving back the pages that lie wholly in it.
+// clearRange zeroes [off, end) and frees the pages that lie entirely within it.
 func (c *content) clearRange(s *Disk, off, end int64) {
 	for n, p := range c.pages {
 		lo, hi := max(off, n*pageBytes), min(end, (n+1)*pageBytes)
@@ -151,20 +150,19 @@ func (c *content) clearRange(s *Disk, off, end int64) {
 
 func (c *content) truncate(s *Disk, size int64) {
 	if size < c.size {
-		// To the end of the last page, so that a page that was only partly in the file is given
-		// back too.
+		// Clear to the end of the last page, so that a partial last page is freed too.
 		c.clearRange(s, size, (c.size+pageBytes-1)/pageBytes*pageBytes)
 	}
 	c.setSize(size)
 }
 
-// settle makes everything durable but what is doomed.
+// settle makes everything durable except doomed sectors.
 func (c *content) settle() {
 	clear(c.dirty)
 	c.sizes = c.sizes[:0]
 }
 
-// settleRange makes the length and the sectors of [off, end) durable, but for what is doomed.
+// settleRange makes the length and the sectors in [off, end) durable, except doomed sectors.
 func (c *content) settleRange(off, end int64) {
 	for n := off / sectorBytes; n*sectorBytes < end; n++ {
 		delete(c.dirty, n)
@@ -172,7 +170,7 @@ func (c *content) settleRange(off, end int64) {
 	c.sizes = c.sizes[:0]
 }
 
-// doom is settle for a Sync that failed.
+// doom is the counterpart of settle for a failed Sync.
 func (c *content) doom() {
 	for n, versions := range c.dirty {
 		c.doomed[n] = versions[0]
@@ -180,7 +178,7 @@ func (c *content) doom() {
 	c.settle()
 }
 
-// revert takes back what a crash loses. keep is the chance of a change to survive.
+// revert undoes the changes that a crash loses. keep is the probability that a change survives.
 func (c *content) revert(s *Disk, r *rand.Rand, keep float64, torn bool) {
 	for n, old := range c.doomed {
 		c.dirty[n] = [][]byte{old}
@@ -203,10 +201,10 @@ func (c *content) revert(s *Disk, r *rand.Rand, keep float64, torn bool) {
 	c.settle()
 	clear(c.doomed)
 	c.clearRange(s, c.size, 1<<62)
-	c.settle() // what clearRange remembered is as durable as the length
+	c.settle() // the sectors that clearRange changed are as durable as the length
 }
 
-// restore puts old back into sector n from byte from on.
+// restore copies old back into sector n, starting at byte offset from.
 func (c *content) restore(s *Disk, n int64, old []byte, from int) {
 	p := c.pages[n*sectorBytes/pageBytes]
 	if p == nil {
@@ -226,7 +224,7 @@ func (c *content) restore(s *Disk, n int64, old []byte, from int) {
 	}
 }
 
-// flip inverts one bit, now and in everything that a crash may bring back.
+// flip inverts one bit in the current content and in every version that a crash may restore.
 func (c *content) flip(off int64, bit uint) {
 	mask := byte(1) << (bit % 8)
 	at := off % sectorBytes
@@ -263,8 +261,8 @@ func (c *content) seek(off int64, data bool) int64 {
 	return c.size
 }
 
-// nextPage returns the number of the first written page after n, or -1: holes may be too long to
-// walk through.
+// nextPage returns the number of the first written page after n, or -1. Holes may be too long to
+// walk page by page.
 func (c *content) nextPage(n int64) int64 {
 	next := int64(-1)
 	for i, p := range c.pages {

@@ -1,7 +1,7 @@
 package simdisk
 
-// Copy returns another disk with all that is durable on this one, as a snapshot of a machine is:
-// changes that a crash could undo are not in it. Its random choices follow from seed.
+// Copy returns a new disk with the durable contents of s, like a snapshot of a virtual machine. It
+// omits changes that a crash could undo. seed determines its random choices.
 func (s *Disk) Copy(seed uint64) *Disk {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -11,7 +11,8 @@ func (s *Disk) Copy(seed uint64) *Disk {
 	return c
 }
 
-// copyDurable copies a file or a folder with all below it; copies are those that were made.
+// copyDurable recursively copies a file or directory. copies maps the nodes already copied to their
+// copies.
 func copyDurable(n *node, copies map[*node]*node, used *int64) *node {
 	if c := copies[n]; c != nil {
 		c.links++

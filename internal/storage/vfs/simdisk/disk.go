@@ -1,4 +1,4 @@
-// Package simdisk is a disk in memory for tests and the simulator.
+// Package simdisk provides an in-memory disk for tests and the simulator.
 package simdisk
 
 import (
@@ -14,48 +14,48 @@ import (
 	"holdfast/internal/storage/vfs"
 )
 
-// Disk is a disk in memory that behaves as badly as a real one may. Crash throws away what was not
-// made durable, in every combination that a power cut may leave: any subset of the 512-byte sectors
-// written since the last Sync, any length that the file had since, and of the changes of names any
-// prefix per folder. Faults (AddFault, SetFree, SetNoFiles, FlipBit, StopAfter) are switched on by
-// the test.
+// Disk is an in-memory disk that behaves as badly as a real disk may. Crash discards non-durable
+// changes in any combination that a power failure allows. It keeps any subset of the 512-byte
+// sectors written since the last Sync, any length that the file has had since then, and any prefix
+// of each directory's name changes. Tests inject faults with AddFault, SetFree, SetNoFiles, FlipBit
+// and StopAfter.
 //
-// A Disk starts no goroutine and takes every choice from its seed, so one sequence of calls always
-// has one outcome. Its methods may be called concurrently.
+// A Disk starts no goroutines and derives every choice from its seed, so a given sequence of calls
+// always has the same outcome. Its methods may be called concurrently.
 type Disk struct {
 	mu      sync.Mutex
 	rand    *rand.Rand
 	root    *node
-	pending []dirOp // changes of names that are not durable yet, oldest first
+	pending []dirOp // name changes that are not durable yet, oldest first
 	epoch   int     // counts crashes; handles of an earlier epoch are dead
 
 	faults    []*fault
-	stopAfter int // operations until the power fails; 0: it does not
+	stopAfter int // operations until the power fails; 0 means never
 	stopped   bool
 	torn      bool
 
 	capacity int64 // bytes; 0: no limit
-	noFiles  bool  // no more of them can be made
+	noFiles  bool  // no more files can be created
 	used     int64 // bytes of pages held
-	others   int64 // bytes that something else on the disk takes; see Take
+	others   int64 // bytes used by other consumers of the disk; see Take
 	counters Counters
 }
 
-// Counters counts what a Disk was asked to do, failed calls included.
+// Counters counts the operations on a Disk, including failed calls.
 type Counters struct {
 	Reads, Writes, Syncs, DirSyncs int
 	WriteSyncs                     int // calls that count as a write and as a sync
 	BytesRead, BytesWritten        int64
 }
 
-// node is a file or a folder, whatever names lead to it.
+// node is a file or directory, independent of its names.
 type node struct {
 	dir     bool
-	entries map[string]*node // a folder's names
-	durable map[string]*node // those that would survive a crash now
+	entries map[string]*node // a directory's entries
+	durable map[string]*node // the entries that would survive a crash now
 
-	content        // a file's
-	name    string // the last part of its path, for faults
+	content        // a file's data
+	name    string // base name, for matching faults
 	links   int
 	handles int
 }
@@ -63,14 +63,14 @@ type node struct {
 // dirOp is one atomic change of names.
 type dirOp []dirChange
 
-// dirChange sets or, with a nil node, removes a name of a folder.
+// dirChange sets a directory entry, or removes it if to is nil.
 type dirChange struct {
 	dir  *node
 	name string
 	to   *node
 }
 
-// New returns an empty disk without limits whose random choices follow from seed.
+// New returns an empty disk without limits. seed determines its random choices.
 func New(seed uint64) *Disk {
 	return &Disk{
 		rand: rand.New(rand.NewPCG(seed, 0x686f6c6466617374)),
@@ -106,7 +106,7 @@ func (s *Disk) lookup(name string) *node {
 	return n
 }
 
-// parent returns the folder that holds or would hold name, and the last part of name.
+// parent returns the parent directory and the base name of name, which need not exist.
 func (s *Disk) parent(op, name string) (*node, string, error) {
 	dir, base := path.Split(clean(name))
 	n := s.lookup(dir)
@@ -119,7 +119,7 @@ func (s *Disk) parent(op, name string) (*node, string, error) {
 	return n, base, nil
 }
 
-// change applies op to the current names and notes it as not durable.
+// change applies op to the current names and records it as pending.
 func (s *Disk) change(op dirOp) {
 	for _, c := range op {
 		if old := c.dir.entries[c.name]; old != nil {
@@ -137,7 +137,7 @@ func (s *Disk) change(op dirOp) {
 	s.pending = append(s.pending, op)
 }
 
-// release gives a file's space back when nothing leads to it any more.
+// release frees a file's space once it has no links and no open handles.
 func (s *Disk) release(n *node) {
 	if !n.dir && n.links == 0 && n.handles == 0 {
 		s.used -= n.allocated()
@@ -183,7 +183,7 @@ func (s *Disk) open(op, name string, create, empty bool) (vfs.File, error) {
 	return &simFile{sim: s, node: n, name: name, epoch: s.epoch}, nil
 }
 
-// changeNames is change behind the hooks for changes of names.
+// changeNames calls change, subject to injected faults and power failures.
 func (s *Disk) changeNames(op, name string, names dirOp) error {
 	if err := s.check(OpNames, op, name); err != nil {
 		return err
@@ -322,8 +322,8 @@ func (s *Disk) SyncDir(dir string) error {
 	return nil
 }
 
-// settle makes the pending changes in dir durable, and those that came before them in the folders
-// that such a change also touches.
+// settle makes the pending changes in dir durable, along with earlier changes in any other
+// directory that those changes touch.
 func (s *Disk) settle(dir *node) {
 	touched := map[*node]bool{dir: true}
 	keep := make([]bool, len(s.pending))
@@ -356,7 +356,7 @@ func (op dirOp) settle() {
 	}
 }
 
-// Space implements FS. A Disk without a limit reports 1 TiB in all.
+// Space implements FS. A Disk without a limit reports a total of 1 TiB.
 func (s *Disk) Space(dir string) (free, total uint64, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -370,22 +370,22 @@ func (s *Disk) Space(dir string) (free, total uint64, err error) {
 	return uint64(max(capacity-s.used-s.others, 0)), uint64(capacity), nil
 }
 
-// SetCapacity limits the disk to that many bytes in all.
+// SetCapacity sets the total size of the disk in bytes.
 func (s *Disk) SetCapacity(bytes int64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.capacity = bytes
 }
 
-// Take has something that is no file of this Disk, but shares its space, take that many bytes more,
-// or fewer. It may take more than there is: the files have none then.
+// Take adds bytes, which may be negative, to the space used by other consumers of the disk. That
+// usage may exceed the capacity, which leaves no space for files.
 func (s *Disk) Take(bytes int64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.others += bytes
 }
 
-// Excess returns how much more is taken than there is, or 0.
+// Excess returns the number of bytes by which usage exceeds the capacity, or 0.
 func (s *Disk) Excess() int64 {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -395,7 +395,7 @@ func (s *Disk) Excess() int64 {
 	return max(s.used+s.others-s.capacity, 0)
 }
 
-// Files returns how many files and folders there are.
+// Files returns the number of files and directories.
 func (s *Disk) Files() (n uint64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -409,7 +409,7 @@ func (n *node) count() (all uint64) {
 	return all
 }
 
-// Counters returns what was counted so far.
+// Counters returns the current counts.
 func (s *Disk) Counters() Counters {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -12,13 +12,14 @@ import (
 	"holdfast/internal/storage/vfs"
 )
 
-// ErrCrashed is what a file returns that was open when Crash was called.
+// ErrCrashed is returned by a file that was open when Crash was called.
 var ErrCrashed = errors.New("vfs: the simulated machine has crashed since the file was opened")
 
-// ErrStopped is what every operation returns between the power cut that StopAfter set and Crash.
-var ErrStopped = errors.New("vfs: the simulated machine is without power")
+// ErrStopped is returned by every operation between the power failure scheduled by StopAfter and
+// the next Crash.
+var ErrStopped = errors.New("vfs: the simulated machine has lost power")
 
-// Op is a set of kinds of operation for a Fault to strike.
+// Op is a set of operation kinds that a Fault applies to.
 type Op uint8
 
 // The kinds of operation.
@@ -31,14 +32,14 @@ const (
 	OpNames                  // the creation of a name by Create, OpenOrCreate or MkdirAll; Rename, Remove
 )
 
-// Fault says which operations fail and how. A write that fails may have written a part. After a
-// Sync that failed, what was not durable may be lost in a crash whatever later Syncs say.
+// Fault specifies which operations fail and how. A failed write may be partially applied. After a
+// failed Sync, data that was not durable may be lost in a crash even if later Syncs succeed.
 type Fault struct {
 	Ops   Op
-	Name  string  // pattern as of path.Match for the last part of the name that the file has by now; "": any
-	Nth   int     // strike the nth matching operation from now on and no earlier one; 0: from the first on
-	Rate  float64 // chance to strike; 0: always
-	Times int     // strikes before the fault goes away; 0: it stays
+	Name  string  // path.Match pattern for the file's current base name; "" matches any file
+	Nth   int     // start at the nth matching operation from now; 0 starts at the first
+	Rate  float64 // probability of failure; 0 means always
+	Times int     // number of failures before the fault clears; 0 means never
 	Err   error   // nil: EIO
 }
 
@@ -88,7 +89,7 @@ func (f *fault) strikes(s *Disk, op Op, name string) bool {
 	return true
 }
 
-// check returns the error of an operation that must not continue.
+// check returns an error if an operation must fail.
 func (s *Disk) check(op Op, verb, name string) error {
 	if s.stopped {
 		return pathError(verb, name, ErrStopped)
@@ -105,9 +106,9 @@ func (s *Disk) check(op Op, verb, name string) error {
 	return nil
 }
 
-// StopAfter cuts the power during the nth operation from now on that changes something (writes,
-// syncs, names): that operation is carried out in part, and it and all that follow return
-// ErrStopped until Crash. 0 takes the order back.
+// StopAfter cuts the power during the nth mutating operation (write, sync or name change) from now.
+// That operation is partially applied, and it and all later operations return ErrStopped until
+// Crash. An n of 0 cancels the power cut.
 func (s *Disk) StopAfter(n int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -121,7 +122,7 @@ func (s *Disk) Stopped() bool {
 	return s.stopped
 }
 
-// powerFails counts a changing operation and reports whether the power fails during it.
+// powerFails counts a mutating operation and reports whether the power fails during it.
 func (s *Disk) powerFails() bool {
 	if s.stopAfter == 0 {
 		return false
@@ -131,8 +132,8 @@ func (s *Disk) powerFails() bool {
 	return s.stopped
 }
 
-// SetTornSectors chooses whether a crash may also leave a sector that is the old one from some byte
-// on. Disks promise not to do that.
+// SetTornSectors sets whether a crash may leave a sector partly new and partly old. Real disks
+// promise not to do that.
 func (s *Disk) SetTornSectors(torn bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -150,15 +151,15 @@ func (s *Disk) SetFree(free int64) {
 	}
 }
 
-// SetNoFiles tells whether the disk has no room for further files, whatever its space: those that
-// there are can be written, renamed and removed.
+// SetNoFiles sets whether creating a file fails regardless of free space. Existing files can still
+// be written, renamed and removed.
 func (s *Disk) SetNoFiles(none bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.noFiles = none
 }
 
-// allocate takes one page and reports whether there was one.
+// allocate allocates one page and reports whether it succeeded.
 func (s *Disk) allocate() bool {
 	if s.capacity > 0 && s.used+s.others+pageBytes > s.capacity {
 		return false
@@ -167,9 +168,8 @@ func (s *Disk) allocate() bool {
 	return true
 }
 
-// FlipBit inverts a bit of the file that has the name now, as a failing disk would: no Sync and no
-// crash brings it back. Bytes in holes and beyond the end are not stored, so flipping them is an
-// error.
+// FlipBit inverts a bit of the named file, as a failing disk would. Neither Sync nor a crash
+// restores it. Bytes in holes and beyond the end are not stored, so flipping them is an error.
 func (s *Disk) FlipBit(name string, off int64, bit uint) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -184,8 +184,8 @@ func (s *Disk) FlipBit(name string, off int64, bit uint) error {
 	return nil
 }
 
-// Crash cuts the power and turns it on again: what was not durable is lost in part, in whole or not
-// at all, and every open file is dead. Faults and limits stay armed.
+// Crash simulates a power cycle. Some, all or none of the non-durable changes are lost, and every
+// open file becomes unusable. Faults and limits stay in effect.
 func (s *Disk) Crash() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -193,7 +193,8 @@ func (s *Disk) Crash() {
 	s.stopped = false
 	s.stopAfter = 0
 	s.crashNames()
-	// One chance per crash, the extremes being likely: nothing survives, everything does.
+	// Pick one survival probability per crash, so that the extremes (nothing or everything
+	// survives) are likely.
 	keep := []float64{0, 0.5, 0.9, 1}[s.rand.IntN(4)]
 	s.walk("/", s.root, func(_ string, n *node) {
 		n.handles = 0
@@ -203,8 +204,8 @@ func (s *Disk) Crash() {
 	s.recount()
 }
 
-// crashNames lets a prefix of the pending changes of each folder survive; a change that touches two
-// folders survives in both or neither.
+// crashNames keeps a prefix of each directory's pending changes. A change that touches two
+// directories survives in both or neither.
 func (s *Disk) crashNames() {
 	cutChance := []float64{0, 0.1, 0.5, 1}[s.rand.IntN(4)]
 	cut := map[*node]bool{}
@@ -234,7 +235,7 @@ func restoreNames(n *node) {
 	}
 }
 
-// recount works out the space taken from the files that are left.
+// recount recomputes the used space from the remaining files.
 func (s *Disk) recount() {
 	s.used = 0
 	s.walk("/", s.root, func(_ string, n *node) { s.used += n.allocated() })

@@ -118,7 +118,7 @@ func (f *simFile) write(bufs [][]byte, off, limit int64) int64 {
 // Sync implements File.
 func (f *simFile) Sync() error { return f.sync(f.node.settle) }
 
-// sync makes durable what settle does.
+// sync simulates a sync, calling settle to make the data durable.
 func (f *simFile) sync(settle func()) error {
 	f.sim.mu.Lock()
 	defer f.sim.mu.Unlock()
@@ -139,7 +139,7 @@ func (f *simFile) sync(settle func()) error {
 	return nil
 }
 
-// mutate runs fn as an operation of kind OpWrite that happens wholly or not at all.
+// mutate runs fn as an atomic operation of kind OpWrite.
 func (f *simFile) mutate(verb string, fn func() error) error {
 	f.sim.mu.Lock()
 	defer f.sim.mu.Unlock()

@@ -6,8 +6,8 @@ import (
 	"holdfast/internal/storage/vfs"
 )
 
-// The first attempt fails after it made the folders and before their names are durable. The second
-// finds them and must make them durable all the same. Found by package sim.
+// The first attempt fails after creating the directories but before their names are durable. The
+// second attempt finds them and must still make them durable. Found by package sim.
 func TestMkdirDurableAfterFailure(t *testing.T) {
 	for seed := range uint64(50) {
 		d := New(seed)
@@ -20,7 +20,7 @@ func TestMkdirDurableAfterFailure(t *testing.T) {
 		}
 		d.Crash()
 		if info, err := d.Stat("/a/b/c"); err != nil || !info.Dir {
-			t.Fatalf("seed %d: the folder is gone: %v", seed, err)
+			t.Fatalf("seed %d: the directory is gone: %v", seed, err)
 		}
 	}
 }

@@ -12,7 +12,7 @@ import (
 	"holdfast/internal/storage/vfs"
 )
 
-// each runs a test on every implementation, in a folder of its own.
+// each runs a test on every implementation, each in its own directory.
 func each(t *testing.T, test func(t *testing.T, fsys vfs.FS, dir string)) {
 	t.Run("os", func(t *testing.T) { test(t, vfs.OS(), t.TempDir()) })
 	t.Run("sim", func(t *testing.T) {
@@ -121,7 +121,7 @@ func TestNames(t *testing.T) {
 			t.Errorf("renamed over: %q", got)
 		}
 		if err := fsys.Remove(path.Join(dir, "a/b")); err == nil {
-			t.Error("removed a folder that is not empty")
+			t.Error("removed a directory that is not empty")
 		}
 		if _, err := fsys.Open(path.Join(dir, "a/x")); !errors.Is(err, fs.ErrNotExist) {
 			t.Errorf("Open of what is not there: %v", err)

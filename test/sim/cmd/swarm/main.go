@@ -1,11 +1,11 @@
-// Command swarm runs fresh seeds of the simulator on all cores, or one seed with its log.
+// Command swarm runs the simulator with new seeds on all cores, or runs one seed with its log.
 //
 //	go run ./test/sim/cmd/swarm -duration 10m
 //	go run ./test/sim/cmd/swarm -seed 42 -log
 //
-// A run that fails is shrunk: faults, processes, operations and time are left out as long as it
-// still fails in the same way. Printed are the end of what is left and the command that runs it
-// again.
+// A failing run is shrunk by removing faults, processes, operations and time for as long as it
+// fails in the same way. The command prints the end of the shrunk run and the command line that
+// reproduces it.
 package main
 
 import (
@@ -73,12 +73,12 @@ func parse() (options, error) {
 	return opt, nil
 }
 
-// replay is the command that runs something again with everything that happens.
+// replay returns the command that reruns a configuration with full logging.
 func replay(cfg sim.Config) string {
 	return "go run ./test/sim/cmd/swarm " + strings.Join(cfg.Args(), " ") + " -log"
 }
 
-// shrink looks for a smaller run that fails as cfg does, and describes it.
+// shrink searches for a smaller run that fails like cfg, and describes it.
 func shrink(ctx context.Context, cfg sim.Config, limit time.Duration) string {
 	if limit <= 0 {
 		return ""
@@ -120,7 +120,7 @@ func one(opt options) error {
 	return err
 }
 
-// totals sums up what the workers did.
+// totals sums the workers' results.
 type totals struct {
 	mu       sync.Mutex
 	seeds    int
@@ -156,7 +156,7 @@ func (t *totals) print(took time.Duration) {
 		t.stats.Operations, t.stats.Histories, t.stats.Unknown, len(t.failures))
 }
 
-// swarm runs fresh seeds until the time is up or one fails.
+// swarm runs new seeds until time runs out or a seed fails.
 func swarm(ctx context.Context, opt options) error {
 	ctx, cancel := context.WithTimeout(ctx, opt.duration)
 	defer cancel()

@@ -1,0 +1,27 @@
+package report
+
+import (
+	"fmt"
+	"time"
+
+	"holdfast/internal/raft/replica"
+)
+
+// RollbackText returns the event text for a node whose replica turned out to have less data than it
+// should, or more than the others. It returns "" for other kinds of event. until returns the time
+// of the newest data. The replica usually catches up before an administrator checks the status.
+func RollbackText(kind replica.EventKind, node string, until func() time.Time) string {
+	switch kind {
+	case replica.WasRolledBack:
+		return fmt.Sprintf("node %s was rolled back to an earlier state, for example by a snapshot of its machine: it does not count until it has recovered the data it acknowledged since then", node)
+	case replica.Diverged:
+		return fmt.Sprintf("node %s has acknowledged data that the other nodes are missing because they were rolled back: it is left unchanged", node)
+	case replica.NoNewerReplica:
+		text := fmt.Sprintf("most nodes were rolled back to an earlier state; continuing with node %s, which has the most recent data", node)
+		if at := until(); !at.IsZero() {
+			text += fmt.Sprintf(": data acknowledged after %s may be missing", at.Local().Format(time.DateTime))
+		}
+		return text
+	}
+	return ""
+}

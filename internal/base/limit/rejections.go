@@ -1,0 +1,113 @@
+package limit
+
+import (
+	"errors"
+	"io"
+	"log/slog"
+	"net"
+	"net/netip"
+	"strings"
+	"sync"
+	"syscall"
+	"time"
+)
+
+// Logging limits.
+const (
+	logInterval      = time.Minute
+	maxRejectionKeys = 1024
+	maxReason        = 500
+)
+
+// RejectionLog logs why connections were rejected. It logs once a minute per source and reason, so
+// that a peer that retries endlessly cannot flood the log.
+type RejectionLog struct {
+	logger  *slog.Logger
+	classes []error
+	explain func(error) string
+	now     func() time.Time
+
+	mu   sync.Mutex
+	seen map[rejectionKey]*rejectionState
+}
+
+type rejectionKey struct {
+	source netip.Prefix
+	class  error // nil for errors that match none of the classes
+}
+
+type rejectionState struct {
+	at         time.Time
+	suppressed int // rejections not logged since then
+}
+
+// NewRejectionLog returns a RejectionLog that distinguishes only the given classes of errors. A few
+// fixed classes are used because an unauthenticated peer controls the text of some errors. explain
+// describes an error for administrators; if it is nil, the error's own text is used.
+func NewRejectionLog(logger *slog.Logger, explain func(error) string, classes ...error) *RejectionLog {
+	if explain == nil {
+		explain = error.Error
+	}
+	return &RejectionLog{logger: logger, classes: classes, explain: explain, now: time.Now, seen: make(map[rejectionKey]*rejectionState)}
+}
+
+func (c *RejectionLog) classOf(err error) error {
+	for _, class := range c.classes {
+		if errors.Is(err, class) {
+			return class
+		}
+	}
+	return nil
+}
+
+// Log records that a connection was rejected, unless the same source and reason were logged
+// recently.
+func (c *RejectionLog) Log(from net.Addr, err error) {
+	// The peer was only probing the port, or its connection was evicted.
+	if errors.Is(err, io.EOF) || errors.Is(err, net.ErrClosed) || errors.Is(err, syscall.ECONNRESET) {
+		c.logger.Debug("connection closed before its purpose was known", "from", from.String(), "err", err)
+		return
+	}
+	suppressed, ok := c.take(rejectionKey{Source(from), c.classOf(err)})
+	if !ok {
+		return
+	}
+	why := c.explain(err)
+	if len(why) > maxReason {
+		why = strings.ToValidUTF8(why[:maxReason], "") + "..."
+	}
+	args := []any{"from", from.String(), "err", why}
+	if suppressed > 0 {
+		args = append(args, "times_since_last", suppressed)
+	}
+	c.logger.Warn("connection rejected", args...)
+}
+
+// take reports whether to log, and how many messages were suppressed since the last one.
+func (c *RejectionLog) take(key rejectionKey) (suppressed int, ok bool) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	now := c.now()
+	if len(c.seen) >= maxRejectionKeys && c.seen[key] == nil {
+		for k, v := range c.seen {
+			if now.Sub(v.at) >= logInterval {
+				delete(c.seen, k)
+			}
+		}
+		if len(c.seen) >= maxRejectionKeys {
+			return 0, false
+		}
+	}
+	last := c.seen[key]
+	if last == nil {
+		c.seen[key] = &rejectionState{at: now}
+		return 0, true
+	}
+	if now.Sub(last.at) < logInterval {
+		last.suppressed++
+		return 0, false
+	}
+	suppressed = last.suppressed
+	*last = rejectionState{at: now}
+	return suppressed, true
+}

@@ -1,0 +1,72 @@
+package limit
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"net"
+	"strings"
+	"testing"
+	"time"
+)
+
+func TestRejectionLogIsRateLimited(t *testing.T) {
+	errExpired, errForeign := errors.New("expired"), errors.New("foreign")
+	var book strings.Builder
+	now := time.Date(2030, 1, 1, 0, 0, 0, 0, time.UTC)
+	c := NewRejectionLog(slog.New(slog.NewTextHandler(&book, nil)), nil, errExpired, errForeign)
+	c.now = func() time.Time { return now }
+	from := func(ip string) net.Addr { return &net.TCPAddr{IP: net.ParseIP(ip), Port: 1} }
+	lines := func() int { return strings.Count(book.String(), "\n") }
+	step := func(what string, want int, f func()) {
+		t.Helper()
+		before := lines()
+		f()
+		if got := lines() - before; got != want {
+			t.Errorf("%s: %d lines, not %d", what, got, want)
+		}
+	}
+	expired := fmt.Errorf("%w: at some time", errExpired)
+	step("the same again and again", 1, func() {
+		for range 100 {
+			c.Log(from("192.0.2.1"), expired)
+		}
+	})
+	step("another reason, another source", 2, func() {
+		c.Log(from("192.0.2.1"), errForeign)
+		c.Log(from("192.0.2.2"), expired)
+	})
+	step("words that the other side chooses", 1, func() {
+		for i := range 100 {
+			c.Log(from("192.0.2.1"), fmt.Errorf("no such thing as %d%s", i, strings.Repeat("x", 1000)))
+		}
+	})
+	step("a network of IPv6", 1, func() {
+		for i := range 100 {
+			c.Log(from(fmt.Sprintf("2001:db8::%x", i+1)), expired)
+		}
+	})
+	step("probes", 0, func() {
+		c.Log(from("192.0.2.3"), io.EOF)
+		c.Log(from("192.0.2.3"), fmt.Errorf("read: %w", net.ErrClosed))
+	})
+	now = now.Add(logInterval)
+	step("a minute later", 1, func() { c.Log(from("192.0.2.1"), expired) })
+	if !strings.Contains(book.String(), "times_since_last=99") {
+		t.Error("the log does not say how often it was silent")
+	}
+	step("thousands of sources", maxRejectionKeys-1, func() { // all except the source that was just logged
+		for i := range 5000 {
+			c.Log(from(fmt.Sprintf("10.0.%d.%d", i/256, i%256)), errors.New("some reason"))
+		}
+	})
+	if len(c.seen) > maxRejectionKeys {
+		t.Errorf("%d are kept", len(c.seen))
+	}
+	for _, line := range strings.Split(book.String(), "\n") {
+		if len(line) > maxReason+200 {
+			t.Errorf("a line of %d bytes", len(line))
+		}
+	}
+}

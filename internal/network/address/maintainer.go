@@ -1,0 +1,365 @@
+package address
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/netip"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"holdfast/internal/base/wait"
+)
+
+const (
+	// allowedEvery is how often a node that currently may not hold the address checks again. After
+	// a pause of the process, the lease returns within moments, and there is no notification if the
+	// lease never depended on other nodes.
+	allowedEvery = 20 * time.Millisecond
+	// takeEvery is the retry interval for an address that cannot be taken for any other reason,
+	// unless an event triggers a retry sooner.
+	takeEvery = time.Second
+	// retakeEvery is the minimum interval between attempts to restore a removed address. `ip addr
+	// flush`, and therefore ifdown, removes addresses in rounds until none is left, and fails after
+	// ten rounds.
+	retakeEvery = 100 * time.Millisecond
+)
+
+// announceAfter lists the delays, from the time the address is added, at which it is announced
+// again, in case an announcement was lost or a switch was not ready. Clients are tickled again at
+// the same times.
+var announceAfter = []time.Duration{50 * time.Millisecond, 200 * time.Millisecond, 500 * time.Millisecond, time.Second, 2 * time.Second}
+
+// ticklePausePerClient is the minimum pause between rounds of tickles, per client. With thousands
+// of clients, back-to-back rounds would take CPU time away from the clients that are reconnecting.
+const ticklePausePerClient = 200 * time.Microsecond
+
+// errMayNotHold means that another node may have the address.
+var errMayNotHold = errors.New("this node may not hold the address at the moment")
+
+// hold is the state of an address between Acquire and Release.
+type hold struct {
+	owner      context.Context // the context passed to Acquire
+	stop       context.CancelFunc
+	done       chan struct{} // closed when the maintainer has exited
+	lost       chan struct{} // signaled when the address has been removed externally
+	handedOver atomic.Bool   // leave the address in place when the maintainer exits
+
+	mu        sync.Mutex
+	placement placement // current or most recent placement
+	up        bool      // the address is present
+	gone      time.Time
+	err       error // why the address is absent
+}
+
+func (h *hold) ended() bool {
+	select {
+	case <-h.done:
+		return true
+	default:
+		return false
+	}
+}
+
+// state returns the address's placement, whether it is present, and if not, why.
+func (h *hold) state() (p placement, up bool, err error) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return h.placement, h.up && !h.ended(), h.err
+}
+
+func (h *hold) where() placement {
+	p, _, _ := h.state()
+	return p
+}
+
+// set records the address's new placement, or the reason for its absence, and returns the previous
+// state.
+func (h *hold) set(p placement, err error) (former placement, was bool) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	former, was = h.placement, h.up
+	h.up, h.err = err == nil, err
+	if h.up {
+		h.placement = p
+	} else if was {
+		h.gone = time.Now()
+	}
+	return former, was
+}
+
+// absent reports whether the address has been gone long enough for another machine to have taken
+// it.
+func (h *hold) absent() bool {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return !h.up && time.Since(h.gone) > probeFresh
+}
+
+// maintainer keeps one address configured for the duration of a hold.
+type maintainer struct {
+	m       *Manager
+	h       *hold
+	defense *defense
+	unwatch func()
+	changed <-chan struct{} // closed when the interfaces change
+	next    *time.Timer     // next renewal, or next attempt to take the address
+	again   *time.Timer     // next repeated announcement
+
+	taken         time.Time
+	announced     int // number of repeated announcements so far
+	server        netip.AddrPort
+	clients       []netip.AddrPort // clients to tickle again
+	tickled       time.Time
+	failing       bool
+	retakePending bool // the address must be taken again, and an attempt is scheduled
+}
+
+func newMaintainer(m *Manager, h *hold) *maintainer {
+	k := &maintainer{m: m, h: h, next: time.NewTimer(0), again: time.NewTimer(0)}
+	k.next.Stop()
+	k.again.Stop()
+	k.defense = &defense{m: m, h: h, timer: time.NewTimer(watchEvery)}
+	k.unwatch = m.host.monitor.watch(m.cfg.Prefix.Addr(), h.lost)
+	_, k.changed, _ = m.host.monitor.view()
+	return k
+}
+
+// run maintains the address until ctx is canceled, and then removes it.
+func (k *maintainer) run(ctx context.Context) {
+	defer close(k.h.done)
+	defer k.h.stop()
+	defer k.unwatch()
+	defer k.defense.timer.Stop()
+	defer k.next.Stop()
+	defer k.again.Stop()
+	for {
+		var claims chan macAddr
+		if k.m.registration != nil {
+			claims = k.m.registration.claims
+		}
+		select {
+		case <-ctx.Done():
+			if !k.h.handedOver.Load() {
+				k.drop(context.Cause(ctx))
+			}
+			return
+		case <-k.h.lost:
+			k.removed(ctx)
+		case <-k.changed:
+			_, k.changed, _ = k.m.host.monitor.view()
+			if k.displaced() {
+				k.removed(ctx)
+			}
+		case <-k.next.C:
+			k.renew(ctx)
+		case mac := <-claims:
+			k.defense.onClaim(mac)
+		case <-k.defense.timer.C:
+			k.defense.onTimer()
+		case <-k.again.C:
+			k.repeat()
+		}
+	}
+}
+
+// displaced reports whether the address belongs somewhere else or its interface has regained its
+// link. Clients have missed any announcements sent while the link was down, so displaced also
+// records the loss of the link.
+func (k *maintainer) displaced() bool {
+	now, up, _ := k.h.state()
+	p, err := k.m.plannedPlacement()
+	if !up || err != nil || !p.same(now) || p.announce.up && !now.announce.up {
+		return true
+	}
+	k.h.set(p, nil)
+	return false
+}
+
+// renew extends the address's lifetime, or tries again to take the address.
+func (k *maintainer) renew(ctx context.Context) {
+	p, up, _ := k.h.state()
+	if !up || k.retakePending {
+		k.retake(ctx)
+		return
+	}
+	k.next.Reset(wait.UntilBeat(k.m.cfg.Lifetime / renewals))
+	if !k.m.cfg.MayHold() {
+		k.m.cfg.Logger.Warn("releasing the address because another node may hold it", "address", k.m.cfg.Prefix)
+		k.drop(errMayNotHold)
+		k.next.Reset(allowedEvery)
+		return
+	}
+	if err := k.m.put(p); err != nil {
+		k.retake(ctx) // possibly on another interface
+	}
+}
+
+// removed restores an address that was removed or has to move.
+func (k *maintainer) removed(ctx context.Context) {
+	if left := retakeEvery - time.Since(k.taken); left > 0 {
+		k.retakePending = true
+		k.next.Reset(left)
+		return
+	}
+	k.retake(ctx)
+}
+
+// retake takes the address again and logs the outcome, unless it is a repeated failure.
+func (k *maintainer) retake(ctx context.Context) { k.report(ctx, k.take(ctx)) }
+
+func (k *maintainer) report(ctx context.Context, err error) {
+	switch {
+	case ctx.Err() != nil:
+	case err == nil:
+		k.failing = false
+		k.m.cfg.Logger.Info("address acquired", "address", k.m.cfg.Prefix, "device", k.h.where().announce.name)
+	case !k.failing && !errors.Is(err, errMayNotHold):
+		k.failing = true
+		k.m.cfg.Logger.Error("cannot acquire the address, so clients cannot reach this node through it; retrying", "address", k.m.cfg.Prefix, "err", err)
+	}
+}
+
+// take adds the address to the right interface, announces it and tickles its clients.
+func (k *maintainer) take(ctx context.Context) error {
+	k.retakePending = false
+	p, err := k.put(ctx)
+	if err != nil {
+		err = fmt.Errorf("take over %s: %w", k.m.cfg.Prefix, err)
+		k.drop(err)
+		k.next.Reset(takeEvery)
+		if errors.Is(err, errMayNotHold) {
+			k.next.Reset(allowedEvery)
+		}
+		return err
+	}
+	if former, was := k.h.set(p, nil); was && !former.same(p) {
+		if err := k.m.removeAddress(former); err != nil {
+			k.m.cfg.Logger.Debug("cannot remove the address from its previous interface", "device", former.carrier.name, "err", err)
+		}
+	}
+	k.m.last.Store(int64(p.announce.index))
+	k.next.Reset(k.m.cfg.Lifetime / renewals)
+	k.server, k.clients = netip.AddrPort{}, nil
+	if k.m.cfg.Clients != nil {
+		port, clients := k.m.cfg.Clients()
+		k.server, k.clients = netip.AddrPortFrom(k.m.cfg.Prefix.Addr(), port), clients
+	}
+	k.taken, k.announced = time.Now(), 0
+	k.announce(p)
+	k.tickle()
+	k.again.Reset(announceAfter[0])
+	return nil
+}
+
+// put adds the address to the right interface, unless a foreign host has it. It skips the probe if
+// the address was present a moment ago.
+func (k *maintainer) put(ctx context.Context) (placement, error) {
+	m := k.m
+	p, err := m.placement()
+	if err != nil {
+		return p, err
+	}
+	if err := m.register(p); err != nil {
+		m.cfg.Logger.Warn("cannot check for address conflicts", "address", m.cfg.Prefix, "err", err)
+		if p.silent {
+			p = m.plainOn(p.announce)
+		}
+	}
+	if m.registration != nil && k.h.absent() {
+		if err := k.ask(ctx, p); err != nil {
+			return p, err
+		}
+	}
+	if !m.cfg.MayHold() {
+		return p, errMayNotHold
+	}
+	if !p.guarded() && m.cfg.Prefix.Addr().Is6() {
+		// A guard for the address on a carrier, possibly left by an earlier process, would drop all
+		// packets sent from the address here.
+		if err := m.host.net.unguard(m.cfg.Prefix.Addr()); err != nil {
+			m.cfg.Logger.Debug("cannot remove a guard", "err", err)
+		}
+	}
+	err = m.put(p)
+	if errors.Is(err, errNoCarrier) {
+		if p, err = m.placement(); err == nil {
+			err = m.put(p)
+		}
+	}
+	if err != nil {
+		return p, err
+	}
+	if m.registration != nil {
+		m.registration.answers.Store(p.silent)
+	}
+	return p, nil
+}
+
+// ask returns an error if a foreign host has the address.
+func (k *maintainer) ask(ctx context.Context, p placement) error {
+	m := k.m
+	if time.Since(m.registration.probeStarted) > probeFresh {
+		m.registration.startProbe()
+	}
+	mac, found, err := m.registration.awaitConflict(ctx, m.wait)
+	if err != nil {
+		return err
+	}
+	if found {
+		m.recordConflict(mac)
+		return &ConflictError{Address: m.cfg.Prefix.Addr(), Device: p.announce.name, MAC: mac[:]}
+	}
+	m.clearConflict()
+	return nil
+}
+
+// drop removes the address, if it is present, and records the reason.
+func (k *maintainer) drop(why error) {
+	if k.m.registration != nil {
+		k.m.registration.answers.Store(false)
+	}
+	k.again.Stop()
+	p, was := k.h.set(placement{}, why)
+	if !was {
+		return
+	}
+	if err := k.m.removeAddress(p); err != nil {
+		k.m.cfg.Logger.Error("cannot remove the address; the kernel will remove it when its lifetime expires", "address", k.m.cfg.Prefix, "err", err)
+	}
+}
+
+// repeat announces the address and tickles its clients once more.
+func (k *maintainer) repeat() {
+	if !k.m.cfg.MayHold() {
+		return // the next renewal releases the address
+	}
+	k.announce(k.h.where())
+	if last := k.announced == len(announceAfter)-1; last || time.Since(k.tickled) >= time.Duration(len(k.clients))*ticklePausePerClient {
+		k.tickle()
+	}
+	if k.announced++; k.announced < len(announceAfter) {
+		k.again.Reset(time.Until(k.taken.Add(announceAfter[k.announced])))
+	}
+}
+
+// announce announces the address.
+func (k *maintainer) announce(p placement) {
+	if err := k.m.announce(p.announce); err != nil {
+		// Neighbors that do not know the address yet will query it, and the announcement is
+		// repeated anyway.
+		k.m.cfg.Logger.Warn("cannot announce the address", "address", k.m.cfg.Prefix, "err", err)
+	}
+}
+
+// tickle tickles the address's clients.
+func (k *maintainer) tickle() {
+	if len(k.clients) == 0 {
+		return
+	}
+	k.tickled = time.Now()
+	if err := k.m.host.net.tickle(k.server, k.clients); err != nil {
+		k.m.cfg.Logger.Debug("not all clients could be tickled; they reconnect when they retransmit", "err", err)
+	}
+}

@@ -1,0 +1,207 @@
+package address
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/netip"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/vishvananda/netlink"
+	"golang.org/x/sys/unix"
+)
+
+// Neighbors checks whether machines on one interface's network are present. It uses ARP and
+// neighbor discovery, which are answered even if a firewall blocks everything else. Linux also
+// answers ARP for the addresses of its other interfaces.
+type Neighbors struct {
+	net   network
+	dev   device
+	heard func(netip.Addr)
+	ports []io.Closer
+	ended chan struct{}
+	work  sync.WaitGroup
+
+	mu   sync.Mutex
+	macs map[netip.Addr]knownNeighbor
+}
+
+type knownNeighbor struct {
+	mac    macAddr
+	missed int // queries since the last reply
+}
+
+// maxUnicastProbes is the number of unanswered queries to an address's last known machine after
+// which queries go to all machines again.
+const maxUnicastProbes = 2
+
+// OpenNeighbors starts listening on an interface. heard is called with each address that a machine
+// on that network claims, and must not block.
+func OpenNeighbors(name string, heard func(netip.Addr)) (*Neighbors, error) {
+	link, err := net.InterfaceByName(name)
+	if err != nil {
+		return nil, fmt.Errorf("probe neighbors on %s: %w", name, err)
+	}
+	if len(link.HardwareAddr) != len(macAddr{}) || link.Flags&net.FlagLoopback != 0 {
+		return nil, fmt.Errorf("probe neighbors on %s: interface has no Ethernet address", name)
+	}
+	n := &Neighbors{
+		net: &kernel{}, dev: device{index: link.Index, name: name, mac: link.HardwareAddr},
+		heard: heard, ended: make(chan struct{}), macs: make(map[netip.Addr]knownNeighbor),
+	}
+	for _, t := range []uint16{etherTypeARP, etherTypeIPv6} {
+		port, err := n.net.listen(n.dev, t)
+		if err == nil {
+			if err = port.filter(anyAddress, nil); err != nil {
+				err = joinClose(err, port)
+			}
+		}
+		if err != nil {
+			return nil, fmt.Errorf("probe neighbors: %w", joinClose(err, n))
+		}
+		n.ports = append(n.ports, port)
+		n.work.Go(func() { n.read(port) })
+	}
+	return n, nil
+}
+
+// joinClose closes c and returns err, which takes precedence over any error from Close.
+func joinClose(err error, c io.Closer) error {
+	_ = c.Close()
+	return err
+}
+
+// Ask sends a query for one address. A failure to send is treated like a missing reply.
+func (n *Neighbors) Ask(ip netip.Addr) {
+	n.mu.Lock()
+	k, known := n.macs[ip]
+	k.missed++
+	if known {
+		n.macs[ip] = k
+	}
+	n.mu.Unlock()
+	frame := solicitationFrame
+	if ip.Is4() {
+		frame = arpProbe
+	}
+	f := frame(n.dev.mac, ip)
+	if known && k.missed <= maxUnicastProbes {
+		copy(f, k.mac[:]) // unicast, to spare the other machines
+	}
+	_ = n.net.send(n.dev, f)
+}
+
+// read processes the frames from one port until the port is closed.
+func (n *Neighbors) read(port io.Reader) {
+	buf := make([]byte, maxFrame)
+	for {
+		size, err := port.Read(buf)
+		if err == nil {
+			if m, ok := parseFrame(buf[:size]); ok && m.claim.IsValid() && string(m.mac[:]) != string(n.dev.mac) {
+				n.handleClaim(&m)
+			}
+			continue
+		}
+		select { // a device that goes down causes a single error
+		case <-n.ended:
+			return
+		case <-time.After(readPause):
+		}
+	}
+}
+
+func (n *Neighbors) handleClaim(m *message) {
+	n.mu.Lock()
+	if _, ok := n.macs[m.claim]; ok || len(n.macs) < maxKnown {
+		n.macs[m.claim] = knownNeighbor{mac: m.mac}
+	}
+	n.mu.Unlock()
+	n.heard(m.claim)
+}
+
+// Close stops listening.
+func (n *Neighbors) Close() error {
+	close(n.ended)
+	var err error
+	for _, p := range n.ports {
+		if cErr := p.Close(); err == nil {
+			err = cErr
+		}
+	}
+	n.work.Wait()
+	if cErr := n.net.Close(); err == nil {
+		err = cErr
+	}
+	return err
+}
+
+// ForgetNeighbor deletes an address from the kernel's neighbor cache, so that the kernel resolves
+// it again on next use. Otherwise the kernel trusts the last claim for half a minute, even if that
+// machine is gone.
+func ForgetNeighbor(device string, ip netip.Addr) error {
+	link, err := net.InterfaceByName(device)
+	if err == nil {
+		err = netlink.NeighDel(&netlink.Neigh{LinkIndex: link.Index, IP: ip.AsSlice()})
+	}
+	if err != nil && !errors.Is(err, unix.ENOENT) {
+		return fmt.Errorf("delete neighbor entry for %s on %s: %w", ip, device, err)
+	}
+	return nil
+}
+
+// Gateways returns the routers in a network that an interface's routes use.
+func Gateways(name string, network netip.Prefix) ([]netip.Addr, error) {
+	link, err := netlink.LinkByName(name)
+	if err != nil {
+		return nil, fmt.Errorf("find the gateway on %s: %w", name, err)
+	}
+	family := netlink.FAMILY_V4
+	if network.Addr().Is6() {
+		family = netlink.FAMILY_V6
+	}
+	routes, err := netlink.RouteList(link, family)
+	if err != nil {
+		return nil, fmt.Errorf("list routes of %s: %w", name, err)
+	}
+	var all []netip.Addr
+	for _, r := range routes {
+		if ip, ok := netip.AddrFromSlice(r.Gw); ok && network.Contains(ip.Unmap()) && !slices.Contains(all, ip.Unmap()) {
+			all = append(all, ip.Unmap())
+		}
+	}
+	return all, nil
+}
+
+// CheckPort checks that a listener could be opened on an address with ReuseAddr, so the address
+// need not be present. It does not open a listener.
+func CheckPort(addr netip.AddrPort) error {
+	family, to := unix.AF_INET, unix.Sockaddr(nil)
+	if ip := addr.Addr(); ip.Is4() {
+		to = &unix.SockaddrInet4{Addr: ip.As4(), Port: int(addr.Port())}
+	} else {
+		family, to = unix.AF_INET6, &unix.SockaddrInet6{Addr: ip.As16(), Port: int(addr.Port())}
+	}
+	fd, err := unix.Socket(family, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
+	if err != nil {
+		return fmt.Errorf("open a socket: %w", err)
+	}
+	defer unix.Close(fd)
+	for _, o := range []struct{ level, name int }{{unix.SOL_SOCKET, unix.SO_REUSEADDR}, {unix.SOL_IP, unix.IP_FREEBIND}} {
+		if err := unix.SetsockoptInt(fd, o.level, o.name, 1); err != nil {
+			return fmt.Errorf("set socket option: %w", err)
+		}
+	}
+	if err := unix.Bind(fd, to); err != nil {
+		return fmt.Errorf("listen on %s: %w", addr, err)
+	}
+	return nil
+}
+
+// Gone reports whether the interface has been removed or replaced.
+func (n *Neighbors) Gone() bool {
+	link, err := net.InterfaceByName(n.dev.name)
+	return err != nil || link.Index != n.dev.index
+}

@@ -1,0 +1,70 @@
+package address
+
+import (
+	"net/netip"
+	"testing"
+	"time"
+
+	"github.com/vishvananda/netlink"
+)
+
+// TestNeighbors probes a machine's address until its link is cut.
+func TestNeighbors(t *testing.T) {
+	if !inNamespace(t) {
+		return
+	}
+	for prefix, there := range map[string]string{"10.9.0.100/24": "10.9.0.101", "fd00:9::64/64": "fd00:9::65"} {
+		t.Run(there, func(t *testing.T) {
+			startHolder(t, prefix)
+			ip := netip.MustParseAddr(there)
+			heard := make(chan netip.Addr, 100)
+			n, err := OpenNeighbors("peer", func(ip netip.Addr) { heard <- ip })
+			if err != nil {
+				t.Fatal(err)
+			}
+			ask := func(wait time.Duration) bool {
+				n.Ask(ip)
+				for end := time.After(wait); ; {
+					select {
+					case got := <-heard:
+						if got == ip {
+							return true
+						}
+					case <-end:
+						return false
+					}
+				}
+			}
+			for range 3 { // the first probe goes to all machines, the rest only to that machine
+				if !ask(5 * time.Second) {
+					t.Fatal("no answer")
+				}
+			}
+			if n.Gone() {
+				t.Error("the interface is there")
+			}
+			peer, err := netlink.LinkByName("peer")
+			if err != nil {
+				t.Fatal(err)
+			}
+			if err := netlink.LinkSetDown(peer); err != nil {
+				t.Fatal(err)
+			}
+			if ask(200 * time.Millisecond) {
+				t.Error("an answer by an interface that is down")
+			}
+			if err := netlink.LinkDel(peer); err != nil {
+				t.Fatal(err)
+			}
+			if !n.Gone() {
+				t.Error("the interface is gone")
+			}
+			if err := n.Close(); err != nil {
+				t.Error(err)
+			}
+		})
+	}
+	if _, err := OpenNeighbors("lo", func(netip.Addr) {}); err == nil {
+		t.Error("there are no neighbors on lo")
+	}
+}

@@ -1,0 +1,147 @@
+package address
+
+import (
+	"errors"
+	"net/netip"
+
+	"golang.org/x/sys/unix"
+)
+
+// placement describes where and how an address is configured.
+type placement struct {
+	announce device // the device that faces the neighbors
+	carrier  device // the device that has the address
+	prefix   netip.Prefix
+	network  netip.Prefix // network that is reachable only while the address is present; invalid if it is reachable anyway
+	silent   bool         // the kernel does not answer neighbors' queries for the address
+}
+
+// same reports whether two placements are equal, ignoring device names.
+func (p placement) same(o placement) bool {
+	return p.announce.index == o.announce.index && string(p.announce.mac) == string(o.announce.mac) && p.carrier.index == o.carrier.index &&
+		p.prefix == o.prefix && p.network == o.network && p.silent == o.silent
+}
+
+// guarded reports whether the kernel must be stopped from sending packets from the address once it
+// is gone; see guardPriority.
+func (p placement) guarded() bool { return p.carrier.carrier && p.prefix.Addr().Is6() }
+
+// find returns the interface that faces the neighbors. An interface that had the address keeps it
+// even if the interface loses its own address or its name, as during network reconfiguration,
+// because clients can still reach it.
+func (m *Manager) find() (device, error) {
+	links, _, err := m.host.monitor.view()
+	if err != nil {
+		return device{}, err
+	}
+	l, member, ok := find(links, m.cfg.Device, m.cfg.Prefix)
+	if last := int(m.last.Load()); !ok && last != 0 {
+		for i := range links {
+			if links[i].index == last {
+				l, ok = &links[i], true
+				member, _ = l.member(m.cfg.Prefix)
+			}
+		}
+	}
+	if !ok {
+		return device{}, newDeviceError(links, m.cfg.Device, m.cfg.Prefix)
+	}
+	return device{index: l.index, name: l.name, mac: l.mac, member: member, up: l.up}, nil
+}
+
+// placement selects the devices for the address, and creates the carrier if it is useful.
+func (m *Manager) placement() (placement, error) {
+	d, err := m.find()
+	if err != nil {
+		return placement{}, err
+	}
+	carrier, ok := device{}, false
+	if d.member {
+		carrier, ok = m.host.openCarrier()
+	}
+	return m.placeOn(d, carrier, ok), nil
+}
+
+// plannedPlacement is like placement, but creates nothing.
+func (m *Manager) plannedPlacement() (placement, error) {
+	d, err := m.find()
+	if err != nil {
+		return placement{}, err
+	}
+	carrier, ok := m.host.currentCarrier()
+	return m.placeOn(d, carrier, ok && d.member), nil
+}
+
+// placeOn returns the placement of the address when its neighbors are on d.
+func (m *Manager) placeOn(d, carrier device, carried bool) placement {
+	if !carried {
+		return m.plainOn(d)
+	}
+	silent := m.cfg.Prefix.Addr().Is6() || !m.host.net.answersForAll(d)
+	return placement{announce: d, carrier: carrier, prefix: hostPrefix(m.cfg.Prefix), silent: silent}
+}
+
+// plainOn returns the placement that puts the address directly on the interface on which it is
+// announced. If it is the only address of its network there, the route to the clients comes and
+// goes with it. An IPv4 address gets an explicit route instead of its network prefix: if it were
+// the primary address of that network, the kernel would remove all the other addresses along with
+// it.
+func (m *Manager) plainOn(d device) placement {
+	p := placement{announce: d, carrier: d, prefix: m.cfg.Prefix}
+	if m.cfg.Prefix.Addr().Is4() && !m.cfg.Prefix.IsSingleIP() {
+		p.prefix = hostPrefix(m.cfg.Prefix)
+		if !d.member {
+			p.network = m.cfg.Prefix.Masked()
+		}
+	}
+	return p
+}
+
+// put adds the address, or renews it.
+func (m *Manager) put(p placement) error {
+	if err := m.host.net.add(p.carrier, p.prefix, m.cfg.Lifetime); err != nil {
+		return m.lostCarrier(p, err)
+	}
+	if p.network.IsValid() {
+		return m.host.net.route(p.carrier, p.network, p.prefix.Addr())
+	}
+	if !p.guarded() {
+		return nil
+	}
+	err := m.host.net.guard(p.carrier, p.prefix.Addr(), m.cfg.Lifetime)
+	if errors.Is(err, unix.ENETDOWN) {
+		return m.lostCarrier(p, err) // the carrier was brought down externally, which removed its IPv6 addresses
+	}
+	if err != nil {
+		m.unguarded.Do(func() {
+			m.cfg.Logger.Warn("if this process is killed, its clients will be reset and will try to reconnect before the address has moved", "address", m.cfg.Prefix, "err", err)
+		})
+	}
+	return nil
+}
+
+// errNoCarrier means that a new carrier is needed.
+var errNoCarrier = errors.New("the address's carrier device is gone")
+
+// lostCarrier makes the next placement use a new carrier if err shows that the current carrier is
+// unusable.
+func (m *Manager) lostCarrier(p placement, err error) error {
+	if !p.carrier.carrier || !errors.Is(err, unix.ENODEV) && !errors.Is(err, unix.ENETDOWN) {
+		return err
+	}
+	m.host.lostCarrier(p.carrier)
+	return errors.Join(errNoCarrier, err)
+}
+
+// removeAddress removes the address.
+func (m *Manager) removeAddress(p placement) error {
+	defer m.host.sweeper.schedule(p.prefix.Addr())
+	var err error
+	if p.network.IsValid() {
+		err = m.host.net.unroute(p.carrier, p.network)
+	}
+	if p.guarded() {
+		err = m.host.net.closeGuard(p.carrier, p.prefix.Addr())
+	}
+	return errors.Join(err, m.host.net.remove(p.carrier, p.prefix))
+}

@@ -1,0 +1,117 @@
+package address
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"net/netip"
+	"slices"
+	"sync/atomic"
+	"time"
+)
+
+// registration is a sentry's state for one address.
+type registration struct {
+	sentry *sentry
+	ip     netip.Addr
+	peers  func() []netip.Addr // addresses of the other nodes; if nil, foreign hosts cannot be distinguished from nodes
+	silent bool                // the kernel does not answer neighbors' queries for the address
+	group  io.Closer           // membership in the solicited-node multicast group; nil for IPv4
+
+	probeStarted time.Time    // time of the last startProbe; accessed only by the owner
+	answers      atomic.Bool  // the sentry should answer solicitations
+	claims       chan macAddr // other machines that have claimed the address
+}
+
+func newRegistration(ip netip.Addr, peers func() []netip.Addr, silent bool) *registration {
+	return &registration{ip: ip, peers: peers, silent: silent, claims: make(chan macAddr, 64)}
+}
+
+func (p *registration) currentPeers() []netip.Addr {
+	if p.peers == nil {
+		return nil
+	}
+	var peers []netip.Addr
+	for _, ip := range p.peers() {
+		if ip = ip.Unmap().WithZone(""); ip.IsValid() && !ip.IsUnspecified() && ip != p.ip && !slices.Contains(peers, ip) {
+			peers = append(peers, ip)
+		}
+	}
+	slices.SortFunc(peers, netip.Addr.Compare)
+	return peers
+}
+
+// askPeers probes the nodes' own addresses, unless any volume has done so within the given time.
+func (p *registration) askPeers(within time.Duration) {
+	if p.peers != nil {
+		p.sentry.askPeers(p.currentPeers(), within)
+	}
+}
+
+// startProbe probes for the address. awaitConflict collects the replies.
+func (p *registration) startProbe() {
+	for len(p.claims) > 0 {
+		<-p.claims
+	}
+	p.askPeers(probeFresh / 2)
+	p.probeStarted = time.Now()
+	p.ask()
+}
+
+// ask sends a probe for the address.
+func (p *registration) ask() {
+	if p.peers != nil {
+		p.sentry.send(p.sentry.probeFrame(p.ip))
+	}
+}
+
+// watch probes for the address while it is held here. It requests a unicast reply, because an IPv6
+// host would answer the probe of ask by advertising the address to all nodes.
+func (p *registration) watch() {
+	if p.peers == nil {
+		return
+	}
+	mac := p.sentry.dev.mac
+	if p.ip.Is6() {
+		p.sentry.send(inquiryFrame(mac, p.ip))
+	} else {
+		p.sentry.send(arpProbe(mac, p.ip))
+	}
+}
+
+// awaitConflict waits until d has elapsed since startProbe and returns the MAC address of a foreign
+// host that has the address. If a cluster node has the address, it returns immediately, because the
+// cluster never yields an address to a foreign host.
+func (p *registration) awaitConflict(ctx context.Context, d time.Duration) (_ macAddr, found bool, err error) {
+	if p.peers == nil {
+		return macAddr{}, false, nil
+	}
+	timer := time.NewTimer(time.Until(p.probeStarted.Add(d)))
+	defer timer.Stop()
+	known := p.sentry.known
+	var others []macAddr
+	heard := func(mac macAddr) (node bool) {
+		others = append(others, mac)
+		return known.has(mac)
+	}
+	for {
+		select {
+		case mac := <-p.claims:
+			if heard(mac) {
+				return macAddr{}, false, nil
+			}
+		case <-ctx.Done():
+			return macAddr{}, false, fmt.Errorf("probe neighbors for %s: %w", p.ip, context.Cause(ctx))
+		case <-timer.C:
+			for len(p.claims) > 0 {
+				heard(<-p.claims)
+			}
+			// The reply for a node's own address may have arrived after its reply for the floating
+			// address.
+			if len(others) == 0 || slices.ContainsFunc(others, known.has) {
+				return macAddr{}, false, nil
+			}
+			return others[0], true, nil
+		}
+	}
+}

@@ -1,0 +1,178 @@
+package link
+
+import (
+	"context"
+	"net"
+	"net/netip"
+	"slices"
+	"time"
+
+	"golang.org/x/sys/unix"
+)
+
+// sample holds the kernel's statistics for one connection at one point in time.
+type sample struct {
+	// sent and resent count data segments. Both include retransmissions.
+	sent, resent    uint64
+	acked, received uint64 // bytes
+	// waiting reports whether sent data is unacknowledged. timeouts counts consecutive unsuccessful
+	// retransmissions, and probes counts consecutive unanswered keepalives.
+	waiting          bool
+	timeouts, probes int
+	unsent           bool // data is waiting for its first transmission
+	rtt              time.Duration
+}
+
+// tcpStats queries the kernel. It returns false if the connection is closed.
+func (c *Conn) tcpStats() (l sample, ok bool) {
+	if c.wire.raw == nil {
+		return l, false
+	}
+	var info *unix.TCPInfo
+	var err error
+	if ctl := c.wire.raw.Control(func(fd uintptr) { info, err = unix.GetsockoptTCPInfo(int(fd), unix.IPPROTO_TCP, unix.TCP_INFO) }); ctl != nil || err != nil {
+		return l, false
+	}
+	return sample{
+		sent: uint64(info.Data_segs_out), resent: uint64(info.Total_retrans), acked: info.Bytes_acked, received: info.Bytes_received,
+		waiting: info.Unacked > 0, timeouts: int(info.Retransmits), probes: int(info.Probes), unsent: info.Notsent_bytes > 0, rtt: time.Duration(info.Rtt) * time.Microsecond,
+	}, true
+}
+
+// step holds two consecutive samples of a connection.
+type step struct {
+	before, now sample
+	counted     sample // the last sample that showed progress
+	between     endpoints
+	stalled     int // consecutive samples with retransmissions but no progress
+}
+
+// endpoints holds the local and remote address of a connection.
+type endpoints struct{ here, there netip.Addr }
+
+func (c *Conn) endpoints() endpoints {
+	ip := func(a net.Addr) netip.Addr {
+		if tcp, ok := a.(*net.TCPAddr); ok {
+			return tcp.AddrPort().Addr().Unmap()
+		}
+		return netip.Addr{}
+	}
+	return endpoints{ip(c.LocalAddr()), ip(c.RemoteAddr())}
+}
+
+// next returns the step that results from a new sample.
+func (s step) next(now sample) step {
+	s.before, s.now = s.now, now
+	if now.waiting && now.timeouts > 0 && now.acked == s.before.acked {
+		s.stalled++
+	} else {
+		s.stalled = 0
+	}
+	return s
+}
+
+// arrivalPoll is the polling interval of AwaitArrival. The kernel provides no notification.
+const arrivalPoll = 20 * time.Millisecond
+
+// AwaitArrival waits until the peer's machine has received everything that was written.
+func (c *Conn) AwaitArrival(ctx context.Context) error {
+	for {
+		l, ok := c.tcpStats()
+		if !ok {
+			return net.ErrClosed
+		}
+		if !l.waiting && !l.unsent {
+			return nil
+		}
+		select {
+		case <-time.After(arrivalPoll):
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+}
+
+// late reports whether an acknowledgment from the peer is overdue.
+func (l *sample) late() bool { return l.timeouts > 0 || l.probes > 0 }
+
+// progressed reports whether data was acknowledged between the two samples and nothing is overdue.
+func (s *step) progressed() bool { return s.now.acked > s.before.acked && !s.now.late() }
+
+// idle reports whether nothing was sent in either direction between the two samples.
+func (s *step) idle() bool {
+	return !s.now.waiting && s.now.sent == s.before.sent && s.now.received == s.before.received
+}
+
+const (
+	// stuckSamples is the number of consecutive samples in which a connection must be late to count
+	// as stuck. Such samples are taken every stuckPause.
+	stuckSamples = 3
+	// lossySamples replaces stuckSamples on a path with random loss, where reconnecting takes more
+	// packets than waiting.
+	lossySamples = 8
+	// lossyShare is the retransmission rate at which random loss is enough to explain a stuck
+	// connection.
+	lossyShare = 0.04
+)
+
+// stuck returns the indexes of a node's connections that make no progress while other connections,
+// which send small packets, do. The stuck connections are the connections with large segments.
+func stuck(steps []step, loss float64) (which []int) {
+	progressed := false
+	for i := range steps {
+		progressed = progressed || steps[i].progressed()
+	}
+	if !progressed {
+		return nil
+	}
+	limit := stuckSamples
+	if loss >= lossyShare {
+		limit = lossySamples
+	}
+	for i := range steps {
+		if steps[i].stalled >= limit {
+			which = append(which, i)
+		}
+	}
+	return which
+}
+
+// stuckDueToSize reports whether packet size explains a stuck connection, which is the case if
+// another connection between the same two addresses makes progress. If there is no such connection,
+// a machine may have changed its address.
+func stuckDueToSize(steps []step, stuck []int) bool {
+	return slices.ContainsFunc(stuck, func(i int) bool {
+		return slices.ContainsFunc(steps, func(s step) bool { return s.progressed() && s.between == steps[i].between })
+	})
+}
+
+// lossWindow is the number of samples over which the loss rate is computed. lossSegments is the
+// minimum number of segments that must have been sent in that window.
+const (
+	lossWindow   = 10
+	lossSegments = 50
+)
+
+// losses counts segments over the most recent samples.
+type losses struct {
+	sent, resent [lossWindow]uint64
+	at           int
+}
+
+func (l *losses) add(sent, resent uint64) {
+	l.at = (l.at + 1) % lossWindow
+	l.sent[l.at], l.resent[l.at] = sent, resent
+}
+
+// share returns the fraction of segments that were retransmitted, or 0 if too few were sent to
+// tell.
+func (l *losses) share() float64 {
+	var sent, resent uint64
+	for i := range l.sent {
+		sent, resent = sent+l.sent[i], resent+l.resent[i]
+	}
+	if sent < lossSegments {
+		return 0
+	}
+	return min(float64(resent)/float64(sent), 1)
+}

@@ -1,0 +1,94 @@
+package export
+
+import (
+	"fmt"
+	"strings"
+)
+
+// ignoredOptions lists the options of exports(5) that have no effect here, keyed by the part before
+// the equals sign. The value, if any, is an explanation for administrators who set the option on
+// purpose.
+var ignoredOptions = map[string]string{
+	"sync":             "",
+	"no_subtree_check": "",
+	"subtree_check":    "file handles never give access outside their export",
+	"async":            "every change is on disk on a majority of nodes before it is acknowledged",
+	"wdelay":           "concurrent writes are stored together",
+	"no_wdelay":        "concurrent writes are stored together, and no write waits for others",
+	"hide":             nestedExportsVisible,
+	"nohide":           nestedExportsVisible,
+	"crossmnt":         nestedExportsVisible,
+	"fsid":             "each volume has its own ID, which is the same on all nodes",
+	"mountpoint":       volumeAlwaysPresent,
+	"mp":               volumeAlwaysPresent,
+	"insecure_locks":   locksAsFiles,
+	"secure_locks":     locksAsFiles,
+	"no_auth_nlm":      locksAsFiles,
+	"auth_nlm":         locksAsFiles,
+	"acl":              "access control lists are not supported",
+	"no_acl":           "access control lists are not supported",
+	"pnfs":             "the node that serves a volume holds its files",
+	"no_pnfs":          "the node that serves a volume holds its files",
+	"reexport":         "a volume contains only its own files",
+	"nordirplus":       "clients control this with the mount option nordirplus",
+}
+
+const (
+	nestedExportsVisible = "a nested export is always visible from its parent export, and has its own client list"
+	volumeAlwaysPresent  = "a volume is served only by nodes that hold its files"
+	locksAsFiles         = "locks are always checked against the file's permissions"
+)
+
+// unsupportedOptions suggests an alternative for each option that would have an effect but is not
+// supported.
+var unsupportedOptions = map[string]string{
+	"refer":          "referrals to other servers are not supported: have clients mount the other server directly",
+	"replicas":       "clients do not need a list of servers, because the address moves to the serving node",
+	"security_label": "SELinux labels are not stored: omit the option and mount with context=",
+}
+
+// IsIgnored reports whether opt is an exports(5) option that has no effect here, and returns an
+// explanation if there is a useful one.
+func IsIgnored(opt string) (why string, ok bool) {
+	name, value, _ := strings.Cut(opt, "=")
+	if name == "fsid" && isRoot(value) {
+		return "", false
+	}
+	if opt == "xprtsec=none" {
+		return "", true
+	}
+	why, ok = ignoredOptions[name]
+	return why, ok
+}
+
+// isRoot reports whether an fsid= value designates the root that clients of the kernel's NFSv4
+// server see.
+func isRoot(fsid string) bool { return fsid == "0" || fsid == "root" }
+
+// checkSupported returns an error if opt is an unsupported exports(5) option.
+func checkSupported(opt string) error {
+	name, value, _ := strings.Cut(opt, "=")
+	switch {
+	case name == "fsid" && isRoot(value):
+		return fmt.Errorf("%s: clients mount every export by its full path, in all NFS versions. To keep mounts of SERVER:/ working, export / instead of this directory, and export the other directories by their paths below it", opt)
+	case name == "xprtsec":
+		return fmt.Errorf("%s: client traffic is not encrypted; use a VPN and omit the option", opt)
+	case unsupportedOptions[name] != "":
+		return fmt.Errorf("%s: %s", opt, unsupportedOptions[name])
+	}
+	return nil
+}
+
+// DropIgnored returns options without the options that have no effect, and a note for each dropped
+// option that has an explanation.
+func DropIgnored(options []string) (rest, notes []string) {
+	for _, opt := range options {
+		why, drop := IsIgnored(opt)
+		if !drop {
+			rest = append(rest, opt)
+		} else if why != "" {
+			notes = append(notes, fmt.Sprintf("%s has no effect here: %s", opt, why))
+		}
+	}
+	return rest, notes
+}

@@ -1,0 +1,64 @@
+package gateway
+
+import (
+	"errors"
+
+	"holdfast/internal/nfs/mount"
+	"holdfast/internal/volume"
+	"holdfast/internal/wire/rpc"
+	"holdfast/internal/wire/xdr"
+)
+
+// ErrRetryLater is returned by Decode when a call cannot be answered until a host name is resolved
+// and the protocol has no "try again" status. The caller should close the connection after a delay,
+// which makes the client retry.
+var ErrRetryLater = errors.New("gateway: the client's access depends on a host name that is not resolved yet")
+
+// dependsOnUnresolved reports whether a call's access depends on a host name that is not resolved
+// yet.
+func (g *Gateway) dependsOnUnresolved(req *Request, scope volume.Scope) bool {
+	if g.cfg.UnresolvedRules == nil || req.Call.Proc == 0 {
+		return false
+	}
+	unresolved := g.cfg.UnresolvedRules(req.Client)
+	p, ok := req.program.(volume.Postponer)
+	if len(unresolved) == 0 || !ok {
+		return false
+	}
+	// A refusal would cause errors in the applications of a client that has already mounted. A new
+	// mount has no applications yet, and should fail rather than hang for as long as the name
+	// server does.
+	if len(req.Rules) == 0 && (mount.Mounts(&req.Call) || req.compound.Mounts()) && g.cfg.Unresolvable != nil && g.cfg.Unresolvable(req.Client.Addr()) {
+		return false
+	}
+	if len(req.Rules) == 0 && !allowedWithoutExport(&req.Call) {
+		return true
+	}
+	exports := g.cfg.Volume.Exports()
+	for i := range unresolved {
+		d := &unresolved[i]
+		now, has := req.Rule(d.Export)
+		if has && !d.Affects(&req.Request, now, p.Writes(&req.Request)) {
+			continue
+		}
+		if scope.Has(d.Export) {
+			return true
+		}
+		for _, x := range exports {
+			if x.ID == d.Export && p.Enters(&req.Request, exports, x) {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+// postpone returns a reply that asks the client to retry.
+func postpone(req *Request) ([]byte, error) {
+	var e xdr.Encoder
+	rpc.AppendAccepted(&e, req.Call.XID, rpc.Success)
+	if !req.program.(volume.Postponer).Postpone(&req.Request, &e) {
+		return nil, ErrRetryLater
+	}
+	return e.Bytes(), nil
+}

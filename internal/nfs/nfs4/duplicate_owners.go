@@ -1,0 +1,218 @@
+package nfs4
+
+import (
+	"context"
+	"net/netip"
+	"slices"
+	"sync"
+	"time"
+
+	"holdfast/internal/base/wait"
+	"holdfast/internal/nfs/nfs4/state"
+	"holdfast/internal/volume"
+)
+
+const (
+	// maxReplacedOwners limits the number of tracked client owners whose records were replaced.
+	// maxMachines limits the machines tracked for each owner.
+	maxReplacedOwners = 64
+	maxMachines       = 16
+	// replacedOwnerTTL is how long an owner is tracked after its last replacement.
+	replacedOwnerTTL = 10 * time.Minute
+	// duplicateThreshold is how often replaced machines must return before their owner is reported
+	// as a duplicate.
+	duplicateThreshold = 3
+)
+
+// linuxPurge is the verifier that Linux sends to discard its state on the server, before it sends
+// its real verifier.
+var linuxPurge = [8]byte{255, 255, 255, 255, 255, 255, 255, 255}
+
+// DuplicateOwners describes machines that use the same client owner, as disk clones and pods do.
+// The server must treat each as a reboot of the other, and discards the other's state (RFC 8881
+// section 18.35.4).
+type DuplicateOwners struct {
+	Owner     string
+	Addresses []netip.Addr // sorted; a single address if the machines share it
+	// Returns counts how often a machine came back after another had replaced it.
+	Returns int
+	// Last is the time of the last replacement, by the leader's clock.
+	Last time.Time
+}
+
+// owner is the Leader's history of a client owner whose record was replaced. A machine gets a new
+// verifier at each reboot, so only a machine that is still running comes back with an old verifier.
+type owner struct {
+	name     string
+	machines []state.Machine // most recently seen last, one entry per verifier
+	returns  int
+	last     int64
+}
+
+// recordReplacement records that a machine's client record was replaced, by another machine or by a
+// later incarnation of the same one.
+func (f *Leader) recordReplacement(r *state.Replaced, now int64) {
+	if r.Old.Verifier == linuxPurge || r.New.Verifier == linuxPurge {
+		return
+	}
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.owners = slices.DeleteFunc(f.owners, func(o owner) bool { return now-o.last > int64(replacedOwnerTTL) })
+	at := slices.IndexFunc(f.owners, func(o owner) bool { return o.name == r.Owner })
+	if at < 0 {
+		if len(f.owners) == maxReplacedOwners {
+			f.owners = slices.Delete(f.owners, 0, 1)
+		}
+		f.owners = append(f.owners, owner{name: r.Owner})
+		at = len(f.owners) - 1
+	}
+	o := &f.owners[at]
+	o.last = now
+	o.addMachine(r.Old)
+	if o.addMachine(r.New) {
+		o.returns++
+	}
+}
+
+// A machine that presents an existing client owner from a different address may be the same machine
+// after a restart. But if the original is still running, it would lose its opens and locks to a
+// clone, or to an attacker that read its name in a list. The leader therefore first probes the
+// original on its back channel and tells the new machine to retry, which Linux does once a second.
+
+const (
+	// maxProbes limits the number of clients that are probed at a time.
+	maxProbes = 64
+	// probeSuccessTTL and probeFailureTTL are how long the result of a probe remains valid, in
+	// nanoseconds.
+	probeSuccessTTL = int64(time.Second)
+	probeFailureTTL = 10 * int64(time.Second)
+)
+
+// asked is the state of the liveness probes of one client.
+type asked struct {
+	at      int64 // monotonic time of the last probe
+	pending bool
+	// answered and failed give the result of the last completed probe.
+	answered, failed bool
+}
+
+// ownerInUse reports whether a client owner belongs to another machine that may still be running.
+// now is the request's time.
+func (f *Leader) ownerInUse(owner string, m state.Machine, now, nowNS int64) bool {
+	var id state.ClientID
+	var old state.Machine
+	var ok bool
+	f.v.View(func(*volume.Tx) { id, old, ok = f.p.tables.ConflictingClient(owner, m.Verifier) })
+	if !ok || host(old.Addr) == host(m.Addr) {
+		return false
+	}
+	if _, _, connected := f.leases.BackChannelOf(id); !connected {
+		return false
+	}
+	wait, there := f.probeClient(id, nowNS)
+	if there {
+		f.recordReplacement(&state.Replaced{Owner: owner, Old: old, New: m}, now)
+	}
+	return wait
+}
+
+// wouldReplaceLiveClient applies ownerInUse to a client record that is about to be confirmed. The
+// other machine may have reconnected since the record was created.
+func (f *Leader) wouldReplaceLiveClient(id state.ClientID, now, nowNS int64) bool {
+	var owner string
+	var m state.Machine
+	var ok bool
+	f.v.View(func(*volume.Tx) { owner, m, ok = f.p.tables.Unconfirmed(id) })
+	return ok && f.ownerInUse(owner, m, now, nowNS)
+}
+
+// probeClient starts a liveness probe of a client unless there is a recent result. The first result
+// is true if a machine that claims the client's owner must retry, and the second if the client has
+// answered.
+func (f *Leader) probeClient(id state.ClientID, nowNS int64) (wait, there bool) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	a := f.probes[id]
+	if a == nil {
+		a = &asked{at: nowNS - probeFailureTTL}
+		f.probes[id] = a
+	}
+	switch age := nowNS - a.at; {
+	case a.pending:
+	case a.failed && age < probeFailureTTL:
+		return false, false
+	case a.answered && age < probeSuccessTTL:
+	default:
+		select {
+		case f.probeQueue <- id:
+			a.at, a.pending = nowNS, true
+		default: // the queue is full; try again next time
+		}
+	}
+	return true, a.answered
+}
+
+// runProbes probes clients for liveness until ctx is done.
+func (f *Leader) runProbes(ctx context.Context) {
+	var calls sync.WaitGroup
+	defer calls.Wait()
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case id := <-f.probeQueue:
+			wait.Go(ctx, &calls, func() {
+				err := f.null(ctx, id)
+				f.mu.Lock()
+				defer f.mu.Unlock()
+				if a := f.probes[id]; a != nil {
+					a.pending, a.answered, a.failed = false, err == nil, err != nil
+				}
+			})
+		}
+	}
+}
+
+// host returns the address without the port.
+func host(addr string) netip.Addr {
+	at, _ := netip.ParseAddrPort(addr)
+	return at.Addr().Unmap()
+}
+
+// addMachine makes m the most recent machine and reports whether it was seen before.
+func (o *owner) addMachine(m state.Machine) bool {
+	before := len(o.machines)
+	o.machines = slices.DeleteFunc(o.machines, func(x state.Machine) bool { return x.Verifier == m.Verifier })
+	returned := len(o.machines) < before
+	if len(o.machines) == maxMachines {
+		o.machines = slices.Delete(o.machines, 0, 1)
+	}
+	o.machines = append(o.machines, m)
+	return returned
+}
+
+// DuplicateOwners returns the machines that this leader has seen replace each other repeatedly.
+func (p *Program) DuplicateOwners() []DuplicateOwners {
+	f := p.leader.Load()
+	if f == nil {
+		return nil
+	}
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	var all []DuplicateOwners
+	for _, o := range f.owners {
+		if o.returns < duplicateThreshold {
+			continue
+		}
+		n := DuplicateOwners{Owner: o.name, Returns: o.returns, Last: time.Unix(0, o.last)}
+		for _, m := range o.machines {
+			if at, err := netip.ParseAddrPort(m.Addr); err == nil {
+				n.Addresses = append(n.Addresses, at.Addr().Unmap())
+			}
+		}
+		slices.SortFunc(n.Addresses, netip.Addr.Compare)
+		n.Addresses = slices.Compact(n.Addresses)
+		all = append(all, n)
+	}
+	return all
+}

@@ -1,0 +1,347 @@
+package nfs4
+
+import (
+	"context"
+	"encoding/binary"
+	"net/netip"
+	"sync"
+	"sync/atomic"
+
+	"holdfast/internal/base/wait"
+	"holdfast/internal/nfs/nfs4/state"
+	"holdfast/internal/volume"
+	"holdfast/internal/wire/rpc"
+	"holdfast/internal/wire/xdr"
+)
+
+// BackChannel is the Leader's view of a client connection: an identity and a way to send callbacks
+// (RFC 8881 section 2.10.3.1). Implementations must be comparable. *rpc.Conn implements it.
+type BackChannel interface {
+	// Call calls a procedure of the client and returns its results.
+	Call(ctx context.Context, prog, vers, proc uint32, auth *rpc.Auth, args []byte) ([]byte, error)
+}
+
+// Leader is the leader-side half of the program. It tracks the order of requests on slots, leases,
+// and the connections that carry back channels. It is created anew for each term. Its state is not
+// replicated, and its decisions reach the replicas only in log entries (Request.SeqFlags and
+// commands). It is safe for concurrent use.
+//
+// The node calls Admit for every NFSv4 request before reading or proposing it, SeqFlags after a
+// successful Admit, Expired every few seconds, and ConnClosed for each closed connection. It runs
+// Run and WatchOffers for as long as it is the leader.
+type Leader struct {
+	p      *Program
+	v      *volume.Volume
+	leases *state.SessionTracker[BackChannel]
+	notify chan state.Waiter
+	// recalls is signaled when there are new delegations to recall.
+	recalls chan struct{}
+	// probeQueue holds the clients to probe for liveness.
+	probeQueue chan state.ClientID
+	// returns is signaled when delegations are returned or revoked.
+	returns     *wait.Changes
+	openHistory openHistory
+	// holdUntil is the monotonic time before which no delegation is granted; see RecallAll.
+	holdUntil atomic.Int64
+	// offerStarted is signaled when a lock is offered to a waiter; see WatchOffers.
+	offerStarted chan struct{}
+
+	mu          sync.Mutex // guards the following fields
+	sessions    map[state.SessionID]*leaderSession
+	creating    map[state.ClientID]creation
+	due         map[uint64]due // by delegation
+	lastDue     int64
+	refused     []Refused
+	owners      []owner // owners whose records were replaced, most recent last
+	probes      map[state.ClientID]*asked
+	offers      map[uint64]lockOffer
+	unreachable map[state.ClientID]bool // holders that did not answer in time; see Inquiry.QueryAll
+	written     map[uint64]lastWrite    // by delegation
+	// shortTicksLeft counts down from the last time that a holder failed to answer CB_GETATTR in
+	// time.
+	shortTicksLeft int
+}
+
+// leaderSession is the Leader's state for a session that it has seen.
+type leaderSession struct {
+	wantsBack bool
+	fore      state.ChannelAttrs
+	back      backSlot
+	users     sessionUsers
+}
+
+// sequenceResultBytes is the size of a COMPOUND4res that ends with the SEQUENCE result, excluding
+// the tag. It covers the status, tag length and result count, followed by the opcode, status,
+// session ID and five more numbers.
+const sequenceResultBytes = 3*4 + 2*4 + 16 + 5*4
+
+// fits checks a compound against the limits of its session. A compound that exceeds them must leave
+// the slot unchanged (RFC 8881 section 18.46.3), so this check precedes the slot check.
+func (s *leaderSession) fits(op *firstOp, argBytes int) status {
+	switch {
+	case op.ops > s.fore.MaxOps:
+		return errTooManyOps
+	case argBytes > int(s.fore.MaxRequest):
+		return errReqTooBig
+	}
+	switch limit, cache := op.seq.replyLimit(&s.fore); {
+	case sequenceResultBytes+len(op.tag) <= limit:
+		return statusOK
+	case cache:
+		return errRepTooBigToCache
+	}
+	return errRepTooBig
+}
+
+// creation is an admitted CREATE_SESSION. RFC 8881 section 18.36.3 binds its connection to the new
+// session, but the session ID is not known until the request is applied. The connection is
+// therefore bound when the session is first used, or by Expired.
+type creation struct {
+	conn    BackChannel
+	from    netip.AddrPort
+	next    uint64           // lower bound for the session's counter
+	session *state.SessionID // set once the request is applied
+}
+
+// maxCreating limits the connections tracked for unused sessions. Beyond the limit, a client binds
+// explicitly when it sees SEQ4_STATUS_CB_PATH_DOWN.
+const maxCreating = 1024
+
+// NewLeader returns the Leader for a new term, replacing any earlier Leader of the same program.
+// All leases restart. Here and in all methods, nowNS is monotonic time in nanoseconds.
+func NewLeader(p *Program, v *volume.Volume, nowNS int64) *Leader {
+	f := &Leader{
+		p:            p,
+		v:            v,
+		notify:       make(chan state.Waiter, notifyQueue),
+		recalls:      make(chan struct{}, 1),
+		offerStarted: make(chan struct{}, 1),
+		probeQueue:   make(chan state.ClientID, maxProbes),
+		probes:       make(map[state.ClientID]*asked),
+		returns:      wait.NewChanges(),
+		lastDue:      nowNS,
+		sessions:     make(map[state.SessionID]*leaderSession),
+		creating:     make(map[state.ClientID]creation),
+		offers:       make(map[uint64]lockOffer),
+		unreachable:  make(map[state.ClientID]bool),
+	}
+	f.holdUntil.Store(nowNS)
+	v.View(func(*volume.Tx) {
+		f.leases = state.NewSessionTracker[BackChannel](state.TrackerConfig{Lease: int64(p.cfg.Lease), Courtesy: int64(p.cfg.Courtesy)}, p.tables.NextCounter(), nowNS)
+		for _, id := range p.tables.Courtesy() {
+			f.leases.Lapsed(id, nowNS)
+		}
+		p.leader.Store(f)
+	})
+	return f
+}
+
+// slotRecorder reads the replicated slots under the volume's lock.
+type slotRecorder struct{ f *Leader }
+
+func (r slotRecorder) Slot(id state.SessionID, slot uint32) (info state.SlotInfo, st state.Status) {
+	r.f.v.View(func(*volume.Tx) { info, st = r.f.p.tables.Slot(id, slot) })
+	return info, st
+}
+
+// Admit decides whether a request from conn may be executed or proposed,
+// renews the client's lease and binds connections to sessions. When done is true, reply is the
+// whole RPC record to answer with and nothing may be executed. logged tells that the request goes
+// through the log, as those that mutate do, and all those for which Silent is true.
+func (f *Leader) Admit(conn BackChannel, req *volume.Request, sum *Summary, logged bool, nowNS int64) (reply []byte, done bool) {
+	op := &sum.first
+	switch op.op {
+	case opnumSequence:
+		s := &op.seq
+		if known := f.session(s.session, nowNS); known != nil {
+			known.users.add(req.Client)
+			if st := known.fits(op, len(req.Call.Args)); st != statusOK {
+				return firstOpError(req, op, st), true
+			}
+		}
+		args := state.SequenceArgs{Session: s.session, Slot: s.slot, Highest: s.highest, Seq: s.seqid}
+		if st := f.leases.Admit(slotRecorder{f}, args, nowNS, sum.Mutates, logged); st != statusOK {
+			if _, gone := (slotRecorder{f}).Slot(s.session, s.slot); gone == state.ErrBadSession {
+				st = gone // takes precedence over slot errors: only this status makes the client create a new session
+			}
+			return firstOpError(req, op, st), true
+		}
+	case opnumBindConn:
+		known := f.session(op.session, nowNS)
+		if known == nil {
+			break
+		}
+		if known.users.add(req.Client); op.channels != bindFore {
+			f.leases.Bind(op.session, conn, nowNS)
+			f.setUnreachable(op.session.Client(), false)
+			f.resendOffers(op.session.Client())
+		}
+	case opnumDestroySession:
+		if known := f.session(op.session, nowNS); known != nil && op.ops == 1 && !known.users.has(req.Client) {
+			return firstOpError(req, op, errConnNotBound), true
+		}
+	case opnumExchangeID:
+		if x := &op.exchange; x.flags&exchangeUpdateConfirmed == 0 && f.ownerInUse(string(x.owner), state.Machine{Verifier: x.verifier, Addr: req.Client.String()}, req.Time, nowNS) {
+			return firstOpError(req, op, errDelay), true
+		}
+	case opnumCreateSession:
+		if f.wouldReplaceLiveClient(op.client, req.Time, nowNS) {
+			return firstOpError(req, op, errDelay), true
+		}
+		if st := f.creatingSession(conn, req.Client, op.client, nowNS); st != statusOK {
+			return firstOpError(req, op, st), true
+		}
+	}
+	return nil, false
+}
+
+// FromCourtesyClient reports whether a request comes from a courtesy client, that is, a client
+// whose lease has expired. Any such request must go through the log, because that is how the client
+// is reinstated.
+func (f *Leader) FromCourtesyClient(sum *Summary) bool {
+	return sum.first.op == opnumSequence && f.leases.AnyCourtesy() && f.leases.IsCourtesy(sum.first.seq.session)
+}
+
+// creatingSession records the connection of a CREATE_SESSION and renews the client's lease. If the
+// result is not OK, the request must not be proposed.
+func (f *Leader) creatingSession(conn BackChannel, from netip.AddrPort, id state.ClientID, nowNS int64) status {
+	known := false
+	var next uint64
+	f.v.View(func(*volume.Tx) {
+		next = f.p.tables.NextCounter()
+		_, _, st := f.p.tables.BeginCreateSession(id, 0)
+		known = st != state.ErrStaleClientID
+	})
+	if !known {
+		return statusOK
+	}
+	if st := f.leases.Renew(id, nowNS); st != statusOK {
+		return st
+	}
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if _, ok := f.creating[id]; ok || len(f.creating) < maxCreating {
+		f.creating[id] = creation{conn: conn, from: from, next: next}
+	}
+	return statusOK
+}
+
+// session returns the Leader's entry for a session, or nil if the tables have no such session. On
+// first use it creates the entry and binds the connection that created the session.
+func (f *Leader) session(id state.SessionID, nowNS int64) *leaderSession {
+	f.mu.Lock()
+	s := f.sessions[id]
+	f.mu.Unlock()
+	if s != nil {
+		return s
+	}
+	var info state.SessionInfo
+	var st state.Status
+	f.v.View(func(*volume.Tx) { info, st = f.p.tables.Session(id) })
+	if st != statusOK {
+		return nil
+	}
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if s = f.sessions[id]; s != nil {
+		return s
+	}
+	s = &leaderSession{wantsBack: info.Flags&state.SessionBackChan != 0, fore: info.Fore, back: backSlot{busy: make(chan struct{}, 1)}}
+	s.back.last.Store(info.CBSeq)
+	f.sessions[id] = s
+	if c, ok := f.creating[info.Client]; ok && binary.BigEndian.Uint64(id[8:]) >= c.next {
+		delete(f.creating, info.Client)
+		s.users.add(c.from)
+		s.back.exact = true // no earlier leader has sent callbacks on it
+		if s.wantsBack {
+			f.leases.Bind(id, c.conn, nowNS)
+		}
+	}
+	return s
+}
+
+// firstOpError returns the complete reply record for a compound whose first operation, such as
+// SEQUENCE or CREATE_SESSION, failed.
+func firstOpError(req *volume.Request, op *firstOp, st status) []byte {
+	e := xdr.NewEncoder(make([]byte, 0, 64+len(op.tag)))
+	rpc.AppendAccepted(e, req.Call.XID, rpc.Success)
+	e.Uint32(uint32(st))
+	e.Opaque(op.tag)
+	e.Uint32(1)
+	e.Uint32(op.op)
+	e.Uint32(uint32(st))
+	return e.Bytes()
+}
+
+// SeqFlags returns sr_status_flags for the reply to an admitted request (RFC 8881 section 18.46.3).
+// The caller stores it in Request.SeqFlags. A back channel lost in a failover is reported as down,
+// never as faulty: a client binds a new connection in the first case but discards its session in
+// the second.
+func (f *Leader) SeqFlags(sum *Summary) uint32 {
+	op := &sum.first
+	if op.op != opnumSequence {
+		return 0
+	}
+	f.mu.Lock()
+	s := f.sessions[op.seq.session]
+	f.mu.Unlock()
+	if s == nil {
+		return 0
+	}
+	return f.leases.StatusFlags(op.seq.session, s.wantsBack)
+}
+
+// Expired returns the command payloads (Program.Command) to propose for clients whose leases have
+// expired, for delegations that were not returned, and for waiters that have not claimed an offered
+// lock. It also removes sessions that no longer exist. If a command is lost, a later call returns
+// it again. Once a client's expiry has been returned, its requests get NFS4ERR_DELAY.
+func (f *Leader) Expired(nowNS int64) [][]byte {
+	f.bindCreated(nowNS)
+	var out [][]byte
+	f.v.View(func(tx *volume.Tx) {
+		for _, end := range f.leases.Expired(f.p.tables, nowNS) {
+			kind := byte(commandExpire)
+			if end.Lapse {
+				kind = commandLapse
+			}
+			out = append(out, clientCommand(kind, end.Client))
+		}
+		out = append(out, returnCommands(f.idle(tx, nowNS))...)
+		f.mu.Lock()
+		defer f.mu.Unlock()
+		out = append(out, f.checkOffers(nowNS)...)
+		out = append(out, f.overdue(nowNS)...)
+		if command := f.callbackSeqCommand(); command != nil {
+			out = append(out, command)
+		}
+		for id := range f.sessions {
+			if _, st := f.p.tables.Session(id); st != statusOK {
+				delete(f.sessions, id)
+			}
+		}
+		f.shortTicksLeft = max(f.shortTicksLeft-1, 0)
+		for id := range f.unreachable {
+			if !f.p.tables.HoldsDelegations(id) {
+				delete(f.unreachable, id)
+			}
+		}
+		for id, a := range f.probes {
+			if !a.pending && nowNS-a.at >= probeFailureTTL {
+				delete(f.probes, id)
+			}
+		}
+	})
+	return out
+}
+
+// ConnClosed removes the state of a closed connection.
+func (f *Leader) ConnClosed(conn BackChannel) {
+	f.leases.Unbind(conn)
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	for id, c := range f.creating {
+		if c.conn == conn {
+			delete(f.creating, id)
+		}
+	}
+}

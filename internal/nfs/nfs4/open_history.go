@@ -1,0 +1,77 @@
+package nfs4
+
+import (
+	"sync"
+
+	"holdfast/internal/nfs/nfs4/state"
+)
+
+const (
+	// maxOpenHistory limits the number of opens in each of the two generations of the history.
+	maxOpenHistory = 1 << 15
+	// openHistoryTTL is the minimum time for which an open stays in the history, in nanoseconds.
+	openHistoryTTL = 60e9
+)
+
+// openHistory is the leader's record of which clients recently opened which files, and with what
+// access. A delegation costs one log entry when it is returned and saves two for each further open,
+// so it is granted for files that are reopened. A write delegation also slows down readers, and
+// many files are written exactly twice, so it is granted on the third open.
+type openHistory struct {
+	mu            sync.Mutex
+	rotatedAt     int64 // when recent was last emptied
+	recent, older map[uint64]struct{}
+}
+
+// record adds an applied OPEN to the history, both by handle and by name, because the client may
+// use either next time.
+func (o *openHistory) record(client state.ClientID, g *opening, writes bool) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if o.recent == nil || len(o.recent) >= maxOpenHistory {
+		o.rotate()
+	}
+	o.add(openHistoryKey{client: client, ino: g.n.Ino, writes: writes})
+	if g.dir != nil {
+		o.add(openHistoryKey{client: client, ino: g.dir.Ino, name: g.name, writes: writes})
+	}
+}
+
+func (o *openHistory) add(w openHistoryKey) {
+	h := w.digest()
+	if w.writes && o.has(h) {
+		w.twice = true
+		o.recent[w.digest()] = struct{}{}
+	}
+	o.recent[h] = struct{}{}
+}
+
+func (o *openHistory) has(h uint64) bool {
+	_, recent := o.recent[h]
+	_, older := o.older[h]
+	return recent || older
+}
+
+func (o *openHistory) rotate() { o.older, o.recent = o.recent, make(map[uint64]struct{}) }
+
+// seenRecently reports whether a file was opened recently.
+func (o *openHistory) seenRecently(w *openHistoryKey, nowNS int64) bool {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if nowNS-o.rotatedAt > openHistoryTTL {
+		o.rotate()
+		o.rotatedAt = nowNS
+	}
+	return o.has(w.digest())
+}
+
+// ShouldDelegate reports whether a request is an OPEN that should get a delegation. That is the
+// case if the client asks for one, or has recently opened the file with the same access often
+// enough to benefit. The caller stores the result in Request.Delegate.
+func (f *Leader) ShouldDelegate(sum *Summary, nowNS int64) bool {
+	if sum.Operation != opnumOpen || nowNS < f.holdUntil.Load() {
+		return false
+	}
+	allowed := f.p.cfg.Delegates == nil || f.p.cfg.Delegates(sum.open.writes)
+	return allowed && (sum.wantsDelegation || f.openHistory.seenRecently(&sum.open, nowNS))
+}

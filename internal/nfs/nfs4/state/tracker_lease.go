@@ -1,0 +1,211 @@
+package state
+
+import (
+	"cmp"
+	"slices"
+)
+
+// Flags of SEQUENCE's sr_status_flags that SessionTracker sets (RFC 8881 section 18.46.3).
+const (
+	StatusCBPathDown        uint32 = 0x00000001
+	StatusCBPathDownSession uint32 = 0x00000200
+)
+
+// Expiry is the action to propose for a client whose lease has expired.
+type Expiry struct {
+	Client ClientID
+	// Lapse makes the client a courtesy client (Tables.Lapse). If it is false, the client is
+	// dropped (ExpireClient).
+	Lapse bool
+}
+
+// Expired returns the clients, by id, whose lease ran out: no renewal for one and a half lease
+// times, counted from when this front first saw them. The half more is for requests on their way
+// and clocks that differ. They become courtesy clients; from these it returns those that have been
+// silent for too long (TrackerConfig.Courtesy; another leader counts afresh). The caller holds the
+// volume's lock shared and proposes what is returned. Expired also forgets sessions and clients
+// that the tables no longer have.
+//
+// Nothing renews the lease of a client that was returned: it is told to ask again until the entry
+// is applied, and is returned by each call until then. If it was told that its lease is renewed, it
+// would rely on its locks for the time of a lease (RFC 8881 section 8.3), and they could be gone a
+// moment later.
+//
+// Call it every few seconds. After a pause of half a lease or more the process itself was stopped,
+// and clients could not reach it however they tried: then all leases start afresh.
+func (f *SessionTracker[C]) Expired(t *Tables, now int64) []Expiry {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	for id, s := range f.sessions {
+		if t.sessions[id] == nil {
+			f.forget(id, s)
+		}
+	}
+	for id, c := range f.clients {
+		if t.clients[id] == nil {
+			f.setPhase(c, renewable)
+			delete(f.clients, id)
+		}
+	}
+	stopped := now-f.lastSweep >= f.lease/2
+	f.lastSweep = now
+	var out []Expiry
+	for id := range t.clients {
+		c := f.client(id, now)
+		if stopped {
+			f.renew(c, now, false)
+		}
+		silent := now - c.renewed
+		switch {
+		case c.phase == courtesy && now < c.promised:
+		case c.phase == renewable && silent > f.lease+f.lease/2:
+			f.setPhase(c, lapsing)
+		case c.phase == courtesy && silent > f.courtesyTimeout:
+			f.setPhase(c, ending)
+		}
+		if c.phase == lapsing || c.phase == ending {
+			out = append(out, Expiry{Client: id, Lapse: c.phase == lapsing})
+		}
+	}
+	slices.SortFunc(out, func(a, b Expiry) int { return cmp.Compare(a.Client, b.Client) })
+	return out
+}
+
+func (f *SessionTracker[C]) setPhase(c *trackedClient, to leasePhase) {
+	if c.phase == courtesy {
+		f.courtesy.Add(-1)
+	}
+	if to == courtesy {
+		f.courtesy.Add(1)
+	}
+	c.phase = to
+}
+
+// Lapsed records that a client has become a courtesy client, or already was one when this tracker
+// was created.
+func (f *SessionTracker[C]) Lapsed(id ClientID, now int64) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	c := f.client(id, now)
+	f.setPhase(c, courtesy)
+	c.renewed = max(now, f.lastSweep)
+}
+
+// Reinstated records that a courtesy client is an ordinary client again.
+func (f *SessionTracker[C]) Reinstated(id ClientID) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if c := f.clients[id]; c != nil && c.phase == courtesy {
+		f.setPhase(c, renewable)
+		c.renewed = f.lastSweep
+	}
+}
+
+// AnyCourtesy reports whether there are courtesy clients.
+func (f *SessionTracker[C]) AnyCourtesy() bool { return f.courtesy.Load() != 0 }
+
+// IsCourtesy reports whether a session belongs to a courtesy client, whose requests must all go
+// through the log.
+func (f *SessionTracker[C]) IsCourtesy(id SessionID) bool {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	c := f.clients[id.Client()]
+	return c != nil && c.phase == courtesy
+}
+
+// forget removes a session's entry. f.mu is held.
+func (f *SessionTracker[C]) forget(id SessionID, s *trackedSession[C]) {
+	for _, conn := range s.conns {
+		f.unlink(conn, id)
+	}
+	s.client.sessions = slices.DeleteFunc(s.client.sessions, func(x SessionID) bool { return x == id })
+	delete(f.sessions, id)
+}
+
+// unlink removes id from a connection's sessions. f.mu is held.
+func (f *SessionTracker[C]) unlink(conn C, id SessionID) {
+	left := slices.DeleteFunc(f.conns[conn], func(x SessionID) bool { return x == id })
+	if len(left) == 0 {
+		delete(f.conns, conn)
+		return
+	}
+	f.conns[conn] = left
+}
+
+// Bind records that conn also carries the session's back channel (CREATE_SESSION with
+// CONN_BACK_CHAN, BIND_CONN_TO_SESSION), and renews the client's lease. The 16 most recent
+// connections of a session are kept.
+func (f *SessionTracker[C]) Bind(id SessionID, conn C, now int64) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	s := f.session(id, now)
+	f.renew(s.client, now, false)
+	if i := slices.Index(s.conns, conn); i >= 0 {
+		s.conns = append(slices.Delete(s.conns, i, i+1), conn)
+		return
+	}
+	if len(s.conns) == maxBackConns {
+		f.unlink(s.conns[0], id)
+		s.conns = slices.Delete(s.conns, 0, 1)
+	}
+	s.conns = append(s.conns, conn)
+	f.conns[conn] = append(f.conns[conn], id)
+}
+
+// Unbind removes a closed connection.
+func (f *SessionTracker[C]) Unbind(conn C) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	for _, id := range f.conns[conn] {
+		if s := f.sessions[id]; s != nil {
+			s.conns = slices.DeleteFunc(s.conns, func(c C) bool { return c == conn })
+		}
+	}
+	delete(f.conns, conn)
+}
+
+// backChannel returns the connection most recently bound to the session's back channel. f.mu is
+// held.
+func (f *SessionTracker[C]) backChannel(id SessionID) (conn C, ok bool) {
+	if s := f.sessions[id]; s != nil && len(s.conns) > 0 {
+		return s.conns[len(s.conns)-1], true
+	}
+	return conn, false
+}
+
+// BackChannelOf returns a connection on which one of the client's sessions can be called back.
+func (f *SessionTracker[C]) BackChannelOf(id ClientID) (session SessionID, conn C, ok bool) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if c := f.clients[id]; c != nil {
+		for _, session = range c.sessions {
+			if conn, ok = f.backChannel(session); ok {
+				return session, conn, true
+			}
+		}
+	}
+	return SessionID{}, conn, false
+}
+
+// StatusFlags returns the callback path flags for a SEQUENCE reply: StatusCBPathDownSession if the
+// session has no back channel, and StatusCBPathDown if none of the client's sessions has one.
+// wantsBack is true if the session was created with a back channel. If it is false, no flags are
+// set.
+func (f *SessionTracker[C]) StatusFlags(id SessionID, wantsBack bool) uint32 {
+	if !wantsBack {
+		return 0
+	}
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if _, ok := f.backChannel(id); ok {
+		return 0
+	}
+	if c := f.clients[id.Client()]; c != nil {
+		for _, other := range c.sessions {
+			if _, ok := f.backChannel(other); ok {
+				return StatusCBPathDownSession
+			}
+		}
+	}
+	return StatusCBPathDown | StatusCBPathDownSession
+}

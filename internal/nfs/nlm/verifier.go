@@ -1,0 +1,158 @@
+package nlm
+
+import (
+	"context"
+	"errors"
+	"maps"
+	"net/netip"
+	"slices"
+	"sync"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"holdfast/internal/nfs/portmap"
+	"holdfast/internal/volume"
+	"holdfast/internal/wire/rpc"
+	"holdfast/internal/wire/xdr"
+)
+
+// Clients announce restarts over UDP, where the source address is easy to forge. Each SM_NOTIFY is
+// therefore verified over TCP: the client's own status monitor reports the machine's current state
+// number. If that is the number with which it acquired its locks, it has not restarted.
+//
+// If the client does not answer, the notification is accepted, because a firewall may block the
+// query and the client's locks would otherwise never be released. The same applies to a client
+// without a status monitor, which is started only with the first NFSv3 mount.
+
+const (
+	procStat = 1
+	// maxChecks limits the number of machines that are queried concurrently. Other machines are
+	// checked when they repeat their notification.
+	maxChecks = 64
+	// recheckInterval is how long a result remains valid, so that a flood of forged notifications
+	// causes few queries. Clients repeat their notifications for minutes.
+	recheckInterval = 3 * time.Second
+	// warnEvery is the minimum interval between log messages about forged notifications.
+	warnEvery = time.Minute
+)
+
+// NotifyVerifier verifies SM_NOTIFY calls by asking the machine whether it has restarted.
+type NotifyVerifier struct {
+	cfg CallerConfig
+	m   *Monitor
+
+	mu       sync.Mutex
+	inFlight int
+	checked  map[netip.Addr]time.Time // when the answer arrived; zero while the query is in flight
+	warned   time.Time
+}
+
+// NewNotifyVerifier returns a verifier for the notifications that m receives. It does not use
+// cfg.Propose.
+func NewNotifyVerifier(m *Monitor, cfg CallerConfig) *NotifyVerifier {
+	if cfg.MapperPort == 0 {
+		cfg.MapperPort = portmap.DefaultPort
+	}
+	return &NotifyVerifier{cfg: cfg, m: m, checked: make(map[netip.Addr]time.Time)}
+}
+
+// Check calls accept unless the machine named in the notification turns out not to have restarted.
+// It blocks until the check is complete, but returns immediately if the address was just checked or
+// is being checked.
+func (a *NotifyVerifier) Check(ctx context.Context, req *volume.Request, accept func()) {
+	n, ok := decodeNotice(req.Call.Args)
+	addr := clientAddr(req)
+	if !ok || !a.begin(addr) {
+		return
+	}
+	defer a.end(addr)
+	now, err := a.queryState(ctx, addr)
+	switch {
+	case ctx.Err() != nil || isLocalError(err):
+		return
+	case err == nil && now != n.state:
+		// Share reservations carry no state number, and behind a gateway a different machine may
+		// answer.
+		if states := a.m.nfs4.StatesV3(a.cfg.Volume, addr.String(), n.name); len(states) == 0 || slices.Contains(states, now) {
+			a.warn(addr, n.name)
+			return
+		}
+	}
+	accept()
+}
+
+// isLocalError reports whether a query failed because this node ran out of a resource.
+func isLocalError(err error) bool {
+	return slices.ContainsFunc([]error{unix.EMFILE, unix.ENFILE, unix.ENOBUFS, unix.ENOMEM, unix.EADDRINUSE, unix.EADDRNOTAVAIL}, func(target error) bool {
+		return errors.Is(err, target)
+	})
+}
+
+func (a *NotifyVerifier) begin(addr netip.Addr) bool {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	maps.DeleteFunc(a.checked, func(_ netip.Addr, at time.Time) bool { return !at.IsZero() && time.Since(at) > recheckInterval })
+	if _, ok := a.checked[addr]; ok || a.inFlight >= maxChecks {
+		return false
+	}
+	a.inFlight++
+	a.checked[addr] = time.Time{}
+	return true
+}
+
+func (a *NotifyVerifier) end(addr netip.Addr) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.inFlight--
+	a.checked[addr] = time.Now()
+}
+
+func (a *NotifyVerifier) warn(addr netip.Addr, name string) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if time.Since(a.warned) < warnEvery {
+		return
+	}
+	a.warned = time.Now()
+	a.cfg.Log.Warn("ignoring a restart notification with a forged source address: the client reports no restart, so its locks are kept", "client", addr, "name", name)
+}
+
+// queryState returns a machine's current NSM state number.
+func (a *NotifyVerifier) queryState(ctx context.Context, addr netip.Addr) (number int32, err error) {
+	for _, r := range routes(a.cfg.From(), addr) {
+		if number, err = a.queryStateFrom(ctx, r); err == nil || isLocalError(err) {
+			break
+		}
+	}
+	return number, err
+}
+
+func (a *NotifyVerifier) queryStateFrom(ctx context.Context, r route) (number int32, err error) {
+	ctx, cancel := context.WithTimeout(ctx, callTimeout)
+	defer cancel()
+	port, err := portmap.Lookup(ctx, r.from, netip.AddrPortFrom(r.to, a.cfg.MapperPort), rpc.ProgNSM, MonitorVersion)
+	if err != nil {
+		return 0, err
+	}
+	conn, err := rpc.DialFrom(ctx, r.from, netip.AddrPortFrom(r.to, port).String(), rpc.ConnConfig{Log: a.cfg.Log})
+	if err != nil {
+		return 0, err
+	}
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		_ = conn.Run() // the call returns the error
+	}()
+	defer func() { conn.Close(); <-done }()
+	e := xdr.NewEncoder(nil)
+	e.String("localhost") // the monitor resolves the name before it answers, which is instant for localhost
+	results, err := conn.Call(ctx, rpc.ProgNSM, MonitorVersion, procStat, &rpc.Auth{}, e.Bytes())
+	if err != nil {
+		return 0, err
+	}
+	d := xdr.NewDecoder(results)
+	d.Uint32() // whether it would monitor the named host
+	number = int32(d.Uint32())
+	return number, d.Err()
+}

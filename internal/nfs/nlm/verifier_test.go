@@ -1,0 +1,44 @@
+package nlm
+
+import (
+	"log/slog"
+	"net/netip"
+	"testing"
+
+	"github.com/buildbarn/go-xdr/pkg/protocols/nlm"
+
+	"holdfast/internal/volume"
+	"holdfast/internal/wire/rpc"
+)
+
+// TestNotifyVerifier sends genuine and forged restart notifications for a client that acquired its
+// locks in state 3.
+func TestNotifyVerifier(t *testing.T) {
+	for _, c := range []struct {
+		name   string
+		says   int32 // the state that the client's status monitor reports; 0 if it has no monitor
+		notice int32
+		accept int
+	}{
+		{"the client has not restarted", 3, 5, 0},
+		{"it has", 5, 5, 1},
+		{"it has once more", 7, 5, 1},
+		{"it has no status monitor yet", 0, 5, 1},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			s, client := newServer(t), newLockd(t)
+			client.state.Store(c.says)
+			wantStat(t, "lock", s.locks("ws1", 1, false), nlm.NLM4_GRANTED)
+			a := NewNotifyVerifier(s.m, CallerConfig{Volume: s.v, MapperPort: client.port, Log: slog.New(slog.DiscardHandler), From: func() []netip.Addr { return nil }})
+			accept := 0
+			notice := encode(t, &nlm.Nlm4Notify{Name: "ws1", State: c.notice})
+			for range 2 { // the client is not queried again immediately
+				a.Check(t.Context(), &volume.Request{Client: s.client, Call: rpc.Call{Proc: procNotify, Args: notice}}, func() { accept++ })
+				client.state.Store(c.notice)
+			}
+			if accept != c.accept {
+				t.Errorf("believed: %d times", accept)
+			}
+		})
+	}
+}

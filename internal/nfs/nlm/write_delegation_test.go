@@ -1,0 +1,86 @@
+package nlm
+
+import (
+	"bytes"
+	"testing"
+
+	"github.com/buildbarn/go-xdr/pkg/protocols/nfsv4"
+	"github.com/buildbarn/go-xdr/pkg/protocols/nlm"
+
+	"holdfast/internal/volume"
+	"holdfast/internal/wire/rpc"
+	"holdfast/internal/wire/rpc/rpctest"
+	"holdfast/internal/wire/xdr"
+)
+
+// writer creates an NFSv4 client with a write delegation of the file, and returns a function that
+// returns the delegation.
+func (s *server) writer() (giveBack func()) {
+	var session [16]byte
+	seq := uint32(0)
+	do := func(ops ...nfsv4.NfsArgop4) []nfsv4.NfsResop4 {
+		s.t.Helper()
+		if session != [16]byte{} {
+			seq++
+			ops = append([]nfsv4.NfsArgop4{&nfsv4.NfsArgop4_OP_SEQUENCE{Opsequence: nfsv4.Sequence4args{SaSessionid: session, SaSequenceid: seq}}}, ops...)
+		}
+		e := xdr.NewEncoder(nil)
+		rpc.AppendCall(e, 1, rpc.ProgNFS, 4, 1, &rpc.Auth{})
+		e.Raw(encode(s.t, &nfsv4.Compound4args{Minorversion: 1, Argarray: ops}))
+		_, results, err := rpc.ParseReply(s.apply(&volume.Entry{Kind: volume.EntryCall, Client: s.client, Rules: []volume.Rule{s.rule}, Delegate: true, Random: 5, Call: rpctest.MustParse(e.Bytes())}))
+		var res nfsv4.Compound4res
+		if err == nil {
+			_, err = res.ReadFrom(bytes.NewReader(results))
+		}
+		if err != nil || res.Status != nfsv4.NFS4_OK {
+			s.t.Fatalf("NFSv4: status %d, %v", res.Status, err)
+		}
+		return res.Resarray
+	}
+	id := do(&nfsv4.NfsArgop4_OP_EXCHANGE_ID{OpexchangeId: nfsv4.ExchangeId4args{
+		EiaClientowner: nfsv4.ClientOwner4{CoOwnerid: []byte("writer")}, EiaStateProtect: &nfsv4.StateProtect4A_SP4_NONE{},
+	}})[0].(*nfsv4.NfsResop4_OP_EXCHANGE_ID).OpexchangeId.(*nfsv4.ExchangeId4res_NFS4_OK).EirResok4
+	channel := nfsv4.ChannelAttrs4{CaMaxrequestsize: 8192, CaMaxresponsesize: 8192, CaMaxresponsesizeCached: 4096, CaMaxoperations: 8, CaMaxrequests: 1}
+	session = do(&nfsv4.NfsArgop4_OP_CREATE_SESSION{OpcreateSession: nfsv4.CreateSession4args{
+		CsaClientid: id.EirClientid, CsaSequence: id.EirSequenceid, CsaFlags: 2, CsaForeChanAttrs: channel, CsaBackChanAttrs: channel,
+		CsaSecParms: []nfsv4.CallbackSecParms4{&nfsv4.CallbackSecParms4_AUTH_NONE{}},
+	}})[0].(*nfsv4.NfsResop4_OP_CREATE_SESSION).OpcreateSession.(*nfsv4.CreateSession4res_NFS4_OK).CsrResok4.CsrSessionid
+	do(&nfsv4.NfsArgop4_OP_RECLAIM_COMPLETE{})
+	file := &nfsv4.NfsArgop4_OP_PUTFH{Opputfh: nfsv4.Putfh4args{Object: s.fh}}
+	opened := do(file, &nfsv4.NfsArgop4_OP_OPEN{Opopen: nfsv4.Open4args{
+		ShareAccess: 3, Owner: nfsv4.OpenOwner4{Owner: []byte("o")}, Openhow: &nfsv4.Openflag4_default{}, Claim: &nfsv4.OpenClaim4_CLAIM_FH{},
+	}})[2].(*nfsv4.NfsResop4_OP_OPEN).Opopen.(*nfsv4.Open4res_NFS4_OK).Resok4
+	do(file, &nfsv4.NfsArgop4_OP_CLOSE{Opclose: nfsv4.Close4args{OpenStateid: opened.Stateid}})
+	given, ok := opened.Delegation.(*nfsv4.OpenDelegation4_OPEN_DELEGATE_WRITE)
+	if !ok {
+		s.t.Fatalf("delegation %T", opened.Delegation)
+	}
+	return func() {
+		do(file, &nfsv4.NfsArgop4_OP_DELEGRETURN{Opdelegreturn: nfsv4.Delegreturn4args{DelegStateid: given.Write.Stateid}})
+	}
+}
+
+// A client with a write delegation may have locked the file locally. Until the delegation is
+// returned, no other client gets a lock, even a shared one, or a successful lock test.
+func TestLocksWithWriteDelegation(t *testing.T) {
+	s := newServer(t)
+	giveBack := s.writer()
+	share := encode(t, &nlm.Nlm4Shareargs{Cookie: []byte("cookie"), Share: nlm.Nlm4Share{CallerName: "a", Fh: s.fh, Access: nlm.FSA_R}})
+	shares := func() nlm.Nlm4Stats {
+		var res nlm.Nlm4Shareres
+		if _, err := res.ReadFrom(bytes.NewReader(s.log(rpc.ProgNLM, Version, procShare, share))); err != nil {
+			t.Fatal(err)
+		}
+		return res.Stat
+	}
+	test := encode(t, &nlm.Nlm4Testargs{Cookie: []byte("cookie"), Alock: s.lock("a", 1)})
+	req := volume.Request{Client: s.client, Rules: []volume.Rule{s.rule}, Call: rpc.Call{Prog: rpc.ProgNLM, Vers: Version, Proc: procTest, Args: test}}
+	if err := s.v.Read(&req, xdr.NewEncoder(nil)); err != nil || !req.PendingCallbacks.Pending() {
+		t.Errorf("a test of the lock waits for nobody: %v", err)
+	}
+	wantStat(t, "share", shares(), nlm.NLM4_DENIED_GRACE_PERIOD)
+	wantStat(t, "shared lock", s.reads("a", 1), nlm.NLM4_DENIED_GRACE_PERIOD)
+	giveBack()
+	wantStat(t, "share after the return", shares(), nlm.NLM4_GRANTED)
+	wantStat(t, "shared lock after the return", s.reads("a", 1), nlm.NLM4_GRANTED)
+}

@@ -1,0 +1,238 @@
+// Package admission controls admission to the cluster on one node. It admits machines that present
+// a token, and issues certificates.
+package admission
+
+import (
+	"context"
+	"crypto/subtle"
+	"errors"
+	"fmt"
+	"net"
+	"net/http"
+	"slices"
+	"time"
+
+	"holdfast/internal/admin/api"
+	"holdfast/internal/cluster"
+	"holdfast/internal/cluster/join"
+	"holdfast/internal/network/identity"
+	"holdfast/internal/raft/replica"
+)
+
+// Cluster is this node's view of the cluster.
+type Cluster interface {
+	// State returns this node's view of the cluster state.
+	State() *cluster.State
+	// AwaitState returns the state once it exists. A node that has just joined briefly has no
+	// state.
+	AwaitState(ctx context.Context) (*cluster.State, error)
+	// Next returns a channel that is closed when the state changes.
+	Next() <-chan struct{}
+	// Do executes a cluster command on behalf of a user, and returns when this node has applied it.
+	Do(ctx context.Context, by string, cmd cluster.Command) (cluster.Result, error)
+	// Peer returns a client for another node's API.
+	Peer(node uint64) (*api.Client, error)
+}
+
+// Service is a node's join service. It admits machines to the cluster and signs certificates.
+type Service struct {
+	cluster Cluster
+	id      *identity.Identity // this node's identity
+	now     func() time.Time   // the wall clock
+}
+
+// New returns the join service of the node with the given identity. now reads the wall clock.
+func New(c Cluster, id *identity.Identity, now func() time.Time) *Service {
+	return &Service{cluster: c, id: id, now: now}
+}
+
+// Admit admits a machine that presents a token.
+func (o *Service) Admit(ctx context.Context, r *join.Request) (*join.Response, error) {
+	t, err := identity.ParseToken(r.Token)
+	if err != nil {
+		return nil, err
+	}
+	s, err := o.cluster.AwaitState(ctx)
+	if err != nil {
+		return nil, err
+	}
+	known, err := o.findToken(ctx, t)
+	if err != nil {
+		return nil, err
+	}
+	if o.id.ClusterKey == nil {
+		resp := &join.Response{}
+		for i := range s.Nodes {
+			if s.Nodes[i].Role == cluster.RoleData {
+				resp.Redirects = append(resp.Redirects, s.Nodes[i].Peer)
+			}
+		}
+		return resp, fmt.Errorf("node %s is a witness and cannot admit other nodes: use a data node", o.id.Name)
+	}
+	if err := o.checkJoin(known, r); err != nil {
+		return nil, err
+	}
+	if err := o.checkReach(ctx, r); err != nil {
+		return nil, err
+	}
+	result, err := o.cluster.Do(ctx, "token "+t.ID, cluster.Command{AddNode: &cluster.AddNode{
+		Token: t.ID, Hash: t.Hash(),
+		Node: cluster.Node{Name: r.Name, Peer: r.Peer, Zone: r.Zone, Release: r.Release, MaxVersion: r.MaxVersion},
+	}})
+	if err == nil {
+		err = result.Err()
+	}
+	if err != nil {
+		return nil, err
+	}
+	cert, err := o.sign(r.CSR, result.Number, r.Name)
+	if err != nil {
+		return nil, err
+	}
+	s = o.cluster.State()
+	resp := &join.Response{
+		Number: result.Number, Role: cluster.RoleData, ClusterID: s.ID, ClusterName: s.Name, Certificate: string(cert), CA: s.CA,
+		Hints: join.Hints{Peers: map[uint64]string{}, Timing: s.Timing},
+	}
+	if replica.IsWitness(result.Number) {
+		resp.Role = cluster.RoleWitness
+	} else {
+		resp.ClusterKey = o.id.ClusterKey
+	}
+	for i := range s.Nodes {
+		resp.Peers[s.Nodes[i].Number] = s.Nodes[i].Peer
+	}
+	return resp, nil
+}
+
+// findToken returns the cluster's record of a token. A peer without a valid token is
+// unauthenticated and costs the cluster nothing, because its request reaches neither the leader nor
+// the log.
+func (o *Service) findToken(ctx context.Context, t identity.Token) (*cluster.Token, error) {
+	known := o.awaitToken(ctx, t.ID)
+	if known == nil || subtle.ConstantTimeCompare(t.Hash(), known.Hash) != 1 {
+		return nil, errors.New("unknown token: it was already used, was withdrawn, or belongs to another cluster. Create a token with `holdfast node add` on a node of the cluster")
+	}
+	if now := o.now(); !known.Expires.After(now) {
+		return nil, fmt.Errorf("the token expired at %s, and the time is %s on node %s: create another with `holdfast node add`, or correct the clock if it is wrong",
+			known.Expires.UTC().Format(time.RFC3339), now.UTC().Format(time.RFC3339), o.id.Name)
+	}
+	return known, nil
+}
+
+// checkJoin rejects a machine that requests a role its token does not grant, and a witness that
+// would be useless. The cluster itself would accept both.
+func (o *Service) checkJoin(known *cluster.Token, r *join.Request) error {
+	if err := r.CheckRole(known.Role); err != nil {
+		return err
+	}
+	if err := (&cluster.Command{ReportNode: &cluster.ReportNode{Peer: r.Peer, Release: r.Release}}).Check(); err != nil {
+		return err
+	}
+	if err := cluster.CheckName("zone", r.Zone); err != nil && r.Zone != "" {
+		return err
+	}
+	if known.Role == cluster.RoleWitness && known.Replaces == "" {
+		return checkWitnessUseful(o.cluster.State(), time.Now())
+	}
+	return nil
+}
+
+// checkReach rejects a machine whose host name this node cannot resolve, because the new node would
+// be unreachable.
+func (o *Service) checkReach(ctx context.Context, r *join.Request) error {
+	host, _, err := net.SplitHostPort(r.Peer)
+	if err != nil {
+		return fmt.Errorf("%q is not an address and port that nodes can reach: specify the address with --peer", r.Peer)
+	}
+	limited, cancel := context.WithTimeout(ctx, lookupTimeout)
+	defer cancel()
+	if _, err := net.DefaultResolver.LookupNetIP(limited, "ip", host); err != nil {
+		return fmt.Errorf("node %s cannot resolve %s, the address of node %s: %w: make the name resolvable on all nodes, or specify an address with --peer", o.id.Name, host, r.Name, err)
+	}
+	return nil
+}
+
+// lookupTimeout limits the duration of a name lookup.
+const lookupTimeout = 5 * time.Second
+
+// tokenTimeout is how long to wait for a token that has not reached this node yet.
+const tokenTimeout = time.Second
+
+// awaitToken returns the cluster's record of a token. The record may reach this node slightly later
+// than the node that created it.
+func (o *Service) awaitToken(ctx context.Context, id string) *cluster.Token {
+	limited, cancel := context.WithTimeout(ctx, tokenTimeout)
+	defer cancel()
+	for {
+		changed := o.cluster.Next()
+		if t := o.cluster.State().Token(id); t != nil {
+			return t
+		}
+		select {
+		case <-changed:
+		case <-limited.Done():
+			return nil
+		}
+	}
+}
+
+// checkWitnessUseful returns an error, with advice, if a witness would be useless or harmful in a
+// cluster. Data nodes with outstanding tokens count too, so that the order in which machines join
+// does not matter.
+func checkWitnessUseful(s *cluster.State, now time.Time) error {
+	data, coming := 0, 0
+	for i := range s.Nodes {
+		m := &s.Nodes[i]
+		switch {
+		case m.Leaving:
+		case m.Role == cluster.RoleData:
+			data++
+		default:
+			return api.Errorf(http.StatusConflict, "node %s is already the witness, and a cluster can have only one. To replace it with another machine, run `holdfast node replace %s`", m.Name, m.Name)
+		}
+	}
+	for i := range s.Tokens {
+		if t := &s.Tokens[i]; t.Role == cluster.RoleData && t.Replaces == "" && t.Expires.After(now) {
+			coming++
+		}
+	}
+	twoCopies := slices.ContainsFunc(s.Volumes, func(v cluster.Volume) bool { return v.Spec.Copies == 2 || len(v.Spec.Nodes) == 2 })
+	switch {
+	case data+coming < 2:
+		return api.Errorf(http.StatusConflict, "the cluster has one data node, so a witness would only be one more machine that must be up. "+
+			"Add the second data node first (`holdfast node add`), then the witness")
+	case data%2 == 1 && (coming == 0 || (data+coming)%2 == 1) && !twoCopies:
+		return api.Errorf(http.StatusConflict, "the cluster has %d data nodes, an odd number, and no volume with two copies: a witness would make the number even, so more nodes would have to be up without tolerating more failures. "+
+			"No witness is needed; to tolerate more failures, add data nodes (`holdfast node add`)", data)
+	}
+	return nil
+}
+
+// Token creates a token with which one machine can join.
+func (o *Service) Token(ctx context.Context, by string, r api.TokenRequest) (api.TokenResult, error) {
+	s, err := o.cluster.AwaitState(ctx)
+	if err != nil {
+		return api.TokenResult{}, err
+	}
+	if r.Role == string(cluster.RoleWitness) && r.Replaces == "" {
+		if err := checkWitnessUseful(s, time.Now()); err != nil {
+			return api.TokenResult{}, err
+		}
+	}
+	cas, err := identity.ParseCertificates([]byte(s.CA))
+	if err != nil {
+		return api.TokenResult{}, fmt.Errorf("read the cluster's certificate authority: %w", err)
+	}
+	t := identity.NewToken(cas[0])
+	expires := time.Now().Add(r.Lifetime).UTC().Round(time.Second)
+	token := &cluster.Token{ID: t.ID, Hash: t.Hash(), Role: cluster.Role(r.Role), Expires: expires, Replaces: r.Replaces, Issuer: r.Issuer}
+	result, err := o.cluster.Do(ctx, by, cluster.Command{AddToken: token})
+	if err == nil {
+		err = result.Err()
+	}
+	if err != nil {
+		return api.TokenResult{}, err
+	}
+	return api.TokenResult{ID: t.ID, Token: t.String(), Expires: expires, Address: o.id.PeerAddress}, nil
+}

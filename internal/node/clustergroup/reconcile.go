@@ -1,0 +1,103 @@
+package clustergroup
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"time"
+
+	"holdfast/internal/base/wait"
+	"holdfast/internal/cluster"
+	"holdfast/internal/cluster/join"
+	"holdfast/internal/raft/replica"
+)
+
+// reconcileInterval is the delay before the cluster leader retries a failed step.
+const reconcileInterval = time.Second
+
+// Reconcile performs the duties of the cluster leader. It creates the cluster if necessary, adjusts
+// the group's membership to match the state, and proposes the commands that cluster.Plan returns.
+// It runs on every node but acts only on the leader.
+func (g *Member) Reconcile(ctx context.Context) {
+	for ctx.Err() == nil {
+		changed := g.Changes.Next()
+		if g.leading.Load() {
+			if err := g.reconcileOnce(ctx); err != nil && ctx.Err() == nil && g.leading.Load() {
+				g.cfg.Log.Warn("failed to apply the cluster configuration; retrying", "err", err)
+			}
+		}
+		select {
+		case <-changed:
+		case <-wait.Beat(reconcileInterval):
+		case <-ctx.Done():
+		}
+	}
+}
+
+// memberTimeout limits one attempt to adjust the group's membership, so that a node that has joined
+// but not started does not block other nodes.
+const memberTimeout = 5 * time.Second
+
+func (g *Member) reconcileOnce(ctx context.Context) error {
+	s := g.State()
+	if s.ID == "" {
+		return g.createCluster(ctx)
+	}
+	if a := g.alone.Load(); a != nil {
+		return g.finishAlone(ctx, a)
+	}
+	if err := g.requireSeals(ctx); err != nil {
+		return err
+	}
+	if err := g.reconcileMembers(ctx, s); err != nil {
+		g.cfg.Log.Info("not all nodes are voting in the cluster yet", "err", err)
+	}
+	for _, cmd := range g.State().Plan(replica.NodesOf(g.replica.Voters())) {
+		cmd.By = "cluster"
+		r, err := g.Propose(ctx, cmd)
+		if err == nil {
+			err = r.Err()
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// createCluster proposes the command that `holdfast init` saved.
+func (g *Member) createCluster(ctx context.Context) error {
+	first, err := join.Pending(g.cfg.Data)
+	if err != nil {
+		return err
+	}
+	if first == nil {
+		return errors.New("this node leads an empty cluster that it did not create: its data directory is incomplete")
+	}
+	r, err := g.Propose(ctx, cluster.Command{By: "init", Init: first})
+	if err != nil {
+		return err
+	}
+	return r.Err()
+}
+
+// reconcileMembers adjusts the group's voters to match the state. New nodes that are not responding
+// yet are deferred, so that they do not block the nodes that are.
+func (g *Member) reconcileMembers(ctx context.Context, s *cluster.State) error {
+	have := replica.NodesOf(g.replica.Voters())
+	want := s.Voters()
+	slices.Sort(have)
+	st := g.replica.Status()
+	if slices.Equal(have, want) && !st.Joint && len(st.Learners) == 0 {
+		return nil
+	}
+	limited, cancel := context.WithTimeout(ctx, memberTimeout)
+	defer cancel()
+	there := slices.DeleteFunc(slices.Clone(want), func(m uint64) bool {
+		return !slices.Contains(have, m) && !g.cfg.Peers.Answers(limited, m)
+	})
+	if len(there) == 1 && len(want) > 1 && g.replica.PairStatus().State == replica.PairAlone {
+		return nil // the other node of the pair stays a learner until it is back
+	}
+	return g.replica.SetMembers(limited, replica.MemberIDs(there))
+}

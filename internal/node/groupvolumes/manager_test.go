@@ -1,0 +1,355 @@
+package groupvolumes
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"net"
+	"net/netip"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"testing"
+	"time"
+
+	"holdfast/internal/admin/api"
+	"holdfast/internal/admin/metrics"
+	"holdfast/internal/base/clusterversion"
+	"holdfast/internal/base/wait"
+	"holdfast/internal/cluster"
+	"holdfast/internal/cluster/config"
+	"holdfast/internal/network/address"
+	"holdfast/internal/network/link/linktest"
+	"holdfast/internal/node/monitor"
+	"holdfast/internal/node/volumeserver"
+	"holdfast/internal/storage/datadir"
+	"holdfast/internal/volume"
+)
+
+// site is a cluster whose state the test controls. It has the group "disk", which holds volume 1.
+type site struct {
+	volumeserver.Host // only the methods defined below are called
+
+	t       *testing.T
+	changes *wait.Changes
+	nodes   map[uint64]*Manager
+	work    sync.WaitGroup
+	at      time.Duration
+	data    datadir.Dir
+	epochs  atomic.Uint64 // number of epochs started
+	cutOff  atomic.Bool   // commands get no response
+
+	mu    sync.Mutex
+	state *cluster.State
+}
+
+func (s *site) Note(cluster.Event)          {}
+func (s *site) Changed()                    { s.changes.Signal() }
+func (s *site) PeerAddresses() []netip.Addr { return nil }
+func (s *site) Run(f func(context.Context)) { s.work.Go(func() { f(s.t.Context()) }) }
+
+func (s *site) State() *cluster.State {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.state
+}
+
+func (s *site) Do(_ context.Context, _ string, cmd cluster.Command) (cluster.Result, error) {
+	if s.cutOff.Load() {
+		return cluster.Result{}, errors.New("no answer")
+	}
+	if cmd.VolumeBegun != nil {
+		s.change(func(st *cluster.State) { st.Volumes[0].Begun = true })
+	}
+	return cluster.Result{}, nil
+}
+
+func (s *site) change(f func(st *cluster.State)) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.state = s.state.Public()
+	f(s.state)
+	s.changes.Signal()
+}
+
+func (s *site) newLife(takeOver bool) volume.Epoch {
+	return volume.Epoch{Now: time.Now().UnixNano(), Random: s.epochs.Add(1), Version: s.State().Version, TakeOver: takeOver}
+}
+
+func newSite(t *testing.T, version uint32) *site {
+	ln, err := net.Listen("tcp", linktest.Loopback())
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer ln.Close()
+	spec := config.NewVolume("v")
+	spec.Group, spec.Address.Kind, spec.Listen, spec.Exports = "disk", config.AddressListen, ln.Addr().String(), []config.Export{config.NewExport("/data")}
+	s := &site{t: t, changes: wait.NewChanges(), nodes: map[uint64]*Manager{}, state: &cluster.State{
+		ID: "ours", Version: version, NextVolume: 2, Volumes: []cluster.Volume{{ID: 1, Handle: 1, Spec: spec}}, Failover: []cluster.FailoverGroup{{Spec: config.NewGroup("disk")}},
+	}}
+	s.data.Path = t.TempDir()
+	log := slog.New(slog.DiscardHandler)
+	network := address.NewHost(log)
+	t.Cleanup(func() { s.work.Wait(); network.Close() })
+	for _, node := range []uint64{1, 2} {
+		s.nodes[node] = New(t.Context(), Config{Self: node, Host: s, Changes: s.changes, Data: &s.data, NewEpoch: s.newLife, CacheBytes: 16 << 20, Log: log, Server: func(*cluster.Volume) *volumeserver.Config {
+			return &volumeserver.Config{
+				Node: volumeserver.Node{Number: node}, Log: log, Network: network, Neighbors: monitor.NewNeighbors(s.Run, log),
+				Metrics: metrics.NewClients(volumeserver.OperationName), SegmentBytes: 4 << 20,
+			}
+		}})
+		t.Cleanup(s.nodes[node].Wait)
+	}
+	return s
+}
+
+func newDir(t *testing.T) string {
+	dir := t.TempDir()
+	if err := os.WriteFile(filepath.Join(dir, datadir.GroupMark), nil, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	return dir
+}
+
+func (s *site) await(what string, is func() bool) {
+	s.t.Helper()
+	for end := time.Now().Add(time.Minute); !is(); wait.Pause(s.t.Context(), 10*time.Millisecond) {
+		if time.Now().After(end) {
+			s.t.Fatal("waited until " + what)
+		}
+	}
+}
+
+// order repeats an order until it is carried out, and returns the problem.
+func (s *site) order(node uint64, want api.StorageState, dir string) (problem string) {
+	s.t.Helper()
+	s.await("it is "+string(want), func() bool {
+		s.at++
+		is := s.nodes[node].Order(s.t.Context(), "disk", api.StorageOrder{Want: want, At: s.at, Dir: dir, Epoch: s.State().Failover[0].Epoch})
+		problem = is.Problem
+		return is.State == want || is.State == api.StorageClosed && problem != ""
+	})
+	return problem
+}
+
+// move assigns the group to a node and checks that opening the directory there reports the given
+// problem, if any.
+func (s *site) move(to uint64, dir, problem string) *volumeserver.Server {
+	s.t.Helper()
+	for node := range s.nodes {
+		s.order(node, api.StorageClosed, "")
+	}
+	s.change(func(st *cluster.State) { st.Failover[0].Holder, st.Failover[0].Epoch = to, st.Failover[0].Epoch+1 })
+	if got := s.order(to, api.StorageOpen, dir); !strings.Contains(got, problem) || problem == "" && got != "" {
+		s.t.Fatalf("node %d: the problem is %q, want %q", to, got, problem)
+	}
+	server, _ := s.nodes[to].Server(1)
+	return server
+}
+
+// TestVersion checks that a node does not use a newer format before the cluster does, even though
+// it is the volume's only member.
+func TestVersion(t *testing.T) {
+	const old = clusterversion.Newest - 1
+	dir := newDir(t)
+	s := newSite(t, old)
+	var server *volumeserver.Server
+	for _, node := range []uint64{1, 2, 1} {
+		if server = s.move(node, dir, ""); server.Volume().Version() != old {
+			t.Fatalf("node %d: version %d", node, server.Volume().Version())
+		}
+	}
+	s.change(func(st *cluster.State) { st.Version++ })
+	s.await("the volume follows", func() bool { return server.Volume().Version() == clusterversion.Newest })
+}
+
+func TestWrongStorage(t *testing.T) {
+	right, empty, unmounted := newDir(t), newDir(t), t.TempDir()
+	s := newSite(t, clusterversion.Newest)
+	s.move(1, right, "")
+	s.move(2, empty, "is that the right disk")
+	if s.order(2, api.StorageOpen, right) == "" {
+		t.Error("storage that has failed was opened again in the same epoch")
+	}
+	s.move(2, unmounted, "does not see the directory")
+
+	stranger := newSite(t, clusterversion.Newest)
+	stranger.change(func(st *cluster.State) { st.ID, st.Volumes = "theirs", nil })
+	stranger.move(1, right, "another cluster")
+	s.move(2, right, "")
+}
+
+// TestBegunTwice loses the node that created the files before the cluster has recorded them.
+func TestBegunTwice(t *testing.T) {
+	dir := newDir(t)
+	s := newSite(t, clusterversion.Newest)
+	s.move(1, dir, "")
+	s.change(func(st *cluster.State) { st.Volumes[0].Begun = false })
+	if s.move(2, dir, "") == nil || !s.State().Volumes[0].Begun {
+		t.Error("the volume has not begun")
+	}
+}
+
+// TestLogIsKept opens a restored volume that has already been served, with a cluster state from
+// before that.
+func TestLogIsKept(t *testing.T) {
+	dir := newDir(t)
+	s := newSite(t, clusterversion.Newest)
+	first := s.move(1, dir, "").LogStats().FirstIndex
+	s.change(func(st *cluster.State) { st.Volumes[0].Begun, st.Volumes[0].Restored = false, "backup" })
+	if now := s.move(1, dir, "").LogStats().FirstIndex; now != first {
+		t.Errorf("the log began at %d, and begins at %d", first, now)
+	}
+}
+
+// TestRollback checks that each loss starts exactly one new epoch, regardless of where and how
+// often the volume is opened.
+func TestRollback(t *testing.T) {
+	dir := newDir(t)
+	s := newSite(t, clusterversion.Newest)
+	for losses := range uint64(3) {
+		s.change(func(st *cluster.State) { st.Volumes[0].RolledBack = losses })
+		s.move(1, dir, "")
+		if s.move(2, dir, ""); s.epochs.Load() != losses {
+			t.Errorf("%d new lives after %d losses", s.epochs.Load(), losses)
+		}
+	}
+}
+
+func TestLeaveFails(t *testing.T) {
+	dir := newDir(t)
+	s := newSite(t, clusterversion.Newest)
+	server := s.move(1, dir, "")
+	leave := func(reserve config.Size, why string, copies int) {
+		t.Helper()
+		v := s.State().Volumes[0]
+		v.Spec.Reserve = reserve
+		err := s.nodes[1].Leave(t.Context(), "root", &v, 2)
+		if left, _ := os.ReadDir(s.data.Join(datadir.Restored)); err == nil || !strings.Contains(err.Error(), why) || len(left) != copies {
+			t.Fatalf("got %v, want %q; left are %v", err, why, left)
+		}
+	}
+	if leave(1<<60, "are to stay free", 0); !server.IsServing() {
+		t.Error("clients have noticed")
+	}
+	s.cutOff.Store(true)
+	leave(0, "no answer", 1)
+	if s.move(1, dir, "") != nil {
+		t.Error("the volume is served, although the cluster may have gone on with its copy")
+	}
+	s.cutOff.Store(false)
+	s.await("it is served again", func() bool {
+		server, _ := s.nodes[1].Server(1)
+		return server != nil && server.IsServing()
+	})
+}
+
+func TestOnlyTheHolder(t *testing.T) {
+	dir := newDir(t)
+	s := newSite(t, clusterversion.Newest)
+	s.move(1, dir, "")
+	late := api.StorageOrder{Want: api.StorageOpen, At: s.at, Dir: dir, Epoch: 1}
+	s.order(1, api.StorageClosed, "")
+	if is := s.nodes[1].Order(t.Context(), "disk", late); is.State != api.StorageClosed {
+		t.Errorf("after an order that was overtaken it is %s", is.State)
+	}
+	s.move(1, dir, "")
+	s.change(func(st *cluster.State) { st.Failover[0].Holder = 0 })
+	s.await("the node closes what is not its own", func() bool {
+		return s.nodes[1].Order(t.Context(), "disk", api.StorageOrder{}).State == api.StorageClosed
+	})
+}
+
+func TestDeletedWhileStopped(t *testing.T) {
+	dir := newDir(t)
+	s := newSite(t, clusterversion.Newest)
+	s.move(1, dir, "")
+	s.order(1, api.StorageClosed, "")
+	s.change(deleteVolume)
+	s.move(2, dir, "")
+	s.await("its files are gone", func() bool {
+		left, _ := filepath.Glob(filepath.Join(dir, "*", "v-1*"))
+		return len(left) == 0
+	})
+}
+
+func deleteVolume(st *cluster.State) { st.Volumes, st.Deleted = nil, []string{st.Volumes[0].Stamp()} }
+
+// TestForgotten has a recovered cluster reuse a volume's name and number for another volume, and
+// then delete that volume.
+func TestForgotten(t *testing.T) {
+	dir := newDir(t)
+	s := newSite(t, clusterversion.Newest)
+	s.move(1, dir, "")
+	s.order(1, api.StorageClosed, "")
+	first := s.State().Volumes
+	s.change(func(st *cluster.State) { st.Volumes[0].Created, st.Volumes[0].Begun = time.Now(), false })
+	if s.move(2, dir, "") != nil {
+		t.Error("the files of another volume are served")
+	}
+	s.change(deleteVolume)
+	s.move(1, dir, "")
+	if f := s.nodes[1].Faults("a"); len(f) != 1 || f[0].Kind != api.FaultStray {
+		t.Errorf("faults: %+v", f)
+	}
+	s.change(func(st *cluster.State) { st.Volumes = first })
+	s.move(2, dir, "")
+}
+
+func TestReleaseIsRetried(t *testing.T) {
+	dir := newDir(t)
+	s := newSite(t, clusterversion.Newest)
+	s.move(1, dir, "")
+	obstacle := filepath.Join(dir, datadir.Released)
+	for _, file := range []string{obstacle, filepath.Join(dir, "volumes/v-1", datadir.ReleaseMark)} {
+		if err := os.WriteFile(file, nil, 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	s.change(deleteVolume)
+	s.await("the node says why", func() bool {
+		f := s.nodes[1].Faults("a")
+		return len(f) == 1 && f[0].Kind == api.FaultLeftover
+	})
+	if err := os.Remove(obstacle); err != nil {
+		t.Fatal(err)
+	}
+	s.await("it is released", func() bool {
+		_, err := os.Stat(filepath.Join(obstacle, "v-1"))
+		return err == nil && len(s.nodes[1].Faults("a")) == 0
+	})
+}
+
+// TestNoElection checks that clients of a moving volume do not wait for an election, however long
+// it would take.
+func TestNoElection(t *testing.T) {
+	dir := newDir(t)
+	s := newSite(t, clusterversion.Newest)
+	s.change(func(st *cluster.State) {
+		st.Timing = config.Timing{Tick: config.Duration(20 * time.Millisecond), Election: 10000}
+	})
+	s.move(1, dir, "")
+	s.move(2, dir, "")
+}
+
+// TestFailedVolumeLeavesStorageOpen checks that only a disk fault makes a node release the storage
+// and the other volumes on it.
+func TestFailedVolumeLeavesStorageOpen(t *testing.T) {
+	dir := newDir(t)
+	s := newSite(t, clusterversion.Newest)
+	s.move(1, dir, "").Raft().Fail(errors.New("a bad entry"))
+	s.await("the volume has stopped", func() bool {
+		_, err := s.nodes[1].Server(1)
+		return err != nil && strings.Contains(err.Error(), "a bad entry")
+	})
+	if problem := s.order(1, api.StorageOpen, dir); problem != "" {
+		t.Errorf("the storage has the problem %q", problem)
+	}
+	s.move(2, dir, "").Raft().Fail(syscall.EIO)
+	if problem := s.order(2, api.StorageOpen, dir); !strings.Contains(problem, syscall.EIO.Error()) {
+		t.Errorf("after an I/O error the problem is %q", problem)
+	}
+}

@@ -1,0 +1,34 @@
+package volumeserver
+
+import (
+	"slices"
+
+	"holdfast/internal/admin/api"
+)
+
+// duplicateOwners lists the machines that use the same client owner.
+func (s *Server) duplicateOwners() []api.DuplicateOwners {
+	var out []api.DuplicateOwners
+	for _, n := range s.nfs4.DuplicateOwners() {
+		same := api.DuplicateOwners{Name: n.Owner, Returns: n.Returns, Last: n.Last.UTC()}
+		for _, a := range n.Addresses {
+			same.Addresses = append(same.Addresses, a.String())
+		}
+		out = append(out, same)
+	}
+	return out
+}
+
+// logDuplicateOwners logs new duplicate client owners and returns the names of all duplicates. told
+// is the result of the previous call.
+func (s *Server) logDuplicateOwners(told []string) []string {
+	var names []string
+	for _, n := range s.duplicateOwners() {
+		names = append(names, n.Name)
+		if !slices.Contains(told, n.Name) {
+			s.log.Warn("several clients use the same name and cancel each other's sessions, opens and locks: give each machine a unique host name or an nfs4_unique_id",
+				"name", n.Name, "addresses", n.Addresses)
+		}
+	}
+	return names
+}

@@ -1,0 +1,173 @@
+package replica
+
+import (
+	"net/netip"
+	"slices"
+	"testing"
+	"time"
+)
+
+var greedy, modest = netip.MustParseAddr("10.0.0.1"), netip.MustParseAddr("10.0.0.2")
+
+// senderByte derives the sender of a test entry.
+func senderByte(entry []byte) netip.Addr {
+	if entry[0] == 'g' {
+		return greedy
+	}
+	return modest
+}
+
+func TestFairQueue(t *testing.T) {
+	turns := FairQueue{Sender: senderByte}
+	entry := func(sender byte, number, size int) []byte {
+		return append([]byte{sender, byte(number)}, make([]byte, size-2)...)
+	}
+	for i := range 6 {
+		turns.add([][]byte{entry('g', i, 100)})
+	}
+	var got []string
+	take := func(room uint64) {
+		for _, e := range turns.take(func(bytes uint64, _ int) bool { return bytes < room }) {
+			got = append(got, string(e.entry[:1])+string('0'+rune(e.entry[1])))
+		}
+	}
+	take(100)
+	for i := range 3 {
+		turns.add([][]byte{entry('m', i, 40)})
+	}
+	take(1)
+	take(1000)
+	if want := []string{"g0", "m0", "m1", "g1", "m2", "g2", "g3", "g4", "g5"}; !slices.Equal(got, want) {
+		t.Errorf("%v, want %v", got, want)
+	}
+	if turns.Len() != 0 || len(turns.last) != 0 {
+		t.Errorf("%d entries and %d senders are left", turns.Len(), len(turns.last))
+	}
+}
+
+// slowDisk is a group of one under a simulated clock, whose disk has a fixed cost per write and per
+// byte.
+type slowDisk struct {
+	*Manual
+	latency time.Duration
+	rate    int64 // bytes per second
+
+	now     int64
+	turns   FairQueue
+	queue   []AppendWork
+	writing []AppendWork
+	done    int64 // when the current write completes
+	fresh   [][]byte
+	applied func(entry []byte)
+}
+
+func newSlowDisk(t *testing.T, latency time.Duration, rate int64) *slowDisk {
+	d := &slowDisk{latency: latency, rate: rate, now: 1, turns: FairQueue{Sender: senderByte}, applied: func([]byte) {}}
+	var err error
+	d.Manual, err = NewManual(d.now, Config{
+		ID: 1, Peers: []MemberID{1}, Fresh: true, Log: new(memLog), Meta: new(memMeta), StateMachine: newToySM(), Transport: noTransport{}, Clock: bootClock{},
+		Applied: func(_ uint64, entry, _ []byte, _ bool) { d.applied(entry) }, Fatal: func(err error) { t.Error(err) }, Logger: quiet,
+	}, 1)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return d
+}
+
+// run advances the clock to until, one millisecond at a time.
+func (d *slowDisk) run(t *testing.T, until time.Duration, each func()) {
+	for ; d.now < int64(until); d.now += int64(time.Millisecond) {
+		d.Core.Tick(d.now)
+		each()
+		if d.writing != nil && d.now >= d.done {
+			for i := range d.writing {
+				d.Core.AppendDone(d.now, &d.writing[i])
+			}
+			d.writing = nil
+		}
+		if len(d.fresh) > 0 || d.turns.Len() > 0 {
+			d.turns.Propose(d.Core, d.now, d.fresh)
+			d.fresh = nil
+		}
+		for out := d.Core.Take(); len(out.Appends)+len(out.Applies) > 0; out = d.Core.Take() {
+			d.queue = append(d.queue, out.Appends...)
+			for i := range out.Applies {
+				if err := d.Apply(out.Applies[i].Entries); err != nil {
+					t.Fatal(err)
+				}
+				d.Core.ApplyDone(d.now, &out.Applies[i])
+			}
+		}
+		if d.writing == nil && len(d.queue) > 0 {
+			d.write(t)
+		}
+	}
+}
+
+// write starts a write of the queued work, up to maxWriteBytes.
+func (d *slowDisk) write(t *testing.T) {
+	n, bytes := 0, int64(0)
+	for ; n < len(d.queue) && bytes < maxWriteBytes; n++ {
+		for _, e := range d.queue[n].Entries {
+			bytes += int64(len(e.Data))
+		}
+	}
+	d.writing, d.queue = d.queue[:n:n], d.queue[n:]
+	if err := d.Append(d.writing); err != nil {
+		t.Fatal(err)
+	}
+	d.done = d.now + int64(d.latency) + bytes*int64(time.Second)/d.rate
+}
+
+// TestGreedySender keeps 128 MiB from one sender in flight. Another sender's small entries must
+// hardly wait, and the disk must stay just as busy.
+func TestGreedySender(t *testing.T) {
+	for _, tt := range []struct {
+		name    string
+		latency time.Duration
+		rate    int64
+	}{
+		{"a slow disk", 8 * time.Millisecond, 40 << 20},
+		{"a faster one", time.Millisecond, 200 << 20},
+		{"a long way", 80 * time.Millisecond, 400 << 20},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			d := newSlowDisk(t, tt.latency, tt.rate)
+			large, small := make([]byte, 1<<20), make([]byte, 4096)
+			large[0], small[0] = 'g', 'm'
+			var sent, next int64 // for the small entry
+			var longest time.Duration
+			written := 0
+			d.applied = func(entry []byte) {
+				if entry[0] == 'g' {
+					written++
+					d.fresh = append(d.fresh, entry)
+					return
+				}
+				longest, sent, next = max(longest, time.Duration(d.now-sent)), 0, d.now+int64(5*time.Millisecond)
+			}
+			const begin, end = time.Second, 6 * time.Second
+			d.run(t, begin-300*time.Millisecond, func() {})
+			d.fresh = append(d.fresh, small) // a client has opened a file
+			d.run(t, begin, func() {})
+			longest = 0
+			for range 128 {
+				d.fresh = append(d.fresh, large)
+			}
+			d.run(t, end, func() {
+				if sent == 0 && d.now >= next {
+					sent, d.fresh = d.now, append(d.fresh, small)
+				}
+			})
+			if most := 3*tt.latency + 5*queueTime/2; longest == 0 || longest > most {
+				t.Errorf("a small entry took %v, want at most %v", longest, most)
+			}
+			full := maxWriteBytes * int64(time.Second) / (int64(tt.latency) + maxWriteBytes*int64(time.Second)/tt.rate)
+			rate := int64(written) << 20 / int64((end-begin)/time.Second)
+			t.Logf("longest %v, %d MiB/s of %d", longest, rate>>20, full>>20)
+			if rate < full*3/4 {
+				t.Errorf("the greedy one writes %d bytes a second, want %d", rate, full)
+			}
+		})
+	}
+}

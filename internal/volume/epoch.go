@@ -1,0 +1,160 @@
+package volume
+
+import (
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+)
+
+// A volume starts a new epoch when its state may be missing changes that clients and backups have
+// seen. This happens when it is restored from a backup, and when it continues from a replica that
+// may not be the newest.
+
+// Epoch holds the parameters with which a volume starts a new epoch.
+type Epoch struct {
+	Now    int64  // in Unix nanoseconds
+	Random uint64 // differs for each epoch
+	// Version is the cluster version, to which the volume is raised.
+	Version uint32
+	// Secret, which must be random, becomes the volume's secret. Clients then see a different
+	// server, and all handles from the previous epoch are stale.
+	Secret Secret
+	// TakeOver keeps the volume's old secret, so that it replaces a permanently lost volume and
+	// existing mounts keep working. See Volume.renewInodes.
+	TakeOver bool
+}
+
+// restoredPayload returns the payload of an EntryRestored: the backup's index (u64), the take-over
+// flag (u8), and the payload of an EntryVersion.
+func restoredPayload(backup uint64, l *Epoch) []byte {
+	b := binary.BigEndian.AppendUint64(nil, backup)
+	takeOver := byte(0)
+	if l.TakeOver {
+		takeOver = 1
+	}
+	return append(append(b, takeOver), VersionPayload(l.Version, l.Secret)...)
+}
+
+// restored applies an EntryRestored.
+func (tx *Tx) restored(e *Entry) error {
+	if len(e.Payload) < 9 {
+		return fmt.Errorf("%w: restore entry of %d bytes", ErrBadEntry, len(e.Payload))
+	}
+	backup, identity := e.Payload[:8], e.Payload[8:]
+	if err := tx.identify(identity); err != nil {
+		return err
+	}
+	// Clients whose mounts survive may still be waiting for the former leader and must be woken.
+	if takesOver := identity[0] != 0; !takesOver {
+		tx.dropClientsBefore(tx.state.nextClient)
+	}
+	for _, ino := range tx.Orphans() { // no client has anything open in the new epoch
+		tx.ReleaseOrphan(ino)
+	}
+	old, err := get(tx.store, keyHistory)
+	if err != nil {
+		return err
+	}
+	tx.batch.Set(keyHistory, binary.BigEndian.AppendUint64(append(old, backup...), tx.index))
+	return nil
+}
+
+// identify raises a restored volume to the cluster version and, unless it takes over, gives it a
+// new identity. b is the payload of an EntryRestored after the backup's index.
+func (tx *Tx) identify(b []byte) error {
+	takeOver, version := b[0] != 0, b[1:]
+	if err := tx.raiseVersion(version); err != nil || takeOver {
+		return err
+	}
+	return tx.setSecret(version[4:])
+}
+
+// StartEpoch continues a volume from a replica that may be missing the most recently acknowledged
+// changes. The replica holds all that remains of the previous epoch, up to the entry last.
+// Afterwards, Applied is the index from which the new log must start. The volume must not be used
+// concurrently. After an error or a crash, reopen the volume and call StartEpoch again.
+func (v *Volume) StartEpoch(last uint64, epoch Epoch) error {
+	history, err := loadHistory(v.store)
+	if n := len(history); err == nil && (n == 0 || history[n-1].restored != v.Applied()) {
+		if err = v.dropProtocolState(); err == nil {
+			err = v.beginEpoch(last, &epoch)
+		}
+	}
+	if err == nil {
+		err = v.persistEpoch()
+	}
+	if err != nil {
+		return fmt.Errorf("volume %s: start a new epoch: %w", v.name, err)
+	}
+	return nil
+}
+
+// dropProtocolState deletes the state of all clients, which have to start over in a new epoch.
+func (v *Volume) dropProtocolState() error {
+	w := metaWriter{store: v.store}
+	w.deleteProtocolState()
+	if err := w.commit(); err != nil {
+		return err
+	}
+	return v.loadPrograms()
+}
+
+func (w *metaWriter) deleteProtocolState() {
+	w.batch.DeleteRange([]byte{prefixProgram}, []byte{prefixProgram + 1})
+}
+
+// beginEpoch starts a new epoch. Clients and backups may have seen the previous epoch up to last or
+// beyond.
+func (v *Volume) beginEpoch(last uint64, epoch *Epoch) error {
+	index := max(restoredIndex(last, epoch.Now), v.Applied()+1) // the volume may have reached that index before a crash
+	if epoch.TakeOver {
+		if err := v.renewInodes(index, epoch); err != nil {
+			return err
+		}
+	}
+	if err := v.AdvanceTo(index - 1); err != nil {
+		return err
+	}
+	e := Entry{Kind: EntryRestored, Time: epoch.Now, Random: epoch.Random, Payload: restoredPayload(last, epoch)}
+	_, err := v.Apply(index, e.Encode())
+	return err
+}
+
+// persistEpoch makes the start of an epoch durable. Its entry is in no log, so any of its work that
+// a crash left undone is finished here.
+func (v *Volume) persistEpoch() error {
+	if err := v.removeStrayObjects(); err != nil {
+		return err
+	}
+	_, err := v.Checkpoint(context.Background())
+	return err
+}
+
+// renewInodes protects clients that saw the end of the previous epoch, which this state is missing.
+// A client that appended to a file in that period would continue at an offset beyond the file's end
+// and leave a hole. The affected files are unknown, so all regular files get new handles and their
+// old handles become stale. Other handles stay valid, so that mounts and working directories keep
+// working, and clients see those inodes as changed.
+//
+// Files keep their change attributes, so the next backup can skip the data that it already has.
+func (v *Volume) renewInodes(index uint64, epoch *Epoch) (err error) {
+	meta, err := v.store.SnapshotMeta()
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, meta.Close()) }()
+	defer v.cache.clear()
+	w := metaWriter{store: v.store}
+	if err := scanInodes(meta, func(n *Inode) error {
+		if n.Type == TypeFile {
+			n.Gen = randomGeneration(epoch.Random, n.Ino)
+		} else {
+			n.Change, n.Ctime = index, epoch.Now
+		}
+		return w.set(inodeKey(n.Ino), encodeInode(n))
+	}); err != nil {
+		return fmt.Errorf("renew inodes: %w", err)
+	}
+	return w.commit()
+}

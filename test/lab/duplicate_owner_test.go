@@ -1,0 +1,52 @@
+package lab
+
+import (
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"holdfast/internal/admin/api"
+	"holdfast/test/lab/work"
+)
+
+// TestNamesakes makes two machines with the same host name use a volume. The second waits for as
+// long as the first is present, and the status names both.
+func TestNamesakes(t *testing.T) {
+	l := newLab(t)
+	c, guests := startClusterOf(t, l, ClusterOptions{Roles: DataNodes(1), Copies: 1}, 2)
+	var addresses []string
+	for _, g := range guests {
+		if err := g.Run(t.Context(), "rename", "clone", nil); err != nil {
+			t.Fatal(err)
+		}
+		addresses = append(addresses, g.Addr)
+	}
+	first, second := guests[0], guests[1]
+	mount(t, first, c.Export(), "4.2", "/mnt")
+	mounted := make(chan error, 1)
+	go func() { mounted <- second.Mount(t.Context(), c.Export(), "4.2", "/mnt") }()
+	n, err := c.AwaitStatus(t.Context(), "two clients of one name", func(v *api.VolumeStatus) bool {
+		fileStep(t, first, work.FileStep{Path: "/mnt/f", Do: "write", Size: 1}, "")
+		return len(v.DuplicateOwners) == 1 && slices.Equal(v.DuplicateOwners[0].Addresses, addresses)
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	out, err := n.Holdfast(t.Context(), "status")
+	if want := "clients at " + strings.Join(addresses, " and ") + " use the same name"; err == nil || !strings.Contains(out, want) {
+		t.Errorf("status does not say %q: %v\n%s", want, err, out)
+	}
+	select {
+	case err := <-mounted:
+		t.Fatalf("the second one is let in while the first is there: %v", err)
+	default:
+	}
+	unmount(t, first, "/mnt")
+	began := time.Now()
+	if err := <-mounted; err != nil {
+		t.Fatal(err)
+	}
+	t.Logf("the second one is let in after %v", time.Since(began))
+	fileStep(t, second, work.FileStep{Path: "/mnt/f", Do: "write", Size: 1}, "")
+}

@@ -1,0 +1,50 @@
+package sim
+
+import (
+	"errors"
+	"net/netip"
+	"slices"
+
+	"holdfast/internal/nfs/gateway"
+	"holdfast/internal/volume"
+	"holdfast/internal/wire/rpc"
+)
+
+// intruders is the network of machines that no export allows. They observe clients' requests and
+// replay them, unchanged or modified. The server must reject every such request and keep running.
+var intruders = netip.MustParsePrefix("203.0.113.0/24")
+
+// rulesOf returns the access rules for a client, which may use one export.
+func (w *World) rulesOf(rules []volume.Rule) func(netip.AddrPort) []volume.Rule {
+	return func(client netip.AddrPort) []volume.Rule {
+		if intruders.Contains(client.Addr()) && w.cfg.Mutation != LetStrangersIn {
+			return nil
+		}
+		return rules
+	}
+}
+
+// overhear occasionally makes an intruder replay the request that a client has just sent.
+func (l *serverProcess) overhear(c *conn, record []byte) {
+	rng := &l.n.w.intruder
+	if !rng.chance(0.02) {
+		return
+	}
+	record = slices.Clone(record)
+	if rng.chance(0.5) {
+		record[rng.IntN(len(record))] ^= 1 << rng.IntN(8)
+	}
+	from := &conn{w: c.w, client: c.client, serverProcess: l, addr: netip.AddrPortFrom(intruders.Addr().Next(), c.addr.Port())}
+	var req gateway.Request
+	reply, err := l.gate.Decode(from, record, &req)
+	if err != nil || req.Call.Proc == 0 || req.Call.Prog == rpc.ProgMount {
+		return // it is no longer a valid call, or any machine may make it
+	}
+	var denied *rpc.ReplyError
+	if reply != nil {
+		_, _, err = rpc.ParseReply(reply)
+	}
+	if reply == nil || !errors.As(err, &denied) || !denied.Denied {
+		l.w.fail("a stranger's call of procedure %d of program %d is taken", req.Call.Proc, req.Call.Prog)
+	}
+}
