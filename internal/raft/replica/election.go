@@ -182,7 +182,7 @@ func (c *Core) PeerGone(now int64, id uint64) {
 
 // admitVote reports whether a vote request may be processed now. A promise to a member other than
 // the candidate defers the request. A candidate chosen by the leader is processed immediately,
-// because that leader has released its lease (DESIGN.md, "Handing over").
+// because that leader has released its lease (DESIGN.md, "Leadership transfer").
 func (c *Core) admitVote(m *Message) bool {
 	if m.Index < c.memory.acked[m.From] {
 		c.sendRolledBack(m.From)

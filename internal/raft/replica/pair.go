@@ -11,7 +11,7 @@ import (
 
 // One of two voters may continue alone if it has all committed entries and the other never does the
 // same. This file ensures the first condition, and package pair ensures the second (DESIGN.md, "One
-// of two goes on").
+// of two continues alone").
 
 // pairing is a member's state for continuing alone. It is deliberately not persisted.
 type pairing struct {

@@ -3,7 +3,7 @@ package replica
 import "go.etcd.io/raft/v3"
 
 // Reusable is the range of entries (After, UpTo] whose data only the log still references, so that
-// the memory may be reused (DESIGN.md, "Spent entries").
+// the memory may be reused (DESIGN.md, "Reusable entries").
 type Reusable struct{ After, UpTo uint64 }
 
 // takeoverEntries is the number of applied entries that a follower keeps in memory. If it takes

@@ -13,7 +13,7 @@ import (
 // A member can be rolled back, by restoring a snapshot of its machine or an old backup of its
 // directory. It then forgets its later acknowledgements, and could help elect a leader that is
 // missing those entries. The other members therefore remember its acknowledgements for it
-// (DESIGN.md, "A member that was set back").
+// (DESIGN.md, "A member that was rolled back").
 
 // ackBroadcastInterval is how often a leader broadcasts each member's acknowledged index.
 const ackBroadcastInterval = int64(100 * time.Millisecond)
