@@ -84,7 +84,7 @@ func TestAdopt(t *testing.T) {
 	if err := os.Link(filepath.Join(files, "hello"), outside); err != nil {
 		t.Fatal(err)
 	}
-	if out := node(ExitAttention, "adopt", files, "--dry-run"); !strings.Contains(out, "2 files") || !strings.Contains(out, "outside of the directory") {
+	if out := node(ExitAttention, "adopt", files, "--dry-run"); !strings.Contains(out, "2 files") || !strings.Contains(out, "outside the directory") {
 		t.Error(out)
 	}
 	if out := node(ExitFailed, adopt...); !strings.Contains(out, "nothing was changed") {
@@ -143,10 +143,10 @@ func TestAdopt(t *testing.T) {
 	if out := node(ExitFailed, "volume", "release", "projects", files, "--yes=projects"); !strings.Contains(out, "not empty") {
 		t.Error(out)
 	}
-	if out := node(ExitFailed, adopt...); !strings.Contains(out, "there is a volume projects already") {
+	if out := node(ExitFailed, adopt...); !strings.Contains(out, "volume projects already exists") {
 		t.Error(out)
 	}
-	if out := node(ExitFailed, "adopt", data, "--dry-run"); !strings.Contains(out, "the node's own") {
+	if out := node(ExitFailed, "adopt", data, "--dry-run"); !strings.Contains(out, "belongs to the node") {
 		t.Error(out)
 	}
 	if out := node(ExitOK, "volume", "release", "projects", to, "--yes=projects"); !strings.Contains(out, to+"/srv/projects 127.0.0.1(rw,no_root_squash,insecure)") {

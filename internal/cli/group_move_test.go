@@ -9,9 +9,9 @@ import (
 
 func TestGroupProgress(t *testing.T) {
 	for want, g := range map[string]api.GroupStatus{
-		"group web starts on node b": {State: api.GroupStarting, Plan: "node a is preferred"},
-		"group web stops on node b":  {State: api.GroupStopping},
-		"group web: it is busy":      {State: api.GroupStopping, Problem: "it is busy"},
+		"group web is starting on node b": {State: api.GroupStarting, Plan: "node a is preferred"},
+		"group web is stopping on node b": {State: api.GroupStopping},
+		"group web: it is busy":           {State: api.GroupStopping, Problem: "it is busy"},
 	} {
 		if g.Name, g.Node = "web", "b"; groupProgress(&g) != want {
 			t.Errorf("got %q, want %q", groupProgress(&g), want)

@@ -143,7 +143,7 @@ func TestRemoteNode(t *testing.T) {
 	if events := f.machine.State().Events; events[len(events)-1].By != "alice" {
 		t.Errorf("by %q", events[len(events)-1].By)
 	}
-	if code, _, errOut := run("--node", f.portOf(3|replica.WitnessBit), "status"); code != ExitFailed || !strings.Contains(errOut, "name a data node") {
+	if code, _, errOut := run("--node", f.portOf(3|replica.WitnessBit), "status"); code != ExitFailed || !strings.Contains(errOut, "specify a data node") {
 		t.Errorf("a witness answers: exit code %d, %s", code, errOut)
 	}
 	// A certificate of another cluster is refused.
@@ -215,8 +215,8 @@ func TestJoin(t *testing.T) {
 		{"data", "", token(cluster.RoleData), []string{"--token", "-", "--peer", "127.0.0.20:7430", "--zone", "rack2"}, ExitOK, "node data of cluster office, a data node"},
 		{"file", token(cluster.RoleData), "", []string{"--peer", "127.0.0.21:7420"}, ExitOK, "holdfast serve --data "},
 		{"witness", "", token(cluster.RoleWitness), []string{"--token", "-", "--witness", "--peer", "127.0.0.22:7420"}, ExitOK, "a witness node"},
-		{"wrong", "", token(cluster.RoleData), []string{"--token", "-", "--witness", "--peer", "127.0.0.23:7420"}, ExitFailed, "nothing was done"},
-		{"used", "", "", []string{"--token", "-", "--peer", "127.0.0.24:7420"}, ExitFailed, "the token is not known"},
+		{"wrong", "", token(cluster.RoleData), []string{"--token", "-", "--witness", "--peer", "127.0.0.23:7420"}, ExitFailed, "nothing was changed"},
+		{"used", "", "", []string{"--token", "-", "--peer", "127.0.0.24:7420"}, ExitFailed, "unknown token"},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			dir := t.TempDir()
@@ -275,7 +275,7 @@ func TestService(t *testing.T) {
 		}
 		return "", nil
 	}
-	if code := execute(t.Context(), o, []string{"init", "--name", "a", "--peer", "127.0.0.11"}); code != ExitOK || !strings.Contains(out.String(), "the node answers") {
+	if code := execute(t.Context(), o, []string{"init", "--name", "a", "--peer", "127.0.0.11"}); code != ExitOK || !strings.Contains(out.String(), "the node is responding") {
 		t.Errorf("exit code %d, %s", code, out.String())
 	}
 	want := "show --property=LoadState --value holdfast.service; enable holdfast.service; restart holdfast.service"

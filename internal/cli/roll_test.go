@@ -51,7 +51,7 @@ func TestRollInterrupted(t *testing.T) {
 	if node := awaitFile(t, filepath.Join(dir, "told")); node != "c" {
 		t.Errorf("the command of node %q was told to end", node)
 	}
-	want := "holdfast: interrupted at node c: it is in standby, and its command was ended before it was done: see to that machine, then take the node back with `holdfast unstandby c`; done before: b; not touched: a\n"
+	want := "holdfast: interrupted at node c: it is in standby, and its command was stopped before it finished: check that machine, then run `holdfast unstandby c`; already done: b; not touched: a\n"
 	if got.code != ExitFailed || !strings.HasSuffix(got.errOut, want) { // the command's own output precedes it
 		t.Errorf("exit code %d, %q, want %q\n%s", got.code, got.errOut, want, got.out)
 	}
@@ -101,7 +101,7 @@ func alive(pid int) bool {
 }
 
 func TestRollSteps(t *testing.T) {
-	for step, want := range map[rollStep]string{rollBefore: "not touched", rollStandby: "was not run", rollCommand: "was ended", rollBack: "was run"} {
+	for step, want := range map[rollStep]string{rollBefore: "not touched", rollStandby: "was not run", rollCommand: "was stopped", rollBack: "was run"} {
 		if got := step.left("a"); !strings.Contains(got, want) {
 			t.Errorf("%d: %s", step, got)
 		}

@@ -226,7 +226,7 @@ func TestConflict(t *testing.T) {
 			if tt.code == ExitOK && len(f.machine.State().Volume("main").Spec.Exports) != 1 {
 				t.Error("the export is not there")
 			}
-			if tt.code != ExitOK && !strings.Contains(s.text.String(), "by somebody else") {
+			if tt.code != ExitOK && !strings.Contains(s.text.String(), "changed concurrently") {
 				t.Error(s.text.String())
 			}
 		})
@@ -538,11 +538,11 @@ func TestFollow(t *testing.T) {
 	o := &options{in: strings.NewReader(""), out: lines(seen), errOut: lines(seen), progressDelay: time.Hour}
 	done := make(chan int, 1)
 	go func() { done <- execute(ctx, o, []string{"events", "--watch", "-n", "1", "--data", dir}) }()
-	if first := <-seen; !strings.Contains(first, "node c: joins as node 3") {
+	if first := <-seen; !strings.Contains(first, "node c: joined as node 3") {
 		t.Errorf("first %q", first)
 	}
 	f.must(cluster.Command{SetMaintenance: &cluster.SetMaintenance{On: true}})
-	if next := <-seen; !strings.Contains(next, "maintenance begins") {
+	if next := <-seen; !strings.Contains(next, "maintenance mode started") {
 		t.Errorf("next %q", next)
 	}
 	cancel()
@@ -633,7 +633,7 @@ func TestProgress(t *testing.T) {
 	if code := execute(t.Context(), o, []string{"volume", "create", "main", "--address", "10.0.0.50/24", "--data", dir}); code != ExitOK {
 		t.Fatal(code, errOut.String())
 	}
-	if want := "waiting until volume main is served: nobody serves it yet\n"; !strings.Contains(errOut.String(), want) {
+	if want := "waiting until volume main is served: no node is serving it yet\n"; !strings.Contains(errOut.String(), want) {
 		t.Errorf("%q, want %q", errOut.String(), want)
 	}
 	if strings.Contains(out.String(), "waiting") {
@@ -667,11 +667,11 @@ func TestRemovalText(t *testing.T) {
 			r.InSync, r.Learner, r.Snapshot, r.SentBytes, r.Rate, r.Remaining = false, true, true, 1<<30, 100<<20, 20
 		}
 	}
-	pinned := "moving what node b keeps: volume main (no other node may keep it: add one, let others keep it with `holdfast volume set main --nodes`, or delete it)"
+	pinned := "moving the copies off node b: volume main (no other node may hold it: add a node, allow other nodes with `holdfast volume set main --nodes`, or delete it)"
 	if got := removalText(before, &api.Status{}, 2, "b"); got != pinned {
 		t.Errorf("%q, want %q", got, pinned)
 	}
-	want := "moving what node b keeps: volume main: d receives a copy, 1.0 GiB so far, 100.0 MiB/s, 20 s left"
+	want := "moving the copies off node b: volume main: d is receiving a copy, 1.0 GiB so far, 100.0 MiB/s, 20 s left"
 	if got := removalText(state, &status, 2, "b"); got != want {
 		t.Errorf("%q, want %q", got, want)
 	}

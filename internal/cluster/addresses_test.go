@@ -27,10 +27,10 @@ func TestAddressesCollide(t *testing.T) {
 		v    config.VolumeSpec
 		want string
 	}{
-		{more("x", "10.1.0.50/24"), "volume main has the address 10.1.0.50:2049"},
-		{more("x", "10.0.0.52/24", "10.0.0.50/24"), "volume main has the address 10.0.0.50:2049"},
-		{more("x", "10.0.0.52/24", "10.1.0.50/24"), "volume main has the address 10.1.0.50:2049"},
-		{more("x", "10.0.0.52/24", "10.0.0.1/24"), "10.0.0.1 is the own address of node a"},
+		{more("x", "10.1.0.50/24"), "volume main already uses the address 10.1.0.50:2049"},
+		{more("x", "10.0.0.52/24", "10.0.0.50/24"), "volume main already uses the address 10.0.0.50:2049"},
+		{more("x", "10.0.0.52/24", "10.1.0.50/24"), "volume main already uses the address 10.1.0.50:2049"},
+		{more("x", "10.0.0.52/24", "10.0.0.1/24"), "10.0.0.1 is the address of node a"},
 	} {
 		if got := b.refused(CodeConflict, Command{AddVolume: &AddVolume{Spec: tt.v}}); !strings.Contains(got, tt.want) {
 			t.Errorf("%v: %s, want %s", tt.v.MountAddrs(), got, tt.want)

@@ -190,7 +190,7 @@ func TestPinnedToFive(t *testing.T) {
 	pinned := spec("v", "10.0.0.100/24")
 	pinned.Nodes, pinned.Copies = names, len(names)
 	b.must(Command{AddVolume: &AddVolume{Spec: pinned}})
-	if msg := b.refused(CodeConflict, Command{RemoveNode: &RemoveNode{Name: "b", Force: true}}); !strings.Contains(msg, "there cannot be four copies") {
+	if msg := b.refused(CodeConflict, Command{RemoveNode: &RemoveNode{Name: "b", Force: true}}); !strings.Contains(msg, "four copies are not supported") {
 		t.Error(msg)
 	}
 }
@@ -224,7 +224,7 @@ func TestVolumes(t *testing.T) {
 	b.must(Command{AddVolume: &AddVolume{Spec: spec("v", "10.0.0.100/24")}})
 	b.refused(CodeConflict, Command{AddVolume: &AddVolume{Spec: spec("v", "10.0.0.101/24")}})
 	b.refused(CodeConflict, Command{AddVolume: &AddVolume{Spec: spec("w", "10.0.0.100/24")}})
-	if msg := b.refused(CodeConflict, Command{AddVolume: &AddVolume{Spec: spec("w", "10.0.0.1/24")}}); !strings.Contains(msg, "own address of node a") {
+	if msg := b.refused(CodeConflict, Command{AddVolume: &AddVolume{Spec: spec("w", "10.0.0.1/24")}}); !strings.Contains(msg, "is the address of node a") {
 		t.Error(msg)
 	}
 	pinned := spec("w", "10.0.0.101/24")

@@ -39,7 +39,7 @@ func TestRevokeDescendants(t *testing.T) {
 	if len(s.Tokens) != 2 || s.Token("theirs") != nil {
 		t.Errorf("tokens %+v", s.Tokens)
 	}
-	if text := s.Events[len(s.Events)-1].Text; !strings.Contains(text, "lost; with it go certificate 3 (n3)") {
+	if text := s.Events[len(s.Events)-1].Text; !strings.Contains(text, "lost; also revoked: certificate 3 (n3)") {
 		t.Errorf("the event says %q", text)
 	}
 	// Requests that were in flight when the certificate was revoked.

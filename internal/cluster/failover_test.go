@@ -105,8 +105,8 @@ func TestSilentHolder(t *testing.T) {
 		moves   bool
 		why     string
 	}{
-		{"answers", config.StorageExclusive, 10 * time.Second, time.Second, false, "no node that is able"},
-		{"has time left", config.StorageExclusive, 10 * time.Second, 16 * time.Second, false, "it must have stopped x in 1s"},
+		{"answers", config.StorageExclusive, 10 * time.Second, time.Second, false, "no available node has a higher preference"},
+		{"has time left", config.StorageExclusive, 10 * time.Second, 16 * time.Second, false, "x will be considered stopped there in 1s"},
 		{"was reset", config.StorageExclusive, 10 * time.Second, 18 * time.Second, true, ""},
 		{"has no watchdog", config.StorageExclusive, 0, 24 * time.Hour, false, "holdfast group confirm-stopped x"},
 		{"shares its storage", config.StorageShared, 0, 8 * time.Second, true, ""},
@@ -234,9 +234,9 @@ func TestStrays(t *testing.T) {
 	delete(r.Nodes[two].Probes, "x")
 	plan(r, 0, "node 2 looks")
 	found(r, two, ProbeResult{Runs: "mount /srv"})
-	plan(r, two, "runs there already")
+	plan(r, two, "is already active there")
 	found(r, 1, ProbeResult{Runs: "minio.service", First: 1})
-	plan(r, 0, "node a has to stop what runs of it there, minio.service")
+	plan(r, 0, "node a must first stop the group's resources that are active there (minio.service)")
 	found(r, 1, ProbeResult{Runs: "minio.service", First: 1, Problem: "it is busy"})
 	plan(r, 0, "it is busy")
 	delete(r.Nodes, two)
@@ -388,12 +388,12 @@ func TestSimulateFencing(t *testing.T) {
 	s := b.m.State()
 	s.Node(1).Fence = config.Fence{Agent: "fence_virsh"}
 	r := seen(b)
-	if steps := strings.Join(s.Simulate("x", r, []string{"a"}), "\n"); !strings.Contains(steps, "turned off") {
+	if steps := strings.Join(s.Simulate("x", r, []string{"a"}), "\n"); !strings.Contains(steps, "another node fences") {
 		t.Error(steps)
 	}
 	r.Unfenced = map[uint64]string{1: "no route to host"}
 	steps := strings.Join(s.Simulate("x", r, []string{"a"}), "\n")
-	if strings.Contains(steps, "turned off") || !strings.Contains(steps, "no route to host") || !strings.Contains(steps, "certainly stopped") {
+	if strings.Contains(steps, "another node fences") || !strings.Contains(steps, "no route to host") || !strings.Contains(steps, "known to have stopped") {
 		t.Error(steps)
 	}
 }

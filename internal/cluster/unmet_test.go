@@ -16,7 +16,7 @@ func TestUnmet(t *testing.T) {
 	}{
 		{"one zone each", "1234", []string{"b"}, ""},
 		{"no other zone", "1122", nil, ""},
-		{"a zone is unused", "1123", nil, "the spread over zones"},
+		{"a zone is unused", "1123", nil, "the distribution across zones"},
 		{"the preferred node has no copy", "1234", []string{"d"}, "the preference for node d"},
 	} {
 		s := &State{Version: clusterversion.Newest}

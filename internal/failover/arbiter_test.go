@@ -118,7 +118,7 @@ func TestFence(t *testing.T) {
 	}
 	// Fencing fails there, so the order goes to another machine.
 	asks(2, "1", FenceReport{Node: 1, Order: first, Problem: "no route to host"})
-	if plan() != nil || !strings.Contains(s.PlanGroups(a.Observe(s, now, time.Time{}))[0].Why, "node c is having it turned off") {
+	if plan() != nil || !strings.Contains(s.PlanGroups(a.Observe(s, now, time.Time{}))[0].Why, "node c is fencing it") {
 		t.Errorf("%+v", s.PlanGroups(a.Observe(s, now, time.Time{}))[0])
 	}
 	again := asks(3, "1")

@@ -141,7 +141,7 @@ func TestRebuildCopy(t *testing.T) {
 	c.busy(w, 100)
 	for _, n := range []*testNode{damagedCluster, c.leader()} {
 		c.mustDo(cluster.Command{RebuildCopy: &cluster.RebuildCopy{Volume: "v", Node: n.name}})
-		c.logged(n, "this node keeps the volume no longer")
+		c.logged(n, "this node no longer holds the volume")
 		c.inSync(3)
 		c.busy(w, 100)
 	}
@@ -524,14 +524,14 @@ func TestBackup(t *testing.T) {
 	if r, err := c.nodes[0].api().Check(c.context(), "w"); err != nil || !r.Equal {
 		t.Errorf("the copies of the restored volume: %+v, %v", r, err)
 	}
-	if err := other.api().Restore(c.context(), spec, api.RestoreOptions{}, bytes.NewReader(full)); err == nil || !strings.Contains(err.Error(), "there is a volume w already") {
+	if err := other.api().Restore(c.context(), spec, api.RestoreOptions{}, bytes.NewReader(full)); err == nil || !strings.Contains(err.Error(), "volume w already exists") {
 		t.Errorf("a restore over a volume: %v", err)
 	}
 	spec.Name = "x"
 	if err := other.api().Restore(c.context(), spec, api.RestoreOptions{TakeOver: true}, bytes.NewReader(full)); err == nil || !strings.Contains(err.Error(), "volume v has the number") {
 		t.Errorf("a restore that takes the place of a volume that is there: %v", err)
 	}
-	if err := other.api().Restore(c.context(), spec, api.RestoreOptions{}, bytes.NewReader(full[:len(full)/2])); err == nil || !strings.Contains(err.Error(), "cut off") {
+	if err := other.api().Restore(c.context(), spec, api.RestoreOptions{}, bytes.NewReader(full[:len(full)/2])); err == nil || !strings.Contains(err.Error(), "truncated") {
 		t.Errorf("half a backup: %v", err)
 	}
 }

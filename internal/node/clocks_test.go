@@ -58,7 +58,7 @@ func TestClocksDiffer(t *testing.T) {
 	set(odd, ahead)
 	for _, n := range c.nodes {
 		s := c.awaitStatus(n, allAnswer)
-		if text := strings.Join(s.Warnings, "\n"); !strings.Contains(text, "the clock of node c is ") || !strings.Contains(text, " s ahead, compared with most nodes'") {
+		if text := strings.Join(s.Warnings, "\n"); !strings.Contains(text, "the clock of node c is ") || !strings.Contains(text, " s ahead, compared with most nodes") {
 			t.Errorf("node %s: %q", n.name, s.Warnings)
 		}
 		if other := s.Nodes[2]; n == a && (*other.ClockOffset-ahead).Abs() > other.ClockUncertainty {

@@ -93,11 +93,11 @@ func TestNoSpace(t *testing.T) {
 	d := &smallDisk{node: "b"}
 	d.size.Store(60 << 20)
 	c := filled(t, d)
-	c.awaitNoSpace("what the volume uses, 40 MiB, ")
+	c.awaitNoSpace("the volume's data (40 MiB), ")
 	await(t, testTimeout, func() bool {
 		s, err := c.nodes[0].api().State(c.context())
 		return err == nil && slices.ContainsFunc(s.Events, func(e cluster.Event) bool {
-			return e.Node == "b" && strings.Contains(e.Text, "no copy is begun on node b: ")
+			return e.Node == "b" && strings.Contains(e.Text, "not starting a copy on node b: ")
 		})
 	}, func() string { return "there is no event" })
 	if _, v, err := c.view(c.nodes[0]); err != nil || len(v.Replicas) != 1 || v.Changing {
@@ -119,12 +119,12 @@ func TestNoLogSpace(t *testing.T) {
 	d := &smallDisk{node: "b"}
 	d.size.Store(30 << 20)
 	c := filled(t, d)
-	c.awaitNoSpace("30 MiB are free")
+	c.awaitNoSpace("30 MiB is free")
 	var v api.VolumeStatus
 	var err error
 	await(t, testTimeout, func() bool { // the leader knows before node b has learned of the volume
 		_, v, err = c.view(c.nodes[1])
-		return err == nil && v.Role == "none" && len(v.Problems) == 0 && len(v.NoSpace) == 1 && strings.Contains(v.NoSpace[0], "its log alone takes 34 MiB")
+		return err == nil && v.Role == "none" && len(v.Problems) == 0 && len(v.NoSpace) == 1 && strings.Contains(v.NoSpace[0], "its log alone needs 34 MiB")
 	}, func() string { return fmt.Sprintf("node b says %+v, %v", v, err) })
 	d.size.Store(1 << 30)
 	c.equal()
@@ -139,8 +139,8 @@ func TestOutgrown(t *testing.T) {
 	d.size.Store(200 << 20)
 	c := filled(t, d)
 	b := c.nodes[1]
-	c.logged(b, "THE DISK HAS TOO LITTLE ROOM")
-	c.logged(b, "a copy that did not come whole is thrown away")
+	c.logged(b, "not enough disk space for this volume's copy")
+	c.logged(b, "discarded a partially received copy")
 	c.awaitNoSpace("node b: ")
 	await(t, testTimeout, func() bool { return usage(filepath.Join(b.dir, datadir.Volumes)) < 15<<20 }, func() string { return "what came is still there" })
 	w := c.workload()
@@ -237,7 +237,7 @@ func TestFullDisk(t *testing.T) {
 	c.mustStop(a)
 	d.size.Store(1)
 	c.start(a)
-	c.logged(a, "the disk is full, 0 MiB are free")
+	c.logged(a, "the disk is full, 0 MiB is free")
 	if _, v, err := c.view(a); err != nil || len(v.NoSpace) != 1 || !strings.Contains(v.NoSpace[0], "node a: ") {
 		t.Errorf("node a says %+v, %v", v, err)
 	}
@@ -297,13 +297,13 @@ func TestOutgrownByLog(t *testing.T) {
 	b := c.newNode("b")
 	c.join(b, cluster.RoleData, "")
 	c.options.roles = append(c.options.roles, cluster.RoleData)
-	c.logged(b, "which waits for more")
+	c.logged(b, "which is waiting for more")
 	c.awaitNoSpace("node b: ")
 	await(t, testTimeout, func() bool {
 		_, v, err := c.view(c.nodes[0])
 		return err == nil && len(v.Replicas) == 1
 	}, func() string { return "the group waits for node b" })
-	c.awaitNoSpace("the copy waits for more room")
+	c.awaitNoSpace("the copy is waiting for more space")
 	c.mustWrite(cl, "g", []byte("meanwhile"))
 	d.size.Store(1 << 30)
 	c.equal()
@@ -320,7 +320,7 @@ func TestNoStore(t *testing.T) {
 		t.Fatal(err)
 	}
 	c.start(a)
-	c.logged(a, "cannot be opened; trying on")
+	c.logged(a, "failed to open this node's replica of a volume; retrying")
 	if err := errors.Join(os.Remove(meta), os.Rename(meta+".away", meta)); err != nil {
 		t.Fatal(err)
 	}

@@ -168,8 +168,8 @@ func TestUnauthenticatedPeers(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, tt := range []struct{ name, token, want string }{
-		{"used", used, "it was used"},
-		{"of another cluster", token(other, time.Hour), "not of the cluster that the token was made by"},
+		{"used", used, "it was already used"},
+		{"of another cluster", token(other, time.Hour), "not in the cluster that issued the token"},
 		{"cut off", good[:len(good)-2], "token"},
 		{"nonsense", "hello", "token"},
 	} {
@@ -180,7 +180,7 @@ func TestUnauthenticatedPeers(t *testing.T) {
 		})
 	}
 	await(t, testTimeout, func() bool { return time.Now().After(expiry) }, func() string { return "the clock stands still" })
-	if err := try(short); err == nil || !strings.Contains(err.Error(), "expired") && !strings.Contains(err.Error(), "not known") {
+	if err := try(short); err == nil || !strings.Contains(err.Error(), "expired") && !strings.Contains(err.Error(), "unknown token") {
 		t.Errorf("an expired token: %v", err)
 	}
 	id, err := identity.Load(identity.Dir(other.nodes[0].dir))
@@ -245,8 +245,8 @@ func TestStartErrors(t *testing.T) {
 	}{
 		{"directory in use", first.dir, c.network + ".8:7420", "is in use by another holdfast process"},
 		{"no identity", t.TempDir(), c.network + ".8:7420", "run holdfast init or holdfast join"},
-		{"port in use", whole, first.peer, "`listen` in the node's file"},
-		{"half a directory", copied, c.network + ".8:7420", "the data directory is not whole"},
+		{"port in use", whole, first.peer, "`listen` in the node's configuration file"},
+		{"half a directory", copied, c.network + ".8:7420", "the data directory is incomplete"},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			n := &testNode{name: "x", dir: tt.data, file: fmt.Sprintf("%s/%d.yaml", t.TempDir(), i), log: c.dir + "/x.log"}

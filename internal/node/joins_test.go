@@ -42,13 +42,13 @@ func TestJoinRefused(t *testing.T) {
 		_, err := join.Join(c.context(), a.peer, token, join.Options{Data: filepath.Join(t.TempDir(), "x"), Name: "x", Peer: c.network + ".9:7420", Role: role})
 		return err
 	}
-	if err := try(first.Token, cluster.RoleWitness); err == nil || !strings.Contains(err.Error(), "is one for a data node") {
+	if err := try(first.Token, cluster.RoleWitness); err == nil || !strings.Contains(err.Error(), "is for a data node") {
 		t.Errorf("as a witness, with a token for a data node: %v", err)
 	}
-	if err := try(witness.Token, cluster.RoleData); err == nil || !strings.Contains(err.Error(), "is one for a witness node") {
+	if err := try(witness.Token, cluster.RoleData); err == nil || !strings.Contains(err.Error(), "is for a witness node") {
 		t.Errorf("as a data node, with a token for a witness: %v", err)
 	}
-	if _, err := join.Join(c.context(), a.peer, first.Token, join.Options{Data: filepath.Join(t.TempDir(), "x"), Name: "x", Peer: "name.invalid:7420"}); err == nil || !strings.Contains(err.Error(), "cannot look up name.invalid") {
+	if _, err := join.Join(c.context(), a.peer, first.Token, join.Options{Data: filepath.Join(t.TempDir(), "x"), Name: "x", Peer: "name.invalid:7420"}); err == nil || !strings.Contains(err.Error(), "cannot resolve name.invalid") {
 		t.Errorf("with a name that nobody knows: %v", err)
 	}
 	c.mustDo(cluster.Command{RemoveToken: &cluster.RemoveToken{ID: first.ID}})
@@ -82,7 +82,7 @@ func (c *testCluster) checkBogusTokens(real string) {
 		peer := fmt.Sprintf("%s.%d:7420", c.network, 9+i) // a separate address, because each join checks that its address is free
 		wg.Go(func() {
 			_, err := join.Join(c.context(), c.nodes[0].peer, token.String(), join.Options{Data: filepath.Join(c.t.TempDir(), "x"), Name: "x", Peer: peer})
-			if err == nil || !strings.Contains(err.Error(), "not known here") {
+			if err == nil || !strings.Contains(err.Error(), "unknown token: it was already used, was withdrawn") {
 				c.t.Errorf("with a token that is none: %v", err)
 			}
 		})

@@ -55,7 +55,7 @@ func (c *testCluster) awaitFilesGone(nodes string) {
 			if err == nil && len(s.Volumes) == 1 && s.Volumes[0].Leader != "" {
 				c.t.Fatalf("node %s leads a volume most of whose copies are gone", s.Volumes[0].Leader)
 			}
-			return err == nil && strings.Contains(text, "THE FILES OF MOST COPIES ARE MISSING, on "+nodes+": ")
+			return err == nil && strings.Contains(text, "the files of most copies are missing (on "+nodes+"), ")
 		}, func() string { return fmt.Sprintf("status of node %s does not say it: %s", n.name, text) })
 	}
 }
@@ -107,7 +107,7 @@ func TestFilesGone(t *testing.T) {
 			c.mustRead(cl, "f", []byte("acknowledged"))
 			c.equal()
 			s, err := c.leader().api().Status(c.context(), false)
-			if err != nil || strings.Contains(strings.Join(s.Warnings, "\n"), "MISSING") {
+			if err != nil || strings.Contains(strings.Join(s.Warnings, "\n"), "most copies are missing") {
 				t.Errorf("status warns still: %q, %v", s.Warnings, err)
 			}
 		})
@@ -129,7 +129,7 @@ func TestFilesOfFirstGone(t *testing.T) {
 	c.mustStop(first)
 	takeFiles(t, first)
 	c.start(first)
-	warned := "the files of the copy on a were missing when it started."
+	warned := "the files of the copy on a were missing at startup."
 	var text string
 	await(t, testTimeout, func() bool {
 		s, err := first.api().Status(c.context(), false)

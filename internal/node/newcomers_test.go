@@ -27,7 +27,7 @@ func TestPairGrewMeanwhile(t *testing.T) {
 	a, b := c.nodes[0], c.nodes[1]
 	c.awaitReport(a, noRisk)
 	c.kill(b)
-	c.awaitReport(a, warning("goes on without"))
+	c.awaitReport(a, warning("is running without"))
 	c.leader()
 	c.mustWrite(c.mount("4.1", "/data"), "alone", []byte("kept"))
 	third := c.newNode("c")

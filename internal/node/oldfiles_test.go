@@ -56,7 +56,7 @@ func TestOldFiles(t *testing.T) {
 	}
 	back()
 	c.start(n)
-	c.refusesFiles(n, "its files are older than what it has promised since")
+	c.refusesFiles(n, "its files are older than the promises it has made since")
 	c.mustRead(cl, "f", []byte("new"))
 
 	c.mustStop(n)
@@ -84,7 +84,7 @@ func TestOldFilesAgain(t *testing.T) {
 	c.mustStop(n)
 	back()
 	c.start(n)
-	c.refusesFiles(n, "its files are another member's")
+	c.refusesFiles(n, "its files belong to another member")
 	c.remake(n)
 	c.inSync(3)
 	c.equal()

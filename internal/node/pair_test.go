@@ -74,7 +74,7 @@ func TestPairReplaces(t *testing.T) {
 	a, b := c.nodes[0], c.nodes[1]
 	c.awaitReport(a, noRisk)
 	c.mustStop(b)
-	c.awaitReport(a, warning("goes on without"))
+	c.awaitReport(a, warning("is running without"))
 	c.mustWrite(c.mount("4.1", "/data"), "alone", []byte("kept"))
 	c.forget(b)
 	next := c.newNode("c")
@@ -83,7 +83,7 @@ func TestPairReplaces(t *testing.T) {
 	fakeFence(t, next, false)
 	c.awaitReport(next, func(s *api.Status) bool { return s.Group.Pair && noRisk(s) })
 	c.mustStop(a)
-	c.awaitReport(next, warning("goes on without"))
+	c.awaitReport(next, warning("is running without"))
 	c.leader()
 	c.mustRead(c.mount("4.1", "/data"), "alone", []byte("kept"))
 }
@@ -102,8 +102,8 @@ func TestPair(t *testing.T) {
 	}
 
 	c.kill(lost)
-	c.awaitReport(left, warning("goes on without"))
-	c.awaitReport(left, warning("ONE DISK ONLY"))
+	c.awaitReport(left, warning("is running without"))
+	c.awaitReport(left, warning("on only one disk"))
 	c.busy(w, 50)
 
 	t.Log("the node that is behind starts alone")
@@ -131,7 +131,7 @@ func TestPair(t *testing.T) {
 
 	t.Log("a node is stopped")
 	c.mustStop(left)
-	c.awaitReport(lost, warning("goes on without"))
+	c.awaitReport(lost, warning("is running without"))
 	c.busy(w, 50)
 	c.start(left)
 	c.awaitReport(left, noRisk)
@@ -154,7 +154,7 @@ func TestPairRecover(t *testing.T) {
 		t.Errorf("a node of a pair is sure to have everything: %+v, %v", copies, err)
 	}
 	c.mustStop(b)
-	c.awaitReport(a, warning("goes on without"))
+	c.awaitReport(a, warning("is running without"))
 	c.leader()
 	c.mustWrite(c.mount("4.1", "/data"), "alone", []byte("lost"))
 	c.kill(a)
@@ -188,10 +188,10 @@ func TestPairDeviceHangs(t *testing.T) {
 	c.awaitReport(a, noRisk)
 	c.kill(b)
 	c.awaitReport(a, func(s *api.Status) bool {
-		return strings.Contains(s.Verdict.Text, "is fencing node "+b.name) && warning("confirm-off "+b.name)(s) && !warning("may serve")(s)
+		return strings.Contains(s.Verdict.Text, "is fencing node "+b.name) && warning("confirm-off "+b.name)(s) && !warning("may still be serving")(s)
 	})
 	if _, err := a.api().ConfirmOff(c.context(), b.name); err != nil {
 		t.Fatal(err)
 	}
-	c.awaitReport(a, warning("goes on without"))
+	c.awaitReport(a, warning("is running without"))
 }

@@ -79,11 +79,11 @@ func TestRecoverAlone(t *testing.T) {
 	c.start(lost[0])
 	await(t, testTimeout, func() bool {
 		s, err := lost[0].api().Status(c.context(), false)
-		return err == nil && strings.Contains(strings.Join(s.Warnings, "\n"), "refuses this node's certificate")
+		return err == nil && strings.Contains(strings.Join(s.Warnings, "\n"), "rejects this node's certificate")
 	}, func() string { return "a lost node that comes back is not told" })
 	await(t, testTimeout, func() bool {
 		s, err := last.api().Status(c.context(), false)
-		return err == nil && strings.Contains(strings.Join(s.Warnings, "\n"), "node b, which was removed by `holdfast recover`, IS RUNNING AGAIN")
+		return err == nil && strings.Contains(strings.Join(s.Warnings, "\n"), "node b, which was removed by `holdfast recover`, is running again")
 	}, func() string { return "nobody says that a lost node is up again" })
 	c.mustStop(lost[0])
 

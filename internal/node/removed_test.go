@@ -49,7 +49,7 @@ func TestNoGroups(t *testing.T) {
 	n := c.nodes[0]
 	c.mustStop(n)
 	b, err := os.ReadFile(n.log)
-	if err != nil || !strings.Contains(string(b), "no other node keeps a copy") || strings.Contains(string(b), "takes it over") {
+	if err != nil || !strings.Contains(string(b), "no other node holds a copy") || strings.Contains(string(b), "another node takes over") {
 		t.Errorf("the only node stops otherwise: %v", err)
 	}
 	file := filepath.Join(n.dir, "groups.json")

@@ -67,7 +67,7 @@ func TestWitnessSendsEverything(t *testing.T) {
 			return err
 		},
 	} {
-		if err := try(); err == nil || !strings.Contains(err.Error(), "a witness has a vote and nothing else") {
+		if err := try(); err == nil || !strings.Contains(err.Error(), "a witness only votes") {
 			t.Errorf("with the key of a witness there is %s: %v", what, err)
 		}
 	}

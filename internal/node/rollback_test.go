@@ -50,7 +50,7 @@ func TestNodeRolledBack(t *testing.T) {
 		if err == nil && s.Volumes[0].Serving {
 			t.Fatal("the volume is served without what was acknowledged")
 		}
-		return err == nil && strings.Contains(text, "the copy on node c was set back to an earlier state")
+		return err == nil && strings.Contains(text, "the copy on node c was rolled back")
 	}, func() string { return "status does not say it: " + text })
 	c.start(a)
 	c.mustRead(cl, "tuesday2", []byte("acknowledged"))

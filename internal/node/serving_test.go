@@ -52,10 +52,10 @@ func TestAdmin(t *testing.T) {
 		want string
 		code int
 	}{
-		{"check of another volume", func(cl *api.Client) error { _, err := cl.Check(ctx, "x"); return err }, leader, `there is no volume "x"`, 404},
-		{"transfer of another volume", func(cl *api.Client) error { _, err := cl.Transfer(ctx, "x", ""); return err }, leader, `there is no volume "x"`, 404},
-		{"transfer of another volume at a follower", func(cl *api.Client) error { _, err := cl.Transfer(ctx, "x", ""); return err }, follower, `there is no volume "x"`, 404},
-		{"transfer to nobody", func(cl *api.Client) error { _, err := cl.Transfer(ctx, "v", "z"); return err }, leader, `no node "z"`, 404},
+		{"check of another volume", func(cl *api.Client) error { _, err := cl.Check(ctx, "x"); return err }, leader, `volume "x" not found`, 404},
+		{"transfer of another volume", func(cl *api.Client) error { _, err := cl.Transfer(ctx, "x", ""); return err }, leader, `volume "x" not found`, 404},
+		{"transfer of another volume at a follower", func(cl *api.Client) error { _, err := cl.Transfer(ctx, "x", ""); return err }, follower, `volume "x" not found`, 404},
+		{"transfer to nobody", func(cl *api.Client) error { _, err := cl.Transfer(ctx, "v", "z"); return err }, leader, `node "z" not found`, 404},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			err := tt.ask(api.NewClient(tt.of.dir))

@@ -28,7 +28,7 @@ func TestClockMonthsAhead(t *testing.T) {
 	s = c.awaitStatus(c.nodes[0], func(s *api.Status) bool {
 		return s.Nodes[2].State == api.NodeRefuses && s.Nodes[1].State == api.NodeAnswers
 	})
-	if text := strings.Join(s.Warnings, "\n"); !strings.Contains(text, "node c refuses this node's certificate") || !strings.Contains(text, "compare the clocks") || strings.Contains(text, "node c does not answer at") || s.Removed != "" {
+	if text := strings.Join(s.Warnings, "\n"); !strings.Contains(text, "node c rejects this node's certificate") || !strings.Contains(text, "compare the two clocks") || strings.Contains(text, "node c is not responding at") || s.Removed != "" {
 		t.Errorf("node a says %q, %q", s.Warnings, s.Removed)
 	}
 	// Correct the clock.

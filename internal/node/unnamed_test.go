@@ -97,7 +97,7 @@ func TestNamesUnknown(t *testing.T) {
 		})
 	}
 	begin("write", func() error { return c.write(data, "f", []byte("x")) })
-	c.logged(leader, "a client waits")
+	c.logged(leader, "a client is waiting")
 	select {
 	case o := <-ended:
 		t.Fatalf("%s ended before the name is known: %v", o.what, o.err)

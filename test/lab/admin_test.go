@@ -125,7 +125,7 @@ func compareCopies(t *testing.T, c *Cluster) (err error) {
 // isBusy reports whether the replicas could not be compared because of heavy writes or because the
 // leader's lease expired.
 func isBusy(err error) bool {
-	return strings.Contains(err.Error(), "check again") || strings.Contains(err.Error(), "does not serve the volume now")
+	return strings.Contains(err.Error(), "check again") || strings.Contains(err.Error(), "is not serving the volume")
 }
 
 // awaitHealthy waits until the cluster is healthy and returns the leader.

@@ -90,7 +90,7 @@ func (f copyFiles) outdated() (bool, error) {
 func (f copyFiles) awaitRefusal(ctx context.Context) error {
 	for {
 		v, err := f.n.volume(ctx, clusterVolume)
-		if err == nil && strings.Contains(strings.Join(v.Problems, "\n"), "its files are older than what it has promised since") {
+		if err == nil && strings.Contains(strings.Join(v.Problems, "\n"), "its files are older than the promises it has made since") {
 			return nil
 		}
 		if paused := f.n.Process.pause(ctx, pollEvery); paused != nil {

@@ -35,7 +35,7 @@ func TestWallClock(t *testing.T) {
 		{"dead", -time.Since(time.Unix(0, 0)), false, ""},
 		{"ahead, so that certificates are renewed", identity.NodeValidity - 10*day, false, "this node has a new certificate"},
 		{"ahead, so that certificates have ended", identity.NodeValidity + 3600*day, true, "this node has a new certificate"},
-		{"ahead, so that the authority has ended", identity.CAValidity + 10*day, true, "signs nothing any more"},
+		{"ahead, so that the authority has ended", identity.CAValidity + 10*day, true, "and cannot sign certificates"},
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
@@ -62,7 +62,7 @@ func TestWallClock(t *testing.T) {
 			}
 			gap := awaitProgress(t, loads, start, "the step of the clock")
 			// The symptom depends on whether an earlier connection is still usable.
-			awaitWarning(ctx, t, other(t, c, leader), "the clock of node "+leader.Name+" is", "node "+leader.Name+" refuses this node's certificate")
+			awaitWarning(ctx, t, other(t, c, leader), "the clock of node "+leader.Name+" is", "node "+leader.Name+" rejects this node's certificate")
 			if !test.apart {
 				// The node and its peers can reach each other.
 				for _, n := range []*Node{other(t, c, leader), leader} {

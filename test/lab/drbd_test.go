@@ -154,7 +154,7 @@ func TestDRBDGroup(t *testing.T) {
 	p.createGroup("--exec", "/mnt/diary-app")
 	p.killAndConfirm("d1")
 	p.awaitRuns("d2")
-	if out := command(t, p.third, "group", "show", "disk"); !strings.Contains(out, "the data on node d1 is behind") {
+	if out := command(t, p.third, "group", "show", "disk"); !strings.Contains(out, "has outdated data on node d1") {
 		t.Errorf("DRBD did not ask before it went on alone:\n%s", out)
 	}
 	p.boot("d1")

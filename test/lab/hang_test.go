@@ -52,7 +52,7 @@ func TestLeaderDiskHangs(t *testing.T) {
 				}
 			}
 			gap := awaitProgress(t, loads, start, "the disk hangs")
-			if out, err := next.Holdfast(t.Context(), "status"); err == nil || !strings.Contains(out, "the disk of node "+leader.Name+" hangs") {
+			if out, err := next.Holdfast(t.Context(), "status"); err == nil || !strings.Contains(out, "the disk of node "+leader.Name+" is not responding") {
 				t.Errorf("status does not name the disk: %v\n%s", err, out)
 			}
 			t.Logf("longest gap %v", gap)

@@ -47,7 +47,7 @@ func TestUnknownHostName(t *testing.T) {
 	for _, version := range []string{"3", "4.2"} {
 		go func() { mounted <- g.Mount(ctx, e, version, "/named"+version) }()
 	}
-	awaitLog(ctx, t, leader, 0, "a client waits")
+	awaitLog(ctx, t, leader, 0, "a client is waiting")
 	select {
 	case err := <-mounted:
 		t.Fatalf("a mount has ended although the name is not known: %v", err)

@@ -111,7 +111,7 @@ func TestLookFirst(t *testing.T) {
 		want string // "" if the command succeeds
 		args []string
 	}{
-		{"lab.test on node " + next.Name + " has port 2049", []string{"move", clusterVolume, "--to", next.Name}},
+		{"lab.test on node " + next.Name + " is using port 2049", []string{"move", clusterVolume, "--to", next.Name}},
 		{"no interface has an address in 10.77.0.0/24", []string{"volume", "set", clusterVolume, "--address", "10.77.0.5/24", "--device", ""}},
 		{"in use by another machine", []string{"volume", "set", clusterVolume, "--address", "10.94.0.77/24"}},
 		{"in use by another machine", []string{"volume", "create", "more", "--address", "10.94.0.77/24", "--device", "eth0"}},

@@ -18,7 +18,7 @@ func TestStorageHangsWatchdog(t *testing.T) {
 	p.survives("d1", "d2", "the group's disk hangs", loads, func() {
 		p.shell("d1", hangDisk)
 		p.awaitReset("d1")
-		p.shell("d2", "holdfast events | grep 'its storage hangs on node d1'")
+		p.shell("d2", "holdfast events | grep 'storage is hung on node d1'")
 	})
 	check()
 }
@@ -68,7 +68,7 @@ func TestUnmountHangs(t *testing.T) {
 		if s.Groups[0].Node != "d1" {
 			t.Fatal("the group has left a machine that still writes to its disk")
 		}
-		return strings.Contains(strings.Join(s.Warnings, " "), "its storage hangs on node d1, which is not reset")
+		return strings.Contains(strings.Join(s.Warnings, " "), "storage is hung on node d1. The node will not be reset")
 	})
 	p.shell("d1", "dmsetup resume --noudevsync shared-nfs")
 	p.awaitStatus("d1", "it has moved", runsOn("d2"))

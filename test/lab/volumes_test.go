@@ -115,7 +115,7 @@ func lapses(t *testing.T, c *Cluster) (count int) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		count += strings.Count(string(text), "the lease ran out")
+		count += strings.Count(string(text), "lease expired because too few nodes are responding")
 	}
 	return count
 }

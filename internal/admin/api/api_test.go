@@ -307,11 +307,11 @@ func TestNoNode(t *testing.T) {
 		err  error
 		want string
 	}{
-		{syscall.ENOENT, "make a cluster with `holdfast init`"},
-		{syscall.ECONNREFUSED, "make a cluster with `holdfast init`"},
-		{syscall.EACCES, "run this as root, or as a member"},
-		{syscall.EPERM, "run this as root, or as a member"},
-		{io.ErrUnexpectedEOF, "ask the node at"},
+		{syscall.ENOENT, "create a cluster with `holdfast init`"},
+		{syscall.ECONNREFUSED, "create a cluster with `holdfast init`"},
+		{syscall.EACCES, "run this command as root or as a member"},
+		{syscall.EPERM, "run this command as root or as a member"},
+		{io.ErrUnexpectedEOF, "request to the node at"},
 	} {
 		err := c.explain(&net.OpError{Op: "dial", Net: "unix", Err: os.NewSyscallError("connect", tt.err)})
 		if !errors.Is(err, tt.err) || !strings.Contains(err.Error(), tt.want) {
@@ -335,7 +335,7 @@ func TestNotTheNode(t *testing.T) {
 		want    string
 	}{
 		{"an error without a message", func(w http.ResponseWriter, _ *http.Request) { http.Error(w, "bad gateway", http.StatusBadGateway) }, "answered 502"},
-		{"no JSON", func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, "hello") }, "read the answer of"},
+		{"no JSON", func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, "hello") }, "read the response from"},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			dir := t.TempDir()

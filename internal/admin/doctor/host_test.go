@@ -50,7 +50,7 @@ func TestPorts(t *testing.T) {
 		{"ganesha", map[string]string{"proc/net/tcp": tcpSockets, "proc/77/comm": "ganesha.nfsd\n", "proc/77/fd/5": "-> socket:[1001]"},
 			Config{NFS: []string{":2049"}}, Problem, "ganesha.nfsd"},
 		{"holdfast", map[string]string{"proc/net/tcp": tcpSockets, "proc/77/comm": "holdfast\n", "proc/77/fd/5": "-> socket:[1001]"},
-			Config{NFS: []string{"192.0.2.1:2049"}}, OK, "Holdfast has port 2049"},
+			Config{NFS: []string{"192.0.2.1:2049"}}, OK, "Holdfast is listening on port 2049"},
 		{"another address", map[string]string{"proc/net/tcp": tcpSockets}, Config{Listen: "192.0.2.1:7420"}, OK, "7420 (other nodes) is free"},
 		{"any address", map[string]string{"proc/net/tcp": tcpSockets}, Config{Listen: ":7420"}, Problem, "7420"},
 		{"a name", map[string]string{"proc/net/tcp": tcpSockets}, Config{Listen: "n1.example:7420"}, Problem, "7420"},
@@ -93,7 +93,7 @@ func TestServers(t *testing.T) {
 		{map[string]string{"proc/fs/nfsd/threads": "0\n"}, OK, "none"},
 		{map[string]string{"proc/fs/nfsd/threads": "8\n"}, Warning, "8 threads"},
 		{map[string]string{"proc/5/comm": "ganesha.nfsd\n", "proc/6/comm": "ganesha.nfsd\n"}, Warning, "Ganesha"},
-		{map[string]string{"proc/5/comm": "rpcbind\n"}, OK, "rpcbind runs"},
+		{map[string]string{"proc/5/comm": "rpcbind\n"}, OK, "rpcbind is running"},
 	} {
 		if r := summed(t, fakeHost(t, tt.files), &Config{}, "servers"); r.Status != tt.want || !strings.Contains(r.Found, tt.says) {
 			t.Errorf("%v: %s, %q", tt.files, r.Status, r.Found)
@@ -214,22 +214,22 @@ func TestFirewall(t *testing.T) {
 		want    Status
 		says    string
 	}{
-		{"none", nil, Skipped, "neither"},
+		{"none", nil, Skipped, "Neither"},
 		{"not allowed to look", map[string]string{"nft": "denied"}, Skipped, "cannot be read"},
-		{"empty", map[string]string{"nft": ""}, OK, "Nothing is dropped"},
-		{"open", map[string]string{"nft": read("nft-open")}, OK, "let our ports in"},
-		{"closed", map[string]string{"nft": read("nft-closed")}, Warning, "none names port 2049"},
+		{"empty", map[string]string{"nft": ""}, OK, "No incoming packets for Holdfast's ports are dropped"},
+		{"open", map[string]string{"nft": read("nft-open")}, OK, "allow Holdfast's ports"},
+		{"closed", map[string]string{"nft": read("nft-closed")}, Warning, "no rule allows port 2049"},
 		{"sets", map[string]string{"nft": read("nft-sets")}, OK, "named sets"},
-		{"last rule", map[string]string{"nft": read("nft-last")}, Warning, "none names port 7420"},
+		{"last rule", map[string]string{"nft": read("nft-last")}, Warning, "no rule allows port 7420"},
 		{"drops", map[string]string{"nft": "table inet f {\nchain i {\ntype filter hook input priority 0; policy accept;\ntcp dport { 111, 2000-2100 } drop\n}\n}\n"}, Warning, "drops packets for port 2049"},
-		{"other port", map[string]string{"nft": "table inet f {\nchain i {\ntype filter hook input priority 0; policy accept;\nudp dport 2049 drop\n}\n}\n"}, OK, "Nothing is dropped"},
-		{"iptables closed", map[string]string{"iptables": "-P INPUT DROP\n-P OUTPUT ACCEPT\n-A INPUT -p tcp -m tcp --dport 22 -j ACCEPT\n"}, Warning, "none names port 7420"},
-		{"iptables open", map[string]string{"iptables": "-P INPUT DROP\n-A INPUT -p tcp -m multiport --dports 22,2049,7000:8000 -j ACCEPT\n"}, OK, "let our ports in"},
+		{"other port", map[string]string{"nft": "table inet f {\nchain i {\ntype filter hook input priority 0; policy accept;\nudp dport 2049 drop\n}\n}\n"}, OK, "No incoming packets for Holdfast's ports are dropped"},
+		{"iptables closed", map[string]string{"iptables": "-P INPUT DROP\n-P OUTPUT ACCEPT\n-A INPUT -p tcp -m tcp --dport 22 -j ACCEPT\n"}, Warning, "no rule allows port 7420"},
+		{"iptables open", map[string]string{"iptables": "-P INPUT DROP\n-A INPUT -p tcp -m multiport --dports 22,2049,7000:8000 -j ACCEPT\n"}, OK, "allow Holdfast's ports"},
 		{"iptables last rule", map[string]string{"iptables": "-P INPUT ACCEPT\n-A INPUT -p tcp -m tcp --dport 22 -j ACCEPT\n-A INPUT -j REJECT --reject-with icmp-host-prohibited\n"}, Warning, "port 2049"},
 		{"iptables below nft", map[string]string{
 			"nft":      "table ip filter {\nchain INPUT {\ntype filter hook input priority 0; policy drop;\nmeta l4proto tcp xt match \"multiport\" counter packets 0 bytes 0 accept\n}\n}\n",
 			"iptables": "-P INPUT DROP\n-A INPUT -p tcp -m multiport --dports 2049,7420 -j ACCEPT\n",
-		}, OK, "let our ports in"},
+		}, OK, "allow Holdfast's ports"},
 	}
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {

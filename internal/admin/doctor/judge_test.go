@@ -38,16 +38,16 @@ func TestJudge(t *testing.T) {
 		says string
 	}{
 		{"clock", judgeClock(synced, []Peer{peer, near}), OK, "chronyd"},
-		{"clock by the hypervisor", judgeClock(clockState{synchronized: true}, nil), OK, "synchronised"},
-		{"clock unsynchronised", judgeClock(clockState{daemons: []string{"ntpd"}}, nil), Warning, "although ntpd runs"},
-		{"clock without a daemon", judgeClock(clockState{}, nil), Warning, "nothing runs"},
-		{"clocks differ", judgeClock(synced, []Peer{near, late}), Warning, "2s behind this one"},
-		{"clocks differ much", judgeClock(synced, []Peer{hour}), Problem, "1h0m0s ahead of this one"},
+		{"clock by the hypervisor", judgeClock(clockState{synchronized: true}, nil), OK, "synchronized"},
+		{"clock unsynchronized", judgeClock(clockState{daemons: []string{"ntpd"}}, nil), Warning, "although ntpd is running"},
+		{"clock without a daemon", judgeClock(clockState{}, nil), Warning, "no time daemon is running"},
+		{"clocks differ", judgeClock(synced, []Peer{near, late}), Warning, "2s behind this node's"},
+		{"clocks differ much", judgeClock(synced, []Peer{hour}), Problem, "1h0m0s ahead of this node's"},
 		{"a clock that could not be read well", judgeClock(synced, []Peer{slow}), OK, "chronyd"},
 		{"clocks agree", []finding{judgeOffset(&near)}, OK, "to within 4ms"},
 		{"clocks may agree", []finding{judgeOffset(&slow)}, OK, "to within 1.501s"},
 
-		{"where others look", one(judgeSelf("10.0.0.11:7420", []netip.Prefix{netip.MustParsePrefix("10.0.0.11/24")}, nil)), OK, "where it is"},
+		{"where others look", one(judgeSelf("10.0.0.11:7420", []netip.Prefix{netip.MustParsePrefix("10.0.0.11/24")}, nil)), OK, "which is correct"},
 		{"where others look in vain", one(judgeSelf("10.0.0.99:7420", []netip.Prefix{netip.MustParsePrefix("10.0.0.11/24")}, nil)), Problem, "does not have"},
 		{"another port", one(judgeSelf("10.0.0.11:7430", []netip.Prefix{netip.MustParsePrefix("10.0.0.11/24")}, syscall.ECONNREFUSED)), Warning, "refused"},
 
@@ -71,15 +71,15 @@ func TestJudge(t *testing.T) {
 		{"inodes", judgeInodes(1e6, 2e6), OK, "1000000"},
 		{"few inodes", judgeInodes(4e4, 1e6), Warning, "40000"},
 		{"no inodes", judgeInodes(100, 1e6), Problem, "100"},
-		{"inodes as needed", judgeInodes(0, 0), OK, "as they are needed"},
+		{"inodes as needed", judgeInodes(0, 0), OK, "on demand"},
 
 		{"fsync", judgeSync(repeat(500*time.Microsecond, 100), disk{name: "nvme0n1", cached: true}), OK, "500µs"},
 		{"fsync of a platter", judgeSync(repeat(8*ms, 50), disk{name: "sda", rotational: true, cached: true}), OK, "rotating disk sda with a write cache"},
 		{"fsync without a cache", judgeSync(repeat(12*time.Microsecond, 100), disk{name: "nvme0n1"}), OK, "12µs"},
 		{"fsync too fast for a platter", judgeSync(repeat(9*time.Microsecond, 100), disk{name: "sda", rotational: true}), Problem, "acknowledges"},
 		{"fsync too fast for a cache", judgeSync(repeat(9*time.Microsecond, 100), disk{name: "vda", virtual: true, cached: true}), Problem, "acknowledges"},
-		{"fsync suspicious", judgeSync(repeat(9*time.Microsecond, 100), disk{name: "nvme0n1", cached: true}), Warning, "faster"},
-		{"fsync of a platter with a controller", judgeSync(repeat(200*time.Microsecond, 100), disk{name: "sda", rotational: true}), Warning, "faster"},
+		{"fsync suspicious", judgeSync(repeat(9*time.Microsecond, 100), disk{name: "nvme0n1", cached: true}), Warning, "unusually fast"},
+		{"fsync of a platter with a controller", judgeSync(repeat(200*time.Microsecond, 100), disk{name: "sda", rotational: true}), Warning, "unusually fast"},
 		{"fsync slow", judgeSync(repeat(30*ms, 20), disk{}), Warning, "unknown disk"},
 		{"fsync very slow", judgeSync(repeat(130*ms, 6), disk{}), Problem, "130ms"},
 		{"fsync stalls", judgeSync(append(repeat(ms, 20), 600*ms), disk{}), Warning, "600ms"},
@@ -109,8 +109,8 @@ func TestJudge(t *testing.T) {
 		{"peer far", judgePeer(peer, 30*ms, nil), Warning, "30ms"},
 		{"peer too far", judgePeer(peer, 200*ms, nil), Problem, "200ms"},
 		{"peer refuses", judgePeer(peer, 0, &net.OpError{Op: "dial", Err: os.NewSyscallError("connect", syscall.ECONNREFUSED)}), Problem, "refuses"},
-		{"peer silent", judgePeer(peer, 0, &net.OpError{Op: "dial", Err: os.ErrDeadlineExceeded}), Problem, "does not answer"},
-		{"peer unroutable", judgePeer(peer, 0, syscall.EHOSTUNREACH), Problem, "no way"},
+		{"peer silent", judgePeer(peer, 0, &net.OpError{Op: "dial", Err: os.ErrDeadlineExceeded}), Problem, "is not responding"},
+		{"peer unroutable", judgePeer(peer, 0, syscall.EHOSTUNREACH), Problem, "no route"},
 		{"peer unknown", judgePeer(peer, 0, &net.DNSError{Err: "no such host", Name: "n2"}), Problem, "no such host"},
 		{"peer otherwise", judgePeer(peer, 0, errors.New("odd")), Problem, "odd"},
 
@@ -118,9 +118,9 @@ func TestJudge(t *testing.T) {
 		{"peer refuses NFS", one(judgeNFS(peer, "n2:2049", syscall.ECONNREFUSED)), Warning, "n2:2049"},
 
 		{"path", judgePath(peer, path{"eth0", 1500, 1500, true, true}), OK, "1500"},
-		{"path narrow", judgePath(peer, path{"eth0", 9000, 1500, true, true}), Warning, "eth0 takes 9000"},
+		{"path narrow", judgePath(peer, path{"eth0", 9000, 1500, true, true}), Warning, "eth0 allows 9000"},
 		{"path with a hole", judgePath(peer, path{"eth0", 9000, 9000, true, false}), Problem, "do not reach n2"},
-		{"path unknown", judgePath(peer, path{"eth0", 1500, 1500, false, false}), Skipped, "does not say"},
+		{"path unknown", judgePath(peer, path{"eth0", 1500, 1500, false, false}), Skipped, "does not report"},
 		{"path of loopback", judgePath(peer, path{"lo", 65536, 65535, true, true}), OK, "65535"},
 		{"devices differ", judgeDevices([]path{{device: "eth1", deviceMTU: 9000}, {device: "eth0", deviceMTU: 1500}, {device: "lo", deviceMTU: 65536}}), Warning, "eth0 1500, eth1 9000"},
 
@@ -132,7 +132,7 @@ func TestJudge(t *testing.T) {
 		{"name unknown", one(judgeName("n2", false, nil, ms, errors.New("no such host"))), Problem, "no such host"},
 
 		{"address occupied", one(judgeOccupied(Address{Prefix: netip.MustParsePrefix("192.0.2.1/24")}, "02:00:00:00:00:01", nil)), Problem, "02:00:00:00:00:01"},
-		{"address free", one(judgeOccupied(Address{Prefix: netip.MustParsePrefix("192.0.2.1/24")}, "", nil)), OK, "Nobody"},
+		{"address free", one(judgeOccupied(Address{Prefix: netip.MustParsePrefix("192.0.2.1/24")}, "", nil)), OK, "No other machine"},
 		{"address unknown", one(judgeOccupied(Address{Prefix: netip.MustParsePrefix("192.0.2.1/24")}, "", errors.New("odd"))), Skipped, "odd"},
 	}
 	for _, tt := range tests {

@@ -31,8 +31,8 @@ func TestCheckLinks(t *testing.T) {
 		status Status
 		found  string
 	}{
-		"before the node runs": {Config{}, Skipped, "when the node runs"},
-		"all is well":          {Config{LinksKnown: true}, OK, "arrives"},
+		"before the node runs": {Config{}, Skipped, "needs a running node"},
+		"all is well":          {Config{LinksKnown: true}, OK, "is getting through"},
 		"sizes":                {Config{LinksKnown: true, Links: []Link{{LinkLarge, "b", "a", 0}}}, Problem, "Large packets are lost between a and b: MTU."},
 		"one way":              {Config{LinksKnown: true, Links: []Link{{LinkOneWay, "b", "a", 0}}}, Problem, "Packets from b do not reach a."},
 		"chance":               {Config{LinksKnown: true, Links: []Link{{LinkLossy, "a", "b", 12}}}, Problem, "12 % of packets are lost between a and b."},

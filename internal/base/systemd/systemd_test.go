@@ -137,7 +137,7 @@ func TestRun(t *testing.T) {
 	if got := strings.Count(log.String(), hung.Error()); got != 1 {
 		t.Errorf("the hang was logged %d times, want once:\n%s", got, log.String())
 	}
-	if !strings.Contains(log.String(), "alive again") {
+	if !strings.Contains(log.String(), "watchdog keep-alives resumed") {
 		t.Errorf("the recovery was not logged:\n%s", log.String())
 	}
 }

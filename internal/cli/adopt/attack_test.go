@@ -86,7 +86,7 @@ func TestSwappedWhileAdopting(t *testing.T) {
 
 // TestSwappedWhileWalking replaces names between their check and their use.
 func TestSwappedWhileWalking(t *testing.T) {
-	for name, why := range map[string]string{"team": "is a link", "hello": "changed meanwhile"} {
+	for name, why := range map[string]string{"team": "is a link", "hello": "changed during the operation"} {
 		o, victim := attacked(t)
 		path, away := filepath.Join(o.Dir, name), filepath.Join(o.Data, "away")
 		o.Say = func(string) {
@@ -109,7 +109,7 @@ func TestLinkedAfterTheSurvey(t *testing.T) {
 	o, victim := attacked(t)
 	must(t, os.Link(victim+"/large", o.Dir+"/stolen"))
 	_, err := o.Begin(t.Context())
-	refused(t, err, "changed meanwhile")
+	refused(t, err, "changed during the operation")
 	must(t, os.Remove(o.Dir+"/stolen"))
 }
 
@@ -137,7 +137,7 @@ func TestResolve(t *testing.T) {
 	o, victim := attacked(t)
 	must(t, os.Symlink(victim, o.Data+"/projects"), os.Symlink("team/deep/..", o.Dir+"/ours"))
 	_, err := Resolve(o.Data + "/projects/deep")
-	refused(t, err, "another user may have made")
+	refused(t, err, "another user may have created")
 	if got, err := Resolve(o.Dir + "/ours/deep"); got != o.Dir+"/team/deep" {
 		t.Errorf("got %s, %v", got, err)
 	}
@@ -177,10 +177,10 @@ func TestForgedCopy(t *testing.T) {
 		"an object is a file of root": {func(t *testing.T, dir, victim string) {
 			path := object(t, dir, "hello")
 			must(t, os.Remove(path), os.Link(victim+"/large", path))
-		}, "another user's"},
+		}, "owned by another user"},
 		"an object has another name": {func(t *testing.T, dir, _ string) {
 			must(t, os.Link(object(t, dir, "hello"), dir+"/../other"))
-		}, "has another name"},
+		}, "has another hard link"},
 		"a name leads out":      {func(t *testing.T, dir, _ string) { forgeName(t, dir, "sparse", "../../") }, "forged"},
 		"a name is there twice": {func(t *testing.T, dir, _ string) { forgeName(t, dir, "program", "symlink") }, "exists"},
 	} {

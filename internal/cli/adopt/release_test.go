@@ -47,7 +47,7 @@ func (o *fixture) startRelease(t *testing.T) string {
 	data, r := datadir.Dir{Path: o.Data}, &Release{Volume: "files", Copy: "files-5", To: o.out()}
 	dir := data.Volume("files", 5)
 	must(t, data.MoveInto(a.restored(), dir))
-	refused(t, o.site.CheckRelease(r), "has another name")
+	refused(t, o.site.CheckRelease(r), "has another hard link")
 	must(t, a.Forget(), o.site.CheckRelease(r), o.site.BeginRelease(r), o.site.BeginRelease(r))
 	if r, err := o.site.FindRelease("files"); r != nil || err != nil {
 		t.Fatalf("while the node has the copy: %+v, %v", r, err)

@@ -117,7 +117,7 @@ func TestConcurrentChange(t *testing.T) {
 		}
 		return os.WriteFile(filepath.Join(o.Dir, "new"), []byte("in the last moment"), 0o644)
 	}
-	if a, err := o.Begin(context.Background()); err == nil || !strings.Contains(err.Error(), "changed meanwhile") {
+	if a, err := o.Begin(context.Background()); err == nil || !strings.Contains(err.Error(), "changed during the operation") {
 		t.Errorf("%+v, %v", a, err)
 	}
 	if text, err := os.ReadFile(filepath.Join(o.Dir, "new")); err != nil || string(text) != "in the last moment" {

@@ -179,7 +179,7 @@ func testDemo(t *testing.T, args ...string) {
 // to detect it.
 func TestDemoFindsLoss(t *testing.T) {
 	r := startDemo(t, "-o", "json", "--calm", "1500ms", "--kills", "0")
-	r.await("operations a second")
+	r.await("operations per second")
 	zeroed := 0
 	err := filepath.WalkDir(r.kept(), func(path string, d fs.DirEntry, err error) error {
 		// The tree is in use, so files may appear and disappear.
@@ -281,7 +281,7 @@ func TestDemoKeep(t *testing.T) {
 // TestDemoInterrupted interrupts a demo midway.
 func TestDemoInterrupted(t *testing.T) {
 	r := startDemo(t, "--calm", "20s", "-o", "json")
-	r.await("operations a second")
+	r.await("operations per second")
 	if err := r.cmd.Process.Signal(syscall.SIGTERM); err != nil {
 		t.Fatal(err)
 	}

@@ -205,7 +205,7 @@ func TestRun(t *testing.T) {
 		want   string // expected in the failures; empty if no failure is expected
 	}{
 		{"nothing is lost", &server{rootUID: 1000}, nil, ""},
-		{"write lost", &server{drop: 20}, nil, "write number 19 was acknowledged and is not there"},
+		{"write lost", &server{drop: 20}, nil, "write number 19 was acknowledged but is missing"},
 		{"write fails", &server{fail: 20}, nil, "NFS status IO"},
 		{"lock lost", &server{}, func(s *server) error { s.locked = ""; return nil }, "another client could take it"},
 		{"never comes back", &server{}, func(s *server) error { s.away = make(chan struct{}); return nil }, "not acknowledged within 1m0s"},
@@ -260,10 +260,10 @@ func TestCannotStart(t *testing.T) {
 		want   string
 	}{
 		{"not allowed", &server{deny: nfsclient.ErrNoEnt}, nil, "--add-client '10.0.0.11:rw'"},
-		{"not let in", &server{deny: &rpc.ReplyError{Denied: true, AuthStat: rpc.AuthTooWeak}}, nil, "10.0.0.11, where the drill asks from, may not mount /data"},
+		{"not let in", &server{deny: &rpc.ReplyError{Denied: true, AuthStat: rpc.AuthTooWeak}}, nil, "the drill connects from 10.0.0.11, which may not mount /data"},
 		{"read only", &server{refuse: nfsclient.ErrROFS}, nil, "the option rw"},
 		{"squashed", &server{refuse: nfsclient.ErrAccess}, nil, "no_root_squash"},
-		{"nobody answers", &server{away: hangs}, nil, "nobody answers NFS at h:1"},
+		{"nobody answers", &server{away: hangs}, nil, "the NFS server at h:1 is not responding"},
 		{"nobody to move to", &server{}, errors.New("no node is able"), "no node is able"},
 	} {
 		t.Run(tt.name, func(t *testing.T) {

@@ -48,7 +48,7 @@ group nfs fs server home ip notify
 			"holdfast export remove main /srv/share\n",
 			"holdfast export add main /srv/share/home --client 10.0.0.0/24:rw --client '*.lab:rw'\n",
 			"holdfast export add main /srv/share/iso --client 10.0.0.7:ro",
-			"there is no Kerberos here",
+			"Kerberos is not supported",
 		} {
 			if !strings.Contains(string(text), line) {
 				t.Errorf("%q is missing:\n%s", line, text)

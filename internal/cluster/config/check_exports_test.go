@@ -25,9 +25,9 @@ func TestIneffectiveSettings(t *testing.T) {
 		{"a subnet before its network", clients("10.0.5.0/24 ro", "10.0.0.0/16 rw"), ""},
 		{"a host after its network", clients("10.0.0.0/16 rw", "10.0.5.1 ro"), ""},
 		{"a subnet with the same options", clients("10.0.0.0/16 rw", "10.0.5.0/24 rw"), ""},
-		{"a subnet after its network", clients("10.0.0.0/16 rw", "10.0.5.0/24 ro"), "would never count"},
-		{"the same client twice", clients("* rw", "* ro"), "would never count"},
-		{"must_answer without a moving address", func(v *VolumeSpec) { v.MustAnswer = []string{"10.0.0.1"} }, "only with an address that moves"},
+		{"a subnet after its network", clients("10.0.0.0/16 rw", "10.0.5.0/24 ro"), "would never apply"},
+		{"the same client twice", clients("* rw", "* ro"), "would never apply"},
+		{"must_answer without a moving address", func(v *VolumeSpec) { v.MustAnswer = []string{"10.0.0.1"} }, "requires a floating address"},
 		{"too many exports", func(v *VolumeSpec) {
 			for i := range 4096 {
 				e := v.Exports[0]

@@ -40,42 +40,33 @@ func TestDiff(t *testing.T) {
 		},
 		"copies": {
 			replace: []string{"copies: 3", "copies: 2"},
-			want:    "~ volumes[main].copies: 3 -> 2\n  ! the volume survives fewer failures\n",
+			want:    "~ volumes[main].copies: 3 -> 2\n  ! the volume will tolerate fewer failures\n",
 		},
 		"one copy": {
 			replace: []string{"copies: 3", "nodes: [b] ", "[a, b]", "[b]"},
-			want: "~ volumes[main].copies: 3 -> 1\n  ! the failure of one node makes the volume unavailable, that of its disk loses the data\n" +
+			want: "~ volumes[main].copies: 3 -> 1\n  ! a single node failure will make the volume unavailable, and a single disk failure will lose its data\n" +
 				"+ volumes[main].nodes: b\n~ volumes[main].prefer: a, b -> b\n",
 		},
 		"more copies": {replace: []string{"copies: 3", "copies: 5"}, want: "~ volumes[main].copies: 3 -> 5\n"},
 		"small things": {
 			replace: []string{"eth0", "eth1", "lifetime: 3s", "lifetime: 5s", "policy: manual", "policy: auto", "after: 5m", "after: 1h", "owner: 0", "owner: 7", "group: 0", "group: 8", `"0755"`, `"0700"`},
-			want: `~ volumes[main].address.device: eth0 -> eth1
-~ volumes[main].address.lifetime: 3s -> 5s
-~ volumes[main].failback.policy: manual -> auto
-~ volumes[main].failback.after: 5m -> 1h
-~ volumes[main].exports[/data].owner: 0 -> 7
-  ! the directory exists and keeps its owner: change it as root of a client that has no_root_squash, with ` + "`chown 7`" + `
-~ volumes[main].exports[/data].group: 0 -> 8
-  ! the directory exists and keeps its group: change it as root of a client that has no_root_squash, with ` + "`chgrp 8`" + `
-~ volumes[main].exports[/data].mode: 0755 -> 0700
-  ! the directory exists and keeps its mode: change it as root of a client that has no_root_squash, with ` + "`chmod 0700`" + `
+			want: "~ volumes[main].address.device: eth0 -> eth1\n~ volumes[main].address.lifetime: 3s -> 5s\n~ volumes[main].failback.policy: manual -> auto\n~ volumes[main].failback.after: 5m -> 1h\n~ volumes[main].exports[/data].owner: 0 -> 7\n  ! the directory already exists and keeps its owner; to change that, run " + "`chown 7`" + " as root on a client that has no_root_squash\n~ volumes[main].exports[/data].group: 0 -> 8\n  ! the directory already exists and keeps its group; to change that, run " + "`chgrp 8`" + " as root on a client that has no_root_squash\n~ volumes[main].exports[/data].mode: 0755 -> 0700\n  ! the directory already exists and keeps its mode; to change that, run " + "`chmod 0700`" + `
 `,
 		},
 		"sizes": {
 			replace: []string{"500GiB", "400GiB", "reserve: 1GiB", "reserve: 2GiB"},
-			want: "~ volumes[main].size: 500GiB -> 400GiB\n  ! writes fail if more than that is stored\n" +
-				"~ volumes[main].reserve: 1GiB -> 2GiB\n  ! writes fail while a node has less than that free\n",
+			want: "~ volumes[main].size: 500GiB -> 400GiB\n  ! writes will fail if the volume holds more than this\n" +
+				"~ volumes[main].reserve: 1GiB -> 2GiB\n  ! writes will fail while a node has less free space than this\n",
 		},
 		"no limits": {
 			replace: []string{"500GiB", "0", "reserve: 1GiB", "reserve: 0", "node_port: 12049", "node_port: 0"},
-			want: "- volumes[main].node_port: 12049\n  ! clients that mounted a node's own address lose it\n" +
+			want: "- volumes[main].node_port: 12049\n  ! clients that mounted a node's own address will lose access\n" +
 				"- volumes[main].size: 500GiB\n~ volumes[main].reserve: 1GiB -> 0\n",
 		},
 		"clients": {
 			replace: []string{"[rw, no_root_squash]", "[rw]"},
 			want: "~ volumes[main].exports[/data].clients: 10.94.0.0/24(rw,no_root_squash), *.example.com(rw), *(ro,all_squash) -> " +
-				"10.94.0.0/24(rw), *.example.com(rw), *(ro,all_squash)\n  ! clients lose what 10.94.0.0/24(rw,no_root_squash) gave them\n",
+				"10.94.0.0/24(rw), *.example.com(rw), *(ro,all_squash)\n  ! clients will lose the access granted by 10.94.0.0/24(rw,no_root_squash)\n",
 		},
 		"clients that may more": {
 			replace: []string{"[rw, no_root_squash]", "[rw, no_root_squash, sync]", "options: [rw]", "options: [rw, no_root_squash]"},
@@ -89,13 +80,13 @@ func TestDiff(t *testing.T) {
 		},
 		"exports": {
 			replace: []string{"path: /data", "path: /other"},
-			want: "- volumes[main].exports[/data]: 10.94.0.0/24(rw,no_root_squash), *.example.com(rw), *(ro,all_squash)\n  ! clients lose access; the files stay in the volume\n" +
+			want: "- volumes[main].exports[/data]: 10.94.0.0/24(rw,no_root_squash), *.example.com(rw), *(ro,all_squash)\n  ! clients will lose access; the files remain in the volume\n" +
 				"+ volumes[main].exports[/other]: 10.94.0.0/24(rw,no_root_squash), *.example.com(rw), *(ro,all_squash)\n",
 		},
 		"volumes": {
 			replace: []string{"name: main", "name: renamed"},
 			append:  "\n  - name: another\n    copies: 1\n    address: {kind: ip, ip: 10.94.0.102/24}\n    exports: []\n",
-			want: "- volumes[main]: 10.94.0.100:2049, 3 copies, 1 export\n  ! its data is deleted\n" +
+			want: "- volumes[main]: 10.94.0.100:2049, 3 copies, 1 export\n  ! the volume's data will be deleted\n" +
 				"+ volumes[another]: 10.94.0.102:2049, 1 copy, 0 exports\n+ volumes[renamed]: 10.94.0.100:2049, 3 copies, 1 export\n" +
 				"+ volumes[renamed].exports[/data]: 10.94.0.0/24(rw,no_root_squash), *.example.com(rw), *(ro,all_squash)\n",
 		},

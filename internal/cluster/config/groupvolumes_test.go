@@ -14,13 +14,13 @@ func TestGroupVolumes(t *testing.T) {
 	)
 	for _, c := range []struct{ volume, resources, want string }{
 		{"", right, ""},
-		{", copies: 3", right, "has one copy"},
+		{", copies: 3", right, "has a single copy"},
 		{", prefer: [a]", right, "configure the group"},
 		{"", right + ", storage: shared", "must be exclusive"},
 		{"", "[{volumes: /srv/h}, " + mount + "]", "would not move"},
 		{"", "[" + mount + ", {volumes: /srv2/h}]", "would not move"},
 		{"", "[" + mount + ", {volumes: /srv}]", "would not move"},
-		{"", "[" + mount + ", {volumes: /srv/../etc}]", "not the path"},
+		{"", "[" + mount + ", {volumes: /srv/../etc}]", "not an absolute directory path"},
 		{"", "[" + mount + ", {volumes: /srv/a}, {volumes: /srv/b}]", "one directory"},
 	} {
 		spec, err := ParseSpec("f", fmt.Appendf(nil, file, c.volume, c.resources))

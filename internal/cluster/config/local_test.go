@@ -98,7 +98,7 @@ func TestCheckFile(t *testing.T) {
 	for _, tc := range []struct{ name, text, want string }{
 		{"a comment is added", "# more\ncache: 1GiB\n", ""},
 		{"a setting changes", "cache: 2GiB\n", "restart the node"},
-		{"a mistake is made", "cash: 1GiB\n", "could not start"},
+		{"a mistake is made", "cash: 1GiB\n", "could not restart"},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			path := filepath.Join(t.TempDir(), "holdfast.yaml")

@@ -204,18 +204,18 @@ func TestValidate(t *testing.T) {
 		spoil func(s *Spec, v *VolumeSpec)
 		want  string
 	}{
-		"copies":         {func(_ *Spec, v *VolumeSpec) { v.Copies = 0 }, `volumes[0].copies: there can be 1, 2, 3 or 5 copies, not 0`},
-		"pins":           {func(_ *Spec, v *VolumeSpec) { v.Nodes = []string{"a"} }, `volumes[0].nodes: 3 copies (volumes[0].copies) need as many nodes, not 1; to have one on each of these, leave copies out`},
+		"copies":         {func(_ *Spec, v *VolumeSpec) { v.Copies = 0 }, `volumes[0].copies: the number of copies must be 1, 2, 3 or 5, not 0`},
+		"pins":           {func(_ *Spec, v *VolumeSpec) { v.Nodes = []string{"a"} }, `volumes[0].nodes: 3 copies (volumes[0].copies) require the same number of nodes, not 1; to place one copy on each listed node, remove copies`},
 		"listen":         {func(_ *Spec, v *VolumeSpec) { v.Listen = "" }, `volumes[0].listen: "" is not an IP address with a port, such as 10.94.0.100:2049`},
-		"name":           {func(_ *Spec, v *VolumeSpec) { v.Name = "" }, `volumes[0].name: "": a name has 1 to 63 characters`},
+		"name":           {func(_ *Spec, v *VolumeSpec) { v.Name = "" }, `volumes[0].name: invalid name "": a name must have 1 to 63 characters`},
 		"injection":      {func(_ *Spec, v *VolumeSpec) { v.Address.Device = "x\"\nlisten: y" }, `volumes[0].address.device: "x\"\nlisten: y" is not the name of a network device, such as eth0`},
 		"not UTF-8":      {func(_ *Spec, v *VolumeSpec) { v.Exports[0].Path = "/\xff" }, `volumes[0].exports[0].path: export path "/�" must be valid UTF-8 without control characters`},
-		"lifetime":       {func(_ *Spec, v *VolumeSpec) { v.Address.Lifetime = 0 }, `volumes[0].address.lifetime: "0s": a duration here must be longer than nothing`},
+		"lifetime":       {func(_ *Spec, v *VolumeSpec) { v.Address.Lifetime = 0 }, `volumes[0].address.lifetime: "0s": the duration must be positive`},
 		"mode":           {func(_ *Spec, v *VolumeSpec) { v.Exports[0].Mode = 0o10000 }, `volumes[0].exports[0].mode: "10000" is not a mode; write it in octal, such as "0755"`},
 		"option":         {func(_ *Spec, v *VolumeSpec) { v.Exports[0].Clients[0].Options = []string{"rw", "no_root_squahs"} }, `volumes[0].exports[0].clients[0].options[1]: unknown export option "no_root_squahs"; did you mean "no_root_squash"?`},
-		"name of node":   {func(s *Spec, _ *VolumeSpec) { s.Nodes[1].Name = "a" }, `nodes[1].name: the name a is taken by nodes[0].name`},
-		"two at once":    {func(_ *Spec, v *VolumeSpec) { v.Copies, v.Size = 7, 3 }, "volumes[0].copies: there can be 1, 2, 3 or 5 copies, not 7\nvolumes[0].size: 3 is too small for a volume: the least is 1MiB. Write a size with a unit, such as 500GiB, or 0 for no limit"},
-		"no kind at all": {func(_ *Spec, v *VolumeSpec) { v.Address.Kind = "" }, `volumes[0].address.kind: unknown value ""; known are ip, listen`},
+		"name of node":   {func(s *Spec, _ *VolumeSpec) { s.Nodes[1].Name = "a" }, `nodes[1].name: the name a is already used by nodes[0].name`},
+		"two at once":    {func(_ *Spec, v *VolumeSpec) { v.Copies, v.Size = 7, 3 }, "volumes[0].copies: the number of copies must be 1, 2, 3 or 5, not 7\nvolumes[0].size: 3 is too small for a volume; the minimum is 1MiB. Write a size with a unit, such as 500GiB, or 0 for no limit"},
+		"no kind at all": {func(_ *Spec, v *VolumeSpec) { v.Address.Kind = "" }, `volumes[0].address.kind: unknown value ""; valid values are ip, listen`},
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := mustParseSpec(t, examples.Cluster)
@@ -241,30 +241,26 @@ func TestCheckAgainst(t *testing.T) {
 		t.Error(err)
 	}
 	err := s.CheckAgainst([]string{"a", "b"})
-	want := `nodes[2].name: no node is called "c"; the nodes are a, b
-volumes[0].nodes[2]: no node is called "x"; the nodes are a, b
-volumes[0].prefer[1]: no node is called "x"; the nodes are a, b`
+	want := "nodes[2].name: node \"c\" not found; the nodes are a, b\nvolumes[0].nodes[2]: node \"x\" not found; the nodes are a, b\nvolumes[0].prefer[1]: node \"x\" not found; the nodes are a, b"
 	if err == nil || err.Error() != want {
 		t.Errorf("%v", err)
 	}
 	err = s.CheckAgainst([]string{"north", "south"})
-	if err == nil || !strings.HasPrefix(err.Error(), `nodes[0].name: no node is called "a"; the nodes are north, south`) {
+	if err == nil || !strings.HasPrefix(err.Error(), `nodes[0].name: node "a" not found; the nodes are north, south`) {
 		t.Errorf("%v", err)
 	}
 	if err := s.CheckAgainst(nil); err == nil {
 		t.Error("a cluster without nodes has them all")
 	}
 	located := Locate("spec.yaml", []byte(text), s.CheckAgainst([]string{"a", "b", "c"}))
-	want = `spec.yaml:13:19: volumes[0].nodes[2]: no node is called "x"; the nodes are a, b, c
-  13 |     nodes: [a, b, x]              # pins which ones; otherwise the cluster chooses
-     |                   ^`
+	want = "spec.yaml:13:19: volumes[0].nodes[2]: node \"x\" not found; the nodes are a, b, c\n  13 |     nodes: [a, b, x]              # pins which ones; otherwise the cluster chooses\n     |                   ^"
 	if located == nil || !strings.HasPrefix(located.Error(), want) {
 		t.Errorf("%v", located)
 	}
 	if err := s.CheckCluster("holdfast"); err != nil {
 		t.Error(err)
 	}
-	if err := Locate("spec.yaml", []byte(text), s.CheckCluster("office")); err == nil || !strings.HasPrefix(err.Error(), `spec.yaml:3:10: cluster: this is for the cluster "holdfast", not "office"`) {
+	if err := Locate("spec.yaml", []byte(text), s.CheckCluster("office")); err == nil || !strings.HasPrefix(err.Error(), `spec.yaml:3:10: cluster: this file is for cluster "holdfast", not "office"`) {
 		t.Errorf("%v", err)
 	}
 	if other := errors.New("other"); Locate("spec.yaml", []byte(text), other) != other {
@@ -318,7 +314,7 @@ func TestClone(t *testing.T) {
 
 func TestErrorWithoutFile(t *testing.T) {
 	_, err := ParseSpec("", []byte("volumes: 3\n"))
-	if want := "line 1:10: volumes: want a list, not \"3\"\n  1 | volumes: 3\n    |          ^"; err == nil || err.Error() != want {
+	if want := "line 1:10: volumes: expected a list, got \"3\"\n  1 | volumes: 3\n    |          ^"; err == nil || err.Error() != want {
 		t.Errorf("%v", err)
 	}
 }

@@ -19,7 +19,7 @@ import (
 	"holdfast/examples"
 )
 
-const header = "# What the cluster serves. Change it, look at `holdfast diff -f FILE`, then `holdfast apply -f FILE`.\n"
+const header = "# Cluster configuration. Edit it, review the changes with `holdfast diff -f FILE`, then run `holdfast apply -f FILE`.\n"
 
 func TestYAML(t *testing.T) {
 	want := header + `cluster: holdfast

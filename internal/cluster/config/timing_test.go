@@ -28,13 +28,13 @@ func TestTiming(t *testing.T) {
 		{Timing{}, ""},
 		{timing, ""},
 		{Timing{Tick: ms(5)}, ""},
-		{Timing{Tick: ms(0.5)}, "timing.tick: a tick lasts at least 1ms"},
-		{Timing{Tick: -1}, `timing.tick: "-1ns": a duration here must be longer than nothing`},
-		{Timing{Election: 3}, "timing.election: an election begins after 4 to 1000 ticks"},
-		{Timing{Election: -1}, "timing.election: an election begins after 4 to 1000 ticks"},
-		{Timing{Lease: ms(200)}, "timing.lease: the lease (200ms) must run out before an election can begin (10 ticks of 20ms: 200ms)"},
-		{Timing{Lease: ms(180), Drift: ms(190)}, "timing.drift: a drift of 190ms leaves nothing of the lease of 180ms"},
-		{Timing{Tick: ms(0.5), Election: 1 << 20}, "timing.tick: a tick lasts at least 1ms\ntiming.election: an election begins after 4 to 1000 ticks"},
+		{Timing{Tick: ms(0.5)}, "timing.tick: a tick must be at least 1ms"},
+		{Timing{Tick: -1}, `timing.tick: "-1ns": the duration must be positive`},
+		{Timing{Election: 3}, "timing.election: the election timeout must be 4 to 1000 ticks"},
+		{Timing{Election: -1}, "timing.election: the election timeout must be 4 to 1000 ticks"},
+		{Timing{Lease: ms(200)}, "timing.lease: the lease (200ms) must be shorter than the election timeout (10 ticks of 20ms = 200ms)"},
+		{Timing{Lease: ms(180), Drift: ms(190)}, "timing.drift: the drift (190ms) must be shorter than the lease (180ms)"},
+		{Timing{Tick: ms(0.5), Election: 1 << 20}, "timing.tick: a tick must be at least 1ms\ntiming.election: the election timeout must be 4 to 1000 ticks"},
 	} {
 		before := c.timing
 		err := c.timing.Validate()

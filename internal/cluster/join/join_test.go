@@ -94,7 +94,7 @@ func TestJoin(t *testing.T) {
 		{"by a witness", unable("127.0.0.1:1", able), ""},
 		{"by a witness that is alone", unable("127.0.0.1:1"), "this is a witness"},
 		{"by a witness that knows nobody", unable(), "this is a witness"},
-		{"by nobody", "127.0.0.1:1", "refused. Is 127.0.0.1:1 the address of a node"},
+		{"by nobody", "127.0.0.1:1", "refused. Check that 127.0.0.1:1 is the address of a node"},
 		{"nowhere", "", "is not the address of a node"},
 		{"two ports", "127.0.0.1:1:2", "no such host"},
 	} {
@@ -117,7 +117,7 @@ func TestJoin(t *testing.T) {
 			if err != nil || hints.Peers[1] != "127.0.0.1:1" || id.Node != 2 || id.ClusterKey != nil {
 				t.Errorf("%+v, %+v, %v", id, hints, err)
 			}
-			if _, err := Join(t.Context(), tt.addr, token, Options{Data: data, Name: "b", Peer: "127.0.0.1:2"}); err == nil || !strings.Contains(err.Error(), "this is node b of cluster test already") {
+			if _, err := Join(t.Context(), tt.addr, token, Options{Data: data, Name: "b", Peer: "127.0.0.1:2"}); err == nil || !strings.Contains(err.Error(), "this machine is already node b of cluster test") {
 				t.Errorf("a second time: %v", err)
 			}
 		})
@@ -146,9 +146,9 @@ func TestOptions(t *testing.T) {
 		{"a name", Options{Name: "x", Peer: "x.example.com"}, "x", "x.example.com:7420", ""},
 		{"another machine's", Options{Name: "x", Peer: "192.0.2.99"}, "", "", "does not have the address 192.0.2.99"},
 		{"the host's name", Options{Peer: "127.0.0.11"}, shortName(host), "127.0.0.11:7420", ""},
-		{"every address", Options{Name: "x", Peer: "0.0.0.0:7420"}, "", "", "no address that other nodes can reach"},
-		{"itself", Options{Name: "x", Peer: "127.0.0.1:7420"}, "", "", "is this machine itself"},
-		{"another's port", Options{Name: "x", Peer: taken.Addr().String()}, "", "", "listens at " + taken.Addr().String() + " already"},
+		{"every address", Options{Name: "x", Peer: "0.0.0.0:7420"}, "", "", "other nodes cannot reach the address"},
+		{"itself", Options{Name: "x", Peer: "127.0.0.1:7420"}, "", "", "is a loopback address"},
+		{"another's port", Options{Name: "x", Peer: taken.Addr().String()}, "", "", "already listening on " + taken.Addr().String()},
 		{"a bad name", Options{Name: "x y", Peer: "127.0.0.11"}, "", "", "--name"},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
@@ -192,7 +192,7 @@ func TestLeftover(t *testing.T) {
 		if err := os.MkdirAll(filepath.Join(data, name), 0o700); err != nil {
 			t.Fatal(err)
 		}
-		if _, err := Init(Options{Data: data, Name: "a", Peer: "127.0.0.1:1"}); err == nil || !strings.Contains(err.Error(), "not which node that was") {
+		if _, err := Init(Options{Data: data, Name: "a", Peer: "127.0.0.1:1"}); err == nil || !strings.Contains(err.Error(), "but not its identity") {
 			t.Errorf("%s: %v", name, err)
 		}
 	}

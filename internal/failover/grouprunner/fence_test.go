@@ -37,7 +37,9 @@ func TestFenceAgent(t *testing.T) {
 		}
 	}
 	o.await(t, "a look at the device", found(2, func(f failover.FenceReport) bool { return f.Problem == "" }))
-	o.await(t, "a look at one that is not there", found(3, func(f failover.FenceReport) bool { return strings.Contains(f.Problem, "install the package") }))
+	o.await(t, "a look at one that is not there", found(3, func(f failover.FenceReport) bool {
+		return strings.Contains(f.Problem, "install the fence-agents package")
+	}))
 	o.set(func() { o.answer.Fences = []failover.Fence{{Node: 2, Device: device, Order: "1-1", StayOff: true}} })
 	o.await(t, "the machine to be off", found(2, func(f failover.FenceReport) bool { return f.Order == "1-1" && f.Done }))
 	o.set(func() { o.answer.Fences = []failover.Fence{{Node: 2, Device: device, StayOff: true}} })

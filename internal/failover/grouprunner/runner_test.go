@@ -183,7 +183,7 @@ func TestOrder(t *testing.T) {
 		t.Errorf("%s, want %s -c -b -a", got, want)
 	}
 	o.set(func() {
-		if p := o.report.Groups[0].Problem; !strings.Contains(p, "started anew here 2 times") {
+		if p := o.report.Groups[0].Problem; !strings.Contains(p, "already restarted 2 times on this node") {
 			t.Errorf("the failure is %q", p)
 		}
 	})
@@ -327,7 +327,7 @@ func TestLeftBehind(t *testing.T) {
 		t.Errorf("the daemon was not left running: %v", err)
 	}
 	_, err = withTimeout(t.Context(), 100*time.Millisecond, func(ctx context.Context) (struct{}, error) { return struct{}{}, p.stop(ctx) })
-	if err == nil || !strings.Contains(err.Error(), "did not end within 100ms") {
+	if err == nil || !strings.Contains(err.Error(), "timed out after 100ms") {
 		t.Errorf("a program that does not end: %v", err)
 	}
 }

@@ -254,10 +254,10 @@ func TestConfirmOff(t *testing.T) {
 		refusal        string
 	}{
 		{"silent partner", "b", power, time.Second, time.Minute, ""},
-		{"unknown node", "x", power, time.Second, time.Minute, "there is no node"},
+		{"unknown node", "x", power, time.Second, time.Minute, `node "x" not found`},
 		{"this node", "a", power, time.Second, time.Minute, "this is node a"},
-		{"no pair", "b", noDevice, time.Second, time.Minute, "cluster of two nodes"},
-		{"heard a moment ago", "b", power, time.Second, time.Second, "has not been silent"},
+		{"no pair", "b", noDevice, time.Second, time.Minute, "two-node cluster"},
+		{"heard a moment ago", "b", power, time.Second, time.Second, "responded within the last"},
 		{"never heard", "b", power, 0, time.Minute, pair.ErrBehind.Error()},
 		{"shared disk", "b", disk, time.Second, time.Minute, pair.ErrDisk.Error()},
 	} {

@@ -89,15 +89,15 @@ func TestAnswers(t *testing.T) {
 		{[]Volume{home, scratch}, "GET /health/1?x=y", 200, "serving"},
 		{[]Volume{home, scratch}, "GET /health/scratch", 503, "not serving: node n2 serves it"},
 		{[]Volume{home, scratch}, "OPTIONS /health/2", 503, "not serving: node n2 serves it"},
-		{[]Volume{home, scratch}, "GET /health/3", 404, "this node knows of no such volume"},
-		{[]Volume{home, scratch}, "GET /health/../health/home", 404, "this node knows of no such volume"},
+		{[]Volume{home, scratch}, "GET /health/3", 404, "volume not found on this node"},
+		{[]Volume{home, scratch}, "GET /health/../health/home", 404, "volume not found on this node"},
 		{[]Volume{scratch}, "GET /", 503, "not serving: node n2 serves it"},
 		{[]Volume{scratch}, "HEAD /", 503, ""},
 		{[]Volume{scratch}, "OPTIONS *", 503, "not serving: node n2 serves it"},
 		{[]Volume{scratch, scratch}, "GET /", 503, "not serving: none of 2 volumes"},
 		{nil, "GET /", 503, "not serving: this node has no volume"},
-		{[]Volume{home}, "GET /metrics", 404, "there is only /health and /health/VOLUME"},
-		{[]Volume{home}, "POST /health", 405, "only GET, HEAD and OPTIONS are answered"},
+		{[]Volume{home}, "GET /metrics", 404, "not found; use /health or /health/VOLUME"},
+		{[]Volume{home}, "POST /health", 405, "only GET, HEAD and OPTIONS are allowed"},
 	}
 	var volumes []Volume
 	addr, _ := serve(t, func() []Volume { return volumes })

@@ -39,13 +39,13 @@ func TestBadTokens(t *testing.T) {
 	}
 	for name, test := range map[string]struct{ token, want string }{
 		"empty":          {" ", "empty"},
-		"something else": {"swordfish", "does not begin"},
+		"something else": {"swordfish", "does not start"},
 		"next release":   {"hf2-" + s[4:], "another release"},
-		"cut off":        {s[:len(s)-1], "cut off"},
-		"prefix only":    {"hf1-", "cut off"},
+		"truncated":      {s[:len(s)-1], "truncated"},
+		"prefix only":    {"hf1-", "truncated"},
 		"twice":          {s + s, "too many"},
 		"changed":        {string(changed), "was changed"},
-		"odd character":  {s[:40] + "!" + s[41:], "in no token"},
+		"odd character":  {s[:40] + "!" + s[41:], "invalid characters"},
 	} {
 		_, err := ParseToken(test.token)
 		if !errors.Is(err, ErrBadToken) || !strings.Contains(err.Error(), test.want) {

@@ -186,11 +186,11 @@ func TestRefusedConnections(t *testing.T) {
 		proto string
 		log   string // expected text in the port's log
 	}{
-		"another cluster":         {other.Node(2), ProtoRaft, "not one of this cluster"},
+		"another cluster":         {other.Node(2), ProtoRaft, "does not belong to this cluster"},
 		"expired":                 {cluster.NodeAt(3, time.Now().Add(-100*24*time.Hour)), ProtoRaft, "has expired"},
 		"revoked":                 {cluster.Node(7), ProtoRaft, "is revoked"},
 		"revoked, for the API":    {cluster.Node(7), ProtoAPI, "is revoked"},
-		"administrator as a node": {cluster.Admin("ada"), ProtoRaft, "not that of a node but of administrator ada"},
+		"administrator as a node": {cluster.Admin("ada"), ProtoRaft, "does not belong to a node but to administrator ada"},
 		"protocol not served":     {cluster.Node(2), ProtoNFS, "unsupported application protocols"},
 		"unknown protocol":        {cluster.Node(2), "gopher", "unsupported application protocols"},
 	}
@@ -262,7 +262,7 @@ func TestDialErrors(t *testing.T) {
 		text  string
 	}{
 		"nobody there":  {cluster.Node(3), closed.Addr().String(), 1, syscall.ECONNREFUSED, "connect to node 1"},
-		"wrong node":    {cluster.Node(3), p.addr(), 2, identity.ErrWrongNode, "node 1 (n1) answers where node 2 is expected"},
+		"wrong node":    {cluster.Node(3), p.addr(), 2, identity.ErrWrongNode, "reached node 1 (n1), expected node 2"},
 		"other cluster": {other.Node(3), p.addr(), 1, identity.ErrForeign, "another CA"},
 		"revoked":       {revoking, p.addr(), 1, identity.ErrRevoked, "removed from the cluster"},
 		"expired":       {late, p.addr(), 1, identity.ErrExpired, "node 1"},
@@ -370,7 +370,7 @@ func TestHandshakeRateLimit(t *testing.T) {
 			t.Errorf("%d of 8 from %s are refused in %d seconds", refused, from, seconds)
 		}
 	}
-	p.log.await(t, "there are too many connections")
+	p.log.await(t, "too many connections")
 }
 
 // dialJoinFrom connects as a joining node from the given address.
@@ -433,7 +433,7 @@ func TestUnauthenticatedPerSourceLimit(t *testing.T) {
 	if had["127.0.0.2"] != 2 || had["127.0.0.3"] != 1 {
 		t.Errorf("let in were %v", had)
 	}
-	p.log.await(t, "there are too many connections")
+	p.log.await(t, "too many connections")
 }
 
 func TestClosing(t *testing.T) {

@@ -182,7 +182,7 @@ func TestCheck(t *testing.T) {
 		{[]string{"/a", "/b", "/ab", "/c/d", "/c/e"}, ""},
 		{[]string{"/"}, ""},
 		{[]string{"/", "/a", "/a/b"}, ""},
-		{[]string{"/a", "/b", "/a"}, "export /a is there twice"},
+		{[]string{"/a", "/b", "/a"}, "export /a is listed twice"},
 		{[]string{"a"}, "slash"},
 		{[]string{"/a/"}, `written as "/a"`},
 		{[]string{"/a/../b"}, `written as "/b"`},
@@ -319,7 +319,7 @@ func TestDropIgnored(t *testing.T) {
 	if want := []string{"rw", "no_root_squash"}; !cmp.Equal(rest, want) {
 		t.Errorf("%q are left, want %q", rest, want)
 	}
-	if len(notes) != 2 || !strings.HasPrefix(notes[0], "no_wdelay changes nothing here: ") || !strings.HasPrefix(notes[1], "fsid=3 ") {
+	if len(notes) != 2 || !strings.HasPrefix(notes[0], "no_wdelay has no effect here: ") || !strings.HasPrefix(notes[1], "fsid=3 ") {
 		t.Errorf("notes %q", notes)
 	}
 }
@@ -328,7 +328,7 @@ func TestEntriesThatMatchNoClient(t *testing.T) {
 	for s, remedy := range map[string]string{
 		"10.0.1.*": "write 10.0.1.0/24", "10.0.*.*": "write 10.0.0.0/16", "10.*": "write 10.0.0.0/8", "10.0.1.*.": "write 10.0.1.0/24",
 		"10.0.1.1?": "a network", "10.0.1*": "a network", "10.*.1.5": "a network", "fd00::*": "a network", "ws*.10.0.0.1": "a network",
-		"0.0.0.0": "* for anyone", "::": "* for anyone", "0.0.0.0/32": "* for anyone", "255.255.255.255": "a network",
+		"0.0.0.0": "* for all clients", "::": "* for all clients", "0.0.0.0/32": "* for all clients", "255.255.255.255": "a network",
 		"224.0.0.1": "a network", "239.0.0.0/8": "a network", "ff02::/16": "a network",
 	} {
 		if _, err := ParseMatch(s); err == nil || !strings.Contains(err.Error(), remedy) {

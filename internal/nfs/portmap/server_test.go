@@ -177,7 +177,7 @@ func TestPortTaken(t *testing.T) {
 	port := l.Addr().(*net.TCPAddr).AddrPort().Port()
 	s := start(t, Config{Port: port, Socket: t.TempDir() + "/none"})
 	s.Set([]Mapping{{Addr: netip.MustParseAddr("127.0.5.4"), Services: NFS(2049, 2049)}})
-	if st := await(t, s, "127.0.5.4", ByNone); !strings.Contains(st.Err.Error(), fmt.Sprintf("port %d is taken", port)) {
+	if st := await(t, s, "127.0.5.4", ByNone); !strings.Contains(st.Err.Error(), fmt.Sprintf("port %d is in use", port)) {
 		t.Errorf("got %v", st.Err)
 	}
 	if err := l.Close(); err != nil {

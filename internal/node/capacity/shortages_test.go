@@ -13,7 +13,7 @@ func TestShortages(t *testing.T) {
 		t.Errorf("of a volume of which nothing is known: %q", why)
 	}
 	s.Note(1, "too small", 100, true)
-	if why := s.Waits(1, 100); !strings.Contains(why, "too small; the next try is at ") {
+	if why := s.Waits(1, 100); !strings.Contains(why, "too small; the next attempt is at ") {
 		t.Errorf("after one that did not fit: %q", why)
 	}
 	if why := s.Waits(1, 101); why != "" {

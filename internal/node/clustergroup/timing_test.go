@@ -28,7 +28,7 @@ func TestTiming(t *testing.T) {
 					taken++
 					// The timing is validated before the members.
 					_, err := replica.NewCore(0, replica.CoreConfig{ID: 9, Peers: []uint64{1}, Timing: Timing(c)})
-					if err == nil || !strings.Contains(err.Error(), "not among the first members") {
+					if err == nil || !strings.Contains(err.Error(), "not among the initial members") {
 						t.Errorf("%s: %v", fmt.Sprintf("%+v", c), err)
 					}
 				}

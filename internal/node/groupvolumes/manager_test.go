@@ -170,11 +170,11 @@ func TestWrongStorage(t *testing.T) {
 	right, empty, unmounted := newDir(t), newDir(t), t.TempDir()
 	s := newSite(t, clusterversion.Newest)
 	s.move(1, right, "")
-	s.move(2, empty, "is that the right disk")
+	s.move(2, empty, "check that this is the right disk")
 	if s.order(2, api.StorageOpen, right) == "" {
 		t.Error("storage that has failed was opened again in the same epoch")
 	}
-	s.move(2, unmounted, "does not see the directory")
+	s.move(2, unmounted, "cannot access the volume directory")
 
 	stranger := newSite(t, clusterversion.Newest)
 	stranger.change(func(st *cluster.State) { st.ID, st.Volumes = "theirs", nil })
@@ -232,7 +232,7 @@ func TestLeaveFails(t *testing.T) {
 			t.Fatalf("got %v, want %q; left are %v", err, why, left)
 		}
 	}
-	if leave(1<<60, "are to stay free", 0); !server.IsServing() {
+	if leave(1<<60, "must stay free", 0); !server.IsServing() {
 		t.Error("clients have noticed")
 	}
 	s.cutOff.Store(true)

@@ -147,8 +147,8 @@ func TestRecover(t *testing.T) {
 				}
 			}
 		}}},
-		{name: "leaders come and go", setup: setup{func(w *world) { w.status.Group.Leaderless = time.Second }}, request: force, refusal: "leaders come and go"},
-		{name: "the volume is being taken over", setup: setup{led, func(w *world) { w.status.Volumes[0].Unserved = time.Second }}, request: force, refusal: "leaders come and go"},
+		{name: "leadership keeps changing", setup: setup{func(w *world) { w.status.Group.Leaderless = time.Second }}, request: force, refusal: "leadership keeps changing"},
+		{name: "the volume is being taken over", setup: setup{led, func(w *world) { w.status.Volumes[0].Unserved = time.Second }}, request: force, refusal: "leadership keeps changing"},
 		{name: "a dead leader is remembered", request: do, change: "on 1: [5], whole []", setup: setup{led, served, func(w *world) {
 			w.elapsed = func(d time.Duration) {
 				if d > lostAfter/2 {
@@ -160,7 +160,7 @@ func TestRecover(t *testing.T) {
 		{name: "the newest copy is chosen", setup: setup{led, newer}, request: do, change: "on 2: [5], whole []"},
 		{name: "a damaged copy is passed over", setup: setup{led, copyAt(2, api.LastCopy{Term: 9, Problem: "damaged"})}, request: do, change: "on 1: [5], whole []"},
 		{name: "no copy is usable", setup: setup{led, copyAt(1, api.LastCopy{Problem: "damaged"})}, request: do, lost: true},
-		{name: "all members are up", setup: setup{led, newer, copyAt(3, api.LastCopy{})}, request: do, refusal: "should go on by itself"},
+		{name: "all members are up", setup: setup{led, newer, copyAt(3, api.LastCopy{})}, request: do, refusal: "should continue automatically"},
 		{name: "another volume is named", request: api.RecoverRequest{Volume: "db", Do: true}, setup: setup{led, func(w *world) {
 			w.state.Volumes = append(w.state.Volumes, cluster.Volume{ID: 6, Spec: config.VolumeSpec{Name: "db"}})
 		}}},

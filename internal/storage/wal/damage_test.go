@@ -151,23 +151,23 @@ func TestDamagedDir(t *testing.T) {
 		damage func(t *testing.T, fsys vfs.FS, files []string) error
 		want   string // substring of the error; "" means the log is unchanged
 	}{
-		{"oldest segment missing", func(t *testing.T, fsys vfs.FS, files []string) error { return fsys.Remove(files[0]) }, "the log begins with entry"},
+		{"oldest segment missing", func(t *testing.T, fsys vfs.FS, files []string) error { return fsys.Remove(files[0]) }, "the log starts with entry"},
 		{"middle segment missing", func(t *testing.T, fsys vfs.FS, files []string) error { return fsys.Remove(files[1]) }, "is missing"},
-		{"empty segment", func(t *testing.T, fsys vfs.FS, files []string) error { return resize(fsys, files[len(files)-1], 0) }, "ends in the segment header"},
-		{"short segment", func(t *testing.T, fsys vfs.FS, files []string) error { return resize(fsys, files[0], 8192) }, "was made with 16384 bytes"},
+		{"empty segment", func(t *testing.T, fsys vfs.FS, files []string) error { return resize(fsys, files[len(files)-1], 0) }, "the segment header is truncated"},
+		{"short segment", func(t *testing.T, fsys vfs.FS, files []string) error { return resize(fsys, files[0], 8192) }, "was created with 16384 bytes"},
 		{"segments swapped", func(t *testing.T, fsys vfs.FS, files []string) error {
 			return errors.Join(fsys.Rename(files[0], "/tmp"), fsys.Rename(files[1], files[0]), fsys.Rename("/tmp", files[1]))
-		}, "under the name of another"},
+		}, "has the name of another segment"},
 		{"other version", func(t *testing.T, fsys vfs.FS, files []string) error {
 			return overwrite(fsys, files[0], 8, []byte{9})
 		}, "format version 9"},
 		{"no segment at all", func(t *testing.T, fsys vfs.FS, files []string) error {
 			return overwrite(fsys, files[0], 0, []byte("other"))
-		}, "does not begin with"},
+		}, "does not start with"},
 		{"tail of zeros in an old segment", func(t *testing.T, fsys vfs.FS, files []string) error {
 			end, last := usedBytes(t, fsys, files[0])
 			return overwrite(fsys, files[0], last.offset, make([]byte, end-last.offset))
-		}, "the next segment says that frames go on to"},
+		}, "the next segment records that frames continue to"},
 		{"leftover of preparing", func(t *testing.T, fsys vfs.FS, files []string) error {
 			return errors.Join(create(fsys, prepareName, 100), create(fsys, "0000000000000077.spare", 0),
 				create(fsys, "0000000000000078.spare", MinSegmentBytes), create(fsys, "notes.txt", 10))

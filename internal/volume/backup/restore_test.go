@@ -218,14 +218,14 @@ func TestChains(t *testing.T) {
 		files []File
 		want  string // in the error
 	}{
-		{"nothing", nil, "no file is named"},
+		{"nothing", nil, "no file was specified"},
 		{"one", []File{full}, ""},
 		{"chain", []File{full, a, b}, ""},
 		{"branch", []File{full, a, c}, ""},
-		{"gap", []File{full, b}, "what is between is missing"},
+		{"gap", []File{full, b}, "a backup in between is missing"},
 		{"wrong order", []File{full, a, b, a}, "wrong order"},
 		{"of two branches", []File{full, a, b, c}, "wrong order"},
-		{"not full", []File{a, b}, "the first one is not full"},
+		{"not full", []File{a, b}, "the first backup is not full"},
 		{"two full ones", []File{full, full2}, "restore it alone"},
 		{"another volume", []File{full, a, foreign}, "volume other"},
 	} {
@@ -268,9 +268,9 @@ func TestChains(t *testing.T) {
 		t.Errorf("a chain without its beginning: %v", err)
 	}
 	for err, want := range map[error]string{
-		second(dir.Chain("nobody", 0)):            "but of home, other: say which with --from",
-		second(dir.Chain("home", 1)):              "there are some at ",
-		second(Dir(t.TempDir()).Chain("home", 0)): "is its disk mounted",
+		second(dir.Chain("nobody", 0)):            "only of home, other: choose one with --from",
+		second(dir.Chain("home", 1)):              "backups exist at ",
+		second(Dir(t.TempDir()).Chain("home", 0)): "its disk is mounted",
 	} {
 		if !errors.Is(err, ErrNone) || !strings.Contains(err.Error(), want) {
 			t.Errorf("%v, want %q", err, want)

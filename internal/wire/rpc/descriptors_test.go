@@ -48,7 +48,7 @@ func TestScarceDescriptors(t *testing.T) {
 	if err == nil {
 		t.Fatal("a connection was served with one of the last descriptors")
 	}
-	if line := <-lines; !strings.Contains(line, "nearly all descriptors") {
+	if line := <-lines; !strings.Contains(line, "almost out of file descriptors") {
 		t.Errorf("the log says %q", line)
 	}
 	if _, err := dial(t, s.addr, ConnConfig{}).Call(t.Context(), 1, 1, 1, &Auth{}, nil); err != nil {
