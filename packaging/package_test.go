@@ -181,7 +181,7 @@ func defaults(t *testing.T) *config.Local {
 func TestVersionIsChecked(t *testing.T) {
 	for _, version := range []string{"v1.0", "1.0-1", "1.0 ", "1:2"} {
 		out, err := devPackage(version, t.TempDir())
-		if err == nil || !strings.Contains(out, "is no version of a package") {
+		if err == nil || !strings.Contains(out, "invalid package version") {
 			t.Errorf("./dev package %q: %v\n%s", version, err, out)
 		}
 	}

@@ -14,8 +14,8 @@ import (
 )
 
 // This code runs as root in a directory owned by the service user, which may be compromised and can
-// change its own files at any time. docs/architecture.md describes what such an attacker must not
-// gain. Therefore:
+// change its own files at any time. docs/explanation/threat-model.md describes what such an
+// attacker must not gain. Therefore:
 //
 //   - Records and everything under construction are in one directory that only root can enter.
 //   - Elsewhere, root traverses open directories one by one and never follows symlinks.
