@@ -17,11 +17,11 @@ import (
 	"time"
 )
 
-var update = flag.Bool("update", false, "write docs/api.md anew")
+var update = flag.Bool("update", false, "write docs/reference/api.md anew")
 
-// TestReference checks that docs/api.md matches the code.
+// TestReference checks that docs/reference/api.md matches the code.
 func TestReference(t *testing.T) {
-	const path = "../../../docs/api.md"
+	const path = "../../../docs/reference/api.md"
 	old, err := os.ReadFile(path)
 	if err != nil {
 		t.Fatal(err)

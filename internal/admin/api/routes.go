@@ -11,7 +11,7 @@ import (
 	"holdfast/internal/cluster/config"
 )
 
-// route is one API endpoint. docs/api.md is generated from the routes.
+// route is one API endpoint. docs/reference/api.md is generated from the routes.
 type route struct {
 	pattern string // http.ServeMux pattern
 	right   cluster.Right

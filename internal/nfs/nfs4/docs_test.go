@@ -8,7 +8,7 @@ import (
 	"testing"
 )
 
-var update = flag.Bool("update", false, "write the tables in docs/protocol.md anew")
+var update = flag.Bool("update", false, "write the tables in docs/reference/protocol.md anew")
 
 // attributeNames lists, by number, the attributes of RFC 8881 sections 5.6 and 5.7, RFC 7862
 // section 12, RFC 8275 section 4, RFC 8276 section 8 and RFC 9754.
@@ -25,7 +25,7 @@ var attributeNames = strings.Fields(`
 
 // TestProtocolPage checks that the protocol documentation matches the tables.
 func TestProtocolPage(t *testing.T) {
-	const path = "../../../docs/protocol.md"
+	const path = "../../../docs/reference/protocol.md"
 	page, err := os.ReadFile(path)
 	if err != nil {
 		t.Fatal(err)
