@@ -109,7 +109,7 @@ func (f *Measurement) cpu() string {
 	return fmt.Sprintf("%.0f us", f.CPUPerOp)
 }
 
-// PrintSummary writes the tables for docs/performance.md, which compare this build with the other
+// PrintSummary writes the tables for docs/explanation/performance.md, which compare this build with the other
 // build and with the baseline.
 func (r *Report) PrintSummary(out io.Writer) error {
 	w := bufio.NewWriter(out)

@@ -10,7 +10,6 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
-	"slices"
 	"strconv"
 	"strings"
 	"syscall"
@@ -22,17 +21,49 @@ import (
 
 const root = "../.."
 
-// setups matches the chapters that each describe a migration from a common setup to Holdfast.
-const setups = "docs/setups/*.md"
-
-// matching returns the files that match a pattern, relative to the repository root.
-func matching(t *testing.T, pattern string) []string {
-	t.Helper()
-	names, err := fs.Glob(os.DirFS(root), pattern)
-	if err != nil {
-		t.Fatal(err)
-	}
-	return names
+// scenarios lists the pages that contain commands. Each scenario starts on new machines, and each
+// of its pages continues from the state that the previous page left.
+var scenarios = []struct {
+	name  string
+	pages []string
+}{
+	{"tutorial", []string{"docs/tutorial.md"}},
+	{"operations", []string{
+		"docs/how-to/plan-a-cluster.md",
+		"docs/how-to/install.md",
+		"docs/how-to/form-a-cluster.md",
+		"docs/how-to/manage-volumes.md",
+		"docs/how-to/mount.md",
+		"docs/how-to/release-locks.md",
+		"docs/how-to/read-the-status.md",
+		"docs/how-to/maintain-a-node.md",
+		"docs/how-to/upgrade.md",
+		"docs/how-to/pause-failback.md",
+		"docs/how-to/replace-a-node.md",
+		"docs/how-to/recover.md",
+		"docs/how-to/recover-with-a-witness.md",
+		"docs/how-to/revoke-credentials.md",
+		"docs/how-to/add-and-remove-nodes.md",
+		"docs/how-to/back-up-and-restore.md",
+		"docs/how-to/run-a-drill.md",
+		"docs/how-to/diagnose-a-machine.md",
+		"docs/how-to/use-a-load-balancer.md",
+		"docs/how-to/configure-with-a-file.md",
+		"docs/how-to/administer-remotely.md",
+		"docs/how-to/monitor.md",
+		"docs/reference/data-directory.md",
+		"docs/how-to/adopt-files.md",
+		"docs/how-to/migrate-an-nfs-server.md",
+	}},
+	{"groups", []string{
+		"docs/how-to/create-a-failover-group.md",
+		"docs/how-to/serve-a-volume-from-a-group.md",
+	}},
+	{"cloud-disk", []string{"docs/setups/cloud-disk.md"}},
+	{"drbd-heartbeat", []string{"docs/setups/drbd-heartbeat.md"}},
+	{"drbd-pacemaker", []string{"docs/setups/drbd-pacemaker.md"}},
+	{"nas", []string{"docs/setups/nas.md"}},
+	{"shared-disk", []string{"docs/setups/shared-disk.md"}},
 }
 
 // step is a command of the documentation, or a directive.
@@ -181,9 +212,9 @@ func (b *book) close() {
 //	nas DIR a b     mount the same storage at a directory on these machines
 //	disk DEVICE a b attach a shared disk with an empty file system
 //	drbd a b        the same, as /dev/drbd0, with a fake DRBD
-//	needs PROGRAM   skip the rest of the chapter if the program is missing
-//	long            run the rest of the chapter only with LAB_LONG=1
-//	lab TEST        the rest of the chapter needs separate kernels; see that test
+//	needs PROGRAM   skip the rest of the scenario if the program is missing
+//	long            run the rest of the scenario only with LAB_LONG=1
+//	lab TEST        the rest of the scenario needs separate kernels; see that test
 //	in test/lab
 func (b *book) direct(d string) error {
 	words := strings.Fields(d)
@@ -353,7 +384,7 @@ func (i *interrupter) Write(p []byte) (int, error) {
 	return i.w.Write(p)
 }
 
-// TestCommands runs the commands of the README and of the book.
+// TestCommands runs the commands of each scenario.
 func TestCommands(t *testing.T) {
 	if testing.Short() {
 		t.Skip("forms clusters and operates them for a minute: not with -short")
@@ -379,17 +410,18 @@ func TestCommands(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	for _, file := range append([]string{"README.md", "docs/operations.md", "docs/groups.md"}, matching(t, setups)...) {
-		t.Run(filepath.Base(file), func(t *testing.T) {
-			text, err := os.ReadFile(filepath.Join(root, file))
-			if err != nil {
-				t.Fatal(err)
+	texts := documents(t)
+	for _, scenario := range scenarios {
+		t.Run(scenario.name, func(t *testing.T) {
+			var all []step
+			for _, page := range scenario.pages {
+				found, err := steps(page, texts[page])
+				if err != nil {
+					t.Fatal(err)
+				}
+				all = append(all, found...)
 			}
-			all, err := steps(file, string(text))
-			if err != nil {
-				t.Fatal(err)
-			}
-			b := &book{t: t, dir: filepath.Join(dir, filepath.Base(file)), bin: bin}
+			b := &book{t: t, dir: filepath.Join(dir, scenario.name), bin: bin}
 			defer b.close()
 			b.fresh()
 			commands := 0
@@ -400,6 +432,7 @@ func TestCommands(t *testing.T) {
 					continue
 				}
 				start := time.Now()
+				var err error
 				if s.directive != "" {
 					err = b.direct(s.directive)
 				} else {
@@ -421,24 +454,69 @@ func TestCommands(t *testing.T) {
 	}
 }
 
-// documents returns the documentation's texts, keyed by path.
+// documents returns the text of every Markdown file, keyed by its path from the repository root.
 func documents(t *testing.T) map[string]string {
 	t.Helper()
 	all := map[string]string{}
-	for _, file := range slices.Concat(matching(t, "*.md"), matching(t, "docs/*.md"), matching(t, setups)) {
-		name := filepath.Join(root, file)
-		text, err := os.ReadFile(name)
-		if err != nil {
-			t.Fatal(err)
+	tree := os.DirFS(root)
+	err := fs.WalkDir(tree, ".", func(name string, entry fs.DirEntry, err error) error {
+		switch {
+		case err != nil:
+			return err
+		case entry.IsDir() && (name == "dist" || name != "." && strings.HasPrefix(name, ".")):
+			return fs.SkipDir // build output and tool state
+		case filepath.Ext(name) != ".md":
+			return nil
 		}
+		text, err := fs.ReadFile(tree, name)
 		all[name] = string(text)
+		return err
+	})
+	if err != nil {
+		t.Fatal(err)
 	}
 	return all
 }
 
+// TestScenarios checks that the scenarios list exactly the pages that contain commands.
+func TestScenarios(t *testing.T) {
+	listed := map[string]bool{}
+	for _, scenario := range scenarios {
+		for _, page := range scenario.pages {
+			listed[page] = true
+		}
+	}
+	for page, text := range documents(t) {
+		found, err := steps(page, text)
+		if err != nil {
+			t.Error(err)
+		}
+		if len(found) > 0 {
+			if !listed[page] {
+				t.Errorf("%s has commands but is in no scenario", page)
+			}
+			delete(listed, page)
+		}
+	}
+	for page := range listed {
+		t.Errorf("%s is in a scenario but is missing or has no commands", page)
+	}
+}
+
+// TestIndex checks that docs/README.md links to every page under docs.
+func TestIndex(t *testing.T) {
+	all := documents(t)
+	for name := range all {
+		page, ok := strings.CutPrefix(name, "docs/")
+		if ok && page != "README.md" && !strings.Contains(all["docs/README.md"], "]("+page+")") {
+			t.Errorf("docs/README.md does not link to %s", page)
+		}
+	}
+}
+
 // TestLinks checks that the documentation's internal links resolve.
 func TestLinks(t *testing.T) {
-	link := regexp.MustCompile(`\]\(([^)\s]+)\)`)
+	link := regexp.MustCompile(`(?m)(?:\]\(|^\[\w+\]: )([^)\s]+)`)
 	heading := regexp.MustCompile(`(?m)^#+ (.*)$`)
 	anchors := map[string]map[string]bool{}
 	all := documents(t)
@@ -458,7 +536,7 @@ func TestLinks(t *testing.T) {
 			if path == "" {
 				target = name
 			}
-			if _, err := os.Stat(target); err != nil {
+			if _, err := os.Stat(filepath.Join(root, target)); err != nil {
 				t.Errorf("%s: %s: %v", name, l[1], err.(*fs.PathError).Err)
 			} else if section != "" && !anchors[target][section] {
 				t.Errorf("%s: %s: there is no such section", name, l[1])
@@ -467,17 +545,20 @@ func TestLinks(t *testing.T) {
 	}
 }
 
-// TestExamples checks that the examples that no program reads match those in the book, whose
-// commands are tested.
+// TestExamples checks that the examples that no program reads match the pages, whose commands are
+// tested.
 func TestExamples(t *testing.T) {
-	book := documents(t)[filepath.Join(root, "docs", "operations.md")]
-	for _, name := range []string{"haproxy.cfg", "fstab"} {
+	all := documents(t)
+	for name, page := range map[string]string{
+		"haproxy.cfg": "docs/how-to/use-a-load-balancer.md",
+		"fstab":       "docs/how-to/mount.md",
+	} {
 		text, err := os.ReadFile(filepath.Join(root, "examples", name))
 		if err != nil {
 			t.Fatal(err)
 		}
-		if len(text) == 0 || !strings.Contains(book, strings.TrimSpace(string(text))) {
-			t.Errorf("examples/%s is not what docs/operations.md has", name)
+		if len(text) == 0 || !strings.Contains(all[page], strings.TrimSpace(string(text))) {
+			t.Errorf("examples/%s does not match %s", name, page)
 		}
 	}
 }

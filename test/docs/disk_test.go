@@ -51,7 +51,7 @@ func (b *book) disk(device string, machines []string) error {
 }
 
 // fakeDRBD replaces the DRBD agent with an agent that only accepts promotion, and drbdadm with a
-// script that only prints the configuration that the book requires.
+// script that only prints the configuration that Holdfast requires.
 const fakeDRBD = `set -e
 printf '#!/bin/sh\n[ $1 = dump ] && echo resource-and-stonith holdfast group fence-peer\n' >/run/drbdadm; chmod +x /run/drbdadm
 mkdir -p /run/resource-agents; cd /usr/lib/ocf/resource.d

@@ -1,7 +1,6 @@
-// Package docs runs the commands in the README and the administrator's book, docs/operations.md, in
-// order, on machines built from network, mount and UTS namespaces. It needs root, or permission for
-// users to create namespaces. The commands run exactly as printed, including addresses, directories
-// and host names.
+// Package docs runs the commands in the documentation on machines built from network, mount and UTS
+// namespaces. It needs root, or permission for users to create namespaces. The commands run exactly
+// as printed, including addresses, directories and host names, in the order that scenarios gives.
 //
 // A fenced block with the info string console contains commands. A line that starts with MACHINE#
 // is a command that root runs on that machine. A command that is expected to fail ends with the

@@ -6,7 +6,7 @@ import (
 )
 
 // TestAttacks runs attacks against three nodes, none of which may succeed. It prints the table in
-// docs/fault-tests.md, including the impact on a legitimate client, which depends on the machine's
+// docs/explanation/fault-tests.md, including the impact on a legitimate client, which depends on the machine's
 // other load. LAB_ATTACK selects attacks by a substring of their names.
 func TestAttacks(t *testing.T) {
 	long(t)

@@ -125,7 +125,7 @@ groups:
 `
 
 // TestDRBDKernelServer runs the kernel's NFS server through its agents, as described in
-// docs/groups.md. Clients reclaim their locks; NFSv3 clients do so when their rpc.statd is
+// docs/how-to/run-the-kernel-nfs-server.md. Clients reclaim their locks; NFSv3 clients do so when their rpc.statd is
 // notified.
 func TestDRBDKernelServer(t *testing.T) {
 	long(t)

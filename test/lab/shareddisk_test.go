@@ -156,20 +156,20 @@ func (p kernelPair) survives(holder, left, what string, loads []*Load, do func()
 	})
 }
 
-// makeFiles sets up LVM, XFS and files on a disk, as the book assumes.
+// makeFiles sets up LVM, XFS and files on a disk, as the set-up page assumes.
 func (p kernelPair) makeFiles(disk string) {
 	p.shell("d1", "vgcreate shared "+disk+`; lvcreate -l 100%FREE -n nfs shared; mkfs.xfs -q -K /dev/shared/nfs
 		mount /dev/shared/nfs /srv/data; cp /bin/sh /srv/data/old; mkdir /srv/data/nfsinfo; umount /srv/data`)
 }
 
-// follow runs the commands in a section of the book. changes lists replacements as old, new pairs.
+// follow runs the commands in a section of the set-up page. changes lists replacements as old, new pairs.
 func (p kernelPair) follow(section string, changes ...string) {
 	p.t.Helper()
 	book, err := os.ReadFile("../../docs/setups/shared-disk.md")
 	mustAll(p.t, err)
 	_, text, found := strings.Cut(string(book), "\n## "+section+"\n")
 	if text, _, _ = strings.Cut(text, "\n## "); !found {
-		p.t.Fatalf("the book has no section %q", section)
+		p.t.Fatalf("the page has no section %q", section)
 	}
 	changes = append(changes, "\\\n", "", "10.0.0.50", clusterAddr, "10.0.0.", "10.94.0.", "systemctl", "true", " a ", " d1 ", " a\n", " d1\n", " b ", " d2 ")
 	for line := range strings.Lines(strings.NewReplacer(changes...).Replace(text)) {
@@ -244,7 +244,7 @@ func TestSharedDisk(t *testing.T) {
 	_, err := loads[0].Stop()
 	mustAll(t, err)
 	stopLoads(t, p, guests, full, "4.2")
-	p.follow("The way back")
+	p.follow("Revert")
 	p.shell("d1", "cmp /bin/sh /srv/data/plain/srv/data/old")
 }
 
@@ -274,7 +274,7 @@ func (p kernelPair) awaitFenced(name string) {
 	p.boot(name)
 }
 
-// newVirshDisk creates the book's setup on a disk without reservations, and without watchdogs.
+// newVirshDisk creates the documented setup on a disk without reservations, and without watchdogs.
 func newVirshDisk(t *testing.T) kernelPair {
 	p := newKernelPair(t, "lvm", "mkfs.xfs", "fence_virsh", "sshd", "ssh")
 	disk := "ubd1c=" + p.image("shared.disk", "4G")

@@ -15,7 +15,7 @@ import (
 	"holdfast/internal/cluster"
 )
 
-var update = flag.Bool("update", false, "write the table in docs/operations.md anew")
+var update = flag.Bool("update", false, "write the table in docs/reference/alerts.md anew")
 
 // healthy returns a cluster with data nodes a, b and c and witness w, as reported by a. Volume main
 // has three copies, and volume db has two copies and the witness.
@@ -526,7 +526,7 @@ func messagePattern(text string) *regexp.Regexp {
 
 // TestTable checks that the administrator's table matches the rules.
 func TestTable(t *testing.T) {
-	const path, first = "../../../docs/operations.md", "| message | code | what it means | what to do |\n"
+	const path, first = "../../../docs/reference/alerts.md", "| message | code | what it means | what to do |\n"
 	b, err := os.ReadFile(path)
 	if err != nil {
 		t.Fatal(err)

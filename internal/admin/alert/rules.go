@@ -77,24 +77,24 @@ var rules = []Rule{
 		Code: "certificate-refused", Severity: api.SeverityAttention, find: certificateRefused, Local: true,
 		Message: "node X rejects this node's certificate",
 		Meaning: "this node was removed, possibly by `holdfast recover`, or a clock is off by months. The queried node cannot determine which. Nodes that were removed together by a recovery may serve stale data at the volumes' addresses",
-		Action:  "run `holdfast status` on X. If it does not list this node, stop holdfast here immediately (see [two of three](#two-of-three)). Otherwise compare `date` on both nodes and correct the wrong clock. Do not delete any data directory before doing so",
+		Action:  "run `holdfast status` on X. If it does not list this node, stop holdfast here immediately (see [recovery](../how-to/recover.md)). Otherwise compare `date` on both nodes and correct the wrong clock. Do not delete any data directory before doing so",
 	},
 	{
 		Code: "node-alone", Severity: api.SeverityCutOff, find: nodeIsolated, Local: true,
 		Message: "node X cannot reach any other node (since DATE)",
 		Meaning: "its network is down, or all other nodes are down. It cannot determine which, so it does not know whether volumes are being served. The status shown dates from that time",
-		Action:  "query another node. If none responds, start them, because a volume needs a majority of its nodes. If they are permanently lost, [recover](#two-of-three)",
+		Action:  "query another node. If none responds, start them, because a volume needs a majority of its nodes. If they are permanently lost, [recover](../how-to/recover.md)",
 	},
 	{
 		Code: "pair-split", Severity: api.SeverityDown, find: pairSplit,
 		Message: "nodes X and Y have both continued alone",
 		Meaning: "a fencing device or an administrator wrongly confirmed that a machine was off. Each node may now have data that the other is missing",
-		Action:  "choose one node and save the other node's volumes (see [two machines](pair.md#if-both-have-gone-on))",
+		Action:  "choose one node and save the other node's volumes (see [two machines](../how-to/recover-a-pair.md#if-both-nodes-continued-alone))",
 	},
 	{
 		Code: "pair-waits", Severity: api.SeverityDown, find: pairWaits,
 		Message: "node X was alone before it restarted and is waiting for node Y",
-		Meaning: "in a [two-node cluster](pair.md), a node that has just started does not know what happened while it was down",
+		Meaning: "in a [two-node cluster](../how-to/set-up-a-pair.md), a node that has just started does not know what happened while it was down",
 		Action:  "start Y or, if you are sure that it is powered off, run `holdfast node confirm-off b`",
 	},
 	{
@@ -119,7 +119,7 @@ var rules = []Rule{
 		Code: "files-gone", Severity: api.SeverityDown, After: takeoverGrace, find: filesGone,
 		Message: "volume V: the files of most copies are missing",
 		Meaning: "the volume's files were missing when the listed nodes started. Acknowledged data may be missing with them, so no node starts with an empty volume",
-		Action:  "stop holdfast on those nodes, mount the disks or move the directories back, and start it again. The volume resumes once a majority of its nodes have their files. If no copy remains, only the latest backup is left. See [two of three](#two-of-three)",
+		Action:  "stop holdfast on those nodes, mount the disks or move the directories back, and start it again. The volume resumes once a majority of its nodes have their files. If no copy remains, only the latest backup is left. See [recovery](../how-to/recover.md)",
 	},
 	{
 		Code: "newest-data-away", Severity: api.SeverityDown, After: takeoverGrace, find: latestDataUnreachable,
@@ -131,7 +131,7 @@ var rules = []Rule{
 		Code: "volume-down", Severity: api.SeverityDown, After: takeoverGrace, find: volumeDown,
 		Message: "volume V: it is not being served and its clients are waiting",
 		Meaning: "too few of the volume's nodes are up, or they cannot reach each other",
-		Action:  "start the listed nodes and check the network between them. No data is lost. If they are permanently lost, [recover](#two-of-three)",
+		Action:  "start the listed nodes and check the network between them. No data is lost. If they are permanently lost, [recover](../how-to/recover.md)",
 	},
 	{
 		Code: "requests-wait", Severity: api.SeverityDown, After: stallGrace, find: requestsWait,
@@ -203,13 +203,13 @@ var rules = []Rule{
 		Code: "no-witness", Severity: api.SeverityRisk, find: noWitness,
 		Message: "volume V: it has two copies and no witness",
 		Meaning: "the volume stops if either copy is lost",
-		Action:  "add a witness, a third node or [fencing devices](pair.md)",
+		Action:  "add a witness, a third node or [fencing devices](../how-to/set-up-a-pair.md)",
 	},
 	{
 		Code: "node-returned", Severity: api.SeverityRisk, find: returned,
 		Message: "node X, which was removed by `holdfast recover`, is running again",
 		Meaning: "it still has the old cluster configuration. If most of the removed nodes are up, they serve clients at the same addresses",
-		Action:  "stop holdfast there immediately. Save any data that only it has, and rejoin it as a new node (see [two of three](#two-of-three))",
+		Action:  "stop holdfast there immediately. Save any data that only it has, and rejoin it as a new node (see [recovery](../how-to/recover.md))",
 	},
 	{
 		Code: "replica-ahead", Severity: api.SeverityRisk, find: replicaAhead,
@@ -240,7 +240,7 @@ var rules = []Rule{
 		Code: "foreign-address", Severity: api.SeverityAttention, find: foreignAddress, Benign: true,
 		Message: "other nodes expect node X at Y, but its machine does not have that address",
 		Meaning: "the machine's address has changed, or the node was set up with the wrong address. The other nodes can reach it only while it can connect to them",
-		Action:  "assign that address to the machine, or [configure the node](#nodes-come-and-go) with its actual address",
+		Action:  "assign that address to the machine, or [configure the node](../how-to/add-and-remove-nodes.md#change-a-nodes-address) with its actual address",
 	},
 	{
 		Code: "exhausted", Severity: api.SeverityAttention, find: exhausted,
@@ -349,7 +349,7 @@ var rules = []Rule{
 		Code: "replica-silent", Severity: api.SeverityReduced, find: replicaSilent,
 		Message: "volume V: node X is not responding to the leader",
 		Meaning: "the node is off or unreachable, or its service is down, so its copy is falling behind",
-		Action:  "run `systemctl status holdfast` and `journalctl -u holdfast` on that node. If its disk is lost, [replace it](#a-disk-or-a-whole-machine)",
+		Action:  "run `systemctl status holdfast` and `journalctl -u holdfast` on that node. If its disk is lost, [replace it](../how-to/replace-a-node.md#a-disk-or-machine-is-lost)",
 	},
 	{
 		Code: "replica-behind", Severity: api.SeverityReduced, After: MaxLag, find: replicaBehind,
@@ -427,7 +427,7 @@ var rules = []Rule{
 		Code: "node-silent", Severity: api.SeverityAttention, find: nodeSilent, Benign: true,
 		Message: "node X is not responding",
 		Meaning: "the node is off or unreachable, or its service is down",
-		Action:  "run `systemctl status holdfast` and `journalctl -u holdfast` on that node. If its disk is lost, [replace it](#a-disk-or-a-whole-machine)",
+		Action:  "run `systemctl status holdfast` and `journalctl -u holdfast` on that node. If its disk is lost, [replace it](../how-to/replace-a-node.md#a-disk-or-machine-is-lost)",
 	},
 	{
 		Code: "clocks-differ", Severity: api.SeverityAttention, find: clocksDiffer, Benign: true,
@@ -451,13 +451,13 @@ var rules = []Rule{
 		Code: "clients-refused", Severity: api.SeverityAttention, find: clientsRefused,
 		Message: "volume V: clients at X were refused N times",
 		Meaning: "they have reached the per-volume or per-address limit on the named resource (connections, sessions, opens or locks)",
-		Action:  "check what is running on those clients. `holdfast volume set main --client-state` allows more state, and [`limits.connections`](#limits) allows more connections",
+		Action:  "check what is running on those clients. `holdfast volume set main --client-state` allows more state, and [`limits.connections`](limits.md#clients) allows more connections",
 	},
 	{
 		Code: "clients-alike", Severity: api.SeverityAttention, find: duplicateClientOwners,
 		Message: "volume V: clients at X and Y use the same name",
 		Meaning: "the server sees them as one machine. While it can reach the first, mounts from the others wait. If it cannot distinguish them, for example behind a shared address, each destroys the other's sessions, opens and locks, and applications get errors",
-		Action:  "give each machine a [unique name](#machines-of-one-name)",
+		Action:  "give each machine a [unique name](../how-to/mount.md#give-each-client-a-unique-name)",
 	},
 	{
 		Code: "stray-volumes", Severity: api.SeverityAttention, find: strayVolumes, Benign: true,

@@ -8,7 +8,7 @@ import (
 
 // volumesPerCPU is how many volumes one processor can handle. Even an idle volume uses CPU time for
 // heartbeats and for disk and network checks, and a failure creates work for all volumes at the
-// same time. See docs/performance.md for measurements.
+// same time. See docs/explanation/performance.md for measurements.
 const volumesPerCPU = 75
 
 // Crowd describes the overload if a node holds more volumes than its processors can handle.

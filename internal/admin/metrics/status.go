@@ -39,7 +39,7 @@ func newCounter(name, help string, labels ...string) gauge {
 var (
 	info = newGauge("node_info", "Always 1; the labels describe this node.", "cluster", "node", "role", "release")
 	// The verdict and alerts cover the whole cluster, as seen by this node.
-	alerts    = newGauge("alerts", "Conditions that need an administrator, by alert code (see the list in the book).", "code", "severity", "volume", "group", "node")
+	alerts    = newGauge("alerts", "Conditions that need an administrator, by alert code (see docs/reference/alerts.md).", "code", "severity", "volume", "group", "node")
 	served    = newGauge("clients_served", "Whether all volumes respond to clients: 1 or 0. Absent on a node that cannot reach any other node.")
 	groupRuns = newGauge("group_running", "Whether this node is running the failover group and its monitors succeed: 1 or 0.", "group")
 

@@ -15,7 +15,7 @@ import (
 	"holdfast/internal/failover"
 )
 
-// TestProbes makes each kind of monitor succeed and fail. The book's test covers a responding NFS
+// TestProbes makes each kind of monitor succeed and fail. test/docs covers a responding NFS
 // server.
 func TestProbes(t *testing.T) {
 	t.Parallel()
