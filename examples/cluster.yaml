@@ -1,40 +1,40 @@
-# What a cluster serves, for "holdfast apply -f FILE". It says all of it: a volume that is not here is deleted, if apply has --delete.
-# "holdfast diff -f FILE" shows what would change, "holdfast export-config" prints what there is.
-cluster: holdfast                  # its name, so that the file is not applied to another cluster; may be left out
+# A cluster file for "holdfast apply -f FILE". With --delete, apply deletes any volume not listed.
+# "holdfast diff -f FILE" previews the changes. "holdfast export-config" prints the current file.
+cluster: holdfast                  # optional; prevents applying the file to another cluster
 
-nodes:                             # of nodes that have joined; those that are not named stay as they are
-  - {name: a, zone: rack1}         # a zone is what fails together; copies are spread over zones
+nodes:                             # nodes that have joined; unlisted nodes do not change
+  - {name: a, zone: rack1}         # a zone is a failure domain; copies are spread over zones
   - {name: b, zone: rack2}
   - {name: c, zone: rack3}
 
 volumes:
   - name: main
-    copies: 3                      # how many data nodes hold it: 1, 2, 3 or 5, as far as there are so many
-    # nodes: [a, b, c]             # pins which ones; otherwise the cluster chooses
-    address:                       # moves to whichever node leads the volume
+    copies: 3                      # 1, 2, 3 or 5, limited by the number of data nodes
+    # nodes: [a, b, c]             # the nodes that hold them; by default the cluster chooses
+    address:                       # follows the volume's leader
       kind: ip
       ip: 10.94.0.100/24
-      device: eth0                 # may be left out: the one in that network
-      lifetime: 3s                 # the kernel drops the address of a node that hangs for so long
-      # also:                      # further addresses that move with it, for other networks of clients
+      device: eth0                 # optional; by default the interface in that network
+      lifetime: 3s                 # the kernel drops the address if the node hangs this long
+      # also:                      # more addresses, for clients in other networks
       #   - 10.95.0.100/24
       #   - {ip: "fd00:94::100/64", device: eth0}
-    listen: 10.94.0.100:2049       # may be left out: the address above, port 2049
-    node_port: 12049               # every node serves the volume at its own addresses too, on this port; 0 is none
-    size: 500GiB                   # how much clients may store; 0 is as much as the disks hold
-    reserve: 1GiB                  # what every node keeps free; below it, growing writes are refused
-    # client_state: 512MiB         # memory on every node for the sessions, opens and locks of NFSv4 clients
-    # delegations: none            # which ones NFSv4 clients get: none, read or all
-    prefer: [a, b]                 # which nodes should lead the volume, best first
+    listen: 10.94.0.100:2049       # optional; by default the address above, port 2049
+    node_port: 12049               # data nodes also serve it on this port; 0 turns this off
+    size: 500GiB                   # how much clients may store; 0 means no limit
+    reserve: 1GiB                  # free space below which writes cannot grow the volume
+    # client_state: 512MiB         # memory per node for clients' sessions, opens and locks
+    # delegations: none            # for NFSv4 clients: none, read or all
+    prefer: [a, b]                 # preferred leaders, best first
     failback:
       policy: manual               # or auto: return to a preferred node
-      after: 5m                    # ... once that was stable for so long
+      after: 5m                    # ... once it has been healthy for this long
     exports:
       - path: /data
-        clients:                   # the most specific that matches counts
+        clients:                   # the most specific match applies
           - {match: 10.94.0.0/24, options: [rw, no_root_squash]}
           - {match: "*.example.com", options: [rw]}
           - {match: "*", options: [ro, all_squash]}
-        owner: 0                   # of the folder when it is first made
+        owner: 0                   # applied when the directory is created
         group: 0
         mode: "0755"

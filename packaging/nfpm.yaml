@@ -1,4 +1,5 @@
-# The Debian package and the RPM. `./dev package` lays out what is built in a folder of its own, has nfpm run there and sets the variables.
+# The Debian package and the RPM. `./dev package` stages the build in a directory, sets the
+# variables and runs nfpm there.
 name: holdfast
 arch: ${ARCH}
 version: ${VERSION}
@@ -11,10 +12,10 @@ umask: 0o022
 description: |-
   highly available NFS server
   Every acknowledged write is on a majority of the nodes' disks. When the
-  node that serves a volume dies, another carries on within a second, on
-  the same address, with the clients' sessions, opens and locks as they were.
+  node that serves a volume dies, another takes over within a second at
+  the same address. Clients keep their sessions, open files and locks.
   .
-  This package has the daemon, its command line and its systemd unit.
+  This package contains the daemon, its command line and its systemd unit.
 license: Apache-2.0
 overrides:
   deb:
@@ -35,7 +36,7 @@ overrides:
       preremove: packaging/scriptlets/preun
       postremove: packaging/scriptlets/postun
 rpm:
-  buildhost: holdfast.invalid # the same bytes, wherever it is built
+  buildhost: holdfast.invalid # keeps the build reproducible
 deb:
   compression: xz
 contents:
@@ -59,7 +60,7 @@ contents:
   - {src: completions/holdfast.fish, dst: /usr/share/fish/vendor_completions.d/holdfast.fish, file_info: {mode: 0644}}
   - {src: completions/_holdfast, dst: /usr/share/zsh/site-functions/_holdfast, packager: rpm, file_info: {mode: 0644}}
   - {src: LICENSE, dst: /usr/share/licenses/holdfast/LICENSE, type: license, packager: rpm, file_info: {mode: 0644}}
-  # rpm removes only the folders that a package names.
+  # rpm removes only the directories that a package lists.
   - {dst: /etc/holdfast, type: dir, packager: rpm, file_info: {mode: 0755}}
   - {dst: /usr/share/doc/holdfast, type: dir, packager: rpm, file_info: {mode: 0755}}
   - {dst: /usr/share/doc/holdfast/examples, type: dir, packager: rpm, file_info: {mode: 0755}}

@@ -37,7 +37,7 @@ func TestPackage(t *testing.T) {
 	t.Run("install", func(t *testing.T) {
 		debian := debian.in(t)
 		out := debian.run("dpkg", "--install", "/root/before.deb")
-		if !strings.Contains(out, "no node of a cluster yet") {
+		if !strings.Contains(out, "not a cluster node yet") {
 			t.Errorf("the package does not say what to do next:\n%s", out)
 		}
 		if got := debian.run("holdfast", "--version"); !strings.Contains(got, "1.0.0~rc1") {
@@ -89,7 +89,7 @@ func TestPackage(t *testing.T) {
 		debian.write("/var/lib/holdfast/identity/node.json", []byte("{}"))
 		debian.run("systemctl", "disable", "holdfast")
 		out := debian.run("dpkg", "--install", "/root/after.deb")
-		if strings.Contains(out, "no node of a cluster yet") {
+		if strings.Contains(out, "not a cluster node yet") {
 			t.Errorf("the machine is a node, but the package says:\n%s", out)
 		}
 		if got := debian.run("holdfast", "--version"); !strings.Contains(got, "1.0.0\n") {

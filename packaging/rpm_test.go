@@ -41,7 +41,7 @@ func testRPM(t *testing.T, before, after []byte) {
 	const enabled = "/etc/systemd/system/multi-user.target.wants/"
 	clean := c.paths()
 
-	says("the installation", c.rpm("--install", "before.rpm"), "no node of a cluster yet")
+	says("the installation", c.rpm("--install", "before.rpm"), "not a cluster node yet")
 	c.rpm("--verify", "holdfast")
 	says("the version", c.run("holdfast", "--version"), "1.0.0~rc1")
 	says("the data directory", c.run("stat", "--format=%U %G %a", "/var/lib/holdfast"), "holdfast holdfast 750")

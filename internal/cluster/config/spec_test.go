@@ -253,7 +253,7 @@ func TestCheckAgainst(t *testing.T) {
 		t.Error("a cluster without nodes has them all")
 	}
 	located := Locate("spec.yaml", []byte(text), s.CheckAgainst([]string{"a", "b", "c"}))
-	want = "spec.yaml:13:19: volumes[0].nodes[2]: node \"x\" not found; the nodes are a, b, c\n  13 |     nodes: [a, b, x]              # pins which ones; otherwise the cluster chooses\n     |                   ^"
+	want = "spec.yaml:13:19: volumes[0].nodes[2]: node \"x\" not found; the nodes are a, b, c\n  13 |     nodes: [a, b, x]              # the nodes that hold them; by default the cluster chooses\n     |                   ^"
 	if located == nil || !strings.HasPrefix(located.Error(), want) {
 		t.Errorf("%v", located)
 	}
