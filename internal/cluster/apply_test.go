@@ -135,8 +135,8 @@ func TestPinned(t *testing.T) {
 		{name: "one of two", nodes: []string{"a", "b"}, remove: "b", refused: "--nodes NAMES"},
 		{name: "one of two, by force", nodes: []string{"a", "b"}, remove: "b", force: true, left: []string{"a"}, members: []uint64{1}},
 		{name: "one of three, by force", nodes: []string{"c", "b", "a"}, remove: "b", force: true, left: []string{"c", "a"}, members: []uint64{1, 3}},
-		{name: "the only one", nodes: []string{"b"}, remove: "b", refused: "is for b only"},
-		{name: "the only one, by force", nodes: []string{"b"}, remove: "b", force: true, refused: "is for b only"},
+		{name: "the only one", nodes: []string{"b"}, remove: "b", refused: "is restricted to b"},
+		{name: "the only one, by force", nodes: []string{"b"}, remove: "b", force: true, refused: "is restricted to b"},
 		{name: "replaced", nodes: []string{"a", "b"}, remove: "b", replace: "e", left: []string{"a", "e"}, members: []uint64{1, 5}},
 		{name: "replaced under its own name", nodes: []string{"b"}, remove: "b", replace: "b", left: []string{"b"}, members: []uint64{5}},
 	} {

@@ -230,9 +230,9 @@ func TestStrays(t *testing.T) {
 		r.Nodes[node].Probes["x"] = f
 	}
 	r := seen(b)
-	plan(r, 1, "able")
+	plan(r, 1, "eligible")
 	delete(r.Nodes[two].Probes, "x")
-	plan(r, 0, "node 2 looks")
+	plan(r, 0, "node 2 is probing")
 	found(r, two, ProbeResult{Runs: "mount /srv"})
 	plan(r, two, "is already active there")
 	found(r, 1, ProbeResult{Runs: "minio.service", First: 1})
@@ -246,7 +246,7 @@ func TestStrays(t *testing.T) {
 	b.must(Command{SetGroup: &SetGroup{Spec: spec}})
 	r = seen(b)
 	delete(r.Nodes, two)
-	plan(r, 1, "able")
+	plan(r, 1, "eligible")
 
 	// With different resources, it counts as a new group.
 	spec = groupSpec("x")
@@ -256,9 +256,9 @@ func TestStrays(t *testing.T) {
 	spec.Resources = append(spec.Resources, config.GroupResource{Systemd: "b.service"})
 	b.must(Command{SetGroup: &SetGroup{Spec: spec}})
 	b.must(Command{GroupEnded: &GroupEnded{Name: "x", Epoch: 1, How: EndingStopped}})
-	plan(r, 0, "looks")
+	plan(r, 0, "is probing")
 	b.refused(CodeConflict, Command{AssignGroup: &AssignGroup{Name: "x", Epoch: 1, Node: 1}})
-	plan(seen(b), 1, "next")
+	plan(seen(b), 1, "selected as the target")
 }
 
 // TestEpochs checks that a re-created group never reuses an epoch of the earlier group with that
@@ -373,7 +373,7 @@ func TestRunnersNotReporting(t *testing.T) {
 	b.join("b", RoleData)
 	b.must(Command{SetGroup: &SetGroup{New: true, Spec: groupSpec("x")}})
 	p := b.m.State().PlanGroups(&Runners{Now: b.now, UnknownSilence: time.Hour})[0]
-	if !p.Stuck || !strings.Contains(p.Why, "on a and b: `systemctl enable --now holdfast-groups`") {
+	if !p.Stuck || !strings.Contains(p.Why, "on a and b; start it there with `systemctl enable --now holdfast-groups`") {
 		t.Error(p.Why)
 	}
 }

@@ -50,8 +50,7 @@ func TestDiff(t *testing.T) {
 		"more copies": {replace: []string{"copies: 3", "copies: 5"}, want: "~ volumes[main].copies: 3 -> 5\n"},
 		"small things": {
 			replace: []string{"eth0", "eth1", "lifetime: 3s", "lifetime: 5s", "policy: manual", "policy: auto", "after: 5m", "after: 1h", "owner: 0", "owner: 7", "group: 0", "group: 8", `"0755"`, `"0700"`},
-			want: "~ volumes[main].address.device: eth0 -> eth1\n~ volumes[main].address.lifetime: 3s -> 5s\n~ volumes[main].failback.policy: manual -> auto\n~ volumes[main].failback.after: 5m -> 1h\n~ volumes[main].exports[/data].owner: 0 -> 7\n  ! the directory already exists and keeps its owner; to change that, run " + "`chown 7`" + " as root on a client that has no_root_squash\n~ volumes[main].exports[/data].group: 0 -> 8\n  ! the directory already exists and keeps its group; to change that, run " + "`chgrp 8`" + " as root on a client that has no_root_squash\n~ volumes[main].exports[/data].mode: 0755 -> 0700\n  ! the directory already exists and keeps its mode; to change that, run " + "`chmod 0700`" + `
-`,
+			want: "~ volumes[main].address.device: eth0 -> eth1\n~ volumes[main].address.lifetime: 3s -> 5s\n~ volumes[main].failback.policy: manual -> auto\n~ volumes[main].failback.after: 5m -> 1h\n~ volumes[main].exports[/data].owner: 0 -> 7\n  ! the directory already exists and keeps its owner; to change that, run " + "`chown 7`" + " as root on a client that has no_root_squash\n~ volumes[main].exports[/data].group: 0 -> 8\n  ! the directory already exists and keeps its group; to change that, run " + "`chgrp 8`" + " as root on a client that has no_root_squash\n~ volumes[main].exports[/data].mode: 0755 -> 0700\n  ! the directory already exists and keeps its mode; to change that, run " + "`chmod 0700` as root on a client that has no_root_squash\n",
 		},
 		"sizes": {
 			replace: []string{"500GiB", "400GiB", "reserve: 1GiB", "reserve: 2GiB"},

@@ -21,7 +21,7 @@ func TestGroupVolumes(t *testing.T) {
 		{"", "[" + mount + ", {volumes: /srv2/h}]", "would not move"},
 		{"", "[" + mount + ", {volumes: /srv}]", "would not move"},
 		{"", "[" + mount + ", {volumes: /srv/../etc}]", "not an absolute directory path"},
-		{"", "[" + mount + ", {volumes: /srv/a}, {volumes: /srv/b}]", "one directory"},
+		{"", "[" + mount + ", {volumes: /srv/a}, {volumes: /srv/b}]", "only one volumes directory"},
 	} {
 		spec, err := ParseSpec("f", fmt.Appendf(nil, file, c.volume, c.resources))
 		if err == nil {

@@ -50,7 +50,7 @@ func TestProbes(t *testing.T) {
 		{"timeout=1s nfs MUTE", "deadline"},
 		{"timeout=1s nfs MUTE:/data", "deadline"},
 		{"command true", ""},
-		{"command echo ill; exit 3", "ended with 3: ill"},
+		{"command echo ill; exit 3", "status 3"},
 		{"timeout=1s command sleep 1000", "deadline"},
 	} {
 		m, err := config.ParseMonitor(fill.Replace(c.monitor))
