@@ -4,7 +4,7 @@ import (
 	"encoding/binary"
 	"slices"
 
-	"holdfast/internal/nfs/nfs4/state"
+	"holdfast/internal/nfs/locks"
 	"holdfast/internal/nfs/serving"
 	"holdfast/internal/volume"
 	"holdfast/internal/wire/rpc"
@@ -256,7 +256,7 @@ func (l *serverProcess) recall(again bool) {
 	}
 }
 
-func (l *serverProcess) callBack(r *state.Recall) {
+func (l *serverProcess) callBack(r *locks.Recall) {
 	w, from := l.w, station(l.n.id)
 	id := string(binary.BigEndian.AppendUint32(nil, r.StateID.Seqid)) + string(r.StateID.Other[:])
 	for _, c := range w.clients {

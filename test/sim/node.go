@@ -298,7 +298,7 @@ func (w *World) programs(p4 *nfs4.Program) []volume.Program {
 	if w.cfg.Mutation == LocksApart {
 		locks = w.nfs4Server()
 	}
-	all := []volume.Program{p4, p3, mount.New(nil), nlm.New(p3, locks)}
+	all := []volume.Program{p4, p3, mount.New(nil), nlm.New(p3, locks.LockManager())}
 	if m := w.cfg.Mutation; m == IgnoreDelegations || m == ForgetDelegations || m == AskNobody {
 		all = append(all, delegationMutant{nfs3.New(), w, p4}) // the last program that guards files takes effect
 	}

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"math"
 
+	"holdfast/internal/nfs/locks"
 	"holdfast/internal/nfs/nfs4/state"
 	"holdfast/internal/volume"
 	"holdfast/internal/wire/xdr"
@@ -21,7 +22,7 @@ type args struct {
 	verifier []byte
 	attrs    fattr
 	bits     bitmap
-	stateid  state.StateID
+	stateid  locks.StateID
 	offset   uint64
 	length   uint64 // also the READDIR cookie
 	count    uint32 // also access bits, direction or style, for operations with a single numeric argument
@@ -36,7 +37,7 @@ type args struct {
 	lock     lockArgs
 	exchange exchangeArgs
 	create   createSessionArgs
-	stateids []state.StateID
+	stateids []locks.StateID
 }
 
 // fattr is a fattr4 (RFC 8881 section 3.3.10) whose values are not decoded yet.
@@ -49,8 +50,8 @@ func (a *args) decodeFattr(d *xdr.Decoder) fattr {
 	return fattr{mask: decodeBitmap(d), vals: d.Opaque(maxAttrBytes)}
 }
 
-func decodeStateid(d *xdr.Decoder) state.StateID {
-	var s state.StateID
+func decodeStateid(d *xdr.Decoder) locks.StateID {
+	var s locks.StateID
 	s.Seqid = d.Uint32()
 	copy(s.Other[:], d.Fixed(len(s.Other)))
 	return s

@@ -1,6 +1,7 @@
 package nfs4
 
 import (
+	"holdfast/internal/nfs/locks"
 	"holdfast/internal/nfs/nfs4/state"
 	"holdfast/internal/wire/rpc"
 	"holdfast/internal/wire/xdr"
@@ -54,7 +55,7 @@ type openArgs struct {
 	claim        uint32
 	name         []byte
 	delegType    uint32
-	delegation   state.StateID
+	delegation   locks.StateID
 }
 
 func decodeOpen(a *args, d *xdr.Decoder) {
@@ -123,14 +124,14 @@ func decodeClose(a *args, d *xdr.Decoder) {
 
 // lockArgs are the arguments of LOCK, LOCKT and LOCKU (RFC 8881 sections 18.10 to 18.12).
 type lockArgs struct {
-	typ      state.LockType
+	typ      locks.LockType
 	reclaim  bool
 	newOwner bool
 	owner    []byte
 }
 
 func (l *lockArgs) decodeType(d *xdr.Decoder) {
-	if l.typ = state.LockType(d.Uint32()); !l.typ.Valid() {
+	if l.typ = locks.LockType(d.Uint32()); !l.typ.Valid() {
 		d.Fail(errBadEnum)
 	}
 }

@@ -4,7 +4,7 @@ import (
 	"strconv"
 	"time"
 
-	"holdfast/internal/nfs/nfs4/state"
+	"holdfast/internal/nfs/locks"
 	"holdfast/internal/volume"
 	"holdfast/internal/wire/xdr"
 )
@@ -42,7 +42,7 @@ func (c *compound) visibleInode(n *volume.Inode, want bitmap) (*volume.Inode, st
 	if want.and(attrsDelegated).empty() {
 		return n, statusOK
 	}
-	if _, written := c.p.tables.OtherWriter(c.client, n.Ino); written && !c.tx.ReadOnly() && !c.p.Mutates(c.req) {
+	if _, written := c.p.table.Delegations.OtherWriter(c.client, n.Ino); written && !c.tx.ReadOnly() && !c.p.Mutates(c.req) {
 		// A courtesy client's read must not revoke anything. Its retry bypasses the log.
 		return nil, errDelay
 	}
@@ -124,8 +124,8 @@ func (c *compound) encodeServerAttr(e *xdr.Encoder, attr uint, o *object) bool {
 // supports (RFC 9754 section 3). In each bitmap, the bit number is the argument's value. That RFC's
 // own extensions to OPEN are not included.
 func encodeOpenArguments(e *xdr.Encoder) {
-	bitmapOf(uint(state.AccessRead), uint(state.AccessWrite), uint(state.AccessBoth)).encode(e)
-	bitmapOf(0, uint(state.DenyRead), uint(state.DenyWrite), uint(state.DenyBoth)).encode(e)
+	bitmapOf(uint(locks.AccessRead), uint(locks.AccessWrite), uint(locks.AccessBoth)).encode(e)
+	bitmapOf(0, uint(locks.DenyRead), uint(locks.DenyWrite), uint(locks.DenyBoth)).encode(e)
 	bitmapOf(wantAny>>8, wantNoDeleg>>8, wantCancel>>8).encode(e)
 	bitmapOf(claimNull, claimPrevious, claimDelegateCur, claimFH, claimDelegCurFH).encode(e)
 	bitmapOf(createUnchecked, createGuarded, createExclusive, createExclusive41).encode(e)

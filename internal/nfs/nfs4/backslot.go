@@ -118,7 +118,7 @@ func (b *backSlot) try(ctx context.Context, conn BackChannel, id state.SessionID
 func (f *Leader) callbackSeqCommand() (command []byte) {
 	var busy []state.SessionID
 	for id, s := range f.sessions {
-		if info, st := f.p.tables.Session(id); st == statusOK && s.back.last.Load()-info.CBSeq >= callbackSeqInterval {
+		if info, st := f.p.sessions.Session(id); st == statusOK && s.back.last.Load()-info.CBSeq >= callbackSeqInterval {
 			busy = append(busy, id)
 		}
 	}

@@ -5,7 +5,7 @@ import (
 
 	"github.com/buildbarn/go-xdr/pkg/protocols/nfsv4"
 
-	"holdfast/internal/nfs/nfs4/state"
+	"holdfast/internal/nfs/locks"
 )
 
 // A session may live for months, under many leaders. Each leader reaches the client quickly,
@@ -21,7 +21,7 @@ func TestCallbacksOfManyLeaders(t *testing.T) {
 			for leader := range 40 {
 				for call := range 100 {
 					conn.compounds = 0
-					err := s.f.notifyLock(t.Context(), &state.Waiter{Client: state.ClientID(c.id), Handle: "fh", Owner: "o"})
+					err := s.f.notifyLock(t.Context(), &locks.Waiter{Client: locks.ClientID(c.id), Handle: "fh", Owner: "o"})
 					if err != nil || len(conn.calls) != 1 || conn.compounds > 20 {
 						t.Fatalf("leader %d, callback %d: executed %d times, after %d compounds: %v", leader, call, len(conn.calls), conn.compounds, err)
 					}

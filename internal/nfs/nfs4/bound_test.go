@@ -6,6 +6,7 @@ import (
 
 	"github.com/buildbarn/go-xdr/pkg/protocols/nfsv4"
 
+	"holdfast/internal/nfs/locks"
 	"holdfast/internal/nfs/nfs4/state"
 )
 
@@ -39,7 +40,7 @@ func TestCallbackOnAnUnusedSession(t *testing.T) {
 	s.f.ConnClosed(first)
 	s.through(newFakeConn(t), createSession(c.id, 2))
 	s.f.Expired(1)
-	if err := s.f.notifyLock(t.Context(), &state.Waiter{Client: state.ClientID(c.id)}); err != nil {
+	if err := s.f.notifyLock(t.Context(), &locks.Waiter{Client: locks.ClientID(c.id)}); err != nil {
 		t.Error(err)
 	}
 }

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"holdfast/internal/base/wait"
+	"holdfast/internal/nfs/locks"
 	"holdfast/internal/nfs/nfs4/state"
 	"holdfast/internal/volume"
 	"holdfast/internal/wire/xdr"
@@ -52,9 +53,9 @@ func (f *Leader) Run(ctx context.Context) {
 func (f *Leader) notifyAll(ctx context.Context) {
 	var calls sync.WaitGroup
 	defer calls.Wait()
-	later := make(map[state.ClientID][]state.Waiter) // queued for clients with a notification in progress
-	done := make(chan state.ClientID)
-	tell := func(id state.ClientID, waiters []state.Waiter) {
+	later := make(map[locks.ClientID][]locks.Waiter) // queued for clients with a notification in progress
+	done := make(chan locks.ClientID)
+	tell := func(id locks.ClientID, waiters []locks.Waiter) {
 		later[id] = nil
 		wait.Go(ctx, &calls, func() {
 			f.notifyLocks(ctx, waiters)
@@ -72,8 +73,8 @@ func (f *Leader) notifyAll(ctx context.Context) {
 			waiters, busy := later[w.Client]
 			switch {
 			case !busy:
-				tell(w.Client, []state.Waiter{w})
-			case len(waiters) < notifyQueue && !slices.ContainsFunc(waiters, func(o state.Waiter) bool { return o.ID == w.ID }):
+				tell(w.Client, []locks.Waiter{w})
+			case len(waiters) < notifyQueue && !slices.ContainsFunc(waiters, func(o locks.Waiter) bool { return o.ID == w.ID }):
 				later[w.Client] = append(waiters, w)
 			}
 		case id := <-done:
@@ -88,7 +89,7 @@ func (f *Leader) notifyAll(ctx context.Context) {
 
 // notifyLocks notifies one client. Failed notifications are repeated for as long as the waiters are
 // expected to retry.
-func (f *Leader) notifyLocks(ctx context.Context, waiters []state.Waiter) {
+func (f *Leader) notifyLocks(ctx context.Context, waiters []locks.Waiter) {
 	for i := range waiters {
 		switch err := f.notifyLock(ctx, &waiters[i]); {
 		case err == nil:
@@ -100,7 +101,7 @@ func (f *Leader) notifyLocks(ctx context.Context, waiters []state.Waiter) {
 }
 
 // enqueue queues waiters for notification. It is called in apply and must not block.
-func (f *Leader) enqueue(waiters []state.Waiter) {
+func (f *Leader) enqueue(waiters []locks.Waiter) {
 	for _, w := range waiters {
 		select {
 		case f.notify <- w:
@@ -111,7 +112,7 @@ func (f *Leader) enqueue(waiters []state.Waiter) {
 }
 
 // notifyLock sends one CB_NOTIFY_LOCK (RFC 8881 section 20.11).
-func (f *Leader) notifyLock(ctx context.Context, w *state.Waiter) error {
+func (f *Leader) notifyLock(ctx context.Context, w *locks.Waiter) error {
 	op := xdr.NewEncoder(nil)
 	op.Uint32(opnumCBNotifyLock)
 	op.String(w.Handle)
@@ -122,7 +123,7 @@ func (f *Leader) notifyLock(ctx context.Context, w *state.Waiter) error {
 }
 
 // call sends a single-operation callback to a client and returns its nfs_cb_resop4.
-func (f *Leader) call(ctx context.Context, client state.ClientID, op []byte) ([]byte, error) {
+func (f *Leader) call(ctx context.Context, client locks.ClientID, op []byte) ([]byte, error) {
 	id, conn, ok := f.leases.BackChannelOf(client)
 	if !ok {
 		return nil, errNoBackChannel
@@ -133,7 +134,7 @@ func (f *Leader) call(ctx context.Context, client state.ClientID, op []byte) ([]
 	var info state.SessionInfo
 	st := state.ErrBadSession
 	f.v.View(func(*volume.Tx) {
-		if info, st = f.p.tables.Session(id); st == statusOK {
+		if info, st = f.p.sessions.Session(id); st == statusOK {
 			info.CBSec = append([]byte(nil), info.CBSec...)
 		}
 	})
@@ -150,7 +151,7 @@ func (f *Leader) call(ctx context.Context, client state.ClientID, op []byte) ([]
 }
 
 // null calls a client's CB_NULL procedure.
-func (f *Leader) null(ctx context.Context, client state.ClientID) error {
+func (f *Leader) null(ctx context.Context, client locks.ClientID) error {
 	id, conn, ok := f.leases.BackChannelOf(client)
 	if !ok {
 		return errNoBackChannel
@@ -158,7 +159,7 @@ func (f *Leader) null(ctx context.Context, client state.ClientID) error {
 	var program uint32
 	var sec []byte
 	f.v.View(func(*volume.Tx) {
-		if info, st := f.p.tables.Session(id); st == statusOK {
+		if info, st := f.p.sessions.Session(id); st == statusOK {
 			program, sec = info.CBProgram, append(sec, info.CBSec...)
 		}
 	})

@@ -1,10 +1,9 @@
 package nfs4
 
 import (
-	"bytes"
 	"sync"
 
-	"holdfast/internal/nfs/nfs4/state"
+	"holdfast/internal/nfs/locks"
 	"holdfast/internal/volume"
 	"holdfast/internal/wire/rpc"
 	"holdfast/internal/wire/xdr"
@@ -42,8 +41,8 @@ type compound struct {
 	set setAttrs
 
 	cur, saved     filehandle
-	curState       state.StateID
-	savedState     state.StateID
+	curState       locks.StateID
+	savedState     locks.StateID
 	curStateSet    bool
 	savedStateSet  bool
 	usableExports  []volume.Export
@@ -52,7 +51,7 @@ type compound struct {
 	credRule       volume.Rule
 	credSet        bool
 	inSession      bool
-	client         state.ClientID
+	client         locks.ClientID
 	callable       bool // the client can receive callbacks
 	seq            sequenceArgs
 	print          uint32
@@ -62,24 +61,17 @@ type compound struct {
 	keepResult     bool   // the failed operation has a result besides its status
 	unrepeatable   bool   // the reply may differ between replicas; see readInApply
 
-	kv     txKV
-	notify []state.Waiter
+	kv     locks.TxKV
+	notify []locks.Waiter
 	closed []volume.Ino
 }
-
-// txKV mirrors changes to the tables into the volume's metadata. It copies values, because the
-// tables pass scratch buffers and the volume retains its arguments.
-type txKV struct{ tx *volume.Tx }
-
-func (k *txKV) Put(key, value []byte) { k.tx.Put(stateKey, key, bytes.Clone(value)) }
-func (k *txKV) Del(key []byte)        { k.tx.Del(stateKey, key) }
 
 var compoundPool = sync.Pool{New: func() any { return new(compound) }}
 
 func newCompound(p *Program, tx *volume.Tx, req *volume.Request, e *xdr.Encoder) *compound {
 	c := compoundPool.Get().(*compound)
 	c.p, c.tx, c.req, c.e = p, tx, req, e
-	c.kv.tx = tx
+	c.kv.Tx = tx
 	c.d.Reset(req.Call.Args)
 	c.start = e.Len()
 	c.limit = unboundReplyBytes
@@ -143,9 +135,9 @@ func (c *compound) run() rpc.AcceptStat {
 	c.e.PutUint32(countAt, done)
 	if c.record && (st == statusOK || done > 1) { // a failed SEQUENCE leaves its slot unchanged
 		if c.unrepeatable {
-			c.p.tables.RecordUncached(&c.kv, c.seq.session, c.seq.slot, c.seq.seqid, c.print)
+			c.p.sessions.RecordUncached(&c.kv, c.seq.session, c.seq.slot, c.seq.seqid, c.print)
 		} else {
-			c.p.tables.Record(&c.kv, c.seq.session, c.seq.slot, c.seq.seqid, c.print, c.e.Bytes()[c.start:])
+			c.p.sessions.Record(&c.kv, c.seq.session, c.seq.slot, c.seq.seqid, c.print, c.e.Bytes()[c.start:])
 		}
 	}
 	c.finish()
@@ -253,48 +245,48 @@ func (c *compound) tooBig() status {
 
 // stateidArg returns the operation's stateid, resolving the special "current" stateid (RFC 8881
 // section 16.2.3.1.2).
-func (c *compound) stateidArg() (state.StateID, status) {
-	if c.a.stateid != state.CurrentStateID {
+func (c *compound) stateidArg() (locks.StateID, status) {
+	if c.a.stateid != locks.CurrentStateID {
 		return c.a.stateid, statusOK
 	}
 	if !c.curStateSet {
-		return state.StateID{}, errBadStateid
+		return locks.StateID{}, errBadStateid
 	}
 	return c.curState, statusOK
 }
 
 // regularAndStateid returns the current regular file and the operation's stateid.
-func (c *compound) regularAndStateid() (*volume.Inode, state.StateID, status) {
+func (c *compound) regularAndStateid() (*volume.Inode, locks.StateID, status) {
 	n, st := c.regular()
 	if st != statusOK {
-		return nil, state.StateID{}, st
+		return nil, locks.StateID{}, st
 	}
 	sid, st := c.stateidArg()
 	return n, sid, st
 }
 
 // returnStateid appends a stateid4 and makes it the current stateid.
-func (c *compound) returnStateid(sid state.StateID) {
+func (c *compound) returnStateid(sid locks.StateID) {
 	c.curState, c.curStateSet = sid, true
 	c.encodeStateid(sid)
 }
 
 // encodeStateid appends a stateid4.
-func (c *compound) encodeStateid(sid state.StateID) {
+func (c *compound) encodeStateid(sid locks.StateID) {
 	c.e.Uint32(sid.Seqid)
 	c.e.Fixed(sid.Other[:])
 }
 
-// checkIO checks that sid allows access (state.AccessRead or AccessWrite) to n, and that the user
+// checkIO checks that sid allows access (locks.AccessRead or AccessWrite) to n, and that the user
 // has that permission. One user's open does not grant access to other users of the same client (RFC
 // 8881 section 18.32.3).
-func (c *compound) checkIO(n *volume.Inode, sid state.StateID, access uint32) status {
-	st := c.p.tables.CheckIO(c.client, n.Ino, sid, access)
-	if st == state.ErrLocked && c.revokeOpens(&state.OpenArgs{Client: c.client, Ino: n.Ino, Access: access}) {
+func (c *compound) checkIO(n *volume.Inode, sid locks.StateID, access uint32) status {
+	st := c.p.table.Opens.CheckIO(c.client, n.Ino, sid, access)
+	if st == locks.ErrLocked && c.revokeOpens(&locks.OpenArgs{Client: c.client, Ino: n.Ino, Access: access}) {
 		st = statusOK
 	}
 	if st != statusOK {
 		return st
 	}
-	return c.tx.MayOpen(c.cred(c.cur.rule), n, access&state.AccessRead != 0, access&state.AccessWrite != 0)
+	return c.tx.MayOpen(c.cred(c.cur.rule), n, access&locks.AccessRead != 0, access&locks.AccessWrite != 0)
 }

@@ -6,7 +6,7 @@ import (
 	"slices"
 	"time"
 
-	"holdfast/internal/nfs/nfs4/state"
+	"holdfast/internal/nfs/locks"
 	"holdfast/internal/volume"
 )
 
@@ -19,7 +19,7 @@ const maxConflictWait = 500 * time.Millisecond
 // returned, which takes one round trip.
 type Conflict struct {
 	f      *Leader
-	client state.ClientID
+	client locks.ClientID
 	files  []volume.Ino
 	// Recall is the payload of the command (Program.Command) that starts the recall, or nil if the
 	// recall is already in progress.
@@ -36,7 +36,7 @@ func (f *Leader) Conflict(req *volume.Request, sum *Summary, p volume.Changer) *
 	var asked []volume.Ino
 	f.v.View(func(tx *volume.Tx) {
 		p.Changes(tx, req, func(n *volume.Inode) {
-			others, all := f.p.tables.DelegatedToOthers(c.client, n.Ino)
+			others, all := f.p.table.Delegations.DelegatedToOthers(c.client, n.Ino)
 			if others {
 				c.files = append(c.files, n.Ino)
 			}
@@ -77,7 +77,7 @@ func (c *Conflict) Wait(ctx context.Context) {
 func (c *Conflict) remains() (remains bool) {
 	c.f.v.View(func(*volume.Tx) {
 		remains = slices.ContainsFunc(c.files, func(ino volume.Ino) bool {
-			others, _ := c.f.p.tables.DelegatedToOthers(c.client, ino)
+			others, _ := c.f.p.table.Delegations.DelegatedToOthers(c.client, ino)
 			return others
 		})
 	})
@@ -87,9 +87,9 @@ func (c *Conflict) remains() (remains bool) {
 // signalDelegations notifies the Leader of the recalls, returns and revocations that happened in
 // apply.
 func (p *Program) signalDelegations() {
-	p.delegated.Store(p.tables.HasDelegations())
-	recalling, returned := p.tables.TakeRecalling(), p.tables.TakeReturned()
-	revocations := p.tables.TakeRevocations()
+	p.delegated.Store(p.table.Delegations.HasDelegations())
+	recalling, returned := p.table.Delegations.TakeRecalling(), p.table.Delegations.TakeReturned()
+	revocations := p.table.TakeRevocations()
 	f := p.leader.Load()
 	if f == nil {
 		return

@@ -1,7 +1,7 @@
 package nfs4
 
 import (
-	"holdfast/internal/nfs/nfs4/state"
+	"holdfast/internal/nfs/locks"
 	"holdfast/internal/volume"
 )
 
@@ -11,8 +11,8 @@ import (
 
 // reinstate makes a courtesy client an ordinary client again after it has sent a request through
 // the log.
-func (c *compound) reinstate(id state.ClientID) {
-	if !c.tx.ReadOnly() && c.p.tables.Reinstate(&c.kv, id) {
+func (c *compound) reinstate(id locks.ClientID) {
+	if !c.tx.ReadOnly() && c.p.table.Reinstate(&c.kv, id) {
 		if f := c.p.leader.Load(); f != nil {
 			f.leases.Reinstated(id)
 		}
@@ -21,19 +21,19 @@ func (c *compound) reinstate(id state.ClientID) {
 
 // revokeOpens overrides the share reservations of courtesy clients, and reports whether no other
 // reservation blocks the request.
-func (c *compound) revokeOpens(a *state.OpenArgs) bool {
+func (c *compound) revokeOpens(a *locks.OpenArgs) bool {
 	if c.tx.ReadOnly() {
-		return c.p.tables.OnlyCourtesyConflicts(a)
+		return c.p.table.OnlyCourtesyConflicts(a)
 	}
-	d, revoked := c.p.tables.RevokeOpens(&c.kv, a)
+	d, revoked := c.p.table.RevokeOpens(&c.kv, a)
 	c.dropped(&d)
 	return revoked
 }
 
 // revokeLock revokes the lock that caused a denial if a courtesy client holds it, and reports
 // whether it did.
-func (c *compound) revokeLock(ino volume.Ino, by *state.Denied) bool {
-	d, revoked := c.p.tables.RevokeLock(&c.kv, ino, by)
+func (c *compound) revokeLock(ino volume.Ino, by *locks.Denied) bool {
+	d, revoked := c.p.table.RevokeLock(&c.kv, ino, by)
 	c.dropped(&d)
 	return revoked
 }
@@ -41,15 +41,15 @@ func (c *compound) revokeLock(ino volume.Ino, by *state.Denied) bool {
 // evictCourtesyClient drops a courtesy client after a request has hit a limit of the tables, and
 // reports whether it did.
 func (c *compound) evictCourtesyClient() bool {
-	d, dropped := c.p.tables.EvictCourtesyClient(&c.kv, c.req.Client.Addr())
+	d, dropped := c.p.table.EvictCourtesyClient(&c.kv, c.req.Client.Addr())
 	c.dropped(&d)
 	return dropped
 }
 
 // checkOpen calls Tables.CheckOpen, revoking the state of courtesy clients as needed.
-func (c *compound) checkOpen(a *state.OpenArgs) status {
+func (c *compound) checkOpen(a *locks.OpenArgs) status {
 	for {
-		st := c.p.tables.CheckOpen(a)
+		st := c.p.table.Opens.CheckOpen(a)
 		again := st == errShareDenied && c.revokeOpens(a) || st == volume.ErrNoSpace && c.evictCourtesyClient()
 		if !again {
 			return st

@@ -7,6 +7,7 @@ import (
 
 	"github.com/buildbarn/go-xdr/pkg/protocols/nfsv4"
 
+	"holdfast/internal/nfs/locks"
 	"holdfast/internal/nfs/nfs4/state"
 	"holdfast/internal/volume"
 	"holdfast/internal/wire/nfsstatus"
@@ -167,7 +168,7 @@ func TestSilentClientOfAnotherUser(t *testing.T) {
 	fh, dir := a.create("f", "content"), a.data()
 	a.ok(putfh(dir), open("o", "f", 1, 0, noCreate()))
 	a.ok(putfh(dir), remove("f"))
-	s.apply(commandEntry(clientCommand(commandLapse, state.ClientID(a.id))))
+	s.apply(commandEntry(clientCommand(commandLapse, locks.ClientID(a.id))))
 	s.auth.UID = 1000
 	s.newClient("a")
 	s.auth = rootAuth

@@ -4,28 +4,9 @@ import (
 	"encoding/binary"
 	"time"
 
-	"holdfast/internal/nfs/nfs4/state"
+	"holdfast/internal/nfs/locks"
 	"holdfast/internal/volume"
 )
-
-// Disturb implements volume.Guard. It starts recalling the delegations that conflict with a change,
-// and tells the requesting client to retry.
-func (p *Program) BreakDelegations(tx *volume.Tx, ino volume.Ino) volume.Errno {
-	if tx.ReadOnly() || !p.tables.AnyDelegated(ino) {
-		return volume.OK
-	}
-	out, dropped := p.tables.BreakDelegations(&txKV{tx}, state.ClientID(tx.Client()), ino, tx.Now())
-	for _, ino := range dropped.Closed {
-		tx.ReleaseOrphan(ino)
-	}
-	p.signalDelegations()
-	if out {
-		return volume.ErrDelay
-	}
-	// An unlinked file is deleted with its last delegation.
-	_, errno := tx.Inode(ino, 0)
-	return errno
-}
 
 // delegate grants the client a delegation of the file that it has just opened, and appends an
 // open_delegation4 (RFC 8881 section 18.16.2). It does so only if the leader has found that the
@@ -34,7 +15,7 @@ func (p *Program) BreakDelegations(tx *volume.Tx, ino volume.Ino) volume.Errno {
 // to replace an old one.
 func (c *compound) delegate(g *opening) {
 	o := &c.a.open
-	writes := o.access&state.AccessWrite != 0
+	writes := o.access&locks.AccessWrite != 0
 	if f := c.p.leader.Load(); f != nil {
 		f.openHistory.record(c.client, g, writes)
 	}
@@ -43,13 +24,13 @@ func (c *compound) delegate(g *opening) {
 		return
 	}
 	var buf [volume.HandleBytes]byte
-	var sid state.StateID
+	var sid locks.StateID
 	given := false
 	handle := c.tx.Handles().Append(buf[:0], g.fh.h)
 	if !writes {
-		sid, given = c.p.tables.Delegate(&c.kv, c.client, g.n.Ino, handle, c.tx.Now())
+		sid, given = c.p.table.Delegations.Delegate(&c.kv, c.client, g.n.Ino, handle, c.tx.Now())
 	} else if n, st := c.tx.Inode(g.n.Ino, 0); st == statusOK { // the inode after this OPEN's changes
-		sid, given = c.p.tables.DelegateWrite(&c.kv, c.client, n.Ino, handle, n.Change, c.tx.Now())
+		sid, given = c.p.table.Delegations.DelegateWrite(&c.kv, c.client, n.Ino, handle, n.Change, c.tx.Now())
 	}
 	if !given {
 		c.encodeNoDelegation(o.access)
@@ -107,8 +88,8 @@ func (c *compound) mayDelegate(o *openArgs, writes bool) bool {
 //
 // Linux gets a much shorter lease. An idle Linux client does not reconnect after a failover until
 // it renews its lease, and another client may be waiting for one of its delegations.
-func (p *Program) leaseOf(id state.ClientID) time.Duration {
-	if p.tables.IsLinux(id) {
+func (p *Program) leaseOf(id locks.ClientID) time.Duration {
+	if p.table.IsLinux(id) {
 		return max(p.cfg.Lease/3, time.Second)
 	}
 	return max(p.cfg.Lease*3/2-p.cfg.Lease/12, time.Second)
@@ -123,14 +104,14 @@ func opDelegReturn(c *compound) status {
 	if st != statusOK {
 		return st
 	}
-	dropped, st := c.p.tables.ReturnDelegation(&c.kv, c.client, c.cur.h.Ino, sid)
+	dropped, st := c.p.table.Delegations.ReturnDelegation(&c.kv, c.client, c.cur.h.Ino, sid)
 	c.dropped(&dropped)
 	return st
 }
 
 // openHistoryKey identifies a kind of OPEN by one client, for Leader.ShouldDelegate.
 type openHistoryKey struct {
-	client state.ClientID
+	client locks.ClientID
 	ino    volume.Ino
 	name   []byte
 	writes bool
@@ -157,4 +138,9 @@ func (w *openHistoryKey) digest() uint64 {
 		}
 	}
 	return h
+}
+
+// BreakDelegations implements volume.Guard.
+func (p *Program) BreakDelegations(tx *volume.Tx, ino volume.Ino) volume.Errno {
+	return p.locks.BreakDelegations(tx, ino)
 }

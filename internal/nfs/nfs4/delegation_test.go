@@ -6,6 +6,7 @@ import (
 
 	"github.com/buildbarn/go-xdr/pkg/protocols/nfsv4"
 
+	"holdfast/internal/nfs/locks"
 	"holdfast/internal/nfs/nfs4/state"
 	"holdfast/internal/volume"
 )
@@ -207,7 +208,7 @@ func TestRemovedFileOfASilentClient(t *testing.T) {
 	fh, dir := a.create("f", "content"), a.data()
 	a.reader(t, "f")
 	a.ok(putfh(dir), remove("f"))
-	s.apply(commandEntry(clientCommand(commandLapse, state.ClientID(a.id))))
+	s.apply(commandEntry(clientCommand(commandLapse, locks.ClientID(a.id))))
 	for range 2 {
 		b.want(errStale, putfh(fh), setattr(nfsv4.Stateid4{}, modeAttr(0o600)))
 	}
@@ -300,15 +301,15 @@ func TestUnreturnedDelegationIsRevoked(t *testing.T) {
 	}
 	renew(0)
 	b.ok(putfh(b.data()), remove("f"))
-	renew(state.StatusRevoked)
+	renew(locks.StatusRevoked)
 	c.want(errStale, putfh(fh))
 	res := c.ok(&nfsv4.NfsArgop4_OP_TEST_STATEID{OptestStateid: nfsv4.TestStateid4args{TsStateids: []nfsv4.Stateid4{sid}}})
-	if got := res[0].(*nfsv4.NfsResop4_OP_TEST_STATEID).OptestStateid.(*nfsv4.TestStateid4res_NFS4_OK).TsrResok4.TsrStatusCodes[0]; status(got) != state.ErrDelegRevoked {
+	if got := res[0].(*nfsv4.NfsResop4_OP_TEST_STATEID).OptestStateid.(*nfsv4.TestStateid4res_NFS4_OK).TsrResok4.TsrStatusCodes[0]; status(got) != locks.ErrDelegRevoked {
 		t.Errorf("TEST_STATEID: %d", got)
 	}
 	for range 3 { // a client that does not acknowledge the revocation
 		pass(50)
-		renew(state.StatusRevoked)
+		renew(locks.StatusRevoked)
 	}
 	if pass(60) != 1 {
 		t.Error("the revoked delegation is remembered for ever")

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"holdfast/internal/base/wait"
+	"holdfast/internal/nfs/locks"
 	"holdfast/internal/nfs/nfs4/state"
 	"holdfast/internal/volume"
 )
@@ -99,10 +100,10 @@ type asked struct {
 // ownerInUse reports whether a client owner belongs to another machine that may still be running.
 // now is the request's time.
 func (f *Leader) ownerInUse(owner string, m state.Machine, now, nowNS int64) bool {
-	var id state.ClientID
+	var id locks.ClientID
 	var old state.Machine
 	var ok bool
-	f.v.View(func(*volume.Tx) { id, old, ok = f.p.tables.ConflictingClient(owner, m.Verifier) })
+	f.v.View(func(*volume.Tx) { id, old, ok = f.p.sessions.ConflictingClient(owner, m.Verifier) })
 	if !ok || host(old.Addr) == host(m.Addr) {
 		return false
 	}
@@ -118,18 +119,18 @@ func (f *Leader) ownerInUse(owner string, m state.Machine, now, nowNS int64) boo
 
 // wouldReplaceLiveClient applies ownerInUse to a client record that is about to be confirmed. The
 // other machine may have reconnected since the record was created.
-func (f *Leader) wouldReplaceLiveClient(id state.ClientID, now, nowNS int64) bool {
+func (f *Leader) wouldReplaceLiveClient(id locks.ClientID, now, nowNS int64) bool {
 	var owner string
 	var m state.Machine
 	var ok bool
-	f.v.View(func(*volume.Tx) { owner, m, ok = f.p.tables.Unconfirmed(id) })
+	f.v.View(func(*volume.Tx) { owner, m, ok = f.p.sessions.Unconfirmed(id) })
 	return ok && f.ownerInUse(owner, m, now, nowNS)
 }
 
 // probeClient starts a liveness probe of a client unless there is a recent result. The first result
 // is true if a machine that claims the client's owner must retry, and the second if the client has
 // answered.
-func (f *Leader) probeClient(id state.ClientID, nowNS int64) (wait, there bool) {
+func (f *Leader) probeClient(id locks.ClientID, nowNS int64) (wait, there bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	a := f.probes[id]

@@ -12,7 +12,7 @@ import (
 
 	"github.com/buildbarn/go-xdr/pkg/protocols/nfsv4"
 
-	"holdfast/internal/nfs/nfs4/state"
+	"holdfast/internal/nfs/locks"
 )
 
 // TestDuplicateOwners connects machines that share a client owner. Each word describes one
@@ -81,7 +81,7 @@ func TestOwnerInUse(t *testing.T) {
 			t.Fatalf("status %d while the other is there", st)
 		}
 		conn.nulls <- nil
-		s.await(func() bool { return !s.f.probes[state.ClientID(web.id)].pending })
+		s.await(func() bool { return !s.f.probes[locks.ClientID(web.id)].pending })
 	}
 	if n := s.p.DuplicateOwners(); len(n) != 1 || len(n[0].Addresses) != 2 {
 		t.Errorf("namesakes: %+v", n)
@@ -99,7 +99,7 @@ func TestOwnerInUse(t *testing.T) {
 		t.Errorf("CREATE_SESSION: status %d", st)
 	}
 	conn.nulls <- nil
-	s.await(func() bool { return !s.f.probes[state.ClientID(web.id)].pending })
+	s.await(func() bool { return !s.f.probes[locks.ClientID(web.id)].pending })
 	s.want(statusOK, 0, s.through(conn, web.sequence(), putrootfh()))
 
 	// The original disappears without notifying the server.
@@ -107,7 +107,7 @@ func TestOwnerInUse(t *testing.T) {
 		t.Errorf("status %d", st)
 	}
 	conn.nulls <- errors.New("no answer")
-	s.await(func() bool { return s.f.probes[state.ClientID(web.id)].failed })
+	s.await(func() bool { return s.f.probes[locks.ClientID(web.id)].failed })
 	if id, seq, st = come(); st != statusOK {
 		t.Fatalf("status %d although nobody answers", st)
 	}

@@ -14,7 +14,7 @@ func (c *compound) resolveHeld(b []byte, why status) (filehandle, status) {
 		return filehandle{}, why
 	}
 	ino, ok := volume.HandleInode(b)
-	if !ok || !c.p.tables.HasOpen(c.client, ino) && !c.p.tables.Delegated(c.client, ino) {
+	if !ok || !c.p.table.Opens.HasOpen(c.client, ino) && !c.p.table.Delegations.Delegated(c.client, ino) {
 		return filehandle{}, why
 	}
 	return filehandle{set: true, h: volume.Handle{Ino: ino}, invalid: why}, statusOK

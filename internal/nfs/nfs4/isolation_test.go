@@ -10,7 +10,7 @@ import (
 
 	"github.com/buildbarn/go-xdr/pkg/protocols/nfsv4"
 
-	"holdfast/internal/nfs/nfs4/state"
+	"holdfast/internal/nfs/locks"
 	"holdfast/internal/volume"
 	"holdfast/internal/wire/nfsstatus"
 	"holdfast/internal/wire/rpc"
@@ -32,7 +32,7 @@ func (s *leaderServer) elapse(d time.Duration, alive ...*client) {
 	for range d / time.Second {
 		s.mono += int64(time.Second)
 		for _, c := range alive {
-			s.f.leases.Renew(state.ClientID(c.id), s.mono)
+			s.f.leases.Renew(locks.ClientID(c.id), s.mono)
 		}
 		for _, command := range s.f.Expired(s.mono) {
 			s.apply(commandEntry(command))

@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 
 	"holdfast/internal/base/wait"
+	"holdfast/internal/nfs/locks"
 	"holdfast/internal/nfs/nfs4/state"
 	"holdfast/internal/volume"
 	"holdfast/internal/wire/rpc"
@@ -33,11 +34,11 @@ type Leader struct {
 	p      *Program
 	v      *volume.Volume
 	leases *state.SessionTracker[BackChannel]
-	notify chan state.Waiter
+	notify chan locks.Waiter
 	// recalls is signaled when there are new delegations to recall.
 	recalls chan struct{}
 	// probeQueue holds the clients to probe for liveness.
-	probeQueue chan state.ClientID
+	probeQueue chan locks.ClientID
 	// returns is signaled when delegations are returned or revoked.
 	returns     *wait.Changes
 	openHistory openHistory
@@ -48,14 +49,14 @@ type Leader struct {
 
 	mu          sync.Mutex // guards the following fields
 	sessions    map[state.SessionID]*leaderSession
-	creating    map[state.ClientID]creation
+	creating    map[locks.ClientID]creation
 	due         map[uint64]due // by delegation
 	lastDue     int64
 	refused     []Refused
 	owners      []owner // owners whose records were replaced, most recent last
-	probes      map[state.ClientID]*asked
+	probes      map[locks.ClientID]*asked
 	offers      map[uint64]lockOffer
-	unreachable map[state.ClientID]bool // holders that did not answer in time; see Inquiry.QueryAll
+	unreachable map[locks.ClientID]bool // holders that did not answer in time; see Inquiry.QueryAll
 	written     map[uint64]lastWrite    // by delegation
 	// shortTicksLeft counts down from the last time that a holder failed to answer CB_GETATTR in
 	// time.
@@ -113,22 +114,22 @@ func NewLeader(p *Program, v *volume.Volume, nowNS int64) *Leader {
 	f := &Leader{
 		p:            p,
 		v:            v,
-		notify:       make(chan state.Waiter, notifyQueue),
+		notify:       make(chan locks.Waiter, notifyQueue),
 		recalls:      make(chan struct{}, 1),
 		offerStarted: make(chan struct{}, 1),
-		probeQueue:   make(chan state.ClientID, maxProbes),
-		probes:       make(map[state.ClientID]*asked),
+		probeQueue:   make(chan locks.ClientID, maxProbes),
+		probes:       make(map[locks.ClientID]*asked),
 		returns:      wait.NewChanges(),
 		lastDue:      nowNS,
 		sessions:     make(map[state.SessionID]*leaderSession),
-		creating:     make(map[state.ClientID]creation),
+		creating:     make(map[locks.ClientID]creation),
 		offers:       make(map[uint64]lockOffer),
-		unreachable:  make(map[state.ClientID]bool),
+		unreachable:  make(map[locks.ClientID]bool),
 	}
 	f.holdUntil.Store(nowNS)
 	v.View(func(*volume.Tx) {
-		f.leases = state.NewSessionTracker[BackChannel](state.TrackerConfig{Lease: int64(p.cfg.Lease), Courtesy: int64(p.cfg.Courtesy)}, p.tables.NextCounter(), nowNS)
-		for _, id := range p.tables.Courtesy() {
+		f.leases = state.NewSessionTracker[BackChannel](state.TrackerConfig{Lease: int64(p.cfg.Lease), Courtesy: int64(p.cfg.Courtesy)}, p.sessions.NextCounter(), nowNS)
+		for _, id := range p.table.Courtesy() {
 			f.leases.Lapsed(id, nowNS)
 		}
 		p.leader.Store(f)
@@ -139,8 +140,8 @@ func NewLeader(p *Program, v *volume.Volume, nowNS int64) *Leader {
 // slotRecorder reads the replicated slots under the volume's lock.
 type slotRecorder struct{ f *Leader }
 
-func (r slotRecorder) Slot(id state.SessionID, slot uint32) (info state.SlotInfo, st state.Status) {
-	r.f.v.View(func(*volume.Tx) { info, st = r.f.p.tables.Slot(id, slot) })
+func (r slotRecorder) Slot(id state.SessionID, slot uint32) (info state.SlotInfo, st locks.Status) {
+	r.f.v.View(func(*volume.Tx) { info, st = r.f.p.sessions.Slot(id, slot) })
 	return info, st
 }
 
@@ -204,12 +205,12 @@ func (f *Leader) FromCourtesyClient(sum *Summary) bool {
 
 // creatingSession records the connection of a CREATE_SESSION and renews the client's lease. If the
 // result is not OK, the request must not be proposed.
-func (f *Leader) creatingSession(conn BackChannel, from netip.AddrPort, id state.ClientID, nowNS int64) status {
+func (f *Leader) creatingSession(conn BackChannel, from netip.AddrPort, id locks.ClientID, nowNS int64) status {
 	known := false
 	var next uint64
 	f.v.View(func(*volume.Tx) {
-		next = f.p.tables.NextCounter()
-		_, _, st := f.p.tables.BeginCreateSession(id, 0)
+		next = f.p.sessions.NextCounter()
+		_, _, st := f.p.sessions.BeginCreateSession(id, 0)
 		known = st != state.ErrStaleClientID
 	})
 	if !known {
@@ -236,8 +237,8 @@ func (f *Leader) session(id state.SessionID, nowNS int64) *leaderSession {
 		return s
 	}
 	var info state.SessionInfo
-	var st state.Status
-	f.v.View(func(*volume.Tx) { info, st = f.p.tables.Session(id) })
+	var st locks.Status
+	f.v.View(func(*volume.Tx) { info, st = f.p.sessions.Session(id) })
 	if st != statusOK {
 		return nil
 	}
@@ -299,7 +300,7 @@ func (f *Leader) Expired(nowNS int64) [][]byte {
 	f.bindCreated(nowNS)
 	var out [][]byte
 	f.v.View(func(tx *volume.Tx) {
-		for _, end := range f.leases.Expired(f.p.tables, nowNS) {
+		for _, end := range f.leases.Expired(f.p.sessions, nowNS) {
 			kind := byte(commandExpire)
 			if end.Lapse {
 				kind = commandLapse
@@ -315,13 +316,13 @@ func (f *Leader) Expired(nowNS int64) [][]byte {
 			out = append(out, command)
 		}
 		for id := range f.sessions {
-			if _, st := f.p.tables.Session(id); st != statusOK {
+			if _, st := f.p.sessions.Session(id); st != statusOK {
 				delete(f.sessions, id)
 			}
 		}
 		f.shortTicksLeft = max(f.shortTicksLeft-1, 0)
 		for id := range f.unreachable {
-			if !f.p.tables.HoldsDelegations(id) {
+			if !f.p.table.Delegations.HoldsDelegations(id) {
 				delete(f.unreachable, id)
 			}
 		}

@@ -12,6 +12,7 @@ import (
 
 	"github.com/buildbarn/go-xdr/pkg/protocols/nfsv4"
 
+	"holdfast/internal/nfs/locks"
 	"holdfast/internal/nfs/nfs4/state"
 	"holdfast/internal/volume"
 	"holdfast/internal/wire/rpc"
@@ -205,7 +206,7 @@ func TestLeaderExpiresClients(t *testing.T) {
 			s.apply(commandEntry(payload))
 		}
 	}
-	if len(commands) != 2 || !bytes.Equal(commands[0], commands[1]) || !bytes.Equal(commands[0], clientCommand(commandLapse, state.ClientID(idle.id))) {
+	if len(commands) != 2 || !bytes.Equal(commands[0], commands[1]) || !bytes.Equal(commands[0], clientCommand(commandLapse, locks.ClientID(idle.id))) {
 		t.Fatalf("commands %x, want the one for client %x twice", commands, idle.id)
 	}
 	s.want(statusOK, 0, s.through(conn, busy.sequence(), putrootfh()))
@@ -332,7 +333,7 @@ func TestCallbackErrors(t *testing.T) {
 	s := newLeaderServer(t)
 	conn := newFakeConn(t)
 	c := s.session(conn, "a")
-	w := &state.Waiter{Client: state.ClientID(c.id), Handle: "fh", Owner: "o"}
+	w := &locks.Waiter{Client: locks.ClientID(c.id), Handle: "fh", Owner: "o"}
 	if err := s.f.notifyLock(t.Context(), w); err != nil {
 		t.Errorf("on an idle slot: %v", err)
 	}
@@ -345,7 +346,7 @@ func TestCallbackErrors(t *testing.T) {
 	if err := s.f.notifyLock(t.Context(), w); err != nil {
 		t.Errorf("after a lost reply: %v", err)
 	}
-	if err := s.f.notifyLock(t.Context(), &state.Waiter{Client: 1}); !errors.Is(err, errNoBackChannel) {
+	if err := s.f.notifyLock(t.Context(), &locks.Waiter{Client: 1}); !errors.Is(err, errNoBackChannel) {
 		t.Errorf("to an unknown client: %v", err)
 	}
 }

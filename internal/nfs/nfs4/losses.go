@@ -4,13 +4,13 @@ import (
 	"slices"
 	"sync"
 
-	"holdfast/internal/nfs/nfs4/state"
+	"holdfast/internal/nfs/locks"
 )
 
 // Loss is a series of revocations of one kind from one client. The embedded Revocation is the first
 // of them.
 type Loss struct {
-	state.Revocation
+	locks.Revocation
 	Count int
 }
 
@@ -21,7 +21,7 @@ type losses struct {
 	all []Loss
 }
 
-func (l *losses) add(revocations []state.Revocation) {
+func (l *losses) add(revocations []locks.Revocation) {
 	if len(revocations) == 0 {
 		return
 	}

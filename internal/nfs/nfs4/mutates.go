@@ -3,7 +3,7 @@ package nfs4
 import (
 	"sync"
 
-	"holdfast/internal/nfs/nfs4/state"
+	"holdfast/internal/nfs/locks"
 	"holdfast/internal/volume"
 	"holdfast/internal/wire/xdr"
 )
@@ -99,7 +99,7 @@ func (p *Program) Changes(tx *volume.Tx, req *volume.Request, fn func(*volume.In
 			cur = peekName(tx, cur, a.name)
 		case opnumOpen:
 			cur = peekOpen(tx, cur, &a.open)
-			if a.open.access&state.AccessWrite != 0 || cur != nil && p.WriteDelegated(cur.Ino) {
+			if a.open.access&locks.AccessWrite != 0 || cur != nil && p.locks.WriteDelegated(cur.Ino) {
 				changes(cur)
 			}
 		case opnumSetattr, opnumSetXattr, opnumRemoveXattr:

@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"holdfast/internal/base/wait"
-	"holdfast/internal/nfs/nfs4/state"
+	"holdfast/internal/nfs/locks"
 	"holdfast/internal/volume"
 	"holdfast/internal/wire/xdr"
 )
@@ -22,7 +22,7 @@ type lockOffer struct {
 }
 
 // startOffers queues notifications for new offers. It is called in apply and must not block.
-func (f *Leader) startOffers(waiters []state.Waiter) {
+func (f *Leader) startOffers(waiters []locks.Waiter) {
 	f.mu.Lock()
 	for _, w := range waiters {
 		delete(f.offers, w.ID) // discard any earlier offer
@@ -36,9 +36,9 @@ func (f *Leader) startOffers(waiters []state.Waiter) {
 }
 
 // offerPollInterval is how often WatchOffers checks while an offer is outstanding.
-const offerPollInterval = state.OfferTimeout / 10
+const offerPollInterval = locks.OfferTimeout / 10
 
-// WatchOffers skips waiters that do not claim an offered lock within state.OfferTimeout, until ctx
+// WatchOffers skips waiters that do not claim an offered lock within locks.OfferTimeout, until ctx
 // is done. It is needed because the clients queued behind a dead waiter send no request that would
 // skip it, and Expired is called too rarely. propose submits a command. If that fails, Expired
 // proposes it later.
@@ -52,14 +52,14 @@ func (f *Leader) WatchOffers(ctx context.Context, propose func(command []byte) e
 			}
 		}
 		wait.Pause(ctx, offerPollInterval)
-		var turns []state.Waiter
-		f.v.View(func(*volume.Tx) { turns = f.p.tables.Offers() })
+		var turns []locks.Waiter
+		f.v.View(func(*volume.Tx) { turns = f.p.table.Queue.Offers() })
 		before := seen
 		seen = make(map[uint64]time.Duration)
 		for _, w := range turns {
 			switch age := before[w.ID] + offerPollInterval; {
 			case w.Skipped:
-			case age < state.OfferTimeout:
+			case age < locks.OfferTimeout:
 				seen[w.ID] = age
 			default:
 				_ = propose(skipWaiterCommand(w.ID, false))
@@ -88,8 +88,8 @@ func (f *Leader) markNotified(id uint64) {
 func (f *Leader) checkOffers(nowNS int64) (commands [][]byte) {
 	known := f.offers
 	f.offers = make(map[uint64]lockOffer)
-	var unnotified []state.Waiter
-	for _, w := range f.p.tables.Offers() {
+	var unnotified []locks.Waiter
+	for _, w := range f.p.table.Queue.Offers() {
 		at := known[w.ID]
 		if at.since == 0 {
 			at.since = max(nowNS, 1)
@@ -107,11 +107,11 @@ func (f *Leader) checkOffers(nowNS int64) (commands [][]byte) {
 }
 
 // resendOffers notifies a client of its outstanding offers after it has bound a back channel.
-func (f *Leader) resendOffers(id state.ClientID) {
+func (f *Leader) resendOffers(id locks.ClientID) {
 	f.v.View(func(*volume.Tx) {
-		for _, w := range f.p.tables.Offers() {
+		for _, w := range f.p.table.Queue.Offers() {
 			if w.Client == id {
-				f.enqueue([]state.Waiter{w})
+				f.enqueue([]locks.Waiter{w})
 			}
 		}
 	})

@@ -3,7 +3,7 @@ package nfs4
 import (
 	"bytes"
 
-	"holdfast/internal/nfs/nfs4/state"
+	"holdfast/internal/nfs/locks"
 	"holdfast/internal/volume"
 )
 
@@ -105,7 +105,7 @@ func (c *compound) checkWriteStateid(n *volume.Inode) (bool, status) {
 	if st != statusOK {
 		return false, st
 	}
-	if st := c.checkIO(n, sid, state.AccessWrite); st != statusOK {
+	if st := c.checkIO(n, sid, locks.AccessWrite); st != statusOK {
 		return false, st
 	}
 	return !sid.Special(), statusOK

@@ -1,6 +1,7 @@
 package nfs4
 
 import (
+	"holdfast/internal/nfs/locks"
 	"holdfast/internal/nfs/nfs4/state"
 )
 
@@ -56,10 +57,10 @@ func opExchangeID(c *compound) status {
 		Impl:      string(x.implementation),
 		Random:    c.req.Random,
 	}
-	res, st := c.p.tables.ExchangeID(&c.kv, &args)
+	res, st := c.p.sessions.ExchangeID(&c.kv, &args)
 	c.dropped(&res.Dropped)
 	for st == errDelay && c.evictCourtesyClient() {
-		res, st = c.p.tables.ExchangeID(&c.kv, &args)
+		res, st = c.p.sessions.ExchangeID(&c.kv, &args)
 		c.dropped(&res.Dropped)
 	}
 	if st != statusOK {
@@ -87,11 +88,11 @@ func opExchangeID(c *compound) status {
 
 // opDestroyClientID is DESTROY_CLIENTID (RFC 8881 section 18.50).
 func opDestroyClientID(c *compound) status {
-	id := state.ClientID(c.a.clientID)
+	id := locks.ClientID(c.a.clientID)
 	if c.inSession && id == c.client {
 		return errClientIDBusy
 	}
-	return c.p.tables.DestroyClientID(&c.kv, id)
+	return c.p.sessions.DestroyClientID(&c.kv, id)
 }
 
 // opReclaimComplete is RECLAIM_COMPLETE (RFC 8881 section 18.51). File systems never migrate to
@@ -103,5 +104,5 @@ func opReclaimComplete(c *compound) status {
 		}
 		return statusOK
 	}
-	return c.p.tables.ReclaimComplete(&c.kv, c.client)
+	return c.p.sessions.ReclaimComplete(&c.kv, c.client)
 }

@@ -1,7 +1,7 @@
 package nfs4
 
 import (
-	"holdfast/internal/nfs/nfs4/state"
+	"holdfast/internal/nfs/locks"
 	"holdfast/internal/volume"
 	"holdfast/internal/wire/rpc"
 )
@@ -10,7 +10,7 @@ import (
 // 16.2.3.1.2).
 func (c *compound) setCurrent(fh filehandle) {
 	c.cur = fh
-	c.curState, c.curStateSet = state.StateID{}, false
+	c.curState, c.curStateSet = locks.StateID{}, false
 }
 
 // opPutFH is PUTFH (RFC 8881 section 18.19).

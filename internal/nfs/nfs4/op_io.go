@@ -1,7 +1,7 @@
 package nfs4
 
 import (
-	"holdfast/internal/nfs/nfs4/state"
+	"holdfast/internal/nfs/locks"
 	"holdfast/internal/volume"
 )
 
@@ -23,7 +23,7 @@ func opRead(c *compound) status {
 	if st != statusOK {
 		return st
 	}
-	if st := c.checkIO(n, sid, state.AccessRead); st != statusOK {
+	if st := c.checkIO(n, sid, locks.AccessRead); st != statusOK {
 		return st
 	}
 	if st := c.tx.Observe(n); st != statusOK {
@@ -82,7 +82,7 @@ func opWrite(c *compound) status {
 	st := c.write()
 	switch st {
 	case volume.ErrNoSpace, volume.ErrFBig, volume.ErrROFS, volume.ErrAccess:
-		if c.p.tables.RefuseWrite(&c.kv, c.client, c.cur.h.Ino, c.tx.Now()) {
+		if c.p.table.Delegations.RefuseWrite(&c.kv, c.client, c.cur.h.Ino, c.tx.Now()) {
 			return errDelay
 		}
 	}
@@ -98,7 +98,7 @@ func (c *compound) write() status {
 	if st != statusOK {
 		return st
 	}
-	if st := c.checkIO(n, sid, state.AccessWrite); st != statusOK {
+	if st := c.checkIO(n, sid, locks.AccessWrite); st != statusOK {
 		return st
 	}
 	data := c.a.data[:min(len(c.a.data), MaxIOBytes)]
@@ -139,7 +139,7 @@ func opSeek(c *compound) status {
 	if st != statusOK {
 		return st
 	}
-	if st := c.checkIO(n, sid, state.AccessRead); st != statusOK {
+	if st := c.checkIO(n, sid, locks.AccessRead); st != statusOK {
 		return st
 	}
 	if st := c.tx.Observe(n); st != statusOK {
@@ -190,7 +190,7 @@ func (c *compound) rangeToWrite() (*volume.Inode, status) {
 	if st != statusOK {
 		return nil, st
 	}
-	return n, c.checkIO(n, sid, state.AccessWrite)
+	return n, c.checkIO(n, sid, locks.AccessWrite)
 }
 
 // opIOAdvise is IO_ADVISE (RFC 7862 section 15.5). It ignores all hints and returns an empty bitmap

@@ -1,7 +1,7 @@
 package nfs4
 
 import (
-	"holdfast/internal/nfs/nfs4/state"
+	"holdfast/internal/nfs/locks"
 	"holdfast/internal/volume"
 )
 
@@ -12,12 +12,12 @@ func opLock(c *compound) status {
 		return st
 	}
 	l := &c.a.lock
-	writes := l.typ == state.LockWrite || l.typ == state.LockWriteW
+	writes := l.typ == locks.LockWrite || l.typ == locks.LockWriteW
 	if st := c.tx.MayOpen(c.cred(c.cur.rule), n, !writes, writes); st != statusOK {
 		return st
 	}
 	var handle [volume.HandleBytes]byte
-	args := state.LockArgs{
+	args := locks.LockArgs{
 		Client:   c.client,
 		Ino:      n.Ino,
 		Handle:   c.tx.Handles().Append(handle[:0], c.cur.h),
@@ -29,10 +29,10 @@ func opLock(c *compound) status {
 		StateID:  sid,
 		Owner:    l.owner,
 	}
-	res, st := c.p.tables.Lock(&c.kv, &args)
+	res, st := c.p.table.Opens.Lock(&c.kv, &args)
 	c.notify = append(c.notify, res.Notify...)
 	for st == errDenied && c.revokeLock(n.Ino, &res.Denied) || st == errDelay && c.evictCourtesyClient() {
-		res, st = c.p.tables.Lock(&c.kv, &args)
+		res, st = c.p.table.Opens.Lock(&c.kv, &args)
 		c.notify = append(c.notify, res.Notify...)
 	}
 	if st == errDenied {
@@ -46,7 +46,7 @@ func opLock(c *compound) status {
 }
 
 // denied appends a LOCK4denied.
-func (c *compound) denied(d *state.Denied) status {
+func (c *compound) denied(d *locks.Denied) status {
 	c.e.Uint64(d.Offset)
 	c.e.Uint64(d.Length)
 	c.e.Uint32(uint32(d.Type))
@@ -68,7 +68,7 @@ func opLockT(c *compound) status {
 	if st := c.tx.Observe(n); st != statusOK {
 		return st
 	}
-	d, st := c.p.tables.TestLock(c.client, n.Ino, c.a.lock.typ, c.a.offset, c.a.length, c.a.lock.owner)
+	d, st := c.p.table.Opens.TestLock(c.client, n.Ino, c.a.lock.typ, c.a.offset, c.a.length, c.a.lock.owner)
 	if st == errDenied {
 		return c.denied(&d)
 	}
@@ -81,7 +81,7 @@ func opLockU(c *compound) status {
 	if st != statusOK {
 		return st
 	}
-	sid, notify, st := c.p.tables.Unlock(&c.kv, c.client, n.Ino, sid, c.a.offset, c.a.length)
+	sid, notify, st := c.p.table.Opens.Unlock(&c.kv, c.client, n.Ino, sid, c.a.offset, c.a.length)
 	if st != statusOK {
 		return st
 	}

@@ -1,7 +1,7 @@
 package nfs4
 
 import (
-	"holdfast/internal/nfs/nfs4/state"
+	"holdfast/internal/nfs/locks"
 	"holdfast/internal/volume"
 )
 
@@ -14,7 +14,7 @@ const (
 	wantNoDeleg    = 0x0400
 	wantCancel     = 0x0500
 	wantWhenBits   = 0x30000 // SIGNAL_DELEG_WHEN_RESRC_AVAIL, PUSH_DELEG_WHEN_UNCONTENDED
-	shareKnownBits = state.AccessBoth | wantMask | wantWhenBits
+	shareKnownBits = locks.AccessBoth | wantMask | wantWhenBits
 )
 
 // openResultFlags says that locks are POSIX locks, that an open file survives unlinking, and that
@@ -49,7 +49,7 @@ type opening struct {
 // opOpen is OPEN (RFC 8881 section 18.16).
 func opOpen(c *compound) status {
 	o := &c.a.open
-	if o.access&state.AccessBoth == 0 || o.access&^uint32(shareKnownBits) != 0 || o.deny&^state.DenyBoth != 0 {
+	if o.access&locks.AccessBoth == 0 || o.access&^uint32(shareKnownBits) != 0 || o.deny&^locks.DenyBoth != 0 {
 		return volume.ErrInval
 	}
 	if !c.cur.set {
@@ -90,13 +90,13 @@ func opOpen(c *compound) status {
 }
 
 // stateArgs returns the arguments that the tables need for an OPEN of ino.
-func (c *compound) stateArgs(ino volume.Ino) *state.OpenArgs {
+func (c *compound) stateArgs(ino volume.Ino) *locks.OpenArgs {
 	o := &c.a.open
-	return &state.OpenArgs{
+	return &locks.OpenArgs{
 		Client:  c.client,
 		Owner:   o.owner,
 		Ino:     ino,
-		Access:  o.access & state.AccessBoth,
+		Access:  o.access & locks.AccessBoth,
 		Deny:    o.deny,
 		Reclaim: o.claim == claimPrevious,
 	}
@@ -227,52 +227,52 @@ func (c *compound) openDelegated(g *opening) (st status) {
 	if st != statusOK {
 		return st
 	}
-	return c.p.tables.CheckDelegation(c.client, g.n.Ino, c.a.open.delegation)
+	return c.p.table.Delegations.CheckDelegation(c.client, g.n.Ino, c.a.open.delegation)
 }
 
 // openFile checks that the file may be opened as requested, truncates it if requested, and records
 // the open.
-func (c *compound) openFile(g *opening) (state.StateID, status) {
+func (c *compound) openFile(g *opening) (locks.StateID, status) {
 	o := &c.a.open
 	switch g.n.Type {
 	case volume.TypeFile:
 	case volume.TypeDir:
-		return state.StateID{}, volume.ErrIsDir
+		return locks.StateID{}, volume.ErrIsDir
 	default:
 		// NFS4ERR_WRONG_TYPE would be more accurate for devices, but Linux turns it into EIO. With
 		// NFS4ERR_SYMLINK, Linux opens the special file locally.
-		return state.StateID{}, volume.ErrSymlink
+		return locks.StateID{}, volume.ErrSymlink
 	}
-	writes := o.access&state.AccessWrite != 0 || g.truncate
+	writes := o.access&locks.AccessWrite != 0 || g.truncate
 	if writes && g.fh.rule.ReadOnly {
-		return state.StateID{}, volume.ErrROFS
+		return locks.StateID{}, volume.ErrROFS
 	}
 	if st := c.mayOpen(g, writes); st != statusOK {
-		return state.StateID{}, st
+		return locks.StateID{}, st
 	}
 	args := c.stateArgs(g.n.Ino)
-	breaksDelegation := (writes || o.deny&state.DenyRead != 0) && c.p.tables.AnyDelegated(g.n.Ino) || c.p.WriteDelegated(g.n.Ino)
-	if g.truncate || breaksDelegation || c.p.tables.AnyCourtesy() {
+	breaksDelegation := (writes || o.deny&locks.DenyRead != 0) && c.p.table.Delegations.AnyDelegated(g.n.Ino) || c.p.locks.WriteDelegated(g.n.Ino)
+	if g.truncate || breaksDelegation || c.p.table.AnyCourtesy() {
 		check := *args
 		if g.truncate {
-			check.Access |= state.AccessWrite // truncation is a write, regardless of the access mode
+			check.Access |= locks.AccessWrite // truncation is a write, regardless of the access mode
 		}
 		if st := c.checkOpen(&check); st != statusOK {
-			return state.StateID{}, st
+			return locks.StateID{}, st
 		}
 	}
 	if breaksDelegation {
 		if st := c.tx.BreakDelegations(g.n); st != statusOK {
-			return state.StateID{}, st
+			return locks.StateID{}, st
 		}
 	}
 	if g.truncate {
 		var zero uint64
 		if _, st := c.tx.SetAttr(c.cred(g.fh.rule), g.n, volume.SetAttr{Size: &zero}, true); st != statusOK {
-			return state.StateID{}, st
+			return locks.StateID{}, st
 		}
 	}
-	return c.p.tables.Open(&c.kv, args)
+	return c.p.table.Opens.Open(&c.kv, args)
 }
 
 // mayOpen checks the permission bits, even for the owner: an application that opens its own
@@ -283,13 +283,13 @@ func (c *compound) mayOpen(g *opening, writes bool) status {
 	cred := c.cred(g.fh.rule)
 	switch c.a.open.claim {
 	case claimPrevious, claimDelegateCur, claimDelegCurFH: // checked at the original open; the mode may have changed since
-		return c.tx.MayOpen(cred, g.n, c.a.open.access&state.AccessRead != 0, writes)
+		return c.tx.MayOpen(cred, g.n, c.a.open.access&locks.AccessRead != 0, writes)
 	default:
 		if g.created {
 			return statusOK
 		}
 	}
-	if c.a.open.access&state.AccessRead != 0 && c.tx.Access(cred, g.n, accessRead|accessExecute) == 0 {
+	if c.a.open.access&locks.AccessRead != 0 && c.tx.Access(cred, g.n, accessRead|accessExecute) == 0 {
 		return volume.ErrAccess
 	}
 	if writes && c.tx.Access(cred, g.n, accessModify) == 0 {
@@ -324,10 +324,10 @@ func opOpenDowngrade(c *compound) status {
 		return st
 	}
 	o := &c.a.open
-	if o.access&^uint32(shareKnownBits) != 0 || o.deny&^state.DenyBoth != 0 {
+	if o.access&^uint32(shareKnownBits) != 0 || o.deny&^locks.DenyBoth != 0 {
 		return volume.ErrInval
 	}
-	sid, st = c.p.tables.Downgrade(&c.kv, c.client, n.Ino, sid, o.access&state.AccessBoth, o.deny)
+	sid, st = c.p.table.Opens.Downgrade(&c.kv, c.client, n.Ino, sid, o.access&locks.AccessBoth, o.deny)
 	if st != statusOK {
 		return st
 	}
@@ -341,7 +341,7 @@ func opClose(c *compound) status {
 	if st != statusOK {
 		return st
 	}
-	res, st := c.p.tables.Close(&c.kv, c.client, n.Ino, sid)
+	res, st := c.p.table.Opens.Close(&c.kv, c.client, n.Ino, sid)
 	if st != statusOK {
 		return st
 	}
@@ -349,7 +349,7 @@ func opClose(c *compound) status {
 		c.closed = append(c.closed, n.Ino)
 	}
 	c.notify = append(c.notify, res.Notify...)
-	c.curState, c.curStateSet = state.StateID{}, false
+	c.curState, c.curStateSet = locks.StateID{}, false
 	c.encodeStateid(res.StateID)
 	return statusOK
 }

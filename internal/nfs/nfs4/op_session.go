@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"hash/crc32"
 
+	"holdfast/internal/nfs/locks"
 	"holdfast/internal/nfs/nfs4/state"
 	"holdfast/internal/volume"
 	"holdfast/internal/wire/rpc"
@@ -16,7 +17,7 @@ import (
 func opSequence(c *compound) status {
 	c.seq = c.a.seq
 	s := &c.seq
-	info, st := c.p.tables.Session(s.session)
+	info, st := c.p.sessions.Session(s.session)
 	if st != statusOK {
 		return st
 	}
@@ -32,7 +33,7 @@ func opSequence(c *compound) status {
 	if !c.tx.ReadOnly() {
 		c.reinstate(info.Client)
 		c.print = c.fingerprint()
-		verdict, reply, st := c.p.tables.BeginMutating(s.session, s.slot, s.seqid, c.print)
+		verdict, reply, st := c.p.sessions.BeginMutating(s.session, s.slot, s.seqid, c.print)
 		if st == errRetryUncachedRep && !c.p.Mutates(c.req) {
 			return errDelay // a courtesy client's read; its retry bypasses the log and is executed
 		}
@@ -55,7 +56,7 @@ func opSequence(c *compound) status {
 	c.e.Uint32(s.slot)
 	c.e.Uint32(last) // sr_highest_slotid
 	c.e.Uint32(last) // sr_target_highest_slotid
-	c.e.Uint32(c.req.SeqFlags | c.p.tables.StatusFlags(info.Client))
+	c.e.Uint32(c.req.SeqFlags | c.p.table.Delegations.StatusFlags(info.Client))
 	return statusOK
 }
 
@@ -69,7 +70,7 @@ func (c *compound) refreshFlags() {
 	d.Fixed(sequenceResultBytes - 3*4) // everything except the status, tag length and flags
 	at := c.e.Len() - d.Remaining()
 	if flags := d.Uint32(); d.Err() == nil {
-		c.e.PutUint32(at, flags|c.p.tables.StatusFlags(c.seq.session.Client()))
+		c.e.PutUint32(at, flags|c.p.table.Delegations.StatusFlags(c.seq.session.Client()))
 	}
 }
 
@@ -127,8 +128,8 @@ var fingerprintTable = crc32.MakeTable(crc32.Castagnoli)
 func opCreateSession(c *compound) status {
 	const knownFlags = state.SessionPersist | state.SessionBackChan | state.SessionRDMA
 	a := &c.a.create
-	id := state.ClientID(c.a.clientID)
-	verdict, recorded, st := c.p.tables.BeginCreateSession(id, a.sequence)
+	id := locks.ClientID(c.a.clientID)
+	verdict, recorded, st := c.p.sessions.BeginCreateSession(id, a.sequence)
 	if st != statusOK {
 		return st
 	}
@@ -146,12 +147,12 @@ func opCreateSession(c *compound) status {
 	}
 	if st != errDelay {
 		result := append(binary.BigEndian.AppendUint32(nil, uint32(st)), c.e.Bytes()[at:]...)
-		c.p.tables.RecordCreateSession(&c.kv, id, a.sequence, result)
+		c.p.sessions.RecordCreateSession(&c.kv, id, a.sequence, result)
 	}
 	return st
 }
 
-func (c *compound) createSession(id state.ClientID) status {
+func (c *compound) createSession(id locks.ClientID) status {
 	a := &c.a.create
 	flags := a.flags
 	if !a.sec.usable {
@@ -167,9 +168,9 @@ func (c *compound) createSession(id state.ClientID) status {
 		CBSec:     a.sec.encode(c.minor),
 	}
 	c.reinstate(id)
-	res, st := c.p.tables.CreateSession(&c.kv, &args)
+	res, st := c.p.sessions.CreateSession(&c.kv, &args)
 	for st == volume.ErrNoSpace && c.evictCourtesyClient() {
-		res, st = c.p.tables.CreateSession(&c.kv, &args)
+		res, st = c.p.sessions.CreateSession(&c.kv, &args)
 	}
 	if st != statusOK {
 		return st
@@ -225,7 +226,7 @@ func decodeCallbackSec(sec []byte) (minor uint32, a rpc.Auth) {
 }
 
 // dropped records the closed files and woken waiters that result from dropping state.
-func (c *compound) dropped(d *state.Dropped) {
+func (c *compound) dropped(d *locks.Dropped) {
 	c.closed = append(c.closed, d.Closed...)
 	c.notify = append(c.notify, d.Notify...)
 }
@@ -244,7 +245,7 @@ func opDestroySession(c *compound) status {
 	if c.inSession && c.a.session == c.seq.session && c.d.Remaining() != 0 {
 		return errNotOnlyOp
 	}
-	return c.p.tables.DestroySession(&c.kv, c.a.session)
+	return c.p.sessions.DestroySession(&c.kv, c.a.session)
 }
 
 // Directions of BIND_CONN_TO_SESSION (RFC 8881 section 18.34.1).
@@ -259,7 +260,7 @@ const (
 // because connections are not part of the replicated state. Every connection may carry both
 // channels.
 func opBindConn(c *compound) status {
-	if _, st := c.p.tables.Session(c.a.session); st != statusOK {
+	if _, st := c.p.sessions.Session(c.a.session); st != statusOK {
 		return st
 	}
 	const both = 3 // CDFS4_BOTH
@@ -279,5 +280,5 @@ func opBackchannelCtl(c *compound) status {
 	if sec.offered && !sec.usable {
 		return errInval
 	}
-	return c.p.tables.BackChannel(&c.kv, c.seq.session, c.a.create.cbProgram, sec.encode(c.minor))
+	return c.p.sessions.BackChannel(&c.kv, c.seq.session, c.a.create.cbProgram, sec.encode(c.minor))
 }

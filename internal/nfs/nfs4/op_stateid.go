@@ -6,7 +6,7 @@ import "holdfast/internal/volume"
 func opTestStateid(c *compound) status {
 	c.e.Uint32(uint32(len(c.a.stateids)))
 	for _, sid := range c.a.stateids {
-		c.e.Uint32(uint32(c.p.tables.TestStateID(c.client, sid)))
+		c.e.Uint32(uint32(c.p.table.Opens.TestStateID(c.client, sid)))
 	}
 	return statusOK
 }
@@ -17,7 +17,7 @@ func opFreeStateid(c *compound) status {
 	if st != statusOK {
 		return st
 	}
-	return c.p.tables.FreeStateID(&c.kv, c.client, sid)
+	return c.p.table.Opens.FreeStateID(&c.kv, c.client, sid)
 }
 
 // opGetDirDelegation is GET_DIR_DELEGATION (RFC 8881 section 18.39). It always reports that no

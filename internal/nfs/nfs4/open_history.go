@@ -3,7 +3,7 @@ package nfs4
 import (
 	"sync"
 
-	"holdfast/internal/nfs/nfs4/state"
+	"holdfast/internal/nfs/locks"
 )
 
 const (
@@ -25,7 +25,7 @@ type openHistory struct {
 
 // record adds an applied OPEN to the history, both by handle and by name, because the client may
 // use either next time.
-func (o *openHistory) record(client state.ClientID, g *opening, writes bool) {
+func (o *openHistory) record(client locks.ClientID, g *opening, writes bool) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if o.recent == nil || len(o.recent) >= maxOpenHistory {

@@ -6,7 +6,7 @@ import (
 
 	"github.com/buildbarn/go-xdr/pkg/protocols/nfsv4"
 
-	"holdfast/internal/nfs/nfs4/state"
+	"holdfast/internal/nfs/locks"
 	"holdfast/internal/volume"
 	"holdfast/internal/wire/rpc"
 )
@@ -146,7 +146,7 @@ func TestShareReservations(t *testing.T) {
 	a.want(errShareDenied, putfh(dir), open("o", "f", 3, 2, noCreate()))         // its own open denies it, too
 	b.want(errShareDenied, putfh(dir), open("o", "f", 2, 0, noCreate()))
 	b.ok(putfh(dir), open("o", "f", 1, 0, noCreate()))
-	b.want(state.ErrLocked, putfh(fh), write(nfsv4.Stateid4{}, 0, "x")) // anonymous, so it conflicts with the deny
+	b.want(locks.ErrLocked, putfh(fh), write(nfsv4.Stateid4{}, 0, "x")) // anonymous, so it conflicts with the deny
 	a.ok(putfh(fh), closeOp(sid))
 	a.ok(putfh(dir), open("o", "f", 1, 0, noCreate()))
 	sid = openOf(a.ok(putfh(dir), open("o", "f", 3, 0, noCreate()))[1]).Stateid

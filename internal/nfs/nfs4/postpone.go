@@ -4,7 +4,7 @@ import (
 	"path"
 	"strings"
 
-	"holdfast/internal/nfs/nfs4/state"
+	"holdfast/internal/nfs/locks"
 	"holdfast/internal/volume"
 	"holdfast/internal/wire/xdr"
 )
@@ -70,7 +70,7 @@ func (p *Program) Writes(req *volume.Request) bool {
 		case opnumCreate, opnumLink, opnumRemove, opnumRename, opnumSetattr, opnumWrite, opnumAllocate, opnumDeallocate, opnumSetXattr, opnumRemoveXattr:
 			writes = true
 		case opnumOpen:
-			writes = a.open.access&state.AccessWrite != 0 || a.open.create
+			writes = a.open.access&locks.AccessWrite != 0 || a.open.create
 		}
 		return !writes
 	})

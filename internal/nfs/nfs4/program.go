@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"holdfast/internal/nfs/locks"
 	"holdfast/internal/nfs/nfs4/state"
 	"holdfast/internal/volume"
 	"holdfast/internal/wire/rpc"
@@ -20,9 +21,6 @@ const (
 	procNull     = 0
 	procCompound = 1
 )
-
-// stateKey is this program's number for Tx.Put and Tx.Del.
-const stateKey byte = 4
 
 // DefaultLease is short enough that a dead client's locks are released soon, and long enough that a
 // client survives any failover with time to spare. See Program.leaseOf for the value advertised to
@@ -48,12 +46,12 @@ type Config struct {
 
 // Program is NFS version 4, a volume.Program.
 type Program struct {
-	cfg    Config
-	tables *state.Tables
+	cfg      Config
+	locks    *locks.Manager
+	table    *locks.Table // of locks
+	sessions *state.Tables
 	// leader is notified of events in apply while this replica is the leader. Otherwise it is nil.
 	leader atomic.Pointer[Leader]
-	// granted is called when a waiting NFSv3 client is granted a lock; see OnGrant.
-	granted func()
 	// delegated is true if clients may hold delegations.
 	delegated atomic.Bool
 	// losses are the revocations that this node has applied as the leader and not yet reported.
@@ -68,9 +66,22 @@ func New(cfg Config) *Program {
 	if cfg.Limits == (state.Limits{}) {
 		cfg.Limits = state.DefaultLimits
 	}
-	p := &Program{cfg: cfg, tables: state.NewTables(cfg.Limits), granted: func() {}}
+	p := &Program{cfg: cfg}
+	p.locks = locks.NewManager(cfg.Limits.Limits, observer{p})
+	p.table = p.locks.Table
+	p.sessions = state.NewTables(cfg.Limits, p.table)
 	return p
 }
+
+// LockManager returns the manager of the volume's locks, for the other protocols to share.
+func (p *Program) LockManager() *locks.Manager { return p.locks }
+
+// observer passes changes of the lock table on to the leader.
+type observer struct{ p *Program }
+
+func (o observer) DelegationsChanged()                   { o.p.signalDelegations() }
+func (o observer) Offered(w []locks.Waiter)              { o.p.notifyWaiters(w) }
+func (o observer) LimitHit(client netip.Addr, now int64) { o.p.recordLimitHit(client, now) }
 
 // Number returns program 100003, version 4.
 func (p *Program) Number() (prog, vers uint32) { return progNFS, versNFS }
@@ -89,26 +100,28 @@ func (p *Program) Execute(tx *volume.Tx, req *volume.Request, reply *xdr.Encoder
 	if tx.ReadOnly() {
 		return c.run()
 	}
-	p.tables.SetTime(tx.Now())
+	p.table.SetTime(tx.Now())
 	defer p.recordLimitHit(req.Client.Addr(), tx.Now())
-	defer p.signalGranted()
-	defer p.signalDelegations()
+	defer p.locks.Signal()
 	return c.run()
 }
 
 // Load rebuilds the protocol state.
 func (p *Program) Load(tx *volume.Tx) error {
-	p.tables = state.NewTables(p.cfg.Limits)
-	err := p.tables.Load(func(fn func(key, value []byte) error) error { return tx.ScanState(stateKey, fn) })
+	kv := locks.TxKV{Tx: tx}
+	err := p.table.Load(kv.Scan)
+	if err == nil {
+		err = p.sessions.Load(kv.Scan)
+	}
 	if err != nil {
 		return fmt.Errorf("nfs4: load protocol state: %w", err)
 	}
-	p.delegated.Store(p.tables.HasDelegations())
+	p.delegated.Store(p.table.Delegations.HasDelegations())
 	return nil
 }
 
 // InUse reports whether any client has ino open.
-func (p *Program) InUse(ino volume.Ino) bool { return p.tables.InUse(ino) }
+func (p *Program) InUse(ino volume.Ino) bool { return p.table.InUse(ino) }
 
 // Kinds of Command; part of the log's format.
 const (
@@ -124,7 +137,7 @@ const (
 	commandReturn        = 12 // u64 delegations: they are recalled although no request conflicts with them
 )
 
-func clientCommand(kind byte, id state.ClientID) []byte {
+func clientCommand(kind byte, id locks.ClientID) []byte {
 	return numberCommand(kind, uint64(id))
 }
 
@@ -133,7 +146,7 @@ func numberCommand(kind byte, n uint64) []byte {
 }
 
 // ExpireCommand returns the Command payload that drops a client and all its state.
-func ExpireCommand(id state.ClientID) []byte { return clientCommand(commandExpire, id) }
+func ExpireCommand(id locks.ClientID) []byte { return clientCommand(commandExpire, id) }
 
 // BudgetCommand returns the Command payload that sets a volume's memory budget for client state.
 func BudgetCommand(bytes uint64) []byte {
@@ -143,46 +156,46 @@ func BudgetCommand(bytes uint64) []byte {
 // Command executes what Front.Expired made. A client that is gone already is no
 // error.
 func (p *Program) Command(tx *volume.Tx, payload []byte) error {
-	kv := &txKV{tx}
+	kv := &locks.TxKV{Tx: tx}
 	d := xdr.NewDecoder(payload)
 	kind := byte(0)
 	if len(payload) > 0 {
 		kind = payload[0]
 		d.Reset(payload[1:])
 	}
-	p.tables.SetTime(tx.Now())
-	var dropped state.Dropped
+	p.table.SetTime(tx.Now())
+	var dropped locks.Dropped
 	switch kind {
 	case commandExpire:
-		id := state.ClientID(d.Uint64())
+		id := locks.ClientID(d.Uint64())
 		if d.Err() == nil {
-			dropped, _ = p.tables.ExpireClient(kv, id)
+			dropped, _ = p.table.ExpireClient(kv, id)
 		}
 	case commandLapse:
-		id := state.ClientID(d.Uint64())
+		id := locks.ClientID(d.Uint64())
 		if d.Err() != nil {
 			break
 		}
-		p.tables.Lapse(kv, id, tx.Now())
+		p.sessions.Lapse(kv, id, tx.Now())
 		if f := p.leader.Load(); f != nil {
 			f.leases.Lapsed(id, 0)
 		}
 	case commandBudget:
 		if budget := d.Uint64(); d.Err() == nil {
-			p.tables.SetBudget(kv, budget)
+			p.table.Budget.Set(kv, budget)
 		}
 	case commandSkipWaiter:
 		if id, told := d.Uint64(), d.Bool(); d.Err() == nil {
-			dropped = p.tables.SkipWaiter(kv, id, told)
+			dropped = p.table.Queue.SkipWaiter(kv, id, told)
 		}
 	case commandOverdue, commandForget:
 		id := d.Uint64()
 		switch {
 		case d.Err() != nil:
 		case kind == commandOverdue:
-			p.tables.MarkOverdue(kv, id)
+			p.table.Delegations.MarkOverdue(kv, id)
 		default:
-			p.tables.ForgetRevoked(kv, id)
+			p.table.Delegations.ForgetRevoked(kv, id)
 		}
 	case commandRecall:
 		tx.SetClient(d.Uint64())
@@ -191,14 +204,14 @@ func (p *Program) Command(tx *volume.Tx, payload []byte) error {
 		}
 	case commandReturn:
 		for d.Err() == nil && d.Remaining() > 0 {
-			p.tables.Recall(kv, d.Uint64())
+			p.table.Delegations.Recall(kv, d.Uint64())
 		}
 	case commandInquiryResult:
 		p.applyInquiry(tx, d)
 	case commandCallbackSeq:
 		for d.Err() == nil && d.Remaining() > 0 {
 			if id, seq := d.Fixed(len(state.SessionID{})), d.Uint32(); d.Err() == nil {
-				p.tables.SetCallbackSeq(kv, state.SessionID(id), seq)
+				p.sessions.SetCallbackSeq(kv, state.SessionID(id), seq)
 			}
 		}
 	default:
@@ -211,12 +224,11 @@ func (p *Program) Command(tx *volume.Tx, payload []byte) error {
 		tx.ReleaseOrphan(ino)
 	}
 	p.notifyWaiters(dropped.Notify)
-	p.signalGranted()
-	p.signalDelegations()
+	p.locks.Signal()
 	return nil
 }
 
-func (p *Program) notifyWaiters(w []state.Waiter) {
+func (p *Program) notifyWaiters(w []locks.Waiter) {
 	if f := p.leader.Load(); f != nil && len(w) > 0 {
 		f.startOffers(w)
 	}

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"holdfast/internal/base/wait"
-	"holdfast/internal/nfs/nfs4/state"
+	"holdfast/internal/nfs/locks"
 	"holdfast/internal/volume"
 	"holdfast/internal/wire/xdr"
 )
@@ -47,9 +47,9 @@ func (f *Leader) runRecalls(ctx context.Context) {
 	var calls sync.WaitGroup
 	defer calls.Wait()
 	told := make(map[uint64]bool)
-	busy := make(map[state.ClientID]bool)
+	busy := make(map[locks.ClientID]bool)
 	type outcome struct {
-		client state.ClientID
+		client locks.ClientID
 		told   map[uint64]bool
 	}
 	done := make(chan outcome)
@@ -87,9 +87,9 @@ func (f *Leader) runRecalls(ctx context.Context) {
 
 // Recalls returns the delegations that clients must return, in the order in which they were
 // granted. Courtesy clients are left out until they are reinstated.
-func (f *Leader) Recalls() (out []state.Recall) {
+func (f *Leader) Recalls() (out []locks.Recall) {
 	f.v.View(func(*volume.Tx) {
-		for _, r := range f.p.tables.Recalls() {
+		for _, r := range f.p.table.Delegations.Recalls() {
 			if !r.Revoked && !r.Courtesy {
 				out = append(out, r)
 			}
@@ -100,7 +100,7 @@ func (f *Leader) Recalls() (out []state.Recall) {
 
 // recallFrom sends one client the recalls that it has not received yet, and returns the updated set
 // of delivered recalls.
-func (f *Leader) recallFrom(ctx context.Context, client state.ClientID, told map[uint64]bool) map[uint64]bool {
+func (f *Leader) recallFrom(ctx context.Context, client locks.ClientID, told map[uint64]bool) map[uint64]bool {
 	for pause := minRecallBackoff; ; pause = min(2*pause, maxRecallBackoff) {
 		failed := false
 		for _, r := range f.Recalls() {
@@ -123,7 +123,7 @@ func (f *Leader) recallFrom(ctx context.Context, client state.ClientID, told map
 }
 
 // sendRecall sends one CB_RECALL (RFC 8881 section 20.2).
-func (f *Leader) sendRecall(ctx context.Context, r *state.Recall) error {
+func (f *Leader) sendRecall(ctx context.Context, r *locks.Recall) error {
 	op := xdr.NewEncoder(nil)
 	op.Uint32(opnumCBRecall)
 	op.Uint32(r.StateID.Seqid)
@@ -161,7 +161,7 @@ func (f *Leader) RecallAll(ctx context.Context, nowNS int64, propose func(comman
 	for f.p.delegated.Load() {
 		returned := f.returns.Next()
 		var held []uint64
-		f.v.View(func(*volume.Tx) { held = f.p.tables.Held(0) })
+		f.v.View(func(*volume.Tx) { held = f.p.table.Delegations.Held(0) })
 		if len(held) == 0 && len(f.Recalls()) == 0 {
 			break
 		}
@@ -197,8 +197,8 @@ func (f *Leader) overdue(nowNS int64) (commands [][]byte) {
 	stopped := nowNS-f.lastDue >= lease/2
 	f.lastDue = nowNS
 	now := make(map[uint64]due)
-	slow := make(map[state.ClientID]bool)
-	for _, r := range f.p.tables.Recalls() {
+	slow := make(map[locks.ClientID]bool)
+	for _, r := range f.p.table.Delegations.Recalls() {
 		d, known := f.due[r.ID]
 		if !known || stopped || d.revoked != r.Revoked || r.Courtesy {
 			d = due{r.Revoked, nowNS}
@@ -215,7 +215,7 @@ func (f *Leader) overdue(nowNS int64) (commands [][]byte) {
 			// Recalling the rest now makes their timeouts run concurrently. Otherwise other clients
 			// would wait a full lease for each file.
 			slow[r.Client] = true
-			commands = append(commands, returnCommands(f.p.tables.Held(r.Client))...)
+			commands = append(commands, returnCommands(f.p.table.Delegations.Held(r.Client))...)
 		}
 	}
 	f.due = now

@@ -10,7 +10,7 @@ import (
 
 	"github.com/buildbarn/go-xdr/pkg/protocols/nfsv4"
 
-	"holdfast/internal/nfs/nfs4/state"
+	"holdfast/internal/nfs/locks"
 )
 
 func (s *leaderServer) propose(command []byte) error {
@@ -81,10 +81,10 @@ func TestRevocationsAreReported(t *testing.T) {
 	b.ok(putfh(b.data()), remove("d1"), remove("d2"))
 	b.ok(putfh(locked), lock(2, 0, 10, b.openForWriting("locked"), "l"))
 	b.ok(putfh(b.data()), open("o", "opened", 1, 2, noCreate()))
-	s.apply(commandEntry(ExpireCommand(state.ClientID(a.id))))
+	s.apply(commandEntry(ExpireCommand(locks.ClientID(a.id))))
 	want := []Loss{
-		{state.Revocation{What: state.RevokedDelegation}, 2}, {state.Revocation{What: state.RevokedLock}, 1},
-		{state.Revocation{What: state.RevokedOpen}, 1}, {state.Revocation{What: state.RevokedAll}, 1},
+		{locks.Revocation{What: locks.RevokedDelegation}, 2}, {locks.Revocation{What: locks.RevokedLock}, 1},
+		{locks.Revocation{What: locks.RevokedOpen}, 1}, {locks.Revocation{What: locks.RevokedAll}, 1},
 	}
 	if got := s.p.TakeLosses(); !slices.EqualFunc(got, want, func(g, w Loss) bool { return g.Owner == "a" && g.What == w.What && g.Count == w.Count }) {
 		t.Errorf("losses %v, want %v", got, want)

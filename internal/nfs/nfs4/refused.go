@@ -6,7 +6,7 @@ import (
 	"slices"
 	"time"
 
-	"holdfast/internal/nfs/nfs4/state"
+	"holdfast/internal/nfs/locks"
 )
 
 // maxRefused limits the number of tracked clients that have hit a limit.
@@ -14,7 +14,7 @@ const maxRefused = 64
 
 // Refused describes a client whose requests were refused because of a limit.
 type Refused struct {
-	Limit   state.Limit
+	Limit   locks.Limit
 	Address netip.Addr
 	Times   int
 	// Last is the time of the last refusal, by the leader's clock.
@@ -23,7 +23,7 @@ type Refused struct {
 
 // recordLimitHit records the limit that the last request hit, if any.
 func (p *Program) recordLimitHit(client netip.Addr, now int64) {
-	limit := p.tables.TakeLimit()
+	limit := p.table.Budget.TakeLimit()
 	f := p.leader.Load()
 	if limit == "" || f == nil {
 		return

@@ -6,7 +6,7 @@ import (
 
 	"github.com/buildbarn/go-xdr/pkg/protocols/nfsv4"
 
-	"holdfast/internal/nfs/nfs4/state"
+	"holdfast/internal/nfs/locks"
 	"holdfast/internal/volume"
 )
 
@@ -194,7 +194,7 @@ func TestExpireCommand(t *testing.T) {
 	fh, sid := fhOf(res[2]), openOf(res[1]).Stateid
 	c.ok(putfh(c.data()), remove("f"))
 	c.ok(putfh(fh), write(sid, 0, "still here"))
-	expire := commandEntry(ExpireCommand(state.ClientID(c.id)))
+	expire := commandEntry(ExpireCommand(locks.ClientID(c.id)))
 	s.apply(expire)
 	if st := status(c.do(putrootfh()).Status); st != errBadSession {
 		t.Errorf("session of an expired client: status %d, want NFS4ERR_BADSESSION", st)

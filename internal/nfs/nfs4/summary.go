@@ -1,6 +1,7 @@
 package nfs4
 
 import (
+	"holdfast/internal/nfs/locks"
 	"holdfast/internal/nfs/nfs4/state"
 	"holdfast/internal/volume"
 )
@@ -37,7 +38,7 @@ type firstOp struct {
 	session  state.SessionID // BIND_CONN_TO_SESSION, DESTROY_SESSION
 	channels uint32          // BIND_CONN_TO_SESSION
 	exchange exchangeArgs    // EXCHANGE_ID
-	client   state.ClientID  // CREATE_SESSION
+	client   locks.ClientID  // CREATE_SESSION
 }
 
 // Decode fills s from a call to this program. It uses the same decoders as Execute, so a compound
@@ -51,7 +52,7 @@ func (s *Summary) Decode(req *volume.Request) {
 		if s.first.op == 0 {
 			s.first = firstOp{
 				op: op, ops: w.header.ops, tag: w.header.tag,
-				seq: a.seq, session: a.session, channels: a.count, exchange: a.exchange, client: state.ClientID(a.clientID),
+				seq: a.seq, session: a.session, channels: a.count, exchange: a.exchange, client: locks.ClientID(a.clientID),
 			}
 		}
 		switch op {
@@ -84,7 +85,7 @@ func (s *Summary) notePurpose(op uint32, info *opInfo, a *args) {
 	case opnumPutFH:
 		s.open.ino, _ = volume.HandleInode(a.fh)
 	case opnumOpen:
-		writes := a.open.access&state.AccessWrite != 0
+		writes := a.open.access&locks.AccessWrite != 0
 		s.open.client, s.open.writes, s.open.twice = s.client(), writes, writes
 		if a.open.claim == claimNull {
 			s.open.name = a.open.name
@@ -94,7 +95,7 @@ func (s *Summary) notePurpose(op uint32, info *opInfo, a *args) {
 }
 
 // client returns the client whose session the compound uses, or 0.
-func (s *Summary) client() state.ClientID {
+func (s *Summary) client() locks.ClientID {
 	if s.first.op != opnumSequence {
 		return 0
 	}

@@ -10,13 +10,13 @@ import (
 	"time"
 
 	"holdfast/internal/base/wait"
-	"holdfast/internal/nfs/nfs4/state"
+	"holdfast/internal/nfs/locks"
 	"holdfast/internal/volume"
 	"holdfast/internal/wire/xdr"
 )
 
 // This file handles files that a client may have modified locally under a write delegation
-// (state.Writer). Other clients that read the content wait until the delegation is returned. If
+// (locks.Writer). Other clients that read the content wait until the delegation is returned. If
 // they need only the size, the server asks the holder (RFC 8881 section 10.4.3).
 
 const opnumCBGetattr = 3
@@ -34,32 +34,10 @@ const (
 // attrsDelegated are the attributes for which the holder of a write delegation is authoritative.
 var attrsDelegated = bitmapOf(attrChange, attrSize, attrSpaceUsed, attrTimeMetadata, attrTimeModify)
 
-// WriteDelegated reports whether an NFSv4 client has a write delegation of a file.
-func (p *Program) WriteDelegated(ino volume.Ino) bool {
-	_, ok := p.tables.OtherWriter(0, ino)
-	return ok
-}
-
-// Observe implements volume.Guard.
-func (p *Program) Observe(tx *volume.Tx, ino volume.Ino) volume.Errno {
-	if _, ok := p.tables.OtherWriter(state.ClientID(tx.Client()), ino); !ok {
-		return volume.OK
-	}
-	h := tx.PendingCallbacks()
-	switch {
-	case h == nil:
-		return p.BreakDelegations(tx, ino)
-	case h.Done:
-		return volume.ErrDelay
-	}
-	h.Recall = append(h.Recall, ino)
-	return volume.OK
-}
-
 // Look implements volume.Guard. Apply cannot send callbacks, so there the delegation must be
 // recalled.
 func (p *Program) ClientView(tx *volume.Tx, n *volume.Inode) (*volume.Inode, volume.Errno) {
-	w, ok := p.tables.OtherWriter(state.ClientID(tx.Client()), n.Ino)
+	w, ok := p.table.Delegations.OtherWriter(locks.ClientID(tx.Client()), n.Ino)
 	if !ok {
 		return n, volume.OK
 	}
@@ -92,11 +70,11 @@ func (p *Program) ClientView(tx *volume.Tx, n *volume.Inode) (*volume.Inode, vol
 type Inquiry struct {
 	// Holders are the delegations to query, with QueryAll or otherwise. The answers are passed to
 	// RecordAttrs.
-	Holders []state.Writer
+	Holders []locks.Writer
 
 	f        *Leader
 	req      *volume.Request
-	client   state.ClientID
+	client   locks.ClientID
 	mu       sync.Mutex // guards the following fields
 	modified []uint64   // delegations
 	recall   []volume.Ino
@@ -110,7 +88,7 @@ func (f *Leader) Inquire(req *volume.Request, sum *Summary) *Inquiry {
 	slices.Sort(h.Ask)
 	f.v.View(func(*volume.Tx) {
 		for _, ino := range slices.Compact(h.Ask) {
-			w, ok := f.p.tables.OtherWriter(q.client, ino)
+			w, ok := f.p.table.Delegations.OtherWriter(q.client, ino)
 			switch {
 			case ok && !f.p.mayWrite(&w):
 				h.Sizes[w.ID] = nil
@@ -124,7 +102,7 @@ func (f *Leader) Inquire(req *volume.Request, sum *Summary) *Inquiry {
 
 // RecordAttrs records the change attribute and size that a holder has reported. If the change
 // attribute is the same as when the delegation was granted, the server's data is current.
-func (q *Inquiry) RecordAttrs(w *state.Writer, change, size uint64) {
+func (q *Inquiry) RecordAttrs(w *locks.Writer, change, size uint64) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	q.req.PendingCallbacks.Sizes[w.ID] = nil
@@ -137,7 +115,7 @@ func (q *Inquiry) RecordAttrs(w *state.Writer, change, size uint64) {
 // RecordUnreachable records that a holder cannot be queried, so the request is answered from the
 // server's own data. A holder must flush a file when it closes it (compound.delegate), so that data
 // is no older than it would be without a delegation.
-func (q *Inquiry) RecordUnreachable(w *state.Writer) { q.RecordAttrs(w, w.Change, 0) }
+func (q *Inquiry) RecordUnreachable(w *locks.Writer) { q.RecordAttrs(w, w.Change, 0) }
 
 // Command returns the payload of the command (Program.Command) to apply before the request is
 // executed again, or nil if none is needed. It is called after all holders have been queried.
@@ -191,7 +169,7 @@ func (q *Inquiry) Wait(ctx context.Context, applied <-chan struct{}) {
 func (q *Inquiry) QueryAll(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, q.f.queryTimeout())
 	defer cancel()
-	of := make(map[state.ClientID][]state.Writer)
+	of := make(map[locks.ClientID][]locks.Writer)
 	for _, w := range q.Holders {
 		if w.Courtesy || q.f.isUnreachable(w.Client) {
 			q.RecordUnreachable(&w)
@@ -217,7 +195,7 @@ func (q *Inquiry) QueryAll(ctx context.Context) {
 
 // querySize sends CB_GETATTR (RFC 8881 section 20.1). It retries while the client is unreachable,
 // because the client may be about to reconnect after a leader change.
-func (f *Leader) querySize(ctx context.Context, w *state.Writer) (change, size uint64, err error) {
+func (f *Leader) querySize(ctx context.Context, w *locks.Writer) (change, size uint64, err error) {
 	op := xdr.NewEncoder(nil)
 	op.Uint32(opnumCBGetattr)
 	op.String(w.Handle)
@@ -242,14 +220,14 @@ func (f *Leader) queryTimeout() time.Duration {
 	return cbGetattrTimeout
 }
 
-func (f *Leader) isUnreachable(id state.ClientID) bool {
+func (f *Leader) isUnreachable(id locks.ClientID) bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return f.unreachable[id]
 }
 
 // setUnreachable records whether a client has failed to answer in time.
-func (f *Leader) setUnreachable(id state.ClientID, absent bool) {
+func (f *Leader) setUnreachable(id locks.ClientID, absent bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if absent {
@@ -279,7 +257,7 @@ func (f *Leader) idle(tx *volume.Tx, nowNS int64) (ids []uint64) {
 		f.written = written
 		f.mu.Unlock()
 	}()
-	for _, w := range f.p.tables.Writers() {
+	for _, w := range f.p.table.Delegations.Writers() {
 		n, errno := tx.Inode(w.Ino, 0)
 		if errno != volume.OK {
 			continue
@@ -298,7 +276,7 @@ func (f *Leader) idle(tx *volume.Tx, nowNS int64) (ids []uint64) {
 
 // mayWrite reports whether the export still allows the holder of a write delegation to write. If
 // not, the attributes that the holder reports are ignored.
-func (p *Program) mayWrite(w *state.Writer) bool {
+func (p *Program) mayWrite(w *locks.Writer) bool {
 	addr, err := netip.ParseAddrPort(w.Addr)
 	if p.cfg.Rules == nil || err != nil {
 		return true
@@ -329,14 +307,19 @@ func decodeSize(result []byte) (change, size uint64, err error) {
 func (p *Program) applyInquiry(tx *volume.Tx, d *xdr.Decoder) {
 	tx.SetClient(d.Uint64())
 	for n := d.Uint64(); n > 0 && d.Err() == nil; n-- {
-		if ino, ok := p.tables.WriteDelegatedFile(d.Uint64()); ok && d.Err() == nil {
+		if ino, ok := p.table.Delegations.WriteDelegatedFile(d.Uint64()); ok && d.Err() == nil {
 			tx.Modified(ino)
 		}
 	}
 	for n := d.Uint64(); n > 0 && d.Err() == nil; n-- {
-		p.tables.Recall(&txKV{tx}, d.Uint64())
+		p.table.Delegations.Recall(&locks.TxKV{Tx: tx}, d.Uint64())
 	}
 	for d.Err() == nil && d.Remaining() > 0 {
 		p.BreakDelegations(tx, volume.Ino(d.Uint64()))
 	}
+}
+
+// Observe implements volume.Guard.
+func (p *Program) Observe(tx *volume.Tx, ino volume.Ino) volume.Errno {
+	return p.locks.Observe(tx, ino)
 }

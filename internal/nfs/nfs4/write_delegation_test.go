@@ -9,7 +9,7 @@ import (
 
 	"github.com/buildbarn/go-xdr/pkg/protocols/nfsv4"
 
-	"holdfast/internal/nfs/nfs4/state"
+	"holdfast/internal/nfs/locks"
 	"holdfast/internal/volume"
 	"holdfast/internal/wire/xdr"
 )
@@ -141,7 +141,7 @@ func testSizeFromTheWriter(t *testing.T) {
 	}
 	conn.fail = errors.New("connection reset")
 	b.ok(putfh(fh), getattr(attrSize))
-	if r := s.f.Recalls(); len(r) != 1 || r[0].Client != state.ClientID(a.id) {
+	if r := s.f.Recalls(); len(r) != 1 || r[0].Client != locks.ClientID(a.id) {
 		t.Errorf("recalls: %v", r)
 	}
 	a.ok(putfh(fh), delegReturn(sid))
@@ -163,7 +163,7 @@ func testUnreachableWriter(t *testing.T) {
 	s.runCallbacks = callbackRunner(s)
 	for range 2 {
 		b.ok(putfh(fh), getattr(attrSize))
-		if !s.f.isUnreachable(state.ClientID(a.id)) {
+		if !s.f.isUnreachable(locks.ClientID(a.id)) {
 			t.Error("it is not known to be absent")
 		}
 	}
@@ -221,7 +221,7 @@ func TestRefusedWriteOfAWriter(t *testing.T) {
 			a.ok(putfh(fh), write(sid, 0, "changed"))
 			a.want(errDelay, putfh(fh), write(sid, 7, "more"))
 			s.open()
-			if recalls := s.p.tables.Recalls(); len(recalls) != 1 {
+			if recalls := s.p.table.Delegations.Recalls(); len(recalls) != 1 {
 				t.Fatalf("recalled: %+v", recalls)
 			}
 			a.want(errDelay, putfh(fh), write(sid, 7, "more"))

@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"testing"
 
-	"holdfast/internal/nfs/nfs4/state"
+	"holdfast/internal/nfs/locks"
 	"holdfast/internal/volume"
 	"holdfast/internal/wire/rpc"
 	"holdfast/internal/wire/xdr"
@@ -32,13 +32,13 @@ func (s *server) ask(proc, access uint32) status {
 		e.Bool(false)
 	}
 	if plain != procShare {
-		e.Bool(access == state.AccessWrite)
+		e.Bool(access == locks.AccessWrite)
 	}
 	e.String("host")
 	e.Opaque(s.fh)
 	e.String("owner")
 	if plain == procShare {
-		e.Uint32(state.DenyBoth)
+		e.Uint32(locks.DenyBoth)
 		e.Uint32(access)
 	}
 	e.Fixed(make([]byte, 28))
@@ -76,10 +76,10 @@ func TestAccess(t *testing.T) {
 		type request struct{ proc, access uint32 }
 		wants := map[request]status{{procShare, 0}: tc.neither}
 		for _, proc := range []uint32{procLock, procLock + messageStep, procNMLock, procShare} {
-			wants[request{proc, state.AccessRead}], wants[request{proc, state.AccessWrite}] = tc.read, tc.write
+			wants[request{proc, locks.AccessRead}], wants[request{proc, locks.AccessWrite}] = tc.read, tc.write
 		}
 		for _, proc := range []uint32{procTest, procTestMsg} {
-			wants[request{proc, state.AccessRead}], wants[request{proc, state.AccessWrite}] = tc.neither, tc.neither
+			wants[request{proc, locks.AccessRead}], wants[request{proc, locks.AccessWrite}] = tc.neither, tc.neither
 		}
 		for r, want := range wants {
 			t.Run(fmt.Sprintf("%s/%s/%d", tc.name, ProcedureNames[r.proc], r.access), func(t *testing.T) {

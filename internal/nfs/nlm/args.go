@@ -1,7 +1,7 @@
 package nlm
 
 import (
-	"holdfast/internal/nfs/nfs4/state"
+	"holdfast/internal/nfs/locks"
 	"holdfast/internal/volume"
 	"holdfast/internal/wire/xdr"
 )
@@ -57,15 +57,15 @@ func (a *args) decode(proc uint32, b []byte) bool {
 }
 
 // lock returns the lock on ino that the arguments describe.
-func (a *args) lock(addr string, ino volume.Ino) state.V3Lock {
-	return state.V3Lock{
-		V3Owner: state.V3Owner{Addr: addr, Name: a.name, Svid: a.svid}, Ino: ino, Write: a.exclusive, Offset: a.offset, Length: a.length,
+func (a *args) lock(addr string, ino volume.Ino) locks.V3Lock {
+	return locks.V3Lock{
+		V3Owner: locks.V3Owner{Addr: addr, Name: a.name, Svid: a.svid}, Ino: ino, Write: a.exclusive, Offset: a.offset, Length: a.length,
 	}
 }
 
 // share returns the share reservation that the arguments describe.
-func (a *args) share(addr string, ino volume.Ino) *state.V3Share {
-	return &state.V3Share{Addr: addr, Name: a.name, Ino: ino, OH: a.oh, Access: a.access, Deny: a.mode}
+func (a *args) share(addr string, ino volume.Ino) *locks.V3Share {
+	return &locks.V3Share{Addr: addr, Name: a.name, Ino: ino, OH: a.oh, Access: a.access, Deny: a.mode}
 }
 
 // notice is a client's restart notification. NLM_FREE_ALL and SM_NOTIFY have the same arguments.

@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"holdfast/internal/base/wait"
-	"holdfast/internal/nfs/nfs4/state"
+	"holdfast/internal/nfs/locks"
 	"holdfast/internal/nfs/portmap"
 	"holdfast/internal/volume"
 	"holdfast/internal/wire/rpc"
@@ -101,7 +101,7 @@ func NewCaller(p *Program, cfg CallerConfig) *Caller {
 		inFlight: make(chan struct{}, maxMessages), calls: addrSemaphores{limit: maxCalls}, answers: addrSemaphores{limit: maxAnswers},
 		grantTimeout: defaultGrantTimeout, inherited: make(map[uint64]bool), peers: make(map[route]*peer), missed: make(map[request]time.Time),
 	}
-	for _, g := range p.nfs4.GrantsV3(cfg.Volume) {
+	for _, g := range p.locks.GrantsV3(cfg.Volume) {
 		c.inherited[g.ID] = true
 	}
 	return c
@@ -139,7 +139,7 @@ func (c *Caller) Run(ctx context.Context) {
 	for {
 		before := known
 		known = make(map[uint64]bool)
-		for _, g := range c.p.nfs4.GrantsV3(c.cfg.Volume) {
+		for _, g := range c.p.locks.GrantsV3(c.cfg.Volume) {
 			known[g.ID] = true
 			if !before[g.ID] {
 				wait.Go(ctx, &work, func() { c.deliver(ctx, &g, c.inherited[g.ID]) })
@@ -176,7 +176,7 @@ func (c *Caller) wait(ctx context.Context, work *sync.WaitGroup, idle <-chan tim
 // forgetRemoved releases removed files that are kept only for the locks of clients that may be
 // gone. Failures are retried on the next call.
 func (c *Caller) forgetRemoved(now time.Time) {
-	for _, ino := range c.p.nfs4.RemovedV3(c.cfg.Volume, now.Add(-removedFileTTL).UnixNano()) {
+	for _, ino := range c.p.locks.RemovedV3(c.cfg.Volume, now.Add(-removedFileTTL).UnixNano()) {
 		if c.cfg.Propose(encodeCommand(commandForget, uint64(ino))) != nil {
 			return
 		}
@@ -217,7 +217,7 @@ const (
 // deliver notifies a client of a grant, retrying until the notification arrives. A client that
 // cannot have received it and does not poll is considered gone, and the lock goes to other clients.
 // maybeDelivered is true if the client may have been notified earlier.
-func (c *Caller) deliver(ctx context.Context, g *state.V3Grant, maybeDelivered bool) {
+func (c *Caller) deliver(ctx context.Context, g *locks.V3Grant, maybeDelivered bool) {
 	reach, stopTrying := context.WithTimeout(ctx, c.grantTimeout)
 	var watcher sync.WaitGroup
 	defer watcher.Wait()
@@ -232,13 +232,13 @@ func (c *Caller) deliver(ctx context.Context, g *state.V3Grant, maybeDelivered b
 	if !polls {
 		wait.Go(ctx, &watcher, func() {
 			wait.Pause(reach, contestedTimeout)
-			for reach.Err() == nil && !c.p.nfs4.ContestedV3(c.cfg.Volume, g.ID) {
+			for reach.Err() == nil && !c.p.locks.ContestedV3(c.cfg.Volume, g.ID) {
 				wait.Pause(reach, contestedPoll)
 			}
 			stopTrying()
 		})
 	}
-	for pause := minBackoff; ctx.Err() == nil && c.p.nfs4.GrantedV3(c.cfg.Volume, g.ID); pause = min(2*pause, maxBackoff) {
+	for pause := minBackoff; ctx.Err() == nil && c.p.locks.GrantedV3(c.cfg.Volume, g.ID); pause = min(2*pause, maxBackoff) {
 		until := reach
 		if maybeDelivered {
 			until = ctx // the client may be using the lock, so it is never revoked
@@ -276,7 +276,7 @@ func (c *Caller) propose(ctx context.Context, kind byte, id uint64) {
 
 // notifyGranted calls NLM_GRANTED from each address that the client may have mounted. When reach is
 // done it stops trying to connect, but still waits for the reply to a call that was already sent.
-func (c *Caller) notifyGranted(ctx, reach context.Context, g *state.V3Grant) outcome {
+func (c *Caller) notifyGranted(ctx, reach context.Context, g *locks.V3Grant) outcome {
 	to, err := netip.ParseAddr(g.Addr)
 	if err != nil {
 		return undelivered
@@ -288,7 +288,7 @@ func (c *Caller) notifyGranted(ctx, reach context.Context, g *state.V3Grant) out
 	case <-reach.Done():
 		return undelivered
 	}
-	if !c.p.nfs4.GrantedV3(c.cfg.Volume, g.ID) { // the client has polled in the meantime
+	if !c.p.locks.GrantedV3(c.cfg.Volume, g.ID) { // the client has polled in the meantime
 		return undelivered
 	}
 	var cookie [8]byte

@@ -14,7 +14,7 @@ import (
 
 	"github.com/buildbarn/go-xdr/pkg/protocols/nlm"
 
-	"holdfast/internal/nfs/nfs4/state"
+	"holdfast/internal/nfs/locks"
 	"holdfast/internal/volume"
 	"holdfast/internal/wire/rpc"
 	"holdfast/internal/wire/xdr"
@@ -149,7 +149,7 @@ func TestGranted(t *testing.T) {
 	client.answer <- nlm.NLM4_GRANTED
 	<-applied
 	stop()
-	if g := s.p.nfs4.GrantsV3(s.v); len(g) > 0 {
+	if g := s.p.locks.GrantsV3(s.v); len(g) > 0 {
 		t.Errorf("still to be told: %+v", g)
 	}
 	wantStat(t, "the lock that was granted", s.locks("b", 1, false), nlm.NLM4_DENIED)
@@ -187,7 +187,7 @@ func TestVanishedWaiter(t *testing.T) {
 	if got := <-applied; got != commandRevokeGrant {
 		t.Fatalf("command %d", got)
 	}
-	if g := s.p.nfs4.GrantsV3(s.v); len(g) != 1 || g[0].Name != "b" {
+	if g := s.p.locks.GrantsV3(s.v); len(g) != 1 || g[0].Name != "b" {
 		t.Errorf("grants %+v, want b's", g)
 	}
 }
@@ -234,7 +234,7 @@ func TestSilentClient(t *testing.T) {
 	s.locks("b", 1, false)
 	well := s.client
 	s.client = netip.MustParseAddrPort("127.0.6.2:700")
-	for svid := range int32(state.DefaultLimits.V3WaitsPerHost) {
+	for svid := range int32(locks.DefaultLimits.V3WaitsPerHost) {
 		wantStat(t, "a wait", s.reads("silent", svid), nlm.NLM4_BLOCKED)
 	}
 	wantStat(t, "one too many", s.reads("silent", -1), nlm.NLM4_DENIED_NOLOCKS)

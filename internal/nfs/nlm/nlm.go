@@ -1,6 +1,6 @@
 // Package nlm implements version 4 of the Network Lock Manager, which NFSv3 clients use to lock
 // files, and the parts of the Network Status Monitor that its server needs (X/Open XNFS, version
-// 3W, chapters 10, 11 and 14). The locks are stored in the tables of package nfs4, together with
+// 3W, chapters 10, 11 and 14). The locks are stored in package locks, together with
 // NFSv4 locks.
 //
 // Locks are part of the replicated state. A new leader already has them, so there is no grace
@@ -18,9 +18,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"holdfast/internal/nfs/locks"
 	"holdfast/internal/nfs/nfs3"
-	"holdfast/internal/nfs/nfs4"
-	"holdfast/internal/nfs/nfs4/state"
 	"holdfast/internal/volume"
 	"holdfast/internal/wire/rpc"
 	"holdfast/internal/wire/xdr"
@@ -75,7 +74,7 @@ const (
 // Program is version 4 of the lock manager, a volume.Program.
 type Program struct {
 	nfs3   *nfs3.Program // holds the recorded replies
-	nfs4   *nfs4.Program // holds the locks
+	locks  *locks.Manager
 	caller atomic.Pointer[Caller]
 }
 
@@ -85,9 +84,9 @@ var (
 )
 
 // New returns the lock manager for the volume that v3 and v4 serve.
-func New(v3 *nfs3.Program, v4 *nfs4.Program) *Program {
-	p := &Program{nfs3: v3, nfs4: v4}
-	v4.OnGrant(func() {
+func New(v3 *nfs3.Program, manager *locks.Manager) *Program {
+	p := &Program{nfs3: v3, locks: manager}
+	manager.OnGrant(func() {
 		if c := p.caller.Load(); c != nil {
 			c.signal()
 		}
@@ -159,8 +158,8 @@ func (p *Program) Changes(tx *volume.Tx, req *volume.Request, fn func(*volume.In
 		return
 	}
 	c := call{p: p, tx: tx, req: req, proc: proc, a: a}
-	writes := a.exclusive || a.access&state.AccessWrite != 0 || a.mode&state.DenyRead != 0
-	if n, st := c.file(); st == granted && (writes || p.nfs4.WriteDelegated(n.Ino)) {
+	writes := a.exclusive || a.access&locks.AccessWrite != 0 || a.mode&locks.DenyRead != 0
+	if n, st := c.file(); st == granted && (writes || p.locks.WriteDelegated(n.Ino)) {
 		fn(n)
 	}
 }
@@ -202,7 +201,7 @@ func (p *Program) freeAll(tx *volume.Tx, req *volume.Request) rpc.AcceptStat {
 		return rpc.GarbageArgs
 	}
 	if fromPrivilegedPort(req) && !tx.ReadOnly() {
-		p.nfs4.RestartedV3(tx, address(req), n.name, 0)
+		p.locks.RestartedV3(tx, address(req), n.name, 0)
 	}
 	return rpc.Success
 }
@@ -231,9 +230,9 @@ func (c *call) run() rpc.AcceptStat {
 	case procLock, procNMLock:
 		c.e.Uint32(uint32(c.lock()))
 	case procCancel:
-		c.e.Uint32(uint32(c.release(c.p.nfs4.CancelV3)))
+		c.e.Uint32(uint32(c.release(c.p.locks.CancelV3)))
 	case procUnlock:
-		c.e.Uint32(uint32(c.release(c.p.nfs4.UnlockV3)))
+		c.e.Uint32(uint32(c.release(c.p.locks.UnlockV3)))
 	case procShare, procUnshare:
 		c.e.Uint32(uint32(c.share()))
 		c.e.Uint32(0) // sequence, unused
@@ -257,7 +256,7 @@ func (c *call) file() (*volume.Inode, status) {
 	case procLock, procNMLock:
 		read, write = !c.a.exclusive, c.a.exclusive
 	case procShare:
-		read, write = c.a.access&state.AccessRead != 0, c.a.access&state.AccessWrite != 0
+		read, write = c.a.access&locks.AccessRead != 0, c.a.access&locks.AccessWrite != 0
 	}
 	cred := c.req.Cred(rule)
 	n, errno := c.tx.Inode(h.Ino, h.Gen)
@@ -279,10 +278,10 @@ func (c *call) lock() status {
 	if st != granted || c.tx.ReadOnly() {
 		return max(st, denied)
 	}
-	got := c.p.nfs4.LockV3(c.tx, &state.V3Request{
+	got := c.p.locks.LockV3(c.tx, &locks.V3Request{
 		V3Lock: c.a.lock(address(c.req), n.Ino), State: c.a.state, Wait: c.a.block, Handle: c.a.handle, OH: c.a.oh,
 	})
-	if got == state.ErrDenied && c.a.block {
+	if got == locks.ErrDenied && c.a.block {
 		return blocked
 	}
 	return statusOf(got)
@@ -309,7 +308,7 @@ func (c *call) fileToRelease() (volume.Ino, status) {
 }
 
 // release unlocks or cancels.
-func (c *call) release(how func(*volume.Tx, *state.V3Lock) state.Status) status {
+func (c *call) release(how func(*volume.Tx, *locks.V3Lock) locks.Status) status {
 	ino, st := c.fileToRelease()
 	if st != granted {
 		return st
@@ -327,12 +326,12 @@ func (c *call) test() {
 		return
 	}
 	l := c.a.lock(address(c.req), n.Ino)
-	held, svid, got := c.p.nfs4.TestV3(c.tx, &l)
+	held, svid, got := c.p.locks.TestV3(c.tx, &l)
 	c.e.Uint32(uint32(statusOf(got)))
-	if got != state.ErrDenied {
+	if got != locks.ErrDenied {
 		return
 	}
-	c.e.Bool(held.Type == state.LockWrite)
+	c.e.Bool(held.Type == locks.LockWrite)
 	c.e.Uint32(uint32(svid))
 	c.e.Opaque(nil)
 	c.e.Uint64(held.Offset)
@@ -348,28 +347,28 @@ func (c *call) share() status {
 		if st != granted {
 			return st
 		}
-		c.p.nfs4.UnshareV3(c.tx, c.a.share(address(c.req), ino))
+		c.p.locks.UnshareV3(c.tx, c.a.share(address(c.req), ino))
 		return granted
 	}
 	n, st := c.file()
 	if st != granted || c.tx.ReadOnly() {
 		return max(st, denied)
 	}
-	return statusOf(c.p.nfs4.ShareV3(c.tx, c.a.share(address(c.req), n.Ino)))
+	return statusOf(c.p.locks.ShareV3(c.tx, c.a.share(address(c.req), n.Ino)))
 }
 
 // statusOf maps a status of the tables to an NLM status.
-func statusOf(st state.Status) status {
+func statusOf(st locks.Status) status {
 	switch st {
-	case state.OK:
+	case locks.OK:
 		return granted
-	case state.ErrDenied, state.ErrShareDenied:
+	case locks.ErrDenied, locks.ErrShareDenied:
 		return denied
-	case state.ErrGrace:
+	case locks.ErrGrace:
 		return deniedGrace
-	case state.ErrDeadlock:
+	case locks.ErrDeadlock:
 		return deadlock
-	case state.ErrDelay, state.ErrNoSpace:
+	case locks.ErrDelay, locks.ErrNoSpace:
 		return deniedNoLocks
 	}
 	return failed
@@ -403,18 +402,18 @@ func (p *Program) Command(tx *volume.Tx, payload []byte) error {
 	number := xdr.NewDecoder(payload[1:]).Uint64()
 	switch payload[0] {
 	case commandAckGrant:
-		p.nfs4.AckGrantV3(tx, number)
+		p.locks.AckGrantV3(tx, number)
 	case commandRevokeGrant:
-		p.nfs4.RevokeGrantV3(tx, number)
+		p.locks.RevokeGrantV3(tx, number)
 	case commandForget:
-		p.nfs4.ForgetRemovedV3(tx, volume.Ino(number), tx.Now()-int64(removedFileTTL))
+		p.locks.ForgetRemovedV3(tx, volume.Ino(number), tx.Now()-int64(removedFileTTL))
 	default:
 		return fmt.Errorf("nlm: unknown command kind %d", payload[0])
 	}
 	return nil
 }
 
-// Load implements volume.Program: package nfs4 loads the locks.
+// Load implements volume.Program: package nfs4 loads the lock table, which it shares.
 func (p *Program) Load(*volume.Tx) error { return nil }
 
 // InUse implements volume.Program. Package nfs4 tracks which files are in use.

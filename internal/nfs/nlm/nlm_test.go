@@ -38,7 +38,7 @@ func TestLocks(t *testing.T) {
 	}
 
 	wantStat(t, "unlock", s.unlocks("a", 1), nlm.NLM4_GRANTED)
-	if g := s.p.nfs4.GrantsV3(s.v); len(g) != 1 || g[0].Name != "b" || g[0].Handle != string(s.fh) {
+	if g := s.p.locks.GrantsV3(s.v); len(g) != 1 || g[0].Name != "b" || g[0].Handle != string(s.fh) {
 		t.Errorf("grants %+v, want b's", g)
 	}
 	cancel := encode(t, &nlm.Nlm4Cancargs{Cookie: []byte("cookie"), Block: true, Exclusive: true, Alock: s.lock("b", 1)})
@@ -140,7 +140,7 @@ func TestNoticeTwice(t *testing.T) {
 		t.Helper()
 		share := nlm.Nlm4Share{CallerName: "pc", Fh: s.fh, Oh: []byte("pc"), Mode: 3, Access: 3}
 		s.log(rpc.ProgNLM, Version, procShare, encode(t, &nlm.Nlm4Shareargs{Cookie: []byte("cookie"), Share: share}))
-		if len(s.p.nfs4.Clients(s.v)) != 1 {
+		if len(s.p.locks.Table.Clients()) != 1 {
 			t.Fatal("nothing is reserved")
 		}
 	}
@@ -160,7 +160,7 @@ func TestNoticeTwice(t *testing.T) {
 	if notify("pc.example.org", 5) {
 		t.Error("a copy went through the log")
 	}
-	if !notify("pc", 7) || len(s.p.nfs4.Clients(s.v)) > 0 {
+	if !notify("pc", 7) || len(s.p.locks.Table.Clients()) > 0 {
 		t.Error("the next restart freed nothing")
 	}
 	reserve()
@@ -188,8 +188,8 @@ func TestRemovedFile(t *testing.T) {
 	}
 	s.later = removedFileTTL
 	c.forgetRemoved(time.Unix(0, int64(2*removedFileTTL)))
-	if kept() != 0 || len(s.p.nfs4.Clients(s.v)) > 0 {
-		t.Errorf("a day later %d files are kept, for %+v", kept(), s.p.nfs4.Clients(s.v))
+	if kept() != 0 || len(s.p.locks.Table.Clients()) > 0 {
+		t.Errorf("a day later %d files are kept, for %+v", kept(), s.p.locks.Table.Clients())
 	}
 }
 

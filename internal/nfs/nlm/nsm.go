@@ -3,8 +3,7 @@ package nlm
 import (
 	"sync"
 
-	"holdfast/internal/nfs/nfs4"
-	"holdfast/internal/nfs/nfs4/state"
+	"holdfast/internal/nfs/locks"
 	"holdfast/internal/volume"
 	"holdfast/internal/wire/rpc"
 	"holdfast/internal/wire/xdr"
@@ -19,7 +18,7 @@ const procNotify = 6
 // need to report their restarts. It never sends notifications itself, because no locks are lost
 // when a leader fails.
 type Monitor struct {
-	nfs4 *nfs4.Program
+	locks *locks.Manager
 
 	// lastNotice holds the last notification from each address. It is not replicated, and only
 	// keeps duplicates out of the log.
@@ -33,8 +32,8 @@ const maxNotices = 4096
 var _ volume.Scoped = (*Monitor)(nil)
 
 // NewMonitor returns the status monitor of a volume. v4 holds the locks.
-func NewMonitor(v4 *nfs4.Program) *Monitor {
-	return &Monitor{nfs4: v4, lastNotice: make(map[string]notice)}
+func NewMonitor(manager *locks.Manager) *Monitor {
+	return &Monitor{locks: manager, lastNotice: make(map[string]notice)}
 }
 
 // Number implements volume.Program.
@@ -62,7 +61,7 @@ func (m *Monitor) Execute(tx *volume.Tx, req *volume.Request, _ *xdr.Encoder) rp
 		return rpc.GarbageArgs
 	}
 	if m.Mutates(req) && !tx.ReadOnly() {
-		m.nfs4.RestartedV3(tx, address(req), n.name, n.state)
+		m.locks.RestartedV3(tx, address(req), n.name, n.state)
 		m.record(address(req), n)
 	}
 	return rpc.Success
@@ -77,7 +76,7 @@ func (m *Monitor) NeedsLogging(v *volume.Volume, req *volume.Request) bool {
 	if !ok || req.Call.Proc != procNotify {
 		return false
 	}
-	locks, shares := m.nfs4.HeldV3(v, address(req), n.name, n.state)
+	locks, shares := m.locks.HeldV3(v, address(req), n.name, n.state)
 	if !locks && !shares {
 		m.record(address(req), n)
 	}
@@ -98,7 +97,7 @@ func (m *Monitor) isDuplicate(addr string, n notice) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	last, ok := m.lastNotice[addr]
-	return ok && last.state == n.state && state.SameMachine(last.name, n.name)
+	return ok && last.state == n.state && locks.SameMachine(last.name, n.name)
 }
 
 // Command implements volume.Program.

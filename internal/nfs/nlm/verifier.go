@@ -74,7 +74,7 @@ func (a *NotifyVerifier) Check(ctx context.Context, req *volume.Request, accept 
 	case err == nil && now != n.state:
 		// Share reservations carry no state number, and behind a gateway a different machine may
 		// answer.
-		if states := a.m.nfs4.StatesV3(a.cfg.Volume, addr.String(), n.name); len(states) == 0 || slices.Contains(states, now) {
+		if states := a.m.locks.StatesV3(a.cfg.Volume, addr.String(), n.name); len(states) == 0 || slices.Contains(states, now) {
 			a.warn(addr, n.name)
 			return
 		}

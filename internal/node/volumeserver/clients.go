@@ -15,6 +15,7 @@ import (
 	"holdfast/internal/admin/api"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
+	"holdfast/internal/nfs/locks"
 	"holdfast/internal/nfs/nfs4"
 	"holdfast/internal/nfs/nfs4/state"
 	"holdfast/internal/volume"
@@ -78,7 +79,7 @@ func (s *Server) refused() []api.Refused {
 	var out []api.Refused
 	for _, r := range s.nfs4.Refused() {
 		setting := api.SettingClientState
-		if r.Limit == state.LimitWaits {
+		if r.Limit == locks.LimitWaits {
 			setting = ""
 		}
 		out = append(out, api.Refused{Limit: string(r.Limit), Setting: setting, Address: r.Address.String(), Times: r.Times, Last: r.Last.UTC()})
@@ -95,25 +96,25 @@ func clientStatus(c *state.ClientView, silent time.Time) api.ClientStatus {
 	}
 }
 
-func clientID(id state.ClientID) string { return fmt.Sprintf("%016x", uint64(id)) }
+func clientID(id locks.ClientID) string { return fmt.Sprintf("%016x", uint64(id)) }
 
-// lockKinds and shareBits are the API's names for state.Kind and for the bits of a share
+// lockKinds and shareBits are the API's names for locks.Kind and for the bits of a share
 // reservation.
 var (
-	lockKinds = [...]string{state.KindLock: api.KindLock, state.KindShare: api.KindShare, state.KindDelegation: api.KindDelegation}
+	lockKinds = [...]string{locks.KindLock: api.KindLock, locks.KindShare: api.KindShare, locks.KindDelegation: api.KindDelegation}
 	shareBits = [...]string{"none", "read", "write", "both"}
 )
 
 // Locks lists the locks, share reservations and delegations that clients hold, and the clients that
 // are waiting for locks.
 func (s *Server) Locks(ctx context.Context) ([]api.LockStatus, error) {
-	holders := map[state.ClientID]state.ClientView{}
+	holders := map[locks.ClientID]state.ClientView{}
 	for _, c := range s.nfs4.Clients(s.volume) {
 		holders[c.ID] = c
 	}
-	locks, silent := s.nfs4.Locks(s.volume), s.silences()
+	views, silent := s.nfs4.Locks(s.volume), s.silences()
 	var inos []volume.Ino
-	for _, l := range locks {
+	for _, l := range views {
 		inos = append(inos, l.Ino)
 	}
 	paths, err := s.paths(ctx, inos)
@@ -121,14 +122,14 @@ func (s *Server) Locks(ctx context.Context) ([]api.LockStatus, error) {
 		return nil, err
 	}
 	out := []api.LockStatus{}
-	for _, l := range locks {
+	for _, l := range views {
 		c := holders[l.Client]
 		lock := api.LockStatus{
 			Path: paths[l.Ino], Inode: uint64(l.Ino), Client: clientID(l.Client), Owner: c.Owner, Address: c.Addr, Silent: silent(&c), V3: c.V3,
-			Write: l.Type == state.LockWrite, Offset: l.Offset, Length: l.Length, Waits: l.Waits,
+			Write: l.Type == locks.LockWrite, Offset: l.Offset, Length: l.Length, Waits: l.Waits,
 			Kind: lockKinds[l.Kind], Recalled: l.Recalled,
 		}
-		if l.Kind == state.KindShare {
+		if l.Kind == locks.KindShare {
 			lock.Access, lock.Deny = shareBits[l.Access], shareBits[l.Deny]
 		}
 		if l.For != 0 {
@@ -189,7 +190,7 @@ func (s *Server) Release(ctx context.Context, by, which string) ([]api.ClientSta
 }
 
 // knows reports whether the volume has a client with the given ID.
-func (s *Server) knows(id state.ClientID) bool {
+func (s *Server) knows(id locks.ClientID) bool {
 	return slices.ContainsFunc(s.nfs4.Clients(s.volume), func(c state.ClientView) bool { return c.ID == id })
 }
 

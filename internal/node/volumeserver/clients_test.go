@@ -4,6 +4,7 @@ import (
 	"slices"
 	"testing"
 
+	"holdfast/internal/nfs/locks"
 	"holdfast/internal/nfs/nfs4/state"
 )
 
@@ -15,12 +16,12 @@ func TestFindClients(t *testing.T) {
 		{ID: 13, Owner: "ws1", Addr: "10.0.0.7", V3: true},
 		{ID: 14, Owner: "ws2", Addr: "10.0.0.9", V3: true},
 	}
-	for which, want := range map[string][]state.ClientID{
+	for which, want := range map[string][]locks.ClientID{
 		"c": {12}, "10000000000": {1 << 40}, "10.0.0.8": {12}, "Linux NFSv4.2 ws1": {1 << 40},
 		"10.0.0.7": {1 << 40, 11, 13}, "ws1": {1 << 40, 11, 13}, "ws2": nil, "ws": nil,
 	} {
 		found, err := findClients(all, which)
-		var got []state.ClientID
+		var got []locks.ClientID
 		for _, c := range found {
 			got = append(got, c.ID)
 		}

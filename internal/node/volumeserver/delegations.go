@@ -6,8 +6,8 @@ import (
 	"time"
 
 	"holdfast/internal/cluster"
+	"holdfast/internal/nfs/locks"
 	"holdfast/internal/nfs/nfs4"
-	"holdfast/internal/nfs/nfs4/state"
 	"holdfast/internal/volume"
 )
 
@@ -59,7 +59,7 @@ func (s *Server) reportLosses() {
 // lossText describes a loss. path is the path of its first file, or empty.
 func lossText(l *nfs4.Loss, path string) string {
 	client := fmt.Sprintf("client %q at %s", l.Owner, l.Addr)
-	if l.What == state.RevokedAll {
+	if l.What == locks.RevokedAll {
 		return client + " was silent, and all its locks and delegations were revoked"
 	}
 	file := fmt.Sprintf("%q", path)

@@ -232,7 +232,7 @@ func Open(ctx context.Context, v *cluster.Volume, c *Config) (_ *Server, err err
 // list.
 func newPrograms(cfg nfs4.Config, clients func(export string) []string) (*nfs4.Program, []volume.Program) {
 	v3, v4 := nfs3.New(), nfs4.New(cfg)
-	return v4, []volume.Program{v4, v3, mount.New(clients), nlm.New(v3, v4), nlm.NewMonitor(v4)}
+	return v4, []volume.Program{v4, v3, mount.New(clients), nlm.New(v3, v4.LockManager()), nlm.NewMonitor(v4.LockManager())}
 }
 
 // Raft returns this node's member of the volume's group.

@@ -1,11 +1,11 @@
 package state
 
 import (
-	"fmt"
 	"slices"
 	"strings"
 	"testing"
 
+	"holdfast/internal/nfs/locks"
 	"holdfast/internal/volume"
 )
 
@@ -17,44 +17,44 @@ func TestExchangeID(t *testing.T) {
 		change(a)
 		return a
 	}
-	confirmed := func(w *world) ClientID {
+	confirmed := func(w *world) locks.ClientID {
 		id := w.unconfirmed("owner", 1)
 		w.session(id)
 		return id
 	}
-	idle := func(w *world) ClientID { // confirmed, but without state
+	idle := func(w *world) locks.ClientID { // confirmed, but without state
 		id := confirmed(w)
 		w.want("DestroySession", w.DestroySession(w.kv, w.clients[id].sessions[0].id), OK)
 		return id
 	}
 	tests := []struct {
 		name   string
-		before func(w *world) ClientID
+		before func(w *world) locks.ClientID
 		args   *ExchangeArgs
 		st     Status
 		same   bool // the previous client ID is returned
 		conf   bool // CONFIRMED_R
 		left   int  // records afterwards
 	}{
-		{"1 new owner", func(*world) ClientID { return 0 }, exchange("owner", 1), OK, false, false, 1},
+		{"1 new owner", func(*world) locks.ClientID { return 0 }, exchange("owner", 1), OK, false, false, 1},
 		{"2 not an update", confirmed, exchange("owner", 1), OK, true, true, 1},
 		{"3 collision, state", confirmed, with(func(a *ExchangeArgs) { a.Principal = other }), ErrClientInUse, false, false, 1},
 		{"3 collision, another verifier too", confirmed, with(func(a *ExchangeArgs) { a.Principal = other; a.Verifier[0] = 9 }), ErrClientInUse, false, false, 1},
 		{"3 collision, no state", idle, with(func(a *ExchangeArgs) { a.Principal = other }), OK, false, false, 1},
-		{"4 replace unconfirmed", func(w *world) ClientID { return w.unconfirmed("owner", 1) }, exchange("owner", 1), OK, false, false, 1},
-		{"4 replace unconfirmed, other principal and verifier", func(w *world) ClientID { return w.unconfirmed("owner", 1) },
+		{"4 replace unconfirmed", func(w *world) locks.ClientID { return w.unconfirmed("owner", 1) }, exchange("owner", 1), OK, false, false, 1},
+		{"4 replace unconfirmed, other principal and verifier", func(w *world) locks.ClientID { return w.unconfirmed("owner", 1) },
 			with(func(a *ExchangeArgs) { a.Principal = other; a.Verifier[0] = 9 }), OK, false, false, 1},
-		{"4 replace unconfirmed beside a confirmed one", func(w *world) ClientID { confirmed(w); return w.unconfirmed("owner", 2) },
+		{"4 replace unconfirmed beside a confirmed one", func(w *world) locks.ClientID { confirmed(w); return w.unconfirmed("owner", 2) },
 			exchange("owner", 3), OK, false, false, 2},
 		{"5 client restart", confirmed, exchange("owner", 2), OK, false, false, 2},
 		{"6 update", confirmed, with(func(a *ExchangeArgs) { a.Update = true; a.Impl = "newer" }), OK, true, true, 1},
-		{"7 update, nothing there", func(*world) ClientID { return 0 }, with(func(a *ExchangeArgs) { a.Update = true }), ErrNoEnt, false, false, 0},
-		{"7 update, unconfirmed only", func(w *world) ClientID { return w.unconfirmed("owner", 1) },
+		{"7 update, nothing there", func(*world) locks.ClientID { return 0 }, with(func(a *ExchangeArgs) { a.Update = true }), ErrNoEnt, false, false, 0},
+		{"7 update, unconfirmed only", func(w *world) locks.ClientID { return w.unconfirmed("owner", 1) },
 			with(func(a *ExchangeArgs) { a.Update = true }), ErrNoEnt, false, false, 1},
 		{"8 update, wrong verifier", confirmed, with(func(a *ExchangeArgs) { a.Update = true; a.Verifier[0] = 9 }), ErrNotSame, false, false, 1},
 		{"8 comes before 9", confirmed, with(func(a *ExchangeArgs) { a.Update = true; a.Verifier[0] = 9; a.Principal = other }), ErrNotSame, false, false, 1},
 		{"9 update, wrong principal", confirmed, with(func(a *ExchangeArgs) { a.Update = true; a.Principal = other }), ErrPerm, false, false, 1},
-		{"owner too long", func(*world) ClientID { return 0 }, exchange(strings.Repeat("x", 1025), 1), ErrInval, false, false, 0},
+		{"owner too long", func(*world) locks.ClientID { return 0 }, exchange(strings.Repeat("x", 1025), 1), ErrInval, false, false, 0},
 	}
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
@@ -85,8 +85,8 @@ func TestUpdateDescribes(t *testing.T) {
 	a.Update, a.Impl, a.Addr = true, strings.Repeat("i", 500), "[::1]:1"
 	_, st := w.ExchangeID(w.kv, a)
 	w.want("ExchangeID", st, OK)
-	if c := w.clients[id]; c.addr != "[::1]:1" || len(c.impl) != maxImplBytes {
-		t.Errorf("addr %q, impl of %d bytes", c.addr, len(c.impl))
+	if c := w.clients[id]; c.Addr() != "[::1]:1" || len(c.impl) != maxImplBytes {
+		t.Errorf("addr %q, impl of %d bytes", c.Addr(), len(c.impl))
 	}
 	w.check()
 }
@@ -97,23 +97,23 @@ func TestClientRestart(t *testing.T) {
 	w := newWorld(t)
 	old, oldSession := w.client("owner")
 	stay, _ := w.client("another")
-	sid := w.open(old, "oo", 7, AccessBoth, 0)
-	w.open(old, "oo", 8, AccessRead, 0)
-	keep := w.open(stay, "oo", 8, AccessBoth, 0)
-	_, st := w.lockNew(old, 8, w.open(old, "oo", 8, AccessRead, 0), "lo", LockRead, 0, 10)
+	sid := w.open(old, "oo", 7, locks.AccessBoth, 0)
+	w.open(old, "oo", 8, locks.AccessRead, 0)
+	keep := w.open(stay, "oo", 8, locks.AccessBoth, 0)
+	_, st := w.lockNew(old, 8, w.open(old, "oo", 8, locks.AccessRead, 0), "lo", locks.LockRead, 0, 10)
 	w.want("Lock", st, OK)
-	_, st = w.lockNew(stay, 8, keep, "waiter", LockWriteW, 5, 10)
-	w.want("Lock of the waiter", st, ErrDenied)
+	_, st = w.lockNew(stay, 8, keep, "waiter", locks.LockWriteW, 5, 10)
+	w.want("Lock of the waiter", st, locks.ErrDenied)
 
 	id := w.unconfirmed("owner", 2)
-	w.want("I/O before the confirmation", w.CheckIO(old, 7, sid, AccessWrite), OK)
+	w.want("I/O before the confirmation", w.locks.Opens.CheckIO(old, 7, sid, locks.AccessWrite), OK)
 	if _, st := w.Slot(oldSession, 0); st != OK {
 		t.Fatalf("the old session is gone too early: %d", st)
 	}
 	// A failing CREATE_SESSION changes no record.
 	_, st = w.CreateSession(w.kv, &CreateSessionArgs{Client: id, Principal: root, Fore: ChannelAttrs{MaxRequest: 1}})
 	w.want("CreateSession too small", st, ErrTooSmall)
-	w.want("I/O after the failure", w.CheckIO(old, 7, sid, AccessWrite), OK)
+	w.want("I/O after the failure", w.locks.Opens.CheckIO(old, 7, sid, locks.AccessWrite), OK)
 
 	r := w.session(id)
 	if !slices.Equal(r.Dropped.Closed, []volume.Ino{7}) {
@@ -125,10 +125,10 @@ func TestClientRestart(t *testing.T) {
 	if _, st := w.Slot(oldSession, 0); st != ErrBadSession {
 		t.Errorf("the old session is still there: %d", st)
 	}
-	w.want("I/O by the old client id", w.CheckIO(old, 7, sid, AccessWrite), ErrBadStateID)
+	w.want("I/O by the old client id", w.locks.Opens.CheckIO(old, 7, sid, locks.AccessWrite), locks.ErrBadStateID)
 	_, _, st = w.BeginCreateSession(old, 2)
 	w.want("CREATE_SESSION by the old client id", st, ErrStaleClientID)
-	if w.InUse(7) || !w.InUse(8) {
+	if w.locks.InUse(7) || !w.locks.InUse(8) {
 		t.Error("inode 7 should be free and 8 in use")
 	}
 	w.check()
@@ -139,17 +139,17 @@ func TestDestroyClientID(t *testing.T) {
 	w := newWorld(t)
 	id, s := w.client("owner")
 	w.want("with a session", w.DestroyClientID(w.kv, id), ErrClientIDBusy)
-	sid := w.open(id, "oo", 7, AccessRead, 0)
+	sid := w.open(id, "oo", 7, locks.AccessRead, 0)
 	w.want("DestroySession", w.DestroySession(w.kv, s), OK)
 	w.want("DestroySession again", w.DestroySession(w.kv, s), ErrBadSession)
 	w.want("with an open", w.DestroyClientID(w.kv, id), ErrClientIDBusy)
-	_, st := w.Close(w.kv, id, 7, sid)
+	_, st := w.locks.Opens.Close(w.kv, id, 7, sid)
 	w.want("Close", st, OK)
 	w.want("idle", w.DestroyClientID(w.kv, id), OK)
 	w.want("gone", w.DestroyClientID(w.kv, id), ErrStaleClientID)
 	w.want("unconfirmed", w.DestroyClientID(w.kv, w.unconfirmed("x", 1)), OK)
-	if len(w.kv.m) != 1 {
-		t.Errorf("%d keys left, want only the meta record", len(w.kv.m))
+	if len(w.kv.m) != 2 {
+		t.Errorf("%d keys left, want only the two counters", len(w.kv.m))
 	}
 	w.check()
 }
@@ -158,36 +158,36 @@ func TestExpireClient(t *testing.T) {
 	w := newWorld(t)
 	a, _ := w.client("a")
 	b, sb := w.client("b")
-	w.open(a, "1", 10, AccessBoth, 0)
-	w.open(a, "2", 10, AccessBoth, 0)
-	w.open(a, "1", 5, AccessBoth, DenyBoth)
-	bo := w.open(b, "1", 10, AccessBoth, 0)
-	l, st := w.lockNew(a, 10, w.open(a, "1", 10, AccessRead, 0), "lo", LockWrite, 0, toEOF)
+	w.open(a, "1", 10, locks.AccessBoth, 0)
+	w.open(a, "2", 10, locks.AccessBoth, 0)
+	w.open(a, "1", 5, locks.AccessBoth, locks.DenyBoth)
+	bo := w.open(b, "1", 10, locks.AccessBoth, 0)
+	l, st := w.lockNew(a, 10, w.open(a, "1", 10, locks.AccessRead, 0), "lo", locks.LockWrite, 0, toEOF)
 	w.want("Lock", st, OK)
 	for _, owner := range []string{"x", "y"} {
-		_, st = w.lockNew(b, 10, bo, owner, LockWriteW, 0, 1)
-		w.want("Lock by "+owner, st, ErrDenied)
+		_, st = w.lockNew(b, 10, bo, owner, locks.LockWriteW, 0, 1)
+		w.want("Lock by "+owner, st, locks.ErrDenied)
 	}
-	_, st = w.lockNew(a, 10, w.open(a, "2", 10, AccessRead, 0), "own waiter", LockWriteW, 0, 1)
-	w.want("Lock of the client's own waiter", st, ErrDenied)
+	_, st = w.lockNew(a, 10, w.open(a, "2", 10, locks.AccessRead, 0), "own waiter", locks.LockWriteW, 0, 1)
+	w.want("Lock of the client's own waiter", st, locks.ErrDenied)
 	w.Record(w.kv, sb, 0, 1, 0, []byte("reply"))
 
-	d, ok := w.ExpireClient(w.kv, a)
+	d, ok := w.locks.ExpireClient(w.kv, a)
 	if !ok || !slices.Equal(d.Closed, []volume.Ino{5}) {
 		t.Errorf("ExpireClient = %+v, %v", d, ok)
 	}
 	if len(d.Notify) != 1 || d.Notify[0].Owner != "x" {
 		t.Errorf("notify %+v, want x, who came first", d.Notify)
 	}
-	w.want("its lock stateid", w.TestStateID(a, l.StateID), ErrBadStateID)
-	if _, ok := w.ExpireClient(w.kv, a); ok {
+	w.want("its lock stateid", w.locks.Opens.TestStateID(a, l.StateID), locks.ErrBadStateID)
+	if _, ok := w.locks.ExpireClient(w.kv, a); ok {
 		t.Error("expired twice")
 	}
 	w.check()
 }
 
 func TestClientLimit(t *testing.T) {
-	w := newWorld(t, func(l *Limits) { l.Clients = 3 * hostShare })
+	w := newWorld(t, func(l *Limits) { l.Clients = 12 })
 	a, _ := w.client("a")
 	first := w.unconfirmed("b", 1)
 	second := w.unconfirmed("c", 1)
@@ -206,28 +206,22 @@ func TestViews(t *testing.T) {
 	w := newWorld(t)
 	a, s := w.client("a")
 	b, _ := w.client("b")
-	ob := w.open(b, "oo", 7, AccessBoth, 0)
-	w.open(a, "oo", 9, AccessRead, DenyWrite)
-	_, st := w.lockNew(b, 7, ob, "lo", LockWrite, 100, toEOF)
+	ob := w.open(b, "oo", 7, locks.AccessBoth, 0)
+	w.open(a, "oo", 9, locks.AccessRead, locks.DenyWrite)
+	_, st := w.lockNew(b, 7, ob, "lo", locks.LockWrite, 100, toEOF)
 	w.want("Lock", st, OK)
-	_, st = w.lockNew(b, 7, ob, "lo2", LockRead, 10, 20)
+	_, st = w.lockNew(b, 7, ob, "lo2", locks.LockRead, 10, 20)
 	w.want("Lock", st, OK)
 	w.Record(w.kv, s, 3, 1, 0, []byte("0123456789"))
 	if got := w.Clients(); len(got) != 2 || got[0].ID != a || got[0].Sessions[0].ReplyBytes != 10 || got[1].Locks != 2 || !got[1].Confirmed {
 		t.Errorf("Clients = %+v", got)
 	}
-	if got, want := fmt.Sprint(w.Opens()), fmt.Sprintf("[{%d oo 7 3 0 2} {%d oo 9 1 2 0}]", b, a); got != want {
-		t.Errorf("Opens = %v, want %v", got, want)
+	want := []locks.LockView{
+		{Client: b, Owner: "lo2", Ino: 7, Type: locks.LockRead, Offset: 10, Length: 20},
+		{Client: b, Owner: "lo", Ino: 7, Type: locks.LockWrite, Offset: 100, Length: toEOF},
 	}
-	want := []LockView{
-		{Client: b, Owner: "lo2", Ino: 7, Type: LockRead, Offset: 10, Length: 20},
-		{Client: b, Owner: "lo", Ino: 7, Type: LockWrite, Offset: 100, Length: toEOF},
-	}
-	if got := w.Locks(); !slices.Equal(got, want) {
+	if got := w.locks.Locks(); !slices.Equal(got, want) {
 		t.Errorf("Locks = %+v, want %+v", got, want)
-	}
-	if got, want := w.Counts(), (Counts{2, 2, 2, 2, 2}); got != want {
-		t.Errorf("Counts = %+v, want %+v", got, want)
 	}
 }
 

@@ -62,7 +62,7 @@ func newExactlyOnce(t *testing.T, seed uint64, slots int) *exactlyOnce {
 // lead makes a node the leader. It loads the replicated state and creates its own SessionTracker.
 func (e *exactlyOnce) lead(node int) {
 	e.node = node
-	e.Tables = checkLoad(e.t, e.Tables, e.kv)
+	e.Tables = e.check()
 	e.tracker = NewSessionTracker[int](TrackerConfig{}, e.NextCounter(), 0)
 	e.stats.leaders++
 }

@@ -2,13 +2,13 @@ package state
 
 import (
 	"bytes"
-	"cmp"
 	"fmt"
 	"maps"
 	"slices"
 	"strings"
 	"testing"
 
+	"holdfast/internal/nfs/locks"
 	"holdfast/internal/volume"
 )
 
@@ -58,327 +58,47 @@ type discard struct{ bytes int }
 func (d *discard) Put(key, value []byte) { d.bytes += len(key) + len(value) }
 func (d *discard) Del(key []byte)        {}
 
-// dump formats the entire contents of the tables and checks their consistency.
+// dump formats the contents of the tables and checks their consistency.
 func dump(t testing.TB, ts *Tables) string {
 	t.Helper()
 	var b strings.Builder
-	fmt.Fprintf(&b, "next %d\n", ts.next)
-	sessions, opens, locks := 0, 0, 0
-	for _, c := range ts.sortedClients() {
-		fmt.Fprintf(&b, "client %x %q %x %v %q %q confirmed %v complete %v create %d %v %q\n", c.id, c.owner, c.verifier, c.principal,
-			c.addr, c.impl, c.confirmed, c.reclaimComplete, c.createSeq, c.createUsed, c.createResult)
-		recs := ts.owners[c.owner]
-		if c.confirmed && recs.confirmed != c || !c.confirmed && recs.unconfirmed != c {
-			t.Errorf("client %x is not in the index of owners", c.id)
+	_, used := ts.locks.Budget.Usage()
+	fmt.Fprintf(&b, "next %d, %d bytes, %+v\n", ts.next, used, ts.Clients())
+	sessions, total := 0, 0
+	for _, id := range slices.Sorted(maps.Keys(ts.clients)) {
+		c := ts.clients[id]
+		fmt.Fprintf(&b, "client %x %x create %d %v %q\n", id, c.verifier, c.createSeq, c.createUsed, c.createResult)
+		if recs := ts.owners[c.Owner()]; c.confirmed && recs.confirmed != c || !c.confirmed && recs.unconfirmed != c {
+			t.Errorf("client %x is not in the index of owners", id)
 		}
 		replies := 0
 		for _, s := range c.sessions {
-			sessions++
-			fmt.Fprintf(&b, " session %v flags %x fore %v back %v cb %d %x\n", s.id, s.flags, s.fore, s.back, s.cbProgram, s.cbSec)
+			fmt.Fprintf(&b, " session %v flags %x fore %v back %v cb %d %x slots %x\n", s.id, s.flags, s.fore, s.back, s.cbProgram, s.cbSec, s.slots)
 			if ts.sessions[s.id] != s || s.client != c {
 				t.Errorf("session %v is not in the index", s.id)
 			}
-			for i, sl := range s.slots {
-				if sl.used() {
-					fmt.Fprintf(&b, "  slot %d %x\n", i, []byte(sl))
-					replies += len(sl.reply())
-				}
+			for _, sl := range s.slots {
+				replies += len(sl.reply())
 			}
 		}
 		if replies != c.replyBytes {
-			t.Errorf("client %x: %d reply bytes counted, %d held", c.id, c.replyBytes, replies)
+			t.Errorf("client %x: %d reply bytes counted, %d held", id, c.replyBytes, replies)
 		}
-		opens += len(c.opens)
-		states := 0
-		for _, o := range c.lockOwners {
-			states += o.states
-			if o.states == 0 || o.client != c {
-				t.Errorf("client %x: lock owner %q is left over", c.id, o.owner)
-			}
-		}
-		if states != c.lockStates {
-			t.Errorf("client %x: %d lock states counted, %d held", c.id, c.lockStates, states)
-		}
-		locks += states
+		sessions, total = sessions+len(c.sessions), total+replies
 	}
-	if len(ts.sessions) != sessions || len(ts.opens) != opens || len(ts.locks) != locks {
-		t.Errorf("indexes hold %d sessions, %d opens, %d lock states; clients hold %d, %d, %d", len(ts.sessions), len(ts.opens), len(ts.locks), sessions, opens, locks)
+	if sessions != len(ts.sessions) || total != ts.replyBytes || len(ts.Clients()) != len(ts.clients) {
+		t.Errorf("the totals are wrong:\n%s", &b)
 	}
-	dumpDelegations(t, ts, &b)
-	dumpV3(t, ts, &b)
-	dumpFiles(t, ts, &b)
 	return b.String()
 }
 
-// dumpDelegations formats each client's delegations.
-func dumpDelegations(t testing.TB, ts *Tables, b *strings.Builder) {
-	t.Helper()
-	on, of, revokedBy, out := 0, 0, map[*client]int{}, 0
-	for _, d := range slices.SortedFunc(maps.Values(ts.delegations), compareDelegations) {
-		fmt.Fprintf(b, "delegation %d of %x phase %d handle %q write %v %d overdue %v", d.id, d.client.id, d.phase, d.handle, d.write, d.change, d.overdue)
-		if d.file != nil {
-			fmt.Fprintf(b, " file %d", d.file.ino)
-			if d.file.delegations[d.client] != d || ts.files[d.file.ino] != d.file {
-				t.Errorf("delegation %d is not in its file's index", d.id)
-			}
-			on++
-		}
-		b.WriteByte('\n')
-		if ts.clients[d.client.id] != d.client || d.client.delegations[d.id] != d || (d.file == nil) != d.phase.lost() || (ts.recalls[d.id] == d) != (d.phase != held) {
-			t.Errorf("delegation %d of %x in phase %d is in the wrong indexes", d.id, d.client.id, d.phase)
-		}
-		if d.phase.lost() {
-			revokedBy[d.client]++
-		}
-		if d.phase != held {
-			out++
-		}
+// load returns tables with the records that scan yields.
+func load(limits Limits, scan func(fn func(key, value []byte) error) error) (*Tables, error) {
+	ts := NewTables(limits, locks.NewTable(limits.Limits))
+	if err := ts.locks.Load(scan); err != nil {
+		return ts, err
 	}
-	for _, id := range slices.Sorted(maps.Keys(ts.clients)) {
-		c := ts.clients[id]
-		if c.late {
-			fmt.Fprintf(b, "client %x was late\n", c.id)
-		}
-		of += len(c.delegations)
-		if c.revoked+c.expired != revokedBy[c] {
-			t.Errorf("client %x: %d revoked delegations counted, %d held", c.id, c.revoked+c.expired, revokedBy[c])
-		}
-	}
-	writers := ts.writers
-	for _, f := range ts.files {
-		on -= len(f.delegations)
-		if w := f.writer; w != nil {
-			writers--
-			if !w.write || f.delegations[w.client] != w || len(f.delegations) != 1 {
-				t.Errorf("file %d: a write delegation beside %d", f.ino, len(f.delegations)-1)
-			}
-		}
-		recalls := 0
-		for _, d := range f.delegations {
-			if d.phase == recalled {
-				recalls++
-			}
-		}
-		if recalls != f.recalled {
-			t.Errorf("file %d: %d recalls counted, %d under way", f.ino, f.recalled, recalls)
-		}
-	}
-	if writers != 0 {
-		t.Errorf("%d write delegations counted too many", writers)
-	}
-	if on != 0 || of != len(ts.delegations) || out != len(ts.recalls) {
-		t.Errorf("%d delegations, clients hold %d, files have %d fewer; %d recalls, %d in the index", len(ts.delegations), of, on, out, len(ts.recalls))
-	}
-	for _, ino := range slices.Sorted(maps.Keys(ts.recentRecalls)) {
-		fmt.Fprintf(b, "disturbed %d at %d\n", ino, ts.recentRecalls[ino])
-	}
-	for _, addr := range slices.Sorted(maps.Keys(ts.overdue)) {
-		fmt.Fprintf(b, "%s overdue at %d\n", addr, ts.overdue[addr])
-	}
-}
-
-// dumpV3 formats the state of NFSv3 clients, except for their ranges.
-func dumpV3(t testing.TB, ts *Tables, b *strings.Builder) {
-	t.Helper()
-	granted, waits := 0, 0
-	for _, c := range ts.sortedV3() {
-		fmt.Fprintf(b, "v3 client %d %s %s\n", c.id, c.addr, c.owner)
-		for _, o := range slices.SortedFunc(maps.Values(c.lockOwners), compareLockOwners) {
-			fmt.Fprintf(b, " owner %d %s state %d on %d files\n", o.id, o.owner, o.state, len(o.files))
-			if len(o.files) == 0 {
-				t.Errorf("v3 owner %d is left over", o.id)
-			}
-			for _, w := range o.waits {
-				if w.owner != o || !slices.Contains(w.file.queue, w) {
-					t.Errorf("v3 owner %d does not wait for %d", o.id, w.id)
-				}
-			}
-			waits += len(o.waits)
-		}
-		for _, s := range slices.SortedFunc(maps.Values(c.v3.shares), func(a, b *v3Share) int { return cmp.Compare(a.id, b.id) }) {
-			fmt.Fprintf(b, " share %d of %d by %q access %d deny %d\n", s.id, s.file.ino, s.oh, s.access, s.deny)
-		}
-		if len(c.lockOwners) == 0 && len(c.v3.shares) == 0 {
-			t.Errorf("v3 client %d is left over", c.id)
-		}
-	}
-	for _, f := range ts.sortedFiles() {
-		held := map[*lockOwner]int{}
-		total := 0
-		for _, w := range f.queue {
-			fmt.Fprintf(b, " waiter %d for %d: owner %d write %v %d+%d %q %q granted %v held %v\n", w.id, f.ino, w.owner.id, w.write, w.offset, w.length, w.handle, w.oh, w.granted, w.held)
-			held[w.owner]++
-			total++
-			_, conflict := f.locks.Conflict(w.owner, span(w.offset, w.length), w.write)
-			var offers []*Waiter
-			for _, o := range f.waiters {
-				if o.offered && o.ID < w.id {
-					offers = append(offers, o)
-				}
-			}
-			conflict = conflict || anyConflicting(offers, 0, "", span(w.offset, w.length), w.write)
-			if w.granted != (ts.grants[w.id] == w) || !w.granted && !conflict && ts.ranges+2 <= ts.limits.Locks && w.owner.client.ranges+2 <= ts.limits.LocksPerClient {
-				t.Errorf("waiter %d could have its lock, or is in the wrong list", w.id)
-			}
-			if w.granted {
-				granted++
-			}
-		}
-		for _, c := range ts.sortedV3() {
-			for _, o := range c.lockOwners {
-				if f.locks.Held(o) {
-					held[o]++
-					total++
-				}
-				if o.files[f] != held[o] {
-					t.Errorf("file %d: v3 owner %d has %d things counted, %d held", f.ino, o.id, o.files[f], held[o])
-				}
-			}
-			for _, s := range c.v3.shares {
-				if s.file == f {
-					total++
-				}
-			}
-		}
-		if total != f.held {
-			t.Errorf("file %d: %d things of NFSv3 counted, %d held", f.ino, f.held, total)
-		}
-	}
-	if waits != ts.v3Waits {
-		t.Errorf("%d waits of owners, %d counted", waits, ts.v3Waits)
-	}
-	if granted != len(ts.grants) {
-		t.Errorf("%d grants in the index, %d held", len(ts.grants), granted)
-	}
-}
-
-// everyClient returns the clients of all versions.
-func everyClient(ts *Tables) []*client { return append(ts.sortedClients(), ts.sortedV3()...) }
-
-func dumpFiles(t testing.TB, ts *Tables, b *strings.Builder) {
-	t.Helper()
-	opens := 0
-	ranges := map[ClientID]int{}
-	for _, f := range ts.sortedFiles() {
-		fmt.Fprintf(b, "file %d access %v deny %v\n", f.ino, f.access, f.deny)
-		want := file{}
-		for _, o := range ts.opensOf(f) {
-			opens++
-			fmt.Fprintf(b, " open %d of %x %q seqid %d combos %x access %d deny %d\n", o.id, o.client.id, o.owner, o.seqid, o.combos, o.access, o.deny)
-			want.count(o.access, o.deny, 1)
-			if ts.opens[o.id] != o || o.client.opens[openKey{o.owner, f.ino}] != o || o.file != f {
-				t.Errorf("open %d is not in the indexes", o.id)
-			}
-			for _, l := range slices.SortedFunc(slices.Values(o.locks), func(a, b *lockState) int { return cmp.Compare(a.id, b.id) }) {
-				fmt.Fprintf(b, "  lock state %d owner %d %q seqid %d\n", l.id, l.owner.id, l.owner.owner, l.seqid)
-				if ts.locks[l.id] != l || o.locks[l.at] != l || ts.lockOf[ownerOnOpen{o, l.owner}] != l || ts.holders[ownerOnFile{f, l.owner}] == 0 || l.open != o || l.owner.client != o.client || o.client.lockOwners[l.owner.owner] != l.owner {
-					t.Errorf("lock state %d is not in the indexes", l.id)
-				}
-			}
-		}
-		for _, c := range ts.v3 {
-			for _, s := range c.v3.shares {
-				if s.file == f {
-					want.count(s.access, s.deny, 1)
-				}
-			}
-		}
-		if want.access != f.access || want.deny != f.deny {
-			t.Errorf("file %d: share counts %v %v, want %v %v", f.ino, f.access, f.deny, want.access, want.deny)
-		}
-		for l := range f.locks.All() {
-			fmt.Fprintf(b, " range %d %x-%x %v\n", l.Owner.id, l.Start, l.End, l.Write)
-			ranges[l.Owner.client.id]++
-			if l.Owner.client.lockOwners[l.Owner.owner] != l.Owner {
-				t.Errorf("file %d: a range belongs to lock owner %d, which is gone", f.ino, l.Owner.id)
-			}
-		}
-		if n := len(ts.opensOf(f)); n == 0 && f.held == 0 && len(f.delegations) == 0 || n != f.opens {
-			t.Errorf("file %d has %d opens, %d counted", f.ino, n, f.opens)
-		}
-	}
-	waiting, offers, replyBytes, total := 0, 0, 0, 0
-	for _, f := range ts.sortedFiles() {
-		waiting += len(f.waiters)
-		for _, w := range f.waiters {
-			fmt.Fprintf(b, " waiter %+v\n", *w)
-			if (w.offered || w.Skipped) != (ts.offers[w.ID] == w) || w.offered && w.Skipped || ts.users[clientOnFile{f, ts.clients[w.Client]}] == 0 {
-				t.Errorf("waiter %d is in the wrong list, or left over", w.ID)
-			}
-			if w.offered || w.Skipped {
-				offers++
-			}
-		}
-	}
-	named := 0
-	for name, waits := range ts.waits {
-		named += len(waits)
-		for _, w := range waits {
-			if name != (waiterName{w.Client, w.Owner}) || !slices.Contains(ts.files[w.Ino].waiters, w) {
-				t.Errorf("waiter %d is in the wrong list, or left over", w.ID)
-			}
-		}
-	}
-	if named != waiting {
-		t.Errorf("%d waiters by name, %d in queues", named, waiting)
-	}
-	if offers != len(ts.offers) {
-		t.Errorf("%d turns in the index, %d held", len(ts.offers), offers)
-	}
-	for _, c := range everyClient(ts) {
-		replyBytes += c.replyBytes
-		total += c.ranges
-	}
-	held, used := 0, 0
-	for _, n := range ts.holders {
-		held += int(n)
-	}
-	for _, n := range ts.users {
-		used += int(n)
-	}
-	bytes, hosts := 0, map[*host]int{}
-	for _, c := range everyClient(ts) {
-		bytes += c.bytes
-		hosts[c.host] += c.bytes
-		if ts.hosts[c.host.addr] != c.host {
-			t.Errorf("client %x: its address is not in the index", c.id)
-		}
-	}
-	for _, h := range ts.hosts {
-		if h.bytes != hosts[h] || h.clients == 0 {
-			t.Errorf("address %s: %d bytes of %d clients counted, %d held", h.addr, h.bytes, h.clients, hosts[h])
-		}
-	}
-	if bytes != ts.bytes {
-		t.Errorf("%d bytes counted, clients hold %d", ts.bytes, bytes)
-	}
-	if held != len(ts.locks) || len(ts.lockOf) != len(ts.locks) || used != len(ts.opens) {
-		t.Errorf("%d lock states counted by owner and file, %d by owner and open, %d held; %d opens counted by client and file, %d held", held, len(ts.lockOf), len(ts.locks), used, len(ts.opens))
-	}
-	if waiting != ts.waiting || replyBytes != ts.replyBytes || total != ts.ranges {
-		t.Errorf("totals: %d waiters, %d reply bytes, %d ranges counted; %d, %d, %d held", ts.waiting, ts.replyBytes, ts.ranges, waiting, replyBytes, total)
-	}
-	if opens != len(ts.opens) {
-		t.Errorf("files hold %d opens, the index %d", opens, len(ts.opens))
-	}
-	for _, c := range everyClient(ts) {
-		if ranges[c.id] != c.ranges {
-			t.Errorf("client %x: %d ranges counted, %d held", c.id, c.ranges, ranges[c.id])
-		}
-	}
-}
-
-// checkLoad checks that Load of the mirror gives the same tables.
-func checkLoad(t testing.TB, ts *Tables, kv *mapKV) *Tables {
-	t.Helper()
-	loaded := NewTables(ts.limits)
-	if err := loaded.Load(kv.scan); err != nil {
-		t.Fatalf("Load: %v", err)
-	}
-	if got, want := dump(t, loaded), dump(t, ts); got != want {
-		t.Fatalf("Load gave\n%s\nwant\n%s", got, want)
-	}
-	return loaded
+	return ts, ts.Load(scan)
 }
 
 // world combines tables with their mirror and common test helpers.
@@ -389,20 +109,32 @@ type world struct {
 	exchanges uint64
 }
 
-// ExchangeID supplies the number that the leader would draw.
-func (w *world) ExchangeID(kv KV, a *ExchangeArgs) (ExchangeResult, Status) {
-	w.exchanges++
-	a.Random = 1<<40 + w.exchanges
-	return w.Tables.ExchangeID(kv, a)
-}
-
 func newWorld(t testing.TB, change ...func(*Limits)) *world {
 	limits := DefaultLimits
 	for _, fn := range change {
 		fn(&limits)
 	}
-	w := &world{t: t, Tables: NewTables(limits), kv: newKV(t)}
-	return w
+	return &world{t: t, Tables: NewTables(limits, locks.NewTable(limits.Limits)), kv: newKV(t)}
+}
+
+// check verifies that the mirror loads into the same tables, and returns the loaded ones.
+func (w *world) check() *Tables {
+	w.t.Helper()
+	loaded, err := load(w.limits, w.kv.scan)
+	if err != nil {
+		w.t.Fatalf("Load: %v", err)
+	}
+	if got, want := dump(w.t, loaded), dump(w.t, w.Tables); got != want {
+		w.t.Fatalf("Load gave\n%s\nwant\n%s", got, want)
+	}
+	return loaded
+}
+
+// ExchangeID supplies the number that the leader would draw.
+func (w *world) ExchangeID(kv locks.KV, a *ExchangeArgs) (ExchangeResult, Status) {
+	w.exchanges++
+	a.Random = 1<<40 + w.exchanges
+	return w.Tables.ExchangeID(kv, a)
 }
 
 var (
@@ -414,15 +146,8 @@ func exchange(owner string, verifier byte) *ExchangeArgs {
 	return &ExchangeArgs{Owner: []byte(owner), Verifier: [8]byte{verifier}, Principal: root, Addr: "10.0.0.1:700", Impl: "Linux"}
 }
 
-func (w *world) want(what string, got, want Status) {
-	w.t.Helper()
-	if got != want {
-		w.t.Fatalf("%s: status %d, want %d", what, got, want)
-	}
-}
-
 // unconfirmed creates a client record.
-func (w *world) unconfirmed(owner string, verifier byte) ClientID {
+func (w *world) unconfirmed(owner string, verifier byte) locks.ClientID {
 	w.t.Helper()
 	r, st := w.ExchangeID(w.kv, exchange(owner, verifier))
 	w.want("ExchangeID "+owner, st, OK)
@@ -430,7 +155,7 @@ func (w *world) unconfirmed(owner string, verifier byte) ClientID {
 }
 
 // session creates a session, including the sequence number handling.
-func (w *world) session(id ClientID) CreateSessionResult {
+func (w *world) session(id locks.ClientID) CreateSessionResult {
 	w.t.Helper()
 	c := w.clients[id]
 	v, _, st := w.BeginCreateSession(id, c.createSeq+1)
@@ -445,7 +170,7 @@ func (w *world) session(id ClientID) CreateSessionResult {
 }
 
 // client creates a confirmed client that has a session and has finished reclaiming.
-func (w *world) client(owner string) (ClientID, SessionID) {
+func (w *world) client(owner string) (locks.ClientID, SessionID) {
 	w.t.Helper()
 	id := w.unconfirmed(owner, 1)
 	s := w.session(id)
@@ -453,30 +178,27 @@ func (w *world) client(owner string) (ClientID, SessionID) {
 	return id, s.Session
 }
 
-func (w *world) open(id ClientID, owner string, ino volume.Ino, access, deny uint32) StateID {
-	w.t.Helper()
-	sid, st := w.Open(w.kv, &OpenArgs{Client: id, Owner: []byte(owner), Ino: ino, Access: access, Deny: deny})
-	w.want("Open", st, OK)
-	return sid
-}
-
-func (w *world) lockNew(id ClientID, ino volume.Ino, open StateID, owner string, typ LockType, off, length uint64) (LockResult, Status) {
-	return w.Lock(w.kv, &LockArgs{Client: id, Ino: ino, Handle: []byte("fh"), Type: typ, Offset: off, Length: length, NewOwner: true, StateID: open, Owner: []byte(owner)})
-}
-
-func (w *world) lockOld(id ClientID, ino volume.Ino, sid StateID, typ LockType, off, length uint64) (LockResult, Status) {
-	return w.Lock(w.kv, &LockArgs{Client: id, Ino: ino, Handle: []byte("fh"), Type: typ, Offset: off, Length: length, StateID: sid})
-}
-
-// check ends a test: the mirror must load into the same tables.
-func (w *world) check() {
-	w.t.Helper()
-	checkLoad(w.t, w.Tables, w.kv)
-}
-
 func equalBytes(t *testing.T, what string, got, want []byte) {
 	t.Helper()
 	if !bytes.Equal(got, want) {
 		t.Errorf("%s: got %q, want %q", what, got, want)
 	}
+}
+
+func (w *world) want(what string, got, want Status) {
+	w.t.Helper()
+	if got != want {
+		w.t.Fatalf("%s: status %d, want %d", what, got, want)
+	}
+}
+
+func (w *world) open(id locks.ClientID, owner string, ino volume.Ino, access, deny uint32) locks.StateID {
+	w.t.Helper()
+	sid, st := w.locks.Opens.Open(w.kv, &locks.OpenArgs{Client: id, Owner: []byte(owner), Ino: ino, Access: access, Deny: deny})
+	w.want("Open", st, OK)
+	return sid
+}
+
+func (w *world) lockNew(id locks.ClientID, ino volume.Ino, open locks.StateID, owner string, typ locks.LockType, off, length uint64) (locks.LockResult, Status) {
+	return w.locks.Opens.Lock(w.kv, &locks.LockArgs{Client: id, Ino: ino, Handle: []byte("fh"), Type: typ, Offset: off, Length: length, NewOwner: true, StateID: open, Owner: []byte(owner)})
 }

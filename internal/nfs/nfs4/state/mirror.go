@@ -2,45 +2,47 @@ package state
 
 import (
 	"encoding/binary"
+	"fmt"
+	"slices"
 
-	"holdfast/internal/nfs/rangelock"
-	"holdfast/internal/volume"
+	"holdfast/internal/nfs/locks"
+	"holdfast/internal/wire/xdr"
 )
 
-// A key is one byte for the table followed by big-endian fields. A scan in key order therefore
-// visits each record after the records that it refers to, and in creation order.
+// The keys follow those of the lock table, and are built in the same way.
 const (
-	keyMeta         = 'a' // no fields
-	keyClient       = 'c' // client ID
-	keySession      = 'd' // session ID
-	keySlot         = 'e' // session ID, slot
-	keyOpen         = 'f' // counter of the stateid
-	keyLock         = 'g' // counter of the stateid
-	keyRange        = 'h' // inode, lock owner, start
-	keyBudget       = 'i' // no fields
-	keyDelegation   = 'k' // counter of the stateid
-	keyRecentRecall = 'l' // inode
-	keyOverdue      = 'm' // address
+	keyCounter = locks.ProtocolKeys + iota // no fields
+	keyClient                              // client ID
+	keySession                             // session ID
+	keySlot                                // session ID, slot
 )
 
-func (t *Tables) metaKey() []byte {
-	t.key = append(t.key[:0], keyMeta)
+func (t *Tables) clientKey(id locks.ClientID) []byte {
+	t.key = binary.BigEndian.AppendUint64(append(t.key[:0], keyClient), uint64(id))
 	return t.key
 }
 
-func (t *Tables) overdueKey(addr string) []byte {
-	t.key = append(append(t.key[:0], keyOverdue), addr...)
-	return t.key
+// nextID returns the next counter value.
+func (t *Tables) nextID(kv locks.KV) uint64 {
+	t.next++
+	kv.Put([]byte{keyCounter}, binary.BigEndian.AppendUint64(nil, t.next))
+	return t.next - 1
 }
 
-func (t *Tables) numberKey(table byte, n uint64) []byte {
-	t.key = binary.BigEndian.AppendUint64(append(t.key[:0], table), n)
-	return t.key
+func (t *Tables) putClient(kv locks.KV, c *client) {
+	e := &t.value
+	e.Reset(e.Bytes()[:0])
+	e.Fixed(c.verifier[:])
+	e.Uint32(c.principal.Flavor)
+	e.Uint32(c.principal.UID)
+	e.String(c.principal.Name)
+	e.String(c.impl)
+	e.Bool(c.confirmed)
+	e.Uint32(c.createSeq)
+	e.Bool(c.createUsed)
+	e.Opaque(c.createResult)
+	kv.Put(t.clientKey(c.ID()), e.Bytes())
 }
-
-func (t *Tables) clientKey(id ClientID) []byte { return t.numberKey(keyClient, uint64(id)) }
-func (t *Tables) openKey(id uint64) []byte     { return t.numberKey(keyOpen, id) }
-func (t *Tables) lockKey(id uint64) []byte     { return t.numberKey(keyLock, id) }
 
 func (t *Tables) sessionKey(id SessionID) []byte {
 	t.key = append(append(t.key[:0], keySession), id[:]...)
@@ -53,54 +55,13 @@ func (t *Tables) slotKey(id SessionID, slot uint32) []byte {
 	return t.key
 }
 
-func (t *Tables) rangeKey(ino volume.Ino, owner, start uint64) []byte {
-	t.numberKey(keyRange, uint64(ino))
-	t.key = binary.BigEndian.AppendUint64(t.key, owner)
-	t.key = binary.BigEndian.AppendUint64(t.key, start)
-	return t.key
-}
-
-func (t *Tables) putMeta(kv KV) {
-	e := &t.value
-	e.Reset(e.Bytes()[:0])
-	e.Uint64(t.next)
-	kv.Put(t.metaKey(), e.Bytes())
-}
-
-func (t *Tables) putBudget(kv KV) {
-	t.value.Reset(t.value.Bytes()[:0])
-	t.value.Uint64(uint64(t.budget))
-	t.key = append(t.key[:0], keyBudget)
-	kv.Put(t.key, t.value.Bytes())
-}
-
-func (t *Tables) putClient(kv KV, c *client) {
-	e := &t.value
-	e.Reset(e.Bytes()[:0])
-	e.String(c.owner)
-	e.Fixed(c.verifier[:])
-	e.Uint32(c.principal.Flavor)
-	e.Uint32(c.principal.UID)
-	e.String(c.principal.Name)
-	e.String(c.addr)
-	e.String(c.impl)
-	e.Bool(c.confirmed)
-	e.Bool(c.reclaimComplete)
-	e.Uint32(c.createSeq)
-	e.Bool(c.createUsed)
-	e.Opaque(c.createResult)
-	e.Int64(c.lapsed)
-	e.Bool(c.late)
-	kv.Put(t.clientKey(c.id), e.Bytes())
-}
-
 func (t *Tables) putChannel(a *ChannelAttrs) {
 	for _, v := range [...]uint32{a.HeaderPad, a.MaxRequest, a.MaxResponse, a.MaxCached, a.MaxOps, a.MaxRequests} {
 		t.value.Uint32(v)
 	}
 }
 
-func (t *Tables) putSession(kv KV, s *session) {
+func (t *Tables) putSession(kv locks.KV, s *session) {
 	e := &t.value
 	e.Reset(e.Bytes()[:0])
 	e.Uint32(s.flags)
@@ -112,31 +73,86 @@ func (t *Tables) putSession(kv KV, s *session) {
 	kv.Put(t.sessionKey(s.id), e.Bytes())
 }
 
-func (t *Tables) putOpen(kv KV, o *open) {
-	e := &t.value
-	e.Reset(e.Bytes()[:0])
-	e.Uint64(uint64(o.client.id))
-	e.Uint64(uint64(o.file.ino))
-	e.Uint32(o.seqid)
-	e.Uint32(uint32(o.combos))
-	e.String(o.owner)
-	kv.Put(t.openKey(o.id), e.Bytes())
+// Load replaces the tables with the contents of a KV, from which the lock table has just been
+// loaded. See locks.Table.Load for scan. After an error the tables must not be used.
+func (t *Tables) Load(scan func(fn func(key, value []byte) error) error) error {
+	*t = *NewTables(t.limits, t.locks)
+	if err := scan(t.load); err != nil {
+		return fmt.Errorf("load NFSv4 sessions: %w", err)
+	}
+	for _, c := range t.locks.Clients() {
+		if !c.V3 && t.clients[c.ID] == nil {
+			return fmt.Errorf("load NFSv4 sessions: %w", locks.Corrupt(t.clientKey(c.ID), "missing"))
+		}
+	}
+	return nil
 }
 
-func (t *Tables) putLockState(kv KV, l *lockState) {
-	e := &t.value
-	e.Reset(e.Bytes()[:0])
-	e.Uint64(l.open.id)
-	e.Uint64(l.owner.id)
-	e.Uint32(l.seqid)
-	e.String(l.owner.owner)
-	kv.Put(t.lockKey(l.id), e.Bytes())
+func (t *Tables) load(key, value []byte) (err error) {
+	d := xdr.NewDecoder(value)
+	switch table := key[0]; {
+	case table < locks.ProtocolKeys:
+		return nil
+	case table == keyCounter && len(key) == 1:
+		t.next = d.Uint64()
+	case table == keyClient && len(key) == 1+8:
+		err = t.loadClient(key, d)
+	case table == keySession && len(key) == 1+16:
+		err = t.loadSession(key, d)
+	case table == keySlot && len(key) == 1+16+4:
+		return t.loadSlot(key, value)
+	default:
+		return locks.Corrupt(key, "unknown table, or wrong length")
+	}
+	if err == nil && (d.Err() != nil || d.Remaining() > 0) {
+		return locks.Corrupt(key, "bad value")
+	}
+	return err
 }
 
-func (t *Tables) putRange(kv KV, ino volume.Ino, l rangelock.Lock[*lockOwner]) {
-	e := &t.value
-	e.Reset(e.Bytes()[:0])
-	e.Uint64(l.End)
-	e.Bool(l.Write)
-	kv.Put(t.rangeKey(ino, l.Owner.id, l.Start), e.Bytes())
+func (t *Tables) loadClient(key []byte, d *xdr.Decoder) error {
+	c := &client{Client: t.locks.Adopt(locks.ClientID(binary.BigEndian.Uint64(key[1:])), t)}
+	if c.Client == nil {
+		return locks.Corrupt(key, "no client")
+	}
+	copy(c.verifier[:], d.Fixed(len(c.verifier)))
+	c.principal = Principal{Flavor: d.Uint32(), UID: d.Uint32(), Name: d.String(locks.MaxStoredBytes)}
+	c.impl, c.confirmed = d.String(locks.MaxStoredBytes), d.Bool()
+	c.createSeq, c.createUsed, c.createResult = d.Uint32(), d.Bool(), slices.Clone(d.Opaque(locks.MaxStoredBytes))
+	t.addClient(c)
+	return nil
+}
+
+func channel(d *xdr.Decoder) (a ChannelAttrs) {
+	for _, v := range [...]*uint32{&a.HeaderPad, &a.MaxRequest, &a.MaxResponse, &a.MaxCached, &a.MaxOps, &a.MaxRequests} {
+		*v = d.Uint32()
+	}
+	return a
+}
+
+func (t *Tables) loadSession(key []byte, d *xdr.Decoder) error {
+	s := &session{id: SessionID(key[1:])}
+	s.client = t.clients[s.id.Client()]
+	s.flags = d.Uint32()
+	s.fore = channel(d)
+	s.back = channel(d)
+	s.cbProgram = d.Uint32()
+	s.cbSec = slices.Clone(d.Opaque(locks.MaxStoredBytes))
+	s.cbSeq = d.Uint32()
+	if s.client == nil || s.fore.MaxRequests > t.limits.Slots {
+		return locks.Corrupt(key, "client not found, or too many slots")
+	}
+	t.addSession(s)
+	return nil
+}
+
+func (t *Tables) loadSlot(key, value []byte) error {
+	s := t.sessions[SessionID(key[1:17])]
+	n := binary.BigEndian.Uint32(key[17:])
+	if s == nil || uint64(n) >= uint64(len(s.slots)) || len(value) < slotHeaderBytes {
+		return locks.Corrupt(key, "session or slot not found, or value too short")
+	}
+	s.slots[n] = slices.Clone(value)
+	t.countReply(s.client, len(s.slots[n].reply()))
+	return nil
 }

@@ -3,6 +3,8 @@ package state
 import (
 	"encoding/binary"
 	"slices"
+
+	"holdfast/internal/nfs/locks"
 )
 
 // Size limits for CREATE_SESSION.
@@ -35,7 +37,7 @@ type session struct {
 // With New the caller calls CreateSession and then, for any result except NFS4ERR_DELAY,
 // RecordCreateSession. The slot is not part of the client record, so it advances even if phase 3 or
 // 4 fails.
-func (t *Tables) BeginCreateSession(id ClientID, seq uint32) (Verdict, []byte, Status) {
+func (t *Tables) BeginCreateSession(id locks.ClientID, seq uint32) (Verdict, []byte, Status) {
 	c := t.clients[id]
 	switch {
 	case c == nil:
@@ -52,7 +54,7 @@ func (t *Tables) BeginCreateSession(id ClientID, seq uint32) (Verdict, []byte, S
 // incarnation, and creates the session. It fails with NFS4ERR_CLID_INUSE for a different principal,
 // NFS4ERR_TOOSMALL or NFS4ERR_INVAL for unusable channel attributes, and NFS4ERR_NOSPC at the
 // session limit. A failure changes nothing.
-func (t *Tables) CreateSession(kv KV, a *CreateSessionArgs) (CreateSessionResult, Status) {
+func (t *Tables) CreateSession(kv locks.KV, a *CreateSessionArgs) (CreateSessionResult, Status) {
 	c := t.clients[a.Client]
 	if c == nil {
 		return CreateSessionResult{}, ErrStaleClientID
@@ -73,27 +75,26 @@ func (t *Tables) CreateSession(kv KV, a *CreateSessionArgs) (CreateSessionResult
 		return CreateSessionResult{}, ErrInval
 	}
 	if len(c.sessions) >= t.limits.SessionsPerClient || len(t.sessions) >= t.limits.Sessions {
-		t.recordLimit(LimitSessions)
+		t.locks.Budget.RecordLimit(LimitSessions)
 		return CreateSessionResult{}, ErrNoSpace
 	}
-	if !t.hasSpace(c.host, sessionBytes+slotBytes*int(fore.MaxRequests)) {
+	if !t.locks.Budget.HasSpace(c.Client, sessionBytes+slotBytes*int(fore.MaxRequests)) {
 		return CreateSessionResult{}, ErrNoSpace
 	}
 
-	var dropped Dropped
+	var dropped locks.Dropped
 	var replaced Replaced
 	if !c.confirmed {
-		if old := t.owners[c.owner].confirmed; old != nil {
-			replaced = Replaced{Owner: c.owner, Old: Machine{old.verifier, old.addr}, New: Machine{c.verifier, c.addr}}
+		if old := t.owners[c.Owner()].confirmed; old != nil {
+			replaced = Replaced{Owner: c.Owner(), Old: Machine{old.verifier, old.Addr()}, New: Machine{c.verifier, c.Addr()}}
 			dropped = t.drop(kv, old)
 		}
 		t.confirm(kv, c)
 	}
 	s := &session{client: c, flags: flags, fore: fore, back: back, cbProgram: a.CBProgram, cbSec: slices.Clone(a.CBSec)}
-	binary.BigEndian.PutUint64(s.id[:], uint64(c.id))
-	binary.BigEndian.PutUint64(s.id[8:], t.take())
+	binary.BigEndian.PutUint64(s.id[:], uint64(c.ID()))
+	binary.BigEndian.PutUint64(s.id[8:], t.nextID(kv))
 	t.addSession(s)
-	t.putMeta(kv)
 	t.putSession(kv, s)
 	return CreateSessionResult{Session: s.id, Flags: flags, Fore: fore, Back: back, Dropped: dropped, Replaced: replaced}, OK
 }
@@ -136,13 +137,13 @@ func (t *Tables) negotiateBack(a ChannelAttrs) (ChannelAttrs, Status) {
 func (t *Tables) addSession(s *session) {
 	s.slots = make([]slot, s.fore.MaxRequests)
 	s.client.sessions = append(s.client.sessions, s)
-	t.charge(s.client, sessionBytes+slotBytes*len(s.slots))
+	t.locks.Budget.Charge(s.client.Client, sessionBytes+slotBytes*len(s.slots))
 	t.sessions[s.id] = s
 }
 
 // RecordCreateSession stores a copy of the encoded result for retries and advances the sequence
 // number.
-func (t *Tables) RecordCreateSession(kv KV, id ClientID, seq uint32, result []byte) {
+func (t *Tables) RecordCreateSession(kv locks.KV, id locks.ClientID, seq uint32, result []byte) {
 	c := t.clients[id]
 	if c == nil {
 		return
@@ -156,7 +157,7 @@ func (t *Tables) RecordCreateSession(kv KV, id ClientID, seq uint32, result []by
 
 // DestroySession removes a session. The client and its opens and locks remain (RFC 8881 section
 // 18.37).
-func (t *Tables) DestroySession(kv KV, id SessionID) Status {
+func (t *Tables) DestroySession(kv locks.KV, id SessionID) Status {
 	s := t.sessions[id]
 	if s == nil {
 		return ErrBadSession
@@ -165,7 +166,7 @@ func (t *Tables) DestroySession(kv KV, id SessionID) Status {
 	return OK
 }
 
-func (t *Tables) dropSession(kv KV, s *session) {
+func (t *Tables) dropSession(kv locks.KV, s *session) {
 	c := s.client
 	c.sessions = slices.DeleteFunc(c.sessions, func(o *session) bool { return o == s })
 	for i := range s.slots {
@@ -174,14 +175,14 @@ func (t *Tables) dropSession(kv KV, s *session) {
 			kv.Del(t.slotKey(s.id, uint32(i)))
 		}
 	}
-	t.charge(c, -sessionBytes-slotBytes*len(s.slots))
+	t.locks.Budget.Charge(c.Client, -sessionBytes-slotBytes*len(s.slots))
 	delete(t.sessions, s.id)
 	kv.Del(t.sessionKey(s.id))
 }
 
 // SessionInfo describes a session for SEQUENCE.
 type SessionInfo struct {
-	Client     ClientID
+	Client     locks.ClientID
 	Flags      uint32
 	Fore, Back ChannelAttrs
 	CBProgram  uint32
@@ -196,12 +197,12 @@ func (t *Tables) Session(id SessionID) (SessionInfo, Status) {
 	if s == nil {
 		return SessionInfo{}, ErrBadSession
 	}
-	return SessionInfo{s.client.id, s.flags, s.fore, s.back, s.cbProgram, s.cbSec, s.cbSeq, s.client.principal}, OK
+	return SessionInfo{s.client.ID(), s.flags, s.fore, s.back, s.cbProgram, s.cbSec, s.cbSeq, s.client.principal}, OK
 }
 
 // BackChannel replaces the callback program and security of a session (BACKCHANNEL_CTL, RFC 8881
 // section 18.33).
-func (t *Tables) BackChannel(kv KV, id SessionID, program uint32, sec []byte) Status {
+func (t *Tables) BackChannel(kv locks.KV, id SessionID, program uint32, sec []byte) Status {
 	s := t.sessions[id]
 	if s == nil {
 		return ErrBadSession
@@ -216,7 +217,7 @@ func (t *Tables) BackChannel(kv KV, id SessionID, program uint32, sec []byte) St
 
 // SetCallbackSeq records a sequence number that the first slot of a session's back channel has
 // reached. A new leader starts its search for the current number there.
-func (t *Tables) SetCallbackSeq(kv KV, id SessionID, seq uint32) {
+func (t *Tables) SetCallbackSeq(kv locks.KV, id SessionID, seq uint32) {
 	if s := t.sessions[id]; s != nil {
 		s.cbSeq = seq
 		t.putSession(kv, s)

@@ -5,12 +5,14 @@ import (
 	"encoding/binary"
 	"strings"
 	"testing"
+
+	"holdfast/internal/nfs/locks"
 )
 
 // RFC 8881 section 18.36.4, phase 2: the one-slot cache of CREATE_SESSION.
 func TestCreateSessionSequence(t *testing.T) {
 	w := newWorld(t)
-	begin := func(id ClientID, seq uint32) (Verdict, string, Status) {
+	begin := func(id locks.ClientID, seq uint32) (Verdict, string, Status) {
 		v, r, st := w.BeginCreateSession(id, seq)
 		return v, string(r), st
 	}
@@ -37,7 +39,7 @@ func TestCreateSessionSequence(t *testing.T) {
 	if v, reply, _ := begin(r.Client, 2); v != Replay || len(reply) != 16 {
 		t.Errorf("retry of 2: %d, %d bytes", v, len(reply))
 	}
-	w.Tables = checkLoad(t, w.Tables, w.kv)
+	w.Tables = w.check()
 	if v, reply, _ := begin(r.Client, 2); v != Replay || len(reply) != 16 {
 		t.Errorf("retry of 2 on another replica: %d, %d bytes", v, len(reply))
 	}
@@ -166,7 +168,7 @@ func TestBeginMutating(t *testing.T) {
 	w := newWorld(t)
 	_, s := w.client("a")
 	w.Record(w.kv, s, 0, recorded, 5, []byte("the reply"))
-	for _, tables := range []*Tables{w.Tables, checkLoad(t, w.Tables, w.kv)} {
+	for _, tables := range []*Tables{w.Tables, w.check()} {
 		for _, tt := range tests {
 			v, reply, st := tables.BeginMutating(s, tt.slot, tt.seq, tt.fingerprint)
 			if v != tt.v || st != tt.st {
@@ -244,8 +246,8 @@ func TestRecordCopies(t *testing.T) {
 func TestLoadRejectsGarbage(t *testing.T) {
 	w := newWorld(t)
 	id, s := w.client("a")
-	sid := w.open(id, "oo", 7, AccessBoth, 0)
-	_, st := w.lockNew(id, 7, sid, "lo", LockRead, 0, 1)
+	sid := w.open(id, "oo", 7, locks.AccessBoth, 0)
+	_, st := w.lockNew(id, 7, sid, "lo", locks.LockRead, 0, 1)
 	w.want("Lock", st, OK)
 	w.Record(w.kv, s, 0, 1, 0, []byte("reply"))
 	for key, value := range w.kv.m {
@@ -259,7 +261,7 @@ func TestLoadRejectsGarbage(t *testing.T) {
 		if key[0] == keySlot { // any trailing bytes are a valid reply
 			damage["short value"] = func(m map[string]string) { m[key] = value[:5] }
 		}
-		if strings.IndexByte("cdfg", key[0]) >= 0 {
+		if strings.IndexByte("cfgwx", key[0]) >= 0 {
 			damage["missing"] = func(m map[string]string) { delete(m, key) }
 		}
 		for name, do := range damage {
@@ -268,13 +270,8 @@ func TestLoadRejectsGarbage(t *testing.T) {
 				kv.m[k] = v
 			}
 			do(kv.m)
-			ts := NewTables(DefaultLimits)
-			err := ts.Load(kv.scan)
-			if err == nil {
+			if _, err := load(DefaultLimits, kv.scan); err == nil {
 				t.Errorf("key %x, %s: Load took it", key, name)
-			}
-			if len(ts.clients) != 0 {
-				t.Errorf("key %x, %s: tables are not empty after the error", key, name)
 			}
 		}
 	}
@@ -285,8 +282,8 @@ func TestLoadRejectsGarbage(t *testing.T) {
 func FuzzLoad(f *testing.F) {
 	w := newWorld(f)
 	id, s := w.client("a")
-	sid := w.open(id, "oo", 7, AccessBoth, 0)
-	w.lockNew(id, 7, sid, "lo", LockRead, 0, 1)
+	sid := w.open(id, "oo", 7, locks.AccessBoth, 0)
+	w.lockNew(id, 7, sid, "lo", locks.LockRead, 0, 1)
 	w.Record(w.kv, s, 0, 1, 0, []byte("reply"))
 	var seed []byte
 	_ = w.kv.scan(func(key, value []byte) error {
@@ -305,18 +302,32 @@ func FuzzLoad(f *testing.F) {
 			data = data[2+n:]
 			return bytes.Clone(out)
 		}
-		ts := NewTables(DefaultLimits)
-		_ = ts.Load(func(fn func(key, value []byte) error) error {
-			for len(data) > 0 {
+		all := data
+		ts, err := load(DefaultLimits, func(fn func(key, value []byte) error) error {
+			for data = all; len(data) > 0; {
 				if err := fn(next(), next()); err != nil {
 					return err
 				}
 			}
 			return nil
 		})
-		ts.Clients()
-		ts.Opens()
-		ts.Locks()
-		ts.ExpireClient(&discard{}, id)
+		if err == nil {
+			ts.Clients()
+			ts.locks.Locks()
+			ts.locks.ExpireClient(&discard{}, id)
+		}
 	})
+}
+
+// TestSmallReplies fills the space for recorded replies with large replies.
+func TestSmallReplies(t *testing.T) {
+	w := newWorld(t)
+	w.limits.ReplyBytes = 4096
+	_, greedy := w.client("greedy")
+	_, honest := w.client("honest")
+	w.Record(w.kv, greedy, 0, 1, 0, make([]byte, 4096))
+	w.Record(w.kv, honest, 0, 1, 0, []byte("small"))
+	if v, reply, st := w.BeginMutating(honest, 0, 1, 0); v != Replay || string(reply) != "small" || st != OK {
+		t.Errorf("verdict %d, reply %q, status %d", v, reply, st)
+	}
 }

@@ -1,6 +1,10 @@
 package state
 
-import "encoding/binary"
+import (
+	"encoding/binary"
+
+	"holdfast/internal/nfs/locks"
+)
 
 // slot is the recorded part of a session slot: the sequence number, fingerprint and flags, 4 bytes
 // each, followed by the reply. It is kept in its mirrored form so that recording a reply copies it
@@ -107,17 +111,17 @@ func (t *Tables) BeginMutating(id SessionID, slot, seq, fingerprint uint32) (v V
 // Record stores a copy of the reply to a request that BeginMutating found to be new. It does
 // nothing if the request destroyed its own session. A reply that exceeds the limits is recorded as
 // too big, so that BeginMutating answers its retry with NFS4ERR_RETRY_UNCACHED_REP.
-func (t *Tables) Record(kv KV, id SessionID, slot, seq, fingerprint uint32, reply []byte) {
+func (t *Tables) Record(kv locks.KV, id SessionID, slot, seq, fingerprint uint32, reply []byte) {
 	t.record(kv, id, slot, seq, fingerprint, 0, reply)
 }
 
 // RecordUncached is like Record for a reply that must not be kept. A retry gets
 // NFS4ERR_RETRY_UNCACHED_REP, as it does for a reply that is too big.
-func (t *Tables) RecordUncached(kv KV, id SessionID, slot, seq, fingerprint uint32) {
+func (t *Tables) RecordUncached(kv locks.KV, id SessionID, slot, seq, fingerprint uint32) {
 	t.record(kv, id, slot, seq, fingerprint, slotUncached, nil)
 }
 
-func (t *Tables) record(kv KV, id SessionID, slot, seq, fingerprint, flags uint32, reply []byte) {
+func (t *Tables) record(kv locks.KV, id SessionID, slot, seq, fingerprint, flags uint32, reply []byte) {
 	s := t.sessions[id]
 	if s == nil || uint64(slot) >= uint64(len(s.slots)) {
 		return
@@ -149,7 +153,7 @@ func (t *Tables) keepsReply(c *client, n int) bool {
 }
 
 func (t *Tables) countReply(c *client, n int) {
-	t.charge(c, n)
+	t.locks.Budget.Charge(c.Client, n)
 	c.replyBytes += n
 	t.replyBytes += n
 }

@@ -14,20 +14,9 @@ const (
 	ErrNoSpace          = nfsstatus.ErrNoSpace
 	ErrDelay            = nfsstatus.ErrDelay
 	ErrTooSmall         = nfsstatus.ErrTooSmall
-	ErrDenied           = nfsstatus.ErrDenied
-	ErrExpired          = nfsstatus.ErrExpired
-	ErrLocked           = nfsstatus.ErrLocked
-	ErrGrace            = nfsstatus.ErrGrace
-	ErrShareDenied      = nfsstatus.ErrShareDenied
 	ErrClientInUse      = nfsstatus.ErrClientInUse
 	ErrStaleClientID    = nfsstatus.ErrStaleClientID
-	ErrOldStateID       = nfsstatus.ErrOldStateID
-	ErrBadStateID       = nfsstatus.ErrBadStateID
 	ErrNotSame          = nfsstatus.ErrNotSame
-	ErrNoGrace          = nfsstatus.ErrNoGrace
-	ErrLocksHeld        = nfsstatus.ErrLocksHeld
-	ErrOpenMode         = nfsstatus.ErrOpenMode
-	ErrDeadlock         = nfsstatus.ErrDeadlock
 	ErrBadSession       = nfsstatus.ErrBadSession
 	ErrBadSlot          = nfsstatus.ErrBadSlot
 	ErrCompleteAlready  = nfsstatus.ErrCompleteAlready
@@ -36,5 +25,4 @@ const (
 	ErrClientIDBusy     = nfsstatus.ErrClientIDBusy
 	ErrSeqFalseRetry    = nfsstatus.ErrSeqFalseRetry
 	ErrBadHighSlot      = nfsstatus.ErrBadHighSlot
-	ErrDelegRevoked     = nfsstatus.ErrDelegRevoked
 )

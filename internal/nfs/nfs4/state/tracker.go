@@ -4,6 +4,8 @@ import (
 	"cmp"
 	"sync"
 	"sync/atomic"
+
+	"holdfast/internal/nfs/locks"
 )
 
 // SequenceArgs are the SEQUENCE arguments that SessionTracker checks (RFC 8881 section 18.46.1).
@@ -47,7 +49,7 @@ type SessionTracker[C comparable] struct {
 
 	mu        sync.Mutex
 	sessions  map[SessionID]*trackedSession[C]
-	clients   map[ClientID]*trackedClient
+	clients   map[locks.ClientID]*trackedClient
 	conns     map[C][]SessionID // back channels
 	lastSweep int64
 }
@@ -130,7 +132,7 @@ func NewSessionTracker[C comparable](cfg TrackerConfig, next uint64, now int64) 
 		courtesyTimeout: cmp.Or(cfg.Courtesy, DefaultCourtesy),
 		next:            next,
 		sessions:        make(map[SessionID]*trackedSession[C]),
-		clients:         make(map[ClientID]*trackedClient),
+		clients:         make(map[locks.ClientID]*trackedClient),
 		conns:           make(map[C][]SessionID),
 		lastSweep:       now,
 	}
@@ -224,7 +226,7 @@ func (f *SessionTracker[C]) session(id SessionID, now int64) *trackedSession[C] 
 }
 
 // client returns the client's entry, creating one whose lease starts now if needed. f.mu is held.
-func (f *SessionTracker[C]) client(id ClientID, now int64) *trackedClient {
+func (f *SessionTracker[C]) client(id locks.ClientID, now int64) *trackedClient {
 	c := f.clients[id]
 	if c == nil {
 		c = &trackedClient{renewed: now}
@@ -278,7 +280,7 @@ func (s *trackedSession[C]) checkSeq(a SequenceArgs, mutating bool) (st Status, 
 // Renew renews a client's lease before a CREATE_SESSION, which goes through the log. It returns
 // NFS4ERR_DELAY if the client's expiry is in progress (see Expired), in which case the request must
 // not be executed.
-func (f *SessionTracker[C]) Renew(id ClientID, now int64) Status {
+func (f *SessionTracker[C]) Renew(id locks.ClientID, now int64) Status {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return f.renew(f.client(id, now), now, true)

@@ -3,6 +3,8 @@ package state
 import (
 	"cmp"
 	"slices"
+
+	"holdfast/internal/nfs/locks"
 )
 
 // Flags of SEQUENCE's sr_status_flags that SessionTracker sets (RFC 8881 section 18.46.3).
@@ -13,7 +15,7 @@ const (
 
 // Expiry is the action to propose for a client whose lease has expired.
 type Expiry struct {
-	Client ClientID
+	Client locks.ClientID
 	// Lapse makes the client a courtesy client (Tables.Lapse). If it is false, the client is
 	// dropped (ExpireClient).
 	Lapse bool
@@ -83,7 +85,7 @@ func (f *SessionTracker[C]) setPhase(c *trackedClient, to leasePhase) {
 
 // Lapsed records that a client has become a courtesy client, or already was one when this tracker
 // was created.
-func (f *SessionTracker[C]) Lapsed(id ClientID, now int64) {
+func (f *SessionTracker[C]) Lapsed(id locks.ClientID, now int64) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	c := f.client(id, now)
@@ -92,7 +94,7 @@ func (f *SessionTracker[C]) Lapsed(id ClientID, now int64) {
 }
 
 // Reinstated records that a courtesy client is an ordinary client again.
-func (f *SessionTracker[C]) Reinstated(id ClientID) {
+func (f *SessionTracker[C]) Reinstated(id locks.ClientID) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if c := f.clients[id]; c != nil && c.phase == courtesy {
@@ -174,7 +176,7 @@ func (f *SessionTracker[C]) backChannel(id SessionID) (conn C, ok bool) {
 }
 
 // BackChannelOf returns a connection on which one of the client's sessions can be called back.
-func (f *SessionTracker[C]) BackChannelOf(id ClientID) (session SessionID, conn C, ok bool) {
+func (f *SessionTracker[C]) BackChannelOf(id locks.ClientID) (session SessionID, conn C, ok bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if c := f.clients[id]; c != nil {

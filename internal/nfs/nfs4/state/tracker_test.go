@@ -5,6 +5,8 @@ import (
 	"math"
 	"slices"
 	"testing"
+
+	"holdfast/internal/nfs/locks"
 )
 
 // fakeRecorder answers with fixed slots.
@@ -26,7 +28,7 @@ func (r *fakeRecorder) Slot(id SessionID, slot uint32) (SlotInfo, Status) {
 	return SlotInfo{Slots: r.slots, Seq: seq, Used: ok}, OK
 }
 
-func sessionOf(client ClientID, counter byte) SessionID {
+func sessionOf(client locks.ClientID, counter byte) SessionID {
 	var id SessionID
 	id[7], id[15] = byte(client), counter
 	return id
@@ -140,14 +142,14 @@ func TestLease(t *testing.T) {
 	f := NewSessionTracker[int](TrackerConfig{Lease: 60 * second}, w.NextCounter(), 1000*second)
 	expired := func(at int64) string {
 		// The caller sweeps every 5 s; so does the test.
-		var out []ClientID
+		var out []locks.ClientID
 		for now := f.lastSweep; now < at*second; {
 			now = min(now+5*second, at*second)
 			out = ended(f.Expired(w.Tables, now))
 		}
 		return fmt.Sprintf("%x", out)
 	}
-	want := func(at int64, ids ...ClientID) {
+	want := func(at int64, ids ...locks.ClientID) {
 		t.Helper()
 		if got, w := expired(at), fmt.Sprintf("%x", ids); got != w {
 			t.Errorf("at %d s: expired %s, want %s", at, got, w)
@@ -163,7 +165,7 @@ func TestLease(t *testing.T) {
 	want(1091)
 	want(1092, b)
 	want(1093, b)
-	w.ExpireClient(w.kv, b)
+	w.locks.ExpireClient(w.kv, b)
 	want(1094)
 	// A request that is refused renews too: the client is alive.
 	if st := f.Admit(w.Tables, SequenceArgs{Session: sa, Seq: 99}, 1160*second, false, false); st != OK {
@@ -182,7 +184,7 @@ func TestLease(t *testing.T) {
 	}
 	want(2090, c)
 	want(2091, a, c)
-	w.ExpireClient(w.kv, a)
+	w.locks.ExpireClient(w.kv, a)
 	want(2092, c)
 	if len(f.sessions) != 0 || len(f.clients) != 1 {
 		t.Errorf("%d sessions and %d clients remembered", len(f.sessions), len(f.clients))
@@ -214,7 +216,7 @@ func TestLapse(t *testing.T) {
 	if got := ended(f.Expired(w.Tables, 120)); len(got) != 1 || got[0] != id {
 		t.Errorf("expired %x", got)
 	}
-	w.ExpireClient(w.kv, id)
+	w.locks.ExpireClient(w.kv, id)
 	if st := f.Admit(w.Tables, SequenceArgs{Session: session, Seq: 1}, 121, false, false); st != ErrBadSession {
 		t.Errorf("SEQUENCE after its end: status %d", st)
 	}
@@ -274,7 +276,7 @@ func TestBackChannels(t *testing.T) {
 }
 
 // ended returns the clients that are to be dropped.
-func ended(ends []Expiry) (out []ClientID) {
+func ended(ends []Expiry) (out []locks.ClientID) {
 	for _, e := range ends {
 		out = append(out, e.Client)
 	}

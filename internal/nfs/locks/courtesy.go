@@ -1,4 +1,4 @@
-package state
+package locks
 
 import (
 	"cmp"
@@ -12,38 +12,34 @@ import (
 // A client whose lease has expired is kept as a courtesy client, so that a rebooting switch or a
 // sleeping laptop does not lose locks. A conflicting request revokes only the stateids that it
 // conflicts with (RFC 8881 section 8.4.3). The whole client is dropped when the tables are full, or
-// after a day (see SessionTracker).
+// after a day (which its protocol decides).
 //
 // Courtesy status is part of the replicated state, so that all replicas revoke the same state.
 // Lapse sets it, and the client's next request that goes through the log clears it.
 
 // Lapse makes a client whose lease has expired a courtesy client. now is the entry's Unix time in
-// nanoseconds. An unconfirmed record has no state to keep and is dropped.
-func (t *Tables) Lapse(kv KV, id ClientID, now int64) {
-	switch c := t.clients[id]; {
-	case c == nil || c.lapsed != 0:
-	case !c.confirmed:
-		t.drop(kv, c)
-	default:
+// nanoseconds.
+func (t *Table) Lapse(kv KV, id ClientID, now int64) {
+	if c := t.index.clients[id]; c != nil && c.lapsed == 0 {
 		t.setLapsed(c, max(now, 1))
-		t.putClient(kv, c)
+		t.mirror.putClient(kv, c)
 	}
 }
 
 // Reinstate makes a courtesy client an ordinary client again, and reports whether it was a courtesy
 // client.
-func (t *Tables) Reinstate(kv KV, id ClientID) bool {
+func (t *Table) Reinstate(kv KV, id ClientID) bool {
 	c := t.courtesy[id]
 	if c == nil {
 		return false
 	}
 	t.setLapsed(c, 0)
-	t.renewRecalls(kv, c)
-	t.putClient(kv, c)
+	t.Delegations.renewRecalls(kv, c)
+	t.mirror.putClient(kv, c)
 	return true
 }
 
-func (t *Tables) setLapsed(c *client, since int64) {
+func (t *Table) setLapsed(c *Client, since int64) {
 	c.lapsed = since
 	if since == 0 {
 		delete(t.courtesy, c.id)
@@ -53,10 +49,10 @@ func (t *Tables) setLapsed(c *client, since int64) {
 }
 
 // AnyCourtesy reports whether there are courtesy clients.
-func (t *Tables) AnyCourtesy() bool { return len(t.courtesy) > 0 }
+func (t *Table) AnyCourtesy() bool { return len(t.courtesy) > 0 }
 
 // Courtesy returns the IDs of the courtesy clients, longest expired first.
-func (t *Tables) Courtesy() []ClientID {
+func (t *Table) Courtesy() []ClientID {
 	var out []ClientID
 	for _, c := range t.courtesyClients() {
 		out = append(out, c.id)
@@ -65,17 +61,17 @@ func (t *Tables) Courtesy() []ClientID {
 }
 
 // courtesyClients returns the courtesy clients, longest expired first.
-func (t *Tables) courtesyClients() []*client {
-	out := make([]*client, 0, len(t.courtesy))
+func (t *Table) courtesyClients() []*Client {
+	out := make([]*Client, 0, len(t.courtesy))
 	for _, c := range t.courtesy {
 		out = append(out, c)
 	}
-	slices.SortFunc(out, func(a, b *client) int { return cmp.Or(cmp.Compare(a.lapsed, b.lapsed), cmp.Compare(a.id, b.id)) })
+	slices.SortFunc(out, func(a, b *Client) int { return cmp.Or(cmp.Compare(a.lapsed, b.lapsed), cmp.Compare(a.id, b.id)) })
 	return out
 }
 
 // opensOf returns a client's opens of a file, sorted by ID.
-func (c *client) opensOf(f *file) (all []*open) {
+func (c *Client) opensOf(f *file) (all []*open) {
 	for _, o := range c.opens {
 		if o.file == f {
 			all = append(all, o)
@@ -87,13 +83,13 @@ func (c *client) opensOf(f *file) (all []*open) {
 
 // courtesyOpens returns the opens of courtesy clients that conflict with an OPEN or, if Deny is 0,
 // with an access to the file.
-func (t *Tables) courtesyOpens(a *OpenArgs) (all []*open) {
-	f := t.files[a.Ino]
+func (t *Table) courtesyOpens(a *OpenArgs) (all []*open) {
+	f := t.index.files[a.Ino]
 	if f == nil {
 		return nil
 	}
 	for _, c := range t.courtesyClients() {
-		if c.id == a.Client || t.users[clientOnFile{f, c}] == 0 {
+		if c.id == a.Client || t.index.users[clientOnFile{f, c}] == 0 {
 			continue
 		}
 		for _, o := range c.opensOf(f) {
@@ -107,12 +103,12 @@ func (t *Tables) courtesyOpens(a *OpenArgs) (all []*open) {
 
 // OnlyCourtesyConflicts reports whether all share reservations that denied a request belong to
 // courtesy clients.
-func (t *Tables) OnlyCourtesyConflicts(a *OpenArgs) bool {
+func (t *Table) OnlyCourtesyConflicts(a *OpenArgs) bool {
 	opens := t.courtesyOpens(a)
 	if len(opens) == 0 {
 		return false
 	}
-	f := t.files[a.Ino]
+	f := t.index.files[a.Ino]
 	rest := file{access: f.access, deny: f.deny}
 	for _, o := range opens {
 		rest.count(o.access, o.deny, -1)
@@ -123,23 +119,23 @@ func (t *Tables) OnlyCourtesyConflicts(a *OpenArgs) bool {
 // RevokeOpens revokes the opens of courtesy clients that conflict with a request, along with their
 // locks, unless the request would still be denied. It reports whether the request should be
 // retried.
-func (t *Tables) RevokeOpens(kv KV, a *OpenArgs) (d Dropped, revoked bool) {
+func (t *Table) RevokeOpens(kv KV, a *OpenArgs) (d Dropped, revoked bool) {
 	if !t.OnlyCourtesyConflicts(a) {
 		return d, false
 	}
-	f := t.files[a.Ino]
+	f := t.index.files[a.Ino]
 	for _, o := range t.courtesyOpens(a) {
-		t.recordRevocation(o.client, f.ino, RevokedOpen)
+		t.index.recordRevocation(o.client, f.ino, RevokedOpen)
 		for _, l := range slices.SortedFunc(slices.Values(o.locks), func(a, b *lockState) int { return cmp.Compare(a.id, b.id) }) {
-			t.expire(kv, o.client, l.id)
+			t.Delegations.expire(kv, o.client, l.id)
 		}
-		t.expire(kv, o.client, o.id)
-		t.dropOpen(kv, o)
+		t.Delegations.expire(kv, o.client, o.id)
+		t.Opens.dropOpen(kv, o)
 	}
-	if !t.InUse(f.ino) {
+	if !t.index.inUse(f.ino) {
 		d.Closed = []volume.Ino{f.ino}
 	}
-	d.Notify = t.wake(kv, f)
+	d.Notify = t.Queue.wake(kv, f)
 	return d, true
 }
 
@@ -159,43 +155,43 @@ func (f *file) conflict(owner *lockOwner, r rangelock.Range, write bool) (rangel
 
 // RevokeLock revokes the lock stateid that caused a denial if it belongs to a courtesy client. It
 // reports whether the request should be retried.
-func (t *Tables) RevokeLock(kv KV, ino volume.Ino, by *Denied) (d Dropped, revoked bool) {
-	c, f := t.courtesy[by.Client], t.files[ino]
+func (t *Table) RevokeLock(kv KV, ino volume.Ino, by *Denied) (d Dropped, revoked bool) {
+	c, f := t.courtesy[by.Client], t.index.files[ino]
 	if c == nil || f == nil || by.offered {
 		return d, false
 	}
 	owner := c.lockOwners[by.Owner]
 	for _, o := range c.opensOf(f) {
-		if l := t.lockOf[ownerOnOpen{o, owner}]; l != nil {
-			t.expire(kv, c, l.id)
-			t.dropLockState(kv, l)
+		if l := t.Opens.lockOf[ownerOnOpen{o, owner}]; l != nil {
+			t.Delegations.expire(kv, c, l.id)
+			t.Opens.dropLockState(kv, l)
 			revoked = true
 		}
 	}
 	if revoked {
-		t.recordRevocation(c, ino, RevokedLock)
-		d.Notify = t.wake(kv, f)
+		t.index.recordRevocation(c, ino, RevokedLock)
+		d.Notify = t.Queue.wake(kv, f)
 	}
 	return d, revoked
 }
 
 // expire keeps the stateid of a revoked open or lock until the client has learned of the loss (RFC
 // 8881 section 8.5). Revoked delegations work the same way, so the same record type is used.
-func (t *Tables) expire(kv KV, c *client, id uint64) {
+func (t *Delegations) expire(kv KV, c *Client, id uint64) {
 	d := &delegation{id: id, client: c, phase: expired}
 	t.addDelegation(d)
-	t.putDelegation(kv, d)
+	t.mirror.putDelegation(kv, d)
 }
 
 // mayHoldLocks reports whether a client holds locks, or delegations that may hide locks.
-func (c *client) mayHoldLocks() bool { return c.ranges > 0 || c.delegated() > 0 }
+func (c *Client) mayHoldLocks() bool { return c.ranges > 0 || c.delegated() > 0 }
 
 // EvictCourtesyClient drops a courtesy client after a request from addr has hit a limit, if that
 // can help. It cannot help a client that has reached its own per-client limit. Clients without
 // locks are dropped first, then the longest expired. It reports whether the request should be
 // retried.
-func (t *Tables) EvictCourtesyClient(kv KV, addr netip.Addr) (d Dropped, dropped bool) {
-	var victim *client
+func (t *Table) EvictCourtesyClient(kv KV, addr netip.Addr) (d Dropped, dropped bool) {
+	var victim *Client
 	for _, c := range t.courtesyClients() {
 		if t.countsTowardLimit(c, addr.String()) && (victim == nil || victim.mayHoldLocks() && !c.mayHoldLocks()) {
 			victim = c
@@ -209,26 +205,24 @@ func (t *Tables) EvictCourtesyClient(kv KV, addr netip.Addr) (d Dropped, dropped
 
 // countsTowardLimit reports whether a client counts toward the limit that a request from addr has
 // just hit.
-func (t *Tables) countsTowardLimit(c *client, addr string) bool {
-	switch t.limitHit {
+func (t *Table) countsTowardLimit(c *Client, addr string) bool {
+	switch t.Budget.limitHit {
 	case LimitBytes:
 		return true
 	case LimitHostBytes:
 		return c.host.addr == addr
 	case LimitClients:
-		h := t.hosts[addr]
+		h := t.Budget.hosts[addr]
 		if h != nil && h.clients >= t.limits.Clients/hostShare {
 			return c.host == h
 		}
-		return len(t.clients) >= t.limits.Clients
-	case LimitSessions:
-		return len(t.sessions) >= t.limits.Sessions && len(c.sessions) > 0
+		return len(t.index.clients) >= t.limits.Clients
 	case LimitOpens:
-		return len(t.opens) >= t.limits.Opens && len(c.opens) > 0
+		return len(t.Opens.byID) >= t.limits.Opens && len(c.opens) > 0
 	case LimitLocks:
-		return (len(t.locks) >= t.limits.Locks || t.ranges+2 > t.limits.Locks) && c.lockStates > 0
+		return (len(t.Opens.lockStates) >= t.limits.Locks || t.index.ranges+2 > t.limits.Locks) && c.lockStates > 0
 	}
-	return false
+	return c.protocol != nil && c.protocol.CountsToward(c.id, t.Budget.limitHit)
 }
 
 // Revoked is the kind of state that the server took from a client.
@@ -252,13 +246,13 @@ type Revocation struct {
 	Ino volume.Ino
 }
 
-func (t *Tables) recordRevocation(c *client, ino volume.Ino, what Revoked) {
+func (t *index) recordRevocation(c *Client, ino volume.Ino, what Revoked) {
 	t.revocations = append(t.revocations, Revocation{Owner: c.owner, Addr: c.addr, What: what, Ino: ino})
 }
 
 // TakeRevocations returns the revocations since it was last called.
-func (t *Tables) TakeRevocations() []Revocation {
-	all := t.revocations
-	t.revocations = nil
+func (t *Table) TakeRevocations() []Revocation {
+	all := t.index.revocations
+	t.index.revocations = nil
 	return all
 }

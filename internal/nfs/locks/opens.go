@@ -1,4 +1,4 @@
-package state
+package locks
 
 import "holdfast/internal/volume"
 
@@ -56,14 +56,14 @@ func anyCounted(counts [2]int, bits uint32) bool {
 
 // CheckOpen performs the checks of Open without changing anything. It is used before an OPEN
 // truncates.
-func (t *Tables) CheckOpen(a *OpenArgs) Status {
+func (t *Opens) CheckOpen(a *OpenArgs) Status {
 	_, _, st := t.checkOpen(a)
 	return st
 }
 
 // checkOpen also returns the client and the open that the request would add to, if any.
-func (t *Tables) checkOpen(a *OpenArgs) (*client, *open, Status) {
-	c := t.clients[a.Client]
+func (t *Opens) checkOpen(a *OpenArgs) (*Client, *open, Status) {
+	c := t.index.clients[a.Client]
 	if c == nil {
 		return nil, nil, ErrStaleClientID
 	}
@@ -74,14 +74,14 @@ func (t *Tables) checkOpen(a *OpenArgs) (*client, *open, Status) {
 		return nil, nil, st
 	}
 	o := c.opens[openKey{string(a.Owner), a.Ino}]
-	if f := t.files[a.Ino]; f != nil && (f.denies(a.Access) || f.accessed(a.Deny)) {
+	if f := t.index.files[a.Ino]; f != nil && (f.denies(a.Access) || f.accessed(a.Deny)) {
 		return nil, nil, ErrShareDenied
 	}
-	if o == nil && (len(c.opens) >= t.limits.OpensPerClient || len(t.opens) >= t.limits.Opens) {
-		t.recordLimit(LimitOpens)
+	if o == nil && (len(c.opens) >= t.limits.OpensPerClient || len(t.byID) >= t.limits.Opens) {
+		t.budget.RecordLimit(LimitOpens)
 		return nil, nil, ErrNoSpace
 	}
-	if o == nil && !t.hasSpace(c.host, openBytes+len(a.Owner)) {
+	if o == nil && !t.budget.hasSpace(c.host, openBytes+len(a.Owner)) {
 		return nil, nil, ErrNoSpace
 	}
 	return c, o, OK
@@ -90,31 +90,31 @@ func (t *Tables) checkOpen(a *OpenArgs) (*client, *open, Status) {
 // Open adds an open, or upgrades the owner's existing open of the file (RFC 8881 section 18.16.3).
 // It can fail with NFS4ERR_SHARE_DENIED, NFS4ERR_GRACE (also before the client's RECLAIM_COMPLETE),
 // NFS4ERR_NO_GRACE, NFS4ERR_INVAL for bad share bits, or NFS4ERR_NOSPC at a limit.
-func (t *Tables) Open(kv KV, a *OpenArgs) (StateID, Status) {
+func (t *Opens) Open(kv KV, a *OpenArgs) (StateID, Status) {
 	c, o, st := t.checkOpen(a)
 	if st != OK {
 		return StateID{}, st
 	}
 	if o == nil {
-		o = &open{id: t.take(), client: c, owner: string(a.Owner), seqid: 1, combos: combo(a.Access, a.Deny)}
+		o = &open{id: t.mirror.nextID(), client: c, owner: string(a.Owner), seqid: 1, combos: combo(a.Access, a.Deny)}
 		t.addOpen(o, a.Ino)
-		t.putMeta(kv)
+		t.mirror.putMeta(kv)
 	} else {
 		o.seqid = nextSeqid(o.seqid)
 		o.reserve(o.combos | combo(a.Access, a.Deny))
 	}
-	t.putOpen(kv, o)
+	t.mirror.putOpen(kv, o)
 	return o.stateID(), OK
 }
 
 // addOpen adds an open to the indexes. o.combos must be set.
-func (t *Tables) addOpen(o *open, ino volume.Ino) {
-	o.file = t.fileFor(ino)
+func (t *Opens) addOpen(o *open, ino volume.Ino) {
+	o.file = t.index.fileFor(ino)
 	o.file.opens++
-	t.users[clientOnFile{o.file, o.client}]++
+	t.index.users[clientOnFile{o.file, o.client}]++
 	o.client.opens[openKey{o.owner, ino}] = o
-	t.opens[o.id] = o
-	t.charge(o.client, openBytes+len(o.owner))
+	t.byID[o.id] = o
+	t.budget.Charge(o.client, openBytes+len(o.owner))
 	o.reserve(o.combos)
 }
 
@@ -128,7 +128,7 @@ func (o *open) reserve(combos uint16) {
 
 // Downgrade is OPEN_DOWNGRADE. It returns NFS4ERR_INVAL unless access and deny are the union of
 // some of the opens in effect (RFC 8881 section 18.18.3). Opens that asked for more are removed.
-func (t *Tables) Downgrade(kv KV, client ClientID, ino volume.Ino, sid StateID, access, deny uint32) (StateID, Status) {
+func (t *Opens) Downgrade(kv KV, client ClientID, ino volume.Ino, sid StateID, access, deny uint32) (StateID, Status) {
 	o, l, st := t.resolve(client, ino, sid)
 	switch {
 	case st != OK:
@@ -144,12 +144,12 @@ func (t *Tables) Downgrade(kv KV, client ClientID, ino volume.Ino, sid StateID, 
 	}
 	o.seqid = nextSeqid(o.seqid)
 	o.reserve(left)
-	t.putOpen(kv, o)
+	t.mirror.putOpen(kv, o)
 	return o.stateID(), OK
 }
 
 // Close is CLOSE (RFC 8881 section 18.2): it frees the open, its lock stateids and their locks.
-func (t *Tables) Close(kv KV, client ClientID, ino volume.Ino, sid StateID) (CloseResult, Status) {
+func (t *Opens) Close(kv KV, client ClientID, ino volume.Ino, sid StateID) (CloseResult, Status) {
 	o, l, st := t.resolve(client, ino, sid)
 	switch {
 	case st != OK:
@@ -158,12 +158,12 @@ func (t *Tables) Close(kv KV, client ClientID, ino volume.Ino, sid StateID) (Clo
 		return CloseResult{}, ErrBadStateID
 	}
 	t.dropOpen(kv, o)
-	return CloseResult{StateID: InvalidStateID, LastClose: !t.InUse(ino), Notify: t.wake(kv, o.file)}, OK
+	return CloseResult{StateID: InvalidStateID, LastClose: !t.index.inUse(ino), Notify: t.queue.wake(kv, o.file)}, OK
 }
 
 // dropOpen removes an open with its lock states. The caller must wake the file's waiters, once
 // after all the opens that it drops.
-func (t *Tables) dropOpen(kv KV, o *open) {
+func (t *Opens) dropOpen(kv KV, o *open) {
 	f := o.file
 	for len(o.locks) > 0 {
 		t.dropLockState(kv, o.locks[len(o.locks)-1])
@@ -171,11 +171,11 @@ func (t *Tables) dropOpen(kv KV, o *open) {
 	f.count(o.access, o.deny, -1)
 	f.opens--
 	delete(o.client.opens, openKey{o.owner, f.ino})
-	delete(t.opens, o.id)
-	t.charge(o.client, -openBytes-len(o.owner))
-	kv.Del(t.openKey(o.id))
-	if decrement(t.users, clientOnFile{f, o.client}) && len(f.waiters) > 0 {
-		t.removeWaiters(kv, f, func(w *Waiter) bool { return w.Client == o.client.id })
+	delete(t.byID, o.id)
+	t.budget.Charge(o.client, -openBytes-len(o.owner))
+	kv.Del(t.mirror.openKey(o.id))
+	if decrement(t.index.users, clientOnFile{f, o.client}) && len(f.waiters) > 0 {
+		t.queue.removeWaiters(kv, f, func(w *Waiter) bool { return w.Client == o.client.id })
 	}
-	t.releaseFile(f)
+	t.index.releaseFile(f)
 }

@@ -1,4 +1,4 @@
-package state
+package locks
 
 import (
 	"cmp"
@@ -93,7 +93,7 @@ type shareKey struct {
 // v3Share is an NLM share reservation, as used by DOS programs.
 type v3Share struct {
 	id           uint64
-	client       *client
+	client       *Client
 	file         *file
 	oh           string
 	access, deny uint32
@@ -115,8 +115,8 @@ func (l *V3Lock) span() rangelock.Range { return span(l.Offset, l.Length) }
 func svidName(svid int32) string { return strconv.Itoa(int(svid)) }
 
 // findV3 returns a lock owner, nil if it holds nothing and waits for nothing.
-func (t *Tables) findV3(o *V3Owner) *lockOwner {
-	if c := t.v3[v3Name{o.Addr, o.Name}]; c != nil {
+func (t *V3) findV3(o *V3Owner) *lockOwner {
+	if c := t.clients[v3Name{o.Addr, o.Name}]; c != nil {
 		return c.lockOwners[svidName(o.Svid)]
 	}
 	return nil
@@ -126,10 +126,10 @@ func (t *Tables) findV3(o *V3Owner) *lockOwner {
 // denied request that waits has a place in the file's queue afterwards, or the one that it had; if
 // too many wait already, it gets ErrNoSpace with the lock in the way. That a lock is reclaimed
 // makes no difference, as none was lost.
-func (t *Tables) LockV3(kv KV, a *V3Request) (Denied, Dropped, Status) {
+func (t *V3) LockV3(kv KV, a *V3Request) (Denied, Dropped, Status) {
 	d := t.dropStaleOwner(kv, a)
-	if f := t.files[a.Ino]; f != nil && a.Wait {
-		d.Notify = append(d.Notify, t.skipIfLate(kv, f, 0, "")...)
+	if f := t.index.files[a.Ino]; f != nil && a.Wait {
+		d.Notify = append(d.Notify, t.queue.skipIfLate(kv, f, 0, "")...)
 	}
 	conflicting, more, st := t.lockV3(kv, a)
 	d.Add(more)
@@ -140,7 +140,7 @@ func (t *Tables) LockV3(kv KV, a *V3Request) (Denied, Dropped, Status) {
 // restarted, since clients then number processes from the start again. If the two processes were
 // treated as one, the restart notification would release nothing and the old locks would remain
 // forever.
-func (t *Tables) dropStaleOwner(kv KV, a *V3Request) Dropped {
+func (t *V3) dropStaleOwner(kv KV, a *V3Request) Dropped {
 	o := t.findV3(&a.V3Owner)
 	if o == nil || o.state == a.State {
 		return Dropped{}
@@ -150,16 +150,16 @@ func (t *Tables) dropStaleOwner(kv KV, a *V3Request) Dropped {
 	return t.dropped(kv, files)
 }
 
-func (t *Tables) lockV3(kv KV, a *V3Request) (Denied, Dropped, Status) {
+func (t *V3) lockV3(kv KV, a *V3Request) (Denied, Dropped, Status) {
 	r := a.span()
-	if f := t.files[a.Ino]; f != nil {
+	if f := t.index.files[a.Ino]; f != nil {
 		var conflicting Denied
 		held, ok := f.conflict(t.findV3(&a.V3Owner), r, a.Write)
 		if ok {
 			f.contest(held.Owner)
 			conflicting = denied(held)
 		} else if a.Wait {
-			conflicting, ok = t.conflictingOffer(f, 0, "", r, a.Write)
+			conflicting, ok = t.queue.conflictingOffer(f, 0, "", r, a.Write)
 		}
 		if ok {
 			d, st := Dropped{}, ErrDenied
@@ -173,33 +173,33 @@ func (t *Tables) lockV3(kv KV, a *V3Request) (Denied, Dropped, Status) {
 	if o == nil {
 		return Denied{}, Dropped{}, ErrDelay
 	}
-	if !t.hasSpaceForRanges(o.client, 2) {
+	if !t.index.hasSpaceForRanges(o.client, 2) {
 		t.pruneOwner(kv, o)
 		return Denied{}, Dropped{}, ErrDelay
 	}
 	if o.state != a.State {
 		o.state = a.State
-		t.putV3Owner(kv, o)
+		t.mirror.putV3Owner(kv, o)
 	}
-	f := t.fileFor(a.Ino)
+	f := t.index.fileFor(a.Ino)
 	for _, w := range f.waitsOf(o) { // this reply notifies the client
 		if w.write == a.Write && span(w.offset, w.length) == r {
-			t.dequeue(kv, w)
+			t.queue.dequeue(kv, w)
 		}
 	}
-	t.supersedeGrants(kv, f, o, r, a.Write)
+	t.queue.supersedeGrants(kv, f, o, r, a.Write)
 	var d Dropped
-	shrunk := t.changeV3(kv, f, o, func() { f.locks.Lock(o, r, a.Write, &t.changes) })
+	shrunk := t.index.changeV3(kv, f, o, func() { f.locks.Lock(o, r, a.Write, &t.index.changes) })
 	if shrunk { // a downgrade may unblock waiters
-		d.Notify = t.wake(kv, f)
+		d.Notify = t.queue.wake(kv, f)
 	}
 	return Denied{}, d, OK
 }
 
 // TestV3 is NLM_TEST. It returns ErrDenied and the conflicting lock, or OK. svid is the holding
 // process if it belongs to an NFSv3 client, and 0 otherwise.
-func (t *Tables) TestV3(l *V3Lock) (d Denied, svid int32, st Status) {
-	f := t.files[l.Ino]
+func (t *V3) TestV3(l *V3Lock) (d Denied, svid int32, st Status) {
+	f := t.index.files[l.Ino]
 	if f == nil {
 		return d, 0, OK
 	}
@@ -218,28 +218,28 @@ func (t *Tables) TestV3(l *V3Lock) (d Denied, svid int32, st Status) {
 // splitting a lock would exceed the limit. It cancels the owner's wait for exactly this range,
 // because clients also abandon waits this way. It also cancels the pending notification of any
 // grant that overlaps the range.
-func (t *Tables) UnlockV3(kv KV, l *V3Lock) (Dropped, Status) {
-	o, f, r := t.findV3(&l.V3Owner), t.files[l.Ino], l.span()
+func (t *V3) UnlockV3(kv KV, l *V3Lock) (Dropped, Status) {
+	o, f, r := t.findV3(&l.V3Owner), t.index.files[l.Ino], l.span()
 	if o == nil || f == nil {
 		return Dropped{}, OK
 	}
-	if f.locks.Splits(o, r) && !t.hasSpaceForRanges(o.client, 1) {
+	if f.locks.Splits(o, r) && !t.index.hasSpaceForRanges(o.client, 1) {
 		return Dropped{}, ErrDelay
 	}
 	for _, w := range f.waitsOf(o) {
 		wants := span(w.offset, w.length)
 		if wants == r || w.granted && overlap(wants, r) {
-			t.dequeue(kv, w)
+			t.queue.dequeue(kv, w)
 		}
 	}
-	t.changeV3(kv, f, o, func() { f.locks.Unlock(o, r, &t.changes) })
+	t.index.changeV3(kv, f, o, func() { f.locks.Unlock(o, r, &t.index.changes) })
 	return t.released(kv, o, f), OK
 }
 
 // CancelV3 is NLM_CANCEL: the caller stops waiting and does not get the lock. It returns ErrDenied
 // if the caller already has the lock and has been notified, in which case it can unlock it.
-func (t *Tables) CancelV3(kv KV, l *V3Lock) (Dropped, Status) {
-	o, f, r := t.findV3(&l.V3Owner), t.files[l.Ino], l.span()
+func (t *V3) CancelV3(kv KV, l *V3Lock) (Dropped, Status) {
+	o, f, r := t.findV3(&l.V3Owner), t.index.files[l.Ino], l.span()
 	if o == nil || f == nil {
 		return Dropped{}, OK
 	}
@@ -255,7 +255,7 @@ func (t *Tables) CancelV3(kv KV, l *V3Lock) (Dropped, Status) {
 }
 
 // Grants returns the granted locks whose clients may not have been notified yet, in request order.
-func (t *Tables) Grants() []V3Grant {
+func (t *Queue) Grants() []V3Grant {
 	var out []V3Grant
 	for _, id := range slices.Sorted(maps.Keys(t.grants)) {
 		w := t.grants[id]
@@ -268,17 +268,17 @@ func (t *Tables) Grants() []V3Grant {
 }
 
 // Granted reports whether Grants includes the grant with the given ID.
-func (t *Tables) Granted(id uint64) bool { return t.grants[id] != nil }
+func (t *Queue) Granted(id uint64) bool { return t.grants[id] != nil }
 
 // TakeGranted reports whether a waiter has been granted a lock since the last call.
-func (t *Tables) TakeGranted() bool {
+func (t *Queue) TakeGranted() bool {
 	granted := t.granted
 	t.granted = false
 	return granted
 }
 
 // AckGrant records that a client has been notified of a grant.
-func (t *Tables) AckGrant(kv KV, id uint64) {
+func (t *Queue) AckGrant(kv KV, id uint64) {
 	if w := t.grants[id]; w != nil {
 		t.dequeue(kv, w)
 	}
@@ -292,7 +292,7 @@ func (f *file) contest(o *lockOwner) {
 }
 
 // Contested reports whether another request wants the bytes of a grant (see Grants).
-func (t *Tables) Contested(id uint64) bool {
+func (t *Queue) Contested(id uint64) bool {
 	w := t.grants[id]
 	if w == nil {
 		return false
@@ -306,14 +306,14 @@ func (t *Tables) Contested(id uint64) bool {
 // RevokeGrant revokes a granted lock whose notification cannot have reached the client. It also
 // cancels the client's other waits for the file, which would each delay the queue in the same way.
 // A live client repeats them.
-func (t *Tables) RevokeGrant(kv KV, id uint64) Dropped {
-	w := t.grants[id]
+func (t *V3) RevokeGrant(kv KV, id uint64) Dropped {
+	w := t.queue.grants[id]
 	if w == nil {
 		return Dropped{}
 	}
 	for _, o := range slices.Clone(w.file.queue) {
 		if o.owner.client == w.owner.client && !o.granted {
-			t.dequeue(kv, o)
+			t.queue.dequeue(kv, o)
 			t.pruneOwner(kv, o.owner)
 		}
 	}
@@ -323,7 +323,7 @@ func (t *Tables) RevokeGrant(kv KV, id uint64) Dropped {
 // RestartedV3 releases the state that a client held before it restarted with the given state
 // number. Clients repeat SM_NOTIFY, so locks acquired since the restart remain. State 0 releases
 // everything (NLM_FREE_ALL).
-func (t *Tables) RestartedV3(kv KV, addr, name string, state int32) Dropped {
+func (t *V3) RestartedV3(kv KV, addr, name string, state int32) Dropped {
 	var d Dropped
 	for _, c := range t.namedV3(addr, name) {
 		d.Add(t.dropV3(kv, c, func(o *lockOwner) bool { return state == 0 || o.state != state }))
@@ -332,7 +332,7 @@ func (t *Tables) RestartedV3(kv KV, addr, name string, state int32) Dropped {
 }
 
 // HeldV3 reports whether RestartedV3 would free any locks or waits, and any share reservations.
-func (t *Tables) HeldV3(addr, name string, state int32) (locks, shares bool) {
+func (t *V3) HeldV3(addr, name string, state int32) (locks, shares bool) {
 	for _, c := range t.namedV3(addr, name) {
 		for _, o := range c.lockOwners {
 			locks = locks || o.state != state
@@ -344,7 +344,7 @@ func (t *Tables) HeldV3(addr, name string, state int32) (locks, shares bool) {
 
 // StatesV3 returns the NSM state numbers with which the clients named in a restart notification
 // acquired their locks.
-func (t *Tables) StatesV3(addr, name string) []int32 {
+func (t *V3) StatesV3(addr, name string) []int32 {
 	var all []int32
 	for _, c := range t.namedV3(addr, name) {
 		for _, o := range c.lockOwners {
@@ -358,14 +358,14 @@ func (t *Tables) StatesV3(addr, name string) []int32 {
 // namedV3 returns the clients that a restart notification refers to. A machine identifies itself by
 // its full name, short name or address. The source address alone is not enough, because several
 // machines may share it behind a NAT.
-func (t *Tables) namedV3(addr, name string) []*client {
-	var out []*client
-	for k, c := range t.v3 {
+func (t *V3) namedV3(addr, name string) []*Client {
+	var out []*Client
+	for k, c := range t.clients {
 		if k.addr == addr && (name == addr || SameMachine(k.name, name)) {
 			out = append(out, c)
 		}
 	}
-	slices.SortFunc(out, func(a, b *client) int { return cmp.Compare(a.id, b.id) })
+	slices.SortFunc(out, func(a, b *Client) int { return cmp.Compare(a.id, b.id) })
 	return out
 }
 
@@ -383,7 +383,7 @@ func SameMachine(a, b string) bool {
 
 // dropV3 removes the locks and waits of the selected owners of a client, and the client's share
 // reservations.
-func (t *Tables) dropV3(kv KV, c *client, which func(*lockOwner) bool) Dropped {
+func (t *V3) dropV3(kv KV, c *Client, which func(*lockOwner) bool) Dropped {
 	files := make(map[*file]bool)
 	for _, o := range slices.SortedFunc(maps.Values(c.lockOwners), compareLockOwners) {
 		if which(o) {
@@ -399,7 +399,7 @@ func (t *Tables) dropV3(kv KV, c *client, which func(*lockOwner) bool) Dropped {
 }
 
 // dropOwner removes an owner's locks and waits, and adds the affected files to files.
-func (t *Tables) dropOwner(kv KV, o *lockOwner, files map[*file]bool) {
+func (t *V3) dropOwner(kv KV, o *lockOwner, files map[*file]bool) {
 	for _, f := range slices.SortedFunc(maps.Keys(o.files), compareFiles) {
 		files[f] = true
 		t.dropLocksV3(kv, o, f)
@@ -408,34 +408,34 @@ func (t *Tables) dropOwner(kv KV, o *lockOwner, files map[*file]bool) {
 }
 
 // dropped wakes the waiters of files from which state was removed, and releases unused files.
-func (t *Tables) dropped(kv KV, files map[*file]bool) (d Dropped) {
+func (t *V3) dropped(kv KV, files map[*file]bool) (d Dropped) {
 	for _, f := range slices.SortedFunc(maps.Keys(files), compareFiles) {
-		d.Notify = append(d.Notify, t.wake(kv, f)...)
-		d.Closed = append(d.Closed, t.releaseFile(f)...)
+		d.Notify = append(d.Notify, t.queue.wake(kv, f)...)
+		d.Closed = append(d.Closed, t.index.releaseFile(f)...)
 	}
 	return d
 }
 
 // dropLocksV3 removes an owner's locks and waits on a file.
-func (t *Tables) dropLocksV3(kv KV, o *lockOwner, f *file) {
+func (t *V3) dropLocksV3(kv KV, o *lockOwner, f *file) {
 	for _, w := range f.waitsOf(o) {
-		t.dequeue(kv, w)
+		t.queue.dequeue(kv, w)
 	}
-	t.changeV3(kv, f, o, func() { f.locks.Drop(o, &t.changes) })
+	t.index.changeV3(kv, f, o, func() { f.locks.Drop(o, &t.index.changes) })
 }
 
 // OnlyV3 reports whether a file is held by NFSv3 clients and no others.
-func (t *Tables) OnlyV3(ino volume.Ino) bool {
-	f := t.files[ino]
+func (t *V3) OnlyV3(ino volume.Ino) bool {
+	f := t.index.files[ino]
 	return f != nil && f.opens == 0 && f.held > 0
 }
 
 // ForgetFileV3 removes all NFSv3 state on a file, unless other clients also hold the file.
-func (t *Tables) ForgetFileV3(kv KV, ino volume.Ino) Dropped {
+func (t *V3) ForgetFileV3(kv KV, ino volume.Ino) Dropped {
 	if !t.OnlyV3(ino) {
 		return Dropped{}
 	}
-	f := t.files[ino]
+	f := t.index.files[ino]
 	for _, c := range t.sortedV3() {
 		for _, o := range slices.SortedFunc(maps.Values(c.lockOwners), compareLockOwners) {
 			if o.files[f] > 0 {
@@ -450,7 +450,7 @@ func (t *Tables) ForgetFileV3(kv KV, ino volume.Ino) Dropped {
 		}
 		t.pruneClient(kv, c)
 	}
-	return Dropped{Notify: t.wake(kv, f), Closed: t.releaseFile(f)}
+	return Dropped{Notify: t.queue.wake(kv, f), Closed: t.index.releaseFile(f)}
 }
 
 func compareFiles(a, b *file) int { return cmp.Compare(a.ino, b.ino) }
@@ -462,10 +462,10 @@ func (d *Dropped) Add(more Dropped) {
 }
 
 // waitV3 queues a denied request unless waiting would deadlock.
-func (t *Tables) waitV3(kv KV, f *file, a *V3Request) (Dropped, Status) {
+func (t *V3) waitV3(kv KV, f *file, a *V3Request) (Dropped, Status) {
 	o, r := t.findV3(&a.V3Owner), a.span()
 	// A cycle that includes an NFSv4 waiter cannot be confirmed now, only when that waiter retries.
-	certain, toNotify := t.deadlock(f, o, r, a.Write, 0)
+	certain, toNotify := t.queue.deadlock(f, o, r, a.Write, 0)
 	switch {
 	case certain:
 		for _, w := range f.waitsOf(o) {
@@ -483,7 +483,7 @@ func (t *Tables) waitV3(kv KV, f *file, a *V3Request) (Dropped, Status) {
 // enqueue adds a denied request to the queue unless it is already there. It reports false if the
 // queue is full. The queue is limited because each unlock scans all of the file's waiters while
 // blocking the volume.
-func (t *Tables) enqueue(kv KV, f *file, a *V3Request) bool {
+func (t *V3) enqueue(kv KV, f *file, a *V3Request) bool {
 	if o := t.findV3(&a.V3Owner); o != nil {
 		r := a.span()
 		if slices.ContainsFunc(f.queue, func(w *v3Waiter) bool {
@@ -492,8 +492,8 @@ func (t *Tables) enqueue(kv KV, f *file, a *V3Request) bool {
 			return true
 		}
 	}
-	if h := t.hosts[a.Addr]; t.v3Waits >= t.limits.V3Waits || h != nil && h.waits >= t.limits.V3WaitsPerHost {
-		return t.recordLimit(LimitWaits)
+	if h := t.budget.hosts[a.Addr]; t.queue.v3Waits >= t.limits.V3Waits || h != nil && h.waits >= t.limits.V3WaitsPerHost {
+		return t.budget.RecordLimit(LimitWaits)
 	}
 	if len(a.Handle) > maxHandleBytes || len(a.OH) > t.limits.OwnerBytes {
 		return false
@@ -504,19 +504,19 @@ func (t *Tables) enqueue(kv KV, f *file, a *V3Request) bool {
 	}
 	if o.state != a.State {
 		o.state = a.State
-		t.putV3Owner(kv, o)
+		t.mirror.putV3Owner(kv, o)
 	}
 	w := &v3Waiter{
-		id: t.take(), owner: o, file: f, write: a.Write, offset: a.Offset, length: a.Length,
+		id: t.mirror.nextID(), owner: o, file: f, write: a.Write, offset: a.Offset, length: a.Length,
 		handle: string(a.Handle), oh: string(a.OH),
 	}
-	t.putMeta(kv)
-	t.addWaiter(w)
-	t.putV3Waiter(kv, w)
+	t.mirror.putMeta(kv)
+	t.queue.addWaiter(w)
+	t.mirror.putV3Waiter(kv, w)
 	return true
 }
 
-func (t *Tables) addWaiter(w *v3Waiter) {
+func (t *Queue) addWaiter(w *v3Waiter) {
 	w.file.queue = append(w.file.queue, w)
 	w.owner.waits = append(w.owner.waits, w)
 	if w.granted {
@@ -526,32 +526,32 @@ func (t *Tables) addWaiter(w *v3Waiter) {
 }
 
 // dequeue removes a waiter. A lock that was already granted remains held.
-func (t *Tables) dequeue(kv KV, w *v3Waiter) {
+func (t *Queue) dequeue(kv KV, w *v3Waiter) {
 	f, same := w.file, func(x *v3Waiter) bool { return x == w }
 	f.queue = slices.DeleteFunc(f.queue, same)
 	w.owner.waits = slices.DeleteFunc(w.owner.waits, same)
 	delete(t.grants, w.id)
 	t.countWait(w, -1)
-	kv.Del(t.numberKey(keyV3Waiter, w.id))
+	kv.Del(t.mirror.numberKey(keyV3Waiter, w.id))
 }
 
 // countWait updates the counts for a waiter that is added (1) or removed (-1).
-func (t *Tables) countWait(w *v3Waiter, n int) {
+func (t *Queue) countWait(w *v3Waiter, n int) {
 	c := w.owner.client
 	t.v3Waits += n
 	c.host.waits += n
-	t.hold(w.owner, w.file, n)
-	t.charge(c, n*(waiterBytes+len(w.handle)+len(w.oh)))
+	t.index.hold(w.owner, w.file, n)
+	t.budget.Charge(c, n*(waiterBytes+len(w.handle)+len(w.oh)))
 }
 
 // cancelWait removes a waiter that no longer wants its lock. A granted lock is released, unless the
 // owner has other locks in the range, in which case it keeps everything. A lock kept too long only
 // blocks others, whereas a lock lost too early corrupts data.
-func (t *Tables) cancelWait(kv KV, w *v3Waiter) Dropped {
+func (t *V3) cancelWait(kv KV, w *v3Waiter) Dropped {
 	o, f := w.owner, w.file
-	t.dequeue(kv, w)
+	t.queue.dequeue(kv, w)
 	if w.granted && !w.held {
-		t.changeV3(kv, f, o, func() { f.locks.Unlock(o, span(w.offset, w.length), &t.changes) })
+		t.index.changeV3(kv, f, o, func() { f.locks.Unlock(o, span(w.offset, w.length), &t.index.changes) })
 	}
 	return t.released(kv, o, f)
 }
@@ -559,7 +559,7 @@ func (t *Tables) cancelWait(kv KV, w *v3Waiter) Dropped {
 // supersedeGrants handles an owner that acquires a lock on r while it has overlapping grants of
 // which its client may not have been notified. Those locks remain if their waits are canceled. If a
 // grant is downgraded, its notification is dropped, and the client retries if it is still waiting.
-func (t *Tables) supersedeGrants(kv KV, f *file, o *lockOwner, r rangelock.Range, write bool) {
+func (t *Queue) supersedeGrants(kv KV, f *file, o *lockOwner, r rangelock.Range, write bool) {
 	for _, w := range f.waitsOf(o) {
 		switch {
 		case !w.granted || !overlap(span(w.offset, w.length), r):
@@ -567,24 +567,24 @@ func (t *Tables) supersedeGrants(kv KV, f *file, o *lockOwner, r rangelock.Range
 			t.dequeue(kv, w)
 		case !w.held:
 			w.held = true
-			t.putV3Waiter(kv, w)
+			t.mirror.putV3Waiter(kv, w)
 		}
 	}
 }
 
 // released wakes waiters after an owner has released a lock, and removes records that are now
 // empty.
-func (t *Tables) released(kv KV, o *lockOwner, f *file) Dropped {
+func (t *V3) released(kv KV, o *lockOwner, f *file) Dropped {
 	t.pruneOwner(kv, o)
-	notify := t.wake(kv, f)
-	return Dropped{Notify: notify, Closed: t.releaseFile(f)}
+	notify := t.queue.wake(kv, f)
+	return Dropped{Notify: notify, Closed: t.index.releaseFile(f)}
 }
 
 // grant gives a waiter its lock if nothing conflicts with it. It reports whether that may unblock
 // other waiters, which happens if the grant downgrades a lock that the owner held.
-func (t *Tables) grant(kv KV, f *file, w *v3Waiter) bool {
+func (t *Queue) grant(kv KV, f *file, w *v3Waiter) bool {
 	c, r := w.owner.client, span(w.offset, w.length)
-	if w.granted || c.ranges+2 > t.limits.LocksPerClient || t.ranges+2 > t.limits.Locks {
+	if w.granted || c.ranges+2 > t.limits.LocksPerClient || t.index.ranges+2 > t.limits.Locks {
 		return false
 	}
 	if _, ok := f.locks.Conflict(w.owner, r, w.write); ok {
@@ -592,15 +592,15 @@ func (t *Tables) grant(kv KV, f *file, w *v3Waiter) bool {
 	}
 	t.supersedeGrants(kv, f, w.owner, r, w.write)
 	w.granted, w.held = true, f.locks.Touches(w.owner, r)
-	shrunk := t.changeV3(kv, f, w.owner, func() { f.locks.Lock(w.owner, r, w.write, &t.changes) })
+	shrunk := t.index.changeV3(kv, f, w.owner, func() { f.locks.Lock(w.owner, r, w.write, &t.index.changes) })
 	t.grants[w.id], t.granted = w, true
-	t.putV3Waiter(kv, w)
+	t.mirror.putV3Waiter(kv, w)
 	return shrunk
 }
 
 // changeV3 calls fn to change an owner's locks on a file, and mirrors the changes. It reports
 // whether any lock was removed or reduced.
-func (t *Tables) changeV3(kv KV, f *file, o *lockOwner, fn func()) bool {
+func (t *index) changeV3(kv KV, f *file, o *lockOwner, fn func()) bool {
 	before := f.locks.Held(o)
 	t.changes.Reset()
 	fn()
@@ -626,7 +626,7 @@ func (f *file) waitsOf(o *lockOwner) (out []*v3Waiter) {
 
 // hold adjusts the reference counts that keep an owner and a file in the tables. The owner's locks
 // on the file count as one reference, and each wait as another.
-func (t *Tables) hold(o *lockOwner, f *file, n int) {
+func (t *index) hold(o *lockOwner, f *file, n int) {
 	f.held += n
 	if o.files[f] += n; o.files[f] == 0 {
 		delete(o.files, f)
@@ -635,7 +635,7 @@ func (t *Tables) hold(o *lockOwner, f *file, n int) {
 
 // releaseFile removes a file that is no longer open, delegated or locked, and returns its inode if
 // it did.
-func (t *Tables) releaseFile(f *file) []volume.Ino {
+func (t *index) releaseFile(f *file) []volume.Ino {
 	if f.opens > 0 || f.held > 0 || len(f.delegations) > 0 || t.files[f.ino] != f {
 		return nil
 	}
@@ -645,7 +645,7 @@ func (t *Tables) releaseFile(f *file) []volume.Ino {
 
 // ownerV3 finds or creates a lock owner and its client. It returns nil if there is no space for
 // them plus need bytes.
-func (t *Tables) ownerV3(kv KV, who *V3Owner, need int) *lockOwner {
+func (t *V3) ownerV3(kv KV, who *V3Owner, need int) *lockOwner {
 	c := t.clientV3(kv, who, lockOwnerBytes+need)
 	if c == nil {
 		return nil
@@ -653,76 +653,76 @@ func (t *Tables) ownerV3(kv KV, who *V3Owner, need int) *lockOwner {
 	if o := c.lockOwners[svidName(who.Svid)]; o != nil {
 		return o
 	}
-	o := &lockOwner{id: t.take(), client: c, owner: svidName(who.Svid)}
-	t.putMeta(kv)
+	o := &lockOwner{id: t.mirror.nextID(), client: c, owner: svidName(who.Svid)}
+	t.mirror.putMeta(kv)
 	t.addV3Owner(o)
-	t.putV3Owner(kv, o)
+	t.mirror.putV3Owner(kv, o)
 	return o
 }
 
-func (t *Tables) addV3Owner(o *lockOwner) {
+func (t *V3) addV3Owner(o *lockOwner) {
 	o.files = make(map[*file]int)
 	o.client.lockOwners[o.owner] = o
-	t.charge(o.client, lockOwnerBytes+len(o.owner))
+	t.budget.Charge(o.client, lockOwnerBytes+len(o.owner))
 }
 
 // clientV3 finds or creates a client.
-func (t *Tables) clientV3(kv KV, who *V3Owner, need int) *client {
-	c := t.v3[v3Name{who.Addr, who.Name}]
+func (t *V3) clientV3(kv KV, who *V3Owner, need int) *Client {
+	c := t.clients[v3Name{who.Addr, who.Name}]
 	if c != nil {
-		if !t.hasSpace(c.host, need) {
+		if !t.budget.hasSpace(c.host, need) {
 			return nil
 		}
 		return c
 	}
-	h := t.hosts[who.Addr]
+	h := t.budget.hosts[who.Addr]
 	if h == nil {
 		h = &host{}
 	}
-	if len(t.v3) >= t.limits.Clients || h.clients >= t.limits.Clients/hostShare {
-		t.recordLimit(LimitClients)
+	if len(t.clients) >= t.limits.Clients || h.clients >= t.limits.Clients/hostShare {
+		t.budget.RecordLimit(LimitClients)
 		return nil
 	}
-	if len(who.Name) > t.limits.OwnerBytes || !t.hasSpace(h, need+clientBytes+len(who.Name)) {
+	if len(who.Name) > t.limits.OwnerBytes || !t.budget.hasSpace(h, need+clientBytes+len(who.Name)) {
 		return nil
 	}
-	c = &client{id: ClientID(t.take()), owner: who.Name, addr: who.Addr}
-	t.putMeta(kv)
+	c = &Client{id: ClientID(t.mirror.nextID()), owner: who.Name, addr: who.Addr}
+	t.mirror.putMeta(kv)
 	t.addV3Client(c)
-	t.putV3Client(kv, c)
+	t.mirror.putV3Client(kv, c)
 	return c
 }
 
-func (t *Tables) addV3Client(c *client) {
+func (t *V3) addV3Client(c *Client) {
 	c.v3 = &v3Client{shares: make(map[shareKey]*v3Share)}
 	c.lockOwners = make(map[string]*lockOwner)
-	t.attachHost(c)
-	t.charge(c, clientBytes+len(c.owner))
-	t.v3[v3Name{c.addr, c.owner}] = c
+	t.budget.attachHost(c)
+	t.budget.Charge(c, clientBytes+len(c.owner))
+	t.clients[v3Name{c.addr, c.owner}] = c
 }
 
 // pruneOwner removes an owner that has no locks or waits, and then its client if that is unused
 // too.
-func (t *Tables) pruneOwner(kv KV, o *lockOwner) {
+func (t *V3) pruneOwner(kv KV, o *lockOwner) {
 	c := o.client
 	if len(o.files) > 0 || c.lockOwners[o.owner] != o {
 		return
 	}
 	delete(c.lockOwners, o.owner)
-	t.charge(c, -lockOwnerBytes-len(o.owner))
-	kv.Del(t.numberKey(keyV3Owner, o.id))
+	t.budget.Charge(c, -lockOwnerBytes-len(o.owner))
+	kv.Del(t.mirror.numberKey(keyV3Owner, o.id))
 	t.pruneClient(kv, c)
 }
 
-func (t *Tables) pruneClient(kv KV, c *client) {
+func (t *V3) pruneClient(kv KV, c *Client) {
 	name := v3Name{c.addr, c.owner}
-	if len(c.lockOwners) > 0 || len(c.v3.shares) > 0 || t.v3[name] != c {
+	if len(c.lockOwners) > 0 || len(c.v3.shares) > 0 || t.clients[name] != c {
 		return
 	}
-	delete(t.v3, name)
-	t.charge(c, -clientBytes-len(c.owner))
-	t.detachHost(c)
-	kv.Del(t.numberKey(keyV3Client, uint64(c.id)))
+	delete(t.clients, name)
+	t.budget.Charge(c, -clientBytes-len(c.owner))
+	t.budget.detachHost(c)
+	kv.Del(t.mirror.numberKey(keyV3Client, uint64(c.id)))
 }
 
 func (o *lockOwner) v3Owner() V3Owner {
@@ -731,6 +731,6 @@ func (o *lockOwner) v3Owner() V3Owner {
 }
 
 // sortedV3 returns the NFSv3 clients, sorted by ID.
-func (t *Tables) sortedV3() []*client {
-	return slices.SortedFunc(maps.Values(t.v3), func(a, b *client) int { return cmp.Compare(a.id, b.id) })
+func (t *V3) sortedV3() []*Client {
+	return slices.SortedFunc(maps.Values(t.clients), func(a, b *Client) int { return cmp.Compare(a.id, b.id) })
 }

@@ -1,4 +1,4 @@
-package state
+package locks
 
 import (
 	"cmp"
@@ -11,15 +11,11 @@ import (
 
 // ClientView is one client for a status display.
 type ClientView struct {
-	ID              ClientID
-	Owner           string
-	Addr, Impl      string
-	Principal       Principal
-	Confirmed       bool
-	ReclaimComplete bool
-	Sessions        []SessionView
-	Opens, Locks    int
-	Delegations     int
+	ID           ClientID
+	Owner        string
+	Addr         string
+	Opens, Locks int
+	Delegations  int
 	// Lapsed is the Unix time in nanoseconds at which a courtesy client's lease expired. It is 0
 	// for other clients.
 	Lapsed int64
@@ -28,34 +24,14 @@ type ClientView struct {
 	V3 bool
 }
 
-// SessionView is one session.
-type SessionView struct {
-	ID         SessionID
-	Slots      uint32
-	ReplyBytes int // size of the recorded replies
-	BackChan   bool
-}
-
 // Clients returns all clients sorted by ID, with NFSv3 clients last.
-func (t *Tables) Clients() []ClientView {
-	out := make([]ClientView, 0, len(t.clients))
-	for _, c := range t.sortedClients() {
-		v := ClientView{
-			ID: c.id, Owner: c.owner, Addr: c.addr, Impl: c.impl, Principal: c.principal,
-			Confirmed: c.confirmed, ReclaimComplete: c.reclaimComplete, Opens: len(c.opens), Locks: c.ranges, Lapsed: c.lapsed,
-			Delegations: c.delegated(),
-		}
-		for _, s := range c.sessions {
-			sv := SessionView{ID: s.id, Slots: uint32(len(s.slots)), BackChan: s.flags&SessionBackChan != 0}
-			for _, sl := range s.slots {
-				sv.ReplyBytes += len(sl.reply())
-			}
-			v.Sessions = append(v.Sessions, sv)
-		}
-		out = append(out, v)
+func (t *Table) Clients() []ClientView {
+	out := make([]ClientView, 0, len(t.index.clients))
+	for _, c := range t.index.sortedClients() {
+		out = append(out, ClientView{ID: c.id, Owner: c.owner, Addr: c.addr, Opens: len(c.opens), Locks: c.ranges, Delegations: c.delegated(), Lapsed: c.lapsed})
 	}
-	for _, c := range t.sortedV3() {
-		out = append(out, ClientView{ID: c.id, Owner: c.owner, Addr: c.addr, Confirmed: true, Opens: len(c.v3.shares), Locks: c.ranges, V3: true})
+	for _, c := range t.V3.sortedV3() {
+		out = append(out, ClientView{ID: c.id, Owner: c.owner, Addr: c.addr, Opens: len(c.v3.shares), Locks: c.ranges, V3: true})
 	}
 	return out
 }
@@ -91,7 +67,7 @@ type LockView struct {
 	For   ClientID
 }
 
-func (t *Tables) sortedFiles() []*file {
+func (t *index) sortedFiles() []*file {
 	out := make([]*file, 0, len(t.files))
 	for _, f := range t.files {
 		out = append(out, f)
@@ -102,34 +78,34 @@ func (t *Tables) sortedFiles() []*file {
 
 // Locks returns all locks, sorted by inode and offset. Each file's locks are followed by its
 // waiters in arrival order.
-func (t *Tables) Locks() []LockView {
+func (t *Table) Locks() []LockView {
 	var out []LockView
-	for _, f := range t.sortedFiles() {
+	for _, f := range t.index.sortedFiles() {
 		first := len(out)
 		for l := range f.locks.All() {
 			d := denied(l)
 			out = append(out, LockView{Client: d.Client, Owner: d.Owner, Ino: f.ino, Type: d.Type, Offset: d.Offset, Length: d.Length})
 		}
 		slices.SortStableFunc(out[first:], func(a, b LockView) int { return cmp.Compare(a.Offset, b.Offset) })
-		out = append(out, t.waitsFor(f)...)
+		out = append(out, t.Queue.waitsFor(f)...)
 	}
 	return out
 }
 
 // Reservations returns the share reservations and delegations, by inode, then age.
-func (t *Tables) Reservations() []LockView {
+func (t *Table) Reservations() []LockView {
 	byID := make(map[uint64]LockView)
-	for _, o := range t.opens {
+	for _, o := range t.Opens.byID {
 		if o.deny != 0 {
 			byID[o.id] = LockView{Kind: KindShare, Client: o.client.id, Ino: o.file.ino, Access: o.access, Deny: o.deny}
 		}
 	}
-	for _, c := range t.v3 {
+	for _, c := range t.V3.clients {
 		for _, s := range c.v3.shares {
 			byID[s.id] = LockView{Kind: KindShare, Client: c.id, Ino: s.file.ino, Access: s.access, Deny: s.deny}
 		}
 	}
-	for _, d := range t.delegations {
+	for _, d := range t.Delegations.byID {
 		if d.file == nil {
 			continue
 		}
@@ -148,13 +124,13 @@ func (t *Tables) Reservations() []LockView {
 }
 
 // waitsFor returns a file's waiters, each with the client that blocks it.
-func (t *Tables) waitsFor(f *file) []LockView {
+func (t *Queue) waitsFor(f *file) []LockView {
 	type wait struct {
 		id uint64
 		LockView
 	}
 	var all []wait
-	add := func(id uint64, c *client, owner string, l *lockOwner, r rangelock.Range, write bool) {
+	add := func(id uint64, c *Client, owner string, l *lockOwner, r rangelock.Range, write bool) {
 		v := LockView{Client: c.id, Owner: owner, Ino: f.ino, Type: LockRead, Offset: r.Start, Length: r.Length(), Waits: true}
 		if write {
 			v.Type = LockWrite
@@ -172,7 +148,7 @@ func (t *Tables) waitsFor(f *file) []LockView {
 		}
 	}
 	for _, w := range f.waiters {
-		c := t.clients[w.Client]
+		c := t.index.clients[w.Client]
 		add(w.ID, c, w.Owner, c.lockOwners[w.Owner], w.wants, w.Type.write())
 	}
 	slices.SortFunc(all, func(a, b wait) int { return cmp.Compare(a.id, b.id) })

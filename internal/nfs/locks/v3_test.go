@@ -1,4 +1,4 @@
-package state
+package locks
 
 import (
 	"slices"
@@ -14,12 +14,12 @@ func v3Lock(host string, svid int32, write bool, offset, length uint64) V3Lock {
 // lockV3 asks for a lock and waits for it if it must.
 func (w *world) lockV3(l V3Lock) Status {
 	w.t.Helper()
-	_, _, st := w.LockV3(w.kv, &V3Request{V3Lock: l, State: 3, Wait: true, Handle: []byte("fh"), OH: []byte(l.Name)})
+	_, _, st := w.V3.LockV3(w.kv, &V3Request{V3Lock: l, State: 3, Wait: true, Handle: []byte("fh"), OH: []byte(l.Name)})
 	return st
 }
 
 func (w *world) granted() (names []string) {
-	for _, g := range w.Grants() {
+	for _, g := range w.Queue.Grants() {
 		names = append(names, g.Name)
 	}
 	return names
@@ -29,7 +29,7 @@ func (w *world) granted() (names []string) {
 // lock is released.
 func TestV3AndV4Exclude(t *testing.T) {
 	w := newWorld(t)
-	id, _ := w.client("four")
+	id := w.client("four")
 	sid := w.open(id, "o", 7, AccessBoth, 0)
 	l, st := w.lockNew(id, 7, sid, "p", LockWrite, 0, 10)
 	w.want("lock by v4", st, OK)
@@ -37,12 +37,12 @@ func TestV3AndV4Exclude(t *testing.T) {
 	w.want("by v3, beside it", w.lockV3(v3Lock("b", 1, true, 20, 0)), OK)
 	_, st = w.lockOld(id, 7, l.StateID, LockRead, 30, 1)
 	w.want("by v4, in the way of v3", st, ErrDenied)
-	if w.TakeGranted() {
+	if w.Queue.TakeGranted() {
 		t.Error("somebody was granted a lock that is held")
 	}
-	_, _, st = w.Unlock(w.kv, id, 7, l.StateID, 0, 10)
+	_, _, st = w.Opens.Unlock(w.kv, id, 7, l.StateID, 0, 10)
 	w.want("unlock by v4", st, OK)
-	if !w.TakeGranted() || !slices.Equal(w.granted(), []string{"a"}) {
+	if !w.Queue.TakeGranted() || !slices.Equal(w.granted(), []string{"a"}) {
 		t.Fatalf("granted %v, want a's", w.granted())
 	}
 	_, st = w.lockNew(id, 7, sid, "p", LockWrite, 5, 1)
@@ -54,19 +54,19 @@ func TestV3AndV4Exclude(t *testing.T) {
 // be deleted.
 func TestV3KeepsFiles(t *testing.T) {
 	w := newWorld(t)
-	id, _ := w.client("four")
+	id := w.client("four")
 	sid := w.open(id, "o", 7, AccessBoth, 0)
 	_, st := w.lockNew(id, 7, sid, "p", LockWrite, 0, 10)
 	w.want("lock by v4", st, OK)
 	w.want("wait by v3", w.lockV3(v3Lock("a", 1, true, 0, 0)), ErrDenied)
-	c, st := w.Close(w.kv, id, 7, sid)
+	c, st := w.Opens.Close(w.kv, id, 7, sid)
 	if st != OK || c.LastClose || !slices.Equal(w.granted(), []string{"a"}) {
 		t.Fatalf("close: %+v, %d, granted %v", c, st, w.granted())
 	}
 	l := v3Lock("a", 1, true, 0, 0)
-	d, st := w.UnlockV3(w.kv, &l)
-	if st != OK || !slices.Equal(d.Closed, []volume.Ino{7}) || w.InUse(7) || len(w.v3) > 0 {
-		t.Errorf("the last unlock: %+v, %d; %d clients left", d, st, len(w.v3))
+	d, st := w.V3.UnlockV3(w.kv, &l)
+	if st != OK || !slices.Equal(d.Closed, []volume.Ino{7}) || w.InUse(7) || len(w.V3.clients) > 0 {
+		t.Errorf("the last unlock: %+v, %d; %d clients left", d, st, len(w.V3.clients))
 	}
 	w.check()
 }
@@ -81,20 +81,20 @@ func TestV3Queue(t *testing.T) {
 		w.want(host, w.lockV3(lock(host)), ErrDenied)
 	}
 	c, a, b, d := lock("c"), lock("a"), lock("b"), lock("d")
-	_, st := w.CancelV3(w.kv, &c)
+	_, st := w.V3.CancelV3(w.kv, &c)
 	w.want("cancel a wait", st, OK)
-	_, st = w.CancelV3(w.kv, &a)
+	_, st = w.V3.CancelV3(w.kv, &a)
 	w.want("cancel what is had", st, ErrDenied)
-	_, _ = w.UnlockV3(w.kv, &a)
+	_, _ = w.V3.UnlockV3(w.kv, &a)
 	if !slices.Equal(w.granted(), []string{"b"}) {
 		t.Fatalf("granted %v, want b's", w.granted())
 	}
 	w.want("poll by who has it", w.lockV3(b), OK)
-	if len(w.Grants()) > 0 {
+	if len(w.Queue.Grants()) > 0 {
 		t.Error("b has asked and is to be told all the same")
 	}
-	_, _ = w.UnlockV3(w.kv, &b)
-	_, st = w.CancelV3(w.kv, &d) // races with the grant
+	_, _ = w.V3.UnlockV3(w.kv, &b)
+	_, st = w.V3.CancelV3(w.kv, &d) // races with the grant
 	w.want("cancel what is not known to be had", st, OK)
 	w.want("after all", w.lockV3(c), OK)
 	w.check()
@@ -106,9 +106,9 @@ func TestV3Restart(t *testing.T) {
 	w := newWorld(t)
 	lock := func(addr, host string, svid, state int32) {
 		t.Helper()
-		l := v3Lock(host, svid, true, uint64(w.ranges)*10, 5)
+		l := v3Lock(host, svid, true, uint64(w.index.ranges)*10, 5)
 		l.Addr = addr
-		_, _, st := w.LockV3(w.kv, &V3Request{V3Lock: l, State: state})
+		_, _, st := w.V3.LockV3(w.kv, &V3Request{V3Lock: l, State: state})
 		w.want("lock", st, OK)
 	}
 	lock("10.0.0.7", "ws1", 1, 3)
@@ -116,22 +116,22 @@ func TestV3Restart(t *testing.T) {
 	lock("10.0.0.7", "ws2", 1, 3)
 	lock("10.0.0.8", "ws1", 1, 3)
 	for range 2 { // the notification is sent twice
-		w.RestartedV3(w.kv, "10.0.0.7", "WS1.example.org", 5)
-		if w.ranges != 3 {
-			t.Fatalf("%d locks are left, want 3", w.ranges)
+		w.V3.RestartedV3(w.kv, "10.0.0.7", "WS1.example.org", 5)
+		if w.index.ranges != 3 {
+			t.Fatalf("%d locks are left, want 3", w.index.ranges)
 		}
 	}
-	w.RestartedV3(w.kv, "10.0.0.7", "ws1", 0)
-	if w.ranges != 2 {
-		t.Errorf("%d locks are left after all were freed, want 2", w.ranges)
+	w.V3.RestartedV3(w.kv, "10.0.0.7", "ws1", 0)
+	if w.index.ranges != 2 {
+		t.Errorf("%d locks are left after all were freed, want 2", w.index.ranges)
 	}
 	for _, c := range w.Clients() {
 		if _, ok := w.ExpireClient(w.kv, c.ID); !ok || !c.V3 {
 			t.Errorf("client %+v cannot be released", c)
 		}
 	}
-	if w.ranges != 0 || w.bytes != 0 || len(w.kv.m) != 1 {
-		t.Errorf("%d ranges, %d bytes, %d records are left", w.ranges, w.bytes, len(w.kv.m))
+	if w.index.ranges != 0 || w.Budget.bytes != 0 || len(w.kv.m) != 1 {
+		t.Errorf("%d ranges, %d bytes, %d records are left", w.index.ranges, w.Budget.bytes, len(w.kv.m))
 	}
 }
 
@@ -144,14 +144,14 @@ func TestV3RestartNoticedLate(t *testing.T) {
 		lock := func(ino volume.Ino, host string, svid, state int32) Status {
 			l := v3Lock(host, svid, true, 0, 0)
 			l.Ino = ino
-			_, _, st := w.LockV3(w.kv, &V3Request{V3Lock: l, State: state, Wait: true, Handle: []byte("fh")})
+			_, _, st := w.V3.LockV3(w.kv, &V3Request{V3Lock: l, State: state, Wait: true, Handle: []byte("fh")})
 			return st
 		}
 		w.want("before", lock(7, "ws", 0, 3), OK)
 		w.want("another waits", lock(7, "other", 0, 3), ErrDenied)
 		w.want("after", lock(8, "ws", 0, 5), OK)
 		if notice {
-			w.RestartedV3(w.kv, "10.0.0.7", "ws", 5)
+			w.V3.RestartedV3(w.kv, "10.0.0.7", "ws", 5)
 		}
 		if !slices.Equal(w.granted(), []string{"other"}) {
 			t.Errorf("noticed %v: the lock from before the restart is not free", notice)
@@ -164,19 +164,19 @@ func TestV3RestartNoticedLate(t *testing.T) {
 // Share reservations exclude opens, and vice versa.
 func TestV3Shares(t *testing.T) {
 	w := newWorld(t)
-	id, _ := w.client("four")
+	id := w.client("four")
 	share := func(oh string, access, deny uint32) Status {
-		return w.ShareV3(w.kv, &V3Share{Addr: "10.0.0.7", Name: "dos", Ino: 7, OH: []byte(oh), Access: access, Deny: deny})
+		return w.V3.ShareV3(w.kv, &V3Share{Addr: "10.0.0.7", Name: "dos", Ino: 7, OH: []byte(oh), Access: access, Deny: deny})
 	}
 	w.want("share", share("p", AccessRead, DenyWrite), OK)
-	_, st := w.Open(w.kv, &OpenArgs{Client: id, Owner: []byte("o"), Ino: 7, Access: AccessWrite})
+	_, st := w.Opens.Open(w.kv, &OpenArgs{Client: id, Owner: []byte("o"), Ino: 7, Access: AccessWrite})
 	w.want("open for write", st, ErrShareDenied)
 	w.want("again, without the denial", share("p", AccessRead, 0), OK)
 	w.open(id, "o", 7, AccessWrite, 0)
 	w.want("deny what is open", share("q", AccessRead, DenyWrite), ErrShareDenied)
 	w.check()
-	w.UnshareV3(w.kv, &V3Share{Addr: "10.0.0.7", Name: "dos", Ino: 7, OH: []byte("p")})
-	if len(w.v3) > 0 || w.files[7].held > 0 {
+	w.V3.UnshareV3(w.kv, &V3Share{Addr: "10.0.0.7", Name: "dos", Ino: 7, OH: []byte("p")})
+	if len(w.V3.clients) > 0 || w.index.files[7].held > 0 {
 		t.Error("a reservation is left over")
 	}
 }
@@ -188,17 +188,17 @@ func TestV3Limits(t *testing.T) {
 		w.want("lock", w.lockV3(v3Lock("a", 1, true, i*10, 5)), OK)
 	}
 	w.want("one more", w.lockV3(v3Lock("a", 1, true, 90, 5)), ErrDelay)
-	if l := w.TakeLimit(); l != LimitLocks {
+	if l := w.Budget.TakeLimit(); l != LimitLocks {
 		t.Errorf("met limit %q", l)
 	}
 	w.want("by a second machine at the address", w.lockV3(v3Lock("b", 1, true, 90, 5)), OK)
 	w.want("by a third", w.lockV3(v3Lock("c", 1, true, 100, 5)), ErrDelay)
-	if l := w.TakeLimit(); l != LimitClients {
+	if l := w.Budget.TakeLimit(); l != LimitClients {
 		t.Errorf("met limit %q", l)
 	}
-	w.SetBudget(w.kv, uint64(w.bytes)*hostShare)
+	w.Budget.Set(w.kv, uint64(w.Budget.bytes)*hostShare)
 	w.want("beyond the budget", w.lockV3(v3Lock("b", 1, true, 100, 5)), ErrDelay)
-	if l := w.TakeLimit(); l != LimitHostBytes {
+	if l := w.Budget.TakeLimit(); l != LimitHostBytes {
 		t.Errorf("met limit %q", l)
 	}
 	w.check()
@@ -220,13 +220,13 @@ func TestV3WaitLimits(t *testing.T) {
 	w.want("one too many for the address", w.lockV3(at("10.0.0.1", 4)), ErrNoSpace)
 	w.want("from another address", w.lockV3(at("10.0.0.2", 1)), ErrDenied)
 	w.want("one too many for the volume", w.lockV3(at("10.0.0.3", 1)), ErrNoSpace)
-	if l := w.TakeLimit(); l != LimitWaits {
+	if l := w.Budget.TakeLimit(); l != LimitWaits {
 		t.Errorf("met limit %q", l)
 	}
-	w.Tables = checkLoad(t, w.Tables, w.kv)
+	w.Table = checkLoad(t, w.Table, w.kv)
 	w.want("after a restart", w.lockV3(at("10.0.0.3", 1)), ErrNoSpace)
 	second := at("10.0.0.1", 2)
-	_, _ = w.CancelV3(w.kv, &second)
+	_, _ = w.V3.CancelV3(w.kv, &second)
 	w.want("after one has left", w.lockV3(at("10.0.0.3", 1)), ErrDenied)
 	w.check()
 }
@@ -246,7 +246,7 @@ func TestV3GrantOvertaken(t *testing.T) {
 		"read a part": {func(w *world) { w.want("lock", w.lockV3(part("b", false)), OK) }, OK, false},
 		"unlock a part": {func(w *world) {
 			l := part("b", true)
-			_, st := w.UnlockV3(w.kv, &l)
+			_, st := w.V3.UnlockV3(w.kv, &l)
 			w.want("unlock", st, OK)
 		}, OK, false},
 	} {
@@ -255,13 +255,13 @@ func TestV3GrantOvertaken(t *testing.T) {
 			a := v3Lock("a", 1, true, 0, 10)
 			w.want("a", w.lockV3(a), OK)
 			w.want("b waits", w.lockV3(whole), ErrDenied)
-			_, _ = w.UnlockV3(w.kv, &a)
+			_, _ = w.V3.UnlockV3(w.kv, &a)
 			c.change(w)
-			if told := len(w.Grants()) > 0; told != c.told {
+			if told := len(w.Queue.Grants()) > 0; told != c.told {
 				t.Errorf("b is told that it has all: %v", told)
 			}
 			if c.told {
-				_, st := w.CancelV3(w.kv, &whole)
+				_, st := w.V3.CancelV3(w.kv, &whole)
 				w.want("cancel", st, OK)
 			}
 			w.want("another", w.lockV3(part("c", false)), c.other)
@@ -277,8 +277,8 @@ func TestV3GrantsOverlap(t *testing.T) {
 	w.want("a", w.lockV3(a), OK)
 	w.want("b waits", w.lockV3(b), ErrDenied)
 	w.want("and once more", w.lockV3(c), ErrDenied)
-	_, _ = w.UnlockV3(w.kv, &a)
-	_, st := w.CancelV3(w.kv, &b)
+	_, _ = w.V3.UnlockV3(w.kv, &a)
+	_, st := w.V3.CancelV3(w.kv, &b)
 	w.want("cancel the first", st, OK)
 	w.want("the second's bytes, by another", w.lockV3(v3Lock("d", 1, true, 5, 2)), ErrDenied)
 	w.check()

@@ -1,4 +1,4 @@
-package state
+package locks
 
 import (
 	"holdfast/internal/nfs/rangelock"
@@ -11,7 +11,7 @@ const maxHandleBytes = 128
 // Lock is LOCK (RFC 8881 section 18.10). It can fail with NFS4ERR_DENIED and the conflicting lock,
 // NFS4ERR_DEADLOCK, NFS4ERR_INVAL for a bad type or range, NFS4ERR_OPENMODE, NFS4ERR_GRACE,
 // NFS4ERR_NO_GRACE, NFS4ERR_DELAY at a limit, or a stateid error.
-func (t *Tables) Lock(kv KV, a *LockArgs) (LockResult, Status) {
+func (t *Opens) Lock(kv KV, a *LockArgs) (LockResult, Status) {
 	r, ok := rangelock.FromOffset(a.Offset, a.Length)
 	if !ok || !a.Type.Valid() || a.NewOwner && len(a.Owner) > t.limits.OwnerBytes {
 		return LockResult{}, ErrInval
@@ -41,7 +41,7 @@ func (t *Tables) Lock(kv KV, a *LockArgs) (LockResult, Status) {
 	waits := a.Type.waits()
 	var toNotify []Waiter
 	if waits {
-		toNotify = t.skipIfLate(kv, o.file, o.client.id, name)
+		toNotify = t.queue.skipIfLate(kv, o.file, o.client.id, name)
 	}
 	var conflicting Denied
 	held, ok := o.file.conflict(owner, r, a.Type.write())
@@ -49,23 +49,23 @@ func (t *Tables) Lock(kv KV, a *LockArgs) (LockResult, Status) {
 		o.file.contest(held.Owner)
 		conflicting = denied(held)
 	} else if waits {
-		conflicting, ok = t.conflictingOffer(o.file, o.client.id, name, r, a.Type.write())
+		conflicting, ok = t.queue.conflictingOffer(o.file, o.client.id, name, r, a.Type.write())
 	}
 	if ok {
 		st := ErrDenied
 		if waits {
 			var more []Waiter
-			more, st = t.wait(kv, o.file, o.client, name, a)
+			more, st = t.queue.wait(kv, o.file, o.client, name, a)
 			toNotify = append(toNotify, more...)
 		}
 		return LockResult{Denied: conflicting, Notify: toNotify}, st
 	}
 	c := o.client
-	if l == nil && (c.lockStates >= t.limits.LocksPerClient || len(t.locks) >= t.limits.Locks) {
-		t.recordLimit(LimitLocks)
+	if l == nil && (c.lockStates >= t.limits.LocksPerClient || len(t.lockStates) >= t.limits.Locks) {
+		t.budget.RecordLimit(LimitLocks)
 		return LockResult{Notify: toNotify}, ErrDelay
 	}
-	if !t.hasSpaceForRanges(c, 2) || l == nil && !t.hasSpace(c.host, lockStateBytes+lockOwnerBytes+len(name)) {
+	if !t.index.hasSpaceForRanges(c, 2) || l == nil && !t.budget.hasSpace(c.host, lockStateBytes+lockOwnerBytes+len(name)) {
 		return LockResult{Notify: toNotify}, ErrDelay
 	}
 	if l == nil {
@@ -73,14 +73,14 @@ func (t *Tables) Lock(kv KV, a *LockArgs) (LockResult, Status) {
 	} else {
 		l.seqid = nextSeqid(l.seqid)
 	}
-	t.putLockState(kv, l)
-	t.changes.Reset()
-	o.file.locks.Lock(l.owner, r, a.Type.write(), &t.changes)
-	shrunk := len(t.changes.Removed) > 0
-	t.mirrorRanges(kv, o.file, c)
-	offered := t.removeWaiter(kv, o.file, c.id, name)
+	t.mirror.putLockState(kv, l)
+	t.index.changes.Reset()
+	o.file.locks.Lock(l.owner, r, a.Type.write(), &t.index.changes)
+	shrunk := len(t.index.changes.Removed) > 0
+	t.index.mirrorRanges(kv, o.file, c)
+	offered := t.queue.removeWaiter(kv, o.file, c.id, name)
 	if shrunk || offered { // a downgrade, or the end of this owner's offer, may unblock other waiters
-		toNotify = append(toNotify, t.wake(kv, o.file)...)
+		toNotify = append(toNotify, t.queue.wake(kv, o.file)...)
 	}
 	return LockResult{StateID: l.stateID(), Notify: toNotify}, OK
 }
@@ -111,16 +111,16 @@ func denied(l rangelock.Lock[*lockOwner]) Denied {
 
 // TestLock is LOCKT (RFC 8881 section 18.11). It returns ErrDenied and the conflicting lock, or OK.
 // A courtesy client's lock is ignored because LOCK would succeed, but the test does not revoke it.
-func (t *Tables) TestLock(client ClientID, ino volume.Ino, typ LockType, offset, length uint64, owner []byte) (Denied, Status) {
+func (t *Opens) TestLock(client ClientID, ino volume.Ino, typ LockType, offset, length uint64, owner []byte) (Denied, Status) {
 	r, ok := rangelock.FromOffset(offset, length)
 	if !ok || !typ.Valid() || len(owner) > t.limits.OwnerBytes {
 		return Denied{}, ErrInval
 	}
-	c := t.clients[client]
+	c := t.index.clients[client]
 	if c == nil {
 		return Denied{}, ErrStaleClientID
 	}
-	f := t.files[ino]
+	f := t.index.files[ino]
 	if f == nil {
 		return Denied{}, OK
 	}
@@ -132,7 +132,7 @@ func (t *Tables) TestLock(client ClientID, ino volume.Ino, typ LockType, offset,
 
 // Unlock is LOCKU (RFC 8881 section 18.12). Unlocking an unlocked range is not an error. It returns
 // NFS4ERR_DELAY if splitting a lock would exceed the limit.
-func (t *Tables) Unlock(kv KV, client ClientID, ino volume.Ino, sid StateID, offset, length uint64) (StateID, []Waiter, Status) {
+func (t *Opens) Unlock(kv KV, client ClientID, ino volume.Ino, sid StateID, offset, length uint64) (StateID, []Waiter, Status) {
 	r, ok := rangelock.FromOffset(offset, length)
 	if !ok {
 		return StateID{}, nil, ErrInval
@@ -144,40 +144,40 @@ func (t *Tables) Unlock(kv KV, client ClientID, ino volume.Ino, sid StateID, off
 	if l == nil {
 		return StateID{}, nil, ErrBadStateID
 	}
-	if !t.hasSpaceForRanges(o.client, 1) && o.file.locks.Splits(l.owner, r) {
+	if !t.index.hasSpaceForRanges(o.client, 1) && o.file.locks.Splits(l.owner, r) {
 		return StateID{}, nil, ErrDelay
 	}
 	l.seqid = nextSeqid(l.seqid)
-	t.putLockState(kv, l)
-	t.changes.Reset()
-	o.file.locks.Unlock(l.owner, r, &t.changes)
-	t.mirrorRanges(kv, o.file, o.client)
-	return l.stateID(), t.wake(kv, o.file), OK
+	t.mirror.putLockState(kv, l)
+	t.index.changes.Reset()
+	o.file.locks.Unlock(l.owner, r, &t.index.changes)
+	t.index.mirrorRanges(kv, o.file, o.client)
+	return l.stateID(), t.queue.wake(kv, o.file), OK
 }
 
 // newLockState creates a lock state, and its owner if owner is nil.
-func (t *Tables) newLockState(kv KV, o *open, owner *lockOwner, name string) *lockState {
+func (t *Opens) newLockState(kv KV, o *open, owner *lockOwner, name string) *lockState {
 	if owner == nil {
-		owner = &lockOwner{id: t.take(), client: o.client, owner: name}
+		owner = &lockOwner{id: t.mirror.nextID(), client: o.client, owner: name}
 	}
-	l := &lockState{id: t.take(), open: o, owner: owner, seqid: 1}
+	l := &lockState{id: t.mirror.nextID(), open: o, owner: owner, seqid: 1}
 	t.addLockState(l)
-	t.putMeta(kv)
+	t.mirror.putMeta(kv)
 	return l
 }
 
 // addLockState adds a lock state and its owner to the indexes.
-func (t *Tables) addLockState(l *lockState) {
+func (t *Opens) addLockState(l *lockState) {
 	c := l.open.client
 	c.lockOwners[l.owner.owner] = l.owner
 	c.lockStates++
 	if l.owner.states++; l.owner.states == 1 {
-		t.charge(c, lockOwnerBytes+len(l.owner.owner))
+		t.budget.Charge(c, lockOwnerBytes+len(l.owner.owner))
 	}
-	t.charge(c, lockStateBytes)
+	t.budget.Charge(c, lockStateBytes)
 	l.at = len(l.open.locks)
 	l.open.locks = append(l.open.locks, l)
-	t.locks[l.id] = l
+	t.lockStates[l.id] = l
 	t.lockOf[ownerOnOpen{l.open, l.owner}] = l
 	t.holders[ownerOnFile{l.open.file, l.owner}]++
 }
@@ -186,7 +186,7 @@ func (t *Tables) addLockState(l *lockState) {
 // lock state on the same file through another open, the locks remain, because there is no record of
 // which open they were acquired through. A lock kept too long only blocks others, whereas a lock
 // lost too early corrupts data.
-func (t *Tables) dropLockState(kv KV, l *lockState) {
+func (t *Opens) dropLockState(kv KV, l *lockState) {
 	o, owner, c := l.open, l.owner, l.open.client
 	last := o.locks[len(o.locks)-1]
 	o.locks[l.at], last.at = last, l.at
@@ -194,17 +194,17 @@ func (t *Tables) dropLockState(kv KV, l *lockState) {
 	o.locks = o.locks[:len(o.locks)-1]
 	owner.states--
 	c.lockStates--
-	delete(t.locks, l.id)
+	delete(t.lockStates, l.id)
 	delete(t.lockOf, ownerOnOpen{o, owner})
-	kv.Del(t.lockKey(l.id))
+	kv.Del(t.mirror.lockKey(l.id))
 	if decrement(t.holders, ownerOnFile{o.file, owner}) {
-		t.changes.Reset()
-		o.file.locks.Drop(owner, &t.changes)
-		t.mirrorRanges(kv, o.file, c)
+		t.index.changes.Reset()
+		o.file.locks.Drop(owner, &t.index.changes)
+		t.index.mirrorRanges(kv, o.file, c)
 	}
-	t.charge(c, -lockStateBytes)
+	t.budget.Charge(c, -lockStateBytes)
 	if owner.states == 0 {
-		t.charge(c, -lockOwnerBytes-len(owner.owner))
+		t.budget.Charge(c, -lockOwnerBytes-len(owner.owner))
 		delete(c.lockOwners, owner.owner)
 	}
 }
@@ -220,25 +220,25 @@ func decrement[K comparable](counts map[K]int32, k K) bool {
 }
 
 // mirrorRanges writes t.changes, which all belong to one client, to the KV.
-func (t *Tables) mirrorRanges(kv KV, f *file, c *client) {
+func (t *index) mirrorRanges(kv KV, f *file, c *Client) {
 	for _, l := range t.changes.Removed {
-		kv.Del(t.rangeKey(f.ino, l.Owner.id, l.Start))
+		kv.Del(t.mirror.rangeKey(f.ino, l.Owner.id, l.Start))
 	}
 	for _, l := range t.changes.Added {
-		t.putRange(kv, f.ino, l)
+		t.mirror.putRange(kv, f.ino, l)
 	}
 	t.countRanges(c, len(t.changes.Added)-len(t.changes.Removed))
 }
 
-func (t *Tables) countRanges(c *client, n int) {
-	t.charge(c, n*rangeBytes)
+func (t *index) countRanges(c *Client, n int) {
+	t.budget.Charge(c, n*rangeBytes)
 	c.ranges += n
 	t.ranges += n
 }
 
-func (t *Tables) hasSpaceForRanges(c *client, n int) bool {
+func (t *index) hasSpaceForRanges(c *Client, n int) bool {
 	if c.ranges+n > t.limits.LocksPerClient || t.ranges+n > t.limits.Locks {
-		return t.recordLimit(LimitLocks)
+		return t.budget.RecordLimit(LimitLocks)
 	}
-	return t.hasSpace(c.host, n*rangeBytes)
+	return t.budget.hasSpace(c.host, n*rangeBytes)
 }

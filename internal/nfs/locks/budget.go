@@ -1,4 +1,4 @@
-package state
+package locks
 
 import "net/netip"
 
@@ -7,16 +7,11 @@ import "net/netip"
 // estimates of each record's memory use, and are the same on all replicas.
 const (
 	clientBytes    = 1536 // plus the owner's name
-	sessionBytes   = 1024
-	slotBytes      = 64 // plus the recorded reply
 	openBytes      = 512
 	lockStateBytes = 384
 	lockOwnerBytes = 256
 	rangeBytes     = 256
 
-	// smallReplyBytes is the size up to which replies are always recorded, so that one client's
-	// large replies cannot prevent the detection of another client's retries.
-	smallReplyBytes = 512
 	// hostShare is the divisor of the budget that gives one address's share.
 	hostShare = 4
 )
@@ -37,37 +32,42 @@ type Limit string
 
 // The values of Limit.
 const (
-	LimitClients  Limit = "clients"
-	LimitSessions Limit = "sessions"
-	LimitOpens    Limit = "opens"
-	LimitLocks    Limit = "locks"
-	LimitWaits    Limit = "waits for locks"
+	LimitClients Limit = "clients"
+	LimitOpens   Limit = "opens"
+	LimitLocks   Limit = "locks"
+	LimitWaits   Limit = "waits for locks"
 	// LimitBytes is the budget, and LimitHostBytes is one address's share of it.
 	LimitBytes     Limit = "client-state"
 	LimitHostBytes Limit = "client-state of one address"
 )
 
-// SetBudget sets the memory budget for client state, in bytes.
-func (t *Tables) SetBudget(kv KV, bytes uint64) {
-	t.budget = int(bytes)
+// Set sets the memory budget for client state, in bytes.
+func (t *Budget) Set(kv KV, bytes uint64) {
+	t.limit = int(bytes)
 	t.putBudget(kv)
 }
 
-// Budget returns the memory budget for client state and the amount in use, in bytes.
-func (t *Tables) Budget() (limit, used uint64) { return uint64(t.budget), uint64(t.bytes) }
+// Usage returns the memory budget for client state and the amount in use, in bytes.
+func (t *Budget) Usage() (limit, used uint64) { return uint64(t.limit), uint64(t.bytes) }
 
 // TakeLimit returns and clears the limit that caused the last request to be refused.
-func (t *Tables) TakeLimit() Limit {
+func (t *Budget) TakeLimit() Limit {
 	l := t.limitHit
 	t.limitHit = ""
 	return l
 }
 
-// hostOf returns the entry for a client's address.
-func (t *Tables) hostOf(addr string) *host {
+// hostAddr returns addr without its port.
+func hostAddr(addr string) string {
 	if ap, err := netip.ParseAddrPort(addr); err == nil {
-		addr = ap.Addr().String()
+		return ap.Addr().String()
 	}
+	return addr
+}
+
+// hostOf returns the entry for a client's address.
+func (t *Budget) hostOf(addr string) *host {
+	addr = hostAddr(addr)
 	h := t.hosts[addr]
 	if h == nil {
 		h = &host{addr: addr}
@@ -76,15 +76,15 @@ func (t *Tables) hostOf(addr string) *host {
 	return h
 }
 
-// charge adds n bytes to a client's usage. n may be negative.
-func (t *Tables) charge(c *client, n int) {
+// Charge adds n bytes to a client's usage. n may be negative.
+func (t *Budget) Charge(c *Client, n int) {
 	t.bytes += n
 	c.bytes += n
 	c.host.bytes += n
 }
 
 // attachHost moves a client and its usage to the host for its address.
-func (t *Tables) attachHost(c *client) {
+func (t *Budget) attachHost(c *Client) {
 	t.detachHost(c)
 	c.host = t.hostOf(c.addr)
 	c.host.clients++
@@ -92,7 +92,7 @@ func (t *Tables) attachHost(c *client) {
 }
 
 // detachHost removes a client from its host.
-func (t *Tables) detachHost(c *client) {
+func (t *Budget) detachHost(c *Client) {
 	h := c.host
 	if h == nil {
 		return
@@ -105,19 +105,27 @@ func (t *Tables) detachHost(c *client) {
 	}
 }
 
-// hasSpace reports whether the clients of an address may use n more bytes.
-func (t *Tables) hasSpace(h *host, n int) bool {
-	switch {
-	case t.bytes+n > t.budget:
-		return t.recordLimit(LimitBytes)
-	case h.bytes+n > t.budget/hostShare:
-		return t.recordLimit(LimitHostBytes)
-	}
-	return true
+// HasSpace reports whether a client may use n more bytes. If not, it records the limit.
+func (t *Budget) HasSpace(c *Client, n int) bool { return t.hasSpace(c.host, n) }
+
+func (t *Budget) hasSpace(h *host, n int) bool {
+	l := t.exceeded(h, n)
+	return l == "" || t.RecordLimit(l)
 }
 
-// recordLimit records which limit a request hit. It always returns false, for use in conditions.
-func (t *Tables) recordLimit(l Limit) bool {
+// exceeded returns the limit that n more bytes for an address would exceed, or "".
+func (t *Budget) exceeded(h *host, n int) Limit {
+	switch {
+	case t.bytes+n > t.limit:
+		return LimitBytes
+	case h.bytes+n > t.limit/hostShare:
+		return LimitHostBytes
+	}
+	return ""
+}
+
+// RecordLimit records which limit a request hit. It always returns false, for use in conditions.
+func (t *Budget) RecordLimit(l Limit) bool {
 	t.limitHit = l
 	return false
 }

@@ -1,4 +1,4 @@
-package state
+package locks
 
 import (
 	"cmp"
@@ -52,7 +52,7 @@ const (
 	held phase = iota
 	recalled
 	revoked
-	// expired marks the record of an open or lock stateid that was revoked (Tables.expire).
+	// expired marks the record of an open or lock stateid that was revoked (Delegations.expire).
 	expired
 )
 
@@ -63,7 +63,7 @@ func (p phase) lost() bool { return p >= revoked }
 // delegation is one client's delegation of one file. A revoked delegation has no file.
 type delegation struct {
 	id     uint64
-	client *client
+	client *Client
 	file   *file
 	handle string
 	phase  phase
@@ -100,28 +100,28 @@ type Recall struct {
 // Delegate grants a read delegation to a client that has just opened a file for reading, if the
 // delegation is likely to last. handle is the file handle that the client used, and now is the
 // entry's time.
-func (t *Tables) Delegate(kv KV, id ClientID, ino volume.Ino, handle []byte, now int64) (StateID, bool) {
+func (t *Delegations) Delegate(kv KV, id ClientID, ino volume.Ino, handle []byte, now int64) (StateID, bool) {
 	return t.delegate(kv, id, ino, &delegation{handle: string(handle)}, now)
 }
 
-func (t *Tables) delegate(kv KV, id ClientID, ino volume.Ino, d *delegation, now int64) (StateID, bool) {
-	c, f := t.clients[id], t.files[ino]
+func (t *Delegations) delegate(kv KV, id ClientID, ino volume.Ino, d *delegation, now int64) (StateID, bool) {
+	c, f := t.index.clients[id], t.index.files[ino]
 	if c == nil || f == nil || !t.mayDelegate(c, f, d) || t.recentlyRecalled(kv, ino, now) || t.isOverdue(kv, c.host, now) {
 		return StateID{}, false
 	}
-	d.id, d.client, d.file = t.take(), c, f
-	t.putMeta(kv)
+	d.id, d.client, d.file = t.mirror.nextID(), c, f
+	t.mirror.putMeta(kv)
 	t.addDelegation(d)
-	t.putDelegation(kv, d)
+	t.mirror.putDelegation(kv, d)
 	return d.stateID(), true
 }
 
 // mayDelegate reports whether a delegation can be granted. Existing locks also prevent it, because
 // the holder will take locks locally.
-func (t *Tables) mayDelegate(c *client, f *file, d *delegation) bool {
+func (t *Delegations) mayDelegate(c *Client, f *file, d *delegation) bool {
 	n := delegationBytes + len(d.handle)
 	switch {
-	case !c.confirmed || c.late || c.revoked+c.expired > 0 || len(d.handle) > maxHandleBytes:
+	case c.late || c.revoked+c.expired > 0 || len(d.handle) > maxHandleBytes:
 		return false
 	case d.write && !t.isSoleOpener(c, f) || !d.write && f.access[1] > 0:
 		return false
@@ -129,17 +129,17 @@ func (t *Tables) mayDelegate(c *client, f *file, d *delegation) bool {
 		return false
 	case f.delegations[c] != nil || f.recalled > 0 || f.writer != nil:
 		return false
-	case len(c.delegations) >= t.limits.DelegationsPerClient || len(t.delegations) >= t.limits.Delegations:
+	case len(c.delegations) >= t.limits.DelegationsPerClient || len(t.byID) >= t.limits.Delegations:
 		return false
 	}
-	return t.bytes+n <= t.budget/delegationShare && c.host.bytes+n <= t.budget/hostShare/delegationShare
+	return t.budget.bytes+n <= t.budget.limit/delegationShare && c.host.bytes+n <= t.budget.limit/hostShare/delegationShare
 }
 
 // BreakDelegations starts recalling the delegations of a file that clients other than by hold, and
 // reports whether the request must wait for them. It is called for a request that changes the file
 // or opens it for changes. Delegations that are overdue or belong to courtesy clients are revoked.
-func (t *Tables) BreakDelegations(kv KV, by ClientID, ino volume.Ino, now int64) (out bool, d Dropped) {
-	f := t.files[ino]
+func (t *Delegations) BreakDelegations(kv KV, by ClientID, ino volume.Ino, now int64) (out bool, d Dropped) {
+	f := t.index.files[ino]
 	if f == nil || len(f.delegations) == 0 {
 		return false, d
 	}
@@ -155,7 +155,7 @@ func (t *Tables) BreakDelegations(kv KV, by ClientID, ino volume.Ino, now int64)
 		case del.overdue:
 			// The holder is alive and ignores recalls. It must not delay other clients again.
 			del.client.late = true
-			t.putClient(kv, del.client)
+			t.mirror.putClient(kv, del.client)
 			t.penalizeHost(kv, del.client.host, now)
 			d.Add(t.revoke(kv, del))
 		default:
@@ -168,7 +168,7 @@ func (t *Tables) BreakDelegations(kv KV, by ClientID, ino volume.Ino, now int64)
 }
 
 // ReturnDelegation is DELEGRETURN (RFC 8881 section 18.6).
-func (t *Tables) ReturnDelegation(kv KV, id ClientID, ino volume.Ino, sid StateID) (Dropped, Status) {
+func (t *Delegations) ReturnDelegation(kv KV, id ClientID, ino volume.Ino, sid StateID) (Dropped, Status) {
 	if st := t.CheckDelegation(id, ino, sid); st != OK {
 		return Dropped{}, st
 	}
@@ -177,7 +177,7 @@ func (t *Tables) ReturnDelegation(kv KV, id ClientID, ino volume.Ino, sid StateI
 }
 
 // CheckDelegation returns OK if sid is the client's delegation of the file.
-func (t *Tables) CheckDelegation(id ClientID, ino volume.Ino, sid StateID) Status {
+func (t *Delegations) CheckDelegation(id ClientID, ino volume.Ino, sid StateID) Status {
 	d, st := t.findDelegation(id, sid)
 	if st == OK && d.file.ino != ino {
 		return ErrBadStateID
@@ -186,38 +186,38 @@ func (t *Tables) CheckDelegation(id ClientID, ino volume.Ino, sid StateID) Statu
 }
 
 // Recall starts the recall of a delegation. A recall alone never leads to a revocation.
-func (t *Tables) Recall(kv KV, id uint64) {
-	if d := t.delegations[id]; d != nil && d.phase == held {
+func (t *Delegations) Recall(kv KV, id uint64) {
+	if d := t.byID[id]; d != nil && d.phase == held {
 		t.setPhase(d, recalled)
-		t.putDelegation(kv, d)
+		t.mirror.putDelegation(kv, d)
 	}
 }
 
 // MarkOverdue lets the next conflicting request revoke a delegation whose recall was not answered
 // in time. It does nothing if the delegation has since been returned.
-func (t *Tables) MarkOverdue(kv KV, id uint64) {
-	if d := t.delegations[id]; d != nil && d.phase == recalled && d.client.lapsed == 0 {
+func (t *Delegations) MarkOverdue(kv KV, id uint64) {
+	if d := t.byID[id]; d != nil && d.phase == recalled && d.client.lapsed == 0 {
 		d.overdue = true
-		t.putDelegation(kv, d)
+		t.mirror.putDelegation(kv, d)
 	}
 }
 
 // renewRecalls gives a client that is back after an outage the full time to answer its recalls.
-func (t *Tables) renewRecalls(kv KV, c *client) {
+func (t *Delegations) renewRecalls(kv KV, c *Client) {
 	for _, d := range slices.SortedFunc(maps.Values(c.delegations), compareDelegations) {
 		t.recalling = t.recalling || d.phase == recalled
 		if d.overdue {
 			d.overdue = false
-			t.putDelegation(kv, d)
+			t.mirror.putDelegation(kv, d)
 		}
 	}
 }
 
 // Held returns the sorted IDs of a client's delegations that have not been recalled. Client ID 0
 // selects all clients.
-func (t *Tables) Held(id ClientID) (all []uint64) {
-	some := t.delegations
-	if c := t.clients[id]; c != nil {
+func (t *Delegations) Held(id ClientID) (all []uint64) {
+	some := t.byID
+	if c := t.index.clients[id]; c != nil {
 		some = c.delegations
 	} else if id != 0 {
 		return nil
@@ -234,7 +234,7 @@ func (t *Tables) Held(id ClientID) (all []uint64) {
 // penalizeHost recalls all delegations held by an address and grants it none for a while. Otherwise
 // a client could make writers wait for one file after another, and then start over under another
 // name.
-func (t *Tables) penalizeHost(kv KV, h *host, now int64) {
+func (t *Delegations) penalizeHost(kv KV, h *host, now int64) {
 	if t.isOverdue(kv, h, now) {
 		return
 	}
@@ -242,17 +242,17 @@ func (t *Tables) penalizeHost(kv KV, h *host, now int64) {
 		t.clearOverdue(kv, oldest(t.overdue))
 	}
 	t.overdue[h.addr] = now
-	t.resetValue().Int64(now)
-	kv.Put(t.overdueKey(h.addr), t.value.Bytes())
+	t.mirror.resetValue().Int64(now)
+	kv.Put(t.mirror.overdueKey(h.addr), t.mirror.value.Bytes())
 	for _, id := range t.Held(0) {
-		if t.delegations[id].client.host == h {
+		if t.byID[id].client.host == h {
 			t.Recall(kv, id)
 		}
 	}
 }
 
 // isOverdue reports whether an address has recently failed to return a delegation in time.
-func (t *Tables) isOverdue(kv KV, h *host, now int64) bool {
+func (t *Delegations) isOverdue(kv KV, h *host, now int64) bool {
 	at, ok := t.overdue[h.addr]
 	if ok && (now-at >= overduePenalty || now < at) {
 		t.clearOverdue(kv, h.addr)
@@ -261,21 +261,21 @@ func (t *Tables) isOverdue(kv KV, h *host, now int64) bool {
 	return ok
 }
 
-func (t *Tables) clearOverdue(kv KV, addr string) {
+func (t *Delegations) clearOverdue(kv KV, addr string) {
 	delete(t.overdue, addr)
-	kv.Del(t.overdueKey(addr))
+	kv.Del(t.mirror.overdueKey(addr))
 }
 
 // ForgetRevoked removes the record of a revoked delegation whose client has had time to learn of
 // the revocation.
-func (t *Tables) ForgetRevoked(kv KV, id uint64) {
-	if d := t.delegations[id]; d != nil && d.phase.lost() {
+func (t *Delegations) ForgetRevoked(kv KV, id uint64) {
+	if d := t.byID[id]; d != nil && d.phase.lost() {
 		t.dropDelegation(kv, d)
 	}
 }
 
 // Recalls returns the recalled and revoked delegations, sorted by ID.
-func (t *Tables) Recalls() []Recall {
+func (t *Delegations) Recalls() []Recall {
 	out := make([]Recall, 0, len(t.recalls))
 	for _, d := range slices.SortedFunc(maps.Values(t.recalls), compareDelegations) {
 		out = append(out, Recall{
@@ -287,34 +287,34 @@ func (t *Tables) Recalls() []Recall {
 }
 
 // StatusFlags returns the SEQUENCE status flags that report a client's lost state.
-func (t *Tables) StatusFlags(id ClientID) (flags uint32) {
-	c := t.clients[id]
+func (t *Delegations) StatusFlags(id ClientID) (flags uint32) {
+	c := t.index.clients[id]
 	if c != nil && c.revoked > 0 {
 		flags |= StatusRevoked
 	}
 	// Linux reacts to this flag by marking all its locks on the server as lost, without testing
 	// them (nfs4_clear_open_state). Without the flag, it learns of a revoked stateid from
 	// NFS4ERR_EXPIRED at the next use, and abandons only that stateid.
-	if c != nil && c.expired > 0 && !t.IsLinux(id) {
+	if c != nil && c.expired > 0 && !c.isLinux() {
 		flags |= StatusExpired
 	}
 	return flags
 }
 
 // HasDelegations reports whether any client has a delegation.
-func (t *Tables) HasDelegations() bool { return len(t.delegations) > 0 }
+func (t *Delegations) HasDelegations() bool { return len(t.byID) > 0 }
 
 // HoldsDelegations reports whether the given client has a delegation.
-func (t *Tables) HoldsDelegations(id ClientID) bool {
-	c := t.clients[id]
+func (t *Delegations) HoldsDelegations(id ClientID) bool {
+	c := t.index.clients[id]
 	return c != nil && c.delegated() > 0
 }
 
 // DelegatedToOthers reports whether clients other than by have delegations of a file, and whether
 // all of them are being recalled. It ignores delegations that BreakDelegations would revoke.
 // Revocation is left to the request itself, which may yet fail its permission check.
-func (t *Tables) DelegatedToOthers(by ClientID, ino volume.Ino) (others, all bool) {
-	f := t.files[ino]
+func (t *Delegations) DelegatedToOthers(by ClientID, ino volume.Ino) (others, all bool) {
+	f := t.index.files[ino]
 	if f == nil || len(f.delegations) == 0 {
 		return false, false
 	}
@@ -329,20 +329,20 @@ func (t *Tables) DelegatedToOthers(by ClientID, ino volume.Ino) (others, all boo
 }
 
 // AnyDelegated reports whether there are delegations of a file.
-func (t *Tables) AnyDelegated(ino volume.Ino) bool {
-	f := t.files[ino]
+func (t *Delegations) AnyDelegated(ino volume.Ino) bool {
+	f := t.index.files[ino]
 	return f != nil && len(f.delegations) > 0
 }
 
 // Delegated reports whether a client has a delegation of a file.
-func (t *Tables) Delegated(id ClientID, ino volume.Ino) bool {
-	c, f := t.clients[id], t.files[ino]
+func (t *Delegations) Delegated(id ClientID, ino volume.Ino) bool {
+	c, f := t.index.clients[id], t.index.files[ino]
 	return c != nil && f != nil && f.delegations[c] != nil
 }
 
 // findDelegation returns the delegation for a stateid.
-func (t *Tables) findDelegation(id ClientID, sid StateID) (*delegation, Status) {
-	d := t.delegations[binary.BigEndian.Uint64(sid.Other[4:])]
+func (t *Delegations) findDelegation(id ClientID, sid StateID) (*delegation, Status) {
+	d := t.byID[binary.BigEndian.Uint64(sid.Other[4:])]
 	if d == nil || d.client.id != id || d.stateID().Other != sid.Other {
 		return nil, ErrBadStateID
 	}
@@ -355,7 +355,7 @@ func (t *Tables) findDelegation(id ClientID, sid StateID) (*delegation, Status) 
 	return d, compareSeqid(sid.Seqid, 1)
 }
 
-// checkIO is Tables.CheckIO under a delegation, whose own status is st.
+// checkIO is Opens.CheckIO under a delegation, whose own status is st.
 func (d *delegation) checkIO(ino volume.Ino, access uint32, st Status) Status {
 	switch {
 	case st != OK:
@@ -369,10 +369,10 @@ func (d *delegation) checkIO(ino volume.Ino, access uint32, st Status) Status {
 }
 
 // addDelegation adds a delegation to the indexes. A revoked delegation has no file.
-func (t *Tables) addDelegation(d *delegation) {
+func (t *Delegations) addDelegation(d *delegation) {
 	if f := d.file; f != nil {
 		if f.delegations == nil {
-			f.delegations = make(map[*client]*delegation)
+			f.delegations = make(map[*Client]*delegation)
 		}
 		f.delegations[d.client] = d
 		t.setWriter(f, d)
@@ -381,15 +381,15 @@ func (t *Tables) addDelegation(d *delegation) {
 		d.client.delegations = make(map[uint64]*delegation)
 	}
 	d.client.delegations[d.id] = d
-	t.delegations[d.id] = d
-	t.charge(d.client, delegationBytes+len(d.handle))
+	t.byID[d.id] = d
+	t.budget.Charge(d.client, delegationBytes+len(d.handle))
 	p := d.phase
 	d.phase = held
 	t.setPhase(d, p)
 }
 
 // setPhase changes a delegation's phase and updates the counts.
-func (t *Tables) setPhase(d *delegation, to phase) {
+func (t *Delegations) setPhase(d *delegation, to phase) {
 	if d.phase == recalled && d.file != nil {
 		d.file.recalled--
 	}
@@ -409,18 +409,18 @@ func (t *Tables) setPhase(d *delegation, to phase) {
 
 // revoke detaches a delegation from its file. The record remains until the client learns of the
 // revocation.
-func (t *Tables) revoke(kv KV, d *delegation) Dropped {
+func (t *Delegations) revoke(kv KV, d *delegation) Dropped {
 	f := d.file
-	t.recordRevocation(d.client, f.ino, RevokedDelegation)
+	t.index.recordRevocation(d.client, f.ino, RevokedDelegation)
 	t.setPhase(d, revoked)
 	t.unindexDelegation(f, d)
 	d.file, t.returned = nil, true
-	t.putDelegation(kv, d)
-	return Dropped{Closed: t.releaseFile(f)}
+	t.mirror.putDelegation(kv, d)
+	return Dropped{Closed: t.index.releaseFile(f)}
 }
 
 // unindexDelegation removes a delegation from its file's index.
-func (t *Tables) unindexDelegation(f *file, d *delegation) {
+func (t *Delegations) unindexDelegation(f *file, d *delegation) {
 	delete(f.delegations, d.client)
 	if f.writer == d {
 		f.writer = nil
@@ -428,7 +428,7 @@ func (t *Tables) unindexDelegation(f *file, d *delegation) {
 	}
 }
 
-func (t *Tables) dropDelegation(kv KV, d *delegation) (out Dropped) {
+func (t *Delegations) dropDelegation(kv KV, d *delegation) (out Dropped) {
 	switch d.phase {
 	case revoked:
 		d.client.revoked--
@@ -439,18 +439,18 @@ func (t *Tables) dropDelegation(kv KV, d *delegation) (out Dropped) {
 		t.setPhase(d, held)
 		t.unindexDelegation(f, d)
 		t.returned = true
-		out.Closed = t.releaseFile(f)
+		out.Closed = t.index.releaseFile(f)
 	}
 	delete(t.recalls, d.id)
-	delete(t.delegations, d.id)
+	delete(t.byID, d.id)
 	delete(d.client.delegations, d.id)
-	t.charge(d.client, -delegationBytes-len(d.handle))
-	kv.Del(t.numberKey(keyDelegation, d.id))
+	t.budget.Charge(d.client, -delegationBytes-len(d.handle))
+	kv.Del(t.mirror.numberKey(keyDelegation, d.id))
 	return out
 }
 
 // dropDelegations removes all of a client's delegations.
-func (t *Tables) dropDelegations(kv KV, c *client) (out Dropped) {
+func (t *Delegations) dropDelegations(kv KV, c *Client) (out Dropped) {
 	for _, d := range slices.SortedFunc(maps.Values(c.delegations), compareDelegations) {
 		out.Add(t.dropDelegation(kv, d))
 	}
@@ -458,24 +458,24 @@ func (t *Tables) dropDelegations(kv KV, c *client) (out Dropped) {
 }
 
 // delegated counts the delegations that a client still has.
-func (c *client) delegated() int { return len(c.delegations) - c.revoked - c.expired }
+func (c *Client) delegated() int { return len(c.delegations) - c.revoked - c.expired }
 
 // TakeRecalling reports whether any recall has started since the last call.
-func (t *Tables) TakeRecalling() bool {
+func (t *Delegations) TakeRecalling() bool {
 	begun := t.recalling
 	t.recalling = false
 	return begun
 }
 
 // TakeReturned reports whether any delegation has ended since the last call.
-func (t *Tables) TakeReturned() bool {
+func (t *Delegations) TakeReturned() bool {
 	ended := t.returned
 	t.returned = false
 	return ended
 }
 
 // recordRecall records that a delegation of a file was recalled.
-func (t *Tables) recordRecall(kv KV, ino volume.Ino, now int64) {
+func (t *Delegations) recordRecall(kv KV, ino volume.Ino, now int64) {
 	if t.recentRecalls[ino] == now {
 		return
 	}
@@ -483,8 +483,8 @@ func (t *Tables) recordRecall(kv KV, ino volume.Ino, now int64) {
 		t.clearRecentRecall(kv, oldest(t.recentRecalls))
 	}
 	t.recentRecalls[ino] = now
-	t.resetValue().Int64(now)
-	kv.Put(t.numberKey(keyRecentRecall, uint64(ino)), t.value.Bytes())
+	t.mirror.resetValue().Int64(now)
+	kv.Put(t.mirror.numberKey(keyRecentRecall, uint64(ino)), t.mirror.value.Bytes())
 }
 
 // oldest returns the key with the earliest time.
@@ -500,7 +500,7 @@ func oldest[K cmp.Ordered](times map[K]int64) (first K) {
 
 // recentlyRecalled reports whether a delegation of a file was recalled recently. A client that
 // shares a file with writers would lose each new delegation immediately.
-func (t *Tables) recentlyRecalled(kv KV, ino volume.Ino, now int64) bool {
+func (t *Delegations) recentlyRecalled(kv KV, ino volume.Ino, now int64) bool {
 	at, ok := t.recentRecalls[ino]
 	if ok && (now-at >= t.limits.RecallBackoff || now < at) {
 		t.clearRecentRecall(kv, ino)
@@ -509,15 +509,15 @@ func (t *Tables) recentlyRecalled(kv KV, ino volume.Ino, now int64) bool {
 	return ok
 }
 
-func (t *Tables) clearRecentRecall(kv KV, ino volume.Ino) {
+func (t *Delegations) clearRecentRecall(kv KV, ino volume.Ino) {
 	delete(t.recentRecalls, ino)
-	kv.Del(t.numberKey(keyRecentRecall, uint64(ino)))
+	kv.Del(t.mirror.numberKey(keyRecentRecall, uint64(ino)))
 }
 
 // overdueBit is stored in the word of a delegation's phase.
 const overdueBit = 1 << 31
 
-func (t *Tables) putDelegation(kv KV, d *delegation) {
+func (t *mirror) putDelegation(kv KV, d *delegation) {
 	e := t.resetValue()
 	e.Uint64(uint64(d.client.id))
 	word := uint32(d.phase)
@@ -540,20 +540,20 @@ func (t *Tables) putDelegation(kv KV, d *delegation) {
 
 // delegation loads a delegation from the mirror.
 func (l *loader) delegation(key []byte, d *xdr.Decoder) error {
-	c := l.t.clients[ClientID(d.Uint64())]
+	c := l.t.index.clients[ClientID(d.Uint64())]
 	word := d.Uint32()
 	del := &delegation{id: binary.BigEndian.Uint64(key[1:]), client: c, phase: phase(word &^ overdueBit), overdue: word&overdueBit != 0}
 	ino := volume.Ino(d.Uint64())
-	del.handle = d.String(maxOpaque)
+	del.handle = d.String(MaxStoredBytes)
 	if d.Err() == nil && d.Remaining() > 0 {
 		del.write, del.change, del.refused = true, d.Uint64(), d.Int64()
 	}
 	if c == nil || d.Err() != nil || del.phase > expired {
-		return corrupt(key, "client not found, or invalid value")
+		return Corrupt(key, "client not found, or invalid value")
 	}
 	if !del.phase.lost() {
-		del.file = l.t.fileFor(ino)
+		del.file = l.t.index.fileFor(ino)
 	}
-	l.t.addDelegation(del)
+	l.t.Delegations.addDelegation(del)
 	return nil
 }

@@ -1,4 +1,4 @@
-package state
+package locks
 
 import (
 	"cmp"
@@ -31,16 +31,16 @@ type Writer struct {
 
 // DelegateWrite grants a write delegation to a client that has just opened a file for writing, if
 // no other client has state on the file. change is the file's change attribute.
-func (t *Tables) DelegateWrite(kv KV, id ClientID, ino volume.Ino, handle []byte, change uint64, now int64) (StateID, bool) {
+func (t *Delegations) DelegateWrite(kv KV, id ClientID, ino volume.Ino, handle []byte, change uint64, now int64) (StateID, bool) {
 	return t.delegate(kv, id, ino, &delegation{handle: string(handle), write: true, change: change}, now)
 }
 
 // isSoleOpener reports whether a client is the only one that has a file open.
-func (t *Tables) isSoleOpener(c *client, f *file) bool {
-	return len(f.delegations) == 0 && f.opens == int(t.users[clientOnFile{f, c}])
+func (t *Delegations) isSoleOpener(c *Client, f *file) bool {
+	return len(f.delegations) == 0 && f.opens == int(t.index.users[clientOnFile{f, c}])
 }
 
-func (t *Tables) setWriter(f *file, d *delegation) {
+func (t *Delegations) setWriter(f *file, d *delegation) {
 	if d.write {
 		f.writer = d
 		t.writers++
@@ -56,8 +56,8 @@ const refusalDelay = int64(10 * time.Second)
 // delegation of the file, and reports whether the error should be held back until the delegation is
 // returned. Linux trusts its cached file size while it has a delegation, even across close and
 // open. It would count the refused bytes, and the next append would leave a hole.
-func (t *Tables) RefuseWrite(kv KV, id ClientID, ino volume.Ino, now int64) (wait bool) {
-	f := t.files[ino]
+func (t *Delegations) RefuseWrite(kv KV, id ClientID, ino volume.Ino, now int64) (wait bool) {
+	f := t.index.files[ino]
 	if f == nil || f.writer == nil || f.writer.client.id != id {
 		return false
 	}
@@ -65,18 +65,18 @@ func (t *Tables) RefuseWrite(kv KV, id ClientID, ino volume.Ino, now int64) (wai
 	if d.refused == 0 {
 		d.refused = now
 		t.setPhase(d, recalled)
-		t.putDelegation(kv, d)
+		t.mirror.putDelegation(kv, d)
 		t.recordRecall(kv, ino, now)
 	}
 	return now >= d.refused && now-d.refused < refusalDelay
 }
 
 // OtherWriter returns the file's write delegation if a client other than by holds it.
-func (t *Tables) OtherWriter(by ClientID, ino volume.Ino) (Writer, bool) {
+func (t *Delegations) OtherWriter(by ClientID, ino volume.Ino) (Writer, bool) {
 	if t.writers == 0 {
 		return Writer{}, false
 	}
-	f := t.files[ino]
+	f := t.index.files[ino]
 	if f == nil || f.writer == nil || f.writer.client.id == by {
 		return Writer{}, false
 	}
@@ -88,11 +88,11 @@ func (d *delegation) view() Writer {
 }
 
 // Writers returns the write delegations that have not been recalled, sorted by ID.
-func (t *Tables) Writers() (all []Writer) {
+func (t *Delegations) Writers() (all []Writer) {
 	if t.writers == 0 {
 		return nil
 	}
-	for _, d := range t.delegations {
+	for _, d := range t.byID {
 		if d.write && d.phase == held {
 			all = append(all, d.view())
 		}
@@ -102,8 +102,8 @@ func (t *Tables) Writers() (all []Writer) {
 }
 
 // WriteDelegatedFile returns the file of an outstanding write delegation.
-func (t *Tables) WriteDelegatedFile(id uint64) (volume.Ino, bool) {
-	d := t.delegations[id]
+func (t *Delegations) WriteDelegatedFile(id uint64) (volume.Ino, bool) {
+	d := t.byID[id]
 	if d == nil || !d.write || d.file == nil {
 		return 0, false
 	}

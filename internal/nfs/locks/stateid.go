@@ -1,4 +1,4 @@
-package state
+package locks
 
 import (
 	"cmp"
@@ -8,7 +8,7 @@ import (
 )
 
 // stateID builds a stateid from the lower half of the client ID and the counter.
-func stateID(c *client, id uint64, seqid uint32) StateID {
+func stateID(c *Client, id uint64, seqid uint32) StateID {
 	s := StateID{Seqid: seqid}
 	binary.BigEndian.PutUint32(s.Other[:], uint32(c.id))
 	binary.BigEndian.PutUint64(s.Other[4:], id)
@@ -44,7 +44,7 @@ func compareSeqid(presented, current uint32) Status {
 // NFS4ERR_BAD_STATEID for a stateid of another client or file (RFC 8881 section 8.2.4), for a
 // delegation stateid, and for the special stateids. Callers that accept special stateids must
 // handle them first.
-func (t *Tables) resolve(id ClientID, ino volume.Ino, sid StateID) (*open, *lockState, Status) {
+func (t *Opens) resolve(id ClientID, ino volume.Ino, sid StateID) (*open, *lockState, Status) {
 	o, l, st := t.find(id, sid)
 	if st == OK && o.file.ino != ino {
 		return nil, nil, ErrBadStateID
@@ -53,18 +53,18 @@ func (t *Tables) resolve(id ClientID, ino volume.Ino, sid StateID) (*open, *lock
 }
 
 // find is like resolve but does not check the file.
-func (t *Tables) find(id ClientID, sid StateID) (o *open, l *lockState, st Status) {
+func (t *Opens) find(id ClientID, sid StateID) (o *open, l *lockState, st Status) {
 	if binary.BigEndian.Uint32(sid.Other[:]) != uint32(id) {
 		return nil, nil, ErrBadStateID
 	}
 	n := binary.BigEndian.Uint64(sid.Other[4:])
 	var seqid uint32
-	if o = t.opens[n]; o != nil {
+	if o = t.byID[n]; o != nil {
 		seqid = o.seqid
-	} else if l = t.locks[n]; l != nil {
+	} else if l = t.lockStates[n]; l != nil {
 		o, seqid = l.open, l.seqid
 	}
-	if d := t.delegations[n]; d != nil && d.phase == expired && d.client.id == id {
+	if d := t.delegations.byID[n]; d != nil && d.phase == expired && d.client.id == id {
 		return nil, nil, ErrExpired
 	}
 	if o == nil || o.client.id != id {
@@ -77,9 +77,9 @@ func (t *Tables) find(id ClientID, sid StateID) (o *open, l *lockState, st Statu
 }
 
 // TestStateID returns the status of one stateid for TEST_STATEID (RFC 8881 section 18.48).
-func (t *Tables) TestStateID(client ClientID, sid StateID) Status {
+func (t *Opens) TestStateID(client ClientID, sid StateID) Status {
 	_, _, st := t.find(client, sid)
-	if _, of := t.findDelegation(client, sid); st == ErrBadStateID {
+	if _, of := t.delegations.findDelegation(client, sid); st == ErrBadStateID {
 		return of
 	}
 	return st
@@ -87,12 +87,12 @@ func (t *Tables) TestStateID(client ClientID, sid StateID) Status {
 
 // FreeStateID is FREE_STATEID (RFC 8881 section 18.38). It frees a lock stateid without locks or a
 // revoked stateid. For any other valid stateid it returns NFS4ERR_LOCKS_HELD.
-func (t *Tables) FreeStateID(kv KV, client ClientID, sid StateID) Status {
-	if d, st := t.findDelegation(client, sid); d != nil {
+func (t *Opens) FreeStateID(kv KV, client ClientID, sid StateID) Status {
+	if d, st := t.delegations.findDelegation(client, sid); d != nil {
 		if !d.phase.lost() {
 			return cmp.Or(st, ErrLocksHeld)
 		}
-		t.dropDelegation(kv, d) // it no longer has a file
+		t.delegations.dropDelegation(kv, d) // it no longer has a file
 		return OK
 	}
 	o, l, st := t.find(client, sid)
@@ -110,9 +110,9 @@ func (t *Tables) FreeStateID(kv KV, client ClientID, sid StateID) Status {
 // under a stateid (RFC 8881 sections 8.2.3 and 9.1.2): OK, NFS4ERR_OPENMODE, NFS4ERR_LOCKED when a
 // special stateid meets a share deny, NFS4ERR_BAD_STATEID, NFS4ERR_OLD_STATEID.
 // Byte-range locks are advisory and play no part.
-func (t *Tables) CheckIO(client ClientID, ino volume.Ino, sid StateID, access uint32) Status {
+func (t *Opens) CheckIO(client ClientID, ino volume.Ino, sid StateID, access uint32) Status {
 	if !sid.Special() {
-		if d, st := t.findDelegation(client, sid); d != nil {
+		if d, st := t.delegations.findDelegation(client, sid); d != nil {
 			return d.checkIO(ino, access, st)
 		}
 		o, _, st := t.resolve(client, ino, sid)
@@ -124,7 +124,7 @@ func (t *Tables) CheckIO(client ClientID, ino volume.Ino, sid StateID, access ui
 	if sid == BypassStateID && access == AccessRead {
 		return OK
 	}
-	if f := t.files[ino]; f != nil && f.denies(access) {
+	if f := t.index.files[ino]; f != nil && f.denies(access) {
 		return ErrLocked
 	}
 	return OK

@@ -1,4 +1,4 @@
-package state
+package locks
 
 import (
 	"cmp"
@@ -19,7 +19,7 @@ type V3Share struct {
 
 // ShareV3 is NLM_SHARE: ErrShareDenied where another reservation or an open of NFSv4 is in the way,
 // ErrInval, ErrDelay at the limits. It replaces what the owner had reserved of the file.
-func (t *Tables) ShareV3(kv KV, a *V3Share) Status {
+func (t *V3) ShareV3(kv KV, a *V3Share) Status {
 	switch {
 	case a.Access > AccessBoth || a.Deny > DenyBoth || len(a.OH) > t.limits.OwnerBytes:
 		return ErrInval
@@ -30,7 +30,7 @@ func (t *Tables) ShareV3(kv KV, a *V3Share) Status {
 	}
 	defer t.pruneClient(kv, c)
 	own := c.v3.shares[shareKey{a.Ino, string(a.OH)}]
-	if f := t.files[a.Ino]; f != nil {
+	if f := t.index.files[a.Ino]; f != nil {
 		if own != nil {
 			f.count(own.access, own.deny, -1)
 		}
@@ -46,19 +46,19 @@ func (t *Tables) ShareV3(kv KV, a *V3Share) Status {
 		own.file.count(own.access, own.deny, -1)
 		own.access, own.deny = a.Access, a.Deny
 		own.file.count(own.access, own.deny, 1)
-		t.putShare(kv, own)
+		t.mirror.putShare(kv, own)
 		return OK
 	}
-	s := &v3Share{id: t.take(), client: c, file: t.fileFor(a.Ino), oh: string(a.OH), access: a.Access, deny: a.Deny}
-	t.putMeta(kv)
+	s := &v3Share{id: t.mirror.nextID(), client: c, file: t.index.fileFor(a.Ino), oh: string(a.OH), access: a.Access, deny: a.Deny}
+	t.mirror.putMeta(kv)
 	t.addShare(s)
-	t.putShare(kv, s)
+	t.mirror.putShare(kv, s)
 	return OK
 }
 
 // UnshareV3 is NLM_UNSHARE. It is not an error if the reservation does not exist.
-func (t *Tables) UnshareV3(kv KV, a *V3Share) Dropped {
-	c := t.v3[v3Name{a.Addr, a.Name}]
+func (t *V3) UnshareV3(kv KV, a *V3Share) Dropped {
+	c := t.clients[v3Name{a.Addr, a.Name}]
 	if c == nil {
 		return Dropped{}
 	}
@@ -68,25 +68,25 @@ func (t *Tables) UnshareV3(kv KV, a *V3Share) Dropped {
 	}
 	t.dropShare(kv, s)
 	t.pruneClient(kv, c)
-	return Dropped{Closed: t.releaseFile(s.file)}
+	return Dropped{Closed: t.index.releaseFile(s.file)}
 }
 
 // sharesByID returns a client's reservations.
-func (c *client) sharesByID() []*v3Share {
+func (c *Client) sharesByID() []*v3Share {
 	return slices.SortedFunc(maps.Values(c.v3.shares), func(a, b *v3Share) int { return cmp.Compare(a.id, b.id) })
 }
 
-func (t *Tables) addShare(s *v3Share) {
+func (t *V3) addShare(s *v3Share) {
 	s.client.v3.shares[shareKey{s.file.ino, s.oh}] = s
 	s.file.held++
 	s.file.count(s.access, s.deny, 1)
-	t.charge(s.client, shareBytes+len(s.oh))
+	t.budget.Charge(s.client, shareBytes+len(s.oh))
 }
 
-func (t *Tables) dropShare(kv KV, s *v3Share) {
+func (t *V3) dropShare(kv KV, s *v3Share) {
 	delete(s.client.v3.shares, shareKey{s.file.ino, s.oh})
 	s.file.held--
 	s.file.count(s.access, s.deny, -1)
-	t.charge(s.client, -shareBytes-len(s.oh))
-	kv.Del(t.numberKey(keyV3Share, s.id))
+	t.budget.Charge(s.client, -shareBytes-len(s.oh))
+	kv.Del(t.mirror.numberKey(keyV3Share, s.id))
 }

@@ -1,4 +1,4 @@
-package state
+package locks
 
 import (
 	"slices"
@@ -17,7 +17,7 @@ type lockClients struct {
 func newLockClients(t *testing.T, names ...string) *lockClients {
 	p := &lockClients{newWorld(t), map[string]ClientID{}, map[string]StateID{}}
 	for _, name := range names {
-		p.ids[name], _ = p.client(name)
+		p.ids[name] = p.client(name)
 		p.opens[name] = p.open(p.ids[name], "o", 7, 3, 0)
 	}
 	return p
@@ -40,10 +40,10 @@ func owners(ws []Waiter) (names []string) {
 
 func (p *lockClients) unlock(name string, at uint64) (told []string) {
 	p.t.Helper()
-	c := p.clients[p.ids[name]]
-	for _, l := range p.locks {
+	c := p.index.clients[p.ids[name]]
+	for _, l := range p.Opens.lockStates {
 		if l.owner == c.lockOwners[name] {
-			_, woken, st := p.Unlock(p.kv, c.id, 7, l.stateID(), at, 1)
+			_, woken, st := p.Opens.Unlock(p.kv, c.id, 7, l.stateID(), at, 1)
 			p.want("unlock by "+name, st, OK)
 			return owners(woken)
 		}
@@ -80,7 +80,7 @@ func TestQueueIsFair(t *testing.T) {
 	if p.unlock("b", 0); !slices.Equal(p.granted(), []string{"third"}) {
 		t.Fatalf("granted %q", p.granted())
 	}
-	d, st := p.UnlockV3(p.kv, &third)
+	d, st := p.V3.UnlockV3(p.kv, &third)
 	if p.want("unlock by third", st, OK); !slices.Equal(owners(d.Notify), []string{"late"}) {
 		t.Fatalf("told are %q", owners(d.Notify))
 	}
@@ -94,7 +94,7 @@ func TestQueueIsFair(t *testing.T) {
 	if told := p.unlock("a", 0); !slices.Equal(told, []string{"late"}) {
 		t.Errorf("told are %q: who was overtaken has kept its place", told)
 	}
-	if d := p.SkipWaiter(p.kv, p.Offers()[0].ID, true); len(d.Notify) > 0 || !slices.Equal(p.granted(), []string{"late by v3"}) {
+	if d := p.Queue.SkipWaiter(p.kv, p.Queue.Offers()[0].ID, true); len(d.Notify) > 0 || !slices.Equal(p.granted(), []string{"late by v3"}) {
 		t.Errorf("told are %q, granted %q", owners(d.Notify), p.granted())
 	}
 	p.check()
@@ -121,11 +121,11 @@ func TestUnreachableWaiter(t *testing.T) {
 	p.lock("away", 0, ErrDenied)
 	p.lock("next", 0, ErrDenied)
 	p.unlock("a", 0)
-	if d := p.SkipWaiter(p.kv, p.Offers()[0].ID, false); !slices.Equal(owners(d.Notify), []string{"next"}) {
+	if d := p.Queue.SkipWaiter(p.kv, p.Queue.Offers()[0].ID, false); !slices.Equal(owners(d.Notify), []string{"next"}) {
 		t.Fatalf("told are %q", owners(d.Notify))
 	}
 	p.check()
-	if offers := owners(p.Offers()); !slices.Equal(offers, []string{"away", "next"}) {
+	if offers := owners(p.Queue.Offers()); !slices.Equal(offers, []string{"away", "next"}) {
 		t.Errorf("it is the turn of %q", offers)
 	}
 	p.lock("next", 0, OK)
@@ -163,7 +163,7 @@ func TestAbandonedWaiters(t *testing.T) {
 			p.want("at once", ask(p), ErrDenied)
 			p.SetTime(1000*second + offerTimeout)
 			p.want("later", ask(p), OK)
-			if told := owners(p.Offers()); !slices.Contains(told, "alive") {
+			if told := owners(p.Queue.Offers()); !slices.Contains(told, "alive") {
 				t.Errorf("told are %q: who has waited for longer is not among them", told)
 			}
 			p.lock("alive", 0, ErrDenied)
@@ -184,7 +184,7 @@ func TestSkipWaiter(t *testing.T) {
 		p.lock(name, 0, want)
 	}
 	p.unlock("a", 0)
-	if d := p.SkipWaiter(p.kv, p.Offers()[0].ID, true); !slices.Equal(owners(d.Notify), []string{"b", "c"}) {
+	if d := p.Queue.SkipWaiter(p.kv, p.Queue.Offers()[0].ID, true); !slices.Equal(owners(d.Notify), []string{"b", "c"}) {
 		t.Fatalf("told are %q", owners(d.Notify))
 	}
 	p.check()
@@ -201,16 +201,16 @@ func TestSkipWaiter(t *testing.T) {
 // them.
 func TestWaitsOfOneOwner(t *testing.T) {
 	w := newWorld(t)
-	holder, _ := w.client("holder")
-	waiter, _ := w.client("waiter")
+	holder := w.client("holder")
+	waiter := w.client("waiter")
 	for ino := range volume.Ino(2 * w.limits.WaitersPerOwner) {
 		_, st := w.lockNew(holder, ino, w.open(holder, "o", ino, AccessBoth, 0), "h", LockWrite, 0, 1)
 		w.want("lock", st, OK)
 		_, st = w.lockNew(waiter, ino, w.open(waiter, "o", ino, AccessBoth, 0), "w", LockWriteW, 0, 1)
 		w.want("wait", st, ErrDenied)
 	}
-	if w.waiting != w.limits.WaitersPerOwner {
-		t.Errorf("%d waits are remembered, want %d", w.waiting, w.limits.WaitersPerOwner)
+	if w.Queue.waiting != w.limits.WaitersPerOwner {
+		t.Errorf("%d waits are remembered, want %d", w.Queue.waiting, w.limits.WaitersPerOwner)
 	}
 	w.check()
 }
@@ -260,7 +260,7 @@ func TestDeadlockV3(t *testing.T) {
 	elsewhere.Ino = 8
 	p.want("b elsewhere", p.lockV3(elsewhere), OK)
 	wait := at("a", 1)
-	_, st := p.CancelV3(p.kv, &wait)
+	_, st := p.V3.CancelV3(p.kv, &wait)
 	p.want("a gives up", st, OK)
 	p.want("b waits", p.lockV3(at("b", 0)), ErrDenied)
 

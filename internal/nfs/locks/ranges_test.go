@@ -1,4 +1,4 @@
-package state
+package locks
 
 import (
 	"encoding/binary"
@@ -15,8 +15,8 @@ func inoOf(n int) volume.Ino { return volume.Ino(n) }
 // RFC 8881 section 18.10.
 func TestLock(t *testing.T) {
 	w := newWorld(t)
-	a, _ := w.client("a")
-	b, _ := w.client("b")
+	a := w.client("a")
+	b := w.client("b")
 	oa, ob := w.open(a, "oo", 7, 3, 0), w.open(b, "oo", 7, 3, 0)
 	ro := w.open(b, "ro", 7, 1, 0)
 	wo := w.open(b, "wo", 7, 2, 0)
@@ -55,7 +55,7 @@ func TestLock(t *testing.T) {
 	w.want("a lock stateid as open stateid", st, ErrBadStateID)
 	_, st = w.lockOld(a, 7, oa, LockRead, 500, 1)
 	w.want("an open stateid as lock stateid", st, ErrBadStateID)
-	_, st = w.Lock(w.kv, &LockArgs{Client: a, Ino: 7, Type: LockRead, Length: 1, StateID: la.StateID, Reclaim: true})
+	_, st = w.Opens.Lock(w.kv, &LockArgs{Client: a, Ino: 7, Type: LockRead, Length: 1, StateID: la.StateID, Reclaim: true})
 	w.want("reclaim without grace", st, ErrNoGrace)
 	w.check()
 }
@@ -64,8 +64,8 @@ func TestLock(t *testing.T) {
 // and 18.10.4).
 func TestLockUpgradeDowngradeSplit(t *testing.T) {
 	w := newWorld(t)
-	a, _ := w.client("a")
-	b, _ := w.client("b")
+	a := w.client("a")
+	b := w.client("b")
 	oa, ob := w.open(a, "oo", 7, 3, 0), w.open(b, "oo", 7, 3, 0)
 	la, st := w.lockNew(a, 7, oa, "lo", LockRead, 0, 100)
 	w.want("Lock", st, OK)
@@ -89,16 +89,16 @@ func TestLockUpgradeDowngradeSplit(t *testing.T) {
 	if got := ranges(w); got != "a:0-9w a:10-19r a:20-49w a:50-99r b:90-189r" {
 		t.Errorf("ranges %s", got)
 	}
-	sid, _, st := w.Unlock(w.kv, b, 7, lb.StateID, 100, 10)
+	sid, _, st := w.Opens.Unlock(w.kv, b, 7, lb.StateID, 100, 10)
 	w.want("Unlock in the middle", st, OK)
-	_, _, st = w.Unlock(w.kv, b, 7, sid, 1000, 10)
+	_, _, st = w.Opens.Unlock(w.kv, b, 7, sid, 1000, 10)
 	w.want("Unlock of nothing", st, OK)
 	if got := ranges(w); got != "a:0-9w a:10-19r a:20-49w a:50-99r b:90-99r b:110-189r" {
 		t.Errorf("ranges %s", got)
 	}
-	_, _, st = w.Unlock(w.kv, b, 7, ob, 0, 1)
+	_, _, st = w.Opens.Unlock(w.kv, b, 7, ob, 0, 1)
 	w.want("Unlock by open stateid", st, ErrBadStateID)
-	_, _, st = w.Unlock(w.kv, b, 7, lb.StateID, 0, 0)
+	_, _, st = w.Opens.Unlock(w.kv, b, 7, lb.StateID, 0, 0)
 	w.want("Unlock of length 0", st, ErrInval)
 	w.check()
 }
@@ -114,7 +114,7 @@ func ranges(w *world) string {
 		if s != "" {
 			s += " "
 		}
-		s += fmt.Sprintf("%s:%d-%d%s", w.clients[l.Client].owner, l.Offset, l.Offset+l.Length-1, kind)
+		s += fmt.Sprintf("%s:%d-%d%s", w.index.clients[l.Client].owner, l.Offset, l.Offset+l.Length-1, kind)
 	}
 	return s
 }
@@ -122,8 +122,8 @@ func ranges(w *world) string {
 // RFC 8881 section 18.11.
 func TestTestLock(t *testing.T) {
 	w := newWorld(t)
-	a, _ := w.client("a")
-	b, _ := w.client("b")
+	a := w.client("a")
+	b := w.client("b")
 	_, st := w.lockNew(a, 7, w.open(a, "oo", 7, 3, 0), "lo", LockRead, 10, toEOF)
 	w.want("Lock", st, OK)
 	for _, tt := range []struct {
@@ -145,13 +145,13 @@ func TestTestLock(t *testing.T) {
 		{"bad type", b, 8, 9, 0, 1, "lo", ErrInval},
 		{"unknown client", 5, 8, LockRead, 0, 1, "lo", ErrStaleClientID},
 	} {
-		d, st := w.TestLock(tt.client, inoOf(tt.ino), tt.typ, tt.off, tt.length, []byte(tt.owner))
+		d, st := w.Opens.TestLock(tt.client, inoOf(tt.ino), tt.typ, tt.off, tt.length, []byte(tt.owner))
 		w.want(tt.name, st, tt.st)
 		if want := (Denied{Offset: 10, Length: toEOF, Type: LockRead, Client: a, Owner: "lo"}); st == ErrDenied && d != want {
 			t.Errorf("%s: %+v, want %+v", tt.name, d, want)
 		}
 	}
-	if len(w.Tables.locks) != 1 {
+	if len(w.Opens.lockStates) != 1 {
 		t.Error("TestLock left state behind")
 	}
 }
@@ -160,8 +160,8 @@ func TestTestLock(t *testing.T) {
 // 20.11).
 func TestWaiters(t *testing.T) {
 	w := newWorld(t, func(l *Limits) { l.WaitersPerFile = 3 })
-	a, _ := w.client("a")
-	b, _ := w.client("b")
+	a := w.client("a")
+	b := w.client("b")
 	oa, ob := w.open(a, "oo", 7, 3, 0), w.open(b, "oo", 7, 3, 0)
 	la, st := w.lockNew(a, 7, oa, "holder", LockWrite, 0, 100)
 	w.want("Lock", st, OK)
@@ -185,7 +185,7 @@ func TestWaiters(t *testing.T) {
 	ask("high", LockWriteW, 50, 10) // the same request, so it keeps its position
 	ask("one too many", LockWriteW, 0, 100)
 
-	sid, woken, st := w.Unlock(w.kv, a, 7, la.StateID, 0, 15)
+	sid, woken, st := w.Opens.Unlock(w.kv, a, 7, la.StateID, 0, 15)
 	w.want("Unlock", st, OK)
 	if len(woken) != 0 {
 		t.Errorf("woken %s, though all still conflict", names(woken))
@@ -195,7 +195,7 @@ func TestWaiters(t *testing.T) {
 	if names(r.Notify) != "low " {
 		t.Errorf("woken %q by the downgrade, want low", names(r.Notify))
 	}
-	_, woken, st = w.Unlock(w.kv, a, 7, r.StateID, 0, toEOF)
+	_, woken, st = w.Opens.Unlock(w.kv, a, 7, r.StateID, 0, toEOF)
 	w.want("Unlock", st, OK)
 	if names(woken) != "high " || woken[0].Type != LockWriteW || woken[0].Ino != 7 || woken[0].Client != b {
 		t.Errorf("woken %+v, want high", woken)
@@ -207,35 +207,35 @@ func TestWaiters(t *testing.T) {
 	if len(l.Notify) != 0 {
 		t.Errorf("woken %q before its turn", names(l.Notify))
 	}
-	_, woken, st = w.Unlock(w.kv, b, 7, l.StateID, 50, 10)
+	_, woken, st = w.Opens.Unlock(w.kv, b, 7, l.StateID, 50, 10)
 	w.want("Unlock", st, OK)
-	if offers := w.Offers(); len(woken) != 0 || names(offers) != "low " {
+	if offers := w.Queue.Offers(); len(woken) != 0 || names(offers) != "low " {
 		t.Errorf("woken %q, it is the turn of %q", names(woken), names(offers))
 	}
-	if d := w.SkipWaiter(w.kv, w.Offers()[0].ID, true); names(d.Notify) != "all " {
+	if d := w.Queue.SkipWaiter(w.kv, w.Queue.Offers()[0].ID, true); names(d.Notify) != "all " {
 		t.Errorf("woken %q, want all", names(d.Notify))
 	}
-	w.SkipWaiter(w.kv, w.Offers()[0].ID, true)
+	w.Queue.SkipWaiter(w.kv, w.Queue.Offers()[0].ID, true)
 	// A waiter that gets the lock by retrying leaves the queue.
 	_, st = w.lockNew(a, 7, oa, "holder", LockWrite, 0, 10)
 	w.want("Lock", st, OK)
 	ask("asks twice", LockWriteW, 0, 5)
-	if len(w.files[7].waiters) != 1 {
-		t.Errorf("%d waiters, want 1", len(w.files[7].waiters))
+	if len(w.index.files[7].waiters) != 1 {
+		t.Errorf("%d waiters, want 1", len(w.index.files[7].waiters))
 	}
 	_, st = w.lockNew(b, 7, ob, "asks twice", LockWriteW, 60, 5)
 	w.want("Lock elsewhere", st, OK)
-	if len(w.files[7].waiters) != 0 {
-		t.Errorf("%d waiters, want none", len(w.files[7].waiters))
+	if len(w.index.files[7].waiters) != 0 {
+		t.Errorf("%d waiters, want none", len(w.index.files[7].waiters))
 	}
 	w.check()
 	// A waiter whose client closes the file leaves the queue.
 	_, st = w.lockNew(a, 7, oa, "holder", LockWrite, 0, 20)
 	w.want("Lock", st, OK)
 	ask("gone", LockWriteW, 0, 1)
-	_, st = w.Close(w.kv, b, 7, ob)
+	_, st = w.Opens.Close(w.kv, b, 7, ob)
 	w.want("Close", st, OK)
-	if n := len(w.files[7].waiters); n != 0 {
+	if n := len(w.index.files[7].waiters); n != 0 {
 		t.Errorf("%d waiters left", n)
 	}
 	w.check()
@@ -244,7 +244,7 @@ func TestWaiters(t *testing.T) {
 // If one lock owner uses two opens of a file, its locks last until both are closed.
 func TestLockOwnerThroughTwoOpens(t *testing.T) {
 	w := newWorld(t)
-	a, _ := w.client("a")
+	a := w.client("a")
 	one, two := w.open(a, "one", 7, 3, 0), w.open(a, "two", 7, 3, 0)
 	l1, st := w.lockNew(a, 7, one, "lo", LockWrite, 0, 10)
 	w.want("Lock", st, OK)
@@ -253,37 +253,37 @@ func TestLockOwnerThroughTwoOpens(t *testing.T) {
 	if l1.StateID.Other == l2.StateID.Other {
 		t.Error("two opens share a lock stateid")
 	}
-	w.Tables = checkLoad(t, w.Tables, w.kv)
-	_, st = w.Close(w.kv, a, 7, one)
+	w.Table = checkLoad(t, w.Table, w.kv)
+	_, st = w.Opens.Close(w.kv, a, 7, one)
 	w.want("Close", st, OK)
 	if got := ranges(w); got != "a:0-14w" {
 		t.Errorf("ranges %s", got)
 	}
 	w.check()
-	_, st = w.Close(w.kv, a, 7, two)
+	_, st = w.Opens.Close(w.kv, a, 7, two)
 	w.want("Close", st, OK)
-	if got := ranges(w); got != "" || len(w.clients[a].lockOwners) != 0 {
-		t.Errorf("ranges %s, %d owners", got, len(w.clients[a].lockOwners))
+	if got := ranges(w); got != "" || len(w.index.clients[a].lockOwners) != 0 {
+		t.Errorf("ranges %s, %d owners", got, len(w.index.clients[a].lockOwners))
 	}
 	w.check()
 }
 
 func TestLockLimits(t *testing.T) {
 	w := newWorld(t, func(l *Limits) { l.LocksPerClient = 4 })
-	a, _ := w.client("a")
+	a := w.client("a")
 	o := w.open(a, "oo", 7, 3, 0)
 	l, st := w.lockNew(a, 7, o, "lo", LockWrite, 0, 100)
 	w.want("Lock", st, OK)
 	sid := l.StateID
 	for i := range 3 {
-		sid, _, st = w.Unlock(w.kv, a, 7, sid, uint64(10+20*i), 5)
+		sid, _, st = w.Opens.Unlock(w.kv, a, 7, sid, uint64(10+20*i), 5)
 		w.want("Unlock", st, OK)
 	}
-	_, _, st = w.Unlock(w.kv, a, 7, sid, 90, 5)
+	_, _, st = w.Opens.Unlock(w.kv, a, 7, sid, 90, 5)
 	w.want("a split beyond the limit", st, ErrDelay)
 	_, st = w.lockOld(a, 7, sid, LockWrite, 200, 5)
 	w.want("a lock beyond the limit", st, ErrDelay)
-	sid, _, st = w.Unlock(w.kv, a, 7, sid, 0, 80)
+	sid, _, st = w.Opens.Unlock(w.kv, a, 7, sid, 0, 80)
 	w.want("an unlock at the limit", st, OK)
 	_, st = w.lockOld(a, 7, sid, LockWrite, 200, 5)
 	w.want("a lock after it", st, OK)

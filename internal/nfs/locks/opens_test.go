@@ -1,4 +1,4 @@
-package state
+package locks
 
 import (
 	"strings"
@@ -29,19 +29,19 @@ func TestShareReservations(t *testing.T) {
 	}
 	for _, tt := range tests {
 		w := newWorld(t)
-		one, _ := w.client("one")
-		two, _ := w.client("two")
+		one := w.client("one")
+		two := w.client("two")
 		sid := w.open(one, "oo", 7, tt.access, tt.deny)
 		args := &OpenArgs{Client: two, Owner: []byte("oo"), Ino: 7, Access: tt.wantA, Deny: tt.wantD}
-		w.want("CheckOpen", w.CheckOpen(args), tt.st)
-		_, st := w.Open(w.kv, args)
+		w.want("CheckOpen", w.Opens.CheckOpen(args), tt.st)
+		_, st := w.Opens.Open(w.kv, args)
 		if st != tt.st {
 			t.Errorf("held %d/%d, asked %d/%d: %d, want %d", tt.access, tt.deny, tt.wantA, tt.wantD, st, tt.st)
 		}
 		if st != OK {
-			_, st = w.Close(w.kv, one, 7, sid)
+			_, st = w.Opens.Close(w.kv, one, 7, sid)
 			w.want("Close", st, OK)
-			_, st = w.Open(w.kv, args)
+			_, st = w.Opens.Open(w.kv, args)
 			w.want("Open after the other's close", st, OK)
 		}
 		w.check()
@@ -61,16 +61,16 @@ func TestOwnersDeny(t *testing.T) {
 		{AccessRead, 0, AccessWrite, 0, OK},
 	} {
 		w := newWorld(t)
-		id, _ := w.client("one")
+		id := w.client("one")
 		w.open(id, "oo", 7, tt.access, tt.deny)
 		args := &OpenArgs{Client: id, Owner: []byte("oo"), Ino: 7, Access: tt.wantA, Deny: tt.wantD}
-		w.want("the second OPEN", w.CheckOpen(args), tt.st)
+		w.want("the second OPEN", w.Opens.CheckOpen(args), tt.st)
 	}
 }
 
 func TestOpenArguments(t *testing.T) {
 	w := newWorld(t, func(l *Limits) { l.OpensPerClient = 2 })
-	id, _ := w.client("a")
+	id := w.client("a")
 	for _, tt := range []struct {
 		name string
 		args OpenArgs
@@ -87,7 +87,7 @@ func TestOpenArguments(t *testing.T) {
 		{"beyond the limit", OpenArgs{Client: id, Ino: 9, Access: 1}, ErrNoSpace},
 		{"an upgrade at the limit", OpenArgs{Client: id, Ino: 8, Access: 2}, OK},
 	} {
-		_, st := w.Open(w.kv, &tt.args)
+		_, st := w.Opens.Open(w.kv, &tt.args)
 		w.want(tt.name, st, tt.st)
 	}
 	if w.InUse(9) || !w.InUse(8) {
@@ -120,7 +120,7 @@ func TestUpgradeAndDowngrade(t *testing.T) {
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
 			w := newWorld(t)
-			id, _ := w.client("a")
+			id := w.client("a")
 			var sid StateID
 			var access uint32
 			for i, s := range tt.opens {
@@ -133,7 +133,7 @@ func TestUpgradeAndDowngrade(t *testing.T) {
 			if got, st := w.OpenAccess(id, 7, sid); got != access || st != OK {
 				t.Errorf("access %d, %d, want %d", got, st, access)
 			}
-			next, st := w.Downgrade(w.kv, id, 7, sid, tt.to.access, tt.to.deny)
+			next, st := w.Opens.Downgrade(w.kv, id, 7, sid, tt.to.access, tt.to.deny)
 			w.want("Downgrade", st, tt.st)
 			w.check()
 			if st != OK {
@@ -145,7 +145,7 @@ func TestUpgradeAndDowngrade(t *testing.T) {
 			if got, _ := w.OpenAccess(id, 7, next); got != tt.to.access {
 				t.Errorf("access %d, want %d", got, tt.to.access)
 			}
-			_, st = w.Downgrade(w.kv, id, 7, next, tt.then.access, tt.then.deny)
+			_, st = w.Opens.Downgrade(w.kv, id, 7, next, tt.then.access, tt.then.deny)
 			w.want("second Downgrade", st, tt.st2)
 			w.check()
 		})
@@ -155,41 +155,41 @@ func TestUpgradeAndDowngrade(t *testing.T) {
 // A downgrade releases the deny modes that it drops.
 func TestDowngradeAllowsOtherOpens(t *testing.T) {
 	w := newWorld(t)
-	a, _ := w.client("a")
-	b, _ := w.client("b")
+	a := w.client("a")
+	b := w.client("b")
 	w.open(a, "oo", 7, 1, 0)
 	sid := w.open(a, "oo", 7, 3, 2)
 	args := &OpenArgs{Client: b, Ino: 7, Access: 2}
-	w.want("before", w.CheckOpen(args), ErrShareDenied)
-	_, st := w.Downgrade(w.kv, a, 7, sid, 1, 0)
+	w.want("before", w.Opens.CheckOpen(args), ErrShareDenied)
+	_, st := w.Opens.Downgrade(w.kv, a, 7, sid, 1, 0)
 	w.want("Downgrade", st, OK)
-	w.want("after", w.CheckOpen(args), OK)
+	w.want("after", w.Opens.CheckOpen(args), OK)
 }
 
 func TestClose(t *testing.T) {
 	w := newWorld(t)
-	a, _ := w.client("a")
-	b, _ := w.client("b")
+	a := w.client("a")
+	b := w.client("b")
 	sa, sb := w.open(a, "oo", 7, 3, 0), w.open(b, "oo", 7, 3, 0)
 	lock, st := w.lockNew(a, 7, sa, "lo", LockWrite, 0, 10)
 	w.want("Lock", st, OK)
 	_, st = w.lockNew(b, 7, sb, "wants", LockReadW, 0, 5)
 	w.want("Lock by b", st, ErrDenied)
-	_, st = w.Close(w.kv, a, 7, lock.StateID)
+	_, st = w.Opens.Close(w.kv, a, 7, lock.StateID)
 	w.want("Close of a lock stateid", st, ErrBadStateID)
-	_, st = w.Close(w.kv, b, 7, sa)
+	_, st = w.Opens.Close(w.kv, b, 7, sa)
 	w.want("Close by another client", st, ErrBadStateID)
-	_, st = w.Close(w.kv, a, 8, sa)
+	_, st = w.Opens.Close(w.kv, a, 8, sa)
 	w.want("Close of another file", st, ErrBadStateID)
-	r, st := w.Close(w.kv, a, 7, sa)
+	r, st := w.Opens.Close(w.kv, a, 7, sa)
 	w.want("Close", st, OK)
 	if r.StateID != InvalidStateID || r.LastClose || len(r.Notify) != 1 || r.Notify[0].Client != b || r.Notify[0].Owner != "wants" {
 		t.Errorf("Close = %+v", r)
 	}
-	w.want("the lock stateid after its open", w.TestStateID(a, lock.StateID), ErrBadStateID)
-	_, st = w.Close(w.kv, a, 7, sa)
+	w.want("the lock stateid after its open", w.Opens.TestStateID(a, lock.StateID), ErrBadStateID)
+	_, st = w.Opens.Close(w.kv, a, 7, sa)
 	w.want("Close again", st, ErrBadStateID)
-	if r, _ := w.Close(w.kv, b, 7, sb); !r.LastClose || w.InUse(7) {
+	if r, _ := w.Opens.Close(w.kv, b, 7, sb); !r.LastClose || w.InUse(7) {
 		t.Error("the last close was not noticed")
 	}
 	w.check()
@@ -215,24 +215,24 @@ func TestCompareSeqid(t *testing.T) {
 
 func TestStateIDWraparound(t *testing.T) {
 	w := newWorld(t)
-	id, _ := w.client("a")
+	id := w.client("a")
 	old := w.open(id, "oo", 7, 1, 0)
-	w.opens[stateCounter(old)].seqid = ^uint32(0)
+	w.Opens.byID[stateCounter(old)].seqid = ^uint32(0)
 	last := w.open(id, "oo", 7, 1, 0)
 	if last.Seqid != 1 {
 		t.Fatalf("seqid %d after 2^32-1", last.Seqid)
 	}
 	before := last
 	before.Seqid = ^uint32(0)
-	w.want("the one before", w.CheckIO(id, 7, before, AccessRead), ErrOldStateID)
-	w.want("the last", w.CheckIO(id, 7, last, AccessRead), OK)
+	w.want("the one before", w.Opens.CheckIO(id, 7, before, AccessRead), ErrOldStateID)
+	w.want("the last", w.Opens.CheckIO(id, 7, last, AccessRead), OK)
 }
 
 // RFC 8881 sections 8.2.3, 9.1.2 and 9.7.
 func TestCheckIO(t *testing.T) {
 	w := newWorld(t)
-	a, _ := w.client("a")
-	b, _ := w.client("b")
+	a := w.client("a")
+	b := w.client("b")
 	ro := w.open(a, "ro", 7, AccessRead, 0)
 	wo := w.open(a, "wo", 7, AccessWrite, 0)
 	rw := w.open(a, "rw", 7, AccessBoth, 0)
@@ -278,20 +278,20 @@ func TestCheckIO(t *testing.T) {
 		{"invalid", a, 7, InvalidStateID, r, ErrBadStateID},
 	}
 	for _, tt := range tests {
-		if st := w.CheckIO(tt.client, inoOf(tt.ino), tt.sid, tt.access); st != tt.st {
+		if st := w.Opens.CheckIO(tt.client, inoOf(tt.ino), tt.sid, tt.access); st != tt.st {
 			t.Errorf("%s: %d, want %d", tt.name, st, tt.st)
 		}
 	}
 	newer := w.open(a, "ro", 7, AccessRead, 0)
-	w.want("an older seqid", w.CheckIO(a, 7, ro, r), ErrOldStateID)
-	w.want("the newer", w.CheckIO(a, 7, newer, r), OK)
+	w.want("an older seqid", w.Opens.CheckIO(a, 7, ro, r), ErrOldStateID)
+	w.want("the newer", w.Opens.CheckIO(a, 7, newer, r), OK)
 }
 
 // RFC 8881 sections 18.48 and 18.38.
 func TestTestAndFree(t *testing.T) {
 	w := newWorld(t)
-	a, _ := w.client("a")
-	b, _ := w.client("b")
+	a := w.client("a")
+	b := w.client("b")
 	o := w.open(a, "oo", 7, 3, 0)
 	l, st := w.lockNew(a, 7, o, "lo", LockWrite, 0, 10)
 	w.want("Lock", st, OK)
@@ -308,14 +308,14 @@ func TestTestAndFree(t *testing.T) {
 		{"bypass", a, BypassStateID, ErrBadStateID, ErrBadStateID},
 		{"invalid", a, InvalidStateID, ErrBadStateID, ErrBadStateID},
 	} {
-		w.want("TEST "+tt.name, w.TestStateID(tt.client, tt.sid), tt.test)
-		w.want("FREE "+tt.name, w.FreeStateID(w.kv, tt.client, tt.sid), tt.free)
+		w.want("TEST "+tt.name, w.Opens.TestStateID(tt.client, tt.sid), tt.test)
+		w.want("FREE "+tt.name, w.Opens.FreeStateID(w.kv, tt.client, tt.sid), tt.free)
 	}
-	sid, _, st := w.Unlock(w.kv, a, 7, l.StateID, 0, toEOF)
+	sid, _, st := w.Opens.Unlock(w.kv, a, 7, l.StateID, 0, toEOF)
 	w.want("Unlock", st, OK)
-	w.want("TEST the old seqid", w.TestStateID(a, l.StateID), ErrOldStateID)
-	w.want("FREE the old seqid", w.FreeStateID(w.kv, a, l.StateID), ErrOldStateID)
-	w.want("FREE", w.FreeStateID(w.kv, a, sid), OK)
-	w.want("FREE again", w.FreeStateID(w.kv, a, sid), ErrBadStateID)
+	w.want("TEST the old seqid", w.Opens.TestStateID(a, l.StateID), ErrOldStateID)
+	w.want("FREE the old seqid", w.Opens.FreeStateID(w.kv, a, l.StateID), ErrOldStateID)
+	w.want("FREE", w.Opens.FreeStateID(w.kv, a, sid), OK)
+	w.want("FREE again", w.Opens.FreeStateID(w.kv, a, sid), ErrBadStateID)
 	w.check()
 }

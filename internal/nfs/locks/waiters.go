@@ -1,4 +1,4 @@
-package state
+package locks
 
 import (
 	"encoding/binary"
@@ -45,7 +45,7 @@ type waiterName struct {
 // conflictingOffer returns an offer to another waiter that conflicts with a blocking request. It
 // ignores offers if the queue is full, because requests that cannot join the queue would otherwise
 // starve.
-func (t *Tables) conflictingOffer(f *file, client ClientID, owner string, r rangelock.Range, write bool) (Denied, bool) {
+func (t *Queue) conflictingOffer(f *file, client ClientID, owner string, r rangelock.Range, write bool) (Denied, bool) {
 	if len(f.waiters) >= t.limits.WaitersPerFile {
 		return Denied{}, false
 	}
@@ -62,14 +62,14 @@ func (t *Tables) conflictingOffer(f *file, client ClientID, owner string, r rang
 }
 
 // isLate reports whether a waiter has failed to claim its offer in time.
-func (t *Tables) isLate(w *Waiter) bool {
+func (t *Queue) isLate(w *Waiter) bool {
 	since := t.now - w.since
 	return w.offered && (since < 0 || since >= offerTimeout)
 }
 
 // skipIfLate skips all of a file's waiters if another owner has failed to claim its offer in time.
 // It is called for blocking requests and returns the waiters to notify.
-func (t *Tables) skipIfLate(kv KV, f *file, client ClientID, owner string) []Waiter {
+func (t *Queue) skipIfLate(kv KV, f *file, client ClientID, owner string) []Waiter {
 	if !slices.ContainsFunc(f.waiters, func(w *Waiter) bool { return t.isLate(w) && (w.Client != client || w.Owner != owner) }) {
 		return nil
 	}
@@ -78,7 +78,7 @@ func (t *Tables) skipIfLate(kv KV, f *file, client ClientID, owner string) []Wai
 
 // skipAll skips all of a file's NFSv4 waiters. It returns the waiters to notify, so that they retry
 // if they are still waiting.
-func (t *Tables) skipAll(kv KV, f *file) (toNotify []Waiter) {
+func (t *Queue) skipAll(kv KV, f *file) (toNotify []Waiter) {
 	for _, w := range f.waiters {
 		if !w.Skipped {
 			t.skip(kv, w)
@@ -88,16 +88,16 @@ func (t *Tables) skipAll(kv KV, f *file) (toNotify []Waiter) {
 	return append(toNotify, t.wake(kv, f)...)
 }
 
-func (t *Tables) skip(kv KV, w *Waiter) {
+func (t *Queue) skip(kv KV, w *Waiter) {
 	w.offered, w.Skipped = false, true
 	t.offers[w.ID] = w
-	t.putWaiter(kv, w)
+	t.mirror.putWaiter(kv, w)
 }
 
 // wait adds a denied request to the queue, or keeps its existing position. A request that cannot be
 // queued is not notified and must poll. wait returns the waiters to notify, and ErrDeadlock if
 // waiting would deadlock.
-func (t *Tables) wait(kv KV, f *file, c *client, owner string, a *LockArgs) ([]Waiter, Status) {
+func (t *Queue) wait(kv KV, f *file, c *Client, owner string, a *LockArgs) ([]Waiter, Status) {
 	r, _ := rangelock.FromOffset(a.Offset, a.Length)
 	var before *Waiter
 	asked := uint64(0)
@@ -122,40 +122,40 @@ func (t *Tables) wait(kv KV, f *file, c *client, owner string, a *LockArgs) ([]W
 		return toNotify, ErrDenied
 	}
 	offered := before.offered
-	before.asked, before.offered, before.Skipped = t.take(), false, false
+	before.asked, before.offered, before.Skipped = t.mirror.nextID(), false, false
 	delete(t.offers, before.ID)
-	t.putMeta(kv)
-	t.putWaiter(kv, before)
+	t.mirror.putMeta(kv)
+	t.mirror.putWaiter(kv, before)
 	if offered { // another request took the lock first
 		toNotify = append(toNotify, t.wake(kv, f)...)
 	}
 	return toNotify, ErrDenied
 }
 
-func (t *Tables) enqueueV4(kv KV, f *file, c *client, owner string, a *LockArgs, r rangelock.Range) {
+func (t *Queue) enqueueV4(kv KV, f *file, c *Client, owner string, a *LockArgs, r rangelock.Range) {
 	if len(f.waiters) >= t.limits.WaitersPerFile || t.waiting >= t.limits.Waiters || len(a.Handle) > maxHandleBytes ||
 		len(t.waits[waiterName{c.id, owner}]) >= t.limits.WaitersPerOwner {
 		return
 	}
 	w := &Waiter{Client: c.id, Ino: f.ino, Handle: string(a.Handle), Owner: owner, Type: a.Type, wants: r}
-	if !t.hasSpace(c.host, w.bytes()) {
-		t.limitHit = "" // no request is refused because of this limit
+	if !t.budget.hasSpace(c.host, w.bytes()) {
+		t.budget.limitHit = "" // no request is refused because of this limit
 		return
 	}
-	w.ID = t.take()
+	w.ID = t.mirror.nextID()
 	w.asked = w.ID
-	t.putMeta(kv)
+	t.mirror.putMeta(kv)
 	t.addV4Waiter(f, w)
-	t.putWaiter(kv, w)
+	t.mirror.putWaiter(kv, w)
 }
 
 // bytes returns the size that a waiter is charged for.
 func (w *Waiter) bytes() int { return waiterBytes + len(w.Handle) + len(w.Owner) }
 
-func (t *Tables) addV4Waiter(f *file, w *Waiter) {
+func (t *Queue) addV4Waiter(f *file, w *Waiter) {
 	f.waiters = append(f.waiters, w)
 	t.waiting++
-	t.charge(t.clients[w.Client], w.bytes())
+	t.budget.Charge(t.index.clients[w.Client], w.bytes())
 	name := waiterName{w.Client, w.Owner}
 	t.waits[name] = append(t.waits[name], w)
 	if w.offered || w.Skipped {
@@ -165,13 +165,13 @@ func (t *Tables) addV4Waiter(f *file, w *Waiter) {
 
 // removeWaiter removes a lock owner's waiting request, of which there is at most one per file. It
 // reports whether the owner had an offer, in which case other waiters may now be unblocked.
-func (t *Tables) removeWaiter(kv KV, f *file, id ClientID, owner string) bool {
+func (t *Queue) removeWaiter(kv KV, f *file, id ClientID, owner string) bool {
 	return t.removeWaiters(kv, f, func(w *Waiter) bool { return w.Client == id && w.Owner == owner })
 }
 
 // removeWaiters removes the selected waiters of a file, and reports whether any of them had an
 // offer.
-func (t *Tables) removeWaiters(kv KV, f *file, which func(w *Waiter) bool) (offered bool) {
+func (t *Queue) removeWaiters(kv KV, f *file, which func(w *Waiter) bool) (offered bool) {
 	if len(f.waiters) == 0 {
 		return false
 	}
@@ -186,15 +186,15 @@ func (t *Tables) removeWaiters(kv KV, f *file, which func(w *Waiter) bool) (offe
 			delete(t.waits, name)
 		}
 		t.waiting--
-		t.charge(t.clients[w.Client], -w.bytes())
-		kv.Del(t.numberKey(keyWaiter, w.ID))
+		t.budget.Charge(t.index.clients[w.Client], -w.bytes())
+		kv.Del(t.mirror.numberKey(keyWaiter, w.ID))
 		return true
 	})
 	return offered
 }
 
 // setOffered sets whether a waiter has an offer, and reports whether that is a change.
-func (t *Tables) setOffered(kv KV, w *Waiter, offered bool) bool {
+func (t *Queue) setOffered(kv KV, w *Waiter, offered bool) bool {
 	if w.offered == offered {
 		return false
 	}
@@ -204,13 +204,13 @@ func (t *Tables) setOffered(kv KV, w *Waiter, offered bool) bool {
 	} else {
 		delete(t.offers, w.ID)
 	}
-	t.putWaiter(kv, w)
+	t.mirror.putWaiter(kv, w)
 	return true
 }
 
 // wake scans a file's queue after a lock was released. It grants locks to NFSv3 waiters, and
 // returns the NFSv4 waiters that have just received an offer.
-func (t *Tables) wake(kv KV, f *file) (woken []Waiter) {
+func (t *Queue) wake(kv KV, f *file) (woken []Waiter) {
 	for again := true; again; {
 		again = false
 		queue, waiters := slices.Clone(f.queue), f.waiters
@@ -228,7 +228,7 @@ func (t *Tables) wake(kv KV, f *file) (woken []Waiter) {
 			if waiters = waiters[1:]; w.Skipped {
 				continue
 			}
-			_, locked := f.locks.Conflict(orNoOwner(t.clients[w.Client].lockOwners[w.Owner]), w.wants, w.Type.write())
+			_, locked := f.locks.Conflict(orNoOwner(t.index.clients[w.Client].lockOwners[w.Owner]), w.wants, w.Type.write())
 			offered := !locked && !anyConflicting(offers, w.Client, w.Owner, w.wants, w.Type.write())
 			if t.setOffered(kv, w, offered) && offered {
 				woken = append(woken, *w)
@@ -252,7 +252,7 @@ func anyConflicting(offers []*Waiter, client ClientID, owner string, r rangelock
 
 // Offers returns the NFSv4 waiters that are expected to retry, because they have an offer or were
 // skipped, in arrival order.
-func (t *Tables) Offers() []Waiter {
+func (t *Queue) Offers() []Waiter {
 	var out []Waiter
 	for _, id := range slices.Sorted(maps.Keys(t.offers)) {
 		out = append(out, *t.offers[id])
@@ -262,12 +262,12 @@ func (t *Tables) Offers() []Waiter {
 
 // SkipWaiter skips a waiter that was expected to retry and has not. If it was notified, it is
 // removed from the queue.
-func (t *Tables) SkipWaiter(kv KV, id uint64, told bool) (d Dropped) {
+func (t *Queue) SkipWaiter(kv KV, id uint64, told bool) (d Dropped) {
 	w := t.offers[id]
 	if w == nil {
 		return d
 	}
-	f, late := t.files[w.Ino], !w.Skipped
+	f, late := t.index.files[w.Ino], !w.Skipped
 	if told {
 		t.removeWaiters(kv, f, func(o *Waiter) bool { return o == w })
 	} else if late {
@@ -279,7 +279,7 @@ func (t *Tables) SkipWaiter(kv KV, id uint64, told bool) (d Dropped) {
 	return d
 }
 
-func (t *Tables) putWaiter(kv KV, w *Waiter) {
+func (t *mirror) putWaiter(kv KV, w *Waiter) {
 	e := t.resetValue()
 	e.Uint64(uint64(w.Client))
 	e.Uint64(uint64(w.Ino))
@@ -297,13 +297,13 @@ func (t *Tables) putWaiter(kv KV, w *Waiter) {
 
 func (l *loader) waiter(key []byte, d *xdr.Decoder) error {
 	w := &Waiter{ID: binary.BigEndian.Uint64(key[1:]), Client: ClientID(d.Uint64()), Ino: volume.Ino(d.Uint64())}
-	w.Handle, w.Owner, w.Type = d.String(maxOpaque), d.String(maxOpaque), LockType(d.Uint32())
+	w.Handle, w.Owner, w.Type = d.String(MaxStoredBytes), d.String(MaxStoredBytes), LockType(d.Uint32())
 	w.wants = rangelock.Range{Start: d.Uint64(), End: d.Uint64()}
 	w.offered, w.Skipped, w.asked, w.since = d.Bool(), d.Bool(), d.Uint64(), d.Int64()
-	f := l.t.files[w.Ino]
-	if f == nil || l.t.clients[w.Client] == nil || !w.Type.Valid() || w.wants.End < w.wants.Start {
-		return corrupt(key, "file or client not found, or invalid lock")
+	f := l.t.index.files[w.Ino]
+	if f == nil || l.t.index.clients[w.Client] == nil || !w.Type.Valid() || w.wants.End < w.wants.Start {
+		return Corrupt(key, "file or client not found, or invalid lock")
 	}
-	l.t.addV4Waiter(f, w)
+	l.t.Queue.addV4Waiter(f, w)
 	return nil
 }

@@ -1,4 +1,4 @@
-package state
+package locks
 
 import (
 	"cmp"
@@ -18,9 +18,9 @@ type OpenView struct {
 }
 
 // opensOf returns the opens of a file, by age.
-func (t *Tables) opensOf(f *file) []*open {
+func (t *Table) opensOf(f *file) []*open {
 	var out []*open
-	for _, o := range t.opens {
+	for _, o := range t.Opens.byID {
 		if o.file == f {
 			out = append(out, o)
 		}
@@ -29,10 +29,10 @@ func (t *Tables) opensOf(f *file) []*open {
 	return out
 }
 
-// Opens returns all opens, by inode, then age.
-func (t *Tables) Opens() []OpenView {
-	out := make([]OpenView, 0, len(t.opens))
-	for _, f := range t.sortedFiles() {
+// openViews returns all opens, by inode, then age.
+func (t *Table) openViews() []OpenView {
+	out := make([]OpenView, 0, len(t.Opens.byID))
+	for _, f := range t.index.sortedFiles() {
 		for _, o := range t.opensOf(f) {
 			out = append(out, OpenView{o.client.id, o.owner, f.ino, o.access, o.deny, len(o.locks)})
 		}
@@ -42,17 +42,17 @@ func (t *Tables) Opens() []OpenView {
 
 // Counts are the sizes of the tables.
 type Counts struct {
-	Clients, Sessions, Files, Opens, LockStates int
+	Clients, Files, Opens, LockStates int
 }
 
 // Counts returns the sizes of the tables.
-func (t *Tables) Counts() Counts {
-	return Counts{len(t.clients), len(t.sessions), len(t.files), len(t.opens), len(t.locks)}
+func (t *Table) Counts() Counts {
+	return Counts{len(t.index.clients), len(t.index.files), len(t.Opens.byID), len(t.Opens.lockStates)}
 }
 
 // OpenAccess returns the share access of the open behind an open or lock stateid of the file.
-func (t *Tables) OpenAccess(client ClientID, ino volume.Ino, sid StateID) (access uint32, st Status) {
-	o, _, st := t.resolve(client, ino, sid)
+func (t *Table) OpenAccess(client ClientID, ino volume.Ino, sid StateID) (access uint32, st Status) {
+	o, _, st := t.Opens.resolve(client, ino, sid)
 	if st != OK {
 		return 0, st
 	}
@@ -61,10 +61,10 @@ func (t *Tables) OpenAccess(client ClientID, ino volume.Ino, sid StateID) (acces
 
 func TestReservations(t *testing.T) {
 	w, ids, _ := delegated(t, "a")
-	w.Recall(w.kv, w.delegationOf(ids[0]))
+	w.Delegations.Recall(w.kv, w.delegationOf(ids[0]))
 	w.open(ids[0], "plain", 6, AccessRead, 0)
 	w.open(ids[0], "denies", 6, AccessRead, DenyWrite)
-	w.want("ShareV3", w.ShareV3(w.kv, &V3Share{Addr: "10.0.0.9", Name: "ws", Ino: 4, Access: AccessBoth, Deny: DenyBoth}), OK)
+	w.want("ShareV3", w.V3.ShareV3(w.kv, &V3Share{Addr: "10.0.0.9", Name: "ws", Ino: 4, Access: AccessBoth, Deny: DenyBoth}), OK)
 	want := []LockView{
 		{Kind: KindShare, Client: w.Clients()[1].ID, Ino: 4, Access: AccessBoth, Deny: DenyBoth},
 		{Kind: KindDelegation, Client: ids[0], Ino: 5, Type: LockRead, Recalled: true},

@@ -1,4 +1,4 @@
-package state
+package locks
 
 import (
 	"fmt"
@@ -33,17 +33,17 @@ func TestLargeState(t *testing.T) {
 	for _, shape := range shapes {
 		t.Run(shape.name, func(t *testing.T) {
 			w := newWorld(t)
-			id, _ := w.client("greedy")
+			id := w.client("greedy")
 			kv := &discard{}
 			began := cpuTime(t)
 			for i := range many {
 				ino := inoOf(10 + shape.files(i))
-				sid, st := w.Open(kv, &OpenArgs{Client: id, Owner: owner("open", shape.opens(i)), Ino: ino, Access: AccessBoth})
+				sid, st := w.Opens.Open(kv, &OpenArgs{Client: id, Owner: owner("open", shape.opens(i)), Ino: ino, Access: AccessBoth})
 				if st != OK {
 					t.Fatalf("open %d: %v", i, st)
 				}
 				a := LockArgs{Client: id, Ino: ino, Type: shape.typ, Offset: uint64(2 * i), Length: 1, NewOwner: true, StateID: sid, Owner: owner("lock", shape.lockers(i))}
-				if _, st := w.Lock(kv, &a); st != OK {
+				if _, st := w.Opens.Lock(kv, &a); st != OK {
 					t.Fatalf("lock %d: %v", i, st)
 				}
 			}
@@ -51,7 +51,7 @@ func TestLargeState(t *testing.T) {
 				t.Errorf("%d opens and locks took %v", many, took)
 			}
 			began = cpuTime(t)
-			if _, ok := w.ExpireClient(kv, id); !ok || len(w.opens)+len(w.locks)+len(w.lockOf)+len(w.holders)+len(w.users)+w.ranges != 0 {
+			if _, ok := w.ExpireClient(kv, id); !ok || len(w.Opens.byID)+len(w.Opens.lockStates)+len(w.Opens.lockOf)+len(w.Opens.holders)+len(w.index.users)+w.index.ranges != 0 {
 				t.Error("something of the client is left")
 			}
 			if took := cpuTime(t) - began; took > limit {
@@ -73,7 +73,7 @@ func TestWaitForManyLocks(t *testing.T) {
 		t.Helper()
 		l := v3Lock(host, 1, true, 0, 0)
 		l.Ino = inoOf(ino)
-		_, _, st := w.LockV3(kv, &V3Request{V3Lock: l, Wait: true, Handle: []byte("fh")})
+		_, _, st := w.V3.LockV3(kv, &V3Request{V3Lock: l, Wait: true, Handle: []byte("fh")})
 		w.want("lock", st, want)
 	}
 	for i := range 50_000 {

@@ -1,4 +1,4 @@
-package state
+package locks
 
 import (
 	"encoding/binary"
@@ -16,19 +16,19 @@ const (
 	keyV3Waiter = 'S' // counter
 )
 
-func (t *Tables) resetValue() *xdr.Encoder {
+func (t *mirror) resetValue() *xdr.Encoder {
 	t.value.Reset(t.value.Bytes()[:0])
 	return &t.value
 }
 
-func (t *Tables) putV3Client(kv KV, c *client) {
+func (t *mirror) putV3Client(kv KV, c *Client) {
 	e := t.resetValue()
 	e.String(c.addr)
 	e.String(c.owner)
 	kv.Put(t.numberKey(keyV3Client, uint64(c.id)), e.Bytes())
 }
 
-func (t *Tables) putV3Owner(kv KV, o *lockOwner) {
+func (t *mirror) putV3Owner(kv KV, o *lockOwner) {
 	e := t.resetValue()
 	e.Uint64(uint64(o.client.id))
 	e.String(o.owner)
@@ -36,7 +36,7 @@ func (t *Tables) putV3Owner(kv KV, o *lockOwner) {
 	kv.Put(t.numberKey(keyV3Owner, o.id), e.Bytes())
 }
 
-func (t *Tables) putShare(kv KV, s *v3Share) {
+func (t *mirror) putShare(kv KV, s *v3Share) {
 	e := t.resetValue()
 	e.Uint64(uint64(s.client.id))
 	e.Uint64(uint64(s.file.ino))
@@ -46,7 +46,7 @@ func (t *Tables) putShare(kv KV, s *v3Share) {
 	kv.Put(t.numberKey(keyV3Share, s.id), e.Bytes())
 }
 
-func (t *Tables) putV3Waiter(kv KV, w *v3Waiter) {
+func (t *mirror) putV3Waiter(kv KV, w *v3Waiter) {
 	e := t.resetValue()
 	e.Uint64(w.owner.id)
 	e.Uint64(uint64(w.file.ino))
@@ -61,39 +61,39 @@ func (t *Tables) putV3Waiter(kv KV, w *v3Waiter) {
 }
 
 func (l *loader) v3Client(key []byte, d *xdr.Decoder) {
-	c := &client{id: ClientID(binary.BigEndian.Uint64(key[1:])), addr: d.String(maxOpaque), owner: d.String(maxOpaque)}
-	l.t.addV3Client(c)
+	c := &Client{id: ClientID(binary.BigEndian.Uint64(key[1:])), addr: d.String(MaxStoredBytes), owner: d.String(MaxStoredBytes)}
+	l.t.V3.addV3Client(c)
 	l.v3[c.id] = c
 }
 
 func (l *loader) v3Owner(key []byte, d *xdr.Decoder) error {
-	o := &lockOwner{id: binary.BigEndian.Uint64(key[1:]), client: l.v3[ClientID(d.Uint64())], owner: d.String(maxOpaque), state: int32(d.Uint32())}
+	o := &lockOwner{id: binary.BigEndian.Uint64(key[1:]), client: l.v3[ClientID(d.Uint64())], owner: d.String(MaxStoredBytes), state: int32(d.Uint32())}
 	if o.client == nil {
-		return corrupt(key, "client not found")
+		return Corrupt(key, "client not found")
 	}
-	l.t.addV3Owner(o)
+	l.t.V3.addV3Owner(o)
 	l.owners[o.id] = o
 	return nil
 }
 
 func (l *loader) share(key []byte, d *xdr.Decoder) error {
-	s := &v3Share{id: binary.BigEndian.Uint64(key[1:]), client: l.v3[ClientID(d.Uint64())], file: l.t.fileFor(volume.Ino(d.Uint64()))}
-	s.oh, s.access, s.deny = d.String(maxOpaque), d.Uint32(), d.Uint32()
+	s := &v3Share{id: binary.BigEndian.Uint64(key[1:]), client: l.v3[ClientID(d.Uint64())], file: l.t.index.fileFor(volume.Ino(d.Uint64()))}
+	s.oh, s.access, s.deny = d.String(MaxStoredBytes), d.Uint32(), d.Uint32()
 	if s.client == nil {
-		return corrupt(key, "client not found")
+		return Corrupt(key, "client not found")
 	}
-	l.t.addShare(s)
+	l.t.V3.addShare(s)
 	return nil
 }
 
 func (l *loader) v3Waiter(key []byte, d *xdr.Decoder) error {
-	w := &v3Waiter{id: binary.BigEndian.Uint64(key[1:]), owner: l.owners[d.Uint64()], file: l.t.fileFor(volume.Ino(d.Uint64()))}
+	w := &v3Waiter{id: binary.BigEndian.Uint64(key[1:]), owner: l.owners[d.Uint64()], file: l.t.index.fileFor(volume.Ino(d.Uint64()))}
 	w.write, w.offset, w.length = d.Bool(), d.Uint64(), d.Uint64()
-	w.handle, w.oh = d.String(maxOpaque), d.String(maxOpaque)
+	w.handle, w.oh = d.String(MaxStoredBytes), d.String(MaxStoredBytes)
 	w.granted, w.held = d.Bool(), d.Bool()
 	if w.owner == nil {
-		return corrupt(key, "lock owner not found")
+		return Corrupt(key, "lock owner not found")
 	}
-	l.t.addWaiter(w)
+	l.t.Queue.addWaiter(w)
 	return nil
 }

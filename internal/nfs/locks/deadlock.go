@@ -1,4 +1,4 @@
-package state
+package locks
 
 import "holdfast/internal/nfs/rangelock"
 
@@ -18,7 +18,7 @@ const maxSearch = 200
 
 // search is the state of a deadlock search for an owner that requests a lock.
 type search struct {
-	t    *Tables
+	t    *Queue
 	from *lockOwner
 	// since is the counter value after which an NFSv4 waiter must have retried in order to count.
 	since uint64
@@ -31,7 +31,7 @@ type search struct {
 // deadlock reports whether waiting for a lock would deadlock an owner. asked is the counter value
 // at the owner's previous request for the lock, or 0 if there was none. If a deadlock is possible
 // but not certain, deadlock returns the waiters that must retry to confirm it.
-func (t *Tables) deadlock(f *file, o *lockOwner, r rangelock.Range, write bool, asked uint64) (certain bool, ask []Waiter) {
+func (t *Queue) deadlock(f *file, o *lockOwner, r rangelock.Range, write bool, asked uint64) (certain bool, ask []Waiter) {
 	if o == nil { // the owner holds nothing that another could wait for
 		return false, nil
 	}
@@ -81,7 +81,7 @@ func (s *search) waits(o *lockOwner) bool {
 		}
 	}
 	for _, w := range s.t.waits[waiterName{o.client.id, o.owner}] {
-		if w.asked > s.since && s.blocked(s.t.files[w.Ino], o, w.wants, w.Type.write()) {
+		if w.asked > s.since && s.blocked(s.t.index.files[w.Ino], o, w.wants, w.Type.write()) {
 			s.path = append(s.path, w)
 			return true
 		}

@@ -1,0 +1,260 @@
+package locks
+
+import (
+	"bytes"
+	"net/netip"
+
+	"holdfast/internal/volume"
+)
+
+// stateKey identifies the table's records among the volume's protocol state.
+const stateKey byte = 4
+
+// TxKV is the KV of a volume's transaction.
+type TxKV struct{ Tx *volume.Tx }
+
+// Put implements KV.
+func (k *TxKV) Put(key, value []byte) { k.Tx.Put(stateKey, key, bytes.Clone(value)) }
+
+// Del implements KV.
+func (k *TxKV) Del(key []byte) { k.Tx.Del(stateKey, key) }
+
+// Scan calls fn for every record, in key order.
+func (k *TxKV) Scan(fn func(key, value []byte) error) error { return k.Tx.ScanState(stateKey, fn) }
+
+// Observer is told about changes for which clients with a lease must be called back. Its methods
+// run in apply and must not block.
+type Observer interface {
+	// DelegationsChanged reports that delegations may have been granted, recalled or revoked.
+	DelegationsChanged()
+	// Offered reports the waiters that may now get their locks.
+	Offered([]Waiter)
+	// LimitHit reports that a request may have hit a limit; see Budget.TakeLimit.
+	LimitHit(client netip.Addr, now int64)
+}
+
+// Manager runs operations on a Table within a volume's transactions, and handles their effects on
+// other clients and on unlinked files. Methods that change the table may be called only in apply.
+type Manager struct {
+	Table    *Table
+	observer Observer
+	granted  func() // see OnGrant
+}
+
+// NewManager returns a manager with an empty table.
+func NewManager(limits Limits, observer Observer) *Manager {
+	return &Manager{Table: NewTable(limits), observer: observer, granted: func() {}}
+}
+
+// Disturb is as in volume.Guard. It starts recalling the delegations that conflict with a change,
+// and tells the requesting client to retry.
+func (m *Manager) BreakDelegations(tx *volume.Tx, ino volume.Ino) volume.Errno {
+	if tx.ReadOnly() || !m.Table.Delegations.AnyDelegated(ino) {
+		return volume.OK
+	}
+	out, dropped := m.Table.Delegations.BreakDelegations(&TxKV{tx}, ClientID(tx.Client()), ino, tx.Now())
+	for _, ino := range dropped.Closed {
+		tx.ReleaseOrphan(ino)
+	}
+	m.observer.DelegationsChanged()
+	if out {
+		return volume.ErrDelay
+	}
+	// An unlinked file is deleted with its last delegation.
+	_, errno := tx.Inode(ino, 0)
+	return errno
+}
+
+// WriteDelegated reports whether an NFSv4 client has a write delegation of a file.
+func (m *Manager) WriteDelegated(ino volume.Ino) bool {
+	_, ok := m.Table.Delegations.OtherWriter(0, ino)
+	return ok
+}
+
+// Observe is as in volume.Guard.
+func (m *Manager) Observe(tx *volume.Tx, ino volume.Ino) volume.Errno {
+	if _, ok := m.Table.Delegations.OtherWriter(ClientID(tx.Client()), ino); !ok {
+		return volume.OK
+	}
+	h := tx.PendingCallbacks()
+	switch {
+	case h == nil:
+		return m.BreakDelegations(tx, ino)
+	case h.Done:
+		return volume.ErrDelay
+	}
+	h.Recall = append(h.Recall, ino)
+	return volume.OK
+}
+
+// LockV3 acquires a lock or queues for it. The holder of a delegation may have locked the file
+// locally, so the delegation must be returned first. Until then LockV3 returns the grace period
+// status, which makes clients retry.
+func (m *Manager) LockV3(tx *volume.Tx, a *V3Request) Status {
+	if (a.Write || m.WriteDelegated(a.Ino)) && m.BreakDelegations(tx, a.Ino) != OK {
+		return ErrGrace
+	}
+	return m.serveV3(tx, a.Addr, func(kv KV) (Dropped, Status) {
+		var all Dropped
+		for {
+			denied, d, st := m.Table.V3.LockV3(kv, a)
+			all.Add(d)
+			if st != ErrDenied && st != ErrNoSpace {
+				return all, st
+			}
+			d, dropped := m.Table.RevokeLock(kv, a.Ino, &denied)
+			all.Add(d)
+			if !dropped {
+				return all, st
+			}
+		}
+	})
+}
+
+// UnlockV3 releases a lock.
+func (m *Manager) UnlockV3(tx *volume.Tx, l *V3Lock) Status {
+	return m.serveV3(tx, l.Addr, func(kv KV) (Dropped, Status) { return m.Table.V3.UnlockV3(kv, l) })
+}
+
+// CancelV3 cancels the wait for a lock.
+func (m *Manager) CancelV3(tx *volume.Tx, l *V3Lock) Status {
+	return m.serveV3(tx, l.Addr, func(kv KV) (Dropped, Status) { return m.Table.V3.CancelV3(kv, l) })
+}
+
+// ShareV3 creates a share reservation.
+func (m *Manager) ShareV3(tx *volume.Tx, a *V3Share) Status {
+	if (a.Access&AccessWrite != 0 || a.Deny&DenyRead != 0 || m.WriteDelegated(a.Ino)) && m.BreakDelegations(tx, a.Ino) != OK {
+		return ErrGrace
+	}
+	return m.serveV3(tx, a.Addr, func(kv KV) (all Dropped, st Status) {
+		st = m.Table.V3.ShareV3(kv, a)
+		if st != ErrShareDenied {
+			return all, st
+		}
+		all, _ = m.Table.RevokeOpens(kv, &OpenArgs{Ino: a.Ino, Access: a.Access, Deny: a.Deny})
+		return all, m.Table.V3.ShareV3(kv, a)
+	})
+}
+
+// UnshareV3 releases a share reservation.
+func (m *Manager) UnshareV3(tx *volume.Tx, a *V3Share) {
+	m.serveV3(tx, a.Addr, func(kv KV) (Dropped, Status) { return m.Table.V3.UnshareV3(kv, a), OK })
+}
+
+// RestartedV3 releases the state that a client held before it restarted.
+func (m *Manager) RestartedV3(tx *volume.Tx, addr, name string, nsmState int32) {
+	m.serveV3(tx, addr, func(kv KV) (Dropped, Status) {
+		return m.Table.V3.RestartedV3(kv, addr, name, nsmState), OK
+	})
+}
+
+// AckGrantV3 records that a client has been notified of a granted lock.
+func (m *Manager) AckGrantV3(tx *volume.Tx, id uint64) { m.Table.Queue.AckGrant(&TxKV{tx}, id) }
+
+// RevokeGrantV3 revokes a granted lock whose notification cannot have reached the client.
+func (m *Manager) RevokeGrantV3(tx *volume.Tx, id uint64) {
+	m.serveV3(tx, "", func(kv KV) (Dropped, Status) { return m.Table.V3.RevokeGrant(kv, id), OK })
+}
+
+// RemovedV3 returns the unlinked files that only NFSv3 clients hold and that have not changed since
+// the given time.
+func (m *Manager) RemovedV3(v *volume.Volume, since int64) (out []volume.Ino) {
+	v.View(func(tx *volume.Tx) {
+		for _, ino := range tx.Orphans() {
+			if m.removedV3(tx, ino, since) {
+				out = append(out, ino)
+			}
+		}
+	})
+	return out
+}
+
+func (m *Manager) removedV3(tx *volume.Tx, ino volume.Ino, since int64) bool {
+	n, errno := tx.Inode(ino, 0)
+	return errno == volume.OK && n.Nlink == 0 && n.Ctime < since && m.Table.V3.OnlyV3(ino)
+}
+
+// ForgetRemovedV3 releases a file returned by RemovedV3.
+func (m *Manager) ForgetRemovedV3(tx *volume.Tx, ino volume.Ino, since int64) {
+	if m.removedV3(tx, ino, since) {
+		m.serveV3(tx, "", func(kv KV) (Dropped, Status) { return m.Table.V3.ForgetFileV3(kv, ino), OK })
+	}
+}
+
+// serveV3 calls fn to change the tables, then releases orphans and notifies waiters. If fn hits a
+// limit, serveV3 evicts courtesy clients and retries.
+func (m *Manager) serveV3(tx *volume.Tx, client string, fn func(kv KV) (Dropped, Status)) Status {
+	kv := &TxKV{tx}
+	m.Table.SetTime(tx.Now())
+	addr, _ := netip.ParseAddr(client) // the zero value for a command
+	all, st := fn(kv)
+	for st == ErrDelay {
+		d, dropped := m.Table.EvictCourtesyClient(kv, addr)
+		if !dropped {
+			break
+		}
+		all.Add(d)
+		d, st = fn(kv)
+		all.Add(d)
+	}
+	for _, ino := range all.Closed {
+		tx.ReleaseOrphan(ino)
+	}
+	m.observer.LimitHit(addr, tx.Now())
+	m.observer.Offered(all.Notify)
+	m.Signal()
+	return st
+}
+
+// TestV3 checks whether a lock is available. svid is the process that holds the conflicting lock,
+// if it belongs to an NFSv3 client. The holder of a write delegation may have locked the file
+// locally.
+func (m *Manager) TestV3(tx *volume.Tx, l *V3Lock) (d Denied, svid int32, st Status) {
+	if m.Observe(tx, l.Ino) != OK {
+		return d, 0, ErrGrace
+	}
+	return m.Table.V3.TestV3(l)
+}
+
+// GrantsV3 returns the granted locks whose clients may not have been notified yet.
+func (m *Manager) GrantsV3(v *volume.Volume) (out []V3Grant) {
+	v.View(func(*volume.Tx) { out = m.Table.Queue.Grants() })
+	return out
+}
+
+// GrantedV3 reports whether GrantsV3 includes the grant with the given ID.
+func (m *Manager) GrantedV3(v *volume.Volume, id uint64) (found bool) {
+	v.View(func(*volume.Tx) { found = m.Table.Queue.Granted(id) })
+	return found
+}
+
+// ContestedV3 reports whether another request wants the lock of a grant.
+func (m *Manager) ContestedV3(v *volume.Volume, id uint64) (contested bool) {
+	v.View(func(*volume.Tx) { contested = m.Table.Queue.Contested(id) })
+	return contested
+}
+
+// HeldV3 reports whether RestartedV3 would free any locks or waits, and any share reservations.
+func (m *Manager) HeldV3(v *volume.Volume, addr, name string, nsmState int32) (locks, shares bool) {
+	v.View(func(*volume.Tx) { locks, shares = m.Table.V3.HeldV3(addr, name, nsmState) })
+	return locks, shares
+}
+
+// StatesV3 returns the NSM state numbers with which a client acquired its locks.
+func (m *Manager) StatesV3(v *volume.Volume, addr, name string) (all []int32) {
+	v.View(func(*volume.Tx) { all = m.Table.V3.StatesV3(addr, name) })
+	return all
+}
+
+// OnGrant registers fn to be called whenever GrantsV3 has new grants. fn is called in apply and
+// must not block. OnGrant must be called before the manager is used.
+func (m *Manager) OnGrant(fn func()) { m.granted = fn }
+
+// Signal announces new grants and changes of delegations. A protocol calls it after it has changed
+// the table in an entry.
+func (m *Manager) Signal() {
+	if m.Table.Queue.TakeGranted() {
+		m.granted()
+	}
+	m.observer.DelegationsChanged()
+}

@@ -1,0 +1,285 @@
+package locks
+
+import (
+	"cmp"
+
+	"holdfast/internal/nfs/rangelock"
+	"holdfast/internal/volume"
+	"holdfast/internal/wire/xdr"
+)
+
+// Table is the replicated locking state of one volume.
+type Table struct {
+	V3          *V3
+	Opens       *Opens
+	Delegations *Delegations
+	Queue       *Queue
+	Budget      *Budget
+
+	parts
+	courtesy map[ClientID]*Client // the clients whose leases have expired
+}
+
+// parts gives access to the lower parts of a Table, which all higher parts need.
+type parts struct {
+	limits *Limits
+	index  *index
+	budget *Budget
+	mirror *mirror
+}
+
+// V3 holds the locks and share reservations of NFSv3 clients.
+type V3 struct {
+	parts
+	queue   *Queue
+	clients map[v3Name]*Client // the clients that have or want locks
+}
+
+// Opens holds the opens and lock states of clients that have a lease.
+type Opens struct {
+	parts
+	queue       *Queue
+	delegations *Delegations
+
+	byID       map[uint64]*open
+	lockStates map[uint64]*lockState
+	// lockOf finds a lock owner's state on an open, and holders counts an owner's lock states on a
+	// file. They avoid list scans when state is removed: one client may have a hundred thousand of
+	// each, and an entry blocks the whole volume.
+	lockOf  map[ownerOnOpen]*lockState
+	holders map[ownerOnFile]int32
+}
+
+// Delegations holds the delegations, and the stateids that were revoked.
+type Delegations struct {
+	parts
+	byID          map[uint64]*delegation
+	recalls       map[uint64]*delegation // recalled or revoked
+	recentRecalls map[volume.Ino]int64   // the time of each file's last recall
+	overdue       map[string]int64       // when each address failed to return a delegation in time
+	writers       int                    // write delegations that have a file
+	recalling     bool                   // there are new recalls
+	returned      bool                   // delegations have ended
+}
+
+// Queue holds the requests of all protocols that wait for a lock.
+type Queue struct {
+	parts
+	now int64 // see Table.SetTime
+
+	waiting int                // NFSv4 waiters
+	offers  map[uint64]*Waiter // see Offers
+	waits   map[waiterName][]*Waiter
+
+	v3Waits int                  // NFSv3 waiters, including those with a grant
+	grants  map[uint64]*v3Waiter // granted locks whose clients may not have been notified
+	granted bool                 // there are new grants
+}
+
+// index holds the files that are in use and the clients that have a lease.
+type index struct {
+	limits *Limits
+	budget *Budget
+	mirror *mirror
+
+	files   map[volume.Ino]*file
+	clients map[ClientID]*Client
+	users   map[clientOnFile]int32 // the number of a client's opens of a file
+	ranges  int                    // locked byte ranges in all files
+	// revocations lists the revocations since the last TakeRevocations. It is not replicated.
+	revocations []Revocation
+	changes     rangelock.Changes[*lockOwner] // scratch space
+}
+
+// Budget accounts for the memory that clients use.
+type Budget struct {
+	mirror   *mirror
+	limit    int
+	bytes    int
+	hosts    map[string]*host
+	limitHit Limit // the limit that the last request hit
+}
+
+// mirror encodes records for a KV.
+type mirror struct {
+	next uint64 // counter for stateids, lock owners and waiters
+
+	// Scratch space.
+	key   []byte
+	value xdr.Encoder
+}
+
+// NewTable returns an empty table.
+func NewTable(limits Limits) *Table {
+	m := &mirror{next: 1}
+	budget := &Budget{mirror: m, limit: DefaultBudget, hosts: make(map[string]*host)}
+	p := parts{limits: &limits, budget: budget, mirror: m, index: &index{
+		limits: &limits, budget: budget, mirror: m,
+		files: make(map[volume.Ino]*file), clients: make(map[ClientID]*Client), users: make(map[clientOnFile]int32),
+	}}
+	queue := &Queue{parts: p, offers: make(map[uint64]*Waiter), waits: make(map[waiterName][]*Waiter), grants: make(map[uint64]*v3Waiter)}
+	delegations := &Delegations{
+		parts: p, byID: make(map[uint64]*delegation), recalls: make(map[uint64]*delegation),
+		recentRecalls: make(map[volume.Ino]int64), overdue: make(map[string]int64),
+	}
+	return &Table{
+		V3: &V3{parts: p, queue: queue, clients: make(map[v3Name]*Client)},
+		Opens: &Opens{
+			parts: p, queue: queue, delegations: delegations,
+			byID: make(map[uint64]*open), lockStates: make(map[uint64]*lockState),
+			lockOf: make(map[ownerOnOpen]*lockState), holders: make(map[ownerOnFile]int32),
+		},
+		Delegations: delegations, Queue: queue, Budget: budget,
+		parts: p, courtesy: make(map[ClientID]*Client),
+	}
+}
+
+// InUse reports whether the inode is open, delegated, or locked by an NFSv3 client.
+func (t *Table) InUse(ino volume.Ino) bool { return t.index.inUse(ino) }
+
+func (t *index) inUse(ino volume.Ino) bool { return t.files[ino] != nil }
+
+// SetTime sets the time of the entry that is about to change the table, as Unix time in
+// nanoseconds.
+func (t *Table) SetTime(now int64) { t.Queue.now = now }
+
+// Client is a holder of opens, locks and delegations. A client with a lease belongs to a Protocol.
+// An NFSv3 client exists only while it holds or waits for something.
+type Client struct {
+	id       ClientID
+	owner    string
+	addr     string
+	protocol Protocol
+	// ready is set once the client may create state; see SetReady.
+	ready bool
+	// lapsed is the Unix time in nanoseconds at which the lease expired, or 0 if it has not.
+	lapsed int64
+
+	opens      map[openKey]*open
+	lockOwners map[string]*lockOwner
+	lockStates int
+	ranges     int
+	host       *host
+	bytes      int // total charged to the budget
+	v3         *v3Client
+
+	delegations map[uint64]*delegation // nil until there are any
+	revoked     int                    // number of revoked entries in delegations
+	expired     int                    // number of entries in delegations that stand for revoked opens and locks
+	late        bool                   // failed to return a delegation in time, and gets no more
+}
+
+type ownerOnOpen struct {
+	open  *open
+	owner *lockOwner
+}
+
+type ownerOnFile struct {
+	file  *file
+	owner *lockOwner
+}
+
+type clientOnFile struct {
+	file   *file
+	client *Client
+}
+
+type openKey struct {
+	owner string
+	ino   volume.Ino
+}
+
+// file is an inode that is open, delegated, or locked by an NFSv3 client. It is removed when none
+// of these applies.
+type file struct {
+	ino     volume.Ino
+	opens   int
+	access  [2]int // number of opens with read access and with write access
+	deny    [2]int // number of opens that deny reading and that deny writing
+	locks   *rangelock.Set[*lockOwner]
+	waiters []*Waiter // NFSv4 waiters, in arrival order
+	// held counts the NFSv3 state on the file. queue holds the NFSv3 waiters, in arrival order.
+	held  int
+	queue []*v3Waiter
+	// delegations is nil until there are any. recalled counts the delegations being recalled.
+	delegations map[*Client]*delegation
+	recalled    int
+	writer      *delegation // the write delegation, which excludes all other delegations
+}
+
+// open is the state behind an open stateid: one open-owner's opens of one file, merged (RFC 8881
+// section 9.8).
+type open struct {
+	id     uint64
+	client *Client
+	owner  string
+	file   *file
+	seqid  uint32
+	combos uint16 // share reservations in effect: bit access<<2|deny, see OPEN_DOWNGRADE
+	access uint32 // union over combos
+	deny   uint32
+	locks  []*lockState // unordered
+}
+
+// lockOwner is a lock owner that has lock states. Its id determines its position in the order of a
+// file's locks.
+type lockOwner struct {
+	id     uint64
+	client *Client
+	owner  string
+	states int // number of lock states
+	// For NFSv3 clients only: the NSM state, the files that the owner has locked or waits for, and
+	// its waits in arrival order.
+	state int32
+	files map[*file]int
+	waits []*v3Waiter
+}
+
+// lockState is the state behind a lock stateid: a lock owner on an open.
+type lockState struct {
+	id    uint64
+	open  *open
+	owner *lockOwner
+	seqid uint32
+	at    int // index in open.locks
+}
+
+// HasOpen reports whether a client has the inode open.
+func (t *Opens) HasOpen(id ClientID, ino volume.Ino) bool {
+	return t.index.users[clientOnFile{t.index.files[ino], t.index.clients[id]}] > 0
+}
+
+// nextID returns the next counter value. The caller mirrors the counter with putMeta.
+func (t *mirror) nextID() uint64 {
+	n := t.next
+	t.next++
+	return n
+}
+
+// fileFor returns the entry for an inode that is about to be opened, creating it if needed.
+func (t *index) fileFor(ino volume.Ino) *file {
+	f := t.files[ino]
+	if f == nil {
+		f = &file{ino: ino, locks: rangelock.New(compareLockOwners)}
+		t.files[ino] = f
+	}
+	return f
+}
+
+func compareLockOwners(a, b *lockOwner) int { return cmp.Compare(a.id, b.id) }
+
+// noOwner stands in for a lock owner that holds no locks.
+var noOwner = &lockOwner{id: ^uint64(0)}
+
+// mayLock checks a request that creates locking state. No state is lost in a failover, so there is
+// never a grace period and nothing to reclaim. A client must still send RECLAIM_COMPLETE first (RFC
+// 8881 section 18.51.3).
+func (c *Client) mayLock(reclaim bool) Status {
+	switch {
+	case reclaim:
+		return ErrNoGrace
+	case !c.ready:
+		return ErrGrace
+	}
+	return OK
+}
