@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/prometheus/procfs"
 	"golang.org/x/sys/unix"
 )
 
@@ -97,7 +98,7 @@ func checkFilesystem(_ context.Context, h *host, cfg *Config) []finding {
 	if st.Flags&unix.ST_RDONLY != 0 {
 		return append(all, finding{Problem, fmt.Sprintf("It is mounted read-only at %s.", dir), "Check the kernel log for disk errors, then remount it."})
 	}
-	if m, ok := findMount(parseMounts(h.read("/proc/self/mountinfo")), dir); ok {
+	if m, ok := findMount(h.mounts(), dir); ok {
 		all = append(all, judgeMount(m)...)
 	}
 	return append(all, checkLongFile(dir)...)
@@ -136,15 +137,21 @@ type mount struct {
 	options             []string // of the mount and of the file system
 }
 
-func parseMounts(mountinfo string) []mount {
-	var all []mount
-	for line := range strings.Lines(mountinfo) {
-		before, after, ok := strings.Cut(strings.TrimSpace(line), " - ")
-		b, a := strings.Fields(before), strings.Fields(after)
-		if !ok || len(b) < 6 || len(a) < 3 {
-			continue
+// mounts returns the mount table, or nil if it cannot be read.
+func (h *host) mounts() (all []mount) {
+	proc, err := procfs.NewFS(h.path("/proc"))
+	if err != nil {
+		return nil
+	}
+	table, _ := proc.GetMounts()
+	for _, m := range table {
+		entry := mount{point: unescape(m.MountPoint), kind: m.FSType, source: unescape(m.Source)}
+		for _, options := range []map[string]string{m.Options, m.SuperOptions} {
+			for name, value := range options {
+				entry.options = append(entry.options, strings.TrimSuffix(name+"="+value, "="))
+			}
 		}
-		all = append(all, mount{point: unescape(b[4]), kind: a[0], source: unescape(a[1]), options: append(strings.Split(b[5], ","), strings.Split(a[2], ",")...)})
+		all = append(all, entry)
 	}
 	return all
 }

@@ -3,7 +3,6 @@ package doctor
 import (
 	"context"
 	"errors"
-	"net/netip"
 	"os"
 	"os/exec"
 	"os/user"
@@ -71,18 +70,6 @@ func TestPorts(t *testing.T) {
 	}
 }
 
-func TestParseSocket(t *testing.T) {
-	addr, port, ok := parseSocket("B80D0120000000000000000001000000:0801")
-	if want := netip.MustParseAddr("2001:db8::1"); !ok || addr != want || port != 2049 {
-		t.Errorf("read as %v, %d, %v", addr, port, ok)
-	}
-	for _, s := range []string{"", ":", "0100007F", "0100007F:", "01007F:0801", "0100007F:10801", "xx00007F:0801"} {
-		if _, _, ok := parseSocket(s); ok {
-			t.Errorf("%q passes for an address", s)
-		}
-	}
-}
-
 func TestServers(t *testing.T) {
 	for _, tt := range []struct {
 		files map[string]string
@@ -130,7 +117,7 @@ const mountinfo = `22 1 254:0 / / rw,relatime shared:1 - ext4 /dev/vda1 rw,error
 `
 
 func TestMounts(t *testing.T) {
-	all := parseMounts(mountinfo)
+	all := fakeHost(t, map[string]string{"proc/self/mountinfo": mountinfo}).mounts()
 	for dir, want := range map[string]string{
 		"/": "/", "/var/lib/holdfast": "/", "/srv": "/srv", "/srv/x": "/srv", "/srvx": "/", "/srv/my data/holdfast": "/srv/my data",
 	} {
@@ -263,8 +250,6 @@ func TestParsePorts(t *testing.T) {
 
 // FuzzParse checks that no output of commands or the kernel makes a check panic.
 func FuzzParse(f *testing.F) {
-	f.Add(mountinfo)
-	f.Add(tcpSockets + tcp6Sockets)
 	f.Add("cpu  10 20 30 40 50 60 70 250 0 0")
 	f.Add("MemTotal: 16000000 kB\n")
 	f.Add("-P INPUT DROP\n-A INPUT -p tcp -m multiport --dports 22,2049,7000:8000 -j ACCEPT\n")
@@ -276,13 +261,9 @@ func FuzzParse(f *testing.F) {
 		f.Add(string(b))
 	}
 	f.Fuzz(func(t *testing.T, s string) {
-		for _, m := range parseMounts(s) {
-			_ = judgeMount(m)
-		}
 		_, _ = stolen(s)
 		_ = judgeMemory(parseMeminfo(s))
 		_ = judgeKernel(s)
-		_, _, _ = parseSocket(s)
 		for _, r := range []ruleset{parseNft(s), parseIptables(s)} {
 			if len(judgeFirewall(r, []wanted{{port: 2049}})) == 0 {
 				t.Errorf("no finding from %+v", r)

@@ -2,15 +2,15 @@ package doctor
 
 import (
 	"context"
-	"encoding/binary"
-	"encoding/hex"
 	"fmt"
 	"net"
 	"net/netip"
 	"os"
 	"slices"
 	"strconv"
-	"strings"
+
+	"github.com/prometheus/procfs"
+	"golang.org/x/sys/unix"
 )
 
 // portmapPort is rpcbind's (RFC 1833).
@@ -115,20 +115,21 @@ func judgePorts(want []wanted, have []listener) []finding {
 func (h *host) listeners() []listener {
 	type socket struct {
 		listener
-		inode string
+		link string // the target of a descriptor's link in /proc
 	}
 	var all []socket
 	inodes := make(map[string]string) // socket inode to owner
-	for _, name := range []string{"/proc/net/tcp", "/proc/net/tcp6"} {
-		for line := range strings.Lines(h.read(name)) {
-			f := strings.Fields(line)
-			if len(f) < 10 || f[3] != "0A" { // TCP_LISTEN
-				continue
-			}
-			if addr, port, ok := parseSocket(f[1]); ok {
-				all = append(all, socket{listener{addr: addr, port: port}, f[9]})
-				inodes["socket:["+f[9]+"]"] = ""
-			}
+	proc, err := procfs.NewFS(h.path("/proc"))
+	if err != nil {
+		return nil
+	}
+	v4, _ := proc.NetTCP()
+	v6, _ := proc.NetTCP6() // missing without IPv6
+	for _, s := range append(v4, v6...) {
+		if addr, ok := netip.AddrFromSlice(s.LocalAddr); ok && s.St == unix.BPF_TCP_LISTEN {
+			link := fmt.Sprintf("socket:[%d]", s.Inode)
+			all = append(all, socket{listener{addr: addr.Unmap(), port: uint16(s.LocalPort)}, link})
+			inodes[link] = ""
 		}
 	}
 	if len(all) > 0 {
@@ -136,7 +137,7 @@ func (h *host) listeners() []listener {
 	}
 	out := make([]listener, 0, len(all))
 	for _, s := range all {
-		s.owner = inodes["socket:["+s.inode+"]"]
+		s.owner = inodes[s.link]
 		out = append(out, s.listener)
 	}
 	return out
@@ -157,22 +158,6 @@ func (h *host) findOwners(sockets map[string]string) {
 			}
 		}
 	}
-}
-
-// parseSocket parses an address from /proc/net/tcp, which consists of four-byte words in native
-// byte order and a port, all in hexadecimal.
-func parseSocket(s string) (netip.Addr, uint16, bool) {
-	a, p, ok := strings.Cut(s, ":")
-	b, err := hex.DecodeString(a)
-	port, pErr := strconv.ParseUint(p, 16, 16)
-	if !ok || err != nil || pErr != nil || len(b) != 4 && len(b) != 16 {
-		return netip.Addr{}, 0, false
-	}
-	for i := 0; i < len(b); i += 4 {
-		binary.BigEndian.PutUint32(b[i:], binary.NativeEndian.Uint32(b[i:]))
-	}
-	addr, _ := netip.AddrFromSlice(b)
-	return addr.Unmap(), uint16(port), true
 }
 
 // otherServers lists other NFS servers and related programs by process name.

@@ -4,6 +4,8 @@ import (
 	"hash/maphash"
 	"net/netip"
 	"time"
+
+	"golang.org/x/time/rate"
 )
 
 const (
@@ -23,11 +25,13 @@ const (
 // concurrent use.
 type limiter struct {
 	seed     maphash.Seed
-	total    bucket
-	networks [buckets]bucket
+	total    *rate.Limiter
+	networks [buckets]*rate.Limiter // created on first use
 }
 
-func newLimiter() *limiter { return &limiter{seed: maphash.MakeSeed()} }
+func newLimiter() *limiter {
+	return &limiter{seed: maphash.MakeSeed(), total: rate.NewLimiter(totalRate, totalBurst)}
+}
 
 // allow reports whether a reply may be sent to the sender now.
 func (l *limiter) allow(from netip.Addr, now time.Time) bool {
@@ -40,21 +44,8 @@ func (l *limiter) allow(from netip.Addr, now time.Time) bool {
 		return false
 	}
 	b := &l.networks[maphash.Comparable(l.seed, network)%buckets]
-	return b.take(now, networkRate, networkBurst) && l.total.take(now, totalRate, totalBurst)
-}
-
-// bucket is a token bucket; the zero value is full.
-type bucket struct {
-	used float64 // tokens consumed
-	at   time.Time
-}
-
-func (b *bucket) take(now time.Time, rate, burst float64) bool {
-	b.used = max(0, b.used-rate*now.Sub(b.at).Seconds())
-	b.at = now
-	if b.used+1 > burst {
-		return false
+	if *b == nil {
+		*b = rate.NewLimiter(networkRate, networkBurst)
 	}
-	b.used++
-	return true
+	return (*b).AllowN(now, 1) && l.total.AllowN(now, 1)
 }

@@ -5,10 +5,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
 	"slices"
 	"strings"
 
+	"github.com/prometheus/procfs"
 	"golang.org/x/sys/unix"
 
 	"holdfast/internal/cluster/config"
@@ -66,16 +66,15 @@ func (m mount) isSimple() bool {
 	if m.Type != "ext4" && m.Type != "xfs" || !strings.HasPrefix(m.Device, "/dev/") || unix.Stat(m.Device, &disk) != nil || disk.Mode&unix.S_IFMT != unix.S_IFBLK {
 		return false
 	}
-	table, err := os.ReadFile("/proc/self/mountinfo")
-	return err == nil && standsAlone(string(table), deviceNumber(disk.Rdev), m.At)
+	table, err := procfs.GetMounts()
+	return err == nil && standsAlone(table, deviceNumber(disk.Rdev), m.At)
 }
 
-// standsAlone reports whether a mount table in proc_pid_mountinfo(5) format has the device mounted
+// standsAlone reports whether a mount table has the device mounted
 // only at the given directory, and no other mount at or below it.
-func standsAlone(table, device, at string) bool {
-	for line := range strings.Lines(table) {
-		f := strings.Fields(line)
-		if len(f) < 5 || (f[2] == device) != (f[4] == at) || strings.HasPrefix(f[4], at+"/") {
+func standsAlone(table []*procfs.MountInfo, device, at string) bool {
+	for _, m := range table {
+		if (m.MajorMinorVer == device) != (m.MountPoint == at) || strings.HasPrefix(m.MountPoint, at+"/") {
 			return false
 		}
 	}

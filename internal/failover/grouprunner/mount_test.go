@@ -4,6 +4,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/prometheus/procfs"
+
 	"holdfast/internal/cluster/config"
 )
 
@@ -22,18 +24,22 @@ func TestForeignMount(t *testing.T) {
 }
 
 func TestStandsAlone(t *testing.T) {
-	const root, own = "1 0 8:1 / / rw\n2 1 8:2 / /srv/database rw\n", "3 1 147:0 / /srv/data rw\n"
+	at := func(device, point string) *procfs.MountInfo {
+		return &procfs.MountInfo{MajorMinorVer: device, MountPoint: point}
+	}
+	own := at("147:0", "/srv/data")
 	for _, tt := range []struct {
-		name, table string
-		want        bool
+		name string
+		more []*procfs.MountInfo
+		want bool
 	}{
-		{"not mounted", root, true},
-		{"mounted", root + own, true},
-		{"a part of it elsewhere", root + own + "4 1 147:0 /nfsinfo /var/lib/nfs rw\n", false},
-		{"another one below", root + own + "4 3 0:30 / /srv/data/tmp rw\n", false},
-		{"another one on top", root + own + "4 3 0:30 / /srv/data rw\n", false},
+		{"not mounted", nil, true},
+		{"mounted", []*procfs.MountInfo{own}, true},
+		{"a part of it elsewhere", []*procfs.MountInfo{own, at("147:0", "/var/lib/nfs")}, false},
+		{"another one below", []*procfs.MountInfo{own, at("0:30", "/srv/data/tmp")}, false},
+		{"another one on top", []*procfs.MountInfo{own, at("0:30", "/srv/data")}, false},
 	} {
-		if got := standsAlone(tt.table, "147:0", "/srv/data"); got != tt.want {
+		if got := standsAlone(append(tt.more, at("8:1", "/"), at("8:2", "/srv/database")), "147:0", "/srv/data"); got != tt.want {
 			t.Errorf("%s: %v", tt.name, got)
 		}
 	}

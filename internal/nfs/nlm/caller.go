@@ -10,6 +10,7 @@ import (
 	"sync"
 	"time"
 
+	"holdfast/internal/base/limit"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/nfs/locks"
 	"holdfast/internal/nfs/portmap"
@@ -63,8 +64,8 @@ type Caller struct {
 	granted      chan struct{}
 	messages     chan message
 	inFlight     chan struct{} // holds a token for each reply in flight
-	calls        addrSemaphores
-	answers      addrSemaphores
+	calls        *limit.Semaphores
+	answers      *limit.Semaphores
 	grantTimeout time.Duration
 	// inherited holds the grants that an earlier leader may already have delivered.
 	inherited map[uint64]bool
@@ -98,7 +99,7 @@ func NewCaller(p *Program, cfg CallerConfig) *Caller {
 	}
 	c := &Caller{
 		cfg: cfg, p: p, granted: make(chan struct{}, 1), messages: make(chan message, maxMessages),
-		inFlight: make(chan struct{}, maxMessages), calls: addrSemaphores{limit: maxCalls}, answers: addrSemaphores{limit: maxAnswers},
+		inFlight: make(chan struct{}, maxMessages), calls: limit.NewSemaphores(maxCalls), answers: limit.NewSemaphores(maxAnswers),
 		grantTimeout: defaultGrantTimeout, inherited: make(map[uint64]bool), peers: make(map[route]*peer), missed: make(map[request]time.Time),
 	}
 	for _, g := range p.locks.GrantsV3(cfg.Volume) {
@@ -161,8 +162,6 @@ func (c *Caller) wait(ctx context.Context, work *sync.WaitGroup, idle <-chan tim
 			return true
 		case now := <-idle:
 			c.closeIdle(now.Add(-idleTimeout))
-			c.calls.prune()
-			c.answers.prune()
 			c.forgetRemoved(now)
 			c.mu.Lock()
 			maps.DeleteFunc(c.missed, func(_ request, at time.Time) bool { return now.Sub(at) > c.grantTimeout })
@@ -186,20 +185,17 @@ func (c *Caller) forgetRemoved(now time.Time) {
 // sendAsync sends a reply in the background. If too many replies are in flight, it drops the reply
 // and the client retries.
 func (c *Caller) sendAsync(ctx context.Context, work *sync.WaitGroup, m *message) {
-	sem := c.answers.forAddr(m.to)
-	select {
-	case sem <- struct{}{}:
-	default:
+	if !c.answers.TryAcquire(m.to) {
 		return
 	}
 	select {
 	case c.inFlight <- struct{}{}:
 	default:
-		<-sem
+		c.answers.Release(m.to)
 		return
 	}
 	wait.Go(ctx, work, func() {
-		defer func() { <-c.inFlight; <-sem }()
+		defer func() { <-c.inFlight; c.answers.Release(m.to) }()
 		c.send(ctx, m)
 	})
 }
@@ -281,13 +277,10 @@ func (c *Caller) notifyGranted(ctx, reach context.Context, g *locks.V3Grant) out
 	if err != nil {
 		return undelivered
 	}
-	sem := c.calls.forAddr(to)
-	select {
-	case sem <- struct{}{}:
-		defer func() { <-sem }()
-	case <-reach.Done():
+	if !c.calls.Acquire(reach, to) {
 		return undelivered
 	}
+	defer c.calls.Release(to)
 	if !c.p.locks.GrantedV3(c.cfg.Volume, g.ID) { // the client has polled in the meantime
 		return undelivered
 	}

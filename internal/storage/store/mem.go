@@ -13,10 +13,10 @@ import (
 // background activity and no randomness, so simulations that use it are deterministic.
 type Mem struct {
 	mu   sync.RWMutex
-	root *node
+	root tree
 	// crashRoots holds the metadata states that a crash may leave: the state at the last FlushMeta,
 	// followed by some of the states after later commits. The current state is last.
-	crashRoots []*node
+	crashRoots []tree
 
 	objects      map[uint64]*memObject
 	synced       map[uint64]*memObject // state at the last SyncObjects, without pending
@@ -37,7 +37,7 @@ var _ Store = (*Mem)(nil)
 
 // NewMem returns an empty store.
 func NewMem() *Mem {
-	return &Mem{crashRoots: []*node{nil}, objects: map[uint64]*memObject{}, synced: map[uint64]*memObject{}}
+	return &Mem{crashRoots: []tree{{}}, objects: map[uint64]*memObject{}, synced: map[uint64]*memObject{}}
 }
 
 // Crash simulates a power failure. It leaves the metadata of some commit at or after the last
@@ -47,7 +47,7 @@ func (m *Mem) Crash(rnd *rand.Rand) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.root = m.crashRoots[rnd.IntN(len(m.crashRoots))]
-	m.crashRoots = []*node{m.root}
+	m.crashRoots = []tree{m.root}
 	for _, op := range m.pending {
 		switch rnd.IntN(4) {
 		case 0:
@@ -231,7 +231,7 @@ func (m *Mem) SyncObjects(context.Context) error {
 func (m *Mem) FlushMeta(context.Context) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.crashRoots = []*node{m.root}
+	m.crashRoots = []tree{m.root}
 	return nil
 }
 
@@ -244,7 +244,7 @@ func (m *Mem) SnapshotMeta() (MetaSnapshot, error) {
 
 // InstallMeta implements Store.
 func (m *Mem) InstallMeta(r io.Reader, last *Batch) error {
-	var root *node
+	var root tree
 	err := ReadStream(r, func(key, value []byte) error {
 		root = root.apply(&Batch{Ops: []Op{{OpSet, key, value}}})
 		return nil
@@ -255,7 +255,7 @@ func (m *Mem) InstallMeta(r io.Reader, last *Batch) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.root = root.apply(last)
-	m.crashRoots = []*node{m.root}
+	m.crashRoots = []tree{m.root}
 	return nil
 }
 
@@ -265,7 +265,7 @@ func (m *Mem) Space() (free, total uint64, err error) { return memTotalBytes / 2
 // Close implements Store. Committed data remains available to the next volume opened on m.
 func (m *Mem) Close() error { return nil }
 
-type memSnapshot struct{ root *node }
+type memSnapshot struct{ root tree }
 
 func (s memSnapshot) Scan(lo, hi []byte, fn func(key, value []byte) bool) error {
 	s.root.scan(lo, hi, fn)

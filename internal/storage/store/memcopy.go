@@ -8,7 +8,7 @@ func (m *Mem) Copy() *Mem {
 	defer m.mu.RUnlock()
 	c := NewMem()
 	c.root = m.crashRoots[0]
-	c.crashRoots = []*node{c.root}
+	c.crashRoots = []tree{c.root}
 	for id, o := range m.synced {
 		c.objects[id], c.synced[id] = o.deepCopy(), o.deepCopy()
 	}
