@@ -10,11 +10,11 @@ import (
 
 func TestFindClients(t *testing.T) {
 	all := []state.ClientView{
-		{ID: 1 << 40, Owner: "Linux NFSv4.2 ws1", Addr: "10.0.0.7:800"},
-		{ID: 11, Owner: "Linux NFSv4.1 some-id/ws1", Addr: "10.0.0.7:801"},
-		{ID: 12, Owner: "ws2", Addr: "10.0.0.8", V3: true},
-		{ID: 13, Owner: "ws1", Addr: "10.0.0.7", V3: true},
-		{ID: 14, Owner: "ws2", Addr: "10.0.0.9", V3: true},
+		{ClientView: locks.ClientView{ID: 1 << 40, Owner: "Linux NFSv4.2 ws1", Addr: "10.0.0.7:800"}},
+		{ClientView: locks.ClientView{ID: 11, Owner: "Linux NFSv4.1 some-id/ws1", Addr: "10.0.0.7:801"}},
+		{ClientView: locks.ClientView{ID: 12, Owner: "ws2", Addr: "10.0.0.8", V3: true}},
+		{ClientView: locks.ClientView{ID: 13, Owner: "ws1", Addr: "10.0.0.7", V3: true}},
+		{ClientView: locks.ClientView{ID: 14, Owner: "ws2", Addr: "10.0.0.9", V3: true}},
 	}
 	for which, want := range map[string][]locks.ClientID{
 		"c": {12}, "10000000000": {1 << 40}, "10.0.0.8": {12}, "Linux NFSv4.2 ws1": {1 << 40},
