@@ -16,7 +16,7 @@ import (
 //
 // An acceptor that refuses then closes the connection.
 const (
-	protocolVersion = 2
+	protocolVersion = 3
 
 	helloBytes  = 8 + 16
 	answerBytes = 8

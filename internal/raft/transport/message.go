@@ -15,7 +15,7 @@ import (
 //	length u32 (of the message), checksum u32 (CRC-32C of the message), and the message:
 //
 //	group u64, type u8, flags u8, context length u16, entries u32,
-//	from u64, to u64, term u64, log term u64, index u64, commit u64, reject hint u64,
+//	from u64, to u64, term u64, log term u64, index u64, commit u64, reject hint u64, vote u64,
 //	context, a descriptor for each entry, the entries' data back to back
 //
 //	descriptor: term u64, data length u32, type u8, zero u8 x3
@@ -26,7 +26,7 @@ import (
 // declared in its hello that it needs none.
 const (
 	frameHeaderBytes = 8
-	messageBytes     = 8 + 8 + 7*8
+	messageBytes     = 8 + 8 + 8*8
 	descriptorBytes  = 16
 
 	flagReject = 1
@@ -96,7 +96,7 @@ func appendMessage(b []byte, group uint64, m *raftpb.Message) []byte {
 	b = append(b, byte(m.Type), flags)
 	b = binary.BigEndian.AppendUint16(b, uint16(len(m.Context)))
 	b = binary.BigEndian.AppendUint32(b, uint32(len(m.Entries)))
-	for _, v := range [...]uint64{m.From, m.To, m.Term, m.LogTerm, m.Index, m.Commit, m.RejectHint} {
+	for _, v := range [...]uint64{m.From, m.To, m.Term, m.LogTerm, m.Index, m.Commit, m.RejectHint, m.Vote} {
 		b = binary.BigEndian.AppendUint64(b, v)
 	}
 	return append(b, m.Context...)
@@ -117,7 +117,7 @@ func DecodeMessage(b []byte) (group uint64, m raftpb.Message, err error) {
 		return 0, m, fmt.Errorf("%w: %d bytes of context, %d entries", ErrBadFrame, context, entries)
 	}
 	m = raftpb.Message{Type: raftpb.MessageType(b[8]), Reject: b[9]&flagReject != 0}
-	for i, v := range [...]*uint64{&m.From, &m.To, &m.Term, &m.LogTerm, &m.Index, &m.Commit, &m.RejectHint} {
+	for i, v := range [...]*uint64{&m.From, &m.To, &m.Term, &m.LogTerm, &m.Index, &m.Commit, &m.RejectHint, &m.Vote} {
 		*v = binary.BigEndian.Uint64(b[16+8*i:])
 	}
 	b = b[messageBytes:]

@@ -8,6 +8,7 @@ import (
 	"hash/crc32"
 	"io"
 	"net"
+	"reflect"
 	"slices"
 	"testing"
 
@@ -53,6 +54,32 @@ func TestMessagesSurviveTheWire(t *testing.T) {
 		}
 		if d := cmp.Diff(want, got); d != "" {
 			t.Error(d)
+		}
+	}
+}
+
+// TestEveryFieldIsCarried sets each field of a message in turn. A replica uses fields that Raft
+// leaves empty, and the simulators do not encode messages, so they would not notice a lost field.
+func TestEveryFieldIsCarried(t *testing.T) {
+	for _, field := range reflect.VisibleFields(reflect.TypeFor[raftpb.Message]()) {
+		var want raftpb.Message
+		switch v := reflect.ValueOf(&want).Elem().FieldByIndex(field.Index); {
+		case field.Name == "Snapshot", field.Name == "Responses":
+			continue // only in messages between Raft and its own replica
+		case field.Name == "Entries":
+			want.Entries = []raftpb.Entry{{Index: 1, Term: 2, Type: raftpb.EntryConfChange, Data: []byte("x")}}
+		case v.Kind() == reflect.Slice:
+			v.SetBytes([]byte("x"))
+		case v.Kind() == reflect.Bool:
+			v.SetBool(true)
+		case v.CanInt():
+			v.SetInt(66)
+		default:
+			v.SetUint(1<<63 + 1)
+		}
+		_, got, err := DecodeMessage(frame(t, 1, &want)[frameHeaderBytes:])
+		if d := cmp.Diff(want, got); err != nil || d != "" {
+			t.Errorf("%s: %v\n%s", field.Name, err, d)
 		}
 	}
 }

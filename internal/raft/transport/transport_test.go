@@ -267,7 +267,7 @@ func TestUnauthenticatedPeersAreRejected(t *testing.T) {
 
 func TestGarbageEndsAConnectionOnly(t *testing.T) {
 	a, b, c := pair(t)
-	for _, garbage := range []string{"GET / HTTP/1.1\r\n\r\n", "HFT\x02", string(make([]byte, 1000)), "HFT\x63" + string(make([]byte, 200))} {
+	for _, garbage := range []string{"GET / HTTP/1.1\r\n\r\n", "HFT\x03", string(make([]byte, 1000)), "HFT\x63" + string(make([]byte, 200))} {
 		conn, err := dialer(c.ports[1].creds)(t.Context(), 2, c.addrs[2])
 		if err != nil {
 			t.Fatal(err)
