@@ -225,7 +225,7 @@ func (t *Transport) checkRoute(m *raftpb.Message, from uint64) error {
 
 // serveSnapshot passes a snapshot stream to its destination group.
 func (t *Transport) serveSnapshot(conn *link.Conn, r *bufio.Reader, from uint64) error {
-	s := newStream(&outgoing{Conn: conn, summed: true}, r) // the receiver sends only a few bytes
+	s := newStream(conn, r)
 	b, err := s.Receive()
 	if err != nil {
 		return err

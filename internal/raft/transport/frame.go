@@ -4,11 +4,11 @@ import (
 	"bufio"
 	"encoding/binary"
 	"fmt"
-	"hash/crc32"
 	"io"
 	"sync"
 
 	"holdfast/internal/base/buffers"
+	"holdfast/internal/network/link"
 )
 
 // readFrame reads one frame and returns its content in a buffer of its own.
@@ -51,12 +51,12 @@ type Stream interface {
 const MaxStreamFrameBytes = 1 << 20
 
 type stream struct {
-	w     *outgoing
+	w     *link.Conn
 	r     *bufio.Reader
 	close func() error
 }
 
-func newStream(conn *outgoing, r *bufio.Reader) *stream {
+func newStream(conn *link.Conn, r *bufio.Reader) *stream {
 	return &stream{w: conn, r: r, close: sync.OnceValue(conn.Close)}
 }
 
@@ -66,9 +66,6 @@ func (s *stream) Send(b []byte) error {
 	}
 	var head [frameHeaderBytes]byte
 	binary.BigEndian.PutUint32(head[:], uint32(len(b)))
-	if s.w.summed {
-		binary.BigEndian.PutUint32(head[4:], crc32.Checksum(b, castagnoli))
-	}
 	return s.w.WriteBuffers([][]byte{head[:], b})
 }
 

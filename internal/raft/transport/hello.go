@@ -12,7 +12,7 @@ import (
 // A connection starts with this hello exchange:
 //
 //	dialer:   magic "HFT", version u8, kind u8, zero u8 x3, from u64, to u64
-//	acceptor: magic "HFT", version u8, refusal u8, flags u8, zero u8 x2
+//	acceptor: magic "HFT", version u8, refusal u8, zero u8 x3
 //
 // An acceptor that refuses then closes the connection.
 const (
@@ -20,9 +20,6 @@ const (
 
 	helloBytes  = 8 + 16
 	answerBytes = 8
-
-	// flagNoChecksums means that the acceptor does not verify frame checksums.
-	flagNoChecksums = 1
 )
 
 var magic = [3]byte{'H', 'F', 'T'}
@@ -102,31 +99,24 @@ func decodeHello(b []byte) (hello, error) {
 	return h, nil
 }
 
-// outgoing is a connection that frames are written to.
-type outgoing struct {
-	*link.Conn
-	summed bool // the other side needs checksums
-}
-
-// greet performs the dialer's side of the hello on conn, and reports whether the peer needs
-// checksums.
-func greet(conn net.Conn, h hello) (summed bool, err error) {
+// greet performs the dialer's side of the hello on conn.
+func greet(conn net.Conn, h hello) error {
 	if _, err := conn.Write(h.encode()); err != nil {
-		return false, err
+		return err
 	}
 	var answer [answerBytes]byte
 	if _, err := io.ReadFull(conn, answer[:]); err != nil {
-		return false, err
+		return err
 	}
 	switch {
 	case [3]byte(answer[:3]) != magic:
-		return false, errBadHello
+		return errBadHello
 	case answer[4] != byte(accepted):
-		return false, refusal(answer[4])
+		return refusal(answer[4])
 	case answer[3] != protocolVersion:
-		return false, refusedVersion
+		return refusedVersion
 	}
-	return answer[5]&flagNoChecksums == 0, nil
+	return nil
 }
 
 // welcome performs the acceptor's side of the hello on conn. check decides whether the dialer is an
@@ -146,7 +136,7 @@ func welcome(conn *link.Conn, check func(h hello) refusal) (hello, error) {
 	case !errors.Is(err, refusedVersion):
 		return h, err
 	}
-	answer := [answerBytes]byte{magic[0], magic[1], magic[2], protocolVersion, byte(verdict), flagNoChecksums}
+	answer := [answerBytes]byte{magic[0], magic[1], magic[2], protocolVersion, byte(verdict)}
 	if _, err := conn.Write(answer[:]); err != nil {
 		return h, err
 	}

@@ -4,7 +4,6 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
-	"hash/crc32"
 	"math"
 
 	"go.etcd.io/raft/v3/raftpb"
@@ -12,7 +11,7 @@ import (
 
 // A frame has this layout:
 //
-//	length u32 (of the message), checksum u32 (CRC-32C of the message), and the message:
+//	length u32 (of the message), and the message:
 //
 //	group u64, type u8, flags u8, context length u16, entries u32,
 //	from u64, to u64, term u64, log term u64, index u64, commit u64, reject hint u64, vote u64,
@@ -22,10 +21,9 @@ import (
 //
 // Integers are big-endian. Entry i has index+1+i.
 //
-// TLS detects any corruption, so only earlier releases verify the checksum. It is 0 if the receiver
-// declared in its hello that it needs none.
+// There is no checksum, because TLS detects any corruption.
 const (
-	frameHeaderBytes = 8
+	frameHeaderBytes = 4
 	messageBytes     = 8 + 8 + 8*8
 	descriptorBytes  = 16
 
@@ -44,12 +42,10 @@ const (
 // ErrBadFrame is wrapped by every error about data that a correct peer would never send.
 var ErrBadFrame = errors.New("transport: malformed frame")
 
-var castagnoli = crc32.MakeTable(crc32.Castagnoli)
-
 // AppendFrame appends a message to bufs as a frame: one buffer for everything except the entry
 // data, followed by the entries' own data slices, which are not copied. It also returns the size of
-// the frame in bytes. If summed is true, the frame includes a checksum.
-func AppendFrame(bufs [][]byte, group uint64, m *raftpb.Message, summed bool) ([][]byte, int, error) {
+// the frame in bytes.
+func AppendFrame(bufs [][]byte, group uint64, m *raftpb.Message) ([][]byte, int, error) {
 	if len(m.Context) > maxContextBytes || len(m.Entries) > maxEntries {
 		return bufs, 0, fmt.Errorf("transport: message with %d bytes of context and %d entries is too large", len(m.Context), len(m.Entries))
 	}
@@ -69,7 +65,6 @@ func AppendFrame(bufs [][]byte, group uint64, m *raftpb.Message, summed bool) ([
 	if size > MaxFrameBytes {
 		return bufs, 0, fmt.Errorf("transport: message of %d bytes is too large", size)
 	}
-	first := len(bufs)
 	bufs = append(bufs, head)
 	for i := range m.Entries {
 		if d := m.Entries[i].Data; len(d) > 0 {
@@ -77,13 +72,6 @@ func AppendFrame(bufs [][]byte, group uint64, m *raftpb.Message, summed bool) ([
 		}
 	}
 	binary.BigEndian.PutUint32(head, uint32(size))
-	if summed {
-		sum := crc32.Checksum(head[frameHeaderBytes:], castagnoli)
-		for _, d := range bufs[first+1:] {
-			sum = crc32.Update(sum, castagnoli, d)
-		}
-		binary.BigEndian.PutUint32(head[4:], sum)
-	}
 	return bufs, frameHeaderBytes + size, nil
 }
 

@@ -3,11 +3,7 @@ package transport
 import (
 	"bufio"
 	"bytes"
-	"encoding/binary"
 	"errors"
-	"hash/crc32"
-	"io"
-	"net"
 	"reflect"
 	"slices"
 	"testing"
@@ -31,7 +27,7 @@ func sampleMessages() []raftpb.Message {
 
 func frame(t testing.TB, group uint64, m *raftpb.Message) []byte {
 	t.Helper()
-	bufs, n, err := AppendFrame(nil, group, m, false)
+	bufs, n, err := AppendFrame(nil, group, m)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -86,7 +82,7 @@ func TestEveryFieldIsCarried(t *testing.T) {
 
 func TestPayloadIsNotCopied(t *testing.T) {
 	m := sampleMessages()[2]
-	bufs, _, err := AppendFrame(nil, 1, &m, false)
+	bufs, _, err := AppendFrame(nil, 1, &m)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -110,36 +106,8 @@ func TestMessagesThatCannotBeSent(t *testing.T) {
 		"context": {Type: raftpb.MsgHeartbeat, Context: make([]byte, maxContextBytes+1)},
 		"size":    {Type: raftpb.MsgApp, Entries: []raftpb.Entry{{Index: 1, Data: make([]byte, MaxFrameBytes)}}},
 	} {
-		if bufs, n, err := AppendFrame(nil, 1, &m, false); err == nil || n != 0 || len(bufs) != 0 {
+		if bufs, n, err := AppendFrame(nil, 1, &m); err == nil || n != 0 || len(bufs) != 0 {
 			t.Errorf("%s: %d bytes, %v", name, n, err)
-		}
-	}
-}
-
-// TestChecksumsForOlderPeers covers earlier releases, which set no flag and reject frames without a
-// checksum.
-func TestChecksumsForOlderPeers(t *testing.T) {
-	for flags, needs := range map[byte]bool{0: true, flagNoChecksums: false} {
-		here, there := net.Pipe()
-		go func() {
-			defer there.Close()
-			_, _ = io.CopyN(io.Discard, there, helloBytes)
-			_, _ = there.Write([]byte{'H', 'F', 'T', protocolVersion, byte(accepted), flags, 0, 0})
-		}()
-		summed, err := greet(here, hello{kind: kindBulk, from: 1, to: 2})
-		if err != nil {
-			t.Fatal(err)
-		}
-		bufs, _, err := AppendFrame([][]byte{[]byte("the frame before")}, 1, &sampleMessages()[2], summed)
-		if err != nil {
-			t.Fatal(err)
-		}
-		b, want := slices.Concat(bufs[1:]...), uint32(0)
-		if needs {
-			want = crc32.Checksum(b[frameHeaderBytes:], castagnoli)
-		}
-		if got := binary.BigEndian.Uint32(b[4:]); got != want {
-			t.Errorf("flags %d: checksum %#x, want %#x", flags, got, want)
 		}
 	}
 }
@@ -180,6 +148,6 @@ func BenchmarkFrame(b *testing.B) {
 	b.ReportAllocs()
 	var bufs [][]byte
 	for b.Loop() {
-		bufs, _, _ = AppendFrame(bufs[:0], 1, &m, false)
+		bufs, _, _ = AppendFrame(bufs[:0], 1, &m)
 	}
 }

@@ -9,6 +9,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"holdfast/internal/network/link"
+
 	"go.etcd.io/raft/v3/raftpb"
 	"golang.org/x/sys/unix"
 )
@@ -138,7 +140,7 @@ type lane struct {
 	wake  chan struct{} // holds at most one token
 
 	mu    sync.Mutex
-	conn  *outgoing // nil: not connected
+	conn  *link.Conn // nil: not connected
 	queue []queued
 	bytes int
 	// busy means that a goroutine is writing and will check the queue again afterwards. held means
@@ -208,7 +210,7 @@ func (l *lane) flush() {
 	conn, msgs := l.conn, l.queue
 	l.queue, l.bytes, l.busy = nil, 0, true
 	l.mu.Unlock()
-	done, err := conn.TryWrite(l.encode(conn, msgs))
+	done, err := conn.TryWrite(l.encode(msgs))
 	clear(msgs)
 	if err != nil {
 		_ = conn.Close() // use detects the closed connection
@@ -254,7 +256,7 @@ func (l *lane) end() {
 	l.busy = false
 }
 
-func (l *lane) setConn(conn *outgoing) {
+func (l *lane) setConn(conn *link.Conn) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.conn, l.held = conn, false
@@ -336,7 +338,7 @@ var errMoved = errors.New("transport: the peer's address has changed")
 
 // use sends queued messages on the connection to addr until it breaks. The peer sends nothing on
 // it, so a read detects when it closes.
-func (l *lane) use(conn *outgoing, addr string) error {
+func (l *lane) use(conn *link.Conn, addr string) error {
 	broken := make(chan error, 1)
 	var reader sync.WaitGroup
 	reader.Go(func() {
@@ -380,18 +382,18 @@ func (l *lane) use(conn *outgoing, addr string) error {
 }
 
 // encode returns the frames of short messages.
-func (l *lane) encode(conn *outgoing, msgs []queued) [][]byte {
+func (l *lane) encode(msgs []queued) [][]byte {
 	bufs := make([][]byte, 0, len(msgs)+1)
 	for i := range msgs {
-		bufs, _ = l.appendFrame(bufs, &msgs[i], conn.summed)
+		bufs, _ = l.appendFrame(bufs, &msgs[i])
 	}
 	return bufs
 }
 
 // appendFrame appends a message's frame to bufs and returns its length, 0 for a message that cannot
 // be sent.
-func (l *lane) appendFrame(bufs [][]byte, q *queued, summed bool) ([][]byte, int) {
-	next, n, err := AppendFrame(bufs, q.g.id, &q.m, summed)
+func (l *lane) appendFrame(bufs [][]byte, q *queued) ([][]byte, int) {
+	next, n, err := AppendFrame(bufs, q.g.id, &q.m)
 	if err != nil {
 		l.p.t.cfg.Logger.Error("a message cannot be sent", "peer", l.p.id, "type", q.m.Type.String(), "err", err)
 		return bufs, 0
@@ -400,13 +402,13 @@ func (l *lane) appendFrame(bufs [][]byte, q *queued, summed bool) ([][]byte, int
 }
 
 // write sends messages with as few system calls as their size allows.
-func (l *lane) write(conn *outgoing, msgs []queued) error {
+func (l *lane) write(conn *link.Conn, msgs []queued) error {
 	const batchBytes = 1 << 20
 	var bufs [][]byte
 	bytes := 0
 	for i := range msgs {
 		var n int
-		bufs, n = l.appendFrame(bufs, &msgs[i], conn.summed)
+		bufs, n = l.appendFrame(bufs, &msgs[i])
 		bytes += n
 		msgs[i] = queued{}
 		if bytes < batchBytes && i < len(msgs)-1 {

@@ -289,7 +289,7 @@ type dialFunc = func(ctx context.Context, id uint64, addr string) (*link.Conn, e
 
 // find connects to a peer at addr, falling back to the source address of the peer's own
 // connections.
-func (t *Transport) find(ctx context.Context, p *peer, connect dialFunc, addr string, k kind) (*outgoing, error) {
+func (t *Transport) find(ctx context.Context, p *peer, connect dialFunc, addr string, k kind) (*link.Conn, error) {
 	conn, err := t.dial(ctx, p, connect, addr, k)
 	if err == nil {
 		return conn, nil
@@ -304,7 +304,7 @@ func (t *Transport) find(ctx context.Context, p *peer, connect dialFunc, addr st
 }
 
 // dial connects to a peer and performs the hello exchange.
-func (t *Transport) dial(ctx context.Context, p *peer, connect dialFunc, addr string, k kind) (*outgoing, error) {
+func (t *Transport) dial(ctx context.Context, p *peer, connect dialFunc, addr string, k kind) (*link.Conn, error) {
 	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
 	defer cancel()
 	defer context.AfterFunc(p.ctx, cancel)()
@@ -317,12 +317,11 @@ func (t *Transport) dial(ctx context.Context, p *peer, connect dialFunc, addr st
 	if err := conn.SetDeadline(time.Now().Add(helloTimeout)); err != nil {
 		return nil, errors.Join(err, conn.Close())
 	}
-	summed, err := greet(conn, hello{kind: k, from: t.cfg.ID, to: p.id})
-	if err != nil {
+	if err := greet(conn, hello{kind: k, from: t.cfg.ID, to: p.id}); err != nil {
 		return nil, errors.Join(fmt.Errorf("greet node %d at %s: %w", p.id, addr, err), conn.Close())
 	}
 	if err := conn.SetDeadline(time.Time{}); err != nil {
 		return nil, errors.Join(err, conn.Close())
 	}
-	return &outgoing{conn, summed}, nil
+	return conn, nil
 }

@@ -84,7 +84,7 @@ func (p *peer) sendLarge(ctx context.Context) error {
 	defer conn.Abort()
 	defer context.AfterFunc(ctx, conn.Abort)()
 	m := raftpb.Message{Type: raftpb.MsgApp, From: p.t.cfg.ID, To: p.id, Entries: []raftpb.Entry{{Index: 1, Data: make([]byte, trialBytes)}}}
-	frame, _, err := AppendFrame(nil, discardGroup, &m, conn.summed)
+	frame, _, err := AppendFrame(nil, discardGroup, &m)
 	if err != nil {
 		return err
 	}
