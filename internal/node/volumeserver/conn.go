@@ -4,7 +4,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"holdfast/internal/base/relay"
 	"holdfast/internal/wire/rpc"
 )
 
@@ -15,10 +14,7 @@ type clientConn struct {
 	// noted is set once the connection is recorded in the replicated state. That happens on its
 	// first request other than NULL, because nodes send NULL probes constantly and any host may do
 	// so. It is owned by the reader.
-	noted bool
-	// changes is the streak of mutating requests that arrive one at a time. It is owned by the
-	// reader.
-	changes     relay.Streak
+	noted       bool
 	lastRequest atomic.Int64 // time of the last request, in nanoseconds since the Unix epoch; 0 if none
 }
 

@@ -71,9 +71,6 @@ func (s *Server) Handle(c *rpc.Conn, rec rpc.Record) {
 		return
 	}
 	conn.lastRequest.Store(time.Now().UnixNano())
-	if conn.changes.Add(req.Mutates && c.IsOnlyCall()) && s.replica.OfferHelp() {
-		c.AfterHandle(s.replica.Help)
-	}
 	if req.Mutates || c.Buffered() == 0 && s.reads.free(c.RemoteAddr().Addr()) {
 		s.answer(conn, rec, &req)
 		return

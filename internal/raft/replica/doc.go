@@ -16,7 +16,8 @@
 // that lost its disk and membership changes are safe, and why a group with a witness survives the
 // loss of any one member.
 //
-// A loop iteration never waits for the disk or the network, or for a lock that is held across
-// either. Any storage failure stops the replica permanently: Config.Fatal is called and the process
-// is expected to exit, because the state of the page cache is unknown after a failed fsync.
+// A loop iteration never waits for the network, or for a lock that is held across I/O. It waits for
+// the disk in one rare case: it reads membership changes that are no longer in memory. Any storage
+// failure stops the replica permanently: Config.Fatal is called and the process is expected to
+// exit, because the state of the page cache is unknown after a failed fsync.
 package replica

@@ -179,8 +179,6 @@ func (r *Replica) processInbox() {
 	}
 	r.spare = emptied(t.messages)
 	if t.tick {
-		r.appends.withdraw() // a goroutine that offered to help may be delayed
-		r.applies.withdraw()
 		r.wakeApplies()
 		r.core.quiet.round = t.round
 		r.reportProgress(now)
@@ -345,7 +343,7 @@ func (r *Replica) eventWorker() {
 			r.cfg.Event(e)
 		}
 		return true
-	}, nil)
+	})
 }
 
 // Receive accepts messages from the transport. It implements transport.Handler.

@@ -70,7 +70,7 @@ func (r *Replica) readWorker() {
 			})
 		}
 		return true
-	}, nil)
+	})
 }
 
 // complete reads the entries of a message. It returns false if the log no longer has them.

@@ -210,9 +210,9 @@ func (c Config) withDefaults() (Config, error) {
 // Replica is a running member of a Raft group.
 //
 // The core and its related state are accessed only by the goroutine that is running a loop
-// iteration (loop.go). The goroutines are run, tick, appendWorker, applyWorker, readWorker,
+// iteration (loop.go). The goroutines are run, appendWorker, applyWorker, readWorker,
 // checkpointWorker, eventWorker, and one for each snapshot being sent or received. All exit when
-// ctx is done. Close waits for them and for any helpers (help.go).
+// ctx is done, and Close waits for them. Ticks come from a goroutine that the replicas share.
 type Replica struct {
 	cfg    Config
 	ctx    context.Context
@@ -469,11 +469,12 @@ func (r *Replica) DiskLatency() time.Duration { return time.Duration(r.diskLaten
 // a client nor a takeover is waiting for it. It is cheap.
 func (r *Replica) CanApplySlowly() bool { return r.canApplySlowly.Load() }
 
-// statusTimeout is how long Status waits for the run loop, which a hung disk read can block.
+// statusTimeout is how long Status waits for a loop iteration, which a hung disk can block in the
+// one case that the package comment names.
 const statusTimeout = 200 * time.Millisecond
 
-// Status describes the replica. It does not wait for the disk: if the run loop is blocked, it
-// returns the previous status, and Serving is false by then.
+// Status describes the replica. If the loop is held up, it returns the previous status, and Serving
+// is false by then.
 func (r *Replica) Status() Status {
 	got := make(chan *Status, 1)
 	r.call(func(now int64) {

@@ -11,7 +11,7 @@ import (
 )
 
 // appendWorker writes all queued work to the log in one write and one sync (group commit).
-func (r *Replica) appendWorker() { r.appends.serve(r.ctx.Done(), r.doAppends, r.work) }
+func (r *Replica) appendWorker() { r.appends.serve(r.ctx.Done(), r.doAppends) }
 
 func (r *Replica) doAppends(works []AppendWork) (ok bool) {
 	if err := r.appendAll(works); err != nil {
@@ -19,6 +19,7 @@ func (r *Replica) doAppends(works []AppendWork) (ok bool) {
 		return false
 	}
 	r.inbox.appendDone(works)
+	r.work()
 	return true
 }
 
@@ -120,7 +121,7 @@ func (r *Replica) recordAppended(entries []raftpb.Entry) {
 }
 
 // applyWorker applies committed entries.
-func (r *Replica) applyWorker() { r.applies.serve(r.ctx.Done(), r.doApplies, r.work) }
+func (r *Replica) applyWorker() { r.applies.serve(r.ctx.Done(), r.doApplies) }
 
 func (r *Replica) doApplies(works []ApplyWork) (ok bool) {
 	for i := range works {
@@ -130,6 +131,7 @@ func (r *Replica) doApplies(works []ApplyWork) (ok bool) {
 		}
 		r.inbox.applyDone(works[i])
 	}
+	r.work()
 	return true
 }
 
@@ -176,4 +178,12 @@ func applyEntry(sm StateMachine, e *raftpb.Entry) (reply []byte, err error) {
 		return nil, fmt.Errorf("entry %d: %w", e.Index, err)
 	}
 	return reply, nil
+}
+
+// dataBytes returns the total size of the entries' payloads.
+func dataBytes(entries []raftpb.Entry) (n int) {
+	for i := range entries {
+		n += len(entries[i].Data)
+	}
+	return n
 }

@@ -13,7 +13,6 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 
 	"holdfast/internal/base/inbound"
-	"holdfast/internal/base/relay"
 	"holdfast/internal/network/link"
 )
 
@@ -148,35 +147,18 @@ type batch struct {
 
 // serveMessages delivers a peer's messages until the connection closes.
 func (t *Transport) serveMessages(r *bufio.Reader, h hello) error {
-	var (
-		b      batch
-		streak relay.Streak
-		last   uint64 // the group that the streak belongs to
-	)
-	return relay.Run(func() (errand func(), err error) {
-		err = t.readBatch(r, h.from, &b)
-		if h.kind == kindControl || err != nil {
+	var b batch
+	for {
+		err := t.readBatch(r, h.from, &b)
+		if h.kind == kindControl {
 			t.Together(func() { t.deliver(&b) })
-			return nil, err
+		} else {
+			t.deliver(&b)
 		}
-		// Help only a lone busy group, or the other groups would wait for its disk.
-		if streak.Add(len(b.msgs) == 1 && b.groups[0] == last && r.Buffered() == 0) {
-			errand = t.offerHelp(last, &b.msgs[0])
-		}
-		last = b.groups[0]
-		t.deliver(&b)
-		return errand, nil
-	})
-}
-
-// offerHelp returns the work that a group wants the reader to do after delivering m, or nil.
-func (t *Transport) offerHelp(group uint64, m *raftpb.Message) func() {
-	if g := t.group(group); g != nil {
-		if h, ok := g.handler.(Helped); ok && h.OfferHelpWith(m) {
-			return h.Help
+		if err != nil {
+			return err
 		}
 	}
-	return nil
 }
 
 // readBatch waits for one message, then also reads the messages that are already buffered.

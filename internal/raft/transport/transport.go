@@ -34,15 +34,6 @@ type Handler interface {
 	ReceiveSnapshot(ctx context.Context, from MemberID, s Stream) error
 }
 
-// Helped is a Handler that can give work to a connection's reader goroutine while the reader is
-// idle (package relay).
-type Helped interface {
-	// OfferHelpWith is called before Receive when m is the only message. If it returns true, Help
-	// is called after Receive.
-	OfferHelpWith(m *raftpb.Message) bool
-	Help()
-}
-
 // Config describes a node's transport. ID and Dial must be set.
 type Config struct {
 	// ID is this node's ID. Peers maps the IDs of the other nodes to their addresses (host:port);

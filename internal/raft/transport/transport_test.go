@@ -409,39 +409,6 @@ type stuckHandler struct {
 
 func (h *stuckHandler) Receive([]raftpb.Message) { <-h.stuck }
 
-// hungHelp is a group whose disk hangs when a reader helps.
-type hungHelp struct {
-	*recorder
-	helps, release chan struct{}
-}
-
-func (h hungHelp) OfferHelpWith(*raftpb.Message) bool { return true }
-
-func (h hungHelp) Help() {
-	h.helps <- struct{}{}
-	<-h.release
-}
-
-func TestHelpThatHangsStopsNoConnection(t *testing.T) {
-	a, b, _ := pair(t)
-	m := raftpb.Message{Type: raftpb.MsgApp, From: 1, To: 2}
-	reach(t, a, b, m)
-	const messages = 20
-	h := hungHelp{b.recorder, make(chan struct{}, messages), make(chan struct{})}
-	defer close(h.release)
-	b.Join(99, 2, h)
-	g := a.Join(99, 1, newRecorder())
-	for range messages {
-		g.Send([]raftpb.Message{m})
-		b.next(t)
-	}
-	select {
-	case <-h.helps:
-	case <-time.After(30 * time.Second):
-		t.Error("the reader has never helped")
-	}
-}
-
 func TestSnapshotStream(t *testing.T) {
 	a, b, _ := pair(t)
 	data := make([]byte, 3<<20)

@@ -13,8 +13,6 @@ import (
 	"sync/atomic"
 	"syscall"
 	"time"
-
-	"holdfast/internal/base/relay"
 )
 
 // Defaults of ConnConfig.
@@ -147,7 +145,6 @@ type Conn struct {
 	unauthorized bool
 
 	reader recordReader
-	task   func() // see AfterHandle; owned by the reader
 	out    output
 
 	xid   atomic.Uint32
@@ -232,18 +229,6 @@ func (c *Conn) Value() any { return c.value.Load() }
 // only from Handle, which runs in the reader.
 func (c *Conn) Buffered() int { return c.reader.br.Buffered() }
 
-// IsOnlyCall reports whether the call being handled is the peer's only known call in flight. It may
-// be called only from Handle.
-func (c *Conn) IsOnlyCall() bool {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	return c.inflight == 1 && c.Buffered() == 0
-}
-
-// AfterHandle schedules a task for the reader to run once Handle returns. It may be called only
-// from Handle. Unlike Handle, the task may block (see package relay).
-func (c *Conn) AfterHandle(task func()) { c.task = task }
-
 // Close closes the connection and drops any queued output.
 func (c *Conn) Close() { c.end(ErrClosed) }
 
@@ -320,7 +305,10 @@ func (c *Conn) end(err error) bool {
 // callers. It returns the reason: io.EOF if the peer closed the connection gracefully, or ErrClosed
 // after Close. It must be called exactly once.
 func (c *Conn) Run() error {
-	err := relay.Run(c.readNext)
+	var err error
+	for err == nil {
+		err = c.readNext()
+	}
 	c.passTurnstile()
 	if errors.Is(err, ErrBadMark) || errors.Is(err, ErrTooLarge) || errors.Is(err, ErrNotRPC) || errors.Is(err, ErrSlowReader) {
 		c.Fail(err)
@@ -333,26 +321,25 @@ func (c *Conn) Run() error {
 	return err
 }
 
-// readNext reads and dispatches one record (relay.Step).
-func (c *Conn) readNext() (task func(), err error) {
+// readNext reads and dispatches one record.
+func (c *Conn) readNext() error {
 	if err := c.waitCanRead(); err != nil {
-		return nil, err
+		return err
 	}
 	buf, err := c.reader.next()
 	if errors.Is(err, net.ErrClosed) {
-		return nil, ErrClosed
+		return ErrClosed
 	}
 	if err != nil {
-		return nil, err
+		return err
 	}
 	if err := c.dispatch(buf); err != nil {
-		return nil, err
+		return err
 	}
 	if c.isUnauthorized() {
 		c.throttle()
 	}
-	task, c.task = c.task, nil
-	return task, nil
+	return nil
 }
 
 // dispatch routes one record. buf holds the headroom followed by the message.
