@@ -39,7 +39,7 @@ func TestOwnMount(t *testing.T) {
 	debian := newGuest(t, "nfsv4")
 	findings(t, debian, ownMountScript, map[string]string{
 		"mounted": "nfs", "written": "0 524288000", "restarts": "0", "flags": "180000", "warnings": "0",
-		"capabilities":  "0000000000803400", // the network capabilities and CAP_SYS_NICE
+		"capabilities":  "0000000000003400", // the network capabilities
 		"control flags": "0", "control warnings": "1",
 	})
 }

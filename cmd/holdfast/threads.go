@@ -3,7 +3,6 @@ package main
 import (
 	"os"
 	"runtime"
-	"strings"
 	"syscall"
 	"time"
 
@@ -19,19 +18,12 @@ const timerSlack = 500 * time.Microsecond
 // a time while a program alternates between idle and busy, as a node does when it waits for disks
 // and peers. With the kernel's default slack of 50 us, the thread used a fifth of a node's CPU time
 // under O_SYNC writes.
-//
-// The thread also parks whenever the program is idle and must then be woken, which causes a third
-// of all context switches under load, and more without load. It does not park if scheduler tracing
-// is on. With the longest trace interval, the node logs one line starting with SCHED every 24 days,
-// and one at startup on a machine that has been up that long.
 func relaxTimers() {
 	// prctl returns the slack in its result.
 	slack, _, errno := unix.RawSyscall(unix.SYS_PRCTL, unix.PR_GET_TIMERSLACK, 0, 0)
 	if errno == 0 && time.Duration(slack) < timerSlack {
 		_ = unix.Prctl(unix.PR_SET_TIMERSLACK, uintptr(timerSlack), 0, 0, 0)
 	}
-	// The last setting wins, so the caller's GODEBUG overrides ours.
-	_ = os.Setenv("GODEBUG", strings.TrimSuffix("schedtrace=2147483647,"+os.Getenv("GODEBUG"), ","))
 }
 
 // markFlusher tells the kernel that this thread is part of the I/O path. If a node's own machine

@@ -18,17 +18,17 @@ func TestMain(m *testing.M) {
 	}
 	prepareThreads()
 	slack, _, _ := unix.RawSyscall(unix.SYS_PRCTL, unix.PR_GET_TIMERSLACK, 0, 0)
-	fmt.Println(os.Getpid(), time.Duration(slack), os.Getenv("GODEBUG"), os.Args[1:])
+	fmt.Println(os.Getpid(), time.Duration(slack), os.Args[1:])
 }
 
 func TestPrepareThreads(t *testing.T) {
 	cmd := exec.Command(os.Args[0], "serve", "--node", "b")
-	cmd.Env = append(os.Environ(), "TIMERS_TEST=1", "GODEBUG=x509negativeserial=1")
+	cmd.Env = append(os.Environ(), "TIMERS_TEST=1")
 	out, err := cmd.Output()
 	if err != nil {
 		t.Fatal(err)
 	}
-	want := fmt.Sprintln(cmd.Process.Pid, timerSlack, "schedtrace=2147483647,x509negativeserial=1", []string{"serve", "--node", "b"})
+	want := fmt.Sprintln(cmd.Process.Pid, timerSlack, []string{"serve", "--node", "b"})
 	if got := string(out); got != want {
 		t.Errorf("the process is %q, want %q: the same process and arguments, with more slack", strings.TrimSpace(got), strings.TrimSpace(want))
 	}

@@ -17,7 +17,6 @@ import (
 	"holdfast/internal/admin/peers"
 	"holdfast/internal/admin/report"
 	"holdfast/internal/base/clock"
-	"holdfast/internal/base/sysmon"
 	"holdfast/internal/base/systemd"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
@@ -80,7 +79,6 @@ type Node struct {
 	recoverer     *recovery.Recoverer
 	clock         clock.System
 	ticks         replica.Ticks // shared by all groups
-	sysmon        *sysmon.Governor
 	// groupVolumes manages the volumes on the storage of failover groups. They are not in the
 	// groups map.
 	groupVolumes *groupvolumes.Manager
@@ -298,8 +296,7 @@ func (n *Node) open() error {
 	if err != nil {
 		return fmt.Errorf("open the node's port: %w", err)
 	}
-	n.sysmon = sysmon.New()
-	n.ticks.Together, n.ticks.OnActivity = n.transport.Together, n.sysmon.Stir
+	n.ticks.Together = n.transport.Together
 	n.reportedPeers = hints.Peers
 	if err := n.cluster.Join(n.transport, hints); err != nil {
 		return fmt.Errorf("the cluster's Raft group: %w", err)
@@ -364,7 +361,6 @@ func (n *Node) serve() error {
 	n.work.Go(n.follow)
 	n.work.Go(n.housekeeping)
 	n.work.Go(n.watchRequests)
-	n.work.Go(n.reduceIdleWakeups)
 	n.work.Go(n.watch)
 	n.work.Go(n.watchAlerts)
 	n.work.Go(n.watchFile)

@@ -35,10 +35,3 @@ func (n *Node) watchRequests() {
 		}
 	}
 }
-
-// reduceIdleWakeups makes the node wake less often while it is idle, until it stops.
-func (n *Node) reduceIdleWakeups() {
-	if err := n.sysmon.Run(n.ctx); err != nil {
-		n.log.Debug("failed to reduce wakeups while this node is idle", "err", err)
-	}
-}

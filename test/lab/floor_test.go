@@ -1,71 +1,17 @@
 package lab
 
 import (
-	"crypto/tls"
 	"io"
 	"net"
-	"net/http/httptest"
 	"os"
 	"os/exec"
 	"runtime/debug"
-	"strings"
 	"testing"
 	"time"
-
-	"holdfast/internal/cli/loadgen"
 )
 
-// floorVariable names the environment variable that lists the addresses of a benchmark's processes,
-// starting with this process.
+// floorVariable names the environment variable that holds the address of a benchmark's server.
 const floorVariable = "LAB_FLOOR"
-
-// BenchmarkBareHeartbeats measures the per-second cost of three programs that only send the traffic
-// of idle nodes: 25 heartbeats per second over TLS, alternating between the two peers, and the
-// replies.
-func BenchmarkBareHeartbeats(b *testing.B) {
-	if addrs := strings.Fields(os.Getenv(floorVariable)); len(addrs) > 0 {
-		b.Fatal(beatBarely(addrs))
-	}
-	addrs := []string{"127.94.0.1:7494", "127.94.0.2:7494", "127.94.0.3:7494"}
-	var pids loadgen.Processes
-	for range addrs {
-		addrs = append(addrs[1:], addrs[0])
-		cmd := exec.CommandContext(b.Context(), "/proc/self/exe", "-test.run=^$", "-test.bench=BareHeartbeats")
-		cmd.Env = append(os.Environ(), floorVariable+"="+strings.Join(addrs, " "))
-		if err := cmd.Start(); err != nil {
-			b.Fatal(err)
-		}
-		b.Cleanup(func() { _ = cmd.Wait() }) // it was killed
-		pids = append(pids, cmd.Process.Pid)
-	}
-	b.Log(steadyCost(pids))
-}
-
-func beatBarely(addrs []string) error {
-	lender := httptest.NewTLSServer(nil) // only for its certificate
-	lender.Close()
-	ln, err := tls.Listen("tcp", addrs[0], lender.TLS)
-	if err != nil {
-		return err
-	}
-	go func() {
-		for c, err := ln.Accept(); err == nil; c, err = ln.Accept() {
-			go io.Copy(c, c)
-		}
-	}()
-	var others [2]*tls.Conn
-	beat, tick := make([]byte, 400), time.Tick(40*time.Millisecond)
-	for i := 0; ; i = 1 - i {
-		if <-tick; others[i] != nil {
-			if _, err := others[i].Write(beat); err != nil {
-				return err
-			}
-		} else if c, err := tls.Dial("tcp", addrs[1+i], &tls.Config{InsecureSkipVerify: true}); err == nil {
-			others[i] = c
-			go io.Copy(io.Discard, c)
-		}
-	}
-}
 
 // BenchmarkBareCrowd is TestManyClients without NFS and without a leader election. The same number
 // of connections are reset and reopened, and each carries one request and reply.

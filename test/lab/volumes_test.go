@@ -47,9 +47,6 @@ func TestManyVolumes(t *testing.T) {
 		start := time.Now()
 		addrs := serveVolumes(t, c, count)
 		t.Logf("%d volumes are served after %v; %d leases have run out", count, time.Since(start).Round(time.Millisecond), lapses(t, c))
-		idle := steadyCost(pidsOf(c))
-		t.Logf("%d volumes: a second of an idle node costs %v", count, idle)
-		atMost(t, "switches of threads", idle.switches, 280+3*float64(count))
 		busiest := busiestNode(t, c)
 		start = time.Now()
 		if err := busiest.Process.Kill(); err != nil {

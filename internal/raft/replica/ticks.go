@@ -18,9 +18,6 @@ type Ticks struct {
 	// into one packet (transport.Transport.Together). It must be set before the first replica
 	// starts.
 	Together func(func())
-	// OnActivity, if not nil, is called repeatedly while a replica is not quiescent or ticks are
-	// late. It must be set before the first replica starts.
-	OnActivity func()
 
 	mu      sync.Mutex
 	tickers map[time.Duration]*ticker // by tick interval; each has its own goroutine
@@ -100,7 +97,6 @@ func (t *Ticks) run(k *ticker) {
 	for {
 		select {
 		case <-k.hurry:
-			t.reportActivity()
 			wakeAt(min(next, wait.Beats(k.interval)+1))
 			continue
 		case <-timer.C:
@@ -116,12 +112,6 @@ func (t *Ticks) run(k *ticker) {
 		}
 		wakeAt(needed)
 		done = round
-	}
-}
-
-func (t *Ticks) reportActivity() {
-	if t.OnActivity != nil {
-		t.OnActivity()
 	}
 }
 
@@ -154,9 +144,6 @@ func (t *Ticks) tick(k *ticker, done, round, late uint64) (next uint64) {
 	}
 	if next == round+1 {
 		k.sleeping.Store(false)
-	}
-	if next == round+1 || late > 0 {
-		t.reportActivity()
 	}
 	return next
 }
