@@ -157,7 +157,6 @@ type serverProcess struct {
 	pending         [][]byte // proposals of this loop iteration
 	turns           replica.FairQueue
 	waiters         []func() bool
-	alarm           int64 // the last Output.Wake
 	clientPathState clientPathState
 	stops           []func() // cancellations to run when the process exits
 	// stopInstall aborts the installation in progress.
@@ -459,10 +458,6 @@ func (l *serverProcess) dispatch() {
 		} else if ok {
 			l.w.net.send(m)
 		}
-	}
-	if out.Wake != 0 && out.Wake != l.alarm {
-		l.alarm = out.Wake
-		l.after(out.Wake-l.n.clock()+msec, func() { l.turn((*replica.Core).Wake) })
 	}
 	for _, w := range out.Snapshots {
 		l.sendSnapshot(w)

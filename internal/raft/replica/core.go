@@ -159,9 +159,7 @@ type Core struct {
 	lowPriority bool
 	// proposedBytes is the size of the entries proposed in this term and not yet applied.
 	proposedBytes uint64
-	// committedAt is when Raft last had entries to apply.
-	committedAt int64
-	flowControl flowControl
+	flowControl   flowControl
 	// sends maps each receiver of an in-progress snapshot to the index from which the log is
 	// retained for it.
 	sends map[uint64]uint64
@@ -198,7 +196,7 @@ type peer struct {
 	// commit is a held-back message of this term; see holdCommit.
 	sent   uint64
 	commit *Message
-	bundle bundle
+	acks   acks
 }
 
 // ErrFilesGone is returned when a replica has lost its files and must not rejoin without them.
@@ -468,7 +466,9 @@ func (c *Core) admit(m *Message) bool {
 		c.learnSums(m)
 		return !c.contradicts(m)
 	case raftpb.MsgAppResp:
-		c.noteAck(m)
+		if !m.Reject && m.Term == c.state.term {
+			c.peer(m.From).acks.record(c.now, m.Index, c.last)
+		}
 		// Raft sends an empty acknowledgement to make the leader of an earlier term step down. If
 		// that member is then elected in the acknowledgement's term, it would conclude that the
 		// follower's log is empty.
@@ -538,7 +538,7 @@ func (c *Core) after() {
 // startTerm initializes this replica's leadership.
 func (c *Core) startTerm() {
 	for _, p := range c.peers {
-		p.echo, p.sent, p.passed, p.commit, p.bundle = 0, 0, 0, nil, bundle{}
+		p.echo, p.sent, p.passed, p.commit, p.acks = 0, 0, 0, nil, acks{}
 	}
 	c.proposedBytes, c.flowControl = 0, newFlowControl(min(2*c.cfg.MessageBytes, c.cfg.InflightBytes), c.cfg.InflightBytes)
 	if c.resigned.term+1 != c.state.term {
@@ -557,7 +557,7 @@ func (c *Core) startTerm() {
 
 func (c *Core) endTerm() {
 	for _, p := range c.peers {
-		p.commit, p.bundle = nil, bundle{}
+		p.commit = nil
 	}
 	clear(c.gates)
 	c.insync = insync{}

@@ -20,10 +20,11 @@ func (c *Core) emit(m Message) {
 		c.hold(m)
 		return
 	}
-	if m.Type == raftpb.MsgApp {
-		c.sendEntries(&m)
-		return
-	}
+	c.send(m)
+}
+
+// send adds a message to the output.
+func (c *Core) send(m Message) {
 	c.annotate(&m)
 	c.out.Messages = append(c.out.Messages, m)
 }
@@ -76,7 +77,7 @@ func (c *Core) releaseUpTo(limit uint64, held gate) gate {
 		}
 		p := c.peer(out.To)
 		p.passed = max(p.passed, out.Index+uint64(len(out.Entries)))
-		c.sendEntries(&out)
+		c.send(out)
 	}
 	return slices.Delete(held, 0, passed)
 }

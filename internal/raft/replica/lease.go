@@ -237,6 +237,8 @@ func (c *Core) event(kind EventKind, term uint64) {
 // annotate adds this package's extensions to an outgoing Raft message.
 func (c *Core) annotate(m *Message) {
 	switch m.Type {
+	case raftpb.MsgApp:
+		c.attachSums(m)
 	case raftpb.MsgHeartbeat:
 		m.Context = c.heartbeatContext()
 		c.peer(m.To).asked = c.now

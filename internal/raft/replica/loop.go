@@ -6,7 +6,6 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
-	"time"
 
 	"go.etcd.io/raft/v3"
 	"go.etcd.io/raft/v3/raftpb"
@@ -166,7 +165,6 @@ func (r *Replica) processInbox() {
 	// Read the time after taking the messages, so that no promise starts before its heartbeat
 	// arrived.
 	now := r.cfg.Clock.MonotonicNS()
-	r.core.Wake(now)
 	for i := range t.appended {
 		r.appending.Add(-1)
 		r.core.AppendDone(now, &t.appended[i])
@@ -242,7 +240,6 @@ func (r *Replica) dispatch(now int64) {
 	if s := out.Reusable; s.UpTo > 0 && r.cfg.Reuse != nil {
 		r.cfg.Log.Release(s.After, s.UpTo, r.cfg.Reuse)
 	}
-	r.setAlarm(now, out.Wake)
 	for _, w := range out.Snapshots {
 		sent := new(atomic.Int64)
 		r.sentBytes[w.To] = sent
@@ -264,24 +261,6 @@ func (r *Replica) dispatch(now int64) {
 		}
 		r.waiters = waiting
 	}
-}
-
-// alarmDelay gives the next request a chance to arrive before the alarm, which saves a wakeup.
-const alarmDelay = time.Millisecond
-
-// setAlarm schedules a loop iteration shortly after at, replacing any earlier alarm. If at is 0, it
-// cancels the alarm.
-func (r *Replica) setAlarm(now, at int64) {
-	switch after := time.Duration(at-now) + alarmDelay; {
-	case at == r.alarmAt:
-	case at == 0:
-		r.alarm.Stop()
-	case r.alarm == nil:
-		r.alarm = time.AfterFunc(after, r.inbox.signal)
-	default:
-		r.alarm.Reset(after)
-	}
-	r.alarmAt = at
 }
 
 // putAppends passes work items to the append worker, and returns the items that are already done.

@@ -11,7 +11,6 @@ import (
 
 // Take returns the output accumulated since the last call.
 func (c *Core) Take() Output {
-	c.out.Wake = c.sendBundles()
 	c.out.Reusable = c.takeReusable()
 	out := c.out
 	c.out = Output{}
@@ -47,7 +46,6 @@ func (c *Core) collect() {
 				c.out.Appends = append(c.out.Appends, c.appendWork(m, votes))
 				votes = nil
 			case m.To == raft.LocalApplyThread:
-				c.committedAt = c.now
 				c.install.holding = append(c.install.holding, ApplyWork{Entries: m.Entries, responses: m.Responses})
 			case m.Type == raftpb.MsgSnap:
 				c.sendSnapshot(m.To)
@@ -175,7 +173,7 @@ func (c *Core) AppendDone(now int64, w *AppendWork) {
 	c.confStable = max(c.confStable, w.conf)
 	for _, m := range w.responses {
 		if m.To != c.cfg.ID {
-			c.respond(m)
+			c.send(m)
 			continue
 		}
 		c.stepOwn(m)

@@ -277,8 +277,6 @@ type Replica struct {
 	waiters   []func() bool
 	sentBytes map[uint64]*atomic.Int64 // of snapshots being sent
 	moved     progress
-	alarm     *time.Timer // see setAlarm
-	alarmAt   int64
 	// stopInstall aborts the installation in progress.
 	stopInstall context.CancelFunc
 	// votersIndex is the Core's confIndex at the time voters was published.

@@ -24,7 +24,7 @@ func (c *Core) takeReusable() Reusable {
 		upTo = c.applied
 		for _, id := range c.members {
 			if id != c.cfg.ID && !c.stateless(id) {
-				upTo = min(upTo, c.peer(id).bundle.acked)
+				upTo = min(upTo, c.peer(id).acks.index)
 			}
 		}
 	}

@@ -89,7 +89,6 @@ type simNode struct {
 	slow     int64 // minimum time to apply
 	unread   bool  // its state is unreadable, so it cannot produce snapshots
 	hangs    bool  // its disk is hung
-	alarm    int64 // the last Output.Wake
 	crawls   int64 // maximum duration of each write
 }
 
@@ -375,13 +374,6 @@ func (n *simNode) flush() {
 	for _, m := range out.Messages {
 		s.send(m)
 	}
-	if out.Wake != 0 && out.Wake != n.alarm {
-		n.alarm = out.Wake
-		n.guarded(out.Wake-n.clock()+simMS, func() {
-			n.core.Wake(n.clock())
-			n.flush()
-		})
-	}
 	n.appends = append(n.appends, out.Appends...)
 	n.applies = append(n.applies, out.Applies...)
 	n.checkReusable(out.Reusable)
@@ -416,9 +408,6 @@ func (n *simNode) checkReusable(reusable Reusable) {
 	}
 	for _, m := range n.sending {
 		look("sent", m.Entries)
-	}
-	for _, p := range n.core.peers {
-		look("bundled", p.bundle.m.Entries)
 	}
 }
 

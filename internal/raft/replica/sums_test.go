@@ -17,11 +17,12 @@ func TestSumsTravel(t *testing.T) {
 	}{
 		{"as it was sent", func(*Message) {}, true},
 		{"damaged on its way", func(m *Message) { m.Entries[0].Data[9]++ }, true},
-		{"from an earlier release", func(m *Message) { m.Context = nil }, false},
+		{"without checksums", func(m *Message) { m.Context = nil }, false},
 		{"cut off", func(m *Message) { m.Context = m.Context[:3] }, false},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
-			g := newQuickGroup(t, 2)
+			g := calm(t, 1, 2)
+			lead := g.leader()
 			data := bytes.Repeat([]byte{7}, summedBytes)
 			var want wal.Sums
 			want.Compute(data)
@@ -31,10 +32,10 @@ func TestSumsTravel(t *testing.T) {
 					t.Errorf("the log gets %x, %v; want %x, %v", sum, ok, want[0].CRC, known)
 				}
 			}
-			if _, err := g.lead.core.Propose(g.lead.clock(), [][]byte{data}); err != nil {
+			if _, err := lead.core.Propose(lead.clock(), [][]byte{data}); err != nil {
 				t.Fatal(err)
 			}
-			out := g.lead.core.Take()
+			out := lead.core.Take()
 			check(out.Appends[0], true)
 			m := out.Messages[0]
 			m.Entries = []raftpb.Entry{m.Entries[0]}

@@ -187,7 +187,4 @@ type Output struct {
 	Reusable Reusable
 	// StopInstall requests that the installation in progress be aborted because it has stalled.
 	StopInstall bool
-	// Wake, if not 0, is when Core.Wake should be called. Without that call, messages wait for the
-	// next tick.
-	Wake int64
 }
