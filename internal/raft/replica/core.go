@@ -351,14 +351,13 @@ func (c *Core) forgetPeers() {
 // Tick advances the Core's time. It should be called every Timing.Tick; a quiescent member ignores
 // some calls.
 func (c *Core) Tick(now int64) {
-	passed, needed := c.countTick()
-	if !needed {
+	if c.quiet.skip(c.Quiescent()) {
 		return
 	}
 	c.now = now
 	late := now - c.lastTick
 	c.lastTick = now
-	if late > max(3, passed+1)*c.tick {
+	if late > 3*c.tick {
 		// This replica itself was stalled. Process the messages that arrived in the meantime before
 		// suspecting the leader.
 		c.election.campaignAt = max(c.election.campaignAt, now+3*c.tick)
@@ -368,7 +367,7 @@ func (c *Core) Tick(now int64) {
 		c.tickBlank()
 		return
 	}
-	if c.tickQuietly(now - late) {
+	if c.tickQuietly() {
 		return
 	}
 	if c.state.role == raft.StateLeader {

@@ -16,8 +16,6 @@ type election struct {
 	// gone means that the leader's process is known to be dead, so this replica waits only for its
 	// promise to expire and not for campaignAt.
 	gone bool
-	// sparse means that heartbeats arrive only on some ticks; see quiescence.
-	sparse bool
 	// lost is the most recent former leader, other than this replica.
 	lost uint64
 	// deferred holds the vote requests that arrived while a promise to another member was in force,
@@ -156,9 +154,6 @@ func (c *Core) stagger() int64 {
 		if id < c.cfg.ID && id != c.state.lead {
 			rank++
 		}
-	}
-	if rank > 0 && c.election.sparse {
-		return (rank*2 + leaderStride) * c.tick // the first member's promise may expire this much later
 	}
 	return rank * 2 * c.tick
 }

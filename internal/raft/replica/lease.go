@@ -87,7 +87,6 @@ func (c *Core) promise(m *Message) {
 		return
 	}
 	until := c.now + int64(c.cfg.Timing.Lease)
-	c.election.sparse = until-c.lease.promisedUntil > c.tick*3/2
 	c.lease.promisedUntil = max(c.lease.promisedUntil, until)
 	c.lease.promisedTo = m.From
 	c.learnAcks(m.Context)
@@ -186,9 +185,6 @@ func (c *Core) renewLease() {
 	}
 	if oldest == 0 || oldest == math.MaxInt64 {
 		return
-	}
-	if c.quiet.on && len(c.members) == 1 {
-		oldest += (soleStride - 1) * c.tick // covers the skipped ticks; no other member can be elected
 	}
 	c.lease.end = max(c.lease.end, oldest+int64(c.cfg.Timing.Lease-c.cfg.Timing.Drift))
 }

@@ -178,7 +178,7 @@ func (r *Replica) processInbox() {
 	r.spare = emptied(t.messages)
 	if t.tick {
 		r.wakeApplies()
-		r.core.quiet.round = t.round
+		r.core.SetRound(t.round)
 		r.reportProgress(now)
 		r.core.Tick(now)
 	}
@@ -214,7 +214,7 @@ func (r *Replica) dispatch(now int64) {
 	}
 	r.diskLatency.Store(r.core.disk.usual)
 	r.canApplySlowly.Store(r.core.canApplySlowly())
-	r.cfg.Ticks.setStride(r, r.core.stride())
+	r.quiescent.Store(r.core.Quiescent())
 	if r.core.confIndex != r.votersIndex {
 		r.publishVoters()
 	}

@@ -19,18 +19,6 @@ type quiescence struct {
 	// round is the number of the next tick, and done is the number of the last tick that was not
 	// skipped. Groups on a node that see the same numbers send to the same node at the same moment.
 	round, done uint64
-	// longest is the longest stride that this member may have had since done.
-	longest uint64
-	// followers lists the followers of a quiescent leader. alternate means that there are two,
-	// ordered by node, and that a promise from either forms a majority, so heartbeats can alternate
-	// between them.
-	followers []follower
-	alternate bool
-}
-
-type follower struct {
-	id uint64
-	*peer
 }
 
 const (
@@ -42,39 +30,31 @@ const (
 	quietLeaseTicks = 8
 )
 
-// A quiescent member processes one tick per stride.
-const (
-	leaderStride   = 2
-	followerStride = 4
-	soleStride     = 10 // the only member of its group
-)
+// QuietStride is the number of ticks of which a quiescent member needs only one.
+const QuietStride = 2
 
-// stride returns n such that this member needs only every nth tick, until it receives other input.
-func (c *Core) stride() uint64 {
-	if !c.quiet.on || !c.idle() || c.state.role != raft.StateLeader && c.lease.promisedUntil-c.now <= followerStride*c.tick {
-		return 1
-	}
-	return c.quiet.longest
+// SameStride reports whether a quiescent member that processed tick number done can skip tick
+// number round.
+func SameStride(done, round uint64) bool { return done/QuietStride == round/QuietStride }
+
+// Quiescent reports whether this member needs only one tick per QuietStride, until it receives
+// other input.
+func (c *Core) Quiescent() bool {
+	return c.quiet.on && c.idle() && (c.state.role == raft.StateLeader || c.lease.promisedUntil-c.now > QuietStride*c.tick)
 }
 
-// strideEnds reports whether a multiple of stride lies in (done, round].
-func strideEnds(stride, done, round uint64) bool { return stride <= 1 || done/stride != round/stride }
+// SetRound sets the number of the next tick. Without it, the Core counts the calls of Tick.
+func (c *Core) SetRound(round uint64) { c.quiet.round = round }
 
-// countTick reports whether this tick is needed, and how many ticks have passed since the last
-// needed tick.
-func (c *Core) countTick() (passed int64, needed bool) {
-	q := &c.quiet
+// skip counts a tick, and reports whether it can be skipped.
+func (q *quiescence) skip(quiescent bool) bool {
 	round := q.round
 	q.round++
-	if !strideEnds(c.stride(), q.done, round) {
-		return 0, false
+	if quiescent && SameStride(q.done, round) {
+		return true
 	}
-	passed = int64(min(round-q.done, q.longest)) // any further ticks were missed rather than skipped
 	q.done = round
-	if !q.on {
-		q.longest = 1
-	}
-	return passed, true
+	return false
 }
 
 // idle reports whether this member has no work in progress.
@@ -99,26 +79,14 @@ func (c *Core) maybeQuiesce() {
 	if c.now-q.since < quietAfter || int64(c.cfg.Timing.Lease) < quietLeaseTicks*c.tick || c.rn.BasicStatus().Commit != c.last {
 		return
 	}
-	q.on, q.followers = true, q.followers[:0]
+	q.on = true
 	if c.state.role != raft.StateLeader {
-		q.longest = followerStride
 		return
 	}
-	if q.longest = leaderStride; len(c.members) == 1 {
-		q.longest = soleStride
-	}
 	c.rn.WithProgress(func(id uint64, _ raft.ProgressType, pr tracker.Progress) {
-		if id != c.cfg.ID {
-			q.on = q.on && pr.Match == c.last && pr.State == tracker.StateReplicate
-			q.followers = append(q.followers, follower{id, c.peer(id)})
-		}
+		q.on = q.on && (id == c.cfg.ID || pr.Match == c.last && pr.State == tracker.StateReplicate)
 	})
-	q.alternate = len(q.followers) == 2 && len(c.voters[0]) == 3 && len(c.witnesses) == 0
-	if f := q.followers; q.alternate && MemberID(f[0].id).Node() > MemberID(f[1].id).Node() {
-		f[0], f[1] = f[1], f[0]
-	}
 	c.memory.encodedAcks = nil
-	c.renewLease()
 }
 
 // settled reports whether this member is in contact with its leader, or is a leader whose followers
@@ -149,17 +117,15 @@ func (c *Core) upToDate(p *peer) bool {
 }
 
 // tickQuietly handles a tick for a quiescent member. It returns false if a full tick is needed.
-// before is the time of the previous tick.
-func (c *Core) tickQuietly(before int64) bool {
-	q := &c.quiet
-	if !q.on || !c.idle() {
+func (c *Core) tickQuietly() bool {
+	if !c.quiet.on || !c.idle() {
 		return false
 	}
 	if c.state.role != raft.StateLeader {
 		return c.follows()
 	}
-	for _, f := range q.followers {
-		if f.echo < f.asked || !c.upToDate(f.peer) {
+	for _, id := range c.members {
+		if p := c.peers[id]; id != c.cfg.ID && (p.echo < p.asked || !c.upToDate(p)) {
 			return false
 		}
 	}
@@ -169,9 +135,9 @@ func (c *Core) tickQuietly(before int64) bool {
 	if !c.Serving(c.now) {
 		return false
 	}
-	for i, f := range q.followers {
-		if spared := q.alternate && uint64(i) == q.done/leaderStride%2 && f.echo >= before; !spared {
-			c.emit(Message{Type: raftpb.MsgHeartbeat, From: c.cfg.ID, To: f.id, Term: c.state.term, Commit: c.last})
+	for _, id := range c.members {
+		if id != c.cfg.ID {
+			c.emit(Message{Type: raftpb.MsgHeartbeat, From: c.cfg.ID, To: id, Term: c.state.term, Commit: c.last})
 		}
 	}
 	return true

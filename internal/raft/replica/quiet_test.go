@@ -16,10 +16,10 @@ func TestQuietGroup(t *testing.T) {
 		beats   int   // per two ticks
 		used    int64 // ticks of the lease, excluding the response time
 	}{
-		{"idle", 3, func(*sim) {}, 1, 2},
+		{"idle", 3, func(*sim) {}, 2, 2},
 		{"a change", 3, (*sim).mustPropose, 4, 2},
-		{"a follower falls silent", 3, func(s *sim) { s.cut[[2]uint64{follower(s).id, s.leader().id}] = true }, 4, 4},
-		{"one member", 1, func(*sim) {}, 0, 1},
+		{"a follower falls silent", 3, func(s *sim) { s.cut[[2]uint64{follower(s).id, s.leader().id}] = true }, 4, 2},
+		{"one member", 1, func(*sim) {}, 0, 2},
 		{"two members", 2, func(*sim) {}, 1, 2},
 		{"five members", 5, func(*sim) {}, 4, 2},
 	} {

@@ -242,9 +242,9 @@ type Replica struct {
 	// servingTerm is the term that servingUntil belongs to, and is stored first.
 	servingTerm    atomic.Uint64
 	missedTicks    atomic.Uint64
-	stride         atomic.Uint64 // Core.stride as of the last iteration
-	diskLatency    atomic.Int64  // see DiskLatency
-	canApplySlowly atomic.Bool   // see CanApplySlowly
+	quiescent      atomic.Bool  // Core.Quiescent as of the last iteration
+	diskLatency    atomic.Int64 // see DiskLatency
+	canApplySlowly atomic.Bool  // see CanApplySlowly
 	lastStatus     atomic.Pointer[Status]
 	// voters holds the configuration's voters as of the last iteration. It is never nil and never
 	// modified in place.

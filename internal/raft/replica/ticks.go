@@ -3,7 +3,6 @@ package replica
 import (
 	"slices"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"holdfast/internal/base/wait"
@@ -19,133 +18,75 @@ type Ticks struct {
 	// starts.
 	Together func(func())
 
-	mu      sync.Mutex
-	tickers map[time.Duration]*ticker // by tick interval; each has its own goroutine
-}
-
-// ticker serves the replicas that share a tick interval. Ticks are aligned with, and numbered like,
-// the beats of the process (wait.Beats).
-type ticker struct {
-	interval time.Duration
-	replicas []*Replica // guarded by Ticks.mu, and never changed in place
-	// sleeping means that the goroutine may sleep through the next tick unless it is signaled on
-	// hurry.
-	sleeping atomic.Bool
-	hurry    chan struct{} // holds at most one token
+	mu sync.Mutex
+	// replicas holds the replicas by tick interval. The slices are never changed in place. Each key
+	// has its own goroutine.
+	replicas map[time.Duration][]*Replica
 }
 
 func (t *Ticks) join(r *Replica) {
 	interval := r.cfg.Timing.Tick
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	k := t.tickers[interval]
-	if k == nil {
-		k = &ticker{interval: interval, hurry: make(chan struct{}, 1)}
-		if t.tickers == nil {
-			t.tickers = make(map[time.Duration]*ticker)
-		}
-		t.tickers[interval] = k
-		go t.run(k)
+	if t.replicas == nil {
+		t.replicas = make(map[time.Duration][]*Replica)
 	}
-	k.replicas = append(slices.Clip(k.replicas), r)
-	k.wake()
+	others, running := t.replicas[interval]
+	t.replicas[interval] = append(slices.Clip(others), r)
+	if !running {
+		go t.run(interval)
+	}
 }
 
 // leave stops the ticks of a replica. When no replica is left, the goroutine exits at its next
 // tick.
 func (t *Ticks) leave(r *Replica) {
+	interval := r.cfg.Timing.Tick
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if k := t.tickers[r.cfg.Timing.Tick]; k != nil {
-		k.replicas = slices.DeleteFunc(slices.Clone(k.replicas), func(other *Replica) bool { return other == r })
+	if all, ok := t.replicas[interval]; ok {
+		t.replicas[interval] = slices.DeleteFunc(slices.Clone(all), func(other *Replica) bool { return other == r })
 	}
 }
 
-// setStride records that a replica needs one tick per stride.
-func (t *Ticks) setStride(r *Replica, stride uint64) {
-	if r.stride.Load() == stride || r.stride.Swap(stride) < stride {
-		return
-	}
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	if k := t.tickers[r.cfg.Timing.Tick]; k != nil {
-		k.wake()
-	}
-}
-
-// wake ensures that the goroutine does not sleep through the next tick.
-func (k *ticker) wake() {
-	if k.sleeping.Swap(false) {
-		select {
-		case k.hurry <- struct{}{}:
-		default:
-		}
-	}
-}
-
-func (t *Ticks) run(k *ticker) {
-	done := wait.Beats(k.interval)
-	next := done + 1
-	timer := time.NewTimer(wait.UntilBeatNumber(k.interval, next))
+// run delivers ticks that are aligned with, and numbered like, the beats of the process
+// (wait.Beats).
+func (t *Ticks) run(interval time.Duration) {
+	done := wait.Beats(interval)
+	timer := time.NewTimer(wait.UntilBeatNumber(interval, done+1))
 	defer timer.Stop()
-	wakeAt := func(round uint64) {
-		if round != next {
-			next = round
-			timer.Reset(wait.UntilBeatNumber(k.interval, next))
-		}
-	}
-	for {
-		select {
-		case <-k.hurry:
-			wakeAt(min(next, wait.Beats(k.interval)+1))
-			continue
-		case <-timer.C:
-		}
-		round := max(next, wait.Beats(k.interval))
-		late := round - next
-		// The next interval usually equals the last, so set the timer now. If it were set later,
-		// another thread would have gone to sleep and would have to be woken to pick up the timer.
-		wakeAt(2*round - done)
-		needed := t.tick(k, done, round, late)
-		if needed == 0 {
+	for range timer.C {
+		round := max(done+1, wait.Beats(interval))
+		timer.Reset(wait.UntilBeatNumber(interval, round+1))
+		if !t.tick(interval, done, round) {
 			return
 		}
-		wakeAt(needed)
 		done = round
 	}
 }
 
-// tick delivers tick number round to the replicas. done is the previous tick, and late is the
-// number of ticks by which round is overdue. It returns the number of the next tick that is needed,
-// or 0 if there are no replicas.
-func (t *Ticks) tick(k *ticker, done, round, late uint64) (next uint64) {
-	k.sleeping.Store(true) // before the strides are read, so that no stride change is missed
+// tick delivers tick number round to the replicas that need it. done is the previous tick. It
+// returns false if there are no replicas.
+func (t *Ticks) tick(interval time.Duration, done, round uint64) bool {
 	t.mu.Lock()
-	all := k.replicas
+	all := t.replicas[interval]
 	if len(all) == 0 {
-		delete(t.tickers, k.interval)
+		delete(t.replicas, interval)
 	}
 	t.mu.Unlock()
-	tell := func() {
+	deliver := func() {
 		for _, r := range all {
-			if strideEnds(r.stride.Load(), done, round) {
-				r.tick(round, late)
-			}
-			stride := max(r.stride.Load(), 1)
-			if due := (round/stride + 1) * stride; next == 0 || due < next {
-				next = due
+			if !r.quiescent.Load() || !SameStride(done, round) {
+				r.tick(round, round-done-1)
 			}
 		}
 	}
 	if t.Together == nil {
-		tell()
+		deliver()
 	} else {
-		t.Together(tell)
+		t.Together(deliver)
 	}
-	if next == round+1 {
-		k.sleeping.Store(false)
-	}
-	return next
+	return len(all) > 0
 }
 
 func (r *Replica) tick(round, missed uint64) {
