@@ -51,25 +51,22 @@ func (c *Conn) info() *unix.TCPInfo {
 	return info
 }
 
-// The kernel sends keepalive probes on an idle connection (tcp(7)), normally at the default
-// interval of net.ListenConfig, and every second while Probe is on. It declares the peer dead only
-// after many unanswered probes.
+// While Probe is on, the kernel sends a keepalive probe every second on an idle connection
+// (tcp(7)), and declares the peer dead only after many unanswered probes.
 const (
-	defaultProbeInterval = 15 // seconds
-	defaultProbeCount    = 9
-	quickProbeInterval   = 1
-	quickProbeCount      = 120
+	quickProbeInterval = time.Second
+	quickProbeCount    = 120
 )
 
-// Probe switches between keepalive probes every second and the default interval. Silence reflects
+// Probe switches between keepalive probes every second and the settings of Tune. Silence reflects
 // the replies.
 func (c *Conn) Probe(on bool) {
-	seconds, count := defaultProbeInterval, defaultProbeCount
+	idle, interval, count := keepAliveIdle, keepAliveInterval, keepAliveCount
 	if on {
-		seconds, count = quickProbeInterval, quickProbeCount
+		idle, interval, count = quickProbeInterval, quickProbeInterval, quickProbeCount
 	}
 	c.control(func(fd int) error {
-		for _, o := range []struct{ name, value int }{{unix.TCP_KEEPCNT, count}, {unix.TCP_KEEPINTVL, seconds}, {unix.TCP_KEEPIDLE, seconds}} {
+		for _, o := range []struct{ name, value int }{{unix.TCP_KEEPCNT, count}, {unix.TCP_KEEPINTVL, int(interval.Seconds())}, {unix.TCP_KEEPIDLE, int(idle.Seconds())}} {
 			if err := unix.SetsockoptInt(fd, unix.IPPROTO_TCP, o.name, o.value); err != nil {
 				return err
 			}

@@ -4,6 +4,8 @@ import (
 	"net"
 	"testing"
 	"time"
+
+	"golang.org/x/sys/unix"
 )
 
 // TestSilence checks that the kernel tracks when the peer last sent anything, and probes the peer
@@ -42,6 +44,14 @@ func TestSilence(t *testing.T) {
 		}
 	}
 	c.Probe(false)
+	var idle int
+	c.control(func(fd int) (err error) {
+		idle, err = unix.GetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_KEEPIDLE)
+		return err
+	})
+	if got := time.Duration(idle) * time.Second; got != keepAliveIdle {
+		t.Errorf("probes start after %v, want %v as set by Tune", got, keepAliveIdle)
+	}
 	if d, ok := NewConn(pipe(t), ConnConfig{}).Silence(); ok {
 		t.Errorf("the kernel knows of a connection that is none of its own: %v", d)
 	}
