@@ -21,6 +21,7 @@ func TestLostRequestsForVotes(t *testing.T) {
 				cut()
 				s.run(10 * time.Second)
 				b.core.election.campaignAt += int64(time.Hour)
+				b.core.election.unanswered = nil // or b becomes a candidate too, and the vote is split
 				if role == raft.StateCandidate {
 					clear(s.cut)
 					a.crawls = 20 * simMS
