@@ -2,9 +2,13 @@ package cluster
 
 import (
 	"bytes"
+	"errors"
+	"fmt"
+	"hash/crc32"
 	"os"
 	"testing"
 
+	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/storage/vfs"
 	"holdfast/internal/storage/vfs/simdisk"
 )
@@ -35,5 +39,19 @@ func TestStoredState(t *testing.T) {
 	v := m.State().Volume("main")
 	if v == nil || v.Led != 2 || v.MemberID(2) == 2 || len(v.ReplicaNodes()) != 3 || v.Resource().Prefer[0] != "b" {
 		t.Errorf("the volume is %+v", v)
+	}
+}
+
+// TestOldFormatIsRefused checks both places in which a node can meet an old cluster version: the
+// stored state, and the first entry of a log that has no checkpoint yet.
+func TestOldFormatIsRefused(t *testing.T) {
+	const old = clusterversion.Oldest - 1
+	state := fmt.Appendf(nil, `{"version":%d}`, old)
+	stored := fmt.Appendf(nil, `{"format":%d,"crc32c":%d,"state":%s}`, documentFormat, crc32.Checksum(state, castagnoli), state)
+	if _, _, err := decodeDocument(stored); !errors.Is(err, ErrTooOld) {
+		t.Errorf("the stored state: %v", err)
+	}
+	if _, _, err := new(State).apply(&Command{Init: &Init{ID: "c", Node: Node{Number: 1, MaxVersion: old}}}); !errors.Is(err, ErrTooOld) {
+		t.Errorf("the first entry: %v", err)
 	}
 }

@@ -151,9 +151,12 @@ func encodeDocument(s *State, index uint64) ([]byte, error) {
 
 var errDamaged = errors.New("the cluster state on this node is damaged; check the node's disk. If other nodes are up, replace this node (run `holdfast node replace` on another node). Keep its data directory until then, because it may hold the only copies of some volumes")
 
+// ErrTooOld is returned for a data directory whose format this build no longer reads.
+var ErrTooOld = errors.New("the data directory was written by an older build")
+
 func errTooOld(version uint32) error {
-	return fmt.Errorf("this data directory has cluster version %d, and this build needs %d or later: back up the volumes with the build that wrote it, then restore them into a new cluster",
-		version, clusterversion.Oldest)
+	return fmt.Errorf("%w (cluster version %d; the oldest supported is %d): back up the volumes with that build, then restore them into a new cluster",
+		ErrTooOld, version, clusterversion.Oldest)
 }
 
 func decodeDocument(b []byte) (*State, uint64, error) {

@@ -42,6 +42,7 @@ import (
 	"holdfast/internal/storage/datadir"
 	"holdfast/internal/storage/ledger"
 	"holdfast/internal/storage/store"
+	"holdfast/internal/storage/vfs"
 	"holdfast/internal/storage/wal"
 )
 
@@ -200,6 +201,10 @@ func runOnce(ctx context.Context, local *config.Local, release string, log *slog
 		return err
 	}
 	defer unlock()
+	// Refuse an old format before anything is changed. Other errors are reported by open.
+	if _, err := cluster.OpenMachine(vfs.OS(), cluster.Name(join.Dir(local.Data)), nil); errors.Is(err, cluster.ErrTooOld) {
+		return err
+	}
 	if err := n.freeSpace(); err != nil {
 		return err
 	}

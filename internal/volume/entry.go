@@ -18,7 +18,7 @@ const (
 	EntryExports EntryKind = 2 // replaces the export table: payload of EncodeExports
 	EntryCommand EntryKind = 3 // Program.Command: prog u32, vers u32, payload
 	EntryClient  EntryKind = 4 // a client's connection opened (Client, payload 1) or closed (payload 0), for tickle ACKs
-	EntryVersion EntryKind = 5 // raises the cluster version: payload u32
+	EntryVersion EntryKind = 5 // raises the cluster version, and sets the secret of a new volume: payload of VersionPayload
 	EntrySpace   EntryKind = 6 // replicated space statistics: payload total u64, free u64
 	EntryMark    EntryKind = 7 // changes nothing; marks a point in the log at which replicas compare their state
 	EntryLimit   EntryKind = 8 // sets the volume's limit: payload of LimitPayload

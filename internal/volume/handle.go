@@ -172,8 +172,8 @@ func (s *Handles) seal(fields []byte, since uint64) uint64 {
 	return siphash.Hash(s.k0, s.k1, in[:])
 }
 
-// Identity returns a string that distinguishes this volume from all others in any cluster. It is not
-// secret.
+// Identity returns a string that distinguishes this volume from all others in any cluster. It is
+// not secret.
 func (s *Handles) Identity() string {
 	// No handle has this length, so no handle has this seal.
 	a, b := siphash.Hash128(s.k0, s.k1, []byte("identity"))

@@ -109,8 +109,8 @@ func (f *Measurement) cpu() string {
 	return fmt.Sprintf("%.0f us", f.CPUPerOp)
 }
 
-// PrintSummary writes the tables for docs/explanation/performance.md, which compare this build with the other
-// build and with the baseline.
+// PrintSummary writes the tables for docs/explanation/performance.md, which compare this build with
+// the other build and with the baseline.
 func (r *Report) PrintSummary(out io.Writer) error {
 	w := bufio.NewWriter(out)
 	times := func(a, b float64) string {

@@ -6,8 +6,8 @@ import (
 )
 
 // TestAttacks runs attacks against three nodes, none of which may succeed. It prints the table in
-// docs/explanation/fault-tests.md, including the impact on a legitimate client, which depends on the machine's
-// other load. LAB_ATTACK selects attacks by a substring of their names.
+// docs/explanation/fault-tests.md, including the impact on a legitimate client, which depends on
+// the machine's other load. LAB_ATTACK selects attacks by a substring of their names.
 func TestAttacks(t *testing.T) {
 	long(t)
 	l := newLab(t)

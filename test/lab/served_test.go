@@ -64,10 +64,10 @@ type outcome struct {
 	alarms         []Verdict // verdicts that clients were waiting while the client was served
 }
 
-// TestClientsAreServed generates the table in docs/explanation/fault-tests.md. A client writes during a fault
-// while another process polls the status. Clients must not wait long if any node is able to serve.
-// The status must not report that all is well while they wait, or that they are waiting while they
-// are served. Most rows are skipped without LAB_LONG.
+// TestClientsAreServed generates the table in docs/explanation/fault-tests.md. A client writes
+// during a fault while another process polls the status. Clients must not wait long if any node is
+// able to serve. The status must not report that all is well while they wait, or that they are
+// waiting while they are served. Most rows are skipped without LAB_LONG.
 func TestClientsAreServed(t *testing.T) {
 	table := []string{"| fault | where | longest wait | status meanwhile (exit code) | led by |", "| --- | --- | --- | --- | --- |"}
 	for _, nodes := range []struct {

@@ -162,7 +162,8 @@ func (p kernelPair) makeFiles(disk string) {
 		mount /dev/shared/nfs /srv/data; cp /bin/sh /srv/data/old; mkdir /srv/data/nfsinfo; umount /srv/data`)
 }
 
-// follow runs the commands in a section of the set-up page. changes lists replacements as old, new pairs.
+// follow runs the commands in a section of the set-up page. changes lists replacements as old, new
+// pairs.
 func (p kernelPair) follow(section string, changes ...string) {
 	p.t.Helper()
 	book, err := os.ReadFile("../../docs/setups/shared-disk.md")

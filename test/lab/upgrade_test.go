@@ -10,8 +10,8 @@ import (
 	"time"
 )
 
-// TestRollingUpgrade takes a cluster from this release to a build that is one cluster version ahead,
-// node by node with `holdfast roll`, while a client writes over mounts of every NFS version.
+// TestRollingUpgrade takes a cluster from this release to a build that is one cluster version
+// ahead, node by node with `holdfast roll`, while a client writes over mounts of every NFS version.
 func TestRollingUpgrade(t *testing.T) {
 	l := newLab(t)
 	booted := startGuests(t, l, 1)

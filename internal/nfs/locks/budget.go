@@ -16,7 +16,7 @@ const (
 	hostShare = 4
 )
 
-// DefaultBudget is the memory budget for client state, in bytes, until SetBudget changes it.
+// DefaultBudget is the memory budget for client state, in bytes, until Budget.Set changes it.
 const DefaultBudget = 512 << 20
 
 // host is the combined usage of the clients at one address.

@@ -14,8 +14,8 @@ import (
 // ErrCorrupt is returned by Load for keys or values that Table cannot have written.
 var ErrCorrupt = errors.New("stored protocol state is malformed")
 
-// MaxStoredBytes limits strings when they are loaded. They were checked against the limits in effect
-// when they were written.
+// MaxStoredBytes limits strings when they are loaded. They were checked against the limits in
+// effect when they were written.
 const MaxStoredBytes = 1 << 20
 
 // Load replaces the tables with the contents of a KV. scan calls its argument for every key and

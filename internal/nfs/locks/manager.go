@@ -46,7 +46,7 @@ func NewManager(limits Limits, observer Observer) *Manager {
 	return &Manager{Table: NewTable(limits), observer: observer, granted: func() {}}
 }
 
-// Disturb is as in volume.Guard. It starts recalling the delegations that conflict with a change,
+// BreakDelegations starts recalling the delegations that conflict with a change,
 // and tells the requesting client to retry.
 func (m *Manager) BreakDelegations(tx *volume.Tx, ino volume.Ino) volume.Errno {
 	if tx.ReadOnly() || !m.Table.Delegations.AnyDelegated(ino) {
@@ -71,7 +71,7 @@ func (m *Manager) WriteDelegated(ino volume.Ino) bool {
 	return ok
 }
 
-// Observe is as in volume.Guard.
+// Observe does the work of volume.Guard.Observe.
 func (m *Manager) Observe(tx *volume.Tx, ino volume.Ino) volume.Errno {
 	if _, ok := m.Table.Delegations.OtherWriter(ClientID(tx.Client()), ino); !ok {
 		return volume.OK

@@ -36,8 +36,8 @@ type drcKey struct {
 	xid    uint32
 	proc   uint32
 	length uint32 // of the arguments
-	// sum is a CRC-32C of the credentials and arguments. It includes the client's host name, because
-	// another machine may get the address.
+	// sum is a CRC-32C of the credentials and arguments. It includes the client's host name,
+	// because another machine may get the address.
 	sum uint32
 }
 

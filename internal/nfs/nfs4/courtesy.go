@@ -5,7 +5,7 @@ import (
 	"holdfast/internal/volume"
 )
 
-// A request that conflicts with a courtesy client's state (state.Tables.Lapse) revokes that state
+// A request that conflicts with a courtesy client's state (locks.Table.Lapse) revokes that state
 // and is retried immediately. A read-only request revokes nothing and is answered as if the state
 // were gone.
 
@@ -46,7 +46,7 @@ func (c *compound) evictCourtesyClient() bool {
 	return dropped
 }
 
-// checkOpen calls Tables.CheckOpen, revoking the state of courtesy clients as needed.
+// checkOpen calls locks.Opens.CheckOpen, revoking the state of courtesy clients as needed.
 func (c *compound) checkOpen(a *locks.OpenArgs) status {
 	for {
 		st := c.p.table.Opens.CheckOpen(a)

@@ -34,7 +34,7 @@ const (
 // attrsDelegated are the attributes for which the holder of a write delegation is authoritative.
 var attrsDelegated = bitmapOf(attrChange, attrSize, attrSpaceUsed, attrTimeMetadata, attrTimeModify)
 
-// Look implements volume.Guard. Apply cannot send callbacks, so there the delegation must be
+// ClientView implements volume.Guard. Apply cannot send callbacks, so there the delegation must be
 // recalled.
 func (p *Program) ClientView(tx *volume.Tx, n *volume.Inode) (*volume.Inode, volume.Errno) {
 	w, ok := p.table.Delegations.OtherWriter(locks.ClientID(tx.Client()), n.Ino)

@@ -150,22 +150,6 @@ func (s *site) move(to uint64, dir, problem string) *volumeserver.Server {
 	return server
 }
 
-// TestVersion checks that a node does not use a newer format before the cluster does, even though
-// it is the volume's only member.
-func TestVersion(t *testing.T) {
-	const old = clusterversion.Newest - 1
-	dir := newDir(t)
-	s := newSite(t, old)
-	var server *volumeserver.Server
-	for _, node := range []uint64{1, 2, 1} {
-		if server = s.move(node, dir, ""); server.Volume().Version() != old {
-			t.Fatalf("node %d: version %d", node, server.Volume().Version())
-		}
-	}
-	s.change(func(st *cluster.State) { st.Version++ })
-	s.await("the volume follows", func() bool { return server.Volume().Version() == clusterversion.Newest })
-}
-
 func TestWrongStorage(t *testing.T) {
 	right, empty, unmounted := newDir(t), newDir(t), t.TempDir()
 	s := newSite(t, clusterversion.Newest)
