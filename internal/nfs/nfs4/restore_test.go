@@ -36,6 +36,7 @@ func TestRestoreOldestBackup(t *testing.T) {
 		}
 	})
 	c := s.newClient("b")
+	c.cache = false
 	for name, want := range map[string]string{"small": "content", "large": strings.Repeat("0123456789", 500), "later": "incremental"} {
 		res := c.ok(putfh(c.data()), open("o", name, 3, 0, noCreate()), getfh())
 		sid, fh := openOf(res[1]).Stateid, fhOf(res[2])
