@@ -119,26 +119,25 @@ func (r *Report) PrintSummary(out io.Writer) error {
 		}
 		return fmt.Sprintf("%.2f", a/b)
 	}
-	fmt.Fprintln(w, "| case (NFS version) | three nodes | rate to before | CPU to before | switches before, now | rate to Ganesha | one node to Ganesha |")
-	fmt.Fprintln(w, "| --- | --- | --- | --- | --- | --- | --- |")
+	fmt.Fprintln(w, "| case (NFS version) | three nodes | rate to before | CPU to before | rate to Ganesha | one node to Ganesha |")
+	fmt.Fprintln(w, "| --- | --- | --- | --- | --- | --- |")
 	for _, row := range r.Rows {
 		now, before, yardstick := row.Servers[ServerThree], row.Servers[ServerThreeBefore], row.Servers[ServerBaseline]
-		fmt.Fprintf(w, "| %s (%s) | %s | %s | %s | %.1f, %.1f | %s | %s |\n", row.Case, row.Version, now.rate(),
-			times(now.PerSec, before.PerSec), times(now.CPUPerOp, before.CPUPerOp), before.switches(), now.switches(),
+		fmt.Fprintf(w, "| %s (%s) | %s | %s | %s | %s | %s |\n", row.Case, row.Version, now.rate(),
+			times(now.PerSec, before.PerSec), times(now.CPUPerOp, before.CPUPerOp),
 			times(now.PerSec, yardstick.PerSec), times(row.Servers[ServerOne].PerSec, yardstick.PerSec))
 	}
-	fmt.Fprintln(w, "\n| server | idle, all processes: CPU | switches a second | largest process: idle | at most |")
-	fmt.Fprintln(w, "| --- | --- | --- | --- | --- |")
+	fmt.Fprintln(w, "\n| server | idle, all processes: CPU | largest process: idle | at most |")
+	fmt.Fprintln(w, "| --- | --- | --- | --- |")
 	for _, s := range columns {
 		if peak, ok := r.PeakRSS[s]; ok {
 			idle := r.Idle[s]
-			fmt.Fprintf(w, "| %s | %.1f %% | %.0f | %d MiB | %d MiB |\n", s, idle.CPUPerOp/1e4, idle.switches(), r.IdleRSS[s]>>20, peak>>20)
+			fmt.Fprintf(w, "| %s | %.1f %% | %d MiB | %d MiB |\n", s, idle.CPUPerOp/1e4, r.IdleRSS[s]>>20, peak>>20)
 		}
 	}
 	return w.Flush()
 }
 
-func (f *Measurement) switches() float64 { return float64(f.Switches) / float64(max(f.Ops, 1)) }
 
 // PrintCounts writes the cost per operation across a server's processes, using metrics that are
 // less sensitive to other load on the machine.

@@ -156,13 +156,13 @@ func (p kernelPair) survives(holder, left, what string, loads []*Load, do func()
 	})
 }
 
-// makeFiles sets up LVM, XFS and files on a disk, as the set-up page assumes.
+// makeFiles sets up LVM, XFS and files on a disk, as the setup page assumes.
 func (p kernelPair) makeFiles(disk string) {
 	p.shell("d1", "vgcreate shared "+disk+`; lvcreate -l 100%FREE -n nfs shared; mkfs.xfs -q -K /dev/shared/nfs
 		mount /dev/shared/nfs /srv/data; cp /bin/sh /srv/data/old; mkdir /srv/data/nfsinfo; umount /srv/data`)
 }
 
-// follow runs the commands in a section of the set-up page. changes lists replacements as old, new
+// follow runs the commands in a section of the setup page. changes lists replacements as old, new
 // pairs.
 func (p kernelPair) follow(section string, changes ...string) {
 	p.t.Helper()

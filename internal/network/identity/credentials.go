@@ -170,7 +170,7 @@ func (c *Credentials) server(proto string, access Access) *tls.Config {
 		VerifyConnection: func(cs tls.ConnectionState) error {
 			p, err := c.verify(s.roots, cs, x509.ExtKeyUsageClientAuth)
 			if err == nil && p.Kind != KindNode && access != Members {
-				err = fmt.Errorf("%w but to %v", ErrNotNode, p)
+				err = fmt.Errorf("%w: it belongs to %v", ErrNotNode, p)
 			}
 			return err
 		},
@@ -197,7 +197,7 @@ func (c *Credentials) Client(node uint64, proto string) *tls.Config {
 			case err != nil && !errors.Is(err, ErrRevoked):
 				return err
 			case p.Kind != KindNode:
-				return fmt.Errorf("%w but to %v", ErrNotNode, p)
+				return fmt.Errorf("%w: it belongs to %v", ErrNotNode, p)
 			case node != 0 && p.Node != node: // whether the wrong node is revoked is irrelevant
 				return fmt.Errorf("%w: reached %v, expected node %d", ErrWrongNode, p, node)
 			case err != nil:
@@ -230,7 +230,7 @@ func JoinClient(pin [sha256.Size]byte, proto string, now func() time.Time) *tls.
 			roots.AddCert(cs.PeerCertificates[i])
 			p, err := verify(cs.PeerCertificates[0], roots, c.now(), x509.ExtKeyUsageServerAuth)
 			if err == nil && p.Kind != KindNode {
-				err = fmt.Errorf("%w but to %v", ErrNotNode, p)
+				err = fmt.Errorf("%w: it belongs to %v", ErrNotNode, p)
 			}
 			if err == nil && p.Node&witnessBit != 0 { // a witness could redeem the token itself
 				err = fmt.Errorf("%v is a witness, which must not see a token: specify a data node", p)
