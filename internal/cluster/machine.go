@@ -14,7 +14,7 @@ import (
 	"sync/atomic"
 
 	"holdfast/internal/base/clusterversion"
-	"holdfast/internal/raft/replica"
+	"holdfast/internal/raft/durable"
 	"holdfast/internal/storage/vfs"
 )
 
@@ -74,17 +74,17 @@ func OpenMachine(fsys vfs.FS, file string, changed func(*State)) (*Machine, erro
 // State returns the current state. The result is never nil and is immutable.
 func (m *Machine) State() *State { return m.current.Load().state }
 
-// Applied implements replica.StateMachine.
+// Applied implements durable.StateMachine.
 func (m *Machine) Applied() uint64 { return m.current.Load().index }
 
-// ReplayFrom implements replica.StateMachine. After a restart, Applied returns the index of the
+// ReplayFrom implements durable.StateMachine. After a restart, Applied returns the index of the
 // last checkpoint, so later entries are applied again.
 func (m *Machine) ReplayFrom() uint64 { return m.current.Load().index + 1 }
 
-// Redo implements replica.StateMachine. ReplayFrom leaves no entries to redo.
+// Redo implements durable.StateMachine. ReplayFrom leaves no entries to redo.
 func (m *Machine) Redo(uint64, []byte) error { return nil }
 
-// Apply implements replica.StateMachine. The reply is a Result in JSON.
+// Apply implements durable.StateMachine. The reply is a Result in JSON.
 func (m *Machine) Apply(index uint64, entry []byte) ([]byte, error) {
 	if len(entry) == 0 {
 		return nil, m.AdvanceTo(index)
@@ -105,13 +105,13 @@ func (m *Machine) Apply(index uint64, entry []byte) ([]byte, error) {
 	return reply, nil
 }
 
-// AdvanceTo implements replica.StateMachine.
+// AdvanceTo implements durable.StateMachine.
 func (m *Machine) AdvanceTo(index uint64) error {
 	m.current.Store(&indexed{m.State(), index})
 	return nil
 }
 
-// Checkpoint implements replica.StateMachine.
+// Checkpoint implements durable.StateMachine.
 func (m *Machine) Checkpoint(context.Context) (uint64, error) {
 	now := m.current.Load()
 	if err := m.save(now.state, now.index); err != nil {
@@ -183,8 +183,8 @@ func decodeDocument(b []byte) (*State, uint64, error) {
 	return s, d.Index, nil
 }
 
-// Snapshot implements replica.StateMachine.
-func (m *Machine) Image(uint64) (replica.Snapshot, error) {
+// Snapshot implements durable.StateMachine.
+func (m *Machine) Image(uint64) (durable.Snapshot, error) {
 	now := m.current.Load()
 	b, err := encodeDocument(now.state, now.index)
 	if err != nil {
@@ -210,7 +210,7 @@ func (s *snapshot) Close() error { return nil }
 // maxSnapshotBytes limits the size of a snapshot of the cluster state.
 const maxSnapshotBytes = 64 << 20
 
-// Install implements replica.StateMachine.
+// Install implements durable.StateMachine.
 func (m *Machine) Install(r io.Reader) error {
 	var b bytes.Buffer
 	if _, err := io.Copy(&b, io.LimitReader(r, maxSnapshotBytes)); err != nil {

@@ -9,6 +9,7 @@ import (
 
 	"holdfast/internal/cluster"
 	"holdfast/internal/node/volumeserver"
+	"holdfast/internal/raft/durable"
 	"holdfast/internal/raft/replica"
 	"holdfast/internal/storage/datadir"
 	"holdfast/internal/storage/ledger"
@@ -122,8 +123,8 @@ func (n *Node) initFromFormer(v *cluster.Volume, f *volumeserver.CopyFiles) erro
 }
 
 // groupFiles returns the identity that marks the files of this node's replica of a volume.
-func (n *Node) groupFiles(v *cluster.Volume) replica.Files {
-	return replica.Files{Group: n.state().RaftName(v), Member: v.MemberID(n.id.Node)}
+func (n *Node) groupFiles(v *cluster.Volume) durable.Files {
+	return durable.Files{Group: n.state().RaftName(v), Member: v.MemberID(n.id.Node)}
 }
 
 // newEpoch returns a new epoch for a volume whose state may be missing changes that clients have

@@ -18,7 +18,7 @@ import (
 	"holdfast/internal/admin/api"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
-	"holdfast/internal/raft/replica"
+	"holdfast/internal/raft/durable"
 	"holdfast/internal/storage/datadir"
 	"holdfast/internal/storage/vfs"
 )
@@ -177,9 +177,9 @@ func TestFreeSpace(t *testing.T) {
 		t.Fatalf("the ballast takes %d bytes", got)
 	}
 	// Create one partially received replica and one complete replica.
-	for name, m := range map[string]replica.Meta{
-		"part-1":  {Conf: replica.ConfState{Voters: []uint64{1}}, Installing: &replica.SnapshotMeta{Index: 7, Term: 1}},
-		"whole-2": {Conf: replica.ConfState{Voters: []uint64{1}}},
+	for name, m := range map[string]durable.Meta{
+		"part-1":  {Conf: durable.ConfState{Voters: []uint64{1}}, Installing: &durable.SnapshotMeta{Index: 7, Term: 1}},
+		"whole-2": {Conf: durable.ConfState{Voters: []uint64{1}}},
 	} {
 		v := filepath.Join(dir, datadir.Volumes, name)
 		if err := os.MkdirAll(filepath.Join(v, storeDir), 0o700); err != nil {
@@ -188,7 +188,7 @@ func TestFreeSpace(t *testing.T) {
 		if err := os.WriteFile(filepath.Join(v, receivingFile), nil, 0o600); err != nil {
 			t.Fatal(err)
 		}
-		if err := (replica.MetaFile{FS: vfs.OS(), Name: filepath.Join(v, replicaFile)}).Save(&m); err != nil {
+		if err := (durable.MetaFile{FS: vfs.OS(), Name: filepath.Join(v, replicaFile)}).Save(&m); err != nil {
 			t.Fatal(err)
 		}
 	}

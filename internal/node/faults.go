@@ -12,6 +12,7 @@ import (
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/join"
 	"holdfast/internal/node/monitor"
+	"holdfast/internal/raft/core"
 	"holdfast/internal/raft/replica"
 	"holdfast/internal/raft/transport"
 	"holdfast/internal/storage/vfs"
@@ -70,7 +71,7 @@ func (n *Node) diskFaults() []api.Fault {
 	switch {
 	case vfs.Awaiting(): // the disk is not the cause of the delay
 		return nil
-	case hangs >= int64(replica.DefaultDiskTimeout):
+	case hangs >= int64(core.DefaultDiskTimeout):
 		f.For = time.Duration(hangs)
 	case takes >= int64(monitor.DiskSlow):
 		f.Kind, f.Detail = api.FaultDiskSlow, time.Duration(takes).Round(10*time.Millisecond).String()

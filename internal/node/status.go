@@ -15,6 +15,7 @@ import (
 	"holdfast/internal/admin/report"
 	"holdfast/internal/cluster"
 	"holdfast/internal/node/volumeserver"
+	"holdfast/internal/raft/core"
 	"holdfast/internal/raft/replica"
 	"holdfast/internal/storage/vfs"
 )
@@ -123,7 +124,7 @@ func (n *Node) volumeStatus(state *cluster.State, v *cluster.Volume, q report.In
 	if g == nil {
 		vs.Role = "none"
 		switch {
-		case errors.Is(broken, replica.ErrFilesGone):
+		case errors.Is(broken, core.ErrFilesGone):
 			vs.Faults = append(vs.Faults, n.fault(api.FaultFilesGone, ""))
 		case vfs.Exhausted(broken): // exhaustionFaults reports it
 		case broken != nil:

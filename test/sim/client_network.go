@@ -8,6 +8,7 @@ import (
 	"holdfast/internal/nfs/serving"
 	"holdfast/internal/node/peerreport"
 	"holdfast/internal/node/placement"
+	"holdfast/internal/raft/core"
 	"holdfast/internal/raft/replica"
 )
 
@@ -126,10 +127,10 @@ func (l *serverProcess) probeClientNetwork() {
 	}
 	reluctant := a.obstacles != 0
 	l.sendReport()
-	l.turn(func(core *replica.Core, _ int64) {
+	l.turn(func(member *core.Core, _ int64) {
 		if reluctant != a.reluctant {
 			a.reluctant = reluctant
-			core.SetLowPriority(reluctant || n.marked)
+			member.SetLowPriority(reluctant || n.marked)
 		}
 	})
 	l.observe(&self)

@@ -1,7 +1,7 @@
 // Package sim runs a whole cluster and its NFS clients on one deterministic schedule, with a
 // simulated clock, network and disk, from one seed. It checks that the guarantees to clients hold.
 //
-// The product code runs unchanged: replica.Core with the workers' own code (replica.Manual), the
+// The product code runs unchanged: core.Core with the workers' own code (replica.Manual), the
 // log on a simdisk.Disk, the volume with all its protocols, and the gateway. Only the clock,
 // network, disk and randomness are injected. store.Mem replaces Pebble and the host's files, with
 // the same crash semantics. Events take the place of the goroutines in packages replica and node

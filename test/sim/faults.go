@@ -6,7 +6,7 @@ import (
 	"strings"
 	"time"
 
-	"holdfast/internal/raft/replica"
+	"holdfast/internal/raft/core"
 )
 
 // faultKind is a kind of fault.
@@ -327,7 +327,7 @@ func (f *fault) transfer() {
 	if k := f.rng.IntN(len(w.nodes) + 1); k > 0 {
 		to = w.nodes[k-1].id
 	}
-	l.turn(func(core *replica.Core, now int64) { _, _ = core.TransferLeader(now, to) })
+	l.turn(func(member *core.Core, now int64) { _, _ = member.TransferLeader(now, to) })
 	if f.rng.chance(0.3) {
 		w.after(f.rng.Int64N(60*msec), func() {
 			if w.chaos {

@@ -4,6 +4,8 @@ import (
 	"errors"
 	"slices"
 
+	"holdfast/internal/raft/core"
+	"holdfast/internal/raft/durable"
 	"holdfast/internal/raft/replica"
 )
 
@@ -183,11 +185,11 @@ func (l *serverProcess) changeMembers() {
 		l.change = nil
 		return
 	}
-	l.turn(func(core *replica.Core, now int64) {
+	l.turn(func(member *core.Core, now int64) {
 		if l.change == nil || !slices.Equal(l.changeTo, w.want) {
 			l.changeTo = w.want
 			var err error
-			if l.change, err = core.NewMemberChange(w.want); err != nil {
+			if l.change, err = member.NewMemberChange(w.want); err != nil {
 				if !errors.Is(err, replica.ErrNotLeader) {
 					w.fail("node %d cannot change the members to %v: %v", l.n.id, w.want, err)
 				}
@@ -199,9 +201,9 @@ func (l *serverProcess) changeMembers() {
 		case err != nil:
 			l.change = nil // another node is or will be the leader
 		case state.HandTo != 0:
-			_, _ = core.TransferLeader(now, state.HandTo)
+			_, _ = member.TransferLeader(now, state.HandTo)
 		case state.Done:
-			w.changed(replica.NodesOf(core.Status(now).Voters))
+			w.changed(durable.NodesOf(member.Status(now).Voters))
 		}
 	})
 }

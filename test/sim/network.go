@@ -3,6 +3,7 @@ package sim
 import (
 	"slices"
 
+	"holdfast/internal/raft/core"
 	"holdfast/internal/raft/replica"
 )
 
@@ -68,7 +69,7 @@ func (n *network) send(m replica.Message) {
 	w.note("send", m.From, m.To, uint64(m.Type), m.Term, m.Index, m.Commit)
 	if ack, ok := forgeAck(m); ok && w.cfg.Mutation == AckBeforeMajority && w.chaos {
 		w.after(0, func() {
-			w.byID[m.From].input(func(l *serverProcess) { l.turn(func(core *replica.Core, now int64) { core.Step(now, ack) }) })
+			w.byID[m.From].input(func(l *serverProcess) { l.turn(func(member *core.Core, now int64) { member.Step(now, ack) }) })
 		})
 	}
 	a, b := station(m.From), station(m.To)
@@ -94,7 +95,7 @@ func (n *network) send(m replica.Message) {
 				c := m
 				c.Context = slices.Clone(m.Context)
 				c.Entries = slices.Clone(m.Entries)
-				l.turn(func(core *replica.Core, now int64) { core.Step(now, c) })
+				l.turn(func(member *core.Core, now int64) { member.Step(now, c) })
 			})
 		})
 	}

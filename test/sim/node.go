@@ -19,6 +19,8 @@ import (
 	"holdfast/internal/nfs/nlm"
 	"holdfast/internal/nfs/serving"
 	"holdfast/internal/node/capacity"
+	"holdfast/internal/raft/core"
+	"holdfast/internal/raft/durable"
 	"holdfast/internal/raft/replica"
 	"holdfast/internal/raft/transport"
 	"holdfast/internal/storage/store"
@@ -146,16 +148,16 @@ type serverProcess struct {
 	ended           bool
 	failed          error // fatal; the process is about to exit
 	serve           service
-	appends         []replica.AppendWork
-	applies         []replica.ApplyWork
-	writing         []replica.AppendWork // handed to the disk
+	appends         []core.AppendWork
+	applies         []core.ApplyWork
+	writing         []core.AppendWork // handed to the disk
 	applying        bool
 	events          []replica.Event
 	handling        bool
 	open            bool     // proposals are accepted
 	stale           bool     // keeps serving until it learns of another leader (mutation)
 	pending         [][]byte // proposals of this loop iteration
-	turns           replica.FairQueue
+	turns           core.FairQueue
 	waiters         []func() bool
 	clientPathState clientPathState
 	stops           []func() // cancellations to run when the process exits
@@ -163,7 +165,7 @@ type serverProcess struct {
 	stopInstall func()
 	rot         bool      // it has, or may have, answered from a corrupt store
 	digest      *digested // at the last applied mark
-	change      *replica.MemberChange
+	change      *core.MemberChange
 	changeTo    []uint64
 	view        reach.View // its view of the client network
 	diskShare   diskShare
@@ -186,7 +188,7 @@ func (n *node) start() {
 	n.starts++
 	n.w.note("start", n.id)
 	n.store.restart()
-	l := &serverProcess{n: n, w: n.w, started: n.w.now, turns: replica.FairQueue{Sender: volume.Sender}, rng: n.w.stream("life", n.id, uint64(n.starts)), late: n.w.stream("late", n.id, uint64(n.starts)), rot: n.rotten}
+	l := &serverProcess{n: n, w: n.w, started: n.w.now, turns: core.FairQueue{Sender: volume.Sender}, rng: n.w.stream("life", n.id, uint64(n.starts)), late: n.w.stream("late", n.id, uint64(n.starts)), rot: n.rotten}
 	n.up = l
 	l.share()
 	if err := l.begin(); err != nil {
@@ -207,7 +209,7 @@ func (n *node) start() {
 		n.faulty = false
 	}
 	n.snapshotDisk()
-	l.turn(func(*replica.Core, int64) {})
+	l.turn(func(*core.Core, int64) {})
 	l.tick()
 	l.after(l.rng.between(300*msec, 900*msec), l.checkpoint)
 	l.after(500*msec, l.serviceTick)
@@ -306,7 +308,7 @@ func (w *World) programs(p4 *nfs4.Program) []volume.Program {
 
 // lender invalidates each entry after it is applied, because a real node reuses the buffers of
 // large entries. Simulated entries are too small to trigger that reuse.
-type lender struct{ replica.StateMachine }
+type lender struct{ durable.StateMachine }
 
 func (l lender) Apply(index uint64, entry []byte) ([]byte, error) {
 	lent := slices.Clone(entry)
@@ -315,7 +317,7 @@ func (l lender) Apply(index uint64, entry []byte) ([]byte, error) {
 }
 
 // join creates the replica.
-func (l *serverProcess) join(fsys simFS, sm replica.StateMachine) (err error) {
+func (l *serverProcess) join(fsys simFS, sm durable.StateMachine) (err error) {
 	n := l.n
 	retain := n.w.faults.RetainBytes
 	if n.witness() {
@@ -323,9 +325,9 @@ func (l *serverProcess) join(fsys simFS, sm replica.StateMachine) (err error) {
 	} else {
 		sm = lender{sm}
 	}
-	log, meta := l.waiting(replica.MetaFile{FS: fsys, Name: n.dir() + "/replica.json"})
+	log, meta := l.waiting(durable.MetaFile{FS: fsys, Name: n.dir() + "/replica.json"})
 	l.manual, err = replica.NewManual(n.clock(), replica.Config{
-		ID: replica.MemberID(n.id), Peers: replica.MemberIDs(n.w.first), Fresh: n.fresh, Incarnations: incarnations{n}, Log: log, Meta: meta, StateMachine: sm,
+		ID: replica.MemberID(n.id), Peers: durable.MemberIDs(n.w.first), Fresh: n.fresh, Incarnations: incarnations{n}, Log: log, Meta: meta, StateMachine: sm,
 		Transport: noTransport{}, Clock: processClock{l}, Applied: l.applied, Fatal: l.fatal, Logger: quiet,
 		CheckpointBytes: 64 << 10, RetainBytes: retain, RetainMaxBytes: 2 * retain, MaxEntryBytes: 30 << 10,
 		MessageBytes: 16 << 10, InflightBytes: 128 << 10, ApplyBytes: 64 << 10, DiskTimeout: n.w.cfg.Mutation.diskTimeout(),
@@ -335,10 +337,10 @@ func (l *serverProcess) join(fsys simFS, sm replica.StateMachine) (err error) {
 	}
 	n.fresh = false // package node records this durably before the replica runs
 	if n.w.cfg.Mutation == WitnessAhead {
-		l.manual.LetWitnessesRunAhead()
+		l.manual.Core.LetWitnessesRunAhead()
 	}
 	if n.w.cfg.Mutation == ForgetAcks {
-		l.manual.ForgetAcks()
+		l.manual.Core.ForgetAcks()
 	}
 	return nil
 }
@@ -382,7 +384,7 @@ func (l *serverProcess) run(fn func()) {
 }
 
 // turn runs one iteration of the replica's run loop. A panic terminates the process.
-func (l *serverProcess) turn(fn func(core *replica.Core, now int64)) {
+func (l *serverProcess) turn(fn func(member *core.Core, now int64)) {
 	if l.ended || l.failed != nil {
 		return
 	}
@@ -480,7 +482,7 @@ func (l *serverProcess) dispatch() {
 func (l *serverProcess) tick() {
 	d := int64(float64(20*msec) / l.n.rate)
 	l.after(d+l.rng.Int64N(msec), func() {
-		l.turn(func(core *replica.Core, now int64) { core.Tick(now) })
+		l.turn(func(member *core.Core, now int64) { member.Tick(now) })
 		l.changeMembers()
 		l.tick()
 	})
@@ -514,7 +516,7 @@ func (n *node) tellPeers() {
 				}
 				o.input(func(l *serverProcess) {
 					if n.up == nil {
-						l.turn(func(core *replica.Core, now int64) { core.PeerGone(now, n.id) })
+						l.turn(func(member *core.Core, now int64) { member.PeerGone(now, n.id) })
 					}
 				})
 			})
@@ -601,7 +603,7 @@ type machine struct {
 	n *node
 }
 
-// Install implements replica.StateMachine.
+// Install implements durable.StateMachine.
 func (m machine) Install(r io.Reader) error {
 	a := &m.n.store.account
 	a.installing = a.disk != nil
@@ -611,7 +613,7 @@ func (m machine) Install(r io.Reader) error {
 	return err
 }
 
-func (m machine) Image(since uint64) (replica.Snapshot, error) {
+func (m machine) Image(since uint64) (durable.Snapshot, error) {
 	return nil, errors.New("sim: snapshots are taken by the simulation")
 }
 
@@ -653,7 +655,7 @@ func (r raft) Propose(entry []byte) error {
 		return replica.ErrNotLeader
 	}
 	l.pending = append(l.pending, entry)
-	l.after(0, func() { l.turn(func(*replica.Core, int64) {}) })
+	l.after(0, func() { l.turn(func(*core.Core, int64) {}) })
 	return nil
 }
 

@@ -4,7 +4,7 @@ import (
 	"errors"
 	"slices"
 
-	"holdfast/internal/raft/replica"
+	"holdfast/internal/raft/durable"
 	"holdfast/internal/storage/vfs/simdisk"
 )
 
@@ -77,7 +77,7 @@ func (n *node) started() {
 // refusedOld handles a node that refused to start because of an old disk. Usually the newer disk is
 // then found and restored, and the result reports whether it was.
 func (n *node) refusedOld(err error) bool {
-	if !n.outdated || !errors.Is(err, replica.ErrOldFiles) {
+	if !n.outdated || !errors.Is(err, durable.ErrOldFiles) {
 		return false
 	}
 	n.w.stats.Outdated++

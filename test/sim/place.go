@@ -7,6 +7,7 @@ import (
 	"holdfast/internal/nfs/serving"
 	"holdfast/internal/node/peerreport"
 	"holdfast/internal/node/placement"
+	"holdfast/internal/raft/core"
 	"holdfast/internal/raft/replica"
 )
 
@@ -45,11 +46,11 @@ func (l *serverProcess) place() {
 	if d.To == 0 {
 		return
 	}
-	l.turn(func(core *replica.Core, now int64) {
-		transfer, count := core.TransferLeader, &l.w.stats.Moved
+	l.turn(func(member *core.Core, now int64) {
+		transfer, count := member.TransferLeader, &l.w.stats.Moved
 		switch d.Cause {
 		case placement.Frozen, placement.Slow:
-			transfer, count = core.Resign, &l.w.stats.Stalled
+			transfer, count = member.Resign, &l.w.stats.Stalled
 		case placement.Unsound:
 			count = &l.w.stats.Aside
 		}

@@ -13,7 +13,7 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 
 	"holdfast/internal/node/capacity"
-	"holdfast/internal/raft/replica"
+	"holdfast/internal/raft/durable"
 	"holdfast/internal/storage/vfs"
 	"holdfast/internal/storage/vfs/simdisk"
 	"holdfast/internal/storage/wal"
@@ -285,7 +285,7 @@ func (l *serverProcess) share() {
 }
 
 // waiting returns the log and the metadata store, wrapped for a disk that may be full.
-func (l *serverProcess) waiting(meta replica.MetaStore) (replica.Log, replica.MetaStore) {
+func (l *serverProcess) waiting(meta durable.MetaStore) (durable.Log, durable.MetaStore) {
 	if l.n.shared == nil {
 		return l.log, meta
 	}
@@ -298,7 +298,7 @@ type sharedMeta struct {
 	l *serverProcess
 }
 
-func (m sharedMeta) Save(meta *replica.Meta) error {
+func (m sharedMeta) Save(meta *durable.Meta) error {
 	t := &m.l.diskShare
 	t.saving = t.worker
 	defer func() { t.saving = 0 }()

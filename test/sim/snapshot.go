@@ -5,6 +5,8 @@ import (
 	"io"
 	"iter"
 
+	"holdfast/internal/raft/core"
+	"holdfast/internal/raft/durable"
 	"holdfast/internal/raft/replica"
 )
 
@@ -15,11 +17,11 @@ var errTransferCut = errors.New("sim: the snapshot's connection is gone")
 type transfer struct {
 	w        *World
 	from, to *serverProcess
-	work     replica.SnapshotWork
+	work     core.SnapshotWork
 	begun    bool // the receiver's core has been notified
 	ended    bool
 	since    uint64
-	offer    replica.SnapshotMeta
+	offer    durable.SnapshotMeta
 	snap     snapshot
 	next     func() ([]byte, bool) // next chunk
 	unread   bool                  // the sender hit a read error
@@ -31,7 +33,7 @@ type transfer struct {
 	cut      bool // the connection is gone
 	resume   func() (struct{}, bool)
 	stopTake func()
-	meta     *replica.SnapshotMeta
+	meta     *durable.SnapshotMeta
 }
 
 // snapshot is a snapshot of a volume, or a snapshot for a witness.
@@ -44,7 +46,7 @@ type snapshot interface {
 const snapshotChunk = 8 << 10
 
 // sendSnapshot executes a SnapshotWork.
-func (l *serverProcess) sendSnapshot(work replica.SnapshotWork) {
+func (l *serverProcess) sendSnapshot(work core.SnapshotWork) {
 	t := &transfer{w: l.w, from: l, work: work}
 	l.w.note("snapshot", l.n.id, work.To, work.Index)
 	l.stops = append(l.stops, t.fromEnded)
@@ -80,8 +82,8 @@ func (t *transfer) arriveOffer() {
 		if t.ended {
 			return // while the receiver was paused
 		}
-		to.turn(func(core *replica.Core, now int64) {
-			if err := core.BeginInstall(now, t.from.n.id, t.work.Term, t.work.Index); err != nil {
+		to.turn(func(member *core.Core, now int64) {
+			if err := member.BeginInstall(now, t.from.n.id, t.work.Term, t.work.Index); err != nil {
 				t.w.after(0, t.abort)
 				return
 			}
@@ -91,7 +93,7 @@ func (t *transfer) arriveOffer() {
 				if t.ended {
 					return true
 				}
-				if !core.Installable() {
+				if !member.Installable() {
 					return false
 				}
 				t.since = to.appliedIndex()
@@ -117,11 +119,11 @@ func (t *transfer) accepted() {
 			if t.ended {
 				return true
 			}
-			core := t.from.manual.Core
-			if core.Status(t.from.n.clock()).Applied < index {
+			member := t.from.manual.Core
+			if member.Status(t.from.n.clock()).Applied < index {
 				return false
 			}
-			meta, err := core.SnapshotMeta(index)
+			meta, err := member.SnapshotMeta(index)
 			if err != nil {
 				t.w.after(0, t.abort)
 				return true
@@ -131,14 +133,14 @@ func (t *transfer) accepted() {
 			t.w.after(0, func() { t.hop(t.install) })
 			return true
 		})
-		t.from.turn(func(*replica.Core, int64) {})
+		t.from.turn(func(*core.Core, int64) {})
 	})
 }
 
 // capture takes the snapshot and returns its index.
 func (t *transfer) capture() (uint64, error) {
 	if replica.IsWitness(t.work.To) {
-		t.snap = replica.SnapshotForWitness(t.work.Index)
+		t.snap = durable.SnapshotForWitness(t.work.Index)
 		return t.work.Index, nil
 	}
 	snap, err := t.from.volume.Image(t.since)
@@ -283,7 +285,7 @@ func (t *transfer) done(ok bool) {
 	if !t.from.ended {
 		from := t.from
 		from.after(t.w.net.delay(station(t.work.To), station(from.n.id)), func() {
-			from.turn(func(core *replica.Core, now int64) { core.SnapshotDone(now, t.work.To, ok) })
+			from.turn(func(member *core.Core, now int64) { member.SnapshotDone(now, t.work.To, ok) })
 		})
 	}
 }
@@ -292,7 +294,7 @@ func (t *transfer) tellReceiver() {
 	if t.begun && !t.to.ended {
 		to, meta := t.to, t.meta
 		to.after(0, func() {
-			to.turn(func(_ *replica.Core, now int64) { to.manual.EndInstall(now, t.from.n.id, meta) })
+			to.turn(func(_ *core.Core, now int64) { to.manual.EndInstall(now, t.from.n.id, meta) })
 		})
 	}
 }

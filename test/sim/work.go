@@ -6,6 +6,7 @@ import (
 
 	"go.etcd.io/raft/v3/raftpb"
 
+	"holdfast/internal/raft/core"
 	"holdfast/internal/raft/replica"
 )
 
@@ -31,16 +32,16 @@ func (l *serverProcess) writeNext() {
 				return
 			}
 			l.writing = nil
-			l.turn(func(core *replica.Core, now int64) {
+			l.turn(func(member *core.Core, now int64) {
 				for i := range works {
-					core.AppendDone(now, &works[i])
+					member.AppendDone(now, &works[i])
 				}
 			})
 		})
 	})
 }
 
-func (l *serverProcess) store(works []replica.AppendWork) (err error) {
+func (l *serverProcess) store(works []core.AppendWork) (err error) {
 	defer l.catch()
 	return l.manual.Append(works)
 }
@@ -67,7 +68,7 @@ func (l *serverProcess) applyNext() {
 				l.fatal(err)
 				return
 			}
-			l.turn(func(core *replica.Core, now int64) { core.ApplyDone(now, &work) })
+			l.turn(func(member *core.Core, now int64) { member.ApplyDone(now, &work) })
 		})
 	})
 }

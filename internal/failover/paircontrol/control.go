@@ -17,7 +17,7 @@ import (
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
 	"holdfast/internal/failover/pair"
-	"holdfast/internal/raft/replica"
+	"holdfast/internal/raft/core"
 )
 
 // Config holds a controller's dependencies.
@@ -99,7 +99,7 @@ func (c *Controller) decide(f func(v *pair.View) pair.Reason) {
 	defer c.mu.Unlock()
 	s := c.cfg.Cluster.State()
 	// No lease is longer than an election timeout.
-	lease := max(time.Duration(s.Timing.Tick)*time.Duration(s.Timing.Election), time.Duration(s.Timing.Lease), replica.DefaultTiming().Lease)
+	lease := max(time.Duration(s.Timing.Tick)*time.Duration(s.Timing.Election), time.Duration(s.Timing.Lease), core.DefaultTiming().Lease)
 	v := &pair.View{Now: c.now(), Hold: s.HoldTime(), Lease: lease, Members: c.cfg.Members()}
 	other := s.Partner(c.cfg.Self)
 	if other != nil && s.IsPair() {

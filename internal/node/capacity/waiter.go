@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"holdfast/internal/base/wait"
-	"holdfast/internal/raft/replica"
+	"holdfast/internal/raft/durable"
 	"holdfast/internal/storage/store/diskstore"
 	"holdfast/internal/storage/wal"
 )
@@ -46,7 +46,7 @@ func (p *Waiter) Begin() { p.working.Store(true) }
 func (p *Waiter) Log(l *wal.Log) Log { return Log{l, p} }
 
 // Meta wraps a metadata store so that its writes wait for space.
-func (p *Waiter) Meta(m replica.MetaStore) Meta { return Meta{m, p} }
+func (p *Waiter) Meta(m durable.MetaStore) Meta { return Meta{m, p} }
 
 // retry calls fn repeatedly for as long as the host refuses it for lack of space.
 func (p *Waiter) retry(fn func() error) error {
@@ -111,28 +111,28 @@ type Log struct {
 	waiter *Waiter
 }
 
-// Append implements replica.Log.
+// Append implements durable.Log.
 func (l Log) Append(b wal.Batch) error {
 	return l.waiter.retry(func() error { return l.Log.Append(b) })
 }
 
-// TruncatePrefix implements replica.Log.
+// TruncatePrefix implements durable.Log.
 func (l Log) TruncatePrefix(index uint64) error {
 	return l.waiter.retry(func() error { return l.Log.TruncatePrefix(index) })
 }
 
-// Reset implements replica.Log.
+// Reset implements durable.Log.
 func (l Log) Reset(index, term uint64) error {
 	return l.waiter.retry(func() error { return l.Log.Reset(index, term) })
 }
 
 // Meta stores a replica's metadata on a disk that may be full.
 type Meta struct {
-	replica.MetaStore
+	durable.MetaStore
 	waiter *Waiter
 }
 
-// Save implements replica.MetaStore.
-func (p Meta) Save(m *replica.Meta) error {
+// Save implements durable.MetaStore.
+func (p Meta) Save(m *durable.Meta) error {
 	return p.waiter.retry(func() error { return p.MetaStore.Save(m) })
 }

@@ -13,6 +13,7 @@ import (
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/join"
 	"holdfast/internal/network/identity"
+	"holdfast/internal/raft/durable"
 	"holdfast/internal/raft/replica"
 	"holdfast/internal/storage/vfs"
 )
@@ -71,15 +72,15 @@ func (g *Member) loadAlone() error {
 
 // forceQuorum makes this node the only member of the cluster's Raft group before it starts
 // participating, if it is to continue alone.
-func (g *Member) forceQuorum(sm replica.StateMachine, meta replica.MetaStore, member replica.MemberID) error {
+func (g *Member) forceQuorum(sm durable.StateMachine, meta durable.MetaStore, member replica.MemberID) error {
 	if g.alone.Load() == nil {
 		return nil
 	}
-	files := replica.Files{Member: member, Incarnation: g.cfg.Ledger.Incarnations(cluster.OwnGroup).Incarnation()}
-	if err := replica.ContinueAlone(g.wal, sm, meta, files); err != nil {
+	files := durable.Files{Member: member, Incarnation: g.cfg.Ledger.Incarnations(cluster.OwnGroup).Incarnation()}
+	if err := durable.ContinueAlone(g.wal, sm, meta, files); err != nil {
 		return err
 	}
-	return replica.DropLog(context.Background(), g.wal, sm, meta)
+	return durable.DropLog(context.Background(), g.wal, sm, meta)
 }
 
 // Refuses reports whether a peer is denied access.

@@ -25,6 +25,7 @@ import (
 	"holdfast/internal/network/identity"
 	"holdfast/internal/network/link"
 	"holdfast/internal/node/capacity"
+	"holdfast/internal/raft/durable"
 	"holdfast/internal/raft/replica"
 	"holdfast/internal/raft/transport"
 	"holdfast/internal/storage/ledger"
@@ -166,7 +167,7 @@ func (c *testCluster) start(number uint64) *testNode {
 	_, known := n.cfg.Ledger.Get(cluster.OwnGroup)
 	n.replica, err = replica.New(replica.Config{
 		ID: replica.MemberID(number), Peers: []replica.MemberID{1}, Fresh: !known, Timing: Timing(c.hints.Timing),
-		Log: n.wal, Meta: replica.MetaFile{FS: vfs.OS(), Name: filepath.Join(join.Dir(n.cfg.Data), metaFile)},
+		Log: n.wal, Meta: durable.MetaFile{FS: vfs.OS(), Name: filepath.Join(join.Dir(n.cfg.Data), metaFile)},
 		Incarnations: n.cfg.Ledger.Incarnations(cluster.OwnGroup), StateMachine: machine{n.machine, n.Member},
 		Transport: n, Clock: c, Applied: n.applied, Event: n.event, Fatal: n.cfg.Fail, Logger: quiet,
 	})

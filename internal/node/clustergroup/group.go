@@ -23,6 +23,7 @@ import (
 	"holdfast/internal/cluster/join"
 	"holdfast/internal/network/identity"
 	"holdfast/internal/node/capacity"
+	"holdfast/internal/raft/durable"
 	"holdfast/internal/raft/replica"
 	"holdfast/internal/raft/transport"
 	"holdfast/internal/storage/ledger"
@@ -122,7 +123,7 @@ func (g *Member) Join(t *transport.Transport, hints join.Hints) error {
 	}
 	_, known := g.cfg.Ledger.Get(cluster.OwnGroup)
 	sm := machine{g.machine, g}
-	meta := g.waiter.Meta(replica.MetaFile{FS: vfs.OS(), Name: filepath.Join(join.Dir(g.cfg.Data), metaFile)})
+	meta := g.waiter.Meta(durable.MetaFile{FS: vfs.OS(), Name: filepath.Join(join.Dir(g.cfg.Data), metaFile)})
 	member := replica.MemberID(g.cfg.Identity.Node) // in this group a node has only one generation
 	err := g.forceQuorum(sm, meta, member)
 	if err != nil {
@@ -407,7 +408,7 @@ type machine struct {
 	g *Member
 }
 
-// Checkpoint implements replica.StateMachine. It returns 0 if the disk is still full after the
+// Checkpoint implements durable.StateMachine. It returns 0 if the disk is still full after the
 // ballast is released.
 func (m machine) Checkpoint(ctx context.Context) (uint64, error) {
 	index, err := m.Machine.Checkpoint(ctx)

@@ -9,6 +9,7 @@ import (
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/join"
+	"holdfast/internal/raft/durable"
 	"holdfast/internal/raft/replica"
 )
 
@@ -52,7 +53,7 @@ func (g *Member) reconcileOnce(ctx context.Context) error {
 	if err := g.reconcileMembers(ctx, s); err != nil {
 		g.cfg.Log.Info("not all nodes are voting in the cluster yet", "err", err)
 	}
-	for _, cmd := range g.State().Plan(replica.NodesOf(g.replica.Voters())) {
+	for _, cmd := range g.State().Plan(durable.NodesOf(g.replica.Voters())) {
 		cmd.By = "cluster"
 		r, err := g.Propose(ctx, cmd)
 		if err == nil {
@@ -84,7 +85,7 @@ func (g *Member) createCluster(ctx context.Context) error {
 // reconcileMembers adjusts the group's voters to match the state. New nodes that are not responding
 // yet are deferred, so that they do not block the nodes that are.
 func (g *Member) reconcileMembers(ctx context.Context, s *cluster.State) error {
-	have := replica.NodesOf(g.replica.Voters())
+	have := durable.NodesOf(g.replica.Voters())
 	want := s.Voters()
 	slices.Sort(have)
 	st := g.replica.Status()
@@ -99,5 +100,5 @@ func (g *Member) reconcileMembers(ctx context.Context, s *cluster.State) error {
 	if len(there) == 1 && len(want) > 1 && g.replica.PairStatus().State == replica.PairAlone {
 		return nil // the other node of the pair stays a learner until it is back
 	}
-	return g.replica.SetMembers(limited, replica.MemberIDs(there))
+	return g.replica.SetMembers(limited, durable.MemberIDs(there))
 }

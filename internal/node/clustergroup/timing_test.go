@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"holdfast/internal/cluster/config"
-	"holdfast/internal/raft/replica"
+	"holdfast/internal/raft/core"
 )
 
 // TestTiming checks that a Raft group accepts every timing with which a cluster can be created.
@@ -27,7 +27,7 @@ func TestTiming(t *testing.T) {
 					}
 					taken++
 					// The timing is validated before the members.
-					_, err := replica.NewCore(0, replica.CoreConfig{ID: 9, Peers: []uint64{1}, Timing: Timing(c)})
+					_, err := core.New(0, core.Config{ID: 9, Peers: []uint64{1}, Timing: Timing(c)})
 					if err == nil || !strings.Contains(err.Error(), "not among the initial members") {
 						t.Errorf("%s: %v", fmt.Sprintf("%+v", c), err)
 					}

@@ -15,6 +15,7 @@ import (
 	"holdfast/internal/cluster"
 	"holdfast/internal/node/clustergroup"
 	"holdfast/internal/node/volumeserver"
+	"holdfast/internal/raft/durable"
 	"holdfast/internal/raft/replica"
 	"holdfast/internal/storage/datadir"
 	"holdfast/internal/storage/vfs"
@@ -163,8 +164,8 @@ func (s *storage) becomeMember(v *cluster.Volume, f *volumeserver.CopyFiles) err
 }
 
 // files returns the identity that marks a volume's files while this node holds them.
-func (s *storage) files(v *cluster.Volume) replica.Files {
-	return replica.Files{Group: s.cfg.Host.State().RaftName(v), Member: replica.MemberID(s.cfg.Self)}
+func (s *storage) files(v *cluster.Volume) durable.Files {
+	return durable.Files{Group: s.cfg.Host.State().RaftName(v), Member: replica.MemberID(s.cfg.Self)}
 }
 
 // commandTimeout limits one attempt to execute a cluster command.

@@ -4,7 +4,7 @@ import (
 	"bytes"
 	"testing"
 
-	"holdfast/internal/raft/replica"
+	"holdfast/internal/raft/core"
 	"holdfast/internal/volume"
 )
 
@@ -17,8 +17,8 @@ func TestReport(t *testing.T) {
 	}
 	want.Obstacles = 1<<64 - 1
 	b := want.Encode()
-	if len(b) > replica.MaxReportBytes {
-		t.Errorf("a report has %d bytes, at most %d are carried", len(b), replica.MaxReportBytes)
+	if len(b) > core.MaxReportBytes {
+		t.Errorf("a report has %d bytes, at most %d are carried", len(b), core.MaxReportBytes)
 	}
 	later := append(appendField(bytes.Clone(b[:fixedBytes]), 255, []byte("of a later release")), b[fixedBytes:]...)
 	if got, ok := Decode(later); !ok || got != want {

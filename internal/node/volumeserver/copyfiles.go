@@ -10,6 +10,7 @@ import (
 
 	"holdfast/internal/admin/api"
 	"holdfast/internal/nfs/nfs4"
+	"holdfast/internal/raft/durable"
 	"holdfast/internal/raft/replica"
 	"holdfast/internal/storage/store/diskstore"
 	"holdfast/internal/storage/vfs"
@@ -26,18 +27,18 @@ type CopyFiles struct {
 }
 
 // meta returns the replica's metadata file.
-func (f *CopyFiles) meta() replica.MetaFile {
-	return replica.MetaFile{FS: vfs.OS(), Name: filepath.Join(f.dir, MetaFile)}
+func (f *CopyFiles) meta() durable.MetaFile {
+	return durable.MetaFile{FS: vfs.OS(), Name: filepath.Join(f.dir, MetaFile)}
 }
 
 // InitLog creates the log and the membership with which a volume starts a new epoch, in a group
 // with only the given voters.
-func (f *CopyFiles) InitLog(voters []replica.MemberID, files replica.Files) error {
+func (f *CopyFiles) InitLog(voters []replica.MemberID, files durable.Files) error {
 	index := f.Volume.Applied()
 	if err := f.Log.Reset(index, f.Log.HardState().Term+1); err != nil {
 		return fmt.Errorf("reset its log: %w", err)
 	}
-	return f.meta().Save(&replica.Meta{Conf: replica.ConfState{Voters: replica.RaftIDs(voters)}, ConfIndex: index, Files: files})
+	return f.meta().Save(&durable.Meta{Conf: durable.ConfState{Voters: durable.RaftIDs(voters)}, ConfIndex: index, Files: files})
 }
 
 // HasMember reports whether the replica has ever belonged to a group member.
@@ -48,14 +49,14 @@ func (f *CopyFiles) HasMember() (bool, error) {
 
 // ContinueIntact continues with a replica that has all acknowledged writes. Clients notice only the
 // pause.
-func (f *CopyFiles) ContinueIntact(files replica.Files) error {
-	return replica.ContinueAlone(f.Log, stateMachine{f.Volume}, f.meta(), files)
+func (f *CopyFiles) ContinueIntact(files durable.Files) error {
+	return durable.ContinueAlone(f.Log, stateMachine{f.Volume}, f.meta(), files)
 }
 
 // ContinueInNewEpoch continues with a replica that may be missing writes that clients and backups
 // have seen. The volume starts a new epoch, like a restored volume that takes over.
-func (f *CopyFiles) ContinueInNewEpoch(voters []replica.MemberID, files replica.Files, epoch volume.Epoch) error {
-	if err := replica.ApplyLog(f.Log, stateMachine{f.Volume}, f.meta()); err != nil {
+func (f *CopyFiles) ContinueInNewEpoch(voters []replica.MemberID, files durable.Files, epoch volume.Epoch) error {
+	if err := durable.ApplyLog(f.Log, stateMachine{f.Volume}, f.meta()); err != nil {
 		return err
 	}
 	if err := f.Volume.StartEpoch(f.Log.LastIndex(), epoch); err != nil {

@@ -13,6 +13,7 @@ import (
 	"holdfast/internal/cluster"
 	"holdfast/internal/node/capacity"
 	"holdfast/internal/node/peerreport"
+	"holdfast/internal/raft/durable"
 	"holdfast/internal/raft/replica"
 	"holdfast/internal/raft/transport"
 )
@@ -208,7 +209,7 @@ func withSpace(have, want, lacking []replica.MemberID) []replica.MemberID {
 			fit = append(fit, id)
 		}
 	}
-	nodes := replica.NodesOf(fit)
+	nodes := durable.NodesOf(fit)
 	for _, id := range have {
 		if !slices.Contains(nodes, id.Node()) {
 			fit = append(fit, id)

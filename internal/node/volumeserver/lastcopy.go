@@ -7,6 +7,8 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 
 	"holdfast/internal/admin/api"
+	"holdfast/internal/raft/core"
+	"holdfast/internal/raft/durable"
 	"holdfast/internal/raft/replica"
 	"holdfast/internal/volume"
 )
@@ -31,7 +33,7 @@ func (s *Server) LastCopy() api.LastCopy {
 	if c.Problem != "" || s.host.State().IsPair() {
 		return c
 	}
-	if c.Complete, err = replica.HasAll(&st, s.wal, s.opened); err != nil {
+	if c.Complete, err = core.HasAll(&st, s.wal, s.opened); err != nil {
 		s.log.Warn("failed to determine whether this copy has all acknowledged writes", "err", err)
 	}
 	return c
@@ -42,7 +44,7 @@ func (s *Server) LastCopy() api.LastCopy {
 func (s *Server) CompleteUntil() time.Time { return CompleteUntil(s.wal) }
 
 // CompleteUntil returns the leader's timestamp on the newest entry in a log.
-func CompleteUntil(log replica.LogReader) time.Time {
+func CompleteUntil(log durable.LogReader) time.Time {
 	const look = 64 // few entries have no timestamp, for example the first entry of a term
 	last := log.LastIndex()
 	for i := last; i >= log.FirstIndex() && i > 0 && last-i < look; i-- {

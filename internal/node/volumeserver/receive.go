@@ -14,6 +14,7 @@ import (
 
 	"holdfast/internal/base/wait"
 	"holdfast/internal/node/capacity"
+	"holdfast/internal/raft/durable"
 	"holdfast/internal/raft/replica"
 	"holdfast/internal/raft/transport"
 	"holdfast/internal/storage/vfs"
@@ -77,7 +78,7 @@ func (m *limitedStream) Receive() ([]byte, error) {
 	return b, err
 }
 
-// Install implements replica.StateMachine.
+// Install implements durable.StateMachine.
 func (m machine) Install(r io.Reader) error {
 	err := m.s.markPartial()
 	if err == nil {
@@ -138,7 +139,7 @@ type learnerLog struct {
 	s *Server
 }
 
-// Append implements replica.Log.
+// Append implements durable.Log.
 func (l learnerLog) Append(b wal.Batch) error {
 	var n int64
 	for i := range b.Entries {
@@ -152,7 +153,7 @@ func (l learnerLog) Append(b wal.Batch) error {
 	return err
 }
 
-// Apply implements replica.StateMachine.
+// Apply implements durable.StateMachine.
 func (m machine) Apply(index uint64, entry []byte) ([]byte, error) {
 	m.s.awaitOwnSpace(int64(len(entry)))
 	m.s.margin.Applied(len(entry))
@@ -219,7 +220,7 @@ func DiscardPartial(dir string, trash func(dir, name string) error, log *slog.Lo
 	} else if err != nil {
 		return err
 	}
-	meta, err := replica.MetaFile{FS: vfs.OS(), Name: filepath.Join(dir, MetaFile)}.Load()
+	meta, err := durable.MetaFile{FS: vfs.OS(), Name: filepath.Join(dir, MetaFile)}.Load()
 	if err != nil {
 		return err
 	}

@@ -6,6 +6,7 @@ import (
 	"holdfast/internal/base/buffers"
 	"holdfast/internal/cluster"
 	"holdfast/internal/node/capacity"
+	"holdfast/internal/raft/durable"
 	"holdfast/internal/raft/replica"
 	"holdfast/internal/raft/transport"
 	"holdfast/internal/storage/store/diskstore"
@@ -40,7 +41,7 @@ func (s *Server) openReplica(v *cluster.Volume, c *Config) error {
 
 // newMember creates this node's member of a volume's group, whose files are written through p.
 func newMember(v *cluster.Volume, c *Config, p *capacity.Waiter, cfg replica.Config) (Member, error) {
-	cfg.Meta, cfg.Fatal = p.Meta(replica.MetaFile{FS: vfs.OS(), Name: filepath.Join(c.Dir, MetaFile)}), p.Fail
+	cfg.Meta, cfg.Fatal = p.Meta(durable.MetaFile{FS: vfs.OS(), Name: filepath.Join(c.Dir, MetaFile)}), p.Fail
 	r, err := c.Host.NewReplica(v, cfg)
 	if err != nil {
 		return Member{}, err
@@ -81,8 +82,8 @@ func (r raft) Propose(entry []byte) error { return r.s.replica.Propose(r.s.ctx, 
 // stateMachine adapts a volume to Raft's state machine interface.
 type stateMachine struct{ *volume.Volume }
 
-// Snapshot implements replica.StateMachine.
-func (m stateMachine) Image(since uint64) (replica.Snapshot, error) {
+// Snapshot implements durable.StateMachine.
+func (m stateMachine) Image(since uint64) (durable.Snapshot, error) {
 	s, err := m.Volume.Image(since)
 	if err != nil {
 		return nil, err

@@ -11,6 +11,7 @@ import (
 
 	"holdfast/internal/base/clock"
 	"holdfast/internal/nfs/nfs4"
+	"holdfast/internal/raft/durable"
 	"holdfast/internal/raft/replica"
 	"holdfast/internal/raft/transport"
 	"holdfast/internal/storage/store"
@@ -91,8 +92,8 @@ func (k *openCopy) open(c *StoredCopy, fail context.CancelCauseFunc) (err error)
 	}
 	k.volume.MarkAhead(k.wal.LastIndex())
 	const member, group = 1, "kept"
-	sm, meta := stateMachine{k.volume}, replica.MetaFile{FS: vfs.OS(), Name: filepath.Join(c.Dir, MetaFile)}
-	if err := replica.ContinueAlone(k.wal, sm, meta, replica.Files{Group: group, Member: member}); err != nil {
+	sm, meta := stateMachine{k.volume}, durable.MetaFile{FS: vfs.OS(), Name: filepath.Join(c.Dir, MetaFile)}
+	if err := durable.ContinueAlone(k.wal, sm, meta, durable.Files{Group: group, Member: member}); err != nil {
 		return err
 	}
 	ready := sync.OnceFunc(func() { close(k.ready) })

@@ -10,19 +10,20 @@ import (
 	"sync"
 	"time"
 
+	"holdfast/internal/raft/durable"
 	"holdfast/internal/storage/wal"
 )
 
 // metaManager guards the Meta. Only workers update it; the run loop may only read it.
 type metaManager struct {
 	writing sync.Mutex // held while the Meta is written; taken before mu
-	store   MetaStore
+	store   durable.MetaStore
 
 	mu      sync.Mutex // never held across I/O
-	current Meta
+	current durable.Meta
 }
 
-func (k *metaManager) update(change func(m *Meta)) error {
+func (k *metaManager) update(change func(m *durable.Meta)) error {
 	k.writing.Lock()
 	defer k.writing.Unlock()
 	k.mu.Lock()
@@ -39,15 +40,15 @@ func (k *metaManager) update(change func(m *Meta)) error {
 }
 
 // recordDropped persists any new terms among the entries that the log is about to drop.
-func (k *metaManager) recordDropped(log LogReader, upTo uint64) error {
+func (k *metaManager) recordDropped(log durable.LogReader, upTo uint64) error {
 	k.mu.Lock()
 	known := k.current.Past
 	k.mu.Unlock()
-	now := known.with(log, upTo)
+	now := known.With(log, upTo)
 	if slices.Equal(now, known) {
 		return nil
 	}
-	return k.update(func(m *Meta) { m.Past = now })
+	return k.update(func(m *durable.Meta) { m.Past = now })
 }
 
 // remember persists the indexes that other members have acknowledged, if they have changed.
@@ -58,7 +59,7 @@ func (k *metaManager) remember(acked map[uint64]uint64) error {
 	if known {
 		return nil
 	}
-	return k.update(func(m *Meta) { m.Acked = acked })
+	return k.update(func(m *durable.Meta) { m.Acked = acked })
 }
 
 func (k *metaManager) confIndex() uint64 {
@@ -96,7 +97,7 @@ const sizeMarkBytes = 1 << 20
 
 // start starts counting at the end of the log. Existing entries count as zero bytes, unless the log
 // reports its segments.
-func (s *logSizes) start(log LogReader) {
+func (s *logSizes) start(log durable.LogReader) {
 	segments, ok := log.(interface{ SegmentEnds() []wal.SegmentEnd })
 	if !ok {
 		s.reset(log.LastIndex())
@@ -212,12 +213,13 @@ func (r *Replica) checkpoint(ctx context.Context, do func(func(now int64)) error
 	}
 	r.uncheckpointed.Add(-logged)
 	var keep uint64
-	var meta Meta
+	var meta durable.Meta
 	var acked map[uint64]uint64
 	laggards := r.sizes.before(r.within(r.cfg.RetainMaxBytes, 2))
 	err = do(func(int64) {
 		keep = r.core.KeepFrom(index, laggards)
-		meta, acked = r.core.meta(), r.core.Acked()
+		meta.Conf, meta.ConfIndex = r.core.Conf()
+		acked = r.core.Acked()
 	})
 	if err != nil {
 		return nil // closing
@@ -231,7 +233,7 @@ func (r *Replica) checkpoint(ctx context.Context, do func(func(now int64)) error
 	}
 	if meta.ConfIndex > r.meta.confIndex() {
 		// The entries that changed the membership are about to be dropped from the log.
-		err := r.meta.update(func(m *Meta) { m.Conf, m.ConfIndex = meta.Conf, meta.ConfIndex })
+		err := r.meta.update(func(m *durable.Meta) { m.Conf, m.ConfIndex = meta.Conf, meta.ConfIndex })
 		if err != nil {
 			return err
 		}

@@ -4,6 +4,8 @@ import (
 	"sync"
 	"testing"
 	"time"
+
+	"holdfast/internal/raft/core"
 )
 
 // TestCanApplySlowly checks that only a follower that keeps up may apply slowly.
@@ -26,10 +28,10 @@ func TestCanApplySlowly(t *testing.T) {
 		t.Error("the leader is at ease")
 	}
 
-	f.sm.mu.Lock() // blocks applying
-	release := sync.OnceFunc(f.sm.mu.Unlock)
+	f.sm.Mu.Lock() // blocks applying
+	release := sync.OnceFunc(f.sm.Mu.Unlock)
 	defer release()
-	for range maxApplyBacklog + 1 {
+	for range core.MaxApplyBacklog + 1 {
 		l = c.mustDo(l, 100)
 	}
 	becomes("one that lags is not", false)

@@ -2,9 +2,11 @@ package replica
 
 import (
 	"net/netip"
-	"slices"
 	"testing"
 	"time"
+
+	"holdfast/internal/raft/core"
+	"holdfast/internal/raft/durable/durabletest"
 )
 
 var greedy, modest = netip.MustParseAddr("10.0.0.1"), netip.MustParseAddr("10.0.0.2")
@@ -17,34 +19,6 @@ func senderByte(entry []byte) netip.Addr {
 	return modest
 }
 
-func TestFairQueue(t *testing.T) {
-	turns := FairQueue{Sender: senderByte}
-	entry := func(sender byte, number, size int) []byte {
-		return append([]byte{sender, byte(number)}, make([]byte, size-2)...)
-	}
-	for i := range 6 {
-		turns.add([][]byte{entry('g', i, 100)})
-	}
-	var got []string
-	take := func(room uint64) {
-		for _, e := range turns.take(func(bytes uint64, _ int) bool { return bytes < room }) {
-			got = append(got, string(e.entry[:1])+string('0'+rune(e.entry[1])))
-		}
-	}
-	take(100)
-	for i := range 3 {
-		turns.add([][]byte{entry('m', i, 40)})
-	}
-	take(1)
-	take(1000)
-	if want := []string{"g0", "m0", "m1", "g1", "m2", "g2", "g3", "g4", "g5"}; !slices.Equal(got, want) {
-		t.Errorf("%v, want %v", got, want)
-	}
-	if turns.Len() != 0 || len(turns.last) != 0 {
-		t.Errorf("%d entries and %d senders are left", turns.Len(), len(turns.last))
-	}
-}
-
 // slowDisk is a group of one under a simulated clock, whose disk has a fixed cost per write and per
 // byte.
 type slowDisk struct {
@@ -53,19 +27,19 @@ type slowDisk struct {
 	rate    int64 // bytes per second
 
 	now     int64
-	turns   FairQueue
-	queue   []AppendWork
-	writing []AppendWork
+	turns   core.FairQueue
+	queue   []core.AppendWork
+	writing []core.AppendWork
 	done    int64 // when the current write completes
 	fresh   [][]byte
 	applied func(entry []byte)
 }
 
 func newSlowDisk(t *testing.T, latency time.Duration, rate int64) *slowDisk {
-	d := &slowDisk{latency: latency, rate: rate, now: 1, turns: FairQueue{Sender: senderByte}, applied: func([]byte) {}}
+	d := &slowDisk{latency: latency, rate: rate, now: 1, turns: core.FairQueue{Sender: senderByte}, applied: func([]byte) {}}
 	var err error
 	d.Manual, err = NewManual(d.now, Config{
-		ID: 1, Peers: []MemberID{1}, Fresh: true, Log: new(memLog), Meta: new(memMeta), StateMachine: newToySM(), Transport: noTransport{}, Clock: bootClock{},
+		ID: 1, Peers: []MemberID{1}, Fresh: true, Log: new(durabletest.MemLog), Meta: new(durabletest.MemMeta), StateMachine: durabletest.NewToySM(), Transport: noTransport{}, Clock: bootClock{},
 		Applied: func(_ uint64, entry, _ []byte, _ bool) { d.applied(entry) }, Fatal: func(err error) { t.Error(err) }, Logger: quiet,
 	}, 1)
 	if err != nil {
@@ -159,7 +133,7 @@ func TestGreedySender(t *testing.T) {
 					sent, d.fresh = d.now, append(d.fresh, small)
 				}
 			})
-			if most := 3*tt.latency + 5*queueTime/2; longest == 0 || longest > most {
+			if most := 3*tt.latency + 5*core.QueueTime/2; longest == 0 || longest > most {
 				t.Errorf("a small entry took %v, want at most %v", longest, most)
 			}
 			full := maxWriteBytes * int64(time.Second) / (int64(tt.latency) + maxWriteBytes*int64(time.Second)/tt.rate)

@@ -7,12 +7,13 @@ import (
 	"testing"
 	"time"
 
+	"holdfast/internal/raft/durable"
 	"holdfast/internal/storage/wal"
 )
 
 // hangingLog is a log whose disk hangs while the gate is write-locked.
 type hangingLog struct {
-	Log
+	durable.Log
 	gate *sync.RWMutex
 }
 

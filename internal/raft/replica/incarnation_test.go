@@ -3,6 +3,9 @@ package replica
 import (
 	"errors"
 	"testing"
+
+	"holdfast/internal/raft/durable"
+	"holdfast/internal/raft/durable/durabletest"
 )
 
 // memIncarnations is an IncarnationStore in memory.
@@ -24,12 +27,12 @@ func (m *memIncarnations) SetIncarnation(n uint64) error {
 // another incarnation.
 func TestIncarnations(t *testing.T) {
 	broken := errors.New("disk is broken")
-	files := func(group string, member MemberID, incarnation uint64) *Meta {
-		return &Meta{Files: Files{Group: group, Member: member, Incarnation: incarnation}}
+	files := func(group string, member MemberID, incarnation uint64) *durable.Meta {
+		return &durable.Meta{Files: durable.Files{Group: group, Member: member, Incarnation: incarnation}}
 	}
 	for _, tt := range []struct {
 		name  string
-		meta  *Meta
+		meta  *durable.Meta
 		known memIncarnations
 		want  error
 		next  uint64 // the incarnation that starts if the files are missing
@@ -37,22 +40,22 @@ func TestIncarnations(t *testing.T) {
 	}{
 		{name: "none", known: memIncarnations{n: 3}, next: 4, noted: 3},
 		{name: "its own", meta: files("g", 1, 3), known: memIncarnations{n: 3}, next: 4, noted: 3},
-		{name: "of an earlier incarnation", meta: files("g", 1, 2), known: memIncarnations{n: 3}, want: ErrOldFiles, noted: 3},
+		{name: "of an earlier incarnation", meta: files("g", 1, 2), known: memIncarnations{n: 3}, want: durable.ErrOldFiles, noted: 3},
 		{name: "of one that was not noted yet", meta: files("g", 1, 4), known: memIncarnations{n: 3}, next: 5, noted: 4},
 		{name: "that cannot be noted", meta: files("g", 1, 4), known: memIncarnations{n: 3, err: broken}, want: broken, noted: 3},
-		{name: "of another member", meta: files("g", 2, 0), want: ErrForeignFiles},
-		{name: "of the same number in another group", meta: files("h", 1, 0), want: ErrForeignFiles},
-		{name: "of the first release", meta: &Meta{}, known: memIncarnations{n: 3}, next: 4, noted: 3},
+		{name: "of another member", meta: files("g", 2, 0), want: durable.ErrForeignFiles},
+		{name: "of the same number in another group", meta: files("h", 1, 0), want: durable.ErrForeignFiles},
+		{name: "of the first release", meta: &durable.Meta{}, known: memIncarnations{n: 3}, next: 4, noted: 3},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
-			log, meta := &memLog{}, &memMeta{m: tt.meta}
+			log, meta := &durabletest.MemLog{}, &durabletest.MemMeta{Saved: tt.meta}
 			if tt.meta != nil {
-				log.hs.Term = 7
+				log.State.Term = 7
 				tt.meta.Conf.Voters = []uint64{1, 2, 3}
 			}
 			cfg, err := Config{
 				Group: "g", ID: 1, Peers: []MemberID{1, 2, 3}, Log: log, Meta: meta, Incarnations: &tt.known,
-				StateMachine: newToySM(), Transport: noTransport{}, Clock: bootClock{}, Fatal: func(error) {}, Logger: quiet,
+				StateMachine: durabletest.NewToySM(), Transport: noTransport{}, Clock: bootClock{}, Fatal: func(error) {}, Logger: quiet,
 			}.withDefaults()
 			if err != nil {
 				t.Fatal(err)
@@ -67,7 +70,7 @@ func TestIncarnations(t *testing.T) {
 			if tt.known.n != tt.noted {
 				t.Errorf("incarnation %d is noted, want %d", tt.known.n, tt.noted)
 			}
-			if m, _ := meta.Load(); m != nil && err == nil && m.Files != (Files{"g", 1, tt.noted}) {
+			if m, _ := meta.Load(); m != nil && err == nil && m.Files != (durable.Files{Group: "g", Member: 1, Incarnation: tt.noted}) {
 				t.Errorf("the files are %+v", m.Files)
 			}
 		})

@@ -9,6 +9,8 @@ import (
 
 	"go.etcd.io/raft/v3"
 	"go.etcd.io/raft/v3/raftpb"
+
+	"holdfast/internal/raft/core"
 )
 
 // inbox holds the input for the next loop iteration. After adding to it, a goroutine calls
@@ -21,8 +23,8 @@ type inbox struct {
 	mu       sync.Mutex
 	messages []Message
 	bytes    int64 // of messages
-	appended []AppendWork
-	applied  []ApplyWork
+	appended []core.AppendWork
+	applied  []core.ApplyWork
 	calls    []func(now int64)
 	tick     bool
 	round    uint64 // the number of that tick
@@ -65,14 +67,14 @@ func (b *inbox) receive(msgs []Message) {
 	b.puts.Add(1)
 }
 
-func (b *inbox) appendDone(works []AppendWork) {
+func (b *inbox) appendDone(works []core.AppendWork) {
 	b.mu.Lock()
 	b.appended = append(b.appended, works...)
 	b.mu.Unlock()
 	b.puts.Add(1)
 }
 
-func (b *inbox) applyDone(w ApplyWork) {
+func (b *inbox) applyDone(w core.ApplyWork) {
 	b.mu.Lock()
 	b.applied = append(b.applied, w)
 	b.mu.Unlock()
@@ -94,8 +96,8 @@ func (b *inbox) tickDue(round uint64) (missed, alone bool) {
 // iteration is the input of one loop iteration.
 type iteration struct {
 	messages []Message
-	appended []AppendWork
-	applied  []ApplyWork
+	appended []core.AppendWork
+	applied  []core.ApplyWork
 	calls    []func(now int64)
 	tick     bool
 	round    uint64
@@ -212,10 +214,10 @@ func (r *Replica) dispatch(now int64) {
 	if r.failed.Load() != nil || r.ctx.Err() != nil {
 		r.servingUntil.Store(0)
 	}
-	r.diskLatency.Store(r.core.disk.usual)
-	r.canApplySlowly.Store(r.core.canApplySlowly())
+	r.diskLatency.Store(r.core.DiskLatency())
+	r.canApplySlowly.Store(r.core.CanApplySlowly())
 	r.quiescent.Store(r.core.Quiescent())
-	if r.core.confIndex != r.votersIndex {
+	if _, index := r.core.Conf(); index != r.votersIndex {
 		r.publishVoters()
 	}
 	for _, e := range out.Events {
@@ -231,12 +233,12 @@ func (r *Replica) dispatch(now int64) {
 	}
 	r.events.put(out.Events)
 	done := r.putAppends(out.Appends)
-	r.putApplies(out.Applies)
+	r.putApplies(out.Applies, r.core.Role() == RoleFollower)
 	if out.StopInstall && r.stopInstall != nil {
 		r.stopInstall()
 	}
 	r.send(now, out.Messages)
-	r.core.recycle(out.Messages)
+	r.core.Recycle(emptied(out.Messages))
 	if s := out.Reusable; s.UpTo > 0 && r.cfg.Reuse != nil {
 		r.cfg.Log.Release(s.After, s.UpTo, r.cfg.Reuse)
 	}
@@ -266,8 +268,8 @@ func (r *Replica) dispatch(now int64) {
 // putAppends passes work items to the append worker, and returns the items that are already done.
 // An item is done if it changes only the commit index, which goes out with the next write anyway,
 // and the worker has no earlier items.
-func (r *Replica) putAppends(works []AppendWork) (done []AppendWork) {
-	for len(works) > 0 && works[0].commitOnly() && r.appending.Load() == 0 {
+func (r *Replica) putAppends(works []core.AppendWork) (done []core.AppendWork) {
+	for len(works) > 0 && works[0].CommitOnly() && r.appending.Load() == 0 {
 		if hs := works[0].HardState; !raft.IsEmptyHardState(hs) {
 			r.commit = hs
 		}
@@ -291,16 +293,16 @@ const applyBulk = 64
 // putApplies passes work items to the apply worker. No client waits for a follower to apply, so
 // while more entries are arriving, a follower wakes its worker once per batch, or at the next tick
 // at the latest.
-func (r *Replica) putApplies(works []ApplyWork) {
+func (r *Replica) putApplies(works []core.ApplyWork, follower bool) {
 	if len(works) == 0 {
 		return
 	}
 	r.applies.add(works)
-	patient := r.core.state.role == raft.StateFollower && r.appending.Load() > 0
+	patient := follower && r.appending.Load() > 0
 	for _, w := range works {
 		r.unapplied += len(w.Entries)
 		patient = patient && !slices.ContainsFunc(w.Entries, func(e raftpb.Entry) bool {
-			return e.Type != raftpb.EntryNormal || len(e.Data) > smallBytes
+			return e.Type != raftpb.EntryNormal || len(e.Data) > core.SmallBytes
 		})
 	}
 	if !patient || r.unapplied >= applyBulk {
@@ -334,7 +336,7 @@ func (r *Replica) Receive(msgs []Message) {
 // Unreachable is called by the transport when messages to a node were lost.
 func (r *Replica) Unreachable(node uint64) {
 	r.call(func(now int64) {
-		for _, id := range r.core.membersOn(node) {
+		for _, id := range r.core.MembersOn(node) {
 			r.core.Unreachable(now, id)
 		}
 	})
@@ -344,8 +346,17 @@ func (r *Replica) Unreachable(node uint64) {
 func (r *Replica) PeerGone(node uint64) {
 	r.cfg.Logger.Info("a member's process has exited", "peer", r.cfg.Name(MemberID(node)))
 	r.call(func(now int64) {
-		for _, id := range r.core.membersOn(node) {
+		for _, id := range r.core.MembersOn(node) {
 			r.core.PeerGone(now, id)
 		}
 	})
+}
+
+// emptied clears msgs and returns it for reuse, or returns nil if it is larger than usually needed.
+func emptied(msgs []Message) []Message {
+	if cap(msgs) > 16 {
+		return nil
+	}
+	clear(msgs)
+	return msgs[:0]
 }

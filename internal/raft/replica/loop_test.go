@@ -4,30 +4,31 @@ import (
 	"slices"
 	"testing"
 
-	"go.etcd.io/raft/v3"
 	"go.etcd.io/raft/v3/raftpb"
+
+	"holdfast/internal/raft/core"
 )
 
 func TestFollowersApplyInBulk(t *testing.T) {
 	small := []raftpb.Entry{{Data: []byte("x")}}
 	for _, tt := range []struct {
 		name      string
-		role      raft.StateType
+		follower  bool
 		appending int64
 		entries   []raftpb.Entry
 		woken     bool
 	}{
-		{"more is coming", raft.StateFollower, 1, small, false},
-		{"the last one", raft.StateFollower, 0, small, true},
-		{"a leader", raft.StateLeader, 1, small, true},
-		{"many", raft.StateFollower, 1, slices.Repeat(small, applyBulk), true},
-		{"large", raft.StateFollower, 1, []raftpb.Entry{{Data: make([]byte, 1<<20)}}, true},
-		{"members change", raft.StateFollower, 1, []raftpb.Entry{{Type: raftpb.EntryConfChangeV2}}, true},
+		{"more is coming", true, 1, small, false},
+		{"the last one", true, 0, small, true},
+		{"a leader", false, 1, small, true},
+		{"many", true, 1, slices.Repeat(small, applyBulk), true},
+		{"large", true, 1, []raftpb.Entry{{Data: make([]byte, 1<<20)}}, true},
+		{"members change", true, 1, []raftpb.Entry{{Type: raftpb.EntryConfChangeV2}}, true},
 	} {
-		r := &Replica{core: &Core{state: state{role: tt.role}}}
+		r := new(Replica)
 		r.applies.init()
 		r.appending.Store(tt.appending)
-		r.putApplies([]ApplyWork{{Entries: tt.entries}})
+		r.putApplies([]core.ApplyWork{{Entries: tt.entries}}, tt.follower)
 		if woken := len(r.applies.wake) > 0; woken != tt.woken {
 			t.Errorf("%s: the worker is woken: %v", tt.name, woken)
 		}

@@ -5,6 +5,9 @@ import (
 	"io"
 
 	"go.etcd.io/raft/v3/raftpb"
+
+	"holdfast/internal/raft/core"
+	"holdfast/internal/raft/durable"
 )
 
 // Manual is a Core with its storage but without goroutines. A simulator decides when each piece of
@@ -14,7 +17,7 @@ import (
 // but Apply and Checkpoint.
 type Manual struct {
 	// Core is the protocol.
-	Core *Core
+	Core *core.Core
 
 	r *Replica
 }
@@ -31,16 +34,16 @@ func NewManual(now int64, cfg Config, seed uint64) (*Manual, error) {
 		return nil, err
 	}
 	start.Seed = seed
-	core, err := NewCore(now, start)
+	c, err := core.New(now, start)
 	if err != nil {
 		return nil, err
 	}
-	return &Manual{Core: core, r: newReplica(cfg, core, start)}, nil
+	return &Manual{Core: c, r: newReplica(cfg, c, start)}, nil
 }
 
 // Append performs the work items, in one write if possible. The caller must then call AppendDone
 // for each.
-func (m *Manual) Append(works []AppendWork) error { return m.r.appendAll(works) }
+func (m *Manual) Append(works []core.AppendWork) error { return m.r.appendAll(works) }
 
 // Apply applies entries. The caller must then call ApplyDone.
 func (m *Manual) Apply(entries []raftpb.Entry) error { return m.r.apply(entries) }
@@ -57,23 +60,15 @@ func (m *Manual) Checkpoint(ctx context.Context, now int64) error {
 // LimitLog is Replica.LimitLog.
 func (m *Manual) LimitLog(bytes int64) { m.r.LimitLog(bytes) }
 
-// LetWitnessesRunAhead deliberately breaks the rule that a witness receives only entries that the
-// leader's disk and the in-sync data members have, to show that the checks detect it.
-func (m *Manual) LetWitnessesRunAhead() { m.Core.ahead = true }
-
-// ForgetAcks deliberately breaks the rule that members remember each other's acknowledgements, to
-// show that the checks detect it.
-func (m *Manual) ForgetAcks() { m.Core.memory.forgetful = true }
-
 // Install replaces the state machine's state with the contents of stream. since is the applied
 // index that was reported to the sender. whole reports afterwards whether the stream arrived
 // intact. The caller must then call EndInstall.
-func (m *Manual) Install(in SnapshotMeta, since uint64, stream io.Reader, whole func() bool) (*SnapshotMeta, error) {
+func (m *Manual) Install(in durable.SnapshotMeta, since uint64, stream io.Reader, whole func() bool) (*durable.SnapshotMeta, error) {
 	return m.r.installStream(in, since, stream, whole)
 }
 
 // EndInstall reports the outcome of an installation to the Core. meta is nil if the installation
 // failed.
-func (m *Manual) EndInstall(now int64, from uint64, meta *SnapshotMeta) {
+func (m *Manual) EndInstall(now int64, from uint64, meta *durable.SnapshotMeta) {
 	m.r.endInstallNow(now, from, meta)
 }

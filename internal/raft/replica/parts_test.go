@@ -3,42 +3,12 @@ package replica
 import (
 	"context"
 	"errors"
-	"os"
-	"path/filepath"
 	"testing"
 	"time"
 
-	"github.com/google/go-cmp/cmp"
-
-	"holdfast/internal/storage/vfs"
+	"holdfast/internal/raft/durable"
 	"holdfast/internal/storage/wal"
 )
-
-func TestMetaFile(t *testing.T) {
-	f := MetaFile{FS: vfs.OS(), Name: filepath.Join(t.TempDir(), "replica.json")}
-	if m, err := f.Load(); m != nil || err != nil {
-		t.Fatalf("a file that is not there loads as %v, %v", m, err)
-	}
-	want := &Meta{Recover: 3, Conf: ConfState{Voters: []uint64{1, 2}, AutoLeave: true}, ConfIndex: 9, Installing: &SnapshotMeta{Index: 5, Term: 2, Conf: ConfState{Voters: []uint64{7}}}}
-	if err := f.Save(want); err != nil {
-		t.Fatal(err)
-	}
-	got, err := f.Load()
-	if err != nil {
-		t.Fatal(err)
-	}
-	if d := cmp.Diff(want, got); d != "" {
-		t.Error(d)
-	}
-	for _, bad := range []string{"", "{", `{"version":2,"conf":{"voters":[1]}}`, `{"version":1}`} {
-		if err := os.WriteFile(f.Name, []byte(bad), 0o600); err != nil {
-			t.Fatal(err)
-		}
-		if _, err := f.Load(); !errors.Is(err, errBadMeta) {
-			t.Errorf("%q loads with %v", bad, err)
-		}
-	}
-}
 
 func TestLogSizes(t *testing.T) {
 	var s logSizes
@@ -74,7 +44,7 @@ func TestLogSizes(t *testing.T) {
 
 // segmented is a log that reports its segments.
 type segmented struct {
-	LogReader
+	durable.LogReader
 	ends []wal.SegmentEnd
 }
 

@@ -8,13 +8,14 @@ import (
 	"go.etcd.io/raft/v3"
 	"go.etcd.io/raft/v3/raftpb"
 
+	"holdfast/internal/raft/durable"
 	"holdfast/internal/storage/wal"
 )
 
 // outlines is a Core's view of the log, which never reads from the disk. A loop iteration must not
 // wait for the disk, or heartbeats would be delayed. Raft needs only the size of an entry's data;
 // the worker that sends or applies the entry reads the rest.
-type outlines struct{ Log }
+type outlines struct{ durable.Log }
 
 // Entries implements LogReader.
 func (l outlines) Entries(lo, hi, maxBytes uint64) ([]raftpb.Entry, error) {
@@ -34,7 +35,7 @@ func (r *Replica) send(now int64, msgs []Message) {
 		}
 		if r.reading[m.To] < maxReads {
 			r.reading[m.To]++
-			r.core.disk.reads.begin(now, 1)
+			r.core.ReadStarted(now)
 			r.reads.put([]Message{m})
 		}
 		return true
@@ -60,7 +61,7 @@ func (r *Replica) readWorker() {
 				r.cfg.Transport.Send([]Message{m})
 			}
 			r.call(func(now int64) {
-				r.core.disk.reads.end(now)
+				r.core.ReadDone(now)
 				if r.reading[m.To]--; r.reading[m.To] == 0 {
 					delete(r.reading, m.To)
 				}
@@ -84,23 +85,4 @@ func (r *Replica) complete(m *Message) (bool, error) {
 	}
 	m.Entries = entries
 	return true, nil
-}
-
-// lag caches the result of the last check by anyMemberLags, and the end of the log at that time.
-type lag struct {
-	at    int64
-	last  uint64
-	found bool
-}
-
-// anyMemberLags reports whether a data member is missing entries that were logged half a second
-// ago. If so, the log is kept in the page cache: the member is going to need it, and until then a
-// restart of this replica, which reads the whole log, could delay clients.
-func (c *Core) anyMemberLags() bool {
-	if c.now-c.lag.at >= 5*ackBroadcastInterval {
-		c.lag = lag{c.now, c.last, slices.ContainsFunc(c.members, func(id uint64) bool {
-			return id != c.cfg.ID && !c.stateless(id) && c.memory.acked[id] < c.lag.last
-		})}
-	}
-	return c.lag.found
 }

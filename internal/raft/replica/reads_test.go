@@ -7,12 +7,13 @@ import (
 
 	"go.etcd.io/raft/v3/raftpb"
 
+	"holdfast/internal/raft/durable"
 	"holdfast/internal/storage/wal"
 )
 
 // unreadLog is a log that calls a function before it reads entries from its disk.
 type unreadLog struct {
-	Log
+	durable.Log
 	reads func()
 }
 
@@ -63,7 +64,7 @@ func TestReadForLaggardHangs(t *testing.T) {
 
 // cachedLog records whether the last batch with entries requested caching.
 type cachedLog struct {
-	Log
+	durable.Log
 	cached *atomic.Bool
 }
 

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"log/slog"
 	"math/rand/v2"
 	"net/netip"
@@ -16,6 +15,8 @@ import (
 
 	"go.etcd.io/raft/v3/raftpb"
 
+	"holdfast/internal/raft/core"
+	"holdfast/internal/raft/durable"
 	"holdfast/internal/raft/transport"
 )
 
@@ -28,39 +29,6 @@ var (
 	// ErrTooLarge is returned for an entry of more than Config.MaxEntryBytes.
 	ErrTooLarge = errors.New("replica: entry is too large")
 )
-
-// StateMachine is the state that entries are applied to; see package volume. Apply, AdvanceTo and
-// Redo are called one at a time. Checkpoint, Snapshot and a Snapshot's WriteTo may run concurrently
-// with them. Install runs concurrently with no method except Applied.
-type StateMachine interface {
-	// Applied returns the index of the last applied entry. It returns 0 if there is none, or if the
-	// state is invalid after an unfinished Install.
-	Applied() uint64
-	// ReplayFrom returns the first index whose effects may be missing after a crash. The log
-	// retains that entry until a Checkpoint allows it to be dropped.
-	ReplayFrom() uint64
-	// Redo repeats any possibly missing effects of an entry at or before Applied.
-	Redo(index uint64, entry []byte) error
-	// Apply executes the entry at Applied()+1. An error means that this replica cannot continue.
-	Apply(index uint64, entry []byte) (reply []byte, err error)
-	// AdvanceTo skips the entries up to index, which do not concern the state machine.
-	AdvanceTo(index uint64) error
-	// Checkpoint makes the applied entries durable, and returns the index up to which (inclusive)
-	// the log may be dropped.
-	Checkpoint(ctx context.Context) (index uint64, err error)
-	// Snapshot captures the state for a replica whose own applied index is since.
-	Image(since uint64) (Snapshot, error)
-	// Install durably replaces the state with the snapshot read from r.
-	Install(r io.Reader) error
-}
-
-// Snapshot is a captured state.
-type Snapshot interface {
-	// Index returns the applied index that the snapshot represents.
-	Index() uint64
-	WriteTo(w io.Writer) (int64, error)
-	Close() error
-}
 
 // Clock is a monotonic clock that counts while the machine is suspended (CLOCK_BOOTTIME).
 type Clock interface{ MonotonicNS() int64 }
@@ -83,10 +51,10 @@ type Config struct {
 	Peers []MemberID
 	// Fresh marks this member as new, so that it starts normally without state. A stateless replica
 	// that is not marked fresh is assumed to have lost its state, and probes all other members
-	// first (DESIGN.md, "A blank replica"). If ID is not among Peers, the member joins the group:
-	// it follows the current leader and learns of its own membership from that leader. The caller
-	// must store the flag durably, and may clear it once New has returned. A replica that already
-	// has state ignores it.
+	// first (core/DESIGN.md, "A blank replica"). If ID is not among Peers, the member joins the
+	// group: it follows the current leader and learns of its own membership from that leader. The
+	// caller must store the flag durably, and may clear it once New has returned. A replica that
+	// already has state ignores it.
 	Fresh bool
 	// Solitary means that the group never has another member. This member therefore has no
 	// outstanding promises, and becomes the leader as soon as it starts.
@@ -105,9 +73,9 @@ type Config struct {
 	Timing Timing
 	// Ticks is shared by all replicas of the process. If it is nil, this replica uses its own.
 	Ticks        *Ticks
-	Log          Log
-	Meta         MetaStore
-	StateMachine StateMachine
+	Log          durable.Log
+	Meta         durable.MetaStore
+	StateMachine durable.StateMachine
 	Transport    Transport
 	Clock        Clock
 	// Applied is called in log order, on every member, for each applied normal entry with its
@@ -132,7 +100,7 @@ type Config struct {
 	Group string
 	// Incarnations is stored separately from Log, Meta and StateMachine. If it is nil, old files
 	// that reappear after the member has continued without them are accepted as current.
-	Incarnations IncarnationStore
+	Incarnations durable.IncarnationStore
 	// Logger defaults to slog.Default(). Name returns the name of a member for the log, and
 	// defaults to the member's ID.
 	Logger *slog.Logger
@@ -149,7 +117,7 @@ type Config struct {
 	QueueBytes int64
 	// MaxEntryBytes bounds one entry. It must fit the log's segments.
 	MaxEntryBytes int
-	// MessageBytes, InflightBytes and ApplyBytes are as in CoreConfig.
+	// MessageBytes, InflightBytes and ApplyBytes are as in core.Config.
 	MessageBytes, InflightBytes, ApplyBytes uint64
 }
 
@@ -161,7 +129,6 @@ const (
 	DefaultRetainMaxBytes     = 1 << 30
 	DefaultQueueBytes         = 64 << 20
 	DefaultMaxEntryBytes      = 8 << 20
-	DefaultSyncTimeout        = time.Second
 )
 
 func orDefault[T comparable](v *T, d T) {
@@ -172,19 +139,18 @@ func orDefault[T comparable](v *T, d T) {
 }
 
 func (c Config) withDefaults() (Config, error) {
-	c.Timing = c.Timing.withDefaults()
+	c.Timing = c.Timing.WithDefaults()
 	if c.Ticks == nil {
 		c.Ticks = new(Ticks)
 	}
 	if c.stateless() && c.Log != nil {
 		if c.StateMachine == nil {
-			c.StateMachine = NewWitnessStateMachine(c.Log)
+			c.StateMachine = durable.NewWitnessStateMachine(c.Log)
 		}
 		orDefault(&c.CheckpointBytes, witnessCheckpointBytes)
 		orDefault(&c.RetainBytes, witnessRetainBytes)
 		orDefault(&c.RetainMaxBytes, witnessRetainMaxBytes)
 	}
-	orDefault(&c.SyncTimeout, DefaultSyncTimeout)
 	if c.Log == nil || c.Meta == nil || c.StateMachine == nil || c.Transport == nil || c.Clock == nil || c.Fatal == nil {
 		return c, errors.New("replica: configuration is incomplete")
 	}
@@ -204,7 +170,7 @@ func (c Config) withDefaults() (Config, error) {
 	orDefault(&c.RetainMaxBytes, DefaultRetainMaxBytes)
 	orDefault(&c.QueueBytes, DefaultQueueBytes)
 	orDefault(&c.MaxEntryBytes, DefaultMaxEntryBytes)
-	return c, c.Timing.validate()
+	return c, c.Timing.Validate()
 }
 
 // Replica is a running member of a Raft group.
@@ -222,8 +188,8 @@ type Replica struct {
 
 	inbox     inbox
 	proposals proposals
-	appends   queue[AppendWork]
-	applies   queue[ApplyWork]
+	appends   queue[core.AppendWork]
+	applies   queue[core.ApplyWork]
 	events    queue[Event]
 	reads     queue[Message]
 	meta      metaManager
@@ -268,9 +234,9 @@ type Replica struct {
 	// held across I/O other than non-blocking sends.
 	loopMu    sync.Mutex
 	open      bool // between Start and Close
-	core      *Core
+	core      *core.Core
 	commit    raftpb.HardState // from commit-only work items; goes out with the next write
-	fairQueue FairQueue        // proposals that Raft has no capacity for yet
+	fairQueue core.FairQueue   // proposals that Raft has no capacity for yet
 	spare     []Message        // buffer for the inbox
 	unapplied int              // entries for which the apply worker has not been woken
 	reading   map[uint64]int   // how many messages the read worker has for each member
@@ -295,16 +261,29 @@ func New(cfg Config) (*Replica, error) {
 		return nil, err
 	}
 	start.Seed = rand.Uint64()
-	core, err := NewCore(cfg.Clock.MonotonicNS(), start)
+	c, err := core.New(cfg.Clock.MonotonicNS(), start)
 	if err != nil {
 		return nil, err
 	}
-	return newReplica(cfg, core, start), nil
+	return newReplica(cfg, c, start), nil
+}
+
+// load recovers a member's files and returns the configuration of its Core.
+func load(cfg Config) (core.Config, error) {
+	state, err := durable.Load(durable.Config{
+		ID: cfg.ID, Peers: cfg.Peers, Group: cfg.Group, Name: cfg.Name, Fresh: cfg.Fresh, Stateless: cfg.stateless(),
+		Log: cfg.Log, Meta: cfg.Meta, StateMachine: cfg.StateMachine, Incarnations: cfg.Incarnations,
+	})
+	return core.Config{
+		ID: uint64(cfg.ID), Peers: durable.RaftIDs(cfg.Peers), Timing: cfg.Timing, Log: outlines{cfg.Log}, State: state,
+		MessageBytes: cfg.MessageBytes, InflightBytes: cfg.InflightBytes, ApplyBytes: cfg.ApplyBytes, Logger: cfg.Logger,
+		WitnessState: cfg.WitnessState, SyncTimeout: cfg.SyncTimeout, DiskTimeout: cfg.DiskTimeout, Solitary: cfg.Solitary,
+	}, err
 }
 
 // newReplica creates a replica around a Core.
-func newReplica(cfg Config, core *Core, start CoreConfig) *Replica {
-	r := &Replica{cfg: cfg, core: core, checkpointNow: make(chan struct{}, 1), reading: make(map[uint64]int), sentBytes: make(map[uint64]*atomic.Int64)}
+func newReplica(cfg Config, c *core.Core, start core.Config) *Replica {
+	r := &Replica{cfg: cfg, core: c, checkpointNow: make(chan struct{}, 1), reading: make(map[uint64]int), sentBytes: make(map[uint64]*atomic.Int64)}
 	r.ctx, r.cancel = context.WithCancel(context.Background())
 	r.inbox.wake = make(chan struct{}, 1)
 	r.proposals = proposals{limit: cfg.QueueBytes, wake: r.proposed, space: make(chan struct{})}
@@ -438,7 +417,7 @@ func (r *Replica) proposed(waiting int64) {
 	case r.appending.Load() == 0:
 		r.inbox.puts.Add(1)
 		r.work()
-	case waiting > smallBytes:
+	case waiting > core.SmallBytes:
 		r.inbox.signal()
 	}
 }
@@ -525,3 +504,13 @@ func (r *Replica) do(f func(now int64)) error {
 		return ErrStopped
 	}
 }
+
+// stateless reports whether this member is a witness that gets neither payloads nor state.
+func (c Config) stateless() bool { return IsWitness(c.ID.Node()) && !c.WitnessState }
+
+// Defaults for a witness, whose entries count as entryOverhead bytes each.
+const (
+	witnessCheckpointBytes = 4 << 20
+	witnessRetainBytes     = 1 << 20
+	witnessRetainMaxBytes  = 2 << 20
+)

@@ -5,12 +5,12 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"log/slog"
 	"net"
 	"os"
 	"path/filepath"
 	"runtime"
 	"slices"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -22,6 +22,8 @@ import (
 	"holdfast/internal/network/identity/identitytest"
 	"holdfast/internal/network/link"
 	"holdfast/internal/network/link/linktest"
+	"holdfast/internal/raft/durable"
+	"holdfast/internal/raft/durable/durabletest"
 	"holdfast/internal/raft/transport"
 	"holdfast/internal/storage/vfs"
 	"holdfast/internal/storage/wal"
@@ -57,7 +59,7 @@ type clusterNode struct {
 	tr      *transport.Transport
 	group   *transport.Group
 	log     *wal.Log
-	sm      *toySM
+	sm      *durabletest.ToySM
 	replica *Replica
 	events  chan Event
 	mu      sync.Mutex
@@ -97,7 +99,7 @@ func newClusterOf(t testing.TB, ids []uint64, tweak func(*Config)) *cluster {
 		}
 	}
 	for id, ln := range listeners {
-		c.start(id, ln, newToySM())
+		c.start(id, ln, durabletest.NewToySM())
 	}
 	t.Cleanup(func() {
 		for id := range c.addrs {
@@ -107,7 +109,7 @@ func newClusterOf(t testing.TB, ids []uint64, tweak func(*Config)) *cluster {
 	return c
 }
 
-func (c *cluster) start(id uint64, ln net.Listener, sm *toySM) *clusterNode {
+func (c *cluster) start(id uint64, ln net.Listener, sm *durabletest.ToySM) *clusterNode {
 	c.t.Helper()
 	if ln == nil {
 		var err error
@@ -127,7 +129,7 @@ func (c *cluster) start(id uint64, ln net.Listener, sm *toySM) *clusterNode {
 	}
 	lateGroup := &lateTransport{}
 	cfg := Config{
-		ID: MemberID(id), Peers: MemberIDs(c.first), Fresh: !c.begun[id], Log: n.log, Meta: MetaFile{FS: vfs.OS(), Name: dir + "/replica.json"}, StateMachine: sm,
+		ID: MemberID(id), Peers: durable.MemberIDs(c.first), Fresh: !c.begun[id], Log: n.log, Meta: durable.MetaFile{FS: vfs.OS(), Name: dir + "/replica.json"}, StateMachine: sm,
 		Transport: lateGroup, Clock: bootClock{}, Applied: n.applied, Logger: quiet,
 		Event: func(e Event) {
 			n.events <- e
@@ -293,13 +295,13 @@ func (c *cluster) agree() {
 	deadline := time.Now().Add(20 * time.Second)
 	for {
 		l := c.leader()
-		want, hash := l.sm.hash()
+		want, hash := l.sm.Hash()
 		same := true
 		for _, n := range c.all() {
 			if IsWitness(n.id) {
 				continue
 			}
-			a, h := n.sm.hash()
+			a, h := n.sm.Hash()
 			same = same && a == want && h == hash
 		}
 		if same {
@@ -349,7 +351,7 @@ func TestReplicasFailOver(t *testing.T) {
 	back := c.start(dead.id, nil, dead.sm)
 	c.mustDo(next, 1000)
 	c.agree()
-	if back.sm.redone == 0 {
+	if back.sm.Redone == 0 {
 		t.Error("a restart without a checkpoint repeats nothing")
 	}
 }
@@ -449,9 +451,9 @@ func (c *cluster) outrun() {
 	}
 	c.stop(victim.id)
 	for _, n := range c.all() {
-		n.sm.mu.Lock()
-		n.sm.padding = 5 << 20
-		n.sm.mu.Unlock()
+		n.sm.Mu.Lock()
+		n.sm.Padding = 5 << 20
+		n.sm.Mu.Unlock()
 	}
 	for l.log.FirstIndex() < 100 {
 		if l = c.mustDo(l, 256<<10); l.log.LastIndex() > 1000 {
@@ -481,7 +483,7 @@ func TestReplicaThatLostItsDisk(t *testing.T) {
 	if err := os.RemoveAll(filepath.Join(c.dir, fmt.Sprint(victim))); err != nil {
 		t.Fatal(err)
 	}
-	back := c.start(victim, nil, newToySM())
+	back := c.start(victim, nil, durabletest.NewToySM())
 	for deadline := time.Now().Add(30 * time.Second); ; time.Sleep(5 * time.Millisecond) {
 		if s := back.replica.Status(); s.Role == RoleFollower && !s.Recovering && s.Applied > 10 {
 			break
@@ -497,9 +499,9 @@ func TestReplicaThatLostItsDisk(t *testing.T) {
 func TestReplicaStopsWhenItsLogFails(t *testing.T) {
 	checkGoroutines(t)
 	broken := errors.New("disk is broken")
-	log, fatal := &memLog{}, make(chan error, 1)
+	log, fatal := &durabletest.MemLog{}, make(chan error, 1)
 	r, err := New(Config{
-		ID: 1, Peers: []MemberID{1}, Fresh: true, Log: log, Meta: &memMeta{}, StateMachine: newToySM(), Transport: noTransport{}, Clock: bootClock{},
+		ID: 1, Peers: []MemberID{1}, Fresh: true, Log: log, Meta: &durabletest.MemMeta{}, StateMachine: durabletest.NewToySM(), Transport: noTransport{}, Clock: bootClock{},
 		Fatal: func(err error) { fatal <- err }, Logger: quiet,
 	})
 	if err != nil {
@@ -509,9 +511,9 @@ func TestReplicaStopsWhenItsLogFails(t *testing.T) {
 	for !r.Serving() {
 		time.Sleep(time.Millisecond)
 	}
-	log.mu.Lock()
-	log.err = broken
-	log.mu.Unlock()
+	log.Mu.Lock()
+	log.Err = broken
+	log.Mu.Unlock()
 	if err := r.Propose(context.Background(), []byte("12345678")); err != nil {
 		t.Fatal(err)
 	}
@@ -538,24 +540,24 @@ func (noTransport) OpenSnapshot(context.Context, MemberID) (transport.Stream, er
 
 func TestStartRefusesMissingFiles(t *testing.T) {
 	config := func() Config {
-		return Config{ID: 1, Peers: []MemberID{1}, Log: &memLog{}, Meta: &memMeta{}, StateMachine: newToySM(), Transport: noTransport{}, Clock: bootClock{}, Fatal: func(error) {}, Logger: quiet}
+		return Config{ID: 1, Peers: []MemberID{1}, Log: &durabletest.MemLog{}, Meta: &durabletest.MemMeta{}, StateMachine: durabletest.NewToySM(), Transport: noTransport{}, Clock: bootClock{}, Fatal: func(error) {}, Logger: quiet}
 	}
 	tests := []struct {
 		name  string
 		spoil func(*Config)
 		want  error
 	}{
-		{"log without meta", func(c *Config) { c.Log.(*memLog).hs.Term = 3 }, errNoMeta},
-		{"state without meta", func(c *Config) { c.StateMachine.(*toySM).state.applied = 3 }, errNoMeta},
+		{"log without meta", func(c *Config) { c.Log.(*durabletest.MemLog).State.Term = 3 }, durable.ErrNoMeta},
+		{"state without meta", func(c *Config) { c.StateMachine.(*durabletest.ToySM).State.Applied = 3 }, durable.ErrNoMeta},
 		{"state without log", func(c *Config) {
-			c.StateMachine.(*toySM).state.applied = 3
-			_ = c.Meta.Save(&Meta{Conf: ConfState{Voters: []uint64{1}}})
-		}, errNoLog},
+			c.StateMachine.(*durabletest.ToySM).State.Applied = 3
+			_ = c.Meta.Save(&durable.Meta{Conf: durable.ConfState{Voters: []uint64{1}}})
+		}, durable.ErrNoLog},
 		{"nothing to replay", func(c *Config) {
-			c.StateMachine.(*toySM).state.applied = 3
-			c.Log.(*memLog).trunc = 3
-			_ = c.Meta.Save(&Meta{Conf: ConfState{Voters: []uint64{1}}})
-		}, errReplay},
+			c.StateMachine.(*durabletest.ToySM).State.Applied = 3
+			c.Log.(*durabletest.MemLog).Truncated = 3
+			_ = c.Meta.Save(&durable.Meta{Conf: durable.ConfState{Voters: []uint64{1}}})
+		}, durable.ErrReplay},
 	}
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
@@ -598,10 +600,44 @@ func BenchmarkPropose(b *testing.B) {
 	}
 }
 
-func TestEventKindsHaveNames(t *testing.T) {
-	for k := LeaderReady; k <= NoNewerReplica; k++ {
-		if s := k.String(); s == "?" || strings.TrimSpace(s) == "" {
-			t.Errorf("kind %d has no name", k)
+// TestReplicasWithWitness runs two data members and a witness over real connections and logs. The
+// witness needs no state machine, and either data member may be lost.
+func TestReplicasWithWitness(t *testing.T) {
+	checkGoroutines(t)
+	const theWitness = WitnessBit | 3
+	c := newClusterOf(t, []uint64{1, 2, theWitness}, func(cfg *Config) {
+		if IsWitness(cfg.ID.Node()) {
+			cfg.StateMachine = nil
+			cfg.CheckpointBytes, cfg.RetainBytes = 1<<10, 1<<10
 		}
+	})
+	l := c.leader()
+	for range 200 {
+		l = c.mustDo(l, 1000)
 	}
+	for range 3 {
+		for l = c.leader(); !currentStatus(t, l.replica).InSync; l = c.leader() {
+			time.Sleep(time.Millisecond)
+		}
+		dead := c.stop(l.id)
+		next := c.leader()
+		if next.id == theWitness {
+			t.Fatal("the witness leads")
+		}
+		next = c.mustDo(next, 1000)
+		if st := currentStatus(t, next.replica); !st.OneCopy {
+			t.Errorf("%+v", st)
+		}
+		c.start(dead.id, nil, dead.sm)
+		c.mustDo(c.leader(), 1000)
+	}
+	for !c.leader().replica.Status().InSync {
+		time.Sleep(time.Millisecond)
+	}
+	if n := c.nodes[theWitness]; n.log.FirstIndex() == 1 {
+		t.Error("the witness keeps all of the log")
+	}
+	c.agree()
 }
+
+var quiet = slog.New(slog.DiscardHandler)

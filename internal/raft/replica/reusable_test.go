@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"holdfast/internal/base/buffers"
+	"holdfast/internal/raft/core"
 )
 
 // TestReusableEntries overwrites the buffers that replicas release, while leadership moves and
@@ -27,7 +28,7 @@ func TestReusableEntries(t *testing.T) {
 			buffers.Put(data)
 		}
 	})
-	const size, stream = buffers.MinBytes + 100, 3 * takeoverEntries
+	const size, stream = buffers.MinBytes + 100, 3 * core.TakeoverEntries
 	for range stream {
 		c.mustDo(c.leader(), size)
 	}

@@ -9,6 +9,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"holdfast/internal/raft/core"
+	"holdfast/internal/raft/durable"
 	"holdfast/internal/raft/transport"
 )
 
@@ -35,8 +37,8 @@ const snapshotChunk = 256 << 10
 type snapshotOffer struct {
 	Term  uint64 `json:"term"`
 	Index uint64 `json:"index"`
-	// Past holds the terms of the sender's entries up to Index. Older releases do not send it.
-	Past termHistory `json:"past,omitempty"`
+	// Past holds the terms of the sender's entries up to Index.
+	Past durable.TermHistory `json:"past,omitempty"`
 }
 
 type snapshotAnswer struct {
@@ -138,7 +140,7 @@ func (r *snapshotReader) Read(p []byte) (int, error) {
 }
 
 // sendSnapshot performs a SnapshotWork.
-func (r *Replica) sendSnapshot(w SnapshotWork, sent *atomic.Int64) {
+func (r *Replica) sendSnapshot(w core.SnapshotWork, sent *atomic.Int64) {
 	began := r.cfg.Clock.MonotonicNS()
 	log := r.cfg.Logger.With("peer", r.cfg.Name(MemberID(w.To)))
 	log.Info("sending a snapshot", "index", w.Index)
@@ -154,7 +156,7 @@ func (r *Replica) sendSnapshot(w SnapshotWork, sent *atomic.Int64) {
 	})
 }
 
-func (r *Replica) trySnapshot(ctx context.Context, w SnapshotWork, sent *atomic.Int64) (index uint64, err error) {
+func (r *Replica) trySnapshot(ctx context.Context, w core.SnapshotWork, sent *atomic.Int64) (index uint64, err error) {
 	s, err := r.cfg.Transport.OpenSnapshot(ctx, MemberID(w.To))
 	if err != nil {
 		return 0, err
@@ -165,7 +167,7 @@ func (r *Replica) trySnapshot(ctx context.Context, w SnapshotWork, sent *atomic.
 		return 0, err
 	}
 	if !answer.OK {
-		return 0, fmt.Errorf("%w: %s", ErrSnapshotRefused, answer.Reason)
+		return 0, fmt.Errorf("%w: %s", core.ErrSnapshotRefused, answer.Reason)
 	}
 	snap, err := r.takeSnapshot(w, answer.Since)
 	if err != nil {
@@ -188,30 +190,30 @@ func (r *Replica) trySnapshot(ctx context.Context, w SnapshotWork, sent *atomic.
 		return 0, err
 	}
 	if !answer.OK {
-		return 0, fmt.Errorf("%w: %s", ErrSnapshotRefused, answer.Reason)
+		return 0, fmt.Errorf("%w: %s", core.ErrSnapshotRefused, answer.Reason)
 	}
 	return meta.Index, nil
 }
 
 // takeSnapshot captures the state needed by a receiver whose applied index is since.
-func (r *Replica) takeSnapshot(w SnapshotWork, since uint64) (Snapshot, error) {
+func (r *Replica) takeSnapshot(w core.SnapshotWork, since uint64) (durable.Snapshot, error) {
 	if IsWitness(w.To) && !r.cfg.WitnessState {
-		return SnapshotForWitness(w.Index), nil
+		return durable.SnapshotForWitness(w.Index), nil
 	}
 	return r.cfg.StateMachine.Image(since)
 }
 
 // snapshotMeta waits until the run loop knows that index is applied, and returns the snapshot
 // metadata for that index.
-func (r *Replica) snapshotMeta(ctx context.Context, index uint64) (SnapshotMeta, error) {
+func (r *Replica) snapshotMeta(ctx context.Context, index uint64) (durable.SnapshotMeta, error) {
 	type result struct {
-		meta SnapshotMeta
+		meta durable.SnapshotMeta
 		err  error
 	}
 	got := make(chan result, 1)
 	r.call(func(int64) {
 		r.waiters = append(r.waiters, func() bool {
-			if index > r.core.applied {
+			if index > r.core.Applied() {
 				return false
 			}
 			meta, err := r.core.SnapshotMeta(index)
@@ -223,7 +225,7 @@ func (r *Replica) snapshotMeta(ctx context.Context, index uint64) (SnapshotMeta,
 	case g := <-got:
 		return g.meta, g.err
 	case <-ctx.Done():
-		return SnapshotMeta{}, ctx.Err()
+		return durable.SnapshotMeta{}, ctx.Err()
 	}
 }
 
@@ -261,8 +263,8 @@ func (r *Replica) ReceiveSnapshot(ctx context.Context, from MemberID, s transpor
 func (r *Replica) beginInstall(ctx context.Context, stop context.CancelFunc, from MemberID, offer snapshotOffer) error {
 	result := make(chan error, 1)
 	err := r.do(func(now int64) {
-		if r.core.contradictsOffer(uint64(from), &offer) {
-			result <- fmt.Errorf("%w: this copy has data that the others are missing", ErrSnapshotRefused)
+		if r.core.ContradictsOffer(uint64(from), offer.Term, offer.Index, offer.Past) {
+			result <- fmt.Errorf("%w: this copy has data that the others are missing", core.ErrSnapshotRefused)
 			return
 		}
 		if err := r.core.BeginInstall(now, uint64(from), offer.Term, offer.Index); err != nil {
@@ -290,14 +292,14 @@ func (r *Replica) beginInstall(ctx context.Context, stop context.CancelFunc, fro
 }
 
 // receive installs the snapshot from the stream. On failure it returns nil and an error.
-func (r *Replica) receive(from MemberID, s transport.Stream) (*SnapshotMeta, error) {
+func (r *Replica) receive(from MemberID, s transport.Stream) (*durable.SnapshotMeta, error) {
 	since := r.cfg.StateMachine.Applied()
 	r.installedBytes.Store(0)
 	r.cfg.Logger.Info("receiving a snapshot", "peer", r.cfg.Name(from), "since", since)
 	if err := sendFrame(s, frameAnswer, snapshotAnswer{OK: true, Since: since}); err != nil {
 		return nil, err
 	}
-	var in SnapshotMeta
+	var in durable.SnapshotMeta
 	if err := receiveFrame(s, frameMeta, &in); err != nil {
 		return nil, err
 	}
@@ -309,16 +311,16 @@ func (r *Replica) receive(from MemberID, s transport.Stream) (*SnapshotMeta, err
 // installStream replaces the state machine's state, which is at index since, with the contents of
 // stream. whole reports afterwards whether the stream arrived intact. If it did and the
 // installation still failed, the cause is local storage or a snapshot that no member could install.
-func (r *Replica) installStream(in SnapshotMeta, since uint64, stream io.Reader, whole func() bool) (*SnapshotMeta, error) {
+func (r *Replica) installStream(in durable.SnapshotMeta, since uint64, stream io.Reader, whole func() bool) (*durable.SnapshotMeta, error) {
 	if in.Index <= since || in.Term == 0 || len(in.Conf.Voters) == 0 {
 		return nil, fmt.Errorf("%w: index %d, term %d, %d voters", errSnapshotProtocol, in.Index, in.Term, len(in.Conf.Voters))
 	}
-	if !in.Conf.has(uint64(r.cfg.ID)) {
+	if !in.Conf.Has(uint64(r.cfg.ID)) {
 		// The log would not be reset, because Raft ignores a snapshot whose membership excludes
 		// this replica.
-		return nil, fmt.Errorf("%w: this replica is no longer a member", ErrSnapshotRefused)
+		return nil, fmt.Errorf("%w: this replica is no longer a member", core.ErrSnapshotRefused)
 	}
-	if err := r.meta.update(func(m *Meta) { m.Installing = &in }); err != nil {
+	if err := r.meta.update(func(m *durable.Meta) { m.Installing = &in }); err != nil {
 		r.fail(err)
 		return nil, err
 	}
@@ -339,10 +341,18 @@ func (r *Replica) installStream(in SnapshotMeta, since uint64, stream io.Reader,
 	return &in, nil
 }
 
-func (r *Replica) endInstall(from MemberID, meta *SnapshotMeta) {
+func (r *Replica) endInstall(from MemberID, meta *durable.SnapshotMeta) {
 	_ = r.do(func(now int64) { r.endInstallNow(now, uint64(from), meta) })
 }
 
-func (r *Replica) endInstallNow(now int64, from uint64, meta *SnapshotMeta) {
+func (r *Replica) endInstallNow(now int64, from uint64, meta *durable.SnapshotMeta) {
 	r.core.EndInstall(now, from, meta, r.cfg.StateMachine.Applied(), r.meta.installing() && !r.cfg.stateless())
+}
+
+// pastUpTo returns this replica's term history up to index.
+func (r *Replica) pastUpTo(index uint64) durable.TermHistory {
+	r.meta.mu.Lock()
+	dropped := r.meta.current.Past
+	r.meta.mu.Unlock()
+	return dropped.With(r.cfg.Log, index)
 }

@@ -8,15 +8,18 @@ import (
 
 	"go.etcd.io/raft/v3/raftpb"
 
+	"holdfast/internal/raft/core"
+	"holdfast/internal/raft/durable"
+	"holdfast/internal/raft/durable/durabletest"
 	"holdfast/internal/storage/wal"
 )
 
 // A blank replica that crashes between saving its Meta and its hard state has not entered the term
 // that keeps it from voting twice, so it must probe all other members again.
 func TestReplicaThatDiedWhileEnteringIsBlank(t *testing.T) {
-	meta := &memMeta{}
-	cfg := Config{ID: 1, Peers: []MemberID{1, 2, 3}, Log: &memLog{}, Meta: meta, StateMachine: newToySM(), Transport: noTransport{}, Clock: bootClock{}, Fatal: func(error) {}, Logger: quiet}
-	if err := meta.Save(&Meta{Recover: 8, Conf: ConfState{Voters: RaftIDs(cfg.Peers)}}); err != nil {
+	meta := &durabletest.MemMeta{}
+	cfg := Config{ID: 1, Peers: []MemberID{1, 2, 3}, Log: &durabletest.MemLog{}, Meta: meta, StateMachine: durabletest.NewToySM(), Transport: noTransport{}, Clock: bootClock{}, Fatal: func(error) {}, Logger: quiet}
+	if err := meta.Save(&durable.Meta{Recover: 8, Conf: durable.ConfState{Voters: durable.RaftIDs(cfg.Peers)}}); err != nil {
 		t.Fatal(err)
 	}
 	r, err := New(cfg)
@@ -26,7 +29,7 @@ func TestReplicaThatDiedWhileEnteringIsBlank(t *testing.T) {
 	if st := r.core.Status(0); st.Role != RoleBlank {
 		t.Errorf("it starts as a %v in term %d", st.Role, st.Term)
 	}
-	cfg.Log.(*memLog).hs.Term, cfg.Log.(*memLog).hs.Vote = 8, 1
+	cfg.Log.(*durabletest.MemLog).State.Term, cfg.Log.(*durabletest.MemLog).State.Vote = 8, 1
 	if r, err = New(cfg); err != nil {
 		t.Fatal(err)
 	}
@@ -38,7 +41,7 @@ func TestReplicaThatDiedWhileEnteringIsBlank(t *testing.T) {
 // A membership change that is found in the log at startup must survive a checkpoint that drops its
 // entry. Found by package sim.
 func TestMembershipOutlivesItsEntry(t *testing.T) {
-	log, meta, sm := &memLog{}, &memMeta{}, newToySM()
+	log, meta, sm := &durabletest.MemLog{}, &durabletest.MemMeta{}, durabletest.NewToySM()
 	cfg := Config{
 		ID: 2, Peers: []MemberID{1}, Log: log, Meta: meta, StateMachine: sm, Transport: noTransport{}, Clock: bootClock{}, Fatal: func(error) {}, Logger: quiet,
 		RetainBytes: 1, RetainMaxBytes: 1,
@@ -49,19 +52,19 @@ func TestMembershipOutlivesItsEntry(t *testing.T) {
 		t.Fatal(err)
 	}
 	entries := []raftpb.Entry{{Index: 1, Term: 1}, {Index: 2, Term: 1, Type: raftpb.EntryConfChangeV2, Data: data}, {Index: 3, Term: 1, Data: make([]byte, 100)}}
-	err = errors.Join(meta.Save(&Meta{Conf: ConfState{Voters: RaftIDs(cfg.Peers)}}), log.Append(wal.Batch{Entries: entries, HardState: raftpb.HardState{Term: 1, Commit: 3}}))
+	err = errors.Join(meta.Save(&durable.Meta{Conf: durable.ConfState{Voters: durable.RaftIDs(cfg.Peers)}}), log.Append(wal.Batch{Entries: entries, HardState: raftpb.HardState{Term: 1, Commit: 3}}))
 	if err != nil {
 		t.Fatal(err)
 	}
-	sm.advance(1, nil)
-	sm.advance(2, nil)
-	sm.advance(3, entries[2].Data)
-	sm.durable = sm.state.clone()
+	sm.Advance(1, nil)
+	sm.Advance(2, nil)
+	sm.Advance(3, entries[2].Data)
+	sm.Durable = sm.State
 	m, err := NewManual(0, cfg, 1)
 	if err != nil {
 		t.Fatal(err)
 	}
-	more := []AppendWork{{Entries: []raftpb.Entry{{Index: 4, Term: 1, Data: make([]byte, 100)}, {Index: 5, Term: 1, Data: make([]byte, 100)}}, Sync: true}}
+	more := []core.AppendWork{{Entries: []raftpb.Entry{{Index: 4, Term: 1, Data: make([]byte, 100)}, {Index: 5, Term: 1, Data: make([]byte, 100)}}, Sync: true}}
 	if err := errors.Join(m.Append(more), m.Checkpoint(context.Background(), 1)); err != nil {
 		t.Fatal(err)
 	}
@@ -74,23 +77,4 @@ func TestMembershipOutlivesItsEntry(t *testing.T) {
 	if conf, _ := m.Core.Conf(); !slices.Equal(conf.Voters, []uint64{1, 2}) {
 		t.Errorf("the voters are %v", conf.Voters)
 	}
-}
-
-// TestRemovedWhileAppending completes a leader's own append after the change that removed the
-// leader was applied.
-func TestRemovedWhileAppending(t *testing.T) {
-	s := calm(t, 1, 3)
-	l := s.leader()
-	var others []uint64
-	for _, n := range s.nodes {
-		if n != l {
-			others = append(others, n.id)
-		}
-	}
-	l.core.rn.ApplyConfChange(raftpb.ConfChange{Type: raftpb.ConfChangeRemoveNode, NodeID: l.id}.AsV2())
-	if c := l.core.rn.Status().Config.Voters; len(c.IDs()) != len(others) {
-		t.Fatalf("the members are %v", c)
-	}
-	m := raftpb.Message{Type: raftpb.MsgAppResp, From: l.id, To: l.id, Term: l.core.state.term, Index: l.core.applied}
-	l.core.AppendDone(l.clock(), &AppendWork{responses: []raftpb.Message{m}})
 }

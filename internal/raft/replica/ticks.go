@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"holdfast/internal/base/wait"
+	"holdfast/internal/raft/core"
 )
 
 // Ticks delivers ticks to all replicas of a process from one goroutine, which also runs the loop
@@ -76,7 +77,7 @@ func (t *Ticks) tick(interval time.Duration, done, round uint64) bool {
 	t.mu.Unlock()
 	deliver := func() {
 		for _, r := range all {
-			if !r.quiescent.Load() || !SameStride(done, round) {
+			if !r.quiescent.Load() || !core.SameStride(done, round) {
 				r.tick(round, round-done-1)
 			}
 		}

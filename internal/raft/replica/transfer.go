@@ -42,7 +42,7 @@ func (r *Replica) Resign(ctx context.Context, to MemberID, why string) error {
 func (r *Replica) handOver(t *transferCall) error {
 	err := r.do(func(int64) {
 		if !t.resign {
-			if !r.leading() && !r.core.leadsHung() {
+			if !r.leading() && !r.core.LeadsHung() {
 				t.result <- ErrNotLeader
 				return
 			}
@@ -64,7 +64,7 @@ func (r *Replica) handOver(t *transferCall) error {
 }
 
 // leading reports whether this replica may take proposals.
-func (r *Replica) leading() bool { return r.core.leads() }
+func (r *Replica) leading() bool { return r.core.Leads() }
 
 // transferCall is one call of Transfer or Resign, driven by the run loop.
 type transferCall struct {
@@ -82,7 +82,7 @@ func (t *transferCall) advance() bool {
 		return t.finish()
 	}
 	r := t.r
-	hung := t.resign || r.core.leadsHung()
+	hung := t.resign || r.core.LeadsHung()
 	switch {
 	case !hung && !r.leading():
 		return t.end(ErrNotLeader)
@@ -100,7 +100,7 @@ func (t *transferCall) advance() bool {
 // finish completes the call once the transfer has ended.
 func (t *transferCall) finish() bool {
 	active, err := t.r.core.Transferring()
-	lead := t.r.core.state.lead
+	lead := t.r.core.Leader()
 	switch {
 	case active:
 		return false

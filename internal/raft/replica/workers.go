@@ -7,13 +7,15 @@ import (
 	"go.etcd.io/raft/v3"
 	"go.etcd.io/raft/v3/raftpb"
 
+	"holdfast/internal/raft/core"
+	"holdfast/internal/raft/durable"
 	"holdfast/internal/storage/wal"
 )
 
 // appendWorker writes all queued work to the log in one write and one sync (group commit).
 func (r *Replica) appendWorker() { r.appends.serve(r.ctx.Done(), r.doAppends) }
 
-func (r *Replica) doAppends(works []AppendWork) (ok bool) {
+func (r *Replica) doAppends(works []core.AppendWork) (ok bool) {
 	if err := r.appendAll(works); err != nil {
 		r.fail(fmt.Errorf("%w: log: %w", ErrNotDurable, err))
 		return false
@@ -29,11 +31,11 @@ const maxWriteBytes = 8 << 20
 
 // appendAll performs work items in order. A change of only the commit index is not written. It goes
 // out with the next write, and a replica that restarts before then learns it from the leader.
-func (r *Replica) appendAll(works []AppendWork) error {
+func (r *Replica) appendAll(works []core.AppendWork) error {
 	var entries []raftpb.Entry
 	var sums wal.Sums
 	sync, cached, bytes := false, false, 0
-	var entered *Meta
+	var entered *durable.Meta
 	flush := func() error {
 		if !sync {
 			return nil
@@ -77,18 +79,18 @@ func (r *Replica) appendAll(works []AppendWork) error {
 	if err := flush(); err != nil || entered == nil {
 		return err
 	}
-	return recordIncarnation(r.cfg, entered) // before the replica participates
+	return durable.RecordIncarnation(r.cfg.Incarnations, entered) // before the replica participates
 }
 
 // prepareAppend performs the steps of a work item that precede the append.
-func (r *Replica) prepareAppend(w *AppendWork) error {
+func (r *Replica) prepareAppend(w *core.AppendWork) error {
 	if w.Meta != nil {
-		if err := r.meta.update(func(m *Meta) { *m = *w.Meta }); err != nil {
+		if err := r.meta.update(func(m *durable.Meta) { *m = *w.Meta }); err != nil {
 			return err
 		}
 	}
 	if w.Recover != 0 {
-		if err := r.meta.update(func(m *Meta) { m.Recover, m.RolledBack = w.Recover, true }); err != nil {
+		if err := r.meta.update(func(m *durable.Meta) { m.Recover, m.RolledBack = w.Recover, true }); err != nil {
 			return err
 		}
 	}
@@ -97,7 +99,7 @@ func (r *Replica) prepareAppend(w *AppendWork) error {
 			return fmt.Errorf("reset to snapshot %d: %w", s.Index, err)
 		}
 		r.sizes.reset(s.Index)
-		return r.meta.update(func(m *Meta) {
+		return r.meta.update(func(m *durable.Meta) {
 			m.Past = nil
 			if in := m.Installing; in != nil && in.Index == s.Index {
 				m.Past = in.Past
@@ -123,7 +125,7 @@ func (r *Replica) recordAppended(entries []raftpb.Entry) {
 // applyWorker applies committed entries.
 func (r *Replica) applyWorker() { r.applies.serve(r.ctx.Done(), r.doApplies) }
 
-func (r *Replica) doApplies(works []ApplyWork) (ok bool) {
+func (r *Replica) doApplies(works []core.ApplyWork) (ok bool) {
 	for i := range works {
 		if err := r.apply(works[i].Entries); err != nil {
 			r.fail(fmt.Errorf("replica: apply: %w", err))
@@ -149,7 +151,7 @@ func (r *Replica) apply(entries []raftpb.Entry) error {
 	}
 	for i := range entries {
 		e := &entries[i]
-		reply, err := applyEntry(sm, e)
+		reply, err := durable.ApplyEntry(sm, e)
 		if err != nil {
 			return err
 		}
@@ -163,21 +165,7 @@ func (r *Replica) apply(entries []raftpb.Entry) error {
 
 // isSmall reports whether e is a small state machine entry, which is usually applied very quickly.
 func isSmall(e *raftpb.Entry) bool {
-	return e.Type == raftpb.EntryNormal && len(e.Data) > 0 && len(e.Data) <= smallBytes
-}
-
-// applyEntry applies an entry to a state machine. Raft's own entries only advance the applied
-// index.
-func applyEntry(sm StateMachine, e *raftpb.Entry) (reply []byte, err error) {
-	if e.Type == raftpb.EntryNormal {
-		reply, err = sm.Apply(e.Index, e.Data)
-	} else {
-		err = sm.AdvanceTo(e.Index)
-	}
-	if err != nil {
-		return nil, fmt.Errorf("entry %d: %w", e.Index, err)
-	}
-	return reply, nil
+	return e.Type == raftpb.EntryNormal && len(e.Data) > 0 && len(e.Data) <= core.SmallBytes
 }
 
 // dataBytes returns the total size of the entries' payloads.
@@ -187,3 +175,27 @@ func dataBytes(entries []raftpb.Entry) (n int) {
 	}
 	return n
 }
+
+// progress holds the workers' counters as last reported to the Core.
+type progress struct {
+	written, executed uint64
+	installed         int64
+}
+
+// reportProgress reports the workers' partial progress on unfinished work to the Core.
+func (r *Replica) reportProgress(now int64) {
+	p := progress{r.written.Load(), r.executed.Load(), r.installedBytes.Load()}
+	if p.written != r.moved.written {
+		r.core.AppendProgressed(now)
+	}
+	if p.executed != r.moved.executed {
+		r.core.ApplyProgressed(now)
+	}
+	if p.installed != r.moved.installed {
+		r.core.InstallProgressed(now)
+	}
+	r.moved = p
+}
+
+// entryOverhead is the size that an entry counts for in the log in addition to its payload.
+const entryOverhead = 32

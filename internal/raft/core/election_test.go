@@ -1,0 +1,42 @@
+package core
+
+import (
+	"testing"
+	"time"
+
+	"go.etcd.io/raft/v3"
+)
+
+// TestLostRequestsForVotes checks that a group whose network recovers does not wait for the next
+// election, which is up to two seconds away after many failures.
+func TestLostRequestsForVotes(t *testing.T) {
+	for name, role := range map[string]raft.StateType{"pre-vote": raft.StatePreCandidate, "vote": raft.StateCandidate} {
+		t.Run(name, func(t *testing.T) {
+			for seed := range uint64(20) {
+				s := calm(t, seed, 3)
+				s.steady = true
+				a, b := s.nodes[0], s.nodes[1]
+				cut := func() { s.cut[[2]uint64{a.id, b.id}], s.cut[[2]uint64{b.id, a.id}] = true, true }
+				s.nodes[2].crash()
+				cut()
+				s.run(10 * time.Second)
+				b.core.election.campaignAt += int64(time.Hour)
+				b.core.election.unanswered = nil // or b becomes a candidate too, and the vote is split
+				if role == raft.StateCandidate {
+					clear(s.cut)
+					a.crawls = 20 * simMS
+					if !s.until(5*time.Second, func() bool { return a.core.state.role != raft.StatePreCandidate }) {
+						t.Fatalf("seed %d: nobody campaigns", seed)
+					}
+					cut()
+					s.run(50 * time.Millisecond)
+					a.crawls = 0
+				}
+				clear(s.cut)
+				if !s.until(300*time.Millisecond, func() bool { return s.leader() != nil }) {
+					t.Errorf("seed %d: nobody leads", seed)
+				}
+			}
+		})
+	}
+}

@@ -1,0 +1,71 @@
+package core
+
+import "time"
+
+const (
+	// QueueTime is roughly how long an entry may wait behind entries that Raft has already
+	// accepted, which FairQueue can no longer reorder. It is many times the queue needed to keep a
+	// disk busy.
+	QueueTime = 100 * time.Millisecond
+	// SmallBytes is the size up to which an entry hardly delays others, and so need not wait for
+	// space in the window.
+	SmallBytes = 64 << 10
+)
+
+// flowControl limits how many bytes may be proposed but not yet applied. It times one sample entry
+// at a time to predict the latency of the next.
+type flowControl struct {
+	least, most uint64
+	window      uint64 // bytes; between least and most
+
+	since  int64  // when the sample entry was proposed
+	ahead  uint64 // bytes to apply up to and including the sample; 0 if there is no sample
+	alone  bool   // the sample had almost nothing queued ahead of it
+	filled bool   // the window has been full since the sample was proposed
+	// quickest is the lowest latency in this term of a sample with almost nothing ahead of it, or 0
+	// if there was none.
+	quickest int64
+}
+
+// newFlowControl starts with the minimum window, because the speed of the disks is unknown.
+func newFlowControl(least, most uint64) flowControl {
+	return flowControl{least: least, most: most, window: least}
+}
+
+// admits reports whether an entry of the given size may be proposed with underway bytes in flight.
+func (p *flowControl) admits(underway uint64, size int) bool {
+	if size <= SmallBytes {
+		underway -= min(underway, p.window/8)
+	}
+	return underway < p.window
+}
+
+// proposed records that a new proposal has brought the bytes in flight to underway.
+func (p *flowControl) proposed(now int64, underway uint64) {
+	filled := underway >= p.window
+	p.filled = p.filled || filled
+	if p.ahead == 0 {
+		p.since, p.ahead, p.alone, p.filled = now, underway, underway <= SmallBytes, filled
+	}
+}
+
+// applied records that the given number of bytes are no longer in flight.
+func (p *flowControl) applied(now int64, bytes uint64) {
+	if p.ahead == 0 {
+		return
+	}
+	if p.ahead -= min(p.ahead, bytes); p.ahead > 0 {
+		return
+	}
+	took := max(now-p.since, 1)
+	if p.alone && (p.quickest == 0 || took < p.quickest) {
+		p.quickest = took
+	}
+	// An entry must wait for the write in progress before its own write starts.
+	switch good := 2*p.quickest + int64(QueueTime); {
+	case took > good:
+		p.window = max(p.window/2, uint64(float64(p.window)*float64(good)/float64(took)), p.least)
+	case p.filled:
+		p.window = min(p.window+p.window/4, p.most)
+	}
+}

@@ -1,0 +1,238 @@
+package core
+
+import (
+	"fmt"
+	"slices"
+	"time"
+
+	"go.etcd.io/raft/v3"
+	"go.etcd.io/raft/v3/raftpb"
+
+	"holdfast/internal/raft/durable"
+)
+
+// install tracks the receipt of a snapshot and the entries that are held back in the meantime.
+type install struct {
+	// active means that a snapshot is being received. In the meantime this replica neither applies
+	// entries nor campaigns, but it appends and votes as usual.
+	active bool
+	// from is the sender, and moved is when data last arrived. stopped means that the installation
+	// was aborted but has not ended yet.
+	from    uint64
+	moved   int64
+	stopped bool
+	// needed means that the state machine has no valid state, so nothing can be applied until a
+	// snapshot arrives.
+	needed bool
+	// holding is the apply work that waits until both active and needed are false.
+	holding []ApplyWork
+	// resetting means that the log has not yet been reset to the most recently installed snapshot.
+	resetting bool
+	// applying counts the apply work items that are handed out and not yet done.
+	applying int
+}
+
+const (
+	// maxSnapshotSends is the maximum number of snapshots that a leader sends concurrently.
+	maxSnapshotSends = 2
+	// snapshotRetry is how long a leader waits after a failed snapshot.
+	snapshotRetry = time.Second
+	// installStall is how long a snapshot may make no progress once its sender is no longer the
+	// leader.
+	installStall = time.Second
+)
+
+// snapshotSource tells Raft the index at which a snapshot is available, which is always the state
+// machine's applied index. The actual snapshot is taken once the receiver is connected, so it has
+// this index or a higher one.
+func (c *Core) snapshotSource() (raftpb.Snapshot, error) {
+	if len(c.sends) >= maxSnapshotSends || c.applied == 0 || c.install.needed {
+		return raftpb.Snapshot{}, raft.ErrSnapshotTemporarilyUnavailable
+	}
+	term, err := c.log.Term(c.applied)
+	if err != nil {
+		return raftpb.Snapshot{}, raft.ErrSnapshotTemporarilyUnavailable
+	}
+	return raftpb.Snapshot{Metadata: raftpb.SnapshotMetadata{Index: c.applied, Term: term, ConfState: c.conf.Raft()}}, nil
+}
+
+// offerSnapshot sends a snapshot to a member whose log is intact but whose state machine is
+// invalid.
+func (c *Core) offerSnapshot(to uint64) {
+	if !slices.Contains(c.members, to) {
+		return
+	}
+	if _, busy := c.sends[to]; busy || c.install.needed || len(c.sends) >= maxSnapshotSends || c.now < c.peer(to).retry {
+		return
+	}
+	c.sendSnapshot(to)
+}
+
+func (c *Core) sendSnapshot(to uint64) {
+	if _, busy := c.sends[to]; busy {
+		return // Raft abandoned the snapshot in progress; its completion makes Raft check again
+	}
+	c.sends[to] = c.applied
+	c.out.Snapshots = append(c.out.Snapshots, SnapshotWork{To: to, Term: c.state.term, Index: c.applied})
+}
+
+// SnapshotMeta returns the metadata of a snapshot that the state machine took at index. It fails if
+// ApplyDone has not yet reported index (the caller should retry), or if index is no longer in the
+// log.
+func (c *Core) SnapshotMeta(index uint64) (durable.SnapshotMeta, error) {
+	if index > c.applied {
+		return durable.SnapshotMeta{}, fmt.Errorf("replica: entry %d is being applied", index)
+	}
+	term, err := c.log.Term(index)
+	if err != nil {
+		return durable.SnapshotMeta{}, fmt.Errorf("term of entry %d: %w", index, err)
+	}
+	return durable.SnapshotMeta{Index: index, Term: term, Conf: c.conf, ConfIndex: c.confIndex}, nil
+}
+
+// SnapshotDone reports the completion of a SnapshotWork.
+func (c *Core) SnapshotDone(now int64, to uint64, ok bool) {
+	c.now = now
+	delete(c.sends, to)
+	status := raft.SnapshotFinish
+	if !ok {
+		status = raft.SnapshotFailure
+		c.peer(to).retry = now + int64(snapshotRetry)
+	}
+	c.rn.ReportSnapshot(to, status)
+	c.after()
+}
+
+// BeginInstall asks whether a snapshot from the leader of term may be received. If so, no entries
+// are handed out until EndInstall. The caller waits until Installable returns true, and then
+// installs the snapshot.
+func (c *Core) BeginInstall(now int64, from, term, index uint64) error {
+	c.now = now
+	switch {
+	case c.rn == nil || !c.validSender(from) || c.isolated():
+		return fmt.Errorf("%w: not participating yet", ErrSnapshotRefused)
+	case durable.IsWitness(from):
+		return fmt.Errorf("%w: a witness may not send snapshots", ErrSnapshotRefused)
+	case len(c.sends) > 0:
+		return fmt.Errorf("%w: still sending a snapshot", ErrSnapshotRefused)
+	case c.install.active:
+		return fmt.Errorf("%w: another snapshot is being installed", ErrSnapshotRefused)
+	case c.install.resetting:
+		// Meta.Installing must be kept until the log is reset, or a restart cannot tell what the
+		// state machine holds.
+		return fmt.Errorf("%w: the log has not been reset to the previous snapshot yet", ErrSnapshotRefused)
+	case term < c.state.term:
+		return fmt.Errorf("%w: it is from term %d, but the current term is %d", ErrSnapshotRefused, term, c.state.term)
+	case c.state.role == raft.StateLeader:
+		return fmt.Errorf("%w: this is the leader", ErrSnapshotRefused)
+	case index <= c.applied && !c.install.needed:
+		c.sendMatch(from, term)
+		return fmt.Errorf("%w: entry %d is already applied", ErrSnapshotRefused, c.applied)
+	}
+	if first := c.cfg.Log.FirstIndex(); index+1 < first && c.install.needed {
+		return fmt.Errorf("%w: the log only starts at %d", ErrSnapshotRefused, first)
+	}
+	c.install.active, c.install.from, c.install.moved, c.install.stopped = true, from, now, false
+	c.RevokeVouchers() // the snapshot may skip a period in which the group had different voters
+	return nil
+}
+
+// InstallProgressed reports that more data of the snapshot being installed has arrived.
+func (c *Core) InstallProgressed(now int64) { c.install.moved = now }
+
+// tickInstall aborts a stalled snapshot, for example from a sender whose disk is hung, once there
+// is a different leader. The new leader sends its own snapshot as soon as the stalled installation
+// has ended.
+func (c *Core) tickInstall() {
+	i := &c.install
+	if i.active && !i.stopped && c.state.lead != 0 && c.state.lead != i.from && c.now-i.moved >= int64(installStall) {
+		i.stopped, c.out.StopInstall = true, true
+	}
+}
+
+// sendMatch reports this replica's log position to the leader, as Raft does when it receives a
+// snapshot that it does not need. Otherwise a leader that wrongly believes this log to be empty
+// would offer snapshots forever. That can happen because Raft makes an old leader step down with an
+// empty MsgAppResp: if the old leader is then elected in that message's term, it treats the message
+// as an acknowledgement of index 0. Leaders of this release do not (see admit), but those of
+// earlier releases do.
+func (c *Core) sendMatch(leader, term uint64) {
+	if term != c.state.term || leader != c.state.lead {
+		return
+	}
+	c.out.Messages = append(c.out.Messages, Message{Type: raftpb.MsgAppResp, From: c.cfg.ID, To: leader, Term: term, Index: c.applied})
+}
+
+// Installable reports whether all entries that were handed out are applied.
+func (c *Core) Installable() bool { return c.install.active && c.install.applying == 0 }
+
+// EndInstall completes an installation started by BeginInstall. If meta is not nil, the state
+// machine is now at meta.Index. If meta is nil, the installation failed. In that case applied is
+// the state machine's applied index (0 if it has no state left), and begun reports whether the
+// installation had started, which leaves not even an empty state.
+func (c *Core) EndInstall(now int64, from uint64, meta *durable.SnapshotMeta, applied uint64, begun bool) {
+	c.now = now
+	c.install.active = false
+	if meta == nil {
+		if applied < c.applied || applied == 0 && begun {
+			c.install.needed, c.applied = true, 0
+		}
+		c.after()
+		return
+	}
+	c.install.needed = false
+	c.applied = max(c.applied, meta.Index)
+	// Raft treats the sender as the leader of the term. That is safe because a snapshot is
+	// committed state, regardless of the current leader. If the leader is a different member, Raft
+	// is then told to forget the sender.
+	conf, confIndex := c.conf, c.confIndex
+	c.conf, c.confIndex = meta.Conf, meta.ConfIndex
+	lead := c.state.lead
+	m := Message{Type: raftpb.MsgSnap, From: from, To: c.cfg.ID, Term: c.state.term, Snapshot: &raftpb.Snapshot{
+		Metadata: raftpb.SnapshotMetadata{Index: meta.Index, Term: meta.Term, ConfState: meta.Conf.Raft()},
+	}}
+	if err := c.rn.Step(m); err != nil {
+		panic(fmt.Sprintf("replica: Raft refused a snapshot: %v", err))
+	}
+	if lead != from {
+		_ = c.rn.ForgetLeader() // the next heartbeat identifies the leader
+	}
+	before := len(c.out.Appends)
+	c.after()
+	restored := false
+	for _, w := range c.out.Appends[before:] {
+		restored = restored || w.Snapshot != nil
+	}
+	if !restored {
+		// The log already contains the snapshot's index. Raft commits up to that index, and the
+		// membership changes arrive as entries.
+		c.conf, c.confIndex = conf, confIndex
+	}
+	c.setMembers()
+}
+
+// KeepFrom returns the lowest index that the log must retain for other members, given that this
+// replica could drop everything up to index. It accounts for snapshots being sent and for lagging
+// members that have not fallen behind limit.
+func (c *Core) KeepFrom(index, limit uint64) uint64 {
+	keep := index + 1
+	for _, to := range sortedKeys(c.sends) {
+		keep = min(keep, c.sends[to]+1)
+	}
+	if c.rn == nil {
+		return keep
+	}
+	// Right after a snapshot is installed, Raft has not yet seen all applied entries and still
+	// reads them.
+	keep = min(keep, c.rn.BasicStatus().Applied+1)
+	if c.state.role != raft.StateLeader {
+		return keep
+	}
+	st := c.rn.Status()
+	for _, id := range c.members {
+		if pr, ok := st.Progress[id]; ok && id != c.cfg.ID && pr.Match+1 >= limit {
+			keep = min(keep, pr.Match+1)
+		}
+	}
+	return keep
+}

@@ -1,0 +1,273 @@
+package core
+
+import (
+	"errors"
+	"slices"
+	"testing"
+	"time"
+
+	"go.etcd.io/raft/v3/raftpb"
+
+	"holdfast/internal/raft/durable"
+	"holdfast/internal/raft/durable/durabletest"
+	"holdfast/internal/storage/wal"
+)
+
+// A member with an invalid state machine may be the only member with the newest entries, if the
+// other member that had them lost its disk. It must lead until another member has them too, or the
+// group stays leaderless forever. Found by package sim.
+func TestInvalidStateMachineHoldsNewestEntries(t *testing.T) {
+	for seed := range uint64(20) {
+		s := newSim(t, seed, 3)
+		if !s.until(5*time.Second, func() bool { return s.leader() != nil }) {
+			t.Fatal("no leader")
+		}
+		lead := s.leader()
+		behind, lost := s.nodes[lead.id%3], s.nodes[(lead.id+1)%3]
+		load := func() {
+			for range 10 {
+				s.propose()
+				s.run(20 * time.Millisecond)
+			}
+		}
+		load()
+		lead.checkpoint()
+		if lead.log.FirstIndex() == 1 {
+			t.Fatal("the log still begins at 1")
+		}
+		s.chaos = true
+		s.isolate(behind)
+		load()
+		if lead.sm.Applied() <= behind.sm.Applied() {
+			t.Fatal("the isolated node is not behind")
+		}
+		for _, n := range s.nodes {
+			n.crash()
+		}
+		// Simulate a crash during an installation, and a replaced disk.
+		lead.sm = durabletest.NewToySM()
+		lost.log, lost.meta, lost.sm = &durabletest.MemLog{}, &durabletest.MemMeta{}, durabletest.NewToySM()
+		s.settle()
+	}
+}
+
+// A leader with a damaged replica cannot send the snapshots that the other members are waiting for,
+// and cannot commit its own entries without those members. Although it is not serving, it must
+// transfer leadership to a member that can. Found by package sim, seed 2961329089561.
+func TestLowPriorityLeaderThatCannotCommit(t *testing.T) {
+	for seed := range uint64(20) {
+		s := newSim(t, seed, 5)
+		if !s.until(5*time.Second, func() bool { return s.leader() != nil }) {
+			t.Fatal("no leader")
+		}
+		load := func(n int) {
+			for range n {
+				s.propose()
+				s.run(20 * time.Millisecond)
+			}
+		}
+		load(10)
+		at := s.leader().id
+		node := func(i uint64) *simNode { return s.nodes[(at-1+i)%5] }
+		damaged, whole, lost, behind := node(0), node(1), node(2), []*simNode{node(3), node(4)}
+		s.chaos = true
+		for _, n := range behind {
+			s.isolate(n)
+		}
+		load(60)
+		for _, n := range []*simNode{damaged, whole} {
+			n.checkpoint()
+			if n.log.FirstIndex() <= behind[0].log.LastIndex()+1 {
+				t.Fatalf("the log of %d still has what those behind it lack", n.id)
+			}
+		}
+		for _, n := range s.nodes {
+			n.crash()
+		}
+		lost.lost = true // its disk has failed and has not been replaced yet
+		s.members = slices.DeleteFunc(slices.Clone(s.members), func(id uint64) bool { return id == lost.id })
+		damaged.unread = true
+		s.chaos = false
+		clear(s.cut)
+		for _, n := range []*simNode{damaged, behind[0], behind[1]} {
+			n.start()
+		}
+		damaged.core.SetLowPriority(true)
+		leads := func() bool { return damaged.core.Status(damaged.clock()).Role == RoleLeader }
+		if !s.until(5*time.Second, leads) {
+			t.Fatal("the only one that has the newest entries does not lead")
+		}
+		s.settle()
+		if leads() {
+			t.Error("the damaged one leads on")
+		}
+	}
+}
+
+// validitySM is a ToySM that, like a volume, detects an unfinished installation and then cannot
+// apply anything.
+type validitySM struct {
+	*durabletest.ToySM
+	invalid bool
+}
+
+func (s *validitySM) Apply(index uint64, entry []byte) ([]byte, error) {
+	if s.invalid {
+		return nil, errors.New("the state is incomplete")
+	}
+	return s.ToySM.Apply(index, entry)
+}
+
+// A replica that crashes while installing its first snapshot has a log that starts at 1 and a state
+// machine at 0, like a new replica. It must not apply its log to the leftover state.
+func TestCrashDuringFirstInstallation(t *testing.T) {
+	log, meta, sm := &durabletest.MemLog{}, &durabletest.MemMeta{}, &validitySM{ToySM: durabletest.NewToySM(), invalid: true}
+	conf := durable.ConfState{Voters: []uint64{1, 2, 3}}
+	if err := meta.Save(&durable.Meta{Conf: conf, Installing: &durable.SnapshotMeta{Index: 50, Term: 2, Conf: conf}}); err != nil {
+		t.Fatal(err)
+	}
+	entries := []raftpb.Entry{{Index: 1, Term: 1, Data: []byte("12345678")}, {Index: 2, Term: 1, Data: []byte("12345678")}}
+	if err := log.Append(wal.Batch{Entries: entries, HardState: raftpb.HardState{Term: 1, Commit: 2}}); err != nil {
+		t.Fatal(err)
+	}
+	start, err := load(durable.Config{ID: 1, Peers: durable.MemberIDs(conf.Voters), Log: log, Meta: meta, StateMachine: sm})
+	if err != nil {
+		t.Fatal(err)
+	}
+	c, err := New(0, start)
+	if err != nil {
+		t.Fatal(err)
+	}
+	c.Tick(int64(20 * time.Millisecond))
+	if out := c.Take(); len(out.Applies) > 0 || !c.Status(0).NeedsSnapshot {
+		t.Errorf("%d applies are to be done; needs a snapshot: %v", len(out.Applies), c.Status(0).NeedsSnapshot)
+	}
+}
+
+// This is the same case without a crash of the receiver: the sender dies while the first snapshot
+// is being installed, and the next leader has the log from index 1.
+func TestFailedFirstInstallation(t *testing.T) {
+	log, meta, sm := &durabletest.MemLog{}, &durabletest.MemMeta{}, durabletest.NewToySM()
+	conf := durable.ConfState{Voters: []uint64{1, 2, 3}}
+	if err := meta.Save(&durable.Meta{Conf: conf}); err != nil {
+		t.Fatal(err)
+	}
+	if err := log.Append(wal.Batch{HardState: raftpb.HardState{Term: 1}}); err != nil {
+		t.Fatal(err)
+	}
+	start, err := load(durable.Config{ID: 1, Peers: durable.MemberIDs(conf.Voters), Log: log, Meta: meta, StateMachine: sm})
+	if err != nil {
+		t.Fatal(err)
+	}
+	c, err := New(0, start)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, begun := range []bool{false, true} {
+		if err := c.BeginInstall(1, 2, 5, 50); err != nil {
+			t.Fatal(err)
+		}
+		c.EndInstall(2, 2, nil, sm.Applied(), begun)
+		if got := c.Status(2).NeedsSnapshot; got != begun {
+			t.Errorf("the installation had begun: %v; needs a snapshot: %v", begun, got)
+		}
+	}
+}
+
+// Between the end of an installation and the reset of the log, Meta.Installing is the only record
+// of the installation. Another installation must not start and overwrite it. Found by package sim.
+func TestInstallationWaitsForLogOfLastOne(t *testing.T) {
+	log, meta, sm := &durabletest.MemLog{}, &durabletest.MemMeta{}, durabletest.NewToySM()
+	conf := durable.ConfState{Voters: []uint64{1, 2, 3}}
+	if err := errors.Join(meta.Save(&durable.Meta{Conf: conf}), log.Append(wal.Batch{HardState: raftpb.HardState{Term: 5}})); err != nil {
+		t.Fatal(err)
+	}
+	start, err := load(durable.Config{ID: 1, Peers: durable.MemberIDs(conf.Voters), Log: log, Meta: meta, StateMachine: sm})
+	if err != nil {
+		t.Fatal(err)
+	}
+	c, err := New(0, start)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := c.BeginInstall(1, 2, 5, 50); err != nil {
+		t.Fatal(err)
+	}
+	c.EndInstall(2, 2, &durable.SnapshotMeta{Index: 50, Term: 5, Conf: conf}, 50, true)
+	out := c.Take()
+	if len(out.Appends) == 0 || out.Appends[0].Snapshot == nil {
+		t.Fatalf("the log is not reset: %+v", out)
+	}
+	if err := c.BeginInstall(3, 2, 5, 60); !errors.Is(err, ErrSnapshotRefused) {
+		t.Errorf("another installation begins: %v", err)
+	}
+	if err := log.Reset(50, 5); err != nil {
+		t.Fatal(err)
+	}
+	for i := range out.Appends {
+		c.AppendDone(4, &out.Appends[i])
+	}
+	if err := c.BeginInstall(5, 2, 5, 60); err != nil {
+		t.Error(err)
+	}
+}
+
+// ledSim returns a group of n members with a leader and some entries.
+func ledSim(t *testing.T, n int) (*sim, *simNode) {
+	t.Helper()
+	s := newSim(t, 1, n)
+	if !s.until(5*time.Second, func() bool { return s.leader() != nil }) {
+		t.Fatal("no leader")
+	}
+	for range 10 {
+		s.propose()
+		s.run(20 * time.Millisecond)
+	}
+	return s, s.leader()
+}
+
+// TestEmptyAcknowledgement sends a leader, in its current term, the response that Raft gives to a
+// deposed leader. The response says nothing about the follower's log. If the leader took it for an
+// acknowledgement, it would offer a snapshot, and with a damaged replica it has none, so the group
+// would be stuck forever. Found by package sim.
+func TestEmptyAcknowledgement(t *testing.T) {
+	s, old := ledSim(t, 3)
+	was := old.core.Term()
+	silent := s.nodes[old.id%3]
+	silent.crash()
+	old.crash()
+	s.after(int64(10*time.Millisecond), old.start)
+	if !s.until(10*time.Second, func() bool { l := s.leader(); return l != nil && l.core.Term() > was }) {
+		t.Fatal("no leader")
+	}
+	lead := s.leader()
+	next := func() uint64 { return lead.core.rn.Status().Progress[silent.id].Next }
+	term, before := lead.core.Term(), next()
+	lead.core.Step(lead.clock(), Message{Type: raftpb.MsgAppResp, From: silent.id, To: lead.id, Term: term})
+	if after := next(); before < 10 || after != before {
+		t.Errorf("what the leader sends next is entry %d, and was %d", after, before)
+	}
+	lead.core.Step(lead.clock(), Message{Type: raftpb.MsgAppResp, From: silent.id, To: lead.id, Term: term + 1})
+	if got := lead.core.Term(); got != term+1 {
+		t.Errorf("a leader of an earlier term stays in term %d", got)
+	}
+}
+
+// A leader that wrongly believes a follower's log to be empty offers it a snapshot. The follower
+// refuses because it already has those entries, and must report its position, or the leader keeps
+// offering forever and replicates nothing. Found by package sim.
+func TestRefusedSnapshotSendsMatch(t *testing.T) {
+	s, lead := ledSim(t, 2)
+	follower := s.nodes[lead.id%2]
+	st := follower.core.Status(follower.clock())
+	if err := follower.core.BeginInstall(follower.clock(), lead.id, st.Term, st.Applied); !errors.Is(err, ErrSnapshotRefused) {
+		t.Fatalf("a snapshot of what is applied is not refused: %v", err)
+	}
+	out := follower.core.Take()
+	if len(out.Messages) != 1 || out.Messages[0].Type != raftpb.MsgAppResp || out.Messages[0].Reject || out.Messages[0].Index != st.Applied {
+		t.Errorf("the leader is told %v", out.Messages)
+	}
+	if err := follower.core.BeginInstall(follower.clock(), lead.id, st.Term-1, st.Applied); err == nil || len(follower.core.Take().Messages) > 0 {
+		t.Errorf("a leader of an earlier term is told something, or not refused: %v", err)
+	}
+}

@@ -1,0 +1,199 @@
+package core
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+
+	"go.etcd.io/raft/v3"
+	"go.etcd.io/raft/v3/raftpb"
+	"go.etcd.io/raft/v3/tracker"
+
+	"holdfast/internal/raft/durable"
+)
+
+// ErrBadMembers is returned for an invalid set of members.
+var ErrBadMembers = errors.New("replica: invalid membership")
+
+// caughtUp is the number of entries that a learner may be missing when it becomes a voter. It
+// allows for entries in flight, which arrive shortly.
+const caughtUp = 1024
+
+// MemberChange drives a leader from the current membership to the desired one. New members join as
+// learners. Once they have caught up, one change swaps the voters, through a joint configuration if
+// more than one voter changes. After leaving the joint configuration, the leader waits until the
+// remaining members know the result. A MemberChange holds no essential state: any leader can start
+// a new one at any point, and it continues from the group's current configuration.
+type MemberChange struct {
+	c    *Core
+	want []uint64 // sorted
+	term uint64
+	// wait is an index that must be applied before the next step.
+	wait uint64
+}
+
+// ChangeState is the progress of a MemberChange.
+type ChangeState struct {
+	// Done means that the voters are the desired set, there are no other members, and all active
+	// members know this.
+	Done bool
+	// HandTo, if not 0, is the member to which leadership must be transferred before the change can
+	// continue, because this member is being removed.
+	HandTo uint64
+}
+
+// NewMemberChange returns a change that makes want the set of voters. Advance drives it.
+func (c *Core) NewMemberChange(want []uint64) (*MemberChange, error) {
+	want = slices.Clone(want)
+	slices.Sort(want)
+	switch {
+	case len(want) == 0:
+		return nil, fmt.Errorf("%w: it would have no members", ErrBadMembers)
+	case want[0] == 0 || len(slices.Compact(slices.Clone(want))) != len(want):
+		return nil, fmt.Errorf("%w: %v", ErrBadMembers, want)
+	}
+	witnesses := 0
+	for _, id := range want {
+		if durable.IsWitness(id) {
+			witnesses++
+		}
+	}
+	if witnesses == len(want) || witnesses > 1 {
+		return nil, fmt.Errorf("%w: %v: %d of %d members are witnesses; at most one witness is allowed, in addition to data members", ErrBadMembers, want, witnesses, len(want))
+	}
+	if !c.Leads() {
+		return nil, ErrNotLeader
+	}
+	return &MemberChange{c: c, want: want, term: c.state.term}, nil
+}
+
+// Leads reports whether this replica may take proposals.
+func (c *Core) Leads() bool { return c.rn != nil && c.state.role == raft.StateLeader && c.lease.ready }
+
+// Advance performs the steps that are possible now. It must be called again after every event until
+// it is done or fails.
+func (m *MemberChange) Advance(now int64) (ChangeState, error) {
+	c := m.c
+	c.now = now
+	if !c.Leads() || c.state.term != m.term {
+		return ChangeState{}, ErrNotLeader
+	}
+	if c.applied < m.wait {
+		return ChangeState{}, nil
+	}
+	if c.conf.Joint() {
+		// Raft leaves a joint configuration automatically, but if a transfer was in progress at
+		// that moment, it does so only after the next entry. It never leaves twice.
+		return ChangeState{}, m.propose(raftpb.ConfChangeV2{})
+	}
+	if changes := m.learners(); len(changes) > 0 {
+		return ChangeState{}, m.propose(raftpb.ConfChangeV2{Changes: changes})
+	}
+	if !m.learned() {
+		return ChangeState{}, nil
+	}
+	goal := m.want
+	if !slices.Contains(goal, c.cfg.ID) {
+		stays := func(id uint64) bool { return slices.Contains(m.want, id) && !durable.IsWitness(id) }
+		out := c.outNow()
+		switch to := c.bestSuccessor(flagLowPriority, func(id uint64) bool { return stays(id) && !slices.Contains(out, id) }); {
+		case to != 0:
+			return ChangeState{HandTo: to}, nil
+		case slices.ContainsFunc(c.conf.Voters, stays):
+			return ChangeState{}, nil // wait for a remaining voter to get in sync
+		}
+		// No remaining member is a voter yet. This replica stays the leader until they are.
+		goal = append(slices.Clone(goal), c.cfg.ID)
+	}
+	if changes := m.swap(goal); len(changes) > 0 {
+		return ChangeState{}, m.propose(raftpb.ConfChangeV2{Changes: changes})
+	}
+	return ChangeState{Done: m.confKnown()}, nil
+}
+
+func (m *MemberChange) propose(cc raftpb.ConfChangeV2) error {
+	if err := m.c.ProposeConfChange(m.c.now, cc); err != nil {
+		return err
+	}
+	m.wait = m.c.last // if Raft rejected the change, it appended an empty entry instead, and the next step is derived from the resulting state
+	return nil
+}
+
+// MembersOn returns the members hosted on a node, including the leader if it is there. There is
+// usually one.
+func (c *Core) MembersOn(node uint64) []uint64 {
+	ids := slices.DeleteFunc(append(slices.Clone(c.members), c.state.lead), func(id uint64) bool { return MemberID(id).Node() != node })
+	slices.Sort(ids)
+	return slices.Compact(ids)
+}
+
+// learners returns the changes that add future voters as learners and remove learners that are no
+// longer wanted.
+func (m *MemberChange) learners() []raftpb.ConfChangeSingle {
+	var changes []raftpb.ConfChangeSingle
+	conf := &m.c.conf
+	for _, id := range m.want {
+		if !slices.Contains(conf.Voters, id) && !slices.Contains(conf.Learners, id) {
+			changes = append(changes, raftpb.ConfChangeSingle{Type: raftpb.ConfChangeAddLearnerNode, NodeID: id})
+		}
+	}
+	for _, id := range conf.Learners {
+		if !slices.Contains(m.want, id) {
+			changes = append(changes, raftpb.ConfChangeSingle{Type: raftpb.ConfChangeRemoveNode, NodeID: id})
+		}
+	}
+	return changes
+}
+
+// learned reports whether all learners have caught up. A learner must also know that it is a
+// member, because it campaigns only then.
+func (m *MemberChange) learned() bool {
+	c := m.c
+	if len(c.conf.Learners) == 0 {
+		return true
+	}
+	ok := true
+	c.rn.WithProgress(func(id uint64, typ raft.ProgressType, pr tracker.Progress) {
+		if typ != raft.ProgressTypeLearner {
+			return
+		}
+		p := c.peers[id]
+		_, sending := c.sends[id]
+		ok = ok && p != nil && c.now-p.seen < c.electionTimeout() && p.report.flags&^flagLowPriority == 0 && p.report.conf >= c.confIndex && !sending &&
+			pr.State == tracker.StateReplicate && pr.Match+caughtUp >= c.last
+	})
+	return ok
+}
+
+// swap returns the changes that make goal the voters.
+func (m *MemberChange) swap(goal []uint64) []raftpb.ConfChangeSingle {
+	var changes []raftpb.ConfChangeSingle
+	for _, id := range goal {
+		if !slices.Contains(m.c.conf.Voters, id) {
+			changes = append(changes, raftpb.ConfChangeSingle{Type: raftpb.ConfChangeAddNode, NodeID: id})
+		}
+	}
+	for _, id := range m.c.conf.Voters {
+		if !slices.Contains(goal, id) {
+			changes = append(changes, raftpb.ConfChangeSingle{Type: raftpb.ConfChangeRemoveNode, NodeID: id})
+		}
+	}
+	return changes
+}
+
+// confKnown reports whether all active members durably know the configuration and are in sync. A
+// member that does not know it would still request votes from removed members, and a member that is
+// out of sync could not take over from another.
+func (m *MemberChange) confKnown() bool {
+	c := m.c
+	if c.confStable < c.confIndex {
+		return false
+	}
+	for _, id := range c.members {
+		p := c.peers[id]
+		if id != c.cfg.ID && p != nil && c.now-p.seen < c.electionTimeout() && (p.report.conf < c.confIndex || slices.Contains(c.conf.Out, id)) {
+			return false
+		}
+	}
+	return true
+}

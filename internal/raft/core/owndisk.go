@@ -1,0 +1,105 @@
+package core
+
+import (
+	"time"
+
+	"go.etcd.io/raft/v3"
+)
+
+// DefaultDiskTimeout is how long a leader's disk may make no progress on pending work before
+// another member takes over.
+const DefaultDiskTimeout = time.Second
+
+// ownDisk tracks the work pending on a replica's own disk and state machine, and when they last
+// made progress. A hung disk reports neither an error nor a completion.
+type ownDisk struct {
+	appends, applies, reads busy
+	took                    int64 // duration of the last write
+	usual                   int64 // moving average of the write duration, weighted toward the last eight writes
+}
+
+// busy tracks a queue of work that is processed in order.
+type busy struct {
+	works int
+	moved int64 // when an item last finished, or when work arrived at an empty queue
+}
+
+func (b *busy) begin(now int64, works int) {
+	if b.works == 0 {
+		b.moved = now
+	}
+	b.works += works
+}
+
+func (b *busy) end(now int64) {
+	b.works--
+	b.moved = now
+}
+
+// stalledFor returns how long the queue has made no progress on pending work.
+func (b *busy) stalledFor(now int64) int64 {
+	if b.works == 0 {
+		return 0
+	}
+	return max(0, now-b.moved)
+}
+
+// stalledFor returns how long the disk or the state machine has made no progress on pending work.
+func (d *ownDisk) stalledFor(now int64) int64 {
+	return max(d.appends.stalledFor(now), d.applies.stalledFor(now), d.reads.stalledFor(now))
+}
+
+// wrote records a completed write. Several work items that shared one write may be reported at the
+// same time.
+func (d *ownDisk) wrote(now int64) {
+	if took := d.appends.stalledFor(now); took > 0 {
+		// Cap the sample, or a single hung write would make an idle disk look slow for a long time.
+		d.usual += (min(took, max(d.took, int64(time.Second))) - d.usual) / 8
+		d.took = took
+	}
+	d.appends.end(now)
+}
+
+// discount excludes a period in which this replica itself was stalled.
+func (d *ownDisk) discount(ns int64) {
+	d.appends.moved += ns
+	d.applies.moved += ns
+	d.reads.moved += ns
+}
+
+// AppendProgressed reports that part of the pending append work has finished, such as one of
+// several writes.
+func (c *Core) AppendProgressed(now int64) { c.disk.appends.moved = max(c.disk.appends.moved, now) }
+
+// ApplyProgressed reports that part of the pending apply work has finished, such as one entry.
+func (c *Core) ApplyProgressed(now int64) { c.disk.applies.moved = max(c.disk.applies.moved, now) }
+
+// ReadStarted reports that the driver has queued a read from the log's disk.
+func (c *Core) ReadStarted(now int64) { c.disk.reads.begin(now, 1) }
+
+// ReadDone reports that the oldest queued read has finished.
+func (c *Core) ReadDone(now int64) { c.disk.reads.end(now) }
+
+// DiskLatency returns Status.DiskLatencyNS.
+func (c *Core) DiskLatency() int64 { return c.disk.usual }
+
+// diskHangs reports whether the disk has been stalled for half of the timeout after which a leader
+// resigns. This replica then does not campaign, and tells the leader not to choose it. If all disks
+// are slow at the same time, the followers therefore report it before the leader looks for a
+// successor.
+func (c *Core) diskHangs() bool { return c.disk.stalledFor(c.now) >= int64(c.cfg.DiskTimeout)/2 }
+
+// LeadsHung reports whether this replica is the leader and its own disk is hung.
+func (c *Core) LeadsHung() bool {
+	return c.rn != nil && c.state.role == raft.StateLeader && c.diskHangs()
+}
+
+// MaxApplyBacklog is the number of unapplied entries up to which a follower may apply slowly. If
+// the leader is lost, that backlog is cleared long before another leader can be elected.
+const MaxApplyBacklog = 32
+
+// CanApplySlowly reports whether nothing is waiting for this replica to apply entries, because it
+// is a follower that keeps up with its leader.
+func (c *Core) CanApplySlowly() bool {
+	return c.state.role == raft.StateFollower && c.state.lead != 0 && !c.install.active && c.last <= c.applied+MaxApplyBacklog
+}

@@ -1,0 +1,198 @@
+package core
+
+import (
+	"math"
+	"slices"
+	"time"
+
+	"go.etcd.io/raft/v3"
+	"go.etcd.io/raft/v3/raftpb"
+
+	"holdfast/internal/raft/durable"
+)
+
+// One of two voters may continue alone if it has all committed entries and the other never does the
+// same. This file ensures the first condition, and package pair ensures the second (DESIGN.md, "One
+// of two continues alone").
+
+// pairing is a member's state for continuing alone. It is deliberately not persisted.
+type pairing struct {
+	// whole means that this member has all committed entries and nothing can be committed without
+	// it.
+	whole bool
+	// without is the other voter, from the time Raft stops counting it until the log records the
+	// change.
+	without uint64
+	// resumed means that this member need not wait for Resume before it leads alone.
+	resumed bool
+	// change is an index after which the log contains no membership change.
+	change uint64
+}
+
+// PairState describes whether one of two members could continue without the other.
+type PairState uint8
+
+// The values of PairState.
+const (
+	// PairBehind means that the member cannot continue alone, because it may be missing entries.
+	PairBehind PairState = iota
+	// PairReady means that the member can continue alone.
+	PairReady
+	// PairSingle means that the member is configured as the only voter.
+	PairSingle
+	// PairAlone means that the member has continued alone and the other has not regained its vote.
+	PairAlone
+	// PairWaits means that the member was alone when it started. It does not participate until
+	// Resume is called.
+	PairWaits
+)
+
+// Voucher is a member's assurance that it has committed nothing alone after a given entry.
+type Voucher struct {
+	Index     uint64 `json:"index"`
+	Term      uint64 `json:"term"`
+	ConfIndex uint64 `json:"conf_index"`
+}
+
+// PairStatus describes a member of a pair.
+type PairStatus struct {
+	State PairState
+	// Voucher is the voucher for the other member, or zero if none is available now.
+	Voucher Voucher
+	// Silent is the time since the last message from any other member.
+	Silent      time.Duration
+	LowPriority bool
+	// DiskHangs means that the member's disk is making no progress on pending work.
+	DiskHangs bool
+}
+
+// PairStatus describes the replica at now.
+func (c *Core) PairStatus(now int64) PairStatus {
+	s := PairStatus{Voucher: c.voucher(), Silent: math.MaxInt64, LowPriority: c.lowPriority, DiskHangs: c.diskHangs()}
+	for _, p := range c.peers {
+		if p.seen != 0 {
+			s.Silent = min(s.Silent, time.Duration(now-p.seen))
+		}
+	}
+	switch {
+	case c.halfInstalled():
+	case c.waits():
+		s.State = PairWaits
+	case c.pair.without != 0, c.onlyVoter() && c.conf.Alone:
+		s.State = PairAlone
+	case c.onlyVoter():
+		s.State = PairSingle
+	case c.canContinueAlone():
+		s.State = PairReady
+	}
+	return s
+}
+
+func (c *Core) onlyVoter() bool { return len(c.voters[0]) == 1 && c.inEveryMajority() }
+
+func (c *Core) inEveryMajority() bool {
+	return len(c.voters[0]) <= 2 && len(c.voters[1]) == 0 && c.inVoters(c.cfg.ID)
+}
+
+// partner returns the other of two voters, or 0 if the group does not have exactly two voters or
+// its membership may be about to change.
+func (c *Core) partner() uint64 {
+	if len(c.voters[0]) != 2 || !c.inEveryMajority() || c.pair.change > c.applied || c.pair.without != 0 {
+		return 0
+	}
+	return c.voters[0][1-slices.Index(c.voters[0], c.cfg.ID)]
+}
+
+func (c *Core) canContinueAlone() bool {
+	return c.pair.whole && c.partner() != 0 && c.mayLead() && !c.install.needed && !c.memory.ahead
+}
+
+func (c *Core) waits() bool { return c.conf.Alone && !c.pair.resumed && c.onlyVoter() }
+
+// halfInstalled reports whether this member crashed while receiving the other member's state. It
+// may then appear to be alone although it is not, because it cannot apply the entries that restored
+// the other's vote.
+func (c *Core) halfInstalled() bool { return c.cfg.Invalid && c.install.needed }
+
+// voucher returns a voucher for an entry of the current term, because that entry follows everything
+// committed in earlier terms. The membership must be durable, or this member could restart as the
+// only voter.
+func (c *Core) voucher() Voucher {
+	if c.partner() == 0 || c.confStable < c.confIndex || c.memory.ahead {
+		return Voucher{}
+	}
+	commit := c.rn.BasicStatus().Commit
+	if term, err := c.log.Term(commit); err != nil || term != c.state.term {
+		return Voucher{}
+	}
+	return Voucher{Index: commit, Term: c.state.term, ConfIndex: c.confIndex}
+}
+
+// Redeem accepts the other member's voucher, and reports whether this member has the entry that it
+// names.
+func (c *Core) Redeem(v Voucher) bool {
+	if v.Index == 0 || v.ConfIndex != c.confIndex || c.partner() == 0 || c.install.active {
+		return false
+	}
+	if term, err := c.log.Term(v.Index); err != nil || term != v.Term {
+		return false
+	}
+	c.pair.whole = true
+	return true
+}
+
+// RevokeVouchers invalidates all redeemed vouchers, because the other member may have continued
+// alone.
+func (c *Core) RevokeVouchers() { c.pair.whole = false }
+
+// Resume ends PairWaits.
+func (c *Core) Resume() { c.pair.resumed = true }
+
+// ContinueAlone makes this member the only voter and the other member a learner, provided that the
+// state is PairReady. The caller must know that the other member has not done the same, and will
+// not do so without a new voucher.
+func (c *Core) ContinueAlone(now int64) bool {
+	c.now = now
+	if !c.canContinueAlone() {
+		return false
+	}
+	c.pair.without, c.pair.resumed = c.partner(), true
+	// Only Raft's configuration changes here. The lease counts both voters until the entry is
+	// applied, and any promise to the other member still holds.
+	c.rn.ApplyConfChange(durable.AloneChange(c.pair.without))
+	c.election.deferred, c.election.campaignAt = nil, now
+	c.after()
+	return true
+}
+
+// tickPair runs on the leader, and records in the log that it is continuing alone.
+func (c *Core) tickPair() {
+	if c.onlyVoter() {
+		c.pair.whole = true
+	}
+	if c.pair.without != 0 && c.applied >= max(c.lease.firstOwn, c.pair.change) {
+		_ = c.rn.ProposeConfChange(durable.AloneChange(c.pair.without)) // the next tick tries again
+	}
+}
+
+// isolated reports whether this member currently accepts nothing from the other member.
+func (c *Core) isolated() bool { return c.pair.without != 0 || c.waits() && !c.halfInstalled() }
+
+// ignores reports whether a message must be dropped because this member is alone. A learner that
+// acts as leader has also continued alone, after a machine was wrongly declared off, and the two
+// logs must not be mixed.
+func (c *Core) ignores(m *Message) bool {
+	leads := m.Type == raftpb.MsgApp || m.Type == raftpb.MsgHeartbeat
+	return c.isolated() || leads && c.conf.Alone && c.state.role == raft.StateLeader
+}
+
+// trackChanges updates change for entries that are being appended to the log, where they may
+// replace other entries.
+func (p *pairing) trackChanges(entries []raftpb.Entry) {
+	p.change = min(p.change, entries[0].Index-1)
+	for i := range entries {
+		if entries[i].Type != raftpb.EntryNormal {
+			p.change = entries[i].Index
+		}
+	}
+}

@@ -1,0 +1,254 @@
+package core
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+
+	"go.etcd.io/raft/v3"
+	"go.etcd.io/raft/v3/raftpb"
+
+	"holdfast/internal/raft/durable"
+)
+
+// Take returns the output accumulated since the last call.
+func (c *Core) Take() Output {
+	c.out.Reusable = c.takeReusable()
+	out := c.out
+	c.out = Output{}
+	c.disk.appends.begin(c.now, len(out.Appends))
+	c.disk.applies.begin(c.now, len(out.Applies))
+	return out
+}
+
+// Recycle gives the Core an empty slice to use for the Messages of the next Output.
+func (c *Core) Recycle(msgs []Message) {
+	if c.out.Messages == nil {
+		c.out.Messages = msgs
+	}
+}
+
+// collect converts Raft's Ready into output.
+func (c *Core) collect() {
+	for c.rn.HasReady() {
+		rd := c.rn.Ready()
+		var votes []Message
+		for _, m := range rd.Messages {
+			switch {
+			case m.To == raft.LocalAppendThread:
+				c.out.Appends = append(c.out.Appends, c.appendWork(m, votes))
+				votes = nil
+			case m.To == raft.LocalApplyThread:
+				c.install.holding = append(c.install.holding, ApplyWork{Entries: m.Entries, responses: m.Responses})
+			case m.Type == raftpb.MsgSnap:
+				c.sendSnapshot(m.To)
+			case m.Type == raftpb.MsgVote:
+				// Raft would send these while the term is still being written. Hold them until it
+				// is durable. Otherwise a candidate that crashed and restarted in the previous term
+				// could campaign again in the same term with a shorter log, and count the old
+				// responses.
+				c.attachCommit(&m)
+				votes = append(votes, m)
+			default:
+				if m.Type == raftpb.MsgPreVote {
+					c.attachCommit(&m)
+				}
+				if m.Type == raftpb.MsgApp && c.holdCommit(&m) {
+					continue
+				}
+				c.emit(m)
+			}
+		}
+		if len(votes) > 0 {
+			// The local append message comes last in a Ready, and a campaign changes the hard
+			// state.
+			panic(fmt.Sprintf("replica: Raft requested votes in term %d without writing the term", c.state.term))
+		}
+	}
+	c.release()
+	c.sums = nil
+	if c.confWrite {
+		// Commit indexes are normally not synced. This one is, so that the replica does not depend
+		// on removed members again after a restart.
+		c.confWrite = false
+		c.out.Appends = append(c.out.Appends, AppendWork{HardState: c.rn.BasicStatus().HardState, Sync: true, conf: c.confIndex})
+	}
+	if !c.install.active && !c.install.needed {
+		for _, w := range c.install.holding {
+			c.out.Applies = append(c.out.Applies, w)
+			c.install.applying++
+		}
+		c.install.holding = nil
+	}
+}
+
+// holdCommit reports whether the MsgApp m can be delayed because it carries only a newer commit
+// index. Raft sends such a message to every follower on each commit and gets a response each time.
+// With one request at a time, these outnumber the replication messages. The commit index goes out
+// with the next entries instead, or at the next tick at the latest. Followers apply slightly later
+// as a result, which delays no client.
+func (c *Core) holdCommit(m *Message) bool {
+	p := c.peer(m.To)
+	if n := len(m.Entries); n > 0 {
+		if m.Index < p.sent {
+			c.skipReuse() // a later acknowledgement could belong to either of two messages
+		}
+		p.sent, p.commit = m.Entries[n-1].Index, nil
+		return false
+	}
+	// An empty MsgApp that does not continue from the last sent entry is Raft probing the
+	// follower's log.
+	if m.Index != p.sent {
+		p.commit = nil
+		return false
+	}
+	held := *m
+	p.commit = &held
+	return true
+}
+
+// sendCommits sends the messages that holdCommit held back.
+func (c *Core) sendCommits() {
+	for _, id := range c.members {
+		if p := c.peers[id]; p != nil && p.commit != nil {
+			c.emit(*p.commit)
+			p.commit = nil
+		}
+	}
+}
+
+func (c *Core) appendWork(m Message, votes []Message) AppendWork {
+	w := AppendWork{Entries: m.Entries, Sums: c.sums, responses: append(votes, m.Responses...)}
+	if hs := (raftpb.HardState{Term: m.Term, Vote: m.Vote, Commit: m.Commit}); !raft.IsEmptyHardState(hs) {
+		w.HardState = hs
+	}
+	if m.Snapshot != nil {
+		meta := m.Snapshot.Metadata
+		w.Snapshot = &durable.SnapshotMeta{Index: meta.Index, Term: meta.Term, Conf: c.conf, ConfIndex: c.confIndex}
+		c.last, c.pair.change = meta.Index, 0
+		c.install.resetting = true
+	}
+	if n := len(m.Entries); n > 0 {
+		w.Cached = c.anyMemberLags()
+		c.last = m.Entries[n-1].Index
+		c.pair.trackChanges(m.Entries)
+	}
+	// Responses alone need no sync, because the data that they acknowledge is in this work item or
+	// an earlier one.
+	w.Sync = c.hardStateMatters(w.HardState) || len(m.Entries) > 0 || m.Snapshot != nil
+	return w
+}
+
+// hardStateMatters reports whether hs changes more than the commit index.
+func (c *Core) hardStateMatters(hs raftpb.HardState) bool {
+	if raft.IsEmptyHardState(hs) || (hs.Term == c.log.hs.Term && hs.Vote == c.log.hs.Vote) {
+		return false
+	}
+	c.log.hs = hs
+	return true
+}
+
+// AppendDone reports that w is done. Work items must be completed and reported in order.
+func (c *Core) AppendDone(now int64, w *AppendWork) {
+	c.now = now
+	c.disk.wrote(now)
+	if c.rn == nil {
+		c.blankDone(w)
+		return
+	}
+	if w.Snapshot != nil {
+		c.install.resetting = false
+		c.markStable(w.Snapshot.Term)
+	}
+	if n := len(w.Entries); n > 0 {
+		c.markStable(w.Entries[n-1].Term)
+	}
+	c.confStable = max(c.confStable, w.conf)
+	for _, m := range w.responses {
+		if m.To != c.cfg.ID {
+			c.send(m)
+			continue
+		}
+		c.stepOwn(m)
+	}
+	c.after()
+}
+
+// ApplyDone reports that w is done. Work items must be completed and reported in order.
+func (c *Core) ApplyDone(now int64, w *ApplyWork) {
+	c.now = now
+	c.disk.applies.end(now)
+	c.install.applying--
+	for i := range w.Entries {
+		e := &w.Entries[i]
+		if e.Type != raftpb.EntryNormal {
+			c.applyConf(e)
+		} else if e.Term == c.state.term && c.state.role == raft.StateLeader {
+			c.proposedBytes -= min(c.proposedBytes, uint64(len(e.Data)))
+			c.flowControl.applied(now, uint64(len(e.Data)))
+		}
+		c.applied = max(c.applied, e.Index)
+	}
+	for _, m := range w.responses {
+		c.stepOwn(m)
+	}
+	c.tickTransfer()
+	c.after()
+}
+
+// stepOwn passes Raft its own response to completed work. Raft rejects the response if this replica
+// has been removed from the group in the meantime.
+func (c *Core) stepOwn(m Message) {
+	if err := c.rn.Step(m); err != nil && !errors.Is(err, raft.ErrStepPeerNotFound) {
+		panic(fmt.Sprintf("replica: Raft refused its own %v: %v", m.Type, err))
+	}
+}
+
+// applyConf applies a committed membership change, unless conf already contains it.
+func (c *Core) applyConf(e *raftpb.Entry) {
+	if e.Index <= c.confIndex {
+		return
+	}
+	cc, err := durable.DecodeConfChange(e)
+	if err != nil {
+		panic(fmt.Sprintf("replica: entry %d: %v", e.Index, err))
+	}
+	if id, out, ok := durable.SyncStep(cc); ok {
+		c.conf, c.confIndex = c.conf.WithSyncStep(id, out), e.Index
+	} else {
+		c.conf, c.confIndex = c.conf.WithChange(cc, *c.rn.ApplyConfChange(cc)), e.Index
+	}
+	c.setMembers()
+	c.forgetPeers()
+}
+
+// Conf returns the membership and the index of the last change in it.
+func (c *Core) Conf() (durable.ConfState, uint64) { return c.conf, c.confIndex }
+
+func sortedKeys[V any](m map[uint64]V) []uint64 {
+	keys := make([]uint64, 0, len(m))
+	for k := range m {
+		keys = append(keys, k)
+	}
+	slices.Sort(keys)
+	return keys
+}
+
+// lag caches the result of the last check by anyMemberLags, and the end of the log at that time.
+type lag struct {
+	at    int64
+	last  uint64
+	found bool
+}
+
+// anyMemberLags reports whether a data member is missing entries that were logged half a second
+// ago. If so, the log is kept in the page cache: the member is going to need it, and until then a
+// restart of this replica, which reads the whole log, could delay clients.
+func (c *Core) anyMemberLags() bool {
+	if c.now-c.lag.at >= 5*ackBroadcastInterval {
+		c.lag = lag{c.now, c.last, slices.ContainsFunc(c.members, func(id uint64) bool {
+			return id != c.cfg.ID && !c.stateless(id) && c.memory.acked[id] < c.lag.last
+		})}
+	}
+	return c.lag.found
+}

@@ -1,0 +1,235 @@
+package core
+
+import (
+	"slices"
+
+	"go.etcd.io/raft/v3"
+	"go.etcd.io/raft/v3/raftpb"
+	"go.etcd.io/raft/v3/tracker"
+
+	"holdfast/internal/raft/durable"
+)
+
+// Role is a replica's role in its group.
+type Role uint8
+
+// The roles.
+const (
+	// RoleBlank means that the replica has lost its state and is waiting for replies from all other
+	// members.
+	RoleBlank Role = iota
+	RoleFollower
+	RoleCandidate
+	RoleLeader
+)
+
+func (r Role) String() string {
+	return [...]string{"blank", "follower", "candidate", "leader"}[r&3]
+}
+
+// Status describes a replica at one moment.
+type Status struct {
+	ID     MemberID
+	Role   Role
+	Term   uint64
+	Leader MemberID // 0 if unknown
+	// First and Last are the bounds of the log. Commit is the last index known to be on a majority,
+	// and Applied is the state machine's applied index.
+	First, Last, Commit, Applied uint64
+	// Serving reports whether the replica may answer requests. LeaseNS is the remaining lease time.
+	Serving bool
+	LeaseNS int64
+	// ResignedFrom is the member that resigned in favor of this leader, or 0 if none did.
+	// ResignedDisk means that its disk was hung.
+	ResignedFrom MemberID
+	ResignedDisk bool
+	// Transferring means that a leadership transfer is in progress.
+	Transferring bool
+	// NeedsSnapshot means that the state machine has no valid state. Recovering means that the
+	// replica lost its files, and may not vote or lead until its log has caught up.
+	NeedsSnapshot, Recovering bool
+	// RolledBack means that the replica is recovering because it was rolled back. Ahead means that
+	// it has committed entries that the other members lost in a rollback.
+	RolledBack, Ahead bool
+	// Voters and Learners are the configuration as of entry ConfIndex. If Joint is set, the group
+	// is changing its voters, Outgoing lists the previous voters, and decisions require a majority
+	// of both sets.
+	Voters, Outgoing, Learners []MemberID
+	Joint                      bool
+	ConfIndex                  uint64
+	// LowPriority is set by SetLowPriority.
+	LowPriority bool
+	// Out lists, in a group with a witness, the data members that may be missing committed entries,
+	// according to the log and, on the leader, its own tracking. OneCopy means that the newest data
+	// is on only one replica, so losing that replica loses data. InSync means that every data
+	// member has all committed entries.
+	Out             []MemberID
+	OneCopy, InSync bool
+	Peers           []PeerStatus
+	// DiskHangsNS is how long the log's disk or the state machine has made no progress on pending
+	// work.
+	DiskHangsNS int64
+	// DiskLatencyNS is the typical duration of a write to the log's disk.
+	DiskLatencyNS int64
+	// MissedTicks counts the ticks since startup that were at least one tick late. The driver fills
+	// it in.
+	MissedTicks uint64
+	Installing  bool
+	// InstalledBytes is the number of snapshot bytes received.
+	InstalledBytes int64
+}
+
+// PeerStatus is a replica's view of another member. Most fields are known only on the leader.
+type PeerStatus struct {
+	ID MemberID
+	// Active means that a message from the member arrived within the election timeout. SeenNS is
+	// the time since its last message, or -1 if there was none.
+	Active bool
+	SeenNS int64
+	Voter  bool
+	// Learner means that the member receives all entries but has no vote, as a new member does
+	// until it has caught up.
+	Learner bool
+	// Witness means that the member stores no data.
+	Witness bool
+	// Match is the last index known to be in the member's log, Lag is the number of entries that it
+	// is missing, and Applied is its applied index.
+	Match, Lag, Applied uint64
+	// InSync means that the member receives entries as they are appended and has all committed
+	// entries, except very recent entries that a majority committed without it.
+	InSync        bool
+	Snapshot      bool // a snapshot is being sent to the member
+	SnapshotBytes int64
+	NeedsSnapshot bool
+	Recovering    bool
+	Blank         bool
+	// Ready means that Raft could transfer leadership to the member. The caller decides whether
+	// that is advisable.
+	Ready bool
+	// LowPriority means that the member has low election priority.
+	LowPriority bool
+	// DiskHangs means that the member's disk or state machine is making no progress on pending
+	// work, so it can neither follow nor lead.
+	DiskHangs bool
+	// Report is the value that the member passed to SetReport.
+	Report []byte
+}
+
+// Status describes the replica at now.
+func (c *Core) Status(now int64) Status {
+	s := Status{
+		ID: MemberID(c.cfg.ID), Role: c.Role(), Term: c.state.term, Leader: MemberID(c.state.lead),
+		First: c.cfg.Log.FirstIndex(), Last: c.last, Applied: c.applied,
+		Serving: c.Serving(now), Transferring: c.transfer.active,
+		NeedsSnapshot: c.install.needed, Recovering: c.recover != 0, RolledBack: c.memory.rolledBack, Ahead: c.memory.ahead, Installing: c.install.active,
+		Voters: c.Voters(), Outgoing: durable.MemberIDs(c.voters[1]), Learners: durable.MemberIDs(c.conf.Learners), Joint: c.conf.Joint(), ConfIndex: c.confIndex,
+		ResignedFrom: MemberID(c.resigned.from), ResignedDisk: c.resigned.disk,
+		LowPriority: c.lowPriority, DiskHangsNS: c.disk.stalledFor(now), DiskLatencyNS: c.disk.usual,
+	}
+	if end := c.ServingUntil(); end > now {
+		s.LeaseNS = end - now
+	}
+	if c.rn == nil {
+		return s
+	}
+	s.Commit = c.rn.BasicStatus().Commit
+	s.OneCopy = c.conf.Alone
+	if len(c.witnesses) > 0 {
+		s.Out = durable.MemberIDs(c.outNow())
+		s.InSync = len(s.Out) == 0
+		s.OneCopy = len(c.dataVoters())-len(s.Out) <= 1
+	}
+	s.Peers = slices.Grow(s.Peers, max(len(c.members)-1, 0))
+	for _, id := range c.members {
+		if id != c.cfg.ID {
+			s.Peers = append(s.Peers, c.peerStatus(now, id))
+		}
+	}
+	if s.Role == RoleLeader {
+		c.rn.WithProgress(func(id uint64, typ raft.ProgressType, pr tracker.Progress) {
+			s.addProgress(MemberID(id), &pr, c.keepsUp(now, id), c.maySucceed(now, id, typ, &pr, flagLowPriority))
+		})
+	}
+	return s
+}
+
+// addProgress adds the leader's view of a member's log to s.
+func (s *Status) addProgress(id MemberID, pr *tracker.Progress, keepsUp, ready bool) {
+	for i := range s.Peers {
+		if ps := &s.Peers[i]; ps.ID == id {
+			ps.Match, ps.Ready = pr.Match, ready
+			// Indexes before the start of the log do not count as lag, because a restored volume
+			// starts at a high index.
+			ps.Lag = s.Last - min(s.Last, max(pr.Match, s.First-1))
+			ps.InSync = ps.Active && pr.State == tracker.StateReplicate && (pr.Match >= s.Commit || keepsUp) && !ps.NeedsSnapshot
+		}
+	}
+}
+
+func (c *Core) peerStatus(now int64, id uint64) PeerStatus {
+	ps := PeerStatus{ID: MemberID(id), SeenNS: -1, Voter: c.inVoters(id), Learner: slices.Contains(c.conf.Learners, id), Witness: durable.IsWitness(id)}
+	if p := c.peers[id]; p != nil && p.seen != 0 {
+		ps.SeenNS = now - p.seen
+		ps.Active = ps.SeenNS < c.electionTimeout()
+		ps.Blank = p.blank
+		ps.Applied, ps.Report = p.report.applied, p.report.report
+		ps.NeedsSnapshot = p.report.flags&flagNeedsSnapshot != 0
+		ps.Recovering = p.report.flags&flagRecovering != 0
+		ps.LowPriority = p.report.flags&flagLowPriority != 0
+		ps.DiskHangs = p.report.flags&flagDiskHangs != 0
+	}
+	_, ps.Snapshot = c.sends[id]
+	return ps
+}
+
+// HasAll reports whether a running member is known to have everything that its group ever
+// acknowledged, even though it can no longer reach the others. This is known in a group of two that
+// has never had other members, because every majority included this member. The log must also end
+// in an entry of the current term, and that term must be later than opened, the term in which the
+// log was opened. Files that were rolled back before the log was opened have caught up by that
+// point (DESIGN.md, "The last copy").
+func HasAll(st *Status, log durable.LogReader, opened uint64) (bool, error) {
+	last := log.LastIndex()
+	if len(st.Voters) > 2 || st.ConfIndex > 0 || st.Term <= opened {
+		return false, nil
+	}
+	if term, err := log.Term(last); err != nil || term != st.Term {
+		return false, err
+	}
+	changes := false
+	err := durable.Scan(log, st.Applied+1, last, func(e *raftpb.Entry) error {
+		changes = changes || e.Type != raftpb.EntryNormal
+		return nil
+	})
+	return err == nil && !changes, err
+}
+
+// Role returns this replica's role.
+func (c *Core) Role() Role {
+	switch {
+	case c.rn == nil:
+		return RoleBlank
+	case c.state.role == raft.StateLeader:
+		return RoleLeader
+	case c.state.role == raft.StateFollower:
+		return RoleFollower
+	}
+	return RoleCandidate
+}
+
+// Leader returns the member that this replica knows as the leader, or 0.
+func (c *Core) Leader() uint64 { return c.state.lead }
+
+// LastIndex returns the index of the last entry, stable or not.
+func (c *Core) LastIndex() uint64 { return c.last }
+
+// Applied returns the last index reported to ApplyDone or EndInstall.
+func (c *Core) Applied() uint64 { return c.applied }
+
+// Voters returns the sorted voters, or the initial members while this replica is blank.
+func (c *Core) Voters() []MemberID {
+	if c.rn == nil {
+		return durable.MemberIDs(c.cfg.Peers)
+	}
+	return durable.MemberIDs(c.voters[0])
+}

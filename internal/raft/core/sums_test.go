@@ -1,0 +1,49 @@
+package core
+
+import (
+	"bytes"
+	"testing"
+
+	"go.etcd.io/raft/v3/raftpb"
+
+	"holdfast/internal/storage/wal"
+)
+
+func TestSumsTravel(t *testing.T) {
+	for _, tt := range []struct {
+		name   string
+		change func(m *Message)
+		known  bool
+	}{
+		{"as it was sent", func(*Message) {}, true},
+		{"damaged on its way", func(m *Message) { m.Entries[0].Data[9]++ }, true},
+		{"without checksums", func(m *Message) { m.Context = nil }, false},
+		{"cut off", func(m *Message) { m.Context = m.Context[:3] }, false},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			g := calm(t, 1, 2)
+			lead := g.leader()
+			data := bytes.Repeat([]byte{7}, summedBytes)
+			var want wal.Sums
+			want.Compute(data)
+			check := func(w AppendWork, known bool) {
+				t.Helper()
+				if sum, ok := w.Sums.Of(w.Entries[0].Data); ok != known || ok && sum != want[0].CRC {
+					t.Errorf("the log gets %x, %v; want %x, %v", sum, ok, want[0].CRC, known)
+				}
+			}
+			if _, err := lead.core.Propose(lead.clock(), [][]byte{data}); err != nil {
+				t.Fatal(err)
+			}
+			out := lead.core.Take()
+			check(out.Appends[0], true)
+			m := out.Messages[0]
+			m.Entries = []raftpb.Entry{m.Entries[0]}
+			m.Entries[0].Data = bytes.Clone(data)
+			tt.change(&m)
+			to := g.byID[m.To]
+			to.core.Step(to.clock(), m)
+			check(to.core.Take().Appends[0], tt.known)
+		})
+	}
+}

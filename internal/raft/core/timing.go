@@ -1,0 +1,64 @@
+package core
+
+import (
+	"errors"
+	"fmt"
+	"time"
+)
+
+// Timing controls how quickly a group detects the loss of its leader. All members must use the same
+// values.
+type Timing struct {
+	// Tick is the heartbeat interval and the resolution of all timers.
+	Tick time.Duration
+	// ElectionTicks is the number of ticks without a leader after which a follower campaigns. Each
+	// timeout is chosen at random between 1 and 1.5 times this value.
+	ElectionTicks int
+	// Lease is how long a follower that answers a heartbeat promises not to support another leader.
+	Lease time.Duration
+	// Drift is how much earlier a leader's lease ends than its followers' promises, to allow for
+	// clocks that run at different rates. Two clocks may diverge by Drift over a period of Lease.
+	Drift time.Duration
+}
+
+// DefaultTiming returns a timing that fails over within a third of a second in a data center. The
+// lease ends before the shortest election timeout, so the group never waits twice for a leader that
+// is merely slow. A drift of 10 ms in 160 ms tolerates clock rates that differ by 6%, whereas
+// quartz clocks differ by 0.02%.
+func DefaultTiming() Timing {
+	return Timing{Tick: 20 * time.Millisecond, ElectionTicks: 10, Lease: 160 * time.Millisecond, Drift: 10 * time.Millisecond}
+}
+
+// WithDefaults replaces zero fields with defaults.
+func (t Timing) WithDefaults() Timing {
+	d := DefaultTiming()
+	if t.Tick == 0 {
+		t.Tick = d.Tick
+	}
+	if t.ElectionTicks == 0 {
+		t.ElectionTicks = d.ElectionTicks
+	}
+	if t.Lease == 0 {
+		t.Lease = t.Tick * time.Duration(t.ElectionTicks) * 8 / 10
+	}
+	if t.Drift == 0 {
+		t.Drift = t.Lease / 16
+	}
+	return t
+}
+
+var errTiming = errors.New("replica: invalid timing")
+
+// Validate returns an error if a lease is not safe or not usable with t.
+func (t Timing) Validate() error {
+	election := t.Tick * time.Duration(t.ElectionTicks)
+	switch {
+	case t.Tick <= 0 || t.ElectionTicks < 3 || t.Drift < 0:
+		return fmt.Errorf("%w: tick %v, %d election ticks, drift %v", errTiming, t.Tick, t.ElectionTicks, t.Drift)
+	case t.Lease+t.Drift >= election:
+		return fmt.Errorf("%w: a lease of %v plus a drift of %v must be shorter than the election timeout of %v", errTiming, t.Lease, t.Drift, election)
+	case t.Lease-t.Drift < 3*t.Tick:
+		return fmt.Errorf("%w: a lease of %v minus a drift of %v must span three ticks of %v", errTiming, t.Lease, t.Drift, t.Tick)
+	}
+	return nil
+}

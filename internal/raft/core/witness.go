@@ -1,0 +1,58 @@
+package core
+
+import (
+	"slices"
+
+	"go.etcd.io/raft/v3"
+	"go.etcd.io/raft/v3/raftpb"
+
+	"holdfast/internal/raft/durable"
+)
+
+// maxWitnessTermStep bounds how far one message from a witness can raise the term. A term at the
+// end of the range would be persisted, and would make Raft panic at every later election.
+const maxWitnessTermStep = 1 << 20
+
+// stateless reports whether id is a witness that gets neither payloads nor state in this group.
+func (c *Core) stateless(id uint64) bool { return durable.IsWitness(id) && !c.cfg.WitnessState }
+
+// admitWitness reports whether a message from a witness may be processed, and strips the fields
+// that a witness may not set. A witness is the least trusted machine of a cluster: it may vote,
+// promise, and acknowledge the entries that it was sent, and nothing else.
+func (c *Core) admitWitness(m *Message) bool {
+	if m.Term > c.state.term+maxWitnessTermStep {
+		return false
+	}
+	switch m.Type {
+	case raftpb.MsgAppResp:
+		// Acknowledging an entry that the gate is holding back would commit it with only the
+		// leader's disk.
+		if c.state.role != raft.StateLeader || m.Reject || m.Term > c.state.term {
+			return true
+		}
+		return m.Index <= c.peer(m.From).passed || m.Index <= c.rn.BasicStatus().Commit
+	case raftpb.MsgVoteResp, raftpb.MsgPreVoteResp:
+		m.Commit, m.RejectHint = 0, 0 // see learnCommit
+		return true
+	case raftpb.MsgHeartbeatResp:
+		// A witness has no replica and no clients, and its peer report could make the leader refuse
+		// writes.
+		m.Context = m.Context[:min(len(m.Context), echoBytes)]
+		return true
+	case MsgProbe, MsgProbeReply:
+		return true
+	}
+	return false
+}
+
+// strip returns entries without the payloads, which a witness does not need. Membership changes are
+// kept, because the witness must know the voters.
+func strip(entries []raftpb.Entry) []raftpb.Entry {
+	out := slices.Clone(entries)
+	for i := range out {
+		if out[i].Type == raftpb.EntryNormal {
+			out[i].Data = nil
+		}
+	}
+	return out
+}

@@ -1,0 +1,141 @@
+package core
+
+import (
+	"go.etcd.io/raft/v3/raftpb"
+
+	"holdfast/internal/raft/durable"
+	"holdfast/internal/storage/wal"
+)
+
+// Message is a message between the replicas of a group: one of Raft's own types, or one of the
+// additional types below.
+type Message = raftpb.Message
+
+// Message types in addition to Raft's own. Their values are part of the wire format.
+const (
+	// MsgProbe is sent by a blank replica to all other members before it participates. Context is a
+	// nonce, and LogTerm is a hash of the configured members.
+	MsgProbe raftpb.MessageType = 64
+	// MsgProbeReply answers with the sender's Term and last Index; Context repeats the nonce,
+	// LogTerm is the hash of the sender's members.
+	MsgProbeReply raftpb.MessageType = 65
+	// MsgRolledBack notifies a member that it has acknowledged entries up to Index and is missing
+	// some of them.
+	MsgRolledBack raftpb.MessageType = 66
+)
+
+// AppendWork is a write to the log. Work items must be performed in order, and several may share
+// one write and one sync. The steps of one item are:
+//
+//   - Durably save Meta, if it is set.
+//   - If Snapshot is set, reset the log to its index and term.
+//   - Append HardState (unless it is empty) and Entries, durably if Sync is set.
+//
+// AppendDone must then be called for each item in order.
+type AppendWork struct {
+	Meta *durable.Meta
+	// Recover, if not 0, means that this replica was rolled back. It is durably recorded in the
+	// existing Meta before the other steps.
+	Recover   uint64
+	Snapshot  *durable.SnapshotMeta
+	HardState raftpb.HardState
+	Entries   []raftpb.Entry
+	Sums      wal.Sums // checksums of some of the Entries
+	// Sync reports whether the write must be durable before AppendDone. It is not needed when only
+	// the commit index changed.
+	Sync bool
+	// Cached is wal.Batch.Cached.
+	Cached bool
+
+	responses []Message
+	conf      uint64 // index of a membership change that HardState marks as committed
+}
+
+// CommitOnly reports whether w changes at most the commit index, and so needs no write.
+func (w *AppendWork) CommitOnly() bool {
+	return !w.Sync && w.Meta == nil && w.Recover == 0 && w.Snapshot == nil && len(w.Entries) == 0
+}
+
+// ApplyWork is a run of committed entries for the state machine. Work items must be performed in
+// order. Entries up to the state machine's applied index are skipped. Each later entry goes to
+// Apply if it is a normal entry, and to AdvanceTo otherwise. ApplyDone must then be called.
+type ApplyWork struct {
+	Entries []raftpb.Entry
+
+	responses []Message
+}
+
+// SnapshotWork asks for a snapshot to be sent. It ends with a call of SnapshotDone.
+type SnapshotWork struct {
+	To uint64
+	// Term is the leader's term.
+	Term uint64
+	// Index is the lowest index that the snapshot may have.
+	Index uint64
+}
+
+// EventKind identifies a change in a replica's status within its group.
+type EventKind uint8
+
+// The kinds of event.
+const (
+	// LeaderReady means that this replica is the leader, holds the lease and has applied an entry
+	// of its term. It may serve, and Serving is true.
+	LeaderReady EventKind = iota + 1
+	// LeaderLost permanently revokes LeaderReady for that term. Unanswered proposals may or may not
+	// have been committed.
+	LeaderLost
+	// LeaseLapsed means that the lease expired although the replica is still the leader.
+	// LeaseRegained or LeaderLost follows.
+	LeaseLapsed
+	// LeaseRegained means that the lease was renewed in the same term.
+	LeaseRegained
+	// LeaderChanged means that Leader is now the known leader in Term, or 0 if there is none.
+	LeaderChanged
+	// OutOfSync means that, in a group with a witness, the log marks the data member Peer as
+	// possibly missing committed entries from now on. With two data members, the newest data is
+	// then on only one replica. InSync means that Peer has caught up again.
+	OutOfSync
+	InSync
+	// WasRolledBack means that this replica has fewer entries than it acknowledged. Diverged means
+	// that it has committed entries that conflict with what the other members have agreed on.
+	WasRolledBack
+	Diverged
+	// NoNewerReplica means that this replica may be elected with the votes of rolled-back members,
+	// because no other member has a longer log.
+	NoNewerReplica
+)
+
+func (k EventKind) String() string {
+	names := [...]string{"?", "leader ready", "leader lost", "lease lapsed", "lease regained", "leader changed", "out of sync", "in sync", "was rolled back", "diverged", "no newer replica"}
+	if int(k) < len(names) {
+		return names[k]
+	}
+	return names[0]
+}
+
+// Event is a change in a replica's status within its group.
+type Event struct {
+	Kind   EventKind
+	Term   uint64
+	Leader MemberID // LeaderChanged only
+	Peer   MemberID // OutOfSync and InSync only
+}
+
+// Output is the work that a Core requests. Messages may be sent immediately and may be lost. Work
+// items must be performed as documented on their types.
+type Output struct {
+	Messages  []Message
+	Appends   []AppendWork
+	Applies   []ApplyWork
+	Snapshots []SnapshotWork
+	Events    []Event
+	// Reusable is the range for Log.Release, which must be called before the next call to the Core
+	// or not at all.
+	Reusable Reusable
+	// StopInstall requests that the installation in progress be aborted because it has stalled.
+	StopInstall bool
+}
+
+// MemberID identifies a member of a group. Raft and Core represent it as a uint64.
+type MemberID = durable.MemberID

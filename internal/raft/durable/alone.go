@@ -1,0 +1,96 @@
+package durable
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"go.etcd.io/raft/v3/raftpb"
+)
+
+// ErrNoState is returned when a member cannot continue alone because it has no valid state.
+var ErrNoState = errors.New("replica: this copy is incomplete: it was being rebuilt when the others were lost")
+
+// ContinueAlone rewrites the files of a stopped member so that it becomes the only member of its
+// group and continues with everything it holds. It is for an administrator who has decided that
+// most of the other members are permanently lost; data that only they had is lost. files is the new
+// identity of the files. With a different group name or member ID, no member of the former group
+// can join the new group.
+//
+// The whole log is kept, including entries not known to be committed, because some of them may have
+// been acknowledged, as with any new leader. ContinueAlone is idempotent.
+func ContinueAlone(log Log, sm StateMachine, store MetaStore, files Files) error {
+	meta, err := usable(log, sm, store)
+	if err != nil {
+		return err
+	}
+	// Membership changes in the log predate this one and no longer have any effect.
+	next := Meta{Conf: ConfState{Voters: []uint64{uint64(files.Member)}}, ConfIndex: log.LastIndex(), Files: files, Past: meta.Past}
+	if err := store.Save(&next); err != nil {
+		return fmt.Errorf("make this the only member: %w", err)
+	}
+	return nil
+}
+
+// DropLog applies and then discards the log of a stopped member that continues alone, so that
+// members that join later receive a snapshot. From the entries they would learn about the abandoned
+// members, whose removal is in no entry, and would count them forever.
+func DropLog(ctx context.Context, log Log, sm StateMachine, store MetaStore) error {
+	if err := ApplyLog(log, sm, store); err != nil {
+		return err
+	}
+	last := log.LastIndex()
+	if index, err := sm.Checkpoint(ctx); err != nil || index < last {
+		return errors.Join(err, fmt.Errorf("checkpoint at entry %d to continue alone: the state is saved only up to %d", last, index))
+	}
+	term, err := log.Term(last)
+	if err != nil {
+		return fmt.Errorf("read the last term of the log: %w", err)
+	}
+	meta, err := store.Load()
+	if err != nil {
+		return err
+	}
+	meta.Past = meta.Past.With(log, last)
+	if err := store.Save(meta); err != nil {
+		return err
+	}
+	if err := log.Reset(last, term); err != nil {
+		return fmt.Errorf("reset the log: %w", err)
+	}
+	return nil
+}
+
+// ApplyLog applies the entire log of a stopped member to its state machine, as the member would as
+// sole leader. State beyond the end of the log is left unchanged.
+func ApplyLog(log Log, sm StateMachine, store MetaStore) error {
+	if _, err := usable(log, sm, store); err != nil {
+		return err
+	}
+	if err := redo(log, sm); err != nil {
+		return err
+	}
+	return Scan(log, sm.Applied()+1, log.LastIndex(), func(e *raftpb.Entry) error {
+		_, err := ApplyEntry(sm, e)
+		return err
+	})
+}
+
+// usable returns the metadata of a stopped member, or an error if the member cannot continue from
+// its own state.
+func usable(log Log, sm StateMachine, store MetaStore) (*Meta, error) {
+	meta, err := store.Load()
+	switch {
+	case err != nil:
+		return nil, err
+	case meta == nil:
+		return nil, ErrNoMeta
+	}
+	if err := finishInstall(Config{Log: log, StateMachine: sm, Meta: store}, meta); err != nil {
+		return nil, err
+	}
+	if unfinished(sm, meta) || sm.Applied()+1 < log.FirstIndex() {
+		return nil, ErrNoState
+	}
+	return meta, nil
+}

@@ -1,0 +1,148 @@
+package durable
+
+import (
+	"fmt"
+	"slices"
+
+	"go.etcd.io/raft/v3/confchange"
+	"go.etcd.io/raft/v3/raftpb"
+	"go.etcd.io/raft/v3/tracker"
+)
+
+// ConfState is Raft's membership, extended with which members are in sync.
+type ConfState struct {
+	Voters         []uint64 `json:"voters"`
+	Learners       []uint64 `json:"learners,omitempty"`
+	VotersOutgoing []uint64 `json:"votersOutgoing,omitempty"`
+	LearnersNext   []uint64 `json:"learnersNext,omitempty"`
+	AutoLeave      bool     `json:"autoLeave,omitempty"`
+	// Out lists the voters that may be missing committed entries, in a group with a witness
+	// (core/DESIGN.md, "The witness").
+	Out []uint64 `json:"out,omitempty"`
+	// Alone means that one of two voters has continued alone, and the other has been a learner
+	// since.
+	Alone bool `json:"alone,omitempty"`
+}
+
+// Has reports whether id is a learner or a voter in either half of the configuration.
+func (c ConfState) Has(id uint64) bool {
+	return slices.Contains(c.Voters, id) || slices.Contains(c.VotersOutgoing, id) || slices.Contains(c.Learners, id)
+}
+
+func confFromRaft(cs raftpb.ConfState) ConfState {
+	return ConfState{Voters: cs.Voters, Learners: cs.Learners, VotersOutgoing: cs.VotersOutgoing, LearnersNext: cs.LearnersNext, AutoLeave: cs.AutoLeave}
+}
+
+// Raft returns the part of c that Raft tracks.
+func (c ConfState) Raft() raftpb.ConfState {
+	return raftpb.ConfState{Voters: c.Voters, Learners: c.Learners, VotersOutgoing: c.VotersOutgoing, LearnersNext: c.LearnersNext, AutoLeave: c.AutoLeave}
+}
+
+// voter reports whether id is a voter in either half of the configuration.
+func (c ConfState) voter(id uint64) bool {
+	return slices.Contains(c.Voters, id) || slices.Contains(c.VotersOutgoing, id)
+}
+
+// Joint reports whether the group is in a joint configuration.
+func (c ConfState) Joint() bool { return len(c.VotersOutgoing) > 0 }
+
+// WithChange returns cs, the result of applying cc to c, with the fields that Raft does not track
+// carried over from c. In a group with a witness, a new voter is out of sync until the log says
+// otherwise.
+func (c ConfState) WithChange(cc raftpb.ConfChangeV2, cs raftpb.ConfState) ConfState {
+	next := confFromRaft(cs)
+	next.Alone = (c.Alone || string(cc.Context) == contextAlone) && len(next.Voters) == 1 && len(next.Learners) > 0
+	members := slices.Concat(next.Voters, next.VotersOutgoing, next.Learners)
+	if !slices.ContainsFunc(members, IsWitness) {
+		return next
+	}
+	for _, id := range members {
+		if next.voter(id) && !IsWitness(id) && (!c.voter(id) || slices.Contains(c.Out, id)) {
+			next.Out = append(next.Out, id)
+		}
+	}
+	slices.Sort(next.Out)
+	next.Out = slices.Compact(next.Out)
+	return next
+}
+
+// WithSyncStep returns c after a SyncChange.
+func (c ConfState) WithSyncStep(id uint64, out bool) ConfState {
+	c.Out = slices.DeleteFunc(slices.Clone(c.Out), func(o uint64) bool { return o == id })
+	if out && c.voter(id) {
+		c.Out = append(c.Out, id)
+		slices.Sort(c.Out)
+	}
+	return c
+}
+
+// A sync step is a membership change that changes no member. Its context carries its meaning.
+const (
+	contextOut = "holdfast: out of sync"
+	contextIn  = "holdfast: in sync"
+)
+
+// SyncChange returns the sync step that marks a member as out of sync or in sync.
+func SyncChange(id uint64, out bool) raftpb.ConfChangeV2 {
+	context := contextIn
+	if out {
+		context = contextOut
+	}
+	return raftpb.ConfChangeV2{Context: []byte(context), Changes: []raftpb.ConfChangeSingle{{Type: raftpb.ConfChangeUpdateNode, NodeID: id}}}
+}
+
+// SyncStep decodes a change created by SyncChange.
+func SyncStep(cc raftpb.ConfChangeV2) (id uint64, out, ok bool) {
+	context := string(cc.Context)
+	if len(cc.Changes) != 1 || cc.Changes[0].Type != raftpb.ConfChangeUpdateNode || context != contextIn && context != contextOut {
+		return 0, false, false
+	}
+	return cc.Changes[0].NodeID, context == contextOut, true
+}
+
+// contextAlone marks the membership change by which one of two voters continues alone.
+const contextAlone = "holdfast: goes on alone"
+
+// AloneChange returns the change that makes the other of two voters a learner.
+func AloneChange(without uint64) raftpb.ConfChangeV2 {
+	return raftpb.ConfChangeV2{Context: []byte(contextAlone), Changes: []raftpb.ConfChangeSingle{{Type: raftpb.ConfChangeAddLearnerNode, NodeID: without}}}
+}
+
+// DecodeConfChange decodes the membership change in an entry.
+func DecodeConfChange(e *raftpb.Entry) (raftpb.ConfChangeV2, error) {
+	if e.Type == raftpb.EntryConfChange {
+		var cc raftpb.ConfChange
+		if err := cc.Unmarshal(e.Data); err != nil {
+			return raftpb.ConfChangeV2{}, fmt.Errorf("decode a membership change: %w", err)
+		}
+		return cc.AsV2(), nil
+	}
+	var cc raftpb.ConfChangeV2
+	if err := cc.Unmarshal(e.Data); err != nil {
+		return raftpb.ConfChangeV2{}, fmt.Errorf("decode a membership change: %w", err)
+	}
+	return cc, nil
+}
+
+// changeConf applies a change to a membership in the same way as Raft.
+func changeConf(cs raftpb.ConfState, cc raftpb.ConfChangeV2, index uint64) (raftpb.ConfState, error) {
+	trk := tracker.MakeProgressTracker(1, 0)
+	cfg, prs, err := confchange.Restore(confchange.Changer{Tracker: trk, LastIndex: index}, cs)
+	if err != nil {
+		return cs, fmt.Errorf("restore the membership: %w", err)
+	}
+	trk.Config, trk.Progress = cfg, prs
+	changer := confchange.Changer{Tracker: trk, LastIndex: index}
+	if cc.LeaveJoint() {
+		cfg, prs, err = changer.LeaveJoint()
+	} else if autoLeave, ok := cc.EnterJoint(); ok {
+		cfg, prs, err = changer.EnterJoint(autoLeave, cc.Changes...)
+	} else {
+		cfg, prs, err = changer.Simple(cc.Changes...)
+	}
+	if err != nil {
+		return cs, fmt.Errorf("change the membership: %w", err)
+	}
+	trk.Config, trk.Progress = cfg, prs
+	return trk.ConfState(), nil
+}

@@ -1,0 +1,299 @@
+// Package durabletest provides in-memory implementations of the interfaces of package durable.
+package durabletest
+
+import (
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"hash/fnv"
+	"io"
+	"slices"
+	"sync"
+
+	"go.etcd.io/raft/v3"
+	"go.etcd.io/raft/v3/raftpb"
+
+	"holdfast/internal/raft/durable"
+	"holdfast/internal/storage/wal"
+)
+
+// MemLog is an in-memory Log. Everything appended counts as durable.
+type MemLog struct {
+	Mu            sync.RWMutex
+	State         raftpb.HardState
+	Truncated     uint64
+	TruncatedTerm uint64
+	List          []raftpb.Entry
+	Err           error // returned by Append
+}
+
+// FirstIndex implements durable.Log.
+func (l *MemLog) FirstIndex() uint64 {
+	l.Mu.RLock()
+	defer l.Mu.RUnlock()
+	return l.Truncated + 1
+}
+
+// LastIndex implements durable.Log.
+func (l *MemLog) LastIndex() uint64 {
+	l.Mu.RLock()
+	defer l.Mu.RUnlock()
+	return l.Truncated + uint64(len(l.List))
+}
+
+// Term implements durable.Log.
+func (l *MemLog) Term(i uint64) (uint64, error) {
+	l.Mu.RLock()
+	defer l.Mu.RUnlock()
+	switch {
+	case i == l.Truncated:
+		return l.TruncatedTerm, nil
+	case i < l.Truncated:
+		return 0, raft.ErrCompacted
+	case i > l.Truncated+uint64(len(l.List)):
+		return 0, raft.ErrUnavailable
+	}
+	return l.List[i-l.Truncated-1].Term, nil
+}
+
+// Entries implements durable.Log.
+func (l *MemLog) Entries(lo, hi, maxBytes uint64) ([]raftpb.Entry, error) {
+	l.Mu.RLock()
+	defer l.Mu.RUnlock()
+	if lo <= l.Truncated {
+		return nil, raft.ErrCompacted
+	}
+	if hi > l.Truncated+uint64(len(l.List))+1 {
+		return nil, raft.ErrUnavailable
+	}
+	var out []raftpb.Entry
+	size := uint64(0)
+	for _, e := range l.List[lo-l.Truncated-1 : hi-l.Truncated-1] {
+		size += uint64(e.Size())
+		if size > maxBytes && len(out) > 0 {
+			break
+		}
+		out = append(out, e)
+	}
+	return out, nil
+}
+
+// Outline implements durable.Log.
+func (l *MemLog) Outline(lo, hi, maxBytes uint64) ([]raftpb.Entry, error) {
+	return l.Entries(lo, hi, maxBytes)
+}
+
+// Complete implements durable.Log.
+func (l *MemLog) Complete(entries []raftpb.Entry) ([]raftpb.Entry, error) { return entries, nil }
+
+// Release implements durable.Log.
+func (l *MemLog) Release(uint64, uint64, func([]byte)) {}
+
+// HardState implements durable.Log.
+func (l *MemLog) HardState() raftpb.HardState {
+	l.Mu.RLock()
+	defer l.Mu.RUnlock()
+	return l.State
+}
+
+// Append implements durable.Log.
+func (l *MemLog) Append(b wal.Batch) error {
+	l.Mu.Lock()
+	defer l.Mu.Unlock()
+	if l.Err != nil {
+		return l.Err
+	}
+	for _, e := range b.Entries {
+		if e.Index <= l.Truncated || e.Index > l.Truncated+uint64(len(l.List))+1 {
+			return fmt.Errorf("entry %d does not follow (%d, %d]", e.Index, l.Truncated, l.Truncated+uint64(len(l.List)))
+		}
+		if keep := e.Index - l.Truncated - 1; keep < uint64(len(l.List)) {
+			l.List = slices.Clip(l.List[:keep])
+		}
+		l.List = append(l.List, e)
+	}
+	if b.HardState != (raftpb.HardState{}) {
+		if b.HardState.Term < l.State.Term || (b.HardState.Term == l.State.Term && l.State.Vote != 0 && b.HardState.Vote != l.State.Vote) {
+			return fmt.Errorf("hard state %v after %v", b.HardState, l.State)
+		}
+		b.HardState.Commit = max(b.HardState.Commit, l.State.Commit)
+		l.State = b.HardState
+	}
+	return nil
+}
+
+// Reset implements durable.Log.
+func (l *MemLog) Reset(index, term uint64) error {
+	l.Mu.Lock()
+	defer l.Mu.Unlock()
+	if index < l.State.Commit {
+		return fmt.Errorf("reset to %d below commit %d", index, l.State.Commit)
+	}
+	l.Truncated, l.TruncatedTerm, l.List = index, term, nil
+	l.State.Commit = index
+	if l.State.Term < term {
+		l.State.Term, l.State.Vote = term, 0
+	}
+	return nil
+}
+
+// TruncatePrefix implements durable.Log.
+func (l *MemLog) TruncatePrefix(index uint64) error {
+	l.Mu.Lock()
+	defer l.Mu.Unlock()
+	if index <= l.Truncated {
+		return nil
+	}
+	l.TruncatedTerm = l.List[index-l.Truncated-1].Term
+	l.List = slices.Clone(l.List[index-l.Truncated:])
+	l.Truncated = index
+	return nil
+}
+
+// MemMeta is a MetaStore in memory.
+type MemMeta struct {
+	Mu    sync.Mutex
+	Saved *durable.Meta
+}
+
+// Load implements durable.MetaStore.
+func (s *MemMeta) Load() (*durable.Meta, error) {
+	s.Mu.Lock()
+	defer s.Mu.Unlock()
+	if s.Saved == nil {
+		return nil, nil
+	}
+	m := *s.Saved
+	return &m, nil
+}
+
+// Save implements durable.MetaStore.
+func (s *MemMeta) Save(m *durable.Meta) error {
+	s.Mu.Lock()
+	defer s.Mu.Unlock()
+	c := *m
+	s.Saved = &c
+	return nil
+}
+
+// ToySM is a state machine whose state is a hash of all entries. A crash reverts it to the last
+// checkpoint or any later point.
+type ToySM struct {
+	Mu      sync.Mutex
+	State   ToyState
+	Durable ToyState
+	// Redone tracks the entries that Redo must see after a crash.
+	Redone  int
+	Padding int // bytes of padding in a snapshot
+}
+
+// ToyState is the state of a ToySM.
+type ToyState struct {
+	Applied uint64
+	Hash    uint64
+}
+
+// NewToySM returns an empty ToySM.
+func NewToySM() *ToySM { return new(ToySM) }
+
+// Applied implements durable.StateMachine.
+func (s *ToySM) Applied() uint64 {
+	s.Mu.Lock()
+	defer s.Mu.Unlock()
+	return s.State.Applied
+}
+
+// ReplayFrom implements durable.StateMachine.
+func (s *ToySM) ReplayFrom() uint64 {
+	s.Mu.Lock()
+	defer s.Mu.Unlock()
+	return s.Durable.Applied + 1
+}
+
+// Redo implements durable.StateMachine.
+func (s *ToySM) Redo(uint64, []byte) error { s.Redone++; return nil }
+
+// Apply implements durable.StateMachine.
+func (s *ToySM) Apply(index uint64, entry []byte) ([]byte, error) {
+	s.Mu.Lock()
+	defer s.Mu.Unlock()
+	if index != s.State.Applied+1 {
+		return nil, fmt.Errorf("apply %d after %d", index, s.State.Applied)
+	}
+	s.Advance(index, entry)
+	return entry, nil
+}
+
+// Advance adds an entry to the hash. The caller holds Mu or has exclusive access.
+func (s *ToySM) Advance(index uint64, entry []byte) {
+	h := fnv.New64a()
+	h.Write(binary.BigEndian.AppendUint64(nil, s.State.Hash))
+	h.Write(binary.BigEndian.AppendUint64(nil, index))
+	h.Write(entry)
+	s.State.Hash, s.State.Applied = h.Sum64(), index
+}
+
+// AdvanceTo implements durable.StateMachine.
+func (s *ToySM) AdvanceTo(index uint64) error {
+	s.Mu.Lock()
+	defer s.Mu.Unlock()
+	s.Advance(index, nil)
+	return nil
+}
+
+// Checkpoint implements durable.StateMachine.
+func (s *ToySM) Checkpoint(context.Context) (uint64, error) {
+	s.Mu.Lock()
+	defer s.Mu.Unlock()
+	s.Durable = s.State
+	return s.State.Applied, nil
+}
+
+type toySnapshot struct {
+	ToyState
+	Padding int
+}
+
+func (s toySnapshot) Index() uint64 { return s.Applied }
+func (s toySnapshot) Close() error  { return nil }
+func (s toySnapshot) WriteTo(w io.Writer) (int64, error) {
+	b := binary.BigEndian.AppendUint64(nil, s.Applied)
+	b = binary.BigEndian.AppendUint64(b, s.Hash)
+	n, err := w.Write(append(b, make([]byte, s.Padding)...))
+	return int64(n), err
+}
+
+// Image implements durable.StateMachine.
+func (s *ToySM) Image(uint64) (durable.Snapshot, error) {
+	s.Mu.Lock()
+	defer s.Mu.Unlock()
+	return toySnapshot{s.State, s.Padding}, nil
+}
+
+// Install implements durable.StateMachine.
+func (s *ToySM) Install(r io.Reader) error {
+	s.Mu.Lock()
+	s.State = ToyState{}
+	s.Durable = s.State
+	s.Mu.Unlock()
+	b, err := io.ReadAll(r)
+	if err != nil {
+		return err
+	}
+	if len(b) < 16 {
+		return errors.New("short snapshot")
+	}
+	s.Mu.Lock()
+	defer s.Mu.Unlock()
+	s.State = ToyState{Applied: binary.BigEndian.Uint64(b), Hash: binary.BigEndian.Uint64(b[8:])}
+	s.Durable = s.State
+	return nil
+}
+
+// Hash returns the current state.
+func (s *ToySM) Hash() (applied, hash uint64) {
+	s.Mu.Lock()
+	defer s.Mu.Unlock()
+	return s.State.Applied, s.State.Hash
+}

@@ -1,0 +1,126 @@
+package durable
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"syscall"
+
+	"holdfast/internal/storage/vfs"
+)
+
+// Meta is the small amount of state that a replica stores outside its log: the fact that it
+// participates, and a membership to start from. A replica without a Meta is blank, meaning that it
+// has never participated or has lost its disk (core/DESIGN.md, "A blank replica").
+type Meta struct {
+	// Recover, if not 0, is the term from which the log must contain an entry before the replica
+	// may vote or lead.
+	Recover uint64 `json:"recover,omitempty"`
+	// RolledBack means that Recover is set because the replica was rolled back, not because it lost
+	// its files.
+	RolledBack bool `json:"setBack,omitempty"`
+	// Acked holds the index that each other member has acknowledged. This replica remembers it on
+	// their behalf.
+	Acked map[uint64]uint64 `json:"acked,omitempty"`
+	// Past holds the terms of the entries that the log has dropped.
+	Past TermHistory `json:"past,omitempty"`
+	// Conf is the membership, which contains every change up to ConfIndex. Changes after it are
+	// found in the log.
+	Conf      ConfState `json:"conf"`
+	ConfIndex uint64    `json:"confIndex"`
+	Files
+	// Installing is the snapshot whose installation was started most recently. If the state machine
+	// is at its index, the installation finished.
+	Installing *SnapshotMeta `json:"installing,omitempty"`
+}
+
+// MetaStore persists a Meta.
+type MetaStore interface {
+	// Load returns the most recently saved Meta, or nil if none was saved.
+	Load() (*Meta, error)
+	// Save durably and atomically replaces the Meta.
+	Save(m *Meta) error
+}
+
+const metaVersion = 1
+
+var errBadMeta = errors.New("replica: metadata is damaged or was written by a newer release")
+
+// MetaFile is a MetaStore in one small file.
+type MetaFile struct {
+	FS   vfs.FS
+	Name string
+}
+
+type metaDocument struct {
+	Version int `json:"version"`
+	Meta
+}
+
+// Load reads the file.
+func (f MetaFile) Load() (*Meta, error) {
+	b, err := vfs.ReadFile(f.FS, f.Name)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil, nil
+	}
+	if err != nil {
+		return nil, fmt.Errorf("read %s: %w", f.Name, err)
+	}
+	var doc metaDocument
+	if err := json.Unmarshal(b, &doc); err != nil {
+		return nil, fmt.Errorf("%w: %s: %w", errBadMeta, f.Name, err)
+	}
+	if doc.Version != metaVersion || len(doc.Conf.Voters) == 0 {
+		return nil, fmt.Errorf("%w: %s: version %d with %d voters", errBadMeta, f.Name, doc.Version, len(doc.Conf.Voters))
+	}
+	return &doc.Meta, nil
+}
+
+// spareBytes is the space reserved for the next Save. On a full disk the log can be truncated only
+// after a Save, so Save itself must not wait for space.
+const spareBytes = 8 << 10
+
+func (f MetaFile) spare() string { return f.Name + ".spare" }
+
+// write replaces the file, using the reserved space if the disk is full.
+func (f MetaFile) write(b []byte) error {
+	err := vfs.WriteFile(f.FS, f.Name, b)
+	if errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) {
+		if f.FS.Remove(f.spare()) != nil {
+			return err
+		}
+		err = vfs.WriteFile(f.FS, f.Name, b)
+	}
+	if err == nil {
+		f.keepSpare()
+	}
+	return err
+}
+
+// keepSpare creates the spare file if it does not exist. If there is no space for it, the next Save
+// tries again.
+func (f MetaFile) keepSpare() {
+	if _, err := f.FS.Stat(f.spare()); err == nil {
+		return
+	}
+	file, err := f.FS.Create(f.spare())
+	if err != nil {
+		return
+	}
+	if err := errors.Join(file.Preallocate(0, spareBytes, false), file.Close()); err != nil {
+		_ = f.FS.Remove(f.spare()) // an empty spare file is useless but harmless
+	}
+}
+
+// Save replaces the file.
+func (f MetaFile) Save(m *Meta) error {
+	b, err := json.MarshalIndent(metaDocument{Version: metaVersion, Meta: *m}, "", "  ")
+	if err != nil {
+		return fmt.Errorf("encode %s: %w", f.Name, err)
+	}
+	if err := f.write(append(b, '\n')); err != nil {
+		return fmt.Errorf("write %s: %w", f.Name, err)
+	}
+	return nil
+}
