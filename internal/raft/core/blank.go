@@ -1,7 +1,6 @@
 package core
 
 import (
-	"encoding/binary"
 	"slices"
 	"time"
 
@@ -56,7 +55,7 @@ func (c *Core) tickBlank() {
 		}
 		c.out.Messages = append(c.out.Messages, Message{
 			Type: MsgProbe, From: c.cfg.ID, To: id, LogTerm: c.blank.members,
-			Context: binary.BigEndian.AppendUint64(nil, c.blank.nonce),
+			Context: encodeNonce(c.blank.nonce),
 		})
 	}
 }
@@ -65,7 +64,7 @@ func (c *Core) tickBlank() {
 // least those on disk, and cover everything this replica ever acknowledged. The exception is a
 // replica that is itself recovering, which therefore never reports its log as empty.
 func (c *Core) answerProbe(m *Message) {
-	if len(m.Context) != 8 {
+	if _, ok := decodeNonce(m.Context); !ok {
 		return
 	}
 	if c.rn != nil && (c.conf.Joint() || !slices.Equal(c.members, c.cfg.Peers) || c.membersMayHaveChanged()) {
@@ -119,7 +118,7 @@ func (c *Core) warnMembers(from uint64) {
 }
 
 func (c *Core) stepProbeReply(m *Message) {
-	if c.rn != nil || c.blank.entered || len(m.Context) != 8 || binary.BigEndian.Uint64(m.Context) != c.blank.nonce {
+	if nonce, ok := decodeNonce(m.Context); c.rn != nil || c.blank.entered || !ok || nonce != c.blank.nonce {
 		return
 	}
 	if m.LogTerm != c.blank.members {

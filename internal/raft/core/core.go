@@ -440,8 +440,15 @@ func (c *Core) step(m Message) {
 func (c *Core) onLeaderMessage(m *Message) {
 	c.election.gone, c.election.tries = false, 0
 	c.resetElection(c.now)
-	if m.Type == raftpb.MsgHeartbeat {
-		c.promise(m)
+	if m.Type != raftpb.MsgHeartbeat {
+		return
+	}
+	if h, ok := c.promised(m.Context); ok {
+		c.promise(m.From)
+		for _, a := range h.acks {
+			c.remember(a.member, a.index)
+		}
+		c.election.deferred = nil
 	}
 }
 

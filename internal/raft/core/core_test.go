@@ -1,7 +1,6 @@
 package core
 
 import (
-	"encoding/binary"
 	"errors"
 	"strings"
 	"testing"
@@ -317,8 +316,7 @@ func TestStartedReplicaWaitsOneLease(t *testing.T) {
 func TestPromiseIsBoundedByOwnLease(t *testing.T) {
 	s := calm(t, 10, 3)
 	c := s.leader().core
-	ctx := c.heartbeatContext()
-	binary.BigEndian.PutUint64(ctx[8:], uint64(c.cfg.Timing.Lease)+1)
+	ctx := heartbeat{sent: 1, lease: uint64(c.cfg.Timing.Lease) + 1}.encode()
 	if _, ok := c.promised(ctx); ok {
 		t.Error("promises more than its own lease")
 	}

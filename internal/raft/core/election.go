@@ -27,10 +27,6 @@ type election struct {
 	askAt      int64
 }
 
-// campaignTransfer is the context of a MsgVote whose sender the leader asked to take over (Raft's
-// campaignTransfer).
-const campaignTransfer = "CampaignTransfer"
-
 // maxSpread is the maximum number of times that the random part of the election timeout is doubled.
 const maxSpread = 4
 

@@ -1,7 +1,6 @@
 package core
 
 import (
-	"encoding/binary"
 	"math"
 	"slices"
 
@@ -33,92 +32,40 @@ type lease struct {
 	readyTerm     uint64
 }
 
-// The context of a MsgHeartbeat holds the leader's clock and the requested promise duration, in ns,
-// and periodically each member's ID and acknowledged index.
-//
-// The context of a MsgHeartbeatResp holds the echoed clock value (0 means no promise), the sender's
-// applied index, the index of the last membership change that it durably knows to be committed,
-// flags, and its report.
-const (
-	heartbeatBytes = 16
-	echoBytes      = 25
-
-	flagNeedsSnapshot = 1 // the state machine has no valid state
-	flagRecovering    = 2 // may not vote or lead yet
-	flagLowPriority   = 4 // has low election priority
-	flagDiskHangs     = 8 // its disk or state machine makes no progress on pending work
-
-	flagBits = 5 // the higher bits hold the sender's count of strays
-)
-
-// MaxReportBytes is the maximum size of a report passed to SetReport.
-const MaxReportBytes = 512
-
-// peerReport is the status that a member sends in its heartbeat responses.
-type peerReport struct {
-	applied uint64
-	conf    uint64
-	flags   byte
-	strays  int // voters that it receives messages from but that do not follow the leader
-	report  []byte
-}
-
-func (c *Core) heartbeatContext() []byte {
-	b := make([]byte, 0, heartbeatBytes)
-	b = binary.BigEndian.AppendUint64(b, uint64(c.now))
-	b = binary.BigEndian.AppendUint64(b, uint64(c.cfg.Timing.Lease))
-	return append(b, c.memory.encodedAcks...)
-}
-
-// promised returns the clock value of a heartbeat, and whether this replica can make the requested
+// promised decodes a heartbeat, and reports whether this replica can make the requested
 // promise. After a restart it stays out of elections for its own lease duration, so it cannot
 // promise any longer than that.
-func (c *Core) promised(context []byte) (sent uint64, ok bool) {
-	if len(context) < heartbeatBytes {
-		return 0, false
-	}
-	want := binary.BigEndian.Uint64(context[8:])
-	return binary.BigEndian.Uint64(context), want <= uint64(c.cfg.Timing.Lease)
+func (c *Core) promised(context []byte) (heartbeat, bool) {
+	h, ok := decodeHeartbeat(context)
+	return h, ok && h.lease <= uint64(c.cfg.Timing.Lease)
 }
 
 // promise binds this replica to the leader whose heartbeat it has just accepted.
-func (c *Core) promise(m *Message) {
-	if _, ok := c.promised(m.Context); !ok {
-		return
-	}
-	until := c.now + int64(c.cfg.Timing.Lease)
-	c.lease.promisedUntil = max(c.lease.promisedUntil, until)
-	c.lease.promisedTo = m.From
-	c.learnAcks(m.Context)
-	c.election.deferred = nil
+func (c *Core) promise(leader uint64) {
+	c.lease.promisedUntil = max(c.lease.promisedUntil, c.now+int64(c.cfg.Timing.Lease))
+	c.lease.promisedTo = leader
 }
 
 // echoContext builds the context of a MsgHeartbeatResp from the context that Raft copied from the
 // heartbeat. The promise was made when the heartbeat was stepped.
-func (c *Core) echoContext(heartbeat []byte) []byte {
-	sent, ok := c.promised(heartbeat)
-	if !ok {
-		sent = 0
+func (c *Core) echoContext(context []byte) []byte {
+	e := echo{peerReport: peerReport{applied: c.applied, conf: c.confStable, strays: c.strays(), report: c.report}}
+	if h, ok := c.promised(context); ok {
+		e.sent = h.sent
 	}
-	var flags byte
 	if c.install.needed {
-		flags |= flagNeedsSnapshot
+		e.flags |= flagNeedsSnapshot
 	}
 	if c.recover != 0 {
-		flags |= flagRecovering
+		e.flags |= flagRecovering
 	}
 	if c.lowPriority {
-		flags |= flagLowPriority
+		e.flags |= flagLowPriority
 	}
 	if c.diskHangs() {
-		flags |= flagDiskHangs
+		e.flags |= flagDiskHangs
 	}
-	b := make([]byte, 0, echoBytes+len(c.report))
-	b = binary.BigEndian.AppendUint64(b, sent)
-	b = binary.BigEndian.AppendUint64(b, c.applied)
-	b = binary.BigEndian.AppendUint64(b, c.confStable)
-	b = append(b, flags|byte(c.strays())<<flagBits)
-	return append(b, c.report...)
+	return e.encode()
 }
 
 // strays counts the voters, other than the leader, that sent a message recently. Followers never
@@ -131,25 +78,20 @@ func (c *Core) strays() int {
 			n++
 		}
 	}
-	return min(n, 7)
+	return n
 }
 
 // takeEcho records a heartbeat response.
 func (c *Core) takeEcho(m *Message) {
-	if c.state.role != raft.StateLeader || m.Term != c.state.term || len(m.Context) < echoBytes {
+	e, ok := decodeEcho(m.Context)
+	if !ok || c.state.role != raft.StateLeader || m.Term != c.state.term {
 		return
 	}
 	p := c.peer(m.From)
-	p.report = peerReport{
-		applied: binary.BigEndian.Uint64(m.Context[8:]),
-		conf:    binary.BigEndian.Uint64(m.Context[16:]),
-		flags:   m.Context[24] & (1<<flagBits - 1),
-		strays:  int(m.Context[24] >> flagBits),
-		report:  slices.Clone(m.Context[echoBytes:min(len(m.Context), echoBytes+MaxReportBytes)]),
-	}
+	p.report = e.peerReport
 	// A value in the future cannot have come from this replica.
-	if sent := int64(binary.BigEndian.Uint64(m.Context)); sent > p.echo && sent <= c.now {
-		p.echo = sent
+	if e.sent > p.echo && e.sent <= c.now {
+		p.echo = e.sent
 		c.renewLease()
 	}
 	if p.report.flags&flagNeedsSnapshot != 0 {
@@ -236,7 +178,7 @@ func (c *Core) annotate(m *Message) {
 	case raftpb.MsgApp:
 		c.attachSums(m)
 	case raftpb.MsgHeartbeat:
-		m.Context = c.heartbeatContext()
+		m.Context = heartbeat{c.now, uint64(c.cfg.Timing.Lease), c.memory.broadcast}.encode()
 		c.peer(m.To).asked = c.now
 	case raftpb.MsgHeartbeatResp:
 		m.Context = c.echoContext(m.Context)

@@ -86,7 +86,7 @@ func (c *Core) maybeQuiesce() {
 	c.rn.WithProgress(func(id uint64, _ raft.ProgressType, pr tracker.Progress) {
 		q.on = q.on && (id == c.cfg.ID || pr.Match == c.last && pr.State == tracker.StateReplicate)
 	})
-	c.memory.encodedAcks = nil
+	c.memory.broadcast = nil
 }
 
 // settled reports whether this member is in contact with its leader, or is a leader whose followers

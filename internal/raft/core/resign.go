@@ -26,11 +26,10 @@ type resignation struct {
 // first few resignations are unrestricted, and after that each leader must stay twice as long as
 // its predecessor.
 const (
-	resignStreak  = 30 * time.Second
-	resignFree    = 4
-	resignPause   = time.Second
-	resignPauses  = 4 // doublings
-	resignContext = "resigned"
+	resignStreak = 30 * time.Second
+	resignFree   = 4
+	resignPause  = time.Second
+	resignPauses = 4 // doublings
 )
 
 // Resign makes a leader that cannot serve step down immediately in favor of the member want, or of
@@ -131,18 +130,14 @@ func (c *Core) attachResignation(m *Message) {
 	if c.resigned.count > 0 && c.now-c.resigned.at < int64(resignStreak) {
 		count = min(c.resigned.count, 100) + 1
 	}
-	disk := byte(0)
-	if c.diskHangs() {
-		disk = 1
-	}
-	m.Context = append([]byte(resignContext), count, disk)
+	m.Context = encodeResignation(count, c.diskHangs())
 }
 
 // learnResigned consumes the information added by attachResignation.
 func (c *Core) learnResigned(m *Message) {
 	c.resigned = resignation{}
-	if n := len(resignContext); len(m.Context) >= n+2 && string(m.Context[:n]) == resignContext {
-		c.resigned = resignation{count: m.Context[n], disk: m.Context[n+1] != 0, from: m.From, term: m.Term, at: c.now}
+	if count, disk, ok := decodeResignation(m.Context); ok {
+		c.resigned = resignation{count: count, disk: disk, from: m.From, term: m.Term, at: c.now}
 	}
 	m.Context = nil
 }

@@ -1,7 +1,6 @@
 package core
 
 import (
-	"encoding/binary"
 	"maps"
 	"time"
 
@@ -26,10 +25,10 @@ type memory struct {
 	// never exceeds this replica's own log, so a member below that index is also behind this
 	// replica.
 	acked map[uint64]uint64
-	// broadcastAt is when this leader last broadcast the acknowledged indexes. encodedAcks is their
-	// encoding for the heartbeats of the current tick.
+	// broadcastAt is when this leader last broadcast the acknowledged indexes. broadcast holds them
+	// for the heartbeats of the current tick.
 	broadcastAt int64
-	encodedAcks []byte
+	broadcast   []ack
 	// rolledBack means that this replica has fewer entries than it acknowledged. It is cleared when
 	// recover returns to 0.
 	rolledBack bool
@@ -54,7 +53,7 @@ type ballot struct {
 // tick.
 func (c *Core) tickAcks() {
 	m := &c.memory
-	m.encodedAcks = nil
+	m.broadcast = nil
 	if c.now-m.broadcastAt < ackBroadcastInterval || !c.lease.ready {
 		return
 	}
@@ -62,17 +61,9 @@ func (c *Core) tickAcks() {
 	commit := c.rn.BasicStatus().Commit
 	c.rn.WithProgress(func(id uint64, _ raft.ProgressType, pr tracker.Progress) {
 		index := min(pr.Match, commit)
-		m.encodedAcks = binary.BigEndian.AppendUint64(m.encodedAcks, id)
-		m.encodedAcks = binary.BigEndian.AppendUint64(m.encodedAcks, index)
+		m.broadcast = append(m.broadcast, ack{id, index})
 		c.remember(id, index)
 	})
-}
-
-// learnAcks records the acknowledged indexes that follow the lease fields in a leader's heartbeat.
-func (c *Core) learnAcks(context []byte) {
-	for b := context[min(len(context), heartbeatBytes):]; len(b) >= 16; b = b[16:] {
-		c.remember(binary.BigEndian.Uint64(b), binary.BigEndian.Uint64(b[8:]))
-	}
 }
 
 func (c *Core) remember(id, index uint64) {

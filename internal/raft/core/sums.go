@@ -1,8 +1,6 @@
 package core
 
 import (
-	"encoding/binary"
-
 	"holdfast/internal/storage/wal"
 )
 
@@ -10,7 +8,7 @@ import (
 // all members. An entry that is corrupted in transit is then not stored as valid.
 //
 // Raft's entries have no field for a checksum, so it travels in the Context of a MsgApp, which Raft
-// and earlier releases ignore. Each large entry takes four bytes. A log that receives no checksum
+// ignores. Each large entry takes four bytes. A log that receives no checksum
 // computes its own.
 const summedBytes = 128 << 10
 
@@ -32,7 +30,7 @@ func (c *Core) attachSums(m *Message) {
 			if !ok {
 				return
 			}
-			context = binary.BigEndian.AppendUint32(context, sum)
+			context = appendSum(context, sum)
 		}
 	}
 	m.Context = context
@@ -41,10 +39,13 @@ func (c *Core) attachSums(m *Message) {
 // learnSums caches the checksums from a MsgApp until the end of the current call.
 func (c *Core) learnSums(m *Message) {
 	context := m.Context
-	for i := 0; i < len(m.Entries) && len(context) >= 4; i++ {
+	for i := range m.Entries {
 		if d := m.Entries[i].Data; len(d) >= summedBytes {
-			c.sums = append(c.sums, wal.Sum{Data: d, CRC: binary.BigEndian.Uint32(context)})
-			context = context[4:]
+			sum, rest, ok := cutSum(context)
+			if !ok {
+				return
+			}
+			c.sums, context = append(c.sums, wal.Sum{Data: d, CRC: sum}), rest
 		}
 	}
 }
