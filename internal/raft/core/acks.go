@@ -39,7 +39,7 @@ func (a *acks) recent(now int64) bool { return a.wholeAt != 0 && now-a.wholeAt <
 
 // keepsUp reports whether a voter is missing only the most recent entries. That is not enough for a
 // data member in a group with a witness, because those entries are then on one disk.
-func (c *Core) keepsUp(now int64, member uint64) bool {
-	p := c.peers[member]
-	return p != nil && c.inVoters(member) && (len(c.witnesses) == 0 || durable.IsWitness(member)) && p.acks.recent(now)
+func (mb *member) keepsUp(now int64, member uint64) bool {
+	p := mb.peers[member]
+	return p != nil && mb.inVoters(member) && (len(mb.witnesses) == 0 || durable.IsWitness(member)) && p.acks.recent(now)
 }

@@ -11,8 +11,6 @@ import (
 	"slices"
 	"time"
 
-	"holdfast/internal/storage/wal"
-
 	"go.etcd.io/raft/v3"
 	"go.etcd.io/raft/v3/raftpb"
 
@@ -86,104 +84,31 @@ func (c Config) withDefaults() Config {
 // called from one goroutine at a time, and now is a monotonic time in nanoseconds that never
 // decreases. After any call, Take returns the resulting work. A Core panics when an invariant is
 // violated, and the replica must then stop.
+//
+// Core itself routes input to the mechanisms below and to Raft, and collects the output. Each
+// mechanism has its own state, shares the member's, and refers only to mechanisms listed before it.
 type Core struct {
-	cfg  Config
-	log  *logView
-	rn   *raft.RawNode // nil while blank
-	rng  *rand.Rand
-	now  int64
-	tick int64 // Timing.Tick in ns
+	*member
+
+	blank    blank
+	install  install
+	lease    lease
+	memory   memory
+	election election
+	handover handover
+	insync   insync
+	pair     pairing
+	reuse    reuse
+	quiet    quiescence
+	outbox   outbox
 
 	lastTick int64
-	// state is Raft's state as of the last call, used to detect changes.
-	state state
-	// peers has an entry for each other member that has ever been seen.
-	peers map[uint64]*peer
-	// voters holds the voter sets whose majorities a decision requires (two in a joint
-	// configuration). members lists all members, sorted.
-	voters  [2][]uint64
-	members []uint64
-
-	election election
-	lease    lease
-	blank    blank
-	transfer transfer
-	resigned resignation
-	install  install
-	disk     ownDisk
-	memory   memory
 	lag      lag
-	pair     pairing
-	quiet    quiescence
-
-	// last is the index of the last entry, stable or not. It is always current, because Raft's
-	// Ready is consumed at the end of every call.
-	last uint64
-	// applied is the last index that the state machine and the Core agree on.
-	applied uint64
-	// reusable is the last index that has been reported in Output.Reusable or will never be
-	// reported.
-	reusable uint64
-	// conf contains the membership changes up to confIndex.
-	conf      durable.ConfState
-	confIndex uint64
-	// confStable is a confIndex that this replica will still know to be committed after a restart.
-	// confWrite means that a newer one must be written.
-	confStable uint64
-	confWrite  bool
-	// insync, gates and witnesses are used only in groups with a witness; gates belongs to the
-	// current term. shownOut is conf.Out as last reported by events. For ahead, see
-	// LetWitnessesRunAhead.
-	insync    insync
-	gates     map[uint64]gate
-	witnesses []uint64
-	shownOut  []uint64
-	ahead     bool
-	// recover is the term from which the stable log must contain an entry before this replica may
-	// vote, or 0 if it may vote.
-	recover uint64
-	// lowPriority is set by SetLowPriority.
-	lowPriority bool
+	// confWrite means that a confIndex newer than confStable must be written.
+	confWrite bool
 	// proposedBytes is the size of the entries proposed in this term and not yet applied.
 	proposedBytes uint64
 	flowControl   flowControl
-	// sends maps each receiver of an in-progress snapshot to the index from which the log is
-	// retained for it.
-	sends map[uint64]uint64
-	// report is the driver's report to the leader.
-	report []byte
-	// sums holds the checksums of the entries passed to the current call; see summedBytes.
-	sums wal.Sums
-
-	out Output
-}
-
-// state is the part of Raft's state whose changes matter.
-type state struct {
-	role raft.StateType
-	term uint64
-	lead uint64
-}
-
-// peer holds the information learned from another member's messages.
-type peer struct {
-	// passed is the highest index that the gate has let through to a witness in this term.
-	passed  uint64
-	request voteRequest // its last vote request
-	seen    int64       // time of its last message
-	asked   int64       // local time of the last heartbeat sent to it
-	echo    int64       // local send time of the newest heartbeat of this term that it answered with a promise
-	gone    bool        // its process is known to be dead, and nothing has been received from it since
-	blank   bool        // it is probing, so it has no state
-	report  peerReport
-	sync    peerSync
-	// retry is the earliest time to send another snapshot after a failure.
-	retry int64
-	// sent is the index of the last entry sent to the peer in this term, or 0 if none was sent.
-	// commit is a held-back message of this term; see holdCommit.
-	sent   uint64
-	commit *Message
-	acks   acks
 }
 
 // ErrFilesGone is returned when a replica has lost its files and must not rejoin without them.
@@ -200,29 +125,37 @@ func New(now int64, cfg Config) (*Core, error) {
 	}
 	cfg.Peers = slices.Clone(cfg.Peers)
 	slices.Sort(cfg.Peers)
-	c := &Core{
-		cfg:      cfg,
-		rng:      rand.New(rand.NewPCG(cfg.Seed, cfg.ID)),
-		now:      now,
-		tick:     int64(cfg.Timing.Tick),
-		lastTick: now,
-		peers:    make(map[uint64]*peer),
-		sends:    make(map[uint64]uint64),
-		gates:    make(map[uint64]gate),
-		log:      &logView{log: cfg.Log},
+	mb := &member{
+		cfg: cfg, log: &logView{log: cfg.Log}, rng: rand.New(rand.NewPCG(cfg.Seed, cfg.ID)),
+		now: now, tick: int64(cfg.Timing.Tick), peers: make(map[uint64]*peer),
 	}
-	c.log.snapshot = c.snapshotSource
+	c := &Core{member: mb, lastTick: now}
+	c.blank = blank{member: mb}
+	c.install = install{member: mb, sends: make(map[uint64]uint64)}
+	c.lease = lease{member: mb, install: &c.install}
+	c.memory = memory{member: mb, install: &c.install}
+	c.election = election{member: mb, install: &c.install, lease: &c.lease, memory: &c.memory}
+	c.handover = handover{member: mb, install: &c.install, lease: &c.lease}
+	c.insync = insync{member: mb, lease: &c.lease, handover: &c.handover, gates: make(map[uint64]gate)}
+	c.pair = pairing{member: mb, install: &c.install, lease: &c.lease, memory: &c.memory}
+	c.reuse = reuse{member: mb, install: &c.install}
+	c.quiet = quiescence{member: mb, install: &c.install, lease: &c.lease, memory: &c.memory, handover: &c.handover, insync: &c.insync, pair: &c.pair}
+	c.outbox = outbox{
+		member: mb, install: &c.install, lease: &c.lease, memory: &c.memory,
+		election: &c.election, handover: &c.handover, insync: &c.insync, reuse: &c.reuse,
+	}
+	c.log.snapshot = c.install.source
 	// Any promise that this replica made before it stopped expires by this time.
 	c.lease.promisedUntil = now + int64(cfg.Timing.Lease)
-	c.resetElection(now)
+	c.election.reset()
 	if cfg.Solitary {
 		c.lease.promisedUntil, c.election.campaignAt = now, now
 	}
 	if cfg.Meta == nil {
 		c.blank.nonce = c.rng.Uint64()
-		c.blank.members = hashMembers(cfg.Peers)
+		c.blank.hash = hashMembers(cfg.Peers)
 		c.members = cfg.Peers
-		c.tryEnter()
+		c.blank.tryEnter()
 		return c, nil
 	}
 	if err := c.enter(*cfg.Meta, cfg.HardState); err != nil {
@@ -236,7 +169,7 @@ func (c *Core) enter(m durable.Meta, hs raftpb.HardState) error {
 	c.recover = m.Recover
 	c.memory.rolledBack, c.memory.acked = m.RolledBack && m.Recover != 0, maps.Clone(m.Acked)
 	c.conf, c.confIndex = m.Conf, m.ConfIndex
-	c.shownOut = c.conf.Out
+	c.insync.shownOut = c.conf.Out
 	c.log.hs, c.log.conf = hs, c.conf.Raft()
 	c.applied = c.cfg.Applied
 	first := c.cfg.Log.FirstIndex()
@@ -290,40 +223,21 @@ func (c *Core) markStable(term uint64) {
 
 // setMembers updates the state that is derived from conf.
 func (c *Core) setMembers() {
-	c.voters = [2][]uint64{slices.Clone(c.conf.Voters), slices.Clone(c.conf.VotersOutgoing)}
-	m := slices.Concat(c.conf.Voters, c.conf.VotersOutgoing, c.conf.Learners, c.conf.LearnersNext)
-	slices.Sort(m)
-	c.members = slices.Compact(m)
+	c.derive()
 	c.confWrite = c.confIndex > 0
-	c.skipReuse()
-	c.witnesses = slices.DeleteFunc(slices.Clone(c.members), func(id uint64) bool { return !durable.IsWitness(id) })
-	for id := range c.gates {
-		if !slices.Contains(c.witnesses, id) {
-			delete(c.gates, id)
-		}
-	}
-	c.emitSyncEvents()
+	c.reuse.skip()
+	c.insync.confChanged()
 	c.pair.whole, c.pair.without = c.pair.whole && c.inEveryMajority(), 0
 	// A lease counts the promises of the new voters only (DESIGN.md, "Membership").
 	c.lease.end = 0
-	c.renewLease()
-}
-
-// peer returns the record for a member, creating it if necessary.
-func (c *Core) peer(id uint64) *peer {
-	p := c.peers[id]
-	if p == nil {
-		p = &peer{}
-		c.peers[id] = p
-	}
-	return p
+	c.lease.renew()
 }
 
 // validSender reports whether a message from id is acceptable. Any other node of the cluster is,
 // and the transport has already verified that the sender is one. The sender may have been added by
 // an entry that has not arrived here yet, and a joining replica learns about the group from its
 // current leader.
-func (c *Core) validSender(id uint64) bool { return id != c.cfg.ID && id != 0 }
+func (mb *member) validSender(id uint64) bool { return id != mb.cfg.ID && id != 0 }
 
 // forgetPeers drops the records of former members.
 func (c *Core) forgetPeers() {
@@ -351,29 +265,29 @@ func (c *Core) Tick(now int64) {
 		c.disk.discount(late)
 	}
 	if c.rn == nil {
-		c.tickBlank()
+		c.blank.onTick()
 		return
 	}
 	if c.tickQuietly() {
 		return
 	}
 	if c.state.role == raft.StateLeader {
-		c.tickAcks()
+		c.memory.onTick(c.lease.ready)
 		c.rn.Tick()
-		c.sendCommits()
-		c.renewLease() // needed only in a group of one; otherwise heartbeat responses renew the lease
+		c.outbox.sendCommits()
+		c.lease.renew() // needed only in a group of one; otherwise heartbeat responses renew the lease
 		c.tickTransfer()
-		c.tickDisk()
-		c.tickStandIn()
-		c.tickRemoved()
-		c.tickSync()
-		c.tickPair()
+		c.handover.tickDisk()
+		c.handover.tickStandIn()
+		c.handover.tickRemoved()
+		c.insync.update()
+		c.pair.onTick()
 	} else {
-		c.tickElection()
-		c.tickInstall()
+		c.election.onTick(c.mayLead())
+		c.install.onTick()
 	}
 	c.after()
-	c.maybeQuiesce()
+	c.quiet.maybeEnter()
 }
 
 // Step processes a message from another replica. Invalid messages are dropped.
@@ -387,16 +301,16 @@ func (c *Core) Step(now int64, m Message) {
 	}
 	p := c.peer(m.From)
 	p.seen, p.gone = now, false
-	if c.ignores(&m) {
+	if c.pair.ignores(&m) {
 		return
 	}
 	switch m.Type {
 	case MsgProbe:
 		p.blank = true
-		c.answerProbe(&m)
+		c.blank.answerProbe(&m)
 		return
 	case MsgProbeReply:
-		c.stepProbeReply(&m)
+		c.blank.stepProbeReply(&m)
 		return
 	case MsgRolledBack:
 		c.stepRolledBack(&m)
@@ -407,57 +321,20 @@ func (c *Core) Step(now int64, m Message) {
 		return
 	}
 	if c.admit(&m) {
-		c.step(m)
+		c.election.step(m)
 	}
-	c.countSuspectVotes()
+	for _, vote := range c.memory.releaseSuspectVotes() {
+		c.election.step(vote)
+	}
 	c.after()
-}
-
-// step passes a message to Raft and records what the message reveals about the leader.
-func (c *Core) step(m Message) {
-	if c.answering(&m) {
-		return
-	}
-	vote := c.rn.BasicStatus().Vote
-	if err := c.rn.Step(m); err != nil {
-		c.cfg.Logger.Debug("Raft ignored a message", "type", m.Type.String(), "from", m.From, "err", err)
-		return
-	}
-	st := c.rn.BasicStatus()
-	switch m.Type {
-	case raftpb.MsgApp, raftpb.MsgHeartbeat, raftpb.MsgSnap:
-		if st.RaftState == raft.StateFollower && st.Term == m.Term && st.Lead == m.From {
-			c.onLeaderMessage(&m)
-		}
-	case raftpb.MsgVote:
-		if st.Vote == m.From && vote != m.From {
-			c.resetElection(c.now) // give the candidate time
-		}
-	}
-}
-
-// onLeaderMessage records a message from the leader that this replica follows.
-func (c *Core) onLeaderMessage(m *Message) {
-	c.election.gone, c.election.tries = false, 0
-	c.resetElection(c.now)
-	if m.Type != raftpb.MsgHeartbeat {
-		return
-	}
-	if h, ok := c.promised(m.Context); ok {
-		c.promise(m.From)
-		for _, a := range h.acks {
-			c.remember(a.member, a.index)
-		}
-		c.election.deferred = nil
-	}
 }
 
 // admit reports whether a message may be passed to Raft.
 func (c *Core) admit(m *Message) bool {
 	switch m.Type {
 	case raftpb.MsgApp:
-		c.learnSums(m)
-		return !c.contradicts(m)
+		c.outbox.sums.learn(m)
+		return !c.memory.contradicts(m)
 	case raftpb.MsgAppResp:
 		if !m.Reject && m.Term == c.state.term {
 			c.peer(m.From).acks.record(c.now, m.Index, c.last)
@@ -467,9 +344,9 @@ func (c *Core) admit(m *Message) bool {
 		// follower's log is empty.
 		return m.Reject || m.Index > 0 || m.Term != c.state.term
 	case raftpb.MsgVoteResp, raftpb.MsgPreVoteResp:
-		c.trackAnswer(m)
-		c.learnCommit(m)
-		return c.admitBallot(m)
+		c.election.trackAnswer(m)
+		c.election.learnCommit(m)
+		return c.memory.admitBallot(m)
 	case raftpb.MsgHeartbeat:
 		// A leader of this term whose commit index is beyond this log knew this replica before it
 		// lost its disk or was rolled back. A leader of an earlier term must learn about this term,
@@ -477,15 +354,15 @@ func (c *Core) admit(m *Message) bool {
 		if m.Commit <= c.last || m.Term < c.state.term {
 			return true
 		}
-		c.markRolledBack(m.Term)
+		c.memory.markRolledBack(m.Term)
 		return false
 	case raftpb.MsgHeartbeatResp:
-		c.takeEcho(m)
+		c.lease.takeEcho(m)
 		m.Context = nil
 		return true
 	case raftpb.MsgVote, raftpb.MsgPreVote:
-		c.learnCommit(m)
-		return c.admitVote(m)
+		c.election.learnCommit(m)
+		return c.election.admitVote(m)
 	case raftpb.MsgTimeoutNow:
 		// Accept this only from the leader that this replica follows, in that leader's term, and
 		// only if the leader has been seen since this replica started (DESIGN.md, "A late
@@ -493,7 +370,7 @@ func (c *Core) admit(m *Message) bool {
 		if m.From != c.state.lead || m.Term != c.state.term || !c.mayLead() || c.install.needed || c.diskHangs() {
 			return false
 		}
-		c.learnResigned(m)
+		c.handover.learnResigned(m)
 		return true
 	}
 	return false // MsgSnap arrives through BeginInstall; the other types are local
@@ -501,13 +378,13 @@ func (c *Core) admit(m *Message) bool {
 
 // after detects state changes and brings Serving up to date.
 func (c *Core) after() {
-	c.unquiesce()
+	c.quiet.wake()
 	st := c.rn.BasicStatus()
 	now := state{role: st.RaftState, term: st.Term, lead: st.Lead}
 	was := c.state
 	c.state = now
 	if now != was {
-		c.skipReuse()
+		c.reuse.skip()
 	}
 	if was.lead != 0 && was.lead != now.lead && was.lead != c.cfg.ID {
 		c.election.lost = was.lead
@@ -524,7 +401,7 @@ func (c *Core) after() {
 		}
 		c.out.Events = append(c.out.Events, Event{Kind: LeaderChanged, Term: now.term, Leader: MemberID(now.lead)})
 	}
-	c.emitServingEvents()
+	c.lease.emitEvents()
 	c.collect()
 }
 
@@ -534,37 +411,37 @@ func (c *Core) startTerm() {
 		p.echo, p.sent, p.passed, p.commit, p.acks = 0, 0, 0, nil, acks{}
 	}
 	c.proposedBytes, c.flowControl = 0, newFlowControl(min(2*c.cfg.MessageBytes, c.cfg.InflightBytes), c.cfg.InflightBytes)
-	if c.resigned.term+1 != c.state.term {
-		c.resigned = resignation{} // this leadership did not result from a resignation
+	if c.handover.streak.term+1 != c.state.term {
+		c.handover.streak = resignation{} // this leadership did not result from a resignation
 	}
 	c.lease.firstOwn = c.last + 1 // the empty entry that Raft has just appended
 	c.lease.released = false
 	c.lease.end = 0
-	c.transfer = transfer{err: c.transfer.err}
+	c.handover.transfer = transfer{err: c.handover.err}
 	c.election.deferred, c.election.tries = nil, 0
 	c.pair.resumed = true
-	c.startSync()
+	c.insync.start(c.election.lost)
 	c.rn.Tick() // send heartbeats immediately, because they start the lease
-	c.renewLease()
+	c.lease.renew()
 }
 
 func (c *Core) endTerm() {
 	for _, p := range c.peers {
 		p.commit = nil
 	}
-	clear(c.gates)
-	c.insync = insync{}
+	c.insync.reset()
 	c.proposedBytes = 0
 	c.lease.end = 0
-	c.transfer.end()
-	c.resetElection(c.now)
+	c.handover.end()
+	c.election.reset()
 }
 
 // mayLead reports whether this replica may campaign at all. A replica with an invalid state machine
 // may campaign, after all others, because it may be the only member with the newest entries. It
-// never serves, and transfers leadership as soon as another member has those entries (tickStandIn).
+// never serves, and transfers leadership as soon as another member has those entries
+// (handover.tickStandIn).
 func (c *Core) mayLead() bool {
-	return c.rn != nil && c.recover == 0 && !c.install.active && !durable.IsWitness(c.cfg.ID) && !c.waits()
+	return c.rn != nil && c.recover == 0 && !c.install.active && !durable.IsWitness(c.cfg.ID) && !c.pair.waits()
 }
 
 // Propose appends each element of data to the log as one entry, and returns how many it accepted.
@@ -575,7 +452,7 @@ func (c *Core) Propose(now int64, data [][]byte) (int, error) {
 	if c.rn == nil || c.state.role != raft.StateLeader || !c.lease.ready {
 		return 0, ErrNotLeader
 	}
-	if c.transfer.active {
+	if c.handover.active {
 		return 0, ErrTransferring
 	}
 	taken := 0
@@ -599,7 +476,7 @@ func (c *Core) Propose(now int64, data [][]byte) (int, error) {
 		taken += n
 		c.flowControl.proposed(now, c.proposedBytes)
 	}
-	c.computeSums(data[:taken])
+	c.outbox.sums.compute(data[:taken])
 	c.after()
 	return taken, nil
 }
@@ -607,7 +484,7 @@ func (c *Core) Propose(now int64, data [][]byte) (int, error) {
 // admits reports whether Propose would accept an entry of the given size after others bytes of
 // other entries.
 func (c *Core) admits(others uint64, size int) bool {
-	return c.Leads() && !c.transfer.active && c.flowControl.admits(c.proposedBytes+others, size)
+	return c.Leads() && !c.handover.active && c.flowControl.admits(c.proposedBytes+others, size)
 }
 
 // ProposeConfChange proposes a membership change.
@@ -616,7 +493,7 @@ func (c *Core) ProposeConfChange(now int64, cc raftpb.ConfChangeV2) error {
 	if !c.Leads() || c.pair.without != 0 {
 		return ErrNotLeader
 	}
-	if c.transfer.active {
+	if c.handover.active {
 		return ErrTransferring
 	}
 	if err := c.rn.ProposeConfChange(cc); err != nil {
@@ -637,7 +514,7 @@ func (c *Core) Unreachable(now int64, id uint64) {
 
 // SetReport sets the report that this replica sends to the leader in heartbeat responses
 // (Status.Peers). It is truncated to MaxReportBytes.
-func (c *Core) SetReport(b []byte) { c.report = slices.Clone(b[:min(len(b), MaxReportBytes)]) }
+func (c *Core) SetReport(b []byte) { c.outbox.report = slices.Clone(b[:min(len(b), MaxReportBytes)]) }
 
 func hashMembers(ids []uint64) uint64 {
 	h := fnv.New64a()

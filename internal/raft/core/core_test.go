@@ -317,7 +317,7 @@ func TestPromiseIsBoundedByOwnLease(t *testing.T) {
 	s := calm(t, 10, 3)
 	c := s.leader().core
 	ctx := heartbeat{sent: 1, lease: uint64(c.cfg.Timing.Lease) + 1}.encode()
-	if _, ok := c.promised(ctx); ok {
+	if _, ok := c.lease.promised(ctx); ok {
 		t.Error("promises more than its own lease")
 	}
 }

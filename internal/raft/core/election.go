@@ -9,6 +9,11 @@ import (
 
 // election decides when this replica campaigns and which vote requests it processes.
 type election struct {
+	*member
+	install *install
+	lease   *lease
+	memory  *memory
+
 	// campaignAt is when this replica campaigns unless a leader contacts it first.
 	campaignAt int64
 	// tries counts the campaigns since the last contact with a leader.
@@ -30,74 +35,76 @@ type election struct {
 // maxSpread is the maximum number of times that the random part of the election timeout is doubled.
 const maxSpread = 4
 
-// resetElection restarts the election timer. The timeout, especially its random part, grows after
+// reset restarts the election timer. The timeout, especially its random part, grows after
 // failed elections. A vote requires a disk write, and if that write takes longer than the timeout,
 // each candidate would be superseded by the next before it collects its votes.
-func (c *Core) resetElection(now int64) {
-	e := int64(c.cfg.Timing.ElectionTicks)
-	failed := min(max(c.election.tries-1, 0), maxSpread)
+func (el *election) reset() {
+	e := int64(el.cfg.Timing.ElectionTicks)
+	failed := min(max(el.tries-1, 0), maxSpread)
 	spread := e / 2 << failed
 	if failed > 0 {
 		e *= 2
 	}
-	c.election.campaignAt = now + (e+c.rng.Int64N(spread+1))*c.tick
+	el.campaignAt = el.now + (e+el.rng.Int64N(spread+1))*el.tick
 }
 
-// tickElection processes deferred vote requests and campaigns when the election timer expires.
-func (c *Core) tickElection() {
-	if c.now < c.lease.promisedUntil && c.lease.promisedTo != c.cfg.ID {
+// onTick processes deferred vote requests and campaigns when the election timer expires.
+func (el *election) onTick(mayLead bool) {
+	if el.now < el.lease.promisedUntil && el.lease.promisedTo != el.cfg.ID {
 		return
 	}
-	for _, m := range c.takeDeferred() {
-		c.stepDeferredVote(m)
+	deferred := el.deferred
+	el.deferred = nil
+	for _, m := range deferred {
+		el.forgetLeader(&m)
+		el.step(m)
 	}
-	due := c.election.campaignAt
-	if c.election.gone {
-		due = min(due, c.lease.promisedUntil+c.stagger())
+	due := el.campaignAt
+	if el.gone {
+		due = min(due, el.lease.promisedUntil+el.stagger())
 	}
-	if c.disk.took >= c.tick {
-		due += min(2*c.disk.took, 2*c.electionTimeout()) // members with faster disks go first
+	if el.disk.took >= el.tick {
+		due += min(2*el.disk.took, 2*el.electionTimeout()) // members with faster disks go first
 	}
-	last := c.install.needed || c.lowPriority
+	last := el.install.needed || el.lowPriority
 	if last {
-		due += 2 * c.electionTimeout() // members that can serve and have normal priority go first
+		due += 2 * el.electionTimeout() // members that can serve and have normal priority go first
 	}
 	switch {
-	case !c.mayLead() || !c.inVoters(c.cfg.ID) || c.diskHangs():
-	case c.now >= due:
-		c.campaign()
+	case !mayLead || !el.inVoters(el.cfg.ID) || el.diskHangs():
+	case el.now >= due:
+		el.campaign()
 	case !last:
-		c.resendRequests()
+		el.resendRequests()
 	}
 }
 
 // trackRequest remembers the outgoing message m if it requests a vote in the current campaign.
-func (c *Core) trackRequest(m *Message) {
-	if !c.campaignsWith(m) {
+func (el *election) trackRequest(m *Message) {
+	if !el.campaignsWith(m) {
 		return
 	}
-	e := &c.election
-	e.unanswered = append(slices.DeleteFunc(e.unanswered, func(u Message) bool { return u.To == m.To }), *m)
-	e.askAt = c.now + c.electionTimeout()/2
+	el.unanswered = append(slices.DeleteFunc(el.unanswered, func(u Message) bool { return u.To == m.To }), *m)
+	el.askAt = el.now + el.electionTimeout()/2
 }
 
 // trackAnswer forgets the request that m answers.
-func (c *Core) trackAnswer(m *Message) {
-	c.election.unanswered = slices.DeleteFunc(c.election.unanswered, func(u Message) bool {
+func (el *election) trackAnswer(m *Message) {
+	el.unanswered = slices.DeleteFunc(el.unanswered, func(u Message) bool {
 		return u.To == m.From && (u.Type == raftpb.MsgVote) == (m.Type == raftpb.MsgVoteResp)
 	})
 }
 
 // resendRequests resends unanswered vote requests. Raft would wait for the next campaign, which is
 // seconds away after several failed elections.
-func (c *Core) resendRequests() {
-	e := &c.election
-	if c.now < e.askAt {
+func (el *election) resendRequests() {
+	if el.now < el.askAt {
 		return
 	}
-	e.unanswered = slices.DeleteFunc(e.unanswered, func(u Message) bool { return !c.campaignsWith(&u) })
-	for _, m := range slices.Clone(e.unanswered) {
-		c.emit(m)
+	el.unanswered = slices.DeleteFunc(el.unanswered, func(u Message) bool { return !el.campaignsWith(&u) })
+	for _, m := range slices.Clone(el.unanswered) {
+		el.trackRequest(&m)
+		el.out.Messages = append(el.out.Messages, m)
 	}
 }
 
@@ -109,31 +116,31 @@ type voteRequest struct {
 
 // answering reports whether m repeats a vote request whose response may be waiting for the disk. A
 // second response would only queue behind the first.
-func (c *Core) answering(m *Message) bool {
+func (el *election) answering(m *Message) bool {
 	if m.Type != raftpb.MsgVote && m.Type != raftpb.MsgPreVote {
 		return false
 	}
-	p, request := c.peer(m.From), voteRequest{m.Type, m.Term}
+	p, request := el.peer(m.From), voteRequest{m.Type, m.Term}
 	again := p.request == request
 	p.request = request
-	return again && c.disk.appends.works > 0
+	return again && el.disk.appends.works > 0
 }
 
 // campaignsWith reports whether m is a vote request of this replica's current campaign.
-func (c *Core) campaignsWith(m *Message) bool {
-	return m.Type == raftpb.MsgPreVote && c.state.role == raft.StatePreCandidate && m.Term == c.state.term+1 ||
-		m.Type == raftpb.MsgVote && c.state.role == raft.StateCandidate && m.Term == c.state.term
+func (el *election) campaignsWith(m *Message) bool {
+	return m.Type == raftpb.MsgPreVote && el.state.role == raft.StatePreCandidate && m.Term == el.state.term+1 ||
+		m.Type == raftpb.MsgVote && el.state.role == raft.StateCandidate && m.Term == el.state.term
 }
 
-func (c *Core) campaign() {
-	c.election.gone = false
-	c.election.tries++
-	c.forgetBallots()
-	c.resetElection(c.now)
+func (el *election) campaign() {
+	el.gone = false
+	el.tries++
+	el.memory.forgetBallots()
+	el.reset()
 	// Raft silently declines to campaign until it has applied all committed membership changes. In
 	// that case this replica tries again later.
-	if err := c.rn.Campaign(); err != nil {
-		c.cfg.Logger.Warn("cannot campaign", "err", err)
+	if err := el.rn.Campaign(); err != nil {
+		el.cfg.Logger.Warn("cannot campaign", "err", err)
 	}
 }
 
@@ -144,14 +151,14 @@ func (c *Core) SetLowPriority(lowPriority bool) { c.lowPriority = lowPriority }
 
 // stagger returns a delay that keeps the followers of a dead leader from campaigning
 // simultaneously. They campaign in order of ID, two ticks apart.
-func (c *Core) stagger() int64 {
+func (el *election) stagger() int64 {
 	rank := int64(0)
-	for _, id := range c.members {
-		if id < c.cfg.ID && id != c.state.lead {
+	for _, id := range el.members {
+		if id < el.cfg.ID && id != el.state.lead {
 			rank++
 		}
 	}
-	return rank * 2 * c.tick
+	return rank * 2 * el.tick
 }
 
 // PeerGone reports that a member's process is known to be dead: its connections closed and a new
@@ -167,37 +174,37 @@ func (c *Core) PeerGone(now int64, id uint64) {
 	}
 	c.peer(id).gone = true
 	c.rn.ReportUnreachable(id)
-	c.tickSync()
+	c.insync.update()
 	c.after()
 }
 
 // admitVote reports whether a vote request may be processed now. A promise to a member other than
 // the candidate defers the request. A candidate chosen by the leader is processed immediately,
 // because that leader has released its lease (DESIGN.md, "Leadership transfer").
-func (c *Core) admitVote(m *Message) bool {
-	if m.Index < c.memory.acked[m.From] {
-		c.sendRolledBack(m.From)
+func (el *election) admitVote(m *Message) bool {
+	if m.Index < el.memory.acked[m.From] {
+		el.memory.sendRolledBack(m.From)
 	}
-	if c.recover != 0 && !c.memory.rolledBack && !c.onlyOther(m.From) {
+	if el.recover != 0 && !el.memory.rolledBack && !el.onlyOther(m.From) {
 		return false // a vote or acknowledgement that this replica has forgotten may already have been counted
 	}
 	if string(m.Context) == campaignTransfer && m.Type == raftpb.MsgVote {
 		return true
 	}
-	if c.now < c.lease.promisedUntil && c.lease.promisedTo != m.From {
-		c.election.deferred = slices.DeleteFunc(c.election.deferred, func(d Message) bool { return d.From == m.From })
-		c.election.deferred = append(c.election.deferred, *m)
+	if el.now < el.lease.promisedUntil && el.lease.promisedTo != m.From {
+		el.deferred = slices.DeleteFunc(el.deferred, func(d Message) bool { return d.From == m.From })
+		el.deferred = append(el.deferred, *m)
 		return false
 	}
-	c.forgetLeader(m)
+	el.forgetLeader(m)
 	return true
 }
 
 // attachCommit adds this replica's commit position to a vote request or vote rejection: the index
 // in Commit and its term in RejectHint. Raft uses neither field in those messages.
-func (c *Core) attachCommit(m *Message) {
-	commit := c.rn.BasicStatus().Commit
-	if term, err := c.log.Term(commit); err == nil {
+func (el *election) attachCommit(m *Message) {
+	commit := el.rn.BasicStatus().Commit
+	if term, err := el.log.Term(commit); err == nil {
 		m.Commit, m.RejectHint = commit, term
 	}
 }
@@ -210,47 +217,70 @@ func (c *Core) attachCommit(m *Message) {
 //     voter.
 //   - A candidate became the only voter through such an entry, and requests a vote from a former
 //     voter with a longer log. The rejection informs it of the commit.
-func (c *Core) learnCommit(m *Message) {
+func (el *election) learnCommit(m *Message) {
 	index, term := m.Commit, m.RejectHint
 	m.Commit, m.RejectHint = 0, 0
-	if term == 0 || c.state.role == raft.StateLeader || c.state.lead != 0 || index <= c.rn.BasicStatus().Commit {
+	if term == 0 || el.state.role == raft.StateLeader || el.state.lead != 0 || index <= el.rn.BasicStatus().Commit {
 		return
 	}
-	if own, err := c.log.Term(index); err != nil || own != term {
+	if own, err := el.log.Term(index); err != nil || own != term {
 		return
 	}
 	// Raft accepts a commit index only from the leader of the term, so pose as one and then make
 	// Raft forget it.
-	told := Message{Type: raftpb.MsgApp, From: m.From, To: c.cfg.ID, Term: c.state.term, Index: index, LogTerm: term, Commit: index}
-	if err := c.rn.Step(told); err != nil {
-		c.cfg.Logger.Debug("Raft ignored a commit index", "from", m.From, "err", err)
-	}
-	_ = c.rn.ForgetLeader()
+	el.pass(Message{Type: raftpb.MsgApp, From: m.From, To: el.cfg.ID, Term: el.state.term, Index: index, LogTerm: term, Commit: index})
+	_ = el.rn.ForgetLeader()
 }
 
 // onlyOther reports whether the voters are exactly this replica and id. In that case id has all
 // committed entries, because every commit required both, and may be elected with the vote of a
 // replica that has lost its state.
-func (c *Core) onlyOther(id uint64) bool {
-	return len(c.voters[0]) == 2 && len(c.voters[1]) == 0 && c.inVoters(id) && c.inVoters(c.cfg.ID)
+func (mb *member) onlyOther(id uint64) bool {
+	return len(mb.voters[0]) == 2 && len(mb.voters[1]) == 0 && mb.inVoters(id) && mb.inVoters(mb.cfg.ID)
 }
 
 // forgetLeader lets Raft process a vote request even though it still believes in a leader. Raft's
 // own lease counts ticks, and the promise that replaces it has expired.
-func (c *Core) forgetLeader(m *Message) {
-	if c.state.role == raft.StateFollower && c.state.lead != 0 && m.Term > c.state.term {
-		_ = c.rn.ForgetLeader() // fails only with lease-based ReadIndex, which is disabled
+func (el *election) forgetLeader(m *Message) {
+	if el.state.role == raft.StateFollower && el.state.lead != 0 && m.Term > el.state.term {
+		_ = el.rn.ForgetLeader() // fails only with lease-based ReadIndex, which is disabled
 	}
 }
 
-func (c *Core) takeDeferred() []Message {
-	d := c.election.deferred
-	c.election.deferred = nil
-	return d
+// step passes a message to Raft and records what the message reveals about the leader.
+func (el *election) step(m Message) {
+	if el.answering(&m) {
+		return
+	}
+	vote := el.rn.BasicStatus().Vote
+	if !el.pass(m) {
+		return
+	}
+	st := el.rn.BasicStatus()
+	switch m.Type {
+	case raftpb.MsgApp, raftpb.MsgHeartbeat, raftpb.MsgSnap:
+		if st.RaftState == raft.StateFollower && st.Term == m.Term && st.Lead == m.From {
+			el.onLeaderMessage(&m)
+		}
+	case raftpb.MsgVote:
+		if st.Vote == m.From && vote != m.From {
+			el.reset() // give the candidate time
+		}
+	}
 }
 
-// stepDeferredVote processes a deferred vote request.
-func (c *Core) stepDeferredVote(m Message) {
-	c.forgetLeader(&m)
-	c.step(m)
+// onLeaderMessage records a message from the leader that this replica follows.
+func (el *election) onLeaderMessage(m *Message) {
+	el.gone, el.tries = false, 0
+	el.reset()
+	if m.Type != raftpb.MsgHeartbeat {
+		return
+	}
+	if h, ok := el.lease.promised(m.Context); ok {
+		el.lease.promise(m.From)
+		for _, a := range h.acks {
+			el.memory.remember(a.member, a.index)
+		}
+		el.deferred = nil
+	}
 }

@@ -52,7 +52,10 @@ func (m SimMember) RevokeVouchers()        { m.n.core.RevokeVouchers() }
 func (m SimMember) Resume()                { m.n.core.Resume() }
 
 // Presume makes the member assume that it is complete without a voucher.
-func (m SimMember) Presume() { m.n.core.pair = pairing{whole: true} }
+func (m SimMember) Presume() {
+	p := &m.n.core.pair
+	p.whole, p.without, p.resumed, p.change = true, 0, false, 0
+}
 
 func (m SimMember) ContinueAlone() bool {
 	defer m.n.flush()

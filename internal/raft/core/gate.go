@@ -5,7 +5,6 @@ import (
 	"slices"
 
 	"go.etcd.io/raft/v3"
-	"go.etcd.io/raft/v3/raftpb"
 	"go.etcd.io/raft/v3/tracker"
 
 	"holdfast/internal/raft/durable"
@@ -16,54 +15,39 @@ import (
 // sent them.
 type gate []Message
 
-// emit routes an outgoing Raft message.
-func (c *Core) emit(m Message) {
-	if m.Type == raftpb.MsgApp && durable.IsWitness(m.To) {
-		c.hold(m)
-		return
-	}
-	c.send(m)
-}
-
-// send adds a message to the output.
-func (c *Core) send(m Message) {
-	c.annotate(&m)
-	c.out.Messages = append(c.out.Messages, m)
-}
-
 // hold queues a MsgApp for a witness. Raft sends in order and goes back only to resend entries that
 // may have been lost, which supersedes the messages queued from that index on.
-func (c *Core) hold(m Message) {
-	held := c.gates[m.To]
+func (s *insync) hold(m Message) {
+	held := s.gates[m.To]
 	n := len(held)
 	for n > 0 && held[n-1].Index >= m.Index {
 		n--
 	}
-	if c.stateless(m.To) {
+	if s.stateless(m.To) {
 		m.Entries = strip(m.Entries)
 	}
-	c.gates[m.To] = append(held[:n], m)
+	s.gates[m.To] = append(held[:n], m)
 }
 
 // release sends the held messages that may now pass their gates.
-func (c *Core) release() {
-	if len(c.gates) == 0 || c.state.role != raft.StateLeader {
+func (s *insync) release(send func(Message)) {
+	if len(s.gates) == 0 || s.state.role != raft.StateLeader {
 		return
 	}
 	limit, known := uint64(0), false
-	for _, id := range c.witnesses {
-		if len(c.gates[id]) == 0 {
+	for _, id := range s.witnesses {
+		if len(s.gates[id]) == 0 {
 			continue
 		}
 		if !known {
-			limit, known = c.witnessLimit(), true
+			limit, known = s.witnessLimit(), true
 		}
-		c.gates[id] = c.releaseUpTo(limit, c.gates[id])
+		s.gates[id] = s.releaseUpTo(limit, s.gates[id], send)
 	}
 }
 
 // releaseUpTo sends the held entries up to index limit, and returns the rest.
-func (c *Core) releaseUpTo(limit uint64, held gate) gate {
+func (s *insync) releaseUpTo(limit uint64, held gate, send func(Message)) gate {
 	passed := 0
 	for i := range held {
 		m := &held[i]
@@ -77,22 +61,22 @@ func (c *Core) releaseUpTo(limit uint64, held gate) gate {
 		} else {
 			passed++
 		}
-		p := c.peer(out.To)
+		p := s.peer(out.To)
 		p.passed = max(p.passed, out.Index+uint64(len(out.Entries)))
-		c.send(out)
+		send(out)
 	}
 	return slices.Delete(held, 0, passed)
 }
 
 // witnessLimit returns the highest index that a witness may receive.
-func (c *Core) witnessLimit() uint64 {
+func (s *insync) witnessLimit() uint64 {
 	limit := uint64(math.MaxUint64)
-	c.rn.WithProgress(func(id uint64, _ raft.ProgressType, pr tracker.Progress) {
-		if id == c.cfg.ID || !c.ahead && c.gating(id) {
+	s.rn.WithProgress(func(id uint64, _ raft.ProgressType, pr tracker.Progress) {
+		if id == s.cfg.ID || !s.runAhead && s.gating(id) {
 			limit = min(limit, pr.Match)
 		}
 	})
-	if c.ahead {
+	if s.runAhead {
 		limit = math.MaxUint64
 	}
 	return limit
@@ -100,11 +84,11 @@ func (c *Core) witnessLimit() uint64 {
 
 // gating reports whether witnesses must wait for a member, which is the case for an in-sync data
 // voter.
-func (c *Core) gating(id uint64) bool {
-	p := c.peers[id]
-	return p != nil && p.sync.gates && !durable.IsWitness(id) && c.inVoters(id)
+func (s *insync) gating(id uint64) bool {
+	p := s.peers[id]
+	return p != nil && p.sync.gates && !durable.IsWitness(id) && s.inVoters(id)
 }
 
 // LetWitnessesRunAhead deliberately breaks the rule that a witness receives only entries that the
 // leader's disk and the in-sync data members have, to show that the checks detect it.
-func (c *Core) LetWitnessesRunAhead() { c.ahead = true }
+func (c *Core) LetWitnessesRunAhead() { c.insync.runAhead = true }

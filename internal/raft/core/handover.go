@@ -2,7 +2,6 @@ package core
 
 import (
 	"fmt"
-	"slices"
 	"time"
 
 	"go.etcd.io/raft/v3"
@@ -11,6 +10,16 @@ import (
 
 	"holdfast/internal/raft/durable"
 )
+
+// handover moves leadership to another member: on request, or because this leader cannot serve.
+type handover struct {
+	*member
+	install *install
+	lease   *lease
+
+	transfer
+	streak resignation
+}
 
 // transfer is the state of a leadership transfer. The leader first stops accepting proposals and
 // waits until all accepted proposals are applied (draining). It then releases its lease and lets
@@ -41,49 +50,45 @@ func (t *transfer) end() { t.active = false }
 // is 0, and returns the transferee. LeaderLost is emitted when the lease is released.
 func (c *Core) TransferLeader(now int64, to uint64) (uint64, error) {
 	c.now = now
-	if c.rn == nil || c.state.role != raft.StateLeader || c.applied < c.lease.firstOwn && !c.diskHangs() {
-		return 0, ErrNotLeader
+	to, err := c.handover.start(to)
+	if err == nil {
+		c.after()
 	}
-	if c.transfer.active {
-		return 0, ErrTransferring
-	}
-	if c.diskHangs() {
-		return c.transferHung(to)
-	}
-	to, err := c.successor(to, 0)
-	if err != nil {
-		return 0, err
-	}
-	c.transfer = transfer{active: true, to: to, deadline: now + int64(drainTimeout)}
-	c.tickTransfer()
-	c.after()
-	return to, nil
+	return to, err
 }
 
-// transferHung transfers leadership from a leader whose disk is hung, without waiting for its
-// proposals.
-func (c *Core) transferHung(want uint64) (uint64, error) {
-	to, err := c.transferee(want)
+// start starts a transfer. It does not wait for the proposals if the disk is hung.
+func (h *handover) start(to uint64) (uint64, error) {
+	if h.rn == nil || h.state.role != raft.StateLeader || h.applied < h.lease.firstOwn && !h.diskHangs() {
+		return 0, ErrNotLeader
+	}
+	if h.active {
+		return 0, ErrTransferring
+	}
+	if h.diskHangs() {
+		return h.resignFor(to)
+	}
+	to, err := h.successor(to, 0)
 	if err != nil {
 		return 0, err
 	}
-	c.resignTo(to)
-	c.after()
+	h.transfer = transfer{active: true, to: to, deadline: h.now + int64(drainTimeout)}
+	h.advance()
 	return to, nil
 }
 
 // Transferring reports whether a transfer is in progress and, if not, the error of the last
 // transfer.
-func (c *Core) Transferring() (bool, error) { return c.transfer.active, c.transfer.err }
+func (c *Core) Transferring() (bool, error) { return c.handover.active, c.handover.err }
 
 // successor picks a member that can take over. The member must be an active voter, have valid
 // state, and be replicating without a gap; a longer log is preferred. A low-priority member is
 // picked only if it is named in want or tolerated includes flagLowPriority.
-func (c *Core) successor(want uint64, tolerated byte) (uint64, error) {
+func (h *handover) successor(want uint64, tolerated byte) (uint64, error) {
 	if want != 0 {
 		tolerated |= flagLowPriority
 	}
-	best := c.bestSuccessor(tolerated, func(id uint64) bool { return want == 0 || id == want })
+	best := h.bestSuccessor(tolerated, func(id uint64) bool { return want == 0 || id == want })
 	switch {
 	case best != 0:
 		return best, nil
@@ -94,10 +99,10 @@ func (c *Core) successor(want uint64, tolerated byte) (uint64, error) {
 }
 
 // bestSuccessor returns the best of the allowed members, or 0 if none can take over.
-func (c *Core) bestSuccessor(tolerated byte, allowed func(id uint64) bool) uint64 {
+func (h *handover) bestSuccessor(tolerated byte, allowed func(id uint64) bool) uint64 {
 	best, bestMatch := uint64(0), uint64(0)
-	c.rn.WithProgress(func(id uint64, typ raft.ProgressType, pr tracker.Progress) {
-		if c.maySucceed(c.now, id, typ, &pr, tolerated) && allowed(id) && (best == 0 || pr.Match > bestMatch) {
+	h.rn.WithProgress(func(id uint64, typ raft.ProgressType, pr tracker.Progress) {
+		if h.maySucceed(h.now, id, typ, &pr, tolerated) && allowed(id) && (best == 0 || pr.Match > bestMatch) {
 			best, bestMatch = id, pr.Match
 		}
 	})
@@ -105,94 +110,93 @@ func (c *Core) bestSuccessor(tolerated byte, allowed func(id uint64) bool) uint6
 }
 
 // maySucceed reports whether Raft could transfer leadership to a member.
-func (c *Core) maySucceed(now int64, id uint64, typ raft.ProgressType, pr *tracker.Progress, tolerated byte) bool {
-	p := c.peers[id]
-	if id == c.cfg.ID || typ == raft.ProgressTypeLearner || p == nil || durable.IsWitness(id) {
+func (h *handover) maySucceed(now int64, id uint64, typ raft.ProgressType, pr *tracker.Progress, tolerated byte) bool {
+	p := h.peers[id]
+	if id == h.cfg.ID || typ == raft.ProgressTypeLearner || p == nil || durable.IsWitness(id) {
 		return false
 	}
-	fresh := now-p.seen < c.electionTimeout() && p.report.applied+caughtUp >= c.confIndex
+	fresh := now-p.seen < h.electionTimeout() && p.report.applied+caughtUp >= h.confIndex
 	return fresh && p.report.flags&^tolerated == 0 && pr.State == tracker.StateReplicate
 }
 
-func (c *Core) electionTimeout() int64 { return int64(c.cfg.Timing.ElectionTicks) * c.tick }
-
-// tickTransfer advances a transfer. Raft does not campaign until it has applied all committed
-// membership changes, so the leader waits for the successor to report that it has applied them.
+// tickTransfer advances a transfer, and steps down if the successor has not taken over in time.
 func (c *Core) tickTransfer() {
-	t := &c.transfer
-	if !t.active || c.state.role != raft.StateLeader {
+	if !c.handover.advance() {
 		return
 	}
-	switch {
-	case !c.lease.released && c.applied == c.last && c.peer(t.to).report.applied >= c.confIndex:
-		// From here on nothing is served in this term, whatever the outcome of the transfer.
-		c.lease.released = true
-		t.deadline = c.now + c.electionTimeout()
-		c.emitServingEvents()
-		c.rn.TransferLeader(t.to)
-	case !c.lease.released && c.diskHangs() && c.resignInstead():
-	case !c.lease.released && c.now >= t.deadline:
-		t.err = errDrain
-		t.end()
-	case c.lease.released && c.now >= t.deadline:
-		t.err = ErrNotTakenOver
-		resigned := t.resigned
-		c.stepDown()
-		// This replica is probably still the best leader, and the promises made to it do not block
-		// its own campaign.
-		c.election.campaignAt = c.now + 2*c.tick
-		if resigned {
-			c.election.campaignAt = c.now + 3*c.electionTimeout() // prefer any other member
-		}
+	c.stepDown()
+	// This replica is probably still the best leader, and the promises made to it do not block its
+	// own campaign.
+	c.election.campaignAt = c.now + 2*c.tick
+	if c.handover.resigned {
+		c.election.campaignAt = c.now + 3*c.electionTimeout() // prefer any other member
 	}
 }
 
-// resignInstead continues a transfer without waiting for the disk, which has started to hang.
-func (c *Core) resignInstead() bool {
-	to, err := c.transferee(c.transfer.to)
-	if err == nil {
-		c.resignTo(to)
+// advance advances a transfer, and reports whether it has failed after the lease was released. Raft
+// does not campaign until it has applied all committed membership changes, so the leader waits for
+// the successor to report that it has applied them.
+func (h *handover) advance() (failed bool) {
+	t := &h.transfer
+	if !t.active || h.state.role != raft.StateLeader {
+		return false
 	}
-	return err == nil
+	switch {
+	case !h.lease.released && h.applied == h.last && h.peer(t.to).report.applied >= h.confIndex:
+		// From here on nothing is served in this term, whatever the outcome of the transfer.
+		h.lease.released = true
+		t.deadline = h.now + h.electionTimeout()
+		h.lease.emitEvents()
+		h.rn.TransferLeader(t.to)
+	case !h.lease.released && h.diskHangs() && h.mayResignTo(t.to):
+		h.resignTo(t.to) // the disk has started to hang
+	case !h.lease.released && h.now >= t.deadline:
+		t.err = errDrain
+		t.end()
+	case h.lease.released && h.now >= t.deadline:
+		t.err = ErrNotTakenOver
+		return true
+	}
+	return false
 }
 
 // tickStandIn transfers leadership from a leader that is not serving to a member that has all its
 // entries and can serve. This applies to a leader with an invalid state machine, and to a
 // low-priority leader that has not committed an entry of its own term. The latter may be unable to
 // commit, because the others are waiting for a snapshot that its damaged replica cannot produce.
-func (c *Core) tickStandIn() {
+func (h *handover) tickStandIn() {
 	var tolerated byte
 	switch {
-	case c.transfer.active || c.state.role != raft.StateLeader:
+	case h.active || h.state.role != raft.StateLeader:
 		return
-	case c.install.needed:
+	case h.install.needed:
 		tolerated = flagLowPriority
-	case c.lowPriority && c.applied < c.lease.firstOwn:
+	case h.lowPriority && h.applied < h.lease.firstOwn:
 	default:
 		return
 	}
-	to, err := c.successor(0, tolerated)
-	if err != nil || c.rn.Status().Progress[to].Match < c.last {
+	to, err := h.successor(0, tolerated)
+	if err != nil || h.rn.Status().Progress[to].Match < h.last {
 		return // retry later
 	}
-	c.lease.released = true
-	c.transfer = transfer{active: true, to: to, deadline: c.now + c.electionTimeout()}
-	c.rn.TransferLeader(to)
+	h.lease.released = true
+	h.transfer = transfer{active: true, to: to, deadline: h.now + h.electionTimeout()}
+	h.rn.TransferLeader(to)
 }
 
 // tickRemoved transfers leadership from a leader that has been removed from the group. The
 // successor must know about the removal, or it might need the votes of removed members. Until then
 // this replica remains the leader, so that a successor can learn about the change.
-func (c *Core) tickRemoved() {
-	if c.transfer.active || c.state.role != raft.StateLeader || c.inVoters(c.cfg.ID) || c.applied < c.lease.firstOwn {
+func (h *handover) tickRemoved() {
+	if h.active || h.state.role != raft.StateLeader || h.inVoters(h.cfg.ID) || h.applied < h.lease.firstOwn {
 		return
 	}
-	to := c.bestSuccessor(flagLowPriority, func(id uint64) bool { return c.peer(id).report.applied >= c.confIndex })
+	to := h.bestSuccessor(flagLowPriority, func(id uint64) bool { return h.peer(id).report.applied >= h.confIndex })
 	if to == 0 {
 		return // retry later
 	}
-	c.transfer = transfer{active: true, to: to, deadline: c.now + int64(drainTimeout)}
-	c.tickTransfer()
+	h.transfer = transfer{active: true, to: to, deadline: h.now + int64(drainTimeout)}
+	h.advance()
 }
 
 // stepDown moves to the next term as a follower, so that the current term no longer has a leader.
@@ -200,7 +204,7 @@ func (c *Core) stepDown() {
 	// Use a vote request from a candidate with an empty log, which is never granted. A response
 	// with a higher term would also work, but Raft accepts responses only from members, and this
 	// replica may no longer be one.
-	m := Message{Type: raftpb.MsgVote, From: c.anyOther(), To: c.cfg.ID, Term: c.state.term + 1, Context: []byte(campaignTransfer)}
+	m := Message{Type: raftpb.MsgVote, From: c.handover.anyOther(), To: c.cfg.ID, Term: c.state.term + 1, Context: []byte(campaignTransfer)}
 	if err := c.rn.Step(m); err != nil {
 		panic(fmt.Sprintf("replica: cannot step down: %v", err))
 	}
@@ -208,16 +212,11 @@ func (c *Core) stepDown() {
 }
 
 // anyOther returns the ID of another member. If a transfer took place, one exists.
-func (c *Core) anyOther() uint64 {
-	for _, id := range c.members {
-		if id != c.cfg.ID {
+func (h *handover) anyOther() uint64 {
+	for _, id := range h.members {
+		if id != h.cfg.ID {
 			return id
 		}
 	}
-	return c.transfer.to
-}
-
-// inVoters reports whether a member has a vote.
-func (c *Core) inVoters(id uint64) bool {
-	return slices.Contains(c.voters[0], id) || slices.Contains(c.voters[1], id)
+	return h.to
 }

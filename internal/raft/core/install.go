@@ -11,8 +11,11 @@ import (
 	"holdfast/internal/raft/durable"
 )
 
-// install tracks the receipt of a snapshot and the entries that are held back in the meantime.
+// install tracks the snapshots being sent, the snapshot being received, and the entries that are
+// held back until it is installed.
 type install struct {
+	*member
+
 	// active means that a snapshot is being received. In the meantime this replica neither applies
 	// entries nor campaigns, but it appends and votes as usual.
 	active bool
@@ -30,6 +33,9 @@ type install struct {
 	resetting bool
 	// applying counts the apply work items that are handed out and not yet done.
 	applying int
+	// sends maps each receiver of an in-progress snapshot to the index from which the log is
+	// retained for it.
+	sends map[uint64]uint64
 }
 
 const (
@@ -42,38 +48,38 @@ const (
 	installStall = time.Second
 )
 
-// snapshotSource tells Raft the index at which a snapshot is available, which is always the state
+// source tells Raft the index at which a snapshot is available, which is always the state
 // machine's applied index. The actual snapshot is taken once the receiver is connected, so it has
 // this index or a higher one.
-func (c *Core) snapshotSource() (raftpb.Snapshot, error) {
-	if len(c.sends) >= maxSnapshotSends || c.applied == 0 || c.install.needed {
+func (in *install) source() (raftpb.Snapshot, error) {
+	if len(in.sends) >= maxSnapshotSends || in.applied == 0 || in.needed {
 		return raftpb.Snapshot{}, raft.ErrSnapshotTemporarilyUnavailable
 	}
-	term, err := c.log.Term(c.applied)
+	term, err := in.log.Term(in.applied)
 	if err != nil {
 		return raftpb.Snapshot{}, raft.ErrSnapshotTemporarilyUnavailable
 	}
-	return raftpb.Snapshot{Metadata: raftpb.SnapshotMetadata{Index: c.applied, Term: term, ConfState: c.conf.Raft()}}, nil
+	return raftpb.Snapshot{Metadata: raftpb.SnapshotMetadata{Index: in.applied, Term: term, ConfState: in.conf.Raft()}}, nil
 }
 
-// offerSnapshot sends a snapshot to a member whose log is intact but whose state machine is
+// offer sends a snapshot to a member whose log is intact but whose state machine is
 // invalid.
-func (c *Core) offerSnapshot(to uint64) {
-	if !slices.Contains(c.members, to) {
+func (in *install) offer(to uint64) {
+	if !slices.Contains(in.members, to) {
 		return
 	}
-	if _, busy := c.sends[to]; busy || c.install.needed || len(c.sends) >= maxSnapshotSends || c.now < c.peer(to).retry {
+	if _, busy := in.sends[to]; busy || in.needed || len(in.sends) >= maxSnapshotSends || in.now < in.peer(to).retry {
 		return
 	}
-	c.sendSnapshot(to)
+	in.send(to)
 }
 
-func (c *Core) sendSnapshot(to uint64) {
-	if _, busy := c.sends[to]; busy {
+func (in *install) send(to uint64) {
+	if _, busy := in.sends[to]; busy {
 		return // Raft abandoned the snapshot in progress; its completion makes Raft check again
 	}
-	c.sends[to] = c.applied
-	c.out.Snapshots = append(c.out.Snapshots, SnapshotWork{To: to, Term: c.state.term, Index: c.applied})
+	in.sends[to] = in.applied
+	in.out.Snapshots = append(in.out.Snapshots, SnapshotWork{To: to, Term: in.state.term, Index: in.applied})
 }
 
 // SnapshotMeta returns the metadata of a snapshot that the state machine took at index. It fails if
@@ -93,7 +99,7 @@ func (c *Core) SnapshotMeta(index uint64) (durable.SnapshotMeta, error) {
 // SnapshotDone reports the completion of a SnapshotWork.
 func (c *Core) SnapshotDone(now int64, to uint64, ok bool) {
 	c.now = now
-	delete(c.sends, to)
+	delete(c.install.sends, to)
 	status := raft.SnapshotFinish
 	if !ok {
 		status = raft.SnapshotFailure
@@ -109,11 +115,11 @@ func (c *Core) SnapshotDone(now int64, to uint64, ok bool) {
 func (c *Core) BeginInstall(now int64, from, term, index uint64) error {
 	c.now = now
 	switch {
-	case c.rn == nil || !c.validSender(from) || c.isolated():
+	case c.rn == nil || !c.validSender(from) || c.pair.isolated():
 		return fmt.Errorf("%w: not participating yet", ErrSnapshotRefused)
 	case durable.IsWitness(from):
 		return fmt.Errorf("%w: a witness may not send snapshots", ErrSnapshotRefused)
-	case len(c.sends) > 0:
+	case len(c.install.sends) > 0:
 		return fmt.Errorf("%w: still sending a snapshot", ErrSnapshotRefused)
 	case c.install.active:
 		return fmt.Errorf("%w: another snapshot is being installed", ErrSnapshotRefused)
@@ -126,7 +132,7 @@ func (c *Core) BeginInstall(now int64, from, term, index uint64) error {
 	case c.state.role == raft.StateLeader:
 		return fmt.Errorf("%w: this is the leader", ErrSnapshotRefused)
 	case index <= c.applied && !c.install.needed:
-		c.sendMatch(from, term)
+		c.install.sendMatch(from, term)
 		return fmt.Errorf("%w: entry %d is already applied", ErrSnapshotRefused, c.applied)
 	}
 	if first := c.cfg.Log.FirstIndex(); index+1 < first && c.install.needed {
@@ -140,13 +146,12 @@ func (c *Core) BeginInstall(now int64, from, term, index uint64) error {
 // InstallProgressed reports that more data of the snapshot being installed has arrived.
 func (c *Core) InstallProgressed(now int64) { c.install.moved = now }
 
-// tickInstall aborts a stalled snapshot, for example from a sender whose disk is hung, once there
+// onTick aborts a stalled snapshot, for example from a sender whose disk is hung, once there
 // is a different leader. The new leader sends its own snapshot as soon as the stalled installation
 // has ended.
-func (c *Core) tickInstall() {
-	i := &c.install
-	if i.active && !i.stopped && c.state.lead != 0 && c.state.lead != i.from && c.now-i.moved >= int64(installStall) {
-		i.stopped, c.out.StopInstall = true, true
+func (in *install) onTick() {
+	if in.active && !in.stopped && in.state.lead != 0 && in.state.lead != in.from && in.now-in.moved >= int64(installStall) {
+		in.stopped, in.out.StopInstall = true, true
 	}
 }
 
@@ -154,13 +159,13 @@ func (c *Core) tickInstall() {
 // snapshot that it does not need. Otherwise a leader that wrongly believes this log to be empty
 // would offer snapshots forever. That can happen because Raft makes an old leader step down with an
 // empty MsgAppResp: if the old leader is then elected in that message's term, it treats the message
-// as an acknowledgement of index 0. Leaders of this release do not (see admit), but those of
-// earlier releases do.
-func (c *Core) sendMatch(leader, term uint64) {
-	if term != c.state.term || leader != c.state.lead {
+// as an acknowledgement of index 0. Core.admit drops such a message; this is a second
+// line of defense.
+func (in *install) sendMatch(leader, term uint64) {
+	if term != in.state.term || leader != in.state.lead {
 		return
 	}
-	c.out.Messages = append(c.out.Messages, Message{Type: raftpb.MsgAppResp, From: c.cfg.ID, To: leader, Term: term, Index: c.applied})
+	in.out.Messages = append(in.out.Messages, Message{Type: raftpb.MsgAppResp, From: in.cfg.ID, To: leader, Term: term, Index: in.applied})
 }
 
 // Installable reports whether all entries that were handed out are applied.
@@ -216,8 +221,8 @@ func (c *Core) EndInstall(now int64, from uint64, meta *durable.SnapshotMeta, ap
 // members that have not fallen behind limit.
 func (c *Core) KeepFrom(index, limit uint64) uint64 {
 	keep := index + 1
-	for _, to := range sortedKeys(c.sends) {
-		keep = min(keep, c.sends[to]+1)
+	for _, to := range sortedKeys(c.install.sends) {
+		keep = min(keep, c.install.sends[to]+1)
 	}
 	if c.rn == nil {
 		return keep

@@ -1,6 +1,7 @@
 package core
 
 import (
+	"maps"
 	"slices"
 
 	"go.etcd.io/raft/v3"
@@ -13,11 +14,20 @@ import (
 // witness. Its decisions take effect locally right away by opening and closing gates, and are
 // written to the log so that all members learn them (ConfState.Out).
 type insync struct {
+	*member
+	lease    *lease
+	handover *handover
+
 	// wait is an index that must be applied before another step is proposed.
 	wait uint64
 	// marks records when the log reached each index, one tick apart, for the indexes that a gating
 	// member may be missing.
 	marks []syncMark
+	// gates belongs to the current term. For runAhead, see LetWitnessesRunAhead.
+	gates    map[uint64]gate
+	runAhead bool
+	// shownOut is conf.Out as last reported by events.
+	shownOut []uint64
 }
 
 type syncMark struct {
@@ -43,90 +53,83 @@ type peerSync struct {
 // slowPause is the number of SyncTimeouts for which a slow member stays out of sync.
 const slowPause = 5
 
-// startSync initializes the in-sync state for a new term. A member starts in sync if the log says
+// reset discards the state of a term.
+func (s *insync) reset() {
+	s.wait, s.marks = 0, nil
+	clear(s.gates)
+}
+
+// start initializes the in-sync state for a new term. A member starts in sync if the log says
 // so and there is no reason to believe it dead: it is not the leader that went silent, did not
 // resign because of a hung disk, and is not known to be gone. The witness therefore does not
 // receive the term's first entry before that member does.
-func (c *Core) startSync() {
-	c.insync = insync{}
-	clear(c.gates)
-	for _, id := range c.dataVoters() {
-		if id == c.cfg.ID {
+func (s *insync) start(formerLeader uint64) {
+	s.reset()
+	for _, id := range s.dataVoters() {
+		if id == s.cfg.ID {
 			continue
 		}
-		p := c.peer(id)
-		silent := id == c.election.lost && c.now-p.seen >= int64(c.cfg.Timing.Lease)/2
-		p.sync = peerSync{gates: !p.gone && !silent && !slices.Contains(c.conf.Out, id), grace: c.now}
-		if c.resigned.disk && id == c.resigned.from {
-			p.sync.gates, p.sync.retryAt = false, c.now+slowPause*int64(c.cfg.SyncTimeout)
+		p := s.peer(id)
+		silent := id == formerLeader && s.now-p.seen >= int64(s.cfg.Timing.Lease)/2
+		p.sync = peerSync{gates: !p.gone && !silent && !slices.Contains(s.conf.Out, id), grace: s.now}
+		if s.handover.streak.disk && id == s.handover.streak.from {
+			p.sync.gates, p.sync.retryAt = false, s.now+slowPause*int64(s.cfg.SyncTimeout)
 		}
 	}
 }
 
-// dataVoters returns the voters that are not witnesses, from both halves of a joint configuration.
-func (c *Core) dataVoters() []uint64 {
-	var ids []uint64
-	for _, id := range c.members {
-		if c.inVoters(id) && !durable.IsWitness(id) {
-			ids = append(ids, id)
-		}
-	}
-	return ids
-}
-
-// tickSync decides which members are in sync.
-func (c *Core) tickSync() {
-	if len(c.witnesses) == 0 || c.state.role != raft.StateLeader {
+// update decides which members are in sync.
+func (s *insync) update() {
+	if len(s.witnesses) == 0 || s.state.role != raft.StateLeader {
 		return
 	}
-	s := &c.insync
-	if n := len(s.marks); n == 0 || s.marks[n-1].index < c.last {
-		s.marks = append(s.marks, syncMark{c.now, c.last})
+	if n := len(s.marks); n == 0 || s.marks[n-1].index < s.last {
+		s.marks = append(s.marks, syncMark{s.now, s.last})
 	}
-	lowest := c.last
-	c.rn.WithProgress(func(id uint64, _ raft.ProgressType, pr tracker.Progress) {
-		if id == c.cfg.ID || durable.IsWitness(id) || !c.inVoters(id) {
+	lowest := s.last
+	s.rn.WithProgress(func(id uint64, _ raft.ProgressType, pr tracker.Progress) {
+		if id == s.cfg.ID || durable.IsWitness(id) || !s.inVoters(id) {
 			return
 		}
-		c.updateGating(id, c.peer(id), pr)
-		if c.gating(id) {
+		s.updateGating(id, s.peer(id), pr)
+		if s.gating(id) {
 			lowest = min(lowest, pr.Match)
 		}
 	})
 	for len(s.marks) > 0 && s.marks[0].index <= lowest {
 		s.marks = s.marks[1:]
 	}
-	c.proposeSync()
+	s.propose()
 }
 
 // updateGating decides whether a member gates the witnesses. A member that has stopped gating
 // resumes only after the log marks it out of sync. Marking it in sync then takes another entry,
 // which is committed only once the member has it.
-func (c *Core) updateGating(id uint64, p *peer, pr tracker.Progress) {
+func (s *insync) updateGating(id uint64, p *peer, pr tracker.Progress) {
 	ps := &p.sync
-	ps.complete = ps.complete || pr.Match >= max(c.lease.firstOwn, ps.need)
-	heard := !p.gone && c.now-max(p.seen, ps.grace) < c.electionTimeout()
+	ps.complete = ps.complete || pr.Match >= max(s.lease.firstOwn, ps.need)
+	heard := !p.gone && s.now-max(p.seen, ps.grace) < s.electionTimeout()
 	able := p.echo == 0 || p.report.flags&^(flagLowPriority|flagDiskHangs) == 0 // reports from another term do not count; a hung disk is covered by SyncTimeout
 	if ps.gates {
-		slow := c.laggedTooLong(pr.Match) && c.witnessActive()
+		slow := s.laggedTooLong(pr.Match) && s.witnessActive()
 		if slow {
-			ps.retryAt = c.now + slowPause*int64(c.cfg.SyncTimeout)
+			ps.retryAt = s.now + slowPause*int64(s.cfg.SyncTimeout)
 		}
 		if !heard || !able || slow {
 			ps.gates = false
 		}
-	} else if heard && able && p.echo != 0 && c.now >= ps.retryAt && pr.State == tracker.StateReplicate && pr.Match+caughtUp >= c.last && slices.Contains(c.conf.Out, id) {
+	} else if heard && able && p.echo != 0 && s.now >= ps.retryAt && pr.State == tracker.StateReplicate && pr.Match+caughtUp >= s.last && slices.Contains(s.conf.Out, id) {
 		// A step that marks the member in sync may still be in flight from before it stopped
 		// gating, and the witness may have received any entry since then.
-		ps.gates, ps.complete, ps.need = true, false, c.last
+		ps.gates, ps.complete, ps.need = true, false, s.last
 	}
 }
 
 // laggedTooLong reports whether an entry after match has been waiting for SyncTimeout or longer.
-func (c *Core) laggedTooLong(match uint64) bool {
-	for _, m := range c.insync.marks {
+func (s *insync) laggedTooLong(match uint64) bool {
+	for _, m := range s.marks {
 		if m.index > match {
-			return c.now-m.at >= int64(c.cfg.SyncTimeout)
+			return s.now-m.at >= int64(s.cfg.SyncTimeout)
 		}
 	}
 	return false
@@ -134,64 +137,66 @@ func (c *Core) laggedTooLong(match uint64) bool {
 
 // witnessActive reports whether a witness is up, which is required for continuing without a slow
 // member.
-func (c *Core) witnessActive() bool {
-	return slices.ContainsFunc(c.witnesses, func(id uint64) bool {
-		p := c.peers[id]
-		return p != nil && c.now-p.seen < c.electionTimeout()
+func (s *insync) witnessActive() bool {
+	return slices.ContainsFunc(s.witnesses, func(id uint64) bool {
+		p := s.peers[id]
+		return p != nil && s.now-p.seen < s.electionTimeout()
 	})
 }
 
-// proposeSync brings the log's view of the in-sync members up to date, one step at a time.
-func (c *Core) proposeSync() {
-	if c.applied < max(c.insync.wait, c.lease.firstOwn) || c.conf.Joint() || c.transfer.active {
+// propose brings the log's view of the in-sync members up to date, one step at a time.
+func (s *insync) propose() {
+	if s.applied < max(s.wait, s.lease.firstOwn) || s.conf.Joint() || s.handover.active {
 		return
 	}
-	for _, id := range c.dataVoters() {
-		out := slices.Contains(c.conf.Out, id)
-		p := c.peers[id]
+	for _, id := range s.dataVoters() {
+		out := slices.Contains(s.conf.Out, id)
+		p := s.peers[id]
 		switch {
-		case id == c.cfg.ID && out, id != c.cfg.ID && out && p != nil && p.sync.gates && p.sync.complete:
-			c.proposeStep(id, false)
+		case id == s.cfg.ID && out, id != s.cfg.ID && out && p != nil && p.sync.gates && p.sync.complete:
+			s.proposeStep(id, false)
 			return
-		case id != c.cfg.ID && !out && (p == nil || !p.sync.gates):
-			c.proposeStep(id, true)
+		case id != s.cfg.ID && !out && (p == nil || !p.sync.gates):
+			s.proposeStep(id, true)
 			return
 		}
 	}
 }
 
-func (c *Core) proposeStep(id uint64, out bool) {
-	c.insync.wait = c.last + 1
-	if err := c.rn.ProposeConfChange(durable.SyncChange(id, out)); err != nil {
-		c.insync.wait = 0 // the next tick tries again
+func (s *insync) proposeStep(id uint64, out bool) {
+	s.wait = s.last + 1
+	if err := s.rn.ProposeConfChange(durable.SyncChange(id, out)); err != nil {
+		s.wait = 0 // the next tick tries again
 	}
 }
 
 // outNow returns the data voters that may be missing committed entries, according to the log and,
 // on a leader, its own tracking.
-func (c *Core) outNow() []uint64 {
+func (s *insync) outNow() []uint64 {
 	var out []uint64
-	for _, id := range c.dataVoters() {
-		p := c.peers[id]
-		leading := c.state.role == raft.StateLeader && id != c.cfg.ID && len(c.witnesses) > 0
-		if slices.Contains(c.conf.Out, id) || leading && (p == nil || !p.sync.gates || !p.sync.complete) {
+	for _, id := range s.dataVoters() {
+		p := s.peers[id]
+		leading := s.state.role == raft.StateLeader && id != s.cfg.ID && len(s.witnesses) > 0
+		if slices.Contains(s.conf.Out, id) || leading && (p == nil || !p.sync.gates || !p.sync.complete) {
 			out = append(out, id)
 		}
 	}
 	return out
 }
 
-// emitSyncEvents emits an event for each change in the log's view of the in-sync members.
-func (c *Core) emitSyncEvents() {
-	for _, id := range c.conf.Out {
-		if !slices.Contains(c.shownOut, id) {
-			c.out.Events = append(c.out.Events, Event{Kind: OutOfSync, Term: c.state.term, Peer: MemberID(id)})
+// confChanged drops the gates of former witnesses, and emits an event for each change in the log's
+// view of the in-sync members.
+func (s *insync) confChanged() {
+	maps.DeleteFunc(s.gates, func(id uint64, _ gate) bool { return !slices.Contains(s.witnesses, id) })
+	for _, id := range s.conf.Out {
+		if !slices.Contains(s.shownOut, id) {
+			s.out.Events = append(s.out.Events, Event{Kind: OutOfSync, Term: s.state.term, Peer: MemberID(id)})
 		}
 	}
-	for _, id := range c.shownOut {
-		if !slices.Contains(c.conf.Out, id) {
-			c.out.Events = append(c.out.Events, Event{Kind: InSync, Term: c.state.term, Peer: MemberID(id)})
+	for _, id := range s.shownOut {
+		if !slices.Contains(s.conf.Out, id) {
+			s.out.Events = append(s.out.Events, Event{Kind: InSync, Term: s.state.term, Peer: MemberID(id)})
 		}
 	}
-	c.shownOut = c.conf.Out
+	s.shownOut = s.conf.Out
 }

@@ -5,7 +5,6 @@ import (
 	"slices"
 
 	"go.etcd.io/raft/v3"
-	"go.etcd.io/raft/v3/raftpb"
 )
 
 // lease holds both sides of the leader lease: the promise that this replica made, and the promises
@@ -17,6 +16,9 @@ import (
 // majority echoed, plus the lease duration, minus the drift. Because sending precedes receipt, the
 // leader's lease ends before the promises do.
 type lease struct {
+	*member
+	install *install
+
 	promisedUntil int64
 	promisedTo    uint64 // 0 after a start: the promise is binding, but its holder is unknown
 
@@ -35,46 +37,24 @@ type lease struct {
 // promised decodes a heartbeat, and reports whether this replica can make the requested
 // promise. After a restart it stays out of elections for its own lease duration, so it cannot
 // promise any longer than that.
-func (c *Core) promised(context []byte) (heartbeat, bool) {
+func (l *lease) promised(context []byte) (heartbeat, bool) {
 	h, ok := decodeHeartbeat(context)
-	return h, ok && h.lease <= uint64(c.cfg.Timing.Lease)
+	return h, ok && h.lease <= uint64(l.cfg.Timing.Lease)
 }
 
 // promise binds this replica to the leader whose heartbeat it has just accepted.
-func (c *Core) promise(leader uint64) {
-	c.lease.promisedUntil = max(c.lease.promisedUntil, c.now+int64(c.cfg.Timing.Lease))
-	c.lease.promisedTo = leader
-}
-
-// echoContext builds the context of a MsgHeartbeatResp from the context that Raft copied from the
-// heartbeat. The promise was made when the heartbeat was stepped.
-func (c *Core) echoContext(context []byte) []byte {
-	e := echo{peerReport: peerReport{applied: c.applied, conf: c.confStable, strays: c.strays(), report: c.report}}
-	if h, ok := c.promised(context); ok {
-		e.sent = h.sent
-	}
-	if c.install.needed {
-		e.flags |= flagNeedsSnapshot
-	}
-	if c.recover != 0 {
-		e.flags |= flagRecovering
-	}
-	if c.lowPriority {
-		e.flags |= flagLowPriority
-	}
-	if c.diskHangs() {
-		e.flags |= flagDiskHangs
-	}
-	return e.encode()
+func (l *lease) promise(leader uint64) {
+	l.promisedUntil = max(l.promisedUntil, l.now+int64(l.cfg.Timing.Lease))
+	l.promisedTo = leader
 }
 
 // strays counts the voters, other than the leader, that sent a message recently. Followers never
 // message each other, so these voters are not following, for example because their link to the
 // leader is down. A leader that wants to step down needs to know that they are up.
-func (c *Core) strays() int {
+func (mb *member) strays() int {
 	n := 0
-	for id, p := range c.peers {
-		if id != c.state.lead && c.inVoters(id) && !p.gone && !p.blank && p.seen != 0 && c.now-p.seen < 2*c.electionTimeout() {
+	for id, p := range mb.peers {
+		if id != mb.state.lead && mb.inVoters(id) && !p.gone && !p.blank && p.seen != 0 && mb.now-p.seen < 2*mb.electionTimeout() {
 			n++
 		}
 	}
@@ -82,39 +62,39 @@ func (c *Core) strays() int {
 }
 
 // takeEcho records a heartbeat response.
-func (c *Core) takeEcho(m *Message) {
+func (l *lease) takeEcho(m *Message) {
 	e, ok := decodeEcho(m.Context)
-	if !ok || c.state.role != raft.StateLeader || m.Term != c.state.term {
+	if !ok || l.state.role != raft.StateLeader || m.Term != l.state.term {
 		return
 	}
-	p := c.peer(m.From)
+	p := l.peer(m.From)
 	p.report = e.peerReport
 	// A value in the future cannot have come from this replica.
-	if e.sent > p.echo && e.sent <= c.now {
+	if e.sent > p.echo && e.sent <= l.now {
 		p.echo = e.sent
-		c.renewLease()
+		l.renew()
 	}
 	if p.report.flags&flagNeedsSnapshot != 0 {
-		c.offerSnapshot(m.From)
+		l.install.offer(m.From)
 	}
 }
 
-// renewLease computes until when a majority (both majorities in a joint configuration) is bound by
+// renew computes until when a majority (both majorities in a joint configuration) is bound by
 // its promise to this leader.
-func (c *Core) renewLease() {
-	if c.state.role != raft.StateLeader {
+func (l *lease) renew() {
+	if l.state.role != raft.StateLeader {
 		return
 	}
 	oldest := int64(math.MaxInt64)
-	for _, voters := range c.voters {
+	for _, voters := range l.voters {
 		if len(voters) == 0 {
 			continue
 		}
 		sent := make([]int64, 0, 8)
 		for _, id := range voters {
-			switch p := c.peers[id]; {
-			case id == c.cfg.ID:
-				sent = append(sent, c.now)
+			switch p := l.peers[id]; {
+			case id == l.cfg.ID:
+				sent = append(sent, l.now)
 			case p != nil:
 				sent = append(sent, p.echo)
 			default:
@@ -128,17 +108,19 @@ func (c *Core) renewLease() {
 	if oldest == 0 || oldest == math.MaxInt64 {
 		return
 	}
-	c.lease.end = max(c.lease.end, oldest+int64(c.cfg.Timing.Lease-c.cfg.Timing.Drift))
+	l.end = max(l.end, oldest+int64(l.cfg.Timing.Lease-l.cfg.Timing.Drift))
 }
 
 // ServingUntil returns the time until which this replica may serve, based on its current state.
 // That is the end of its lease if it is the leader, has applied an entry of its term and has not
 // released the lease, and 0 otherwise.
-func (c *Core) ServingUntil() int64 {
-	if c.state.role != raft.StateLeader || c.lease.released || c.applied < c.lease.firstOwn || c.install.needed {
+func (c *Core) ServingUntil() int64 { return c.lease.servingUntil() }
+
+func (l *lease) servingUntil() int64 {
+	if l.state.role != raft.StateLeader || l.released || l.applied < l.firstOwn || l.install.needed {
 		return 0
 	}
-	return c.lease.end
+	return l.end
 }
 
 // Serving reports whether this replica may answer from its own state at now.
@@ -147,49 +129,27 @@ func (c *Core) Serving(now int64) bool { return now < c.ServingUntil() }
 // Term returns the term that this replica is in, 0 if it is blank.
 func (c *Core) Term() uint64 { return c.state.term }
 
-// emitServingEvents emits the leadership and lease events.
-func (c *Core) emitServingEvents() {
-	l := &c.lease
-	if l.ready && (c.state.role != raft.StateLeader || c.state.term != l.readyTerm || l.released) {
+// emitEvents emits the leadership and lease events.
+func (l *lease) emitEvents() {
+	if l.ready && (l.state.role != raft.StateLeader || l.state.term != l.readyTerm || l.released) {
 		l.ready, l.lapsed = false, false
-		c.event(LeaderLost, l.readyTerm)
+		l.event(LeaderLost, l.readyTerm)
 	}
-	serving := c.Serving(c.now)
+	serving := l.now < l.servingUntil()
 	switch {
 	case serving && !l.ready:
-		l.ready, l.readyTerm = true, c.state.term
-		c.event(LeaderReady, l.readyTerm)
+		l.ready, l.readyTerm = true, l.state.term
+		l.event(LeaderReady, l.readyTerm)
 	case serving && l.lapsed:
 		l.lapsed = false
-		c.event(LeaseRegained, l.readyTerm)
+		l.event(LeaseRegained, l.readyTerm)
 	case l.ready && !serving && !l.lapsed:
 		l.lapsed = true
-		c.event(LeaseLapsed, l.readyTerm)
+		l.event(LeaseLapsed, l.readyTerm)
 	}
 }
 
-func (c *Core) event(kind EventKind, term uint64) {
-	c.out.Events = append(c.out.Events, Event{Kind: kind, Term: term})
-}
-
-// annotate adds this package's extensions to an outgoing Raft message.
-func (c *Core) annotate(m *Message) {
-	switch m.Type {
-	case raftpb.MsgApp:
-		c.attachSums(m)
-	case raftpb.MsgHeartbeat:
-		m.Context = heartbeat{c.now, uint64(c.cfg.Timing.Lease), c.memory.broadcast}.encode()
-		c.peer(m.To).asked = c.now
-	case raftpb.MsgHeartbeatResp:
-		m.Context = c.echoContext(m.Context)
-	case raftpb.MsgVote, raftpb.MsgPreVote:
-		c.trackRequest(m)
-	case raftpb.MsgTimeoutNow:
-		c.attachResignation(m)
-	case raftpb.MsgVoteResp, raftpb.MsgPreVoteResp:
-		if m.Reject {
-			c.attachCommit(m)
-		}
-		c.attachLogEnd(m)
-	}
+// follows reports whether this member has an unexpired promise to its current leader.
+func (l *lease) follows() bool {
+	return l.state.lead != 0 && l.promisedTo == l.state.lead && l.now < l.promisedUntil
 }

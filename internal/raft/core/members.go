@@ -95,8 +95,8 @@ func (m *MemberChange) Advance(now int64) (ChangeState, error) {
 	goal := m.want
 	if !slices.Contains(goal, c.cfg.ID) {
 		stays := func(id uint64) bool { return slices.Contains(m.want, id) && !durable.IsWitness(id) }
-		out := c.outNow()
-		switch to := c.bestSuccessor(flagLowPriority, func(id uint64) bool { return stays(id) && !slices.Contains(out, id) }); {
+		out := c.insync.outNow()
+		switch to := c.handover.bestSuccessor(flagLowPriority, func(id uint64) bool { return stays(id) && !slices.Contains(out, id) }); {
 		case to != 0:
 			return ChangeState{HandTo: to}, nil
 		case slices.ContainsFunc(c.conf.Voters, stays):
@@ -158,7 +158,7 @@ func (m *MemberChange) learned() bool {
 			return
 		}
 		p := c.peers[id]
-		_, sending := c.sends[id]
+		_, sending := c.install.sends[id]
 		ok = ok && p != nil && c.now-p.seen < c.electionTimeout() && p.report.flags&^flagLowPriority == 0 && p.report.conf >= c.confIndex && !sending &&
 			pr.State == tracker.StateReplicate && pr.Match+caughtUp >= c.last
 	})

@@ -319,10 +319,10 @@ func TestLowPriorityMemberIsLast(t *testing.T) {
 		standby, other := s.nodes[l.id%3], s.nodes[(l.id+1)%3]
 		standby.core.SetLowPriority(true)
 		s.run(100 * time.Millisecond)
-		if to, err := l.core.successor(0, 0); err != nil || to != other.id {
+		if to, err := l.core.handover.successor(0, 0); err != nil || to != other.id {
 			t.Fatalf("%d is picked: %v", to, err)
 		}
-		if to, err := l.core.successor(standby.id, 0); err != nil || to != standby.id {
+		if to, err := l.core.handover.successor(standby.id, 0); err != nil || to != standby.id {
 			t.Fatalf("named, %d is picked: %v", to, err)
 		}
 		l.crash()

@@ -83,12 +83,6 @@ func (c *Core) ReadDone(now int64) { c.disk.reads.end(now) }
 // DiskLatency returns Status.DiskLatencyNS.
 func (c *Core) DiskLatency() int64 { return c.disk.usual }
 
-// diskHangs reports whether the disk has been stalled for half of the timeout after which a leader
-// resigns. This replica then does not campaign, and tells the leader not to choose it. If all disks
-// are slow at the same time, the followers therefore report it before the leader looks for a
-// successor.
-func (c *Core) diskHangs() bool { return c.disk.stalledFor(c.now) >= int64(c.cfg.DiskTimeout)/2 }
-
 // LeadsHung reports whether this replica is the leader and its own disk is hung.
 func (c *Core) LeadsHung() bool {
 	return c.rn != nil && c.state.role == raft.StateLeader && c.diskHangs()

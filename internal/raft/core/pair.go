@@ -17,6 +17,11 @@ import (
 
 // pairing is a member's state for continuing alone. It is deliberately not persisted.
 type pairing struct {
+	*member
+	install *install
+	lease   *lease
+	memory  *memory
+
 	// whole means that this member has all committed entries and nothing can be committed without
 	// it.
 	whole bool
@@ -68,15 +73,15 @@ type PairStatus struct {
 
 // PairStatus describes the replica at now.
 func (c *Core) PairStatus(now int64) PairStatus {
-	s := PairStatus{Voucher: c.voucher(), Silent: math.MaxInt64, LowPriority: c.lowPriority, DiskHangs: c.diskHangs()}
+	s := PairStatus{Voucher: c.pair.voucher(), Silent: math.MaxInt64, LowPriority: c.lowPriority, DiskHangs: c.diskHangs()}
 	for _, p := range c.peers {
 		if p.seen != 0 {
 			s.Silent = min(s.Silent, time.Duration(now-p.seen))
 		}
 	}
 	switch {
-	case c.halfInstalled():
-	case c.waits():
+	case c.pair.halfInstalled():
+	case c.pair.waits():
 		s.State = PairWaits
 	case c.pair.without != 0, c.onlyVoter() && c.conf.Alone:
 		s.State = PairAlone
@@ -88,50 +93,50 @@ func (c *Core) PairStatus(now int64) PairStatus {
 	return s
 }
 
-func (c *Core) onlyVoter() bool { return len(c.voters[0]) == 1 && c.inEveryMajority() }
+func (mb *member) onlyVoter() bool { return len(mb.voters[0]) == 1 && mb.inEveryMajority() }
 
-func (c *Core) inEveryMajority() bool {
-	return len(c.voters[0]) <= 2 && len(c.voters[1]) == 0 && c.inVoters(c.cfg.ID)
+func (mb *member) inEveryMajority() bool {
+	return len(mb.voters[0]) <= 2 && len(mb.voters[1]) == 0 && mb.inVoters(mb.cfg.ID)
 }
 
 // partner returns the other of two voters, or 0 if the group does not have exactly two voters or
 // its membership may be about to change.
-func (c *Core) partner() uint64 {
-	if len(c.voters[0]) != 2 || !c.inEveryMajority() || c.pair.change > c.applied || c.pair.without != 0 {
+func (p *pairing) partner() uint64 {
+	if len(p.voters[0]) != 2 || !p.inEveryMajority() || p.change > p.applied || p.without != 0 {
 		return 0
 	}
-	return c.voters[0][1-slices.Index(c.voters[0], c.cfg.ID)]
+	return p.voters[0][1-slices.Index(p.voters[0], p.cfg.ID)]
 }
 
 func (c *Core) canContinueAlone() bool {
-	return c.pair.whole && c.partner() != 0 && c.mayLead() && !c.install.needed && !c.memory.ahead
+	return c.pair.whole && c.pair.partner() != 0 && c.mayLead() && !c.install.needed && !c.memory.ahead
 }
 
-func (c *Core) waits() bool { return c.conf.Alone && !c.pair.resumed && c.onlyVoter() }
+func (p *pairing) waits() bool { return p.conf.Alone && !p.resumed && p.onlyVoter() }
 
 // halfInstalled reports whether this member crashed while receiving the other member's state. It
 // may then appear to be alone although it is not, because it cannot apply the entries that restored
 // the other's vote.
-func (c *Core) halfInstalled() bool { return c.cfg.Invalid && c.install.needed }
+func (p *pairing) halfInstalled() bool { return p.cfg.Invalid && p.install.needed }
 
 // voucher returns a voucher for an entry of the current term, because that entry follows everything
 // committed in earlier terms. The membership must be durable, or this member could restart as the
 // only voter.
-func (c *Core) voucher() Voucher {
-	if c.partner() == 0 || c.confStable < c.confIndex || c.memory.ahead {
+func (p *pairing) voucher() Voucher {
+	if p.partner() == 0 || p.confStable < p.confIndex || p.memory.ahead {
 		return Voucher{}
 	}
-	commit := c.rn.BasicStatus().Commit
-	if term, err := c.log.Term(commit); err != nil || term != c.state.term {
+	commit := p.rn.BasicStatus().Commit
+	if term, err := p.log.Term(commit); err != nil || term != p.state.term {
 		return Voucher{}
 	}
-	return Voucher{Index: commit, Term: c.state.term, ConfIndex: c.confIndex}
+	return Voucher{Index: commit, Term: p.state.term, ConfIndex: p.confIndex}
 }
 
 // Redeem accepts the other member's voucher, and reports whether this member has the entry that it
 // names.
 func (c *Core) Redeem(v Voucher) bool {
-	if v.Index == 0 || v.ConfIndex != c.confIndex || c.partner() == 0 || c.install.active {
+	if v.Index == 0 || v.ConfIndex != c.confIndex || c.pair.partner() == 0 || c.install.active {
 		return false
 	}
 	if term, err := c.log.Term(v.Index); err != nil || term != v.Term {
@@ -156,7 +161,7 @@ func (c *Core) ContinueAlone(now int64) bool {
 	if !c.canContinueAlone() {
 		return false
 	}
-	c.pair.without, c.pair.resumed = c.partner(), true
+	c.pair.without, c.pair.resumed = c.pair.partner(), true
 	// Only Raft's configuration changes here. The lease counts both voters until the entry is
 	// applied, and any promise to the other member still holds.
 	c.rn.ApplyConfChange(durable.AloneChange(c.pair.without))
@@ -165,25 +170,25 @@ func (c *Core) ContinueAlone(now int64) bool {
 	return true
 }
 
-// tickPair runs on the leader, and records in the log that it is continuing alone.
-func (c *Core) tickPair() {
-	if c.onlyVoter() {
-		c.pair.whole = true
+// onTick runs on the leader, and records in the log that it is continuing alone.
+func (p *pairing) onTick() {
+	if p.onlyVoter() {
+		p.whole = true
 	}
-	if c.pair.without != 0 && c.applied >= max(c.lease.firstOwn, c.pair.change) {
-		_ = c.rn.ProposeConfChange(durable.AloneChange(c.pair.without)) // the next tick tries again
+	if p.without != 0 && p.applied >= max(p.lease.firstOwn, p.change) {
+		_ = p.rn.ProposeConfChange(durable.AloneChange(p.without)) // the next tick tries again
 	}
 }
 
 // isolated reports whether this member currently accepts nothing from the other member.
-func (c *Core) isolated() bool { return c.pair.without != 0 || c.waits() && !c.halfInstalled() }
+func (p *pairing) isolated() bool { return p.without != 0 || p.waits() && !p.halfInstalled() }
 
 // ignores reports whether a message must be dropped because this member is alone. A learner that
 // acts as leader has also continued alone, after a machine was wrongly declared off, and the two
 // logs must not be mixed.
-func (c *Core) ignores(m *Message) bool {
+func (p *pairing) ignores(m *Message) bool {
 	leads := m.Type == raftpb.MsgApp || m.Type == raftpb.MsgHeartbeat
-	return c.isolated() || leads && c.conf.Alone && c.state.role == raft.StateLeader
+	return p.isolated() || leads && p.conf.Alone && p.state.role == raft.StateLeader
 }
 
 // trackChanges updates change for entries that are being appended to the log, where they may

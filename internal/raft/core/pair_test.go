@@ -23,8 +23,8 @@ func TestPairHalfInstalled(t *testing.T) {
 		}
 		var m Message
 		m.Type = raftpb.MsgHeartbeat
-		if got := c.PairStatus(s.now).State; got != want || c.ignores(&m) == invalid || c.mayLead() {
-			t.Errorf("invalid: %v; its state is %v, it shuns the other: %v, it may lead: %v", invalid, got, c.ignores(&m), c.mayLead())
+		if got := c.PairStatus(s.now).State; got != want || c.pair.ignores(&m) == invalid || c.mayLead() {
+			t.Errorf("invalid: %v; its state is %v, it shuns the other: %v, it may lead: %v", invalid, got, c.pair.ignores(&m), c.mayLead())
 		}
 		if err := c.BeginInstall(s.now, 2, 100, 1000); (err == nil) != invalid {
 			t.Errorf("invalid: %v; a snapshot: %v", invalid, err)

@@ -1,7 +1,6 @@
 package core
 
 import (
-	"errors"
 	"fmt"
 	"slices"
 
@@ -13,7 +12,7 @@ import (
 
 // Take returns the output accumulated since the last call.
 func (c *Core) Take() Output {
-	c.out.Reusable = c.takeReusable()
+	c.out.Reusable = c.reuse.take()
 	out := c.out
 	c.out = Output{}
 	c.disk.appends.begin(c.now, len(out.Appends))
@@ -41,22 +40,22 @@ func (c *Core) collect() {
 			case m.To == raft.LocalApplyThread:
 				c.install.holding = append(c.install.holding, ApplyWork{Entries: m.Entries, responses: m.Responses})
 			case m.Type == raftpb.MsgSnap:
-				c.sendSnapshot(m.To)
+				c.install.send(m.To)
 			case m.Type == raftpb.MsgVote:
 				// Raft would send these while the term is still being written. Hold them until it
 				// is durable. Otherwise a candidate that crashed and restarted in the previous term
 				// could campaign again in the same term with a shorter log, and count the old
 				// responses.
-				c.attachCommit(&m)
+				c.election.attachCommit(&m)
 				votes = append(votes, m)
 			default:
 				if m.Type == raftpb.MsgPreVote {
-					c.attachCommit(&m)
+					c.election.attachCommit(&m)
 				}
-				if m.Type == raftpb.MsgApp && c.holdCommit(&m) {
+				if m.Type == raftpb.MsgApp && c.outbox.holdCommit(&m) {
 					continue
 				}
-				c.emit(m)
+				c.outbox.emit(m)
 			}
 		}
 		if len(votes) > 0 {
@@ -65,8 +64,8 @@ func (c *Core) collect() {
 			panic(fmt.Sprintf("replica: Raft requested votes in term %d without writing the term", c.state.term))
 		}
 	}
-	c.release()
-	c.sums = nil
+	c.insync.release(c.outbox.send)
+	c.outbox.sums = checksums{}
 	if c.confWrite {
 		// Commit indexes are normally not synced. This one is, so that the replica does not depend
 		// on removed members again after a restart.
@@ -82,43 +81,8 @@ func (c *Core) collect() {
 	}
 }
 
-// holdCommit reports whether the MsgApp m can be delayed because it carries only a newer commit
-// index. Raft sends such a message to every follower on each commit and gets a response each time.
-// With one request at a time, these outnumber the replication messages. The commit index goes out
-// with the next entries instead, or at the next tick at the latest. Followers apply slightly later
-// as a result, which delays no client.
-func (c *Core) holdCommit(m *Message) bool {
-	p := c.peer(m.To)
-	if n := len(m.Entries); n > 0 {
-		if m.Index < p.sent {
-			c.skipReuse() // a later acknowledgement could belong to either of two messages
-		}
-		p.sent, p.commit = m.Entries[n-1].Index, nil
-		return false
-	}
-	// An empty MsgApp that does not continue from the last sent entry is Raft probing the
-	// follower's log.
-	if m.Index != p.sent {
-		p.commit = nil
-		return false
-	}
-	held := *m
-	p.commit = &held
-	return true
-}
-
-// sendCommits sends the messages that holdCommit held back.
-func (c *Core) sendCommits() {
-	for _, id := range c.members {
-		if p := c.peers[id]; p != nil && p.commit != nil {
-			c.emit(*p.commit)
-			p.commit = nil
-		}
-	}
-}
-
 func (c *Core) appendWork(m Message, votes []Message) AppendWork {
-	w := AppendWork{Entries: m.Entries, Sums: c.sums, responses: append(votes, m.Responses...)}
+	w := AppendWork{Entries: m.Entries, Sums: c.outbox.sums.Sums, responses: append(votes, m.Responses...)}
 	if hs := (raftpb.HardState{Term: m.Term, Vote: m.Vote, Commit: m.Commit}); !raft.IsEmptyHardState(hs) {
 		w.HardState = hs
 	}
@@ -140,11 +104,11 @@ func (c *Core) appendWork(m Message, votes []Message) AppendWork {
 }
 
 // hardStateMatters reports whether hs changes more than the commit index.
-func (c *Core) hardStateMatters(hs raftpb.HardState) bool {
-	if raft.IsEmptyHardState(hs) || (hs.Term == c.log.hs.Term && hs.Vote == c.log.hs.Vote) {
+func (mb *member) hardStateMatters(hs raftpb.HardState) bool {
+	if raft.IsEmptyHardState(hs) || (hs.Term == mb.log.hs.Term && hs.Vote == mb.log.hs.Vote) {
 		return false
 	}
-	c.log.hs = hs
+	mb.log.hs = hs
 	return true
 }
 
@@ -166,7 +130,7 @@ func (c *Core) AppendDone(now int64, w *AppendWork) {
 	c.confStable = max(c.confStable, w.conf)
 	for _, m := range w.responses {
 		if m.To != c.cfg.ID {
-			c.send(m)
+			c.outbox.send(m)
 			continue
 		}
 		c.stepOwn(m)
@@ -194,14 +158,6 @@ func (c *Core) ApplyDone(now int64, w *ApplyWork) {
 	}
 	c.tickTransfer()
 	c.after()
-}
-
-// stepOwn passes Raft its own response to completed work. Raft rejects the response if this replica
-// has been removed from the group in the meantime.
-func (c *Core) stepOwn(m Message) {
-	if err := c.rn.Step(m); err != nil && !errors.Is(err, raft.ErrStepPeerNotFound) {
-		panic(fmt.Sprintf("replica: Raft refused its own %v: %v", m.Type, err))
-	}
 }
 
 // applyConf applies a committed membership change, unless conf already contains it.

@@ -44,34 +44,47 @@ func (c *Core) Resign(now int64, want uint64) (uint64, error) {
 	case c.lease.released:
 		return 0, ErrTransferring
 	}
-	if left := c.mayResignAt() - now; left > 0 {
-		return 0, fmt.Errorf("%w: %d leaders in a row have resigned, so this member keeps leadership for another %v", ErrNoSuccessor, c.resigned.count, time.Duration(left).Round(time.Millisecond))
+	if left := c.handover.mayResignAt() - now; left > 0 {
+		return 0, fmt.Errorf("%w: %d leaders in a row have resigned, so this member keeps leadership for another %v", ErrNoSuccessor, c.handover.streak.count, time.Duration(left).Round(time.Millisecond))
 	}
-	to, err := c.transferee(want)
-	if err != nil {
-		return 0, err
+	to, err := c.handover.resignFor(want)
+	if err == nil {
+		c.after()
 	}
-	c.resignTo(to)
-	c.after()
-	return to, nil
+	return to, err
+}
+
+// resignFor resigns in favor of the transferee for want, and returns its ID.
+func (h *handover) resignFor(want uint64) (uint64, error) {
+	to, err := h.transferee(want)
+	if err == nil {
+		h.resignTo(to)
+	}
+	return to, err
+}
+
+// mayResignTo reports whether a member can take over from a leader that is not serving.
+func (h *handover) mayResignTo(member uint64) bool {
+	_, err := h.transferee(member)
+	return err == nil
 }
 
 // mayResignAt returns the earliest time at which this leader may resign.
-func (c *Core) mayResignAt() int64 {
-	if c.resigned.count < resignFree {
+func (h *handover) mayResignAt() int64 {
+	if h.streak.count < resignFree {
 		return 0
 	}
-	return c.resigned.at + int64(resignPause)<<min(c.resigned.count-resignFree, resignPauses)
+	return h.streak.at + int64(resignPause)<<min(h.streak.count-resignFree, resignPauses)
 }
 
 // transferee returns the member that can take over from a leader that is not serving: want, or the
 // best candidate if want is 0.
-func (c *Core) transferee(want uint64) (uint64, error) {
-	to, err := c.successor(want, 0)
+func (h *handover) transferee(want uint64) (uint64, error) {
+	to, err := h.successor(want, 0)
 	if err != nil && want == 0 {
-		to, err = c.successor(0, flagLowPriority) // a low-priority leader is better than a leader that cannot serve
+		to, err = h.successor(0, flagLowPriority) // a low-priority leader is better than a leader that cannot serve
 	}
-	if err == nil && c.diskHangs() && !c.quorumWithoutSelf(to) {
+	if err == nil && h.diskHangs() && !h.quorumWithoutSelf(to) {
 		return 0, fmt.Errorf("%w: this member's disk is hung, and the other active members are not a majority", ErrNoSuccessor)
 	}
 	return to, err
@@ -80,20 +93,20 @@ func (c *Core) transferee(want uint64) (uint64, error) {
 // quorumWithoutSelf reports whether the other active members with working disks can elect a leader
 // and commit. A member counts as active if this replica or the successor receives its messages.
 // This replica cannot vote while its disk is hung.
-func (c *Core) quorumWithoutSelf(successor uint64) bool {
-	for _, voters := range c.voters {
+func (h *handover) quorumWithoutSelf(successor uint64) bool {
+	for _, voters := range h.voters {
 		able, silent := 0, 0
 		for _, id := range voters {
-			p := c.peers[id]
+			p := h.peers[id]
 			switch {
-			case id == c.cfg.ID:
-			case p == nil || p.gone || p.blank || c.now-p.seen >= c.electionTimeout():
+			case id == h.cfg.ID:
+			case p == nil || p.gone || p.blank || h.now-p.seen >= h.electionTimeout():
 				silent++
 			case p.report.flags&(flagDiskHangs|flagRecovering) == 0:
 				able++
 			}
 		}
-		if len(voters) > 0 && able+min(silent, c.peer(successor).report.strays) <= len(voters)/2 {
+		if len(voters) > 0 && able+min(silent, h.peer(successor).report.strays) <= len(voters)/2 {
 			return false
 		}
 	}
@@ -101,43 +114,43 @@ func (c *Core) quorumWithoutSelf(successor uint64) bool {
 }
 
 // resignTo releases the lease, regardless of unapplied proposals, and asks a member to campaign.
-func (c *Core) resignTo(to uint64) {
-	c.transfer = transfer{active: true, resigned: true, to: to, deadline: c.now + c.electionTimeout()}
-	c.lease.released = true
-	c.emitServingEvents()
-	c.rn.TransferLeader(to)
+func (h *handover) resignTo(to uint64) {
+	h.transfer = transfer{active: true, resigned: true, to: to, deadline: h.now + h.electionTimeout()}
+	h.lease.released = true
+	h.lease.emitEvents()
+	h.rn.TransferLeader(to)
 }
 
 // tickDisk makes a leader resign if its own disk or state machine has been stalled for too long.
-func (c *Core) tickDisk() {
-	if c.state.role != raft.StateLeader || c.lease.released || c.disk.stalledFor(c.now) < int64(c.cfg.DiskTimeout) || c.now < c.mayResignAt() {
+func (h *handover) tickDisk() {
+	if h.state.role != raft.StateLeader || h.lease.released || h.disk.stalledFor(h.now) < int64(h.cfg.DiskTimeout) || h.now < h.mayResignAt() {
 		return
 	}
-	to, err := c.transferee(0)
+	to, err := h.transferee(0)
 	if err != nil {
 		return // remain the leader, and check again at the next tick
 	}
-	c.cfg.Logger.Warn("this member's disk is hung; resigning leadership", "for", time.Duration(c.disk.stalledFor(c.now)).Round(time.Millisecond), "successor", to)
-	c.resignTo(to)
+	h.cfg.Logger.Warn("this member's disk is hung; resigning leadership", "for", time.Duration(h.disk.stalledFor(h.now)).Round(time.Millisecond), "successor", to)
+	h.resignTo(to)
 }
 
 // attachResignation marks a MsgTimeoutNow as coming from a leader that resigned.
-func (c *Core) attachResignation(m *Message) {
-	if !c.transfer.resigned {
+func (h *handover) attachResignation(m *Message) {
+	if !h.resigned {
 		return
 	}
 	count := byte(1)
-	if c.resigned.count > 0 && c.now-c.resigned.at < int64(resignStreak) {
-		count = min(c.resigned.count, 100) + 1
+	if h.streak.count > 0 && h.now-h.streak.at < int64(resignStreak) {
+		count = min(h.streak.count, 100) + 1
 	}
-	m.Context = encodeResignation(count, c.diskHangs())
+	m.Context = encodeResignation(count, h.diskHangs())
 }
 
 // learnResigned consumes the information added by attachResignation.
-func (c *Core) learnResigned(m *Message) {
-	c.resigned = resignation{}
+func (h *handover) learnResigned(m *Message) {
+	h.streak = resignation{}
 	if count, disk, ok := decodeResignation(m.Context); ok {
-		c.resigned = resignation{count: count, disk: disk, from: m.From, term: m.Term, at: c.now}
+		h.streak = resignation{count: count, disk: disk, from: m.From, term: m.Term, at: h.now}
 	}
 	m.Context = nil
 }

@@ -10,28 +10,37 @@ type Reusable struct{ After, UpTo uint64 }
 // over, the other follower may be missing them.
 const TakeoverEntries = 8
 
-// skipReuse leaves all existing entries to the garbage collector. It is called whenever it is
-// unclear what still references their data.
-func (c *Core) skipReuse() { c.reusable = max(c.reusable, c.last) }
+// reuse decides which entries are Reusable.
+type reuse struct {
+	*member
+	install *install
 
-// takeReusable returns the entries that have become reusable since the last call.
-func (c *Core) takeReusable() Reusable {
-	if len(c.sends) > 0 || c.install.active || c.install.needed || c.install.resetting {
-		c.skipReuse()
+	// upTo is the last index that has been reported in Output.Reusable or will never be reported.
+	upTo uint64
+}
+
+// skip leaves all existing entries to the garbage collector. It is called whenever it is
+// unclear what still references their data.
+func (r *reuse) skip() { r.upTo = max(r.upTo, r.last) }
+
+// take returns the entries that have become reusable since the last call.
+func (r *reuse) take() Reusable {
+	if len(r.install.sends) > 0 || r.install.active || r.install.needed || r.install.resetting {
+		r.skip()
 	}
-	upTo := c.applied - min(c.applied, TakeoverEntries)
-	if c.state.role == raft.StateLeader {
-		upTo = c.applied
-		for _, id := range c.members {
-			if id != c.cfg.ID && !c.stateless(id) {
-				upTo = min(upTo, c.peer(id).acks.index)
+	upTo := r.applied - min(r.applied, TakeoverEntries)
+	if r.state.role == raft.StateLeader {
+		upTo = r.applied
+		for _, id := range r.members {
+			if id != r.cfg.ID && !r.stateless(id) {
+				upTo = min(upTo, r.peer(id).acks.index)
 			}
 		}
 	}
-	if upTo <= c.reusable {
+	if upTo <= r.upTo {
 		return Reusable{}
 	}
-	s := Reusable{c.reusable, upTo}
-	c.reusable = upTo
+	s := Reusable{r.upTo, upTo}
+	r.upTo = upTo
 	return s
 }

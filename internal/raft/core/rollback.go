@@ -2,6 +2,7 @@ package core
 
 import (
 	"maps"
+	"slices"
 	"time"
 
 	"go.etcd.io/raft/v3"
@@ -21,6 +22,9 @@ const ackBroadcastInterval = int64(100 * time.Millisecond)
 
 // memory holds this replica's knowledge of what the members, including itself, have acknowledged.
 type memory struct {
+	*member
+	install *install
+
 	// acked holds, for each other member, a committed index that was on that member's disk. It
 	// never exceeds this replica's own log, so a member below that index is also behind this
 	// replica.
@@ -49,31 +53,30 @@ type ballot struct {
 	term, last uint64
 }
 
-// tickAcks periodically adds each member's acknowledged index to the heartbeats of the current
-// tick.
-func (c *Core) tickAcks() {
-	m := &c.memory
-	m.broadcast = nil
-	if c.now-m.broadcastAt < ackBroadcastInterval || !c.lease.ready {
+// onTick periodically adds each member's acknowledged index to the heartbeats of the current
+// tick, once the leader is ready.
+func (mem *memory) onTick(ready bool) {
+	mem.broadcast = nil
+	if mem.now-mem.broadcastAt < ackBroadcastInterval || !ready {
 		return
 	}
-	m.broadcastAt = c.now
-	commit := c.rn.BasicStatus().Commit
-	c.rn.WithProgress(func(id uint64, _ raft.ProgressType, pr tracker.Progress) {
+	mem.broadcastAt = mem.now
+	commit := mem.rn.BasicStatus().Commit
+	mem.rn.WithProgress(func(id uint64, _ raft.ProgressType, pr tracker.Progress) {
 		index := min(pr.Match, commit)
-		m.broadcast = append(m.broadcast, ack{id, index})
-		c.remember(id, index)
+		mem.broadcast = append(mem.broadcast, ack{id, index})
+		mem.remember(id, index)
 	})
 }
 
-func (c *Core) remember(id, index uint64) {
-	if index = min(index, c.last); c.memory.forgetful || id == c.cfg.ID || index <= c.memory.acked[id] {
+func (mem *memory) remember(id, index uint64) {
+	if index = min(index, mem.last); mem.forgetful || id == mem.cfg.ID || index <= mem.acked[id] {
 		return
 	}
-	if c.memory.acked == nil {
-		c.memory.acked = make(map[uint64]uint64)
+	if mem.acked == nil {
+		mem.acked = make(map[uint64]uint64)
 	}
-	c.memory.acked[id] = index
+	mem.acked[id] = index
 }
 
 // markRolledBack records that this replica has acknowledged more entries than it has. From now on
@@ -81,99 +84,95 @@ func (c *Core) remember(id, index uint64) {
 // an entry from a later term, which proves that it has regained everything. It moves to a term
 // above all terms that it has seen, so that a leader with stale progress for it steps down and
 // probes again.
-func (c *Core) markRolledBack(term uint64) {
-	if c.recover != 0 || c.state.role == raft.StateLeader || c.memory.forgetful {
+func (mem *memory) markRolledBack(term uint64) {
+	if mem.recover != 0 || mem.state.role == raft.StateLeader || mem.forgetful {
 		return
 	}
-	term = max(term, c.state.term) + 1
-	c.recover, c.memory.rolledBack = term, true
-	c.cfg.Logger.Error("this copy was rolled back to an earlier state, for example by a snapshot of its machine; it is missing data that it acknowledged, and does not count until it has caught up", "last", c.last)
-	c.event(WasRolledBack, term)
-	c.out.Appends = append(c.out.Appends, AppendWork{Recover: term})
-	c.step(Message{Type: raftpb.MsgAppResp, From: c.cfg.ID, To: c.cfg.ID, Term: term})
+	term = max(term, mem.state.term) + 1
+	mem.recover, mem.rolledBack = term, true
+	mem.cfg.Logger.Error("this copy was rolled back to an earlier state, for example by a snapshot of its machine; it is missing data that it acknowledged, and does not count until it has caught up", "last", mem.last)
+	mem.event(WasRolledBack, term)
+	mem.out.Appends = append(mem.out.Appends, AppendWork{Recover: term})
+	mem.pass(Message{Type: raftpb.MsgAppResp, From: mem.cfg.ID, To: mem.cfg.ID, Term: term})
 }
 
 // attachLogEnd adds the end of this replica's log, and whether it was rolled back, to a vote
 // response, in fields that Raft does not use there. Index is one more than the last index, or 0 if
 // that is unknown.
-func (c *Core) attachLogEnd(m *Message) {
-	if term, err := c.log.Term(c.cfg.Log.LastIndex()); err == nil {
-		m.Index, m.LogTerm = c.cfg.Log.LastIndex()+1, term
+func (mem *memory) attachLogEnd(m *Message) {
+	if term, err := mem.log.Term(mem.cfg.Log.LastIndex()); err == nil {
+		m.Index, m.LogTerm = mem.cfg.Log.LastIndex()+1, term
 	}
-	if c.memory.rolledBack {
+	if mem.rolledBack {
 		m.Vote = 1
 	}
 }
 
 // admitBallot reports whether a vote response to this candidate counts now.
-func (c *Core) admitBallot(m *Message) bool {
+func (mem *memory) admitBallot(m *Message) bool {
 	b, flagged := ballot{m.Type, m.LogTerm, m.Index}, m.Vote != 0
 	m.Index, m.LogTerm, m.Vote = 0, 0, 0
-	if b.last == 0 || c.state.role != raft.StateCandidate && c.state.role != raft.StatePreCandidate {
+	if b.last == 0 || mem.state.role != raft.StateCandidate && mem.state.role != raft.StatePreCandidate {
 		return true
 	}
 	b.last--
-	if c.memory.heard == nil {
-		c.memory.heard = make(map[uint64]ballot)
+	if mem.heard == nil {
+		mem.heard = make(map[uint64]ballot)
 	}
-	c.memory.heard[m.From] = b
-	behind := b.last < c.memory.acked[m.From]
+	mem.heard[m.From] = b
+	behind := b.last < mem.acked[m.From]
 	if behind {
-		c.sendRolledBack(m.From)
+		mem.sendRolledBack(m.From)
 	}
 	if m.Reject || !behind && !flagged {
 		return true
 	}
-	c.memory.suspect = append(c.memory.suspect, *m)
+	mem.suspect = append(mem.suspect, *m)
 	return false
 }
 
-// countSuspectVotes counts the votes of rolled-back members once all other voters have responded
-// and none has a longer log than this candidate. At that point no member remembers more.
-func (c *Core) countSuspectVotes() {
-	votes := c.memory.suspect
+// releaseSuspectVotes releases the votes of rolled-back members once all other voters have
+// responded and none has a longer log than this candidate. At that point no member remembers more.
+func (mem *memory) releaseSuspectVotes() []Message {
+	votes := mem.suspect
 	if len(votes) == 0 {
-		return
+		return nil
 	}
 	kind := votes[len(votes)-1].Type
-	if role := c.rn.BasicStatus().RaftState; role != raft.StatePreCandidate && kind == raftpb.MsgPreVoteResp || role != raft.StateCandidate && kind == raftpb.MsgVoteResp {
-		c.memory.suspect = nil // the other votes were enough, or the election is lost
-		return
+	if role := mem.rn.BasicStatus().RaftState; role != raft.StatePreCandidate && kind == raftpb.MsgPreVoteResp || role != raft.StateCandidate && kind == raftpb.MsgVoteResp {
+		mem.suspect = nil // the other votes were enough, or the election is lost
+		return nil
 	}
-	term, err := c.log.Term(c.last)
+	term, err := mem.log.Term(mem.last)
 	if err != nil {
-		return
+		return nil
 	}
-	for _, voters := range c.voters {
+	for _, voters := range mem.voters {
 		for _, id := range voters {
-			b, ok := c.memory.heard[id]
-			if id != c.cfg.ID && (!ok || b.kind != kind || b.term > term || b.term == term && b.last > c.last) {
-				return
+			b, ok := mem.heard[id]
+			if id != mem.cfg.ID && (!ok || b.kind != kind || b.term > term || b.term == term && b.last > mem.last) {
+				return nil
 			}
 		}
 	}
-	c.cfg.Logger.Warn("members were rolled back to an earlier state, and no other member has more data than this one; data acknowledged since then may be missing", "members", len(votes))
-	c.event(NoNewerReplica, c.state.term)
-	c.memory.suspect = nil
-	for _, m := range votes {
-		if m.Type == kind {
-			c.step(m)
-		}
-	}
+	mem.cfg.Logger.Warn("members were rolled back to an earlier state, and no other member has more data than this one; data acknowledged since then may be missing", "members", len(votes))
+	mem.event(NoNewerReplica, mem.state.term)
+	mem.suspect = nil
+	return slices.DeleteFunc(votes, func(m Message) bool { return m.Type != kind })
 }
 
 // forgetBallots resets the ballots for a new campaign.
-func (c *Core) forgetBallots() { c.memory.heard, c.memory.suspect = nil, nil }
+func (mem *memory) forgetBallots() { mem.heard, mem.suspect = nil, nil }
 
 // sendRolledBack notifies a member that it has fewer entries than it acknowledged.
-func (c *Core) sendRolledBack(to uint64) {
-	c.out.Messages = append(c.out.Messages, Message{Type: MsgRolledBack, From: c.cfg.ID, To: to, Term: c.state.term, Index: c.memory.acked[to]})
+func (mem *memory) sendRolledBack(to uint64) {
+	mem.out.Messages = append(mem.out.Messages, Message{Type: MsgRolledBack, From: mem.cfg.ID, To: to, Term: mem.state.term, Index: mem.acked[to]})
 }
 
 // stepRolledBack handles a MsgRolledBack from another member.
 func (c *Core) stepRolledBack(m *Message) {
 	if c.rn != nil && c.inVoters(m.From) && m.Index > c.last {
-		c.markRolledBack(m.Term)
+		c.memory.markRolledBack(m.Term)
 		c.after()
 	}
 }
@@ -181,38 +180,38 @@ func (c *Core) stepRolledBack(m *Message) {
 // contradicts reports whether a leader's message conflicts with entries applied here. That is
 // possible only if so many members were rolled back that they reached agreement without the entries
 // they forgot.
-func (c *Core) contradicts(m *Message) bool {
-	if m.Term < c.state.term || c.install.active || c.install.resetting {
+func (mem *memory) contradicts(m *Message) bool {
+	if m.Term < mem.state.term || mem.install.active || mem.install.resetting {
 		return false
 	}
 	// Compare only applied entries. They are in the stable log, whereas committed entries may not
 	// be there yet.
 	differs := func(index, term uint64) bool {
-		if index > c.applied {
+		if index > mem.applied {
 			return false
 		}
-		own, err := c.log.Term(index)
+		own, err := mem.log.Term(index)
 		return err == nil && own != term
 	}
 	found := differs(m.Index, m.LogTerm)
 	for i := range m.Entries {
-		if found || m.Entries[i].Index > c.applied {
+		if found || m.Entries[i].Index > mem.applied {
 			break
 		}
 		found = differs(m.Entries[i].Index, m.Entries[i].Term)
 	}
 	if found {
-		c.markAhead(m.From, m.Term)
+		mem.markAhead(m.From, m.Term)
 	}
 	return found
 }
 
 // markAhead stops this replica from participating, because the other members have agreed on entries
 // that conflict with entries it has applied.
-func (c *Core) markAhead(leader, term uint64) {
-	c.memory.ahead = true
-	c.event(Diverged, term)
-	c.cfg.Logger.Error("this copy has data that the others are missing: they were rolled back and continued without it; leaving the copy unchanged until an administrator decides", "applied", c.applied, "leader", leader)
+func (mem *memory) markAhead(leader, term uint64) {
+	mem.ahead = true
+	mem.event(Diverged, term)
+	mem.cfg.Logger.Error("this copy has data that the others are missing: they were rolled back and continued without it; leaving the copy unchanged until an administrator decides", "applied", mem.applied, "leader", leader)
 }
 
 // Acked returns the acknowledged indexes that this replica remembers for the other members.
@@ -230,7 +229,7 @@ func (c *Core) ContradictsOffer(from, term, index uint64, past durable.TermHisto
 	if !known || err != nil || index == 0 || own == theirs {
 		return false
 	}
-	c.markAhead(from, term)
+	c.memory.markAhead(from, term)
 	c.after()
 	return true
 }

@@ -228,7 +228,7 @@ func (n *simNode) start() {
 	if n.core, err = New(n.clock(), cfg); err != nil {
 		s.t.Fatalf("node %d: %v", n.id, err)
 	}
-	n.core.ahead = s.ahead
+	n.core.insync.runAhead = s.ahead
 	n.appends, n.applies, n.writing, n.applying, n.commit, n.onInstal = nil, nil, false, false, raftpb.HardState{}, nil
 	n.proposed, n.change, n.fresh, n.sending = map[uint64]bool{}, nil, false, nil
 	s.note(1, n.id)

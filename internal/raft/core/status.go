@@ -120,10 +120,10 @@ func (c *Core) Status(now int64) Status {
 	s := Status{
 		ID: MemberID(c.cfg.ID), Role: c.Role(), Term: c.state.term, Leader: MemberID(c.state.lead),
 		First: c.cfg.Log.FirstIndex(), Last: c.last, Applied: c.applied,
-		Serving: c.Serving(now), Transferring: c.transfer.active,
+		Serving: c.Serving(now), Transferring: c.handover.active,
 		NeedsSnapshot: c.install.needed, Recovering: c.recover != 0, RolledBack: c.memory.rolledBack, Ahead: c.memory.ahead, Installing: c.install.active,
 		Voters: c.Voters(), Outgoing: durable.MemberIDs(c.voters[1]), Learners: durable.MemberIDs(c.conf.Learners), Joint: c.conf.Joint(), ConfIndex: c.confIndex,
-		ResignedFrom: MemberID(c.resigned.from), ResignedDisk: c.resigned.disk,
+		ResignedFrom: MemberID(c.handover.streak.from), ResignedDisk: c.handover.streak.disk,
 		LowPriority: c.lowPriority, DiskHangsNS: c.disk.stalledFor(now), DiskLatencyNS: c.disk.usual,
 	}
 	if end := c.ServingUntil(); end > now {
@@ -135,7 +135,7 @@ func (c *Core) Status(now int64) Status {
 	s.Commit = c.rn.BasicStatus().Commit
 	s.OneCopy = c.conf.Alone
 	if len(c.witnesses) > 0 {
-		s.Out = durable.MemberIDs(c.outNow())
+		s.Out = durable.MemberIDs(c.insync.outNow())
 		s.InSync = len(s.Out) == 0
 		s.OneCopy = len(c.dataVoters())-len(s.Out) <= 1
 	}
@@ -147,7 +147,7 @@ func (c *Core) Status(now int64) Status {
 	}
 	if s.Role == RoleLeader {
 		c.rn.WithProgress(func(id uint64, typ raft.ProgressType, pr tracker.Progress) {
-			s.addProgress(MemberID(id), &pr, c.keepsUp(now, id), c.maySucceed(now, id, typ, &pr, flagLowPriority))
+			s.addProgress(MemberID(id), &pr, c.keepsUp(now, id), c.handover.maySucceed(now, id, typ, &pr, flagLowPriority))
 		})
 	}
 	return s
@@ -178,7 +178,7 @@ func (c *Core) peerStatus(now int64, id uint64) PeerStatus {
 		ps.LowPriority = p.report.flags&flagLowPriority != 0
 		ps.DiskHangs = p.report.flags&flagDiskHangs != 0
 	}
-	_, ps.Snapshot = c.sends[id]
+	_, ps.Snapshot = c.install.sends[id]
 	return ps
 }
 

@@ -12,21 +12,24 @@ import (
 // computes its own.
 const summedBytes = 128 << 10
 
-// computeSums caches the checksums of the proposed entries until the end of the current call.
-func (c *Core) computeSums(data [][]byte) {
+// checksums holds the known checksums of large entries.
+type checksums struct{ wal.Sums }
+
+// compute caches the checksums of the proposed entries until the end of the current call.
+func (cs *checksums) compute(data [][]byte) {
 	for _, d := range data {
 		if len(d) >= summedBytes {
-			c.sums.Compute(d)
+			cs.Compute(d)
 		}
 	}
 }
 
-// attachSums adds the checksums of its large entries to a MsgApp, if all of them are known.
-func (c *Core) attachSums(m *Message) {
+// attach adds the checksums of its large entries to a MsgApp, if all of them are known.
+func (cs *checksums) attach(m *Message) {
 	var context []byte
 	for i := range m.Entries {
 		if d := m.Entries[i].Data; len(d) >= summedBytes {
-			sum, ok := c.sums.Of(d)
+			sum, ok := cs.Of(d)
 			if !ok {
 				return
 			}
@@ -36,8 +39,8 @@ func (c *Core) attachSums(m *Message) {
 	m.Context = context
 }
 
-// learnSums caches the checksums from a MsgApp until the end of the current call.
-func (c *Core) learnSums(m *Message) {
+// learn caches the checksums from a MsgApp until the end of the current call.
+func (cs *checksums) learn(m *Message) {
 	context := m.Context
 	for i := range m.Entries {
 		if d := m.Entries[i].Data; len(d) >= summedBytes {
@@ -45,7 +48,7 @@ func (c *Core) learnSums(m *Message) {
 			if !ok {
 				return
 			}
-			c.sums, context = append(c.sums, wal.Sum{Data: d, CRC: sum}), rest
+			cs.Sums, context = append(cs.Sums, wal.Sum{Data: d, CRC: sum}), rest
 		}
 	}
 }

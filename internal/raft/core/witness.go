@@ -5,16 +5,11 @@ import (
 
 	"go.etcd.io/raft/v3"
 	"go.etcd.io/raft/v3/raftpb"
-
-	"holdfast/internal/raft/durable"
 )
 
 // maxWitnessTermStep bounds how far one message from a witness can raise the term. A term at the
 // end of the range would be persisted, and would make Raft panic at every later election.
 const maxWitnessTermStep = 1 << 20
-
-// stateless reports whether id is a witness that gets neither payloads nor state in this group.
-func (c *Core) stateless(id uint64) bool { return durable.IsWitness(id) && !c.cfg.WitnessState }
 
 // admitWitness reports whether a message from a witness may be processed, and strips the fields
 // that a witness may not set. A witness is the least trusted machine of a cluster: it may vote,

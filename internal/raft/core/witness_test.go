@@ -182,7 +182,7 @@ func TestWitnessHoldsNothing(t *testing.T) {
 	}
 	for id := range uint64(2) {
 		n := s.nodes[id]
-		if to, err := n.core.successor(theWitness, 0); n.core.Leads() && err == nil {
+		if to, err := n.core.handover.successor(theWitness, 0); n.core.Leads() && err == nil {
 			t.Errorf("%d may take over", to)
 		}
 	}
@@ -469,7 +469,7 @@ func TestTransferToOneThatCameBack(t *testing.T) {
 		}
 		l.flush()
 		if !s.until(2*time.Second, func() bool { return s.leader() == back }) {
-			t.Fatalf("seed %d: no transfer: %v", seed, l.core.transfer.err)
+			t.Fatalf("seed %d: no transfer: %v", seed, l.core.handover.err)
 		}
 		if d := time.Duration(s.now - began); d > 400*time.Millisecond {
 			t.Errorf("seed %d: the transfer takes %v", seed, d)

@@ -1,0 +1,150 @@
+package core
+
+import (
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+
+	"go.etcd.io/raft/v3"
+
+	"holdfast/internal/raft/durable"
+)
+
+// member is the state that all mechanisms of a Core share: Raft, the time, the membership, and the
+// output.
+type member struct {
+	cfg  Config
+	log  *logView
+	rn   *raft.RawNode // nil while blank
+	rng  *rand.Rand
+	now  int64
+	tick int64 // Timing.Tick in ns
+
+	// state is Raft's state as of the last call, used to detect changes.
+	state state
+	// last is the index of the last entry, stable or not. It is always current, because Raft's
+	// Ready is consumed at the end of every call.
+	last uint64
+	// applied is the last index that the state machine and the Core agree on.
+	applied uint64
+	// recover is the term from which the stable log must contain an entry before this replica may
+	// vote, or 0 if it may vote.
+	recover uint64
+	// lowPriority is set by SetLowPriority.
+	lowPriority bool
+	disk        ownDisk
+
+	membership
+	// peers has an entry for each other member that has ever been seen.
+	peers map[uint64]*peer
+
+	out Output
+}
+
+// membership is a group's configuration and the lists derived from it.
+type membership struct {
+	// conf contains the membership changes up to confIndex. confStable is a confIndex that this
+	// replica will still know to be committed after a restart.
+	conf                  durable.ConfState
+	confIndex, confStable uint64
+	// voters holds the voter sets whose majorities a decision requires (two in a joint
+	// configuration). members lists all members, sorted, and witnesses is a subset of them.
+	voters             [2][]uint64
+	members, witnesses []uint64
+}
+
+// derive updates the lists after conf has changed.
+func (ms *membership) derive() {
+	ms.voters = [2][]uint64{slices.Clone(ms.conf.Voters), slices.Clone(ms.conf.VotersOutgoing)}
+	all := slices.Concat(ms.conf.Voters, ms.conf.VotersOutgoing, ms.conf.Learners, ms.conf.LearnersNext)
+	slices.Sort(all)
+	ms.members = slices.Compact(all)
+	ms.witnesses = slices.DeleteFunc(slices.Clone(ms.members), func(id uint64) bool { return !durable.IsWitness(id) })
+}
+
+// inVoters reports whether a member has a vote.
+func (ms *membership) inVoters(id uint64) bool {
+	return slices.Contains(ms.voters[0], id) || slices.Contains(ms.voters[1], id)
+}
+
+// dataVoters returns the voters that are not witnesses, from both halves of a joint configuration.
+func (ms *membership) dataVoters() []uint64 {
+	var ids []uint64
+	for _, id := range ms.members {
+		if ms.inVoters(id) && !durable.IsWitness(id) {
+			ids = append(ids, id)
+		}
+	}
+	return ids
+}
+
+// state is the part of Raft's state whose changes matter.
+type state struct {
+	role raft.StateType
+	term uint64
+	lead uint64
+}
+
+// peer holds the information learned from another member's messages.
+type peer struct {
+	// passed is the highest index that the gate has let through to a witness in this term.
+	passed  uint64
+	request voteRequest // its last vote request
+	seen    int64       // time of its last message
+	asked   int64       // local time of the last heartbeat sent to it
+	echo    int64       // local send time of the newest heartbeat of this term that it answered with a promise
+	gone    bool        // its process is known to be dead, and nothing has been received from it since
+	blank   bool        // it is probing, so it has no state
+	report  peerReport
+	sync    peerSync
+	// retry is the earliest time to send another snapshot after a failure.
+	retry int64
+	// sent is the index of the last entry sent to the peer in this term, or 0 if none was sent.
+	// commit is a held-back message of this term; see holdCommit.
+	sent   uint64
+	commit *Message
+	acks   acks
+}
+
+// peer returns the record for a member, creating it if necessary.
+func (mb *member) peer(id uint64) *peer {
+	p := mb.peers[id]
+	if p == nil {
+		p = &peer{}
+		mb.peers[id] = p
+	}
+	return p
+}
+
+// pass gives a message to Raft, and reports whether Raft accepted it.
+func (mb *member) pass(m Message) bool {
+	err := mb.rn.Step(m)
+	if err != nil {
+		mb.cfg.Logger.Debug("Raft ignored a message", "type", m.Type.String(), "from", m.From, "err", err)
+	}
+	return err == nil
+}
+
+func (mb *member) event(kind EventKind, term uint64) {
+	mb.out.Events = append(mb.out.Events, Event{Kind: kind, Term: term})
+}
+
+func (mb *member) electionTimeout() int64 { return int64(mb.cfg.Timing.ElectionTicks) * mb.tick }
+
+// stateless reports whether id is a witness that gets neither payloads nor state in this group.
+func (mb *member) stateless(id uint64) bool { return durable.IsWitness(id) && !mb.cfg.WitnessState }
+
+// diskHangs reports whether the disk has been stalled for half of the timeout after which a leader
+// resigns. This replica then does not campaign, and tells the leader not to choose it. If all disks
+// are slow at the same time, the followers therefore report it before the leader looks for a
+// successor.
+func (mb *member) diskHangs() bool { return mb.disk.stalledFor(mb.now) >= int64(mb.cfg.DiskTimeout)/2 }
+
+// stepOwn passes Raft its own response to completed work. Raft rejects the response if this replica
+// has been removed from the group in the meantime.
+func (mb *member) stepOwn(m Message) {
+	if err := mb.rn.Step(m); err != nil && !errors.Is(err, raft.ErrStepPeerNotFound) {
+		panic(fmt.Sprintf("replica: Raft refused its own %v: %v", m.Type, err))
+	}
+}
