@@ -190,7 +190,7 @@ func TestRefusedConnections(t *testing.T) {
 		"expired":                 {cluster.NodeAt(3, time.Now().Add(-100*24*time.Hour)), ProtoRaft, "has expired"},
 		"revoked":                 {cluster.Node(7), ProtoRaft, "is revoked"},
 		"revoked, for the API":    {cluster.Node(7), ProtoAPI, "is revoked"},
-		"administrator as a node": {cluster.Admin("ada"), ProtoRaft, "does not belong to a node but to administrator ada"},
+		"administrator as a node": {cluster.Admin("ada"), ProtoRaft, "does not belong to a node: it belongs to administrator ada"},
 		"protocol not served":     {cluster.Node(2), ProtoNFS, "unsupported application protocols"},
 		"unknown protocol":        {cluster.Node(2), "gopher", "unsupported application protocols"},
 	}
