@@ -119,12 +119,12 @@ func TestRebuildCopy(t *testing.T) {
 	cl := c.mount("4.1", "/data")
 	content := bytes.Repeat([]byte("a string that a client wrote. "), 8<<10)
 	c.mustWrite(cl, "f", content)
-	damagedCluster := c.other(c.leader())
-	c.mustStop(damagedCluster)
-	if n := corruptFiles(t, filepath.Join(damagedCluster.dir, datadir.Volumes), content[:64]); n != 1 {
+	damaged := c.other(c.leader())
+	c.mustStop(damaged)
+	if n := corruptFiles(t, filepath.Join(damaged.dir, datadir.Volumes), content[:64]); n != 1 {
 		t.Fatalf("%d files hold the client's data", n)
 	}
-	c.start(damagedCluster)
+	c.start(damaged)
 	c.inSync(3)
 	check := func() api.CheckResult {
 		t.Helper()
@@ -139,7 +139,7 @@ func TestRebuildCopy(t *testing.T) {
 	}
 	w := c.workload()
 	c.busy(w, 100)
-	for _, n := range []*testNode{damagedCluster, c.leader()} {
+	for _, n := range []*testNode{damaged, c.leader()} {
 		c.mustDo(cluster.Command{RebuildCopy: &cluster.RebuildCopy{Volume: "v", Node: n.name}})
 		c.logged(n, "this node no longer holds the volume")
 		c.inSync(3)

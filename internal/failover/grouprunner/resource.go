@@ -128,9 +128,9 @@ func (u unit) check(ctx context.Context) (condition, error) {
 }
 
 // unitCondition parses the output of systemctl show for a unit.
-func unitCondition(bindPath string) (condition, error) {
+func unitCondition(output string) (condition, error) {
 	is := map[string]string{}
-	for line := range strings.Lines(bindPath) {
+	for line := range strings.Lines(output) {
 		key, value, _ := strings.Cut(strings.TrimSpace(line), "=")
 		is[key] = value
 	}

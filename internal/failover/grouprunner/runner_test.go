@@ -438,7 +438,7 @@ func TestOneRunner(t *testing.T) {
 // TestUnits parses the output of systemctl show.
 func TestUnits(t *testing.T) {
 	t.Parallel()
-	for bindPath, want := range map[string]condition{
+	for output, want := range map[string]condition{
 		"ActiveState=active\nTasksCurrent=3":                    up,
 		"ActiveState=activating\nTasksCurrent=3":                up,
 		"TasksCurrent=[not set]\nActiveState=inactive":          down,
@@ -446,8 +446,8 @@ func TestUnits(t *testing.T) {
 		"ActiveState=failed\nTasksCurrent=0":                    down,
 		"ActiveState=failed\nTasksCurrent=1":                    up,
 	} {
-		if is, _ := unitCondition(bindPath); is != want {
-			t.Errorf("%q: %v, want %v", bindPath, is, want)
+		if is, _ := unitCondition(output); is != want {
+			t.Errorf("%q: %v, want %v", output, is, want)
 		}
 	}
 }

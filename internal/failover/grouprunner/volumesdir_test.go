@@ -43,7 +43,7 @@ func TestVolumesDir(t *testing.T) {
 	owned(errors.Join(os.WriteFile(at("secret"), nil, 0o600), os.Link(at("secret"), at("h/hard")), os.WriteFile(at("h/one"), nil, 0o600), os.Link(at("h/one"), at("h/two")),
 		f.give(t.Context(), 903, 903)), map[string]uint32{"h": 903, "secret": 0, "h/one": 903})
 
-	if inSync := newVolumesDir(disk, "", "g", log); inSync.give(t.Context(), 901, 901) == nil {
+	if whole := newVolumesDir(disk, "", "g", log); whole.give(t.Context(), 901, 901) == nil {
 		t.Error("a directory with people's files was given away")
 	}
 }

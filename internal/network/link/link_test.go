@@ -165,12 +165,12 @@ func TestConnectionsAreHandedOutByProtocol(t *testing.T) {
 // echo sends data both ways.
 func echo(t *testing.T, a, b *Conn) {
 	t.Helper()
-	for _, pathState := range [][2]*Conn{{a, b}, {b, a}} {
-		if _, err := pathState[0].Write([]byte("hello")); err != nil {
+	for _, ends := range [][2]*Conn{{a, b}, {b, a}} {
+		if _, err := ends[0].Write([]byte("hello")); err != nil {
 			t.Fatal(err)
 		}
 		got := make([]byte, 5)
-		if _, err := io.ReadFull(pathState[1], got); err != nil || string(got) != "hello" {
+		if _, err := io.ReadFull(ends[1], got); err != nil || string(got) != "hello" {
 			t.Fatalf("%q, %v", got, err)
 		}
 	}

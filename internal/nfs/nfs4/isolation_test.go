@@ -171,7 +171,7 @@ func TestOnlyTheConflictingLockIsRevoked(t *testing.T) {
 	a, b := s.session(newFakeConn(t), "a"), s.session(newFakeConn(t), "b")
 	f, g := a.create("f", "content"), a.create("g", "content")
 	openF := a.openForWriting("f")
-	openHistoryKey := lockOf(a.ok(putfh(f), lock(2, 0, 10, openF, "one"))[1])
+	wanted := lockOf(a.ok(putfh(f), lock(2, 0, 10, openF, "one"))[1])
 	beside := lockOf(a.ok(putfh(f), lock(2, 100, 10, openF, "two"))[1])
 	last := []nfsv4.NfsArgop4{putfh(g), lock(2, 0, 10, a.openForWriting("g"), "one")}
 	elsewhere := lockOf(a.ok(last...)[1])
@@ -183,12 +183,12 @@ func TestOnlyTheConflictingLockIsRevoked(t *testing.T) {
 	if res := a.do(last...); status(res.Status) != statusOK || flagsOf(res) != 0x10 {
 		t.Fatalf("reply %+v, want SEQ4_STATUS_EXPIRED_SOME_STATE_REVOKED", res.Resarray[0])
 	}
-	a.want(nfsstatus.ErrExpired, putfh(f), write(openHistoryKey, 0, "x"))
-	a.want(nfsstatus.ErrExpired, putfh(f), locku(0, 10, openHistoryKey))
+	a.want(nfsstatus.ErrExpired, putfh(f), write(wanted, 0, "x"))
+	a.want(nfsstatus.ErrExpired, putfh(f), locku(0, 10, wanted))
 	a.ok(putfh(f), write(beside, 100, "x"))
 	a.ok(putfh(g), write(elsewhere, 0, "x"))
 	b.want(errDenied, putfh(g), lock(2, 0, 10, b.openForWriting("g"), "l"))
-	a.ok(&nfsv4.NfsArgop4_OP_FREE_STATEID{OpfreeStateid: nfsv4.FreeStateid4args{FsaStateid: openHistoryKey}})
+	a.ok(&nfsv4.NfsArgop4_OP_FREE_STATEID{OpfreeStateid: nfsv4.FreeStateid4args{FsaStateid: wanted}})
 	if flags := flagsOf(a.do(putrootfh())); flags != 0 {
 		t.Errorf("flags %#x after FREE_STATEID", flags)
 	}
@@ -199,13 +199,13 @@ func TestLinuxLearnsOfLossAtNextUse(t *testing.T) {
 	s := newLeaderServer(t)
 	a, b := s.session(newFakeConn(t), "Linux NFSv4.2 a"), s.session(newFakeConn(t), "b")
 	f := a.create("f", "content")
-	openHistoryKey := lockOf(a.ok(putfh(f), lock(2, 0, 10, a.openForWriting("f"), "one"))[1])
+	wanted := lockOf(a.ok(putfh(f), lock(2, 0, 10, a.openForWriting("f"), "one"))[1])
 	s.elapse(2*time.Minute, b)
 	b.ok(putfh(f), lock(2, 0, 10, b.openForWriting("f"), "l"))
 	if flags := flagsOf(a.do(putrootfh())); flags != 0 {
 		t.Errorf("flags %#x", flags)
 	}
-	a.want(nfsstatus.ErrExpired, putfh(f), write(openHistoryKey, 0, "x"))
+	a.want(nfsstatus.ErrExpired, putfh(f), write(wanted, 0, "x"))
 }
 
 // A courtesy client keeps its lock if the other client's request fails in any case.

@@ -262,10 +262,10 @@ func TestNotifyMany(t *testing.T) {
 	open := func(c *client) nfsv4.Stateid4 {
 		return openOf(c.ok(putfh(c.data()), open("o", "f", 3, 0, noCreate()))[1]).Stateid
 	}
-	held, openHistory := lockOf(holder.ok(putfh(fh), lock(2, 0, 100, open(holder), "h"))[1]), open(waiter)
+	held, opened := lockOf(holder.ok(putfh(fh), lock(2, 0, 100, open(holder), "h"))[1]), open(waiter)
 	const readers = 30
 	for i := range readers {
-		waiter.want(errDenied, putfh(fh), lock(3, 0, 10, openHistory, fmt.Sprint(i)))
+		waiter.want(errDenied, putfh(fh), lock(3, 0, 10, opened, fmt.Sprint(i)))
 	}
 	defer s.run()()
 	holder.ok(putfh(fh), locku(0, 100, held))

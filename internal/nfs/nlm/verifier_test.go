@@ -30,14 +30,14 @@ func TestNotifyVerifier(t *testing.T) {
 			client.state.Store(c.says)
 			wantStat(t, "lock", s.locks("ws1", 1, false), nlm.NLM4_GRANTED)
 			a := NewNotifyVerifier(s.m, CallerConfig{Volume: s.v, MapperPort: client.port, Log: slog.New(slog.DiscardHandler), From: func() []netip.Addr { return nil }})
-			accept := 0
+			accepted := 0
 			notice := encode(t, &nlm.Nlm4Notify{Name: "ws1", State: c.notice})
 			for range 2 { // the client is not queried again immediately
-				a.Check(t.Context(), &volume.Request{Client: s.client, Call: rpc.Call{Proc: procNotify, Args: notice}}, func() { accept++ })
+				a.Check(t.Context(), &volume.Request{Client: s.client, Call: rpc.Call{Proc: procNotify, Args: notice}}, func() { accepted++ })
 				client.state.Store(c.notice)
 			}
-			if accept != c.accept {
-				t.Errorf("believed: %d times", accept)
+			if accepted != c.accept {
+				t.Errorf("believed: %d times", accepted)
 			}
 		})
 	}

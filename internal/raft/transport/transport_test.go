@@ -530,13 +530,13 @@ func TestPeerMoves(t *testing.T) {
 
 	// Also move the peer while it is still connected at its old address. A refusal at the new,
 	// unused address says nothing about its process.
-	discardGroup, err := net.Listen("tcp", linktest.Loopback())
+	silent, err := net.Listen("tcp", linktest.Loopback())
 	if err != nil {
 		t.Fatal(err)
 	}
-	discardGroup.Close()
+	silent.Close()
 	p := again.peer(1)
-	a.SetPeers(map[uint64]string{2: discardGroup.Addr().String()})
+	a.SetPeers(map[uint64]string{2: silent.Addr().String()})
 	eventually(t, func() bool { return p.inbound.Load() == 0 })
 	if len(a.gone) > 0 {
 		t.Error("a peer that moves counts as dead")
