@@ -95,10 +95,10 @@ func TestPortsTaken(t *testing.T) {
 	c := newCluster(t, clusterOptions{roles: []cluster.Role{cluster.RoleData}, extra: "    copies: 1\n"}).startAll()
 	v := c.spec()
 	v.NodePort = 7420
-	if msg := mustRefuse(c, cluster.Command{SetVolume: &cluster.SetVolume{Spec: v}}); !strings.Contains(msg, "port 7420 is node a's own") {
+	if msg := mustRefuse(c, cluster.Command{SetVolume: &cluster.SetVolume{Spec: v}}); !strings.Contains(msg, "port 7420 is used by node a") {
 		t.Errorf("the nodes' own port: %s", msg)
 	}
-	if msg := mustRefuse(c, cluster.Command{ApplySpec: &cluster.ApplySpec{Spec: config.Spec{Volumes: []config.VolumeSpec{v}}}}); !strings.Contains(msg, "port 7420 is node a's own") {
+	if msg := mustRefuse(c, cluster.Command{ApplySpec: &cluster.ApplySpec{Spec: config.Spec{Volumes: []config.VolumeSpec{v}}}}); !strings.Contains(msg, "port 7420 is used by node a") {
 		t.Errorf("the nodes' own port, in a file: %s", msg)
 	}
 	other := c.spec()

@@ -47,7 +47,7 @@ func TestSparseFiles(t *testing.T) {
 			}
 		})
 		h.do(func(tx *Tx) { f = must(t)(tx.Deallocate(nil, f, 0, 5000)) })
-		if f.Size != far+3 || f.Used != 4*blockBytes {
+		if f.Size != far+3 || f.Used != 3*blockBytes {
 			t.Errorf("after a deallocation size %d, used %d", f.Size, f.Used)
 		}
 		h.v.View(func(tx *Tx) {

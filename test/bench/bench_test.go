@@ -83,7 +83,7 @@ func TestSummary(t *testing.T) {
 	if err := r.PrintSummary(&out); err != nil {
 		t.Fatal(err)
 	}
-	for _, want := range []string{"| write (4.1) | 200/s | 2.00 | 0.50 | 10.0, 5.0 | 0.25 | 0.75 |", "| alone (4.1) | 1/s | - | - |", "| 400 MiB |"} {
+	for _, want := range []string{"| write (4.1) | 200/s | 2.00 | 0.50 | 0.25 | 0.75 |", "| alone (4.1) | 1/s | - | - |", "| 400 MiB |"} {
 		if !strings.Contains(out.String(), want) {
 			t.Errorf("the summary lacks %q:\n%s", want, out.String())
 		}

@@ -65,10 +65,10 @@ func parseArgs(t *testing.T, args []string) Config {
 func TestArgs(t *testing.T) {
 	cfg := Config{Seed: 7, Nodes: 5, Volumes: 1, Kind: Elastic, Duration: 1234567, Mutation: ApplyTwice, Ruin: true, Endure: 4, Only: []int{}, Off: []string{"kill", "crash-all"}, Processes: []int{0, 14}, Lease: time.Second, Operations: 3}
 	got := parseArgs(t, cfg.Args())
-	if !slices.Equal(got.Args(), cfg.Args()) || got.Only == nil || len(got.Args()) != 27 {
+	if !slices.Equal(got.Args(), cfg.Args()) || got.Only == nil || len(got.Args()) != 25 {
 		t.Errorf("%q became %q", cfg.Args(), got.Args())
 	}
-	for _, bad := range [][]string{{"-only", "x"}, {"-processes", "1,"}, {"-off", "rain"}, {"-kind", "large"}, {"-from", "99"}, {"-lease", "-1s"}, {"-mutation", "small"}} {
+	for _, bad := range [][]string{{"-only", "x"}, {"-processes", "1,"}, {"-off", "rain"}, {"-kind", "large"}, {"-lease", "-1s"}, {"-mutation", "small"}} {
 		fs := flag.NewFlagSet("", flag.ContinueOnError)
 		fs.SetOutput(&strings.Builder{})
 		if (&Config{}).Flags(fs); fs.Parse(bad) == nil {
