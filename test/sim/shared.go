@@ -414,7 +414,7 @@ func (l *serverProcess) spaceTick() {
 	l.watchSpace()
 }
 
-// watchSpace mirrors the method of volumeserver.Server.
+// watchSpace mirrors space.watch in package volumeserver.
 func (l *serverProcess) watchSpace() {
 	d := l.n.shared
 	if l.failed != nil {

@@ -13,7 +13,7 @@ import (
 // leaderAddress is a volume address that follows the leader. Each address is acquired and released
 // independently, so that an address this node cannot hold does not keep clients from the others.
 type leaderAddress struct {
-	s        *Server
+	l        *listeners
 	at       config.Mount
 	lifetime config.Duration
 	// manager holds the address. It is nil if it could not be created, and problem then explains
@@ -27,15 +27,15 @@ type leaderAddress struct {
 
 // newLeaderAddress prepares the manager for an address, and removes any leftover of the address
 // from an earlier process.
-func newLeaderAddress(s *Server, at config.Mount, spec *config.VolumeSpec) *leaderAddress {
-	e := &leaderAddress{s: s, at: at, lifetime: spec.Address.Lifetime}
+func newLeaderAddress(l *listeners, at config.Mount, spec *config.VolumeSpec) *leaderAddress {
+	e := &leaderAddress{l: l, at: at, lifetime: spec.Address.Lifetime}
 	m, err := address.New(address.Config{
-		Host: s.network, Prefix: at.Prefix, Device: at.Device, Lifetime: time.Duration(e.lifetime),
-		MayHold: func() bool { return s.replica.Serving() }, Peers: s.host.PeerAddresses, Logger: s.log,
+		Host: l.network, Prefix: at.Prefix, Device: at.Device, Lifetime: time.Duration(e.lifetime),
+		MayHold: func() bool { return l.replica.Serving() }, Peers: l.host.PeerAddresses, Logger: l.log,
 		// It is not known which of the volume's addresses a client is connected to. A client that
 		// is tickled from another address replies that there is no such connection, which is
 		// harmless.
-		Clients: func() (uint16, []netip.AddrPort) { return at.Addr.Port(), s.volume.Clients() },
+		Clients: func() (uint16, []netip.AddrPort) { return at.Addr.Port(), l.volume.Clients() },
 	})
 	if err != nil {
 		e.problem = err.Error()
@@ -45,7 +45,7 @@ func newLeaderAddress(s *Server, at config.Mount, spec *config.VolumeSpec) *lead
 	}
 	if err != nil {
 		// The problem may be fixed while the node is running, and other nodes may not have it.
-		s.log.Error("this node cannot hold an address of the volume", "address", at.Prefix, "err", err)
+		l.log.Error("this node cannot hold an address of the volume", "address", at.Prefix, "err", err)
 	}
 	return e
 }
@@ -72,14 +72,14 @@ func (a *leaderAddress) open(ctx context.Context, bound <-chan struct{}) {
 	a.endWaiting()
 	waiting, stop := context.WithCancel(ctx)
 	a.stopWaiting = stop
-	a.s.work.Go(func() {
+	a.l.work.Go(func() {
 		select {
 		case <-bound:
 		case <-waiting.Done():
 			return
 		}
-		a.s.stateMu.Lock()
-		defer a.s.stateMu.Unlock()
+		a.l.stateMu.Lock()
+		defer a.l.stateMu.Unlock()
 		if waiting.Err() == nil {
 			_ = a.manager.Acquire(ctx)
 		}
@@ -107,7 +107,7 @@ func (a *leaderAddress) release() {
 		return
 	}
 	if err := a.manager.Release(); err != nil {
-		a.s.log.Error("failed to remove the address; the kernel removes it when its lifetime expires", "address", a.at.Prefix, "err", err)
+		a.l.log.Error("failed to remove the address; the kernel removes it when its lifetime expires", "address", a.at.Prefix, "err", err)
 	}
 }
 
@@ -129,10 +129,10 @@ func (a *leaderAddress) trouble() string {
 	switch now := a.manager.Describe(); {
 	case now.Err != nil:
 		return now.Err.Error()
-	case !now.Held && a.s.IsServing():
+	case !now.Held && a.l.IsServing():
 		return "it is about to be acquired"
 	}
-	return a.s.monitor.Unreachable(a.at)
+	return a.l.monitor.Unreachable(a.at)
 }
 
 // rival returns the link-layer address of another machine that uses the address while this node

@@ -8,6 +8,7 @@ import (
 	"net/http"
 	"net/netip"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"holdfast/internal/admin/api"
@@ -95,63 +96,57 @@ func (d *digests) after(floor uint64) (own peerreport.Report, ok bool, err error
 	return d.last, d.last.DigestIndex > floor && !d.last.Digesting, nil
 }
 
+// checker compares the volume's replicas.
+type checker struct {
+	*instance
+	damage   *damage
+	reporter *reporter
+	barrier  *writeBarrier
+	digests  *digests
+	// escape handles damage that a check has found (mover.escape).
+	escape func(err error) bool
+
+	checking atomic.Pointer[string] // progress of a comparison
+}
+
 // digest starts digesting the state as of index, the entry that was just applied. It is called by
 // the apply worker, so that nothing is applied between the mark and the capture.
-func (s *Server) digest(index uint64) {
-	s.digests.begin(index)
-	c, err := s.volume.BeginChecksum()
+func (ch *checker) digest(index uint64) {
+	ch.digests.begin(index)
+	c, err := ch.volume.BeginChecksum()
 	if err != nil {
-		s.log.Error("cannot capture the state for a check", "err", err)
-		s.digests.end(index, volume.Digest{}, false, err)
+		ch.log.Error("cannot capture the state for a check", "err", err)
+		ch.digests.end(index, volume.Digest{}, false, err)
 		return
 	}
 	began := time.Now()
-	s.work.Go(func() {
-		s.sendReport()
-		sum, stable, err := c.Sum(s.ctx)
-		if err != nil && s.ctx.Err() == nil {
-			s.log.Error("cannot digest the state for a check", "index", index, "err", err)
+	ch.work.Go(func() {
+		ch.reporter.send()
+		sum, stable, err := c.Sum(ch.ctx)
+		if err != nil && ch.ctx.Err() == nil {
+			ch.log.Error("cannot digest the state for a check", "index", index, "err", err)
 		}
 		if err == nil {
-			s.clearDamage(began)
+			ch.damage.clear(began)
 		}
-		s.digests.keep(index, c.Files)
-		s.digests.end(index, sum, stable, err)
-		s.sendReport()
+		ch.digests.keep(index, c.Files)
+		ch.digests.end(index, sum, stable, err)
+		ch.reporter.send()
 	})
-}
-
-// sendReport reports this replica's free space and newest digest to the leader.
-func (s *Server) sendReport() {
-	have, err := s.disk.Usage()
-	if err != nil {
-		s.log.Error("failed to get the free space", "err", err)
-		return
-	}
-	reserve := uint64(s.spec.Load().Reserve)
-	s.margin.Note(have, reserve)
-	s.digests.mu.Lock()
-	r := s.digests.last
-	s.digests.mu.Unlock()
-	s.reportFitness(&r)
-	r.Free, r.Total, r.Below = have.Free, have.Total, have.Below(reserve)
-	r.Files, r.AllFiles = have.Inodes.Free, have.Inodes.Total
-	r.NoSpace = s.spaceWait.now.Load() || s.disk.Shortages.Waits(s.number, have.Total) != ""
-	s.replica.SetReport(r.Encode())
 }
 
 // StatusLeadershipLost is the response of a node that lost leadership during a check. The check can
 // be restarted on the next leader.
 const StatusLeadershipLost = http.StatusGone
 
-// Check compares the volume's replicas. It must be called on the leader.
-func (s *Server) Check(ctx context.Context) (api.CheckResult, error) {
-	defer s.checking.Store(nil)
+// check implements Server.Check.
+func (ch *checker) check(ctx context.Context) (api.CheckResult, error) {
+	defer ch.checking.Store(nil)
 	var took time.Duration
 	began := time.Now()
 	for try := 1; ; try++ {
-		res, busy, err := s.checkTry(ctx, try, &took)
-		if errors.Is(err, gateway.ErrNotServing) && !s.isLeader() {
+		res, busy, err := ch.checkTry(ctx, try, &took)
+		if errors.Is(err, gateway.ErrNotServing) && !ch.isLeader() {
 			return res, api.Errorf(StatusLeadershipLost, "%v", err)
 		}
 		if errors.Is(err, gateway.ErrNotServing) && time.Since(began) < CheckLimit && ctx.Err() == nil {
@@ -164,7 +159,7 @@ func (s *Server) Check(ctx context.Context) (api.CheckResult, error) {
 		}
 		if try >= checkTries && time.Since(began) > CheckLimit {
 			return res, fmt.Errorf("volume %s: file data changed during the comparison, %d times in %v: reading it takes %v, which is too long to block clients. Check again when there are fewer writes",
-				s.name, try, time.Since(began).Round(time.Second), took.Round(time.Millisecond))
+				ch.name, try, time.Since(began).Round(time.Second), took.Round(time.Millisecond))
 		}
 		if try >= checkTries {
 			wait.Pause(ctx, min(checkPause<<min(try-checkTries, checkDoublings), maxCheckPause))
@@ -175,53 +170,53 @@ func (s *Server) Check(ctx context.Context) (api.CheckResult, error) {
 // checkTry compares the replicas once and shows this in the status. After enough failed attempts it
 // blocks client writes during the comparison, provided that took, the duration of the last attempt,
 // is short enough.
-func (s *Server) checkTry(ctx context.Context, try int, took *time.Duration) (res api.CheckResult, busy bool, err error) {
+func (ch *checker) checkTry(ctx context.Context, try int, took *time.Duration) (res api.CheckResult, busy bool, err error) {
 	text := "its copies are being compared"
 	if try > 1 {
 		text = fmt.Sprintf("its copies are being compared (attempt %d, because file data changed in the meantime)", try)
 	}
-	s.checking.Store(&text)
+	ch.checking.Store(&text)
 	if try > checkTries && *took < checkHold/2 {
-		defer s.barrier.take(checkHold)()
+		defer ch.barrier.take(checkHold)()
 	}
 	began := time.Now()
 	defer func() { *took = time.Since(began) }()
-	return s.checkOnce(ctx)
+	return ch.checkOnce(ctx)
 }
 
 // isLeader reports whether this node is the leader, with or without the lease.
-func (s *Server) isLeader() bool { return s.replica.Status().Role == replica.RoleLeader }
+func (in *instance) isLeader() bool { return in.replica.Status().Role == replica.RoleLeader }
 
 // checkOnce marks an index, waits for the digests, and compares them. busy is true if file data
 // changed on some replica in the meantime, which invalidates the result.
-func (s *Server) checkOnce(ctx context.Context) (res api.CheckResult, busy bool, err error) {
-	floor := s.replica.Status().Last
-	if err := s.gate.Command(volume.EntryMark, netip.AddrPort{}, nil); err != nil {
-		return res, false, fmt.Errorf("volume %s: mark an index: %w", s.name, err)
+func (ch *checker) checkOnce(ctx context.Context) (res api.CheckResult, busy bool, err error) {
+	floor := ch.replica.Status().Last
+	if err := ch.gate.Command(volume.EntryMark, netip.AddrPort{}, nil); err != nil {
+		return res, false, fmt.Errorf("volume %s: mark an index: %w", ch.name, err)
 	}
 	var skipped silentMembers
 	for {
-		own, ok, err := s.digests.after(floor)
+		own, ok, err := ch.digests.after(floor)
 		if err != nil {
-			return res, false, fmt.Errorf("volume %s: digest this node's copy: %w", s.name, err)
+			return res, false, fmt.Errorf("volume %s: digest this node's copy: %w", ch.name, err)
 		}
-		if ok && own.Unreadable && s.escape(errDigestDamaged) {
-			return res, false, api.Errorf(StatusLeadershipLost, "volume %s: this node's copy is damaged, and the node is no longer the leader: check again", s.name)
+		if ok && own.Unreadable && ch.escape(errDigestDamaged) {
+			return res, false, api.Errorf(StatusLeadershipLost, "volume %s: this node's copy is damaged, and the node is no longer the leader: check again", ch.name)
 		}
 		if ok {
-			res, busy, done := s.compare(own, s.replica.Status().Peers, &skipped)
+			res, busy, done := ch.compare(own, ch.replica.Status().Peers, &skipped)
 			if done && !busy && !res.Equal {
-				s.nameDifferences(ctx, own.DigestIndex, &res)
+				ch.nameDifferences(ctx, own.DigestIndex, &res)
 			}
 			if done {
 				return res, busy, nil
 			}
 		}
-		if !s.replica.Serving() {
-			return res, false, fmt.Errorf("volume %s: this node stopped leading during the check: check again: %w", s.name, gateway.ErrNotServing)
+		if !ch.replica.Serving() {
+			return res, false, fmt.Errorf("volume %s: this node stopped leading during the check: check again: %w", ch.name, gateway.ErrNotServing)
 		}
 		if wait.Pause(ctx, checkPoll); ctx.Err() != nil {
-			return res, false, fmt.Errorf("volume %s: check: %w", s.name, context.Cause(ctx))
+			return res, false, fmt.Errorf("volume %s: check: %w", ch.name, context.Cause(ctx))
 		}
 	}
 }
@@ -253,11 +248,11 @@ var errDigestDamaged = errors.New("it could not be digested")
 
 // compare compares the peers' digests with this replica's digest. done is false while digests are
 // outstanding.
-func (s *Server) compare(own peerreport.Report, peers []replica.PeerStatus, skipped *silentMembers) (res api.CheckResult, busy, done bool) {
-	res.Volume, res.Equal = s.name, true
+func (ch *checker) compare(own peerreport.Report, peers []replica.PeerStatus, skipped *silentMembers) (res api.CheckResult, busy, done bool) {
+	res.Volume, res.Equal = ch.name, true
 	var first *volume.Digest // first digest of a readable replica
 	add := func(id uint64, r peerreport.Report) {
-		d := api.ReplicaDigest{Node: s.nodeName(id), Index: own.DigestIndex}
+		d := api.ReplicaDigest{Node: ch.nodeName(id), Index: own.DigestIndex}
 		switch {
 		case r.Unreadable:
 			d.Damaged, d.Error, res.Equal = true, "is damaged: its disk returns bad data or no data; see the node's log", false
@@ -271,7 +266,7 @@ func (s *Server) compare(own peerreport.Report, peers []replica.PeerStatus, skip
 		}
 		res.Replicas = append(res.Replicas, d)
 	}
-	add(s.node.Number, own)
+	add(ch.node.Number, own)
 	for _, p := range peers {
 		if replica.IsWitness(p.ID.Node()) {
 			continue
@@ -288,7 +283,7 @@ func (s *Server) compare(own peerreport.Report, peers []replica.PeerStatus, skip
 			}
 			why = "was restarted or rebuilt during the check"
 		}
-		name := s.nodeName(p.ID.Node())
+		name := ch.nodeName(p.ID.Node())
 		res.Missing = append(res.Missing, name)
 		res.Replicas = append(res.Replicas, api.ReplicaDigest{Node: name, Error: why})
 	}

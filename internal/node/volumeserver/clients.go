@@ -33,58 +33,59 @@ const (
 // volume's lock, which an entry holds for as long as the disk hangs.
 const clientsTimeout = 200 * time.Millisecond
 
-// clientList caches the most recently read list of clients that hold state.
-type clientList struct {
+// clientState lists, recalls and releases the state that clients hold on the volume.
+type clientState struct {
+	*instance
+	conns *connections
+
 	mu      sync.Mutex
-	reading chan struct{} // closed when the read in progress finishes; nil if there is none
-	list    []api.ClientStatus
+	reading chan struct{}      // closed when the read in progress finishes; nil if there is none
+	cached  []api.ClientStatus // the most recently read list
 }
 
-// clients lists the clients that hold state. It returns the previous list if the volume's disk is
+// list lists the clients that hold state. It returns the previous list if the volume's disk is
 // hung.
-func (s *Server) clients() []api.ClientStatus {
-	c := &s.clientList
-	c.mu.Lock()
-	reading := c.reading
+func (cl *clientState) list() []api.ClientStatus {
+	cl.mu.Lock()
+	reading := cl.reading
 	if reading == nil {
 		reading = make(chan struct{})
-		c.reading = reading
-		s.host.Run(func(context.Context) { s.readClients(reading) })
+		cl.reading = reading
+		cl.host.Run(func(context.Context) { cl.read(reading) })
 	}
-	c.mu.Unlock()
+	cl.mu.Unlock()
 	select {
 	case <-reading:
 	case <-time.After(clientsTimeout):
 	}
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	return c.list
+	cl.mu.Lock()
+	defer cl.mu.Unlock()
+	return cl.cached
 }
 
-func (s *Server) readClients(done chan struct{}) {
+func (cl *clientState) read(done chan struct{}) {
 	defer close(done)
 	var list []api.ClientStatus
-	silent := s.silences()
-	for _, c := range s.nfs4.Clients(s.volume) {
+	silent := cl.conns.silences()
+	for _, c := range cl.nfs4.Clients(cl.volume) {
 		list = append(list, clientStatus(&c, silent(&c)))
 	}
-	c := &s.clientList
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.reading, c.list = nil, list
+	cl.mu.Lock()
+	defer cl.mu.Unlock()
+	cl.reading, cl.cached = nil, list
 }
 
 // refused lists the clients that hit a limit, the most recent last.
-func (s *Server) refused() []api.Refused {
+func (cl *clientState) refused() []api.Refused {
 	var out []api.Refused
-	for _, r := range s.nfs4.Refused() {
+	for _, r := range cl.nfs4.Refused() {
 		setting := api.SettingClientState
 		if r.Limit == locks.LimitWaits {
 			setting = ""
 		}
 		out = append(out, api.Refused{Limit: string(r.Limit), Setting: setting, Address: r.Address.String(), Times: r.Times, Last: r.Last.UTC()})
 	}
-	for _, r := range s.server.Refused() {
+	for _, r := range cl.conns.server.Refused() {
 		out = append(out, api.Refused{Limit: string(r.Limit), Setting: api.SettingConnections, Address: r.Address.String(), Times: r.Times, Last: r.Last.UTC()})
 	}
 	return out
@@ -105,19 +106,18 @@ var (
 	shareBits = [...]string{"none", "read", "write", "both"}
 )
 
-// Locks lists the locks, share reservations and delegations that clients hold, and the clients that
-// are waiting for locks.
-func (s *Server) Locks(ctx context.Context) ([]api.LockStatus, error) {
+// locks implements Server.Locks.
+func (cl *clientState) locks(ctx context.Context) ([]api.LockStatus, error) {
 	holders := map[locks.ClientID]state.ClientView{}
-	for _, c := range s.nfs4.Clients(s.volume) {
+	for _, c := range cl.nfs4.Clients(cl.volume) {
 		holders[c.ID] = c
 	}
-	views, silent := s.nfs4.Locks(s.volume), s.silences()
+	views, silent := cl.nfs4.Locks(cl.volume), cl.conns.silences()
 	var inos []volume.Ino
 	for _, l := range views {
 		inos = append(inos, l.Ino)
 	}
-	paths, err := s.paths(ctx, inos)
+	paths, err := cl.paths(ctx, inos)
 	if err != nil {
 		return nil, err
 	}
@@ -144,54 +144,42 @@ func (s *Server) Locks(ctx context.Context) ([]api.LockStatus, error) {
 	return out, nil
 }
 
-// paths finds a name for as many of the given files as it can within pathSearch.
-func (s *Server) paths(ctx context.Context, inos []volume.Ino) (paths map[volume.Ino]string, err error) {
-	limited, cancel := context.WithTimeout(ctx, pathSearch)
-	defer cancel()
-	slices.Sort(inos)
-	err = s.users.Do(limited, func(ctx context.Context) (err error) {
-		paths, err = s.volume.Paths(ctx, slices.Compact(inos))
-		return err
-	})
-	return paths, err
-}
-
-// Release expires the clients selected by which (see findClients) and all their state, on behalf of
+// release expires the clients selected by which (see findClients) and all their state, on behalf of
 // an administrator.
-func (s *Server) Release(ctx context.Context, by, which string) ([]api.ClientStatus, error) {
-	found, err := findClients(s.nfs4.Clients(s.volume), which)
+func (cl *clientState) release(ctx context.Context, by, which string) ([]api.ClientStatus, error) {
+	found, err := findClients(cl.nfs4.Clients(cl.volume), which)
 	if err != nil {
 		return nil, err
 	}
 	for _, c := range found {
-		if err := s.gate.CommandNFS4(nfs4.ExpireCommand(c.ID)); err != nil {
-			return nil, api.Errorf(http.StatusServiceUnavailable, "the leader of volume %s is changing: try again", s.name)
+		if err := cl.gate.CommandNFS4(nfs4.ExpireCommand(c.ID)); err != nil {
+			return nil, api.Errorf(http.StatusServiceUnavailable, "the leader of volume %s is changing: try again", cl.name)
 		}
 	}
 	limited, cancel := context.WithTimeout(ctx, releaseTimeout)
 	defer cancel()
 	var released []api.ClientStatus
 	for _, c := range found {
-		for s.knows(c.ID) {
+		for cl.knows(c.ID) {
 			if wait.Pause(limited, releasePoll); limited.Err() != nil {
 				return nil, api.Errorf(http.StatusServiceUnavailable, "client %s was not released within %v: check `holdfast status` and try again", which, releaseTimeout)
 			}
 		}
 		note := cluster.Event{
-			Kind: cluster.EventClient, Volume: s.name, Node: s.node.Name,
+			Kind: cluster.EventClient, Volume: cl.name, Node: cl.node.Name,
 			Text: fmt.Sprintf("client %s at %s was released, with %d opens, %d locks and %d delegations", c.Owner, c.Addr, c.Opens, c.Locks, c.Delegations),
 		}
-		if _, err := s.host.Do(ctx, by, cluster.Command{Note: &note}); err != nil {
-			s.log.Warn("failed to record the release of a client", "client", c.Owner, "err", err)
+		if _, err := cl.host.Do(ctx, by, cluster.Command{Note: &note}); err != nil {
+			cl.log.Warn("failed to record the release of a client", "client", c.Owner, "err", err)
 		}
-		released = append(released, clientStatus(&c, s.silences()(&c)))
+		released = append(released, clientStatus(&c, cl.conns.silences()(&c)))
 	}
 	return released, nil
 }
 
 // knows reports whether the volume has a client with the given ID.
-func (s *Server) knows(id locks.ClientID) bool {
-	return slices.ContainsFunc(s.nfs4.Clients(s.volume), func(c state.ClientView) bool { return c.ID == id })
+func (cl *clientState) knows(id locks.ClientID) bool {
+	return slices.ContainsFunc(cl.nfs4.Clients(cl.volume), func(c state.ClientView) bool { return c.ID == id })
 }
 
 // findClients returns one client by its number, or all clients of a machine by its address or name.

@@ -1,9 +1,13 @@
 package volumeserver
 
 import (
+	"slices"
 	"sync/atomic"
 	"time"
 
+	"holdfast/internal/cluster/config"
+	"holdfast/internal/network/address"
+	"holdfast/internal/volume"
 	"holdfast/internal/wire/rpc"
 )
 
@@ -35,3 +39,61 @@ func (c *clientConn) Ended() bool { return c.Err() != nil }
 // Reply implements gateway.Conn. If the connection is gone, the reply is lost. The client then
 // retries and is answered from the reply cache.
 func (c *clientConn) Reply(record []byte) { _ = c.Send(record) }
+
+// connections tracks the connections of a volume's clients.
+type connections struct {
+	*instance
+	server   *rpc.Server
+	network  *address.Host
+	activity heard
+}
+
+// received records a request for the procedure proc. It is called in the connection's reader.
+func (cs *connections) received(c *clientConn, proc uint32) {
+	if !c.noted && proc != 0 {
+		// Nothing can be recorded while the lease is lapsed. The next request retries.
+		c.noted = cs.noteClient(c.Conn, volume.ClientOpened) == nil
+	}
+	c.lastRequest.Store(time.Now().UnixNano())
+}
+
+// opened prepares a client's connection before its first request.
+func (cs *connections) opened(c *rpc.Conn) {
+	c.SetValue(&clientConn{Conn: c})
+	if !cs.serving.Admits() {
+		c.Reset()
+	}
+}
+
+func (cs *connections) closed(c *rpc.Conn, _ error) {
+	cs.serving.Closed(connOf(c))
+	cs.activity.end(c.RemoteAddr().Addr(), connOf(c).heardAt())
+	if !cs.serving.Admits() && cs.atMovingAddress(c) && !cs.volume.HasClient(c.RemoteAddr()) {
+		// The client connected while the log was not accepting entries, for example during a
+		// transfer.
+		cs.network.Orphaned(c.LocalAddr(), c.RemoteAddr())
+	}
+	// A client may have reconnected from the same port, or be connected to another of the volume's
+	// addresses. Clients that this server leaves behind stay recorded, so that the next leader
+	// wakes them.
+	if connOf(c).noted && cs.ctx.Err() == nil && !cs.server.Connected(c.RemoteAddr()) {
+		// If this fails, the next leader merely sends an unnecessary tickle.
+		_ = cs.noteClient(c, volume.ClientClosed)
+	}
+}
+
+// noteClient records an opened or closed connection in the replicated state, so that the next
+// leader can tickle its client.
+func (cs *connections) noteClient(c *rpc.Conn, payload []byte) error {
+	if !cs.atMovingAddress(c) {
+		return nil
+	}
+	return cs.gate.Command(volume.EntryClient, c.RemoteAddr(), payload)
+}
+
+// atMovingAddress reports whether c is connected to an address that follows the leader. Connections
+// to a node's own address are lost with that node.
+func (cs *connections) atMovingAddress(c *rpc.Conn) bool {
+	at := func(m config.Mount) bool { return m.Addr.Addr() == c.LocalAddr().Addr() }
+	return slices.ContainsFunc(cs.spec.Load().FloatingMounts(), at)
+}

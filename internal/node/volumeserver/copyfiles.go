@@ -12,6 +12,7 @@ import (
 	"holdfast/internal/nfs/nfs4"
 	"holdfast/internal/raft/durable"
 	"holdfast/internal/raft/replica"
+	"holdfast/internal/storage/store"
 	"holdfast/internal/storage/store/diskstore"
 	"holdfast/internal/storage/vfs"
 	"holdfast/internal/storage/wal"
@@ -19,11 +20,73 @@ import (
 	"holdfast/internal/volume/backup"
 )
 
-// CopyFiles holds the open files of a volume's replica before its Raft group is opened.
+// CopyFiles holds the open files of a volume's replica.
 type CopyFiles struct {
 	dir    string
+	store  store.Store
 	Log    *wal.Log
 	Volume *volume.Volume
+}
+
+// openStore opens or creates the store in a volume's directory.
+func openStore(dir string, o diskstore.Options) (*diskstore.Disk, error) {
+	st, err := diskstore.Open(filepath.Join(dir, storeDir), o)
+	if err != nil {
+		return nil, fmt.Errorf("open its store: %w", err)
+	}
+	return st, nil
+}
+
+// fileOptions configures the parts of a CopyFiles.
+type fileOptions struct {
+	store  diskstore.Options
+	wrap   func(store.Store) store.Store // may be nil
+	log    wal.Options
+	volume volume.Config // without the store
+}
+
+// open opens the files in dir. The caller must call close even if open fails or panics.
+func (f *CopyFiles) open(dir string, o fileOptions) error {
+	st, err := openStore(dir, o.store)
+	if err != nil {
+		return err
+	}
+	f.dir, f.store = dir, st
+	if o.wrap != nil {
+		f.store = o.wrap(st)
+	}
+	o.log.FirstBytes, o.volume.Store = firstSegmentBytes, f.store
+	if f.Log, err = wal.Open(vfs.OS(), filepath.Join(dir, "log"), o.log); err != nil {
+		return fmt.Errorf("open its log: %w", err)
+	}
+	if f.Volume, err = volume.Open(o.volume); err != nil {
+		return err
+	}
+	f.Volume.MarkAhead(f.Log.LastIndex())
+	return nil
+}
+
+// close closes the files that are open. With checkpoint, the next start has little to replay.
+func (f *CopyFiles) close(checkpoint bool) error {
+	var errs []error
+	if checkpoint && f.Volume != nil && f.Volume.Valid() {
+		_, err := f.Volume.Checkpoint(context.Background())
+		errs = append(errs, err)
+	}
+	if f.Log != nil {
+		errs = append(errs, f.Log.Close())
+	}
+	if f.store != nil {
+		errs = append(errs, f.store.Close())
+	}
+	return errors.Join(errs...)
+}
+
+// offlineVolume returns the configuration of a volume that serves no clients. handle is the number
+// in its file handles.
+func offlineVolume(handle uint32, name string, st store.Store) volume.Config {
+	_, programs := newPrograms(nfs4.Config{}, nil)
+	return volume.Config{ID: handle, Name: name, Store: st, Programs: programs}
 }
 
 // meta returns the replica's metadata file.
@@ -67,14 +130,13 @@ func (f *CopyFiles) ContinueInNewEpoch(voters []replica.MemberID, files durable.
 
 // Restore creates a replica's store in dir from backups. handle is the number in its file handles.
 func Restore(ctx context.Context, dir string, handle uint32, name string, epoch volume.Epoch, r io.Reader) (summary backup.Summary, err error) {
-	st, err := diskstore.Open(filepath.Join(dir, storeDir), diskstore.Options{})
+	st, err := openStore(dir, diskstore.Options{})
 	if err != nil {
-		return summary, fmt.Errorf("create a store for the restored data: %w", err)
+		return summary, fmt.Errorf("restore the data: %w", err)
 	}
 	defer func() { err = errors.Join(err, st.Close()) }()
-	_, programs := newPrograms(nfs4.Config{}, nil)
 	_, summary, err = backup.Restore(ctx, backup.Target{
-		Config: volume.Config{ID: handle, Name: name, Store: st, Programs: programs},
+		Config: offlineVolume(handle, name, st),
 		Epoch:  epoch,
 	}, r)
 	if err != nil {
@@ -86,9 +148,9 @@ func Restore(ctx context.Context, dir string, handle uint32, name string, epoch 
 // Build creates a replica's store in dir from existing files, which fill adds. handle is the number
 // in its file handles.
 func Build(dir string, handle uint32, name string, epoch volume.Epoch, fill func(st *diskstore.Disk, b *volume.Builder) error) (err error) {
-	st, err := diskstore.Open(filepath.Join(dir, storeDir), diskstore.Options{})
+	st, err := openStore(dir, diskstore.Options{})
 	if err != nil {
-		return fmt.Errorf("create a store for the existing files: %w", err)
+		return fmt.Errorf("add the existing files: %w", err)
 	}
 	defer func() { err = errors.Join(err, st.Close()) }()
 	b, err := volume.NewBuilder(st, epoch)
@@ -98,8 +160,7 @@ func Build(dir string, handle uint32, name string, epoch volume.Epoch, fill func
 	if err := fill(st, b); err != nil {
 		return err
 	}
-	_, programs := newPrograms(nfs4.Config{}, nil)
-	_, err = b.Finish(volume.Config{ID: handle, Name: name, Store: st, Programs: programs})
+	_, err = b.Finish(offlineVolume(handle, name, st))
 	return err
 }
 

@@ -88,15 +88,23 @@ func (c *fullNodes) list(state *cluster.State) []api.Fault {
 	return all
 }
 
-// spaceShortfall explains why free bytes are not enough for a replica, or returns "" if they are.
+// peerSpace keeps a leader from sending a replica to a node that has no space for it.
+type peerSpace struct {
+	*instance
+	fullNodes fullNodes
+	// kick wakes the leader's loops.
+	kick func()
+}
+
+// shortfall explains why free bytes are not enough for a replica, or returns "" if they are.
 // Unless the node has started its own log, it also needs space for a log of the local size.
-func (s *Server) spaceShortfall(free uint64, begun bool) string {
-	used, _ := s.volume.Usage()
-	rest := max(uint64(s.spec.Load().Reserve), capacity.KeptFree)
+func (ps *peerSpace) shortfall(free uint64, begun bool) string {
+	used, _ := ps.volume.Usage()
+	rest := max(uint64(ps.spec.Load().Reserve), capacity.KeptFree)
 	with := ""
 	if !begun {
 		// The node may receive the log rather than a snapshot.
-		l := s.wal.Stats()
+		l := ps.wal.Stats()
 		log := uint64(l.DiskBytes())
 		rest, with = rest+log, fmt.Sprintf("its log (%s), ", capacity.Text(log))
 	}
@@ -109,7 +117,7 @@ func (s *Server) spaceShortfall(free uint64, begun bool) string {
 
 // peerShortfall explains why a member's node has no space for the snapshot it needs. It returns ""
 // if the node has space or its space is unknown.
-func (s *Server) peerShortfall(p *replica.PeerStatus) string {
+func (ps *peerSpace) peerShortfall(p *replica.PeerStatus) string {
 	r, ok := peerreport.Decode(p.Report)
 	switch {
 	case !ok || !p.Active:
@@ -117,16 +125,16 @@ func (s *Server) peerShortfall(p *replica.PeerStatus) string {
 	case r.NoSpace:
 		return fmt.Sprintf("the copy sent to it does not fit, and %s is free now; it will be retried later", capacity.Text(r.Free))
 	case p.Applied == 0:
-		return s.spaceShortfall(r.Free, true)
+		return ps.shortfall(r.Free, true)
 	}
 	// The member's old data is removed gradually. Only the member knows its size, and it stops
 	// before the disk is full.
-	return s.spaceShortfall(r.Total, true)
+	return ps.shortfall(r.Total, true)
 }
 
-// askSpace asks a node that is not a member of the group yet whether it has space for a replica.
-func (s *Server) askSpace(ctx context.Context, node uint64) string {
-	c, err := s.host.Peer(node)
+// ask asks a node that is not a member of the group yet whether it has space for a replica.
+func (ps *peerSpace) ask(ctx context.Context, node uint64) string {
+	c, err := ps.host.Peer(node)
 	if err != nil {
 		return ""
 	}
@@ -136,7 +144,7 @@ func (s *Server) askSpace(ctx context.Context, node uint64) string {
 	if err != nil {
 		return "" // wait for it, as for any unresponsive member
 	}
-	at := slices.IndexFunc(st.Volumes, func(v api.VolumeStatus) bool { return v.ID == s.number })
+	at := slices.IndexFunc(st.Volumes, func(v api.VolumeStatus) bool { return v.ID == ps.number })
 	lacks := ""
 	if at >= 0 {
 		if f := report.FaultAt(&st.Volumes[at], api.FaultNoSpace, st.Node); f != nil {
@@ -150,44 +158,44 @@ func (s *Server) askSpace(ctx context.Context, node uint64) string {
 		return "" // it has been a member
 	}
 	if st.DiskTotalBytes > 0 {
-		if why := s.spaceShortfall(st.DiskFreeBytes, at >= 0 && st.Volumes[at].Role != "none"); why != "" {
+		if why := ps.shortfall(st.DiskFreeBytes, at >= 0 && st.Volumes[at].Role != "none"); why != "" {
 			return why
 		}
 	}
 	return lacks
 }
 
-// noteSpace records the finding for a node, and logs a warning and an event when the node runs out
+// note records the finding for a node, and logs a warning and an event when the node runs out
 // of space.
-func (s *Server) noteSpace(node uint64, why string) {
-	if !s.fullNodes.record(node, why) {
+func (ps *peerSpace) note(node uint64, why string) {
+	if !ps.fullNodes.record(node, why) {
 		return
 	}
-	s.log.Warn("a node has too little space for its copy and will not receive it until it has enough", "node", s.nodeName(node), "why", why)
-	s.host.Note(cluster.Event{Kind: cluster.EventMember, Volume: s.name, Node: s.nodeName(node), Text: "not starting a copy on node " + s.nodeName(node) + ": " + why})
+	ps.log.Warn("a node has too little space for its copy and will not receive it until it has enough", "node", ps.nodeName(node), "why", why)
+	ps.host.Note(cluster.Event{Kind: cluster.EventMember, Volume: ps.name, Node: ps.nodeName(node), Text: "not starting a copy on node " + ps.nodeName(node) + ": " + why})
 }
 
 // membersWithSpace returns the members that the group can have now. These are the wanted members,
 // except that current members stay while new nodes have no space for a replica.
-func (s *Server) membersWithSpace(ctx context.Context, st *replica.Status, want []replica.MemberID) []replica.MemberID {
+func (ps *peerSpace) membersWithSpace(ctx context.Context, st *replica.Status, want []replica.MemberID) []replica.MemberID {
 	var lacking []replica.MemberID
 	for _, id := range want {
 		node := id.Node()
-		if slices.Contains(st.Voters, id) || replica.IsWitness(node) || node == s.node.Number {
+		if slices.Contains(st.Voters, id) || replica.IsWitness(node) || node == ps.node.Number {
 			continue
 		}
-		why, asked := s.fullNodes.get(node)
+		why, asked := ps.fullNodes.get(node)
 		// For an active learner, sending the snapshot detects the shortage.
 		for _, p := range st.Peers {
 			if r, ok := peerreport.Decode(p.Report); ok && p.ID == id && p.Learner && p.Active && r.NoSpace {
-				why = s.peerShortfall(&p)
-				s.noteSpace(node, why)
+				why = ps.peerShortfall(&p)
+				ps.note(node, why)
 			}
 		}
 		takesPart := slices.ContainsFunc(st.Peers, func(p replica.PeerStatus) bool { return p.ID == id && p.Active })
 		if !asked && !takesPart {
-			why = s.askSpace(ctx, node)
-			s.noteSpace(node, why)
+			why = ps.ask(ctx, node)
+			ps.note(node, why)
 		}
 		if why != "" {
 			lacking = append(lacking, id)
@@ -223,26 +231,26 @@ func withSpace(have, want, lacking []replica.MemberID) []replica.MemberID {
 // node that has no space for it.
 type volumeLink struct {
 	groupLink
-	s *Server
+	space *peerSpace
 }
 
 // OpenSnapshot implements replica.Transport.
 func (l *volumeLink) OpenSnapshot(ctx context.Context, to replica.MemberID) (transport.Stream, error) {
-	if err := l.s.awaitSpace(ctx, to); err != nil {
+	if err := l.space.await(ctx, to); err != nil {
 		return nil, err
 	}
 	return l.groupLink.OpenSnapshot(ctx, to)
 }
 
-// awaitSpace waits a limited time for a member to have space for a snapshot. It stops waiting if
+// await waits a limited time for a member to have space for a snapshot. It stops waiting if
 // this node loses leadership or the member is removed.
-func (s *Server) awaitSpace(ctx context.Context, to replica.MemberID) error {
+func (ps *peerSpace) await(ctx context.Context, to replica.MemberID) error {
 	if replica.IsWitness(to.Node()) {
 		return nil
 	}
 	end, waiting := time.Now().Add(spaceTimeout), false
 	for {
-		st := s.replica.Status()
+		st := ps.replica.Status()
 		at := slices.IndexFunc(st.Peers, func(p replica.PeerStatus) bool { return p.ID == to })
 		if at < 0 {
 			return fmt.Errorf("%d is no longer a member", to)
@@ -255,18 +263,18 @@ func (s *Server) awaitSpace(ctx context.Context, to replica.MemberID) error {
 			}
 			continue
 		}
-		why := s.peerShortfall(&p)
-		s.noteSpace(to.Node(), why)
+		why := ps.peerShortfall(&p)
+		ps.note(to.Node(), why)
 		if why == "" {
 			return nil
 		}
-		s.kick() // a member without a vote can be removed in the meantime
-		if !waiting && !s.fullNodes.sending.TryLock() || st.Role != replica.RoleLeader || time.Now().After(end) {
+		ps.kick() // a member without a vote can be removed in the meantime
+		if !waiting && !ps.fullNodes.sending.TryLock() || st.Role != replica.RoleLeader || time.Now().After(end) {
 			return fmt.Errorf("%w: %s", capacity.ErrNoSpace, why)
 		}
 		if !waiting {
 			waiting = true
-			defer s.fullNodes.sending.Unlock()
+			defer ps.fullNodes.sending.Unlock()
 		}
 		if wait.Pause(ctx, spacePoll); ctx.Err() != nil {
 			return ctx.Err()

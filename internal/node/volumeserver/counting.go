@@ -2,7 +2,6 @@ package volumeserver
 
 import (
 	"encoding/binary"
-	"fmt"
 	"time"
 
 	"holdfast/internal/admin/metrics"
@@ -24,8 +23,8 @@ type inFlight struct {
 	at        time.Time
 }
 
-func (s *Server) begin(req *gateway.Request) inFlight {
-	u := inFlight{slot: s.watch.Begin(), operation: req.Call.Proc, probe: req.Call.Proc == 0, at: time.Now()}
+func (q *requests) begin(req *gateway.Request) inFlight {
+	u := inFlight{slot: q.stalls.watch.Begin(), operation: req.Call.Proc, probe: req.Call.Proc == 0, at: time.Now()}
 	switch req.Call.Prog {
 	case rpc.ProgMount:
 		u.protocol = metrics.Mount3
@@ -53,24 +52,24 @@ func operation4(req *gateway.Request) uint32 {
 }
 
 // count adds a request to the metrics.
-func (s *Server) count(u inFlight, reply []byte) {
+func (q *requests) count(u inFlight, reply []byte) {
 	if reply == nil {
-		s.metrics.Dropped()
+		q.metrics.Dropped()
 		return
 	}
 	took := time.Since(u.at)
-	s.metrics.Answered(u.protocol, u.operation, took, failure(u, reply))
+	q.metrics.Answered(u.protocol, u.operation, took, failure(u, reply))
 	if !u.probe {
-		s.volumeMetrics.Requests.Observe(took)
+		q.volumeMetrics.Requests.Observe(took)
 	}
 }
 
 // countData implements volume.Config.Moved. All replicas apply each write, but only one must count
 // it.
-func (s *Server) countData(read, written int) {
-	if s.replica.Replica != nil && s.replica.Serving() {
-		s.volumeMetrics.Read.Add(float64(read))
-		s.volumeMetrics.Written.Add(float64(written))
+func (in *instance) countData(read, written int) {
+	if in.replica.Replica != nil && in.replica.Serving() {
+		in.volumeMetrics.Read.Add(float64(read))
+		in.volumeMetrics.Written.Add(float64(written))
 	}
 }
 
@@ -87,58 +86,13 @@ func failure(u inFlight, reply []byte) string {
 	return ""
 }
 
-// initMetrics initializes the commonly watched metrics to zero. A reopened replica cannot know how
-// long the volume was unserved before.
-func (s *Server) initMetrics() {
+// initMetrics initializes the commonly watched metrics to zero.
+func (q *requests) initMetrics() {
 	const read3, write3, read4, write4 = 6, 7, 25, 38 // RFC 1813 section 3, RFC 8881 section 16.2.1
-	s.metrics.Expect(metrics.NFS3, read3)
-	s.metrics.Expect(metrics.NFS3, write3)
-	s.metrics.Expect(metrics.NFS4, read4)
-	s.metrics.Expect(metrics.NFS4, write4)
-	if s.opened > 0 {
-		s.leaderless = time.Now()
-	}
-}
-
-// leaderChanged records when the volume lost its leader. It is called under Server.stateMu, before
-// the next leader is published.
-func (s *Server) leaderChanged(to uint64) {
-	switch was, _ := s.leader.Get(); {
-	case to != 0 && to != s.node.Number:
-		s.leaderless = time.Time{}
-	case was == s.node.Number && to == 0 && s.leaderless.IsZero():
-		s.leaderless = time.Now()
-	case was != 0 && was != to && was != s.node.Number:
-		s.leaderless = time.Now().Add(-s.silence(was))
-	}
-}
-
-// silence returns the time since the last message from a node in the volume's group.
-func (s *Server) silence(node uint64) time.Duration {
-	st := s.replica.Status()
-	for i := range st.Peers {
-		if p := &st.Peers[i]; p.ID.Node() == node {
-			return time.Duration(max(p.SeenNS, 0))
-		}
-	}
-	return 0
-}
-
-// longOutage is the duration from which a leaderless period gets its own event. If the cluster had
-// no majority either, no alert could be recorded during that period.
-const longOutage = 5 * time.Second
-
-// tookOver records in the metrics that this node has ended an outage.
-func (s *Server) tookOver() {
-	if s.leaderless.IsZero() {
-		return
-	}
-	unserved := time.Since(s.leaderless)
-	s.leaderless = time.Time{}
-	s.volumeMetrics.Takeovers.Observe(unserved)
-	if unserved >= longOutage {
-		s.recordEvent(fmt.Sprintf("is serving the volume, which had no leader for at least %v", unserved.Truncate(time.Second)))
-	}
+	q.metrics.Expect(metrics.NFS3, read3)
+	q.metrics.Expect(metrics.NFS3, write3)
+	q.metrics.Expect(metrics.NFS4, read4)
+	q.metrics.Expect(metrics.NFS4, write4)
 }
 
 // OperationName returns an operation's name in the metrics.

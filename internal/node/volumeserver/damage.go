@@ -9,7 +9,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"holdfast/internal/cluster"
 	"holdfast/internal/storage/store/diskstore"
 	"holdfast/internal/storage/vfs"
 )
@@ -33,23 +32,24 @@ type damageMark struct {
 
 // damage tracks damage to this node's replica of a volume.
 type damage struct {
+	*instance
 	file string
 	mark atomic.Pointer[damageMark]
 	// found is signaled when damage is detected.
 	found chan struct{}
 
-	// known is the mark that watchDamage last reported.
+	// known is the mark that watch last reported.
 	known *damageMark
 }
 
-func newDamage(dir string) *damage {
-	return &damage{file: filepath.Join(dir, damageFile), found: make(chan struct{}, 1)}
+func newDamage(in *instance, dir string) *damage {
+	return &damage{instance: in, file: filepath.Join(dir, damageFile), found: make(chan struct{}, 1)}
 }
 
 // marked reports whether the replica is known to be damaged.
 func (d *damage) marked() bool { return d.mark.Load() != nil }
 
-// signal wakes watchDamage.
+// signal wakes watch.
 func (d *damage) signal() {
 	select {
 	case d.found <- struct{}{}:
@@ -105,14 +105,13 @@ func (e *stoppedError) Error() string {
 	return fmt.Sprintf("its copy is damaged, since %s: %s", e.mark.Since.Local().Format(time.DateTime), e.mark.What)
 }
 
-// openDamage reads the mark of the replica in dir. A stopped replica is not reopened while its
+// open reads the mark of the replica in dir. A stopped replica is not reopened while its
 // metadata is unreadable, because it would stop again at the same entry.
-func (s *Server) openDamage(dir string, failed error) error {
-	s.damage = newDamage(dir)
-	if err := s.damage.load(); err != nil {
+func (d *damage) open(dir string, failed error) error {
+	if err := d.load(); err != nil {
 		return err
 	}
-	m := s.damage.mark.Load()
+	m := d.mark.Load()
 	if m == nil || !m.Stopped {
 		return nil
 	}
@@ -120,27 +119,26 @@ func (s *Server) openDamage(dir string, failed error) error {
 	if errors.As(failed, &stopped) && stopped.mark.Since.Equal(m.Since) { // already tried
 		return m.errStopped()
 	}
-	s.log.Info("this copy was stopped by damage; reading all of its metadata", "since", m.Since)
-	st, err := diskstore.Open(filepath.Join(dir, storeDir), diskstore.Options{})
+	d.log.Info("this copy was stopped by damage; reading all of its metadata", "since", m.Since)
+	st, err := openStore(dir, diskstore.Options{})
 	if err == nil {
-		err = errors.Join(st.Scan([]byte{0}, []byte{0xff}, func(_, _ []byte) bool { return s.ctx.Err() == nil }), st.Close())
+		err = errors.Join(st.Scan([]byte{0}, []byte{0xff}, func(_, _ []byte) bool { return d.ctx.Err() == nil }), st.Close())
 	}
 	if vfs.Exhausted(err) {
 		return fmt.Errorf("read the metadata of a stopped copy: %w", err)
 	}
 	if err != nil {
-		s.log.Error("the metadata of this copy is damaged", "err", err)
+		d.log.Error("the metadata of this copy is damaged", "err", err)
 		return m.errStopped()
 	}
 	going := *m
 	going.Stopped = false
-	s.damage.mark.Store(&going)
-	return s.damage.save(&going)
+	d.mark.Store(&going)
+	return d.save(&going)
 }
 
-// markDamaged records that this replica could not be read (volume.Config.Damaged).
-func (s *Server) markDamaged(err error, stops bool) {
-	d := s.damage
+// record marks the replica, because it could not be read (volume.Config.Damaged).
+func (d *damage) record(err error, stops bool) {
 	m := &damageMark{Since: time.Now().UTC(), What: err.Error(), Stopped: stops}
 	if !d.mark.CompareAndSwap(nil, m) && stops {
 		d.mark.Store(m)
@@ -149,69 +147,54 @@ func (s *Server) markDamaged(err error, stops bool) {
 		d.signal()
 		return
 	}
-	s.log.Error("this copy is damaged and is stopping: its disk returned bad data or no data. The other copies continue. Check the disk and rebuild the copy: "+s.repairCommand()+" --wrong "+s.node.Name, "err", err)
+	d.log.Error("this copy is damaged and is stopping: its disk returned bad data or no data. The other copies continue. Check the disk and rebuild the copy: "+d.repairCommand()+" --wrong "+d.node.Name, "err", err)
 	if err := d.save(m); err != nil {
-		s.log.Error("failed to save the damage mark; it will be lost on restart", "err", err)
+		d.log.Error("failed to save the damage mark; it will be lost on restart", "err", err)
 	}
 }
 
-func (s *Server) repairCommand() string { return "`holdfast check " + s.name + " --repair`" }
+func (d *damage) repairCommand() string { return "`holdfast check " + d.name + " --repair`" }
 
-// watchDamage reports damage until the server stops.
-func (s *Server) watchDamage() {
-	d := s.damage
+// watch reports damage until the server stops. It calls changed when the mark has changed, and
+// found whenever damage is detected.
+func (d *damage) watch(changed, found func()) {
 	for {
 		select {
-		case <-s.ctx.Done():
+		case <-d.ctx.Done():
 			return
 		case <-d.found:
 		}
-		s.reportDamage()
-		s.placer.wake()
+		d.report(changed)
+		found()
 	}
 }
 
-// reportDamage reports, once per change, that this replica is damaged or no longer damaged.
-func (s *Server) reportDamage() {
-	d := s.damage
+// report reports, once per change, that this replica is damaged or no longer damaged.
+func (d *damage) report(changed func()) {
 	m := d.mark.Load()
 	if m == d.known {
 		return
 	}
 	told := d.known != nil
 	d.known = m
-	s.replica.SetLowPriority(s.LowPriority())
-	s.sendReport()
+	changed()
 	switch {
 	case m != nil && !told:
-		s.log.Error("this copy is damaged: its disk returned bad data or no data. Another node leads the volume if possible. Check the disk and rebuild the copy: "+s.repairCommand(), "err", m.What)
-		s.recordEvent(fmt.Sprintf("the copy on node %s is damaged: %s: check the disk and rebuild the copy: %s", s.node.Name, m.What, s.repairCommand()))
+		d.log.Error("this copy is damaged: its disk returned bad data or no data. Another node leads the volume if possible. Check the disk and rebuild the copy: "+d.repairCommand(), "err", m.What)
+		d.recordEvent(fmt.Sprintf("the copy on node %s is damaged: %s: check the disk and rebuild the copy: %s", d.node.Name, m.What, d.repairCommand()))
 	case m == nil:
-		s.log.Info("this copy is fully readable and no longer marked as damaged")
-		s.recordEvent(fmt.Sprintf("the copy on node %s is fully readable and no longer marked as damaged", s.node.Name))
+		d.log.Info("this copy is fully readable and no longer marked as damaged")
+		d.recordEvent(fmt.Sprintf("the copy on node %s is fully readable and no longer marked as damaged", d.node.Name))
 	}
 	if err := d.save(m); err != nil {
-		s.log.Error("failed to save the damage state of this copy; it will be lost on restart", "err", err)
+		d.log.Error("failed to save the damage state of this copy; it will be lost on restart", "err", err)
 	}
 }
 
-// recordEvent records an event about this replica in the background.
-func (s *Server) recordEvent(text string) {
-	s.host.Note(cluster.Event{Kind: cluster.EventMember, Volume: s.name, Node: s.node.Name, Text: text})
-}
-
-// escape handles a request that hit the damage err. It waits until this node has tried to transfer
-// leadership to an undamaged replica, and reports whether the request should be retried. If not,
-// there is no undamaged replica and the client gets the error.
-func (s *Server) escape(err error) bool {
-	s.markDamaged(err, false)
-	return !s.placer.stranded(s.ctx)
-}
-
-// clearDamage records that the whole replica has been read since began, so that earlier damage no
+// clear records that the whole replica has been read since began, so that earlier damage no
 // longer applies.
-func (s *Server) clearDamage(began time.Time) {
-	if m := s.damage.mark.Load(); m != nil && m.Since.Before(began) && s.damage.mark.CompareAndSwap(m, nil) {
-		s.damage.signal()
+func (d *damage) clear(began time.Time) {
+	if m := d.mark.Load(); m != nil && m.Since.Before(began) && d.mark.CompareAndSwap(m, nil) {
+		d.signal()
 	}
 }

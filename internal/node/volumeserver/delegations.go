@@ -17,15 +17,15 @@ const recallTimeout = 2 * time.Second
 // recallDelegations asks clients to return their delegations before a planned move, and waits for
 // at most recallTimeout while this node is still serving. It returns immediately if there are none.
 // Delegations that are not returned stay valid under the next leader.
-func (s *Server) recallDelegations(ctx context.Context) {
+func (cl *clientState) recallDelegations(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, recallTimeout)
 	defer cancel()
 	// The recall takes the volume's lock, which apply holds for as long as a disk hangs.
 	done := make(chan struct{})
-	s.host.Run(func(context.Context) {
+	cl.host.Run(func(context.Context) {
 		defer close(done)
-		if err := s.gate.RecallDelegations(ctx); err != nil {
-			s.log.Info("not all delegations were returned before the move; clients that need these files may wait for the holders", "err", err)
+		if err := cl.gate.RecallDelegations(ctx); err != nil {
+			cl.log.Info("not all delegations were returned before the move; clients that need these files may wait for the holders", "err", err)
 		}
 	})
 	select {
@@ -35,23 +35,23 @@ func (s *Server) recallDelegations(ctx context.Context) {
 }
 
 // reportLosses records an event for the state that this node has revoked since the last call.
-func (s *Server) reportLosses() {
-	losses := s.nfs4.TakeLosses()
+func (cl *clientState) reportLosses() {
+	losses := cl.nfs4.TakeLosses()
 	if len(losses) == 0 {
 		return
 	}
-	s.work.Go(func() {
+	cl.work.Go(func() {
 		var inos []volume.Ino
 		for _, l := range losses {
 			if l.Ino != 0 {
 				inos = append(inos, l.Ino)
 			}
 		}
-		paths, _ := s.paths(s.ctx, inos) // without a path the event names the inode
+		paths, _ := cl.paths(cl.ctx, inos) // without a path the event names the inode
 		for _, l := range losses {
 			text := lossText(&l, paths[l.Ino])
-			s.log.Warn(text)
-			s.host.Note(cluster.Event{Kind: cluster.EventClient, Volume: s.name, Node: s.node.Name, Text: text})
+			cl.log.Warn(text)
+			cl.host.Note(cluster.Event{Kind: cluster.EventClient, Volume: cl.name, Node: cl.node.Name, Text: text})
 		}
 	})
 }

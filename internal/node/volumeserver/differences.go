@@ -39,12 +39,8 @@ func (d *digests) sums(index uint64) map[uint64]uint32 {
 	return sums
 }
 
-// FileSums returns the per-file checksums as of a checked index, by inode, or nil if they are not
-// known.
-func (s *Server) FileSums(index uint64) map[uint64]uint32 { return s.digests.sums(index) }
-
 // nameDifferences finds the files whose data differs among the readable replicas.
-func (s *Server) nameDifferences(ctx context.Context, index uint64, res *api.CheckResult) {
+func (ch *checker) nameDifferences(ctx context.Context, index uint64, res *api.CheckResult) {
 	limited, cancel := context.WithTimeout(ctx, differencesTimeout)
 	defer cancel()
 	copies := map[string]map[uint64]uint32{}
@@ -52,12 +48,11 @@ func (s *Server) nameDifferences(ctx context.Context, index uint64, res *api.Che
 		if r.Digest == "" {
 			continue
 		}
-		sums := s.digests.sums(index)
-		if m := s.host.State().NodeNamed(r.Node); m != nil && m.Number != s.node.Number {
+		sums := ch.digests.sums(index)
+		if m := ch.host.State().NodeNamed(r.Node); m != nil && m.Number != ch.node.Number {
 			sums = nil
-			if c, err := s.host.Peer(m.Number); err == nil {
-				// A node running an earlier release does not have them.
-				sums, _ = c.FileSums(limited, s.name, index)
+			if c, err := ch.host.Peer(m.Number); err == nil {
+				sums, _ = c.FileSums(limited, ch.name, index) // without them, no files are named
 			}
 		}
 		if sums == nil {
@@ -68,9 +63,9 @@ func (s *Server) nameDifferences(ctx context.Context, index uint64, res *api.Che
 	differ := differingFiles(copies)
 	res.Differ = len(differ)
 	differ = differ[:min(len(differ), api.MaxDifferences)]
-	paths, err := s.volume.Paths(limited, differ)
+	paths, err := ch.volume.Paths(limited, differ)
 	if err != nil {
-		s.log.Warn("failed to find the names of the files that differ", "err", err)
+		ch.log.Warn("failed to find the names of the files that differ", "err", err)
 	}
 	for _, ino := range differ {
 		f := api.FileDifference{Path: paths[ino], Inode: uint64(ino), Checksums: map[string]string{}}

@@ -7,9 +7,9 @@ import (
 )
 
 // duplicateOwners lists the machines that use the same client owner.
-func (s *Server) duplicateOwners() []api.DuplicateOwners {
+func (cl *clientState) duplicateOwners() []api.DuplicateOwners {
 	var out []api.DuplicateOwners
-	for _, n := range s.nfs4.DuplicateOwners() {
+	for _, n := range cl.nfs4.DuplicateOwners() {
 		same := api.DuplicateOwners{Name: n.Owner, Returns: n.Returns, Last: n.Last.UTC()}
 		for _, a := range n.Addresses {
 			same.Addresses = append(same.Addresses, a.String())
@@ -21,12 +21,12 @@ func (s *Server) duplicateOwners() []api.DuplicateOwners {
 
 // logDuplicateOwners logs new duplicate client owners and returns the names of all duplicates. told
 // is the result of the previous call.
-func (s *Server) logDuplicateOwners(told []string) []string {
+func (cl *clientState) logDuplicateOwners(told []string) []string {
 	var names []string
-	for _, n := range s.duplicateOwners() {
+	for _, n := range cl.duplicateOwners() {
 		names = append(names, n.Name)
 		if !slices.Contains(told, n.Name) {
-			s.log.Warn("several clients use the same name and cancel each other's sessions, opens and locks: give each machine a unique host name or an nfs4_unique_id",
+			cl.log.Warn("several clients use the same name and cancel each other's sessions, opens and locks: give each machine a unique host name or an nfs4_unique_id",
 				"name", n.Name, "addresses", n.Addresses)
 		}
 	}

@@ -106,12 +106,12 @@ func (s *Server) failed(owner func(error)) func(error) {
 func panicked(p any) error { return fmt.Errorf("panic (a bug in Holdfast): %v\n%s", p, debug.Stack()) }
 
 // panicked turns a recovered panic into the failure of the replica.
-func (s *Server) panicked(p any) { s.replica.Fail(panicked(p)) }
+func (in *instance) panicked(p any) { in.replica.Fail(panicked(p)) }
 
 // catch, when deferred, turns a panic into the failure of the replica.
-func (s *Server) catch() {
+func (in *instance) catch() {
 	if p := recover(); p != nil {
-		s.panicked(p)
+		in.panicked(p)
 	}
 }
 
@@ -129,8 +129,8 @@ func catchOpening(err *error, log *slog.Logger) {
 // tasks runs a server's goroutines so that a panic stops only its replica.
 type tasks struct {
 	sync.WaitGroup
-	s *Server
+	ctx context.Context // has the panic handler
 }
 
 // Go runs f in a new goroutine.
-func (t *tasks) Go(f func()) { wait.Go(t.s.ctx, &t.WaitGroup, f) }
+func (t *tasks) Go(f func()) { wait.Go(t.ctx, &t.WaitGroup, f) }

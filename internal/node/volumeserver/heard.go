@@ -64,9 +64,9 @@ func (h *heard) last(addr netip.Addr) time.Time {
 
 // silences returns a function that reports since when a client has been silent, or the zero time if
 // it is active.
-func (s *Server) silences() func(c *state.ClientView) time.Time {
+func (cs *connections) silences() func(c *state.ClientView) time.Time {
 	connected := make(map[netip.Addr]time.Time)
-	for _, c := range s.server.Conns() {
+	for _, c := range cs.server.Conns() {
 		conn, ok := c.Value().(*clientConn)
 		if !ok {
 			continue // the connection was just accepted
@@ -86,7 +86,7 @@ func (s *Server) silences() func(c *state.ClientView) time.Time {
 		if err != nil {
 			return time.Time{}
 		}
-		last := s.activity.last(addr)
+		last := cs.activity.last(addr)
 		if t := connected[addr]; t.After(last) {
 			last = t
 		}

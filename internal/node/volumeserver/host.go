@@ -3,10 +3,16 @@
 // volume's clients. A witness only votes. The package owns the goroutines and sockets that the
 // lower-level packages avoid.
 //
-// Requests enter through Handle, which passes each NFS record to the gateway. Raft events enter
-// through event, and package serving decides how to react to them. While this node leads, reconcile
-// keeps the volume in line with its configuration, and the placer transfers leadership as package
-// placement decides.
+// A Server consists of parts with one job each, which share the open replica (instance):
+//
+//   - Clients: listeners holds the addresses and accepts connections, connections tracks them,
+//     access decides on their rights, and requests passes each NFS record to the gateway.
+//     clientState and lockers manage the state that clients hold.
+//   - The replica: damage tracks unreadable data, checker compares the replicas, and space,
+//     peerSpace and intake keep disks from filling up. reporter informs the leader.
+//   - Leadership: leadership reacts to Raft events as package serving decides. While this node
+//     leads, reconciler keeps the volume in line with its configuration, and mover transfers
+//     leadership as package placement decides.
 package volumeserver
 
 import (

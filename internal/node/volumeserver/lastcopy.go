@@ -41,7 +41,7 @@ func (s *Server) LastCopy() api.LastCopy {
 
 // CompleteUntil returns the leader's timestamp on the newest entry in this replica's log. Every
 // write acknowledged before that time precedes that entry in the log.
-func (s *Server) CompleteUntil() time.Time { return CompleteUntil(s.wal) }
+func (in *instance) CompleteUntil() time.Time { return CompleteUntil(in.wal) }
 
 // CompleteUntil returns the leader's timestamp on the newest entry in a log.
 func CompleteUntil(log durable.LogReader) time.Time {

@@ -33,10 +33,10 @@ func (s *Server) Leader() uint64 {
 }
 
 // target returns where this volume's clients are served.
-func (s *Server) target() forward.Target {
-	node, changed := s.leader.Get()
-	if node == s.node.Number {
-		return forward.Target{Local: s.IsServing(), Changed: changed}
+func (in *instance) target() forward.Target {
+	node, changed := in.leader.Get()
+	if node == in.node.Number {
+		return forward.Target{Local: in.IsServing(), Changed: changed}
 	}
 	return forward.Target{Node: node, Changed: changed}
 }

@@ -2,127 +2,180 @@ package volumeserver
 
 import (
 	"context"
+	"fmt"
+	"sync"
+	"time"
 
 	"holdfast/internal/admin/report"
+	"holdfast/internal/base/wait"
 	"holdfast/internal/nfs/nfs4"
 	"holdfast/internal/nfs/serving"
 	"holdfast/internal/raft/replica"
 )
 
-// leadership represents one term in which this node leads a volume.
+// leadership starts and stops the leader's work as package serving decides (serving.Host).
 type leadership struct {
+	*instance
+	listeners  *listeners
+	conns      *connections
+	lockers    *lockers
+	reconciler *reconciler
+	space      *space
+	phases     *wait.Changes
+
+	// mu serializes the handling of Raft events and configuration changes. The methods of
+	// serving.Host are called with it held. It guards the fields below, and the listeners.
+	mu         *sync.Mutex
+	leaderless time.Time       // since when no node is known to be serving, or zero
+	leading    *tenure         // nil while this node does not lead
+	leadCtx    context.Context // canceled with leading; nil until clients are admitted
+	// reconcileDone is closed when the last run of the reconciler has returned, which may be long
+	// after its term ended if a disk hangs.
+	reconcileDone chan struct{}
+}
+
+// tenure is one term in which this node leads a volume.
+type tenure struct {
 	term uint64
 	ctx  context.Context
 	stop context.CancelFunc
 }
 
-// event handles this replica's Raft events. It is called from a single goroutine.
-func (s *Server) event(e replica.Event) {
-	s.stateMu.Lock()
-	defer s.stateMu.Unlock()
+// handleEvent handles this replica's Raft events. It is called from a single goroutine.
+func (ld *leadership) handleEvent(e replica.Event) {
+	ld.mu.Lock()
+	defer ld.mu.Unlock()
 	switch e.Kind {
 	case replica.LeaseLapsed:
-		s.volumeMetrics.Lapses.Inc()
-		s.log.Warn("lease expired because too few nodes are responding; clients are waiting", "term", e.Term)
+		ld.volumeMetrics.Lapses.Inc()
+		ld.log.Warn("lease expired because too few nodes are responding; clients are waiting", "term", e.Term)
 	case replica.LeaseRegained:
-		s.log.Info("lease regained", "term", e.Term)
+		ld.log.Info("lease regained", "term", e.Term)
 	case replica.LeaderChanged:
 		leader := e.Leader.Node()
-		s.log.Info("leader", "node", s.nodeName(leader), "term", e.Term)
-		s.leaderChanged(leader)
-		s.leader.Set(leader)
+		ld.log.Info("leader", "node", ld.nodeName(leader), "term", e.Term)
+		ld.leaderChanged(leader)
+		ld.leader.Set(leader)
 		if leader == 0 {
-			s.listeners.probe() // a new leader will be elected, possibly this node
+			ld.listeners.probe() // a new leader will be elected, possibly this node
 		}
 	}
-	if text := report.RollbackText(e.Kind, s.node.Name, s.CompleteUntil); text != "" {
-		s.recordEvent(text)
+	if text := report.RollbackText(e.Kind, ld.node.Name, ld.CompleteUntil); text != "" {
+		ld.recordEvent(text)
 	}
-	s.serving.Event(e)
-	s.placer.wake()
-	s.host.Changed()
+	ld.serving.Event(e)
 }
-
-// servingHost carries out the decisions of package serving. Its methods are called under
-// Server.stateMu.
-type servingHost struct{ s *Server }
 
 // Prepare implements serving.Host. A client that mounts a new export must not be told that it does
 // not exist.
-func (h servingHost) Prepare(term uint64) {
-	s := h.s
-	s.full.Store(false) // left over from this node's previous leadership; the next check is soon
-	l := &leadership{term: term}
-	l.ctx, l.stop = context.WithCancel(s.ctx)
-	s.leading = l
-	if clients := s.volume.FormerClients(); clients != nil {
-		s.work.Go(func() { s.forgetFormer(l.ctx, clients) })
+func (ld *leadership) Prepare(term uint64) {
+	ld.space.full.Store(false) // left over from this node's previous leadership; the next check is soon
+	l := &tenure{term: term}
+	l.ctx, l.stop = context.WithCancel(ld.ctx)
+	ld.leading = l
+	if clients := ld.volume.FormerClients(); clients != nil {
+		ld.work.Go(func() { ld.forgetFormer(l.ctx, clients) })
 	}
-	former, reconcileDone := s.reconcileDone, make(chan struct{})
-	s.reconcileDone = reconcileDone
-	s.work.Go(func() {
+	former, reconcileDone := ld.reconcileDone, make(chan struct{})
+	ld.reconcileDone = reconcileDone
+	ld.work.Go(func() {
 		defer close(reconcileDone)
-		if err := s.publishExports(term); err != nil && l.ctx.Err() == nil && s.leads(term) {
-			s.log.Warn("failed to publish the exports; retrying", "err", err)
+		if err := ld.reconciler.publishExports(term); err != nil && l.ctx.Err() == nil && ld.leads(term) {
+			ld.log.Warn("failed to publish the exports; retrying", "err", err)
 		}
-		front := s.gate.NewLeader()
-		s.prepared(l, front)
+		front := ld.gate.NewLeader()
+		ld.prepared(l, front)
 		if former != nil {
 			<-former
 		}
-		s.reconcile(l.ctx, term)
+		ld.reconciler.run(l.ctx, term)
 	})
 }
 
 // prepared admits clients, unless the leadership has ended.
-func (s *Server) prepared(l *leadership, front *nfs4.Leader) {
-	s.stateMu.Lock()
-	defer s.stateMu.Unlock()
+func (ld *leadership) prepared(l *tenure, front *nfs4.Leader) {
+	ld.mu.Lock()
+	defer ld.mu.Unlock()
 	if l.ctx.Err() == nil {
-		s.work.Go(func() { front.Run(l.ctx) })
-		s.work.Go(func() { front.WatchOffers(l.ctx, s.gate.CommandNFS4) })
-		s.work.Go(func() { s.callLockers(l.ctx) })
-		s.serving.Prepared(l.term, front)
-		s.host.Changed()
+		ld.work.Go(func() { front.Run(l.ctx) })
+		ld.work.Go(func() { front.WatchOffers(l.ctx, ld.gate.CommandNFS4) })
+		ld.conns.activity.begin()
+		ld.work.Go(func() { ld.lockers.run(l.ctx) })
+		ld.serving.Prepared(l.term, front)
+		ld.host.Changed()
 	}
 }
 
 // Lead implements serving.Host.
-func (h servingHost) Lead(term uint64) {
-	s := h.s
-	ctx, former := s.leading.ctx, s.leader.Former()
-	s.leadCtx = ctx
-	s.work.Go(func() { s.recordTakeover(ctx, former) })
-	s.tookOver()
-	s.log.Info("this node is now serving the volume", "term", term, "address", s.spec.Load().MountAddr().String())
+func (ld *leadership) Lead(term uint64) {
+	ctx, former := ld.leading.ctx, ld.leader.Former()
+	ld.leadCtx = ctx
+	ld.work.Go(func() { ld.recordTakeover(ctx, former) })
+	ld.tookOver()
+	ld.log.Info("this node is now serving the volume", "term", term, "address", ld.spec.Load().MountAddr().String())
 }
 
-// Unlead implements serving.Host.
-func (h servingHost) StopLeading() {
-	h.s.leading.stop()
-	h.s.leading, h.s.leadCtx = nil, nil
-	h.s.log.Info("this node no longer serves the volume")
+// StopLeading implements serving.Host.
+func (ld *leadership) StopLeading() {
+	ld.leading.stop()
+	ld.leading, ld.leadCtx = nil, nil
+	ld.log.Info("this node no longer serves the volume")
 }
 
 // TakeAddress implements serving.Host.
-func (h servingHost) TakeAddress() { h.s.listeners.open(h.s.leadCtx) }
+func (ld *leadership) TakeAddress() { ld.listeners.open(ld.leadCtx) }
 
 // ReleaseAddress implements serving.Host.
-func (h servingHost) ReleaseAddress() { h.s.listeners.release() }
+func (ld *leadership) ReleaseAddress() { ld.listeners.release() }
 
 // ResetConns implements serving.Host.
-func (h servingHost) ResetConns() { h.s.server.CloseConns(true) }
+func (ld *leadership) ResetConns() { ld.conns.server.CloseConns(true) }
 
 // PhaseChanged implements serving.Host.
-func (h servingHost) PhaseChanged(to serving.Phase) {
-	h.s.phases.Signal()
+func (ld *leadership) PhaseChanged(to serving.Phase) {
+	ld.phases.Signal()
 	if to == serving.Serving {
-		h.s.leader.Announce(h.s.node.Number)
+		ld.leader.Announce(ld.node.Number)
 	}
 }
 
-// leads reports whether this node is the leader in the given term, with or without the lease.
-func (s *Server) leads(term uint64) bool {
-	st := s.replica.Status()
-	return st.Role == replica.RoleLeader && st.Term == term
+// leaderChanged records when the volume lost its leader. It is called with mu held, before the next
+// leader is published.
+func (ld *leadership) leaderChanged(to uint64) {
+	switch was, _ := ld.leader.Get(); {
+	case to != 0 && to != ld.node.Number:
+		ld.leaderless = time.Time{}
+	case was == ld.node.Number && to == 0 && ld.leaderless.IsZero():
+		ld.leaderless = time.Now()
+	case was != 0 && was != to && was != ld.node.Number:
+		ld.leaderless = time.Now().Add(-ld.silence(was))
+	}
+}
+
+// silence returns the time since the last message from a node in the volume's group.
+func (ld *leadership) silence(node uint64) time.Duration {
+	st := ld.replica.Status()
+	for i := range st.Peers {
+		if p := &st.Peers[i]; p.ID.Node() == node {
+			return time.Duration(max(p.SeenNS, 0))
+		}
+	}
+	return 0
+}
+
+// longOutage is the duration from which a leaderless period gets its own event. If the cluster had
+// no majority either, no alert could be recorded during that period.
+const longOutage = 5 * time.Second
+
+// tookOver records in the metrics that this node has ended an outage.
+func (ld *leadership) tookOver() {
+	if ld.leaderless.IsZero() {
+		return
+	}
+	unserved := time.Since(ld.leaderless)
+	ld.leaderless = time.Time{}
+	ld.volumeMetrics.Takeovers.Observe(unserved)
+	if unserved >= longOutage {
+		ld.recordEvent(fmt.Sprintf("is serving the volume, which had no leader for at least %v", unserved.Truncate(time.Second)))
+	}
 }

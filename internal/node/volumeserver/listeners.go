@@ -16,6 +16,7 @@ import (
 	"holdfast/internal/network/address"
 	"holdfast/internal/network/forward"
 	"holdfast/internal/node/monitor"
+	"holdfast/internal/wire/rpc"
 )
 
 // listenRetry is the delay between attempts to listen on an address that another process still
@@ -24,9 +25,13 @@ const listenRetry = 5 * time.Millisecond
 
 // listeners manages the entry points for a volume's clients on this node: the addresses that follow
 // the leader, their listeners, and the node port, which forwards to the leader. Its methods are
-// called under Server.stateMu, except for close and the status methods.
+// called under stateMu, except for close and the status methods.
 type listeners struct {
-	s *Server
+	*instance
+	server  *rpc.Server
+	network *address.Host
+	monitor *monitor.Monitor
+	stateMu *sync.Mutex // leadership.mu
 
 	// moving lists the moving addresses, starting with the volume's first address. It is empty for
 	// the address kind listen. The list is replaced as a whole under mu, so that the status can
@@ -39,17 +44,13 @@ type listeners struct {
 	// Listeners for the address kind listen exist only on the leader.
 	ports        map[netip.AddrPort]*listener
 	stopNodePort context.CancelFunc
-	work         sync.WaitGroup
+	accepting    sync.WaitGroup
 }
 
 // listener accepts clients at one address.
 type listener struct {
 	stop  context.CancelFunc
 	bound chan struct{} // closed when the listener first opens
-}
-
-func newListeners(s *Server) *listeners {
-	return &listeners{s: s, ports: make(map[netip.AddrPort]*listener)}
 }
 
 // prepare creates the managers for the addresses of spec, and removes any leftovers of them from an
@@ -60,7 +61,7 @@ func (l *listeners) prepare(spec *config.VolumeSpec) {
 		if i := slices.IndexFunc(l.moving, func(e *leaderAddress) bool { return e.is(at, spec) }); i >= 0 {
 			next = append(next, l.moving[i])
 		} else {
-			next = append(next, newLeaderAddress(l.s, at, spec))
+			next = append(next, newLeaderAddress(l, at, spec))
 		}
 	}
 	l.mu.Lock()
@@ -77,8 +78,8 @@ func (l *listeners) all() []*leaderAddress {
 
 // start opens the listeners that are open regardless of which node leads.
 func (l *listeners) start() {
-	spec := l.s.spec.Load()
-	l.listenFor(context.WithoutCancel(l.s.ctx), spec.FloatingMounts())
+	spec := l.spec.Load()
+	l.listenFor(context.WithoutCancel(l.ctx), spec.FloatingMounts())
 	l.openNodePort(spec)
 }
 
@@ -93,7 +94,7 @@ func (l *listeners) listenFor(ctx context.Context, all []config.Mount) {
 		var listening context.Context
 		listening, p.stop = context.WithCancel(ctx)
 		l.ports[m.Listen] = p
-		l.work.Go(func() { l.listen(listening, m.Listen.String(), sync.OnceFunc(func() { close(p.bound) })) })
+		l.accepting.Go(func() { l.listen(listening, m.Listen.String(), sync.OnceFunc(func() { close(p.bound) })) })
 	}
 }
 
@@ -112,16 +113,15 @@ func (l *listeners) openNodePort(spec *config.VolumeSpec) {
 	if spec.NodePort == 0 {
 		return
 	}
-	s := l.s
-	ctx, cancel := context.WithCancel(s.ctx)
+	ctx, cancel := context.WithCancel(l.ctx)
 	l.stopNodePort = cancel
-	proxy := forward.ProxyConfig{Volume: uint64(s.number), Target: s.target, Serve: s.server.ServeConn, Log: s.log}
-	l.work.Go(func() { s.host.ServeNodePort(ctx, spec.NodePort, proxy) })
+	proxy := forward.ProxyConfig{Volume: uint64(l.number), Target: l.target, Serve: l.server.ServeConn, Log: l.log}
+	l.accepting.Go(func() { l.host.ServeNodePort(ctx, spec.NodePort, proxy) })
 }
 
 // ServeConn serves a client connection that was accepted elsewhere, until ctx is done or the
 // connection closes.
-func (s *Server) ServeConn(ctx context.Context, nc net.Conn) { s.server.ServeConn(ctx, nc) }
+func (s *Server) ServeConn(ctx context.Context, nc net.Conn) { s.conns.server.ServeConn(ctx, nc) }
 
 // open admits clients once this node leads. ctx is done when it loses leadership. open is called
 // again after an interruption of the lease.
@@ -130,7 +130,7 @@ func (l *listeners) open(ctx context.Context) {
 		return
 	}
 	if len(l.moving) == 0 {
-		l.listenFor(ctx, l.s.spec.Load().Mounts())
+		l.listenFor(ctx, l.spec.Load().Mounts())
 		return
 	}
 	// Acquire the addresses concurrently, because each may have to wait for the neighbors.
@@ -198,11 +198,11 @@ func (l *listeners) change(old, spec *config.VolumeSpec, leading context.Context
 	if old.Address.Equal(&spec.Address) && old.Listen == spec.Listen {
 		return
 	}
-	l.s.log.Info("the volume's addresses have changed", "were", old.MountAddrs(), "are", spec.MountAddrs())
+	l.log.Info("the volume's addresses have changed", "were", old.MountAddrs(), "are", spec.MountAddrs())
 	l.leave(old, spec)
-	l.s.monitor.Bound(nil) // recheck whether the port can be bound
+	l.monitor.Bound(nil) // recheck whether the port can be bound
 	l.prepare(spec)
-	l.listenFor(context.WithoutCancel(l.s.ctx), spec.FloatingMounts())
+	l.listenFor(context.WithoutCancel(l.ctx), spec.FloatingMounts())
 	l.open(leading)
 }
 
@@ -213,11 +213,11 @@ func (l *listeners) leave(old, spec *config.VolumeSpec) {
 			continue
 		}
 		if err := e.close(); err != nil {
-			l.s.log.Warn("failed to release a former address", "address", e.at.Prefix, "err", err)
+			l.log.Warn("failed to release a former address", "address", e.at.Prefix, "err", err)
 		}
 	}
 	left := func(m config.Mount) bool { return !slices.Contains(spec.Mounts(), m) }
-	for _, c := range l.s.server.Conns() {
+	for _, c := range l.server.Conns() {
 		if slices.ContainsFunc(old.Mounts(), func(m config.Mount) bool { return left(m) && m.Addr == c.LocalAddr() }) {
 			c.Reset()
 		}
@@ -226,7 +226,7 @@ func (l *listeners) leave(old, spec *config.VolumeSpec) {
 }
 
 // close releases the addresses and closes all listeners. To wait for the connections' goroutines,
-// wait on work.
+// wait on accepting.
 func (l *listeners) close() error {
 	var errs []error
 	for _, e := range l.moving {
@@ -245,21 +245,20 @@ func (l *listeners) close() error {
 // listen serves clients until ctx is done, and calls bound once it is listening. The previous
 // leader's process may hold the port for a moment longer.
 func (l *listeners) listen(ctx context.Context, addr string, bound func()) {
-	s := l.s
 	lc := net.ListenConfig{Control: address.ReuseAddr, KeepAlive: -1} // rpc.Tune sets the keepalive
 	complained := false
 	for ctx.Err() == nil {
 		ln, err := lc.Listen(ctx, "tcp", addr)
 		if ctx.Err() == nil {
-			s.monitor.Bound(err)
+			l.monitor.Bound(err)
 		}
 		if err == nil {
 			bound()
-			err = s.server.Serve(ctx, ln)
+			err = l.server.Serve(ctx, ln)
 		}
 		if err != nil && ctx.Err() == nil && !complained {
 			complained = true
-			s.log.Warn("cannot listen yet; retrying", "address", addr, "err", err)
+			l.log.Warn("cannot listen yet; retrying", "address", addr, "err", err)
 		}
 		wait.Pause(ctx, listenRetry)
 	}
@@ -271,19 +270,19 @@ func (s *Server) ListensAt(at netip.AddrPort) bool {
 	return slices.Contains(s.spec.Load().MountAddrs(), at) && !s.monitor.PortUnavailable()
 }
 
-// foreignListeners reports the addresses at which this leader listens although its machine does not
+// foreign reports the addresses at which this leader listens although its machine does not
 // have them. The listener cannot detect this, because it is allowed to bind to any address.
-func (s *Server) foreignListeners(spec *config.VolumeSpec) []api.Fault {
+func (l *listeners) foreign(spec *config.VolumeSpec) []api.Fault {
 	foreign := monitor.Foreign(spec)
 	if len(foreign) == len(spec.MountAddrs()) {
 		if spec.Group == "" {
 			return nil // the monitor reports that
 		}
-		return []api.Fault{s.fault(api.FaultCannotServe, "node "+s.node.Name+" does not have the address "+foreign[0].Addr().String())}
+		return []api.Fault{l.fault(api.FaultCannotServe, "node "+l.node.Name+" does not have the address "+foreign[0].Addr().String())}
 	}
 	var faults []api.Fault
 	for _, at := range foreign {
-		faults = append(faults, api.Fault{Kind: api.FaultShutOut, Node: s.node.Name, Setting: at.String(), Detail: "the machine does not have that address"})
+		faults = append(faults, api.Fault{Kind: api.FaultShutOut, Node: l.node.Name, Setting: at.String(), Detail: "the machine does not have that address"})
 	}
 	return faults
 }

@@ -28,13 +28,15 @@ const (
 	addressesCheck = 10 * time.Second
 )
 
-// lockers holds the RPC programs with which NFSv3 clients lock files.
+// lockers does the leader's work for the RPC programs with which NFSv3 clients lock files.
 type lockers struct {
+	*instance
 	manager *nlm.Program
 	monitor *nlm.Monitor
 }
 
-func lockersAmong(programs []volume.Program) (l lockers) {
+func newLockers(in *instance, programs []volume.Program) *lockers {
+	l := &lockers{instance: in}
 	for _, p := range programs {
 		switch p := p.(type) {
 		case *nlm.Program:
@@ -46,36 +48,35 @@ func lockersAmong(programs []volume.Program) (l lockers) {
 	return l
 }
 
-// callLockers performs the leader's background work for NFSv3 locks until ctx is done. It calls
+// run performs the leader's background work for NFSv3 locks until ctx is done. It calls
 // clients back and receives their restart notifications over UDP.
-func (s *Server) callLockers(ctx context.Context) {
-	work := tasks{s: s}
+func (l *lockers) run(ctx context.Context) {
+	work := tasks{ctx: l.ctx}
 	defer work.Wait()
-	s.activity.begin()
 	cfg := nlm.CallerConfig{
-		Volume: s.volume, Log: s.log,
+		Volume: l.volume, Log: l.log,
 		Propose: func(command []byte) error {
-			return s.gate.Command(volume.EntryCommand, netip.AddrPort{}, volume.CommandPayload(rpc.ProgNLM, nlm.Version, command))
+			return l.gate.Command(volume.EntryCommand, netip.AddrPort{}, volume.CommandPayload(rpc.ProgNLM, nlm.Version, command))
 		},
 		From: func() []netip.Addr {
 			var all []netip.Addr
-			for _, m := range s.spec.Load().FloatingMounts() {
+			for _, m := range l.spec.Load().FloatingMounts() {
 				all = append(all, m.Addr.Addr())
 			}
 			return all
 		},
 	}
-	work.Go(func() { s.listenRestarts(ctx, nlm.NewNotifyVerifier(s.lockers.monitor, cfg)) })
-	nlm.NewCaller(s.lockers.manager, cfg).Run(ctx)
+	work.Go(func() { l.listenRestarts(ctx, nlm.NewNotifyVerifier(l.monitor, cfg)) })
+	nlm.NewCaller(l.manager, cfg).Run(ctx)
 }
 
 // listenRestarts serves SM_NOTIFY at the volume's addresses, which may change over time.
-func (s *Server) listenRestarts(ctx context.Context, verifier *nlm.NotifyVerifier) {
+func (l *lockers) listenRestarts(ctx context.Context, verifier *nlm.NotifyVerifier) {
 	var work sync.WaitGroup
 	defer work.Wait()
 	at := make(map[netip.AddrPort]context.CancelFunc)
 	for ctx.Err() == nil {
-		moving := s.spec.Load().FloatingMounts()
+		moving := l.spec.Load().FloatingMounts()
 		for addr, stop := range at {
 			if !slices.ContainsFunc(moving, func(m config.Mount) bool { return m.Addr == addr }) {
 				stop()
@@ -86,7 +87,7 @@ func (s *Server) listenRestarts(ctx context.Context, verifier *nlm.NotifyVerifie
 			if at[m.Addr] == nil {
 				var here context.Context
 				here, at[m.Addr] = context.WithCancel(ctx)
-				wait.Go(ctx, &work, func() { s.listenRestartsAt(here, m.Addr, verifier) })
+				wait.Go(ctx, &work, func() { l.listenRestartsAt(here, m.Addr, verifier) })
 			}
 		}
 		wait.Pause(ctx, addressesCheck)
@@ -97,29 +98,29 @@ func (s *Server) listenRestarts(ctx context.Context, verifier *nlm.NotifyVerifie
 }
 
 // listenRestartsAt serves SM_NOTIFY at one address. Clients send it only over UDP.
-func (s *Server) listenRestartsAt(ctx context.Context, at netip.AddrPort, verifier *nlm.NotifyVerifier) {
+func (l *lockers) listenRestartsAt(ctx context.Context, at netip.AddrPort, verifier *nlm.NotifyVerifier) {
 	setting := "the NFSv3 status monitor at " + at.String()
-	defer s.problems.Forget(setting)
+	defer l.problems.Forget(setting)
 	for ctx.Err() == nil {
 		conn, err := portmap.ListenUDP(ctx, at)
 		if err == nil {
-			s.problems.Forget(setting)
-			err = s.serveRestarts(ctx, conn, verifier)
+			l.problems.Forget(setting)
+			err = l.serveRestarts(ctx, conn, verifier)
 		}
 		if ctx.Err() == nil {
-			s.problems.Note(api.FaultNotInEffect, setting, err)
+			l.problems.Note(api.FaultNotInEffect, setting, err)
 		}
 		wait.Pause(ctx, time.Second) // the previous leader may be a process on this machine
 	}
 }
 
 // serveRestarts serves UDP calls until ctx is done, and then closes conn.
-func (s *Server) serveRestarts(ctx context.Context, conn *net.UDPConn, verifier *nlm.NotifyVerifier) error {
+func (l *lockers) serveRestarts(ctx context.Context, conn *net.UDPConn, verifier *nlm.NotifyVerifier) error {
 	var questions sync.WaitGroup
 	defer questions.Wait()
 	return inbound.ServeDatagrams(ctx, conn, maxNotice, func(d inbound.Datagram) {
 		from := &datagram{conn: conn, from: netip.AddrPortFrom(d.From.Addr().Unmap(), d.From.Port())}
-		s.serveRestart(from, slices.Clone(d.Data), func(req *gateway.Request, verified func()) {
+		l.serveRestart(from, slices.Clone(d.Data), func(req *gateway.Request, verified func()) {
 			wait.Go(ctx, &questions, func() { verifier.Check(ctx, &req.Request, verified) })
 		})
 	})
@@ -127,10 +128,10 @@ func (s *Server) serveRestarts(ctx context.Context, conn *net.UDPConn, verifier 
 
 // serveRestart answers one call. If it cannot be answered now, the client retransmits it. check
 // calls its callback unless the notification is forged.
-func (s *Server) serveRestart(from *datagram, record []byte, check func(req *gateway.Request, verified func())) {
-	defer s.catch()
+func (l *lockers) serveRestart(from *datagram, record []byte, check func(req *gateway.Request, verified func())) {
+	defer l.catch()
 	var req gateway.Request
-	reply, err := s.gate.Decode(from, record, &req)
+	reply, err := l.gate.Decode(from, record, &req)
 	switch {
 	case err != nil || req.Call.Prog != rpc.ProgNSM && reply == nil:
 		return
@@ -138,12 +139,12 @@ func (s *Server) serveRestart(from *datagram, record []byte, check func(req *gat
 		from.Reply(reply)
 		return
 	}
-	if req.Mutates && s.lockers.monitor.NeedsLogging(s.volume, &req.Request) {
-		check(&req, func() { _ = s.gate.Propose(from, &req, record, nil) })
+	if req.Mutates && l.monitor.NeedsLogging(l.volume, &req.Request) {
+		check(&req, func() { _ = l.gate.Propose(from, &req, record, nil) })
 		return
 	}
 	var e xdr.Encoder
-	if s.gate.Read(from, &req, &e) == nil {
+	if l.gate.Read(from, &req, &e) == nil {
 		from.Reply(e.Bytes())
 	}
 }

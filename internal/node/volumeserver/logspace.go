@@ -13,22 +13,22 @@ const firstSegmentBytes = 8 << 20
 func EmptyLogBytes(segmentBytes int64) int64 { return 2 * min(firstSegmentBytes, segmentBytes) }
 
 // copyLog is this replica's log, which shares the disk with the logs of other volumes.
-type copyLog struct{ s *Server }
+type copyLog struct{ *instance }
 
 // Stats implements capacity.CopyLog.
-func (l copyLog) Stats() wal.Stats { return l.s.wal.Stats() }
+func (l copyLog) Stats() wal.Stats { return l.wal.Stats() }
 
 // Limit implements capacity.CopyLog.
 func (l copyLog) Limit(bytes int64) {
-	l.s.replica.LimitLog(bytes)
-	if err := l.s.wal.LimitBytes(bytes); err != nil {
-		l.s.log.Warn("failed to remove unneeded log segments", "err", err)
+	l.replica.LimitLog(bytes)
+	if err := l.wal.LimitBytes(bytes); err != nil {
+		l.log.Warn("failed to remove unneeded log segments", "err", err)
 	}
 }
 
 // Tidy implements capacity.CopyLog.
-func (l copyLog) Tidy() { l.s.replica.RequestCheckpoint() }
+func (l copyLog) Tidy() { l.replica.RequestCheckpoint() }
 
 // CompactLog immediately drops everything that this replica's log can spare. It is called when the
 // disk is full.
-func (s *Server) CompactLog() { capacity.CompactLog(copyLog{s}) }
+func (s *Server) CompactLog() { capacity.CompactLog(copyLog{s.instance}) }

@@ -29,12 +29,3 @@ func (m Member) voterAt(node uint64) replica.MemberID {
 	}
 	return replica.MemberID(node)
 }
-
-// names returns the names of members' nodes.
-func (s *Server) names(members []replica.MemberID) []string {
-	var names []string
-	for _, id := range members {
-		names = append(names, s.nodeName(id.Node()))
-	}
-	return names
-}

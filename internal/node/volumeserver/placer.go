@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"holdfast/internal/base/wait"
-	"holdfast/internal/cluster"
 	"holdfast/internal/node/peerreport"
 	"holdfast/internal/node/placement"
 	"holdfast/internal/raft/replica"
@@ -182,41 +181,4 @@ func (p *placer) obstacles() peerreport.Obstacles {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.history.Obstacles(time.Now())
-}
-
-// facts implements leaderOps.
-func (s *Server) facts() *placement.Facts {
-	state, st := s.host.State(), s.replica.Status()
-	v := state.VolumeByID(s.number)
-	if v == nil || st.Role != replica.RoleLeader {
-		return nil
-	}
-	return s.factsOf(state, v, &st)
-}
-
-// factsOf gathers the facts from the leader's status.
-func (s *Server) factsOf(state *cluster.State, v *cluster.Volume, st *replica.Status) *placement.Facts {
-	var own peerreport.Report
-	s.reportFitness(&own)
-	f := placement.Gather(time.Now(), state, v, &own, st)
-	if s.IsServing() {
-		f.Network = s.monitor.Observation()
-		if stall := s.stall.Load(); stall != nil {
-			f.Stall = *stall
-		}
-	}
-	return f
-}
-
-// reportFitness fills in the report fields that show whether this node could lead.
-func (s *Server) reportFitness(r *peerreport.Report) {
-	r.Damaged, r.Obstacles, r.View = s.damage.marked(), uint64(s.monitor.Obstacles()), s.monitor.EncodedView()
-	if v := s.host.State().VolumeByID(s.number); v != nil && !v.OnGroup() {
-		r.Reaches = 1
-		for _, m := range v.Members {
-			if m != s.node.Number && s.transport.Reached(m) {
-				r.Reaches++
-			}
-		}
-	}
 }

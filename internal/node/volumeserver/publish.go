@@ -27,43 +27,43 @@ const (
 
 // exportTable returns the desired replicated export table: the configured exports, except for any
 // that the volume would reject. It records the rejected exports for the status.
-func (s *Server) exportTable() []volume.ExportSpec {
+func (rc *reconciler) exportTable() []volume.ExportSpec {
 	var want []volume.ExportSpec
 	var faults []api.Fault
 	have := make(map[string]bool)
-	for _, e := range s.volume.Exports() {
+	for _, e := range rc.volume.Exports() {
 		have[e.Path] = true
 	}
-	for _, e := range s.exports.Exports() {
+	for _, e := range rc.exports.Exports() {
 		if !have[e.Path] {
-			if err := s.volume.CheckExportPath(e.Path); err != nil {
+			if err := rc.volume.CheckExportPath(e.Path); err != nil {
 				faults = append(faults, api.Fault{Kind: api.FaultNotInEffect, Setting: api.ExportSetting(e.Path), Detail: err.Error()})
 				continue
 			}
 		}
 		want = append(want, volume.ExportSpec{Path: e.Path, UID: e.UID, GID: e.GID, Mode: e.Mode})
 	}
-	s.unexported.Store(&faults)
+	rc.unexported.Store(&faults)
 	slices.SortFunc(want, func(a, b volume.ExportSpec) int { return cmp.Compare(a.Path, b.Path) })
 	return want
 }
 
 // publishExports updates the replicated export table to match the configuration, and waits until it
 // matches or this node loses leadership.
-func (s *Server) publishExports(term uint64) error {
-	want := s.exportTable()
-	if s.published(want) {
+func (rc *reconciler) publishExports(term uint64) error {
+	want := rc.exportTable()
+	if rc.published(want) {
 		return nil
 	}
-	limited, cancel := context.WithTimeout(s.ctx, publishTimeout)
+	limited, cancel := context.WithTimeout(rc.ctx, publishTimeout)
 	defer cancel()
 	for proposed := false; ; {
 		if !proposed {
 			// The version entry comes first, because it gives a new volume the secret that seals
 			// its file handles. Proposals fail while the lease is interrupted.
-			err := s.publishVersion()
+			err := rc.publishVersion()
 			if err == nil {
-				err = s.gate.Command(volume.EntryExports, netip.AddrPort{}, volume.EncodeExports(want))
+				err = rc.gate.Command(volume.EntryExports, netip.AddrPort{}, volume.EncodeExports(want))
 			}
 			if err != nil && !errors.Is(err, gateway.ErrNotServing) {
 				return fmt.Errorf("propose the export table: %w", err)
@@ -72,53 +72,53 @@ func (s *Server) publishExports(term uint64) error {
 		}
 		wait.Pause(limited, publishPoll)
 		switch {
-		case s.published(want):
+		case rc.published(want):
 			return nil
 		case limited.Err() != nil:
 			return fmt.Errorf("wait for the export table: %w", limited.Err())
-		case !s.leads(term):
+		case !rc.leads(term):
 			return fmt.Errorf("publish the export table: %w", gateway.ErrNotServing)
 		}
 	}
 }
 
 // published reports whether the replicated export table has the paths of want, which are sorted.
-func (s *Server) published(want []volume.ExportSpec) bool {
+func (rc *reconciler) published(want []volume.ExportSpec) bool {
 	var paths []string
-	for _, e := range s.volume.Exports() {
+	for _, e := range rc.volume.Exports() {
 		paths = append(paths, e.Path)
 	}
 	slices.Sort(paths)
-	return s.volume.Handles().Keyed() && slices.EqualFunc(want, paths, func(w volume.ExportSpec, p string) bool { return w.Path == p })
+	return rc.volume.Handles().Keyed() && slices.EqualFunc(want, paths, func(w volume.ExportSpec, p string) bool { return w.Path == p })
 }
 
 // publishLimit sets the replicated size limit to the configured value.
-func (s *Server) publishLimit() error {
-	want := uint64(s.spec.Load().Size)
-	if _, limit := s.volume.Usage(); limit == want {
+func (rc *reconciler) publishLimit() error {
+	want := uint64(rc.spec.Load().Size)
+	if _, limit := rc.volume.Usage(); limit == want {
 		return nil
 	}
-	return s.gate.Command(volume.EntryLimit, netip.AddrPort{}, volume.LimitPayload(want))
+	return rc.gate.Command(volume.EntryLimit, netip.AddrPort{}, volume.LimitPayload(want))
 }
 
 // publishBudget sets the replicated limit on client state to the configured value.
-func (s *Server) publishBudget() error {
-	want := uint64(s.spec.Load().ClientMemory())
-	if s.nfs4.Budget(s.volume) == want {
+func (rc *reconciler) publishBudget() error {
+	want := uint64(rc.spec.Load().ClientMemory())
+	if rc.nfs4.Budget(rc.volume) == want {
 		return nil
 	}
-	prog, vers := s.nfs4.Number()
-	return s.gate.Command(volume.EntryCommand, netip.AddrPort{}, volume.CommandPayload(prog, vers, nfs4.BudgetCommand(want)))
+	prog, vers := rc.nfs4.Number()
+	return rc.gate.Command(volume.EntryCommand, netip.AddrPort{}, volume.CommandPayload(prog, vers, nfs4.BudgetCommand(want)))
 }
 
 // publishVersion raises the version of the volume's entries to the version that the cluster has
 // agreed on.
-func (s *Server) publishVersion() error {
-	want := min(s.host.State().Version, clusterversion.Newest)
-	if s.volume.Version() >= want && s.volume.Handles().Keyed() {
+func (rc *reconciler) publishVersion() error {
+	want := min(rc.host.State().Version, clusterversion.Newest)
+	if rc.volume.Version() >= want && rc.volume.Handles().Keyed() {
 		return nil
 	}
-	return s.gate.Command(volume.EntryVersion, netip.AddrPort{}, volume.VersionPayload(want, NewSecret()))
+	return rc.gate.Command(volume.EntryVersion, netip.AddrPort{}, volume.VersionPayload(want, NewSecret()))
 }
 
 // NewSecret generates the secret with which a volume's file handles are sealed.

@@ -4,11 +4,13 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"holdfast/internal/admin/api"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
+	"holdfast/internal/nfs/export"
 	"holdfast/internal/raft/replica"
 )
 
@@ -19,56 +21,71 @@ const reconcileInterval = 500 * time.Millisecond
 // publishSetting names the settings that take effect through the volume's log.
 const publishSetting = "the newest configuration"
 
-// reconcile performs the leader's duties other than serving. It publishes the configuration and
+// reconciler keeps a volume that this node leads in line with its configuration.
+type reconciler struct {
+	*instance
+	exports   *export.Table
+	peerSpace *peerSpace
+	// kick wakes the leader's loops, and signals changed.
+	kick func()
+	// changed is signaled when the configuration that the leader must publish may have changed.
+	changed chan struct{}
+
+	unexported atomic.Pointer[[]api.Fault] // the exports that the leader has left out
+	// changing is the most recently started membership change. Only run uses it.
+	changing *memberChange
+}
+
+// run performs the leader's duties other than serving. It publishes the configuration and
 // adjusts the group's membership.
-func (s *Server) reconcile(ctx context.Context, term uint64) {
-	defer s.problems.Forget(publishSetting)
+func (rc *reconciler) run(ctx context.Context, term uint64) {
+	defer rc.problems.Forget(publishSetting)
 	for ctx.Err() == nil {
-		if s.replica.Serving() {
-			if err := s.reconcileOnce(ctx, term); err != nil && ctx.Err() == nil {
-				s.log.Info("failed to apply the volume's configuration; retrying", "err", err)
+		if rc.replica.Serving() {
+			if err := rc.once(ctx, term); err != nil && ctx.Err() == nil {
+				rc.log.Info("failed to apply the volume's configuration; retrying", "err", err)
 			}
 		}
 		select {
-		case <-s.changed:
+		case <-rc.changed:
 		case <-wait.Beat(reconcileInterval):
 		case <-ctx.Done():
 		}
 	}
 }
 
-func (s *Server) reconcileOnce(ctx context.Context, term uint64) error {
-	state := s.host.State()
-	v := state.VolumeByID(s.number)
+func (rc *reconciler) once(ctx context.Context, term uint64) error {
+	state := rc.host.State()
+	v := state.VolumeByID(rc.number)
 	if v == nil {
 		return nil // it is being deleted
 	}
-	err := errors.Join(s.publishExports(term), s.publishLimit(), s.publishVersion(), s.publishBudget())
-	s.problems.Note(api.FaultNotInEffect, publishSetting, err)
+	err := errors.Join(rc.publishExports(term), rc.publishLimit(), rc.publishVersion(), rc.publishBudget())
+	rc.problems.Note(api.FaultNotInEffect, publishSetting, err)
 	// A replica that is to be rebuilt must not be the source of other replicas, so leave the change
 	// to the next leader.
-	if v.OnGroup() || slices.Contains(v.Rebuild, s.node.Number) {
+	if v.OnGroup() || slices.Contains(v.Rebuild, rc.node.Number) {
 		return nil
 	}
-	return s.reconcileMembers(ctx, state, v)
+	return rc.adjustMembers(ctx, state, v)
 }
 
-// reconcileMembers adjusts the Raft group to the membership that the cluster has decided on.
-func (s *Server) reconcileMembers(ctx context.Context, state *cluster.State, v *cluster.Volume) error {
-	st := s.replica.Status()
+// adjustMembers adjusts the Raft group to the membership that the cluster has decided on.
+func (rc *reconciler) adjustMembers(ctx context.Context, state *cluster.State, v *cluster.Volume) error {
+	st := rc.replica.Status()
 	have := slices.Sorted(slices.Values(st.Voters))
 	want := v.MemberIDs()
 	if slices.Equal(have, want) && !st.Joint && len(st.Learners) == 0 {
 		if len(v.Former) == 0 {
 			return nil
 		}
-		_, err := s.host.Do(ctx, "volume "+s.name, cluster.Command{MembersDone: &cluster.MembersDone{Volume: v.ID, Members: v.Members, Changes: v.Changes}})
+		_, err := rc.host.Do(ctx, "volume "+rc.name, cluster.Command{MembersDone: &cluster.MembersDone{Volume: v.ID, Members: v.Members, Changes: v.Changes}})
 		return err
 	}
 	if !slices.Equal(have, want) {
-		want = s.membersWithSpace(ctx, &st, want)
+		want = rc.peerSpace.membersWithSpace(ctx, &st, want)
 	}
-	if s.changing != nil && s.changing.inProgress(want) {
+	if rc.changing != nil && rc.changing.inProgress(want) {
 		return nil
 	}
 	if slices.Equal(have, want) && !st.Joint && len(st.Learners) == 0 {
@@ -76,15 +93,15 @@ func (s *Server) reconcileMembers(ctx context.Context, state *cluster.State, v *
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	done := make(chan struct{})
-	s.changing = &memberChange{want: want, cancel: cancel, done: done}
-	s.work.Go(func() {
+	rc.changing = &memberChange{want: want, cancel: cancel, done: done}
+	rc.work.Go(func() {
 		defer close(done)
 		defer cancel()
-		s.log.Info("the volume's members change", "from", s.names(have), "to", s.names(want))
-		if err := s.replica.SetMembers(ctx, want); err != nil && ctx.Err() == nil {
-			s.log.Info("failed to change the volume's members; retrying", "err", err)
+		rc.log.Info("the volume's members change", "from", rc.names(have), "to", rc.names(want))
+		if err := rc.replica.SetMembers(ctx, want); err != nil && ctx.Err() == nil {
+			rc.log.Info("failed to change the volume's members; retrying", "err", err)
 		}
-		s.kick()
+		rc.kick()
 	})
 	return nil
 }

@@ -16,13 +16,13 @@ import (
 
 // openReplica creates this node's member of the volume's Raft group.
 func (s *Server) openReplica(v *cluster.Volume, c *Config) error {
-	link := volumeLink{s: s}
+	link := volumeLink{space: s.peerSpace}
 	var others replica.Transport = &link
-	if s.transport == nil {
+	if c.Transport == nil {
 		others = noTransport{}
 	}
-	r, err := newMember(v, c, s.waiter, replica.Config{
-		Log: learnerLog{s.waiter.Log(s.wal), s}, StateMachine: machine{stateMachine{s.volume}, s}, Transport: others, Applied: s.applied, Sender: volume.Sender, Event: s.event, Logger: s.log,
+	r, err := newMember(v, c, s.intake.waiter, replica.Config{
+		Log: learnerLog{s.intake.waiter.Log(s.wal), s.intake}, StateMachine: machine{stateMachine{s.volume}, s.intake}, Transport: others, Applied: s.applied, Sender: volume.Sender, Event: s.event, Logger: s.log,
 		Reuse: buffers.Put,
 		// In-flight requests are limited where they are read, with a share for each address.
 		QueueBytes:      2 * int64(c.InflightBytes),
@@ -32,8 +32,8 @@ func (s *Server) openReplica(v *cluster.Volume, c *Config) error {
 		return err
 	}
 	s.replica = r
-	if s.transport != nil {
-		link.Group = s.transport.Join(uint64(v.ID), v.MemberID(s.node.Number), receiver{r.Replica, s})
+	if c.Transport != nil {
+		link.Group = c.Transport.Join(uint64(v.ID), v.MemberID(s.node.Number), receiver{r.Replica, s.intake})
 		s.group = link.Group
 	}
 	return nil
@@ -56,28 +56,28 @@ type groupLink struct{ *transport.Group }
 // applied is called for each entry that was applied.
 func (s *Server) applied(index uint64, entry, reply []byte, more bool) {
 	if len(entry) > 0 && volume.EntryKind(entry[0]) == volume.EntryMark {
-		s.digest(index)
+		s.checker.digest(index)
 	}
 	s.gate.Applied(entry, reply, more)
 }
 
 // demand implements diskstore.Options.Demand.
-func (s *Server) demand() diskstore.Demand {
+func (in *instance) demand() diskstore.Demand {
 	switch {
-	case s.replica.Replica == nil || s.replica.Serving():
+	case in.replica.Replica == nil || in.replica.Serving():
 		return diskstore.Read
-	case s.replica.CanApplySlowly():
+	case in.replica.CanApplySlowly():
 		return diskstore.Unhurried
 	}
 	return diskstore.Unread
 }
 
 // raft is the gateway's view of the Raft group.
-type raft struct{ s *Server }
+type raft struct{ *instance }
 
-func (r raft) ServingTerm() uint64 { return r.s.replica.ServingTerm() }
+func (r raft) ServingTerm() uint64 { return r.replica.ServingTerm() }
 
-func (r raft) Propose(entry []byte) error { return r.s.replica.Propose(r.s.ctx, entry) }
+func (r raft) Propose(entry []byte) error { return r.replica.Propose(r.ctx, entry) }
 
 // stateMachine adapts a volume to Raft's state machine interface.
 type stateMachine struct{ *volume.Volume }
@@ -94,7 +94,7 @@ func (m stateMachine) Image(since uint64) (durable.Snapshot, error) {
 // machine is the state machine of a server's replica, with checks for disk space.
 type machine struct {
 	stateMachine
-	s *Server
+	in *intake
 }
 
 // snapshot adapts a volume's snapshot to Raft's interface.

@@ -1,16 +1,16 @@
 package volumeserver
 
 import (
-	"context"
 	"errors"
 	"sync"
 	"time"
 
+	"holdfast/internal/admin/metrics"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/nfs/gateway"
 	"holdfast/internal/nfs/idmap"
+	"holdfast/internal/nfs/nfs4"
 	"holdfast/internal/nfs/serving"
-	"holdfast/internal/volume"
 	"holdfast/internal/wire/rpc"
 	"holdfast/internal/wire/xdr"
 )
@@ -27,184 +27,286 @@ var replyPool = sync.Pool{New: func() any { b := make([]byte, 0, replyBufferByte
 
 func putReply(b []byte) { replyPool.Put(&b) }
 
-// Handle takes one NFS record from a connection's reader (rpc.Handler). Mutating requests are
-// proposed immediately. Read-only requests are answered inline, unless more input is waiting on the
-// connection. In that case they get their own goroutine, so that a client with many requests in
-// flight is not served one request at a time. Requests that must wait for a read slot also get
-// their own goroutine.
-func (s *Server) Handle(c *rpc.Conn, rec rpc.Record) {
-	defer s.catch()
-	conn := connOf(c)
-	var req serving.Request
-	reply, err := s.gate.Decode(conn, rec.Bytes(), &req.Request)
-	if req.Postponed {
-		reply, err = s.decodeNamed(conn, rec, &req)
-	}
-	switch {
-	case errors.Is(err, gateway.ErrRetryLater):
-		c.Close()
-		rec.Done()
-		return
-	case err != nil:
-		c.Fail(err)
-		rec.Done()
-		return
-	case reply != nil:
-		conn.Reply(reply)
-		rec.Done()
-		return
-	}
-	if !conn.noted && req.Call.Proc != 0 {
-		// Nothing can be recorded while the lease is lapsed. The next request retries.
-		conn.noted = s.noteClient(c, volume.ClientOpened) == nil
-	}
-	if req.PendingLookup != nil { // the client's other users do not wait for this user's groups
-		s.requests.Go(func() {
-			for range maxSettles {
-				if req.PendingLookup != nil {
-					idmap.Wait(s.ctx, req.PendingLookup)
-					s.gate.ResolveIDs(&req.Request)
-				}
-			}
-			s.answer(conn, rec, &req)
-		})
-		return
-	}
-	conn.lastRequest.Store(time.Now().UnixNano())
-	if req.Mutates || c.Buffered() == 0 && s.reads.free(c.RemoteAddr().Addr()) {
-		s.answer(conn, rec, &req)
-		return
-	}
-	s.requests.Go(func() { s.answer(conn, rec, &req) })
+// requests takes the requests of NFS clients to the log or answers them from the local state.
+type requests struct {
+	*instance
+	access  *access
+	conns   *connections
+	metrics *metrics.Clients
+	// escape handles a request that hit damage, and reports whether to retry it (mover.escape).
+	escape func(err error) bool
+
+	phases  *wait.Changes // signaled when the serving phase changes
+	barrier writeBarrier  // blocks mutating requests while replicas are compared
+	slots   *readSlots
+	stalls  stalls
+	aside   tasks // requests that have left their connection's reader
 }
 
-// decodeNamed decodes a request that depends on host names again, once they are resolved or the
-// lookup has failed.
-func (s *Server) decodeNamed(conn *clientConn, rec rpc.Record, req *serving.Request) (reply []byte, err error) {
-	s.prepare(conn.Conn)
-	ctx, cancel := context.WithTimeout(s.ctx, nameTimeout)
-	defer cancel()
+// request is a request in progress.
+type request struct {
+	serving.Request
+	conn  *clientConn
+	rec   rpc.Record
+	stage stage
+
+	namesUntil time.Time       // the end of the wait for host names
+	answered   <-chan struct{} // closed at the name server's next answer
+	lookups    int             // waits for users and groups so far
+	conflict   *nfs4.Conflict
+	slot       bool        // it holds a read slot
+	began      inFlight    // zero until it counts as waiting for this node
+	reply      xdr.Encoder // has a pooled buffer once it is being read
+	damage     error
+}
+
+// stage is the next step of a request.
+type stage uint8
+
+const (
+	decoding   stage = iota
+	redecoding       // its rights depend on host names
+	admitting
+	proposing
+	reading
+	replying
+	dropping
+)
+
+// outcome is the result of a step: the request is finished, can proceed, or waits for something.
+type outcome uint8
+
+const (
+	finished outcome = iota
+	proceed
+	awaitOwnName     // the lookup of the client's host name
+	awaitHostNames   // the next answer of the name server
+	awaitIdentities  // the lookup of users and groups
+	awaitDelegations // the return of conflicting delegations
+	awaitSlot        // a read slot
+	awaitCallbacks   // the answers of delegation holders
+	awaitSuccessor   // the transfer of leadership from a damaged replica
+	awaitRetry       // serving.RetryPause
+	awaitLease       // the end of the phase serving.Pausing
+)
+
+// Handle takes one NFS record from a connection's reader (rpc.Handler).
+func (q *requests) Handle(c *rpc.Conn, rec rpc.Record) {
+	defer q.catch()
+	q.run(&request{conn: connOf(c), rec: rec}, true)
+}
+
+// run steps a request until it is finished. The request stays in its connection's reader, which
+// keeps mutating requests in order, until a wait needs a goroutine of its own.
+func (q *requests) run(r *request, inReader bool) {
 	for {
-		answered := s.exports.Answered()
-		if reply, err = s.gate.Decode(conn, rec.Bytes(), &req.Request); !errors.Is(err, gateway.ErrRetryLater) {
-			break
-		}
-		select {
-		case <-answered:
-			continue
-		case <-ctx.Done():
-		}
-		break
-	}
-	if req.Postponed {
-		s.mountRefusals.logUnresolved(s.log, req.Client)
-	}
-	return reply, err
-}
-
-// answer proposes a request or answers it from the local state.
-func (s *Server) answer(conn *clientConn, rec rpc.Record, req *serving.Request) {
-	if req.Mutates {
-		began := s.begin(&req.Request)
-		done := func(reply []byte) { s.done(rec, began, reply) }
-		if conflict := s.gate.Conflict(&req.Request); conflict != nil {
-			s.requests.Go(func() { // the delegation returns may arrive on the same connection
-				conflict.Wait(s.ctx)
-				s.propose(conn, rec, req, done)
+		switch next := q.step(r); {
+		case next == finished:
+			return
+		case next == proceed:
+		case inReader && q.leavesReader(r, next):
+			q.aside.Go(func() {
+				q.await(r, next)
+				q.run(r, false)
 			})
 			return
+		default:
+			q.await(r, next)
 		}
-		s.propose(conn, rec, req, done)
-		return
 	}
-	// Time spent behind other requests from the same address does not count as waiting for this
-	// node.
-	if !s.reads.enter(s.ctx, conn.RemoteAddr().Addr()) {
-		rec.Done()
-		return
+}
+
+// leavesReader reports whether the connection's reader must continue while a request waits.
+func (q *requests) leavesReader(r *request, next outcome) bool {
+	switch next {
+	case awaitIdentities:
+		return true // the client's other users do not wait for this user's groups
+	case awaitDelegations, awaitCallbacks:
+		return true // the awaited messages may arrive on the same connection
+	case awaitSlot:
+		// A client with many reads in flight is not served one read at a time.
+		return r.conn.Buffered() > 0 || !q.slots.free(r.conn.RemoteAddr().Addr())
 	}
-	defer s.reads.leave(conn.RemoteAddr().Addr())
-	s.read(conn, rec, req, s.begin(&req.Request))
+	return false
+}
+
+// await waits for the reason that a step returned. Apart from the back pressure of the log and the
+// write barrier, this is the only place where a request waits.
+func (q *requests) await(r *request, next outcome) {
+	switch next {
+	case awaitOwnName:
+		q.access.prepare(r.conn.Conn)
+		r.namesUntil = time.Now().Add(nameTimeout)
+	case awaitHostNames:
+		select {
+		case <-r.answered:
+		case <-time.After(time.Until(r.namesUntil)):
+		case <-q.ctx.Done():
+		}
+	case awaitIdentities:
+		idmap.Wait(q.ctx, r.PendingLookup)
+		q.gate.ResolveIDs(&r.Request.Request)
+	case awaitDelegations:
+		r.conflict.Wait(q.ctx)
+	case awaitSlot:
+		r.slot = q.slots.enter(q.ctx, r.conn.RemoteAddr().Addr())
+	case awaitCallbacks:
+		q.gate.RunCallbacks(q.ctx, &r.Request.Request)
+	case awaitSuccessor:
+		if !q.escape(r.damage) {
+			r.stage = replying // the reply reports the error
+			break
+		}
+		fallthrough
+	case awaitRetry:
+		wait.Pause(q.ctx, serving.RetryPause)
+	case awaitLease:
+		if changed := q.phases.Next(); q.serving.Phase() == serving.Pausing {
+			select {
+			case <-changed:
+			case <-q.ctx.Done():
+			}
+		}
+	}
+	if q.ctx.Err() != nil {
+		r.stage = dropping
+	}
+}
+
+// step performs the next step of a request.
+func (q *requests) step(r *request) outcome {
+	switch r.stage {
+	case decoding, redecoding:
+		return q.decode(r)
+	case admitting:
+		return q.admit(r)
+	case proposing:
+		return q.propose(r)
+	case reading:
+		return q.read(r)
+	case replying:
+		q.done(r.rec, r.began, r.reply.Bytes())
+		_ = r.conn.SendRelease(r.reply.Bytes(), putReply) // a failure means that the connection is gone
+	case dropping:
+		q.done(r.rec, r.began, nil)
+	}
+	q.releaseSlot(r)
+	return finished
+}
+
+// decode decodes a request, and answers it if that needs no state. A request that depends on host
+// names is decoded again once they are resolved or the lookup has failed.
+func (q *requests) decode(r *request) outcome {
+	if r.stage == redecoding {
+		r.answered = q.access.exports.Answered()
+	}
+	reply, err := q.gate.Decode(r.conn, r.rec.Bytes(), &r.Request.Request)
+	later := errors.Is(err, gateway.ErrRetryLater)
+	switch {
+	case r.Postponed && r.stage == decoding:
+		r.stage = redecoding
+		return awaitOwnName
+	case later && time.Now().Before(r.namesUntil):
+		return awaitHostNames
+	case r.Postponed:
+		q.access.refusals.logUnresolved(q.log, r.Client)
+	}
+	switch {
+	case later:
+		r.conn.Close()
+	case err != nil:
+		r.conn.Fail(err)
+	case reply != nil:
+		r.conn.Reply(reply)
+	default:
+		q.conns.received(r.conn, r.Call.Proc)
+		r.stage = admitting
+		return proceed
+	}
+	r.rec.Done()
+	return finished
+}
+
+// admit resolves a request's users and groups, and directs it to the log or to the local state.
+func (q *requests) admit(r *request) outcome {
+	if r.PendingLookup != nil && r.lookups < maxSettles {
+		r.lookups++
+		return awaitIdentities
+	}
+	if !r.Mutates {
+		r.stage = reading
+		return awaitSlot
+	}
+	r.stage, r.began = proposing, q.begin(&r.Request.Request)
+	if r.conflict = q.gate.Conflict(&r.Request.Request); r.conflict != nil {
+		return awaitDelegations
+	}
+	return proceed
+}
+
+// propose tries to send a mutating request to the log, which then owns the record's buffer.
+func (q *requests) propose(r *request) outcome {
+	rec, began := r.rec, r.began
+	q.barrier.enter()
+	next := q.serving.Propose(r.conn, &r.Request, rec.Buf, func(reply []byte) { q.done(rec, began, reply) })
+	q.barrier.leave()
+	switch next {
+	case serving.Answered:
+		return finished
+	case serving.Reset:
+		r.conn.Reset()
+	}
+	return r.postpone(next)
+}
+
+// read tries to answer a request from the local state.
+func (q *requests) read(r *request) outcome {
+	if r.began.at.IsZero() {
+		// Time spent behind other requests from the same address does not count as waiting for this
+		// node.
+		r.began = q.begin(&r.Request.Request)
+		r.reply.Reset(*replyPool.Get().(*[]byte))
+	}
+	r.reply.Reset(r.reply.Bytes()[:0])
+	next, err := q.serving.Read(r.conn, &r.Request, &r.reply)
+	switch next {
+	case serving.Answered:
+		r.stage = replying
+		return proceed
+	case serving.HandOver:
+		r.damage = err
+		return awaitSuccessor
+	case serving.RunCallbacks:
+		q.releaseSlot(r)
+		return awaitCallbacks
+	}
+	return r.postpone(next)
+}
+
+// postpone handles a request that this node cannot serve now.
+func (r *request) postpone(next serving.Next) outcome {
+	switch next {
+	case serving.Pause:
+		return awaitRetry
+	case serving.Wait:
+		return awaitLease
+	}
+	r.stage = dropping
+	return proceed
+}
+
+func (q *requests) releaseSlot(r *request) {
+	if r.slot {
+		r.slot = false
+		q.slots.leave(r.conn.RemoteAddr().Addr())
+	}
 }
 
 // done records that a request was answered, or dropped if reply is nil.
-func (s *Server) done(rec rpc.Record, began inFlight, reply []byte) {
-	s.watch.End(began.slot)
-	s.count(began, reply)
+func (q *requests) done(rec rpc.Record, began inFlight, reply []byte) {
+	if !began.at.IsZero() {
+		q.stalls.watch.End(began.slot)
+		q.count(began, reply)
+	}
 	rec.Done()
-}
-
-// read answers a request that does not mutate, or drops it.
-func (s *Server) read(conn *clientConn, rec rpc.Record, req *serving.Request, began inFlight) {
-	buf := replyPool.Get().(*[]byte)
-	var e xdr.Encoder
-	for {
-		e.Reset((*buf)[:0])
-		next, err := s.serving.Read(conn, req, &e)
-		if next == serving.HandOver {
-			next = serving.Answered
-			if s.escape(err) {
-				next = serving.Pause
-			}
-		}
-		if next == serving.RunCallbacks {
-			putReply(e.Bytes())
-			s.requests.Go(func() { // the client being called may respond on this connection
-				s.gate.RunCallbacks(s.ctx, &req.Request)
-				s.read(conn, rec, req, began)
-			})
-			return
-		}
-		if next == serving.Answered {
-			s.done(rec, began, e.Bytes())
-			// A failure means that the connection is gone, and the reply with it.
-			_ = conn.SendRelease(e.Bytes(), putReply)
-			return
-		}
-		if !s.await(next) {
-			putReply(e.Bytes())
-			s.done(rec, began, nil)
-			return
-		}
-	}
-}
-
-// propose sends a mutating request to the log, or drops it. The record's buffer belongs to the log
-// from then on.
-func (s *Server) propose(conn *clientConn, rec rpc.Record, req *serving.Request, done func(reply []byte)) {
-	for {
-		s.barrier.enter()
-		next := s.serving.Propose(conn, req, rec.Buf, done)
-		s.barrier.leave()
-		if next == serving.Answered {
-			return
-		}
-		if next == serving.Reset {
-			conn.Reset()
-		}
-		if !s.await(next) {
-			done(nil)
-			return
-		}
-	}
-}
-
-// await waits until a request may be retried, and returns false if it must be dropped.
-func (s *Server) await(next serving.Next) bool {
-	switch next {
-	case serving.Pause:
-		wait.Pause(s.ctx, serving.RetryPause)
-	case serving.Wait:
-		changed := s.phases.Next()
-		if s.serving.Phase() != serving.Pausing {
-			return true
-		}
-		select {
-		case <-changed:
-		case <-s.ctx.Done():
-		}
-	default:
-		return false
-	}
-	return s.ctx.Err() == nil
 }

@@ -4,31 +4,21 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"log/slog"
-	"net"
 	"net/http"
 	"net/netip"
 	"os"
-	"path/filepath"
 	"reflect"
-	"slices"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"holdfast/internal/admin/api"
-	"holdfast/internal/admin/metrics"
 	"holdfast/internal/admin/report"
 	"holdfast/internal/base/buffers"
 	"holdfast/internal/base/clock"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
-	"holdfast/internal/network/address"
-	"holdfast/internal/network/forward"
-	"holdfast/internal/nfs/export"
 	"holdfast/internal/nfs/gateway"
-	"holdfast/internal/nfs/idmap"
 	"holdfast/internal/nfs/mount"
 	"holdfast/internal/nfs/nfs3"
 	"holdfast/internal/nfs/nfs4"
@@ -36,10 +26,9 @@ import (
 	"holdfast/internal/nfs/serving"
 	"holdfast/internal/node/capacity"
 	"holdfast/internal/node/monitor"
+	"holdfast/internal/raft/replica"
 	"holdfast/internal/raft/transport"
-	"holdfast/internal/storage/store"
 	"holdfast/internal/storage/store/diskstore"
-	"holdfast/internal/storage/vfs"
 	"holdfast/internal/storage/wal"
 	"holdfast/internal/volume"
 	"holdfast/internal/wire/rpc"
@@ -49,89 +38,40 @@ import (
 // client leases.
 const tickInterval = time.Second
 
-// Server is this node's replica of one volume.
+// Server is this node's replica of one volume. It connects the parts that the package comment
+// lists, and starts and stops them.
 type Server struct {
-	host          Host
-	node          Node
-	disk          *capacity.Disk
-	number        uint32
-	name          string
-	log           *slog.Logger
-	clock         clock.System
-	store         store.Store
-	wal           *wal.Log
-	opened        uint64 // the log's term when it was opened
-	volume        *volume.Volume
-	nfs4          *nfs4.Program
-	lockers       lockers
-	transport     *transport.Transport
-	network       *address.Host
-	group         *transport.Group
-	replica       Member
-	gate          *gateway.Gateway
-	server        *rpc.Server
-	exports       *export.Table
-	groups        *idmap.Table
-	listeners     *listeners
-	monitor       *monitor.Monitor
-	serving       *serving.Server
-	metrics       *metrics.Clients
-	volumeMetrics *metrics.Volume
-	phases        *wait.Changes // signaled when the serving phase changes
-	watch         serving.Watch
-	stall         atomic.Pointer[serving.Stall] // set while clients are waiting for answers from this node
-	kept          atomic.Int64                  // serving.Stall.Kept, in ns
-	full          atomic.Bool                   // a replica is below its reserve
-	digests       digests
-	damage        *damage
-	leader        forward.Leader
-	// changing is the most recently started membership change. Only reconcile uses it.
-	changing      *memberChange
-	barrier       writeBarrier           // blocks mutating requests while replicas are compared
-	checking      atomic.Pointer[string] // progress of a comparison of the replicas
-	placer        *placer
-	progress      progress
-	fullNodes     fullNodes   // on the leader, the members that are out of space
-	outgrown      atomic.Bool // the replica did not fit, and the server is about to be reopened
-	spaceWait     spaceWait
-	waiter        *capacity.Waiter
-	margin        *capacity.Margin
-	installing    atomic.Bool // a copy is being received
-	clientList    clientList
-	activity      heard
-	mountRefusals mountRefusals
-	problems      *report.Problems
-	unexported    atomic.Pointer[[]api.Fault] // the exports that the leader has left out
-	dir           string
-	// These fields track the duration of conditions for the status.
+	*instance
+	files  CopyFiles
+	opened uint64 // the log's term when it was opened
+	group  *transport.Group
+
+	access    *access
+	conns     *connections
+	requests  *requests
+	listeners *listeners
+	clients   *clientState
+
+	damage    *damage
+	checker   *checker
+	space     *space
+	peerSpace *peerSpace
+	intake    *intake
+
+	monitor    *monitor.Monitor
+	reporter   *reporter
+	mover      *mover
+	reconciler *reconciler
+	leadership *leadership
+
+	// These fields track conditions over time for the status.
 	unserved clock.Condition
 	recency  recency
+	progress progress
 
-	// spec is the volume's configuration. It is replaced as a whole.
-	spec atomic.Pointer[config.VolumeSpec]
-	// changed is signaled when the configuration that the leader must publish may have changed.
-	changed chan struct{}
-
-	ctx  context.Context // canceled when the server stops
-	stop context.CancelFunc
-
+	stop    context.CancelFunc
 	leaving sync.Once
 	left    error // the error from Leave
-
-	work     tasks // the server's goroutines
-	requests tasks // goroutines of read-only requests
-	reads    *readSlots
-	users    *wait.Users // administrative reads of the volume
-
-	// stateMu serializes the handling of Raft events and configuration changes. It guards the
-	// fields below.
-	stateMu    sync.Mutex
-	leaderless time.Time       // since when no node is known to be serving, or zero
-	leading    *leadership     // the current leadership; nil while this node does not lead
-	leadCtx    context.Context // canceled with leading; nil until clients are admitted
-	// reconcileDone is closed when the last reconcile has returned, which may be long after its
-	// leadership ended if a disk hangs.
-	reconcileDone chan struct{}
 }
 
 // headroomRules is the number of exports for which a request's buffer has space to store the
@@ -141,71 +81,30 @@ const headroomRules = 2
 
 // Open opens a volume's state on this node. Nothing is served until Start is called.
 func Open(ctx context.Context, v *cluster.Volume, c *Config) (_ *Server, err error) {
-	s := &Server{
-		host: c.Host, node: c.Node, disk: c.Disk, transport: c.Transport, network: c.Network, dir: c.Dir, metrics: c.Metrics,
-		number: v.ID, name: v.Spec.Name, log: c.Log.With("volume", v.Spec.Name), phases: wait.NewChanges(), changed: make(chan struct{}, 1),
-		reads: newReadSlots(), users: wait.NewUsers(), volumeMetrics: c.Metrics.Volume(v.Spec.Name),
+	in := &instance{
+		host: c.Host, node: c.Node, disk: c.Disk, number: v.ID, name: v.Spec.Name, log: c.Log.With("volume", v.Spec.Name),
+		users: wait.NewUsers(), volumeMetrics: c.Metrics.Volume(v.Spec.Name),
 	}
-	s.problems = report.NewProblems(s.log)
-	s.spec.Store(&v.Spec)
-	s.ctx, s.stop = context.WithCancel(wait.WithPanicHandler(ctx, s.panicked))
-	s.waiter = capacity.NewWaiter(s.ctx, c.Disk, s.failed(c.Fail))
-	s.work.s, s.requests.s = s, s
-	s.margin = capacity.NewMargin()
-	s.listeners = newListeners(s)
-	s.placer = newPlacer(s, s.log, func() { s.monitor.Wake() })
-	s.monitor = monitor.New(reachable{s}, monitor.Config{
-		Volume: v.ID, Node: c.Node.Number, Name: c.Node.Name, Log: s.log, Disk: c.Disk, Host: c.Network, Neighbors: c.Neighbors, PeerAddresses: c.Host.PeerAddresses,
-	})
+	s := &Server{instance: in}
+	in.problems = report.NewProblems(in.log)
+	in.spec.Store(&v.Spec)
+	in.ctx, s.stop = context.WithCancel(wait.WithPanicHandler(ctx, in.panicked))
+	in.work.ctx = in.ctx
+	s.connect(c)
 	defer func() {
 		if err != nil {
 			err = errors.Join(err, s.Close())
 		}
 	}()
 	defer catchOpening(&err, s.log)
-	dir := c.Dir
-	if err := os.MkdirAll(dir, 0o700); err != nil {
-		return nil, fmt.Errorf("create its directory: %w", err)
-	}
-	if err := DiscardPartial(dir, c.Host.Trash, c.Log); err != nil {
+	if err := s.access.setExports(&v.Spec); err != nil {
 		return nil, err
 	}
-	if err := s.openDamage(dir, c.Failed); err != nil {
-		return nil, err
-	}
-	s.exports, s.groups = export.NewTable(net.DefaultResolver), idmap.New(s.log)
-	if err := s.exports.Remember(filepath.Join(dir, namesFile), s.log); err != nil {
-		s.log.Warn("clients that are allowed only by host name must wait for the name server", "err", err)
-	}
-	if err := s.setExports(&v.Spec); err != nil {
-		return nil, err
-	}
-	files, err := diskstore.Open(filepath.Join(dir, storeDir), diskstore.Options{
-		Cache: c.Caches.blocks, MemTableBytes: c.Caches.recent, Damaged: func(err error) { s.markDamaged(err, false) }, Refused: s.hostRefused,
-		Demand: s.demand,
-	})
-	if err != nil {
-		return nil, fmt.Errorf("open its store: %w", err) // and s.store stays nil
-	}
-	s.store = files
-	if c.Wrap != nil {
-		s.store = c.Wrap(s.store)
-	}
-	if s.wal, err = wal.Open(vfs.OS(), filepath.Join(dir, "log"), wal.Options{
-		SegmentBytes: c.SegmentBytes, FirstBytes: firstSegmentBytes, Memory: c.Caches.log,
-	}); err != nil {
-		return nil, fmt.Errorf("open its log: %w", err)
-	}
-	s.opened = s.wal.HardState().Term
+	exports, groups := s.access.exports, s.access.groups
 	delegates := func(writes bool) bool { return s.spec.Load().Delegates(writes) }
-	nfs, programs := newPrograms(nfs4.Config{Delegates: delegates, Rules: s.exports.RulesFrom}, s.exports.ClientList)
-	s.nfs4, s.lockers = nfs, lockersAmong(programs)
-	s.volume, err = volume.Open(volume.Config{ID: v.Handle, Name: s.name, Store: s.store, Programs: programs, Inodes: c.Caches.inodes, Damaged: s.markDamaged, Moved: s.countData})
-	if err != nil {
-		return nil, err
-	}
-	s.volume.MarkAhead(s.wal.LastIndex())
-	if err := c.Begin(&CopyFiles{dir: dir, Log: s.wal, Volume: s.volume}); err != nil {
+	nfs, programs := newPrograms(nfs4.Config{Delegates: delegates, Rules: exports.RulesFrom}, exports.ClientList)
+	s.nfs4, s.leadership.lockers = nfs, newLockers(in, programs)
+	if err := s.openFiles(v, c, programs); err != nil {
 		return nil, err
 	}
 	if err := s.openReplica(v, c); err != nil {
@@ -213,19 +112,86 @@ func Open(ctx context.Context, v *cluster.Volume, c *Config) (_ *Server, err err
 	}
 	s.listeners.prepare(&v.Spec)
 	s.gate = gateway.New(gateway.Config{
-		Volume: s.volume, Raft: raft{s}, NFS4: s.nfs4, Programs: programs, Clock: s.clock, Node: c.Node.Number,
-		Rules: s.exports.RulesFrom, UnresolvedRules: s.exports.UnresolvedRules, Unresolvable: s.exports.Unresolvable,
-		Groups: s.groups.Groups, LookupID: s.groups.Number, Full: s.full.Load, Refused: s.mountRefusals.log(s.log, s.exports),
+		Volume: s.volume, Raft: raft{in}, NFS4: s.nfs4, Programs: programs, Clock: clock.System{}, Node: c.Node.Number,
+		Rules: exports.RulesFrom, UnresolvedRules: exports.UnresolvedRules, Unresolvable: exports.Unresolvable,
+		Groups: groups.Groups, LookupID: groups.Number, Full: s.space.full.Load, Refused: s.access.refusals.log(s.log, exports),
 	})
-	s.serving = serving.New(s.gate, servingHost{s})
-	s.server = rpc.NewServer(rpc.ServerConfig{
-		Conn:     rpc.ConnConfig{Headroom: volume.HeadroomBytes(headroomRules), Alloc: buffers.Get, Handler: s, Log: s.log},
-		MaxConns: c.MaxConns, MaxInflightBytes: c.InflightBytes,
-		Entitled: func(a netip.Addr) bool { return len(s.exports.Rules(a)) > 0 || s.monitor.ClientNode(a.Unmap()) },
-		Prepare:  s.prepare,
-		Opened:   s.connOpened, Closed: s.connClosed, Log: s.log,
-	})
+	s.serving = serving.New(s.gate, s.leadership)
 	return s, nil
+}
+
+// connect creates the parts of a server, and gives each part the others that it uses.
+func (s *Server) connect(c *Config) {
+	in, stateMu := s.instance, new(sync.Mutex)
+	s.monitor = monitor.New(reachable{s}, monitor.Config{
+		Volume: s.number, Node: c.Node.Number, Name: c.Node.Name, Log: s.log, Disk: c.Disk, Host: c.Network, Neighbors: c.Neighbors, PeerAddresses: c.Host.PeerAddresses,
+	})
+	s.damage = newDamage(in, c.Dir)
+	s.reporter = &reporter{
+		instance: in, monitor: s.monitor, damage: s.damage, transport: c.Transport,
+		margin: capacity.NewMargin(), digests: new(digests), spaceWait: new(spaceWait),
+	}
+	s.space = &space{instance: in, reporter: s.reporter}
+	s.peerSpace = &peerSpace{instance: in, kick: s.kick}
+	s.intake = &intake{
+		instance: in, dir: c.Dir, reporter: s.reporter, margin: s.reporter.margin, spaceWait: s.reporter.spaceWait,
+		waiter: capacity.NewWaiter(s.ctx, c.Disk, s.failed(c.Fail)),
+	}
+
+	s.access = newAccess(in, c.Dir)
+	s.conns = &connections{instance: in, network: c.Network}
+	s.requests = &requests{
+		instance: in, access: s.access, conns: s.conns, metrics: c.Metrics,
+		phases: wait.NewChanges(), slots: newReadSlots(), aside: tasks{ctx: s.ctx},
+	}
+	s.conns.server = rpc.NewServer(rpc.ServerConfig{
+		Conn:     rpc.ConnConfig{Headroom: volume.HeadroomBytes(headroomRules), Alloc: buffers.Get, Handler: s.requests, Log: s.log},
+		MaxConns: c.MaxConns, MaxInflightBytes: c.InflightBytes,
+		Entitled: func(a netip.Addr) bool { return len(s.access.exports.Rules(a)) > 0 || s.monitor.ClientNode(a.Unmap()) },
+		Prepare:  s.access.prepare, Opened: s.conns.opened, Closed: s.conns.closed, Log: s.log,
+	})
+	s.listeners = &listeners{
+		instance: in, server: s.conns.server, network: c.Network, monitor: s.monitor, stateMu: stateMu, ports: make(map[netip.AddrPort]*listener),
+	}
+	s.clients = &clientState{instance: in, conns: s.conns}
+
+	s.mover = &mover{instance: in, clients: s.clients, reporter: s.reporter, monitor: s.monitor, damage: s.damage, stalls: &s.requests.stalls}
+	s.mover.placer = newPlacer(s.mover, s.log, s.monitor.Wake)
+	s.requests.escape = s.mover.escape
+	s.checker = &checker{
+		instance: in, damage: s.damage, reporter: s.reporter, barrier: &s.requests.barrier, digests: s.reporter.digests, escape: s.mover.escape,
+	}
+	s.reconciler = &reconciler{instance: in, exports: s.access.exports, peerSpace: s.peerSpace, kick: s.kick, changed: make(chan struct{}, 1)}
+	s.leadership = &leadership{
+		instance: in, listeners: s.listeners, conns: s.conns, reconciler: s.reconciler, space: s.space, phases: s.requests.phases, mu: stateMu,
+	}
+}
+
+// openFiles opens the replica's files, and lets the owner initialize them.
+func (s *Server) openFiles(v *cluster.Volume, c *Config, programs []volume.Program) error {
+	if err := os.MkdirAll(c.Dir, 0o700); err != nil {
+		return fmt.Errorf("create its directory: %w", err)
+	}
+	if err := DiscardPartial(c.Dir, c.Host.Trash, c.Log); err != nil {
+		return err
+	}
+	if err := s.damage.open(c.Dir, c.Failed); err != nil {
+		return err
+	}
+	err := s.files.open(c.Dir, fileOptions{
+		store: diskstore.Options{
+			Cache: c.Caches.blocks, MemTableBytes: c.Caches.recent, Damaged: func(err error) { s.damage.record(err, false) },
+			Refused: s.intake.hostRefused, Demand: s.demand,
+		},
+		wrap:   c.Wrap,
+		log:    wal.Options{SegmentBytes: c.SegmentBytes, Memory: c.Caches.log},
+		volume: volume.Config{ID: v.Handle, Name: s.name, Programs: programs, Inodes: c.Caches.inodes, Damaged: s.damage.record, Moved: s.countData},
+	})
+	if err != nil {
+		return err
+	}
+	s.wal, s.volume, s.opened = s.files.Log, s.files.Volume, s.files.Log.HardState().Term
+	return c.Begin(&s.files)
 }
 
 // newPrograms creates the RPC programs that a volume serves. clients returns an export's client
@@ -252,30 +218,23 @@ func (s *Server) Moving() []config.Mount { return s.spec.Load().FloatingMounts()
 
 // Start starts the server.
 func (s *Server) Start() {
-	s.initMetrics()
-	s.work.Go(func() { s.exports.Run(s.ctx) })
-	s.work.Go(func() { s.groups.Run(s.ctx) })
+	s.requests.initMetrics()
+	if s.opened > 0 { // a reopened replica cannot know how long the volume was unserved before
+		s.leadership.leaderless = time.Now()
+	}
+	s.work.Go(func() { s.access.exports.Run(s.ctx) })
+	s.work.Go(func() { s.access.groups.Run(s.ctx) })
 	s.work.Go(s.tick)
-	s.work.Go(s.watchDamage)
+	s.work.Go(func() { s.damage.watch(s.reporter.fitnessChanged, s.mover.placer.wake) })
 	if s.damage.marked() {
 		s.damage.signal()
 	}
 	s.listeners.start()
-	s.waiter.Begin()
+	s.intake.waiter.Begin()
 	s.replica.Start()
-	s.sendReport()
+	s.reporter.send()
 	s.work.Go(func() { s.monitor.Run(s.ctx) })
-	s.work.Go(func() { s.placer.run(s.ctx) })
-}
-
-// setExports applies the configured exports. No export is "secure" until all nodes support that
-// option, because every node must admit the same clients.
-func (s *Server) setExports(spec *config.VolumeSpec) error {
-	table, err := spec.Table()
-	if err != nil {
-		return err
-	}
-	return s.exports.Set(table)
+	s.work.Go(func() { s.mover.placer.run(s.ctx) })
 }
 
 // Configure applies a configuration change.
@@ -286,17 +245,17 @@ func (s *Server) Configure(v *cluster.Volume) {
 		return
 	}
 	s.log.Info("the volume's configuration has changed")
-	// The cluster has validated the exports, but an older release may not support them. The
-	// previous exports then stay in effect.
-	s.problems.Note(api.FaultNotInEffect, "the list of exports", s.setExports(&v.Spec))
+	// The cluster has validated the exports. If this node rejects them nonetheless, the previous
+	// exports stay in effect.
+	s.problems.Note(api.FaultNotInEffect, "the list of exports", s.access.setExports(&v.Spec))
 	spec := v.Spec
 	s.spec.Store(&spec)
-	s.stateMu.Lock()
-	defer s.stateMu.Unlock()
+	s.leadership.mu.Lock()
+	defer s.leadership.mu.Unlock()
 	if s.ctx.Err() != nil {
 		return // Leave has closed the listeners, or is about to
 	}
-	s.listeners.change(old, &spec, s.leadCtx)
+	s.listeners.change(old, &spec, s.leadership.leadCtx)
 	s.kick()
 }
 
@@ -307,9 +266,9 @@ func sameSpec(a, b *config.VolumeSpec) bool {
 
 // kick wakes the leader's loops.
 func (s *Server) kick() {
-	s.placer.wake()
+	s.mover.placer.wake()
 	select {
-	case s.changed <- struct{}{}:
+	case s.reconciler.changed <- struct{}{}:
 	default:
 	}
 }
@@ -320,8 +279,8 @@ func (s *Server) kick() {
 func (s *Server) Leave() {
 	s.stop()
 	s.leaving.Do(func() {
-		s.stateMu.Lock()
-		defer s.stateMu.Unlock()
+		s.leadership.mu.Lock()
+		defer s.leadership.mu.Unlock()
 		if s.serving != nil {
 			s.serving.Stop()
 		}
@@ -331,91 +290,29 @@ func (s *Server) Leave() {
 
 // Close stops the server. It is also called for a partially opened server.
 func (s *Server) Close() error {
-	s.metrics.Forget(s.volumeMetrics)
+	s.requests.metrics.Forget(s.volumeMetrics)
 	s.Leave()
 	s.users.End(api.Errorf(http.StatusServiceUnavailable, "node %s is releasing volume %s: try again", s.node.Name, s.name))
 	var failed error
 	if s.replica.Replica != nil {
 		failed = s.replica.Close()
 	}
-	errs := []error{s.left, failed}
-	s.listeners.work.Wait()
+	s.listeners.accepting.Wait()
 	s.work.Wait()
-	s.requests.Wait()
+	s.requests.aside.Wait()
 	if s.group != nil {
 		s.group.Leave()
 	}
-	// Checkpoint so that the next start has little to replay. Skip this after a failure, because a
-	// repeated sync may succeed although the data is lost. Also skip it without a replica, because
-	// recovery may be half done.
-	if s.replica.Replica != nil && failed == nil && s.volume.Valid() {
-		_, err := s.volume.Checkpoint(context.Background())
-		errs = append(errs, err)
-	}
-	if s.wal != nil {
-		errs = append(errs, s.wal.Close())
-	}
-	if s.store != nil {
-		errs = append(errs, s.store.Close())
-	}
-	return errors.Join(errs...)
+	// Do not checkpoint after a failure, because a repeated sync may succeed although the data is
+	// lost, or without a replica, because recovery may be half done.
+	return errors.Join(s.left, failed, s.files.close(s.replica.Replica != nil && failed == nil))
 }
 
-// connOpened prepares a client's connection before its first request.
-func (s *Server) connOpened(c *rpc.Conn) {
-	c.SetValue(&clientConn{Conn: c})
-	if !s.serving.Admits() {
-		c.Reset()
-	}
-}
-
-// prepare waits for pending lookups of the host names that determine a client's rights. It is
-// called in the connection's reader, for a request that depends on them.
-func (s *Server) prepare(c *rpc.Conn) {
-	ctx, cancel := context.WithTimeout(s.ctx, nameTimeout)
-	defer cancel()
-	// If the lookup does not finish, the client is asked to retry.
-	_ = s.exports.Prepare(ctx, c.RemoteAddr().Addr())
-}
-
-// nameTimeout limits how long a client waits for a name lookup when no export admits it by address.
-const nameTimeout = 2 * time.Second
-
-// namesFile, in the volume's directory, caches the last known addresses of the names in client
-// lists.
-const namesFile = "names.json"
-
-func (s *Server) connClosed(c *rpc.Conn, _ error) {
-	s.serving.Closed(connOf(c))
-	s.activity.end(c.RemoteAddr().Addr(), connOf(c).heardAt())
-	if !s.serving.Admits() && s.atMovingAddress(c) && !s.volume.HasClient(c.RemoteAddr()) {
-		// The client connected while the log was not accepting entries, for example during a
-		// transfer.
-		s.network.Orphaned(c.LocalAddr(), c.RemoteAddr())
-	}
-	// A client may have reconnected from the same port, or be connected to another of the volume's
-	// addresses. Clients that this server leaves behind stay recorded, so that the next leader
-	// wakes them.
-	if connOf(c).noted && s.ctx.Err() == nil && !s.server.Connected(c.RemoteAddr()) {
-		// If this fails, the next leader merely sends an unnecessary tickle.
-		_ = s.noteClient(c, volume.ClientClosed)
-	}
-}
-
-// noteClient records an opened or closed connection in the replicated state, so that the next
-// leader can tickle its client.
-func (s *Server) noteClient(c *rpc.Conn, payload []byte) error {
-	if !s.atMovingAddress(c) {
-		return nil
-	}
-	return s.gate.Command(volume.EntryClient, c.RemoteAddr(), payload)
-}
-
-// atMovingAddress reports whether c is connected to an address that follows the leader. Connections
-// to a node's own address are lost with that node.
-func (s *Server) atMovingAddress(c *rpc.Conn) bool {
-	at := func(m config.Mount) bool { return m.Addr.Addr() == c.LocalAddr().Addr() }
-	return slices.ContainsFunc(s.spec.Load().FloatingMounts(), at)
+// event handles this replica's Raft events.
+func (s *Server) event(e replica.Event) {
+	s.leadership.handleEvent(e)
+	s.mover.placer.wake()
+	s.host.Changed()
 }
 
 // tick does the periodic work.
@@ -427,30 +324,17 @@ func (s *Server) tick() {
 		select {
 		case <-s.ctx.Done():
 			return
-		case <-s.margin.Crossed:
-			s.watchSpace()
+		case <-s.reporter.margin.Crossed:
+			s.space.watch()
 		case <-t.C:
 			t.Reset(wait.UntilBeat(tickInterval))
 			s.gate.Tick()
-			s.reportLosses()
-			s.watchSpace()
-			duplicateOwners = s.logDuplicateOwners(duplicateOwners)
+			s.clients.reportLosses()
+			s.space.watch()
+			duplicateOwners = s.clients.logDuplicateOwners(duplicateOwners)
 			if s.replica.Serving() {
-				s.publishSpace()
+				s.space.publish()
 			}
 		}
 	}
-}
-
-// nodeName returns a node's name, or "" for 0.
-func (s *Server) nodeName(number uint64) string { return s.host.State().NodeName(number) }
-
-// fault returns a fault of this node.
-func (s *Server) fault(kind api.FaultKind, detail string) api.Fault {
-	return api.Fault{Kind: kind, Node: s.node.Name, Detail: detail}
-}
-
-// IsServing reports whether this node is serving clients.
-func (s *Server) IsServing() bool {
-	return s.serving.Phase() == serving.Serving && s.replica.Serving()
 }

@@ -1,14 +1,27 @@
 package volumeserver
 
-// WatchRequests records whether clients are waiting for answers that this node is failing to give,
-// and wakes the placer if so.
-func (s *Server) WatchRequests() {
-	stall := s.watch.Sample(s.clock.MonotonicNS(), s.IsServing() && !s.barrier.taken.Load(), s.replica.Queued())
-	s.kept.Store(int64(stall.TotalWait))
+import (
+	"sync/atomic"
+
+	"holdfast/internal/base/clock"
+	"holdfast/internal/nfs/serving"
+)
+
+// stalls detects that clients are waiting for answers that this node is failing to give.
+type stalls struct {
+	watch   serving.Watch
+	current atomic.Pointer[serving.Stall] // nil unless clients are waiting
+	total   atomic.Int64                  // serving.Stall.TotalWait, in ns
+}
+
+// sampleStalls records whether clients are waiting, and returns true if so.
+func (q *requests) sampleStalls() bool {
+	stall := q.stalls.watch.Sample(clock.System{}.MonotonicNS(), q.IsServing() && !q.barrier.taken.Load(), q.replica.Queued())
+	q.stalls.total.Store(int64(stall.TotalWait))
 	if stall.Waits() == 0 {
-		s.stall.Store(nil)
-		return
+		q.stalls.current.Store(nil)
+		return false
 	}
-	s.stall.Store(&stall)
-	s.placer.wake()
+	q.stalls.current.Store(&stall)
+	return true
 }

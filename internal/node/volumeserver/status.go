@@ -15,7 +15,7 @@ import (
 
 // Describe adds this replica's information to the volume's status.
 func (s *Server) Describe(vs *api.VolumeStatus, state *cluster.State, v *cluster.Volume, st *replica.Status) {
-	if s.spaceWait.now.Load() {
+	if s.intake.spaceWait.now.Load() {
 		vs.Faults = append(vs.Faults, s.fault(api.FaultNoSpace, "its disk is nearly full, and the copy is waiting for more space"))
 	}
 	if s.disk.Refuses() {
@@ -27,7 +27,7 @@ func (s *Server) Describe(vs *api.VolumeStatus, state *cluster.State, v *cluster
 	vs.Serving, vs.LeaseMS, vs.Unserved = s.IsServing(), st.LeaseNS/int64(time.Millisecond), s.unserved.Observe(s.servesNone(st))
 	vs.Faults, vs.Answers = append(vs.Faults, s.monitor.Faults()...), s.monitor.Answers()
 	vs.Faults = append(vs.Faults, s.problems.Faults(s.node.Name)...)
-	if since, silent := s.exports.Silent(); silent {
+	if since, silent := s.access.exports.Silent(); silent {
 		vs.Faults = append(vs.Faults, api.Fault{Kind: api.FaultNames, Node: s.node.Name, For: time.Since(since)})
 	}
 	vs.UsedBytes, vs.SizeBytes = s.volume.Usage()
@@ -35,13 +35,13 @@ func (s *Server) Describe(vs *api.VolumeStatus, state *cluster.State, v *cluster
 		vs.Published = append(vs.Published, e.Path)
 	}
 	slices.Sort(vs.Published)
-	if have, node, err := s.least(st.Peers); err == nil { // only a leader receives reports from the other replicas
+	if have, node, err := s.space.least(st.Peers); err == nil { // only a leader receives reports from the other replicas
 		vs.Space = api.SpaceStatus{Node: node, FreeBytes: have.Free, TotalBytes: have.Total, ReserveBytes: uint64(s.spec.Load().Reserve)}
-		vs.Space.Low, vs.Space.FewInodes = s.belowReserve(st.Peers)
+		vs.Space.Low, vs.Space.FewInodes = s.space.belowReserve(st.Peers)
 		// Only a leader refuses growth, and a former leader may still have the flag set.
 		vs.Space.Full = len(vs.Space.Low) > 0
 		if st.Role == replica.RoleLeader {
-			vs.Space.Full = s.full.Load()
+			vs.Space.Full = s.space.full.Load()
 		}
 	}
 	l := s.wal.Stats()
@@ -52,40 +52,40 @@ func (s *Server) Describe(vs *api.VolumeStatus, state *cluster.State, v *cluster
 		}
 		return
 	}
-	if unknown := s.exports.Unknown(); len(unknown) > 0 {
+	if unknown := s.access.exports.Unknown(); len(unknown) > 0 {
 		vs.Faults = append(vs.Faults, s.fault(api.FaultUnknownHosts, strings.Join(unknown, ", ")))
 	}
-	if err := s.groups.Failure(); err != nil {
+	if err := s.access.groups.Failure(); err != nil {
 		vs.Faults = append(vs.Faults, api.Fault{Kind: api.FaultNotInEffect, Node: s.node.Name, Setting: "the lookup of users and groups", Detail: err.Error()})
 	}
-	if faults := s.unexported.Load(); faults != nil {
+	if faults := s.reconciler.unexported.Load(); faults != nil {
 		vs.Faults = append(vs.Faults, *faults...)
 	}
-	vs.Faults = append(vs.Faults, s.foreignListeners(&v.Spec)...)
+	vs.Faults = append(vs.Faults, s.listeners.foreign(&v.Spec)...)
 	vs.Faults = append(vs.Faults, s.monitor.RequiredFaults()...)
 	vs.Faults = append(vs.Faults, s.monitor.PathFaults()...)
 	if moving := s.listeners.addresses(); len(moving) > 0 {
 		vs.Addresses, vs.AddressProblem, vs.AddressGone = moving, moving[0].Problem, moving[0].Gone
 	}
-	vs.Faults = report.MergeFaults(vs.Faults, s.fullNodes.list(state))
-	if text := s.checking.Load(); text != nil {
+	vs.Faults = report.MergeFaults(vs.Faults, s.peerSpace.fullNodes.list(state))
+	if text := s.checker.checking.Load(); text != nil {
 		vs.Check = *text
 	}
-	if stall := s.stall.Load(); stall != nil {
+	if stall := s.requests.stalls.current.Load(); stall != nil {
 		vs.Waiting, vs.WaitingRequests = stall.Waits(), stall.Waiting
-	} else if kept := time.Duration(s.kept.Load()); kept >= serving.OldestTimeout && st.Role == replica.RoleLeader {
+	} else if kept := time.Duration(s.requests.stalls.total.Load()); kept >= serving.OldestTimeout && st.Role == replica.RoleLeader {
 		vs.Waiting = kept
 	}
 	vs.OneCopy, vs.Changing = st.OneCopy, st.Joint || len(st.Learners) > 0
-	facts := s.factsOf(state, v, st)
-	vs.Placement = s.placer.explain(facts)
+	facts := s.mover.factsOf(state, v, st)
+	vs.Placement = s.mover.placer.explain(facts)
 	vs.Replicas = append(vs.Replicas, api.ReplicaStatus{Node: s.node.Name, ID: s.node.Number, Role: "leader", Match: st.Last, Active: true, InSync: true})
 	for _, p := range st.Peers {
 		r := s.replicaStatus(state, &p, vs)
 		r.Reasons = facts.Other(r.ID).Reasons.Explain(r.Node, v.Spec.Mounts()[0])
 		vs.Replicas = append(vs.Replicas, r)
 	}
-	vs.Clients, vs.Refused, vs.DuplicateOwners = s.clients(), s.refused(), s.duplicateOwners()
+	vs.Clients, vs.Refused, vs.DuplicateOwners = s.clients.list(), s.clients.refused(), s.clients.duplicateOwners()
 	vs.Safety = report.Safety(vs, v, state.IsPair())
 }
 

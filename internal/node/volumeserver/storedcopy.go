@@ -10,13 +10,10 @@ import (
 	"time"
 
 	"holdfast/internal/base/clock"
-	"holdfast/internal/nfs/nfs4"
 	"holdfast/internal/raft/durable"
 	"holdfast/internal/raft/replica"
 	"holdfast/internal/raft/transport"
-	"holdfast/internal/storage/store"
 	"holdfast/internal/storage/store/diskstore"
-	"holdfast/internal/storage/vfs"
 	"holdfast/internal/storage/wal"
 	"holdfast/internal/volume"
 )
@@ -35,9 +32,7 @@ func (noTransport) OpenSnapshot(context.Context, replica.MemberID) (transport.St
 
 // openCopy is a set-aside copy that is open for reading.
 type openCopy struct {
-	store   store.Store
-	wal     *wal.Log
-	volume  *volume.Volume
+	files   CopyFiles
 	replica *replica.Replica
 	ready   chan struct{} // closed when the whole log is applied
 }
@@ -73,32 +68,22 @@ func (c *StoredCopy) Read(ctx context.Context, use func(ctx context.Context, v *
 	case <-reading.Done():
 		return fmt.Errorf("read the copy in %s: %w", c.Dir, context.Cause(reading))
 	}
-	return use(reading, k.volume, CompleteUntil(k.wal))
+	return use(reading, k.files.Volume, CompleteUntil(k.files.Log))
 }
 
 // open opens a copy. fail is called if it cannot be read to the end.
 func (k *openCopy) open(c *StoredCopy, fail context.CancelCauseFunc) (err error) {
-	files, err := diskstore.Open(filepath.Join(c.Dir, storeDir), diskstore.Options{})
-	if err != nil {
-		return err // and k.store stays nil
-	}
-	k.store = files
-	if k.wal, err = wal.Open(vfs.OS(), filepath.Join(c.Dir, "log"), wal.Options{SegmentBytes: c.SegmentBytes, FirstBytes: firstSegmentBytes}); err != nil {
+	if err := k.files.open(c.Dir, fileOptions{log: wal.Options{SegmentBytes: c.SegmentBytes}, volume: offlineVolume(c.Handle, c.Volume, nil)}); err != nil {
 		return err
 	}
-	_, programs := newPrograms(nfs4.Config{}, nil)
-	if k.volume, err = volume.Open(volume.Config{ID: c.Handle, Name: c.Volume, Store: k.store, Programs: programs}); err != nil {
-		return err
-	}
-	k.volume.MarkAhead(k.wal.LastIndex())
 	const member, group = 1, "kept"
-	sm, meta := stateMachine{k.volume}, durable.MetaFile{FS: vfs.OS(), Name: filepath.Join(c.Dir, MetaFile)}
-	if err := durable.ContinueAlone(k.wal, sm, meta, durable.Files{Group: group, Member: member}); err != nil {
+	sm, meta := stateMachine{k.files.Volume}, k.files.meta()
+	if err := durable.ContinueAlone(k.files.Log, sm, meta, durable.Files{Group: group, Member: member}); err != nil {
 		return err
 	}
 	ready := sync.OnceFunc(func() { close(k.ready) })
 	k.replica, err = replica.New(replica.Config{
-		ID: member, Peers: []replica.MemberID{member}, Group: group, Log: k.wal, Meta: meta, StateMachine: sm, Transport: noTransport{}, Clock: clock.System{}, Fatal: fail,
+		ID: member, Peers: []replica.MemberID{member}, Group: group, Log: k.files.Log, Meta: meta, StateMachine: sm, Transport: noTransport{}, Clock: clock.System{}, Fatal: fail,
 		Logger: c.Log,
 		Event: func(e replica.Event) {
 			if e.Kind == replica.LeaderReady {
@@ -114,19 +99,9 @@ func (k *openCopy) open(c *StoredCopy, fail context.CancelCauseFunc) (err error)
 
 // close closes everything that was opened, and leaves the copy in its current state.
 func (k *openCopy) close() error {
-	var errs []error
+	var err error
 	if k.replica != nil {
-		errs = append(errs, k.replica.Close())
+		err = k.replica.Close()
 	}
-	if k.volume != nil && k.volume.Valid() {
-		_, err := k.volume.Checkpoint(context.Background())
-		errs = append(errs, err)
-	}
-	if k.wal != nil {
-		errs = append(errs, k.wal.Close())
-	}
-	if k.store != nil {
-		errs = append(errs, k.store.Close())
-	}
-	return errors.Join(errs...)
+	return errors.Join(err, k.files.close(true))
 }

@@ -23,9 +23,9 @@ const formerKept = time.Minute
 // forgetFormer removes clients' connections to earlier leaders from the replicated state, unless
 // this node loses leadership first, which cancels ctx. former is the result of volume.FormerClients
 // at the start of the leadership.
-func (s *Server) forgetFormer(ctx context.Context, former []byte) {
+func (ld *leadership) forgetFormer(ctx context.Context, former []byte) {
 	for wait.Pause(ctx, formerKept); ctx.Err() == nil; wait.Pause(ctx, formerKept) {
-		if s.gate.Command(volume.EntryClient, netip.AddrPort{}, former) == nil {
+		if ld.gate.Command(volume.EntryClient, netip.AddrPort{}, former) == nil {
 			return
 		}
 	}
@@ -34,30 +34,29 @@ func (s *Server) forgetFormer(ctx context.Context, former []byte) {
 // recordTakeover records an event if this node leads because the previous leader was lost rather
 // than through a transfer. from is the last leader known to this node, or 0. ctx is done when this
 // node loses leadership.
-func (s *Server) recordTakeover(ctx context.Context, from uint64) {
+func (ld *leadership) recordTakeover(ctx context.Context, from uint64) {
 	for complained := false; ctx.Err() == nil; {
 		wait.Pause(ctx, takeoverTimeout)
-		state := s.host.State()
-		was := lastMove(state, s.name)
+		state := ld.host.State()
+		was := lastMove(state, ld.name)
 		if was == "" && from != 0 {
-			was = s.nodeName(from)
+			was = ld.nodeName(from)
 		}
-		if ctx.Err() != nil || was == "" || was == s.node.Name {
+		if ctx.Err() != nil || was == "" || was == ld.node.Name {
 			return
 		}
-		note := cluster.Event{Kind: cluster.EventMove, Volume: s.name, Node: s.node.Name, Text: fmt.Sprintf("took over from %s, which %s", was, s.fate(state, was))}
-		if _, err := s.host.Do(ctx, s.node.Name, cluster.Command{Note: &note}); err == nil {
+		note := cluster.Event{Kind: cluster.EventMove, Volume: ld.name, Node: ld.node.Name, Text: fmt.Sprintf("took over from %s, which %s", was, ld.fate(state, was))}
+		if _, err := ld.host.Do(ctx, ld.node.Name, cluster.Command{Note: &note}); err == nil {
 			return
 		} else if ctx.Err() == nil && !complained {
 			complained = true
-			s.log.Info("failed to record a takeover; retrying", "err", err)
+			ld.log.Info("failed to record a takeover; retrying", "err", err)
 		}
 	}
 }
 
 // lastMove returns the node that led a volume after its last recorded move, or "" if there is none.
-// A cluster running the previous release, or whose volume has not moved since the upgrade, has this
-// information only in its events.
+// It falls back to the events.
 func lastMove(state *cluster.State, volume string) string {
 	if v := state.Volume(volume); v != nil && v.Led != 0 {
 		return state.NodeName(v.Led)
@@ -71,12 +70,12 @@ func lastMove(state *cluster.State, volume string) string {
 }
 
 // fate describes what happened to a former leader, as this node sees it.
-func (s *Server) fate(state *cluster.State, name string) string {
+func (ld *leadership) fate(state *cluster.State, name string) string {
 	n := state.NodeNamed(name)
 	if n == nil {
 		return "is no longer in the cluster"
 	}
-	status := s.replica.Status()
+	status := ld.replica.Status()
 	switch {
 	case status.ResignedFrom.Node() != n.Number:
 	case status.ResignedDisk:

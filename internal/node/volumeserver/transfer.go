@@ -11,66 +11,79 @@ import (
 	"holdfast/internal/admin/api"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
+	"holdfast/internal/node/monitor"
+	"holdfast/internal/node/peerreport"
 	"holdfast/internal/node/placement"
 	"holdfast/internal/node/servecheck"
 	"holdfast/internal/raft/replica"
 )
 
-// Transfer moves leadership to the named node, or to the best node if the name is empty.
-func (s *Server) Transfer(ctx context.Context, to string) (api.TransferResult, error) {
-	state := s.host.State()
+// mover moves the volume's leadership to other nodes: on request, and as its placer decides.
+type mover struct {
+	*instance
+	placer   *placer
+	clients  *clientState
+	reporter *reporter
+	monitor  *monitor.Monitor
+	damage   *damage
+	stalls   *stalls
+}
+
+// transfer implements Server.Transfer.
+func (mv *mover) transfer(ctx context.Context, to string) (api.TransferResult, error) {
+	state := mv.host.State()
 	none := api.TransferResult{}
 	var number uint64
 	if to != "" {
 		target := state.NodeNamed(to)
-		v := state.VolumeByID(s.number)
+		v := state.VolumeByID(mv.number)
 		switch {
 		case target == nil:
-			return none, api.Errorf(http.StatusNotFound, "node %q not found; volume %s is on %v", to, s.name, s.members(v))
+			return none, api.Errorf(http.StatusNotFound, "node %q not found; volume %s is on %v", to, mv.name, mv.members(v))
 		case target.Role == cluster.RoleWitness:
 			return none, api.Errorf(http.StatusBadRequest, "node %s is a witness: it holds no data and cannot serve", to)
 		case v == nil || !slices.Contains(v.Members, target.Number):
-			return none, api.Errorf(http.StatusConflict, "node %s holds no copy of volume %s, which is on %v", to, s.name, s.members(v))
-		case target.Number == s.node.Number:
-			return api.TransferResult{Volume: s.name, From: to, To: to}, nil
+			return none, api.Errorf(http.StatusConflict, "node %s holds no copy of volume %s, which is on %v", to, mv.name, mv.members(v))
+		case target.Number == mv.node.Number:
+			return api.TransferResult{Volume: mv.name, From: to, To: to}, nil
 		}
 		number = target.Number
 	}
-	d, err := s.placer.request(ctx, number)
+	d, err := mv.placer.request(ctx, number)
 	if err != nil {
-		return none, fmt.Errorf("volume %s: %w", s.name, err)
+		return none, fmt.Errorf("volume %s: %w", mv.name, err)
 	}
 	if d.To == 0 {
-		return none, api.Errorf(http.StatusConflict, "volume %s stays on node %s: %s%s", s.name, s.node.Name, d.Why, s.portOwner(ctx, number))
+		return none, api.Errorf(http.StatusConflict, "volume %s stays on node %s: %s%s", mv.name, mv.node.Name, d.Why, mv.portOwner(ctx, number))
 	}
-	s.recallDelegations(ctx)
+	mv.clients.recallDelegations(ctx)
 	began := time.Now()
-	switch err := transferLeadership(ctx, s.replica, s.node.Number, d.To, number == 0); {
+	switch err := transferLeadership(ctx, mv.replica, mv.node.Number, d.To, number == 0); {
 	case errors.Is(err, replica.ErrNoSuccessor):
-		return none, api.Errorf(http.StatusConflict, "volume %s stays on node %s: node %s fell behind just now; try again", s.name, s.node.Name, s.nodeName(d.To))
+		return none, api.Errorf(http.StatusConflict, "volume %s stays on node %s: node %s fell behind just now; try again", mv.name, mv.node.Name, mv.nodeName(d.To))
 	case err != nil:
-		return none, fmt.Errorf("volume %s: %w", s.name, err)
+		return none, fmt.Errorf("volume %s: %w", mv.name, err)
 	}
 	took := time.Since(began)
-	leader := s.nodeName(s.replica.Status().Leader.Node())
-	s.recordMove(leader, fmt.Sprintf("moved here from %s in %v: %s", s.node.Name, took.Round(time.Millisecond), d.Why))
-	return api.TransferResult{Volume: s.name, From: s.node.Name, To: leader, Seconds: took.Seconds()}, nil
+	leader := mv.nodeName(mv.replica.Status().Leader.Node())
+	mv.recordMove(leader, fmt.Sprintf("moved here from %s in %v: %s", mv.node.Name, took.Round(time.Millisecond), d.Why))
+	return api.TransferResult{Volume: mv.name, From: mv.node.Name, To: leader, Seconds: took.Seconds()}, nil
 }
 
-// HandOver transfers leadership before the node stops, if this node leads and another node can.
-func (s *Server) HandOver(ctx context.Context) {
-	f := s.facts()
-	if f == nil || !s.replica.Serving() {
+// handOver implements Server.HandOver.
+func (mv *mover) handOver(ctx context.Context) {
+	f := mv.facts()
+	if f == nil || !mv.replica.Serving() {
 		return
 	}
 	d := placement.BeforeShutdown(f)
 	if d.To == 0 {
-		s.log.Warn("clients must wait until this node is back or another node can lead", "why", d.Why)
+		mv.log.Warn("clients must wait until this node is back or another node can lead", "why", d.Why)
 		return
 	}
-	s.recallDelegations(ctx)
-	if err := s.replica.Transfer(ctx, d.To); err != nil {
-		s.log.Warn("failed to transfer the volume before stopping; another node takes over when the lease expires", "err", err)
+	mv.clients.recallDelegations(ctx)
+	if err := mv.replica.Transfer(ctx, d.To); err != nil {
+		mv.log.Warn("failed to transfer the volume before stopping; another node takes over when the lease expires", "err", err)
 	}
 }
 
@@ -78,55 +91,55 @@ func (s *Server) HandOver(ctx context.Context) {
 const moveTimeout = 3 * time.Second
 
 // move carries out a decision of the placer, and records it as an event.
-func (s *Server) move(d placement.Decision) error {
+func (mv *mover) move(d placement.Decision) error {
 	if !d.Urgent() {
-		s.recallDelegations(s.ctx)
+		mv.clients.recallDelegations(mv.ctx)
 	}
 	// Do not use the leadership's context, which is canceled during the transfer.
-	limited, cancel := context.WithTimeout(s.ctx, moveTimeout)
+	limited, cancel := context.WithTimeout(mv.ctx, moveTimeout)
 	defer cancel()
-	to := s.nodeName(d.To)
+	to := mv.nodeName(d.To)
 	if d.Cause == placement.Frozen || d.Cause == placement.Slow {
 		// An orderly transfer would wait for the requests that are stuck.
-		if err := s.replica.Resign(limited, d.To, d.Why); err != nil {
+		if err := mv.replica.Resign(limited, d.To, d.Why); err != nil {
 			return err
 		}
-		s.recordMove(to, fmt.Sprintf("moved here from %s, where %s", s.node.Name, d.Why))
+		mv.recordMove(to, fmt.Sprintf("moved here from %s, where %s", mv.node.Name, d.Why))
 		return nil
 	}
 	began := time.Now()
-	err := s.replica.Transfer(limited, d.To)
-	if err != nil && d.Cause == placement.Unreachable && s.IsServing() {
-		s.log.Warn("graceful leadership transfer failed; stepping down", "err", err)
-		again, cancel := context.WithTimeout(s.ctx, moveTimeout)
+	err := mv.replica.Transfer(limited, d.To)
+	if err != nil && d.Cause == placement.Unreachable && mv.IsServing() {
+		mv.log.Warn("graceful leadership transfer failed; stepping down", "err", err)
+		again, cancel := context.WithTimeout(mv.ctx, moveTimeout)
 		defer cancel()
-		err = s.replica.Resign(again, d.To, d.Why)
+		err = mv.replica.Resign(again, d.To, d.Why)
 	}
 	if err != nil {
 		return err
 	}
-	s.recordMove(to, fmt.Sprintf("moved here from %s in %v: %s", s.node.Name, time.Since(began).Round(time.Millisecond), d.Why))
+	mv.recordMove(to, fmt.Sprintf("moved here from %s in %v: %s", mv.node.Name, time.Since(began).Round(time.Millisecond), d.Why))
 	return nil
 }
 
 // recordMove records an event about a move to the named node, in the background.
-func (s *Server) recordMove(to, text string) {
-	note := cluster.Event{Kind: cluster.EventMove, Volume: s.name, Node: to, Text: text}
-	s.host.Run(func(ctx context.Context) {
-		if _, err := s.host.Do(ctx, s.node.Name, cluster.Command{Note: &note}); err != nil {
-			s.log.Info("failed to record a move", "err", err)
+func (mv *mover) recordMove(to, text string) {
+	note := cluster.Event{Kind: cluster.EventMove, Volume: mv.name, Node: to, Text: text}
+	mv.host.Run(func(ctx context.Context) {
+		if _, err := mv.host.Do(ctx, mv.node.Name, cluster.Command{Note: &note}); err != nil {
+			mv.log.Info("failed to record a move", "err", err)
 		}
 	})
 }
 
 // members lists the nodes that hold a volume's data.
-func (s *Server) members(v *cluster.Volume) []string {
+func (mv *mover) members(v *cluster.Volume) []string {
 	if v == nil {
 		return nil
 	}
 	var names []string
-	for _, m := range s.host.State().Servers(v) {
-		names = append(names, s.nodeName(m))
+	for _, m := range mv.host.State().Servers(v) {
+		names = append(names, mv.nodeName(m))
 	}
 	return names
 }
@@ -182,18 +195,18 @@ type transferrer interface {
 
 // portOwner names the program that is using the volume's port on another node, formatted as the end
 // of a sentence. It returns "" if the port is free or the node is not responding.
-func (s *Server) portOwner(ctx context.Context, node uint64) string {
-	f := s.facts()
+func (mv *mover) portOwner(ctx context.Context, node uint64) string {
+	f := mv.facts()
 	if f == nil || f.Other(node) == nil || f.Other(node).Reasons&placement.PortTaken == 0 {
 		return ""
 	}
-	c, err := s.host.Peer(node)
+	c, err := mv.host.Peer(node)
 	if err != nil {
 		return ""
 	}
 	limited, cancel := context.WithTimeout(ctx, servecheck.Timeout)
 	defer cancel()
-	checks, _ := c.CanServe(limited, *s.spec.Load(), true) // the refusal stands without the detail
+	checks, _ := c.CanServe(limited, *mv.spec.Load(), true) // the refusal stands without the detail
 	for _, check := range checks {
 		for _, p := range check.Problems {
 			if p.Kind == api.ServePortTaken {
@@ -202,4 +215,36 @@ func (s *Server) portOwner(ctx context.Context, node uint64) string {
 		}
 	}
 	return ""
+}
+
+// escape handles a request that hit the damage err. It waits until this node has tried to transfer
+// leadership to an undamaged replica, and reports whether the request should be retried. If not,
+// there is no undamaged replica and the client gets the error.
+func (mv *mover) escape(err error) bool {
+	mv.damage.record(err, false)
+	return !mv.placer.stranded(mv.ctx)
+}
+
+// facts implements leaderOps.
+func (mv *mover) facts() *placement.Facts {
+	state, st := mv.host.State(), mv.replica.Status()
+	v := state.VolumeByID(mv.number)
+	if v == nil || st.Role != replica.RoleLeader {
+		return nil
+	}
+	return mv.factsOf(state, v, &st)
+}
+
+// factsOf gathers the facts from the leader's status.
+func (mv *mover) factsOf(state *cluster.State, v *cluster.Volume, st *replica.Status) *placement.Facts {
+	var own peerreport.Report
+	mv.reporter.fitness(&own)
+	f := placement.Gather(time.Now(), state, v, &own, st)
+	if mv.IsServing() {
+		f.Network = mv.monitor.Observation()
+		if stall := mv.stalls.current.Load(); stall != nil {
+			f.Stall = *stall
+		}
+	}
+	return f
 }

@@ -5,13 +5,11 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"path/filepath"
 	"sync"
 	"time"
 
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
-	"holdfast/internal/nfs/nfs4"
 	"holdfast/internal/node/capacity"
 	"holdfast/internal/storage/store/diskstore"
 	"holdfast/internal/volume"
@@ -27,13 +25,12 @@ type Twin struct {
 
 // NewTwin creates an empty twin in a directory.
 func NewTwin(dir string, v *cluster.Volume) (*Twin, error) {
-	st, err := diskstore.Open(filepath.Join(dir, storeDir), diskstore.Options{})
+	st, err := openStore(dir, diskstore.Options{})
 	if err != nil {
 		return nil, err
 	}
 	t := &Twin{store: st, reserve: max(uint64(v.Spec.Reserve), capacity.KeptFree)}
-	_, programs := newPrograms(nfs4.Config{}, nil)
-	if t.volume, err = volume.Open(volume.Config{ID: v.Handle, Name: v.Spec.Name, Store: st, Programs: programs}); err != nil {
+	if t.volume, err = volume.Open(offlineVolume(v.Handle, v.Spec.Name, st)); err != nil {
 		return nil, errors.Join(err, st.Close())
 	}
 	return t, nil

@@ -1,0 +1,55 @@
+package volumeserver
+
+import (
+	"context"
+	"net"
+	"path/filepath"
+	"time"
+
+	"holdfast/internal/cluster/config"
+	"holdfast/internal/nfs/export"
+	"holdfast/internal/nfs/idmap"
+	"holdfast/internal/wire/rpc"
+)
+
+// access holds the tables that determine a client's rights.
+type access struct {
+	*instance
+	exports  *export.Table
+	groups   *idmap.Table
+	refusals mountRefusals
+}
+
+// newAccess loads the host names that were last resolved for the volume in dir.
+func newAccess(in *instance, dir string) *access {
+	a := &access{instance: in, exports: export.NewTable(net.DefaultResolver), groups: idmap.New(in.log)}
+	if err := a.exports.Remember(filepath.Join(dir, namesFile), a.log); err != nil {
+		a.log.Warn("clients that are allowed only by host name must wait for the name server", "err", err)
+	}
+	return a
+}
+
+// setExports applies the configured exports.
+func (a *access) setExports(spec *config.VolumeSpec) error {
+	table, err := spec.Table()
+	if err != nil {
+		return err
+	}
+	return a.exports.Set(table)
+}
+
+// prepare waits for pending lookups of the host names that determine a client's rights. It is
+// called in the connection's reader, for a request that depends on them.
+func (a *access) prepare(c *rpc.Conn) {
+	ctx, cancel := context.WithTimeout(a.ctx, nameTimeout)
+	defer cancel()
+	// If the lookup does not finish, the client is asked to retry.
+	_ = a.exports.Prepare(ctx, c.RemoteAddr().Addr())
+}
+
+// nameTimeout limits how long a client waits for a name lookup when no export admits it by address.
+const nameTimeout = 2 * time.Second
+
+// namesFile, in the volume's directory, caches the last known addresses of the names in client
+// lists.
+const namesFile = "names.json"

@@ -1,0 +1,96 @@
+package volumeserver
+
+import (
+	"context"
+	"log/slog"
+	"slices"
+	"sync/atomic"
+
+	"holdfast/internal/admin/api"
+	"holdfast/internal/admin/metrics"
+	"holdfast/internal/admin/report"
+	"holdfast/internal/base/wait"
+	"holdfast/internal/cluster"
+	"holdfast/internal/cluster/config"
+	"holdfast/internal/network/forward"
+	"holdfast/internal/nfs/gateway"
+	"holdfast/internal/nfs/nfs4"
+	"holdfast/internal/nfs/serving"
+	"holdfast/internal/node/capacity"
+	"holdfast/internal/raft/replica"
+	"holdfast/internal/storage/wal"
+	"holdfast/internal/volume"
+)
+
+// instance is the open replica of a volume, on which all parts of a Server work. Its fields do not
+// change after Open, except for spec.
+type instance struct {
+	host   Host
+	node   Node
+	number uint32
+	name   string
+	log    *slog.Logger
+	// spec is the volume's configuration. It is replaced as a whole.
+	spec atomic.Pointer[config.VolumeSpec]
+
+	disk    *capacity.Disk
+	wal     *wal.Log
+	volume  *volume.Volume
+	nfs4    *nfs4.Program
+	replica Member
+	gate    *gateway.Gateway
+	serving *serving.Server
+	leader  forward.Leader
+
+	volumeMetrics *metrics.Volume
+	problems      *report.Problems
+
+	ctx   context.Context // canceled when the server stops
+	work  tasks           // the server's goroutines
+	users *wait.Users     // administrative reads of the volume
+}
+
+// IsServing reports whether this node is serving clients.
+func (in *instance) IsServing() bool {
+	return in.serving.Phase() == serving.Serving && in.replica.Serving()
+}
+
+// nodeName returns a node's name, or "" for 0.
+func (in *instance) nodeName(number uint64) string { return in.host.State().NodeName(number) }
+
+// fault returns a fault of this node.
+func (in *instance) fault(kind api.FaultKind, detail string) api.Fault {
+	return api.Fault{Kind: kind, Node: in.node.Name, Detail: detail}
+}
+
+// leads reports whether this node is the leader in the given term, with or without the lease.
+func (in *instance) leads(term uint64) bool {
+	st := in.replica.Status()
+	return st.Role == replica.RoleLeader && st.Term == term
+}
+
+// names returns the names of members' nodes.
+func (in *instance) names(members []replica.MemberID) []string {
+	var names []string
+	for _, id := range members {
+		names = append(names, in.nodeName(id.Node()))
+	}
+	return names
+}
+
+// recordEvent records an event about this replica in the background.
+func (in *instance) recordEvent(text string) {
+	in.host.Note(cluster.Event{Kind: cluster.EventMember, Volume: in.name, Node: in.node.Name, Text: text})
+}
+
+// paths finds a name for as many of the given files as it can within pathSearch.
+func (in *instance) paths(ctx context.Context, inos []volume.Ino) (paths map[volume.Ino]string, err error) {
+	limited, cancel := context.WithTimeout(ctx, pathSearch)
+	defer cancel()
+	slices.Sort(inos)
+	err = in.users.Do(limited, func(ctx context.Context) (err error) {
+		paths, err = in.volume.Paths(ctx, slices.Compact(inos))
+		return err
+	})
+	return paths, err
+}

@@ -1,0 +1,69 @@
+package volumeserver
+
+import (
+	"holdfast/internal/node/capacity"
+	"holdfast/internal/node/monitor"
+	"holdfast/internal/node/peerreport"
+	"holdfast/internal/raft/transport"
+)
+
+// reporter tells the leader and Raft about this replica: its space, its newest digest, and whether
+// it could lead.
+type reporter struct {
+	*instance
+	monitor   *monitor.Monitor
+	damage    *damage
+	transport *transport.Transport // nil for a volume that never has another member
+	margin    *capacity.Margin
+	digests   *digests
+	spaceWait *spaceWait
+}
+
+// fitnessChanged is called when this node has become more or less able to lead.
+func (rp *reporter) fitnessChanged() {
+	rp.replica.SetLowPriority(rp.lowPriority())
+	rp.send()
+}
+
+// send reports this replica's free space and newest digest to the leader.
+func (rp *reporter) send() {
+	have, err := rp.disk.Usage()
+	if err != nil {
+		rp.log.Error("failed to get the free space", "err", err)
+		return
+	}
+	reserve := uint64(rp.spec.Load().Reserve)
+	rp.margin.Note(have, reserve)
+	rp.digests.mu.Lock()
+	r := rp.digests.last
+	rp.digests.mu.Unlock()
+	rp.fitness(&r)
+	r.Free, r.Total, r.Below = have.Free, have.Total, have.Below(reserve)
+	r.Files, r.AllFiles = have.Inodes.Free, have.Inodes.Total
+	r.NoSpace = rp.spaceWait.now.Load() || rp.disk.Shortages.Waits(rp.number, have.Total) != ""
+	rp.replica.SetReport(r.Encode())
+}
+
+// fitness fills in the report fields that show whether this node could lead.
+func (rp *reporter) fitness(r *peerreport.Report) {
+	r.Damaged, r.Obstacles, r.View = rp.damage.marked(), uint64(rp.monitor.Obstacles()), rp.monitor.EncodedView()
+	if v := rp.host.State().VolumeByID(rp.number); v != nil && rp.transport != nil {
+		r.Reaches = 1
+		for _, m := range v.Members {
+			if m != rp.node.Number && rp.transport.Reached(m) {
+				r.Reaches++
+			}
+		}
+	}
+}
+
+// lowPriority reports whether this node should have low election priority in the volume's group.
+func (rp *reporter) lowPriority() bool {
+	return isDraining(rp.host, rp.node) || rp.damage.marked() || rp.monitor.Hindered()
+}
+
+// isDraining reports whether a node should lead nothing because it is in standby or leaving.
+func isDraining(h Host, node Node) bool {
+	self := h.State().Node(node.Number)
+	return self != nil && (self.Standby || self.Leaving)
+}
