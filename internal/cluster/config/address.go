@@ -3,6 +3,8 @@ package config
 import (
 	"net/netip"
 	"slices"
+
+	"holdfast/internal/network/address"
 )
 
 // Mount is an address that clients mount.
@@ -28,12 +30,12 @@ func (v *VolumeSpec) Mounts() []Mount {
 	for i, a := range v.Address.All() {
 		m := Mount{Addr: netip.AddrPortFrom(netip.Prefix(a.IP).Addr(), listen.Port()), Listen: listen}
 		switch {
-		case v.Address.Kind != AddressIP && i == 0:
+		case !v.Address.Properties().Floats() && i == 0:
 			m.Addr = listen
 		case i > 0 && !listen.Addr().IsUnspecified():
 			m.Listen = m.Addr
 		}
-		if v.Address.Kind == AddressIP {
+		if v.Address.Properties().Floats() {
 			m.Prefix, m.Device = netip.Prefix(a.IP), a.Device
 		}
 		all = append(all, m)
@@ -44,7 +46,7 @@ func (v *VolumeSpec) Mounts() []Mount {
 // FloatingMounts returns the Mounts that move with the leader: all of them, or none for the kind
 // listen.
 func (v *VolumeSpec) FloatingMounts() []Mount {
-	if v.Address.Kind != AddressIP {
+	if !v.Address.Properties().Floats() {
 		return nil
 	}
 	return v.Mounts()
@@ -62,6 +64,12 @@ func (v *VolumeSpec) MountAddrs() []netip.AddrPort {
 	}
 	return all
 }
+
+// Properties returns the registered kind that a.Kind names, or the zero Kind if it is invalid.
+func (a *Address) Properties() address.Kind { return address.KindNamed(a.Kind) }
+
+// fixed reports whether the kind is valid and does not float.
+func (a *Address) fixed() bool { return a.Properties().Name != "" && !a.Properties().Floats() }
 
 // All returns the primary address followed by the additional addresses.
 func (a *Address) All() []ExtraAddress {

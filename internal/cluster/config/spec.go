@@ -98,7 +98,7 @@ type Failback struct {
 	After Duration `yaml:"after" json:"after"`
 }
 
-// Kinds of address.
+// The names of the built-in kinds of address. To test for a property, use Address.Properties.
 const (
 	// AddressIP is an IP address that the leader holds.
 	AddressIP = "ip"
@@ -186,7 +186,7 @@ func (v *VolumeSpec) Complete() {
 		v.Listen = v.defaultListen()
 	}
 	switch {
-	case v.Address.Kind == AddressListen:
+	case v.Address.fixed():
 		v.Address.Lifetime = 0
 	case v.Address.Lifetime == 0:
 		v.Address.Lifetime = Duration(defaultLifetime)
@@ -210,7 +210,7 @@ func (v *VolumeSpec) impliedCopies() int {
 // defaultListen returns the volume's address with the NFS port, or the wildcard address if the
 // volume has no address.
 func (v *VolumeSpec) defaultListen() string {
-	if ip := netip.Prefix(v.Address.IP); v.Address.Kind == AddressIP && ip.IsValid() {
+	if ip := netip.Prefix(v.Address.IP); v.Address.Properties().Floats() && ip.IsValid() {
 		return netip.AddrPortFrom(ip.Addr(), DefaultNFSPort).String()
 	}
 	return defaultListen

@@ -6,6 +6,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"holdfast/internal/network/address"
 )
 
 // minVolumeBytes catches sizes without a unit.
@@ -61,7 +63,7 @@ func (d *decoder) volumeSpec(v *VolumeSpec, key string, seen *taken) {
 		d.address(v, key, listen, seen)
 	}
 	if listen.IsValid() && !d.bad[key+".address.ip"] {
-		moving := v.Address.Kind == AddressIP
+		moving := v.Address.Properties().Floats()
 		d.listenable(key+".listen", listen)
 		seen.listeners = d.checkCollision(seen.listeners, listener{addr: listen, key: key + ".listen", floating: moving})
 		d.extraListeners(v, key, seen)
@@ -120,8 +122,8 @@ func (d *decoder) mustAnswer(v *VolumeSpec, key string) {
 	if len(v.MustAnswer) > maxMustAnswer {
 		d.failAt(key+".must_answer", "at most %d addresses are allowed", maxMustAnswer)
 	}
-	if len(v.MustAnswer) > 0 && v.Address.Kind == AddressListen {
-		d.failAt(key+".must_answer", "this setting requires a floating address, not an address of kind %s", AddressListen)
+	if kind := v.Address.Properties(); len(v.MustAnswer) > 0 && kind.Name != "" && !kind.OnLink {
+		d.failAt(key+".must_answer", "this setting requires a floating address, not an address of kind %s", kind.Name)
 	}
 	network := netip.Prefix(v.Address.IP)
 	for i, text := range v.MustAnswer {
@@ -130,7 +132,7 @@ func (d *decoder) mustAnswer(v *VolumeSpec, key string) {
 		switch {
 		case err != nil:
 			d.failAt(at, "%q is not an IP address", text)
-		case v.Address.Kind == AddressIP && network.IsValid() && (!network.Contains(ip) || ip == network.Addr()):
+		case v.Address.Properties().OnLink && network.IsValid() && (!network.Contains(ip) || ip == network.Addr()):
 			d.failAt(at, "%s must be another host's address in the volume's network %s", text, network.Masked())
 		}
 	}
@@ -177,11 +179,11 @@ func (d *decoder) address(v *VolumeSpec, key string, listen netip.AddrPort, seen
 	if !d.required(at + ".kind") {
 		return
 	}
-	d.oneOf(at+".kind", a.Kind, AddressIP, AddressListen)
+	d.oneOf(at+".kind", a.Kind, address.KindNames()...)
 	if d.bad[at+".kind"] {
 		return
 	}
-	if a.Kind == AddressIP {
+	if a.Properties().Floats() {
 		d.ipAddress(v, key, listen, seen)
 		return
 	}
@@ -216,7 +218,7 @@ func (d *decoder) ipAddress(v *VolumeSpec, key string, listen netip.AddrPort, se
 
 // extraAddresses validates a volume's additional addresses.
 func (d *decoder) extraAddresses(v *VolumeSpec, key string, listen netip.AddrPort, seen *taken) {
-	moves := v.Address.Kind == AddressIP
+	moves := v.Address.Properties().Floats()
 	for i, a := range v.Address.Also {
 		at := fmt.Sprintf("%s.address.also[%d]", key, i)
 		ip := netip.Prefix(a.IP).Addr()
@@ -245,7 +247,7 @@ func (d *decoder) extraListeners(v *VolumeSpec, key string, seen *taken) {
 		at := fmt.Sprintf("%s.address.also[%d].ip", key, i)
 		if m.Listen == m.Addr && d.usable(at) {
 			d.listenable(at, m.Listen)
-			seen.listeners = d.checkCollision(seen.listeners, listener{addr: m.Listen, key: at, floating: v.Address.Kind == AddressIP})
+			seen.listeners = d.checkCollision(seen.listeners, listener{addr: m.Listen, key: at, floating: v.Address.Properties().Floats()})
 		}
 	}
 }

@@ -123,7 +123,7 @@ func (w *yamlWriter) address(a *Address) {
 	if a.Device != "" {
 		w.line(3, "device: %s", Quote(a.Device))
 	}
-	if a.Kind != AddressListen || a.Lifetime != 0 {
+	if !a.fixed() || a.Lifetime != 0 {
 		unless(w, Duration(defaultLifetime), a.Lifetime, 3, "lifetime", "%v")
 	}
 	if len(a.Also) > 0 {

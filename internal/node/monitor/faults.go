@@ -75,7 +75,7 @@ func PortTaken(node string, at netip.AddrPort) string {
 // Foreign returns the mount addresses that neither move nor belong to this machine. It returns none
 // for a volume with a node port, because its clients mount that port.
 func Foreign(spec *config.VolumeSpec) []netip.AddrPort {
-	if spec.Address.Kind != config.AddressListen || spec.NodePort != 0 {
+	if spec.Address.Properties().Floats() || spec.NodePort != 0 {
 		return nil
 	}
 	own, err := address.Own()

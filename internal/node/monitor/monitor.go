@@ -235,6 +235,9 @@ func (m *Monitor) follow(ctx context.Context, spec *config.VolumeSpec) []*client
 	m.followed = spec
 	var next []*clientNetwork
 	for _, at := range spec.FloatingMounts() {
+		if !spec.Address.Properties().OnLink {
+			break // there are no neighbors to probe
+		}
 		if i := slices.IndexFunc(old, func(n *clientNetwork) bool { return n.at == at }); i >= 0 {
 			next = append(next, old[i])
 		} else {
@@ -294,7 +297,7 @@ func (m *Monitor) portTaken(spec *config.VolumeSpec) bool {
 		return false
 	}
 	taken := func(at netip.AddrPort) bool { return address.CheckPort(at) != nil }
-	if spec.Address.Kind == config.AddressListen && !m.server.IsServing() && !slices.ContainsFunc(spec.MountAddrs(), taken) {
+	if !spec.Address.Properties().Floats() && !m.server.IsServing() && !slices.ContainsFunc(spec.MountAddrs(), taken) {
 		m.unbound.Store(0) // only the leader listens there and retries
 		return false
 	}

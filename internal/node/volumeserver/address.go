@@ -15,21 +15,22 @@ import (
 type leaderAddress struct {
 	l        *listeners
 	at       config.Mount
+	kind     string
 	lifetime config.Duration
-	// manager holds the address. It is nil if it could not be created, and problem then explains
+	// holder holds the address. It is nil if it could not be created, and problem then explains
 	// why.
-	manager *address.Manager
+	holder  address.Holder
 	problem string
 	lost    clock.Condition // tracks how long the address has been missing from this node
 	// stopWaiting cancels the wait for the listener.
 	stopWaiting context.CancelFunc
 }
 
-// newLeaderAddress prepares the manager for an address, and removes any leftover of the address
+// newLeaderAddress prepares the holder for an address, and removes any leftover of the address
 // from an earlier process.
 func newLeaderAddress(l *listeners, at config.Mount, spec *config.VolumeSpec) *leaderAddress {
-	e := &leaderAddress{l: l, at: at, lifetime: spec.Address.Lifetime}
-	m, err := address.New(address.Config{
+	e := &leaderAddress{l: l, at: at, kind: spec.Address.Kind, lifetime: spec.Address.Lifetime}
+	m, err := spec.Address.Properties().New(address.Config{
 		Host: l.network, Prefix: at.Prefix, Device: at.Device, Lifetime: time.Duration(e.lifetime),
 		MayHold: func() bool { return l.replica.Serving() }, Peers: l.host.PeerAddresses, Logger: l.log,
 		// It is not known which of the volume's addresses a client is connected to. A client that
@@ -40,7 +41,7 @@ func newLeaderAddress(l *listeners, at config.Mount, spec *config.VolumeSpec) *l
 	if err != nil {
 		e.problem = err.Error()
 	} else {
-		e.manager = m
+		e.holder = m
 		err = m.Release()
 	}
 	if err != nil {
@@ -52,7 +53,7 @@ func newLeaderAddress(l *listeners, at config.Mount, spec *config.VolumeSpec) *l
 
 // is reports whether the address is unchanged in the given configuration.
 func (a *leaderAddress) is(at config.Mount, spec *config.VolumeSpec) bool {
-	return a.at == at && a.lifetime == spec.Address.Lifetime
+	return a.at == at && a.kind == spec.Address.Kind && a.lifetime == spec.Address.Lifetime
 }
 
 // open acquires the address and wakes the clients that were connected to it on the previous leader.
@@ -60,12 +61,12 @@ func (a *leaderAddress) is(at config.Mount, spec *config.VolumeSpec) bool {
 // is open. Until then another program has the port and would receive the volume's clients, which
 // would wait for it or trust its responses.
 func (a *leaderAddress) open(ctx context.Context, bound <-chan struct{}) {
-	if a.manager == nil {
+	if a.holder == nil {
 		return
 	}
 	select {
 	case <-bound:
-		_ = a.manager.Acquire(ctx)
+		_ = a.holder.Acquire(ctx)
 		return
 	default:
 	}
@@ -81,7 +82,7 @@ func (a *leaderAddress) open(ctx context.Context, bound <-chan struct{}) {
 		a.l.stateMu.Lock()
 		defer a.l.stateMu.Unlock()
 		if waiting.Err() == nil {
-			_ = a.manager.Acquire(ctx)
+			_ = a.holder.Acquire(ctx)
 		}
 	})
 }
@@ -95,18 +96,18 @@ func (a *leaderAddress) endWaiting() {
 
 // probe checks which machine has the address.
 func (a *leaderAddress) probe() {
-	if a.manager != nil {
-		a.manager.Probe()
+	if a.holder != nil {
+		a.holder.Probe()
 	}
 }
 
 // release releases the address.
 func (a *leaderAddress) release() {
 	a.endWaiting()
-	if a.manager == nil {
+	if a.holder == nil {
 		return
 	}
-	if err := a.manager.Release(); err != nil {
+	if err := a.holder.Release(); err != nil {
 		a.l.log.Error("failed to remove the address; the kernel removes it when its lifetime expires", "address", a.at.Prefix, "err", err)
 	}
 }
@@ -114,19 +115,19 @@ func (a *leaderAddress) release() {
 // close releases the address permanently.
 func (a *leaderAddress) close() error {
 	a.endWaiting()
-	if a.manager == nil {
+	if a.holder == nil {
 		return nil
 	}
-	return a.manager.Close()
+	return a.holder.Close()
 }
 
 // trouble explains why clients cannot reach this leader at the address, or returns "" if they can.
 // It is safe for concurrent use.
 func (a *leaderAddress) trouble() string {
-	if a.manager == nil {
+	if a.holder == nil {
 		return a.problem
 	}
-	switch now := a.manager.Describe(); {
+	switch now := a.holder.Describe(); {
 	case now.Err != nil:
 		return now.Err.Error()
 	case !now.Held && a.l.IsServing():
@@ -138,10 +139,10 @@ func (a *leaderAddress) trouble() string {
 // rival returns the link-layer address of another machine that uses the address while this node
 // holds it, or "". It is safe for concurrent use.
 func (a *leaderAddress) rival() string {
-	if a.manager == nil {
+	if a.holder == nil {
 		return ""
 	}
-	now := a.manager.Describe()
+	now := a.holder.Describe()
 	if !now.Held || now.Conflict == nil {
 		return ""
 	}

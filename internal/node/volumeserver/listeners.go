@@ -53,7 +53,7 @@ type listener struct {
 	bound chan struct{} // closed when the listener first opens
 }
 
-// prepare creates the managers for the addresses of spec, and removes any leftovers of them from an
+// prepare creates the holders for the addresses of spec, and removes any leftovers of them from an
 // earlier process. Unchanged addresses are left alone.
 func (l *listeners) prepare(spec *config.VolumeSpec) {
 	var next []*leaderAddress
