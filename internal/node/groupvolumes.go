@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"net/http"
-	"path"
 	"strings"
 	"time"
 
@@ -13,7 +12,6 @@ import (
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
 	"holdfast/internal/node/volumeserver"
-	"holdfast/internal/storage/datadir"
 )
 
 // GroupStorage implements api.Backend.
@@ -24,18 +22,11 @@ func (n *Node) GroupStorage(ctx context.Context, group string, o api.StorageOrde
 // Replicate implements api.Backend.
 func (n *Node) Replicate(ctx context.Context, by, name string, q api.ReplicateRequest) (api.Replicated, error) {
 	here := func(*volumeserver.Server) (api.Replicated, error) {
-		state := n.state()
-		v := state.Volume(name)
-		if v == nil || !v.OnGroup() {
-			return api.Replicated{}, api.Errorf(http.StatusConflict, "volume %s is not on the storage of a failover group: use `holdfast volume set %[1]s --copies N` to change its number of copies", name)
+		v, err := n.cluster.Volume(name)
+		if err != nil {
+			return api.Replicated{}, err
 		}
-		spec := v.Spec.Clone()
-		spec.Group, spec.Copies = "", q.Copies
-		if err := cluster.CheckVolume(&spec); err != nil {
-			return api.Replicated{}, api.Errorf(http.StatusBadRequest, "%v", err)
-		}
-		kept := path.Join(state.FailoverGroup(v.Spec.Group).Spec.VolumesDir(), datadir.Kept)
-		return api.Replicated{Volume: name, Node: n.id.Name, Kept: kept}, n.groupVolumes.Leave(ctx, by, v, q.Copies)
+		return n.kindOf(&v.Spec).replicate(ctx, by, v, q.Copies)
 	}
 	return onLeader(ctx, n, by, name, here, func(c *api.Client) (api.Replicated, error) { return c.Replicate(ctx, name, q) })
 }
@@ -43,8 +34,9 @@ func (n *Node) Replicate(ctx context.Context, by, name string, q api.ReplicateRe
 // movePoll is the interval between checks of whether a group has moved.
 const movePoll = 200 * time.Millisecond
 
-// moveWithGroup moves the group whose storage holds a volume, and waits until the volume is served.
-func (n *Node) moveWithGroup(ctx context.Context, by string, v *cluster.Volume, to string) (api.TransferResult, error) {
+// move moves the group whose storage holds a volume, and waits until the volume is served.
+func (k groupVolume) move(ctx context.Context, by string, v *cluster.Volume, to string) (api.TransferResult, error) {
+	n := k.n
 	res := api.TransferResult{Volume: v.Spec.Name, To: to}
 	g, next, err := n.awaitSuccessor(ctx, v.Spec.Group, to)
 	if err != nil {

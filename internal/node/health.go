@@ -5,6 +5,7 @@ import (
 	"net"
 
 	"holdfast/internal/network/health"
+	"holdfast/internal/node/backing"
 )
 
 // serveHealth serves health checks for load balancers, if the node's configuration file enables
@@ -27,10 +28,7 @@ func (n *Node) volumeHealth() []health.Volume {
 	var all []health.Volume
 	for i := range s.Volumes {
 		v := &s.Volumes[i]
-		h := health.Volume{ID: uint64(v.ID), Name: v.Spec.Name, Why: "this node holds no copy"}
-		if v.OnGroup() {
-			h.Why = "group " + v.Spec.Group + " is not running on this node"
-		}
+		h := health.Volume{ID: uint64(v.ID), Name: v.Spec.Name, Why: backing.Of(&v.Spec).WhyAbsent()}
 		if svc := n.server(v.ID); svc != nil {
 			h.Serving = svc.IsServing()
 			leader := svc.Leader()

@@ -337,7 +337,7 @@ func (n *Node) assemble() {
 	})
 	n.backups = backupserver.New(backupserver.Config{
 		Identity: n.id, Dir: n.dir, SegmentBytes: int64(n.local.LogSegment), Cluster: n.cluster, Peers: n.peers, Log: n.log,
-		Status: status, Copy: n.server, OnGroup: n.groupVolumes.Use, CheckListeners: n.checkListeners, NewEpoch: n.newEpoch,
+		Status: status, Copy: n.server, Receive: n.receiveVolume, CheckListeners: n.checkListeners, NewEpoch: n.newEpoch,
 	})
 }
 

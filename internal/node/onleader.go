@@ -10,6 +10,7 @@ import (
 	"holdfast/internal/admin/peers"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
+	"holdfast/internal/node/backing"
 	"holdfast/internal/node/clustergroup"
 	"holdfast/internal/node/nodeport"
 	"holdfast/internal/node/volumeserver"
@@ -44,10 +45,7 @@ func (n *Node) findLeader(ctx context.Context, v *cluster.Volume) (uint64, error
 			}
 		}
 	}
-	if v.OnGroup() {
-		return 0, api.Errorf(statusNotLeader, "volume %s is not being served right now: `holdfast group show %s` shows why", v.Spec.Name, v.Spec.Group)
-	}
-	return 0, api.Errorf(statusNotLeader, "volume %s has no leader right now: a majority of its nodes must be up", v.Spec.Name)
+	return 0, api.Errorf(statusNotLeader, "%s", backing.Of(&v.Spec).WhyUnserved())
 }
 
 // changeTimeout is how long a leader-only operation waits for the volume to have a leader. It is
@@ -117,9 +115,16 @@ func hasStatus(err error, status int) bool {
 
 // Transfer implements api.Backend.
 func (n *Node) Transfer(ctx context.Context, by, name, to string) (api.TransferResult, error) {
-	if v := n.state().Volume(name); v != nil && v.OnGroup() {
-		return n.moveWithGroup(ctx, by, v, to)
+	v, err := n.cluster.Volume(name)
+	if err != nil {
+		return api.TransferResult{}, err
 	}
+	return n.kindOf(&v.Spec).move(ctx, by, v, to)
+}
+
+// move implements volumeKind.
+func (k replicatedVolume) move(ctx context.Context, by string, v *cluster.Volume, to string) (api.TransferResult, error) {
+	n, name := k.n, v.Spec.Name
 	return onLeader(ctx, n, by, name,
 		func(s *volumeserver.Server) (api.TransferResult, error) { return s.Transfer(ctx, to) },
 		func(c *api.Client) (api.TransferResult, error) { return c.Transfer(ctx, name, to) })

@@ -14,6 +14,7 @@ import (
 	"holdfast/internal/admin/api"
 	"holdfast/internal/admin/report"
 	"holdfast/internal/cluster"
+	"holdfast/internal/node/backing"
 	"holdfast/internal/node/volumeserver"
 	"holdfast/internal/raft/core"
 	"holdfast/internal/raft/replica"
@@ -103,7 +104,7 @@ func (n *Node) volumeStatus(state *cluster.State, v *cluster.Volume, q report.In
 	for i := range v.Spec.Exports {
 		vs.Exports = append(vs.Exports, v.Spec.Exports[i].Path)
 	}
-	for _, m := range slices.Concat(v.Members, state.GroupNodes(v.Spec.Group)) {
+	for _, m := range backing.Of(&v.Spec).Members(state, v) {
 		vs.Members = append(vs.Members, state.NodeName(m))
 	}
 	for _, u := range state.Unmet(v) {

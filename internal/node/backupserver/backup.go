@@ -48,15 +48,17 @@ type Config struct {
 	Status func(ctx context.Context) api.Status
 	// Copy returns this node's replica of a volume, or nil.
 	Copy func(volume uint32) *volumeserver.Server
-	// OnGroup calls f with the directory of a failover group's volumes, if the group is on this
-	// node. f's context is canceled when the group leaves.
-	OnGroup func(ctx context.Context, group string, f func(context.Context, *datadir.Dir) error) error
+	// Receive calls store with the directory that is to hold a new volume, and the data from r.
+	Receive func(ctx context.Context, spec *config.VolumeSpec, r io.Reader, store StoreFunc) error
 	// CheckListeners checks the addresses that a new volume would listen on.
 	CheckListeners func(cmd *cluster.Command) error
 	// NewEpoch returns a new epoch for a volume whose state may be missing changes that clients
 	// have seen.
 	NewEpoch func(takeOver bool) volume.Epoch
 }
+
+// StoreFunc stores a new volume in dir. ctx is canceled if dir is about to go away.
+type StoreFunc func(ctx context.Context, dir *datadir.Dir, r io.Reader) error
 
 // Cluster is this node's member of the cluster's Raft group.
 type Cluster interface {
@@ -225,20 +227,7 @@ func (b *Server) Restore(ctx context.Context, by string, spec config.VolumeSpec,
 	handle := state.FreeHandle(header.VolumeID)
 	add := cluster.AddVolume{Spec: spec, Restored: b.cfg.Dir.Clock.ID(), On: b.cfg.Identity.Node, Handle: handle}
 	epoch, all := b.cfg.NewEpoch(o.TakeOver), io.MultiReader(&read, r)
-	if spec.Group == "" {
-		return b.restoreIn(ctx, by, b.cfg.Dir, &add, epoch, all)
-	}
-	// Read through a pipe, so that a slow sender cannot keep the group from leaving.
-	from, to := io.Pipe()
-	var receiving sync.WaitGroup
-	defer receiving.Wait()
-	defer from.Close()
-	return b.cfg.OnGroup(ctx, spec.Group, func(ctx context.Context, dir *datadir.Dir) error {
-		receiving.Go(func() {
-			_, err := io.Copy(to, all)
-			to.CloseWithError(err)
-		})
-		defer context.AfterFunc(ctx, func() { from.Close() })()
+	return b.cfg.Receive(ctx, &spec, all, func(ctx context.Context, dir *datadir.Dir, from io.Reader) error {
 		return b.restoreIn(ctx, by, dir, &add, epoch, from)
 	})
 }

@@ -17,6 +17,7 @@ import (
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/network/address"
 	"holdfast/internal/network/reach"
+	"holdfast/internal/node/backing"
 	"holdfast/internal/node/capacity"
 	"holdfast/internal/node/peerreport"
 	"holdfast/internal/raft/replica"
@@ -285,7 +286,7 @@ func (m *Monitor) Unreachable(at config.Mount) string {
 func (m *Monitor) missingListenAddress(spec *config.VolumeSpec) bool {
 	if c, beat := &m.listenCheck, wait.Beats(refreshInterval); c.spec != spec || c.beat != beat {
 		c.spec, c.beat = spec, beat
-		c.lacks = spec.Group == "" && len(Foreign(spec)) == len(spec.MountAddrs())
+		c.lacks = !backing.Of(spec).SuppliesAddress() && len(Foreign(spec)) == len(spec.MountAddrs())
 	}
 	return m.listenCheck.lacks
 }

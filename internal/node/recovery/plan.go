@@ -7,6 +7,7 @@ import (
 	"holdfast/internal/admin/api"
 	"holdfast/internal/admin/report"
 	"holdfast/internal/cluster"
+	"holdfast/internal/node/backing"
 	"holdfast/internal/raft/replica"
 )
 
@@ -46,7 +47,7 @@ func (p *plan) continueVolumes(only string) {
 	for i := range p.state.Volumes {
 		v := &p.state.Volumes[i]
 		name := v.Spec.Name
-		if s := report.VolumeOf(p.status, name); only != "" && name != only || v.OnGroup() || s == nil || report.IsServed(s) {
+		if s := report.VolumeOf(p.status, name); only != "" && name != only || !backing.Of(&v.Spec).Replicated() || s == nil || report.IsServed(s) {
 			continue
 		}
 		best, _ := p.best(v)
@@ -93,7 +94,7 @@ func (p *plan) continueAlone() {
 	for i := range p.state.Volumes {
 		v := &p.state.Volumes[i]
 		name := v.Spec.Name
-		if v.OnGroup() || slices.Equal(v.ReplicaNodes(), []uint64{self}) {
+		if !backing.Of(&v.Spec).Replicated() || slices.Equal(v.ReplicaNodes(), []uint64{self}) {
 			continue // it needs no other node
 		}
 		best, own := p.best(v)

@@ -20,6 +20,7 @@ import (
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/network/address"
+	"holdfast/internal/node/backing"
 	"holdfast/internal/node/monitor"
 )
 
@@ -52,25 +53,6 @@ type Peers interface {
 // New returns the checker of a node.
 func New(c Config) *Checker { return &Checker{cfg: c} }
 
-// concerned lists the nodes that hold a volume or, for a new volume, may be chosen to hold it.
-func (c *Checker) concerned(spec *config.VolumeSpec) []uint64 {
-	state := c.cfg.State()
-	if nodes := state.GroupNodes(spec.Group); len(nodes) > 0 {
-		return nodes
-	}
-	if v := state.Volume(spec.Name); v != nil {
-		return v.DataMembers()
-	}
-	var all []uint64
-	for i := range state.Nodes {
-		m := &state.Nodes[i]
-		if m.Role == cluster.RoleData && !m.Leaving && (len(spec.Nodes) == 0 || slices.Contains(spec.Nodes, m.Name)) {
-			all = append(all, m.Number)
-		}
-	}
-	return all
-}
-
 // canServe checks whether this node could serve a volume with the given configuration.
 func (c *Checker) canServe(ctx context.Context, spec *config.VolumeSpec) api.ServeCheck {
 	found := api.ServeCheck{Node: c.cfg.Name, Problems: []api.ServeProblem{}}
@@ -83,7 +65,7 @@ func (c *Checker) canServe(ctx context.Context, spec *config.VolumeSpec) api.Ser
 			break // the port is probably taken at all addresses
 		}
 	}
-	if spec.Group == "" { // a failover group may supply the address itself
+	if !backing.Of(spec).SuppliesAddress() {
 		for _, at := range monitor.Foreign(spec) {
 			add(api.ServeNoNetwork, "node %s does not have the address %s: use --address for a moving address, or --node-port", c.cfg.Name, at.Addr())
 		}
@@ -216,7 +198,7 @@ func (c *Checker) CanServe(ctx context.Context, spec config.VolumeSpec, here boo
 	var all []api.ServeCheck
 	var mu sync.Mutex
 	var wg sync.WaitGroup
-	for _, number := range c.concerned(&spec) {
+	for _, number := range backing.Of(&spec).Candidates(c.cfg.State()) {
 		wg.Go(func() {
 			found := []api.ServeCheck{}
 			if number == c.cfg.Self {

@@ -5,6 +5,7 @@ import (
 
 	"holdfast/internal/admin/api"
 	"holdfast/internal/cluster"
+	"holdfast/internal/node/backing"
 	"holdfast/internal/node/placement"
 )
 
@@ -28,7 +29,7 @@ func (mv *mover) explain() (api.Explanation, error) {
 		e.Plan = "its copies are moving"
 	}
 	for _, ev := range state.Events {
-		if ev.Volume == mv.name || v.OnGroup() && ev.Group == v.Spec.Group {
+		if backing.Of(&v.Spec).Concerns(&ev) {
 			e.Events = append(e.Events, ev)
 			if ev.Kind == cluster.EventMove {
 				e.Since = ev.Time

@@ -15,6 +15,7 @@ import (
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/network/address"
 	"holdfast/internal/network/forward"
+	"holdfast/internal/node/backing"
 	"holdfast/internal/node/monitor"
 	"holdfast/internal/wire/rpc"
 )
@@ -275,7 +276,7 @@ func (s *Server) ListensAt(at netip.AddrPort) bool {
 func (l *listeners) foreign(spec *config.VolumeSpec) []api.Fault {
 	foreign := monitor.Foreign(spec)
 	if len(foreign) == len(spec.MountAddrs()) {
-		if spec.Group == "" {
+		if !backing.Of(spec).SuppliesAddress() {
 			return nil // the monitor reports that
 		}
 		return []api.Fault{l.fault(api.FaultCannotServe, "node "+l.node.Name+" does not have the address "+foreign[0].Addr().String())}

@@ -3,12 +3,12 @@ package volumeserver
 import (
 	"context"
 	"errors"
-	"fmt"
 	"log/slog"
 	"sync"
 	"time"
 
 	"holdfast/internal/base/wait"
+	"holdfast/internal/node/backing"
 	"holdfast/internal/node/peerreport"
 	"holdfast/internal/node/placement"
 	"holdfast/internal/raft/replica"
@@ -166,8 +166,8 @@ func (p *placer) request(ctx context.Context, node uint64) (placement.Decision, 
 
 // explain reports why this node leads the volume, or why the volume is about to move.
 func (p *placer) explain(f *placement.Facts) string {
-	if f.Volume.OnGroup() {
-		return fmt.Sprintf("it is on the storage of group %s: `holdfast group show %[1]s`", f.Volume.Spec.Group)
+	if why := backing.Of(&f.Volume.Spec).WhyPlaced(); why != "" {
+		return why
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()

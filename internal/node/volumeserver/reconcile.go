@@ -11,6 +11,7 @@ import (
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
 	"holdfast/internal/nfs/export"
+	"holdfast/internal/node/backing"
 	"holdfast/internal/raft/replica"
 )
 
@@ -64,7 +65,7 @@ func (rc *reconciler) once(ctx context.Context, term uint64) error {
 	rc.problems.Note(api.FaultNotInEffect, publishSetting, err)
 	// A replica that is to be rebuilt must not be the source of other replicas, so leave the change
 	// to the next leader.
-	if v.OnGroup() || slices.Contains(v.Rebuild, rc.node.Number) {
+	if !backing.Of(&v.Spec).Replicated() || slices.Contains(v.Rebuild, rc.node.Number) {
 		return nil
 	}
 	return rc.adjustMembers(ctx, state, v)
