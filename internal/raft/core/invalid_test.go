@@ -123,7 +123,7 @@ func (s *validitySM) Apply(index uint64, entry []byte) ([]byte, error) {
 func TestCrashDuringFirstInstallation(t *testing.T) {
 	log, meta, sm := &durabletest.MemLog{}, &durabletest.MemMeta{}, &validitySM{ToySM: durabletest.NewToySM(), invalid: true}
 	conf := durable.ConfState{Voters: []uint64{1, 2, 3}}
-	if err := meta.Save(&durable.Meta{Conf: conf, Installing: &durable.SnapshotMeta{Index: 50, Term: 2, Conf: conf}}); err != nil {
+	if err := meta.Save(&durable.Meta{Files: durable.Files{Member: 1}, Conf: conf, Installing: &durable.SnapshotMeta{Index: 50, Term: 2, Conf: conf}}); err != nil {
 		t.Fatal(err)
 	}
 	entries := []raftpb.Entry{{Index: 1, Term: 1, Data: []byte("12345678")}, {Index: 2, Term: 1, Data: []byte("12345678")}}
@@ -149,7 +149,7 @@ func TestCrashDuringFirstInstallation(t *testing.T) {
 func TestFailedFirstInstallation(t *testing.T) {
 	log, meta, sm := &durabletest.MemLog{}, &durabletest.MemMeta{}, durabletest.NewToySM()
 	conf := durable.ConfState{Voters: []uint64{1, 2, 3}}
-	if err := meta.Save(&durable.Meta{Conf: conf}); err != nil {
+	if err := meta.Save(&durable.Meta{Files: durable.Files{Member: 1}, Conf: conf}); err != nil {
 		t.Fatal(err)
 	}
 	if err := log.Append(wal.Batch{HardState: raftpb.HardState{Term: 1}}); err != nil {
@@ -179,7 +179,7 @@ func TestFailedFirstInstallation(t *testing.T) {
 func TestInstallationWaitsForLogOfLastOne(t *testing.T) {
 	log, meta, sm := &durabletest.MemLog{}, &durabletest.MemMeta{}, durabletest.NewToySM()
 	conf := durable.ConfState{Voters: []uint64{1, 2, 3}}
-	if err := errors.Join(meta.Save(&durable.Meta{Conf: conf}), log.Append(wal.Batch{HardState: raftpb.HardState{Term: 5}})); err != nil {
+	if err := errors.Join(meta.Save(&durable.Meta{Files: durable.Files{Member: 1}, Conf: conf}), log.Append(wal.Batch{HardState: raftpb.HardState{Term: 5}})); err != nil {
 		t.Fatal(err)
 	}
 	start, err := load(durable.Config{ID: 1, Peers: durable.MemberIDs(conf.Voters), Log: log, Meta: meta, StateMachine: sm})

@@ -16,8 +16,7 @@ type IncarnationStore interface {
 	SetIncarnation(n uint64) error
 }
 
-// Files identifies the owner of a replica's files. Files written by the first release have no
-// identity.
+// Files identifies the owner of a replica's files.
 type Files struct {
 	// Group is Config.Group, and Member is Config.ID.
 	Group  string   `json:"group,omitempty"`
@@ -43,11 +42,6 @@ func known(cfg Config, meta *Meta) (Files, error) {
 	}
 	switch {
 	case meta == nil:
-	case meta.Member == 0:
-		meta.Files = mine
-		if err := cfg.Meta.Save(meta); err != nil {
-			return mine, err
-		}
 	case meta.Group != mine.Group:
 		return mine, fmt.Errorf("replica: %w: they belong to group %s, but this is group %s", ErrForeignFiles, meta.Group, mine.Group)
 	case meta.Member != mine.Member:

@@ -45,7 +45,7 @@ func TestIncarnations(t *testing.T) {
 		{name: "that cannot be noted", meta: files("g", 1, 4), known: memIncarnations{n: 3, err: broken}, want: broken, noted: 3},
 		{name: "of another member", meta: files("g", 2, 0), want: durable.ErrForeignFiles},
 		{name: "of the same number in another group", meta: files("h", 1, 0), want: durable.ErrForeignFiles},
-		{name: "of the first release", meta: &durable.Meta{}, known: memIncarnations{n: 3}, next: 4, noted: 3},
+		{name: "without an owner", meta: &durable.Meta{}, want: durable.ErrForeignFiles},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			log, meta := &durabletest.MemLog{}, &durabletest.MemMeta{Saved: tt.meta}

@@ -21,7 +21,7 @@ func TestJoinerThatDiedImmediately(t *testing.T) {
 		ID: 9, Peers: []MemberID{1, 2, 3}, Fresh: true, Log: log, Meta: meta, StateMachine: durabletest.NewToySM(), Transport: noTransport{}, Clock: bootClock{},
 		Fatal: func(error) {}, Logger: quiet,
 	}
-	if err := meta.Save(&durable.Meta{Conf: durable.ConfState{Voters: durable.RaftIDs(cfg.Peers)}}); err != nil {
+	if err := meta.Save(&durable.Meta{Files: durable.Files{Member: cfg.ID}, Conf: durable.ConfState{Voters: durable.RaftIDs(cfg.Peers)}}); err != nil {
 		t.Fatal(err)
 	}
 	cfg.Fresh = false

@@ -551,12 +551,12 @@ func TestStartRefusesMissingFiles(t *testing.T) {
 		{"state without meta", func(c *Config) { c.StateMachine.(*durabletest.ToySM).State.Applied = 3 }, durable.ErrNoMeta},
 		{"state without log", func(c *Config) {
 			c.StateMachine.(*durabletest.ToySM).State.Applied = 3
-			_ = c.Meta.Save(&durable.Meta{Conf: durable.ConfState{Voters: []uint64{1}}})
+			_ = c.Meta.Save(&durable.Meta{Files: durable.Files{Member: 1}, Conf: durable.ConfState{Voters: []uint64{1}}})
 		}, durable.ErrNoLog},
 		{"nothing to replay", func(c *Config) {
 			c.StateMachine.(*durabletest.ToySM).State.Applied = 3
 			c.Log.(*durabletest.MemLog).Truncated = 3
-			_ = c.Meta.Save(&durable.Meta{Conf: durable.ConfState{Voters: []uint64{1}}})
+			_ = c.Meta.Save(&durable.Meta{Files: durable.Files{Member: 1}, Conf: durable.ConfState{Voters: []uint64{1}}})
 		}, durable.ErrReplay},
 	}
 	for _, tt := range tests {

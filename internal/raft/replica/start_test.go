@@ -19,7 +19,7 @@ import (
 func TestReplicaThatDiedWhileEnteringIsBlank(t *testing.T) {
 	meta := &durabletest.MemMeta{}
 	cfg := Config{ID: 1, Peers: []MemberID{1, 2, 3}, Log: &durabletest.MemLog{}, Meta: meta, StateMachine: durabletest.NewToySM(), Transport: noTransport{}, Clock: bootClock{}, Fatal: func(error) {}, Logger: quiet}
-	if err := meta.Save(&durable.Meta{Recover: 8, Conf: durable.ConfState{Voters: durable.RaftIDs(cfg.Peers)}}); err != nil {
+	if err := meta.Save(&durable.Meta{Files: durable.Files{Member: cfg.ID}, Recover: 8, Conf: durable.ConfState{Voters: durable.RaftIDs(cfg.Peers)}}); err != nil {
 		t.Fatal(err)
 	}
 	r, err := New(cfg)
@@ -52,7 +52,7 @@ func TestMembershipOutlivesItsEntry(t *testing.T) {
 		t.Fatal(err)
 	}
 	entries := []raftpb.Entry{{Index: 1, Term: 1}, {Index: 2, Term: 1, Type: raftpb.EntryConfChangeV2, Data: data}, {Index: 3, Term: 1, Data: make([]byte, 100)}}
-	err = errors.Join(meta.Save(&durable.Meta{Conf: durable.ConfState{Voters: durable.RaftIDs(cfg.Peers)}}), log.Append(wal.Batch{Entries: entries, HardState: raftpb.HardState{Term: 1, Commit: 3}}))
+	err = errors.Join(meta.Save(&durable.Meta{Files: durable.Files{Member: cfg.ID}, Conf: durable.ConfState{Voters: durable.RaftIDs(cfg.Peers)}}), log.Append(wal.Batch{Entries: entries, HardState: raftpb.HardState{Term: 1, Commit: 3}}))
 	if err != nil {
 		t.Fatal(err)
 	}

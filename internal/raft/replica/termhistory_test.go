@@ -26,7 +26,7 @@ func TestAheadOfSnapshot(t *testing.T) {
 	} {
 		log, meta, sm := &durabletest.MemLog{}, &durabletest.MemMeta{}, durabletest.NewToySM()
 		entries := []raftpb.Entry{{Index: 1, Term: 1}, {Index: 2, Term: 1}, {Index: 3, Term: 2}}
-		err := errors.Join(meta.Save(&durable.Meta{Conf: durable.ConfState{Voters: []uint64{1, 2, 3}}}), log.Append(wal.Batch{Entries: entries, HardState: raftpb.HardState{Term: 2, Commit: 3}}))
+		err := errors.Join(meta.Save(&durable.Meta{Files: durable.Files{Member: 1}, Conf: durable.ConfState{Voters: []uint64{1, 2, 3}}}), log.Append(wal.Batch{Entries: entries, HardState: raftpb.HardState{Term: 2, Commit: 3}}))
 		if err != nil {
 			t.Fatal(err)
 		}
