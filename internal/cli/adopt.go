@@ -1,7 +1,6 @@
 package cli
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"net/http"
@@ -14,6 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"holdfast/internal/admin/api"
+	"holdfast/internal/admin/peerapi"
 	"holdfast/internal/base/clock"
 	"holdfast/internal/cli/adopt"
 	"holdfast/internal/cluster"
@@ -119,14 +119,14 @@ something that would be refused, 1 otherwise.`,
 type adoption struct {
 	*options
 	cmd   *cobra.Command
-	c     *api.Client
+	c     *peerapi.Client
 	files adopt.Options
 	site  *adopt.Site
 	group string // failover group whose storage holds the files, if any
 }
 
 func (o *options) newAdoption(cmd *cobra.Command, dir, group string) (*adoption, error) {
-	a := &adoption{options: o, cmd: cmd, c: api.NewClient(o.dataDir()), group: group}
+	a := &adoption{options: o, cmd: cmd, c: o.machineClient().Client, group: group}
 	var err error
 	if a.files.Data, err = o.volumesDir(cmd, group); err != nil {
 		return nil, err
@@ -148,26 +148,25 @@ func (o *options) volumesDir(cmd *cobra.Command, group string) (string, error) {
 		}
 		return data, nil
 	}
-	return ask(cmd, o, func(ctx context.Context, c *api.Client) (string, error) {
-		state, err := o.state(ctx, c)
-		if err != nil {
-			return "", err
-		}
-		g, err := groupOf(state, group)
-		if err != nil {
-			return "", err
-		}
-		storage, err := c.GroupStorage(ctx, group, api.StorageOrder{})
-		switch {
-		case err != nil:
-			return "", err
-		case g.Spec.VolumesDir() == "":
-			return "", fmt.Errorf("group %s has no volumes directory: specify its resources again, with --volumes DIR after the file system (`holdfast group set --help`)", group)
-		case storage.State != api.StorageOpen:
-			return "", fmt.Errorf("group %s is not running on this node: run this command on the group's node (`holdfast group list`)", group)
-		}
-		return groupDir(g.Spec.VolumesDir())
-	})
+	state, err := o.state(cmd.Context())
+	if err != nil {
+		return "", err
+	}
+	g := state.FailoverGroup(group)
+	if g == nil {
+		return "", api.NotFound("failover group", group, groupNames(&api.Config{Spec: *state.Spec()}))
+	}
+	c := o.machineClient()
+	defer c.Close()
+	switch storage, err := c.GroupStorage(cmd.Context(), group, api.StorageOrder{}); {
+	case err != nil:
+		return "", err
+	case g.Spec.VolumesDir() == "":
+		return "", fmt.Errorf("group %s has no volumes directory: specify its resources again, with --volumes DIR after the file system (`holdfast group set --help`)", group)
+	case storage.State != api.StorageOpen:
+		return "", fmt.Errorf("group %s is not running on this node: run this command on the group's node (`holdfast group list`)", group)
+	}
+	return groupDir(g.Spec.VolumesDir())
 }
 
 // groupDir resolves path and verifies that it is a failover group's volumes directory.
@@ -199,10 +198,10 @@ func (a *adoption) survey(lossy bool) (*adopt.Survey, error) {
 		return nil, err
 	}
 	if paths := adopt.Exported(a.files.Dir); len(paths) > 0 {
-		s.Obstacles = append(s.Obstacles, fmt.Sprintf("the kernel's NFS server exports %s: stop it with `systemctl disable --now nfs-server`", list(paths)))
+		s.Obstacles = append(s.Obstacles, fmt.Sprintf("the kernel's NFS server exports %s: stop it with `systemctl disable --now nfs-server`", api.List(paths)))
 	}
 	if users := adopt.Users(a.files.Dir, a.files.Data); len(users) > 0 {
-		s.Obstacles = append(s.Obstacles, fmt.Sprintf("the directory is in use by these programs: %s. Stop them", list(users)))
+		s.Obstacles = append(s.Obstacles, fmt.Sprintf("the directory is in use by these programs: %s. Stop them", api.List(users)))
 	}
 	if free, need, err := a.space(s); err != nil {
 		return nil, err
@@ -249,7 +248,7 @@ func (a *adoption) dryRun(lossy bool) error {
 
 // volumeExists reports whether the cluster has a volume that was created by attempt t.
 func (a *adoption) volumeExists(t *adopt.Attempt) (bool, error) {
-	state, err := a.state(a.cmd.Context(), a.c)
+	state, err := a.state(a.cmd.Context())
 	if err != nil {
 		return false, err
 	}
@@ -324,14 +323,14 @@ func (a *adoption) run(spec *config.VolumeSpec, lossy, force bool) error {
 	if err != nil {
 		return err
 	}
-	state, err := a.state(ctx, a.c)
+	state, err := a.state(ctx)
 	if err != nil {
 		return err
 	}
 	if state.Volume(spec.Name) != nil {
 		return fmt.Errorf("volume %s already exists: choose another --name", spec.Name)
 	}
-	if err := a.checkServe(ctx, a.c, spec, force); err != nil {
+	if err := a.checkServe(a.cmd, spec, force); err != nil {
 		return err
 	}
 	s, err := a.survey(lossy)

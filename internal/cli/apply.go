@@ -11,9 +11,9 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"holdfast/client"
 	"holdfast/examples"
 	"holdfast/internal/admin/api"
-	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
 )
 
@@ -30,60 +30,37 @@ func (p *plan) dangerous() bool {
 	return slices.ContainsFunc(p.Changes, func(c config.Change) bool { return c.Danger != "" })
 }
 
-// deleted returns the volumes that are missing from the file.
-func (p *plan) deleted(state *cluster.State) []string {
-	var names []string
-	for _, name := range volumeNames(state) {
-		if p.spec.Volume(name) == nil {
-			names = append(names, name)
-		}
-	}
-	return names
-}
-
-// moved returns the volumes that are new or whose client addresses change.
-func (p *plan) moved(state *cluster.State) []string {
-	var names []string
-	for i := range p.spec.Volumes {
-		next := &p.spec.Volumes[i]
-		if old := state.Volume(next.Name); old == nil || movesClients(&old.Spec, next) {
-			names = append(names, next.Name)
-		}
-	}
-	return names
-}
-
 // makePlan reads a specification and compares it with the current configuration.
-func (o *options) makePlan(ctx context.Context, c *api.Client, file string) (*plan, *cluster.State, error) {
+func (o *options) makePlan(ctx context.Context, c *client.Client, file string) (*plan, error) {
 	text, err := o.readFile(file)
 	if err != nil {
-		return nil, nil, withCode(ExitUsage, err)
+		return nil, withCode(ExitUsage, err)
 	}
 	spec, err := config.ParseSpec(file, text)
 	if err != nil {
-		return nil, nil, withCode(ExitUsage, err)
+		return nil, withCode(ExitUsage, err)
 	}
 	for _, note := range spec.DropIdle() {
 		fmt.Fprintln(o.errOut, note)
 	}
-	state, err := o.state(ctx, c)
+	cfg, err := o.config(ctx, c)
 	if err != nil {
-		return nil, nil, err
+		return nil, err
 	}
 	var wrong config.Errors
-	for _, err := range []error{spec.CheckCluster(state.Name), spec.CheckAgainst(nodeNames(state)), spec.CheckPorts(state.Peers())} {
+	for _, err := range []error{spec.CheckCluster(cfg.Spec.Cluster), spec.CheckAgainst(nodeNames(cfg)), spec.CheckPorts(dataPeers(cfg))} {
 		if errs := (config.Errors)(nil); errors.As(err, &errs) {
 			wrong = append(wrong, errs...)
 		}
 	}
 	if len(wrong) > 0 {
-		return nil, nil, withCode(ExitUsage, config.Locate(file, text, wrong))
+		return nil, withCode(ExitUsage, config.Locate(file, text, wrong))
 	}
-	p := &plan{Revision: state.Revision, Changes: config.Diff(state.Spec(), spec), spec: spec}
+	p := &plan{Revision: cfg.Revision, Changes: config.Diff(&cfg.Spec, spec), spec: spec}
 	if p.Changes == nil {
 		p.Changes = []config.Change{}
 	}
-	return p, state, nil
+	return p, nil
 }
 
 // readFile reads a file, or standard input for "-".
@@ -131,42 +108,40 @@ if the file is invalid or the changes were not confirmed, 1 otherwise.`,
 				return err
 			}
 			defer c.Close()
-			p, state, err := o.makePlan(cmd.Context(), c, file)
+			p, err := o.makePlan(cmd.Context(), c, file)
 			if err != nil {
 				return err
 			}
 			if err := o.showPlan(p, dry); err != nil {
 				return err
 			}
-			if gone := p.deleted(state); len(gone) > 0 && !remove {
-				return usagef("the file is missing %s: add --delete to delete missing volumes with all their data, or see `holdfast export-config` to keep them", list(gone))
+			if len(p.Changes) == 0 {
+				return nil
 			}
-			moved := p.moved(state)
-			if err := o.checkServeAll(cmd.Context(), c, p.spec, moved, force); err != nil || len(p.Changes) == 0 || dry {
-				return err
-			}
-			if p.dangerous() && !yes {
+			q := api.ApplyRequest{Base: p.Revision, Spec: *p.spec, Delete: remove, Confirm: yes, Force: force, DryRun: dry || p.dangerous() && !yes}
+			apply := func(ctx context.Context, c *client.Client) (api.Change, error) { return c.Apply(ctx, q) }
+			if q.DryRun {
+				if _, err := o.change(cmd, apply); err != nil || dry {
+					return err
+				}
 				if err := o.confirmPlan(cmd.Context()); err != nil {
 					return err
 				}
+				q.DryRun, q.Confirm = false, true
 			}
-			res, err := withProgress(cmd.Context(), o, "waiting for the cluster to accept the change", func(ctx context.Context) (cluster.Result, error) {
-				return c.DoAndWait(ctx, cluster.Command{ApplySpec: &cluster.ApplySpec{Base: p.Revision, Spec: *p.spec, Delete: remove}})
-			})
+			res, err := o.change(cmd, apply)
 			if err != nil {
 				return err
 			}
-			if !noWait {
-				for _, name := range moved {
-					if err := o.awaitServed(cmd, name, fmt.Sprintf("volume %s is configured", name)); err != nil {
-						return err
-					}
+			for _, name := range res.NewAddresses {
+				if noWait {
+					break
+				}
+				if err := o.awaitServed(cmd, name, fmt.Sprintf("volume %s is configured", name)); err != nil {
+					return err
 				}
 			}
-			if err := o.checkEffect(cmd.Context(), c, state, ""); err != nil {
-				return err
-			}
-			if len(moved) > 0 {
+			if len(res.NewAddresses) > 0 {
 				o.warnOfLimits(cmd)
 			}
 			if o.json() {
@@ -231,7 +206,7 @@ Exit code: as for diff(1), 0 if there are no changes, 1 if there are, 2 if the c
 				return err
 			}
 			defer c.Close()
-			p, _, err := o.makePlan(cmd.Context(), c, file)
+			p, err := o.makePlan(cmd.Context(), c, file)
 			if err != nil {
 				return withCode(ExitUsage, err)
 			}
@@ -266,11 +241,11 @@ Exit code: 0 if the file was printed, 1 if the node did not respond.`,
 				_, err := io.WriteString(o.out, examples.Cluster)
 				return err
 			}
-			state, err := ask(cmd, o, o.state)
+			cfg, err := ask(cmd, o, o.config)
 			if err != nil {
 				return err
 			}
-			spec := state.Spec()
+			spec := &cfg.Spec
 			return o.print(spec, func() error {
 				_, err := o.out.Write(spec.YAML())
 				return err

@@ -108,7 +108,7 @@ func newBackup(o *options) *cobra.Command {
 				if err != nil {
 					return err
 				}
-				if v := volumeStatus(&s, volume); v != nil && v.Applied == since {
+				if v := s.Volume(volume); v != nil && v.Applied == since {
 					return o.print(saved{Volume: volume, Index: since, Since: since}, func() error {
 						o.sayf("volume %s has not changed since its newest backup, at index %d", volume, since)
 						return nil
@@ -346,7 +346,7 @@ func (o *options) reportExports(spec *config.VolumeSpec, before []string) {
 		return slices.ContainsFunc(spec.Exports, func(e config.Export) bool { return e.Path == path })
 	}
 	if missing := slices.DeleteFunc(slices.Clone(before), has); len(missing) > 0 {
-		o.sayf("the original volume also exported %s", list(missing))
+		o.sayf("the original volume also exported %s", api.List(missing))
 	}
 	for i := range spec.Exports {
 		path := spec.Exports[i].Path
@@ -382,7 +382,7 @@ func (o *options) restore(cmd *cobra.Command, spec config.VolumeSpec, how api.Re
 		return err
 	}
 	defer c.Close()
-	if err := o.checkServe(cmd.Context(), c, &spec, force); err != nil {
+	if err := o.checkServe(cmd, &spec, force); err != nil {
 		return err
 	}
 	var readers []io.Reader
@@ -399,5 +399,7 @@ func (o *options) restore(cmd *cobra.Command, spec config.VolumeSpec, how api.Re
 	p := o.progress()
 	defer p.end()
 	in := &meter{r: io.MultiReader(readers...), say: p.say, what: "restoring volume " + spec.Name, begin: time.Now(), total: total}
-	return c.Restore(cmd.Context(), spec, how, in)
+	how.Force = true // the check above has run
+	_, err = c.Restore(cmd.Context(), spec, how, in)
+	return err
 }

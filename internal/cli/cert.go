@@ -1,7 +1,6 @@
 package cli
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -11,8 +10,8 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"holdfast/client"
 	"holdfast/internal/admin/api"
-	"holdfast/internal/cluster"
 	"holdfast/internal/network/identity"
 )
 
@@ -68,8 +67,8 @@ Exit code: 0 if the certificate was created, 1 otherwise.`,
 			if err != nil {
 				return err
 			}
-			res, err := ask(cmd, o, func(ctx context.Context, c *api.Client) (api.CertificateResult, error) {
-				return c.AdminCertificate(ctx, api.CertificateRequest{Name: args[0], Lifetime: lifetime, Request: string(request), ReadOnly: readOnly})
+			res, err := ask(cmd, o, func(ctx context.Context, c *client.Client) (api.CertificateResult, error) {
+				return c.CreateCertificate(ctx, api.CertificateRequest{Name: args[0], Lifetime: lifetime, Request: string(request), ReadOnly: readOnly})
 			})
 			if err != nil {
 				return err
@@ -78,15 +77,7 @@ Exit code: 0 if the certificate was created, 1 otherwise.`,
 			if err != nil {
 				return err
 			}
-			bundle := res.Certificate + string(keyPEM) + res.CA
-			made, err := parseAdmin([]byte(bundle))
-			if err != nil {
-				return fmt.Errorf("the certificate that the cluster issued is unusable: %w", err)
-			}
-			if readOnly && made.Self().Kind != identity.KindReader { // the key is discarded, so the certificate cannot be used
-				return errors.New("the node's release does not support read-only certificates: upgrade the nodes first")
-			}
-			return o.outputCert(file, bundle, &res)
+			return o.outputCert(file, res.Certificate+string(keyPEM)+res.CA, &res)
 		},
 	}
 	durationVar(cmd.Flags(), &lifetime, "lifetime", defaultCertLifetime, time.Minute, 5*longest, "how long the certificate is valid")
@@ -138,13 +129,6 @@ func writeSecret(name, text string) error {
 	return nil
 }
 
-// certificate is one entry in the output of `cert list`.
-type certificate struct {
-	cluster.Certificate
-	// State is valid, expired or revoked.
-	State string `json:"state"`
-}
-
 func newCertList(o *options) *cobra.Command {
 	return &cobra.Command{
 		Use:     "list",
@@ -154,42 +138,24 @@ func newCertList(o *options) *cobra.Command {
 creation and expiry times, and whether each is revoked. Expired certificates drop off the list after
 a while.
 
-Certificates that predate the list are not shown, but remain valid until they expire and can be
-revoked.
-
 Exit code: 0 if the node responded, 1 otherwise.`,
 		Example: "  holdfast cert list\n  holdfast cert list -o json | jq -r '.[] | select(.state == \"valid\") | .serial'",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			state, err := ask(cmd, o, o.state)
+			all, err := query(cmd, o, (*client.Client).Certificates)
 			if err != nil {
 				return err
 			}
-			all := []certificate{}
-			for _, c := range state.Certificates {
-				all = append(all, certificate{c, stateOf(state, &c)})
-			}
-			err = printList(o, all, "no certificates found: create one with `holdfast cert create`", []string{"SERIAL", "NAME", "ISSUED BY", "WITH", "ON", "MADE", "UNTIL", "MAY", "STATE"},
-				func(c certificate) []any {
-					may := "change"
+			return printList(o, all, "no certificates found: create one with `holdfast cert create`", []string{"SERIAL", "NAME", "ISSUED BY", "USING", "SIGNED ON", "ISSUED", "EXPIRES", "ACCESS", "STATE"},
+				func(c api.Certificate) []any {
+					access := "full"
 					if c.ReadOnly {
-						may = "look"
+						access = "read-only"
 					}
-					return []any{c.Serial, c.Name, printable(c.By), c.Issuer, c.SignedBy, timeText(c.Issued), timeText(c.Expires), may, c.State}
+					return []any{c.Serial, c.Name, printable(c.By), c.Issuer, c.SignedBy, timeText(c.Issued), timeText(c.Expires), access, c.State}
 				})
-			return err
 		},
 	}
-}
-
-func stateOf(s *cluster.State, c *cluster.Certificate) string {
-	switch {
-	case s.IsRevoked(0, c.Serial):
-		return "revoked"
-	case !c.Expires.After(time.Now()):
-		return "expired"
-	}
-	return "valid"
 }
 
 func newCertRevoke(o *options) *cobra.Command {
@@ -208,43 +174,37 @@ Exit code: 0 if the certificate is revoked, 3 if it is revoked but the cluster h
 serial number, 1 otherwise.`,
 		Example:           "  holdfast cert revoke 1f2e3d --why 'lost laptop'",
 		Args:              cobra.ExactArgs(1),
-		ValidArgsFunction: o.complete(certSerials),
+		ValidArgsFunction: o.completeSerials,
 		RunE: func(cmd *cobra.Command, args []string) error {
-			serial := strings.ToLower(strings.ReplaceAll(args[0], ":", ""))
-			if serial == "" || strings.Trim(serial, "0123456789abcdef") != "" {
-				return usagef("%q is not a serial number, which consists of hexadecimal digits: see `holdfast cert list`", args[0])
+			revoke := func(dryRun bool) (api.Revocation, error) {
+				return ask(cmd, o, func(ctx context.Context, c *client.Client) (api.Revocation, error) {
+					return c.Revoke(ctx, args[0], api.RevokeOptions{Why: why, DryRun: dryRun})
+				})
 			}
-			return o.revoke(cmd, serial, cmp.Or(why, "serial number "+serial))
+			// The revocation may close this connection before the response arrives.
+			res, err := revoke(true)
+			if err != nil {
+				return err
+			}
+			if len(res.Also) > 0 {
+				fmt.Fprintf(o.errOut, "issued with certificate %s, and revoked with it:\n  %s\n", res.Serial, strings.Join(res.Also, "\n  "))
+			}
+			if res, err = revoke(false); err != nil {
+				return err
+			}
+			err = o.print(res, func() error {
+				o.sayf("certificate %s is revoked", res.Serial)
+				for _, with := range res.Also {
+					o.sayf("also revoked: %s", with)
+				}
+				return nil
+			})
+			if err != nil || res.Known {
+				return err
+			}
+			return withCode(ExitAttention, fmt.Errorf("the cluster has no record of a certificate %s: compare the serial number with `holdfast cert list`", res.Serial))
 		},
 	}
 	cmd.Flags().StringVar(&why, "why", "", "reason, as `text` for the events")
 	return cmd
-}
-
-func (o *options) revoke(cmd *cobra.Command, serial, why string) error {
-	state, err := ask(cmd, o, o.state)
-	if err != nil {
-		return err
-	}
-	if issued := state.Descendants(serial); len(issued) > 0 {
-		fmt.Fprintf(o.errOut, "issued with certificate %s, and revoked with it:\n", serial)
-		for _, c := range issued {
-			fmt.Fprintf(o.errOut, "  %s (%s), valid until %s\n", c.Serial, c.Name, timeText(c.Expires))
-		}
-	}
-	res, err := o.do(cmd, cluster.Command{Revoke: &cluster.Revocation{Serial: serial, Why: why}})
-	if err != nil {
-		return err
-	}
-	err = o.print(res, func() error {
-		o.sayf("certificate %s is revoked", serial)
-		for _, with := range res.AlsoRevoked {
-			o.sayf("also revoked: %s", with)
-		}
-		return nil
-	})
-	if err != nil || state.Certificate(serial) != nil {
-		return err
-	}
-	return withCode(ExitAttention, fmt.Errorf("the cluster has no record of a certificate %s: compare the serial number with `holdfast cert list`", serial))
 }

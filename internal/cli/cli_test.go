@@ -116,11 +116,11 @@ func TestExitCodes(t *testing.T) {
 		{[]string{"demo", "--transfers", "99999999999999999999"}, ExitUsage, "", "too large"},
 		{[]string{"demo", "--writers", "0"}, ExitUsage, "", "must be at least 1"},
 		{[]string{"events", "-n", "-1"}, ExitUsage, "", "must be at least 0"},
-		{[]string{"token", "create", "--lifetime", "0s"}, ExitUsage, "", "must be at least 1s"},
+		{[]string{"node", "add", "--lifetime", "0s"}, ExitUsage, "", "must be at least 1s"},
 		{[]string{"node", "add", "--lifetime", "99999h"}, ExitUsage, "", "must be at most 8760h"},
 		{[]string{"cert", "create", "ann", "--lifetime", "-1h"}, ExitUsage, "", "must be at least 1m"},
 		{[]string{"roll", "--run", "true", "--timeout", "0"}, ExitUsage, "", "must be at least 1s"},
-		{[]string{"drain", "a", "--timeout", "-1s"}, ExitUsage, "", "must be at least 0s"},
+		{[]string{"standby", "a", "--timeout", "-1s"}, ExitUsage, "", "must be at least 0s"},
 		{[]string{"maintenance", "on", "--for", "-1s"}, ExitUsage, "", "must be at least 0s"},
 		{[]string{"volume", "set", "v", "--failback-after", "0s"}, ExitUsage, "", "must be at least 1s"},
 		{[]string{"volume", "set", "v", "--address-lifetime", "2h"}, ExitUsage, "", "must be at most 1h"},
@@ -146,6 +146,9 @@ func TestExitCodes(t *testing.T) {
 func TestHelp(t *testing.T) {
 	var check func(c *cobra.Command)
 	check = func(c *cobra.Command) {
+		if successors[strings.TrimPrefix(c.CommandPath(), "holdfast ")] != "" {
+			return
+		}
 		t.Run(c.CommandPath(), func(t *testing.T) {
 			if c.Short == "" || c.Long == "" || !strings.Contains(c.Example, "holdfast ") {
 				t.Errorf("short %q, long %q, example %q", c.Short, c.Long, c.Example)

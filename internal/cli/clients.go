@@ -7,6 +7,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"holdfast/client"
 	"holdfast/internal/admin/api"
 )
 
@@ -46,8 +47,8 @@ Exit code: 0 if the clients were listed, 1 otherwise.`,
 					all = append(all, clientOf{v.Name, c})
 				}
 			}
-			if len(args) > 0 && volumeStatus(&s, args[0]) == nil {
-				return fmt.Errorf("there is no volume %q: %s", args[0], thereAre(names))
+			if len(args) > 0 && s.Volume(args[0]) == nil {
+				return api.NotFound("volume", args[0], names)
 			}
 			columns := []string{"VOLUME", "CLIENT", "ADDRESS", "OPENS", "LOCKS", "DELEGATIONS", "ACTIVE", "NUMBER"}
 			return printList(o, all, "no clients hold any state", columns, func(c clientOf) []any {
@@ -90,7 +91,7 @@ Exit code: 0 if the client was released, 1 otherwise.`,
 		Args:              cobra.ExactArgs(2),
 		ValidArgsFunction: o.complete(volumeNames),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			all, err := ask(cmd, o, func(ctx context.Context, c *api.Client) ([]api.ClientStatus, error) {
+			all, err := ask(cmd, o, func(ctx context.Context, c *client.Client) ([]api.ClientStatus, error) {
 				return c.Release(ctx, args[0], args[1])
 			})
 			if err != nil {
@@ -122,7 +123,7 @@ Exit code: 0 if the locks were listed, 1 otherwise.`,
 		Args:              cobra.MaximumNArgs(1),
 		ValidArgsFunction: o.complete(volumeNames),
 		RunE: o.withVolume(func(cmd *cobra.Command, volume string) error {
-			all, err := ask(cmd, o, func(ctx context.Context, c *api.Client) ([]api.LockStatus, error) { return c.Locks(ctx, volume) })
+			all, err := ask(cmd, o, func(ctx context.Context, c *client.Client) ([]api.LockStatus, error) { return c.Locks(ctx, volume) })
 			if err != nil {
 				return err
 			}

@@ -2,11 +2,16 @@ package cli
 
 import (
 	"context"
+	"maps"
+	"slices"
 	"time"
 
 	"github.com/spf13/cobra"
 
+	"holdfast/client"
+	"holdfast/internal/admin/api"
 	"holdfast/internal/cluster"
+	"holdfast/internal/cluster/config"
 )
 
 // completeTimeout limits how long a shell waits for completions.
@@ -15,84 +20,99 @@ const completeTimeout = time.Second
 // completion is the function that cobra calls to get the possible next words.
 type completion func(cmd *cobra.Command, args []string, toComplete string) ([]string, cobra.ShellCompDirective)
 
-// names fetches names from the node. It returns nil on any error, because shell completion cannot
-// show errors.
-func (o *options) names(of func(*cluster.State) []string) []string {
+// completeFrom returns the names that list fetches from the node. It returns none on any error,
+// because shell completion cannot show errors.
+func completeFrom[T any](o *options, list func(*client.Client, context.Context) (T, error), names func(T) []string) ([]string, cobra.ShellCompDirective) {
 	ctx, cancel := context.WithTimeout(context.Background(), completeTimeout)
 	defer cancel()
 	c, err := o.client()
 	if err != nil {
-		return nil
+		return nil, cobra.ShellCompDirectiveNoFileComp
 	}
 	defer c.Close()
-	s, err := c.State(ctx)
+	v, err := list(c, ctx)
 	if err != nil {
-		return nil
+		return nil, cobra.ShellCompDirectiveNoFileComp
 	}
-	return of(s)
+	return names(v), cobra.ShellCompDirectiveNoFileComp
+}
+
+func (o *options) names(of func(*api.Config) []string) ([]string, cobra.ShellCompDirective) {
+	return completeFrom(o, (*client.Client).Config, func(c api.Config) []string { return of(&c) })
 }
 
 // complete completes each positional argument with the function at that position. A nil function
 // completes nothing.
-func (o *options) complete(positions ...func(*cluster.State) []string) completion {
+func (o *options) complete(positions ...func(*api.Config) []string) completion {
 	return func(_ *cobra.Command, args []string, _ string) ([]string, cobra.ShellCompDirective) {
 		if len(args) >= len(positions) || positions[len(args)] == nil {
 			return nil, cobra.ShellCompDirectiveNoFileComp
 		}
-		return o.names(positions[len(args)]), cobra.ShellCompDirectiveNoFileComp
+		return o.names(positions[len(args)])
 	}
 }
 
 // completeFlag completes the value of a flag.
-func (o *options) completeFlag(cmd *cobra.Command, flag string, of func(*cluster.State) []string) {
+func (o *options) completeFlag(cmd *cobra.Command, flag string, of func(*api.Config) []string) {
 	// This fails only for a nonexistent flag, which the tests would catch.
 	_ = cmd.RegisterFlagCompletionFunc(flag, func(*cobra.Command, []string, string) ([]string, cobra.ShellCompDirective) {
-		return o.names(of), cobra.ShellCompDirectiveNoFileComp
+		return o.names(of)
 	})
 }
 
-func volumeNames(s *cluster.State) []string {
+// namesOf returns the names of the elements, omitting empty names.
+func namesOf[T any](all []T, name func(T) string) []string {
 	var names []string
-	for i := range s.Volumes {
-		names = append(names, s.Volumes[i].Spec.Name)
+	for _, one := range all {
+		names = append(names, name(one))
 	}
-	return names
+	return words(names)
 }
 
-func nodeNames(s *cluster.State) []string {
-	var names []string
-	for i := range s.Nodes {
-		names = append(names, s.Nodes[i].Name)
-	}
-	return names
+func volumeNames(c *api.Config) []string {
+	return namesOf(c.Spec.Volumes, func(v config.VolumeSpec) string { return v.Name })
 }
 
-func dataNodeNames(s *cluster.State) []string { return s.NodeNames() }
-
-func tokenIDs(s *cluster.State) []string {
-	var ids []string
-	for i := range s.Tokens {
-		ids = append(ids, s.Tokens[i].ID)
-	}
-	return ids
+func groupNames(c *api.Config) []string {
+	return namesOf(c.Spec.Groups, func(g config.GroupSpec) string { return g.Name })
 }
 
-func certSerials(s *cluster.State) []string {
-	var serials []string
-	for i := range s.Certificates {
-		if !s.IsRevoked(0, s.Certificates[i].Serial) {
-			serials = append(serials, s.Certificates[i].Serial)
+func volumeAndGroupNames(c *api.Config) []string { return append(volumeNames(c), groupNames(c)...) }
+
+func nodeNames(c *api.Config) []string {
+	return namesOf(c.Members, func(m api.Member) string { return m.Name })
+}
+
+// dataPeers returns the addresses of the data nodes, by name.
+func dataPeers(c *api.Config) map[string]string {
+	peers := map[string]string{}
+	for _, m := range c.Members {
+		if m.Role == string(cluster.RoleData) {
+			peers[m.Name] = m.Peer
 		}
 	}
-	return serials
+	return peers
 }
 
-func exportPaths(s *cluster.State) []string {
-	var paths []string
-	for i := range s.Volumes {
-		for _, e := range s.Volumes[i].Spec.Exports {
-			paths = append(paths, e.Path)
-		}
+func dataNodeNames(c *api.Config) []string { return slices.Sorted(maps.Keys(dataPeers(c))) }
+
+func exportPaths(c *api.Config) []string {
+	var all []string
+	for i := range c.Spec.Volumes {
+		all = append(all, paths(&c.Spec.Volumes[i])...)
 	}
-	return paths
+	return all
+}
+
+func (o *options) completeTokens(*cobra.Command, []string, string) ([]string, cobra.ShellCompDirective) {
+	return completeFrom(o, (*client.Client).Tokens, func(all []api.Token) []string {
+		return namesOf(all, func(t api.Token) string { return t.ID })
+	})
+}
+
+func (o *options) completeSerials(*cobra.Command, []string, string) ([]string, cobra.ShellCompDirective) {
+	return completeFrom(o, (*client.Client).Certificates, func(all []api.Certificate) []string {
+		all = slices.DeleteFunc(all, func(c api.Certificate) bool { return c.State == "revoked" })
+		return namesOf(all, func(c api.Certificate) string { return c.Serial })
+	})
 }

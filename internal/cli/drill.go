@@ -8,9 +8,9 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"holdfast/client"
 	"holdfast/internal/admin/api"
 	"holdfast/internal/cli/drill"
-	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/network/address"
 )
@@ -84,26 +84,26 @@ Exit code: 0 if nothing failed, 1 otherwise.`,
 
 // resolveMount sets the export, server address and source address in cfg.
 func (o *options) resolveMount(cmd *cobra.Command, volume string, cfg *drill.Config) error {
-	state, err := ask(cmd, o, o.state)
+	all, err := ask(cmd, o, o.config)
 	if err != nil {
 		return err
 	}
-	v := state.Volume(volume)
+	v, err := volumeOf(all, volume)
 	switch {
-	case v == nil:
-		return noVolume(state, volume)
-	case len(v.Spec.Exports) == 0:
+	case err != nil:
+		return err
+	case len(v.Exports) == 0:
 		return fmt.Errorf("volume %s has no exports to mount: see `holdfast export add --help`", volume)
 	case cfg.Export == "":
-		cfg.Export = v.Spec.Exports[0].Path
-	case exportAt(&v.Spec, cfg.Export) == nil:
-		return noExport(&v.Spec, cfg.Export)
+		cfg.Export = v.Exports[0].Path
+	case exportAt(v, cfg.Export) == nil:
+		return api.NotFound("export", cfg.Export, paths(v))
 	}
-	to := v.Spec.MountAddr()
+	to := v.MountAddr()
 	cfg.Address = to.String()
-	if o.node == "" && v.Spec.Address.Kind == config.AddressIP {
+	if o.node == "" && v.Address.Kind == config.AddressIP {
 		// The command is running on a node.
-		status, err := ask(cmd, o, func(ctx context.Context, c *api.Client) (api.Status, error) { return c.Status(ctx, true) })
+		status, err := ask(cmd, o, func(ctx context.Context, c *client.Client) (api.Status, error) { return c.Status(ctx, true) })
 		if err != nil {
 			return err
 		}
@@ -111,8 +111,8 @@ func (o *options) resolveMount(cmd *cobra.Command, volume string, cfg *drill.Con
 		if err != nil {
 			return err
 		}
-		cfg.From = clientSide(state, own, v.Spec.FloatingMounts()[0].Prefix)
-		if n := state.NodeNamed(status.Node); n != nil && !cfg.From.IsValid() {
+		cfg.From = clientSide(&all.Spec, own, v.FloatingMounts()[0].Prefix)
+		if n := status.NodeNamed(status.Node); n != nil && !cfg.From.IsValid() {
 			cfg.From = peerSide(n.Peer, to.Addr())
 		}
 	}
@@ -122,9 +122,15 @@ func (o *options) resolveMount(cmd *cobra.Command, volume string, cfg *drill.Con
 // clientSide returns the address in own that lies in the client network (the network of the
 // volume's address), or the zero Addr if there is none. It skips the addresses of volumes, because
 // they move away.
-func clientSide(state *cluster.State, own []netip.Prefix, network netip.Prefix) netip.Addr {
+func clientSide(spec *config.Spec, own []netip.Prefix, network netip.Prefix) netip.Addr {
+	floating := map[netip.Addr]bool{}
+	for i := range spec.Volumes {
+		for _, m := range spec.Volumes[i].FloatingMounts() {
+			floating[m.Prefix.Addr()] = true
+		}
+	}
 	for _, p := range own {
-		if network.Contains(p.Addr()) && !state.HasFloatingAddress(p.Addr()) {
+		if network.Contains(p.Addr()) && !floating[p.Addr()] {
 			return p.Addr()
 		}
 	}
@@ -142,16 +148,16 @@ func peerSide(peer string, to netip.Addr) netip.Addr {
 }
 
 // moves returns the steps that move a volume to another node and, optionally, back.
-func moves(c *api.Client, volume, to string, back bool) []drill.Move {
+func moves(c *client.Client, volume, to string, back bool) []drill.Move {
 	home := ""
 	list := []drill.Move{func(ctx context.Context) (string, string, error) {
-		res, err := c.Transfer(ctx, volume, to)
+		res, err := c.MoveVolume(ctx, volume, to)
 		home = res.From
 		return res.From, res.To, err
 	}}
 	if back {
 		list = append(list, func(ctx context.Context) (string, string, error) {
-			res, err := c.Transfer(ctx, volume, home)
+			res, err := c.MoveVolume(ctx, volume, home)
 			return res.From, res.To, err
 		})
 	}

@@ -5,9 +5,8 @@ import (
 	"strings"
 	"testing"
 
-	"holdfast/internal/admin/api"
+	"holdfast/client"
 	"holdfast/internal/cli/drill"
-	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
 )
 
@@ -30,7 +29,7 @@ func TestClientSide(t *testing.T) {
 	main.Address = config.Address{Kind: config.AddressIP, IP: config.Prefix(prefix("10.77.0.50/24"))}
 	lab.Address = config.Address{Kind: config.AddressIP, IP: config.Prefix(prefix("10.77.0.51/24"))}
 	main.Listen, lab.Listen = "0.0.0.0:2049", "0.0.0.0:2049"
-	state := &cluster.State{Volumes: []cluster.Volume{{Spec: main}, {Spec: lab}}}
+	state := &config.Spec{Volumes: []config.VolumeSpec{main, lab}}
 	nodes := prefix("10.78.0.11/24")
 	for name, tt := range map[string]struct {
 		own  []netip.Prefix
@@ -51,7 +50,7 @@ func TestMoves(t *testing.T) {
 	s := newSession(f)
 	s.run(ExitOK, "volume", "create", "main", "--address", "10.0.0.50/24")
 	var got []string
-	for _, move := range moves(api.NewClient(s.dir), "main", "c", true) {
+	for _, move := range moves(client.Local(s.dir), "main", "c", true) {
 		from, to, err := move(t.Context())
 		if err != nil {
 			t.Fatal(err)

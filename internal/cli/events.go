@@ -11,8 +11,10 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"holdfast/client"
 	"holdfast/internal/admin/api"
 	"holdfast/internal/cluster"
+	"holdfast/internal/cluster/config"
 )
 
 // eventFilter selects the events to show.
@@ -88,11 +90,11 @@ Exit code: 0 if the node responded, 1 if it did not or if the name is unknown.`,
 // checkFilter returns an error if a name in the filter is unknown. Names in events count as known,
 // because events also mention deleted nodes and volumes.
 func (o *options) checkFilter(cmd *cobra.Command, f *eventFilter, all []cluster.Event) error {
-	state, err := ask(cmd, o, o.state)
+	cfg, err := ask(cmd, o, o.config)
 	if err != nil {
 		return err
 	}
-	volumes, groups, nodes := volumeNames(state), groupNames(state), nodeNames(state)
+	volumes, groups, nodes := volumeNames(cfg), groupNames(cfg), nodeNames(cfg)
 	for _, e := range all {
 		volumes, groups, nodes = append(volumes, e.Volume), append(groups, e.Group), append(nodes, e.Node)
 	}
@@ -102,13 +104,13 @@ func (o *options) checkFilter(cmd *cobra.Command, f *eventFilter, all []cluster.
 	}{{"volume", f.volume, volumes}, {"failover group", f.group, groups}, {"node", f.node, nodes}} {
 		if named.name != "" && !slices.Contains(named.known, named.name) {
 			known := words(slices.Compact(slices.Sorted(slices.Values(named.known))))
-			return fmt.Errorf("there is no %s %q, and no event mentions it: %s", named.what, named.name, thereAre(known))
+			return api.NotFound(named.what, named.name, known)
 		}
 	}
 	return nil
 }
 
-func (o *options) events(ctx context.Context, c *api.Client) ([]cluster.Event, error) {
+func (o *options) events(ctx context.Context, c *client.Client) ([]cluster.Event, error) {
 	ctx, cancel := context.WithTimeoutCause(ctx, askTimeout, errNoAnswer)
 	defer cancel()
 	list, err := c.Events(ctx, 0, false)
@@ -117,7 +119,7 @@ func (o *options) events(ctx context.Context, c *api.Client) ([]cluster.Event, e
 
 // followEvents prints events as they happen until ctx is done. If the node restarts, the missed
 // events are printed once it is back.
-func (o *options) followEvents(ctx context.Context, c *api.Client, last uint64, filter *eventFilter) error {
+func (o *options) followEvents(ctx context.Context, c *client.Client, last uint64, filter *eventFilter) error {
 	failing := false
 	for {
 		list, err := c.Events(ctx, last, true)
@@ -184,30 +186,37 @@ func eventText(e cluster.Event) string {
 }
 
 func newExplain(o *options) *cobra.Command {
-	return &cobra.Command{
-		Use:   "explain [VOLUME]",
-		Short: "Explain why a volume is on its node",
-		Long: `Explain why a volume or failover group is on its node, and show the cluster's next action for it and
-its latest events.
+	var without []string
+	cmd := &cobra.Command{
+		Use:   "explain [VOLUME | GROUP]",
+		Short: "Explain the state of a volume or a failover group",
+		Long: `Explain why a volume or failover group is on its node or on none, what prevents other nodes from
+taking over, and what the cluster will do next. The latest events follow.
+
+With --without, show step by step what would happen to a failover group if those nodes failed now.
+Nothing is changed.
 
 Exit code: 0 if the node responded, 1 otherwise.`,
-		Example:           "  holdfast explain main",
+		Example:           "  holdfast explain main\n  holdfast explain web --without a",
 		Args:              cobra.MaximumNArgs(1),
-		ValidArgsFunction: o.complete(volumeNames),
-		RunE: o.withVolume(func(cmd *cobra.Command, volume string) error {
-			if group, err := o.isGroup(cmd, volume); group || err != nil {
-				if err != nil {
-					return err
-				}
-				return o.explainGroup(cmd, volume, nil)
+		ValidArgsFunction: o.complete(volumeAndGroupNames),
+		RunE: o.withVolumeOrGroup(func(cmd *cobra.Command, v *config.VolumeSpec) error {
+			switch {
+			case len(without) > 0 && v.Group == "":
+				return usagef("--without applies to failover groups; `holdfast explain %s` lists the nodes that can take over", v.Name)
+			case len(without) > 0:
+				return o.explainGroup(cmd, v.Group, without)
 			}
-			x, err := ask(cmd, o, func(ctx context.Context, c *api.Client) (api.Explanation, error) { return c.Explain(ctx, volume) })
+			x, err := ask(cmd, o, func(ctx context.Context, c *client.Client) (api.Explanation, error) { return c.Explain(ctx, v.Name) })
 			if err != nil {
 				return err
 			}
 			return o.print(x, func() error { printExplanation(o, x); return nil })
-		}),
+		}, func(cmd *cobra.Command, name string) error { return o.explainGroup(cmd, name, without) }),
 	}
+	cmd.Flags().StringSliceVar(&without, "without", nil, "simulate the failure of these `nodes`")
+	o.completeFlag(cmd, "without", nodeNames)
+	return cmd
 }
 
 // successorText describes whether a node could take over a volume, given the reasons against it.

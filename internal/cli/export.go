@@ -1,12 +1,14 @@
 package cli
 
 import (
-	"fmt"
+	"context"
 	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
 
+	"holdfast/client"
+	"holdfast/internal/admin/api"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/nfs/export"
 )
@@ -45,17 +47,17 @@ type dirFlags struct {
 }
 
 func (f *dirFlags) register(cmd *cobra.Command) {
-	cmd.Flags().Uint32Var(&f.owner, "owner", 0, "owner of the directory if it is created, as a user `ID`")
-	cmd.Flags().Uint32Var(&f.group, "group", 0, "Unix group of the directory if it is created, as a numeric `ID`")
+	cmd.Flags().Uint32Var(&f.owner, "uid", 0, "owner of the directory if it is created, as a user `ID`")
+	cmd.Flags().Uint32Var(&f.group, "gid", 0, "Unix group of the directory if it is created, as a numeric `ID`")
 	cmd.Flags().StringVar(&f.mode, "mode", "0755", "`permissions` of the directory if it is created, in octal")
 }
 
 func (f *dirFlags) apply(cmd *cobra.Command, e *config.Export) error {
 	given := cmd.Flags().Changed
-	if given("owner") {
+	if given("uid") {
 		e.Owner = f.owner
 	}
-	if given("group") {
+	if given("gid") {
 		e.Group = f.group
 	}
 	if given("mode") {
@@ -84,13 +86,6 @@ func exportAt(spec *config.VolumeSpec, path string) *config.Export {
 	return nil
 }
 
-func noExport(spec *config.VolumeSpec, path string) error {
-	if len(spec.Exports) == 0 {
-		return fmt.Errorf("volume %s has no export %s; it has none at all", spec.Name, path)
-	}
-	return fmt.Errorf("volume %s has no export %s; it has %s", spec.Name, path, list(paths(spec)))
-}
-
 func newExportAdd(o *options) *cobra.Command {
 	var flags volumeFlags
 	var dir dirFlags
@@ -103,7 +98,7 @@ func newExportAdd(o *options) *cobra.Command {
 
 Exit code: 0 if clients can mount the directory, 2 if the command line is wrong, 1 otherwise.`,
 		Example: `  holdfast export add main /home --client '10.0.0.0/24:rw'
-  holdfast export add main /build --client '*.ci.example.com:rw,all_squash,anonuid=900,anongid=900' --owner 900 --group 900
+  holdfast export add main /build --client '*.ci.example.com:rw,all_squash,anonuid=900,anongid=900' --uid 900 --gid 900
   holdfast export add main /iso --client '*'`,
 		Args:              cobra.ExactArgs(2),
 		ValidArgsFunction: o.complete(volumeNames),
@@ -116,27 +111,29 @@ Exit code: 0 if clients can mount the directory, 2 if the command line is wrong,
 			if len(clients) == 0 {
 				return usagef("specify which clients may mount it, for example with --client 'NETWORK:rw'")
 			}
-			c, err := o.changeVolume(cmd, args[0], false, func(spec *config.VolumeSpec) error {
-				if exportAt(spec, args[1]) != nil {
-					return fmt.Errorf("volume %s already exports %s: change the export with `holdfast export set`", spec.Name, args[1])
-				}
-				e := config.NewExport(args[1])
-				e.Clients = clients
-				if err := dir.apply(cmd, &e); err != nil {
-					return err
-				}
-				if given := cmd.Flags().Changed; e.Path == "/" && (given("owner") || given("group") || given("mode")) {
-					return usagef("the root of volume %s already exists, so --owner, --group and --mode do not apply: omit them, and use chown or chmod on a client", spec.Name)
-				}
-				spec.Exports = append(spec.Exports, e)
-				return nil
-			})
+			spec, err := o.volumeSpec(cmd, args[0])
+			if err != nil {
+				return err
+			}
+			e := config.NewExport(args[1])
+			e.Clients = clients
+			if err := dir.apply(cmd, &e); err != nil {
+				return err
+			}
+			if given := cmd.Flags().Changed; e.Path == "/" && (given("uid") || given("gid") || given("mode")) {
+				return usagef("the root of volume %s already exists, so --uid, --gid and --mode do not apply: omit them, and use chown or chmod on a client", spec.Name)
+			}
+			spec.Exports = []config.Export{e}
+			if err := checkVolume(spec); err != nil {
+				return err
+			}
+			c, err := o.change(cmd, func(ctx context.Context, c *client.Client) (api.Change, error) { return c.AddExport(ctx, spec.Name, e) })
 			if err != nil {
 				return err
 			}
 			return o.print(c, func() error {
-				o.sayf("volume %s exports %s", c.Volume, args[1])
-				o.sayf("on a client, as root: %s", mountCommand(&c.spec, args[1]))
+				o.sayf("volume %s exports %s", args[0], args[1])
+				o.sayf("on a client, as root: %s", mountCommand(spec, args[1]))
 				return nil
 			})
 		},
@@ -177,7 +174,7 @@ Exit code: 0 if the export was changed, 2 if the command line is wrong, 1 otherw
 			c, err := o.changeVolume(cmd, args[0], false, func(spec *config.VolumeSpec) error {
 				e := exportAt(spec, args[1])
 				if e == nil {
-					return noExport(spec, args[1])
+					return api.NotFound("export", args[1], paths(spec))
 				}
 				if cmd.Flags().Changed("client") {
 					e.Clients = replace
@@ -190,7 +187,7 @@ Exit code: 0 if the export was changed, 2 if the command line is wrong, 1 otherw
 			if err != nil {
 				return err
 			}
-			return printChanges(o, c)
+			return printChanges(o, args[0], c)
 		},
 	}
 	flags.clientFlag(cmd, "client", "replace the whole client list with `WHO:OPTIONS`; can be repeated")
@@ -237,12 +234,12 @@ Exit code: 0 if the node responded, 1 otherwise.`,
 		Args:              cobra.MaximumNArgs(1),
 		ValidArgsFunction: o.complete(volumeNames),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			state, err := ask(cmd, o, o.state)
+			cfg, err := ask(cmd, o, o.config)
 			if err != nil {
 				return err
 			}
-			if len(args) > 0 && state.Volume(args[0]) == nil {
-				return noVolume(state, args[0])
+			if len(args) > 0 && cfg.Spec.Volume(args[0]) == nil {
+				return api.NotFound("volume", args[0], volumeNames(cfg))
 			}
 			type row struct {
 				Volume string `json:"volume"`
@@ -250,8 +247,8 @@ Exit code: 0 if the node responded, 1 otherwise.`,
 				config.Export
 			}
 			rows := []row{}
-			for i := range state.Volumes {
-				spec := &state.Volumes[i].Spec
+			for i := range cfg.Spec.Volumes {
+				spec := &cfg.Spec.Volumes[i]
 				if len(args) > 0 && spec.Name != args[0] {
 					continue
 				}
@@ -283,18 +280,14 @@ Exit code: 0 if the directory is no longer exported, 1 otherwise.`,
 		ValidArgsFunction: o.complete(volumeNames, exportPaths),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			args[1] = cleanPath(args[1])
-			c, err := o.changeVolume(cmd, args[0], false, func(spec *config.VolumeSpec) error {
-				if exportAt(spec, args[1]) == nil {
-					return noExport(spec, args[1])
-				}
-				spec.Exports = slices.DeleteFunc(spec.Exports, func(e config.Export) bool { return e.Path == args[1] })
-				return nil
+			c, err := o.change(cmd, func(ctx context.Context, c *client.Client) (api.Change, error) {
+				return c.DeleteExport(ctx, args[0], args[1])
 			})
 			if err != nil {
 				return err
 			}
 			return o.print(c, func() error {
-				o.sayf("volume %s no longer exports %s; the files remain in the volume", c.Volume, args[1])
+				o.sayf("volume %s no longer exports %s; the files remain in the volume", args[0], args[1])
 				return nil
 			})
 		},

@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"context"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"io"
 	"log/slog"
@@ -19,11 +18,15 @@ import (
 
 	"holdfast/internal/admin/alert"
 	"holdfast/internal/admin/api"
+	"holdfast/internal/admin/apiserver"
 	"holdfast/internal/admin/doctor"
+	"holdfast/internal/admin/peerapi"
+	"holdfast/internal/admin/publicapi"
 	"holdfast/internal/admin/report"
+	"holdfast/internal/admin/workflow"
+	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
-	"holdfast/internal/failover"
 	"holdfast/internal/network/identity"
 	"holdfast/internal/node/placement"
 	"holdfast/internal/storage/vfs"
@@ -76,7 +79,7 @@ func newFake(t *testing.T, nodes ...string) *fakeNode {
 		nodes = []string{"a", "b", "c"}
 	}
 	for i, name := range nodes {
-		node := cluster.Node{Number: uint64(i + 1), Name: name, Peer: fmt.Sprintf("10.0.0.%d:7420", 11+i), Release: "v1.2.3", MaxVersion: 1}
+		node := cluster.Node{Number: uint64(i + 1), Name: name, Peer: fmt.Sprintf("10.0.0.%d:7420", 11+i), Release: "v1.2.3", MaxVersion: clusterversion.Newest}
 		if i == 0 {
 			f.must(cluster.Command{Init: &cluster.Init{ID: "abcdefgh", Name: "office", CA: string(ca.CertificatePEM()), SealedKey: []byte("s"), Node: node}})
 			continue
@@ -121,7 +124,7 @@ func (f *fakeNode) work() {
 	s := f.machine.State()
 	for i := range s.Volumes {
 		if v := &s.Volumes[i]; len(v.Former) > 0 {
-			f.apply("", cluster.Command{MembersDone: &cluster.MembersDone{Volume: v.ID, Members: v.Members}})
+			f.apply("", cluster.Command{MembersDone: &cluster.MembersDone{Volume: v.ID, Members: v.Members, Changes: v.Changes}})
 			return
 		}
 	}
@@ -302,10 +305,6 @@ func (f *fakeNode) Token(_ context.Context, by string, r api.TokenRequest) (api.
 	return api.TokenResult{ID: t.ID, Token: t.String(), Expires: expires, Address: "10.0.0.11:7420"}, res.Err()
 }
 
-func (f *fakeNode) NodeCertificate(context.Context, uint64, string) (api.CertificateResult, error) {
-	return api.CertificateResult{}, errors.New("no command asks for this")
-}
-
 func (f *fakeNode) AdminCertificate(_ context.Context, _ string, r api.CertificateRequest) (api.CertificateResult, error) {
 	cert, err := f.ca.SignAdmin([]byte(r.Request), r.Name, r.Lifetime, time.Now())
 	if err != nil {
@@ -375,10 +374,6 @@ func (f *fakeNode) Explain(_ context.Context, _, volume string) (api.Explanation
 	return x, nil
 }
 
-func (f *fakeNode) Leader(context.Context, string, uint64) (api.LeaderResult, error) {
-	return api.LeaderResult{}, errors.New("no command asks for this")
-}
-
 func (f *fakeNode) Backup(_ context.Context, _, _ string, o api.BackupOptions, w io.Writer) error {
 	b, ok := f.backups[o.Since]
 	if !ok {
@@ -418,20 +413,25 @@ func (f *fakeNode) setChecks(all ...api.ServeCheck) {
 
 func (f *fakeNode) Doctor(context.Context) ([]doctor.Result, error) { return f.results, f.err }
 
-var _ api.Backend = (*fakeNode)(nil)
+// routes returns the routes, with the real workflows.
+func (f *fakeNode) routes() []apiserver.Route {
+	return append(peerapi.Routes(f, nil, nil, nil), publicapi.Routes(publicapi.Backend{
+		Env: workflow.Env{Cluster: f, Poll: time.Millisecond}, Issuer: f, Checker: f, Monitor: f, Leaders: f, Groups: f, Backups: f, Recoverer: f,
+	})...)
+}
 
 // serve serves f on the socket in a new data directory, and returns the directory.
 func (f *fakeNode) serve() string {
 	f.t.Helper()
 	dir := f.t.TempDir()
-	ln, err := api.Listen(dir)
+	ln, err := apiserver.Listen(dir)
 	if err != nil {
 		f.t.Fatal(err)
 	}
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan error, 1)
-	who := func(net.Conn) api.Caller { return api.Caller{Name: "root", Party: cluster.PartyLocal} }
-	go func() { done <- api.Serve(ctx, ln, f, who, slog.New(slog.DiscardHandler)) }()
+	who := func(net.Conn) apiserver.Caller { return apiserver.Caller{Name: "root", Party: cluster.PartyLocal} }
+	go func() { done <- apiserver.Serve(ctx, ln, f.routes(), who, slog.New(slog.DiscardHandler)) }()
 	f.t.Cleanup(func() {
 		cancel()
 		if err := <-done; err != nil {
@@ -497,24 +497,13 @@ func runContext(ctx context.Context, in io.Reader, args ...string) (code int, ou
 	return code, o.String(), e.String()
 }
 
-func (f *fakeNode) GroupStorage(context.Context, string, api.StorageOrder) api.StorageStatus {
-	return api.StorageStatus{State: api.StorageClosed}
-}
-
-func (f *fakeNode) RunGroups(context.Context, uint64, failover.Report) (failover.Answer, error) {
-	return failover.Answer{}, f.err
-}
-
 func (f *fakeNode) ExplainGroup(_ context.Context, name string, without []string) (api.GroupExplanation, error) {
+	if f.machine.State().FailoverGroup(name) == nil {
+		return api.GroupExplanation{}, api.NotFound("failover group", name, nil)
+	}
 	return api.GroupExplanation{Status: api.GroupStatus{Name: name}, Without: without}, f.err
 }
-
-func (f *fakeNode) FileSums(string, uint64) map[uint64]uint32 { return nil }
-
-func (f *fakeNode) Copies() []api.LastCopy { return nil }
 
 func (f *fakeNode) Recover(context.Context, string, api.RecoverRequest) (api.Recovery, error) {
 	return f.recovery, f.err
 }
-
-func (f *fakeNode) Pair() api.Pair { return nil }

@@ -114,7 +114,7 @@ otherwise.`,
 				return err
 			}
 			id, err := withProgress(cmd.Context(), o, "asking the cluster to admit this machine", func(ctx context.Context) (*identity.Identity, error) {
-				return join.Join(ctx, withPort(args[0]), secret, opts)
+				return join.Join(ctx, config.WithPort(args[0]), secret, opts)
 			})
 			if err != nil {
 				return err

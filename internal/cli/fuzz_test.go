@@ -3,13 +3,15 @@ package cli
 import (
 	"strings"
 	"testing"
+
+	"holdfast/internal/network/identity"
 )
 
 // FuzzParseAdmin fuzzes the parser of certificate files.
 func FuzzParseAdmin(f *testing.F) {
 	f.Add([]byte("-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n-----BEGIN PRIVATE KEY-----\nAAAA\n-----END PRIVATE KEY-----\n"))
 	f.Fuzz(func(t *testing.T, text []byte) {
-		if creds, err := parseAdmin(text); (creds == nil) != (err != nil) {
+		if creds, err := identity.ParseBundle(text); (creds == nil) != (err != nil) {
 			t.Errorf("%v, %v", creds, err)
 		}
 	})

@@ -12,58 +12,11 @@ import (
 	"github.com/spf13/cobra"
 
 	"holdfast/internal/admin/api"
+	"holdfast/internal/admin/peerapi"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
 )
-
-func newGroupAccept(o *options) *cobra.Command {
-	var on string
-	var rolledBack bool
-	cmd := &cobra.Command{
-		Use:   "accept-loss NAME (--on NODE | --set-back)",
-		Short: "Start a group with incomplete data",
-		Long: `Let a failover group start on a node whose DRBD copy is missing the latest writes. Those writes are
-lost, so do this only if the machine with the complete copy is permanently lost. If that machine
-returns, its copy is overwritten.
-
-If you have rolled back a stopped group's storage yourself, for example to a snapshot, run this
-command with --set-back before starting the group.
-
-In both cases, clients of volumes on that storage keep their mounts, but their open files become
-stale so that no program assumes that its writes survived.
-
-Exit code: 0 if the group can start on that node, 1 otherwise.`,
-		Example:           "  holdfast group accept-loss web --on b",
-		Args:              cobra.ExactArgs(1),
-		ValidArgsFunction: o.complete(groupNames),
-		RunE: func(cmd *cobra.Command, args []string) error {
-			if rolledBack && on != "" {
-				return usagef("specify --on or --set-back, not both")
-			}
-			if err := o.decideGroup(cmd, args[0], func(s *cluster.State, g *cluster.FailoverGroup) (cluster.Command, error) {
-				if rolledBack {
-					return cluster.Command{SetCopies: &cluster.SetCopies{Name: args[0], Epoch: g.Epoch, RolledBack: true}}, nil
-				}
-				n := s.NodeNamed(on)
-				if n == nil || !slices.ContainsFunc(g.Behind, func(b cluster.CopyBehind) bool { return b.Node == n.Number }) {
-					return cluster.Command{}, usagef("node %q is not known to have an outdated copy: specify a node that does with --on", on)
-				}
-				return cluster.Command{SetCopies: &cluster.SetCopies{Name: args[0], Epoch: g.Epoch, Accept: n.Number}}, nil
-			}); err != nil {
-				return err
-			}
-			if rolledBack {
-				return o.doneGroup(args[0], "may continue with the storage as it is")
-			}
-			return o.doneGroup(args[0], "may continue with the data on node "+on)
-		},
-	}
-	cmd.Flags().StringVar(&on, "on", "", "`node` whose copy is used")
-	cmd.Flags().BoolVar(&rolledBack, "set-back", false, "the storage was rolled back to an earlier state")
-	o.completeFlag(cmd, "on", dataNodeNames)
-	return cmd
-}
 
 // The exit codes that DRBD expects from a fence-peer handler (drbd.conf(5)).
 const (
@@ -95,8 +48,10 @@ Exit code: 4 if this node may write, 1 if it may not. DRBD expects these codes.`
 			if name == "" {
 				return usagef("DRBD_RESOURCE is not set: this command is meant to be run by DRBD")
 			}
+			c := o.machineClient()
+			defer c.Close()
 			for {
-				_, err := ask(cmd, o, func(ctx context.Context, c *api.Client) (cluster.Result, error) { return o.fencePeer(ctx, c, name) })
+				_, err := o.fencePeer(cmd.Context(), c.Client, name)
 				var refused *api.Error
 				switch {
 				case err == nil:
@@ -114,14 +69,14 @@ Exit code: 4 if this node may write, 1 if it may not. DRBD expects these codes.`
 var errNotOurs = errors.New("this node does not have the failover group")
 
 // fencePeer marks the other copy of a DRBD resource as behind.
-func (o *options) fencePeer(ctx context.Context, c *api.Client, resource string) (cluster.Result, error) {
+func (o *options) fencePeer(ctx context.Context, c *peerapi.Client, resource string) (cluster.Result, error) {
 	limited, cancel := context.WithTimeout(ctx, askTimeout)
 	defer cancel()
 	status, err := c.Status(limited, true) // the cluster-wide status would wait for the lost node
 	if err != nil {
 		return cluster.Result{}, err
 	}
-	s, err := o.state(ctx, c)
+	s, err := o.state(ctx)
 	if err != nil {
 		return cluster.Result{}, err
 	}

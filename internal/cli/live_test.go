@@ -115,13 +115,13 @@ func TestLive(t *testing.T) {
 	}
 
 	// A drained witness counts as stopped for the next drain.
-	must("drain", "w", "--data", data("b"))
-	if code, _, errOut := run("drain", "a", "--data", data("b")); code != ExitFailed || !strings.Contains(errOut, "unstandby w") {
+	must("standby", "w", "--data", data("b"))
+	if code, _, errOut := run("standby", "a", "--data", data("b")); code != ExitFailed || !strings.Contains(errOut, "unstandby w") {
 		t.Errorf("exit code %d, %s", code, errOut)
 	}
 	must("unstandby", "w", "--data", data("b"))
 
-	must("drain", "a", "--data", data("b"))
+	must("standby", "a", "--data", data("b"))
 	var s api.Status
 	if err := json.Unmarshal([]byte(firstOf(run("status", "--data", data("w"), "-o", "json"))), &s); err != nil {
 		t.Fatal(err)

@@ -1,11 +1,13 @@
 package cli
 
 import (
+	"context"
 	"time"
 
 	"github.com/spf13/cobra"
 
-	"holdfast/internal/cluster"
+	"holdfast/client"
+	"holdfast/internal/admin/api"
 )
 
 func newMaintenance(o *options) *cobra.Command {
@@ -34,11 +36,13 @@ Exit code: 0 if the cluster is in maintenance, 1 otherwise.`,
 		Example: "  holdfast maintenance on --for 2h --why 'new switches'",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			set := cluster.SetMaintenance{On: true, Why: why}
+			set := api.MaintenanceRequest{Why: why}
 			if long > 0 {
 				set.Until = time.Now().Add(long).Round(time.Second)
 			}
-			res, err := o.do(cmd, cluster.Command{SetMaintenance: &set})
+			res, err := o.change(cmd, func(ctx context.Context, c *client.Client) (api.Change, error) {
+				return c.StartMaintenance(ctx, set)
+			})
 			if err != nil {
 				return err
 			}
@@ -67,7 +71,9 @@ Exit code: 0 if maintenance is over, 1 otherwise.`,
 		Example: "  holdfast maintenance off",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			res, err := o.do(cmd, cluster.Command{SetMaintenance: &cluster.SetMaintenance{}})
+			res, err := o.change(cmd, func(ctx context.Context, c *client.Client) (api.Change, error) {
+				return c.EndMaintenance(ctx)
+			})
 			if err != nil {
 				return err
 			}

@@ -2,15 +2,14 @@ package cli
 
 import (
 	"context"
-	"fmt"
 	"slices"
 	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
 
+	"holdfast/client"
 	"holdfast/internal/admin/api"
-	"holdfast/internal/cluster"
 )
 
 func newNode(o *options) *cobra.Command {
@@ -49,7 +48,7 @@ Exit code: 0 if the node responded, 1 otherwise.`,
 				return err
 			}
 			return o.print(s.Nodes, func() error {
-				t := newTable("NODE", "NUMBER", "ROLE", "STATE", "ADDRESS", "ZONE", "RELEASE", "KEEPS", "LEADS", "CERTIFICATE")
+				t := newTable("NODE", "NUMBER", "ROLE", "STATE", "ADDRESS", "ZONE", "RELEASE", "COPIES", "LEADS", "CERTIFICATE")
 				for _, n := range s.Nodes {
 					var keeps, leads []string
 					for _, v := range s.Volumes {
@@ -78,16 +77,17 @@ func newNodeAdd(o *options) *cobra.Command {
 		Use:   "add",
 		Short: "Print the command that adds a new machine",
 		Long: `Create a token for one new machine, and print the command to run there. After joining, the machine
-gets copies of the volumes that need more.
+gets copies of the volumes that need more. The token is shown only once, because the cluster stores
+only its hash.
 
 A witness token is refused if a witness would not help: with one data node, or with three data nodes
 and no volume with two copies.
 
 Exit code: 0 if the token was created, 1 otherwise.`,
-		Example: "  holdfast node add\n  holdfast node add --role witness --lifetime 24h",
+		Example: "  holdfast node add\n  holdfast node add --role witness --lifetime 24h\n  holdfast node add -o json | jq -r .token",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return createToken(cmd, o, api.TokenRequest{Role: flags.role, Lifetime: flags.lifetime}, "")
+			return createToken(cmd, o, api.TokenRequest{Role: flags.role, Lifetime: flags.lifetime})
 		},
 	}
 	flags.register(cmd)
@@ -115,94 +115,12 @@ Exit code: 0 if the token was created, 1 otherwise.`,
 		Args:              cobra.ExactArgs(1),
 		ValidArgsFunction: o.complete(nodeNames),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			state, err := ask(cmd, o, o.state)
-			if err != nil {
-				return err
-			}
-			n := state.NodeNamed(args[0])
-			if n == nil {
-				return noNode(state, args[0])
-			}
-			status, err := ask(cmd, o, o.status)
-			if err != nil {
-				return err
-			}
-			if status.Group.Leaderless > leaderlessLong {
-				return fmt.Errorf("the cluster has no leader, so no node can be replaced: start a majority of the nodes. If most nodes are permanently lost, run `holdfast recover` on a remaining data node")
-			}
-			answers := slices.ContainsFunc(status.Nodes, func(s api.NodeStatus) bool {
-				return s.Name == n.Name && s.State != api.NodeSilent && s.State != api.NodeExpired
-			})
-			switch {
-			case answers && !force:
-				return fmt.Errorf("node %s is still responding: to remove it, use `holdfast node remove %s`, which moves its data first. To replace it anyway, stop it or add --force", n.Name, n.Name)
-			case answers:
-				fmt.Fprintf(o.errOut, "holdfast: node %s is still responding: once a machine joins with this token, the node is removed from the cluster and its copies are rebuilt from the others; data that only it has is lost\n", n.Name)
-			case !force && n.Role == cluster.RoleData:
-				if err := o.mayReplace(cmd, n.Name); err != nil {
-					return err
-				}
-			}
-			return createToken(cmd, o, api.TokenRequest{Role: string(n.Role), Lifetime: flags.lifetime, Replaces: n.Name}, joinAt(&status, n.Name))
+			return createToken(cmd, o, api.TokenRequest{Lifetime: flags.lifetime, Replaces: args[0], Force: force})
 		},
 	}
 	flags.registerLifetime(cmd)
 	cmd.Flags().BoolVar(&force, "force", false, "replace the node even if it responds; data that only it has may be lost")
 	return cmd
-}
-
-// joinAt returns another node's address for the replacement to join at, if the queried node is the
-// node being replaced. Otherwise it returns "", which means the queried node.
-func joinAt(s *api.Status, replaced string) string {
-	if s.Node != replaced {
-		return ""
-	}
-	for _, role := range []cluster.Role{cluster.RoleData, cluster.RoleWitness} {
-		for _, n := range s.Nodes {
-			if n.State == api.NodeAnswers && n.Role == string(role) && !n.Leaving {
-				return n.Peer
-			}
-		}
-	}
-	return ""
-}
-
-// leaderlessLong is how long the cluster's Raft group must be without a leader to rule out a normal
-// election.
-const leaderlessLong = 3 * time.Second
-
-// leaderPolls is the number of consecutive polls for which a volume may have no leader. Another
-// node takes over within a second.
-const leaderPolls = 25
-
-// mayReplace returns an error if a volume needs data that only this node may have.
-func (o *options) mayReplace(cmd *cobra.Command, node string) error {
-	c, err := o.client()
-	if err != nil {
-		return err
-	}
-	defer c.Close()
-	polls := 0
-	return o.await(cmd.Context(), func(ctx context.Context) (string, bool, error) {
-		s, err := o.status(ctx, c)
-		if err != nil {
-			return "", false, err
-		}
-		var need []string
-		for _, v := range s.Volumes {
-			if v.Group == "" && slices.Contains(v.Members, node) && (v.Leader == "" || v.OneCopy && v.Leader == node) {
-				need = append(need, v.Name)
-			}
-		}
-		if polls++; polls > leaderPolls && len(need) > 0 {
-			return "", false, fmt.Errorf("node %s may be the only node with the newest data of %s, which would be lost: start it, or wait until another copy is in sync. If its disk is permanently lost, run `holdfast recover` to continue with the remaining copies, then replace the node", node, list(need))
-		}
-		return "waiting for " + list(need) + " to be served without node " + node, len(need) == 0, nil
-	})
-}
-
-func noNode(s *cluster.State, name string) error {
-	return fmt.Errorf("there is no node %q: %s", name, thereAre(nodeNames(s)))
 }
 
 func newNodeRemove(o *options) *cobra.Command {
@@ -225,40 +143,21 @@ Exit code: 0 if the node was removed, 1 otherwise.`,
 		ValidArgsFunction: o.complete(nodeNames),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			name := args[0]
-			state, err := ask(cmd, o, o.state)
+			res, err := ask(cmd, o, func(ctx context.Context, c *client.Client) (api.Removal, error) {
+				return c.RemoveNode(ctx, name, api.RemoveNodeOptions{Force: force, NoWait: noWait})
+			})
 			if err != nil {
-				return err
-			}
-			n := state.NodeNamed(name)
-			if n == nil {
-				return noNode(state, name)
-			}
-			status, err := ask(cmd, o, o.status)
-			if err != nil {
-				return err
-			}
-			res, err := o.do(cmd, cluster.Command{RemoveNode: &cluster.RemoveNode{Name: name, Force: force}})
-			if err != nil {
-				return err
-			}
-			if noWait {
-				return o.print(res, func() error {
-					o.sayf("node %s is being removed; `holdfast status` shows the progress", name)
-					return nil
-				})
-			}
-			if status.ID == n.Number {
-				// The node gets no more updates once the other nodes have removed it.
-				return o.print(res, func() error {
-					o.sayf("node %s is being removed; because it is the node that you are connected to, run `holdfast status` on another node to see when that is done", name)
-					return nil
-				})
-			}
-			if err := o.awaitGone(cmd, n.Number, name); err != nil {
 				return err
 			}
 			return o.print(res, func() error {
-				o.sayf("node %s is removed: on its machine, stop holdfast and delete the data directory", name)
+				switch {
+				case res.Done:
+					o.sayf("node %s is removed: on its machine, stop holdfast and delete the data directory", name)
+				case noWait:
+					o.sayf("node %s is being removed; `holdfast status` shows the progress", name)
+				default:
+					o.sayf("node %s is being removed; because it is the node that you are connected to, run `holdfast status` on another node to see when that is done", name)
+				}
 				return nil
 			})
 		},
@@ -266,56 +165,4 @@ Exit code: 0 if the node was removed, 1 otherwise.`,
 	cmd.Flags().BoolVar(&force, "force", false, "remove the node even if volumes will survive fewer failures")
 	cmd.Flags().BoolVar(&noWait, "no-wait", false, "return without waiting until the node is removed")
 	return cmd
-}
-
-// awaitGone waits until a node is no longer a member.
-func (o *options) awaitGone(cmd *cobra.Command, number uint64, name string) error {
-	c, err := o.client()
-	if err != nil {
-		return err
-	}
-	defer c.Close()
-	return o.await(cmd.Context(), func(ctx context.Context) (string, bool, error) {
-		state, err := o.state(ctx, c)
-		if err != nil {
-			return "", false, err
-		}
-		if state.Node(number) == nil {
-			return "", true, nil
-		}
-		status, err := o.status(ctx, c)
-		if err != nil {
-			return "", false, err
-		}
-		return removalText(state, &status, number, name), false, nil
-	})
-}
-
-// removalText describes what the removal of a node is waiting for.
-func removalText(state *cluster.State, status *api.Status, number uint64, name string) string {
-	var waits []string
-	for i := range state.Volumes {
-		v := &state.Volumes[i]
-		if !slices.Contains(v.ReplicaNodes(), number) {
-			continue
-		}
-		text := "volume " + v.Spec.Name
-		if slices.Contains(v.Members, number) && len(v.Former) == 0 {
-			// The cluster would have started moving the replica by now if it could.
-			text += " (no other node may hold it: add a node, allow other nodes with `holdfast volume set " + v.Spec.Name + " --nodes`, or delete it)"
-		}
-		if s := volumeStatus(status, v.Spec.Name); s != nil {
-			for _, r := range s.Replicas {
-				if r.Learner || r.Snapshot || (!r.InSync && !r.Witness) {
-					text += ": " + r.Node + " " + replicaState(r)
-					break
-				}
-			}
-		}
-		waits = append(waits, text)
-	}
-	if len(waits) == 0 {
-		return "node " + name + " no longer holds any volumes; waiting for the other nodes to agree"
-	}
-	return "moving the copies off node " + name + ": " + strings.Join(waits, "; ")
 }

@@ -1,9 +1,12 @@
 package cli
 
 import (
+	"context"
+
 	"github.com/spf13/cobra"
 
-	"holdfast/internal/cluster"
+	"holdfast/client"
+	"holdfast/internal/admin/api"
 	"holdfast/internal/cluster/config"
 )
 
@@ -44,7 +47,9 @@ Exit code: 0 if the device was set, 2 if the command line is wrong, 1 otherwise.
 			if err := spec.Validate(); err != nil {
 				return withCode(ExitUsage, err)
 			}
-			if _, err := o.do(cmd, cluster.Command{SetNode: &cluster.SetNode{Name: name, Fence: &device}}); err != nil {
+			if _, err := o.change(cmd, func(ctx context.Context, c *client.Client) (api.Change, error) {
+				return c.SetNode(ctx, name, api.NodeSettings{Fence: &device})
+			}); err != nil {
 				return err
 			}
 			return o.print(spec.Nodes[0], func() error { o.sayf("node %s %s", name, done); return nil })

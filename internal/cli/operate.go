@@ -2,10 +2,14 @@ package cli
 
 import (
 	"context"
+	"errors"
+	"net/http"
 
 	"github.com/spf13/cobra"
 
+	"holdfast/client"
 	"holdfast/internal/admin/api"
+	"holdfast/internal/cluster/config"
 )
 
 // withVolume returns a command function that calls run with the named volume, or with the only
@@ -25,69 +29,88 @@ func (o *options) volumeArg(cmd *cobra.Command, args []string) (string, error) {
 	if len(args) > 0 {
 		return args[0], nil
 	}
-	state, err := ask(cmd, o, o.state)
+	cfg, err := ask(cmd, o, o.config)
 	if err != nil {
 		return "", err
 	}
-	return pick(volumeNames(state), nil)
+	return pick(volumeNames(cfg), nil)
+}
+
+// withVolumeOrGroup returns a command function for a command that takes a volume or a failover
+// group. Without a name it picks the only volume or, if there is no volume, the only group.
+func (o *options) withVolumeOrGroup(volume func(*cobra.Command, *config.VolumeSpec) error, group func(*cobra.Command, string) error) func(*cobra.Command, []string) error {
+	return func(cmd *cobra.Command, args []string) error {
+		cfg, err := ask(cmd, o, o.config)
+		if err != nil {
+			return err
+		}
+		names := volumeNames(cfg)
+		if len(names) == 0 {
+			names = groupNames(cfg)
+		}
+		name, err := pick(names, args)
+		if err != nil {
+			return err
+		}
+		if v := cfg.Spec.Volume(name); v != nil {
+			return volume(cmd, v)
+		}
+		// The configuration omits a group that is being deleted.
+		err = group(cmd, name)
+		if e, ok := errors.AsType[*api.Error](err); ok && e.Status == http.StatusNotFound && cfg.Spec.Group(name) == nil {
+			return api.NotFound("name", name, volumeAndGroupNames(cfg))
+		}
+		return err
+	}
 }
 
 func newMove(o *options) *cobra.Command {
 	var to string
 	cmd := &cobra.Command{
-		Use:     "move [VOLUME]",
-		Aliases: []string{"transfer"},
-		Short:   "Move a volume to another node",
+		Use:   "move [VOLUME | GROUP]",
+		Short: "Move a volume or a failover group to another node",
 		Long: `Move a volume and its address to another node. Requests in progress complete first, and clients see
-a pause of milliseconds. VOLUME is optional if there is only one.
+a pause of milliseconds. The name is optional if there is only one.
 
-A volume on a failover group's storage moves with the whole group, which takes seconds.
+A failover group is stopped and then started on the other node, which takes seconds. A volume on a
+group's storage moves with the whole group.
 
-Naming a failover group instead is the same as ` + "`holdfast group move`" + `.
+The volume or group stays there unless it prefers another node and has automatic failback.
 
-Exit code: 0 if the other node serves the volume, 1 otherwise.`,
+Exit code: 0 if the other node serves the volume or runs the group, 1 otherwise.`,
 		Example: `  holdfast move main --to b
   holdfast move main            # to the best node`,
 		Args:              cobra.MaximumNArgs(1),
-		ValidArgsFunction: o.complete(volumeNames),
-		RunE: o.withVolume(func(cmd *cobra.Command, volume string) error {
-			state, err := ask(cmd, o, o.state)
-			if err != nil {
-				return err
-			}
-			if state.FailoverGroup(volume) != nil {
-				return o.moveGroup(cmd, volume, to)
-			}
-			c, err := o.client()
-			if err != nil {
-				return err
-			}
-			defer c.Close()
-			doing, group := "moving volume "+volume, ""
-			if v := state.Volume(volume); v != nil && v.OnGroup() {
-				doing, group = doing+" with group "+v.Spec.Group, v.Spec.Group
-			}
-			res, err := withProgress(cmd.Context(), o, doing, func(ctx context.Context) (api.TransferResult, error) {
-				return c.Transfer(ctx, volume, to)
-			})
-			if err != nil {
-				return err
-			}
-			return o.print(res, func() error {
-				if res.From == res.To {
-					o.sayf("volume %s is already led by %s", res.Volume, res.To)
-					return nil
-				}
-				if group != "" {
-					o.sayf("volume %s has moved with group %s from %s to %s in %.1f s", res.Volume, group, res.From, res.To, res.Seconds)
-					return nil
-				}
-				o.sayf("volume %s: %s handed over to %s in %.0f ms", res.Volume, res.From, res.To, res.Seconds*1000)
-				return nil
-			})
-		}),
+		ValidArgsFunction: o.complete(volumeAndGroupNames),
+		RunE: o.withVolumeOrGroup(
+			func(cmd *cobra.Command, v *config.VolumeSpec) error { return o.moveVolume(cmd, v, to) },
+			func(cmd *cobra.Command, name string) error {
+				return o.awaitGroup(cmd, "has moved and", func(ctx context.Context, c *client.Client) (api.GroupStatus, error) {
+					return c.MoveGroup(ctx, name, to)
+				})
+			}),
 	}
 	cmd.Flags().StringVar(&to, "to", "", "`node` to move to (default: the best one)")
 	o.completeFlag(cmd, "to", dataNodeNames)
 	return cmd
+}
+
+func (o *options) moveVolume(cmd *cobra.Command, v *config.VolumeSpec, to string) error {
+	res, err := askSaying(cmd, o, "moving volume "+v.Name, func(ctx context.Context, c *client.Client) (api.TransferResult, error) {
+		return c.MoveVolume(ctx, v.Name, to)
+	})
+	if err != nil {
+		return err
+	}
+	return o.print(res, func() error {
+		switch {
+		case res.From == res.To:
+			o.sayf("volume %s is already led by %s", res.Volume, res.To)
+		case v.Group != "":
+			o.sayf("volume %s has moved with group %s from %s to %s in %.1f s", res.Volume, v.Group, res.From, res.To, res.Seconds)
+		default:
+			o.sayf("volume %s: %s handed over to %s in %.0f ms", res.Volume, res.From, res.To, res.Seconds*1000)
+		}
+		return nil
+	})
 }

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"io"
@@ -8,6 +9,8 @@ import (
 	"time"
 
 	"golang.org/x/term"
+
+	"holdfast/client"
 )
 
 // isTerminal reports whether w is a terminal.
@@ -59,7 +62,8 @@ func (p *progress) end() {
 	}
 }
 
-// withProgress calls f and shows a progress message if f is slow.
+// withProgress calls f and shows a progress message if f is slow: what at first, and then whatever
+// a node reports for the requests of f.
 func withProgress[T any](ctx context.Context, o *options, what string, f func(ctx context.Context) (T, error)) (T, error) {
 	p := o.progress()
 	defer p.end()
@@ -67,17 +71,25 @@ func withProgress[T any](ctx context.Context, o *options, what string, f func(ct
 		v   T
 		err error
 	}
-	done := make(chan outcome, 1)
+	done, reports := make(chan outcome, 1), make(chan string, 16)
+	ctx = client.WithProgress(ctx, func(text string) {
+		select {
+		case reports <- text:
+		default: // the terminal is blocked
+		}
+	})
 	go func() {
 		v, err := f(ctx)
 		done <- outcome{v, err}
 	}()
-	tick := time.NewTicker(max(o.progressDelay/2, time.Millisecond))
+	tick := time.NewTicker(cmp.Or(o.progressDelay/2, time.Second))
 	defer tick.Stop()
 	for {
 		select {
 		case r := <-done:
 			return r.v, r.err
+		case what = <-reports:
+			p.say(what)
 		case <-tick.C:
 			p.say(what)
 		}

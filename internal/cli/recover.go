@@ -9,14 +9,16 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"holdfast/client"
 	"holdfast/internal/admin/api"
 )
 
 func newRecover(o *options) *cobra.Command {
 	var yes, force bool
+	var group api.GroupRecoverRequest
 	cmd := &cobra.Command{
-		Use:   "recover [VOLUME]",
-		Short: "Continue with the best copy after most nodes are permanently lost",
+		Use:   "recover [VOLUME | GROUP]",
+		Short: "Continue with the best copy after nodes are permanently lost",
 		Long: `A volume that has lost most of its nodes is not served, because the remaining copies may be out of
 date. This command continues with the best remaining copy, at the same address. Run it on a working
 node.
@@ -36,17 +38,30 @@ that the copy has everything, clients keep their open files and locks.
 If the whole cluster has lost its majority, this node continues alone and all others are removed.
 Add new nodes with ` + "`holdfast node add`" + ` once the volumes are served again.
 
+For a failover group, --on lets it start on a node whose DRBD copy is missing the latest writes. Those
+writes are lost, and the complete copy is overwritten if its machine returns. If you have rolled back a
+stopped group's storage yourself, use --rolled-back before starting the group. In both cases, the open
+files of volumes on that storage become stale.
+
 Exit code: 0 if the volumes are served again or nothing was lost; 2 if the recovery was not
 confirmed; 3 if no copy of a volume remains; 1 otherwise.`,
 		Example: `  holdfast recover
   holdfast recover main --yes
+  holdfast recover web --on b
   holdfast backup main /srv/backups/ --as-is   # first, if there is space: save this node's copy`,
 		Args:              cobra.MaximumNArgs(1),
-		ValidArgsFunction: o.complete(volumeNames),
+		ValidArgsFunction: o.complete(volumeAndGroupNames),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			req := api.RecoverRequest{Force: force}
 			if len(args) > 0 {
 				req.Volume = args[0]
+			}
+			if cfg, err := ask(cmd, o, o.config); err != nil {
+				return err
+			} else if cfg.Spec.Group(req.Volume) != nil {
+				return o.recoverGroup(cmd, req.Volume, group, yes)
+			} else if group != (api.GroupRecoverRequest{}) {
+				return usagef("--on and --rolled-back apply to a failover group: %w", api.NotFound("failover group", req.Volume, groupNames(cfg)))
 			}
 			plan, err := o.askRecover(cmd, req)
 			if err != nil {
@@ -79,18 +94,39 @@ confirmed; 3 if no copy of a volume remains; 1 otherwise.`,
 				return err
 			}
 			if len(plan.Lost) > 0 {
-				return withCode(ExitAttention, fmt.Errorf("no copy is left of %s: restore a backup (`holdfast restore`)", list(plan.Lost)))
+				return withCode(ExitAttention, fmt.Errorf("no copy is left of %s: restore a backup (`holdfast restore`)", api.List(plan.Lost)))
 			}
 			return nil
 		},
 	}
 	cmd.Flags().BoolVar(&yes, "yes", false, "confirm without prompting")
 	cmd.Flags().BoolVar(&force, "force", false, "recover despite the warnings")
+	cmd.Flags().StringVar(&group.On, "on", "", "start a failover group with the outdated copy on this `node`")
+	cmd.Flags().BoolVar(&group.RolledBack, "rolled-back", false, "a failover group's storage was rolled back to an earlier state")
+	o.completeFlag(cmd, "on", dataNodeNames)
 	return cmd
 }
 
+func (o *options) recoverGroup(cmd *cobra.Command, name string, q api.GroupRecoverRequest, yes bool) error {
+	data := "the data on node " + q.On
+	switch {
+	case q.RolledBack == (q.On != ""):
+		return usagef("to recover a failover group, specify either --on or --rolled-back")
+	case q.RolledBack:
+		data = "the storage as it is"
+	}
+	fmt.Fprintf(o.errOut, "Group %s continues with %s. Newer writes are lost.\n", name, data)
+	if err := o.confirmRecovery(cmd, yes); err != nil {
+		return err
+	}
+	if _, err := o.change(cmd, func(ctx context.Context, c *client.Client) (api.Change, error) { return c.RecoverGroup(ctx, name, q) }); err != nil {
+		return err
+	}
+	return o.doneGroup(name, "may continue with "+data)
+}
+
 func (o *options) askRecover(cmd *cobra.Command, r api.RecoverRequest) (api.Recovery, error) {
-	return ask(cmd, o, func(ctx context.Context, c *api.Client) (api.Recovery, error) { return c.Recover(ctx, r) })
+	return ask(cmd, o, func(ctx context.Context, c *client.Client) (api.Recovery, error) { return c.Recover(ctx, r) })
 }
 
 // noCopyLeft returns an error that says where the replicas of the unrecoverable volumes are.
@@ -101,7 +137,7 @@ func (o *options) noCopyLeft(cmd *cobra.Command, lost []string) error {
 	}
 	var where, start []string
 	for _, name := range lost {
-		v := volumeStatus(&s, name)
+		v := s.Volume(name)
 		if v == nil {
 			continue
 		}
@@ -109,19 +145,19 @@ func (o *options) noCopyLeft(cmd *cobra.Command, lost []string) error {
 		if len(v.Members) == 1 {
 			kept = "the only copy of volume " + name + " is on "
 		}
-		where = append(where, kept+list(v.Members))
+		where = append(where, kept+api.List(v.Members))
 		start = append(start, v.Members...)
 	}
 	slices.Sort(start)
 	return withCode(ExitAttention, fmt.Errorf("no usable copy is left, and nothing was changed: %s. Start %s, or restore a backup (`holdfast restore`)",
-		strings.Join(where, "; "), list(slices.Compact(start))))
+		strings.Join(where, "; "), api.List(slices.Compact(start))))
 }
 
 func (o *options) confirmRecovery(cmd *cobra.Command, yes bool) error {
 	if yes {
 		return nil
 	}
-	word, ok, err := o.prompt(cmd.Context(), "Type yes to continue without the lost nodes: ")
+	word, ok, err := o.prompt(cmd.Context(), "Type yes to continue: ")
 	switch {
 	case err != nil:
 		return err
@@ -137,9 +173,9 @@ func (o *options) confirmRecovery(cmd *cobra.Command, yes bool) error {
 func recoveryText(r *api.Recovery) string {
 	var b strings.Builder
 	if r.Alone != "" {
-		fmt.Fprintf(&b, "Cluster %s has lost its majority. Node %s continues alone; %s can never rejoin with their old data.\n", r.Cluster, r.Alone, list(r.Abandoned))
+		fmt.Fprintf(&b, "Cluster %s has lost its majority. Node %s continues alone; %s can never rejoin with their old data.\n", r.Cluster, r.Alone, api.List(r.Abandoned))
 		if len(r.Up) > 0 {
-			fmt.Fprintf(&b, "Of these nodes, %s may still be running: to rejoin, they need empty data directories.\n", list(r.Up))
+			fmt.Fprintf(&b, "Of these nodes, %s may still be running: to rejoin, they need empty data directories.\n", api.List(r.Up))
 		}
 	}
 	for i := range r.Volumes {
@@ -147,7 +183,7 @@ func recoveryText(r *api.Recovery) string {
 		fmt.Fprintf(&b, "Volume %s continues with the copy on node %s. %s\n", c.Volume, c.Node, copyText(c))
 	}
 	if len(r.Lost) > 0 {
-		fmt.Fprintf(&b, "No usable copy of %s is left.\n", list(r.Lost))
+		fmt.Fprintf(&b, "No usable copy of %s is left.\n", api.List(r.Lost))
 	}
 	for _, d := range r.Objections {
 		fmt.Fprintf(&b, "! %s\n", d)
@@ -188,13 +224,13 @@ func (o *options) awaitRecovered(cmd *cobra.Command, plan *api.Recovery) error {
 		heard = time.Now()
 		var waits []string
 		for _, v := range plan.Volumes {
-			now := volumeStatus(&s, v.Volume)
+			now := s.Volume(v.Volume)
 			if now == nil || now.ID == v.Group || now.Leader == "" || !now.Serving {
 				waits = append(waits, v.Volume)
 			}
 		}
 		others := plan.Alone != "" && slices.ContainsFunc(s.Nodes, func(n api.NodeStatus) bool { return slices.Contains(plan.Abandoned, n.Name) })
-		return "waiting for " + list(waits) + " to be served", len(waits) == 0 && !others, nil
+		return "waiting for " + api.List(waits) + " to be served", len(waits) == 0 && !others, nil
 	})
 }
 

@@ -8,9 +8,11 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/spf13/cobra"
 
+	"holdfast/client"
 	"holdfast/internal/admin/api"
 	"holdfast/internal/cli/adopt"
 	"holdfast/internal/cluster"
@@ -65,6 +67,9 @@ Exit code: 0 if the directory is complete, 2 if the command was not confirmed, 1
 	cmd.Flags().BoolVar(&lossy, "lossy", false, "omit anything that the file system cannot store, such as large extended attributes")
 	return cmd
 }
+
+// releaseTimeout limits each wait for the node during a release.
+const releaseTimeout = time.Minute
 
 // released is the JSON output of `volume release`.
 type released struct {
@@ -129,7 +134,7 @@ func (o *options) releaseFrom(cmd *cobra.Command, name, from string) (string, er
 		}
 		return data, nil
 	}
-	state, err := ask(cmd, o, o.state)
+	state, err := o.state(cmd.Context())
 	if err != nil {
 		return o.volumesDir(cmd, "") // a release that has already started there needs no node
 	}
@@ -161,7 +166,7 @@ func (o *options) confirmRelease(cmd *cobra.Command, name, to, yes string) error
 // endVolume deletes a volume whose only replica is on this node, and returns the pending release of
 // that replica.
 func (o *options) endVolume(cmd *cobra.Command, site *adopt.Site, data, name, to, yes string) (*adopt.Release, error) {
-	c := api.NewClient(o.dataDir())
+	c := client.Local(o.dataDir())
 	defer c.Close()
 	ctx := cmd.Context()
 	v, err := o.onlyCopy(ctx, c, name)
@@ -187,10 +192,10 @@ func (o *options) endVolume(cmd *cobra.Command, site *adopt.Site, data, name, to
 	if err := site.BeginRelease(r); err != nil {
 		return nil, err
 	}
-	if _, err := c.Do(ctx, cluster.Command{RemoveVolume: &cluster.RemoveVolume{Name: name}}); err != nil {
+	if _, err := c.DeleteVolume(ctx, name); err != nil {
 		return nil, fmt.Errorf("%w. Clients may still lose the volume. No file is lost: run this command again to resume", err)
 	}
-	limited, cancel := context.WithTimeoutCause(ctx, serveTimeout, errors.New("the volume is deleted, but the node has not released its files yet: run this command again later"))
+	limited, cancel := context.WithTimeoutCause(ctx, releaseTimeout, errors.New("the volume is deleted, but the node has not released its files yet: run this command again later"))
 	defer cancel()
 	var kept *adopt.Release
 	err = o.await(limited, func(ctx context.Context) (string, bool, error) {
@@ -203,7 +208,7 @@ func (o *options) endVolume(cmd *cobra.Command, site *adopt.Site, data, name, to
 
 // leftoverReason returns the node's reason for failing to set files aside, formatted as a suffix
 // for a message.
-func leftoverReason(ctx context.Context, c *api.Client) string {
+func leftoverReason(ctx context.Context, c *client.Client) string {
 	s, err := c.Status(ctx, true)
 	if err != nil {
 		return ""
@@ -220,20 +225,20 @@ func leftoverReason(ctx context.Context, c *api.Client) string {
 
 // onlyCopy returns a volume whose only replica is on this node. It waits for replicas that are
 // being removed.
-func (o *options) onlyCopy(ctx context.Context, c *api.Client, name string) (v *cluster.Volume, err error) {
+func (o *options) onlyCopy(ctx context.Context, c *client.Client, name string) (v *cluster.Volume, err error) {
 	status, err := c.Status(ctx, true)
 	if err != nil {
 		return nil, err
 	}
-	ctx, cancel := context.WithTimeoutCause(ctx, serveTimeout, fmt.Errorf("volume %s still has other copies: see `holdfast volume show %s`", name, name))
+	ctx, cancel := context.WithTimeoutCause(ctx, releaseTimeout, fmt.Errorf("volume %s still has other copies: see `holdfast volume show %s`", name, name))
 	defer cancel()
 	err = o.await(ctx, func(ctx context.Context) (string, bool, error) {
-		state, err := o.state(ctx, c)
+		state, err := o.state(ctx)
 		if err != nil {
 			return "", false, err
 		}
 		if v = state.Volume(name); v == nil {
-			return "", false, noVolume(state, name)
+			return "", false, api.NotFound("volume", name, volumeNames(&api.Config{Spec: *state.Spec()}))
 		}
 		if !slices.Equal(state.Servers(v), []uint64{status.ID}) {
 			return "", false, fmt.Errorf("this node does not have the only copy of volume %s: run `holdfast volume set %s --nodes %s` first", name, name, status.Node)

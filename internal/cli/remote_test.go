@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"holdfast/internal/admin/api"
-	"holdfast/internal/base/clusterversion"
+	"holdfast/internal/admin/apiserver"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/cluster/join"
@@ -60,8 +60,8 @@ func (f *fakeNode) portOf(number uint64) string {
 	done := make(chan error, 3)
 	go func() { done <- mux.Serve(ctx) }()
 	go func() {
-		done <- api.Serve(ctx, apiLn, f, func(c net.Conn) api.Caller {
-			return api.Caller{Name: c.(*link.Conn).Peer().Name, Party: cluster.PartyAdmin}
+		done <- apiserver.Serve(ctx, apiLn, f.routes(), func(c net.Conn) apiserver.Caller {
+			return apiserver.Caller{Name: c.(*link.Conn).Peer().Name, Party: cluster.PartyAdmin}
 		}, log)
 	}()
 	go func() { done <- joiners.Serve(joinLn) }()
@@ -152,7 +152,7 @@ func TestRemoteNode(t *testing.T) {
 	if code, out, errOut := run("--node", address, "--cert", file+"3", "status"); code != ExitFailed || !strings.Contains(errOut, "certificate") {
 		t.Errorf("exit code %d, %s%s", code, out, errOut)
 	}
-	f.must(cluster.Command{Note: &cluster.Event{Kind: cluster.EventConfig, Text: "certificate 1f2e3d for administrator alice"}})
+	f.must(cluster.Command{AddCertificate: &cluster.Certificate{Serial: "1f2e3d", Name: "alice", Expires: began.AddDate(100, 0, 0)}})
 	s.run(ExitOK, "cert", "revoke", "1F:2E:3D", "--why", "lost laptop")
 	if !f.machine.State().IsRevoked(0, "1f2e3d") {
 		t.Error("the certificate is not refused")
@@ -167,8 +167,6 @@ func TestCertificates(t *testing.T) {
 	f := newFake(t, "a")
 	s := newSession(f)
 	s.run(ExitOK, "cert", "list")
-	f.must(cluster.Command{ReportNode: &cluster.ReportNode{Number: 1, MaxVersion: clusterversion.Newest}})
-	f.must(cluster.Command{RaiseVersion: &cluster.RaiseVersion{To: clusterversion.Newest}})
 	made := func(by, serial, name, issuer string) {
 		t.Helper()
 		cert := &cluster.Certificate{Serial: serial, Name: name, Issuer: issuer, SignedBy: "a", Expires: began.AddDate(100, 0, 0)}
@@ -184,8 +182,6 @@ func TestCertificates(t *testing.T) {
 	s.run(ExitOK, "cert", "revoke", "1f2e3d", "--why", "lost laptop")
 	s.run(ExitOK, "cert", "list")
 	s.run(ExitOK, "cert", "list", "-o", "json")
-	f.must(cluster.Command{Note: &cluster.Event{Kind: cluster.EventConfig, Text: "certificate 5f2e3d for administrator carol"}})
-	s.run(ExitOK, "cert", "revoke", "5f2e3d")
 	golden(t, "certificates.txt", s.text.String())
 }
 

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"net/http"
 	"os"
 	"os/exec"
 	"regexp"
@@ -17,7 +18,6 @@ import (
 	"github.com/spf13/cobra"
 
 	"holdfast/internal/admin/api"
-	"holdfast/internal/admin/report"
 	"holdfast/internal/cluster"
 )
 
@@ -91,8 +91,9 @@ type roller struct {
 	timeout time.Duration
 	grace   time.Duration
 
-	at     rollStep // progress of the current node
-	rolled []rolled
+	inStandby map[string]bool // the nodes that were in standby before the roll, and stay in it
+	at        rollStep        // progress of the current node
+	rolled    []rolled
 }
 
 // rolled is the JSON output of roll for one node.
@@ -107,8 +108,7 @@ type rolled struct {
 type rollStep int
 
 const (
-	rollBefore rollStep = iota
-	rollStandby
+	rollStandby rollStep = iota
 	rollCommand
 	rollBack
 )
@@ -120,10 +120,8 @@ func (s rollStep) left(node string) string {
 		return "it may be in standby, and its command was not run: `holdfast unstandby " + node + "` ends the standby"
 	case rollCommand:
 		return "it is in standby, and its command was stopped before it finished: check that machine, then run `holdfast unstandby " + node + "`"
-	case rollBack:
-		return "its command was run, but it is still in standby: once `holdfast status` shows it in sync, run `holdfast unstandby " + node + "`"
 	default:
-		return "it was not touched"
+		return "its command was run, but it is still in standby: once `holdfast status` shows it in sync, run `holdfast unstandby " + node + "`"
 	}
 }
 
@@ -136,10 +134,10 @@ func (r *roller) interrupted(node string, rest []string) error {
 	}
 	text := fmt.Sprintf("interrupted at node %s: %s", node, r.at.left(node))
 	if len(done) > 0 {
-		text += "; already done: " + list(done)
+		text += "; already done: " + api.List(done)
 	}
 	if len(rest) > 0 {
-		text += "; not touched: " + list(rest)
+		text += "; not touched: " + api.List(rest)
 	}
 	return withCode(ExitFailed, errors.New(text))
 }
@@ -150,17 +148,18 @@ func (r *roller) all(only []string) error {
 		return err
 	}
 	var names []string
+	r.inStandby = map[string]bool{}
 	for _, n := range s.Nodes {
-		names = append(names, n.Name)
+		names, r.inStandby[n.Name] = append(names, n.Name), n.Standby
 	}
 	for _, name := range only {
 		if !slices.Contains(names, name) {
-			return fmt.Errorf("there is no node %q: %s", name, thereAre(names))
+			return api.NotFound("node", name, names)
 		}
 	}
 	order := rollOrder(&s, only)
 	for i, name := range order {
-		r.at = rollBefore
+		r.at = rollStandby
 		if err := r.rollNode(name); err != nil {
 			if r.cmd.Context().Err() != nil {
 				return r.interrupted(name, order[i+1:])
@@ -196,47 +195,34 @@ func rollOrder(s *api.Status, only []string) []string {
 
 // rollNode runs the command for one node, with the standby and waits around it.
 func (r *roller) rollNode(name string) error {
-	ctx, cancel := context.WithTimeoutCause(r.cmd.Context(), r.timeout, fmt.Errorf("timed out after %v; the node is in standby, and `holdfast status` shows what is missing", r.timeout))
-	defer cancel()
-	var was api.Status // the status at the time when the node could be spared
-	before, err := r.await(ctx, name, func(s *api.Status, _ *api.NodeStatus) string {
-		was = *s
-		if hurt := report.HurtByStop(s, name); len(hurt) > 0 {
-			text := "waiting until " + list(hurt) + " can continue without node " + name
-			if v := report.VolumeOf(s, hurt[0]); v != nil && report.Objections(v) != "" {
-				text += ": " + report.Objections(v)
-			}
-			return text
-		}
-		return ""
+	c, err := r.o.client()
+	if err != nil {
+		return err
+	}
+	defer c.Close()
+	var standby api.Standby
+	err = r.persist(r.cmd.Context(), func(ctx context.Context) (err error) {
+		standby, err = c.Standby(ctx, name, api.StandbyRequest{Rolling: true, Timeout: r.timeout})
+		return err
 	})
 	if err != nil {
 		return err
 	}
-	r.at = rollStandby
-	wasStandby := before.Standby
-	if err := r.o.markStandby(r.cmd, name); err != nil {
-		return err
-	}
-	if err := r.o.awaitIdle(ctx, &was, name, report.HurtByStop, r.timeout); err != nil {
-		return err
-	}
+	ctx, cancel := context.WithTimeoutCause(r.cmd.Context(), r.timeout, fmt.Errorf("timed out after %v", r.timeout))
+	defer cancel()
+	before := standby.Node
 	r.at = rollCommand
 	if err := r.run(ctx, before); err != nil {
 		return fmt.Errorf("%w; the node is in standby, and the other nodes were not touched", err)
 	}
 	r.at = rollBack
-	after, err := r.await(ctx, name, func(s *api.Status, n *api.NodeStatus) string {
-		return cmp.Or(comesBack(s, n), groupsBack(&was, s, name))
+	var after api.NodeStatus
+	err = r.persist(ctx, func(ctx context.Context) (err error) {
+		after, err = c.Resume(ctx, name, api.ResumeRequest{Await: &standby.Groups, StayInStandby: r.inStandby[name]})
+		return err
 	})
 	if err != nil {
-		return err
-	}
-	if !wasStandby {
-		off := false
-		if _, err := r.o.do(r.cmd, cluster.Command{SetNode: &cluster.SetNode{Name: name, Standby: &off}}); err != nil {
-			return err
-		}
+		return fmt.Errorf("%w; the node is in standby, and `holdfast status` shows what is missing", err)
 	}
 	r.rolled = append(r.rolled, rolled{Node: name, Release: after.Release, Was: before.Release, Restarted: !after.Started.Equal(before.Started)})
 	switch {
@@ -250,46 +236,19 @@ func (r *roller) rollNode(name string) error {
 	return nil
 }
 
-// comesBack describes what a node still needs before it is fully back, or returns "" if it is.
-func comesBack(s *api.Status, n *api.NodeStatus) string {
-	if n.State != api.NodeAnswers && n.State != api.NodeSelf {
-		return "waiting for node " + n.Name + " to respond"
-	}
-	for _, v := range s.Volumes {
-		for _, c := range v.Replicas {
-			if c.Node == n.Name && (!c.Active || !c.InSync) {
-				return fmt.Sprintf("waiting until the copy of volume %s on node %s is in sync", v.Name, n.Name)
-			}
+// persist repeats a request for up to the timeout while the node that this command talks to cannot
+// handle it, because that node may be the one that is restarting.
+func (r *roller) persist(ctx context.Context, request func(ctx context.Context) error) error {
+	for end := time.Now().Add(r.timeout); ; {
+		_, err := withProgress(ctx, r.o, "waiting for the node to respond", func(ctx context.Context) (any, error) { return nil, request(ctx) })
+		refusal, refused := errors.AsType[*api.Error](err)
+		if err == nil || refused && refusal.Status != http.StatusServiceUnavailable || time.Now().After(end) {
+			return err
 		}
-		if !v.Serving {
-			return "waiting until volume " + v.Name + " is served"
+		if !pause(ctx, r.o.poll) {
+			return context.Cause(ctx)
 		}
 	}
-	return ""
-}
-
-// await polls the status until poll finds nothing to wait for, and returns the named node's status.
-func (r *roller) await(ctx context.Context, name string, poll func(s *api.Status, n *api.NodeStatus) string) (api.NodeStatus, error) {
-	var node api.NodeStatus
-	c, err := r.o.client()
-	if err != nil {
-		return node, err
-	}
-	defer c.Close()
-	return node, r.o.await(ctx, func(ctx context.Context) (string, bool, error) {
-		s, err := r.o.status(ctx, c)
-		if err != nil {
-			// The queried node may be the node that is restarting.
-			return "waiting for the node that this command talks to: " + err.Error(), false, nil
-		}
-		at := slices.IndexFunc(s.Nodes, func(n api.NodeStatus) bool { return n.Name == name })
-		if at < 0 {
-			return "", false, fmt.Errorf("it was removed in the meantime")
-		}
-		node = s.Nodes[at]
-		what := poll(&s, &node)
-		return what, what == "", nil
-	})
 }
 
 // run runs the command for a node.

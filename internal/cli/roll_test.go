@@ -101,7 +101,7 @@ func alive(pid int) bool {
 }
 
 func TestRollSteps(t *testing.T) {
-	for step, want := range map[rollStep]string{rollBefore: "not touched", rollStandby: "was not run", rollCommand: "was stopped", rollBack: "was run"} {
+	for step, want := range map[rollStep]string{rollStandby: "was not run", rollCommand: "was stopped", rollBack: "was run"} {
 		if got := step.left("a"); !strings.Contains(got, want) {
 			t.Errorf("%d: %s", step, got)
 		}
@@ -131,5 +131,24 @@ func TestRollRefusesShellInAddress(t *testing.T) {
 	s.run(ExitFailed, "roll", "--run", "true {host}", "--only", n.Name)
 	if _, err := os.Stat(file); err == nil {
 		t.Error("the address was run")
+	}
+}
+
+func TestRollOrder(t *testing.T) {
+	s := &api.Status{Nodes: []api.NodeStatus{{Name: "a"}, {Name: "b"}}, Groups: []api.GroupStatus{{Name: "web", Node: "a"}}}
+	if order := rollOrder(s, nil); order[1] != "a" {
+		t.Errorf("the order is %v: the group would move twice", order)
+	}
+}
+
+// TestRollTimesOutBeforeStandby checks that the error does not claim a standby that was not set.
+func TestRollTimesOutBeforeStandby(t *testing.T) {
+	f := newFake(t)
+	s := newSession(f)
+	s.run(ExitOK, "volume", "create", "main", "--address", "10.0.0.50/24")
+	f.tweakWith(func(s *api.Status) { s.Volumes[0].Replicas[2].Active = false })
+	s.run(ExitFailed, "roll", "--run", "true", "--only", "b", "--timeout", "1s")
+	if text := s.text.String(); !strings.Contains(text, "node b was not put into standby") || f.machine.State().NodeNamed("b").Standby {
+		t.Error(text)
 	}
 }

@@ -195,10 +195,38 @@ Commands talk to the node on this machine. To use another node, add --node and -
 	add("begin", newInit(o), newJoin(o), newServe(o), newRunGroups(o), newDemo(o), newDoctor(o))
 	add("look", newStatus(o), newEvents(o), newExplain(o), newClients(o), newLocks(o), newVersion(o))
 	add("configure", newVolume(o), newExport(o), newGroup(o), newNode(o), newToken(o), newApply(o), newDiff(o), newExportConfig(o), newImport(o), newCert(o))
-	add("operate", newMove(o), newStandby(o), newUnstandby(o), newDrain(o), newRoll(o), newMaintenance(o), newDrill(o), newCheck(o), newBackup(o), newRestore(o), newAdopt(o), newRecover(o))
+	add("operate", newMove(o), newStandby(o), newUnstandby(o), newRoll(o), newMaintenance(o), newDrill(o), newCheck(o), newBackup(o), newRestore(o), newAdopt(o), newRecover(o))
 	walk(root, finish)
+	addRemoved(root)
 	root.SetUsageTemplate(strings.ReplaceAll(root.UsageTemplate(), ".FlagUsages", fmt.Sprintf(".FlagUsagesWrapped %d", helpWidth)))
 	return root
+}
+
+// successors maps removed commands to the commands that replace them.
+var successors = map[string]string{
+	"drain":                 "standby NODE",
+	"transfer":              "move VOLUME",
+	"group move":            "move GROUP",
+	"group show":            "explain GROUP",
+	"group explain":         "explain GROUP",
+	"group plan":            "explain GROUP --without NODE",
+	"group confirm-stopped": "node confirm-off NODE",
+	"group accept-loss":     "recover GROUP",
+	"token create":          "node add",
+}
+
+// addRemoved adds a hidden command for each removed command, which names its successor.
+func addRemoved(root *cobra.Command) {
+	for old, successor := range successors {
+		words := strings.Fields(old)
+		parent, _, _ := root.Find(words[:len(words)-1]) // the tests run each of them
+		parent.AddCommand(&cobra.Command{
+			Use: words[len(words)-1], Hidden: true, DisableFlagParsing: true,
+			RunE: func(*cobra.Command, []string) error {
+				return usagef("`holdfast %s` was removed: use `holdfast %s`", old, successor)
+			},
+		})
+	}
 }
 
 func walk(c *cobra.Command, f func(*cobra.Command)) {

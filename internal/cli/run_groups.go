@@ -6,7 +6,6 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"holdfast/internal/admin/api"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/failover/grouprunner"
 )
@@ -47,7 +46,7 @@ Exit code: 0 after a signal, 1 on failure (see the log).`,
 			if err := os.MkdirAll(dir, 0o700); err != nil {
 				return err
 			}
-			c := api.NewClient(o.dataDir())
+			c := o.machineClient()
 			defer c.Close()
 			r, err := grouprunner.New(grouprunner.Config{
 				Dir: dir, Ask: c.RunGroups, Pair: c.PairTurn, Log: newLogger(local.Log),

@@ -13,7 +13,6 @@ import (
 
 	"holdfast/internal/admin/api"
 	"holdfast/internal/admin/doctor"
-	"holdfast/internal/admin/report"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/node/placement"
@@ -182,7 +181,7 @@ func TestExports(t *testing.T) {
 	s.run(ExitUsage, "export", "add", "main", "/home", "--client", "10.0.0.0/24:rx")
 	s.run(ExitUsage, "export", "add", "main", "/home", "--client", "fd00::/64:rw,sec=sys:krb5")
 	s.run(ExitUsage, "export", "add", "main", "home", "--client", "*")
-	s.run(ExitOK, "export", "add", "main", "/home", "--client", "10.0.0.0/24:rw", "--client", "*.example.com(ro,all_squash)", "--owner", "100", "--mode", "1777")
+	s.run(ExitOK, "export", "add", "main", "/home", "--client", "10.0.0.0/24:rw", "--client", "*.example.com(ro,all_squash)", "--uid", "100", "--mode", "1777")
 	s.run(ExitFailed, "export", "add", "main", "/home", "--client", "*")
 	s.run(ExitUsage, "export", "add", "main", "/home/x", "--client", "*:rw,fsid=0")
 	s.run(ExitOK, "export", "add", "main", "/home/x", "--client", "10.0.0.7:rw,sync,no_wdelay,crossmnt")
@@ -191,7 +190,7 @@ func TestExports(t *testing.T) {
 	s.run(ExitFailed, "export", "add", "none", "/iso", "--client", "*")
 	s.run(ExitOK, "export", "set", "main", "/home", "--add-client", "10.0.0.7:rw,no_root_squash", "--remove-client", "*.example.com")
 	s.run(ExitUsage, "export", "set", "main", "/home", "--remove-client", "10.0.0.8")
-	s.run(ExitOK, "export", "set", "main", "/iso", "--client", "10.0.0.0/24", "--group", "7")
+	s.run(ExitOK, "export", "set", "main", "/iso", "--client", "10.0.0.0/24", "--gid", "7")
 	s.run(ExitFailed, "export", "set", "main", "/none", "--client", "*")
 	s.run(ExitOK, "export", "list", "main")
 	s.run(ExitOK, "export", "remove", "main", "/iso")
@@ -285,7 +284,7 @@ func TestTokens(t *testing.T) {
 	f.now = time.Now().Truncate(time.Second)
 	s := newSession(f)
 	s.run(ExitOK, "token", "list")
-	s.run(ExitOK, "token", "create", "-o", "json")
+	s.run(ExitOK, "node", "add", "-o", "json")
 	id := f.machine.State().Tokens[0].ID
 	s.run(ExitOK, "token", "list")
 	if out := s.run(ExitOK, "token", "list", "-o", "json"); !strings.Contains(out, `"id"`) || strings.Contains(out, "hash") {
@@ -431,13 +430,13 @@ func TestOperate(t *testing.T) {
 	s.run(ExitOK, "move", "main", "--to", "b")
 	s.run(ExitOK, "move", "main", "--to", "b")
 	s.run(ExitUsage, "volume", "resize", "main")
-	s.run(ExitOK, "transfer", "--to", "c") // the only volume need not be named
+	s.run(ExitOK, "move", "--to", "c") // the only volume need not be named
 	s.run(ExitUsage, "move", "--to", "z")
 	s.run(ExitFailed, "move", "none")
 	s.run(ExitOK, "standby", "c")
 	s.run(ExitOK, "unstandby", "c")
 	s.run(ExitFailed, "standby", "z")
-	s.run(ExitOK, "drain", "a")
+	s.run(ExitOK, "standby", "a")
 	s.run(ExitOK, "unstandby", "a", "-o", "json")
 	// Only a can lead, so putting it into standby requires --force.
 	f.tweakWith(func(s *api.Status) {
@@ -450,23 +449,21 @@ func TestOperate(t *testing.T) {
 	})
 	s.run(ExitFailed, "standby", "a")
 	s.run(ExitOK, "standby", "a", "--force")
-	s.run(ExitFailed, "drain", "a")
-	s.run(ExitOK, "drain", "a", "--force")
-	s.run(ExitFailed, "drain", "b")
-	s.run(ExitOK, "drain", "b", "--force") // does not make anything safer
+	s.run(ExitFailed, "standby", "b")
+	s.run(ExitOK, "standby", "b", "--force") // does not make anything safer
 	f.tweakWith(nil)
 	s.run(ExitOK, "unstandby", "a")
 	f.tweakWith(func(s *api.Status) { s.Volumes[0].Serving = false })
-	s.run(ExitFailed, "drain", "b", "--timeout", "1s")
+	s.run(ExitFailed, "standby", "b", "--timeout", "1s")
 	f.tweakWith(nil)
 	s.run(ExitOK, "explain")
 	s.run(ExitFailed, "explain", "none")
 	s.run(ExitUsage, "maintenance")
 	s.run(ExitOK, "maintenance", "on")
 	s.run(ExitOK, "maintenance", "off")
-	s.run(ExitFailed, "drain", "c") // because b may be stopped as well
+	s.run(ExitFailed, "standby", "c") // because b may be stopped as well
 	s.run(ExitOK, "unstandby", "b")
-	s.run(ExitOK, "drain", "c", "-o", "json")
+	s.run(ExitOK, "standby", "c", "-o", "json")
 	s.run(ExitOK, "events", "-n", "4")
 	s.run(ExitOK, "events", "--volume", "main")
 	s.run(ExitOK, "events", "--about-node", "c", "-n", "1", "-o", "json")
@@ -602,7 +599,7 @@ func TestComplete(t *testing.T) {
 	}{
 		{[]string{"move", ""}, "main\n:4\n"},
 		{[]string{"move", "main", "--to", ""}, "a\nb\n:4\n"},
-		{[]string{"drain", ""}, "a\nb\nw\n:4\n"},
+		{[]string{"standby", ""}, "a\nb\nw\n:4\n"},
 		{[]string{"export", "set", "main", ""}, "/data\n:4\n"},
 		{[]string{"node", "add", "--role", ""}, "data\nwitness\n:4\n"},
 		{[]string{"status", ""}, ":4\n"},
@@ -654,29 +651,6 @@ func TestLiveLine(t *testing.T) {
 	}
 }
 
-// TestRemovalText checks the description of what a removal is waiting for.
-func TestRemovalText(t *testing.T) {
-	f := newFake(t, "a", "b", "c", "d")
-	f.must(cluster.Command{AddVolume: &cluster.AddVolume{Spec: volumeAt("main", "10.0.0.50/24")}})
-	f.must(cluster.Command{RemoveNode: &cluster.RemoveNode{Name: "b"}})
-	before := f.machine.State()
-	status := f.Status(t.Context(), false) // starts moving the replica
-	state := f.machine.State()
-	for i := range status.Volumes[0].Replicas {
-		if r := &status.Volumes[0].Replicas[i]; r.Node == "d" {
-			r.InSync, r.Learner, r.Snapshot, r.SentBytes, r.Rate, r.Remaining = false, true, true, 1<<30, 100<<20, 20
-		}
-	}
-	pinned := "moving the copies off node b: volume main (no other node may hold it: add a node, allow other nodes with `holdfast volume set main --nodes`, or delete it)"
-	if got := removalText(before, &api.Status{}, 2, "b"); got != pinned {
-		t.Errorf("%q, want %q", got, pinned)
-	}
-	want := "moving the copies off node b: volume main: d is receiving a copy, 1.0 GiB so far, 100.0 MiB/s, 20 s left"
-	if got := removalText(state, &status, 2, "b"); got != want {
-		t.Errorf("%q, want %q", got, want)
-	}
-}
-
 func volumeAt(name, address string) config.VolumeSpec {
 	v := config.NewVolume(name)
 	v.Address.Kind = config.AddressIP
@@ -709,26 +683,7 @@ func TestWatch(t *testing.T) {
 	}
 }
 
-// TestNothingToWaitFor distinguishes a volume that needs another node from a volume whose replica
-// is catching up.
-func TestNothingToWaitFor(t *testing.T) {
-	a, b := api.ReplicaStatus{Node: "a", Active: true, InSync: true}, api.ReplicaStatus{Node: "b", Active: true, InSync: true}
-	late, w := api.ReplicaStatus{Node: "b", Active: true}, api.ReplicaStatus{Node: "w", Witness: true}
-	for name, tt := range map[string]struct {
-		replicas []api.ReplicaStatus
-		want     bool
-	}{
-		"two copies": {[]api.ReplicaStatus{a, b}, true}, "one behind": {[]api.ReplicaStatus{a, late}, false},
-		"the witness is away": {[]api.ReplicaStatus{a, b, w}, false}, "nothing is known": {nil, false},
-	} {
-		s := &api.Status{Volumes: []api.VolumeStatus{{Name: "main", Replicas: tt.replicas}, {Name: "other"}}}
-		if got := complete(s, []string{"main"}); got != tt.want {
-			t.Errorf("%s: %v", name, got)
-		}
-	}
-}
-
-// TestDamagedSuccessor checks that standby and drain follow the leader's reasons. The other
+// TestDamagedSuccessor checks that standby follows the leader's reasons. The other
 // replicas are in sync, but the leader would not transfer leadership to them.
 func TestDamagedSuccessor(t *testing.T) {
 	f := newFake(t)
@@ -750,8 +705,7 @@ func TestDamagedSuccessor(t *testing.T) {
 		standby bool
 	}{
 		{0, []string{"standby", "a"}, false},
-		{0, []string{"drain", "a"}, false},
-		{1, []string{"drain", "a", "--timeout", "1s"}, true},
+		{1, []string{"standby", "a", "--timeout", "1s"}, true},
 	} {
 		healthy.Store(tt.healthy)
 		var errOut strings.Builder
@@ -760,15 +714,6 @@ func TestDamagedSuccessor(t *testing.T) {
 		if standby := f.machine.State().NodeNamed("a").Standby; code != ExitFailed || standby != tt.standby || !strings.Contains(errOut.String(), "the copy on node b is damaged") {
 			t.Errorf("%v: exit code %d, standby is %v: %s", tt.args, code, standby, errOut.String())
 		}
-	}
-}
-
-// TestDrainIgnoresOtherVolumes checks that drain does not wait for a volume that is down and has
-// nothing to do with the node.
-func TestDrainIgnoresOtherVolumes(t *testing.T) {
-	s := &api.Status{Volumes: []api.VolumeStatus{{Name: "other", Members: []string{"d"}}}}
-	if waits := stillNeeded(s, s, "a", report.HurtByDrain); len(waits) > 0 {
-		t.Errorf("it waits for %q", waits)
 	}
 }
 
@@ -786,7 +731,19 @@ func TestDrainWaitsForCopies(t *testing.T) {
 	})
 	var errOut strings.Builder
 	o := &options{in: strings.NewReader(""), out: io.Discard, errOut: &errOut, poll: time.Millisecond, progressDelay: time.Minute}
-	if code := execute(t.Context(), o, []string{"drain", "a", "--data", s.dir}); code != ExitOK {
+	if code := execute(t.Context(), o, []string{"standby", "a", "--data", s.dir}); code != ExitOK {
 		t.Error(code, errOut.String())
+	}
+}
+
+// TestRemovedCommands checks that each removed command names a successor that exists.
+func TestRemovedCommands(t *testing.T) {
+	for old, successor := range successors {
+		if code, _, errOut := run(append(strings.Fields(old), "web", "--to", "b")...); code != ExitUsage || !strings.Contains(errOut, successor) {
+			t.Errorf("%s: exit code %d, %s", old, code, errOut)
+		}
+		if c, _, err := newRoot(&options{}).Find(strings.Fields(successor)); err != nil || c.Hidden || c.HasSubCommands() {
+			t.Errorf("%s is not a command: %v", successor, err)
+		}
 	}
 }

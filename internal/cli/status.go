@@ -9,6 +9,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"holdfast/client"
 	"holdfast/internal/admin/api"
 )
 
@@ -76,7 +77,7 @@ const watchInterval = time.Second
 
 // watchStatus shows the status until ctx is done. It continues when the node does not respond,
 // because such outages are what the user is watching for.
-func watchStatus(ctx context.Context, o *options, c *api.Client) error {
+func watchStatus(ctx context.Context, o *options, c *client.Client) error {
 	screen := !o.json() && isTerminal(o.out)
 	for {
 		s, err := o.status(ctx, c)
@@ -162,7 +163,7 @@ func printStatus(o *options, s api.Status) error {
 	}
 	leads := s.ClusterLeader
 	if leads == "" {
-		leads = p.paint(bad, "nobody")
+		leads = p.paint(bad, "no node")
 	}
 	_, err := fmt.Fprintf(o.out, "\ncluster %s, version %d, configuration %d, led by %s%s\nreported by node %s, up %s, %s of memory\n",
 		s.Cluster, s.ClusterVersion, s.Revision, leads, votesText(p, &s.Group), s.Node, durationText(time.Since(s.Started)), bytesText(s.RSSBytes))
@@ -191,7 +192,7 @@ func votesText(p painter, g *api.ClusterGroup) string {
 		}
 	}
 	here := len(names) - len(silent)
-	text := fmt.Sprintf("; voters: %s", list(names))
+	text := fmt.Sprintf("; voters: %s", api.List(names))
 	switch {
 	case len(names) == 1:
 		text = fmt.Sprintf("; %s is the only voter", names[0])
@@ -232,7 +233,7 @@ func safetyCell(v api.VolumeStatus) cell {
 
 func leaderText(v api.VolumeStatus) string {
 	if v.Leader == "" {
-		return "nobody"
+		return "-"
 	}
 	return v.Leader
 }
@@ -326,7 +327,7 @@ func printNodes(o *options, s api.Status) error {
 }
 
 func nodeCell(n api.NodeStatus) cell {
-	c := cell{"answers", good}
+	c := cell{"up", good}
 	switch n.State {
 	case api.NodeSilent:
 		c = cell{"NOT RESPONDING", bad}

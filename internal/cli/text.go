@@ -181,28 +181,6 @@ func count(n int, one, many string) string {
 	return fmt.Sprintf("%d %s", n, many)
 }
 
-// list joins names in the form "a, b and c".
-func list(names []string) string {
-	switch len(names) {
-	case 0:
-		return "nobody"
-	case 1:
-		return names[0]
-	}
-	return strings.Join(names[:len(names)-1], ", ") + " and " + names[len(names)-1]
-}
-
-// thereAre lists the existing names, for a not-found message.
-func thereAre(names []string) string {
-	switch len(names) {
-	case 0:
-		return "there are none"
-	case 1:
-		return "there is only " + names[0]
-	}
-	return "there are " + list(names)
-}
-
 // helpWidth is the width of the help text in columns.
 const helpWidth = 110
 

@@ -8,6 +8,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"holdfast/client"
 	"holdfast/internal/admin/api"
 	"holdfast/internal/cluster"
 	"holdfast/internal/raft/replica"
@@ -36,47 +37,25 @@ func newToken(o *options) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:     "token",
 		Aliases: []string{"tokens"},
-		Short:   "Manage the tokens that let machines join",
+		Short:   "List and withdraw the tokens that let machines join",
 		Long: `A token lets one machine join the cluster, once, within a limited time. It also identifies the
 cluster, so that the machine cannot join the wrong one. A token is all it takes to add a node, so
-treat it like a password.
+treat it like a password. ` + "`holdfast node add`" + ` creates one.
 
 Exit code: 2 without a subcommand.`,
-		Example: "  holdfast token create\n  holdfast token list\n  holdfast token remove abcdefgh",
+		Example: "  holdfast token list\n  holdfast token remove abcdefgh",
 	}
-	cmd.AddCommand(newTokenCreate(o), newTokenList(o), newTokenRemove(o))
+	cmd.AddCommand(newTokenList(o), newTokenRemove(o))
 	return cmd
 }
 
-func newTokenCreate(o *options) *cobra.Command {
-	var flags tokenFlags
-	cmd := &cobra.Command{
-		Use:   "create",
-		Short: "Create a token for one machine",
-		Long: `Create a token that lets one machine join, and print the command to run there. The token is shown
-only once, because the cluster stores only its hash.
-
-Exit code: 0 if the token was created, 1 otherwise.`,
-		Example: "  holdfast token create\n  holdfast token create --role witness --lifetime 24h\n  holdfast token create -o json | jq -r .token",
-		Args:    cobra.NoArgs,
-		RunE: func(cmd *cobra.Command, _ []string) error {
-			return createToken(cmd, o, api.TokenRequest{Role: flags.role, Lifetime: flags.lifetime}, "")
-		},
-	}
-	flags.register(cmd)
-	return cmd
-}
-
-// createToken creates a token and prints how to use it. The machine joins at address or, if that is
-// empty, at the node that created the token.
-func createToken(cmd *cobra.Command, o *options, req api.TokenRequest, address string) error {
-	res, err := ask(cmd, o, func(ctx context.Context, c *api.Client) (api.TokenResult, error) { return c.Token(ctx, req) })
+// createToken creates a token and prints how to use it.
+func createToken(cmd *cobra.Command, o *options, req api.TokenRequest) error {
+	res, err := ask(cmd, o, func(ctx context.Context, c *client.Client) (api.TokenResult, error) { return c.CreateToken(ctx, req) })
 	if err != nil {
 		return err
 	}
-	if address != "" {
-		res.Address = address
-	}
+	o.warn(res.Warnings)
 	return o.print(res, func() error {
 		what, name := "will become a data node", ""
 		if req.Role == string(cluster.RoleWitness) {
@@ -103,18 +82,12 @@ Exit code: 0 if the node responded, 1 otherwise.`,
 		Example: "  holdfast token list",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			state, err := ask(cmd, o, o.state)
+			tokens, err := query(cmd, o, (*client.Client).Tokens)
 			if err != nil {
 				return err
 			}
-			tokens := []cluster.Token{}
-			for _, t := range state.Tokens {
-				if t.Expires.After(time.Now()) {
-					tokens = append(tokens, t)
-				}
-			}
-			return printList(o, tokens, "there are no tokens: create one with `holdfast token create`", []string{"TOKEN", "ROLE", "REPLACES", "UNTIL"},
-				func(t cluster.Token) []any { return []any{t.ID, t.Role, t.Replaces, timeText(t.Expires)} })
+			return printList(o, tokens, "there are no tokens: create one with `holdfast node add`", []string{"TOKEN", "ROLE", "REPLACES", "EXPIRES"},
+				func(t api.Token) []any { return []any{t.ID, t.Role, t.Replaces, timeText(t.Expires)} })
 		},
 	}
 }
@@ -129,9 +102,11 @@ func newTokenRemove(o *options) *cobra.Command {
 Exit code: 0 if the token can no longer be used, 1 otherwise.`,
 		Example:           "  holdfast token remove abcdefgh",
 		Args:              cobra.ExactArgs(1),
-		ValidArgsFunction: o.complete(tokenIDs),
+		ValidArgsFunction: o.completeTokens,
 		RunE: func(cmd *cobra.Command, args []string) error {
-			res, err := o.do(cmd, cluster.Command{RemoveToken: &cluster.RemoveToken{ID: strings.TrimSpace(args[0])}})
+			res, err := o.change(cmd, func(ctx context.Context, c *client.Client) (api.Change, error) {
+				return c.DeleteToken(ctx, strings.TrimSpace(args[0]))
+			})
 			if err != nil {
 				return err
 			}

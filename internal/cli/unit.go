@@ -12,7 +12,7 @@ import (
 	"syscall"
 	"time"
 
-	"holdfast/internal/admin/api"
+	"holdfast/client"
 )
 
 // unit is the service that the packages install.
@@ -60,7 +60,7 @@ func (o *options) startService(ctx context.Context) error {
 	}
 	ctx, cancel := context.WithTimeoutCause(ctx, startTimeout, fmt.Errorf("%s was started, but after %v the node is not responding or has not found the cluster's leader; see its log: journalctl -u holdfast", unit, startTimeout))
 	defer cancel()
-	c := api.NewClient(o.dataDir())
+	c := client.Local(o.dataDir())
 	defer c.Close()
 	return o.await(ctx, func(ctx context.Context) (string, bool, error) {
 		s, err := c.Status(ctx, true)

@@ -5,12 +5,11 @@ import (
 	"context"
 	"fmt"
 	"strings"
-	"time"
 
 	"github.com/spf13/cobra"
 
+	"holdfast/client"
 	"holdfast/internal/admin/api"
-	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
 )
 
@@ -30,13 +29,6 @@ Exit code: 2 without a subcommand.`,
 	cmd.AddCommand(newVolumeCreate(o), newVolumeList(o), newVolumeShow(o), newVolumeSet(o), newVolumeResize(o), newVolumeReplicate(o), newVolumeRelease(o), newVolumeDelete(o))
 	return cmd
 }
-
-// serveTimeout is how long to wait for a new volume to be served.
-const serveTimeout = time.Minute
-
-// addressPolls is the number of consecutive polls for which a new volume's address may be missing.
-// The address comes up within a moment unless something is wrong.
-const addressPolls = 25
 
 func newVolumeCreate(o *options) *cobra.Command {
 	var flags volumeFlags
@@ -74,7 +66,9 @@ Exit code: 0 if the volume is served, 2 if the command line is wrong, 1 otherwis
 					return err
 				}
 			}
-			if err := o.createVolume(cmd, &spec, force); err != nil {
+			if _, err := o.change(cmd, func(ctx context.Context, c *client.Client) (api.Change, error) {
+				return c.CreateVolume(ctx, api.VolumeRequest{Spec: spec, Force: force})
+			}); err != nil {
 				return err
 			}
 			if noWait {
@@ -97,30 +91,9 @@ Exit code: 0 if the volume is served, 2 if the command line is wrong, 1 otherwis
 	return cmd
 }
 
-// createVolume creates a volume after checking that some node could serve it.
-func (o *options) createVolume(cmd *cobra.Command, spec *config.VolumeSpec, force bool) error {
-	_, err := ask(cmd, o, func(ctx context.Context, c *api.Client) (cluster.Result, error) {
-		if err := o.checkServe(ctx, c, spec, force); err != nil {
-			return cluster.Result{}, err
-		}
-		return c.Do(ctx, cluster.Command{AddVolume: &cluster.AddVolume{Spec: *spec}})
-	})
-	return err
-}
-
-// volumeStatus returns the status of a volume, or nil.
-func volumeStatus(s *api.Status, name string) *api.VolumeStatus {
-	for i := range s.Volumes {
-		if s.Volumes[i].Name == name {
-			return &s.Volumes[i]
-		}
-	}
-	return nil
-}
-
 // printCreated prints the result of creating a volume. dir is the suggested first export.
 func printCreated(o *options, spec *config.VolumeSpec, dir string) {
-	fmt.Fprintf(o.out, "volume %s was created and is served at %s\n", spec.Name, list(mounts(spec)))
+	fmt.Fprintf(o.out, "volume %s was created and is served at %s\n", spec.Name, api.List(mounts(spec)))
 	if len(spec.Exports) == 0 {
 		fmt.Fprintf(o.out, "no client can mount it yet; add an export: `holdfast export add %s %s --client 'NETWORK:rw'`\n", spec.Name, dir)
 		return
@@ -151,33 +124,6 @@ func mountSource(spec *config.VolumeSpec, path string) (port, source string) {
 	return port, host + ":" + path
 }
 
-// view combines a volume's configuration and status.
-type view struct {
-	Spec   config.VolumeSpec `json:"spec"`
-	ID     uint32            `json:"id"`
-	Status *api.VolumeStatus `json:"status,omitempty"`
-}
-
-// views fetches all volumes.
-func (o *options) views(cmd *cobra.Command) ([]view, error) {
-	return ask(cmd, o, func(ctx context.Context, c *api.Client) ([]view, error) {
-		state, err := o.state(ctx, c)
-		if err != nil {
-			return nil, err
-		}
-		status, err := o.status(ctx, c)
-		if err != nil {
-			return nil, err
-		}
-		all := []view{}
-		for i := range state.Volumes {
-			v := &state.Volumes[i]
-			all = append(all, view{Spec: v.Spec, ID: v.ID, Status: volumeStatus(&status, v.Spec.Name)})
-		}
-		return all, nil
-	})
-}
-
 func newVolumeList(o *options) *cobra.Command {
 	return &cobra.Command{
 		Use:     "list",
@@ -189,12 +135,12 @@ Exit code: 0 if the node responded, 1 otherwise.`,
 		Example: "  holdfast volume list\n  holdfast volume list -o json | jq -r '.[].spec.name'",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			all, err := o.views(cmd)
+			all, err := query(cmd, o, (*client.Client).Volumes)
 			if err != nil {
 				return err
 			}
 			columns := []string{"VOLUME", "ADDRESS", "STATE", "LED BY", "COPIES", "STORED ON", "SIZE", "EXPORTS"}
-			return printList(o, all, "there are no volumes yet: create one with `holdfast volume create`", columns, func(v view) []any {
+			return printList(o, all, "there are no volumes yet: create one with `holdfast volume create`", columns, func(v api.Volume) []any {
 				state, leader, members := cell{"unknown", warn}, "", ""
 				if v.Status != nil {
 					state, leader, members = safetyCell(*v.Status), leaderText(*v.Status), strings.Join(v.Status.Members, " ")
@@ -243,7 +189,7 @@ Exit code: 0 if the volume was shown, 1 otherwise.`,
 		Args:              cobra.MaximumNArgs(1),
 		ValidArgsFunction: o.complete(volumeNames),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			all, err := o.views(cmd)
+			all, err := query(cmd, o, (*client.Client).Volumes)
 			if err != nil {
 				return err
 			}
@@ -260,7 +206,7 @@ Exit code: 0 if the volume was shown, 1 otherwise.`,
 					return o.print(v, func() error { return printVolume(o, v) })
 				}
 			}
-			return fmt.Errorf("there is no volume %q: %s", name, thereAre(names))
+			return api.NotFound("volume", name, names)
 		},
 	}
 }
@@ -270,13 +216,16 @@ func pick(names, args []string) (string, error) {
 	if len(args) > 0 {
 		return args[0], nil
 	}
-	if len(names) != 1 {
-		return "", usagef("specify a volume: %s", thereAre(names))
+	switch len(names) {
+	case 0:
+		return "", usagef("there are no volumes yet: create one with `holdfast volume create`")
+	case 1:
+		return names[0], nil
 	}
-	return names[0], nil
+	return "", usagef("specify one of %s", api.List(names))
 }
 
-func printVolume(o *options, v *view) error {
+func printVolume(o *options, v *api.Volume) error {
 	p := o.painter()
 	t := &table{rows: [][]cell{{{}, {}}}}
 	line := func(key string, value any) { t.row(cell{key, header}, value) }
@@ -313,10 +262,10 @@ func printVolume(o *options, v *view) error {
 		if s.Space.Full {
 			full = "; FULL: growth is refused until every copy has more space"
 			if len(s.Space.Low) > 0 {
-				full = "; FULL: growth is refused until there is more space on " + list(s.Space.Low)
+				full = "; FULL: growth is refused until there is more space on " + api.List(s.Space.Low)
 			}
 			if len(s.Space.FewInodes) > 0 {
-				full += ", with too few free inodes on " + list(s.Space.FewInodes)
+				full += ", with too few free inodes on " + api.List(s.Space.FewInodes)
 			}
 		}
 		line("disk", fmt.Sprintf("%s free of %s on %s%s", bytesText(s.Space.FreeBytes), bytesText(s.Space.TotalBytes), cmp.Or(s.Space.Node, leaderText(*s)), full))
@@ -330,7 +279,7 @@ func printVolume(o *options, v *view) error {
 }
 
 // addressLines prints a volume's mount addresses and their problems.
-func addressLines(v *view, line func(key string, value any)) {
+func addressLines(v *api.Volume, line func(key string, value any)) {
 	var lost []api.AddressStatus
 	if v.Status != nil {
 		lost = v.Status.Lost()
@@ -370,7 +319,7 @@ func failbackText(spec *config.VolumeSpec) string {
 
 // printParts prints a volume's tables. Each table is aligned separately, so that a long client name
 // does not shift the other tables' columns.
-func printParts(o *options, v *view) error {
+func printParts(o *options, v *api.Volume) error {
 	var tables []*table
 	exports := newTable("EXPORT", "CLIENTS")
 	for _, e := range v.Spec.Exports {

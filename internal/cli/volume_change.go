@@ -2,110 +2,62 @@ package cli
 
 import (
 	"context"
-	"errors"
 	"fmt"
-	"net/http"
 	"regexp"
 	"strings"
 
 	"github.com/spf13/cobra"
 
+	"holdfast/client"
 	"holdfast/internal/admin/api"
-	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
 )
 
-// maxTries limits how often a change is attempted when it conflicts with concurrent changes.
-const maxTries = 5
-
-// changed is the result of a change to a volume.
-type changed struct {
-	Volume   string          `json:"volume"`
-	Revision uint64          `json:"revision"`
-	Changes  []config.Change `json:"changes"`
-
-	spec  config.VolumeSpec
-	moved bool // the volume's client addresses changed
-}
-
-// movesClients reports whether a change affects the addresses at which clients reach a volume.
-func movesClients(old, next *config.VolumeSpec) bool {
-	return old.MountAddr() != next.MountAddr() || !old.Address.Equal(&next.Address) || old.NodePort != next.NodePort
-}
-
 // changeVolume reads a volume's configuration, modifies it and writes it back, retrying after a
-// concurrent change. It returns when clients see the change or are about to. Unless force is set,
-// it refuses an address that no node could serve.
-func (o *options) changeVolume(cmd *cobra.Command, name string, force bool, change func(spec *config.VolumeSpec) error) (changed, error) {
-	return ask(cmd, o, func(ctx context.Context, c *api.Client) (changed, error) {
-		for try := 1; ; try++ {
-			state, err := o.state(ctx, c)
+// concurrent change.
+func (o *options) changeVolume(cmd *cobra.Command, name string, force bool, change func(spec *config.VolumeSpec) error) (api.Change, error) {
+	return o.change(cmd, func(ctx context.Context, c *client.Client) (api.Change, error) {
+		return api.RetryStale(func() (api.Change, error) {
+			cfg, err := o.config(ctx, c)
 			if err != nil {
-				return changed{}, err
+				return api.Change{}, err
 			}
-			v := state.Volume(name)
-			if v == nil {
-				return changed{}, noVolume(state, name)
+			spec, err := volumeOf(cfg, name)
+			if err != nil {
+				return api.Change{}, err
 			}
-			spec := v.Spec.Clone()
-			if err := change(&spec); err != nil {
-				return changed{}, err
+			if err := change(spec); err != nil {
+				return api.Change{}, err
 			}
-			if err := checkVolume(&spec); err != nil {
-				return changed{}, err
+			if err := checkVolume(spec); err != nil {
+				return api.Change{}, err
 			}
-			diff := config.Diff(&config.Spec{Volumes: []config.VolumeSpec{v.Spec}}, &config.Spec{Volumes: []config.VolumeSpec{spec}})
-			if len(diff) == 0 {
-				return changed{Volume: name, Revision: state.Revision, Changes: []config.Change{}, spec: spec}, nil
-			}
-			moved := movesClients(&v.Spec, &spec)
-			if moved {
-				if err := o.checkServe(ctx, c, &spec, force); err != nil {
-					return changed{}, err
-				}
-			}
-			res, err := c.DoAndWait(ctx, cluster.Command{SetVolume: &cluster.SetVolume{Base: state.Revision, Spec: spec}})
-			if err == nil {
-				return changed{Volume: name, Revision: res.Revision, Changes: diff, spec: spec, moved: moved}, o.checkEffect(ctx, c, state, name)
-			}
-			if !isConflict(err) || try == maxTries {
-				return changed{}, err
-			}
-			// The conflict may also be with the rest of the configuration rather than with a
-			// concurrent change.
-			if now, stateErr := o.state(ctx, c); stateErr != nil || now.Revision == state.Revision {
-				return changed{}, errors.Join(err, stateErr)
-			}
-		}
+			return c.UpdateVolume(ctx, name, api.VolumeRequest{Spec: *spec, Base: cfg.Revision, Force: force})
+		})
 	})
 }
 
-// isConflict reports whether a command was refused because it conflicts with the current state.
-func isConflict(err error) bool {
-	var refused *cluster.Error
-	var answer *api.Error
-	switch {
-	case errors.As(err, &refused):
-		return refused.Code == cluster.CodeConflict
-	case errors.As(err, &answer):
-		return answer.Status == http.StatusConflict
+func volumeOf(cfg *api.Config, name string) (*config.VolumeSpec, error) {
+	if v := cfg.Spec.Volume(name); v != nil {
+		return v, nil
 	}
-	return false
+	return nil, api.NotFound("volume", name, volumeNames(cfg))
 }
 
-func noVolume(s *cluster.State, name string) error {
-	names := volumeNames(s)
-	if len(names) == 0 {
-		return fmt.Errorf("there is no volume %q: no volumes exist yet, see `holdfast volume create`", name)
+// volumeSpec fetches a volume's configuration.
+func (o *options) volumeSpec(cmd *cobra.Command, name string) (*config.VolumeSpec, error) {
+	cfg, err := ask(cmd, o, o.config)
+	if err != nil {
+		return nil, err
 	}
-	return fmt.Errorf("there is no volume %q: %s", name, thereAre(names))
+	return volumeOf(cfg, name)
 }
 
 // printChanges prints the effects of a change.
-func printChanges(o *options, c changed) error {
+func printChanges(o *options, volume string, c api.Change) error {
 	return o.print(c, func() error {
 		if len(c.Changes) == 0 {
-			o.sayf("nothing to change: volume %s already has these settings", c.Volume)
+			o.sayf("nothing to change: volume %s already has these settings", volume)
 			return nil
 		}
 		_, err := fmt.Fprint(o.out, config.Render(c.Changes))
@@ -136,10 +88,10 @@ Exit code: 0 if the settings were changed, 2 if the command line is wrong, 1 oth
 			if err != nil {
 				return err
 			}
-			if err := printChanges(o, c); err != nil || !c.moved || noWait {
+			if err := printChanges(o, args[0], c); err != nil || len(c.NewAddresses) == 0 || noWait {
 				return err
 			}
-			return o.awaitServed(cmd, c.Volume, "the address was changed")
+			return o.awaitServed(cmd, args[0], "the address was changed")
 		},
 	}
 	flags.register(o, cmd)
@@ -189,7 +141,7 @@ Exit code: 0 if the size was changed, 2 if the size is invalid, 1 otherwise.`,
 			if err != nil {
 				return err
 			}
-			return printChanges(o, c)
+			return printChanges(o, args[0], c)
 		},
 	}
 	cmd.SetFlagErrorFunc(func(_ *cobra.Command, err error) error {
@@ -221,18 +173,16 @@ Exit code: 0 if the volume was deleted, 2 if it was not confirmed, 1 otherwise.`
 		ValidArgsFunction: o.complete(volumeNames),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			name := args[0]
-			state, err := ask(cmd, o, o.state)
-			if err != nil {
+			if _, err := o.volumeSpec(cmd, name); err != nil {
 				return err
-			}
-			if state.Volume(name) == nil {
-				return noVolume(state, name)
 			}
 			if err := o.confirmed(cmd, name, yes, fmt.Sprintf("Volume %s and all its data will be permanently deleted. Type its name to delete it: ", name),
 				fmt.Sprintf("volume %s would be deleted with all its data", name)); err != nil {
 				return err
 			}
-			res, err := o.do(cmd, cluster.Command{RemoveVolume: &cluster.RemoveVolume{Name: name}})
+			res, err := o.change(cmd, func(ctx context.Context, c *client.Client) (api.Change, error) {
+				return c.DeleteVolume(ctx, name)
+			})
 			if err != nil {
 				return err
 			}

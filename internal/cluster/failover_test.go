@@ -108,7 +108,7 @@ func TestSilentHolder(t *testing.T) {
 		{"answers", config.StorageExclusive, 10 * time.Second, time.Second, false, "no available node has a higher preference"},
 		{"has time left", config.StorageExclusive, 10 * time.Second, 16 * time.Second, false, "x will be considered stopped there in 1s"},
 		{"was reset", config.StorageExclusive, 10 * time.Second, 18 * time.Second, true, ""},
-		{"has no watchdog", config.StorageExclusive, 0, 24 * time.Hour, false, "holdfast group confirm-stopped x"},
+		{"has no watchdog", config.StorageExclusive, 0, 24 * time.Hour, false, "holdfast node confirm-off"},
 		{"shares its storage", config.StorageShared, 0, 8 * time.Second, true, ""},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
@@ -299,7 +299,7 @@ func TestRecoveredGroups(t *testing.T) {
 	give(b, two, 10*time.Second)
 	b.must(Command{Recover: &Recover{On: 1, Alone: true}})
 	r := seen(b)
-	if p := b.m.State().PlanGroups(r)[0]; p.Command != nil || !strings.Contains(p.Why, "confirm-stopped") {
+	if p := b.m.State().PlanGroups(r)[0]; p.Command != nil || !strings.Contains(p.Why, "confirm-off") {
 		t.Errorf("%+v: %s", p.Command, p.Why)
 	}
 }
@@ -337,7 +337,7 @@ func TestCopies(t *testing.T) {
 	b.must(Command{GroupEnded: &GroupEnded{Name: "x", Epoch: 1, How: EndingExpired}})
 	r := seen(b)
 	r.Nodes[1] = Runner{Silent: time.Hour}
-	if why := follow(b, r); !strings.Contains(why, "holdfast group accept-loss x --on 2") {
+	if why := follow(b, r); !strings.Contains(why, "holdfast recover x --on 2") {
 		t.Error(why)
 	}
 	b.must(set(SetCopies{Accept: two}))

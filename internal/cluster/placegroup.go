@@ -145,7 +145,7 @@ func (s *State) planGroup(g *FailoverGroup, r *Runners) GroupPlan {
 			if g.Found {
 				unguarded = "may not know that it holds the group"
 			}
-			return GroupPlan{Stuck: true, Why: fmt.Sprintf("node %s is not responding and %s, so %s may still be running there%s. Once you are certain that the node is powered off, run `holdfast group confirm-stopped %s --off %s`", on, unguarded, name, fencing, name, on)}
+			return GroupPlan{Stuck: true, Why: fmt.Sprintf("node %s is not responding and %s, so %s may still be running there%s. Once you are certain that the node is powered off, run `holdfast node confirm-off %s`", on, unguarded, name, fencing, on)}
 		case holder.Silent <= wait && g.hangs(r):
 			return s.planHanging(g, r)
 		case holder.Silent <= wait:
@@ -299,7 +299,7 @@ func (s *State) eligibleRunners(g *FailoverGroup, r *Runners) (able []uint64, pr
 		case n.Silent > s.HoldTime()/2:
 			problems = append(problems, fmt.Sprintf("node %s is not responding", name))
 		case g.isBehind(number):
-			problems = append(problems, fmt.Sprintf("the data on node %s is outdated; it resynchronizes when that node reaches the node with the latest data. If the latest data is permanently lost, run `holdfast group accept-loss %s --on %s`", name, g.Spec.Name, name))
+			problems = append(problems, fmt.Sprintf("the data on node %s is outdated; it resynchronizes when that node reaches the node with the latest data. If the latest data is permanently lost, run `holdfast recover %s --on %s`", name, g.Spec.Name, name))
 		case number != g.Holder && n.Probes[g.Spec.Name].Unfit != "":
 			problems = append(problems, fmt.Sprintf("node %s: %s", name, n.Probes[g.Spec.Name].Unfit))
 		case failure >= 0:
@@ -384,7 +384,7 @@ func (s *State) Simulate(name string, r *Runners, without []string) []string {
 		}
 		switch cmd := p.Command; {
 		case cmd.AssignGroup != nil:
-			steps = append(steps, fmt.Sprintf("the group starts on node %s (%s)", next.NodeName(cmd.AssignGroup.Node), p.Why))
+			steps = append(steps, fmt.Sprintf("the group starts on node %s (%s)", next.NodeName(cmd.AssignGroup.Node), cmd.AssignGroup.Why))
 			return steps
 		case cmd.EndGroup != nil:
 			steps = append(steps, "the group stops on node "+next.NodeName(g.Holder)+": "+p.Why)

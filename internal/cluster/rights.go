@@ -49,6 +49,7 @@ const (
 	RightRun     Right = "report the state of failover groups"
 	RightRenew   Right = "renew a node certificate"
 	RightVouch   Right = "act on behalf of other nodes"
+	RightCommand Right = "use the internal API"
 	RightRead    Right = "read the configuration and client activity"
 	RightChange  Right = "make changes"
 	RightData    Right = "read or write entire volumes"
@@ -57,12 +58,14 @@ const (
 
 // rights lists the rights of each party. A witness has only the rights that it needs to vote,
 // because access to its disk gives access to its key. Data nodes admit machines that present a
-// token (RightVouch), but only administrators decide whom to trust.
+// token (RightVouch), but only administrators decide whom to trust. Commands of the cluster's log
+// bypass the public API's safety checks, so only data nodes and programs on their machines may send
+// them (RightCommand).
 var rights = map[Party][]Right{
-	PartyLocal:   {RightStatus, RightRun, RightRead, RightChange, RightData, RightCertify},
+	PartyLocal:   {RightStatus, RightRun, RightCommand, RightRead, RightChange, RightData, RightCertify},
 	PartyAdmin:   {RightStatus, RightRead, RightChange, RightData, RightCertify},
 	PartyReader:  {RightStatus, RightRead},
-	PartyData:    {RightVote, RightForward, RightStatus, RightReport, RightRun, RightRenew, RightVouch, RightRead, RightChange, RightData},
+	PartyData:    {RightVote, RightForward, RightStatus, RightReport, RightRun, RightRenew, RightVouch, RightCommand, RightRead, RightChange, RightData},
 	PartyWitness: {RightVote, RightStatus, RightReport, RightRenew},
 }
 
@@ -92,5 +95,5 @@ func (c *Command) RequiredRight(node uint64) Right {
 		c.VolumeBegun != nil, c.VolumeLeft != nil, c.GroupEnded != nil && c.GroupEnded.How != EndingConfirmed:
 		return RightVouch
 	}
-	return RightChange
+	return RightCommand
 }

@@ -20,7 +20,7 @@ func TestRights(t *testing.T) {
 	want := map[Right]string{
 		RightVote: nodes, RightReport: nodes, RightRenew: nodes, RightStatus: all,
 		RightForward: data, RightVouch: data, RightRun: "L" + data,
-		RightRead: people + "R" + data, RightChange: people + data, RightData: people + data, RightCertify: people,
+		RightCommand: "L" + data, RightRead: people + "R" + data, RightChange: people + data, RightData: people + data, RightCertify: people,
 	}
 	for name, party := range parties {
 		for right, who := range want {
@@ -74,8 +74,8 @@ func TestCommandNeeds(t *testing.T) {
 		{"with a token beside it", Command{ReportNode: report, AddToken: &Token{ID: "x"}}, 3, RightVouch},
 		{"a machine that joins", Command{AddNode: &AddNode{}}, 3, RightVouch},
 		{"a certificate that was made", Command{AddCertificate: &Certificate{}}, 3, RightVouch},
-		{"anything else", Command{RemoveVolume: &RemoveVolume{}}, 3, RightChange},
-		{"nothing", Command{}, 3, RightChange},
+		{"anything else", Command{RemoveVolume: &RemoveVolume{}}, 3, RightCommand},
+		{"nothing", Command{}, 3, RightCommand},
 	} {
 		if got := tt.cmd.RequiredRight(tt.node); got != tt.want {
 			t.Errorf("%s: %q, want %q", tt.name, got, tt.want)

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"holdfast/internal/cluster/config"
+	"holdfast/internal/cluster/event"
 	"holdfast/internal/raft/replica"
 	"holdfast/internal/raft/transport"
 )
@@ -187,37 +188,6 @@ type Volume struct {
 	// Excluded lists the nodes that had a replica when the volume was recovered but were not part
 	// of the recovery. They may get a new replica after they return and set the old one aside.
 	Excluded []uint64 `json:"without,omitempty"`
-}
-
-// EventKind classifies events.
-type EventKind string
-
-// The kinds of event.
-const (
-	EventConfig  EventKind = "config"  // the configuration changed
-	EventNode    EventKind = "node"    // a node joined, left, or changed state
-	EventMove    EventKind = "move"    // a volume has a new leader
-	EventMember  EventKind = "member"  // a volume's replicas moved
-	EventCluster EventKind = "cluster" // the cluster as a whole
-	EventClient  EventKind = "client"  // concerns a volume's clients
-	EventAlert   EventKind = "alert"   // an alert was raised or cleared
-)
-
-// Event records an occurrence and its reason for administrators.
-type Event struct {
-	Seq    uint64    `json:"seq"`
-	Time   time.Time `json:"time"`
-	Kind   EventKind `json:"kind"`
-	Node   string    `json:"node,omitempty"`
-	Volume string    `json:"volume,omitempty"`
-	// Group is the failover group that the event concerns.
-	Group string `json:"group,omitempty"`
-	By    string `json:"by,omitempty"`
-	Text  string `json:"text"`
-	// Alert is the code of the alert that was raised or, if Over is set, cleared; see package
-	// alert.
-	Alert string `json:"alert,omitempty"`
-	Over  bool   `json:"over,omitempty"`
 }
 
 // OpenAlert is an alert that, according to the events, was raised and not yet cleared.
@@ -419,3 +389,20 @@ func (s *State) Public() *State {
 	}
 	return c
 }
+
+// Event is an entry in State.Events.
+type Event = event.Event
+
+// EventKind classifies events.
+type EventKind = event.Kind
+
+// The kinds of event.
+const (
+	EventConfig  = event.Config
+	EventNode    = event.Node
+	EventMove    = event.Move
+	EventMember  = event.Member
+	EventCluster = event.Cluster
+	EventClient  = event.Client
+	EventAlert   = event.Alert
+)

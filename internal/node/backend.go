@@ -2,17 +2,31 @@ package node
 
 import (
 	"context"
-	"io"
 	"net/http"
 	"slices"
 
 	"holdfast/internal/admin/api"
+	"holdfast/internal/admin/apiserver"
+	"holdfast/internal/admin/peerapi"
+	"holdfast/internal/admin/publicapi"
+	"holdfast/internal/admin/workflow"
 	"holdfast/internal/cluster"
-	"holdfast/internal/cluster/config"
-	"holdfast/internal/failover"
+	"holdfast/internal/failover/failoverapi"
 )
 
-// Events implements api.Backend.
+// routes returns the routes that the node serves on its socket and its port.
+func (n *Node) routes() []apiserver.Route {
+	return slices.Concat(
+		publicapi.Routes(publicapi.Backend{
+			Env: workflow.Env{Cluster: n, Poll: workflow.DefaultPoll}, Monitor: n, Leaders: n,
+			Pair: n.pair, Issuer: n.joinService, Checker: n.checker, Groups: n.runs, Backups: n.backups, Recoverer: n.recoverer,
+		}),
+		peerapi.Routes(n, n, n.checker, n.joinService),
+		failoverapi.Routes(n.runs, n.groupVolumes, n.pair),
+	)
+}
+
+// Events implements publicapi.Monitor.
 func (n *Node) Events(ctx context.Context, after uint64, wait bool) ([]cluster.Event, error) {
 	for {
 		changed := n.cluster.Changes.Next()
@@ -33,7 +47,7 @@ func (n *Node) Events(ctx context.Context, after uint64, wait bool) ([]cluster.E
 	}
 }
 
-// Do implements api.Backend.
+// Do implements workflow.Cluster.
 func (n *Node) Do(ctx context.Context, by string, cmd cluster.Command) (cluster.Result, error) {
 	if err := cmd.Check(); err != nil {
 		return cluster.Result{}, api.Errorf(http.StatusBadRequest, "%v", err)
@@ -53,10 +67,10 @@ func (n *Node) Do(ctx context.Context, by string, cmd cluster.Command) (cluster.
 // state returns this node's view of the cluster state.
 func (n *Node) state() *cluster.State { return n.cluster.State() }
 
-// State implements api.Backend.
+// State implements workflow.Cluster.
 func (n *Node) State(context.Context) (*cluster.State, error) { return n.state().Public(), nil }
 
-// FileSums implements api.Backend.
+// FileSums implements peerapi.Replicas.
 func (n *Node) FileSums(name string, index uint64) map[uint64]uint32 {
 	for _, s := range n.servers() {
 		if s.Name() == name {
@@ -66,58 +80,13 @@ func (n *Node) FileSums(name string, index uint64) map[uint64]uint32 {
 	return nil
 }
 
-// Token implements api.Backend.
-func (n *Node) Token(ctx context.Context, by string, r api.TokenRequest) (api.TokenResult, error) {
-	return n.joinService.Token(ctx, by, r)
-}
-
-// NodeCertificate implements api.Backend.
-func (n *Node) NodeCertificate(ctx context.Context, number uint64, request string) (api.CertificateResult, error) {
-	return n.joinService.NodeCertificate(ctx, number, request)
-}
-
-// AdminCertificate implements api.Backend.
-func (n *Node) AdminCertificate(ctx context.Context, by string, r api.CertificateRequest) (api.CertificateResult, error) {
-	return n.joinService.AdminCertificate(ctx, by, r)
-}
-
-// RunGroups implements api.Backend.
-func (n *Node) RunGroups(ctx context.Context, node uint64, r failover.Report) (failover.Answer, error) {
-	return n.runs.RunGroups(ctx, node, r)
-}
-
-// ExplainGroup implements api.Backend.
-func (n *Node) ExplainGroup(ctx context.Context, name string, without []string) (api.GroupExplanation, error) {
-	return n.runs.ExplainGroup(ctx, name, without)
-}
-
-// CanServe implements api.Backend.
-func (n *Node) CanServe(ctx context.Context, spec config.VolumeSpec, here bool) ([]api.ServeCheck, error) {
-	return n.checker.CanServe(ctx, spec, here)
-}
-
-// Backup implements api.Backend.
-func (n *Node) Backup(ctx context.Context, by, name string, o api.BackupOptions, w io.Writer) error {
-	return n.backups.Backup(ctx, by, name, o, w)
-}
-
-// Restore implements api.Backend.
-func (n *Node) Restore(ctx context.Context, by string, spec config.VolumeSpec, o api.RestoreOptions, r io.Reader) error {
-	return n.backups.Restore(ctx, by, spec, o, r)
-}
-
-// Copies implements api.Backend.
+// Copies implements peerapi.Replicas.
 func (n *Node) Copies() []api.LastCopy {
 	copies := []api.LastCopy{}
 	for _, s := range n.ownServers() {
 		copies = append(copies, s.LastCopy())
 	}
 	return copies
-}
-
-// Recover implements api.Backend.
-func (n *Node) Recover(ctx context.Context, by string, r api.RecoverRequest) (api.Recovery, error) {
-	return n.recoverer.Recover(ctx, by, r)
 }
 
 // clusterView is the join service's view of the cluster.

@@ -20,6 +20,7 @@ import (
 	"time"
 
 	"holdfast/internal/admin/api"
+	"holdfast/internal/admin/peerapi"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/cluster/join"
@@ -499,7 +500,7 @@ func TestBackup(t *testing.T) {
 	spec.Name, spec.Listen = "w", c.network+".102:2049"
 	// Use a node other than the leader.
 	other := c.other(c.leader())
-	if err := other.api().Restore(c.context(), spec, api.RestoreOptions{}, bytes.NewReader(full)); err != nil {
+	if _, err := other.api().Restore(c.context(), spec, api.RestoreOptions{}, bytes.NewReader(full)); err != nil {
 		t.Fatal(err)
 	}
 	var restored nfsclient.Client
@@ -524,14 +525,14 @@ func TestBackup(t *testing.T) {
 	if r, err := c.nodes[0].api().Check(c.context(), "w"); err != nil || !r.Equal {
 		t.Errorf("the copies of the restored volume: %+v, %v", r, err)
 	}
-	if err := other.api().Restore(c.context(), spec, api.RestoreOptions{}, bytes.NewReader(full)); err == nil || !strings.Contains(err.Error(), "volume w already exists") {
+	if _, err := other.api().Restore(c.context(), spec, api.RestoreOptions{}, bytes.NewReader(full)); err == nil || !strings.Contains(err.Error(), "volume w already exists") {
 		t.Errorf("a restore over a volume: %v", err)
 	}
 	spec.Name = "x"
-	if err := other.api().Restore(c.context(), spec, api.RestoreOptions{TakeOver: true}, bytes.NewReader(full)); err == nil || !strings.Contains(err.Error(), "volume v has the number") {
+	if _, err := other.api().Restore(c.context(), spec, api.RestoreOptions{TakeOver: true}, bytes.NewReader(full)); err == nil || !strings.Contains(err.Error(), "volume v has the number") {
 		t.Errorf("a restore that takes the place of a volume that is there: %v", err)
 	}
-	if err := other.api().Restore(c.context(), spec, api.RestoreOptions{}, bytes.NewReader(full[:len(full)/2])); err == nil || !strings.Contains(err.Error(), "truncated") {
+	if _, err := other.api().Restore(c.context(), spec, api.RestoreOptions{}, bytes.NewReader(full[:len(full)/2])); err == nil || !strings.Contains(err.Error(), "truncated") {
 		t.Errorf("half a backup: %v", err)
 	}
 }
@@ -551,7 +552,7 @@ func TestCertificates(t *testing.T) {
 	}
 	var r api.CertificateResult
 	await(t, testTimeout, func() bool {
-		r, err = c.nodes[1].api().AdminCertificate(c.context(), api.CertificateRequest{Name: "me", Lifetime: time.Hour, Request: string(request)})
+		r, err = c.nodes[1].api().CreateCertificate(c.context(), api.CertificateRequest{Name: "me", Lifetime: time.Hour, Request: string(request)})
 		return err == nil
 	}, func() string { return fmt.Sprint(err) })
 	creds, err := identity.NewCredentials([]byte(r.Certificate), key, []byte(r.CA))
@@ -559,11 +560,11 @@ func TestCertificates(t *testing.T) {
 		t.Fatal(err)
 	}
 	dialer := link.Dialer{Creds: creds}
-	remote := api.NewRemoteClient("a", "", func(ctx context.Context) (net.Conn, error) {
+	remote := peerapi.NewRemoteClient("a", "", func(ctx context.Context) (net.Conn, error) {
 		return dialer.Dial(ctx, c.nodes[0].peer, 0, link.ProtoAPI)
 	})
 	defer remote.Close()
-	if _, err := remote.Do(c.context(), cluster.Command{SetMaintenance: &cluster.SetMaintenance{On: true, Why: "test"}}); err != nil {
+	if _, err := remote.StartMaintenance(c.context(), api.MaintenanceRequest{Why: "test"}); err != nil {
 		t.Fatal(err)
 	}
 	events, err := remote.Events(c.context(), 0, false)
@@ -571,15 +572,15 @@ func TestCertificates(t *testing.T) {
 		t.Errorf("events %+v, %v", events, err)
 	}
 	// The administrator issues another certificate, which is revoked along with the first.
-	issued, err := remote.AdminCertificate(c.context(), api.CertificateRequest{Name: "you", Lifetime: time.Hour, Request: string(request)})
+	issued, err := remote.CreateCertificate(c.context(), api.CertificateRequest{Name: "you", Lifetime: time.Hour, Request: string(request)})
 	if err != nil {
 		t.Fatal(err)
 	}
-	if s, err := remote.State(c.context()); err != nil || len(s.Certificates) != 2 || s.Certificates[1].Issuer != r.Serial {
-		t.Errorf("certificates %+v, %v", s.Certificates, err)
+	if all, err := remote.Certificates(c.context()); err != nil || len(all) != 2 || all[1].Issuer != r.Serial {
+		t.Errorf("certificates %+v, %v", all, err)
 	}
 	// The revocation closes the connection that requested it, possibly before the response arrives.
-	if _, err := remote.Do(c.context(), cluster.Command{Revoke: &cluster.Revocation{Serial: r.Serial, Why: "test"}}); err != nil && !errors.Is(err, io.EOF) && !errors.Is(err, syscall.ECONNRESET) {
+	if _, err := remote.Revoke(c.context(), r.Serial, api.RevokeOptions{Why: "test"}); err != nil && !errors.Is(err, io.EOF) && !errors.Is(err, syscall.ECONNRESET) {
 		t.Fatal(err)
 	}
 	await(t, testTimeout, func() bool {
@@ -603,7 +604,7 @@ func TestCertificates(t *testing.T) {
 		t.Fatal(err)
 	}
 	nodeDialer := link.Dialer{Creds: nodeCreds}
-	asNode := api.NewRemoteClient("a", "", func(ctx context.Context) (net.Conn, error) {
+	asNode := peerapi.NewRemoteClient("a", "", func(ctx context.Context) (net.Conn, error) {
 		return nodeDialer.Dial(ctx, c.nodes[0].peer, 0, link.ProtoAPI)
 	})
 	defer asNode.Close()

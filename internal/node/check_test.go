@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"holdfast/internal/admin/api"
+	"holdfast/internal/admin/peerapi"
 	"holdfast/internal/wire/nfsclient"
 )
 
@@ -34,7 +35,7 @@ func TestCheckDuringRebuild(t *testing.T) {
 	}, func() string { return "the log does not go" })
 	c.start(away)
 	ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
-	res, err := api.NewClient(c.leader().dir).Check(ctx, "v")
+	res, err := peerapi.NewClient(c.leader().dir).Check(ctx, "v")
 	cancel()
 	if err != nil {
 		t.Fatal(err)

@@ -69,7 +69,7 @@ func churn(t *testing.T, rng *rand.Rand, roles []cluster.Role, limit time.Durati
 			c.signal(n, syscall.SIGCONT)
 		case "move":
 			// The result does not matter, because the leader may be changing.
-			_, _ = c.leader().api().Transfer(c.context(), "v", "")
+			_, _ = c.leader().api().MoveVolume(c.context(), "v", "")
 		case "standby":
 			for _, on := range []bool{true, false} {
 				c.mustDo(cluster.Command{SetNode: &cluster.SetNode{Name: n.name, Standby: &on}})

@@ -18,6 +18,8 @@ import (
 	"time"
 
 	"holdfast/internal/admin/api"
+	"holdfast/internal/admin/peerapi"
+	"holdfast/internal/admin/workflow"
 	"holdfast/internal/cli/loadgen"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
@@ -30,7 +32,7 @@ const testTimeout = 30 * time.Second
 
 // testNode is one cluster member, run as a goroutine or as a separate process.
 type testNode struct {
-	client atomic.Pointer[api.Client]
+	client atomic.Pointer[peerapi.Client]
 	name   string
 	dir    string // data directory
 	peer   string // peer address
@@ -47,8 +49,8 @@ func (n *testNode) running() bool { return n.done != nil }
 
 // api returns a new client. It closes the previous client's idle connections, or a test that polls
 // would reach the API's limit.
-func (n *testNode) api() *api.Client {
-	c := api.NewClient(n.dir)
+func (n *testNode) api() *peerapi.Client {
+	c := peerapi.NewClient(n.dir)
 	if last := n.client.Swap(c); last != nil {
 		last.Close()
 	}
@@ -170,7 +172,7 @@ func (c *testCluster) join(n *testNode, role cluster.Role, replaces string) {
 		}
 	}
 	await(c.t, testTimeout, func() bool {
-		token, err = via.api().Token(ctx, api.TokenRequest{Role: string(role), Lifetime: time.Hour, Replaces: replaces})
+		token, err = via.api().CreateToken(ctx, api.TokenRequest{Role: string(role), Lifetime: time.Hour, Replaces: replaces, Force: true})
 		return err == nil
 	}, func() string { return fmt.Sprintf("no token: %v", err) })
 	if _, err := join.Join(ctx, token.Address, token.Token, join.Options{Data: n.dir, Name: n.name, Peer: n.peer}); err != nil {
@@ -256,11 +258,14 @@ func (c *testCluster) mustDo(cmd cluster.Command) cluster.Result {
 		var r cluster.Result
 		var err error
 		await(c.t, testTimeout, func() bool {
-			r, err = n.api().DoAndWait(ctx, cmd)
+			r, err = n.api().Do(ctx, cmd)
 			return err == nil || !strings.Contains(err.Error(), "no node is running")
 		}, func() string { return fmt.Sprint(err) })
 		if err != nil {
 			c.t.Fatal(err)
+		}
+		if cmd.SetVolume != nil || cmd.ApplySpec != nil || cmd.AddVolume != nil {
+			workflow.Env{Cluster: throughAPI{Client: n.api()}}.AwaitEffect(ctx)
 		}
 		return r
 	}
@@ -453,7 +458,7 @@ func (c *testCluster) transfer(to *testNode) {
 	await(c.t, testTimeout, func() bool {
 		from := c.leader()
 		if from != to {
-			_, err = from.api().Transfer(ctx, "v", to.name)
+			_, err = from.api().MoveVolume(ctx, "v", to.name)
 		}
 		return c.leader() == to
 	}, func() string { return fmt.Sprintf("the lead does not go to node %s: %v", to.name, err) })
@@ -466,7 +471,7 @@ func (c *testCluster) equal() {
 	c.inSync(len(c.options.roles))
 	ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
 	defer cancel()
-	res, err := api.NewClient(c.leader().dir).Check(ctx, "v")
+	res, err := peerapi.NewClient(c.leader().dir).Check(ctx, "v")
 	if err != nil {
 		c.t.Fatal(err)
 	}
@@ -593,4 +598,16 @@ func (c *testCluster) logged(n *testNode, text string) {
 		b, err := os.ReadFile(n.log)
 		return err == nil && strings.Contains(string(b), text)
 	}, func() string { return fmt.Sprintf("node %s does not log %q", n.name, text) })
+}
+
+// throughAPI is a workflow.Cluster for a node that may be another process.
+type throughAPI struct{ *peerapi.Client }
+
+func (c throughAPI) Status(ctx context.Context, local bool) api.Status {
+	s, _ := c.Client.Status(ctx, local) // a node that is down has nothing to wait for
+	return s
+}
+
+func (c throughAPI) Do(ctx context.Context, _ string, cmd cluster.Command) (cluster.Result, error) {
+	return c.Client.Do(ctx, cmd)
 }

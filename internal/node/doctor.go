@@ -10,7 +10,7 @@ import (
 	"holdfast/internal/admin/doctor"
 )
 
-// Doctor implements api.Backend.
+// Doctor implements publicapi.Monitor.
 func (n *Node) Doctor(ctx context.Context) ([]doctor.Result, error) {
 	limited, cancel := context.WithTimeout(ctx, 2*doctor.Limit+time.Second)
 	defer cancel()
@@ -23,7 +23,7 @@ func (n *Node) Doctor(ctx context.Context) ([]doctor.Result, error) {
 	others := n.asker.Ask(limited, s)
 	status := n.localStatus(limited, s)
 	others.Merge(&status)
-	cfg.Links, cfg.LinksKnown = status.Links(), true
+	cfg.Links, cfg.LinksKnown = doctor.LinksOf(&status), true
 	for i := range s.Nodes {
 		if m := &s.Nodes[i]; m.Number != n.id.Node {
 			r, known := others.Clocks[m.Number]

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"holdfast/internal/admin/api"
+	"holdfast/internal/admin/peerapi"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/join"
 	"holdfast/internal/network/identity"
@@ -151,7 +152,7 @@ func TestUnauthenticatedPeers(t *testing.T) {
 		var r api.TokenResult
 		var err error
 		await(t, testTimeout, func() bool {
-			r, err = c.nodes[0].api().Token(ctx, api.TokenRequest{Role: "data", Lifetime: lifetime})
+			r, err = c.nodes[0].api().CreateToken(ctx, api.TokenRequest{Role: "data", Lifetime: lifetime})
 			return err == nil
 		}, func() string { return fmt.Sprint(err) })
 		return r.Token
@@ -216,7 +217,7 @@ func statusAs(ctx context.Context, id *identity.Identity, addr string) error {
 		return err
 	}
 	dialer := link.Dialer{Creds: creds}
-	cl := api.NewRemoteClient(addr, "", func(ctx context.Context) (net.Conn, error) { return dialer.Dial(ctx, addr, 0, link.ProtoAPI) })
+	cl := peerapi.NewRemoteClient(addr, "", func(ctx context.Context) (net.Conn, error) { return dialer.Dial(ctx, addr, 0, link.ProtoAPI) })
 	defer cl.Close()
 	_, err = cl.Status(ctx, true)
 	return err

@@ -8,18 +8,14 @@ import (
 	"time"
 
 	"holdfast/internal/admin/api"
+	"holdfast/internal/admin/peerapi"
 	"holdfast/internal/admin/report"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
 	"holdfast/internal/node/volumeserver"
 )
 
-// GroupStorage implements api.Backend.
-func (n *Node) GroupStorage(ctx context.Context, group string, o api.StorageOrder) api.StorageStatus {
-	return n.groupVolumes.Order(ctx, group, o)
-}
-
-// Replicate implements api.Backend.
+// Replicate implements publicapi.Leaders.
 func (n *Node) Replicate(ctx context.Context, by, name string, q api.ReplicateRequest) (api.Replicated, error) {
 	here := func(*volumeserver.Server) (api.Replicated, error) {
 		v, err := n.cluster.Volume(name)
@@ -28,7 +24,7 @@ func (n *Node) Replicate(ctx context.Context, by, name string, q api.ReplicateRe
 		}
 		return n.kindOf(&v.Spec).replicate(ctx, by, v, q.Copies)
 	}
-	return onLeader(ctx, n, by, name, here, func(c *api.Client) (api.Replicated, error) { return c.Replicate(ctx, name, q) })
+	return onLeader(ctx, n, by, name, here, func(c *peerapi.Client) (api.Replicated, error) { return c.Replicate(ctx, name, q) })
 }
 
 // movePoll is the interval between checks of whether a group has moved.
@@ -49,7 +45,7 @@ func (k groupVolume) move(ctx context.Context, by string, v *cluster.Volume, to 
 		return res, nil
 	}
 	if next == nil {
-		return res, api.Errorf(http.StatusConflict, "volume %s moves with group %s, which cannot move to %s now: %s. See `holdfast group plan %[2]s --without %[5]s`",
+		return res, api.Errorf(http.StatusConflict, "volume %s moves with group %s, which cannot move to %s now: %s. See `holdfast explain %[2]s --without %[5]s`",
 			res.Volume, g.Name, cmp.Or(to, "another node"), cmp.Or(strings.Join(g.Obstacles, "; "), "it is in standby, or not among the group's nodes"), g.Node)
 	}
 	res.To = next.Name
@@ -102,7 +98,7 @@ func (n *Node) awaitMoved(ctx context.Context, volume, to string) error {
 		case g.State == api.GroupRunning && g.Node == to:
 			return nil
 		case g.State == api.GroupRunning, g.State == api.GroupOff, g.Stuck, g.Problem != "":
-			return api.Errorf(http.StatusConflict, "group %s has not moved to node %s: %s", g.Name, to, cmp.Or(g.Problem, "`holdfast group show "+g.Name+"` shows why"))
+			return api.Errorf(http.StatusConflict, "group %s has not moved to node %s: %s", g.Name, to, cmp.Or(g.Problem, "`holdfast explain "+g.Name+"` shows why"))
 		}
 	}
 	return context.Cause(ctx)

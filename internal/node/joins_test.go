@@ -22,7 +22,7 @@ func TestJoinRefused(t *testing.T) {
 	a := c.nodes[0]
 	token := func(role cluster.Role) (r api.TokenResult, err error) {
 		await(t, testTimeout, func() bool {
-			r, err = a.api().Token(c.context(), api.TokenRequest{Role: string(role), Lifetime: time.Hour})
+			r, err = a.api().CreateToken(c.context(), api.TokenRequest{Role: string(role), Lifetime: time.Hour})
 			return err == nil || !strings.Contains(err.Error(), "no node is running")
 		}, func() string { return err.Error() })
 		return r, err

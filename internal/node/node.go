@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"holdfast/internal/admin/api"
+	"holdfast/internal/admin/apiserver"
 	"holdfast/internal/admin/metrics"
 	"holdfast/internal/admin/peers"
 	"holdfast/internal/admin/report"
@@ -343,13 +344,14 @@ func (n *Node) assemble() {
 
 // serve starts all components.
 func (n *Node) serve() error {
-	socket, err := api.Listen(n.local.Data)
+	socket, err := apiserver.Listen(n.local.Data)
 	if err != nil {
 		return err
 	}
-	n.work.Go(func() { n.fail(api.Serve(n.ctx, socket, n, api.LocalUser, n.log)) })
+	routes := n.routes()
+	n.work.Go(func() { n.fail(apiserver.Serve(n.ctx, socket, routes, apiserver.LocalUser, n.log)) })
 	remote := n.mux.Listener(link.ProtoAPI)
-	n.work.Go(func() { n.fail(api.Serve(n.ctx, remote, n, n.caller, n.log)) })
+	n.work.Go(func() { n.fail(apiserver.Serve(n.ctx, remote, routes, n.caller, n.log)) })
 	n.serveJoins()
 	if err := n.serveHealth(); err != nil {
 		return err
@@ -389,13 +391,13 @@ func (n *Node) authorize(p identity.Peer, proto string) error {
 }
 
 // caller identifies the API client on a connection to the node's port.
-func (n *Node) caller(conn net.Conn) api.Caller {
+func (n *Node) caller(conn net.Conn) apiserver.Caller {
 	c, ok := conn.(*link.Conn)
 	if !ok {
-		return api.Caller{Name: "unknown"}
+		return apiserver.Caller{Name: "unknown"}
 	}
 	p := c.Peer()
-	who := api.Caller{Name: p.String(), Node: p.Node, Party: n.state().PartyOf(p)}
+	who := apiserver.Caller{Name: p.String(), Node: p.Node, Party: n.state().PartyOf(p)}
 	if p.Kind == identity.KindAdmin || p.Kind == identity.KindReader {
 		who.Serial = p.Serial
 	}

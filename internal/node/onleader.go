@@ -7,6 +7,8 @@ import (
 	"time"
 
 	"holdfast/internal/admin/api"
+	"holdfast/internal/admin/apiserver"
+	"holdfast/internal/admin/peerapi"
 	"holdfast/internal/admin/peers"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
@@ -55,7 +57,7 @@ const changeTimeout = 3 * time.Second
 // onLeader calls the function here if this node leads the volume. Otherwise it calls the function
 // there with a client for the leader. During a leader change it waits and retries, which is safe
 // because the operation has not run.
-func onLeader[T any](ctx context.Context, n *Node, by, name string, here func(s *volumeserver.Server) (T, error), there func(c *api.Client) (T, error)) (T, error) {
+func onLeader[T any](ctx context.Context, n *Node, by, name string, here func(s *volumeserver.Server) (T, error), there func(c *peerapi.Client) (T, error)) (T, error) {
 	limited, cancel := context.WithTimeout(ctx, changeTimeout)
 	defer cancel()
 	for {
@@ -63,7 +65,7 @@ func onLeader[T any](ctx context.Context, n *Node, by, name string, here func(s 
 		if !hasStatus(err, statusNotLeader) {
 			return v, err
 		}
-		if wait.Pause(limited, clustergroup.LeaderPoll); limited.Err() != nil || api.Forwarded(ctx) {
+		if wait.Pause(limited, clustergroup.LeaderPoll); limited.Err() != nil || apiserver.Forwarded(ctx) {
 			return v, err
 		}
 	}
@@ -75,7 +77,7 @@ const statusNotLeader = http.StatusMisdirectedRequest
 
 // tryOnLeader looks for the leader until limited is done. The operation itself may run until ctx is
 // done.
-func tryOnLeader[T any](limited, ctx context.Context, n *Node, by, name string, here func(s *volumeserver.Server) (T, error), there func(c *api.Client) (T, error)) (T, error) {
+func tryOnLeader[T any](limited, ctx context.Context, n *Node, by, name string, here func(s *volumeserver.Server) (T, error), there func(c *peerapi.Client) (T, error)) (T, error) {
 	var none T
 	v, err := n.cluster.Volume(name)
 	if err != nil {
@@ -90,7 +92,7 @@ func tryOnLeader[T any](limited, ctx context.Context, n *Node, by, name string, 
 			return here(s)
 		}
 	}
-	if api.Forwarded(ctx) {
+	if apiserver.Forwarded(ctx) {
 		return none, api.Errorf(statusNotLeader, "the leader of volume %s is changing: try again", name)
 	}
 	c, err := n.peers.Client(leader, by)
@@ -113,7 +115,7 @@ func hasStatus(err error, status int) bool {
 	return errors.As(err, &refused) && refused.Status == status
 }
 
-// Transfer implements api.Backend.
+// Transfer implements publicapi.Leaders.
 func (n *Node) Transfer(ctx context.Context, by, name, to string) (api.TransferResult, error) {
 	v, err := n.cluster.Volume(name)
 	if err != nil {
@@ -127,17 +129,17 @@ func (k replicatedVolume) move(ctx context.Context, by string, v *cluster.Volume
 	n, name := k.n, v.Spec.Name
 	return onLeader(ctx, n, by, name,
 		func(s *volumeserver.Server) (api.TransferResult, error) { return s.Transfer(ctx, to) },
-		func(c *api.Client) (api.TransferResult, error) { return c.Transfer(ctx, name, to) })
+		func(c *peerapi.Client) (api.TransferResult, error) { return c.MoveVolume(ctx, name, to) })
 }
 
-// Explain implements api.Backend.
+// Explain implements publicapi.Leaders.
 func (n *Node) Explain(ctx context.Context, by, name string) (api.Explanation, error) {
 	return onLeader(ctx, n, by, name,
 		func(s *volumeserver.Server) (api.Explanation, error) { return s.Explain() },
-		func(c *api.Client) (api.Explanation, error) { return c.Explain(ctx, name) })
+		func(c *peerapi.Client) (api.Explanation, error) { return c.Explain(ctx, name) })
 }
 
-// Check implements api.Backend. If leadership moves or the leader dies during a check, the check
+// Check implements publicapi.Leaders. If leadership moves or the leader dies during a check, the check
 // restarts on the next leader.
 func (n *Node) Check(ctx context.Context, by, name string) (api.CheckResult, error) {
 	began := time.Now()
@@ -146,13 +148,13 @@ func (n *Node) Check(ctx context.Context, by, name string) (api.CheckResult, err
 		answered := true
 		res, err := onLeader(ctx, n, by, name,
 			func(s *volumeserver.Server) (api.CheckResult, error) { return s.Check(ctx) },
-			func(c *api.Client) (api.CheckResult, error) {
+			func(c *peerapi.Client) (api.CheckResult, error) {
 				res, err := c.Check(ctx, name)
 				answered = err == nil || isAnswer(err)
 				return res, err
 			})
 		switch {
-		case err == nil || ctx.Err() != nil || api.Forwarded(ctx):
+		case err == nil || ctx.Err() != nil || apiserver.Forwarded(ctx):
 			return res, err
 		case answered && (!hasStatus(err, volumeserver.StatusLeadershipLost) || time.Since(began) > volumeserver.CheckLimit):
 			return res, err
@@ -167,21 +169,21 @@ func (n *Node) Check(ctx context.Context, by, name string) (api.CheckResult, err
 	}
 }
 
-// Locks implements api.Backend.
+// Locks implements publicapi.Leaders.
 func (n *Node) Locks(ctx context.Context, by, name string) ([]api.LockStatus, error) {
 	return onLeader(ctx, n, by, name,
 		func(s *volumeserver.Server) ([]api.LockStatus, error) { return s.Locks(ctx) },
-		func(c *api.Client) ([]api.LockStatus, error) { return c.Locks(ctx, name) })
+		func(c *peerapi.Client) ([]api.LockStatus, error) { return c.Locks(ctx, name) })
 }
 
-// Release implements api.Backend.
+// Release implements publicapi.Leaders.
 func (n *Node) Release(ctx context.Context, by, name, client string) ([]api.ClientStatus, error) {
 	return onLeader(ctx, n, by, name,
 		func(s *volumeserver.Server) ([]api.ClientStatus, error) { return s.Release(ctx, by, client) },
-		func(c *api.Client) ([]api.ClientStatus, error) { return c.Release(ctx, name, client) })
+		func(c *peerapi.Client) ([]api.ClientStatus, error) { return c.Release(ctx, name, client) })
 }
 
-// Leader implements api.Backend.
+// Leader implements peerapi.Replicas.
 func (n *Node) Leader(ctx context.Context, name string, known uint64) (api.LeaderResult, error) {
 	v, err := n.cluster.Volume(name)
 	if err != nil {

@@ -1,13 +1,9 @@
 package node
 
 import (
-	"holdfast/internal/admin/api"
 	"holdfast/internal/cluster"
 	"holdfast/internal/failover/pair"
 )
-
-// Pair implements api.Backend.
-func (n *Node) Pair() api.Pair { return n.pair }
 
 // members returns this node's members of all Raft groups.
 func (n *Node) members() map[uint32]pair.Member {

@@ -12,6 +12,7 @@ import (
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
+	"holdfast/internal/failover/failoverapi"
 	"holdfast/internal/failover/pair"
 )
 
@@ -22,7 +23,7 @@ func fakeFence(t *testing.T, n *testNode, hangs bool) <-chan string {
 	var wg sync.WaitGroup
 	t.Cleanup(wg.Wait)
 	wg.Go(func() {
-		c := n.api()
+		c := failoverapi.Client{Client: n.api()}
 		defer c.Close()
 		var r pair.Report
 		for ctx := t.Context(); ctx.Err() == nil; wait.Pause(ctx, 100*time.Millisecond) {

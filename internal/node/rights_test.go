@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"holdfast/internal/admin/api"
+	"holdfast/internal/admin/peerapi"
 	"holdfast/internal/cluster"
 	"holdfast/internal/network/identity"
 	"holdfast/internal/network/link"
@@ -42,13 +43,13 @@ func TestWitnessSendsEverything(t *testing.T) {
 		t.Fatal(err)
 	}
 	dialer := &link.Dialer{Creds: creds}
-	thief := api.NewRemoteClient("node a", "root", func(ctx context.Context) (net.Conn, error) {
+	thief := peerapi.NewRemoteClient("node a", "root", func(ctx context.Context) (net.Conn, error) {
 		return dialer.Dial(ctx, a.peer, 0, link.ProtoAPI)
 	})
 	defer thief.Close()
 	for what, try := range map[string]func() error{
 		"a token": func() error {
-			_, err := thief.Token(c.context(), api.TokenRequest{Role: string(cluster.RoleData), Lifetime: time.Hour})
+			_, err := thief.CreateToken(c.context(), api.TokenRequest{Role: string(cluster.RoleData), Lifetime: time.Hour})
 			return err
 		},
 		"a certificate": func() error {
@@ -56,7 +57,7 @@ func TestWitnessSendsEverything(t *testing.T) {
 			if err != nil {
 				return err
 			}
-			_, err = thief.AdminCertificate(c.context(), api.CertificateRequest{Name: "evil", Lifetime: time.Hour, Request: string(request)})
+			_, err = thief.CreateCertificate(c.context(), api.CertificateRequest{Name: "evil", Lifetime: time.Hour, Request: string(request)})
 			return err
 		},
 		"a backup": func() error {

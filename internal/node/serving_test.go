@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"holdfast/internal/admin/api"
+	"holdfast/internal/admin/peerapi"
 	"holdfast/internal/cluster"
 	"holdfast/internal/wire/nfsclient"
 	"holdfast/internal/wire/rpc"
@@ -47,18 +48,18 @@ func TestAdmin(t *testing.T) {
 	ctx := c.context()
 	for _, tt := range []struct {
 		name string
-		ask  func(cl *api.Client) error
+		ask  func(cl *peerapi.Client) error
 		of   *testNode
 		want string
 		code int
 	}{
-		{"check of another volume", func(cl *api.Client) error { _, err := cl.Check(ctx, "x"); return err }, leader, `volume "x" not found`, 404},
-		{"transfer of another volume", func(cl *api.Client) error { _, err := cl.Transfer(ctx, "x", ""); return err }, leader, `volume "x" not found`, 404},
-		{"transfer of another volume at a follower", func(cl *api.Client) error { _, err := cl.Transfer(ctx, "x", ""); return err }, follower, `volume "x" not found`, 404},
-		{"transfer to nobody", func(cl *api.Client) error { _, err := cl.Transfer(ctx, "v", "z"); return err }, leader, `node "z" not found`, 404},
+		{"check of another volume", func(cl *peerapi.Client) error { _, err := cl.Check(ctx, "x"); return err }, leader, `volume "x" not found`, 404},
+		{"transfer of another volume", func(cl *peerapi.Client) error { _, err := cl.MoveVolume(ctx, "x", ""); return err }, leader, `volume "x" not found`, 404},
+		{"transfer of another volume at a follower", func(cl *peerapi.Client) error { _, err := cl.MoveVolume(ctx, "x", ""); return err }, follower, `volume "x" not found`, 404},
+		{"transfer to nobody", func(cl *peerapi.Client) error { _, err := cl.MoveVolume(ctx, "v", "z"); return err }, leader, `node "z" not found`, 404},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
-			err := tt.ask(api.NewClient(tt.of.dir))
+			err := tt.ask(peerapi.NewClient(tt.of.dir))
 			var e *api.Error
 			if !errors.As(err, &e) || e.Status != tt.code || !strings.Contains(e.Message, tt.want) {
 				t.Errorf("error %v (%+v), want %d with %q", err, e, tt.code, tt.want)
@@ -66,14 +67,14 @@ func TestAdmin(t *testing.T) {
 		})
 	}
 	// A volume that is already on the target node need not move.
-	if r, err := leader.api().Transfer(ctx, "v", leader.name); err != nil || r.From != r.To {
+	if r, err := leader.api().MoveVolume(ctx, "v", leader.name); err != nil || r.From != r.To {
 		t.Errorf("a transfer to the leader itself: %+v, %v", r, err)
 	}
 	// A follower forwards leader-only requests.
 	if r, err := follower.api().Check(ctx, "v"); err != nil || !r.Equal {
 		t.Errorf("check at a follower: %+v, %v", r, err)
 	}
-	if r, err := follower.api().Transfer(ctx, "v", follower.name); err != nil || r.To != follower.name {
+	if r, err := follower.api().MoveVolume(ctx, "v", follower.name); err != nil || r.To != follower.name {
 		t.Errorf("transfer at a follower: %+v, %v", r, err)
 	}
 	cl := c.mount("4.1", "/data")

@@ -21,7 +21,7 @@ import (
 	"holdfast/internal/storage/vfs"
 )
 
-// Status implements api.Backend.
+// Status implements workflow.Cluster.
 func (n *Node) Status(ctx context.Context, local bool) api.Status {
 	state := n.state()
 	var others *report.Answers

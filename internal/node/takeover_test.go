@@ -52,11 +52,11 @@ func TestMoveToStandby(t *testing.T) {
 	to := c.other(c.leader()).name
 	c.mustDo(cluster.Command{SetNode: &cluster.SetNode{Name: to, Standby: &on}})
 	var refused *api.Error
-	if r, err := c.nodes[0].api().Transfer(c.context(), "v", to); !errors.As(err, &refused) || refused.Status != http.StatusConflict {
+	if r, err := c.nodes[0].api().MoveVolume(c.context(), "v", to); !errors.As(err, &refused) || refused.Status != http.StatusConflict {
 		t.Errorf("a move to a node in standby: %+v, %v", r, err)
 	}
 	c.mustDo(cluster.Command{SetNode: &cluster.SetNode{Name: to, Standby: &off}})
-	if r, err := c.nodes[0].api().Transfer(c.context(), "v", to); err != nil || r.To != to {
+	if r, err := c.nodes[0].api().MoveVolume(c.context(), "v", to); err != nil || r.To != to {
 		t.Errorf("a move to a node that may lead: %+v, %v", r, err)
 	}
 }
@@ -84,7 +84,7 @@ func TestMoveToDamagedCopy(t *testing.T) {
 		t.Errorf("a standby would hurt %v", hurt)
 	}
 	for _, to := range []string{b.name, ""} {
-		if r, err := a.api().Transfer(c.context(), "v", to); err == nil {
+		if r, err := a.api().MoveVolume(c.context(), "v", to); err == nil {
 			t.Errorf("a move to %q: %+v", to, r)
 		}
 	}

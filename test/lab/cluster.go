@@ -267,7 +267,7 @@ func (c *Cluster) members() int {
 
 // Transfer hands the volume over to another node.
 func (c *Cluster) Transfer(ctx context.Context, from, to *Node) error {
-	_, err := from.api.Transfer(ctx, clusterVolume, to.Name)
+	_, err := from.api.MoveVolume(ctx, clusterVolume, to.Name)
 	return err
 }
 

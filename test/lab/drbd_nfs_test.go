@@ -151,7 +151,7 @@ func TestDRBDKernelServer(t *testing.T) {
 		}
 	}
 	check3()
-	p.measure("a planned move", "d2", loads, func() { command(t, p.third, "group", "move", "disk", "--to", "d2") })
+	p.measure("a planned move", "d2", loads, func() { command(t, p.third, "move", "disk", "--to", "d2") })
 	check()
 	check3()
 	p.shell("d2", "sync") // rpc.statd does not sync the directory entry of its record

@@ -140,7 +140,7 @@ func (p *drbdPair) killAndConfirm(name string) {
 	p.t.Helper()
 	mustAll(p.t, p.machines[name].Kill())
 	p.until("the cluster believes that "+name+" is off", func() (bool, string) {
-		_, err := p.third.Holdfast(p.t.Context(), "group", "confirm-stopped", "disk", "--off", name)
+		_, err := p.third.Holdfast(p.t.Context(), "node", "confirm-off", name)
 		return err == nil, fmt.Sprint(err)
 	})
 }
@@ -154,12 +154,12 @@ func TestDRBDGroup(t *testing.T) {
 	p.createGroup("--exec", "/mnt/diary-app")
 	p.killAndConfirm("d1")
 	p.awaitRuns("d2")
-	if out := command(t, p.third, "group", "show", "disk"); !strings.Contains(out, "has outdated data on node d1") {
+	if out := command(t, p.third, "explain", "disk"); !strings.Contains(out, "has outdated data on node d1") {
 		t.Errorf("DRBD did not ask before it went on alone:\n%s", out)
 	}
 	p.boot("d1")
 	p.awaitAble("d1")
-	command(t, p.third, "group", "move", "disk", "--to", "d1")
+	command(t, p.third, "move", "disk", "--to", "d1")
 	text, err := os.ReadFile(filepath.Join(p.shared, "diary"))
 	if err != nil || !strings.HasSuffix(string(text), "d1 start\nd2 start\nd1 start\n") {
 		t.Errorf("the diary is %q: %v", text, err)

@@ -177,7 +177,7 @@ func TestFailoverGroup(t *testing.T) {
 
 	t.Log("moved by hand")
 	next := other(t, c, holder)
-	command(t, holder, "group", "move", "app", "--to", next.Name)
+	command(t, holder, "move", "app", "--to", next.Name)
 	holder = m.await(holder, holder)
 	has(holder)
 
@@ -233,7 +233,7 @@ func TestSharedStorageGroup(t *testing.T) {
 	m.createApplication("--storage", "shared")
 	next := other(t, m.c, m.c.Node(m.until(isRedundant).Groups[0].Node))
 	began := time.Now()
-	command(t, next, "group", "move", "app", "--to", next.Name)
+	command(t, next, "move", "app", "--to", next.Name)
 	t.Logf("a planned move took %v", round(time.Since(began)))
 	began = time.Now()
 	if m.lose(next, m.powerOff); time.Since(began) > 7*time.Second+groupReset {

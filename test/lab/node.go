@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"holdfast/internal/admin/api"
+	"holdfast/internal/admin/peerapi"
 	"holdfast/internal/cluster"
 )
 
@@ -36,7 +37,7 @@ type Node struct {
 	netns   string
 	config  string // path of the configuration file
 	ahead   time.Duration
-	api     *api.Client
+	api     *peerapi.Client
 }
 
 // nodeConfig is a node's local configuration file; see config.Local.
@@ -53,7 +54,7 @@ func (c *Cluster) AddMachine() (*Node, error) {
 	c.made++
 	n.Data = filepath.Join(l.Dir, "node-"+n.Name)
 	n.config = filepath.Join(l.Dir, "node-"+n.Name+".yaml")
-	n.api = api.NewClient(n.Data)
+	n.api = peerapi.NewClient(n.Data)
 	var err error
 	if n.netns, err = l.Net.AddNode(n.Name, n.Addr); err != nil {
 		return nil, err

@@ -48,12 +48,12 @@ func TestStandby(t *testing.T) {
 			t.Errorf("clients waited for %v", gaps)
 		}
 	})
-	t.Run("drain", func(t *testing.T) {
+	t.Run("stop", func(t *testing.T) {
 		was := runFreely(t, c, loads)
 		start := time.Now()
-		command(t, other(t, c, was), "drain", was.Name, "--timeout", "20s")
+		command(t, other(t, c, was), "standby", was.Name, "--timeout", "20s")
 		drained := time.Since(start)
-		moved := awaitProgress(t, loads, start, "drain")
+		moved := awaitProgress(t, loads, start, "standby")
 		start = time.Now()
 		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
 		defer cancel()
@@ -62,7 +62,7 @@ func TestStandby(t *testing.T) {
 		}
 		stopped := awaitProgress(t, loads, start, "the stop of a drained node")
 		// With one node down, no other node may be drained.
-		t.Log(refused(t, other(t, c, was), "drain", other(t, c, was).Name, "--timeout", "5s"))
+		t.Log(refused(t, other(t, c, was), "standby", other(t, c, was).Name, "--timeout", "5s"))
 		if err := was.Start(); err != nil {
 			t.Fatal(err)
 		}

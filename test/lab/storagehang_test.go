@@ -63,7 +63,7 @@ func TestUnmountHangs(t *testing.T) {
 		return func(s *api.Status) bool { return s.Groups[0].State == api.GroupRunning && s.Groups[0].Node == name }
 	}
 	p.awaitStatus("d1", "it runs", runsOn("d1"))
-	p.shell("d1", "cp /bin/sh /srv/data; "+hangDisk+"; holdfast group move disk --to d2 &")
+	p.shell("d1", "cp /bin/sh /srv/data; "+hangDisk+"; holdfast move disk --to d2 &")
 	p.awaitStatus("d1", "status says why it stays", func(s *api.Status) bool {
 		if s.Groups[0].Node != "d1" {
 			t.Fatal("the group has left a machine that still writes to its disk")

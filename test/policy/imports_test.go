@@ -39,9 +39,7 @@ func TestImportsPointDown(t *testing.T) {
 			path, _ := strconv.Unquote(spec.Path.Value)
 			below, ours := strings.CutPrefix(path, "holdfast/internal/")
 			layer, _, _ := strings.Cut(below, "/")
-			// The API's routes for failover groups use the message types of that directory.
-			exempt := strings.HasPrefix(file, root+"admin/api/") && layer == "failover"
-			if ours && slices.Index(layers, layer) < level && !exempt {
+			if ours && slices.Index(layers, layer) < level {
 				t.Errorf("%s imports %s, which is above it in docs/architecture.md", file, path)
 			}
 		}

@@ -16,7 +16,7 @@ import (
 // inbound. "" marks a socket that is closed immediately and only tests whether a port is free. Add
 // any new port to the table in docs/explanation/threat-model.md too.
 var ports = map[string]string{
-	"internal/admin/api/server.go":            "internal/admin/api/server.go", // the admin socket
+	"internal/admin/apiserver/server.go":      "internal/admin/apiserver/server.go", // the admin socket
 	"internal/cli/demo/cluster.go":            "",
 	"internal/cluster/join/peer.go":           "",
 	"internal/node/health.go":                 "internal/network/health/health.go",

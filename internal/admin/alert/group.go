@@ -54,7 +54,7 @@ func groupUnguarded(s *view, found func(api.Alert)) {
 		}
 		a := api.Alert{
 			Group: g.Name, Node: g.Node, Text: "failover group " + g.Name + " has no watchdog on node " + g.Node,
-			Remedy: "To allow automatic failover, load a watchdog there (`modprobe softdog`) and restart the group with `holdfast group move " + g.Name + "`",
+			Remedy: "To allow automatic failover, load a watchdog there (`modprobe softdog`) and restart the group with `holdfast move " + g.Name + "`",
 		}
 		if g.Unguarded != "" {
 			a.Text += ": " + g.Unguarded
@@ -83,7 +83,7 @@ func groupSingleNode(s *view, found func(api.Alert)) {
 		if g.Alone() {
 			found(api.Alert{
 				Group: g.Name, Node: g.Node, Text: "failover group " + g.Name + " can run only on node " + g.Node,
-				Remedy: "Run `holdfast group plan " + g.Name + " --without " + g.Node + "` to see why",
+				Remedy: "Run `holdfast explain " + g.Name + " --without " + g.Node + "` to see why",
 			})
 		}
 	}
@@ -113,7 +113,7 @@ func groupFailed(s *view, found func(api.Alert)) {
 // remedy.
 func groupVolumeDown(g *api.GroupStatus) (why, remedy string) {
 	on := "Its storage belongs to group " + g.Name
-	show := "For details, run `holdfast group show " + g.Name + "`"
+	show := "For details, run `holdfast explain " + g.Name + "`"
 	switch g.State {
 	case api.GroupOff:
 		return on + ", which was stopped", "Run `holdfast group start " + g.Name + "`"

@@ -155,7 +155,7 @@ var rules = []Rule{
 		Code: "failover-stopped", Severity: api.SeverityDown, After: groupMoveGrace, find: groupStopped,
 		Message: "failover group X is not running",
 		Meaning: "it has failed on all its nodes, cannot be stopped on its previous node, or is slow to move. Alternatively, its previous node is not responding and may still be running it",
-		Action:  "run `holdfast group show web` to see what happened, and fix the reported cause. After fixing a failure, run `holdfast group retry web`",
+		Action:  "run `holdfast explain web` to see what happened, and fix the reported cause. After fixing a failure, run `holdfast group retry web`",
 	},
 	{
 		Code: codeShutOut, Severity: api.SeverityAttention, After: retryGrace, find: eachSetting(api.FaultShutOut, shutOut),
@@ -391,7 +391,7 @@ var rules = []Rule{
 		Code: "failover-unsettled", Severity: api.SeverityAttention, find: groupUnsettled, Local: true,
 		Message: "failover group X may not be running",
 		Meaning: "it is starting or moving, its node is not responding, or the cluster's leader is unreachable",
-		Action:  "check again shortly; `holdfast group show web` shows details",
+		Action:  "check again shortly; `holdfast explain web` shows details",
 	},
 	{
 		Code: "group-down", Severity: api.SeverityAttention, After: leaderlessGrace, find: groupDown,
@@ -403,7 +403,7 @@ var rules = []Rule{
 		Code: "failover-unguarded", Severity: api.SeverityAttention, find: groupUnguarded,
 		Message: "failover group X has no watchdog on node Y",
 		Meaning: "if that machine fails, the cluster cannot determine whether it is still using the group's storage. The group then starts elsewhere only after an administrator confirms that the machine is off",
-		Action:  "run `modprobe softdog` on that node and add `softdog` to `/etc/modules`, then run `holdfast group move web`",
+		Action:  "run `modprobe softdog` on that node and add `softdog` to `/etc/modules`, then run `holdfast move web`",
 	},
 	{
 		Code: "failover-fence", Severity: api.SeverityAttention, find: groupFence,
@@ -421,7 +421,7 @@ var rules = []Rule{
 		Code: "failover-alone", Severity: api.SeverityAttention, After: groupMoveGrace, find: groupSingleNode,
 		Message: "failover group X can run only on node Y",
 		Meaning: "the other nodes are not responding, their holdfast-groups.service is not running, or the group has failed on them",
-		Action:  "run `holdfast group plan web --without a` to see why",
+		Action:  "run `holdfast explain web --without a` to see why",
 	},
 	{
 		Code: "node-silent", Severity: api.SeverityAttention, find: nodeSilent, Benign: true,

@@ -204,7 +204,7 @@ var requestsWait = eachVolume(func(_ *view, v *api.VolumeStatus, found func(api.
 	if v.Waiting > 0 {
 		remedy := "Check the disk of node " + v.Leader + " and why no other copy can take over"
 		if v.Group != "" {
-			remedy = "Check the storage of group " + v.Group + " and run `holdfast group show " + v.Group + "`"
+			remedy = "Check the storage of group " + v.Group + " and run `holdfast explain " + v.Group + "`"
 		}
 		found(api.Alert{
 			Node: v.Leader, For: v.Waiting,
@@ -584,7 +584,7 @@ var volumeWeak = eachVolume(func(s *view, v *api.VolumeStatus, found func(api.Al
 	noSuccessor := slices.IndexFunc(v.Faults, func(f api.Fault) bool { return f.Kind == api.FaultNoSuccessor })
 	switch {
 	case v.Safety == api.SafetyNone && v.Group != "":
-		found(api.Alert{Severity: api.SeverityRisk, Text: "no other node can take over its storage", Remedy: "Run `holdfast group plan " + v.Group + " --without " + v.Leader + "` to see why"})
+		found(api.Alert{Severity: api.SeverityRisk, Text: "no other node can take over its storage", Remedy: "Run `holdfast explain " + v.Group + " --without " + v.Leader + "` to see why"})
 	case noSuccessor >= 0:
 		found(api.Alert{
 			Severity: api.SeverityRisk, Text: "it stops if node " + v.Leader + " fails, because " + v.Faults[noSuccessor].Detail,

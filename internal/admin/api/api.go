@@ -1,19 +1,17 @@
-// Package api is the administrative interface of a running node. It is JSON over HTTP, served on a
-// Unix socket in the node's data directory and, to holders of a cluster certificate, on the node's
-// port. The types in this package are what `-o json` prints.
+// Package api defines the messages of a node's HTTP API, and Conn, which sends them. The messages
+// are also what `-o json` prints. Package publicapi serves the public routes, package peerapi the
+// routes between nodes, and holdfast/client calls the public routes.
+//
+// Other modules compile this package through holdfast/client, so it must not import Raft or a
+// storage engine.
 package api
 
 import (
-	"context"
 	"fmt"
-	"io"
 	"slices"
 	"time"
 
-	"holdfast/internal/admin/doctor"
-	"holdfast/internal/cluster"
-	"holdfast/internal/cluster/config"
-	"holdfast/internal/failover"
+	"holdfast/internal/cluster/event"
 )
 
 // SocketName is the name of the admin socket in a node's data directory.
@@ -404,6 +402,17 @@ type CheckResult struct {
 	Differ int              `json:"differ,omitempty"`
 }
 
+// Damaged returns the nodes whose replicas could not be read.
+func (c *CheckResult) Damaged() []string {
+	var nodes []string
+	for _, r := range c.Replicas {
+		if r.Damaged {
+			nodes = append(nodes, r.Node)
+		}
+	}
+	return nodes
+}
+
 // ReplicateRequest asks to move a volume off the storage of its failover group.
 type ReplicateRequest struct {
 	Copies int `json:"copies"`
@@ -435,6 +444,8 @@ type LeaderResult struct {
 type Error struct {
 	Status  int    `json:"-"`
 	Message string `json:"error"`
+	// Check is the comparison that made the node refuse a repair.
+	Check *CheckResult `json:"check,omitempty"`
 }
 
 // Error returns Message.
@@ -447,10 +458,12 @@ func Errorf(status int, format string, args ...any) *Error {
 
 // TokenRequest asks for a join token.
 type TokenRequest struct {
-	Role     string        `json:"role"`               // data or witness
+	Role     string        `json:"role,omitempty"`     // data or witness; ignored if Replaces is set
 	Lifetime time.Duration `json:"lifetime_ns"`        // how long the token is valid
 	Replaces string        `json:"replaces,omitempty"` // the node that the new node replaces
-	Issuer   string        `json:"-"`                  // the certificate that the caller presented
+	// Force replaces a node even if it responds or may have the only copy of recent data.
+	Force  bool   `json:"force,omitempty"`
+	Issuer string `json:"-"` // the certificate that the caller presented
 }
 
 // TokenResult is a new join token.
@@ -458,8 +471,9 @@ type TokenResult struct {
 	ID      string    `json:"id"`
 	Token   string    `json:"token"` // for `holdfast join`; shown only once
 	Expires time.Time `json:"expires"`
-	// Address is the responding node's peer address, at which the new node can join.
-	Address string `json:"address"`
+	// Address is the peer address at which the new node can join.
+	Address  string   `json:"address"`
+	Warnings []string `json:"warnings,omitempty"`
 }
 
 // CertificateRequest asks for an administrator's certificate for remote use of the API.
@@ -489,9 +503,9 @@ type Explanation struct {
 	Placement string    `json:"placement"`      // why this node is the leader
 	Members   []string  `json:"members"`
 	// Successors are the other data nodes, with the reasons against each as the next leader.
-	Successors []Successor     `json:"successors,omitempty"`
-	Plan       string          `json:"plan,omitempty"` // the cluster's next action for the volume
-	Events     []cluster.Event `json:"events"`         // the volume's events, newest last
+	Successors []Successor   `json:"successors,omitempty"`
+	Plan       string        `json:"plan,omitempty"` // the cluster's next action for the volume
+	Events     []event.Event `json:"events"`         // the volume's events, newest last
 }
 
 // Successor is a node that holds a replica of a volume but is not its leader.
@@ -503,86 +517,21 @@ type Successor struct {
 // BackupOptions select the contents of a backup.
 type BackupOptions struct {
 	// Since is the index of the backup that this backup continues, or 0 for a full backup.
-	Since uint64
+	Since uint64 `json:"since,omitempty"`
 	// Here restricts the backup to the queried node's own replica.
-	Here bool
+	Here bool `json:"here,omitempty"`
 	// AsIs reads the queried node's own replica even if it is not known to be up to date.
-	AsIs bool
+	AsIs bool `json:"as_is,omitempty"`
 	// Kept, if set, names the directory of a replica that the queried node has set aside. The
 	// backup reads that replica.
-	Kept string
+	Kept string `json:"kept,omitempty"`
 }
 
 // RestoreOptions control how a restored volume appears to clients.
 type RestoreOptions struct {
 	// TakeOver makes the restored volume replace the original, which must be permanently lost, so
 	// that existing mounts keep working. Otherwise clients see a new volume.
-	TakeOver bool
-}
-
-// Backend is the interface that a node provides to the API. The node forwards any request that a
-// leader on another node must handle.
-type Backend interface {
-	// Status returns the status of the whole cluster, or of this node only if local is set.
-	Status(ctx context.Context, local bool) Status
-	// State returns the configuration, without secrets.
-	State(ctx context.Context) (*cluster.State, error)
-	// Events returns the events after a sequence number, and waits for one if wait is set and there
-	// is none.
-	Events(ctx context.Context, after uint64, wait bool) ([]cluster.Event, error)
-	// Do executes a cluster command and returns the result once this node has applied it. by names
-	// the caller in events.
-	Do(ctx context.Context, by string, cmd cluster.Command) (cluster.Result, error)
-	// Token creates a token that lets one machine join.
-	Token(ctx context.Context, by string, r TokenRequest) (TokenResult, error)
-	// NodeCertificate renews the certificate of node, which is the caller.
-	NodeCertificate(ctx context.Context, node uint64, request string) (CertificateResult, error)
-	// AdminCertificate signs a certificate for an administrator.
-	AdminCertificate(ctx context.Context, by string, r CertificateRequest) (CertificateResult, error)
-	// Check compares the replicas of a volume. Like Transfer and Explain, it is forwarded to the
-	// volume's leader. by names the caller.
-	Check(ctx context.Context, by, volume string) (CheckResult, error)
-	// Replicate converts a volume on a failover group's storage to a replicated volume.
-	Replicate(ctx context.Context, by, volume string, q ReplicateRequest) (Replicated, error)
-	// FileSums returns the file checksums, by inode, of this node's replica at the index of a
-	// check, or nil if they are unknown.
-	FileSums(volume string, index uint64) map[uint64]uint32
-	// Transfer moves the leadership of a volume to the named node, or to the best node if to is
-	// empty. It returns once the new leader is serving.
-	Transfer(ctx context.Context, by, volume, to string) (TransferResult, error)
-	// Explain explains a volume's placement.
-	Explain(ctx context.Context, by, volume string) (Explanation, error)
-	// Locks lists the locks, share reservations and delegations in a volume.
-	Locks(ctx context.Context, by, volume string) ([]LockStatus, error)
-	// Release drops a client, or all clients of a machine, along with all their state.
-	Release(ctx context.Context, by, volume, client string) ([]ClientStatus, error)
-	// Leader returns the leader of a volume that has a replica on this node. It returns as soon as
-	// the leader differs from known, or otherwise after a few seconds.
-	Leader(ctx context.Context, volume string, known uint64) (LeaderResult, error)
-	// Backup writes a backup of a volume to w.
-	Backup(ctx context.Context, by, volume string, o BackupOptions, w io.Writer) error
-	// Restore creates a volume from a full backup and its incremental backups, which r yields in
-	// order.
-	Restore(ctx context.Context, by string, spec config.VolumeSpec, o RestoreOptions, r io.Reader) error
-	// Copies describes this node's replicas as candidates for continuing without the other
-	// replicas.
-	Copies() []LastCopy
-	// Recover recovers volumes that have permanently lost their majority, or reports how it would
-	// do so.
-	Recover(ctx context.Context, by string, r RecoverRequest) (Recovery, error)
-	// CanServe asks a volume's current and potential replica nodes whether they could serve it as
-	// configured in spec. If here is set, it checks only this node.
-	CanServe(ctx context.Context, spec config.VolumeSpec, here bool) ([]ServeCheck, error)
-	// Pair returns the node's interface for two-node clusters.
-	Pair() Pair
-	// RunGroups accepts a machine's report on its failover groups and returns the groups that it
-	// may run. node is the machine's node ID, or 0 for this node.
-	RunGroups(ctx context.Context, node uint64, r failover.Report) (failover.Answer, error)
-	// GroupStorage makes this node open or close the volumes on the storage of a failover group.
-	GroupStorage(ctx context.Context, group string, o StorageOrder) StorageStatus
-	// ExplainGroup explains a failover group's placement and what would happen if the given nodes
-	// were lost.
-	ExplainGroup(ctx context.Context, name string, without []string) (GroupExplanation, error)
-	// Doctor checks this node's machine for problems.
-	Doctor(ctx context.Context) ([]doctor.Result, error)
+	TakeOver bool `json:"take_over,omitempty"`
+	// Force skips the check that some node could serve the volume.
+	Force bool `json:"force,omitempty"`
 }

@@ -1,12 +1,9 @@
 package api
 
 import (
-	"context"
 	"fmt"
 	"slices"
-	"time"
 
-	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
 )
 
@@ -101,42 +98,4 @@ func (v *VolumeStatus) answered(address string) (why string, known bool) {
 		}
 	}
 	return why, known
-}
-
-const (
-	// effectTimeout is how long a command waits for clients to see its change. After a timeout the
-	// change is still committed and takes effect later.
-	effectTimeout = 3 * time.Second
-	effectPoll    = 20 * time.Millisecond
-)
-
-// awaitEffect waits until clients see a command's changes to volumes, so that the caller's next
-// action can rely on them.
-func awaitEffect(ctx context.Context, b Backend, cmd *cluster.Command) {
-	if cmd.SetVolume == nil && cmd.ApplySpec == nil && cmd.AddVolume == nil {
-		return
-	}
-	ctx, cancel := context.WithTimeout(ctx, effectTimeout)
-	defer cancel()
-	t := time.NewTicker(effectPoll)
-	defer t.Stop()
-	for {
-		state, err := b.State(ctx)
-		if err != nil {
-			return
-		}
-		s := b.Status(ctx, false)
-		pending := slices.ContainsFunc(s.Volumes, func(v VolumeStatus) bool {
-			want := state.VolumeByID(v.ID)
-			return want != nil && v.Pending(&want.Spec) != ""
-		})
-		if !pending {
-			return
-		}
-		select {
-		case <-t.C:
-		case <-ctx.Done():
-			return
-		}
-	}
 }

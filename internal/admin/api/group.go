@@ -1,14 +1,10 @@
 package api
 
 import (
-	"context"
-	"net/http"
-	"net/url"
 	"slices"
 	"time"
 
-	"holdfast/internal/cluster"
-	"holdfast/internal/failover"
+	"holdfast/internal/cluster/event"
 )
 
 // GroupState is the state of a failover group.
@@ -93,28 +89,6 @@ type GroupExplanation struct {
 	// Without lists the nodes whose loss is simulated.
 	Without []string `json:"without,omitempty"`
 	// Then describes what would happen without those nodes.
-	Then   []string        `json:"then,omitempty"`
-	Events []cluster.Event `json:"events"`
-}
-
-// RunGroups asks which groups this machine may run; see Backend.RunGroups.
-func (c *Client) RunGroups(ctx context.Context, r failover.Report) (failover.Answer, error) {
-	return post[failover.Answer](ctx, c, "/v1/groups", r)
-}
-
-// ExplainGroup returns the reasons for a failover group's placement; see Backend.ExplainGroup.
-func (c *Client) ExplainGroup(ctx context.Context, name string, without []string) (GroupExplanation, error) {
-	return get[GroupExplanation](ctx, c, "/v1/groups/"+url.PathEscape(name)+"/explain?"+url.Values{"without": without}.Encode())
-}
-
-func groupRoutes(b Backend) []route {
-	return []route{
-		order("/v1/groups", cluster.RightRun, "Used by `holdfast run-groups` to report which failover groups are running on the machine and to ask which may run.", func(r *http.Request, report failover.Report) (failover.Answer, error) {
-			return b.RunGroups(r.Context(), caller(r).Node, report)
-		}),
-		storageRoute(b),
-		read("/v1/groups/{group}/explain", cluster.RightRead, "Explains a failover group's placement and what would happen if the nodes in `without` were lost.", func(r *http.Request) (GroupExplanation, error) {
-			return b.ExplainGroup(r.Context(), r.PathValue("group"), r.URL.Query()["without"])
-		}),
-	}
+	Then   []string      `json:"then,omitempty"`
+	Events []event.Event `json:"events"`
 }

@@ -1,12 +1,7 @@
 package api
 
 import (
-	"context"
-	"net/http"
-	"net/url"
 	"time"
-
-	"holdfast/internal/cluster"
 )
 
 // StorageOrder tells a node what to do with the volumes on the storage of a failover group.
@@ -43,21 +38,6 @@ type StorageStatus struct {
 	// UID and GID identify the node's user and Unix group, which must own the directory.
 	UID int `json:"uid"`
 	GID int `json:"gid"`
-}
-
-// GroupStorage makes the node open or close the volumes of a group; see Backend.GroupStorage.
-func (c *Client) GroupStorage(ctx context.Context, group string, o StorageOrder) (StorageStatus, error) {
-	return post[StorageStatus](ctx, c, "/v1/groups/"+url.PathEscape(group)+"/storage", o)
-}
-
-func storageRoute(b Backend) route {
-	const does = "Used by `holdfast run-groups` to make the node open or close the volumes on a group's storage. Responds on completion, or after one second."
-	return order("/v1/groups/{group}/storage", cluster.RightRun, does, func(r *http.Request, o StorageOrder) (StorageStatus, error) {
-		if caller(r).Party != cluster.PartyLocal {
-			return StorageStatus{}, Errorf(http.StatusForbidden, "only the node's own machine can report what is mounted on it")
-		}
-		return b.GroupStorage(r.Context(), r.PathValue("group"), o), nil
-	})
 }
 
 // GroupOf returns the failover group whose storage holds the volume, or nil.

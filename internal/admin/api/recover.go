@@ -1,11 +1,7 @@
 package api
 
 import (
-	"context"
-	"net/http"
 	"time"
-
-	"holdfast/internal/cluster"
 )
 
 // LastCopy describes a node's replica as a candidate for recovering the volume if the other
@@ -66,32 +62,4 @@ type RecoverRequest struct {
 	Do bool `json:"do,omitempty"`
 	// Force overrides Recovery.Objections.
 	Force bool `json:"force,omitempty"`
-}
-
-// Recover recovers volumes that have permanently lost their majority, or reports how it would do
-// so.
-func (c *Client) Recover(ctx context.Context, r RecoverRequest) (Recovery, error) {
-	return post[Recovery](ctx, c, "/v1/recover", r)
-}
-
-// Copies returns the node's own replicas.
-func (c *Client) Copies(ctx context.Context) ([]LastCopy, error) {
-	return get[[]LastCopy](ctx, c, "/v1/copies")
-}
-
-// recoverRoute returns the route that Recover calls. It flushes the response immediately, because
-// the node may be about to restart and close its connections.
-func recoverRoute(b Backend) route {
-	rt := order("/v1/recover", cluster.RightChange, "Recovers volumes that have permanently lost their majority, or reports how it would do so.", func(r *http.Request, req RecoverRequest) (res Recovery, err error) {
-		if caller(r).Node != 0 {
-			return res, Errorf(http.StatusForbidden, "only an administrator can declare nodes permanently lost")
-		}
-		return b.Recover(r.Context(), caller(r).Name, req)
-	})
-	serve := rt.serve
-	rt.serve = func(w http.ResponseWriter, r *http.Request) {
-		serve(w, r)
-		_ = http.NewResponseController(w).Flush()
-	}
-	return rt
 }

@@ -19,37 +19,27 @@ import (
 	"strings"
 	"sync"
 	"time"
+
+	"holdfast/internal/admin/api"
 )
 
 // Limit is the time limit for a check. A check that takes longer, for example on a hung file
 // system, is reported as a problem.
 const Limit = 2 * time.Second
 
-// Status is the outcome of a check.
-type Status string
+// Result is the outcome of one check.
+type Result = api.Finding
+
+// Status ranks a Result.
+type Status = api.FindingStatus
 
 // The values of Status.
 const (
-	OK      Status = "ok"
-	Warning Status = "warning" // works, but is suboptimal or worth knowing about
-	Problem Status = "problem" // will not work, or puts data at risk
-	Skipped Status = "skipped" // does not apply, or could not be determined
+	OK      = api.FindingOK
+	Warning = api.FindingWarning
+	Problem = api.FindingProblem
+	Skipped = api.FindingSkipped
 )
-
-// Result is the outcome of one check.
-type Result struct {
-	// ID identifies the check for programs and never changes. Name is the human-readable name.
-	ID   string `json:"id"`
-	Name string `json:"name"`
-	// Status is the status of the worst finding.
-	Status Status `json:"status"`
-	// Found describes the findings in one or more sentences.
-	Found string `json:"found"`
-	// Advice says what to do. It is empty if no action is needed.
-	Advice string `json:"advice,omitempty"`
-	// Took is the duration of the check, in nanoseconds.
-	Took time.Duration `json:"took_ns"`
-}
 
 // Peer is another node.
 type Peer struct {
@@ -255,9 +245,9 @@ func (c check) result(ctx context.Context, h *host, cfg *Config) Result {
 	r := Result{ID: c.id, Name: c.name}
 	select {
 	case f := <-done:
-		r.sum(f)
+		summarize(&r, f)
 	case <-time.After(h.limit):
-		r.sum([]finding{{Problem, fmt.Sprintf("The check took more than %v.", h.limit), "Check whether the disk or a network file system is hanging."}})
+		summarize(&r, []finding{{Problem, fmt.Sprintf("The check took more than %v.", h.limit), "Check whether the disk or a network file system is hanging."}})
 	}
 	r.Took = time.Since(start)
 	return r
@@ -266,9 +256,9 @@ func (c check) result(ctx context.Context, h *host, cfg *Config) Result {
 // severity orders the statuses. Skipped ranks lowest so that it does not hide an OK finding.
 var severity = []Status{Skipped, OK, Warning, Problem}
 
-// sum combines findings, worst first. If there is a warning or a problem, it omits OK and skipped
-// findings that have no advice.
-func (r *Result) sum(all []finding) {
+// summarize combines findings, worst first. If there is a warning or a problem, it omits OK and
+// skipped findings that have no advice.
+func summarize(r *Result, all []finding) {
 	rank := func(f finding) int { return slices.Index(severity, f.status) }
 	all = slices.Clone(all)
 	slices.SortStableFunc(all, func(a, b finding) int { return rank(b) - rank(a) })

@@ -123,7 +123,7 @@ func TestSum(t *testing.T) {
 	}
 	for _, tt := range tests {
 		var got Result
-		if got.sum(tt.in); got != tt.want {
+		if summarize(&got, tt.in); got != tt.want {
 			t.Errorf("%+v sum up to %+v, want %+v", tt.in, got, tt.want)
 		}
 	}

@@ -128,7 +128,7 @@ func TestMounts(t *testing.T) {
 	for dir, want := range map[string]Status{"/var": OK, "/srv": Problem, "/srv/my data": Warning} {
 		m, _ := findMount(all, dir)
 		var r Result
-		if r.sum(judgeMount(m)); r.Status != want {
+		if summarize(&r, judgeMount(m)); r.Status != want {
 			t.Errorf("%s is %s: %s", dir, r.Status, r.Found)
 		}
 	}

@@ -138,7 +138,7 @@ func TestJudge(t *testing.T) {
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
 			var r Result
-			r.sum(tt.in)
+			summarize(&r, tt.in)
 			if r.Status != tt.want || !strings.Contains(r.Found, tt.says) {
 				t.Errorf("it is %s: %q; want %s with %q", r.Status, r.Found, tt.want, tt.says)
 			}

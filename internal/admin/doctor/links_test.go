@@ -39,7 +39,7 @@ func TestCheckLinks(t *testing.T) {
 		"a little of it":       {Config{LinksKnown: true, Links: []Link{{LinkLossy, "a", "b", 4}}}, Warning, "4 %"},
 	} {
 		var r Result
-		r.sum(checkLinks(t.Context(), nil, &test.cfg))
+		summarize(&r, checkLinks(t.Context(), nil, &test.cfg))
 		if r.Status != test.status || !strings.Contains(r.Found, test.found) || (r.Advice == "") != (r.Status == OK || r.Status == Skipped) {
 			t.Errorf("%s: %+v", name, r)
 		}

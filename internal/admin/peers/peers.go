@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"holdfast/internal/admin/api"
+	"holdfast/internal/admin/peerapi"
 	"holdfast/internal/cluster"
 	"holdfast/internal/network/link"
 	"holdfast/internal/raft/replica"
@@ -26,7 +27,7 @@ type Peers struct {
 	cfg Config
 
 	mu      sync.Mutex
-	clients map[client]*api.Client
+	clients map[client]*peerapi.Client
 
 	// hosts holds the last resolved addresses of the nodes that are configured by name.
 	hosts atomic.Pointer[map[string][]netip.Addr]
@@ -49,11 +50,11 @@ type client struct {
 const maxClients = 64
 
 // New returns the peers of a node.
-func New(c Config) *Peers { return &Peers{cfg: c, clients: make(map[client]*api.Client)} }
+func New(c Config) *Peers { return &Peers{cfg: c, clients: make(map[client]*peerapi.Client)} }
 
 // Client returns a client of the API of another data node. It refuses a witness, even one that
 // leads the cluster: callers act on the answers, some of them as root.
-func (p *Peers) Client(number uint64, by string) (*api.Client, error) {
+func (p *Peers) Client(number uint64, by string) (*peerapi.Client, error) {
 	if replica.IsWitness(number) {
 		return nil, api.Errorf(http.StatusServiceUnavailable, "node %s is a witness, whose responses are not trusted: ask a data node", p.cfg.State().NodeName(number))
 	}
@@ -62,7 +63,7 @@ func (p *Peers) Client(number uint64, by string) (*api.Client, error) {
 
 // StatusClient is like Client but accepts any node, including a witness. Use it only to request
 // status.
-func (p *Peers) StatusClient(number uint64, by string) (*api.Client, error) {
+func (p *Peers) StatusClient(number uint64, by string) (*peerapi.Client, error) {
 	member := p.cfg.State().Node(number)
 	if member == nil {
 		return nil, api.Errorf(http.StatusNotFound, "there is no node %d", number)
@@ -79,7 +80,7 @@ func (p *Peers) StatusClient(number uint64, by string) (*api.Client, error) {
 			delete(p.clients, k)
 		}
 	}
-	c := api.NewRemoteClient(fmt.Sprintf("node %s at %s", member.Name, member.Peer), by, func(ctx context.Context) (net.Conn, error) {
+	c := peerapi.NewRemoteClient(fmt.Sprintf("node %s at %s", member.Name, member.Peer), by, func(ctx context.Context) (net.Conn, error) {
 		// Look the node up for each connection, because its address may change.
 		now := p.cfg.State().Node(number)
 		if now == nil {
@@ -130,7 +131,7 @@ func (p *Peers) Answers(ctx context.Context, number uint64) bool {
 func (p *Peers) AskForNodes(ctx context.Context, nodes map[uint64]string) map[uint64]string {
 	reported := make(map[uint64]string)
 	for number, address := range nodes {
-		c := api.NewRemoteClient(address, "", func(ctx context.Context) (net.Conn, error) {
+		c := peerapi.NewRemoteClient(address, "", func(ctx context.Context) (net.Conn, error) {
 			return p.cfg.Dialer.Dial(ctx, address, number, link.ProtoAPI)
 		})
 		if replica.IsWitness(number) {

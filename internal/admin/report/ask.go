@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"holdfast/internal/admin/api"
+	"holdfast/internal/admin/peerapi"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
@@ -24,7 +25,7 @@ const statusTimeout = 800 * time.Millisecond
 type Asker struct {
 	Self uint64 // this node's number
 	// Client returns a client for a node's API that acts on behalf of the user named in by.
-	Client func(node uint64, by string) (*api.Client, error)
+	Client func(node uint64, by string) (*peerapi.Client, error)
 	// Now reads the wall clock.
 	Now func() time.Time
 

@@ -5,6 +5,7 @@ import (
 
 	"holdfast/internal/admin/alert"
 	"holdfast/internal/admin/api"
+	"holdfast/internal/admin/doctor"
 	"holdfast/internal/cluster"
 	"holdfast/internal/raft/replica"
 )
@@ -45,7 +46,7 @@ func Safety(vs *api.VolumeStatus, v *cluster.Volume, pair bool) api.Safety {
 // leader, because no other replica could serve clients or the others cannot reach each other.
 func followLinks(s *api.Status) {
 	cut := map[[2]string]bool{}
-	for _, l := range s.Links() {
+	for _, l := range doctor.LinksOf(s) {
 		if kind := api.FaultKind(l.Kind); kind == api.FaultNoLink || kind == api.FaultOneWay {
 			cut[[2]string{l.From, l.To}], cut[[2]string{l.To, l.From}] = true, true
 		}

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"holdfast/internal/admin/api"
+	"holdfast/internal/admin/peerapi"
 	"holdfast/internal/cluster"
 	"holdfast/internal/raft/replica"
 )
@@ -37,8 +38,8 @@ func TestWitnessStatusIsNotBelieved(t *testing.T) {
 		}
 	}))
 	defer server.Close()
-	asker := Asker{Self: 1, Now: time.Now, Client: func(uint64, string) (*api.Client, error) {
-		return api.NewRemoteClient("w", "", func(ctx context.Context) (net.Conn, error) {
+	asker := Asker{Self: 1, Now: time.Now, Client: func(uint64, string) (*peerapi.Client, error) {
+		return peerapi.NewRemoteClient("w", "", func(ctx context.Context) (net.Conn, error) {
 			return new(net.Dialer).DialContext(ctx, "tcp", server.Listener.Addr().String())
 		}), nil
 	}}

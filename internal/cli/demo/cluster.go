@@ -15,6 +15,7 @@ import (
 	"syscall"
 	"time"
 
+	"holdfast/client"
 	"holdfast/internal/admin/api"
 )
 
@@ -25,7 +26,7 @@ type Node struct {
 	Config  string // path of the node's configuration file
 	Peer    string // host:port at which other nodes connect
 	Witness bool
-	api     *api.Client
+	api     *client.Client
 	cmd     *exec.Cmd
 	exited  chan struct{} // closed when cmd exits
 }
@@ -54,7 +55,7 @@ func NewCluster(binary, dir string, data int, witness bool) (*Cluster, error) {
 		node := &Node{
 			Name: name, Dir: filepath.Join(dir, name), Config: filepath.Join(dir, name+".yaml"), Peer: loopback(ports[i]), Witness: i >= data,
 		}
-		node.api = api.NewClient(node.Dir)
+		node.api = client.Local(node.Dir)
 		text := fmt.Sprintf("data: %s\nlisten: %s\nmetrics: none\n", node.Dir, node.Peer)
 		if err := os.WriteFile(node.Config, []byte(text), 0o600); err != nil {
 			return nil, fmt.Errorf("write the configuration file of node %s: %w", name, err)

@@ -13,6 +13,7 @@ import (
 	"syscall"
 	"time"
 
+	"holdfast/client"
 	"holdfast/internal/admin/api"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
@@ -46,9 +47,8 @@ func (c *Cluster) Form(ctx context.Context, note func(format string, args ...any
 		}
 		note("node %s joined as a %s node (holdfast join)", n.Name, n.role())
 	}
-	add := cluster.Command{AddVolume: &cluster.AddVolume{Spec: c.volume()}}
-	err = c.retry(ctx, first, func(a *api.Client) error {
-		_, err := a.Do(ctx, add)
+	err = c.retry(ctx, first, func(a *client.Client) error {
+		_, err := a.CreateVolume(ctx, api.VolumeRequest{Spec: c.volume(), Force: true})
 		return err
 	})
 	if err != nil {
@@ -71,8 +71,8 @@ func (c *Cluster) volume() config.VolumeSpec {
 // join adds a node to the cluster that the first node created, and starts it.
 func (c *Cluster) join(ctx context.Context, n *Node) error {
 	var token api.TokenResult
-	err := c.retry(ctx, c.Nodes[0], func(a *api.Client) (err error) {
-		token, err = a.Token(ctx, api.TokenRequest{Role: string(n.role()), Lifetime: tokenLifetime})
+	err := c.retry(ctx, c.Nodes[0], func(a *client.Client) (err error) {
+		token, err = a.CreateToken(ctx, api.TokenRequest{Role: string(n.role()), Lifetime: tokenLifetime})
 		return err
 	})
 	if err != nil {
@@ -96,7 +96,7 @@ func (n *Node) role() cluster.Role {
 
 // retry repeats a request to a newly started node until the node is listening and its cluster is
 // ready.
-func (c *Cluster) retry(ctx context.Context, n *Node, ask func(a *api.Client) error) error {
+func (c *Cluster) retry(ctx context.Context, n *Node, ask func(a *client.Client) error) error {
 	for {
 		err := ask(n.api)
 		var answer *api.Error

@@ -183,7 +183,7 @@ func transfer(ctx context.Context, c *Cluster, o Options, w *loadgen.Workload, o
 		return Failover{}, err
 	}
 	from := time.Now()
-	r, err := old.api.Transfer(ctx, volumeName, "")
+	r, err := old.api.MoveVolume(ctx, volumeName, "")
 	if err != nil {
 		return Failover{}, fmt.Errorf("transfer: %w", err)
 	}

@@ -8,6 +8,8 @@ import (
 	"net/netip"
 	"os"
 	"path/filepath"
+	"strconv"
+	"strings"
 )
 
 // Local is a node's own configuration file. It holds the per-machine settings that do not belong in
@@ -221,4 +223,12 @@ func (d *decoder) limits(l *Limits) {
 	if d.usable("limits.inflight_bytes") && l.InflightBytes < minInflight {
 		d.failAt("limits.inflight_bytes", "the value must be at least %v", Size(minInflight))
 	}
+}
+
+// WithPort adds the default node port to an address that has no port.
+func WithPort(address string) string {
+	if _, _, err := net.SplitHostPort(address); err == nil {
+		return address
+	}
+	return net.JoinHostPort(strings.Trim(address, "[]"), strconv.Itoa(DefaultPort))
 }

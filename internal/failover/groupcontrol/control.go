@@ -12,11 +12,14 @@ import (
 	"time"
 
 	"holdfast/internal/admin/api"
+	"holdfast/internal/admin/apiserver"
+	"holdfast/internal/admin/peerapi"
 	"holdfast/internal/base/clock"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/failover"
+	"holdfast/internal/failover/failoverapi"
 )
 
 // Controller is the cluster leader's side of failover groups. It grants leases and decides where
@@ -62,7 +65,7 @@ type Cluster interface {
 // Peers provides access to the other nodes.
 type Peers interface {
 	// Client returns a client for a node's API that acts on behalf of by.
-	Client(node uint64, by string) (*api.Client, error)
+	Client(node uint64, by string) (*peerapi.Client, error)
 	// Addresses returns the known IP addresses of the other nodes.
 	Addresses() []netip.Addr
 }
@@ -114,7 +117,7 @@ func (c *Controller) TurnedOff(node uint64) {
 	c.off = node
 }
 
-// RunGroups implements api.Backend.
+// RunGroups implements failoverapi.Leases.
 func (c *Controller) RunGroups(ctx context.Context, node uint64, report failover.Report) (failover.Answer, error) {
 	var answer failover.Answer
 	from := node
@@ -151,7 +154,7 @@ func (c *Controller) RunGroups(ctx context.Context, node uint64, report failover
 	if err != nil {
 		return answer, err
 	}
-	if answer, err = peer.RunGroups(ctx, report); err != nil {
+	if answer, err = (failoverapi.Client{Client: peer}).RunGroups(ctx, report); err != nil {
 		return failover.Answer{}, err
 	}
 	answer, err = ownDefinitions(c.cfg.Cluster.State(), &report, answer)
@@ -222,7 +225,7 @@ func (c *Controller) MayConfirm(e *cluster.GroupEnded) error {
 	err := c.withArbiter(func(a *failover.Arbiter, s *cluster.State, now time.Duration) {
 		if !a.Confirm(s, e.Name, e.Epoch, now) {
 			g := s.FailoverGroup(e.Name)
-			refused = api.Errorf(http.StatusConflict, "node %s responded a moment ago and may be running %s; use `holdfast group move %s` to stop the group there", s.NodeName(g.Holder), e.Name, e.Name)
+			refused = api.Errorf(http.StatusConflict, "node %s responded a moment ago and may be running %s; use `holdfast move %s` to stop the group there", s.NodeName(g.Holder), e.Name, e.Name)
 		}
 	})
 	return errors.Join(refused, err)
@@ -355,7 +358,7 @@ func groupState(g *cluster.FailoverGroup, silent bool, said failover.GroupReport
 	return api.GroupStarting
 }
 
-// ExplainGroup implements api.Backend.
+// ExplainGroup implements publicapi.Groups.
 func (c *Controller) ExplainGroup(ctx context.Context, name string, without []string) (api.GroupExplanation, error) {
 	x := api.GroupExplanation{Without: without, Events: []cluster.Event{}}
 	state := c.cfg.Cluster.State()
@@ -373,7 +376,7 @@ func (c *Controller) ExplainGroup(ctx context.Context, name string, without []st
 			x.Then = s.Simulate(name, a.Observe(s, now, time.Now()), without)
 		}
 	})
-	if leader := c.cfg.Cluster.Leader(); err != nil && leader != 0 && leader != c.cfg.Self && !api.Forwarded(ctx) {
+	if leader := c.cfg.Cluster.Leader(); err != nil && leader != 0 && leader != c.cfg.Self && !apiserver.Forwarded(ctx) {
 		peer, err := c.cfg.Peers.Client(leader, c.cfg.Name)
 		if err != nil {
 			return x, err

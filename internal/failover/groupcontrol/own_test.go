@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"holdfast/internal/admin/api"
+	"holdfast/internal/admin/peerapi"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/failover"
@@ -29,8 +29,8 @@ func (follower) Leader() uint64          { return 2 }
 func (follower) ServingTerm() uint64     { return 0 }
 func (follower) Addresses() []netip.Addr { return nil }
 
-func (f follower) Client(uint64, string) (*api.Client, error) {
-	return api.NewRemoteClient("node b", "", func(ctx context.Context) (net.Conn, error) {
+func (f follower) Client(uint64, string) (*peerapi.Client, error) {
+	return peerapi.NewRemoteClient("node b", "", func(ctx context.Context) (net.Conn, error) {
 		return new(net.Dialer).DialContext(ctx, "tcp", f.leader)
 	}), nil
 }

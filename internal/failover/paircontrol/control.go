@@ -14,8 +14,10 @@ import (
 	"time"
 
 	"holdfast/internal/admin/api"
+	"holdfast/internal/admin/peerapi"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
+	"holdfast/internal/failover/failoverapi"
 	"holdfast/internal/failover/pair"
 	"holdfast/internal/raft/core"
 )
@@ -59,7 +61,7 @@ type Cluster interface {
 // Peers provides access to the other nodes.
 type Peers interface {
 	// Client returns a client for a node's API that acts on behalf of by.
-	Client(node uint64, by string) (*api.Client, error)
+	Client(node uint64, by string) (*peerapi.Client, error)
 }
 
 // Controller runs a node's side of a pair.
@@ -181,12 +183,12 @@ func (c *Controller) ask(ctx context.Context, other uint64) {
 	ctx, cancel := context.WithTimeout(ctx, askTimeout)
 	defer cancel()
 	asked := c.now()
-	if w, err := peer.AskPartner(ctx, c.node.Question()); err == nil {
+	if w, err := (failoverapi.Client{Client: peer}).AskPartner(ctx, c.node.Question()); err == nil {
 		c.decide(func(v *pair.View) pair.Reason { return c.node.HandleResponse(v, asked, w) })
 	}
 }
 
-// Answer implements api.Pair.
+// Answer implements failoverapi.Pair.
 func (c *Controller) Answer(q pair.Question) (w pair.Response) {
 	c.decide(func(v *pair.View) pair.Reason {
 		w = c.node.Answer(v, q)
@@ -201,7 +203,7 @@ func (c *Controller) Answer(q pair.Question) (w pair.Response) {
 	return w
 }
 
-// Turn implements api.Pair.
+// Turn implements failoverapi.Pair.
 func (c *Controller) Turn(r pair.Report) (o pair.Order) {
 	c.decide(func(v *pair.View) (went pair.Reason) {
 		o, went = c.node.HandleReport(v, r)
@@ -210,7 +212,7 @@ func (c *Controller) Turn(r pair.Report) (o pair.Order) {
 	return o
 }
 
-// ConfirmOff implements api.Pair.
+// ConfirmOff implements workflow.Pair.
 func (c *Controller) ConfirmOff(name string) (api.OffResult, error) {
 	s := c.cfg.Cluster.State()
 	switch n := s.NodeNamed(name); {
@@ -219,7 +221,7 @@ func (c *Controller) ConfirmOff(name string) (api.OffResult, error) {
 	case n.Number == c.cfg.Self:
 		return api.OffResult{}, api.Errorf(http.StatusConflict, "this is node %s; specify the node that is off", name)
 	case !s.IsPair() && len(c.status.Load().Waits) == 0:
-		return api.OffResult{}, api.Errorf(http.StatusConflict, "this command applies only to a two-node cluster with fencing devices. In this cluster, use `holdfast group confirm-stopped` to release a failover group, or `holdfast recover` to continue without permanently lost nodes")
+		return api.OffResult{}, api.ErrNoPair
 	}
 	var err error
 	c.decide(func(v *pair.View) pair.Reason {
@@ -234,7 +236,7 @@ func (c *Controller) ConfirmOff(name string) (api.OffResult, error) {
 	case err != nil:
 		return api.OffResult{}, api.Errorf(http.StatusConflict, "%v. Start node %s to avoid losing data. If it is permanently lost, run `holdfast recover`", err, name)
 	}
-	return api.OffResult{Node: c.cfg.Name, Behind: volumeNames(s, c.status.Load().Behind)}, nil
+	return api.OffResult{Alone: c.cfg.Name, Behind: volumeNames(s, c.status.Load().Behind)}, nil
 }
 
 // Leave lets the other node continue alone without fencing this node, which is shutting down.

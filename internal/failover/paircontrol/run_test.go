@@ -13,7 +13,8 @@ import (
 	"time"
 
 	"holdfast/internal/admin/api"
-	"holdfast/internal/admin/api/apitest"
+	"holdfast/internal/admin/peerapi"
+	"holdfast/internal/admin/peerapi/apitest"
 	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
@@ -101,7 +102,7 @@ func (w *world) State() *cluster.State { return w.state }
 func (w *world) Leader() uint64        { return w.leader }
 
 // Client returns node b, which asks a question of its own whenever it answers one.
-func (w *world) Client(uint64, string) (*api.Client, error) {
+func (w *world) Client(uint64, string) (*peerapi.Client, error) {
 	return apitest.Client(w.ctx, func(pair.Question) (pair.Response, error) {
 		var silent bool
 		var delay time.Duration

@@ -150,3 +150,32 @@ func samePublicKey(a, b crypto.PublicKey) bool {
 	key, ok := a.(interface{ Equal(crypto.PublicKey) bool })
 	return ok && key.Equal(b)
 }
+
+// ParseBundle parses a certificate, its key and the cluster's CA certificates. They may be in any
+// order, except that the certificate must precede the CA certificates.
+func ParseBundle(text []byte) (*Credentials, error) {
+	var cert, ca []byte
+	var key crypto.Signer
+	for {
+		var block *pem.Block
+		if block, text = pem.Decode(text); block == nil {
+			break
+		}
+		switch one := pem.EncodeToMemory(block); {
+		case block.Type == "PRIVATE KEY":
+			k, err := ParseKey(one)
+			if err != nil {
+				return nil, fmt.Errorf("parse the private key: %w", err)
+			}
+			key = k
+		case block.Type == "CERTIFICATE" && cert == nil:
+			cert = one
+		case block.Type == "CERTIFICATE":
+			ca = append(ca, one...)
+		}
+	}
+	if cert == nil || ca == nil || key == nil {
+		return nil, errors.New("the file must contain a certificate, its private key, and the cluster's certificate authority in PEM format, as `holdfast cert create` prints them")
+	}
+	return NewCredentials(cert, key, ca)
+}

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"holdfast/internal/admin/api"
+	"holdfast/internal/admin/peerapi"
 	"holdfast/internal/cluster"
 	"holdfast/internal/network/identity"
 )
@@ -38,7 +39,7 @@ func (o *Service) NodeCertificate(ctx context.Context, number uint64, request st
 		return api.CertificateResult{}, api.Errorf(http.StatusForbidden, "only nodes of the cluster can renew a node's certificate")
 	}
 	if o.id.ClusterKey == nil {
-		return o.askDataNode(ctx, func(c *api.Client) (api.CertificateResult, error) { return c.NodeCertificate(ctx, request) })
+		return o.askDataNode(ctx, func(c *peerapi.Client) (api.CertificateResult, error) { return c.NodeCertificate(ctx, request) })
 	}
 	cert, err := o.sign(request, number, member.Name)
 	if err != nil {
@@ -97,7 +98,7 @@ func (o *Service) certificate(pem []byte) (api.CertificateResult, error) {
 }
 
 // askDataNode sends a request that a witness cannot handle to each data node in turn.
-func (o *Service) askDataNode(ctx context.Context, ask func(c *api.Client) (api.CertificateResult, error)) (api.CertificateResult, error) {
+func (o *Service) askDataNode(ctx context.Context, ask func(c *peerapi.Client) (api.CertificateResult, error)) (api.CertificateResult, error) {
 	errs := []error{api.Errorf(http.StatusServiceUnavailable, "no data node is responding, and a witness cannot sign certificates")}
 	s := o.cluster.State()
 	for i := range s.Nodes {

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"holdfast/internal/admin/api"
+	"holdfast/internal/admin/peerapi"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/join"
 	"holdfast/internal/network/identity"
@@ -31,7 +32,7 @@ type Cluster interface {
 	// Do executes a cluster command on behalf of a user, and returns when this node has applied it.
 	Do(ctx context.Context, by string, cmd cluster.Command) (cluster.Result, error)
 	// Peer returns a client for another node's API.
-	Peer(node uint64) (*api.Client, error)
+	Peer(node uint64) (*peerapi.Client, error)
 }
 
 // Service is a node's join service. It admits machines to the cluster and signs certificates.

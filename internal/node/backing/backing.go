@@ -105,7 +105,7 @@ func (k OnGroup) Concerns(e *cluster.Event) bool {
 
 // WhyPlaced implements Kind.
 func (k OnGroup) WhyPlaced() string {
-	return fmt.Sprintf("it is on the storage of group %s: `holdfast group show %[1]s`", k.spec.Group)
+	return fmt.Sprintf("it is on the storage of group %s: `holdfast explain %[1]s`", k.spec.Group)
 }
 
 // WhyAbsent implements Kind.
@@ -113,5 +113,5 @@ func (k OnGroup) WhyAbsent() string { return "group " + k.spec.Group + " is not 
 
 // WhyUnserved implements Kind.
 func (k OnGroup) WhyUnserved() string {
-	return fmt.Sprintf("volume %s is not being served right now: `holdfast group show %s` shows why", k.spec.Name, k.spec.Group)
+	return fmt.Sprintf("volume %s is not being served right now: `holdfast explain %s` shows why", k.spec.Name, k.spec.Group)
 }

@@ -18,6 +18,7 @@ import (
 	"time"
 
 	"holdfast/internal/admin/api"
+	"holdfast/internal/admin/peerapi"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
@@ -73,13 +74,13 @@ type Cluster interface {
 // Peers provides access to the other nodes.
 type Peers interface {
 	// Client returns a client for a node's API that acts on behalf of the user named in by.
-	Client(node uint64, by string) (*api.Client, error)
+	Client(node uint64, by string) (*peerapi.Client, error)
 }
 
 // New returns a node's backup server.
 func New(c Config) *Server { return &Server{cfg: c} }
 
-// Backup implements api.Backend. It reads from a follower if one is in sync, to minimize the impact
+// Backup implements publicapi.Backups. It reads from a follower if one is in sync, to minimize the impact
 // on clients.
 func (b *Server) Backup(ctx context.Context, by, name string, o api.BackupOptions, w io.Writer) (err error) {
 	defer func() {
@@ -196,7 +197,7 @@ func (b *Server) bestForBackup(v *api.VolumeStatus) uint64 {
 	return best
 }
 
-// Restore implements api.Backend.
+// Restore implements publicapi.Backups.
 func (b *Server) Restore(ctx context.Context, by string, spec config.VolumeSpec, o api.RestoreOptions, r io.Reader) error {
 	if err := cluster.CheckVolume(&spec); err != nil {
 		return api.Errorf(http.StatusBadRequest, "%v", err)

@@ -18,7 +18,8 @@ import (
 	"time"
 
 	"holdfast/internal/admin/api"
-	"holdfast/internal/admin/api/apitest"
+	"holdfast/internal/admin/peerapi"
+	"holdfast/internal/admin/peerapi/apitest"
 	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/join"
@@ -206,7 +207,7 @@ func (n *testNode) peer(number uint64) *testNode {
 
 func (n *testNode) Answers(_ context.Context, node uint64) bool { return n.peer(node) != nil }
 
-func (n *testNode) Client(node uint64, by string) (*api.Client, error) {
+func (n *testNode) Client(node uint64, by string) (*peerapi.Client, error) {
 	leader := n.peer(node)
 	if leader == nil {
 		return nil, io.ErrClosedPipe

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"holdfast/internal/admin/api"
+	"holdfast/internal/admin/peerapi"
 	"holdfast/internal/admin/peers"
 	"holdfast/internal/admin/report"
 	"holdfast/internal/base/clock"
@@ -53,7 +54,7 @@ type Config struct {
 // Peers provides access to the other nodes.
 type Peers interface {
 	// Client returns a client for a node's API that acts on behalf of the user named in by.
-	Client(node uint64, by string) (*api.Client, error)
+	Client(node uint64, by string) (*peerapi.Client, error)
 	// Answers reports whether a node is responding.
 	Answers(ctx context.Context, node uint64) bool
 }

@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"holdfast/internal/admin/api"
+	"holdfast/internal/admin/peerapi"
 	"holdfast/internal/admin/report"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
@@ -56,7 +57,7 @@ type Config struct {
 // Peers provides access to the other nodes.
 type Peers interface {
 	// Client returns a client for a node's API that acts on behalf of the user named in by.
-	Client(node uint64, by string) (*api.Client, error)
+	Client(node uint64, by string) (*peerapi.Client, error)
 }
 
 // New returns the ports of a node.

@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"holdfast/internal/admin/api"
+	"holdfast/internal/admin/peerapi"
 	"holdfast/internal/admin/peers"
 	"holdfast/internal/admin/report"
 	"holdfast/internal/base/wait"
@@ -67,13 +68,13 @@ type Cluster interface {
 // Peers provides access to the other nodes.
 type Peers interface {
 	// Client returns a client for a node's API that acts on behalf of the user named in by.
-	Client(node uint64, by string) (*api.Client, error)
+	Client(node uint64, by string) (*peerapi.Client, error)
 }
 
 // New returns the recoverer of a node.
 func New(c Config) *Recoverer { return &Recoverer{cfg: c} }
 
-// Recover implements api.Backend.
+// Recover implements publicapi.Recoverer.
 func (r *Recoverer) Recover(ctx context.Context, by string, q api.RecoverRequest) (api.Recovery, error) {
 	if replica.IsWitness(r.cfg.Self) {
 		return api.Recovery{}, api.Errorf(http.StatusConflict, "node %s is a witness and holds no data: run this on a remaining data node", r.cfg.Name)

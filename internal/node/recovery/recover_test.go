@@ -13,7 +13,8 @@ import (
 	"time"
 
 	"holdfast/internal/admin/api"
-	"holdfast/internal/admin/api/apitest"
+	"holdfast/internal/admin/peerapi"
+	"holdfast/internal/admin/peerapi/apitest"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/raft/replica"
@@ -73,7 +74,7 @@ func (w *world) Do(_ context.Context, _ string, cmd cluster.Command) (cluster.Re
 	return cluster.Result{}, w.refuse
 }
 
-func (w *world) Client(node uint64, _ string) (*api.Client, error) {
+func (w *world) Client(node uint64, _ string) (*peerapi.Client, error) {
 	return apitest.Client(w.ctx, func(struct{}) ([]api.LastCopy, error) {
 		if c, ok := w.copies[node]; ok {
 			return []api.LastCopy{c}, nil

@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"holdfast/internal/admin/api"
+	"holdfast/internal/admin/peerapi"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
@@ -45,7 +46,7 @@ type Config struct {
 // Peers provides access to the other nodes.
 type Peers interface {
 	// Client returns a client for a node's API that acts on behalf of the user named in by.
-	Client(node uint64, by string) (*api.Client, error)
+	Client(node uint64, by string) (*peerapi.Client, error)
 	// Addresses returns the known IP addresses of the other nodes.
 	Addresses() []netip.Addr
 }
@@ -185,7 +186,7 @@ func (c *Checker) check(ctx context.Context, kind address.Kind, prefix netip.Pre
 	return m.Check(ctx)
 }
 
-// CanServe implements api.Backend.
+// CanServe implements workflow.Checker.
 func (c *Checker) CanServe(ctx context.Context, spec config.VolumeSpec, here bool) ([]api.ServeCheck, error) {
 	if err := cluster.CheckVolume(&spec); err != nil {
 		return nil, api.Errorf(http.StatusBadRequest, "%v", err)
@@ -205,7 +206,7 @@ func (c *Checker) CanServe(ctx context.Context, spec config.VolumeSpec, here boo
 				found = append(found, c.canServe(limited, &spec))
 			} else if peer, err := c.cfg.Peers.Client(number, ""); err == nil {
 				// A node that is not responding, or runs an earlier release, contributes no result.
-				found, _ = peer.CanServe(limited, spec, true)
+				found, _ = peer.CanServe(limited, spec)
 			}
 			mu.Lock()
 			defer mu.Unlock()

@@ -20,8 +20,8 @@ import (
 	"log/slog"
 	"net/netip"
 
-	"holdfast/internal/admin/api"
 	"holdfast/internal/admin/metrics"
+	"holdfast/internal/admin/peerapi"
 	"holdfast/internal/cluster"
 	"holdfast/internal/network/address"
 	"holdfast/internal/network/forward"
@@ -47,7 +47,7 @@ type Host interface {
 	// stops.
 	Run(f func(ctx context.Context))
 	// Peer returns a client for another node's API.
-	Peer(node uint64) (*api.Client, error)
+	Peer(node uint64) (*peerapi.Client, error)
 	// PeerAddresses returns the known IP addresses of the other nodes.
 	PeerAddresses() []netip.Addr
 	// NewReplica completes cfg, creates this node's member of the volume's group, and records the

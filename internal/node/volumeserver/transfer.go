@@ -206,7 +206,7 @@ func (mv *mover) portOwner(ctx context.Context, node uint64) string {
 	}
 	limited, cancel := context.WithTimeout(ctx, servecheck.Timeout)
 	defer cancel()
-	checks, _ := c.CanServe(limited, *mv.spec.Load(), true) // the refusal stands without the detail
+	checks, _ := c.CanServe(limited, *mv.spec.Load()) // the refusal stands without the detail
 	for _, check := range checks {
 		for _, p := range check.Problems {
 			if p.Kind == api.ServePortTaken {

@@ -12,7 +12,8 @@ import (
 	"syscall"
 	"time"
 
-	"holdfast/internal/admin/api"
+	"holdfast/internal/admin/peerapi"
+	"holdfast/internal/failover/failoverapi"
 	"holdfast/internal/failover/grouprunner"
 )
 
@@ -28,7 +29,7 @@ func main() {
 	flag.Parse()
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM)
 	defer stop()
-	c := api.NewClient(*data)
+	c := failoverapi.Client{Client: peerapi.NewClient(*data)}
 	r, err := grouprunner.New(grouprunner.Config{
 		Dir: *state, Ask: c.RunGroups, Pair: c.PairTurn, Log: slog.New(slog.NewTextHandler(os.Stderr, nil)),
 		Events: c.Events, Storage: c.GroupStorage,

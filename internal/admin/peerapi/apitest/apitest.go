@@ -13,6 +13,7 @@ import (
 	"net/http"
 
 	"holdfast/internal/admin/api"
+	"holdfast/internal/admin/peerapi"
 )
 
 // ErrSilent makes a Client's node leave a request unanswered until the caller abandons it.
@@ -22,8 +23,8 @@ var ErrSilent = errors.New("the node is silent")
 // is sent as a refusal; any other error except ErrSilent closes the connection. All connections
 // close when ctx is done, because net/http keeps a connection whose request was canceled while it
 // was being dialed.
-func Client[Request, Response any](ctx context.Context, answer func(Request) (Response, error)) *api.Client {
-	return api.NewRemoteClient("the fake node", "", func(context.Context) (net.Conn, error) {
+func Client[Request, Response any](ctx context.Context, answer func(Request) (Response, error)) *peerapi.Client {
+	return peerapi.NewRemoteClient("the fake node", "", func(context.Context) (net.Conn, error) {
 		client, server := net.Pipe()
 		go func() {
 			defer context.AfterFunc(ctx, func() { server.Close() })()

@@ -1,4 +1,4 @@
-package cli
+package workflow
 
 import (
 	"slices"
@@ -50,9 +50,7 @@ func TestDrainInPair(t *testing.T) {
 
 func TestRollAwaitsGroups(t *testing.T) {
 	before, _ := withGroup()
-	if order := rollOrder(before, nil); order[2] != "a" {
-		t.Errorf("the order is %v: the group would move twice", order)
-	}
+	base := baseline(before, "a")
 	for _, c := range []struct {
 		name       string
 		change     func(g *api.GroupStatus)
@@ -67,8 +65,36 @@ func TestRollAwaitsGroups(t *testing.T) {
 	} {
 		s, g := withGroup()
 		c.change(g)
-		if leave, back := groupsLeave(before, s, "a"), groupsBack(before, s, "a"); (len(leave) == 0) != c.left || (back == "") != c.back {
+		if leave, back := groupsLeave(before, s, "a"), groupsBack(&base, s, "a"); (len(leave) == 0) != c.left || (back == "") != c.back {
 			t.Errorf("%s: waits for %q before the command, and for %q after it", c.name, leave, back)
 		}
+	}
+}
+
+// TestNothingToWaitFor distinguishes a volume that needs another node from a volume whose replica
+// is catching up.
+func TestNothingToWaitFor(t *testing.T) {
+	a, b := api.ReplicaStatus{Node: "a", Active: true, InSync: true}, api.ReplicaStatus{Node: "b", Active: true, InSync: true}
+	late, w := api.ReplicaStatus{Node: "b", Active: true}, api.ReplicaStatus{Node: "w", Witness: true}
+	for name, tt := range map[string]struct {
+		replicas []api.ReplicaStatus
+		want     bool
+	}{
+		"two copies": {[]api.ReplicaStatus{a, b}, true}, "one behind": {[]api.ReplicaStatus{a, late}, false},
+		"the witness is away": {[]api.ReplicaStatus{a, b, w}, false}, "nothing is known": {nil, false},
+	} {
+		s := &api.Status{Volumes: []api.VolumeStatus{{Name: "main", Replicas: tt.replicas}, {Name: "other"}}}
+		if got := complete(s, []string{"main"}); got != tt.want {
+			t.Errorf("%s: %v", name, got)
+		}
+	}
+}
+
+// TestDrainIgnoresOtherVolumes checks that drain does not wait for a volume that is down and has
+// nothing to do with the node.
+func TestDrainIgnoresOtherVolumes(t *testing.T) {
+	s := &api.Status{Volumes: []api.VolumeStatus{{Name: "other", Members: []string{"d"}}}}
+	if waits := stillNeeded(s, s, "a", report.HurtByDrain); len(waits) > 0 {
+		t.Errorf("it waits for %q", waits)
 	}
 }

@@ -1,4 +1,4 @@
-package api
+package peerapi
 
 import (
 	"context"
@@ -10,6 +10,9 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"holdfast/internal/admin/api"
+	"holdfast/internal/admin/apiserver"
 )
 
 func TestHostileWitnessStatus(t *testing.T) {
@@ -20,7 +23,7 @@ func TestHostileWitnessStatus(t *testing.T) {
 		{"an offset that Go cannot format", `{"started":"2026-01-01T00:00:00+24:00"}`, false},
 		{"a year that is negative in UTC", `{"started":"0000-01-01T00:00:00+01:00"}`, false},
 		{"many empty volumes", `{"volumes":[` + strings.Repeat("{},", 100_000) + `null]}`, false},
-		{"too many bytes", `{"release":"` + strings.Repeat("x", maxBodyBytes) + `"}`, true},
+		{"too many bytes", `{"release":"` + strings.Repeat("x", api.MaxBodyBytes) + `"}`, true},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { _, _ = io.WriteString(w, tc.body) }))
@@ -43,7 +46,7 @@ func TestHostileWitnessStatus(t *testing.T) {
 
 func TestUnencodableAnswerIsAnError(t *testing.T) {
 	w := httptest.NewRecorder()
-	if answer(w, time.Date(-1, 1, 1, 0, 0, 0, 0, time.UTC), nil); w.Code != http.StatusInternalServerError {
+	if apiserver.Answer(w, time.Date(-1, 1, 1, 0, 0, 0, 0, time.UTC), nil); w.Code != http.StatusInternalServerError {
 		t.Errorf("status %d, body %q", w.Code, w.Body)
 	}
 }

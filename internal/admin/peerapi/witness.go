@@ -1,9 +1,11 @@
-package api
+package peerapi
 
 import (
 	"context"
+	"net/http"
 	"time"
 
+	"holdfast/internal/admin/api"
 	"holdfast/internal/cluster"
 )
 
@@ -16,15 +18,15 @@ type witnessStatus struct {
 	ClusterLeader string    `json:"cluster_leader"`
 
 	Nodes [2 * cluster.MaxNodes]*struct {
-		ID     uint64                       `json:"id"`
-		Peer   string                       `json:"peer"`
-		Faults [2 * cluster.MaxNodes]*Fault `json:"faults"`
+		ID     uint64                           `json:"id"`
+		Peer   string                           `json:"peer"`
+		Faults [2 * cluster.MaxNodes]*api.Fault `json:"faults"`
 	} `json:"nodes"`
 	Volumes [maxWitnessVolumes]*struct {
-		ID     uint32    `json:"id"`
-		Term   uint64    `json:"term"`
-		Leader string    `json:"leader"`
-		Faults [4]*Fault `json:"faults"`
+		ID     uint32        `json:"id"`
+		Term   uint64        `json:"term"`
+		Leader string        `json:"leader"`
+		Faults [4]*api.Fault `json:"faults"`
 	} `json:"volumes"`
 }
 
@@ -34,19 +36,26 @@ const maxWitnessVolumes = 1024
 // Distrust marks c as the client of a witness, which must not be able to exhaust the caller's
 // memory. Its answers are bounded, and Status returns only what a witness is asked about. c must
 // not be in use yet.
-func (c *Client) Distrust() { c.distrusted = true }
+func (c *Client) Distrust() {
+	c.distrusted = true
+	c.Conn.Bound()
+}
 
-func (c *Client) witnessStatus(ctx context.Context, path string) (Status, error) {
-	said, err := get[witnessStatus](ctx, c, path)
-	if err != nil {
-		return Status{}, err
+// Status returns the cluster's status, or only this node's if local is set.
+func (c *Client) Status(ctx context.Context, local bool) (api.Status, error) {
+	if !c.distrusted {
+		return c.Client.Status(ctx, local)
 	}
-	s := Status{Release: said.Release, Started: encodable(said.Started), Time: encodable(said.Time), ClusterLeader: said.ClusterLeader}
+	said, err := api.Call[witnessStatus](ctx, c.Conn, http.MethodGet, "/v1/status", api.StatusOptions{Local: local})
+	if err != nil {
+		return api.Status{}, err
+	}
+	s := api.Status{Release: said.Release, Started: encodable(said.Started), Time: encodable(said.Time), ClusterLeader: said.ClusterLeader}
 	for _, n := range present(said.Nodes[:]) {
-		s.Nodes = append(s.Nodes, NodeStatus{ID: n.ID, Peer: n.Peer, Faults: present(n.Faults[:])})
+		s.Nodes = append(s.Nodes, api.NodeStatus{ID: n.ID, Peer: n.Peer, Faults: present(n.Faults[:])})
 	}
 	for _, v := range present(said.Volumes[:]) {
-		s.Volumes = append(s.Volumes, VolumeStatus{ID: v.ID, Term: v.Term, Leader: v.Leader, Faults: present(v.Faults[:])})
+		s.Volumes = append(s.Volumes, api.VolumeStatus{ID: v.ID, Term: v.Term, Leader: v.Leader, Faults: present(v.Faults[:])})
 	}
 	return s, nil
 }

@@ -1,0 +1,70 @@
+// Package client calls the public API of a Holdfast cluster. Any data node can handle any request,
+// and applies the same safety checks as for the holdfast command, which uses this package.
+//
+// If the node refuses a request, the error is an [*Error]. Requests that wait, such as
+// [Client.Standby], stop waiting when their context ends, but committed changes remain.
+package client
+
+import (
+	"context"
+	"fmt"
+	"net"
+
+	"holdfast/internal/admin/api"
+	"holdfast/internal/cluster/config"
+	"holdfast/internal/network/identity"
+	"holdfast/internal/network/link"
+)
+
+// Client calls one node. It connects on demand and is safe for concurrent use.
+type Client api.Conn
+
+func (c *Client) conn() *api.Conn { return (*api.Conn)(c) }
+
+// Local returns a client for the node on this machine, given its data directory, which is usually
+// /var/lib/holdfast. The process must run as root or in the node's Unix group.
+func Local(dataDir string) *Client { return (*Client)(api.LocalConn(dataDir)) }
+
+// witnessBit is set in the node ID of a witness.
+const witnessBit = 1 << 32
+
+// Remote returns a client for the data node at address, which is a host with an optional port.
+// bundle is the output of `holdfast cert create`.
+func Remote(address string, bundle []byte) (*Client, error) {
+	creds, err := identity.ParseBundle(bundle)
+	if err != nil {
+		return nil, err
+	}
+	address = config.WithPort(address)
+	dialer := &link.Dialer{Creds: creds}
+	return (*Client)(api.NewConn("the node at "+address, "", func(ctx context.Context) (net.Conn, error) {
+		conn, err := dialer.Dial(ctx, address, 0, link.ProtoAPI)
+		if err != nil {
+			return nil, err // return a nil net.Conn, not an interface holding a nil *link.Conn
+		}
+		// A witness in the path could otherwise pose as the data node that was named.
+		if conn.Peer().Node&witnessBit != 0 {
+			conn.Close()
+			return nil, fmt.Errorf("node %s at that address is a witness: specify a data node", conn.Peer().Name)
+		}
+		return conn, nil
+	})), nil
+}
+
+// Close closes idle connections.
+func (c *Client) Close() { c.conn().Close() }
+
+// WithProgress returns a context whose requests report what the node is waiting for. f is called
+// from another goroutine, and must not block.
+func WithProgress(ctx context.Context, f func(text string)) context.Context {
+	return api.WithProgress(ctx, f)
+}
+
+// NewVolume returns a volume's configuration with default settings.
+func NewVolume(name string) VolumeSpec { return config.NewVolume(name) }
+
+// NewExport returns an export with default settings and no clients.
+func NewExport(path string) Export { return config.NewExport(path) }
+
+// NewGroup returns a failover group's configuration with default settings and no resources.
+func NewGroup(name string) GroupSpec { return config.NewGroup(name) }

@@ -1,0 +1,38 @@
+package client_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log"
+
+	"holdfast/client"
+)
+
+// This example creates a volume, and then prepares a node for a reboot.
+func Example() {
+	ctx := client.WithProgress(context.Background(), func(text string) { fmt.Println(text) })
+	c := client.Local("/var/lib/holdfast")
+	defer c.Close()
+
+	spec, export := client.NewVolume("main"), client.NewExport("/data")
+	export.Clients = []client.ExportClient{{Match: "10.0.0.0/24", Options: []string{"rw"}}}
+	spec.Exports, spec.Address.Kind = []client.Export{export}, client.AddressIP
+	if err := spec.Address.IP.UnmarshalText([]byte("10.0.0.50/24")); err != nil {
+		log.Fatal(err)
+	}
+	if _, err := c.CreateVolume(ctx, client.VolumeRequest{Spec: spec}); err != nil {
+		log.Fatal(err)
+	}
+	v, err := c.Volume(ctx, "main", client.VolumeOptions{Wait: true})
+	if err != nil {
+		log.Fatal(err)
+	}
+
+	_, err = c.Standby(ctx, v.Status.Leader, client.StandbyRequest{})
+	if refusal, ok := errors.AsType[*client.Error](err); ok {
+		fmt.Println("the node is still needed:", refusal.Message)
+	} else if err != nil {
+		log.Fatal(err)
+	}
+}

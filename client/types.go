@@ -1,0 +1,158 @@
+package client
+
+import (
+	"holdfast/internal/admin/api"
+	"holdfast/internal/cluster/config"
+	"holdfast/internal/cluster/event"
+)
+
+// The API's messages. docs/reference/api.md and the OpenAPI description document their fields.
+type (
+	AddressStatus       = api.AddressStatus
+	Alert               = api.Alert
+	Answer              = api.Answer
+	ApplyRequest        = api.ApplyRequest
+	BackupOptions       = api.BackupOptions
+	Certificate         = api.Certificate
+	CertificateRequest  = api.CertificateRequest
+	CertificateResult   = api.CertificateResult
+	Change              = api.Change
+	CheckResult         = api.CheckResult
+	ClientStatus        = api.ClientStatus
+	ClusterGroup        = api.ClusterGroup
+	Config              = api.Config
+	DuplicateOwners     = api.DuplicateOwners
+	Effect              = api.Effect
+	Error               = api.Error
+	Explanation         = api.Explanation
+	Fault               = api.Fault
+	FaultKind           = api.FaultKind
+	FileDifference      = api.FileDifference
+	Finding             = api.Finding
+	FindingStatus       = api.FindingStatus
+	GroupBaseline       = api.GroupBaseline
+	GroupExplanation    = api.GroupExplanation
+	GroupFailure        = api.GroupFailure
+	GroupOptions        = api.GroupOptions
+	GroupRecoverRequest = api.GroupRecoverRequest
+	GroupRequest        = api.GroupRequest
+	GroupState          = api.GroupState
+	GroupStatus         = api.GroupStatus
+	Guard               = api.Guard
+	LastCopy            = api.LastCopy
+	LockStatus          = api.LockStatus
+	LogStatus           = api.LogStatus
+	MaintenanceRequest  = api.MaintenanceRequest
+	Member              = api.Member
+	NodeSettings        = api.NodeSettings
+	NodeState           = api.NodeState
+	NodeStatus          = api.NodeStatus
+	OffResult           = api.OffResult
+	Reason              = api.Reason
+	RecoverRequest      = api.RecoverRequest
+	Recovery            = api.Recovery
+	Refused             = api.Refused
+	Removal             = api.Removal
+	RemoveNodeOptions   = api.RemoveNodeOptions
+	Repair              = api.Repair
+	RepairRequest       = api.RepairRequest
+	ReplicaDigest       = api.ReplicaDigest
+	ReplicaStatus       = api.ReplicaStatus
+	ReplicateRequest    = api.ReplicateRequest
+	Replicated          = api.Replicated
+	RestoreOptions      = api.RestoreOptions
+	ResumeRequest       = api.ResumeRequest
+	Revocation          = api.Revocation
+	RevokeOptions       = api.RevokeOptions
+	Safety              = api.Safety
+	Setting             = api.Setting
+	Severity            = api.Severity
+	SpaceStatus         = api.SpaceStatus
+	Standby             = api.Standby
+	StandbyRequest      = api.StandbyRequest
+	Status              = api.Status
+	Successor           = api.Successor
+	Token               = api.Token
+	TokenRequest        = api.TokenRequest
+	TokenResult         = api.TokenResult
+	TransferResult      = api.TransferResult
+	Verdict             = api.Verdict
+	Volume              = api.Volume
+	VolumeOptions       = api.VolumeOptions
+	VolumeRequest       = api.VolumeRequest
+	VolumeStatus        = api.VolumeStatus
+	VoterStatus         = api.VoterStatus
+	Event               = event.Event
+	EventKind           = event.Kind
+)
+
+// The cluster's configuration. docs/reference/configuration.md documents its keys.
+type (
+	Spec          = config.Spec
+	NodeSpec      = config.NodeSpec
+	VolumeSpec    = config.VolumeSpec
+	GroupSpec     = config.GroupSpec
+	Address       = config.Address
+	ExtraAddress  = config.ExtraAddress
+	Export        = config.Export
+	Failback      = config.Failback
+	Fence         = config.Fence
+	GroupResource = config.GroupResource
+	ExecResource  = config.ExecResource
+	MountResource = config.MountResource
+	Monitor       = config.Monitor
+	Size          = config.Size
+	Duration      = config.Duration
+	Prefix        = config.Prefix
+	Mode          = config.Mode
+	ExportClient  = config.Client
+	SettingChange = config.Change
+	SettingOp     = config.Op
+)
+
+// The values of the enumerated types.
+const (
+	NodeSelf          = api.NodeSelf
+	NodeAnswers       = api.NodeAnswers
+	NodeSilent        = api.NodeSilent
+	NodeUnknown       = api.NodeUnknown
+	NodeRefuses       = api.NodeRefuses
+	NodeExpired       = api.NodeExpired
+	SafetyFull        = api.SafetyFull
+	SafetyReduced     = api.SafetyReduced
+	SafetyNone        = api.SafetyNone
+	SafetyDown        = api.SafetyDown
+	SafetyUnknown     = api.SafetyUnknown
+	EffectAvoided     = api.EffectAvoided
+	EffectLastResort  = api.EffectLastResort
+	EffectUnable      = api.EffectUnable
+	FindingOK         = api.FindingOK
+	FindingWarning    = api.FindingWarning
+	FindingProblem    = api.FindingProblem
+	FindingSkipped    = api.FindingSkipped
+	SeverityOK        = api.SeverityOK
+	SeverityAttention = api.SeverityAttention
+	SeverityReduced   = api.SeverityReduced
+	SeverityRisk      = api.SeverityRisk
+	SeverityDown      = api.SeverityDown
+	SeverityCutOff    = api.SeverityCutOff
+	SeverityRemoved   = api.SeverityRemoved
+	GroupRunning      = api.GroupRunning
+	GroupStarting     = api.GroupStarting
+	GroupStopping     = api.GroupStopping
+	GroupOff          = api.GroupOff
+	GroupWaiting      = api.GroupWaiting
+	GroupSilent       = api.GroupSilent
+	GroupUnknown      = api.GroupUnknown
+	GuardWatchdog     = api.GuardWatchdog
+	GuardFencing      = api.GuardFencing
+	GuardShared       = api.GuardShared
+	GuardManual       = api.GuardManual
+	GuardNone         = api.GuardNone
+	AddressIP         = config.AddressIP
+	AddressListen     = config.AddressListen
+	FailbackManual    = config.FailbackManual
+	FailbackAuto      = config.FailbackAuto
+	StorageExclusive  = config.StorageExclusive
+	StorageShared     = config.StorageShared
+)

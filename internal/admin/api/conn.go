@@ -1,0 +1,187 @@
+package api
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"net/http/httptrace"
+	"net/textproto"
+	"net/url"
+	"os"
+	"path/filepath"
+	"syscall"
+	"time"
+
+	"holdfast/internal/network/identity"
+)
+
+const (
+	// MaxBodyBytes limits the body of every request except a restore.
+	MaxBodyBytes = 4 << 20
+	// IdleTimeout is how long a node keeps an idle connection open.
+	IdleTimeout = 2 * time.Minute
+
+	// HeaderBy names the original caller when one node forwards a request to another.
+	HeaderBy = "Holdfast-By"
+	// HeaderVolume holds the JSON specification of the volume that a restore creates.
+	HeaderVolume = "Holdfast-Volume"
+	// HeaderProgress, in a request, asks for interim responses (102 Processing) while the node
+	// waits. In those responses it holds the percent-encoded progress message.
+	HeaderProgress = "Holdfast-Progress"
+)
+
+// Dial opens a connection to a node.
+type Dial func(ctx context.Context) (net.Conn, error)
+
+// Conn sends requests to one node. It is safe for concurrent use.
+type Conn struct {
+	http *http.Client
+	by   string
+	// where names the node in errors. dir is the node's data directory if its socket is used.
+	where, dir string
+	bounded    bool // see Bound
+}
+
+// LocalConn returns a Conn for the socket of the node with the given data directory.
+func LocalConn(dataDir string) *Conn {
+	path := filepath.Join(dataDir, SocketName)
+	var d net.Dialer
+	c := NewConn(path, "", func(ctx context.Context) (net.Conn, error) { return d.DialContext(ctx, "unix", path) })
+	c.dir = dataDir
+	return c
+}
+
+// NewConn returns a Conn for the node that dial connects to. where names the node in errors. by, if
+// not empty, is the caller on whose behalf a node forwards requests.
+func NewConn(where, by string, dial Dial) *Conn {
+	return &Conn{where: where, by: by, http: &http.Client{Transport: &http.Transport{
+		DialContext:     func(ctx context.Context, _, _ string) (net.Conn, error) { return dial(ctx) },
+		IdleConnTimeout: IdleTimeout / 2,
+	}}}
+}
+
+// Bound limits responses to MaxBodyBytes. c must not be in use yet.
+func (c *Conn) Bound() { c.bounded = true }
+
+// Close closes idle connections.
+func (c *Conn) Close() { c.http.CloseIdleConnections() }
+
+type progressKey struct{}
+
+// WithProgress returns a context whose requests report what the node is waiting for. f is called
+// from another goroutine, and must not block.
+func WithProgress(ctx context.Context, f func(text string)) context.Context {
+	return context.WithValue(ctx, progressKey{}, f)
+}
+
+// InQuery reports whether the options of a request with this method are in the URL's query rather
+// than in a JSON body.
+func InQuery(method string) bool { return method == http.MethodGet || method == http.MethodDelete }
+
+// Call sends a request and decodes the response. options may be nil. A refusal yields an *Error.
+func Call[T any](ctx context.Context, c *Conn, method, path string, options any) (T, error) {
+	var v T
+	var body io.Reader
+	switch {
+	case options == nil:
+	case InQuery(method):
+		path += EncodeQuery(options)
+	default:
+		b, err := json.Marshal(options)
+		if err != nil {
+			return v, fmt.Errorf("encode the request: %w", err)
+		}
+		body = bytes.NewReader(b)
+	}
+	r, err := c.Send(ctx, method, path, body, nil)
+	if err != nil {
+		return v, err
+	}
+	defer r.Close()
+	err = c.Decode(r, &v)
+	return v, err
+}
+
+// Decode reads a response that Send returned into v.
+func (c *Conn) Decode(r io.ReadCloser, v any) error {
+	if c.bounded {
+		r = http.MaxBytesReader(nil, r, MaxBodyBytes)
+	}
+	if err := json.NewDecoder(r).Decode(v); err != nil {
+		return fmt.Errorf("read the response from %s: %w", c.where, err)
+	}
+	// The connection is reused only if the response was read to its end.
+	_, _ = io.CopyN(io.Discard, r, int64(len("\n"))+1)
+	return nil
+}
+
+// Send sends a request and returns the response's body, which the caller must close. A refusal
+// yields an *Error.
+func (c *Conn) Send(ctx context.Context, method, path string, body io.Reader, header http.Header) (io.ReadCloser, error) {
+	progress, _ := ctx.Value(progressKey{}).(func(string))
+	if progress != nil {
+		ctx = httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{Got1xxResponse: func(_ int, h textproto.MIMEHeader) error {
+			if text, _ := url.PathUnescape(h.Get(HeaderProgress)); text != "" {
+				progress(text)
+			}
+			return nil
+		}})
+	}
+	req, err := http.NewRequestWithContext(ctx, method, "http://holdfast"+path, body)
+	if err != nil {
+		return nil, fmt.Errorf("build request: %w", err)
+	}
+	for k, v := range header {
+		req.Header[k] = v
+	}
+	if c.by != "" {
+		req.Header.Set(HeaderBy, c.by)
+	}
+	if progress != nil {
+		req.Header.Set(HeaderProgress, "true")
+	}
+	resp, err := c.http.Do(req)
+	if err != nil {
+		return nil, c.explain(err)
+	}
+	if resp.StatusCode == http.StatusOK {
+		return resp.Body, nil
+	}
+	defer resp.Body.Close()
+	e := &Error{Status: resp.StatusCode}
+	var into any = e
+	if c.bounded { // a few bytes of JSON must not become a large CheckResult
+		into = &struct {
+			Message *string `json:"error"`
+		}{&e.Message}
+	}
+	if err := json.NewDecoder(io.LimitReader(resp.Body, MaxBodyBytes)).Decode(into); err != nil || e.Message == "" {
+		e.Message = c.where + " responded with " + resp.Status
+	}
+	return nil, e
+}
+
+// explain adds advice for the administrator to a connection error.
+func (c *Conn) explain(err error) error {
+	var urlErr *url.Error // unwrapped because the request path is of no use to the reader
+	if errors.As(err, &urlErr) {
+		err = urlErr.Err
+	}
+	switch {
+	case c.dir == "":
+		return fmt.Errorf("request to %s failed: %w", c.where, err)
+	case errors.Is(err, os.ErrNotExist), errors.Is(err, syscall.ECONNREFUSED):
+		if _, none := identity.Load(identity.Dir(c.dir)); errors.Is(none, identity.ErrNone) {
+			return fmt.Errorf("no node is running on %s, and none was created there: create a cluster with `holdfast init`, join one with `holdfast join`, or specify another data directory with --data: %w", c.dir, err)
+		}
+		return fmt.Errorf("no node is running on %s: start it with `systemctl start holdfast`, or with `holdfast serve` if systemd does not manage it: %w", c.dir, err)
+	case errors.Is(err, os.ErrPermission):
+		return fmt.Errorf("cannot open %s: run this command as root or as a member of the node's Unix group (holdfast): %w", c.where, err)
+	}
+	return fmt.Errorf("request to the node at %s failed: %w", c.where, err)
+}

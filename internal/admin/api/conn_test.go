@@ -1,0 +1,73 @@
+package api
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"testing"
+
+	"holdfast/internal/network/identity"
+)
+
+func TestNoNode(t *testing.T) {
+	dir := t.TempDir()
+	if _, err := Call[Status](t.Context(), LocalConn(dir), http.MethodGet, "/v1/status", nil); err == nil || !strings.Contains(err.Error(), "no node is running on "+dir) {
+		t.Errorf("no socket: %v", err)
+	}
+	c := LocalConn(dir)
+	for _, tt := range []struct {
+		err  error
+		want string
+	}{
+		{syscall.ENOENT, "create a cluster with `holdfast init`"},
+		{syscall.ECONNREFUSED, "create a cluster with `holdfast init`"},
+		{syscall.EACCES, "run this command as root or as a member"},
+		{syscall.EPERM, "run this command as root or as a member"},
+		{io.ErrUnexpectedEOF, "request to the node at"},
+	} {
+		err := c.explain(&net.OpError{Op: "dial", Net: "unix", Err: os.NewSyscallError("connect", tt.err)})
+		if !errors.Is(err, tt.err) || !strings.Contains(err.Error(), tt.want) {
+			t.Errorf("%v is explained as %q", tt.err, err)
+		}
+	}
+	// If a node was created in the directory, it only needs to be started.
+	if err := errors.Join(os.Mkdir(identity.Dir(dir), 0o700), os.WriteFile(filepath.Join(identity.Dir(dir), "node.json"), []byte("{}"), 0o600)); err != nil {
+		t.Fatal(err)
+	}
+	if err := c.explain(syscall.ECONNREFUSED); !strings.Contains(err.Error(), "systemctl start holdfast") {
+		t.Errorf("a node that does not run is explained as %q", err)
+	}
+}
+
+// TestNotTheNode checks the case where another program responds on the socket.
+func TestNotTheNode(t *testing.T) {
+	for _, tt := range []struct {
+		name    string
+		handler http.HandlerFunc
+		want    string
+	}{
+		{"an error without a message", func(w http.ResponseWriter, _ *http.Request) { http.Error(w, "bad gateway", http.StatusBadGateway) }, "responded with 502"},
+		{"no JSON", func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, "hello") }, "read the response from"},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			dir := t.TempDir()
+			ln, err := net.Listen("unix", filepath.Join(dir, SocketName))
+			if err != nil {
+				t.Fatal(err)
+			}
+			srv := httptest.Server{Listener: ln, Config: &http.Server{Handler: tt.handler}}
+			srv.Start()
+			defer srv.Close()
+			if _, err := Call[Status](t.Context(), LocalConn(dir), http.MethodGet, "/v1/status", nil); err == nil || !strings.Contains(err.Error(), tt.want) {
+				t.Errorf("error %v, want %q", err, tt.want)
+			}
+		})
+	}
+}

@@ -1,0 +1,29 @@
+package api
+
+import "time"
+
+// Finding is the outcome of one check of a machine.
+type Finding struct {
+	// ID identifies the check for programs and never changes. Name is the human-readable name.
+	ID   string `json:"id"`
+	Name string `json:"name"`
+	// Status is the status of the worst observation.
+	Status FindingStatus `json:"status"`
+	// Found describes the observations in one or more sentences.
+	Found string `json:"found"`
+	// Advice says what to do. It is empty if no action is needed.
+	Advice string `json:"advice,omitempty"`
+	// Took is the duration of the check, in nanoseconds.
+	Took time.Duration `json:"took_ns"`
+}
+
+// FindingStatus ranks a Finding.
+type FindingStatus string
+
+// The values of FindingStatus.
+const (
+	FindingOK      FindingStatus = "ok"
+	FindingWarning FindingStatus = "warning" // works, but is suboptimal or worth knowing about
+	FindingProblem FindingStatus = "problem" // will not work, or puts data at risk
+	FindingSkipped FindingStatus = "skipped" // does not apply, or could not be determined
+)

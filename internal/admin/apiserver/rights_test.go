@@ -1,0 +1,105 @@
+package apiserver_test
+
+import (
+	"context"
+	"encoding/json"
+	"net/http"
+	"net/http/httptest"
+	"reflect"
+	"slices"
+	"strings"
+	"testing"
+
+	"holdfast/internal/admin/api"
+	"holdfast/internal/admin/apiserver"
+	"holdfast/internal/admin/peerapi"
+	"holdfast/internal/admin/publicapi"
+	"holdfast/internal/cluster"
+	"holdfast/internal/failover/failoverapi"
+)
+
+// routes holds all routes of a node. Their backends are nil, so a request that reaches one panics.
+var routes = slices.Concat(publicapi.Routes(publicapi.Backend{}), peerapi.Routes(nil, nil, nil, nil), failoverapi.Routes(nil, nil, nil))
+
+const (
+	reached  = 0 // the status of a request that reached the backend
+	commands = "POST " + peerapi.Prefix + "/commands"
+)
+
+func send(routes []apiserver.Route, from apiserver.Caller, pattern, body string) (code int) {
+	defer func() { _ = recover() }()
+	method, path, _ := strings.Cut(pattern, " ")
+	r := httptest.NewRequestWithContext(apiserver.WithCaller(context.Background(), from), method, strings.NewReplacer("{", "", "}", "").Replace(path), strings.NewReader(body))
+	r.Header.Set(api.HeaderBy, "root")
+	w := httptest.NewRecorder()
+	apiserver.Handler(routes).ServeHTTP(w, r)
+	return w.Code
+}
+
+func check(t *testing.T, from apiserver.Caller, pattern, body string, want int) {
+	t.Helper()
+	if got := send(routes, from, pattern, body); got != want {
+		t.Errorf("%s: %s %.80s: status %d, want %d", from.Party, pattern, body, got, want)
+	}
+}
+
+// checkCommands checks that every command is refused, both alone and hidden behind the only command
+// that a witness may send.
+func checkCommands(t *testing.T, from apiserver.Caller) {
+	for _, field := range reflect.VisibleFields(reflect.TypeFor[cluster.Command]()) {
+		if field.Type.Kind() != reflect.Pointer {
+			continue
+		}
+		for _, cmd := range []cluster.Command{{}, {ReportNode: &cluster.ReportNode{Number: 3}}} {
+			reflect.ValueOf(&cmd).Elem().FieldByIndex(field.Index).Set(reflect.New(field.Type.Elem()))
+			body, err := json.Marshal(cmd)
+			if err != nil {
+				t.Fatal(err)
+			}
+			check(t, from, commands, string(body), http.StatusForbidden)
+		}
+	}
+}
+
+// TestWitnessSendsEverything has a witness call every route and send every command. Packages
+// replica and node have tests of this name for Raft messages and protocols.
+func TestWitnessSendsEverything(t *testing.T) {
+	witness := apiserver.Caller{Name: "node 3", Node: 3, Party: cluster.PartyWitness}
+	for _, rt := range routes {
+		want := http.StatusForbidden
+		if rt.Pattern == "GET /v1/status" || rt.Pattern == "POST "+peerapi.Prefix+"/certificate" {
+			want = reached
+		}
+		check(t, witness, rt.Pattern, "{}", want)
+	}
+	checkCommands(t, witness)
+	check(t, witness, commands, `{"report_node":{"number":3}}`, reached)
+	check(t, witness, commands, `{"report_node":{"number":1}}`, http.StatusForbidden)
+	check(t, witness, commands, `{"report_node":{"number":3,"release":"`+strings.Repeat("x", 20_000)+`"}}`, http.StatusBadRequest)
+
+	var name string
+	send([]apiserver.Route{apiserver.Handle("GET /", cluster.RightStatus, func(ctx context.Context, none api.None) (api.None, error) {
+		name = apiserver.CallerOf(ctx).Name
+		return none, nil
+	})}, witness, "GET /", "")
+	if name != witness.Name {
+		t.Errorf("a witness passes for %q", name)
+	}
+}
+
+// TestCertificatesStayPublic checks that an administrator cannot bypass the safety checks through
+// the internal routes, and that a reader can only read.
+func TestCertificatesStayPublic(t *testing.T) {
+	admin, reader := apiserver.Caller{Party: cluster.PartyAdmin}, apiserver.Caller{Party: cluster.PartyReader}
+	for _, rt := range routes {
+		internal := strings.Contains(rt.Pattern, peerapi.Prefix)
+		if internal {
+			check(t, admin, rt.Pattern, "{}", http.StatusForbidden)
+		}
+		if internal || !strings.HasPrefix(rt.Pattern, "GET ") || rt.ID == "Backup" {
+			check(t, reader, rt.Pattern, "{}", http.StatusForbidden)
+		}
+	}
+	checkCommands(t, admin)
+	check(t, apiserver.Caller{Party: cluster.PartyLocal}, commands, `{"add_node":{}}`, http.StatusForbidden)
+}

@@ -1,0 +1,249 @@
+package publicapi
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"net"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/google/go-cmp/cmp"
+
+	"holdfast/client"
+	"holdfast/internal/admin/api"
+	"holdfast/internal/admin/apiserver"
+	"holdfast/internal/admin/workflow"
+	"holdfast/internal/cluster"
+	"holdfast/internal/cluster/config"
+)
+
+// fakeNode echoes requests in its responses.
+type fakeNode struct {
+	Leaders // nil, like Monitor; covers the methods that no test calls
+	Monitor
+	err error
+}
+
+func (f fakeNode) Status(_ context.Context, local bool) api.Status {
+	if local {
+		return api.Status{Node: "a", ID: 1}
+	}
+	return api.Status{Node: "a", ID: 1, Nodes: []api.NodeStatus{{Name: "b"}}}
+}
+
+func (f fakeNode) Check(_ context.Context, by, volume string) (api.CheckResult, error) {
+	return api.CheckResult{Volume: volume, Equal: true, Replicas: []api.ReplicaDigest{{Node: "a", Index: 7, Digest: "00"}}}, f.err
+}
+
+func (f fakeNode) Transfer(_ context.Context, by, volume, to string) (api.TransferResult, error) {
+	return api.TransferResult{Volume: volume, From: by, To: to, Seconds: 0.5}, f.err
+}
+
+func (f fakeNode) Do(_ context.Context, by string, cmd cluster.Command) (cluster.Result, error) {
+	if cmd.RemoveVolume == nil {
+		return cluster.Result{Error: "that is not to be done", Code: cluster.CodeConflict}, f.err
+	}
+	return cluster.Result{Revision: 5, Number: uint64(len(by))}, f.err
+}
+
+func (f fakeNode) Events(_ context.Context, after uint64, wait bool) ([]cluster.Event, error) {
+	if after == 9 {
+		return nil, f.err
+	}
+	return []cluster.Event{{Seq: after + 1}}, f.err
+}
+
+func (f fakeNode) Backup(_ context.Context, _, volume string, o api.BackupOptions, w io.Writer) error {
+	if volume == "none" {
+		return api.Errorf(http.StatusNotFound, "there is no such volume")
+	}
+	if _, err := fmt.Fprintf(w, "%s since %d here %t", volume, o.Since, o.Here); err != nil {
+		return err
+	}
+	return f.err
+}
+
+func (f fakeNode) Restore(_ context.Context, _ string, spec config.VolumeSpec, o api.RestoreOptions, r io.Reader) error {
+	b, err := io.ReadAll(r)
+	if err == nil && string(b) != spec.Name {
+		err = fmt.Errorf("%q is restored as %s, taking over: %t", b, spec.Name, o.TakeOver)
+	}
+	return err
+}
+
+func (fakeNode) State(context.Context) (*cluster.State, error) { return &cluster.State{}, nil }
+
+func (f fakeNode) routes() []apiserver.Route {
+	return Routes(Backend{Env: workflow.Env{Cluster: f}, Leaders: f, Monitor: f, Backups: f})
+}
+
+func quiet() *slog.Logger { return slog.New(slog.NewTextHandler(io.Discard, nil)) }
+
+// serve runs Serve in a new data directory and returns the directory and a stop function.
+func serve(t *testing.T, f fakeNode) (dir string, stop func() error) {
+	t.Helper()
+	dir = t.TempDir()
+	// A socket left by a killed process must not prevent listening.
+	stale, err := net.ListenUnix("unix", &net.UnixAddr{Name: filepath.Join(dir, api.SocketName), Net: "unix"})
+	if err != nil {
+		t.Fatal(err)
+	}
+	stale.SetUnlinkOnClose(false)
+	stale.Close()
+	ln, err := apiserver.Listen(dir)
+	if err != nil {
+		t.Fatal(err)
+	}
+	ctx, cancel := context.WithCancel(context.Background())
+	done := make(chan error, 1)
+	go func() { done <- apiserver.Serve(ctx, ln, f.routes(), apiserver.LocalUser, quiet()) }()
+	stop = func() error { cancel(); return <-done }
+	t.Cleanup(cancel)
+	return dir, stop
+}
+
+func TestClientAndServer(t *testing.T) {
+	dir, stop := serve(t, fakeNode{})
+	info, err := os.Stat(filepath.Join(dir, api.SocketName))
+	if err != nil {
+		t.Fatal(err)
+	}
+	if info.Mode().Perm() != 0o660 {
+		t.Errorf("the socket's mode is %v", info.Mode())
+	}
+	ctx := context.Background()
+	c := client.Local(dir)
+	// These volume and node names would break under careless encoding.
+	for _, name := range []string{"main", "a b", "x/y", "ü?to=z", "100%", "a&b=c"} {
+		check, err := c.Check(ctx, name)
+		want := api.CheckResult{Volume: name, Equal: true, Replicas: []api.ReplicaDigest{{Node: "a", Index: 7, Digest: "00"}}}
+		if diff := cmp.Diff(want, check); err != nil || diff != "" {
+			t.Errorf("check %q: %v\n%s", name, err, diff)
+		}
+		tr, err := c.MoveVolume(ctx, name, name)
+		if diff := cmp.Diff(api.TransferResult{Volume: name, From: "root", To: name, Seconds: 0.5}, tr); err != nil || diff != "" {
+			t.Errorf("transfer %q: %v\n%s", name, err, diff)
+		}
+	}
+	if err := stop(); err != nil {
+		t.Errorf("Serve: %v", err)
+	}
+	if _, err := os.Stat(filepath.Join(dir, api.SocketName)); !errors.Is(err, os.ErrNotExist) {
+		t.Errorf("the socket is left behind: %v", err)
+	}
+}
+
+// TestRequests sends each kind of request that has a body or whose response is more than one JSON
+// value.
+func TestRequests(t *testing.T) {
+	dir, _ := serve(t, fakeNode{})
+	c, ctx := client.Local(dir), context.Background()
+	if s, err := c.Status(ctx, false); err != nil || len(s.Nodes) != 1 {
+		t.Errorf("status %+v, %v", s, err)
+	}
+	if r, err := c.DeleteVolume(ctx, "v"); err != nil || r.Revision != 5 {
+		t.Errorf("change: %+v, %v", r, err)
+	}
+	var e *api.Error
+	if _, err := c.EndMaintenance(ctx); !errors.As(err, &e) || e.Status != http.StatusConflict {
+		t.Errorf("a refused change: %v", err)
+	}
+	for after, want := range map[uint64]int{3: 1, 9: 0} {
+		if list, err := c.Events(ctx, after, true); err != nil || len(list) != want || list == nil {
+			t.Errorf("events after %d: %v, %v", after, list, err)
+		}
+	}
+	r, err := c.Backup(ctx, "v", api.BackupOptions{Since: 7, Here: true})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer r.Close()
+	if b, err := io.ReadAll(r); err != nil || string(b) != "v since 7 here true" {
+		t.Errorf("backup %q, %v", b, err)
+	}
+	if _, err := c.Backup(ctx, "none", api.BackupOptions{}); !errors.As(err, &e) || e.Status != http.StatusNotFound {
+		t.Errorf("backup of nothing: %v", err)
+	}
+	spec := config.NewVolume("w")
+	spec.Address.Kind, spec.Listen = config.AddressListen, "127.0.0.1:2049"
+	if _, err := c.Restore(ctx, spec, api.RestoreOptions{Force: true}, strings.NewReader("w")); err != nil {
+		t.Error(err)
+	}
+	if _, err := c.Restore(ctx, spec, api.RestoreOptions{Force: true, TakeOver: true}, strings.NewReader("x")); err == nil || !strings.Contains(err.Error(), "restored as w, taking over: true") {
+		t.Errorf("a restore that fails: %v", err)
+	}
+}
+
+// TestBackupBreaks checks that a backup that fails midway cannot be mistaken for a complete backup.
+func TestBackupBreaks(t *testing.T) {
+	dir, _ := serve(t, fakeNode{err: errors.New("disk on fire")})
+	r, err := client.Local(dir).Backup(context.Background(), "v", api.BackupOptions{})
+	if err != nil {
+		return // the error was reported before the first byte
+	}
+	defer r.Close()
+	if b, err := io.ReadAll(r); err == nil {
+		t.Errorf("a backup that broke off reads as whole: %q", b)
+	}
+}
+
+func TestErrors(t *testing.T) {
+	for _, tt := range []struct {
+		name   string
+		err    error
+		status int
+	}{
+		{"of the node", api.Errorf(http.StatusConflict, "volume %s is led by %s", "v", "b"), http.StatusConflict},
+		{"wrapped", fmt.Errorf("volume v: %w", api.Errorf(http.StatusNotFound, "gone")), http.StatusNotFound},
+		{"any other", errors.New("disk on fire"), http.StatusInternalServerError},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			dir, _ := serve(t, fakeNode{err: tt.err})
+			_, err := client.Local(dir).Check(context.Background(), "v")
+			var e *api.Error
+			if !errors.As(err, &e) || e.Status != tt.status || e.Message != tt.err.Error() {
+				t.Errorf("error %#v, want %d with %q", err, tt.status, tt.err)
+			}
+		})
+	}
+}
+
+func TestRoutes(t *testing.T) {
+	h := apiserver.Handler(fakeNode{}.routes())
+	ctx := apiserver.WithCaller(t.Context(), apiserver.Caller{Party: cluster.PartyLocal})
+	for _, tt := range []struct {
+		method, path string
+		code         int
+	}{
+		{"GET", "/v1/status", 200},
+		{"POST", "/v1/status", 405},
+		{"POST", "/v1/volumes/v/check", 200},
+		{"GET", "/v1/volumes/v/check", 405},
+		{"POST", "/v1/volumes/v/move", 200},
+		{"POST", "/v1/volumes/v/move?to=b", 400},
+		{"GET", "/v1/status?local", 200},
+		{"GET", "/v1/status?locl", 400},
+		{"GET", "/v1/events?after=x", 400},
+		{"GET", "/v1/openapi.json", 200},
+		{"GET", "/v1/volumes/v/move", 405},
+		{"GET", "/", 404},
+		{"POST", "/v1/commands", 404},
+	} {
+		w := httptest.NewRecorder()
+		h.ServeHTTP(w, httptest.NewRequestWithContext(ctx, tt.method, tt.path, nil))
+		if w.Code != tt.code {
+			t.Errorf("%s %s: %d, want %d", tt.method, tt.path, w.Code, tt.code)
+		}
+		if tt.code == 200 && (w.Header().Get("Content-Type") != "application/json" || !json.Valid(w.Body.Bytes())) {
+			t.Errorf("%s %s: %s %q", tt.method, tt.path, w.Header().Get("Content-Type"), w.Body)
+		}
+	}
+}

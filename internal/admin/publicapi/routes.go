@@ -1,0 +1,279 @@
+// Package publicapi holds the routes of a node's public API. openapi.json and the API reference in
+// docs are generated from the route table: run `go test ./internal/admin/publicapi -update`.
+package publicapi
+
+import (
+	"context"
+	_ "embed"
+	"encoding/json"
+	"fmt"
+	"io"
+	"net/http"
+	"reflect"
+
+	"holdfast/internal/admin/api"
+	"holdfast/internal/admin/apiserver"
+	"holdfast/internal/admin/workflow"
+	"holdfast/internal/cluster"
+	"holdfast/internal/cluster/config"
+)
+
+//go:embed openapi.json
+var description []byte
+
+// Backend holds the parts of a node that the routes call. In all of them, by names the caller.
+type Backend struct {
+	Env       workflow.Env
+	Pair      workflow.Pair
+	Issuer    workflow.Issuer
+	Checker   workflow.Checker
+	Monitor   Monitor
+	Leaders   Leaders
+	Groups    Groups
+	Backups   Backups
+	Recoverer Recoverer
+}
+
+// Monitor reports on the cluster and the machine.
+type Monitor interface {
+	// Events returns the events after a sequence number, and waits for one if wait is set and there
+	// is none.
+	Events(ctx context.Context, after uint64, wait bool) ([]cluster.Event, error)
+	Doctor(ctx context.Context) ([]api.Finding, error)
+}
+
+// Leaders runs operations on a volume's leader, and forwards them if that is another node.
+type Leaders interface {
+	workflow.Leaders
+	Replicate(ctx context.Context, by, volume string, q api.ReplicateRequest) (api.Replicated, error)
+	Explain(ctx context.Context, by, volume string) (api.Explanation, error)
+	Locks(ctx context.Context, by, volume string) ([]api.LockStatus, error)
+	Release(ctx context.Context, by, volume, client string) ([]api.ClientStatus, error)
+}
+
+// Groups explains the placement of failover groups.
+type Groups interface {
+	ExplainGroup(ctx context.Context, name string, without []string) (api.GroupExplanation, error)
+}
+
+// Backups streams whole volumes.
+type Backups interface {
+	Backup(ctx context.Context, by, volume string, o api.BackupOptions, w io.Writer) error
+	Restore(ctx context.Context, by string, spec config.VolumeSpec, o api.RestoreOptions, r io.Reader) error
+}
+
+// Recoverer recovers volumes that have permanently lost their majority.
+type Recoverer interface {
+	Recover(ctx context.Context, by string, r api.RecoverRequest) (api.Recovery, error)
+}
+
+func by(ctx context.Context) string { return apiserver.CallerOf(ctx).Name }
+
+// Routes returns the public routes.
+func Routes(b Backend) []apiserver.Route {
+	nodes := workflow.Nodes{Env: b.Env, Pair: b.Pair}
+	volumes := workflow.Volumes{Env: b.Env, Checker: b.Checker}
+	replicas := workflow.Replicas{Env: b.Env, Leaders: b.Leaders}
+	groups := workflow.Groups{Env: b.Env}
+	access := workflow.Access{Env: b.Env, Issuer: b.Issuer}
+	return []apiserver.Route{
+		apiserver.Handle("GET /v1/openapi.json", cluster.RightRead, func(context.Context, api.None) (json.RawMessage, error) { return description, nil }).
+			Doc("OpenAPI", "Returns the OpenAPI description."),
+		apiserver.Handle("GET /v1/status", cluster.RightStatus, b.status).
+			Doc("Status", "Returns the cluster's status."),
+		apiserver.Handle("GET /v1/events", cluster.RightRead, b.events).
+			Doc("Events", "Returns the cluster's events, oldest first."),
+		apiserver.Handle("GET /v1/doctor", cluster.RightRead, func(ctx context.Context, _ api.None) ([]api.Finding, error) { return b.Monitor.Doctor(ctx) }).
+			Doc("Doctor", "Checks the node's machine for problems."),
+		apiserver.Handle("GET /v1/config", cluster.RightRead, volumes.Config).
+			Doc("Config", "Returns the whole configuration."),
+		apiserver.Handle("PUT /v1/config", cluster.RightChange, volumes.Apply).
+			Doc("Apply", "Replaces the whole configuration atomically."),
+		apiserver.Handle("PUT /v1/maintenance", cluster.RightChange, b.Env.StartMaintenance).
+			Doc("StartMaintenance", "Starts maintenance, or changes when it ends."),
+		apiserver.Handle("DELETE /v1/maintenance", cluster.RightChange, b.Env.EndMaintenance).
+			Doc("EndMaintenance", "Ends maintenance."),
+		apiserver.Handle("GET /v1/nodes", cluster.RightRead, nodes.List).
+			Doc("Nodes", "Lists the nodes."),
+		apiserver.HandleNamed("PATCH /v1/nodes/{node}", cluster.RightChange, nodes.Set).
+			Doc("SetNode", "Changes a node's settings."),
+		apiserver.HandleNamed("DELETE /v1/nodes/{node}", cluster.RightChange, nodes.Remove).
+			Doc("RemoveNode", "Moves the copies off a node and removes it from the cluster."),
+		apiserver.HandleNamed("POST /v1/nodes/{node}/standby", cluster.RightChange, nodes.Standby).
+			Doc("Standby", "Puts a node into standby, and waits until it can be stopped."),
+		apiserver.HandleNamed("POST /v1/nodes/{node}/resume", cluster.RightChange, nodes.Resume).
+			Doc("Resume", "Takes a node out of standby."),
+		apiserver.HandleNamed("POST /v1/nodes/{node}/confirm-off", cluster.RightChange, nodes.ConfirmOff).
+			Doc("ConfirmOff", "Confirms that a node's machine is off, so that other nodes take over."),
+		apiserver.Handle("GET /v1/volumes", cluster.RightRead, volumes.List).
+			Doc("Volumes", "Lists the volumes."),
+		apiserver.Handle("POST /v1/volumes", cluster.RightChange, volumes.Create).
+			Doc("CreateVolume", "Creates a volume."),
+		apiserver.HandleNamed("GET /v1/volumes/{volume}", cluster.RightRead, volumes.Get).
+			Doc("Volume", "Returns a volume."),
+		apiserver.HandleNamed("PUT /v1/volumes/{volume}", cluster.RightChange, volumes.Update).
+			Doc("UpdateVolume", "Replaces a volume's configuration."),
+		apiserver.HandleNamed("DELETE /v1/volumes/{volume}", cluster.RightChange, volumes.Delete).
+			Doc("DeleteVolume", "Deletes a volume and all its data."),
+		apiserver.HandleNamed("GET /v1/volumes/{volume}/exports", cluster.RightRead, volumes.Exports).
+			Doc("Exports", "Lists a volume's exports."),
+		apiserver.HandleNamed("POST /v1/volumes/{volume}/exports", cluster.RightChange, volumes.AddExport).
+			Doc("AddExport", "Exports a directory."),
+		apiserver.HandleNamed("DELETE /v1/volumes/{volume}/exports", cluster.RightChange, volumes.DeleteExport).
+			Doc("DeleteExport", "Removes an export. Its files stay in the volume."),
+		apiserver.HandleNamed("POST /v1/volumes/{volume}/move", cluster.RightChange, replicas.Move).
+			Doc("MoveVolume", "Moves a volume to another node, and waits until that node serves it."),
+		apiserver.HandleNamed("POST /v1/volumes/{volume}/check", cluster.RightChange, replicas.Check).
+			Doc("Check", "Compares the copies of a volume."),
+		apiserver.HandleNamed("POST /v1/volumes/{volume}/repair", cluster.RightChange, replicas.Repair).
+			Doc("Repair", "Compares the copies of a volume and rebuilds the wrong ones."),
+		apiserver.HandleNamed("POST /v1/volumes/{volume}/replicate", cluster.RightChange, func(ctx context.Context, volume string, q api.ReplicateRequest) (api.Replicated, error) {
+			return b.Leaders.Replicate(ctx, by(ctx), volume, q)
+		}).
+			Doc("Replicate", "Moves a volume from a failover group's storage to the nodes' own disks."),
+		apiserver.HandleNamed("GET /v1/volumes/{volume}/explain", cluster.RightRead, func(ctx context.Context, volume string, _ api.None) (api.Explanation, error) {
+			return b.Leaders.Explain(ctx, by(ctx), volume)
+		}).
+			Doc("Explain", "Explains why a volume is on its node."),
+		apiserver.HandleNamed("GET /v1/volumes/{volume}/locks", cluster.RightRead, func(ctx context.Context, volume string, _ api.None) ([]api.LockStatus, error) {
+			return b.Leaders.Locks(ctx, by(ctx), volume)
+		}).
+			Doc("Locks", "Lists the locks, share reservations and delegations in a volume."),
+		apiserver.HandleNamed("POST /v1/volumes/{volume}/release", cluster.RightChange, func(ctx context.Context, volume string, q api.ReleaseRequest) ([]api.ClientStatus, error) {
+			return b.Leaders.Release(ctx, by(ctx), volume, q.Client)
+		}).
+			Doc("Release", "Drops a client, or all clients of a machine, along with all their state."),
+		apiserver.Handle("GET /v1/groups", cluster.RightRead, groups.List).
+			Doc("Groups", "Lists the failover groups."),
+		apiserver.Handle("POST /v1/groups", cluster.RightChange, groups.Create).
+			Doc("CreateGroup", "Creates a failover group."),
+		apiserver.HandleNamed("GET /v1/groups/{group}", cluster.RightRead, groups.Get).
+			Doc("Group", "Returns a failover group's status."),
+		apiserver.HandleNamed("PUT /v1/groups/{group}", cluster.RightChange, groups.Update).
+			Doc("UpdateGroup", "Replaces a failover group's configuration, which also starts or stops it."),
+		apiserver.HandleNamed("DELETE /v1/groups/{group}", cluster.RightChange, groups.Delete).
+			Doc("DeleteGroup", "Stops a failover group, and deletes it once it has stopped."),
+		apiserver.HandleNamed("POST /v1/groups/{group}/move", cluster.RightChange, groups.Move).
+			Doc("MoveGroup", "Moves a failover group to another node, and waits until it is running."),
+		apiserver.HandleNamed("POST /v1/groups/{group}/retry", cluster.RightChange, groups.Retry).
+			Doc("RetryGroup", "Makes the nodes on which a failover group has failed eligible again."),
+		apiserver.HandleNamed("POST /v1/groups/{group}/recover", cluster.RightChange, groups.Recover).
+			Doc("RecoverGroup", "Lets a failover group start with incomplete data."),
+		apiserver.HandleNamed("GET /v1/groups/{group}/explain", cluster.RightRead, func(ctx context.Context, group string, o api.ExplainOptions) (api.GroupExplanation, error) {
+			return b.Groups.ExplainGroup(ctx, group, o.Without)
+		}).
+			Doc("ExplainGroup", "Explains why a failover group is on its node, and simulates the loss of nodes."),
+		apiserver.Handle("GET /v1/tokens", cluster.RightRead, access.Tokens).
+			Doc("Tokens", "Lists the unused join tokens."),
+		apiserver.Handle("POST /v1/tokens", cluster.RightCertify, access.CreateToken).
+			Doc("CreateToken", "Creates a token that lets one machine join or replace a node."),
+		apiserver.HandleNamed("DELETE /v1/tokens/{id}", cluster.RightChange, access.DeleteToken).
+			Doc("DeleteToken", "Withdraws an unused token."),
+		apiserver.Handle("GET /v1/certificates", cluster.RightRead, access.Certificates).
+			Doc("Certificates", "Lists the administrators' certificates."),
+		apiserver.Handle("POST /v1/certificates", cluster.RightCertify, access.CreateCertificate).
+			Doc("CreateCertificate", "Signs an administrator's certificate."),
+		apiserver.HandleNamed("DELETE /v1/certificates/{serial}", cluster.RightChange, access.Revoke).
+			Doc("Revoke", "Revokes a certificate and everything that was issued with it."),
+		flushed(apiserver.Handle("POST /v1/recover", cluster.RightChange, b.recover)).
+			Doc("Recover", "Recovers volumes that have permanently lost their majority, or reports how it would."),
+		{
+			Pattern: "GET /v1/volumes/{volume}/backup", Right: cluster.RightData, Serve: b.backup, Options: reflect.TypeFor[api.BackupOptions](),
+			ID: "Backup", Summary: "Streams a full or incremental backup.",
+		},
+		{
+			Pattern: "POST /v1/restore", Right: cluster.RightData, Stream: true, Options: reflect.TypeFor[api.RestoreOptions](), Result: reflect.TypeFor[api.Change](),
+			ID: "Restore", Summary: "Creates a volume from a full backup and its incremental backups, concatenated in the body. The header " + api.HeaderVolume + " holds its VolumeSpec.",
+			Serve: func(w http.ResponseWriter, r *http.Request) {
+				c, err := b.restore(r, volumes)
+				apiserver.Answer(w, c, err)
+			},
+		},
+	}
+}
+
+func (b Backend) status(ctx context.Context, o api.StatusOptions) (api.Status, error) {
+	// A witness queries each node itself and must not be able to make a node query all the others.
+	return b.Env.Cluster.Status(ctx, o.Local || apiserver.CallerOf(ctx).Party == cluster.PartyWitness), nil
+}
+
+func (b Backend) events(ctx context.Context, o api.EventOptions) ([]cluster.Event, error) {
+	list, err := b.Monitor.Events(ctx, o.After, o.Wait)
+	return append([]cluster.Event{}, list...), err
+}
+
+func (b Backend) recover(ctx context.Context, q api.RecoverRequest) (api.Recovery, error) {
+	if apiserver.CallerOf(ctx).Node != 0 {
+		return api.Recovery{}, api.Errorf(http.StatusForbidden, "only an administrator can declare nodes permanently lost")
+	}
+	return b.Recoverer.Recover(ctx, by(ctx), q)
+}
+
+// flushed makes a route send its response immediately, because the node may be about to restart and
+// close its connections.
+func flushed(rt apiserver.Route) apiserver.Route {
+	serve := rt.Serve
+	rt.Serve = func(w http.ResponseWriter, r *http.Request) {
+		serve(w, r)
+		_ = http.NewResponseController(w).Flush()
+	}
+	return rt
+}
+
+func (b Backend) restore(r *http.Request, volumes workflow.Volumes) (api.Change, error) {
+	var spec config.VolumeSpec
+	if err := json.Unmarshal([]byte(r.Header.Get(api.HeaderVolume)), &spec); err != nil {
+		return api.Change{}, api.Errorf(http.StatusBadRequest, "read the volume's specification: %v", err)
+	}
+	var o api.RestoreOptions
+	if err := api.DecodeQuery(r.URL.Query(), &o); err != nil {
+		return api.Change{}, err
+	}
+	ctx := r.Context()
+	c, err := volumes.Create(ctx, api.VolumeRequest{Spec: spec, Force: o.Force, DryRun: true})
+	if err != nil {
+		return c, err
+	}
+	if err := b.Backups.Restore(ctx, by(ctx), spec, o, r.Body); err != nil {
+		return c, err
+	}
+	now, err := volumes.Config(ctx, api.None{})
+	c.Revision = now.Revision
+	return c, err
+}
+
+// backup streams a backup. An error after the first byte aborts the connection in the middle of a
+// chunk, so that the stream cannot be mistaken for a complete backup.
+func (b Backend) backup(w http.ResponseWriter, r *http.Request) {
+	var o api.BackupOptions
+	out := &lazyWriter{w: w}
+	err := api.DecodeQuery(r.URL.Query(), &o)
+	if err == nil {
+		err = b.Backups.Backup(r.Context(), by(r.Context()), r.PathValue("volume"), o, out)
+	}
+	switch {
+	case err != nil && out.started:
+		panic(http.ErrAbortHandler)
+	case err != nil:
+		apiserver.Answer(w, nil, err)
+	}
+}
+
+// lazyWriter delays the response until the first byte, so that an earlier error can still be
+// reported.
+type lazyWriter struct {
+	w       http.ResponseWriter
+	started bool
+}
+
+func (l *lazyWriter) Write(p []byte) (int, error) {
+	if !l.started {
+		l.started = true
+		l.w.Header().Set("Content-Type", "application/octet-stream")
+	}
+	n, err := l.w.Write(p)
+	if err != nil {
+		return n, fmt.Errorf("send the backup: %w", err)
+	}
+	return n, nil
+}

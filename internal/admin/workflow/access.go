@@ -1,0 +1,171 @@
+package workflow
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"holdfast/internal/admin/api"
+	"holdfast/internal/admin/apiserver"
+	"holdfast/internal/cluster"
+)
+
+// Issuer issues join tokens and certificates. by names the caller in events.
+type Issuer interface {
+	Token(ctx context.Context, by string, r api.TokenRequest) (api.TokenResult, error)
+	AdminCertificate(ctx context.Context, by string, r api.CertificateRequest) (api.CertificateResult, error)
+}
+
+// Access implements the operations on join tokens and certificates.
+type Access struct {
+	Env
+	Issuer Issuer
+}
+
+// Tokens returns the unused tokens.
+func (a Access) Tokens(ctx context.Context, _ api.None) ([]api.Token, error) {
+	s, err := a.Cluster.State(ctx)
+	if err != nil {
+		return nil, err
+	}
+	all := []api.Token{}
+	for _, t := range s.Tokens {
+		if t.Expires.After(time.Now()) {
+			all = append(all, api.Token{ID: t.ID, Role: string(t.Role), Expires: t.Expires, Replaces: t.Replaces, Issuer: t.Issuer})
+		}
+	}
+	return all, nil
+}
+
+// leaderlessLong is how long the cluster must be without a leader to rule out a normal election.
+const leaderlessLong = 3 * time.Second
+
+// CreateToken creates a join token. It refuses to replace a node that responds or may have the only
+// copy of recent data, unless the request is forced.
+func (a Access) CreateToken(ctx context.Context, q api.TokenRequest) (res api.TokenResult, err error) {
+	q.Issuer = apiserver.CallerOf(ctx).Serial
+	if q.Replaces == "" {
+		return a.Issuer.Token(ctx, by(ctx), q)
+	}
+	s := a.status(ctx)
+	old, err := nodeOf(s, q.Replaces)
+	if err != nil {
+		return res, err
+	}
+	responds := old.State != api.NodeSilent && old.State != api.NodeExpired
+	switch {
+	case s.Group.Leaderless > leaderlessLong:
+		err = conflict("the cluster has no leader, so no node can be replaced: start a majority of the nodes. If most nodes are permanently lost, run `holdfast recover` on a remaining data node")
+	case q.Force:
+	case responds:
+		err = conflict("node %s is still responding: to remove it, use `holdfast node remove %[1]s`, which moves its data first. To replace it anyway, stop it or add --force", old.Name)
+	case old.Role == string(cluster.RoleData):
+		err = a.mayReplace(ctx, old.Name)
+	}
+	if err != nil {
+		return res, err
+	}
+	q.Role = old.Role
+	res, err = a.Issuer.Token(ctx, by(ctx), q)
+	res.Address = cmp.Or(joinAt(s, old.Name), res.Address)
+	if responds {
+		res.Warnings = []string{fmt.Sprintf("node %s is still responding: once a machine joins with this token, the node is removed from the cluster and its copies are rebuilt from the others; data that only it has is lost", old.Name)}
+	}
+	return res, err
+}
+
+// joinAt returns another node's address for the replacement to join at, if the responding node is the
+// node being replaced. Otherwise it returns "", which means the responding node.
+func joinAt(s *api.Status, replaced string) string {
+	if s.Node != replaced {
+		return ""
+	}
+	for _, role := range []cluster.Role{cluster.RoleData, cluster.RoleWitness} {
+		for _, n := range s.Nodes {
+			if n.State == api.NodeAnswers && n.Role == string(role) && !n.Leaving {
+				return n.Peer
+			}
+		}
+	}
+	return ""
+}
+
+// leaderPolls is the number of consecutive polls for which a volume may have no leader. Another
+// node takes over within a second.
+const leaderPolls = 25
+
+// mayReplace returns an error if a volume needs data that only this node may have.
+func (a Access) mayReplace(ctx context.Context, node string) error {
+	polls := 0
+	return a.await(ctx, func(s *api.Status) (string, error) {
+		var need []string
+		for _, v := range s.Volumes {
+			if v.Group == "" && slices.Contains(v.Members, node) && (v.Leader == "" || v.OneCopy && v.Leader == node) {
+				need = append(need, v.Name)
+			}
+		}
+		if len(need) == 0 {
+			return "", nil
+		}
+		if polls++; polls > leaderPolls {
+			return "", conflict("node %s may be the only node with the newest data of %s, which would be lost: start it, or wait until another copy is in sync. If its disk is permanently lost, run `holdfast recover` to continue with the remaining copies, then replace the node", node, api.List(need))
+		}
+		return "waiting for " + api.List(need) + " to be served without node " + node, nil
+	})
+}
+
+// DeleteToken withdraws an unused token.
+func (a Access) DeleteToken(ctx context.Context, id string, _ api.None) (api.Change, error) {
+	return a.do(ctx, cluster.Command{RemoveToken: &cluster.RemoveToken{ID: id}})
+}
+
+// Certificates returns the administrators' certificates.
+func (a Access) Certificates(ctx context.Context, _ api.None) ([]api.Certificate, error) {
+	s, err := a.Cluster.State(ctx)
+	if err != nil {
+		return nil, err
+	}
+	all := []api.Certificate{}
+	for _, c := range s.Certificates {
+		state := "valid"
+		switch {
+		case s.IsRevoked(0, c.Serial):
+			state = "revoked"
+		case !c.Expires.After(time.Now()):
+			state = "expired"
+		}
+		all = append(all, api.Certificate{
+			Serial: c.Serial, Name: c.Name, ReadOnly: c.ReadOnly, By: c.By, Issuer: c.Issuer, SignedBy: c.SignedBy, Issued: c.Issued, Expires: c.Expires, State: state,
+		})
+	}
+	return all, nil
+}
+
+// CreateCertificate signs a certificate for an administrator.
+func (a Access) CreateCertificate(ctx context.Context, q api.CertificateRequest) (api.CertificateResult, error) {
+	q.Issuer = apiserver.CallerOf(ctx).Serial
+	return a.Issuer.AdminCertificate(ctx, by(ctx), q)
+}
+
+// Revoke revokes a certificate and everything that was issued with it.
+func (a Access) Revoke(ctx context.Context, serial string, o api.RevokeOptions) (api.Revocation, error) {
+	res := api.Revocation{Serial: strings.ToLower(strings.ReplaceAll(serial, ":", ""))}
+	if res.Serial == "" || strings.Trim(res.Serial, "0123456789abcdef") != "" {
+		return res, invalid("%q is not a serial number, which consists of hexadecimal digits: see `holdfast cert list`", serial)
+	}
+	s, err := a.Cluster.State(ctx)
+	if err != nil {
+		return res, err
+	}
+	res.Known = s.Certificate(res.Serial) != nil
+	if o.DryRun {
+		res.Also = namesOf(s.Descendants(res.Serial), func(c cluster.Certificate) string { return c.Serial + " (" + c.Name + ")" })
+		return res, nil
+	}
+	r, err := a.Cluster.Do(ctx, by(ctx), cluster.Command{Revoke: &cluster.Revocation{Serial: res.Serial, Why: cmp.Or(o.Why, "serial number "+res.Serial)}})
+	res.Also = r.AlsoRevoked
+	return res, cmp.Or(err, r.Err())
+}

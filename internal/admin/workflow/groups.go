@@ -1,0 +1,207 @@
+package workflow
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"net/http"
+	"slices"
+	"time"
+
+	"holdfast/internal/admin/api"
+	"holdfast/internal/admin/report"
+	"holdfast/internal/cluster"
+)
+
+// groupTimeout is how long an operation waits for a group. Some services are slow to start.
+const groupTimeout = 10 * time.Minute
+
+// stuckAfter is how long a group may appear unable to run anywhere. Services that have just started
+// report in within a moment.
+const stuckAfter = 5 * time.Second
+
+// Groups implements the operations on failover groups.
+type Groups struct{ Env }
+
+// List returns the failover groups.
+func (w Groups) List(ctx context.Context, _ api.None) ([]api.GroupStatus, error) {
+	return append([]api.GroupStatus{}, w.status(ctx).Groups...), nil
+}
+
+// Get returns a group's status, optionally after waiting until it is running or off.
+func (w Groups) Get(ctx context.Context, name string, o api.GroupOptions) (api.GroupStatus, error) {
+	switch o.Wait {
+	case api.GroupRunning:
+		return w.awaitRunning(ctx, name, "")
+	case api.GroupOff:
+		return w.awaitOff(ctx, name)
+	case "":
+		s := w.status(ctx)
+		if g := s.GroupNamed(name); g != nil {
+			return *g, nil
+		}
+		return api.GroupStatus{}, api.NotFound("failover group", name, namesOf(s.Groups, func(g api.GroupStatus) string { return g.Name }))
+	}
+	return api.GroupStatus{}, invalid("cannot wait for the state %q: use %s or %s", o.Wait, api.GroupRunning, api.GroupOff)
+}
+
+// Create creates a group.
+func (w Groups) Create(ctx context.Context, q api.GroupRequest) (api.Change, error) {
+	return w.do(ctx, cluster.Command{SetGroup: &cluster.SetGroup{New: true, Spec: q.Spec}})
+}
+
+// Update replaces a group's configuration.
+func (w Groups) Update(ctx context.Context, name string, q api.GroupRequest) (api.Change, error) {
+	if q.Spec.Name != name {
+		return api.Change{}, invalid("group %s cannot be renamed to %q", name, q.Spec.Name)
+	}
+	if _, _, err := w.group(ctx, name); err != nil {
+		return api.Change{}, err
+	}
+	return w.doAt(ctx, q.Base, cluster.Command{SetGroup: &cluster.SetGroup{Base: q.Base, Spec: q.Spec}})
+}
+
+// Delete stops a group, and deletes it once it has stopped.
+func (w Groups) Delete(ctx context.Context, name string, _ api.None) (api.Change, error) {
+	return w.do(ctx, cluster.Command{RemoveGroup: &cluster.RemoveGroup{Name: name}})
+}
+
+// Retry makes the nodes on which a group has failed eligible again.
+func (w Groups) Retry(ctx context.Context, name string, _ api.None) (api.Change, error) {
+	return w.do(ctx, cluster.Command{ClearGroupFailures: &cluster.ClearGroupFailures{Name: name}})
+}
+
+// Recover lets a group start with incomplete data.
+func (w Groups) Recover(ctx context.Context, name string, q api.GroupRecoverRequest) (api.Change, error) {
+	s, g, err := w.group(ctx, name)
+	if err != nil {
+		return api.Change{}, err
+	}
+	set := &cluster.SetCopies{Name: name, Epoch: g.Epoch, RolledBack: q.RolledBack}
+	switch n := s.NodeNamed(q.On); {
+	case q.RolledBack == (q.On != ""):
+		return api.Change{}, invalid("specify either --on or --rolled-back")
+	case q.RolledBack:
+	case n == nil || !isBehind(g, n):
+		return api.Change{}, invalid("node %q is not known to have an outdated copy: specify a node that does with --on", q.On)
+	default:
+		set.Accept = n.Number
+	}
+	return w.do(ctx, cluster.Command{SetCopies: set})
+}
+
+func isBehind(g *cluster.FailoverGroup, n *cluster.Node) bool {
+	return slices.ContainsFunc(g.Behind, func(b cluster.CopyBehind) bool { return b.Node == n.Number })
+}
+
+// Move moves a group to another node, and waits until it is running there.
+func (w Groups) Move(ctx context.Context, name string, q api.MoveRequest) (api.GroupStatus, error) {
+	state, g, err := w.group(ctx, name)
+	if err != nil {
+		return api.GroupStatus{}, err
+	}
+	s := w.status(ctx)
+	to := cmp.Or(q.To, bestNode(s, name))
+	switch n := state.NodeNamed(to); {
+	case to == "":
+		err = conflict("no other node is able to run group %s now: `holdfast explain %[1]s` shows why", name)
+	case n == nil || !state.MayRun(g, n.Number):
+		err = conflict("group %s may not run on node %q", name, to)
+	case g.Holder != n.Number:
+		if err = checkTarget(s, g, n); err == nil {
+			_, err = w.do(ctx, cluster.Command{EndGroup: &cluster.EndGroup{Name: name, Next: n.Number, Why: "it is moving to node " + to}})
+		}
+	}
+	if err != nil {
+		return api.GroupStatus{}, err
+	}
+	return w.awaitRunning(ctx, name, to)
+}
+
+// bestNode returns the best node for a group other than its current node, or "" if there is none.
+func bestNode(s *api.Status, name string) string {
+	if g := s.GroupNamed(name); g != nil {
+		for _, n := range g.Able {
+			if n != g.Node && !report.InStandby(s, n) {
+				return n
+			}
+		}
+	}
+	return ""
+}
+
+// checkTarget refuses a move that would only stop the group and restart it on the same node.
+func checkTarget(s *api.Status, g *cluster.FailoverGroup, to *cluster.Node) error {
+	if isBehind(g, to) {
+		return conflict("the data on node %s is missing the latest writes, so group %s stays where it is: see `holdfast explain %[2]s`", to.Name, g.Spec.Name)
+	}
+	if slices.ContainsFunc(s.Nodes, func(n api.NodeStatus) bool { return n.Name == to.Name && n.State == api.NodeSilent }) {
+		return conflict("node %s is not responding, so group %s stays where it is: see `holdfast status`", to.Name, g.Spec.Name)
+	}
+	return nil
+}
+
+// awaitRunning waits until a group is running, on the node on if that is set.
+func (w Groups) awaitRunning(ctx context.Context, name, on string) (api.GroupStatus, error) {
+	ctx, cancel := withTimeout(ctx, groupTimeout, "group %s is not running after %v", name, groupTimeout)
+	defer cancel()
+	var running api.GroupStatus
+	began := time.Now()
+	err := w.await(ctx, func(s *api.Status) (string, error) {
+		g := s.GroupNamed(name)
+		if g == nil {
+			return "", api.Errorf(http.StatusNotFound, "failover group %q not found", name)
+		}
+		if g.State == api.GroupRunning && (on == "" || g.Node == on) {
+			running = *g
+			return "", nil
+		}
+		for _, f := range g.Failures { // a move clears earlier failures
+			if f.Node == on && g.Node != on {
+				return "", conflict("group %s has failed on node %s: %s; `holdfast explain %[1]s` shows where it is now", name, on, f.Why)
+			}
+		}
+		if g.Stuck && time.Since(began) > stuckAfter {
+			return "", conflict("group %s is not running: %s", name, cmp.Or(g.Problem, g.Plan))
+		}
+		return groupProgress(g), nil
+	})
+	return running, err
+}
+
+// groupProgress describes the progress of a group that an operation is waiting for. The group's plan
+// only explains its placement, so it is not shown while all goes well.
+func groupProgress(g *api.GroupStatus) string {
+	switch {
+	case g.Problem != "" || g.Stuck:
+	case g.State == api.GroupStarting:
+		return fmt.Sprintf("group %s is starting on node %s", g.Name, g.Node)
+	case g.State == api.GroupStopping:
+		return fmt.Sprintf("group %s is stopping on node %s", g.Name, g.Node)
+	case g.State == api.GroupRunning:
+		return fmt.Sprintf("group %s is still running on node %s", g.Name, g.Node)
+	}
+	return fmt.Sprintf("group %s: %s", g.Name, cmp.Or(g.Problem, g.Plan, string(g.State)))
+}
+
+// awaitOff waits until a group that is being stopped or deleted is not running on any node.
+func (w Groups) awaitOff(ctx context.Context, name string) (api.GroupStatus, error) {
+	ctx, cancel := withTimeout(ctx, groupTimeout, "group %s has not stopped after %v", name, groupTimeout)
+	defer cancel()
+	began := time.Now()
+	return api.GroupStatus{Name: name, State: api.GroupOff}, w.await(ctx, func(s *api.Status) (string, error) {
+		return groupEnded(s.GroupNamed(name), time.Since(began) > stuckAfter)
+	})
+}
+
+// groupEnded describes what a group is waiting for, or returns "" if it has stopped everywhere or g
+// is nil. It returns an error if the group is stuck and its status has had time to settle.
+func groupEnded(g *api.GroupStatus, settled bool) (string, error) {
+	if g == nil || g.State == api.GroupOff {
+		return "", nil
+	}
+	if g.Stuck && settled {
+		return "", conflict("group %s may still be running: %s", g.Name, cmp.Or(g.Problem, g.Plan, string(g.State)))
+	}
+	return groupProgress(g), nil
+}

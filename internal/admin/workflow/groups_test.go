@@ -1,0 +1,54 @@
+package workflow
+
+import (
+	"testing"
+
+	"holdfast/internal/admin/api"
+	"holdfast/internal/cluster"
+)
+
+func TestGroupProgress(t *testing.T) {
+	for want, g := range map[string]api.GroupStatus{
+		"group web is starting on node b": {State: api.GroupStarting, Plan: "node a is preferred"},
+		"group web is stopping on node b": {State: api.GroupStopping},
+		"group web: it is busy":           {State: api.GroupStopping, Problem: "it is busy"},
+	} {
+		if g.Name, g.Node = "web", "b"; groupProgress(&g) != want {
+			t.Errorf("got %q, want %q", groupProgress(&g), want)
+		}
+	}
+}
+
+func TestGroupTarget(t *testing.T) {
+	s := &api.Status{Nodes: []api.NodeStatus{{Name: "silent", State: api.NodeSilent}}}
+	g := &cluster.FailoverGroup{Behind: []cluster.CopyBehind{{Node: 2}}}
+	for _, n := range []cluster.Node{{Number: 1, Name: "fit"}, {Number: 2, Name: "behind"}, {Number: 3, Name: "silent"}} {
+		if err := checkTarget(s, g, &n); (err == nil) != (n.Name == "fit") {
+			t.Errorf("node %s: %v", n.Name, err)
+		}
+	}
+}
+
+func TestGroupEnded(t *testing.T) {
+	for _, x := range []struct {
+		name    string
+		groups  []api.GroupStatus
+		settled bool
+		done    bool
+		fails   bool
+	}{
+		{"deleted", []api.GroupStatus{{Name: "db", State: api.GroupRunning}}, true, true, false},
+		{"stopped", []api.GroupStatus{{Name: "web", State: api.GroupOff}}, true, true, false},
+		{"still runs", []api.GroupStatus{{Name: "web", State: api.GroupRunning}}, true, false, false},
+		{"stops", []api.GroupStatus{{Name: "web", State: api.GroupStopping}}, true, false, false},
+		{"nobody knows yet", []api.GroupStatus{{Name: "web", State: api.GroupUnknown}}, true, false, false},
+		{"seems stuck at first", []api.GroupStatus{{Name: "web", State: api.GroupSilent, Stuck: true}}, false, false, false},
+		{"its node is lost", []api.GroupStatus{{Name: "web", State: api.GroupSilent, Stuck: true}}, true, false, true},
+	} {
+		s := api.Status{Groups: x.groups}
+		waits, err := groupEnded(s.GroupNamed("web"), x.settled)
+		if done := waits == "" && err == nil; done != x.done || (err != nil) != x.fails {
+			t.Errorf("%s: %v, %v", x.name, done, err)
+		}
+	}
+}

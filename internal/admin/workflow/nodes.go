@@ -1,0 +1,110 @@
+package workflow
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"strings"
+
+	"holdfast/internal/admin/api"
+	"holdfast/internal/cluster"
+)
+
+// Pair is a node's side of a two-node cluster.
+type Pair interface {
+	// ConfirmOff makes this node continue alone. It returns api.ErrNoPair in other clusters.
+	ConfirmOff(node string) (api.OffResult, error)
+}
+
+// Nodes implements the operations on nodes.
+type Nodes struct {
+	Env
+	Pair Pair
+}
+
+// List returns the nodes.
+func (n Nodes) List(ctx context.Context, _ api.None) ([]api.NodeStatus, error) {
+	return n.status(ctx).Nodes, nil
+}
+
+// Set changes a node's settings.
+func (n Nodes) Set(ctx context.Context, name string, q api.NodeSettings) (api.Change, error) {
+	return n.do(ctx, cluster.Command{SetNode: &cluster.SetNode{Name: name, Zone: q.Zone, Fence: q.Fence}})
+}
+
+// ConfirmOff records that a node's machine is off. The other node of a pair then continues alone.
+// In other clusters, the node's failover groups may start elsewhere.
+func (n Nodes) ConfirmOff(ctx context.Context, name string, _ api.None) (api.OffResult, error) {
+	res, err := n.Pair.ConfirmOff(name)
+	if !errors.Is(err, api.ErrNoPair) {
+		return res, err
+	}
+	s, err := n.Cluster.State(ctx)
+	if err != nil {
+		return res, err
+	}
+	for _, g := range s.Failover {
+		if s.NodeName(g.Holder) != name {
+			continue
+		}
+		if _, err := n.do(ctx, cluster.Command{GroupEnded: &cluster.GroupEnded{Name: g.Spec.Name, Epoch: g.Epoch, How: cluster.EndingConfirmed}}); err != nil {
+			return res, err
+		}
+		res.Groups = append(res.Groups, g.Spec.Name)
+	}
+	if len(res.Groups) == 0 {
+		return res, conflict("there is nothing to confirm: node %s has no failover group, and the cluster is not a pair with fencing devices. To continue without permanently lost nodes, run `holdfast recover`", name)
+	}
+	return res, nil
+}
+
+// Remove removes a node, and waits until its replicas have moved to other nodes.
+func (n Nodes) Remove(ctx context.Context, name string, o api.RemoveNodeOptions) (api.Removal, error) {
+	res, s := api.Removal{Node: name}, n.Cluster.Status(ctx, true)
+	node, err := nodeOf(&s, name)
+	if err != nil {
+		return res, err
+	}
+	_, err = n.do(ctx, cluster.Command{RemoveNode: &cluster.RemoveNode{Name: name, Force: o.Force}})
+	// This node gets no more updates once the other nodes have removed it.
+	if err != nil || o.NoWait || node.ID == s.ID {
+		return res, err
+	}
+	res.Done = true
+	return res, n.await(ctx, func(s *api.Status) (string, error) {
+		state, err := n.Cluster.State(ctx)
+		if err != nil || state.Node(node.ID) == nil {
+			return "", err
+		}
+		return removalText(state, s, node.ID, name), nil
+	})
+}
+
+// removalText describes what the removal of a node is waiting for.
+func removalText(state *cluster.State, status *api.Status, number uint64, name string) string {
+	var waits []string
+	for i := range state.Volumes {
+		v := &state.Volumes[i]
+		if !slices.Contains(v.ReplicaNodes(), number) {
+			continue
+		}
+		text := "volume " + v.Spec.Name
+		if slices.Contains(v.Members, number) && len(v.Former) == 0 {
+			// The cluster would have started moving the replica by now if it could.
+			text += " (no other node may hold it: add a node, allow other nodes with `holdfast volume set " + v.Spec.Name + " --nodes`, or delete it)"
+		}
+		if s := status.Volume(v.Spec.Name); s != nil {
+			for _, r := range s.Replicas {
+				if r.Learner || r.Snapshot || (!r.InSync && !r.Witness) {
+					text += ": " + copyProgress(&r)
+					break
+				}
+			}
+		}
+		waits = append(waits, text)
+	}
+	if len(waits) == 0 {
+		return "node " + name + " no longer holds any volumes; waiting for the other nodes to agree"
+	}
+	return "moving the copies off node " + name + ": " + strings.Join(waits, "; ")
+}

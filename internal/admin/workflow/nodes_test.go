@@ -1,0 +1,75 @@
+package workflow
+
+import (
+	"context"
+	"net/http"
+	"slices"
+	"strings"
+	"testing"
+
+	"holdfast/internal/admin/api"
+	"holdfast/internal/admin/apiserver"
+	"holdfast/internal/cluster"
+	"holdfast/internal/cluster/config"
+)
+
+// fakeCluster records the commands that it receives.
+type fakeCluster struct {
+	state cluster.State
+	done  []cluster.Command
+}
+
+func (*fakeCluster) Status(context.Context, bool) api.Status { return api.Status{} }
+
+func (f *fakeCluster) State(context.Context) (*cluster.State, error) { return &f.state, nil }
+
+func (f *fakeCluster) Do(_ context.Context, _ string, cmd cluster.Command) (cluster.Result, error) {
+	f.done = append(f.done, cmd)
+	return cluster.Result{}, nil
+}
+
+func (*fakeCluster) ConfirmOff(string) (api.OffResult, error) { return api.OffResult{}, api.ErrNoPair }
+
+// TestConfirmOff checks that a confirmation releases the groups of that node and no others.
+func TestConfirmOff(t *testing.T) {
+	f := &fakeCluster{state: cluster.State{Nodes: []cluster.Node{{Number: 1, Name: "a"}, {Number: 2, Name: "b"}, {Number: 3, Name: "c"}}}}
+	for i, name := range []string{"web", "db", "mail"} {
+		f.state.Failover = append(f.state.Failover, cluster.FailoverGroup{Spec: config.NewGroup(name), Holder: uint64(1 + i%2), Epoch: uint64(7 + i)})
+	}
+	nodes := Nodes{Env{Cluster: f}, f}
+	if _, err := nodes.ConfirmOff(t.Context(), "c", api.None{}); err == nil {
+		t.Error("a node without groups was confirmed")
+	}
+	res, err := nodes.ConfirmOff(t.Context(), "a", api.None{})
+	if err != nil || !slices.Equal(res.Groups, []string{"web", "mail"}) || len(f.done) != 2 || f.done[1].GroupEnded.Epoch != 9 {
+		t.Errorf("%+v, %v, after %d commands", res, err, len(f.done))
+	}
+}
+
+// TestApplyNeedsConfirmation checks that the node itself refuses a harmful change, even if it is
+// forced.
+func TestApplyNeedsConfirmation(t *testing.T) {
+	f := &fakeCluster{state: cluster.State{Failover: []cluster.FailoverGroup{{Spec: config.NewGroup("web")}}}}
+	volumes := Volumes{Env: Env{Cluster: f}}
+	if _, err := volumes.Apply(t.Context(), api.ApplyRequest{Force: true}); apiserver.StatusOf(err) != http.StatusBadRequest || len(f.done) > 0 {
+		t.Errorf("without confirmation: %v", err)
+	}
+	if _, err := volumes.Apply(t.Context(), api.ApplyRequest{Confirm: true}); err != nil || len(f.done) != 1 {
+		t.Errorf("with confirmation: %v", err)
+	}
+}
+
+// TestRemovalText checks the description of what a removal is waiting for.
+func TestRemovalText(t *testing.T) {
+	state := &cluster.State{Volumes: []cluster.Volume{{Spec: config.NewVolume("main"), Group: cluster.Group{Members: []uint64{1, 2, 3}}}}}
+	if got := removalText(state, &api.Status{}, 2, "b"); !strings.Contains(got, "volume main (no other node may hold it") {
+		t.Errorf("before a move has started: %q", got)
+	}
+	state.Volumes[0].Group = cluster.Group{Members: []uint64{1, 3, 4}, Former: []uint64{2}}
+	receiving := api.ReplicaStatus{Node: "d", Active: true, Learner: true, Snapshot: true, SentBytes: 1 << 30, Rate: 100 << 20, Remaining: 20}
+	status := &api.Status{Volumes: []api.VolumeStatus{{Name: "main", Replicas: []api.ReplicaStatus{receiving}}}}
+	want := "moving the copies off node b: volume main: node d is receiving its copy, 1024 MiB so far, 100 MiB/s, 20 s left"
+	if got := removalText(state, status, 2, "b"); got != want {
+		t.Errorf("%q, want %q", got, want)
+	}
+}

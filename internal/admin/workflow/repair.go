@@ -1,0 +1,164 @@
+package workflow
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+
+	"holdfast/internal/admin/api"
+	"holdfast/internal/admin/apiserver"
+	"holdfast/internal/cluster"
+)
+
+// Leaders runs operations on a volume's leader, wherever it is. by names the caller.
+type Leaders interface {
+	// Check compares the replicas of a volume.
+	Check(ctx context.Context, by, volume string) (api.CheckResult, error)
+	// Transfer moves the leadership of a volume to the named node, or to the best node if to is
+	// empty. It returns once the new leader is serving.
+	Transfer(ctx context.Context, by, volume, to string) (api.TransferResult, error)
+}
+
+// Replicas implements the operations on a volume's replicas.
+type Replicas struct {
+	Env
+	Leaders Leaders
+}
+
+// Move moves a volume's leadership.
+func (r Replicas) Move(ctx context.Context, volume string, q api.MoveRequest) (api.TransferResult, error) {
+	return r.Leaders.Transfer(ctx, by(ctx), volume, q.To)
+}
+
+// Check compares a volume's replicas.
+func (r Replicas) Check(ctx context.Context, volume string, _ api.None) (api.CheckResult, error) {
+	return r.Leaders.Check(ctx, by(ctx), volume)
+}
+
+// Repair compares a volume's replicas, rebuilds the wrong ones one at a time, and compares again.
+func (r Replicas) Repair(ctx context.Context, volume string, q api.RepairRequest) (res api.Repair, err error) {
+	if res.Check, err = r.Check(ctx, volume, api.None{}); err != nil || res.Check.Equal {
+		return res, err
+	}
+	before := res.Check
+	wrong, err := wrongCopies(before, q.Wrong)
+	good := slices.IndexFunc(before.Replicas, func(d api.ReplicaDigest) bool { return d.Digest != "" && !slices.Contains(wrong, d.Node) })
+	if err == nil && good < 0 {
+		err = conflict("volume %s: there is no good copy to rebuild from: restore a backup (`holdfast restore`)", volume)
+	}
+	if err != nil {
+		return res, &api.Error{Status: apiserver.StatusOf(err), Message: err.Error(), Check: &before}
+	}
+	// New replicas are copied from the leader's.
+	if v := r.status(ctx).Volume(volume); v != nil && slices.Contains(wrong, v.Leader) {
+		to := before.Replicas[good].Node
+		if _, err := r.Move(ctx, volume, api.MoveRequest{To: to}); err != nil {
+			return res, err
+		}
+		res.Steps = append(res.Steps, fmt.Sprintf("volume %s: moved from node %s, whose copy is wrong, to %s", volume, v.Leader, to))
+	}
+	for _, node := range wrong {
+		if err := r.rebuild(ctx, &before, node, q.Discard); err != nil {
+			return res, err
+		}
+		res.Steps = append(res.Steps, fmt.Sprintf("volume %s: the copy on node %s was rebuilt", volume, node))
+		if n := r.status(ctx).NodeNamed(node); n != nil {
+			for _, f := range n.Faults {
+				if f.Kind == api.FaultKept {
+					res.Steps = append(res.Steps, fmt.Sprintf("node %s keeps the former copy in %s: delete it when it is no longer needed", node, f.Detail))
+				}
+			}
+		}
+	}
+	res.Check, err = r.Check(ctx, volume, api.None{})
+	return res, err
+}
+
+// wrongCopies returns the nodes whose replicas are known to be wrong: the node that the
+// administrator named, even if its replica could not be compared, or otherwise the nodes with
+// unreadable replicas. Differing from the majority proves nothing, because the majority may have
+// been copied from a bad replica.
+func wrongCopies(res api.CheckResult, named string) ([]string, error) {
+	if len(res.Missing) > 0 && !slices.Equal(res.Missing, []string{named}) {
+		return nil, conflict("volume %s: no digest from %s: check again when all nodes are up and in sync", res.Volume, api.List(res.Missing))
+	}
+	if named != "" {
+		if !slices.ContainsFunc(res.Replicas, func(r api.ReplicaDigest) bool { return r.Node == named }) {
+			return nil, invalid("node %s has no copy of volume %s", named, res.Volume)
+		}
+		return []string{named}, nil
+	}
+	digests := map[string][]string{}
+	for _, r := range res.Replicas {
+		if !r.Damaged {
+			digests[r.Digest] = append(digests[r.Digest], r.Node)
+		}
+	}
+	if len(digests) > 1 {
+		var sides []string
+		for _, r := range res.Replicas {
+			if nodes := digests[r.Digest]; !r.Damaged && nodes[0] == r.Node {
+				sides = append(sides, api.List(nodes))
+			}
+		}
+		return nil, conflict("volume %s: nothing was changed: the copies of %s differ, and nothing proves which is right. Check the differing files, the disks and the kernel logs, and name the node with the wrong copy with --wrong",
+			res.Volume, strings.Join(sides, " / "))
+	}
+	return res.Damaged(), nil
+}
+
+// rebuild discards a node's replica, and waits until the new one is in sync.
+func (r Replicas) rebuild(ctx context.Context, check *api.CheckResult, node string, discard bool) error {
+	volume, why := check.Volume, "it differs from the others"
+	if slices.Contains(check.Damaged(), node) {
+		why = "it is damaged"
+	}
+	if slices.Contains(check.Missing, node) {
+		why = "it cannot be compared with the others"
+		if err := requireUp(r.status(ctx), node); err != nil {
+			return err
+		}
+	}
+	if _, err := r.do(ctx, cluster.Command{RebuildCopy: &cluster.RebuildCopy{Volume: volume, Node: node, Why: why, Discard: discard}}); err != nil {
+		return err
+	}
+	discarded := false
+	return r.await(ctx, func(s *api.Status) (string, error) {
+		_, v, err := r.volume(ctx, volume)
+		if err != nil {
+			return "", err
+		}
+		// s is older than v, so it may still show the old replica when v first shows that it is gone.
+		was := discarded
+		if discarded = len(v.Rebuild) == 0 && len(v.Former) == 0; !was || !discarded {
+			return "waiting for node " + node + " to discard its copy", nil
+		}
+		if now := s.Volume(volume); now != nil {
+			for _, replica := range now.Replicas {
+				switch {
+				case replica.Node != node:
+				case replica.InSync && !replica.Learner:
+					return "", nil
+				default:
+					return copyProgress(&replica), nil
+				}
+			}
+		}
+		return "waiting for node " + node + " to receive a copy", nil
+	})
+}
+
+// requireUp returns an error unless the node is up. A node that is down may have a good replica,
+// and cannot build a new one.
+func requireUp(s *api.Status, name string) error {
+	switch n, err := nodeOf(s, name); {
+	case err != nil:
+		return err
+	case n.State == api.NodeRefuses, n.State == api.NodeExpired:
+		return conflict("node %s is unreachable because of a certificate problem, so its copy cannot be rebuilt: see `holdfast status`", name)
+	case n.State == api.NodeSilent:
+		return conflict("node %s is not responding, so its copy cannot be rebuilt: start it, or replace it (`holdfast node replace %[1]s`)", name)
+	}
+	return nil
+}

@@ -1,0 +1,146 @@
+package workflow
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"net/netip"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"holdfast/internal/admin/api"
+	"holdfast/internal/base/wait"
+	"holdfast/internal/cluster/config"
+)
+
+// maxConcurrentChecks is how many volumes are checked at a time. Each check waits for half a
+// second.
+const maxConcurrentChecks = 16
+
+// checkServe asks the nodes whether they could serve the volumes as configured. Unless force is
+// set, it refuses a configuration that would leave clients without a response.
+func (w Volumes) checkServe(ctx context.Context, force bool, specs ...*config.VolumeSpec) (warnings []string, err error) {
+	if force {
+		return nil, nil
+	}
+	for some := range slices.Chunk(specs, maxConcurrentChecks) {
+		found, errs := make([][]string, len(some)), make([]error, len(some))
+		var all sync.WaitGroup
+		for i, spec := range some {
+			all.Go(func() { found[i], errs[i] = w.askServe(ctx, spec) })
+		}
+		all.Wait()
+		if err := cmp.Or(errs...); err != nil {
+			return nil, err
+		}
+		warnings = append(warnings, slices.Concat(found...)...)
+	}
+	return warnings, nil
+}
+
+func (w Volumes) askServe(ctx context.Context, spec *config.VolumeSpec) (warnings []string, err error) {
+	all, err := w.Checker.CanServe(ctx, *spec, false)
+	if err != nil {
+		return nil, err
+	}
+	able := false
+	var texts []string
+	var inUse error
+	for _, n := range all {
+		able = able || len(n.Problems) == 0
+		for _, p := range n.Problems {
+			switch p.Kind {
+			case api.ServeAddressOwn: // the other nodes see that node as another machine using the address
+				return nil, conflict("nothing was changed: %s", p.Detail)
+			case api.ServeAddressInUse:
+				inUse = cmp.Or(inUse, conflict("nothing was changed, because clients would reach another machine: %s. If that is about to change, add --force", p.Detail))
+			}
+			texts = append(texts, p.Detail)
+			warnings = append(warnings, fmt.Sprintf("volume %s: not every node could serve it: %s", spec.Name, p.Detail))
+		}
+	}
+	if inUse == nil && len(texts) > 0 && !able {
+		return nil, conflict("nothing was changed, because no node could serve volume %s at %s:\n  %s\nIf that is about to change, add --force",
+			spec.Name, api.List(namesOf(spec.MountAddrs(), netip.AddrPort.String)), strings.Join(texts, "\n  "))
+	}
+	return warnings, inUse
+}
+
+const (
+	// effectTimeout is how long a change waits for clients to see it. After a timeout the change is
+	// still committed and takes effect later.
+	effectTimeout = 3 * time.Second
+	effectPoll    = 20 * time.Millisecond
+)
+
+// AwaitEffect waits briefly until clients see all volumes as configured, so that the caller's next
+// action can rely on a change.
+func (e Env) AwaitEffect(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, effectTimeout)
+	defer cancel()
+	for ; ctx.Err() == nil; wait.Pause(ctx, effectPoll) {
+		state, err := e.Cluster.State(ctx)
+		if err != nil || !slices.ContainsFunc(e.status(ctx).Volumes, func(v api.VolumeStatus) bool {
+			want := state.VolumeByID(v.ID)
+			return want != nil && v.Pending(&want.Spec) != ""
+		}) {
+			return
+		}
+	}
+}
+
+// unexported returns an error if clients cannot mount one of a volume's exports, other than those
+// in except.
+func unexported(v *api.VolumeStatus, except []string) error {
+	for _, path := range v.Exports {
+		if why := v.ExportProblem(path); why != "" && !slices.Contains(except, path) {
+			return conflict("volume %s: export %s is configured, but clients cannot mount it: %s. To undo it, run `holdfast export remove %[1]s %[2]s`", v.Name, path, why)
+		}
+	}
+	return nil
+}
+
+// serveTimeout is how long to wait for a new volume to be served.
+const serveTimeout = time.Minute
+
+// addressPolls is the number of consecutive polls for which a new volume's address may be missing.
+// The address comes up within a moment unless something is wrong.
+const addressPolls = 25
+
+// awaitServed waits until a node serves the volume as configured and another node, if there is one,
+// has probed its addresses.
+func (w Volumes) awaitServed(ctx context.Context, name string) error {
+	ctx, cancel := withTimeout(ctx, serveTimeout, "no node is serving it after %v (see `holdfast status` and `holdfast explain %s`)", serveTimeout, name)
+	defer cancel()
+	var served time.Time // when the volume was first seen served
+	return w.await(ctx, func(s *api.Status) (string, error) {
+		_, want, err := w.volume(ctx, name)
+		if err != nil {
+			return "", err
+		}
+		v := s.Volume(name)
+		if v == nil {
+			return "waiting until volume " + name + " is served", nil
+		}
+		if what := v.Pending(&want.Spec); what != "" {
+			return "waiting until volume " + name + " is served: " + what, nil
+		}
+		if err := unexported(v, nil); err != nil {
+			return "", err
+		}
+		if served.IsZero() {
+			served = time.Now()
+		}
+		what, known := v.Unreachable(&want.Spec)
+		switch {
+		case known && what == "":
+		case time.Since(served) <= addressPolls*w.Poll:
+			return "waiting until clients get a response from volume " + name, nil
+		case what != "":
+			return "", conflict("clients cannot reach it: %s. To change the address, run `holdfast volume set %s --address IP/LENGTH`", what, name)
+		}
+		return "", nil
+	})
+}

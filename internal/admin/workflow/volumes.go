@@ -1,0 +1,239 @@
+package workflow
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"net/http"
+	"slices"
+
+	"holdfast/internal/admin/api"
+	"holdfast/internal/cluster"
+	"holdfast/internal/cluster/config"
+)
+
+// Checker asks a volume's current and potential nodes whether they could serve it.
+type Checker interface {
+	CanServe(ctx context.Context, spec config.VolumeSpec, here bool) ([]api.ServeCheck, error)
+}
+
+// Volumes implements the operations on the configuration of volumes and their exports.
+type Volumes struct {
+	Env
+	Checker Checker
+}
+
+// List returns the volumes.
+func (w Volumes) List(ctx context.Context, _ api.None) ([]api.Volume, error) {
+	state, err := w.Cluster.State(ctx)
+	if err != nil {
+		return nil, err
+	}
+	s, all := w.status(ctx), []api.Volume{}
+	for _, v := range state.Volumes {
+		all = append(all, api.Volume{Spec: v.Spec, ID: v.ID, Status: s.Volume(v.Spec.Name)})
+	}
+	return all, nil
+}
+
+// Get returns a volume, optionally after waiting until it is served.
+func (w Volumes) Get(ctx context.Context, name string, o api.VolumeOptions) (api.Volume, error) {
+	if o.Wait {
+		if err := w.awaitServed(ctx, name); err != nil {
+			return api.Volume{}, err
+		}
+	}
+	_, v, err := w.volume(ctx, name)
+	if err != nil {
+		return api.Volume{}, err
+	}
+	return api.Volume{Spec: v.Spec, ID: v.ID, Status: w.status(ctx).Volume(name)}, nil
+}
+
+// Create creates a volume after checking that some node could serve it.
+func (w Volumes) Create(ctx context.Context, q api.VolumeRequest) (api.Change, error) {
+	if err := cluster.CheckVolume(&q.Spec); err != nil {
+		return api.Change{}, invalid("%v", err)
+	}
+	warnings, err := w.checkServe(ctx, q.Force, &q.Spec)
+	var c api.Change
+	if err == nil && !q.DryRun {
+		c, err = w.do(ctx, cluster.Command{AddVolume: &cluster.AddVolume{Spec: q.Spec}})
+	}
+	c.NewAddresses, c.Warnings = []string{q.Spec.Name}, warnings
+	return c, err
+}
+
+// Update replaces a volume's configuration. It returns when clients see the change or are about to.
+func (w Volumes) Update(ctx context.Context, name string, q api.VolumeRequest) (api.Change, error) {
+	state, v, err := w.volume(ctx, name)
+	if err != nil {
+		return api.Change{}, err
+	}
+	if q.Spec.Name != name {
+		return api.Change{}, invalid("volume %s cannot be renamed to %q", name, q.Spec.Name)
+	}
+	if err := cluster.CheckVolume(&q.Spec); err != nil {
+		return api.Change{}, invalid("%v", err)
+	}
+	next := &config.Spec{Volumes: []config.VolumeSpec{q.Spec}}
+	c, err := w.plan(ctx, &config.Spec{Volumes: []config.VolumeSpec{v.Spec}}, next, q.Force)
+	c.Revision = state.Revision
+	if err != nil || len(c.Changes) == 0 || q.DryRun {
+		return c, err
+	}
+	return w.commit(ctx, state, c, q.Base, cluster.Command{SetVolume: &cluster.SetVolume{Base: q.Base, Spec: q.Spec}}, name)
+}
+
+// Delete deletes a volume and its data.
+func (w Volumes) Delete(ctx context.Context, name string, _ api.None) (api.Change, error) {
+	return w.do(ctx, cluster.Command{RemoveVolume: &cluster.RemoveVolume{Name: name}})
+}
+
+// Exports returns a volume's exports.
+func (w Volumes) Exports(ctx context.Context, name string, _ api.None) ([]config.Export, error) {
+	_, v, err := w.volume(ctx, name)
+	if err != nil {
+		return nil, err
+	}
+	return v.Spec.Exports, nil
+}
+
+// AddExport adds an export to a volume.
+func (w Volumes) AddExport(ctx context.Context, name string, e config.Export) (api.Change, error) {
+	return w.edit(ctx, name, func(spec *config.VolumeSpec) error {
+		if slices.Contains(exportPaths(spec), e.Path) {
+			return conflict("volume %s already exports %s: change the export with `holdfast export set`", name, e.Path)
+		}
+		spec.Exports = append(spec.Exports, e)
+		return nil
+	})
+}
+
+// DeleteExport removes an export. Its files stay in the volume.
+func (w Volumes) DeleteExport(ctx context.Context, name string, o api.ExportOptions) (api.Change, error) {
+	return w.edit(ctx, name, func(spec *config.VolumeSpec) error {
+		i := slices.Index(exportPaths(spec), o.Path)
+		if i < 0 {
+			return api.NotFound("export", o.Path, exportPaths(spec))
+		}
+		spec.Exports = slices.Delete(spec.Exports, i, i+1)
+		return nil
+	})
+}
+
+func exportPaths(spec *config.VolumeSpec) []string {
+	return namesOf(spec.Exports, func(e config.Export) string { return e.Path })
+}
+
+// edit modifies a volume's current configuration.
+func (w Volumes) edit(ctx context.Context, name string, change func(spec *config.VolumeSpec) error) (api.Change, error) {
+	return api.RetryStale(func() (api.Change, error) {
+		state, v, err := w.volume(ctx, name)
+		if err != nil {
+			return api.Change{}, err
+		}
+		spec := v.Spec.Clone()
+		if err := change(&spec); err != nil {
+			return api.Change{}, err
+		}
+		return w.Update(ctx, name, api.VolumeRequest{Spec: spec, Base: state.Revision})
+	})
+}
+
+// Config returns the whole configuration.
+func (w Volumes) Config(ctx context.Context, _ api.None) (api.Config, error) {
+	s, err := w.Cluster.State(ctx)
+	if err != nil {
+		return api.Config{}, err
+	}
+	c := api.Config{Revision: s.Revision, Spec: *s.Spec()}
+	for _, n := range s.Nodes {
+		c.Members = append(c.Members, api.Member{Name: n.Name, Role: string(n.Role), Peer: n.Peer})
+	}
+	return c, nil
+}
+
+// Apply replaces the whole configuration.
+func (w Volumes) Apply(ctx context.Context, q api.ApplyRequest) (api.Change, error) {
+	state, err := w.Cluster.State(ctx)
+	if err != nil {
+		return api.Change{}, err
+	}
+	// The checks below must see the configuration that the command will replace.
+	if q.Base != state.Revision {
+		return api.Change{}, api.Errorf(http.StatusPreconditionFailed, "the configuration is at revision %d, but the change was planned for %d: plan it again", state.Revision, q.Base)
+	}
+	cmd := cluster.Command{ApplySpec: &cluster.ApplySpec{Base: q.Base, Spec: q.Spec, Delete: q.Delete}}
+	if err := cmp.Or(cmd.Check(), q.Spec.CheckCluster(state.Name)); err != nil {
+		return api.Change{}, invalid("%v", err)
+	}
+	old, next := state.Spec(), &cmd.ApplySpec.Spec
+	gone := slices.DeleteFunc(namesOf(old.Volumes, func(v config.VolumeSpec) string { return v.Name }), func(name string) bool { return next.Volume(name) != nil })
+	if len(gone) > 0 && !q.Delete {
+		return api.Change{}, invalid("the file is missing %s: add --delete to delete missing volumes with all their data, or see `holdfast export-config` to keep them", api.List(gone))
+	}
+	c, err := w.plan(ctx, old, next, q.Force)
+	c.Revision = state.Revision
+	if err != nil || len(c.Changes) == 0 || q.DryRun {
+		return c, err
+	}
+	if i := slices.IndexFunc(c.Changes, func(c config.Change) bool { return c.Danger != "" }); i >= 0 && !q.Confirm {
+		return c, invalid("nothing was applied, because the change to %s can do harm and was not confirmed: %s", c.Changes[i].Key, c.Changes[i].Danger)
+	}
+	return w.commit(ctx, state, c, q.Base, cmd, "")
+}
+
+// plan compares two configurations, and checks that the new addresses could be served.
+func (w Volumes) plan(ctx context.Context, old, next *config.Spec, force bool) (c api.Change, err error) {
+	c.Changes = config.Diff(old, next)
+	var moved []*config.VolumeSpec
+	for i := range next.Volumes {
+		v := &next.Volumes[i]
+		if was := old.Volume(v.Name); was == nil || was.MountAddr() != v.MountAddr() || !was.Address.Equal(&v.Address) || was.NodePort != v.NodePort {
+			moved, c.NewAddresses = append(moved, v), append(c.NewAddresses, v.Name)
+		}
+	}
+	c.Warnings, err = w.checkServe(ctx, force, moved...)
+	return c, err
+}
+
+// commit executes a planned change, and waits until clients see it. It warns about settings that
+// are not in effect, for the named volume or for all volumes if the name is empty. It fails if the
+// change added an export that clients cannot mount.
+func (w Volumes) commit(ctx context.Context, before *cluster.State, c api.Change, base uint64, cmd cluster.Command, volume string) (api.Change, error) {
+	done, err := w.doAt(ctx, base, cmd)
+	if err != nil {
+		return c, err
+	}
+	c.Revision = done.Revision
+	w.AwaitEffect(ctx)
+	for _, v := range w.status(ctx).Volumes {
+		if volume != "" && v.Name != volume {
+			continue
+		}
+		var old []string
+		if was := before.Volume(v.Name); was != nil {
+			old = exportPaths(&was.Spec)
+		}
+		if err := unexported(&v, old); err != nil {
+			return c, err
+		}
+		for _, f := range v.Faults {
+			if f.Kind == api.FaultNotInEffect && f.Node == "" {
+				c.Warnings = append(c.Warnings, fmt.Sprintf("volume %s: %s is not in effect: %s", v.Name, f.Setting, f.Detail))
+			}
+		}
+	}
+	return c, nil
+}
+
+// StartMaintenance starts maintenance, or changes when it ends.
+func (e Env) StartMaintenance(ctx context.Context, q api.MaintenanceRequest) (api.Change, error) {
+	return e.do(ctx, cluster.Command{SetMaintenance: &cluster.SetMaintenance{On: true, Until: q.Until, Why: q.Why}})
+}
+
+// EndMaintenance ends maintenance.
+func (e Env) EndMaintenance(ctx context.Context, _ api.None) (api.Change, error) {
+	return e.do(ctx, cluster.Command{SetMaintenance: &cluster.SetMaintenance{}})
+}

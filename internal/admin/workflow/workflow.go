@@ -1,0 +1,158 @@
+// Package workflow implements the public API's operations in a node. Each operation runs its safety
+// checks, sends commands to the cluster's log, and waits for their effect, so every client gets the
+// same refusals.
+//
+// An operation reads its caller from the context and reports its progress there (package
+// apiserver). If the caller goes away, the waiting stops, but committed changes remain.
+package workflow
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"time"
+
+	"holdfast/internal/admin/api"
+	"holdfast/internal/admin/apiserver"
+	"holdfast/internal/base/wait"
+	"holdfast/internal/cluster"
+)
+
+// Cluster is a node's view of the cluster.
+type Cluster interface {
+	// Status returns the status of the whole cluster, or of this node only if local is set.
+	Status(ctx context.Context, local bool) api.Status
+	// State returns the replicated state, without secrets.
+	State(ctx context.Context) (*cluster.State, error)
+	// Do executes a command and returns the result once this node has applied it. by names the
+	// caller in events.
+	Do(ctx context.Context, by string, cmd cluster.Command) (cluster.Result, error)
+}
+
+// Env is the environment of all operations.
+type Env struct {
+	Cluster Cluster
+	Poll    time.Duration // the interval between status queries while an operation waits
+}
+
+// DefaultPoll is a node's Env.Poll.
+const DefaultPoll = 200 * time.Millisecond
+
+func (e Env) status(ctx context.Context) *api.Status {
+	s := e.Cluster.Status(ctx, false)
+	return &s
+}
+
+// by returns the caller's name.
+func by(ctx context.Context) string { return apiserver.CallerOf(ctx).Name }
+
+// do executes a command on behalf of the caller.
+func (e Env) do(ctx context.Context, cmd cluster.Command) (api.Change, error) {
+	r, err := e.Cluster.Do(ctx, by(ctx), cmd)
+	return api.Change{Revision: r.Revision}, cmp.Or(err, r.Err())
+}
+
+// doAt is like do for a command that is based on a revision. A conflict gets status 412 if the
+// configuration has changed since, which tells the caller to read it again and retry.
+func (e Env) doAt(ctx context.Context, base uint64, cmd cluster.Command) (api.Change, error) {
+	c, err := e.do(ctx, cmd)
+	if err != nil && base != 0 && apiserver.StatusOf(err) == http.StatusConflict {
+		if now, stateErr := e.Cluster.State(ctx); stateErr == nil && now.Revision != base {
+			return c, api.Errorf(http.StatusPreconditionFailed, "%v", err)
+		}
+	}
+	return c, err
+}
+
+// await calls poll until it returns an error or has nothing left to wait for, and reports what it
+// waits for as progress. If ctx ends, the error includes the last report.
+func (e Env) await(ctx context.Context, poll func(s *api.Status) (waitsFor string, err error)) error {
+	last := "no status is available yet"
+	for ; ctx.Err() == nil; wait.Pause(ctx, e.Poll) {
+		s := e.status(ctx)
+		if ctx.Err() != nil {
+			break // the status is incomplete
+		}
+		var err error
+		if last, err = poll(s); err != nil || last == "" {
+			return err
+		}
+		apiserver.Progress(ctx, last)
+	}
+	if timeout, ok := errors.AsType[*api.Error](context.Cause(ctx)); ok {
+		return fmt.Errorf("%w: %s", timeout, last)
+	}
+	// Either the caller has gone and reads no response, or the node is stopping.
+	return api.Errorf(http.StatusServiceUnavailable, "the node is stopping: %s", last)
+}
+
+// withTimeout returns a context that ends with the given message after d.
+func withTimeout(ctx context.Context, d time.Duration, format string, args ...any) (context.Context, context.CancelFunc) {
+	return context.WithTimeoutCause(ctx, d, api.Errorf(http.StatusGatewayTimeout, format, args...))
+}
+
+func conflict(format string, args ...any) error {
+	return api.Errorf(http.StatusConflict, format, args...)
+}
+
+func invalid(format string, args ...any) error {
+	return api.Errorf(http.StatusBadRequest, format, args...)
+}
+
+// namesOf returns the name of each element.
+func namesOf[T any](all []T, name func(T) string) []string {
+	names := make([]string, len(all))
+	for i := range all {
+		names[i] = name(all[i])
+	}
+	return names
+}
+
+func nodeOf(s *api.Status, name string) (*api.NodeStatus, error) {
+	if n := s.NodeNamed(name); n != nil {
+		return n, nil
+	}
+	if len(s.Nodes) == 0 {
+		return nil, api.Errorf(http.StatusServiceUnavailable, "the node has not received the cluster's configuration yet: try again")
+	}
+	return nil, api.NotFound("node", name, namesOf(s.Nodes, func(n api.NodeStatus) string { return n.Name }))
+}
+
+func (e Env) volume(ctx context.Context, name string) (*cluster.State, *cluster.Volume, error) {
+	s, err := e.Cluster.State(ctx)
+	if err != nil {
+		return nil, nil, err
+	}
+	if v := s.Volume(name); v != nil {
+		return s, v, nil
+	}
+	return nil, nil, api.NotFound("volume", name, namesOf(s.Volumes, func(v cluster.Volume) string { return v.Spec.Name }))
+}
+
+func (e Env) group(ctx context.Context, name string) (*cluster.State, *cluster.FailoverGroup, error) {
+	s, err := e.Cluster.State(ctx)
+	if err != nil {
+		return nil, nil, err
+	}
+	if g := s.FailoverGroup(name); g != nil {
+		return s, g, nil
+	}
+	return nil, nil, api.NotFound("failover group", name, namesOf(s.Failover, func(g cluster.FailoverGroup) string { return g.Spec.Name }))
+}
+
+// copyProgress describes a replica that is not in sync yet.
+func copyProgress(r *api.ReplicaStatus) string {
+	text := "node " + r.Node + " is receiving its copy"
+	switch {
+	case !r.Active:
+		return "node " + r.Node + " is not responding"
+	case r.Snapshot:
+		text += fmt.Sprintf(", %d MiB so far", r.SentBytes>>20)
+	}
+	if r.Remaining > 0 {
+		text += fmt.Sprintf(", %.0f MiB/s, %.0f s left", r.Rate/(1<<20), r.Remaining)
+	}
+	return text
+}

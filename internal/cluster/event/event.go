@@ -1,0 +1,36 @@
+// Package event defines the entries of the cluster's event log. It is separate from package cluster
+// so that API clients can use it without depending on Raft.
+package event
+
+import "time"
+
+// Kind classifies events.
+type Kind string
+
+// The kinds of event.
+const (
+	Config  Kind = "config"  // the configuration changed
+	Node    Kind = "node"    // a node joined, left, or changed state
+	Move    Kind = "move"    // a volume has a new leader
+	Member  Kind = "member"  // a volume's replicas moved
+	Cluster Kind = "cluster" // the cluster as a whole
+	Client  Kind = "client"  // concerns a volume's clients
+	Alert   Kind = "alert"   // an alert was raised or cleared
+)
+
+// Event records an occurrence and its reason for administrators.
+type Event struct {
+	Seq    uint64    `json:"seq"`
+	Time   time.Time `json:"time"`
+	Kind   Kind      `json:"kind"`
+	Node   string    `json:"node,omitempty"`
+	Volume string    `json:"volume,omitempty"`
+	// Group is the failover group that the event concerns.
+	Group string `json:"group,omitempty"`
+	By    string `json:"by,omitempty"`
+	Text  string `json:"text"`
+	// Alert is the code of the alert that was raised or, if Over is set, cleared; see package
+	// alert.
+	Alert string `json:"alert,omitempty"`
+	Over  bool   `json:"over,omitempty"`
+}
