@@ -19,7 +19,7 @@ type (
 	Change              = api.Change
 	CheckResult         = api.CheckResult
 	ClientStatus        = api.ClientStatus
-	ClusterGroup        = api.ClusterGroup
+	Quorum              = api.Quorum
 	Config              = api.Config
 	DuplicateOwners     = api.DuplicateOwners
 	Effect              = api.Effect

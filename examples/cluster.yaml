@@ -35,6 +35,6 @@ volumes:
           - {match: 10.94.0.0/24, options: [rw, no_root_squash]}
           - {match: "*.example.com", options: [rw]}
           - {match: "*", options: [ro, all_squash]}
-        owner: 0                   # applied when the directory is created
-        group: 0
+        uid: 0                     # applied when the directory is created
+        gid: 0
         mode: "0755"

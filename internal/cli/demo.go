@@ -152,7 +152,7 @@ func (d *display) Live(leader string, l loadgen.Live) {
 	rate := float64(l.Ops-d.last.Ops) / now.Sub(d.when).Seconds()
 	d.last, d.when = l, now
 	if leader == "" {
-		leader = "nobody"
+		leader = "no node"
 	}
 	line := fmt.Sprintf("%6.1f s  leader: %s, %5.0f operations per second, %s acknowledged, %d locks held, %d errors",
 		now.Sub(d.start).Seconds(), leader, rate, bytesText(l.AckedBytes), l.LocksHeld-l.LocksLost, l.Errors)

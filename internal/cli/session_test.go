@@ -76,7 +76,7 @@ func TestRecover(t *testing.T) {
 	f.recovery = api.Recovery{Cluster: "office", Lost: []string{"single"}}
 	s.run(ExitOK, "volume", "create", "single", "--address", "10.0.0.51/24", "--copies", "1", "--nodes", "c")
 	s.run(ExitAttention, "recover", "single")
-	f.tweakWith(func(s *api.Status) { s.Group.Leaderless = time.Minute })
+	f.tweakWith(func(s *api.Status) { s.Quorum.Leaderless = time.Minute })
 	s.run(ExitFailed, "node", "replace", "b", "--force")
 	golden(t, "recover.txt", s.text.String())
 }
@@ -136,7 +136,7 @@ func TestVolumes(t *testing.T) {
 		v.Safety, v.Space.Full, v.Space.Low, v.AddressProblem = api.SafetyReduced, true, []string{"b"}, "no device is in the network 10.0.0.0/24"
 		v.Replicas[1].InSync, v.Replicas[1].Active = false, false
 		r := &v.Replicas[2]
-		r.InSync, r.Learner, r.Snapshot, r.SentBytes, r.Rate, r.Remaining, r.Lag = false, true, true, 3<<30, 110<<20, 75, 1201
+		r.InSync, r.Learner, r.FullCopy, r.SentBytes, r.Rate, r.Remaining, r.Lag = false, true, true, 3<<30, 110<<20, 75, 1201
 		v.Clients = []api.ClientStatus{{ID: "1", Owner: "Linux NFSv4.2 ws1\x1b[2Jevil" + strings.Repeat("x", 60), Address: "10.94.0.50:872", Sessions: 1, Opens: 3, Locks: 2}}
 	})
 	s.run(ExitOK, "volume", "show", "main")
@@ -339,7 +339,7 @@ func TestStatus(t *testing.T) {
 	s.run(nagiosCritical, "status", "--nagios")
 	f.tweakWith(func(s *api.Status) {
 		down(s)
-		s.Time, s.Group.Leaderless = began.Add(time.Hour), 10*time.Minute
+		s.Time, s.Quorum.Leaderless = began.Add(time.Hour), 10*time.Minute
 		s.Nodes[1].State, s.Nodes[2].State, s.Nodes[3].State = api.NodeSilent, api.NodeSilent, api.NodeSilent
 	})
 	s.run(ExitUnknown, "status")

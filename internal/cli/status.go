@@ -141,7 +141,7 @@ func printStatus(o *options, s api.Status) error {
 		fmt.Fprintln(o.out)
 		t := newTable("VOLUME", "STATE", "LED BY", "ADDRESS", "COPIES", "USED", "CLIENTS")
 		for _, v := range s.Volumes {
-			t.row(v.Name, safetyCell(v), leaderText(v), addressesText(&v), copiesText(v, s.Group.Pair), usedText(v), clientsText(v))
+			t.row(v.Name, safetyCell(v), leaderText(v), addressesText(&v), copiesText(v, s.Quorum.Pair), usedText(v), clientsText(v))
 		}
 		if err := t.print(o.out, p); err != nil {
 			return err
@@ -166,23 +166,19 @@ func printStatus(o *options, s api.Status) error {
 		leads = p.paint(bad, "no node")
 	}
 	_, err := fmt.Fprintf(o.out, "\ncluster %s, version %d, configuration %d, led by %s%s\nreported by node %s, up %s, %s of memory\n",
-		s.Cluster, s.ClusterVersion, s.Revision, leads, votesText(p, &s.Group), s.Node, durationText(time.Since(s.Started)), bytesText(s.RSSBytes))
+		s.Cluster, s.ClusterVersion, s.Revision, leads, votesText(p, &s.Quorum), s.Node, durationText(time.Since(s.Started)), bytesText(s.RSSBytes))
 	return err
 }
 
 // addressesText lists the addresses at which clients mount a volume.
 func addressesText(v *api.VolumeStatus) string {
-	all := []string{v.Address} // earlier releases report only this address
-	for i, a := range v.Addresses {
-		all = append(all[:i], a.Address)
-	}
-	return strings.Join(all, " ")
+	return strings.Join(namesOf(v.Addresses, func(a api.AddressStatus) string { return a.Address }), " ")
 }
 
 // votesText describes the voters of the cluster's Raft group.
-func votesText(p painter, g *api.ClusterGroup) string {
+func votesText(p painter, g *api.Quorum) string {
 	if len(g.Voters) == 0 {
-		return "" // the node runs an earlier release
+		return "" // the cluster is being created
 	}
 	var names, silent []string
 	for _, v := range g.Voters {
@@ -279,7 +275,7 @@ func replicaState(r api.ReplicaStatus) string {
 		return "has data that the others are missing"
 	case !r.Active:
 		return "is not responding"
-	case r.Snapshot:
+	case r.FullCopy:
 		text = "is receiving a copy, " + bytesText(uint64(max(r.SentBytes, 0))) + " so far"
 	case r.Witness:
 		return "votes"

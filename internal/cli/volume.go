@@ -327,7 +327,7 @@ func printParts(o *options, v *api.Volume) error {
 	}
 	tables = append(tables, exports)
 	if s := v.Status; s != nil {
-		copies := newTable("COPY", "STATE", "HAS", "BEHIND")
+		copies := newTable("COPY", "STATE", "LOG INDEX", "BEHIND")
 		for _, r := range s.Replicas {
 			state := cell{replicaState(r), good}
 			if !r.Active {

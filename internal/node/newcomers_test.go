@@ -15,7 +15,7 @@ func TestLeaderJoinedMeanwhile(t *testing.T) {
 	c.mustStop(away)
 	d := c.newNode("d")
 	c.join(d, cluster.RoleData, "")
-	c.awaitReport(d, func(s *api.Status) bool { return len(s.Group.Voters) == 4 })
+	c.awaitReport(d, func(s *api.Status) bool { return len(s.Quorum.Voters) == 4 })
 	c.restartUntilLeads(d)
 	c.start(away)
 	c.awaitReport(away, func(s *api.Status) bool { return len(s.Nodes) == 4 })
@@ -32,7 +32,7 @@ func TestPairGrewMeanwhile(t *testing.T) {
 	c.mustWrite(c.mount("4.1", "/data"), "alone", []byte("kept"))
 	third := c.newNode("c")
 	c.join(third, cluster.RoleData, "")
-	c.awaitReport(third, func(s *api.Status) bool { return len(s.Group.Voters) == 2 })
+	c.awaitReport(third, func(s *api.Status) bool { return len(s.Quorum.Voters) == 2 })
 	c.kill(a)
 	c.start(b)
 	c.awaitReport(b, warning("may have newer data"))
@@ -41,7 +41,7 @@ func TestPairGrewMeanwhile(t *testing.T) {
 	c.restartUntilLeads(third)
 	c.start(b)
 	c.awaitReport(b, func(s *api.Status) bool {
-		return len(s.Nodes) == 3 && len(s.Group.Voters) == 3 && !s.Group.Changing && noRisk(s)
+		return len(s.Nodes) == 3 && len(s.Quorum.Voters) == 3 && !s.Quorum.Changing && noRisk(s)
 	})
 	c.inSync(3)
 	c.kill(a)
@@ -60,7 +60,7 @@ func (c *testCluster) restartUntilLeads(want *testNode) {
 		}
 		c.awaitReport(want, func(s *api.Status) bool {
 			leader = s.ClusterLeader
-			return leader != "" && s.Group.Serving
+			return leader != "" && s.Quorum.Serving
 		})
 	}
 }

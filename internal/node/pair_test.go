@@ -82,7 +82,7 @@ func TestPairReplaces(t *testing.T) {
 	c.join(next, cluster.RoleData, b.name)
 	c.mustDo(cluster.Command{SetNode: &cluster.SetNode{Name: next.name, Fence: &config.Fence{Agent: "fence_test"}}})
 	fakeFence(t, next, false)
-	c.awaitReport(next, func(s *api.Status) bool { return s.Group.Pair && noRisk(s) })
+	c.awaitReport(next, func(s *api.Status) bool { return s.Quorum.Pair && noRisk(s) })
 	c.mustStop(a)
 	c.awaitReport(next, warning("is running without"))
 	c.leader()
@@ -177,7 +177,7 @@ func TestPairRecover(t *testing.T) {
 	c.join(next, cluster.RoleData, "")
 	c.mustDo(cluster.Command{SetNode: &cluster.SetNode{Name: next.name, Fence: &config.Fence{Agent: "fence_test"}}})
 	fakeFence(t, next, false)
-	c.awaitReport(next, func(s *api.Status) bool { return s.Group.Pair && noRisk(s) })
+	c.awaitReport(next, func(s *api.Status) bool { return s.Quorum.Pair && noRisk(s) })
 	c.mustRead(c.mount("4.1", "/data"), "both", []byte("kept"))
 }
 

@@ -34,7 +34,7 @@ func TestStatusAfterLoss(t *testing.T) {
 				t.Errorf("node %s is lost, and shown as %+v", lost.name, r)
 			}
 		}
-		for _, voter := range s.Group.Voters {
+		for _, voter := range s.Quorum.Voters {
 			if voter.Node == lost.name && voter.State == api.NodeAnswers {
 				t.Errorf("node %s is lost, and shown as a voter that answers", lost.name)
 			}

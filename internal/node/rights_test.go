@@ -99,7 +99,7 @@ func TestWitnessNeverLeads(t *testing.T) {
 	a, b, w := c.nodes[0], c.nodes[1], c.nodes[2]
 	await(t, testTimeout, func() bool {
 		s, err := a.api().Status(c.context(), false)
-		return err == nil && len(s.Group.Voters) == 3 && !s.Group.Changing
+		return err == nil && len(s.Quorum.Voters) == 3 && !s.Quorum.Changing
 	}, func() string { return "not all nodes vote" })
 	c.mustStop(b)
 	c.mustDo(cluster.Command{SetMaintenance: &cluster.SetMaintenance{On: true, Why: "b does not know this"}})
@@ -111,7 +111,7 @@ func TestWitnessNeverLeads(t *testing.T) {
 	}
 	await(t, testTimeout, func() bool {
 		s, err := b.api().Status(c.context(), true)
-		return knows(b) || err == nil && s.Group.Leaderless > 3*time.Second
+		return knows(b) || err == nil && s.Quorum.Leaderless > 3*time.Second
 	}, func() string { return "node b does not notice that there is no leader" })
 	if knows(b) {
 		t.Fatal("node b took entries from the witness")

@@ -188,7 +188,7 @@ func TestWaitsForSpace(t *testing.T) {
 	if c.leader() == bad {
 		t.Error("the node leads whose disk refuses everything")
 	}
-	await(t, testTimeout, func() bool { return len(c.alerts(bad, "no-room")) == 1 }, func() string { return "no alert says so" })
+	await(t, testTimeout, func() bool { return len(c.alerts(bad, "no-space")) == 1 }, func() string { return "no alert says so" })
 	if err := c.stop(bad); err == nil { // it does not wait, and reports the failed write
 		t.Error("a node whose disk is full stops as if it was not")
 	}

@@ -52,10 +52,10 @@ func (n *Node) localStatus(ctx context.Context, state *cluster.State) api.Status
 	group := q.Known(n.cluster)
 	s := api.Status{
 		Cluster: n.id.ClusterName, ClusterID: n.id.ClusterID, Node: n.id.Name, ID: n.id.Node, Role: string(n.id.Role), Release: n.release, Started: n.started,
-		ClusterVersion: state.Version, Revision: state.Revision, ClusterLeader: state.NodeName(group.Leader.Node()), Group: n.votes(state, &group), RSSBytes: residentBytes(),
+		ClusterVersion: state.Version, Revision: state.Revision, ClusterLeader: state.NodeName(group.Leader.Node()), Quorum: n.votes(state, &group), RSSBytes: residentBytes(),
 		Revoked: state.ID != "" && state.IsRevoked(n.id.Node, n.creds.Self().Serial), Data: n.local.Data,
 	}
-	s.Group.Leaderless, s.Group.Pair = n.cluster.Leaderless(), state.IsPair()
+	s.Quorum.Leaderless, s.Quorum.Pair = n.cluster.Leaderless(), state.IsPair()
 	if len(state.Events) > 0 {
 		s.NewestEvent = state.Events[len(state.Events)-1].Time
 	}
@@ -86,7 +86,7 @@ func (n *Node) localStatus(ctx context.Context, state *cluster.State) api.Status
 	s.Groups = n.runs.Status(state)
 	for i := range state.Volumes {
 		v := n.volumeStatus(state, &state.Volumes[i], q, s.DiskTotalBytes)
-		report.FillOldLists(&v)
+		report.FillFaultLists(&v)
 		s.Volumes = append(s.Volumes, v)
 	}
 	return s
@@ -167,8 +167,8 @@ func residentBytes() uint64 {
 
 // votes returns this node's view of the voters in the cluster's Raft group. Only the leader knows
 // which voters are up.
-func (n *Node) votes(state *cluster.State, st *replica.Status) api.ClusterGroup {
-	g := api.ClusterGroup{
+func (n *Node) votes(state *cluster.State, st *replica.Status) api.Quorum {
+	g := api.Quorum{
 		Role: st.Role.String(), Term: st.Term, Serving: st.Serving, Changing: st.Joint || len(st.Learners) > 0, Majority: len(st.Voters)/2 + 1,
 	}
 	for _, v := range st.Voters {

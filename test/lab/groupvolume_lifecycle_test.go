@@ -119,7 +119,7 @@ func TestGroupVolumeHalfUpgraded(t *testing.T) {
 			t.Fatalf("the cluster's version is %d before node %s is upgraded", version, n.Name)
 		}
 		mustAll(t, n.Process.Stop(t.Context()), n.Start())
-		p.awaitStatus(n, func(s *api.Status) bool { return s.Group.Serving })
+		p.awaitStatus(n, func(s *api.Status) bool { return s.Quorum.Serving })
 	}
 	p.awaitStatus(p.b, func(s *api.Status) bool { return s.ClusterVersion == clusterversion.Newest+1 })
 	goTo(p.a, move)

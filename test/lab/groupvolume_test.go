@@ -93,7 +93,7 @@ func (p *diskPair) confine(n *Node, user string) {
 	const caps = "+net_admin,+net_raw,+net_bind_service"
 	n.wrapper = p.on(n, "setpriv", "--reuid", user, "--regid", user, "--clear-groups", "--inh-caps", caps, "--ambient-caps", caps, "--pdeathsig", "keep").Args
 	mustAll(p.t, n.Process.Stop(p.t.Context()), run("chown", "-R", user, n.Data, n.config), n.Start())
-	p.awaitStatus(n, func(s *api.Status) bool { return s.Group.Serving })
+	p.awaitStatus(n, func(s *api.Status) bool { return s.Quorum.Serving })
 }
 
 // on prepares a command that sees the mounts of a node's machine.

@@ -121,7 +121,7 @@ func (p kernelPair) form(prepare, watchdog string) {
 	var token api.TokenResult
 	mustAll(p.t, p.read("token", &token))
 	p.shell("d2", "holdfast join "+token.Address+" --token "+token.Token+" --no-start --peer "+kernelAddrs["d2"]+":7420; holdfast serve &")
-	p.awaitStatus("d1", "both vote", func(s *api.Status) bool { return len(s.Group.Voters) == 2 })
+	p.awaitStatus("d1", "both vote", func(s *api.Status) bool { return len(s.Quorum.Voters) == 2 })
 }
 
 func (p kernelPair) read(name string, into any) error {

@@ -57,14 +57,14 @@ func (m *groupMachines) switchedOff(n *Node) bool {
 
 // isRedundant reports whether everything is served and would survive the loss of any node.
 func isRedundant(s *api.Status) bool {
-	return (s.Verdict.Severity == api.SeverityOK || s.Verdict.Severity == api.SeverityAttention) && len(s.Group.Voters) == len(s.Nodes) &&
+	return (s.Verdict.Severity == api.SeverityOK || s.Verdict.Severity == api.SeverityAttention) && len(s.Quorum.Voters) == len(s.Nodes) &&
 		!slices.ContainsFunc(s.Nodes, func(n api.NodeStatus) bool { return n.State == api.NodeSilent }) &&
 		!slices.ContainsFunc(s.Groups, func(g api.GroupStatus) bool { return g.State != api.GroupRunning || len(g.Able) < len(s.Nodes) })
 }
 
 // isAlone reports whether one node is the only voter and runs all groups.
 func isAlone(s *api.Status) bool {
-	return s.Group.Serving && len(s.Group.Voters) == 1 &&
+	return s.Quorum.Serving && len(s.Quorum.Voters) == 1 &&
 		!slices.ContainsFunc(s.Groups, func(g api.GroupStatus) bool { return g.State != api.GroupRunning || g.Node != s.Node })
 }
 
@@ -158,7 +158,7 @@ func TestPairSlowDevice(t *testing.T) {
 	m.until(func(*api.Status) bool { return len(shots()) > 0 })
 	mustAll(t, l.Net.Separate(false, "a", "b"))
 	m.until(func(s *api.Status) bool {
-		return s.Group.Serving && !slices.ContainsFunc(s.Nodes, func(n api.NodeStatus) bool { return n.State == api.NodeSilent })
+		return s.Quorum.Serving && !slices.ContainsFunc(s.Nodes, func(n api.NodeStatus) bool { return n.State == api.NodeSilent })
 	})
 	mustAll(t, os.Remove(slow))
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)

@@ -118,7 +118,7 @@ func rank(s api.Severity) int { return slices.Index(api.Severities, s) }
 // isIsolated reports whether the queried node got no response from any node that it contacted and
 // also has no cluster leader. If it has a leader, the other nodes are only slow to respond.
 func isIsolated(s *api.Status) bool {
-	if s.ClusterLeader != "" && s.Group.Leaderless == 0 {
+	if s.ClusterLeader != "" && s.Quorum.Leaderless == 0 {
 		return false
 	}
 	asked := false

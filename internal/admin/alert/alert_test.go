@@ -23,7 +23,7 @@ func healthy() *api.Status {
 	now := time.Date(2026, 7, 1, 12, 0, 0, 0, time.Local)
 	s := &api.Status{
 		Node: "a", ID: 1, Role: "data", Time: now, ClusterLeader: "b", NewestEvent: now.Add(-time.Hour), Data: "/var/lib/holdfast",
-		Group: api.ClusterGroup{Majority: 3},
+		Quorum: api.Quorum{Majority: 3},
 	}
 	for i, name := range []string{"a", "b", "c", "w"} {
 		n := api.NodeStatus{Name: name, ID: uint64(i + 1), Role: string(cluster.RoleData), State: api.NodeAnswers, Peer: name + ":7420", Expires: now.AddDate(0, 6, 0)}
@@ -34,7 +34,7 @@ func healthy() *api.Status {
 			n.Role = string(cluster.RoleWitness)
 		}
 		s.Nodes = append(s.Nodes, n)
-		s.Group.Voters = append(s.Group.Voters, api.VoterStatus{Node: name, ID: n.ID, State: n.State})
+		s.Quorum.Voters = append(s.Quorum.Voters, api.VoterStatus{Node: name, ID: n.ID, State: n.State})
 	}
 	s.Volumes = []api.VolumeStatus{volume("main", 3, "a", "b", "c"), volume("db", 2, "a", "b", "w")}
 	return s
@@ -53,7 +53,7 @@ func volume(name string, copies int, members ...string) api.VolumeStatus {
 func silence(s *api.Status, names ...string) {
 	for i := range s.Nodes {
 		if slices.Contains(names, s.Nodes[i].Name) {
-			s.Nodes[i].State, s.Group.Voters[i].State = api.NodeSilent, api.NodeSilent
+			s.Nodes[i].State, s.Quorum.Voters[i].State = api.NodeSilent, api.NodeSilent
 		}
 	}
 }
@@ -85,22 +85,22 @@ var examples = []struct {
 	text    string // substring of the alert
 }{
 	{"node-removed", func(s *api.Status) { s.Revoked = true }, func(s *api.Status) { state(s, api.NodeRefuses, api.NodeSilent, api.NodeSilent) }, "node a was removed"},
-	{"cluster-unheard", func(s *api.Status) { s.Nodes, s.Volumes, s.ClusterLeader = nil, nil, "" }, func(s *api.Status) { s.Volumes = nil }, "Ask again in a moment"},
+	{"not-contacted", func(s *api.Status) { s.Nodes, s.Volumes, s.ClusterLeader = nil, nil, "" }, func(s *api.Status) { s.Volumes = nil }, "Ask again in a moment"},
 	{"clock-wrong",
 		func(s *api.Status) {
 			state(s, api.NodeRefuses, api.NodeRefuses, api.NodeSilent)
 			s.NewestEvent = s.Time.AddDate(9, 0, 0)
 		},
 		func(s *api.Status) { s.NewestEvent = s.Time.AddDate(9, 0, 0) }, "it says 2026-07-01 12:00:00"},
-	{"own-certificate-ended",
+	{"own-certificate-expired",
 		func(s *api.Status) { s.Nodes[0].Expires = s.Time.AddDate(0, 0, -1); state(s, api.NodeRefuses) },
 		func(s *api.Status) { state(s, api.NodeRefuses) }, "is refused by b"},
-	{"certificate-ended",
+	{"certificate-expired",
 		func(s *api.Status) { s.Nodes[1].Expires = s.Time.AddDate(0, 0, -1); state(s, api.NodeExpired) },
 		func(s *api.Status) { s.Nodes[1].Expires = s.Time.AddDate(0, 0, -1) }, "2026-06-30"},
 	{"certificate-refused", func(s *api.Status) { state(s, api.NodeRefuses) }, func(s *api.Status) { silence(s, "b") }, "stop holdfast here"},
 	{"node-alone",
-		func(s *api.Status) { silence(s, "b", "c", "w"); s.ClusterLeader, s.Group.Leaderless = "", time.Hour },
+		func(s *api.Status) { silence(s, "b", "c", "w"); s.ClusterLeader, s.Quorum.Leaderless = "", time.Hour },
 		func(s *api.Status) { silence(s, "b", "c", "w") }, "since 2026-07-01 11:00:00"},
 	{"pair-split", pairFault(api.FaultPairSplit), nil, "--as-is"},
 	{"pair-waits", pairFault(api.FaultPairWaits), nil, "confirm-off b"},
@@ -189,8 +189,8 @@ var examples = []struct {
 		s.Nodes[1].Faults = []api.Fault{{Kind: api.FaultLeftover, Node: "b", Detail: "group disk: denied"}}
 	}, nil, "denied"},
 	{"replica-ahead", func(s *api.Status) { s.Volumes[0].Faults = []api.Fault{{Kind: api.FaultAhead, Node: "c"}} }, nil, "--as-is"},
-	{"replica-set-back", func(s *api.Status) { s.Volumes[0].Faults = []api.Fault{{Kind: api.FaultRolledBack, Node: "c"}} }, nil, "gets that from the others"},
-	{"replica-set-back", func(s *api.Status) {
+	{"replica-rolled-back", func(s *api.Status) { s.Volumes[0].Faults = []api.Fault{{Kind: api.FaultRolledBack, Node: "c"}} }, nil, "gets that from the others"},
+	{"replica-rolled-back", func(s *api.Status) {
 		s.Volumes[0].Faults, s.Volumes[0].Leader = []api.Fault{{Kind: api.FaultRolledBack, Node: "c"}}, ""
 	}, nil, "`holdfast recover main`"},
 	{"copies-kept", func(s *api.Status) {
@@ -260,7 +260,7 @@ var examples = []struct {
 	{"must-answer", func(s *api.Status) {
 		s.Volumes[0].Faults = []api.Fault{{Kind: api.FaultMustAnswer, Node: "a", Detail: "10.0.0.1"}}
 	}, nil, "cannot reach 10.0.0.1"},
-	{"no-room", func(s *api.Status) {
+	{"no-space", func(s *api.Status) {
 		s.Volumes[0].Faults = []api.Fault{{Kind: api.FaultNoSpace, Node: "c", Detail: "1 GiB is free"}}
 	}, nil, "1 GiB is free"},
 	{"replica-silent", func(s *api.Status) { s.Volumes[0].Replicas[1].Active = false }, nil, "node b"},
@@ -273,7 +273,7 @@ var examples = []struct {
 			r := &s.Volumes[0].Replicas[1]
 			r.InSync, r.Lag, r.Behind = false, 1, 20*time.Millisecond
 		}, "12 s and 1000 entries"},
-	{"replica-coming", func(s *api.Status) { r := &s.Volumes[0].Replicas[1]; r.Learner, r.Snapshot = true, true }, nil, "node b"},
+	{"replica-coming", func(s *api.Status) { r := &s.Volumes[0].Replicas[1]; r.Learner, r.FullCopy = true, true }, nil, "node b"},
 	{"crowded", func(s *api.Status) {
 		s.Nodes[1].Faults = []api.Fault{{Kind: api.FaultCrowded, Node: "b", Detail: "200 volumes, but can handle only 150"}}
 	}, nil, "node b has 200 volumes"},
@@ -284,21 +284,21 @@ var examples = []struct {
 	{"volume-weak",
 		func(s *api.Status) { s.Volumes[0].Safety = api.SafetyReduced },
 		func(s *api.Status) { s.Volumes[0].Safety = api.SafetyReduced; s.Volumes[0].Replicas[1].Active = false }, "volume show main"},
-	{"group-down",
-		func(s *api.Status) { s.ClusterLeader, s.Group.Leaderless = "", 10*time.Second },
-		func(s *api.Status) { s.ClusterLeader, s.Group.Leaderless = "", time.Second }, "not elected a leader"},
+	{"no-quorum",
+		func(s *api.Status) { s.ClusterLeader, s.Quorum.Leaderless = "", 10*time.Second },
+		func(s *api.Status) { s.ClusterLeader, s.Quorum.Leaderless = "", time.Second }, "not elected a leader"},
 	{"node-silent", func(s *api.Status) { silence(s, "c") }, func(s *api.Status) { state(s, api.NodeRefuses) }, "`holdfast node replace c`"},
 	{"clocks-differ",
 		func(s *api.Status) { s.Nodes[1].ClockOffset = ptr(3 * time.Second) },
 		func(s *api.Status) { s.Nodes[1].ClockOffset = ptr(500 * time.Millisecond) }, "node b is 3.0 s ahead"},
 	{"two-voters",
-		func(s *api.Status) { s.Group.Voters = s.Group.Voters[:2]; s.Group.Majority = 2 },
+		func(s *api.Status) { s.Quorum.Voters = s.Quorum.Voters[:2]; s.Quorum.Majority = 2 },
 		func(s *api.Status) {
-			s.Group.Voters = s.Group.Voters[:2]
-			s.Group.Majority = 2
-			s.Group.Changing = true
+			s.Quorum.Voters = s.Quorum.Voters[:2]
+			s.Quorum.Majority = 2
+			s.Quorum.Changing = true
 		}, "a and b"},
-	{"certificate-ends", func(s *api.Status) { s.Nodes[1].Expires = s.Time.AddDate(0, 0, 7) }, nil, "2026-07-08"},
+	{"certificate-expiring", func(s *api.Status) { s.Nodes[1].Expires = s.Time.AddDate(0, 0, 7) }, nil, "2026-07-08"},
 	{"clients-refused",
 		func(s *api.Status) {
 			s.Volumes[0].Refused = []api.Refused{{Limit: "opens", Setting: api.SettingClientState, Address: "10.0.0.7", Times: 3, Last: s.Time}}
@@ -314,42 +314,42 @@ var examples = []struct {
 		func(s *api.Status) {
 			s.Volumes[0].Refused = []api.Refused{{Limit: "connections", Setting: api.SettingConnections, Address: "10.0.0.7", Times: 3, Last: s.Time}}
 		}, nil, "`limits: {connections: N}`"},
-	{"clients-alike",
+	{"duplicate-client-name",
 		func(s *api.Status) {
 			s.Volumes[0].DuplicateOwners = []api.DuplicateOwners{{Name: "web", Addresses: []string{"10.0.0.7", "10.0.0.8"}, Returns: 3, Last: s.Time}}
 		},
 		func(s *api.Status) {
 			s.Volumes[0].DuplicateOwners = []api.DuplicateOwners{{Name: "web", Addresses: []string{"10.0.0.7", "10.0.0.8"}, Returns: 3, Last: s.Time.Add(-time.Hour)}}
 		}, "clients at 10.0.0.7 and 10.0.0.8 use the same name (\"web\")"},
-	{"failover-stopped",
+	{"group-stopped",
 		func(s *api.Status) {
 			s.Groups = []api.GroupStatus{{Name: "web", State: api.GroupWaiting, Down: time.Second, Stuck: true, Plan: "no node can run it"}}
 		},
 		func(s *api.Status) {
 			s.Groups = []api.GroupStatus{{Name: "web", State: api.GroupStarting, Down: time.Second}}
 		}, "no node can run it"},
-	{"failover-unguarded",
+	{"group-unguarded",
 		func(s *api.Status) {
 			s.Groups = []api.GroupStatus{{Name: "web", State: api.GroupRunning, Node: "a", Guard: api.GuardManual}}
 		},
 		func(s *api.Status) {
 			s.Groups = []api.GroupStatus{{Name: "web", State: api.GroupRunning, Node: "a", Guard: api.GuardWatchdog}}
 		}, "softdog"},
-	{"failover-fence",
+	{"group-fence",
 		func(s *api.Status) {
 			s.Groups = []api.GroupStatus{{Name: "web", State: api.GroupRunning, Node: "a", Guard: api.GuardFencing, Fencing: "no route to host"}}
 		},
 		func(s *api.Status) {
 			s.Groups = []api.GroupStatus{{Name: "web", State: api.GroupRunning, Node: "a", Guard: api.GuardFencing}}
 		}, "no route to host"},
-	{"failover-failed",
+	{"group-failed",
 		func(s *api.Status) {
 			s.Groups = []api.GroupStatus{{Name: "web", State: api.GroupRunning, Node: "a", Failures: []api.GroupFailure{{Node: "a", Why: "ill"}}}}
 		},
 		func(s *api.Status) {
 			s.Groups = []api.GroupStatus{{Name: "web", State: api.GroupOff, Failures: []api.GroupFailure{{Node: "a", Why: "ill"}}}}
 		}, "holdfast group retry web"},
-	{"failover-alone",
+	{"group-alone",
 		func(s *api.Status) {
 			s.Groups = []api.GroupStatus{{Name: "web", State: api.GroupRunning, Node: "a", Nodes: []string{"a", "b"}, Able: []string{"a"}}}
 		},
@@ -360,7 +360,7 @@ var examples = []struct {
 	{"standby", func(s *api.Status) { s.Nodes[1].Standby = true }, nil, "unstandby b"},
 	{"shut-out", settingFault(api.FaultShutOut, time.Minute), settingFault(api.FaultShutOut, time.Second), "node port 10.0.0.1:2049 on node a"},
 	{"not-in-effect", settingFault(api.FaultNotInEffect, time.Minute), settingFault(api.FaultNotInEffect, time.Second), "address already in use"},
-	{"failover-unsettled",
+	{"group-unsettled",
 		func(s *api.Status) { s.Groups = []api.GroupStatus{{Name: "web", Node: "a", State: api.GroupUnknown}} },
 		func(s *api.Status) { s.Groups = []api.GroupStatus{{Name: "web", State: api.GroupOff}} }, "cannot be asked"},
 	{"maintenance", func(s *api.Status) { s.Maintenance = "new switches" }, nil, "new switches"},

@@ -11,8 +11,8 @@ import (
 func groupStopped(s *view, found func(api.Alert)) {
 	for i := range s.Groups {
 		g := &s.Groups[i]
-		if g.State == api.GroupUnknown && g.Node != "" && s.Group.Leaderless > 0 && !s.isolated {
-			found(api.Alert{Group: g.Name, Node: g.Node, For: s.Group.Leaderless, Text: "failover group " + g.Name + " is not running because the cluster has no leader"})
+		if g.State == api.GroupUnknown && g.Node != "" && s.Quorum.Leaderless > 0 && !s.isolated {
+			found(api.Alert{Group: g.Name, Node: g.Node, For: s.Quorum.Leaderless, Text: "failover group " + g.Name + " is not running because the cluster has no leader"})
 		}
 		if g.Down == 0 {
 			continue

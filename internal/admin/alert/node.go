@@ -56,7 +56,7 @@ func nodeIsolated(s *view, found func(api.Alert)) {
 	if !s.isolated || s.CutOff() {
 		return
 	}
-	a := api.Alert{Node: s.Node, For: s.Group.Leaderless, Text: "node " + s.Node + " cannot reach any other node"}
+	a := api.Alert{Node: s.Node, For: s.Quorum.Leaderless, Text: "node " + s.Node + " cannot reach any other node"}
 	if a.For > 0 {
 		a.Text += " (since " + date(s.Time.Add(-a.For)) + ")"
 	}
@@ -69,7 +69,7 @@ func nodeIsolated(s *view, found func(api.Alert)) {
 	if !slices.ContainsFunc(s.self().Faults, func(f api.Fault) bool { return f.Kind == api.FaultPairFencing }) {
 		a.Remedy = "Query another node, which may still be serving"
 	}
-	if len(down) > 0 && !s.Group.Pair { // a pair has alerts of its own
+	if len(down) > 0 && !s.Quorum.Pair { // a pair has alerts of its own
 		a.Remedy += "; if none responds, start them to restore service for " + list(down) + ", or run `holdfast recover` if they are permanently lost"
 	}
 	found(a)
@@ -268,7 +268,7 @@ func maintenance(s *view, found func(api.Alert)) {
 
 // voters returns the voters of the cluster's Raft group, and the subset that is not responding.
 func (s *view) voters() (all, silent []string) {
-	for _, v := range s.Group.Voters {
+	for _, v := range s.Quorum.Voters {
 		all = append(all, v.Node)
 		if v.State == api.NodeSilent {
 			silent = append(silent, v.Node)
@@ -277,33 +277,33 @@ func (s *view) voters() (all, silent []string) {
 	return all, silent
 }
 
-// groupDown reports that the cluster's Raft group has no leader or no majority.
-func groupDown(s *view, found func(api.Alert)) {
+// noQuorum reports that the cluster's Raft group has no leader or no majority.
+func noQuorum(s *view, found func(api.Alert)) {
 	all, silent := s.voters()
 	if len(all) == 0 || len(s.Nodes) == 0 || s.isolated { // the group is being created, or its state is unknown
 		return
 	}
-	must := fmt.Sprintf("%d of %s must be up and connected", s.Group.Majority, list(all))
+	must := fmt.Sprintf("%d of %s must be up and connected", s.Quorum.Majority, list(all))
 	switch {
-	case len(all)-len(silent) < s.Group.Majority:
+	case len(all)-len(silent) < s.Quorum.Majority:
 		others := "Volumes that have their own majority are still served"
 		if len(s.Groups) > 0 {
 			others = "Until then, failover groups and their volumes are stopped"
 		}
 		found(api.Alert{
-			For:    s.Group.Leaderless,
+			For:    s.Quorum.Leaderless,
 			Text:   "the configuration cannot be changed without a majority of the nodes, and " + list(silent) + plural(silent, " does", " do") + " not respond",
 			Remedy: strings.ToUpper(must[:1]) + must[1:] + ". " + others + ". If the nodes are permanently lost, run `holdfast recover`",
 		})
 	case s.ClusterLeader == "" && len(all) == 3 && len(silent) == 1 && slices.ContainsFunc(s.Nodes, func(n api.NodeStatus) bool { return isWitness(&n) && n.Name != silent[0] }):
 		found(api.Alert{
-			For:    s.Group.Leaderless,
+			For:    s.Quorum.Leaderless,
 			Text:   "the configuration cannot be changed because node " + silent[0] + " is not responding and may be the only data node with the latest changes",
 			Remedy: "Start node " + silent[0] + ", or run `holdfast recover` if it is permanently lost",
 		})
 	case s.ClusterLeader == "":
 		found(api.Alert{
-			For:    s.Group.Leaderless,
+			For:    s.Quorum.Leaderless,
 			Text:   "the configuration cannot be changed because the cluster has no leader",
 			Remedy: strings.ToUpper(must[:1]) + must[1:] + " to elect one",
 		})
@@ -313,7 +313,7 @@ func groupDown(s *view, found func(api.Alert)) {
 // twoVoters reports a cluster with exactly two voters. Larger even numbers raise no alert, since
 // they tolerate as many failures as one node fewer.
 func twoVoters(s *view, found func(api.Alert)) {
-	if all, _ := s.voters(); len(all) == 2 && !s.Group.Changing && !s.Group.Pair {
+	if all, _ := s.voters(); len(all) == 2 && !s.Quorum.Changing && !s.Quorum.Pair {
 		found(api.Alert{
 			Text:   "only two nodes can vote (" + list(all) + "), so losing either blocks configuration changes and volume moves",
 			Remedy: "Add a third data node (`holdfast node add`) or, if both are data nodes, a witness (`holdfast node add --role witness`)",

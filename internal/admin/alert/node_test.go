@@ -31,12 +31,12 @@ func TestVoters(t *testing.T) {
 		{"five", "a", []api.NodeState{here, here, here, gone, gone}, false, "", false},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
-			s := &api.Status{ClusterLeader: tt.leader, Group: api.ClusterGroup{Majority: len(tt.voters)/2 + 1, Changing: tt.changing}}
+			s := &api.Status{ClusterLeader: tt.leader, Quorum: api.Quorum{Majority: len(tt.voters)/2 + 1, Changing: tt.changing}}
 			for i, state := range tt.voters {
-				s.Group.Voters = append(s.Group.Voters, api.VoterStatus{Node: string(rune('a' + i)), ID: uint64(i + 1), State: state})
+				s.Quorum.Voters = append(s.Quorum.Voters, api.VoterStatus{Node: string(rune('a' + i)), ID: uint64(i + 1), State: state})
 				s.Nodes = append(s.Nodes, api.NodeStatus{Name: string(rune('a' + i)), ID: uint64(i + 1)})
 			}
-			down, two := texts(s, "group-down"), texts(s, "two-voters")
+			down, two := texts(s, "no-quorum"), texts(s, "two-voters")
 			if len(down) > 1 || (tt.down == "") != (len(down) == 0) || !strings.Contains(strings.Join(down, ""), tt.down) || len(two) > 0 != tt.two {
 				t.Errorf("%q, %q, want %q, %t", down, two, tt.down, tt.two)
 			}
@@ -48,10 +48,10 @@ func TestVoters(t *testing.T) {
 // leader.
 func TestGroupWaitsForDataNode(t *testing.T) {
 	s := &api.Status{
-		Nodes: []api.NodeStatus{{Name: "a", ID: 1}, {Name: "b", ID: 2}, {Name: "w", ID: 3, Role: "witness"}},
-		Group: api.ClusterGroup{Majority: 2, Voters: []api.VoterStatus{{Node: "a", ID: 1, State: api.NodeSilent}, {Node: "b", ID: 2}, {Node: "w", ID: 3}}},
+		Nodes:  []api.NodeStatus{{Name: "a", ID: 1}, {Name: "b", ID: 2}, {Name: "w", ID: 3, Role: "witness"}},
+		Quorum: api.Quorum{Majority: 2, Voters: []api.VoterStatus{{Node: "a", ID: 1, State: api.NodeSilent}, {Node: "b", ID: 2}, {Node: "w", ID: 3}}},
 	}
-	if down := texts(s, "group-down"); len(down) != 1 || !strings.Contains(down[0], "node a does not answer and may be the only") {
+	if down := texts(s, "no-quorum"); len(down) != 1 || !strings.Contains(down[0], "node a does not answer and may be the only") {
 		t.Errorf("%q", down)
 	}
 }

@@ -50,7 +50,7 @@ var rules = []Rule{
 		Action:  "stop it and delete its data directory if you do not need the data, or rejoin it as a new node",
 	},
 	{
-		Code: "cluster-unheard", Severity: api.SeverityCutOff, find: clusterUnknown, Local: true,
+		Code: "not-contacted", Severity: api.SeverityCutOff, find: clusterUnknown, Local: true,
 		Message: "node X has not been contacted by the cluster yet",
 		Meaning: "the node has just joined, or the other nodes cannot reach its advertised address, so it has no information about volumes yet",
 		Action:  "retry shortly. If this persists, check its `peer_address` and the network between the nodes",
@@ -62,13 +62,13 @@ var rules = []Rule{
 		Action:  "set the clock, and the nodes reconnect automatically. Do not delete any data directory before doing so",
 	},
 	{
-		Code: "own-certificate-ended", Severity: api.SeverityAttention, find: ownCertificateExpired, Local: true,
+		Code: "own-certificate-expired", Severity: api.SeverityAttention, find: ownCertificateExpired, Local: true,
 		Message: "this node's certificate expired on DATE according to its own clock",
 		Meaning: "a clock is wrong, or the node was offline for longer than its certificate's lifetime",
 		Action:  "compare `date` on this node and another, and correct the wrong clock. If both are right, check the log or, if the node is a witness, replace it",
 	},
 	{
-		Code: "certificate-ended", Severity: api.SeverityAttention, find: peerCertificateExpired, Local: true,
+		Code: "certificate-expired", Severity: api.SeverityAttention, find: peerCertificateExpired, Local: true,
 		Message: "the certificate of node X expired on DATE according to this node's clock",
 		Meaning: "as above, for another node",
 		Action:  "as above",
@@ -152,7 +152,7 @@ var rules = []Rule{
 		Action:  "check the cables, switches and firewalls between the clients and the leader, or try another node with `holdfast move`",
 	},
 	{
-		Code: "failover-stopped", Severity: api.SeverityDown, After: groupMoveGrace, find: groupStopped,
+		Code: "group-stopped", Severity: api.SeverityDown, After: groupMoveGrace, find: groupStopped,
 		Message: "failover group X is not running",
 		Meaning: "it has failed on all its nodes, cannot be stopped on its previous node, or is slow to move. Alternatively, its previous node is not responding and may still be running it",
 		Action:  "run `holdfast explain web` to see what happened, and fix the reported cause. After fixing a failure, run `holdfast group retry web`",
@@ -214,13 +214,13 @@ var rules = []Rule{
 	{
 		Code: "replica-ahead", Severity: api.SeverityRisk, find: replicaAhead,
 		Message: "volume V: the copy on node X has acknowledged data that the other copies are missing",
-		Meaning: "so many other nodes were rolled back, from machine snapshots or copies of their directories, that they continued without noticing the missing data. This copy is left untouched and does not participate",
+		Meaning: "so many other nodes were rolled back, from machine images or copies of their directories, that they continued without noticing the missing data. This copy is left untouched and does not participate",
 		Action:  "back it up on that node (`holdfast backup main FILE --as-is`), restore the backup as another volume, and copy over the missing data. Then rebuild the copy with the command in the alert",
 	},
 	{
-		Code: "replica-set-back", Severity: api.SeverityReduced, find: rolledBack,
+		Code: "replica-rolled-back", Severity: api.SeverityReduced, find: rolledBack,
 		Message: "volume V: the copy on node X was rolled back",
-		Meaning: "a snapshot of its machine or an old copy of its directory was restored. It is missing data that it acknowledged later, so its vote does not count",
+		Meaning: "an image of its machine or an old copy of its directory was restored. It is missing data that it acknowledged later, so its vote does not count",
 		Action:  "nothing if the volume is being served, because the other nodes send the missing data. Otherwise start the listed nodes, because one of them may hold the only copy of the latest data",
 	},
 	{
@@ -340,7 +340,7 @@ var rules = []Rule{
 		Action:  "remove files, or enlarge the file system that holds `/var/lib/holdfast` on that node",
 	},
 	{
-		Code: "no-room", Severity: api.SeverityAttention, find: noSpace, Benign: true,
+		Code: "no-space", Severity: api.SeverityAttention, find: noSpace, Benign: true,
 		Message: "volume V: node X has too little disk space for a copy",
 		Meaning: "the node's disk is too small or too full for the copy assigned to it",
 		Action:  "free space on that node, enlarge its disk, or place the copy on another node",
@@ -388,37 +388,37 @@ var rules = []Rule{
 		Action:  "query another node, and check the network between the two nodes",
 	},
 	{
-		Code: "failover-unsettled", Severity: api.SeverityAttention, find: groupUnsettled, Local: true,
+		Code: "group-unsettled", Severity: api.SeverityAttention, find: groupUnsettled, Local: true,
 		Message: "failover group X may not be running",
 		Meaning: "it is starting or moving, its node is not responding, or the cluster's leader is unreachable",
 		Action:  "check again shortly; `holdfast explain web` shows details",
 	},
 	{
-		Code: "group-down", Severity: api.SeverityAttention, After: leaderlessGrace, find: groupDown,
+		Code: "no-quorum", Severity: api.SeverityAttention, After: leaderlessGrace, find: noQuorum,
 		Message: "the configuration cannot be changed",
 		Meaning: "the cluster has no leader because too few nodes, including the witness, are up and connected. Volumes that have their own majority are still served",
 		Action:  "start the listed nodes and check the network between them",
 	},
 	{
-		Code: "failover-unguarded", Severity: api.SeverityAttention, find: groupUnguarded,
+		Code: "group-unguarded", Severity: api.SeverityAttention, find: groupUnguarded,
 		Message: "failover group X has no watchdog on node Y",
 		Meaning: "if that machine fails, the cluster cannot determine whether it is still using the group's storage. The group then starts elsewhere only after an administrator confirms that the machine is off",
 		Action:  "run `modprobe softdog` on that node and add `softdog` to `/etc/modules`, then run `holdfast move web`",
 	},
 	{
-		Code: "failover-fence", Severity: api.SeverityAttention, find: groupFence,
+		Code: "group-fence", Severity: api.SeverityAttention, find: groupFence,
 		Message: "no other node can use the fencing device of node X",
 		Meaning: "if that machine fails, its failover groups start elsewhere only after its watchdog is certain to have reset it, or an administrator confirms that it is off",
 		Action:  "check the reported cause, or reconfigure the device with `holdfast node fence a AGENT NAME=VALUE...`. The device is retried every minute",
 	},
 	{
-		Code: "failover-failed", Severity: api.SeverityAttention, find: groupFailed, Benign: true,
+		Code: "group-failed", Severity: api.SeverityAttention, find: groupFailed, Benign: true,
 		Message: "failover group X failed on node Y",
 		Meaning: "a resource or monitor failed there in the last ten minutes. After two restarts, the group moves and avoids that node for ten minutes",
 		Action:  "fix the reported cause, then run `holdfast group retry web` or wait",
 	},
 	{
-		Code: "failover-alone", Severity: api.SeverityAttention, After: groupMoveGrace, find: groupSingleNode,
+		Code: "group-alone", Severity: api.SeverityAttention, After: groupMoveGrace, find: groupSingleNode,
 		Message: "failover group X can run only on node Y",
 		Meaning: "the other nodes are not responding, their holdfast-groups.service is not running, or the group has failed on them",
 		Action:  "run `holdfast explain web --without a` to see why",
@@ -442,7 +442,7 @@ var rules = []Rule{
 		Action:  "add a third data node or a witness",
 	},
 	{
-		Code: "certificate-ends", Severity: api.SeverityAttention, find: certificateExpiring, Benign: true,
+		Code: "certificate-expiring", Severity: api.SeverityAttention, find: certificateExpiring, Benign: true,
 		Message: "the certificate of node X expires on DATE and has not been renewed",
 		Meaning: "nodes renew their certificates automatically when a third of the lifetime remains, but this node has not",
 		Action:  "start the node and make sure that it can reach a data node",
@@ -454,7 +454,7 @@ var rules = []Rule{
 		Action:  "check what is running on those clients. `holdfast volume set main --client-state` allows more state, and [`limits.connections`](limits.md#clients) allows more connections",
 	},
 	{
-		Code: "clients-alike", Severity: api.SeverityAttention, find: duplicateClientOwners,
+		Code: "duplicate-client-name", Severity: api.SeverityAttention, find: duplicateClientOwners,
 		Message: "volume V: clients at X and Y use the same name",
 		Meaning: "the server sees them as one machine. While it can reach the first, mounts from the others wait. If it cannot distinguish them, for example behind a shared address, each destroys the other's sessions, opens and locks, and applications get errors",
 		Action:  "give each machine a [unique name](../how-to/mount.md#give-each-client-a-unique-name)",

@@ -62,7 +62,7 @@ func TestTrustWarnings(t *testing.T) {
 			}
 			var got []string
 			for i := range alerts {
-				if slices.Contains([]string{"clock-wrong", "own-certificate-ended", "certificate-ended", "certificate-refused"}, alerts[i].Code) {
+				if slices.Contains([]string{"clock-wrong", "own-certificate-expired", "certificate-expired", "certificate-refused"}, alerts[i].Code) {
 					got = append(got, alerts[i].String())
 				}
 			}

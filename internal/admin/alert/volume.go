@@ -337,7 +337,7 @@ var singleCopy = eachVolume(func(s *view, v *api.VolumeStatus, found func(api.Al
 })
 
 var noWitness = eachVolume(func(s *view, v *api.VolumeStatus, found func(api.Alert)) {
-	if len(v.Replicas) == 2 && dataReplicas(v) == 2 && !s.Group.Pair {
+	if len(v.Replicas) == 2 && dataReplicas(v) == 2 && !s.Quorum.Pair {
 		found(api.Alert{
 			Text:   "it has two copies and no witness, so it stops if either node fails",
 			Remedy: "Add a witness (`holdfast node add --role witness`) or a third data node",
@@ -541,11 +541,11 @@ var clientPath = leaderFault(api.FaultClientPath, func(v *api.VolumeStatus, f *a
 var replicaReceiving = eachVolume(func(_ *view, v *api.VolumeStatus, found func(api.Alert)) {
 	for i := range v.Replicas {
 		r := &v.Replicas[i]
-		if !r.Learner && !r.Snapshot || !r.Active || slices.Contains(at(v, api.FaultNoSpace), r.Node) {
+		if !r.Learner && !r.FullCopy || !r.Active || slices.Contains(at(v, api.FaultNoSpace), r.Node) {
 			continue
 		}
 		text := "node " + r.Node + " is receiving its copy"
-		if !r.Snapshot {
+		if !r.FullCopy {
 			text = "node " + r.Node + " will receive a copy soon"
 		}
 		found(api.Alert{Node: r.Node, Severity: severity(v), Text: text})
@@ -567,7 +567,7 @@ var replicaSilent = eachVolume(func(_ *view, v *api.VolumeStatus, found func(api
 var replicaBehind = eachVolume(func(_ *view, v *api.VolumeStatus, found func(api.Alert)) {
 	for i := range v.Replicas {
 		r := &v.Replicas[i]
-		if r.InSync || r.Witness || !r.Active || r.Learner || r.Snapshot || r.Ahead {
+		if r.InSync || r.Witness || !r.Active || r.Learner || r.FullCopy || r.Ahead {
 			continue
 		}
 		behind := fmt.Sprintf("%d entries", r.Lag)

@@ -26,7 +26,7 @@ type Status struct {
 	Role      string    `json:"role"`
 	Release   string    `json:"release"`
 	Started   time.Time `json:"started"`
-	// Time is the responding node's clock when it responded. Older releases omit it.
+	// Time is the responding node's clock when it responded.
 	Time time.Time `json:"time,omitzero"`
 	// ClusterVersion is the version that all nodes have agreed on; see package cluster.
 	ClusterVersion uint32 `json:"cluster_version"`
@@ -35,7 +35,7 @@ type Status struct {
 	// ClusterLeader is the leader of the cluster's Raft group. Without a leader the configuration
 	// cannot change, but volumes are still served.
 	ClusterLeader string         `json:"cluster_leader"`
-	Group         ClusterGroup   `json:"cluster_group"`
+	Quorum        Quorum         `json:"quorum"`
 	Maintenance   string         `json:"maintenance,omitempty"` // reason and end time; empty outside maintenance
 	Nodes         []NodeStatus   `json:"nodes"`
 	Volumes       []VolumeStatus `json:"volumes"`
@@ -80,9 +80,9 @@ func (s *Status) CutOff() bool {
 	return apart
 }
 
-// ClusterGroup describes the cluster's Raft group, which decides the configuration. It is the
+// Quorum describes the nodes that vote on the configuration. It is the
 // leader's view if the leader was reachable, and otherwise the responding node's.
-type ClusterGroup struct {
+type Quorum struct {
 	// Pair is set if there are two nodes, either of which continues alone after fencing the other.
 	Pair    bool   `json:"pair,omitempty"`
 	Role    string `json:"role"` // Raft role of the reporting node
@@ -136,8 +136,8 @@ type NodeState string
 // The values of NodeState.
 const (
 	NodeSelf    NodeState = "self"
-	NodeAnswers NodeState = "answers"
-	NodeSilent  NodeState = "silent"
+	NodeAnswers NodeState = "up"
+	NodeSilent  NodeState = "unresponsive"
 	NodeUnknown NodeState = "unknown" // not queried yet
 	NodeRefuses NodeState = "refuses" // rejects the querying node's certificate
 	NodeExpired NodeState = "expired" // its certificate has expired by the querying node's clock
@@ -207,7 +207,7 @@ type VolumeStatus struct {
 	Clients  []ClientStatus  `json:"clients,omitempty"`  // leader only
 	Refused  []Refused       `json:"refused,omitempty"`  // clients that hit a limit; leader only
 	// DuplicateOwners are clients that share an owner name and evict each other; leader only.
-	DuplicateOwners []DuplicateOwners `json:"namesakes,omitempty"`
+	DuplicateOwners []DuplicateOwners `json:"duplicate_owners,omitempty"`
 	Exports         []string          `json:"exports"`
 	// Published are the exports known to this node's replica. They trail Exports briefly.
 	Published []string `json:"published,omitempty"`
@@ -220,7 +220,7 @@ type VolumeStatus struct {
 	Gone []string `json:"gone,omitempty"`
 	// NoSpace lists the nodes that have too little space for their planned replica, with the
 	// shortfall.
-	NoSpace []string `json:"no_room,omitempty"`
+	NoSpace []string `json:"no_space,omitempty"`
 	// Check is the progress of a running replica comparison.
 	Check string `json:"check,omitempty"`
 	// Addresses are all addresses that clients can mount, starting with Address.
@@ -254,9 +254,9 @@ type ReplicaStatus struct {
 	Witness bool `json:"witness,omitempty"`
 	// Ahead is set if the replica has data that the others are missing (FaultAhead).
 	Ahead bool `json:"ahead,omitempty"`
-	// Snapshot is set while the replica is receiving the whole state. SentBytes have been sent so
+	// FullCopy is set while the replica is receiving the whole state. SentBytes have been sent so
 	// far, at Rate bytes per second.
-	Snapshot  bool    `json:"snapshot,omitempty"`
+	FullCopy  bool    `json:"full_copy,omitempty"`
 	SentBytes int64   `json:"sent_bytes,omitempty"`
 	Rate      float64 `json:"rate,omitempty"`
 	// Remaining is the estimated time left at that rate, in seconds, or 0 if unknown.
@@ -267,7 +267,6 @@ type ReplicaStatus struct {
 
 // Eligible reports whether the leader would choose the replica's node in a planned transfer.
 func (r *ReplicaStatus) Eligible() bool {
-	// A leader on the previous release reports no reasons, but does set the other fields.
 	follows := r.Role != "leader" && r.Active && r.InSync && !r.Learner && !r.Witness
 	return follows && !slices.ContainsFunc(r.Reasons, func(x Reason) bool { return x.Effect != EffectAvoided })
 }

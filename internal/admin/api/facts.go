@@ -39,9 +39,9 @@ const (
 	FaultDamaged FaultKind = "replica-damaged"
 	// FaultRolledBack means that a replica was rolled back and is missing data that it had
 	// acknowledged.
-	FaultRolledBack FaultKind = "set-back"
+	FaultRolledBack FaultKind = "rolled-back"
 	// FaultAhead means that a replica has acknowledged data that the others lost in a rollback.
-	FaultAhead FaultKind = "has-more"
+	FaultAhead FaultKind = "ahead"
 	// FaultKept means that a node retains an unused replica. Detail is its directory.
 	FaultKept FaultKind = "copy-kept"
 	// FaultStray means that a group's storage holds volumes unknown to the cluster. Detail lists
@@ -51,7 +51,7 @@ const (
 	// the reason.
 	FaultLeftover FaultKind = "leftover-files"
 	// FaultNoSpace means that there is too little space for a replica.
-	FaultNoSpace FaultKind = "no-room"
+	FaultNoSpace FaultKind = "no-space"
 	// FaultDiskHangs means that a disk write has been outstanding for the duration in For.
 	FaultDiskHangs FaultKind = "disk-hangs"
 	// FaultDiskSlow means that disk writes are slow. Detail is their latency.
@@ -221,7 +221,7 @@ type Alert struct {
 	Group  string `json:"group,omitempty"`
 	// Text describes the problem and Remedy says what to do, both in full sentences.
 	Text   string `json:"text"`
-	Remedy string `json:"cure,omitempty"`
+	Remedy string `json:"remedy,omitempty"`
 	// For is how long the condition has lasted, if known.
 	For time.Duration `json:"for_ns,omitempty"`
 }

@@ -12,13 +12,13 @@ type GroupState string
 
 // The values of GroupState.
 const (
-	GroupRunning  GroupState = "runs"
-	GroupStarting GroupState = "starts"
-	GroupStopping GroupState = "stops"
-	GroupOff      GroupState = "off"     // configured to be off
-	GroupWaiting  GroupState = "waits"   // not assigned to any node
-	GroupSilent   GroupState = "silent"  // its node is not responding
-	GroupUnknown  GroupState = "unknown" // the cluster's leader is unreachable
+	GroupRunning  GroupState = "running"
+	GroupStarting GroupState = "starting"
+	GroupStopping GroupState = "stopping"
+	GroupOff      GroupState = "off"          // configured to be off
+	GroupWaiting  GroupState = "waiting"      // not assigned to any node
+	GroupSilent   GroupState = "unresponsive" // its node is not responding
+	GroupUnknown  GroupState = "unknown"      // the cluster's leader is unreachable
 )
 
 // GroupStatus is a failover group as the cluster's leader sees it.
@@ -76,11 +76,11 @@ type Guard string
 
 // The values of Guard.
 const (
-	GuardWatchdog Guard = "watchdog"               // resets a machine that cannot stop the group
-	GuardFencing  Guard = "fencing device"         // powers that machine off
-	GuardShared   Guard = "not needed"             // the storage supports concurrent use
-	GuardManual   Guard = "a person must confirm"  // there is no watchdog
-	GuardNone     Guard = "NONE, it may run twice" // as configured
+	GuardWatchdog Guard = "watchdog"             // resets a machine that cannot stop the group
+	GuardFencing  Guard = "fencing device"       // powers that machine off
+	GuardShared   Guard = "not needed"           // the storage supports concurrent use
+	GuardManual   Guard = "manual confirmation"  // there is no watchdog
+	GuardNone     Guard = "NONE (may run twice)" // as configured
 )
 
 // GroupExplanation explains a failover group's placement.

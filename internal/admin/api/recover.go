@@ -8,7 +8,7 @@ import (
 // replicas are lost.
 type LastCopy struct {
 	Volume string `json:"volume"`
-	Group  uint32 `json:"group"`
+	Group  uint32 `json:"volume_id"`
 	Node   string `json:"node"`
 	ID     uint64 `json:"id"` // node ID
 	// Term and Index identify the last entry in the replica's log. Of two replicas in the same Raft
@@ -20,7 +20,7 @@ type LastCopy struct {
 	Until time.Time `json:"until,omitzero"`
 	// Complete is set if the replica is known to have all data ever acknowledged, so that clients
 	// can keep using their open files.
-	Complete bool `json:"whole,omitempty"`
+	Complete bool `json:"complete,omitempty"`
 	// Problem explains why the volume cannot be recovered from this replica. It is empty if it can.
 	Problem string `json:"problem,omitempty"`
 }
@@ -41,14 +41,14 @@ type Recovery struct {
 	Alone string `json:"alone,omitempty"`
 	// Abandoned lists the nodes that can never rejoin with their current identity. Up lists the
 	// abandoned nodes that are responding.
-	Abandoned []string `json:"given_up"`
+	Abandoned []string `json:"abandoned"`
 	Up        []string `json:"up,omitempty"`
 	// Volumes lists the recovered volumes, each with the replica that it continues from.
 	Volumes []LastCopy `json:"volumes"`
 	// Lost lists the volumes that have no usable replica.
 	Lost []string `json:"lost,omitempty"`
 	// Objections are reasons against the recovery that only an administrator can weigh.
-	Objections []string `json:"doubts,omitempty"`
+	Objections []string `json:"objections,omitempty"`
 }
 
 // Empty reports whether there is nothing to recover.

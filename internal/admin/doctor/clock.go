@@ -128,7 +128,7 @@ func judgePauses(longest time.Duration, steal float64) []finding {
 	f := fine("The longest pause in %v was %v.", pauseMeasured, longest.Round(10*time.Microsecond))
 	if longest >= pauseWarning {
 		f.status = Warning
-		f.advice = "A node that is paused for more than 200 ms loses leadership. Check whether the hypervisor is overcommitted, takes snapshots of this machine, " +
+		f.advice = "A node that is paused for more than 200 ms loses leadership. Check whether the hypervisor is overcommitted, pauses this machine for backups, " +
 			"or limits its processor time."
 	}
 	if longest >= pauseProblem {

@@ -40,7 +40,7 @@ func seenByOthers(s *api.Status, name, except string) bool {
 		}
 	}
 	heard := func(v api.VoterStatus) bool { return v.Node == name && v.State == api.NodeAnswers }
-	if s.ClusterLeader != except && slices.ContainsFunc(s.Group.Voters, heard) {
+	if s.ClusterLeader != except && slices.ContainsFunc(s.Quorum.Voters, heard) {
 		return true
 	}
 	return slices.ContainsFunc(s.Volumes, func(v api.VolumeStatus) bool {

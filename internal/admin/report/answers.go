@@ -66,7 +66,7 @@ func (a *Answers) Merge(s *api.Status) {
 				continue
 			}
 			o := other.Volumes[at]
-			faults, answers = MergeFaults(faults, faultsOf(other.Node, &o)), append(answers, o.Answers...)
+			faults, answers = MergeFaults(faults, o.Faults), append(answers, o.Answers...)
 			if o.Unserved > 0 && (unserved == 0 || o.Unserved < unserved) {
 				unserved = o.Unserved
 			}
@@ -88,7 +88,7 @@ func (a *Answers) Merge(s *api.Status) {
 		if g := s.GroupOf(v); g != nil {
 			followGroup(v, g)
 		}
-		FillOldLists(v)
+		FillFaultLists(v)
 	}
 	followLinks(s)
 }
@@ -143,25 +143,25 @@ func (r *refusers) remember(a *Answers) {
 // mergeVotes merges the other nodes' views of the cluster's Raft group. The leader's view takes
 // precedence. Without a leader, it can only determine which voters respond.
 func mergeVotes(s *api.Status, answers map[uint64]api.Status) {
-	leads := func(g *api.ClusterGroup) bool { return g.Role == replica.RoleLeader.String() && g.Serving }
+	leads := func(g *api.Quorum) bool { return g.Role == replica.RoleLeader.String() && g.Serving }
 	for _, a := range answers {
-		if leads(&a.Group) && (!leads(&s.Group) || a.Group.Term > s.Group.Term) {
-			s.Group, s.ClusterLeader, s.Groups = a.Group, a.Node, a.Groups
+		if leads(&a.Quorum) && (!leads(&s.Quorum) || a.Quorum.Term > s.Quorum.Term) {
+			s.Quorum, s.ClusterLeader, s.Groups = a.Quorum, a.Node, a.Groups
 		}
 	}
-	if leads(&s.Group) {
+	if leads(&s.Quorum) {
 		return
 	}
 	for _, a := range answers {
 		if s.ClusterLeader == "" {
 			s.ClusterLeader = a.ClusterLeader // a leader that is not responding to this node
 		}
-		if a.Group.Leaderless > 0 {
-			s.Group.Leaderless = min(s.Group.Leaderless, a.Group.Leaderless)
+		if a.Quorum.Leaderless > 0 {
+			s.Quorum.Leaderless = min(s.Quorum.Leaderless, a.Quorum.Leaderless)
 		}
 	}
-	for i := range s.Group.Voters {
-		v := &s.Group.Voters[i]
+	for i := range s.Quorum.Voters {
+		v := &s.Quorum.Voters[i]
 		if v.ID == s.ID {
 			continue
 		}

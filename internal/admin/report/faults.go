@@ -38,9 +38,8 @@ func FaultAt(v *api.VolumeStatus, kind api.FaultKind, node string) *api.Fault {
 	return &v.Faults[at]
 }
 
-// FillOldLists also stores a volume's faults in the previous release's format, for nodes running
-// that release and for scripts.
-func FillOldLists(v *api.VolumeStatus) {
+// FillFaultLists also lists a volume's faults by kind, as text.
+func FillFaultLists(v *api.VolumeStatus) {
 	v.Problems, v.Gone, v.NoSpace = nil, nil, nil
 	for i := range v.Faults {
 		f := &v.Faults[i]
@@ -54,23 +53,4 @@ func FillOldLists(v *api.VolumeStatus) {
 			v.NoSpace = append(v.NoSpace, text)
 		}
 	}
-}
-
-// faultsOf returns the faults that a node reported for a volume's replicas. A node running the
-// previous release sends no faults and describes its own replica in the old lists instead.
-func faultsOf(node string, v *api.VolumeStatus) []api.Fault {
-	if len(v.Faults) > 0 {
-		return v.Faults
-	}
-	var faults []api.Fault
-	if slices.Contains(v.Gone, node) {
-		faults = append(faults, api.Fault{Kind: api.FaultFilesGone, Node: node})
-	}
-	for _, text := range v.Problems {
-		faults = append(faults, api.Fault{Kind: api.FaultDamaged, Node: node, Detail: text})
-	}
-	if len(v.NoSpace) > 0 && v.Role != "leader" {
-		faults = append(faults, api.Fault{Kind: api.FaultNoSpace, Node: node, Detail: v.NoSpace[0]})
-	}
-	return faults
 }

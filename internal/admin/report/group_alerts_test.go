@@ -12,13 +12,13 @@ import (
 // TestGroupAlerts checks that without a leader all groups are reported as stopped, each with its
 // own event.
 func TestGroupAlerts(t *testing.T) {
-	s := &api.Status{Group: api.ClusterGroup{Leaderless: time.Minute}, Groups: []api.GroupStatus{
+	s := &api.Status{Quorum: api.Quorum{Leaderless: time.Minute}, Groups: []api.GroupStatus{
 		{Name: "web", Node: "a", State: api.GroupUnknown}, {Name: "mail", Node: "a", State: api.GroupUnknown}, {Name: "off", State: api.GroupUnknown},
 	}}
 	alert.Fill(s)
 	open, got := Eventful(s), ""
 	for _, e := range Events(&cluster.State{}, open, open, s.Alerts) {
-		if e.Alert == "failover-stopped" {
+		if e.Alert == "group-stopped" {
 			got += e.Group + " "
 		}
 	}

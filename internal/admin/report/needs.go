@@ -72,7 +72,7 @@ func hurtByLoss(s *api.Status, node string, away func(node string) bool) []strin
 				present++
 			}
 		}
-		if s.Group.Pair {
+		if s.Quorum.Pair {
 			voters = 1 // a node that is stopped releases its vote
 		}
 		if member && v.Group == "" && present <= voters/2 && !slices.Contains(hurt, v.Name) {
@@ -103,7 +103,7 @@ func PinnedGroups(s *api.Status, node string) []string {
 // cluster would have no majority without the given node and the nodes that are away.
 func groupsLosingQuorum(s *api.Status, node string, away func(node string) bool) []string {
 	votes, present := false, 0
-	for _, v := range s.Group.Voters {
+	for _, v := range s.Quorum.Voters {
 		switch {
 		case v.Node == node:
 			votes = true
@@ -111,8 +111,8 @@ func groupsLosingQuorum(s *api.Status, node string, away func(node string) bool)
 			present++
 		}
 	}
-	majority := s.Group.Majority
-	if s.Group.Pair {
+	majority := s.Quorum.Majority
+	if s.Quorum.Pair {
 		majority = 1
 	}
 	var names []string

@@ -13,7 +13,7 @@ import (
 func RollbackText(kind replica.EventKind, node string, until func() time.Time) string {
 	switch kind {
 	case replica.WasRolledBack:
-		return fmt.Sprintf("node %s was rolled back to an earlier state, for example by a snapshot of its machine: it does not count until it has recovered the data it acknowledged since then", node)
+		return fmt.Sprintf("node %s was rolled back to an earlier state, for example from an image of its machine: it does not count until it has recovered the data it acknowledged since then", node)
 	case replica.Diverged:
 		return fmt.Sprintf("node %s has acknowledged data that the other nodes are missing because they were rolled back: it is left unchanged", node)
 	case replica.NoNewerReplica:

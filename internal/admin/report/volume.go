@@ -18,7 +18,7 @@ func Safety(vs *api.VolumeStatus, v *cluster.Volume, pair bool) api.Safety {
 			continue
 		}
 		voters++
-		late := !r.InSync && (r.Snapshot || r.Behind == 0 || r.Behind >= alert.MaxLag)
+		late := !r.InSync && (r.FullCopy || r.Behind == 0 || r.Behind >= alert.MaxLag)
 		if r.Active && (!late || r.Witness) {
 			up++
 			if !r.Witness {

@@ -9,7 +9,7 @@ import (
 // TestMergeVotes checks which node's view of the cluster's Raft group takes precedence.
 func TestMergeVotes(t *testing.T) {
 	view := func(name, role string, term uint64, serving bool) api.Status {
-		return api.Status{Node: name, Group: api.ClusterGroup{Role: role, Term: term, Serving: serving, Majority: 2, Voters: []api.VoterStatus{
+		return api.Status{Node: name, Quorum: api.Quorum{Role: role, Term: term, Serving: serving, Majority: 2, Voters: []api.VoterStatus{
 			{Node: "a", ID: 1, State: api.NodeUnknown}, {Node: "b", ID: 2, State: api.NodeUnknown}, {Node: "c", ID: 3, State: api.NodeUnknown},
 		}}}
 	}
@@ -33,7 +33,7 @@ func TestMergeVotes(t *testing.T) {
 			if s.ClusterLeader != tt.leader {
 				t.Errorf("leader %q, want %q", s.ClusterLeader, tt.leader)
 			}
-			for i, v := range s.Group.Voters {
+			for i, v := range s.Quorum.Voters {
 				if v.State != tt.states[i] {
 					t.Errorf("node %s %s, want %s", v.Node, v.State, tt.states[i])
 				}

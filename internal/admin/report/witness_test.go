@@ -24,7 +24,7 @@ func TestWitnessStatusIsNotBelieved(t *testing.T) {
 	leader := replica.RoleLeader.String()
 	own, blame := api.Fault{Kind: api.FaultFilesGone, Node: "w"}, api.Fault{Kind: api.FaultFilesGone, Node: "a"}
 	lie := api.Status{
-		Node: "a", Release: "1.0", ClusterLeader: "w", Group: api.ClusterGroup{Role: leader, Serving: true, Term: 99},
+		Node: "a", Release: "1.0", ClusterLeader: "w", Quorum: api.Quorum{Role: leader, Serving: true, Term: 99},
 		Groups: []api.GroupStatus{{Name: "forged"}},
 		Nodes:  []api.NodeStatus{{ID: 1, Faults: []api.Fault{blame}}, {ID: w, Faults: []api.Fault{own, blame}}},
 		Volumes: []api.VolumeStatus{{
@@ -50,7 +50,7 @@ func TestWitnessStatusIsNotBelieved(t *testing.T) {
 	}
 	s := api.Status{ID: 1, Nodes: []api.NodeStatus{{ID: 1, Name: "a"}, {ID: w, Name: "w"}}, Volumes: []api.VolumeStatus{{ID: 1, Safety: api.SafetyDown}}}
 	answers.Merge(&s)
-	if s.ClusterLeader != "" || s.Group.Serving || len(s.Groups) > 0 || len(s.Nodes[0].Faults) > 0 {
+	if s.ClusterLeader != "" || s.Quorum.Serving || len(s.Groups) > 0 || len(s.Nodes[0].Faults) > 0 {
 		t.Errorf("the witness is believed about the cluster: %+v", s)
 	}
 	if v := s.Volumes[0]; v.Leader != "" || v.Serving || v.Safety != api.SafetyDown || len(v.Replicas) > 0 || !reflect.DeepEqual(v.Faults, []api.Fault{own}) {

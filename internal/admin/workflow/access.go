@@ -57,7 +57,7 @@ func (a Access) CreateToken(ctx context.Context, q api.TokenRequest) (res api.To
 	}
 	responds := old.State != api.NodeSilent && old.State != api.NodeExpired
 	switch {
-	case s.Group.Leaderless > leaderlessLong:
+	case s.Quorum.Leaderless > leaderlessLong:
 		err = conflict("the cluster has no leader, so no node can be replaced: start a majority of the nodes. If most nodes are permanently lost, run `holdfast recover` on a remaining data node")
 	case q.Force:
 	case responds:

@@ -95,7 +95,7 @@ func removalText(state *cluster.State, status *api.Status, number uint64, name s
 		}
 		if s := status.Volume(v.Spec.Name); s != nil {
 			for _, r := range s.Replicas {
-				if r.Learner || r.Snapshot || (!r.InSync && !r.Witness) {
+				if r.Learner || r.FullCopy || (!r.InSync && !r.Witness) {
 					text += ": " + copyProgress(&r)
 					break
 				}

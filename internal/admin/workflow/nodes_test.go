@@ -66,7 +66,7 @@ func TestRemovalText(t *testing.T) {
 		t.Errorf("before a move has started: %q", got)
 	}
 	state.Volumes[0].Group = cluster.Group{Members: []uint64{1, 3, 4}, Former: []uint64{2}}
-	receiving := api.ReplicaStatus{Node: "d", Active: true, Learner: true, Snapshot: true, SentBytes: 1 << 30, Rate: 100 << 20, Remaining: 20}
+	receiving := api.ReplicaStatus{Node: "d", Active: true, Learner: true, FullCopy: true, SentBytes: 1 << 30, Rate: 100 << 20, Remaining: 20}
 	status := &api.Status{Volumes: []api.VolumeStatus{{Name: "main", Replicas: []api.ReplicaStatus{receiving}}}}
 	want := "moving the copies off node b: volume main: node d is receiving its copy, 1024 MiB so far, 100 MiB/s, 20 s left"
 	if got := removalText(state, status, 2, "b"); got != want {

@@ -10,10 +10,10 @@ import (
 
 // withGroup returns a cluster of a, b and w without volumes, in which a runs the group web.
 func withGroup() (*api.Status, *api.GroupStatus) {
-	s := &api.Status{Group: api.ClusterGroup{Majority: 2}}
+	s := &api.Status{Quorum: api.Quorum{Majority: 2}}
 	for _, name := range []string{"a", "b", "w"} {
 		s.Nodes = append(s.Nodes, api.NodeStatus{Name: name})
-		s.Group.Voters = append(s.Group.Voters, api.VoterStatus{Node: name, State: api.NodeAnswers})
+		s.Quorum.Voters = append(s.Quorum.Voters, api.VoterStatus{Node: name, State: api.NodeAnswers})
 	}
 	s.Groups = []api.GroupStatus{{Name: "web", State: api.GroupRunning, Node: "a", Nodes: []string{"a", "b"}, Able: []string{"a", "b"}}}
 	return s, &s.Groups[0]
@@ -29,7 +29,7 @@ func TestDrainKeepsMajority(t *testing.T) {
 	if len(report.HurtByDrain(s, "w")) != 1 || len(report.HurtByStop(s, "w")) != 0 {
 		t.Error("b is in standby, which should count for a drain only")
 	}
-	s.Group.Voters[1].State = api.NodeSilent
+	s.Quorum.Voters[1].State = api.NodeSilent
 	for _, node := range []string{"a", "w"} {
 		if hurt := report.HurtByStop(s, node); !slices.Equal(hurt, []string{"web"}) {
 			t.Errorf("without b and %s: %v", node, hurt)
@@ -40,10 +40,10 @@ func TestDrainKeepsMajority(t *testing.T) {
 // TestDrainInPair checks that a node of a pair relinquishes its vote when it is stopped.
 func TestDrainInPair(t *testing.T) {
 	s, _ := withGroup()
-	s.Group.Voters = s.Group.Voters[:2]
-	for _, s.Group.Pair = range []bool{false, true} {
-		if hurt := report.HurtByDrain(s, "a"); (len(hurt) == 0) != s.Group.Pair {
-			t.Errorf("a pair: %v; %v cannot do without a", s.Group.Pair, hurt)
+	s.Quorum.Voters = s.Quorum.Voters[:2]
+	for _, s.Quorum.Pair = range []bool{false, true} {
+		if hurt := report.HurtByDrain(s, "a"); (len(hurt) == 0) != s.Quorum.Pair {
+			t.Errorf("a pair: %v; %v cannot do without a", s.Quorum.Pair, hurt)
 		}
 	}
 }

@@ -148,7 +148,7 @@ func copyProgress(r *api.ReplicaStatus) string {
 	switch {
 	case !r.Active:
 		return "node " + r.Node + " is not responding"
-	case r.Snapshot:
+	case r.FullCopy:
 		text += fmt.Sprintf(", %d MiB so far", r.SentBytes>>20)
 	}
 	if r.Remaining > 0 {

@@ -302,8 +302,8 @@ func (d *differ) export(key string, old, next *Export) {
 		danger = "clients will lose the access granted by " + join(lost) + ""
 	}
 	d.value(key+".clients", join(was), join(is), danger)
-	d.value(key+".owner", fmt.Sprint(old.Owner), fmt.Sprint(next.Owner), existingDirWarning("owner", "chown", next.Owner))
-	d.value(key+".group", fmt.Sprint(old.Group), fmt.Sprint(next.Group), existingDirWarning("group", "chgrp", next.Group))
+	d.value(key+".uid", fmt.Sprint(old.Owner), fmt.Sprint(next.Owner), existingDirWarning("owner", "chown", next.Owner))
+	d.value(key+".gid", fmt.Sprint(old.Group), fmt.Sprint(next.Group), existingDirWarning("Unix group", "chgrp", next.Group))
 	d.value(key+".mode", old.Mode.String(), next.Mode.String(), existingDirWarning("mode", "chmod", next.Mode))
 }
 

@@ -49,8 +49,8 @@ func TestDiff(t *testing.T) {
 		},
 		"more copies": {replace: []string{"copies: 3", "copies: 5"}, want: "~ volumes[main].copies: 3 -> 5\n"},
 		"small things": {
-			replace: []string{"eth0", "eth1", "lifetime: 3s", "lifetime: 5s", "policy: manual", "policy: auto", "after: 5m", "after: 1h", "owner: 0", "owner: 7", "group: 0", "group: 8", `"0755"`, `"0700"`},
-			want: "~ volumes[main].address.device: eth0 -> eth1\n~ volumes[main].address.lifetime: 3s -> 5s\n~ volumes[main].failback.policy: manual -> auto\n~ volumes[main].failback.after: 5m -> 1h\n~ volumes[main].exports[/data].owner: 0 -> 7\n  ! the directory already exists and keeps its owner; to change that, run " + "`chown 7`" + " as root on a client that has no_root_squash\n~ volumes[main].exports[/data].group: 0 -> 8\n  ! the directory already exists and keeps its group; to change that, run " + "`chgrp 8`" + " as root on a client that has no_root_squash\n~ volumes[main].exports[/data].mode: 0755 -> 0700\n  ! the directory already exists and keeps its mode; to change that, run " + "`chmod 0700` as root on a client that has no_root_squash\n",
+			replace: []string{"eth0", "eth1", "lifetime: 3s", "lifetime: 5s", "policy: manual", "policy: auto", "after: 5m", "after: 1h", "uid: 0", "uid: 7", "gid: 0", "gid: 8", `"0755"`, `"0700"`},
+			want:    "~ volumes[main].address.device: eth0 -> eth1\n~ volumes[main].address.lifetime: 3s -> 5s\n~ volumes[main].failback.policy: manual -> auto\n~ volumes[main].failback.after: 5m -> 1h\n~ volumes[main].exports[/data].uid: 0 -> 7\n  ! the directory already exists and keeps its owner; to change that, run " + "`chown 7`" + " as root on a client that has no_root_squash\n~ volumes[main].exports[/data].gid: 0 -> 8\n  ! the directory already exists and keeps its group; to change that, run " + "`chgrp 8`" + " as root on a client that has no_root_squash\n~ volumes[main].exports[/data].mode: 0755 -> 0700\n  ! the directory already exists and keeps its mode; to change that, run " + "`chmod 0700` as root on a client that has no_root_squash\n",
 		},
 		"sizes": {
 			replace: []string{"500GiB", "400GiB", "reserve: 1GiB", "reserve: 2GiB"},
@@ -166,8 +166,8 @@ func TestDiffSeesEveryField(t *testing.T) {
 		"must_answer": func(v *VolumeSpec) { v.MustAnswer = []string{"10.0.0.1"} },
 		"policy":      func(v *VolumeSpec) { v.Failback.Policy += "x" }, "after": func(v *VolumeSpec) { v.Failback.After++ },
 		"path": func(v *VolumeSpec) { v.Exports[0].Path += "x" }, "match": func(v *VolumeSpec) { v.Exports[0].Clients[0].Match += "x" },
-		"options": func(v *VolumeSpec) { v.Exports[0].Clients[0].Options = nil }, "owner": func(v *VolumeSpec) { v.Exports[0].Owner++ },
-		"group": func(v *VolumeSpec) { v.Exports[0].Group++ }, "mode": func(v *VolumeSpec) { v.Exports[0].Mode++ },
+		"options": func(v *VolumeSpec) { v.Exports[0].Clients[0].Options = nil }, "uid": func(v *VolumeSpec) { v.Exports[0].Owner++ },
+		"gid": func(v *VolumeSpec) { v.Exports[0].Group++ }, "mode": func(v *VolumeSpec) { v.Exports[0].Mode++ },
 	} {
 		s := mustParseSpec(t, examples.Cluster)
 		spoil(&s.Volumes[0])

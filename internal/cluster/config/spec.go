@@ -132,8 +132,8 @@ type Export struct {
 	Path    string   `yaml:"path" json:"path"`
 	Clients []Client `yaml:"clients" json:"clients"`
 	// Owner, Group and Mode are applied to the directory when it is created.
-	Owner uint32 `yaml:"owner" json:"owner"`
-	Group uint32 `yaml:"group" json:"group"`
+	Owner uint32 `yaml:"uid" json:"uid"`
+	Group uint32 `yaml:"gid" json:"gid"`
 	Mode  Mode   `yaml:"mode" json:"mode"`
 }
 

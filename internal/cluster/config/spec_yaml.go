@@ -152,8 +152,8 @@ func (w *yamlWriter) export(e *Export) {
 		}
 		w.line(5, "- {match: %s%s}", Quote(c.Match), options)
 	}
-	unless(w, 0, e.Owner, 4, "owner", "%d")
-	unless(w, 0, e.Group, 4, "group", "%d")
+	unless(w, 0, e.Owner, 4, "uid", "%d")
+	unless(w, 0, e.Group, 4, "gid", "%d")
 	unless(w, defaultDirMode, e.Mode, 4, "mode", `"%v"`)
 }
 

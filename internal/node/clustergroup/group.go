@@ -137,7 +137,7 @@ func (g *Member) Join(t *transport.Transport, hints join.Hints) error {
 		Log: g.waiter.Log(g.wal), Meta: meta,
 		Incarnations: g.cfg.Ledger.Incarnations(cluster.OwnGroup),
 		StateMachine: sm, Transport: &link, Clock: g.cfg.Clock, Ticks: g.cfg.Ticks,
-		Applied: g.applied, Event: g.event, Fatal: g.waiter.Fail, Logger: g.cfg.Log.With("group", "cluster"), Name: func(member replica.MemberID) string { return g.State().NodeName(member.Node()) },
+		Applied: g.applied, Event: g.event, Fatal: g.waiter.Fail, Logger: g.cfg.Log.With("raft", "cluster"), Name: func(member replica.MemberID) string { return g.State().NodeName(member.Node()) },
 		RetainBytes: segmentBytes, CheckpointBytes: segmentBytes,
 	})
 	if err != nil {

@@ -115,7 +115,7 @@ func (r *Recoverer) lostMajority(ctx context.Context) (s api.Status, alone bool,
 	defer cancel()
 	for began := time.Now(); limited.Err() == nil; {
 		s = r.cfg.Status(limited)
-		between := s.Group.Leaderless > 0 && s.Group.Leaderless < lostAfter
+		between := s.Quorum.Leaderless > 0 && s.Quorum.Leaderless < lostAfter
 		for i := range s.Volumes {
 			v := &s.Volumes[i]
 			between = between || !report.IsServed(v) && v.Unserved > 0 && v.Unserved < lostAfter
@@ -124,7 +124,7 @@ func (r *Recoverer) lostMajority(ctx context.Context) (s api.Status, alone bool,
 			between = between || secondhand && time.Since(began) < lostAfter
 		}
 		if !between {
-			return s, s.Group.Leaderless > 0, nil
+			return s, s.Quorum.Leaderless > 0, nil
 		}
 		wait.Pause(limited, 10*clustergroup.LeaderPoll)
 	}

@@ -38,7 +38,7 @@ const volumeID = 5
 func newWorld(t *testing.T) *world {
 	w := &world{ctx: t.Context(), self: 1, copies: map[uint64]api.LastCopy{}, elapsed: func(time.Duration) {}}
 	w.status = api.Status{Node: "a", ID: 1, Volumes: []api.VolumeStatus{{Name: "main", Unserved: time.Minute}}}
-	w.status.Group.Leaderless = time.Minute
+	w.status.Quorum.Leaderless = time.Minute
 	for i, name := range []string{"a", "b", "c"} {
 		w.state.Nodes = append(w.state.Nodes, cluster.Node{Number: uint64(i + 1), Name: name})
 		w.status.Nodes = append(w.status.Nodes, api.NodeStatus{ID: uint64(i + 1), Name: name, State: api.NodeSilent})
@@ -108,7 +108,7 @@ func TestRecover(t *testing.T) {
 
 	const alone = "alone: [5], whole []"
 	do, force := api.RecoverRequest{Do: true}, api.RecoverRequest{Do: true, Force: true}
-	led := func(w *world) { w.status.Group.Leaderless = 0 }
+	led := func(w *world) { w.status.Quorum.Leaderless = 0 }
 	served := func(w *world) { w.status.Volumes[0] = api.VolumeStatus{Name: "main", Leader: "b", Role: "follower"} }
 	copyAt := func(node uint64, c api.LastCopy) func(*world) { return func(w *world) { w.has(node, c) } }
 	newer := copyAt(2, api.LastCopy{Term: 3, Index: 8})
@@ -142,13 +142,13 @@ func TestRecover(t *testing.T) {
 		}}},
 		{name: "an election succeeds", request: force, setup: setup{func(w *world) {
 			w.elapsed = func(d time.Duration) {
-				if w.status.Group.Leaderless = time.Millisecond + d; d > lostAfter/2 {
+				if w.status.Quorum.Leaderless = time.Millisecond + d; d > lostAfter/2 {
 					led(w)
 					served(w)
 				}
 			}
 		}}},
-		{name: "leadership keeps changing", setup: setup{func(w *world) { w.status.Group.Leaderless = time.Second }}, request: force, refusal: "leadership keeps changing"},
+		{name: "leadership keeps changing", setup: setup{func(w *world) { w.status.Quorum.Leaderless = time.Second }}, request: force, refusal: "leadership keeps changing"},
 		{name: "the volume is being taken over", setup: setup{led, func(w *world) { w.status.Volumes[0].Unserved = time.Second }}, request: force, refusal: "leadership keeps changing"},
 		{name: "a dead leader is remembered", request: do, change: "on 1: [5], whole []", setup: setup{led, served, func(w *world) {
 			w.elapsed = func(d time.Duration) {

@@ -93,7 +93,7 @@ func (s *Server) Describe(vs *api.VolumeStatus, state *cluster.State, v *cluster
 func (s *Server) replicaStatus(state *cluster.State, p *replica.PeerStatus, vs *api.VolumeStatus) api.ReplicaStatus {
 	r := api.ReplicaStatus{
 		Node: state.NodeName(p.ID.Node()), ID: p.ID.Node(), Role: "follower", Match: p.Match, Lag: p.Lag, Active: p.Active, InSync: p.InSync,
-		Learner: p.Learner, Witness: replica.IsWitness(p.ID.Node()), Snapshot: p.Snapshot, Behind: s.recency.behind(p, vs.Commit),
+		Learner: p.Learner, Witness: replica.IsWitness(p.ID.Node()), FullCopy: p.Snapshot, Behind: s.recency.behind(p, vs.Commit),
 	}
 	switch {
 	case r.Witness:
