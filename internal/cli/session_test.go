@@ -198,6 +198,7 @@ func TestExports(t *testing.T) {
 	s.run(ExitOK, "export", "list", "-o", "json")
 	s.run(ExitOK, "volume", "create", "cloud", "--listen", "10.0.0.99:12049", "--export", "/data", "--client", "*")
 	s.run(ExitOK, "export", "list", "cloud")
+	s.run(ExitOK, "volume", "create", "proxied", "--listen", "127.0.0.1:12050", "--node-port", "2050", "--export", "/data", "--client", "*")
 	golden(t, "exports.txt", s.text.String())
 }
 

@@ -118,8 +118,12 @@ func mountSource(spec *config.VolumeSpec, path string) (port, source string) {
 	if at.Addr().Is6() {
 		host = "[" + host + "]"
 	}
-	if at.Port() != config.DefaultNFSPort {
-		port = fmt.Sprintf("port=%d", at.Port())
+	number := at.Port()
+	if spec.NodePort != 0 && (at.Addr().IsLoopback() || at.Addr().IsUnspecified()) {
+		host, number = "NODE", spec.NodePort // clients on other machines can use only the node port
+	}
+	if number != config.DefaultNFSPort {
+		port = fmt.Sprintf("port=%d", number)
 	}
 	return port, host + ":" + path
 }

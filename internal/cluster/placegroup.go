@@ -310,7 +310,7 @@ func (s *State) eligibleRunners(g *FailoverGroup, r *Runners) (able []uint64, pr
 		}
 	}
 	if len(unheard) > 0 {
-		problems = append(problems, fmt.Sprintf("holdfast-groups.service is not reporting on %s; start it there with `%s`", strings.Join(unheard, " and "), enableRunner))
+		problems = append(problems, fmt.Sprintf("no report has arrived from %s, where the machine is down or holdfast-groups.service is not running (`%s`)", strings.Join(unheard, " and "), enableRunner))
 	}
 	return able, problems
 }

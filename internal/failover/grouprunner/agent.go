@@ -69,7 +69,10 @@ func (a *agent) call(ctx context.Context, action string, interval time.Duration)
 		do = a.starts.run
 	}
 	code, out, err := do(ctx, env, a.path, action)
-	return code, reason(out, code), err
+	if err != nil {
+		return code, err.Error(), err // there is no exit status
+	}
+	return code, reason(out, code), nil
 }
 
 // reason extracts the human-readable failure reason from an agent's output.

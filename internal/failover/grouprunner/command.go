@@ -102,10 +102,21 @@ func output(ctx context.Context, env []string, name string, args ...string) ([]b
 	defer f.Close()
 	cmd := command(ctx, env, name, args...)
 	cmd.Stdout = f
-	if code, why, err := finish(ctx, cmd, nil); err != nil || code != 0 {
-		return nil, errors.Join(err, fmt.Errorf("run %s: exited with status %d (output: \"%s\")", name, code, lastLine(why)))
+	switch code, why, err := finish(ctx, cmd, nil); {
+	case err != nil:
+		return nil, err
+	case code != 0:
+		return nil, exited(name, code, why)
 	}
 	return io.ReadAll(io.NewSectionReader(f, 0, maxDescription))
+}
+
+// exited returns the error for a program that exited with a failure code.
+func exited(program string, code int, output string) error {
+	if line := lastLine(output); line != "" {
+		return fmt.Errorf("%s exited with status %d (%s)", program, code, line)
+	}
+	return fmt.Errorf("%s exited with status %d", program, code)
 }
 
 // tail returns the end of a file's contents, trimmed and as valid UTF-8.

@@ -168,7 +168,7 @@ func (r *Runner) device(ctx context.Context, d *config.Fence, action string) (on
 	case action == "status" && code == fenceOff:
 		return false, nil
 	case code != fenceOn:
-		return false, fmt.Errorf("%s %s exited with status %d (output: \"%s\")", d.Agent, action, code, lastLine(out))
+		return false, exited(d.Agent+" "+action, code, out)
 	}
 	return true, nil
 }

@@ -67,7 +67,7 @@ func sgPersist(ctx context.Context, device string, args ...string) (string, erro
 		case code == sgNoCommand:
 			return "", &unableError{device + " does not support persistent reservations"}
 		case code != sgAttention || try == news:
-			return "", fmt.Errorf("sg_persist %s on %s exited with status %d (output: \"%s\")", args[1], device, code, lastLine(out))
+			return "", exited("sg_persist "+args[1]+" on "+device, code, out)
 		}
 	}
 }

@@ -169,7 +169,7 @@ func outcome(code int, out string) error {
 	case shellCannotRun, shellNotFound:
 		return &unableError{lastLine(out)}
 	}
-	return fmt.Errorf("the command exited with status %d (output: \"%s\")", code, lastLine(out))
+	return exited("the command", code, out)
 }
 
 func (p program) start(ctx context.Context) error {

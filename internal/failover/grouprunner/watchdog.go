@@ -55,7 +55,10 @@ func OpenWatchdog(path string) (Watchdog, error) {
 	// Some devices have a fixed timeout, which is then used as it is.
 	_ = unix.IoctlSetPointerInt(fd, unix.WDIOC_SETTIMEOUT, int(resetAfter/time.Second))
 	seconds, err := unix.IoctlGetInt(fd, unix.WDIOC_GETTIMEOUT)
-	if err != nil || seconds <= 0 {
+	if err == nil && seconds <= 0 {
+		err = fmt.Errorf("the device reports %d seconds", seconds)
+	}
+	if err != nil {
 		d := &device{file: f}
 		return nil, errors.Join(fmt.Errorf("read the timeout of watchdog %s: %w", path, err), d.Disarm())
 	}
